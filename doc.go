@@ -33,7 +33,7 @@
 //     [Exec.Targets] lists the nodes and runs nothing.
 //   - The command: [WithArgs], [WithEnv], [WithStdin], [WithShell],
 //     [WithCommandTimeout], [WithKillOnCancel], [WithMaxOutput], [WithStderr],
-//     [WithReason].
+//     [WithoutOutput], [WithReason].
 //   - Step by step: [WithBatches], [WithGate], [WithConcurrency],
 //     [WithMaxFailures].
 //   - Accidents: [WithRecovery], [WithID], [WithAckTimeout], [WithHeartbeat]. [Stop]

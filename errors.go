@@ -328,8 +328,8 @@ const nologinWords = "This account is currently not available."
 // hints names the most likely reason if all nodes have failed in the same way.
 func (r *run) hints(results []NodeResult) []string {
 	refused := r.job.ByAgentShell() && r.nodes.Count(nodes.Exited) > 0
-	for _, n := range results {
-		refused = refused && (n.State != StateExited || n.ExitCode == 1 && strings.TrimSpace(string(n.Output)) == nologinWords)
+	for _, n := range r.nodes.All() {
+		refused = refused && (n.Phase != nodes.Exited || n.ExitCode == 1 && strings.TrimSpace(n.Head) == nologinWords)
 	}
 	switch {
 	case len(results) == 0 && r.nodes.Sent():

@@ -31,7 +31,7 @@ type Exec struct {
 // Consul, and longer with [WithKillOnCancel].
 //
 // Before you parse the output of a node, look at [NodeResult.Truncated]: the [Result]
-// keeps the first 1 MiB.
+// keeps at most the first 1 MiB.
 func Run(ctx context.Context, command string, options ...Option) (*Result, error) {
 	e, err := New(command, options...)
 	if err != nil {

@@ -95,7 +95,7 @@ func TestFromJSON(t *testing.T) {
 	for _, value := range []any{
 		&Result{},
 		&Result{ID: "i", Datacenter: "d", Submitted: true, Done: true, Replayed: true, Started: at, Ended: at, Nodes: []NodeResult{
-			{Node: "a", State: StateExited, ExitCode: 3, TimedOut: true, Output: []byte("ä\x00"), OutputBytes: 9, Truncated: true, Stderr: []byte("\xff"), Acked: at, Exited: at, Err: why, rest: "1"},
+			{Node: "a", State: StateExited, ExitCode: 3, TimedOut: true, Output: []byte("ä\x00"), OutputBytes: 9, Truncated: true, Stderr: []byte("\xff"), Acked: at, Exited: at, Err: why, sum: "1"},
 			{Node: "b", State: StateExited, ExitCode: -1, Output: []byte("\xff")},
 			{Node: "c", State: StateLost, ExitCode: -1},
 		}},

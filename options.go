@@ -48,10 +48,6 @@ const (
 
 	// longest is ten years. Longer times count as that, so that sums do not overflow.
 	longest = 10 * 365 * 24 * time.Hour
-
-	// defaultOutput is how many bytes of each node's output a Result keeps without
-	// WithMaxOutput.
-	defaultOutput = 1 << 20
 )
 
 // An Option is a setting for [New] and [Run]. If you give an option twice, the last
@@ -78,6 +74,7 @@ type config struct {
 	noDiscovery bool
 	noServers   bool
 	noDown      bool
+	noOutput    bool
 	heartbeat   time.Duration
 	ackTimeout  time.Duration
 	lostTimeout time.Duration
@@ -762,14 +759,24 @@ const maxLogged = 500
 
 // WithMaxOutput limits the output of each node to its first n bytes. The node drops
 // the rest, and the command does not notice. The [Result] keeps all n bytes. By
-// default nothing is dropped: callbacks get all output, and the [Result] keeps the
-// first 1 MiB of each node.
+// default nothing is dropped: callbacks get all output, and the [Result] keeps its
+// beginning. See [NodeResult.Output].
 func WithMaxOutput(n int64) Option {
 	return func(c *config) error {
 		if n < 0 {
 			return badValue("WithMaxOutput", n, errors.New("is negative"))
 		}
 		c.job.MaxOutput = n
+		return nil
+	}
+}
+
+// WithoutOutput has the [Result] keep no output, which saves memory. Callbacks and
+// events still get all of it. [NodeResult.OutputBytes] still counts it, and
+// [Result.Groups] still compares it. [NodeResult.Stderr] stays.
+func WithoutOutput() Option {
+	return func(c *config) error {
+		c.noOutput = true
 		return nil
 	}
 }
@@ -960,12 +967,15 @@ func WithPrefix(prefix string) Option {
 // WithLogger sets the logger of the run. The default logs nothing. Each step is
 // logged at debug level, and anything unusual at warning level. The attribute "run"
 // is the same in all lines of a run. Neither the token nor the command is logged.
+//
+// If the handler blocks for half a second, the run goes on without it. Then 1,000
+// lines wait, also beyond the run's end. Further lines are dropped and counted.
 func WithLogger(logger *slog.Logger) Option {
 	return func(c *config) error {
 		if logger == nil {
 			return badValue("WithLogger", nil, errors.New("no logger"))
 		}
-		c.logger = logger
+		c.logger = consul.Unblocked(logger)
 		return nil
 	}
 }

@@ -3,10 +3,10 @@ package consulexec
 import (
 	"bytes"
 	"cmp"
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"hash/maphash"
 	"maps"
 	"slices"
 	"strings"
@@ -151,8 +151,9 @@ type NodeResult struct {
 	TimedOut bool `json:"timed_out,omitempty"`
 
 	// Output is what the command printed: stdout and stderr in one stream, or stdout
-	// alone with [WithStderr]. It has the first 1 MiB, or as much as [WithMaxOutput]
-	// allows.
+	// alone with [WithStderr]. It has the first 1 MiB. Once all nodes together have
+	// 256 MiB, it grows to 4 KiB at most. [WithMaxOutput] and [WithoutOutput] change
+	// that.
 	Output []byte `json:"output,omitempty"`
 
 	// OutputBytes is the number of bytes received, including those that Output does
@@ -185,7 +186,7 @@ type NodeResult struct {
 	// code 0, for example if output was lost.
 	Err error `json:"error,omitempty"`
 
-	rest string // a hash of the output that is not in Output
+	sum string // the SHA-256 of all output that came, if Output has only a part
 }
 
 // A Group is a set of nodes with the same outcome. See [Result.Groups].
@@ -193,7 +194,8 @@ type Group struct {
 	// Nodes has the names of the nodes, at least one, sorted.
 	Nodes []string
 
-	// The other fields are the same for all these nodes. See [NodeResult].
+	// The other fields are those of the node of which the Result has the most
+	// output. See [NodeResult].
 	State       State
 	ExitCode    int
 	Output      []byte
@@ -202,36 +204,33 @@ type Group struct {
 	TimedOut    bool
 }
 
-// hashSeed makes hashes of output comparable within this process.
-var hashSeed = maphash.MakeSeed()
-
 // Groups returns the nodes grouped by state, exit code and output. It compares the
 // whole output, not only what the [Result] keeps. The largest group comes first.
 // Groups of the same size are sorted by their first node.
 func (r *Result) Groups() []Group {
 	type outcome struct {
-		state  State
-		code   int
-		output uint64 // a hash
-		rest   string
-		bytes  int64
+		state State
+		code  int
+		sum   string
+		bytes int64
 
-		truncated, timedOut bool
+		incomplete, timedOut bool
 	}
 	var groups []Group
 	index := make(map[outcome]int) // in groups
 	for _, n := range r.Nodes {
-		o := outcome{n.State, n.ExitCode, maphash.Bytes(hashSeed, n.Output), n.rest, n.OutputBytes, n.Truncated, n.TimedOut}
-		i, found := index[o]
-		if !found {
-			i = len(groups)
-			index[o] = i
-			groups = append(groups, Group{
-				State: n.State, ExitCode: n.ExitCode, Output: n.Output, OutputBytes: n.OutputBytes,
-				Truncated: n.Truncated, TimedOut: n.TimedOut,
-			})
+		o := outcome{n.State, n.ExitCode, n.sum, n.OutputBytes, false, n.TimedOut}
+		if n.sum == "" {
+			o.sum, o.incomplete = fmt.Sprintf("%x", sha256.Sum256(n.Output)), n.Truncated
 		}
-		groups[i].Nodes = append(groups[i].Nodes, n.Node)
+		if _, found := index[o]; !found {
+			index[o] = len(groups)
+			groups = append(groups, Group{State: n.State, ExitCode: n.ExitCode, OutputBytes: n.OutputBytes, TimedOut: n.TimedOut})
+		}
+		g := &groups[index[o]]
+		if g.Nodes = append(g.Nodes, n.Node); len(n.Output) >= len(g.Output) {
+			g.Output, g.Truncated = n.Output, n.Truncated
+		}
 	}
 	slices.SortFunc(groups, func(a, b Group) int {
 		return cmp.Or(cmp.Compare(len(b.Nodes), len(a.Nodes)), strings.Compare(a.Nodes[0], b.Nodes[0]))
@@ -302,7 +301,7 @@ func (r *run) summarize(of []*nodes.Node) *Result {
 	for _, n := range of {
 		node := NodeResult{
 			Node: n.Name, State: states[n.Phase], ExitCode: n.ExitCode, TimedOut: n.TimedOut,
-			Output: slices.Clip(n.Kept), OutputBytes: n.Bytes, Truncated: n.Truncated, rest: n.Rest(), Stderr: n.Errors,
+			Output: slices.Clip(n.Kept), OutputBytes: n.Bytes, Truncated: n.Truncated, sum: n.Sum(), Stderr: n.Errors,
 			Acked: n.Acked, Exited: n.Ended, Replayed: n.Replayed(),
 		}
 		if passedOver := r.nodes.Enough() && (node.State == StateNoResponse || node.State == StateSkipped); !passedOver {
@@ -420,8 +419,8 @@ func (e encodedError) decodeError() error {
 
 // MarshalJSON returns an object whose fields have the names in the tags of [NodeResult].
 // Fields that are empty are left out, except for node and output_bytes, and exit_code if
-// the command has exited. The field rest_sha256 is a hash of the output that is not in
-// output. For the formats see [Event.MarshalJSON].
+// the command has exited. If output has only a part of what came, output_sha256 is a
+// hash of the whole. For the formats see [Event.MarshalJSON].
 func (n NodeResult) MarshalJSON() ([]byte, error) {
 	type fields NodeResult
 	type below struct{ fields }
@@ -429,8 +428,8 @@ func (n NodeResult) MarshalJSON() ([]byte, error) {
 		below
 		encoded
 		encodedError
-		Rest string `json:"rest_sha256,omitempty"`
-	}{below{fields(n)}, newEncoded(n.Output, n.Stderr), newEncodedError(n.Err), n.rest}
+		Sum string `json:"output_sha256,omitempty"`
+	}{below{fields(n)}, newEncoded(n.Output, n.Stderr), newEncodedError(n.Err), n.sum}
 	object.Acked, object.Exited = n.Acked.UTC(), n.Exited.UTC()
 	if n.State == StateExited {
 		object.ExitCode = &n.ExitCode
@@ -446,14 +445,14 @@ func (n *NodeResult) UnmarshalJSON(text []byte) error {
 		below
 		encoded
 		encodedError
-		Rest string `json:"rest_sha256"`
+		Sum string `json:"output_sha256"`
 	}
 	if err := json.Unmarshal(text, &object); err != nil {
 		return err
 	}
 	*n = NodeResult(object.fields)
 	n.ExitCode, n.Output, n.Stderr = object.decode(-1)
-	n.Err, n.rest = object.decodeError(), object.Rest
+	n.Err, n.sum = object.decodeError(), object.Sum
 	return nil
 }
 

@@ -492,15 +492,18 @@ func (c *config) ofNodes(id string) nodes.Config {
 	asking := *c
 	asking.filter = nodeFilter{}
 	n := nodes.Config{
-		Patience: c.patience(), MaxOutput: defaultOutput, Stderr: c.job.Stderr,
+		Patience: c.patience(), Stderr: c.job.Stderr,
 		Heartbeat: c.heartbeat, AckTimeout: c.ackTimeout, LostTimeout: c.lostTimeout,
 		MinNodes: c.minNodes, MaxNodes: c.maxNodes, Concurrency: c.concurrency, MaxFailures: c.maxFailures,
 		Batches: c.batches, Gated: c.gate != nil,
 		CanName: func(name string) bool { return c.excess(name) <= 0 },
 		CanAsk:  func(name string) bool { return asking.excess(name) <= 0 },
 	}
-	if c.job.MaxOutput != runner.NoLimit {
-		n.MaxOutput = -1 // the nodes limit the output themselves
+	switch {
+	case c.noOutput:
+		n.Keep = nodes.KeepNone
+	case c.job.MaxOutput != runner.NoLimit:
+		n.Keep = nodes.KeepAll // the nodes limit the output themselves
 	}
 	if c.job.NeedsRunner() {
 		n.Mark = runner.Mark(id)

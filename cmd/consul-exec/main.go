@@ -97,7 +97,7 @@
 //	  stderr_base64  replaces stderr if that is not UTF-8
 //	  output_bytes   the length of all output that came
 //	  truncated      true if output does not have all that the command printed
-//	  rest_sha256    a hash of what came and is not in output
+//	  output_sha256  a hash of all that came, if output has only a part of it
 //	  acknowledged   when it took the job
 //	  exited         when it exited or was given up
 //	  replayed       as in the events

@@ -475,7 +475,7 @@ type jsonNode struct {
 	StderrBase64 []byte     `json:"stderr_base64"`
 	OutputBytes  int64      `json:"output_bytes"`
 	Truncated    bool       `json:"truncated"`
-	RestSHA256   string     `json:"rest_sha256"`
+	RestSHA256   string     `json:"output_sha256"`
 	Acknowledged *time.Time `json:"acknowledged"`
 	Exited       *time.Time `json:"exited"`
 	Replayed     bool       `json:"replayed"`

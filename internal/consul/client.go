@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -61,8 +60,9 @@ type Client struct {
 	// own words can end the run, not those of a gateway in front of it.
 	Served atomic.Bool
 
-	hasToken atomic.Bool // whether requests have one
-	failing  failing
+	hasToken   atomic.Bool               // whether requests have one
+	failing    atomic.Int64              // how many operations fail now
+	failsSince atomic.Pointer[time.Time] // when the first of them began to fail
 }
 
 // An Operation describes a request.
@@ -115,8 +115,8 @@ func (c *Client) Retry(ctx context.Context, op Operation, retryable func(error) 
 	if err == nil || ctx.Err() != nil || !retryable(err) {
 		return err
 	}
-	c.failing.begin(c.Log, err, began)
-	defer func() { c.failing.end(c.Log, err) }()
+	end := c.logFailing(err, began)
+	defer func() { end(err) }()
 	waitsOut := func() {
 		switch {
 		case c.Pool.wasCrowded(err):
@@ -200,33 +200,20 @@ func (c *Client) Denied(op Operation) error {
 	return fmt.Errorf("%w: needs %s", ErrPermissionDenied, op.Need)
 }
 
-// failing logs when operations begin to fail, and when none of them fails any more:
-// once each, however many there are.
-type failing struct {
-	mu    sync.Mutex // guards the fields below
-	now   int        // how many operations fail now
-	since time.Time  // when the first of them began to fail
-}
-
-func (o *failing) begin(log *slog.Logger, err error, since time.Time) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.now == 0 {
-		o.since = since
-		log.Warn("Consul fails, trying again", "error", err)
+// logFailing logs when operations begin to fail. Its result logs when none of
+// them fails any more. Each is logged once, however many operations there are.
+func (c *Client) logFailing(err error, since time.Time) (end func(error)) {
+	if c.failing.Add(1) == 1 {
+		c.failsSince.Store(&since)
+		c.Log.Warn("Consul fails, trying again", "error", err)
 	}
-	o.now++
-}
-
-func (o *failing) end(log *slog.Logger, err error) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.now--
-	switch {
-	case o.now > 0:
-	case err == nil:
-		log.Info("Consul answers again", "after", time.Since(o.since))
-	default:
-		log.Warn("no longer trying", "after", time.Since(o.since))
+	return func(err error) {
+		switch {
+		case c.failing.Add(-1) > 0:
+		case err == nil:
+			c.Log.Info("Consul answers again", "after", time.Since(*c.failsSince.Load()))
+		default:
+			c.Log.Warn("no longer trying", "after", time.Since(*c.failsSince.Load()))
+		}
 	}
 }

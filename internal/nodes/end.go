@@ -114,7 +114,7 @@ func (s *Set) end(n *Node, note runner.Note, now time.Time) {
 	} else if note.Left {
 		n.blame(errLeft)
 	} else if note.Refused {
-		_, why, _ := strings.Cut(string(n.Kept)+string(n.Errors), "consulexec: ")
+		_, why, _ := strings.Cut(n.Head+string(n.Errors), "consulexec: ")
 		n.blame(errors.New(strings.TrimSpace(why)))
 	}
 	if missing && (n.Reason == nil || !strings.Contains(n.Reason.Error(), errIncomplete.Error())) {

@@ -15,10 +15,10 @@ import (
 
 // Config is what the options of a run say of its nodes. A limit of 0 is no limit.
 type Config struct {
-	Mark      []byte        // how the runner's notes begin; nil for a plain job
-	Patience  time.Duration // how long a node that is out of reach is asked; 0 if it could not answer
-	MaxOutput int64         // how many bytes of a node's output are kept; all if negative
-	Stderr    bool          // standard error comes apart
+	Mark     []byte        // how the runner's notes begin; nil for a plain job
+	Patience time.Duration // how long a node that is out of reach is asked; 0 if it could not answer
+	Keep     Keep          // how much output is kept
+	Stderr   bool          // standard error comes apart
 
 	Heartbeat   time.Duration
 	AckTimeout  time.Duration
@@ -53,6 +53,7 @@ type Set struct {
 	asking    map[string]bool           // dispatches that have a question
 	offered   bool                      // whether the job was offered to any node
 	repeated  map[repeat]map[*Node]bool // the nodes of each round
+	kept      int                       // bytes of output, of all nodes
 	crowds    []*crowd
 	looks     lookUp
 	reports   []Report

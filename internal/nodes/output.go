@@ -10,36 +10,58 @@ import (
 	"time"
 )
 
+// Keep says how much of the nodes' output a set keeps.
+type Keep int
+
+const (
+	KeepFirst Keep = iota // keptOfNode of each node until it has keptOfAll, then keptAtLeast
+	KeepAll
+	KeepNone
+)
+
+const (
+	keptOfNode  = 1 << 20
+	keptOfAll   = 256 << 20
+	keptAtLeast = 4 << 10
+	maxHead     = 512
+)
+
 // Output is what has come of a node's output.
 type Output struct {
-	Kept      []byte    // its first bytes, up to MaxOutput
+	Kept      []byte    // its first bytes, as Keep says
+	Head      string    // its first maxHead bytes, which say why a command could not start
 	Bytes     int64     // how many have come in all
 	Truncated bool      // whether Kept is not all that the command printed
 	Errors    []byte    // its standard error, if that came apart and is not empty
-	rest      hash.Hash // of what is not kept; nil if there is none
+	sum       hash.Hash // of all that has come; nil if Kept has all of that
 }
 
-// Rest returns a hash of the output that is not kept, or nothing if all is.
-func (o *Output) Rest() string {
-	if o.rest == nil {
+// Sum returns the SHA-256 of all output that has come, or nothing if all is kept.
+func (o *Output) Sum() string {
+	if o.sum == nil {
 		return ""
 	}
-	return hex.EncodeToString(o.rest.Sum(nil))
+	return hex.EncodeToString(o.sum.Sum(nil))
 }
 
-// add adds output, and keeps up to limit bytes in all.
-func (o *Output) add(output []byte, limit int64) {
+// keep adds to the output of a node, and keeps what there is room for.
+func (s *Set) keep(o *Output, output []byte) {
 	o.Bytes += int64(len(output))
-	room := int64(len(output))
-	if limit >= 0 {
-		room = min(room, limit-int64(len(o.Kept)))
+	o.Head += string(output[:min(len(output), maxHead-len(o.Head))])
+	room := len(output)
+	switch s.Keep {
+	case KeepFirst:
+		room = min(room, keptOfNode-len(o.Kept), max(0, keptOfAll-s.kept, keptAtLeast-len(o.Kept)))
+	case KeepNone:
+		room = 0
 	}
-	o.Kept = append(o.Kept, output[:room]...)
+	o.Kept, s.kept = append(o.Kept, output[:room]...), s.kept+room
 	if rest := output[room:]; len(rest) > 0 {
-		if o.rest == nil {
-			o.Truncated, o.rest = true, sha256.New()
+		if o.sum == nil {
+			o.Truncated, o.sum = true, sha256.New()
+			o.sum.Write(o.Kept)
 		}
-		o.rest.Write(rest)
+		o.sum.Write(rest)
 	}
 }
 
@@ -151,7 +173,7 @@ func (s *Set) print(n *Node, from *stream, output []byte) {
 	known := min(int64(len(output)), max(0, n.Bytes-from.next))
 	from.next += int64(len(output))
 	if output = output[known:]; len(output) > 0 {
-		n.add(output, s.MaxOutput)
+		s.keep(&n.Output, output)
 		s.report(Printed, n, output)
 	}
 }

@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"strings"
 	"testing"
@@ -19,7 +20,7 @@ func (g *game) printed() (text string) {
 
 // TestStreams lets an offer and a question bring parts of a node's output.
 func TestStreams(t *testing.T) {
-	g := play(t, Config{Patience: time.Minute, MaxOutput: -1}, "a")
+	g := play(t, Config{Patience: time.Minute}, "a")
 	g.act()
 	offer := g.last("a")
 	g.does("a", "ack")
@@ -61,7 +62,7 @@ func TestMissing(t *testing.T) {
 		}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			c := Config{MaxOutput: -1, Patience: time.Minute}
+			c := Config{Patience: time.Minute}
 			if test.plain {
 				c.Patience = 0
 			}
@@ -78,7 +79,7 @@ func TestMissing(t *testing.T) {
 
 // TestHole has a hole in what an agent of the runner wrote. The node is asked for the rest.
 func TestHole(t *testing.T) {
-	g := play(t, Config{Patience: time.Minute, MaxOutput: -1}, "a")
+	g := play(t, Config{Patience: time.Minute}, "a")
 	g.act()
 	g.does("a", "ack")
 	g.does("a", "01")
@@ -92,24 +93,23 @@ func TestHole(t *testing.T) {
 	}
 }
 
-// TestKept checks how much of a long output is kept, and that the rests can be compared.
+// TestKept has nodes that print 2 MiB each, when others have nearly used up the room.
 func TestKept(t *testing.T) {
-	g := play(t, Config{MaxOutput: 100})
-	kept := strings.Repeat("x", 100)
-	rests := make(map[string]string)
-	for name, output := range map[string]string{"a": kept + "1", "b": kept + "2", "c": kept + "1", "d": kept} {
-		g.does(name, "ack")
-		for i := range output {
-			g.does(name, output[i:i+1])
+	piece := strings.Repeat("x", 2<<20/8)
+	sum := fmt.Sprintf("%x", sha256.Sum256([]byte(strings.Repeat(piece, 8))))
+	for keep, want := range map[Keep][]int{KeepFirst: {1 << 20, 5000, 4096}, KeepAll: {2 << 20}, KeepNone: {0}} {
+		g := play(t, Config{Keep: keep})
+		g.kept = 255<<20 - 5000
+		for i, length := range want {
+			name := fmt.Sprint(i)
+			g.does(name, "ack")
+			for range 8 {
+				g.does(name, piece)
+			}
+			if n, cut := g.Node(name), keep != KeepAll; len(n.Kept) != length || n.Bytes != 2<<20 || n.Truncated != cut || cut && n.Sum() != sum || n.Head != piece[:maxHead] {
+				t.Errorf("keep %d: %d of %d bytes, want %d; truncated %v, sum %s", keep, len(n.Kept), n.Bytes, length, n.Truncated, n.Sum())
+			}
 		}
-		n := g.byName[name]
-		rests[n.Rest()] += name
-		if whole := name == "d"; string(n.Kept) != kept || n.Truncated == whole || n.Bytes != int64(len(output)) {
-			t.Errorf("%s: kept %d of %d bytes, truncated %v", name, len(n.Kept), n.Bytes, n.Truncated)
-		}
-	}
-	if len(rests) != 3 || !strings.Contains(fmt.Sprint(rests), "ac") && !strings.Contains(fmt.Sprint(rests), "ca") {
-		t.Errorf("the rests are %v", rests)
 	}
 }
 
@@ -117,7 +117,7 @@ func TestKept(t *testing.T) {
 func TestRefused(t *testing.T) {
 	const why = "consulexec: not run: there is no /proc\n"
 	for _, apart := range []bool{false, true} {
-		g := play(t, Config{MaxOutput: -1, Patience: time.Minute, Stderr: apart}, "a")
+		g := play(t, Config{Patience: time.Minute, Stderr: apart}, "a")
 		g.act()
 		g.does("a", "ack")
 		g.does("a", why+string(runner.Note{Status: 126, Length: -1, Refused: true}.Text("id")))

@@ -55,7 +55,7 @@ func TestClaimDown(t *testing.T) {
 // says so.
 func TestClaimCut(t *testing.T) {
 	for output, want := range map[string]string{"": "<nil>", "half": "output is missing at the end"} {
-		g := play(t, Config{Patience: time.Minute, MaxOutput: -1, AckTimeout: 5 * time.Second, LostTimeout: 15 * time.Second}, "a")
+		g := play(t, Config{Patience: time.Minute, AckTimeout: 5 * time.Second, LostTimeout: 15 * time.Second}, "a")
 		g.claim(map[string]End{"a": {State: exited}})
 		g.act()
 		g.does("a", "ack")
