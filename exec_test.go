@@ -40,8 +40,8 @@ func TestOneNode(t *testing.T) {
 	if !found || node.State != consulexec.StateExited || node.ExitCode != 3 || string(node.Output) != "it's well\n" || len(result.Nodes) != 1 {
 		t.Errorf("nodes %+v", result.Nodes)
 	}
-	if n := srv.Executions("db-1"); n != 0 {
-		t.Errorf("db-1 ran the command %d times", n)
+	if node, found := result.Node("db-1"); found || node.Err == nil || srv.Executions("db-1") > 0 {
+		t.Errorf("db-1 ran the command %d times, and is %+v", srv.Executions("db-1"), node)
 	}
 }
 

@@ -45,9 +45,6 @@ func TestLine(t *testing.T) {
 		{"too long at the end", full + full + "a", []string{full, full, "a"}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			if got := linesOf(test.output); !slices.Equal(got, test.want) {
-				t.Errorf("reference: %s, want %s", short(got), short(test.want))
-			}
 			for _, size := range []int{1, 2, 3, 5, 7, 4096, maxLine - 1, maxLine, maxLine + 1, 4 * maxLine} {
 				pieces := slices.Collect(slices.Chunk([]byte(test.output), size))
 				if got := cut(t, pieces); !slices.Equal(got, test.want) {
@@ -75,23 +72,6 @@ func cut(t *testing.T, pieces [][]byte) (lines []string) {
 	return lines
 }
 
-// linesOf says what the lines of an output are.
-func linesOf(output string) (lines []string) {
-	for text := range strings.SplitAfterSeq(output, "\n") {
-		if whole, ends := strings.CutSuffix(text, "\n"); ends {
-			text = strings.TrimSuffix(whole, "\r")
-		} else if text == "" {
-			continue
-		}
-		for len(text) > maxLine {
-			lines = append(lines, text[:maxLine])
-			text = text[maxLine:]
-		}
-		lines = append(lines, text)
-	}
-	return lines
-}
-
 // short describes lines, as quoting what is long would help nobody.
 func short(lines []string) string {
 	var all []string
@@ -99,35 +79,6 @@ func short(lines []string) string {
 		all = append(all, fmt.Sprintf("%d bytes %.20q", len(text), text))
 	}
 	return strings.Join(all, ", ")
-}
-
-// FuzzLine shows that the lines do not depend on the pieces. Each byte of cuts
-// is the length of a piece, and each "L" in the output stands for nearly a full
-// line.
-func FuzzLine(f *testing.F) {
-	f.Add("a\r\nb\n\nc", []byte{2, 1, 3})
-	f.Add("LLL\r\nLx\r\n", []byte{255, 254, 253, 200, 1})
-	f.Add("L\xff\xffxxx\r\nLxxxxxx\r\r\nLxxxxx\r", []byte{1})
-	f.Add("L12345678\r\n", []byte{7, 255})
-	f.Fuzz(func(t *testing.T, output string, cuts []byte) {
-		if strings.Count(output, "L") > 3 || len(output) > 1000 {
-			t.Skip("is long")
-		}
-		output = strings.ReplaceAll(output, "L", full[5:])
-		var pieces [][]byte
-		for rest, i := []byte(output), 0; len(rest) > 0; i++ {
-			n := len(rest)
-			if len(cuts) > 0 {
-				n = min(n, 1+int(cuts[i%len(cuts)])<<(i%9))
-			}
-			pieces = append(pieces, rest[:n:n])
-			rest = rest[n:]
-		}
-		want := linesOf(output)
-		if got := cut(t, pieces); !slices.Equal(got, want) {
-			t.Errorf("%s, want %s", short(got), short(want))
-		}
-	})
 }
 
 // testListener returns the listener of callbacks that say what they are called

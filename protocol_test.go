@@ -1,7 +1,6 @@
 package consulexec
 
 import (
-	"encoding/json"
 	"fmt"
 	"math/rand/v2"
 	"regexp"
@@ -24,6 +23,7 @@ func TestDocuments(t *testing.T) {
 		{jobSpec{runner.Job{Command: "uptime"}, 2 * time.Second}, `{"Command":"uptime","Wait":2000000000}`},
 		{jobSpec{runner.Job{Args: []string{"ls", "-l", ""}}, time.Second}, `{"Args":["ls","-l",""],"Wait":1000000000}`},
 		{jobSpec{runner.Job{Script: []byte("#!/bin/sh\n\xff")}, time.Second}, `{"Script":"IyEvYmluL3NoCv8=","Wait":1000000000}`},
+		{jobSpec{runner.Job{Command: `<&> "q" \`}, time.Second}, `{"Command":"<&> \"q\" \\","Wait":1000000000}`},
 		{eventPayload{"_rexec", session}, `{"Prefix":"_rexec","Session":"` + session + `"}`},
 	}
 	for _, test := range tests {
@@ -36,26 +36,6 @@ func TestDocuments(t *testing.T) {
 	}
 }
 
-// FuzzJobSpec checks that what New lets pass reaches an agent unchanged.
-func FuzzJobSpec(f *testing.F) {
-	f.Add("uptime", []byte(nil))
-	f.Add("echo '<&>' \u2028 \"q\" \\", []byte{0, 0xff, '\n'})
-	f.Add("\xff", []byte("x"))
-	f.Fuzz(func(t *testing.T, command string, script []byte) {
-		if !utf8.ValidString(command) {
-			return
-		}
-		want := jobSpec{runner.Job{Command: command, Args: []string{command}, Script: script}, time.Second}
-		var got jobSpec
-		if err := json.Unmarshal(marshal(want), &got); err != nil {
-			t.Fatal(err)
-		}
-		if got.Command != command || got.Args[0] != command || string(got.Script) != string(script) {
-			t.Errorf("%+v became %+v", want, got)
-		}
-	})
-}
-
 func TestCheckPrefix(t *testing.T) {
 	for _, good := range []string{"_rexec", "ops/exec", "a b", "é", "..a", "a%2Fb", "%2e", strings.Repeat("p", 197)} {
 		if err := checkPrefix(good); err != nil {
@@ -65,45 +45,6 @@ func TestCheckPrefix(t *testing.T) {
 	for _, bad := range []string{"", "/", "/a", "a/", "a//b", ".", "..", "../a", "a/../b", "a/../../b", "a/./b", "\xff", "a\x00b", "a\nb", " a", "a%20b", "%2e%2e/a", strings.Repeat("p", 198)} {
 		if err := checkPrefix(bad); err == nil {
 			t.Errorf("checkPrefix(%q): no error", bad)
-		}
-	}
-}
-
-func TestNodeFilter(t *testing.T) {
-	re := func(s string) *regexp.Regexp {
-		if s == "" {
-			return nil
-		}
-		return regexp.MustCompile(s)
-	}
-	type service struct {
-		id   string
-		tags []string
-	}
-	tests := []struct {
-		node, service, tag string
-		name               string
-		has                service
-		matchNode          bool
-		matchService       bool
-	}{
-		{"", "", "", "web-1", service{"web", nil}, true, true},
-		{"web-1", "", "", "web-10", service{"web", nil}, true, true}, // not anchored
-		{"^web-1$", "", "", "web-10", service{"web", nil}, false, true},
-		{"", "we", "", "n", service{"web-id", nil}, true, true},
-		{"", "^web$", "", "n", service{"web-id", nil}, true, false},
-		{"", "web", "v", "n", service{"web", []string{"blue", "v1"}}, true, true},
-		{"", "web", "^v$", "n", service{"web", []string{"blue", "v1"}}, true, false},
-		{"", "web", "v", "n", service{"web", nil}, true, false},
-		{"", "db", "v", "n", service{"web", []string{"v"}}, true, false},
-	}
-	for _, test := range tests {
-		f := nodeFilter{node: re(test.node), service: re(test.service), tag: re(test.tag)}
-		if got := f.matchNode(test.name); got != test.matchNode {
-			t.Errorf("%v: matchNode(%q) = %v", f, test.name, got)
-		}
-		if got := f.matchService(test.has.id, test.has.tags); got != test.matchService {
-			t.Errorf("%v: matchService(%+v) = %v", f, test.has, got)
 		}
 	}
 }

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/consulexec/consulexec"
-	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/test/accidents"
 	"github.com/consulexec/consulexec/test/devcluster"
 	"github.com/consulexec/consulexec/test/runtest"
@@ -205,34 +204,4 @@ func cancelFences(t *testing.T, cluster *devcluster.Cluster) {
 	}
 	goOn(t, cluster, "client-2")
 	y.check(t, result, 2)
-}
-
-// TestGone loses what a run needs: its session in another datacenter, and its job while a node
-// is silent. The run ends, and its error says what is gone.
-func TestGone(t *testing.T) {
-	t.Parallel()
-	nodes := []exectest.Option{
-		runtest.Node("a", runtest.Sleeps(time.Hour)), exectest.Node("off", exectest.ExecDisabled()),
-		exectest.Datacenter("dc2", runtest.Node("far", runtest.Sleeps(time.Hour))),
-	}
-	for want, test := range map[string]struct {
-		ack, datacenter string
-		lose            func(srv *exectest.Server)
-	}{
-		`its node "far"`:    {"ack far", "dc2", func(srv *exectest.Server) { srv.DestroySession(srv.Sessions()[0]) }},
-		"fence nodes under": {"ack a", "dc1", func(srv *exectest.Server) { srv.Delete("_rexec/" + srv.Sessions()[0] + "/job") }},
-	} {
-		runtest.Bubble(t, nodes, func(t *testing.T, srv *exectest.Server) {
-			rec := runtest.NewRecorder(t, srv.Client())
-			rec.Hook = func(call string) {
-				if call == test.ack {
-					test.lose(srv)
-				}
-			}
-			result, err := rec.Run(t.Context(), "x", consulexec.WithDatacenter(test.datacenter))
-			if !says(err, "session lost") || !says(err, want) || result.Ended.Sub(result.Started) > time.Minute {
-				t.Errorf("error %v after %v, want %s", err, result.Ended.Sub(result.Started), want)
-			}
-		})
-	}
 }

@@ -306,7 +306,7 @@ func conformID(t *testing.T, c cluster) {
 		}
 	}
 	_, result, err := c.execute(t, "mktemp -u", answering, consulexec.WithPrefix("_ids"), consulexec.WithID("again", time.Hour))
-	if err != nil || !says(result.Err(), "the ID is spent") {
-		t.Errorf("error %v, %v", err, result.Err())
+	if !says(err, "the ID is spent") || !result.Submitted {
+		t.Errorf("submitted %v, error %v", result.Submitted, err)
 	}
 }

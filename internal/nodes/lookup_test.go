@@ -77,19 +77,3 @@ func TestLookUpMany(t *testing.T) {
 		t.Errorf("%s are looked up, %v", p.Silent, p.LookUp)
 	}
 }
-
-// TestFailedAgent gives a node of a plain job up as soon as gossip says that its agent has
-// failed. What was said before it took the job does not count.
-func TestFailedAgent(t *testing.T) {
-	g := play(t, Config{}, "a", "b")
-	g.act()
-	g.Sighted(Sighting{Failed: []string{"a", "b"}})
-	g.does("a", "ack")
-	g.does("b", "ack")
-	g.Sighted(Sighting{Failed: []string{"b"}})
-	g.at(2.9).Plan(g.now)
-	g.is("b", Running)
-	g.at(3).Plan(g.now)
-	g.is("a", Running)
-	g.is("b", Lost)
-}

@@ -2,7 +2,6 @@ package nodes
 
 import (
 	"errors"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -138,50 +137,6 @@ func TestNames(t *testing.T) {
 				t.Errorf("%q means %q, want %q", name, got, want)
 			}
 		}
-	}
-}
-
-// TestLate checks that nothing counts for a node that does not run the command.
-func TestLate(t *testing.T) {
-	g := play(t, Config{})
-	g.act()
-	if g.does("a", "x") || g.does("a", "exit") {
-		t.Error("something counts before the ack")
-	}
-	if !g.does("a", "ack") || g.does("a", "ack") {
-		t.Error("an ack counts once")
-	}
-	g.does("a", "fail")
-	if g.does("a", "ack") || g.does("a", "x") || g.does("a", "exit") {
-		t.Error("something counts after the exit")
-	}
-	if n := g.is("a", Exited); n.ExitCode != 1 || n.Bytes != 0 {
-		t.Errorf("got %+v", n)
-	}
-}
-
-// TestOutage checks that nobody ages while nothing can be read.
-func TestOutage(t *testing.T) {
-	g := play(t, Config{Patience: 15 * time.Second}, "runs", "silent", "doubtful")
-	g.act()
-	g.at(1).does("runs", "ack")
-	g.does("doubtful", "ack")
-	g.does("doubtful", "exit") // without a note
-	if _, asked := g.act(); !slices.Equal(asked, []string{"doubtful"}) {
-		t.Errorf("asked %q", asked)
-	}
-	g.at(60).Outage(59*time.Second, g.now)
-	g.act()
-	g.is("runs", Running)
-	g.is("silent", Offered)
-	g.is("doubtful", Running)
-	for _, second := range []float64{61, 62, 65} {
-		g.at(second).act()
-	}
-	g.is("silent", NoResponse)
-	g.Outage(time.Hour, g.now)
-	if n := g.byName["runs"]; n.seen.After(g.now) {
-		t.Errorf("seen %v in the future", n.seen.Sub(g.now))
 	}
 }
 

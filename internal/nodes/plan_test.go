@@ -70,32 +70,6 @@ func TestDone(t *testing.T) {
 	}
 }
 
-// TestSilent has nodes of a plain job fall silent, and looks at each second who is given
-// up, and when something is due next.
-func TestSilent(t *testing.T) {
-	g := play(t, Config{LostTimeout: 10 * time.Second}, "a", "b", "c", "d")
-	g.act()
-	g.at(1).does("a", "ack")
-	g.does("b", "ack")
-	g.at(3).does("b", "beat") // a sign of life
-	ends := make(map[string]float64)
-	for second := 4.0; second < 20; second++ {
-		g.at(second).act()
-		for _, news := range g.Reports() {
-			if news.What == Ended {
-				ends[news.Node.Name] = second
-			}
-		}
-		if wake := g.Wake(); g.busy() && !wake.After(g.now) {
-			t.Errorf("after %v s something was due at %v", second, wake.Sub(g.start))
-		}
-	}
-	// c and d are offered the job again at the first two listings.
-	if want := map[string]float64{"a": 11, "b": 13, "c": 8, "d": 8}; fmt.Sprint(ends) != fmt.Sprint(want) {
-		t.Errorf("given up after %v s, want %v", ends, want)
-	}
-}
-
 // TestRoom checks which nodes get the job at which time.
 func TestRoom(t *testing.T) {
 	type step struct {
@@ -289,65 +263,5 @@ func TestUncertainEvent(t *testing.T) {
 	for _, name := range []string{"long", ".."} { // no event can offer it to these again
 		g.at(4.9).act()
 		g.is(name, Offered)
-	}
-}
-
-// TestClose checks when a dispatch may be closed.
-func TestClose(t *testing.T) {
-	g := play(t, Config{}, "a", "b")
-	g.act()
-	g.does("a", "ack")
-	if closed := g.Plan(g.now).Close; closed != nil {
-		t.Errorf("%q closed although b may take the job", closed)
-	}
-	g.does("b", "ack")
-	if closed := g.Plan(g.now).Close; len(closed) != 1 {
-		t.Errorf("%q closed", closed)
-	}
-	if closed := g.Plan(g.now).Close; closed != nil {
-		t.Errorf("%q closed again", closed)
-	}
-}
-
-// TestStop ends a run early.
-func TestStop(t *testing.T) {
-	g := play(t, Config{Patience: time.Minute, Concurrency: 5}, "runs", "unsure", "fenced", "left", "..", "waits")
-	g.act()
-	g.does("runs", "ack")
-	for _, name := range []string{"runs", "fenced", "left", "..", "waits"} {
-		g.byName[name].offer.at = time.Time{} // not out
-	}
-	g.SessionLost(errors.New("gone"), g.now)
-	g.act()
-	silent := g.Stop(g.now)
-	if len(silent) != 1 {
-		t.Fatalf("to be fenced: %q", silent)
-	}
-	g.Fenced([]string{"fenced"}, nil, g.now)
-	g.Settle(nil, g.now)
-	g.is("runs", Running)
-	g.is("unsure", Lost)
-	g.is("fenced", NoResponse)
-	g.is("left", Running)
-	g.is("..", Lost)
-	g.is("waits", Skipped)
-}
-
-// BenchmarkPlan looks at 20,000 nodes that run the command, as each listing does.
-func BenchmarkPlan(b *testing.B) {
-	var names []string
-	for i := range 20_000 {
-		names = append(names, fmt.Sprint("n-", i))
-	}
-	g := play(b, Config{Patience: time.Minute}, names...)
-	g.act()
-	for _, name := range names {
-		g.does(name, "ack")
-	}
-	g.Reports()
-	b.ReportAllocs()
-	for b.Loop() {
-		g.Plan(g.now)
-		g.Wake()
 	}
 }

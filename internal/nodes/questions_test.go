@@ -6,11 +6,7 @@ import (
 	"slices"
 	"testing"
 	"time"
-
-	"github.com/consulexec/consulexec/internal/runner"
 )
-
-var errGone = errors.New("gone")
 
 // TestQuestions has nodes in doubt that behave differently, and looks each second who is
 // asked, until they are given up.
@@ -88,39 +84,10 @@ func TestSessionLost(t *testing.T) {
 	g.Offer("", plan.Offer)
 	g.Fired("", []string{"runs", "silent"}, g.now, nil, time.Time{})
 	g.does("runs", "ack")
-	g.SessionLost(errGone, g.at(1).now)
+	g.SessionLost(errors.New("gone"), g.at(1).now)
 	g.is("silent", Unsure)
 	offered, asked := g.at(2).act()
 	if !slices.Equal(offered, []string{"queued"}) || !slices.Equal(asked, []string{"runs", "silent"}) {
 		t.Errorf("%q get the job, %q are asked", offered, asked)
 	}
-	g.Reports()
-	g.does("silent", "beat")
-	g.is("silent", Unsure)
-	g.does("silent", string(runner.Begin("id"))+string(runner.Note{Never: true}.Text("id")))
-	if n := g.is("silent", Lost); !errors.Is(n.Reason, errMayHaveTaken) || !n.Acked.IsZero() {
-		t.Errorf("it may have forgotten the run: %+v", n)
-	}
-	g.does("runs", string(runner.Begin("id"))+"x")
-	var news []What
-	for _, r := range g.Reports() {
-		news = append(news, r.What)
-	}
-	if !slices.Equal(news, []What{Ended, Printed}) {
-		t.Errorf("reported %v", news)
-	}
-}
-
-// TestUnsureMaximum has a node that may have taken the job. No other one takes its place.
-func TestUnsureMaximum(t *testing.T) {
-	g := play(t, Config{Patience: time.Minute, MaxNodes: 1}, "a", "b")
-	g.act()
-	g.SessionLost(errGone, g.now)
-	for second := 1.0; second < 70; second++ {
-		if offered, _ := g.at(second).act(); offered != nil {
-			t.Fatalf("after %v s %q get the job although a may have run it", second, offered)
-		}
-	}
-	g.is("a", Lost)
-	g.is("b", Skipped)
 }

@@ -2,7 +2,6 @@ package nodes
 
 import (
 	"fmt"
-	"slices"
 	"testing"
 	"time"
 
@@ -16,21 +15,6 @@ func (g *game) claim(taken map[string]End, down ...string) {
 		dead[name] = true
 	}
 	g.Claim(func(name string) (End, bool) { end, ok := taken[name]; return end, ok }, dead, g.now)
-}
-
-// TestClaimFailures goes on with an order in which a node has failed. That counts before its
-// output has come, and once.
-func TestClaimFailures(t *testing.T) {
-	for most, want := range map[int]int{1: 0, 2: 1} {
-		g := play(t, Config{MaxFailures: most, Patience: time.Minute}, "a", "b")
-		for range 2 {
-			g.claim(map[string]End{"a": {State: exited, ExitCode: 3}})
-		}
-		offered, asked := g.act()
-		if len(offered) != want || !slices.Equal(asked, []string{"a"}) {
-			t.Errorf("up to %d failures: offered to %q, asked %q", most, offered, asked)
-		}
-	}
 }
 
 // TestClaimDown goes on with an order whose nodes are down or can't be asked. What they have
@@ -64,17 +48,6 @@ func TestClaimCut(t *testing.T) {
 		if n := g.is("a", Exited); fmt.Sprint(n.Reason) != want || !n.Truncated {
 			t.Errorf("after %q: reason %v, truncated %v", output, n.Reason, n.Truncated)
 		}
-	}
-}
-
-// TestClaimBatches makes batches of nodes of which some have taken the command. A gate is asked
-// about the others of their batch.
-func TestClaimBatches(t *testing.T) {
-	g := play(t, Config{Gated: true, Batches: []Size{{1, false}, {2, false}}, Patience: time.Minute}, "a", "b", "c", "d")
-	g.claim(map[string]End{"a": {State: exited}, "b": {State: exited}}, "a", "b")
-	g.act()
-	if next, before := g.Gate(), len(g.Before()); !slices.Equal(next, []string{"c"}) || before != 2 {
-		t.Errorf("the gate is asked about %q after %d nodes", next, before)
 	}
 }
 

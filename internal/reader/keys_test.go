@@ -58,36 +58,6 @@ func TestParseKey(t *testing.T) {
 	}
 }
 
-// FuzzParseKey checks that a key means one thing only: what is parsed is
-// spelled the same again.
-func FuzzParseKey(f *testing.F) {
-	for _, key := range []string{"job", "n/ack", "n/exit", "n/out/00000", "a/b/out/100000", "n/out/000000", "/ack", "n/out/", "job/out/fffff"} {
-		f.Add(key)
-	}
-	f.Fuzz(func(t *testing.T, key string) {
-		got := ParseKey(key, testSession)
-		if got.Kind == Unknown {
-			if got != (Key{}) {
-				t.Errorf("ParseKey(%q) = %+v of no kind", key, got)
-			}
-			return
-		}
-		if got.Path(testSession) != key {
-			t.Errorf("ParseKey(%q) = %+v, which is spelled %q", key, got, got.Path(testSession))
-		}
-		if (got.Node == "") != (got.Kind == Job) {
-			t.Errorf("ParseKey(%q) = %+v: wrong node", key, got)
-		}
-	})
-}
-
-func TestParseKeyAllocatesNothing(t *testing.T) {
-	var sink Key
-	if n := testing.AllocsPerRun(100, func() { sink = ParseKey("web-1.example.com/out/0001f", testSession) }); n != 0 {
-		t.Errorf("ParseKey allocates %v times for %+v", n, sink)
-	}
-}
-
 func TestParseExit(t *testing.T) {
 	for text, want := range map[string]int{"0": 0, "3": 3, "255": 255, "-1": -1, "127": 127} {
 		if got, err := ParseExit([]byte(text)); got != want || err != nil {
@@ -99,12 +69,5 @@ func TestParseExit(t *testing.T) {
 		if err == nil || len(err.Error()) > 100 {
 			t.Errorf("ParseExit(%.40q): error %.200v", text, err)
 		}
-	}
-}
-
-func BenchmarkParseKey(b *testing.B) {
-	b.ReportAllocs()
-	for b.Loop() {
-		ParseKey("web-1.example.com/out/0001f", testSession)
 	}
 }

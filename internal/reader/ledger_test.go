@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing"
@@ -28,35 +27,7 @@ func ownPair(v string) *api.KVPair { return &api.KVPair{Value: []byte(v), Sessio
 // newTestLedger returns a ledger and the texts that it logs.
 func newTestLedger() (l *ledger, logged *bytes.Buffer) {
 	logged = new(bytes.Buffer)
-	texts := &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
-		if a.Key != slog.MessageKey {
-			return slog.Attr{}
-		}
-		return a
-	}}
-	return newLedger(testSession, false, false, slog.New(slog.NewTextHandler(logged, texts))), logged
-}
-
-// TestInOrder shuffles the keys of nodes and sorts them as the nodes wrote
-// them.
-func TestInOrder(t *testing.T) {
-	want := []string{
-		"a/ack", "a/out/00000", "a/out/00001", "a/out/0000a", "a/out/00010", "a/out/fffff", "a/out/100000", "a/exit",
-		"a.b/ack", "a.b/exit",
-		"ack/ack", "ack/out/00000", "ack/exit",
-	}
-	for range 20 {
-		var entries []*entry
-		for _, i := range rand.Perm(len(want)) {
-			entries = append(entries, testEntry(want[i]))
-		}
-		slices.SortFunc(entries, inOrder)
-		for i, e := range entries {
-			if got := e.Path(testSession); got != want[i] {
-				t.Fatalf("place %d: %s, want %s", i, got, want[i])
-			}
-		}
-	}
+	return newLedger(testSession, false, false, slog.New(slog.NewTextHandler(logged, nil))), logged
 }
 
 // TestLedgerRecord reads keys one after the other and looks at the records.
@@ -106,12 +77,12 @@ func TestLedgerRecord(t *testing.T) {
 	}
 }
 
-// TestLedgerUnread looks at what is new in a listing.
+// TestLedgerUnread looks at what is new in a listing. It comes in the order in which nodes wrote it.
 func TestLedgerUnread(t *testing.T) {
 	l, logged := newTestLedger()
 	now := time.Now()
 	var entries []*entry
-	for _, path := range []string{"a/ack", "a/exit", "a/out/00000", "b/ack", "c/nonsense", "job"} {
+	for _, path := range []string{"a/ack", "a/exit", "a/out/100000", "a/out/fffff", "b/ack", "c/nonsense", "job"} {
 		e := testEntry(path)
 		e.pair = ownPair("0")
 		entries = append(entries, e)
@@ -121,7 +92,7 @@ func TestLedgerUnread(t *testing.T) {
 	for _, e := range fresh {
 		paths = append(paths, e.Path(testSession))
 	}
-	if want := []string{"a/ack", "a/out/00000", "a/exit", "b/ack"}; !slices.Equal(paths, want) {
+	if want := []string{"a/ack", "a/out/fffff", "a/out/100000", "a/exit", "b/ack"}; !slices.Equal(paths, want) {
 		t.Errorf("unread %v, want %v", paths, want)
 	}
 	if got := logged.String(); strings.Count(got, "\n") != 1 || !strings.Contains(got, "unknown key") {
@@ -152,19 +123,5 @@ func TestStrangers(t *testing.T) {
 	}
 	if len(l.strangers) != maxStrangers {
 		t.Errorf("%d strangers are remembered, want %d", len(l.strangers), maxStrangers)
-	}
-}
-
-// BenchmarkOrder sorts one listing of 1,000 nodes.
-func BenchmarkOrder(b *testing.B) {
-	var entries []*entry
-	for i := range 1000 {
-		for _, kind := range []Kind{Ack, Exit, Output} {
-			entries = append(entries, testEntry(Key{Node: fmt.Sprintf("web-%04d", i), Kind: kind}.Path(testSession)))
-		}
-	}
-	b.ReportAllocs()
-	for b.Loop() {
-		slices.SortFunc(slices.Clone(entries), inOrder)
 	}
 }

@@ -36,10 +36,16 @@ func TestAgents(t *testing.T) {
 		"comes too late": {nodes: []node{on("a", up, exectest.AckAfter(7*time.Second)), slow}, states: none, err: "a: no response"},
 		"has a short time": {nodes: []node{on("a", up, off)}, options: options{consulexec.WithAckTimeout(3 * time.Second)},
 			states: "a: no response", err: "a: no response (it is a Consul server", least: 3 * time.Second, most: 4 * time.Second},
+		"has more time if Consul is away": {nodes: []node{on("a", up, off)}, options: options{consulexec.WithAckTimeout(50 * time.Second)},
+			first: func(w *world) {
+				time.AfterFunc(21*time.Second, func() { w.away(25*time.Second, path("GET", "/v1/kv/"), refuse) })
+			},
+			states: "a: no response", err: "a: no response", least: time.Minute, most: 80 * time.Second},
 		"is quiet": {nodes: []node{on("a", sleeps(5*time.Minute))}, states: "a: exit 0", most: 6 * time.Minute},
 		"gives up": {nodes: []node{on("a", silent(time.Hour))}, options: options{heartbeat(4 * time.Second)},
 			states: "a: lost", err: "a: lost (silent for 20s", least: 20 * time.Second, most: 25 * time.Second},
-		"dies": {nodes: []node{on("a", runtest.Dies(10*time.Second)), slow}, states: "a: lost, slow: exit 0", err: "serfHealth is critical"},
+		"dies, and gossip says so": {nodes: []node{on("a", runtest.Dies(10*time.Second))},
+			states: "a: lost", err: "serfHealth is critical", least: 11 * time.Second, most: 14 * time.Second},
 		"dies while the catalog is away": {nodes: []node{on("a", runtest.Dies(10*time.Second)), on("b", sleeps(time.Minute))},
 			at: "ack a", do: during(50*time.Second, looks, noLeader),
 			states: "a: lost, b: exit 0", err: "a: lost", most: 2 * time.Minute},
@@ -161,6 +167,9 @@ func TestRecovery(t *testing.T) {
 				w.Reboot("a")
 			})(w)
 		}},
+		"it ends, and no node takes the place of one that may have the job": {nodes: []node{on("a", up, off), on("b", up)},
+			options: options{consulexec.WithMaxNodes(1)}, at: "submit", do: (*world).endSessions,
+			states: "a: lost, b: skipped", err: "may have run", most: 2 * time.Minute},
 		"the agent is dead for a minute": {nodes: []node{on("a", sleeps(4*time.Minute))},
 			options: options{consulexec.WithRecovery(10 * time.Minute)},
 			states:  "a: exit 0", most: 5 * time.Minute, events: 3, at: "ack a", do: func(w *world) {

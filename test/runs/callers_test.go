@@ -50,6 +50,15 @@ func TestCancelled(t *testing.T) {
 			states: "a: exit 0, b: running, c: skipped, d: skipped", err: "2 of 4 nodes skipped", kinds: "deadline"},
 		"before any node has the job": {nodes: two, options: options{consulexec.WithKillOnCancel()}, ends: time.Second,
 			first: func(w *world) { w.Fault(exectest.Fault{Match: looks, Delay: 3 * time.Second}) }, err: "deadline", kinds: "deadline", most: 2 * time.Second},
+		"with nodes in each state": {
+			nodes: []node{
+				on("a", up), on("b", silent(time.Hour)), on("c", exectest.Answer("", 3)), on("d", exectest.Answer("", -1)),
+				on("e", forever), on("f", up, off), on("g", up),
+			},
+			options: options{consulexec.WithBatches("6"), consulexec.WithAckTimeout(time.Hour)}, ends: 30 * time.Second,
+			states: "a: exit 0, b: lost, c: exit 3, d: exit -1, e: running, f: no response, g: skipped", kinds: "deadline",
+			err: "4 of 7 nodes failed: c: exit status 3; d: ended by a signal; b: lost (silent for 15s); " +
+				"f: no response (the run ended before the node had answered); 1 of 7 nodes may still run the command: e; 1 of 7 nodes skipped"},
 		"at the last exit": {at: "exit a 0", do: cancel, states: "a: exit 0"},
 		"and ended": {nodes: []node{on("a", forever), on("b", forever)}, options: options{consulexec.WithKillOnCancel()}, ends: 10 * time.Second,
 			states: "a: killed, b: killed", err: "the command was ended on 2 of 2 nodes", kinds: "deadline"},

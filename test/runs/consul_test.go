@@ -61,6 +61,8 @@ func TestConsulFails(t *testing.T) {
 		"no renewal":             {first: always(renews, refuse), states: "a: running", err: lost},
 		"no answer to renewals":  {first: always(renews, hang), states: "a: running", err: lost},
 		"session destroyed":      {at: "ack a", do: (*world).endSessions, states: "a: running", err: lost},
+		"session destroyed elsewhere": {far: []exectest.Option{runtest.Node("far", forever)}, options: options{consulexec.WithDatacenter("dc2")},
+			at: "ack far", do: (*world).endSessions, states: "far: running", err: `its node "far"`},
 		"nothing after the ack": {at: "ack a", do: always(all, hang), options: options{consulexec.WithRecovery(time.Minute)},
 			states: "a: running", err: lost, most: 2 * time.Minute},
 	} {
@@ -134,6 +136,9 @@ func TestMisleading(t *testing.T) {
 					}
 				}
 			}},
+		"the job is gone": {nodes: []node{on("a", forever), on("off", up, off)},
+			at: "ack a", do: func(w *world) { w.Delete("_rexec/" + w.Sessions()[0] + "/job") },
+			states: "a: running, off: lost", err: "fence nodes under"},
 		"events refused for a moment": {states: "a: exit 0", first: func(w *world) {
 			w.Fault(exectest.Fault{Match: fires, Times: 2, Do: exectest.Respond(500, "RPC rate limit exceeded")})
 		}},

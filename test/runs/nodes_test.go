@@ -191,6 +191,8 @@ func TestNames(t *testing.T) {
 			states: "a: exit 0, " + long + ": no response, z: exit 0", err: "1 of 3 nodes failed: nnn"},
 		"too long to ask": {nodes: []node{on(long, silent(2*time.Minute))}, options: options{consulexec.WithRecovery(time.Minute)},
 			states: long + ": lost", err: "1 of 1 nodes failed: nnn", most: 70 * time.Second},
+		"the same key, cancelled": {nodes: []node{on("a/b", up), on("a//b", up, off)}, ends: 2 * time.Second,
+			states: "a//b: lost, a/b: exit 0", err: "may have run the command", kinds: "deadline"},
 		"the same key": {nodes: []node{on("a/b", up), on("a//b", up, off), on("c", up, off)},
 			states: "a//b: lost, a/b: exit 0, c: no response", err: "may have run the command"},
 	})
