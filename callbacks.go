@@ -171,14 +171,8 @@ func OnError(fn func(err error)) Option {
 	return on(eventError, "OnError", fn == nil, func(e Event) { fn(e.Err) })
 }
 
-func on(event EventType, option string, isNil bool, callback listener) Option {
-	return func(c *config) error {
-		if isNil {
-			return badValue(option, nil, errors.New("no function"))
-		}
-		c.handlers[event], c.callback = append(c.handlers[event], callback), option
-		return nil
-	}
+func on(event EventType, name string, isNil bool, callback listener) Option {
+	return notNil(name, "function", isNil, func(c *config) { c.handlers[event] = append(c.handlers[event], callback) })
 }
 
 // emit sends an event to the run's listener.

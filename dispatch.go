@@ -349,7 +349,7 @@ const manyEvents = 30
 func (r *run) askAll(dispatch string, asked []*nodes.Node) (bool, error) {
 	changed := r.filter.service != nil && slices.ContainsFunc(asked, (*nodes.Node).WasAsked)
 	others, few := r.nodes.Others(dispatch)
-	if r.names != nil || r.byCatalog() != nil || r.order != nil || changed || r.noServers && len(r.servers) == 0 ||
+	if r.names != nil || r.byCatalog() || r.order != nil || changed || r.noServers && len(r.servers) == 0 ||
 		!few || eventSize(r.dispatcher.event(dispatch, nil)) > maxEventSize {
 		return false, nil
 	}

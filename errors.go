@@ -74,6 +74,8 @@ func badValue(option string, value any, problem error) *OptionError {
 	switch value := value.(type) {
 	case nil:
 		return &OptionError{Option: option, Err: problem, shown: "(nil)"}
+	case shown:
+		return &OptionError{Option: option, Value: value.value, Err: problem, shown: value.text}
 	case string:
 		format = "(%q)"
 	case []string:

@@ -5,9 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"reflect"
-	"regexp"
-	"runtime"
 	"slices"
 	"time"
 )
@@ -76,24 +73,15 @@ func Stop(ctx context.Context, id string, options ...Option) (*Result, error) {
 	return e.Run(ctx)
 }
 
-// withName finds the option's name in that of its function.
-var withName = regexp.MustCompile(`With[A-Z]\w*`)
-
 // checkPlace returns an error if Stop does not take the option.
 func checkPlace(option Option) error {
-	c := &config{handlers: make(handlers)}
-	if option == nil || option(c) != nil {
-		return nil // New says it
+	c, _ := newConfig("", []Option{option}) // New says what else is wrong
+	for name := range c.options {
+		if !slices.Contains([]string{"WithClient", "WithToken", "WithDatacenter", "WithPrefix", "WithLogger"}, name) {
+			return prefixed(&OptionError{Option: name, Err: errors.New("does not go with Stop, which takes only options that say where Consul is")})
+		}
 	}
-	c.client, c.connection, c.token, c.datacenter, c.prefix, c.logger = nil, nil, "", "", "", nil
-	if reflect.DeepEqual(c, &config{handlers: make(handlers)}) {
-		return nil
-	}
-	name := c.callback
-	if name == "" {
-		name = withName.FindString(runtime.FuncForPC(reflect.ValueOf(option).Pointer()).Name())
-	}
-	return prefixed(&OptionError{Option: name, Err: errors.New("does not go with Stop, which takes only options that say where Consul is")})
+	return nil
 }
 
 // joinToStop stops the order for all calls, and then drives it to end its commands. It opens the

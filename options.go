@@ -1,12 +1,12 @@
 package consulexec
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
-	"math"
 	"path"
 	"regexp"
 	"slices"
@@ -55,6 +55,47 @@ const (
 // the order given. [New] refuses a bad value with an [*OptionError].
 type Option func(*config) error
 
+// option returns the Option with this name, which calls set. If there are problems
+// with its value, it returns the first of them instead.
+func option(name string, value any, set func(*config), problems ...error) Option {
+	given := badValue(name, value, cmp.Or(problems...))
+	return func(c *config) error {
+		if given.Err != nil {
+			return given
+		}
+		set(c)
+		c.options[name] = given
+		return nil
+	}
+}
+
+// notNil returns an option whose value is a function or a pointer.
+func notNil(name, what string, isNil bool, set func(*config)) Option {
+	if isNil {
+		return option(name, nil, nil, errors.New("no "+what))
+	}
+	return option(name, hidden, set)
+}
+
+// refuse returns the problem of a value if it is bad, and otherwise nil.
+func refuse(bad bool, format string, args ...any) error {
+	if !bad {
+		return nil
+	}
+	return fmt.Errorf(format, args...)
+}
+
+// shown is the value of an option with its own text for errors.
+type shown struct{ value, text string }
+
+// hidden stands for a value that may be secret or very long, and for none.
+var hidden shown
+
+// because returns a copy of e with another problem.
+func (e *OptionError) because(format string, args ...any) error {
+	return &OptionError{e.Option, e.Value, fmt.Errorf(format, args...), e.shown}
+}
+
 // config is what New makes of the command and the options. It does not change
 // after New.
 type config struct {
@@ -91,7 +132,7 @@ type config struct {
 
 	logger   *slog.Logger
 	handlers handlers
-	callback string // the option that gave the last handler, or empty
+	options  map[string]*OptionError // each option that was given, as errors show it
 }
 
 // newConfig applies the options to the defaults. It returns everything that is
@@ -104,6 +145,7 @@ func newConfig(command string, options []Option) (*config, []error) {
 		prefix:     defaultPrefix,
 		logger:     slog.New(slog.DiscardHandler),
 		handlers:   make(handlers),
+		options:    make(map[string]*OptionError),
 	}
 	var errs []error
 	for i, option := range options {
@@ -113,7 +155,11 @@ func newConfig(command string, options []Option) (*config, []error) {
 			errs = append(errs, err)
 		}
 	}
-	errs = append(errs, c.checkCommand(), c.checkTag(), c.checkRolling(), c.checkCatalog(), c.checkEvent(), c.connect())
+	var err error
+	if c.connection, err = consul.Connect(c.client); err == nil {
+		c.client = c.connection.Client
+	}
+	errs = slices.Concat(errs, []error{c.checkCommand()}, c.checkCombination(), []error{c.checkEvent(), err})
 	if c.id != "" && c.recovery == 0 {
 		c.recovery = defaultRecovery
 	}
@@ -149,9 +195,7 @@ var fromWindows = regexp.MustCompile(`^[^'"\n]*\r\n|\r\n*$`)
 // run it as intended. Its errors do not repeat the text, which may be secret.
 func (c *config) checkCommand() error {
 	command := c.job.Command
-	wrong := func(format string, args ...any) error {
-		return &OptionError{Option: "command", Err: fmt.Errorf(format, args...)}
-	}
+	wrong := badValue("command", hidden, nil).because
 	const byteOrderMark = "\ufeff"
 	begin := strings.TrimLeftFunc(command, func(r rune) bool { return unicode.IsSpace(r) || string(r) == byteOrderMark })
 	switch {
@@ -196,98 +240,60 @@ func (c *config) checkScript(wrong func(format string, args ...any) error) error
 	return nil
 }
 
-func (c *config) checkTag() error {
-	if c.filter.tag != nil && c.filter.service == nil {
-		return badValue("WithTagRegexp", c.filter.tag.String(), errors.New("needs WithServiceIDRegexp"))
-	}
-	return nil
-}
+// Options by what they ask of a run.
+var (
+	// These keep the job from going to all nodes at once, so they need to know the nodes.
+	rolling = []string{"WithID", "WithBatches", "WithGate", "WithMaxNodes", "WithConcurrency", "WithMaxFailures"}
 
-// checkRolling checks the options that say how many nodes run the command, and when.
-func (c *config) checkRolling() error {
-	if c.maxNodes > 0 && c.minNodes > c.maxNodes {
-		return &OptionError{
-			Option: "WithMinNodes", Value: fmt.Sprint(c.minNodes), shown: fmt.Sprintf("(%d) and WithMaxNodes(%d)", c.minNodes, c.maxNodes),
-			Err: errors.New("want no more than the maximum"),
+	needCatalog = []string{"WithFilter", "WithService", "WithoutServers", "WithoutDown"}
+	inEvents    = []string{"WithNodes", "WithNodeRegexp", "WithServiceIDRegexp", "WithTagRegexp", "WithPrefix"}
+)
+
+// firstGiven returns the first of these options that was given, or nil.
+func (c *config) firstGiven(options ...string) *OptionError {
+	for _, name := range options {
+		if given := c.options[name]; given != nil {
+			return given
 		}
 	}
-	given := c.rolling()
-	switch {
-	case given != nil && c.noDiscovery && c.names == nil:
-		given.Err = errors.New("needs to know the nodes: give WithNodes, or drop WithoutDiscovery")
-	case c.maxNodes > 0 && given.Option != "WithMaxNodes":
-		given.Err = fmt.Errorf("can't be combined with WithMaxNodes(%d)", c.maxNodes)
-	case c.gate != nil && c.concurrency > 0 && c.batches == nil:
-		given = badValue("WithConcurrency", c.concurrency, errors.New("can't be combined with WithGate alone, which is asked before a batch: give WithBatches too"))
-	case c.id != "" && c.job.Killable:
-		given = badValue("WithID", c.id, errors.New("can't be combined with WithKillOnCancel: the run goes on when this caller stops"))
-	default:
-		return nil
-	}
-	return given
-}
-
-// checkCatalog checks the options that need the catalog.
-func (c *config) checkCatalog() error {
-	given := c.needsCatalog()
-	if given == nil || !c.noDiscovery {
-		return nil
-	}
-	given.Err = errors.New("needs Consul's catalog: drop WithoutDiscovery")
-	return given
-}
-
-// rolling returns the first of the given options that keep the job from being offered
-// to all nodes at once, or nil. Such an option needs to know the nodes. The order
-// counts: WithMaxNodes can be combined only with the options that follow it here.
-func (c *config) rolling() *OptionError {
-	switch {
-	case c.id != "":
-		return badValue("WithID", c.id, nil)
-	case c.batches != nil:
-		return badValue("WithBatches", c.batches, nil)
-	case c.gate != nil:
-		return &OptionError{Option: "WithGate"}
-	case c.maxNodes > 0:
-		return badValue("WithMaxNodes", c.maxNodes, nil)
-	case c.concurrency > 0:
-		return badValue("WithConcurrency", c.concurrency, nil)
-	case c.maxFailures > 0:
-		return badValue("WithMaxFailures", c.maxFailures, nil)
-	}
 	return nil
 }
 
-// byCatalog returns the option by which only the catalog can select nodes, or nil.
-func (c *config) byCatalog() *OptionError {
-	switch {
-	case c.expression != "":
-		return badValue("WithFilter", c.expression, nil)
-	case c.service != "":
-		return badValue("WithService", c.service, nil)
+// listGiven lists those of these options that were given, for errors.
+func (c *config) listGiven(options ...string) string {
+	var texts []string
+	for _, name := range options {
+		if given := c.options[name]; given != nil {
+			texts = append(texts, name+given.shown)
+		}
 	}
-	return nil
+	return strings.Join(texts, ", ")
 }
 
-// needsCatalog returns an option that can't do without the catalog, or nil.
-func (c *config) needsCatalog() *OptionError {
-	switch given := c.byCatalog(); {
-	case given != nil:
-		return given
-	case c.noServers:
-		return &OptionError{Option: "WithoutServers"}
-	case c.noDown:
-		return &OptionError{Option: "WithoutDown"}
+// checkCombination refuses options that do not go with the others.
+func (c *config) checkCombination() (errs []error) {
+	check := func(bad bool, problem string, options ...string) {
+		if given := c.firstGiven(options...); given != nil && bad {
+			errs = append(errs, given.because("%s", problem))
+		}
 	}
-	return nil
+	maxNodes := c.listGiven("WithMaxNodes")
+	check(c.filter.service == nil, "needs WithServiceIDRegexp", "WithTagRegexp")
+	check(c.maxNodes > 0 && c.minNodes > c.maxNodes, "want no more than "+maxNodes, "WithMinNodes")
+	check(c.maxNodes > 0, "can't be combined with "+maxNodes, "WithID", "WithBatches", "WithGate")
+	check(c.gate != nil && c.batches == nil, "can't be combined with WithGate alone, which is asked before a batch: give WithBatches too", "WithConcurrency")
+	check(c.job.Killable, "can't be combined with WithKillOnCancel: the run goes on when this caller stops", "WithID")
+	check(c.noDiscovery && c.names == nil, "needs to know the nodes: give WithNodes, or drop WithoutDiscovery", rolling...)
+	check(c.noDiscovery, "needs Consul's catalog: drop WithoutDiscovery", needCatalog...)
+	return errs
 }
 
 // needNodes returns an error if an option needs to know the nodes. reason says why they
 // are not known.
 func (c *config) needNodes(reason error) error {
-	given := c.needsCatalog()
+	given := c.firstGiven(needCatalog...)
 	if given == nil && c.names == nil {
-		given = c.rolling()
+		given = c.firstGiven(rolling...)
 	}
 	if given == nil {
 		return nil
@@ -295,10 +301,13 @@ func (c *config) needNodes(reason error) error {
 	return fmt.Errorf("%s%s: the nodes are not known: %w", given.Option, given.shown, reason)
 }
 
+// byCatalog reports whether only the catalog can select the nodes.
+func (c *config) byCatalog() bool { return c.expression != "" || c.service != "" }
+
 // byName reports whether events address nodes by their names instead of by the
 // filter for names.
 func (c *config) byName() bool {
-	return c.names != nil || c.rolling() != nil || c.byCatalog() != nil
+	return c.names != nil || c.byCatalog() || c.firstGiven(rolling...) != nil
 }
 
 // checkEvent refuses a selection that no event can carry.
@@ -313,72 +322,28 @@ func (c *config) checkEvent() error {
 	if over <= 0 {
 		return nil
 	}
-	text := strings.Join(c.inEvents(), ", ")
-	option, rest, _ := strings.Cut(text, "(")
-	value := longest
-	if quoted, err := strconv.QuotedPrefix(rest); err == nil {
-		value, _ = strconv.Unquote(quoted)
-	}
+	given := *c.firstGiven(inEvents...)
+	given.shown = strings.TrimPrefix(c.listGiven(inEvents...), given.Option)
 	if longest != "" {
-		text += fmt.Sprintf(" with the name %q", longest)
+		given.Value, given.shown = longest, fmt.Sprintf("%s with the name %q", given.shown, longest)
 	}
-	return &OptionError{
-		Option: option, Value: value, shown: text[len(option):],
-		Err: fmt.Errorf("%d bytes too long: the event may have %d in all", over, maxEventSize),
-	}
+	return given.because("%d bytes too long: the event may have %d in all", over, maxEventSize)
 }
 
 // excess returns by how many bytes the longest event for a node is too long for gossip.
 // An empty name stands for an event for all nodes.
 func (c *config) excess(name string) int {
-	session := strings.Repeat("x", sessionIDLength)
-	e := newEvent(c.prefix, c.filter, session)
+	e := newEvent(c.prefix, c.filter, anySession)
 	if name != "" || c.byName() {
-		e = newEvent(dispatchPrefix(c.prefix, session, longestDispatch), c.filter, session)
+		e = newEvent(dispatchPrefix(c.prefix, anySession, longestDispatch), c.filter, anySession)
 		e.NodeFilter = nameFilter([]string{name})
 	}
 	return eventSize(e) - maxEventSize
 }
 
-// inEvents lists the options that make events longer, for errors.
-func (c *config) inEvents() (given []string) {
-	if c.names != nil {
-		unit := "names"
-		if len(c.names) == 1 {
-			unit = "name"
-		}
-		given = append(given, fmt.Sprintf("WithNodes(%d %s)", len(c.names), unit))
-	}
-	for _, part := range []struct {
-		option string
-		re     *regexp.Regexp
-	}{{"WithNodeRegexp", c.filter.node}, {"WithServiceIDRegexp", c.filter.service}, {"WithTagRegexp", c.filter.tag}} {
-		if part.re != nil {
-			given = append(given, fmt.Sprintf("%s(%q)", part.option, part.re))
-		}
-	}
-	if c.prefix != defaultPrefix {
-		given = append(given, fmt.Sprintf("WithPrefix(%q)", c.prefix))
-	}
-	return given
-}
-
 // selection lists the options that select nodes, for errors.
 func (c *config) selection() string {
-	given := c.inEvents()
-	if c.expression != "" {
-		given = append(given, fmt.Sprintf("WithFilter(%q)", c.expression))
-	}
-	if c.service != "" {
-		given = append(given, fmt.Sprintf("WithService(%q)", c.service))
-	}
-	if c.noServers {
-		given = append(given, "WithoutServers")
-	}
-	if given == nil {
-		return "any node"
-	}
-	return strings.Join(given, ", ")
+	return cmp.Or(c.listGiven(append(inEvents, "WithFilter", "WithService", "WithoutServers")...), "any node")
 }
 
 // noTargets returns the error of a run that has no living node.
@@ -397,64 +362,36 @@ func (c *config) noTargets(found catalog.Nodes) error {
 	return err
 }
 
-// connect finds the client, unless WithClient gave one. It touches no network.
-func (c *config) connect() (err error) {
-	if c.connection != nil {
-		return nil
-	}
-	if c.client != nil {
-		c.connection = consul.Given(c.client)
-		return nil
-	}
-	if c.connection, err = consul.Connect(); err != nil {
-		return err
-	}
-	c.client = c.connection.Client
-	return nil
-}
-
 // WithNodes runs the command on exactly the nodes with these names, in this order.
 // There may be thousands. A name that comes twice counts once. If a node is
 // not in Consul's catalog, it ends as [StateNoResponse]. If other options select
 // nodes too, a node must satisfy them as well.
 func WithNodes(names ...string) Option {
-	names = slices.Clone(names)
-	return func(c *config) error {
-		if len(names) == 0 {
-			return &OptionError{Option: "WithNodes", shown: "()", Err: errors.New("has no name")}
+	var unique []string
+	seen := make(map[string]bool, len(names))
+	for _, name := range names {
+		switch {
+		case name == "":
+			return option("WithNodes", names, nil, errors.New("has an empty name"))
+		case !utf8.ValidString(name):
+			return option("WithNodes", name, nil, errors.New("is not valid UTF-8"))
+		case !seen[name]:
+			seen[name], unique = true, append(unique, name)
 		}
-		c.names = make([]string, 0, len(names))
-		seen := make(map[string]bool, len(names))
-		for _, name := range names {
-			switch {
-			case name == "":
-				return badValue("WithNodes", names, errors.New("has an empty name"))
-			case !utf8.ValidString(name):
-				return badValue("WithNodes", name, errors.New("is not valid UTF-8"))
-			case !seen[name]:
-				seen[name] = true
-				c.names = append(c.names, name)
-			}
-		}
-		return nil
 	}
+	count := cmp.Or(map[int]string{0: "()", 1: "(1 name)"}[len(unique)], fmt.Sprintf("(%d names)", len(unique)))
+	return option("WithNodes", shown{text: count}, func(c *config) { c.names = slices.Clone(unique) },
+		refuse(unique == nil, "has no name"))
 }
 
 // WithService runs the command only on nodes that have the service with exactly this
 // name, whether it is healthy or not. So a deploy also reaches the nodes that the last
 // one has broken. The token must be able to read the service and all nodes.
 func WithService(name string) Option {
-	return func(c *config) error {
-		clean := path.Clean("/" + name)
-		switch {
-		case name == "":
-			return badValue("WithService", name, errors.New("is empty"))
-		case clean != "/"+name, strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsPrint(r) }):
-			return badValue("WithService", name, errors.New("can't be part of a request to Consul: it is not a clean path, or has a character that can't be printed"))
-		}
-		c.service = name
-		return nil
-	}
+	unfit := path.Clean("/"+name) != "/"+name || strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsPrint(r) })
+	return option("WithService", name, func(c *config) { c.service = name },
+		refuse(name == "", "is empty"),
+		refuse(unfit, "can't be part of a request to Consul: it is not a clean path, or has a character that can't be printed"))
 }
 
 // WithFilter runs the command only on nodes whose catalog entry satisfies an
@@ -466,43 +403,27 @@ func WithService(name string) Option {
 // nested six deep. The token must be able to read all nodes. If Consul refuses the
 // expression, the run fails with an [*OptionError].
 func WithFilter(expression string) Option {
-	return func(c *config) error {
-		if strings.TrimSpace(expression) == "" {
-			return badValue("WithFilter", expression, errors.New("is empty"))
-		}
-		if nesting(expression) > maxNesting {
-			return badValue("WithFilter", expression, fmt.Errorf("has parentheses nested more than %d deep, for which Consul's server takes too long", maxNesting))
-		}
-		c.expression = expression
-		return nil
-	}
+	return option("WithFilter", expression, func(c *config) { c.expression = expression },
+		refuse(strings.TrimSpace(expression) == "", "is empty"),
+		refuse(nesting(expression) > maxNesting, "has parentheses nested more than %d deep, for which Consul's server takes too long", maxNesting))
 }
 
 // maxNesting is how deep the parentheses of WithFilter may be nested. With each
 // level Consul's server takes three times as long, and with ten it does not answer.
 const maxNesting = 6
 
-// nesting returns how deep the parentheses of an expression are nested. It ignores
-// those in strings, which are in double quotes or backquotes.
+// quoted matches the strings of an expression: in double quotes or backquotes.
+var quoted = regexp.MustCompile(`(?s)"(\\.|[^"\\])*"?` + "|`[^`]*`?")
+
+// nesting returns how deep the parentheses of an expression are nested.
 func nesting(expression string) (deepest int) {
-	depth, quote := 0, rune(0)
-	escaped := false
-	for _, r := range expression {
-		switch {
-		case escaped:
-			escaped = false
-		case quote == '"' && r == '\\':
-			escaped = true
-		case quote != 0:
-			if r == quote {
-				quote = 0
-			}
-		case r == '"' || r == '`':
-			quote = r
-		case r == '(':
+	depth := 0
+	for _, r := range quoted.ReplaceAllString(expression, "") {
+		switch r {
+		case '(':
 			depth++
 			deepest = max(deepest, depth)
-		case r == ')':
+		case ')':
 			depth--
 		}
 	}
@@ -514,7 +435,7 @@ func nesting(expression string) (deepest int) {
 // bytes long. It is not anchored: "web-1" also matches web-10. For exact names use
 // [WithNodes].
 func WithNodeRegexp(re string) Option {
-	return func(c *config) error { return compile(&c.filter.node, "WithNodeRegexp", re) }
+	return option("WithNodeRegexp", re, func(c *config) { c.filter.node = regexp.MustCompile(re) }, checkRegexp(re))
 }
 
 // WithServiceIDRegexp runs the command only on nodes whose agent has a service with a
@@ -522,7 +443,7 @@ func WithNodeRegexp(re string) Option {
 // Go's syntax and is not anchored. To select by the service's name use
 // [WithService].
 func WithServiceIDRegexp(re string) Option {
-	return func(c *config) error { return compile(&c.filter.service, "WithServiceIDRegexp", re) }
+	return option("WithServiceIDRegexp", re, func(c *config) { c.filter.service = regexp.MustCompile(re) }, checkRegexp(re))
 }
 
 // WithTagRegexp runs the command only on nodes where a service that
@@ -530,19 +451,12 @@ func WithServiceIDRegexp(re string) Option {
 // is a regular expression in Go's syntax and is not anchored. The option needs
 // [WithServiceIDRegexp].
 func WithTagRegexp(re string) Option {
-	return func(c *config) error { return compile(&c.filter.tag, "WithTagRegexp", re) }
+	return option("WithTagRegexp", re, func(c *config) { c.filter.tag = regexp.MustCompile(re) }, checkRegexp(re))
 }
 
-func compile(to **regexp.Regexp, option, re string) error {
-	if re == "" {
-		return badValue(option, re, errors.New("is empty, which would match everything: leave the option out"))
-	}
-	compiled, err := regexp.Compile(re)
-	if err != nil {
-		return badValue(option, re, err)
-	}
-	*to = compiled
-	return nil
+func checkRegexp(re string) error {
+	_, err := regexp.Compile(re)
+	return cmp.Or(err, refuse(re == "", "is empty, which would match everything: leave the option out"))
 }
 
 // WithMaxNodes runs the command on n of the matching nodes: the first n that take
@@ -550,7 +464,7 @@ func compile(to **regexp.Regexp, option, re string) error {
 // gets it, and the run does not fail. If fewer than n nodes match, all of them run the
 // command. If fewer than n take it because others do not respond, the run fails.
 func WithMaxNodes(n int) Option {
-	return func(c *config) error { return setAtLeastOne(&c.maxNodes, "WithMaxNodes", n) }
+	return option("WithMaxNodes", n, func(c *config) { c.maxNodes = n }, refuse(n <= 0, "is not positive"))
 }
 
 // WithMinNodes makes the run wait until at least n nodes have exited. The default
@@ -558,13 +472,7 @@ func WithMaxNodes(n int) Option {
 // (see [WithAckTimeout]). This helps most if the run does not know its nodes, as with
 // [WithoutDiscovery].
 func WithMinNodes(n int) Option {
-	return func(c *config) error {
-		if n < 0 {
-			return badValue("WithMinNodes", n, errors.New("is negative"))
-		}
-		c.minNodes = n
-		return nil
-	}
+	return option("WithMinNodes", n, func(c *config) { c.minNodes = n }, refuse(n < 0, "is negative"))
 }
 
 // WithDatacenter runs the command in the datacenter dc. The default is that of the
@@ -572,23 +480,14 @@ func WithMinNodes(n int) Option {
 // Consul 1.12 or later, that agent has to be a server. The token then needs service:read
 // on "consul" and session:write on the servers of dc.
 func WithDatacenter(dc string) Option {
-	return func(c *config) error {
-		if dc == "" {
-			return badValue("WithDatacenter", dc, errors.New("is empty"))
-		}
-		c.datacenter = dc
-		return nil
-	}
+	return option("WithDatacenter", dc, func(c *config) { c.datacenter = dc }, refuse(dc == "", "is empty"))
 }
 
 // WithoutServers leaves out Consul's own servers. Remote exec should be off there, because
 // commands could read the servers' data, with all tokens. Without this option, such
 // servers are nodes that do not respond. The token needs service:read on "consul".
 func WithoutServers() Option {
-	return func(c *config) error {
-		c.noServers = true
-		return nil
-	}
+	return option("WithoutServers", hidden, func(c *config) { c.noServers = true })
 }
 
 // WithoutDown leaves out nodes that are down before they can take the job. Without this
@@ -596,10 +495,7 @@ func WithoutServers() Option {
 // machine that has crashed in its catalog for 72 h. Names that are not in the catalog at
 // all still count.
 func WithoutDown() Option {
-	return func(c *config) error {
-		c.noDown = true
-		return nil
-	}
+	return option("WithoutDown", hidden, func(c *config) { c.noDown = true })
 }
 
 // WithoutDiscovery runs the command without asking Consul's catalog which nodes are
@@ -608,10 +504,7 @@ func WithoutDown() Option {
 // for one heartbeat interval. Nodes that never answer are then missing from the
 // [Result].
 func WithoutDiscovery() Option {
-	return func(c *config) error {
-		c.noDiscovery = true
-		return nil
-	}
+	return option("WithoutDiscovery", hidden, func(c *config) { c.noDiscovery = true })
 }
 
 // WithArgs sets the arguments of the command or script: $1, $2 and so on. They need
@@ -624,15 +517,9 @@ func WithoutDiscovery() Option {
 //	exec "$@"
 func WithArgs(args ...string) Option {
 	args = slices.Clone(args)
-	return func(c *config) error {
-		for i, arg := range args {
-			if strings.ContainsRune(arg, 0) {
-				return &OptionError{Option: "WithArgs", Err: fmt.Errorf("argument %d has a NUL byte", i+1)}
-			}
-		}
-		c.job.Args = args
-		return nil
-	}
+	i := slices.IndexFunc(args, func(arg string) bool { return strings.ContainsRune(arg, 0) })
+	return option("WithArgs", hidden, func(c *config) { c.job.Args = args },
+		refuse(i >= 0, "argument %d has a NUL byte", i+1))
 }
 
 // WithEnv adds variables to the command's environment, which is otherwise that of
@@ -642,48 +529,30 @@ func WithArgs(args ...string) Option {
 // run lasts, they are in Consul's KV store.
 func WithEnv(variables map[string]string) Option {
 	variables = maps.Clone(variables)
-	return func(c *config) error {
-		for _, name := range slices.Sorted(maps.Keys(variables)) {
-			if err := checkVariable(name, variables[name]); err != nil {
-				return &OptionError{Option: "WithEnv", Err: err}
-			}
-		}
-		c.job.Env = variables
-		return nil
+	var problems []error
+	for _, name := range slices.Sorted(maps.Keys(variables)) {
+		value := variables[name]
+		size := len(name) + len("=") + len(value)
+		before, _, hasValue := strings.Cut(name, "=") // no error may show a value
+		problems = append(problems,
+			refuse(hasValue, `variable %q: its name has a "="`, before),
+			refuse(!variableName.MatchString(name), "variable %q: is not a name: want letters, digits and _, and no digit first", name),
+			refuse(!utf8.ValidString(value), "variable %s: its value is not valid UTF-8", name),
+			refuse(strings.ContainsRune(value, 0), "variable %s: its value has a NUL byte", name),
+			refuse(size > runner.MaxWord, "variable %s: has %d bytes with its name: Linux starts no process with more than %d", name, size, runner.MaxWord))
 	}
+	return option("WithEnv", hidden, func(c *config) { c.job.Env = variables }, problems...)
 }
 
 // variableName is a name that every shell takes.
 var variableName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]*$`)
-
-// checkVariable refuses a variable that a shell or a process can't have. Its error
-// never has the value.
-func checkVariable(name, value string) error {
-	if before, _, found := strings.Cut(name, "="); found {
-		return fmt.Errorf("variable %q: its name has a \"=\"", before) // a value may follow
-	}
-	switch size := len(name) + len("=") + len(value); {
-	case !variableName.MatchString(name):
-		return fmt.Errorf("variable %q: is not a name: want letters, digits and _, and no digit first", name)
-	case !utf8.ValidString(value):
-		return fmt.Errorf("variable %s: its value is not valid UTF-8", name)
-	case strings.ContainsRune(value, 0):
-		return fmt.Errorf("variable %s: its value has a NUL byte", name)
-	case size > runner.MaxWord:
-		return fmt.Errorf("variable %s: has %d bytes with its name: Linux starts no process with more than %d", name, size, runner.MaxWord)
-	}
-	return nil
-}
 
 // WithStdin sets the standard input of the command. The default is empty. The input
 // may contain any bytes. It does not appear in process arguments or agent logs.
 // While the run lasts, it is in Consul's KV store. For its size see [New].
 func WithStdin(input []byte) Option {
 	input = append([]byte(nil), input...) // nil if empty, which needs no runner
-	return func(c *config) error {
-		c.job.Stdin = input
-		return nil
-	}
+	return option("WithStdin", hidden, func(c *config) { c.job.Stdin = input })
 }
 
 // WithShell sets the shell that runs the command: a path, or a name in the agent's
@@ -691,20 +560,13 @@ func WithStdin(input []byte) Option {
 // gets "-c", the command, its own name as $0, and the arguments. [New] refuses the
 // option for a script, which names its interpreter itself.
 func WithShell(path string) Option {
-	return func(c *config) error {
-		switch {
-		case path == "":
-			return badValue("WithShell", path, errors.New("is empty"))
-		case !utf8.ValidString(path):
-			return badValue("WithShell", path, errors.New("is not valid UTF-8"))
-		case strings.ContainsRune(path, 0):
-			return badValue("WithShell", path, errors.New("has a NUL byte"))
-		case len(path) > runner.MaxWord:
-			return &OptionError{Option: "WithShell", Err: fmt.Errorf("has %d bytes", len(path))}
-		}
-		c.job.Shell = path
-		return nil
+	if len(path) > runner.MaxWord {
+		return option("WithShell", hidden, nil, fmt.Errorf("has %d bytes", len(path)))
 	}
+	return option("WithShell", path, func(c *config) { c.job.Shell = path },
+		refuse(path == "", "is empty"),
+		refuse(!utf8.ValidString(path), "is not valid UTF-8"),
+		refuse(strings.ContainsRune(path, 0), "has a NUL byte"))
 }
 
 // WithCommandTimeout limits how long the command may run on each node. The default
@@ -714,13 +576,8 @@ func WithShell(path string) Option {
 // hold its output, their output after d is lost. To limit the whole run, give [Run]
 // a context with a deadline.
 func WithCommandTimeout(d time.Duration) Option {
-	return func(c *config) error {
-		err := setTime(&c.job.Timeout, "WithCommandTimeout", d)
-		if rest := d % time.Second; err == nil && rest > 0 && d < math.MaxInt64-time.Second {
-			c.job.Timeout += time.Second - rest
-		}
-		return err
-	}
+	whole := max(d, (d + time.Second - 1).Truncate(time.Second)) // the sum may overflow
+	return option("WithCommandTimeout", d, func(c *config) { c.job.Timeout = whole }, checkTime(d))
 }
 
 // WithKillOnCancel ends the command on all nodes if the run's context ends or a
@@ -730,10 +587,7 @@ func WithCommandTimeout(d time.Duration) Option {
 // [StateKilled] if no process of the group is left. A callback that hangs delays this by
 // 5 s.
 func WithKillOnCancel() Option {
-	return func(c *config) error {
-		c.job.Killable = true
-		return nil
-	}
+	return option("WithKillOnCancel", hidden, func(c *config) { c.job.Killable = true })
 }
 
 // WithReason says who wants this run, and why, in the system log of each node (facility
@@ -741,16 +595,11 @@ func WithKillOnCancel() Option {
 // command up to 500 bytes. The log never has a script, arguments, environment or input.
 // If a node has no program logger, the command still runs. The reason may have 500 bytes.
 func WithReason(text string) Option {
-	return func(c *config) error {
-		switch {
-		case strings.TrimSpace(text) == "":
-			return badValue("WithReason", text, errors.New("is empty"))
-		case len(text) > maxLogged:
-			return &OptionError{Option: "WithReason", Err: fmt.Errorf("has %d bytes: want at most %d", len(text), maxLogged)}
-		}
-		c.job.Reason = text
-		return nil
+	if len(text) > maxLogged {
+		return option("WithReason", hidden, nil, fmt.Errorf("has %d bytes: want at most %d", len(text), maxLogged))
 	}
+	return option("WithReason", text, func(c *config) { c.job.Reason = text },
+		refuse(strings.TrimSpace(text) == "", "is empty"))
 }
 
 // maxLogged is how many bytes of a reason and of a command the system log gets. Programs
@@ -762,23 +611,14 @@ const maxLogged = 500
 // default nothing is dropped: callbacks get all output, and the [Result] keeps its
 // beginning. See [NodeResult.Output].
 func WithMaxOutput(n int64) Option {
-	return func(c *config) error {
-		if n < 0 {
-			return badValue("WithMaxOutput", n, errors.New("is negative"))
-		}
-		c.job.MaxOutput = n
-		return nil
-	}
+	return option("WithMaxOutput", n, func(c *config) { c.job.MaxOutput = n }, refuse(n < 0, "is negative"))
 }
 
 // WithoutOutput has the [Result] keep no output, which saves memory. Callbacks and
 // events still get all of it. [NodeResult.OutputBytes] still counts it, and
 // [Result.Groups] still compares it. [NodeResult.Stderr] stays.
 func WithoutOutput() Option {
-	return func(c *config) error {
-		c.noOutput = true
-		return nil
-	}
+	return option("WithoutOutput", hidden, func(c *config) { c.noOutput = true })
 }
 
 // WithStderr keeps standard error apart, for programs that parse the output. Output,
@@ -786,10 +626,7 @@ func WithoutOutput() Option {
 // [NodeResult.Stderr] has the first and last 32 KiB of standard error. By default, both
 // are one stream.
 func WithStderr() Option {
-	return func(c *config) error {
-		c.job.Stderr = true
-		return nil
-	}
+	return option("WithStderr", hidden, func(c *config) { c.job.Stderr = true })
 }
 
 // WithConcurrency runs the command on at most n nodes at once. The default is no
@@ -797,7 +634,7 @@ func WithStderr() Option {
 // [WithNodes], or else by name. With [WithBatches], the limit applies within each
 // batch.
 func WithConcurrency(n int) Option {
-	return func(c *config) error { return setAtLeastOne(&c.concurrency, "WithConcurrency", n) }
+	return option("WithConcurrency", n, func(c *config) { c.concurrency = n }, refuse(n <= 0, "is not positive"))
 }
 
 // WithBatches runs the command on one batch of nodes after another. The order is that
@@ -807,22 +644,19 @@ func WithConcurrency(n int) Option {
 // whole batch fails, the run stops. With [WithMaxFailures], only its limit stops
 // the run.
 func WithBatches(sizes ...string) Option {
-	sizes = slices.Clone(sizes)
-	return func(c *config) error {
-		if len(sizes) == 0 {
-			return &OptionError{Option: "WithBatches", shown: "()", Err: errors.New("has no size")}
-		}
-		c.batches = nil
-		for _, size := range sizes {
-			number, percent := strings.CutSuffix(size, "%")
-			n, err := strconv.ParseUint(number, 10, 31)
-			if err != nil || n == 0 || percent && n > 100 {
-				return badValue("WithBatches", size, errors.New(`is not a size: want a number of nodes, or a percentage of up to "100%"`))
-			}
-			c.batches = append(c.batches, nodes.Size{N: int(n), Percent: percent})
-		}
-		return nil
+	if len(sizes) == 0 {
+		return option("WithBatches", shown{text: "()"}, nil, errors.New("has no size"))
 	}
+	var batches []nodes.Size
+	for _, size := range sizes {
+		number, percent := strings.CutSuffix(size, "%")
+		n, err := strconv.ParseUint(number, 10, 31)
+		if err != nil || n == 0 || percent && n > 100 {
+			return option("WithBatches", size, nil, errors.New(`is not a size: want a number of nodes, or a percentage of up to "100%"`))
+		}
+		batches = append(batches, nodes.Size{N: int(n), Percent: percent})
+	}
+	return option("WithBatches", batches, func(c *config) { c.batches = batches })
 }
 
 // WithGate calls gate before each batch of [WithBatches], or once without batches.
@@ -833,13 +667,7 @@ func WithBatches(sizes ...string) Option {
 // Consul's health checks lag behind by many seconds. So let the command itself wait
 // until its service is well, or fail.
 func WithGate(gate func(ctx context.Context, next []string, soFar *Result) error) Option {
-	return func(c *config) error {
-		if gate == nil {
-			return badValue("WithGate", nil, errors.New("no function"))
-		}
-		c.gate = gate
-		return nil
-	}
+	return notNil("WithGate", "function", gate == nil, func(c *config) { c.gate = gate })
 }
 
 // WithMaxFailures stops the run after n nodes have failed: no further node gets the
@@ -847,15 +675,7 @@ func WithGate(gate func(ctx context.Context, next []string, soFar *Result) error
 // lost, or if it does not respond. Commands that have started go on, and the run
 // waits for them.
 func WithMaxFailures(n int) Option {
-	return func(c *config) error { return setAtLeastOne(&c.maxFailures, "WithMaxFailures", n) }
-}
-
-func setAtLeastOne(to *int, option string, n int) error {
-	if n <= 0 {
-		return badValue(option, n, errors.New("is not positive"))
-	}
-	*to = n
-	return nil
+	return option("WithMaxFailures", n, func(c *config) { c.maxFailures = n }, refuse(n <= 0, "is not positive"))
 }
 
 // WithRecovery lets the run go on while agents or Consul itself are out of reach
@@ -864,7 +684,7 @@ func setAtLeastOne(to *int, option string, n int) error {
 // output and the exit code for a while, and the run asks for them. Callbacks still
 // get every byte once.
 func WithRecovery(d time.Duration) Option {
-	return func(c *config) error { return setTime(&c.recovery, "WithRecovery", d) }
+	return option("WithRecovery", d, func(c *config) { c.recovery = d }, checkTime(d))
 }
 
 // WithID names an order, such as "deploy 57". However often and from wherever you repeat the
@@ -875,16 +695,10 @@ func WithRecovery(d time.Duration) Option {
 // is spent, and calls run nothing. So choose more than the command, its gates and your own repairs
 // may take. [WithRecovery] is on.
 func WithID(id string, keep time.Duration) Option {
-	return func(c *config) error {
-		switch {
-		case id == "":
-			return badValue("WithID", id, errors.New("is empty"))
-		case keep < time.Hour:
-			return &OptionError{Option: "WithID", Value: fmt.Sprint(keep), shown: fmt.Sprintf("(%q, %v)", id, keep), Err: errors.New("want at least 1h")}
-		}
-		c.id, c.keep = id, keep
-		return nil
+	if id != "" && keep < time.Hour {
+		return option("WithID", shown{keep.String(), fmt.Sprintf("(%q, %v)", id, keep)}, nil, errors.New("want at least 1h"))
 	}
+	return option("WithID", id, func(c *config) { c.id, c.keep = id, keep }, refuse(id == "", "is empty"))
 }
 
 // WithAckTimeout sets how long a node may take to acknowledge the job. The default
@@ -892,18 +706,12 @@ func WithID(id string, keep time.Duration) Option {
 // [StateNoResponse] and can no longer take the job. If d is at least 2 s, the run
 // sends the job to silent nodes again, after one fifth and after two fifths of d.
 func WithAckTimeout(d time.Duration) Option {
-	return func(c *config) error { return setTime(&c.ackTimeout, "WithAckTimeout", d) }
+	return option("WithAckTimeout", d, func(c *config) { c.ackTimeout = d }, checkTime(d))
 }
 
-func setTime(to *time.Duration, option string, d time.Duration) error {
-	switch {
-	case d <= 0:
-		return badValue(option, d, errors.New("is not positive"))
-	case d < time.Millisecond: // as 300 is, which Go takes for nanoseconds
-		return badValue(option, d, errors.New("want a unit, as in 5*time.Second"))
-	}
-	*to = d
-	return nil
+// checkTime also refuses a time such as 300, which Go takes for nanoseconds.
+func checkTime(d time.Duration) error {
+	return cmp.Or(refuse(d <= 0, "is not positive"), refuse(d < time.Millisecond, "want a unit, as in 5*time.Second"))
 }
 
 // WithHeartbeat sets how often a node reports that its command still runs, while the
@@ -912,12 +720,9 @@ func setTime(to *time.Duration, option string, d time.Duration) error {
 // intervals, and at least 15 s, is [StateLost]. This can happen sooner if its agent
 // is down, and happens later with [WithRecovery].
 func WithHeartbeat(interval time.Duration) Option {
-	return func(c *config) error {
-		if interval <= 0 || interval >= time.Millisecond && interval < minHeartbeat {
-			return badValue("WithHeartbeat", interval, fmt.Errorf("is under %v", minHeartbeat))
-		}
-		return setTime(&c.heartbeat, "WithHeartbeat", interval)
-	}
+	return option("WithHeartbeat", interval, func(c *config) { c.heartbeat = interval },
+		refuse(interval <= 0 || interval >= time.Millisecond && interval < minHeartbeat, "is under %v", minHeartbeat),
+		checkTime(interval))
 }
 
 // WithClient sets the client for Consul. The default client follows
@@ -927,41 +732,24 @@ func WithHeartbeat(interval time.Duration) Option {
 // behind for 90 s. The client must use the default namespace and partition. Its HTTP
 // client must not repeat requests by itself: nodes could run a plain command twice.
 func WithClient(client *api.Client) Option {
-	return func(c *config) error {
-		if client == nil {
-			return badValue("WithClient", nil, errors.New("no client"))
-		}
-		c.client = client
-		return nil
-	}
+	return notNil("WithClient", "client", client == nil, func(c *config) { c.client = client })
 }
 
 // WithToken sets the ACL token for this run. The default is the token of the
 // client. The token appears in no log and no error.
 func WithToken(token string) Option {
-	return func(c *config) error {
-		switch {
-		case token == "":
-			return badValue("WithToken", token, errors.New("is empty"))
-		case strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' || r > '~' }):
-			return &OptionError{Option: "WithToken", Err: errors.New("has a character that can't be in an HTTP header")}
-		}
-		c.token = token
-		return nil
+	if token == "" {
+		return option("WithToken", token, nil, errors.New("is empty"))
 	}
+	return option("WithToken", hidden, func(c *config) { c.token = token },
+		refuse(strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' || r > '~' }), "has a character that can't be in an HTTP header"))
 }
 
 // WithPrefix sets the folder in Consul's KV store that holds the job while the run
 // lasts. The default is "_rexec". The tokens of the run and of the agents need
 // key:write on it.
 func WithPrefix(prefix string) Option {
-	return func(c *config) error {
-		if err := checkPrefix(prefix); err != nil {
-			return badValue("WithPrefix", prefix, err)
-		}
-		c.prefix = prefix
-		return nil
-	}
+	return option("WithPrefix", prefix, func(c *config) { c.prefix = prefix }, checkPrefix(prefix))
 }
 
 // WithLogger sets the logger of the run. The default logs nothing. Each step is
@@ -971,11 +759,5 @@ func WithPrefix(prefix string) Option {
 // If the handler blocks for half a second, the run goes on without it. Then 1,000
 // lines wait, also beyond the run's end. Further lines are dropped and counted.
 func WithLogger(logger *slog.Logger) Option {
-	return func(c *config) error {
-		if logger == nil {
-			return badValue("WithLogger", nil, errors.New("no logger"))
-		}
-		c.logger = consul.Unblocked(logger)
-		return nil
-	}
+	return notNil("WithLogger", "logger", logger == nil, func(c *config) { c.logger = consul.Unblocked(logger) })
 }

@@ -1,10 +1,7 @@
 package consulexec
 
 import (
-	"bytes"
-	"encoding/json"
-	"errors"
-	"fmt"
+	"cmp"
 	"net/url"
 	"path"
 	"regexp"
@@ -44,11 +41,10 @@ const (
 
 	// Each event carries Serf's Lamport time, the number of events before it.
 	// It takes one byte in a young cluster, and five at most.
-	minLamportSize = 1
 	maxLamportSize = 5
 
-	// sessionIDLength is the length of a session's UUID in text.
-	sessionIDLength = 36
+	// anySession is as long as the ID of a session or an event.
+	anySession = "00000000-0000-0000-0000-000000000000"
 )
 
 // jobSpec is the document in the key "job". Each agent reads it before it
@@ -105,7 +101,7 @@ func newEvent(prefix string, filter nodeFilter, session string) *api.UserEvent {
 // names that only the catalog knows, this is a lower bound.
 func (c *config) firstEventSize() int {
 	const most = 20 // more names than an event carries
-	e := newEvent(c.prefix, c.filter, strings.Repeat("x", sessionIDLength))
+	e := newEvent(c.prefix, c.filter, anySession)
 	if c.names != nil {
 		e.NodeFilter = nameFilter(c.names[:min(len(c.names), most)])
 	}
@@ -126,7 +122,7 @@ func eventSize(e *api.UserEvent) int {
 		}
 		return 1 + len(key) + 3 + length
 	}
-	inner := len("\x84") + field("ID", sessionIDLength) + field("n", len(e.Name)) + field("p", len(e.Payload)) +
+	inner := len("\x84") + field("ID", len(anySession)) + field("n", len(e.Name)) + field("p", len(e.Payload)) +
 		field("nf", len(e.NodeFilter)) + field("sf", len(e.ServiceFilter)) + field("tf", len(e.TagFilter)) + len("\xa1v\x01")
 	outer := len("\x03\x84") + len("\xa5LTime") + maxLamportSize + len("\xa4Name\xb3consul:event:") + len(e.Name) +
 		len("\xa7Payload\xda\x00\x00") + len("\xa2CC\xc2")
@@ -136,45 +132,27 @@ func eventSize(e *api.UserEvent) int {
 // marshal encodes one of the documents above, which always succeeds. What is special in
 // HTML stays as it is: a shell program has hundreds of such characters.
 func marshal(document any) []byte {
-	var text bytes.Buffer
-	encoder := json.NewEncoder(&text)
-	encoder.SetEscapeHTML(false)
-	if err := encoder.Encode(document); err != nil {
-		panic(err)
-	}
-	return bytes.TrimSuffix(text.Bytes(), []byte("\n"))
+	text, _ := encode(document)
+	return text
 }
 
 // checkPrefix returns what is wrong with a key prefix. Agents join a key's
 // parts with path.Join, so they would not find a job under a prefix that is not
 // clean.
 func checkPrefix(prefix string) error {
-	switch {
-	case prefix == "":
-		return errors.New("is empty")
-	case !utf8.ValidString(prefix):
-		return errors.New("is not valid UTF-8")
-	case strings.ContainsFunc(prefix, unicode.IsControl):
-		return errors.New("has a control character, which Consul refuses")
-	case strings.HasPrefix(prefix, "/"):
-		return errors.New("begins with a slash")
-	case prefix == ".", prefix == "..", strings.HasPrefix(prefix, "../"):
-		return errors.New("climbs out of its folder")
-	case strings.HasPrefix(prefix, " "):
-		return errors.New("begins with a space, which Consul refuses")
-	case path.Clean(prefix) != prefix:
-		return fmt.Errorf("is not a clean path; use %q", path.Clean(prefix))
-	}
-	// Newer Consuls also refuse a key whose escapes decode to a bad one.
-	if decoded, err := url.PathUnescape(prefix); err == nil && decoded != prefix && (strings.Contains(decoded, "..") || strings.Contains(decoded, " ")) {
-		return errors.New("has escapes that decode to .. or a space, which Consul refuses")
-	}
-	session := strings.Repeat("x", sessionIDLength)
-	payload := marshal(eventPayload{dispatchPrefix(prefix, session, longestDispatch), session})
-	if over := len(payload) - maxEventPayload; over > 0 {
-		return fmt.Errorf("is %d bytes too long: the event that carries it may have %d", over, maxEventPayload)
-	}
-	return nil
+	decoded, _ := url.PathUnescape(prefix) // newer Consuls check that too
+	over := len(marshal(eventPayload{dispatchPrefix(prefix, anySession, longestDispatch), anySession})) - maxEventPayload
+	return cmp.Or(
+		refuse(prefix == "", "is empty"),
+		refuse(!utf8.ValidString(prefix), "is not valid UTF-8"),
+		refuse(strings.ContainsFunc(prefix, unicode.IsControl), "has a control character, which Consul refuses"),
+		refuse(strings.HasPrefix(prefix, "/"), "begins with a slash"),
+		refuse(prefix == "." || strings.HasPrefix(prefix+"/", "../"), "climbs out of its folder"),
+		refuse(strings.HasPrefix(prefix, " "), "begins with a space, which Consul refuses"),
+		refuse(path.Clean(prefix) != prefix, "is not a clean path; use %q", path.Clean(prefix)),
+		refuse(decoded != prefix && (strings.Contains(decoded, "..") || strings.Contains(decoded, " ")),
+			"has escapes that decode to .. or a space, which Consul refuses"),
+		refuse(over > 0, "is %d bytes too long: the event that carries it may have %d", over, maxEventPayload))
 }
 
 // nodeFilter decides which nodes take a job, as their agents do: each

@@ -123,7 +123,7 @@ func TestGroupNames(t *testing.T) {
 		{"with a domain", number(500, "web-%03d.eu-west-1.example.com"), 2},
 		{"nothing in common", random, 7},
 	}
-	e := newEvent(defaultPrefix, nodeFilter{}, strings.Repeat("x", sessionIDLength))
+	e := newEvent(defaultPrefix, nodeFilter{}, anySession)
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			fits := func(filter string) bool {

@@ -318,10 +318,7 @@ type names[T ~int] map[T]string
 
 // of returns the words for a value. If it has none, the text is like "State(9)".
 func (n names[T]) of(value T, typ string) string {
-	if text, ok := n[value]; ok {
-		return text
-	}
-	return fmt.Sprintf("%s(%d)", typ, int(value))
+	return cmp.Or(n[value], fmt.Sprintf("%s(%d)", typ, int(value)))
 }
 
 // marshal returns the words for a value as one word.
@@ -417,19 +414,29 @@ func (e encodedError) decodeError() error {
 	return err
 }
 
+// The forms in JSON. The types of their fields have no methods.
+type (
+	nodeFields NodeResult
+	nodeBelow  struct{ nodeFields }
+	nodeJSON   struct {
+		nodeBelow
+		encoded
+		encodedError
+		Sum string `json:"output_sha256,omitempty"`
+	}
+	resultFields Result
+	resultJSON   struct {
+		encodedError
+		resultFields
+	}
+)
+
 // MarshalJSON returns an object whose fields have the names in the tags of [NodeResult].
 // Fields that are empty are left out, except for node and output_bytes, and exit_code if
 // the command has exited. If output has only a part of what came, output_sha256 is a
 // hash of the whole. For the formats see [Event.MarshalJSON].
 func (n NodeResult) MarshalJSON() ([]byte, error) {
-	type fields NodeResult
-	type below struct{ fields }
-	object := struct {
-		below
-		encoded
-		encodedError
-		Sum string `json:"output_sha256,omitempty"`
-	}{below{fields(n)}, newEncoded(n.Output, n.Stderr), newEncodedError(n.Err), n.sum}
+	object := nodeJSON{nodeBelow{nodeFields(n)}, newEncoded(n.Output, n.Stderr), newEncodedError(n.Err), n.sum}
 	object.Acked, object.Exited = n.Acked.UTC(), n.Exited.UTC()
 	if n.State == StateExited {
 		object.ExitCode = &n.ExitCode
@@ -439,18 +446,11 @@ func (n NodeResult) MarshalJSON() ([]byte, error) {
 
 // UnmarshalJSON reads what [NodeResult.MarshalJSON] returns. See [Result.UnmarshalJSON].
 func (n *NodeResult) UnmarshalJSON(text []byte) error {
-	type fields NodeResult
-	type below struct{ fields }
-	var object struct {
-		below
-		encoded
-		encodedError
-		Sum string `json:"output_sha256"`
-	}
+	var object nodeJSON
 	if err := json.Unmarshal(text, &object); err != nil {
 		return err
 	}
-	*n = NodeResult(object.fields)
+	*n = NodeResult(object.nodeFields)
 	n.ExitCode, n.Output, n.Stderr = object.decode(-1)
 	n.Err, n.sum = object.decodeError(), object.Sum
 	return nil
@@ -461,11 +461,7 @@ func (n *NodeResult) UnmarshalJSON(text []byte) error {
 // fields that are empty may be missing, too, but submitted, done and nodes are always there.
 // For the formats see [Event.MarshalJSON].
 func (r Result) MarshalJSON() ([]byte, error) {
-	type fields Result
-	object := struct {
-		encodedError
-		fields
-	}{newEncodedError(r.Err()), fields(r)}
+	object := resultJSON{newEncodedError(r.Err()), resultFields(r)}
 	object.Started, object.Ended, object.Nodes = r.Started.UTC(), r.Ended.UTC(), append([]NodeResult{}, r.Nodes...)
 	return encode(object)
 }
@@ -474,18 +470,14 @@ func (r Result) MarshalJSON() ([]byte, error) {
 // or a file. Errors keep their text, and [errors.Is] still finds the variables of this
 // package, [context.Canceled] and [context.DeadlineExceeded] in them.
 func (r *Result) UnmarshalJSON(text []byte) error {
-	type fields Result
-	var object struct {
-		encodedError
-		fields
-	}
+	var object resultJSON
 	if err := json.Unmarshal(text, &object); err != nil {
 		return err
 	}
 	if object.Nodes == nil {
 		return errors.New("consulexec: this JSON is not a Result: it has no nodes")
 	}
-	*r = Result(object.fields)
+	*r = Result(object.resultFields)
 	r.ran, r.err = true, object.decodeError()
 	return nil
 }

@@ -28,7 +28,9 @@ func bubble(t *testing.T, test func(t *testing.T, srv *exectest.Server, client *
 			exectest.Node("no-agent", exectest.External()),
 		}, more...)...)
 		defer srv.Close()
-		test(t, srv, &consul.Client{API: srv.Client(), Log: slog.New(slog.DiscardHandler)})
+		pool := (&consul.Connection{Client: srv.Client()}).Open()
+		defer pool.Leave()
+		test(t, srv, &consul.Client{API: srv.Client(), Pool: pool, Log: slog.New(slog.DiscardHandler)})
 	})
 }
 

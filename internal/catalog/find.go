@@ -45,9 +45,6 @@ type Absence struct {
 // ErrDown is the reason of an agent that gossip can't reach.
 var ErrDown = errors.New("is down")
 
-// passedOver is the health of an agent that a selection leaves out.
-const passedOver = ""
-
 // Find returns the selected nodes. It repeats failing requests for patience, or for
 // consul.SessionLife if patience is 0.
 //
@@ -56,96 +53,89 @@ const passedOver = ""
 // only services, Find also returns the nodes that pass the rest of the selection.
 func Find(ctx context.Context, client *consul.Client, patience time.Duration, want Selection) (found Nodes, err error) {
 	l := lister{client, patience}
-	if !want.NoServers {
-		return l.find(ctx, want)
+	if want.NoServers {
+		if found.Servers, err = l.servers(ctx, listServers); err != nil {
+			return found, err
+		}
 	}
-	servers, err := l.servers(ctx, listServers)
+	agents, err := l.agents(ctx)
 	if err != nil {
 		return found, err
 	}
-	found, err = l.find(ctx, want)
-	found.Servers = servers
-	alive := len(found.Names)
-	isServer := func(name string) bool { return slices.Contains(servers, name) && !want.hasTaken(name) }
-	found.Names = slices.DeleteFunc(found.Names, isServer)
-	found.None = alive > 0 && len(found.Names) == 0
-	found.Absent = slices.DeleteFunc(found.Absent, func(a Absence) bool { return isServer(a.Name) })
+	taken := func(name string) bool { return want.Taken != nil && agents[name] != "" && want.Taken(name) }
+	names, err := l.selected(ctx, want, agents, taken)
+	for _, name := range names {
+		switch health := agents[name]; {
+		case slices.Contains(found.Servers, name) && !taken(name):
+			found.None = found.None || health == api.HealthPassing
+		case health == api.HealthPassing:
+			found.Names = append(found.Names, name)
+		case health == "":
+			found.Absent = append(found.Absent, Absence{name, l.whyUnknown(name, agents)})
+		default:
+			found.Absent = append(found.Absent, Absence{name, ErrDown})
+		}
+	}
+	found.None = found.None && found.Names == nil
 	return found, err
 }
-
-func (want Selection) hasTaken(name string) bool { return want.Taken != nil && want.Taken(name) }
 
 // Servers returns the names of Consul's own servers.
 func Servers(ctx context.Context, client *consul.Client, patience time.Duration) ([]string, error) {
 	return lister{client, patience}.servers(ctx, listServers)
 }
 
-func (l lister) find(ctx context.Context, want Selection) (found Nodes, err error) {
-	agents, err := l.agents(ctx)
-	taken := make(map[string]string) // their health
-	for name, health := range agents {
-		if want.hasTaken(name) {
-			taken[name] = health
-		}
-	}
-	if err == nil && (want.Expression != "" || want.Has != "") {
-		err = l.checkServers(ctx, agents)
-	}
-	if err == nil && want.Expression != "" {
-		err = l.keepMatching(ctx, agents, want.Expression)
-	}
-	if err == nil && want.Has != "" {
-		err = l.keepWith(ctx, agents, want.Has)
-	}
-	if err != nil {
-		return found, err
-	}
-	names := want.Names
-	if names == nil {
+// selected returns the names that pass a selection, servers too. A name without an
+// agent passes all that only the catalog could tell.
+func (l lister) selected(ctx context.Context, want Selection, agents map[string]string, taken func(string) bool) (names []string, err error) {
+	if names = slices.Clone(want.Names); names == nil {
 		names = slices.Sorted(maps.Keys(agents))
 	}
-	for _, name := range names {
-		health, known := agents[name]
-		switch {
-		case taken[name] == api.HealthPassing:
-			found.Names = append(found.Names, name)
-		case taken[name] != "":
-			found.Absent = append(found.Absent, Absence{name, ErrDown})
-		case want.Node != nil && !want.Node(name), known && health == passedOver:
-		case health == api.HealthPassing:
-			found.Names = append(found.Names, name)
-		case !known:
-			found.Absent = append(found.Absent, Absence{name, l.whyUnknown(name, agents)})
-		case !want.NoDown:
-			found.Absent = append(found.Absent, Absence{name, ErrDown})
+	alive := func(name string) bool { return agents[name] == api.HealthPassing }
+	keep := func(passes func(name string) bool) {
+		names = slices.DeleteFunc(names, func(name string) bool { return agents[name] != "" && !taken(name) && !passes(name) })
+	}
+	if want.Node != nil {
+		names = slices.DeleteFunc(names, func(name string) bool { return !taken(name) && !want.Node(name) })
+	}
+	if want.NoDown {
+		keep(alive)
+	}
+	if want.Expression != "" || want.Has != "" {
+		passes, err := l.byEntry(ctx, want, agents)
+		if err != nil {
+			return nil, err
 		}
+		keep(passes)
 	}
-	if want.Service == nil {
-		return found, nil
-	}
-	known := slices.Clone(found.Names)
-	for _, a := range found.Absent {
-		if agents[a.Name] != "" {
-			known = append(known, a.Name)
-		}
-	}
-	if len(known) == 0 {
-		return found, nil
+	known := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return agents[name] == "" })
+	if want.Service == nil || len(known) == 0 {
+		return names, nil
 	}
 	services, err := l.services(ctx, known)
-	if err != nil && len(found.Names) == 0 {
-		return found, nil // none is alive anyway
+	if err == nil {
+		keep(func(name string) bool {
+			return slices.ContainsFunc(services[name], func(s service) bool { return s.Service != leaders && want.Service(s.ID, s.Tags) })
+		})
+	} else if !slices.ContainsFunc(names, alive) {
+		err = nil // none is alive anyway
 	}
-	if err != nil {
-		return found, err
+	return names, err
+}
+
+// byEntry returns which nodes pass the fields Expression and Has.
+func (l lister) byEntry(ctx context.Context, want Selection, agents map[string]string) (passes func(string) bool, err error) {
+	var matching, having map[string]bool
+	if err = l.checkServers(ctx, agents); err == nil && want.Expression != "" {
+		matching, err = l.nodes(ctx, listNodes, "", want.Expression)
 	}
-	lacks := func(name string) bool {
-		return agents[name] != "" && taken[name] == "" &&
-			!slices.ContainsFunc(services[name], func(s service) bool { return s.Service != leaders && want.Service(s.ID, s.Tags) })
+	if err == nil && want.Has != "" {
+		op := consul.Operation{Doing: listServices.Doing, Need: fmt.Sprintf("node:read on every node and service:read on %q", want.Has)}
+		if having, err = l.nodes(ctx, op, want.Has, ""); err == nil && len(having) == 0 {
+			_, err = l.servers(ctx, op)
+		}
 	}
-	found.Names = slices.DeleteFunc(found.Names, lacks)
-	found.Absent = slices.DeleteFunc(found.Absent, func(a Absence) bool { return lacks(a.Name) })
-	return found, nil
+	return func(name string) bool { return (matching == nil || matching[name]) && (having == nil || having[name]) }, err
 }
 
 // whyUnknown returns the reason of a node that the catalog does not have. If exactly one
@@ -177,16 +167,13 @@ func (l lister) agents(ctx context.Context) (map[string]string, error) {
 		err = l.hidden(listNodes) // every datacenter has a server
 	} else if err == nil && !whole {
 		// It may have left out checks of services, which don't matter here.
-		err = l.listAll(ctx, listNodes, "/v1/catalog/nodes", "", new([]struct{}))
-	}
-	if err != nil {
-		return nil, err
+		_, err = l.nodes(ctx, listNodes, "", "")
 	}
 	agents := make(map[string]string, len(checks))
 	for _, check := range checks {
 		agents[check.Node] = check.Status
 	}
-	return agents, nil
+	return agents, err
 }
 
 // checkServers returns an error if none of the agents is a server. Every datacenter has
@@ -200,11 +187,8 @@ func (l lister) checkServers(ctx context.Context, agents map[string]string) erro
 		_, err := l.API.Raw().Query("/v1/coordinate/datacenters", &datacenters, l.Query(ctx))
 		return err
 	})
-	switch {
-	case errors.Is(err, consul.ErrPermissionDenied):
+	if errors.Is(err, consul.ErrPermissionDenied) {
 		return nil // the agent has disable_coordinates
-	case err != nil:
-		return err
 	}
 	for _, dc := range datacenters {
 		if l.Datacenter != "" && l.Datacenter != dc.Datacenter {
@@ -218,26 +202,4 @@ func (l lister) checkServers(ctx context.Context, agents map[string]string) erro
 		}
 	}
 	return err
-}
-
-// keepMatching passes over the agents whose nodes do not satisfy an expression in
-// Consul's filter language.
-func (l lister) keepMatching(ctx context.Context, agents map[string]string, expression string) error {
-	var nodes []struct{ Node string }
-	err := l.listAll(ctx, listNodes, "/v1/catalog/nodes", expression, &nodes)
-	matching := make(map[string]bool, len(nodes))
-	for _, n := range nodes {
-		matching[n.Node] = true
-	}
-	keep(agents, matching)
-	return err
-}
-
-// keep passes over the agents that are not selected.
-func keep(agents map[string]string, selected map[string]bool) {
-	for name := range agents {
-		if !selected[name] {
-			agents[name] = passedOver
-		}
-	}
 }

@@ -4,6 +4,7 @@
 package consul
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -53,7 +54,7 @@ type Client struct {
 	API        *api.Client
 	Datacenter string // the agent's own if empty
 	Token      string // API's own if empty
-	Pool       *Pool  // no limits if nil
+	Pool       *Pool
 	Log        *slog.Logger
 
 	// Served says that Consul has served the run before. From then on only Consul's
@@ -107,84 +108,80 @@ func (c *Client) Do(ctx context.Context, op Operation, send func(ctx context.Con
 // the request later. Consul may close the connection before the 429 arrives. Then the
 // client only sees a broken connection.
 func (c *Client) Retry(ctx context.Context, op Operation, retryable func(error) bool, send func(ctx context.Context) error) (err error) {
-	if op.Patience == 0 {
-		op.Patience = SessionLife
-	}
-	began := time.Now()
-	err = c.Try(ctx, op, send)
-	if err == nil || ctx.Err() != nil || !retryable(err) {
-		return err
-	}
-	end := c.logFailing(err, began)
-	defer func() { end(err) }()
-	waitsOut := func() {
-		switch {
-		case c.Pool.wasCrowded(err):
-			began = time.Now()
-		case isReset(err):
-			op.Patience = max(op.Patience, SessionLife)
-		case errors.As(err, new(stale)):
-			op.Patience = max(op.Patience, 2*RequestTimeout) // for a try on another connection
-		}
-	}
-	waitsOut()
-	for pause := firstPause; time.Since(began) < op.Patience; pause = min(2*pause, lastPause) {
-		// The pause is random, so that clients do not retry all at once.
-		if !Sleep(ctx, min(pause/2+rand.N(pause/2), time.Until(began.Add(op.Patience)))) {
-			return fmt.Errorf("%w: %w", ContextError(ctx), err)
-		}
+	began, patience := time.Now(), cmp.Or(op.Patience, SessionLife)
+	for pause := firstPause; ; pause = min(2*pause, lastPause) {
 		if err = c.Try(ctx, op, send); err == nil || ctx.Err() != nil || !retryable(err) {
 			return err
 		}
-		waitsOut()
+		if pause == firstPause {
+			end := c.logFailing(err, began)
+			defer func() { end(err) }()
+		}
+		switch {
+		case says(err, full, rateLimited), isReset(err) && c.Pool.isCrowded():
+			began = time.Now()
+		case isReset(err):
+			patience = max(patience, SessionLife)
+		case errors.Is(err, errStale):
+			patience = max(patience, 2*RequestTimeout) // for a try on another connection
+		}
+		left := patience - time.Since(began)
+		if left <= 0 {
+			return err
+		}
+		// The pause is random, so that clients do not retry all at once.
+		if !Sleep(ctx, min(pause/2+rand.N(pause/2), left)) {
+			return fmt.Errorf("%w: %w", ContextError(ctx), err)
+		}
 	}
-	return err
 }
 
 // Try makes a request by send once. Its error says what the request was doing.
 func (c *Client) Try(ctx context.Context, op Operation, send func(ctx context.Context) error) error {
-	if op.Timeout == 0 {
-		op.Timeout = RequestTimeout
-	}
+	op.Timeout = cmp.Or(op.Timeout, RequestTimeout)
 	later, end := WithGrace(ctx, op.Grace)
 	defer end()
 	leave, err := c.Pool.enter(later, c.Datacenter, op)
 	if err != nil {
-		return fmt.Errorf("%s%s: %w", op.Doing, c.In(), notSent{err})
+		return fmt.Errorf("%s%s: %w", op.Doing, c.In(), marked{err, errNotSent})
 	}
 	defer leave()
 	bounded, cancel := context.WithTimeoutCause(later, op.Timeout, errNoAnswer)
 	defer cancel()
-	line, traced := c.trace(bounded)
-	err = cutPage(send(traced))
-	if saysFull(err) {
-		c.Pool.refused()
+	var line line
+	err = cutPage(send(c.trace(bounded, &line)))
+	if says(err, full) { // no rate limit: listing without waiting would take more requests, not fewer
+		until := time.Now().Add(crowdedTime)
+		c.Pool.crowded.Store(&until)
 	}
+	const restricted = "%w: this agent takes no such request from here (%s in its http_config): %w"
 	switch {
 	case err == nil:
 		return nil
 	case ctx.Err() != nil:
 		err = withReason(err, ContextError(ctx))
 	case context.Cause(bounded) == errNoAnswer:
-		err = unavailable{withReason(err, fmt.Errorf("%w (%v)", errNoAnswer, op.Timeout))}
-		if line.isOld() {
-			c.Pool.distrust(line)
-			err = stale{err}
+		err = marked{withReason(err, fmt.Errorf("%w (%v)", errNoAnswer, op.Timeout)), ErrUnavailable}
+		if since := line.reused.Load(); since != nil {
+			c.Pool.doubted.Store(since)
+			err = marked{err, errStale}
 		}
-	case saysUnknownToken(err):
+	case says(err, unknownToken):
 		err = fmt.Errorf("%w: Consul does not know the token: %w", ErrPermissionDenied, err)
 	case c.Served.Load() && !isFinal(err):
-		err = outage{err}
-	case wantsPassword(err) && line.proxy(err) == "":
+		err = marked{marked{err, errOutage}, ErrUnavailable}
+	case IsTransient(err), isUntrusted(err), ByGateway(err) && line.proxy(err) != "":
+		err = marked{err, ErrUnavailable}
+	case wantsPassword(err):
 		err = fmt.Errorf("%w: %w", ErrPermissionDenied, err)
-	case saysRestricted(err) != "":
-		err = fmt.Errorf("%w: this agent takes no such request from here (%s in its http_config): %w", ErrPermissionDenied, saysRestricted(err), err)
-	case isBarred(err) && line.proxy(err) == "":
+	case says(err, noWrites):
+		err = fmt.Errorf(restricted, ErrPermissionDenied, "allow_write_http_from", err)
+	case says(err, blocked):
+		err = fmt.Errorf(restricted, ErrPermissionDenied, "block_endpoints", err)
+	case saysDenied(err), ByGateway(err):
 		err = fmt.Errorf("%w: %w", c.Denied(op), err)
-	case saysInvalidSession(err):
+	case says(err, invalidSession):
 		err = fmt.Errorf("%w: %w", ErrSessionLost, err)
-	case IsTransient(err), isUntrusted(err), isBarred(err):
-		err = unavailable{err}
 	}
 	if advice := line.advice(err); advice != "" && !c.Served.Load() {
 		err = fmt.Errorf("%w; %s", err, advice)

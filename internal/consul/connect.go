@@ -1,7 +1,6 @@
 package consul
 
 import (
-	"errors"
 	"fmt"
 	"net"
 	"net/http"
@@ -16,12 +15,8 @@ import (
 // A Connection is a client for Consul. Runs with the same client share a Pool.
 type Connection struct {
 	*api.Client
-	transport *http.Transport // nil if its connections are the caller's
-	shared    bool            // whether Connect has made it
+	own *http.Client // nil if the client is the caller's
 }
-
-// Given returns the connection of the caller's client.
-func Given(client *api.Client) *Connection { return &Connection{Client: client} }
 
 // shared is the connection that Connect has made last.
 var shared struct {
@@ -30,9 +25,13 @@ var shared struct {
 	connection  *Connection
 }
 
-// Connect returns a connection with the settings of the environment. As long as
-// these stay the same, so does the connection. It touches no network.
-func Connect() (*Connection, error) {
+// Connect returns the connection of the caller's client. If that is nil, it has the
+// settings of the environment. As long as these stay the same, so does the
+// connection. Connect touches no network.
+func Connect(given *api.Client) (*Connection, error) {
+	if given != nil {
+		return &Connection{Client: given}, nil
+	}
 	shared.mu.Lock()
 	defer shared.mu.Unlock()
 	now := environment()
@@ -40,10 +39,12 @@ func Connect() (*Connection, error) {
 		return shared.connection, nil
 	}
 	conf := api.DefaultConfig()
-	if err := checkTenancy(conf); err != nil {
-		return nil, err
+	for _, name := range []string{api.HTTPNamespaceEnvName, api.HTTPPartitionEnvName} {
+		if value := os.Getenv(name); value != "" && value != "default" {
+			return nil, fmt.Errorf("%s=%s: agents look for jobs in the default one only", name, value)
+		}
 	}
-	if strings.Contains(conf.Address, "@") {
+	if strings.Contains(conf.Address, "@") && !strings.HasPrefix(conf.Address, "unix://") {
 		return nil, fmt.Errorf("%s: has a user or a password, which belong in %s", api.HTTPAddrEnvName, api.HTTPAuthEnvName)
 	}
 	conf.Address = strings.TrimRight(conf.Address, "/")
@@ -65,22 +66,17 @@ func Connect() (*Connection, error) {
 	conf.HttpClient.CheckRedirect = func(to *http.Request, _ []*http.Request) error {
 		return api.StatusError{Code: to.Response.StatusCode, Body: fmt.Sprintf("it redirects to %s://%s: if you trust that, set %s to it", to.URL.Scheme, to.URL.Host, api.HTTPAddrEnvName)}
 	}
-	// api.NewClient has set conf.HttpClient. For a Unix socket it has made another
-	// transport, which keeps no connection.
-	if conf.HttpClient.Transport != transport {
-		transport = nil
-	}
-	shared.environment, shared.connection = now, &Connection{client, transport, true}
+	shared.environment, shared.connection = now, &Connection{client, conf.HttpClient}
 	return shared.connection, nil
 }
 
 // Renew returns the connection, or a new one if it has the settings of the environment
 // and these have changed.
 func (c *Connection) Renew() *Connection {
-	if !c.shared {
+	if c.own == nil {
 		return c
 	}
-	if renewed, err := Connect(); err == nil {
+	if renewed, err := Connect(nil); err == nil {
 		return renewed
 	}
 	return c
@@ -103,23 +99,3 @@ func environment() string {
 	slices.Sort(settings)
 	return strings.Join(settings, "\n")
 }
-
-// Open joins the pool of the connection's client. The caller leaves it after its
-// last request.
-func (c *Connection) Open() *Pool { return join(c.Client, c.transport) }
-
-// checkTenancy refuses a namespace and a partition other than the default. Agents
-// look for jobs in the default ones only.
-func checkTenancy(conf *api.Config) error {
-	for _, tenancy := range []struct{ env, value string }{
-		{api.HTTPNamespaceEnvName, conf.Namespace},
-		{api.HTTPPartitionEnvName, conf.Partition},
-	} {
-		if tenancy.value != "" && tenancy.value != "default" {
-			return fmt.Errorf("%s=%s: %w", tenancy.env, tenancy.value, errTenancy)
-		}
-	}
-	return nil
-}
-
-var errTenancy = errors.New("agents look for jobs in the default one only")

@@ -37,7 +37,7 @@ func TestConnectShares(t *testing.T) {
 		{"a changed file", func() { write("another") }, false},
 	} {
 		test.change()
-		c, err := Connect()
+		c, err := Connect(nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -61,7 +61,7 @@ func TestConnectSlash(t *testing.T) {
 		srv.Listener.Addr().String() + "/": "/v1/status/leader",
 	} {
 		t.Setenv(api.HTTPAddrEnvName, address)
-		c, err := Connect()
+		c, err := Connect(nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -79,7 +79,7 @@ func TestConnectRedirect(t *testing.T) {
 	srv := httptest.NewServer(http.RedirectHandler(thief.URL, http.StatusTemporaryRedirect))
 	defer srv.Close()
 	t.Setenv(api.HTTPAddrEnvName, srv.URL)
-	c, err := Connect()
+	c, err := Connect(nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -98,13 +98,13 @@ func TestConnectRefuses(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Setenv(test.name, test.value)
-			if _, err := Connect(); err == nil || !strings.Contains(err.Error(), test.want) || strings.Contains(err.Error(), "S3cret") {
+			if _, err := Connect(nil); err == nil || !strings.Contains(err.Error(), test.want) || strings.Contains(err.Error(), "S3cret") {
 				t.Errorf("error %v", err)
 			}
 		})
 	}
 	t.Setenv(api.HTTPNamespaceEnvName, "default")
-	if _, err := Connect(); err != nil {
+	if _, err := Connect(nil); err != nil {
 		t.Errorf("the default namespace: %v", err)
 	}
 }

@@ -9,17 +9,11 @@ import (
 
 // Sleep waits for d. It reports false if ctx ended first.
 func Sleep(ctx context.Context, d time.Duration) bool {
-	if d <= 0 {
-		return ctx.Err() == nil
-	}
-	timer := time.NewTimer(d)
-	defer timer.Stop()
 	select {
-	case <-timer.C:
-		return ctx.Err() == nil
+	case <-time.After(d):
 	case <-ctx.Done():
-		return false
 	}
+	return ctx.Err() == nil
 }
 
 // Within returns a context that ends after d at the latest. If d cuts work short,
@@ -34,7 +28,7 @@ func Within(ctx context.Context, d time.Duration) (context.Context, context.Canc
 func ContextError(ctx context.Context) error {
 	cause := context.Cause(ctx)
 	if cause == errNoAnswer {
-		return unavailable{cause}
+		return marked{cause, ErrUnavailable}
 	}
 	if errors.Is(cause, ctx.Err()) {
 		return cause
@@ -50,8 +44,8 @@ func WithGrace(ctx context.Context, d time.Duration) (context.Context, context.C
 	}
 	later, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() {
-		timer := time.AfterFunc(d, cancel)
-		context.AfterFunc(later, func() { timer.Stop() })
+		Sleep(later, d)
+		cancel()
 	})
 	return later, func() {
 		stop()

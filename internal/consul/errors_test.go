@@ -49,7 +49,7 @@ func TestClassify(t *testing.T) {
 // the error asks for none.
 func TestUnknownToken(t *testing.T) {
 	op := Operation{Doing: "list nodes", Need: "node:read"}
-	err := new(Client).Try(t.Context(), op, func(context.Context) error { return api.StatusError{Code: 403, Body: "ACL not found"} })
+	err := newTestClient(t).Try(t.Context(), op, func(context.Context) error { return api.StatusError{Code: 403, Body: "ACL not found"} })
 	if !errors.Is(err, ErrPermissionDenied) || !strings.Contains(err.Error(), "does not know the token") || strings.Contains(err.Error(), op.Need) {
 		t.Errorf("error %v", err)
 	}
@@ -71,7 +71,7 @@ func TestOutage(t *testing.T) {
 		{api.StatusError{Code: 500, Body: "rpc error making call: Permission denied"}, false},
 		{api.StatusError{Code: 401, Body: "Coordinate support disabled"}, false},
 	} {
-		c := new(Client)
+		c := newTestClient(t)
 		for _, served := range []bool{false, true} {
 			c.Served.Store(served)
 			err := c.Try(t.Context(), Operation{Doing: "read"}, func(context.Context) error { return test.err })

@@ -2,7 +2,6 @@ package consul
 
 import (
 	"context"
-	"net/http"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -53,12 +52,9 @@ func EventCost(size int) time.Duration {
 type Pool struct {
 	Events *Turns // whose event goes out next
 
-	client    *api.Client
-	transport *http.Transport // nil if its connections are the caller's
-	users     int             // guarded by pools.mu
-
-	mu    sync.Mutex             // guards lanes
-	lanes map[lane]chan struct{} // each has an element for each request in it
+	connection *Connection
+	users      int      // guarded by pools.mu
+	lanes      sync.Map // for each lane, a channel with an element for each request in it
 
 	listings *Turns                    // whose listing is next, of those that do not wait
 	readers  atomic.Int64              // how many runs list
@@ -92,21 +88,15 @@ var pools = struct {
 	m  map[*api.Client]*Pool
 }{m: make(map[*api.Client]*Pool)}
 
-// join returns the pool of a client, which the caller leaves in the end. The client's
-// transport is nil if its connections are the caller's.
-func join(client *api.Client, transport *http.Transport) *Pool {
+// Open joins the pool of the connection's client. The caller leaves it after its
+// last request.
+func (c *Connection) Open() *Pool {
 	pools.mu.Lock()
 	defer pools.mu.Unlock()
-	p := pools.m[client]
+	p := pools.m[c.Client]
 	if p == nil {
-		p = &Pool{
-			Events:    &Turns{burst: eventBurst},
-			client:    client,
-			transport: transport,
-			lanes:     make(map[lane]chan struct{}),
-			listings:  &Turns{burst: listingBurst},
-		}
-		pools.m[client] = p
+		p = &Pool{connection: c, Events: &Turns{burst: eventBurst}, listings: &Turns{burst: listingBurst}}
+		pools.m[c.Client] = p
 	}
 	p.users++
 	return p
@@ -119,36 +109,25 @@ func (p *Pool) Leave() {
 	if p.users--; p.users > 0 {
 		return
 	}
-	delete(pools.m, p.client)
-	if p.transport != nil {
-		p.transport.CloseIdleConnections()
+	delete(pools.m, p.connection.Client)
+	if p.connection.own != nil {
+		p.connection.own.CloseIdleConnections()
 	}
-}
-
-// lane returns the channel of a lane.
-func (p *Pool) lane(l lane) chan struct{} {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	requests := p.lanes[l]
-	if requests == nil {
-		requests = make(chan struct{}, l.room())
-		p.lanes[l] = requests
-	}
-	return requests
 }
 
 // enter waits until a request to a datacenter may be made. The caller calls
 // leave after it.
 func (p *Pool) enter(ctx context.Context, datacenter string, op Operation) (leave func(), err error) {
-	if p == nil || op.Held {
+	if op.Held {
 		return func() {}, nil
 	}
 	for {
-		crowded := p.isCrowded()
-		requests := p.lane(lane{datacenter, op.Renews, crowded})
+		l := lane{datacenter, op.Renews, p.isCrowded()}
+		found, _ := p.lanes.LoadOrStore(l, make(chan struct{}, l.room()))
+		requests := found.(chan struct{})
 		select {
 		case requests <- struct{}{}:
-			if p.isCrowded() == crowded {
+			if p.isCrowded() == l.crowded {
 				return func() { <-requests }, nil
 			}
 			<-requests // that has changed meanwhile: the other lane counts
@@ -160,9 +139,6 @@ func (p *Pool) enter(ctx context.Context, datacenter string, op Operation) (leav
 
 // AddReader counts a run that begins to list. The caller calls remove in the end.
 func (p *Pool) AddReader() (remove func()) {
-	if p == nil {
-		return func() {}
-	}
 	p.readers.Add(1)
 	return func() { p.readers.Add(-1) }
 }
@@ -170,7 +146,7 @@ func (p *Pool) AddReader() (remove func()) {
 // MayHold reports whether a run may hold a connection for long. If not, MayHold first
 // waits for the run's turn to list without waiting for a change.
 func (p *Pool) MayHold(ctx context.Context) (bool, error) {
-	if p == nil || p.readers.Load() <= maxHeld && !p.isCrowded() {
+	if p.readers.Load() <= maxHeld && !p.isCrowded() {
 		return true, nil
 	}
 	if !p.listings.Ask(listingCost, false).Wait(ctx) {
@@ -179,24 +155,9 @@ func (p *Pool) MayHold(ctx context.Context) (bool, error) {
 	return false, nil
 }
 
-// refused records that Consul has refused a connection. A rate limit does not count:
-// listing without waiting would take more requests, not fewer.
-func (p *Pool) refused() {
-	if p != nil {
-		until := time.Now().Add(crowdedTime)
-		p.crowded.Store(&until)
-	}
-}
-
 // isCrowded reports whether Consul has refused a connection a moment ago. A change of
 // the machine's clock does not matter.
 func (p *Pool) isCrowded() bool {
 	until := p.crowded.Load()
 	return until != nil && time.Now().Before(*until)
-}
-
-// wasCrowded reports whether a request failed with err because Consul refuses
-// requests for now.
-func (p *Pool) wasCrowded(err error) bool {
-	return saysTooMuch(err) || isReset(err) && p != nil && p.isCrowded()
 }

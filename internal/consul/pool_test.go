@@ -41,7 +41,7 @@ func TestPoolConnections(t *testing.T) {
 	for range 2 { // again after the pool has ended
 		var used []*Pool
 		for range 10 {
-			c, err := Connect()
+			c, err := Connect(nil)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -78,7 +78,7 @@ func TestPoolConnections(t *testing.T) {
 
 // newTestClient returns a client in a pool of its own, which ends with the test.
 func newTestClient(t *testing.T) *Client {
-	p := join(new(api.Client), nil)
+	p := (&Connection{Client: new(api.Client)}).Open()
 	t.Cleanup(p.Leave)
 	return &Client{Pool: p, Log: slog.New(slog.DiscardHandler)}
 }

@@ -1,6 +1,7 @@
 package consul
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -14,11 +15,8 @@ import (
 // ProcessName names this process in sessions: by host and PID for operators, and by a
 // hash of what PIDs are unique in, for HasCrashed.
 func ProcessName() string {
-	host, err := os.Hostname()
-	if err != nil {
-		host = "unknown host"
-	}
-	return fmt.Sprintf("%s[%d] %s", host, os.Getpid(), pidSpace())
+	host, _ := os.Hostname()
+	return fmt.Sprintf("%s[%d] %s", cmp.Or(host, "unknown host"), os.Getpid(), pidSpace())
 }
 
 // pidSpace returns a hash of the machine's boot and of the PID namespace. It is empty if
@@ -32,7 +30,7 @@ func pidSpace() string {
 	return fmt.Sprintf("%x", sha256.Sum256(append(boot, namespace...)))[:16]
 }
 
-var processName = regexp.MustCompile(`\[(\d+)\] ([0-9a-f]{16})$`)
+var processName = regexp.MustCompile(`\[(\d{1,9})\] ([0-9a-f]{16})$`)
 
 // ours begins the names of all sessions of this library.
 const ours = "consulexec "
@@ -50,14 +48,10 @@ func IsLocal(session string) bool {
 // HasCrashed reports whether a session's name ends in that of a process which ran beside
 // this one and is gone. It is false if that is not certain.
 func HasCrashed(session string) bool {
-	match := processName.FindStringSubmatch(session)
 	if !IsLocal(session) || !IsOurs(session) {
 		return false
 	}
-	pid, err := strconv.Atoi(match[1])
-	if err != nil {
-		return false
-	}
+	pid, _ := strconv.Atoi(processName.FindStringSubmatch(session)[1])
 	process, err := os.FindProcess(pid)
 	return err == nil && errors.Is(process.Signal(syscall.Signal(0)), os.ErrProcessDone)
 }

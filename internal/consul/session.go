@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"regexp"
 	"sync"
 	"sync/atomic"
@@ -128,10 +129,8 @@ func (s *Session) WhyNotAcquired(ctx context.Context) error {
 	if err == nil && entry == nil {
 		err = ErrSessionLost
 	}
-	return fmt.Errorf("not acquired: %w", cmp.Or(err, errNotConsuls))
+	return fmt.Errorf("not acquired: %w", cmp.Or(err, errors.New("the answer was not Consul's")))
 }
-
-var errNotConsuls = errors.New("the answer was not Consul's")
 
 // createSession creates a session on the entry's node, or on the agent's own if that is
 // empty. The session has no checks: otherwise it would end with every flap of an
@@ -146,8 +145,9 @@ func createSession(ctx context.Context, c *Client, entry *api.SessionEntry, ttl,
 	op := Operation{Doing: "create session", Need: need, Grace: createGrace, Patience: patience}
 	err := c.Do(ctx, op, func(ctx context.Context) (err error) {
 		s.ID, _, err = c.API.Session().CreateNoChecks(entry, c.Write(ctx))
-		if least := minTTL(err); least > 0 {
-			s.ttl, entry.TTL = least, least.String()
+		if least := ttlRange.FindStringSubmatch(answer(err).Body); least != nil {
+			entry.TTL = least[1]
+			s.ttl, _ = time.ParseDuration(entry.TTL)
 			s.ID, _, err = c.API.Session().CreateNoChecks(entry, c.Write(ctx))
 		}
 		return err
@@ -162,21 +162,6 @@ func createSession(ctx context.Context, c *Client, entry *api.SessionEntry, ttl,
 // ttlRange finds the shortest TTL in Consul's refusal of a shorter one. Servers
 // have the option session_ttl_min.
 var ttlRange = regexp.MustCompile(`Invalid Session TTL '.*', must be between \[(\w+)=`)
-
-// minTTL returns the shortest TTL that Consul takes if err says that the TTL
-// was shorter, and otherwise 0.
-func minTTL(err error) time.Duration {
-	var status api.StatusError
-	if !errors.As(err, &status) {
-		return 0
-	}
-	match := ttlRange.FindStringSubmatch(status.Body)
-	if match == nil {
-		return 0
-	}
-	ttl, _ := time.ParseDuration(match[1])
-	return ttl
-}
 
 // findServer returns the node of a healthy server in the datacenter.
 func findServer(ctx context.Context, c *Client) (string, error) {
@@ -244,7 +229,7 @@ func (s *Session) renew(ctx context.Context, patience time.Duration) error {
 	err := s.Do(within, op, func(ctx context.Context) error {
 		var entries []*api.SessionEntry
 		_, err := s.API.Raw().Write("/v1/session/renew/"+s.ID, nil, &entries, s.Write(ctx))
-		if !saysNoSession(err) {
+		if !HasStatus(err, http.StatusNotFound) || !says(err, "Session id") { // other words are a gateway's
 			return err
 		}
 		entry, err := s.lookUp(ctx)
@@ -252,7 +237,7 @@ func (s *Session) renew(ctx context.Context, patience time.Duration) error {
 		case err != nil:
 			return err
 		case entry != nil:
-			return errUnknownYet
+			return errors.New("the leader does not know the session yet") // so the renewal is repeated
 		case s.node != "":
 			return fmt.Errorf("%w: it is gone, perhaps because its node %q has left the catalog", ErrSessionLost, s.node)
 		}
@@ -263,10 +248,6 @@ func (s *Session) renew(ctx context.Context, patience time.Duration) error {
 	}
 	return err
 }
-
-// errUnknownYet is the error of a renewal that Consul refused although the session
-// exists. The renewal is repeated.
-var errUnknownYet = errors.New("the leader does not know the session yet")
 
 // Destroy ends the session. After that no agent can write under it. A new leader may
 // not know the session yet. It then says that it has destroyed the session, but has

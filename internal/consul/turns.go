@@ -25,10 +25,9 @@ type Turns struct {
 
 // A Turn is one run's turn.
 type Turn struct {
-	C <-chan struct{} // closed when the turn has come
+	C chan struct{} // closed when the turn has come
 
 	of    *Turns
-	come  chan struct{}
 	cost  time.Duration
 	first bool
 }
@@ -36,8 +35,7 @@ type Turn struct {
 // Ask asks for a turn that costs this much of the shared time, but at most the burst.
 // first says that a run begins with it.
 func (t *Turns) Ask(cost time.Duration, first bool) *Turn {
-	come := make(chan struct{})
-	turn := &Turn{C: come, of: t, come: come, cost: min(cost, t.burst), first: first}
+	turn := &Turn{C: make(chan struct{}), of: t, cost: min(cost, t.burst), first: first}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	line := t.line(first)
@@ -66,7 +64,7 @@ func (t *Turns) give() {
 			line = t.line(t.lastFirst)
 		}
 		turn := (*line)[0]
-		usedUp := later(t.usedUp, now).Add(turn.cost)
+		usedUp := now.Add(max(0, t.usedUp.Sub(now)) + turn.cost)
 		if early := usedUp.Sub(now) - t.burst; early > 0 {
 			t.timer = time.AfterFunc(early, func() {
 				t.mu.Lock()
@@ -77,7 +75,7 @@ func (t *Turns) give() {
 		}
 		t.usedUp, t.lastFirst = usedUp, turn.first
 		*line = (*line)[1:]
-		close(turn.come)
+		close(turn.C)
 	}
 }
 
@@ -109,11 +107,4 @@ func (t *Turn) Leave() {
 		t.of.usedUp = t.of.usedUp.Add(-t.cost)
 	}
 	t.of.give()
-}
-
-func later(a, b time.Time) time.Time {
-	if a.After(b) {
-		return a
-	}
-	return b
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"net/http"
 
 	"github.com/hashicorp/consul/api"
@@ -25,38 +24,26 @@ func (c *Client) Transact(ctx context.Context, ops []*api.KVTxnOp) (api.TxnResul
 	for i, op := range ops {
 		body[i] = &api.TxnOp{KV: op}
 	}
-	var answer struct {
+	var response struct {
 		Results api.TxnResults
 		Errors  json.RawMessage
 	}
-	_, err := c.API.Raw().Write("/v1/txn", body, &answer, c.Write(ctx))
-	var status api.StatusError
+	_, err := c.API.Raw().Write("/v1/txn", body, &response, c.Write(ctx))
+	var rolledBack api.TxnResponse
 	switch {
-	case err == nil && len(answer.Errors) == 0:
+	case err == nil && len(response.Errors) == 0:
 		return nil, nil, errors.New("the answer has no errors field, so it is not Consul's")
-	case errors.As(err, &status) && status.Code == http.StatusConflict:
-		refusals, err := parseRefusals(status.Body)
-		return nil, refusals, err
-	}
-	return answer.Results, nil, err
-}
-
-// parseRefusals parses the body of a 409, by which Consul answers a transaction
-// that it rolled back.
-func parseRefusals(answer string) (Refusals, error) {
-	var decoded struct{ Errors api.TxnErrors }
-	if err := json.Unmarshal([]byte(answer), &decoded); err != nil {
-		return nil, fmt.Errorf("transaction rolled back: %w", err)
-	}
-	if len(decoded.Errors) == 0 {
-		return nil, errors.New("transaction rolled back without a reason")
+	case !HasStatus(err, http.StatusConflict):
+		return response.Results, nil, err
+	case json.Unmarshal([]byte(answer(err).Body), &rolledBack) != nil, len(rolledBack.Errors) == 0:
+		return nil, nil, errors.New("transaction rolled back without a reason")
 	}
 	refusals := make(Refusals)
-	for _, e := range decoded.Errors {
+	for _, e := range rolledBack.Errors {
 		if denied := (api.StatusError{Code: http.StatusForbidden, Body: e.What}); saysDenied(denied) {
-			return nil, denied
+			return nil, nil, denied
 		}
 		refusals[e.OpIndex] = e.What
 	}
-	return refusals, nil
+	return nil, refusals, nil
 }

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"io"
 	"log"
-	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -87,7 +86,7 @@ func TestAdvice(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			c := &Client{API: client, Log: slog.New(slog.DiscardHandler)}
+			c := newTestClient(t)
 			// If a certificate is missing, HTTP/2 does not always say so at first.
 			op := Operation{Doing: "create session", Patience: time.Second}
 			create := func(ctx context.Context) error {
@@ -117,7 +116,7 @@ func TestNoToken(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		c := &Client{API: client}
+		c := newTestClient(t)
 		err = c.Try(t.Context(), Operation{}, func(ctx context.Context) error {
 			_, _, err := client.Session().CreateNoChecks(nil, c.Write(ctx))
 			return err
