@@ -2,9 +2,8 @@ package consulexec
 
 import (
 	"bytes"
-	"context"
 	"encoding/json"
-	"errors"
+	"log/slog"
 	"maps"
 	"slices"
 	"time"
@@ -175,130 +174,66 @@ func on(event EventType, name string, isNil bool, callback listener) Option {
 	return notNil(name, "function", isNil, func(c *config) { c.handlers[event] = append(c.handlers[event], callback) })
 }
 
-// emit sends an event to the run's listener.
-func (r *run) emit(e Event) {
+// A reporter turns what has happened to the nodes into events, in the order that
+// the callbacks promise.
+type reporter struct {
+	listen  listener
+	log     *slog.Logger
+	nodes   *nodes.Set
+	timeout time.Duration // of the command
+	relief  relief
+
+	targets   *Event    // the EventTargets that is not reported yet, or nil
+	submitted time.Time // when OnSubmit returned, or zero
+}
+
+// emit sends an event to the listener.
+func (p *reporter) emit(e Event) {
 	e.Time = time.Now()
-	r.call(func() { r.listen(e) })
+	p.relief.call(func() { p.listen(e) })
 }
 
-// call calls a function of the caller's. Meanwhile this goroutine does not touch the run, so
-// relieve may. If it does, call waits for its end.
-func (r *run) call(f func()) {
-	r.lent <- struct{}{}
-	defer func() { <-r.lent }()
-	f()
-}
-
-// callbackTime is how long a callback may keep the run from ending its commands when the
-// context has ended.
-const callbackTime = 5 * time.Second
-
-// relieve ends the commands on another goroutine if a callback does not return in time. The
-// caller calls end when the run is over.
-func (e *Exec) relieve(r *run) (end func()) {
-	over, done := make(chan struct{}), make(chan struct{})
-	stop := context.AfterFunc(r.caller, func() {
-		defer close(done)
-		select {
-		case <-time.After(callbackTime):
-		case <-over:
-			return
-		}
-		select {
-		case <-r.lent:
-			if r.limit == nil { // it has not ended them itself
-				r.relief = e.endCommands(r)
-			}
-			r.lent <- struct{}{}
-		case <-over:
-		}
-	})
-	return func() {
-		if close(over); !stop() {
-			<-done
-		}
+// report reports all that is new. Nothing of the nodes comes before OnSubmit,
+// which is due if submit is true.
+func (p *reporter) report(submit bool) {
+	if event := p.targets; event != nil {
+		p.targets = nil
+		p.emit(*event)
+	}
+	if p.submitted.IsZero() && submit {
+		p.emit(Event{Type: EventSubmit})
+		p.submitted = time.Now()
+	}
+	if !p.submitted.IsZero() {
+		p.reportNodes()
 	}
 }
 
-// endCommands ends the commands of a run that is held up, in a run of its own. It returns what
-// has become of the nodes.
-func (e *Exec) endCommands(of *run) []*nodes.Node {
-	r := newRun(of.caller, e, nil)
-	defer func() { r.consul.Pool.Leave() }()
-	r.session, r.dispatcher, r.servers, r.submitted = of.session, of.dispatcher, of.servers, true
-	var names []string // none if the run does not know its nodes
-	for _, n := range of.nodes.All() {
-		if of.nodes.Known() && (n.MayRun() || n.Phase == nodes.Offered || n.Phase == nodes.Unsure) {
-			names = append(names, n.Name)
-		}
-	}
-	if !of.nodes.Sent() || of.nodes.Known() && names == nil {
-		return nil
-	}
-	if names != nil {
-		r.nodes.Expect(names, false)
-	}
-	now := time.Now()
-	r.nodes.Offer("", names)
-	r.nodes.Fired("", names, now, nil, time.Time{})
-	r.nodes.Stop(now)
-	r.nodes.Settle(errHeldUp, now)
-	_ = r.kill(nil) // it logs a failure, and the other run tries again
-	return r.nodes.All()
-}
-
-var errHeldUp = errors.New("a callback does not return")
-
-// reportTargets reports the expected nodes once, if they are known. It is called after
-// the first dispatch, because a slow callback would delay that.
-func (r *run) reportTargets() {
-	if event := r.targets; event != nil {
-		r.targets = nil
-		r.emit(*event)
-	}
-}
-
-// reportSubmit reports the first dispatch and the absent nodes, once.
-func (r *run) reportSubmit() {
-	if r.submitted {
-		return
-	}
-	r.reportTargets()
-	r.submitted = true
-	r.emit(Event{Type: EventSubmit})
-	r.submittedAt = time.Now()
-	r.report()
-}
-
-// report passes on what has happened to nodes.
-func (r *run) report() {
-	if !r.submitted || r.muted {
-		return
-	}
-	for _, news := range r.nodes.Reports() {
+// reportNodes reports what has happened to nodes.
+func (p *reporter) reportNodes() {
+	for news := range p.nodes.Reports {
 		n := news.Node
-		if news.What == nodes.Ended && n.Phase == nodes.Killed {
-			continue // it was lost before
-		}
-		e := Event{Node: n.Name, Replayed: n.Replayed()}
-		switch news.What {
-		case nodes.Took:
-			r.log.Debug("ack", "node", n.Name)
+		e := Event{Node: n.Name, Replayed: n.Replayed(), Output: news.Output}
+		switch {
+		case news.What == nodes.Took:
 			e.Type = EventAck
-		case nodes.Beat:
-			r.log.Debug("heartbeat", "node", n.Name)
+		case news.What == nodes.Beat:
 			e.Type = EventHeartbeat
-		case nodes.Printed:
-			r.log.Debug("output", "node", n.Name, "bytes", len(news.Output))
-			e.Type, e.Output = EventOutput, news.Output
-		case nodes.Ended:
-			e.Type, e.State, e.Err = EventLost, states[n.Phase], r.problem(n)
-			if n.Phase == nodes.Exited {
-				e.Type, e.ExitCode, e.Stderr = EventExit, n.ExitCode, n.Errors
-			}
-			r.log.Debug(e.Type.String(), "node", n.Name, "code", n.ExitCode, "reason", e.Err)
+		case news.What == nodes.Printed:
+			e.Type = EventOutput
+		case n.Phase == nodes.Exited:
+			e.Type, e.State, e.Err, e.ExitCode, e.Stderr = EventExit, StateExited, problem(n, p.timeout), n.ExitCode, n.Errors
+		case n.Phase == nodes.Killed, n.Phase == nodes.Running:
+			continue // it was lost before
+		default:
+			e.Type, e.State, e.Err = EventLost, states[n.Phase], problem(n, p.timeout)
 		}
-		r.emit(e)
+		if e.State != 0 {
+			p.log.Debug(e.Type.String(), "node", n.Name, "code", n.ExitCode, "reason", e.Err)
+		} else {
+			p.log.Debug(e.Type.String(), "node", n.Name, "bytes", len(e.Output))
+		}
+		p.emit(e)
 	}
 }
 

@@ -5,10 +5,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
-	"os"
-	"os/user"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -16,58 +13,149 @@ import (
 
 	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/nodes"
-	"github.com/consulexec/consulexec/internal/reader"
 	"github.com/consulexec/consulexec/internal/runner"
 )
 
-// dispatcher sends the job of a session to nodes, in dispatches. Each dispatch has its
-// own key for the job. To close a dispatch, the run deletes that key. Without it, no
-// agent begins the job. Only the goroutine of Exec.run uses the dispatcher.
-type dispatcher struct {
-	*consul.Client
-	prefix  string
-	session *consul.Session
-	lease   string // with an ID, the key that says that the session lives; or empty
-	filter  nodeFilter
-	byName  bool                             // all events address nodes by name
-	job     func(dispatch string) runner.Job // the name of the dispatch is unique within the run
-	wait    time.Duration
+// manyEvents is more events than gossip carries in a second.
+const manyEvents = 30
 
-	number int  // how many dispatches have a job
-	unused bool // the last of them has no nodes yet
+// A dispatcher sends offers and questions to nodes. Each is a dispatch: a key with
+// a job, and the events that point to it.
+type dispatcher struct {
+	outbox
+	order *order // of the ID, or nil
+
+	spec runner.Spec
+	run  string        // what the nodes call the run
+	wait time.Duration // between heartbeats
+
+	prefix    string
+	filter    nodeFilter
+	offersAll bool     // the first offer may go to all nodes that pass the filter
+	asksAll   bool     // so may a question
+	servers   []string // Consul's own, if they have to be locked out of such events
+
+	session *consul.Session // nil if the run has none
+	number  int             // how many of its dispatches have a job
+	unused  bool            // the last of them has no nodes yet
+}
+
+// use begins anew with another session, or with none.
+func (d *dispatcher) use(session *consul.Session) {
+	d.session, d.number, d.unused, d.queue, d.trouble = session, 0, false, nil, trouble{}
 }
 
 // base returns the folder of the session's keys, with a slash at its end.
-func (d *dispatcher) base() string { return d.prefix + "/" + d.session.ID + "/" }
+func (d *dispatcher) base() string { return d.key("", "") }
 
-// path returns the path of a key in a dispatch.
-func (d *dispatcher) path(key reader.Key) string { return d.base() + key.Path(d.session.ID) }
+// key returns the path of a key in a dispatch, as agents spell it.
+func (d *dispatcher) key(dispatch, name string) string {
+	return dispatchPrefix(d.prefix, d.session.ID, dispatch) + "/" + d.session.ID + "/" + name
+}
 
-// prepare writes the job of the first dispatch, before its nodes are known.
+// prepare writes the job of the next offer, unless it is there. If commands are
+// ended, an offer is the question for nodes that are not known.
 func (d *dispatcher) prepare(ctx context.Context) (err error) {
-	_, err = d.writeJob(ctx, d.job)
+	switch {
+	case d.unused:
+	case d.nodes.Ending():
+		err = d.writeJob(ctx, runner.End(d.run, d.nextJob(), false, 0, d.spec.Stay))
+	default:
+		err = d.writeJob(ctx, d.spec.Job(d.run, d.nextJob()))
+	}
 	d.unused = err == nil
 	return err
 }
 
-// writeJob writes a job for the next dispatch. It returns the name that keys have for
-// the dispatch.
-func (d *dispatcher) writeJob(ctx context.Context, make func(dispatch string) runner.Job) (dispatch string, err error) {
-	dispatch = dispatchName(d.number + 1)
-	document := marshal(jobSpec{Job: make(fmt.Sprintf("%s-%d", d.session.ID, d.number+1)), Wait: d.wait})
-	// The job may have secrets, so it has to go with its session.
-	holder := d.session
-	if fences := d.session.Fences(); fences != nil && d.lease != "" {
-		holder = fences
+// send carries out the offers and questions of a plan. Offers go first: an event for
+// nodes that are not known fits only the first dispatch of a session.
+func (d *dispatcher) send(ctx context.Context, plan nodes.Plan) (err error) {
+	if plan.Everybody || len(plan.Offer) > 0 {
+		err = d.offer(ctx, plan.Offer)
 	}
-	job := &api.KVPair{
-		Key:     d.path(reader.Key{Dispatch: dispatch, Kind: reader.Job}),
-		Value:   document,
-		Session: holder.ID,
+	for _, question := range plan.Ask {
+		if err == nil {
+			err = d.ask(ctx, question)
+		}
 	}
-	op := consul.Operation{Doing: "write job to " + job.Key, Need: "key:write on " + d.base()}
-	err = d.Do(ctx, op, func(ctx context.Context) error {
-		acquired, _, err := d.API.KV().Acquire(job, d.Write(ctx))
+	return err
+}
+
+// offer offers the job to nodes, or to all if there are no names.
+func (d *dispatcher) offer(ctx context.Context, names []string) (err error) {
+	if d.order != nil && d.nodes.Sent() {
+		err = d.order.Check(ctx, d.session.ID) // Stop may not have ended the session
+	}
+	if d.order != nil && err == nil {
+		err = d.session.CreateFences(ctx) // they hold the job
+	}
+	if err == nil {
+		err = d.prepare(ctx)
+	}
+	dispatch, toAll := dispatchName(d.number), names == nil
+	if d.offersAll && !d.nodes.Sent() && err == nil {
+		// A node that comes back now must not run what it was said to miss.
+		toAll, err = d.lockOut(ctx, dispatch, d.nodes.Absentees())
+	}
+	if err != nil {
+		return err
+	}
+	d.unused = false
+	d.trouble.offered()
+	if d.nodes.Offer(dispatch, names); toAll {
+		d.queue = append(d.queue, d.toAll(dispatch, names))
+	} else {
+		d.queue = append(d.queue, d.byName(dispatch, names, d.filter)...)
+	}
+	return nil
+}
+
+// ask asks nodes what became of the command, or has them end it.
+func (d *dispatcher) ask(ctx context.Context, q nodes.Question) error {
+	question := runner.Tell
+	if d.nodes.Ending() {
+		question = runner.End
+	}
+	if err := d.writeJob(ctx, question(d.run, d.nextJob(), d.spec.Keep, q.From, d.spec.Stay)); err != nil {
+		return err
+	}
+	var names []string
+	for _, n := range q.Nodes {
+		d.Log.Info("asking what became of the command", "node", n.Name, "from", q.From, "reason", n.Doubt())
+		names = append(names, n.Name)
+	}
+	dispatch := dispatchName(d.number)
+	d.nodes.Ask(dispatch, q.From, q.Nodes)
+
+	// Names reach a node even if its services have changed. If they need many events,
+	// one event for all is tried first, with the other nodes locked out.
+	events, all := d.byName(dispatch, names, nodeFilter{}), d.toAll(dispatch, names)
+	missed := d.filter.service != nil && slices.ContainsFunc(q.Nodes, (*nodes.Node).WasAsked)
+	if others, few := d.nodes.Others(dispatch); len(events) > manyEvents && d.asksAll && few && !missed && eventSize(all.event) <= maxEventSize {
+		if ok, err := d.lockOut(ctx, dispatch, others); err != nil {
+			return err
+		} else if ok {
+			events = []firing{all}
+		}
+	}
+	d.queue = append(d.queue, events...)
+	return nil
+}
+
+// nextJob returns a name for the next job that is unique within the run.
+func (d *dispatcher) nextJob() string { return fmt.Sprintf("%s-%d", d.session.ID, d.number+1) }
+
+// writeJob writes the job of the next dispatch. It may have secrets, so it is held
+// by a session whose keys go with it.
+func (d *dispatcher) writeJob(ctx context.Context, job runner.Job) error {
+	dispatch, holder := dispatchName(d.number+1), d.session
+	if d.order != nil {
+		holder = cmp.Or(d.session.Fences(), holder)
+	}
+	pair := &api.KVPair{Key: d.key(dispatch, "job"), Value: marshal(jobSpec{job, d.wait}), Session: holder.ID}
+	op := consul.Operation{Doing: "write job to " + pair.Key, Need: "key:write on " + d.base()}
+	err := d.Do(ctx, op, func(ctx context.Context) error {
+		acquired, _, err := d.API.KV().Acquire(pair, d.Write(ctx))
 		if err == nil && !acquired {
 			err = holder.WhyNotAcquired(ctx)
 		}
@@ -77,116 +165,71 @@ func (d *dispatcher) writeJob(ctx context.Context, make func(dispatch string) ru
 		err = fmt.Errorf("the command, with its arguments and input, is too large: %w", err)
 	}
 	if err == nil {
-		d.Log.Debug("job written", "dispatch", dispatch, "key", job.Key, "bytes", len(job.Value))
+		d.Log.Debug("job written", "dispatch", dispatch, "key", pair.Key, "bytes", len(pair.Value))
 		d.number++
 	}
-	return dispatch, err
+	return err
 }
 
-// open returns the name of a dispatch that has a job and no nodes yet.
-func (d *dispatcher) open(ctx context.Context) (dispatch string, err error) {
-	if d.unused {
-		d.unused = false
-		return dispatchName(d.number), nil
+// toAll returns the event of a dispatch for all nodes that pass the filter.
+func (d *dispatcher) toAll(dispatch string, names []string) firing {
+	return firing{dispatch, names, false, newEvent(dispatchPrefix(d.prefix, d.session.ID, dispatch), d.filter, d.session.ID)}
+}
+
+// byName returns as many events of a dispatch as the names of its nodes need.
+func (d *dispatcher) byName(dispatch string, names []string, filter nodeFilter) (events []firing) {
+	event := func(names string) *api.UserEvent {
+		e := newEvent(dispatchPrefix(d.prefix, d.session.ID, dispatch), filter, d.session.ID)
+		e.NodeFilter = names
+		return e
 	}
-	return d.writeJob(ctx, d.job)
-}
-
-// A firing is an event of a dispatch that has not gone out yet.
-type firing struct {
-	dispatch string
-	names    []string // the nodes that it is for; nil if they are not known
-	byName   bool     // the event names them
-	event    *api.UserEvent
-}
-
-// plan returns the events of a dispatch: one if the run's filter selects its nodes, or
-// else as many as their names need. Only the first dispatch can address nodes by the
-// filter.
-func (d *dispatcher) plan(dispatch string, names []string) []firing {
-	if !d.byName && dispatch == "" {
-		return []firing{{names: names, event: d.event(dispatch, nil)}}
+	for _, group := range groupNames(names, func(names string) bool { return eventSize(event(names)) <= maxEventSize }) {
+		events = append(events, firing{dispatch, group, true, event(nameFilter(group))})
 	}
-	var plan []firing
-	for _, group := range groupNames(names, func(filter string) bool { return d.fits(dispatch, filter) }) {
-		plan = append(plan, firing{dispatch: dispatch, names: group, byName: true, event: d.event(dispatch, group)})
-	}
-	return plan
+	return events
 }
 
-// planAsk returns the events of a dispatch that asks nodes. They address nodes by name: a
-// node that has the job must be asked even if its services have changed.
-func (d *dispatcher) planAsk(dispatch string, names []string) []firing {
-	byName := *d
-	byName.filter, byName.byName = nodeFilter{}, true
-	return byName.plan(dispatch, names)
-}
-
-// event returns an event of a dispatch: for the nodes with these names, or for
-// all that pass the filter if there are none.
-func (d *dispatcher) event(dispatch string, names []string) *api.UserEvent {
-	e := newEvent(dispatchPrefix(d.prefix, d.session.ID, dispatch), d.filter, d.session.ID)
-	if names != nil {
-		e.NodeFilter = nameFilter(names)
-	}
-	return e
-}
-
-// fits reports whether gossip takes an event of the dispatch with this filter
-// for names.
-func (d *dispatcher) fits(dispatch, filter string) bool {
-	e := d.event(dispatch, nil)
-	e.NodeFilter = filter
-	return eventSize(e) <= maxEventSize
-}
-
-// fire fires an event. It retries only if the event certainly did not go out. If the
-// event may have gone out in spite of a failure, fire returns that failure as
-// uncertain. If the run does not know its nodes, it can't fence them. Then fire also
-// retries if Consul says that it did nothing.
-func (d *dispatcher) fire(ctx context.Context, next firing) (uncertain, err error) {
-	retryable := func(err error) bool {
-		return consul.NotSent(err) || next.names == nil && consul.WasRefused(err)
-	}
-	op := consul.Operation{Doing: "fire event " + next.event.Name, Need: fmt.Sprintf("event:write on %q", next.event.Name)}
-	var id string
-	err = d.Retry(ctx, op, retryable, func(ctx context.Context) (err error) {
-		id, _, err = d.API.Event().Fire(next.event, d.Write(ctx))
-		return err
-	})
-	switch {
-	case err == nil:
-		d.Log.Debug("event fired", "dispatch", next.dispatch, "event", id, "node", next.event.NodeFilter)
-		return nil, nil
-	case retryable(err), consul.IsRefusal(err):
-		return nil, err
-	}
-	if ctx.Err() == nil {
-		d.Log.Warn("the event may not have gone out", "error", err)
-	}
-	return err, nil
-}
-
-// fence makes sure that silent nodes never take the job from a dispatch. It locks their
-// acks with the session of the fences, so their agents can't write them. It returns the
-// nodes that are fenced, and as foreign those whose ack is locked by the session of
-// another program. The other nodes have taken the job. The dispatch has to be open.
-func (d *dispatcher) fence(ctx context.Context, dispatch string, names []string) (fenced, foreign []string, err error) {
+// lockOut keeps nodes and servers from taking the job of a dispatch. Its event can
+// then go to all nodes, which costs less than hundreds that name them. ok is false
+// if some of their acks can't be locked.
+func (d *dispatcher) lockOut(ctx context.Context, dispatch string, names []string) (ok bool, err error) {
+	names = append(names, d.servers...)
 	for group := range slices.Chunk(names, consul.MaxTxnOps-1) {
-		locked, others, err := d.fenceGroup(ctx, dispatch, group)
-		if err != nil {
-			return fenced, foreign, err
+		if fenced, _, err := d.fenceGroup(ctx, dispatch, group); len(fenced) < len(group) {
+			return false, err
 		}
-		fenced, foreign = append(fenced, locked...), append(foreign, others...)
 	}
-	return fenced, foreign, nil
+	return !slices.ContainsFunc(names, func(name string) bool { return nodes.KeyName(name) == "" }), nil
 }
 
-// fenceGroup fences nodes in one transaction. If some acks are locked already, it
-// repeats the transaction, which then checks who has locked them.
+// fence makes sure that silent nodes never take the job from the dispatches that
+// offered it, unless they have already. The next listing then has their acks.
+func (d *dispatcher) fence(ctx context.Context, silent map[string][]string) error {
+	for dispatch, names := range silent {
+		for group := range slices.Chunk(names, consul.MaxTxnOps-1) {
+			fenced, foreign, err := d.fenceGroup(ctx, dispatch, group)
+			if err != nil {
+				return err
+			}
+			d.nodes.Fenced(fenced, foreign, d.Clock.Now())
+		}
+	}
+	return nil
+}
+
+// fenceGroup locks the acks of nodes with the session of the fences, so that their
+// agents can't write them. The dispatch has to be open. If some acks are locked
+// already, it repeats its transaction, which then checks who has locked them. If
+// another program has, the node is foreign. Otherwise it has taken the job.
 func (d *dispatcher) fenceGroup(ctx context.Context, dispatch string, silent []string) (fenced, foreign []string, err error) {
-	job := d.path(reader.Key{Dispatch: dispatch, Kind: reader.Job})
-	lease := cmp.Or(d.lease, job)
+	if err := d.session.CreateFences(ctx); err != nil {
+		return nil, nil, err
+	}
+	job := d.key(dispatch, "job")
+	lease := job // says that the session lives
+	if d.order != nil {
+		lease = d.order.Drive()
+	}
 	op := consul.Operation{Doing: "fence nodes under " + job, Need: "key:write and key:read on " + d.base()}
 	var held []string
 	for {
@@ -195,11 +238,7 @@ func (d *dispatcher) fenceGroup(ctx context.Context, dispatch string, silent []s
 			d.ackOps(api.KVLock, dispatch, silent, d.session.Fences().ID),
 			d.ackOps(api.KVCheckSession, dispatch, held, d.session.ID),
 		)
-		var refusals consul.Refusals
-		err := d.Do(ctx, op, func(ctx context.Context) (err error) {
-			_, refusals, err = d.Transact(ctx, ops)
-			return err
-		})
+		refusals, err := d.Apply(ctx, op, ops...)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -238,11 +277,9 @@ func (d *dispatcher) fenceGroup(ctx context.Context, dispatch string, silent []s
 }
 
 // ackOps returns an operation for the ack of each node.
-func (d *dispatcher) ackOps(verb api.KVOp, dispatch string, names []string, session string) []*api.KVTxnOp {
-	var ops []*api.KVTxnOp
+func (d *dispatcher) ackOps(verb api.KVOp, dispatch string, names []string, session string) (ops []*api.KVTxnOp) {
 	for _, name := range names {
-		ack := d.path(reader.Key{Dispatch: dispatch, Node: nodes.KeyName(name), Kind: reader.Ack})
-		ops = append(ops, &api.KVTxnOp{Verb: verb, Key: ack, Session: session})
+		ops = append(ops, &api.KVTxnOp{Verb: verb, Key: d.key(dispatch, nodes.KeyName(name)+"/ack"), Session: session})
 	}
 	return ops
 }
@@ -254,135 +291,132 @@ func (d *dispatcher) close(ctx context.Context, dispatches []string) {
 	for group := range slices.Chunk(dispatches, consul.MaxTxnOps) {
 		var ops []*api.KVTxnOp
 		for _, dispatch := range group {
-			ops = append(ops, &api.KVTxnOp{Verb: api.KVDelete, Key: d.path(reader.Key{Dispatch: dispatch, Kind: reader.Job})})
+			ops = append(ops, &api.KVTxnOp{Verb: api.KVDelete, Key: d.key(dispatch, "job")})
 		}
 		op := consul.Operation{Doing: "close dispatches", Need: "key:write on " + d.base(), Timeout: consul.CleanUpTimeout}
 		err := d.Try(ctx, op, func(ctx context.Context) error {
 			_, _, err := d.Transact(ctx, ops)
 			return err
 		})
-		if err != nil && ctx.Err() == nil {
-			d.Log.Debug("not closed", "error", err)
+		if d.Log.Debug("closing", "dispatches", group, "error", err); err != nil {
 			return
 		}
-		d.Log.Debug("closed", "dispatches", group)
 	}
 }
 
-// deleteKeys deletes the run's folder. Consul has already deleted the keys of the run's
-// own sessions. Other programs have written what is left.
-func (d *dispatcher) deleteKeys(ctx context.Context) error {
-	op := consul.Operation{Doing: "delete " + d.base(), Need: "key:write on " + d.base(), Timeout: consul.CleanUpTimeout}
-	err := d.Do(ctx, op, func(ctx context.Context) error {
-		_, err := d.API.KV().DeleteTree(d.base(), d.Write(ctx))
-		return err
-	})
-	if err == nil {
-		d.Log.Debug("keys deleted", "prefix", d.base())
-	}
-	return err
+// A firing is an event of a dispatch that has not gone out yet.
+type firing struct {
+	dispatch string
+	names    []string // the nodes that it is for; nil if they are not known
+	byName   bool     // the event names them
+	event    *api.UserEvent
 }
 
-// startJob returns the job that runs the command, or the one that ends it if nobody knows
-// which nodes run it.
-func (r *run) startJob(dispatch string) runner.Job {
-	if r.nodes.Ending() {
-		return runner.End(r.onNodes, dispatch, false, 0, r.stay())
-	}
-	job := r.job
-	if job.Reason != "" {
-		job.Reason = r.logLine()
-	}
-	return job.Job(r.onNodes, dispatch)
+// An outbox sends events as fast as gossip carries them.
+type outbox struct {
+	*consul.Client
+	nodes   *nodes.Set
+	queue   []firing
+	turn    *consul.Turn // for the next event, or nil
+	trouble trouble
+	unsent  error // why an event may not have gone out, or nil
 }
 
-// logLine returns what WithReason writes to the system log of each node. The values are
-// quoted: a line break could forge a line.
-func (r *run) logLine() string {
-	host, err := os.Hostname()
-	if err != nil {
-		host = "unknown"
-	}
-	name := strconv.Itoa(os.Getuid())
-	if u, err := user.Current(); err == nil {
-		name = u.Username
-	}
-	line := fmt.Sprintf("run=%q user=%q host=%q pid=%d reason=%q", cmp.Or(r.config.id, r.id), name, host, os.Getpid(), r.job.Reason)
-	if !r.job.IsScript() {
-		line += fmt.Sprintf(" command=%q", r.job.Command[:min(len(r.job.Command), maxLogged)])
-	}
-	return line
-}
-
-// stay returns how long nodes remember the run after its end.
-func (r *run) stay() time.Duration {
-	if r.order != nil {
-		return stayOfID(r.order.Keep)
-	}
-	return r.job.Stay
-}
-
-// lockOut keeps nodes, and Consul's servers if WithoutServers is given, from taking the job of a
-// dispatch. Its event can then go to all nodes, which costs less than hundreds that name them.
-// ok is false if some of their acks can't be locked.
-func (r *run) lockOut(dispatch string, names []string) (ok bool, err error) {
-	if r.noServers {
-		names = append(names, r.servers...)
-	}
-	if len(names) == 0 {
-		return true, nil
-	}
-	if err := r.openFences(r.ctx); err != nil {
-		return false, err
-	}
-	fenced, _, err := r.dispatcher.fence(r.ctx, dispatch, names)
-	return len(fenced) == len(names) && !slices.ContainsFunc(fenced, func(name string) bool { return nodes.KeyName(name) == "" }), err
-}
-
-// manyEvents is more events than gossip carries in a second.
-const manyEvents = 30
-
-// askAll locks all other nodes out of a question, so that one event can ask those that pass the
-// run's filter. It returns false if that would not reach the nodes that have to be asked, or too
-// many others. With an ID, a node that has just joined would never run the command.
-// If a node has not answered such an event, its services may have changed.
-func (r *run) askAll(dispatch string, asked []*nodes.Node) (bool, error) {
-	changed := r.filter.service != nil && slices.ContainsFunc(asked, (*nodes.Node).WasAsked)
-	others, few := r.nodes.Others(dispatch)
-	if r.names != nil || r.byCatalog() || r.order != nil || changed || r.noServers && len(r.servers) == 0 ||
-		!few || eventSize(r.dispatcher.event(dispatch, nil)) > maxEventSize {
-		return false, nil
-	}
-	return r.lockOut(dispatch, others)
-}
-
-// fence makes sure that silent nodes never take the job from the dispatches that offered
-// it, unless they have already. The next listing then has their acks.
-func (r *run) fence(ctx context.Context, silent map[string][]string) error {
-	if err := r.openFences(ctx); err != nil {
-		return err
-	}
-	for dispatch, names := range silent {
-		fenced, foreign, err := r.dispatcher.fence(ctx, dispatch, names)
-		r.nodes.Fenced(fenced, foreign, time.Now())
-		if err != nil {
-			return err
-		}
-		if len(fenced)+len(foreign) < len(names) {
-			r.reader.Refresh()
-		}
+// awaitTurn waits for the turn of a run's first event, which has this size.
+func (o *outbox) awaitTurn(ctx context.Context, size int) error {
+	if o.turn = o.Pool.Events.Ask(consul.EventCost(size), true); !o.turn.Wait(ctx) {
+		o.turn = nil
+		return consul.ContextError(ctx)
 	}
 	return nil
 }
 
-// openFences creates the session of the fences, unless there is one.
-func (r *run) openFences(ctx context.Context) error {
-	if r.session.Fences() != nil {
-		return nil
+// leaveTurn gives up the turn of an event that does not go out now.
+func (o *outbox) leaveTurn() {
+	o.turn.Leave()
+	o.turn = nil
+}
+
+// next returns what the next event waits for: its turn, after which the caller calls
+// fire, or the end of a pause. Both are nil if no node needs an event.
+func (o *outbox) next() (turn <-chan struct{}, pause <-chan time.Time) {
+	for len(o.queue) > 0 && o.queue[0].names != nil && o.nodes.Wanted(o.queue[0].dispatch, o.queue[0].names) == nil {
+		o.queue = o.queue[1:]
 	}
-	err := r.session.CreateFences(ctx)
-	if err == nil {
-		r.reader.SetFences(r.session.Fences().ID)
+	switch left := time.Until(o.trouble.until); {
+	case len(o.queue) == 0:
+	case left > 0:
+		pause = time.After(left)
+	default:
+		if o.turn == nil {
+			o.turn = o.Pool.Events.Ask(consul.EventCost(eventSize(o.queue[0].event)), false)
+		}
+		return o.turn.C, nil
 	}
-	return err
+	o.leaveTurn()
+	return nil, pause
+}
+
+// fire fires the next event. It retries only if the event certainly did not go out.
+// If it may have, its nodes are fenced and get another one. If the run does not
+// know its nodes, it can't fence them. Then fire also retries if Consul says that
+// it did nothing.
+func (o *outbox) fire(ctx context.Context) error {
+	next := o.queue[0]
+	o.queue, o.turn = o.queue[1:], nil
+	names := o.nodes.Wanted(next.dispatch, next.names)
+	if next.byName && len(names) < len(next.names) {
+		next.event.NodeFilter = nameFilter(names)
+	}
+	retryable := func(err error) bool { return consul.NotSent(err) || names == nil && consul.WasRefused(err) }
+	op := consul.Operation{Doing: "fire event " + eventName, Need: fmt.Sprintf("event:write on %q", eventName)}
+	var id string
+	err := o.Retry(ctx, op, retryable, func(ctx context.Context) (err error) {
+		id, _, err = o.API.Event().Fire(next.event, o.Write(ctx))
+		return err
+	})
+	var retry time.Time
+	switch now := o.Clock.Now(); {
+	case err == nil:
+		o.Log.Debug("event fired", "dispatch", next.dispatch, "event", id, "node", next.event.NodeFilter)
+		o.trouble = trouble{}
+	case retryable(err), consul.IsRefusal(err):
+		return err
+	case ctx.Err() == nil:
+		o.Log.Warn("the event may not have gone out", "error", err)
+		if o.nodes.Known() && o.trouble.add(err) {
+			retry = now.Add(o.trouble.pause)
+		}
+	}
+	o.unsent = cmp.Or(err, o.unsent)
+	o.nodes.Fired(next.dispatch, names, o.Clock.Now(), err, retry)
+	if hopeless := o.nodes.Known() && retry.IsZero() && o.nodes.Taken() == 0; hopeless || ctx.Err() != nil {
+		return err
+	}
+	return nil
+}
+
+// trouble is a period in which Consul has not confirmed any event.
+type trouble struct {
+	since time.Time     // when it began, or zero
+	pause time.Duration // after the last event
+	until time.Time     // when the next event may go out
+	limit bool          // whether a rate limit has refused the last event
+}
+
+// add records that an event may not have gone out. It returns false if the trouble
+// has lasted too long to repeat it.
+func (t *trouble) add(err error) bool {
+	const first, last = 200 * time.Millisecond, 2 * time.Second // gossip takes the first pause on a LAN
+	now, pause := time.Now(), min(max(2*t.pause, first), last)
+	*t = trouble{cmp.Or(t.since, now), pause, now.Add(pause), consul.WasRefused(err)}
+	return now.Sub(t.since) <= consul.SessionLife
+}
+
+// offered records that a new job was written. If a rate limit has refused the last
+// event, the next one waits again, because fence and job count towards that limit.
+func (t *trouble) offered() {
+	if t.limit {
+		t.until = time.Now().Add(time.Second)
+	}
 }

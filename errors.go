@@ -120,44 +120,6 @@ var variables = map[string]error{
 // notBegun are those of which each says that no node has run the command.
 var notBegun = []error{ErrNoTargets, ErrUnavailable, ErrPermissionDenied, ErrIDTaken}
 
-// failure returns the error of a run with these nodes, or nil if each exited with
-// status 0. ended is what ended the run, or nil if it came to its own end.
-func (r *run) failure(ended error, results []NodeResult) error {
-	var parts []string
-	var is []error
-	if ended != nil && !(r.stops && ended == r.refusal) {
-		parts = append(parts, ended.Error())
-		if err := r.caller.Err(); !r.nodes.Sent() {
-			is = kinds(r.caller, ended)
-		} else if ended == r.refusal && r.isStopped() {
-			is = []error{ErrStopped}
-		} else if ended == r.refusal {
-			is = kinds(r.caller, ended, append(notBegun, ErrStopped)...)
-		} else if err != nil && errors.Is(ended, err) {
-			is = kinds(r.caller, consul.ContextError(r.caller), notBegun...)
-		}
-	}
-	if r.stops {
-		return r.unstopped(parts, is)
-	}
-	if r.done && len(results) == 0 {
-		part := fmt.Sprintf("no node has answered (%s)", r.selection())
-		if r.unsent != nil {
-			part += ": " + r.unsent.Error()
-		}
-		parts = append(parts, part)
-	}
-	parts = append(parts, r.shortfall()...)
-	if r.hidden != nil && r.nodes.Sent() && (!r.nodes.Known() || r.nodes.Strangers() != nil) {
-		parts = append(parts, r.hidden.Error())
-	}
-	parts = append(parts, summary(results)...)
-	if r.done {
-		parts = append(parts, r.hints(results)...)
-	}
-	return newRunError(parts, is...)
-}
-
 // absences returns the error of Targets if nodes can't answer. Each has an error of its own,
 // which wraps the reason. other is what else went wrong, or nil.
 func absences(ctx context.Context, absent []catalog.Absence, other error) error {
@@ -172,40 +134,6 @@ func absences(ctx context.Context, absent []catalog.Absence, other error) error 
 		texts, is = append([]string{other.Error()}, texts...), append(is, kinds(ctx, other)...) // which errors.Unwrap does not take for a node's
 	}
 	return newRunError(texts, is...)
-}
-
-// unstopped returns the error of Stop, or nil if no command goes on.
-func (r *run) unstopped(parts []string, is []error) error {
-	var names []string
-	for _, n := range r.nodes.All() {
-		if !n.MayRun() {
-			continue
-		}
-		name := n.Name
-		if n.Reason != nil { // or the context of Stop has ended
-			name += ": " + n.Reason.Error()
-		}
-		names = append(names, name)
-	}
-	if names != nil {
-		parts = append(parts, fmt.Sprintf("%d of %d nodes may still run the command: %s", len(names), len(r.nodes.All()), list(names, maxList)))
-	}
-	return newRunError(parts, is...)
-}
-
-// shortfall returns why a run has failed, apart from what its nodes report.
-func (r *run) shortfall() (reasons []string) {
-	switch {
-	case !r.nodes.Cut() || r.refusal != nil:
-	case r.maxFailures > 0:
-		reasons = append(reasons, fmt.Sprintf("stopped by WithMaxFailures(%d)", r.maxFailures))
-	default:
-		reasons = append(reasons, "stopped, as all nodes of a batch had failed")
-	}
-	if exited := r.nodes.Count(nodes.Exited); exited < r.minNodes {
-		reasons = append(reasons, fmt.Sprintf("%d exited, fewer than WithMinNodes(%d)", exited, r.minNodes))
-	}
-	return reasons
 }
 
 // kinds returns what errors.Is may find in the error of a call that ended with err: the error
@@ -230,73 +158,6 @@ func (e veiled) Is(target error) bool {
 }
 
 func (e veiled) As(target any) bool { return errors.As(e.error, target) }
-
-// stillRunning begins the Err of a node whose command had not ended.
-const stillRunning = "still running"
-
-// isDown reports whether the node was down, so that it could not take the job.
-func isDown(n NodeResult) bool {
-	return n.State == StateNoResponse && n.Err != nil && strings.HasSuffix(n.Err.Error(), "("+catalog.ErrDown.Error()+")")
-}
-
-// summary says what became of the nodes that did not succeed: first those on which the command
-// has failed.
-func summary(nodes []NodeResult) (parts []string) {
-	var failed, silent, running []string
-	said := make(map[string]string) // the first node with each reason of silence
-	down, killed, skipped := 0, 0, 0
-	for _, n := range nodes {
-		switch {
-		case n.Err == nil:
-		case isDown(n):
-			down++
-		case n.State == StateRunning:
-			running = append(running, n.Node+strings.TrimPrefix(n.Err.Error(), stillRunning))
-		case n.State == StateKilled:
-			killed++
-		case n.State == StateSkipped:
-			skipped++
-		case n.State == StateExited:
-			failed = append(failed, n.Node+": "+n.Err.Error())
-		case said[n.Err.Error()] != "":
-			silent = append(silent, fmt.Sprintf("%s: %v (as %s)", n.Node, n.State, said[n.Err.Error()]))
-		default:
-			silent = append(silent, n.Node+": "+n.Err.Error())
-			said[n.Err.Error()] = n.Node
-		}
-	}
-	failed = append(failed, silent...)
-	add := func(count int, format, list string) {
-		if count > 0 {
-			parts = append(parts, fmt.Sprintf(format, fmt.Sprintf("%d of %d nodes", count, len(nodes)))+list)
-		}
-	}
-	listed := list(failed, maxList)
-	add(len(failed), "%s failed: ", listed)
-	add(len(running), "%s may still run the command: ", list(running, maxList-len(listed)))
-	add(killed, "the command was ended on %s", "")
-	add(skipped, "%s skipped", "")
-	if down > 0 {
-		parts = append(parts, sayDown(down, len(nodes), parts != nil))
-	}
-	return parts
-}
-
-// sayDown says how many nodes are down. after says that the number of all nodes was named before.
-func sayDown(down, all int, after bool) string {
-	text, are, them := fmt.Sprint(down), "are", "them"
-	if !after {
-		text = fmt.Sprintf("%d of %d nodes", down, all)
-	}
-	if down == 1 {
-		are, them = "is", "it"
-	}
-	text += " " + are + " down"
-	if down < all {
-		text += fmt.Sprintf(" (WithoutDown leaves %s out)", them)
-	}
-	return text
-}
 
 const (
 	maxListed = 10  // how many nodes of a kind an error names
@@ -324,20 +185,47 @@ func list(texts []string, room int) string {
 	return listed.String()
 }
 
-// nologinWords are all that nologin prints, instead of running a command. It exits with 1.
-const nologinWords = "This account is currently not available."
+// isOutage reports whether a run has failed for a reason that a new session may mend.
+func isOutage(err error) bool {
+	return errors.Is(err, ErrUnavailable) || errors.Is(err, consul.ErrSessionLost)
+}
 
-// hints names the most likely reason if all nodes have failed in the same way.
-func (r *run) hints(results []NodeResult) []string {
-	refused := r.job.ByAgentShell() && r.nodes.Count(nodes.Exited) > 0
-	for _, n := range r.nodes.All() {
-		refused = refused && (n.Phase != nodes.Exited || n.ExitCode == 1 && strings.TrimSpace(n.Head) == nologinWords)
-	}
+// shortfall returns which limits have made a run fail. refused says that a gate
+// or Stop has ended it.
+func shortfall(set *nodes.Set, refused bool) (reasons []string) {
 	switch {
-	case len(results) == 0 && r.nodes.Sent():
-		return []string{fmt.Sprintf("most likely disable_remote_exec is true on all agents, or their tokens lack key:write on %q", r.prefix)}
-	case refused:
-		return []string{"the agents' $SHELL is nologin: see WithShell"}
+	case !set.Cut() || refused:
+	case set.MaxFailures > 0:
+		reasons = append(reasons, fmt.Sprintf("stopped by WithMaxFailures(%d)", set.MaxFailures))
+	default:
+		reasons = append(reasons, "stopped, as all nodes of a batch had failed")
 	}
-	return nil
+	if exited := set.Count(nodes.Exited); exited < set.MinNodes {
+		reasons = append(reasons, fmt.Sprintf("%d exited, fewer than WithMinNodes(%d)", exited, set.MinNodes))
+	}
+	return reasons
+}
+
+// unstopped says on which nodes the command may go on after Stop, if there are any.
+func unstopped(set *nodes.Set) []string {
+	var names []string
+	for _, n := range set.All() {
+		if n.MayRun() && n.Reason != nil {
+			names = append(names, n.Name+": "+n.Reason.Error())
+		} else if n.MayRun() { // the context of Stop has ended
+			names = append(names, n.Name)
+		}
+	}
+	if names == nil {
+		return nil
+	}
+	return []string{fmt.Sprintf("%d of %d nodes may still run the command: %s", len(names), len(set.All()), list(names, maxList))}
+}
+
+// isNologin reports whether nologin has answered on all nodes, in place of a shell.
+func isNologin(set *nodes.Set) bool {
+	const words = "This account is currently not available."
+	return set.Count(nodes.Exited) > 0 && !slices.ContainsFunc(set.All(), func(n *nodes.Node) bool {
+		return n.Phase == nodes.Exited && (n.ExitCode != 1 || strings.TrimSpace(n.Head) != words)
+	})
 }

@@ -157,10 +157,9 @@ func (e *Exec) Targets(ctx context.Context) ([]string, error) {
 	if ctx == nil {
 		return nil, errors.New("consulexec: nil context")
 	}
-	pool := e.config.connection.Open()
-	defer pool.Leave()
-	client := e.newClient(pool, e.config.logger.With("run", e.id))
-	found, unknown, err := e.config.targets(ctx, client, consul.StartPatience)
+	client, leave := e.connect()
+	defer leave()
+	found, unknown, err := e.config.targets(ctx, client, consul.StartPatience, nil)
 	if err == nil && (found.Names == nil || unknown != errDiscoveryOff) {
 		err = unknown
 	}
@@ -181,4 +180,19 @@ func (e *Exec) begin(ctx context.Context) error {
 		return errStarted
 	}
 	return nil
+}
+
+// run makes the run on this goroutine, and sends every event to listen.
+func (e *Exec) run(ctx context.Context, listen listener) {
+	defer close(e.done)
+	client, leave := e.connect()
+	defer leave()
+	newRun(ctx, e.config, client, e.id, listen).execute(func(result *Result) { e.result = result })
+}
+
+// connect returns a client for requests. The caller calls leave in the end.
+func (e *Exec) connect() (client *consul.Client, leave func()) {
+	c := e.config
+	client = &consul.Client{API: c.client, Datacenter: c.datacenter, Token: c.token, Pool: c.connection.Open(), Log: c.logger.With("run", e.id)}
+	return client, func() { client.Pool.Leave() }
 }

@@ -3,52 +3,12 @@ package consulexec
 import (
 	"context"
 	"errors"
-	"fmt"
-	"os"
 	"slices"
+	"sync"
 	"time"
+
+	"github.com/consulexec/consulexec/internal/consul"
 )
-
-// killTimeout bounds the ending of commands while Consul does not answer. It starts again
-// with each listing, and with each event that goes out.
-const killTimeout = 15 * time.Second
-
-var errKillTime = errors.New("the time to end them was too short")
-
-// kill ends the run's commands, and returns err with the reason if that failed. Call it
-// when the session is gone: then no agent can begin the job any more. The questions that
-// end commands need a session of their own. The callbacks hear of nothing before kill
-// returns.
-func (r *run) kill(err error) error {
-	if !r.nodes.MayRun() {
-		return err
-	}
-	caller := r.caller
-	ctx, cancel := context.WithCancelCause(context.WithoutCancel(caller))
-	defer cancel(nil)
-	r.limit = time.AfterFunc(killTimeout, func() { cancel(errKillTime) })
-	defer r.limit.Stop()
-	r.caller, r.muted = ctx, true
-	failed := r.reopen(nil)
-	if failed == nil {
-		r.nodes.EndCommands(time.Now())
-		r.nodes.Learn(r.relief, time.Now())
-		failed = r.submit()
-	}
-	if failed == nil {
-		failed = r.follow()
-	}
-	r.cleanUp(cleanUpTimeout)
-	r.caller, r.muted, r.done = caller, false, false
-	switch {
-	case failed == nil || !r.nodes.MayRun():
-	case err == nil: // after a panic
-		r.log.Warn("commands may still run", "error", failed)
-	default:
-		err = fmt.Errorf("%w; commands may still run: %w", err, failed)
-	}
-	return err
-}
 
 // Stop ends the order with this ID (see [WithID]) for all calls, later ones too. Commands
 // that run get SIGTERM and 5 s later SIGKILL; other nodes never get the job. The error is
@@ -84,22 +44,40 @@ func checkPlace(option Option) error {
 	return nil
 }
 
-// joinToStop stops the order for all calls, and then drives it to end its commands. It opens the
-// session first, so that nothing is noted if the token may not.
-func (r *run) joinToStop() error {
-	host, err := os.Hostname()
-	if err != nil {
-		host = "unknown host"
+// callbackTime is how long a callback may keep the run from ending its commands
+// when the context has ended.
+const callbackTime = 5 * time.Second
+
+// A relief lends the run to another goroutine if a callback does not return. It
+// has an element while a callback runs and the run is not lent.
+type relief chan struct{}
+
+// call calls a function of the caller's. If the run is lent meanwhile, call waits
+// until it is back. The run's context has ended then, so look at it afterwards.
+func (r relief) call(f func()) {
+	r <- struct{}{}
+	defer func() { <-r }()
+	f()
+}
+
+// standBy calls takeOver beside a callback, if one runs callbackTime or more after
+// the end of ctx. The caller calls end when the run is over.
+func (r relief) standBy(ctx context.Context, takeOver func()) (end func()) {
+	late, cancel := consul.WithGrace(ctx, callbackTime)
+	over := make(chan struct{})
+	var helper sync.WaitGroup
+	helper.Go(func() {
+		<-late.Done()
+		select {
+		case <-r:
+			takeOver()
+			r <- struct{}{}
+		case <-over:
+		}
+	})
+	return func() {
+		close(over)
+		cancel()
+		helper.Wait()
 	}
-	if err := r.createSession(r.ctx); err != nil {
-		return err
-	}
-	used, err := r.order.AskStop(r.ctx, host)
-	if err == nil && !used {
-		err = errors.New("no call has used this ID: now it is spent, and calls with it run nothing for 30 days")
-	}
-	if err != nil {
-		return err
-	}
-	return r.join()
 }

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"os"
+	"os/user"
 	"path"
 	"regexp"
 	"slices"
@@ -111,7 +113,7 @@ type config struct {
 	concurrency int // no limit if 0
 	maxFailures int // no limit if 0
 	batches     []nodes.Size
-	gate        func(ctx context.Context, next []string, soFar *Result) error // or nil
+	gate        gate // or nil
 	noDiscovery bool
 	noServers   bool
 	noDown      bool
@@ -119,10 +121,9 @@ type config struct {
 	heartbeat   time.Duration
 	ackTimeout  time.Duration
 	lostTimeout time.Duration
-	recovery    time.Duration          // none if 0
-	id          string                 // of WithID, or empty
-	keep        time.Duration          // of WithID
-	taken       func(name string) bool // nodes that have taken the command of the ID, or nil
+	recovery    time.Duration // none if 0
+	id          string        // of WithID, or empty
+	keep        time.Duration // of WithID
 
 	prefix     string
 	datacenter string
@@ -344,6 +345,74 @@ func (c *config) excess(name string) int {
 // selection lists the options that select nodes, for errors.
 func (c *config) selection() string {
 	return cmp.Or(c.listGiven(append(inEvents, "WithFilter", "WithService", "WithoutServers")...), "any node")
+}
+
+// ofNodes returns what the options say of nodes.
+func (c *config) ofNodes(id string) nodes.Config {
+	asking := *c
+	asking.filter = nodeFilter{}
+	n := nodes.Config{
+		Patience: c.patience(), Stderr: c.job.Stderr,
+		Heartbeat: c.heartbeat, AckTimeout: c.ackTimeout, LostTimeout: c.lostTimeout,
+		MinNodes: c.minNodes, MaxNodes: c.maxNodes, Concurrency: c.concurrency, MaxFailures: c.maxFailures,
+		Batches: c.batches, Gated: c.gate != nil, Date: time.Now,
+		CanName: func(name string) bool { return c.excess(name) <= 0 },
+		CanAsk:  func(name string) bool { return asking.excess(name) <= 0 },
+	}
+	switch {
+	case c.noOutput:
+		n.Keep = nodes.KeepNone
+	case c.job.MaxOutput != runner.NoLimit:
+		n.Keep = nodes.KeepAll // the nodes limit the output themselves
+	}
+	if c.job.NeedsRunner() {
+		n.Mark = runner.Mark(id)
+	}
+	return n
+}
+
+// wanted returns which nodes the options select. With an ID, those that have taken
+// the command count too.
+func (c *config) wanted(taken func(name string) bool) catalog.Selection {
+	want := catalog.Selection{Names: c.names, Node: c.filter.matchNode, Expression: c.expression, Has: c.service, NoServers: c.noServers, NoDown: c.noDown, Taken: taken}
+	if c.filter.service != nil {
+		want.Service = c.filter.matchService
+	}
+	return want
+}
+
+// errDiscoveryOff says why a run WithoutDiscovery does not know its nodes.
+var errDiscoveryOff = errors.New("WithoutDiscovery: only the nodes of WithNodes are known")
+
+// targets asks the catalog which nodes to expect. If the catalog can't say, unknown has
+// the reason, and found has the nodes of WithNodes, or none.
+func (c *config) targets(ctx context.Context, client *consul.Client, patience time.Duration, taken func(string) bool) (found catalog.Nodes, unknown, err error) {
+	if err = errDiscoveryOff; !c.noDiscovery {
+		found, err = catalog.Find(ctx, client, patience, c.wanted(taken))
+	}
+	if reason, refused := consul.RefusedFilter(err); refused {
+		err = badValue("WithFilter", c.expression, fmt.Errorf("is refused by Consul: %s", reason))
+	}
+	if err == errDiscoveryOff || errors.Is(err, ErrPermissionDenied) && !consul.ByGateway(err) {
+		unknown, err = err, c.needNodes(err)
+	}
+	if err != nil || unknown != nil && c.names == nil {
+		return catalog.Nodes{}, unknown, err
+	}
+	if unknown != nil && found.Names == nil {
+		found.Names = slices.DeleteFunc(slices.Clone(c.names), func(name string) bool { return !c.filter.matchNode(name) })
+	}
+	found.Names = slices.DeleteFunc(found.Names, func(name string) bool {
+		tooLong := c.byName() && c.excess(name) > 0 // New has checked those of WithNodes
+		if tooLong {
+			found.Absent = append(found.Absent, catalog.Absence{Name: name, Reason: fmt.Errorf("its name has %d bytes, which no event can carry", len(name))})
+		}
+		return tooLong
+	})
+	if len(found.Names) == 0 {
+		found.Names, err = nil, c.noTargets(found)
+	}
+	return found, unknown, err
 }
 
 // noTargets returns the error of a run that has no living node.
@@ -760,4 +829,27 @@ func WithPrefix(prefix string) Option {
 // lines wait, also beyond the run's end. Further lines are dropped and counted.
 func WithLogger(logger *slog.Logger) Option {
 	return notNil("WithLogger", "logger", logger == nil, func(c *config) { c.logger = consul.Unblocked(logger) })
+}
+
+// withLogLine returns the job with the line that WithReason writes to the system log
+// of each node. The values are quoted: a line break could forge a line.
+func withLogLine(job runner.Spec, id string) runner.Spec {
+	if job.Reason == "" {
+		return job
+	}
+	name := strconv.Itoa(os.Getuid())
+	if u, err := user.Current(); err == nil {
+		name = u.Username
+	}
+	job.Reason = fmt.Sprintf("run=%q user=%q host=%q pid=%d reason=%q", id, name, hostname(), os.Getpid(), job.Reason)
+	if !job.IsScript() {
+		job.Reason += fmt.Sprintf(" command=%q", job.Command[:min(len(job.Command), maxLogged)])
+	}
+	return job
+}
+
+// hostname returns the name of this machine, for people to read.
+func hostname() string {
+	host, _ := os.Hostname()
+	return cmp.Or(host, "unknown")
 }

@@ -99,11 +99,11 @@ func newEvent(prefix string, filter nodeFilter, session string) *api.UserEvent {
 
 // firstEventSize returns the size of the first event of a run. If the event will have
 // names that only the catalog knows, this is a lower bound.
-func (c *config) firstEventSize() int {
+func firstEventSize(prefix string, filter nodeFilter, names []string) int {
 	const most = 20 // more names than an event carries
-	e := newEvent(c.prefix, c.filter, anySession)
-	if c.names != nil {
-		e.NodeFilter = nameFilter(c.names[:min(len(c.names), most)])
+	e := newEvent(prefix, filter, anySession)
+	if names != nil {
+		e.NodeFilter = nameFilter(names[:min(len(names), most)])
 	}
 	return min(eventSize(e), maxEventSize)
 }

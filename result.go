@@ -13,7 +13,7 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"github.com/consulexec/consulexec/internal/claims"
+	"github.com/consulexec/consulexec/internal/catalog"
 	"github.com/consulexec/consulexec/internal/nodes"
 )
 
@@ -245,15 +245,15 @@ var states = map[nodes.Phase]State{
 	nodes.Exited:  StateExited, nodes.Lost: StateLost, nodes.Killed: StateKilled,
 }
 
-// problem returns what went wrong on a node, or nil.
-func (r *run) problem(n *nodes.Node) error {
+// problem returns what went wrong on a node, or nil. timeout is the command's.
+func problem(n *nodes.Node, timeout time.Duration) error {
 	text := outcome(states[n.Phase], n.ExitCode)
 	if n.Phase == nodes.Exited && n.ExitCode == 0 && n.Reason == nil {
 		return nil
 	}
 	var reasons []string
 	if n.TimedOut {
-		reasons = append(reasons, fmt.Sprintf("timed out after %v", r.job.Timeout))
+		reasons = append(reasons, fmt.Sprintf("timed out after %v", timeout))
 	}
 	if n.Reason != nil {
 		reasons = append(reasons, n.Reason.Error())
@@ -277,40 +277,89 @@ func outcome(state State, code int) string {
 	return fmt.Sprintf("exit status %d", code)
 }
 
-// result sums the run up. ended is what ended it, or nil if it came to its own end.
-func (r *run) result(ended error) *Result {
-	result := r.summarize(r.nodes.All())
-	result.err, result.Ended = r.failure(ended, result.Nodes), time.Now()
-	result.Retry = r.order != nil && r.mayBringMore(ended)
-	result.Submitted = result.Submitted || errors.Is(ended, claims.ErrSpent) // nodes have run the command
-	return result
-}
-
-// summarize returns what is known of the run and some of its nodes.
-func (r *run) summarize(of []*nodes.Node) *Result {
-	result := &Result{
-		ID:         cmp.Or(r.config.id, r.id),
-		Datacenter: r.datacenter,
-		Submitted:  r.nodes.Sent(),
-		Done:       r.done,
-		Replayed:   r.order != nil && r.order.IsReplayed(),
-		Started:    r.began,
-		Nodes:      make([]NodeResult, 0, len(of)),
-		ran:        true,
-	}
-	for _, n := range of {
-		node := NodeResult{
-			Node: n.Name, State: states[n.Phase], ExitCode: n.ExitCode, TimedOut: n.TimedOut,
+// nodeResults returns the outcomes of some nodes of a set, sorted by name.
+func nodeResults(set *nodes.Set, of []*nodes.Node, timeout time.Duration) []NodeResult {
+	results := make([]NodeResult, len(of))
+	for i, n := range of {
+		state := states[n.Phase]
+		results[i] = NodeResult{
+			Node: n.Name, State: state, ExitCode: n.ExitCode, TimedOut: n.TimedOut,
 			Output: slices.Clip(n.Kept), OutputBytes: n.Bytes, Truncated: n.Truncated, sum: n.Sum(), Stderr: n.Errors,
 			Acked: n.Acked, Exited: n.Ended, Replayed: n.Replayed(),
 		}
-		if passedOver := r.nodes.Enough() && (node.State == StateNoResponse || node.State == StateSkipped); !passedOver {
-			node.Err = r.problem(n)
+		if passedOver := set.Enough() && (state == StateNoResponse || state == StateSkipped); !passedOver {
+			results[i].Err = problem(n, timeout)
 		}
-		result.Nodes = append(result.Nodes, node)
 	}
-	slices.SortFunc(result.Nodes, func(a, b NodeResult) int { return strings.Compare(a.Node, b.Node) })
-	return result
+	slices.SortFunc(results, func(a, b NodeResult) int { return strings.Compare(a.Node, b.Node) })
+	return results
+}
+
+// stillRunning begins the Err of a node whose command had not ended.
+const stillRunning = "still running"
+
+// isDown reports whether the node was down, so that it could not take the job.
+func isDown(n NodeResult) bool {
+	return n.State == StateNoResponse && n.Err != nil && strings.HasSuffix(n.Err.Error(), "("+catalog.ErrDown.Error()+")")
+}
+
+// summary says what became of the nodes that did not succeed: first those on which the command
+// has failed.
+func summary(nodes []NodeResult) (parts []string) {
+	var failed, silent, running []string
+	said := make(map[string]string) // the first node with each reason of silence
+	down, killed, skipped := 0, 0, 0
+	for _, n := range nodes {
+		switch {
+		case n.Err == nil:
+		case isDown(n):
+			down++
+		case n.State == StateRunning:
+			running = append(running, n.Node+strings.TrimPrefix(n.Err.Error(), stillRunning))
+		case n.State == StateKilled:
+			killed++
+		case n.State == StateSkipped:
+			skipped++
+		case n.State == StateExited:
+			failed = append(failed, n.Node+": "+n.Err.Error())
+		case said[n.Err.Error()] != "":
+			silent = append(silent, fmt.Sprintf("%s: %v (as %s)", n.Node, n.State, said[n.Err.Error()]))
+		default:
+			silent = append(silent, n.Node+": "+n.Err.Error())
+			said[n.Err.Error()] = n.Node
+		}
+	}
+	failed = append(failed, silent...)
+	add := func(count int, format, list string) {
+		if count > 0 {
+			parts = append(parts, fmt.Sprintf(format, fmt.Sprintf("%d of %d nodes", count, len(nodes)))+list)
+		}
+	}
+	listed := list(failed, maxList)
+	add(len(failed), "%s failed: ", listed)
+	add(len(running), "%s may still run the command: ", list(running, maxList-len(listed)))
+	add(killed, "the command was ended on %s", "")
+	add(skipped, "%s skipped", "")
+	if down > 0 {
+		parts = append(parts, sayDown(down, len(nodes), parts != nil))
+	}
+	return parts
+}
+
+// sayDown says how many nodes are down. after says that the number of all nodes was named before.
+func sayDown(down, all int, after bool) string {
+	text, are, them := fmt.Sprint(down), "are", "them"
+	if !after {
+		text = fmt.Sprintf("%d of %d nodes", down, all)
+	}
+	if down == 1 {
+		are, them = "is", "it"
+	}
+	text += " " + are + " down"
+	if down < all {
+		text += fmt.Sprintf(" (WithoutDown leaves %s out)", them)
+	}
+	return text
 }
 
 // names has the words for each value of a type.

@@ -4,7 +4,8 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"log/slog"
+	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -13,187 +14,141 @@ import (
 	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/internal/reader"
-	"github.com/consulexec/consulexec/internal/runner"
 )
 
 const (
-	// cleanUpTimeout limits how long the run takes to remove its session and keys if
-	// the context has ended or the run has failed. If Consul does not answer in time,
-	// the session ends by its TTL, and its keys go with it.
-	cleanUpTimeout = 4500 * time.Millisecond
-
 	// turnLife is how long a run may take to use the turn of its first event. If Consul
 	// is slow, many runs hold turns that they can't use yet. Without this limit, they
 	// would all fire at once.
 	turnLife = time.Second
+
+	// killTimeout is how long Consul may be away while the run ends its commands.
+	killTimeout = 15 * time.Second
 )
 
 // errAborted ends a run if a callback panicked or ended its goroutine.
 var errAborted = errors.New("a callback panicked or ended its goroutine")
 
-// run runs the command from beginning to end, on the one goroutine that owns all state
-// of the run. It sends every event to listen.
-func (e *Exec) run(ctx context.Context, listen listener) {
-	r := newRun(ctx, e, listen)
-	defer func() {
-		if e.result == nil {
-			r.done = false
-			e.result = r.result(errAborted)
-		}
-		close(e.done)
-	}()
-	defer func() { r.consul.Pool.Leave() }()
-	if r.job.Killable {
-		defer e.relieve(r)()
-	}
+// A stage is how far a run has got.
+type stage int
 
-	ended := r.execute()
-	r.reportTargets()
-	if r.nodes.Sent() {
-		r.reportSubmit()
-	}
-	r.submitted = true // OnSubmit is not called any more, but nodes can be down
-	r.report()
-	result := r.result(ended)
-	if r.log.Debug("ended", "done", r.done, "error", result.err); r.done {
-		r.emit(Event{Type: eventDone})
-	} else {
-		r.emit(Event{Type: eventError, Err: result.err})
-	}
-	e.result = result
-}
+const (
+	running stage = iota
+	done          // it came to its own end
+	cutOff        // it was cut short, and has cleaned up
+	killed        // and it ends its commands, or has tried to
+)
 
-// run is a run under way. Only the goroutine of Exec.run touches it, or relieve in its place.
+// A run is one run under way. One goroutine owns it and all its parts.
 type run struct {
 	*config
-	id     string
+	ctx    context.Context // the caller's
 	consul *consul.Client
-	log    *slog.Logger
-	listen listener
-	began  time.Time
+	head   Result // what is known of the Result from the beginning
 
-	caller context.Context         // the caller's
-	ctx    context.Context         // ends with caller, with the session, and at clean-up
-	stop   context.CancelCauseFunc // ends ctx
-	tasks  sync.WaitGroup          // the goroutines beside this one
+	nodes    *nodes.Set
+	events   *reporter
+	sessions *sessions
+	jobs     *dispatcher
+	order    *order // of the ID, or nil
 
-	nodes       *nodes.Set
-	onNodes     string          // what the nodes call the run
-	order       *claims.Order   // of the ID, or nil
-	dead        map[string]bool // nodes that have taken the command of the ID, and can't be asked
-	session     *consul.Session // nil before there is one
-	dispatcher  *dispatcher
-	queue       []firing     // events that have not gone out yet, in order
-	turn        *consul.Turn // for the next event, or nil
-	trouble     trouble
-	unsent      error               // why an event may not have gone out, or nil
-	reader      *reader.Reader      // nil before the first event
-	found       chan nodes.Sighting // what the catalog says of silent nodes
-	targets     *Event              // the EventTargets that is not reported yet, or nil
-	submitted   bool                // whether OnSubmit was called
-	submittedAt time.Time           // when OnSubmit returned
-	hidden      error               // why the run does not know which nodes will answer, or nil
-	refusal     error               // of the gate, or by Stop, or nil
-	over        bool                // whether the run only cleans up
-	limit       *time.Timer         // ends the run while it ends commands; nil before
-	muted       bool                // whether callbacks wait
-	lent        chan struct{}       // has an element while a callback runs
-	relief      []*nodes.Node       // what relieve has found out
-	servers     []string            // Consul's own, if WithoutServers leaves them out or a node is silent
-	done        bool                // whether the run came to its own end
-	heard       time.Time           // when Consul answered last
-	listened    time.Time           // when the last callbacks had returned
+	stage    stage
+	hidden   error // why the run does not know which nodes will answer, or nil
+	refusal  error // of the gate, or by Stop, or nil
+	unkilled error // why commands could not be ended, or nil
 }
 
-func newRun(ctx context.Context, e *Exec, listen listener) *run {
-	log := e.config.logger.With("run", e.id)
-	r := &run{
-		config: e.config,
-		id:     e.id,
-		consul: e.newClient(e.config.connection.Open(), log),
-		log:    log,
-		listen: listen,
-		began:  time.Now(),
-		caller: ctx,
-		nodes:  nodes.New(e.config.ofNodes(e.id)),
-		found:  make(chan nodes.Sighting),
-		lent:   make(chan struct{}, 1),
-
-		onNodes: e.id,
+// newRun puts a run together. uuid is its name in Consul and on the nodes.
+func newRun(ctx context.Context, c *config, client *consul.Client, uuid string, listen listener) *run {
+	r := &run{config: c, ctx: ctx, consul: client, nodes: nodes.New(c.ofNodes(uuid))}
+	r.head = Result{ID: cmp.Or(c.id, uuid), Datacenter: c.datacenter, Started: time.Now(), ran: true}
+	patience := max(c.recovery, consul.SessionLife)
+	if c.id != "" {
+		r.order = &order{claims.New(client, c.prefix, c.id, uuid, commandOf(c.job), c.keep), r.nodes, make(map[string]bool)}
+		r.order.Patience = patience
 	}
-	if r.config.id != "" {
-		r.order = claims.New(r.consul, r.prefix, r.config.id, e.id, r.given(), r.keep)
-		r.order.Patience = max(r.recovery, consul.SessionLife)
+	r.events = &reporter{listen: listen, log: client.Log, nodes: r.nodes, timeout: c.job.Timeout, relief: make(relief, 1)}
+	r.jobs = &dispatcher{
+		outbox: outbox{Client: client, nodes: r.nodes}, order: r.order,
+		spec: withLogLine(c.job, r.head.ID), run: uuid, wait: c.heartbeat,
+		prefix: c.prefix, filter: c.filter, offersAll: !c.byName(),
+		// With an ID, a question would keep a node that has just joined from ever running the command.
+		asksAll: c.names == nil && !c.byCatalog() && c.id == "",
 	}
-	r.ctx, r.stop = context.WithCancelCause(ctx)
+	r.sessions = &sessions{Client: client, name: uuid + " by " + consul.ProcessName(), jobs: r.jobs, patience: patience, sightings: make(chan nodes.Sighting)}
+	r.sessions.ctx, r.sessions.stop = context.WithCancelCause(ctx)
 	return r
 }
 
-// newClient returns a client for the requests of a run.
-func (e *Exec) newClient(pool *consul.Pool, log *slog.Logger) *consul.Client {
-	return &consul.Client{API: e.config.client, Datacenter: e.config.datacenter, Token: e.config.token, Pool: pool, Log: log}
-}
-
-// execute runs the command, and ends commands that must not go on. It does so even if a
-// callback panics or ends the goroutine.
-func (r *run) execute() (err error) {
-	aborted := true
+// execute makes the run from beginning to end, and calls finish with its Result. If
+// a callback panics or ends the goroutine, it still cleans up and calls finish.
+func (r *run) execute(finish func(*Result)) {
+	var result *Result
 	defer func() {
-		if r.job.Killable && (aborted || err != nil && r.caller.Err() != nil) {
-			err = r.kill(err)
+		if result == nil {
+			r.abort()
+			result = r.result(errAborted)
 		}
+		finish(result)
 	}()
-	if err = r.runAndCleanUp(); r.caller.Err() == nil {
-		r.reportTargets()
-		r.report() // a callback may end the context
+	if r.job.Killable {
+		defer r.events.relief.standBy(r.ctx, func() {
+			if r.stage == cutOff || !r.nodes.Done(time.Time{}) {
+				r.abort()
+			}
+		})()
 	}
-	aborted = false
-	return err
+	err := r.main()
+	if err == nil {
+		r.stage = done
+		r.sessions.cleanUp(r.ctx, consul.SessionLife) // Consul may falter at this moment too
+	}
+	if r.cutShort(); r.ctx.Err() == nil {
+		r.events.report(false) // a callback may end the context
+	}
+	if r.ctx.Err() != nil {
+		r.abort()
+	}
+	r.events.report(r.nodes.Sent())
+	r.events.reportNodes() // nodes can be down without OnSubmit
+	outcome := r.result(err)
+	if r.consul.Log.Debug("ended", "done", outcome.Done, "error", outcome.err); outcome.Done {
+		r.events.emit(Event{Type: eventDone})
+	} else {
+		r.events.emit(Event{Type: eventError, Err: outcome.err})
+	}
+	result = outcome
 }
 
-// runAndCleanUp runs the command, and removes session and keys, even if main does not
-// return.
-func (r *run) runAndCleanUp() (err error) {
-	timeout := cleanUpTimeout
-	defer func() { r.cleanUp(timeout) }()
-	if err = r.main(); err == nil {
-		timeout = consul.SessionLife // Consul may falter at this moment too
-	}
-	return err
-}
-
-// main runs the command, from the first session to the last node's exit. A run has a
-// further session if a gate is asked, or if it has lost the one before.
+// main runs the command, from the first session to the last node's end.
 func (r *run) main() error {
-	err := r.prepare()
-	for {
-		if err == nil {
-			err = r.submit()
-		}
+	for err := r.prepare(); ; err = r.join() {
 		if err == nil {
 			err = r.follow()
 		}
-		if err != nil && r.caller.Err() != nil && r.submitted && r.nodes.Done(time.Time{}) {
-			if verdict := r.verdict(); r.done || verdict == r.refusal {
+		switch {
+		case r.stage != running: // a callback has taken so long that the commands were ended
+			return consul.ContextError(r.ctx)
+		case err == nil:
+			err = r.verdict()
+		case r.ctx.Err() != nil && !r.events.submitted.IsZero() && r.nodes.Done(time.Time{}):
+			if verdict := r.verdict(); verdict == r.refusal {
 				return verdict // the last node had ended before the context
 			}
-		}
-		if err != nil && r.ctx.Err() != nil && r.caller.Err() == nil {
-			err = context.Cause(r.ctx) // the loss of the session is behind every other failure
+		case r.ctx.Err() == nil && r.sessions.ctx.Err() != nil:
+			err = context.Cause(r.sessions.ctx) // the loss of the session is behind every other failure
 		}
 		switch {
 		case errors.Is(err, errGate):
 			err = r.askGate()
 		case r.mayReopen(err):
-			err = r.reopen(err)
+			r.consul.Log.Warn("opening a new session", "error", err)
+			err = r.sessions.reopen(r.ctx, err)
 		default:
 			return err
 		}
 		if err != nil {
 			return err
-		}
-		if r.order != nil {
-			err = r.join() // another call may have driven the order meanwhile
 		}
 	}
 }
@@ -203,129 +158,153 @@ func (r *run) main() error {
 // Meanwhile it asks the catalog which nodes to expect. If there is a gate, it opens no
 // session: the gate comes first.
 func (r *run) prepare() error {
-	if r.config.stops {
-		return r.joinToStop()
-	}
-	if err := r.awaitTurn(); err != nil {
-		return err
+	ctx, cancel := context.WithCancel(r.sessions.ctx)
+	defer cancel()
+	size := firstEventSize(r.prefix, r.filter, r.names)
+	var err error
+	if !r.stops {
+		err = r.jobs.awaitTurn(ctx, size)
+	} else if _, err = r.sessions.open(ctx); err == nil { // so nothing is noted if the token may not
+		err = r.order.AskStop(ctx, hostname())
 	}
 	switch {
+	case err != nil:
+		return err
 	case r.order != nil:
 		return r.join()
 	case r.gate != nil:
-		found, unknown, err := r.config.targets(r.ctx, r.consul, consul.StartPatience)
-		return cmp.Or(r.expect(found, unknown, err), errGate)
+		return cmp.Or(r.expect(r.targets(ctx, r.consul, consul.StartPatience, nil)), errGate)
 	}
 	came := time.Now()
-	ctx, cancel := context.WithCancel(r.ctx)
-	defer cancel()
 	var found catalog.Nodes
 	var unknown, failed error
 	var discovery sync.WaitGroup
-	discovery.Go(func() { found, unknown, failed = r.config.targets(ctx, r.consul, consul.SessionLife) })
-	err := r.createSession(r.ctx)
-	if err == nil {
-		err = r.dispatcher.prepare(r.ctx)
+	discovery.Go(func() { found, unknown, failed = r.targets(ctx, r.consul, consul.SessionLife, nil) })
+	if _, err = r.sessions.open(ctx); err == nil {
+		err = r.jobs.prepare(ctx)
 	}
 	if err != nil {
 		cancel()
 	}
-	discovery.Wait()
-	if err != nil {
-		return err
+	if discovery.Wait(); err == nil {
+		err = r.expect(found, unknown, failed)
 	}
-	if err := r.expect(found, unknown, failed); err != nil {
-		return err
+	if err == nil && time.Since(came) > turnLife {
+		err = r.jobs.awaitTurn(ctx, size)
 	}
-	if time.Since(came) > turnLife {
-		r.turn = nil // its time has passed unused
-	}
-	return r.awaitTurn()
+	return err
 }
 
-// submit offers the job to the first nodes of a session. The first time, it also calls
-// OnSubmit.
-func (r *run) submit() error {
-	r.reader = reader.New(r.consul, r.session.ID, r.dispatcher.base(), r.nodes.Mark != nil, r.order != nil)
-	r.heard = time.Now()
-	if !r.dispatcher.byName && !r.nodes.Sent() {
-		// A node that comes back now must not run what it was said to miss.
-		ok, err := r.lockOut("", r.nodes.Absentees())
-		if err != nil {
-			return err
-		}
-		r.dispatcher.byName = !ok
+// join has a call with an ID drive its order, and take over what other calls have done.
+func (r *run) join() error {
+	if r.order == nil {
+		return nil
 	}
-	if err := r.act(r.heard); err != nil {
+	if err := r.order.drive(r.sessions.ctx, r.sessions.open); err != nil {
 		return err
 	}
-	r.reportSubmit() // even if no node gets the job
+	r.jobs.run, r.jobs.spec.Stay = r.order.Run, stayOfID(r.order.Keep)
+	r.jobs.turn = nil // its time has passed
+	switch {
+	case r.nodes.Known():
+	case r.stops:
+		r.nodes.Expect(r.order.Names(), false)
+	default:
+		found, unknown, err := r.targets(r.sessions.ctx, r.consul, consul.SessionLife, r.order.HasTaken)
+		if found = r.order.choose(found, r.names); found.Names != nil && errors.Is(err, ErrNoTargets) {
+			err = nil
+		}
+		if err := r.expect(found, unknown, err); err != nil {
+			return err
+		}
+	}
+	r.refusal = cmp.Or(r.order.recall(r.consul.Clock.Now()), r.refusal)
 	return nil
 }
 
-// follow reports what the nodes do until the run is done.
+// expect sets the expected nodes, as config.targets returns them.
+func (r *run) expect(found catalog.Nodes, unknown, err error) error {
+	if unknown != nil && unknown != errDiscoveryOff {
+		r.hidden = fmt.Errorf("can't tell which nodes may have run the command: %w", unknown)
+	}
+	for _, a := range found.Absent {
+		r.nodes.Absent(a.Name, a.Reason)
+	}
+	if err != nil {
+		return err
+	}
+	r.consul.Log.Debug("targets found", "nodes", len(found.Names), "absent", len(found.Absent), "unknown", unknown)
+	r.events.targets, r.jobs.servers = &Event{Type: EventTargets, Nodes: found.Names}, found.Servers
+	if found.Names != nil {
+		r.nodes.Expect(found.Names, unknown == nil)
+	}
+	return nil
+}
+
+// follow offers the job under a session, and reports what the nodes do. It returns
+// nil when all of them have ended.
 func (r *run) follow() error {
-	r.tasks.Go(func() { r.reader.Run(r.ctx) })
-	timer := time.NewTimer(0)
-	defer timer.Stop()
-	r.setTimer(timer)
-	for {
-		r.listened = time.Now()
+	ctx, clock := r.sessions.ctx, &r.consul.Clock
+	if err := r.submit(); err != nil {
+		return err
+	}
+	keys := r.sessions.read()
+	var listed, probed time.Time // a probe is under way until a listing has its time
+	for alarm := clock.At(r.nodes.Wake()); ; {
+		var err error
+		var batch reader.Batch
+		turn, pause := r.jobs.next()
 		select {
-		case <-r.ctx.Done():
-			return consul.ContextError(r.ctx)
-		case <-r.turnCome():
-			if err := r.fire(); err != nil {
-				return err
-			}
-		case <-timer.C:
-			if err := r.fire(); err != nil {
-				return err
-			}
-			// Only a new listing shows that a node is silent.
-			if due := r.nodes.Wake(); !due.IsZero() && !time.Now().Before(due) {
-				r.reader.Refresh()
-				continue // the listing sets the timer
-			}
-		case sighting := <-r.found:
+		case <-ctx.Done():
+		case <-pause:
+		case <-turn:
+			err = r.jobs.fire(ctx)
+		case sighting := <-r.sessions.sightings:
 			r.nodes.Sighted(sighting)
-		case b := <-r.reader.Out:
-			if b.Err != nil {
-				return b.Err
+		case <-alarm:
+			if due, now := r.nodes.Wake(), clock.Now(); !due.IsZero() && !due.After(now) {
+				probed = now
+				r.sessions.probe(keys, now)
 			}
-			r.apply(b.Records)
-			r.listened = time.Now()
-			if b.Listed.IsZero() {
-				continue
-			}
-			if err := r.endListing(b); err != nil {
-				return err
-			}
-			if r.nodes.Done(b.Listed) {
-				return r.verdict()
+		case batch = <-keys.Out:
+			r.apply(batch.Records)
+		}
+		if !batch.Listed.IsZero() {
+			listed = batch.Listed
+			if err = r.act(listed); err == nil && r.nodes.Done(listed) {
+				return nil
 			}
 		}
-		r.setTimer(timer)
+		if err := cmp.Or(err, batch.Err, r.report(false)); err != nil {
+			return err
+		}
+		if batch.Records == nil && !probed.After(listed) {
+			alarm = clock.At(r.nodes.Wake())
+		}
 	}
 }
 
-// setTimer sets the timer to when the run has to act even if nothing arrives.
-func (r *run) setTimer(timer *time.Timer) {
-	at := r.nodes.Wake()
-	if waits := len(r.queue) > 0 && r.turn == nil; waits && (at.IsZero() || r.trouble.until.Before(at)) {
-		at = r.trouble.until
+// submit sends the first event of a session, if gossip can carry it now. Callbacks
+// come after it, so that they do not delay it.
+func (r *run) submit() error {
+	err := r.act(r.consul.Clock.Now())
+	if err != nil {
+		return err
 	}
-	if at.IsZero() {
-		timer.Stop()
-	} else {
-		timer.Reset(time.Until(at))
+	turn, _ := r.jobs.next()
+	select {
+	case <-turn:
+		err = r.jobs.fire(r.sessions.ctx)
+	default:
 	}
+	return cmp.Or(err, r.report(err == nil || r.jobs.unsent != nil))
 }
 
-// apply reports the records of a batch.
+// apply records what nodes have written.
 func (r *run) apply(records []reader.Record) {
+	now := r.consul.Clock.Now()
 	for _, rec := range records {
-		news, now := false, time.Now()
+		var news bool
 		switch rec.Kind {
 		case reader.Ack:
 			news = r.nodes.Ack(rec.Node, rec.Dispatch, now)
@@ -335,178 +314,215 @@ func (r *run) apply(records []reader.Record) {
 		default:
 			news = r.nodes.Output(rec.Node, rec.Dispatch, rec.Value, rec.Incomplete, now)
 		}
-		if !news {
-			level := slog.LevelWarn
-			if r.nodes.Mark != nil {
-				level = slog.LevelDebug // normal with the runner, whose note comes before the exit
-			}
-			r.log.Log(r.ctx, level, "came too late", "node", rec.Node, "key", rec.Kind)
+		if !news && r.nodes.Mark == nil { // under the runner, several jobs of a node may write
+			r.consul.Log.Warn("came too late", "node", rec.Node, "key", rec.Kind)
 		}
-		r.report()
 	}
 }
 
-// endListing acts on a listing when all of its records have been reported.
-func (r *run) endListing(b reader.Batch) error {
-	r.heard = b.Listed
-	if b.Empty {
-		r.session.Check()
+// report calls the callbacks for all that is new, unless commands are being ended.
+// It returns an error if the session's work has to end, which a callback may cause.
+func (r *run) report(submit bool) error {
+	if r.stage == running && (submit || !r.events.submitted.IsZero()) {
+		r.events.report(submit)
 	}
-	if b.Outage > 0 {
-		r.nodes.Outage(b.Outage, time.Now())
-	}
-	if r.limit != nil && r.turn == nil {
-		r.limit.Reset(killTimeout)
-	}
-	return r.act(b.Listed)
+	return consul.ContextError(r.sessions.ctx)
 }
 
-// act does what the nodes need after a listing.
+// act does what the nodes need. All that they wrote before listed has come.
 func (r *run) act(listed time.Time) error {
+	ctx := r.sessions.ctx
 	for fenced := false; ; fenced = true {
 		plan := r.nodes.Plan(listed)
-		if r.report(); r.nodes.Done(listed) {
+		if err := r.report(false); r.nodes.Done(listed) {
 			return nil
+		} else if err != nil {
+			return err
 		}
-		r.dispatcher.close(r.ctx, plan.Close)
+		r.jobs.close(ctx, plan.Close)
 		if r.nodes.Gate() != nil {
 			return errGate
 		}
 		if plan.LookUp {
-			r.lookUp(plan.Silent)
+			r.sessions.lookUp(plan.Silent)
 		}
-		if len(plan.Fence) > 0 && !fenced {
-			if err := r.fence(r.ctx, plan.Fence); err != nil {
-				return err
-			}
-			r.explainSilence()
-			r.report()
-			continue // some of the fenced nodes are offered the job again
+		if len(plan.Fence) == 0 || fenced {
+			return r.jobs.send(ctx, plan)
 		}
-		if plan.Everybody || len(plan.Offer) > 0 {
-			if r.order != nil {
-				if err := r.mayOffer(); err != nil {
-					return err
-				}
-			}
-			dispatch, err := r.dispatcher.open(r.ctx)
-			if err != nil {
-				return err
-			}
-			r.trouble.offered(time.Now())
-			r.nodes.Offer(dispatch, plan.Offer)
-			r.queue = append(r.queue, r.dispatcher.plan(dispatch, plan.Offer)...)
-		}
-		if err := r.ask(plan.Ask); err != nil {
+		if err := r.jobs.fence(ctx, plan.Fence); err != nil {
 			return err
 		}
-		return r.fire()
+		r.explainSilence() // the next plan offers the job again to the other fenced nodes
 	}
 }
 
-// ask asks nodes what became of the command.
-func (r *run) ask(questions []nodes.Question) error {
-	question := runner.Tell
-	if r.nodes.Ending() {
-		question = runner.End
+// explainSilence finds out why nodes have just been given up. Only if the catalog does
+// not know, it names what most likely keeps an agent from taking the job.
+func (r *run) explainSilence() {
+	silent := r.nodes.Unexplained()
+	if silent == nil {
+		return
 	}
-	for _, q := range questions {
-		dispatch, err := r.dispatcher.writeJob(r.ctx, func(dispatch string) runner.Job {
-			return question(r.onNodes, dispatch, r.job.Keep, q.From, r.stay())
-		})
-		if err != nil {
-			return err
+	reasons := catalog.WhySilent(r.sessions.ctx, r.consul, silent)
+	guess := fmt.Errorf("most likely disable_remote_exec is true there, its agent's token lacks key:write on %q, or it has just gone down", r.prefix)
+	for _, name := range silent {
+		switch reason := cmp.Or(reasons[name], guess); {
+		case reason == catalog.ErrDown && r.noDown, reason == catalog.ErrLeft && r.names == nil:
+			r.nodes.Remove(r.nodes.Node(name))
+		case reason == catalog.ErrDown, reason == catalog.ErrLeft:
+			r.nodes.Absent(name, reason)
+		default:
+			r.nodes.Node(name).Reason = reason
 		}
-		var names []string
-		for _, n := range q.Nodes {
-			r.log.Info("asking what became of the command", "node", n.Name, "from", q.From, "reason", n.Doubt())
-			names = append(names, n.Name)
-		}
-		r.nodes.Ask(dispatch, q.From, q.Nodes)
-		plan := r.dispatcher.planAsk(dispatch, names)
-		if len(plan) > manyEvents {
-			if all, err := r.askAll(dispatch, q.Nodes); err != nil {
-				return err
-			} else if all {
-				plan = []firing{{dispatch: dispatch, names: names, event: r.dispatcher.event(dispatch, nil)}}
-			}
-		}
-		r.queue = append(r.queue, plan...)
 	}
-	return nil
+}
+
+// askGate ends the session, and opens another one if the gate lets the next batch pass.
+func (r *run) askGate() error {
+	r.sessions.suspend(r.ctx)
+	r.events.report(false)
+	next := r.nodes.Gate()
+	var refusal error
+	if next != nil && r.ctx.Err() == nil {
+		soFar := r.summarize(r.nodes.Before())
+		soFar.Submitted, soFar.err = len(soFar.Nodes) > 0, newRunError(summary(soFar.Nodes))
+		r.events.relief.call(func() { refusal = r.gate.ask(r.ctx, r.order, next, soFar) })
+	}
+	switch {
+	case r.ctx.Err() != nil:
+		return consul.ContextError(r.ctx)
+	case refusal != nil:
+		r.refusal = fmt.Errorf("WithGate: %w", refusal)
+		return r.refusal
+	case next != nil:
+		r.nodes.Pass(next)
+	}
+	// Settings may have changed meanwhile, such as a token in a file.
+	if connection := r.connection.Renew(); connection.Client != r.consul.API {
+		r.consul.Pool.Leave()
+		r.consul.API, r.consul.Pool = connection.Client, connection.Open()
+	}
+	return r.sessions.reopen(r.ctx, nil)
+}
+
+// mayReopen reports whether a run that has failed goes on with a new session.
+func (r *run) mayReopen(err error) bool {
+	switch submitted := r.events.submitted; {
+	case r.recovery == 0, r.ctx.Err() != nil, !isOutage(err):
+		return false
+	case submitted.IsZero(): // it may have waited for another call with its ID
+		return r.order != nil && errors.Is(err, consul.ErrSessionLost)
+	case !r.nodes.Known(): // it could not ask nodes that have just taken the job
+		return r.nodes.Taken() > 0 && time.Since(submitted) >= r.ackTimeout
+	}
+	return !errors.Is(err, r.jobs.unsent) // if only events fail, a new session does not help
 }
 
 // verdict ends a run when all of its nodes have ended. If a node is lost, or the run
 // does not know its nodes, verdict first checks whether the session is gone, which may
 // be the reason.
 func (r *run) verdict() error {
-	ctx, end := consul.WithGrace(r.ctx, consul.CleanUpTimeout)
+	ctx, end := consul.WithGrace(r.sessions.ctx, consul.CleanUpTimeout)
 	defer end()
 	if !r.nodes.Known() || r.nodes.Count(nodes.Lost) > 0 {
-		if _, err := r.session.Read(ctx); err != nil {
-			return err
+		if _, err := r.jobs.session.Read(ctx); err != nil {
+			return cmp.Or(consul.ContextError(r.ctx), context.Cause(r.sessions.ctx), err)
 		}
 	}
-	if r.isStopped() {
-		return r.refusal
+	if strangers := r.nodes.Strangers(); strangers != nil && r.hidden == nil && r.refusal == nil {
+		r.hidden = catalog.CheckJoined(ctx, r.consul, r.wanted(nil), strangers)
 	}
-	r.checkStrangers(ctx)
-	r.done = true
-	return nil
+	return r.refusal
 }
 
-// cleanUp ends the run's goroutines, decides about silent nodes, and removes the
-// run's sessions and keys, within timeout. If the context has ended, or ends
-// meanwhile, it has cleanUpTimeout.
-func (r *run) cleanUp(timeout time.Duration) {
-	r.stop(nil)
-	r.tasks.Wait()
-	r.leaveTurn()
-	grace, end := consul.WithGrace(r.caller, cleanUpTimeout)
-	defer end()
-	ctx, cancel := context.WithTimeout(grace, timeout)
+// cutShort cleans up after a run that has not come to its own end.
+func (r *run) cutShort() {
+	if r.stage == running {
+		r.stage = cutOff
+		r.sessions.cleanUp(r.ctx, cleanUpTimeout)
+	}
+}
+
+// abort cuts the run short, and ends its commands if WithKillOnCancel says so. That
+// takes questions under a new session: under the old one, agents could still begin.
+func (r *run) abort() {
+	if r.cutShort(); r.stage != cutOff || !r.job.Killable || !r.nodes.MayRun() {
+		return
+	}
+	r.stage = killed
+	ctx, cancel := r.consul.Clock.Endure(context.WithoutCancel(r.ctx), killTimeout, killTimeout)
 	defer cancel()
-	r.over = true
-	silent := r.nodes.Stop(time.Now())
-	if r.order == nil && len(silent) > 0 {
-		// The session is about to go, and with it all acks.
-		ctx, cancel := consul.Within(ctx, timeout/2)
-		defer cancel()
-		err := r.fence(ctx, silent)
-		if err != nil {
-			r.log.Warn("nodes may have taken the job", "error", err)
-		}
-		r.nodes.Settle(err, time.Now())
+	err := r.sessions.reopen(ctx, nil)
+	if err == nil {
+		r.nodes.EndCommands(r.consul.Clock.Now())
+		err = r.follow()
 	}
-	err := r.endSession(ctx)
-	if err != nil {
-		r.log.Warn("clean-up failed; Consul removes the rest when the session's TTL ends", "error", err)
-	}
-	if r.order != nil {
-		r.leaveOrder(ctx, silent, err)
+	if r.sessions.cleanUp(ctx, cleanUpTimeout); err != nil && r.nodes.MayRun() {
+		r.unkilled = err
+		r.consul.Log.Warn("commands may still run", "error", err)
 	}
 }
 
-// ofNodes returns what the options say of nodes.
-func (c *config) ofNodes(id string) nodes.Config {
-	asking := *c
-	asking.filter = nodeFilter{}
-	n := nodes.Config{
-		Patience: c.patience(), Stderr: c.job.Stderr,
-		Heartbeat: c.heartbeat, AckTimeout: c.ackTimeout, LostTimeout: c.lostTimeout,
-		MinNodes: c.minNodes, MaxNodes: c.maxNodes, Concurrency: c.concurrency, MaxFailures: c.maxFailures,
-		Batches: c.batches, Gated: c.gate != nil,
-		CanName: func(name string) bool { return c.excess(name) <= 0 },
-		CanAsk:  func(name string) bool { return asking.excess(name) <= 0 },
-	}
+// summarize returns what is known of the run and some of its nodes.
+func (r *run) summarize(of []*nodes.Node) *Result {
+	result := r.head
+	result.Nodes, result.Replayed = nodeResults(r.nodes, of, r.job.Timeout), r.order != nil && r.order.IsReplayed()
+	return &result
+}
+
+// result sums the run up. ended is what ended it, or nil if it came to its own end.
+func (r *run) result(ended error) *Result {
+	result := r.summarize(r.nodes.All())
+	result.Done, result.Ended = ended == nil, time.Now()
+	result.Submitted = r.nodes.Sent() || errors.Is(ended, claims.ErrSpent) // nodes have run the command
 	switch {
-	case c.noOutput:
-		n.Keep = nodes.KeepNone
-	case c.job.MaxOutput != runner.NoLimit:
-		n.Keep = nodes.KeepAll // the nodes limit the output themselves
+	case r.order == nil, r.stops, r.refusal != nil, r.nodes.Cut():
+	case ended == nil, errors.Is(ended, ErrNoTargets):
+		result.Retry = slices.ContainsFunc(r.nodes.All(), (*nodes.Node).IsOutOfReach)
+	default:
+		result.Retry = r.ctx.Err() == nil && isOutage(ended)
 	}
-	if c.job.NeedsRunner() {
-		n.Mark = runner.Mark(id)
+	parts, is := r.cause(ended)
+	result.err = newRunError(append(parts, r.failures(result)...), is...)
+	return result
+}
+
+// cause says what has ended the run, and what errors.Is may find in that. Once an
+// event has gone out, it must not find that no node has run the command.
+func (r *run) cause(ended error) (parts []string, is []error) {
+	switch {
+	case ended == nil, r.stops && ended == r.refusal:
+		return nil, nil
+	case !r.nodes.Sent():
+		is = kinds(r.ctx, ended)
+	case ended == r.refusal && r.order != nil && r.order.Stop != nil:
+		is = []error{ErrStopped}
+	case ended == r.refusal:
+		is = kinds(r.ctx, ended, append(notBegun, ErrStopped)...)
+	case errors.Is(ended, r.ctx.Err()):
+		is = kinds(r.ctx, consul.ContextError(r.ctx), notBegun...)
 	}
-	return n
+	if parts = []string{ended.Error()}; r.unkilled != nil {
+		parts = append(parts, "commands may still run: "+r.unkilled.Error())
+	}
+	return parts, is
+}
+
+// failures says what went wrong with the nodes of a result.
+func (r *run) failures(result *Result) []string {
+	if r.stops {
+		return unstopped(r.nodes)
+	}
+	parts := shortfall(r.nodes, r.refusal != nil)
+	if r.hidden != nil && r.nodes.Sent() && (!r.nodes.Known() || r.nodes.Strangers() != nil) {
+		parts = append(parts, r.hidden.Error())
+	}
+	switch parts = append(parts, summary(result.Nodes)...); {
+	case result.Done && len(result.Nodes) == 0:
+		guess := fmt.Errorf("most likely disable_remote_exec is true on all agents, or their tokens lack key:write on %q", r.prefix)
+		return slices.Concat([]string{fmt.Sprintf("no node has answered (%s)", r.selection())}, parts, []string{cmp.Or(r.jobs.unsent, guess).Error()})
+	case result.Done && r.job.ByAgentShell() && isNologin(r.nodes):
+		return append(parts, "the agents' $SHELL is nologin: see WithShell")
+	}
+	return parts
 }

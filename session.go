@@ -4,141 +4,208 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"sync"
 	"time"
 
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec/internal/catalog"
 	"github.com/consulexec/consulexec/internal/claims"
 	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/nodes"
+	"github.com/consulexec/consulexec/internal/reader"
 )
 
-// createSession creates the session, unless ctx ends first, and begins to renew it.
-func (r *run) createSession(ctx context.Context) error {
-	session, err := consul.CreateSession(ctx, r.consul, fmt.Sprintf("%s by %s", r.id, consul.ProcessName()), r.order != nil)
-	if err != nil {
-		return err
+// cleanUpTimeout limits how long the run takes to remove its session and keys if
+// the context has ended or the run has failed. If Consul does not answer in time,
+// the session ends by its TTL, and its keys go with it.
+const cleanUpTimeout = 4500 * time.Millisecond
+
+// sessions opens and ends the sessions of a run, one at a time, and owns the
+// goroutines that work under them. A run has a further session after a gate, after
+// it has lost one, and to end commands.
+type sessions struct {
+	*consul.Client
+	name     string
+	jobs     *dispatcher   // has the session of the moment
+	patience time.Duration // how long Consul may be away
+
+	ctx   context.Context         // ends with the caller's, with the session, and by halt
+	stop  context.CancelCauseFunc // ends ctx
+	tasks sync.WaitGroup
+
+	sightings chan nodes.Sighting // what lookUp has found
+	busy      time.Duration       // for how long probes have been slow; only they use it
+}
+
+// open returns the session. If there is none, it creates one and begins to renew it.
+func (s *sessions) open(ctx context.Context) (*consul.Session, error) {
+	if s.jobs.session == nil {
+		session, err := consul.CreateSession(ctx, s.Client, s.name, s.jobs.order != nil)
+		if err != nil {
+			return nil, err
+		}
+		s.jobs.use(session)
+		s.tasks.Go(func() { s.stop(session.Keep(s.ctx)) })
 	}
-	r.session = session
-	r.dispatcher = &dispatcher{
-		Client:  r.consul,
-		prefix:  r.prefix,
-		session: session,
-		filter:  r.filter,
-		byName:  r.byName() || r.submitted && r.nodes.Known(),
-		job:     r.startJob,
-		wait:    r.heartbeat,
-	}
-	if r.order != nil {
-		r.dispatcher.lease = r.order.Drive()
-	}
-	r.tasks.Go(func() {
-		if err := session.Keep(r.ctx); err != nil {
-			r.stop(err)
+	return s.jobs.session, nil
+}
+
+// read begins to read what nodes write under the session.
+func (s *sessions) read() *reader.Reader {
+	keys := reader.New(s.jobs.session, s.jobs.base(), s.jobs.spec.NeedsRunner(), s.jobs.order != nil)
+	s.tasks.Go(func() { keys.Run(s.ctx) })
+	return keys
+}
+
+// probe finds out whether nodes are silent at this time, or Consul is only too busy
+// for their writes. It makes writes of its own until one is quick, while the clock
+// stands still. Then it has the keys listed. If Consul stays slow, or commands have
+// to be ended, one write has to do: those that agents made before it are done too.
+func (s *sessions) probe(keys *reader.Reader, at time.Time) {
+	write := &api.KVTxnOp{Verb: api.KVDelete, Key: s.jobs.key("0", "job")} // no dispatch has this name
+	op := consul.Operation{Doing: "try a write", Need: "key:write on " + s.jobs.base()}
+	hurry := s.jobs.nodes.Ending()
+	s.tasks.Go(func() {
+		defer keys.Refresh(at)
+		end := s.Clock.Wait()
+		for {
+			began := time.Now()
+			_, err := s.Apply(s.ctx, op, write)
+			if took := time.Since(began); took <= consul.Slow {
+				s.busy = 0
+			} else if s.busy += took + consul.Slow; s.busy < consul.SessionLife && !hurry && consul.Sleep(s.ctx, consul.Slow) {
+				continue
+			}
+			end(err)
+			return
 		}
 	})
-	return nil
 }
 
-// mayReopen reports whether a run that failed goes on with a new session. If the run
-// does not know its nodes, it can't ask those that took the job just before the session
-// ended. If only events fail, a new session does not help.
-func (r *run) mayReopen(err error) bool {
-	if err == r.refusal || errors.Is(err, ErrIDTaken) || errors.Is(err, claims.ErrSpent) {
-		return false
-	}
-	if !r.submitted && r.order != nil && r.caller.Err() == nil {
-		return errors.Is(err, consul.ErrSessionLost) // while another call drove the order
-	}
-	if !r.nodes.Known() && (r.nodes.Taken() == 0 || time.Since(r.submittedAt) < r.ackTimeout) {
-		return false
-	}
-	if err == nil || r.recovery == 0 || !r.submitted || r.caller.Err() != nil || errors.Is(err, ErrNoTargets) || errors.Is(err, r.unsent) {
-		return false
-	}
-	return errors.Is(err, consul.ErrSessionLost) || consul.IsTransient(err)
+// lookUp looks up silent nodes in the catalog.
+func (s *sessions) lookUp(names []string) {
+	s.tasks.Go(func() {
+		// If connections are scarce, this request waits for its turn, as listings do.
+		if _, err := s.Pool.MayHold(s.ctx); err != nil {
+			return
+		}
+		failed, known, err := catalog.LookUp(s.ctx, s.Client, names)
+		select {
+		case s.sightings <- nodes.Sighting{Failed: failed, Known: known, Failure: err, Denied: errors.Is(err, consul.ErrPermissionDenied)}:
+		case <-s.ctx.Done():
+		}
+	})
 }
 
-// reopen opens a new session if the run has lost its own, or has ended it for a gate.
-// It gives up when Consul has not answered for the time of WithRecovery or
-// consul.SessionLife, whichever is longer. Time that callbacks take does not count.
-func (r *run) reopen(cause error) error {
-	r.stop(nil)
-	r.tasks.Wait()
-	if cause != nil {
-		r.log.Warn("opening a new session", "error", cause)
-	}
-	if r.heard.IsZero() {
-		r.heard = time.Now() // another caller has driven the run
-	}
-	since := r.heard
-	if r.listened.After(since) {
-		since = r.listened
-	}
-	limit := max(consul.StartPatience, time.Until(since.Add(max(r.recovery, consul.SessionLife))))
-	ctx, cancel := consul.Within(r.caller, limit)
+// halt ends all work under the session.
+func (s *sessions) halt() {
+	s.stop(nil)
+	s.tasks.Wait()
+	s.jobs.leaveTurn()
+}
+
+// suspend ends the session before a gate. If that fails, reopen or cleanUp tries again.
+func (s *sessions) suspend(caller context.Context) {
+	s.halt()
+	ctx, cancel := context.WithTimeout(caller, cleanUpTimeout)
 	defer cancel()
-	r.ctx, r.stop = context.WithCancelCause(r.caller)
-	for {
-		err := r.replaceSession(ctx)
+	if err := s.end(ctx, false); err != nil {
+		s.Log.Debug("the session is left until the gate has answered", "error", err)
+	}
+}
+
+// reopen makes sure that the old session is gone, so that no node can take the job
+// under it any more, and opens a new one. cause says why it was lost, if it was.
+func (s *sessions) reopen(caller context.Context, cause error) (err error) {
+	s.halt()
+	s.ctx, s.stop = context.WithCancelCause(caller)
+	ctx, cancel := s.Clock.Endure(caller, consul.StartPatience, s.patience)
+	defer cancel()
+	end := s.Clock.Wait()
+	defer func() { end(err) }()
+	for again := true; again; again = consul.IsTransient(err) && consul.Sleep(ctx, time.Second) {
+		if err = s.end(ctx, false); err == nil {
+			_, err = s.open(ctx)
+		}
 		if err == nil {
-			break
-		}
-		if r.caller.Err() != nil || ctx.Err() == nil && !consul.IsTransient(err) {
-			return err
-		}
-		if !consul.Sleep(ctx, time.Second) {
-			if r.caller.Err() != nil {
-				return consul.ContextError(r.caller)
-			}
-			if cause == nil {
-				return err
-			}
-			return fmt.Errorf("%w: %w; no new one for %v: %w", consul.ErrSessionLost, cause, limit.Round(time.Second), err)
+			s.jobs.nodes.SessionLost(cause, s.Clock.Now())
+			return nil
 		}
 	}
-	now := time.Now()
-	r.nodes.Outage(now.Sub(r.heard), now)
-	r.nodes.SessionLost(cause, now)
-	r.heard, r.queue, r.trouble = now, nil, trouble{}
-	return nil
+	switch {
+	case caller.Err() != nil:
+		return fmt.Errorf("%w: %v", consul.ContextError(caller), err)
+	case cause != nil && ctx.Err() != nil:
+		return fmt.Errorf("%w: %w; no new one for %v: %w", consul.ErrSessionLost, cause, s.patience, err)
+	}
+	return err
 }
 
-// replaceSession makes sure that the old session is gone, so that no node can
-// take the job under it any more, and creates a new one.
-func (r *run) replaceSession(ctx context.Context) error {
-	if err := r.endSession(ctx); err != nil {
-		return err
+// cleanUp decides about silent nodes, and removes the sessions and keys, within
+// timeout. If the caller's context has ended, or ends meanwhile, it has cleanUpTimeout.
+func (s *sessions) cleanUp(caller context.Context, timeout time.Duration) {
+	s.halt()
+	grace, end := consul.WithGrace(caller, cleanUpTimeout)
+	defer end()
+	ctx, cancel := context.WithTimeout(grace, timeout)
+	defer cancel()
+	set, order, had := s.jobs.nodes, s.jobs.order, s.jobs.session != nil
+	silent := set.Stop(s.Clock.Now())
+	if order == nil { // the session is about to go, and with it all acks
+		half, cancel := consul.Within(ctx, timeout/2)
+		defer cancel()
+		set.Settle(s.jobs.fence(half, silent), s.Clock.Now())
 	}
-	return r.createSession(ctx)
+	err := s.end(ctx, true)
+	if err != nil {
+		s.Log.Warn("clean-up failed; Consul removes the rest when the session's TTL ends", "error", err)
+	} else if order != nil && had {
+		for _, names := range silent { // the record has all acks
+			set.Fenced(slices.DeleteFunc(names, order.HasTaken), nil, s.Clock.Now())
+		}
+		if err := claims.Sweep(ctx, s.Client, s.jobs.prefix); err != nil {
+			s.Log.Debug("old IDs are left to the next run", "error", err)
+		}
+	}
+	set.Settle(err, s.Clock.Now())
 }
 
-// endSession destroys the sessions and deletes the keys. It begins with the session of
-// the job. After that no agent can write, so the fences are no longer needed, and no
-// new key appears. With an ID, the acks that are left say who has taken the command.
-func (r *run) endSession(ctx context.Context) error {
-	if r.session == nil && r.order != nil && r.over {
-		return r.order.Settle(ctx, true) // a gate has said no
+// end ends the session, if there is one. last says that the run is over.
+func (s *sessions) end(ctx context.Context, last bool) (err error) {
+	if session := s.jobs.session; s.jobs.order != nil && (session != nil || last) {
+		err = s.jobs.order.leave(ctx, session, last)
+	} else if session != nil {
+		err = s.destroy(ctx, session)
 	}
-	if r.session == nil {
-		return nil
+	if err == nil {
+		s.jobs.use(nil)
 	}
-	if r.order != nil {
-		if err := r.order.Report(ctx, r.session.ID, r.nodes.All()); err != nil {
-			r.log.Debug("the next call with the ID has to ask the nodes again", "error", err)
-		}
-	}
-	last := r.session
-	if fences := r.session.Fences(); fences != nil || r.order != nil {
-		if err := r.session.Destroy(ctx); err != nil {
+	return err
+}
+
+// destroy destroys the session of the job first. After that no agent can write, so
+// the fences are no longer needed. It also deletes the session's folder, in which
+// other programs may have written.
+func (s *sessions) destroy(ctx context.Context, session *consul.Session) error {
+	if fences := session.Fences(); fences != nil {
+		if err := session.Destroy(ctx); err != nil {
 			return err
 		}
-		last = fences
+		session = fences
 	}
-	if r.order != nil {
-		if err := r.order.Settle(ctx, r.over); err != nil || last == nil {
-			return err
-		}
-		return last.Destroy(ctx)
-	}
+	base := s.jobs.base()
+	op := consul.Operation{Doing: "delete " + base, Need: "key:write on " + base, Timeout: consul.CleanUpTimeout}
 	var left error
-	err := last.Destroy(ctx, func() { left = r.dispatcher.deleteKeys(ctx) })
+	err := session.Destroy(ctx, func() {
+		left = s.Do(ctx, op, func(ctx context.Context) error {
+			_, err := s.API.KV().DeleteTree(base, s.Write(ctx))
+			return err
+		})
+	})
+	if left == nil && err == nil {
+		s.Log.Debug("keys deleted", "prefix", base)
+	}
 	return errors.Join(err, left)
 }

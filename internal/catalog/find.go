@@ -80,11 +80,6 @@ func Find(ctx context.Context, client *consul.Client, patience time.Duration, wa
 	return found, err
 }
 
-// Servers returns the names of Consul's own servers.
-func Servers(ctx context.Context, client *consul.Client, patience time.Duration) ([]string, error) {
-	return lister{client, patience}.servers(ctx, listServers)
-}
-
 // selected returns the names that pass a selection, servers too. A name without an
 // agent passes all that only the catalog could tell.
 func (l lister) selected(ctx context.Context, want Selection, agents map[string]string, taken func(string) bool) (names []string, err error) {

@@ -34,7 +34,7 @@ type lister struct {
 // list requests a list and decodes it into out, which is a pointer to a slice or a
 // struct. whole is false if the token hides a part of the list.
 func (l lister) list(ctx context.Context, op consul.Operation, path, filter string, out any) (whole bool, err error) {
-	op.Patience = l.patience
+	op.Patience, op.Aside = l.patience, true // a catalog that fails must not keep silent nodes alive
 	err = l.Do(ctx, op, func(ctx context.Context) error {
 		q := l.Query(ctx)
 		q.Filter = filter

@@ -2,7 +2,10 @@ package catalog
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"slices"
+	"time"
 
 	"github.com/hashicorp/consul/api"
 
@@ -48,4 +51,55 @@ func LookUp(ctx context.Context, client *consul.Client, names []string) (failed 
 		}
 	}
 	return failed, known, nil
+}
+
+// Why a node has not taken the job, besides ErrDown.
+var (
+	ErrLeft   = errors.New("has left the catalog")
+	errServer = errors.New("it is a Consul server, where remote exec is usually off: see WithoutServers")
+)
+
+// WhySilent returns why nodes have not taken the job, as far as the catalog says it soon.
+func WhySilent(ctx context.Context, client *consul.Client, names []string) map[string]error {
+	ctx, cancel := consul.Within(ctx, 2*time.Second)
+	defer cancel()
+	failed, known, err := LookUp(ctx, client, names)
+	if err != nil {
+		client.Log.Debug("the catalog does not say why nodes are silent", "error", err)
+	}
+	servers, _ := lister{client, time.Second}.servers(ctx, listServers) // the token need not read them
+	reasons := make(map[string]error)
+	for _, name := range servers {
+		reasons[name] = errServer
+	}
+	for name, listed := range known {
+		if !listed {
+			reasons[name] = ErrLeft
+		}
+	}
+	for _, name := range failed {
+		reasons[name] = ErrDown
+	}
+	return reasons
+}
+
+// CheckJoined returns an error if nodes that took the job unexpectedly are not
+// selected. A node that joins takes jobs a moment before the catalog has it and
+// its services, so the catalog has some seconds to catch up.
+func CheckJoined(ctx context.Context, client *consul.Client, want Selection, names []string) error {
+	const joinTime, pause = 5 * time.Second, 500 * time.Millisecond
+	want.NoDown = false
+	for began := time.Now(); ; consul.Sleep(ctx, pause) {
+		found, err := Find(ctx, client, consul.StartPatience, want)
+		for _, a := range found.Absent {
+			found.Names = append(found.Names, a.Name)
+		}
+		names = slices.DeleteFunc(names, func(name string) bool { return slices.Contains(found.Names, name) })
+		if len(names) == 0 || err != nil && !errors.Is(err, consul.ErrPermissionDenied) {
+			return nil
+		}
+		if time.Since(began) >= joinTime || ctx.Err() != nil {
+			return fmt.Errorf("%s took the job, and was not selected: another program may have sent it the event, or the token hides it, and perhaps others", names[0])
+		}
+	}
 }

@@ -5,6 +5,7 @@ package claims
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/pbkdf2"
 	"crypto/rand"
@@ -14,6 +15,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 	"unicode"
@@ -86,8 +88,7 @@ type Stop struct {
 }
 
 // New returns the order of an ID, and does not read it yet. If this is its first call, its nodes
-// know it as run. given is what all calls must have in common. It is nil for a call that only
-// stops the order.
+// know it as run. given is what all calls must have in common.
 func New(client *consul.Client, prefix, id, run string, given []byte, keep time.Duration) *Order {
 	sum := sha256.Sum256([]byte(id))
 	return &Order{client: client, ids: folder(prefix), name: hex.EncodeToString(sum[:16]), run: run, given: given, keep: keep}
@@ -261,7 +262,7 @@ func (o *Order) watch(ctx context.Context, name string, index uint64, wait time.
 	if err != nil {
 		return nil, 0, err
 	}
-	op := consul.Operation{Doing: "watch the record of the ID", Need: o.need(), Patience: o.Patience, Held: hold, Timeout: wait + consul.RequestTimeout}
+	op := consul.Operation{Doing: "watch the record of the ID", Need: o.need(), Patience: o.Patience, Held: hold, Aside: true, Timeout: wait + consul.RequestTimeout}
 	if !hold {
 		if !consul.Sleep(ctx, min(wait, localWaitTime)) {
 			return nil, 0, consul.ContextError(ctx)
@@ -356,30 +357,27 @@ func (o *Order) drivenBy(session string) *api.KVTxnOp {
 	return &api.KVTxnOp{Verb: api.KVCheckSession, Key: o.Drive(), Session: session}
 }
 
-func (o *Order) transact(ctx context.Context, doing string, ops []*api.KVTxnOp) (refusals consul.Refusals, err error) {
-	err = o.client.Do(ctx, consul.Operation{Doing: doing, Need: o.need()}, func(ctx context.Context) error {
-		_, refusals, err = o.client.Transact(ctx, ops)
-		return err
-	})
-	return refusals, err
+func (o *Order) transact(ctx context.Context, doing string, ops []*api.KVTxnOp) (consul.Refusals, error) {
+	return o.client.Apply(ctx, consul.Operation{Doing: doing, Need: o.need()}, ops...)
 }
 
 // AskStop stops the order for all calls. It notes that first, and then ends the session of the call
-// that drives the order, so it misses none that begins meanwhile. used is false if no call had the
-// ID before. Then the ID is spent.
-func (o *Order) AskStop(ctx context.Context, host string) (used bool, err error) {
+// that drives the order, so it misses none that begins meanwhile. If no call had the ID
+// before, it is spent, and the error says so.
+func (o *Order) AskStop(ctx context.Context, host string) error {
+	o.given = nil
 	for {
 		if err := o.read(ctx); err != nil {
-			return true, err
+			return err
 		}
 		if o.Stop != nil {
-			return true, o.endDriver(ctx)
+			return o.endDriver(ctx)
 		}
 		stop := &api.KVTxnOp{Verb: api.KVCAS, Key: o.key("stop"), Value: marshal(Stop{host, time.Now()})}
 		ops := []*api.KVTxnOp{stop, {Verb: api.KVCheckIndex, Key: o.key("head"), Index: o.head}}
 		if used := o.head > 0; !used {
 			if err := o.mayRead(ctx); err != nil {
-				return true, err
+				return err
 			}
 			now := time.Now()
 			head := Head{Version: version, Run: o.run, Salt: []byte(o.run), Began: now, Spent: true}
@@ -387,7 +385,7 @@ func (o *Order) AskStop(ctx context.Context, host string) (used bool, err error)
 				{Verb: api.KVSet, Key: o.expiry(now.Add(spentTime))}}
 		}
 		if refusals, err := o.transact(ctx, "stop the order", ops); err != nil || len(refusals) == 0 && o.head == 0 {
-			return false, err
+			return cmp.Or(err, errors.New("no call has used this ID: now it is spent, and calls with it run nothing for 30 days"))
 		}
 	}
 }
@@ -426,4 +424,19 @@ func marshal(v any) []byte {
 		panic(err) // these types can't fail
 	}
 	return text
+}
+
+// HasTaken reports whether a node has taken the command.
+func (o *Order) HasTaken(node string) bool {
+	_, taken := o.Taken[KeyOf(node)]
+	return taken
+}
+
+// Names returns the nodes that have taken the command, sorted.
+func (o *Order) Names() (names []string) {
+	for _, n := range o.Taken {
+		names = append(names, n.Name)
+	}
+	slices.Sort(names)
+	return names
 }

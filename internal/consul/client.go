@@ -56,6 +56,7 @@ type Client struct {
 	Token      string // API's own if empty
 	Pool       *Pool
 	Log        *slog.Logger
+	Clock      Clock // stands still while Do and Retry wait for Consul
 
 	// Served says that Consul has served the run before. From then on only Consul's
 	// own words can end the run, not those of a gateway in front of it.
@@ -74,6 +75,7 @@ type Operation struct {
 	Grace    time.Duration // how long a try goes on after the context has ended
 	Patience time.Duration // how long tries may go on failing; SessionLife if 0
 	Held     bool          // it may hold a connection for long
+	Aside    bool          // the Clock goes on, however long it takes
 	Renews   bool          // it keeps a session alive
 }
 
@@ -108,6 +110,10 @@ func (c *Client) Do(ctx context.Context, op Operation, send func(ctx context.Con
 // the request later. Consul may close the connection before the 429 arrives. Then the
 // client only sees a broken connection.
 func (c *Client) Retry(ctx context.Context, op Operation, retryable func(error) bool, send func(ctx context.Context) error) (err error) {
+	if !op.Aside {
+		end := c.Clock.Wait()
+		defer func() { end(err) }()
+	}
 	began, patience := time.Now(), cmp.Or(op.Patience, SessionLife)
 	for pause := firstPause; ; pause = min(2*pause, lastPause) {
 		if err = c.Try(ctx, op, send); err == nil || ctx.Err() != nil || !retryable(err) {

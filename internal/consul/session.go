@@ -81,9 +81,12 @@ func CreateSession(ctx context.Context, c *Client, name string, keeps bool) (*Se
 // Fences returns the session for fences, or nil if there is none yet.
 func (s *Session) Fences() *Session { return s.fences.Load() }
 
-// CreateFences creates the session for fences. It is on the same node, so both end if
-// that node leaves the catalog. From then on Keep renews it too.
+// CreateFences creates the session for fences, unless there is one. It is on the same
+// node, so both end if that node leaves the catalog. From then on Keep renews it too.
 func (s *Session) CreateFences(ctx context.Context) error {
+	if s.Fences() != nil {
+		return nil
+	}
 	entry, err := s.Read(ctx)
 	if err != nil {
 		return err

@@ -47,3 +47,12 @@ func (c *Client) Transact(ctx context.Context, ops []*api.KVTxnOp) (api.TxnResul
 	}
 	return nil, refusals, nil
 }
+
+// Apply makes a transaction that reads nothing, and retries it as Do does.
+func (c *Client) Apply(ctx context.Context, op Operation, ops ...*api.KVTxnOp) (refusals Refusals, err error) {
+	err = c.Do(ctx, op, func(ctx context.Context) error {
+		_, refusals, err = c.Transact(ctx, ops)
+		return err
+	})
+	return refusals, err
+}

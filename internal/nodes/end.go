@@ -60,8 +60,6 @@ const notStarted = 255
 
 // end records how the command has ended.
 func (s *Set) end(n *Node, note runner.Note, now time.Time) {
-	given := note
-	n.note = &given
 	switch {
 	case note.Never && s.ending && !s.known && n.Acked.IsZero(): // not a node of the run
 		s.Remove(n)
@@ -94,7 +92,7 @@ func (s *Set) end(n *Node, note runner.Note, now time.Time) {
 	s.take(n, now)
 	s.join(n.question.crowd, now)
 	s.endOutput(n, note.Length)
-	s.lastNews, n.Ended = now, now
+	s.lastNews, n.Ended = now, s.Date()
 	if n.past != nil {
 		note.Ended = n.past.State == killed
 	}
@@ -145,7 +143,7 @@ func (s *Set) lose(n *Node, reason error, now time.Time) {
 		n.blame(reason)
 	}
 	if s.move(n, Lost) {
-		n.Ended = now
+		n.Ended = s.Date()
 		s.report(Ended, n, nil)
 	}
 }
@@ -162,7 +160,7 @@ const (
 
 // EndCommands ends all commands that run or may run. No other command begins.
 func (s *Set) EndCommands(now time.Time) {
-	s.ending, s.offered = true, s.known
+	s.ending, s.unknown = true, Waiting
 	for _, n := range s.nodes {
 		if n.Phase == Lost && n.fate() != forgotten && s.move(n, Unsure) {
 			n.Reason, n.past = nil, nil
@@ -179,24 +177,6 @@ func (s *Set) EndCommands(now time.Time) {
 		r.Node.told = r.Node.told && !early
 		return early
 	})
-}
-
-// Learn records how commands have ended if another set of the run knows it. The nodes may have
-// forgotten it since.
-func (s *Set) Learn(nodes []*Node, now time.Time) {
-	for _, other := range nodes {
-		if other.note == nil {
-			continue
-		}
-		n := s.byName[other.Name]
-		if n == nil {
-			n = s.add(other.Name)
-			s.move(n, Unsure)
-		}
-		if n.active() {
-			s.end(n, *other.note, now)
-		}
-	}
 }
 
 // Ending reports whether commands are ended.

@@ -9,8 +9,6 @@ package nodes
 import (
 	"slices"
 	"time"
-
-	"github.com/consulexec/consulexec/internal/runner"
 )
 
 // Config is what the options of a run say of its nodes. A limit of 0 is no limit.
@@ -29,6 +27,10 @@ type Config struct {
 	Batches []Size // a batch gets the job when all nodes of the one before have ended
 	Gated   bool   // each batch also waits for Pass
 
+	// Date returns the time of day, for Acked and Ended. All other times are those of
+	// the run's clock, which stands still while Consul is slow.
+	Date func() time.Time
+
 	// CanName reports whether an event can offer the job to the node by its name, and
 	// CanAsk whether an event can ask the node.
 	CanName, CanAsk func(name string) bool
@@ -39,22 +41,21 @@ type Set struct {
 	Config
 	nodes     []*Node // in the order in which they get the job
 	byName    map[string]*Node
-	aliases   map[string]string         // names in the catalog, by the names that agents use
-	known     bool                      // whether the nodes are known
-	begun     int                       // how many batches may have the job
-	count     [phases]int               // the nodes of each phase
-	failed    int                       // nodes that exited with another status than 0
-	cut       bool                      // whether nodes were skipped because others had failed
-	over      bool                      // whether the run was stopped
-	unwritten int                       // the nodes that have an unwritten stream
-	ending    bool                      // whether commands that run are ended, and no other begins
-	lastNews  time.Time                 // when something last came or went out; zero before the first event
-	open      []string                  // dispatches whose job may still be taken
-	asking    map[string]bool           // dispatches that have a question
-	offered   bool                      // whether the job was offered to any node
-	repeated  map[repeat]map[*Node]bool // the nodes of each round
-	kept      int                       // bytes of output, of all nodes
-	crowds    []*crowd
+	aliases   map[string]string // names in the catalog, by the names that agents use
+	known     bool              // whether the nodes are known
+	begun     int               // how many batches may have the job
+	count     [phases]int       // the nodes of each phase
+	failed    int               // nodes that exited with another status than 0
+	cut       bool              // whether nodes were skipped because others had failed
+	over      bool              // whether the run was stopped
+	unwritten int               // the nodes that have an unwritten stream
+	ending    bool              // whether commands that run are ended, and no other begins
+	lastNews  time.Time         // when something last came or went out; zero before the first event
+	open      []string          // dispatches whose job may still be taken
+	asking    map[string]bool   // dispatches that have a question
+	unknown   Phase             // of the nodes that are not known: Waiting, Offered, or Running once their event is out
+	kept      int               // bytes of output, of all nodes
+	overdue   int               // nodes that have not taken the job in the first part of their time
 	looks     lookUp
 	reports   []Report
 }
@@ -71,12 +72,11 @@ type Node struct {
 	Ended    time.Time // when the command had ended or the node was given up, or zero
 	Output
 
-	expected   bool         // Expect has named it
-	note       *runner.Note // the last that has come, or nil
-	past       *End         // how it has ended, if an earlier call has reported that, or nil
-	undecided  bool         // it was given up only because the run stopped, or does not confirm that it has ended the command
-	told       bool         // its end was reported
-	unfenced   bool         // no fence can be made for it
+	expected   bool // Expect has named it
+	past       *End // how it has ended, if an earlier call has reported that, or nil
+	undecided  bool // it was given up only because the run stopped, or does not confirm that it has ended the command
+	told       bool // its end was reported
+	unfenced   bool // no fence can be made for it
 	offer      offer
 	question   question
 	streams    []*stream
@@ -92,7 +92,7 @@ type Node struct {
 
 // New returns an empty set.
 func New(c Config) *Set {
-	return &Set{Config: c, byName: make(map[string]*Node), aliases: make(map[string]string), asking: make(map[string]bool), repeated: make(map[repeat]map[*Node]bool)}
+	return &Set{Config: c, byName: make(map[string]*Node), aliases: make(map[string]string), asking: make(map[string]bool)}
 }
 
 // Expect sets the nodes that should answer, in the order in which they get the job.
@@ -203,12 +203,13 @@ func (s *Set) report(what What, n *Node, output []byte) {
 	s.reports = append(s.reports, Report{what, n, output})
 }
 
-// Reports returns what has happened since the last call, in order. The slice is valid
-// until the next fact.
-func (s *Set) Reports() []Report {
-	reports := s.reports
-	s.reports = s.reports[:0]
-	return reports
+// Reports yields what has happened since the last call, in order.
+func (s *Set) Reports(yield func(Report) bool) {
+	for more := true; more && len(s.reports) > 0; {
+		next := s.reports[0]
+		s.reports = s.reports[1:]
+		more = yield(next)
+	}
 }
 
 // take records that a node has taken the job. It returns false if that is no news, or
@@ -218,7 +219,7 @@ func (s *Set) take(n *Node, now time.Time) bool {
 		return false
 	}
 	if n.Reason = nil; n.Acked.IsZero() { // or it was lost, and its command is ended
-		n.Acked = now
+		n.Acked = s.Date()
 		s.report(Took, n, nil)
 	}
 	s.lives(n, now)
@@ -247,27 +248,4 @@ func (s *Set) Ack(name, dispatch string, now time.Time) (news bool) {
 	}
 	n.streams = []*stream{s.newStream(dispatch, 0, s.ending)}
 	return true
-}
-
-// Outage moves all times forward by an outage that has just ended. Nothing could be
-// read meanwhile, so that time does not count as silence.
-func (s *Set) Outage(outage time.Duration, now time.Time) {
-	shift := func(t *time.Time) {
-		if t.IsZero() || t.After(now) {
-			return
-		}
-		if *t = t.Add(outage); t.After(now) {
-			*t = now
-		}
-	}
-	shift(&s.lastNews)
-	for _, c := range s.crowds {
-		shift(&c.last)
-	}
-	for _, n := range s.nodes {
-		shift(&n.offer.at)
-		shift(&n.seen)
-		shift(&n.question.at)
-		shift(&n.question.answered)
-	}
 }

@@ -29,7 +29,7 @@ func play(t testing.TB, c Config, names ...string) *game {
 		c.Mark = runner.Mark("id")
 	}
 	c.CanName = func(name string) bool { return !strings.HasPrefix(name, "long") }
-	c.CanAsk = c.CanName
+	c.CanAsk, c.Date = c.CanName, time.Now
 	now := time.Now()
 	g := &game{Set: New(c), t: t, start: now, now: now}
 	if names != nil {

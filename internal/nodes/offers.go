@@ -11,8 +11,7 @@ type offer struct {
 	at       time.Time // when the event went out, or zero
 	retry    time.Time // when to repeat the event if it may not have gone out, or zero
 	round    int       // how often the job was offered again to the silent node
-	last     bool      // it is not offered again
-	first    string    // the dispatch of the first round
+	last     bool      // no event can carry its name, so it is not offered again
 	crowd    *crowd    // of its event, or nil
 }
 
@@ -23,9 +22,13 @@ const (
 	parts            = 5
 	minRepeatTimeout = 2 * time.Second
 
-	// maxRepeats limits how many silent nodes of a dispatch get the job again in each
-	// round. If thousands are silent, the reason is their configuration, not gossip.
+	// If more than maxRepeats nodes are silent, none gets the job again. Gossip does not
+	// miss so many: they ignore the job, or are still reading it.
 	maxRepeats = 150
+
+	// All agents read the job before the first ack is written. readTime is about what
+	// that costs a busy server for each thousand.
+	readTime = 100 * time.Millisecond
 
 	// crowdSize is how many nodes of one event have to take the job within one part of
 	// the ack timeout to keep the others from being silent.
@@ -58,14 +61,8 @@ func (s *Set) join(c *crowd, now time.Time) {
 		c.since, c.count = now, 0
 	}
 	if c.count++; c.count >= crowdSize {
-		c.last = now
+		c.last = later(c.last, now)
 	}
-}
-
-// A repeat is one round in which silent nodes of a dispatch get the job again.
-type repeat struct {
-	first string
-	round int
 }
 
 var (
@@ -76,17 +73,12 @@ var (
 // Offer records that a dispatch has a job for nodes, and that its event is about to go
 // out. Without names the job is for all nodes, because they are not known.
 func (s *Set) Offer(dispatch string, names []string) {
-	s.offered = true
+	s.unknown = Offered
 	for _, name := range names {
 		n := s.byName[name]
-		if !s.move(n, Offered) {
-			continue // another program's event has started it
+		if s.move(n, Offered) { // unless another program's event has started it
+			n.offer = offer{dispatch: dispatch, round: n.offer.round}
 		}
-		first := n.offer.first
-		if n.offer.round == 0 {
-			first = dispatch
-		}
-		n.offer = offer{dispatch: dispatch, first: first, round: n.offer.round}
 	}
 	if names != nil {
 		s.open = append(s.open, dispatch)
@@ -110,11 +102,10 @@ func (s *Set) Wanted(dispatch string, names []string) (wanted []string) {
 // is not nil, it says why the event may not have gone out. If retry is not zero, the
 // nodes that can get the job again are offered it at that time.
 func (s *Set) Fired(dispatch string, names []string, at time.Time, failed error, retry time.Time) {
-	s.lastNews = at
+	s.lastNews, s.unknown = at, Running
 	var all *crowd
 	if len(names) >= crowdSize {
-		all = new(crowd)
-		s.crowds = append(s.crowds, all)
+		all = &crowd{last: at.Add(time.Duration(len(names)/1000) * readTime)}
 	}
 	for _, name := range names {
 		if n := s.byName[name]; n.Phase == Offered {
@@ -152,30 +143,25 @@ func (s *Set) retries(o *offer) bool { return !o.retry.IsZero() && !s.over && !s
 
 // repeats reports whether the job is offered again to a silent node.
 func (s *Set) repeats(n *Node) bool {
-	return n.offer.round < rounds && !n.offer.last && !n.unfenced && s.AckTimeout >= minRepeatTimeout && !s.over && !s.stopped()
+	return n.offer.round < rounds && s.overdue <= maxRepeats && !n.unfenced && !n.offer.last && s.AckTimeout >= minRepeatTimeout && !s.over && !s.stopped()
 }
 
-// mayRepeat reports whether a silent node is in the next round. It counts each node once,
-// however often it is asked.
-func (s *Set) mayRepeat(n *Node) bool {
-	of := repeat{n.offer.first, n.offer.round}
-	counted := s.repeated[of]
-	if !counted[n] && (len(counted) == maxRepeats || !s.CanName(n.Name)) {
-		return false
+// countOverdue counts the silent nodes that get the job again, or would by now.
+func (s *Set) countOverdue(listed time.Time) {
+	s.overdue = 0
+	for _, n := range s.nodes {
+		o := &n.offer
+		if n.Phase == Offered && (o.round > 0 || !o.at.IsZero() && listed.Sub(later(o.at, o.crowd.busy())) >= s.AckTimeout/parts) {
+			s.overdue++
+		}
 	}
-	if counted == nil {
-		counted = make(map[*Node]bool)
-		s.repeated[of] = counted
-	}
-	counted[n] = true
-	return true
 }
 
 // Unexplained returns the nodes that have not responded, and for which there is no reason.
-func (s *Set) Unexplained() (silent []*Node) {
+func (s *Set) Unexplained() (silent []string) {
 	for _, n := range s.nodes {
 		if n.Phase == NoResponse && n.Reason == nil {
-			silent = append(silent, n)
+			silent = append(silent, n.Name)
 		}
 	}
 	return silent

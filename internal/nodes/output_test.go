@@ -12,7 +12,7 @@ import (
 
 // printed returns the output that was reported since the last call.
 func (g *game) printed() (text string) {
-	for _, r := range g.Reports() {
+	for r := range g.Reports {
 		text += string(r.Output)
 	}
 	return text

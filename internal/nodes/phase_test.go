@@ -98,8 +98,6 @@ func (w *walk) step() {
 			w.SessionLost(errors.New("gone"), w.now)
 		}
 	case 8:
-		w.Outage(time.Second, w.now)
-	case 9:
 		w.Sighted(Sighting{Failed: []string{name}[w.IntN(2):]})
 	}
 	w.check()
@@ -206,7 +204,7 @@ func (w *walk) check() {
 	if w.MaxNodes > 0 && w.Taken()+count[Offered] > w.MaxNodes {
 		w.t.Errorf("%d nodes have taken the job, and %d may", w.Taken(), count[Offered])
 	}
-	for _, news := range w.Reports() {
+	for news := range w.Reports {
 		if news.What == Ended && news.Node.Phase <= Running {
 			w.t.Errorf("%s has ended, but is in phase %d", news.Node.Name, news.Node.Phase)
 		}

@@ -91,7 +91,8 @@ func later(a, b time.Time) time.Time {
 // Plan decides what to do after a listing of all that nodes have written. listed is the
 // time at which the listing was asked for. Only a listing shows that a node is silent.
 func (s *Set) Plan(listed time.Time) Plan {
-	p := Plan{Everybody: !s.known && !s.offered, Fence: make(map[string][]string)}
+	p := Plan{Everybody: !s.known && s.unknown == Waiting, Fence: make(map[string][]string)}
+	s.countOverdue(listed)
 	questions := make(map[int]*Question)
 	for _, n := range s.nodes {
 		for s.decide(n, listed, &p, questions) {
@@ -115,7 +116,7 @@ func (s *Set) decide(n *Node, listed time.Time, p *Plan, questions map[int]*Ques
 	}
 	switch next {
 	case fence:
-		if !s.retries(&n.offer) && s.repeats(n) && !s.mayRepeat(n) {
+		if !s.retries(&n.offer) && s.repeats(n) && !s.CanName(n.Name) {
 			n.offer.last = true
 			return true
 		}
@@ -206,13 +207,16 @@ func (s *Set) Done(listed time.Time) bool {
 	case (s.count[Exited] >= s.MinNodes || s.cut) && (s.known || s.MinNodes > 0):
 		return true
 	case !s.Sent():
-		return s.known // nothing will come
+		return true // nothing will come
 	}
 	return !listed.Before(s.silentAt())
 }
 
 // busy reports whether any node has not ended yet.
 func (s *Set) busy() bool {
+	if !s.known && s.unknown != Running {
+		return true
+	}
 	if s.ending {
 		return slices.ContainsFunc(s.nodes, func(n *Node) bool { return n.Phase == Waiting || n.Phase == Offered || n.active() && !n.undecided })
 	}

@@ -144,16 +144,15 @@ func TestRoom(t *testing.T) {
 	}
 }
 
-// TestRepeats has more silent nodes than are offered the job again. One's name is too long
-// for that.
+// TestRepeats has silent nodes that are offered the job again. One's name is too long for that.
 func TestRepeats(t *testing.T) {
 	names := []string{"long"}
-	for i := range 2 * maxRepeats {
+	for i := range 9 {
 		names = append(names, fmt.Sprint("n-", i))
 	}
 	g := play(t, Config{}, names...)
 	g.act()
-	for second, want := range []int{0, maxRepeats, maxRepeats, 0, 0, 0} {
+	for second, want := range []int{0, 9, 9, 0, 0, 0} {
 		g.at(float64(second)).Plan(g.now) // a run plans again after a fence, and some nodes may have taken the job
 		offered, _ := g.act()
 		if len(offered) != want || slices.Contains(offered, "long") {
@@ -172,17 +171,19 @@ func TestCrowd(t *testing.T) {
 		name          string
 		nodes, silent int
 		rate          int     // how many nodes take the job in a second
-		outage        float64 // for how many seconds nothing is read after the second one
+		reads         float64 // for how many seconds they read the job, and none answers
 		again         int     // how often the job is offered again
 		end           float64 // when the last silent node is given up
 	}{
 		{"all obey", 20_000, 0, 1600, 0, 0, 0},
 		{"all obey, and Consul is slow", 20_000, 0, 400, 0, 0, 0},
 		{"some are silent", 20_000, 31, 2000, 0, 2 * 31, 15},
-		{"too many are silent", 20_000, 10_000, 2000, 0, 2 * maxRepeats, 10},
-		{"after an outage", 20_000, 31, 2000, 10, 2 * 31, 25},
+		{"too many are silent", 20_000, 10_000, 2000, 0, 0, 10},
+		{"all obey, after they have read the job", 20_000, 0, 2000, 6, 0, 0},
+		{"all are silent", 20_000, 20_000, 0, 0, 0, 7},
+		{"just not too many", 20_000, 150, 2000, 0, 2 * 150, 15},
 		{"few nodes", 3, 1, 8, 0, 2, 5},
-		{"few nodes of many come", 300, 250, 20, 0, 2 * maxRepeats, 5},
+		{"few nodes of many come", 300, 250, 20, 0, 0, 5},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			var names []string
@@ -193,11 +194,11 @@ func TestCrowd(t *testing.T) {
 			g.act()
 			again, end, obey := 0, 0.0, names[test.silent:]
 			for second := 0.25; second < 60; second += 0.25 {
-				if test.outage > 0 && second == 2 {
-					second += test.outage
-					g.at(second).Outage(time.Duration(test.outage*float64(time.Second)), g.now)
+				if g.at(second); second < test.reads {
+					offered, _ := g.act()
+					again += len(offered)
+					continue
 				}
-				g.at(second)
 				come := min(len(obey), test.rate/4)
 				for _, name := range obey[:come] {
 					g.does(name, "ack")
@@ -206,7 +207,7 @@ func TestCrowd(t *testing.T) {
 				obey = obey[come:]
 				offered, _ := g.act()
 				again += len(offered)
-				for _, news := range g.Reports() {
+				for news := range g.Reports {
 					if news.Node.Phase == NoResponse {
 						end = second
 					}

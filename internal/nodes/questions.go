@@ -107,11 +107,12 @@ func (s *Set) SessionLost(reason error, now time.Time) {
 			n.seen = now
 		case !n.active():
 			continue
+		case n.doubt == nil && n.away == nil:
+			n.seen = now // it could not write without the session
 		}
 		n.doubt, n.streams = reason, nil
 		n.question = question{answered: n.question.answered}
 	}
 	s.open, s.looks.underWay = nil, false
-	clear(s.repeated)
 	clear(s.asking)
 }

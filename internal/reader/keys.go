@@ -2,6 +2,7 @@ package reader
 
 import (
 	"fmt"
+	"strconv"
 	"strings"
 )
 
@@ -37,96 +38,51 @@ type Key struct {
 // ParseKey parses a key relative to <prefix>/<session>/. In a later dispatch, the key
 // has the session once more. No node has such a name.
 func ParseKey(key, session string) Key {
-	if dispatch, rest, ok := strings.Cut(key, "/"); ok && dispatch != "" {
-		if path, ok := strings.CutPrefix(rest, session+"/"); ok && session != "" {
-			k := parsePath(path)
-			if k.Kind != Unknown {
-				k.Dispatch = dispatch
-			}
-			return k
+	var dispatch string
+	if first, rest, _ := strings.Cut(key, "/"); first != "" && strings.HasPrefix(rest, session+"/") {
+		dispatch, key = first, rest[len(session)+1:]
+	}
+	// A node may be called "job" or "out", and its name may even have a slash.
+	rest, last := cutLast(key)
+	switch node, dir := cutLast(rest); {
+	case key == "job":
+		return Key{Dispatch: dispatch, Kind: Job}
+	case last == "ack":
+		return Key{Dispatch: dispatch, Node: rest, Kind: Ack}
+	case last == "exit":
+		return Key{Dispatch: dispatch, Node: rest, Kind: Exit}
+	case dir == "out":
+		if chunk, ok := parseChunk(last); ok {
+			return Key{dispatch, node, Output, chunk}
 		}
 	}
-	return parsePath(key)
+	return Key{}
 }
 
-// parsePath parses a key relative to its dispatch's folder. It reads from the
-// right: a node may be called "job" or "out", and its name may even have a
-// slash.
-func parsePath(key string) Key {
-	if key == "job" {
-		return Key{Kind: Job}
-	}
-	rest, last, ok := cutLast(key)
-	if !ok {
-		return Key{}
-	}
-	switch last {
-	case "ack":
-		return Key{Node: rest, Kind: Ack}
-	case "exit":
-		return Key{Node: rest, Kind: Exit}
-	}
-	node, dir, ok := cutLast(rest)
-	if !ok || dir != "out" {
-		return Key{}
-	}
-	chunk, ok := parseChunk(last)
-	if !ok {
-		return Key{}
-	}
-	return Key{Node: node, Kind: Output, Chunk: chunk}
-}
-
-// Path spells the key as agents do, relative to <prefix>/<session>/. It is the
-// inverse of ParseKey, and empty for an Unknown key.
-func (k Key) Path(session string) string {
-	path := k.path()
-	if path == "" || k.Dispatch == "" {
-		return path
-	}
-	return k.Dispatch + "/" + session + "/" + path
-}
-
-func (k Key) path() string {
-	switch k.Kind {
-	case Job:
-		return "job"
-	case Ack:
-		return k.Node + "/ack"
-	case Output:
-		return fmt.Sprintf("%s/out/%05x", k.Node, k.Chunk)
-	case Exit:
-		return k.Node + "/exit"
-	}
-	return ""
-}
-
-// cutLast cuts key at its last slash. Neither part may be empty.
-func cutLast(key string) (before, last string, ok bool) {
+// cutLast cuts key at its last slash. It returns nothing if nothing is before that.
+func cutLast(key string) (before, last string) {
 	i := strings.LastIndexByte(key, '/')
 	if i <= 0 {
-		return "", "", false
+		return "", ""
 	}
-	return key[:i], key[i+1:], true
+	return key[:i], key[i+1:]
 }
 
 // parseChunk parses a chunk's number as the format %05x writes it: lower-case hex, at
 // least five digits. It refuses any other spelling of a number. Otherwise a chunk could
 // count twice.
 func parseChunk(digits string) (int, bool) {
-	if len(digits) < 5 || (len(digits) > 5 && digits[0] == '0') || len(digits) > 7 {
-		return 0, false
+	n, err := strconv.ParseUint(digits, 16, 28)
+	padded := len(digits) == 5 || len(digits) > 5 && digits[0] != '0'
+	return int(n), err == nil && padded && strings.ToLower(digits) == digits
+}
+
+// ParseExit parses the value of an Exit key: decimal text, -1 if a signal ended
+// the process.
+func ParseExit(value []byte) (int, error) {
+	code, err := strconv.Atoi(string(value))
+	if err != nil {
+		return 0, fmt.Errorf("exit status %.32q is not a number", value)
 	}
-	n := 0
-	for i := range len(digits) {
-		switch c := digits[i]; {
-		case '0' <= c && c <= '9':
-			n = n<<4 | int(c-'0')
-		case 'a' <= c && c <= 'f':
-			n = n<<4 | int(c-'a'+10)
-		default:
-			return 0, false
-		}
-	}
-	return n, true
+	return code, nil
 }

@@ -52,9 +52,6 @@ func TestParseKey(t *testing.T) {
 		if got != test.want {
 			t.Errorf("ParseKey(%q) = %+v, want %+v", test.key, got, test.want)
 		}
-		if got.Kind != Unknown && got.Path(testSession) != test.key {
-			t.Errorf("ParseKey(%q).Path() = %q", test.key, got.Path(testSession))
-		}
 	}
 }
 

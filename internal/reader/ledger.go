@@ -5,7 +5,6 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"time"
 )
 
@@ -25,7 +24,7 @@ type ledger struct {
 	hasRunner bool
 	keepsAcks bool
 	log       *slog.Logger
-	fences    atomic.Pointer[string] // the session of the fences, if there is one
+	fences    string // the session of the fences, if there is one
 	sources   map[source]*progress
 	fenced    map[string]bool      // keys that are fences
 	strangers map[string]time.Time // keys of other programs, and when they were read
@@ -135,7 +134,7 @@ func (l *ledger) record(entries []*entry, index uint64, now time.Time) []Record 
 		if e.pair.ModifyIndex > index {
 			continue
 		}
-		if fences := l.fences.Load(); e.Kind == Ack && fences != nil && e.pair.Session == *fences {
+		if e.Kind == Ack && l.fences != "" && e.pair.Session == l.fences {
 			l.fenced[e.name] = true
 			continue
 		}
@@ -150,7 +149,7 @@ func (l *ledger) record(entries []*entry, index uint64, now time.Time) []Record 
 		}
 		if !p.acked {
 			p.acked = true
-			records = append(records, Record{Node: e.Node, Dispatch: e.Dispatch, Kind: Ack})
+			records = append(records, Record{Key: Key{Node: e.Node, Dispatch: e.Dispatch, Kind: Ack}})
 		}
 		switch e.Kind {
 		case Ack:
@@ -164,7 +163,7 @@ func (l *ledger) record(entries []*entry, index uint64, now time.Time) []Record 
 			}
 			p.next = e.Chunk + 1
 		}
-		records = append(records, Record{Node: e.Node, Dispatch: e.Dispatch, Kind: e.Kind, Value: e.pair.Value, Incomplete: p.missing})
+		records = append(records, Record{Key: e.Key, Value: e.pair.Value, Incomplete: p.missing})
 	}
 	return records
 }

@@ -90,7 +90,7 @@ func TestLedgerUnread(t *testing.T) {
 	fresh := l.unread(entries, now)
 	var paths []string
 	for _, e := range fresh {
-		paths = append(paths, e.Path(testSession))
+		paths = append(paths, strings.TrimPrefix(e.name, testBase))
 	}
 	if want := []string{"a/ack", "a/out/fffff", "a/out/100000", "a/exit", "b/ack"}; !slices.Equal(paths, want) {
 		t.Errorf("unread %v, want %v", paths, want)

@@ -4,106 +4,192 @@ package reader
 
 import (
 	"context"
-	"errors"
+	"strings"
+	"sync"
 	"time"
+
+	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec/internal/consul"
 )
 
-// Reader reads what belongs to one run. One goroutine calls Run; any may call
-// the other methods.
-type Reader struct {
-	// Out is the channel of the batches. The reader waits until each is taken.
-	Out chan Batch
+// Consul may hold a blocking query for pollWait while nothing changes. If a proxy
+// cuts such queries, they wait for less time, down to minPollWait.
+const (
+	pollWait    = 10 * time.Second
+	minPollWait = time.Second
+)
 
-	lister   lister
-	ledger   *ledger
-	values   transactions
-	deletion deletion
-	pacer    pacer
+// A Record is one thing that a node reported: an Ack, Output or an Exit.
+type Record struct {
+	Key
+	Value      []byte // of Output (empty for a heartbeat) and Exit
+	Incomplete bool   // output that the node wrote before is missing
+}
+
+// A Batch has one of its three fields.
+type Batch struct {
+	Records []Record  // in the order in which each node wrote them
+	Listed  time.Time // a listing ends; all that was written before this Refresh has come
+	Err     error     // why the reader has ended
+}
+
+// An entry is a key under the job.
+type entry struct {
+	Key
+	name string      // as Consul spells it
+	pair *api.KVPair // nil until it is read
+}
+
+// Reader reads what belongs to one session. One goroutine calls Run, and any may
+// call Refresh.
+type Reader struct {
+	Out chan Batch // the reader waits until each batch is taken
+
+	session *consul.Session
+	base    string
+	ledger  *ledger
+	values  values
+	pacer   pacer
+	wait    time.Duration // of a blocking query
+
+	mu        sync.Mutex         // guards the fields below
+	refreshed time.Time          // what Refresh was given last
+	interrupt context.CancelFunc // ends the listing that waits; nil at first
 }
 
 // New returns a reader for the keys under base, which is <prefix>/<session>/.
-// hasRunner says whether the job runs under the runner, and keepsAcks that acks are not deleted
-// when they were read.
-func New(client *consul.Client, session, base string, hasRunner, keepsAcks bool) *Reader {
-	outages := &outages{listedAt: time.Now()}
-	var pacer pacer
-	if !hasRunner {
-		pacer.least = minPause
+// hasRunner says whether the job runs under the runner, and keepsAcks that acks
+// are not deleted when they were read.
+func New(session *consul.Session, base string, hasRunner, keepsAcks bool) *Reader {
+	r := &Reader{
+		Out: make(chan Batch), session: session, base: base, wait: pollWait, refreshed: session.Clock.Now(),
+		ledger: newLedger(session.ID, hasRunner, keepsAcks, session.Log),
+		values: values{Client: session.Client, base: base, maxOps: newMaxOps},
 	}
-	return &Reader{
-		Out:      make(chan Batch),
-		lister:   lister{Client: client, session: session, base: base, outages: outages},
-		ledger:   newLedger(session, hasRunner, keepsAcks, client.Log),
-		values:   transactions{Client: client, base: base, outages: outages, maxOps: newMaxOps},
-		deletion: deletion{Client: client, base: base},
-		pacer:    pacer,
+	if !hasRunner {
+		r.pacer.least = minPause
+	}
+	return r
+}
+
+// Refresh makes the reader list again at once. That listing and all later ones
+// have this time as Listed.
+func (r *Reader) Refresh(at time.Time) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.refreshed = at; r.interrupt != nil {
+		r.interrupt()
 	}
 }
 
 // Run reads until ctx ends or reading fails for good.
 func (r *Reader) Run(ctx context.Context) {
-	defer r.lister.Pool.AddReader()()
-	r.send(ctx, Batch{Err: r.read(ctx)})
-}
-
-// Refresh makes the reader list again at once.
-func (r *Reader) Refresh() { r.lister.refresh.request() }
-
-// SetFences sets the session that holds the run's fences. Call it before the first
-// fence.
-func (r *Reader) SetFences(session string) { r.ledger.fences.Store(&session) }
-
-// read lists and delivers until it fails.
-func (r *Reader) read(ctx context.Context) error {
-	for index := uint64(0); ; {
-		found, err := r.lister.list(ctx, index)
-		if errors.Is(err, errInterrupted) {
-			index = 0
-			continue
+	defer r.session.Pool.AddReader()()
+	for found := (listing{}); ; {
+		err := r.list(ctx, &found)
+		if err == nil {
+			err = r.deliver(ctx, found)
 		}
 		if err != nil {
-			return err
+			r.send(ctx, Batch{Err: err})
+			return
 		}
-		if index <= found.index {
-			index = found.index
-		} else {
-			index = 0 // after a restore or a change of leader the old index means nothing
+		r.values.delete(ctx, r.ledger.read(found.entries))
+		if !consul.Sleep(ctx, r.pacer.pause(time.Now(), len(found.entries)+r.values.tombstones)) {
+			return
 		}
-		if err := r.deliver(ctx, found); err != nil {
-			return err
+		found.entries = nil // the next listing needs the memory
+	}
+}
+
+// A listing has the keys under the job.
+type listing struct {
+	entries   []*entry
+	index     uint64
+	refreshed time.Time // before it was asked for
+}
+
+// list replaces a listing by the next one. It waits for a change, unless there
+// was a Refresh, the run may not hold a connection, or waiting fails.
+func (r *Reader) list(ctx context.Context, l *listing) error {
+	hold, err := r.session.Pool.MayHold(ctx)
+	if err != nil {
+		return err
+	}
+	waiting, interrupt := context.WithCancel(ctx)
+	defer interrupt()
+	refreshed := func() time.Time {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.interrupt = interrupt
+		return r.refreshed
+	}
+	op := consul.Operation{Doing: "list keys under " + r.base, Need: "key:list on " + r.base}
+	if hold && refreshed().Equal(l.refreshed) {
+		began, held := time.Now(), op
+		held.Held, held.Timeout = true, r.wait+r.wait/16+consul.RequestTimeout // Consul adds up to a sixteenth
+		if r.session.Try(waiting, held, func(ctx context.Context) error { return r.ask(ctx, l) }) == nil {
+			return nil
 		}
-		r.deletion.delete(ctx, r.ledger.read(found.entries))
-		if !consul.Sleep(ctx, r.pacer.pause(time.Now(), len(found.entries)+r.deletion.tombstones)) {
-			return ctx.Err()
+		if waited := time.Since(began); waiting.Err() == nil && waited >= minPollWait && waited <= pollWait {
+			r.wait = max(minPollWait, r.wait/2)
 		}
 	}
+	l.index, l.refreshed = 0, refreshed()
+	return r.session.Do(ctx, op, func(ctx context.Context) error { return r.ask(ctx, l) })
+}
+
+// ask makes the request of a listing. Consul answers when the keys have changed
+// since the listing's index, or at once if that is 0.
+func (r *Reader) ask(ctx context.Context, l *listing) error {
+	q := r.session.Query(ctx)
+	q.WaitIndex, q.WaitTime = l.index, r.wait
+	names, meta, err := r.session.API.KV().Keys(r.base, "", q)
+	if err == nil {
+		err = consul.CheckAnswer(meta, len(names) == 0)
+	}
+	if err != nil {
+		return err
+	}
+	l.entries, l.index = make([]*entry, len(names)), meta.LastIndex
+	for i, name := range names {
+		l.entries[i] = &entry{Key: ParseKey(strings.TrimPrefix(name, r.base), r.session.ID), name: name}
+	}
+	return nil
 }
 
 // deliver sends the new records of a listing.
 func (r *Reader) deliver(ctx context.Context, found listing) error {
-	last := Batch{Listed: r.lister.outages.asked, Outage: r.lister.outages.last(), Empty: len(found.entries) == 0}
-	fresh := r.ledger.unread(found.entries, last.Listed)
-	err := r.values.read(ctx, fresh, func(group []*entry) error {
-		records := r.ledger.record(group, found.index, r.lister.outages.asked)
-		if len(records) == 0 {
-			return nil
-		}
-		return r.send(ctx, Batch{Records: records})
-	})
-	if err != nil {
-		return err
+	if len(found.entries) == 0 {
+		r.session.Check() // it may be gone
 	}
-	return r.send(ctx, last)
+	if fences := r.session.Fences(); fences != nil {
+		r.ledger.fences = fences.ID
+	}
+	for unread := r.ledger.unread(found.entries, time.Now()); len(unread) > 0; {
+		group, rest, err := r.values.read(ctx, unread)
+		if err != nil {
+			return err
+		}
+		if records := r.ledger.record(group, found.index, time.Now()); len(records) > 0 {
+			r.send(ctx, Batch{Records: records})
+		}
+		for _, e := range group {
+			e.pair = nil // so that the memory is free for the next group
+		}
+		unread = rest
+	}
+	r.send(ctx, Batch{Listed: found.refreshed})
+	return ctx.Err()
 }
 
 // send hands b over, unless ctx ends first.
-func (r *Reader) send(ctx context.Context, b Batch) error {
-	select {
-	case r.Out <- b:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
+func (r *Reader) send(ctx context.Context, b Batch) {
+	if ctx.Err() == nil { // no batch may follow one that was left out
+		select {
+		case r.Out <- b:
+		case <-ctx.Done():
+		}
 	}
 }

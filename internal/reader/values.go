@@ -2,108 +2,108 @@ package reader
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net/http"
+	"slices"
+	"time"
 
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec/internal/consul"
 )
 
-// newMaxOps is how many operations versions after 1.12 take in a transaction.
-const newMaxOps = 128
+const (
+	// newMaxOps is how many operations versions after 1.12 take in a transaction.
+	newMaxOps = 128
 
-// errTooManyOps says that a transaction had more operations than this Consul
-// takes. The next one has fewer.
-var errTooManyOps = errors.New("too many operations in a transaction")
+	// deletionTime is how long deletions may delay the next listing, and
+	// deletionTimeout bounds each of their transactions.
+	deletionTime    = 500 * time.Millisecond
+	deletionTimeout = 2 * time.Second
 
-// transactions reads the values of any number of keys. A transaction that only reads
-// causes no write in Consul.
-type transactions struct {
+	// deletionPause is how long nothing is deleted after a deletion has failed.
+	deletionPause = 10 * time.Second
+
+	// tombstoneTTL is how long Consul keeps a tombstone for each deleted key;
+	// every listing scans all of them. It is the default of tombstone_ttl.
+	tombstoneTTL = 15 * time.Minute
+)
+
+// values reads and deletes keys, as many at once as a transaction takes. One that
+// only reads causes no write in Consul.
+type values struct {
 	*consul.Client
-	base    string
-	outages *outages
-	maxOps  int
+	base   string
+	maxOps int
+
+	tombstones      int       // about how many tombstones Consul keeps
+	tombstonesSince time.Time // when their count began
+	failedAt        time.Time // when a deletion failed last, or zero
 }
 
-// read reads the values of entries and hands them to deliver, group by group. It
-// leaves out entries that are no longer there.
-func (t *transactions) read(ctx context.Context, entries []*entry, deliver func(group []*entry) error) error {
-	for len(entries) > 0 {
-		group := entries[:min(len(entries), t.maxOps)]
-		found, err := t.readGroup(ctx, group)
-		if errors.Is(err, errTooManyOps) {
-			t.maxOps = consul.MaxTxnOps
-			continue
+// read reads the values of the first entries, and returns these and the rest. It
+// may return none: then it has dropped entries that are no longer there.
+func (v *values) read(ctx context.Context, entries []*entry) (group, rest []*entry, err error) {
+	var results api.TxnResults
+	var missing consul.Refusals
+	op := consul.Operation{Doing: "read values under " + v.base, Need: "key:read on " + v.base}
+	err = v.Do(ctx, op, func(ctx context.Context) (err error) {
+		results, missing, err = v.transact(ctx, api.KVGet, entries)
+		results = slices.DeleteFunc(results, func(r *api.TxnResult) bool { return r == nil || r.KV == nil })
+		if keys := min(len(entries), v.maxOps); err == nil && missing == nil && len(results) != keys {
+			return fmt.Errorf("%d values for %d keys", len(results), keys)
 		}
-		if err != nil {
-			return err
-		}
-		if err := deliver(found); err != nil {
-			return err
-		}
-		for _, e := range group {
-			e.pair = nil // so that the memory is free for the next group
-		}
-		entries = entries[len(group):]
+		return err
+	})
+	if err != nil {
+		return nil, nil, err
 	}
-	return nil
-}
-
-// readGroup reads the values of entries in one transaction. If some are missing, it
-// repeats the transaction without them.
-func (t *transactions) readGroup(ctx context.Context, entries []*entry) ([]*entry, error) {
-	for len(entries) > 0 {
-		missing, err := t.get(ctx, entries)
-		if err != nil {
-			return nil, err
-		}
-		if missing == nil {
-			return entries, nil
-		}
-		var rest []*entry
+	if missing != nil {
 		for i, e := range entries {
-			if _, ok := missing[i]; !ok {
+			if _, is := missing[i]; !is {
 				rest = append(rest, e)
 			}
 		}
-		entries = rest
+		return nil, rest, nil
 	}
-	return nil, nil
+	for i, result := range results {
+		entries[i].pair = result.KV
+	}
+	return entries[:len(results)], entries[len(results):], nil
 }
 
-// get sets the values of entries. If some of them are missing it sets none and
-// returns their indexes instead.
-func (t *transactions) get(ctx context.Context, entries []*entry) (missing consul.Refusals, err error) {
-	ops := make([]*api.KVTxnOp, len(entries))
-	for i, e := range entries {
-		ops[i] = &api.KVTxnOp{Verb: api.KVGet, Key: e.name}
+// delete deletes keys that were read, as far as they fill transactions. Listings
+// then stay short, however much there is to read. No agent reads what it has
+// written. If a deletion fails, the keys are only listed again.
+func (v *values) delete(ctx context.Context, read []*entry) {
+	began := time.Now()
+	if began.Sub(v.tombstonesSince) > tombstoneTTL {
+		v.tombstones, v.tombstonesSince = 0, began
 	}
-	op := consul.Operation{Doing: "read values under " + t.base, Need: "key:read on " + t.base}
-	tooMany := false
-	err = t.outages.do(ctx, t.Client, op, func(ctx context.Context) error {
-		var results api.TxnResults
-		results, missing, err = t.Transact(ctx, ops)
-		tooMany = consul.HasStatus(err, http.StatusRequestEntityTooLarge) && len(ops) > consul.MaxTxnOps
-		switch {
-		case tooMany:
-			return nil // no outage
-		case err != nil || missing != nil:
+	op := consul.Operation{Doing: "delete what was read under " + v.base, Need: "key:write on " + v.base, Timeout: deletionTimeout}
+	for len(read) >= v.maxOps && time.Since(began) <= deletionTime && time.Since(v.failedAt) >= deletionPause {
+		err := v.Try(ctx, op, func(ctx context.Context) error {
+			_, _, err := v.transact(ctx, api.KVDelete, read)
 			return err
-		case len(results) != len(entries):
-			return fmt.Errorf("%d values for %d keys", len(results), len(entries))
+		})
+		if v.Log.Debug("deleting what was read", "keys", v.maxOps, "error", err); err != nil {
+			v.failedAt = time.Now()
 		}
-		for i, result := range results {
-			if result.KV == nil {
-				return errors.New("a result of a transaction has no KV")
-			}
-			entries[i].pair = result.KV
-		}
-		return nil
-	})
-	if tooMany {
-		err = errTooManyOps
+		read, v.tombstones = read[v.maxOps:], v.tombstones+v.maxOps
 	}
-	return missing, err
+}
+
+// transact applies a verb to the first maxOps entries. If this Consul takes
+// fewer, it lowers maxOps.
+func (v *values) transact(ctx context.Context, verb api.KVOp, entries []*entry) (api.TxnResults, consul.Refusals, error) {
+	ops := make([]*api.KVTxnOp, min(len(entries), v.maxOps))
+	for i := range ops {
+		ops[i] = &api.KVTxnOp{Verb: verb, Key: entries[i].name}
+	}
+	results, refusals, err := v.Transact(ctx, ops)
+	if consul.HasStatus(err, http.StatusRequestEntityTooLarge) && len(ops) > consul.MaxTxnOps {
+		v.maxOps = consul.MaxTxnOps
+		return v.Transact(ctx, ops[:v.maxOps])
+	}
+	return results, refusals, err
 }

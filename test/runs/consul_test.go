@@ -96,6 +96,27 @@ func TestOutage(t *testing.T) {
 	})
 }
 
+// TestBusy has a Consul that takes seconds for each transaction, and agents that are late for as
+// long. That is not their silence. If Consul stays slow, the run still ends.
+func TestBusy(t *testing.T) {
+	slow := func(d time.Duration) func(*world) {
+		return func(w *world) {
+			time.AfterFunc(d, w.Fault(exectest.Fault{Match: path("PUT", "/v1/txn"), Delay: 1200 * time.Millisecond}))
+		}
+	}
+	late := []node{on("a", up, exectest.AckAfter(20*time.Second))}
+	mute := []node{on("a", silent(time.Hour))}
+	tell(t, map[string]story{
+		"no second offer":    {nodes: late, first: slow(20 * time.Second), states: "a: exit 0", events: 1},
+		"no ack timeout":     {nodes: late, options: options{consulexec.WithAckTimeout(time.Second)}, first: slow(20 * time.Second), states: "a: exit 0"},
+		"nodes not known":    {nodes: late, options: options{consulexec.WithoutDiscovery()}, first: slow(20 * time.Second), states: "a: exit 0"},
+		"heartbeats":         {nodes: mute, first: slow(25 * time.Second), states: "a: lost", err: "silent for 15", least: 34 * time.Second},
+		"questions":          {nodes: []node{on("a", silent(0))}, options: options{consulexec.WithRecovery(time.Minute)}, first: slow(25 * time.Second), states: "a: exit 0", least: 34 * time.Second},
+		"for ever":           {nodes: []node{on("a", up, off)}, first: slow(time.Hour), states: "a: no response", err: "no response", least: 30 * time.Second},
+		"commands are ended": {nodes: mute, options: options{consulexec.WithKillOnCancel()}, first: slow(time.Hour), ends: 10 * time.Second, states: "a: killed", err: "ended on 1", kinds: "deadline"},
+	})
+}
+
 // empty answers as an agent does that has no leader.
 func empty(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
 	w.Header().Set("X-Consul-Index", "7")
