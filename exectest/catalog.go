@@ -57,12 +57,13 @@ func (n *node) catalog() *api.Node {
 }
 
 // catalogServices returns the node's services in the catalog, with consul if
-// the node is a Consul server.
+// the node is a Consul server. They are sorted by ID.
 func (n *node) catalogServices() []service {
 	services := slices.Clone(n.services)
 	if n.consulServer {
 		services = append(services, service{id: "consul", name: "consul", tags: []string{}, port: serverPort})
 	}
+	slices.SortFunc(services, func(a, b service) int { return strings.Compare(a.id, b.id) })
 	return services
 }
 
@@ -140,7 +141,7 @@ func catalogServices(c *call) (any, error) {
 		tags = map[string][]string{}
 		for _, n := range c.dc.nodes {
 			for _, s := range n.catalogServices() {
-				all := slices.Concat([]string{}, tags[s.name], s.tags)
+				all := append([]string{}, slices.Concat(tags[s.name], s.tags)...) // never null
 				slices.Sort(all)
 				tags[s.name] = slices.Compact(all)
 			}

@@ -90,8 +90,10 @@ func (e *event) filter() (matches func(*node) bool, err error) {
 	nodeRE, err1 := regexp.Compile(e.NodeFilter)
 	serviceRE, err2 := regexp.Compile(e.ServiceFilter)
 	tagRE, err3 := regexp.Compile(e.TagFilter)
-	if err := errors.Join(err1, err2, err3); err != nil {
-		return nil, fmt.Errorf("Invalid filter: %w", err)
+	for i, err := range []error{err1, err2, err3} {
+		if err != nil {
+			return nil, fmt.Errorf("Invalid %s filter: %w", []string{"node", "service", "tag"}[i], err)
+		}
 	}
 	matchesService := func(s service) bool {
 		return serviceRE.MatchString(s.id) && (e.TagFilter == "" || slices.ContainsFunc(s.tags, tagRE.MatchString))

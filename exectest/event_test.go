@@ -1,11 +1,8 @@
 package exectest
 
 import (
-	"io"
 	"strings"
 	"testing"
-
-	"github.com/hashicorp/consul/api"
 )
 
 func TestEventFilter(t *testing.T) {
@@ -38,77 +35,27 @@ func TestEventFilter(t *testing.T) {
 	}
 }
 
-func TestEventFireRefuses(t *testing.T) {
-	srv := NewServer()
-	defer srv.Close()
-	for _, test := range []struct {
-		path   string
-		body   io.Reader
-		status int
-		text   string
-	}{
-		{"event/fire/", strings.NewReader("x"), 400, "Missing name"},
-		{"event/fire/_rexec", strings.NewReader(strings.Repeat("x", 301)), 413, "Event payload too large"},
-		{"event/fire/_rexec", strings.NewReader(strings.Repeat("x", 300)), 200, ""},
-		{"event/fire/_rexec?tag=x", nil, 500, "Cannot provide tag filter without service filter"},
-		{"event/fire/_rexec?node=(", nil, 500, "Invalid filter"},
-		{"event/fire/_rexec?service=(", nil, 500, "Invalid filter"},
-		{"event/fire/_rexec?service=x&tag=(", nil, 500, "Invalid filter"},
-	} {
-		status, _, body := send(t, srv, "PUT", test.path, test.body)
-		if status != test.status || !strings.Contains(body, test.text) {
-			t.Errorf("%s: %d %s", test.path, status, body)
-		}
-	}
-}
+func conformEvents(c consul) {
+	x := func(n int) string { return strings.Repeat("x", n) }
+	c.says("PUT event/fire/", "400 Missing name")
+	c.says("PUT event/fire/a#Name "+x(300), "a")
+	c.says("PUT event/fire/a#Name "+x(301), "413 Event payload too large…", "a")
+	c.says("PUT event/fire/a?tag=x", "500 Cannot provide tag filter without service filter")
+	c.says("PUT event/fire/a?node=(", "500 Invalid node filter…")
+	c.says("PUT event/fire/a?service=(", "500 Invalid service filter…")
+	c.says("PUT event/fire/a?service=x&tag=(", "500 Invalid tag filter…")
 
-// TestEventSize checks the longest filters that Consul 1.22.7 was measured to
-// accept.
-func TestEventSize(t *testing.T) {
-	for _, test := range []struct {
-		name    string
-		payload int
-		node    int
-		service int
-		tag     int
-	}{
-		{"foo", 0, 409, 0, 0},
-		{"foo", 32, 373, 0, 0},
-		{"foo", 68, 337, 0, 0},
-		{"foo", 200, 206, 0, 0},
-		{"foo", 255, 151, 0, 0},
-		{"foo", 256, 149, 0, 0},
-		{"foo", 290, 115, 0, 0},
-		{"_rexec", 0, 403, 0, 0},
-		{"_rexec", 68, 331, 0, 0},
-		{"_rexec", 200, 200, 0, 0},
-		{"_rexec", 68, 0, 331, 0},
-		{"_rexec", 68, 10, 317, 0},
-		{"_rexec", 68, 40, 286, 0},
-		{"_rexec", 68, 0, 10, 317},
-		{"_rexec", 68, 100, 10, 213},
+	// The last filter of each is as long as gossip allows.
+	for event, payload := range map[string]int{
+		"foo?node=" + x(409):                          0,
+		"foo?node=" + x(373):                          32,
+		"foo?node=" + x(151):                          255,
+		"foo?node=" + x(149):                          256,
+		"_rexec?node=" + x(331):                       68,
+		"_rexec?node=" + x(40) + "&service=" + x(286): 68,
+		"_rexec?service=" + x(10) + "&tag=" + x(317):  68,
 	} {
-		e := &event{
-			ID: newID(), Name: test.name, Payload: make([]byte, test.payload), NodeFilter: strings.Repeat("x", test.node),
-			ServiceFilter: strings.Repeat("x", test.service), TagFilter: strings.Repeat("x", test.tag),
-		}
-		if got := e.encodedSize(); got != maxEvent {
-			t.Errorf("%+v: encoded in %d bytes, want %d", test, got, maxEvent)
-		}
-	}
-}
-
-func TestEventTooLarge(t *testing.T) {
-	srv := NewServer()
-	defer srv.Close()
-	event := &api.UserEvent{Name: "_rexec", Payload: make([]byte, 68), NodeFilter: strings.Repeat("x", 331)}
-	id, _, err := srv.Client().Event().Fire(event, nil)
-	if err != nil || len(id) != 36 {
-		t.Errorf("331 bytes: %q, %v", id, err)
-	}
-	event.NodeFilter += "x"
-	_, _, err = srv.Client().Event().Fire(event, nil)
-	if !isStatus(err, 500, "user event exceeds configured limit of 512 bytes") {
-		t.Errorf("332 bytes: %v", err)
+		c.says("PUT event/fire/"+event+" "+x(payload), `{"ID":…`)
+		c.says("PUT event/fire/"+event+"x "+x(payload), "500 error broadcasting event: encoded user event exceeds configured limit of 512 bytes…")
 	}
 }

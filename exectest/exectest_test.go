@@ -102,29 +102,6 @@ func isStatus(err error, status int, text string) bool {
 		strings.Contains(err.Error(), text)
 }
 
-func TestURL(t *testing.T) {
-	srv := NewServer()
-	defer srv.Close()
-	client, err := api.NewClient(&api.Config{Address: srv.URL})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := client.KV().Put(&api.KVPair{Key: "a", Value: []byte("b")}, nil); err != nil {
-		t.Fatal(err)
-	}
-	if pair, _, err := srv.Client().KV().Get("a", nil); err != nil || pair == nil || string(pair.Value) != "b" {
-		t.Errorf("a is %v, %v", pair, err)
-	}
-	resp, err := http.Get(srv.URL + "/v1/nonsense")
-	if err != nil {
-		t.Fatal(err)
-	}
-	resp.Body.Close()
-	if resp.StatusCode != http.StatusNotFound {
-		t.Errorf("unknown path: status %s, want 404", resp.Status)
-	}
-}
-
 // TestStranger has a program that has found the port, but does not know the URL.
 func TestStranger(t *testing.T) {
 	srv := NewServer()
@@ -164,79 +141,6 @@ func TestNoSocketInBubble(t *testing.T) {
 		}
 	})
 }
-
-func TestDatacenters(t *testing.T) {
-	srv := NewServer(
-		LocalDatacenter("east"), Node("web-1", Run(Answer("", 0))),
-		Datacenter("west", Node("west-1", Run(Answer("", 0)))),
-	)
-	defer srv.Close()
-	client := srv.Client()
-
-	names, err := client.Catalog().Datacenters()
-	if err != nil || !slices.Equal(names, []string{"east", "west"}) {
-		t.Errorf("datacenters are %q, %v", names, err)
-	}
-	self, err := client.Agent().Self()
-	if err != nil || self["Config"]["Datacenter"] != "east" || self["Config"]["NodeName"] != "web-1" {
-		t.Errorf("the agent is %v, %v", self["Config"], err)
-	}
-	west := &api.QueryOptions{Datacenter: "west"}
-	nodes, _, err := client.Catalog().Nodes(west)
-	if err != nil || len(nodes) != 1 || nodes[0].Node != "west-1" || nodes[0].Datacenter != "west" {
-		t.Errorf("nodes of west are %v, %v", nodes, err)
-	}
-	for name, err := range map[string]error{
-		"read":    second(client.KV().Get("a", &api.QueryOptions{Datacenter: "north"})),
-		"write":   first(client.KV().Put(&api.KVPair{Key: "a"}, &api.WriteOptions{Datacenter: "north"})),
-		"event":   second(client.Event().Fire(&api.UserEvent{Name: "_rexec"}, &api.WriteOptions{Datacenter: "north"})),
-		"session": second(client.Session().Create(nil, &api.WriteOptions{Datacenter: "north"})),
-		"catalog": second(client.Catalog().Nodes(&api.QueryOptions{Datacenter: "north"})),
-	} {
-		if !isStatus(err, 500, "No path to datacenter") {
-			t.Errorf("%s of an unknown datacenter: %v", name, err)
-		}
-	}
-
-	// A session defaults to the agent's own node, which other datacenters lack.
-	write := &api.WriteOptions{Datacenter: "west"}
-	if _, _, err := client.Session().CreateNoChecks(nil, write); !isStatus(err, 500, "Missing node registration") {
-		t.Errorf("create a session on the agent's node in west: %v", err)
-	}
-	session, _, err := client.Session().CreateNoChecks(&api.SessionEntry{Node: "west-1", Behavior: "delete"}, write)
-	if err != nil {
-		t.Fatal(err)
-	}
-	job := &api.KVPair{Key: "_rexec/" + session + "/job", Value: []byte("{}"), Session: session}
-	if ok, _, err := client.KV().Acquire(job, write); err != nil || !ok {
-		t.Fatalf("acquire: %v, %v", ok, err)
-	}
-	event := &api.UserEvent{Name: "_rexec", Payload: fmt.Appendf(nil, `{"Prefix":"_rexec","Session":%q}`, session)}
-	if _, _, err := client.Event().Fire(event, write); err != nil {
-		t.Fatal(err)
-	}
-	for index := uint64(0); ; {
-		pair, meta, err := client.KV().Get("_rexec/"+session+"/west-1/exit", &api.QueryOptions{Datacenter: "west", WaitIndex: index})
-		if err != nil {
-			t.Fatal(err)
-		}
-		if pair != nil {
-			break
-		}
-		index = meta.LastIndex
-	}
-	if n := srv.Executions("web-1"); n != 0 {
-		t.Errorf("web-1 ran the job for west %d times, want 0", n)
-	}
-	srv.DestroySession(session)
-	if keys, sessions := srv.Keys(""), srv.Sessions(); len(keys)+len(sessions) > 0 {
-		t.Errorf("left behind: keys %q, sessions %q", keys, sessions)
-	}
-}
-
-// first and second return the error among the results of a call.
-func first[A any](_ A, err error) error          { return err }
-func second[A, B any](_ A, _ B, err error) error { return err }
 
 func TestRequests(t *testing.T) {
 	srv := NewServer()

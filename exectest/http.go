@@ -55,33 +55,34 @@ type call struct {
 // send unchanged, or an error: a *httpError, or any other error for a 500.
 type endpoint func(*call) (any, error)
 
+// routes has the endpoints. A wildcard has the name by which Consul says that it is missing.
 func (s *Server) routes() *http.ServeMux {
 	mux := http.NewServeMux()
 	for pattern, serve := range map[string]endpoint{
-		"PUT /v1/session/create":                sessionCreate,
-		"PUT /v1/session/destroy/{id...}":       sessionDestroy,
-		"PUT /v1/session/renew/{id...}":         sessionRenew,
-		"GET /v1/session/info/{id...}":          sessionInfo,
-		"GET /v1/session/list":                  sessionList,
-		"GET /v1/session/node/{id...}":          sessionList,
-		"GET /v1/kv/{id...}":                    kvGet,
-		"PUT /v1/kv/{id...}":                    kvPut,
-		"DELETE /v1/kv/{id...}":                 kvDelete,
-		"PUT /v1/txn":                           txn,
-		"PUT /v1/event/fire/{id...}":            eventFire,
-		"GET /v1/catalog/datacenters":           catalogDatacenters,
-		"GET /v1/catalog/nodes":                 catalogNodes,
-		"GET /v1/catalog/services":              catalogServices,
-		"GET /v1/catalog/service/{id...}":       catalogService,
-		"GET /v1/catalog/node-services/{id...}": catalogNodeServices,
-		"GET /v1/coordinate/datacenters":        coordinateDatacenters,
-		"GET /v1/health/state/{id...}":          healthState,
-		"GET /v1/health/service/{id...}":        healthService,
-		"GET /v1/health/node/{id...}":           healthNode,
-		"GET /v1/internal/ui/nodes":             uiNodes,
-		"GET /v1/agent/self":                    agentSelf,
-		"GET /v1/status/leader":                 statusLeader,
-		"GET /v1/status/peers":                  statusPeers,
+		"PUT /v1/session/create":                       sessionCreate,
+		"PUT /v1/session/destroy/{session...}":         sessionDestroy,
+		"PUT /v1/session/renew/{session...}":           sessionRenew,
+		"GET /v1/session/info/{session...}":            sessionInfo,
+		"GET /v1/session/list":                         sessionList,
+		"GET /v1/session/node/{node_name...}":          sessionList,
+		"GET /v1/kv/{key_name...}":                     kvGet,
+		"PUT /v1/kv/{key_name...}":                     kvPut,
+		"DELETE /v1/kv/{key_name...}":                  kvDelete,
+		"PUT /v1/txn":                                  txn,
+		"PUT /v1/event/fire/{name...}":                 eventFire,
+		"GET /v1/catalog/datacenters":                  catalogDatacenters,
+		"GET /v1/catalog/nodes":                        catalogNodes,
+		"GET /v1/catalog/services":                     catalogServices,
+		"GET /v1/catalog/service/{service_name...}":    catalogService,
+		"GET /v1/catalog/node-services/{node_name...}": catalogNodeServices,
+		"GET /v1/coordinate/datacenters":               coordinateDatacenters,
+		"GET /v1/health/state/{check_state...}":        healthState,
+		"GET /v1/health/service/{service_name...}":     healthService,
+		"GET /v1/health/node/{node_name...}":           healthNode,
+		"GET /v1/internal/ui/nodes":                    uiNodes,
+		"GET /v1/agent/self":                           agentSelf,
+		"GET /v1/status/leader":                        statusLeader,
+		"GET /v1/status/peers":                         statusPeers,
 	} {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) { s.answer(w, r, serve) })
 	}
@@ -163,15 +164,16 @@ func (s *Server) answer(w http.ResponseWriter, r *http.Request, serve endpoint) 
 }
 
 func (s *Server) call(header http.Header, r *http.Request, serve endpoint) (any, error) {
-	c := &call{Request: r, srv: s, params: r.URL.Query(), header: header, id: r.PathValue("id")}
+	_, wildcard, _ := strings.Cut(strings.TrimSuffix(r.Pattern, "...}"), "{")
+	c := &call{Request: r, srv: s, params: r.URL.Query(), header: header, id: r.PathValue(wildcard)}
 	c.body, _ = io.ReadAll(r.Body) // cannot fail: serve holds the body in memory
 	c.dc = s.datacenter(c.params.Get("dc"))
 	switch {
 	case len(c.body) > maxBody:
 		return nil, &httpError{http.StatusRequestEntityTooLarge,
 			fmt.Sprintf("Request body(%d bytes) too large, max size: %d bytes.", len(c.body), maxBody)}
-	case c.id == "" && strings.HasSuffix(r.Pattern, "{id...}") && !c.params.Has("recurse") && !c.params.Has("keys"):
-		return nil, &httpError{http.StatusBadRequest, "Missing name"}
+	case c.id == "" && wildcard != "" && !c.params.Has("recurse") && !c.params.Has("keys"):
+		return nil, &httpError{http.StatusBadRequest, "Missing " + strings.ReplaceAll(wildcard, "_", " ")}
 	case c.params.Has("stale") && c.params.Has("consistent"):
 		return nil, &httpError{http.StatusBadRequest, "Cannot specify ?stale with ?consistent, conflicting semantics."}
 	case c.dc == nil:

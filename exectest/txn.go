@@ -105,10 +105,15 @@ func (dc *datacenter) apply(op kvOp, index uint64) ([]*entry, error) {
 		return []*entry{e}, nil
 	case "check-not-exists":
 		ok = e == nil
-	case "check-session":
-		ok = e != nil && e.Session == op.Session
-	case "check-index":
-		ok = e != nil && e.ModifyIndex == op.Index
+	case "check-session", "check-index":
+		switch {
+		case e == nil:
+			err = fmt.Errorf("failed to check %s, key %q doesn't exist", strings.TrimPrefix(op.Verb, "check-"), op.Key)
+		case op.Verb == "check-session" && e.Session != op.Session:
+			err = fmt.Errorf("failed session check for key %q, current session %q != %q", op.Key, e.Session, op.Session)
+		case op.Verb == "check-index" && e.ModifyIndex != op.Index:
+			err = fmt.Errorf("failed index check for key %q, current modify index %d != %d", op.Key, e.ModifyIndex, op.Index)
+		}
 	default:
 		e, ok, err = dc.write(op, index)
 	}
@@ -123,14 +128,11 @@ func (dc *datacenter) apply(op kvOp, index uint64) ([]*entry, error) {
 	return []*entry{&shown}, nil
 }
 
-// txnRefusals are Consul's error texts for operations whose condition fails. Those of
-// checks are shorter here.
+// txnRefusals are Consul's error texts for operations whose condition fails.
 var txnRefusals = map[string]string{
 	"cas":              "failed to set key %q, index is stale",
 	"delete-cas":       "failed to delete key %q, index is stale",
 	"lock":             "failed to lock key %q, lock is already held",
 	"unlock":           "failed to unlock key %q, lock isn't held, or is held by another session",
 	"check-not-exists": "key %q exists",
-	"check-session":    "failed session check for key %q",
-	"check-index":      "failed index check for key %q",
 }
