@@ -80,25 +80,33 @@ func (g *group) release() { g.leader.Wait() }
 type process struct {
 	pid, parent, group int
 	marked             bool // see kill
+	running            bool // it has a processor, or waits for one
 }
 
 // kill kills the members of the groups, the processes, and all that these have started.
 // On Linux it also kills each process that has started with a variable that names a place
-// below dir. It stops when two scans in a row find none: one scan may miss a process whose
-// parent ends meanwhile, or that has no environment for a moment while it loads a new
-// program.
+// below dir.
+//
+// It first stops them all. If a parent died, its newest child could not be found any more,
+// and others could go on with their next command. It needs two quiet scans in a row: one
+// scan may miss a process whose parent ends meanwhile, or that has no environment for a
+// moment while it loads a new program.
 func kill(groups []*group, pids []int, dir string) {
-	for clean, scans := 0, 0; clean < 2 && scans < maxScans; scans++ {
-		clean++
-		found := family(groups, pids, processes(dir))
-		// Those that still run could notice that others die, and go on with the next command.
-		for _, signal := range []syscall.Signal{syscall.SIGSTOP, syscall.SIGKILL} {
-			for _, pid := range found {
-				syscall.Kill(pid, signal)
-				clean = 0
+	for quiet, scans := 0, 0; quiet < 2 && scans < maxScans; scans++ {
+		quiet++
+		table, known := processes(dir), pids
+		pids = family(groups, known, table)
+		for _, p := range table {
+			if slices.Contains(pids, p.pid) && syscall.Kill(p.pid, syscall.SIGSTOP) == nil && (p.running || !slices.Contains(known, p.pid)) {
+				quiet = 0
 			}
 		}
-		pids = nil // other processes may get their numbers
+	}
+	for scans := 0; len(pids) > 0 && scans < maxScans; scans++ {
+		for _, pid := range pids {
+			syscall.Kill(pid, syscall.SIGKILL)
+		}
+		pids = family(groups, nil, processes(dir)) // other processes may get their numbers
 	}
 }
 

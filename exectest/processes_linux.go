@@ -27,6 +27,7 @@ func processes(dir string) (table []process) {
 		stat = stat[bytes.LastIndexByte(stat, ')')+1:]
 		var state string
 		if _, err := fmt.Sscan(string(stat), &state, &p.parent, &p.group); err == nil && state != "Z" {
+			p.running = state == "R"
 			table = append(table, p)
 		}
 	}
