@@ -17,7 +17,7 @@ func conformCatalog(c consul, kill func(node string) error) {
 		time.Sleep(50 * time.Millisecond)
 	}
 	c.says("GET session/node/old#Name", "unchecked")
-	c.says(`PUT session/create {"Node":"old"}`, "500 apply failed: Check 'serfHealth' is in critical state")
+	c.says(`PUT session/create {"Node":"old"}`, "500 …Check 'serfHealth' is in critical state")
 
 	c.says("GET catalog/datacenters", `["dc1"]`)
 	c.says("GET catalog/nodes#Node,Datacenter", "db dc1; old dc1; web-1 dc1")
@@ -53,5 +53,5 @@ func TestDatacenters(t *testing.T) {
 	c.says("GET catalog/datacenters", `["east","west"]`)
 	c.says("GET agent/self#Config.NodeName,Datacenter", "a east")
 	c.says("GET catalog/service/consul?dc=west#Node,Datacenter", "c west; d west")
-	c.says("PUT session/create?dc=west", "500 apply failed: Missing node registration") // it lacks the agent's own node
+	c.says("PUT session/create?dc=west", "500 …Missing node registration") // it lacks the agent's own node
 }

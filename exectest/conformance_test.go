@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -78,14 +79,13 @@ func (c consul) expand(text string) string {
 	return os.Expand(text, func(name string) string { return c.values[name] })
 }
 
-// says checks an answer. If want ends in "…", the answer may go on. Other versions
-// of Consul may say one of the older texts instead.
+// says checks an answer. In want, "…" stands for any text. Other versions of Consul
+// may say one of the older texts instead.
 func (c consul) says(request, want string, older ...string) {
 	c.Helper()
 	got := c.ask(request)
 	is := func(want string) bool {
-		want, goesOn := strings.CutSuffix(c.expand(want), "…")
-		return got == want || goesOn && strings.HasPrefix(got, want)
+		return regexp.MustCompile("(?s)^" + strings.ReplaceAll(regexp.QuoteMeta(c.expand(want)), "…", ".*") + "$").MatchString(got)
 	}
 	if !is(want) && !(c.other && slices.ContainsFunc(older, is)) {
 		c.Errorf("%.200s\n got %.500s\nwant %s", request, got, c.expand(want))

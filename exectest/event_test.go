@@ -56,6 +56,6 @@ func conformEvents(c consul) {
 		"_rexec?service=" + x(10) + "&tag=" + x(317):  68,
 	} {
 		c.says("PUT event/fire/"+event+" "+x(payload), `{"ID":…`)
-		c.says("PUT event/fire/"+event+"x "+x(payload), "500 error broadcasting event: encoded user event exceeds configured limit of 512 bytes…")
+		c.says("PUT event/fire/"+event+"x "+x(payload), "500 …encoded user event exceeds configured limit of 512 bytes…")
 	}
 }

@@ -35,7 +35,7 @@ func conformTransactions(c consul) {
 
 	c.says(results(), "")
 	c.says(results("get a", "get-tree lo"), "a AAAA; locked")
-	c.says(results("get-or-empty x", "get-or-empty a"), "x; a AAAA")
+	c.says(results("get-or-empty x", "get-or-empty a"), "x; a AAAA", "409")
 	c.says(results("check-session locked "+mine, `check-index a "Index":$index`, "check-not-exists x"), "locked; a")
 
 	c.says(errors("get x", "get a", "get y"), `409 0 key "x" doesn't exist; 2 key "y" doesn't exist`)
@@ -49,7 +49,7 @@ func conformTransactions(c consul) {
 	c.says(errors("delete-cas a "+stale), `409 0 failed to delete key "a", index is stale`)
 	c.says(errors("unlock a "+mine), `409 0 failed to unlock key "a", lock isn't held, or is held by another session`)
 	c.says(errors(`lock a "Session":"$ended"`), `409 0 invalid session "$ended"`)
-	c.says(errors("bogus a"), "409 0 unknown KV operation: bogus")
+	c.says(errors("bogus a"), "409 0 unknown KV operation: bogus", `409 0 unknown KV verb "bogus"`)
 	// Consul finds some errors before it applies anything. It then names no others.
 	c.says(errors("lock locked "+other, "get", "lock delayed "+other), `409 1 Must provide key; 2 failed to lock key "delayed" due to lock delay`)
 	c.says(errors("set b", "delete a", "lock locked "+other), `409 2 failed to lock key "locked", lock is already held`)
