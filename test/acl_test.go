@@ -13,17 +13,17 @@ import (
 	"github.com/consulexec/consulexec/test/runtest"
 )
 
-// policy and catalogPolicy let a run go through any agent. README asks for less.
+// policy, allNodes and services let a run go through any agent. README asks for less.
 const policy = `
 session_prefix ""        { policy = "write" }
 key_prefix     "_rexec/" { policy = "write" }
 event          "_rexec"  { policy = "write" }
 `
 
-const catalogPolicy = `
-node_prefix    ""        { policy = "read" }
-service_prefix ""        { policy = "read" }
-`
+const (
+	allNodes = `node_prefix "" { policy = "read" } `
+	services = `service_prefix "" { policy = "read" } `
+)
 
 // TestACL runs with tokens that have all permissions, and with tokens that lack
 // one each.
@@ -33,180 +33,101 @@ func TestACL(t *testing.T) {
 	nodes[1].Services = []devcluster.Service{{ID: "web-1", Name: "web", Tags: []string{"v1"}}}
 	nodes[2].AgentPolicy = `key_prefix "_rexec/" { policy = "deny" }` // never acks
 	cluster := startCluster(t, devcluster.Config{Nodes: nodes, ACL: true})
-	command := func(t *testing.T, command, rules string, options ...consulexec.Option) (*consulexec.Result, error) {
+	token := func(t *testing.T, rules string) consulexec.Option {
 		t.Helper()
 		token, err := cluster.Token(rules)
 		if err != nil {
 			t.Fatal(err)
 		}
-		// Silence has to last so long that no node is just slow.
-		options = append(options, consulexec.WithToken(token), consulexec.WithAckTimeout(15*time.Second), consulexec.WithHeartbeat(10*time.Second))
-		_, result, err := runtest.Execute(t, cluster.Client("client-1"), command, options...)
-		return result, err
+		return consulexec.WithToken(token)
 	}
-	run := func(t *testing.T, rules string, options ...consulexec.Option) (*consulexec.Result, error) {
+	run := func(t *testing.T, command, rules string, more ...consulexec.Option) *consulexec.Result {
 		t.Helper()
-		return command(t, "true", rules, options...)
+		// Silence has to last so long that no node is just slow.
+		given := options{token(t, rules), consulexec.WithAckTimeout(15 * time.Second), consulexec.WithHeartbeat(10 * time.Second)}
+		_, result, _ := runtest.Execute(t, cluster.Client("client-1"), command, append(given, more...)...)
+		return result
 	}
-	const allButOne = "client-1: exit 0, client-2: no response, server-1: exit 0"
+	const (
+		all      = policy + allNodes + services
+		oneNode  = `node "client-1" { policy = "read" } `
+		web      = `service "web" { policy = "read" } `
+		one, two = "client-1: exit 0", "client-1: exit 0, server-1: exit 0"
+		three    = "client-1: exit 0, client-2: no response, server-1: exit 0"
+		skipped  = "client-1: skipped, client-2: skipped, server-1: skipped"
+		unknown  = "can't tell which nodes may have run the command"
+	)
+	without := func(rule string) string { return strings.Replace(all, "\n"+rule, "\n#", 1) }
+	id := func(name string) options { return options{consulexec.WithID(name, time.Hour)} }
+	filter, named := consulexec.WithFilter(`Node == "client-1" or Node == "server-1"`), consulexec.WithNodes("client-1")
+	byName, byID := consulexec.WithService("web"), consulexec.WithServiceIDRegexp("web")
+	type trial struct {
+		rules       string
+		options     options
+		states, err string
+		denied      bool
+	}
+	// This token sees the server, so only a Consul that says so shows that it
+	// does not see all. No node runs the command that it does not see.
+	part := trial{policy + oneNode + `node "server-1" { policy = "read" }`, options{consulexec.WithFilter(`Node != "server-1"`)}, one, "", false}
+	hidden := "server-1 took the job, and was not selected"
+	if saysFiltered(t, cluster) {
+		hidden = unknown
+		part.states, part.err, part.denied = "", "node:read", true
+	}
+	for name, test := range map[string]trial{
+		"enough":          {strings.Replace(policy, `session_prefix ""`, `session "client-1"`, 1) + allNodes, nil, three, "client-2: no response", false},
+		"a service's ID":  {all, options{byID, consulexec.WithTagRegexp("v1")}, one, "", false},
+		"a filter":        {policy + allNodes, options{filter}, two, "", false},
+		"a service":       {policy + allNodes + web, options{byName, filter}, one, "", false},
+		"no such service": {all, options{consulexec.WithService("nope")}, "", "no matching node", false},
 
-	t.Run("enough", func(t *testing.T) {
-		t.Parallel()
-		result, err := run(t, policy+catalogPolicy)
-		if err != nil || runtest.States(result) != allButOne {
-			t.Errorf("error %v, states %s", err, runtest.States(result))
-		}
-	})
+		"no catalog":     {policy, nil, two, unknown, false},
+		"no nodes":       {policy + services, nil, two, unknown, false},
+		"some nodes":     {policy + oneNode + services, nil, two, hidden, false},
+		"their services": {policy + oneNode + web, options{byID}, one, unknown, false},
+
+		"a filter, no nodes":       {policy, options{filter, named}, "", "node:read", true},
+		"a filter, some nodes":     {policy + oneNode, options{filter}, "", "node:read", true},
+		"a filter, the server too": part,
+		"a service, some nodes":    {policy + oneNode + services, options{byName}, "", "node:read", true},
+		"no service":               {policy + allNodes, options{byName}, "", "service:read", true},
+		"another service":          {policy + allNodes + `service "api" { policy = "read" }`, options{byName, named}, "", "service:read", true},
+
+		"no session":        {without("session"), nil, "", "session:write on the agent's node", true},
+		"no session, an ID": {without("session"), id("session"), "", "session:write on the agent's node", true},
+		"no keys":           {without("key"), nil, "", "key:write on _rexec/", true},
+		"no keys, an ID":    {without("key"), id("key"), "", "key:write on _rexec/", true},
+		"no event":          {without("event"), nil, skipped, `event:write on "_rexec"`, true},
+		"no event, an ID":   {without("event"), id("event"), skipped, `event:write on "_rexec"`, true},
+		"no such token":     {all, options{consulexec.WithToken("11111111-2222-3333-4444-555555555555")}, "", "ACL not found", true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			result := run(t, "true", test.rules, test.options...)
+			checkOutcome(t, result, test.states, test.err)
+			if errors.Is(result.Err(), consulexec.ErrPermissionDenied) != test.denied || test.denied && result.Submitted {
+				t.Errorf("submitted %v, error %v", result.Submitted, result.Err())
+			}
+		})
+	}
 	t.Run("much output", func(t *testing.T) {
 		t.Parallel()
 		var log bytes.Buffer
 		logger := slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))
-		result, err := command(t, "seq 60000; sleep 1; seq 60000", policy+catalogPolicy, consulexec.WithNodeRegexp("-1$"), consulexec.WithLogger(logger))
-		if err != nil || result.Err() != nil {
-			t.Errorf("error %v, result %v", err, result.Err())
-		}
+		checkOutcome(t, run(t, "seq 60000; sleep 1; seq 60000", all, consulexec.WithNodeRegexp("-1$"), consulexec.WithLogger(logger)), two, "")
 		if !strings.Contains(log.String(), "deleted what was read") || strings.Contains(log.String(), "not deleted") {
 			t.Errorf("the log lacks a deletion, or has one that failed:\n%s", &log)
 		}
 	})
-	t.Run("one service", func(t *testing.T) {
-		t.Parallel()
-		result, err := run(t, policy+catalogPolicy, consulexec.WithServiceIDRegexp("web"), consulexec.WithTagRegexp("v1"))
-		if err != nil || runtest.States(result) != "client-1: exit 0" {
-			t.Errorf("error %v, states %s", err, runtest.States(result))
-		}
-	})
-	t.Run("nodes but no services", func(t *testing.T) {
-		t.Parallel()
-		result, err := run(t, policy+`node_prefix "" { policy = "read" }`)
-		if err != nil || runtest.States(result) != allButOne {
-			t.Errorf("error %v, states %s", err, runtest.States(result))
-		}
-	})
-	t.Run("session on one node", func(t *testing.T) {
-		t.Parallel()
-		result, err := run(t, strings.Replace(policy, `session_prefix ""`, `session "client-1"`, 1)+catalogPolicy)
-		if err != nil || runtest.States(result) != allButOne {
-			t.Errorf("error %v, states %s", err, runtest.States(result))
-		}
-	})
-	for name, rules := range map[string]string{
-		"no catalog":     policy,
-		"no nodes":       policy + `service_prefix "" { policy = "read" }`,
-		"some nodes":     policy + `node "client-1" { policy = "read" } service_prefix "" { policy = "read" }`,
-		"their services": policy + `node "client-1" { policy = "read" } service "web" { policy = "read" }`,
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			options := []consulexec.Option{}
-			want := "client-1: exit 0, server-1: exit 0"
-			if name == "their services" {
-				options = append(options, consulexec.WithServiceIDRegexp("web"))
-				want = "client-1: exit 0"
-			}
-			result, err := run(t, rules, options...)
-			if err != nil || runtest.States(result) != want {
-				t.Errorf("error %v, states %s", err, runtest.States(result))
-			}
-			if !says(result.Err(), "can't tell which nodes may have run the command") {
-				t.Errorf("result %v", result.Err())
-			}
-		})
-	}
-	t.Run("the catalog alone decides", func(t *testing.T) {
-		t.Parallel()
-		selectHidden(t, run, saysFiltered(t, cluster))
-	})
-	for lack, want := range map[string]string{
-		"session_prefix": "session:write on the agent's node",
-		"key_prefix":     "key:write on _rexec/",
-		"event":          `event:write on "_rexec"`,
-	} {
-		t.Run("without "+lack, func(t *testing.T) {
-			t.Parallel()
-			var rules []string
-			for rule := range strings.Lines(policy + catalogPolicy) {
-				if !strings.HasPrefix(rule, lack) {
-					rules = append(rules, rule)
-				}
-			}
-			for _, options := range [][]consulexec.Option{nil, {consulexec.WithID(lack, time.Hour)}} {
-				result, err := run(t, strings.Join(rules, ""), options...)
-				if !errors.Is(err, consulexec.ErrPermissionDenied) || !strings.Contains(err.Error(), want) || result.Submitted {
-					t.Errorf("submitted %v, error %v", result.Submitted, err)
-				}
-				for _, n := range result.Nodes {
-					if n.State != consulexec.StateSkipped {
-						t.Errorf("%s is %v", n.Node, n.State)
-					}
-				}
-			}
-		})
-	}
 	t.Run("stop without the keys", func(t *testing.T) {
 		t.Parallel()
-		id, stop := consulexec.WithID("secret", time.Hour), consulexec.WithClient(cluster.Client("client-1"))
-		if _, err := run(t, policy+catalogPolicy, id, consulexec.WithNodes("client-1")); err != nil {
-			t.Fatal(err)
-		}
-		token, err := cluster.Token(strings.Replace(policy, "key_prefix", "service_prefix", 1))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _, err := consulexec.Stop(t.Context(), "secret", stop, consulexec.WithToken(token)); !errors.Is(err, consulexec.ErrPermissionDenied) {
+		checkOutcome(t, run(t, "true", all, append(id("secret"), named)...), one, "")
+		_, err := consulexec.Stop(t.Context(), "secret", consulexec.WithClient(cluster.Client("client-1")), token(t, without("key")))
+		if !errors.Is(err, consulexec.ErrPermissionDenied) {
 			t.Errorf("error %v", err)
 		}
 	})
-	t.Run("no such token", func(t *testing.T) {
-		t.Parallel()
-		e, err := consulexec.New("true", consulexec.WithClient(cluster.Client("client-1")), consulexec.WithToken("11111111-2222-3333-4444-555555555555"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _, err := e.Run(t.Context()); !errors.Is(err, consulexec.ErrPermissionDenied) {
-			t.Errorf("error %v", err)
-		}
-	})
-}
-
-// selectHidden selects by the catalog with tokens that see it whole, or a part.
-func selectHidden(t *testing.T, run func(t *testing.T, rules string, options ...consulexec.Option) (*consulexec.Result, error), saysFiltered bool) {
-	nodes := policy + `node_prefix "" { policy = "read" }`
-	filter, healthy := consulexec.WithFilter(`Node == "client-1" or Node == "server-1"`), consulexec.WithService("web")
-	for _, test := range []struct {
-		rules   string
-		options []consulexec.Option
-		want    string // states; empty for ErrPermissionDenied
-	}{
-		{nodes, []consulexec.Option{filter}, "client-1: exit 0, server-1: exit 0"},
-		{policy + catalogPolicy, []consulexec.Option{healthy}, "client-1: exit 0"},
-		{nodes + ` service "web" { policy = "read" }`, []consulexec.Option{healthy, filter}, "client-1: exit 0"},
-		{policy, []consulexec.Option{filter}, ""},
-		{policy, []consulexec.Option{filter, consulexec.WithNodes("client-1")}, ""},
-		{policy + ` node "client-1" { policy = "read" }`, []consulexec.Option{filter}, ""},
-		{policy + ` node "client-1" { policy = "read" } service_prefix "" { policy = "read" }`, []consulexec.Option{healthy}, ""},
-		{nodes, []consulexec.Option{healthy}, ""},
-		{nodes + ` service "api" { policy = "read" }`, []consulexec.Option{healthy, consulexec.WithNodes("client-1")}, ""},
-	} {
-		result, err := run(t, test.rules, test.options...)
-		if test.want == "" {
-			if !errors.Is(err, consulexec.ErrPermissionDenied) || len(result.Nodes) > 0 {
-				t.Errorf("rules %s: error %v, states %s", test.rules, err, runtest.States(result))
-			}
-		} else if err != nil || runtest.States(result) != test.want {
-			t.Errorf("rules %s: error %v, states %s", test.rules, err, runtest.States(result))
-		}
-	}
-	if result, err := run(t, policy+catalogPolicy, consulexec.WithService("nope")); !errors.Is(err, consulexec.ErrNoTargets) {
-		t.Errorf("no such service: error %v, states %s", err, runtest.States(result))
-	}
-	// This token sees the server, so only a Consul that says so shows that it
-	// does not see all. No node runs the command that it does not see.
-	part := policy + ` node "client-1" { policy = "read" } node "server-1" { policy = "read" }`
-	result, err := run(t, part, consulexec.WithFilter(`Node != "server-1"`))
-	if saysFiltered && !errors.Is(err, consulexec.ErrPermissionDenied) || !saysFiltered && runtest.States(result) != "client-1: exit 0" {
-		t.Errorf("a part with the server: error %v, states %s", err, runtest.States(result))
-	}
 }
 
 // saysFiltered reports whether answers of this Consul say that they were

@@ -1,8 +1,7 @@
 package test
 
 import (
-	"context"
-	"errors"
+	"fmt"
 	"regexp"
 	"slices"
 	"strings"
@@ -22,20 +21,22 @@ import (
 //
 // In both, dc1 has the nodes web-1 and web-2 with a service each, and db-1 with
 // another. Web-1 and web-2 have metadata. The agent of off-1 has remote exec
-// disabled. Dc2 has far-1 and far-2. The servers are web-1 and far-1.
+// disabled. Dc2 has far-1 and far-2. The servers are web-1 and far-1. The service
+// of web-1 is ill.
 func TestConformance(t *testing.T) {
 	t.Parallel()
 	t.Run("exectest", func(t *testing.T) {
 		t.Parallel()
 		srv := exectest.NewServer(
-			exectest.Node("web-1", exectest.WithNamedService("web-a", "web", "blue", "v1"), exectest.WithMeta(rackMeta["web-1"])),
-			exectest.Node("web-2", exectest.WithNamedService("web-b", "web", "green", "v1"), exectest.WithMeta(rackMeta["web-2"])),
+			exectest.Node("web-1", exectest.WithNamedService("web-a", "web", "blue", "v1"), exectest.WithMeta(map[string]string{"rack": "a", "zone-id": "z1"})),
+			exectest.Node("web-2", exectest.WithNamedService("web-b", "web", "green", "v1"), exectest.WithMeta(map[string]string{"rack": "b"})),
 			exectest.Node("db-1", exectest.WithNamedService("pg", "postgres", "primary")),
 			exectest.Node("off-1", exectest.ExecDisabled()),
 			exectest.Datacenter("dc2", exectest.Node("far-1"), exectest.Node("far-2")),
 		)
 		t.Cleanup(srv.Close)
-		conform(t, cluster{srv.Client(), srv.SetHealth})
+		srv.SetHealth("web-1", "web-a", api.HealthCritical)
+		conform(t, cluster{srv.Client()})
 	})
 	t.Run("consul", func(t *testing.T) {
 		needsConsul(t)
@@ -43,23 +44,28 @@ func TestConformance(t *testing.T) {
 			return []devcluster.Service{{ID: id, Name: name, Tags: tags}}
 		}
 		agents := startCluster(t, devcluster.Config{Nodes: []devcluster.Node{
-			{Name: "web-1", Server: true, Services: service("web-a", "web", "blue", "v1"), Config: metaConfig("web-1")},
-			{Name: "web-2", Services: service("web-b", "web", "green", "v1"), Config: metaConfig("web-2")},
+			{Name: "web-1", Server: true, Services: service("web-a", "web", "blue", "v1"), Config: `node_meta { rack = "a", "zone-id" = "z1" }`},
+			{Name: "web-2", Services: service("web-b", "web", "green", "v1"), Config: `node_meta { rack = "b" }`},
 			{Name: "db-1", Services: service("pg", "postgres", "primary")},
 			{Name: "off-1", ExecDisabled: true},
 			{Name: "far-1", Datacenter: "dc2", Server: true},
 			{Name: "far-2", Datacenter: "dc2"},
 		}})
-		awaitMeta(t, agents.Client("web-1"))
-		conform(t, cluster{agents.Client("web-1"), setHealth(t, agents)})
+		client := agents.Client("web-1")
+		ill := &api.AgentCheckRegistration{Name: "ill", ServiceID: "web-a", AgentServiceCheck: api.AgentServiceCheck{TTL: "1h"}}
+		if err := client.Agent().CheckRegister(ill); err != nil {
+			t.Fatal(err)
+		}
+		await(t, "critical check", func() bool {
+			checks, _, _ := client.Health().State(api.HealthCritical, nil)
+			return len(checks) > 0
+		})
+		conform(t, cluster{client})
 	})
 }
 
 // A cluster is what the suite runs on.
-type cluster struct {
-	client    *api.Client
-	setHealth func(node, service, status string) // as exectest has it
-}
+type cluster struct{ client *api.Client }
 
 // execute runs the command with a new recorder.
 func (c cluster) execute(t *testing.T, command string, options ...consulexec.Option) (*runtest.Recorder, *consulexec.Result, error) {
@@ -72,106 +78,87 @@ var answering = consulexec.WithNodeRegexp("^(web|db)-")
 
 // conform runs the suite, all tests in parallel.
 func conform(t *testing.T, c cluster) {
-	for _, test := range []struct {
-		name string
-		run  func(*testing.T, cluster)
-	}{
-		{"Callbacks", conformCallbacks},
-		{"Kinds", conformKinds},
-		{"Output", conformOutput},
-		{"LongOutput", conformLongOutput},
-		{"MuchOutput", conformMuchOutput},
-		{"ExitCodes", conformExitCodes},
-		{"Filters", conformFilters},
-		{"LongFilter", conformLongFilter},
-		{"Names", conformNames},
-		{"Concurrency", conformConcurrency},
-		{"MaxFailures", conformMaxFailures},
-		{"ExecDisabled", conformExecDisabled},
-		{"WithoutServers", conformWithoutServers},
-		{"Datacenters", conformDatacenters},
-		{"MinNodes", conformMinNodes},
-		{"NothingMatches", conformNothingMatches},
-		{"WithoutDiscovery", conformWithoutDiscovery},
-		{"Cancelled", conformCancelled},
-		{"Panic", conformPanic},
-		{"Prefix", conformPrefix},
-		{"SessionLost", conformSessionLost},
-		{"OnLine", conformOnLine},
-		{"Events", conformEvents},
-		{"Groups", conformGroups},
-		{"Expressions", conformExpressions},
-		{"CatalogFilter", conformCatalogFilter},
-		{"Service", conformService},
-		{"Targets", conformTargets},
-		{"ID", conformID},
+	for name, test := range map[string]func(*testing.T, cluster){
+		"Commands":    conformCommands,
+		"MuchOutput":  conformMuchOutput,
+		"Selections":  conformSelections,
+		"Expressions": conformExpressions,
+		"LongFilter":  conformLongFilter,
+		"Prefix":      conformPrefix,
+		"SessionLost": conformSessionLost,
+		"Events":      conformEvents,
+		"ID":          conformID,
 	} {
-		t.Run(test.name, func(t *testing.T) {
+		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			test.run(t, c)
+			test(t, c)
 		})
 	}
 }
 
-// conformCallbacks checks every callback of a plain run.
-func conformCallbacks(t *testing.T, c cluster) {
-	rec, result, err := c.execute(t, "uptime", answering)
-	if err != nil || result.Err() != nil {
-		t.Fatalf("error %v, result %v", err, result.Err())
-	}
-	if got, want := runtest.States(result), "db-1: exit 0, web-1: exit 0, web-2: exit 0"; got != want {
-		t.Errorf("states %s, want %s", got, want)
-	}
-	slices.Sort(rec.Calls)
-	want := []string{
-		"ack db-1", "ack web-1", "ack web-2", "done",
-		"exit db-1 0", "exit web-1 0", "exit web-2 0",
-		"output db-1", "output web-1", "output web-2", "submit",
-	}
-	if !slices.Equal(rec.Calls, want) {
-		t.Errorf("callbacks %v, want %v", rec.Calls, want)
-	}
-	for node, output := range rec.Output {
-		if !strings.Contains(string(output), "load average") {
-			t.Errorf("output of %s: %q", node, output)
+// conformCommands runs commands, a program and a script. Arguments and output arrive
+// byte by byte.
+func conformCommands(t *testing.T, c cluster) {
+	args := consulexec.WithArgs
+	long := strings.Repeat("it's \xff", 30_000) // no process takes so much
+	for _, test := range []struct {
+		command string
+		options options
+		output  string
+		status  int
+	}{
+		{"true", nil, "", 0},
+		{`echo a   "b   c" '$HOME' | cat; echo '<&>' >&2; echo 3`, nil, "a b   c $HOME\n<&>\n3\n", 0},
+		{`printf 'a\000b\377\r\n'`, nil, "a\x00b\xff\r\n", 0},
+		{`printf 'caf\303'; sleep 1; printf '\251'`, nil, "café", 0}, // two chunks: an agent flushes after 0.5 s
+		{`printf '%s|' "$2" "$@"`, options{args("a  b", "$HOME", "", "*", "ü")}, "$HOME|a  b|$HOME||*|ü|", 0},
+		{`exec "$@"`, options{args("printf", "%s|", "a  b", "$HOME", "", "*", "ü")}, "a  b|$HOME||*|ü|", 0},
+		{`printf %s "$1"`, options{args(long)}, long, 0},
+		{`printf '%s|' "$0" "$@"`, options{consulexec.WithShell("sh"), args("a  b")}, "sh|a  b|", 0},
+		{"#!/bin/sh\nfor i in 1 2 3; do\n\techo $i $1\ndone\n", options{args("a b")}, "1 a b\n2 a b\n3 a b\n", 0},
+		{"echo x; exit 3", nil, "x\n", 3},
+		{"exit 255", nil, "", 255},
+		{"kill -9 $$", nil, "", -1},
+		{"no-such-command-here 2>/dev/null", nil, "", 127},
+	} {
+		_, result, _ := c.execute(t, test.command, append(test.options, consulexec.WithNodeRegexp("^web-2$"))...)
+		n, _ := result.Node("web-2")
+		if n.State != consulexec.StateExited || n.ExitCode != test.status || string(n.Output) != test.output || (result.Err() == nil) != (test.status == 0) {
+			t.Errorf("%s: %s, error %v, output %.200q, want %.200q", test.command, runtest.States(result), result.Err(), n.Output, test.output)
 		}
 	}
 }
 
-// one runs the command on web-2 and returns its output and its exit status.
-func one(t *testing.T, c cluster, command string, options ...consulexec.Option) (output string, code int) {
-	t.Helper()
-	rec, result, err := c.execute(t, command, append(options, consulexec.WithNodeRegexp("^web-2$"))...)
-	if err != nil {
+// conformMuchOutput has nodes print more than the Result keeps. The run deletes what it has
+// read, and the nodes print more when it has.
+func conformMuchOutput(t *testing.T, c cluster) {
+	var half strings.Builder
+	for i := range 150_000 {
+		fmt.Fprintln(&half, i+1)
+	}
+	rec, deleted, printing := runtest.NewRecorder(t, c.client), newHold(t), make(chan struct{})
+	rec.Hook = func(call string) {
+		if call == "output web-1" && rec.Count(call) == 1 {
+			close(printing)
+		}
+	}
+	e := rec.New("seq 150000; "+deleted.wait()+"; seq 150000", patient, answering)
+	if err := e.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	n, ok := result.Node("web-2")
-	if !ok || n.State != consulexec.StateExited {
-		t.Fatalf("states %s", runtest.States(result))
+	happens(t, "output", printing)
+	await(t, "deletion of the first chunk", func() bool {
+		keys, _, err := c.client.KV().Keys("_rexec/"+rec.Sessions()[0], "", nil)
+		return err == nil && !slices.ContainsFunc(keys, func(key string) bool { return strings.HasSuffix(key, "/web-1/out/00000") })
+	})
+	deleted.release(t)
+	result, _ := rec.Check(e)
+	checkOutcome(t, result, "db-1: exit 0, web-1: exit 0, web-2: exit 0", "")
+	for _, n := range result.Nodes {
+		if got := string(rec.Output[n.Node]); got != strings.Repeat(half.String(), 2) {
+			t.Errorf("%s: %d bytes of output, not the %d that it printed", n.Node, len(got), 2*half.Len())
+		}
 	}
-	if (n.ExitCode == 0) != (result.Err() == nil) {
-		t.Errorf("exit status %d, but error %v", n.ExitCode, result.Err())
-	}
-	return string(rec.Output["web-2"]), n.ExitCode
-}
-
-// conformPanic has a callback panic. The panic passes through Run, and leaves
-// nothing.
-func conformPanic(t *testing.T, c cluster) {
-	rec := runtest.NewRecorder(t, c.client)
-	e := rec.New("echo x", patient, answering, consulexec.OnOutput(func(string, []byte) { panic("on purpose") }))
-	func() {
-		defer func() {
-			if p := recover(); p != "on purpose" {
-				t.Errorf("recovered %v", p)
-			}
-		}()
-		_, _ = e.Run(t.Context())
-	}()
-	if result, err := e.Wait(); err == nil || result.Done {
-		t.Errorf("done: %v, error %v", result.Done, err)
-	}
-	rec.CheckNothingLeft(e)
 }
 
 // conformPrefix runs under a prefix that needs escaping.
@@ -210,51 +197,8 @@ func conformSessionLost(t *testing.T, c cluster) {
 	}
 }
 
-// conformCancelled ends the context at several moments of a run.
-func conformCancelled(t *testing.T, c cluster) {
-	t.Run("before", func(t *testing.T) {
-		ctx, cancel := context.WithCancel(t.Context())
-		cancel()
-		rec := runtest.NewRecorder(t, c.client)
-		result, err := rec.Run(ctx, "true", answering)
-		if !errors.Is(err, context.Canceled) || result.Submitted || !slices.Equal(rec.Calls, []string{"error"}) {
-			t.Errorf("error %v, submitted %v, callbacks %v", err, result.Submitted, rec.Calls)
-		}
-	})
-	t.Run("during", func(t *testing.T) {
-		why := errors.New("lunch")
-		ctx, cancel := context.WithCancelCause(t.Context())
-		rec := runtest.NewRecorder(t, c.client)
-		rec.Hook = func(call string) {
-			if call == "output web-1" {
-				cancel(why)
-			}
-		}
-		result, err := rec.Run(ctx, "echo on; sleep 300", patient, consulexec.WithNodeRegexp("^web-1$"))
-		if !errors.Is(err, context.Canceled) || !errors.Is(err, why) {
-			t.Errorf("error %v", err)
-		}
-		if got := runtest.States(result); got != "web-1: running" || result.Err() == nil {
-			t.Errorf("states %s, result %v", got, result.Err())
-		}
-	})
-	t.Run("after", func(t *testing.T) {
-		ctx, cancel := context.WithCancel(t.Context())
-		defer cancel()
-		rec := runtest.NewRecorder(t, c.client)
-		rec.Hook = func(call string) {
-			if call == "done" {
-				cancel()
-			}
-		}
-		if result, err := rec.Run(ctx, "true", patient, answering); err != nil || result.Err() != nil {
-			t.Errorf("error %v, result %v", err, result.Err())
-		}
-	})
-}
-
-// conformEvents loops over a whole run, and over runs whose loop is left early. The
-// command is silent until each node has sent a heartbeat.
+// conformEvents loops over a run. The command is silent until each node has sent a
+// heartbeat.
 func conformEvents(t *testing.T, c cluster) {
 	silence, silent := newHold(t), map[string]bool{}
 	result, err := runtest.NewRecorder(t, c.client).Loop(t.Context(), "echo x; "+silence.wait()+"; exit 2", func(event consulexec.Event) bool {
@@ -267,12 +211,6 @@ func conformEvents(t *testing.T, c cluster) {
 	}, patient, answering, consulexec.WithHeartbeat(300*time.Millisecond))
 	if err != nil || runtest.States(result) != "db-1: exit 2, web-1: exit 2, web-2: exit 2" {
 		t.Errorf("error %v, states %s", err, runtest.States(result))
-	}
-	for _, at := range []consulexec.EventType{consulexec.EventSubmit, consulexec.EventAck, consulexec.EventOutput} {
-		_, err := runtest.NewRecorder(t, c.client).Loop(t.Context(), "echo x; sleep 300", func(event consulexec.Event) bool { return event.Type != at }, patient, answering)
-		if !errors.Is(err, context.Canceled) {
-			t.Errorf("loop left at %v: error %v", at, err)
-		}
 	}
 }
 

@@ -97,6 +97,17 @@ func pause(ctx context.Context, d time.Duration) {
 // says reports whether err has the text.
 func says(err error, text string) bool { return err != nil && strings.Contains(err.Error(), text) }
 
+type options = []consulexec.Option
+
+// checkOutcome checks the states of a run's nodes, and a part of its error. If that is
+// empty, the run has no error.
+func checkOutcome(t *testing.T, result *consulexec.Result, states, text string) {
+	t.Helper()
+	if got, err := runtest.States(result), result.Err(); got != states || says(err, text) != (text != "") {
+		t.Errorf("states %s, error %v\nwant %s, error %s", got, err, states, text)
+	}
+}
+
 func newClient(t *testing.T, config *api.Config) *api.Client {
 	t.Helper()
 	client, err := api.NewClient(config)

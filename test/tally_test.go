@@ -64,27 +64,3 @@ func (y *tally) check(t *testing.T, result *consulexec.Result, nodes int) {
 		t.Errorf("%d nodes exited with 0, but only %d started the command", exited, ran)
 	}
 }
-
-// busy returns a command for a run with n nodes at a time. On each node it
-// records in a file when it begins and ends. It ends after n nodes have begun,
-// or after a minute. Most returns how many nodes ran it at once.
-func busy(t *testing.T, n int) (command string, most func() int) {
-	file := filepath.Join(t.TempDir(), "marks")
-	command = fmt.Sprintf("echo begin >>%[1]s; i=0; while [ $(grep -c begin %[1]s) -lt %[2]d ] && [ $i -lt 600 ]; do i=$((i+1)); sleep 0.1; done; sleep 0.3; echo end >>%[1]s", file, n)
-	return command, func() int {
-		marks, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
-		}
-		running, most := 0, 0
-		for mark := range strings.FieldsSeq(string(marks)) {
-			if mark == "begin" {
-				running++
-			} else {
-				running--
-			}
-			most = max(most, running)
-		}
-		return most
-	}
-}

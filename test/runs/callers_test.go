@@ -59,6 +59,7 @@ func TestCancelled(t *testing.T) {
 			states: "a: exit 0, b: lost, c: exit 3, d: exit -1, e: running, f: no response, g: skipped", kinds: "deadline",
 			err: "4 of 7 nodes failed: c: exit status 3; d: ended by a signal; b: lost (silent for 15s); " +
 				"f: no response (the run ended before the node had answered); 1 of 7 nodes may still run the command: e; 1 of 7 nodes skipped"},
+		"before the run":   {first: cancel, err: "context canceled", kinds: cancelled},
 		"at the last exit": {at: "exit a 0", do: cancel, states: "a: exit 0"},
 		"and ended": {nodes: []node{on("a", forever), on("b", forever)}, options: options{consulexec.WithKillOnCancel()}, ends: 10 * time.Second,
 			states: "a: killed, b: killed", err: "the command was ended on 2 of 2 nodes", kinds: "deadline"},

@@ -3,6 +3,7 @@ package runs
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -52,9 +53,11 @@ func tell(t *testing.T, stories map[string]story) {
 
 // tell returns the recorder of the run.
 func (s story) tell(w *world) *runtest.Recorder {
-	ctx, cancel := context.WithTimeout(w.t.Context(), cmp.Or(s.ends, 24*time.Hour))
+	cause := errors.New("lunch")
+	ctx, end := context.WithCancelCause(w.t.Context())
+	w.cancel = func() { end(cause) }
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(s.ends, 24*time.Hour))
 	defer cancel()
-	w.cancel = cancel
 	began, ended := time.Now(), time.Time{}
 	rec := w.recorder()
 	rec.Hook = func(call string) {
@@ -98,6 +101,9 @@ func (s story) tell(w *world) *runtest.Recorder {
 		w.t.Errorf("states %s\n    want %s", got, s.states)
 	}
 	s.checkError(w, result.Err())
+	if s.kinds == "cancelled" && !errors.Is(result.Err(), cause) {
+		w.t.Errorf("error %v lacks the cause of its context", result.Err())
+	}
 	if result.Ended.After(ended) {
 		w.t.Errorf("ended at %v, before that OnDone or OnError was called", result.Ended.Sub(ended))
 	}

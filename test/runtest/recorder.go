@@ -28,9 +28,6 @@ type Recorder struct {
 	// recorder's client.
 	Reach consulexec.Option
 
-	// AnySize allows pieces of output of any size, which only strangers write.
-	AnySize bool
-
 	// Hook, if not nil, runs in each callback, after the callback was recorded.
 	Hook func(call string)
 
@@ -84,7 +81,7 @@ func (r *Recorder) New(command string, options ...consulexec.Option) *consulexec
 		consulexec.OnSubmit(func() { r.record("submit", "") }),
 		consulexec.OnAck(func(node string) { r.record("ack", node) }),
 		consulexec.OnOutput(func(node string, output []byte) {
-			if len(output) == 0 || len(output) > 4096 && !r.AnySize {
+			if len(output) == 0 || len(output) > 4096 {
 				r.tb.Errorf("%d bytes of output from %s in one call, want 1 to 4096", len(output), node)
 			}
 			r.Output[node] = append(r.Output[node], output...)
@@ -153,17 +150,6 @@ func (r *Recorder) Count(what string) int {
 		}
 	}
 	return n
-}
-
-// Acks returns the nodes in the order of their acks.
-func (r *Recorder) Acks() []string {
-	var nodes []string
-	for _, call := range r.Calls {
-		if node, ok := strings.CutPrefix(call, "ack "); ok {
-			nodes = append(nodes, node)
-		}
-	}
-	return nodes
 }
 
 // Check waits for the end of a run and makes all checks: of its callbacks, of its result
