@@ -16,7 +16,7 @@ import (
 	"github.com/consulexec/consulexec/exectest"
 )
 
-// TestReadmeProgram pastes README's program into a module of its own, and runs it. It
+// TestReadmeProgram pastes README's program into a file outside this module, and runs it. It
 // prints what README says.
 func TestReadmeProgram(t *testing.T) {
 	t.Parallel() // it waits for a silent node
@@ -34,30 +34,12 @@ func TestReadmeProgram(t *testing.T) {
 	if lines := strings.Count(program, "\n") + 1; lines > 20 {
 		t.Errorf("README's program has %d lines: want 20 at most", lines)
 	}
-	root, err := os.Getwd()
-	if err != nil {
-		t.Fatal(err)
-	}
 	dir := t.TempDir()
-	for name, from := range map[string]string{"go.mod": "go.mod", "go.sum": "go.sum"} {
-		data, err := os.ReadFile(from)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if name == "go.mod" {
-			module := "require github.com/consulexec/consulexec v0.0.0\nreplace github.com/consulexec/consulexec => " + root + "\n"
-			data = []byte(strings.Replace(string(data), "module github.com/consulexec/consulexec\n", "module pasted\n"+module, 1))
-		}
-		if err := os.WriteFile(filepath.Join(dir, name), data, 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
 	if err := os.WriteFile(filepath.Join(dir, "main.go"), []byte("package main\n"+program), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	binary := filepath.Join(dir, "pasted.exe")
-	build := exec.CommandContext(t.Context(), "go", "build", "-mod=mod", "-o", binary, ".")
-	build.Dir = dir
+	build := exec.CommandContext(t.Context(), "go", "build", "-o", binary, filepath.Join(dir, "main.go"))
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}

@@ -165,8 +165,6 @@ func TestRequests(t *testing.T) {
 func TestCloseEndsRequests(t *testing.T) {
 	srv := NewServer()
 	errs := make(chan error, 2)
-	waiting := Path("GET", "/v1/kv/")
-	srv.Fault(Fault{Match: waiting, Times: 2}) // does nothing, and is used up when both have arrived
 	remote, err := api.NewClient(&api.Config{Address: srv.URL})
 	if err != nil {
 		t.Fatal(err)

@@ -77,30 +77,18 @@ func TestFaultsOverHTTP(t *testing.T) {
 func TestFaultTimes(t *testing.T) {
 	srv := NewServer()
 	defer srv.Close()
-	put := func() error {
-		_, err := srv.Client().KV().Put(&api.KVPair{Key: "a"}, nil)
-		return err
-	}
+	c := consul{T: t, url: srv.URL}
 	srv.Fault(Fault{Match: Path("PUT", "/v1/kv/"), Times: 2, Do: Respond(500, "busy")})
-	if _, _, err := srv.Client().KV().Get("a", nil); err != nil {
-		t.Errorf("get: %v", err)
+	c.says("GET kv/a", "404")
+	for _, want := range []string{"500 busy", "500 busy", "true"} {
+		c.says("PUT kv/a", want)
 	}
-	for i, want := range []bool{false, false, true, true} {
-		if err := put(); (err == nil) != want {
-			t.Errorf("put %d: %v, want success: %v", i, err, want)
-		}
-	}
-	remove := srv.Fault(Fault{Do: Refuse})
-	for range 2 {
-		if put() == nil {
-			t.Error("a put succeeded before the fault was removed")
-		}
-	}
+	remove := srv.Fault(Fault{Do: FilteredByACLs})
+	c.says("GET catalog/nodes", "[]")
+	c.says("GET catalog/nodes#X-Consul-Results-Filtered-By-ACLs", "true")
 	remove()
 	remove()
-	if err := put(); err != nil {
-		t.Errorf("after the fault: %v", err)
-	}
+	c.says("GET catalog/nodes#Node", "localhost")
 }
 
 func TestFaultsNest(t *testing.T) {
@@ -115,14 +103,4 @@ func TestFaultsNest(t *testing.T) {
 			t.Errorf("%v after %v", err, time.Since(start))
 		}
 	})
-}
-
-func TestFilteredByACLs(t *testing.T) {
-	srv := NewServer()
-	defer srv.Close()
-	defer srv.Fault(Fault{Match: Path("GET", "/v1/health/"), Do: FilteredByACLs})()
-	checks, meta, err := srv.Client().Health().State(api.HealthAny, nil)
-	if err != nil || len(checks) > 0 || !meta.ResultsFilteredByACLs || meta.LastIndex == 0 {
-		t.Errorf("%v, %+v, %v", checks, meta, err)
-	}
 }

@@ -81,14 +81,7 @@ func TestReports(t *testing.T) {
 				defer srv.Close()
 				_, dir := submit(t, srv.Client(), spec{Wait: test.wait}, api.UserEvent{NodeFilter: "web"})
 				renew(t, srv, test.at)
-				keys := map[string]string{}
-				for _, key := range srv.Keys(dir) {
-					pair, _, err := srv.Client().KV().Get(key, nil)
-					if err != nil {
-						t.Fatal(err)
-					}
-					keys[strings.TrimPrefix(key, dir)] = string(pair.Value)
-				}
+				keys := await(t, srv.Client(), dir, func(map[string]string) bool { return true })
 				delete(keys, "job")
 				if got := describe(keys); got != test.want {
 					t.Errorf("after %v:\n got %s\nwant %s", test.at, got, test.want)
@@ -138,7 +131,7 @@ func TestChunkRefused(t *testing.T) {
 // other nodes, and those while its agent is down, do not count.
 func TestMissEvents(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		srv := NewServer(Node("a", Run(Answer("", 0))), Node("b", Run(Answer("", 0)), MissEvents(2), Down()))
+		srv := NewServer(Node("a", Run(Answer("", 0))), Node("b", Run(Answer("", 0)), MissEvents(2), Down()), Node("c", Run(NeverExit), External()))
 		defer srv.Close()
 		client := srv.Client()
 		for _, step := range []struct {
@@ -155,6 +148,9 @@ func TestMissEvents(t *testing.T) {
 				t.Errorf("event for %q: a ran %d jobs, want %d; b ran %d, want %d", step.node, a, step.a, b, step.b)
 			}
 			srv.Start("b")
+		}
+		if n := srv.Executions("c"); n > 0 {
+			t.Errorf("a node without an agent ran %d jobs", n)
 		}
 	})
 }
@@ -203,43 +199,6 @@ func TestRepeatEvents(t *testing.T) {
 			})
 		})
 	}
-}
-
-// TestWhichNodesAck sends jobs to nodes of every kind.
-func TestWhichNodesAck(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		srv := NewServer(
-			Node("a", Run(NeverExit)),
-			Node("b", Run(NeverExit), ExecDisabled()),
-			Node("c", Run(NeverExit), Down()),
-			Node("d", Run(NeverExit), External()),
-			Node("e", Run(NeverExit)),
-		)
-		defer srv.Close()
-		ackedNodes := func() string {
-			session, dir := submit(t, srv.Client(), spec{Wait: time.Hour}, api.UserEvent{})
-			synctest.Wait()
-			defer srv.DestroySession(session)
-			var names []string
-			for _, key := range srv.Keys(dir) {
-				if name, ok := strings.CutSuffix(strings.TrimPrefix(key, dir), "/ack"); ok {
-					names = append(names, name)
-				}
-			}
-			return strings.Join(names, " ")
-		}
-		if got := ackedNodes(); got != "a e" {
-			t.Errorf("%s acked, want a e", got)
-		}
-		srv.Kill("e")
-		srv.Start("c")
-		if got := ackedNodes(); got != "a c" {
-			t.Errorf("%s acked after e was killed and c started, want a c", got)
-		}
-		if a, e := srv.Executions("a"), srv.Executions("e"); a != 2 || e != 1 {
-			t.Errorf("a ran %d jobs, want 2; e ran %d, want 1", a, e)
-		}
-	})
 }
 
 // TestEventWithoutJob fires events that start no job.

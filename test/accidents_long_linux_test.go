@@ -99,11 +99,10 @@ func happen(t *testing.T, accident accidents.Accident, cluster *devcluster.Clust
 	victim := &accidents.Victim{Cluster: cluster}
 	var runs []unlucky
 	for _, agent := range agents {
-		p := newProxy(t, cluster.Address(agent))
+		p, reach := newProxy(t, cluster.Address(agent))
 		for _, recovers := range []bool{false, true} {
 			r := unlucky{Recorder: runtest.NewRecorder(t, cluster.Client("server-1")), count: newSlowCount(t, recovers && accident.Restarts), recovers: recovers}
-			r.Reach = consulexec.WithClient(p.client(t))
-			options := []consulexec.Option{patient}
+			options := options{patient, reach}
 			if recovers {
 				options = append(options, consulexec.WithRecovery(2*accidents.Patience))
 			}
@@ -112,7 +111,7 @@ func happen(t *testing.T, accident accidents.Accident, cluster *devcluster.Clust
 				t.Fatal(err)
 			}
 			runs = append(runs, r)
-			victim.Proxy, victim.Command = p.Proxy, r.count.Command
+			victim.Proxy, victim.Command = p, r.count.Command
 		}
 	}
 	for _, r := range runs {

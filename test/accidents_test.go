@@ -2,8 +2,6 @@ package test
 
 import (
 	"context"
-	"errors"
-	"os"
 	"strings"
 	"testing"
 	"time"
@@ -113,21 +111,8 @@ func getsJobAgain(t *testing.T, cluster *devcluster.Cluster) {
 	}
 	await(t, "session for fences", func() bool { return len(rec.Sessions()) == 2 })
 	goOn(t, cluster, "client-2")
-	result, err := rec.Check(e)
-	checkAllOnce(t, y, result, err, 3)
-}
-
-// checkAllOnce checks that each of n nodes exited with 0 and ran the command
-// once.
-func checkAllOnce(t *testing.T, y *tally, result *consulexec.Result, err error, n int) {
-	t.Helper()
-	if err != nil || result.Err() != nil || len(result.Nodes) != n {
-		t.Errorf("error %v, result %v, states %s", err, result.Err(), runtest.States(result))
-	}
-	marks, err := os.ReadFile(y.file)
-	if ran := strings.Count(string(marks), "x"); err != nil || ran != n {
-		t.Errorf("%d nodes ran the command %d times, error %v", n, ran, err)
-	}
+	result, _ := rec.Check(e)
+	y.checkAll(t, result, 3)
 }
 
 // noResponseIsFinal has a node whose agent is paused for longer than the ack
@@ -149,10 +134,8 @@ func noResponseIsFinal(t *testing.T, cluster *devcluster.Cluster) {
 	happens(t, "end of the ack timeout", givenUp)
 	goOn(t, cluster, "client-2")
 	others.release(t)
-	result, err := rec.Check(e)
-	if got, want := runtest.States(result), "client-1: exit 0, client-2: no response, server-1: exit 0"; err != nil || got != want {
-		t.Errorf("error %v, states %s, want %s", err, got, want)
-	}
+	result, _ := rec.Check(e)
+	checkOutcome(t, result, "client-1: exit 0, client-2: no response, server-1: exit 0", "consulexec: 1 of 3 nodes failed")
 	y.check(t, result, 2)
 }
 
@@ -178,10 +161,8 @@ func goOn(t *testing.T, cluster *devcluster.Cluster, node string) {
 	if err := cluster.Restart(); err != nil { // of no node: it waits until all are ready
 		t.Fatal(err)
 	}
-	_, result, err := runtest.Execute(t, cluster.Client(node), "true", patient, consulexec.WithNodes(node))
-	if err != nil || result.Err() != nil {
-		t.Errorf("a later run: error %v, result %v", err, result.Err())
-	}
+	_, result, _ := runtest.Execute(t, cluster.Client(node), "true", patient, consulexec.WithNodes(node))
+	checkOutcome(t, result, node+": exit 0", "")
 }
 
 // cancelFences cancels a run while the agent of a node is paused. The node is
@@ -198,10 +179,8 @@ func cancelFences(t *testing.T, cluster *devcluster.Cluster) {
 		}
 	}
 	y := newTally(t, 1)
-	result, err := rec.Run(ctx, y.command+"; sleep 300", patient)
-	if got, want := runtest.States(result), "client-1: running, client-2: no response, server-1: running"; !errors.Is(err, context.Canceled) || got != want {
-		t.Errorf("error %v, states %s, want %s", err, got, want)
-	}
+	result, _ := rec.Run(ctx, y.command+"; sleep 300", patient)
+	checkOutcome(t, result, "client-1: running, client-2: no response, server-1: running", "context canceled")
 	goOn(t, cluster, "client-2")
 	y.check(t, result, 2)
 }

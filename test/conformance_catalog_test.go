@@ -1,6 +1,7 @@
 package test
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -102,6 +103,7 @@ func conformSelections(t *testing.T, c cluster) {
 	node, id, tag := consulexec.WithNodeRegexp, consulexec.WithServiceIDRegexp, consulexec.WithTagRegexp
 	names, service, filter, dc := consulexec.WithNodes, consulexec.WithService, consulexec.WithFilter, consulexec.WithDatacenter
 	blind, short := consulexec.WithoutDiscovery(), consulexec.WithAckTimeout(15*time.Second)
+	gate := consulexec.WithGate(func(_ context.Context, _ []string, soFar *consulexec.Result) error { return soFar.Err() })
 	const web1, web2, webs = "web-1: exit 0", "web-2: exit 0", "web-1: exit 0, web-2: exit 0"
 	const three, nobody = "db-1: exit 0, " + webs, "no matching node"
 	for name, test := range map[string]struct {
@@ -132,7 +134,7 @@ func conformSelections(t *testing.T, c cluster) {
 		"exec disabled":   {options{node("^(web|off)-1$"), short}, "off-1: no response, " + web1, "1 of 2 nodes failed: off-1: no response"},
 		"without servers": {options{answering, consulexec.WithoutServers()}, "db-1: exit 0, " + web2, ""},
 		"too few":         {options{answering, consulexec.WithMinNodes(5), short}, three, "3 exited, fewer than WithMinNodes(5)"},
-		"in batches":      {options{answering, consulexec.WithBatches("1", "100%"), consulexec.WithConcurrency(1)}, three, ""},
+		"in batches":      {options{answering, consulexec.WithBatches("1", "100%"), consulexec.WithConcurrency(1), gate}, three, ""},
 
 		"its own datacenter":  {options{dc("dc1"), answering}, three, ""},
 		"another datacenter":  {options{dc("dc2")}, "far-1: exit 0, far-2: exit 0", ""},

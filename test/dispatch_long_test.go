@@ -17,6 +17,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/test/accidents"
 	"github.com/consulexec/consulexec/test/devcluster"
 	"github.com/consulexec/consulexec/test/runtest"
 )
@@ -36,6 +37,7 @@ func TestNineNodes(t *testing.T) {
 		missesNobody(t, cluster)
 	})
 	t.Run("many runs", func(t *testing.T) { sharesConnections(t, cluster) })
+	t.Run("connections are cut", func(t *testing.T) { losesConnections(t, cluster) })
 	t.Run("the leader is lost", func(t *testing.T) { losesLeader(t, cluster) })
 	t.Run("a thousand names", func(t *testing.T) { runsOnMany(t, cluster) })
 }
@@ -48,8 +50,8 @@ func missesNobody(t *testing.T, cluster *devcluster.Cluster) {
 			options = append(options, consulexec.WithConcurrency(2), consulexec.WithMaxFailures(1))
 		}
 		y := newTally(t, 0)
-		_, result, err := runtest.Execute(t, cluster.Client(cluster.Nodes()[i%9]), y.command, options...)
-		checkAllOnce(t, y, result, err, 9)
+		_, result, _ := runtest.Execute(t, cluster.Client(cluster.Nodes()[i%9]), y.command, options...)
+		y.checkAll(t, result, 9)
 	}
 }
 
@@ -111,12 +113,11 @@ func takeConnections(t *testing.T, address string) (release func()) {
 // that it grants.
 func sharesConnections(t *testing.T, cluster *devcluster.Cluster) {
 	nodes := cluster.Nodes()[6:]
-	p := newProxy(t, cluster.Address(nodes[0]))
-	client := p.client(t)
+	p, reach := newProxy(t, cluster.Address(nodes[0]))
 	var runs sync.WaitGroup
 	for range 100 {
 		runs.Go(func() {
-			result, err := consulexec.Run(t.Context(), "sleep 2", consulexec.WithClient(client), patient, consulexec.WithNodes(nodes...))
+			result, err := consulexec.Run(t.Context(), "sleep 2", reach, patient, consulexec.WithNodes(nodes...))
 			if err != nil {
 				t.Errorf("error %v, states %s", err, runtest.States(result))
 			}
@@ -126,6 +127,31 @@ func sharesConnections(t *testing.T, cluster *devcluster.Cluster) {
 	if _, most := p.Connections(); most > 100 {
 		t.Errorf("%d connections at once", most)
 	}
+}
+
+// losesConnections cuts the connections of a run again and again.
+func losesConnections(t *testing.T, cluster *devcluster.Cluster) {
+	p, reach := newProxy(t, cluster.Address(cluster.Nodes()[8]))
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	cut := func() {
+		for ; ctx.Err() == nil; pause(ctx, 200*time.Millisecond) {
+			p.Cut()
+		}
+	}
+	y := newTally(t, 50)
+	_, result, _ := runtest.Execute(t, cluster.Client(cluster.Nodes()[0]), y.command, patient, reach, consulexec.OnSubmit(func() { go cut() }))
+	y.checkAll(t, result, 9)
+}
+
+// newProxy returns a proxy that is closed when the test ends, and how runs reach it.
+func newProxy(t *testing.T, target string) (*accidents.Proxy, consulexec.Option) {
+	p, err := accidents.NewProxy(target)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(p.Close)
+	return p, consulexec.WithClient(newClient(t, &api.Config{Address: p.Address()}))
 }
 
 // losesLeader kills or pauses the leader while the event goes out and the nodes acknowledge.

@@ -1,8 +1,8 @@
 package test
 
 import (
-	"fmt"
-	"slices"
+	"context"
+	"errors"
 	"strings"
 	"testing"
 
@@ -19,26 +19,18 @@ func TestFleet(t *testing.T) {
 	needsConsul(t)
 	cluster := devcluster.Start(t, devcluster.Config{Nodes: devcluster.Nodes(1, 4)})
 	client := cluster.Client("server-1")
-	status := func(node string) string { // of its agent; empty if the catalog does not have it
-		checks, _, err := client.Health().Node(node, nil)
-		if i := slices.IndexFunc(checks, func(c *api.HealthCheck) bool { return c.CheckID == "serfHealth" }); err == nil && i >= 0 {
-			return checks[i].Status
-		}
-		return fmt.Sprint(err)
-	}
-
 	if err := cluster.Kill("client-4"); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "word that client-4 is down", func() bool { return status("client-4") == api.HealthCritical })
+	await(t, "word that client-4 is down", func() bool {
+		checks, _, _ := client.Health().Node("client-4", nil)
+		return checks.AggregatedStatus() == api.HealthCritical
+	})
 	const well = "client-1: exit 0, client-2: exit 0, client-3: exit 0"
-	_, result, err := runtest.Execute(t, client, "true", patient)
-	if got := runtest.States(result); got != well+", client-4: no response, server-1: exit 0" || !says(result.Err(), "consulexec: 1 of 5 nodes is down") {
-		t.Errorf("%s, error %v, %v", got, result.Err(), err)
-	}
-	if _, result, err = runtest.Execute(t, client, "true", patient, consulexec.WithoutDown()); err != nil || result.Err() != nil || len(result.Nodes) != 4 {
-		t.Errorf("without those down: %s, error %v", runtest.States(result), err)
-	}
+	_, result, _ := runtest.Execute(t, client, "true", patient)
+	checkOutcome(t, result, well+", client-4: no response, server-1: exit 0", "consulexec: 1 of 5 nodes is down")
+	_, result, _ = runtest.Execute(t, client, "true", patient, consulexec.WithoutDown())
+	checkOutcome(t, result, well+", server-1: exit 0", "")
 
 	// The agent dies when the event has gone out, and Consul learns of it later.
 	rec := runtest.NewRecorder(t, client)
@@ -49,7 +41,7 @@ func TestFleet(t *testing.T) {
 			}
 		}
 	}
-	result, err = rec.Run(t.Context(), "true", consulexec.WithoutDown())
+	result, err := rec.Run(t.Context(), "true", consulexec.WithoutDown())
 	if err != nil {
 		t.Error(err)
 	}
@@ -61,29 +53,16 @@ func TestFleet(t *testing.T) {
 	if err := cluster.Restart("client-3", "client-4"); err != nil {
 		t.Fatal(err)
 	}
-	moved := make(chan error)
+	moving, moved := context.WithCancel(t.Context())
 	go func() {
+		defer moved()
 		for range 2 {
-			if err := cluster.Stop("client-4"); err != nil {
-				moved <- err
-				return
-			}
-			if err := cluster.Restart("client-4"); err != nil {
-				moved <- err
-				return
-			}
-		}
-		moved <- nil
-	}()
-	for runs := 1; ; runs++ {
-		select {
-		case err := <-moved:
-			if err != nil {
+			if err := errors.Join(cluster.Stop("client-4"), cluster.Restart("client-4")); err != nil {
 				t.Error(err)
 			}
-			return
-		default:
 		}
+	}()
+	for runs := 1; moving.Err() == nil; runs++ {
 		result, err := consulexec.Run(t.Context(), "true", consulexec.WithClient(client), consulexec.WithAckTimeout(patience))
 		if got := runtest.States(result); err != nil || !strings.HasPrefix(got, well) {
 			t.Errorf("run %d: %s, error %v", runs, got, err)

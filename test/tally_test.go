@@ -64,3 +64,11 @@ func (y *tally) check(t *testing.T, result *consulexec.Result, nodes int) {
 		t.Errorf("%d nodes exited with 0, but only %d started the command", exited, ran)
 	}
 }
+
+// checkAll checks that each of so many nodes has succeeded, and has run the command once.
+func (y *tally) checkAll(t *testing.T, result *consulexec.Result, nodes int) {
+	t.Helper()
+	if y.check(t, result, nodes); result.Err() != nil || len(result.Nodes) != nodes {
+		t.Errorf("%d of %d nodes, error %v", len(result.Nodes), nodes, result.Err())
+	}
+}

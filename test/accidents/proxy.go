@@ -7,11 +7,11 @@ import (
 
 // A Proxy connects a client with an agent, and misbehaves on request.
 type Proxy struct {
+	target   string
 	listener net.Listener
 	serving  sync.WaitGroup
 
 	mu     sync.Mutex // guards the rest
-	target string
 	conns  map[net.Conn]bool
 	most   int           // connections at once
 	silent chan struct{} // open while the proxy holds back all data
@@ -62,10 +62,7 @@ func (p *Proxy) Close() {
 
 func (p *Proxy) serve(conn net.Conn) {
 	defer conn.Close()
-	p.mu.Lock()
-	target := p.target
-	p.mu.Unlock()
-	upstream, err := net.Dial("tcp", target)
+	upstream, err := net.Dial("tcp", p.target)
 	if err != nil {
 		return
 	}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"os"
 	"os/exec"
@@ -14,7 +13,6 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/hashicorp/consul/api"
@@ -43,7 +41,7 @@ type agent struct {
 	client *api.Client
 
 	mu     sync.Mutex // guards run and paused
-	run    *process   // the current process, even if it ended by itself; nil after kill or leave
+	run    *process   // the current process, even if it ended by itself; nil after kill or end
 	paused bool
 }
 
@@ -135,14 +133,6 @@ func (r *process) ended() bool {
 	}
 }
 
-// pid returns the ID of the running process, or 0.
-func (a *agent) pid() int {
-	if r := a.current(); r != nil && !r.ended() {
-		return r.cmd.Process.Pid
-	}
-	return 0
-}
-
 // responsive reports whether the process runs and is not paused.
 func (a *agent) responsive() bool {
 	a.mu.Lock()
@@ -181,37 +171,21 @@ func (a *agent) clear(r *process) {
 	}
 }
 
-func (a *agent) leave() error {
+// end tells the process to end, and waits for that.
+func (a *agent) end(tell func(*os.Process) error) error {
 	r := a.current()
 	if r == nil || !a.responsive() {
 		return errors.New("the agent is not running or is paused")
 	}
-	// The agent may end before it answers.
-	return a.awaitEnd(r, a.client.Agent().Leave())
-}
-
-func (a *agent) terminate() error {
-	r := a.current()
-	if r == nil || !a.responsive() {
-		return errors.New("the agent is not running or is paused")
-	}
-	if err := r.cmd.Process.Signal(syscall.SIGTERM); err != nil {
+	if err := tell(r.cmd.Process); err != nil {
 		return err
 	}
-	return a.awaitEnd(r, nil)
-}
-
-// awaitEnd waits until a process that was told to end has ended. The error of
-// telling it counts only if it still runs.
-func (a *agent) awaitEnd(r *process, err error) error {
-	timeout := time.NewTimer(leaveTimeout)
-	defer timeout.Stop()
 	select {
 	case <-r.done:
 		a.clear(r)
 		return nil
-	case <-timeout.C:
-		return errors.Join(err, fmt.Errorf("the agent still runs after %s", leaveTimeout))
+	case <-time.After(leaveTimeout):
+		return fmt.Errorf("the agent still runs after %s", leaveTimeout)
 	}
 }
 
@@ -271,19 +245,12 @@ func (a *agent) logPath() string { return filepath.Join(a.dir, "agent.log") }
 // reason of a failure last.
 func (a *agent) logTail() string {
 	const size = 4096
-	f, err := os.Open(a.logPath())
+	tail, err := os.ReadFile(a.logPath())
 	if err != nil {
 		return err.Error() + "\n"
 	}
-	defer f.Close()
-	if info, err := f.Stat(); err == nil && info.Size() > size {
-		f.Seek(-size, io.SeekEnd)
-	}
-	tail, _ := io.ReadAll(f)
-	if len(tail) >= size {
-		if _, whole, ok := bytes.Cut(tail, []byte("\n")); ok {
-			tail = whole
-		}
+	if len(tail) > size {
+		_, tail, _ = bytes.Cut(tail[len(tail)-size:], []byte("\n"))
 	}
 	return string(tail)
 }

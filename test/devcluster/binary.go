@@ -1,17 +1,15 @@
 package devcluster
 
 import (
-	"bytes"
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"runtime"
-	"strconv"
 	"strings"
-	"sync"
 )
 
 // DefaultVersion is the Consul version that Binary builds if none is requested
@@ -52,19 +50,16 @@ func Binary(ctx context.Context) (string, error) {
 		}
 		version = DefaultVersion
 	}
-	if _, err := parseVersion(version); err != nil {
-		return "", fmt.Errorf("CONSUL_VERSION: %w", err)
-	}
 	cache, err := os.UserCacheDir()
 	if err != nil {
 		return "", fmt.Errorf("no cache directory for a Consul binary, set CONSUL_BINARY: %w", err)
 	}
-	return cachedBinary(ctx, filepath.Join(cache, "consulexec"), version, buildConsul)
+	return cachedBinary(ctx, filepath.Join(cache, "consulexec"), version)
 }
 
 // cachedBinary returns the path of the version's binary in the cache directory.
-// It calls build if the binary is missing.
-func cachedBinary(ctx context.Context, cache, version string, build func(ctx context.Context, version, output string) error) (string, error) {
+// It builds the binary if it is missing.
+func cachedBinary(ctx context.Context, cache, version string) (string, error) {
 	name := "consul-" + version
 	if runtime.GOOS == "windows" {
 		name += ".exe"
@@ -77,32 +72,26 @@ func cachedBinary(ctx context.Context, cache, version string, build func(ctx con
 	if err := os.MkdirAll(cache, 0o755); err != nil {
 		return "", err
 	}
-	l, err := lock(ctx, path+".lock", func() {
-		fmt.Fprintf(os.Stderr, "devcluster: another process is building Consul %s, waiting for it\n", version)
+	fmt.Fprintf(os.Stderr, "devcluster: Consul %s is built once, which takes some minutes\n", version)
+	var lock *os.File
+	var failure error
+	err := poll(ctx, func() error {
+		if lock, failure = tryLock(path + ".lock"); errors.Is(failure, errLocked) {
+			return failure
+		}
+		return nil
 	})
-	if err != nil {
+	if err := cmp.Or(err, failure); err != nil {
 		return "", fmt.Errorf("wait for the build of Consul %s: %w", version, err)
 	}
-	defer l.unlock()
+	defer lock.Close()
 	if _, err := os.Stat(path); err == nil {
 		return path, nil // another process built it meanwhile
 	}
 
-	// Only the lock's holder builds, so an existing build directory belongs to
-	// a dead process.
-	prefix := "build-" + version + "-"
-	if stale, err := filepath.Glob(filepath.Join(cache, prefix+"*")); err == nil {
-		for _, dir := range stale {
-			os.RemoveAll(dir)
-		}
-	}
-	dir, err := os.MkdirTemp(cache, prefix)
-	if err != nil {
-		return "", err
-	}
-	defer os.RemoveAll(dir)
-	output := filepath.Join(dir, name)
-	if err := build(ctx, version, output); err != nil {
+	output := path + ".new"
+	os.Remove(output) // a process that died may have left a part
+	if err := buildConsul(ctx, version, output); err != nil {
 		return "", fmt.Errorf("build Consul %s: %w", version, err)
 	}
 	return path, os.Rename(output, path)
@@ -114,19 +103,11 @@ func buildConsul(ctx context.Context, version, output string) error {
 		return fmt.Errorf("look for the source of %s: %w; install Consul, or set CONSUL_BINARY to one", module, err)
 	}
 	source := filepath.Join(strings.TrimSpace(string(root)), "tools", "consul", version)
-	fmt.Fprintf(os.Stderr, "devcluster: building Consul %s once, which takes some minutes\n", version)
-
 	cmd := exec.CommandContext(ctx, "go", "build", "-trimpath", "-ldflags=-s -w", "-o", output, consulPackage)
 	cmd.Dir = source
 	cmd.Env = append(os.Environ(), buildEnv()...)
-	var log bytes.Buffer
-	cmd.Stdout = &log
-	cmd.Stderr = &log
-	if err := cmd.Run(); err != nil {
-		if ctx.Err() != nil {
-			err = context.Cause(ctx)
-		}
-		return fmt.Errorf("go build in %s: %w\n%s", source, err, &log)
+	if log, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("go build in %s: %w\n%s", source, cmp.Or(context.Cause(ctx), err), log)
 	}
 	return nil
 }
@@ -156,39 +137,14 @@ func (v version) atLeast(major, minor int) bool {
 	return v.major > major || v.major == major && v.minor >= minor
 }
 
-var versionRegexp = regexp.MustCompile(`^v?(\d+)\.(\d+)\.\d+`)
-
-func parseVersion(s string) (version, error) {
-	m := versionRegexp.FindStringSubmatch(s)
-	if m == nil || strings.ContainsAny(s, `/\`) {
-		return version{}, fmt.Errorf("%q is not a version such as %s", s, DefaultVersion)
-	}
-	major, _ := strconv.Atoi(m[1])
-	minor, _ := strconv.Atoi(m[2])
-	return version{major, minor}, nil
-}
-
-// versions caches the results of binaryVersion by path.
-var versions sync.Map
-
 // binaryVersion runs the binary to get its version.
-func binaryVersion(ctx context.Context, path string) (version, error) {
-	if v, ok := versions.Load(path); ok {
-		return v.(version), nil
-	}
+func binaryVersion(ctx context.Context, path string) (v version, err error) {
 	out, err := exec.CommandContext(ctx, path, "version").Output()
+	if err == nil {
+		_, err = fmt.Sscanf(string(out), "Consul v%d.%d", &v.major, &v.minor)
+	}
 	if err != nil {
-		return version{}, fmt.Errorf("%s version: %w", path, err)
+		return v, fmt.Errorf("%s version: output %q: %w", path, out, err)
 	}
-	line, _, _ := strings.Cut(string(out), "\n") // "Consul v1.22.7"
-	text, ok := strings.CutPrefix(line, "Consul ")
-	if !ok {
-		return version{}, fmt.Errorf("%s version: output %q is not Consul's", path, line)
-	}
-	v, err := parseVersion(strings.TrimSpace(text))
-	if err != nil {
-		return version{}, fmt.Errorf("%s version: %w", path, err)
-	}
-	versions.Store(path, v)
 	return v, nil
 }

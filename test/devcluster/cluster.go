@@ -19,6 +19,8 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
+	"testing"
 	"time"
 
 	"github.com/hashicorp/consul/api"
@@ -131,7 +133,7 @@ func Nodes(servers, clients int) []Node {
 type Cluster struct {
 	binary     string
 	dir        string
-	lock       *fileLock // held while dir is in use
+	lock       *os.File // held while dir is in use
 	nodes      []Node
 	agents     []*agent // in the order of nodes
 	management string   // the management token; empty without ACLs
@@ -142,6 +144,27 @@ type Cluster struct {
 
 	closing  sync.Once
 	closeErr error
+}
+
+// Start calls [New] for a test and fails the test at once on an error. It
+// closes the cluster when the test ends. If the test has failed, it first logs
+// the agents' last log lines.
+func Start(tb testing.TB, cfg Config) *Cluster {
+	tb.Helper()
+	c, err := New(tb.Context(), cfg)
+	if err != nil {
+		tb.Fatal(err)
+	}
+	tb.Cleanup(func() {
+		tb.Helper()
+		if tb.Failed() {
+			tb.Logf("the agents' last log lines:\n%s", c.Logs())
+		}
+		if err := c.Close(); err != nil {
+			tb.Error(err)
+		}
+	})
+	return c
 }
 
 // New starts the agents and waits until the cluster is ready. Then every
@@ -264,9 +287,7 @@ func (c *Cluster) Close() error {
 		if c.dir != "" {
 			errs = append(errs, removeDir(c.dir, c.lock))
 		}
-		if err := errors.Join(errs...); err != nil {
-			c.closeErr = fmt.Errorf("devcluster: close: %w", err)
-		}
+		c.closeErr = failed("close", errors.Join(errs...))
 	})
 	return c.closeErr
 }
@@ -321,30 +342,21 @@ func (c *Cluster) Leader(datacenter string) (string, error) {
 		}
 		return errors.New("no running server names a running leader")
 	})
-	if err != nil {
-		return "", fmt.Errorf("devcluster: leader of %s: %w", datacenter, err)
-	}
-	return leader, nil
+	return leader, failed("leader of "+datacenter, err)
 }
 
 // Kill kills the node's agent (SIGKILL), as a crash does, and waits for the
 // process to end. Its remote exec commands run on. The other nodes detect the
 // failure after some seconds. Kill does nothing if the agent does not run.
 func (c *Cluster) Kill(node string) error {
-	if err := c.agent(node).kill(); err != nil {
-		return fmt.Errorf("devcluster: kill %s: %w", node, err)
-	}
-	return nil
+	return failed("kill "+node, c.agent(node).kill())
 }
 
 // Terminate ends the node's agent by SIGTERM, as a service manager does, and
 // waits for the process to end. A client leaves the cluster then. A server shuts
 // down and stays a Raft peer. On Windows Terminate returns an error.
 func (c *Cluster) Terminate(node string) error {
-	if err := c.agent(node).terminate(); err != nil {
-		return fmt.Errorf("devcluster: terminate %s: %w", node, err)
-	}
-	return nil
+	return failed("terminate "+node, c.agent(node).end(func(p *os.Process) error { return p.Signal(syscall.SIGTERM) }))
 }
 
 // Stop makes the node leave the cluster, as "consul leave" does. It waits until
@@ -353,13 +365,14 @@ func (c *Cluster) Terminate(node string) error {
 // server: Serf waits in each of its pools for the leave to spread.
 func (c *Cluster) Stop(node string) error {
 	a := c.agent(node)
-	if err := a.leave(); err != nil {
-		return fmt.Errorf("devcluster: stop %s: %w", node, err)
+	err := a.end(func(*os.Process) error {
+		a.client.Agent().Leave() // the agent may end before it answers
+		return nil
+	})
+	if err == nil {
+		err = c.awaitDeregistered(a)
 	}
-	if err := c.awaitDeregistered(a); err != nil {
-		return fmt.Errorf("devcluster: stop %s: %w", node, err)
-	}
-	return nil
+	return failed("stop "+node, err)
 }
 
 // awaitDeregistered waits until the catalog no longer has the node, and
@@ -412,18 +425,12 @@ func (c *Cluster) Restart(nodes ...string) error {
 // Pause stops the node's agent (SIGSTOP) until Resume. Its connections stay
 // open, but it does not answer. On Windows Pause returns an error.
 func (c *Cluster) Pause(node string) error {
-	if err := c.agent(node).pause(true); err != nil {
-		return fmt.Errorf("devcluster: pause %s: %w", node, err)
-	}
-	return nil
+	return failed("pause "+node, c.agent(node).pause(true))
 }
 
 // Resume continues a paused agent (SIGCONT).
 func (c *Cluster) Resume(node string) error {
-	if err := c.agent(node).pause(false); err != nil {
-		return fmt.Errorf("devcluster: resume %s: %w", node, err)
-	}
-	return nil
+	return failed("resume "+node, c.agent(node).pause(false))
 }
 
 // Cut cuts the links between the sites until Heal. Packets vanish and
@@ -431,10 +438,7 @@ func (c *Cluster) Resume(node string) error {
 // site, and this program still reaches the HTTP API of every node. Restart
 // fails meanwhile, since the agents do not become ready.
 func (c *Cluster) Cut() error {
-	if err := c.network.join(false); err != nil {
-		return fmt.Errorf("devcluster: cut the links between the sites: %w", err)
-	}
-	return nil
+	return failed("cut the links between the sites", c.network.join(false))
 }
 
 // Heal restores the links. Then it waits until every agent that runs and is not
@@ -447,10 +451,7 @@ func (c *Cluster) Heal() error {
 	if err == nil {
 		err = c.waitReady(ctx)
 	}
-	if err != nil {
-		return fmt.Errorf("devcluster: restore the links between the sites: %w", err)
-	}
-	return nil
+	return failed("restore the links between the sites", err)
 }
 
 // Process is a running process of a cluster.
@@ -458,32 +459,18 @@ type Process struct {
 	PID   int
 	Node  string   // the node of the agent, or of the agent that started it
 	Agent bool     // true for an agent, false for a process started by it
-	Args  []string // the command line; only on Linux
+	Args  []string // the command line
 }
 
-// Processes returns the cluster's running processes: the agents and, on Linux,
-// every process started by them, even if its agent has ended. After Close there
-// are none.
+// Processes returns the agents and every process started by them, even if its agent
+// has ended. After Close there are none. It finds processes only on Linux.
 func (c *Cluster) Processes() ([]Process, error) {
-	var processes []Process
-	agents := map[int]bool{}
-	for _, a := range c.agents {
-		if pid := a.pid(); pid != 0 {
-			agents[pid] = true
-			processes = append(processes, Process{PID: pid, Node: a.node.Name, Agent: true})
-		}
+	processes, err := findProcesses(c.dir)
+	for i, p := range processes {
+		r := c.agent(p.Node).current()
+		processes[i].Agent = r != nil && r.cmd.Process.Pid == p.PID
 	}
-	found, ok, err := findProcesses(c.dir)
-	if err != nil {
-		return nil, fmt.Errorf("devcluster: processes: %w", err)
-	}
-	if ok {
-		processes = found
-		for i := range processes {
-			processes[i].Agent = agents[processes[i].PID]
-		}
-	}
-	return processes, nil
+	return processes, failed("processes", err)
 }
 
 // Logs returns the last log lines of every agent, at most 4 KiB each. It must
@@ -513,4 +500,12 @@ func (c *Cluster) agent(node string) *agent {
 		}
 	}
 	panic(fmt.Sprintf("devcluster: no node %q; the cluster has %s", node, strings.Join(c.Nodes(), ", ")))
+}
+
+// failed says what was being done, unless err is nil.
+func failed(doing string, err error) error {
+	if err != nil {
+		return fmt.Errorf("devcluster: %s: %w", doing, err)
+	}
+	return nil
 }

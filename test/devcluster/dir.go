@@ -18,9 +18,12 @@ const (
 	lockSuffix = ".lock"
 )
 
+// errLocked is the error of tryLock if another holder has the lock.
+var errLocked = errors.New("locked")
+
 // makeDir creates and locks a cluster's directory. The lock protects it from
 // sweep.
-func makeDir(parent string) (string, *fileLock, error) {
+func makeDir(parent string) (string, *os.File, error) {
 	dir, err := os.MkdirTemp(parent, dirPrefix)
 	if err != nil {
 		return "", nil, err
@@ -33,9 +36,9 @@ func makeDir(parent string) (string, *fileLock, error) {
 }
 
 // removeDir removes the directory, then unlocks and removes its lock file.
-func removeDir(dir string, lock *fileLock) error {
+func removeDir(dir string, lock *os.File) error {
 	err := os.RemoveAll(dir)
-	lock.unlock()
+	lock.Close()
 	return errors.Join(err, os.Remove(dir+lockSuffix))
 }
 

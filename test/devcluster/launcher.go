@@ -6,17 +6,12 @@ import "runtime"
 // On Linux an agent gets its signal (Pdeathsig) when the thread that started it
 // ends. Go may end other threads long before the program ends.
 type launcher struct {
-	calls chan call
+	calls chan func()
 	ended chan struct{}
 }
 
-type call struct {
-	f   func() error
-	err chan error
-}
-
 func newLauncher() *launcher {
-	l := &launcher{calls: make(chan call), ended: make(chan struct{})}
+	l := &launcher{calls: make(chan func()), ended: make(chan struct{})}
 	go l.serve()
 	return l
 }
@@ -25,15 +20,15 @@ func newLauncher() *launcher {
 func (l *launcher) serve() {
 	defer close(l.ended)
 	runtime.LockOSThread() // for good: the thread ends with this goroutine
-	for c := range l.calls {
-		c.err <- c.f()
+	for call := range l.calls {
+		call()
 	}
 }
 
 // do calls f on the launcher's thread and returns its error.
 func (l *launcher) do(f func() error) error {
 	err := make(chan error, 1)
-	l.calls <- call{f, err}
+	l.calls <- func() { err <- f() }
 	return <-err
 }
 

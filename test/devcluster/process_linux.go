@@ -52,11 +52,11 @@ func frozen(pid int) bool {
 
 // findProcesses returns the processes of the cluster in dir. It finds them by
 // their environment, since a command's parent may be dead and its process group
-// is its own. ok reports whether this system supports the search.
-func findProcesses(dir string) (processes []Process, ok bool, err error) {
+// is its own.
+func findProcesses(dir string) (processes []Process, err error) {
 	entries, err := os.ReadDir("/proc")
 	if err != nil {
-		return nil, true, err
+		return nil, err
 	}
 	for _, e := range entries {
 		pid, err := strconv.Atoi(e.Name())
@@ -74,7 +74,7 @@ func findProcesses(dir string) (processes []Process, ok bool, err error) {
 			Args: strings.Split(strings.TrimSuffix(string(args), "\x00"), "\x00"),
 		})
 	}
-	return processes, true, nil
+	return processes, nil
 }
 
 // nodeOf returns the node of the process if it belongs to the cluster in dir.
@@ -99,7 +99,7 @@ func nodeOf(pid int, dir string) (node string, ok bool) {
 func killProcesses(dir string) error {
 	deadline := time.Now().Add(10 * time.Second)
 	for {
-		processes, _, err := findProcesses(dir)
+		processes, err := findProcesses(dir)
 		if err != nil || len(processes) == 0 {
 			return err
 		}

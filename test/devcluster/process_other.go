@@ -18,8 +18,8 @@ func isolate() (namespace string, err error) { return "", errors.New("only Linux
 // to check.
 func frozen(int) bool { return true }
 
-// findProcesses returns ok = false: only Linux shows a process's environment to
+// findProcesses finds none: only Linux shows a process's environment to
 // other programs.
-func findProcesses(dir string) (processes []Process, ok bool, err error) { return nil, false, nil }
+func findProcesses(dir string) ([]Process, error) { return nil, nil }
 
 func killProcesses(dir string) error { return nil }

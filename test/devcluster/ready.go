@@ -16,12 +16,7 @@ import (
 // some milliseconds.
 const pollInterval = 50 * time.Millisecond
 
-// errPermanent marks an error that a retry cannot fix.
-type errPermanent struct{ error }
-
-func (e errPermanent) Unwrap() error { return e.error }
-
-// poll calls f until it returns nil or an errPermanent, or until ctx ends. If
+// poll calls f until it returns nil, or until ctx ends. If
 // ctx ends, the error wraps the cause of ctx and f's last error.
 func poll(ctx context.Context, f func() error) error {
 	ticker := time.NewTicker(pollInterval)
@@ -31,9 +26,6 @@ func poll(ctx context.Context, f func() error) error {
 		err := f()
 		if err == nil {
 			return nil
-		}
-		if permanent := (errPermanent{}); errors.As(err, &permanent) {
-			return permanent.error
 		}
 		// An error from before the end of ctx says more than one caused by it.
 		if ctx.Err() == nil || last == nil {
@@ -48,8 +40,7 @@ func poll(ctx context.Context, f func() error) error {
 }
 
 // eachAgent calls f for every expected agent until it succeeds, for all agents
-// at once. The first agent that ends, or for which f fails permanently, stops
-// the calls for all.
+// at once. The first agent that ends stops the calls for all.
 func (c *Cluster) eachAgent(ctx context.Context, what string, f func(ctx context.Context, a *agent) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -62,13 +53,13 @@ func (c *Cluster) eachAgent(ctx context.Context, what string, f func(ctx context
 		wg.Go(func() {
 			err := poll(ctx, func() error {
 				if err := a.exited(); err != nil {
-					return errPermanent{err}
+					cancel(fmt.Errorf("%s: node %s: %w", what, a.node.Name, err))
+					return err
 				}
 				return f(ctx, a)
 			})
 			if err != nil {
 				errs[i] = fmt.Errorf("%s: node %s: %w", what, a.node.Name, err)
-				cancel(errs[i])
 			}
 		})
 	}
@@ -138,8 +129,9 @@ func (c *Cluster) checkReady(ctx context.Context, a *agent) error {
 	if _, err := a.client.Session().Destroy(session, write); err != nil {
 		return fmt.Errorf("destroy a session: %w", err)
 	}
-	for _, dc := range c.datacenters() {
-		if dc == a.node.Datacenter {
+	for _, n := range c.nodes {
+		dc := n.Datacenter
+		if dc == a.node.Datacenter || !n.Server {
 			continue
 		}
 		remote := new(api.QueryOptions).WithContext(ctx)
@@ -207,15 +199,4 @@ func checkCatalog(a *agent, query *api.QueryOptions) error {
 		}
 	}
 	return nil
-}
-
-// datacenters returns the names of the datacenters, the primary one first.
-func (c *Cluster) datacenters() []string {
-	var names []string
-	for _, n := range c.nodes {
-		if !slices.Contains(names, n.Datacenter) {
-			names = append(names, n.Datacenter)
-		}
-	}
-	return names
 }

@@ -51,6 +51,10 @@ func TestID(t *testing.T) {
 			{options{consulexec.WithCommandTimeout(5 * time.Second)}, "a: exit 0, b: exit 3, c: exit 124", ""},
 			{options{consulexec.WithCommandTimeout(5 * time.Second)}, "a: exit 0, b: exit 3, c: exit 124", "replayed"},
 		}},
+		"in other words": {nodes: []node{on("a", up)}, calls: []call{
+			{options{consulexec.WithArgs([]string{}...), consulexec.WithEnv(map[string]string{}), names("a")}, "a: exit 0", ""},
+			{options{consulexec.WithArgs(), consulexec.WithEnv(nil), names("a", "a")}, "a: exit 0", "replayed"},
+		}},
 		"silent at first": {nodes: []node{on("a", up), on("b", up, exectest.MissEvents(3))}, calls: []call{
 			{nil, "a: exit 0, b: no response", "retry"}, {nil, "a: exit 0, b: exit 0", ""}, {nil, "a: exit 0, b: exit 0", "replayed"},
 		}},

@@ -200,23 +200,6 @@ func TestStopBeforeGateErrs(t *testing.T) {
 	})
 }
 
-// TestEqualCalls has calls that mean the same.
-func TestEqualCalls(t *testing.T) {
-	for name, calls := range map[string][2]consulexec.Option{
-		"arguments": {consulexec.WithArgs([]string{}...), consulexec.WithArgs()},
-		"variables": {consulexec.WithEnv(map[string]string{}), consulexec.WithEnv(nil)},
-		"nodes":     {consulexec.WithNodes("a", "b"), consulexec.WithNodes("b", "a", "b")},
-	} {
-		in(t, []node{on("a", up), on("b", up)}, func(t *testing.T, w *world) {
-			for i, call := range calls {
-				if result, err := w.run(theID, call); err != nil || result.Replayed != (i == 1) {
-					t.Errorf("%s: error %v, replayed %v", name, err, result.Replayed)
-				}
-			}
-		})
-	}
-}
-
 // TestCanaryGone has the first node go away while the gate decides about it. That is no failed
 // batch: the gate hears of it and decides about the next.
 func TestCanaryGone(t *testing.T) {

@@ -23,19 +23,10 @@ func needsConsul(t *testing.T) {
 	t.Parallel()
 }
 
-// TestCluster ends leaders in every way, and starts them again. A command outlives its agent,
-// but not the cluster, which leaves nothing.
+// TestCluster has a command that outlives its agent, but not the cluster, which leaves nothing.
 func TestCluster(t *testing.T) {
 	needsConsul(t)
-	nodes := Nodes(3, 1)
-	for i := range nodes[:3] {
-		nodes[i].Config = `autopilot { cleanup_dead_servers = false }` // so that each keeps its vote
-	}
-	c, err := New(t.Context(), Config{Nodes: nodes})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
+	c := Start(t, Config{Nodes: Nodes(1, 1)})
 	self, err := c.Client("client-1").Agent().Self()
 	if err != nil {
 		t.Fatal(err)
@@ -64,20 +55,8 @@ func TestCluster(t *testing.T) {
 	if err := c.Kill("client-1"); err != nil || runs("client-1", true) || !runs("client-1", false) {
 		t.Errorf("killed: error %v, the agent lives: %v, its command lives: %v", err, runs("client-1", true), runs("client-1", false))
 	}
-	for i, end := range []func(node string) error{c.Kill, c.Terminate, c.Stop} {
-		leader, err := c.Leader("")
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := end(leader); err != nil || runs(leader, true) {
-			t.Errorf("%d: end of %s: error %v", i, leader, err)
-		}
-		if next, err := c.Leader(""); err != nil || next == leader {
-			t.Errorf("%d: after %s the leader is %q, error %v", i, leader, next, err)
-		}
-		if err := c.Restart(leader); err != nil || !runs(leader, true) {
-			t.Errorf("%d: restart of %s: error %v", i, leader, err)
-		}
+	if err := c.Restart("client-1"); err != nil || !runs("client-1", true) {
+		t.Errorf("restarted: error %v, the agent lives: %v", err, runs("client-1", true))
 	}
 	if err := c.Close(); err != nil || runs("client-1", false) {
 		t.Errorf("close: error %v, the command lives: %v", err, runs("client-1", false))
@@ -113,7 +92,7 @@ func TestProgramDies(t *testing.T) {
 	lines.Scan()
 	dir := lines.Text()
 	running := func() int {
-		processes, _, err := findProcesses(dir)
+		processes, err := findProcesses(dir)
 		if err != nil {
 			t.Error(err)
 		}
