@@ -30,19 +30,22 @@ const (
 )
 
 // agents are the agents of virtual nodes. They obey each event that names them, as
-// docs/protocol.md says, and write to the server what real ones would. They do not read
-// the job, which is there when its event goes out. They need no heartbeats, because the
-// command prints more often.
+// docs/protocol.md says, and write to the server what real ones would. Only on a busy
+// machine do they read the job. They need no heartbeats, because the command prints more
+// often.
 type agents struct {
 	work
 	names   []string
 	chunk   string
 	client  *api.Client
 	writes  chan write
+	lines   chan struct{}   // has an element for each connection in use
 	ctx     context.Context // ends with close
 	end     context.CancelFunc
 	running sync.WaitGroup // the jobs
 	last    atomic.Int64   // when a node wrote its exit last, in nanoseconds since 1970
+	taken   atomic.Int64   // when one wrote its ack last, or else when the first event came
+	events  atomic.Int64
 }
 
 // A write waits for its transaction. done says whether the node got the lock.
@@ -53,7 +56,7 @@ type write struct {
 
 // newAgents returns the agents of the work's virtual nodes, which write by a client.
 func newAgents(w work, client *api.Client) *agents {
-	a := &agents{work: w, client: client, writes: make(chan write)}
+	a := &agents{work: w, client: client, writes: make(chan write), lines: make(chan struct{}, writers)}
 	for i := range w.nodes {
 		a.names = append(a.names, fmt.Sprintf("%s%05d", virtual, i))
 	}
@@ -65,6 +68,10 @@ func newAgents(w work, client *api.Client) *agents {
 	for range writers {
 		go a.commit() // until close
 	}
+	go func() {
+		for w.busy && a.ctx.Err() == nil { // takes a core
+		}
+	}()
 	return a
 }
 
@@ -99,7 +106,9 @@ func (a *agents) obey(filter string, payload []byte) {
 	if err != nil || json.Unmarshal(payload, &event) != nil {
 		return // as agents do
 	}
-	for _, name := range a.names {
+	a.events.Add(1)
+	a.taken.CompareAndSwap(0, time.Now().UnixNano())
+	for _, name := range a.names[a.silent:] {
 		if names.MatchString(name) {
 			a.running.Go(func() { a.run(path.Join(event.Prefix, event.Session, name), event.Session) })
 		}
@@ -122,9 +131,10 @@ func (a *agents) obeyAlone() error {
 // example because the node is fenced or the session has ended.
 func (a *agents) run(folder, session string) {
 	at := time.Now().Add(rand.N(gossipTime))
-	if !a.write(at, folder+"/ack", session, "") {
+	if a.busy && !a.read(path.Dir(folder)+"/job") || !a.write(at, folder+"/ack", session, "") {
 		return
 	}
+	a.taken.Store(time.Now().UnixNano())
 	step := a.over / time.Duration(a.chunks+1)
 	at = at.Add(rand.N(step))
 	for i := range a.chunks {
@@ -136,6 +146,14 @@ func (a *agents) run(folder, session string) {
 	if a.write(at, folder+"/exit", session, "0") {
 		a.last.Store(time.Now().UnixNano())
 	}
+}
+
+// read reads a key, and reports whether it is there.
+func (a *agents) read(key string) bool {
+	a.lines <- struct{}{}
+	defer func() { <-a.lines }()
+	pair, _, _ := a.client.KV().Get(key, (&api.QueryOptions{AllowStale: true}).WithContext(a.ctx))
+	return pair != nil
 }
 
 // write writes a key at some time. It returns false if the session does not get the
@@ -173,6 +191,8 @@ func (a *agents) commit() {
 // transact makes all writes, or none if the server refuses some. It returns those that
 // have to be repeated without these.
 func (a *agents) transact(batch []write) (again []write) {
+	a.lines <- struct{}{}
+	defer func() { <-a.lines }()
 	var ops []*api.KVTxnOp
 	for _, w := range batch {
 		ops = append(ops, w.lock)

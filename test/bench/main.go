@@ -3,6 +3,7 @@
 //
 //	go run ./test/bench -runs 3 one        # one run, beside `consul exec`
 //	go run ./test/bench nodes              # many nodes
+//	go run ./test/bench -runs 5 busy       # many nodes on a busy machine
 //	go run ./test/bench runs               # many runs at once
 //	go run ./test/bench -runs 2 accidents  # what accidents do to runs
 //
@@ -43,6 +44,11 @@ var tables = map[string]func(ctx context.Context, runs int) error{
 		{runs: 1, over: 10 * time.Second, nodes: 20000, chunks: 5, size: 500},
 		{runs: 1, over: 45 * time.Second, nodes: 50, chunks: 200, size: 4096},
 	}}.print,
+	"busy": table{[]string{ownClient}, []work{
+		{runs: 1, over: time.Second, nodes: 20000, chunks: 1, size: 200, busy: true},
+		{runs: 1, over: time.Second, nodes: 20000, chunks: 1, size: 200, busy: true, silent: 30},
+		{runs: 1, over: time.Second, nodes: 20000, chunks: 1, size: 200, busy: true, silent: 20000},
+	}}.print,
 	"runs": table{[]string{ownClient, withClient}, []work{
 		{runs: 250, over: 3 * time.Second},
 		{runs: 1000, over: 3 * time.Second},
@@ -59,7 +65,7 @@ func main() {
 	flag.Parse()
 	printTable := tables[flag.Arg(0)]
 	if printTable == nil || *runs < 1 {
-		fmt.Fprintln(os.Stderr, "usage: bench [-runs n] one|nodes|runs|accidents")
+		fmt.Fprintln(os.Stderr, "usage: bench [-runs n] one|nodes|busy|runs|accidents")
 		os.Exit(2)
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)

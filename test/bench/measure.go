@@ -35,6 +35,8 @@ type work struct {
 	nodes  int           // virtual ones; 0 for three real ones, which print when they end
 	chunks int           // of output, from each virtual node
 	size   int           // of a chunk, in bytes
+	silent int           // virtual nodes that ignore events
+	busy   bool          // other work takes a core, and the nodes read the job
 }
 
 const realNodes = 3
@@ -48,7 +50,7 @@ func (w work) String() string {
 
 // check returns an error unless a client has reported all that the nodes did.
 func (w work) check(r report) error {
-	nodes, output := w.nodes, w.chunks*w.size
+	nodes, output := w.nodes-w.silent, w.chunks*w.size
 	if w.nodes == 0 {
 		nodes, output = realNodes, len("1700000000000000000\n")
 	}
@@ -101,6 +103,14 @@ func measure(ctx context.Context, w work, client string) (_ []figure, err error)
 		} else {
 			fmt.Fprintln(os.Stderr, err)
 		}
+	}
+	if w.busy {
+		return []figure{
+			{"silent", "%.0f", float64(w.silent)},
+			{"events", "%.0f", float64(agents.events.Load())},
+			{"requests", "%.0f", float64(traffic.requests.Load())},
+			{"from the last ack to the end", "%.1f s", p.reports[0].Ended.Sub(time.Unix(0, agents.taken.Load())).Seconds()},
+		}, nil
 	}
 	if w.runs > 1 {
 		return []figure{
