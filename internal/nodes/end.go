@@ -58,71 +58,86 @@ func (s *Set) Exit(name, dispatch string, code int, unreadable error, now time.T
 // does so if it could not write output.
 const notStarted = 255
 
-// end records how the command has ended.
+// end acts on what a node says of the command's end.
 func (s *Set) end(n *Node, note runner.Note, now time.Time) {
 	switch {
-	case note.Never && s.ending && !s.known && n.Acked.IsZero(): // not a node of the run
-		s.Remove(n)
-		return
-	case note.Never && n.notStarted:
-		n.blame(errNotStarted)
-		note = runner.Note{Status: notStarted, Length: -1}
-	case note.Never && s.ending && !n.Acked.IsZero() && !n.started: // and never will
-		note = runner.Note{Ended: true, Length: -1}
-	case note.Never && !n.Acked.IsZero():
-		s.lose(n, errForgotten, now)
-		return
 	case note.Never:
-		s.lose(n, errNoTrace, now)
-		return
+		s.endWithoutTrace(n, now)
 	case note.Killed:
 		s.take(n, now)
 		s.lose(n, errKilled, now)
-		return
 	case note.Left && s.ending:
 		s.lose(n, errLeft, now)
-		return
 	case note.Length > n.Bytes && !n.lacks && n.past == nil && s.Patience > 0 && !s.ending:
 		// The agent may hold the rest for half a second.
 		n.lacks = true
 		n.suspect(errMissing)
 		n.question.next = now.Add(time.Second)
-		return
+	default:
+		s.finish(n, note, now)
 	}
+}
+
+// endWithoutTrace ends a node that knows nothing of the run, and will never start it.
+// It may have run the command and forgotten that.
+func (s *Set) endWithoutTrace(n *Node, now time.Time) {
+	switch took := !n.Acked.IsZero(); {
+	case !took && s.ending && !s.known: // not a node of the run
+		s.Remove(n)
+	case !took:
+		s.lose(n, errNoTrace, now)
+	case n.notStarted:
+		n.blame(errNotStarted)
+		s.finish(n, runner.Note{Status: notStarted, Length: -1}, now)
+	case s.ending && !n.started:
+		s.finish(n, runner.Note{Ended: true, Length: -1}, now)
+	default:
+		s.lose(n, errForgotten, now)
+	}
+}
+
+// finish records that the command has exited, or was killed. If an earlier call has
+// reported how, that counts.
+func (s *Set) finish(n *Node, note runner.Note, now time.Time) {
 	s.take(n, now)
 	s.join(n.question.crowd, now)
 	s.endOutput(n, note.Length)
 	s.lastNews, n.Ended = now, s.Date()
-	if n.past != nil {
-		note.Ended = n.past.State == killed
-	}
 	missing := note.Cut || note.Length > n.Bytes
 	n.Truncated = n.Truncated || note.More || missing
+	if past := n.past; past != nil {
+		note = runner.Note{Status: past.ExitCode, TimedOut: past.TimedOut, Ended: past.State == killed}
+	}
 	if note.Ended {
 		s.move(n, Killed)
 		return
 	}
 	s.move(n, Exited)
 	n.ExitCode, n.TimedOut = note.Status, note.TimedOut
-	if n.past != nil {
-		n.ExitCode, n.TimedOut = n.past.ExitCode, n.past.TimedOut
-		if n.Reason = nil; n.past.Reason != "" {
-			n.Reason = errors.New(n.past.Reason)
-		}
-	} else if note.Left {
-		n.blame(errLeft)
-	} else if note.Refused {
-		_, why, _ := strings.Cut(n.Head+string(n.Errors), "consulexec: ")
-		n.blame(errors.New(strings.TrimSpace(why)))
-	}
-	if missing && (n.Reason == nil || !strings.Contains(n.Reason.Error(), errIncomplete.Error())) {
-		n.blame(errIncomplete)
-	}
-	if n.ExitCode != 0 && n.past == nil {
+	if n.explain(note, missing); n.ExitCode != 0 && n.past == nil {
 		s.failed++
 	}
 	n.told = false // it may have been lost before
 	s.report(Ended, n, nil)
+}
+
+// explain adds what went wrong besides the exit status. missing says that the end of the
+// output has not come.
+func (n *Node) explain(note runner.Note, missing bool) {
+	switch {
+	case n.past != nil:
+		if n.Reason = nil; n.past.Reason != "" {
+			n.Reason = errors.New(n.past.Reason)
+		}
+	case note.Left:
+		n.blame(errLeft)
+	case note.Refused:
+		_, why, _ := strings.Cut(n.Head+string(n.Errors), "consulexec: ")
+		n.blame(errors.New(strings.TrimSpace(why)))
+	}
+	if missing && !strings.Contains(fmt.Sprint(n.Reason), errIncomplete.Error()) {
+		n.blame(errIncomplete)
+	}
 }
 
 // lose gives up a node that took the job or may have.
