@@ -226,6 +226,6 @@ func unstopped(set *nodes.Set) []string {
 func isNologin(set *nodes.Set) bool {
 	const words = "This account is currently not available."
 	return set.Count(nodes.Exited) > 0 && !slices.ContainsFunc(set.All(), func(n *nodes.Node) bool {
-		return n.Phase == nodes.Exited && (n.ExitCode != 1 || strings.TrimSpace(n.Head) != words)
+		return n.Phase == nodes.Exited && (n.ExitCode != 1 || strings.TrimSpace(string(n.Head)) != words)
 	})
 }

@@ -1,15 +1,16 @@
 package main
 
 import (
+	"bufio"
 	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"strings"
 	"time"
 	"unicode"
-	"unique"
 
 	"github.com/fatih/color"
 
@@ -28,7 +29,7 @@ func newFormat(job *job, screen *screen, steps *steps) format {
 	case "json":
 		return jsonFormat{screen}
 	case "group":
-		return groupFormat{screen, make(map[string]*output)}
+		return groupFormat{screen, make(map[string]*output), make(map[string]string)}
 	case "raw":
 		return rawFormat{screen}
 	}
@@ -48,7 +49,7 @@ func (f textFormat) event(event consulexec.Event) {
 	node := "==> " + label(event.Node) + ": "
 	switch event.Type {
 	case consulexec.EventSubmit:
-		f.detail(strings.Join(f.steps.said, "\n"))
+		f.detail(f.steps.String())
 	case consulexec.EventAck:
 		f.detail(node + "acknowledged")
 	case consulexec.EventHeartbeat:
@@ -141,27 +142,25 @@ func stateColor(state consulexec.State, code int) *color.Color {
 type groupFormat struct {
 	screen  *screen
 	outputs map[string]*output // of each node that had an event
+	blocks  map[string]string  // equal blocks of all nodes are in memory once
 }
 
-// An output is all that a node has printed, of which the Result may have only the
-// beginning. Equal blocks of all nodes are in memory once.
+// An output is all that a node has printed.
 type output struct {
-	blocks []unique.Handle[string]
+	blocks []string
 	last   []byte // the beginning of the next block
 }
 
-func (o *output) add(piece []byte) {
-	const size = 16 << 10
-	o.last = append(o.last, piece...)
-	for len(o.last) >= size {
-		o.blocks = append(o.blocks, unique.Make(string(o.last[:size])))
-		o.last = o.last[size:]
-	}
-}
+const blockSize = 16 << 10
 
-// end ends the last block.
-func (o *output) end() {
-	o.blocks, o.last = append(o.blocks, unique.Make(string(o.last))), nil
+// cut makes a block of the next n bytes of an output.
+func (f groupFormat) cut(o *output, n int) {
+	block, known := f.blocks[string(o.last[:n])]
+	if !known {
+		block = string(o.last[:n])
+		f.blocks[block] = block
+	}
+	o.blocks, o.last = append(o.blocks, block), bytes.Clone(o.last[n:])
 }
 
 func (f groupFormat) event(event consulexec.Event) {
@@ -172,14 +171,20 @@ func (f groupFormat) event(event consulexec.Event) {
 	}
 	switch event.Type {
 	case consulexec.EventOutput:
-		o.add(event.Output)
+		for o.last = append(o.last, event.Output...); len(o.last) >= blockSize; {
+			f.cut(o, blockSize)
+		}
 	case consulexec.EventExit, consulexec.EventLost:
-		o.end()
+		f.cut(o, len(o.last))
 	}
 }
 
 func (f groupFormat) end(result *consulexec.Result, err error, _ int) {
 	for _, g := range result.Groups() {
+		g.Truncated = slices.ContainsFunc(g.Nodes, func(name string) bool {
+			n, _ := result.Node(name)
+			return isIncomplete(n)
+		})
 		g.Nodes = slices.DeleteFunc(g.Nodes, func(name string) bool {
 			n, _ := result.Node(name)
 			return n.Replayed && f.outputs[name] == nil // it is no news
@@ -197,22 +202,31 @@ func (f groupFormat) print(g consulexec.Group) {
 		fate = fmt.Sprintf("finished with exit code %d", g.ExitCode)
 	}
 	line := fmt.Sprintf("==> %s (%d): %s", f.screen.names(g.Nodes), len(g.Nodes), fate)
-	var text strings.Builder
-	text.WriteString(stateColor(g.State, g.ExitCode).Sprint(line) + "\n")
-	var printed strings.Builder
+	out := bufio.NewWriter(f.screen)
+	defer out.Flush()
+	fmt.Fprintln(out, stateColor(g.State, g.ExitCode).Sprint(line))
+	var blocks []io.Reader
 	if o := f.outputs[g.Nodes[0]]; o != nil {
-		o.end()
+		f.cut(o, len(o.last))
 		for _, block := range o.blocks {
-			printed.WriteString(block.Value())
+			blocks = append(blocks, strings.NewReader(block))
 		}
 	}
-	for line := range strings.Lines(printed.String()) {
-		text.WriteString("    " + f.screen.line(strings.TrimSuffix(line, "\n")) + "\n")
+	lines := bufio.NewReader(io.MultiReader(blocks...))
+	for line, _ := lines.ReadString('\n'); line != ""; line, _ = lines.ReadString('\n') {
+		out.WriteString("    ")
+		out.WriteString(f.screen.line(strings.TrimSuffix(line, "\n")))
+		out.WriteByte('\n')
 	}
-	if g.Truncated && g.OutputBytes == int64(len(g.Output)) { // not only in the Result
-		text.WriteString(warning.Sprint("    ... and more, which is missing") + "\n")
+	if g.Truncated {
+		fmt.Fprintln(out, warning.Sprint("    ... and more, which is missing"))
 	}
-	f.screen.out(text.String())
+}
+
+// isIncomplete reports whether the command has printed more than has come. Truncated
+// alone does not say so, because the Result keeps no output.
+func isIncomplete(n consulexec.NodeResult) bool {
+	return n.Truncated && (n.OutputBytes == 0 || n.Err != nil && strings.Contains(n.Err.Error(), "output is missing"))
 }
 
 // rawFormat prints standard output and standard error of one node as they are.
@@ -245,18 +259,25 @@ type jsonFormat struct{ screen *screen }
 func (f jsonFormat) event(event consulexec.Event) { printJSON(f.screen, event) }
 
 func (f jsonFormat) end(result *consulexec.Result, err error, status int) {
-	printJSON(f.screen, summary{
+	head := toJSON(f.screen, summary{
 		Type: "summary", Time: result.Ended.UTC(), Status: status, Replayed: result.Replayed, Retry: result.Retry, Error: inFlags(err),
-		Seconds: result.Ended.Sub(result.Started).Seconds(), Nodes: append([]consulexec.NodeResult{}, result.Nodes...),
+		Seconds: result.Ended.Sub(result.Started).Seconds(), Nodes: []consulexec.NodeResult{},
 	})
+	// The nodes follow one by one, as the whole line would take several times their memory.
+	f.screen.out(strings.TrimSuffix(head, "]}"))
 	var cut []string
-	for _, n := range result.Nodes {
+	for i, n := range result.Nodes {
+		if i > 0 {
+			f.screen.out(",")
+		}
+		f.screen.out(toJSON(f.screen, n))
 		if n.OutputBytes > int64(len(n.Output)) {
 			cut = append(cut, n.Node)
 		}
 	}
+	f.screen.out("]}\n")
 	if cut != nil {
-		f.screen.err(fmt.Sprintf("the summary has only the first MiB of the output of %s; the events have all of it", brief(cut)))
+		f.screen.err(fmt.Sprintf("the summary has at most the first MiB of the output of %s; the events have all of it", brief(cut)))
 	}
 }
 
@@ -271,12 +292,14 @@ type summary struct {
 	Nodes    []consulexec.NodeResult `json:"nodes"`
 }
 
-func printJSON(screen *screen, object any) {
+func printJSON(screen *screen, object any) { screen.out(toJSON(screen, object) + "\n") }
+
+func toJSON(screen *screen, object any) string {
 	var line bytes.Buffer
 	encoder := json.NewEncoder(&line)
 	encoder.SetEscapeHTML(false)
 	if err := encoder.Encode(object); err != nil {
 		panic(err) // every field of the objects can be encoded
 	}
-	screen.out(screen.line(strings.TrimSuffix(line.String(), "\n")) + "\n")
+	return screen.line(strings.TrimSuffix(line.String(), "\n"))
 }

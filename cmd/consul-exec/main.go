@@ -91,7 +91,7 @@
 //	  state          exited, running, killed, lost, no_response or skipped
 //	  exit_code      the status of the command, if it exited
 //	  timed_out      true if -command-timeout ended the command
-//	  output         its output, up to 1 MiB
+//	  output         its output, up to 1 MiB; less once all nodes together have 256 MiB
 //	  output_base64  replaces output if that is not UTF-8
 //	  stderr         as in the event exit
 //	  stderr_base64  replaces stderr if that is not UTF-8
@@ -148,6 +148,9 @@ func main() {
 		fmt.Println("consul-exec", build.Main.Version)
 		return
 	}
+	if os.Getenv("GOGC") == "" {
+		debug.SetGCPercent(40) // by default, garbage would double the memory
+	}
 	os.Exit(run(job))
 }
 
@@ -179,6 +182,11 @@ func run(job *job) int {
 		screen.err(err.Error())
 		return job.failure()
 	}
+	return runWith(ctx, client, job, screen)
+}
+
+// runWith is run when it is known where Consul is.
+func runWith(ctx context.Context, client *api.Client, job *job, screen *screen) int {
 	if job.confirm {
 		if !screen.watched || !term.IsTerminal(int(os.Stdin.Fd())) {
 			screen.err("-confirm asks on a terminal, but standard input or standard error is not one")
@@ -196,6 +204,9 @@ func run(job *job) int {
 	}
 	if job.format == "json" || job.format == "raw" {
 		job.options = append(job.options, consulexec.WithStderr())
+	}
+	if job.format != "json" { // only its summary has output
+		job.options = append(job.options, consulexec.WithoutOutput())
 	}
 	e, err := consulexec.New(job.command, job.options...)
 	if err != nil {

@@ -599,7 +599,7 @@ func TestJSONLong(t *testing.T) {
 	t.Parallel()
 	srv := newServer(t, answer("a", "short", 0), answer("b", strings.Repeat("long", 300_000), 0))
 	stdout, stderr, status := consulExec(t, srv.URL, "-format=json", "true")
-	const want = "the summary has only the first MiB of the output of b; the events have all of it\n"
+	const want = "the summary has at most the first MiB of the output of b; the events have all of it\n"
 	if _, summary := decode(t, stdout); status != 0 || stderr != want || !summary.Nodes[1].Truncated {
 		t.Errorf("status %d, stderr %q", status, stderr)
 	}

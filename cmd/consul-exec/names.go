@@ -59,9 +59,9 @@ func unfold(name string) (names []string, err error) {
 		if (to-from+1)*len(ends) > maxNames-len(names) || to-from >= maxNames {
 			return nil, fmt.Errorf("stands for more than %d names", maxNames)
 		}
-		for n := from; n <= to; n++ {
+		for n := range to - from + 1 {
 			for _, end := range ends {
-				names = append(names, fmt.Sprintf("%s%0*d%s", before, len(first), n, end))
+				names = append(names, fmt.Sprintf("%s%0*d%s", before, len(first), from+n, end))
 			}
 		}
 	}

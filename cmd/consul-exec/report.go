@@ -17,46 +17,8 @@ import (
 // report runs the job and prints what happens. It returns the exit status of
 // the program.
 func report(ctx context.Context, e *consulexec.Exec, job *job, format format, screen *screen) int {
-	tally := newTally(job.format == "text", job.id != "")
-	forPeople := job.format == "text" || job.format == "group"
-	news := &news{format: format, old: tally.old, all: job.id == "" || job.verbose || !forPeople}
-	var expected []string // or nil if nobody knows
-	pieces := newPieces(job.lines || screen.onTerminal && job.format == "text")
-	handle := func(event consulexec.Event) {
-		tally.count(event)
-		news.event(event)
-		screen.progress(tally.String())
-	}
-	for event := range withPauses(e.Events(ctx)) {
-		if text := tally.waiting(); text != "" && screen.watched && forPeople {
-			screen.err(text)
-		}
-		if event.Type == consulexec.EventTargets {
-			expected = event.Nodes
-		}
-		if tally.begins(event) && screen.watched {
-			screen.err(runningOn(expected, tally.old, job))
-		}
-		switch event.Type {
-		case pause:
-			screen.settle()
-			continue
-		case consulexec.EventOutput:
-			if event.Output = pieces.add(event.Node, event.Output); len(event.Output) == 0 {
-				continue
-			}
-		case consulexec.EventExit, consulexec.EventLost:
-			pieces.release(event.Node, handle)
-		}
-		handle(event)
-	}
-	result, err := e.Wait()
-	for _, n := range result.Nodes {
-		pieces.release(n.Node, handle) // of commands that still run
-	}
-	screen.progress("")
-	isNews := news.settle(result)
-
+	result, expected, isNews := follow(ctx, e, job, format, screen)
+	err := result.Err()
 	status := statusOf(result)
 	if job.format == "raw" {
 		status = ofCommand(result)
@@ -90,6 +52,49 @@ func report(ctx context.Context, e *consulexec.Exec, job *job, format format, sc
 		return job.failure()
 	}
 	return status
+}
+
+// follow prints the events of the run until its end. expected is nil if nobody knows the
+// nodes. For isNews see news.settle.
+func follow(ctx context.Context, e *consulexec.Exec, job *job, format format, screen *screen) (result *consulexec.Result, expected []string, isNews bool) {
+	tally := newTally(job.format == "text", job.id != "")
+	forPeople := job.format == "text" || job.format == "group"
+	news := &news{format: format, old: tally.old, all: job.id == "" || job.verbose || !forPeople}
+	pieces := newPieces(job.lines || screen.onTerminal && job.format == "text")
+	handle := func(event consulexec.Event) {
+		tally.count(event)
+		news.event(event)
+		screen.progress(tally.String())
+	}
+	for event := range withPauses(e.Events(ctx)) {
+		if text := tally.waiting(); text != "" && screen.watched && forPeople {
+			screen.err(text)
+		}
+		if event.Type == consulexec.EventTargets {
+			expected = event.Nodes
+		}
+		if tally.begins(event) && screen.watched {
+			screen.err(runningOn(expected, tally.old, job))
+		}
+		switch event.Type {
+		case pause:
+			screen.settle()
+			continue
+		case consulexec.EventOutput:
+			if event.Output = pieces.add(event.Node, event.Output); len(event.Output) == 0 {
+				continue
+			}
+		case consulexec.EventExit, consulexec.EventLost:
+			pieces.release(event.Node, handle)
+		}
+		handle(event)
+	}
+	result, _ = e.Wait() // it has the error too
+	for _, n := range result.Nodes {
+		pieces.release(n.Node, handle) // of commands that still run
+	}
+	screen.progress("")
+	return result, expected, news.settle(result)
 }
 
 // pause is the type of an event that says that nothing has happened for a moment.

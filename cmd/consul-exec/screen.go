@@ -123,6 +123,12 @@ func (s *screen) out(text string) {
 	}
 }
 
+// Write does what out does.
+func (s *screen) Write(text []byte) (int, error) {
+	s.out(string(text))
+	return len(text), nil
+}
+
 // names folds names for standard output. In a pipe none is left out.
 func (s *screen) names(names []string) string {
 	if s.onTerminal {

@@ -3,13 +3,17 @@ package main
 import (
 	"context"
 	"log/slog"
+	"strings"
+	"sync"
 )
 
 // steps is a slog.Handler for -verbose. It turns the library's log of the first
 // dispatch into the words of consul exec, and prints anything unusual.
 type steps struct {
 	screen *screen
-	said   []string // what consul exec says before the first node has the job
+
+	mu   sync.Mutex // guards said
+	said []string   // what consul exec says before the first node has the job
 }
 
 func (s *steps) Enabled(context.Context, slog.Level) bool { return true }
@@ -32,11 +36,24 @@ func (s *steps) Handle(_ context.Context, record slog.Record) error {
 	case record.Level >= slog.LevelInfo:
 		s.screen.err(record.Message + ":" + details)
 	case record.Message == "session created":
-		s.said = append(s.said, "Created remote execution session: "+id)
+		s.say("Created remote execution session: " + id)
 	case record.Message == "job written":
-		s.said = append(s.said, "Uploaded remote execution spec")
+		s.say("Uploaded remote execution spec")
 	case record.Message == "event fired":
-		s.said = append(s.said, "Fired remote execution event: "+id)
+		s.say("Fired remote execution event: " + id)
 	}
 	return nil
+}
+
+func (s *steps) say(line string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.said = append(s.said, line)
+}
+
+// String returns the steps so far.
+func (s *steps) String() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return strings.Join(s.said, "\n")
 }

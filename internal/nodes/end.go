@@ -132,7 +132,7 @@ func (n *Node) explain(note runner.Note, missing bool) {
 	case note.Left:
 		n.blame(errLeft)
 	case note.Refused:
-		_, why, _ := strings.Cut(n.Head+string(n.Errors), "consulexec: ")
+		_, why, _ := strings.Cut(string(n.Head)+string(n.Errors), "consulexec: ")
 		n.blame(errors.New(strings.TrimSpace(why)))
 	}
 	if missing && !strings.Contains(fmt.Sprint(n.Reason), errIncomplete.Error()) {

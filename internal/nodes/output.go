@@ -3,8 +3,8 @@ package nodes
 import (
 	"bytes"
 	"crypto/sha256"
-	"encoding/hex"
 	"errors"
+	"fmt"
 	"hash"
 	"slices"
 	"time"
@@ -29,37 +29,43 @@ const (
 // Output is what has come of a node's output.
 type Output struct {
 	Kept      []byte    // its first bytes, as Keep says
-	Head      string    // its first maxHead bytes, which say why a command could not start
+	Head      []byte    // the same, but maxHead bytes with KeepNone: they say why a command could not start
 	Bytes     int64     // how many have come in all
 	Truncated bool      // whether Kept is not all that the command printed
 	Errors    []byte    // its standard error, if that came apart and is not empty
-	sum       hash.Hash // of all that has come; nil if Kept has all of that
+	sum       hash.Hash // of all that has come; nil if Head has all of that
 }
 
 // Sum returns the SHA-256 of all output that has come, or nothing if all is kept.
 func (o *Output) Sum() string {
-	if o.sum == nil {
+	switch {
+	case o.Bytes == int64(len(o.Kept)):
 		return ""
+	case o.sum == nil:
+		return fmt.Sprintf("%x", sha256.Sum256(o.Head))
 	}
-	return hex.EncodeToString(o.sum.Sum(nil))
+	return fmt.Sprintf("%x", o.sum.Sum(nil))
 }
 
 // keep adds to the output of a node, and keeps what there is room for.
 func (s *Set) keep(o *Output, output []byte) {
 	o.Bytes += int64(len(output))
-	o.Head += string(output[:min(len(output), maxHead-len(o.Head))])
 	room := len(output)
 	switch s.Keep {
 	case KeepFirst:
 		room = min(room, keptOfNode-len(o.Kept), max(0, keptOfAll-s.kept, keptAtLeast-len(o.Kept)))
 	case KeepNone:
-		room = 0
+		room = min(room, maxHead-len(o.Head))
 	}
-	o.Kept, s.kept = append(o.Kept, output[:room]...), s.kept+room
+	o.Head, s.kept = append(o.Head, output[:room]...), s.kept+room
+	if s.Keep != KeepNone {
+		o.Kept = o.Head
+	}
+	o.Truncated = o.Truncated || o.Bytes > int64(len(o.Kept))
 	if rest := output[room:]; len(rest) > 0 {
 		if o.sum == nil {
-			o.Truncated, o.sum = true, sha256.New()
-			o.sum.Write(o.Kept)
+			o.sum = sha256.New()
+			o.sum.Write(o.Head)
 		}
 		o.sum.Write(rest)
 	}

@@ -106,7 +106,7 @@ func TestKept(t *testing.T) {
 			for range 8 {
 				g.does(name, piece)
 			}
-			if n, cut := g.Node(name), keep != KeepAll; len(n.Kept) != length || n.Bytes != 2<<20 || n.Truncated != cut || cut && n.Sum() != sum || n.Head != piece[:maxHead] {
+			if n, cut := g.Node(name), keep != KeepAll; len(n.Kept) != length || n.Bytes != 2<<20 || n.Truncated != cut || cut && n.Sum() != sum || len(n.Head) != max(length, maxHead) {
 				t.Errorf("keep %d: %d of %d bytes, want %d; truncated %v, sum %s", keep, len(n.Kept), n.Bytes, length, n.Truncated, n.Sum())
 			}
 		}
