@@ -167,6 +167,7 @@ func newConfig(command string, options []Option) (*config, []error) {
 	c.lostTimeout = max(lostHeartbeats*min(c.heartbeat, longest), minLostTimeout)
 	c.recovery, c.keep = min(c.recovery, longest), min(c.keep, longest)
 	c.job.Keep, c.job.Stay = c.recovery > 0, c.recovery+c.lostTimeout+stayMargin
+	c.job.Spare = c.recovery + time.Minute
 	if c.id != "" {
 		c.job.Stay = stayOfID(c.keep)
 	}
@@ -640,7 +641,7 @@ func WithShell(path string) Option {
 
 // WithCommandTimeout limits how long the command may run on each node. The default
 // is no limit. d is rounded up to whole seconds. The node then ends the command's
-// process group: by SIGTERM, and 5 s later by SIGKILL. [NodeResult.TimedOut] is
+// session: by SIGTERM, and 5 s later by SIGKILL. [NodeResult.TimedOut] is
 // true, and the exit code is 124. If the command has exited but its children still
 // hold its output, their output after d is lost. To limit the whole run, give [Run]
 // a context with a deadline.
@@ -651,9 +652,9 @@ func WithCommandTimeout(d time.Duration) Option {
 
 // WithKillOnCancel ends the command on all nodes if the run's context ends or a
 // callback panics. By default, commands go on. Each node sends SIGTERM to the
-// command's process group, and 5 s later SIGKILL. The run waits for this: usually a
+// command's session, and 5 s later SIGKILL. The run waits for this: usually a
 // second or two, and at most about 20 s, or longer with thousands of nodes. A node is
-// [StateKilled] if no process of the group is left. A callback that hangs delays this by
+// [StateKilled] if no process of the session is left. A callback that hangs delays this by
 // 5 s.
 func WithKillOnCancel() Option {
 	return option("WithKillOnCancel", hidden, func(c *config) { c.job.Killable = true })

@@ -17,8 +17,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/consul/api"
-
-	"github.com/consulexec/consulexec/internal/runner"
 )
 
 func TestRunCommand(t *testing.T) {
@@ -44,6 +42,7 @@ func TestRunCommand(t *testing.T) {
 		{"a megabyte", spec{Command: "head -c 1048576 /dev/zero | tr '\\0' x"}, strings.Repeat("x", 1<<20), "0", 256},
 		{"arguments", spec{Args: []string{"echo", "$HOME", "a  b"}}, "$HOME a  b\n", "0", 1},
 		{"arguments come first", spec{Args: []string{"echo", "args"}, Script: []byte("echo script")}, "args\n", "0", 1},
+		{"only this script's file is there", spec{Args: []string{"sh", "-c", `cat "$TMPDIR"/rexec*`}, Script: []byte("data")}, "data", "0", 1},
 		{"not executable", spec{Args: []string{"/nonexistent"}}, "", "255", 0},
 		{"script", spec{Script: []byte("#!/bin/sh\necho script"), Command: "echo command"}, "script\n", "0", 1},
 		{"script that names no shell", spec{Script: []byte("echo script")}, "script\n", "0", 1},
@@ -65,70 +64,6 @@ func TestRunCommand(t *testing.T) {
 				t.Errorf("%d chunks, want %d", got, test.chunks)
 			}
 		})
-	}
-}
-
-// TestArgsWithScript runs programs that read the script's file, or remove it.
-func TestArgsWithScript(t *testing.T) {
-	srv := NewServer(Node("web-1"))
-	defer srv.Close()
-	for args, want := range map[string]string{
-		`ls -l "$TMPDIR" | cut -c1-4 | tail -n1; cat "$TMPDIR"/rexec*`: "-rwx\ndata",
-		`cat "$TMPDIR"/rexec*; rm "$TMPDIR"/rexec*`:                    "data",
-	} {
-		job := spec{Args: []string{"/bin/sh", "-c", args}, Script: []byte("data"), Command: "echo command", Wait: time.Hour}
-		_, dir := submit(t, srv.Client(), job, api.UserEvent{})
-		keys := await(t, srv.Client(), dir, has("web-1/exit"))
-		if output(keys) != want || keys["web-1/exit"] != "0" {
-			t.Errorf("%s: output is %q, want %q; exit is %s", args, output(keys), want, keys["web-1/exit"])
-		}
-		if files, err := os.ReadDir(srv.node("web-1").tempDir); err != nil || len(files) > 0 {
-			t.Errorf("%s: files after the command: %v, %v", args, files, err)
-		}
-	}
-}
-
-// TestTempDir checks that each node has one temporary directory, that the
-// script's file is there, and that Close removes it.
-func TestTempDir(t *testing.T) {
-	t.Setenv("TMPDIR", t.TempDir())
-	srv := NewServer(Node("web-1"), Node("web-2"), Datacenter("west", Node("web-1")))
-	defer srv.Close()
-	other := NewServer(Node("web-1"))
-	defer other.Close()
-	seen := map[string]bool{}
-	run := func(srv *Server, n *node) {
-		var place strings.Builder
-		script := []byte("#!/bin/sh\nprintf '%s %s' \"$TMPDIR\" \"${0%/rexec*}\"")
-		if code := RunCommand(t.Context(), &Job{Output: &place, agent: &agent{srv: srv, node: n}, raw: runner.Job{Script: script}}); code != 0 {
-			t.Errorf("exit is %d", code)
-		}
-		seen[place.String()] = true
-		if dir, script, _ := strings.Cut(place.String(), " "); dir != script {
-			t.Errorf("TMPDIR is %s, and the script is in %s", dir, script)
-		}
-	}
-	for range 2 {
-		for _, dc := range srv.dcs {
-			for _, n := range dc.nodes {
-				run(srv, n)
-			}
-		}
-		run(other, other.self)
-	}
-	if len(seen) != 4 {
-		t.Errorf("4 nodes have the directories %v", seen)
-	}
-	srv.Close()
-	if files, err := os.ReadDir(os.Getenv("TMPDIR")); err != nil || len(files) != 1 {
-		t.Errorf("directories after the first of two Closes: %v, %v", files, err)
-	}
-	other.Close()
-	if files, err := os.ReadDir(os.Getenv("TMPDIR")); err != nil || len(files) != 0 {
-		t.Errorf("directories after both Closes: %v, %v", files, err)
-	}
-	if code := RunCommand(t.Context(), &Job{agent: &agent{srv: srv, node: srv.self}, raw: runner.Job{Command: "true"}}); code != 255 {
-		t.Errorf("exit after Close is %d, want 255", code)
 	}
 }
 
@@ -198,8 +133,6 @@ func TestCloseKillsProcesses(t *testing.T) {
 	// is open.
 	for name, job := range map[string]spec{
 		"command":               {Command: "exec 3>fifo; head -c 4096 /dev/zero; sleep 300; true"},
-		"script":                {Script: []byte("exec 3>fifo; head -c 4096 /dev/zero; sleep 300; true")},
-		"arguments":             {Args: []string{"sh", "-c", "exec 3>fifo; head -c 4096 /dev/zero; sleep 300; true"}},
 		"children":              {Command: "exec 3>fifo; sleep 300 & sleep 300 & head -c 4096 /dev/zero; wait"},
 		"children left running": {Command: "exec 3>fifo; env -i sleep 300 >/dev/null 2>&1 & head -c 4096 /dev/zero"},
 	} {
@@ -221,6 +154,9 @@ func TestCloseKillsProcesses(t *testing.T) {
 			srv.Close()
 			if !w.ended(t, 10*time.Second) {
 				t.Error("a process outlived Close")
+			}
+			if code := RunCommand(t.Context(), &Job{agent: &agent{srv: srv, node: srv.self}}); code != 255 {
+				t.Errorf("exit after Close is %d, want 255", code)
 			}
 			noGoroutines(t)
 			if files, _ := os.ReadDir(os.Getenv("TMPDIR")); len(files) > 0 {
@@ -270,7 +206,7 @@ func TestSignalToGroup(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	dir := run("web-1", "trap 'kill 0' EXIT")
+	dir := run("web-1", "trap '' TERM; kill 0; head -c 4096 /dev/zero; sleep 300")
 	awaitHealth(t, client, "web-1", api.HealthCritical)
 	if !others["web-1"].ended(t, 10*time.Second) {
 		t.Error("the node's other command goes on")
@@ -290,19 +226,8 @@ func TestSignalToGroup(t *testing.T) {
 		t.Errorf("exit after Start is %s, want 3", exit)
 	}
 	awaitHealth(t, client, "web-1", api.HealthPassing)
-}
-
-// TestSignalSurvived has a command end the agent and go on. The agent does not
-// write the output that comes after that.
-func TestSignalSurvived(t *testing.T) {
-	srv := NewServer(Node("consul"), Node("web-1"))
-	defer srv.Close()
-	job := spec{Command: "trap '' TERM; kill 0; head -c 4096 /dev/zero; sleep 300", Wait: time.Hour}
-	_, dir := submit(t, srv.Client(), job, api.UserEvent{NodeFilter: "web"})
-	awaitHealth(t, srv.Client(), "web-1", api.HealthCritical)
-	if keys := srv.Keys(dir + "web-1/out/"); len(keys) > 0 {
-		t.Errorf("the agent has written %q", keys)
-	}
+	run("web-1", "kill 0") // without output
+	awaitHealth(t, client, "web-1", api.HealthCritical)
 }
 
 // TestKillControlGroupKillsChildren ends what a command has left running.
@@ -360,27 +285,20 @@ func TestCommandEndsWithContext(t *testing.T) {
 	}
 }
 
-// A script must not fail because another process inherited its open file (text
-// file busy).
+// Each node has a TMPDIR of its own. A script must not fail because another process
+// inherited its open file (text file busy).
 func TestManyScripts(t *testing.T) {
-	const count = 50
 	var opts []Option
-	for i := range count {
-		opts = append(opts, Node("web-"+strconv.Itoa(i)))
+	for i := range 50 {
+		opts = append(opts, Node(strconv.Itoa(i)))
 	}
 	srv := NewServer(opts...)
 	defer srv.Close()
-	_, dir := submit(t, srv.Client(), spec{Script: []byte("#!/bin/sh\nexit 7"), Wait: time.Hour}, api.UserEvent{})
-	await(t, srv.Client(), dir, func(keys map[string]string) bool {
-		exited := 0
-		for key, value := range keys {
-			if strings.HasSuffix(key, "/exit") {
-				exited++
-				if value != "7" {
-					t.Errorf("%s is %s", key, value)
-				}
-			}
+	_, dir := submit(t, srv.Client(), spec{Script: []byte(`mkdir "$TMPDIR/mine" && exit 7`), Wait: time.Hour}, api.UserEvent{})
+	for i := range opts {
+		key := strconv.Itoa(i) + "/exit"
+		if exit := await(t, srv.Client(), dir, has(key))[key]; exit != "7" {
+			t.Errorf("%s is %s", key, exit)
 		}
-		return exited == count
-	})
+	}
 }

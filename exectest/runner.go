@@ -64,11 +64,13 @@ func (n *node) guard(id string) *guard {
 // removeGuards removes what real runners have outside of the nodes' temporary directories.
 // The processes that would do so later are gone.
 func (s *Server) removeGuards() {
+	names, _ := filepath.Glob(s.tempDir + "/*/.consulexec.*") // of the sweepers; the patterns are valid
 	for id := range s.runs {
-		files, _ := filepath.Glob("/dev/shm/.consulexec-" + id + "*") // the pattern is valid
-		for _, file := range files {
-			os.RemoveAll(file)
-		}
+		guards, _ := filepath.Glob("/dev/shm/.consulexec-" + id + "*")
+		names = append(names, guards...)
+	}
+	for _, name := range names {
+		os.RemoveAll("/dev/shm/" + filepath.Base(name))
 	}
 }
 
@@ -240,6 +242,9 @@ func (g *guard) report(ctx context.Context, j *Job, p runnerJob, started bool) i
 			return turnedAway
 		}
 		if !begun {
+			if note != nil && !started {
+				j.agent.Write(append(runner.Mark(g.id), note.Outcome()+"\x00"...))
+			}
 			j.agent.Write(runner.Begin(g.id))
 		}
 		j.agent.Write(part)
@@ -254,7 +259,7 @@ func (g *guard) report(ctx context.Context, j *Job, p runnerJob, started bool) i
 			if !started {
 				return 0
 			}
-			return note.Status
+			return note.Status % 255
 		}
 		select {
 		case <-changed:

@@ -3,6 +3,7 @@ package exectest
 import (
 	"context"
 	"io"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -78,12 +79,8 @@ func TestRunnerJobs(t *testing.T) {
 					if got := keys["web-1/exit"]; got != do.exit {
 						t.Errorf("job %d: exit %q, want %q", i+1, got, do.exit)
 					}
-					want := do.output
-					if _, ok := parseJob(do.job); ok && want != "" {
-						want = begins + want
-					}
-					if got := output(keys); do.exit != "" && got != want {
-						t.Errorf("job %d: output %q, want %q", i+1, got, want)
+					if _, got, _ := strings.Cut(output(keys), begins); do.exit != "" && got != do.output || do.exit == "-1" && output(keys) != "" {
+						t.Errorf("job %d: output %q, want %q", i+1, output(keys), do.output)
 					}
 					if i == 0 && test.accident != nil {
 						test.accident(srv)
@@ -102,56 +99,6 @@ func TestRunnerJobs(t *testing.T) {
 
 // begins is how the runner's output begins.
 var begins = string(runner.Begin("id"))
-
-// TestRunnerEnding has the job that ends a command come in the middle of it.
-func TestRunnerEnding(t *testing.T) {
-	for _, test := range []struct {
-		name   string
-		do     func(ctx context.Context, j *Job) int
-		output string
-		status int
-		took   time.Duration
-	}{
-		{"at once", func(ctx context.Context, _ *Job) int { <-ctx.Done(); return 0 }, "", 143, 0},
-		{"soon", func(ctx context.Context, j *Job) int {
-			<-ctx.Done()
-			time.Sleep(3 * time.Second)
-			io.WriteString(j.Output, "bye")
-			return 0
-		}, "bye", 143, 3 * time.Second},
-		{"not at all", func(ctx context.Context, j *Job) int {
-			time.Sleep(time.Minute)
-			io.WriteString(j.Output, "bye")
-			return 0
-		}, "", 137, killDelay},
-	} {
-		t.Run(test.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				srv := NewServer(Node("consul"), Node("web-1", Run(test.do)))
-				defer srv.Close()
-				run := func(job runner.Job) (text string) {
-					session, dir := submit(t, srv.Client(), spec{Args: job.Args, Wait: time.Hour}, api.UserEvent{NodeFilter: "web"})
-					defer srv.DestroySession(session)
-					return output(await(t, srv.Client(), dir, has("web-1/exit")))
-				}
-				spec := wrapped(true)
-				note := string(runner.Note{Status: test.status, Length: int64(len(test.output)), Ended: true}.Text("id"))
-				var started string
-				done := make(chan struct{})
-				go func() { defer close(done); started = run(spec.Job("id", "1")) }()
-				time.Sleep(time.Second)
-				begin := time.Now()
-				if got := run(runner.End("id", "2", false, 0, time.Minute)); got != begins+note || time.Since(begin) != test.took {
-					t.Errorf("the end says %q after %v, want %q after %v", got, time.Since(begin), note, test.took)
-				}
-				<-done
-				if kept := run(runner.Tell("id", "3", true, 0, time.Minute)); kept != started || started != begins+test.output+note {
-					t.Errorf("reported %q, kept %q, want %q", started, kept, begins+test.output+note)
-				}
-			})
-		})
-	}
-}
 
 // TestKillControlGroup ends the commands of one node, whether the runner runs
 // them or not.

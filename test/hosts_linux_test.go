@@ -102,7 +102,7 @@ var trials = []trial{
 		right: exited(9, "middle\n"+secret+"|a  b|it's|"+input),
 	},
 	{
-		name: "time limit", command: "$AS sleep $NAP; :", options: []consulexec.Option{consulexec.WithCommandTimeout(5 * time.Second)},
+		name: "time limit", command: "timeout 999 $AS sleep $NAP; :", options: []consulexec.Option{consulexec.WithCommandTimeout(5 * time.Second)},
 		right: func(n consulexec.NodeResult, output string) bool {
 			return n.State == consulexec.StateExited && n.TimedOut && output == "middle\n"
 		},
@@ -115,7 +115,7 @@ var trials = []trial{
 		},
 	},
 	{
-		name: "cancel", command: "$AS sleep $NAP; :", options: []consulexec.Option{consulexec.WithKillOnCancel()},
+		name: "cancel", command: "timeout 999 $AS sleep $NAP; :", options: []consulexec.Option{consulexec.WithKillOnCancel()},
 		then: func(_ *testing.T, _ *fleet, cancel func()) { cancel() },
 		right: func(n consulexec.NodeResult, output string) bool {
 			return n.State == consulexec.StateKilled && output == "middle\n"

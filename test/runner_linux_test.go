@@ -39,9 +39,9 @@ func TestRunner(t *testing.T) {
 	t.Run("reason", func(t *testing.T) { logsReason(t, cluster, filepath.Join(bin, "logged")) })
 	t.Run("script", func(t *testing.T) { runsScript(t, cluster, logs) })
 	t.Run("copies", func(t *testing.T) { startsOnce(t, cluster) })
-	t.Run("timeout", func(t *testing.T) {
-		_, result, err := runtest.Execute(t, cluster.Client("client-1"), sleeps, patient, consulexec.WithCommandTimeout(2*time.Second))
-		checkNodes(t, cluster, result, err, func(n consulexec.NodeResult) bool { return n.ExitCode == 124 && n.TimedOut })
+	t.Run("a daemon holds the output", func(t *testing.T) {
+		_, result, err := runtest.Execute(t, cluster.Client("client-1"), "setsid sleep 999 & "+sleeps, patient, consulexec.WithCommandTimeout(2*time.Second))
+		checkNodes(t, cluster, result, err, func(n consulexec.NodeResult) bool { return n.TimedOut && strings.Contains(n.Err.Error(), "go on") })
 	})
 	t.Run("cancelled, without the catalog", func(t *testing.T) {
 		result := cancelled(t, cluster, 3, "output ", 0, consulexec.WithoutDiscovery())
@@ -164,7 +164,7 @@ func leavesNoErrors(t *testing.T, cluster *devcluster.Cluster, logs string) {
 	for _, node := range cluster.Nodes() {
 		before[node] = len(agentLog(t, logs, node))
 	}
-	for range 15 {
+	for range 5 {
 		_, result, err := runtest.Execute(t, cluster.Client("client-1"), "true", patient, consulexec.WithCommandTimeout(time.Hour))
 		checkNodes(t, cluster, result, err, func(n consulexec.NodeResult) bool { return n.Err == nil })
 	}

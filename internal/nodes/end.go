@@ -18,6 +18,7 @@ var (
 	errNoTrace      = errors.New("it has no trace of the run")
 	errForgotten    = errors.New("it took the job, and now has no trace of it: its machine has restarted, /dev/shm and TMPDIR were emptied, or it was asked too late")
 	errNotStarted   = errors.New("not run: its agent could not write the job to its TMPDIR, or its user can start no more processes")
+	errNoShell      = errors.New("its /bin/sh runs nothing, as with SHELLOPTS=noexec")
 	errKilled       = errors.New("the shell program that ran the command was killed")
 	errIncomplete   = errors.New("output is missing at the end")
 	errNotEnded     = errors.New("does not confirm that the command has ended")
@@ -25,25 +26,29 @@ var (
 )
 
 // Exit records the status that an agent has reported of a job, or why that can't be read.
-// Under the runner, the note says how the command ended. An exit without a note means
-// that the agent gave up, or that the job was a second copy (-1). Then the node is
-// asked.
+// Under the runner, it confirms the note with which the output ends. Any other exit means
+// that the agent gave up, or that the job was a second copy (-1). Then the node is asked.
 func (s *Set) Exit(name, dispatch string, code int, unreadable error, now time.Time) (news bool) {
 	n, from := s.find(name, dispatch)
-	switch {
-	case n != nil && n.unwritten != nil && n.unwritten.dispatch == dispatch:
-		n.unwritten = nil
-		s.unwritten--
-	case from == nil:
+	if from == nil {
 		return false
+	}
+	switch _, note := from.notes.note(); {
 	case s.Mark == nil && unreadable != nil:
 		s.lose(n, unreadable, now)
 	case s.Mark == nil:
 		s.end(n, runner.Note{Status: code}, now)
-	case code == -1 && (from.asks || s.Patience == 0):
+	case note != nil && unreadable == nil && note.Counts(code, from.before):
+		s.confirm(n, from, *note, now)
+	case code == -1 && (from.asks && note == nil || s.Patience == 0):
 		// A second copy leaves the answer to the first one.
+	case code == -1 && from.asks: // it may have overwritten the first one's exit
+		n.question.answered = time.Time{}
+		n.suspect(errGaveUp)
 	case s.Patience == 0:
 		s.lose(n, errNoAnswer, now)
+	case code == 0 && from.begin != nil && n.question.count > 1 && !n.started:
+		s.lose(n, errNoShell, now)
 	case from.asks:
 		n.drop(from)
 		n.suspect(errGaveUp)
@@ -52,6 +57,20 @@ func (s *Set) Exit(name, dispatch string, code int, unreadable error, now time.T
 		n.suspect(errGaveUp) // a first copy may still bring output
 	}
 	return true
+}
+
+// confirm ends a node by the note that a stream has brought.
+func (s *Set) confirm(n *Node, from *stream, note runner.Note, now time.Time) {
+	output, errors := from.notes.end(s.Stderr)
+	if len(output) > 0 {
+		s.take(n, now) // if the node was Unsure
+	}
+	if s.print(n, from, output); len(errors) > 0 {
+		n.Errors = errors
+	}
+	// What holds the output when the command's session was ended has left that session.
+	note.Left = note.Left || note.Held && (note.TimedOut || s.ending)
+	s.end(n, note, now)
 }
 
 // notStarted is the exit status that an agent reports if it could not start a job. It also

@@ -39,25 +39,24 @@ type Config struct {
 // A Set is the nodes of a run. One goroutine uses it.
 type Set struct {
 	Config
-	nodes     []*Node // in the order in which they get the job
-	byName    map[string]*Node
-	aliases   map[string]string // names in the catalog, by the names that agents use
-	known     bool              // whether the nodes are known
-	begun     int               // how many batches may have the job
-	count     [phases]int       // the nodes of each phase
-	failed    int               // nodes that exited with another status than 0
-	cut       bool              // whether nodes were skipped because others had failed
-	over      bool              // whether the run was stopped
-	unwritten int               // the nodes that have an unwritten stream
-	ending    bool              // whether commands that run are ended, and no other begins
-	lastNews  time.Time         // when something last came or went out; zero before the first event
-	open      []string          // dispatches whose job may still be taken
-	asking    map[string]bool   // dispatches that have a question
-	unknown   Phase             // of the nodes that are not known: Waiting, Offered, or Running once their event is out
-	kept      int               // bytes of output, of all nodes
-	overdue   int               // nodes that have not taken the job in the first part of their time
-	looks     lookUp
-	reports   []Report
+	nodes    []*Node // in the order in which they get the job
+	byName   map[string]*Node
+	aliases  map[string]string // names in the catalog, by the names that agents use
+	known    bool              // whether the nodes are known
+	begun    int               // how many batches may have the job
+	count    [phases]int       // the nodes of each phase
+	failed   int               // nodes that exited with another status than 0
+	cut      bool              // whether nodes were skipped because others had failed
+	over     bool              // whether the run was stopped
+	ending   bool              // whether commands that run are ended, and no other begins
+	lastNews time.Time         // when something last came or went out; zero before the first event
+	open     []string          // dispatches whose job may still be taken
+	asking   map[string]bool   // dispatches that have a question
+	unknown  Phase             // of the nodes that are not known: Waiting, Offered, or Running once their event is out
+	kept     int               // bytes of output, of all nodes
+	overdue  int               // nodes that have not taken the job in the first part of their time
+	looks    lookUp
+	reports  []Report
 }
 
 // A Node is what is known of one node. The fields are read-only for others.
@@ -80,7 +79,6 @@ type Node struct {
 	offer      offer
 	question   question
 	streams    []*stream
-	unwritten  *stream   // brought the note, and its agent has not written the exit status yet
 	doubt      error     // why it has to be asked, or nil
 	seen       time.Time // its last sign of life
 	away       error     // why gossip does not reach its agent, or nil

@@ -109,7 +109,11 @@ func (g *game) does(name, what string) (news bool) {
 	case "beat":
 		return g.Output(name, of, nil, false, g.now)
 	default:
-		return g.Output(name, of, []byte(what), false, g.now)
+		news = g.Output(name, of, []byte(what), false, g.now)
+		if _, from := g.find(name, of); from != nil && len(from.notes.held) > 0 { // the job ends after its note
+			g.Exit(name, of, 0, nil, g.now)
+		}
+		return news
 	}
 }
 
@@ -157,7 +161,7 @@ func TestEndCommands(t *testing.T) {
 	for name, note := range map[string]runner.Note{"ended": {Status: 143, Ended: true, Length: 9}, "exits": {Status: 3}, "slow": {Never: true}, "forgets": {Never: true}} {
 		n := g.byName[name]
 		g.Ack(name, n.question.dispatch, g.now)
-		g.Output(name, n.question.dispatch, append(runner.Begin("id"), note.Text("id")...), false, g.now)
+		g.does(name, string(runner.Begin("id"))+string(note.Text("id")))
 	}
 	if n := g.is("ended", Killed); !n.Truncated { // its output was on the way
 		t.Error("its output is not truncated")

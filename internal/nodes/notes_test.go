@@ -4,6 +4,7 @@ import (
 	"math/rand/v2"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/consulexec/consulexec/internal/runner"
 )
@@ -41,6 +42,7 @@ func TestNoteFilter(t *testing.T) {
 		frame(frame("a")+note) + note:           {"", frame("a") + note},
 		frame("a") + frame("b") + note:          {frame("a"), "b"},
 		frame("a") + "b" + note:                 {frame("a") + "b", ""},
+		mark + "err 99\x00" + note:              {mark + "err 99\x00", ""},
 		mark + "err 99999999\x00" + note:        {mark + "err 99999999\x00", ""},
 		"up" + frame(long) + note:               {"up", cut},
 		"up" + frame("half of the errors")[:25]: {"up", none},
@@ -57,19 +59,51 @@ func TestNoteFilter(t *testing.T) {
 				}
 				chunk := []byte(rest[:n])
 				rest = rest[n:]
-				before, after, end := f.add(chunk)
+				before, after := f.add(chunk)
 				output += string(before) + string(after)
-				clear(chunk)                   // it belongs to the receiver of the output
-				if errors = none; end != nil { // or it was the job's own text
-					errors = string(end.errors)
-					if end.note.Status != 3 || end.note.Length != 9 {
-						t.Fatalf("%.200q has the note %+v", text, end.note)
-					}
-				}
+				clear(chunk) // it belongs to the receiver of the output
 			}
-			if output += string(f.end()); output != want.output || errors != want.errors {
+			_, note := f.note()
+			held, apart := f.end(true)
+			if note != nil && *note == (runner.Note{Status: 3, Length: 9}) {
+				errors = string(apart)
+			}
+			if output += string(held); output != want.output || errors != want.errors {
 				t.Fatalf("%.200q: output %.200q, want %.200q, errors %.200q, want %.200q", text, output, want.output, errors, want.errors)
 			}
+		}
+	}
+}
+
+// TestForgedNote has a command print the note of a success, and fail. Each step is output, or
+// an exit that the agent reports, or "ask" if the node has to be asked.
+func TestForgedNote(t *testing.T) {
+	begin, forged := string(runner.Begin("id")), string(runner.Note{}.Text("id"))
+	last := string(runner.Note{Status: 1, Length: int64(len(forged))}.Text("id"))
+	for name, steps := range map[string][]any{
+		"the last counts":            {forged, "", last, 1},
+		"a second copy":              {forged, -1, last, 1},
+		"the agent gives up":         {forged, 255, "ask", begin + forged, last, 0},
+		"also after a note of 255":   {string(runner.Note{Status: 255}.Text("id")), 255, "ask", begin + forged + last, 0},
+		"no exit comes":              {forged, "ask", begin + forged + last, 0},
+		"copies overwrite all exits": {forged, -1, "ask", begin + forged, -1, "ask", last + begin + forged, -1, last, -1},
+	} {
+		g, output := play(t, Config{Patience: time.Minute}, "a"), ""
+		g.act()
+		g.does("a", "ack")
+		for i, step := range steps {
+			g.is("a", Running)
+			if exit, ok := step.(int); ok {
+				g.Exit("a", g.last("a"), exit, nil, g.now)
+			} else if step != "ask" {
+				g.Output("a", g.last("a"), []byte(step.(string)), false, g.now)
+			} else if _, asked := g.at(float64(15 + i)).act(); asked == nil {
+				t.Errorf("%s: not asked at step %d", name, i)
+			}
+			output += g.printed()
+		}
+		if n := g.is("a", Exited); n.ExitCode != 1 || n.Reason != nil || output != forged {
+			t.Errorf("%s: exit status %d, reason %v, output %q", name, n.ExitCode, n.Reason, output)
 		}
 	}
 }

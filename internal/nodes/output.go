@@ -99,9 +99,9 @@ func (from *stream) cut(chunk []byte) (part []byte, begun bool) {
 		return chunk, true
 	}
 	from.before = append(from.before, chunk...)
-	_, part, begun = bytes.Cut(from.before, from.begin)
+	from.before, part, begun = bytes.Cut(from.before, from.begin)
 	if begun {
-		from.begin, from.before = nil, nil
+		from.begin, from.before = nil, slices.Clone(from.before)
 	} else if rest := len(from.before) - len(from.begin); rest > 0 {
 		from.before = from.before[rest:]
 	}
@@ -151,26 +151,15 @@ func (s *Set) Output(name, dispatch string, chunk []byte, missing bool, now time
 		return true // no sign of life: otherwise a node that can't answer would be asked for ever
 	}
 	s.lives(n, now)
-	before, output, ending := from.notes.add(text)
+	before, output := from.notes.add(text)
 	if len(chunk) == 0 || len(before)+len(output) > 0 {
 		s.take(n, now) // if the node was Unsure
 	}
 	if len(chunk) == 0 && n.Phase == Running {
 		s.report(Beat, n, nil)
 	}
-	if ending != nil && ending.note.Refused && s.Stderr {
-		output, ending.errors = nil, output // the runner says why
-	}
 	s.print(n, from, before)
 	s.print(n, from, output)
-	if ending != nil {
-		if len(ending.errors) > 0 {
-			n.Errors = ending.errors
-		}
-		n.unwritten = from
-		s.unwritten++
-		s.end(n, *ending.note, now)
-	}
 	return true
 }
 
@@ -188,7 +177,7 @@ func (s *Set) print(n *Node, from *stream, output []byte) {
 // it has a known length, what is held beyond that is half a note.
 func (s *Set) endOutput(n *Node, length int64) {
 	for _, from := range n.streams {
-		held := from.notes.end()
+		held, _ := from.notes.end(s.Stderr)
 		if length >= 0 {
 			held = held[:min(int64(len(held)), max(0, length-from.next))]
 		}

@@ -33,7 +33,7 @@ func TestStreams(t *testing.T) {
 	output(question, "sh: can't fork\n"+begin[:5])
 	output(question, begin[5:]+"45")
 	output(offer, "4567") // it goes on
-	output(question, "6789"+string(runner.Note{Status: 255, Length: 10}.Text("id")))
+	g.does("a", "6789"+string(runner.Note{Status: 255, Length: 10}.Text("id")))
 	if n := g.is("a", Exited); g.printed() != "0123456789" || n.Bytes != 10 || n.ExitCode != 255 || n.Truncated || n.Reason != nil {
 		t.Errorf("got %+v", n)
 	}

@@ -200,7 +200,7 @@ func (s *Set) planClosing(p *Plan) {
 // Done reports whether a run had come to its end at the time of a listing.
 func (s *Set) Done(listed time.Time) bool {
 	switch {
-	case s.busy(), s.unwritten > 0 && listed.Before(s.writtenAt()):
+	case s.busy():
 		return false
 	case s.ending:
 		return s.known || !listed.Before(s.silentAt())
@@ -236,10 +236,6 @@ func (s *Set) silentAt() time.Time {
 	return s.lastNews.Add(s.AckTimeout)
 }
 
-// writtenAt returns when to end the run although agents have not written the exit status of
-// jobs whose note has come. If the session goes before that, an agent logs an error.
-func (s *Set) writtenAt() time.Time { return s.lastNews.Add(100 * time.Millisecond) }
-
 // Wake returns when to look at the nodes again if nothing comes, or zero if that depends
 // on an event that has not gone out.
 func (s *Set) Wake() (at time.Time) {
@@ -249,9 +245,6 @@ func (s *Set) Wake() (at time.Time) {
 		}
 	}
 	if !s.busy() {
-		if s.unwritten > 0 {
-			return s.writtenAt()
-		}
 		if s.Sent() {
 			earlier(s.silentAt())
 		}

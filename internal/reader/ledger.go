@@ -39,8 +39,9 @@ func (k Key) source() source { return source{k.Node, k.Dispatch} }
 type progress struct {
 	acked   bool
 	exited  bool
-	missing bool // a chunk was not there
-	next    int  // the number of the first chunk not yet read
+	copied  uint64 // the index of an exit of -1, which the job's first copy may overwrite
+	missing bool   // a chunk was not there
+	next    int    // the number of the first chunk not yet read
 }
 
 func newLedger(session string, hasRunner, keepsAcks bool, log *slog.Logger) *ledger {
@@ -155,7 +156,10 @@ func (l *ledger) record(entries []*entry, index uint64, now time.Time) []Record 
 		case Ack:
 			continue
 		case Exit:
-			p.exited = true
+			if p.copied != 0 && e.pair.ModifyIndex == p.copied {
+				continue
+			}
+			p.exited, p.copied = !l.hasRunner || string(e.pair.Value) != "-1", e.pair.ModifyIndex
 		case Output:
 			if e.Chunk > p.next {
 				p.missing = true

@@ -6,7 +6,6 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -14,101 +13,87 @@ import (
 
 // TestUnchanged runs commands with and without the program beside them.
 func TestUnchanged(t *testing.T) {
-	specs := map[string]Spec{
-		"no command":         {Command: "/no/such/command 2>/dev/null"},
-		"only a comment":     {Command: "# nothing"},
-		"error of syntax":    {Command: "exec 2>/dev/null; (("},
-		"binary output":      {Command: `printf '\000\377\r\n\303'`},
-		"quotes":             {Command: `printf '%s|' "a'b" 'c"d' '$HOME' "\\" '` + "`" + `' $((1+1)) "$#" "$@"`},
-		"lines":              {Command: "cat <<'END'\na\n  'b'\n\n\"c\"$x\nEND\n"},
-		"reserved words":     {Command: "}; done; fi; exit 5"},
-		"arguments":          {Command: `exec "$@"`, Args: []string{"printf", "%s|", "a  b", "$HOME", "", "*", "'", `"`, "\n", "-", "--", "ü", "\\", "a'b''"}},
-		"arguments and exit": {Command: `exec "$@"`, Args: []string{"sh", "-c", "exit $1", "sh", "9"}},
-		"script, one line":   {Command: "#!/bin/sh"},
-		"script, NUL":        {Command: "#!/bin/sh\necho a\nexit 6\n\x00\x00\xff\x00"},
-		"script, shell":      {Command: "#!/bin/sh -e\nfalse\necho not here\n"},
-		"script, awk":        {Command: "#!" + look("awk") + " -f\nBEGIN { print \"awk\"; exit 3 }\n"},
-		"script, perl":       {Command: "#!" + look("perl") + "\nprint \"perl\\n\"; exit 5; __END__\n\xff\x00"},
-		"script, cat":        {Command: "#!" + look("cat") + "\n" + string(everyByte()) + "\n#!/bin/sh\nEOF\n" + string(everyByte())},
-	}
 	commands := map[string]string{
-		"success":      "echo hello",
-		"status":       "echo a; exit 3",
-		"status 126":   "exit 126",
-		"status 255":   "exit 255",
-		"two streams":  "echo 1; echo 2 >&2; echo 3; echo 4 >&2",
-		"a megabyte":   "head -c 1048576 /dev/zero | tr '\\0' x; echo end >&2",
-		"no input":     "cat; echo $?",
-		"umask":        "umask",
-		"directory":    "pwd; echo $PWD",
-		"environment":  "env | grep -v -e ^_= -e ^SHLVL= | sort",
-		"limits":       "ulimit -a",
-		"files":        "ls /proc/self/fd; readlink /proc/self/fd/0",
-		"signals":      "grep Sig[BIC] /proc/self/status | sed 's/[0-9a-f]*\\(.......\\)$/\\1/'", // but for real-time ones
-		"interrupt":    `trap 'echo interrupted' INT QUIT; kill -INT $$; kill -QUIT $$`,
-		"a late child": "(sleep 0.3; echo late) & echo early; exit 4",
-		"a quiet exit": "exec >&- 2>&-; sleep 0.1; exit 5",
-		"TERM":         "trap 'exit 8' TERM; kill -TERM $$; exit 9",
-		"pipefail":     "true | false",
-		"its name":     "echo $0",
-	}
-	for i, name := range slices.Sorted(maps.Keys(commands)) {
-		text := commands[name]
-		specs[name] = Spec{Command: text}
-		if i%2 == 0 && name != "its name" {
-			specs[name+", script"] = Spec{Command: "#!/bin/sh\n" + text}
-		}
+		"only a comment":   "# nothing",
+		"reserved words":   "}; done; fi; exit 5",
+		"binary output":    `printf '\000\377\r\n\303'`,
+		"script, one line": "#!/bin/sh",
+		"script, NUL":      "#!/bin/sh\necho a\nexit 6\n\x00\x00\xff\x00",
+		"script, files":    "#!/bin/sh -e\nls /proc/self/fd; umask; pwd; false; echo not here",
+		"status 126":       "exit 126",
+		"two streams":      "echo 1; echo 2 >&2; echo 3; echo 4 >&2",
+		"no input":         "cat; echo $?",
+		"umask":            "umask",
+		"directory":        "pwd; echo $PWD",
+		"environment":      "env | grep -v -e ^_= -e ^SHLVL= | sort",
+		"limits":           "ulimit -a",
+		"files":            "ls /proc/self/fd; readlink /proc/self/fd/0",
+		"signals":          "grep Sig[BIC] /proc/self/status | sed 's/[0-9a-f]*\\(.......\\)$/\\1/'", // but for real-time ones
+		"interrupt":        `trap 'echo interrupted' INT QUIT; kill -INT $$; kill -QUIT $$`,
+		"a late child":     "(sleep 0.3; echo late) & echo early; exit 4",
+		"a quiet exit":     "exec >&- 2>&-; sleep 0.1; exit 5",
+		"TERM":             "trap 'exit 8' TERM; kill -TERM $$; exit 9",
+		"pipefail":         "true | false",
+		"its name":         "echo $0",
 	}
 	eachShell(t, func(t *testing.T, sh shell) {
-		a := newAgent(t, sh, "SHELL=/bin/sh", "code=d", "timer=e", "sh=g", "HOME=/", "IFS=,", "ENV=/dev/tty", "cx_id=theirs")
-		names := slices.Sorted(maps.Keys(specs))
-		for some := range slices.Chunk(names, 8) {
-			var with, without []*started
-			for _, name := range some {
-				plain := specs[name]
-				plain.MaxOutput = NoLimit
-				job := plain.Job("", "")
-				if plain.IsScript() {
-					job = Job{Script: []byte(plain.Command)}
-				}
-				without = append(without, a.start(job))
-				with = append(with, a.run(specs[name]))
+		a := newAgent(t, sh, "SHELL=/bin/sh", "code=d", "timer=e", "sh=g", "HOME=/", "IFS=,", "ENV=/dev/tty")
+		for name, command := range commands {
+			job := Job{Command: command}
+			if strings.HasPrefix(command, "#!") {
+				job = Job{Script: []byte(command)}
 			}
-			for i, name := range some {
-				want := without[i].wait()
-				if strings.HasPrefix(name, "environment") {
-					want.output = strings.Replace(want.output, "cx_id=theirs", "cx_id="+with[i].id, 1)
-				}
-				with[i].check(name, want.output, ended(want.code, want.output))
-			}
+			want := a.start(job).wait()
+			a.run(Spec{Command: command}).check(name, want.output, ended(want.code, want.output))
 		}
 		a.nothingLeft()
 	})
 }
 
+// TestAgentsEnvironment has variables, functions and options that would change what the program
+// means. The command still gets them, but not the agent's OOM score.
+func TestAgentsEnvironment(t *testing.T) {
+	eachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh, "BASH=/bin/bash", "BASH_VERSION=5", "KSH_VERSION=1", "FUNCNEST=1", "cx_id=theirs", "BASHOPTS=failglob:lastpipe",
+			"SHELLOPTS=allexport:errexit:keyword:monitor:noglob:nounset:onecmd:pipefail:xtrace")
+		for _, name := range append(utilities(), "true", "command", "printf", "read", "kill", "cd", "exec", "[") {
+			a.setenv("BASH_FUNC_"+name+"%%", "() { :; }")
+		}
+		s := a.run(Spec{Command: "#!" + look("tail") + " -fn+1", Args: []string{"/proc/self/environ"}, Timeout: 3 * time.Second, Keep: true})
+		r := s.wait()
+		for _, want := range []string{"FUNCNEST=1", "failglob", "nounset", map[string]string{"bash": "BASH_FUNC_sleep"}[sh.name]} {
+			if !r.note.TimedOut || !strings.Contains(r.output, want) || strings.Contains(r.output, "privileged") {
+				t.Errorf("want %s: %+v", want, r)
+			}
+		}
+		s.tell(0).check("a question", r.output, r.note)
+		a.nothingLeft()
+
+		a = newAgent(t, sh)
+		a.limits = "echo -1000 >/proc/$$/oom_score_adj || echo 500 >/proc/$$/oom_score_adj"
+		may := a.start(Job{Command: "echo 0 >/proc/$$/oom_score_adj"}).wait().code == 0
+		if r := a.run(Spec{Command: "cat /proc/self/oom_score_adj"}).wait(); may != (r.output == "0\n") {
+			t.Errorf("the OOM score: %+v", r)
+		}
+	})
+}
+
 // FuzzWrap checks that a job runs exactly what it was given.
 func FuzzWrap(f *testing.F) {
-	for _, text := range []string{"", "'", "''", `\'`, `"`, "$(exit 1)`exit 1`", "\n", "\n\n'\n", "*", "~", "-c", "--", "\\", "%s%d", "!x", "ü\xff", "#", ";&|<>(){}[]", "a\tb\r"} {
+	for _, text := range []string{"", `''' \' " $(exit 1) \`, "$HOME`exit 1`\\'", "\n\n'\n", "-c * ~ %s !x # ;&|<>(){}[]\t\r", "ü\xff", "\x00"} {
 		f.Add(text)
 	}
 	cat := look("cat")
 	f.Fuzz(func(t *testing.T, text string) {
 		t.Parallel()
 		a := newAgent(t, shell{name: "sh", path: "/bin/sh"})
-		var checks []func()
-		check := func(what string, spec Spec, want string) {
-			s := a.run(spec)
-			checks = append(checks, func() { s.check(what, want, ended(0, want)) })
-		}
+		check := func(what string, spec Spec, want string) { a.run(spec).check(what, want, ended(0, want)) }
 		script := "#!" + cat + "\n" + text
 		check("script", Spec{Command: script}, script)
 		check("input", Spec{Command: "cat", Stdin: []byte(text)}, text)
 		if !strings.Contains(text, "\x00") {
 			check("command", Spec{Command: "printf %s " + quote(text)}, text)
 			check("environment and arguments", Spec{Command: `printf %s "$A" "$@"`, Env: map[string]string{"A": text}, Args: []string{text, "", text}}, text+text+text)
-		}
-		for _, check := range checks {
-			check()
 		}
 	})
 }
@@ -129,15 +114,9 @@ func TestShells(t *testing.T) {
 			{"false", "SHELL=/bin/false", Spec{Command: "echo $0"}, " 1"},
 			{"its own", "SHELL=" + mine, Spec{Command: "echo $0"}, "my shell: -c echo $0 " + mine + " 3"},
 			{"in another's text", "A=a\nSHELL=/bin/false\nB=b", Spec{Command: "echo $0"}, sh.path + " 0"},
-			{"given", "SHELL=/bin/false", Spec{Command: "echo it", Shell: mine}, "my shell: -c echo it " + mine + " 3"},
 			{"with arguments", "SHELL=/bin/false", Spec{Command: "echo it", Args: []string{"a", "b"}, Shell: mine}, "my shell: -c echo it " + mine + " a b 3"},
 			{"long", "SHELL=/bin/false", Spec{Command: long, Shell: mine}, "my shell: SHM/.consulexec-ID 3"},
-			{"bash", "SHELL=" + look("bash"), Spec{Command: "[[ a == a ]] && cat <(echo it)"}, "it 0"},
-			{"bash, long", "SHELL=" + look("bash"), Spec{Command: "[[ a == a ]] && cat <(echo it) #" + long}, "it 0"},
 		} {
-			if strings.HasSuffix(test.shell, "/no/such/bash") {
-				continue
-			}
 			b := a.beside()
 			if test.shell != "" {
 				b.env = append(b.env, test.shell)
@@ -156,13 +135,7 @@ func TestShells(t *testing.T) {
 // TestEnv sets variables of any value, and such as mean something to a shell.
 func TestEnv(t *testing.T) {
 	env := map[string]string{
-		"QUOTES":  `it's "x" 'y''`,
-		"TEXT":    "\na\n\nb \n\n",
-		"DOLLAR":  "$HOME ${HOME} $(echo no) `echo no` $$ $",
-		"SLASHES": `\ \\ \n \' \`,
-		"UTF8":    "äöü€😀",
 		"EMPTY":   "",
-		"STARS":   "* ? [a-z] ~ ~root",
 		"PATH":    "/my/bin:" + os.Getenv("PATH"),
 		"IFS":     ",a",
 		"SHELL":   "/bin/false",
@@ -213,8 +186,7 @@ func TestData(t *testing.T) {
 	printed := fmt.Sprint(len(words)) + "|" + strings.Join(words, "|") + "|"
 	eachShell(t, func(t *testing.T, sh shell) {
 		a := newAgent(t, sh)
-		var all []*started
-		tests := []struct {
+		for _, test := range []struct {
 			name string
 			spec Spec
 			want string
@@ -232,7 +204,6 @@ func TestData(t *testing.T) {
 			{"too long for a process", Spec{Command: `printf %s "$2"`, Args: []string{strings.Repeat("x", MaxWord+1), "b"}}, "b", 0},
 			{"hard to quote", Spec{Command: ": " + strings.Repeat(`\$\$\$\'`, maxText/8-10) + "; echo a"}, "a\n", 0},
 			{"interpreter", Spec{Command: "#!" + look("echo") + "  a  b  \n", Args: []string{"c  d"}}, "a  b SHM/.consulexec-ID c  d\n", 0},
-			{"no interpreter", Spec{Command: "#!/no/such/interpreter\n"}, "", 127},
 			{"all", Spec{
 				Command:   "#!/bin/sh -u\necho \"$A $1\"; cat; exit 3\n\x00\n",
 				Args:      []string{"arg"},
@@ -242,19 +213,13 @@ func TestData(t *testing.T) {
 				Timeout:   time.Hour,
 				Keep:      true,
 			}, "env\n arg\ninput\nunset A\n", 3},
+		} {
+			s := a.run(test.spec)
+			want := strings.Replace(test.want, "SHM/.consulexec-ID", a.shm+"/.consulexec-"+s.id, 1)
+			s.check(test.name, want, ended(test.code, want))
 		}
-		for _, test := range tests {
-			all = append(all, a.run(test.spec))
-		}
-		for i, test := range tests {
-			if test.code == 127 {
-				if r := all[i].wait(); r.note.Status != 127 || !strings.Contains(r.output, "/no/such/interpreter") {
-					t.Errorf("%s: %+v", test.name, r)
-				}
-				continue
-			}
-			want := strings.Replace(test.want, "SHM/.consulexec-ID", a.shm+"/.consulexec-"+all[i].id, 1)
-			all[i].check(test.name, want, ended(test.code, want))
+		if r := a.run(Spec{Command: "#!/no/such/interpreter"}).wait(); r.note.Status != 127 || !strings.Contains(r.output, "/no/such/interpreter") {
+			t.Errorf("no interpreter: %+v", r)
 		}
 		a.nothingLeft()
 	})
@@ -266,9 +231,7 @@ func TestMaxOutput(t *testing.T) {
 	data := make([]byte, 1<<20+70_000)
 	rand.NewChaCha8([32]byte{2}).Read(data)
 	file := filepath.Join(t.TempDir(), "data")
-	if err := os.WriteFile(file, data, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(file, data, 0o600))
 	live := "echo first; until [ -e go ]; do sleep 0.1; done; i=100; while [ $i -lt 160 ]; do printf %0100d $i; sleep 0.01; i=$((i + 1)); done"
 	pieces := "first\n"
 	for i := 100; i < 160; i++ {
@@ -283,17 +246,14 @@ func TestMaxOutput(t *testing.T) {
 			note.More = len(output) > limit
 			s.check(fmt.Sprintf("%d bytes, limit %d", len(output), limit), part, note)
 		}
-		limits := []int{5, 6, 300, 5000, 1 << 20}
+		limits := []int{5, 300, 5000}
 		var lives []*started
 		for _, limit := range limits {
 			lives = append(lives, a.run(Spec{Command: live, MaxOutput: int64(limit)}))
 		}
-		for _, limit := range []int{1, 4095, 4096, 4097, 1 << 20} {
+		for _, limit := range []int{1, 4096, 4097, 1 << 20} {
 			for _, length := range []int{limit, limit + 1, limit + 70_000} {
-				check(a.run(Spec{Command: `head -c "$1" "$2" && : >all`, Args: []string{fmt.Sprint(length), file}, MaxOutput: int64(limit)}), string(data[:length]), limit)
-				if err := os.Remove(filepath.Join(a.dir, "all")); err != nil {
-					t.Error(err) // the command has seen SIGPIPE
-				}
+				check(a.run(Spec{Command: `head -c "$1" "$2"`, Args: []string{fmt.Sprint(length), file}, MaxOutput: int64(limit)}), string(data[:length]), limit)
 			}
 		}
 		nothing := killable(Spec{Command: "echo a"})

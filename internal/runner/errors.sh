@@ -3,7 +3,7 @@
 # 64 KiB as it comes, and in the end its first and last 32 KiB. It goes on if other processes
 # still print when the run is over. It is a part of job.sh.
 trap '' HUP INT TERM USR1 XFSZ
-exec 3>&- 5>&- >/dev/null
+exec 3>&- >/dev/null # 5 stays: a process that holds the errors counts as holding the output
 umask 077
 cx_file=$cx_too/err
 {

@@ -2,6 +2,8 @@ package runner
 
 import (
 	"bytes"
+	"cmp"
+	"errors"
 	"flag"
 	"fmt"
 	"io"
@@ -10,6 +12,7 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -34,7 +37,7 @@ func TestMain(m *testing.M) {
 		syscall.CloseOnExec(fd)
 	}
 	flag.Parse()
-	if err := flag.Set("test.parallel", "6"); err != nil {
+	if err := flag.Set("test.parallel", "8"); err != nil {
 		panic(err)
 	}
 	os.Exit(m.Run())
@@ -60,12 +63,10 @@ func eachShell(t *testing.T, test func(t *testing.T, sh shell)) {
 		sh, ok := findShell(t, strings.Replace(name, "alpine", "busybox", 1))
 		if name == "alpine" && ok { // has all utilities of busybox, too
 			sh.utilities = t.TempDir()
-			if out, err := exec.Command("busybox", "--install", "-s", sh.utilities).CombinedOutput(); err != nil {
-				t.Fatalf("%v: %s", err, out)
-			}
+			must(t, exec.Command("busybox", "--install", "-s", sh.utilities).Run())
 		}
 		if ok {
-			t.Run(name, func(t *testing.T) { test(t, sh) })
+			t.Run(name, func(t *testing.T) { t.Parallel(); test(t, sh) })
 		}
 	}
 }
@@ -77,20 +78,14 @@ func findShell(t testing.TB, name string) (sh shell, ok bool) {
 		return shell{}, false
 	}
 	sh = shell{name: name, path: filepath.Join(openDir(t), "sh")}
-	if err := os.Symlink(path, sh.path); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Symlink(path, sh.path))
 	return sh, true
 }
 
 // openDir returns a temporary directory that every user can write to.
 func openDir(t testing.TB) string {
 	dir := t.TempDir()
-	for path, mode := range map[string]os.FileMode{filepath.Dir(dir): 0o755, dir: 0o777} {
-		if err := os.Chmod(path, mode); err != nil {
-			t.Fatal(err)
-		}
-	}
+	must(t, os.Chmod(filepath.Dir(dir), 0o755), os.Chmod(dir, 0o777|os.ModeSticky))
 	return dir
 }
 
@@ -118,17 +113,11 @@ func newAgent(t testing.TB, sh shell, env ...string) *agent {
 	a := &agent{t: t, sh: sh, tmp: openDir(t), shm: openDir(t), dir: openDir(t)}
 	a.tag = "CONSULEXEC_TEST=" + a.dir
 	a.env = append([]string{"PATH=" + strings.TrimPrefix(sh.utilities+":"+os.Getenv("PATH"), ":"), "PWD=" + a.dir, "TMPDIR=" + a.tmp, a.tag}, env...)
-	t.Cleanup(func() {
-		for _, p := range a.processes() {
-			syscall.Kill(p, syscall.SIGKILL)
-		}
-	})
+	t.Cleanup(func() { a.signal(syscall.SIGKILL, "") })
 	// A node forgets its runs not after some time, but if the test says so.
 	a.forget = filepath.Join(openDir(t), "forget")
-	if err := syscall.Mkfifo(a.forget, 0o644); err != nil {
-		t.Fatal(err)
-	}
-	a.edits = []string{"sleep 60", ": <" + a.forget, `[ -n "$now" ] ||`, "[ ! -e " + a.forget + `.now ] || now=$((now + (looks = looks + 1) * 1000000)); [ -n "$now" ] ||`}
+	must(t, syscall.Mkfifo(a.forget, 0o644))
+	a.edits = []string{"sleep 60", "(exec <" + a.forget + ")", `seen=${seen:-`, "[ ! -e " + a.forget + `.now ] || now=$((now + (looks = looks + 1) * 1000000)); seen=${seen:-`}
 	return a
 }
 
@@ -141,10 +130,7 @@ func (a *agent) beside() *agent {
 }
 
 // setenv changes the agent's environment.
-func (a *agent) setenv(name, value string) {
-	a.env = slices.DeleteFunc(slices.Clone(a.env), func(v string) bool { return strings.HasPrefix(v, name+"=") })
-	a.env = append(a.env, name+"="+value)
-}
+func (a *agent) setenv(name, value string) { a.env = append(slices.Clip(a.env), name+"="+value) }
 
 // A buffer can be read while it is written to.
 type buffer struct {
@@ -181,9 +167,7 @@ func (a *agent) file(dir, name string, text []byte) string {
 	syscall.ForkLock.RLock() // nobody may inherit the open file
 	err := os.WriteFile(path, text, 0o755)
 	syscall.ForkLock.RUnlock()
-	if err != nil {
-		a.t.Fatal(err)
-	}
+	must(a.t, err)
 	return path
 }
 
@@ -230,18 +214,14 @@ func (a *agent) start(job Job) *started {
 	s.cmd = exec.Command(job.Args[0], job.Args[1:]...)
 	s.cmd.Env, s.cmd.Dir = env, a.dir
 	r, w, err := os.Pipe()
-	if err != nil {
-		a.t.Fatal(err)
-	}
+	must(a.t, err)
 	s.pipe, s.cmd.Stdout, s.cmd.Stderr = r, w, w
 	if a.uid != 0 {
 		s.cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uint32(a.uid), Gid: uint32(a.uid)}}
 	}
 	err = s.cmd.Start()
 	w.Close()
-	if err != nil {
-		a.t.Fatal(err)
-	}
+	must(a.t, err)
 	go func() {
 		defer close(s.done)
 		io.Copy(&s.output, r) // an agent waits for the end of the output as well
@@ -257,9 +237,7 @@ func (a *agent) start(job Job) *started {
 // die ends a mortal agent. Nobody reads the job's output any more.
 func (s *started) die() {
 	s.t.Helper()
-	if err := s.cmd.Process.Kill(); err != nil {
-		s.t.Error(err)
-	}
+	must(s.t, s.cmd.Process.Kill())
 	s.pipe.Close()
 	<-s.done
 }
@@ -289,21 +267,13 @@ func (s *started) wait() (r result) {
 	select {
 	case <-s.done:
 	case <-time.After(2 * time.Minute):
-		s.t.Fatalf("the job does not end: output %.200q, guard %q, processes %q", s.output.String(), s.guard(), s.list())
+		s.t.Fatalf("the job does not end: output %.200q, %v", s.output.String(), s.agent)
 	}
 	var note string
 	r.output, note, r.noted = strings.Cut(s.printed(), string(Mark(s.id)))
-	if head, rest, _ := strings.Cut(note, "\x00"); strings.HasPrefix(head, "err ") {
-		n, ok := ParseErrors([]byte(head + "\x00"))
-		if !ok {
-			s.t.Fatalf("bad head %q", head)
-		}
-		if n > len(rest) {
-			r.noted = false
-			return r
-		}
-		r.errors = rest[:n]
-		note, r.noted = strings.CutPrefix(rest[n:], string(Mark(s.id)))
+	if rest, n := ParseErrors([]byte(note)); n >= 0 {
+		r.errors = string(rest[:min(n, len(rest))])
+		note, r.noted = strings.CutPrefix(string(rest[len(r.errors):]), string(Mark(s.id)))
 	}
 	if r.noted {
 		r.note, r.noted = ParseNote([]byte(note))
@@ -322,7 +292,7 @@ func (s *started) check(what, output string, note Note) {
 	if s.sh.utilities != "" && r.note.Length < 0 {
 		note.Length = -1 // busybox's dd does not say how much it has copied
 	}
-	if r.output != output || r.note != note || !r.noted {
+	if r.output != output || r.note != note || !r.noted || !note.Counts(r.code, nil) {
 		s.t.Errorf("%s: exit status %d, %d bytes of output %.200q, note %+v; want %d bytes %.200q, note %+v", what, r.code, len(r.output), r.output, r.note, len(output), output, note)
 	}
 }
@@ -330,7 +300,7 @@ func (s *started) check(what, output string, note Note) {
 // ended returns the note of a command that has ended like that.
 func ended(status int, output string) Note { return Note{Status: status, Length: int64(len(output))} }
 
-// run starts a command as a run of its own, which the node forgets at once.
+// run starts a command as a run of its own.
 func (a *agent) run(spec Spec) *started {
 	a.t.Helper()
 	return a.start(killable(spec).Job(runID(), "start"))
@@ -339,30 +309,39 @@ func (a *agent) run(spec Spec) *started {
 // killable returns the spec of something that can be ended. Without a limit it
 // has none.
 func killable(s Spec) *Spec {
-	s.Killable = true
+	s.Killable, s.Stay = true, cmp.Or(s.Stay, 5*time.Minute)
 	if s.MaxOutput == 0 {
 		s.MaxOutput = NoLimit
 	}
 	return &s
 }
 
-// kept returns the spec of something that the node remembers during a test.
+// kept returns the spec of something whose output the node keeps.
 func kept(s Spec) *Spec {
-	s.Keep, s.Stay = true, 5*time.Minute
+	s.Keep = true
 	return killable(s)
 }
 
-// processes returns the processes of the agent's jobs.
-func (a *agent) processes() (pids []int) {
+// find returns the processes of the agent's jobs whose arguments match a regular expression.
+func (a *agent) find(args string) (pids []int) {
 	names, _ := filepath.Glob("/proc/[0-9]*")
-	tag := []byte(a.tag + "\x00")
 	for _, name := range names {
-		if env, err := os.ReadFile(name + "/environ"); err == nil && bytes.Contains(env, tag) {
-			pid, _ := strconv.Atoi(filepath.Base(name))
+		pid, _ := strconv.Atoi(filepath.Base(name))
+		if env, _ := os.ReadFile(name + "/environ"); bytes.Contains(env, []byte(a.tag+"\x00")) && regexp.MustCompile(args).MatchString(arguments(pid)) {
 			pids = append(pids, pid)
 		}
 	}
 	return pids
+}
+
+// count returns how many processes with these arguments run.
+func (a *agent) count(args string) int { return len(a.find("^" + args + " $")) }
+
+// signal sends a signal to what find returns.
+func (a *agent) signal(signal syscall.Signal, args string) {
+	for _, pid := range a.find(args) {
+		syscall.Kill(pid, signal)
+	}
 }
 
 // arguments returns the arguments of a process, each before a space.
@@ -371,21 +350,13 @@ func arguments(pid int) string {
 	return strings.ReplaceAll(string(text), "\x00", " ")
 }
 
-// list is processes in words.
-func (a *agent) list() (lines []string) {
-	for _, pid := range a.processes() {
-		lines = append(lines, fmt.Sprintf("%d %.200s", pid, arguments(pid)))
+// String returns what the node knows of the runs, and its processes.
+func (a *agent) String() string {
+	all, _ := filepath.Glob(a.shm + "/*/*")
+	for _, pid := range a.find("") {
+		all = append(all, arguments(pid))
 	}
-	return lines
-}
-
-// guard returns what the node knows of the runs.
-func (a *agent) guard() (names []string) {
-	filepath.Walk(a.shm, func(path string, _ os.FileInfo, _ error) error {
-		names = append(names, strings.TrimPrefix(path, a.shm))
-		return nil
-	})
-	return names
+	return strings.ReplaceAll(fmt.Sprintf("%.200q", all), a.shm, "")
 }
 
 // has reports whether there is a file of that pattern in a directory.
@@ -400,27 +371,9 @@ func (a *agent) nothingLeft() {
 	a.t.Helper()
 	a.file(filepath.Dir(a.forget), "forget.now", nil)
 	forget, err := os.OpenFile(a.forget, os.O_RDWR, 0)
-	if err != nil {
-		a.t.Fatal(err)
-	}
+	must(a.t, err)
 	defer forget.Close()
-	var left []string
-	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(50 * time.Millisecond) {
-		files, err := os.ReadDir(a.tmp)
-		if err != nil {
-			a.t.Fatal(err)
-		}
-		left = a.guard()[1:]
-		for _, file := range files {
-			left = append(left, file.Name())
-		}
-		if len(left) == 0 {
-			if left = a.list(); len(left) == 0 {
-				return
-			}
-		}
-	}
-	a.t.Errorf("left: %q", left)
+	a.untilTrue("an end of all", func() bool { return !has(a.tmp, "*") && !has(a.shm, "*") && len(a.find("")) == 0 })
 }
 
 // until waits until the command has made a file.
@@ -430,11 +383,11 @@ func (s *started) until(file string) {
 }
 
 // untilTrue waits for something.
-func (s *started) untilTrue(what string, is func() bool) {
-	s.t.Helper()
-	for deadline := time.Now().Add(time.Minute); !is(); time.Sleep(2 * time.Millisecond) {
+func (a *agent) untilTrue(what string, is func() bool) {
+	a.t.Helper()
+	for deadline := time.Now().Add(time.Minute); !is(); time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			s.t.Fatalf("there is not %s; output %.200q, guard %q, processes %q", what, s.output.String(), s.guard(), s.list())
+			a.t.Fatalf("there is not %s; %v", what, a)
 		}
 	}
 }
@@ -452,20 +405,30 @@ func look(program string) string {
 	return path
 }
 
-func everyByte() []byte {
-	all := make([]byte, 1024)
-	for i := range all {
-		all[i] = byte(i)
+// mount puts a small disk in the place of a directory.
+func (a *agent) mount(dir, limit string) {
+	if err := syscall.Mount("none", dir, "tmpfs", 0, limit); err != nil {
+		a.t.Skipf("only root can mount a small disk: %v", err)
 	}
-	return all
+	a.t.Cleanup(func() { syscall.Unmount(dir, syscall.MNT_DETACH) })
 }
 
-// count returns how many processes with these arguments run.
-func (a *agent) count(args string) (n int) {
-	for _, pid := range a.processes() {
-		if arguments(pid) == args+" " {
-			n++
-		}
+// wrap has shell text run at each start of a utility.
+func (a *agent) wrap(name, text string) {
+	bin, path := a.t.TempDir(), a.env[0]
+	a.file(bin, name, fmt.Appendf(nil, "#!/bin/sh\n%s\n%s exec %s \"$@\"", text, path, name))
+	a.env = append([]string{strings.Replace(path, "=", "="+bin+":", 1)}, a.env[1:]...)
+}
+
+// fail has a utility fail once, after it was started some times.
+func (a *agent) fail(name string, after int) {
+	a.wrap(name, fmt.Sprintf(`read -r n 2>/dev/null <"$0.n"; echo $((n + 1)) >"$0.n"; [ ${n:-0} != %d ] || exit 127`, after))
+}
+
+// must ends a test that can't be set up.
+func must(t testing.TB, errs ...error) {
+	t.Helper()
+	if err := errors.Join(errs...); err != nil {
+		t.Fatal(err)
 	}
-	return n
 }

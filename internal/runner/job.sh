@@ -1,4 +1,4 @@
-# shellcheck shell=sh disable=SC1091,SC2015,SC2016,SC2030,SC2031,SC2086,SC2094,SC2154,SC3040,SC3067
+# shellcheck shell=sh disable=SC1091,SC2013,SC2015,SC2016,SC2030,SC2031,SC2086,SC2094,SC2154,SC3045,SC3067
 # job.sh runs on the nodes, beside each command that an agent alone can't serve. It is in
 # an environment variable, so no text of it, and none of the command, stays in the arguments
 # of a process. In front of it Go writes the facts of the job:
@@ -9,6 +9,7 @@
 #	            end:   end the command, and say what is left of it
 #	cx_name     this dispatch; a second copy of it does nothing
 #	cx_stay     how many seconds the node remembers the run after its end
+#	cx_spare    how many of them if the agent is gone, or nothing for 50 minutes
 #	cx_from     the first byte to print, from 1; nothing if the output is not kept
 #	cx_limit    the timeout in seconds, or nothing
 #	cx_max      how many bytes of output the node passes on, or nothing if all
@@ -24,21 +25,23 @@
 # two copies of it, in /dev/shm and in TMPDIR, since other programs may empty either:
 #
 #	job-NAME first       a dispatch that has come; the command has started here, or never will
-#	by-1 group-2         the shell that waits for the command; the command's process group
+#	by-1 group-2         the shell that waits for the command; the command's group and session
 #	keeper-3 whole       the shell that keeps the output in a file; tee has handed on all
 #	code-3 length-99     the command's status, and how many bytes of output were passed on
-#	end timeout          the caller has ended the command; the timeout has
+#	end timeout drop     the caller has ended the command; the timeout has; either ends the output
 #	held left            other processes held its output; some of its own could not be killed
 #	more cut             it printed more than cx_max; some of its output is lost
 #	refused              the command could not start; the output says why
 #	ended-3-99           the run is over. Or ended-never: the command has not started and
 #	                     never will. Or ended-killed: it is not known how it ended
 #	stay-50 until-999    cx_stay; the machine's uptime at which the sweeper removes all this
+#	spare-9999 agent-4   cx_spare; the agent's process
 #
 # What each job prints begins with an empty note, as shells may print warnings before. It ends
-# with a note: what follows "ended-", and those of the names from end to refused that are
+# with a note: what follows "ended-", and the names that the function note lists, if they are
 # there. If standard error comes apart, it is before that, behind a head with its length.
-unset consulexec; set +efu; [ -z "$BASH" ] || set +o pipefail
+cx_bash=$2 # -p if this is bash, which then takes no functions and options from the environment
+unset consulexec ${cx_bash:+FUNCNEST SHELL} # start restores them
 set -C # nothing here writes to a file that exists: it may be a link of another user
 exec 3>&1 </dev/null >/dev/null 2>&1 # so no process in the background holds the agent's pipe as 1 or 2
 cx_tmp=${TMPDIR:-/tmp} cx_dir=/dev/null cx_too=/dev/null cx_agent='' cx_begun=''
@@ -89,7 +92,7 @@ refuse() {
 	exit 126
 }
 
-[ -z "$KSH_VERSION$ZSH_VERSION" ] || refuse "/bin/sh is ksh or zsh: it has to be dash, bash or busybox"
+[ -z "$KSH_VERSION$ZSH_VERSION" ] || ! command -v whence || refuse "/bin/sh is ksh or zsh: it has to be dash, bash or busybox"
 read -r cx_n cx_i </proc/self/stat && [ "$cx_n" = $$ ] || refuse "it has no /proc of its own"
 for cx_n in cat cksum dd find grep head ln mkdir mv rm rmdir sleep tail tee wc; do
 	command -v "$cx_n" || refuse "there is no $cx_n"
@@ -104,9 +107,12 @@ read -r cx_agent <"/proc/$PPID/cmdline"
 trap refuse EXIT # the shell ends if it can't fork
 cx_sum=$({ printf '%s\n' "${cx_agent#*agent-[!0-9]}" "$cx_tmp"; pwd -P; } | cksum)
 cx_sum=${cx_sum%% *} cx_n=.consulexec-$cx_id-${cx_sum%% *}; [ -n "$cx_sum" ] || refuse
-cx_why=$(mkdir -m 700 "$cx_tmp/$cx_n" "$cx_shm/$cx_n" 2>&1)
+# If a directory is there already, find looks at it. Between two looks, another user could swap it.
+while read -r cx_i cx_ours cx_line && [ "$cx_i" != Uid: ]; do :; done </proc/self/status
+cx_ours="-user $cx_ours ! -perm -020 ! -perm -002"
+cx_why=$(mkdir -m 700 "$cx_tmp/$cx_n" "$cx_shm/$cx_n" 2>&1); cx_failed=$?
 for cx_n in "$cx_tmp/$cx_n" "$cx_shm/$cx_n"; do
-	[ -d "$cx_n" ] && [ ! -h "$cx_n" ] && [ -O "$cx_n" ] || continue
+	[ $cx_failed = 0 ] || [ -n "$(find "$cx_n" -prune $cx_ours -type d)" ] || continue
 	cx_dir=$cx_n
 	[ "$cx_too" != /dev/null ] || cx_too=$cx_n
 done
@@ -115,40 +121,50 @@ done
 # sweep becomes the agent's sweeper, unless there is one. SIGTERM ends it.
 sweep() {
 	for cx_n in "$cx_shm/.consulexec.$cx_sum".* "$cx_tmp/.consulexec.$cx_sum".*; do
-		[ -O "$cx_n" ] && runs "${cx_n##*.}" "consulexec-sweeper$cx_sum" && exit
+		[ -O "$cx_n" ] && [ ! -h "$cx_n" ] && runs "${cx_n##*.}" "consulexec-sweeper$cx_sum" && exit
 	done
-	cd /; export consulexec="$cx_sweeper"
-	exec /bin/sh -c 'eval "$consulexec"' consulexec-sweeper "$cx_sum" "$cx_tmp" "$cx_shm" "$PPID"
+	export consulexec="$cx_sweeper" cx_agent="${cx_agent#*agent-[!0-9]}"
+	exec /bin/sh $cx_bash -c 'eval "$consulexec"' consulexec-sweeper "$cx_sum" "$cx_tmp" "$cx_shm" "$PPID" "$cx_ours" "$PWD"
 }
 
-# lives reports whether a process group is alive, or grep failed. Zombies do not count, but if
-# the system hides the processes of others, only kill knows of them.
+# lives sets cx_groups to the process groups of the command's session, and returns 1 if there are
+# none. No name of a process is long enough to match the pattern. Zombies without threads do not
+# count. If the system hides the processes of others, only kill knows whether a group has ended.
 lives() {
-	grep -qs ") [^ZX] [0-9]* $1 " /proc/[0-9]*/stat; case $? in 0 | 1??) return 0 ;; esac
-	[ ! -r /proc/1/stat ] || return
-	cx_line=$(LC_ALL=C; export LC_ALL; kill -0 "-$1" 2>&1)
-	[ "${cx_line#*o such}" = "$cx_line" ]
+	cx_line=$(GREP_OPTIONS='' grep -Eahos "\) . [0-9]+ [0-9]+ $cx_session( [-0-9]+){14}" /proc/[0-9]*/stat) || [ $? -lt 3 ] || return 0
+	set -- $cx_line; cx_line=$cx_groups cx_groups=' '
+	[ -r /proc/1/stat ] || for cx_i in $cx_line; do
+		case $(export LC_ALL=C; kill -0 $cx_i 2>&1) in *'o such'*) ;; *) cx_groups="$cx_groups$cx_i " ;; esac
+	done
+	while [ $# -ge 19 ]; do
+		case $2${19}$cx_groups in [ZX][01]' '* | *" -$4 "*) ;; *) cx_groups="$cx_groups-$4 " ;; esac; shift 19
+	done
+	[ "$cx_groups" != ' ' ]
 }
 
-# quit ends the command's process group, by SIGTERM and 5 s later by SIGKILL. It does
-# nothing if the group's number may belong to another group by now. Some builds of busybox
-# sleep for whole seconds only.
+# quit ends the command's session, by a signal if given, and 5 s later by SIGKILL. It does nothing if the
+# number may belong to another session by now. Some builds of busybox sleep for whole seconds only.
 quit() {
 	is group || return
-	cx_group=$cx_is
-	if is code; then [ ! -d "/proc/$cx_group" ]; else waits; fi || return
-	for cx_n in TERM CONT 0.2 0.3 0.5 0.5 0.5 1 1 1 KILL 0.2 0.3 0.5; do
-		lives $cx_group || return
-		case $cx_n in [CKT]*) kill -$cx_n -$cx_group ;; *) sleep $cx_n || sleep 1 ;; esac
+	cx_session=$cx_is cx_groups=-$cx_is
+	if is code; then [ ! -d "/proc/$cx_session" ]; else waits; fi || return
+	for cx_n in "$@" CONT 0.2 0.3 0.5 0.5 0.5 1 1 1 KILL KILL 0.2 KILL 0.3 0.5; do
+		lives || return
+		case $cx_n in [CKT]*) kill -$cx_n $cx_groups ;; *) sleep $cx_n || sleep 1 ;; esac
 	done
-	put left
+	! lives || put left
+}
+
+# lags reports whether dd does not wait for output, as the agent is slow to take it.
+lags() {
+	for cx_i in $(grep -ls "(dd) . [0-9]* $$ $$ " /proc/[0-9]*/stat); do grep -q pipe_read ${cx_i%stat}wchan || return 0; done; false
 }
 
 # drop ends the run although other processes hold its output, or the command can't be
 # killed. SIGINT ends dd, and SIGHUP ends the shell that waits for the command.
 drop() {
 	is ended && return
-	put held
+	put drop
 	is code || put code-143
 	waits && kill -INT -$cx_is && kill -HUP -$cx_is
 }
@@ -157,10 +173,10 @@ drop() {
 # have files with the same data: each job takes one.
 take() {
 	cx_n=$((${#cx_id} + 13)) # behind the first line
-	find "$cx_tmp/." ! -name . -prune -type f -size ${cx_size}c -name 'rexec*' | {
+	find "$cx_tmp/." ! -name . -prune -name 'rexec*' $cx_ours -type f -size ${cx_size}c | {
 		while read -r cx_i; do
-			[ -O "$cx_i" ] && read -r cx_line <"$cx_i" && [ "$cx_line" = "consulexec-$cx_id" ] &&
-				mv "$cx_i" "$cx_too/data" && [ ! -h "$cx_too/data" ] && [ -O "$cx_too/data" ] && exit
+			read -r cx_line <"$cx_i" && [ "$cx_line" = "consulexec-$cx_id" ] &&
+				mv "$cx_i" "$cx_too/data" && { [ ! -h "$cx_too/data" ] && [ -O "$cx_too/data" ]; exit; }
 		done; exit 1
 	} && (umask 077; cd "$cx_dir" && part $cx_n $cx_file >script && part $((cx_n + cx_file)) $cx_input >input &&
 		tail -c +$((cx_n + cx_file + cx_input)) <"$cx_too/data" >vars && [ "$(cat script input | wc -c)" = $((cx_file + cx_input)) ]) ||
@@ -182,11 +198,10 @@ exec "$@" >&5 5>&-'
 
 run() {
 	(
-		exec 9</dev/null
-		[ -z "$cx_size" ] || exec 9<"$cx_dir/vars"
+		echo 0 >|/proc/self/oom_score_adj # the agent may be spared when memory runs out
 		[ ${cx_input:-0} = 0 ] || exec <"$cx_dir/input"
-		[ -z "$cx_size" ] || rm "$cx_dir/input" "$cx_dir/vars"
-		exec setsid /bin/sh -c "$cx_begin" sh "$cx_dir" "$cx_too" "$@" 3>&-
+		if [ -z "$cx_size" ]; then exec 9</dev/null; else exec 9<"$cx_dir/vars"; rm "$cx_dir/input" "$cx_dir/vars"; fi
+		exec setsid /bin/sh $cx_bash -c "$cx_begin" sh "$cx_dir" "$cx_too" "$@" 3>&-
 	)
 	put code-$?
 }
@@ -194,25 +209,22 @@ run() {
 # pass hands the output on to the agent, and to keep.
 pass() {
 	umask 077; trap '' PIPE; trap : HUP INT
-	exec 4<&0 # for the last line
 	if [ -n "$cx_from" ] && command exec 9>"$cx_too/out"; then
 		(exec 3>&1 9>&-; copy) |
-			(trap '' HUP INT; exec 8>&1 >&3 3>&- 4<&- 9>&-; tee -p /proc/self/fd/8; cx_n=$?
+			(trap '' HUP INT; exec 8>&1 >&3 3>&- 9>&-; tee -p /proc/self/fd/8; cx_n=$?
 				[ $cx_n != 1 ] || { tee /proc/self/fd/8; cx_n=$?; } # busybox has no -p
 				[ $cx_n -gt 1 ] || put whole) |
 			keep && is length && [ -z "$cx_is" ] && put "length-$(wc -c <"$cx_too/out")"
-		exec 9>&-
 	else
 		copy; put whole
 	fi
-	! has held || { trap '' HUP INT USR1; cat <&4 3>&- & } # others still print
 }
 
 # keep has cat write to file 9, up to 1 GiB, or 64 MiB if the file has to be in memory. tee would
 # leave a hole there if the disk is full for a moment. If cat ends early, or can't start, the
 # shell reads on: tee would wait for ever.
 keep() {
-	exec 3>&- 4<&-
+	exec 3>&-
 	trap '' HUP INT XFSZ; trap 'while read -r cx_n; do :; done' EXIT
 	read -r cx_n cx_i </proc/self/stat; put keeper-$cx_n
 	cx_n=2097152; [ "$cx_too" != "$cx_shm/${cx_too##*/}" ] || [ "$cx_shm" = "$cx_tmp" ] || cx_n=131072
@@ -238,31 +250,35 @@ copy() {
 	done
 	[ -n "$cx_n" ] || cx_length=''
 	if [ $cx_failed != 0 ]; then
-		has held || put cut
+		has drop || put cut
 	elif [ -n "$cx_max" ] && [ "$(dd bs=1 count=1 | wc -c)" = 1 ]; then
 		put more
 		cx_length=$cx_max
 	fi
 	put length-$cx_length
-	[ "$cx_failed$cx_max" = 0 ] || has held || cat >/dev/null
+	[ "$cx_failed$cx_max" = 0 ] || has drop || cat >/dev/null
+	has drop || return 0
+	trap '' HUP INT USR1; exec 4<&0 3>&- >/dev/null; cat <&4 & sleep 1 # it ends unless others can still print
+	if kill -0 $!; then put held; else [ $cx_failed = 0 ] || put cut; fi
 }
 
 start() {
 	put by-$$; is by || refuse; trap '' HUP INT USR1; sweep 3>&- & trap : HUP INT TERM; trap - USR1
 	[ -z "$cx_size" ] || take
-	[ -z "$cx_reason" ] || (trap '' USR1; exec logger -p authpriv.notice -t consulexec -- "$cx_reason") 3>&- &
-	[ -z "$BASH" ] || grep -qz '^SHELL=' "/proc/$$/environ" || SHELL='' # bash sets one
-	cx_shell=${cx_shell:-${SHELL:-/bin/sh}}
+	[ -z "$cx_reason" ] || { (trap '' USR1; exec logger -p authpriv.notice -t consulexec -- "$cx_reason") 3>&- & }
+	[ -z "$cx_bash" ] || while IFS='' read -rd '' cx_n; do # as the agent has them
+		case $cx_n in SHELL=*) export SHELL="${cx_n#*=}" ;; SHELLOPTS=* | BASHOPTS=* | FUNCNEST=*) set -- "$@" "$cx_n" ;; esac
+	done <"/proc/$$/environ"
+	set -- ${1:+/usr/bin/env} "$@" "${cx_shell:=${SHELL:-/bin/sh}}"
 	if [ -n "$cx_command" ]; then
-		set -- "$cx_shell" -c "$cx_command" "$cx_shell"
+		set -- "$@" -c "$cx_command" "$cx_shell"
 	else # by the same name on each node
-		cx_script=$cx_shm/.consulexec-$cx_id
-		ln -T "$cx_dir/script" "$cx_script" || cx_script=$cx_dir/script
-		set -- "$cx_shell" ${cx_option:+"$cx_option"} "$cx_script"
+		ln -T "$cx_dir/script" "$cx_shm/.consulexec-$cx_id" && cx_n=$cx_shm/.consulexec-$cx_id || cx_n=$cx_dir/script
+		set -- "$@" ${cx_option:+"$cx_option"} "$cx_n"
 	fi
 	[ -z "$cx_limit" ] || { (trap '' HUP INT
 		until sleep $cx_limit & trap 'kill $!; wait; exit' USR1; wait $!; do :; done; trap exit USR1
-		is code || { put timeout; quit; }; is group && ! lives "$cx_is" && sleep 30 # the agent may be slow
+		is code || { put timeout; quit TERM; }; for cx_n in 1 2 3 4 5 6 7 8 9 10; do sleep 1; lags || break; done
 		drop; is by || kill -KILL 0) 3>&- & }
 	begin
 	{
@@ -273,17 +289,17 @@ start() {
 	is group || refuse
 	trap - EXIT
 	case $PPID-$cx_limit in 1-?*) wait $! ;; esac # a container's first process may never do so
-	! has timeout || quit # it may not have come to its SIGKILL
+	if has timeout || has end; then has left || quit; fi # the note waits for the whole session
 
-	cx_ended=killed cx_status=1 # if a process was killed, or could not start
+	cx_ended=killed cx_status=0 # if a process was killed, or could not start
 	if is length && cx_length=$cx_is && is code; then
 		cx_status=$cx_is
 		! has timeout || cx_status=124
-		has whole && [ "$cx_from-$cx_length" != 1- ] && { [ -z "$cx_err" ] || [ -e "$cx_too/err" ]; } || has held || put cut
+		has whole && [ "$cx_from-$cx_length" != 1- ] && { [ -z "$cx_err" ] || [ -e "$cx_too/err" ]; } || has drop || put cut
 		cx_ended=$cx_status-$cx_length
 	fi
-	put ended-$cx_ended; note $cx_ended
-	exit $cx_status
+	put ended-$cx_ended; note $cx_ended || exit 255
+	exit $((cx_status % 255)) # agents report 255 if they give up
 }
 
 # pause waits a moment for news in the guard. A newer question ends this one.
@@ -301,30 +317,29 @@ size() {
 	cx_size=0
 	[ -n "$cx_from" ] || return
 	[ -e "$cx_file" ] || ! waits || ! is keeper || ! command exec 8<"/proc/$cx_is/fd/9" || cx_file=/proc/self/fd/8
-	cx_size=$(wc -c <"$cx_file")
-	cx_size=${cx_size:-0}
+	cx_size=$(wc -c <"$cx_file") || cx_size=0
 }
 
 claim "job-$cx_name" || kill -KILL $$
 [ "$cx_word" != tell ] || has first || sleep 2 # a start may be on its way
-put stay-$cx_stay
+put stay-$cx_stay; put agent-$PPID; [ -z "$cx_spare" ] || put spare-$cx_spare
 if claim first; then
 	[ "$cx_word" != start ] || start
 	put ended-never
-	sweep 3>&- &
 fi
-trap - EXIT
+trap - EXIT; sweep 3>&- &
 rm -f "$cx_dir"/tell-* "$cx_too"/tell-*; put "tell-$cx_name"
 if [ "$cx_word" = end ]; then
 	is ended || is code || put end
 	until is ended || is group; do pause; done
-	quit
+	quit TERM
 	for cx_n in 1 2 3 4 5 6; do is ended || pause; done
 	drop
 fi
 
 cx_next=${cx_from:-1} cx_note='' cx_file=$cx_too/out
 until size; is ended || [ $cx_size -ge $((cx_next - 1)) ]; do pause; done
+! is ended || printf '\000consulexec-%s %s\000' $cx_id $cx_is >&3 # nothing of the command can be here
 begin
 while [ -z "$cx_note" ]; do
 	! is ended || cx_note=$cx_is

@@ -1,6 +1,7 @@
 package runner
 
 import (
+	"bytes"
 	"fmt"
 	"slices"
 	"strconv"
@@ -8,7 +9,7 @@ import (
 )
 
 // A Note ends the output of each job of this package. It says what became of the run on
-// the node. If a job ends without a note, the node has to be asked.
+// the node. If a job ends without a note that counts, the node has to be asked.
 type Note struct {
 	Status int   // of the command, if it has ended
 	Length int64 // how many bytes of output the node has passed on; -1 if that is not known
@@ -41,22 +42,33 @@ func Mark(id string) []byte { return []byte("\x00consulexec-" + id + " ") }
 // before it.
 func Begin(id string) []byte { return append(Mark(id), 0) }
 
-// MaxNote is more bytes than a note has after its mark.
-const MaxNote = 100
+// maxNote is more bytes than a note has, with its mark.
+const maxNote = 200
+
+// Counts reports whether the note at the end of a job's output is the runner's, and not
+// something that the command has printed. The job's exit shows that, but agents that give
+// up report 255. A second copy may overwrite the exit with -1. So if the run is over, an
+// answer also has the outcome before its output begins.
+func (n Note) Counts(exit int, before []byte) bool {
+	return exit == 0 || exit == n.Status%255 && exit > 0 || exit == -1 && bytes.HasSuffix(before, []byte(" "+n.Outcome()+"\x00"))
+}
+
+// Outcome returns the note without its words.
+func (n Note) Outcome() string {
+	switch {
+	case n.Never:
+		return "never"
+	case n.Killed:
+		return "killed"
+	case n.Length < 0:
+		return fmt.Sprintf("%d-", n.Status)
+	}
+	return fmt.Sprintf("%d-%d", n.Status, n.Length)
+}
 
 // Text returns the note as it is in the output of the run with this ID.
 func (n Note) Text(id string) []byte {
-	text := ""
-	switch {
-	case n.Never:
-		text = "never"
-	case n.Killed:
-		text = "killed"
-	case n.Length < 0:
-		text = fmt.Sprintf("%d-", n.Status)
-	default:
-		text = fmt.Sprintf("%d-%d", n.Status, n.Length)
-	}
+	text := n.Outcome()
 	for _, w := range n.words() {
 		if *w.is {
 			text += "," + w.text
@@ -78,13 +90,26 @@ func Errors(id string, text []byte) []byte {
 	return append(fmt.Appendf(Mark(id), "err %d\x00", len(text)), text...)
 }
 
-// ParseErrors reads what follows the mark, up to the byte before the errors, and returns
-// their length.
-func ParseErrors(text []byte) (length int, ok bool) {
-	number, begins := strings.CutPrefix(string(text), "err ")
-	number, ended := strings.CutSuffix(number, "\x00")
+// ParseErrors reads what follows the mark. If that is the head of errors, it returns what
+// follows the head, and their length. Otherwise the length is negative.
+func ParseErrors(text []byte) (rest []byte, length int) {
+	head, rest, ended := bytes.Cut(text, []byte{0})
+	number, begins := strings.CutPrefix(string(head), "err ")
 	length, err := strconv.Atoi(number)
-	return length, begins && ended && err == nil && length >= 0 && length <= 2*keptErrors+MaxNote
+	if !begins || !ended || err != nil || length > 2*keptErrors+maxNote {
+		return nil, -1
+	}
+	return rest, length
+}
+
+// MayEnd reports whether what follows a mark could be errors and a note, a note, or the
+// beginning of either.
+func MayEnd(text []byte) bool {
+	if rest, length := ParseErrors(text); length >= 0 {
+		return len(rest) <= length+maxNote
+	}
+	end := bytes.IndexByte(text, 0)
+	return len(text) <= maxNote && (end < 0 || end == len(text)-1)
 }
 
 // ParseNote reads what follows the mark, up to the byte that ends it.

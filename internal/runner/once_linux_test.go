@@ -2,7 +2,6 @@ package runner
 
 import (
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -60,34 +59,16 @@ func TestCopies(t *testing.T) {
 // TMPDIR and one /dev/shm. On each of them one copy runs.
 func TestCopiesAtOnce(t *testing.T) {
 	eachShell(t, func(t *testing.T, sh shell) {
-		for i := range 4 {
-			a, id := newAgent(t, sh), runID()
-			spec := killable(Spec{Command: "echo x >>ran; echo a; exit 3", Stay: time.Minute})
-			if i%2 == 1 {
-				spec.Command = "#!/bin/sh\n" + spec.Command + "\n# " + strings.Repeat("x", 5000)
-			}
-			var all []*started
-			agents := []*agent{a, a.beside()}
-			for range 3 {
-				for _, a := range agents {
-					all = append(all, a.start(spec.Job(id, "one")))
-				}
-			}
-			ran := 0
-			for _, s := range all {
-				if r := s.wait(); r.code != -1 {
-					ran++
+		for _, head := range []string{"", "#!/bin/sh\n", "", "#!/bin/sh\n"} {
+			a, job := newAgent(t, sh), killable(Spec{Command: head + "echo x >>ran; echo a; exit 3"}).Job(runID(), "one")
+			b := a.beside()
+			for _, s := range []*started{a.start(job), b.start(job), a.start(job), b.start(job), a.start(job), b.start(job)} {
+				if s.wait().code != -1 || s.output.String() != "" {
 					s.check("the first copy", "a\n", ended(3, "a\n"))
-				} else {
-					s.silent("another copy")
 				}
 			}
-			if ran != len(agents) {
-				t.Errorf("%d copies have run, want %d", ran, len(agents))
-			}
-			for _, a := range agents {
-				a.once()
-			}
+			a.once()
+			b.once()
 			a.nothingLeft()
 		}
 	})
@@ -114,27 +95,24 @@ const stranger = 54321
 func TestGuardTaken(t *testing.T) {
 	eachShell(t, func(t *testing.T, sh shell) {
 		a, id := newAgent(t, sh), runID()
-		a.start(Tell(id, "one", false, 0, time.Hour)).check("a question", "", Note{Never: true, Length: -1})
-		guards, _ := filepath.Glob(a.shm + "/.consulexec-" + id + "-*")
-		if len(guards) != 1 {
-			t.Fatalf("guards %q", guards)
-		}
-		sum := guards[0][strings.LastIndexByte(guards[0], '-'):]
+		script := a.shm + "/.consulexec-" + id // its owner could put another file in a script's place
+		must(t, os.Mkdir(script, 0o777))
+		a.start(kept(Spec{Command: "#!/bin/sh\nls " + script}).Job(id, "one")).check("a script", "", Note{})
+		guards, _ := filepath.Glob(script + "-*")
+		sum := strings.TrimPrefix(guards[0], script)
 		for name, take := range map[string]func(path string) error{
 			"file":     func(path string) error { return os.WriteFile(path, []byte("theirs"), 0o600) },
-			"FIFO":     func(path string) error { return syscall.Mkfifo(path, 0o600) },
+			"open":     func(path string) error { return errors.Join(os.Mkdir(path, 0), os.Chmod(path, 0o777)) },
 			"link":     func(path string) error { return os.Symlink(t.TempDir(), path) },
 			"bad link": func(path string) error { return os.Symlink("/no/such", path) },
-			"stranger": func(path string) error { return errors.Join(os.Mkdir(path, 0o777), os.Chown(path, stranger, -1)) },
+			"stranger": func(path string) error { return errors.Join(os.Mkdir(path, 0o755), os.Chown(path, stranger, -1)) },
 		} {
 			if name == "stranger" && os.Getuid() != 0 {
 				continue
 			}
 			id := runID()
 			guard := "/.consulexec-" + id + sum
-			if err := errors.Join(take(a.shm+guard), take(a.tmp+guard)); err != nil {
-				t.Fatal(err)
-			}
+			must(t, errors.Join(take(a.shm+guard), take(a.tmp+guard)))
 			r := a.start(killable(Spec{Command: ": >ran"}).Job(id, "one")).wait()
 			if !strings.HasPrefix(r.output, "consulexec: not run: ") || r.note != (Note{Status: 126, Length: -1, Refused: true}) {
 				t.Errorf("%s: %+v", name, r)
@@ -176,22 +154,6 @@ func TestNoChecksum(t *testing.T) {
 	})
 }
 
-// TestScriptTaken has a directory in /dev/shm with the name that a script gets. The script runs
-// by another name: whoever owns that directory could put another file in its place.
-func TestScriptTaken(t *testing.T) {
-	eachShell(t, func(t *testing.T, sh shell) {
-		a, id := newAgent(t, sh), runID()
-		taken := filepath.Join(a.shm, ".consulexec-"+id)
-		if err := os.Mkdir(taken, 0o777); err != nil {
-			t.Fatal(err)
-		}
-		a.start(killable(Spec{Command: "#!/bin/sh\necho a"}).Job(id, "one")).check("the script", "a\n", ended(0, "a\n"))
-		if has(taken, "*") {
-			t.Error("there is something in the directory")
-		}
-	})
-}
-
 // TestDataNotWhole has agents whose disk is full: not all of the file is there, or
 // nothing, but other files that look like it.
 func TestDataNotWhole(t *testing.T) {
@@ -201,7 +163,7 @@ func TestDataNotWhole(t *testing.T) {
 		whole := spec.Job(runID(), "one").Script
 		size := len(whole)
 		other := a.file(a.tmp, "other", whole)
-		err := errors.Join(
+		must(t,
 			os.Truncate(a.file(a.tmp, "rexec1", whole), 1<<30),
 			os.Truncate(a.file(a.tmp, "rexec2", nil), 1<<30), // has no line at all
 			os.WriteFile(filepath.Join(a.tmp, "rexec3"), []byte(strings.Repeat("x", size)), 0o600),
@@ -209,25 +171,20 @@ func TestDataNotWhole(t *testing.T) {
 			os.Symlink(strings.Repeat("/", size-len(other))+other, filepath.Join(a.tmp, "rexec4")), // of the same size
 			os.Mkdir(filepath.Join(a.tmp, "rexec5"), 0o700),
 		)
-		if err != nil {
-			t.Fatal(err)
-		}
 		before, _ := filepath.Glob(filepath.Join(a.tmp, "*"))
-		head := strings.IndexByte(string(whole), '\n') + 1
-		var all []*started
-		lengths := []int{0, 1, head - 1, head, head + 1, size - 14, size - 1, size + 1}
-		for _, length := range lengths {
-			job := spec.Job(runID(), "one")
+		for _, length := range []int{0, size - 1, size + 1, size} {
+			full, id := *a, runID()
+			if length == size { // it gets full when they are there
+				full.edits = append(full.edits, `$cx_input >input`, `$cx_input >/dev/full`)
+			}
+			job := spec.Job(id, "one")
 			job.Script = append(job.Script, '\n')[:length]
-			all = append(all, a.start(job))
-		}
-		for i, length := range lengths {
-			r := all[i].wait()
+			r := full.start(job).wait()
 			if r.note.Status != 126 || !strings.HasPrefix(r.output, "consulexec: not run: its script, input or environment is not whole in "+a.tmp) {
 				t.Errorf("%d of %d bytes: %+v", length, size, r)
 			}
 			for _, name := range []string{"data", "script", "input", "vars"} {
-				if guard := "/.consulexec-" + all[i].id + "-*/" + name; has(a.tmp, guard) || has(a.shm, guard) {
+				if guard := "/.consulexec-" + id + "-*/" + name; has(a.tmp, guard) || has(a.shm, guard) {
 					t.Errorf("%d of %d bytes: %s is left", length, size, name)
 				}
 			}
@@ -237,28 +194,7 @@ func TestDataNotWhole(t *testing.T) {
 		}
 		a.run(*spec).check("whole", "a\n", ended(0, "a\n"))
 		for _, file := range before {
-			if _, err := os.Lstat(file); err != nil {
-				t.Error(err)
-			}
-		}
-	})
-}
-
-// TestSecretRefused has a disk that is full when the data are there already. They are removed
-// soon, though the node remembers the run.
-func TestSecretRefused(t *testing.T) {
-	eachShell(t, func(t *testing.T, sh shell) {
-		a := newAgent(t, sh)
-		a.edits = []string{"sleep 60", "sleep 0.1", `$cx_input >input`, `$cx_input >/dev/full`}
-		s := a.start(kept(Spec{Command: "cat", Stdin: []byte("secret"), Env: map[string]string{"A": "secret"}}).Job(runID(), "start"))
-		if r := s.wait(); !r.note.Refused {
-			t.Errorf("%+v", r)
-		}
-		s.untilTrue("the end of the data", func() bool {
-			return !has(a.tmp, ".consulexec-*/[div]?[tpr]*") && !has(a.shm, ".consulexec-*/[div]?[tpr]*")
-		})
-		if !has(a.shm, ".consulexec-*/ended-*") {
-			t.Errorf("left: %q", a.guard())
+			must(t, os.Remove(file)) // it is still there
 		}
 	})
 }
@@ -267,10 +203,9 @@ func TestSecretRefused(t *testing.T) {
 // guard. The command does not run: the guard would have another name.
 func TestDeadBeforeGuard(t *testing.T) {
 	eachShell(t, func(t *testing.T, sh shell) {
-		a, bin := newAgent(t, sh), t.TempDir()
+		a := newAgent(t, sh)
 		a.mortal = true
-		a.setenv("PATH", bin+":"+os.Getenv("PATH"))
-		a.file(bin, "setsid", []byte(fmt.Sprintf("#!/bin/sh\n: >up; until [ -e dead ]; do sleep 0.1; done; exec %s \"$@\"\n", look("setsid"))))
+		a.wrap("setsid", ": >up; until [ -e dead ]; do sleep 0.1; done")
 		s := a.run(Spec{Command: ": >ran"})
 		s.until("up")
 		s.die()

@@ -51,9 +51,10 @@ type Spec struct {
 	Reason    string            // a line for the system log of the node; none if empty
 
 	// Keep says that the node keeps the output, too, not only how the command ended. Stay
-	// is for how long it does so after the end.
-	Keep bool
-	Stay time.Duration
+	// is for how long it does so after the end. Without its agent, it does so for 50 minutes
+	// at most, or for Spare if that is longer.
+	Keep        bool
+	Stay, Spare time.Duration
 }
 
 // IsScript reports whether the command is a script, which names its interpreter.
@@ -124,7 +125,7 @@ func withoutComments(source string) string {
 type facts map[string]string
 
 // factNames has the names in the order in which a job has them.
-var factNames = []string{"id", "word", "name", "stay", "from", "limit", "max", "err", "reason", "shell", "option", "size", "file", "input", "command"}
+var factNames = []string{"id", "word", "name", "stay", "spare", "from", "limit", "max", "err", "reason", "shell", "option", "size", "file", "input", "command"}
 
 // The words of a job.
 const (
@@ -134,10 +135,11 @@ const (
 )
 
 // launch runs the program. The program's text is in the environment. In the arguments,
-// a search for the command among the processes would find it.
-const launch = `export consulexec="$1"
-command -v setsid >/dev/null || { printf '\000consulexec-%[1]s \000consulexec: not run: there is no setsid\n\000consulexec-%[1]s 126-,refused\000'; exit 126; }
-exec setsid /bin/sh -c 'eval "$consulexec"' consulexec-%[1]s "$PPID"`
+// a search for the command among the processes would find it. Only bash has B among its
+// options. It still heeds its environment here, so this is one line of special built-ins.
+const launch = `consulexec=$1; export consulexec; case $- in *B*) set -- -p ;; *) set -- ;; esac; ` +
+	`trap 'printf "\000consulexec-%[1]s \000consulexec: not run: there is no setsid\n\000consulexec-%[1]s 126-,refused\000"; exit 126' EXIT; ` +
+	`exec setsid /bin/sh ${1-} -c 'eval "$consulexec"' consulexec-%[1]s "$PPID" ${1-}`
 
 // job returns the job of a run with these facts.
 func (f facts) job(id string, data []byte) Job {
@@ -179,6 +181,9 @@ func (s *Spec) wrap(id, dispatch string) Job {
 	}
 	if s.MaxOutput >= 0 {
 		f["max"] = strconv.FormatInt(s.MaxOutput, 10)
+	}
+	if s.Spare > 50*time.Minute {
+		f["spare"] = seconds(s.Spare)
 	}
 	if s.Stderr {
 		f["err"] = withoutComments(keepErrors)

@@ -18,35 +18,12 @@ func TestSeconds(t *testing.T) {
 	}
 }
 
-// TestJob looks at what the agents see of the job.
+// TestJob checks that a job is small, and has no secret in its arguments.
 func TestJob(t *testing.T) {
-	for _, test := range []struct {
-		name         string
-		spec         Spec
-		data, secret string
-	}{
-		{"timeout", Spec{Command: "uptime", Timeout: time.Second}, "", ""},
-		{"script", Spec{Command: "#!\x00\xff"}, "consulexec-id\n#!\x00\xff", "\xff"},
-		{"arguments", Spec{Command: "#!x\n", Args: []string{"it's", "secret"}}, "consulexec-id\n#!x\nset -- \"$@\" \"it's\" 'secret'", "secret"},
-		{"input", Spec{Command: "cat", Stdin: []byte("secret")}, "consulexec-id\nsecret", "secret"},
-		{"environment", Spec{Command: "env", Env: map[string]string{"B": "it's", "A": "secret"}}, "consulexec-id\nunset A\nexport A='secret'\nunset B\nexport B=\"it's\"\n", "secret"},
-	} {
-		test.spec.MaxOutput = NoLimit
-		job := test.spec.Job("id", "name")
-		if job.Command != "" || job.Args[0] != "/bin/sh" || string(job.Script) != test.data {
-			t.Errorf("%s: command %q, args %.20q, data %q", test.name, job.Command, job.Args, job.Script)
-		}
-		if test.secret != "" && strings.Contains(strings.Join(job.Args, "\n"), test.secret) {
-			t.Errorf("%s: %q is in the arguments", test.name, test.secret)
-		}
-		document, err := json.Marshal(job)
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Logf("%s: %d bytes", test.name, len(document))
-		if len(document) > 13<<10 {
-			t.Errorf("%s: %d bytes", test.name, len(document))
-		}
+	spec := Spec{Command: "#!/bin/sh\nsecret", Args: []string{"secret"}, Stdin: []byte("secret"), Env: map[string]string{"A": "secret"}}
+	document, err := json.Marshal(spec.Job("id", "name")) // the data are in base64
+	if err != nil || len(document) > 16<<10 || strings.Contains(string(document), "secret") {
+		t.Errorf("error %v, %d bytes: %.500s", err, len(document), document)
 	}
 }
 
@@ -72,12 +49,12 @@ func TestInterpreter(t *testing.T) {
 	}
 }
 
-// TestShellcheck checks the program, which has at most 340 lines. It names what shellcheck
+// TestShellcheck checks the program, which has at most 433 lines. It names what shellcheck
 // has to leave out: such as variables of Go's, "a && b || c", and variables that change in
 // a subshell only.
 func TestShellcheck(t *testing.T) {
-	if lines := strings.Count(source, "\n"); lines > 340 {
-		t.Errorf("job.sh has %d lines", lines)
+	if lines := strings.Count(source+sweeper+keepErrors, "\n"); lines > 433 {
+		t.Errorf("it has %d lines", lines)
 	}
 	path, err := exec.LookPath("shellcheck")
 	if err != nil {

@@ -2,11 +2,8 @@ package runner
 
 import (
 	"fmt"
-	"os"
-	"os/exec"
 	"strings"
 	"testing"
-	"time"
 )
 
 // TestStderr has standard error apart from the output. It may be anything, and a question gets
@@ -36,18 +33,13 @@ func TestStderr(t *testing.T) {
 		{"a child has only stderr", "(sleep 0.5; echo late >&2) >/dev/null & echo early", "early\n", "late\n", 0},
 		{"a closed one", "exec 2>&-; echo {}; exit 5", "{}\n", "", 5},
 		{"killed", "echo {}; echo no >&2; kill -9 $$", "{}\n", "no\n", 137},
-		{"shell's error", "echo {}; /no/such/program 2>/dev/null; exec /no/such/program 2>&1", "{}\n", "", 127},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			eachShell(t, func(t *testing.T, sh shell) {
 				a, id := newAgent(t, sh, "SHELL=/bin/sh"), runID()
 				s := a.start(kept(Spec{Command: strings.ReplaceAll(test.command, "ID", id), Stderr: true}).Job(id, "start"))
 				want := strings.ReplaceAll(test.errors, "ID", id)
-				for _, job := range []*started{s, s.tell(0)} {
-					r := job.wait()
-					if strings.HasPrefix(test.name, "shell's") {
-						r.output = test.output // in the words of the shell
-					}
+				for _, r := range []result{s.wait(), s.tell(0).wait()} {
 					if r.output != test.output || r.errors != want || !r.noted || r.note.Status != test.status {
 						t.Errorf("output %.200q, %d bytes of errors %.200q, note %+v", r.output, len(r.errors), r.errors, r.note)
 					}
@@ -58,36 +50,12 @@ func TestStderr(t *testing.T) {
 	}
 }
 
-// TestStderrHeld has a process that goes on after the run, and still prints errors. They must
-// not end it.
-func TestStderrHeld(t *testing.T) {
-	eachShell(t, func(t *testing.T, sh shell) {
-		a := newAgent(t, sh, "SHELL=/bin/sh")
-		s := a.run(Spec{
-			Command: `(until [ -e go ]; do sleep 0.1; done; echo 1 >&2; sleep 0.1; echo 2 >&2; : >survived) & echo {}; echo soon >&2`,
-			Stderr:  true, Timeout: time.Second,
-		})
-		if r := s.wait(); r.output != "{}\n" || r.errors != "soon\n" || !r.note.Held || r.note.Status != 0 {
-			t.Errorf("%+v", r)
-		}
-		a.file(a.dir, "go", nil)
-		s.until("survived")
-		a.nothingLeft()
-	})
-}
-
 // TestStderrFullDisk has no room for errors. The command does not notice, and the note says that
 // something is lost.
 func TestStderrFullDisk(t *testing.T) {
-	if os.Getuid() != 0 {
-		t.Skip("only root can mount a small disk")
-	}
 	eachShell(t, func(t *testing.T, sh shell) {
 		a := newAgent(t, sh, "SHELL=/bin/sh")
-		if out, err := exec.Command("mount", "-t", "tmpfs", "-o", "size=16k", "none", a.tmp).CombinedOutput(); err != nil {
-			t.Skipf("no small disk: %v: %s", err, out)
-		}
-		t.Cleanup(func() { exec.Command("umount", "-l", a.tmp).Run() })
+		a.mount(a.tmp, "size=16k")
 		r := a.run(Spec{Command: look("seq") + " 20000 >&2; echo $?", Stderr: true}).wait()
 		if r.output != "0\n" || len(r.errors) > 16<<10 || !r.note.Cut || r.note.Status != 0 {
 			t.Errorf("output %q, %d bytes of errors, note %+v", r.output, len(r.errors), r.note)

@@ -1,69 +1,54 @@
-# shellcheck shell=sh disable=SC2015,SC2086,SC3013
-# sweeper.sh removes the guards of runs, which job.sh describes, when their time is over. It
-# ends when there are none. There is one such process for each agent. $1 is the checksum at
-# the end of the names of the agent's guards, $2 its TMPDIR, and $3 /dev/shm or what replaces
-# it. In both, a directory with the sweeper's number shows others that it lives. If two begin
-# at once, the one with the higher number ends. $4 is the agent's process ID. If that is 1, the
-# sweeper stays: an agent that is a container's first process would keep each as a zombie.
-
+# shellcheck shell=sh disable=SC2015,SC2035,SC2086,SC2154,SC3013,SC3067
+# sweeper.sh removes guards, which job.sh describes, when their time is over. Each agent has one
+# such process, which ends with that agent's last guard. If the agent is a container's first
+# process, it stays, or it would be a zombie. A directory with its number shows that it lives.
 set -C # nothing here writes to a file that exists: it may be a link of another user
+sum=$1 tmp=$2 shm=$3 pid=$4 ours=$5 home=$6 name=.consulexec.$1.$$ seen='' nap=''
+trap 'rmdir "$tmp/$name" "$shm/$name"; kill $nap' EXIT; trap exit TERM
 
 runs() { line='' && read -r line <"/proc/$1/cmdline"; [ "${line#*"$2"}" != "$line" ]; }
 
-# look sets left if there are guards. A run's time begins when its shell is gone. It is
-# counted by the machine's uptime, as clocks jump. A command that another agent runs may be
-# invisible here, so only guards that say how it ended are removed for others.
+# sees reports whether a process is the agent, and notes the time if it is.
+sees() { runs "$1"; [ "${line#*agent-[!0-9]}" = "$cx_agent" ] && kill -0 "$1" && pid=$1 seen=$now; }
+
+# look sweeps a directory, and sets left if the agent has guards there. A run's time begins when
+# its shell is gone. The shells of other agents may be invisible, so their runs have to have ended.
 look() {
-	left=''
-	now=$(read -r line </proc/self/stat; set -- ${line##*) }; echo $((${20} / 100))) # when this process began
-	[ -n "$now" ] || { left=yes; return; }
-	for run in "$2"/.consulexec-*-* "$3"/.consulexec-*-*; do
-		[ -d "$run" ] && [ ! -h "$run" ] && [ -O "$run" ] || continue
-		by='' ended='' until='' stay=60 id=${run##*/.}
-		sum=${id##*-} id=${id%-*}
-		for n in "$run"/*-*; do
-			case ${n##*/} in
-			by-*) by=${n##*-} ;;
-			ended-*) ended=yes ;;
-			stay-*) stay=${n##*-} ;;
-			until-*) until=${n##*-} ;;
-			esac
-		done
-		[ -n "$ended" ] || [ "$sum" = "$1" ] || continue
-		left=yes
-		[ "$((until - stay))" -le "$now" ] || until='' # it is from before the machine's start
-		if [ -z "$ended" ] && [ -n "$by" ] && runs "$by" "$id"; then
-			[ -z "$until" ] || rm -f "$run"/until-* # it is from before the shell's start
-			continue
-		elif [ -z "$until" ]; then
-			rm -f "$run"/until-* ${by:+"$run/data" "$run/input" "$run/vars"} # it did not start
-			true >"$run/until-$((now + stay))"
-			[ -n "$ended" ] || continue
-		elif [ "$until" -gt "$now" ]; then
-			continue
-		fi
-		[ ! "$run/script" -ef "$3/.$id" ] || rm -f "$3/.$id"
-		if [ -z "$until" ]; then # keep what says how it ended, and which jobs have come
-			rm -f "$run/script" "$run"/[!ejsu]*-*
-		else
-			rm -rf "$run"
+	for run in $(cd "$1" && find . ! -name . -prune -name '.consulexec-*-*' $ours -type d); do
+		run=${run#./.} by='' ended='' until='' agent='' stay=60 spare=3000
+		cd "$1/.$run" && [ -O . ] && [ .. -ef "$1" ] && [ ! -h "$1/.$run" ] || continue # if it was removed meanwhile
+		for n in *-*; do case ${n%%-*} in by | ended | until | agent | stay | spare) eval "${n%%-*}=\${n#*-}" ;; esac; done
+		if [ "${run##*-}" = "$sum" ]; then left=yes; else [ -n "$ended" ] || continue; spare=$stay agent=''; fi
+		[ -z "$agent" ] || for n in agent-*; do sees "${n#*-}"; done
+		if [ -z "$ended" ] && [ -n "$by" ] && runs "$by" "${run%-*}"; then
+			[ -z "$until" ] || rm -f until-* # it is from before the shell's start
+		elif [ -z "$until" ] || [ $((since = until - stay)) -gt $now ]; then # or it is from before the machine's start
+			rm -f until-* ${by:+data input vars} # it did not start
+			true >"until-$((now + stay))"
+			[ -z "$ended" ] || clear -f script [!aejsu]*-* # keep how it ended, and which jobs have come
+		elif [ $until -le $now ] || [ $((now - (seen > since ? seen : since))) -ge $spare ]; then
+			clear -rf "$1/.$run"
 		fi
 	done
+	cd / || exit
 }
+clear() { [ ! script -ef "$shm/.${run%-*}" ] || rm -f "$shm/.${run%-*}"; rm "$@"; }
 
 until
-	name=.consulexec.$1.$$
-	mkdir -m 700 "$2/$name" "$3/$name"
-	for n in "$2/.consulexec.$1".* "$3/.consulexec.$1".*; do
-		if [ ! -O "$n" ] || ! runs "${n##*.}" "consulexec-sweeper$1"; then
-			rmdir "$n"
-		elif [ "${n##*.}" -lt $$ ]; then
-			rmdir "$2/$name" "$3/$name"
-			exit
-		fi
+	mkdir -m 700 "$tmp/$name" "$shm/$name"
+	for n in "$tmp"/.consulexec.*.* "$shm"/.consulexec.*.*; do # of two that begin at once, one ends
+		runs "${n##*.}" consulexec-sweeper || rmdir "$n"
+		[ "${n##*.}" -lt $$ ] && runs "${n##*.}" "consulexec-sweeper$sum" && [ -n "$(find "$n" -prune $ours)" ] && exit
 	done
-	look "$@"
-	[ -z "$left" ] && [ "$4" != 1 ] && { rmdir "$2/$name" "$3/$name"; look "$@"; [ -z "$left" ]; }
+	now=$(read -r line </proc/self/stat; set -- ${line##*) }; echo $((${20} / 100))) # the uptime, as clocks jump
+	seen=${seen:-$now} left=''
+	sees $pid || for n in /proc/[0-9]*; do # it may have been started again
+		[ $n/cwd -ef "$home" ] && case $(cat $n/environ) in *"${TMPDIR:+TMPDIR=$TMPDIR}"*) sees ${n##*/} && break ;; esac
+	done
+	[ -n "$now" ] && look "$tmp" && look "$shm" && [ -z "$left" ] && [ "$4" != 1 ] &&
+		{ rmdir "$tmp/$name" "$shm/$name"; look "$tmp"; look "$shm"; [ -z "$left" ]; }
 do
-	sleep 60 || [ $? -gt 127 ] || exit # it can't start: the next run brings another sweeper
+	sleep 60 & nap=$!
+	wait $nap; n=$? nap=''
+	[ $n = 0 ] || [ $n -gt 127 ] || exit # it can't start: the next run brings another sweeper
 done

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -124,15 +125,13 @@ func killProcesses(dir string) error {
 	}
 }
 
-// removeRuns removes what the nodes of this machine remember of the runs that the
-// arguments of a process name.
+// removeRuns removes an agent's files in /dev/shm, if these are the arguments of its sweeper.
 func removeRuns(args []string) {
-	for _, arg := range args {
-		if id, ok := strings.CutPrefix(arg, "consulexec-"); ok {
-			files, _ := filepath.Glob("/dev/shm/.consulexec-" + id + "*") // the pattern is valid
-			for _, file := range files {
-				os.RemoveAll(file)
-			}
+	if i := slices.Index(args, "consulexec-sweeper"); i >= 0 && i+1 < len(args) {
+		files, _ := filepath.Glob("/dev/shm/.consulexec*[-.]" + args[i+1] + "*") // the pattern is valid
+		for _, file := range files {
+			os.RemoveAll(file)
+			os.Remove(strings.TrimSuffix(file, "-"+args[i+1])) // a script
 		}
 	}
 }
