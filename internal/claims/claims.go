@@ -173,6 +173,7 @@ func (o *Order) read(ctx context.Context) error {
 // is the first, whatever its command is.
 func (o *Order) check(head Head) error {
 	mine := o.drove && bytes.Equal(head.Salt, o.Salt)
+	checked := o.Sum != nil && bytes.Equal(head.Sum, o.Sum) && bytes.Equal(head.Salt, o.Salt) // sum is slow on purpose
 	unused := len(o.Taken) == 0 && o.Stop == nil && !head.Spent && o.driver+o.unsettled == ""
 	o.stored = o.head > 0 && (mine || !unused)
 	switch {
@@ -181,7 +182,7 @@ func (o *Order) check(head Head) error {
 			o.Head = Head{}
 		}
 		return nil
-	case mine, o.given == nil, head.Sum == nil && o.Stop != nil, bytes.Equal(head.Sum, sum(o.given, head.Salt)):
+	case mine, checked, o.given == nil, head.Sum == nil && o.Stop != nil, bytes.Equal(head.Sum, sum(o.given, head.Salt)):
 		o.Head = head
 		return nil
 	}

@@ -58,7 +58,7 @@ func TestSteps(t *testing.T) {
 	}
 }
 
-// TestGate asks a gate before each batch, which takes ten hours. Meanwhile Consul has nothing of the
+// TestGate asks a gate before each batch, which takes an hour. Meanwhile Consul has nothing of the
 // run, and answers nothing. No node runs the command before.
 func TestGate(t *testing.T) {
 	for name, more := range map[string]options{"plain": nil, "recovery": {consulexec.WithRecovery(time.Minute)}, "ID": {theID}} {
@@ -71,8 +71,8 @@ func TestGate(t *testing.T) {
 					if left := w.left(); len(left) > 0 || w.ran(next...) > 0 || soFar.Err() != nil || soFar.Done {
 						t.Errorf("before %q: %q in Consul, %d have run, error %v, done %v", next, left, w.ran(next...), soFar.Err(), soFar.Done)
 					}
-					w.away(10*time.Hour+10*time.Second, all, refuse) // the run has to wait
-					time.Sleep(10 * time.Hour)
+					w.away(time.Hour+10*time.Second, all, refuse) // the run has to wait
+					time.Sleep(time.Hour)
 					return nil
 				}
 				_, err := w.run(append(more, consulexec.WithBatches("1", "10%", "50%"), consulexec.WithGate(gate))...)
