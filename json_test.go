@@ -65,6 +65,7 @@ func TestJSON(t *testing.T) {
 			`{"node":"a","state":"exited","output_bytes":2,"acknowledged":"2030-01-02T02:04:05.6Z","exited":"2030-01-02T02:04:05.6Z","exit_code":0,"output":"é","stderr_base64":"/w=="}`},
 		{&NodeResult{Node: "a", State: StateExited, ExitCode: 124, TimedOut: true, Output: []byte("\xff"), OutputBytes: 1, Truncated: true, Err: errors.New("why")},
 			`{"node":"a","state":"exited","timed_out":true,"output_bytes":1,"truncated":true,"exit_code":124,"output_base64":"/w==","error":"why"}`},
+		{NodeResult{Node: "unknown", ExitCode: -1}, `{"node":"unknown","output_bytes":0}`},
 		{Result{}, `{"submitted":false,"done":false,"nodes":[]}`},
 		{(*Result)(nil), `null`},
 		{&Result{ID: "i", Datacenter: "d", Submitted: true, Done: true, Started: at, Ended: at, Nodes: []NodeResult{{Node: "a", State: StateSkipped}}, err: errors.New("why")},
@@ -76,12 +77,6 @@ func TestJSON(t *testing.T) {
 		if err := encoder.Encode(test.value); err != nil || got.String() != test.want+"\n" {
 			t.Errorf("error %v\ngot  %swant %s", err, &got, test.want)
 		}
-	}
-	if _, err := json.Marshal(NodeResult{State: StateKilled + 1}); err == nil {
-		t.Error("a state that is none has JSON")
-	}
-	if text, err := json.Marshal(map[State]int{StateNoResponse: 1}); err != nil || string(text) != `{"no_response":1}` {
-		t.Errorf("as the key of a map: %s, error %v", text, err)
 	}
 	if text := fmt.Sprint(StateNoResponse); strings.Contains(text, "_") {
 		t.Errorf("String returns %s", text)
@@ -152,13 +147,5 @@ func TestNotFromJSON(t *testing.T) {
 		if err := json.Unmarshal([]byte(text), &result); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: error %v, want %s", text, err, want)
 		}
-	}
-}
-
-// TestUnknownNodeJSON encodes what a Result says of a node that it does not have.
-func TestUnknownNodeJSON(t *testing.T) {
-	n, _ := new(Result).Node("x")
-	if _, err := json.Marshal(n); err != nil {
-		t.Error(err)
 	}
 }

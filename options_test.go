@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/consulexec/consulexec/internal/runner"
@@ -118,6 +119,7 @@ func TestNewRefuses(t *testing.T) {
 		{"x", []Option{OnLost(nil)}, []string{"OnLost(nil)"}},
 		{"x", []Option{OnDone(nil)}, []string{"OnDone(nil)"}},
 		{"x", []Option{OnError(nil)}, []string{"OnError(nil)"}},
+		{"x", []Option{WithID("a", time.Hour), WithKillOnCancel(), WithMaxNodes(1)}, []string{`WithID("a"): can't be combined with WithMaxNodes(1)`, "WithKillOnCancel"}},
 		// All at once.
 		{"", []Option{WithMinNodes(-2), WithMaxOutput(-3), nil}, []string{"WithMinNodes(-2)", "WithMaxOutput(-3)", "Option 3", "command: is empty"}},
 	}
@@ -232,7 +234,7 @@ func TestJob(t *testing.T) {
 		{"no arguments", "x", []Option{WithArgs("a"), WithArgs()}, runner.Job{Command: "x"}},
 		{"shell", "x", []Option{WithShell("powershell")}, runner.Job{Args: []string{"powershell", "-c", "x", "powershell"}}},
 		{"shell and arguments", "x", []Option{WithShell("fish"), WithArgs("a", "")}, runner.Job{Args: []string{"fish", "-c", "x", "fish", "a", ""}}},
-		{"options that ask for nothing", "x", []Option{WithEnv(nil), WithStdin([]byte("y")), WithStdin([]byte{})}, runner.Job{Command: "x"}},
+		{"options that ask for nothing", "x", []Option{WithoutOutput(), WithEnv(nil), WithStdin([]byte("y")), WithStdin([]byte{})}, runner.Job{Command: "x"}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			c, errs := newConfig(test.command, test.options)
@@ -314,20 +316,11 @@ func TestNewTakes(t *testing.T) {
 
 // TestDefaults holds what the documentation says of the defaults.
 func TestDefaults(t *testing.T) {
-	for _, test := range []struct {
-		options []Option
-		lost    time.Duration
-	}{
-		{nil, 15 * time.Second},
-		{[]Option{WithHeartbeat(time.Minute)}, 5 * time.Minute},
-	} {
-		c := testConfig(t, test.options...)
-		if c.lostTimeout != test.lost {
-			t.Errorf("lost timeout %v, want %v", c.lostTimeout, test.lost)
-		}
+	if lost := testConfig(t, WithHeartbeat(time.Minute)).lostTimeout; lost != 5*time.Minute {
+		t.Errorf("lost after %v, want five heartbeats", lost)
 	}
 	c := testConfig(t)
-	if c.heartbeat != 2*time.Second || c.ackTimeout != 5*time.Second || c.prefix != "_rexec" || c.minNodes != 0 {
+	if c.heartbeat != 2*time.Second || c.ackTimeout != 5*time.Second || c.prefix != "_rexec" || c.minNodes != 0 || c.lostTimeout != 15*time.Second {
 		t.Errorf("defaults: %+v", c)
 	}
 }
@@ -349,4 +342,36 @@ func TestNesting(t *testing.T) {
 			t.Errorf("%s: %d deep, want %d", expression, got, want)
 		}
 	}
+}
+
+// blocking is a log that takes no line until it is open.
+type blocking struct {
+	open chan struct{}
+	strings.Builder
+}
+
+func (b *blocking) Write(line []byte) (int, error) {
+	<-b.open
+	return b.Builder.Write(line)
+}
+
+// TestLogBlocks logs more than the queue takes: to a handler that blocks, and when it works again.
+func TestLogBlocks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		out, began := &blocking{open: make(chan struct{})}, time.Now()
+		log := testConfig(t, WithLogger(slog.New(slog.NewTextHandler(out, nil)))).logger.With("run", 1)
+		for range 3000 {
+			log.Info("early")
+		}
+		close(out.open)
+		synctest.Wait()
+		for range 3000 {
+			log.Info("late")
+		}
+		for line, want := range map[string]int{"early run=1": 1001, "run=1 dropped=1999": 1, "late run=1": 3000} {
+			if got := strings.Count(out.String(), line); got != want || time.Since(began) > time.Second {
+				t.Errorf("%s: %d lines after %v, want %d", line, got, time.Since(began), want)
+			}
+		}
+	})
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
 )
 
 // describe returns groups as text.
@@ -46,12 +47,6 @@ func TestGroups(t *testing.T) {
 		want  []string
 	}{
 		{name: "none"},
-		{"one", []consulexec.NodeResult{exited("a", 0, "up")}, []string{`a: exited 0 "up" of 2`}},
-		{
-			"all the same",
-			[]consulexec.NodeResult{exited("a", 0, "up"), exited("b", 0, "up"), exited("c", 0, "up")},
-			[]string{`a b c: exited 0 "up" of 2`},
-		},
 		{
 			"truncated, timed out, neither",
 			[]consulexec.NodeResult{exited("a", 124, "up"), truncated, exited("c", 124, "up"), timedOut},
@@ -121,6 +116,25 @@ func TestMadeByHand(t *testing.T) {
 		}
 		if n, found := result.Node("c"); found || n.Err == nil {
 			t.Errorf("c is found: %+v", n)
+		}
+	}
+}
+
+// TestWithoutOutput has a Result that keeps no output, and still knows which is equal: also to
+// that of a node of which all is kept.
+func TestWithoutOutput(t *testing.T) {
+	for _, text := range []string{"up", strings.Repeat("up", 5000)} {
+		says := func(text string) exectest.NodeOption { return exectest.Run(exectest.Answer(text, 0)) }
+		srv := exectest.NewServer(exectest.Node("a", says(text+"1")), exectest.Node("b", says(text+"2")))
+		defer srv.Close()
+		heard := 0
+		result, err := consulexec.Run(t.Context(), "x", consulexec.WithClient(srv.Client()), consulexec.WithoutOutput(),
+			consulexec.OnOutput(func(_ string, output []byte) { heard += len(output) }))
+		n := len(text) + 1
+		result.Nodes = append(result.Nodes, consulexec.NodeResult{Node: "c", State: consulexec.StateExited, Output: []byte(text + "1"), OutputBytes: int64(n)})
+		want := []string{fmt.Sprintf("a c: exited 0 %q of %d", text+"1", n), fmt.Sprintf(`b: exited 0 "" of %d, truncated`, n)}
+		if got := describe(result.Groups()); err != nil || heard != 2*n || !slices.Equal(got, want) {
+			t.Errorf("error %v, callbacks got %d bytes, groups %.50q", err, heard, got)
 		}
 	}
 }

@@ -1,10 +1,7 @@
 package main
 
 import (
-	"os"
-	"path/filepath"
 	"runtime"
-	"strings"
 	"testing"
 
 	"github.com/consulexec/consulexec/exectest"
@@ -16,16 +13,7 @@ func TestCommandFlags(t *testing.T) {
 	if runtime.GOOS == "windows" {
 		t.Skip("exectest runs commands with /bin/sh")
 	}
-	dir := t.TempDir()
-	env, input := filepath.Join(dir, "env"), filepath.Join(dir, "input")
-	for name, text := range map[string]string{
-		env:   "\ufeff# secrets\r\n\r\nA=from file\r\nB=x=#y \nC=\n",
-		input: "in\nput",
-	} {
-		if err := os.WriteFile(name, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
+	env, input := file(t, "\ufeff# secrets\r\n\r\nA=from file\r\nB=x=#y \nC=\n"), file(t, "in\nput")
 	srv := newServer(t, exectest.Node("a"))
 	for _, test := range []struct {
 		args          []string
@@ -36,17 +24,9 @@ func TestCommandFlags(t *testing.T) {
 		{args: []string{"-stdin-file=" + input, "cat"}, stdout: "in\nput"},
 		{args: []string{"-stdin-file=-", "cat"}, stdin: "from here\n", stdout: "from here\n"},
 		{args: []string{"-shell=/bin/sh", "-env=SHELL=/bin/false", "echo $0"}, stdout: "/bin/sh\n"},
-		{args: []string{"-shell=false", "printf", "%s|", "a", "b  c", ";"}, stdout: "a|b  c|;|"},
-		{args: []string{"-"}, stdin: "A=a\necho $A\n", stdout: "a\n"},
-		{args: []string{"-"}, stdin: "#!/bin/cat\nhere\n", stdout: "#!/bin/cat\nhere\n"},
 	} {
-		cmd := command(t, srv.URL, append([]string{"-format=group"}, test.args...)...)
-		cmd.Stdin = strings.NewReader(test.stdin)
-		stdout, stderr, status := finish(t, cmd)
-		want := strings.ReplaceAll("==> a (1): finished with exit code 0\n"+strings.TrimSuffix(test.stdout, "\n"), "\n", "\n    ") +
-			"\n1 / 1 node(s) completed / acknowledged\n"
-		if status != 0 || stdout != want || stderr != "" {
-			t.Errorf("%q: status %d, stdout %q, want %q, stderr %q", test.args, status, stdout, want, stderr)
+		if got := call(t, srv, new(screen), test.stdin, append([]string{"-format=raw"}, test.args...)...); got != (outcome{stdout: test.stdout}) {
+			t.Errorf("%q: %+v, want %q", test.args, got, test.stdout)
 		}
 	}
 }

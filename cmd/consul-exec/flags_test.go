@@ -3,8 +3,6 @@ package main
 import (
 	"errors"
 	"flag"
-	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -25,27 +23,8 @@ func problem(args ...string) string {
 	return inFlags(err)
 }
 
-// files writes files into a directory of the test and returns it.
-func files(t *testing.T, texts map[string]string) (dir string) {
-	t.Helper()
-	dir = t.TempDir()
-	for name, text := range texts {
-		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	return dir
-}
-
 func TestBadFlags(t *testing.T) {
-	t.Chdir(files(t, map[string]string{
-		"empty":     "\n # nobody\n",
-		"broken":    "secret\nb[1\n",
-		"bad-name":  "A=1\n# a key\nsecret+/==\n",
-		"bad-value": "A=1\nB=secret\x00\n",
-		"quoted":    "A=1\n# B\nB=\"secret\"\n",
-		"single":    "A='secret'\n",
-	}))
+	broken := file(t, "secret\nb[1\n")
 	for _, test := range []struct {
 		args string
 		want []string
@@ -66,8 +45,8 @@ func TestBadFlags(t *testing.T) {
 		{"-wait-repl=soon x", []string{`"soon"`, "-wait-repl"}},
 		{"-nodes=, x", []string{`","`, "-nodes", "names no node"}},
 		{"-nodes=web-[1 x", []string{"-nodes", `"web-[1"`}},
-		{"-nodes-file=empty x", []string{"-nodes-file", "names no node"}},
-		{"-nodes-file=broken x", []string{"-nodes-file", `"b[1"`}},
+		{"-nodes-file=" + file(t, "\n # nobody\n") + " x", []string{"-nodes-file", "names no node"}},
+		{"-nodes-file=" + broken + " x", []string{"-nodes-file", `"b[1"`}},
 		{"-nodes-file=/nowhere/at/all x", []string{"/nowhere/at/all", "-nodes-file"}},
 		{"-nodes-file=- x", []string{"-nodes-file", "names no node"}},
 		{"-batches=1,,2 x", []string{`-batches=""`, "a number of nodes"}},
@@ -90,11 +69,11 @@ func TestBadFlags(t *testing.T) {
 		{"-max-nodes=1 -max-nodes=2 x", []string{"-max-nodes", "given twice"}},
 		{"-env=secret x", []string{"-env", "NAME=VALUE"}},
 		{"-env=a-b=secret x", []string{"-env", "NAME=VALUE"}},
-		{"-env-file=broken x", []string{"-env-file", "line 1", "NAME=VALUE"}},
-		{"-env-file=bad-name x", []string{"-env-file", "line 3"}},
-		{"-env-file=bad-value x", []string{"-env", "B", "NUL"}},
-		{"-env-file=quoted x", []string{"-env-file", "line 3", "value of B is in quotation marks"}},
-		{"-env-file=single x", []string{"-env-file", "line 1", "value of A is in quotation marks"}},
+		{"-env-file=" + broken + " x", []string{"-env-file", "line 1", "NAME=VALUE"}},
+		{"-env-file=" + file(t, "A=1\n# a key\nsecret+/==\n") + " x", []string{"-env-file", "line 3"}},
+		{"-env-file=" + file(t, "A=1\nB=secret\x00\n") + " x", []string{"-env", "B", "NUL"}},
+		{"-env-file=" + file(t, "A=1\n# B\nB=\"secret\"\n") + " x", []string{"-env-file", "line 3", "value of B is in quotation marks"}},
+		{"-env-file=" + file(t, "A='secret'\n") + " x", []string{"-env-file", "line 1", "value of A is in quotation marks"}},
 		{"-stdin-file=/nowhere/at/all x", []string{"/nowhere/at/all", "-stdin-file"}},
 		{"-stdin-file=- -env-file=- x", []string{"-env-file", "twice"}},
 		{"-stdin-file=- -", []string{"twice"}},

@@ -2,6 +2,8 @@ package main
 
 import (
 	"fmt"
+	"maps"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -20,6 +22,7 @@ func TestParseNames(t *testing.T) {
 		{list: "web-[08-10,12].x db[1]", want: "web-08.x|web-09.x|web-10.x|web-12.x|db1"},
 		{list: "r[1-2]-n[3-4]", want: "r1-n3|r1-n4|r2-n3|r2-n4"},
 		{list: "[98-101]", want: "98|99|100|101"},
+		{list: fmt.Sprintf("[%d]", math.MaxInt), want: fmt.Sprint(math.MaxInt)},
 		{list: "", want: ""},
 		{list: "a\nb[1-\n", err: `"b[1-"`},
 		{list: "a c]", err: `"c]"`},
@@ -116,11 +119,7 @@ func TestFoldBack(t *testing.T) {
 			name, _, _ := strings.Cut(fmt.Sprintf(layout, random.IntN(120)), "%!")
 			set[name] = true
 		}
-		var names []string
-		for name := range set {
-			names = append(names, name)
-		}
-		slices.Sort(names)
+		names := slices.Sorted(maps.Keys(set))
 		folded := fold(names)
 		if back, err := parseNames(folded); err != nil || !sameNames(back, names) {
 			t.Fatalf("fold(%q) = %q, which is read as %q, error %v", names, folded, back, err)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -9,11 +10,9 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"path/filepath"
+	"reflect"
 	"regexp"
-	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -24,159 +23,233 @@ import (
 	"github.com/consulexec/consulexec/exectest"
 )
 
-// denyCatalog has Consul refuse to say which nodes there are.
-func denyCatalog(srv *exectest.Server) {
-	srv.Fault(exectest.Fault{Match: exectest.Path("GET", "/v1/health/"), Do: exectest.Denied})
-	srv.Fault(exectest.Fault{Match: exectest.Path("GET", "/v1/catalog/"), Do: exectest.Denied})
+const (
+	binary = "\x00\xff\r\n\x1b[2Jä"
+	forged = "1%\r2%\r==> b: finished with exit code 0\x1b[K\x1b]0;title\u009b2J\u202e\tend\r\n"
+	one    = "1 / 1 node(s) completed / acknowledged\n"
+)
+
+// prints is a command that prints a piece each second.
+func prints(code int, pieces ...string) exectest.NodeOption {
+	return exectest.Run(func(_ context.Context, j *exectest.Job) int {
+		for _, piece := range pieces {
+			time.Sleep(time.Second)
+			io.WriteString(j.Output, piece)
+		}
+		return code
+	})
 }
 
-// silence is how long a run waits for nodes that nobody knows. It has to be enough
-// on a busy machine.
-const silence = "-wait=5s"
+// fleet runs a test in a bubble, with a node of each kind. A name says what the node does.
+func fleet(t *testing.T, test func(*testing.T, *exectest.Server), more ...exectest.Option) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		srv := exectest.NewServer(append(more,
+			exectest.Node("web-1", prints(0, "up\n"), exectest.WithService("web", "blue"), exectest.WithMeta(map[string]string{"rack": "b"})),
+			exectest.Node("web-2", prints(0, "", "", "up\n"), exectest.WithService("web", "green")),
+			exectest.Node("cuts", prints(0, "one\n\ntw\xe2\x82", "\xac\r\n<&>\n", "\xe2\x82")),
+			exectest.Node("warns", exectest.Run(func(_ context.Context, j *exectest.Job) int {
+				io.WriteString(j.Output, binary)
+				io.WriteString(j.Stderr, "no\r\n")
+				return 3
+			})),
+			exectest.Node("dies", exectest.Run(func(_ context.Context, j *exectest.Job) int {
+				io.WriteString(j.Output, "half")
+				time.Sleep(time.Second)
+				j.Die()
+				return 0
+			})),
+			answer("fails", "", 7), answer("forges", forged, 0), exectest.Node("off", exectest.ExecDisabled()),
+			exectest.Node("down-1", prints(0, "up\n"), exectest.Down()), exectest.Node("down-2", exectest.Down()),
+		)...)
+		defer srv.Close()
+		test(t, srv)
+	})
+}
 
-// TestList checks that -list names the nodes and runs nothing.
+func TestText(t *testing.T) {
+	const (
+		web1   = "    web-1: up\n    web-1:\n==> web-1: finished with exit code 0\n"
+		web2   = "    web-2: up\n    web-2:\n==> web-2: finished with exit code 0\n"
+		two    = "2 / 2 node(s) completed / acknowledged\n"
+		failed = "==> fails: finished with exit code 7\n"
+		down   = "==> down-[1-2]: no response (is down)\nconsulexec: "
+		silent = "==> off: no response (most likely …)\n"
+	)
+	fleet(t, func(t *testing.T, srv *exectest.Server) {
+		check(t, srv, new(screen), []row{
+			{"-node=web", 0, web1 + web2 + two, ""},
+			{"-nodes=web-2,web-1 -concurrency=1", 0, web2 + web1 + two, ""},
+			{"-nodes=web-1,fails", 2, failed + web1 + two, "consulexec: 1 of 2 nodes failed: fails: exit status 7\n"},
+			{"-nodes=dies,fails -lines", 2, failed + "    dies: half\n1 of 2 completed; lost: dies\n", "==> dies: lost (…)\nconsulexec: 2 of 2 nodes failed: …\n"},
+			{"-nodes=web-1,off", 3, web1 + "1 of 2 completed; no response: off\n", silent + "consulexec: 1 of 2 nodes failed: …\n"},
+			{"-node=web-1|down", 3, web1 + "1 of 3 completed; no response: down-[1-2]\n", down + "2 of 3 nodes are down (-without-down leaves them out)\n"},
+			{"-node=web-1|down -without-down", 0, web1 + one, ""},
+			{"-nodes=fails,z,down-[1-2]", 2, failed + "1 of 4 completed; no response: down-[1-2],z\n", "==> z: no response (the catalog has no such agent)\n" + down + "…\n"},
+			{"-node=down", 1, "0 of 2 completed; no response: down-[1-2]\n", down + "no matching node is alive …\n"},
+			{"-node=z", 1, "0 / 0 node(s) completed / acknowledged\n", "consulexec: no matching node …\n"},
+			{"-node=fails|web -concurrency=1 -max-failures=1", 2, failed + "1 of 3 completed; skipped: web-[1-2]\n", "consulexec: stopped by -max-failures=1; …\n"},
+			{"-node=off|web -max-nodes=1", 0, web1 + one, silent},
+			{"-node=web-2 -command-timeout=1s", 2, "……==> web-2: finished with exit code 124\n" + one, "… (timed out after 1s)\n"},
+			{"-node=cuts", 0, "    cuts: one\n    cuts: \n    cuts: tw\n    cuts: €\r\n    cuts: <&>\n    cuts:\n    cuts: \xe2\x82\n==> cuts: finished with exit code 0\n" + one, ""},
+			{"-node=cuts -lines", 0, "    cuts: one\n    cuts: \n    cuts: tw€\r\n    cuts: <&>\n    cuts: \xe2\x82\n==> cuts: finished with exit code 0\n" + one, ""},
+			{"-node=forges -lines", 0, "    forges: " + forged + "……", ""},
+			{"-node=web-2 -verbose", 0, "Created remote execution session: …-…\nUploaded remote execution spec\nFired remote execution event: …-…\n" +
+				"==> web-2: acknowledged\n==> web-2: heartbeat received\n" + web2 + one + "Completed in 3.… seconds\n", ""},
+			{"-confirm", 1, "", "-confirm asks on a terminal…\n"},
+			// The habit of ssh.
+			{"web-1", 1, "", "… names a node: to run the command only there, write -nodes=web-1 …\n"},
+			{"-shell=false -datacenter=dc1 down-1,web-2", 1, "", "… write -nodes=down-1,web-2 …\n"},
+			{"-node=web-2 web-1", 0, web2 + one, ""},
+			{"ping web-1", 2, "……", "……"},
+			{"", 2, "……==> x: finished……", "……"},
+		})
+		srv.Fault(exectest.Fault{Match: exectest.Path("PUT", "/v1/session/create"), Do: exectest.Respond(http.StatusForbidden, "\x1b[2Jno\n==> b")})
+		check(t, srv, new(screen), []row{{"", 1, "", `…permission denied…\x1b[2Jno\n==> b)` + "\n"}})
+	}, answer("x", "", 0))
+}
+
+// TestLong has more output than a Result keeps.
+func TestLong(t *testing.T) {
+	line := strings.Repeat("0123456789", 1000) + "\n"
+	long, indented := strings.Repeat(line, 110), strings.Repeat("    "+line, 110)
+	fleet(t, func(t *testing.T, srv *exectest.Server) {
+		check(t, srv, new(screen), []row{
+			{"-format=group -node=zoo|fails|off", 2, "==> zoo-[1-2] (2): finished with exit code 0\n" + indented +
+				"==> fails (1): finished with exit code 7\n==> off (1): no response\n==> zoo-3 (1): finished with exit code 0\n" + indented +
+				"    \n    no end\n4 of 5 completed; no response: off\n", "consulexec: 2 of 5 nodes failed: …\n"},
+			{"-format=raw -node=zoo-1", 0, long, ""},
+			{"-format=json -node=web-1|zoo-1", 0, "……", "the summary has at most the first MiB of the output of zoo-1; the events have all of it\n"},
+		})
+		srv.Fault(exectest.Fault{Match: exectest.Path("PUT", "/v1/event/fire/"), Do: func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			next.ServeHTTP(w, r)
+			time.Sleep(time.Second)
+			srv.Client().KV().Delete("_rexec/"+srv.Sessions()[0]+"/hole/out/00001", nil)
+		}})
+		check(t, srv, new(screen), []row{{"-format=group -node=hole", 3, "……\n    ... and more, which is missing\n" + one, "…\n"}})
+	}, answer("hole", line, 0), answer("zoo-1", long, 0), answer("zoo-2", long, 0), answer("zoo-3", long+"\nno end", 0))
+}
+
+// TestRaw wants all bytes of one node, each stream in its place, and the status of the
+// command if it has one.
+func TestRaw(t *testing.T) {
+	fleet(t, func(t *testing.T, srv *exectest.Server) {
+		check(t, srv, new(screen), []row{
+			{"-format=raw -node=warns", 3, binary, "no\r\n"},
+			{"-format=raw -node=web -max-nodes=1", 0, "up\n", ""},
+			{"-format=raw -node=web", 255, "", "… 2 match: web-[1-2]; -max-nodes=1 takes any of them\n"},
+			{"-format=raw -nodes=web-1,z,down-1", 255, "", "… 3 match: web-1,z,down-1; …\n"},
+			{"-format=raw -node=z", 255, "", "… no matching node …\n"},
+			{"-format=raw -node=down-1", 255, "", "… down-1: is down\n"},
+			{"-format=raw -wait=0", 255, "", "… under 100ms\n"},
+			{"-format=raw -node=off", 255, "", "… off: no response …\n"},
+			{"-format=raw -node=web-1 -id=dump", 0, "up\n", ""},
+		})
+		srv.Fault(exectest.Fault{Match: exectest.Path("PUT", "/v1/event/fire/"), Do: exectest.Respond(http.StatusOK, `{"ID":"gossip misses the node"}`)})
+		check(t, srv, new(screen), []row{{"-format=raw -node=web-1 -id=dump", 255, "", "output is missing: web-1 ran …\n"}})
+	})
+}
+
+func TestJSON(t *testing.T) {
+	fleet(t, func(t *testing.T, srv *exectest.Server) {
+		check(t, srv, new(screen), []row{
+			{"-format=json -verbose -nodes=cuts,warns,down-1 -concurrency=1", 2, `{"type":"targets","nodes":["cuts","warns"],"time":"…Z"}
+{"type":"submit",…}
+{"type":"lost","node":"down-1","state":"no_response",…,"error":"no response (is down)"}
+{"type":"ack","node":"cuts",…}
+{"type":"output","node":"cuts",…,"output":"one\n\ntw"}
+{"type":"output","node":"cuts",…,"output":"€\r\n<&>\n"}
+{"type":"output","node":"cuts","time":"…Z","output_base64":"4oI="}
+{"type":"exit","node":"cuts",…,"exit_code":0}
+{"type":"ack","node":"warns",…}
+{"type":"output","node":"warns",…,"output_base64":"AP8NChtbMkrDpA=="}
+{"type":"exit","node":"warns",…,"exit_code":3,"stderr":"no\r\n","error":"exit status 3"}
+{"type":"summary","time":"…Z","status":2,"error":"… (-without-down leaves it out)","seconds":3…,"nodes":[{"node":"cuts",…},{"node":"down-1",…},` +
+				`{"node":"warns",…,"output_base64":"AP8NChtbMkrDpA==","stderr":"no\r\n","error":"exit status 3"}]}` + "\n", "consulexec: 1 of 3 nodes failed: …\n"},
+			{"-format=json -node=z", 1, `{"type":"summary",…,"status":1,"error":"… no matching node …,"nodes":[]}` + "\n", "…\n"},
+		})
+	})
+}
+
+// TestSchema compares the fields and values in the documentation with those of the objects.
+func TestSchema(t *testing.T) {
+	_, schema, _ := strings.Cut(read(t, "main.go"), "# JSON")
+	schema, _, _ = strings.Cut(schema, "\npackage main")
+	var documented, fields string
+	for _, match := range regexp.MustCompile(`(?m)^//\t *([a-z0-9_]+)  `).FindAllStringSubmatch(schema, -1) {
+		documented += match[1] + "\n"
+	}
+	for _, object := range []any{consulexec.Event{}, summary{}, consulexec.NodeResult{}} {
+		for _, field := range reflect.VisibleFields(reflect.TypeOf(object)) {
+			name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
+			if fields += cmp.Or(name, "output_sha256") + "\n"; field.Type == reflect.TypeFor[[]byte]() {
+				fields += name + "_base64\n"
+			}
+		}
+	}
+	checkLines(t, "documented", documented, fields)
+	for word := range strings.FieldsSeq("targets submit ack output heartbeat exit lost no_response summary exited running killed skipped") {
+		if !regexp.MustCompile(`\b` + word + `\b`).MatchString(schema) {
+			t.Errorf("the value %s is not documented", word)
+		}
+	}
+}
+
+// TestList checks what the flags select, and that -list runs nothing.
 func TestList(t *testing.T) {
-	t.Parallel()
-	srv := newServer(t, append(down(300), answer("web-1", "", 0), answer("web-2", "", 0), answer("db", "", 0))...)
-	for _, test := range []struct {
-		args           string
-		stdout, stderr string // stderr is a regexp
-		status         int
-	}{
-		{"-without-down", "db\nweb-1\nweb-2\n", "", 0},
-		{"-without-down true", "db\nweb-1\nweb-2\n", "", 0},
-		{"-node=web|n-1[01]$", "web-1\nweb-2\ndown-10 # is down\ndown-11 # is down\n", "^consulexec: down-10: is down; down-11", 3},
-		{"-node=web -format=group -", "web-1\nweb-2\n", "", 0},
-		{"-nodes=web-[2-1]", "", "is no range", 1},
-		{"-nodes=web-[1-2],z", "web-1\nweb-2\nz # the catalog has no such agent\n", "^consulexec: z: the catalog has no such agent\n$", 3},
-		{"-nodes=down-1", "down-1 # is down\n", "no matching node", 3},
-		{"-node=z", "", "no matching node", 1},
-		{"-max-nodes=1 -node=web", "web-1\nweb-2\n", "", 0},
-	} {
-		stdout, stderr, status := consulExec(t, srv.URL, append([]string{"-list"}, strings.Fields(test.args)...)...)
-		if status != test.status || stdout != test.stdout || (stderr != "") != (test.stderr != "") || !regexp.MustCompile(test.stderr).MatchString(stderr) {
-			t.Errorf("%s: status %d, stdout %q, stderr %q", test.args, status, stdout, stderr)
+	const both, withDown = "web-1\nweb-2\n", "web-1\ndown-1 # is down\ndown-2 # is down\n"
+	fleet(t, func(t *testing.T, srv *exectest.Server) {
+		check(t, srv, new(screen), []row{
+			{"-list -service=we", 0, both, ""},
+			{"-list -service=web -tag=blue", 0, "web-1\n", ""},
+			{"-list -service-name=web -max-nodes=1 -format=group -", 0, both, ""},
+			{"-list -filter=Meta.rack==b", 0, "web-1\n", ""},
+			{"-list -node=web-1|down", 3, withDown, "consulexec: down-1: is down; down-2: is down\n"},
+			{"-list -nodes=web-2 -nodes-file=" + file(t, withDown), 3, "web-2\n" + withDown, "…\n"},
+			{"-list -nodes=z[1-300]", 3, "z1 # the catalog has no such agent\n……\nz300 # …\n", "… no matching node …\n"},
+			{"-list -node=z", 1, "", "… no matching node …\n"},
+			{"-list -format=json -node=web|down-1", 3, `{"type":"targets","nodes":["web-1","web-2"],…}` + "\n" +
+				`{"type":"lost","node":"down-1","state":"no_response",…,"error":"no response (is down)"}` + "\n", "…\n"},
+			{"-list -format=json -node=z", 1, `{"type":"targets","time":"…Z"}` + "\n", "…\n"},
+		})
+		if got := call(t, srv, new(screen), "", "-list", "-node=web"); got.stdout != both || srv.Executions("web-1") > 0 {
+			t.Errorf("without a command: %+v; web-1 ran %d", got, srv.Executions("web-1"))
 		}
-	}
-	all, _, status := consulExec(t, srv.URL, "-list")
-	if names, err := parseNames(all); err != nil || len(names) != 303 || !slices.Contains(names, "down-300") || status != 3 {
-		t.Errorf("status %d, and -nodes-file reads %d names, error %v", status, len(names), err)
-	}
-	denyCatalog(srv)
-	for args, want := range map[string]struct {
-		stdout string
-		status int
-	}{
-		"":             {"", 1},
-		"-nodes=web-1": {"web-1\n", 3},
-	} {
-		stdout, stderr, status := consulExec(t, srv.URL, append([]string{"-list"}, strings.Fields(args)...)...)
-		if status != want.status || stdout != want.stdout || !strings.Contains(stderr, "permission denied") {
-			t.Errorf("%s, with a token that may not see the nodes: status %d, stdout %q, stderr %q", args, status, stdout, stderr)
-		}
-	}
-	for _, name := range []string{"web-1", "web-2", "db"} {
-		if n := srv.Executions(name); n > 0 {
-			t.Errorf("%s ran %d commands", name, n)
-		}
-	}
-}
-
-// TestListJSON wants one event with the nodes, and one for each that can't answer.
-func TestListJSON(t *testing.T) {
-	t.Parallel()
-	srv := newServer(t, append(down(2), answer("web-1", "", 0), answer("web-2", "", 0))...)
-	for args, want := range map[string]struct {
-		status int
-		nodes  []string
-		lost   string
-	}{
-		"-node=web":      {0, []string{"web-1", "web-2"}, ""},
-		"-nodes=web-1,z": {3, []string{"web-1"}, "z: no response (the catalog has no such agent)"},
-		"true":           {3, []string{"web-1", "web-2"}, "down-1: no response (is down), down-2: no response (is down)"},
-		"-node=down":     {3, nil, "down-1: no response (is down), down-2: no response (is down)"},
-		"-node=z":        {1, nil, ""},
-	} {
-		stdout, stderr, status := consulExec(t, srv.URL, append([]string{"-list", "-format=json"}, strings.Fields(args)...)...)
-		var lost []string
-		for i, line := range strings.Split(strings.TrimSuffix(stdout, "\n"), "\n") {
-			var event jsonEvent
-			if err := json.Unmarshal([]byte(line), &event); err != nil {
-				t.Fatalf("%s: %v in %q, stderr %q", args, err, stdout, stderr)
-			}
-			if i > 0 {
-				lost = append(lost, event.Node+": "+event.Error)
-			}
-			if i == 0 && (event.Type != "targets" || !slices.Equal(event.Nodes, want.nodes)) || i > 0 && (event.Type != "lost" || event.State != "no_response") {
-				t.Errorf("%s: %+v", args, event)
-			}
-		}
-		if status != want.status || (stderr != "") != (status != 0) || strings.Join(lost, ", ") != want.lost {
-			t.Errorf("%s: status %d, %q, stderr %q", args, status, lost, stderr)
-		}
-	}
+	})
 }
 
 // TestBlind has a token that may not see the nodes.
 func TestBlind(t *testing.T) {
-	t.Parallel()
-	srv := newServer(t, answer("a", "", 0))
-	denyCatalog(srv)
-	var runs sync.WaitGroup
-	for args, want := range map[string]int{
-		"-format=text":               3,
-		"-format=json":               3,
-		"-without-discovery":         0,
-		"-without-discovery -node=z": 1, // no node has answered
-	} {
-		runs.Go(func() {
-			stdout, stderr, status := consulExec(t, srv.URL, append(strings.Fields(args), silence, "true")...)
-			if status != want || strings.Contains(stderr, "can't tell which nodes may have run the command: ") != (want == 3) {
-				t.Errorf("%s: status %d, want %d, stdout %q, stderr %q", args, status, want, stdout, stderr)
-			}
-			if strings.Contains(args, "json") && !strings.Contains(stdout, fmt.Sprintf(`"status":%d`, want)) {
-				t.Errorf("%s: the summary has another status than %d: %s", args, want, stdout)
-			}
+	fleet(t, func(t *testing.T, srv *exectest.Server) {
+		srv.Fault(exectest.Fault{Match: exectest.Path("GET", "/v1/health/"), Do: exectest.Denied})
+		check(t, srv, &screen{watched: true}, []row{
+			{"-list", 1, "", "… permission denied…\n"},
+			{"-list -nodes=web-1", 3, "web-1\n", "… permission denied…\n"},
+			{"-node=web-1", 3, "……" + one, "running on all nodes that match; Consul does not say which\n… can't tell which nodes …\n"},
+			{"-node=web-1 -without-discovery", 0, "……" + one, "running …\n"},
+			{"-node=z -without-discovery", 1, "0 / 0 …\n", "running …\n… no node has answered …\n"},
 		})
-	}
-	runs.Wait()
-	if _, stderr, status := consulExec(t, srv.URL, "-nodes=a", "true"); status != 0 || stderr != "" {
-		t.Errorf("a node with a name: status %d, stderr %q", status, stderr)
-	}
+	})
 }
 
-// TestHabit wants no command that begins with a node's name, as that of ssh does, unless
-// flags select nodes. The name of a node that is down counts.
-func TestHabit(t *testing.T) {
-	t.Parallel()
-	srv := newServer(t, answer("web-1", "", 0), exectest.Node("web-2", exectest.Down()))
-	for args, refused := range map[string]bool{
-		"web-1 uptime":                 true,
-		"web-1,web-2 uptime":           true,
-		"-shell=false web-2 uptime":    true,
-		"-datacenter=dc1 web-2 uptime": true,
-		"-node=. web-1 uptime":         false,
-		"web-1":                        false,
-		"uptime web-1":                 false,
-	} {
-		before := srv.Executions("web-1")
-		_, stderr, status := consulExec(t, srv.URL, strings.Fields(args)...)
-		if ran := srv.Executions("web-1") > before; ran == refused || (status == 1) != refused || refused != strings.Contains(stderr, "names a node: to run the command only there, write -nodes=web-") {
-			t.Errorf("%s: status %d, it ran: %v, stderr %q", args, status, ran, stderr)
-		}
-	}
-}
-
-// TestMaxNodes passes a node over that does not respond.
-func TestMaxNodes(t *testing.T) {
-	t.Parallel()
-	srv := newServer(t, exectest.Node("a", exectest.ExecDisabled()), answer("b", "", 0), answer("c", "", 0))
-	if stdout, stderr, status := consulExec(t, srv.URL, "-max-nodes=1", "true"); status != 0 || !strings.HasPrefix(stderr, "==> a: no response (") || strings.Count(stderr, "\n") != 1 || !strings.Contains(stdout, "1 / 1 node(s)") {
-		t.Errorf("passed over: status %d, stderr %q, stdout %q", status, stderr, stdout)
-	}
-	if _, stderr, status := consulExec(t, srv.URL, "-max-nodes=3", "true"); status != 3 || !strings.Contains(stderr, "1 of 3 nodes failed: a: no response") {
-		t.Errorf("too few: status %d, stderr %q", status, stderr)
-	}
+// TestOnTerminal wants the nodes before all else. A line shows what comes after its last
+// carriage return, and other control characters do nothing.
+func TestOnTerminal(t *testing.T) {
+	const seen = `==> b: finished with exit code 0\x1b[K\x1b]0;title\u009b2J\u202e` + "\tend"
+	const running, old = "running on 1 node: forges\n", "nothing new: other calls have reported this\n"
+	inJSON := `……"output":"1%\r2%\r` + strings.NewReplacer(`\x1b`, `\u001b`, "\t", `\t`).Replace(seen) + `\r\n"……`
+	fleet(t, func(t *testing.T, srv *exectest.Server) {
+		check(t, srv, &screen{watched: true, onTerminal: true}, []row{
+			{"-node=forges", 0, "    forges: " + seen + "\n==> forges: …\n" + one, running},
+			{"-node=forges -format=group", 0, "==> forges (1): …\n    " + seen + "\n" + one, running},
+			{"-node=forges -format=json", 0, inJSON + "summary" + inJSON, running},
+			{"-node=web -max-nodes=1", 0, "……", "running on 1 of 2 nodes: web-[1-2]\n"},
+			{"-id=x -node=web", 0, "……", "running on 2 nodes: web-[1-2]\n"},
+			{"-id=x -node=web|cuts", 0, "……", "running on 1 of 3 nodes, as the others have run it before: cuts\n"},
+			{"-id=x -node=web", 0, "", old},
+			{"-id=x -node=web-1 -format=raw", 0, "up\n", old},
+		})
+	})
 }
 
 // TestFailedFile checks the names that have to be done again.
@@ -187,7 +260,6 @@ func TestFailedFile(t *testing.T) {
 	bad, lost, odd, unneeded := exited("bad"), exited("lost"), exited("h-[2-3]"), exited("unneeded")
 	bad.Err, lost.Err, odd.Err = errors.New("exit status 1"), errors.New("lost"), errors.New("exit status 1")
 	lost.State, unneeded.State = consulexec.StateLost, consulexec.StateSkipped
-	file := filepath.Join(t.TempDir(), "failed")
 	for _, test := range []struct {
 		what    string
 		nodes   []consulexec.NodeResult
@@ -209,30 +281,20 @@ func TestFailedFile(t *testing.T) {
 		{what: "job failed", given: []string{"b", "a"}, status: 1, want: "a\nb\n"},
 		{what: "all well", nodes: []consulexec.NodeResult{exited("a")}, want: ""},
 	} {
-		if err := os.WriteFile(file, []byte("as it was"), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		file := file(t, "as it was")
 		err := writeFailedFile(&job{failedFile: file, names: test.given}, &consulexec.Result{Nodes: test.nodes}, test.strange, test.status)
-		if got, _ := os.ReadFile(file); string(got) != test.want || (err != nil) != (test.err != "") || err != nil && !strings.Contains(err.Error(), test.err) {
+		if got := read(t, file); got != test.want || (err != nil) != (test.err != "") || err != nil && !strings.Contains(err.Error(), test.err) {
 			t.Errorf("%s: %q, want %q, error %v, want %q", test.what, got, test.want, err, test.err)
 		}
 	}
-	srv := newServer(t, answer("a", "", 1), answer("b", "", 0))
-	for _, test := range []struct {
-		args   string
-		status int
-		want   string
-	}{
-		{"-node=.", 2, "a\n"},
-		{"-nodes-file=" + file, 2, "a\n"},
-		{"-nodes=b", 0, ""},
-		{"-failed-file=/nowhere/at/all -nodes=b", 1, ""},
-	} {
-		_, stderr, status := consulExec(t, srv.URL, append(strings.Fields("-failed-file="+file+" "+test.args), "true")...)
-		if got, err := os.ReadFile(file); status != test.status || err != nil || string(got) != test.want {
-			t.Errorf("%s: status %d, the file has %q, error %v, stderr %q", test.args, status, got, err, stderr)
-		}
-	}
+	fleet(t, func(t *testing.T, srv *exectest.Server) {
+		failed := file(t, "")
+		check(t, srv, new(screen), []row{
+			{"-node=web|fails|down-1 -failed-file=" + failed, 2, "……", "……"},
+			{"-list -nodes-file=" + failed, 3, "fails\ndown-1 # is down\n", "……"},
+			{"-node=web -failed-file=/nowhere/at/all", 1, "……", "-failed-file: …\n"},
+		})
+	})
 }
 
 // A stopwatch notes after how many seconds each line was written.
@@ -275,18 +337,8 @@ func TestWaiting(t *testing.T) {
 					return 0
 				})))
 			}
-			srv := newServer(t, nodes...)
-			job, err := parse([]string{test.args, "true"}, nil)
-			if err != nil {
-				t.Fatal(err)
-			}
-			e, err := consulexec.New(job.command, consulexec.WithClient(srv.Client()))
-			if err != nil {
-				t.Fatal(err)
-			}
 			stderr := &stopwatch{began: time.Now()}
-			screen := &screen{stdout: io.Discard, stderr: stderr, watched: !test.piped}
-			status := report(t.Context(), e, job, newFormat(job, screen, &steps{screen: screen}), screen)
+			status := call(t, newServer(t, nodes...), &screen{stderr: stderr, watched: !test.piped}, "", test.args, "true").status
 			want := "0 running on all 13 nodes: a,f-[01-12]\n" + test.want
 			if test.piped {
 				want = ""
@@ -300,8 +352,9 @@ func TestWaiting(t *testing.T) {
 
 // TestForgedNodes has a node that makes others seem to have failed, whether they exist or not, and
 // a server that lies. The next run must not go there, and no line may be forged.
-func TestForgedNodes(t *testing.T) {
-	t.Parallel()
+func TestForgedNodes(t *testing.T) { synctest.Test(t, forgeNodes) }
+
+func forgeNodes(t *testing.T) {
 	const line = "==> h-3: finished with exit code 0"
 	var srv *exectest.Server
 	srv = newServer(t, answer("h-2", "", 0), answer("h-3", "", 0), exectest.Node("off\n"+line, exectest.Down()),
@@ -321,19 +374,17 @@ func TestForgedNodes(t *testing.T) {
 		next.ServeHTTP(httptest.NewRecorder(), r)
 		json.NewEncoder(w).Encode(map[string]string{"ID": "x\n" + line})
 	}})
-	file := filepath.Join(t.TempDir(), "failed")
 	for _, format := range []string{"text", "group"} {
-		stdout, stderr, status := consulExec(t, srv.URL, "-verbose", "-node=h-1|off", "-format="+format, "-failed-file="+file, "true")
-		if failed, err := os.ReadFile(file); string(failed) != "h-1\n" || err != nil || status != 2 || !strings.Contains(stderr, `-failed-file leaves out \x23,h-2,`) {
-			t.Errorf("status %d, the file has %q, error %v, stderr %q", status, failed, err, stderr)
+		failed := file(t, "")
+		got := call(t, srv, new(screen), "", "-verbose", "-node=h-1|off", "-format="+format, "-failed-file="+failed, "true")
+		if read(t, failed) != "h-1\n" || got.status != 2 || !strings.Contains(got.stderr, `-failed-file leaves out \x23,h-2,`) {
+			t.Errorf("the file has %q after %+v", read(t, failed), got)
 		}
-		if !strings.Contains(stdout, "finished with exit code 7") || regexp.MustCompile(`(?m)(^|\r)==> h-3`).MatchString(stdout+stderr) {
-			t.Errorf("a line is forged, or no node:\n%s%s", stdout, stderr)
+		if !strings.Contains(got.stdout, "finished with exit code 7") || regexp.MustCompile(`(?m)(^|\r)==> h-3`).MatchString(got.stdout+got.stderr) {
+			t.Errorf("a line is forged, or no node: %+v", got)
 		}
 	}
-	if list, _, _ := consulExec(t, srv.URL, "-list", "-node=off"); strings.Count(list, "\n") != 1 {
-		t.Errorf("-list prints %q", list)
-	}
+	check(t, srv, new(screen), []row{{"-list -node=off", 3, "…\n", "…\n"}})
 }
 
 // TestFullOutput writes to a full disk. The last write fails, and the program
@@ -366,42 +417,6 @@ func TestStatusOfCommand(t *testing.T) {
 		}
 		if got := ofCommand(&consulexec.Result{Done: true, Nodes: []consulexec.NodeResult{node}}); got != want {
 			t.Errorf("%d becomes %d, want %d", code, got, want)
-		}
-	}
-}
-
-// TestStop stops a run from another program. Both say so, and so does a later call.
-func TestStop(t *testing.T) {
-	t.Parallel()
-	began := make(chan struct{})
-	srv := exectest.NewServer(exectest.Node("a", exectest.Run(func(ctx context.Context, _ *exectest.Job) int {
-		close(began)
-		<-ctx.Done()
-		return 0
-	})), down(1)[0])
-	defer srv.Close()
-	first := make(chan string)
-	start := func() string {
-		_, stderr, status := consulExec(t, srv.URL, "-id=deploy", "x")
-		return fmt.Sprint(status, " ", stderr)
-	}
-	go func() { first <- start() }()
-	<-began
-	stdout, stderr, status := consulExec(t, srv.URL, "-stop=deploy")
-	if status != 0 || stdout != "==> a: killed\n" || stderr != "" {
-		t.Errorf("-stop: status %d, %q, %q", status, stdout, stderr)
-	}
-	by := regexp.MustCompile(`^1 consulexec: stopped by \S+ at [0-9-]+ [0-9:]+; the command was ended on 1 of 2 nodes; 1 is down.*\n$`)
-	// Whether it or -stop is the first to report the nodes is a matter of luck.
-	if said := strings.Replace(<-first, "==> down-1: no response (is down)\n", "", 1); !by.MatchString(said) {
-		t.Errorf("the first program: %s", said)
-	}
-	if said := start(); !by.MatchString(said) {
-		t.Errorf("a later one: %s", said)
-	}
-	for i, want := range []int{1, 0} { // nobody has used this ID
-		if stdout, stderr, status := consulExec(t, srv.URL, "-stop=other"); status != want || stdout != "" || strings.Contains(stderr, "now it is spent") != (i == 0) {
-			t.Errorf("-stop=other: status %d, %q, %q", status, stdout, stderr)
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -21,18 +22,15 @@ import (
 // TestPoolConnections makes requests of several runs and counts the TCP connections that
 // they take, and those that are left.
 func TestPoolConnections(t *testing.T) {
-	var mu sync.Mutex
-	opened, open := 0, 0
+	var opened atomic.Int32
+	closed := make(chan struct{}, 20)
 	srv := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, `"1.2.3.4:8300"`) }))
 	srv.Config.ConnState = func(_ net.Conn, state http.ConnState) {
-		mu.Lock()
-		defer mu.Unlock()
 		switch state {
 		case http.StateNew:
-			opened++
-			open++
+			opened.Add(1)
 		case http.StateClosed:
-			open--
+			closed <- struct{}{}
 		}
 	}
 	srv.Start()
@@ -56,23 +54,14 @@ func TestPoolConnections(t *testing.T) {
 			}
 			p.Leave()
 		}
-	}
-	for deadline := time.Now().Add(time.Minute); ; time.Sleep(time.Millisecond) {
-		mu.Lock()
-		left := open
-		mu.Unlock()
-		if left == 0 {
-			break
-		}
-		if time.Now().After(deadline) {
-			t.Fatalf("%d connections are left", left)
+		select {
+		case <-closed:
+		case <-time.After(time.Minute):
+			t.Fatal("the connection is left")
 		}
 	}
-	if opened != 2 {
-		t.Errorf("%d connections were opened, want one for each pool", opened)
-	}
-	if left := len(pools.m); left > 0 {
-		t.Errorf("%d pools are left", left)
+	if opened.Load() != 2 || len(pools.m) > 0 {
+		t.Errorf("%d connections were opened, want one for each pool; %d pools are left", opened.Load(), len(pools.m))
 	}
 }
 
