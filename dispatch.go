@@ -3,6 +3,7 @@ package consulexec
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -390,6 +391,9 @@ func (o *outbox) fire(ctx context.Context) error {
 	}
 	o.unsent = cmp.Or(err, o.unsent)
 	o.nodes.Fired(next.dispatch, names, o.Clock.Now(), err, retry)
+	if err != nil && ctx.Err() != nil && !errors.Is(err, ctx.Err()) {
+		return consul.ContextError(ctx) // it has ended just after the request
+	}
 	if hopeless := o.nodes.Known() && retry.IsZero() && o.nodes.Taken() == 0; hopeless || ctx.Err() != nil {
 		return err
 	}
