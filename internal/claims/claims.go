@@ -29,8 +29,8 @@ import (
 // version is that of the record's form.
 const version = 3
 
-// iterations make it slow to guess a command by its checksum.
-const iterations = 100_000
+// Iterations make it slow to guess a command by its checksum. Only tests change them.
+var Iterations = 100_000
 
 var (
 	// ErrTaken is the error of a call whose ID belongs to another command.
@@ -192,7 +192,7 @@ func (o *Order) check(head Head) error {
 
 // sum returns a salted checksum.
 func sum(text, salt []byte) []byte {
-	sum, err := pbkdf2.Key(sha256.New, string(text), salt, iterations, sha256.Size)
+	sum, err := pbkdf2.Key(sha256.New, string(text), salt, Iterations, sha256.Size)
 	if err != nil {
 		panic(err) // only for sizes that are not allowed
 	}

@@ -20,10 +20,14 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/claims"
 	"github.com/consulexec/consulexec/test/runtest"
 )
 
-func TestMain(m *testing.M) { os.Exit(runtest.Main(m)) }
+func TestMain(m *testing.M) {
+	claims.Iterations = 1 // or checksums take half of the time here
+	os.Exit(runtest.Main(m))
+}
 
 type options = []consulexec.Option
 
