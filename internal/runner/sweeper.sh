@@ -22,7 +22,7 @@ look() {
 		[ -z "$agent" ] || for n in agent-*; do sees "${n#*-}"; done
 		if [ -z "$ended" ] && [ -n "$by" ] && runs "$by" "${run%-*}"; then
 			[ -z "$until" ] || rm -f until-* # it is from before the shell's start
-		elif [ -z "$until" ] || [ $((since = until - stay)) -gt $now ]; then # or it is from before the machine's start
+		elif [ -z "$until" ] || [ -n "${ended:+$by}" ] || [ $((since = until - stay)) -gt $now ]; then # or it is from before the end, or a reboot
 			rm -f until-* ${by:+data input vars} # it did not start
 			true >"until-$((now + stay))"
 			[ -z "$ended" ] || clear -f script [!aejsu]*-* # keep how it ended, and which jobs have come
@@ -37,7 +37,7 @@ clear() { [ ! script -ef "$shm/.${run%-*}" ] || rm -f "$shm/.${run%-*}"; rm "$@"
 until
 	mkdir -m 700 "$tmp/$name" "$shm/$name"
 	for n in "$tmp"/.consulexec.*.* "$shm"/.consulexec.*.*; do # of two that begin at once, one ends
-		runs "${n##*.}" consulexec-sweeper || rmdir "$n"
+		runs "${n##*.}" consulexec-sweeper || [ -z "$(find "$n" -prune -name "*.$sum.*" -o -mmin +30)" ] || rmdir "$n" # others may be invisible
 		[ "${n##*.}" -lt $$ ] && runs "${n##*.}" "consulexec-sweeper$sum" && [ -n "$(find "$n" -prune $ours)" ] && exit
 	done
 	now=$(read -r line </proc/self/stat; set -- ${line##*) }; echo $((${20} / 100))) # the uptime, as clocks jump

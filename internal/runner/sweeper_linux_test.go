@@ -50,6 +50,9 @@ func TestSweeper(t *testing.T) {
 			g old-1 "ended-0-0 stay-1 until-999999999"; g killed$0 by-99999999; g other-1 "ended-0-0 stay-9999999"; g unseen-1 by-99999999
 			ln -s .consulexec-unseen-1 .consulexec-link$0; done`, sum, a.tmp, a.shm).Run())
 		at(0)
+		a.file(guards[0], "script", nil)
+		a.file(guards[0], "by-99999999", nil) // as if the sweeper had looked only before the start
+		at(0)
 		at(23 * time.Hour)
 		a.knows(map[string]bool{lives.id: true, long.id: true, short.id: false, "old": false, "killed": false, "link": true})
 		if has(a.shm, "*"+long.id) || has(a.shm, "*"+long.id+"*/script") || !has(a.shm, "*"+lives.id) {
