@@ -206,6 +206,9 @@ func (d *dispatcher) lockOut(ctx context.Context, dispatch string, names []strin
 // fence makes sure that silent nodes never take the job from the dispatches that
 // offered it, unless they have already. The next listing then has their acks.
 func (d *dispatcher) fence(ctx context.Context, silent map[string][]string) error {
+	if d.session == nil {
+		return consul.ErrSessionLost // and no new one was opened
+	}
 	for dispatch, names := range silent {
 		for group := range slices.Chunk(names, consul.MaxTxnOps-1) {
 			fenced, foreign, err := d.fenceGroup(ctx, dispatch, group)

@@ -161,7 +161,7 @@ func (s *sessions) cleanUp(caller context.Context, timeout time.Duration) {
 	err := s.end(ctx, true)
 	if err != nil {
 		s.Log.Warn("clean-up failed; Consul removes the rest when the session's TTL ends", "error", err)
-	} else if order != nil && had {
+	} else if order != nil && (had || len(silent) > 0) {
 		for _, names := range silent { // the record has all acks
 			set.Fenced(slices.DeleteFunc(names, order.HasTaken), nil, s.Clock.Now())
 		}

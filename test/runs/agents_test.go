@@ -124,6 +124,7 @@ func TestRecovery(t *testing.T) {
 		s.at, s.do = at, soon(do)
 		return s
 	}
+	noSession := func(w *world) { w.fault(creates, noLeader); w.endSessions() }
 	firing := func(do exectest.Action) func(*world) {
 		return func(w *world) { w.Fault(exectest.Fault{Match: fires, Times: 1, Do: do}) }
 	}
@@ -195,6 +196,10 @@ func TestRecovery(t *testing.T) {
 		"Consul is away for good": {nodes: []node{on("a", sleeps(time.Hour))}, options: options{consulexec.WithRecovery(10 * time.Minute)},
 			at: "ack a", do: always(all, refuse),
 			states: "a: running", err: "session lost", least: 10 * time.Minute, most: 11 * time.Minute, late: true},
+		"no new session, and a node is silent": {nodes: []node{on("a", up, off)}, at: "submit", do: noSession,
+			states: "a: lost", err: "no new one", most: 2 * time.Minute},
+		"no new session for an ID": {nodes: []node{on("a", up, off)}, options: options{theID}, at: "submit", do: noSession,
+			states: "a: no response", err: "no new one", most: 2 * time.Minute},
 		"no event goes out": {first: always(fires, noLeader), states: "a: no response", err: "No cluster leader", late: true},
 	} {
 		s.options = append(options{consulexec.WithRecovery(time.Minute)}, s.options...)
