@@ -15,22 +15,25 @@ const Slow = time.Second
 type Clock struct {
 	mu     sync.Mutex    // guards the fields below
 	slow   int           // how many requests are slow now
-	at     time.Time     // when the two times below were counted
+	at     time.Time     // when the times below were counted
 	stood  time.Duration // in all
 	outage time.Duration // since Consul last served all requests
+	ran    time.Duration // since it last stood still
 }
 
 // count brings the clock up to date. c.mu is locked.
 func (c *Clock) count() {
 	now := time.Now()
-	if c.slow > 0 {
-		c.stood += now.Sub(c.at)
-		c.outage += now.Sub(c.at)
+	if passed := now.Sub(c.at); c.slow > 0 {
+		c.stood, c.outage, c.ran = c.stood+max(0, passed-1), c.outage+passed, 0
+	} else if c.ran += min(passed, StartPatience); c.ran >= StartPatience {
+		c.outage = 0 // the run was in a gate or callback, so Consul may have been back
 	}
 	c.at = now
 }
 
-// Now returns what the clock shows.
+// Now returns what the clock shows. Even a clock that stands gains a nanosecond with
+// each look, because the run tells its probes apart by their times.
 func (c *Clock) Now() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
