@@ -22,6 +22,7 @@ type order struct {
 	*claims.Order
 	nodes *nodes.Set
 	dead  map[string]bool // nodes that have taken the command, and can't be asked
+	stops bool            // the call is Stop, and has not stopped the order yet
 }
 
 // commandOf returns what all calls with an ID must agree on, in one form for calls
@@ -37,8 +38,17 @@ func commandOf(job runner.Spec) []byte {
 }
 
 // drive makes this call the one that drives the order, as soon as no other does.
-// It calls open when it needs a session.
+// Stop first stops the order. drive calls open when it needs a session.
 func (o *order) drive(ctx context.Context, open func(context.Context) (*consul.Session, error)) error {
+	if o.stops {
+		if _, err := open(ctx); err != nil { // so nothing is noted if the token may not
+			return err
+		}
+		if err := o.AskStop(ctx, hostname()); err != nil {
+			return err
+		}
+		o.stops = false
+	}
 	for drives := false; !drives; {
 		if err := o.Wait(ctx); err != nil {
 			return err

@@ -52,6 +52,8 @@ type run struct {
 	jobs     *dispatcher
 	order    *order // of the ID, or nil
 
+	unread time.Duration // for how long reading has failed since a node was last heard
+
 	stage    stage
 	hidden   error // why the run does not know which nodes will answer, or nil
 	refusal  error // of the gate, or by Stop, or nil
@@ -64,7 +66,7 @@ func newRun(ctx context.Context, c *config, client *consul.Client, uuid string, 
 	r.head = Result{ID: cmp.Or(c.id, uuid), Datacenter: c.datacenter, Started: time.Now(), ran: true}
 	patience := max(c.recovery, consul.SessionLife)
 	if c.id != "" {
-		r.order = &order{claims.New(client, c.prefix, c.id, uuid, commandOf(c.job), c.keep), r.nodes, make(map[string]bool)}
+		r.order = &order{claims.New(client, c.prefix, c.id, uuid, commandOf(c.job), c.keep), r.nodes, make(map[string]bool), c.stops}
 		r.order.Patience = patience
 	}
 	r.events = &reporter{listen: listen, log: client.Log, nodes: r.nodes, timeout: c.job.Timeout, relief: make(relief, 1)}
@@ -164,8 +166,6 @@ func (r *run) prepare() error {
 	var err error
 	if !r.stops {
 		err = r.jobs.awaitTurn(ctx, size)
-	} else if _, err = r.sessions.open(ctx); err == nil { // so nothing is noted if the token may not
-		err = r.order.AskStop(ctx, hostname())
 	}
 	switch {
 	case err != nil:
@@ -267,7 +267,7 @@ func (r *run) follow() error {
 				r.sessions.probe(keys, now)
 			}
 		case batch = <-keys.Out:
-			r.apply(batch.Records)
+			r.apply(batch)
 		}
 		if !batch.Listed.IsZero() {
 			listed = batch.Listed
@@ -300,10 +300,15 @@ func (r *run) submit() error {
 	return cmp.Or(err, r.report(err == nil || r.jobs.unsent != nil))
 }
 
-// apply records what nodes have written.
-func (r *run) apply(records []reader.Record) {
+// apply records what nodes have written, or that it could not be read.
+func (r *run) apply(batch reader.Batch) {
+	if batch.Err != nil {
+		r.unread += consul.SessionLife // the reader has tried for so long
+	} else if batch.Records != nil {
+		r.unread = 0
+	}
 	now := r.consul.Clock.Now()
-	for _, rec := range records {
+	for _, rec := range batch.Records {
 		var news bool
 		switch rec.Kind {
 		case reader.Ack:
@@ -409,6 +414,8 @@ func (r *run) askGate() error {
 func (r *run) mayReopen(err error) bool {
 	switch submitted := r.events.submitted; {
 	case r.recovery == 0, r.ctx.Err() != nil, !isOutage(err):
+		return false
+	case r.unread > r.sessions.patience: // new sessions have not helped
 		return false
 	case submitted.IsZero(): // it may have waited for another call with its ID
 		return r.order != nil && errors.Is(err, consul.ErrSessionLost)

@@ -197,7 +197,8 @@ func (s *Set) planClosing(p *Plan) {
 	s.open = slices.DeleteFunc(s.open, func(dispatch string) bool { return !used[dispatch] })
 }
 
-// Done reports whether a run had come to its end at the time of a listing.
+// Done reports whether a run had come to its end at the time of a listing. With the
+// zero time, it reports whether the outcome is complete without another listing.
 func (s *Set) Done(listed time.Time) bool {
 	switch {
 	case s.busy():

@@ -63,6 +63,8 @@ func TestConsulFails(t *testing.T) {
 		"session destroyed":      {at: "ack a", do: (*world).endSessions, states: "a: running", err: lost},
 		"session destroyed elsewhere": {far: []exectest.Option{runtest.Node("far", forever)}, options: options{consulexec.WithDatacenter("dc2")},
 			at: "ack far", do: (*world).endSessions, states: "far: running", err: `its node "far"`},
+		"no listing in any session": {first: always(path("GET", "/v1/kv/"), eof), options: options{consulexec.WithRecovery(time.Minute)},
+			states: "a: lost", err: "EOF", least: time.Minute, most: 2 * time.Minute},
 		"nothing after the ack": {at: "ack a", do: always(all, hang), options: options{consulexec.WithRecovery(time.Minute)},
 			states: "a: running", err: lost, most: 2 * time.Minute},
 	} {

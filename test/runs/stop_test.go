@@ -148,6 +148,19 @@ func TestStopHalf(t *testing.T) {
 	})
 }
 
+// TestStopOutage has Stop lose its session before it has stopped the order.
+func TestStopOutage(t *testing.T) {
+	in(t, []node{on("a", sleeps(10*time.Minute))}, func(t *testing.T, w *world) {
+		story{options: options{theID}, ends: time.Second, states: "a: running", err: "deadline", kinds: "deadline"}.tell(w)
+		w.away(40*time.Second, path("GET", "/v1/kv/"), hang)
+		w.away(40*time.Second, renews, hang)
+		result, err := consulexec.Stop(t.Context(), deploy, w.reach(), consulexec.WithToken(own))
+		if got := runtest.States(result); err != nil || got != "a: killed" {
+			t.Errorf("%s, error %v", got, err)
+		}
+	})
+}
+
 // TestStopRefuses has calls that stop nothing.
 func TestStopRefuses(t *testing.T) {
 	in(t, []node{on("a", up)}, func(t *testing.T, w *world) {
