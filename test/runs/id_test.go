@@ -330,7 +330,10 @@ func TestIDForgotten(t *testing.T) {
 		story{options: options{theID, no}, states: "a: lost, b: skipped", err: "ill"}.tell(w)
 	})
 	in(t, []node{on("a", sleeps(time.Minute))}, func(t *testing.T, w *world) { // another call begins anew
-		time.AfterFunc(10*time.Second, func() {
+		var other sync.WaitGroup
+		defer other.Wait()
+		other.Go(func() {
+			time.Sleep(10 * time.Second)
 			w.deleteKeys()
 			time.AfterFunc(time.Second, w.endSessions)
 			consulexec.Run(t.Context(), "x", w.reach(), consulexec.WithToken(own), theID)
