@@ -158,7 +158,7 @@ func (r *run) main() error {
 // prepare waits for the turn of the run's first event, so runs begin no faster than
 // gossip can carry their events. Then it opens the session and writes the job.
 // Meanwhile it asks the catalog which nodes to expect. If there is a gate, it opens no
-// session: the gate comes first.
+// session: the gate comes first. With an ID, join does all that follows the turn.
 func (r *run) prepare() error {
 	ctx, cancel := context.WithCancel(r.sessions.ctx)
 	defer cancel()
@@ -196,6 +196,7 @@ func (r *run) prepare() error {
 }
 
 // join has a call with an ID drive its order, and take over what other calls have done.
+// It begins each session, as another call may have driven the order in between.
 func (r *run) join() error {
 	if r.order == nil {
 		return nil
@@ -326,6 +327,7 @@ func (r *run) apply(batch reader.Batch) {
 }
 
 // report calls the callbacks for all that is new, unless commands are being ended.
+// submit says that OnSubmit is due. Until then, nothing is reported.
 // It returns an error if the session's work has to end, which a callback may cause.
 func (r *run) report(submit bool) error {
 	if r.stage == running && (submit || !r.events.submitted.IsZero()) {

@@ -47,7 +47,7 @@ func (s *sessions) open(ctx context.Context) (*consul.Session, error) {
 			return nil, err
 		}
 		s.jobs.use(session)
-		s.tasks.Go(func() { s.stop(session.Keep(s.ctx)) })
+		s.tasks.Go(func() { s.stop(session.Keep(s.ctx)) }) // run.main finds a loss as the cause of s.ctx
 	}
 	return s.jobs.session, nil
 }

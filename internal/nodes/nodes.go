@@ -170,7 +170,8 @@ func (s *Set) Strangers() (names []string) {
 // Count returns how many nodes are in a phase.
 func (s *Set) Count(p Phase) int { return s.count[p] }
 
-// Sent reports whether an event went out, or may have.
+// Sent reports whether an event went out, or may have. With an ID, that of an earlier call
+// counts if one of these nodes has taken it.
 func (s *Set) Sent() bool { return !s.lastNews.IsZero() }
 
 // Cut reports whether nodes did not get the job because others had failed.

@@ -88,8 +88,8 @@ func later(a, b time.Time) time.Time {
 	return b
 }
 
-// Plan decides what to do after a listing of all that nodes have written. listed is the
-// time at which the listing was asked for. Only a listing shows that a node is silent.
+// Plan decides what to do after a listing of all that nodes have written. It has all that
+// they wrote before listed, which may be long ago. Only a listing shows that a node is silent.
 func (s *Set) Plan(listed time.Time) Plan {
 	p := Plan{Everybody: !s.known && s.unknown == Waiting, Fence: make(map[string][]string)}
 	s.countOverdue(listed)

@@ -30,7 +30,7 @@ type Record struct {
 // A Batch has one of its three fields.
 type Batch struct {
 	Records []Record  // in the order in which each node wrote them
-	Listed  time.Time // a listing ends; all that was written before this Refresh has come
+	Listed  time.Time // ends a listing: the time of the last Refresh, up to which all has come
 	Err     error     // why the reader has ended
 }
 
