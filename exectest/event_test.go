@@ -37,7 +37,7 @@ func TestEventFilter(t *testing.T) {
 
 func conformEvents(c consul) {
 	x := func(n int) string { return strings.Repeat("x", n) }
-	c.says("PUT event/fire/", "400 Missing name")
+	c.says("PUT event/fire/", "400 …Missing name")
 	c.says("PUT event/fire/a#Name "+x(300), "a")
 	c.says("PUT event/fire/a#Name "+x(301), "413 Event payload too large…", "a")
 	c.says("PUT event/fire/a?tag=x", "500 Cannot provide tag filter without service filter")

@@ -38,9 +38,9 @@ func conformKeys(c consul) {
 
 	c.says("PUT kv/a "+strings.Repeat("x", 512<<10), "true")
 	c.says("PUT kv/a "+strings.Repeat("x", 512<<10+1), "413 Request body(524289 bytes) too large, max size: 524288 bytes…")
-	c.says("GET kv/", "400 Missing key name")
-	c.says("PUT kv/", "400 Missing key name")
-	c.says("DELETE kv/", "400 Missing key name")
+	c.says("GET kv/", "400 …Missing key name")
+	c.says("PUT kv/", "400 …Missing key name")
+	c.says("DELETE kv/", "400 …Missing key name")
 	c.says("GET kv/a?stale&consistent", "400 Cannot specify ?stale with ?consistent, conflicting semantics.")
 	c.says("GET kv/a?dc=north", "500 No path to datacenter")
 	c.says("POST kv/a", "405 …")

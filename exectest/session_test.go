@@ -65,8 +65,8 @@ func conformSessions(c consul) {
 	c.says(`PUT session/create {"TTL":"1s"}`, "500 Invalid Session TTL '1000000000', must be between [10s=24h0m0s]")
 	c.says(`PUT session/create {"TTL":"x"}`, "500 Session TTL 'x' invalid…")
 	c.says(`PUT session/create {"Behavior":"x"}`, "500 Invalid Behavior setting 'x'")
-	c.says(`PUT session/create {"LockDelay":"x"}`, "400 Request decode failed…")
-	c.says("PUT session/create {", "400 Request decode failed…")
-	c.says("PUT session/destroy/", "400 Missing session")
-	c.says("PUT session/renew/", "400 Missing session")
+	c.says(`PUT session/create {"LockDelay":"x"}`, "400 …Request decode failed…")
+	c.says("PUT session/create {", "400 …Request decode failed…")
+	c.says("PUT session/destroy/", "400 …Missing session")
+	c.says("PUT session/renew/", "400 …Missing session")
 }

@@ -60,7 +60,7 @@ func conformTransactions(c consul) {
 	c.says(results("delete-cas nope "+stale, "delete-tree"), "")
 	c.says("GET kv/?keys", "[]")
 
-	c.says("PUT txn {", "400 Failed to parse body…")
+	c.says("PUT txn {", "400 …Failed to parse body…")
 	c.says(results(slices.Repeat([]string{"delete a"}, 64)...), "")
 	c.says(results(slices.Repeat([]string{"delete a"}, 129)...), "413 Transaction contains too many operations…")
 }

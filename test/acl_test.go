@@ -1,9 +1,7 @@
 package test
 
 import (
-	"bytes"
 	"errors"
-	"log/slog"
 	"strings"
 	"testing"
 	"time"
@@ -41,11 +39,11 @@ func TestACL(t *testing.T) {
 		}
 		return consulexec.WithToken(token)
 	}
-	run := func(t *testing.T, command, rules string, more ...consulexec.Option) *consulexec.Result {
+	run := func(t *testing.T, rules string, more ...consulexec.Option) *consulexec.Result {
 		t.Helper()
 		// Silence has to last so long that no node is just slow.
 		given := options{token(t, rules), consulexec.WithAckTimeout(15 * time.Second), consulexec.WithHeartbeat(10 * time.Second)}
-		_, result, _ := runtest.Execute(t, cluster.Client("client-1"), command, append(given, more...)...)
+		_, result, _ := runtest.Execute(t, cluster.Client("client-1"), "true", append(given, more...)...)
 		return result
 	}
 	const (
@@ -104,7 +102,7 @@ func TestACL(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			result := run(t, "true", test.rules, test.options...)
+			result := run(t, test.rules, test.options...)
 			checkOutcome(t, result, test.states, test.err)
 			if errors.Is(result.Err(), consulexec.ErrPermissionDenied) != test.denied || test.denied && result.Submitted {
 				t.Errorf("submitted %v, error %v", result.Submitted, result.Err())
@@ -113,16 +111,11 @@ func TestACL(t *testing.T) {
 	}
 	t.Run("much output", func(t *testing.T) {
 		t.Parallel()
-		var log bytes.Buffer
-		logger := slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))
-		checkOutcome(t, run(t, "seq 60000; sleep 1; seq 60000", all, consulexec.WithNodeRegexp("-1$"), consulexec.WithLogger(logger)), two, "")
-		if !strings.Contains(log.String(), "deleted what was read") || strings.Contains(log.String(), "not deleted") {
-			t.Errorf("the log lacks a deletion, or has one that failed:\n%s", &log)
-		}
+		checkOutcome(t, printMuch(t, cluster.Client("client-1"), "client-1", named, token(t, all)), one, "")
 	})
 	t.Run("stop without the keys", func(t *testing.T) {
 		t.Parallel()
-		checkOutcome(t, run(t, "true", all, append(id("secret"), named)...), one, "")
+		checkOutcome(t, run(t, all, append(id("secret"), named)...), one, "")
 		_, err := consulexec.Stop(t.Context(), "secret", consulexec.WithClient(cluster.Client("client-1")), token(t, without("key")))
 		if !errors.Is(err, consulexec.ErrPermissionDenied) {
 			t.Errorf("error %v", err)

@@ -129,36 +129,41 @@ func conformCommands(t *testing.T, c cluster) {
 	}
 }
 
-// conformMuchOutput has nodes print more than the Result keeps. The run deletes what it has
-// read, and the nodes print more when it has.
 func conformMuchOutput(t *testing.T, c cluster) {
+	result := printMuch(t, c.client, "web-1", answering)
+	checkOutcome(t, result, "db-1: exit 0, web-1: exit 0, web-2: exit 0", "")
+}
+
+// printMuch has nodes print more than the Result keeps. The run deletes what it has
+// read. When the first chunk of one node is gone, they print more.
+func printMuch(t *testing.T, client *api.Client, node string, options ...consulexec.Option) *consulexec.Result {
 	var half strings.Builder
 	for i := range 150_000 {
 		fmt.Fprintln(&half, i+1)
 	}
-	rec, deleted, printing := runtest.NewRecorder(t, c.client), newHold(t), make(chan struct{})
+	rec, deleted, printing := runtest.NewRecorder(t, client), newHold(t), make(chan struct{})
 	rec.Hook = func(call string) {
-		if call == "output web-1" && rec.Count(call) == 1 {
+		if call == "output "+node && rec.Count(call) == 1 {
 			close(printing)
 		}
 	}
-	e := rec.New("seq 150000; "+deleted.wait()+"; seq 150000", patient, answering)
+	e := rec.New("seq 150000; "+deleted.wait()+"; seq 150000", append(options, patient)...)
 	if err := e.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	happens(t, "output", printing)
 	await(t, "deletion of the first chunk", func() bool {
-		keys, _, err := c.client.KV().Keys("_rexec/"+rec.Sessions()[0], "", nil)
-		return err == nil && !slices.ContainsFunc(keys, func(key string) bool { return strings.HasSuffix(key, "/web-1/out/00000") })
+		keys, _, err := client.KV().Keys("_rexec/"+rec.Sessions()[0], "", nil)
+		return err == nil && !slices.ContainsFunc(keys, func(key string) bool { return strings.HasSuffix(key, "/"+node+"/out/00000") })
 	})
 	deleted.release(t)
 	result, _ := rec.Check(e)
-	checkOutcome(t, result, "db-1: exit 0, web-1: exit 0, web-2: exit 0", "")
 	for _, n := range result.Nodes {
 		if got := string(rec.Output[n.Node]); got != strings.Repeat(half.String(), 2) {
 			t.Errorf("%s: %d bytes of output, not the %d that it printed", n.Node, len(got), 2*half.Len())
 		}
 	}
+	return result
 }
 
 // conformPrefix runs under a prefix that needs escaping.
