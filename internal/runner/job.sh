@@ -108,11 +108,11 @@ trap refuse EXIT # the shell ends if it can't fork
 cx_sum=$({ printf '%s\n' "${cx_agent#*agent-[!0-9]}" "$cx_tmp"; pwd -P; } | cksum)
 cx_sum=${cx_sum%% *} cx_n=.consulexec-$cx_id-${cx_sum%% *}; [ -n "$cx_sum" ] || refuse
 # If a directory is there already, find looks at it. Between two looks, another user could swap it.
-while read -r cx_i cx_ours cx_line && [ "$cx_i" != Uid: ]; do :; done </proc/self/status
-cx_ours="-user $cx_ours ! -perm -020 ! -perm -002"
+user() { while read -r cx_i cx_user cx_line && [ "$cx_i" != Uid: ]; do :; done </proc/self/status; }
+cx_ours='! -perm -020 ! -perm -002 -user'
 cx_why=$(mkdir -m 700 "$cx_tmp/$cx_n" "$cx_shm/$cx_n" 2>&1); cx_failed=$?
 for cx_n in "$cx_tmp/$cx_n" "$cx_shm/$cx_n"; do
-	[ $cx_failed = 0 ] || [ -n "$(find "$cx_n" -prune $cx_ours -type d)" ] || continue
+	[ $cx_failed = 0 ] || [ -n "$(user && find "$cx_n" -prune $cx_ours "$cx_user" -type d)" ] || continue
 	cx_dir=$cx_n
 	[ "$cx_too" != /dev/null ] || cx_too=$cx_n
 done
@@ -123,8 +123,8 @@ sweep() {
 	for cx_n in "$cx_shm/.consulexec.$cx_sum".* "$cx_tmp/.consulexec.$cx_sum".*; do
 		[ -O "$cx_n" ] && [ ! -h "$cx_n" ] && runs "${cx_n##*.}" "consulexec-sweeper$cx_sum" && exit
 	done
-	export consulexec="$cx_sweeper" cx_agent="${cx_agent#*agent-[!0-9]}"
-	exec /bin/sh $cx_bash -c 'eval "$consulexec"' consulexec-sweeper "$cx_sum" "$cx_tmp" "$cx_shm" "$PPID" "$cx_ours" "$PWD"
+	user; export consulexec="$cx_sweeper" cx_agent="${cx_agent#*agent-[!0-9]}"
+	exec /bin/sh $cx_bash -c 'eval "$consulexec"' consulexec-sweeper "$cx_sum" "$cx_tmp" "$cx_shm" "$PPID" "$cx_ours $cx_user" "$PWD"
 }
 
 # lives sets cx_groups to the process groups of the command's session, and returns 1 if there are
@@ -173,7 +173,7 @@ drop() {
 # have files with the same data: each job takes one.
 take() {
 	cx_n=$((${#cx_id} + 13)) # behind the first line
-	find "$cx_tmp/." ! -name . -prune -name 'rexec*' $cx_ours -type f -size ${cx_size}c | {
+	user && find "$cx_tmp/." ! -name . -prune -name 'rexec*' $cx_ours "$cx_user" -type f -size ${cx_size}c | {
 		while read -r cx_i; do
 			read -r cx_line <"$cx_i" && [ "$cx_line" = "consulexec-$cx_id" ] &&
 				mv "$cx_i" "$cx_too/data" && { [ ! -h "$cx_too/data" ] && [ -O "$cx_too/data" ]; exit; }
