@@ -3,6 +3,7 @@ package exectest
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"os"
 	"path/filepath"
 	"time"
@@ -223,6 +224,15 @@ func (g *errorWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
+// framedErrors returns standard error as the runner prints it before its note.
+func (g *guard) framedErrors() []byte {
+	text, kept := g.errors, runner.KeptErrors
+	if cut := len(text) - 2*kept; cut > 0 {
+		text = fmt.Appendf(nil, "%s\n... omitting %d bytes ...\n%s", text[:kept], cut, text[kept+cut:])
+	}
+	return fmt.Appendf(runner.Mark(g.id), "err %d\x00%s", len(text), text)
+}
+
 // report passes output and note on to the agent of a job, which has started the command or
 // asks for it. It returns the job's exit status.
 func (g *guard) report(ctx context.Context, j *Job, p runnerJob, started bool) int {
@@ -252,7 +262,7 @@ func (g *guard) report(ctx context.Context, j *Job, p runnerJob, started bool) i
 		if note != nil {
 			if !started || !real && !note.Killed {
 				if len(g.errors) > 0 {
-					j.agent.Write(runner.Errors(g.id, g.errors))
+					j.agent.Write(g.framedErrors())
 				}
 				j.agent.Write(note.Text(g.id))
 			}

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -69,6 +70,8 @@ func TestRunner(t *testing.T) {
 			options: []consulexec.Option{consulexec.WithCommandTimeout(2 * time.Second)}, want: `exited 124 "up\nbye\n" timed out`},
 		{name: "timeout is ignored", command: "trap '' TERM; echo up; sleep 30; echo late", handler: script("up\n", time.Hour, time.Hour, "late\n"),
 			options: []consulexec.Option{consulexec.WithCommandTimeout(2 * time.Second)}, want: `exited 124 "up\n" timed out`},
+		{name: "errors", command: "printf %070000d 0 >&2", handler: func(_ context.Context, j *exectest.Job) int { fmt.Fprintf(j.Stderr, "%070000d", 0); return 0 },
+			options: []consulexec.Option{consulexec.WithStderr()}, want: `exited 0 ""` + "\n... omitting 4464 bytes ...\n"},
 		{name: "limit", command: "echo up; echo down", handler: script("up\n", "down\n"),
 			options: []consulexec.Option{consulexec.WithMaxOutput(5)}, want: `exited 0 "up\ndo" truncated`},
 		{name: "limit is reached", command: "echo up", handler: script("up\n"),
@@ -146,7 +149,7 @@ func TestRunner(t *testing.T) {
 
 // summary returns what TestRunner compares.
 func summary(n consulexec.NodeResult) string {
-	text := fmt.Sprintf("%v %d %q", n.State, n.ExitCode, n.Output)
+	text := fmt.Sprintf("%v %d %q", n.State, n.ExitCode, n.Output) + strings.Trim(string(n.Stderr), "0")
 	if n.TimedOut {
 		text += " timed out"
 	}

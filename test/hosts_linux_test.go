@@ -406,7 +406,7 @@ func zombies(t *testing.T) (parents []int) {
 // withArgument returns the processes of this machine that have an argument.
 func withArgument(t *testing.T, argument string) (pids []int) {
 	for pid, args := range readProc(t, "cmdline") {
-		if slices.Contains(strings.Split(args, "\x00"), argument) {
+		if slices.Contains(strings.Split(args, "\x00"), argument) && !strings.HasPrefix(args, "timeout") { // busybox's is a daemon, which ends a second later
 			pids = append(pids, pid)
 		}
 	}

@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"fmt"
 	"math/rand/v2"
 	"strings"
 	"testing"
@@ -14,7 +15,7 @@ import (
 func TestNoteFilter(t *testing.T) {
 	const id = "id"
 	mark, note := string(runner.Mark(id)), string(runner.Note{Status: 3, Length: 9}.Text(id))
-	frame := func(text string) string { return string(runner.Errors(id, []byte(text))) }
+	frame := func(text string) string { return fmt.Sprintf("%serr %d\x00%s", mark, len(text), text) }
 	long := strings.Repeat("0123456789\x00", 20_000)
 	cut := long[:32<<10] + "\n... omitting 154464 bytes ...\n" + long[len(long)-32<<10:]
 	const none = "none"
@@ -44,7 +45,7 @@ func TestNoteFilter(t *testing.T) {
 		frame("a") + "b" + note:                 {frame("a") + "b", ""},
 		mark + "err 99\x00" + note:              {mark + "err 99\x00", ""},
 		mark + "err 99999999\x00" + note:        {mark + "err 99999999\x00", ""},
-		"up" + frame(long) + note:               {"up", cut},
+		"up" + frame(cut) + note:                {"up", cut},
 		"up" + frame("half of the errors")[:25]: {"up", none},
 		"up" + frame("the errors") + note[:len(note)/2]: {"up", none},
 	} {
@@ -105,5 +106,18 @@ func TestForgedNote(t *testing.T) {
 		if n := g.is("a", Exited); n.ExitCode != 1 || n.Reason != nil || output != forged {
 			t.Errorf("%s: exit status %d, reason %v, output %q", name, n.ExitCode, n.Reason, output)
 		}
+	}
+}
+
+// TestNoShell has a node whose shell runs nothing, and exits with 0.
+func TestNoShell(t *testing.T) {
+	g := play(t, Config{Patience: time.Minute}, "a")
+	for _, second := range []float64{0, 1, 7} {
+		g.at(second).act()
+		g.Ack("a", g.last("a"), g.now)
+		g.does("a", "exit")
+	}
+	if n := g.is("a", Lost); n.Reason != errNoShell {
+		t.Errorf("reason %v", n.Reason)
 	}
 }

@@ -19,7 +19,7 @@ var endings = []struct {
 	held          bool // a process that has left the session holds the output
 }{
 	{"child", "echo a; : >up; sleep 4321; echo b", "a\n", 143, false, false},
-	{"slow handler", "exec 2>/dev/null; trap 'sleep 1; echo bye; exit 0' TERM; : >up; while :; do sleep 4321; done", "bye\n", 0, false, false},
+	{"slow handler", "exec 2>/dev/null; trap 'sleep 3.5; echo bye; exit 0' TERM; : >up; while :; do sleep 4321; done", "bye\n", 0, false, false},
 	{"grandchildren", "(sleep 4321 & sleep 4321 | sleep 4321 & sh -c 'sleep 4321; :') & : >up; sleep 4321", "", 143, false, false},
 	{"stopped", ": >up; kill -STOP $$; echo not here", "", 143, false, false},
 	{"ignores it", "trap '' TERM; : >up; while :; do sleep 4321; done", "", 137, true, false},

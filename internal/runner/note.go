@@ -3,7 +3,6 @@ package runner
 import (
 	"bytes"
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 )
@@ -77,18 +76,9 @@ func (n Note) Text(id string) []byte {
 	return append(append(Mark(id), text...), 0)
 }
 
-// Of standard error that comes apart, the node keeps this many bytes of the beginning and of
-// the end.
-const keptErrors = 32 << 10
-
-// Errors returns standard error as it comes before a note, if the caller wants it apart. It
-// may contain anything, also a note, so its length comes first.
-func Errors(id string, text []byte) []byte {
-	if cut := len(text) - 2*keptErrors; cut > 0 {
-		text = slices.Concat(text[:keptErrors], fmt.Appendf(nil, "\n... omitting %d bytes ...\n", cut), text[len(text)-keptErrors:])
-	}
-	return append(fmt.Appendf(Mark(id), "err %d\x00", len(text)), text...)
-}
+// KeptErrors is how many bytes the node keeps of the beginning and of the end of standard
+// error, if that comes apart. It may contain anything, also a note, so its length comes first.
+const KeptErrors = 32 << 10
 
 // ParseErrors reads what follows the mark. If that is the head of errors, it returns what
 // follows the head, and their length. Otherwise the length is negative.
@@ -96,7 +86,7 @@ func ParseErrors(text []byte) (rest []byte, length int) {
 	head, rest, ended := bytes.Cut(text, []byte{0})
 	number, begins := strings.CutPrefix(string(head), "err ")
 	length, err := strconv.Atoi(number)
-	if !begins || !ended || err != nil || length > 2*keptErrors+maxNote {
+	if !begins || !ended || err != nil || length > 2*KeptErrors+maxNote {
 		return nil, -1
 	}
 	return rest, length

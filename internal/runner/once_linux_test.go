@@ -97,7 +97,7 @@ func TestGuardTaken(t *testing.T) {
 		a, id := newAgent(t, sh), runID()
 		script := a.shm + "/.consulexec-" + id // its owner could put another file in a script's place
 		must(t, os.Mkdir(script, 0o777))
-		a.start(kept(Spec{Command: "#!/bin/sh\nls " + script}).Job(id, "one")).check("a script", "", Note{})
+		a.start(kept(Spec{Command: "#!/bin/sh\necho; ls " + script}).Job(id, "one")).check("a script", "\n", ended(0, "\n"))
 		guards, _ := filepath.Glob(script + "-*")
 		sum := strings.TrimPrefix(guards[0], script)
 		for name, take := range map[string]func(path string) error{
