@@ -176,9 +176,10 @@ func (s *Set) planOffers(p *Plan) {
 }
 
 // planClosing finds the dispatches to close: no node has an open offer or question from
-// them.
+// them. Questions that end commands stay open: they follow each other so soon that a slow
+// agent would find none of them.
 func (s *Set) planClosing(p *Plan) {
-	if len(s.open) == 0 {
+	if len(s.open) == 0 || s.ending {
 		return
 	}
 	used := make(map[string]bool)

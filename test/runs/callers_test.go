@@ -63,6 +63,8 @@ func TestCancelled(t *testing.T) {
 		"at the last exit": {at: "exit a 0", do: cancel, states: "a: exit 0"},
 		"and ended": {nodes: []node{on("a", forever), on("b", forever)}, options: options{consulexec.WithKillOnCancel()}, ends: 10 * time.Second,
 			states: "a: killed, b: killed", err: "the command was ended on 2 of 2 nodes", kinds: "deadline"},
+		"and ended by a slow agent": {nodes: []node{on("a", forever, exectest.AckAfter(2500*time.Millisecond))},
+			options: options{consulexec.WithKillOnCancel()}, ends: 10 * time.Second, states: "a: killed", err: "ended on 1", kinds: "deadline"},
 		"and not ended": {nodes: []node{on("a", forever)}, options: options{consulexec.WithKillOnCancel()},
 			at: "ack a", do: func(w *world) { w.Kill("a"); w.cancel() },
 			states: "a: running", err: "may still run the command: a (does not confirm", kinds: cancelled},
