@@ -193,7 +193,7 @@ func TestCrowd(t *testing.T) {
 			g := play(t, Config{}, names...)
 			g.act()
 			again, end, obey := 0, 0.0, names[test.silent:]
-			for second := 0.25; second < 60; second += 0.25 {
+			for second := 0.25; second < 60 && !g.Done(g.now); second += 0.25 {
 				if g.at(second); second < test.reads {
 					offered, _ := g.act()
 					again += len(offered)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -170,7 +171,7 @@ func (c *Cluster) checkMembers(a *agent, query *api.QueryOptions) error {
 }
 
 // checkCatalog returns an error unless the agent's node is in the catalog with
-// its services and what its agent says of itself, and its serfHealth check passes.
+// its services and its metadata, and its serfHealth check passes.
 func checkCatalog(a *agent, query *api.QueryOptions) error {
 	checks, _, err := a.client.Health().Node(a.node.Name, query)
 	if err != nil {
@@ -190,8 +191,10 @@ func checkCatalog(a *agent, query *api.QueryOptions) error {
 	if node == nil {
 		return errors.New("the node is missing")
 	}
-	if len(node.Node.TaggedAddresses) == 0 {
-		return errors.New("the agent has not registered its addresses yet") // the leader has put the node there
+	// The leader's own entry for the node lacks addresses and metadata. It may have replaced
+	// the agent's, which then comes again a minute later. So only metadata is worth the wait.
+	if len(node.Node.TaggedAddresses) == 0 && strings.Contains(a.node.Config, "node_meta") {
+		return errors.New("the agent has not registered its metadata yet")
 	}
 	for _, s := range a.node.Services {
 		if id := cmp.Or(s.ID, s.Name); node.Services[id] == nil {

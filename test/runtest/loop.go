@@ -32,7 +32,7 @@ func (r *Recorder) Loop(ctx context.Context, command string, body func(consulexe
 		default:
 			events = append(events, EventCall(event))
 		}
-		if !slices.Equal(events, r.Calls) {
+		if len(events) != len(r.Calls) { // they are compared at the end
 			r.tb.Errorf("events %v after callbacks %v", events, r.Calls)
 		}
 		r.checkEvent(event, last)
@@ -47,12 +47,15 @@ func (r *Recorder) Loop(ctx context.Context, command string, body func(consulexe
 	if on := goroutine(); on != r.goroutine {
 		r.tb.Errorf("callbacks are on %s, the loop is on %s", r.goroutine, on)
 	}
-	if left {
-		return result, err
-	}
 	calls := r.Calls[:len(r.Calls)-1] // without done or error
+	if left {
+		calls = calls[:min(len(calls), len(events))]
+	}
 	if !slices.Equal(events, calls) {
 		r.tb.Errorf("events %v, callbacks %v", events, calls)
+	}
+	if left {
+		return result, err
 	}
 	for _, n := range result.Nodes {
 		if !bytes.Equal(output[n.Node], r.Output[n.Node]) {
