@@ -137,7 +137,7 @@ var trials = []trial{
 	},
 }
 
-const secret = "a secret of TestHosts"
+var secret = fmt.Sprint("a secret of TestHosts ", rand.Int()) // other tests share /dev/shm
 
 var input = strings.Repeat("all of this is input\n", 1000)
 

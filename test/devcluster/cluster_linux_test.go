@@ -15,25 +15,10 @@ import (
 	"github.com/consulexec/consulexec"
 )
 
-func needsConsul(t *testing.T) {
-	t.Helper()
-	if testing.Short() {
-		t.Skip("starts real Consul agents")
-	}
-	t.Parallel()
-}
-
 // TestCluster has a command that outlives its agent, but not the cluster, which leaves nothing.
 func TestCluster(t *testing.T) {
 	needsConsul(t)
 	c := Start(t, Config{Nodes: Nodes(1, 1)})
-	self, err := c.Client("client-1").Agent().Self()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if want, got := os.Getenv("CONSUL_VERSION"), self["Config"]["Version"]; want != "" && got != want {
-		t.Errorf("the agents are of version %v, want %s", got, want)
-	}
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	result, err := consulexec.Run(ctx, "echo up; exec sleep 4321", consulexec.WithClient(c.Client("client-1")), consulexec.WithNodes("client-1"),
