@@ -128,7 +128,7 @@ func killProcesses(dir string) error {
 // removeRuns removes an agent's files in /dev/shm, if these are the arguments of its sweeper.
 func removeRuns(args []string) {
 	if i := slices.Index(args, "consulexec-sweeper"); i >= 0 && i+1 < len(args) {
-		files, _ := filepath.Glob("/dev/shm/.consulexec*[-.]" + args[i+1] + "*") // the pattern is valid
+		files, _ := filepath.Glob(`/dev/shm/.consulexec*[.\-]` + args[i+1] + "*") // the pattern is valid
 		for _, file := range files {
 			os.RemoveAll(file)
 			os.Remove(strings.TrimSuffix(file, "-"+args[i+1])) // a script
