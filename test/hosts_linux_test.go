@@ -205,12 +205,13 @@ func (f *fleet) left(t *testing.T) {
 		t.Error(err)
 	}
 	parents := zombies(t)
+	var walked []os.FileInfo
 	stay := make(map[string][]string)
 	for _, p := range all {
 		if p.Node == "server" { // which has had the job
 			continue
 		}
-		for _, file := range files(p) {
+		for _, file := range files(p, &walked) {
 			if text, _ := os.ReadFile(file); bytes.Contains(text, []byte(secret)) {
 				t.Errorf("%s: a secret is in %s of %.100q", p.Node, file, p.Args)
 			}
@@ -229,8 +230,9 @@ func (f *fleet) left(t *testing.T) {
 	}
 }
 
-// files returns the files that a process has open, and those in its TMPDIR and /dev/shm.
-func files(p devcluster.Process) (regular []string) {
+// files returns the files that a process has open, and those in its TMPDIR and /dev/shm
+// unless these were walked before.
+func files(p devcluster.Process, walked *[]os.FileInfo) (regular []string) {
 	proc := fmt.Sprintf("/proc/%d/", p.PID)
 	found, _ := filepath.Glob(proc + "fd/*") // the pattern is valid
 	env, _ := os.ReadFile(proc + "environ")
@@ -241,6 +243,11 @@ func files(p devcluster.Process) (regular []string) {
 		}
 	}
 	for _, dir := range dirs {
+		info, err := os.Stat(proc + "root" + dir)
+		if err != nil || slices.ContainsFunc(*walked, func(other os.FileInfo) bool { return os.SameFile(info, other) }) {
+			continue
+		}
+		*walked = append(*walked, info)
 		filepath.WalkDir(proc+"root"+dir, func(path string, _ os.DirEntry, _ error) error {
 			found = append(found, path)
 			return nil // others may remove files meanwhile

@@ -113,7 +113,9 @@ func newAgent(t testing.TB, sh shell, env ...string) *agent {
 	a := &agent{t: t, sh: sh, tmp: openDir(t), shm: openDir(t), dir: openDir(t)}
 	a.tag = "CONSULEXEC_TEST=" + a.dir
 	a.env = append([]string{"PATH=" + strings.TrimPrefix(sh.utilities+":"+os.Getenv("PATH"), ":"), "PWD=" + a.dir, "TMPDIR=" + a.tmp, a.tag}, env...)
-	t.Cleanup(func() { a.signal(syscall.SIGKILL, "") })
+	t.Cleanup(func() { // they may fork meanwhile
+		a.untilTrue("an end of all", func() bool { a.signal(syscall.SIGKILL, ""); return len(a.find("")) == 0 })
+	})
 	// A node forgets its runs not after some time, but if the test says so.
 	a.forget = filepath.Join(openDir(t), "forget")
 	must(t, syscall.Mkfifo(a.forget, 0o644))
