@@ -77,38 +77,7 @@ func TestFirstDay(t *testing.T) {
 		return string(out), cmd.ProcessState.ExitCode()
 	}
 
-	operator, err := cluster.Token(`acl = "write"`)
-	if err != nil {
-		t.Fatal(err)
-	}
-	out, status := shell(t, operator, readmeBlock(t, "consul acl token create"))
-	secret := regexp.MustCompile(`SecretID: +(\S+)`).FindStringSubmatch(out)
-	if status != 0 || secret == nil {
-		t.Fatal("no token")
-	}
-	if _, status := shell(t, operator, "consul acl token create -expires-ttl=8h -policy-name=consulexec"); status != 0 {
-		t.Error("SECURITY.md wants a token that expires")
-	}
-	token := secret[1]
-	tokens, _, err := cluster.Client("srv-1").ACL().TokenList(nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	var agents []string
-	for _, token := range tokens {
-		if len(token.NodeIdentities) > 0 && token.NodeIdentities[0].NodeName != "srv-1" {
-			agents = append(agents, token.AccessorID)
-		}
-	}
-	if _, status := shell(t, operator, strings.Replace(readmeBlock(t, "consul acl token update"), "ID1 ID2", strings.Join(agents, " "), 1)); status != 0 {
-		t.Fatal("the agents' tokens lack a permission")
-	}
-	for _, id := range agents {
-		token, _, err := cluster.Client("srv-1").ACL().TokenRead(id, nil)
-		if err != nil || len(token.NodeIdentities) != 1 || len(token.Policies) != 2 {
-			t.Errorf("an agent's token is now %+v, error %v", token, err)
-		}
-	}
+	token := grant(t, cluster, shell)
 
 	t.Run("program", func(t *testing.T) {
 		t.Parallel()
@@ -160,6 +129,42 @@ func TestFirstDay(t *testing.T) {
 		}
 		restarted("0 3 2")
 	})
+}
+
+// grant gives the permissions that README asks for, and returns the token of the user.
+func grant(t *testing.T, cluster *devcluster.Cluster, shell func(t *testing.T, token, command string) (string, int)) string {
+	operator, err := cluster.Token(`acl = "write"`)
+	if err != nil {
+		t.Fatal(err)
+	}
+	out, status := shell(t, operator, readmeBlock(t, "consul acl token create"))
+	secret := regexp.MustCompile(`SecretID: +(\S+)`).FindStringSubmatch(out)
+	if status != 0 || secret == nil {
+		t.Fatal("no token")
+	}
+	if _, status := shell(t, operator, "consul acl token create -expires-ttl=8h -policy-name=consulexec"); status != 0 {
+		t.Error("SECURITY.md wants a token that expires")
+	}
+	tokens, _, err := cluster.Client("srv-1").ACL().TokenList(nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var agents []string
+	for _, token := range tokens {
+		if len(token.NodeIdentities) > 0 && token.NodeIdentities[0].NodeName != "srv-1" {
+			agents = append(agents, token.AccessorID)
+		}
+	}
+	if _, status := shell(t, operator, strings.Replace(readmeBlock(t, "consul acl token update"), "ID1 ID2", strings.Join(agents, " "), 1)); status != 0 {
+		t.Fatal("the agents' tokens lack a permission")
+	}
+	for _, id := range agents {
+		token, _, err := cluster.Client("srv-1").ACL().TokenRead(id, nil)
+		if err != nil || len(token.NodeIdentities) != 1 || len(token.Policies) != 2 {
+			t.Errorf("an agent's token is now %+v, error %v", token, err)
+		}
+	}
+	return secret[1]
 }
 
 // readmeBlock returns the block of README that has a text.
