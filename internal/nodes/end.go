@@ -59,6 +59,18 @@ func (s *Set) Exit(name, dispatch string, code int, unreadable error, now time.T
 	return true
 }
 
+// confirmAnswer ends a silent node by an answer that needs no exit, if there is one.
+// Otherwise an agent that never writes its exits would be asked for ever.
+func (s *Set) confirmAnswer(n *Node, now time.Time) bool {
+	for _, from := range n.streams {
+		if _, note := from.notes.note(); note != nil && note.Counts(-1, from.before) {
+			s.confirm(n, from, *note, now)
+			return true
+		}
+	}
+	return false
+}
+
 // confirm ends a node by the note that a stream has brought.
 func (s *Set) confirm(n *Node, from *stream, note runner.Note, now time.Time) {
 	output, errors := from.notes.end(s.Stderr)

@@ -126,6 +126,9 @@ func (s *Set) decide(n *Node, listed time.Time, p *Plan, questions map[int]*Ques
 			p.Fence[n.offer.dispatch] = append(p.Fence[n.offer.dispatch], n.Name)
 		}
 	case doubt:
+		if s.confirmAnswer(n, listed) {
+			return true
+		}
 		n.suspect(fmt.Errorf("silent for %v", listed.Sub(later(n.seen, n.question.answered)).Round(time.Millisecond)))
 		return true
 	case ask:

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"slices"
@@ -57,6 +58,14 @@ func TestAgents(t *testing.T) {
 		"prints what looks like a note": {nodes: []node{on("a", prints("\x00", "\x00consulexec", "\x00"))},
 			options: options{consulexec.WithCommandTimeout(time.Hour)},
 			states:  "a: exit 0"},
+		"writes no exits": {options: options{consulexec.WithCommandTimeout(time.Hour)}, states: "a: exit 0",
+			first: always(path("GET", "/v1/kv/"), func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+				keys := httptest.NewRecorder()
+				next.ServeHTTP(keys, r)
+				maps.Copy(w.Header(), keys.Header())
+				w.WriteHeader(keys.Code)
+				io.WriteString(w, strings.ReplaceAll(keys.Body.String(), "/exit", "/none"))
+			})},
 		"is too slow for the command": {nodes: []node{on("a", sleeps(time.Hour))}, options: options{consulexec.WithCommandTimeout(5 * time.Second)},
 			states: "a: exit 124", err: "a: ", most: 6 * time.Second},
 		"gets a question late, and Consul is away": {nodes: []node{on("a", mute)},
