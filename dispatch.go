@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/hashicorp/consul/api"
@@ -195,10 +196,8 @@ func (d *dispatcher) byName(dispatch string, names []string, filter nodeFilter) 
 // if some of their acks can't be locked.
 func (d *dispatcher) lockOut(ctx context.Context, dispatch string, names []string) (ok bool, err error) {
 	names = append(names, d.servers...)
-	for group := range slices.Chunk(names, consul.MaxTxnOps-1) {
-		if fenced, _, err := d.fenceGroup(ctx, dispatch, group); len(fenced) < len(group) {
-			return false, err
-		}
+	if fenced, _, err := d.lockAcks(ctx, dispatch, names); len(fenced) < len(names) {
+		return false, err
 	}
 	return !slices.ContainsFunc(names, func(name string) bool { return nodes.KeyName(name) == "" }), nil
 }
@@ -210,15 +209,35 @@ func (d *dispatcher) fence(ctx context.Context, silent map[string][]string) erro
 		return consul.ErrSessionLost // and no new one was opened
 	}
 	for dispatch, names := range silent {
-		for group := range slices.Chunk(names, consul.MaxTxnOps-1) {
-			fenced, foreign, err := d.fenceGroup(ctx, dispatch, group)
-			if err != nil {
-				return err
-			}
-			d.nodes.Fenced(fenced, foreign, d.Clock.Now())
+		fenced, foreign, err := d.lockAcks(ctx, dispatch, names)
+		if d.nodes.Fenced(fenced, foreign, d.Clock.Now()); err != nil {
+			return err
 		}
 	}
 	return nil
+}
+
+// lockAcks is fenceGroup for any number of nodes. It makes several transactions at
+// once, which Consul commits together.
+func (d *dispatcher) lockAcks(ctx context.Context, dispatch string, names []string) (fenced, foreign []string, err error) {
+	const group, atOnce = consul.MaxTxnOps - 1, 8
+	for part := range slices.Chunk(names, group*atOnce) {
+		if err = cmp.Or(err, d.session.CreateFences(ctx)); err != nil {
+			break
+		}
+		var mu sync.Mutex // guards the results
+		var transactions sync.WaitGroup
+		for names := range slices.Chunk(part, group) {
+			transactions.Go(func() {
+				locked, others, failed := d.fenceGroup(ctx, dispatch, names)
+				mu.Lock()
+				defer mu.Unlock()
+				fenced, foreign, err = append(fenced, locked...), append(foreign, others...), cmp.Or(err, failed)
+			})
+		}
+		transactions.Wait()
+	}
+	return fenced, foreign, err
 }
 
 // fenceGroup locks the acks of nodes with the session of the fences, so that their
@@ -226,9 +245,6 @@ func (d *dispatcher) fence(ctx context.Context, silent map[string][]string) erro
 // already, it repeats its transaction, which then checks who has locked them. If
 // another program has, the node is foreign. Otherwise it has taken the job.
 func (d *dispatcher) fenceGroup(ctx context.Context, dispatch string, silent []string) (fenced, foreign []string, err error) {
-	if err := d.session.CreateFences(ctx); err != nil {
-		return nil, nil, err
-	}
 	job := d.key(dispatch, "job")
 	lease := job // says that the session lives
 	if d.order != nil {

@@ -308,7 +308,7 @@ func (r *run) apply(batch reader.Batch) {
 	} else if batch.Records != nil {
 		r.unread = 0
 	}
-	now := r.consul.Clock.Now()
+	now := batch.Found
 	for _, rec := range batch.Records {
 		var news bool
 		switch rec.Kind {

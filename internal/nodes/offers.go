@@ -10,7 +10,7 @@ type offer struct {
 	dispatch string
 	at       time.Time // when the event went out, or zero
 	retry    time.Time // when to repeat the event if it may not have gone out, or zero
-	round    int       // how often the job was offered again to the silent node
+	round    int       // how many parts of the ack timeout earlier offers have used
 	last     bool      // no event can carry its name, so it is not offered again
 	crowd    *crowd    // of its event, or nil
 }
@@ -38,9 +38,10 @@ const (
 // A crowd is the nodes of a large event. They answer as fast as Consul takes their writes.
 // While many of them do, none of the others is silent.
 type crowd struct {
-	since time.Time // when answers began to be counted
-	count int       // since then
-	last  time.Time // when the last of many answers came, or zero
+	reads time.Duration // how long they may read the job: after the event, and after the first answer
+	since time.Time     // when answers began to be counted
+	count int           // since then
+	last  time.Time     // when the last of many answers came, or zero
 }
 
 // busy returns when the last of many answers came, or zero.
@@ -56,6 +57,9 @@ func (c *crowd) busy() time.Time {
 func (s *Set) join(c *crowd, now time.Time) {
 	if c == nil {
 		return
+	}
+	if c.since.IsZero() && c.reads > 0 {
+		c.last = later(c.last, now.Add(c.reads))
 	}
 	if now.Sub(c.since) > s.AckTimeout/parts {
 		c.since, c.count = now, 0
@@ -105,7 +109,8 @@ func (s *Set) Fired(dispatch string, names []string, at time.Time, failed error,
 	s.lastNews, s.unknown = at, Running
 	var all *crowd
 	if len(names) >= crowdSize {
-		all = &crowd{last: at.Add(time.Duration(len(names)/1000) * readTime)}
+		all = &crowd{reads: time.Duration(len(names)/1000) * readTime}
+		all.last = at.Add(all.reads)
 	}
 	for _, name := range names {
 		if n := s.byName[name]; n.Phase == Offered {
@@ -177,7 +182,10 @@ func (s *Set) Fenced(fenced, foreign []string, now time.Time) {
 		case s.retries(&n.offer):
 			s.move(n, Waiting)
 		case s.repeats(n):
-			n.offer.round++
+			if n.offer.round++; n.offer.crowd != nil { // reading a crowd takes time, which counts
+				passed := int(now.Sub(n.offer.crowd.last) / (s.AckTimeout / parts))
+				n.offer.round = max(n.offer.round, min(passed, rounds+1))
+			}
 			s.move(n, Waiting)
 		default:
 			if s.move(n, NoResponse); s.over {

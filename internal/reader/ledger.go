@@ -73,7 +73,13 @@ func (l *ledger) unread(entries []*entry, now time.Time) (fresh []*entry) {
 		}
 	}
 	slices.SortFunc(fresh, inOrder)
-	return fresh
+	needed := fresh[:0]
+	for i, e := range fresh { // any further key of a node stands for its ack
+		if e.Kind != Ack || i+1 == len(fresh) || fresh[i+1].source() != e.source() {
+			needed = append(needed, e)
+		}
+	}
+	return needed
 }
 
 func (l *ledger) isUnread(e *entry, now time.Time) bool {

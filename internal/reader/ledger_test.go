@@ -92,7 +92,7 @@ func TestLedgerUnread(t *testing.T) {
 	for _, e := range fresh {
 		paths = append(paths, strings.TrimPrefix(e.name, testBase))
 	}
-	if want := []string{"a/ack", "a/out/fffff", "a/out/100000", "a/exit", "b/ack"}; !slices.Equal(paths, want) {
+	if want := []string{"a/out/fffff", "a/out/100000", "a/exit", "b/ack"}; !slices.Equal(paths, want) {
 		t.Errorf("unread %v, want %v", paths, want)
 	}
 	if got := logged.String(); strings.Count(got, "\n") != 1 || !strings.Contains(got, "unknown key") {

@@ -27,9 +27,10 @@ type Record struct {
 	Incomplete bool   // output that the node wrote before is missing
 }
 
-// A Batch has one of its three fields.
+// A Batch has records, the end of a listing, or an error.
 type Batch struct {
 	Records []Record  // in the order in which each node wrote them
+	Found   time.Time // when their listing came, by the run's clock
 	Listed  time.Time // ends a listing: the time of the last Refresh, up to which all has come
 	Err     error     // why the reader has ended
 }
@@ -88,6 +89,7 @@ func (r *Reader) Run(ctx context.Context) {
 	defer r.session.Pool.AddReader()()
 	for found := (listing{}); ; {
 		err := r.list(ctx, &found)
+		next := time.Now().Add(r.pacer.pause(time.Now(), len(found.entries)+r.values.tombstones))
 		if err == nil {
 			err = r.deliver(ctx, found)
 		}
@@ -96,7 +98,7 @@ func (r *Reader) Run(ctx context.Context) {
 			return
 		}
 		r.values.delete(ctx, r.ledger.read(found.entries))
-		if !consul.Sleep(ctx, r.pacer.pause(time.Now(), len(found.entries)+r.values.tombstones)) {
+		if !consul.Sleep(ctx, max(r.pacer.least, time.Until(next))) {
 			return
 		}
 		found.entries = nil // the next listing needs the memory
@@ -161,6 +163,7 @@ func (r *Reader) ask(ctx context.Context, l *listing) error {
 
 // deliver sends the new records of a listing.
 func (r *Reader) deliver(ctx context.Context, found listing) error {
+	came := r.session.Clock.Now()
 	if len(found.entries) == 0 {
 		r.session.Check() // it may be gone
 	}
@@ -173,7 +176,7 @@ func (r *Reader) deliver(ctx context.Context, found listing) error {
 			return err
 		}
 		if records := r.ledger.record(group, found.index, time.Now()); len(records) > 0 {
-			r.send(ctx, Batch{Records: records})
+			r.send(ctx, Batch{Records: records, Found: came})
 		}
 		for _, e := range group {
 			e.pair = nil // so that the memory is free for the next group
