@@ -105,6 +105,18 @@ func TestEndBeforeAndAfter(t *testing.T) {
 	})
 }
 
+// TestLateStart has a node so slow that the time is over before the command begins. It never does.
+func TestLateStart(t *testing.T) {
+	eachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh)
+		a.edits = append(a.edits, `exec setsid /bin/sh $cx_bash`, `trap '' HUP INT; until has drop; do sleep 0.1; done; exec setsid /bin/sh $cx_bash`)
+		a.run(Spec{Command: ": >ran", Timeout: time.Second}).wait()
+		if a.nothingLeft(); has(a.dir, "ran") {
+			t.Error("the command has run")
+		}
+	})
+}
+
 // TestLivesOn has a command end in time, while a child goes on that holds its output, as
 // its stderr was forgotten. It goes on after the timeout, and may print.
 func TestLivesOn(t *testing.T) {
@@ -126,6 +138,9 @@ func TestLivesOn(t *testing.T) {
 				a.file(a.dir, "go", nil)
 				s.until("survived")
 				a.nothingLeft()
+				if s.end().wait().note.Held {
+					t.Error("the child has ended, and is said to hold the output")
+				}
 			})
 		}
 		all.Wait()

@@ -191,7 +191,7 @@ part() { [ "$2" = 0 ] || tail -c "+$1" <"$cx_too/data" | head -c "$2"; }
 cx_begin='
 set -C; for cx_n in "$1" "$2"; do true >"$cx_n/group-$$"; done; set +C
 [ -e "$1/group-$$" ] || [ -e "$2/group-$$" ] || exit 126
-for cx_n in "$1" "$2"; do [ ! -e "$cx_n/end" ] && [ ! -e "$cx_n/refused" ] || exit 143; done
+for cx_n in "$1" "$2"; do [ ! -e "$cx_n/end" ] && [ ! -e "$cx_n/timeout" ] && [ ! -e "$cx_n/refused" ] || exit 143; done
 unset cx_n; shift 2; . /proc/self/fd/9
 exec 2>&1 9<&-
 exec "$@" >&5 5>&-'
@@ -258,8 +258,8 @@ copy() {
 	put length-$cx_length
 	[ "$cx_failed$cx_max" = 0 ] || has drop || cat >/dev/null
 	has drop || return 0
-	trap '' HUP INT USR1; exec 4<&0 3>&- >/dev/null; cat <&4 & sleep 1 # it ends unless others can still print
-	if kill -0 $!; then put held; else [ $cx_failed = 0 ] || put cut; fi
+	trap '' HUP INT USR1; exec 4<&0 3>&- >/dev/null; { cat <&4; rm -f "$cx_dir/held" "$cx_too/held"; } & sleep 1
+	if kill -0 $!; then put held; else [ $cx_failed = 0 ] || put cut; fi # cat ends unless others can still print
 }
 
 start() {

@@ -148,7 +148,11 @@ func (f facts) job(id string, data []byte) Job {
 	for _, name := range factNames {
 		fmt.Fprintf(&text, "cx_%s=%s\n", name, quote(f[name]))
 	}
-	return Job{Args: []string{"/bin/sh", "-c", fmt.Sprintf(launch, id), "sh", text.String() + program}, Script: data}
+	line := fmt.Sprintf(launch, id)
+	if f["word"] != wordStart { // a question that can't start knows nothing of the command
+		line = strings.Replace(line, "exec setsid", "trap - EXIT; exec setsid", 1)
+	}
+	return Job{Args: []string{"/bin/sh", "-c", line, "sh", text.String() + program}, Script: data}
 }
 
 // Tell returns the job that says what has become of a run, and prints its output from a
