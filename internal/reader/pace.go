@@ -20,6 +20,10 @@ const (
 	// second copy may overwrite that of the first.
 	minPause = 5 * time.Millisecond
 
+	// orderPause is that of a call with an ID, which can ask for what is overwritten.
+	// Its nodes write several keys within that time, so it saves a third of the requests.
+	orderPause = 50 * time.Millisecond
+
 	// maxPause is how long the end of a node may go unnoticed to save listings.
 	maxPause = 500 * time.Millisecond
 )

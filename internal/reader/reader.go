@@ -68,7 +68,9 @@ func New(session *consul.Session, base string, hasRunner, keepsAcks bool) *Reade
 		ledger: newLedger(session.ID, hasRunner, keepsAcks, session.Log),
 		values: values{Client: session.Client, base: base, maxOps: newMaxOps},
 	}
-	if !hasRunner {
+	if keepsAcks {
+		r.pacer.least = orderPause
+	} else if !hasRunner {
 		r.pacer.least = minPause
 	}
 	return r
