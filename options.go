@@ -775,6 +775,7 @@ func WithID(id string, keep time.Duration) Option {
 // is 5 s; on a LAN it usually takes 0.2 s. After that, the node is
 // [StateNoResponse] and can no longer take the job. If d is at least 2 s, the run
 // sends the job to silent nodes again, after one fifth and after two fifths of d.
+// Time in which Consul is slow does not count.
 func WithAckTimeout(d time.Duration) Option {
 	return option("WithAckTimeout", d, func(c *config) { c.ackTimeout = d }, checkTime(d))
 }
