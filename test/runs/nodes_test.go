@@ -163,13 +163,14 @@ func TestSilent(t *testing.T) {
 			w.t.Error(err)
 		}
 	}
+	slow := on("a", sleeps(time.Second), exectest.AckAfter(200*time.Millisecond)) // its ack closes the dispatch, also for copies
 	tell(t, map[string]story{
 		"it dies":                  {nodes: nodes, first: dies, states: "a: exit 0, b: no response", err: "consulexec: 1 of 2 nodes is down"},
 		"it dies, and is left out": {nodes: nodes, options: options{consulexec.WithoutDown()}, first: dies, states: "a: exit 0"},
 		"it leaves":                {nodes: nodes, at: "submit", do: leaves, states: "a: exit 0"},
 		"it leaves, and is named": {nodes: nodes, options: options{consulexec.WithNodes("a", "b")}, at: "submit", do: leaves,
 			states: "a: exit 0, b: no response", err: "b: no response (has left the catalog)"},
-		"another node gets the event": {nodes: []node{on("a", sleeps(time.Second)), on("c", up)}, options: options{consulexec.WithNodes("a")}, at: "submit", do: copies,
+		"another node gets the event": {nodes: []node{slow, on("c", up)}, options: options{consulexec.WithNodes("a")}, at: "submit", do: copies,
 			states: "a: exit 0, c: exit 0", err: "c took the job, and was not selected: another program may have sent it the event"},
 	})
 }
