@@ -152,8 +152,8 @@ func OnExit(fn func(node string, code int)) Option {
 // OnLost calls fn when the run gives up on a node. The text of err begins with "no
 // response" if the node did not run the command and never will. It begins with
 // "lost" if the node may have run it. It does not name the node. For nodes that are
-// down when the run begins, OnLost comes right after [OnSubmit]. If [Stop] or [WithKillOnCancel] then reaches a lost node after all, its
-// other callbacks may follow.
+// down when the run begins, OnLost comes right after [OnSubmit]. If [Stop] or
+// [WithKillOnCancel] then reaches a lost node after all, its other callbacks may follow.
 func OnLost(fn func(node string, err error)) Option {
 	return on(EventLost, "OnLost", fn == nil, func(e Event) { fn(e.Node, e.Err) })
 }
@@ -168,10 +168,6 @@ func OnDone(fn func()) Option {
 // error that [Run] or [Exec.Wait] returns.
 func OnError(fn func(err error)) Option {
 	return on(eventError, "OnError", fn == nil, func(e Event) { fn(e.Err) })
-}
-
-func on(event EventType, name string, isNil bool, callback listener) Option {
-	return notNil(name, "function", isNil, func(c *config) { c.handlers[event] = append(c.handlers[event], callback) })
 }
 
 // A reporter turns what has happened to the nodes into events, in the order that

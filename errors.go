@@ -36,7 +36,7 @@ var (
 
 // ErrStopped means that somebody has called [Stop] for the ID of [WithID]. Nodes may have run
 // the command before.
-var ErrStopped = errors.New("stopped")
+var ErrStopped = claims.ErrStopped
 
 // An OptionError says what is wrong with an option or with the command. [New]
 // returns it, and so does a run if Consul refuses the expression of [WithFilter].
@@ -67,6 +67,17 @@ func (e *OptionError) Error() string {
 
 // Unwrap returns the field Err.
 func (e *OptionError) Unwrap() error { return e.Err }
+
+// shown is the value of an option with its own text for errors.
+type shown struct{ value, text string }
+
+// hidden stands for a value that may be secret or very long, and for none.
+var hidden shown
+
+// because returns a copy of e with another problem.
+func (e *OptionError) because(format string, args ...any) error {
+	return &OptionError{e.Option, e.Value, fmt.Errorf(format, args...), e.shown}
+}
 
 // badValue returns the error of an option that was given value.
 func badValue(option string, value any, problem error) *OptionError {

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"slices"
 	"sync"
+
+	"github.com/consulexec/consulexec/internal/claims"
 )
 
 // errGate ends a session when the gate has to be asked about the next batch.
@@ -32,9 +34,9 @@ func (g gate) ask(ctx context.Context, of *order, next []string, soFar *Result) 
 	defer end(nil)
 	watch.Go(func() {
 		of.AwaitStop(ctx)
-		end(ErrStopped)
+		end(claims.ErrStopped)
 	})
-	if err := g(ctx, slices.Clone(next), soFar); context.Cause(ctx) != ErrStopped {
+	if err := g(ctx, slices.Clone(next), soFar); context.Cause(ctx) != claims.ErrStopped {
 		return err
 	}
 	return nil

@@ -44,7 +44,7 @@ func (o *order) drive(ctx context.Context, open func(context.Context) (*consul.S
 		if _, err := open(ctx); err != nil { // so nothing is noted if the token may not
 			return err
 		}
-		if err := o.AskStop(ctx, hostname()); err != nil {
+		if err := o.AskStop(ctx); err != nil {
 			return err
 		}
 		o.stops = false
@@ -114,7 +114,7 @@ func (o *order) recall(now time.Time) (stopped error) {
 		return nil
 	}
 	o.nodes.EndCommands(now)
-	return fmt.Errorf("%w by %s at %s", ErrStopped, o.Stop.Host, o.Stop.At.Local().Format(time.DateTime))
+	return fmt.Errorf("%w by %s at %s", claims.ErrStopped, o.Stop.Host, o.Stop.At.Local().Format(time.DateTime))
 }
 
 // leave ends the call's sessions, if it has any, and notes what nodes have done

@@ -2,7 +2,6 @@ package consulexec
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -18,30 +17,7 @@ import (
 // Stop takes only the options [WithClient], [WithToken], [WithDatacenter], [WithPrefix]
 // and [WithLogger]. You can safely repeat a call.
 func Stop(ctx context.Context, id string, options ...Option) (*Result, error) {
-	for _, option := range options {
-		if err := checkPlace(option); err != nil {
-			return &Result{err: err}, err
-		}
-	}
-	e, err := New("exit 1", append(slices.Clone(options), WithID(id, time.Hour), func(c *config) error {
-		c.stops = true // so no node gets the command
-		return nil
-	})...)
-	if err != nil {
-		return &Result{err: err}, err
-	}
-	return e.Run(ctx)
-}
-
-// checkPlace returns an error if Stop does not take the option.
-func checkPlace(option Option) error {
-	c, _ := newConfig("", []Option{option}) // New says what else is wrong
-	for name := range c.options {
-		if !slices.Contains([]string{"WithClient", "WithToken", "WithDatacenter", "WithPrefix", "WithLogger"}, name) {
-			return prefixed(&OptionError{Option: name, Err: errors.New("does not go with Stop, which takes only options that say where Consul is")})
-		}
-	}
-	return nil
+	return Run(ctx, "exit 1", append(slices.Clone(options), stopping(id))...)
 }
 
 // callbackTime is how long a callback may keep the run from ending its commands

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"net/url"
 	"os"
 	"os/user"
 	"path"
@@ -79,23 +80,17 @@ func notNil(name, what string, isNil bool, set func(*config)) Option {
 	return option(name, hidden, set)
 }
 
+// on returns an option that adds a callback.
+func on(event EventType, name string, isNil bool, callback listener) Option {
+	return notNil(name, "function", isNil, func(c *config) { c.handlers[event] = append(c.handlers[event], callback) })
+}
+
 // refuse returns the problem of a value if it is bad, and otherwise nil.
 func refuse(bad bool, format string, args ...any) error {
 	if !bad {
 		return nil
 	}
 	return fmt.Errorf(format, args...)
-}
-
-// shown is the value of an option with its own text for errors.
-type shown struct{ value, text string }
-
-// hidden stands for a value that may be secret or very long, and for none.
-var hidden shown
-
-// because returns a copy of e with another problem.
-func (e *OptionError) because(format string, args ...any) error {
-	return &OptionError{e.Option, e.Value, fmt.Errorf(format, args...), e.shown}
 }
 
 // config is what New makes of the command and the options. It does not change
@@ -771,6 +766,19 @@ func WithID(id string, keep time.Duration) Option {
 	return option("WithID", id, func(c *config) { c.id, c.keep = id, keep }, refuse(id == "", "is empty"))
 }
 
+// stopping is the option of Stop, which comes after those of its caller.
+func stopping(id string) Option {
+	return func(c *config) error {
+		for _, name := range slices.Sorted(maps.Keys(c.options)) {
+			if !slices.Contains([]string{"WithClient", "WithToken", "WithDatacenter", "WithPrefix", "WithLogger"}, name) {
+				return &OptionError{Option: name, Err: errors.New("does not go with Stop, which takes only options that say where Consul is")}
+			}
+		}
+		c.stops = true // so no node gets the command
+		return WithID(id, time.Hour)(c)
+	}
+}
+
 // WithAckTimeout sets how long a node may take to acknowledge the job. The default
 // is 5 s; on a LAN it usually takes 0.2 s. After that, the node is
 // [StateNoResponse] and can no longer take the job. If d is at least 2 s, the run
@@ -823,6 +831,25 @@ func WithPrefix(prefix string) Option {
 	return option("WithPrefix", prefix, func(c *config) { c.prefix = prefix }, checkPrefix(prefix))
 }
 
+// checkPrefix returns what is wrong with a key prefix. Agents join a key's
+// parts with path.Join, so they would not find a job under a prefix that is not
+// clean.
+func checkPrefix(prefix string) error {
+	decoded, _ := url.PathUnescape(prefix) // newer Consuls check that too
+	over := len(marshal(eventPayload{dispatchPrefix(prefix, anySession, longestDispatch), anySession})) - maxEventPayload
+	return cmp.Or(
+		refuse(prefix == "", "is empty"),
+		refuse(!utf8.ValidString(prefix), "is not valid UTF-8"),
+		refuse(strings.ContainsFunc(prefix, unicode.IsControl), "has a control character, which Consul refuses"),
+		refuse(strings.HasPrefix(prefix, "/"), "begins with a slash"),
+		refuse(prefix == "." || strings.HasPrefix(prefix+"/", "../"), "climbs out of its folder"),
+		refuse(strings.HasPrefix(prefix, " "), "begins with a space, which Consul refuses"),
+		refuse(path.Clean(prefix) != prefix, "is not a clean path; use %q", path.Clean(prefix)),
+		refuse(decoded != prefix && (strings.Contains(decoded, "..") || strings.Contains(decoded, " ")),
+			"has escapes that decode to .. or a space, which Consul refuses"),
+		refuse(over > 0, "is %d bytes too long: the event that carries it may have %d", over, maxEventPayload))
+}
+
 // WithLogger sets the logger of the run. The default logs nothing. Each step is
 // logged at debug level, and anything unusual at warning level. The attribute "run"
 // is the same in all lines of a run. Neither the token nor the command is logged.
@@ -843,15 +870,9 @@ func withLogLine(job runner.Spec, id string) runner.Spec {
 	if u, err := user.Current(); err == nil {
 		name = u.Username
 	}
-	job.Reason = fmt.Sprintf("run=%q user=%q host=%q pid=%d reason=%q", id, name, hostname(), os.Getpid(), job.Reason)
+	job.Reason = fmt.Sprintf("run=%q user=%q host=%q pid=%d reason=%q", id, name, consul.Hostname(), os.Getpid(), job.Reason)
 	if !job.IsScript() {
 		job.Reason += fmt.Sprintf(" command=%q", job.Command[:min(len(job.Command), maxLogged)])
 	}
 	return job
-}
-
-// hostname returns the name of this machine, for people to read.
-func hostname() string {
-	host, _ := os.Hostname()
-	return cmp.Or(host, "unknown")
 }

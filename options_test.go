@@ -375,3 +375,16 @@ func TestLogBlocks(t *testing.T) {
 		}
 	})
 }
+
+func TestCheckPrefix(t *testing.T) {
+	for _, good := range []string{"_rexec", "ops/exec", "a b", "é", "..a", "a%2Fb", "%2e", strings.Repeat("p", 197)} {
+		if err := checkPrefix(good); err != nil {
+			t.Errorf("checkPrefix(%q): %v", good, err)
+		}
+	}
+	for _, bad := range []string{"", "/", "/a", "a/", "a//b", ".", "..", "../a", "a/../b", "a/../../b", "a/./b", "\xff", "a\x00b", "a\nb", " a", "a%20b", "%2e%2e/a", strings.Repeat("p", 198)} {
+		if err := checkPrefix(bad); err == nil {
+			t.Errorf("checkPrefix(%q): no error", bad)
+		}
+	}
+}

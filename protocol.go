@@ -1,9 +1,8 @@
 package consulexec
 
 import (
-	"cmp"
-	"net/url"
-	"path"
+	"bytes"
+	"encoding/json"
 	"regexp"
 	"regexp/syntax"
 	"slices"
@@ -11,7 +10,6 @@ import (
 	"strconv"
 	"strings"
 	"time"
-	"unicode"
 	"unicode/utf8"
 
 	"github.com/hashicorp/consul/api"
@@ -129,30 +127,21 @@ func eventSize(e *api.UserEvent) int {
 	return outer + inner
 }
 
+// encode returns a value as JSON, without escapes for HTML. The encoder that called
+// MarshalJSON adds them if it wants them.
+func encode(value any) ([]byte, error) {
+	var out bytes.Buffer
+	encoder := json.NewEncoder(&out)
+	encoder.SetEscapeHTML(false)
+	err := encoder.Encode(value)
+	return bytes.TrimSuffix(out.Bytes(), []byte("\n")), err
+}
+
 // marshal encodes one of the documents above, which always succeeds. What is special in
 // HTML stays as it is: a shell program has hundreds of such characters.
 func marshal(document any) []byte {
 	text, _ := encode(document)
 	return text
-}
-
-// checkPrefix returns what is wrong with a key prefix. Agents join a key's
-// parts with path.Join, so they would not find a job under a prefix that is not
-// clean.
-func checkPrefix(prefix string) error {
-	decoded, _ := url.PathUnescape(prefix) // newer Consuls check that too
-	over := len(marshal(eventPayload{dispatchPrefix(prefix, anySession, longestDispatch), anySession})) - maxEventPayload
-	return cmp.Or(
-		refuse(prefix == "", "is empty"),
-		refuse(!utf8.ValidString(prefix), "is not valid UTF-8"),
-		refuse(strings.ContainsFunc(prefix, unicode.IsControl), "has a control character, which Consul refuses"),
-		refuse(strings.HasPrefix(prefix, "/"), "begins with a slash"),
-		refuse(prefix == "." || strings.HasPrefix(prefix+"/", "../"), "climbs out of its folder"),
-		refuse(strings.HasPrefix(prefix, " "), "begins with a space, which Consul refuses"),
-		refuse(path.Clean(prefix) != prefix, "is not a clean path; use %q", path.Clean(prefix)),
-		refuse(decoded != prefix && (strings.Contains(decoded, "..") || strings.Contains(decoded, " ")),
-			"has escapes that decode to .. or a space, which Consul refuses"),
-		refuse(over > 0, "is %d bytes too long: the event that carries it may have %d", over, maxEventPayload))
 }
 
 // nodeFilter decides which nodes take a job, as their agents do: each

@@ -1,7 +1,6 @@
 package consulexec
 
 import (
-	"bytes"
 	"cmp"
 	"crypto/sha256"
 	"encoding/json"
@@ -529,14 +528,4 @@ func (r *Result) UnmarshalJSON(text []byte) error {
 	*r = Result(object.resultFields)
 	r.ran, r.err = true, object.decodeError()
 	return nil
-}
-
-// encode returns a value as JSON, without escapes for HTML. The encoder that called
-// MarshalJSON adds them if it wants them.
-func encode(value any) ([]byte, error) {
-	var out bytes.Buffer
-	encoder := json.NewEncoder(&out)
-	encoder.SetEscapeHTML(false)
-	err := encoder.Encode(value)
-	return bytes.TrimSuffix(out.Bytes(), []byte("\n")), err
 }

@@ -38,6 +38,9 @@ var (
 
 	// ErrSpent is the error of a call that comes too late.
 	ErrSpent = errors.New("the ID is spent")
+
+	// ErrStopped is the error of a call whose order is stopped.
+	ErrStopped = errors.New("stopped")
 )
 
 // An Order is what is known of an ID. One goroutine uses it.
@@ -365,7 +368,7 @@ func (o *Order) transact(ctx context.Context, doing string, ops []*api.KVTxnOp) 
 // AskStop stops the order for all calls. It notes that first, and then ends the session of the call
 // that drives the order, so it misses none that begins meanwhile. If no call had the ID
 // before, it is spent, and the error says so.
-func (o *Order) AskStop(ctx context.Context, host string) error {
+func (o *Order) AskStop(ctx context.Context) error {
 	o.given = nil
 	for {
 		if err := o.read(ctx); err != nil {
@@ -374,7 +377,7 @@ func (o *Order) AskStop(ctx context.Context, host string) error {
 		if o.Stop != nil {
 			return o.endDriver(ctx)
 		}
-		stop := &api.KVTxnOp{Verb: api.KVCAS, Key: o.key("stop"), Value: marshal(Stop{host, time.Now()})}
+		stop := &api.KVTxnOp{Verb: api.KVCAS, Key: o.key("stop"), Value: marshal(Stop{consul.Hostname(), time.Now()})}
 		ops := []*api.KVTxnOp{stop, {Verb: api.KVCheckIndex, Key: o.key("head"), Index: o.head}}
 		if used := o.head > 0; !used {
 			if err := o.mayRead(ctx); err != nil {

@@ -14,9 +14,12 @@ import (
 
 // ProcessName names this process in sessions: by host and PID for operators, and by a
 // hash of what PIDs are unique in, for HasCrashed.
-func ProcessName() string {
+func ProcessName() string { return fmt.Sprintf("%s[%d] %s", Hostname(), os.Getpid(), pidSpace()) }
+
+// Hostname returns the name of this machine, for people to read.
+func Hostname() string {
 	host, _ := os.Hostname()
-	return fmt.Sprintf("%s[%d] %s", cmp.Or(host, "unknown host"), os.Getpid(), pidSpace())
+	return cmp.Or(host, "unknown host")
 }
 
 // pidSpace returns a hash of the machine's boot and of the PID namespace. It is empty if
