@@ -30,6 +30,8 @@ type job struct {
 	selects      bool     // whether a flag selects nodes
 	first        string   // the first of several words of the command, if no flag selects nodes
 	names        []string // of -nodes and -nodes-file
+	node         string   // of -node, or empty
+	service      string   // of -service, or empty
 	maxNodes     int      // or 0
 	killOnCancel bool
 	confirm      bool // ask before each batch
@@ -99,8 +101,14 @@ func parse(args []string, stdin io.Reader) (*job, error) {
 
 func (p *parser) define() {
 	j := p.job
-	selector(p, "node", pattern, consulexec.WithNodeRegexp)
-	selector(p, "service", pattern, consulexec.WithServiceIDRegexp)
+	selector(p, "node", pattern, func(re string) consulexec.Option {
+		j.node = re
+		return consulexec.WithNodeRegexp(re)
+	})
+	selector(p, "service", pattern, func(re string) consulexec.Option {
+		j.service = re
+		return consulexec.WithServiceIDRegexp(re)
+	})
 	selector(p, "tag", pattern, consulexec.WithTagRegexp)
 	selector(p, "service-name", text, consulexec.WithService)
 	selector(p, "filter", text, consulexec.WithFilter)

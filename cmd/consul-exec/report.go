@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"iter"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -284,11 +285,10 @@ func stop(ctx context.Context, job *job, screen *screen) int {
 }
 
 // strangers returns the nodes that failed and were not selected. Any node can make the run
-// believe that others have taken the job. The catalog knows those that have just joined.
+// believe that others have taken the job. The catalog knows those that have just joined. Without
+// the catalog, a name shows whether -node selects it, but not whether -service does.
 func strangers(ctx context.Context, e *consulexec.Exec, job *job, expected []string, result *consulexec.Result) []string {
-	if expected == nil {
-		return nil
-	}
+	known := expected != nil
 	if job.id != "" {
 		expected = slices.Clone(job.names) // it also had nodes that have taken the command, as any node may say
 	}
@@ -301,6 +301,12 @@ func strangers(ctx context.Context, e *consulexec.Exec, job *job, expected []str
 	}
 	if names == nil {
 		return nil
+	}
+	if !known {
+		return slices.DeleteFunc(names, func(name string) bool {
+			matches, _ := regexp.MatchString(job.node, name) // the library has checked it
+			return matches && job.service == ""
+		})
 	}
 	selected, err := e.Targets(context.WithoutCancel(ctx))
 	for name := range absent(err) {
@@ -342,7 +348,7 @@ func writeFailedFile(job *job, result *consulexec.Result, strangers []string, st
 		return fmt.Errorf("-failed-file: %w; it should have %s", err, fold(names))
 	}
 	if len(leftOut) > 0 {
-		return fmt.Errorf("-failed-file leaves out %s: not selected, or no list can have this name", brief(leftOut))
+		return fmt.Errorf("-failed-file leaves out %s: not known to be selected, or no list can have this name", brief(leftOut))
 	}
 	return nil
 }

@@ -387,6 +387,24 @@ func forgeNodes(t *testing.T) {
 	check(t, srv, new(screen), []row{{"-list -node=off", 3, "…\n", "…\n"}})
 }
 
+// TestForgedUnknown has a node that makes another seem to have failed, while the run does not know
+// its nodes. Only what the name itself proves counts.
+func TestForgedUnknown(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv := newServer(t, answer("db-1", "", 0), exectest.Node("web-1", exectest.WithService("web"), exectest.Run(func(_ context.Context, j *exectest.Job) int {
+			j.Put("db-1/ack", nil)
+			j.Put("db-1/exit", []byte("7"))
+			return 1
+		})))
+		for flag, want := range map[string]string{"-node=^web": "web-1\n", "-service=web": "as it was"} {
+			failed := file(t, "as it was")
+			if got := call(t, srv, new(screen), "", flag, "-without-discovery", "-failed-file="+failed, "x"); read(t, failed) != want {
+				t.Errorf("%s: the file has %q after %+v", flag, read(t, failed), got)
+			}
+		}
+	})
+}
+
 // TestFullOutput writes to a full disk. The last write fails, and the program
 // says so.
 func TestFullOutput(t *testing.T) {
