@@ -293,9 +293,10 @@ func strangers(ctx context.Context, e *consulexec.Exec, job *job, expected []str
 		expected = slices.Clone(job.names) // it also had nodes that have taken the command, as any node may say
 	}
 	slices.Sort(expected)
+	ending := ctx.Err() != nil || errors.Is(result.Err(), consulexec.ErrStopped) // then an ack adds a node, but sets no Acked
 	var names []string
 	for _, n := range result.Nodes {
-		if _, found := slices.BinarySearch(expected, n.Node); !found && n.Err != nil && !n.Acked.IsZero() {
+		if _, found := slices.BinarySearch(expected, n.Node); !found && n.Err != nil && (ending || !n.Acked.IsZero()) {
 			names = append(names, n.Node)
 		}
 	}

@@ -405,6 +405,33 @@ func TestForgedUnknown(t *testing.T) {
 	})
 }
 
+// TestForgedEnding has a node that writes the ack of another while the commands are being ended.
+func TestForgedEnding(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var srv *exectest.Server
+		srv = newServer(t, answer("db-1", "", 0), exectest.Node("web-1", exectest.Run(func(ctx context.Context, _ *exectest.Job) int {
+			<-ctx.Done()
+			for _, id := range srv.Sessions() {
+				srv.Client().KV().Acquire(&api.KVPair{Key: "_rexec/" + id + "/99/" + id + "/db-1/ack", Session: id}, nil)
+			}
+			time.Sleep(time.Second) // the run has to see it before it ends
+			return 1
+		})))
+		failed := file(t, "")
+		job, err := parse([]string{"-node=^web", "-kill-on-cancel", "-failed-file=" + failed, "x"}, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		var out strings.Builder
+		runWith(ctx, srv.Client(), job, &screen{stdout: &out, stderr: &out})
+		if read(t, failed) != "web-1\n" || !strings.Contains(out.String(), "leaves out db-1") {
+			t.Errorf("the file has %q after %s", read(t, failed), &out)
+		}
+	})
+}
+
 // TestFullOutput writes to a full disk. The last write fails, and the program
 // says so.
 func TestFullOutput(t *testing.T) {
