@@ -28,7 +28,7 @@ func connect(settings *api.Config) (*api.Client, error) {
 
 // stay follows redirects only to the same host, since token and job go along.
 func stay(request *http.Request, via []*http.Request) error {
-	if to := origin(request.URL); to != origin(via[0].URL) {
+	if to := origin(request.URL); !strings.EqualFold(to, origin(via[0].URL)) { // ToLower would take İ for i
 		// With this type, the library takes it for Consul's answer, and does not try again.
 		return api.StatusError{Code: request.Response.StatusCode, Body: fmt.Sprintf("it redirects to %s: if you trust that, set -http-addr to it", to)}
 	}
@@ -44,5 +44,5 @@ func origin(address *url.URL) string {
 	if port == "" {
 		port = map[string]string{"http": "80", "https": "443"}[address.Scheme]
 	}
-	return address.Scheme + "://" + net.JoinHostPort(strings.ToLower(address.Hostname()), port)
+	return address.Scheme + "://" + net.JoinHostPort(address.Hostname(), port)
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -42,6 +43,16 @@ func TestRedirect(t *testing.T) {
 		}
 		if n := asked.Load(); !same && n > 4 { // it tries for seconds if Consul may come back
 			t.Errorf("to %s: %d requests", to, n)
+		}
+	}
+}
+
+// TestSameHost has names that look alike. net/http takes İ for another letter than i.
+func TestSameHost(t *testing.T) {
+	for host, want := range map[string]bool{"firm.example:80": true, "FIRM.example": true, "fİrm.example": false} {
+		to := &http.Request{URL: &url.URL{Scheme: "http", Host: host}, Response: new(http.Response)}
+		if err := stay(to, []*http.Request{{URL: &url.URL{Scheme: "http", Host: "firm.example"}}}); (err == nil) != want {
+			t.Errorf("to %s: error %v", host, err)
 		}
 	}
 }
