@@ -216,8 +216,8 @@ func (r *Result) Groups() []Group {
 		incomplete, timedOut bool
 	}
 	var groups []Group
-	index := make(map[outcome]int) // in groups
-	for _, n := range r.Nodes {
+	index := make(map[outcome]int)                                        // in groups
+	for _, n := range slices.SortedFunc(slices.Values(r.Nodes), byName) { // the caller may have sorted them
 		o := outcome{n.State, n.ExitCode, n.sum, n.OutputBytes, false, n.TimedOut}
 		if n.sum == "" {
 			o.sum, o.incomplete = fmt.Sprintf("%x", sha256.Sum256(n.Output)), n.Truncated
@@ -290,9 +290,11 @@ func nodeResults(set *nodes.Set, of []*nodes.Node, timeout time.Duration) []Node
 			results[i].Err = problem(n, timeout)
 		}
 	}
-	slices.SortFunc(results, func(a, b NodeResult) int { return strings.Compare(a.Node, b.Node) })
+	slices.SortFunc(results, byName)
 	return results
 }
+
+func byName(a, b NodeResult) int { return strings.Compare(a.Node, b.Node) }
 
 // stillRunning begins the Err of a node whose command had not ended.
 const stillRunning = "still running"

@@ -63,6 +63,11 @@ func TestGroups(t *testing.T) {
 			[]string{`a: exited 0 "z" of 1`, `b: exited 0 "x" of 1`, `c: exited 0 "y" of 1`},
 		},
 		{
+			"sorted by the caller",
+			[]consulexec.NodeResult{exited("d", 0, "x"), exited("c", 0, "y"), exited("b", 0, "y"), exited("a", 0, "x")},
+			[]string{`a d: exited 0 "x" of 1`, `b c: exited 0 "y" of 1`},
+		},
+		{
 			"by code",
 			[]consulexec.NodeResult{exited("a", 0, "x"), exited("b", 1, "x")},
 			[]string{`a: exited 0 "x" of 1`, `b: exited 1 "x" of 1`},
