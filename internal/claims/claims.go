@@ -146,7 +146,7 @@ func (o *Order) read(ctx context.Context) error {
 	o.client.Served.Store(true)
 	var head Head
 	o.Taken, o.Stop, o.head, o.drive, o.driver, o.unsettled = make(map[string]Node), nil, 0, 0, "", ""
-	for _, pair := range pairs {
+	for _, pair := range slices.DeleteFunc(pairs, func(p *api.KVPair) bool { return p == nil }) {
 		switch name := strings.TrimPrefix(pair.Key, o.key("")); name {
 		case "head":
 			o.head = pair.ModifyIndex

@@ -178,7 +178,7 @@ func findServer(ctx context.Context, c *Client) (string, error) {
 	switch {
 	case err != nil:
 		return "", err
-	case len(servers) > 0:
+	case len(servers) > 0 && servers[0] != nil && servers[0].Node != nil:
 		return servers[0].Node.Node, nil
 	case meta.ResultsFilteredByACLs:
 		return "", fmt.Errorf("%s%s: %w", op.Doing, c.In(), c.Denied(op))

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"net/http"
+	"slices"
 
 	"github.com/hashicorp/consul/api"
 )
@@ -35,7 +36,7 @@ func (c *Client) Transact(ctx context.Context, ops []*api.KVTxnOp) (api.TxnResul
 		return nil, nil, errors.New("the answer has no errors field, so it is not Consul's")
 	case !HasStatus(err, http.StatusConflict):
 		return response.Results, nil, err
-	case json.Unmarshal([]byte(answer(err).Body), &rolledBack) != nil, len(rolledBack.Errors) == 0:
+	case json.Unmarshal([]byte(answer(err).Body), &rolledBack) != nil, len(rolledBack.Errors) == 0, slices.Contains(rolledBack.Errors, nil):
 		return nil, nil, errors.New("transaction rolled back without a reason")
 	}
 	refusals := make(Refusals)

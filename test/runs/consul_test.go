@@ -179,6 +179,26 @@ func TestMisleading(t *testing.T) {
 	})
 }
 
+// TestNull has a server that puts null where Consul has objects. The program must not panic.
+func TestNull(t *testing.T) {
+	for _, test := range []struct {
+		method, path, body string
+		status             int
+	}{
+		{"PUT", "/v1/txn", `{"Errors":[null]}`, 409},
+		{"GET", "/v1/kv/_rexec/ids/", "[null]", 200},
+	} {
+		in(t, []node{on("a", up)}, func(t *testing.T, w *world) {
+			w.Fault(exectest.Fault{Match: path(test.method, test.path), Times: 1, Do: func(rw http.ResponseWriter, r *http.Request, next http.Handler) {
+				rw.Header().Set("X-Consul-Index", "1")
+				rw.Header().Set("X-Consul-Knownleader", "true")
+				exectest.Respond(test.status, test.body)(rw, r, next)
+			}})
+			w.run(consulexec.WithID("order", time.Hour))
+		})
+	}
+}
+
 // TestNoRetry has Consul refuse requests for good. Each is made once.
 func TestNoRetry(t *testing.T) {
 	for _, test := range []struct {
