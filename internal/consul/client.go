@@ -164,6 +164,8 @@ func (c *Client) Try(ctx context.Context, op Operation, send func(ctx context.Co
 	switch {
 	case err == nil:
 		return nil
+	case hasPassword(err):
+		return fmt.Errorf("%s: the address of Consul has a password, which belongs in %s", op.Doing, api.HTTPAuthEnvName)
 	case ctx.Err() != nil:
 		err = withReason(err, ContextError(ctx))
 	case context.Cause(bounded) == errNoAnswer:

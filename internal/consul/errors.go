@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -173,6 +174,14 @@ func ByGateway(err error) bool {
 // wantsPassword reports whether a gateway wants a user and a password.
 func wantsPassword(err error) bool {
 	return HasStatus(err, http.StatusUnauthorized) && ByGateway(err)
+}
+
+// withPassword matches an address with a password, which the client takes for a part of the host.
+var withPassword = regexp.MustCompile(`^https?://[^/]*:[^/]*%40`)
+
+func hasPassword(err error) bool {
+	request := new(url.Error)
+	return errors.As(err, &request) && withPassword.MatchString(request.URL)
 }
 
 // wantsCertificate reports whether Consul has refused a connection because the client has

@@ -126,3 +126,20 @@ func TestNoToken(t *testing.T) {
 		}
 	}
 }
+
+// TestPasswordOfClient has a caller who has made the client, with a password in its address.
+func TestPasswordOfClient(t *testing.T) {
+	dial := func(_ context.Context, _, address string) (net.Conn, error) { return nil, &net.DNSError{Name: address} }
+	client, err := api.NewClient(&api.Config{Address: "http://me:secret@host:8500", Transport: &http.Transport{DialContext: dial}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := newTestClient(t)
+	err = c.Try(t.Context(), Operation{}, func(ctx context.Context) error {
+		_, _, err := client.Session().CreateNoChecks(nil, c.Write(ctx))
+		return err
+	})
+	if err == nil || strings.Contains(err.Error(), "secret") || !strings.Contains(err.Error(), "CONSUL_HTTP_AUTH") {
+		t.Errorf("error %v", err)
+	}
+}
