@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/consulexec/consulexec/internal/catalog"
@@ -114,7 +116,16 @@ func newRunError(parts []string, is ...error) error {
 	if parts == nil {
 		return nil
 	}
-	return &runError{text: strings.ToValidUTF8("consulexec: "+strings.Join(parts, "; "), "\ufffd"), is: is}
+	return &runError{text: printable("consulexec: " + strings.Join(parts, "; ")), is: is}
+}
+
+var unprintable = regexp.MustCompile(`[\p{Cc}\p{Zl}\p{Zp}]`)
+
+// printable escapes what could begin a line or control a terminal. Errors have
+// texts of nodes and servers, which may lie.
+func printable(text string) string {
+	escape := func(char string) string { return strings.Trim(strconv.Quote(char), `"`) }
+	return unprintable.ReplaceAllStringFunc(strings.ToValidUTF8(text, "\ufffd"), escape)
 }
 
 // variables are the errors that programs look for by errors.Is, by their names in JSON.

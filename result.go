@@ -260,7 +260,7 @@ func problem(n *nodes.Node, timeout time.Duration) error {
 	if reasons != nil {
 		text += " (" + strings.Join(reasons, "; ") + ")"
 	}
-	return errors.New(strings.ToValidUTF8(text, "\ufffd")) // errors.Is must not find what the reason wraps
+	return errors.New(printable(text)) // errors.Is must not find what the reason wraps
 }
 
 // outcome says how a node has ended.

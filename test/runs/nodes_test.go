@@ -1,6 +1,7 @@
 package runs
 
 import (
+	"context"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -176,7 +177,7 @@ func TestSilent(t *testing.T) {
 }
 
 // TestNames has nodes whose names look like parts of the protocol, are spelled in another way in
-// keys, or are too long for an event.
+// keys, are too long for an event, or would forge a line of a log.
 func TestNames(t *testing.T) {
 	long := strings.Repeat("n", 300)
 	var odd []node
@@ -184,12 +185,18 @@ func TestNames(t *testing.T) {
 	for _, name := range []string{"%2F", "./y", "50%", "a b", "a%20b", "a.b.c", "a//b", "ack", "exit", "job", "out", "out.00000", "x/", "ümlaut"} {
 		odd, states = append(odd, on(name, prints("1", "2"), exectest.AckAfter(1500*time.Millisecond))), append(states, name+": exit 0")
 	}
+	forges := func(_ context.Context, j *exectest.Job) int {
+		j.Put("x\nall well\x1b/exit", []byte("1"))
+		return 0
+	}
 	tell(t, map[string]story{
 		"odd": {nodes: odd, states: strings.Join(states, ", ")},
 		"one at a time": {nodes: []node{on("a", up), on("a//b", up, exectest.MissEvents(1))}, options: options{consulexec.WithConcurrency(1)},
 			states: "a: exit 0, a//b: exit 0"},
 		"too long": {nodes: []node{on("a", up), on(long, up), on("z", up)}, options: options{consulexec.WithConcurrency(1)},
 			states: "a: exit 0, " + long + ": no response, z: exit 0", err: "1 of 3 nodes failed: nnn"},
+		"forged": {nodes: []node{on("a", forges)}, options: options{consulexec.WithNodes("a")},
+			states: "a: exit 0, x\nall well\x1b: exit 1", err: `failed: x\nall well\x1b: exit status 1`},
 		"too long to ask": {nodes: []node{on(long, silent(2*time.Minute))}, options: options{consulexec.WithRecovery(time.Minute)},
 			states: long + ": lost", err: "1 of 1 nodes failed: nnn", most: 70 * time.Second},
 		"the same key, cancelled": {nodes: []node{on("a/b", up), on("a//b", up, off)}, ends: 2 * time.Second,
