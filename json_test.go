@@ -3,6 +3,7 @@ package consulexec
 import (
 	"bytes"
 	"encoding"
+	"encoding/gob"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -93,6 +94,7 @@ func TestFromJSON(t *testing.T) {
 			{Node: "a", State: StateExited, ExitCode: 3, TimedOut: true, Output: []byte("ä\x00"), OutputBytes: 9, Truncated: true, Stderr: []byte("\xff"), Acked: at, Exited: at, Err: why, sum: "1"},
 			{Node: "b", State: StateExited, ExitCode: -1, Output: []byte("\xff")},
 			{Node: "c", State: StateLost, ExitCode: -1},
+			{Node: "d", ExitCode: 7},
 		}},
 		&Event{Type: EventTargets, Nodes: []string{"b", "a"}, Time: at},
 		&Event{Type: EventOutput, Node: "a", Output: []byte("\xff")},
@@ -132,6 +134,16 @@ func TestErrorFromJSON(t *testing.T) {
 				t.Errorf("%s is taken for %s", name, other)
 			}
 		}
+	}
+}
+
+// TestGob has a run that fails without a node. It does not come back as a success.
+func TestGob(t *testing.T) {
+	var queue bytes.Buffer
+	var back Result
+	err := errors.Join(gob.NewEncoder(&queue).Encode(Result{err: ErrNoTargets}), gob.NewDecoder(&queue).Decode(&back))
+	if err != nil || !errors.Is(back.Err(), ErrNoTargets) {
+		t.Errorf("error %v, that of the run is %v", err, back.Err())
 	}
 }
 

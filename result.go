@@ -152,7 +152,8 @@ type NodeResult struct {
 	// Output is what the command printed: stdout and stderr in one stream, or stdout
 	// alone with [WithStderr]. It has the first 1 MiB. Once all nodes together have
 	// 256 MiB, it grows to 4 KiB at most. [WithMaxOutput] and [WithoutOutput] change
-	// that.
+	// that. The bytes are shared with [Result.Groups] and other calls of [Exec.Wait]:
+	// copy them before you change them.
 	Output []byte `json:"output,omitempty"`
 
 	// OutputBytes is the number of bytes received, including those that Output does
@@ -315,8 +316,8 @@ func summary(nodes []NodeResult) (parts []string) {
 		case n.Err == nil:
 		case isDown(n):
 			down++
-		case n.State == StateRunning:
-			running = append(running, n.Node+strings.TrimPrefix(n.Err.Error(), stillRunning))
+		case n.State == StateRunning && strings.HasPrefix(n.Err.Error(), stillRunning):
+			running = append(running, n.Node+n.Err.Error()[len(stillRunning):])
 		case n.State == StateKilled:
 			killed++
 		case n.State == StateSkipped:
@@ -488,7 +489,7 @@ type (
 func (n NodeResult) MarshalJSON() ([]byte, error) {
 	object := nodeJSON{nodeBelow{nodeFields(n)}, newEncoded(n.Output, n.Stderr), newEncodedError(n.Err), n.sum}
 	object.Acked, object.Exited = n.Acked.UTC(), n.Exited.UTC()
-	if n.State == StateExited {
+	if n.State == StateExited || n.State == 0 && n.ExitCode != -1 { // a program has made it
 		object.ExitCode = &n.ExitCode
 	}
 	return encode(object)
@@ -531,3 +532,9 @@ func (r *Result) UnmarshalJSON(text []byte) error {
 	r.ran, r.err = true, object.decodeError()
 	return nil
 }
+
+// MarshalBinary is [Result.MarshalJSON] for encoders such as gob, which would drop the error.
+func (r Result) MarshalBinary() ([]byte, error) { return r.MarshalJSON() }
+
+// UnmarshalBinary reads what [Result.MarshalBinary] returns.
+func (r *Result) UnmarshalBinary(data []byte) error { return r.UnmarshalJSON(data) }
