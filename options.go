@@ -648,7 +648,7 @@ func WithCommandTimeout(d time.Duration) Option {
 // WithKillOnCancel ends the command on all nodes if the run's context ends or a
 // callback panics. By default, commands go on. Each node sends SIGTERM to the
 // command's session, and 5 s later SIGKILL. The run waits for this: usually a
-// second or two, and at most about 20 s, or longer with thousands of nodes. A node is
+// second or two, and at most about 25 s, or longer with thousands of nodes. A node is
 // [StateKilled] if no process of the session is left. A callback that hangs delays this by
 // 5 s.
 func WithKillOnCancel() Option {
@@ -702,12 +702,12 @@ func WithConcurrency(n int) Option {
 	return option("WithConcurrency", n, func(c *config) { c.concurrency = n }, refuse(n <= 0, "is not positive"))
 }
 
-// WithBatches runs the command on one batch of nodes after another. The order is that
-// of [WithNodes], or else by name. A size is a number, or a percentage of all nodes,
-// rounded up. The last size repeats: "1", "10%", "50%" splits 100 nodes into 1, 10, 50
-// and 39. The next batch starts when every node in the previous one has ended. If a
-// whole batch fails, the run stops. With [WithMaxFailures], only its limit stops
-// the run.
+// WithBatches runs the command on one batch of nodes after another, ordered by name.
+// To choose the order, and so the canary, use [WithNodes]. A size is a number, or a
+// percentage of all nodes, rounded up. The last size repeats: "1", "10%", "50%" splits
+// 100 nodes into 1, 10, 50 and 39. A batch starts when every node in the previous one
+// has ended. If a whole batch fails, the run stops, unless [WithMaxFailures] sets the
+// limit.
 func WithBatches(sizes ...string) Option {
 	if len(sizes) == 0 {
 		return option("WithBatches", shown{text: "()"}, nil, errors.New("has no size"))

@@ -239,7 +239,7 @@ func (s *Set) Ack(name, dispatch string, now time.Time) (news bool) {
 	}
 	if s.ending { // the answer says whether it runs the command
 		s.move(n, Unsure)
-		n.question.open, n.question.answered = false, now
+		n.seen, n.question.open, n.question.answered = now, false, now
 	} else if !s.take(n, now) {
 		return false
 	} else {
