@@ -153,6 +153,9 @@ func createSession(ctx context.Context, c *Client, entry *api.SessionEntry, ttl,
 			s.ttl, _ = time.ParseDuration(entry.TTL)
 			s.ID, _, err = c.API.Session().CreateNoChecks(entry, c.Write(ctx))
 		}
+		if err == nil && s.ID == "" { // its folder would be that of all runs
+			return errors.New("the answer has no session, so it is not Consul's")
+		}
 		return err
 	})
 	if err != nil {

@@ -31,12 +31,13 @@ func (c *Client) Transact(ctx context.Context, ops []*api.KVTxnOp) (api.TxnResul
 	}
 	_, err := c.API.Raw().Write("/v1/txn", body, &response, c.Write(ctx))
 	var rolledBack api.TxnResponse
+	isOfNone := func(e *api.TxnError) bool { return e == nil || e.OpIndex < 0 || e.OpIndex >= len(ops) }
 	switch {
 	case err == nil && len(response.Errors) == 0:
 		return nil, nil, errors.New("the answer has no errors field, so it is not Consul's")
 	case !HasStatus(err, http.StatusConflict):
 		return response.Results, nil, err
-	case json.Unmarshal([]byte(answer(err).Body), &rolledBack) != nil, len(rolledBack.Errors) == 0, slices.Contains(rolledBack.Errors, nil):
+	case json.Unmarshal([]byte(answer(err).Body), &rolledBack) != nil, len(rolledBack.Errors) == 0, slices.ContainsFunc(rolledBack.Errors, isOfNone):
 		return nil, nil, errors.New("transaction rolled back without a reason")
 	}
 	refusals := make(Refusals)

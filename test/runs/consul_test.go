@@ -179,14 +179,16 @@ func TestMisleading(t *testing.T) {
 	})
 }
 
-// TestNull has a server that puts null where Consul has objects. The program must not panic.
-func TestNull(t *testing.T) {
+// TestNonsense has a server give one answer that Consul never gives. The run goes on.
+func TestNonsense(t *testing.T) {
 	for _, test := range []struct {
 		method, path, body string
 		status             int
 	}{
 		{"PUT", "/v1/txn", `{"Errors":[null]}`, 409},
+		{"PUT", "/v1/txn", `{"Errors":[{"OpIndex":99}]}`, 409},
 		{"GET", "/v1/kv/_rexec/ids/", "[null]", 200},
+		{"PUT", "/v1/session/create", "{}", 200},
 	} {
 		in(t, []node{on("a", up)}, func(t *testing.T, w *world) {
 			w.Fault(exectest.Fault{Match: path(test.method, test.path), Times: 1, Do: func(rw http.ResponseWriter, r *http.Request, next http.Handler) {
@@ -194,7 +196,9 @@ func TestNull(t *testing.T) {
 				rw.Header().Set("X-Consul-Knownleader", "true")
 				exectest.Respond(test.status, test.body)(rw, r, next)
 			}})
-			w.run(consulexec.WithID("order", time.Hour))
+			if _, err := w.run(theID); err != nil {
+				t.Errorf("%s: %v", test.body, err)
+			}
 		})
 	}
 }
