@@ -60,9 +60,9 @@ func (o *Order) list(ctx context.Context, folder, separator string, patience tim
 	return keys, err
 }
 
-// expire marks an order as spent, and forgets its nodes and what its last call has left. If it was
-// marked before, or has the form of an older version, nothing stays. An order that a call drives is
-// left alone.
+// expire marks an order as spent, and forgets its nodes and what its last call has left. If it has
+// been spent for spentTime, or has the form of an older version, nothing stays. The mark alone is not
+// enough: another call may have just made it. An order that a call drives is left alone.
 func (o *Order) expire(ctx context.Context, expiry string) error {
 	return o.client.Try(ctx, consul.Operation{Doing: "forget an old ID", Need: o.need()}, func(ctx context.Context) error {
 		get := func(name string) (*api.KVPair, error) {
@@ -84,7 +84,7 @@ func (o *Order) expire(ctx context.Context, expiry string) error {
 		var h Head
 		switch {
 		case head == nil:
-		case json.Unmarshal(head.Value, &h) != nil, h.Version != version, h.Spent:
+		case json.Unmarshal(head.Value, &h) != nil, h.Version != version, h.Spent && time.Since(h.Began.Add(h.Keep)) > spentTime:
 			ops = append(ops, &api.KVTxnOp{Verb: api.KVDeleteTree, Key: o.key("")})
 		case time.Since(h.Began.Add(h.Keep)) > margin:
 			h.Spent = true

@@ -171,6 +171,27 @@ func TestIDSpent(t *testing.T) {
 	})
 }
 
+// TestIDStaysSpent has several calls with other IDs forget an old order at the same time.
+func TestIDStaysSpent(t *testing.T) {
+	in(t, []node{on("a", up), on("b", up)}, func(t *testing.T, w *world) {
+		w.run(theID, consulexec.WithNodes("a"))
+		time.Sleep(30 * time.Hour)
+		w.Fault(exectest.Fault{Match: path("GET", "/v1/kv/_rexec/ids/"), Delay: 10 * time.Millisecond})
+		var calls sync.WaitGroup
+		for i := range 8 {
+			calls.Go(func() {
+				consulexec.Run(t.Context(), "x", w.reach(), consulexec.WithID(fmt.Sprint(i), time.Hour), consulexec.WithNodes("b"))
+			})
+			time.Sleep(15 * time.Millisecond)
+		}
+		calls.Wait()
+		_, err := consulexec.Run(t.Context(), "x", w.reach(), theID, consulexec.WithNodes("a"))
+		if !strings.Contains(fmt.Sprint(err), "the ID is spent") || w.ran("a") != 1 {
+			t.Errorf("a has run the command %d times; error %v", w.ran("a"), err)
+		}
+	})
+}
+
 // TestIDAtOnce has callers at once, every second one with another command, and then Consul is away
 // for 50 s. Those with the command of the first to come get the same outcome, and one has the news.
 func TestIDAtOnce(t *testing.T) {
