@@ -80,8 +80,9 @@ type Head struct {
 
 // A Node is a node that has taken the command.
 type Node struct {
-	Name string
-	End  nodes.End
+	Name  string
+	End   nodes.End
+	Index uint64 // of Consul, when the node was first noted
 }
 
 // A Stop says who has stopped an order, and when.
@@ -165,7 +166,7 @@ func (o *Order) read(ctx context.Context) error {
 		default:
 			node, isNode := strings.CutPrefix(name, "nodes/")
 			if node, err := hex.DecodeString(node); isNode && err == nil {
-				o.Taken[KeyOf(string(node))] = Node{string(node), nodes.ParseEnd(pair.Value)}
+				o.Taken[KeyOf(string(node))] = Node{string(node), nodes.ParseEnd(pair.Value), pair.CreateIndex}
 			}
 		}
 	}

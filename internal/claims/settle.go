@@ -58,7 +58,7 @@ func (o *Order) Settle(ctx context.Context, last bool) error {
 func (o *Order) base(session string) string { return strings.TrimSuffix(o.ids, "ids/") + session + "/" }
 
 // An ack is the key by which a node has taken a job.
-type ack struct{ node, key string }
+type ack struct{ node, dispatch, key string }
 
 // settle notes who has taken the command from the session that has driven the order last. No agent can
 // write under it any more. An ack without a session is that of an agent, and all others are fences. It
@@ -74,9 +74,10 @@ func (o *Order) settle(ctx context.Context, last bool) (settled bool, err error)
 		for _, key := range keys {
 			k := reader.ParseKey(strings.TrimPrefix(key, base), o.unsettled)
 			if _, known := o.Taken[KeyOf(k.Node)]; k.Kind == reader.Ack && !known {
-				acks = append(acks, ack{k.Node, key})
+				acks = append(acks, ack{k.Node, k.Dispatch, key})
 			}
 		}
+		slices.SortStableFunc(acks, func(a, b ack) int { return len(a.dispatch) - len(b.dispatch) }) // 9 before 10
 	}
 	for {
 		ops, group := []*api.KVTxnOp{o.unchanged()}, acks[:min(len(acks), consul.MaxTxnOps/2-2)]

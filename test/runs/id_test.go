@@ -97,6 +97,11 @@ func TestID(t *testing.T) {
 			{options{one, consulexec.WithMaxFailures(2)}, "a: exit 1, b: exit 1, c: skipped", ""},
 			{options{one, consulexec.WithMaxFailures(3)}, "a: exit 1, b: exit 1, c: exit 0", ""},
 		}},
+		"a batch fails after a later canary": {nodes: []node{on("a", fails), on("b", up), on("c", up)}, calls: []call{
+			{options{names("c")}, "c: exit 0", ""},
+			{options{one}, "a: exit 1, b: skipped, c: exit 0", ""},
+			{options{one}, "a: exit 1, b: skipped, c: exit 0", "replayed"},
+		}},
 		"it kills its canary": {nodes: []node{on("first", up, off), on("a", runtest.Dies(time.Second)), on("b", runtest.Dies(time.Second)), on("c", up)}, calls: []call{
 			{options{one, consulexec.WithNodeRegexp("^.$")}, "a: lost, b: skipped, c: skipped", ""},
 			{options{one, consulexec.WithNodeRegexp("^.$")}, "a: lost, b: skipped, c: skipped", "replayed"},
