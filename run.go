@@ -215,7 +215,9 @@ func (r *run) join() error {
 		if found = r.order.choose(found, r.names); found.Names != nil && errors.Is(err, ErrNoTargets) {
 			err = nil
 		}
-		if err := r.expect(found, unknown, err); err != nil {
+		if err := r.expect(found, unknown, err); errors.Is(err, ErrNoTargets) {
+			return cmp.Or(r.order.recall(r.consul.Clock.Now()), err) // Stop counts first
+		} else if err != nil {
 			return err
 		}
 	}

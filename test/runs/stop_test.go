@@ -91,6 +91,17 @@ func TestStopFails(t *testing.T) {
 	})
 }
 
+// TestStopAllDown stops an order that waits for a node. The caller's loop ends.
+func TestStopAllDown(t *testing.T) {
+	in(t, []node{on("a", up), on("b", up, down)}, func(t *testing.T, w *world) {
+		consulexec.Stop(t.Context(), deploy, w.reach(), consulexec.WithToken(own))
+		result, err := w.run(theID, consulexec.WithNodes("b"))
+		if got := runtest.States(result); got != "b: no response" || kindsOf(err) != "stopped" || result.Retry {
+			t.Errorf("%s, retry %v, error %v", got, result.Retry, err)
+		}
+	})
+}
+
 // TestStopLost stops a run that is over, and has given up a node. The command is ended when the
 // node is back.
 func TestStopLost(t *testing.T) {
