@@ -529,6 +529,8 @@ func (r *run) failures(result *Result) []string {
 		parts = append(parts, r.hidden.Error())
 	}
 	switch parts = append(parts, summary(result.Nodes)...); {
+	case result.Done && len(result.Nodes) == 0 && r.nodes.Known():
+		return append(parts, fmt.Sprintf("no matching node is alive any more (%s)", r.selection()))
 	case result.Done && len(result.Nodes) == 0:
 		guess := fmt.Errorf("most likely disable_remote_exec is true on all agents, or their tokens lack key:write on %q", r.prefix)
 		return slices.Concat([]string{fmt.Sprintf("no node has answered (%s)", r.selection())}, parts, []string{cmp.Or(r.jobs.unsent, guess).Error()})

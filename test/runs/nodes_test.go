@@ -169,6 +169,8 @@ func TestSilent(t *testing.T) {
 		"it dies":                  {nodes: nodes, first: dies, states: "a: exit 0, b: no response", err: "consulexec: 1 of 2 nodes is down"},
 		"it dies, and is left out": {nodes: nodes, options: options{consulexec.WithoutDown()}, first: dies, states: "a: exit 0"},
 		"it leaves":                {nodes: nodes, at: "submit", do: leaves, states: "a: exit 0"},
+		"it dies, and none is left": {nodes: nodes, options: options{consulexec.WithNodes("b"), consulexec.WithoutDown()}, first: dies,
+			err: "no matching node is alive any more"},
 		"it leaves, and is named": {nodes: nodes, options: options{consulexec.WithNodes("a", "b")}, at: "submit", do: leaves,
 			states: "a: exit 0, b: no response", err: "b: no response (has left the catalog)"},
 		"another node gets the event": {nodes: []node{slow, on("c", up)}, options: options{consulexec.WithNodes("a")}, at: "submit", do: copies,
