@@ -119,7 +119,7 @@ func KeyOf(node string) string {
 
 // IsReplayed reports whether this call has driven the order, and has added no node and no end to what
 // was known of it.
-func (o *Order) IsReplayed() bool { return o.drove && !o.first && !o.news }
+func (o *Order) IsReplayed() bool { return o.drove && !o.first && !o.news && !o.Spent }
 
 // isID matches IDs of sessions and runs. Every agent can write into the record, and these become
 // parts of keys and of shell programs.

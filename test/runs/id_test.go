@@ -197,6 +197,21 @@ func TestIDStaysSpent(t *testing.T) {
 	})
 }
 
+// TestIDSpentInGate has a gate that waits until Consul has forgotten the order. That is news.
+func TestIDSpentInGate(t *testing.T) {
+	in(t, []node{on("a", up), on("b", up), on("c", up)}, func(t *testing.T, w *world) {
+		w.run(theID, consulexec.WithNodes("a"))
+		result, err := w.run(theID, consulexec.WithNodes("a", "b"), consulexec.WithGate(func(context.Context, []string, *consulexec.Result) error {
+			time.Sleep(30 * time.Hour)
+			_, err := w.run(consulexec.WithID("another", time.Hour), consulexec.WithNodes("c"))
+			return err
+		}))
+		if !strings.Contains(fmt.Sprint(err), "the ID is spent") || result.Replayed {
+			t.Errorf("replayed %v, error %v", result.Replayed, err)
+		}
+	})
+}
+
 // TestIDAtOnce has callers at once, every second one with another command, and then Consul is away
 // for 50 s. Those with the command of the first to come get the same outcome, and one has the news.
 func TestIDAtOnce(t *testing.T) {
