@@ -67,12 +67,15 @@ func follow(ctx context.Context, e *consulexec.Exec, job *job, format format, sc
 		news.event(event)
 		screen.progress(tally.String())
 	}
+	var submitted time.Time
 	for event := range withPauses(e.Events(ctx)) {
 		if text := tally.waiting(); text != "" && screen.watched && forPeople {
 			screen.err(text)
 		}
 		if event.Type == consulexec.EventTargets {
 			expected = event.Nodes
+		} else if event.Type == consulexec.EventSubmit {
+			submitted = event.Time
 		}
 		if tally.begins(event) && screen.watched {
 			screen.err(runningOn(expected, tally.old, job))
@@ -93,6 +96,13 @@ func follow(ctx context.Context, e *consulexec.Exec, job *job, format format, sc
 	result, _ = e.Wait() // it has the error too
 	for _, n := range result.Nodes {
 		pieces.release(n.Node, handle) // of commands that still run
+	}
+	if job.id != "" { // any node can write that others have taken the command before
+		expected = slices.DeleteFunc(expected, func(name string) bool {
+			n, _ := result.Node(name)
+			return !n.Acked.After(submitted)
+		})
+		expected = append(expected, job.names...)
 	}
 	screen.progress("")
 	return result, expected, news.settle(result)
@@ -289,9 +299,6 @@ func stop(ctx context.Context, job *job, screen *screen) int {
 // the catalog, a name shows whether -node selects it, but not whether -service does.
 func strangers(ctx context.Context, e *consulexec.Exec, job *job, expected []string, result *consulexec.Result) []string {
 	known := expected != nil
-	if job.id != "" {
-		expected = slices.Clone(job.names) // it also had nodes that have taken the command, as any node may say
-	}
 	slices.Sort(expected)
 	ending := ctx.Err() != nil || errors.Is(result.Err(), consulexec.ErrStopped) // then an ack adds a node, but sets no Acked
 	var names []string

@@ -352,6 +352,21 @@ func TestWaiting(t *testing.T) {
 
 // TestForgedNodes has a node that makes others seem to have failed, whether they exist or not, and
 // a server that lies. The next run must not go there, and no line may be forged.
+// TestFailedFileOfID has a node that the command takes out of the selection. This call has selected it.
+func TestFailedFileOfID(t *testing.T) {
+	dies := exectest.Run(func(_ context.Context, j *exectest.Job) int {
+		j.Die()
+		return 0
+	})
+	fleet(t, func(t *testing.T, srv *exectest.Server) {
+		failed := file(t, "")
+		got := call(t, srv, new(screen), "", "-id=x", "-node=late", "-without-down", "-failed-file="+failed, "x")
+		if read(t, failed) != "late\n" {
+			t.Errorf("the file has %q after %+v", read(t, failed), got)
+		}
+	}, answer("first", "", 0), exectest.Node("late", dies, exectest.AckAfter(time.Second/2)))
+}
+
 func TestForgedNodes(t *testing.T) { synctest.Test(t, forgeNodes) }
 
 func forgeNodes(t *testing.T) {
