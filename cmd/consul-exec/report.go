@@ -158,6 +158,8 @@ func onOneNode(ctx context.Context, e *consulexec.Exec, job *job) (*consulexec.E
 	}
 	if len(names) > 1 {
 		err = fmt.Errorf("-format=raw prints the output of one node, and %d match: %s; -max-nodes=1 takes any of them", len(names), brief(names))
+	} else if len(names) == 1 && job.id != "" && errors.Is(err, consulexec.ErrNoTargets) {
+		err = nil // it may have run the command before it went down
 	}
 	if err != nil {
 		return nil, err

@@ -144,7 +144,10 @@ func TestRaw(t *testing.T) {
 			{"-format=raw -wait=0", 255, "", "… under 100ms\n"},
 			{"-format=raw -node=off", 255, "", "… off: no response …\n"},
 			{"-format=raw -node=web-1 -id=dump", 0, "up\n", ""},
+			{"-format=raw -node=fails -id=x", 7, "", ""},
 		})
+		srv.Kill("fails")
+		check(t, srv, new(screen), []row{{"-format=raw -node=fails -id=x", 7, "", "output is missing: fails ran …\n"}})
 		srv.Fault(exectest.Fault{Match: exectest.Path("PUT", "/v1/event/fire/"), Do: exectest.Respond(http.StatusOK, `{"ID":"gossip misses the node"}`)})
 		check(t, srv, new(screen), []row{{"-format=raw -node=web-1 -id=dump", 255, "", "output is missing: web-1 ran …\n"}})
 	})
