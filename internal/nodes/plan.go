@@ -281,6 +281,8 @@ func (s *Set) Stop(now time.Time) (silent map[string][]string) {
 			silent[n.offer.dispatch] = append(silent[n.offer.dispatch], n.Name)
 		case n.Phase == Unsure:
 			s.lose(n, errNotAsked, now)
+		case n.Phase == Running && n.past != nil:
+			s.endPast(n, now)
 		case n.Phase == Running:
 			s.endOutput(n, -1)
 		}

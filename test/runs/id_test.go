@@ -294,6 +294,18 @@ func TestIDLastMoment(t *testing.T) {
 	})
 }
 
+// TestIDNotAsked has a repeated call fail before the nodes have answered. Their ends are known.
+func TestIDNotAsked(t *testing.T) {
+	in(t, []node{on("a", up), on("b", fails)}, func(t *testing.T, w *world) {
+		w.run(theID)
+		w.fault(fires, denied)
+		result, err := w.run(theID)
+		if got := runtest.States(result); got != "a: exit 0, b: exit 1" || !result.Nodes[0].Truncated || result.Done {
+			t.Errorf("%s, error %v", got, err)
+		}
+	})
+}
+
 // TestIDRefused has Consul refuse sessions. The error is the same before and after other calls.
 func TestIDRefused(t *testing.T) {
 	in(t, []node{on("a", up)}, func(t *testing.T, w *world) {
