@@ -110,7 +110,7 @@ cx_sum=${cx_sum%% *} cx_n=.consulexec-$cx_id-${cx_sum%% *}; [ -n "$cx_sum" ] || 
 # If a directory is there already, find looks at it. Between two looks, another user could swap it.
 user() { while read -r cx_i cx_user cx_line && [ "$cx_i" != Uid: ]; do :; done </proc/self/status; }
 cx_ours='! -perm -020 ! -perm -002 -user'
-cx_why=$(mkdir -m 700 "$cx_tmp/$cx_n" "$cx_shm/$cx_n" 2>&1); cx_failed=$?
+cx_why=$(umask 077; exec mkdir -m 700 "$cx_tmp/$cx_n" "$cx_shm/$cx_n" 2>&1); cx_failed=$? # some set the mode only afterwards
 for cx_n in "$cx_tmp/$cx_n" "$cx_shm/$cx_n"; do
 	[ $cx_failed = 0 ] || [ -n "$(user && find "$cx_n" -prune $cx_ours "$cx_user" -type d)" ] || continue
 	cx_dir=$cx_n

@@ -79,7 +79,7 @@ func TestOvertaken(t *testing.T) {
 	eachShell(t, func(t *testing.T, sh shell) {
 		a := newAgent(t, sh)
 		slow := *a
-		slow.edits = append(slow.edits, "cx_why=$(mkdir", ": >up; sleep 0.5; cx_why=$(mkdir")
+		slow.edits = append(slow.edits, "cx_why=$(umask", ": >up; sleep 0.5; cx_why=$(umask")
 		s := slow.run(Spec{Command: "echo a; exit 3", Keep: true})
 		s.until("up")
 		a.start(Tell(s.id, "two", true, 0, time.Minute)).check("the question", "a\n", ended(3, "a\n"))
@@ -136,6 +136,16 @@ func TestGuardTaken(t *testing.T) {
 			t.Error("the command has run")
 		}
 	})
+}
+
+// TestOpenUmask has an agent with the umask 0. The mkdir of busybox and of uutils makes a
+// directory first, and then sets its mode. Other users must not get into the guard meanwhile.
+func TestOpenUmask(t *testing.T) {
+	t.Parallel()
+	a := newAgent(t, shell{name: "sh", path: "/bin/sh"})
+	a.limits = "umask 0"
+	a.wrap("mkdir", `case $3 in */.consulexec-*) umask >mask; esac`)
+	a.run(Spec{Command: "cat mask; umask"}).check("the masks", "0077\n0000\n", ended(0, "0077\n0000\n"))
 }
 
 // TestNoChecksum has an agent that can start no process for a moment. The guard would have
