@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -27,6 +28,26 @@ func TestNoTrace(t *testing.T) {
 		s = a.start(kept(Spec{Command: `rm -r "$TMPDIR"/.consulexec-* "$SHM"/.consulexec-*; exec sleep 4321`, Timeout: time.Second}).Job(runID(), "start"))
 		if r := s.wait(); r.noted {
 			t.Errorf("the time limit: %+v", r)
+		}
+	})
+}
+
+// TestOutlivedGuard has a child that holds the errors for longer than the node remembers the run.
+// Another user then takes the guard's name. Nothing there is read, written or removed.
+func TestOutlivedGuard(t *testing.T) {
+	eachShell(t, func(t *testing.T, sh shell) {
+		a, theirs := newAgent(t, sh, "SHELL=/bin/sh"), t.TempDir()
+		a.edits = append(a.edits, `sleep $cx_limit`, `until is code; do sleep 0.1; done`)
+		a.run(Spec{Command: "seq 10000 >&2; (until [ -e go ]; do sleep 0.1; done; seq 30000 >&2) &", Stderr: true, Timeout: time.Second}).wait()
+		for _, dir := range []string{a.tmp, a.shm} {
+			guards, _ := filepath.Glob(dir + "/.consulexec-*")
+			must(t, os.RemoveAll(guards[0]), os.Symlink(theirs, guards[0]))
+		}
+		want := []string{a.file(theirs, "err", nil), a.file(theirs, "held", nil)}
+		a.file(a.dir, "go", nil)
+		a.untilTrue("an end of the helpers", func() bool { return a.count(".* consulexec-[0-9a-f]{8}-.*") == 0 })
+		if got, _ := filepath.Glob(theirs + "/*"); !slices.Equal(got, want) {
+			t.Errorf("the other user's directory has %q", got)
 		}
 	})
 }

@@ -4,7 +4,7 @@
 # still print when the run is over. It is a part of job.sh.
 trap '' HUP INT TERM USR1 XFSZ
 exec 3>&- >/dev/null # 5 stays: a process that holds the errors counts as holding the output
-umask 077
+umask 077; pin
 cx_file=$cx_too/err
 {
 	ulimit -f 128

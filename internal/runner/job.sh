@@ -51,6 +51,8 @@ if [ -w /dev/shm/. ]; then cx_shm=/dev/shm; else cx_shm=$cx_tmp; fi
 # put adds a name to the guard. If that is gone, ":" would end the shell, but not "true".
 put() { true >"$cx_dir/$1"; true >"$cx_too/$1"; }
 has() { [ -e "$cx_dir/$1" ] || [ -e "$cx_too/$1" ]; }
+# pin is for what may outlive the guard. Other users can then put anything in its place.
+pin() { command exec 7<"$cx_dir" && cx_dir=/proc/self/fd/7; command exec 8<"$cx_too" && cx_too=/proc/self/fd/8; }
 
 # claim adds a name and returns 0 if it is new. One of the directories may have no room for it.
 claim() {
@@ -164,8 +166,7 @@ lags() {
 # killed. SIGINT ends dd, and SIGHUP ends the shell that waits for the command.
 drop() {
 	is ended && return
-	put drop
-	is code || put code-143
+	put drop; is code || put code-143
 	waits && kill -INT -$cx_is && kill -HUP -$cx_is
 }
 
@@ -252,13 +253,12 @@ copy() {
 	if [ $cx_failed != 0 ]; then
 		has drop || put cut
 	elif [ -n "$cx_max" ] && [ "$(dd bs=1 count=1 | wc -c)" = 1 ]; then
-		put more
-		cx_length=$cx_max
+		put more; cx_length=$cx_max
 	fi
 	put length-$cx_length
 	[ "$cx_failed$cx_max" = 0 ] || has drop || cat >/dev/null
 	has drop || return 0
-	trap '' HUP INT USR1; exec 4<&0 3>&- >/dev/null; { cat <&4; rm -f "$cx_dir/held" "$cx_too/held"; } & sleep 1
+	trap '' HUP INT USR1; pin; exec 4<&0 3>&- >/dev/null; { cat <&4; rm -f "$cx_dir/held" "$cx_too/held"; } & sleep 1
 	if kill -0 $!; then put held; else [ $cx_failed = 0 ] || put cut; fi # cat ends unless others can still print
 }
 
@@ -276,7 +276,7 @@ start() {
 		ln -T "$cx_dir/script" "$cx_shm/.consulexec-$cx_id" && cx_n=$cx_shm/.consulexec-$cx_id || cx_n=$cx_dir/script
 		set -- "$@" ${cx_option:+"$cx_option"} "$cx_n"
 	fi
-	[ -z "$cx_limit" ] || { (trap '' HUP INT
+	[ -z "$cx_limit" ] || { (trap '' HUP INT; pin
 		until sleep $cx_limit & trap 'kill $!; wait; exit' USR1; wait $!; do :; done; trap exit USR1
 		is code || { put timeout; quit TERM; }; for cx_n in 1 2 3 4 5 6 7 8 9 10; do sleep 1; lags || break; done
 		drop; is by || kill -KILL 0) 3>&- & }
