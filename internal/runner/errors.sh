@@ -12,14 +12,14 @@ cx_file=$cx_too/err
 		[ "$(wc -c <"$cx_file")" = 65536 ] || put cut # the disk is full
 		cat >/dev/null # the command has to find a reader
 	}
-} | case $(dd bs=32768 count=1 iflag=fullblock 2>&1 >/dev/null) in
-0*) ;; # that was all
-1*)
+} | case $(LC_ALL=C dd bs=32768 count=1 iflag=fullblock 2>&1 >/dev/null) in
+*'1+0 records in'*)
 	cx_n=$({ { tee /proc/self/fd/6 || put cut; } | tail -c 32768 >"$cx_file-end" || put cut; } 6>&1 | wc -c)
 	[ -n "$cx_n" ] || put cut
 	[ "$cx_n" -gt 32768 ] || exit
 	(head -c 32768 "$cx_file" && printf '\n... omitting %s bytes ...\n' "$((cx_n - 32768))" && cat "$cx_file-end") >"$cx_file-all" &&
 		mv "$cx_file-all" "$cx_file" || put cut
 	;;
+*' records in'*) ;; # that was all
 *) [ "$(wc -c)" -le 65536 ] || put cut ;; # some builds of busybox have no iflag
 esac

@@ -50,6 +50,19 @@ func TestStderr(t *testing.T) {
 	}
 }
 
+// TestStderrNoise has utilities that print warnings, or speak a language in which dd's report does
+// not begin with a number. The end of long errors is kept.
+func TestStderrNoise(t *testing.T) {
+	eachShell(t, func(t *testing.T, sh shell) {
+		for _, env := range []string{"LD_PRELOAD=/no/such.so", "LANGUAGE=zh_CN"} {
+			r := newAgent(t, sh, "LANG=C.UTF-8", env).run(Spec{Command: "seq 15000 >&2", Stderr: true}).wait()
+			if !strings.HasSuffix(r.errors, "\n15000\n") || r.note.Cut {
+				t.Errorf("%s: %d bytes of errors, note %+v", env, len(r.errors), r.note)
+			}
+		}
+	})
+}
+
 // TestStderrFullDisk has no room for errors. The command does not notice, and the note says that
 // something is lost.
 func TestStderrFullDisk(t *testing.T) {
