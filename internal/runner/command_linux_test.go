@@ -55,7 +55,7 @@ func TestUnchanged(t *testing.T) {
 func TestAgentsEnvironment(t *testing.T) {
 	eachShell(t, func(t *testing.T, sh shell) {
 		a := newAgent(t, sh, "BASH=/bin/bash", "BASH_VERSION=5", "KSH_VERSION=1", "FUNCNEST=1", "cx_id=theirs", "BASHOPTS=failglob:lastpipe",
-			"SHELLOPTS=allexport:errexit:keyword:monitor:noglob:nounset:onecmd:pipefail:xtrace")
+			"SHELLOPTS=allexport:errexit:keyword:monitor:noglob:nounset:onecmd:pipefail:xtrace", "_POSIX2_VERSION=199209")
 		for _, name := range append(utilities(), "true", "command", "printf", "read", "kill", "cd", "exec", "[") {
 			a.setenv("BASH_FUNC_"+name+"%%", "() { :; }")
 		}

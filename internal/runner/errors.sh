@@ -14,7 +14,7 @@ cx_file=$cx_too/err
 	}
 } | case $(LC_ALL=C dd bs=32768 count=1 iflag=fullblock 2>&1 >/dev/null) in
 *'1+0 records in'*)
-	cx_n=$({ { tee /proc/self/fd/6 || put cut; } | tail -c 32768 >"$cx_file-end" || put cut; } 6>&1 | wc -c)
+	cx_n=$({ { tee /proc/self/fd/6 || put cut; } | tail -c32768 >"$cx_file-end" || put cut; } 6>&1 | wc -c)
 	[ -n "$cx_n" ] || put cut
 	[ "$cx_n" -gt 32768 ] || exit
 	(head -c 32768 "$cx_file" && printf '\n... omitting %s bytes ...\n' "$((cx_n - 32768))" && cat "$cx_file-end") >"$cx_file-all" &&

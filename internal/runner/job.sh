@@ -180,12 +180,12 @@ take() {
 				mv "$cx_i" "$cx_too/data" && { [ ! -h "$cx_too/data" ] && [ -O "$cx_too/data" ]; exit; }
 		done; exit 1
 	} && (umask 077; cd "$cx_dir" && part $cx_n $cx_file >script && part $((cx_n + cx_file)) $cx_input >input &&
-		tail -c +$((cx_n + cx_file + cx_input)) <"$cx_too/data" >vars && [ "$(cat script input | wc -c)" = $((cx_file + cx_input)) ]) ||
+		tail -c+$((cx_n + cx_file + cx_input)) <"$cx_too/data" >vars && [ "$(cat script input | wc -c)" = $((cx_file + cx_input)) ]) ||
 		refuse "its script, input or environment is not whole in $cx_tmp and $cx_shm: is a disk full, or are there too many processes?"
 	rm "$cx_too/data"
 	cx_why=$( (exec 9<"$cx_dir/vars"; set -e; . /proc/self/fd/9) 2>&1) || refuse "its environment: $cx_why"
 }
-part() { [ "$2" = 0 ] || tail -c "+$1" <"$cx_too/data" | head -c "$2"; }
+part() { [ "$2" = 0 ] || tail "-c+$1" <"$cx_too/data" | head -c "$2"; }
 
 # begin is the first program in the command's own session. It then becomes the command. 5 is
 # the output, and 1 the pipe for errors, or the same.
@@ -345,7 +345,7 @@ while [ -z "$cx_note" ]; do
 	! is ended || cx_note=$cx_is
 	size
 	if [ $cx_size -ge $cx_next ]; then # some programs open their input anew, so no offset is shared
-		{ tail -c "+$cx_next" <"$cx_file"; case $? in 126 | 127 | 137) kill -KILL $$ ;; esac; } | # or there would be a gap
+		{ tail "-c+$cx_next" <"$cx_file"; case $? in 126 | 127 | 137) kill -KILL $$ ;; esac; } | # or there would be a gap
 			head -c $((cx_size - cx_next + 1)) >&3 || exit
 		cx_next=$((cx_size + 1))
 	fi
