@@ -202,7 +202,7 @@ func TestSlowAgent(t *testing.T) {
 		for _, patient := range []bool{true, false} {
 			a := newAgent(t, sh, "SHELL=/bin/sh")
 			a.limits = "mkfifo p; (until [ -e go ]; do sleep 0.1; done; exec cat) <p & exec >p 2>&1"
-			a.edits = append(a.edits, `sleep $cx_limit`, `until is code; do sleep 0.1; done`, "is by || kill", ": >go; is by || kill",
+			a.edits = append(a.edits, `sleep $cx_limit`, `until is code; do sleep 0.1; done`, "waits || kill", ": >go; waits || kill",
 				"sleep 1; lags || break", map[bool]string{true: "sleep 1; lags || break; : >go", false: "sleep 1; break"}[patient])
 			text := strings.Repeat("x", 100000)
 			s := a.run(Spec{Command: "printf %0100000d 0 | tr 0 x", Timeout: time.Second})

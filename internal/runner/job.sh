@@ -279,7 +279,7 @@ start() {
 	[ -z "$cx_limit" ] || { (trap '' HUP INT; pin
 		until sleep $cx_limit & trap 'kill $!; wait; exit' USR1; wait $!; do :; done; trap exit USR1
 		is code || { put timeout; quit TERM; }; for cx_n in 1 2 3 4 5 6 7 8 9 10; do sleep 1; lags || break; done
-		drop; is by || kill -KILL 0) 3>&- & }
+		drop; waits || kill -KILL 0) 3>&- & }
 	begin
 	{
 		exec 5>&1

@@ -195,6 +195,17 @@ func TestKilledRunner(t *testing.T) {
 		if r := s.wait(); r.noted || r.output != "a\n" {
 			t.Errorf("only its first process killed: %+v", r)
 		}
+
+		// Then the time limit can't end the command, but it ends the job.
+		c := newAgent(t, sh, "SHELL=/bin/sh")
+		c.edits = append(c.edits, `sleep $cx_limit`, `while waits; do sleep 0.1; done`)
+		s = c.run(Spec{Command: waits, Timeout: time.Second})
+		s.until("up")
+		s.cmd.Process.Kill()
+		s.untilTrue("an end of the job", func() bool { return c.count("dd .*") == 0 })
+		if r := s.tell(0).wait(); !r.note.Killed {
+			t.Errorf("a question after the time limit: %+v", r)
+		}
 	})
 }
 
