@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"net/http"
 	"slices"
 	"strings"
@@ -305,21 +306,21 @@ func (d *dispatcher) ackOps(verb api.KVOp, dispatch string, names []string, sess
 }
 
 // close deletes the jobs of dispatches whose nodes have all taken the job or are
-// fenced. After that a late copy of their events is harmless. A failure is
-// harmless too: the job goes with the session.
-func (d *dispatcher) close(ctx context.Context, dispatches []string) {
+// fenced. After that a late copy of their events is harmless: an agent that was
+// killed may get one when it is back. So if that fails, one of tasks goes on trying.
+func (d *dispatcher) close(ctx context.Context, dispatches []string, tasks *sync.WaitGroup) {
 	for group := range slices.Chunk(dispatches, consul.MaxTxnOps) {
 		var ops []*api.KVTxnOp
 		for _, dispatch := range group {
 			ops = append(ops, &api.KVTxnOp{Verb: api.KVDelete, Key: d.key(dispatch, "job")})
 		}
-		op := consul.Operation{Doing: "close dispatches", Need: "key:write on " + d.base(), Timeout: consul.CleanUpTimeout}
+		op := consul.Operation{Doing: "close dispatches", Need: "key:write on " + d.base(), Timeout: consul.CleanUpTimeout, Patience: math.MaxInt64, Aside: true}
 		err := d.Try(ctx, op, func(ctx context.Context) error {
 			_, _, err := d.Transact(ctx, ops)
 			return err
 		})
 		if d.Log.Debug("closing", "dispatches", group, "error", err); err != nil {
-			return
+			tasks.Go(func() { d.Apply(ctx, op, ops...) })
 		}
 	}
 }

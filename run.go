@@ -348,7 +348,7 @@ func (r *run) act(listed time.Time) error {
 		} else if err != nil {
 			return err
 		}
-		r.jobs.close(ctx, plan.Close)
+		r.jobs.close(ctx, plan.Close, &r.sessions.tasks)
 		if r.nodes.Gate() != nil {
 			return errGate
 		}

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"flag"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -116,6 +117,10 @@ func happen(t *testing.T, accident accidents.Accident, cluster *devcluster.Clust
 	}
 	for _, r := range runs {
 		await(t, "start of each command", func() bool { return r.count.ran(t) >= nodes })
+		await(t, "end of the offers", func() bool { // or an agent that is killed may run a plain command again
+			keys, _, err := cluster.Client("server-1").KV().Keys("_rexec/"+r.Sessions()[0], "", nil)
+			return r.recovers || err == nil && !slices.ContainsFunc(keys, func(key string) bool { return strings.HasSuffix(key, "/job") })
+		})
 	}
 	happening.Go(func() {
 		if err := accident.Happen(ctx, victim, after); err != nil {

@@ -25,11 +25,14 @@ func TestAgents(t *testing.T) {
 	const whole, none = "a: exit 0, slow: exit 0", "a: no response, slow: exit 0"
 	one, heartbeat := consulexec.WithConcurrency(1), consulexec.WithHeartbeat
 	tell(t, map[string]story{
-		"misses one event":           {nodes: []node{on("a", up, exectest.MissEvents(1)), slow}, states: whole},
-		"misses two events":          {nodes: []node{on("a", up, exectest.MissEvents(2)), slow}, states: whole},
-		"misses its own event":       {nodes: []node{on("a", up, exectest.MissEvents(1)), slow}, options: options{one}, states: whole},
-		"misses every event":         {nodes: []node{on("a", up, exectest.MissEvents(3)), slow}, states: none, err: "a: no response"},
-		"gets copies later":          {nodes: []node{on("a", up, again, late), slow}, states: whole},
+		"misses one event":     {nodes: []node{on("a", up, exectest.MissEvents(1)), slow}, states: whole},
+		"misses two events":    {nodes: []node{on("a", up, exectest.MissEvents(2)), slow}, states: whole},
+		"misses its own event": {nodes: []node{on("a", up, exectest.MissEvents(1)), slow}, options: options{one}, states: whole},
+		"misses every event":   {nodes: []node{on("a", up, exectest.MissEvents(3)), slow}, states: none, err: "a: no response"},
+		"gets copies later":    {nodes: []node{on("a", up, again, late), slow}, states: whole},
+		"gets a copy after an election": {nodes: []node{on("a", sleeps(time.Minute), exectest.RepeatEvents(1), exectest.AckAfter(4*time.Second))},
+			options: options{consulexec.WithAckTimeout(time.Minute)}, states: "a: exit 0", most: 2 * time.Minute,
+			at: "ack a", do: during(2*time.Second, path("PUT", "/v1/txn"), noLeader)},
 		"misses one and gets copies": {nodes: []node{on("a", up, exectest.MissEvents(1), again, late), slow}, states: whole},
 		"gets a copy while others wait": {nodes: []node{on("a", prints("1", "2"), again, exectest.AckAfter(100*time.Millisecond)), slow},
 			options: options{consulexec.WithRecovery(time.Minute)},
