@@ -1,6 +1,7 @@
 package runner
 
 import (
+	"fmt"
 	"os"
 	"strings"
 	"sync"
@@ -102,6 +103,35 @@ func TestEndBeforeAndAfter(t *testing.T) {
 		if a.count("sleep 4321") != 0 || a.count("sleep 5678") != 1 || a.count("sleep 1234") != 1 {
 			t.Errorf("other processes have ended, or a child has not: %v", a)
 		}
+	})
+}
+
+// TestLeftGoes has a process that no signal ends, as if it were another user's. The node says so
+// until the process is gone.
+func TestLeftGoes(t *testing.T) {
+	eachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh, "SHELL=/bin/sh")
+		a.edits = append(a.edits, "0.2 0.3 0.5 0.5 0.5 1 1 1 KILL KILL 0.2 KILL 0.3 0.5", "")
+		s := a.run(Spec{Command: `sh -c "trap '' TERM; : >up; exec sleep 4321" >/dev/null 2>&1 & wait`})
+		s.until("up")
+		for i, left := range []bool{true, true, false} {
+			if !left {
+				a.signal(syscall.SIGKILL, "sleep 4321")
+				a.untilTrue("its end", func() bool { return a.count("sleep 4321") == 0 })
+			}
+			s.start(End(s.id, fmt.Sprint("end", i), false, 0, time.Minute)).check("an end", "", Note{Status: 143, Ended: true, Left: left})
+		}
+	})
+}
+
+// TestUnseen has a process that each look misses, as one does that starts itself anew all the time.
+func TestUnseen(t *testing.T) {
+	eachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh, "SHELL=/bin/sh")
+		a.edits = append(a.edits, "/proc/[0-9]*/stat) ||", "/dev/null) ||")
+		s := a.run(Spec{Command: "trap '' TERM; : >up; exec sleep 4321"})
+		s.until("up")
+		s.end().check("the end", "", Note{Status: 137, Ended: true})
 	})
 }
 

@@ -29,7 +29,7 @@
 #	keeper-3 whole       the shell that keeps the output in a file; tee has handed on all
 #	code-3 length-99     the command's status, and how many bytes of output were passed on
 #	end timeout drop     the caller has ended the command; the timeout has; either ends the output
-#	held left            other processes held its output; some of its own could not be killed
+#	held left session-2  other processes held its output; some of its own could not be killed, in this session
 #	more cut             it printed more than cx_max; some of its output is lost
 #	refused              the command could not start; the output says why
 #	ended-3-99           the run is over. Or ended-never: the command has not started and
@@ -151,10 +151,10 @@ quit() {
 	cx_session=$cx_is cx_groups=-$cx_is
 	if is code; then [ ! -d "/proc/$cx_session" ]; else waits; fi || return
 	for cx_n in "$@" CONT 0.2 0.3 0.5 0.5 0.5 1 1 1 KILL KILL 0.2 KILL 0.3 0.5; do
-		lives || return
+		lives || { [ $cx_n = TERM ] && is code || kill -KILL -$cx_session; return; } # a look may miss what forks all the time
 		case $cx_n in [CKT]*) kill -$cx_n $cx_groups ;; *) sleep $cx_n || sleep 1 ;; esac
 	done
-	! lives || put left
+	! lives || { put left; put session-$cx_session; }
 }
 
 # lags reports whether dd does not wait for output, as the agent is slow to take it.
@@ -308,14 +308,13 @@ pause() {
 	is ended && return
 	has "tell-$cx_name" || kill -KILL $$
 	waits || sleep 3
-	is ended || waits || put ended-killed
+	waits || is ended || put ended-killed # in this order, as the shell notes the end before it exits
 }
 
 # size sets cx_size to the length of the kept output. If the file is gone, or in a TMPDIR that
 # the agent had before, its writer still has it as long as the command runs.
 size() {
-	cx_size=0
-	[ -n "$cx_from" ] || return
+	cx_size=0; [ -n "$cx_from" ] || return
 	[ -e "$cx_file" ] || ! waits || ! is keeper || ! command exec 8<"/proc/$cx_is/fd/9" || cx_file=/proc/self/fd/8
 	cx_size=$(wc -c <"$cx_file") || cx_size=0
 }
@@ -330,6 +329,7 @@ fi
 trap - EXIT; sweep 3>&- &
 rm -f "$cx_dir"/tell-* "$cx_too"/tell-*; put "tell-$cx_name"
 if [ "$cx_word" = end ]; then
+	is session && cx_session=$cx_is && [ -r /proc/1/stat ] && ! lives && rm -f "$cx_dir/left" "$cx_too/left" # they have gone since
 	is ended || is code || put end
 	until is ended || is group; do pause; done
 	quit TERM

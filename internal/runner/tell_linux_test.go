@@ -167,6 +167,18 @@ func (s *started) untilKept(output string) {
 	})
 }
 
+// TestEndsMeanwhile has the run end just while a question looks for the shell that waits for it.
+// That shell was not killed.
+func TestEndsMeanwhile(t *testing.T) {
+	eachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh, "SHELL=/bin/sh")
+		a.edits = append(a.edits, "waits || sleep 3", `waits() { : >go; while runs $cx_by consulexec-$cx_id; do sleep 0.1; done; false; }; is by; cx_by=$cx_is`)
+		s := a.start(kept(Spec{Command: "echo a; : >up; until [ -e go ]; do sleep 0.1; done"}).Job(runID(), "start"))
+		s.until("up")
+		s.tell(0).check("a question", "a\n", ended(0, "a\n"))
+	})
+}
+
 // TestKilledRunner kills the program beside a command, or some of its processes. A run
 // never has a status that is not the command's.
 func TestKilledRunner(t *testing.T) {
