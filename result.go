@@ -252,8 +252,8 @@ func problem(n *nodes.Node, timeout time.Duration) error {
 		return nil
 	}
 	var reasons []string
-	if n.TimedOut {
-		reasons = append(reasons, fmt.Sprintf("timed out after %v", timeout))
+	if n.TimedOut { // Stop does not know the limit
+		reasons = append(reasons, strings.TrimSuffix(fmt.Sprintf("timed out after %v", timeout), " after 0s"))
 	}
 	if n.Reason != nil {
 		reasons = append(reasons, n.Reason.Error())

@@ -81,7 +81,7 @@ func (s *Set) confirm(n *Node, from *stream, note runner.Note, now time.Time) {
 		n.Errors = errors
 	}
 	// What holds the output when the command's session was ended has left that session.
-	note.Left = note.Left || note.Held && (note.TimedOut || s.ending)
+	note.Left = note.Left || note.Held && (note.TimedOut || s.ending && n.past == nil)
 	s.end(n, note, now)
 }
 
@@ -97,7 +97,7 @@ func (s *Set) end(n *Node, note runner.Note, now time.Time) {
 	case note.Killed:
 		s.take(n, now)
 		s.lose(n, errKilled, now)
-	case note.Left && s.ending:
+	case note.Left && s.ending && n.past == nil:
 		s.lose(n, errLeft, now)
 	case note.Length > n.Bytes && !n.lacks && n.past == nil && s.Patience > 0 && !s.ending:
 		// The agent may hold the rest for half a second.
@@ -137,6 +137,7 @@ func (s *Set) finish(n *Node, note runner.Note, now time.Time) {
 	missing := note.Cut || note.Length > n.Bytes
 	n.Truncated = n.Truncated || note.More || missing
 	if past := n.past; past != nil {
+		n.left = note.Left
 		note = runner.Note{Status: past.ExitCode, TimedOut: past.TimedOut, Ended: past.State == killed}
 	}
 	if note.Ended {
@@ -235,7 +236,7 @@ func (s *Set) MayRun() bool {
 
 // MayRun reports whether the command may go on there.
 func (n *Node) MayRun() bool {
-	return n.Phase == Running || n.Phase == Lost && n.fate() != forgotten
+	return n.Phase == Running || n.Phase == Lost && n.fate() != forgotten || n.left
 }
 
 // nextOfEnd is next for a node whose command is ended.

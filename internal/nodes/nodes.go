@@ -85,6 +85,7 @@ type Node struct {
 	wasAway    bool      // gossip did not reach it at some time since the last sign of life
 	started    bool      // the runner has started the command there
 	notStarted bool      // its agent reports that it could not start the job
+	left       bool      // it keeps its past end, but says that processes of the command go on
 	lacks      bool      // its note counted more output than had come, so it was asked
 }
 

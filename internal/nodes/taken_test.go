@@ -51,6 +51,23 @@ func TestClaimCut(t *testing.T) {
 	}
 }
 
+// TestClaimLeft stops an order whose command has ended before. The node keeps its end. If processes
+// of the command go on, Stop has to hear that. A daemon that a good command has started is no such one.
+func TestClaimLeft(t *testing.T) {
+	for note, goesOn := range map[runner.Note]bool{{TimedOut: true, Left: true}: true, {TimedOut: true, Held: true}: true, {TimedOut: true}: false, {Held: true}: false} {
+		g := play(t, Config{Patience: time.Minute}, "a")
+		g.claim(map[string]End{"a": {State: exited, ExitCode: 124}})
+		g.EndCommands(g.now)
+		g.act()
+		g.does("a", "ack")
+		g.does("a", string(runner.Begin("id"))+string(note.Text("id")))
+		g.Exit("a", g.last("a"), 0, nil, g.now)
+		if n := g.is("a", Exited); n.MayRun() != goesOn || n.Truncated {
+			t.Errorf("%+v: may run %v, truncated %v", note, n.MayRun(), n.Truncated)
+		}
+	}
+}
+
 // TestParseEnd reads texts that somebody else has written.
 func TestParseEnd(t *testing.T) {
 	for text, want := range map[string]End{
