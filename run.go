@@ -489,7 +489,7 @@ func (r *run) result(ended error) *Result {
 	switch {
 	case r.order == nil, r.stops, r.refusal != nil, r.nodes.Cut():
 	case ended == nil, errors.Is(ended, ErrNoTargets):
-		result.Retry = slices.ContainsFunc(r.nodes.All(), (*nodes.Node).IsOutOfReach)
+		result.Retry = r.nodes.MayBringMore()
 	default:
 		result.Retry = r.ctx.Err() == nil && isOutage(ended)
 	}

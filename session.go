@@ -138,7 +138,10 @@ func (s *sessions) reopen(caller context.Context, cause error) (err error) {
 	case caller.Err() != nil:
 		return fmt.Errorf("%w: %v", consul.ContextError(caller), err)
 	case cause != nil && ctx.Err() != nil:
-		return fmt.Errorf("%w: %w; no new one for %v: %w", consul.ErrSessionLost, cause, s.patience, err)
+		if !errors.Is(cause, consul.ErrSessionLost) {
+			cause = fmt.Errorf("%w: %w", consul.ErrSessionLost, cause)
+		}
+		return fmt.Errorf("%w; no new one for %v: %w", cause, s.patience, err)
 	}
 	return err
 }

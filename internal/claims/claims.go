@@ -178,7 +178,7 @@ func (o *Order) read(ctx context.Context) error {
 func (o *Order) check(head Head) error {
 	mine := o.drove && bytes.Equal(head.Salt, o.Salt)
 	checked := o.Sum != nil && bytes.Equal(head.Sum, o.Sum) && bytes.Equal(head.Salt, o.Salt) // sum is slow on purpose
-	unused := len(o.Taken) == 0 && o.Stop == nil && !head.Spent && o.driver+o.unsettled == ""
+	unused := len(o.Taken) == 0 && o.Stop == nil && !head.Spent && o.driver == ""             // Wait reads again when it has settled
 	o.stored = o.head > 0 && (mine || !unused)
 	switch {
 	case !o.stored:

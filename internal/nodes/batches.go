@@ -58,11 +58,13 @@ func (s *Set) fruitless() bool {
 			last = max(last, n.Batch)
 		}
 	}
-	if last < 0 && s.Gated {
-		return false
-	}
-	succeeded := func(n *Node) bool { return n.Batch == last && n.Phase == Exited && n.ExitCode == 0 }
-	return s.begun > 0 && s.MaxFailures == 0 && !slices.ContainsFunc(s.nodes, succeeded)
+	return s.begun > 0 && (last >= 0 || !s.Gated) && s.hasFailed(last)
+}
+
+// hasFailed reports whether a batch has no success, and MaxFailures is not set.
+func (s *Set) hasFailed(batch int) bool {
+	succeeded := func(n *Node) bool { return n.Batch == batch && n.Phase == Exited && n.ExitCode == 0 }
+	return s.MaxFailures == 0 && !slices.ContainsFunc(s.nodes, succeeded)
 }
 
 // Gate returns the nodes of the next batch if the gate has to be asked now, or nil.

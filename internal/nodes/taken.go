@@ -89,9 +89,19 @@ func (n *Node) fate() string {
 	return outOfReach
 }
 
-// IsOutOfReach reports whether a later call may learn how the command has ended there, or start it.
-func (n *Node) IsOutOfReach() bool {
-	return n.Phase == NoResponse || n.Phase == Down || n.Phase == Lost && n.fate() == outOfReach
+// MayBringMore reports whether a later call may learn how the command has ended on a node, or start it
+// on one. Failures that have stopped this call would stop that one too.
+func (s *Set) MayBringMore() bool {
+	last := -1 // the last batch that has had the command
+	for _, n := range s.nodes {
+		if !n.Acked.IsZero() {
+			last = max(last, n.Batch)
+		}
+	}
+	barred := s.MaxFailures > 0 && s.failed+s.count[Lost] >= s.MaxFailures || s.Batches != nil && last >= 0 && s.hasFailed(last)
+	return slices.ContainsFunc(s.nodes, func(n *Node) bool {
+		return n.Phase == Lost && n.fate() == outOfReach || !barred && (n.Phase == NoResponse || n.Phase == Down)
+	})
 }
 
 // Replayed reports whether an earlier call has reported how the node ended.

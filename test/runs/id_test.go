@@ -97,6 +97,12 @@ func TestID(t *testing.T) {
 			{options{one, consulexec.WithMaxFailures(2)}, "a: exit 1, b: exit 1, c: skipped", ""},
 			{options{one, consulexec.WithMaxFailures(3)}, "a: exit 1, b: exit 1, c: exit 0", ""},
 		}},
+		"failures bar one that is down": {nodes: []node{on("a", fails), on("b", up, down)}, calls: []call{
+			{options{one}, "a: exit 1, b: no response", ""},
+			{options{one, consulexec.WithMaxFailures(1)}, "a: exit 1, b: no response", "replayed"},
+			{options{one, consulexec.WithMaxFailures(2)}, "a: exit 1, b: no response", "replayed retry"},
+			{nil, "a: exit 1, b: no response", "replayed retry"},
+		}},
 		"a batch fails after a later canary": {nodes: []node{on("a", fails), on("b", up), on("c", up)}, calls: []call{
 			{options{names("c")}, "c: exit 0", ""},
 			{options{one}, "a: exit 1, b: skipped, c: exit 0", ""},
@@ -172,6 +178,22 @@ func TestIDSpent(t *testing.T) {
 		}
 		if result, err := call("x", b); err != nil || w.ran("b") != 1 || result.Replayed {
 			t.Errorf("error %v, replayed %v", err, result.Replayed)
+		}
+	})
+}
+
+// TestIDUnused has a caller die before any node has taken its command. The next call is the first,
+// however late it comes.
+func TestIDUnused(t *testing.T) {
+	in(t, []node{on("a", up, exectest.MissEvents(1))}, func(t *testing.T, w *world) {
+		ctx, cancel := context.WithCancel(t.Context())
+		w.runUntil(ctx, theID, consulexec.WithArgs("another"), consulexec.OnSubmit(func() {
+			w.away(time.Minute, all, refuse)
+			cancel()
+		}))
+		time.Sleep(2 * time.Hour)
+		if _, err := w.run(theID); err != nil {
+			t.Error(err)
 		}
 	})
 }
