@@ -353,8 +353,6 @@ func TestWaiting(t *testing.T) {
 	}
 }
 
-// TestForgedNodes has a node that makes others seem to have failed, whether they exist or not, and
-// a server that lies. The next run must not go there, and no line may be forged.
 // TestFailedFileOfID has a node that the command takes out of the selection. This call has selected it.
 func TestFailedFileOfID(t *testing.T) {
 	dies := exectest.Run(func(_ context.Context, j *exectest.Job) int {
@@ -370,6 +368,8 @@ func TestFailedFileOfID(t *testing.T) {
 	}, answer("first", "", 0), exectest.Node("late", dies, exectest.AckAfter(time.Second/2)))
 }
 
+// TestForgedNodes has a node that makes others seem to have failed, whether they exist or not, and
+// a server that lies. The next run must not go there, and no line may be forged.
 func TestForgedNodes(t *testing.T) { synctest.Test(t, forgeNodes) }
 
 func forgeNodes(t *testing.T) {
