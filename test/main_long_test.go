@@ -2,6 +2,9 @@
 
 package test
 
+import "github.com/consulexec/consulexec/internal/claims"
+
 func init() {
-	atOnce = 8 // most of these tests have a cluster each, of up to ten agents
+	atOnce = 8            // most of these tests have a cluster each, of up to ten agents
+	claims.Iterations = 1 // with the race detector, a checksum takes half a second
 }

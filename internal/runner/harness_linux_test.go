@@ -384,11 +384,11 @@ func (s *started) until(file string) {
 	s.untilTrue("a file "+file, func() bool { return has(s.dir, file) })
 }
 
-// untilTrue waits for something.
+// untilTrue waits for something. It looks less and less often, as a look at all processes is slow.
 func (a *agent) untilTrue(what string, is func() bool) {
 	a.t.Helper()
-	for deadline := time.Now().Add(time.Minute); !is(); time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(deadline) {
+	for began := time.Now(); !is(); time.Sleep(20*time.Millisecond + min(time.Since(began)/5, time.Second)) {
+		if time.Since(began) > time.Minute {
 			a.t.Fatalf("there is not %s; %v", what, a)
 		}
 	}

@@ -13,17 +13,15 @@ import (
 	"github.com/hashicorp/consul/api"
 )
 
-// pollInterval is the time between two rounds of checks. A round costs an agent
-// some milliseconds.
+// pollInterval is the least time between two rounds of checks. It grows with the time
+// that has passed, as forty agents that are asked all the time start more slowly.
 const pollInterval = 50 * time.Millisecond
 
 // poll calls f until it returns nil, or until ctx ends. If
 // ctx ends, the error wraps the cause of ctx and f's last error.
 func poll(ctx context.Context, f func() error) error {
-	ticker := time.NewTicker(pollInterval)
-	defer ticker.Stop()
 	var last error
-	for {
+	for began := time.Now(); ; {
 		err := f()
 		if err == nil {
 			return nil
@@ -35,7 +33,7 @@ func poll(ctx context.Context, f func() error) error {
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("%w: %w", context.Cause(ctx), last)
-		case <-ticker.C:
+		case <-time.After(min(pollInterval+time.Since(began)/10, time.Second)):
 		}
 	}
 }

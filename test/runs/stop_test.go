@@ -29,10 +29,10 @@ func TestStop(t *testing.T) {
 		"in a batch":    {3 * time.Second, 0, "a: exit 0, b: killed, c: exit 0, d: skipped", "a: exit 0, b: killed, c: exit 0"},
 		"in a gate":     {10 * time.Second, time.Minute, "a: skipped, b: skipped, c: skipped, d: skipped", ""},
 		"in the second": {90 * time.Second, time.Minute, "a: exit 0, b: skipped, c: skipped, d: skipped", "a: exit 0"},
-		"after the end": {2 * time.Hour, 0, "a: exit 0, b: exit 0, c: exit 0, d: exit 0", "a: exit 0, b: exit 0, c: exit 0, d: exit 0"},
+		"after the end": {10 * time.Minute, 0, "a: exit 0, b: exit 0, c: exit 0, d: exit 0", "a: exit 0, b: exit 0, c: exit 0, d: exit 0"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			in(t, []node{on("a", up), on("b", sleeps(time.Hour)), on("c", up), on("d", up)}, func(t *testing.T, w *world) {
+			in(t, []node{on("a", up), on("b", sleeps(5*time.Minute)), on("c", up), on("d", up)}, func(t *testing.T, w *world) {
 				theID := consulexec.WithID(deploy, 24*time.Hour)
 				woken := time.Duration(0) // how long the gate waited that was stopped
 				call := options{theID, consulexec.WithBatches("1", "2", "1"), consulexec.WithGate(func(ctx context.Context, _ []string, _ *consulexec.Result) error {
