@@ -18,6 +18,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -71,7 +72,7 @@ func TestFirstDay(t *testing.T) {
 	shell := func(t *testing.T, token, command string) (output string, status int) {
 		t.Helper()
 		cmd := exec.CommandContext(t.Context(), "sh", "-ec", command)
-		cmd.Dir, cmd.Env = "..", append(env, "CONSUL_HTTP_TOKEN="+token)
+		cmd.Dir, cmd.Env = "..", append(slices.Clip(env), "CONSUL_HTTP_TOKEN="+token)
 		out, err := cmd.CombinedOutput()
 		t.Logf("%s\n%s(error %v)", command, out, err)
 		return string(out), cmd.ProcessState.ExitCode()
