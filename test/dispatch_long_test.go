@@ -129,7 +129,8 @@ func sharesConnections(t *testing.T, cluster *devcluster.Cluster) {
 	}
 }
 
-// losesConnections cuts the connections of a run again and again.
+// losesConnections cuts the connections of a run again and again, once all nodes have the job.
+// Before that it may create a session for fences, which stays for its TTL if the answer is lost.
 func losesConnections(t *testing.T, cluster *devcluster.Cluster) {
 	p, reach := newProxy(t, cluster.Address(cluster.Nodes()[8]))
 	ctx, cancel := context.WithCancel(t.Context())
@@ -139,8 +140,12 @@ func losesConnections(t *testing.T, cluster *devcluster.Cluster) {
 			p.Cut()
 		}
 	}
-	y := newTally(t, 50)
-	_, result, _ := runtest.Execute(t, cluster.Client(cluster.Nodes()[0]), y.command, patient, reach, consulexec.OnSubmit(func() { go cut() }))
+	y, acks := newTally(t, 50), 0
+	_, result, _ := runtest.Execute(t, cluster.Client(cluster.Nodes()[0]), y.command, patient, reach, consulexec.OnAck(func(string) {
+		if acks++; acks == 9 {
+			go cut()
+		}
+	}))
 	y.checkAll(t, result, 9)
 }
 
