@@ -176,5 +176,5 @@ func (s *Set) nextOfPast(n *Node) (step, time.Time) {
 // reason says so: it must not pass for the whole.
 func (s *Set) endPast(n *Node, now time.Time) {
 	n.Truncated = true
-	s.end(n, runner.Note{Length: -1, Cut: n.Bytes > 0}, now)
+	s.end(n, runner.Note{Length: -1, Cut: n.Bytes > 0, Left: strings.Contains(n.past.Reason, errLeft.Error())}, now)
 }

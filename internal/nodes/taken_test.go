@@ -22,14 +22,14 @@ func (g *game) claim(taken map[string]End, down ...string) {
 func TestClaimDown(t *testing.T) {
 	g := play(t, Config{Patience: time.Minute, Concurrency: 1}, "long", "ended", "lost", "runs", "new")
 	g.claim(map[string]End{
-		"long": {State: exited, ExitCode: 3}, "ended": {State: killed}, "lost": {State: outOfReach}, "runs": {}, "gone": {State: forgotten},
+		"long": {State: exited, ExitCode: 3, Reason: errLeft.Error()}, "ended": {State: killed}, "lost": {State: outOfReach}, "runs": {}, "gone": {State: forgotten},
 	}, "ended", "lost", "runs")
 	g.act()
 	for name, phase := range map[string]Phase{"long": Exited, "ended": Killed, "lost": Lost, "runs": Running, "new": Waiting} {
 		g.is(name, phase)
 	}
-	if n := g.Node("long"); n.ExitCode != 3 || !n.Truncated {
-		t.Errorf("exit %d, truncated %v", n.ExitCode, n.Truncated)
+	if n := g.Node("long"); n.ExitCode != 3 || !n.Truncated || !n.MayRun() {
+		t.Errorf("exit %d, truncated %v, may run %v", n.ExitCode, n.Truncated, n.MayRun())
 	}
 	g.at(61).act()
 	g.is("runs", Lost)
