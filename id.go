@@ -70,8 +70,8 @@ func (o *order) drive(ctx context.Context, open func(context.Context) (*consul.S
 }
 
 // choose returns the nodes of the call: first those that have taken the command,
-// dead ones too, and then the others that the catalog has found. The first keep their
-// order, so a batch that has failed stays the last. named has those of WithNodes, or nil.
+// dead ones too, and then the others that the catalog has found. The first stand in
+// the order in which the record got them. named has those of WithNodes, or nil.
 func (o *order) choose(found catalog.Nodes, named []string) catalog.Nodes {
 	gone := maps.Clone(o.Taken) // from the catalog
 	for _, name := range found.Names {

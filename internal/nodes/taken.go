@@ -90,7 +90,7 @@ func (n *Node) fate() string {
 }
 
 // MayBringMore reports whether a later call may learn how the command has ended on a node, or start it
-// on one. Failures that have stopped this call would stop that one too.
+// on one. After too many failures or a failed batch, nodes without the command do not count.
 func (s *Set) MayBringMore() bool {
 	last := -1 // the last batch that has had the command
 	for _, n := range s.nodes {
