@@ -302,10 +302,10 @@ func stop(ctx context.Context, job *job, screen *screen) int {
 func strangers(ctx context.Context, e *consulexec.Exec, job *job, expected []string, result *consulexec.Result) []string {
 	known := expected != nil
 	slices.Sort(expected)
-	ending := ctx.Err() != nil || errors.Is(result.Err(), consulexec.ErrStopped) // then an ack adds a node, but sets no Acked
+	ending := ctx.Err() != nil || errors.Is(result.Err(), consulexec.ErrStopped) // then an ack adds a lost node without Acked
 	var names []string
 	for _, n := range result.Nodes {
-		if _, found := slices.BinarySearch(expected, n.Node); !found && n.Err != nil && (ending || !n.Acked.IsZero()) {
+		if _, found := slices.BinarySearch(expected, n.Node); !found && n.Err != nil && (ending && n.State == consulexec.StateLost || !n.Acked.IsZero()) {
 			names = append(names, n.Node)
 		}
 	}

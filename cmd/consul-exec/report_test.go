@@ -368,6 +368,27 @@ func TestFailedFileOfID(t *testing.T) {
 	}, answer("first", "", 0), exectest.Node("late", dies, exectest.AckAfter(time.Second/2)))
 }
 
+// TestFailedFileInOutage interrupts a run while Consul is away. Nodes that never had the job need no
+// word of the catalog.
+func TestFailedFileInOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv := exectest.NewServer(exectest.Node("a", exectest.Run(exectest.NeverExit)), answer("b", "", 0), exectest.Node("c", exectest.Down()))
+		defer srv.Close()
+		failed := file(t, "")
+		job, err := parse([]string{"-id=x", "-concurrency=1", "-failed-file=" + failed, "x"}, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		time.AfterFunc(3*time.Second, func() { srv.Fault(exectest.Fault{Do: exectest.Hang}) })
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		defer cancel()
+		var out strings.Builder
+		if runWith(ctx, srv.Client(), job, &screen{stdout: &out, stderr: &out}); !strings.HasSuffix(read(t, failed), "b\nc\n") {
+			t.Errorf("the file has %q after %s", read(t, failed), &out)
+		}
+	})
+}
+
 // TestForgedNodes has a node that makes others seem to have failed, whether they exist or not, and
 // a server that lies. The next run must not go there, and no line may be forged.
 func TestForgedNodes(t *testing.T) { synctest.Test(t, forgeNodes) }
