@@ -124,7 +124,7 @@ func TestLeftGoes(t *testing.T) {
 	})
 }
 
-// TestUnseen has a process that each look misses, as one does that starts itself anew all the time.
+// TestUnseen has a process that each look misses, like one that forks and exits all the time.
 func TestUnseen(t *testing.T) {
 	eachShell(t, func(t *testing.T, sh shell) {
 		a := newAgent(t, sh, "SHELL=/bin/sh")

@@ -76,7 +76,11 @@ func TestCancelled(t *testing.T) {
 			at: "submit", do: func(w *world) { w.away(9999*time.Millisecond, path("GET", "/v1/kv/"), refuse) },
 			states: "a: killed, b: killed, c: exit 0", err: "ended on 2", kinds: "deadline"},
 		"after the session": {nodes: []node{on("a", forever), on("b", forever)}, options: options{consulexec.WithKillOnCancel()},
-			at: "ack b", do: soon(func(w *world) { w.endSessions(); w.cancel() }),
+			at: "ack b", do: soon(func(w *world) {
+				w.Fault(exectest.Fault{Match: renews, Times: 1, Delay: time.Second}) // so the run learns of the context first
+				w.endSessions()
+				w.cancel()
+			}),
 			states: "a: killed, b: killed", err: "ended on 2", kinds: cancelled},
 	})
 }

@@ -112,7 +112,8 @@ func TestSelect(t *testing.T) {
 // not what the caller has asked for, the error says so.
 func TestUnknownNodes(t *testing.T) {
 	const unknown = "can't tell which nodes may have run the command"
-	nodes := []node{on("a", up, exectest.WithService("web")), on("b", prints("1", "2", "3"), exectest.WithService("web")), on("other", up)}
+	last := exectest.AckAfter(100 * time.Millisecond) // if only b is expected, its ack closes the dispatch
+	nodes := []node{on("a", up, exectest.WithService("web")), on("b", prints("1", "2", "3"), exectest.WithService("web"), last), on("other", up)}
 	web, blind := consulexec.WithServiceIDRegexp("web"), consulexec.WithoutDiscovery()
 	const states = "a: exit 0, b: exit 0"
 	partly := func(times int) func(*world) { // as a Consul that does not say what it hides
