@@ -336,8 +336,9 @@ func TestHandedOver(t *testing.T) {
 	}
 }
 
-// variety are nodes on which a run has events of every type.
-var variety = []node{on("a", prints("one\n", "two\n")), on("b", runtest.Dies(10*time.Second)), on("c", sleeps(time.Minute)), on("off", up, off)}
+// variety are nodes on which a run has events of every type. No command ends just when its
+// heartbeat is due, so their number is always the same.
+var variety = []node{on("a", prints("one\n", "two\n")), on("b", runtest.Dies(10*time.Second)), on("c", sleeps(29*time.Second)), on("off", up, off)}
 
 // TestLoopLeft leaves the loop at each event of a run in turn. The run ends soon, and as if it
 // were cancelled, unless all nodes had ended.

@@ -273,7 +273,7 @@ func TestIDNews(t *testing.T) {
 			w.Fault(exectest.Fault{Match: first, Delay: time.Second})
 		},
 	} {
-		for _, after := range []time.Duration{time.Second, 10 * time.Second, 59 * time.Second} {
+		for _, after := range []time.Duration{time.Second, 11 * time.Second, 59 * time.Second} { // no renewal is due then
 			t.Run(fmt.Sprint(name, " after ", after), func(t *testing.T) {
 				t.Parallel()
 				in(t, []node{on("a", up), on("b", sleeps(time.Minute))}, func(t *testing.T, w *world) {
