@@ -317,7 +317,7 @@ func (f *fleet) names() (names []string) {
 
 // run runs a job on all hosts.
 func (f *fleet) run(t *testing.T, job trial) {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), deadline)
 	defer cancel()
 	rec := runtest.NewRecorder(t, f.cluster.Client("server"))
 	middle, inMiddle := make(chan struct{}), make(map[string]bool)

@@ -88,7 +88,18 @@ func (c *Cluster) registerServices(ctx context.Context) error {
 
 // waitReady waits until all expected agents are ready, as New defines it.
 func (c *Cluster) waitReady(ctx context.Context) error {
-	return c.eachAgent(ctx, "not ready", c.checkReady)
+	const long = 20 * time.Second
+	began := time.Now()
+	return c.eachAgent(ctx, "not ready", func(ctx context.Context, a *agent) error {
+		ctx, cancel := context.WithTimeout(ctx, long) // so a request that hangs is repeated
+		defer cancel()
+		err := c.checkReady(ctx, a)
+		if other := (unknownError{}); errors.As(err, &other) && time.Since(began) > long { // gossip has missed it
+			_, refused := a.client.Raw().Write("/v1/agent/join/"+other.addr(portSerfLAN), nil, nil, new(api.WriteOptions).WithContext(ctx))
+			err = errors.Join(err, refused)
+		}
+		return err
+	})
 }
 
 // checkReady returns an error if the agent is not ready. The error says what is
@@ -146,6 +157,11 @@ func (c *Cluster) checkReady(ctx context.Context, a *agent) error {
 // knows of a node.
 const serfHealth = "serfHealth"
 
+// An unknownError says that gossip has not told an agent of this other one.
+type unknownError struct{ *agent }
+
+func (e unknownError) Error() string { return e.node.Name + " is not known as alive" }
+
 // checkMembers returns an error unless the agent's gossip knows every expected
 // agent of its datacenter as alive.
 func (c *Cluster) checkMembers(a *agent, query *api.QueryOptions) error {
@@ -162,7 +178,7 @@ func (c *Cluster) checkMembers(a *agent, query *api.QueryOptions) error {
 	}
 	for _, other := range c.agents {
 		if other.node.Datacenter == a.node.Datacenter && other.expected() && !known[other.node.Name] {
-			return fmt.Errorf("%s is not known as alive", other.node.Name)
+			return unknownError{other}
 		}
 	}
 	return nil
