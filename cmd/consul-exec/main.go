@@ -247,8 +247,8 @@ func isNode(ctx context.Context, client *api.Client, job *job) bool {
 }
 
 // If a signal comes again within this time, it counts as the same one. The reason is
-// timeout(1), which sends it to this process and then to its group.
-const twice = 500 * time.Millisecond
+// timeout(1), which sends it to this process and then to its group. Only tests change it.
+var twice = 500 * time.Millisecond
 
 // endOnSignal makes the first Ctrl-C, SIGTERM or SIGHUP end the run, and leaves
 // the second one to the system, which ends the program. A second SIGHUP does

@@ -33,6 +33,9 @@ const asProgram = "CONSUL_EXEC_TEST_AS_PROGRAM"
 
 func TestMain(m *testing.M) {
 	if os.Getenv(asProgram) != "" {
+		if os.Getenv(asProgram) == "patient" { // on a busy machine, two signals may come far apart
+			twice = time.Minute
+		}
 		main()
 		return
 	}

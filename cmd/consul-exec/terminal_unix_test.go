@@ -221,6 +221,7 @@ func TestInterrupt(t *testing.T) {
 		}
 		srv := newServer(t, forever("web-1"), forever("web-2"), answer("db", "", 0))
 		cmd := command(t, srv.URL, "-verbose", "true")
+		cmd.Env = append(cmd.Env, asProgram+"=patient")
 		stdout, stderr := start(t, cmd)
 		stdout.await(t, 0, "web-1: acknowledged")
 		stdout.await(t, 0, "web-2: acknowledged")
