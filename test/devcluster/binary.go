@@ -13,8 +13,8 @@ import (
 )
 
 // DefaultVersion is the Consul version that Binary builds if none is requested
-// or installed. It is the oldest supported one: it builds in a third of the time of
-// 1.22.7, so a first `go test` ends before its timeout on a busy machine, too.
+// or installed. It is the oldest supported one: it is the quickest to build, so
+// a first `go test` ends before its timeout on a busy machine, too.
 const DefaultVersion = "1.8.7"
 
 // module is the path of this package's module.
@@ -103,6 +103,9 @@ func buildConsul(ctx context.Context, version, output string) error {
 		return fmt.Errorf("look for the source of %s: %w; install Consul, or set CONSUL_BINARY to one", module, err)
 	}
 	source := filepath.Join(strings.TrimSpace(string(root)), "tools", "consul", version)
+	if _, err := os.Stat(source); err != nil {
+		return fmt.Errorf("tools/consul has no module for this version; set CONSUL_BINARY to test another one: %w", err)
+	}
 	cmd := exec.CommandContext(ctx, "go", "build", "-trimpath", "-ldflags=-s -w", "-o", output, consulPackage)
 	cmd.Dir = source
 	cmd.Env = append(os.Environ(), buildEnv()...)
