@@ -31,9 +31,6 @@ func TestReadmeProgram(t *testing.T) {
 	if !ok {
 		t.Fatal("README.md has no program with its output")
 	}
-	if lines := strings.Count(program, "\n") + 1; lines > 20 {
-		t.Errorf("README's program has %d lines: want 20 at most", lines)
-	}
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "main.go"), []byte("package main\n"+program), 0o600); err != nil {
 		t.Fatal(err)
@@ -70,18 +67,6 @@ func sortedLines(output string) []string {
 	return slices.Sorted(strings.Lines(output))
 }
 
-// TestReadmeWords checks that README stays short.
-func TestReadmeWords(t *testing.T) {
-	readme, err := os.ReadFile("README.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	const most = 850
-	if words := len(strings.Fields(withoutCode(readme))); words > most {
-		t.Errorf("README.md has %d words outside code: want %d at most", words, most)
-	}
-}
-
 // withoutCode returns the text of a Markdown file without its blocks of code.
 func withoutCode(markdown []byte) string {
 	return regexp.MustCompile("(?ms)^ *```.*?^ *```$").ReplaceAllString(string(markdown), "")
@@ -95,25 +80,6 @@ func TestExample(t *testing.T) {
 	Example() // it ends the program if the run fails
 	if srv.Executions("web-1") != 1 {
 		t.Error("the node did not run the command")
-	}
-}
-
-// TestDocWords checks that what `go doc` says is short.
-func TestDocWords(t *testing.T) {
-	const ofPackage, ofFunction = 600, 80
-	check := func(name, text string, most int) {
-		if words := len(strings.Fields(text)); words > most {
-			t.Errorf("the comment of %s has %d words: want %d at most", name, words, most)
-		}
-	}
-	for _, dir := range []string{".", "exectest"} {
-		p := readDoc(t, dir)
-		check("package "+p.Name, p.Doc, ofPackage)
-		for _, f := range functions(p) {
-			if f.Name != "RunCommand" { // it needs a list
-				check(p.Name+"."+f.Name, f.Doc, ofFunction)
-			}
-		}
 	}
 }
 

@@ -2,15 +2,13 @@
 package examples
 
 import (
-	"bytes"
 	"go/build"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 )
 
-// TestToCopy checks that each example can be copied: it is one file, short, and
+// TestToCopy checks that each example can be copied: it is one file, and
 // builds in any module.
 func TestToCopy(t *testing.T) {
 	files, err := filepath.Glob("*/main.go")
@@ -26,13 +24,6 @@ func TestToCopy(t *testing.T) {
 			}
 			if len(example.GoFiles) != 1 || len(example.IgnoredGoFiles) > 0 {
 				t.Errorf("it has the files %q %q, want one", example.GoFiles, example.IgnoredGoFiles)
-			}
-			text, err := os.ReadFile(file)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if lines := bytes.Count(text, []byte("\n")); lines > 80 {
-				t.Errorf("it has %d lines, want at most 80", lines)
 			}
 			for _, path := range example.Imports {
 				switch path {

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"flag"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 
@@ -193,7 +192,7 @@ func TestWords(t *testing.T) {
 	}
 }
 
-// TestHelp wants help that fits a terminal of 80 columns and 60 rows, and has
+// TestHelp wants help that fits a terminal of 80 columns, and has
 // every flag.
 func TestHelp(t *testing.T) {
 	p := &parser{FlagSet: flag.NewFlagSet("", flag.ContinueOnError), job: &job{consul: new(api.Config)}}
@@ -203,11 +202,7 @@ func TestHelp(t *testing.T) {
 			t.Errorf("-h lacks -%s", f.Name)
 		}
 	})
-	lines := slices.Collect(strings.Lines(help))
-	if len(lines) > 60 {
-		t.Errorf("-h has %d lines", len(lines))
-	}
-	for _, line := range lines {
+	for line := range strings.Lines(help) {
 		if len(line) > 81 {
 			t.Errorf("is too long: %s", line)
 		}

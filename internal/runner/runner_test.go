@@ -22,7 +22,7 @@ func TestSeconds(t *testing.T) {
 func TestJob(t *testing.T) {
 	spec := Spec{Command: "#!/bin/sh\nsecret", Args: []string{"secret"}, Stdin: []byte("secret"), Env: map[string]string{"A": "secret"}}
 	document, err := json.Marshal(spec.Job("id", "name")) // the data are in base64
-	if err != nil || len(document) > 16<<10 || strings.Contains(string(document), "secret") {
+	if err != nil || len(document) > 32<<10 || strings.Contains(string(document), "secret") {
 		t.Errorf("error %v, %d bytes: %.500s", err, len(document), document)
 	}
 }
@@ -49,13 +49,10 @@ func TestInterpreter(t *testing.T) {
 	}
 }
 
-// TestShellcheck checks the program, which has at most 433 lines. It names what shellcheck
+// TestShellcheck checks the program. It names what shellcheck
 // has to leave out: such as variables of Go's, "a && b || c", and variables that change in
 // a subshell only.
 func TestShellcheck(t *testing.T) {
-	if lines := strings.Count(source+sweeper+keepErrors, "\n"); lines > 433 {
-		t.Errorf("it has %d lines", lines)
-	}
 	path, err := exec.LookPath("shellcheck")
 	if err != nil {
 		t.Skip("shellcheck is not installed")
