@@ -177,7 +177,7 @@ type reporter struct {
 	log     *slog.Logger
 	nodes   *nodes.Set
 	timeout time.Duration // of the command
-	relief  relief
+	relief  watchdog
 
 	targets   *Event    // the EventTargets that is not reported yet, or nil
 	submitted time.Time // when OnSubmit returned, or zero
@@ -211,18 +211,18 @@ func (p *reporter) reportNodes() {
 		n := news.Node
 		e := Event{Node: n.Name, Replayed: n.Replayed(), Output: news.Output}
 		switch {
-		case news.What == nodes.Took:
+		case news.Kind == nodes.Acked:
 			e.Type = EventAck
-		case news.What == nodes.Beat:
+		case news.Kind == nodes.Heartbeat:
 			e.Type = EventHeartbeat
-		case news.What == nodes.Printed:
+		case news.Kind == nodes.Printed:
 			e.Type = EventOutput
 		case n.Phase == nodes.Exited:
-			e.Type, e.State, e.Err, e.ExitCode, e.Stderr = EventExit, StateExited, problem(n, p.timeout), n.ExitCode, n.Errors
+			e.Type, e.State, e.Err, e.ExitCode, e.Stderr = EventExit, StateExited, nodeError(n, p.timeout), n.ExitCode, n.Stderr
 		case n.Phase == nodes.Killed, n.Phase == nodes.Running:
 			continue // it was lost before
 		default:
-			e.Type, e.State, e.Err = EventLost, states[n.Phase], problem(n, p.timeout)
+			e.Type, e.State, e.Err = EventLost, states[n.Phase], nodeError(n, p.timeout)
 		}
 		if e.State != 0 {
 			p.log.Debug(e.Type.String(), "node", n.Name, "code", n.ExitCode, "reason", e.Err)

@@ -25,8 +25,8 @@ const manyEvents = 30
 // A dispatcher sends offers and questions to nodes. Each is a dispatch: a key with
 // a job, and the events that point to it.
 type dispatcher struct {
-	outbox
-	order *order // of the ID, or nil
+	eventQueue
+	order *idempotentRun // of the ID, or nil
 
 	spec runner.Spec
 	run  string        // what the nodes call the run
@@ -45,7 +45,7 @@ type dispatcher struct {
 
 // use begins anew with another session, or with none.
 func (d *dispatcher) use(session *consul.Session) {
-	d.session, d.number, d.unused, d.queue, d.trouble = session, 0, false, nil, trouble{}
+	d.session, d.number, d.unused, d.queue, d.trouble = session, 0, false, nil, backoff{}
 }
 
 // base returns the folder of the session's keys, with a slash at its end.
@@ -61,8 +61,8 @@ func (d *dispatcher) key(dispatch, name string) string {
 func (d *dispatcher) prepare(ctx context.Context) (err error) {
 	switch {
 	case d.unused:
-	case d.nodes.Ending():
-		err = d.writeJob(ctx, runner.End(d.run, d.nextJob(), false, 0, d.spec.Stay))
+	case d.nodes.Killing():
+		err = d.writeJob(ctx, runner.KillJob(d.run, d.nextJob(), false, 0, d.spec.Retention))
 	default:
 		err = d.writeJob(ctx, d.spec.Job(d.run, d.nextJob()))
 	}
@@ -73,10 +73,10 @@ func (d *dispatcher) prepare(ctx context.Context) (err error) {
 // send carries out the offers and questions of a plan. Offers go first: an event for
 // nodes that are not known fits only the first dispatch of a session.
 func (d *dispatcher) send(ctx context.Context, plan nodes.Plan) (err error) {
-	if plan.Everybody || len(plan.Offer) > 0 {
+	if plan.Broadcast || len(plan.Offer) > 0 {
 		err = d.offer(ctx, plan.Offer)
 	}
-	for _, question := range plan.Ask {
+	for _, question := range plan.Queries {
 		if err == nil {
 			err = d.ask(ctx, question)
 		}
@@ -86,19 +86,19 @@ func (d *dispatcher) send(ctx context.Context, plan nodes.Plan) (err error) {
 
 // offer offers the job to nodes, or to all if there are no names.
 func (d *dispatcher) offer(ctx context.Context, names []string) (err error) {
-	if d.order != nil && d.nodes.Sent() {
-		err = d.order.Check(ctx, d.session.ID) // Stop may not have ended the session
+	if d.order != nil && d.nodes.Submitted() {
+		err = d.order.CheckLock(ctx, d.session.ID) // Stop may not have ended the session
 	}
 	if d.order != nil && err == nil {
-		err = d.session.CreateFences(ctx) // they hold the job
+		err = d.session.EnsureFenceSession(ctx) // they hold the job
 	}
 	if err == nil {
 		err = d.prepare(ctx)
 	}
 	dispatch, toAll := dispatchName(d.number), names == nil
-	if d.offersAll && !d.nodes.Sent() && err == nil {
+	if d.offersAll && !d.nodes.Submitted() && err == nil {
 		// A node that comes back now must not run what it was said to miss.
-		toAll, err = d.lockOut(ctx, dispatch, d.nodes.Absentees())
+		toAll, err = d.lockOut(ctx, dispatch, d.nodes.DownNames())
 	}
 	if err != nil {
 		return err
@@ -114,31 +114,31 @@ func (d *dispatcher) offer(ctx context.Context, names []string) (err error) {
 }
 
 // ask asks nodes what became of the command, or has them end it.
-func (d *dispatcher) ask(ctx context.Context, q nodes.Question) error {
-	question := runner.Tell
-	if d.nodes.Ending() {
-		question = runner.End
+func (d *dispatcher) ask(ctx context.Context, q nodes.Query) error {
+	question := runner.StatusJob
+	if d.nodes.Killing() {
+		question = runner.KillJob
 	}
-	if err := d.writeJob(ctx, question(d.run, d.nextJob(), d.spec.Keep, q.From, d.spec.Stay)); err != nil {
+	if err := d.writeJob(ctx, question(d.run, d.nextJob(), d.spec.RetainOutput, q.From, d.spec.Retention)); err != nil {
 		return err
 	}
 	var names []string
 	for _, n := range q.Nodes {
-		d.Log.Info("asking what became of the command", "node", n.Name, "from", q.From, "reason", n.Doubt())
+		d.Log.Info("querying the status of the command", "node", n.Name, "from", q.From, "reason", n.Suspicion())
 		names = append(names, n.Name)
 	}
 	dispatch := dispatchName(d.number)
-	d.nodes.Ask(dispatch, q.From, q.Nodes)
+	d.nodes.Queried(dispatch, q.From, q.Nodes)
 
 	// Names reach a node even if its services have changed. If they need many events,
 	// one event for all is tried first, with the other nodes locked out.
 	events, all := d.byName(dispatch, names, nodeFilter{}), d.toAll(dispatch, names)
-	missed := d.filter.service != nil && slices.ContainsFunc(q.Nodes, (*nodes.Node).WasAsked)
-	if others, few := d.nodes.Others(dispatch); len(events) > manyEvents && d.asksAll && few && !missed && eventSize(all.event) <= maxEventSize {
+	missed := d.filter.service != nil && slices.ContainsFunc(q.Nodes, (*nodes.Node).WasQueried)
+	if others, few := d.nodes.Bystanders(dispatch); len(events) > manyEvents && d.asksAll && few && !missed && eventSize(all.event) <= maxEventSize {
 		if ok, err := d.lockOut(ctx, dispatch, others); err != nil {
 			return err
 		} else if ok {
-			events = []firing{all}
+			events = []queuedEvent{all}
 		}
 	}
 	d.queue = append(d.queue, events...)
@@ -153,10 +153,10 @@ func (d *dispatcher) nextJob() string { return fmt.Sprintf("%s-%d", d.session.ID
 func (d *dispatcher) writeJob(ctx context.Context, job runner.Job) error {
 	dispatch, holder := dispatchName(d.number+1), d.session
 	if d.order != nil {
-		holder = cmp.Or(d.session.Fences(), holder)
+		holder = cmp.Or(d.session.FenceSession(), holder)
 	}
 	pair := &api.KVPair{Key: d.key(dispatch, "job"), Value: marshal(jobSpec{job, d.wait}), Session: holder.ID}
-	op := consul.Operation{Doing: "write job to " + pair.Key, Need: "key:write on " + d.base()}
+	op := consul.Operation{Action: "write job to " + pair.Key, Permission: "key:write on " + d.base()}
 	err := d.Do(ctx, op, func(ctx context.Context) error {
 		acquired, _, err := d.API.KV().Acquire(pair, d.Write(ctx))
 		if err == nil && !acquired {
@@ -175,19 +175,19 @@ func (d *dispatcher) writeJob(ctx context.Context, job runner.Job) error {
 }
 
 // toAll returns the event of a dispatch for all nodes that pass the filter.
-func (d *dispatcher) toAll(dispatch string, names []string) firing {
-	return firing{dispatch, names, false, newEvent(dispatchPrefix(d.prefix, d.session.ID, dispatch), d.filter, d.session.ID)}
+func (d *dispatcher) toAll(dispatch string, names []string) queuedEvent {
+	return queuedEvent{dispatch, names, false, newEvent(dispatchPrefix(d.prefix, d.session.ID, dispatch), d.filter, d.session.ID)}
 }
 
 // byName returns as many events of a dispatch as the names of its nodes need.
-func (d *dispatcher) byName(dispatch string, names []string, filter nodeFilter) (events []firing) {
+func (d *dispatcher) byName(dispatch string, names []string, filter nodeFilter) (events []queuedEvent) {
 	event := func(names string) *api.UserEvent {
 		e := newEvent(dispatchPrefix(d.prefix, d.session.ID, dispatch), filter, d.session.ID)
 		e.NodeFilter = names
 		return e
 	}
 	for _, group := range groupNames(names, func(names string) bool { return eventSize(event(names)) <= maxEventSize }) {
-		events = append(events, firing{dispatch, group, true, event(nameFilter(group))})
+		events = append(events, queuedEvent{dispatch, group, true, event(nameFilter(group))})
 	}
 	return events
 }
@@ -223,7 +223,7 @@ func (d *dispatcher) fence(ctx context.Context, silent map[string][]string) erro
 func (d *dispatcher) lockAcks(ctx context.Context, dispatch string, names []string) (fenced, foreign []string, err error) {
 	const group, atOnce = consul.MaxTxnOps - 1, 8
 	for part := range slices.Chunk(names, group*atOnce) {
-		if err = cmp.Or(err, d.session.CreateFences(ctx)); err != nil {
+		if err = cmp.Or(err, d.session.EnsureFenceSession(ctx)); err != nil {
 			break
 		}
 		var mu sync.Mutex // guards the results
@@ -249,14 +249,14 @@ func (d *dispatcher) fenceGroup(ctx context.Context, dispatch string, silent []s
 	job := d.key(dispatch, "job")
 	lease := job // says that the session lives
 	if d.order != nil {
-		lease = d.order.Drive()
+		lease = d.order.LockKey()
 	}
-	op := consul.Operation{Doing: "fence nodes under " + job, Need: "key:write and key:read on " + d.base()}
+	op := consul.Operation{Action: "fence nodes under " + job, Permission: "key:write and key:read on " + d.base()}
 	var held []string
 	for {
 		ops := slices.Concat(
 			[]*api.KVTxnOp{{Verb: api.KVCheckSession, Key: lease, Session: d.session.ID}},
-			d.ackOps(api.KVLock, dispatch, silent, d.session.Fences().ID),
+			d.ackOps(api.KVLock, dispatch, silent, d.session.FenceSession().ID),
 			d.ackOps(api.KVCheckSession, dispatch, held, d.session.ID),
 		)
 		refusals, err := d.Apply(ctx, op, ops...)
@@ -287,11 +287,11 @@ func (d *dispatcher) fenceGroup(ctx context.Context, dispatch string, silent []s
 				}
 				foreign = append(foreign, name)
 			default:
-				return nil, nil, fmt.Errorf("%s: %w: %s", op.Doing, consul.ErrSessionLost, reason)
+				return nil, nil, fmt.Errorf("%s: %w: %s", op.Action, consul.ErrSessionLost, reason)
 			}
 		}
 		if reason, refused := refusals[0]; refused {
-			return nil, nil, fmt.Errorf("%s: %w: %s", op.Doing, consul.ErrSessionLost, reason)
+			return nil, nil, fmt.Errorf("%s: %w: %s", op.Action, consul.ErrSessionLost, reason)
 		}
 		silent, held = stillSilent, stillHeld
 	}
@@ -314,7 +314,7 @@ func (d *dispatcher) close(ctx context.Context, dispatches []string, tasks *sync
 		for _, dispatch := range group {
 			ops = append(ops, &api.KVTxnOp{Verb: api.KVDelete, Key: d.key(dispatch, "job")})
 		}
-		op := consul.Operation{Doing: "close dispatches", Need: "key:write on " + d.base(), Timeout: consul.CleanUpTimeout, Patience: math.MaxInt64, Aside: true}
+		op := consul.Operation{Action: "close dispatches", Permission: "key:write on " + d.base(), Timeout: consul.CleanUpTimeout, RetryFor: math.MaxInt64, Background: true}
 		err := d.Try(ctx, op, func(ctx context.Context) error {
 			_, _, err := d.Transact(ctx, ops)
 			return err
@@ -325,27 +325,27 @@ func (d *dispatcher) close(ctx context.Context, dispatches []string, tasks *sync
 	}
 }
 
-// A firing is an event of a dispatch that has not gone out yet.
-type firing struct {
+// A queuedEvent is an event of a dispatch that has not gone out yet.
+type queuedEvent struct {
 	dispatch string
 	names    []string // the nodes that it is for; nil if they are not known
 	byName   bool     // the event names them
 	event    *api.UserEvent
 }
 
-// An outbox sends events as fast as gossip carries them.
-type outbox struct {
+// An eventQueue sends events as fast as gossip carries them.
+type eventQueue struct {
 	*consul.Client
 	nodes   *nodes.Set
-	queue   []firing
-	turn    *consul.Turn // for the next event, or nil
-	trouble trouble
+	queue   []queuedEvent
+	turn    *consul.Reservation // for the next event, or nil
+	trouble backoff
 	unsent  error // why an event may not have gone out, or nil
 }
 
 // awaitTurn waits for the turn of a run's first event, which has this size.
-func (o *outbox) awaitTurn(ctx context.Context, size int) error {
-	if o.turn = o.Pool.Events.Ask(consul.EventCost(size), true); !o.turn.Wait(ctx) {
+func (o *eventQueue) awaitTurn(ctx context.Context, size int) error {
+	if o.turn = o.Pool.Events.Reserve(consul.EventCost(size), true); !o.turn.Wait(ctx) {
 		o.turn = nil
 		return consul.ContextError(ctx)
 	}
@@ -353,15 +353,15 @@ func (o *outbox) awaitTurn(ctx context.Context, size int) error {
 }
 
 // leaveTurn gives up the turn of an event that does not go out now.
-func (o *outbox) leaveTurn() {
-	o.turn.Leave()
+func (o *eventQueue) leaveTurn() {
+	o.turn.Cancel()
 	o.turn = nil
 }
 
 // next returns what the next event waits for: its turn, after which the caller calls
 // fire, or the end of a pause. Both are nil if no node needs an event.
-func (o *outbox) next() (turn <-chan struct{}, pause <-chan time.Time) {
-	for len(o.queue) > 0 && o.queue[0].names != nil && o.nodes.Wanted(o.queue[0].dispatch, o.queue[0].names) == nil {
+func (o *eventQueue) next() (turn <-chan struct{}, pause <-chan time.Time) {
+	for len(o.queue) > 0 && o.queue[0].names != nil && o.nodes.Pending(o.queue[0].dispatch, o.queue[0].names) == nil {
 		o.queue = o.queue[1:]
 	}
 	switch left := time.Until(o.trouble.until); {
@@ -370,9 +370,9 @@ func (o *outbox) next() (turn <-chan struct{}, pause <-chan time.Time) {
 		pause = time.After(left)
 	default:
 		if o.turn == nil {
-			o.turn = o.Pool.Events.Ask(consul.EventCost(eventSize(o.queue[0].event)), false)
+			o.turn = o.Pool.Events.Reserve(consul.EventCost(eventSize(o.queue[0].event)), false)
 		}
-		return o.turn.C, nil
+		return o.turn.Ready, nil
 	}
 	o.leaveTurn()
 	return nil, pause
@@ -382,15 +382,15 @@ func (o *outbox) next() (turn <-chan struct{}, pause <-chan time.Time) {
 // If it may have, its nodes are fenced and get another one. If the run does not
 // know its nodes, it can't fence them. Then fire also retries if Consul says that
 // it did nothing.
-func (o *outbox) fire(ctx context.Context) error {
+func (o *eventQueue) fire(ctx context.Context) error {
 	next := o.queue[0]
 	o.queue, o.turn = o.queue[1:], nil
-	names := o.nodes.Wanted(next.dispatch, next.names)
+	names := o.nodes.Pending(next.dispatch, next.names)
 	if next.byName && len(names) < len(next.names) {
 		next.event.NodeFilter = nameFilter(names)
 	}
-	retryable := func(err error) bool { return consul.NotSent(err) || names == nil && consul.WasRefused(err) }
-	op := consul.Operation{Doing: "fire event " + eventName, Need: fmt.Sprintf("event:write on %q", eventName)}
+	retryable := func(err error) bool { return consul.NotSent(err) || names == nil && consul.HadNoEffect(err) }
+	op := consul.Operation{Action: "fire event " + eventName, Permission: fmt.Sprintf("event:write on %q", eventName)}
 	var id string
 	err := o.Retry(ctx, op, retryable, func(ctx context.Context) (err error) {
 		id, _, err = o.API.Event().Fire(next.event, o.Write(ctx))
@@ -400,8 +400,8 @@ func (o *outbox) fire(ctx context.Context) error {
 	switch now := o.Clock.Now(); {
 	case err == nil:
 		o.Log.Debug("event fired", "dispatch", next.dispatch, "event", id, "node", next.event.NodeFilter)
-		o.trouble = trouble{}
-	case retryable(err), consul.IsRefusal(err):
+		o.trouble = backoff{}
+	case retryable(err), consul.IsPermanent(err):
 		return err
 	case ctx.Err() == nil:
 		o.Log.Warn("the event may not have gone out", "error", err)
@@ -414,14 +414,14 @@ func (o *outbox) fire(ctx context.Context) error {
 	if err != nil && ctx.Err() != nil && !errors.Is(err, ctx.Err()) {
 		return consul.ContextError(ctx) // it has ended just after the request
 	}
-	if hopeless := o.nodes.Known() && retry.IsZero() && o.nodes.Taken() == 0; hopeless || ctx.Err() != nil {
+	if hopeless := o.nodes.Known() && retry.IsZero() && o.nodes.NumAcked() == 0; hopeless || ctx.Err() != nil {
 		return err
 	}
 	return nil
 }
 
-// trouble is a period in which Consul has not confirmed any event.
-type trouble struct {
+// backoff is a period in which Consul has not confirmed any event.
+type backoff struct {
 	since time.Time     // when it began, or zero
 	pause time.Duration // after the last event
 	until time.Time     // when the next event may go out
@@ -430,16 +430,16 @@ type trouble struct {
 
 // add records that an event may not have gone out. It returns false if the trouble
 // has lasted too long to repeat it.
-func (t *trouble) add(err error) bool {
+func (t *backoff) add(err error) bool {
 	const first, last = 200 * time.Millisecond, 2 * time.Second // gossip takes the first pause on a LAN
 	now, pause := time.Now(), min(max(2*t.pause, first), last)
-	*t = trouble{cmp.Or(t.since, now), pause, now.Add(pause), consul.WasRefused(err)}
-	return now.Sub(t.since) <= consul.SessionLife
+	*t = backoff{cmp.Or(t.since, now), pause, now.Add(pause), consul.HadNoEffect(err)}
+	return now.Sub(t.since) <= consul.SessionLifetime
 }
 
 // offered records that a new job was written. If a rate limit has refused the last
 // event, the next one waits again, because fence and job count towards that limit.
-func (t *trouble) offered() {
+func (t *backoff) offered() {
 	if t.limit {
 		t.until = time.Now().Add(time.Second)
 	}

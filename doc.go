@@ -56,7 +56,7 @@
 //   - [ErrNoTargets]: no node matches and is alive.
 //   - [ErrUnavailable]: Consul could not be reached or did not answer.
 //   - [ErrPermissionDenied]: the token lacks a permission.
-//   - [ErrIDTaken]: the ID of [WithID] belongs to another command.
+//   - [ErrIDConflict]: the ID of [WithID] belongs to another command.
 //
 // After any other error, nodes may have run the command if [Result.Submitted] is
 // true. If the context ends, the run ends with the context's error. Commands that

@@ -10,8 +10,8 @@ import (
 	"strings"
 
 	"github.com/consulexec/consulexec/internal/catalog"
-	"github.com/consulexec/consulexec/internal/claims"
 	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/idempotency"
 	"github.com/consulexec/consulexec/internal/nodes"
 )
 
@@ -31,14 +31,14 @@ var (
 	// the error names, or that Consul does not know the token.
 	ErrPermissionDenied = consul.ErrPermissionDenied
 
-	// ErrIDTaken means that the ID of [WithID] belongs to another command, or to other
+	// ErrIDConflict means that the ID of [WithID] belongs to another command, or to other
 	// arguments, environment or input.
-	ErrIDTaken = claims.ErrTaken
+	ErrIDConflict = idempotency.ErrConflict
 )
 
 // ErrStopped means that somebody has called [Stop] for the ID of [WithID]. Nodes may have run
 // the command before.
-var ErrStopped = claims.ErrStopped
+var ErrStopped = idempotency.ErrStopped
 
 // An OptionError says what is wrong with an option or with the command. [New]
 // returns it, and so does a run if Consul refuses the expression of [WithFilter].
@@ -73,8 +73,8 @@ func (e *OptionError) Unwrap() error { return e.Err }
 // shown is the value of an option with its own text for errors.
 type shown struct{ value, text string }
 
-// hidden stands for a value that may be secret or very long, and for none.
-var hidden shown
+// redacted stands for a value that may be secret or very long, and for none.
+var redacted shown
 
 // because returns a copy of e with another problem.
 func (e *OptionError) because(format string, args ...any) error {
@@ -128,23 +128,23 @@ func printable(text string) string {
 	return unprintable.ReplaceAllStringFunc(strings.ToValidUTF8(text, "\ufffd"), escape)
 }
 
-// variables are the errors that programs look for by errors.Is, by their names in JSON.
-var variables = map[string]error{
+// sentinels are the errors that programs look for by errors.Is, by their names in JSON.
+var sentinels = map[string]error{
 	"no_targets":        ErrNoTargets,
 	"unavailable":       ErrUnavailable,
 	"permission_denied": ErrPermissionDenied,
-	"id_taken":          ErrIDTaken,
+	"id_conflict":       ErrIDConflict,
 	"stopped":           ErrStopped,
 	"canceled":          context.Canceled,
 	"deadline_exceeded": context.DeadlineExceeded,
 }
 
-// notBegun are those of which each says that no node has run the command.
-var notBegun = []error{ErrNoTargets, ErrUnavailable, ErrPermissionDenied, ErrIDTaken}
+// notStartedErrors are those of which each says that no node has run the command.
+var notStartedErrors = []error{ErrNoTargets, ErrUnavailable, ErrPermissionDenied, ErrIDConflict}
 
-// absences returns the error of Targets if nodes can't answer. Each has an error of its own,
+// downNodesError returns the error of Targets if nodes can't answer. Each has an error of its own,
 // which wraps the reason. other is what else went wrong, or nil.
-func absences(ctx context.Context, absent []catalog.Absence, other error) error {
+func downNodesError(ctx context.Context, absent []catalog.DownNode, other error) error {
 	var texts []string
 	var is []error
 	for _, a := range absent {
@@ -153,33 +153,33 @@ func absences(ctx context.Context, absent []catalog.Absence, other error) error 
 	}
 	texts = []string{list(texts, maxList)}
 	if other != nil {
-		texts, is = append([]string{other.Error()}, texts...), append(is, kinds(ctx, other)...) // which errors.Unwrap does not take for a node's
+		texts, is = append([]string{other.Error()}, texts...), append(is, matchable(ctx, other)...) // which errors.Unwrap does not take for a node's
 	}
 	return newRunError(texts, is...)
 }
 
-// kinds returns what errors.Is may find in the error of a call that ended with err: the error
+// matchable returns what errors.Is may find in the error of a call that ended with err: the error
 // of the caller's context, if that was the reason, and what else is in err, except for hidden.
 // Requests and gates have deadlines of their own, which are none of the caller's.
-func kinds(caller context.Context, err error, hidden ...error) []error {
-	is := []error{veiled{err, append([]error{context.Canceled, context.DeadlineExceeded}, hidden...)}}
+func matchable(caller context.Context, err error, hidden ...error) []error {
+	is := []error{maskedError{err, append([]error{context.Canceled, context.DeadlineExceeded}, hidden...)}}
 	if ended := caller.Err(); ended != nil && errors.Is(err, ended) {
 		is = append(is, ended)
 	}
 	return is
 }
 
-// veiled is an error in which errors.Is does not find what is hidden.
-type veiled struct {
+// maskedError is an error in which errors.Is does not find what is hidden.
+type maskedError struct {
 	error
 	hidden []error
 }
 
-func (e veiled) Is(target error) bool {
+func (e maskedError) Is(target error) bool {
 	return !slices.Contains(e.hidden, target) && errors.Is(e.error, target)
 }
 
-func (e veiled) As(target any) bool { return errors.As(e.error, target) }
+func (e maskedError) As(target any) bool { return errors.As(e.error, target) }
 
 const (
 	maxListed = 10  // how many nodes of a kind an error names
@@ -216,7 +216,7 @@ func isOutage(err error) bool {
 // or Stop has ended it.
 func shortfall(set *nodes.Set, refused bool) (reasons []string) {
 	switch {
-	case !set.Cut() || refused:
+	case !set.Halted() || refused:
 	case set.MaxFailures > 0:
 		reasons = append(reasons, fmt.Sprintf("stopped by WithMaxFailures(%d)", set.MaxFailures))
 	default:

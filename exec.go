@@ -159,15 +159,15 @@ func (e *Exec) Targets(ctx context.Context) ([]string, error) {
 	}
 	client, leave := e.connect()
 	defer leave()
-	found, unknown, err := e.config.targets(ctx, client, consul.StartPatience, nil)
+	found, unknown, err := e.config.findTargets(ctx, client, consul.StartRetryTime, nil)
 	if err == nil && (found.Names == nil || unknown != errDiscoveryOff) {
 		err = unknown
 	}
 	switch {
-	case len(found.Absent) > 0:
-		err = absences(ctx, found.Absent, err)
+	case len(found.Down) > 0:
+		err = downNodesError(ctx, found.Down, err)
 	case err != nil:
-		err = newRunError([]string{err.Error()}, kinds(ctx, err)...)
+		err = newRunError([]string{err.Error()}, matchable(ctx, err)...)
 	}
 	return found.Names, err
 }
@@ -194,5 +194,5 @@ func (e *Exec) run(ctx context.Context, listen listener) {
 func (e *Exec) connect() (client *consul.Client, leave func()) {
 	c := e.config
 	client = &consul.Client{API: c.client, Datacenter: c.datacenter, Token: c.token, Pool: c.connection.Open(), Log: c.logger.With("run", e.id)}
-	return client, func() { client.Pool.Leave() }
+	return client, func() { client.Pool.Release() }
 }

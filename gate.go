@@ -7,7 +7,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/consulexec/consulexec/internal/claims"
+	"github.com/consulexec/consulexec/internal/idempotency"
 )
 
 // errGate ends a session when the gate has to be asked about the next batch.
@@ -21,7 +21,7 @@ type gate func(ctx context.Context, next []string, soFar *Result) error
 // ask calls the gate with copies, which it may change. If the run has an order, the
 // gate's context ends when that is stopped. This counts as a yes: the run goes on
 // to hear who has stopped it.
-func (g gate) ask(ctx context.Context, of *order, next []string, soFar *Result) error {
+func (g gate) ask(ctx context.Context, of *idempotentRun, next []string, soFar *Result) error {
 	for i, n := range soFar.Nodes {
 		soFar.Nodes[i].Output, soFar.Nodes[i].Stderr = bytes.Clone(n.Output), bytes.Clone(n.Stderr)
 	}
@@ -33,10 +33,10 @@ func (g gate) ask(ctx context.Context, of *order, next []string, soFar *Result) 
 	defer watch.Wait()
 	defer end(nil)
 	watch.Go(func() {
-		of.AwaitStop(ctx)
-		end(claims.ErrStopped)
+		of.WaitStopped(ctx)
+		end(idempotency.ErrStopped)
 	})
-	if err := g(ctx, slices.Clone(next), soFar); context.Cause(ctx) != claims.ErrStopped {
+	if err := g(ctx, slices.Clone(next), soFar); context.Cause(ctx) != idempotency.ErrStopped {
 		return err
 	}
 	return nil

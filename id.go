@@ -11,16 +11,16 @@ import (
 	"time"
 
 	"github.com/consulexec/consulexec/internal/catalog"
-	"github.com/consulexec/consulexec/internal/claims"
 	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/idempotency"
 	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/internal/runner"
 )
 
-// An order joins the nodes of a call to the record of its ID, which all calls with
+// An idempotentRun joins the nodes of a call to the record of its ID, which all calls with
 // that ID have in common.
-type order struct {
-	*claims.Order
+type idempotentRun struct {
+	*idempotency.Record
 	nodes *nodes.Set
 	dead  map[string]bool // nodes that have taken the command, and can't be asked
 	stops bool            // the call is Stop, and has not stopped the order yet
@@ -40,30 +40,30 @@ func commandOf(job runner.Spec) []byte {
 
 // drive makes this call the one that drives the order, as soon as no other does.
 // Stop first stops the order. drive calls open when it needs a session.
-func (o *order) drive(ctx context.Context, open func(context.Context) (*consul.Session, error)) error {
+func (o *idempotentRun) drive(ctx context.Context, open func(context.Context) (*consul.Session, error)) error {
 	if o.stops {
 		if _, err := open(ctx); err != nil { // so nothing is noted if the token may not
 			return err
 		}
-		if err := o.AskStop(ctx); err != nil {
+		if err := o.RequestStop(ctx); err != nil {
 			return err
 		}
 		o.stops = false
 	}
 	for drives := false; !drives; {
-		if err := o.Wait(ctx); err != nil {
+		if err := o.WaitUnlocked(ctx); err != nil {
 			return err
 		}
 		session, err := open(ctx)
 		if err == nil {
-			drives, err = o.Join(ctx, session.ID)
+			drives, err = o.TryLock(ctx, session.ID)
 		}
 		if err != nil {
 			return err
 		}
 	}
 	if !bytes.Equal(o.nodes.Mark, runner.Mark(o.Run)) && o.nodes.Count(nodes.Running) > 0 {
-		return fmt.Errorf("%w: its record was deleted, and another call has begun anew", claims.ErrSpent)
+		return fmt.Errorf("%w: its record was deleted, and another call has started over", idempotency.ErrExpired)
 	}
 	o.nodes.Mark = runner.Mark(o.Run)
 	return nil
@@ -72,19 +72,19 @@ func (o *order) drive(ctx context.Context, open func(context.Context) (*consul.S
 // choose returns the nodes of the call: first those that have taken the command,
 // dead ones too, and then the others that the catalog has found. The first stand in
 // the order in which the record got them. named has those of WithNodes, or nil.
-func (o *order) choose(found catalog.Nodes, named []string) catalog.Nodes {
-	gone := maps.Clone(o.Taken) // from the catalog
+func (o *idempotentRun) choose(found catalog.Nodes, named []string) catalog.Nodes {
+	gone := maps.Clone(o.Acked) // from the catalog
 	for _, name := range found.Names {
-		delete(gone, claims.KeyOf(name))
+		delete(gone, idempotency.KeyOf(name))
 	}
-	found.Absent = slices.DeleteFunc(found.Absent, func(a catalog.Absence) bool {
-		if delete(gone, claims.KeyOf(a.Name)); o.HasTaken(a.Name) {
+	found.Down = slices.DeleteFunc(found.Down, func(a catalog.DownNode) bool {
+		if delete(gone, idempotency.KeyOf(a.Name)); o.HasAcked(a.Name) {
 			o.dead[a.Name] = true
 		}
 		return o.dead[a.Name]
 	})
 	for _, n := range gone {
-		if named == nil && !n.End.IsFinal() && time.Since(o.Began) < 24*time.Hour {
+		if named == nil && !n.Outcome.IsFinal() && time.Since(o.Created) < 24*time.Hour {
 			o.dead[n.Name] = true
 		}
 	}
@@ -94,13 +94,13 @@ func (o *order) choose(found catalog.Nodes, named []string) catalog.Nodes {
 	}
 	var taken, others []string
 	for _, name := range named {
-		if _, chosen := slices.BinarySearch(all, name); chosen && o.HasTaken(name) {
+		if _, chosen := slices.BinarySearch(all, name); chosen && o.HasAcked(name) {
 			taken = append(taken, name)
 		} else if chosen {
 			others = append(others, name)
 		}
 	}
-	index := func(name string) uint64 { return o.Taken[claims.KeyOf(name)].Index }
+	index := func(name string) uint64 { return o.Acked[idempotency.KeyOf(name)].Index }
 	slices.SortStableFunc(taken, func(a, b string) int { return cmp.Compare(index(a), index(b)) })
 	found.Names = append(taken, others...)
 	return found
@@ -108,33 +108,33 @@ func (o *order) choose(found catalog.Nodes, named []string) catalog.Nodes {
 
 // recall takes over which nodes have taken the command, and how they have ended.
 // If the order is stopped, it has their commands ended, and says who wants that.
-func (o *order) recall(now time.Time) (stopped error) {
-	o.nodes.Claim(func(name string) (nodes.End, bool) {
-		n, taken := o.Taken[claims.KeyOf(name)]
-		return n.End, taken
+func (o *idempotentRun) recall(now time.Time) (stopped error) {
+	o.nodes.Restore(func(name string) (nodes.Outcome, bool) {
+		n, taken := o.Acked[idempotency.KeyOf(name)]
+		return n.Outcome, taken
 	}, o.dead, now)
-	if o.Stop == nil {
+	if o.StoppedBy == nil {
 		return nil
 	}
-	o.nodes.EndCommands(now)
-	return fmt.Errorf("%w by %s at %s", claims.ErrStopped, o.Stop.Host, o.Stop.At.Local().Format(time.DateTime))
+	o.nodes.StartKilling(now)
+	return fmt.Errorf("%w by %s at %s", idempotency.ErrStopped, o.StoppedBy.Host, o.StoppedBy.At.Local().Format(time.DateTime))
 }
 
 // leave ends the call's sessions, if it has any, and notes what nodes have done
 // under them. The fences go last: until then, they tell a fence from an agent's
 // ack. last says that the call is over.
-func (o *order) leave(ctx context.Context, session *consul.Session, last bool) error {
+func (o *idempotentRun) leave(ctx context.Context, session *consul.Session, last bool) error {
 	if session == nil {
-		return o.Settle(ctx, last)
+		return o.Checkpoint(ctx, last)
 	}
-	if err := o.Report(ctx, session.ID, o.nodes.All()); err != nil {
-		session.Log.Debug("the next call with the ID has to ask the nodes again", "error", err)
+	if err := o.SaveOutcomes(ctx, session.ID, o.nodes.All()); err != nil {
+		session.Log.Debug("the next call with the ID has to query the nodes again", "error", err)
 	}
 	if err := session.Destroy(ctx); err != nil {
 		return err
 	}
-	if err := o.Settle(ctx, last); err != nil || session.Fences() == nil {
+	if err := o.Checkpoint(ctx, last); err != nil || session.FenceSession() == nil {
 		return err
 	}
-	return session.Fences().Destroy(ctx)
+	return session.FenceSession().Destroy(ctx)
 }

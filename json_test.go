@@ -117,10 +117,10 @@ var unjudged = regexp.MustCompile(`ran:.*`)
 // TestErrorFromJSON looks for all errors that programs tell apart, after each went through JSON.
 func TestErrorFromJSON(t *testing.T) {
 	api, err := os.ReadFile("api.txt")
-	if n := len(regexp.MustCompile(`(?m)^(?:\t|var )Err\w+$`).FindAll(api, -1)); err != nil || n+2 != len(variables) {
-		t.Errorf("%d public errors, %d are in JSON with those of a context", n, len(variables))
+	if n := len(regexp.MustCompile(`(?m)^(?:\t|var )Err\w+$`).FindAll(api, -1)); err != nil || n+2 != len(sentinels) {
+		t.Errorf("%d public errors, %d are in JSON with those of a context", n, len(sentinels))
 	}
-	for name, variable := range variables {
+	for name, variable := range sentinels {
 		text, err := json.Marshal(Result{err: newRunError([]string{"bytes such as \xff", "why"}, variable)})
 		var back Result
 		if err == nil {
@@ -129,7 +129,7 @@ func TestErrorFromJSON(t *testing.T) {
 		if err != nil || back.Err().Error() != "consulexec: bytes such as \ufffd; why" {
 			t.Errorf("error %v, that of the run is %v", err, back.Err())
 		}
-		for other, variable := range variables {
+		for other, variable := range sentinels {
 			if errors.Is(back.Err(), variable) != (other == name) {
 				t.Errorf("%s is taken for %s", name, other)
 			}

@@ -20,17 +20,17 @@ func Stop(ctx context.Context, id string, options ...Option) (*Result, error) {
 	return Run(ctx, "exit 1", append(slices.Clone(options), stopping(id))...)
 }
 
-// callbackTime is how long a callback may keep the run from ending its commands
+// callbackGrace is how long a callback may keep the run from ending its commands
 // when the context has ended.
-const callbackTime = 5 * time.Second
+const callbackGrace = 5 * time.Second
 
-// A relief lends the run to another goroutine if a callback does not return. It
+// A watchdog lends the run to another goroutine if a callback does not return. It
 // has an element while a callback runs and the run is not lent.
-type relief chan struct{}
+type watchdog chan struct{}
 
 // call calls a function of the caller's. If the run is lent meanwhile, call waits
 // until it is back. The run's context has ended then, so look at it afterwards.
-func (r relief) call(f func()) {
+func (r watchdog) call(f func()) {
 	r <- struct{}{}
 	defer func() { <-r }()
 	f()
@@ -38,8 +38,8 @@ func (r relief) call(f func()) {
 
 // standBy calls takeOver beside a callback, if one runs callbackTime or more after
 // the end of ctx. The caller calls end when the run is over.
-func (r relief) standBy(ctx context.Context, takeOver func()) (end func()) {
-	late, cancel := consul.WithGrace(ctx, callbackTime)
+func (r watchdog) standBy(ctx context.Context, takeOver func()) (end func()) {
+	late, cancel := consul.WithGrace(ctx, callbackGrace)
 	over := make(chan struct{})
 	var helper sync.WaitGroup
 	helper.Go(func() {

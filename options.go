@@ -47,10 +47,10 @@ const (
 
 	// A node remembers a run for as long as it may be out of reach, plus the lost
 	// timeout, plus stayMargin.
-	stayMargin = 35 * time.Second
+	retentionMargin = 35 * time.Second
 
-	// longest is ten years. Longer times count as that, so that sums do not overflow.
-	longest = 10 * 365 * 24 * time.Hour
+	// maxDuration is ten years. Longer times count as that, so that sums do not overflow.
+	maxDuration = 10 * 365 * 24 * time.Hour
 )
 
 // An Option is a setting for [New] and [Run]. If you give an option twice, the last
@@ -77,7 +77,7 @@ func notNil(name, what string, isNil bool, set func(*config)) Option {
 	if isNil {
 		return option(name, nil, nil, errors.New("no "+what))
 	}
-	return option(name, hidden, set)
+	return option(name, redacted, set)
 }
 
 // on returns an option that adds a callback.
@@ -96,29 +96,29 @@ func refuse(bad bool, format string, args ...any) error {
 // config is what New makes of the command and the options. It does not change
 // after New.
 type config struct {
-	job   runner.Spec
-	stops bool // it only stops the run with the ID
+	spec   runner.Spec
+	isStop bool // it only stops the run with the ID
 
-	filter      nodeFilter
-	names       []string // of WithNodes, each once, or nil
-	expression  string   // of WithFilter, or empty
-	service     string   // the name of WithService, or empty
-	minNodes    int
-	maxNodes    int // how many nodes run the command; no limit if 0
-	concurrency int // no limit if 0
-	maxFailures int // no limit if 0
-	batches     []nodes.Size
-	gate        gate // or nil
-	noDiscovery bool
-	noServers   bool
-	noDown      bool
-	noOutput    bool
-	heartbeat   time.Duration
-	ackTimeout  time.Duration
-	lostTimeout time.Duration
-	recovery    time.Duration // none if 0
-	id          string        // of WithID, or empty
-	keep        time.Duration // of WithID
+	filter        nodeFilter
+	names         []string // of WithNodes, each once, or nil
+	catalogFilter string   // of WithFilter, or empty
+	service       string   // the name of WithService, or empty
+	minNodes      int
+	maxNodes      int // how many nodes run the command; no limit if 0
+	concurrency   int // no limit if 0
+	maxFailures   int // no limit if 0
+	batches       []nodes.Size
+	gate          gate // or nil
+	noDiscovery   bool
+	noServers     bool
+	noDown        bool
+	noOutput      bool
+	heartbeat     time.Duration
+	ackTimeout    time.Duration
+	lostTimeout   time.Duration
+	recovery      time.Duration // none if 0
+	id            string        // of WithID, or empty
+	retention     time.Duration // of WithID
 
 	prefix     string
 	datacenter string
@@ -135,7 +135,7 @@ type config struct {
 // wrong.
 func newConfig(command string, options []Option) (*config, []error) {
 	c := &config{
-		job:        runner.Spec{Command: command, MaxOutput: runner.NoLimit},
+		spec:       runner.Spec{Command: command, MaxOutput: runner.NoLimit},
 		heartbeat:  defaultHeartbeat,
 		ackTimeout: defaultAckTimeout,
 		prefix:     defaultPrefix,
@@ -159,26 +159,26 @@ func newConfig(command string, options []Option) (*config, []error) {
 	if c.id != "" && c.recovery == 0 {
 		c.recovery = defaultRecovery
 	}
-	c.lostTimeout = max(lostHeartbeats*min(c.heartbeat, longest), minLostTimeout)
-	c.recovery, c.keep = min(c.recovery, longest), min(c.keep, longest)
-	c.job.Keep, c.job.Stay = c.recovery > 0, c.recovery+c.lostTimeout+stayMargin
-	c.job.Spare = c.recovery + time.Minute
+	c.lostTimeout = max(lostHeartbeats*min(c.heartbeat, maxDuration), minLostTimeout)
+	c.recovery, c.retention = min(c.recovery, maxDuration), min(c.retention, maxDuration)
+	c.spec.RetainOutput, c.spec.Retention = c.recovery > 0, c.recovery+c.lostTimeout+retentionMargin
+	c.spec.OrphanRetention = c.recovery + time.Minute
 	if c.id != "" {
-		c.job.Stay = stayOfID(c.keep)
+		c.spec.Retention = nodeRetention(c.retention)
 	}
 	return c, slices.DeleteFunc(errs, func(err error) bool { return err == nil })
 }
 
-// stayOfID returns how long nodes remember a run with an ID that is kept for so long.
-func stayOfID(keep time.Duration) time.Duration { return keep + 24*time.Hour }
+// nodeRetention returns how long nodes remember a run with an ID that is kept for so long.
+func nodeRetention(keep time.Duration) time.Duration { return keep + 24*time.Hour }
 
-// patience returns how long the run goes on asking a node that is out of reach what has
+// queryFor returns how long the run goes on asking a node that is out of reach what has
 // become of the command. It is 0 for a plain job, because only the runner could answer.
-func (c *config) patience() time.Duration {
+func (c *config) queryFor() time.Duration {
 	switch {
 	case c.recovery > 0:
 		return c.recovery
-	case c.job.NeedsRunner():
+	case c.spec.NeedsRunner():
 		return c.lostTimeout
 	}
 	return 0
@@ -191,8 +191,8 @@ var fromWindows = regexp.MustCompile(`^[^'"\n]*\r\n|\r\n*$`)
 // checkCommand checks that the command reaches the agents unchanged, and that they can
 // run it as intended. Its errors do not repeat the text, which may be secret.
 func (c *config) checkCommand() error {
-	command := c.job.Command
-	wrong := badValue("command", hidden, nil).because
+	command := c.spec.Command
+	wrong := badValue("command", redacted, nil).because
 	const byteOrderMark = "\ufeff"
 	begin := strings.TrimLeftFunc(command, func(r rune) bool { return unicode.IsSpace(r) || string(r) == byteOrderMark })
 	switch {
@@ -200,38 +200,38 @@ func (c *config) checkCommand() error {
 		return wrong("is empty")
 	case strings.HasPrefix(begin, "#!") && begin != command:
 		return wrong("its #! comes after white space or a byte-order mark: it has to be at the very beginning")
-	case c.job.IsScript():
+	case c.spec.IsScript():
 		return c.checkScript(wrong)
 	case strings.ContainsRune(command, 0):
 		return wrong("has a NUL byte, which only a script that begins with #! may have")
-	case c.job.Shell == "" && fromWindows.MatchString(command):
+	case c.spec.Shell == "" && fromWindows.MatchString(command):
 		return wrong(`its lines end in \r, as on Windows: the shell would take that for a part of the last word`)
 	case command[0] == '-' || command[0] == '+':
-		c.job.Command = " " + command // or the shell would take it for an option
+		c.spec.Command = " " + command // or the shell would take it for an option
 	}
 	return nil
 }
 
 // checkScript is checkCommand for a script.
 func (c *config) checkScript(wrong func(format string, args ...any) error) error {
-	line, _, _ := strings.Cut(c.job.Command, "\n")
+	line, _, _ := strings.Cut(c.spec.Command, "\n")
 	if strings.HasSuffix(line, "\r") {
 		return wrong(`its #! line ends in \r, as on Windows: no interpreter has such a name`)
 	}
-	interpreter, word, err := runner.Interpreter(c.job.Command)
+	interpreter, word, err := runner.Interpreter(c.spec.Command)
 	switch {
 	case err != nil:
 		return wrong("%w", err)
 	case interpreter == "":
 		return wrong("its #! line names no interpreter")
-	case len(interpreter) > runner.MaxWord || len(word) > runner.MaxWord:
+	case len(interpreter) > runner.MaxArgLen || len(word) > runner.MaxArgLen:
 		return wrong("its #! line is too long")
-	case c.job.Shell != "":
-		return badValue("WithShell", c.job.Shell, errors.New("the command is a script: its #! line names the interpreter"))
+	case c.spec.Shell != "":
+		return badValue("WithShell", c.spec.Shell, errors.New("the command is a script: its #! line names the interpreter"))
 	}
-	for i, arg := range c.job.Args {
-		if len(arg) > runner.MaxWord {
-			return &OptionError{Option: "WithArgs", Err: fmt.Errorf("argument %d has %d bytes: a script's can have %d; WithStdin takes more", i+1, len(arg), runner.MaxWord)}
+	for i, arg := range c.spec.Args {
+		if len(arg) > runner.MaxArgLen {
+			return &OptionError{Option: "WithArgs", Err: fmt.Errorf("argument %d has %d bytes: a script's can have %d; WithStdin takes more", i+1, len(arg), runner.MaxArgLen)}
 		}
 	}
 	return nil
@@ -279,7 +279,7 @@ func (c *config) checkCombination() (errs []error) {
 	check(c.maxNodes > 0 && c.minNodes > c.maxNodes, "want no more than "+maxNodes, "WithMinNodes")
 	check(c.maxNodes > 0, "can't be combined with "+maxNodes, "WithID", "WithBatches", "WithGate")
 	check(c.gate != nil && c.batches == nil, "can't be combined with WithGate alone, which is asked before a batch: give WithBatches too", "WithConcurrency")
-	check(c.job.Killable, "can't be combined with WithKillOnCancel: the run goes on when this caller stops", "WithID")
+	check(c.spec.Killable, "can't be combined with WithKillOnCancel: the commands keep running when this caller stops", "WithID")
 	check(c.noDiscovery && c.names == nil, "needs to know the nodes: give WithNodes, or drop WithoutDiscovery", rolling...)
 	check(c.noDiscovery, "needs Consul's catalog: drop WithoutDiscovery", needCatalog...)
 	return errs
@@ -299,7 +299,7 @@ func (c *config) needNodes(reason error) error {
 }
 
 // byCatalog reports whether only the catalog can select the nodes.
-func (c *config) byCatalog() bool { return c.expression != "" || c.service != "" }
+func (c *config) byCatalog() bool { return c.catalogFilter != "" || c.service != "" }
 
 // byName reports whether events address nodes by their names instead of by the
 // filter for names.
@@ -338,39 +338,39 @@ func (c *config) excess(name string) int {
 	return eventSize(e) - maxEventSize
 }
 
-// selection lists the options that select nodes, for errors.
-func (c *config) selection() string {
+// describeSelection lists the options that select nodes, for errors.
+func (c *config) describeSelection() string {
 	return cmp.Or(c.listGiven(append(inEvents, "WithFilter", "WithService", "WithoutServers")...), "any node")
 }
 
-// ofNodes returns what the options say of nodes.
-func (c *config) ofNodes(id string) nodes.Config {
+// nodesConfig returns what the options say of nodes.
+func (c *config) nodesConfig(id string) nodes.Config {
 	asking := *c
 	asking.filter = nodeFilter{}
 	n := nodes.Config{
-		Patience: c.patience(), Stderr: c.job.Stderr,
+		QueryFor: c.queryFor(), Stderr: c.spec.Stderr,
 		Heartbeat: c.heartbeat, AckTimeout: c.ackTimeout, LostTimeout: c.lostTimeout,
 		MinNodes: c.minNodes, MaxNodes: c.maxNodes, Concurrency: c.concurrency, MaxFailures: c.maxFailures,
 		Batches: c.batches, Gated: c.gate != nil, Date: time.Now,
-		CanName: func(name string) bool { return c.excess(name) <= 0 },
-		CanAsk:  func(name string) bool { return asking.excess(name) <= 0 },
+		CanName:  func(name string) bool { return c.excess(name) <= 0 },
+		CanQuery: func(name string) bool { return asking.excess(name) <= 0 },
 	}
 	switch {
 	case c.noOutput:
 		n.Keep = nodes.KeepNone
-	case c.job.MaxOutput != runner.NoLimit:
+	case c.spec.MaxOutput != runner.NoLimit:
 		n.Keep = nodes.KeepAll // the nodes limit the output themselves
 	}
-	if c.job.NeedsRunner() {
+	if c.spec.NeedsRunner() {
 		n.Mark = runner.Mark(id)
 	}
 	return n
 }
 
-// wanted returns which nodes the options select. With an ID, those that have taken
+// catalogSelection returns which nodes the options select. With an ID, those that have taken
 // the command count too.
-func (c *config) wanted(taken func(name string) bool) catalog.Selection {
-	want := catalog.Selection{Names: c.names, Node: c.filter.matchNode, Expression: c.expression, Has: c.service, NoServers: c.noServers, NoDown: c.noDown, Taken: taken}
+func (c *config) catalogSelection(taken func(name string) bool) catalog.Selection {
+	want := catalog.Selection{Names: c.names, Node: c.filter.matchNode, Expression: c.catalogFilter, ServiceName: c.service, NoServers: c.noServers, NoDown: c.noDown, Acked: taken}
 	if c.filter.service != nil {
 		want.Service = c.filter.matchService
 	}
@@ -380,14 +380,14 @@ func (c *config) wanted(taken func(name string) bool) catalog.Selection {
 // errDiscoveryOff says why a run WithoutDiscovery does not know its nodes.
 var errDiscoveryOff = errors.New("WithoutDiscovery: only the nodes of WithNodes are known")
 
-// targets asks the catalog which nodes to expect. If the catalog can't say, unknown has
+// findTargets asks the catalog which nodes to expect. If the catalog can't say, unknown has
 // the reason, and found has the nodes of WithNodes, or none.
-func (c *config) targets(ctx context.Context, client *consul.Client, patience time.Duration, taken func(string) bool) (found catalog.Nodes, unknown, err error) {
+func (c *config) findTargets(ctx context.Context, client *consul.Client, patience time.Duration, taken func(string) bool) (found catalog.Nodes, unknown, err error) {
 	if err = errDiscoveryOff; !c.noDiscovery {
-		found, err = catalog.Find(ctx, client, patience, c.wanted(taken))
+		found, err = catalog.Find(ctx, client, patience, c.catalogSelection(taken))
 	}
 	if reason, refused := consul.RefusedFilter(err); refused {
-		err = badValue("WithFilter", c.expression, fmt.Errorf("is refused by Consul: %s", reason))
+		err = badValue("WithFilter", c.catalogFilter, fmt.Errorf("is refused by Consul: %s", reason))
 	}
 	if err == errDiscoveryOff || errors.Is(err, ErrPermissionDenied) && !consul.ByGateway(err) {
 		unknown, err = err, c.needNodes(err)
@@ -401,7 +401,7 @@ func (c *config) targets(ctx context.Context, client *consul.Client, patience ti
 	found.Names = slices.DeleteFunc(found.Names, func(name string) bool {
 		tooLong := c.byName() && c.excess(name) > 0 // New has checked those of WithNodes
 		if tooLong {
-			found.Absent = append(found.Absent, catalog.Absence{Name: name, Reason: fmt.Errorf("its name has %d bytes, which no event can carry", len(name))})
+			found.Down = append(found.Down, catalog.DownNode{Name: name, Reason: fmt.Errorf("its name has %d bytes, which no event can carry", len(name))})
 		}
 		return tooLong
 	})
@@ -413,11 +413,11 @@ func (c *config) targets(ctx context.Context, client *consul.Client, patience ti
 
 // noTargets returns the error of a run that has no living node.
 func (c *config) noTargets(found catalog.Nodes) error {
-	in := (&consul.Client{Datacenter: c.datacenter}).In()
-	err := fmt.Errorf("%w is alive%s (%s)", ErrNoTargets, in, c.selection())
+	in := (&consul.Client{Datacenter: c.datacenter}).InDatacenter()
+	err := fmt.Errorf("%w is alive%s (%s)", ErrNoTargets, in, c.describeSelection())
 	switch {
-	case len(found.Absent) > 0: // they say why
-	case found.None:
+	case len(found.Down) > 0: // they say why
+	case found.OnlyServers:
 		err = fmt.Errorf("%w: all that match are Consul's own servers", err)
 	case c.service != "":
 		err = fmt.Errorf("%w; WithService takes an exact name: see WithServiceIDRegexp", err)
@@ -468,7 +468,7 @@ func WithService(name string) Option {
 // nested six deep. The token must be able to read all nodes. If Consul refuses the
 // expression, the run fails with an [*OptionError].
 func WithFilter(expression string) Option {
-	return option("WithFilter", expression, func(c *config) { c.expression = expression },
+	return option("WithFilter", expression, func(c *config) { c.catalogFilter = expression },
 		refuse(strings.TrimSpace(expression) == "", "is empty"),
 		refuse(nesting(expression) > maxNesting, "has parentheses nested more than %d deep, for which Consul's server takes too long", maxNesting))
 }
@@ -552,7 +552,7 @@ func WithDatacenter(dc string) Option {
 // commands could read the servers' data, with all tokens. Without this option, such
 // servers are nodes that do not respond. The token needs service:read on "consul".
 func WithoutServers() Option {
-	return option("WithoutServers", hidden, func(c *config) { c.noServers = true })
+	return option("WithoutServers", redacted, func(c *config) { c.noServers = true })
 }
 
 // WithoutDown leaves out nodes that are down before they can take the job. Without this
@@ -560,7 +560,7 @@ func WithoutServers() Option {
 // machine that has crashed in its catalog for 72 h. Names that are not in the catalog at
 // all still count.
 func WithoutDown() Option {
-	return option("WithoutDown", hidden, func(c *config) { c.noDown = true })
+	return option("WithoutDown", redacted, func(c *config) { c.noDown = true })
 }
 
 // WithoutDiscovery runs the command without asking Consul's catalog which nodes are
@@ -569,7 +569,7 @@ func WithoutDown() Option {
 // for one heartbeat interval. Nodes that never answer are then missing from the
 // [Result].
 func WithoutDiscovery() Option {
-	return option("WithoutDiscovery", hidden, func(c *config) { c.noDiscovery = true })
+	return option("WithoutDiscovery", redacted, func(c *config) { c.noDiscovery = true })
 }
 
 // WithArgs sets the arguments of the command or script: $1, $2 and so on. They need
@@ -583,7 +583,7 @@ func WithoutDiscovery() Option {
 func WithArgs(args ...string) Option {
 	args = slices.Clone(args)
 	i := slices.IndexFunc(args, func(arg string) bool { return strings.ContainsRune(arg, 0) })
-	return option("WithArgs", hidden, func(c *config) { c.job.Args = args },
+	return option("WithArgs", redacted, func(c *config) { c.spec.Args = args },
 		refuse(i >= 0, "argument %d has a NUL byte", i+1))
 }
 
@@ -604,9 +604,9 @@ func WithEnv(variables map[string]string) Option {
 			refuse(!variableName.MatchString(name), "variable %q: is not a name: want letters, digits and _, and no digit first", name),
 			refuse(!utf8.ValidString(value), "variable %s: its value is not valid UTF-8", name),
 			refuse(strings.ContainsRune(value, 0), "variable %s: its value has a NUL byte", name),
-			refuse(size > runner.MaxWord, "variable %s: has %d bytes with its name: Linux starts no process with more than %d", name, size, runner.MaxWord))
+			refuse(size > runner.MaxArgLen, "variable %s: has %d bytes with its name: Linux starts no process with more than %d", name, size, runner.MaxArgLen))
 	}
-	return option("WithEnv", hidden, func(c *config) { c.job.Env = variables }, problems...)
+	return option("WithEnv", redacted, func(c *config) { c.spec.Env = variables }, problems...)
 }
 
 // variableName is a name that every shell takes.
@@ -617,7 +617,7 @@ var variableName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]*$`)
 // While the run lasts, it is in Consul's KV store. For its size see [New].
 func WithStdin(input []byte) Option {
 	input = append([]byte(nil), input...) // nil if empty, which needs no runner
-	return option("WithStdin", hidden, func(c *config) { c.job.Stdin = input })
+	return option("WithStdin", redacted, func(c *config) { c.spec.Stdin = input })
 }
 
 // WithShell sets the shell that runs the command: a path, or a name in the agent's
@@ -625,10 +625,10 @@ func WithStdin(input []byte) Option {
 // gets "-c", the command, its own name as $0, and the arguments. [New] refuses the
 // option for a script, which names its interpreter itself.
 func WithShell(path string) Option {
-	if len(path) > runner.MaxWord {
-		return option("WithShell", hidden, nil, fmt.Errorf("has %d bytes", len(path)))
+	if len(path) > runner.MaxArgLen {
+		return option("WithShell", redacted, nil, fmt.Errorf("has %d bytes", len(path)))
 	}
-	return option("WithShell", path, func(c *config) { c.job.Shell = path },
+	return option("WithShell", path, func(c *config) { c.spec.Shell = path },
 		refuse(path == "", "is empty"),
 		refuse(!utf8.ValidString(path), "is not valid UTF-8"),
 		refuse(strings.ContainsRune(path, 0), "has a NUL byte"))
@@ -642,7 +642,7 @@ func WithShell(path string) Option {
 // a context with a deadline.
 func WithCommandTimeout(d time.Duration) Option {
 	whole := max(d, (d + time.Second - 1).Truncate(time.Second)) // the sum may overflow
-	return option("WithCommandTimeout", d, func(c *config) { c.job.Timeout = whole }, checkTime(d))
+	return option("WithCommandTimeout", d, func(c *config) { c.spec.Timeout = whole }, checkTime(d))
 }
 
 // WithKillOnCancel ends the command on all nodes if the run's context ends or a
@@ -652,7 +652,7 @@ func WithCommandTimeout(d time.Duration) Option {
 // [StateKilled] if no process of the session is left. A callback that hangs delays this by
 // 5 s.
 func WithKillOnCancel() Option {
-	return option("WithKillOnCancel", hidden, func(c *config) { c.job.Killable = true })
+	return option("WithKillOnCancel", redacted, func(c *config) { c.spec.Killable = true })
 }
 
 // WithReason says who wants this run, and why, in the system log of each node (facility
@@ -661,9 +661,9 @@ func WithKillOnCancel() Option {
 // If a node has no program logger, the command still runs. The reason may have 500 bytes.
 func WithReason(text string) Option {
 	if len(text) > maxLogged {
-		return option("WithReason", hidden, nil, fmt.Errorf("has %d bytes: want at most %d", len(text), maxLogged))
+		return option("WithReason", redacted, nil, fmt.Errorf("has %d bytes: want at most %d", len(text), maxLogged))
 	}
-	return option("WithReason", text, func(c *config) { c.job.Reason = text },
+	return option("WithReason", text, func(c *config) { c.spec.Reason = text },
 		refuse(strings.TrimSpace(text) == "", "is empty"))
 }
 
@@ -676,14 +676,14 @@ const maxLogged = 500
 // default nothing is dropped: callbacks get all output, and the [Result] keeps its
 // beginning. See [NodeResult.Output].
 func WithMaxOutput(n int64) Option {
-	return option("WithMaxOutput", n, func(c *config) { c.job.MaxOutput = n }, refuse(n < 0, "is negative"))
+	return option("WithMaxOutput", n, func(c *config) { c.spec.MaxOutput = n }, refuse(n < 0, "is negative"))
 }
 
 // WithoutOutput has the [Result] keep no output, which saves memory. Callbacks and
 // events still get all of it. [NodeResult.OutputBytes] still counts it, and
 // [Result.Groups] still compares it. [NodeResult.Stderr] stays.
 func WithoutOutput() Option {
-	return option("WithoutOutput", hidden, func(c *config) { c.noOutput = true })
+	return option("WithoutOutput", redacted, func(c *config) { c.noOutput = true })
 }
 
 // WithStderr keeps standard error apart, for programs that parse the output. Output,
@@ -691,7 +691,7 @@ func WithoutOutput() Option {
 // [NodeResult.Stderr] has the first and last 32 KiB of standard error. By default, both
 // are one stream.
 func WithStderr() Option {
-	return option("WithStderr", hidden, func(c *config) { c.job.Stderr = true })
+	return option("WithStderr", redacted, func(c *config) { c.spec.Stderr = true })
 }
 
 // WithConcurrency runs the command on at most n nodes at once. The default is no
@@ -753,17 +753,17 @@ func WithRecovery(d time.Duration) Option {
 }
 
 // WithID names an order, such as "deploy 57". However often and from wherever you repeat the
-// call, each selected node runs the command once, whenever it is there. [Result.Retry] says
+// call, each selected node runs the command once, whenever it is there. [Result.Retryable] says
 // if a further call may bring more.
 //
-// The order can be repeated for the time keep (at least 1 h) after its first call. Then the ID
+// The order can be repeated for ttl (at least 1 h) after its first call. Then the ID
 // is spent, and calls run nothing. So choose more than the command, its gates and your own repairs
 // may take. [WithRecovery] is on.
-func WithID(id string, keep time.Duration) Option {
-	if id != "" && keep < time.Hour {
-		return option("WithID", shown{keep.String(), fmt.Sprintf("(%q, %v)", id, keep)}, nil, errors.New("want at least 1h"))
+func WithID(id string, ttl time.Duration) Option {
+	if id != "" && ttl < time.Hour {
+		return option("WithID", shown{ttl.String(), fmt.Sprintf("(%q, %v)", id, ttl)}, nil, errors.New("want at least 1h"))
 	}
-	return option("WithID", id, func(c *config) { c.id, c.keep = id, keep }, refuse(id == "", "is empty"))
+	return option("WithID", id, func(c *config) { c.id, c.retention = id, ttl }, refuse(id == "", "is empty"))
 }
 
 // stopping is the option of Stop, which comes after those of its caller.
@@ -774,7 +774,7 @@ func stopping(id string) Option {
 				return &OptionError{Option: name, Err: errors.New("does not go with Stop, which takes only options that say where Consul is")}
 			}
 		}
-		c.stops = true // so no node gets the command
+		c.isStop = true // so no node gets the command
 		return WithID(id, time.Hour)(c)
 	}
 }
@@ -820,7 +820,7 @@ func WithToken(token string) Option {
 	if token == "" {
 		return option("WithToken", token, nil, errors.New("is empty"))
 	}
-	return option("WithToken", hidden, func(c *config) { c.token = token },
+	return option("WithToken", redacted, func(c *config) { c.token = token },
 		refuse(strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' || r > '~' }), "has a character that can't be in an HTTP header"))
 }
 

@@ -238,10 +238,10 @@ func TestJob(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			c, errs := newConfig(test.command, test.options)
-			if len(errs) > 0 || c.job.NeedsRunner() {
-				t.Fatalf("errors %v, needs the runner: %v", errs, c.job.NeedsRunner())
+			if len(errs) > 0 || c.spec.NeedsRunner() {
+				t.Fatalf("errors %v, needs the runner: %v", errs, c.spec.NeedsRunner())
 			}
-			job := c.job.Job("id", "1")
+			job := c.spec.Job("id", "1")
 			if !reflect.DeepEqual(job, test.want) {
 				t.Errorf("job %.300q, want %.300q", fmt.Sprintf("%+v", job), fmt.Sprintf("%+v", test.want))
 			}
@@ -268,7 +268,7 @@ func TestNeedsRunner(t *testing.T) {
 		{"x", []Option{WithKillOnCancel()}},
 		{"x", []Option{WithRecovery(time.Minute)}},
 	} {
-		if c, errs := newConfig(test.command, test.options); len(errs) > 0 || !c.job.NeedsRunner() {
+		if c, errs := newConfig(test.command, test.options); len(errs) > 0 || !c.spec.NeedsRunner() {
 			t.Errorf("%.20q: errors %v, no runner", test.command, errs)
 		}
 	}
@@ -284,8 +284,8 @@ func TestOptionsClone(t *testing.T) {
 		configs = append(configs, testConfig(t, options...))
 	}
 	for _, c := range configs {
-		if c.job.Args[0] != "10" || string(c.job.Stdin) != "10" || c.job.Env["A"] != "1" || c.names[0] != "10" || c.batches[0].N != 10 {
-			t.Errorf("the run has changed: %+v, nodes %q, batches %v", c.job, c.names, c.batches)
+		if c.spec.Args[0] != "10" || string(c.spec.Stdin) != "10" || c.spec.Env["A"] != "1" || c.names[0] != "10" || c.batches[0].N != 10 {
+			t.Errorf("the run has changed: %+v, nodes %q, batches %v", c.spec, c.names, c.batches)
 		}
 	}
 }

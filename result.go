@@ -79,9 +79,9 @@ type Result struct {
 	// is false for one only.
 	Replayed bool `json:"replayed,omitempty"`
 
-	// Retry says that the same call may bring more later, because Consul failed, or
+	// Retryable says that the same call may bring more later, because Consul failed, or
 	// nodes were down, silent or out of reach. It is always false without [WithID].
-	Retry bool `json:"retry,omitempty"`
+	Retryable bool `json:"retryable,omitempty"`
 
 	// Started is when the run began.
 	Started time.Time `json:"started,omitzero"`
@@ -245,8 +245,8 @@ var states = map[nodes.Phase]State{
 	nodes.Exited:  StateExited, nodes.Lost: StateLost, nodes.Killed: StateKilled,
 }
 
-// problem returns what went wrong on a node, or nil. timeout is the command's.
-func problem(n *nodes.Node, timeout time.Duration) error {
+// nodeError returns what went wrong on a node, or nil. timeout is the command's.
+func nodeError(n *nodes.Node, timeout time.Duration) error {
 	text := outcome(states[n.Phase], n.ExitCode)
 	if n.Phase == nodes.Exited && n.ExitCode == 0 && n.Reason == nil {
 		return nil
@@ -284,11 +284,11 @@ func nodeResults(set *nodes.Set, of []*nodes.Node, timeout time.Duration) []Node
 		state := states[n.Phase]
 		results[i] = NodeResult{
 			Node: n.Name, State: state, ExitCode: n.ExitCode, TimedOut: n.TimedOut,
-			Output: slices.Clip(n.Kept), OutputBytes: n.Bytes, Truncated: n.Truncated, sum: n.Sum(), Stderr: n.Errors,
-			Acked: n.Acked, Exited: n.Ended, Replayed: n.Replayed(),
+			Output: slices.Clip(n.Kept), OutputBytes: n.Bytes, Truncated: n.Truncated, sum: n.Sum(), Stderr: n.Stderr,
+			Acked: n.AckedAt, Exited: n.EndedAt, Replayed: n.Replayed(),
 		}
-		if passedOver := set.Enough() && (state == StateNoResponse || state == StateSkipped); !passedOver {
-			results[i].Err = problem(n, timeout)
+		if passedOver := set.ReachedMaxNodes() && (state == StateNoResponse || state == StateSkipped); !passedOver {
+			results[i].Err = nodeError(n, timeout)
 		}
 	}
 	slices.SortFunc(results, byName)
@@ -340,7 +340,7 @@ func summary(nodes []NodeResult) (parts []string) {
 	listed := list(failed, maxList)
 	add(len(failed), "%s failed: ", listed)
 	add(len(running), "%s may still run the command: ", list(running, maxList-len(listed)))
-	add(killed, "the command was ended on %s", "")
+	add(killed, "the command was killed on %s", "")
 	add(skipped, "%s skipped", "")
 	if down > 0 {
 		parts = append(parts, sayDown(down, len(nodes), parts != nil))
@@ -442,8 +442,8 @@ func newEncodedError(err error) (e encodedError) {
 		return e
 	}
 	e.Error = err.Error()
-	for _, name := range slices.Sorted(maps.Keys(variables)) {
-		if errors.Is(err, variables[name]) {
+	for _, name := range slices.Sorted(maps.Keys(sentinels)) {
+		if errors.Is(err, sentinels[name]) {
 			e.ErrorIs = append(e.ErrorIs, name)
 		}
 	}
@@ -458,7 +458,7 @@ func (e encodedError) decodeError() error {
 	}
 	err := &runError{text: e.Error}
 	for _, name := range e.ErrorIs {
-		if known := variables[name]; known != nil {
+		if known := sentinels[name]; known != nil {
 			err.is = append(err.is, known)
 		}
 	}

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/consulexec/consulexec/internal/catalog"
-	"github.com/consulexec/consulexec/internal/claims"
 	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/idempotency"
 	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/internal/reader"
 )
@@ -50,7 +50,7 @@ type run struct {
 	events   *reporter
 	sessions *sessions
 	jobs     *dispatcher
-	order    *order // of the ID, or nil
+	order    *idempotentRun // of the ID, or nil
 
 	unread time.Duration // for how long reading has failed since a node was last heard
 
@@ -62,22 +62,22 @@ type run struct {
 
 // newRun puts a run together. uuid is its name in Consul and on the nodes.
 func newRun(ctx context.Context, c *config, client *consul.Client, uuid string, listen listener) *run {
-	r := &run{config: c, ctx: ctx, consul: client, nodes: nodes.New(c.ofNodes(uuid))}
+	r := &run{config: c, ctx: ctx, consul: client, nodes: nodes.New(c.nodesConfig(uuid))}
 	r.head = Result{ID: cmp.Or(c.id, uuid), Datacenter: c.datacenter, Started: time.Now(), ran: true}
-	patience := max(c.recovery, consul.SessionLife)
+	patience := max(c.recovery, consul.SessionLifetime)
 	if c.id != "" {
-		r.order = &order{claims.New(client, c.prefix, c.id, uuid, commandOf(c.job), c.keep), r.nodes, make(map[string]bool), c.stops}
-		r.order.Patience = patience
+		r.order = &idempotentRun{idempotency.New(client, c.prefix, c.id, uuid, commandOf(c.spec), c.retention), r.nodes, make(map[string]bool), c.isStop}
+		r.order.RetryFor = patience
 	}
-	r.events = &reporter{listen: listen, log: client.Log, nodes: r.nodes, timeout: c.job.Timeout, relief: make(relief, 1)}
+	r.events = &reporter{listen: listen, log: client.Log, nodes: r.nodes, timeout: c.spec.Timeout, relief: make(watchdog, 1)}
 	r.jobs = &dispatcher{
-		outbox: outbox{Client: client, nodes: r.nodes}, order: r.order,
-		spec: withLogLine(c.job, r.head.ID), run: uuid, wait: c.heartbeat,
+		eventQueue: eventQueue{Client: client, nodes: r.nodes}, order: r.order,
+		spec: withLogLine(c.spec, r.head.ID), run: uuid, wait: c.heartbeat,
 		prefix: c.prefix, filter: c.filter, offersAll: !c.byName(),
 		// With an ID, a question would keep a node that has just joined from ever running the command.
 		asksAll: c.names == nil && !c.byCatalog() && c.id == "",
 	}
-	r.sessions = &sessions{Client: client, name: uuid + " by " + consul.ProcessName(), jobs: r.jobs, patience: patience, sightings: make(chan nodes.Sighting)}
+	r.sessions = &sessions{Client: client, name: uuid + " by " + consul.ProcessName(), jobs: r.jobs, patience: patience, sightings: make(chan nodes.Health)}
 	r.sessions.ctx, r.sessions.stop = context.WithCancelCause(ctx)
 	return r
 }
@@ -93,7 +93,7 @@ func (r *run) execute(finish func(*Result)) {
 		}
 		finish(result)
 	}()
-	if r.job.Killable {
+	if r.spec.Killable {
 		defer r.events.relief.standBy(r.ctx, func() {
 			if r.stage == cutOff || !r.nodes.Done(time.Time{}) {
 				r.abort()
@@ -103,7 +103,7 @@ func (r *run) execute(finish func(*Result)) {
 	err := r.main()
 	if err == nil {
 		r.stage = done
-		r.sessions.cleanUp(r.ctx, consul.SessionLife) // Consul may falter at this moment too
+		r.sessions.cleanUp(r.ctx, consul.SessionLifetime) // Consul may falter at this moment too
 	}
 	if r.cutShort(); r.ctx.Err() == nil {
 		r.events.report(false) // a callback may end the context
@@ -111,7 +111,7 @@ func (r *run) execute(finish func(*Result)) {
 	if r.ctx.Err() != nil {
 		r.abort()
 	}
-	r.events.report(r.nodes.Sent())
+	r.events.report(r.nodes.Submitted())
 	r.events.reportNodes() // nodes can be down without OnSubmit
 	outcome := r.result(err)
 	if r.consul.Log.Debug("ended", "done", outcome.Done, "error", outcome.err); outcome.Done {
@@ -164,7 +164,7 @@ func (r *run) prepare() error {
 	defer cancel()
 	size := firstEventSize(r.prefix, r.filter, r.names)
 	var err error
-	if !r.stops {
+	if !r.isStop {
 		err = r.jobs.awaitTurn(ctx, size)
 	}
 	switch {
@@ -173,13 +173,13 @@ func (r *run) prepare() error {
 	case r.order != nil:
 		return r.join()
 	case r.gate != nil:
-		return cmp.Or(r.expect(r.targets(ctx, r.consul, consul.StartPatience, nil)), errGate)
+		return cmp.Or(r.expect(r.findTargets(ctx, r.consul, consul.StartRetryTime, nil)), errGate)
 	}
 	came := time.Now()
 	var found catalog.Nodes
 	var unknown, failed error
 	var discovery sync.WaitGroup
-	discovery.Go(func() { found, unknown, failed = r.targets(ctx, r.consul, consul.SessionLife, nil) })
+	discovery.Go(func() { found, unknown, failed = r.findTargets(ctx, r.consul, consul.SessionLifetime, nil) })
 	if _, err = r.sessions.open(ctx); err == nil {
 		err = r.jobs.prepare(ctx)
 	}
@@ -204,14 +204,14 @@ func (r *run) join() error {
 	if err := r.order.drive(r.sessions.ctx, r.sessions.open); err != nil {
 		return err
 	}
-	r.jobs.run, r.jobs.spec.Stay = r.order.Run, stayOfID(r.order.Keep)
+	r.jobs.run, r.jobs.spec.Retention = r.order.Run, nodeRetention(r.order.TTL)
 	r.jobs.turn = nil // its time has passed
 	switch {
 	case r.nodes.Known():
-	case r.stops:
-		r.nodes.Expect(r.order.Names(), false)
+	case r.isStop:
+		r.nodes.Expect(r.order.AckedNames(), false)
 	default:
-		found, unknown, err := r.targets(r.sessions.ctx, r.consul, consul.SessionLife, r.order.HasTaken)
+		found, unknown, err := r.findTargets(r.sessions.ctx, r.consul, consul.SessionLifetime, r.order.HasAcked)
 		if found = r.order.choose(found, r.names); found.Names != nil && errors.Is(err, ErrNoTargets) {
 			err = nil
 		}
@@ -230,13 +230,13 @@ func (r *run) expect(found catalog.Nodes, unknown, err error) error {
 	if unknown != nil && unknown != errDiscoveryOff {
 		r.hidden = fmt.Errorf("can't tell which nodes may have run the command: %w", unknown)
 	}
-	for _, a := range found.Absent {
-		r.nodes.Absent(a.Name, a.Reason)
+	for _, a := range found.Down {
+		r.nodes.MarkDown(a.Name, a.Reason)
 	}
 	if err != nil {
 		return err
 	}
-	r.consul.Log.Debug("targets found", "nodes", len(found.Names), "absent", len(found.Absent), "unknown", unknown)
+	r.consul.Log.Debug("targets found", "nodes", len(found.Names), "absent", len(found.Down), "unknown", unknown)
 	r.events.targets, r.jobs.servers = &Event{Type: EventTargets, Nodes: found.Names}, found.Servers
 	if found.Names != nil {
 		r.nodes.Expect(found.Names, unknown == nil)
@@ -253,9 +253,9 @@ func (r *run) follow() error {
 	}
 	keys := r.sessions.read()
 	var listed, probed time.Time // a probe is under way until a listing has its time
-	for alarm := clock.At(r.nodes.Wake()); ; {
+	for alarm := clock.Alarm(r.nodes.NextDeadline()); ; {
 		var err error
-		var batch reader.Batch
+		var batch reader.Update
 		turn, pause := r.jobs.next()
 		select {
 		case <-ctx.Done():
@@ -263,17 +263,17 @@ func (r *run) follow() error {
 		case <-turn:
 			err = r.jobs.fire(ctx)
 		case sighting := <-r.sessions.sightings:
-			r.nodes.Sighted(sighting)
+			r.nodes.UpdateHealth(sighting)
 		case <-alarm:
-			if due, now := r.nodes.Wake(), clock.Now(); !due.IsZero() && !due.After(now) {
+			if due, now := r.nodes.NextDeadline(), clock.Now(); !due.IsZero() && !due.After(now) {
 				probed = now
 				r.sessions.probe(keys, now)
 			}
-		case batch = <-keys.Out:
+		case batch = <-keys.Updates:
 			r.apply(batch)
 		}
-		if !batch.Listed.IsZero() {
-			listed = batch.Listed
+		if !batch.ListedAt.IsZero() {
+			listed = batch.ListedAt
 			if err = r.act(listed); err == nil && r.nodes.Done(listed) {
 				return nil
 			}
@@ -282,7 +282,7 @@ func (r *run) follow() error {
 			return err
 		}
 		if batch.Records == nil && !probed.After(listed) {
-			alarm = clock.At(r.nodes.Wake())
+			alarm = clock.Alarm(r.nodes.NextDeadline())
 		}
 	}
 }
@@ -304,13 +304,13 @@ func (r *run) submit() error {
 }
 
 // apply records what nodes have written, or that it could not be read.
-func (r *run) apply(batch reader.Batch) {
+func (r *run) apply(batch reader.Update) {
 	if batch.Err != nil {
-		r.unread += consul.SessionLife // the reader has tried for so long
+		r.unread += consul.SessionLifetime // the reader has tried for so long
 	} else if batch.Records != nil {
 		r.unread = 0
 	}
-	now := batch.Found
+	now := batch.ReceivedAt
 	for _, rec := range batch.Records {
 		var news bool
 		switch rec.Kind {
@@ -323,7 +323,7 @@ func (r *run) apply(batch reader.Batch) {
 			news = r.nodes.Output(rec.Node, rec.Dispatch, rec.Value, rec.Incomplete, now)
 		}
 		if !news && r.nodes.Mark == nil { // under the runner, several jobs of a node may write
-			r.consul.Log.Warn("came too late", "node", rec.Node, "key", rec.Kind)
+			r.consul.Log.Warn("ignoring a late key", "node", rec.Node, "key", rec.Kind)
 		}
 	}
 }
@@ -349,7 +349,7 @@ func (r *run) act(listed time.Time) error {
 			return err
 		}
 		r.jobs.close(ctx, plan.Close, &r.sessions.tasks)
-		if r.nodes.Gate() != nil {
+		if r.nodes.BatchAtGate() != nil {
 			return errGate
 		}
 		if plan.LookUp {
@@ -372,14 +372,14 @@ func (r *run) explainSilence() {
 	if silent == nil {
 		return
 	}
-	reasons := catalog.WhySilent(r.sessions.ctx, r.consul, silent)
+	reasons := catalog.ExplainSilence(r.sessions.ctx, r.consul, silent)
 	guess := fmt.Errorf("most likely disable_remote_exec is true there, its agent's token lacks key:write on %q, or it has just gone down", r.prefix)
 	for _, name := range silent {
 		switch reason := cmp.Or(reasons[name], guess); {
 		case reason == catalog.ErrDown && r.noDown, reason == catalog.ErrLeft && r.names == nil:
 			r.nodes.Remove(r.nodes.Node(name))
 		case reason == catalog.ErrDown, reason == catalog.ErrLeft:
-			r.nodes.Absent(name, reason)
+			r.nodes.MarkDown(name, reason)
 		default:
 			r.nodes.Node(name).Reason = reason
 		}
@@ -390,10 +390,10 @@ func (r *run) explainSilence() {
 func (r *run) askGate() error {
 	r.sessions.suspend(r.ctx)
 	r.events.report(false)
-	next := r.nodes.Gate()
+	next := r.nodes.BatchAtGate()
 	var refusal error
 	if next != nil && r.ctx.Err() == nil {
-		soFar := r.summarize(r.nodes.Before())
+		soFar := r.summarize(r.nodes.EarlierBatches())
 		soFar.Submitted, soFar.err = len(soFar.Nodes) > 0, newRunError(summary(soFar.Nodes))
 		r.events.relief.call(func() { refusal = r.gate.ask(r.ctx, r.order, next, soFar) })
 	}
@@ -404,11 +404,11 @@ func (r *run) askGate() error {
 		r.refusal = fmt.Errorf("WithGate: %w", refusal)
 		return r.refusal
 	case next != nil:
-		r.nodes.Pass(next)
+		r.nodes.PassGate(next)
 	}
 	// Settings may have changed meanwhile, such as a token in a file.
-	if connection := r.connection.Renew(); connection.Client != r.consul.API {
-		r.consul.Pool.Leave()
+	if connection := r.connection.Refresh(); connection.Client != r.consul.API {
+		r.consul.Pool.Release()
 		r.consul.API, r.consul.Pool = connection.Client, connection.Open()
 	}
 	return r.sessions.reopen(r.ctx, nil)
@@ -424,7 +424,7 @@ func (r *run) mayReopen(err error) bool {
 	case submitted.IsZero(): // it may have waited for another call with its ID
 		return r.order != nil && errors.Is(err, consul.ErrSessionLost)
 	case !r.nodes.Known(): // it could not ask nodes that have just taken the job
-		return r.nodes.Taken() > 0 && time.Since(submitted) >= r.ackTimeout
+		return r.nodes.NumAcked() > 0 && time.Since(submitted) >= r.ackTimeout
 	}
 	return !errors.Is(err, r.jobs.unsent) // if only events fail, a new session does not help
 }
@@ -440,8 +440,8 @@ func (r *run) verdict() error {
 			return cmp.Or(consul.ContextError(r.ctx), context.Cause(r.sessions.ctx), err)
 		}
 	}
-	if strangers := r.nodes.Strangers(); strangers != nil && r.hidden == nil && r.refusal == nil {
-		r.hidden = catalog.CheckJoined(ctx, r.consul, r.wanted(nil), strangers)
+	if strangers := r.nodes.Unexpected(); strangers != nil && r.hidden == nil && r.refusal == nil {
+		r.hidden = catalog.CheckJoined(ctx, r.consul, r.catalogSelection(nil), strangers)
 	}
 	return r.refusal
 }
@@ -457,15 +457,15 @@ func (r *run) cutShort() {
 // abort cuts the run short, and ends its commands if WithKillOnCancel says so. That
 // takes questions under a new session: under the old one, agents could still begin.
 func (r *run) abort() {
-	if r.cutShort(); r.stage != cutOff || !r.job.Killable || !r.nodes.MayRun() {
+	if r.cutShort(); r.stage != cutOff || !r.spec.Killable || !r.nodes.MayRun() {
 		return
 	}
 	r.stage = killed
-	ctx, cancel := r.consul.Clock.Endure(context.WithoutCancel(r.ctx), killTimeout, killTimeout)
+	ctx, cancel := r.consul.Clock.WithOutageLimit(context.WithoutCancel(r.ctx), killTimeout, killTimeout)
 	defer cancel()
 	err := r.sessions.reopen(ctx, nil)
 	if err == nil {
-		r.nodes.EndCommands(r.consul.Clock.Now())
+		r.nodes.StartKilling(r.consul.Clock.Now())
 		err = r.follow()
 	}
 	if r.sessions.cleanUp(ctx, cleanUpTimeout); err != nil && r.nodes.MayRun() {
@@ -477,7 +477,7 @@ func (r *run) abort() {
 // summarize returns what is known of the run and some of its nodes.
 func (r *run) summarize(of []*nodes.Node) *Result {
 	result := r.head
-	result.Nodes, result.Replayed = nodeResults(r.nodes, of, r.job.Timeout), r.order != nil && r.order.IsReplayed()
+	result.Nodes, result.Replayed = nodeResults(r.nodes, of, r.spec.Timeout), r.order != nil && r.order.IsReplayed()
 	return &result
 }
 
@@ -485,13 +485,13 @@ func (r *run) summarize(of []*nodes.Node) *Result {
 func (r *run) result(ended error) *Result {
 	result := r.summarize(r.nodes.All())
 	result.Done, result.Ended = ended == nil, time.Now()
-	result.Submitted = r.nodes.Sent() || errors.Is(ended, claims.ErrSpent) // nodes have run the command
+	result.Submitted = r.nodes.Submitted() || errors.Is(ended, idempotency.ErrExpired) // nodes have run the command
 	switch {
-	case r.order == nil, r.stops, r.refusal != nil, r.nodes.Cut():
+	case r.order == nil, r.isStop, r.refusal != nil, r.nodes.Halted():
 	case ended == nil, errors.Is(ended, ErrNoTargets):
-		result.Retry = r.nodes.MayBringMore()
+		result.Retryable = r.nodes.Retryable()
 	default:
-		result.Retry = r.ctx.Err() == nil && isOutage(ended)
+		result.Retryable = r.ctx.Err() == nil && isOutage(ended)
 	}
 	parts, is := r.cause(ended)
 	result.err = newRunError(append(parts, r.failures(result)...), is...)
@@ -502,16 +502,16 @@ func (r *run) result(ended error) *Result {
 // event has gone out, it must not find that no node has run the command.
 func (r *run) cause(ended error) (parts []string, is []error) {
 	switch {
-	case ended == nil, r.stops && ended == r.refusal:
+	case ended == nil, r.isStop && ended == r.refusal:
 		return nil, nil
-	case !r.nodes.Sent():
-		is = kinds(r.ctx, ended)
-	case ended == r.refusal && r.order != nil && r.order.Stop != nil:
+	case !r.nodes.Submitted():
+		is = matchable(r.ctx, ended)
+	case ended == r.refusal && r.order != nil && r.order.StoppedBy != nil:
 		is = []error{ErrStopped}
 	case ended == r.refusal:
-		is = kinds(r.ctx, ended, append(notBegun, ErrStopped)...)
+		is = matchable(r.ctx, ended, append(notStartedErrors, ErrStopped)...)
 	case errors.Is(ended, r.ctx.Err()):
-		is = kinds(r.ctx, consul.ContextError(r.ctx), notBegun...)
+		is = matchable(r.ctx, consul.ContextError(r.ctx), notStartedErrors...)
 	}
 	if parts = []string{ended.Error()}; r.unkilled != nil {
 		parts = append(parts, "commands may still run: "+r.unkilled.Error())
@@ -521,20 +521,20 @@ func (r *run) cause(ended error) (parts []string, is []error) {
 
 // failures says what went wrong with the nodes of a result.
 func (r *run) failures(result *Result) []string {
-	if r.stops {
+	if r.isStop {
 		return unstopped(r.nodes)
 	}
 	parts := shortfall(r.nodes, r.refusal != nil)
-	if r.hidden != nil && r.nodes.Sent() && (!r.nodes.Known() || r.nodes.Strangers() != nil) {
+	if r.hidden != nil && r.nodes.Submitted() && (!r.nodes.Known() || r.nodes.Unexpected() != nil) {
 		parts = append(parts, r.hidden.Error())
 	}
 	switch parts = append(parts, summary(result.Nodes)...); {
 	case result.Done && len(result.Nodes) == 0 && r.nodes.Known():
-		return append(parts, fmt.Sprintf("no matching node is alive any more (%s)", r.selection()))
+		return append(parts, fmt.Sprintf("no matching node is alive any more (%s)", r.describeSelection()))
 	case result.Done && len(result.Nodes) == 0:
 		guess := fmt.Errorf("most likely disable_remote_exec is true on all agents, or their tokens lack key:write on %q", r.prefix)
-		return slices.Concat([]string{fmt.Sprintf("no node has answered (%s)", r.selection())}, parts, []string{cmp.Or(r.jobs.unsent, guess).Error()})
-	case result.Done && r.job.ByAgentShell() && isNologin(r.nodes):
+		return slices.Concat([]string{fmt.Sprintf("no node has answered (%s)", r.describeSelection())}, parts, []string{cmp.Or(r.jobs.unsent, guess).Error()})
+	case result.Done && r.spec.ByAgentShell() && isNologin(r.nodes):
 		return append(parts, "the agents' $SHELL is nologin: see WithShell")
 	}
 	return parts

@@ -23,8 +23,8 @@ func TestManyFailures(t *testing.T) {
 
 // TestAbsences wants an error for each node, however many there are, and what else went wrong.
 func TestAbsences(t *testing.T) {
-	absent := slices.Repeat([]catalog.Absence{{Name: "a: b", Reason: catalog.ErrDown}}, 100)
-	err := absences(t.Context(), absent, fmt.Errorf("%w: here", ErrNoTargets))
+	absent := slices.Repeat([]catalog.DownNode{{Name: "a: b", Reason: catalog.ErrDown}}, 100)
+	err := downNodesError(t.Context(), absent, fmt.Errorf("%w: here", ErrNoTargets))
 	if text := err.Error(); !errors.Is(err, ErrNoTargets) || !strings.HasPrefix(text, "consulexec: no matching node: here; a: b: is down; ") || !strings.HasSuffix(text, "; and 90 more") {
 		t.Error(text)
 	}
@@ -45,8 +45,8 @@ func TestLongTimes(t *testing.T) {
 	for name, option := range map[string]Option{
 		"WithRecovery": WithRecovery(math.MaxInt64), "WithHeartbeat": WithHeartbeat(math.MaxInt64), "WithID": WithID("x", math.MaxInt64),
 	} {
-		if c := testConfig(t, option); c.job.Stay < 365*24*time.Hour || time.Now().Add(c.job.Stay).Before(time.Now()) || c.lostTimeout <= 0 {
-			t.Errorf("%s: nodes remember a run for %v, and are lost after %v", name, c.job.Stay, c.lostTimeout)
+		if c := testConfig(t, option); c.spec.Retention < 365*24*time.Hour || time.Now().Add(c.spec.Retention).Before(time.Now()) || c.lostTimeout <= 0 {
+			t.Errorf("%s: nodes remember a run for %v, and are lost after %v", name, c.spec.Retention, c.lostTimeout)
 		}
 	}
 }

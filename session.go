@@ -11,8 +11,8 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec/internal/catalog"
-	"github.com/consulexec/consulexec/internal/claims"
 	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/idempotency"
 	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/internal/reader"
 )
@@ -35,8 +35,8 @@ type sessions struct {
 	stop  context.CancelCauseFunc // ends ctx
 	tasks sync.WaitGroup
 
-	sightings chan nodes.Sighting // what lookUp has found
-	busy      time.Duration       // for how long probes have been slow; only they use it
+	sightings chan nodes.Health // what lookUp has found
+	busy      time.Duration     // for how long probes have been slow; only they use it
 }
 
 // open returns the session. If there is none, it creates one and begins to renew it.
@@ -47,7 +47,7 @@ func (s *sessions) open(ctx context.Context) (*consul.Session, error) {
 			return nil, err
 		}
 		s.jobs.use(session)
-		s.tasks.Go(func() { s.stop(session.Keep(s.ctx)) }) // run.main finds a loss as the cause of s.ctx
+		s.tasks.Go(func() { s.stop(session.KeepAlive(s.ctx)) }) // run.main finds a loss as the cause of s.ctx
 	}
 	return s.jobs.session, nil
 }
@@ -65,17 +65,17 @@ func (s *sessions) read() *reader.Reader {
 // to be ended, one write has to do: those that agents made before it are done too.
 func (s *sessions) probe(keys *reader.Reader, at time.Time) {
 	write := &api.KVTxnOp{Verb: api.KVDelete, Key: s.jobs.key("0", "job")} // no dispatch has this name
-	op := consul.Operation{Doing: "try a write", Need: "key:write on " + s.jobs.base()}
-	hurry := s.jobs.nodes.Ending()
+	op := consul.Operation{Action: "try a write", Permission: "key:write on " + s.jobs.base()}
+	hurry := s.jobs.nodes.Killing()
 	s.tasks.Go(func() {
 		defer keys.Refresh(at)
-		end := s.Clock.Wait()
+		end := s.Clock.TrackRequest()
 		for {
 			began := time.Now()
 			_, err := s.Apply(s.ctx, op, write)
-			if took := time.Since(began); took <= consul.Slow {
+			if took := time.Since(began); took <= consul.SlowRequest {
 				s.busy = 0
-			} else if s.busy += took + consul.Slow; s.busy < consul.SessionLife && !hurry && consul.Sleep(s.ctx, consul.Slow) {
+			} else if s.busy += took + consul.SlowRequest; s.busy < consul.SessionLifetime && !hurry && consul.Sleep(s.ctx, consul.SlowRequest) {
 				continue
 			}
 			end(err)
@@ -88,12 +88,12 @@ func (s *sessions) probe(keys *reader.Reader, at time.Time) {
 func (s *sessions) lookUp(names []string) {
 	s.tasks.Go(func() {
 		// If connections are scarce, this request waits for its turn, as listings do.
-		if _, err := s.Pool.MayHold(s.ctx); err != nil {
+		if _, err := s.Pool.MayBlock(s.ctx); err != nil {
 			return
 		}
 		failed, known, err := catalog.LookUp(s.ctx, s.Client, names)
 		select {
-		case s.sightings <- nodes.Sighting{Failed: failed, Known: known, Failure: err, Denied: errors.Is(err, consul.ErrPermissionDenied)}:
+		case s.sightings <- nodes.Health{Failed: failed, Known: known, Err: err, Denied: errors.Is(err, consul.ErrPermissionDenied)}:
 		case <-s.ctx.Done():
 		}
 	})
@@ -121,9 +121,9 @@ func (s *sessions) suspend(caller context.Context) {
 func (s *sessions) reopen(caller context.Context, cause error) (err error) {
 	s.halt()
 	s.ctx, s.stop = context.WithCancelCause(caller)
-	ctx, cancel := s.Clock.Endure(caller, consul.StartPatience, s.patience)
+	ctx, cancel := s.Clock.WithOutageLimit(caller, consul.StartRetryTime, s.patience)
 	defer cancel()
-	end := s.Clock.Wait()
+	end := s.Clock.TrackRequest()
 	defer func() { end(err) }()
 	for again := true; again; again = consul.IsTransient(err) && consul.Sleep(ctx, time.Second) {
 		if err = s.end(ctx, false); err == nil {
@@ -155,24 +155,24 @@ func (s *sessions) cleanUp(caller context.Context, timeout time.Duration) {
 	ctx, cancel := context.WithTimeout(grace, timeout)
 	defer cancel()
 	set, order, had := s.jobs.nodes, s.jobs.order, s.jobs.session != nil
-	silent := set.Stop(s.Clock.Now())
+	silent := set.Abort(s.Clock.Now())
 	if order == nil { // the session is about to go, and with it all acks
-		half, cancel := consul.Within(ctx, timeout/2)
+		half, cancel := consul.WithTimeout(ctx, timeout/2)
 		defer cancel()
-		set.Settle(s.jobs.fence(half, silent), s.Clock.Now())
+		set.ResolveSilent(s.jobs.fence(half, silent), s.Clock.Now())
 	}
 	err := s.end(ctx, true)
 	if err != nil {
 		s.Log.Warn("clean-up failed; Consul removes the rest when the session's TTL ends", "error", err)
 	} else if order != nil && (had || len(silent) > 0) {
 		for _, names := range silent { // the record has all acks
-			set.Fenced(slices.DeleteFunc(names, order.HasTaken), nil, s.Clock.Now())
+			set.Fenced(slices.DeleteFunc(names, order.HasAcked), nil, s.Clock.Now())
 		}
-		if err := claims.Sweep(ctx, s.Client, s.jobs.prefix); err != nil {
+		if err := idempotency.Sweep(ctx, s.Client, s.jobs.prefix); err != nil {
 			s.Log.Debug("old IDs are left to the next run", "error", err)
 		}
 	}
-	set.Settle(err, s.Clock.Now())
+	set.ResolveSilent(err, s.Clock.Now())
 }
 
 // end ends the session, if there is one. last says that the run is over.
@@ -192,14 +192,14 @@ func (s *sessions) end(ctx context.Context, last bool) (err error) {
 // the fences are no longer needed. It also deletes the session's folder, in which
 // other programs may have written.
 func (s *sessions) destroy(ctx context.Context, session *consul.Session) error {
-	if fences := session.Fences(); fences != nil {
+	if fences := session.FenceSession(); fences != nil {
 		if err := session.Destroy(ctx); err != nil {
 			return err
 		}
 		session = fences
 	}
 	base := s.jobs.base()
-	op := consul.Operation{Doing: "delete " + base, Need: "key:write on " + base, Timeout: consul.CleanUpTimeout}
+	op := consul.Operation{Action: "delete " + base, Permission: "key:write on " + base, Timeout: consul.CleanUpTimeout}
 	var left error
 	err := session.Destroy(ctx, func() {
 		left = s.Do(ctx, op, func(ctx context.Context) error {

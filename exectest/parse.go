@@ -33,7 +33,7 @@ func parseJob(job runner.Job) (p runnerJob, ok bool) {
 	p = runnerJob{id: facts["cx_id"], dispatch: facts["cx_name"], word: facts["cx_word"], from: int64(number("cx_from")) - 1}
 	p.spec = runner.Spec{
 		Command: facts["cx_command"], Timeout: time.Duration(number("cx_limit")) * time.Second, MaxOutput: runner.NoLimit,
-		Stderr: facts["cx_err"] != "", Keep: facts["cx_from"] != "", Stay: time.Duration(number("cx_stay")) * time.Second,
+		Stderr: facts["cx_err"] != "", RetainOutput: facts["cx_from"] != "", Retention: time.Duration(number("cx_stay")) * time.Second,
 	}
 	if facts["cx_max"] != "" {
 		p.spec.MaxOutput = int64(number("cx_max"))

@@ -18,7 +18,7 @@ import (
 // text around it.
 func TestHandlersJob(t *testing.T) {
 	const script = "#!/bin/sh -e\necho \x00\xff"
-	long := strings.Repeat("x", runner.MaxWord)
+	long := strings.Repeat("x", runner.MaxArgLen)
 	specs := []runner.Spec{
 		{Command: "set -- 'a' b; x"},
 		{Command: "uptime", Shell: "bash"},
@@ -30,7 +30,7 @@ func TestHandlersJob(t *testing.T) {
 		{Command: "echo", Args: []string{long, "it's"}, Env: map[string]string{"A": "b"}},
 		{Command: "echo", Args: []string{long + "x", "it's"}, Env: map[string]string{"A": "b"}},
 		{Command: script, Args: []string{"'"}, Stdin: []byte("in\x00put\n"), Env: map[string]string{"A": "it's\n'", "B": "", "C": "unset A\nexport A='x'\n"}},
-		{Command: "x", Stdin: []byte("in"), Timeout: time.Minute, Keep: true, Stay: time.Hour},
+		{Command: "x", Stdin: []byte("in"), Timeout: time.Minute, RetainOutput: true, Retention: time.Hour},
 	}
 	for _, word := range []string{`\$`, "'", "''", `\'"`, `'$'`, "''''`\\\"$", "a'\n'\\", `"`, `'''\\`} {
 		specs = append(specs, runner.Spec{Command: "x", Args: []string{word, word + "b"}}, runner.Spec{Command: "x", Env: map[string]string{"A": word}})

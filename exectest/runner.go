@@ -42,7 +42,7 @@ type guard struct {
 	begun      bool               // the output of these shells has begun
 	ending     bool               // the command was told to end
 	timedOut   bool               // by the timeout
-	note       *runner.Note       // how it is over, or nil
+	note       *runner.Trailer    // how it is over, or nil
 	output     []byte             // what the runner passes on
 	errors     []byte             // the standard error, if it comes apart
 	more       bool               // there was more than that
@@ -108,7 +108,7 @@ func (a *agent) prepare(j *Job) (run func() int) {
 		return func() int { return g.start(ctx, j, p) }
 	}
 	if g.cancel == nil { // nothing has started the command
-		g.finish(runner.Note{Never: true}, 0)
+		g.finish(runner.Trailer{NeverStarted: true}, 0)
 	}
 	g.asked = p.dispatch
 	g.changed.notify()
@@ -152,14 +152,14 @@ func (g *guard) exited(status int) {
 	case g.ending && status != killed:
 		status = terminated
 	}
-	g.finish(runner.Note{Status: status & 0xff, Length: int64(len(g.output)), Ended: g.ending && !g.timedOut, TimedOut: g.timedOut, More: g.more}, 0)
+	g.finish(runner.Trailer{Status: status & 0xff, Length: int64(len(g.output)), Killed: g.ending && !g.timedOut, TimedOut: g.timedOut, OverLimit: g.more}, 0)
 }
 
 // finish records how the command is over, unless it is already. The node remembers it
 // for longer than the job says. The caller holds Server.mu.
-func (g *guard) finish(note runner.Note, longer time.Duration) {
+func (g *guard) finish(note runner.Trailer, longer time.Duration) {
 	if g.note == nil {
-		g.note, g.expires = &note, time.Now().Add(g.spec.Stay+longer)
+		g.note, g.expires = &note, time.Now().Add(g.spec.Retention+longer)
 		g.changed.notify()
 	}
 }
@@ -179,7 +179,7 @@ func (g *guard) end(late bool) {
 // die records that the runner was killed. The caller holds Server.mu.
 func (g *guard) die() {
 	if !g.real {
-		g.finish(runner.Note{Killed: true}, deadLife)
+		g.finish(runner.Trailer{RunnerDied: true}, deadLife)
 	}
 }
 
@@ -226,7 +226,7 @@ func (g *errorWriter) Write(p []byte) (int, error) {
 
 // framedErrors returns standard error as the runner prints it before its note.
 func (g *guard) framedErrors() []byte {
-	text, kept := g.errors, runner.KeptErrors
+	text, kept := g.errors, runner.StderrLimit
 	if cut := len(text) - 2*kept; cut > 0 {
 		text = fmt.Appendf(nil, "%s\n... omitting %d bytes ...\n%s", text[:kept], cut, text[kept+cut:])
 	}
@@ -239,7 +239,7 @@ func (g *guard) report(ctx context.Context, j *Job, p runnerJob, started bool) i
 	for from, begun := max(p.from, 0), false; ; begun = true {
 		g.srv.mu.Lock()
 		var part []byte
-		if started || p.spec.Keep {
+		if started || p.spec.RetainOutput {
 			part = g.output[min(from, int64(len(g.output))):]
 		}
 		note, real, changed, newer := g.note, g.real, g.changed, g.asked != p.dispatch
@@ -260,7 +260,7 @@ func (g *guard) report(ctx context.Context, j *Job, p runnerJob, started bool) i
 		j.agent.Write(part)
 		from += int64(len(part))
 		if note != nil {
-			if !started || !real && !note.Killed {
+			if !started || !real && !note.RunnerDied {
 				if len(g.errors) > 0 {
 					j.agent.Write(g.framedErrors())
 				}

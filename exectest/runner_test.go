@@ -16,7 +16,7 @@ import (
 
 // wrapped returns the spec of a command. The node remembers it for a minute.
 func wrapped(keep bool) runner.Spec {
-	return runner.Spec{Command: "x", MaxOutput: runner.NoLimit, Killable: true, Keep: keep, Stay: time.Minute}
+	return runner.Spec{Command: "x", MaxOutput: runner.NoLimit, Killable: true, RetainOutput: keep, Retention: time.Minute}
 }
 
 // TestRunnerJobs gives web-1 jobs of the runner, one after the other, and checks
@@ -25,12 +25,12 @@ func wrapped(keep bool) runner.Spec {
 func TestRunnerJobs(t *testing.T) {
 	start := func(keep bool, dispatch string) runner.Job { spec := wrapped(keep); return spec.Job("id", dispatch) }
 	tell := func(keep bool, dispatch string, from int64) runner.Job {
-		return runner.Tell("id", dispatch, keep, from, time.Minute)
+		return runner.StatusJob("id", dispatch, keep, from, time.Minute)
 	}
-	end := func(dispatch string) runner.Job { return runner.End("id", dispatch, false, 0, time.Minute) }
-	note := func(n runner.Note) string { return string(n.Text("id")) }
-	over, never, gone := note(runner.Note{Status: 7, Length: 2}), note(runner.Note{Never: true}), note(runner.Note{Killed: true})
-	ended := note(runner.Note{Status: 143, Length: 2, Ended: true})
+	end := func(dispatch string) runner.Job { return runner.KillJob("id", dispatch, false, 0, time.Minute) }
+	note := func(n runner.Trailer) string { return string(n.Text("id")) }
+	over, never, gone := note(runner.Trailer{Status: 7, Length: 2}), note(runner.Trailer{NeverStarted: true}), note(runner.Trailer{RunnerDied: true})
+	ended := note(runner.Trailer{Status: 143, Length: 2, Killed: true})
 	type does struct {
 		job    runner.Job
 		after  time.Duration // nothing happens for so long before

@@ -68,7 +68,7 @@ func TestACL(t *testing.T) {
 	// This token sees the server, so only a Consul that says so shows that it
 	// does not see all. No node runs the command that it does not see.
 	part := trial{policy + oneNode + `node "server-1" { policy = "read" }`, options{consulexec.WithFilter(`Node != "server-1"`)}, one, "", false}
-	hidden := "server-1 took the job, and was not selected"
+	hidden := "server-1 acknowledged the job, and was not selected"
 	if saysFiltered(t, cluster) {
 		hidden = unknown
 		part.states, part.err, part.denied = "", "node:read", true

@@ -249,7 +249,7 @@ func conformID(t *testing.T, c cluster) {
 		}
 	}
 	_, result, err := c.execute(t, "mktemp -u", answering, consulexec.WithPrefix("_ids"), consulexec.WithID("again", time.Hour))
-	if !says(err, "the ID is spent") || !result.Submitted {
+	if !says(err, "the ID has expired") || !result.Submitted {
 		t.Errorf("submitted %v, error %v", result.Submitted, err)
 	}
 }

@@ -86,7 +86,7 @@ func parse(args []string, stdin io.Reader) (*job, error) {
 	case j.id != "":
 		j.options = append(j.options, consulexec.WithID(j.id, cmp.Or(j.keep, 24*time.Hour)))
 	case j.keep > 0:
-		return j, errors.New("-keep is for runs with -id")
+		return j, errors.New("-id-ttl is for runs with -id")
 	}
 	if err := p.setEnvironment(); err != nil {
 		return j, err
@@ -150,7 +150,7 @@ func (p *parser) define() {
 		j.id = id
 		return nil
 	})
-	p.value("keep", func(keep string) (err error) {
+	p.value("id-ttl", func(keep string) (err error) {
 		if j.keep, err = time.ParseDuration(keep); err == nil && j.keep < time.Hour {
 			err = errors.New("want at least 1h")
 		}

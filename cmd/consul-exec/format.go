@@ -260,7 +260,7 @@ func (f jsonFormat) event(event consulexec.Event) { printJSON(f.screen, event) }
 
 func (f jsonFormat) end(result *consulexec.Result, err error, status int) {
 	head := toJSON(f.screen, summary{
-		Type: "summary", Time: result.Ended.UTC(), Status: status, Replayed: result.Replayed, Retry: result.Retry, Error: inFlags(err),
+		Type: "summary", Time: result.Ended.UTC(), Status: status, Replayed: result.Replayed, Retryable: result.Retryable, Error: inFlags(err),
 		Seconds: result.Ended.Sub(result.Started).Seconds(), Nodes: []consulexec.NodeResult{},
 	})
 	// The nodes follow one by one, as the whole line would take several times their memory.
@@ -282,14 +282,14 @@ func (f jsonFormat) end(result *consulexec.Result, err error, status int) {
 }
 
 type summary struct {
-	Type     string                  `json:"type"`
-	Time     time.Time               `json:"time"`
-	Status   int                     `json:"status"`
-	Replayed bool                    `json:"replayed,omitempty"`
-	Retry    bool                    `json:"retry,omitempty"`
-	Error    string                  `json:"error,omitempty"`
-	Seconds  float64                 `json:"seconds"`
-	Nodes    []consulexec.NodeResult `json:"nodes"`
+	Type      string                  `json:"type"`
+	Time      time.Time               `json:"time"`
+	Status    int                     `json:"status"`
+	Replayed  bool                    `json:"replayed,omitempty"`
+	Retryable bool                    `json:"retryable,omitempty"`
+	Error     string                  `json:"error,omitempty"`
+	Seconds   float64                 `json:"seconds"`
+	Nodes     []consulexec.NodeResult `json:"nodes"`
 }
 
 func printJSON(screen *screen, object any) { screen.out(toJSON(screen, object) + "\n") }

@@ -42,7 +42,7 @@
 //
 // With -id, the call is an order, such as deploy-57. However often and from wherever you repeat
 // it, each selected node runs the command once. So repeat it after a crash, or when a node that
-// was down is back. After the time of -keep, the ID is spent: calls with it run nothing, and fail.
+// was down is back. After the time of -id-ttl, the ID has expired: calls with it run nothing, and fail.
 // Before the next order goes to the same nodes, end this one with -stop.
 //
 // The formats text and group then print only what no other call has reported, and nodes that are
@@ -55,7 +55,7 @@
 // In a crontab, % needs the backslash. This loop repeats an order while that can bring more:
 //
 //	while consul-exec -id=deploy-57 -format=json /opt/deploy >deploy.json
-//		tail -n1 deploy.json | jq -e .retry
+//		tail -n1 deploy.json | jq -e .retryable
 //	do sleep 60; done
 //
 // # JSON

@@ -21,9 +21,9 @@ func TestNews(t *testing.T) {
 			first,
 			{order, 2, "", ""},
 			{order + "-format=group", 2, "", ""},
-			{order + "-verbose", 2, "……==> web-1: finished with exit code 0\n……", "asking what became of the command: node=……==> down-1: no response (is down)\n" + failed},
+			{order + "-verbose", 2, "……==> web-1: finished with exit code 0\n……", "querying the status of the command: node=……==> down-1: no response (is down)\n" + failed},
 			{order + "-verbose -format=group", 2, "……==> web-1 (1): finished with exit code 0\n    up\n……", "……" + failed},
-			{order + "-format=json", 2, `……"status":2,"replayed":true,"retry":true,……`, failed},
+			{order + "-format=json", 2, `……"status":2,"replayed":true,"retryable":true,……`, failed},
 		})
 		srv.Start("down-1")
 		check(t, srv, new(screen), []row{
@@ -32,7 +32,7 @@ func TestNews(t *testing.T) {
 			{order + "another", 1, "", "… the ID is taken…\n"},
 		})
 		time.Sleep(25 * time.Hour)
-		check(t, srv, new(screen), []row{{order, 1, "", "consulexec: the ID is spent: …\n"}})
+		check(t, srv, new(screen), []row{{order, 1, "", "consulexec: the ID has expired: …\n"}})
 		srv.Fault(exectest.Fault{Do: exectest.Refuse})
 		check(t, srv, new(screen), []row{{order, 1, "", "… refused…\n"}})
 	})
@@ -71,7 +71,7 @@ func TestQueue(t *testing.T) {
 // TestStop stops a run from another program. Both say so, and so does a later call.
 func TestStop(t *testing.T) {
 	fleet(t, func(t *testing.T, srv *exectest.Server) {
-		stopped := []row{{"-id=deploy -node=hangs", 1, "……", "consulexec: stopped by … at …; the command was ended on 1 of 1 nodes\n"}}
+		stopped := []row{{"-id=deploy -node=hangs", 1, "……", "consulexec: stopped by … at …; the command was killed on 1 of 1 nodes\n"}}
 		var first sync.WaitGroup
 		first.Go(func() { check(t, srv, new(screen), stopped) })
 		time.Sleep(time.Second)

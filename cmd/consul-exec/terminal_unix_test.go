@@ -381,7 +381,7 @@ func TestKill(t *testing.T) {
 	stdout, stderr := start(t, cmd)
 	stdout.await(t, 0, `up\n`)
 	cmd.Process.Signal(os.Interrupt)
-	if cmd.Wait(); !strings.HasSuffix(stderr.String(), "; the command was ended on 1 of 1 nodes\nwhy\n") {
+	if cmd.Wait(); !strings.HasSuffix(stderr.String(), "; the command was killed on 1 of 1 nodes\nwhy\n") {
 		t.Errorf("stderr %q", stderr)
 	}
 }

@@ -56,7 +56,7 @@ func run(demo bool, order, service, command string) error {
 				fmt.Printf("%s: exit status %d\n", node.Node, node.ExitCode)
 			}
 		}
-		if !result.Retry {
+		if !result.Retryable {
 			return err
 		}
 		fmt.Printf("%v\ncalling again in %v\n", err, pause)

@@ -64,7 +64,7 @@ func restart(w http.ResponseWriter, r *http.Request) {
 	)
 	w.Header().Set("Content-Type", "application/json")
 	switch {
-	case errors.Is(err, consulexec.ErrIDTaken): // the key belongs to another request
+	case errors.Is(err, consulexec.ErrIDConflict): // the key belongs to another request
 		w.WriteHeader(http.StatusUnprocessableEntity)
 	case err != nil && !result.Done: // the client can continue the run with the same request
 		w.WriteHeader(http.StatusServiceUnavailable)

@@ -29,7 +29,7 @@ func bubble(t *testing.T, test func(t *testing.T, srv *exectest.Server, client *
 		}, more...)...)
 		defer srv.Close()
 		pool := (&consul.Connection{Client: srv.Client()}).Open()
-		defer pool.Leave()
+		defer pool.Release()
 		test(t, srv, &consul.Client{API: srv.Client(), Pool: pool, Log: slog.New(slog.DiscardHandler)})
 	})
 }
@@ -45,7 +45,7 @@ func numbered(n int) (nodes []exectest.Option) {
 // text returns the names, and the absent nodes with the reasons.
 func text(n Nodes) string {
 	parts := slices.Clone(n.Names)
-	for _, a := range n.Absent {
+	for _, a := range n.Down {
 		parts = append(parts, fmt.Sprintf("(%s: %v)", a.Name, a.Reason))
 	}
 	return strings.Join(parts, " ")
@@ -79,9 +79,9 @@ func TestFind(t *testing.T) {
 		"another case":      {Selection{Names: []string{"A.example"}}, 0, "(A.example: the catalog has no such agent: did you mean a?)", 1},
 		"an expression":     {Selection{Expression: "Meta.rack == r1"}, 0, "a", 3},
 		"absent, passed by": {Selection{Names: []string{"down", "gone"}, Expression: "Meta.rack == r1"}, 0, "(gone: the catalog has no such agent)", 3},
-		"a name":            {Selection{Has: "web"}, 0, "a b (down: is down)", 3},
-		"another's case":    {Selection{Has: "Web"}, 0, "", 4},
-		"no such service":   {Selection{Has: "nope"}, 0, "", 4},
+		"a name":            {Selection{ServiceName: "web"}, 0, "a b (down: is down)", 3},
+		"another's case":    {Selection{ServiceName: "Web"}, 0, "", 4},
+		"no such service":   {Selection{ServiceName: "nope"}, 0, "", 4},
 		"a service":         {Selection{Service: isWeb}, 0, "a b (down: is down)", 1 + 1 + 4},
 		"a tag":             {Selection{Service: isWebV1}, 0, "a (down: is down)", 1 + 1 + 4},
 		"consul is none":    {Selection{Service: isConsul}, 0, "", 1 + 1 + 4},
@@ -123,7 +123,7 @@ func TestFindHidden(t *testing.T) {
 		"no service":    {service, "/v1/catalog/service/", empty, 0, 1, needServices},
 		"servers":       {Selection{NoServers: true}, "/v1/catalog/service/", empty, 0, 0, `list servers: permission denied: needs node:read on every node and service:read on "consul"`},
 		"many services": {Selection{Service: isWeb}, "/v1/internal/ui/nodes", exectest.FilteredByACLs, maxServiceLists, 3 + maxServiceLists, needServices},
-		"health":        {Selection{Has: "web"}, "/v1/catalog/service/", empty, 0, 0, `list services: permission denied: needs node:read on every node and service:read on "web"`},
+		"health":        {Selection{ServiceName: "web"}, "/v1/catalog/service/", empty, 0, 0, `list services: permission denied: needs node:read on every node and service:read on "web"`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T, srv *exectest.Server, client *consul.Client) {
@@ -158,7 +158,7 @@ func filtered(w http.ResponseWriter, r *http.Request, next http.Handler) {
 func TestFindPatience(t *testing.T) {
 	bubble(t, func(t *testing.T, srv *exectest.Server, client *consul.Client) {
 		srv.Fault(exectest.Fault{Do: exectest.Refuse})
-		for patience, want := range map[time.Duration]time.Duration{5 * time.Second: 5 * time.Second, 0: consul.SessionLife} {
+		for patience, want := range map[time.Duration]time.Duration{5 * time.Second: 5 * time.Second, 0: consul.SessionLifetime} {
 			began := time.Now()
 			_, err := Find(t.Context(), client, patience, Selection{})
 			if took := time.Since(began); !errors.Is(err, consul.ErrUnavailable) || took < want || took > want+2*time.Second {

@@ -18,26 +18,26 @@ import (
 
 // A Selection says which nodes to expect. A node has to pass all fields.
 type Selection struct {
-	Names      []string                            // in their order; nil for all nodes, by name
-	Node       func(name string) bool              // passes nodes by their names; nil for all
-	Service    func(id string, tags []string) bool // passes nodes by one of their services; nil for all
-	Expression string                              // in Consul's filter language, or empty
-	Has        string                              // the name of a service that the node has, or empty
-	NoServers  bool                                // leaves out Consul's own servers
-	NoDown     bool                                // leaves out nodes that are down
-	Taken      func(name string) bool              // passes nodes that only have to pass Names; nil for none
+	Names       []string                            // in their order; nil for all nodes, by name
+	Node        func(name string) bool              // passes nodes by their names; nil for all
+	Service     func(id string, tags []string) bool // passes nodes by one of their services; nil for all
+	Expression  string                              // in Consul's filter language, or empty
+	ServiceName string                              // the name of a service that the node has, or empty
+	NoServers   bool                                // leaves out Consul's own servers
+	NoDown      bool                                // leaves out nodes that are down
+	Acked       func(name string) bool              // passes nodes that only have to pass Names; nil for none
 }
 
 // Nodes are the nodes that should answer a job.
 type Nodes struct {
-	Names   []string  // those that are alive
-	Absent  []Absence // those that can't answer
-	Servers []string  // with Selection.NoServers, Consul's own servers
-	None    bool      // there are no others
+	Names       []string   // those that are alive
+	Down        []DownNode // those that can't answer
+	Servers     []string   // with Selection.NoServers, Consul's own servers
+	OnlyServers bool       // there are no others
 }
 
-// An Absence is a node that should answer and can't.
-type Absence struct {
+// An DownNode is a node that should answer and can't.
+type DownNode struct {
 	Name   string
 	Reason error
 }
@@ -62,21 +62,21 @@ func Find(ctx context.Context, client *consul.Client, patience time.Duration, wa
 	if err != nil {
 		return found, err
 	}
-	taken := func(name string) bool { return want.Taken != nil && agents[name] != "" && want.Taken(name) }
+	taken := func(name string) bool { return want.Acked != nil && agents[name] != "" && want.Acked(name) }
 	names, err := l.selected(ctx, want, agents, taken)
 	for _, name := range names {
 		switch health := agents[name]; {
 		case slices.Contains(found.Servers, name) && !taken(name):
-			found.None = found.None || health == api.HealthPassing
+			found.OnlyServers = found.OnlyServers || health == api.HealthPassing
 		case health == api.HealthPassing:
 			found.Names = append(found.Names, name)
 		case health == "":
-			found.Absent = append(found.Absent, Absence{name, l.whyUnknown(name, agents)})
+			found.Down = append(found.Down, DownNode{name, l.whyUnknown(name, agents)})
 		default:
-			found.Absent = append(found.Absent, Absence{name, ErrDown})
+			found.Down = append(found.Down, DownNode{name, ErrDown})
 		}
 	}
-	found.None = found.None && found.Names == nil
+	found.OnlyServers = found.OnlyServers && found.Names == nil
 	return found, err
 }
 
@@ -96,7 +96,7 @@ func (l lister) selected(ctx context.Context, want Selection, agents map[string]
 	if want.NoDown {
 		keep(alive)
 	}
-	if want.Expression != "" || want.Has != "" {
+	if want.Expression != "" || want.ServiceName != "" {
 		passes, err := l.byEntry(ctx, want, agents)
 		if err != nil {
 			return nil, err
@@ -124,9 +124,9 @@ func (l lister) byEntry(ctx context.Context, want Selection, agents map[string]s
 	if err = l.checkServers(ctx, agents); err == nil && want.Expression != "" {
 		matching, err = l.nodes(ctx, listNodes, "", want.Expression)
 	}
-	if err == nil && want.Has != "" {
-		op := consul.Operation{Doing: listServices.Doing, Need: fmt.Sprintf("node:read on every node and service:read on %q", want.Has)}
-		if having, err = l.nodes(ctx, op, want.Has, ""); err == nil && len(having) == 0 {
+	if err == nil && want.ServiceName != "" {
+		op := consul.Operation{Action: listServices.Action, Permission: fmt.Sprintf("node:read on every node and service:read on %q", want.ServiceName)}
+		if having, err = l.nodes(ctx, op, want.ServiceName, ""); err == nil && len(having) == 0 {
 			_, err = l.servers(ctx, op)
 		}
 	}
@@ -150,7 +150,7 @@ func (l lister) whyUnknown(name string, agents map[string]string) error {
 	if len(alike) == 1 {
 		hint = fmt.Sprintf(": did you mean %s?", alike[0])
 	}
-	return fmt.Errorf("the catalog%s has no such agent%s", l.In(), hint)
+	return fmt.Errorf("the catalog%s has no such agent%s", l.InDatacenter(), hint)
 }
 
 // agents returns what gossip says of each agent's health. A node without the check
@@ -177,7 +177,7 @@ func (l lister) agents(ctx context.Context) (map[string]string, error) {
 // names of the servers.
 func (l lister) checkServers(ctx context.Context, agents map[string]string) error {
 	var datacenters []api.CoordinateDatacenterMap
-	op := consul.Operation{Doing: "list servers", Patience: l.patience}
+	op := consul.Operation{Action: "list servers", RetryFor: l.patience}
 	err := l.Do(ctx, op, func(ctx context.Context) error {
 		_, err := l.API.Raw().Query("/v1/coordinate/datacenters", &datacenters, l.Query(ctx))
 		return err

@@ -17,9 +17,9 @@ import (
 
 // The lists of the catalog, and the permissions that show all of them.
 var (
-	listNodes    = consul.Operation{Doing: "list nodes", Need: "node:read on every node"}
-	listServices = consul.Operation{Doing: "list services", Need: "node:read on every node and service:read on every service"}
-	listServers  = consul.Operation{Doing: "list servers", Need: `node:read on every node and service:read on "consul"`}
+	listNodes    = consul.Operation{Action: "list nodes", Permission: "node:read on every node"}
+	listServices = consul.Operation{Action: "list services", Permission: "node:read on every node and service:read on every service"}
+	listServers  = consul.Operation{Action: "list servers", Permission: `node:read on every node and service:read on "consul"`}
 )
 
 // isSerfHealth selects the check by which agents judge each other.
@@ -34,7 +34,7 @@ type lister struct {
 // list requests a list and decodes it into out, which is a pointer to a slice or a
 // struct. whole is false if the token hides a part of the list.
 func (l lister) list(ctx context.Context, op consul.Operation, path, filter string, out any) (whole bool, err error) {
-	op.Patience, op.Aside = l.patience, true // a catalog that fails must not keep silent nodes alive
+	op.RetryFor, op.Background = l.patience, true // a catalog that fails must not keep silent nodes alive
 	err = l.Do(ctx, op, func(ctx context.Context) error {
 		q := l.Query(ctx)
 		q.Filter = filter
@@ -60,7 +60,7 @@ func (l lister) listAll(ctx context.Context, op consul.Operation, path, filter s
 
 // hidden returns the error of a list that the token does not show in full.
 func (l lister) hidden(op consul.Operation) error {
-	return fmt.Errorf("%s%s: %w", op.Doing, l.In(), l.Denied(op))
+	return fmt.Errorf("%s%s: %w", op.Action, l.InDatacenter(), l.Denied(op))
 }
 
 // fitsPath reports whether a node's name can be in a request's path as it is.

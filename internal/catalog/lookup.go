@@ -20,7 +20,7 @@ const maxLookedUp = 8
 // in known.
 func LookUp(ctx context.Context, client *consul.Client, names []string) (failed []string, known map[string]bool, err error) {
 	l := lister{Client: client}
-	op := consul.Operation{Doing: "look up silent nodes", Need: listNodes.Need}
+	op := consul.Operation{Action: "look up silent nodes", Permission: listNodes.Permission}
 	var checks []struct{ Node string }
 	if _, err := l.list(ctx, op, "/v1/health/state/critical", isSerfHealth, &checks); err != nil {
 		return nil, nil, err
@@ -59,9 +59,9 @@ var (
 	errServer = errors.New("it is a Consul server, where remote exec is usually off: see WithoutServers")
 )
 
-// WhySilent returns why nodes have not taken the job, as far as the catalog says it soon.
-func WhySilent(ctx context.Context, client *consul.Client, names []string) map[string]error {
-	ctx, cancel := consul.Within(ctx, 2*time.Second)
+// ExplainSilence returns why nodes have not taken the job, as far as the catalog says it soon.
+func ExplainSilence(ctx context.Context, client *consul.Client, names []string) map[string]error {
+	ctx, cancel := consul.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	failed, known, err := LookUp(ctx, client, names)
 	if err != nil {
@@ -90,8 +90,8 @@ func CheckJoined(ctx context.Context, client *consul.Client, want Selection, nam
 	const joinTime, pause = 5 * time.Second, 500 * time.Millisecond
 	want.NoDown = false
 	for began := time.Now(); ; consul.Sleep(ctx, pause) {
-		found, err := Find(ctx, client, consul.StartPatience, want)
-		for _, a := range found.Absent {
+		found, err := Find(ctx, client, consul.StartRetryTime, want)
+		for _, a := range found.Down {
 			found.Names = append(found.Names, a.Name)
 		}
 		names = slices.DeleteFunc(names, func(name string) bool { return slices.Contains(found.Names, name) })
@@ -99,7 +99,7 @@ func CheckJoined(ctx context.Context, client *consul.Client, want Selection, nam
 			return nil
 		}
 		if time.Since(began) >= joinTime || ctx.Err() != nil {
-			return fmt.Errorf("%s took the job, and was not selected: another program may have sent it the event, or the token hides it, and perhaps others", names[0])
+			return fmt.Errorf("%s acknowledged the job, and was not selected: another program may have sent it the event, or the token hides it, and perhaps others", names[0])
 		}
 	}
 }

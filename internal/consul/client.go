@@ -21,19 +21,19 @@ const (
 	// election Consul itself holds requests for up to 7 s (rpc_hold_timeout).
 	RequestTimeout = 10 * time.Second
 
-	// StartPatience is how long requests may go on failing before a run has a
+	// StartRetryTime is how long requests may go on failing before a run has a
 	// session. That covers most elections, and a caller whose Consul is down
 	// learns of it soon.
-	StartPatience = 5 * time.Second
+	StartRetryTime = 5 * time.Second
 
 	// SessionTTL is how long a session outlives a client that died: Consul ends
 	// the session and deletes its keys after one to two TTLs. `consul exec`
 	// uses 15 s too.
 	SessionTTL = 15 * time.Second
 
-	// SessionLife is the longest that a session lives without a renewal. A
+	// SessionLifetime is the longest that a session lives without a renewal. A
 	// request that fails for longer has failed for good.
-	SessionLife = 2 * SessionTTL
+	SessionLifetime = 2 * SessionTTL
 
 	// CleanUpTimeout bounds each clean-up request. It is short, so that there is
 	// time for a second try.
@@ -58,9 +58,9 @@ type Client struct {
 	Log        *slog.Logger
 	Clock      Clock // stands still while Do and Retry wait for Consul
 
-	// Served says that Consul has served the run before. From then on only Consul's
+	// Reached says that Consul has served the run before. From then on only Consul's
 	// own words can end the run, not those of a gateway in front of it.
-	Served atomic.Bool
+	Reached atomic.Bool
 
 	hasToken   atomic.Bool               // whether requests have one
 	failing    atomic.Int64              // how many operations fail now
@@ -69,14 +69,14 @@ type Client struct {
 
 // An Operation describes a request.
 type Operation struct {
-	Doing    string        // what the request does, to what; for its error
-	Need     string        // the permission that it takes; for its error
-	Timeout  time.Duration // bounds one try; RequestTimeout if 0
-	Grace    time.Duration // how long a try goes on after the context has ended
-	Patience time.Duration // how long tries may go on failing; SessionLife if 0
-	Held     bool          // it may hold a connection for long
-	Aside    bool          // the Clock goes on, however long it takes
-	Renews   bool          // it keeps a session alive
+	Action     string        // what the request does, to what; for its error
+	Permission string        // the permission that it takes; for its error
+	Timeout    time.Duration // bounds one try; RequestTimeout if 0
+	Grace      time.Duration // how long a try goes on after the context has ended
+	RetryFor   time.Duration // how long tries may go on failing; SessionLife if 0
+	Blocking   bool          // it may hold a connection for long
+	Background bool          // the Clock goes on, however long it takes
+	Renews     bool          // it keeps a session alive
 }
 
 // Query returns the options of a request that reads.
@@ -89,9 +89,9 @@ func (c *Client) Write(ctx context.Context) *api.WriteOptions {
 	return (&api.WriteOptions{Datacenter: c.Datacenter, Token: c.Token}).WithContext(ctx)
 }
 
-// In names the datacenter for a text, such as ` in datacenter "dc2"`. It is
+// InDatacenter names the datacenter for a text, such as ` in datacenter "dc2"`. It is
 // empty for the agent's own.
-func (c *Client) In() string {
+func (c *Client) InDatacenter() string {
 	if c.Datacenter == "" {
 		return ""
 	}
@@ -110,11 +110,11 @@ func (c *Client) Do(ctx context.Context, op Operation, send func(ctx context.Con
 // the request later. Consul may close the connection before the 429 arrives. Then the
 // client only sees a broken connection.
 func (c *Client) Retry(ctx context.Context, op Operation, retryable func(error) bool, send func(ctx context.Context) error) (err error) {
-	if !op.Aside {
-		end := c.Clock.Wait()
+	if !op.Background {
+		end := c.Clock.TrackRequest()
 		defer func() { end(err) }()
 	}
-	began, patience := time.Now(), cmp.Or(op.Patience, SessionLife)
+	began, patience := time.Now(), cmp.Or(op.RetryFor, SessionLifetime)
 	for pause := firstPause; ; pause = min(2*pause, lastPause) {
 		if err = c.Try(ctx, op, send); err == nil || ctx.Err() != nil || !retryable(err) {
 			return err
@@ -124,10 +124,10 @@ func (c *Client) Retry(ctx context.Context, op Operation, retryable func(error) 
 			defer func() { end(err) }()
 		}
 		switch {
-		case says(err, full, rateLimited), isReset(err) && c.Pool.isCrowded():
+		case says(err, full, rateLimited), isReset(err) && c.Pool.isThrottled():
 			began = time.Now()
 		case isReset(err):
-			patience = max(patience, SessionLife)
+			patience = max(patience, SessionLifetime)
 		case errors.Is(err, errStale):
 			patience = max(patience, 2*RequestTimeout) // for a try on another connection
 		}
@@ -149,23 +149,23 @@ func (c *Client) Try(ctx context.Context, op Operation, send func(ctx context.Co
 	defer end()
 	leave, err := c.Pool.enter(later, c.Datacenter, op)
 	if err != nil {
-		return fmt.Errorf("%s%s: %w", op.Doing, c.In(), marked{err, errNotSent})
+		return fmt.Errorf("%s%s: %w", op.Action, c.InDatacenter(), marked{err, errNotSent})
 	}
 	defer leave()
 	bounded, cancel := context.WithTimeoutCause(later, op.Timeout, errNoAnswer)
 	defer cancel()
-	var line line
+	var line requestTrace
 	err = cutPage(send(c.trace(bounded, &line)))
 	if says(err, full) { // no rate limit: listing without waiting would take more requests, not fewer
 		until := time.Now().Add(crowdedTime)
-		c.Pool.crowded.Store(&until)
+		c.Pool.throttledUntil.Store(&until)
 	}
 	const restricted = "%w: this agent takes no such request from here (%s in its http_config): %w"
 	switch {
 	case err == nil:
 		return nil
 	case hasPassword(err):
-		return fmt.Errorf("%s: the address of Consul has a password, which belongs in %s", op.Doing, api.HTTPAuthEnvName)
+		return fmt.Errorf("%s: the address of Consul has a password, which belongs in %s", op.Action, api.HTTPAuthEnvName)
 	case ctx.Err() != nil:
 		err = withReason(err, ContextError(ctx))
 	case context.Cause(bounded) == errNoAnswer:
@@ -176,7 +176,7 @@ func (c *Client) Try(ctx context.Context, op Operation, send func(ctx context.Co
 		}
 	case says(err, unknownToken):
 		err = fmt.Errorf("%w: Consul does not know the token: %w", ErrPermissionDenied, err)
-	case c.Served.Load() && !isFinal(err):
+	case c.Reached.Load() && !isFinal(err):
 		err = marked{marked{err, errOutage}, ErrUnavailable}
 	case IsTransient(err), isUntrusted(err), ByGateway(err) && line.proxy(err) != "":
 		err = marked{err, ErrUnavailable}
@@ -191,18 +191,18 @@ func (c *Client) Try(ctx context.Context, op Operation, send func(ctx context.Co
 	case says(err, invalidSession):
 		err = fmt.Errorf("%w: %w", ErrSessionLost, err)
 	}
-	if advice := line.advice(err); advice != "" && !c.Served.Load() {
+	if advice := line.advice(err); advice != "" && !c.Reached.Load() {
 		err = fmt.Errorf("%w; %s", err, advice)
 	}
-	return fmt.Errorf("%s%s: %w", op.Doing, c.In(), err)
+	return fmt.Errorf("%s%s: %w", op.Action, c.InDatacenter(), err)
 }
 
 // Denied returns the error of an operation without the permission that it takes.
 func (c *Client) Denied(op Operation) error {
 	if !c.hasToken.Load() {
-		return fmt.Errorf("%w: needs %s, and no token is set (%s)", ErrPermissionDenied, op.Need, api.HTTPTokenEnvName)
+		return fmt.Errorf("%w: needs %s, and no token is set (%s)", ErrPermissionDenied, op.Permission, api.HTTPTokenEnvName)
 	}
-	return fmt.Errorf("%w: needs %s", ErrPermissionDenied, op.Need)
+	return fmt.Errorf("%w: needs %s", ErrPermissionDenied, op.Permission)
 }
 
 // logFailing logs when operations begin to fail. Its result logs when none of

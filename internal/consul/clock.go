@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// Slow is how long a request may take before Consul counts as busy or away.
-const Slow = time.Second
+// SlowRequest is how long a request may take before Consul counts as busy or away.
+const SlowRequest = time.Second
 
 // A Clock counts all of a run's time for nodes. It stands still while a request
 // has been slow or failing for more than Slow, because agents then can't write
@@ -26,7 +26,7 @@ func (c *Clock) count() {
 	now := time.Now()
 	if passed := now.Sub(c.at); c.slow > 0 {
 		c.stood, c.outage, c.ran = c.stood+max(0, passed-1), c.outage+passed, 0
-	} else if c.ran += min(passed, StartPatience); c.ran >= StartPatience {
+	} else if c.ran += min(passed, StartRetryTime); c.ran >= StartRetryTime {
 		c.outage = 0 // the run was in a gate or callback, so Consul may have been back
 	}
 	c.at = now
@@ -41,9 +41,9 @@ func (c *Clock) Now() time.Time {
 	return c.at.Add(-c.stood)
 }
 
-// At returns a channel that fires when the clock shows t, or sooner if it stands still
+// Alarm returns a channel that fires when the clock shows t, or sooner if it stands still
 // meanwhile. It is nil if t is zero.
-func (c *Clock) At(t time.Time) <-chan time.Time {
+func (c *Clock) Alarm(t time.Time) <-chan time.Time {
 	if t.IsZero() {
 		return nil
 	}
@@ -51,9 +51,9 @@ func (c *Clock) At(t time.Time) <-chan time.Time {
 	return time.After(max(t.Sub(c.Now()), least))
 }
 
-// Wait records that the run begins to wait for Consul. The caller calls end with
+// TrackRequest records that the run begins to wait for Consul. The caller calls end with
 // the outcome.
-func (c *Clock) Wait() (end func(error)) {
+func (c *Clock) TrackRequest() (end func(error)) {
 	change := func(slow int, served bool) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -62,7 +62,7 @@ func (c *Clock) Wait() (end func(error)) {
 			c.outage = 0
 		}
 	}
-	timer := time.AfterFunc(Slow, func() { change(1, false) })
+	timer := time.AfterFunc(SlowRequest, func() { change(1, false) })
 	return func(err error) {
 		if timer.Stop() {
 			change(0, err == nil)
@@ -72,9 +72,9 @@ func (c *Clock) Wait() (end func(error)) {
 	}
 }
 
-// Endure returns a context that ends as that of Within does, once an outage has
+// WithOutageLimit returns a context that ends as that of Within does, once an outage has
 // lasted for most. If the outage has begun before, the context still has least.
-func (c *Clock) Endure(ctx context.Context, least, most time.Duration) (context.Context, context.CancelFunc) {
+func (c *Clock) WithOutageLimit(ctx context.Context, least, most time.Duration) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var watch sync.WaitGroup
 	watch.Go(func() {

@@ -10,8 +10,8 @@ import (
 func TestClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var c Clock
-		end := c.Wait()
-		time.Sleep(2 * Slow)
+		end := c.TrackRequest()
+		time.Sleep(2 * SlowRequest)
 		before := c.Now()
 		time.Sleep(time.Minute)
 		if d := c.Now().Sub(before); d <= 0 || d > time.Microsecond {
@@ -19,10 +19,10 @@ func TestClock(t *testing.T) {
 		}
 		end(errNoAnswer)
 		time.Sleep(time.Hour)
-		defer c.Wait()(nil)
-		ctx, cancel := c.Endure(t.Context(), time.Second, time.Minute)
+		defer c.TrackRequest()(nil)
+		ctx, cancel := c.WithOutageLimit(t.Context(), time.Second, time.Minute)
 		defer cancel()
-		if !Sleep(ctx, time.Minute) || Sleep(ctx, 2*Slow) {
+		if !Sleep(ctx, time.Minute) || Sleep(ctx, 2*SlowRequest) {
 			t.Error("the second outage is not endured for a minute")
 		}
 	})

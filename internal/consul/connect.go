@@ -55,7 +55,7 @@ func Connect(given *api.Client) (*Connection, error) {
 	transport.MaxIdleConnsPerHost = maxHeld + maxInFlight + maxRenewals
 	// The timeout is for all addresses of a name together. If the first is dead, there has
 	// to be time for the next.
-	transport.DialContext = (&net.Dialer{Timeout: StartPatience}).DialContext
+	transport.DialContext = (&net.Dialer{Timeout: StartRetryTime}).DialContext
 	// Over HTTP/2, all requests would go on using a connection that a firewall has forgotten.
 	transport.ForceAttemptHTTP2 = false
 	client, err := api.NewClient(conf)
@@ -70,9 +70,9 @@ func Connect(given *api.Client) (*Connection, error) {
 	return shared.connection, nil
 }
 
-// Renew returns the connection, or a new one if it has the settings of the environment
+// Refresh returns the connection, or a new one if it has the settings of the environment
 // and these have changed.
-func (c *Connection) Renew() *Connection {
+func (c *Connection) Refresh() *Connection {
 	if c.own == nil {
 		return c
 	}

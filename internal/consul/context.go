@@ -16,10 +16,10 @@ func Sleep(ctx context.Context, d time.Duration) bool {
 	return ctx.Err() == nil
 }
 
-// Within returns a context that ends after d at the latest. If d cuts work short,
+// WithTimeout returns a context that ends after d at the latest. If d cuts work short,
 // Consul has not answered in time, so the error is ErrUnavailable.
 // context.DeadlineExceeded would mean that the caller's deadline had passed.
-func Within(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+func WithTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	return context.WithTimeoutCause(ctx, d, errNoAnswer)
 }
 

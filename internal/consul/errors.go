@@ -29,8 +29,8 @@ var (
 
 // What else an error can be marked as.
 var (
-	errOutage  = errors.New("the run was served before, and this is not Consul's own refusal")
-	errStale   = errors.New("no answer on a connection from before")
+	errOutage  = errors.New("Consul was reached before, and this is not Consul's own refusal")
+	errStale   = errors.New("no answer on a reused connection")
 	errNotSent = errors.New("the request was not made")
 )
 
@@ -84,7 +84,7 @@ func IsTransient(err error) bool {
 	switch code := answer(err).Code; {
 	case says(err, unknownToken), errors.Is(err, errOutage):
 		return true
-	case errors.Is(err, ErrPermissionDenied), errors.Is(err, ErrSessionLost), isUntrusted(err), isPage(err), IsRefusal(err):
+	case errors.Is(err, ErrPermissionDenied), errors.Is(err, ErrSessionLost), isUntrusted(err), isPage(err), IsPermanent(err):
 		return false
 	default:
 		return code >= 500 || code == http.StatusTooManyRequests ||
@@ -94,9 +94,9 @@ func IsTransient(err error) bool {
 	}
 }
 
-// IsRefusal reports whether Consul itself says that it has not done what a request
+// IsPermanent reports whether Consul itself says that it has not done what a request
 // asks for, and never will.
-func IsRefusal(err error) bool {
+func IsPermanent(err error) bool {
 	return saysDenied(err) && !says(err, unknownToken) || says(err,
 		invalidSession,
 		"exceeds", // the event is too large for gossip
@@ -112,7 +112,7 @@ func IsRefusal(err error) bool {
 // isFinal reports whether a retry can't help, although Consul has served the run
 // before. A request that is too large for a gateway stays too large.
 func isFinal(err error) bool {
-	return IsRefusal(err) || errors.Is(err, ErrSessionLost) || HasStatus(err, http.StatusRequestEntityTooLarge)
+	return IsPermanent(err) || errors.Is(err, ErrSessionLost) || HasStatus(err, http.StatusRequestEntityTooLarge)
 }
 
 // maxPage is how many bytes of a gateway's page an error keeps.
@@ -153,11 +153,11 @@ func NotSent(err error) bool {
 	return errors.Is(err, errNotSent) || network(err).Op == "dial" || isUntrusted(err) || says(err, full) && IsTransient(err)
 }
 
-// WasRefused reports whether Consul answered that it did nothing. For a write that is
+// HadNoEffect reports whether Consul answered that it did nothing. For a write that is
 // certain, because an agent tries it once. An event is tried again if the agent loses
 // its server. Then the answer may be to the second try, and the first may have had its
 // effect.
-func WasRefused(err error) bool { return says(err, rateLimited, unknownToken) }
+func HadNoEffect(err error) bool { return says(err, rateLimited, unknownToken) }
 
 // saysDenied reports whether Consul refused a request because of a missing permission.
 // If another server refused it, the status may be 500, but the text says why.

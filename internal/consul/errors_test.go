@@ -48,9 +48,9 @@ func TestClassify(t *testing.T) {
 // TestUnknownToken has Consul not know the token. No permission would help, so
 // the error asks for none.
 func TestUnknownToken(t *testing.T) {
-	op := Operation{Doing: "list nodes", Need: "node:read"}
+	op := Operation{Action: "list nodes", Permission: "node:read"}
 	err := newTestClient(t).Try(t.Context(), op, func(context.Context) error { return api.StatusError{Code: 403, Body: "ACL not found"} })
-	if !errors.Is(err, ErrPermissionDenied) || !strings.Contains(err.Error(), "does not know the token") || strings.Contains(err.Error(), op.Need) {
+	if !errors.Is(err, ErrPermissionDenied) || !strings.Contains(err.Error(), "does not know the token") || strings.Contains(err.Error(), op.Permission) {
 		t.Errorf("error %v", err)
 	}
 }
@@ -73,8 +73,8 @@ func TestOutage(t *testing.T) {
 	} {
 		c := newTestClient(t)
 		for _, served := range []bool{false, true} {
-			c.Served.Store(served)
-			err := c.Try(t.Context(), Operation{Doing: "read"}, func(context.Context) error { return test.err })
+			c.Reached.Store(served)
+			err := c.Try(t.Context(), Operation{Action: "read"}, func(context.Context) error { return test.err })
 			if want := served && test.outlast; IsTransient(err) != want {
 				t.Errorf("%v, served %v: transient %v, want %v", test.err, served, !want, want)
 			}

@@ -50,16 +50,16 @@ func EventCost(size int) time.Duration {
 // A Pool is what the runs with the same client share: connections, and the paces
 // of events and listings. It lives as long as one of them does.
 type Pool struct {
-	Events *Turns // whose event goes out next
+	Events *Limiter // whose event goes out next
 
 	connection *Connection
 	users      int      // guarded by pools.mu
 	lanes      sync.Map // for each lane, a channel with an element for each request in it
 
-	listings *Turns                    // whose listing is next, of those that do not wait
-	readers  atomic.Int64              // how many runs list
-	crowded  atomic.Pointer[time.Time] // until when no run holds a connection; nil if Consul never refused one
-	doubted  atomic.Pointer[time.Time] // connections that are idle since then may be dead; nil if none was
+	listings       *Limiter                  // whose listing is next, of those that do not wait
+	readers        atomic.Int64              // how many runs list
+	throttledUntil atomic.Pointer[time.Time] // until when no run holds a connection; nil if Consul never refused one
+	doubted        atomic.Pointer[time.Time] // connections that are idle since then may be dead; nil if none was
 }
 
 // A lane limits how many requests are under way at once.
@@ -95,15 +95,15 @@ func (c *Connection) Open() *Pool {
 	defer pools.mu.Unlock()
 	p := pools.m[c.Client]
 	if p == nil {
-		p = &Pool{connection: c, Events: &Turns{burst: eventBurst}, listings: &Turns{burst: listingBurst}}
+		p = &Pool{connection: c, Events: &Limiter{burst: eventBurst}, listings: &Limiter{burst: listingBurst}}
 		pools.m[c.Client] = p
 	}
 	p.users++
 	return p
 }
 
-// Leave ends the use of the pool. The last to leave closes its connections.
-func (p *Pool) Leave() {
+// Release ends the use of the pool. The last to leave closes its connections.
+func (p *Pool) Release() {
 	pools.mu.Lock()
 	defer pools.mu.Unlock()
 	if p.users--; p.users > 0 {
@@ -118,16 +118,16 @@ func (p *Pool) Leave() {
 // enter waits until a request to a datacenter may be made. The caller calls
 // leave after it.
 func (p *Pool) enter(ctx context.Context, datacenter string, op Operation) (leave func(), err error) {
-	if op.Held {
+	if op.Blocking {
 		return func() {}, nil
 	}
 	for {
-		l := lane{datacenter, op.Renews, p.isCrowded()}
+		l := lane{datacenter, op.Renews, p.isThrottled()}
 		found, _ := p.lanes.LoadOrStore(l, make(chan struct{}, l.room()))
 		requests := found.(chan struct{})
 		select {
 		case requests <- struct{}{}:
-			if p.isCrowded() == l.crowded {
+			if p.isThrottled() == l.crowded {
 				return func() { <-requests }, nil
 			}
 			<-requests // that has changed meanwhile: the other lane counts
@@ -143,21 +143,21 @@ func (p *Pool) AddReader() (remove func()) {
 	return func() { p.readers.Add(-1) }
 }
 
-// MayHold reports whether a run may hold a connection for long. If not, MayHold first
+// MayBlock reports whether a run may hold a connection for long. If not, MayHold first
 // waits for the run's turn to list without waiting for a change.
-func (p *Pool) MayHold(ctx context.Context) (bool, error) {
-	if p.readers.Load() <= maxHeld && !p.isCrowded() {
+func (p *Pool) MayBlock(ctx context.Context) (bool, error) {
+	if p.readers.Load() <= maxHeld && !p.isThrottled() {
 		return true, nil
 	}
-	if !p.listings.Ask(listingCost, false).Wait(ctx) {
+	if !p.listings.Reserve(listingCost, false).Wait(ctx) {
 		return false, ContextError(ctx)
 	}
 	return false, nil
 }
 
-// isCrowded reports whether Consul has refused a connection a moment ago. A change of
+// isThrottled reports whether Consul has refused a connection a moment ago. A change of
 // the machine's clock does not matter.
-func (p *Pool) isCrowded() bool {
-	until := p.crowded.Load()
+func (p *Pool) isThrottled() bool {
+	until := p.throttledUntil.Load()
 	return until != nil && time.Now().Before(*until)
 }

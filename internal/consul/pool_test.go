@@ -52,7 +52,7 @@ func TestPoolConnections(t *testing.T) {
 			if p != used[0] {
 				t.Error("runs with the same environment do not share a pool")
 			}
-			p.Leave()
+			p.Release()
 		}
 		select {
 		case <-closed:
@@ -68,7 +68,7 @@ func TestPoolConnections(t *testing.T) {
 // newTestClient returns a client in a pool of its own, which ends with the test.
 func newTestClient(t *testing.T) *Client {
 	p := (&Connection{Client: new(api.Client)}).Open()
-	t.Cleanup(p.Leave)
+	t.Cleanup(p.Release)
 	return &Client{Pool: p, Log: slog.New(slog.DiscardHandler)}
 }
 
@@ -110,7 +110,7 @@ func TestInFlight(t *testing.T) {
 			})
 		}
 		time.Sleep(time.Millisecond)
-		calls.Go(func() { _ = c.Do(t.Context(), Operation{Held: true}, send) })
+		calls.Go(func() { _ = c.Do(t.Context(), Operation{Blocking: true}, send) })
 		start := time.Now()
 		if _ = c.Do(t.Context(), Operation{Renews: true}, func(context.Context) error { return nil }); time.Since(start) > 0 {
 			t.Error("a renewal waits for other requests")
@@ -178,7 +178,7 @@ func TestMayHold(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newTestClient(t)
 		mayHold := func() bool {
-			hold, err := c.Pool.MayHold(t.Context())
+			hold, err := c.Pool.MayBlock(t.Context())
 			if err != nil {
 				t.Error(err)
 			}
@@ -227,7 +227,7 @@ func TestMayHold(t *testing.T) {
 		for range maxHeld {
 			c.Pool.AddReader()
 		}
-		if _, err := c.Pool.MayHold(ctx); !errors.Is(err, context.Canceled) {
+		if _, err := c.Pool.MayBlock(ctx); !errors.Is(err, context.Canceled) {
 			t.Errorf("error %v after the context has ended", err)
 		}
 	})
@@ -246,19 +246,19 @@ func TestPatience(t *testing.T) {
 		after  time.Duration // when it no longer does
 		gaveUp time.Duration // about when that is too late, or 0
 	}{
-		{"refused", []error{refused}, time.Hour, StartPatience},
+		{"refused", []error{refused}, time.Hour, StartRetryTime},
 		{"full", []error{full}, time.Hour, 0},
 		{"rate limit", []error{limited}, time.Hour, 0},
-		{"another 429", []error{api.StatusError{Code: 429, Body: "slow down"}}, time.Hour, StartPatience},
+		{"another 429", []error{api.StatusError{Code: 429, Body: "slow down"}}, time.Hour, StartRetryTime},
 		{"reset", []error{reset}, 25 * time.Second, 0},
-		{"reset for ever", []error{reset}, time.Hour, SessionLife},
-		{"full, then gone", []error{full, full, full, refused}, time.Hour, StartPatience},
+		{"reset for ever", []error{reset}, time.Hour, SessionLifetime},
+		{"full, then gone", []error{full, full, full, refused}, time.Hour, StartRetryTime},
 		{"reset between refusals", []error{full, reset, reset, reset, full, reset, reset, reset, reset, full}, time.Hour, 0},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c, start, tries := newTestClient(t), time.Now(), 0
-				err := c.Do(t.Context(), Operation{Patience: StartPatience}, func(context.Context) error {
+				err := c.Do(t.Context(), Operation{RetryFor: StartRetryTime}, func(context.Context) error {
 					if time.Since(start) >= test.after {
 						return nil
 					}

@@ -65,7 +65,7 @@ func CreateSession(ctx context.Context, c *Client, name string, keeps bool) (*Se
 		}
 		return createSession(ctx, c, entry, ttl, patience)
 	}
-	s, err := create(node, StartPatience)
+	s, err := create(node, StartRetryTime)
 	if node != "" && errors.Is(err, ErrPermissionDenied) {
 		// If the name is that of the agent's own datacenter, its node will do.
 		if own, refused := create("", time.Nanosecond); refused == nil {
@@ -73,18 +73,18 @@ func CreateSession(ctx context.Context, c *Client, name string, keeps bool) (*Se
 		}
 	}
 	if err == nil {
-		c.Served.Store(true)
+		c.Reached.Store(true)
 	}
 	return s, err
 }
 
-// Fences returns the session for fences, or nil if there is none yet.
-func (s *Session) Fences() *Session { return s.fences.Load() }
+// FenceSession returns the session for fences, or nil if there is none yet.
+func (s *Session) FenceSession() *Session { return s.fences.Load() }
 
-// CreateFences creates the session for fences, unless there is one. It is on the same
+// EnsureFenceSession creates the session for fences, unless there is one. It is on the same
 // node, so both end if that node leaves the catalog. From then on Keep renews it too.
-func (s *Session) CreateFences(ctx context.Context) error {
-	if s.Fences() != nil {
+func (s *Session) EnsureFenceSession(ctx context.Context) error {
+	if s.FenceSession() != nil {
 		return nil
 	}
 	entry, err := s.Read(ctx)
@@ -92,7 +92,7 @@ func (s *Session) CreateFences(ctx context.Context) error {
 		return err
 	}
 	// Fences have to outlive the session, also if the client is cut off between two renewals.
-	fences, err := createSession(ctx, s.Client, &api.SessionEntry{Name: entry.Name, Node: entry.Node, Behavior: api.SessionBehaviorDelete}, s.ttl*3/2, SessionLife)
+	fences, err := createSession(ctx, s.Client, &api.SessionEntry{Name: entry.Name, Node: entry.Node, Behavior: api.SessionBehaviorDelete}, s.ttl*3/2, SessionLifetime)
 	if err == nil {
 		s.fences.Store(fences)
 	}
@@ -102,13 +102,13 @@ func (s *Session) CreateFences(ctx context.Context) error {
 // Read returns Consul's entry of the session. If there is none, the error is
 // ErrSessionLost.
 func (s *Session) Read(ctx context.Context) (entry *api.SessionEntry, err error) {
-	op := Operation{Doing: "read session " + s.ID, Need: "session:read"}
+	op := Operation{Action: "read session " + s.ID, Permission: "session:read"}
 	err = s.Do(ctx, op, func(ctx context.Context) error {
 		entry, err = s.lookUp(ctx)
 		return err
 	})
 	if err == nil && entry == nil {
-		err = fmt.Errorf("%s: %w", op.Doing, ErrSessionLost)
+		err = fmt.Errorf("%s: %w", op.Action, ErrSessionLost)
 	}
 	return entry, err
 }
@@ -145,7 +145,7 @@ func createSession(ctx context.Context, c *Client, entry *api.SessionEntry, ttl,
 	if entry.Node != "" {
 		need = fmt.Sprintf("session:write on node %q", entry.Node)
 	}
-	op := Operation{Doing: "create session", Need: need, Grace: createGrace, Patience: patience}
+	op := Operation{Action: "create session", Permission: need, Grace: createGrace, RetryFor: patience}
 	err := c.Do(ctx, op, func(ctx context.Context) (err error) {
 		s.ID, _, err = c.API.Session().CreateNoChecks(entry, c.Write(ctx))
 		if least := ttlRange.FindStringSubmatch(answer(err).Body); least != nil {
@@ -171,7 +171,7 @@ var ttlRange = regexp.MustCompile(`Invalid Session TTL '.*', must be between \[(
 
 // findServer returns the node of a healthy server in the datacenter.
 func findServer(ctx context.Context, c *Client) (string, error) {
-	op := Operation{Doing: "find a server", Need: `service:read on "consul" and node:read`, Patience: StartPatience}
+	op := Operation{Action: "find a server", Permission: `service:read on "consul" and node:read`, RetryFor: StartRetryTime}
 	var servers []*api.ServiceEntry
 	var meta *api.QueryMeta
 	err := c.Do(ctx, op, func(ctx context.Context) (err error) {
@@ -184,15 +184,15 @@ func findServer(ctx context.Context, c *Client) (string, error) {
 	case len(servers) > 0 && servers[0] != nil && servers[0].Node != nil:
 		return servers[0].Node.Node, nil
 	case meta.ResultsFilteredByACLs:
-		return "", fmt.Errorf("%s%s: %w", op.Doing, c.In(), c.Denied(op))
+		return "", fmt.Errorf("%s%s: %w", op.Action, c.InDatacenter(), c.Denied(op))
 	}
-	return "", fmt.Errorf("%s%s: %w: no server is healthy", op.Doing, c.In(), ErrUnavailable)
+	return "", fmt.Errorf("%s%s: %w: no server is healthy", op.Action, c.InDatacenter(), ErrUnavailable)
 }
 
-// Keep renews the run's sessions every third of the first one's TTL, and whenever Check
+// KeepAlive renews the run's sessions every third of the first one's TTL, and whenever Check
 // asks for it. It returns nil when ctx ends, and an error when one of them is lost or
 // could not be renewed for its lifetime. No other goroutine renews them.
-func (s *Session) Keep(ctx context.Context) error {
+func (s *Session) KeepAlive(ctx context.Context) error {
 	ticker := time.NewTicker(renewInterval)
 	defer ticker.Stop()
 	for renewed := time.Now(); ; renewed = time.Now() {
@@ -205,10 +205,10 @@ func (s *Session) Keep(ctx context.Context) error {
 		var err error
 		// The job must not outlive its fences, so these are renewed first.
 		if fences := s.fences.Load(); fences != nil {
-			err = fences.renew(ctx, SessionLife-time.Since(renewed))
+			err = fences.renew(ctx, SessionLifetime-time.Since(renewed))
 		}
 		if err == nil {
-			err = s.renew(ctx, SessionLife-time.Since(renewed))
+			err = s.renew(ctx, SessionLifetime-time.Since(renewed))
 		}
 		if ctx.Err() != nil {
 			return nil
@@ -219,8 +219,8 @@ func (s *Session) Keep(ctx context.Context) error {
 	}
 }
 
-// Check asks Keep to renew the session now, and does not wait for the answer.
-func (s *Session) Check() {
+// RenewNow asks Keep to renew the session now, and does not wait for the answer.
+func (s *Session) RenewNow() {
 	select {
 	case s.requests <- struct{}{}:
 	default: // asked already
@@ -229,8 +229,8 @@ func (s *Session) Check() {
 
 // renew renews the session. It gives up when that has failed for patience.
 func (s *Session) renew(ctx context.Context, patience time.Duration) error {
-	op := Operation{Doing: "renew session " + s.ID, Need: "session:write", Timeout: renewInterval, Patience: patience, Renews: true}
-	within, cancel := Within(ctx, patience) // Do alone would go on for ever while Consul refuses connections
+	op := Operation{Action: "renew session " + s.ID, Permission: "session:write", Timeout: renewInterval, RetryFor: patience, Renews: true}
+	within, cancel := WithTimeout(ctx, patience) // Do alone would go on for ever while Consul refuses connections
 	defer cancel()
 	err := s.Do(within, op, func(ctx context.Context) error {
 		var entries []*api.SessionEntry
@@ -250,7 +250,7 @@ func (s *Session) renew(ctx context.Context, patience time.Duration) error {
 		return ErrSessionLost
 	})
 	if err != nil && ctx.Err() == nil && IsTransient(err) {
-		return fmt.Errorf("%w: not renewed for %v: %w", ErrSessionLost, SessionLife, err)
+		return fmt.Errorf("%w: not renewed for %v: %w", ErrSessionLost, SessionLifetime, err)
 	}
 	return err
 }
@@ -260,7 +260,7 @@ func (s *Session) renew(ctx context.Context, patience time.Duration) error {
 // not. So Destroy makes sure that the session is gone. Meanwhile it calls beside, and
 // again each time that it has to repeat the request.
 func (s *Session) Destroy(ctx context.Context, beside ...func()) error {
-	op := Operation{Doing: "destroy session " + s.ID, Need: "session:write", Timeout: CleanUpTimeout}
+	op := Operation{Action: "destroy session " + s.ID, Permission: "session:write", Timeout: CleanUpTimeout}
 	for {
 		err := s.Do(ctx, op, func(ctx context.Context) error {
 			_, err := s.API.Session().Destroy(s.ID, s.Write(ctx))

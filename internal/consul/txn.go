@@ -14,13 +14,13 @@ import (
 // up to 1.12 take no more.
 const MaxTxnOps = 64
 
-// Refusals says why operations of a transaction failed, by their indexes.
-type Refusals map[int]string
+// TxnErrors says why operations of a transaction failed, by their indexes.
+type TxnErrors map[int]string
 
 // Transact applies operations to keys, all or none. If some of them fail it
 // returns the reasons and no error, unless the token lacks a permission. Otherwise it
 // returns what was read. It does not use API.Txn, whose errors lack the status.
-func (c *Client) Transact(ctx context.Context, ops []*api.KVTxnOp) (api.TxnResults, Refusals, error) {
+func (c *Client) Transact(ctx context.Context, ops []*api.KVTxnOp) (api.TxnResults, TxnErrors, error) {
 	body := make(api.TxnOps, len(ops))
 	for i, op := range ops {
 		body[i] = &api.TxnOp{KV: op}
@@ -40,7 +40,7 @@ func (c *Client) Transact(ctx context.Context, ops []*api.KVTxnOp) (api.TxnResul
 	case json.Unmarshal([]byte(answer(err).Body), &rolledBack) != nil, len(rolledBack.Errors) == 0, slices.ContainsFunc(rolledBack.Errors, isOfNone):
 		return nil, nil, errors.New("transaction rolled back without a reason")
 	}
-	refusals := make(Refusals)
+	refusals := make(TxnErrors)
 	for _, e := range rolledBack.Errors {
 		if denied := (api.StatusError{Code: http.StatusForbidden, Body: e.What}); saysDenied(denied) {
 			return nil, nil, denied
@@ -51,7 +51,7 @@ func (c *Client) Transact(ctx context.Context, ops []*api.KVTxnOp) (api.TxnResul
 }
 
 // Apply makes a transaction that reads nothing, and retries it as Do does.
-func (c *Client) Apply(ctx context.Context, op Operation, ops ...*api.KVTxnOp) (refusals Refusals, err error) {
+func (c *Client) Apply(ctx context.Context, op Operation, ops ...*api.KVTxnOp) (refusals TxnErrors, err error) {
 	err = c.Do(ctx, op, func(ctx context.Context) error {
 		_, refusals, err = c.Transact(ctx, ops)
 		return err

@@ -38,7 +38,7 @@ func split(sizes []Size, n int) []int {
 // nextBatch returns the number of the next batch, or -1 if there is none or a node of
 // an earlier batch has not ended.
 func (s *Set) nextBatch() int {
-	if s.count[Offered]+s.count[Unsure]+s.count[Running] > 0 {
+	if s.count[Offered]+s.count[InDoubt]+s.count[Running] > 0 {
 		return -1
 	}
 	i := slices.IndexFunc(s.nodes, func(n *Node) bool { return n.Phase == Waiting })
@@ -67,10 +67,10 @@ func (s *Set) hasFailed(batch int) bool {
 	return s.MaxFailures == 0 && !slices.ContainsFunc(s.nodes, succeeded)
 }
 
-// Gate returns the nodes of the next batch if the gate has to be asked now, or nil.
-func (s *Set) Gate() (names []string) {
+// BatchAtGate returns the nodes of the next batch if the gate has to be asked now, or nil.
+func (s *Set) BatchAtGate() (names []string) {
 	batch := s.nextBatch()
-	if !s.Gated || batch < 0 || s.stopped() || s.ending {
+	if !s.Gated || batch < 0 || s.stopped() || s.killing {
 		return nil
 	}
 	for _, n := range s.nodes {
@@ -81,14 +81,14 @@ func (s *Set) Gate() (names []string) {
 	return names
 }
 
-// Pass records that the gate has let these nodes pass.
-func (s *Set) Pass(names []string) { s.begun = s.byName[names[0]].Batch + 1 }
+// PassGate records that the gate has let these nodes pass.
+func (s *Set) PassGate(names []string) { s.begun = s.byName[names[0]].Batch + 1 }
 
-// Before returns the nodes of the batches that have had the job, and those that have taken it from
+// EarlierBatches returns the nodes of the batches that have had the job, and those that have taken it from
 // an earlier call.
-func (s *Set) Before() (before []*Node) {
+func (s *Set) EarlierBatches() (before []*Node) {
 	for _, n := range s.nodes {
-		if n.Batch >= 0 && (n.Batch < s.begun || !n.Acked.IsZero()) {
+		if n.Batch >= 0 && (n.Batch < s.begun || !n.AckedAt.IsZero()) {
 			before = append(before, n)
 		}
 	}

@@ -62,24 +62,24 @@ func (s *Set) planLookUp(p *Plan, listed time.Time) {
 	}
 	s.looks.underWay, s.looks.at, p.LookUp = true, listed, true
 	if len(silent) > maxLookedUp {
-		silent = slices.DeleteFunc(silent, func(name string) bool { return s.byName[name].away != errNotListed })
+		silent = slices.DeleteFunc(silent, func(name string) bool { return s.byName[name].unreachable != errNotListed })
 	}
 	p.Silent = silent[:min(len(silent), maxLookedUp)]
 }
 
-// A Sighting is what the catalog says of agents.
-type Sighting struct {
-	Failed  []string        // agents that gossip can't reach
-	Known   map[string]bool // for each node that was looked up, whether the catalog has its agent
-	Failure error           // why the catalog could not be asked, or nil
-	Denied  bool            // the token may not read the catalog
+// A Health is what the catalog says of agents.
+type Health struct {
+	Failed []string        // agents that gossip can't reach
+	Known  map[string]bool // for each node that was looked up, whether the catalog has its agent
+	Err    error           // why the catalog could not be asked, or nil
+	Denied bool            // the token may not read the catalog
 }
 
-// Sighted records what the catalog says. If the catalog could not be asked, its last
+// UpdateHealth records what the catalog says. If the catalog could not be asked, its last
 // answer still counts.
-func (s *Set) Sighted(found Sighting) {
+func (s *Set) UpdateHealth(found Health) {
 	s.looks.underWay, s.looks.off = false, found.Denied
-	if found.Failure != nil && !found.Denied {
+	if found.Err != nil && !found.Denied {
 		return
 	}
 	failed := make(map[string]bool, len(found.Failed))
@@ -90,13 +90,13 @@ func (s *Set) Sighted(found Sighting) {
 		known, lookedUp := found.Known[n.Name]
 		switch {
 		case failed[n.Name]:
-			n.away, n.wasAway = errCritical, true
+			n.unreachable, n.wasUnreachable = errCritical, true
 		case lookedUp && !known && s.looks.listed && n.expected:
-			n.away, n.wasAway = errNotListed, true
+			n.unreachable, n.wasUnreachable = errNotListed, true
 		case found.Denied:
-			n.away, n.wasAway = nil, false
-		case n.away != errNotListed || lookedUp:
-			n.away = nil
+			n.unreachable, n.wasUnreachable = nil, false
+		case n.unreachable != errNotListed || lookedUp:
+			n.unreachable = nil
 			s.back(n)
 		}
 	}
@@ -105,9 +105,9 @@ func (s *Set) Sighted(found Sighting) {
 // back records that gossip reaches a node's agent. If it did not before, the agent may
 // have been restarted.
 func (s *Set) back(n *Node) {
-	if n.wasAway && n.active() && s.Patience > 0 {
+	if n.wasUnreachable && n.active() && s.QueryFor > 0 {
 		n.suspect(errCameBack)
-		n.question.next = time.Time{} // now
+		n.query.next = time.Time{} // now
 	}
-	n.wasAway = false
+	n.wasUnreachable = false
 }

@@ -17,19 +17,19 @@ func TestLookUp(t *testing.T) {
 	g.at(4).does("a", "beat") // a node is looked up after 3 s
 	for _, step := range []struct {
 		second float64
-		names  string   // that are looked up
-		found  Sighting // thereupon
-		want   string   // who is out of reach then
+		names  string // that are looked up
+		found  Health // thereupon
+		want   string // who is out of reach then
 	}{
-		{2, "[]", Sighting{}, ""},
-		{3, "[b c stranger]", Sighting{Known: map[string]bool{"c": false, "stranger": false}}, "c"},
-		{4, "[]", Sighting{}, "c"},             // two seconds after the last time at the earliest
-		{5, "[b c stranger]", Sighting{}, "c"}, // too many to look up each
-		{7, "[a b c stranger]", Sighting{Known: map[string]bool{"a": true, "b": true, "c": true}}, ""},
-		{9, "[a b c stranger]", Sighting{Known: map[string]bool{"c": false}}, "c"},
-		{11, "[a b c stranger]", Sighting{Failure: errors.New("no answer")}, "c"},
-		{13, "[a b c stranger]", Sighting{Failure: errors.New("no"), Denied: true}, ""},
-		{60, "[]", Sighting{}, ""}, // never again
+		{2, "[]", Health{}, ""},
+		{3, "[b c stranger]", Health{Known: map[string]bool{"c": false, "stranger": false}}, "c"},
+		{4, "[]", Health{}, "c"},             // two seconds after the last time at the earliest
+		{5, "[b c stranger]", Health{}, "c"}, // too many to look up each
+		{7, "[a b c stranger]", Health{Known: map[string]bool{"a": true, "b": true, "c": true}}, ""},
+		{9, "[a b c stranger]", Health{Known: map[string]bool{"c": false}}, "c"},
+		{11, "[a b c stranger]", Health{Err: errors.New("no answer")}, "c"},
+		{13, "[a b c stranger]", Health{Err: errors.New("no"), Denied: true}, ""},
+		{60, "[]", Health{}, ""}, // never again
 	} {
 		p := new(Plan)
 		g.planLookUp(p, g.at(step.second).now)
@@ -43,11 +43,11 @@ func TestLookUp(t *testing.T) {
 					t.Error("looked up twice at once")
 				}
 			}
-			g.Sighted(step.found)
+			g.UpdateHealth(step.found)
 		}
 		got := ""
 		for _, n := range g.nodes {
-			if n.away != nil {
+			if n.unreachable != nil {
 				got += n.Name
 			}
 		}
@@ -64,12 +64,12 @@ func TestLookUpMany(t *testing.T) {
 	for i := range 2 * maxLookedUp {
 		names = append(names, fmt.Sprintf("n-%02d", i))
 	}
-	g := play(t, Config{Patience: time.Minute}, names...)
+	g := play(t, Config{QueryFor: time.Minute}, names...)
 	g.act()
 	for _, name := range names {
 		g.does(name, "ack")
 	}
-	g.byName["n-03"].away, g.byName["n-11"].away = errNotListed, errNotListed
+	g.byName["n-03"].unreachable, g.byName["n-11"].unreachable = errNotListed, errNotListed
 	if p := g.Plan(g.at(2.9).now); p.LookUp {
 		t.Error("looked up too early")
 	}

@@ -28,7 +28,7 @@ func (s *Set) name(name string) string {
 		return expected
 	}
 	for _, n := range s.nodes {
-		if !n.unfenced && strings.EqualFold(KeyName(n.Name), name) {
+		if !n.unfenceable && strings.EqualFold(KeyName(n.Name), name) {
 			s.aliases[name] = n.Name
 			return n.Name
 		}

@@ -14,7 +14,7 @@ import (
 // Config is what the options of a run say of its nodes. A limit of 0 is no limit.
 type Config struct {
 	Mark     []byte        // how the runner's notes begin; nil for a plain job
-	Patience time.Duration // how long a node that is out of reach is asked; 0 if it could not answer
+	QueryFor time.Duration // how long a node that is out of reach is asked; 0 if it could not answer
 	Keep     Keep          // how much output is kept
 	Stderr   bool          // standard error comes apart
 
@@ -33,7 +33,7 @@ type Config struct {
 
 	// CanName reports whether an event can offer the job to the node by its name, and
 	// CanAsk whether an event can ask the node.
-	CanName, CanAsk func(name string) bool
+	CanName, CanQuery func(name string) bool
 }
 
 // A Set is the nodes of a run. One goroutine uses it.
@@ -46,9 +46,9 @@ type Set struct {
 	begun    int               // how many batches may have the job
 	count    [phases]int       // the nodes of each phase
 	failed   int               // nodes that exited with another status than 0
-	cut      bool              // whether nodes were skipped because others had failed
+	halted   bool              // whether nodes were skipped because others had failed
 	over     bool              // whether the run was stopped
-	ending   bool              // whether commands that run are ended, and no other begins
+	killing  bool              // whether commands that run are ended, and no other begins
 	lastNews time.Time         // when something last came or went out; zero before the first event
 	open     []string          // dispatches whose job may still be taken
 	asking   map[string]bool   // dispatches that have a question
@@ -67,26 +67,26 @@ type Node struct {
 	ExitCode int // -1 unless the command has ended
 	TimedOut bool
 	Reason   error     // what went wrong besides the exit code, or nil
-	Acked    time.Time // when it was known that it had taken the job, or zero
-	Ended    time.Time // when the command had ended or the node was given up, or zero
+	AckedAt  time.Time // when it was known that it had taken the job, or zero
+	EndedAt  time.Time // when the command had ended or the node was given up, or zero
 	Output
 
-	expected   bool // Expect has named it
-	past       *End // how it has ended, if an earlier call has reported that, or nil
-	undecided  bool // it was given up only because the run stopped, or does not confirm that it has ended the command
-	told       bool // its end was reported
-	unfenced   bool // no fence can be made for it
-	offer      offer
-	question   question
-	streams    []*stream
-	doubt      error     // why it has to be asked, or nil
-	seen       time.Time // its last sign of life
-	away       error     // why gossip does not reach its agent, or nil
-	wasAway    bool      // gossip did not reach it at some time since the last sign of life
-	started    bool      // the runner has started the command there
-	notStarted bool      // its agent reports that it could not start the job
-	left       bool      // it keeps its past end, but says that processes of the command go on
-	lacks      bool      // its note counted more output than had come, so it was asked
+	expected        bool     // Expect has named it
+	replayed        *Outcome // how it has ended, if an earlier call has reported that, or nil
+	undecided       bool     // it was given up only because the run stopped, or does not confirm that it has ended the command
+	endReported     bool     // its end was reported
+	unfenceable     bool     // no fence can be made for it
+	offer           offer
+	query           query
+	streams         []*stream
+	suspicion       error     // why it has to be asked, or nil
+	seen            time.Time // its last sign of life
+	unreachable     error     // why gossip does not reach its agent, or nil
+	wasUnreachable  bool      // gossip did not reach it at some time since the last sign of life
+	started         bool      // the runner has started the command there
+	notStarted      bool      // its agent reports that it could not start the job
+	hasSurvivors    bool      // it keeps its past end, but says that processes of the command go on
+	refetchedOutput bool      // its note counted more output than had come, so it was asked
 }
 
 // New returns an empty set.
@@ -104,13 +104,13 @@ func (s *Set) Expect(names []string, listed bool) {
 	}
 	for _, name := range names {
 		key := KeyName(name)
-		s.byName[name].unfenced = key == "" || key != name && s.byName[key] != nil
+		s.byName[name].unfenceable = key == "" || key != name && s.byName[key] != nil
 	}
 }
 
-// Absent records that a node can't answer. The node is new to the set, or has not taken
+// MarkDown records that a node can't answer. The node is new to the set, or has not taken
 // the job.
-func (s *Set) Absent(name string, reason error) {
+func (s *Set) MarkDown(name string, reason error) {
 	n := s.byName[name]
 	if n == nil {
 		n = s.add(name)
@@ -148,8 +148,8 @@ func (s *Set) Node(name string) *Node { return s.byName[name] }
 // Known reports whether it is known which nodes should answer.
 func (s *Set) Known() bool { return s.known }
 
-// Absentees returns the names of the nodes that were down before they could take the job.
-func (s *Set) Absentees() (names []string) {
+// DownNames returns the names of the nodes that were down before they could take the job.
+func (s *Set) DownNames() (names []string) {
 	for _, n := range s.nodes {
 		if n.Phase == Down {
 			names = append(names, n.Name)
@@ -158,10 +158,10 @@ func (s *Set) Absentees() (names []string) {
 	return names
 }
 
-// Strangers returns the nodes that took the job although others were expected.
-func (s *Set) Strangers() (names []string) {
+// Unexpected returns the nodes that took the job although others were expected.
+func (s *Set) Unexpected() (names []string) {
 	for _, n := range s.nodes {
-		if s.known && !n.expected && !n.Acked.IsZero() {
+		if s.known && !n.expected && !n.AckedAt.IsZero() {
 			names = append(names, n.Name)
 		}
 	}
@@ -171,35 +171,35 @@ func (s *Set) Strangers() (names []string) {
 // Count returns how many nodes are in a phase.
 func (s *Set) Count(p Phase) int { return s.count[p] }
 
-// Sent reports whether an event went out, or may have. With an ID, that of an earlier call
+// Submitted reports whether an event went out, or may have. With an ID, that of an earlier call
 // counts if one of these nodes has taken it.
-func (s *Set) Sent() bool { return !s.lastNews.IsZero() }
+func (s *Set) Submitted() bool { return !s.lastNews.IsZero() }
 
-// Cut reports whether nodes did not get the job because others had failed.
-func (s *Set) Cut() bool { return s.cut && !s.Enough() }
+// Halted reports whether nodes did not get the job because others had failed.
+func (s *Set) Halted() bool { return s.halted && !s.ReachedMaxNodes() }
 
 // A Report is something that happened to a node.
 type Report struct {
-	What   What
+	Kind   ReportKind
 	Node   *Node
 	Output []byte // of Printed
 }
 
-// What happened to a node.
-type What int
+// ReportKind happened to a node.
+type ReportKind int
 
 const (
-	Took    What = iota // it has taken the job
-	Beat                // the command goes on and prints nothing
-	Printed             // output has come
-	Ended               // it has ended, or was given up
+	Acked     ReportKind = iota // it has taken the job
+	Heartbeat                   // the command goes on and prints nothing
+	Printed                     // output has come
+	Ended                       // it has ended, or was given up
 )
 
-func (s *Set) report(what What, n *Node, output []byte) {
-	if what == Ended && n.told {
+func (s *Set) report(what ReportKind, n *Node, output []byte) {
+	if what == Ended && n.endReported {
 		return
 	}
-	n.told = n.told || what == Ended
+	n.endReported = n.endReported || what == Ended
 	s.reports = append(s.reports, Report{what, n, output})
 }
 
@@ -218,11 +218,11 @@ func (s *Set) take(n *Node, now time.Time) bool {
 	if !s.move(n, Running) {
 		return false
 	}
-	if n.Reason = nil; n.Acked.IsZero() { // or it was lost, and its command is ended
-		n.Acked = s.Date()
-		s.report(Took, n, nil)
+	if n.Reason = nil; n.AckedAt.IsZero() { // or it was lost, and its command is ended
+		n.AckedAt = s.Date()
+		s.report(Acked, n, nil)
 	}
-	s.lives(n, now)
+	s.markAlive(n, now)
 	return true
 }
 
@@ -238,14 +238,14 @@ func (s *Set) Ack(name, dispatch string, now time.Time) (news bool) {
 	if n == nil {
 		n = s.add(name)
 	}
-	if s.ending { // the answer says whether it runs the command
-		s.move(n, Unsure)
-		n.seen, n.question.open, n.question.answered = now, false, now
+	if s.killing { // the answer says whether it runs the command
+		s.move(n, InDoubt)
+		n.seen, n.query.open, n.query.answered = now, false, now
 	} else if !s.take(n, now) {
 		return false
 	} else {
-		s.join(n.offer.crowd, now)
+		s.countReply(n.offer.herd, now)
 	}
-	n.streams = []*stream{s.newStream(dispatch, 0, s.ending)}
+	n.streams = []*stream{s.newStream(dispatch, 0, s.killing)}
 	return true
 }

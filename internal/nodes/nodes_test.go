@@ -15,7 +15,7 @@ type game struct {
 	t     testing.TB
 	start time.Time
 	now   time.Time
-	sees  Sighting // what the catalog says
+	sees  Health // what the catalog says
 }
 
 // play begins a run on nodes, or on nodes that are not known. A kept one has a runner.
@@ -25,11 +25,11 @@ func play(t testing.TB, c Config, names ...string) *game {
 	if c.LostTimeout == 0 {
 		c.LostTimeout = 15 * time.Second
 	}
-	if c.Patience > 0 {
+	if c.QueryFor > 0 {
 		c.Mark = runner.Mark("id")
 	}
 	c.CanName = func(name string) bool { return !strings.HasPrefix(name, "long") }
-	c.CanAsk, c.Date = c.CanName, time.Now
+	c.CanQuery, c.Date = c.CanName, time.Now
 	now := time.Now()
 	g := &game{Set: New(c), t: t, start: now, now: now}
 	if names != nil {
@@ -55,21 +55,21 @@ func (g *game) act() (offered, asked []string) {
 			}
 			continue
 		}
-		for _, q := range plan.Ask {
+		for _, q := range plan.Queries {
 			dispatch := g.dispatch("ask")
-			g.Ask(dispatch, q.From, q.Nodes)
+			g.Queried(dispatch, q.From, q.Nodes)
 			for _, n := range q.Nodes {
 				asked = append(asked, n.Name)
 			}
 			g.Fired(dispatch, asked, g.now, nil, time.Time{})
 		}
 		if plan.LookUp {
-			g.Sighted(g.sees)
+			g.UpdateHealth(g.sees)
 		}
-		if plan.Everybody || len(plan.Offer) > 0 {
+		if plan.Broadcast || len(plan.Offer) > 0 {
 			dispatch := g.dispatch("offer")
 			g.Offer(dispatch, plan.Offer)
-			g.Fired(dispatch, g.Wanted(dispatch, plan.Offer), g.now, nil, time.Time{})
+			g.Fired(dispatch, g.Pending(dispatch, plan.Offer), g.now, nil, time.Time{})
 		}
 		return plan.Offer, asked
 	}
@@ -131,7 +131,7 @@ func (g *game) is(name string, want Phase) *Node {
 func TestNames(t *testing.T) {
 	g := play(t, Config{}, "web-1", "web-2", "a//b", "..", "c/../web-1")
 	for name, want := range map[string]bool{"web-1": false, "a//b": false, "..": true, "c/../web-1": true} {
-		if got := g.byName[name].unfenced; got != want {
+		if got := g.byName[name].unfenceable; got != want {
 			t.Errorf("%q can't be fenced: %v, want %v", name, got, want)
 		}
 	}
@@ -148,19 +148,19 @@ func TestNames(t *testing.T) {
 // exited by itself, one does not answer, one has not started the command yet, and one has
 // forgotten that it did.
 func TestEndCommands(t *testing.T) {
-	g := play(t, Config{Mark: runner.Mark("id"), Patience: time.Minute, Concurrency: 6}, "ended", "exits", "silent", "slow", "forgets", "lost", "waits")
+	g := play(t, Config{Mark: runner.Mark("id"), QueryFor: time.Minute, Concurrency: 6}, "ended", "exits", "silent", "slow", "forgets", "lost", "waits")
 	g.act()
 	for _, name := range []string{"ended", "exits", "silent", "forgets"} {
 		g.does(name, "ack")
 	}
 	g.Ack("slow", g.last("slow"), g.now)
 	g.SessionLost(errors.New("gone"), g.now)
-	g.EndCommands(g.now)
+	g.StartKilling(g.now)
 	g.act()
 	g.is("waits", Skipped)
-	for name, note := range map[string]runner.Note{"ended": {Status: 143, Ended: true, Length: 9}, "exits": {Status: 3}, "slow": {Never: true}, "forgets": {Never: true}} {
+	for name, note := range map[string]runner.Trailer{"ended": {Status: 143, Killed: true, Length: 9}, "exits": {Status: 3}, "slow": {NeverStarted: true}, "forgets": {NeverStarted: true}} {
 		n := g.byName[name]
-		g.Ack(name, n.question.dispatch, g.now)
+		g.Ack(name, n.query.dispatch, g.now)
 		g.does(name, string(runner.Begin("id"))+string(note.Text("id")))
 	}
 	if n := g.is("ended", Killed); !n.Truncated { // its output was on the way

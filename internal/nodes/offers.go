@@ -12,7 +12,7 @@ type offer struct {
 	retry    time.Time // when to repeat the event if it may not have gone out, or zero
 	round    int       // how many parts of the ack timeout earlier offers have used
 	last     bool      // no event can carry its name, so it is not offered again
-	crowd    *crowd    // of its event, or nil
+	herd     *herd     // of its event, or nil
 }
 
 const (
@@ -30,14 +30,14 @@ const (
 	// that costs a busy server for each thousand.
 	readTime = 100 * time.Millisecond
 
-	// crowdSize is how many nodes of one event have to take the job within one part of
+	// herdSize is how many nodes of one event have to take the job within one part of
 	// the ack timeout to keep the others from being silent.
-	crowdSize = 100
+	herdSize = 100
 )
 
-// A crowd is the nodes of a large event. They answer as fast as Consul takes their writes.
+// A herd is the nodes of a large event. They answer as fast as Consul takes their writes.
 // While many of them do, none of the others is silent.
-type crowd struct {
+type herd struct {
 	reads time.Duration // how long they may read the job: after the event, and after the first answer
 	since time.Time     // when answers began to be counted
 	count int           // since then
@@ -45,16 +45,16 @@ type crowd struct {
 }
 
 // busy returns when the last of many answers came, or zero.
-func (c *crowd) busy() time.Time {
+func (c *herd) busy() time.Time {
 	if c == nil {
 		return time.Time{}
 	}
 	return c.last
 }
 
-// join counts an answer from a crowd, if there is one. The count begins again after each part
+// countReply counts an answer from a crowd, if there is one. The count begins again after each part
 // of the ack timeout.
-func (s *Set) join(c *crowd, now time.Time) {
+func (s *Set) countReply(c *herd, now time.Time) {
 	if c == nil {
 		return
 	}
@@ -64,7 +64,7 @@ func (s *Set) join(c *crowd, now time.Time) {
 	if now.Sub(c.since) > s.AckTimeout/parts {
 		c.since, c.count = now, 0
 	}
-	if c.count++; c.count >= crowdSize {
+	if c.count++; c.count >= herdSize {
 		c.last = later(c.last, now)
 	}
 }
@@ -89,12 +89,12 @@ func (s *Set) Offer(dispatch string, names []string) {
 	}
 }
 
-// Wanted returns those of an event's nodes that still need it.
-func (s *Set) Wanted(dispatch string, names []string) (wanted []string) {
+// Pending returns those of an event's nodes that still need it.
+func (s *Set) Pending(dispatch string, names []string) (wanted []string) {
 	for _, name := range names {
 		n := s.byName[name]
 		offers := n.Phase == Offered && n.offer.dispatch == dispatch && n.offer.at.IsZero()
-		asks := n.active() && n.question.dispatch == dispatch && n.question.open && n.question.at.IsZero()
+		asks := n.active() && n.query.dispatch == dispatch && n.query.open && n.query.at.IsZero()
 		if offers || asks {
 			wanted = append(wanted, name)
 		}
@@ -107,21 +107,21 @@ func (s *Set) Wanted(dispatch string, names []string) (wanted []string) {
 // nodes that can get the job again are offered it at that time.
 func (s *Set) Fired(dispatch string, names []string, at time.Time, failed error, retry time.Time) {
 	s.lastNews, s.unknown = at, Running
-	var all *crowd
-	if len(names) >= crowdSize {
-		all = &crowd{reads: time.Duration(len(names)/1000) * readTime}
+	var all *herd
+	if len(names) >= herdSize {
+		all = &herd{reads: time.Duration(len(names)/1000) * readTime}
 		all.last = at.Add(all.reads)
 	}
 	for _, name := range names {
 		if n := s.byName[name]; n.Phase == Offered {
-			n.offer.crowd = all
-			if n.offer.at, n.Reason = at, failed; !retry.IsZero() && !n.unfenced && s.CanName(name) {
+			n.offer.herd = all
+			if n.offer.at, n.Reason = at, failed; !retry.IsZero() && !n.unfenceable && s.CanName(name) {
 				n.offer.retry = retry
 			}
 		} else {
 			n.asked(at)
 			if all != nil {
-				n.question.crowd = all
+				n.query.herd = all
 			}
 		}
 	}
@@ -130,7 +130,7 @@ func (s *Set) Fired(dispatch string, names []string, at time.Time, failed error,
 // nextOfOffer is next for a node that may take the job.
 func (s *Set) nextOfOffer(n *Node) (step, time.Time) {
 	o, part := &n.offer, s.AckTimeout/parts
-	silent := later(o.at, o.crowd.busy()) // since when the node is silent
+	silent := later(o.at, o.herd.busy()) // since when the node is silent
 	switch {
 	case o.at.IsZero():
 		return nothing, time.Time{} // its event waits for its turn
@@ -148,7 +148,7 @@ func (s *Set) retries(o *offer) bool { return !o.retry.IsZero() && !s.over && !s
 
 // repeats reports whether the job is offered again to a silent node.
 func (s *Set) repeats(n *Node) bool {
-	return n.offer.round < rounds && s.overdue <= maxRepeats && !n.unfenced && !n.offer.last && s.AckTimeout >= minRepeatTimeout && !s.over && !s.stopped()
+	return n.offer.round < rounds && s.overdue <= maxRepeats && !n.unfenceable && !n.offer.last && s.AckTimeout >= minRepeatTimeout && !s.over && !s.stopped()
 }
 
 // countOverdue counts the silent nodes that get the job again, or would by now.
@@ -156,7 +156,7 @@ func (s *Set) countOverdue(listed time.Time) {
 	s.overdue = 0
 	for _, n := range s.nodes {
 		o := &n.offer
-		if n.Phase == Offered && (o.round > 0 || !o.at.IsZero() && listed.Sub(later(o.at, o.crowd.busy())) >= s.AckTimeout/parts) {
+		if n.Phase == Offered && (o.round > 0 || !o.at.IsZero() && listed.Sub(later(o.at, o.herd.busy())) >= s.AckTimeout/parts) {
 			s.overdue++
 		}
 	}
@@ -182,8 +182,8 @@ func (s *Set) Fenced(fenced, foreign []string, now time.Time) {
 		case s.retries(&n.offer):
 			s.move(n, Waiting)
 		case s.repeats(n):
-			if n.offer.round++; n.offer.crowd != nil { // reading a crowd takes time, which counts
-				passed := int(now.Sub(n.offer.crowd.last) / (s.AckTimeout / parts))
+			if n.offer.round++; n.offer.herd != nil { // reading a crowd takes time, which counts
+				passed := int(now.Sub(n.offer.herd.last) / (s.AckTimeout / parts))
 				n.offer.round = max(n.offer.round, min(passed, rounds+1))
 			}
 			s.move(n, Waiting)

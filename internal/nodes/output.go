@@ -32,7 +32,7 @@ type Output struct {
 	Head      []byte    // the same, but maxHead bytes with KeepNone: they say why a command could not start
 	Bytes     int64     // how many have come in all
 	Truncated bool      // whether Kept is not all that the command printed
-	Errors    []byte    // its standard error, if that came apart and is not empty
+	Stderr    []byte    // its standard error, if that came apart and is not empty
 	sum       hash.Hash // of all that has come; nil if Head has all of that
 }
 
@@ -79,14 +79,14 @@ type stream struct {
 	asks     bool
 	begin    []byte // how the runner's output begins, until that has come
 	before   []byte // what has come before that
-	notes    noteFilter
+	notes    trailerFilter
 }
 
 // newStream returns the stream of a dispatch, which begins at a byte of the output. What
 // the runner prints begins with a mark. Anything before that mark comes from the node's
 // shell, such as a warning.
 func (s *Set) newStream(dispatch string, from int64, asks bool) *stream {
-	n := &stream{dispatch: dispatch, next: from, asks: asks, notes: noteFilter{mark: s.Mark}}
+	n := &stream{dispatch: dispatch, next: from, asks: asks, notes: trailerFilter{mark: s.Mark}}
 	if s.Mark != nil {
 		n.begin = append(slices.Clone(s.Mark), 0)
 	}
@@ -137,26 +137,26 @@ func (s *Set) Output(name, dispatch string, chunk []byte, missing bool, now time
 	switch {
 	case from == nil:
 		return false
-	case missing && s.Patience > 0:
+	case missing && s.QueryFor > 0:
 		n.drop(from)
 		n.suspect(errMissing)
 		return true
 	case missing && !errors.Is(n.Reason, errMissing):
 		n.Truncated = true
-		n.blame(errMissing)
+		n.addReason(errMissing)
 	}
 	text, begun := from.cut(chunk)
 	n.started = n.started || begun && !from.asks
 	if !begun || len(chunk) > 0 && len(text) == 0 {
 		return true // no sign of life: otherwise a node that can't answer would be asked for ever
 	}
-	s.lives(n, now)
+	s.markAlive(n, now)
 	before, output := from.notes.add(text)
 	if len(chunk) == 0 || len(before)+len(output) > 0 {
 		s.take(n, now) // if the node was Unsure
 	}
 	if len(chunk) == 0 && n.Phase == Running {
-		s.report(Beat, n, nil)
+		s.report(Heartbeat, n, nil)
 	}
 	s.print(n, from, before)
 	s.print(n, from, output)

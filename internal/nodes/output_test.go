@@ -20,7 +20,7 @@ func (g *game) printed() (text string) {
 
 // TestStreams lets an offer and a question bring parts of a node's output.
 func TestStreams(t *testing.T) {
-	g := play(t, Config{Patience: time.Minute}, "a")
+	g := play(t, Config{QueryFor: time.Minute}, "a")
 	g.act()
 	offer := g.last("a")
 	g.does("a", "ack")
@@ -33,7 +33,7 @@ func TestStreams(t *testing.T) {
 	output(question, "sh: can't fork\n"+begin[:5])
 	output(question, begin[5:]+"45")
 	output(offer, "4567") // it goes on
-	g.does("a", "6789"+string(runner.Note{Status: 255, Length: 10}.Text("id")))
+	g.does("a", "6789"+string(runner.Trailer{Status: 255, Length: 10}.Text("id")))
 	if n := g.is("a", Exited); g.printed() != "0123456789" || n.Bytes != 10 || n.ExitCode != 255 || n.Truncated || n.Reason != nil {
 		t.Errorf("got %+v", n)
 	}
@@ -41,7 +41,7 @@ func TestStreams(t *testing.T) {
 
 // TestMissing has output that does not come, at the end or in the middle.
 func TestMissing(t *testing.T) {
-	note := string(runner.Note{Length: 5}.Text("id"))
+	note := string(runner.Trailer{Length: 5}.Text("id"))
 	for _, test := range []struct {
 		name  string
 		plain bool
@@ -62,9 +62,9 @@ func TestMissing(t *testing.T) {
 		}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			c := Config{Patience: time.Minute}
+			c := Config{QueryFor: time.Minute}
 			if test.plain {
-				c.Patience = 0
+				c.QueryFor = 0
 			}
 			g := play(t, c, "a")
 			g.act()
@@ -79,7 +79,7 @@ func TestMissing(t *testing.T) {
 
 // TestHole has a hole in what an agent of the runner wrote. The node is asked for the rest.
 func TestHole(t *testing.T) {
-	g := play(t, Config{Patience: time.Minute}, "a")
+	g := play(t, Config{QueryFor: time.Minute}, "a")
 	g.act()
 	g.does("a", "ack")
 	g.does("a", "01")
@@ -87,7 +87,7 @@ func TestHole(t *testing.T) {
 	if _, asked := g.act(); asked == nil {
 		t.Fatal("not asked")
 	}
-	g.does("a", string(runner.Begin("id"))+"23456"+string(runner.Note{Length: 7}.Text("id")))
+	g.does("a", string(runner.Begin("id"))+"23456"+string(runner.Trailer{Length: 7}.Text("id")))
 	if n := g.is("a", Exited); string(n.Kept) != "0123456" || n.Truncated {
 		t.Errorf("got %+v", n)
 	}
@@ -117,16 +117,16 @@ func TestKept(t *testing.T) {
 func TestRefused(t *testing.T) {
 	const why = "consulexec: not run: there is no /proc\n"
 	for _, apart := range []bool{false, true} {
-		g := play(t, Config{Patience: time.Minute, Stderr: apart}, "a")
+		g := play(t, Config{QueryFor: time.Minute, Stderr: apart}, "a")
 		g.act()
 		g.does("a", "ack")
-		g.does("a", why+string(runner.Note{Status: 126, Length: -1, Refused: true}.Text("id")))
+		g.does("a", why+string(runner.Trailer{Status: 126, Length: -1, StartFailed: true}.Text("id")))
 		output, errors := why, ""
 		if apart {
 			output, errors = errors, output
 		}
-		if n := g.is("a", Exited); string(n.Kept) != output || string(n.Errors) != errors || n.Reason == nil || n.Reason.Error() != "not run: there is no /proc" {
-			t.Errorf("apart %v: output %q, errors %q, reason %v", apart, n.Kept, n.Errors, n.Reason)
+		if n := g.is("a", Exited); string(n.Kept) != output || string(n.Stderr) != errors || n.Reason == nil || n.Reason.Error() != "not run: there is no /proc" {
+			t.Errorf("apart %v: output %q, errors %q, reason %v", apart, n.Kept, n.Stderr, n.Reason)
 		}
 	}
 }

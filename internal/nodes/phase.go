@@ -8,7 +8,7 @@ type Phase int
 const (
 	Waiting    Phase = iota // it has not got the job yet
 	Offered                 // an event offers it the job, or is about to
-	Unsure                  // the session went before the node had answered its offer
+	InDoubt                 // the session went before the node had answered its offer
 	Running                 // it has taken the job
 	Exited                  // the command has ended
 	Lost                    // it took the job, or may have, and did not say how the command ended
@@ -24,11 +24,11 @@ const (
 // an offer: an earlier call with the ID has offered it the job, or another program has sent
 // the event. A lost node is asked again only to end its command.
 var moves = [phases][]Phase{
-	Waiting:    {Offered, Unsure, Running, Lost, NoResponse, Skipped, Down},
-	Offered:    {Waiting, Running, Unsure, NoResponse, Lost, Skipped},
-	Unsure:     {Waiting, Running, Lost, NoResponse, Skipped},
+	Waiting:    {Offered, InDoubt, Running, Lost, NoResponse, Skipped, Down},
+	Offered:    {Waiting, Running, InDoubt, NoResponse, Lost, Skipped},
+	InDoubt:    {Waiting, Running, Lost, NoResponse, Skipped},
 	Running:    {Exited, Lost, Killed},
-	Lost:       {Unsure},
+	Lost:       {InDoubt},
 	Skipped:    {Running},
 	NoResponse: {Down},
 }
@@ -36,7 +36,7 @@ var moves = [phases][]Phase{
 // move changes a node's phase. Nothing else does. If moves does not allow the change,
 // it changes nothing and returns false.
 func (s *Set) move(n *Node, to Phase) bool {
-	if !slices.Contains(moves[n.Phase], to) || n.Phase == Lost && !s.ending {
+	if !slices.Contains(moves[n.Phase], to) || n.Phase == Lost && !s.killing {
 		return false
 	}
 	s.count[n.Phase]--
@@ -46,15 +46,17 @@ func (s *Set) move(n *Node, to Phase) bool {
 }
 
 // active reports whether the node has the job, or may have it, and has not ended.
-func (n *Node) active() bool { return n.Phase == Unsure || n.Phase == Running }
+func (n *Node) active() bool { return n.Phase == InDoubt || n.Phase == Running }
 
-// Taken returns how many nodes have taken the job or may have.
-func (s *Set) Taken() int {
-	return s.count[Unsure] + s.count[Running] + s.count[Exited] + s.count[Lost] + s.count[Killed]
+// NumAcked returns how many nodes have taken the job or may have.
+func (s *Set) NumAcked() int {
+	return s.count[InDoubt] + s.count[Running] + s.count[Exited] + s.count[Lost] + s.count[Killed]
 }
 
-// Enough reports whether as many nodes have taken the job as MaxNodes allows.
-func (s *Set) Enough() bool { return s.MaxNodes > 0 && s.Taken()-s.count[Unsure] >= s.MaxNodes }
+// ReachedMaxNodes reports whether as many nodes have taken the job as MaxNodes allows.
+func (s *Set) ReachedMaxNodes() bool {
+	return s.MaxNodes > 0 && s.NumAcked()-s.count[InDoubt] >= s.MaxNodes
+}
 
 // stopped reports whether so many nodes have failed that no other node gets the job.
 // With MaxNodes a silent node is no failure, because the next one takes its place.
@@ -70,10 +72,10 @@ func (s *Set) stopped() bool {
 func (s *Set) room() int {
 	room := s.count[Waiting]
 	if s.Concurrency > 0 {
-		room = min(room, s.Concurrency-s.count[Offered]-s.count[Unsure]-s.count[Running])
+		room = min(room, s.Concurrency-s.count[Offered]-s.count[InDoubt]-s.count[Running])
 	}
 	if s.MaxNodes > 0 {
-		room = min(room, s.MaxNodes-s.count[Offered]-s.Taken())
+		room = min(room, s.MaxNodes-s.count[Offered]-s.NumAcked())
 	}
 	return max(room, 0)
 }

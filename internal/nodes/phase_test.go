@@ -60,7 +60,7 @@ func newWalk(t *testing.T, seed uint64) *walk {
 	c.Batches = [][]Size{nil, {{1, false}}, {{1, false}, {50, true}}}[rng.IntN(3)]
 	c.Gated = c.MaxNodes == 0 && rng.IntN(3) == 0
 	if rng.IntN(2) == 0 {
-		c.Patience = time.Duration(1+rng.IntN(60)) * time.Second
+		c.QueryFor = time.Duration(1+rng.IntN(60)) * time.Second
 	}
 	w := &walk{Rand: rng, agents: make(map[string]*agent), phase: make(map[string]Phase)}
 	names := []string{"a", "b", "c", "d"}
@@ -90,7 +90,7 @@ func (w *walk) step() {
 			w.Exit(name, a.taken, w.IntN(2), nil, w.now)
 		}
 	case 7:
-		if w.Patience > 0 && w.IntN(5) == 0 {
+		if w.QueryFor > 0 && w.IntN(5) == 0 {
 			w.session++
 			for _, a := range w.agents {
 				a.heard = nil
@@ -98,7 +98,7 @@ func (w *walk) step() {
 			w.SessionLost(errors.New("gone"), w.now)
 		}
 	case 8:
-		w.Sighted(Sighting{Failed: []string{name}[w.IntN(2):]})
+		w.UpdateHealth(Health{Failed: []string{name}[w.IntN(2):]})
 	}
 	w.check()
 }
@@ -128,8 +128,8 @@ func (w *walk) hear(name string, a *agent) {
 func (w *walk) plan() {
 	plan := w.Plan(w.now)
 	w.check()
-	if next := w.Gate(); next != nil {
-		w.Pass(next)
+	if next := w.BatchAtGate(); next != nil {
+		w.PassGate(next)
 	}
 	for dispatch, names := range plan.Fence {
 		var fenced, foreign []string
@@ -151,7 +151,7 @@ func (w *walk) plan() {
 		if w.IntN(5) == 0 {
 			return // its turn never comes
 		}
-		for _, name := range w.Wanted(dispatch, names) {
+		for _, name := range w.Pending(dispatch, names) {
 			if w.IntN(4) > 0 {
 				w.agents[name].heard = append(w.agents[name].heard, dispatch)
 			}
@@ -161,14 +161,14 @@ func (w *walk) plan() {
 		if w.IntN(5) == 0 {
 			failed, retry = errors.New("no leader"), w.now.Add(time.Second)
 		}
-		w.Fired(dispatch, w.Wanted(dispatch, names), w.now, failed, retry)
+		w.Fired(dispatch, w.Pending(dispatch, names), w.now, failed, retry)
 	}
-	for _, q := range plan.Ask {
+	for _, q := range plan.Queries {
 		var names []string
 		for _, n := range q.Nodes {
 			names = append(names, n.Name)
 		}
-		fire("ask", names, func(dispatch string) { w.Ask(dispatch, q.From, q.Nodes) })
+		fire("ask", names, func(dispatch string) { w.Queried(dispatch, q.From, q.Nodes) })
 	}
 	if len(plan.Offer) > 0 {
 		fire("offer", plan.Offer, func(dispatch string) { w.Offer(dispatch, plan.Offer) })
@@ -198,14 +198,14 @@ func (w *walk) check() {
 	if count != w.count {
 		w.t.Errorf("counted %v, are %v", w.count, count)
 	}
-	if have := count[Offered] + count[Unsure] + count[Running]; w.Concurrency > 0 && have > w.Concurrency {
+	if have := count[Offered] + count[InDoubt] + count[Running]; w.Concurrency > 0 && have > w.Concurrency {
 		w.t.Errorf("%d nodes have the job at once", have)
 	}
-	if w.MaxNodes > 0 && w.Taken()+count[Offered] > w.MaxNodes {
-		w.t.Errorf("%d nodes have taken the job, and %d may", w.Taken(), count[Offered])
+	if w.MaxNodes > 0 && w.NumAcked()+count[Offered] > w.MaxNodes {
+		w.t.Errorf("%d nodes have taken the job, and %d may", w.NumAcked(), count[Offered])
 	}
 	for news := range w.Reports {
-		if news.What == Ended && news.Node.Phase <= Running {
+		if news.Kind == Ended && news.Node.Phase <= Running {
 			w.t.Errorf("%s has ended, but is in phase %d", news.Node.Name, news.Node.Phase)
 		}
 	}
@@ -218,7 +218,7 @@ func (w *walk) follows(before, after Phase) bool {
 
 // end ends the run early. The fences hold.
 func (w *walk) end() {
-	for dispatch, names := range w.Stop(w.now) {
+	for dispatch, names := range w.Abort(w.now) {
 		var fenced []string
 		for _, name := range names {
 			if a := w.agents[name]; !a.fenced[dispatch] {
@@ -228,9 +228,9 @@ func (w *walk) end() {
 		}
 		w.Fenced(fenced, nil, w.now)
 	}
-	w.Settle(nil, w.now)
+	w.ResolveSilent(nil, w.now)
 	w.check()
-	if w.count[Waiting]+w.count[Offered]+w.count[Unsure] > 0 {
+	if w.count[Waiting]+w.count[Offered]+w.count[InDoubt] > 0 {
 		w.t.Errorf("nodes without an end: %v", w.count)
 	}
 }

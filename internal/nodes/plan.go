@@ -9,17 +9,17 @@ import (
 
 // A Plan is what a run has to do now.
 type Plan struct {
-	Everybody bool                // offer the job to all nodes, because the run does not know them
+	Broadcast bool                // offer the job to all nodes, because the run does not know them
 	Offer     []string            // offer the job to these
 	Fence     map[string][]string // fence these, by the dispatch that offered them the job
-	Ask       []Question          // ask what became of the command
+	Queries   []Query             // ask what became of the command
 	LookUp    bool                // look up which agents have failed
 	Silent    []string            // look up whether the catalog still has these
 	Close     []string            // close these dispatches
 }
 
-// A Question goes to nodes that have sent about the same amount of output.
-type Question struct {
+// A Query goes to nodes that have sent about the same amount of output.
+type Query struct {
 	From  int64 // the first byte that is still missing from any of them
 	Nodes []*Node
 }
@@ -42,27 +42,27 @@ func (s *Set) next(n *Node) (step, time.Time) {
 		return s.nextOfOffer(n)
 	case !n.active():
 		return nothing, time.Time{}
-	case n.past != nil:
+	case n.replayed != nil:
 		return s.nextOfPast(n)
-	case s.ending:
+	case s.killing:
 		return s.nextOfEnd(n)
-	case s.Patience == 0 && n.away != nil:
+	case s.QueryFor == 0 && n.unreachable != nil:
 		return giveUp, n.seen.Add(min(s.LostTimeout, s.agentWait()))
-	case s.Patience == 0:
+	case s.QueryFor == 0:
 		return giveUp, n.seen.Add(s.lostTimeout(n))
 	}
-	end := n.seen.Add(max(s.Patience, s.lostTimeout(n)))
-	switch q := &n.question; {
-	case n.away != nil:
+	end := n.seen.Add(max(s.QueryFor, s.lostTimeout(n)))
+	switch q := &n.query; {
+	case n.unreachable != nil:
 		return giveUp, end
-	case n.doubt == nil:
+	case n.suspicion == nil:
 		return doubt, later(n.seen, q.answered).Add(s.lostTimeout(n))
 	case q.open && q.at.IsZero():
 		return nothing, time.Time{} // its event waits for its turn
-	case q.count == 0 || q.next.Before(n.seen.Add(s.Patience)):
-		return ask, later(q.next, q.crowd.busy().Add(askPause))
+	case q.count == 0 || q.next.Before(n.seen.Add(s.QueryFor)):
+		return ask, later(q.next, q.herd.busy().Add(askPause))
 	case q.open:
-		return giveUp, later(end, later(q.at, q.crowd.busy()).Add(s.AckTimeout))
+		return giveUp, later(end, later(q.at, q.herd.busy()).Add(s.AckTimeout))
 	}
 	return giveUp, end
 }
@@ -70,13 +70,13 @@ func (s *Set) next(n *Node) (step, time.Time) {
 // lostTimeout returns for how long a node that has the job may be silent. If a crowd keeps
 // Consul busy, each node waits for its next write until all others have made theirs. That
 // takes longer than their acks, because the run now reads too.
-func (s *Set) lostTimeout(n *Node) time.Duration { return s.LostTimeout + n.rush() }
+func (s *Set) lostTimeout(n *Node) time.Duration { return s.LostTimeout + n.herdDelay() }
 
-// rush returns how much longer a node may take because a crowd keeps Consul busy.
-func (n *Node) rush() time.Duration {
-	c, since := n.offer.crowd, n.offer.at
-	if n.question.crowd != nil {
-		c, since = n.question.crowd, n.question.at
+// herdDelay returns how much longer a node may take because a crowd keeps Consul busy.
+func (n *Node) herdDelay() time.Duration {
+	c, since := n.offer.herd, n.offer.at
+	if n.query.herd != nil {
+		c, since = n.query.herd, n.query.at
 	}
 	return 2 * max(0, c.busy().Sub(since))
 }
@@ -91,15 +91,15 @@ func later(a, b time.Time) time.Time {
 // Plan decides what to do after a listing of all that nodes have written. It has all that
 // they wrote before listed, which may be long ago. Only a listing shows that a node is silent.
 func (s *Set) Plan(listed time.Time) Plan {
-	p := Plan{Everybody: !s.known && s.unknown == Waiting, Fence: make(map[string][]string)}
+	p := Plan{Broadcast: !s.known && s.unknown == Waiting, Fence: make(map[string][]string)}
 	s.countOverdue(listed)
-	questions := make(map[int]*Question)
+	questions := make(map[int]*Query)
 	for _, n := range s.nodes {
 		for s.decide(n, listed, &p, questions) {
 		}
 	}
 	for _, q := range questions {
-		p.Ask = append(p.Ask, *q)
+		p.Queries = append(p.Queries, *q)
 	}
 	s.planLookUp(&p, listed)
 	s.planOffers(&p)
@@ -109,7 +109,7 @@ func (s *Set) Plan(listed time.Time) Plan {
 
 // decide takes the next step of a node if it is due. It returns true if another step
 // may be due too.
-func (s *Set) decide(n *Node, listed time.Time, p *Plan, questions map[int]*Question) bool {
+func (s *Set) decide(n *Node, listed time.Time, p *Plan, questions map[int]*Query) bool {
 	next, at := s.next(n)
 	if next == nothing || listed.Before(at) {
 		return false
@@ -120,7 +120,7 @@ func (s *Set) decide(n *Node, listed time.Time, p *Plan, questions map[int]*Ques
 			n.offer.last = true
 			return true
 		}
-		if n.unfenced {
+		if n.unfenceable {
 			s.lose(n, errUnfenced, listed)
 		} else {
 			p.Fence[n.offer.dispatch] = append(p.Fence[n.offer.dispatch], n.Name)
@@ -129,25 +129,25 @@ func (s *Set) decide(n *Node, listed time.Time, p *Plan, questions map[int]*Ques
 		if s.confirmAnswer(n, listed) {
 			return true
 		}
-		n.suspect(fmt.Errorf("silent for %v", listed.Sub(later(n.seen, n.question.answered)).Round(time.Millisecond)))
+		n.suspect(fmt.Errorf("silent for %v", listed.Sub(later(n.seen, n.query.answered)).Round(time.Millisecond)))
 		return true
 	case ask:
-		if !s.CanAsk(n.Name) {
-			n.question.count, n.question.next = 1, n.seen.Add(s.Patience) // no event can carry its name, so it is only given up later
+		if !s.CanQuery(n.Name) {
+			n.query.count, n.query.next = 1, n.seen.Add(s.QueryFor) // no event can carry its name, so it is only given up later
 			return true
 		}
 		const unit = 1 << 16
 		size := bits.Len64(uint64(n.Bytes / unit))
 		q := questions[size]
 		if q == nil {
-			q = &Question{From: n.Bytes}
+			q = &Query{From: n.Bytes}
 			questions[size] = q
 		}
 		q.From, q.Nodes = min(q.From, n.Bytes), append(q.Nodes, n)
 	case giveUp:
 		reason := fmt.Errorf("silent for %v", listed.Sub(n.seen).Round(100*time.Millisecond))
-		if n.away != nil {
-			reason = fmt.Errorf("%w, and %w", reason, n.away)
+		if n.unreachable != nil {
+			reason = fmt.Errorf("%w, and %w", reason, n.unreachable)
 		}
 		s.lose(n, reason, listed)
 	}
@@ -161,17 +161,17 @@ func (s *Set) planOffers(p *Plan) {
 		return
 	}
 	failed := s.stopped()
-	if batch := s.nextBatch(); batch >= 0 && !s.ending {
+	if batch := s.nextBatch(); batch >= 0 && !s.killing {
 		if failed = failed || s.fruitless(); !failed && !s.Gated {
 			s.begun = batch + 1
 		}
 	}
-	skip, room := s.Enough() || failed || s.ending, s.room()
+	skip, room := s.ReachedMaxNodes() || failed || s.killing, s.room()
 	for _, n := range s.nodes {
 		switch {
 		case skip && (n.Phase == Waiting || n.Phase == Offered && n.offer.at.IsZero()):
 			s.move(n, Skipped)
-			s.cut = s.cut || failed
+			s.halted = s.halted || failed
 		case n.Phase == Waiting && n.Batch < s.begun && len(p.Offer) < room:
 			p.Offer = append(p.Offer, n.Name)
 		}
@@ -182,15 +182,15 @@ func (s *Set) planOffers(p *Plan) {
 // them. Questions that end commands stay open: they follow each other so soon that a slow
 // agent would find none of them.
 func (s *Set) planClosing(p *Plan) {
-	if len(s.open) == 0 || s.ending {
+	if len(s.open) == 0 || s.killing {
 		return
 	}
 	used := make(map[string]bool)
 	for _, n := range s.nodes {
 		if n.Phase == Offered {
 			used[n.offer.dispatch] = true
-		} else if n.active() && n.question.open {
-			used[n.question.dispatch] = true
+		} else if n.active() && n.query.open {
+			used[n.query.dispatch] = true
 		}
 	}
 	for _, dispatch := range s.open {
@@ -207,11 +207,11 @@ func (s *Set) Done(listed time.Time) bool {
 	switch {
 	case s.busy():
 		return false
-	case s.ending:
+	case s.killing:
 		return s.known || !listed.Before(s.silentAt())
-	case (s.count[Exited] >= s.MinNodes || s.cut) && (s.known || s.MinNodes > 0):
+	case (s.count[Exited] >= s.MinNodes || s.halted) && (s.known || s.MinNodes > 0):
 		return true
-	case !s.Sent():
+	case !s.Submitted():
 		return true // nothing will come
 	}
 	return !listed.Before(s.silentAt())
@@ -222,17 +222,17 @@ func (s *Set) busy() bool {
 	if !s.known && s.unknown != Running {
 		return true
 	}
-	if s.ending {
+	if s.killing {
 		return slices.ContainsFunc(s.nodes, func(n *Node) bool { return n.Phase == Waiting || n.Phase == Offered || n.active() && !n.undecided })
 	}
-	return s.count[Waiting]+s.count[Offered]+s.count[Unsure]+s.count[Running] > 0
+	return s.count[Waiting]+s.count[Offered]+s.count[InDoubt]+s.count[Running] > 0
 }
 
 // silentAt returns when silence ends a run in which no node is busy. If too few nodes
 // have exited for MinNodes, others may still acknowledge, so the run waits for the ack
 // timeout. To end commands, nodes that are not known have as long as the others.
 func (s *Set) silentAt() time.Time {
-	if s.ending {
+	if s.killing {
 		return s.lastNews.Add(max(s.Heartbeat, endTries*endPause))
 	}
 	if !s.known && s.MinNodes == 0 {
@@ -241,16 +241,16 @@ func (s *Set) silentAt() time.Time {
 	return s.lastNews.Add(s.AckTimeout)
 }
 
-// Wake returns when to look at the nodes again if nothing comes, or zero if that depends
+// NextDeadline returns when to look at the nodes again if nothing comes, or zero if that depends
 // on an event that has not gone out.
-func (s *Set) Wake() (at time.Time) {
+func (s *Set) NextDeadline() (at time.Time) {
 	earlier := func(due time.Time) {
 		if at.IsZero() || due.Before(at) {
 			at = due
 		}
 	}
 	if !s.busy() {
-		if s.Sent() {
+		if s.Submitted() {
 			earlier(s.silentAt())
 		}
 		return at
@@ -266,22 +266,22 @@ func (s *Set) Wake() (at time.Time) {
 	return at
 }
 
-// Stop records that the run ends early. Nodes that were not offered the job do not get
+// Abort records that the run ends early. Nodes that were not offered the job do not get
 // it now, and those that are unsure are lost. It returns the nodes that may still take
 // the job, by dispatch, for Fenced and Settle.
-func (s *Set) Stop(now time.Time) (silent map[string][]string) {
+func (s *Set) Abort(now time.Time) (silent map[string][]string) {
 	s.over, silent = true, make(map[string][]string)
 	for _, n := range s.nodes {
 		switch {
 		case n.Phase == Waiting, n.Phase == Offered && n.offer.at.IsZero():
 			s.move(n, Skipped)
-		case n.Phase == Offered && n.unfenced:
+		case n.Phase == Offered && n.unfenceable:
 			s.lose(n, errUnfenced, now)
 		case n.Phase == Offered:
 			silent[n.offer.dispatch] = append(silent[n.offer.dispatch], n.Name)
-		case n.Phase == Unsure:
+		case n.Phase == InDoubt:
 			s.lose(n, errNotAsked, now)
-		case n.Phase == Running && n.past != nil:
+		case n.Phase == Running && n.replayed != nil:
 			s.endPast(n, now)
 		case n.Phase == Running:
 			s.endOutput(n, -1)
@@ -290,9 +290,9 @@ func (s *Set) Stop(now time.Time) (silent map[string][]string) {
 	return silent
 }
 
-// Settle decides about the nodes that Stop returned and that are not fenced. They have
+// ResolveSilent decides about the nodes that Stop returned and that are not fenced. They have
 // taken the job, unless failed says why that is not known.
-func (s *Set) Settle(failed error, now time.Time) {
+func (s *Set) ResolveSilent(failed error, now time.Time) {
 	for _, n := range s.nodes {
 		switch {
 		case n.Phase != Offered:

@@ -62,7 +62,7 @@ func TestDone(t *testing.T) {
 				if got := g.Done(g.now); got != step.done {
 					t.Fatalf("step %d, second %v: done = %v", i, step.second, got)
 				}
-				if wake := g.Wake(); !step.done && !wake.After(g.now) {
+				if wake := g.NextDeadline(); !step.done && !wake.After(g.now) {
 					t.Fatalf("step %d, second %v: not done, but nothing is due after %v", i, step.second, wake.Sub(g.start))
 				}
 			}
@@ -114,7 +114,7 @@ func TestRoom(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			g := play(t, test.config)
 			if test.absent {
-				g.Absent("z", errors.New("is not alive"))
+				g.MarkDown("z", errors.New("is not alive"))
 			}
 			g.Expect([]string{"c", "a", "d", "b"}, true)
 			for i, step := range test.steps {
@@ -137,8 +137,8 @@ func TestRoom(t *testing.T) {
 					t.Fatalf("step %d, %s of %q: %s get the job, want %s", i, step.what, step.node, got, step.next)
 				}
 			}
-			if g.Count(Skipped) != test.skipped || g.Cut() != test.cut {
-				t.Errorf("%d skipped, cut: %v, want %d, %v", g.Count(Skipped), g.Cut(), test.skipped, test.cut)
+			if g.Count(Skipped) != test.skipped || g.Halted() != test.cut {
+				t.Errorf("%d skipped, cut: %v, want %d, %v", g.Count(Skipped), g.Halted(), test.skipped, test.cut)
 			}
 		})
 	}

@@ -27,7 +27,7 @@ type ledger struct {
 	fences    string // the session of the fences, if there is one
 	sources   map[source]*progress
 	fenced    map[string]bool      // keys that are fences
-	strangers map[string]time.Time // keys of other programs, and when they were read
+	foreign   map[string]time.Time // keys of other programs, and when they were read
 }
 
 // A source is what one node writes for one dispatch.
@@ -52,7 +52,7 @@ func newLedger(session string, hasRunner, keepsAcks bool, log *slog.Logger) *led
 		log:       log,
 		sources:   make(map[source]*progress),
 		fenced:    make(map[string]bool),
-		strangers: make(map[string]time.Time),
+		foreign:   make(map[string]time.Time),
 	}
 }
 
@@ -83,7 +83,7 @@ func (l *ledger) unread(entries []*entry, now time.Time) (fresh []*entry) {
 }
 
 func (l *ledger) isUnread(e *entry, now time.Time) bool {
-	if read, ok := l.strangers[e.name]; ok && now.Sub(read) < strangerPause || l.fenced[e.name] {
+	if read, ok := l.foreign[e.name]; ok && now.Sub(read) < strangerPause || l.fenced[e.name] {
 		return false
 	}
 	p := l.sources[e.source()]
@@ -146,7 +146,7 @@ func (l *ledger) record(entries []*entry, index uint64, now time.Time) []Record 
 			continue
 		}
 		if e.pair.Session != l.session {
-			l.addStranger(e.name, "key of somebody else", now)
+			l.addStranger(e.name, "foreign key", now)
 			continue
 		}
 		p := l.sources[e.source()]
@@ -181,11 +181,11 @@ func (l *ledger) record(entries []*entry, index uint64, now time.Time) []Record 
 // addStranger remembers a key that does not belong to the run, and logs it the first
 // time.
 func (l *ledger) addStranger(key, why string, now time.Time) {
-	_, known := l.strangers[key]
-	if !known && len(l.strangers) == maxStrangers {
+	_, known := l.foreign[key]
+	if !known && len(l.foreign) == maxStrangers {
 		return
 	}
-	l.strangers[key] = now
+	l.foreign[key] = now
 	if !known {
 		l.log.Warn(why, "key", key)
 	}

@@ -71,7 +71,7 @@ func TestLedgerRecord(t *testing.T) {
 			t.Errorf("%s: records %s, want %s", step.key, got, step.want)
 		}
 	}
-	want := []string{"key of somebody else", "output is missing", "key of somebody else", "output after the exit", ""}
+	want := []string{"foreign key", "output is missing", "foreign key", "output after the exit", ""}
 	if got := strings.Split(logged.String(), "\n"); !slices.EqualFunc(got, want, strings.Contains) {
 		t.Errorf("logged %q, want %q", got, want)
 	}
@@ -121,7 +121,7 @@ func TestStrangers(t *testing.T) {
 	for i := range 2 * maxStrangers {
 		l.addStranger(fmt.Sprint("x", i), "unknown key", now)
 	}
-	if len(l.strangers) != maxStrangers {
-		t.Errorf("%d strangers are remembered, want %d", len(l.strangers), maxStrangers)
+	if len(l.foreign) != maxStrangers {
+		t.Errorf("%d strangers are remembered, want %d", len(l.foreign), maxStrangers)
 	}
 }

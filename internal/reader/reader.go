@@ -27,12 +27,12 @@ type Record struct {
 	Incomplete bool   // output that the node wrote before is missing
 }
 
-// A Batch has records, the end of a listing, or an error.
-type Batch struct {
-	Records []Record  // in the order in which each node wrote them
-	Found   time.Time // when their listing came, by the run's clock
-	Listed  time.Time // ends a listing: the time of the last Refresh, up to which all has come
-	Err     error     // why the reader has ended
+// A Update has records, the end of a listing, or an error.
+type Update struct {
+	Records    []Record  // in the order in which each node wrote them
+	ReceivedAt time.Time // when their listing came, by the run's clock
+	ListedAt   time.Time // ends a listing: the time of the last Refresh, up to which all has come
+	Err        error     // why the reader has ended
 }
 
 // An entry is a key under the job.
@@ -45,7 +45,7 @@ type entry struct {
 // Reader reads what belongs to one session. One goroutine calls Run, and any may
 // call Refresh.
 type Reader struct {
-	Out chan Batch // the reader waits until each batch is taken
+	Updates chan Update // the reader waits until each batch is taken
 
 	session *consul.Session
 	base    string
@@ -64,7 +64,7 @@ type Reader struct {
 // are not deleted when they were read.
 func New(session *consul.Session, base string, hasRunner, keepsAcks bool) *Reader {
 	r := &Reader{
-		Out: make(chan Batch), session: session, base: base, wait: pollWait, refreshed: session.Clock.Now(),
+		Updates: make(chan Update), session: session, base: base, wait: pollWait, refreshed: session.Clock.Now(),
 		ledger: newLedger(session.ID, hasRunner, keepsAcks, session.Log),
 		values: values{Client: session.Client, base: base, maxOps: newMaxOps},
 	}
@@ -96,7 +96,7 @@ func (r *Reader) Run(ctx context.Context) {
 			err = r.deliver(ctx, found)
 		}
 		if err != nil {
-			r.send(ctx, Batch{Err: err})
+			r.send(ctx, Update{Err: err})
 			return
 		}
 		r.values.delete(ctx, r.ledger.read(found.entries))
@@ -117,7 +117,7 @@ type listing struct {
 // list replaces a listing by the next one. It waits for a change, unless there
 // was a Refresh, the run may not hold a connection, or waiting fails.
 func (r *Reader) list(ctx context.Context, l *listing) error {
-	hold, err := r.session.Pool.MayHold(ctx)
+	hold, err := r.session.Pool.MayBlock(ctx)
 	if err != nil {
 		return err
 	}
@@ -129,10 +129,10 @@ func (r *Reader) list(ctx context.Context, l *listing) error {
 		r.interrupt = interrupt
 		return r.refreshed
 	}
-	op := consul.Operation{Doing: "list keys under " + r.base, Need: "key:list on " + r.base}
+	op := consul.Operation{Action: "list keys under " + r.base, Permission: "key:list on " + r.base}
 	if hold && refreshed().Equal(l.refreshed) {
 		began, held := time.Now(), op
-		held.Held, held.Timeout = true, r.wait+r.wait/16+consul.RequestTimeout // Consul adds up to a sixteenth
+		held.Blocking, held.Timeout = true, r.wait+r.wait/16+consul.RequestTimeout // Consul adds up to a sixteenth
 		if r.session.Try(waiting, held, func(ctx context.Context) error { return r.ask(ctx, l) }) == nil {
 			return nil
 		}
@@ -167,9 +167,9 @@ func (r *Reader) ask(ctx context.Context, l *listing) error {
 func (r *Reader) deliver(ctx context.Context, found listing) error {
 	came := r.session.Clock.Now()
 	if len(found.entries) == 0 {
-		r.session.Check() // it may be gone
+		r.session.RenewNow() // it may be gone
 	}
-	if fences := r.session.Fences(); fences != nil {
+	if fences := r.session.FenceSession(); fences != nil {
 		r.ledger.fences = fences.ID
 	}
 	for unread := r.ledger.unread(found.entries, time.Now()); len(unread) > 0; {
@@ -178,22 +178,22 @@ func (r *Reader) deliver(ctx context.Context, found listing) error {
 			return err
 		}
 		if records := r.ledger.record(group, found.index, time.Now()); len(records) > 0 {
-			r.send(ctx, Batch{Records: records, Found: came})
+			r.send(ctx, Update{Records: records, ReceivedAt: came})
 		}
 		for _, e := range group {
 			e.pair = nil // so that the memory is free for the next group
 		}
 		unread = rest
 	}
-	r.send(ctx, Batch{Listed: found.refreshed})
+	r.send(ctx, Update{ListedAt: found.refreshed})
 	return ctx.Err()
 }
 
 // send hands b over, unless ctx ends first.
-func (r *Reader) send(ctx context.Context, b Batch) {
+func (r *Reader) send(ctx context.Context, b Update) {
 	if ctx.Err() == nil { // no batch may follow one that was left out
 		select {
-		case r.Out <- b:
+		case r.Updates <- b:
 		case <-ctx.Done():
 		}
 	}

@@ -45,8 +45,8 @@ type values struct {
 // may return none: then it has dropped entries that are no longer there.
 func (v *values) read(ctx context.Context, entries []*entry) (group, rest []*entry, err error) {
 	var results api.TxnResults
-	var missing consul.Refusals
-	op := consul.Operation{Doing: "read values under " + v.base, Need: "key:read on " + v.base}
+	var missing consul.TxnErrors
+	op := consul.Operation{Action: "read values under " + v.base, Permission: "key:read on " + v.base}
 	err = v.Do(ctx, op, func(ctx context.Context) (err error) {
 		results, missing, err = v.transact(ctx, api.KVGet, entries)
 		results = slices.DeleteFunc(results, func(r *api.TxnResult) bool { return r == nil || r.KV == nil })
@@ -80,7 +80,7 @@ func (v *values) delete(ctx context.Context, read []*entry) {
 	if began.Sub(v.tombstonesSince) > tombstoneTTL {
 		v.tombstones, v.tombstonesSince = 0, began
 	}
-	op := consul.Operation{Doing: "delete what was read under " + v.base, Need: "key:write on " + v.base, Timeout: deletionTimeout}
+	op := consul.Operation{Action: "delete what was read under " + v.base, Permission: "key:write on " + v.base, Timeout: deletionTimeout}
 	for len(read) >= v.maxOps && time.Since(began) <= deletionTime && time.Since(v.failedAt) >= deletionPause {
 		err := v.Try(ctx, op, func(ctx context.Context) error {
 			_, _, err := v.transact(ctx, api.KVDelete, read)
@@ -95,7 +95,7 @@ func (v *values) delete(ctx context.Context, read []*entry) {
 
 // transact applies a verb to the first maxOps entries. If this Consul takes
 // fewer, it lowers maxOps.
-func (v *values) transact(ctx context.Context, verb api.KVOp, entries []*entry) (api.TxnResults, consul.Refusals, error) {
+func (v *values) transact(ctx context.Context, verb api.KVOp, entries []*entry) (api.TxnResults, consul.TxnErrors, error) {
 	ops := make([]*api.KVTxnOp, min(len(entries), v.maxOps))
 	for i := range ops {
 		ops[i] = &api.KVTxnOp{Verb: verb, Key: entries[i].name}

@@ -63,7 +63,7 @@ func TestMissingUtility(t *testing.T) {
 			}
 		}
 		a := newAgent(t, shell{name: "sh", path: "/bin/sh"}, "PATH="+dir)
-		a.run(Spec{Command: ": >ran"}).check(missing, "consulexec: not run: there is no "+missing+"\n", Note{Status: 126, Length: -1, Refused: true})
+		a.run(Spec{Command: ": >ran"}).check(missing, "consulexec: not run: there is no "+missing+"\n", Trailer{Status: 126, Length: -1, StartFailed: true})
 		if has(a.dir, "ran") {
 			t.Errorf("%s: the command has run", missing)
 		}
@@ -85,8 +85,8 @@ func TestOtherShells(t *testing.T) {
 			continue
 		}
 		a := newAgent(t, sh)
-		a.run(Spec{Command: ": >ran"}).check(name, "consulexec: not run: "+sh.path+" is ksh or zsh: it has to be dash, bash or busybox\n", Note{Status: 126, Length: -1, Refused: true})
-		if r := a.start(Tell(runID(), "tell", false, 0, time.Minute)).wait(); r.noted {
+		a.run(Spec{Command: ": >ran"}).check(name, "consulexec: not run: "+sh.path+" is ksh or zsh: it has to be dash, bash or busybox\n", Trailer{Status: 126, Length: -1, StartFailed: true})
+		if r := a.start(StatusJob(runID(), "tell", false, 0, time.Minute)).wait(); r.noted {
 			t.Errorf("%s: a question: %+v", name, r)
 		}
 		if has(a.dir, "ran") {
@@ -121,12 +121,12 @@ func honest(t *testing.T, jobs map[string]*started, output, errors string) (unkn
 	right := 0
 	for name, s := range jobs {
 		switch r, ran := s.wait(), has(s.dir, "ran"); {
-		case !r.noted || r.note.Killed:
+		case !r.noted || r.note.RunnerDied:
 			unknown = append(unknown, name)
 		case !ran && r.note.Status == 126 && r.output != "":
-		case ran && r.note.Status == 3 && !r.note.Refused && r.output == output && r.errors == errors:
+		case ran && r.note.Status == 3 && !r.note.StartFailed && r.output == output && r.errors == errors:
 			right++
-		case ran && r.note.Status == 3 && (r.note.Cut || r.note.Length > int64(len(r.output))):
+		case ran && r.note.Status == 3 && (r.note.OutputLost || r.note.Length > int64(len(r.output))):
 		default:
 			t.Errorf("%s: %+v, has run: %v", name, r, ran)
 		}
@@ -167,7 +167,7 @@ func TestLimits(t *testing.T) {
 				for _, kind := range []string{"ulimit -u %[1]d 2>/dev/null || ulimit -p %[1]d", "ulimit -n %d"} {
 					a := newAgent(t, sh)
 					a.uid, a.limits = 1<<20+rand.IntN(1<<30), fmt.Sprintf(kind, limit)
-					jobs[fmt.Sprint(a.limits, ", keep ", keep)] = a.run(Spec{Command: ": >ran; echo $A; exit 3", Timeout: time.Hour, Env: scarce.Env, Keep: keep})
+					jobs[fmt.Sprint(a.limits, ", keep ", keep)] = a.run(Spec{Command: ": >ran; echo $A; exit 3", Timeout: time.Hour, Env: scarce.Env, RetainOutput: keep})
 				}
 			}
 		}
@@ -185,7 +185,7 @@ func TestFewInodes(t *testing.T) {
 			for _, dir := range [][]string{{a.shm}, {a.tmp}, {a.shm, a.tmp}}[i%3] {
 				a.mount(dir, limit)
 			}
-			jobs[limit+[]string{" in /dev/shm", " in TMPDIR", " in both"}[i%3]] = a.run(Spec{Command: "echo a; : >ran; exit 3", Keep: true})
+			jobs[limit+[]string{" in /dev/shm", " in TMPDIR", " in both"}[i%3]] = a.run(Spec{Command: "echo a; : >ran; exit 3", RetainOutput: true})
 		}
 		for _, name := range honest(t, jobs, "a\n", "") {
 			if s := jobs[name]; !strings.HasSuffix(name, "both") || !s.wait().noted || !has(s.dir, "ran") {

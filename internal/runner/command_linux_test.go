@@ -59,7 +59,7 @@ func TestAgentsEnvironment(t *testing.T) {
 		for _, name := range append(utilities(), "true", "command", "printf", "read", "kill", "cd", "exec", "[") {
 			a.setenv("BASH_FUNC_"+name+"%%", "() { :; }")
 		}
-		s := a.run(Spec{Command: "#!" + look("tail") + " -fn+1", Args: []string{"/proc/self/environ"}, Timeout: 3 * time.Second, Keep: true})
+		s := a.run(Spec{Command: "#!" + look("tail") + " -fn+1", Args: []string{"/proc/self/environ"}, Timeout: 3 * time.Second, RetainOutput: true})
 		r := s.wait()
 		for _, want := range []string{"FUNCNEST=1", "failglob", "nounset", map[string]string{"bash": "BASH_FUNC_sleep"}[sh.name]} {
 			if !r.note.TimedOut || !strings.Contains(r.output, want) || strings.Contains(r.output, "privileged") {
@@ -103,7 +103,7 @@ func TestShells(t *testing.T) {
 	eachShell(t, func(t *testing.T, sh shell) {
 		a := newAgent(t, sh)
 		mine := a.file(openDir(t), "mine", []byte("#!/bin/sh\necho \"my shell: $*\"\nexit 3\n"))
-		long := "echo " + strings.Repeat("x", MaxWord)
+		long := "echo " + strings.Repeat("x", MaxArgLen)
 		for _, test := range []struct {
 			name, shell string // of the agent
 			spec        Spec
@@ -200,18 +200,18 @@ func TestData(t *testing.T) {
 			{"long script", Spec{Command: "#!" + look("tail") + " -c1\n" + string(long)}, "!", 0},
 			{"arguments", Spec{Command: `printf '%s|' $# "$@"`, Args: words}, printed, 0},
 			{"a script's", Spec{Command: "#! /bin/sh -e\n" + `printf '%s|' $# "$@"`, Args: words}, printed, 0},
-			{"long ones", Spec{Command: `printf %s "$@"`, Args: []string{strings.Repeat("'", MaxWord), strings.Repeat("$", MaxWord)}}, strings.Repeat("'", MaxWord) + strings.Repeat("$", MaxWord), 0},
-			{"too long for a process", Spec{Command: `printf %s "$2"`, Args: []string{strings.Repeat("x", MaxWord+1), "b"}}, "b", 0},
+			{"long ones", Spec{Command: `printf %s "$@"`, Args: []string{strings.Repeat("'", MaxArgLen), strings.Repeat("$", MaxArgLen)}}, strings.Repeat("'", MaxArgLen) + strings.Repeat("$", MaxArgLen), 0},
+			{"too long for a process", Spec{Command: `printf %s "$2"`, Args: []string{strings.Repeat("x", MaxArgLen+1), "b"}}, "b", 0},
 			{"hard to quote", Spec{Command: ": " + strings.Repeat(`\$\$\$\'`, maxText/8-10) + "; echo a"}, "a\n", 0},
 			{"interpreter", Spec{Command: "#!" + look("echo") + "  a  b  \n", Args: []string{"c  d"}}, "a  b SHM/.consulexec-ID c  d\n", 0},
 			{"all", Spec{
-				Command:   "#!/bin/sh -u\necho \"$A $1\"; cat; exit 3\n\x00\n",
-				Args:      []string{"arg"},
-				Env:       map[string]string{"A": "env\n", "A_B": "c"},
-				Stdin:     []byte("input\nunset A\n"),
-				MaxOutput: 1000,
-				Timeout:   time.Hour,
-				Keep:      true,
+				Command:      "#!/bin/sh -u\necho \"$A $1\"; cat; exit 3\n\x00\n",
+				Args:         []string{"arg"},
+				Env:          map[string]string{"A": "env\n", "A_B": "c"},
+				Stdin:        []byte("input\nunset A\n"),
+				MaxOutput:    1000,
+				Timeout:      time.Hour,
+				RetainOutput: true,
 			}, "env\n arg\ninput\nunset A\n", 3},
 		} {
 			s := a.run(test.spec)
@@ -243,7 +243,7 @@ func TestMaxOutput(t *testing.T) {
 			t.Helper()
 			part := output[:min(len(output), limit)]
 			note := ended(0, part)
-			note.More = len(output) > limit
+			note.OverLimit = len(output) > limit
 			s.check(fmt.Sprintf("%d bytes, limit %d", len(output), limit), part, note)
 		}
 		limits := []int{5, 300, 5000}

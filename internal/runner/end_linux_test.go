@@ -44,10 +44,10 @@ func TestEndings(t *testing.T) {
 			}
 			all.Go(func() {
 				start, s := time.Now(), a.start(kept(Spec{Command: e.command, Timeout: time.Duration(i % 2)}).Job(runID(), "start"))
-				want := Note{Status: 124, TimedOut: true, Held: e.held, Length: int64(len(e.output))}
+				want := Trailer{Status: 124, TimedOut: true, OutputHeld: e.held, Length: int64(len(e.output))}
 				if i%2 == 0 {
 					s.until("up")
-					want.Status, want.TimedOut, want.Ended = e.status, false, true
+					want.Status, want.TimedOut, want.Killed = e.status, false, true
 					defer s.end().check(e.name+", the end", "", want)
 				}
 				s.check(e.name, e.output, want)
@@ -61,7 +61,7 @@ func TestEndings(t *testing.T) {
 }
 
 // end starts the job that ends the command.
-func (s *started) end() *started { return s.start(End(s.id, "end", false, 0, time.Minute)) }
+func (s *started) end() *started { return s.start(KillJob(s.id, "end", false, 0, time.Minute)) }
 
 // TestEndAtAnyTime ends commands in their first moments.
 func TestEndAtAnyTime(t *testing.T) {
@@ -69,13 +69,13 @@ func TestEndAtAnyTime(t *testing.T) {
 		for i := range 12 {
 			s := newAgent(t, sh, "SHELL=/bin/sh").run(Spec{Command: []string{"", "#!/bin/sh\n"}[i%2] + ": >up; sleep 4321"})
 			time.Sleep(time.Duration(3*i) * time.Millisecond)
-			end, want := s.end(), Note{Status: 143, Ended: true}
-			if end.wait().note.Never && !has(s.dir, "up") {
-				want = Note{Never: true, Length: -1}
+			end, want := s.end(), Trailer{Status: 143, Killed: true}
+			if end.wait().note.NeverStarted && !has(s.dir, "up") {
+				want = Trailer{NeverStarted: true, Length: -1}
 			}
 			end.check("the end", "", want)
 			// The end is a newer question, and may have ended a job that came too late.
-			if r := s.wait(); !want.Never || r.code != -1 || s.output.String() != "" {
+			if r := s.wait(); !want.NeverStarted || r.code != -1 || s.output.String() != "" {
 				s.check("the command", "", want)
 			}
 			s.nothingLeft()
@@ -88,8 +88,8 @@ func TestEndAtAnyTime(t *testing.T) {
 func TestEndBeforeAndAfter(t *testing.T) {
 	eachShell(t, func(t *testing.T, sh shell) {
 		a, id := newAgent(t, sh), runID()
-		never := Note{Never: true, Length: -1}
-		a.start(End(id, "end", false, 0, time.Minute)).check("an end before", "", never)
+		never := Trailer{NeverStarted: true, Length: -1}
+		a.start(KillJob(id, "end", false, 0, time.Minute)).check("an end before", "", never)
 		a.start(kept(Spec{Command: ": >ran"}).Job(id, "start")).check("the start", "", never)
 		if has(a.dir, "ran") {
 			t.Error("the command has run")
@@ -99,7 +99,7 @@ func TestEndBeforeAndAfter(t *testing.T) {
 		other := a.start(kept(Spec{Command: "exec sleep 1234"}).Job(runID(), "start"))
 		a.start(kept(Spec{Command: "sleep 4321 >/dev/null 2>&1 & " + disguised + "exit 4"}).Job(id, "start")).check("the command", "", ended(4, ""))
 		other.untilTrue("all of them", func() bool { return a.count("sleep 1234")+a.count("sleep 4321")+a.count("sleep 5678") == 3 })
-		a.start(End(id, "end", false, 0, time.Minute)).check("an end after", "", ended(4, ""))
+		a.start(KillJob(id, "end", false, 0, time.Minute)).check("an end after", "", ended(4, ""))
 		if a.count("sleep 4321") != 0 || a.count("sleep 5678") != 1 || a.count("sleep 1234") != 1 {
 			t.Errorf("other processes have ended, or a child has not: %v", a)
 		}
@@ -119,7 +119,7 @@ func TestLeftGoes(t *testing.T) {
 				a.signal(syscall.SIGKILL, "sleep 4321")
 				a.untilTrue("its end", func() bool { return a.count("sleep 4321") == 0 })
 			}
-			s.start(End(s.id, fmt.Sprint("end", i), false, 0, time.Minute)).check("an end", "", Note{Status: 143, Ended: true, Left: left})
+			s.start(KillJob(s.id, fmt.Sprint("end", i), false, 0, time.Minute)).check("an end", "", Trailer{Status: 143, Killed: true, Survivors: left})
 		}
 	})
 }
@@ -131,7 +131,7 @@ func TestUnseen(t *testing.T) {
 		a.edits = append(a.edits, "/proc/[0-9]*/stat) ||", "/dev/null) ||")
 		s := a.run(Spec{Command: "trap '' TERM; : >up; exec sleep 4321"})
 		s.until("up")
-		s.end().check("the end", "", Note{Status: 137, Ended: true})
+		s.end().check("the end", "", Trailer{Status: 137, Killed: true})
 	})
 }
 
@@ -152,7 +152,7 @@ func TestLateStart(t *testing.T) {
 func TestLivesOn(t *testing.T) {
 	eachShell(t, func(t *testing.T, sh shell) {
 		var all sync.WaitGroup
-		for _, spec := range []Spec{{}, {MaxOutput: 2}, {Keep: true}, {Keep: true, MaxOutput: 2}, {Stderr: true}} {
+		for _, spec := range []Spec{{}, {MaxOutput: 2}, {RetainOutput: true}, {RetainOutput: true, MaxOutput: 2}, {Stderr: true}} {
 			a := newAgent(t, sh, "SHELL=/bin/sh")
 			spec.Command = `(until [ -e go ]; do sleep 0.1; done; echo 1; sleep 0.1; echo 2 && : >survived) >&2 & echo a; echo b >&2; exit 3`
 			spec.Timeout, a.edits = time.Second, append(a.edits, `sleep $cx_limit`, `until is code; do sleep 0.1; done`)
@@ -161,14 +161,14 @@ func TestLivesOn(t *testing.T) {
 				if spec.MaxOutput != 0 || spec.Stderr && s.wait().errors == "b\n" {
 					output = "a\n"
 				}
-				want := Note{Status: 3, Length: int64(len(output)), Held: true, More: spec.MaxOutput != 0}
-				if s.check("the command", output, want); spec.Keep {
+				want := Trailer{Status: 3, Length: int64(len(output)), OutputHeld: true, OverLimit: spec.MaxOutput != 0}
+				if s.check("the command", output, want); spec.RetainOutput {
 					s.tell(0).check("a question", output, want)
 				}
 				a.file(a.dir, "go", nil)
 				s.until("survived")
 				a.nothingLeft()
-				if s.end().wait().note.Held {
+				if s.end().wait().note.OutputHeld {
 					t.Error("the child has ended, and is said to hold the output")
 				}
 			})
@@ -196,9 +196,9 @@ func TestLeft(t *testing.T) {
 		a.untilTrue("the processes", func() bool { return a.count("sleep 4321") == 3 })
 		a.file(a.dir, "go", nil)
 		quiet.end()
-		loud.end().check("the end", "", Note{Status: 143, Ended: true, Left: true, Held: true, Length: 2})
-		quiet.check("without the output", "", Note{Status: 143, Ended: true, Left: true})
-		limited.check("the timeout", "", Note{Status: 124, TimedOut: true, Left: true, Held: true})
+		loud.end().check("the end", "", Trailer{Status: 143, Killed: true, Survivors: true, OutputHeld: true, Length: 2})
+		quiet.check("without the output", "", Trailer{Status: 143, Killed: true, Survivors: true})
+		limited.check("the timeout", "", Trailer{Status: 124, TimedOut: true, Survivors: true, OutputHeld: true})
 		a.signal(syscall.SIGKILL, "^sleep 4321")
 		a.nothingLeft()
 	})
@@ -209,7 +209,7 @@ func TestLeft(t *testing.T) {
 func TestProcesses(t *testing.T) {
 	eachShell(t, func(t *testing.T, sh shell) {
 		a := newAgent(t, sh)
-		s := a.run(Spec{Command: ": myapp; " + waits, Timeout: time.Hour, Keep: true})
+		s := a.run(Spec{Command: ": myapp; " + waits, Timeout: time.Hour, RetainOutput: true})
 		s.until("up")
 		if len(a.find("(?s)cx_dir|consulexec.*myapp")) > 0 {
 			t.Errorf("too much is in the arguments: %v", a)
@@ -236,7 +236,7 @@ func TestSlowAgent(t *testing.T) {
 				"sleep 1; lags || break", map[bool]string{true: "sleep 1; lags || break; : >go", false: "sleep 1; break"}[patient])
 			text := strings.Repeat("x", 100000)
 			s := a.run(Spec{Command: "printf %0100000d 0 | tr 0 x", Timeout: time.Second})
-			if r := s.wait(); patient && (r.output != text || r.note.Cut) || !patient && !r.note.Cut || r.note.Held {
+			if r := s.wait(); patient && (r.output != text || r.note.OutputLost) || !patient && !r.note.OutputLost || r.note.OutputHeld {
 				t.Errorf("patient %v: %d bytes, %+v", patient, len(r.output), r.note)
 			}
 		}

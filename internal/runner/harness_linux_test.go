@@ -248,7 +248,7 @@ func (s *started) die() {
 type result struct {
 	output string
 	errors string // if they came apart
-	note   Note
+	note   Trailer
 	noted  bool
 	code   int
 }
@@ -273,12 +273,12 @@ func (s *started) wait() (r result) {
 	}
 	var note string
 	r.output, note, r.noted = strings.Cut(s.printed(), string(Mark(s.id)))
-	if rest, n := ParseErrors([]byte(note)); n >= 0 {
+	if rest, n := ParseStderr([]byte(note)); n >= 0 {
 		r.errors = string(rest[:min(n, len(rest))])
 		note, r.noted = strings.CutPrefix(string(rest[len(r.errors):]), string(Mark(s.id)))
 	}
 	if r.noted {
-		r.note, r.noted = ParseNote([]byte(note))
+		r.note, r.noted = ParseTrailer([]byte(note))
 		if !r.noted {
 			s.t.Errorf("bad note %q", note)
 		}
@@ -288,19 +288,21 @@ func (s *started) wait() (r result) {
 }
 
 // check checks the end of a job that has a note.
-func (s *started) check(what, output string, note Note) {
+func (s *started) check(what, output string, note Trailer) {
 	s.t.Helper()
 	r := s.wait()
 	if s.sh.utilities != "" && r.note.Length < 0 {
 		note.Length = -1 // busybox's dd does not say how much it has copied
 	}
-	if r.output != output || r.note != note || !r.noted || !note.Counts(r.code, nil) {
+	if r.output != output || r.note != note || !r.noted || !note.IsAuthentic(r.code, nil) {
 		s.t.Errorf("%s: exit status %d, %d bytes of output %.200q, note %+v; want %d bytes %.200q, note %+v", what, r.code, len(r.output), r.output, r.note, len(output), output, note)
 	}
 }
 
 // ended returns the note of a command that has ended like that.
-func ended(status int, output string) Note { return Note{Status: status, Length: int64(len(output))} }
+func ended(status int, output string) Trailer {
+	return Trailer{Status: status, Length: int64(len(output))}
+}
 
 // run starts a command as a run of its own.
 func (a *agent) run(spec Spec) *started {
@@ -311,7 +313,7 @@ func (a *agent) run(spec Spec) *started {
 // killable returns the spec of something that can be ended. Without a limit it
 // has none.
 func killable(s Spec) *Spec {
-	s.Killable, s.Stay = true, cmp.Or(s.Stay, 5*time.Minute)
+	s.Killable, s.Retention = true, cmp.Or(s.Retention, 5*time.Minute)
 	if s.MaxOutput == 0 {
 		s.MaxOutput = NoLimit
 	}
@@ -320,7 +322,7 @@ func killable(s Spec) *Spec {
 
 // kept returns the spec of something whose output the node keeps.
 func kept(s Spec) *Spec {
-	s.Keep = true
+	s.RetainOutput = true
 	return killable(s)
 }
 

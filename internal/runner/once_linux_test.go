@@ -34,9 +34,9 @@ func (s *started) silent(what string) {
 // the run by another dispatch.
 func TestCopies(t *testing.T) {
 	eachShell(t, func(t *testing.T, sh shell) {
-		for _, spec := range []Spec{{Command: waits}, {Command: "#!/bin/sh\n" + waits, Stdin: []byte("a"), Keep: true}} {
+		for _, spec := range []Spec{{Command: waits}, {Command: "#!/bin/sh\n" + waits, Stdin: []byte("a"), RetainOutput: true}} {
 			a, id := newAgent(t, sh), runID()
-			spec.Stay = time.Minute
+			spec.Retention = time.Minute
 			job := killable(spec).Job(id, "one")
 			first := a.start(job)
 			first.until("up")
@@ -46,7 +46,7 @@ func TestCopies(t *testing.T) {
 			first.check("the first copy", "a\n", ended(3, "a\n"))
 			a.start(job).silent("a second copy, after the end")
 			output := ""
-			if spec.Keep {
+			if spec.RetainOutput {
 				output = "a\n"
 			}
 			again.check("another dispatch", output, ended(3, "a\n"))
@@ -80,9 +80,9 @@ func TestOvertaken(t *testing.T) {
 		a := newAgent(t, sh)
 		slow := *a
 		slow.edits = append(slow.edits, "cx_why=$(umask", ": >up; sleep 0.5; cx_why=$(umask")
-		s := slow.run(Spec{Command: "echo a; exit 3", Keep: true})
+		s := slow.run(Spec{Command: "echo a; exit 3", RetainOutput: true})
 		s.until("up")
-		a.start(Tell(s.id, "two", true, 0, time.Minute)).check("the question", "a\n", ended(3, "a\n"))
+		a.start(StatusJob(s.id, "two", true, 0, time.Minute)).check("the question", "a\n", ended(3, "a\n"))
 		s.check("the command", "a\n", ended(3, "a\n"))
 	})
 }
@@ -114,10 +114,10 @@ func TestGuardTaken(t *testing.T) {
 			guard := "/.consulexec-" + id + sum
 			must(t, errors.Join(take(a.shm+guard), take(a.tmp+guard)))
 			r := a.start(killable(Spec{Command: ": >ran"}).Job(id, "one")).wait()
-			if !strings.HasPrefix(r.output, "consulexec: not run: ") || r.note != (Note{Status: 126, Length: -1, Refused: true}) {
+			if !strings.HasPrefix(r.output, "consulexec: not run: ") || r.note != (Trailer{Status: 126, Length: -1, StartFailed: true}) {
 				t.Errorf("%s: %+v", name, r)
 			}
-			if r := a.start(Tell(id, "two", false, 0, 0)).wait(); r.noted || r.output != "" {
+			if r := a.start(StatusJob(id, "two", false, 0, 0)).wait(); r.noted || r.output != "" {
 				t.Errorf("%s: a question: %+v", name, r)
 			}
 			if has(a.shm+guard, "*") || has(a.tmp+guard, "*") {
@@ -157,7 +157,7 @@ func TestNoChecksum(t *testing.T) {
 		busy.edits = append(busy.edits, "| cksum)", "| false)")
 		r := busy.start(job).wait()
 		a.start(job).wait()
-		if !r.note.Refused {
+		if !r.note.StartFailed {
 			t.Errorf("%+v", r)
 		}
 		a.once()

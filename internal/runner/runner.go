@@ -28,9 +28,9 @@ type Job struct {
 // NoLimit is a MaxOutput that limits nothing.
 const NoLimit = -1
 
-// MaxWord is how many bytes an argument or a variable of a process may have. Linux
+// MaxArgLen is how many bytes an argument or a variable of a process may have. Linux
 // has the limit MAX_ARG_STRLEN, which counts the NUL byte at the end.
-const MaxWord = 128<<10 - 1
+const MaxArgLen = 128<<10 - 1
 
 // maxText is how many bytes a command may have in the text of a job. That text is one
 // argument of a process, together with the program. A longer command is in the data.
@@ -50,11 +50,11 @@ type Spec struct {
 	Stderr    bool              // whether standard error comes apart, before the note
 	Reason    string            // a line for the system log of the node; none if empty
 
-	// Keep says that the node keeps the output, too, not only how the command ended. Stay
+	// RetainOutput says that the node keeps the output, too, not only how the command ended. Stay
 	// is for how long it does so after the end. Without its agent, it does so for 50 minutes
 	// at most, or for Spare if that is longer.
-	Keep        bool
-	Stay, Spare time.Duration
+	RetainOutput               bool
+	Retention, OrphanRetention time.Duration
 }
 
 // IsScript reports whether the command is a script, which names its interpreter.
@@ -66,8 +66,8 @@ func (s *Spec) ByAgentShell() bool { return !s.IsScript() && s.Shell == "" }
 
 // NeedsRunner reports whether s needs more than an agent can do.
 func (s *Spec) NeedsRunner() bool {
-	return s.IsScript() || len(s.Command)+len(setArgs(s.Args)) > MaxWord || !s.isText() || len(s.Env) > 0 || s.Stdin != nil || s.MaxOutput != NoLimit ||
-		s.Timeout > 0 || s.Killable || s.Stderr || s.Keep || s.Reason != ""
+	return s.IsScript() || len(s.Command)+len(setArgs(s.Args)) > MaxArgLen || !s.isText() || len(s.Env) > 0 || s.Stdin != nil || s.MaxOutput != NoLimit ||
+		s.Timeout > 0 || s.Killable || s.Stderr || s.RetainOutput || s.Reason != ""
 }
 
 // isText reports whether a job spec can hold command and arguments. JSON would
@@ -155,16 +155,16 @@ func (f facts) job(id string, data []byte) Job {
 	return Job{Args: []string{"/bin/sh", "-c", line, "sh", text.String() + program}, Script: data}
 }
 
-// Tell returns the job that says what has become of a run, and prints its output from a
+// StatusJob returns the job that says what has become of a run, and prints its output from a
 // byte on if that is kept. It waits for the command's end. If the run has not begun on
 // the node, it never will; the node remembers that for the time stay. A newer question
 // of the run ends this one.
-func Tell(id, dispatch string, keep bool, from int64, stay time.Duration) Job {
+func StatusJob(id, dispatch string, keep bool, from int64, stay time.Duration) Job {
 	return question(wordTell, id, dispatch, keep, from, stay)
 }
 
-// End returns the job that does the same, but first ends the command.
-func End(id, dispatch string, keep bool, from int64, stay time.Duration) Job {
+// KillJob returns the job that does the same, but first ends the command.
+func KillJob(id, dispatch string, keep bool, from int64, stay time.Duration) Job {
 	return question(wordEnd, id, dispatch, keep, from, stay)
 }
 
@@ -179,15 +179,15 @@ func question(word, id, dispatch string, keep bool, from int64, stay time.Durati
 // wrap returns the job that runs the command under the runner. If the command can't be
 // in the text of a job, it is in a file, as a script is.
 func (s *Spec) wrap(id, dispatch string) Job {
-	f := facts{"word": wordStart, "name": dispatch, "stay": seconds(s.Stay), "limit": seconds(s.Timeout), "reason": s.Reason, "shell": s.Shell}
-	if s.Keep {
+	f := facts{"word": wordStart, "name": dispatch, "stay": seconds(s.Retention), "limit": seconds(s.Timeout), "reason": s.Reason, "shell": s.Shell}
+	if s.RetainOutput {
 		f["from"] = "1"
 	}
 	if s.MaxOutput >= 0 {
 		f["max"] = strconv.FormatInt(s.MaxOutput, 10)
 	}
-	if s.Spare > 50*time.Minute {
-		f["spare"] = seconds(s.Spare)
+	if s.OrphanRetention > 50*time.Minute {
+		f["spare"] = seconds(s.OrphanRetention)
 	}
 	if s.Stderr {
 		f["err"] = withoutComments(keepErrors)
@@ -197,7 +197,7 @@ func (s *Spec) wrap(id, dispatch string) Job {
 	case s.IsScript():
 		f["shell"], f["option"], _ = Interpreter(s.Command)
 		file = s.Command
-	case slices.ContainsFunc(s.Args, func(arg string) bool { return len(arg) > MaxWord }):
+	case slices.ContainsFunc(s.Args, func(arg string) bool { return len(arg) > MaxArgLen }):
 		file, variables = setArgs(s.Args)+s.Command, exports(s.Env, nil) // no process can have such an argument
 	case len(s.Command) > maxText || !utf8.ValidString(s.Command):
 		file = s.Command

@@ -64,23 +64,23 @@ func TestShellcheck(t *testing.T) {
 
 // TestNote writes notes and reads them.
 func TestNote(t *testing.T) {
-	for text, note := range map[string]Note{
-		"never":                            {Never: true, Length: -1},
-		"killed":                           {Killed: true, Length: -1},
-		"killed,left":                      {Killed: true, Left: true, Length: -1},
+	for text, note := range map[string]Trailer{
+		"never":                            {NeverStarted: true, Length: -1},
+		"killed":                           {RunnerDied: true, Length: -1},
+		"killed,left":                      {RunnerDied: true, Survivors: true, Length: -1},
 		"3-99":                             {Status: 3, Length: 99},
 		"0-":                               {Length: -1},
-		"124-0,timeout,held,left,more,cut": {Status: 124, TimedOut: true, Held: true, Left: true, More: true, Cut: true},
+		"124-0,timeout,held,left,more,cut": {Status: 124, TimedOut: true, OutputHeld: true, Survivors: true, OverLimit: true, OutputLost: true},
 	} {
 		if got := string(note.Text("id")); got != "\x00consulexec-id "+text+"\x00" {
 			t.Errorf("%+v: %q, want %q", note, got, text)
 		}
-		if got, ok := ParseNote([]byte(text + "\x00")); !ok || got != note {
+		if got, ok := ParseTrailer([]byte(text + "\x00")); !ok || got != note {
 			t.Errorf("%q: %+v, %v, want %+v", text, got, ok, note)
 		}
 	}
 	for _, text := range []string{"", "\x00", "3-99", "3\x00", "x-99\x00", "3-x\x00", "3-99,\x00more", "3-99,what\x00", "3-99,moreover\x00", "3-99,more,held\x00"} {
-		if note, ok := ParseNote([]byte(text)); ok {
+		if note, ok := ParseTrailer([]byte(text)); ok {
 			t.Errorf("%q is taken for %+v", text, note)
 		}
 	}

@@ -17,7 +17,7 @@ func TestStderr(t *testing.T) {
 		return text.String()
 	}
 	seq := look("seq") + " -f %07.0f "
-	note := string(Note{Status: 9, Length: 99}.Text("ID"))
+	note := string(Trailer{Status: 9, Length: 99}.Text("ID"))
 	for _, test := range []struct {
 		name, command  string
 		output, errors string
@@ -56,7 +56,7 @@ func TestStderrNoise(t *testing.T) {
 	eachShell(t, func(t *testing.T, sh shell) {
 		for _, env := range []string{"LD_PRELOAD=/no/such.so", "LANGUAGE=zh_CN"} {
 			r := newAgent(t, sh, "LANG=C.UTF-8", env).run(Spec{Command: "seq 15000 >&2", Stderr: true}).wait()
-			if !strings.HasSuffix(r.errors, "\n15000\n") || r.note.Cut {
+			if !strings.HasSuffix(r.errors, "\n15000\n") || r.note.OutputLost {
 				t.Errorf("%s: %d bytes of errors, note %+v", env, len(r.errors), r.note)
 			}
 		}
@@ -70,7 +70,7 @@ func TestStderrFullDisk(t *testing.T) {
 		a := newAgent(t, sh, "SHELL=/bin/sh")
 		a.mount(a.tmp, "size=16k")
 		r := a.run(Spec{Command: look("seq") + " 20000 >&2; echo $?", Stderr: true}).wait()
-		if r.output != "0\n" || len(r.errors) > 16<<10 || !r.note.Cut || r.note.Status != 0 {
+		if r.output != "0\n" || len(r.errors) > 16<<10 || !r.note.OutputLost || r.note.Status != 0 {
 			t.Errorf("output %q, %d bytes of errors, note %+v", r.output, len(r.errors), r.note)
 		}
 	})

@@ -37,7 +37,7 @@ func (a *agent) knows(runs map[string]bool) {
 func TestSweeper(t *testing.T) {
 	eachShell(t, func(t *testing.T, sh shell) {
 		a, at := clocked(t, sh)
-		lives, short, long := a.run(Spec{Command: "#!/bin/sh\n" + waits}), a.run(Spec{Command: ":"}), a.run(Spec{Command: "#!/bin/sh", Stay: 24 * time.Hour})
+		lives, short, long := a.run(Spec{Command: "#!/bin/sh\n" + waits}), a.run(Spec{Command: ":"}), a.run(Spec{Command: "#!/bin/sh", Retention: 24 * time.Hour})
 		lives.until("up")
 		short.wait()
 		long.wait()
@@ -65,7 +65,7 @@ func TestSweeper(t *testing.T) {
 		for _, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGKILL} {
 			a.signal(signal, "-sweeper")
 			a.untilTrue("its end", func() bool { return a.count(".*") == 0 && (signal == syscall.SIGKILL || !has(a.shm, ".consulexec.*")) })
-			long.tell(0).check("a question", "", Note{})
+			long.tell(0).check("a question", "", Trailer{})
 			at(23 * time.Hour)
 		}
 		a.file(a.dir, "clock", []byte("90000\n"))
@@ -79,7 +79,7 @@ func TestAgentGone(t *testing.T) {
 	eachShell(t, func(t *testing.T, sh shell) {
 		a, at := clocked(t, sh)
 		a.mortal = true
-		usual, spared := a.run(Spec{Command: ":", Stay: 48 * time.Hour}), a.run(Spec{Command: ":", Stay: 48 * time.Hour, Spare: 2 * time.Hour})
+		usual, spared := a.run(Spec{Command: ":", Retention: 48 * time.Hour}), a.run(Spec{Command: ":", Retention: 48 * time.Hour, OrphanRetention: 2 * time.Hour})
 		usual.wait()
 		spared.wait()
 		again := a.start(Job{Args: []string{"", "", "while echo; do sleep 0.1; done", "", ""}})

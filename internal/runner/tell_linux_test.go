@@ -13,7 +13,7 @@ import (
 // tell asks for a run's output from a byte on.
 func (s *started) tell(from int64) *started {
 	s.t.Helper()
-	return s.start(Tell(s.id, fmt.Sprint("tell-", time.Now().UnixNano()), true, from, time.Minute))
+	return s.start(StatusJob(s.id, fmt.Sprint("tell-", time.Now().UnixNano()), true, from, time.Minute))
 }
 
 // TestTell asks while a command runs and after its end, from several bytes on. A newer
@@ -43,9 +43,9 @@ func TestTell(t *testing.T) {
 		for from := range int64(len(all) + 2) {
 			s.tell(from).check(fmt.Sprint("from ", from), all[min(int(from), len(all)):], want)
 		}
-		last := s.start(Tell(s.id, "note", false, 0, time.Minute))
+		last := s.start(StatusJob(s.id, "note", false, 0, time.Minute))
 		last.check("only the note", "", want)
-		if before, _, _ := strings.Cut(last.output.String(), string(Begin(s.id))); !want.Counts(-1, []byte(before)) {
+		if before, _, _ := strings.Cut(last.output.String(), string(Begin(s.id))); !want.IsAuthentic(-1, []byte(before)) {
 			t.Errorf("the answer begins with %q", before)
 		}
 		a.nothingLeft()
@@ -65,7 +65,7 @@ func TestOutputGone(t *testing.T) {
 		late.untilTrue("the output", func() bool { return late.printed() == "a\n" })
 		a.file(a.dir, "go", nil)
 		want := ended(3, "a\n")
-		want.Cut = sh.utilities != "" // only the file would say how much busybox's dd has copied
+		want.OutputLost = sh.utilities != "" // only the file would say how much busybox's dd has copied
 		late.check("a question", "a\n", want)
 	})
 }
@@ -76,21 +76,21 @@ func TestNotes(t *testing.T) {
 	tests := map[string]struct {
 		spec   Spec
 		output string
-		note   Note
+		note   Trailer
 	}{
-		"255":             {Spec{Command: "echo a; exit 255"}, "a\n", Note{Status: 255, Length: 2}},
-		"limit":           {Spec{Command: "echo abc; exec yes | head -c 100000", MaxOutput: 3}, "abc", Note{Length: 3, More: true}},
-		"long":            {Spec{Command: "head -c 3000000 /dev/zero"}, strings.Repeat("\x00", 3000000), Note{Length: 3000000}},
-		"signal to all":   {Spec{Command: "trap '' TERM; kill -TERM 0; echo still here"}, "still here\n", Note{Length: 11}},
-		"no such program": {Spec{Command: "exec 2>/dev/null /no/such/program"}, "", Note{Status: 127}},
-		"signal":          {Spec{Command: "echo a; kill -s KILL $$"}, "a\n", Note{Status: 137, Length: 2}},
-		"interrupt":       {Spec{Command: "echo a; kill -s INT $$; sleep 10"}, "a\n", Note{Status: 130, Length: 2}},
+		"255":             {Spec{Command: "echo a; exit 255"}, "a\n", Trailer{Status: 255, Length: 2}},
+		"limit":           {Spec{Command: "echo abc; exec yes | head -c 100000", MaxOutput: 3}, "abc", Trailer{Length: 3, OverLimit: true}},
+		"long":            {Spec{Command: "head -c 3000000 /dev/zero"}, strings.Repeat("\x00", 3000000), Trailer{Length: 3000000}},
+		"signal to all":   {Spec{Command: "trap '' TERM; kill -TERM 0; echo still here"}, "still here\n", Trailer{Length: 11}},
+		"no such program": {Spec{Command: "exec 2>/dev/null /no/such/program"}, "", Trailer{Status: 127}},
+		"signal":          {Spec{Command: "echo a; kill -s KILL $$"}, "a\n", Trailer{Status: 137, Length: 2}},
+		"interrupt":       {Spec{Command: "echo a; kill -s INT $$; sleep 10"}, "a\n", Trailer{Status: 130, Length: 2}},
 	}
 	eachShell(t, func(t *testing.T, sh shell) {
 		a := newAgent(t, sh, "SHELL=/bin/sh")
 		for _, keep := range []bool{true, false} {
 			for name, test := range tests {
-				test.spec.Keep = keep
+				test.spec.RetainOutput = keep
 				s := a.run(test.spec)
 				s.check(name, test.output, test.note)
 				if !keep {
@@ -113,7 +113,7 @@ func TestDeadAgent(t *testing.T) {
 			a, keep := newAgent(t, sh), errors != "not kept"
 			a.mortal = true
 			spec := kept(Spec{Command: command})
-			if spec.Keep = keep; keep && errors != "" {
+			if spec.RetainOutput = keep; keep && errors != "" {
 				spec.Stderr, spec.Command = true, errors+command
 			}
 			s := a.start(spec.Job(runID(), "start"))
@@ -123,7 +123,7 @@ func TestDeadAgent(t *testing.T) {
 			a.file(a.dir, "go", nil)
 			note, output := ended(3, want), want
 			if !keep {
-				note, output = Note{Status: 3, Length: 2, Cut: true}, ""
+				note, output = Trailer{Status: 3, Length: 2, OutputLost: true}, ""
 			}
 			before.check("a question before the end", output[min(2, len(output)):], note)
 			s.tell(0).check("a question after it", output, note)
@@ -145,7 +145,7 @@ func TestEndless(t *testing.T) {
 		s.untilKept(strings.Repeat("y\n", 100*512))
 		a.file(a.dir, "go", nil)
 		r := s.tell(0).wait()
-		if r.output != strings.Repeat("y\n", 100*512) || r.note.Status != 3 || !r.note.Cut && r.note.Length <= int64(len(r.output)) {
+		if r.output != strings.Repeat("y\n", 100*512) || r.note.Status != 3 || !r.note.OutputLost && r.note.Length <= int64(len(r.output)) {
 			t.Errorf("a question: %d bytes, note %+v", len(r.output), r.note)
 		}
 		a.nothingLeft()
@@ -189,12 +189,12 @@ func TestKilledRunner(t *testing.T) {
 		s.untilTrue("output", func() bool { return s.printed() == "a\n" })
 		s.untilKept("a\n")
 		a.signal(syscall.SIGKILL, s.id+"|^(dd|tee|cat) ")
-		killed := Note{Killed: true, Length: -1}
+		killed := Trailer{RunnerDied: true, Length: -1}
 		s.tell(0).check("a question", "a\n", killed)
 		if r := s.wait(); r.noted || r.output != "a\n" || r.code != -1 {
 			t.Errorf("the job: %+v", r)
 		}
-		s.start(End(s.id, "end", false, 0, time.Minute)).check("the end", "", killed)
+		s.start(KillJob(s.id, "end", false, 0, time.Minute)).check("the end", "", killed)
 		a.file(a.dir, "go", nil)
 		a.nothingLeft()
 
@@ -215,7 +215,7 @@ func TestKilledRunner(t *testing.T) {
 		s.until("up")
 		s.cmd.Process.Kill()
 		s.untilTrue("an end of the job", func() bool { return c.count("dd .*") == 0 })
-		if r := s.tell(0).wait(); !r.note.Killed {
+		if r := s.tell(0).wait(); !r.note.RunnerDied {
 			t.Errorf("a question after the time limit: %+v", r)
 		}
 	})
@@ -231,7 +231,7 @@ func TestKilledTee(t *testing.T) {
 		a.signal(syscall.SIGKILL, "^tee ")
 		a.file(a.dir, "go", nil)
 		want := ended(3, "a\n")
-		want.Cut = true
+		want.OutputLost = true
 		s.check("the command", "a\n", want)
 		s.tell(0).check("a question", "a\n", want)
 		a.nothingLeft()
@@ -258,7 +258,7 @@ func TestFullDisk(t *testing.T) {
 			}
 			s := a.start(kept(Spec{Command: test.command}).Job(runID(), "start"))
 			r := s.wait()
-			if len(r.output) != test.length || !strings.HasSuffix(r.output, "\n0\n") || r.note.Status != 3 || r.note.Length != int64(len(r.output)) && !r.note.Cut {
+			if len(r.output) != test.length || !strings.HasSuffix(r.output, "\n0\n") || r.note.Status != 3 || r.note.Length != int64(len(r.output)) && !r.note.OutputLost {
 				t.Errorf("%s: %d bytes, note %+v", test.name, len(r.output), r.note)
 			}
 			told := s.tell(1).wait()

@@ -62,26 +62,26 @@ func TestCancelled(t *testing.T) {
 		"before the run":   {first: cancel, err: "context canceled", kinds: cancelled},
 		"at the last exit": {at: "exit a 0", do: cancel, states: "a: exit 0"},
 		"and ended": {nodes: []node{on("a", forever), on("b", forever)}, options: options{consulexec.WithKillOnCancel()}, ends: 10 * time.Second,
-			states: "a: killed, b: killed", err: "the command was ended on 2 of 2 nodes", kinds: "deadline"},
+			states: "a: killed, b: killed", err: "the command was killed on 2 of 2 nodes", kinds: "deadline"},
 		"and ended by a slow agent": {nodes: []node{on("a", forever, exectest.AckAfter(2500*time.Millisecond))},
-			options: options{consulexec.WithKillOnCancel()}, ends: 10 * time.Second, states: "a: killed", err: "ended on 1", kinds: "deadline"},
+			options: options{consulexec.WithKillOnCancel()}, ends: 10 * time.Second, states: "a: killed", err: "killed on 1", kinds: "deadline"},
 		"and not ended": {nodes: []node{on("a", forever)}, options: options{consulexec.WithKillOnCancel()},
 			at: "ack a", do: func(w *world) { w.Kill("a"); w.cancel() },
 			states: "a: running", err: "may still run the command: a (does not confirm", kinds: cancelled},
 		"and a lost node is back": {nodes: []node{on("a", sleeps(30*time.Second)), on("b", forever)}, options: options{consulexec.WithKillOnCancel()}, ends: time.Minute,
 			at: "ack a", do: soon(func(w *world) { w.Kill("a"); time.AfterFunc(50*time.Second, func() { w.Start("a") }) }),
-			states: "a: exit 0, b: killed", err: "ended on 1", kinds: "deadline", most: 2 * time.Minute},
+			states: "a: exit 0, b: killed", err: "killed on 1", kinds: "deadline", most: 2 * time.Minute},
 		"unheard by unknown nodes": {nodes: []node{on("a", forever, exectest.AckAfter(4*time.Second)), on("b", forever), on("c", exectest.Answer("", 0))},
 			options: options{consulexec.WithKillOnCancel(), consulexec.WithoutDiscovery(), consulexec.WithMinNodes(1)}, ends: 10 * time.Second,
 			at: "submit", do: func(w *world) { w.away(9999*time.Millisecond, path("GET", "/v1/kv/"), refuse) },
-			states: "a: killed, b: killed, c: exit 0", err: "ended on 2", kinds: "deadline"},
+			states: "a: killed, b: killed, c: exit 0", err: "killed on 2", kinds: "deadline"},
 		"after the session": {nodes: []node{on("a", forever), on("b", forever)}, options: options{consulexec.WithKillOnCancel()},
 			at: "ack b", do: soon(func(w *world) {
 				w.Fault(exectest.Fault{Match: renews, Times: 1, Delay: time.Second}) // so the run learns of the context first
 				w.endSessions()
 				w.cancel()
 			}),
-			states: "a: killed, b: killed", err: "ended on 2", kinds: cancelled},
+			states: "a: killed, b: killed", err: "killed on 2", kinds: cancelled},
 	})
 }
 
@@ -151,7 +151,7 @@ func TestStuck(t *testing.T) {
 							w.did[name].mu.Unlock()
 						}
 					},
-					states: "a: killed, b: killed, c: exit 3", err: "ended on 2 of 3 nodes", kinds: "deadline", most: 2 * time.Hour,
+					states: "a: killed, b: killed, c: exit 3", err: "killed on 2 of 3 nodes", kinds: "deadline", most: 2 * time.Hour,
 				}})
 			}
 		}

@@ -115,7 +115,7 @@ func TestBusy(t *testing.T) {
 		"heartbeats":         {nodes: mute, first: slow(25 * time.Second), states: "a: lost", err: "silent for 15", least: 34 * time.Second},
 		"questions":          {nodes: []node{on("a", silent(0))}, options: options{consulexec.WithRecovery(time.Minute)}, first: slow(25 * time.Second), states: "a: exit 0", least: 34 * time.Second},
 		"for ever":           {nodes: []node{on("a", up, off)}, first: slow(time.Hour), states: "a: no response", err: "no response", least: 30 * time.Second},
-		"commands are ended": {nodes: mute, options: options{consulexec.WithKillOnCancel()}, first: slow(time.Hour), ends: 10 * time.Second, states: "a: killed", err: "ended on 1", kinds: "deadline"},
+		"commands are ended": {nodes: mute, options: options{consulexec.WithKillOnCancel()}, first: slow(time.Hour), ends: 10 * time.Second, states: "a: killed", err: "killed on 1", kinds: "deadline"},
 	})
 }
 

@@ -133,7 +133,7 @@ func TestID(t *testing.T) {
 					result, _ := rec.Loop(t.Context(), "x", nil, append(call.options, theID, consulexec.WithToken(own))...)
 					w.check(result)
 					var says []string
-					for text, is := range map[string]bool{"replayed": result.Replayed, "retry": result.Retry} {
+					for text, is := range map[string]bool{"replayed": result.Replayed, "retry": result.Retryable} {
 						if is {
 							says = append(says, text)
 						}
@@ -165,8 +165,8 @@ func TestIDSpent(t *testing.T) {
 			time.Sleep(20 * time.Hour)
 			call(fmt.Sprint(time.Now()), a)
 			result, err := call("x", b)
-			if err == nil || kindsOf(err) != "" || !strings.Contains(err.Error(), "the ID is spent") || !result.Submitted || result.Retry || result.Replayed || w.ran("b") > 0 {
-				t.Errorf("submitted %v, retry %v, replayed %v, error %v", result.Submitted, result.Retry, result.Replayed, err)
+			if err == nil || kindsOf(err) != "" || !strings.Contains(err.Error(), "the ID has expired") || !result.Submitted || result.Retryable || result.Replayed || w.ran("b") > 0 {
+				t.Errorf("submitted %v, retry %v, replayed %v, error %v", result.Submitted, result.Retryable, result.Replayed, err)
 			}
 		}
 		for i := range 2 {
@@ -213,7 +213,7 @@ func TestIDStaysSpent(t *testing.T) {
 		}
 		calls.Wait()
 		_, err := consulexec.Run(t.Context(), "x", w.reach(), theID, consulexec.WithNodes("a"))
-		if !strings.Contains(fmt.Sprint(err), "the ID is spent") || w.ran("a") != 1 {
+		if !strings.Contains(fmt.Sprint(err), "the ID has expired") || w.ran("a") != 1 {
 			t.Errorf("a has run the command %d times; error %v", w.ran("a"), err)
 		}
 	})
@@ -228,7 +228,7 @@ func TestIDSpentInGate(t *testing.T) {
 			_, err := w.run(consulexec.WithID("another", time.Hour), consulexec.WithNodes("c"))
 			return err
 		}))
-		if !strings.Contains(fmt.Sprint(err), "the ID is spent") || result.Replayed {
+		if !strings.Contains(fmt.Sprint(err), "the ID has expired") || result.Replayed {
 			t.Errorf("replayed %v, error %v", result.Replayed, err)
 		}
 	})
@@ -245,7 +245,7 @@ func TestIDAtOnce(t *testing.T) {
 		for i := range outcomes {
 			calls.Go(func() {
 				result, err := consulexec.Run(t.Context(), strings.Repeat("x", 1+i%2), w.reach(), consulexec.WithToken(own), theID)
-				if w.check(result); errors.Is(err, consulexec.ErrIDTaken) {
+				if w.check(result); errors.Is(err, consulexec.ErrIDConflict) {
 					outcomes[i] = fmt.Sprint("taken, submitted ", result.Submitted)
 				} else if outcomes[i] = outcome(result); !result.Replayed {
 					news.Add(1)
@@ -333,8 +333,8 @@ func TestIDRefused(t *testing.T) {
 	in(t, []node{on("a", up)}, func(t *testing.T, w *world) {
 		for range 2 {
 			refuses := w.Fault(exectest.Fault{Match: creates, Do: denied})
-			if result, err := w.run(theID); kindsOf(err) != "denied" || result.Submitted || result.Retry {
-				t.Errorf("submitted %v, retry %v, error %v", result.Submitted, result.Retry, err)
+			if result, err := w.run(theID); kindsOf(err) != "denied" || result.Submitted || result.Retryable {
+				t.Errorf("submitted %v, retry %v, error %v", result.Submitted, result.Retryable, err)
 			}
 			refuses()
 			w.run(theID)
@@ -414,7 +414,7 @@ func TestIDForgotten(t *testing.T) {
 			consulexec.Run(t.Context(), "x", w.reach(), consulexec.WithToken(own), theID)
 		})
 		result, err := consulexec.Run(t.Context(), "x", w.reach(), consulexec.WithToken(own), theID)
-		if !strings.Contains(fmt.Sprint(err), "another call has begun anew") || kindsOf(err) != "" {
+		if !strings.Contains(fmt.Sprint(err), "another call has started over") || kindsOf(err) != "" {
 			t.Errorf("%s, error %v", runtest.States(result), err)
 		}
 	})
@@ -469,7 +469,7 @@ func TestIDGateErrs(t *testing.T) {
 				}
 				return nil
 			}))
-			if got := runtest.States(result); got != test.states || errors.Is(err, ill) != (test.refused > 0) || result.Retry {
+			if got := runtest.States(result); got != test.states || errors.Is(err, ill) != (test.refused > 0) || result.Retryable {
 				t.Errorf("call %d: %s, error %v, want %s", i, got, err, test.states)
 			}
 			if keys := w.Keys(""); test.refused == 1 && len(keys) > 0 {
@@ -483,11 +483,11 @@ func TestIDGateErrs(t *testing.T) {
 func TestIDForged(t *testing.T) {
 	for name, forge := range map[string]func(w *world, folder string){
 		"a run with a command": func(w *world, folder string) {
-			w.Put(folder+"head", []byte(`{"Version": 3, "Run": "x'; touch /tmp/forged; '"}`))
+			w.Put(folder+"head", []byte(`{"Version": 4, "Run": "x'; touch /tmp/forged; '"}`))
 		},
-		"an old form":   func(w *world, folder string) { w.Put(folder+"head", []byte(`{"Version": 2}`)) },
+		"an old form":   func(w *world, folder string) { w.Put(folder+"head", []byte(`{"Version": 3}`)) },
 		"no form":       func(w *world, folder string) { w.Put(folder+"head", []byte(`x`)) },
-		"another drive": func(w *world, folder string) { w.Put(folder+"drive", []byte("ids")) },
+		"another lock": func(w *world, folder string) { w.Put(folder+"lock", []byte("ids")) },
 		"other nodes": func(w *world, folder string) {
 			w.Put(fmt.Sprintf("%snodes/%x", folder, "b"), []byte(`{"State":"exited"}`))
 			w.Put(fmt.Sprintf("%snodes/%x", folder, "../x"), nil)

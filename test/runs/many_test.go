@@ -229,12 +229,12 @@ func TestManyAsked(t *testing.T) {
 		"after a lost session": {nodes: slices.Concat([]node{on("server", up)}, nodes, []node{quick}), options: options{consulexec.WithRecovery(time.Minute), consulexec.WithoutServers()},
 			at: "exit quick 0", do: soon((*world).endSessions), states: states(nodes, "exit 0") + ", quick: exit 0", events: 3, most: 2 * time.Minute},
 		"at the end": {nodes: append(slices.Clone(nodes), quick), options: options{consulexec.WithKillOnCancel()}, at: "exit quick 0", do: cancel,
-			states: states(nodes, "killed") + ", quick: exit 0", err: "ended on 400 of 401 nodes", kinds: "cancelled", events: 2},
+			states: states(nodes, "killed") + ", quick: exit 0", err: "killed on 400 of 401 nodes", kinds: "cancelled", events: 2},
 		"as fast as Consul takes their answers": {nodes: crowd, options: options{consulexec.WithKillOnCancel()}, ends: 10 * time.Second,
-			states: states(crowd, "killed"), err: "ended on 1000 of 1000 nodes", kinds: "deadline", events: 2},
+			states: states(crowd, "killed"), err: "killed on 1000 of 1000 nodes", kinds: "deadline", events: 2},
 		"the command has ended the service": {nodes: nodes, options: options{consulexec.WithServiceIDRegexp("web"), consulexec.WithKillOnCancel()}, at: "submit", do: soon(func(w *world) {
 			w.fault(func(r *http.Request) bool { return fires(r) && r.URL.Query().Has("service") }, exectest.Respond(200, "{}")) // no node matches
 			w.cancel()
-		}), states: states(nodes, "killed"), err: "ended on 400 of 400 nodes", kinds: "cancelled"},
+		}), states: states(nodes, "killed"), err: "killed on 400 of 400 nodes", kinds: "cancelled"},
 	})
 }

@@ -133,7 +133,7 @@ func TestUnknownNodes(t *testing.T) {
 			states: states, err: unknown, least: 4 * time.Second},
 		"services hidden": {nodes: nodes, options: options{web}, first: always(path("GET", "/v1/catalog/"), exectest.FilteredByACLs),
 			states: states, err: unknown, least: 4 * time.Second},
-		"hidden in silence": {nodes: nodes[:2], first: partly(0), states: states, err: "a took the job, and was not selected: another program may have sent it the event, or the token hides it"},
+		"hidden in silence": {nodes: nodes[:2], first: partly(0), states: states, err: "a acknowledged the job, and was not selected: another program may have sent it the event, or the token hides it"},
 		"just new":          {nodes: nodes[:2], first: partly(3), states: states},
 		"down, and back": {nodes: []node{nodes[1], on("a", up, down)}, states: "a: no response, b: exit 0", err: "is down", first: func(w *world) {
 			w.Fault(exectest.Fault{Match: fires, Do: func(rw http.ResponseWriter, r *http.Request, next http.Handler) {
@@ -175,7 +175,7 @@ func TestSilent(t *testing.T) {
 		"it leaves, and is named": {nodes: nodes, options: options{consulexec.WithNodes("a", "b")}, at: "submit", do: leaves,
 			states: "a: exit 0, b: no response", err: "b: no response (has left the catalog)"},
 		"another node gets the event": {nodes: []node{slow, on("c", up)}, options: options{consulexec.WithNodes("a")}, at: "submit", do: copies,
-			states: "a: exit 0, c: exit 0", err: "c took the job, and was not selected: another program may have sent it the event"},
+			states: "a: exit 0, c: exit 0", err: "c acknowledged the job, and was not selected: another program may have sent it the event"},
 	})
 }
 

@@ -59,7 +59,7 @@ func TestStop(t *testing.T) {
 				later, _ := w.run(call...)
 				for i, r := range []*consulexec.Result{result, later} {
 					wasOver := i == 0 && name == "after the end"
-					if got := runtest.States(r); got != test.states || errors.Is(r.Err(), consulexec.ErrStopped) == wasOver || r.Retry || r.Done != wasOver {
+					if got := runtest.States(r); got != test.states || errors.Is(r.Err(), consulexec.ErrStopped) == wasOver || r.Retryable || r.Done != wasOver {
 						t.Errorf("a caller hears %v: %s", r.Err(), got)
 					}
 				}
@@ -96,8 +96,8 @@ func TestStopAllDown(t *testing.T) {
 	in(t, []node{on("a", up), on("b", up, down)}, func(t *testing.T, w *world) {
 		consulexec.Stop(t.Context(), deploy, w.reach(), consulexec.WithToken(own))
 		result, err := w.run(theID, consulexec.WithNodes("b"))
-		if got := runtest.States(result); got != "b: no response" || kindsOf(err) != "stopped" || result.Retry {
-			t.Errorf("%s, retry %v, error %v", got, result.Retry, err)
+		if got := runtest.States(result); got != "b: no response" || kindsOf(err) != "stopped" || result.Retryable {
+			t.Errorf("%s, retry %v, error %v", got, result.Retryable, err)
 		}
 	})
 }
@@ -200,8 +200,8 @@ func TestStopRefuses(t *testing.T) {
 			t.Errorf("the second time: %v", err)
 		}
 		for range 2 {
-			if result, err := w.run(theID); kindsOf(err) != "stopped" || result.Submitted || result.Retry || w.ran("a") > 0 {
-				t.Errorf("submitted %v, retry %v, error %v", result.Submitted, result.Retry, err)
+			if result, err := w.run(theID); kindsOf(err) != "stopped" || result.Submitted || result.Retryable || w.ran("a") > 0 {
+				t.Errorf("submitted %v, retry %v, error %v", result.Submitted, result.Retryable, err)
 			}
 			time.Sleep(24 * 24 * time.Hour)
 		}

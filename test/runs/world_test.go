@@ -20,12 +20,12 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
-	"github.com/consulexec/consulexec/internal/claims"
+	"github.com/consulexec/consulexec/internal/idempotency"
 	"github.com/consulexec/consulexec/test/runtest"
 )
 
 func TestMain(m *testing.M) {
-	claims.Iterations = 1 // or checksums take half of the time here
+	idempotency.Iterations = 1 // or checksums take half of the time here
 	os.Exit(runtest.Main(m))
 }
 
@@ -263,7 +263,7 @@ var kinds = map[string]error{
 	"unavailable": consulexec.ErrUnavailable,
 	"denied":      consulexec.ErrPermissionDenied,
 	"no targets":  consulexec.ErrNoTargets,
-	"taken":       consulexec.ErrIDTaken,
+	"taken":       consulexec.ErrIDConflict,
 	"stopped":     consulexec.ErrStopped,
 	"deadline":    context.DeadlineExceeded,
 	"cancelled":   context.Canceled,

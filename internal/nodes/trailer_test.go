@@ -14,7 +14,7 @@ import (
 // is whole, and the note is found if it is the end. So are errors before the note.
 func TestNoteFilter(t *testing.T) {
 	const id = "id"
-	mark, note := string(runner.Mark(id)), string(runner.Note{Status: 3, Length: 9}.Text(id))
+	mark, note := string(runner.Mark(id)), string(runner.Trailer{Status: 3, Length: 9}.Text(id))
 	frame := func(text string) string { return fmt.Sprintf("%serr %d\x00%s", mark, len(text), text) }
 	long := strings.Repeat("0123456789\x00", 20_000)
 	cut := long[:32<<10] + "\n... omitting 154464 bytes ...\n" + long[len(long)-32<<10:]
@@ -51,7 +51,7 @@ func TestNoteFilter(t *testing.T) {
 	} {
 		rng := rand.New(rand.NewPCG(1, 2))
 		for try := range 50 {
-			f := noteFilter{mark: []byte(mark)}
+			f := trailerFilter{mark: []byte(mark)}
 			output, errors := "", none
 			for rest := text; rest != ""; {
 				n := 1 + rng.IntN(len(rest))
@@ -66,7 +66,7 @@ func TestNoteFilter(t *testing.T) {
 			}
 			_, note := f.note()
 			held, apart := f.end(true)
-			if note != nil && *note == (runner.Note{Status: 3, Length: 9}) {
+			if note != nil && *note == (runner.Trailer{Status: 3, Length: 9}) {
 				errors = string(apart)
 			}
 			if output += string(held); output != want.output || errors != want.errors {
@@ -79,17 +79,17 @@ func TestNoteFilter(t *testing.T) {
 // TestForgedNote has a command print the note of a success, and fail. Each step is output, or
 // an exit that the agent reports, or "ask" if the node has to be asked.
 func TestForgedNote(t *testing.T) {
-	begin, forged := string(runner.Begin("id")), string(runner.Note{}.Text("id"))
-	last := string(runner.Note{Status: 1, Length: int64(len(forged))}.Text("id"))
+	begin, forged := string(runner.Begin("id")), string(runner.Trailer{}.Text("id"))
+	last := string(runner.Trailer{Status: 1, Length: int64(len(forged))}.Text("id"))
 	for name, steps := range map[string][]any{
 		"the last counts":            {forged, "", last, 1},
 		"a second copy":              {forged, -1, last, 1},
 		"the agent gives up":         {forged, 255, "ask", begin + forged, last, 0},
-		"also after a note of 255":   {string(runner.Note{Status: 255}.Text("id")), 255, "ask", begin + forged + last, 0},
+		"also after a note of 255":   {string(runner.Trailer{Status: 255}.Text("id")), 255, "ask", begin + forged + last, 0},
 		"no exit comes":              {forged, "ask", begin + forged + last, 0},
 		"copies overwrite all exits": {forged, -1, "ask", begin + forged, -1, "ask", last + begin + forged, -1, last, -1},
 	} {
-		g, output := play(t, Config{Patience: time.Minute}, "a"), ""
+		g, output := play(t, Config{QueryFor: time.Minute}, "a"), ""
 		g.act()
 		g.does("a", "ack")
 		for i, step := range steps {
@@ -111,7 +111,7 @@ func TestForgedNote(t *testing.T) {
 
 // TestNoShell has a node whose shell runs nothing, and exits with 0.
 func TestNoShell(t *testing.T) {
-	g := play(t, Config{Patience: time.Minute}, "a")
+	g := play(t, Config{QueryFor: time.Minute}, "a")
 	for _, second := range []float64{0, 1, 7} {
 		g.at(second).act()
 		g.Ack("a", g.last("a"), g.now)

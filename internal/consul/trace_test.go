@@ -88,7 +88,7 @@ func TestAdvice(t *testing.T) {
 			}
 			c := newTestClient(t)
 			// If a certificate is missing, HTTP/2 does not always say so at first.
-			op := Operation{Doing: "create session", Patience: time.Second}
+			op := Operation{Action: "create session", RetryFor: time.Second}
 			create := func(ctx context.Context) error {
 				_, _, err := client.Session().CreateNoChecks(nil, c.Write(ctx))
 				return err
@@ -96,7 +96,7 @@ func TestAdvice(t *testing.T) {
 			if err := c.Do(t.Context(), op, create); err == nil || !strings.Contains(err.Error(), test.want) || strings.Contains(err.Error(), "needs") {
 				t.Errorf("error %v, want %s", err, test.want)
 			}
-			c.Served.Store(true)
+			c.Reached.Store(true)
 			if err := c.Try(t.Context(), op, create); err == nil || strings.Contains(err.Error(), test.want) {
 				t.Errorf("after the run was served: error %v", err)
 			}

@@ -15,8 +15,8 @@ import (
 	"time"
 )
 
-// A line is the way of one request to Consul.
-type line struct {
+// A requestTrace is the way of one request to Consul.
+type requestTrace struct {
 	first, last atomic.Pointer[string] // host and port; they differ after a redirect
 	connected   atomic.Bool
 	reused      atomic.Pointer[time.Time] // when it got a connection that had served others, or nil
@@ -27,7 +27,7 @@ type line struct {
 // A firewall may forget a connection, and then drops what it carries without a
 // word. net/http closes a connection when a request on it times out, but those
 // that were idle meanwhile may be dead too. So the request does not use them.
-func (c *Client) trace(ctx context.Context, l *line) context.Context {
+func (c *Client) trace(ctx context.Context, l *requestTrace) context.Context {
 	return httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
 		WroteHeaderField: func(name string, _ []string) {
 			if strings.EqualFold(name, "X-Consul-Token") {
@@ -53,7 +53,7 @@ func (c *Client) trace(ctx context.Context, l *line) context.Context {
 }
 
 // advice says which setting to change, if that is why a request failed.
-func (l *line) advice(err error) string {
+func (l *requestTrace) advice(err error) string {
 	if l.first.Load() == nil {
 		return ""
 	}
@@ -94,8 +94,8 @@ func (l *line) advice(err error) string {
 
 // proxy returns the variable that names the proxy to which a request went, or "" if
 // there was none or Consul itself has answered.
-func (l *line) proxy(err error) string {
-	if IsRefusal(err) || says(err, unknownToken) || l.first.Load() == nil {
+func (l *requestTrace) proxy(err error) string {
+	if IsPermanent(err) || says(err, unknownToken) || l.first.Load() == nil {
 		return ""
 	}
 	for _, name := range []string{"HTTP_PROXY", "http_proxy", "HTTPS_PROXY", "https_proxy"} {

@@ -13,16 +13,16 @@ import (
 var (
 	errMayHaveTaken = errors.New("it may have run the command")
 	errGaveUp       = errors.New("its agent gave up reporting")
-	errNoAnswer     = errors.New("it could not be asked")
+	errNoAnswer     = errors.New("its status could not be queried")
 	errMissing      = errors.New("a part of its output is missing")
 	errNoTrace      = errors.New("it has no trace of the run")
-	errForgotten    = errors.New("it took the job, and now has no trace of it: its machine has restarted, /dev/shm and TMPDIR were emptied, or it was asked too late")
+	errForgotten    = errors.New("it acknowledged the job, and now has no trace of it: its machine has restarted, /dev/shm and TMPDIR were emptied, or it was queried too late")
 	errNotStarted   = errors.New("not run: its agent could not write the job to its TMPDIR, or its user can start no more processes")
 	errNoShell      = errors.New("its /bin/sh runs nothing, as with SHELLOPTS=noexec")
 	errKilled       = errors.New("the shell program that ran the command was killed")
 	errIncomplete   = errors.New("output is missing at the end")
 	errNotEnded     = errors.New("does not confirm that the command has ended")
-	errLeft         = errors.New("processes of the command could not be killed, and go on")
+	errLeft         = errors.New("processes of the command could not be killed, and keep running")
 )
 
 // Exit records the status that an agent has reported of a job, or why that can't be read.
@@ -37,17 +37,17 @@ func (s *Set) Exit(name, dispatch string, code int, unreadable error, now time.T
 	case s.Mark == nil && unreadable != nil:
 		s.lose(n, unreadable, now)
 	case s.Mark == nil:
-		s.end(n, runner.Note{Status: code}, now)
-	case note != nil && unreadable == nil && note.Counts(code, from.before):
+		s.end(n, runner.Trailer{Status: code}, now)
+	case note != nil && unreadable == nil && note.IsAuthentic(code, from.before):
 		s.confirm(n, from, *note, now)
-	case code == -1 && (from.asks && note == nil || s.Patience == 0):
+	case code == -1 && (from.asks && note == nil || s.QueryFor == 0):
 		// A second copy leaves the answer to the first one.
 	case code == -1 && from.asks: // it may have overwritten the first one's exit
-		n.question.answered = time.Time{}
+		n.query.answered = time.Time{}
 		n.suspect(errGaveUp)
-	case s.Patience == 0:
+	case s.QueryFor == 0:
 		s.lose(n, errNoAnswer, now)
-	case code == 0 && from.begin != nil && n.question.count > 1 && !n.started:
+	case code == 0 && from.begin != nil && n.query.count > 1 && !n.started:
 		s.lose(n, errNoShell, now)
 	case from.asks:
 		n.drop(from)
@@ -63,7 +63,7 @@ func (s *Set) Exit(name, dispatch string, code int, unreadable error, now time.T
 // Otherwise an agent that never writes its exits would be asked for ever.
 func (s *Set) confirmAnswer(n *Node, now time.Time) bool {
 	for _, from := range n.streams {
-		if _, note := from.notes.note(); note != nil && note.Counts(-1, from.before) {
+		if _, note := from.notes.note(); note != nil && note.IsAuthentic(-1, from.before) {
 			s.confirm(n, from, *note, now)
 			return true
 		}
@@ -72,16 +72,16 @@ func (s *Set) confirmAnswer(n *Node, now time.Time) bool {
 }
 
 // confirm ends a node by the note that a stream has brought.
-func (s *Set) confirm(n *Node, from *stream, note runner.Note, now time.Time) {
+func (s *Set) confirm(n *Node, from *stream, note runner.Trailer, now time.Time) {
 	output, errors := from.notes.end(s.Stderr)
 	if len(output) > 0 {
 		s.take(n, now) // if the node was Unsure
 	}
 	if s.print(n, from, output); len(errors) > 0 {
-		n.Errors = errors
+		n.Stderr = errors
 	}
 	// What holds the output when the command's session was ended has left that session.
-	note.Left = note.Left || note.Held && (note.TimedOut || s.ending && n.past == nil)
+	note.Survivors = note.Survivors || note.OutputHeld && (note.TimedOut || s.killing && n.replayed == nil)
 	s.end(n, note, now)
 }
 
@@ -90,20 +90,20 @@ func (s *Set) confirm(n *Node, from *stream, note runner.Note, now time.Time) {
 const notStarted = 255
 
 // end acts on what a node says of the command's end.
-func (s *Set) end(n *Node, note runner.Note, now time.Time) {
+func (s *Set) end(n *Node, note runner.Trailer, now time.Time) {
 	switch {
-	case note.Never:
+	case note.NeverStarted:
 		s.endWithoutTrace(n, now)
-	case note.Killed:
+	case note.RunnerDied:
 		s.take(n, now)
 		s.lose(n, errKilled, now)
-	case note.Left && s.ending && n.past == nil:
+	case note.Survivors && s.killing && n.replayed == nil:
 		s.lose(n, errLeft, now)
-	case note.Length > n.Bytes && !n.lacks && n.past == nil && s.Patience > 0 && !s.ending:
+	case note.Length > n.Bytes && !n.refetchedOutput && n.replayed == nil && s.QueryFor > 0 && !s.killing:
 		// The agent may hold the rest for half a second.
-		n.lacks = true
+		n.refetchedOutput = true
 		n.suspect(errMissing)
-		n.question.next = now.Add(time.Second)
+		n.query.next = now.Add(time.Second)
 	default:
 		s.finish(n, note, now)
 	}
@@ -112,16 +112,16 @@ func (s *Set) end(n *Node, note runner.Note, now time.Time) {
 // endWithoutTrace ends a node that knows nothing of the run, and will never start it.
 // It may have run the command and forgotten that.
 func (s *Set) endWithoutTrace(n *Node, now time.Time) {
-	switch took := !n.Acked.IsZero(); {
-	case !took && s.ending && !s.known: // not a node of the run
+	switch took := !n.AckedAt.IsZero(); {
+	case !took && s.killing && !s.known: // not a node of the run
 		s.Remove(n)
 	case !took:
 		s.lose(n, errNoTrace, now)
 	case n.notStarted:
-		n.blame(errNotStarted)
-		s.finish(n, runner.Note{Status: notStarted, Length: -1}, now)
-	case s.ending && !n.started:
-		s.finish(n, runner.Note{Ended: true, Length: -1}, now)
+		n.addReason(errNotStarted)
+		s.finish(n, runner.Trailer{Status: notStarted, Length: -1}, now)
+	case s.killing && !n.started:
+		s.finish(n, runner.Trailer{Killed: true, Length: -1}, now)
 	default:
 		s.lose(n, errForgotten, now)
 	}
@@ -129,68 +129,68 @@ func (s *Set) endWithoutTrace(n *Node, now time.Time) {
 
 // finish records that the command has exited, or was killed. If an earlier call has
 // reported how, that counts.
-func (s *Set) finish(n *Node, note runner.Note, now time.Time) {
+func (s *Set) finish(n *Node, note runner.Trailer, now time.Time) {
 	s.take(n, now)
-	s.join(n.question.crowd, now)
+	s.countReply(n.query.herd, now)
 	s.endOutput(n, note.Length)
-	s.lastNews, n.Ended = now, s.Date()
-	missing := note.Cut || note.Length > n.Bytes
-	n.Truncated = n.Truncated || note.More || missing
-	if past := n.past; past != nil {
-		n.left = note.Left
-		note = runner.Note{Status: past.ExitCode, TimedOut: past.TimedOut, Ended: past.State == killed}
+	s.lastNews, n.EndedAt = now, s.Date()
+	missing := note.OutputLost || note.Length > n.Bytes
+	n.Truncated = n.Truncated || note.OverLimit || missing
+	if past := n.replayed; past != nil {
+		n.hasSurvivors = note.Survivors
+		note = runner.Trailer{Status: past.ExitCode, TimedOut: past.TimedOut, Killed: past.State == killed}
 	}
-	if note.Ended {
+	if note.Killed {
 		s.move(n, Killed)
 		return
 	}
 	s.move(n, Exited)
 	n.ExitCode, n.TimedOut = note.Status, note.TimedOut
-	if n.explain(note, missing); n.ExitCode != 0 && n.past == nil {
+	if n.explain(note, missing); n.ExitCode != 0 && n.replayed == nil {
 		s.failed++
 	}
-	n.told = false // it may have been lost before
+	n.endReported = false // it may have been lost before
 	s.report(Ended, n, nil)
 }
 
 // explain adds what went wrong besides the exit status. missing says that the end of the
 // output has not come.
-func (n *Node) explain(note runner.Note, missing bool) {
+func (n *Node) explain(note runner.Trailer, missing bool) {
 	switch {
-	case n.past != nil:
-		if n.Reason = nil; n.past.Reason != "" {
-			n.Reason = errors.New(n.past.Reason)
+	case n.replayed != nil:
+		if n.Reason = nil; n.replayed.Reason != "" {
+			n.Reason = errors.New(n.replayed.Reason)
 		}
-	case note.Left:
-		n.blame(errLeft)
-	case note.Refused:
-		_, why, _ := strings.Cut(string(n.Head)+string(n.Errors), "consulexec: ")
-		n.blame(errors.New(strings.TrimSpace(why)))
+	case note.Survivors:
+		n.addReason(errLeft)
+	case note.StartFailed:
+		_, why, _ := strings.Cut(string(n.Head)+string(n.Stderr), "consulexec: ")
+		n.addReason(errors.New(strings.TrimSpace(why)))
 	}
 	if missing && !strings.Contains(fmt.Sprint(n.Reason), errIncomplete.Error()) {
-		n.blame(errIncomplete)
+		n.addReason(errIncomplete)
 	}
 }
 
 // lose gives up a node that took the job or may have.
 func (s *Set) lose(n *Node, reason error, now time.Time) {
-	if n.past != nil {
+	if n.replayed != nil {
 		s.endPast(n, now)
 		return
 	}
 	s.endOutput(n, -1)
-	n.undecided = s.over || s.ending
+	n.undecided = s.over || s.killing
 	switch {
 	case n.Phase != Running:
 		n.Reason = fmt.Errorf("%w: %w", errMayHaveTaken, reason)
-	case s.ending && !errors.Is(reason, errForgotten):
-		n.blame(fmt.Errorf("%w: %w", errNotEnded, reason))
+	case s.killing && !errors.Is(reason, errForgotten):
+		n.addReason(fmt.Errorf("%w: %w", errNotEnded, reason))
 		return // it is Running
 	default:
-		n.blame(reason)
+		n.addReason(reason)
 	}
 	if s.move(n, Lost) {
-		n.Ended = s.Date()
+		n.EndedAt = s.Date()
 		s.report(Ended, n, nil)
 	}
 }
@@ -205,58 +205,58 @@ const (
 	endTime = 15 * time.Second
 )
 
-// EndCommands ends all commands that run or may run. No other command begins.
-func (s *Set) EndCommands(now time.Time) {
-	s.ending, s.unknown = true, Waiting
+// StartKilling ends all commands that run or may run. No other command begins.
+func (s *Set) StartKilling(now time.Time) {
+	s.killing, s.unknown = true, Waiting
 	for _, n := range s.nodes {
-		if n.Phase == Lost && n.fate() != forgotten && s.move(n, Unsure) {
-			n.Reason, n.past = nil, nil
+		if n.Phase == Lost && n.fate() != forgotten && s.move(n, InDoubt) {
+			n.Reason, n.replayed = nil, nil
 		}
 		if n.active() {
-			n.undecided, n.question = false, question{}
+			n.undecided, n.query = false, query{}
 			if !s.known { // an event for all nodes comes first
-				n.question = question{count: 1, at: now}
+				n.query = query{count: 1, at: now}
 			}
 		}
 	}
 	s.reports = slices.DeleteFunc(s.reports, func(r Report) bool {
-		early := r.What == Ended && r.Node.Phase == Unsure // nobody has heard that it was lost
-		r.Node.told = r.Node.told && !early
+		early := r.Kind == Ended && r.Node.Phase == InDoubt // nobody has heard that it was lost
+		r.Node.endReported = r.Node.endReported && !early
 		return early
 	})
 }
 
-// Ending reports whether commands are ended.
-func (s *Set) Ending() bool { return s.ending }
+// Killing reports whether commands are ended.
+func (s *Set) Killing() bool { return s.killing }
 
 // MayRun reports whether commands of the run may go on.
 func (s *Set) MayRun() bool {
-	return s.Sent() && (!s.known || slices.ContainsFunc(s.nodes, (*Node).MayRun))
+	return s.Submitted() && (!s.known || slices.ContainsFunc(s.nodes, (*Node).MayRun))
 }
 
 // MayRun reports whether the command may go on there.
 func (n *Node) MayRun() bool {
-	return n.Phase == Running || n.Phase == Lost && n.fate() != forgotten || n.left
+	return n.Phase == Running || n.Phase == Lost && n.fate() != forgotten || n.hasSurvivors
 }
 
 // nextOfEnd is next for a node whose command is ended.
 func (s *Set) nextOfEnd(n *Node) (step, time.Time) {
-	switch q := &n.question; {
+	switch q := &n.query; {
 	case n.undecided, q.open && q.at.IsZero():
 		return nothing, time.Time{}
 	case !q.answered.IsZero():
-		return giveUp, q.answered.Add(endTime + n.rush())
-	case q.count == 0 && s.CanAsk(n.Name):
+		return giveUp, q.answered.Add(endTime + n.herdDelay())
+	case q.count == 0 && s.CanQuery(n.Name):
 		return ask, time.Time{}
-	case q.count < endTries && s.CanAsk(n.Name):
-		return ask, later(q.at, q.crowd.busy()).Add(endPause)
+	case q.count < endTries && s.CanQuery(n.Name):
+		return ask, later(q.at, q.herd.busy()).Add(endPause)
 	default:
-		return giveUp, later(q.at, q.crowd.busy()).Add(endPause)
+		return giveUp, later(q.at, q.herd.busy()).Add(endPause)
 	}
 }
 
-// blame adds a reason to those that the node has.
-func (n *Node) blame(reason error) {
+// addReason adds a reason to those that the node has.
+func (n *Node) addReason(reason error) {
 	if n.Reason != nil {
 		reason = fmt.Errorf("%w; %w", n.Reason, reason)
 	}

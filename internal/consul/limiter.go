@@ -7,35 +7,35 @@ import (
 	"time"
 )
 
-// Turns lets several runs do something in turn, at a pace that all of them share. Each
+// Limiter lets several runs do something in turn, at a pace that all of them share. Each
 // run asks for one turn at a time. Turns come in the order in which they were asked
 // for, so a run that needs thousands does not keep others waiting. New runs and runs
 // under way alternate, so a thousand new runs can't stall one that is half done.
 // Several goroutines may use it.
-type Turns struct {
+type Limiter struct {
 	burst time.Duration // how much may be given at once after a while of rest
 
-	mu        sync.Mutex // guards the fields below
-	starting  []*Turn    // of runs that begin, in order
-	underWay  []*Turn    // of runs that are under way, in order
-	lastFirst bool       // whether the last turn was for a run that begins
-	usedUp    time.Time  // when the time of all turns so far is used up
+	mu        sync.Mutex     // guards the fields below
+	starting  []*Reservation // of runs that begin, in order
+	underWay  []*Reservation // of runs that are under way, in order
+	lastFirst bool           // whether the last turn was for a run that begins
+	usedUp    time.Time      // when the time of all turns so far is used up
 	timer     *time.Timer
 }
 
-// A Turn is one run's turn.
-type Turn struct {
-	C chan struct{} // closed when the turn has come
+// A Reservation is one run's turn.
+type Reservation struct {
+	Ready chan struct{} // closed when the turn has come
 
-	of    *Turns
+	of    *Limiter
 	cost  time.Duration
 	first bool
 }
 
-// Ask asks for a turn that costs this much of the shared time, but at most the burst.
+// Reserve asks for a turn that costs this much of the shared time, but at most the burst.
 // first says that a run begins with it.
-func (t *Turns) Ask(cost time.Duration, first bool) *Turn {
-	turn := &Turn{C: make(chan struct{}), of: t, cost: min(cost, t.burst), first: first}
+func (t *Limiter) Reserve(cost time.Duration, first bool) *Reservation {
+	turn := &Reservation{Ready: make(chan struct{}), of: t, cost: min(cost, t.burst), first: first}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	line := t.line(first)
@@ -45,7 +45,7 @@ func (t *Turns) Ask(cost time.Duration, first bool) *Turn {
 }
 
 // line returns the turns of runs that begin, or of the others.
-func (t *Turns) line(first bool) *[]*Turn {
+func (t *Limiter) line(first bool) *[]*Reservation {
 	if first {
 		return &t.starting
 	}
@@ -53,7 +53,7 @@ func (t *Turns) line(first bool) *[]*Turn {
 }
 
 // give gives the turns whose time has come. t.mu is locked.
-func (t *Turns) give() {
+func (t *Limiter) give() {
 	if t.timer != nil {
 		t.timer.Stop()
 	}
@@ -75,26 +75,26 @@ func (t *Turns) give() {
 		}
 		t.usedUp, t.lastFirst = usedUp, turn.first
 		*line = (*line)[1:]
-		close(turn.C)
+		close(turn.Ready)
 	}
 }
 
 // Wait waits for the turn. It reports false, and leaves, if ctx ends first.
-func (t *Turn) Wait(ctx context.Context) bool {
+func (t *Reservation) Wait(ctx context.Context) bool {
 	select {
-	case <-t.C:
+	case <-t.Ready:
 	case <-ctx.Done():
 	}
 	if ctx.Err() != nil {
-		t.Leave()
+		t.Cancel()
 		return false
 	}
 	return true
 }
 
-// Leave gives up a turn that is not used, whether it has come or not. It may be
+// Cancel gives up a turn that is not used, whether it has come or not. It may be
 // called on nil.
-func (t *Turn) Leave() {
+func (t *Reservation) Cancel() {
 	if t == nil {
 		return
 	}

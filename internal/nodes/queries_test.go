@@ -46,12 +46,12 @@ func TestQuestions(t *testing.T) {
 		{"nobody can say that its agent is back", time.Minute, func(g *game, second float64, _ bool) {
 			g.sees.Failed = []string{"a"}
 			if second >= 20 {
-				g.sees = Sighting{Failure: errors.New("no answer")}
+				g.sees = Health{Err: errors.New("no answer")}
 			}
 		}, "[]", 60},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			g := play(t, Config{Patience: test.patience}, "a")
+			g := play(t, Config{QueryFor: test.patience}, "a")
 			g.act()
 			g.does("a", "ack")
 			var when []float64
@@ -64,7 +64,7 @@ func TestQuestions(t *testing.T) {
 				if test.second != nil && g.busy() {
 					test.second(g, second, asked != nil)
 				}
-				if wake := g.Wake(); g.busy() && !wake.After(g.now) && test.second == nil {
+				if wake := g.NextDeadline(); g.busy() && !wake.After(g.now) && test.second == nil {
 					t.Errorf("after %v s something was due at %v", second, wake.Sub(g.start))
 				}
 			}
@@ -79,13 +79,13 @@ func TestQuestions(t *testing.T) {
 // TestSessionLost has nodes that run, may have the job, are about to get it and wait when
 // the session is lost.
 func TestSessionLost(t *testing.T) {
-	g := play(t, Config{Patience: time.Minute, Concurrency: 3}, "runs", "silent", "queued", "waits")
+	g := play(t, Config{QueryFor: time.Minute, Concurrency: 3}, "runs", "silent", "queued", "waits")
 	plan := g.Plan(g.now)
 	g.Offer("", plan.Offer)
 	g.Fired("", []string{"runs", "silent"}, g.now, nil, time.Time{})
 	g.does("runs", "ack")
 	g.SessionLost(errors.New("gone"), g.at(1).now)
-	g.is("silent", Unsure)
+	g.is("silent", InDoubt)
 	offered, asked := g.at(2).act()
 	if !slices.Equal(offered, []string{"queued"}) || !slices.Equal(asked, []string{"runs", "silent"}) {
 		t.Errorf("%q get the job, %q are asked", offered, asked)

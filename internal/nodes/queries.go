@@ -5,15 +5,15 @@ import (
 	"time"
 )
 
-// A question is what is known of the job that asks a node what became of the command.
-type question struct {
+// A query is what is known of the job that asks a node what became of the command.
+type query struct {
 	dispatch string
 	open     bool      // the node has not answered it
 	at       time.Time // when its event went out, or zero
 	count    int       // how often the node was asked since its last sign of life
 	next     time.Time // when it may be asked again
 	answered time.Time // when the node last took a question
-	crowd    *crowd    // of its event, or nil
+	herd     *herd     // of its event, or nil
 }
 
 // A node that does not answer is asked again after askPause. Each further pause is
@@ -25,58 +25,58 @@ const (
 
 var (
 	errCameBack = errors.New("its agent came back")
-	errNotAsked = errors.New("the session was lost, and the node could not be asked")
+	errNotAsked = errors.New("the session was lost, and the node could not be queried")
 )
 
-// lives records a sign of life. It settles any doubt.
-func (s *Set) lives(n *Node, now time.Time) {
+// markAlive records a sign of life. It settles any doubt.
+func (s *Set) markAlive(n *Node, now time.Time) {
 	s.lastNews, n.seen = now, now
-	n.doubt, n.away, n.wasAway = nil, nil, false
-	n.question.open, n.question.count, n.question.next = false, 0, time.Time{}
+	n.suspicion, n.unreachable, n.wasUnreachable = nil, nil, false
+	n.query.open, n.query.count, n.query.next = false, 0, time.Time{}
 }
 
 // suspect records why a node has to be asked.
 func (n *Node) suspect(reason error) {
-	if n.doubt == nil {
-		n.doubt = reason
+	if n.suspicion == nil {
+		n.suspicion = reason
 	}
 }
 
-// Doubt returns why a node is asked.
-func (n *Node) Doubt() error { return n.doubt }
+// Suspicion returns why a node is asked.
+func (n *Node) Suspicion() error { return n.suspicion }
 
-// Ask records that a dispatch has a question for nodes: their output from a byte on.
+// Queried records that a dispatch has a question for nodes: their output from a byte on.
 // Its event is about to go out. A new question ends the one before.
-func (s *Set) Ask(dispatch string, from int64, nodes []*Node) {
+func (s *Set) Queried(dispatch string, from int64, nodes []*Node) {
 	for _, n := range nodes {
-		n.question.dispatch, n.question.open, n.question.at = dispatch, true, time.Time{}
+		n.query.dispatch, n.query.open, n.query.at = dispatch, true, time.Time{}
 		n.streams = append(n.streams, s.newStream(dispatch, from, true))
 	}
 	s.open = append(s.open, dispatch)
 	s.asking[dispatch] = true
 }
 
-// Others returns the nodes that have to be locked out of a dispatch if its question goes to all
+// Bystanders returns the nodes that have to be locked out of a dispatch if its question goes to all
 // nodes of the run. They would send their output again, never start the command, or end what it
 // has left running. few is false if they are most of the nodes, or if one can't be locked out.
-func (s *Set) Others(dispatch string) (names []string, few bool) {
+func (s *Set) Bystanders(dispatch string) (names []string, few bool) {
 	for _, n := range s.nodes {
-		if n.active() && n.question.dispatch == dispatch {
+		if n.active() && n.query.dispatch == dispatch {
 			continue
 		}
-		if names = append(names, n.Name); n.unfenced {
+		if names = append(names, n.Name); n.unfenceable {
 			return nil, false
 		}
 	}
 	return names, s.known && 2*len(names) < len(s.nodes)
 }
 
-// WasAsked reports whether the node has not answered an earlier question.
-func (n *Node) WasAsked() bool { return n.question.count > 0 }
+// WasQueried reports whether the node has not answered an earlier question.
+func (n *Node) WasQueried() bool { return n.query.count > 0 }
 
 // asked records that the event of a question went out.
 func (n *Node) asked(at time.Time) {
-	q := &n.question
+	q := &n.query
 	q.count++
 	q.at, q.next = at, at.Add(min(askPause*time.Duration(q.count), maxAskPause))
 }
@@ -85,11 +85,11 @@ func (n *Node) asked(at time.Time) {
 // that the command is alive. Otherwise a node that never says anything would be asked
 // for ever.
 func (s *Set) takeQuestion(n *Node, dispatch string, now time.Time) (news bool) {
-	s.lastNews, n.question.answered = now, now
-	n.doubt, n.away = nil, nil
-	if n.question.dispatch == dispatch {
-		n.question.open = false
-		s.join(n.question.crowd, now)
+	s.lastNews, n.query.answered = now, now
+	n.suspicion, n.unreachable = nil, nil
+	if n.query.dispatch == dispatch {
+		n.query.open = false
+		s.countReply(n.query.herd, now)
 	}
 	return true
 }
@@ -103,15 +103,15 @@ func (s *Set) SessionLost(reason error, now time.Time) {
 			s.move(n, Waiting)
 			continue
 		case n.Phase == Offered:
-			s.move(n, Unsure)
+			s.move(n, InDoubt)
 			n.seen = now
 		case !n.active():
 			continue
-		case n.doubt == nil && n.away == nil:
+		case n.suspicion == nil && n.unreachable == nil:
 			n.seen = now // it could not write without the session
 		}
-		n.doubt, n.streams = reason, nil
-		n.question = question{answered: n.question.answered}
+		n.suspicion, n.streams = reason, nil
+		n.query = query{answered: n.query.answered}
 	}
 	s.open, s.looks.underWay = nil, false
 	clear(s.asking)

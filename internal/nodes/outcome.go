@@ -10,9 +10,9 @@ import (
 	"github.com/consulexec/consulexec/internal/runner"
 )
 
-// An End is how a node has ended, as one call with an ID notes it for the next. The zero value is a
+// An Outcome is how a node has ended, as one call with an ID notes it for the next. The zero value is a
 // node that has taken the command, and of which no call has reported more.
-type End struct {
+type Outcome struct {
 	State    string // one of the constants
 	ExitCode int    `json:",omitempty"`
 	TimedOut bool   `json:",omitempty"`
@@ -20,27 +20,27 @@ type End struct {
 }
 
 const (
-	exited     = "exited"
-	killed     = "killed"
-	forgotten  = "forgotten"    // it knows nothing of the command any more
-	abandoned  = "abandoned"    // it knows only that the command has begun
-	outOfReach = "out of reach" // it may still say how the command has ended
+	exited      = "exited"
+	killed      = "killed"
+	forgotten   = "forgotten"    // it knows nothing of the command any more
+	abandoned   = "abandoned"    // it knows only that the command has begun
+	unreachable = "unreachable" // it may still say how the command has ended
 )
 
-// ParseEnd reads what Marshal has written. Every agent can write such a text, so only what could be
+// ParseOutcome reads what Marshal has written. Every agent can write such a text, so only what could be
 // an end counts.
-func ParseEnd(text []byte) (e End) {
+func ParseOutcome(text []byte) (e Outcome) {
 	const most = 1000 // bytes of a reason
-	if json.Unmarshal(text, &e) != nil || !e.IsFinal() && e.State != outOfReach {
-		return End{}
+	if json.Unmarshal(text, &e) != nil || !e.IsFinal() && e.State != unreachable {
+		return Outcome{}
 	}
 	e.Reason = strings.ToValidUTF8(e.Reason[:min(len(e.Reason), most)], "")
 	return e
 }
 
 // Marshal returns the end as a text, which is empty for the zero value.
-func (e End) Marshal() []byte {
-	if e == (End{}) {
+func (e Outcome) Marshal() []byte {
+	if e == (Outcome{}) {
 		return nil
 	}
 	text, err := json.Marshal(e)
@@ -51,16 +51,16 @@ func (e End) Marshal() []byte {
 }
 
 // IsFinal reports whether a later call can't learn more.
-func (e End) IsFinal() bool {
+func (e Outcome) IsFinal() bool {
 	return slices.Contains([]string{exited, killed, forgotten, abandoned}, e.State)
 }
 
-// End returns how the node has ended. taken is false if it may not have taken the command.
-func (n *Node) End() (e End, taken bool) {
-	if n.past != nil {
-		return *n.past, true
+// Outcome returns how the node has ended. taken is false if it may not have taken the command.
+func (n *Node) Outcome() (e Outcome, taken bool) {
+	if n.replayed != nil {
+		return *n.replayed, true
 	}
-	switch e = (End{ExitCode: n.ExitCode, TimedOut: n.TimedOut}); {
+	switch e = (Outcome{ExitCode: n.ExitCode, TimedOut: n.TimedOut}); {
 	case n.Phase == Exited:
 		e.State = exited
 	case n.Phase == Killed:
@@ -68,77 +68,77 @@ func (n *Node) End() (e End, taken bool) {
 	case n.Phase == Lost:
 		e.State = n.fate()
 	default:
-		return End{}, !n.Acked.IsZero()
+		return Outcome{}, !n.AckedAt.IsZero()
 	}
 	if n.Reason != nil {
 		e.Reason = n.Reason.Error()
 	}
-	return e, !n.Acked.IsZero()
+	return e, !n.AckedAt.IsZero()
 }
 
 // fate returns the state of a lost node.
 func (n *Node) fate() string {
 	switch {
-	case n.past != nil:
-		return n.past.State
+	case n.replayed != nil:
+		return n.replayed.State
 	case errors.Is(n.Reason, errForgotten), errors.Is(n.Reason, errNoTrace):
 		return forgotten
 	case errors.Is(n.Reason, errKilled):
 		return abandoned
 	}
-	return outOfReach
+	return unreachable
 }
 
-// MayBringMore reports whether a later call may learn how the command has ended on a node, or start it
+// Retryable reports whether a later call may learn how the command has ended on a node, or start it
 // on one. After too many failures or a failed batch, nodes without the command do not count.
-func (s *Set) MayBringMore() bool {
+func (s *Set) Retryable() bool {
 	last := -1 // the last batch that has had the command
 	for _, n := range s.nodes {
-		if !n.Acked.IsZero() {
+		if !n.AckedAt.IsZero() {
 			last = max(last, n.Batch)
 		}
 	}
 	barred := s.MaxFailures > 0 && s.failed+s.count[Lost] >= s.MaxFailures || s.Batches != nil && last >= 0 && s.hasFailed(last)
 	return slices.ContainsFunc(s.nodes, func(n *Node) bool {
-		return n.Phase == Lost && n.fate() == outOfReach || !barred && (n.Phase == NoResponse || n.Phase == Down)
+		return n.Phase == Lost && n.fate() == unreachable || !barred && (n.Phase == NoResponse || n.Phase == Down)
 	})
 }
 
 // Replayed reports whether an earlier call has reported how the node ended.
-func (n *Node) Replayed() bool { return n.past != nil }
+func (n *Node) Replayed() bool { return n.replayed != nil }
 
-var errEarlier = errors.New("it has taken the command from an earlier call")
+var errEarlier = errors.New("it acknowledged the job of an earlier call")
 
-// Claim takes over which nodes have taken the command, and how they have ended, from the record of
+// Restore takes over which nodes have taken the command, and how they have ended, from the record of
 // an ID. It is complete, so others that were unsure wait again. Nodes in down can't be asked.
-func (s *Set) Claim(taken func(name string) (End, bool), down map[string]bool, now time.Time) {
+func (s *Set) Restore(taken func(name string) (Outcome, bool), down map[string]bool, now time.Time) {
 	for _, n := range s.nodes {
 		end, ok := taken(n.Name)
 		switch {
-		case !ok && n.Phase == Unsure:
+		case !ok && n.Phase == InDoubt:
 			s.move(n, Waiting)
-			n.offer, n.question, n.doubt = offer{}, question{}, nil
+			n.offer, n.query, n.suspicion = offer{}, query{}, nil
 			continue
-		case ok && (n.Phase == Waiting || n.Phase == Unsure):
+		case ok && (n.Phase == Waiting || n.Phase == InDoubt):
 			s.take(n, now)
-			n.doubt = errEarlier
+			n.suspicion = errEarlier
 		case !ok || n.Phase != Running:
 			continue
 		}
-		if end.IsFinal() && n.past == nil {
-			if n.past = &end; end.State == exited && end.ExitCode != 0 {
+		if end.IsFinal() && n.replayed == nil {
+			if n.replayed = &end; end.State == exited && end.ExitCode != 0 {
 				s.failed++ // it counts before its output has come
 			}
 		}
 		switch {
 		case end.State == forgotten || end.State == abandoned:
-			n.past = nil
+			n.replayed = nil
 			s.lose(n, errors.New(end.Reason), now)
-			n.past = &end
+			n.replayed = &end
 		case down[n.Name] && end.State != "":
 			s.lose(n, errCritical, now)
 		case down[n.Name]:
-			n.away = errCritical
+			n.unreachable = errCritical
 		}
 	}
 	// A batch that has begun goes on. But each call asks its own gate about the nodes that wait.
@@ -147,7 +147,7 @@ func (s *Set) Claim(taken func(name string) (End, bool), down map[string]bool, n
 		most = s.nodes[i].Batch
 	}
 	for _, n := range s.nodes {
-		if !n.Acked.IsZero() {
+		if !n.AckedAt.IsZero() {
 			s.begun = max(s.begun, min(n.Batch+1, most))
 		}
 	}
@@ -156,8 +156,8 @@ func (s *Set) Claim(taken func(name string) (End, bool), down map[string]bool, n
 // nextOfPast is next for a node whose end is known, and whose output is asked for. If the
 // node does not answer, gossip may have missed it, so it is asked once more.
 func (s *Set) nextOfPast(n *Node) (step, time.Time) {
-	switch q := &n.question; {
-	case !s.CanAsk(n.Name):
+	switch q := &n.query; {
+	case !s.CanQuery(n.Name):
 		return giveUp, time.Time{}
 	case q.at.IsZero() && !q.open:
 		return ask, q.next
@@ -176,5 +176,5 @@ func (s *Set) nextOfPast(n *Node) (step, time.Time) {
 // reason says so: it must not pass for the whole.
 func (s *Set) endPast(n *Node, now time.Time) {
 	n.Truncated = true
-	s.end(n, runner.Note{Length: -1, Cut: n.Bytes > 0, Left: strings.Contains(n.past.Reason, errLeft.Error())}, now)
+	s.end(n, runner.Trailer{Length: -1, OutputLost: n.Bytes > 0, Survivors: strings.Contains(n.replayed.Reason, errLeft.Error())}, now)
 }

@@ -9,20 +9,20 @@ import (
 )
 
 // claim has nodes that have taken the command, and how they have ended.
-func (g *game) claim(taken map[string]End, down ...string) {
+func (g *game) claim(taken map[string]Outcome, down ...string) {
 	dead := make(map[string]bool)
 	for _, name := range down {
 		dead[name] = true
 	}
-	g.Claim(func(name string) (End, bool) { end, ok := taken[name]; return end, ok }, dead, g.now)
+	g.Restore(func(name string) (Outcome, bool) { end, ok := taken[name]; return end, ok }, dead, g.now)
 }
 
 // TestClaimDown goes on with an order whose nodes are down or can't be asked. What they have
 // reported before counts.
 func TestClaimDown(t *testing.T) {
-	g := play(t, Config{Patience: time.Minute, Concurrency: 1}, "long", "ended", "lost", "runs", "new")
-	g.claim(map[string]End{
-		"long": {State: exited, ExitCode: 3, Reason: errLeft.Error()}, "ended": {State: killed}, "lost": {State: outOfReach}, "runs": {}, "gone": {State: forgotten},
+	g := play(t, Config{QueryFor: time.Minute, Concurrency: 1}, "long", "ended", "lost", "runs", "new")
+	g.claim(map[string]Outcome{
+		"long": {State: exited, ExitCode: 3, Reason: errLeft.Error()}, "ended": {State: killed}, "lost": {State: unreachable}, "runs": {}, "gone": {State: forgotten},
 	}, "ended", "lost", "runs")
 	g.act()
 	for name, phase := range map[string]Phase{"long": Exited, "ended": Killed, "lost": Lost, "runs": Running, "new": Waiting} {
@@ -39,8 +39,8 @@ func TestClaimDown(t *testing.T) {
 // says so.
 func TestClaimCut(t *testing.T) {
 	for output, want := range map[string]string{"": "<nil>", "half": "output is missing at the end"} {
-		g := play(t, Config{Patience: time.Minute, AckTimeout: 5 * time.Second, LostTimeout: 15 * time.Second}, "a")
-		g.claim(map[string]End{"a": {State: exited}})
+		g := play(t, Config{QueryFor: time.Minute, AckTimeout: 5 * time.Second, LostTimeout: 15 * time.Second}, "a")
+		g.claim(map[string]Outcome{"a": {State: exited}})
 		g.act()
 		g.does("a", "ack")
 		g.does("a", string(runner.Begin("id"))+output)
@@ -54,10 +54,10 @@ func TestClaimCut(t *testing.T) {
 // TestClaimLeft stops an order whose command has ended before. The node keeps its end. If processes
 // of the command go on, Stop has to hear that. A daemon that a good command has started is no such one.
 func TestClaimLeft(t *testing.T) {
-	for note, goesOn := range map[runner.Note]bool{{TimedOut: true, Left: true}: true, {TimedOut: true, Held: true}: true, {TimedOut: true}: false, {Held: true}: false} {
-		g := play(t, Config{Patience: time.Minute}, "a")
-		g.claim(map[string]End{"a": {State: exited, ExitCode: 124}})
-		g.EndCommands(g.now)
+	for note, goesOn := range map[runner.Trailer]bool{{TimedOut: true, Survivors: true}: true, {TimedOut: true, OutputHeld: true}: true, {TimedOut: true}: false, {OutputHeld: true}: false} {
+		g := play(t, Config{QueryFor: time.Minute}, "a")
+		g.claim(map[string]Outcome{"a": {State: exited, ExitCode: 124}})
+		g.StartKilling(g.now)
 		g.act()
 		g.does("a", "ack")
 		g.does("a", string(runner.Begin("id"))+string(note.Text("id")))
@@ -70,14 +70,14 @@ func TestClaimLeft(t *testing.T) {
 
 // TestParseEnd reads texts that somebody else has written.
 func TestParseEnd(t *testing.T) {
-	for text, want := range map[string]End{
-		"": {}, "{": {}, `{"State":"running"}`: {}, `{"State":"exited","ExitCode":7}`: {State: exited, ExitCode: 7}, `{"State":"out of reach"}`: {State: outOfReach},
+	for text, want := range map[string]Outcome{
+		"": {}, "{": {}, `{"State":"running"}`: {}, `{"State":"exited","ExitCode":7}`: {State: exited, ExitCode: 7}, `{"State":"out of reach"}`: {State: unreachable},
 	} {
-		if got := ParseEnd([]byte(text)); got != want {
+		if got := ParseOutcome([]byte(text)); got != want {
 			t.Errorf("%s: %+v, want %+v", text, got, want)
 		}
 	}
-	if end := (End{State: killed, Reason: "x"}); ParseEnd(end.Marshal()) != end || (End{}).Marshal() != nil {
+	if end := (Outcome{State: killed, Reason: "x"}); ParseOutcome(end.Marshal()) != end || (Outcome{}).Marshal() != nil {
 		t.Error("what is written is read in another way")
 	}
 }
