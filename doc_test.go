@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/consulexec/consulexec/test/runtest"
+	"github.com/consulexec/consulexec/test/testutil"
 
 	"github.com/consulexec/consulexec/exectest"
 )
@@ -139,4 +139,4 @@ func resolve(file, link string) error {
 	return fmt.Errorf("%s has no such heading", target)
 }
 
-func TestMain(m *testing.M) { os.Exit(runtest.Main(m)) }
+func TestMain(m *testing.M) { os.Exit(testutil.Main(m)) }

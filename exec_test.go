@@ -14,7 +14,7 @@ import (
 )
 
 // The tests in this file are whole runs, as users write them. The clusters are those of package
-// exectest. test/runs has what can go wrong, and test has real agents.
+// exectest. test/scenarios has what can go wrong, and test has real agents.
 
 // TestOneNode runs a command on one node. Callbacks report each step, and the Result has all of it.
 func TestOneNode(t *testing.T) {

@@ -22,8 +22,8 @@ type Outcome struct {
 const (
 	exited      = "exited"
 	killed      = "killed"
-	forgotten   = "forgotten"    // it knows nothing of the command any more
-	abandoned   = "abandoned"    // it knows only that the command has begun
+	forgotten   = "forgotten"   // it knows nothing of the command any more
+	abandoned   = "abandoned"   // it knows only that the command has begun
 	unreachable = "unreachable" // it may still say how the command has ended
 )
 

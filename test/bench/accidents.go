@@ -14,17 +14,17 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec"
-	"github.com/consulexec/consulexec/test/accidents"
 	"github.com/consulexec/consulexec/test/devcluster"
+	"github.com/consulexec/consulexec/test/faults"
 )
 
 // printAccidents has accidents happen to runs, and prints how many nodes are reported
 // whole: with all lines, once, in order, and the right status. Each group of accidents
 // has a cluster, and all groups take place at once.
 func printAccidents(ctx context.Context, runs int) error {
-	rows, errs := make([]string, len(accidents.Groups)), make([]error, len(accidents.Groups))
+	rows, errs := make([]string, len(faults.Groups)), make([]error, len(faults.Groups))
 	var measuring sync.WaitGroup
-	for i, group := range accidents.Groups {
+	for i, group := range faults.Groups {
 		measuring.Go(func() { rows[i], errs[i] = measureGroup(ctx, group, runs) })
 	}
 	measuring.Wait()
@@ -34,13 +34,13 @@ func printAccidents(ctx context.Context, runs int) error {
 }
 
 // measureGroup returns a row for each accident of a group.
-func measureGroup(ctx context.Context, group accidents.Group, runs int) (rows string, err error) {
+func measureGroup(ctx context.Context, group faults.Group, runs int) (rows string, err error) {
 	dir, err := os.MkdirTemp("", "consulexec-bench-")
 	if err != nil {
 		return "", err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-	cluster, err := devcluster.New(ctx, devcluster.Config{Nodes: accidents.Nodes(dir)})
+	cluster, err := devcluster.New(ctx, devcluster.Config{Nodes: faults.Nodes(dir)})
 	if err != nil {
 		return "", err
 	}
@@ -70,17 +70,17 @@ func measureGroup(ctx context.Context, group accidents.Group, runs int) (rows st
 
 // measureAccident has an accident happen to a run, some time after the command has
 // started. It returns how many nodes are reported whole.
-func measureAccident(ctx context.Context, cluster *devcluster.Cluster, dir string, a accidents.Accident, after time.Duration, run unluckyRun) (whole int, err error) {
+func measureAccident(ctx context.Context, cluster *devcluster.Cluster, dir string, a faults.Accident, after time.Duration, run unluckyRun) (whole int, err error) {
 	dir, err = os.MkdirTemp(dir, "command-")
 	if err != nil {
 		return 0, err
 	}
-	proxy, err := accidents.NewProxy(cluster.Address("client-1"))
+	proxy, err := faults.NewProxy(cluster.Address("client-1"))
 	if err != nil {
 		return 0, err
 	}
 	defer proxy.Close()
-	v := &accidents.Victim{Cluster: cluster, Proxy: proxy, Command: accidents.NewCommand(dir, a.Restarts)}
+	v := &faults.Victim{Cluster: cluster, Proxy: proxy, Command: faults.NewCommand(dir, a.Restarts)}
 	ctx, end := context.WithTimeout(ctx, 3*time.Minute) // `consul exec` may wait for ever
 	defer end()
 	happened := make(chan error, 1)
@@ -91,10 +91,10 @@ func measureAccident(ctx context.Context, cluster *devcluster.Cluster, dir strin
 }
 
 // An unluckyRun runs a victim's command, and returns how many nodes are reported whole.
-type unluckyRun func(ctx context.Context, v *accidents.Victim) (whole int, err error)
+type unluckyRun func(ctx context.Context, v *faults.Victim) (whole int, err error)
 
 func runOwn(options ...consulexec.Option) unluckyRun {
-	return func(ctx context.Context, v *accidents.Victim) (whole int, err error) {
+	return func(ctx context.Context, v *faults.Victim) (whole int, err error) {
 		client, err := api.NewClient(&api.Config{Address: v.Proxy.Address()})
 		if err != nil {
 			return 0, err
@@ -109,7 +109,7 @@ func runOwn(options ...consulexec.Option) unluckyRun {
 	}
 }
 
-func runConsulExec(ctx context.Context, v *accidents.Victim) (whole int, err error) {
+func runConsulExec(ctx context.Context, v *faults.Victim) (whole int, err error) {
 	binary, err := devcluster.Binary(ctx)
 	if err != nil {
 		return 0, err

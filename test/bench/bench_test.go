@@ -13,8 +13,8 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
-	"github.com/consulexec/consulexec/test/accidents"
 	"github.com/consulexec/consulexec/test/devcluster"
+	"github.com/consulexec/consulexec/test/faults"
 )
 
 func TestMain(m *testing.M) {
@@ -59,7 +59,7 @@ func TestMeasureAccident(t *testing.T) {
 	for name, run := range map[string]unluckyRun{"own": runOwn(), "recovery": runOwn(consulexec.WithRecovery(time.Minute)), "consul exec": runConsulExec} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			whole, err := measureAccident(t.Context(), cluster, t.TempDir(), accidents.Groups[0].Accidents[0], time.Hour, run)
+			whole, err := measureAccident(t.Context(), cluster, t.TempDir(), faults.Groups[0].Accidents[0], time.Hour, run)
 			if whole != 2 || err == nil {
 				t.Errorf("%d of 2 nodes are whole, error %v", whole, err)
 			}
