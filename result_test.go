@@ -109,7 +109,7 @@ func TestMadeByHand(t *testing.T) {
 		{consulexec.NodeResult{State: consulexec.StateNoResponse, ExitCode: -1}, "a: no response"},
 		{consulexec.NodeResult{State: consulexec.StateRunning}, "1 of 2 nodes may still run the command: a"},
 		{consulexec.NodeResult{State: consulexec.StateRunning, Err: errors.New("hangs")}, "a: hangs"},
-		{consulexec.NodeResult{State: consulexec.StateKilled}, "ended on 1 of 2 nodes"},
+		{consulexec.NodeResult{State: consulexec.StateKilled}, "killed on 1 of 2 nodes"},
 		{consulexec.NodeResult{State: consulexec.StateSkipped}, "1 of 2 nodes skipped"},
 	} {
 		test.node.Node = "a"

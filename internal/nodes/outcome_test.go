@@ -71,7 +71,7 @@ func TestClaimLeft(t *testing.T) {
 // TestParseEnd reads texts that somebody else has written.
 func TestParseEnd(t *testing.T) {
 	for text, want := range map[string]Outcome{
-		"": {}, "{": {}, `{"State":"running"}`: {}, `{"State":"exited","ExitCode":7}`: {State: exited, ExitCode: 7}, `{"State":"out of reach"}`: {State: unreachable},
+		"": {}, "{": {}, `{"State":"running"}`: {}, `{"State":"exited","ExitCode":7}`: {State: exited, ExitCode: 7}, `{"State":"unreachable"}`: {State: unreachable},
 	} {
 		if got := ParseOutcome([]byte(text)); got != want {
 			t.Errorf("%s: %+v, want %+v", text, got, want)
