@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/keys"
 	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/internal/runner"
 )
@@ -48,12 +49,9 @@ func (d *dispatcher) use(session *consul.Session) {
 	d.session, d.number, d.unused, d.queue, d.trouble = session, 0, false, nil, backoff{}
 }
 
-// base returns the folder of the session's keys, with a slash at its end.
-func (d *dispatcher) base() string { return d.key("", "") }
-
-// key returns the path of a key in a dispatch, as agents spell it.
-func (d *dispatcher) key(dispatch, name string) string {
-	return dispatchPrefix(d.prefix, d.session.ID, dispatch) + "/" + d.session.ID + "/" + name
+// layout spells the keys of the session.
+func (d *dispatcher) layout() keys.Layout {
+	return keys.Layout{Prefix: d.prefix, Session: d.session.ID}
 }
 
 // prepare writes the job of the next offer, unless it is there. If commands are
@@ -95,7 +93,7 @@ func (d *dispatcher) offer(ctx context.Context, names []string) (err error) {
 	if err == nil {
 		err = d.prepare(ctx)
 	}
-	dispatch, toAll := dispatchName(d.number), names == nil
+	dispatch, toAll := keys.DispatchName(d.number), names == nil
 	if d.offersAll && !d.nodes.Submitted() && err == nil {
 		// A node that comes back now must not run what it was said to miss.
 		toAll, err = d.lockOut(ctx, dispatch, d.nodes.DownNames())
@@ -127,7 +125,7 @@ func (d *dispatcher) ask(ctx context.Context, q nodes.Query) error {
 		d.Log.Info("querying the status of the command", "node", n.Name, "from", q.From, "reason", n.Suspicion())
 		names = append(names, n.Name)
 	}
-	dispatch := dispatchName(d.number)
+	dispatch := keys.DispatchName(d.number)
 	d.nodes.Queried(dispatch, q.From, q.Nodes)
 
 	// Names reach a node even if its services have changed. If they need many events,
@@ -151,12 +149,12 @@ func (d *dispatcher) nextJob() string { return fmt.Sprintf("%s-%d", d.session.ID
 // writeJob writes the job of the next dispatch. It may have secrets, so it is held
 // by a session whose keys go with it.
 func (d *dispatcher) writeJob(ctx context.Context, job runner.Job) error {
-	dispatch, holder := dispatchName(d.number+1), d.session
+	dispatch, holder := keys.DispatchName(d.number+1), d.session
 	if d.order != nil {
 		holder = cmp.Or(d.session.FenceSession(), holder)
 	}
-	pair := &api.KVPair{Key: d.key(dispatch, "job"), Value: marshal(jobSpec{job, d.wait}), Session: holder.ID}
-	op := consul.Operation{Action: "write job to " + pair.Key, Permission: "key:write on " + d.base()}
+	pair := &api.KVPair{Key: d.layout().Job(dispatch), Value: marshal(jobSpec{job, d.wait}), Session: holder.ID}
+	op := consul.Operation{Action: "write job to " + pair.Key, Permission: "key:write on " + d.layout().Folder()}
 	err := d.Do(ctx, op, func(ctx context.Context) error {
 		acquired, _, err := d.API.KV().Acquire(pair, d.Write(ctx))
 		if err == nil && !acquired {
@@ -176,13 +174,13 @@ func (d *dispatcher) writeJob(ctx context.Context, job runner.Job) error {
 
 // toAll returns the event of a dispatch for all nodes that pass the filter.
 func (d *dispatcher) toAll(dispatch string, names []string) queuedEvent {
-	return queuedEvent{dispatch, names, false, newEvent(dispatchPrefix(d.prefix, d.session.ID, dispatch), d.filter, d.session.ID)}
+	return queuedEvent{dispatch, names, false, newEvent(d.layout().EventPrefix(dispatch), d.filter, d.session.ID)}
 }
 
 // byName returns as many events of a dispatch as the names of its nodes need.
 func (d *dispatcher) byName(dispatch string, names []string, filter nodeFilter) (events []queuedEvent) {
 	event := func(names string) *api.UserEvent {
-		e := newEvent(dispatchPrefix(d.prefix, d.session.ID, dispatch), filter, d.session.ID)
+		e := newEvent(d.layout().EventPrefix(dispatch), filter, d.session.ID)
 		e.NodeFilter = names
 		return e
 	}
@@ -200,7 +198,7 @@ func (d *dispatcher) lockOut(ctx context.Context, dispatch string, names []strin
 	if fenced, _, err := d.lockAcks(ctx, dispatch, names); len(fenced) < len(names) {
 		return false, err
 	}
-	return !slices.ContainsFunc(names, func(name string) bool { return nodes.KeyName(name) == "" }), nil
+	return !slices.ContainsFunc(names, func(name string) bool { return keys.NodeName(name) == "" }), nil
 }
 
 // fence makes sure that silent nodes never take the job from the dispatches that
@@ -246,12 +244,12 @@ func (d *dispatcher) lockAcks(ctx context.Context, dispatch string, names []stri
 // already, it repeats its transaction, which then checks who has locked them. If
 // another program has, the node is foreign. Otherwise it has taken the job.
 func (d *dispatcher) fenceGroup(ctx context.Context, dispatch string, silent []string) (fenced, foreign []string, err error) {
-	job := d.key(dispatch, "job")
+	job := d.layout().Job(dispatch)
 	lease := job // says that the session lives
 	if d.order != nil {
 		lease = d.order.LockKey()
 	}
-	op := consul.Operation{Action: "fence nodes under " + job, Permission: "key:write and key:read on " + d.base()}
+	op := consul.Operation{Action: "fence nodes under " + job, Permission: "key:write and key:read on " + d.layout().Folder()}
 	var held []string
 	for {
 		ops := slices.Concat(
@@ -300,7 +298,7 @@ func (d *dispatcher) fenceGroup(ctx context.Context, dispatch string, silent []s
 // ackOps returns an operation for the ack of each node.
 func (d *dispatcher) ackOps(verb api.KVOp, dispatch string, names []string, session string) (ops []*api.KVTxnOp) {
 	for _, name := range names {
-		ops = append(ops, &api.KVTxnOp{Verb: verb, Key: d.key(dispatch, nodes.KeyName(name)+"/ack"), Session: session})
+		ops = append(ops, &api.KVTxnOp{Verb: verb, Key: d.layout().Ack(dispatch, name), Session: session})
 	}
 	return ops
 }
@@ -312,9 +310,9 @@ func (d *dispatcher) close(ctx context.Context, dispatches []string, tasks *sync
 	for group := range slices.Chunk(dispatches, consul.MaxTxnOps) {
 		var ops []*api.KVTxnOp
 		for _, dispatch := range group {
-			ops = append(ops, &api.KVTxnOp{Verb: api.KVDelete, Key: d.key(dispatch, "job")})
+			ops = append(ops, &api.KVTxnOp{Verb: api.KVDelete, Key: d.layout().Job(dispatch)})
 		}
-		op := consul.Operation{Action: "close dispatches", Permission: "key:write on " + d.base(), Timeout: consul.CleanUpTimeout, RetryFor: math.MaxInt64, Background: true}
+		op := consul.Operation{Action: "close dispatches", Permission: "key:write on " + d.layout().Folder(), Timeout: consul.CleanUpTimeout, RetryFor: math.MaxInt64, Background: true}
 		err := d.Try(ctx, op, func(ctx context.Context) error {
 			_, _, err := d.Transact(ctx, ops)
 			return err

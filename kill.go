@@ -2,6 +2,8 @@ package consulexec
 
 import (
 	"context"
+	"errors"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -55,5 +57,18 @@ func (r watchdog) standBy(ctx context.Context, takeOver func()) (end func()) {
 		close(over)
 		cancel()
 		helper.Wait()
+	}
+}
+
+// stopping is the option of Stop, which comes after those of its caller.
+func stopping(id string) Option {
+	return func(c *config) error {
+		for _, name := range slices.Sorted(maps.Keys(c.options)) {
+			if !slices.Contains([]string{"WithClient", "WithToken", "WithDatacenter", "WithPrefix", "WithLogger"}, name) {
+				return &OptionError{Option: name, Err: errors.New("does not go with Stop, which takes only options that say where Consul is")}
+			}
+		}
+		c.isStop = true // so no node gets the command
+		return WithID(id, time.Hour)(c)
 	}
 }

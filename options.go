@@ -23,6 +23,7 @@ import (
 
 	"github.com/consulexec/consulexec/internal/catalog"
 	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/keys"
 	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/internal/runner"
 )
@@ -332,7 +333,7 @@ func (c *config) checkEvent() error {
 func (c *config) excess(name string) int {
 	e := newEvent(c.prefix, c.filter, anySession)
 	if name != "" || c.byName() {
-		e = newEvent(dispatchPrefix(c.prefix, anySession, longestDispatch), c.filter, anySession)
+		e = newEvent(keys.Layout{Prefix: c.prefix, Session: anySession}.EventPrefix(keys.LongestDispatch), c.filter, anySession)
 		e.NodeFilter = nameFilter([]string{name})
 	}
 	return eventSize(e) - maxEventSize
@@ -766,19 +767,6 @@ func WithID(id string, ttl time.Duration) Option {
 	return option("WithID", id, func(c *config) { c.id, c.retention = id, ttl }, refuse(id == "", "is empty"))
 }
 
-// stopping is the option of Stop, which comes after those of its caller.
-func stopping(id string) Option {
-	return func(c *config) error {
-		for _, name := range slices.Sorted(maps.Keys(c.options)) {
-			if !slices.Contains([]string{"WithClient", "WithToken", "WithDatacenter", "WithPrefix", "WithLogger"}, name) {
-				return &OptionError{Option: name, Err: errors.New("does not go with Stop, which takes only options that say where Consul is")}
-			}
-		}
-		c.isStop = true // so no node gets the command
-		return WithID(id, time.Hour)(c)
-	}
-}
-
 // WithAckTimeout sets how long a node may take to acknowledge the job. The default
 // is 5 s; on a LAN it usually takes 0.2 s. After that, the node is
 // [StateNoResponse] and can no longer take the job. If d is at least 2 s, the run
@@ -836,7 +824,7 @@ func WithPrefix(prefix string) Option {
 // clean.
 func checkPrefix(prefix string) error {
 	decoded, _ := url.PathUnescape(prefix) // newer Consuls check that too
-	over := len(marshal(eventPayload{dispatchPrefix(prefix, anySession, longestDispatch), anySession})) - maxEventPayload
+	over := len(marshal(eventPayload{keys.Layout{Prefix: prefix, Session: anySession}.EventPrefix(keys.LongestDispatch), anySession})) - maxEventPayload
 	return cmp.Or(
 		refuse(prefix == "", "is empty"),
 		refuse(!utf8.ValidString(prefix), "is not valid UTF-8"),

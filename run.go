@@ -12,6 +12,7 @@ import (
 	"github.com/consulexec/consulexec/internal/catalog"
 	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/idempotency"
+	"github.com/consulexec/consulexec/internal/keys"
 	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/internal/reader"
 )
@@ -314,10 +315,10 @@ func (r *run) apply(batch reader.Update) {
 	for _, rec := range batch.Records {
 		var news bool
 		switch rec.Kind {
-		case reader.Ack:
+		case keys.Ack:
 			news = r.nodes.Ack(rec.Node, rec.Dispatch, now)
-		case reader.Exit:
-			code, err := reader.ParseExit(rec.Value)
+		case keys.Exit:
+			code, err := keys.ParseExit(rec.Value)
 			news = r.nodes.Exit(rec.Node, rec.Dispatch, code, err, now)
 		default:
 			news = r.nodes.Output(rec.Node, rec.Dispatch, rec.Value, rec.Incomplete, now)

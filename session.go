@@ -54,7 +54,7 @@ func (s *sessions) open(ctx context.Context) (*consul.Session, error) {
 
 // read begins to read what nodes write under the session.
 func (s *sessions) read() *reader.Reader {
-	keys := reader.New(s.jobs.session, s.jobs.base(), s.jobs.spec.NeedsRunner(), s.jobs.order != nil)
+	keys := reader.New(s.jobs.session, s.jobs.layout().Folder(), s.jobs.spec.NeedsRunner(), s.jobs.order != nil)
 	s.tasks.Go(func() { keys.Run(s.ctx) })
 	return keys
 }
@@ -64,8 +64,8 @@ func (s *sessions) read() *reader.Reader {
 // stands still. Then it has the keys listed. If Consul stays slow, or commands have
 // to be ended, one write has to do: those that agents made before it are done too.
 func (s *sessions) probe(keys *reader.Reader, at time.Time) {
-	write := &api.KVTxnOp{Verb: api.KVDelete, Key: s.jobs.key("0", "job")} // no dispatch has this name
-	op := consul.Operation{Action: "try a write", Permission: "key:write on " + s.jobs.base()}
+	write := &api.KVTxnOp{Verb: api.KVDelete, Key: s.jobs.layout().Probe()}
+	op := consul.Operation{Action: "try a write", Permission: "key:write on " + s.jobs.layout().Folder()}
 	hurry := s.jobs.nodes.Killing()
 	s.tasks.Go(func() {
 		defer keys.Refresh(at)
@@ -198,7 +198,7 @@ func (s *sessions) destroy(ctx context.Context, session *consul.Session) error {
 		}
 		session = fences
 	}
-	base := s.jobs.base()
+	base := s.jobs.layout().Folder()
 	op := consul.Operation{Action: "delete " + base, Permission: "key:write on " + base, Timeout: consul.CleanUpTimeout}
 	var left error
 	err := session.Destroy(ctx, func() {

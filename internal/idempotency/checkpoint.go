@@ -10,8 +10,8 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/keys"
 	"github.com/consulexec/consulexec/internal/nodes"
-	"github.com/consulexec/consulexec/internal/reader"
 )
 
 // SaveOutcomes notes what this call knows of its nodes, as long as its session drives the order. Later
@@ -56,7 +56,7 @@ func (o *Record) Checkpoint(ctx context.Context, last bool) error {
 
 // base returns the folder of a session's keys.
 func (o *Record) base(session string) string {
-	return strings.TrimSuffix(o.ids, "ids/") + session + "/"
+	return keys.Layout{Prefix: strings.TrimSuffix(o.ids, "/ids/"), Session: session}.Folder()
 }
 
 // An ack is the key by which a node has taken a job.
@@ -69,13 +69,13 @@ func (o *Record) checkpoint(ctx context.Context, last bool) (settled bool, err e
 	var acks []ack
 	base := o.base(o.lastHolder)
 	if o.lastHolder != "" {
-		keys, err := o.list(ctx, base, "", consul.SessionLifetime)
+		listed, err := o.list(ctx, base, "", consul.SessionLifetime)
 		if err != nil {
 			return false, err
 		}
-		for _, key := range keys {
-			k := reader.ParseKey(strings.TrimPrefix(key, base), o.lastHolder)
-			if _, known := o.Acked[KeyOf(k.Node)]; k.Kind == reader.Ack && !known {
+		for _, key := range listed {
+			k := keys.Parse(strings.TrimPrefix(key, base), o.lastHolder)
+			if _, known := o.Acked[KeyOf(k.Node)]; k.Kind == keys.Ack && !known {
 				acks = append(acks, ack{k.Node, k.Dispatch, key})
 			}
 		}

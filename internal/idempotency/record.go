@@ -23,6 +23,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/keys"
 	"github.com/consulexec/consulexec/internal/nodes"
 )
 
@@ -111,7 +112,7 @@ func (o *Record) LockKey() string { return o.key("lock") }
 // KeyOf returns a name that is the same for all spellings of a node's name. An agent may spell it
 // in another way than the catalog.
 func KeyOf(node string) string {
-	if name := nodes.KeyName(node); name != "" {
+	if name := keys.NodeName(node); name != "" {
 		node = name
 	}
 	return strings.ToLower(node)

@@ -1,4 +1,4 @@
-package reader
+package keys
 
 import (
 	"fmt"
@@ -6,61 +6,71 @@ import (
 	"strings"
 )
 
-// A Kind says what a key under a job means.
+// A Kind says what a key holds. The kinds that an agent writes are declared in the
+// order in which it writes them, and readers sort by that.
 type Kind uint8
 
+// The kinds of keys.
 const (
-	Unknown Kind = iota
-	Job          // the job itself
-	Ack          // a node has read the job and is about to run it
-	Output       // a chunk of output; an empty one is a heartbeat
-	Exit         // the exit status, as decimal text
+	Unknown Kind = iota // not a key of the protocol
+	Job                 // the job itself
+	Ack                 // a node has read the job and is about to run it
+	Output              // a chunk of output; an empty one is a heartbeat
+	Exit                // the exit status, as decimal text
 )
 
-// String returns the last part of such a key, for the log.
+// String returns the kind as keys spell it, for logs.
 func (k Kind) String() string {
 	return [...]string{"unknown", "job", "ack", "out", "exit"}[k]
 }
 
-// A Key is a key under a run's folder.
+// A Key is a parsed key in the folder of a session.
 type Key struct {
-	// Dispatch is empty for the first dispatch, whose keys stand in the run's
-	// folder itself. The keys of a later one stand in
-	// <prefix>/<session>/<dispatch>/<session>/, as agents join a job's prefix and
-	// its session.
-	Dispatch string
-
-	Node  string
-	Kind  Kind
-	Chunk int // the number of a chunk of Output, from 0
+	Dispatch string // empty for the first dispatch
+	Node     string // as the agent spells it; empty for a Job
+	Kind     Kind
+	Chunk    int // the number of a chunk of Output, from 0
 }
 
-// ParseKey parses a key relative to <prefix>/<session>/. In a later dispatch, the key
-// has the session once more. No node has such a name.
-func ParseKey(key, session string) Key {
-	var dispatch string
-	if first, rest, _ := strings.Cut(key, "/"); first != "" && strings.HasPrefix(rest, session+"/") {
-		dispatch, key = first, rest[len(session)+1:]
-	}
-	// A node may be called "job" or "out", and its name may even have a slash.
-	rest, last := cutLast(key)
-	switch node, dir := cutLast(rest); {
-	case key == "job":
+// Parse parses a key that is relative to the [Layout.Folder] of a session. It returns
+// the zero Key, whose kind is Unknown, if the key is not one of the protocol.
+func Parse(key, session string) Key {
+	dispatch, key := cutDispatch(key, session)
+	if key == "job" {
 		return Key{Dispatch: dispatch, Kind: Job}
-	case last == "ack":
-		return Key{Dispatch: dispatch, Node: rest, Kind: Ack}
-	case last == "exit":
-		return Key{Dispatch: dispatch, Node: rest, Kind: Exit}
-	case dir == "out":
-		if chunk, ok := parseChunk(last); ok {
-			return Key{dispatch, node, Output, chunk}
-		}
 	}
-	return Key{}
+
+	// Parse from the end: a node may be called "job" or "out", and its name may
+	// contain slashes.
+	parent, last := cutLast(key)
+	switch last {
+	case "ack":
+		return Key{Dispatch: dispatch, Node: parent, Kind: Ack}
+	case "exit":
+		return Key{Dispatch: dispatch, Node: parent, Kind: Exit}
+	}
+
+	node, folder := cutLast(parent)
+	chunk, isChunk := parseChunk(last)
+	if folder != "out" || !isChunk {
+		return Key{}
+	}
+	return Key{Dispatch: dispatch, Node: node, Kind: Output, Chunk: chunk}
 }
 
-// cutLast cuts key at its last slash. It returns nothing if nothing is before that.
-func cutLast(key string) (before, last string) {
+// cutDispatch removes "<dispatch>/<session>/" from the key of a later dispatch. No
+// node has the session's ID in its name, so other keys belong to the first dispatch.
+func cutDispatch(key, session string) (dispatch, rest string) {
+	dispatch, rest, _ = strings.Cut(key, "/")
+	rest, hasSession := strings.CutPrefix(rest, session+"/")
+	if dispatch == "" || !hasSession {
+		return "", key
+	}
+	return dispatch, rest
+}
+
+// cutLast cuts key at its last slash. Both parts are empty if nothing precedes it.
+func cutLast(key string) (parent, last string) {
 	i := strings.LastIndexByte(key, '/')
 	if i <= 0 {
 		return "", ""
@@ -68,17 +78,28 @@ func cutLast(key string) (before, last string) {
 	return key[:i], key[i+1:]
 }
 
-// parseChunk parses a chunk's number as the format %05x writes it: lower-case hex, at
-// least five digits. It refuses any other spelling of a number. Otherwise a chunk could
-// count twice.
-func parseChunk(digits string) (int, bool) {
-	n, err := strconv.ParseUint(digits, 16, 28)
-	padded := len(digits) == 5 || len(digits) > 5 && digits[0] != '0'
-	return int(n), err == nil && padded && strings.ToLower(digits) == digits
+// parseChunk parses a chunk's number as agents write it, with the format %05x. It
+// refuses every other spelling of the number, or a chunk could count twice.
+func parseChunk(digits string) (chunk int, ok bool) {
+	const (
+		minDigits = 5
+		maxBits   = 28 // 1 TB of output, in chunks of 4 KiB
+	)
+
+	n, err := strconv.ParseUint(digits, 16, maxBits)
+	if err != nil || len(digits) < minDigits {
+		return 0, false
+	}
+
+	hasExtraZero := len(digits) > minDigits && digits[0] == '0'
+	if hasExtraZero || digits != strings.ToLower(digits) {
+		return 0, false
+	}
+	return int(n), true
 }
 
-// ParseExit parses the value of an Exit key: decimal text, -1 if a signal ended
-// the process.
+// ParseExit parses the value of an Exit key. The code is -1 if a signal ended the
+// process.
 func ParseExit(value []byte) (int, error) {
 	code, err := strconv.Atoi(string(value))
 	if err != nil {

@@ -1,11 +1,13 @@
-package reader
+package keys
 
 import (
 	"strings"
 	"testing"
 )
 
-func TestParseKey(t *testing.T) {
+const testSession = "session"
+
+func TestParse(t *testing.T) {
 	tests := []struct {
 		key  string
 		want Key
@@ -48,9 +50,9 @@ func TestParseKey(t *testing.T) {
 		{"web-1/out/10000000", Key{}}, // 256 M chunks, which is 1 TB
 	}
 	for _, test := range tests {
-		got := ParseKey(test.key, testSession)
+		got := Parse(test.key, testSession)
 		if got != test.want {
-			t.Errorf("ParseKey(%q) = %+v, want %+v", test.key, got, test.want)
+			t.Errorf("Parse(%q) = %+v, want %+v", test.key, got, test.want)
 		}
 	}
 }

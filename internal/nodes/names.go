@@ -1,21 +1,10 @@
 package nodes
 
 import (
-	"path"
 	"strings"
-)
 
-// KeyName returns a node's name as its agent spells it in keys: agents join the parts of
-// a key with path.Join. It is empty if such a key is not below the folder of its
-// dispatch.
-func KeyName(name string) string {
-	const folder = "folder"
-	below, ok := strings.CutPrefix(path.Join(folder, name), folder+"/")
-	if !ok {
-		return ""
-	}
-	return below
-}
+	"github.com/consulexec/consulexec/internal/keys"
+)
 
 // name returns the expected node's name for the name that its agent uses in keys. The
 // two may differ in case, and in keys a name is a clean path. Names of other nodes stay
@@ -28,7 +17,7 @@ func (s *Set) name(name string) string {
 		return expected
 	}
 	for _, n := range s.nodes {
-		if !n.unfenceable && strings.EqualFold(KeyName(n.Name), name) {
+		if !n.unfenceable && strings.EqualFold(keys.NodeName(n.Name), name) {
 			s.aliases[name] = n.Name
 			return n.Name
 		}

@@ -9,6 +9,8 @@ package nodes
 import (
 	"slices"
 	"time"
+
+	"github.com/consulexec/consulexec/internal/keys"
 )
 
 // Config is what the options of a run say of its nodes. A limit of 0 is no limit.
@@ -103,7 +105,7 @@ func (s *Set) Expect(names []string, listed bool) {
 		n.expected, n.Batch = true, batch
 	}
 	for _, name := range names {
-		key := KeyName(name)
+		key := keys.NodeName(name)
 		s.byName[name].unfenceable = key == "" || key != name && s.byName[key] != nil
 	}
 }

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/consulexec/consulexec/internal/keys"
 )
 
 const (
@@ -33,7 +35,7 @@ type ledger struct {
 // A source is what one node writes for one dispatch.
 type source struct{ node, dispatch string }
 
-func (k Key) source() source { return source{k.Node, k.Dispatch} }
+func (e *entry) source() source { return source{e.Node, e.Dispatch} }
 
 // progress is how far a source has been read.
 type progress struct {
@@ -65,8 +67,8 @@ func (l *ledger) isOver(p *progress) bool { return p.exited && !l.hasRunner }
 func (l *ledger) unread(entries []*entry, now time.Time) (fresh []*entry) {
 	for _, e := range entries {
 		switch {
-		case e.Kind == Job:
-		case e.Kind == Unknown:
+		case e.Kind == keys.Job:
+		case e.Kind == keys.Unknown:
 			l.addStranger(e.name, "unknown key", now)
 		case l.isUnread(e, now):
 			fresh = append(fresh, e)
@@ -75,7 +77,7 @@ func (l *ledger) unread(entries []*entry, now time.Time) (fresh []*entry) {
 	slices.SortFunc(fresh, inOrder)
 	needed := fresh[:0]
 	for i, e := range fresh { // any further key of a node stands for its ack
-		if e.Kind != Ack || i+1 == len(fresh) || fresh[i+1].source() != e.source() {
+		if e.Kind != keys.Ack || i+1 == len(fresh) || fresh[i+1].source() != e.source() {
 			needed = append(needed, e)
 		}
 	}
@@ -87,7 +89,7 @@ func (l *ledger) isUnread(e *entry, now time.Time) bool {
 		return false
 	}
 	p := l.sources[e.source()]
-	if p != nil && l.isOver(p) && e.Kind == Output && e.Chunk >= p.next {
+	if p != nil && l.isOver(p) && e.Kind == keys.Output && e.Chunk >= p.next {
 		l.addStranger(e.name, "output after the exit", now)
 	}
 	return !l.isRead(e)
@@ -99,9 +101,9 @@ func (l *ledger) isRead(e *entry) bool {
 	switch {
 	case p == nil:
 		return false
-	case e.Kind == Ack:
+	case e.Kind == keys.Ack:
 		return p.acked
-	case e.Kind == Exit:
+	case e.Kind == keys.Exit:
 		return p.exited
 	}
 	return l.isOver(p) || e.Chunk < p.next
@@ -110,7 +112,7 @@ func (l *ledger) isRead(e *entry) bool {
 // read returns the entries that were read, and may be deleted.
 func (l *ledger) read(entries []*entry) (read []*entry) {
 	for _, e := range entries {
-		if l.isRead(e) && !(l.keepsAcks && e.Kind == Ack) {
+		if l.isRead(e) && !(l.keepsAcks && e.Kind == keys.Ack) {
 			read = append(read, e)
 		}
 	}
@@ -141,7 +143,7 @@ func (l *ledger) record(entries []*entry, index uint64, now time.Time) []Record 
 		if e.pair.ModifyIndex > index {
 			continue
 		}
-		if e.Kind == Ack && l.fences != "" && e.pair.Session == l.fences {
+		if e.Kind == keys.Ack && l.fences != "" && e.pair.Session == l.fences {
 			l.fenced[e.name] = true
 			continue
 		}
@@ -156,17 +158,17 @@ func (l *ledger) record(entries []*entry, index uint64, now time.Time) []Record 
 		}
 		if !p.acked {
 			p.acked = true
-			records = append(records, Record{Key: Key{Node: e.Node, Dispatch: e.Dispatch, Kind: Ack}})
+			records = append(records, Record{Key: keys.Key{Node: e.Node, Dispatch: e.Dispatch, Kind: keys.Ack}})
 		}
 		switch e.Kind {
-		case Ack:
+		case keys.Ack:
 			continue
-		case Exit:
+		case keys.Exit:
 			if p.copied != 0 && e.pair.ModifyIndex == p.copied {
 				continue
 			}
 			p.exited, p.copied = !l.hasRunner || string(e.pair.Value) != "-1", e.pair.ModifyIndex
-		case Output:
+		case keys.Output:
 			if e.Chunk > p.next {
 				p.missing = true
 				l.log.Warn("output is missing", "node", e.Node, "from", p.next, "before", e.Chunk)

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec/internal/keys"
 )
 
 const (
@@ -19,7 +21,7 @@ const (
 
 // testEntry returns the entry for a key under testBase.
 func testEntry(path string) *entry {
-	return &entry{Key: ParseKey(path, testSession), name: testBase + path}
+	return &entry{Key: keys.Parse(path, testSession), name: testBase + path}
 }
 
 func ownPair(v string) *api.KVPair { return &api.KVPair{Value: []byte(v), Session: testSession} }

@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/keys"
 )
 
 // Consul may hold a blocking query for pollWait while nothing changes. If a proxy
@@ -22,7 +23,7 @@ const (
 
 // A Record is one thing that a node reported: an Ack, Output or an Exit.
 type Record struct {
-	Key
+	keys.Key
 	Value      []byte // of Output (empty for a heartbeat) and Exit
 	Incomplete bool   // output that the node wrote before is missing
 }
@@ -37,7 +38,7 @@ type Update struct {
 
 // An entry is a key under the job.
 type entry struct {
-	Key
+	keys.Key
 	name string      // as Consul spells it
 	pair *api.KVPair // nil until it is read
 }
@@ -158,7 +159,7 @@ func (r *Reader) ask(ctx context.Context, l *listing) error {
 	}
 	l.entries, l.index = make([]*entry, len(names)), meta.LastIndex
 	for i, name := range names {
-		l.entries[i] = &entry{Key: ParseKey(strings.TrimPrefix(name, r.base), r.session.ID), name: name}
+		l.entries[i] = &entry{Key: keys.Parse(strings.TrimPrefix(name, r.base), r.session.ID), name: name}
 	}
 	return nil
 }
