@@ -23,6 +23,36 @@ func (dc *datacenter) node(name string) *node {
 	return nil
 }
 
+// registered returns the nodes that are in the catalog: all that have not left.
+func (dc *datacenter) registered() []*node {
+	return slices.DeleteFunc(slices.Clone(dc.nodes), func(n *node) bool { return n.left })
+}
+
+// leave stops the node's agent and removes the node from the catalog. That destroys
+// all its sessions, even those without checks.
+func (n *node) leave() {
+	if n.left {
+		return
+	}
+	n.setAlive(false)
+
+	n.left = true
+	for _, sess := range n.dc.sessionsOf(n.name) {
+		n.dc.destroySession(sess.ID)
+	}
+	n.changed()
+}
+
+// start starts the node's agent. If the node had left, the agent registers it again.
+func (n *node) start() {
+	n.setAlive(true)
+
+	if n.left {
+		n.left = false
+		n.createIndex = n.modifyIndex
+	}
+}
+
 // changed records that a node's entry in the catalog has changed.
 func (n *node) changed() {
 	dc := n.dc
@@ -97,7 +127,7 @@ func catalogList[T any](c *call, items func(*node) []T) (any, error) {
 	var list []T
 	c.read(&c.dc.catalogChanged, func() uint64 {
 		list = []T{}
-		for _, n := range c.dc.nodes {
+		for _, n := range c.dc.registered() {
 			list = append(list, items(n)...)
 		}
 		return c.dc.catalogIndex
@@ -117,10 +147,13 @@ func catalogDatacenters(c *call) (any, error) {
 // coordinateDatacenters names the servers of each datacenter. Their coordinates
 // are left out.
 func coordinateDatacenters(c *call) (any, error) {
+	c.srv.mu.Lock()
+	defer c.srv.mu.Unlock()
+
 	var maps []api.CoordinateDatacenterMap
 	for _, dc := range c.srv.dcs {
 		m := api.CoordinateDatacenterMap{Datacenter: dc.name, AreaID: "wan"}
-		for _, n := range dc.nodes {
+		for _, n := range dc.registered() {
 			if n.consulServer {
 				m.Coordinates = append(m.Coordinates, api.CoordinateEntry{Node: n.name})
 			}
@@ -139,7 +172,7 @@ func catalogServices(c *call) (any, error) {
 	var tags map[string][]string
 	c.read(&c.dc.catalogChanged, func() uint64 {
 		tags = map[string][]string{}
-		for _, n := range c.dc.nodes {
+		for _, n := range c.dc.registered() {
 			for _, s := range n.catalogServices() {
 				all := append([]string{}, slices.Concat(tags[s.name], s.tags)...) // never null
 				slices.Sort(all)
@@ -186,7 +219,7 @@ func catalogNodeServices(c *call) (any, error) {
 	c.read(&c.dc.catalogChanged, func() uint64 {
 		node, services = nil, nil
 		n := c.dc.node(c.id)
-		if n == nil {
+		if n == nil || n.left {
 			return 1
 		}
 		node, services = n.catalog(), n.agentServices()
@@ -222,15 +255,28 @@ func agentSelf(c *call) (any, error) {
 	}, nil
 }
 
-func statusLeader(c *call) (any, error) { return c.dc.peers()[0], nil }
+func statusLeader(c *call) (any, error) {
+	c.srv.mu.Lock()
+	defer c.srv.mu.Unlock()
 
-func statusPeers(c *call) (any, error) { return c.dc.peers(), nil }
+	peers := c.dc.peers()
+	if len(peers) == 0 {
+		return "", nil // all servers have left
+	}
+	return peers[0], nil
+}
+
+func statusPeers(c *call) (any, error) {
+	c.srv.mu.Lock()
+	defer c.srv.mu.Unlock()
+	return c.dc.peers(), nil
+}
 
 // peers returns the addresses of the datacenter's Consul servers, the leader's
 // first.
 func (dc *datacenter) peers() []string {
-	var addresses []string
-	for _, n := range dc.nodes {
+	addresses := []string{} // never null
+	for _, n := range dc.registered() {
 		if n.consulServer {
 			addresses = append(addresses, fmt.Sprintf("%s:%d", n.address, serverPort))
 		}

@@ -327,11 +327,24 @@ func (s *Server) Reboot(name string) {
 	s.Start(name)
 }
 
-// Start starts the agent of a node that is down. The agent knows nothing of
-// earlier jobs. Start panics if there is no such node.
+// Leave makes the node leave the cluster gracefully, as "consul leave" does, or
+// SIGTERM to a client agent. The agent stops as with [Server.Kill], and commands
+// that have started keep running. Until [Server.Start], the catalog has neither the
+// node nor its services and checks. All its sessions are destroyed, even those
+// without checks. Leave panics if there is no such node.
+//
+// Runs create their sessions on the first node, which serves the HTTP API. While
+// that node is out of the catalog, no run can start.
+func (s *Server) Leave(name string) {
+	defer s.lock()()
+	s.node(name).leave()
+}
+
+// Start starts the agent of a node that is down or has left. The agent knows nothing
+// of earlier jobs. Start panics if there is no such node.
 func (s *Server) Start(name string) {
 	defer s.lock()()
-	s.node(name).setAlive(true)
+	s.node(name).start()
 }
 
 // Executions returns how often the node has started a command. Jobs with which

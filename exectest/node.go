@@ -43,8 +43,9 @@ type node struct {
 	run               Handler // nil if RunCommand runs all jobs
 
 	alive       bool
-	misses      int // how many more events miss the node
-	generation  int // of its agent; grows when the agent starts or ends
+	left        bool // it is out of the catalog; see Server.Leave
+	misses      int  // how many more events miss the node
+	generation  int  // of its agent; grows when the agent starts or ends
 	executions  int
 	health      string             // the status of its own check, or empty without one
 	ctx         context.Context    // of the node's commands

@@ -84,7 +84,7 @@ func sessionCreate(c *call) (any, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	n := dc.node(body.Node)
-	if n == nil {
+	if n == nil || n.left {
 		return nil, errors.New("apply failed: Missing node registration")
 	}
 	for _, check := range checks {
