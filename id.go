@@ -128,7 +128,7 @@ func (o *idempotentRun) leave(ctx context.Context, session *consul.Session, last
 		return o.Checkpoint(ctx, last)
 	}
 	if err := o.SaveOutcomes(ctx, session.ID, o.nodes.All()); err != nil {
-		session.Log.Debug("the next call with the ID has to query the nodes again", "error", err)
+		session.Client.Log.Debug("the next call with the ID has to query the nodes again", "error", err)
 	}
 	if err := session.Destroy(ctx); err != nil {
 		return err

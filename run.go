@@ -314,17 +314,17 @@ func (r *run) apply(batch reader.Update) {
 	now := batch.ReceivedAt
 	for _, rec := range batch.Records {
 		var news bool
-		switch rec.Kind {
+		switch rec.Key.Kind {
 		case keys.Ack:
-			news = r.nodes.Ack(rec.Node, rec.Dispatch, now)
+			news = r.nodes.Ack(rec.Key.Node, rec.Key.Dispatch, now)
 		case keys.Exit:
 			code, err := keys.ParseExit(rec.Value)
-			news = r.nodes.Exit(rec.Node, rec.Dispatch, code, err, now)
+			news = r.nodes.Exit(rec.Key.Node, rec.Key.Dispatch, code, err, now)
 		default:
-			news = r.nodes.Output(rec.Node, rec.Dispatch, rec.Value, rec.Incomplete, now)
+			news = r.nodes.Output(rec.Key.Node, rec.Key.Dispatch, rec.Value, rec.Incomplete, now)
 		}
 		if !news && r.nodes.Mark == nil { // under the runner, several jobs of a node may write
-			r.consul.Log.Warn("ignoring a late key", "node", rec.Node, "key", rec.Kind)
+			r.consul.Log.Warn("ignoring a late key", "node", rec.Key.Node, "key", rec.Key.Kind)
 		}
 	}
 }

@@ -14,8 +14,8 @@ import (
 
 // A Connection is a client for Consul. Runs with the same client share a Pool.
 type Connection struct {
-	*api.Client
-	own *http.Client // nil if the client is the caller's
+	Client *api.Client
+	own    *http.Client // nil if the client is the caller's
 }
 
 // shared is the connection that Connect has made last.

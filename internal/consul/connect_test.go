@@ -46,7 +46,7 @@ func TestConnectShares(t *testing.T) {
 		}
 		last = c
 	}
-	if _, err := last.Status().Leader(); err == nil || !strings.Contains(err.Error(), "127.0.0.9:98") {
+	if _, err := last.Client.Status().Leader(); err == nil || !strings.Contains(err.Error(), "127.0.0.9:98") {
 		t.Errorf("the client does not follow the environment: %v", err)
 	}
 }
@@ -65,7 +65,7 @@ func TestConnectSlash(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if path, err := c.Status().Leader(); path != want || err != nil {
+		if path, err := c.Client.Status().Leader(); path != want || err != nil {
 			t.Errorf("%s: the request is for %s, error %v", address, path, err)
 		}
 	}
@@ -83,7 +83,7 @@ func TestConnectRedirect(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.Status().Leader(); err == nil || !strings.Contains(err.Error(), "it redirects to "+thief.URL+": ") || IsTransient(err) {
+	if _, err := c.Client.Status().Leader(); err == nil || !strings.Contains(err.Error(), "it redirects to "+thief.URL+": ") || IsTransient(err) {
 		t.Errorf("error %v", err)
 	}
 }

@@ -44,7 +44,7 @@ func TestPoolConnections(t *testing.T) {
 				t.Fatal(err)
 			}
 			used = append(used, c.Open())
-			if _, err := c.Status().Leader(); err != nil {
+			if _, err := c.Client.Status().Leader(); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -36,8 +36,8 @@ const (
 // keys are deleted with their session. With an ID, those of the first outlive it, and the
 // second has the job.
 type Session struct {
-	*Client
-	ID string
+	Client *Client
+	ID     string
 
 	node     string // that it is on, if it was named
 	ttl      time.Duration
@@ -103,7 +103,7 @@ func (s *Session) EnsureFenceSession(ctx context.Context) error {
 // ErrSessionLost.
 func (s *Session) Read(ctx context.Context) (entry *api.SessionEntry, err error) {
 	op := Operation{Action: "read session " + s.ID, Permission: "session:read"}
-	err = s.Do(ctx, op, func(ctx context.Context) error {
+	err = s.Client.Do(ctx, op, func(ctx context.Context) error {
 		entry, err = s.lookUp(ctx)
 		return err
 	})
@@ -116,9 +116,9 @@ func (s *Session) Read(ctx context.Context) (entry *api.SessionEntry, err error)
 // lookUp returns the session's entry, or nil if there is none. It asks for a consistent
 // read, because a new leader may answer other reads before it knows the session.
 func (s *Session) lookUp(ctx context.Context) (*api.SessionEntry, error) {
-	q := s.Query(ctx)
+	q := s.Client.Query(ctx)
 	q.RequireConsistent = true
-	entry, meta, err := s.API.Session().Info(s.ID, q)
+	entry, meta, err := s.Client.API.Session().Info(s.ID, q)
 	if err == nil {
 		err = CheckAnswer(meta, entry == nil)
 	}
@@ -232,9 +232,9 @@ func (s *Session) renew(ctx context.Context, patience time.Duration) error {
 	op := Operation{Action: "renew session " + s.ID, Permission: "session:write", Timeout: renewInterval, RetryFor: patience, Renews: true}
 	within, cancel := WithTimeout(ctx, patience) // Do alone would go on for ever while Consul refuses connections
 	defer cancel()
-	err := s.Do(within, op, func(ctx context.Context) error {
+	err := s.Client.Do(within, op, func(ctx context.Context) error {
 		var entries []*api.SessionEntry
-		_, err := s.API.Raw().Write("/v1/session/renew/"+s.ID, nil, &entries, s.Write(ctx))
+		_, err := s.Client.API.Raw().Write("/v1/session/renew/"+s.ID, nil, &entries, s.Client.Write(ctx))
 		if !HasStatus(err, http.StatusNotFound) || !says(err, "Session id") { // other words are a gateway's
 			return err
 		}
@@ -262,8 +262,8 @@ func (s *Session) renew(ctx context.Context, patience time.Duration) error {
 func (s *Session) Destroy(ctx context.Context, beside ...func()) error {
 	op := Operation{Action: "destroy session " + s.ID, Permission: "session:write", Timeout: CleanUpTimeout}
 	for {
-		err := s.Do(ctx, op, func(ctx context.Context) error {
-			_, err := s.API.Session().Destroy(s.ID, s.Write(ctx))
+		err := s.Client.Do(ctx, op, func(ctx context.Context) error {
+			_, err := s.Client.API.Session().Destroy(s.ID, s.Client.Write(ctx))
 			return err
 		})
 		if err != nil {
@@ -274,7 +274,7 @@ func (s *Session) Destroy(ctx context.Context, beside ...func()) error {
 			meanwhile.Go(f)
 		}
 		var entry *api.SessionEntry
-		err = s.Do(ctx, op, func(ctx context.Context) (err error) {
+		err = s.Client.Do(ctx, op, func(ctx context.Context) (err error) {
 			entry, err = s.lookUp(ctx)
 			return err
 		})
@@ -283,7 +283,7 @@ func (s *Session) Destroy(ctx context.Context, beside ...func()) error {
 			return err
 		}
 		if entry == nil {
-			s.Log.Debug("session destroyed", "session", s.ID)
+			s.Client.Log.Debug("session destroyed", "session", s.ID)
 			return nil
 		}
 		if !Sleep(ctx, destroyPause) {

@@ -35,7 +35,7 @@ type ledger struct {
 // A source is what one node writes for one dispatch.
 type source struct{ node, dispatch string }
 
-func (e *entry) source() source { return source{e.Node, e.Dispatch} }
+func (e *entry) source() source { return source{e.Key.Node, e.Key.Dispatch} }
 
 // progress is how far a source has been read.
 type progress struct {
@@ -67,8 +67,8 @@ func (l *ledger) isOver(p *progress) bool { return p.exited && !l.hasRunner }
 func (l *ledger) unread(entries []*entry, now time.Time) (fresh []*entry) {
 	for _, e := range entries {
 		switch {
-		case e.Kind == keys.Job:
-		case e.Kind == keys.Unknown:
+		case e.Key.Kind == keys.Job:
+		case e.Key.Kind == keys.Unknown:
 			l.addStranger(e.name, "unknown key", now)
 		case l.isUnread(e, now):
 			fresh = append(fresh, e)
@@ -77,7 +77,7 @@ func (l *ledger) unread(entries []*entry, now time.Time) (fresh []*entry) {
 	slices.SortFunc(fresh, inOrder)
 	needed := fresh[:0]
 	for i, e := range fresh { // any further key of a node stands for its ack
-		if e.Kind != keys.Ack || i+1 == len(fresh) || fresh[i+1].source() != e.source() {
+		if e.Key.Kind != keys.Ack || i+1 == len(fresh) || fresh[i+1].source() != e.source() {
 			needed = append(needed, e)
 		}
 	}
@@ -89,7 +89,7 @@ func (l *ledger) isUnread(e *entry, now time.Time) bool {
 		return false
 	}
 	p := l.sources[e.source()]
-	if p != nil && l.isOver(p) && e.Kind == keys.Output && e.Chunk >= p.next {
+	if p != nil && l.isOver(p) && e.Key.Kind == keys.Output && e.Key.Chunk >= p.next {
 		l.addStranger(e.name, "output after the exit", now)
 	}
 	return !l.isRead(e)
@@ -101,18 +101,18 @@ func (l *ledger) isRead(e *entry) bool {
 	switch {
 	case p == nil:
 		return false
-	case e.Kind == keys.Ack:
+	case e.Key.Kind == keys.Ack:
 		return p.acked
-	case e.Kind == keys.Exit:
+	case e.Key.Kind == keys.Exit:
 		return p.exited
 	}
-	return l.isOver(p) || e.Chunk < p.next
+	return l.isOver(p) || e.Key.Chunk < p.next
 }
 
 // read returns the entries that were read, and may be deleted.
 func (l *ledger) read(entries []*entry) (read []*entry) {
 	for _, e := range entries {
-		if l.isRead(e) && !(l.keepsAcks && e.Kind == keys.Ack) {
+		if l.isRead(e) && !(l.keepsAcks && e.Key.Kind == keys.Ack) {
 			read = append(read, e)
 		}
 	}
@@ -124,10 +124,10 @@ func (l *ledger) read(entries []*entry) (read []*entry) {
 // and chunk 100000 before fffff.)
 func inOrder(a, b *entry) int {
 	return cmp.Or(
-		strings.Compare(a.Node, b.Node),
-		strings.Compare(a.Dispatch, b.Dispatch),
-		cmp.Compare(a.Kind, b.Kind),
-		cmp.Compare(a.Chunk, b.Chunk),
+		strings.Compare(a.Key.Node, b.Key.Node),
+		strings.Compare(a.Key.Dispatch, b.Key.Dispatch),
+		cmp.Compare(a.Key.Kind, b.Key.Kind),
+		cmp.Compare(a.Key.Chunk, b.Key.Chunk),
 	)
 }
 
@@ -143,7 +143,7 @@ func (l *ledger) record(entries []*entry, index uint64, now time.Time) []Record 
 		if e.pair.ModifyIndex > index {
 			continue
 		}
-		if e.Kind == keys.Ack && l.fences != "" && e.pair.Session == l.fences {
+		if e.Key.Kind == keys.Ack && l.fences != "" && e.pair.Session == l.fences {
 			l.fenced[e.name] = true
 			continue
 		}
@@ -158,9 +158,9 @@ func (l *ledger) record(entries []*entry, index uint64, now time.Time) []Record 
 		}
 		if !p.acked {
 			p.acked = true
-			records = append(records, Record{Key: keys.Key{Node: e.Node, Dispatch: e.Dispatch, Kind: keys.Ack}})
+			records = append(records, Record{Key: keys.Key{Node: e.Key.Node, Dispatch: e.Key.Dispatch, Kind: keys.Ack}})
 		}
-		switch e.Kind {
+		switch e.Key.Kind {
 		case keys.Ack:
 			continue
 		case keys.Exit:
@@ -169,11 +169,11 @@ func (l *ledger) record(entries []*entry, index uint64, now time.Time) []Record 
 			}
 			p.exited, p.copied = !l.hasRunner || string(e.pair.Value) != "-1", e.pair.ModifyIndex
 		case keys.Output:
-			if e.Chunk > p.next {
+			if e.Key.Chunk > p.next {
 				p.missing = true
-				l.log.Warn("output is missing", "node", e.Node, "from", p.next, "before", e.Chunk)
+				l.log.Warn("output is missing", "node", e.Key.Node, "from", p.next, "before", e.Key.Chunk)
 			}
-			p.next = e.Chunk + 1
+			p.next = e.Key.Chunk + 1
 		}
 		records = append(records, Record{Key: e.Key, Value: e.pair.Value, Incomplete: p.missing})
 	}

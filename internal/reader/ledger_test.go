@@ -67,7 +67,7 @@ func TestLedgerRecord(t *testing.T) {
 		}
 		var kinds []string
 		for _, rec := range l.record([]*entry{e}, 9, now) {
-			kinds = append(kinds, rec.Kind.String())
+			kinds = append(kinds, rec.Key.Kind.String())
 		}
 		if got := strings.Join(kinds, " "); got != step.want {
 			t.Errorf("%s: records %s, want %s", step.key, got, step.want)

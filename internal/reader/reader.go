@@ -23,7 +23,7 @@ const (
 
 // A Record is one thing that a node reported: an Ack, Output or an Exit.
 type Record struct {
-	keys.Key
+	Key        keys.Key
 	Value      []byte // of Output (empty for a heartbeat) and Exit
 	Incomplete bool   // output that the node wrote before is missing
 }
@@ -38,7 +38,7 @@ type Update struct {
 
 // An entry is a key under the job.
 type entry struct {
-	keys.Key
+	Key  keys.Key
 	name string      // as Consul spells it
 	pair *api.KVPair // nil until it is read
 }
@@ -65,8 +65,8 @@ type Reader struct {
 // are not deleted when they were read.
 func New(session *consul.Session, base string, hasRunner, keepsAcks bool) *Reader {
 	r := &Reader{
-		Updates: make(chan Update), session: session, base: base, wait: pollWait, refreshed: session.Clock.Now(),
-		ledger: newLedger(session.ID, hasRunner, keepsAcks, session.Log),
+		Updates: make(chan Update), session: session, base: base, wait: pollWait, refreshed: session.Client.Clock.Now(),
+		ledger: newLedger(session.ID, hasRunner, keepsAcks, session.Client.Log),
 		values: values{Client: session.Client, base: base, maxOps: newMaxOps},
 	}
 	if keepsAcks {
@@ -89,7 +89,7 @@ func (r *Reader) Refresh(at time.Time) {
 
 // Run reads until ctx ends or reading fails for good.
 func (r *Reader) Run(ctx context.Context) {
-	defer r.session.Pool.AddReader()()
+	defer r.session.Client.Pool.AddReader()()
 	for found := (listing{}); ; {
 		err := r.list(ctx, &found)
 		next := time.Now().Add(r.pacer.pause(time.Now(), len(found.entries)+r.values.tombstones))
@@ -118,7 +118,7 @@ type listing struct {
 // list replaces a listing by the next one. It waits for a change, unless there
 // was a Refresh, the run may not hold a connection, or waiting fails.
 func (r *Reader) list(ctx context.Context, l *listing) error {
-	hold, err := r.session.Pool.MayBlock(ctx)
+	hold, err := r.session.Client.Pool.MayBlock(ctx)
 	if err != nil {
 		return err
 	}
@@ -134,7 +134,7 @@ func (r *Reader) list(ctx context.Context, l *listing) error {
 	if hold && refreshed().Equal(l.refreshed) {
 		began, held := time.Now(), op
 		held.Blocking, held.Timeout = true, r.wait+r.wait/16+consul.RequestTimeout // Consul adds up to a sixteenth
-		if r.session.Try(waiting, held, func(ctx context.Context) error { return r.ask(ctx, l) }) == nil {
+		if r.session.Client.Try(waiting, held, func(ctx context.Context) error { return r.ask(ctx, l) }) == nil {
 			return nil
 		}
 		if waited := time.Since(began); waiting.Err() == nil && waited >= minPollWait && waited <= pollWait {
@@ -142,15 +142,15 @@ func (r *Reader) list(ctx context.Context, l *listing) error {
 		}
 	}
 	l.index, l.refreshed = 0, refreshed()
-	return r.session.Do(ctx, op, func(ctx context.Context) error { return r.ask(ctx, l) })
+	return r.session.Client.Do(ctx, op, func(ctx context.Context) error { return r.ask(ctx, l) })
 }
 
 // ask makes the request of a listing. Consul answers when the keys have changed
 // since the listing's index, or at once if that is 0.
 func (r *Reader) ask(ctx context.Context, l *listing) error {
-	q := r.session.Query(ctx)
+	q := r.session.Client.Query(ctx)
 	q.WaitIndex, q.WaitTime = l.index, r.wait
-	names, meta, err := r.session.API.KV().Keys(r.base, "", q)
+	names, meta, err := r.session.Client.API.KV().Keys(r.base, "", q)
 	if err == nil {
 		err = consul.CheckAnswer(meta, len(names) == 0)
 	}
@@ -166,7 +166,7 @@ func (r *Reader) ask(ctx context.Context, l *listing) error {
 
 // deliver sends the new records of a listing.
 func (r *Reader) deliver(ctx context.Context, found listing) error {
-	came := r.session.Clock.Now()
+	came := r.session.Client.Clock.Now()
 	if len(found.entries) == 0 {
 		r.session.RenewNow() // it may be gone
 	}
