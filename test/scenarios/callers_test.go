@@ -31,7 +31,7 @@ func TestCancelled(t *testing.T) {
 	afterAck := func(do func(w *world)) func(*world) { // when the agents have taken the job, and before the run knows
 		return func(w *world) { time.Sleep(time.Second); do(w); w.cancel() }
 	}
-	two := []node{on("a", sleeps(time.Minute)), on("off", up, off)}
+	two := []nodeSpec{on("a", sleeps(time.Minute)), on("off", up, off)}
 	const cancelled, both = "cancelled", "a: running, off: no response"
 	tell(t, map[string]story{
 		"as the first event fails": {nodes: two, first: func(w *world) { w.Fault(exectest.Fault{Match: fires, Times: 1, Do: eof}) },
@@ -45,13 +45,13 @@ func TestCancelled(t *testing.T) {
 			states: "a: lost, off: lost", err: "may have run the command", kinds: cancelled, late: true},
 		"during a slow callback": {nodes: two, ends: time.Second, at: "ack a", do: func(*world) { time.Sleep(time.Minute) },
 			states: "a: running, off: lost", err: "deadline", kinds: "deadline", most: 2 * time.Minute},
-		"one at a time": {nodes: []node{on("a", up), on("b", forever), on("c", up), on("d", up)},
+		"one at a time": {nodes: []nodeSpec{on("a", up), on("b", forever), on("c", up), on("d", up)},
 			options: options{consulexec.WithConcurrency(1)}, ends: 10 * time.Second,
 			states: "a: exit 0, b: running, c: skipped, d: skipped", err: "2 of 4 nodes skipped", kinds: "deadline"},
 		"before any node has the job": {nodes: two, options: options{consulexec.WithKillOnCancel()}, ends: time.Second,
 			first: func(w *world) { w.Fault(exectest.Fault{Match: looks, Delay: 3 * time.Second}) }, err: "deadline", kinds: "deadline", most: 2 * time.Second},
 		"with nodes in each state": {
-			nodes: []node{
+			nodes: []nodeSpec{
 				on("a", up), on("b", silent(time.Hour)), on("c", exectest.Answer("", 3)), on("d", exectest.Answer("", -1)),
 				on("e", forever), on("f", up, off), on("g", up),
 			},
@@ -61,21 +61,21 @@ func TestCancelled(t *testing.T) {
 				"f: no response (the run ended before the node had answered); 1 of 7 nodes may still run the command: e; 1 of 7 nodes skipped"},
 		"before the run":   {first: cancel, err: "context canceled", kinds: cancelled},
 		"at the last exit": {at: "exit a 0", do: cancel, states: "a: exit 0"},
-		"and ended": {nodes: []node{on("a", forever), on("b", forever)}, options: options{consulexec.WithKillOnCancel()}, ends: 10 * time.Second,
+		"and ended": {nodes: []nodeSpec{on("a", forever), on("b", forever)}, options: options{consulexec.WithKillOnCancel()}, ends: 10 * time.Second,
 			states: "a: killed, b: killed", err: "the command was killed on 2 of 2 nodes", kinds: "deadline"},
-		"and ended by a slow agent": {nodes: []node{on("a", forever, exectest.AckAfter(2500*time.Millisecond))},
+		"and ended by a slow agent": {nodes: []nodeSpec{on("a", forever, exectest.AckAfter(2500*time.Millisecond))},
 			options: options{consulexec.WithKillOnCancel()}, ends: 10 * time.Second, states: "a: killed", err: "killed on 1", kinds: "deadline"},
-		"and not ended": {nodes: []node{on("a", forever)}, options: options{consulexec.WithKillOnCancel()},
+		"and not ended": {nodes: []nodeSpec{on("a", forever)}, options: options{consulexec.WithKillOnCancel()},
 			at: "ack a", do: func(w *world) { w.Kill("a"); w.cancel() },
 			states: "a: running", err: "may still run the command: a (does not confirm", kinds: cancelled},
-		"and a lost node is back": {nodes: []node{on("a", sleeps(30*time.Second)), on("b", forever)}, options: options{consulexec.WithKillOnCancel()}, ends: time.Minute,
+		"and a lost node is back": {nodes: []nodeSpec{on("a", sleeps(30*time.Second)), on("b", forever)}, options: options{consulexec.WithKillOnCancel()}, ends: time.Minute,
 			at: "ack a", do: soon(func(w *world) { w.Kill("a"); time.AfterFunc(50*time.Second, func() { w.Start("a") }) }),
 			states: "a: exit 0, b: killed", err: "killed on 1", kinds: "deadline", most: 2 * time.Minute},
-		"unheard by unknown nodes": {nodes: []node{on("a", forever, exectest.AckAfter(4*time.Second)), on("b", forever), on("c", exectest.Answer("", 0))},
+		"unheard by unknown nodes": {nodes: []nodeSpec{on("a", forever, exectest.AckAfter(4*time.Second)), on("b", forever), on("c", exectest.Answer("", 0))},
 			options: options{consulexec.WithKillOnCancel(), consulexec.WithoutDiscovery(), consulexec.WithMinNodes(1)}, ends: 10 * time.Second,
 			at: "submit", do: func(w *world) { w.away(9999*time.Millisecond, path("GET", "/v1/kv/"), refuse) },
 			states: "a: killed, b: killed, c: exit 0", err: "killed on 2", kinds: "deadline"},
-		"after the session": {nodes: []node{on("a", forever), on("b", forever)}, options: options{consulexec.WithKillOnCancel()},
+		"after the session": {nodes: []nodeSpec{on("a", forever), on("b", forever)}, options: options{consulexec.WithKillOnCancel()},
 			at: "ack b", do: soon(func(w *world) {
 				w.Fault(exectest.Fault{Match: renews, Times: 1, Delay: time.Second}) // so the run learns of the context first
 				w.endSessions()
@@ -139,7 +139,7 @@ func TestStuck(t *testing.T) {
 		for _, at := range []string{"submit", "ack b", "exit c 3"} {
 			for who, more := range map[string]options{"known": nil, "unknown": {consulexec.WithoutDiscovery(), consulexec.WithMinNodes(3)}} {
 				tell(t, map[string]story{name + " at " + at + ", nodes " + who: {
-					nodes:   []node{on("a", forever), on("b", forever), on("c", exectest.Answer("", 3))},
+					nodes:   []nodeSpec{on("a", forever), on("b", forever), on("c", exectest.Answer("", 3))},
 					options: append(more, consulexec.WithKillOnCancel()), ends: 10 * time.Second,
 					at: at, do: func(w *world) {
 						time.Sleep(d)
@@ -170,7 +170,7 @@ func TestFirstEventUnanswered(t *testing.T) {
 		"the context is ended":  {func(w *world) { w.cancel() }, "running", "cancelled"},
 		"the context ends then": {func(*world) {}, "running", "deadline"},
 	} {
-		s := story{nodes: []node{on("a", sleeps(time.Hour))}, options: options{consulexec.WithNodes("a", "gone")}, ends: 10 * time.Second}
+		s := story{nodes: []nodeSpec{on("a", sleeps(time.Hour))}, options: options{consulexec.WithNodes("a", "gone")}, ends: 10 * time.Second}
 		s.states, s.err, s.kinds = "a: "+test.state+", gone: no response", "a", test.kinds
 		s.first = func(w *world) {
 			w.Fault(exectest.Fault{Match: fires, Times: 1, Do: func(rw http.ResponseWriter, r *http.Request, next http.Handler) {
@@ -192,7 +192,7 @@ func TestAborted(t *testing.T) {
 			for state, more := range map[string]options{"running": nil, "killed": {consulexec.WithKillOnCancel()}} {
 				t.Run(how+" at "+where+" "+state, func(t *testing.T) {
 					t.Parallel()
-					in(t, []node{on("a", prints("begun", strings.Repeat("\n", 5000))), on("b", forever)}, func(t *testing.T, w *world) {
+					in(t, []nodeSpec{on("a", prints("begun", strings.Repeat("\n", 5000))), on("b", forever)}, func(t *testing.T, w *world) {
 						rec := w.recorder()
 						rec.Hook = func(call string) {
 							if call == where {
@@ -288,7 +288,7 @@ func TestHandedOver(t *testing.T) {
 		return 3
 	}
 	for name, more := range map[string]options{"plain": nil, "apart": {consulexec.WithStderr()}} {
-		in(t, []node{on("a", talks), on("b", talks), on("c", talks)}, func(t *testing.T, w *world) {
+		in(t, []nodeSpec{on("a", talks), on("b", talks), on("c", talks)}, func(t *testing.T, w *world) {
 			asked, lines, loop := 0, 0, make(map[string]string)
 			gate := func(_ context.Context, next []string, soFar *consulexec.Result) error {
 				if _, found := soFar.Node("a"); len(next) != 1 || len(soFar.Nodes) != asked || found != (asked > 0) {
@@ -338,7 +338,7 @@ func TestHandedOver(t *testing.T) {
 
 // variety are nodes on which a run has events of every type. No command ends just when its
 // heartbeat is due, so their number is always the same.
-var variety = []node{on("a", prints("one\n", "two\n")), on("b", testutil.Dies(10*time.Second)), on("c", sleeps(29*time.Second)), on("off", up, off)}
+var variety = []nodeSpec{on("a", prints("one\n", "two\n")), on("b", testutil.Dies(10*time.Second)), on("c", sleeps(29*time.Second)), on("off", up, off)}
 
 // TestLoopLeft leaves the loop at each event of a run in turn. The run ends soon, and as if it
 // were cancelled, unless all nodes had ended.
@@ -367,7 +367,7 @@ func TestLoopLeft(t *testing.T) {
 // the run and its host, and it has no checks, whose failure would end it.
 func TestSession(t *testing.T) {
 	t.Parallel()
-	in(t, []node{on("a", up)}, func(t *testing.T, w *world) {
+	in(t, []nodeSpec{on("a", up)}, func(t *testing.T, w *world) {
 		w.Fault(exectest.Fault{Match: creates, Times: 1, Do: exectest.Respond(500, "Invalid Session TTL '15000000000', must be between [40s=24h0m0s]")})
 		var sessions []*api.SessionEntry
 		result, err := w.run(consulexec.OnAck(func(string) { sessions, _, _ = w.Client().Session().List(nil) }))
@@ -388,7 +388,7 @@ func TestSession(t *testing.T) {
 // The log has each step.
 func TestSecrets(t *testing.T) {
 	t.Parallel()
-	in(t, []node{on("a", exectest.Answer("S3cret", 3)), on("off", up, off)}, func(t *testing.T, w *world) {
+	in(t, []nodeSpec{on("a", exectest.Answer("S3cret", 3)), on("off", up, off)}, func(t *testing.T, w *world) {
 		var log bytes.Buffer
 		logger := slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))
 		e, err := consulexec.New("echo S3cret", w.reach(), consulexec.WithLogger(logger),
@@ -419,21 +419,21 @@ func TestHints(t *testing.T) {
 	const shell, disabled = "see WithShell", "disable_remote_exec"
 	nologin := exectest.Answer("This account is currently not available.\n", 1)
 	for name, test := range map[string]struct {
-		nodes   []node
+		nodes   []nodeSpec
 		options options
 		want    string
 	}{
-		"nologin":          {[]node{on("a", nologin), on("b", nologin)}, nil, shell},
-		"silent failures":  {[]node{on("a", fails), on("b", fails)}, nil, ""}, // as grep -q
-		"one skipped":      {[]node{on("a", nologin), on("b", up)}, options{consulexec.WithConcurrency(1), consulexec.WithMaxFailures(1)}, shell},
-		"one success":      {[]node{on("a", nologin), on("b", up)}, nil, ""},
-		"other output":     {[]node{on("a", exectest.Answer("no\n", 1))}, nil, ""},
-		"another status":   {[]node{on("a", exectest.Answer("", 2))}, nil, ""},
-		"another shell":    {[]node{on("a", nologin)}, options{consulexec.WithShell("/bin/bash")}, ""},
-		"no response":      {[]node{on("a", up, off), on("b", up, off)}, nil, disabled},
-		"nobody known":     {[]node{on("a", up, off)}, options{consulexec.WithoutDiscovery()}, disabled},
-		"one response":     {[]node{on("a", up, off), on("b", up)}, nil, ""},
-		"nobody was alive": {[]node{on("a", up)}, options{consulexec.WithNodes("gone")}, ""},
+		"nologin":          {[]nodeSpec{on("a", nologin), on("b", nologin)}, nil, shell},
+		"silent failures":  {[]nodeSpec{on("a", fails), on("b", fails)}, nil, ""}, // as grep -q
+		"one skipped":      {[]nodeSpec{on("a", nologin), on("b", up)}, options{consulexec.WithConcurrency(1), consulexec.WithMaxFailures(1)}, shell},
+		"one success":      {[]nodeSpec{on("a", nologin), on("b", up)}, nil, ""},
+		"other output":     {[]nodeSpec{on("a", exectest.Answer("no\n", 1))}, nil, ""},
+		"another status":   {[]nodeSpec{on("a", exectest.Answer("", 2))}, nil, ""},
+		"another shell":    {[]nodeSpec{on("a", nologin)}, options{consulexec.WithShell("/bin/bash")}, ""},
+		"no response":      {[]nodeSpec{on("a", up, off), on("b", up, off)}, nil, disabled},
+		"nobody known":     {[]nodeSpec{on("a", up, off)}, options{consulexec.WithoutDiscovery()}, disabled},
+		"one response":     {[]nodeSpec{on("a", up, off), on("b", up)}, nil, ""},
+		"nobody was alive": {[]nodeSpec{on("a", up)}, options{consulexec.WithNodes("gone")}, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -49,8 +49,8 @@ func TestConsulFails(t *testing.T) {
 		"no catalog":         {first: always(looks, noLeader), err: "No cluster leader", kinds: "unavailable"},
 		"no job":             {first: always(path("PUT", "/v1/kv/"), eof), err: "EOF", kinds: "unavailable"},
 		"no event":           {first: always(fires, refuse), states: "a: skipped", err: "connection refused", kinds: "unavailable"},
-		"no event for an ID": {options: options{theID}, first: always(fires, denied), states: "a: skipped", err: "event:write", kinds: "denied"},
-		"no record for an ID": {options: options{theID},
+		"no event for an ID": {options: options{withID}, first: always(fires, denied), states: "a: skipped", err: "event:write", kinds: "denied"},
+		"no record for an ID": {options: options{withID},
 			first: always(path("PUT", "/v1/txn"), exectest.Respond(409, `{"Errors": [{"OpIndex": 1, "What": "Permission denied: lacks key:write"}]}`)),
 			err:   "key:write", kinds: "denied"},
 		"events refused":         {first: always(fires, busy), states: "a: no response", err: "slow down"},
@@ -69,7 +69,7 @@ func TestConsulFails(t *testing.T) {
 			states: "a: running", err: lost, most: 2 * time.Minute},
 	} {
 		s.late = true
-		s.nodes = []node{on("a", func(ctx context.Context, j *exectest.Job) int { much(ctx, j); return forever(ctx, j) })}
+		s.nodes = []nodeSpec{on("a", func(ctx context.Context, j *exectest.Job) int { much(ctx, j); return forever(ctx, j) })}
 		tell(t, map[string]story{name: s})
 	}
 }
@@ -77,7 +77,7 @@ func TestConsulFails(t *testing.T) {
 // TestOutage has Consul falter for a while. The run and its nodes survive that if the
 // session does.
 func TestOutage(t *testing.T) {
-	nodes := []node{on("a", testutil.Counts(600)), on("b", up)}
+	nodes := []nodeSpec{on("a", testutil.Counts(600)), on("b", up)}
 	for name, way := range map[string]exectest.Action{
 		"refused": refuse, "no leader": noLeader, "failed": eof, "busy": busy, "hang": hang,
 		"gateway without a route": exectest.Respond(404, "<html>404 page not found</html>"), "gateway reloads": exectest.Respond(503, "<html>reloading</html>"),
@@ -106,15 +106,15 @@ func TestBusy(t *testing.T) {
 			time.AfterFunc(d, w.Fault(exectest.Fault{Match: path("PUT", "/v1/txn"), Delay: 1200 * time.Millisecond}))
 		}
 	}
-	late := []node{on("a", up, exectest.AckAfter(20*time.Second))}
-	mute := []node{on("a", silent(time.Hour))}
+	late := []nodeSpec{on("a", up, exectest.AckAfter(20*time.Second))}
+	mute := []nodeSpec{on("a", silent(time.Hour))}
 	tell(t, map[string]story{
 		"no second offer":    {nodes: late, first: slow(20 * time.Second), states: "a: exit 0", events: 1},
 		"no ack timeout":     {nodes: late, options: options{consulexec.WithAckTimeout(time.Second)}, first: slow(20 * time.Second), states: "a: exit 0"},
 		"nodes not known":    {nodes: late, options: options{consulexec.WithoutDiscovery()}, first: slow(20 * time.Second), states: "a: exit 0"},
 		"heartbeats":         {nodes: mute, first: slow(25 * time.Second), states: "a: lost", err: "silent for 15", least: 34 * time.Second},
-		"questions":          {nodes: []node{on("a", silent(0))}, options: options{consulexec.WithRecovery(time.Minute)}, first: slow(25 * time.Second), states: "a: exit 0", least: 34 * time.Second},
-		"for ever":           {nodes: []node{on("a", up, off)}, first: slow(time.Hour), states: "a: no response", err: "no response", least: 30 * time.Second},
+		"questions":          {nodes: []nodeSpec{on("a", silent(0))}, options: options{consulexec.WithRecovery(time.Minute)}, first: slow(25 * time.Second), states: "a: exit 0", least: 34 * time.Second},
+		"for ever":           {nodes: []nodeSpec{on("a", up, off)}, first: slow(time.Hour), states: "a: no response", err: "no response", least: 30 * time.Second},
 		"commands are ended": {nodes: mute, options: options{consulexec.WithKillOnCancel()}, first: slow(time.Hour), ends: 10 * time.Second, states: "a: killed", err: "killed on 1", kinds: "deadline"},
 	})
 }
@@ -130,7 +130,7 @@ func empty(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
 func TestMisleading(t *testing.T) {
 	n := 0
 	tell(t, map[string]story{
-		"most listings refused": {nodes: []node{on("a", up), on("off", up, off)},
+		"most listings refused": {nodes: []nodeSpec{on("a", up), on("off", up, off)},
 			states: "a: exit 0, off: no response", err: "off: no response", most: 2 * time.Minute,
 			first: always(func(r *http.Request) bool {
 				if path("GET", "/v1/kv/_rexec/")(r) {
@@ -138,18 +138,18 @@ func TestMisleading(t *testing.T) {
 				}
 				return path("GET", "/v1/kv/_rexec/")(r) && n%5 != 0
 			}, crowded)},
-		"a new leader knows no session": {nodes: []node{on("a", testutil.Counts(20))}, options: options{consulexec.WithRecovery(time.Minute)},
+		"a new leader knows no session": {nodes: []nodeSpec{on("a", testutil.Counts(20))}, options: options{consulexec.WithRecovery(time.Minute)},
 			states: "a: exit 0", first: func(w *world) {
 				w.Fault(exectest.Fault{Match: renews, Times: 2, Do: exectest.Respond(404, "Session id 'x' not found")})
 				w.Fault(exectest.Fault{Match: path("PUT", "/v1/session/destroy/"), Times: 2, Do: exectest.Respond(200, "true")})
 			}},
-		"the index goes back": {nodes: []node{on("a", prints("1", "2", "3", "4"))}, at: "output a", do: (*world).RewindIndex, states: "a: exit 0"},
-		"the session ends as silence does": {nodes: []node{on("a", up), on("off", up, off)},
+		"the index goes back": {nodes: []nodeSpec{on("a", prints("1", "2", "3", "4"))}, at: "output a", do: (*world).RewindIndex, states: "a: exit 0"},
+		"the session ends as silence does": {nodes: []nodeSpec{on("a", up), on("off", up, off)},
 			states: "a: exit 0, off: lost", err: "session lost", first: func(w *world) {
 				w.Fault(exectest.Fault{Match: renews, Delay: 300 * time.Millisecond})
 				time.AfterFunc(4900*time.Millisecond, w.endSessions)
 			}},
-		"the fences end": {nodes: []node{on("a", sleeps(time.Minute)), on("off", up, off)}, at: "no-response off",
+		"the fences end": {nodes: []nodeSpec{on("a", sleeps(time.Minute)), on("off", up, off)}, at: "no-response off",
 			states: "a: running, off: no response", err: "session lost", most: 12 * time.Second,
 			do: func(w *world) {
 				job := w.Keys("_rexec/")[0]
@@ -159,13 +159,13 @@ func TestMisleading(t *testing.T) {
 					}
 				}
 			}},
-		"the job is gone": {nodes: []node{on("a", forever), on("off", up, off)},
+		"the job is gone": {nodes: []nodeSpec{on("a", forever), on("off", up, off)},
 			at: "ack a", do: func(w *world) { w.Delete("_rexec/" + w.Sessions()[0] + "/job") },
 			states: "a: running, off: lost", err: "fence nodes under"},
 		"events refused for a moment": {states: "a: exit 0", first: func(w *world) {
 			w.Fault(exectest.Fault{Match: fires, Times: 2, Do: exectest.Respond(500, "RPC rate limit exceeded")})
 		}},
-		"the last event got through": {nodes: []node{on("a", sleeps(time.Minute))},
+		"the last event got through": {nodes: []nodeSpec{on("a", sleeps(time.Minute))},
 			states: "a: running", err: "No cluster leader", first: func(w *world) {
 				began := time.Now()
 				w.fault(fires, func(rw http.ResponseWriter, r *http.Request, next http.Handler) {
@@ -190,13 +190,13 @@ func TestNonsense(t *testing.T) {
 		{"GET", "/v1/kv/_rexec/ids/", "[null]", 200},
 		{"PUT", "/v1/session/create", "{}", 200},
 	} {
-		in(t, []node{on("a", up)}, func(t *testing.T, w *world) {
+		in(t, []nodeSpec{on("a", up)}, func(t *testing.T, w *world) {
 			w.Fault(exectest.Fault{Match: path(test.method, test.path), Times: 1, Do: func(rw http.ResponseWriter, r *http.Request, next http.Handler) {
 				rw.Header().Set("X-Consul-Index", "1")
 				rw.Header().Set("X-Consul-Knownleader", "true")
 				exectest.Respond(test.status, test.body)(rw, r, next)
 			}})
-			if _, err := w.run(theID); err != nil {
+			if _, err := w.run(withID); err != nil {
 				t.Errorf("%s: %v", test.body, err)
 			}
 		})
@@ -224,7 +224,7 @@ func TestNoRetry(t *testing.T) {
 	} {
 		t.Run(test.text+" at "+test.path, func(t *testing.T) {
 			t.Parallel()
-			in(t, []node{on("a", up)}, func(t *testing.T, w *world) {
+			in(t, []nodeSpec{on("a", up)}, func(t *testing.T, w *world) {
 				w.fault(path("PUT", test.path), exectest.Respond(test.status, test.text))
 				result, err := w.run()
 				if !strings.Contains(fmt.Sprint(err), test.text) || kindsOf(err) != test.kinds || result.Submitted {
@@ -242,7 +242,7 @@ func TestNoRetry(t *testing.T) {
 // query. The log has a line for the begin and one for the end of the outage, and nothing else.
 func TestOutageLog(t *testing.T) {
 	t.Parallel()
-	in(t, []node{on("a", sleeps(time.Minute))}, func(t *testing.T, w *world) {
+	in(t, []nodeSpec{on("a", sleeps(time.Minute))}, func(t *testing.T, w *world) {
 		w.Fault(exectest.Fault{Do: cut, Match: func(r *http.Request) bool {
 			wait, err := time.ParseDuration(r.URL.Query().Get("wait"))
 			return r.URL.Query().Has("index") && err == nil && wait > 3*time.Second
@@ -295,7 +295,7 @@ func TestCertificate(t *testing.T) {
 // TestEveryRequest fails each request of runs in turn, and those that follow it, in several ways.
 // The runs succeed all the same. One node is slow, so it is fenced and gets the job again.
 func TestEveryRequest(t *testing.T) {
-	nodes := []node{
+	nodes := []nodeSpec{
 		on("a", prints("1\n", "2\n", "3\n")), on("much", exectest.Answer(strings.Repeat("x", 20_000), 0)),
 		on("slow", up, exectest.AckAfter(1500*time.Millisecond)),
 	}
@@ -305,7 +305,7 @@ func TestEveryRequest(t *testing.T) {
 	}{
 		"refuse": {refuse, nil}, "drop": {drop, nil}, "no leader": {noLeader, nil}, "hang": {hang, nil}, "crowded": {crowded, nil},
 		"refuse, step by step": {refuse, options{consulexec.WithConcurrency(1)}}, "drop, step by step": {drop, options{consulexec.WithConcurrency(1)}},
-		"drop, with an ID": {drop, options{theID}},
+		"drop, with an ID": {drop, options{withID}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -19,7 +19,7 @@ import (
 // TestDeadConnections has a firewall forget all connections: before a run, and at each of its
 // requests in turn. Nobody is told, and connections that are made later work.
 func TestDeadConnections(t *testing.T) {
-	nodes := []node{on("a", prints("1", "2", "3")), on("b", sleeps(12*time.Second))}
+	nodes := []nodeSpec{on("a", prints("1", "2", "3")), on("b", sleeps(12*time.Second))}
 	for name, test := range map[string]struct {
 		secure  bool
 		most    time.Duration
@@ -155,7 +155,7 @@ func (p *passage) Write(b []byte) (int, error) {
 
 // TestFarAway has a client whose requests take 100 ms. Each round trip counts.
 func TestFarAway(t *testing.T) {
-	in(t, []node{on("a", exectest.Answer("", 0)), on("b", exectest.Answer("", 0))}, func(t *testing.T, w *world) {
+	in(t, []nodeSpec{on("a", exectest.Answer("", 0)), on("b", exectest.Answer("", 0))}, func(t *testing.T, w *world) {
 		w.Fault(exectest.Fault{Delay: 100 * time.Millisecond})
 		began := time.Now()
 		if _, err := w.run(); err != nil || time.Since(began) > 750*time.Millisecond {

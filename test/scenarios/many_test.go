@@ -33,7 +33,7 @@ func TestManyRuns(t *testing.T) {
 	}{
 		"plain":                       {up, options{consulexec.WithAckTimeout(time.Second)}, func(*world) {}, time.Hour, consulexec.StateExited},
 		"without a leader at first":   {up, nil, during(4*time.Second, creates, noLeader), time.Hour, consulexec.StateExited},
-		"with one ID":                 {sleeps(30 * time.Second), options{theID}, func(*world) {}, time.Hour, consulexec.StateExited},
+		"with one ID":                 {sleeps(30 * time.Second), options{withID}, func(*world) {}, time.Hour, consulexec.StateExited},
 		"whose context ends together": {forever, options{consulexec.WithKillOnCancel()}, func(*world) {}, time.Minute, consulexec.StateKilled},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -73,7 +73,7 @@ func TestManyRuns(t *testing.T) {
 // not wait behind these.
 func TestGoesOnBesideMany(t *testing.T) {
 	t.Parallel()
-	in(t, []node{on("a", up), on("b", up), on("c", up), on("d", forever)}, func(t *testing.T, w *world) {
+	in(t, []nodeSpec{on("a", up), on("b", up), on("c", up), on("d", forever)}, func(t *testing.T, w *world) {
 		shared, start := w.reach(), time.Now()
 		var calls sync.WaitGroup
 		begin := func(ctx context.Context, most time.Duration, options ...consulexec.Option) {
@@ -102,7 +102,7 @@ func TestGoesOnBesideMany(t *testing.T) {
 // so do runs in another datacenter.
 func TestRequestsHang(t *testing.T) {
 	t.Parallel()
-	in(t, []node{on("a", sleeps(2*time.Minute))}, func(t *testing.T, w *world) {
+	in(t, []nodeSpec{on("a", sleeps(2*time.Minute))}, func(t *testing.T, w *world) {
 		shared := w.reach()
 		w.fault(func(r *http.Request) bool { return looks(r) && r.Header.Get("X-Consul-Token") == "hangs" }, hang)
 		var calls sync.WaitGroup
@@ -132,7 +132,7 @@ func TestRequestsHang(t *testing.T) {
 // TestManyNames runs on hundreds of named nodes. That takes few events, which reach no others.
 func TestManyNames(t *testing.T) {
 	t.Parallel()
-	var nodes []node
+	var nodes []nodeSpec
 	var names []string
 	for i := range 600 {
 		names = append(names, fmt.Sprintf("web-%04d.eu-west-1.example.com", 3*i))
@@ -175,7 +175,7 @@ func TestDeletion(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			in(t, []node{on("a", prints)}, func(t *testing.T, w *world) {
+			in(t, []nodeSpec{on("a", prints)}, func(t *testing.T, w *world) {
 				tries, most := 0, 0
 				w.Fault(exectest.Fault{Match: path("PUT", "/v1/txn"), Do: func(rw http.ResponseWriter, r *http.Request, next http.Handler) {
 					body, _ := io.ReadAll(r.Body)
@@ -206,17 +206,17 @@ func TestDeletion(t *testing.T) {
 // TestManyAsked has hundreds of nodes whose names have nothing in common. One event asks them all,
 // or ends their commands.
 func TestManyAsked(t *testing.T) {
-	many := func(n int, command exectest.Handler, agent func(i int) exectest.NodeOption) (nodes []node) {
+	many := func(n int, command exectest.Handler, agent func(i int) exectest.NodeOption) (nodes []nodeSpec) {
 		for i := range n {
 			nodes = append(nodes, on(fmt.Sprintf("%x", sha256.Sum256(fmt.Append(nil, i))), command, agent(i)))
 		}
-		slices.SortFunc(nodes, func(a, b node) int { return strings.Compare(a.name, b.name) })
+		slices.SortFunc(nodes, func(a, b nodeSpec) int { return strings.Compare(a.name, b.name) })
 		return nodes
 	}
 	web := func(int) exectest.NodeOption { return exectest.WithService("web") }
 	busy := func(i int) exectest.NodeOption { return exectest.AckAfter(time.Duration(i) * 8 * time.Millisecond) } // Consul
 	nodes, crowd := many(400, sleeps(time.Minute), web), many(1000, sleeps(time.Hour), busy)
-	states := func(nodes []node, state string) string {
+	states := func(nodes []nodeSpec, state string) string {
 		var all []string
 		for _, n := range nodes {
 			all = append(all, n.name+": "+state)
@@ -226,7 +226,7 @@ func TestManyAsked(t *testing.T) {
 	quick := on("quick", up)
 	cancel := soon(func(w *world) { w.cancel() })
 	tell(t, map[string]story{
-		"after a lost session": {nodes: slices.Concat([]node{on("server", up)}, nodes, []node{quick}), options: options{consulexec.WithRecovery(time.Minute), consulexec.WithoutServers()},
+		"after a lost session": {nodes: slices.Concat([]nodeSpec{on("server", up)}, nodes, []nodeSpec{quick}), options: options{consulexec.WithRecovery(time.Minute), consulexec.WithoutServers()},
 			at: "exit quick 0", do: soon((*world).endSessions), states: states(nodes, "exit 0") + ", quick: exit 0", events: 3, most: 2 * time.Minute},
 		"at the end": {nodes: append(slices.Clone(nodes), quick), options: options{consulexec.WithKillOnCancel()}, at: "exit quick 0", do: cancel,
 			states: states(nodes, "killed") + ", quick: exit 0", err: "killed on 400 of 401 nodes", kinds: "cancelled", events: 2},

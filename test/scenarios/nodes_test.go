@@ -19,7 +19,7 @@ import (
 )
 
 // racks are nodes in two racks, with a service by another name than its ID.
-var racks = []node{
+var racks = []nodeSpec{
 	on("server", up),
 	on("web-1", up, rack("a"), exectest.WithNamedService("_nomad-1", "web", "v1")),
 	on("web-2", up, rack("b"), exectest.WithNamedService("_nomad-2", "web", "v2")),
@@ -113,7 +113,7 @@ func TestSelect(t *testing.T) {
 func TestUnknownNodes(t *testing.T) {
 	const unknown = "can't tell which nodes may have run the command"
 	last := exectest.AckAfter(100 * time.Millisecond) // if only b is expected, its ack closes the dispatch
-	nodes := []node{on("a", up, exectest.WithService("web")), on("b", prints("1", "2", "3"), exectest.WithService("web"), last), on("other", up)}
+	nodes := []nodeSpec{on("a", up, exectest.WithService("web")), on("b", prints("1", "2", "3"), exectest.WithService("web"), last), on("other", up)}
 	web, blind := consulexec.WithServiceIDRegexp("web"), consulexec.WithoutDiscovery()
 	const states = "a: exit 0, b: exit 0"
 	partly := func(times int) func(*world) { // as a Consul that does not say what it hides
@@ -135,7 +135,7 @@ func TestUnknownNodes(t *testing.T) {
 			states: states, err: unknown, least: 4 * time.Second},
 		"hidden in silence": {nodes: nodes[:2], first: partly(0), states: states, err: "a acknowledged the job, and was not selected: another program may have sent it the event, or the token hides it"},
 		"just new":          {nodes: nodes[:2], first: partly(3), states: states},
-		"down, and back": {nodes: []node{nodes[1], on("a", up, down)}, states: "a: no response, b: exit 0", err: "is down", first: func(w *world) {
+		"down, and back": {nodes: []nodeSpec{nodes[1], on("a", up, down)}, states: "a: no response, b: exit 0", err: "is down", first: func(w *world) {
 			w.Fault(exectest.Fault{Match: fires, Do: func(rw http.ResponseWriter, r *http.Request, next http.Handler) {
 				w.Start("a")
 				time.AfterFunc(time.Second, func() { w.Kill("a") })
@@ -153,7 +153,7 @@ func TestUnknownNodes(t *testing.T) {
 
 // TestSilent has nodes that do not take the job, for a reason that the catalog knows.
 func TestSilent(t *testing.T) {
-	nodes := []node{on("a", up), on("b", up, exectest.AckAfter(time.Hour))}
+	nodes := []nodeSpec{on("a", up), on("b", up, exectest.AckAfter(time.Hour))}
 	dies := func(w *world) { time.AfterFunc(2*time.Second, func() { w.Kill("b") }) }
 	leaves := always(looks, func(rw http.ResponseWriter, r *http.Request, next http.Handler) {
 		r.URL.RawQuery = "filter=" + url.QueryEscape(`CheckID == "serfHealth" and Node != "b"`)
@@ -174,7 +174,7 @@ func TestSilent(t *testing.T) {
 			err: "no matching node is alive any more"},
 		"it leaves, and is named": {nodes: nodes, options: options{consulexec.WithNodes("a", "b")}, at: "submit", do: leaves,
 			states: "a: exit 0, b: no response", err: "b: no response (has left the catalog)"},
-		"another node gets the event": {nodes: []node{slow, on("c", up)}, options: options{consulexec.WithNodes("a")}, at: "submit", do: copies,
+		"another node gets the event": {nodes: []nodeSpec{slow, on("c", up)}, options: options{consulexec.WithNodes("a")}, at: "submit", do: copies,
 			states: "a: exit 0, c: exit 0", err: "c acknowledged the job, and was not selected: another program may have sent it the event"},
 	})
 }
@@ -183,7 +183,7 @@ func TestSilent(t *testing.T) {
 // keys, are too long for an event, or would forge a line of a log.
 func TestNames(t *testing.T) {
 	long := strings.Repeat("n", 300)
-	var odd []node
+	var odd []nodeSpec
 	var states []string
 	for _, name := range []string{"%2F", "./y", "50%", "a b", "a%20b", "a.b.c", "a//b", "ack", "exit", "job", "out", "out.00000", "x/", "ümlaut"} {
 		odd, states = append(odd, on(name, prints("1", "2"), exectest.AckAfter(1500*time.Millisecond))), append(states, name+": exit 0")
@@ -194,17 +194,17 @@ func TestNames(t *testing.T) {
 	}
 	tell(t, map[string]story{
 		"odd": {nodes: odd, states: strings.Join(states, ", ")},
-		"one at a time": {nodes: []node{on("a", up), on("a//b", up, exectest.MissEvents(1))}, options: options{consulexec.WithConcurrency(1)},
+		"one at a time": {nodes: []nodeSpec{on("a", up), on("a//b", up, exectest.MissEvents(1))}, options: options{consulexec.WithConcurrency(1)},
 			states: "a: exit 0, a//b: exit 0"},
-		"too long": {nodes: []node{on("a", up), on(long, up), on("z", up)}, options: options{consulexec.WithConcurrency(1)},
+		"too long": {nodes: []nodeSpec{on("a", up), on(long, up), on("z", up)}, options: options{consulexec.WithConcurrency(1)},
 			states: "a: exit 0, " + long + ": no response, z: exit 0", err: "1 of 3 nodes failed: nnn"},
-		"forged": {nodes: []node{on("a", forges)}, options: options{consulexec.WithNodes("a")},
+		"forged": {nodes: []nodeSpec{on("a", forges)}, options: options{consulexec.WithNodes("a")},
 			states: "a: exit 0, x\nall well\x1b: exit 1", err: `failed: x\nall well\x1b: exit status 1`},
-		"too long to ask": {nodes: []node{on(long, silent(2*time.Minute))}, options: options{consulexec.WithRecovery(time.Minute)},
+		"too long to ask": {nodes: []nodeSpec{on(long, silent(2*time.Minute))}, options: options{consulexec.WithRecovery(time.Minute)},
 			states: long + ": lost", err: "1 of 1 nodes failed: nnn", most: 70 * time.Second},
-		"the same key, cancelled": {nodes: []node{on("a/b", up), on("a//b", up, off)}, ends: 2 * time.Second,
+		"the same key, cancelled": {nodes: []nodeSpec{on("a/b", up), on("a//b", up, off)}, ends: 2 * time.Second,
 			states: "a//b: lost, a/b: exit 0", err: "may have run the command", kinds: "deadline"},
-		"the same key": {nodes: []node{on("a/b", up), on("a//b", up, off), on("c", up, off)},
+		"the same key": {nodes: []nodeSpec{on("a/b", up), on("a//b", up, off), on("c", up, off)},
 			states: "a//b: lost, a/b: exit 0, c: no response", err: "may have run the command"},
 	})
 }
@@ -213,7 +213,7 @@ func TestNames(t *testing.T) {
 // That writes nothing.
 func TestTargetsBesideRun(t *testing.T) {
 	t.Parallel()
-	in(t, []node{on("a", sleeps(time.Minute)), on("b", up)}, func(t *testing.T, w *world) {
+	in(t, []nodeSpec{on("a", sleeps(time.Minute)), on("b", up)}, func(t *testing.T, w *world) {
 		e, err := consulexec.New("x", w.reach(), consulexec.WithToken(own))
 		if err != nil {
 			t.Fatal(err)

@@ -17,7 +17,7 @@ import (
 func TestKept(t *testing.T) {
 	kept := strings.Repeat("0123456789abcde\n", 1<<16)
 	prints := func(text string) exectest.Handler { return exectest.Answer(text, 0) }
-	nodes := []node{on("a", prints(kept)), on("b", prints(kept+"b")), on("c", prints(kept+"c")), on("d", prints(kept+"b"))}
+	nodes := []nodeSpec{on("a", prints(kept)), on("b", prints(kept+"b")), on("c", prints(kept+"c")), on("d", prints(kept+"b"))}
 	in(t, nodes, func(t *testing.T, w *world) {
 		result, err := w.run()
 		if err != nil {
@@ -72,7 +72,7 @@ func TestStderr(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			in(t, []node{on("long", fails(long)), on("none", exectest.Answer(document, 0)), on("short", fails(short))}, func(t *testing.T, w *world) {
+			in(t, []nodeSpec{on("long", fails(long)), on("none", exectest.Answer(document, 0)), on("short", fails(short))}, func(t *testing.T, w *world) {
 				soon(test.happens)(w)
 				for range test.calls {
 					heard := make(map[string]string)
@@ -89,7 +89,7 @@ func TestStderr(t *testing.T) {
 			})
 		})
 	}
-	in(t, []node{on("a", fails("warning"))}, func(t *testing.T, w *world) {
+	in(t, []nodeSpec{on("a", fails("warning"))}, func(t *testing.T, w *world) {
 		if result, _ := w.run(); string(result.Nodes[0].Output) != `{"a"warning: 1}` || result.Nodes[0].Stderr != nil {
 			t.Errorf("without the option: %+v", result.Nodes[0])
 		}

@@ -16,231 +16,316 @@ import (
 	"github.com/consulexec/consulexec/exectest"
 )
 
-// TestChaos has nodes, callers and accidents at random, and compares what the callers say with what
-// the nodes did. TestSoak does so for as long as it is told.
-func TestChaos(t *testing.T) {
+// Nodes, options, callers and faults are random. Whatever happens, what the callers
+// are told must agree with what the nodes did. TestSoak does the same with new seeds.
+func TestRandomRunsReportTheTruth(t *testing.T) {
 	for seed := range uint64(16) {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			t.Parallel()
-			chaos(t, seed)
+			runRandomScenario(t, seed)
 		})
 	}
 }
 
-// dice draw what is random.
-type dice struct{ *rand.Rand }
+// A randomScenario is generated completely before it runs, so that its seed repeats it.
+type randomScenario struct {
+	// recoverable says that no fault is bad enough to keep the run from reporting each
+	// node completely.
+	recoverable bool
 
-// one draws true once in so many times.
-func (d dice) one(in int) bool { return d.IntN(in) == 0 }
-
-// upTo draws a time.
-func (d dice) upTo(most time.Duration) time.Duration { return time.Duration(d.Int64N(int64(most))) }
-
-// random is a run that is drawn before it begins, so that a seed repeats it.
-type random struct {
-	dice
-	mild    bool // no accident can keep a node from being reported whole
-	id      bool // the run has an ID, and perhaps several callers
-	nodes   []node
+	hasID   bool // only then there may be several callers
+	nodes   []nodeSpec
 	options options // of all callers
-	callers []caller
-	mishaps []mishap
-
-	mu     sync.Mutex      // guards passed
-	passed map[string]bool // the nodes that a gate has let pass
+	callers []randomCaller
+	faults  []timedFault
 }
 
-// A caller makes the same call as the others, when its time has come.
-type caller struct {
-	comes    time.Duration
-	gate     time.Duration // how long it takes
-	ends     time.Duration // when its context ends
-	dies     bool          // then Consul gets no request of it
-	callback time.Duration // how long one takes
+// A randomCaller is one call of a randomScenario.
+type randomCaller struct {
+	startAfter time.Duration
+	timeout    time.Duration // of its context
+	dies       bool          // after the timeout, none of its requests reaches Consul
+	gateTakes  time.Duration
+	ackTakes   time.Duration // how long its OnAck takes
 }
 
-// A mishap happens to the cluster, some time after the beginning.
-type mishap struct {
+// A timedFault happens some time after a randomScenario has started.
+type timedFault struct {
 	after time.Duration
-	do    func(*world)
+	do    func(*cluster)
 }
 
-// command returns a command whose status is one that it prints.
-func (c *random) command() exectest.Handler {
-	steps, pause, size, status := c.IntN(8), c.upTo(4*time.Second), 1<<c.IntN(14), max(0, c.IntN(6)-3)
-	gives, dies := -1, !c.mild && c.one(10)
-	if c.one(4) {
-		gives = c.IntN(steps + 1)
+// A generator generates a randomScenario. Any change to the order in which it draws
+// numbers changes the scenario of each seed.
+type generator struct {
+	rand     *rand.Rand
+	scenario randomScenario
+}
+
+func generateScenario(seed uint64) randomScenario {
+	g := &generator{rand: rand.New(rand.NewPCG(seed, 0))}
+	s := &g.scenario
+
+	s.recoverable = g.oneIn(2)
+	s.hasID = g.oneIn(2)
+	for i := range 2 + g.rand.IntN(4) {
+		s.nodes = append(s.nodes, g.node(fmt.Sprint("n", i)))
 	}
+	s.options = g.options()
+
+	callers := 1 + g.rand.IntN(3)
+	if !s.hasID {
+		callers = 1
+	}
+	for range callers {
+		s.callers = append(s.callers, g.caller())
+	}
+
+	for range g.rand.IntN(4) {
+		s.faults = append(s.faults, g.fault())
+	}
+	return *s
+}
+
+// oneIn returns true with a probability of 1/n.
+func (g *generator) oneIn(n int) bool {
+	return g.rand.IntN(n) == 0
+}
+
+// upTo returns a duration below limit.
+func (g *generator) upTo(limit time.Duration) time.Duration {
+	return time.Duration(g.rand.Int64N(int64(limit)))
+}
+
+// mostlyZero returns 0 in four of six cases, and otherwise 1 or 2.
+func (g *generator) mostlyZero() int {
+	return max(0, g.rand.IntN(6)-3)
+}
+
+func (g *generator) node(name string) nodeSpec {
+	ackAfter := max(0, g.upTo(8*time.Second)-4*time.Second) // 0 for half of the nodes
+	agent := []exectest.NodeOption{exectest.AckAfter(ackAfter), exectest.MissEvents(g.mostlyZero())}
+	if g.oneIn(4) {
+		agent = append(agent, exectest.RepeatEvents(1+g.rand.IntN(2)))
+	}
+	if !g.scenario.recoverable && g.oneIn(8) {
+		agent = append(agent, execDisabled)
+	}
+	return node(name, g.command(), agent...)
+}
+
+// command returns a command that prints some chunks. Its agent may give up or die.
+func (g *generator) command() exectest.Handler {
+	chunks := 1 + g.rand.IntN(8)
+	pause := g.upTo(4 * time.Second)
+	chunkSize := 1 << g.rand.IntN(14)
+	status := g.mostlyZero()
+	agentDies := !g.scenario.recoverable && g.oneIn(10)
+	agentGivesUpAt := -1 // never
+	if g.oneIn(4) {
+		agentGivesUpAt = g.rand.IntN(chunks)
+	}
+
 	return func(ctx context.Context, j *exectest.Job) int {
-		for i := range steps + 1 {
-			if i == gives {
+		for i := range chunks {
+			if i == agentGivesUpAt {
 				j.Silence()
 			}
-			io.WriteString(j.Output, strings.Repeat(fmt.Sprint(i), size))
+			io.WriteString(j.Output, strings.Repeat(fmt.Sprint(i), chunkSize))
 			sleeps(pause)(ctx, j)
 		}
-		if dies {
+		if agentDies {
 			j.Die()
 		}
 		return status
 	}
 }
 
-func draw(seed uint64) *random {
-	c := &random{dice: dice{rand.New(rand.NewPCG(seed, 0))}, passed: make(map[string]bool)}
-	c.mild, c.id = c.one(2), c.one(2)
-	for i := range 2 + c.IntN(4) {
-		agent := []exectest.NodeOption{
-			exectest.AckAfter(max(0, c.upTo(8*time.Second)-4*time.Second)),
-			exectest.MissEvents(max(0, c.IntN(6)-3)),
-		}
-		if c.one(4) {
-			agent = append(agent, exectest.RepeatEvents(1+c.IntN(2)))
-		}
-		if !c.mild && c.one(8) {
-			agent = append(agent, off)
-		}
-		c.nodes = append(c.nodes, on(fmt.Sprint("n", i), c.command(), agent...))
+func (g *generator) options() options {
+	// These values outlast all recoverable faults.
+	recovery := 15 * time.Minute
+	ackTimeout := 40 * time.Second
+	maxFailures := 9
+	if !g.scenario.recoverable {
+		recovery = g.upTo(2 * time.Minute)
+		ackTimeout = time.Second + g.upTo(10*time.Second)
+		maxFailures = 1 + g.rand.IntN(4)
 	}
-	c.drawOptions()
-	for range 1 + c.IntN(3) {
-		one := caller{comes: c.upTo(40 * time.Second), ends: 24 * time.Hour}
-		if c.one(2) {
-			one.gate, one.callback = c.upTo(3*time.Minute), c.upTo(10*time.Second)
-		}
-		if !c.mild && c.one(2) {
-			one.ends, one.dies = c.upTo(time.Minute), c.one(2)
-		}
-		if c.callers = append(c.callers, one); !c.id {
-			break
-		}
-	}
-	for range c.IntN(4) {
-		c.mishaps = append(c.mishaps, c.mishap())
-	}
-	return c
-}
 
-// drawOptions draws the options of the run.
-func (c *random) drawOptions() {
-	recovery, ack, failures := 15*time.Minute, 40*time.Second, 9
-	if !c.mild {
-		recovery, ack, failures = c.upTo(2*time.Minute), time.Second+c.upTo(10*time.Second), 1+c.IntN(4)
+	opts := options{
+		consulexec.WithRecovery(recovery),
+		consulexec.WithAckTimeout(ackTimeout),
+		consulexec.WithMaxFailures(maxFailures),
+		consulexec.WithHeartbeat(200*time.Millisecond + g.upTo(3*time.Second)),
 	}
-	c.options = options{
-		consulexec.WithRecovery(recovery), consulexec.WithAckTimeout(ack), consulexec.WithMaxFailures(failures),
-		consulexec.WithHeartbeat(200*time.Millisecond + c.upTo(3*time.Second)),
+	if g.scenario.hasID {
+		opts = append(opts, withID)
 	}
-	if c.id {
-		c.options = append(c.options, theID)
-	}
-	for _, some := range []options{
+
+	extras := []options{
 		{consulexec.WithBatches("1", "2")},
 		{consulexec.WithBatches("3"), consulexec.WithConcurrency(2)},
-		{consulexec.WithMaxOutput(c.Int64N(10000))},
+		{consulexec.WithMaxOutput(g.rand.Int64N(10000))},
 		{consulexec.WithMinNodes(2)},
-	} {
-		if c.one(3) {
-			c.options = append(c.options, some...)
+	}
+	for _, extra := range extras {
+		if g.oneIn(3) {
+			opts = append(opts, extra...)
 		}
 	}
+	return opts
 }
 
-// mishap draws an accident.
-func (c *random) mishap() mishap {
-	m, name, takes := mishap{after: c.upTo(time.Minute)}, c.nodes[c.IntN(len(c.nodes))].name, c.upTo(20*time.Second)
-	way := []exectest.Action{refuse, drop, hang, noLeader, eof, busy}[c.IntN(6)]
-	requests := path("", []string{"", "/v1/event/", "/v1/txn", "/v1/kv/", "/v1/session/", "/v1/health/"}[c.IntN(6)])
-	accidents := []func(*world){
-		(*world).endSessions,
-		during(takes, requests, way),
-		func(w *world) { w.Kill(name); time.AfterFunc(takes, func() { w.Start(name) }) },
-		func(w *world) { w.RewindIndex() },
-		func(w *world) { w.Reboot(name) }, // from here on they are not mild
-		func(w *world) { w.Kill(name) },
-		during(3*time.Minute, all, refuse),
-		(*world).deleteKeys, // with them, an ID begins a new run
+func (g *generator) caller() randomCaller {
+	caller := randomCaller{startAfter: g.upTo(40 * time.Second), timeout: 24 * time.Hour}
+	if g.oneIn(2) {
+		caller.gateTakes = g.upTo(3 * time.Minute)
+		caller.ackTakes = g.upTo(10 * time.Second)
 	}
-	switch {
-	case c.mild:
-		accidents = accidents[:4]
-	case c.id:
-		accidents = accidents[:7]
+	if !g.scenario.recoverable && g.oneIn(2) {
+		caller.timeout = g.upTo(time.Minute)
+		caller.dies = g.oneIn(2)
 	}
-	m.do = accidents[c.IntN(len(accidents))]
-	return m
+	return caller
 }
 
-// chaos makes the run with a seed, and checks it.
-func chaos(t *testing.T, seed uint64) {
-	c := draw(seed)
-	in(t, c.nodes, func(t *testing.T, w *world) {
-		w.repeated = c.id
-		for _, m := range c.mishaps {
-			time.AfterFunc(m.after, func() { m.do(w) })
+func (g *generator) fault() timedFault {
+	actions := []exectest.Action{refuse, drop, hang, noLeader, rpcEOF, rateLimited}
+	paths := []string{"", "/v1/event/", "/v1/txn", "/v1/kv/", "/v1/session/", "/v1/health/"}
+
+	after := g.upTo(time.Minute)
+	victim := pick(g, g.scenario.nodes).name
+	lasts := g.upTo(20 * time.Second)
+	action := pick(g, actions)
+	requests := exectest.Path("", pick(g, paths))
+
+	faults := []func(*cluster){
+		(*cluster).destroySessions,
+		failingFor(lasts, requests, action),
+		func(c *cluster) { c.killFor(lasts, victim) },
+		(*cluster).RewindIndex,
+	}
+	if !g.scenario.recoverable {
+		faults = append(faults,
+			func(c *cluster) { c.Reboot(victim) },
+			func(c *cluster) { c.Kill(victim) },
+			failingFor(3*time.Minute, allRequests, refuse),
+		)
+		// Without its record, an ID would rightly start a new run.
+		if !g.scenario.hasID {
+			faults = append(faults, (*cluster).deleteKeys)
 		}
-		var calls sync.WaitGroup
-		results := make([]*consulexec.Result, len(c.callers))
-		for i, caller := range c.callers {
-			calls.Go(func() {
-				time.Sleep(caller.comes)
-				results[i] = c.call(w, fmt.Sprint("caller-", i), caller)
-			})
+	}
+	return timedFault{after: after, do: pick(g, faults)}
+}
+
+// pick returns one of the choices.
+func pick[T any](g *generator, choices []T) T {
+	return choices[g.rand.IntN(len(choices))]
+}
+
+// A randomRun is a randomScenario while it runs.
+type randomRun struct {
+	scenario randomScenario
+	cluster  *cluster
+
+	mu       sync.Mutex      // guards approved
+	approved map[string]bool // the nodes that some caller's gate has approved
+}
+
+// runRandomScenario runs the scenario of a seed, and checks it.
+func runRandomScenario(t *testing.T, seed uint64) {
+	s := generateScenario(seed)
+	withCluster(t, s.nodes, func(t *testing.T, c *cluster) {
+		c.concurrentCallers = s.hasID
+		r := &randomRun{scenario: s, cluster: c, approved: make(map[string]bool)}
+
+		for _, fault := range s.faults {
+			time.AfterFunc(fault.after, func() { fault.do(c) })
 		}
-		calls.Wait()
-		time.Sleep(5 * time.Minute) // what is left goes with its session
-		if c.id {
-			last, again := c.call(w, "last", caller{ends: time.Hour}), c.call(w, "again", caller{ends: time.Hour})
-			if results = append(results, last); outcome(last) != outcome(again) && c.mild {
-				t.Errorf("the same call: %s\nthen %s", outcome(last), outcome(again))
-			}
-			for _, name := range w.names {
-				if c.mild && w.ran(name) != 1 {
-					t.Errorf("%s has run the command %d times", name, w.ran(name))
-				}
-			}
+		results := r.runCallers()
+		time.Sleep(5 * time.Minute) // the faults end, and sessions that were left expire
+		if s.hasID {
+			results = append(results, r.finishIdempotentRun())
 		}
-		if left := w.left(); len(left) > 0 {
-			t.Errorf("left: %q", left)
+
+		c.checkNoLeftovers("after all calls")
+		for _, result := range results {
+			c.checkTruthful(result)
 		}
-		for i, result := range results {
-			if w.check(result); c.mild && (!c.id || i == len(results)-1) { // the last call has all
-				w.checkWhole(result)
-			}
+		if s.recoverable {
+			c.checkComplete(results[len(results)-1]) // only the last call knows all nodes
 		}
-		for _, name := range w.names {
-			if w.ran(name) > 0 && !c.passed[name] {
-				t.Errorf("%s has run the command, and no gate has let it pass", name)
+		for _, name := range c.names {
+			if c.timesRun(name) > 0 && !r.approved[name] {
+				t.Errorf("%s has run the command, but no gate has approved it", name)
 			}
 		}
 	})
 }
 
-// call makes a caller's call.
-func (c *random) call(w *world, token string, caller caller) *consulexec.Result {
-	ctx, cancel := context.WithTimeout(w.t.Context(), caller.ends)
+// runCallers makes the calls of all callers, each at its time, and waits for them.
+func (r *randomRun) runCallers() []*consulexec.Result {
+	results := make([]*consulexec.Result, len(r.scenario.callers))
+	var calls sync.WaitGroup
+	for i, caller := range r.scenario.callers {
+		calls.Go(func() {
+			time.Sleep(caller.startAfter)
+			results[i] = r.call(fmt.Sprint("caller-", i), caller)
+		})
+	}
+	calls.Wait()
+	return results
+}
+
+// finishIdempotentRun makes two more calls, which nothing disturbs, and returns the
+// result of the first.
+func (r *randomRun) finishIdempotentRun() *consulexec.Result {
+	c := r.cluster
+	last := r.call("last", randomCaller{timeout: time.Hour})
+	repeated := r.call("again", randomCaller{timeout: time.Hour})
+	if !r.scenario.recoverable {
+		return last
+	}
+
+	if got, want := describeOutcome(repeated), describeOutcome(last); got != want {
+		c.t.Errorf("a repeated call has another outcome\n got: %s\nwant: %s", got, want)
+	}
+	for _, name := range c.names {
+		c.checkTimesRun(1, name)
+	}
+	return last
+}
+
+// call makes the call of one caller. token tells its requests from those of the others.
+func (r *randomRun) call(token string, caller randomCaller) *consulexec.Result {
+	c := r.cluster
+	ctx, cancel := context.WithTimeout(c.t.Context(), caller.timeout)
 	defer cancel()
 	if caller.dies {
-		dies := time.Now().Add(caller.ends)
-		w.fault(func(r *http.Request) bool { return r.Header.Get("X-Consul-Token") == token && !time.Now().Before(dies) }, refuse)
+		death := time.Now().Add(caller.timeout)
+		afterDeath := func(req *http.Request) bool { return fromToken(token)(req) && !time.Now().Before(death) }
+		c.fail(afterDeath, refuse)
 	}
-	gate := consulexec.WithGate(func(_ context.Context, next []string, _ *consulexec.Result) error {
-		time.Sleep(caller.gate)
-		c.mu.Lock()
-		defer c.mu.Unlock()
+
+	gate := func(_ context.Context, next []string, _ *consulexec.Result) error {
+		time.Sleep(caller.gateTakes)
+		r.mu.Lock()
+		defer r.mu.Unlock()
 		for _, name := range next {
-			c.passed[name] = true
+			r.approved[name] = true
 		}
 		return nil
-	})
-	rec := w.recorder()
+	}
+	rec := c.newRecorder()
 	rec.Hook = func(call string) {
 		if strings.HasPrefix(call, "ack") {
-			time.Sleep(caller.callback)
+			time.Sleep(caller.ackTakes)
 		}
 	}
-	result, _ := rec.New("x", slices.Concat(c.options, options{consulexec.WithToken(token), gate})...).Run(ctx)
+
+	opts := slices.Concat(r.scenario.options, options{consulexec.WithToken(token), consulexec.WithGate(gate)})
+	result, _ := rec.New("x", opts...).Run(ctx)
 	rec.CheckCalls(result)
 	rec.CheckResult(result)
 	return result

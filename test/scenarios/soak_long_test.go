@@ -15,15 +15,23 @@ var (
 	soakSeed = flag.Uint64("seed", 0, "repeat only the run with this seed")
 )
 
-// TestSoak makes one random run after the other. A run that fails is named by its seed.
+// TestSoak runs one random scenario after the other, until its time is over or one
+// fails. The name of each subtest has the seed that repeats it.
 func TestSoak(t *testing.T) {
-	runs := 0
-	for start := time.Now(); runs == 0 || *soakSeed == 0 && time.Since(start) < *soakTime && !t.Failed(); runs++ {
-		seed := *soakSeed
-		if seed == 0 {
-			seed = rand.Uint64()
-		}
-		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { chaos(t, seed) })
+	runSeed := func(seed uint64) bool {
+		return t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { runRandomScenario(t, seed) })
 	}
-	t.Logf("%d runs", runs)
+	if *soakSeed != 0 {
+		runSeed(*soakSeed)
+		return
+	}
+
+	deadline := time.Now().Add(*soakTime)
+	for runs := 1; ; runs++ {
+		passed := runSeed(rand.Uint64())
+		if !passed || time.Now().After(deadline) {
+			t.Logf("%d runs", runs)
+			return
+		}
+	}
 }

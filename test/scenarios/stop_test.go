@@ -4,266 +4,299 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/hashicorp/consul/api"
-
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
-	"github.com/consulexec/consulexec/test/testutil"
 )
 
-// TestStop stops an order in each of its phases. All calls, later ones too, report their own nodes and
-// who has stopped it, and no command goes on.
-func TestStop(t *testing.T) {
-	for name, test := range map[string]struct {
-		after   time.Duration
-		gate    time.Duration // how long it decides
-		states  string
-		stopped string // what Stop says
+// The run has the batches a, b+c and d. The command on b takes five minutes. Stop
+// reports the nodes that got the command. The stopped call, and any later one, reports
+// all of its own nodes.
+func TestStopEndsARunInEachPhase(t *testing.T) {
+	const allExited = "a: exit 0, b: exit 0, c: exit 0, d: exit 0"
+	tests := []struct {
+		name           string
+		stopAfter      time.Duration
+		gateTakes      time.Duration
+		alreadyDone    bool // the first call ends before Stop
+		wantStates     string
+		wantStopStates string
+		wantTimesRun   int
 	}{
-		"in a batch":    {3 * time.Second, 0, "a: exit 0, b: killed, c: exit 0, d: skipped", "a: exit 0, b: killed, c: exit 0"},
-		"in a gate":     {10 * time.Second, time.Minute, "a: skipped, b: skipped, c: skipped, d: skipped", ""},
-		"in the second": {90 * time.Second, time.Minute, "a: exit 0, b: skipped, c: skipped, d: skipped", "a: exit 0"},
-		"after the end": {10 * time.Minute, 0, "a: exit 0, b: exit 0, c: exit 0, d: exit 0", "a: exit 0, b: exit 0, c: exit 0, d: exit 0"},
-	} {
-		t.Run(name, func(t *testing.T) {
-			in(t, []node{on("a", up), on("b", sleeps(5*time.Minute)), on("c", up), on("d", up)}, func(t *testing.T, w *world) {
-				theID := consulexec.WithID(deploy, 24*time.Hour)
-				woken := time.Duration(0) // how long the gate waited that was stopped
-				call := options{theID, consulexec.WithBatches("1", "2", "1"), consulexec.WithGate(func(ctx context.Context, _ []string, _ *consulexec.Result) error {
+		{
+			name:           "during a batch",
+			stopAfter:      3 * time.Second,
+			wantStates:     "a: exit 0, b: killed, c: exit 0, d: skipped",
+			wantStopStates: "a: exit 0, b: killed, c: exit 0",
+			wantTimesRun:   3,
+		},
+		{
+			name:       "during the first gate",
+			stopAfter:  10 * time.Second,
+			gateTakes:  time.Minute,
+			wantStates: "a: skipped, b: skipped, c: skipped, d: skipped",
+		},
+		{
+			name:           "during the second gate",
+			stopAfter:      90 * time.Second,
+			gateTakes:      time.Minute,
+			wantStates:     "a: exit 0, b: skipped, c: skipped, d: skipped",
+			wantStopStates: "a: exit 0",
+			wantTimesRun:   1,
+		},
+		{
+			name:           "after the end",
+			stopAfter:      10 * time.Minute,
+			alreadyDone:    true,
+			wantStates:     allExited,
+			wantStopStates: allExited,
+			wantTimesRun:   4,
+		},
+	}
+	nodes := []nodeSpec{
+		node("a", succeeds),
+		node("b", sleeps(5*time.Minute)),
+		node("c", succeeds),
+		node("d", succeeds),
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			withCluster(t, nodes, func(t *testing.T, c *cluster) {
+				var interruptedAfter time.Duration // how long the gate waited until Stop woke it
+				gate := func(ctx context.Context, _ []string, _ *consulexec.Result) error {
 					began := time.Now()
 					select {
-					case <-time.After(test.gate):
+					case <-time.After(test.gateTakes):
 					case <-ctx.Done():
-						woken = time.Since(began)
+						interruptedAfter = time.Since(began)
 					}
 					return ctx.Err()
-				})}
-				first := w.recorder().New("x", append(call, consulexec.WithToken(own))...)
+				}
+				opts := options{
+					consulexec.WithID(runID, 24*time.Hour),
+					consulexec.WithBatches("1", "2", "1"),
+					consulexec.WithGate(gate),
+				}
+				first := c.newRecorder().New("x", withRunToken(opts...)...)
 				if err := first.Start(t.Context()); err != nil {
 					t.Fatal(err)
 				}
-				time.Sleep(test.after)
-				for range 2 {
-					stopped, err := consulexec.Stop(t.Context(), first.ID(), w.reach(), consulexec.WithToken(own))
-					if got := testutil.States(stopped); err != nil || got != test.stopped {
-						t.Errorf("Stop says %v: %s, want %s", err, got, test.stopped)
-					}
+				if first.ID() != runID {
+					t.Errorf("Exec.ID is %q, want %q, which Stop takes", first.ID(), runID)
+				}
+
+				time.Sleep(test.stopAfter)
+				for range 2 { // Stop may be repeated
+					stopped, err := c.stop()
+					checkNoError(t, err)
+					checkStates(t, stopped, test.wantStopStates)
+				}
+
+				checkCall := func(call string, result *consulexec.Result, wantDone bool) {
+					t.Helper()
+					checkStates(t, result, test.wantStates)
+					checkFlag(t, "Done of "+call, result.Done, wantDone)
+					checkFlag(t, "ErrStopped of "+call, errors.Is(result.Err(), consulexec.ErrStopped), !wantDone)
+					checkFlag(t, "Retryable of "+call, result.Retryable, false)
 				}
 				result, _ := first.Wait()
-				later, _ := w.run(call...)
-				for i, r := range []*consulexec.Result{result, later} {
-					wasOver := i == 0 && name == "after the end"
-					if got := testutil.States(r); got != test.states || errors.Is(r.Err(), consulexec.ErrStopped) == wasOver || r.Retryable || r.Done != wasOver {
-						t.Errorf("a caller hears %v: %s", r.Err(), got)
-					}
-				}
-				if n := w.ran(w.names...); n != strings.Count(test.stopped, ":") || woken >= max(test.gate, 1) || (woken > 0) != (test.gate > 0) {
-					t.Errorf("%d nodes have run the command; the gate was woken after %v", n, woken)
+				checkCall("the first call", result, test.alreadyDone)
+				later, _ := c.run(opts...)
+				checkCall("a later call", later, false)
+
+				c.checkTimesRun(test.wantTimesRun, c.names...)
+				checkFlag(t, "\"Stop has interrupted a gate\"", interruptedAfter > 0, test.gateTakes > 0)
+				if test.gateTakes > 0 && interruptedAfter >= test.gateTakes {
+					t.Errorf("the gate was interrupted after %v, want less than %v", interruptedAfter, test.gateTakes)
 				}
 			})
 		})
 	}
 }
 
-// TestStopFails stops a run while an agent is down. Its error names the node, until a later
-// call has ended the command there.
-func TestStopFails(t *testing.T) {
-	in(t, []node{on("a", forever), on("b", forever)}, func(t *testing.T, w *world) {
-		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
-		defer cancel()
-		first, _ := w.runUntil(ctx, theID)
-		w.Kill("b")
-		result, err := consulexec.Stop(t.Context(), first.ID, w.reach(), consulexec.WithToken(own))
-		if err == nil || !strings.Contains(err.Error(), "1 of 2 nodes may still run the command: b: ") || w.did["a"].running || !w.did["b"].running {
-			t.Errorf("%s, error %v", testutil.States(result), err)
+func TestStopNamesAnUnreachableNodeUntilItIsKilled(t *testing.T) {
+	nodes := []nodeSpec{node("a", runsForever), node("b", runsForever)}
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		first, _ := c.runWithTimeout(3*time.Second, withID)
+		if first.ID != runID {
+			t.Errorf("Result.ID is %q, want %q, which Stop takes", first.ID, runID)
 		}
-		w.Start("b")
-		result, err = consulexec.Stop(t.Context(), first.ID, w.reach(), consulexec.WithToken(own))
-		if got := testutil.States(result); err != nil || got != "a: killed, b: killed" || w.did["b"].running {
-			t.Errorf("%s, error %v", got, err)
-		}
+
+		c.Kill("b")
+		_, err := c.stop()
+		checkErrorText(t, err, "1 of 2 nodes may still run the command: b: ")
+		checkFlag(t, "\"the command runs on a\"", c.isRunning("a"), false)
+		checkFlag(t, "\"the command runs on b\"", c.isRunning("b"), true)
+
+		c.Start("b")
+		result, err := c.stop()
+		checkNoError(t, err)
+		checkStates(t, result, "a: killed, b: killed")
+		checkFlag(t, "\"the command runs on b\"", c.isRunning("b"), false)
 	})
 }
 
-// TestStopAllDown stops an order that waits for a node. The caller's loop ends.
-func TestStopAllDown(t *testing.T) {
-	in(t, []node{on("a", up), on("b", up, down)}, func(t *testing.T, w *world) {
-		consulexec.Stop(t.Context(), deploy, w.reach(), consulexec.WithToken(own))
-		result, err := w.run(theID, consulexec.WithNodes("b"))
-		if got := testutil.States(result); got != "b: no response" || kindsOf(err) != "stopped" || result.Retryable {
-			t.Errorf("%s, retry %v, error %v", got, result.Retryable, err)
-		}
+// A caller that repeats its call until a node is back must learn that the run is
+// stopped, or it would loop forever.
+func TestStopWinsOverNoTargets(t *testing.T) {
+	nodes := []nodeSpec{node("a", succeeds), node("b", succeeds, down)}
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		c.stop()
+
+		result, err := c.run(withID, consulexec.WithNodes("b"))
+
+		checkStates(t, result, "b: no response")
+		checkErrorIs(t, err, consulexec.ErrStopped)
+		checkFlag(t, "Retryable", result.Retryable, false)
 	})
 }
 
-// TestStopLost stops a run that is over, and has given up a node. The command is ended when the
-// node is back.
-func TestStopLost(t *testing.T) {
-	in(t, []node{on("a", forever), on("b", up)}, func(t *testing.T, w *world) {
-		time.AfterFunc(5*time.Second, func() { w.Kill("a") })
-		if result, _ := w.run(theID); testutil.States(result) != "a: lost, b: exit 0" {
-			t.Error(testutil.States(result))
-		}
+func TestStopKillsALostNodeOnceItIsBack(t *testing.T) {
+	withCluster(t, []nodeSpec{node("a", runsForever), node("b", succeeds)}, func(t *testing.T, c *cluster) {
+		time.AfterFunc(5*time.Second, func() { c.Kill("a") })
+		result, _ := c.run(withID)
+		checkStates(t, result, "a: lost, b: exit 0")
+
+		// The agent is down during the first Stop only.
 		for _, want := range []string{"a: running, b: exit 0", "a: killed, b: exit 0", "a: killed, b: exit 0"} {
-			result, err := consulexec.Stop(t.Context(), deploy, w.reach(), consulexec.WithToken(own))
-			if got := testutil.States(result); got != want || (err == nil) == w.did["a"].running {
-				t.Errorf("%s, want %s, error %v", got, want, err)
+			result, err := c.stop()
+			checkStates(t, result, want)
+			if running := c.isRunning("a"); running != (err != nil) {
+				t.Errorf("Stop returned %v, and \"the command runs\" is %v; want an error just if it runs", err, running)
 			}
-			w.Start("a")
+			c.Start("a")
 		}
-		if result, err := w.run(theID); testutil.States(result) != "a: killed, b: exit 0" || !result.Replayed {
-			t.Errorf("%s, error %v", testutil.States(result), err)
-		}
+
+		result, _ = c.run(withID)
+		checkStates(t, result, "a: killed, b: exit 0")
+		checkFlag(t, "Replayed", result.Replayed, true)
 	})
 }
 
-// TestStopCancelled ends the context of Stop while a command takes its time to end.
-func TestStopCancelled(t *testing.T) {
-	slow := func(ctx context.Context, j *exectest.Job) int {
-		forever(ctx, j)
+func TestStopThatTimesOutNamesTheRunningNodes(t *testing.T) {
+	slowToDie := func(ctx context.Context, j *exectest.Job) int {
+		runsForever(ctx, j)
 		return sleeps(4*time.Second)(context.WithoutCancel(ctx), j)
 	}
-	in(t, []node{on("a", slow)}, func(t *testing.T, w *world) {
+	withCluster(t, []nodeSpec{node("a", slowToDie)}, func(t *testing.T, c *cluster) {
+		c.runWithTimeout(3*time.Second, withID)
+
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 		defer cancel()
-		w.runUntil(ctx, theID)
-		ctx, cancel = context.WithTimeout(t.Context(), 3*time.Second)
-		defer cancel()
-		result, err := consulexec.Stop(ctx, deploy, w.reach(), consulexec.WithToken(own))
-		if !errors.Is(err, context.DeadlineExceeded) || !strings.HasSuffix(err.Error(), "1 of 1 nodes may still run the command: a") {
-			t.Errorf("%s, error %v", testutil.States(result), err)
+		_, err := consulexec.Stop(ctx, runID, c.client(), consulexec.WithToken(runToken))
+
+		checkErrorIs(t, err, context.DeadlineExceeded)
+		const wantSuffix = "1 of 1 nodes may still run the command: a"
+		if !strings.HasSuffix(fmt.Sprint(err), wantSuffix) {
+			t.Errorf("got the error %v, want one that ends with %q", err, wantSuffix)
 		}
 	})
 }
 
-// TestStopHalf has Stop fail before it can end the session of the caller that drives the run. No
-// further batch begins.
-func TestStopHalf(t *testing.T) {
-	in(t, []node{on("a", sleeps(time.Minute)), on("b", up)}, func(t *testing.T, w *world) {
+// Stop records its request, but is not allowed to destroy the lock holder's session.
+func TestStopThatFailsHalfwayStillPreventsTheNextBatch(t *testing.T) {
+	nodes := []nodeSpec{node("a", sleeps(time.Minute)), node("b", succeeds)}
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
 		time.AfterFunc(10*time.Second, func() {
-			w.Fault(exectest.Fault{Match: path("PUT", "/v1/session/destroy/"), Times: 1, Do: denied})
-			if _, err := consulexec.Stop(t.Context(), deploy, w.reach(), consulexec.WithToken(own)); err == nil {
-				t.Error("no error")
+			c.failTimes(1, sessionDestroys, deny)
+			if _, err := c.stop(); err == nil {
+				t.Error("Stop could not destroy the session and returned nil, want an error")
 			}
 		})
-		result, err := w.run(theID, consulexec.WithBatches("1"))
-		if got := testutil.States(result); got != "a: exit 0, b: skipped" || !strings.Contains(fmt.Sprint(err), "stopped by ") {
-			t.Errorf("%s, error %v", got, err)
-		}
+
+		result, err := c.run(withID, batchesOfOne)
+
+		checkStates(t, result, "a: exit 0, b: skipped")
+		checkErrorText(t, err, "stopped by ")
 	})
 }
 
-// TestStopOutage has Stop lose its session before it has stopped the order.
-func TestStopOutage(t *testing.T) {
-	in(t, []node{on("a", sleeps(10*time.Minute))}, func(t *testing.T, w *world) {
-		story{options: options{theID}, ends: time.Second, states: "a: running", err: "deadline", kinds: "deadline"}.tell(w)
-		w.away(40*time.Second, path("GET", "/v1/kv/"), hang)
-		w.away(40*time.Second, renews, hang)
-		result, err := consulexec.Stop(t.Context(), deploy, w.reach(), consulexec.WithToken(own))
-		if got := testutil.States(result); err != nil || got != "a: killed" {
-			t.Errorf("%s, error %v", got, err)
-		}
+func TestStopSurvivesTheLossOfItsSession(t *testing.T) {
+	withCluster(t, []nodeSpec{node("a", sleeps(10*time.Minute))}, func(t *testing.T, c *cluster) {
+		c.runScenario(scenario{
+			options:    options{withID},
+			timeout:    time.Second,
+			wantStates: "a: running",
+			wantErr:    "deadline",
+			wantErrIs:  []error{context.DeadlineExceeded},
+		})
+
+		c.failFor(40*time.Second, kvReads, hang)
+		c.failFor(40*time.Second, sessionRenewals, hang)
+		result, err := c.stop()
+
+		checkNoError(t, err)
+		checkStates(t, result, "a: killed")
 	})
 }
 
-// TestStopRefuses has calls that stop nothing.
-func TestStopRefuses(t *testing.T) {
-	in(t, []node{on("a", up)}, func(t *testing.T, w *world) {
-		for _, test := range []struct {
-			id, want string
-			options  options
-		}{
-			{"", "WithID", nil},
-			{"x", "WithNodes", options{consulexec.WithNodes("a")}},
-			{"x", "OnDone", options{consulexec.OnDone(func() {})}},
-		} {
-			result, err := consulexec.Stop(t.Context(), test.id, append(test.options, w.reach())...)
-			if err == nil || result == nil || !strings.Contains(err.Error(), test.want) {
-				t.Errorf("%q: error %v, want %s", test.id, err, test.want)
-			}
-		}
-		if keys := w.Keys(""); len(keys)+len(w.Sessions()) > 0 {
-			t.Errorf("left %v", keys)
-		}
-		// If nobody has used the ID, nobody will.
-		result, err := consulexec.Stop(t.Context(), deploy, w.reach(), consulexec.WithToken(own))
-		if err == nil || !strings.Contains(err.Error(), "no call has used this ID") || kindsOf(err) != "" || result.Submitted {
-			t.Errorf("submitted %v, error %v", result.Submitted, err)
-		}
-		if _, err = consulexec.Stop(t.Context(), deploy, w.reach(), consulexec.WithToken(own)); err != nil {
-			t.Errorf("the second time: %v", err)
-		}
+func TestStopRejectsInvalidArguments(t *testing.T) {
+	tests := []struct {
+		name    string
+		id      string
+		options options
+		wantErr string
+	}{
+		{name: "no ID", id: "", wantErr: "WithID"},
+		{name: "a selection", id: "x", options: options{consulexec.WithNodes("a")}, wantErr: "WithNodes"},
+		{name: "a callback", id: "x", options: options{consulexec.OnDone(func() {})}, wantErr: "OnDone"},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			withCluster(t, []nodeSpec{node("a", succeeds)}, func(t *testing.T, c *cluster) {
+				result, err := consulexec.Stop(t.Context(), test.id, append(test.options, c.client())...)
+
+				checkErrorText(t, err, test.wantErr)
+				if result == nil {
+					t.Error("Stop returned no result, want one even with an error")
+				}
+				if left := append(c.Keys(""), c.Sessions()...); len(left) > 0 {
+					t.Errorf("Consul has %q, want nothing written", left)
+				}
+			})
+		})
+	}
+}
+
+func TestStopOfAnUnusedIDBlocksLaterCalls(t *testing.T) {
+	withCluster(t, []nodeSpec{node("a", succeeds)}, func(t *testing.T, c *cluster) {
+		result, err := c.stop()
+		checkErrorText(t, err, "no call has used this ID")
+		checkErrorIs(t, err)
+		checkFlag(t, "Submitted", result.Submitted, false)
+
+		_, err = c.stop()
+		checkNoError(t, err)
+
+		// The ID is blocked at once, and still weeks later.
 		for range 2 {
-			if result, err := w.run(theID); kindsOf(err) != "stopped" || result.Submitted || result.Retryable || w.ran("a") > 0 {
-				t.Errorf("submitted %v, retry %v, error %v", result.Submitted, result.Retryable, err)
-			}
+			result, err := c.run(withID)
+			checkErrorIs(t, err, consulexec.ErrStopped)
+			checkFlag(t, "Submitted", result.Submitted, false)
+			checkFlag(t, "Retryable", result.Retryable, false)
+			c.checkTimesRun(0, "a")
 			time.Sleep(24 * 24 * time.Hour)
 		}
 	})
 }
 
-// TestStopBeforeGateErrs stops a run while its first gate decides, which then refuses. The run
-// stays stopped.
-func TestStopBeforeGateErrs(t *testing.T) {
-	in(t, []node{on("a", up)}, func(t *testing.T, w *world) {
-		w.run(theID, consulexec.WithGate(func(context.Context, []string, *consulexec.Result) error {
-			if _, err := consulexec.Stop(t.Context(), deploy, w.reach(), consulexec.WithToken(own)); err != nil {
-				t.Error(err)
-			}
-			return errors.New("ill")
-		}))
-		if _, err := w.run(theID); w.ran("a") > 0 || !strings.Contains(fmt.Sprint(err), "stopped by ") {
-			t.Errorf("%d nodes have run the command, error %v", w.ran("a"), err)
+// A call whose first gate refuses deletes the record of its ID. It must not delete a
+// request to stop that came in the meantime.
+func TestStopOutlastsARefusalOfTheFirstGate(t *testing.T) {
+	withCluster(t, []nodeSpec{node("a", succeeds)}, func(t *testing.T, c *cluster) {
+		gate := func(context.Context, []string, *consulexec.Result) error {
+			_, err := c.stop()
+			checkNoError(t, err)
+			return errUnhealthy
 		}
-	})
-}
+		c.run(withID, consulexec.WithGate(gate))
 
-// TestCanaryGone has the first node go away while the gate decides about it. That is no failed
-// batch: the gate hears of it and decides about the next.
-func TestCanaryGone(t *testing.T) {
-	in(t, []node{on("a", up), on("b", up)}, func(t *testing.T, w *world) {
-		asked := 0
-		result, err := w.run(theID, consulexec.WithBatches("1"), consulexec.WithGate(func(_ context.Context, _ []string, soFar *consulexec.Result) error {
-			if asked++; asked == 1 {
-				w.Kill("a")
-				time.Sleep(2 * time.Minute)
-			} else if soFar.Err() == nil {
-				t.Error("the gate does not hear that the first node is gone")
-			}
-			return nil
-		}))
-		if got := testutil.States(result); got != "a: no response, b: exit 0" || err == nil || strings.Contains(err.Error(), "stopped") || asked != 2 {
-			t.Errorf("%s, error %v, asked %d times", got, err, asked)
-		}
-	})
-}
+		_, err := c.run(withID)
 
-// TestTokenRenewed has a token file change while the gate waits. The run goes on with the new
-// token.
-func TestTokenRenewed(t *testing.T) {
-	srv := exectest.NewServer(exectest.Node("a", exectest.Run(exectest.Answer("", 0))))
-	defer srv.Close()
-	file := filepath.Join(t.TempDir(), "token")
-	write := func(token string) {
-		if err := os.WriteFile(file, []byte(token), 0o600); err != nil {
-			t.Error(err)
-		}
-	}
-	write("old")
-	t.Setenv(api.HTTPAddrEnvName, srv.URL)
-	t.Setenv(api.HTTPTokenFileEnvName, file)
-	_, err := consulexec.Run(t.Context(), "x", theID, consulexec.WithGate(func(context.Context, []string, *consulexec.Result) error {
-		write("the new one")
-		return nil
-	}))
-	requests := srv.Requests()
-	if first, last := requests[0].Token, requests[len(requests)-1].Token; err != nil || first != "old" || last != "the new one" {
-		t.Errorf("error %v; the first request has the token %q, the last one %q", err, first, last)
-	}
+		checkErrorText(t, err, "stopped by ")
+		c.checkTimesRun(0, "a")
+	})
 }

@@ -16,7 +16,7 @@ import (
 
 // A story is a run, what happens to it, and what its caller gets.
 type story struct {
-	nodes   []node            // one, which is up, if there are none
+	nodes   []nodeSpec        // one, which is up, if there are none
 	far     []exectest.Option // the nodes of another datacenter, dc2
 	options options
 	first   func(w *world) // what happens before the run
@@ -40,7 +40,7 @@ func tell(t *testing.T, stories map[string]story) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			if s.nodes == nil {
-				s.nodes = []node{on("a", up)}
+				s.nodes = []nodeSpec{on("a", up)}
 			}
 			var more []exectest.Option
 			if s.far != nil {

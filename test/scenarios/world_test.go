@@ -1,5 +1,3 @@
-// Package scenarios makes whole runs on clusters of exectest, in bubbles of synctest: hours pass
-// there in no time. Most tests are tables of stories.
 package scenarios
 
 import (
@@ -8,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -20,48 +17,26 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
-	"github.com/consulexec/consulexec/internal/idempotency"
 	"github.com/consulexec/consulexec/test/testutil"
 )
 
-func TestMain(m *testing.M) {
-	idempotency.Iterations = 1 // or checksums take half of the time here
-	os.Exit(testutil.Main(m))
-}
-
-type options = []consulexec.Option
-
-// A node has a command, and an agent that behaves in some way.
-type node struct {
-	name    string
-	command exectest.Handler
-	agent   []exectest.NodeOption
-}
-
-func on(name string, command exectest.Handler, agent ...exectest.NodeOption) node {
-	return node{name, command, agent}
+func on(name string, command exectest.Handler, agent ...exectest.NodeOption) nodeSpec {
+	return nodeSpec{name, command, agent}
 }
 
 var (
 	up      = testutil.Up
-	sleeps  = testutil.Sleeps
 	off     = exectest.ExecDisabled()
-	down    = exectest.Down()
-	fails   = exectest.Answer("", 1)
 	path    = exectest.Path
 	forever = sleeps(24 * time.Hour)
 )
 
 // What Consul, or something before it, does with requests.
 var (
-	refuse   exectest.Action = exectest.Refuse
-	drop     exectest.Action = exectest.Drop
-	hang     exectest.Action = exectest.Hang
-	denied   exectest.Action = exectest.Denied
-	noLeader                 = exectest.Respond(500, "No cluster leader")
-	eof                      = exectest.Respond(500, "rpc error making call: EOF")
-	busy                     = exectest.Respond(429, "slow down")
-	crowded                  = exectest.Respond(429, "Your IP is issuing too many concurrent connections")
+	denied  exectest.Action = exectest.Denied
+	eof                     = exectest.Respond(500, "rpc error making call: EOF")
+	busy                    = exectest.Respond(429, "slow down")
+	crowded                 = exectest.Respond(429, "Your IP is issuing too many concurrent connections")
 )
 
 // Requests that a fault can match.
@@ -72,17 +47,6 @@ var (
 	looks   = path("GET", "/v1/health/")
 	all     = path("", "")
 )
-
-// prints returns a command that prints each text as a piece of its own.
-func prints(texts ...string) exectest.Handler {
-	return func(ctx context.Context, j *exectest.Job) int {
-		for _, text := range texts {
-			io.WriteString(j.Output, text)
-			sleeps(time.Second)(ctx, j)
-		}
-		return 0
-	}
-}
 
 // silent returns a command whose agent gives up at once. It takes d.
 func silent(d time.Duration) exectest.Handler {
@@ -141,7 +105,7 @@ func (d *deeds) Write(output []byte) (int, error) {
 }
 
 // in runs a test in a world with these nodes and options.
-func in(t *testing.T, nodes []node, test func(t *testing.T, w *world), more ...exectest.Option) {
+func in(t *testing.T, nodes []nodeSpec, test func(t *testing.T, w *world), more ...exectest.Option) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		w := &world{t: t, did: make(map[string]*deeds)}
@@ -286,7 +250,7 @@ func (w *world) check(result *consulexec.Result) {
 	w.t.Helper()
 	time.Sleep(10 * time.Millisecond) // a command starts right after the ack
 	for _, n := range result.Nodes {
-		if result.ID == deploy && w.repeated && (n.State == consulexec.StateSkipped || n.State == consulexec.StateNoResponse) {
+		if result.ID == runID && w.repeated && (n.State == consulexec.StateSkipped || n.State == consulexec.StateNoResponse) {
 			continue // another call may have run it there since
 		}
 		if d := w.did[n.Node]; d != nil {

@@ -1,0 +1,301 @@
+// Package scenarios tests whole runs against the fake cluster of exectest.
+//
+// Nearly all tests run in a bubble of testing/synctest, where hours pass in no time
+// and time.Sleep is exact. Each file covers one subject. Four files hold the helpers:
+//
+//   - scenario_test.go: a scenario is one run, what happens to it, and what its caller
+//     must get. Start here: most new tests are one more row in a table of scenarios.
+//   - cluster_test.go: withCluster, for tests that need several calls or their own checks.
+//   - faults_test.go: what can go wrong with requests, sessions and keys.
+//   - checks_test.go: checks that compare a result with what the nodes really did.
+//
+// To run a single row, name it with underscores for spaces:
+//
+//	go test ./test/scenarios -run 'TestMaxNodes/the_first_node_that_answers'
+package scenarios
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/idempotency"
+	"github.com/consulexec/consulexec/test/testutil"
+)
+
+func TestMain(m *testing.M) {
+	idempotency.Iterations = 1 // otherwise checksums take half of the tests' time
+	os.Exit(testutil.Main(m))
+}
+
+type options = []consulexec.Option
+
+const (
+	// runToken is the ACL token that runs get by WithToken.
+	runToken = "token-of-the-run"
+
+	// clientToken is the ACL token of the api.Client. No request of a run may carry it.
+	clientToken = "token-of-the-client"
+
+	// runID is the ID of idempotent runs. It has characters that a key must escape.
+	runID = "deploy 7/ä"
+)
+
+// withID makes a run idempotent.
+var withID = consulexec.WithID(runID, time.Hour)
+
+// A nodeSpec describes a node of a cluster.
+type nodeSpec struct {
+	name    string
+	command exectest.Handler      // runs in place of the run's command
+	agent   []exectest.NodeOption // how the node's agent behaves
+}
+
+// node describes a node. The first node of a cluster is its Consul server, and holds
+// the sessions.
+func node(name string, command exectest.Handler, agent ...exectest.NodeOption) nodeSpec {
+	return nodeSpec{name: name, command: command, agent: agent}
+}
+
+// numberedNodes returns the nodes n1, n2 and so on.
+func numberedNodes(count int, command exectest.Handler) []nodeSpec {
+	var nodes []nodeSpec
+	for i := range count {
+		nodes = append(nodes, node(fmt.Sprint("n", i+1), command))
+	}
+	return nodes
+}
+
+// Behaviours of an agent.
+var (
+	execDisabled = exectest.ExecDisabled() // it is alive, but ignores all jobs
+	down         = exectest.Down()         // the catalog knows that it is down
+)
+
+// Commands of a node.
+var (
+	succeeds    = testutil.Up            // prints "up" and exits with 0
+	fails       = exectest.Answer("", 1) // prints nothing and exits with 1
+	sleeps      = testutil.Sleeps        // prints nothing and exits with 0 after a while
+	runsForever = sleeps(24 * time.Hour)
+)
+
+// prints returns a command that prints one text each second, so that each is a chunk
+// of its own.
+func prints(texts ...string) exectest.Handler {
+	return func(ctx context.Context, j *exectest.Job) int {
+		for _, text := range texts {
+			io.WriteString(j.Output, text)
+			sleeps(time.Second)(ctx, j)
+		}
+		return 0
+	}
+}
+
+// sleepsUnreported returns a command that runs for d. Its agent stays alive, but gives
+// up at once and writes nothing more about it.
+func sleepsUnreported(d time.Duration) exectest.Handler {
+	return func(ctx context.Context, j *exectest.Job) int {
+		io.WriteString(j.Output, "up\n")
+		j.Silence()
+		return sleeps(d)(ctx, j)
+	}
+}
+
+// A cluster is a fake Consul cluster that records what the commands on its nodes do.
+type cluster struct {
+	*exectest.Server
+
+	t       *testing.T
+	names   []string               // of the nodes in the first datacenter
+	history map[string]*commandLog // by node
+
+	removeFaults []func() // one for each call of fail
+	cancel       func()   // cancels the context of a scenario's run
+
+	// concurrentCallers says that several calls share runID at the same time. A node
+	// that one of them reports as not reached may have been reached by another.
+	concurrentCallers bool
+}
+
+// withCluster runs test in a synctest bubble, with a new cluster of these nodes.
+func withCluster(t *testing.T, nodes []nodeSpec, test func(*testing.T, *cluster), more ...exectest.Option) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		c := &cluster{t: t, history: make(map[string]*commandLog)}
+
+		serverOptions := slices.Clone(more)
+		for _, n := range nodes {
+			log := new(commandLog)
+			c.names = append(c.names, n.name)
+			c.history[n.name] = log
+			serverOptions = append(serverOptions, testutil.Node(n.name, log.wrap(n.command), n.agent...))
+		}
+
+		c.Server = exectest.NewServer(serverOptions...)
+		defer c.Close()
+		test(t, c)
+	})
+}
+
+// client returns the option that connects a run to the cluster, with a new client.
+func (c *cluster) client() consulexec.Option {
+	config := c.Config()
+	config.Token = clientToken
+	client, err := api.NewClient(config)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return consulexec.WithClient(client)
+}
+
+// newRecorder returns a recorder for one run on the cluster.
+func (c *cluster) newRecorder() *testutil.Recorder {
+	rec := testutil.NewRecorder(c.t, c.Client())
+	rec.Reach = c.client()
+	return rec
+}
+
+// run runs a command. It checks the order of the callbacks, and compares the result
+// with them and with what the nodes did. It returns what Exec.Run returns.
+func (c *cluster) run(opts ...consulexec.Option) (*consulexec.Result, error) {
+	c.t.Helper()
+	return c.runContext(c.t.Context(), opts...)
+}
+
+// runContext is run with a context.
+func (c *cluster) runContext(ctx context.Context, opts ...consulexec.Option) (*consulexec.Result, error) {
+	c.t.Helper()
+	rec := c.newRecorder()
+	result, err := rec.New("x", withRunToken(opts...)...).Run(ctx)
+
+	rec.CheckCalls(result)
+	rec.CheckResult(result)
+	c.checkTruthful(result)
+	return result, err
+}
+
+// runWithTimeout is run with a context that ends after timeout.
+func (c *cluster) runWithTimeout(timeout time.Duration, opts ...consulexec.Option) (*consulexec.Result, error) {
+	c.t.Helper()
+	ctx, cancel := context.WithTimeout(c.t.Context(), timeout)
+	defer cancel()
+	return c.runContext(ctx, opts...)
+}
+
+// runUnchecked is run without any check. It is for tests in which a node rightly runs
+// the command more than once, and for calls that only set the stage.
+func (c *cluster) runUnchecked(opts ...consulexec.Option) (*consulexec.Result, error) {
+	return consulexec.Run(c.t.Context(), "x", append(withRunToken(opts...), c.client())...)
+}
+
+// stop calls Stop for runID.
+func (c *cluster) stop() (*consulexec.Result, error) {
+	return consulexec.Stop(c.t.Context(), runID, c.client(), consulexec.WithToken(runToken))
+}
+
+// withRunToken returns opts with WithToken(runToken) in front, so that they can
+// override it.
+func withRunToken(opts ...consulexec.Option) options {
+	return append(options{consulexec.WithToken(runToken)}, opts...)
+}
+
+// leftovers returns the keys and sessions in Consul, except for the records of IDs.
+func (c *cluster) leftovers() []string {
+	isRecord := func(key string) bool { return strings.HasPrefix(key, "_rexec/ids/") }
+	return slices.DeleteFunc(append(c.Keys(""), c.Sessions()...), isRecord)
+}
+
+// countRequests returns how many requests had this method and path prefix.
+func (c *cluster) countRequests(method, prefix string) int {
+	count := 0
+	for _, r := range c.Requests() {
+		if r.Method == method && strings.HasPrefix(r.Path, prefix) {
+			count++
+		}
+	}
+	return count
+}
+
+// countEvents returns how many requests have tried to fire an event.
+func (c *cluster) countEvents() int {
+	return c.countRequests("PUT", "/v1/event/fire/")
+}
+
+// timesRun returns how often the command has started on these nodes, in total.
+func (c *cluster) timesRun(names ...string) int {
+	total := 0
+	for _, name := range names {
+		total += c.history[name].snapshot().starts
+	}
+	return total
+}
+
+// isRunning reports whether the command is running on a node.
+func (c *cluster) isRunning(name string) bool {
+	return c.history[name].snapshot().running
+}
+
+// A commandLog records what the command on one node really does.
+type commandLog struct {
+	mu      sync.Mutex // guards the fields below
+	starts  int
+	running bool
+	status  int
+	output  strings.Builder
+}
+
+// commandFacts is the content of a commandLog at one moment.
+type commandFacts struct {
+	starts  int
+	running bool
+	status  int    // of the last command that has ended
+	output  string // including stderr, unless the run keeps that apart
+}
+
+// wrap returns a command that runs command and records what it does.
+func (l *commandLog) wrap(command exectest.Handler) exectest.Handler {
+	return func(ctx context.Context, j *exectest.Job) int {
+		l.mu.Lock()
+		l.starts++
+		l.running = true
+		l.mu.Unlock()
+
+		output := io.MultiWriter(l, j.Output)
+		if j.Stderr == j.Output {
+			j.Stderr = output
+		}
+		j.Output = output
+		status := command(ctx, j)
+
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.running = false
+		l.status = status
+		return status
+	}
+}
+
+// Write records output of the command.
+func (l *commandLog) Write(output []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.output.Write(output)
+}
+
+func (l *commandLog) snapshot() commandFacts {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return commandFacts{starts: l.starts, running: l.running, status: l.status, output: l.output.String()}
+}

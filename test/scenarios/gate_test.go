@@ -1,0 +1,335 @@
+package scenarios
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+// errUnhealthy is what gates return to refuse a batch.
+var errUnhealthy = errors.New("web is unhealthy")
+
+// Each call of the gate takes an hour, during which Consul is unreachable. That does no
+// harm, because Consul has nothing of the run meanwhile.
+func TestGateIsAskedBeforeEachBatch(t *testing.T) {
+	tests := []struct {
+		name    string
+		options options
+	}{
+		{name: "plain"},
+		{name: "with recovery", options: options{consulexec.WithRecovery(time.Minute)}},
+		{name: "with an ID", options: options{withID}},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			withCluster(t, numberedNodes(9, sleeps(time.Second)), func(t *testing.T, c *cluster) {
+				var asked []string
+				gate := func(_ context.Context, next []string, soFar *consulexec.Result) error {
+					asked = append(asked, fmt.Sprintf("%d after %d", len(next), len(soFar.Nodes)))
+					c.checkNoLeftovers("while the gate decides")
+					c.checkTimesRun(0, next...)
+					checkNoError(t, soFar.Err())
+					checkFlag(t, "Done in the gate's result", soFar.Done, false)
+
+					// The outage outlasts the gate, so the run has to wait for its end.
+					c.failFor(time.Hour+10*time.Second, allRequests, refuse)
+					time.Sleep(time.Hour)
+					return nil
+				}
+
+				batches := consulexec.WithBatches("1", "10%", "50%")
+				_, err := c.run(append(test.options, batches, consulexec.WithGate(gate))...)
+
+				checkNoError(t, err)
+				c.checkTimesRun(9, c.names...)
+				want := []string{"1 after 0", "1 after 1", "5 after 2", "2 after 7"}
+				if !slices.Equal(asked, want) {
+					t.Errorf("the gate was asked about batches of %q nodes, want %q", asked, want)
+				}
+			})
+		})
+	}
+}
+
+func TestGateDecidesHowTheRunEnds(t *testing.T) {
+	const allSkipped = "n1: skipped, n2: skipped, n3: skipped"
+	errOutage := fmt.Errorf("%w: %w", errUnhealthy, consulexec.ErrUnavailable)
+
+	tests := []struct {
+		name       string
+		gate       func(c *cluster, next []string) error
+		wantStates string
+		wantErr    string
+		wantErrIs  []error
+	}{
+		{
+			name:       "it refuses the first batch",
+			gate:       func(*cluster, []string) error { return errOutage },
+			wantStates: allSkipped,
+			wantErr:    "consulexec: WithGate: web is unhealthy",
+			wantErrIs:  []error{consulexec.ErrUnavailable},
+		},
+		{
+			// errors.Is must not find ErrUnavailable, which says that no node ran the command.
+			name: "it refuses the second batch",
+			gate: func(_ *cluster, next []string) error {
+				if next[0] == "n2" {
+					return errOutage
+				}
+				return nil
+			},
+			wantStates: "n1: exit 0, n2: skipped, n3: skipped",
+			wantErr:    "consulexec: WithGate: web is unhealthy",
+		},
+		{
+			// errors.Is must not find the deadline, which is not that of the run's context.
+			name:       "its own deadline passes",
+			gate:       func(*cluster, []string) error { return context.DeadlineExceeded },
+			wantStates: allSkipped,
+			wantErr:    "consulexec: WithGate: context deadline exceeded",
+		},
+		{
+			name: "it approves after a cancellation",
+			gate: func(c *cluster, _ []string) error {
+				c.cancel()
+				return nil
+			},
+			wantStates: allSkipped,
+			wantErr:    "context canceled",
+			wantErrIs:  []error{context.Canceled},
+		},
+		{
+			name: "it fails after a cancellation",
+			gate: func(c *cluster, _ []string) error {
+				c.cancel()
+				return errors.New("no answer")
+			},
+			wantStates: allSkipped,
+			wantErr:    "context canceled",
+			wantErrIs:  []error{context.Canceled},
+		},
+		{
+			name: "a node of the batch dies meanwhile",
+			gate: func(c *cluster, next []string) error {
+				time.Sleep(2 * time.Minute)
+				if next[0] == "n2" {
+					c.Kill("n2")
+				}
+				return nil
+			},
+			wantStates: "n1: exit 0, n2: no response, n3: exit 0",
+			wantErr:    "1 of 3 nodes is down",
+		},
+	}
+	for _, test := range tests {
+		for _, variant := range idVariants {
+			t.Run(test.name+variant.suffix, func(t *testing.T) {
+				t.Parallel()
+				withCluster(t, numberedNodes(3, succeeds), func(_ *testing.T, c *cluster) {
+					gate := func(_ context.Context, next []string, _ *consulexec.Result) error {
+						return test.gate(c, next)
+					}
+					gated := options{consulexec.WithBatches("1", "100%"), consulexec.WithGate(gate)}
+
+					c.runScenario(scenario{
+						options:     slices.Concat(variant.options, gated),
+						wantStates:  test.wantStates,
+						wantErr:     test.wantErr,
+						wantErrIs:   test.wantErrIs,
+						maxDuration: 5 * time.Minute,
+					})
+				})
+			})
+		}
+	}
+}
+
+func TestGateIsNotAskedAfterCancellation(t *testing.T) {
+	t.Parallel()
+	nodes := []nodeSpec{node("a", succeeds), node("b", succeeds, execDisabled), node("c", succeeds)}
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		gate := consulexec.WithGate(func(ctx context.Context, next []string, _ *consulexec.Result) error {
+			if ctx.Err() != nil {
+				t.Errorf("the gate was asked about %q after %q, want no call", next, ctx.Err())
+			}
+			return nil
+		})
+
+		// The last callback of the first batch cancels the run.
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		cancelWhenLost := consulexec.OnLost(func(string, error) { cancel() })
+		_, err := c.runContext(ctx, consulexec.WithBatches("2"), cancelWhenLost, gate)
+		checkErrorText(t, err, "context canceled")
+
+		// The caller leaves the loop at the first event, just before the first batch.
+		leave := func(consulexec.Event) bool { return false }
+		c.newRecorder().Loop(t.Context(), "x", leave, gate)
+	})
+}
+
+// The canary goes down while the gate decides about it. That is not a failed batch: the
+// gate learns of it, and decides about the next one.
+func TestGateLearnsThatTheCanaryWentDown(t *testing.T) {
+	withCluster(t, []nodeSpec{node("a", succeeds), node("b", succeeds)}, func(t *testing.T, c *cluster) {
+		asked := 0
+		gate := func(_ context.Context, _ []string, soFar *consulexec.Result) error {
+			asked++
+			if asked == 1 {
+				c.Kill("a")
+				time.Sleep(2 * time.Minute)
+			} else if soFar.Err() == nil {
+				t.Error("the gate's result has no error, want one that says that the canary is down")
+			}
+			return nil
+		}
+
+		result, err := c.run(withID, batchesOfOne, consulexec.WithGate(gate))
+
+		checkStates(t, result, "a: no response, b: exit 0")
+		if err == nil || strings.Contains(err.Error(), "stopped") {
+			t.Errorf("got the error %v, want one about the node that does not say \"stopped\"", err)
+		}
+		if asked != 2 {
+			t.Errorf("the gate was asked %d times, want 2", asked)
+		}
+	})
+}
+
+func TestTokenFileIsReadAgainAfterTheGate(t *testing.T) {
+	srv := exectest.NewServer(exectest.Node("a", exectest.Run(exectest.Answer("", 0))))
+	defer srv.Close()
+
+	tokenFile := filepath.Join(t.TempDir(), "token")
+	writeToken := func(token string) {
+		if err := os.WriteFile(tokenFile, []byte(token), 0o600); err != nil {
+			t.Error(err)
+		}
+	}
+	writeToken("old")
+	t.Setenv(api.HTTPAddrEnvName, srv.URL)
+	t.Setenv(api.HTTPTokenFileEnvName, tokenFile)
+
+	gate := func(context.Context, []string, *consulexec.Result) error {
+		writeToken("the new one")
+		return nil
+	}
+	_, err := consulexec.Run(t.Context(), "x", withID, consulexec.WithGate(gate))
+	checkNoError(t, err)
+
+	requests := srv.Requests()
+	if got := requests[0].Token; got != "old" {
+		t.Errorf("the first request has the token %q, want %q", got, "old")
+	}
+	if got := requests[len(requests)-1].Token; got != "the new one" {
+		t.Errorf("the last request has the token %q, want %q", got, "the new one")
+	}
+}
+
+// While the gate decides about the second batch, another call with the same ID runs
+// that batch. Then the batch's agent dies, so only the record can tell the outcome.
+func TestGateIsOvertakenByAnotherCall(t *testing.T) {
+	tests := []struct {
+		name          string
+		otherTimeout  time.Duration // of the other call; the command takes a minute
+		gateWaits     time.Duration // after the other call
+		wantStates    string
+		wantErrPrefix string
+	}{
+		{
+			name:         "the other call has just finished",
+			otherTimeout: time.Hour,
+			gateWaits:    time.Second,
+			wantStates:   "a: exit 0, b: exit 0",
+		},
+		{
+			name:         "the other call finished within the TTL",
+			otherTimeout: time.Hour,
+			gateWaits:    30 * time.Minute,
+			wantStates:   "a: exit 0, b: exit 0",
+		},
+		{
+			name:         "the other call finished more than the TTL ago",
+			otherTimeout: time.Hour,
+			gateWaits:    30 * time.Hour,
+			wantStates:   "a: exit 0, b: exit 0",
+		},
+		{
+			name:          "the other call ended before the command",
+			otherTimeout:  10 * time.Second,
+			gateWaits:     2 * time.Minute,
+			wantStates:    "a: exit 0, b: lost",
+			wantErrPrefix: "consulexec: 1 of 2 nodes failed: b: lost (silent",
+		},
+	}
+	nodes := []nodeSpec{node("a", succeeds), node("b", sleeps(time.Minute))}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			withCluster(t, nodes, func(t *testing.T, c *cluster) {
+				gate := func(_ context.Context, _ []string, soFar *consulexec.Result) error {
+					if len(soFar.Nodes) > 0 {
+						c.runWithTimeout(test.otherTimeout, withID, batchesOfOne)
+						c.Kill("b")
+						time.Sleep(test.gateWaits)
+					}
+					return nil
+				}
+
+				result, err := c.run(withID, batchesOfOne, consulexec.WithGate(gate))
+
+				checkStates(t, result, test.wantStates)
+				if test.wantErrPrefix == "" {
+					checkNoError(t, err)
+				} else if !strings.HasPrefix(fmt.Sprint(err), test.wantErrPrefix) {
+					t.Errorf("got the error %v, want one that begins with %q", err, test.wantErrPrefix)
+				}
+			})
+		})
+	}
+}
+
+// A refusal is not recorded under the ID: the next call asks its own gate.
+func TestGateRefusalEndsOnlyItsOwnCall(t *testing.T) {
+	calls := []struct {
+		refuses    []string // the nodes whose batches the gate refuses
+		wantStates string
+	}{
+		{refuses: []string{"a", "b"}, wantStates: "a: skipped, b: skipped"},
+		{refuses: []string{"b"}, wantStates: "a: exit 0, b: skipped"},
+		{refuses: []string{"b"}, wantStates: "a: exit 0, b: skipped"},
+		{refuses: nil, wantStates: "a: exit 0, b: exit 0"},
+	}
+	withCluster(t, []nodeSpec{node("a", succeeds), node("b", succeeds)}, func(t *testing.T, c *cluster) {
+		for i, call := range calls {
+			t.Logf("call %d, whose gate refuses %q", i+1, call.refuses)
+			gate := func(_ context.Context, next []string, _ *consulexec.Result) error {
+				if slices.Contains(call.refuses, next[0]) {
+					return errUnhealthy
+				}
+				return nil
+			}
+
+			result, err := c.run(withID, batchesOfOne, consulexec.WithGate(gate))
+
+			checkStates(t, result, call.wantStates)
+			checkFlag(t, "errors.Is(err, the gate's error)", errors.Is(err, errUnhealthy), call.refuses != nil)
+			checkFlag(t, "Retryable", result.Retryable, false)
+			if keys := c.Keys(""); slices.Contains(call.refuses, "a") && len(keys) > 0 {
+				t.Errorf("no node got the job, but Consul has %q; want no record", keys)
+			}
+		}
+	})
+}
