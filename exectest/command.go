@@ -14,159 +14,228 @@ import (
 	"github.com/consulexec/consulexec/internal/runner"
 )
 
-// RunCommand is the [Handler] that runs the job on this machine, as an agent
-// does. It returns the exit status: 255 if the command can't start, and -1 if a
-// signal ended it. It waits until no process holds the command's output any
-// more.
+// RunCommand is the [Handler] that runs the job on this machine, as an agent does. It
+// waits until no process holds the command's output open, and returns the exit
+// status: 255 if the command cannot start, and -1 if a signal killed it.
 //
 //   - Args run without a shell. If there are none, a shell runs Script, or else
 //     Command. The shell is $SHELL, or else /bin/sh, and cmd on Windows.
-//   - TMPDIR is a temporary directory of the node's own. A script is a file
-//     rexec… there.
-//   - On Unix, the command is in the process group of the node's agent. So
-//     "kill 0" also reaches the agent and its other commands. If that ends the
-//     agent, the node is as after [Server.Kill].
-//   - When ctx ends, RunCommand kills the command and what it has started.
-//     [Server.Close] does so for all commands. On Linux this includes daemons
-//     that still have the variable EXECTEST_COMMAND in their environment.
-//     Elsewhere, a process whose parent has ended may stay.
+//   - TMPDIR is a temporary directory of the node's own. A script is a file there
+//     whose name begins with rexec.
+//   - On Unix, the command is in the process group of the node's agent, so "kill 0"
+//     also signals the agent and its other commands. If that kills the agent, the
+//     effect is that of [Server.Kill].
+//   - When ctx is cancelled, RunCommand kills the command and the processes that it
+//     has started. [Server.Close] does so for all commands. On Linux this includes
+//     daemons that still have the variable EXECTEST_COMMAND in their environment.
+//     Elsewhere, a process whose parent has exited may survive.
 func RunCommand(ctx context.Context, j *Job) int {
 	if j.guard != nil {
 		j.guard.stepOut()
 	}
-	r, w, err := os.Pipe()
+	a := j.agent
+
+	output, outputWriter, err := os.Pipe()
 	if err != nil {
-		return 255
+		return exitAgentFailed
 	}
-	defer r.Close()
-	a, id := j.agent, newID()
-	cmd, err := a.startCommand(id, j.raw, w)
-	w.Close()
+	defer output.Close()
+
+	id := newID()
+	cmd, err := a.startCommand(id, j.raw, outputWriter)
+	outputWriter.Close() // the command has its own copy
 	if err != nil {
-		return 255
+		return exitAgentFailed
 	}
 	defer a.srv.wg.Done()
-	defer os.Remove(a.node.script(id))
-	// Wait only after the output ends: until then the process ID cannot be
-	// reused.
-	killed := make(chan struct{})
-	stop := context.AfterFunc(ctx, func() {
-		defer close(killed)
+	defer os.Remove(a.node.scriptPath(id))
+
+	killDone := make(chan struct{})
+	preventKill := context.AfterFunc(ctx, func() {
+		defer close(killDone)
 		a.killCommand(id, cmd)
-		r.Close()
+		output.Close() // a process that has survived may still hold the other end
 	})
-	io.Copy(j.Output, r)
+
+	// Wait only after the output has ended. Until Wait, the process ID cannot be
+	// reused, so killCommand cannot hit an unrelated process.
+	io.Copy(j.Output, output)
 	err = cmd.Wait()
-	if !stop() {
-		<-killed
+	if !preventKill() {
+		<-killDone
 	}
+
 	a.srv.mu.Lock()
-	delete(a.node.commands, cmd.Process.Pid)
+	delete(a.node.commandPIDs, cmd.Process.Pid)
 	a.srv.mu.Unlock()
+
 	if err != nil && cmd.ProcessState == nil {
-		return 1
+		return 1 // Wait itself failed, so there is no status
 	}
 	return cmd.ProcessState.ExitCode()
 }
 
-// script returns the path of the job's script for the command with this ID.
-func (n *node) script(id string) string { return filepath.Join(n.tempDir, "rexec"+id) }
+// startCommand starts a job's command in the agent's process group. id is unique to
+// this execution. If startCommand succeeds, the caller must call Server.wg.Done after
+// the command has exited.
+func (a *agent) startCommand(id string, job runner.Job, output *os.File) (*exec.Cmd, error) {
+	// The lock is held throughout, so that Close cannot miss a process.
+	a.srv.mu.Lock()
+	defer a.srv.mu.Unlock()
 
-// startCommand starts a command in the agent's process group, which the first command
-// makes. Close then waits for a call of wg.Done.
-func (a *agent) startCommand(id string, job runner.Job, output *os.File) (cmd *exec.Cmd, err error) {
-	s, n := a.srv, a.node
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.closed {
+	if a.srv.closed {
 		return nil, http.ErrServerClosed
 	}
-	if s.tempDir == "" {
-		if s.tempDir, err = os.MkdirTemp("", "exectest"); err != nil {
-			return nil, err
-		}
-	}
-	if n.tempDir == "" {
-		if n.tempDir, err = os.MkdirTemp(s.tempDir, "node"); err != nil {
-			return nil, err
-		}
-	}
-	if n.groups[a.generation] == nil {
-		if n.groups[a.generation], err = newGroup(); err != nil {
-			return nil, err
-		}
-	}
-	cmd = shell(job.Command)
-	if len(job.Script) > 0 {
-		if err := writeScript(n.script(id), job.Script); err != nil {
-			return nil, err
-		}
-		cmd = shell(n.script(id))
-	}
-	if len(job.Args) > 0 {
-		cmd = exec.Command(job.Args[0], job.Args[1:]...)
-	}
-	cmd.Stdout, cmd.Stderr = output, output
-	cmd.Env = append(os.Environ(), "TMPDIR="+n.tempDir, "EXECTEST_COMMAND="+filepath.Join(n.tempDir, id)+"/")
-	if err := n.groups[a.generation].start(cmd); err != nil {
-		os.Remove(n.script(id))
+	if err := a.ensureTempDir(); err != nil {
 		return nil, err
 	}
-	n.commands[cmd.Process.Pid] = true
-	s.wg.Add(1)
+	group, err := a.ensureProcessGroup()
+	if err != nil {
+		return nil, err
+	}
+
+	// An agent writes the script even if it runs Args, which may read the file.
+	scriptPath := a.node.scriptPath(id)
+	if len(job.Script) > 0 {
+		if err := writeScript(scriptPath, job.Script); err != nil {
+			return nil, err
+		}
+	}
+
+	cmd := newCommand(job, scriptPath)
+	cmd.Stdout = output
+	cmd.Stderr = output
+	cmd.Env = append(os.Environ(),
+		"TMPDIR="+a.node.tempDir,
+		"EXECTEST_COMMAND="+a.node.commandMarker(id)+"/",
+	)
+	if err := group.start(cmd); err != nil {
+		os.Remove(scriptPath)
+		return nil, err
+	}
+
+	a.node.commandPIDs[cmd.Process.Pid] = true
+	a.srv.wg.Add(1)
 	return cmd, nil
 }
 
-// writeScript writes an executable file. ForkLock keeps other processes from
-// starting meanwhile: they would inherit the file, and a file that is open for
-// writing cannot be executed.
+// ensureTempDir creates the temporary directories of the cluster and of the node,
+// unless they exist. The caller holds Server.mu.
+func (a *agent) ensureTempDir() error {
+	if a.srv.tempDir == "" {
+		dir, err := os.MkdirTemp("", "exectest")
+		if err != nil {
+			return err
+		}
+		a.srv.tempDir = dir
+	}
+
+	if a.node.tempDir == "" {
+		dir, err := os.MkdirTemp(a.srv.tempDir, "node")
+		if err != nil {
+			return err
+		}
+		a.node.tempDir = dir
+	}
+	return nil
+}
+
+// ensureProcessGroup returns the process group of the node's agent, and creates it for
+// the agent's first command. The caller holds Server.mu.
+func (a *agent) ensureProcessGroup() (*processGroup, error) {
+	if group := a.node.processGroups[a.generation]; group != nil {
+		return group, nil
+	}
+
+	group, err := newProcessGroup()
+	if err != nil {
+		return nil, err
+	}
+	a.node.processGroups[a.generation] = group
+	return group, nil
+}
+
+// newCommand returns the command that an agent runs for a job. If the job has a
+// script, it is in the file scriptPath.
+func newCommand(job runner.Job, scriptPath string) *exec.Cmd {
+	switch {
+	case len(job.Args) > 0:
+		return exec.Command(job.Args[0], job.Args[1:]...)
+	case len(job.Script) > 0:
+		return shellCommand(scriptPath)
+	default:
+		return shellCommand(job.Command)
+	}
+}
+
+// scriptPath returns the file for the script of the command with this ID.
+func (n *node) scriptPath(id string) string {
+	return filepath.Join(n.tempDir, "rexec"+id)
+}
+
+// commandMarker returns the path that marks the processes of the command with this ID,
+// in their environment. No such file exists. It is a path below the directories of
+// the node and of the cluster, so that killProcessTrees can search for any of the
+// three.
+func (n *node) commandMarker(id string) string {
+	return filepath.Join(n.tempDir, id)
+}
+
+// writeScript writes an executable file.
 func writeScript(name string, script []byte) error {
+	// No process may start meanwhile. It would inherit the open file, and a file that
+	// is open for writing cannot be executed.
 	syscall.ForkLock.RLock()
 	defer syscall.ForkLock.RUnlock()
 	return os.WriteFile(name, script, 0o750)
 }
 
-// checkAlive ends the node's agent if a signal has ended the process that
-// stands for it. Nobody waits for that process all the time, since that would
-// stop a bubble's clock.
-func (a *agent) checkAlive() {
+// stopIfSignalled stops the node's agent if a signal has killed the process that
+// stands for it. The agent polls before each write, because a goroutine that waited
+// for the process would stop a bubble's clock.
+func (a *agent) stopIfSignalled() {
 	a.srv.mu.Lock()
-	g := a.node.groups[a.generation]
+	group := a.node.processGroups[a.generation]
 	a.srv.mu.Unlock()
-	if g == nil || g.alive() {
+
+	if group == nil || group.isLeaderAlive() {
 		return
 	}
+
 	a.srv.mu.Lock()
 	defer a.srv.mu.Unlock()
-	if a.generation == a.node.generation && !a.srv.closed {
-		a.node.setAlive(false)
+	if !a.hasStopped() && !a.srv.closed {
+		a.node.stopAgent()
 	}
 }
 
-// killCommand kills a command and what it has started, unless killProcesses
-// has.
+// killCommand kills a command and the processes that it has started, unless
+// killProcesses has already done so.
 func (a *agent) killCommand(id string, cmd *exec.Cmd) {
 	a.srv.mu.Lock()
-	running := a.node.commands[cmd.Process.Pid]
+	isRunning := a.node.commandPIDs[cmd.Process.Pid]
 	a.srv.mu.Unlock()
-	if running {
-		kill(nil, []int{cmd.Process.Pid}, filepath.Join(a.node.tempDir, id))
+
+	if isRunning {
+		killProcessTrees(nil, []int{cmd.Process.Pid}, a.node.commandMarker(id))
 	}
 }
 
-// killProcesses kills all that the nodes have started, by few scans and not by
-// some for each command. The nodes' temporary directories are dir or below it;
-// dir is empty if no command has run. The caller holds Server.mu.
+// killProcesses kills every process that the nodes have started. It handles all
+// commands together, because each scan of the process table is slow. The temporary
+// directories of the nodes are dir or below it, and dir is empty if no command has
+// run. The caller holds Server.mu.
 func killProcesses(dir string, nodes []*node) {
 	if dir == "" {
 		return
 	}
-	var groups []*group
+
+	var groups []*processGroup
 	var pids []int
 	for _, n := range nodes {
-		groups = slices.AppendSeq(groups, maps.Values(n.groups))
-		pids = slices.AppendSeq(pids, maps.Keys(n.commands))
-		clear(n.commands)
+		groups = slices.AppendSeq(groups, maps.Values(n.processGroups))
+		pids = slices.AppendSeq(pids, maps.Keys(n.commandPIDs))
+		clear(n.commandPIDs)
 	}
-	kill(groups, pids, dir)
+	killProcessTrees(groups, pids, dir)
 }

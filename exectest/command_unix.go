@@ -3,6 +3,7 @@
 package exectest
 
 import (
+	"cmp"
 	"io"
 	"os"
 	"os/exec"
@@ -11,115 +12,171 @@ import (
 	"syscall"
 )
 
-// maxScans bounds how often kill looks for processes, as some may start others all the
-// time.
-const maxScans = 500
+const (
+	// maxScans limits each phase of killProcessTrees, because processes may keep
+	// starting others.
+	maxScans = 500
 
-func shell(script string) *exec.Cmd {
-	sh := os.Getenv("SHELL")
-	if sh == "" {
-		sh = "/bin/sh"
-	}
-	return exec.Command(sh, "-c", script)
+	// quietScansNeeded is how many scans in a row must find every process stopped. A
+	// single scan may miss a process whose parent exits meanwhile, or that has no
+	// environment for a moment while it loads a new program.
+	quietScansNeeded = 2
+)
+
+// shellCommand returns the command with which an agent runs a shell program.
+func shellCommand(program string) *exec.Cmd {
+	shell := cmp.Or(os.Getenv("SHELL"), "/bin/sh")
+	return exec.Command(shell, "-c", program)
 }
 
-// A group is the process group of an agent and its commands. Its leader stands
-// for the agent: a shell that answers each line with a line until its input
-// ends, as it does with this process. An agent survives SIGHUP, too.
+// A processGroup is the process group of an agent and its commands.
 //
-// Nobody waits for the leader before Close. So the group's number cannot belong
-// to other processes until then.
-type group struct {
+// Its leader stands for the agent. It is a shell that answers each line with a line,
+// and exits at the end of its input, so it does not outlive this process. Like a real
+// agent, it survives SIGHUP.
+//
+// The leader is not reaped before Close. Until then, the group's ID cannot be reused
+// for other processes.
+type processGroup struct {
 	leader *exec.Cmd
-	ask    io.Writer
-	answer io.Reader
-	asking sync.Mutex // held from the question to the answer
+
+	pingMu sync.Mutex // held from a ping to its reply
+	stdin  io.Writer  // the leader's
+	stdout io.Reader
 }
 
-func newGroup() (*group, error) {
+func newProcessGroup() (*processGroup, error) {
 	leader := exec.Command("/bin/sh", "-c", "trap '' HUP; while read -r _; do echo; done")
 	leader.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	ask, err := leader.StdinPipe()
+
+	stdin, err := leader.StdinPipe()
 	if err != nil {
 		return nil, err
 	}
-	answer, err := leader.StdoutPipe()
+	stdout, err := leader.StdoutPipe()
 	if err != nil {
 		return nil, err
 	}
 	if err := leader.Start(); err != nil {
 		return nil, err
 	}
-	g := &group{leader: leader, ask: ask, answer: answer}
-	g.alive() // once it answers, it ignores SIGHUP
+
+	g := &processGroup{leader: leader, stdin: stdin, stdout: stdout}
+	g.isLeaderAlive() // wait for its first reply: from then on, it ignores SIGHUP
 	return g, nil
 }
 
+// id returns the ID of the process group.
+func (g *processGroup) id() int {
+	return g.leader.Process.Pid
+}
+
 // start starts a command in the group.
-func (g *group) start(cmd *exec.Cmd) error {
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pgid: g.leader.Process.Pid}
+func (g *processGroup) start(cmd *exec.Cmd) error {
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pgid: g.id()}
 	return cmd.Start()
 }
 
-// alive reports whether the leader lives. It asks the leader, since a process
-// that has got a signal may take a while to end, but never answers.
-func (g *group) alive() bool {
-	g.asking.Lock()
-	defer g.asking.Unlock()
-	if _, err := g.ask.Write([]byte("\n")); err != nil {
+// isLeaderAlive pings the leader and reports whether it replies. A process that has
+// received a fatal signal may take a while to exit, but it never replies again.
+func (g *processGroup) isLeaderAlive() bool {
+	g.pingMu.Lock()
+	defer g.pingMu.Unlock()
+
+	if _, err := g.stdin.Write([]byte("\n")); err != nil {
 		return false
 	}
-	_, err := g.answer.Read(make([]byte, 1))
+	_, err := g.stdout.Read(make([]byte, 1))
 	return err == nil
 }
 
-// release frees what is left of a group that was killed.
-func (g *group) release() { g.leader.Wait() }
+// release reaps the leader of a group that has been killed.
+func (g *processGroup) release() {
+	g.leader.Wait()
+}
 
 // A process is an entry of the process table.
 type process struct {
-	pid, parent, group int
-	marked             bool // see kill
-	running            bool // it has a processor, or waits for one
+	pid       int
+	parentPID int
+	groupID   int
+	marked    bool // a variable in its environment names a path below the marker
+	runnable  bool // it has a processor, or is waiting for one
 }
 
-// kill kills the members of the groups, the processes, and all that these have started.
-// On Linux it also kills each process that has started with a variable that names a place
-// below dir.
-//
-// It first stops them all. If a parent died, its newest child could not be found any more,
-// and others could go on with their next command. It needs two quiet scans in a row: one
-// scan may miss a process whose parent ends meanwhile, or that has no environment for a
-// moment while it loads a new program.
-func kill(groups []*group, pids []int, dir string) {
-	for quiet, scans := 0, 0; quiet < 2 && scans < maxScans; scans++ {
-		quiet++
-		table, known := processes(dir), pids
-		pids = family(groups, known, table)
-		for _, p := range table {
-			if slices.Contains(pids, p.pid) && syscall.Kill(p.pid, syscall.SIGSTOP) == nil && (p.running || !slices.Contains(known, p.pid)) {
-				quiet = 0
-			}
+// killProcessTrees kills the members of the groups, the processes with the given IDs,
+// and all their descendants. On Linux it also kills every process that was started
+// with an environment variable that names a path below marker.
+func killProcessTrees(groups []*processGroup, pids []int, marker string) {
+	// Stop them all first. If a parent died, its newest child could no longer be
+	// found, and if a child died, its parent could go on to its next command.
+	pids = stopProcessTrees(groups, pids, marker)
+
+	for range maxScans {
+		if len(pids) == 0 {
+			return
 		}
-	}
-	for scans := 0; len(pids) > 0 && scans < maxScans; scans++ {
 		for _, pid := range pids {
 			syscall.Kill(pid, syscall.SIGKILL)
 		}
-		pids = family(groups, nil, processes(dir)) // other processes may get their numbers
+
+		// The old IDs are not passed on, because other processes may get them now.
+		pids = findProcessTrees(groups, nil, listProcesses(marker))
 	}
 }
 
-// family returns the processes of a table that kill has to kill.
-func family(groups []*group, pids []int, table []process) (found []int) {
-	for known := -1; known < len(found); {
-		known = len(found)
+// stopProcessTrees sends SIGSTOP to the processes that killProcessTrees is to kill,
+// until none of them runs and no new one appears. It returns their IDs.
+func stopProcessTrees(groups []*processGroup, pids []int, marker string) []int {
+	quietScans := 0
+	for range maxScans {
+		table := listProcesses(marker)
+		known := pids
+		pids = findProcessTrees(groups, known, table)
+
+		quietScans++
 		for _, p := range table {
-			member := slices.ContainsFunc(groups, func(g *group) bool { return g.leader.Process.Pid == p.group })
-			if (p.marked || member || slices.Contains(pids, p.pid) || slices.Contains(found, p.parent)) && !slices.Contains(found, p.pid) {
+			if !slices.Contains(pids, p.pid) {
+				continue
+			}
+			if err := syscall.Kill(p.pid, syscall.SIGSTOP); err != nil {
+				continue // it has exited, or belongs to another user
+			}
+			if p.runnable || !slices.Contains(known, p.pid) {
+				quietScans = 0
+			}
+		}
+
+		if quietScans == quietScansNeeded {
+			break
+		}
+	}
+	return pids
+}
+
+// findProcessTrees returns the IDs of the processes in table that are marked, in one
+// of the groups or among pids, and of all their descendants.
+func findProcessTrees(groups []*processGroup, pids []int, table []process) []int {
+	isRoot := func(p process) bool {
+		inGroup := slices.ContainsFunc(groups, func(g *processGroup) bool { return g.id() == p.groupID })
+		return p.marked || inGroup || slices.Contains(pids, p.pid)
+	}
+
+	// A child may come before its parent in the table, so repeat until a pass finds
+	// nothing new.
+	var found []int
+	for {
+		before := len(found)
+		for _, p := range table {
+			if slices.Contains(found, p.pid) {
+				continue
+			}
+			if isRoot(p) || slices.Contains(found, p.parentPID) {
 				found = append(found, p.pid)
 			}
 		}
+		if len(found) == before {
+			return found
+		}
 	}
-	return found
 }

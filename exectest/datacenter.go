@@ -1,50 +1,123 @@
 package exectest
 
-import "time"
+import (
+	"slices"
+	"strings"
+	"time"
+)
 
-// firstIndex is the first value of a datacenter's index. It is high so that
-// rewind can lower the index.
+// firstIndex is the initial value of a datacenter's index. It is high enough for
+// rewind to lower it.
 const firstIndex = 100
 
 // A datacenter holds the replicated state of its Consul servers, and its nodes.
-// Server.mu guards it.
+// Server.mu guards it, so the callers of its methods hold that.
 type datacenter struct {
 	name  string
-	nodes []*node
+	nodes []*node // sorted by name, including those that have left
 
-	index        uint64 // of the last write of any kind
+	// These are the Raft indexes of the last write of each kind.
+	index        uint64 // of any kind
 	catalogIndex uint64
 	sessionIndex uint64
 
-	kv        store
-	sessions  map[string]*session
-	lockDelay map[string]time.Time // no session can acquire the key before
+	kv             store
+	sessions       map[string]*session  // by ID
+	lockDelayUntil map[string]time.Time // by key: no session can lock it before then
 
-	changed        signal // a key or session changed
+	changed        signal // a key or a session has changed
 	catalogChanged signal
-	abandoned      signal // rewind replaced every index
+	rewound        signal // every index has been replaced
 }
 
-// next increments the index and returns it for the next write.
-func (dc *datacenter) next() uint64 {
+// addDatacenter creates a datacenter and the nodes that the options describe.
+func (s *Server) addDatacenter(name string, opts []Option) {
+	dc := &datacenter{
+		name:           name,
+		index:          firstIndex,
+		sessions:       make(map[string]*session),
+		lockDelayUntil: make(map[string]time.Time),
+		changed:        make(signal),
+		catalogChanged: make(signal),
+		rewound:        make(signal),
+	}
+	s.datacenters = append(s.datacenters, dc) // before the options, which may add more
+
+	c := &cluster{srv: s, dc: dc}
+	for _, opt := range opts {
+		opt(c)
+	}
+	if len(dc.nodes) == 0 {
+		Node("localhost")(c)
+	}
+
+	first := dc.nodes[0]
+	if len(dc.servers()) == 0 {
+		first.consulServer = true
+	}
+	if dc == s.localDatacenter() {
+		s.self = first
+	}
+
+	for _, n := range dc.nodes {
+		n.register()
+	}
+	slices.SortFunc(dc.nodes, func(a, b *node) int { return strings.Compare(a.name, b.name) })
+}
+
+// node returns the named node, even if it has left, or nil.
+func (dc *datacenter) node(name string) *node {
+	for _, n := range dc.nodes {
+		if n.name == name {
+			return n
+		}
+	}
+	return nil
+}
+
+// registeredNode returns the named node if it is in the catalog, or nil.
+func (dc *datacenter) registeredNode(name string) *node {
+	n := dc.node(name)
+	if n == nil || n.left {
+		return nil
+	}
+	return n
+}
+
+// registeredNodes returns the nodes that are in the catalog: all that have not left.
+func (dc *datacenter) registeredNodes() []*node {
+	return slices.DeleteFunc(slices.Clone(dc.nodes), func(n *node) bool { return n.left })
+}
+
+// servers returns the Consul servers that have not left. The first is the leader.
+func (dc *datacenter) servers() []*node {
+	return slices.DeleteFunc(dc.registeredNodes(), func(n *node) bool { return !n.consulServer })
+}
+
+// nextIndex increments the index and returns it, for use by one write.
+func (dc *datacenter) nextIndex() uint64 {
 	dc.index++
 	return dc.index
 }
 
-// A signal wakes blocking queries: notify closes the channel and replaces it.
+// rewind renumbers all indexes from 1 and ends the blocking queries.
+func (dc *datacenter) rewind() {
+	dc.index = max(dc.kv.rewind(), 1)
+	dc.catalogIndex = dc.index
+	dc.sessionIndex = dc.index
+	for _, n := range dc.nodes {
+		n.createIndex = 1
+		n.modifyIndex = 1
+	}
+	dc.rewound.notify()
+}
+
+// A signal wakes all goroutines that wait for a change. A waiter copies the signal
+// while it holds Server.mu, unlocks, and then receives from its copy.
 type signal chan struct{}
 
+// notify wakes the current waiters. The caller holds Server.mu.
 func (s *signal) notify() {
 	close(*s)
 	*s = make(signal)
-}
-
-// rewind renumbers all indexes from 1.
-func (dc *datacenter) rewind() {
-	dc.index = max(dc.kv.rewind(), 1)
-	dc.catalogIndex, dc.sessionIndex = dc.index, dc.index
-	for _, n := range dc.nodes {
-		n.createIndex, n.modifyIndex = 1, 1
-	}
-	dc.abandoned.notify()
 }

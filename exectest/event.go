@@ -11,14 +11,14 @@ import (
 )
 
 const (
-	// rexec is the event name that makes agents run a job.
-	rexec = "_rexec"
+	// jobEventName is the name of the events that make agents run a job.
+	jobEventName = "_rexec"
 
-	// maxPayload is the HTTP API's limit for an event's payload, in bytes.
-	maxPayload = 300
+	// maxPayloadSize is the HTTP API's limit for an event's payload, in bytes.
+	maxPayloadSize = 300
 
-	// maxEvent is Serf's limit for a whole encoded event, in bytes.
-	maxEvent = 512
+	// maxEventSize is Serf's limit for a whole encoded event, in bytes.
+	maxEventSize = 512
 )
 
 // An event is a user event in the HTTP API's JSON form.
@@ -33,97 +33,159 @@ type event struct {
 	LTime         int
 }
 
+// An eventPayload is the JSON payload of a job's event. It says where the job is.
+type eventPayload struct {
+	Prefix  string
+	Session string
+}
+
+// eventFire serves PUT /v1/event/fire/<name>. Only the events of jobs have an effect.
 func eventFire(c *call) (any, error) {
-	if len(c.body) > maxPayload {
-		return nil, &httpError{http.StatusRequestEntityTooLarge, fmt.Sprintf(
-			"Event payload too large, received %d bytes, max size: %d bytes.", len(c.body), maxPayload)}
+	if len(c.body) > maxPayloadSize {
+		return nil, httpErrorf(http.StatusRequestEntityTooLarge,
+			"Event payload too large, received %d bytes, max size: %d bytes.",
+			len(c.body), maxPayloadSize)
 	}
+
 	e := &event{
-		ID: newID(), Name: c.id, Payload: c.body, Version: 1,
-		NodeFilter: c.params.Get("node"), ServiceFilter: c.params.Get("service"), TagFilter: c.params.Get("tag"),
+		ID:            newID(),
+		Name:          c.arg,
+		Payload:       c.body,
+		NodeFilter:    c.params.Get("node"),
+		ServiceFilter: c.params.Get("service"),
+		TagFilter:     c.params.Get("tag"),
+		Version:       1,
 	}
 	matches, err := e.filter()
-	switch {
-	case err != nil:
+	if err != nil {
 		return nil, err
-	case e.encodedSize() > maxEvent:
-		return nil, fmt.Errorf("error broadcasting event: encoded user event exceeds configured limit of %d bytes after encoding", maxEvent)
 	}
-	var job payload
-	if e.Name != rexec || json.Unmarshal(e.Payload, &job) != nil {
-		return e, nil
+	if e.encodedSize() > maxEventSize {
+		return nil, fmt.Errorf("error broadcasting event: "+
+			"encoded user event exceeds configured limit of %d bytes after encoding", maxEventSize)
 	}
-	for _, a := range c.reach(job, matches) {
-		c.srv.start(a.execute)
+
+	if payload, ok := e.jobPayload(); ok {
+		for _, a := range c.srv.gossip(c.dc, payload, matches) {
+			c.srv.start(a.execute)
+		}
 	}
 	return e, nil
 }
 
-// reach returns an agent for each copy of an event that reaches a node.
-func (c *call) reach(job payload, matches func(*node) bool) (agents []*agent) {
-	c.srv.mu.Lock()
-	defer c.srv.mu.Unlock()
-	for _, n := range c.dc.nodes {
-		switch {
-		case !n.alive || n.external || n.execDisabled || !matches(n):
-		case n.misses > 0:
-			n.misses--
-		default:
-			for i := range 1 + n.repeats {
-				agents = append(agents, &agent{
-					srv: c.srv, node: n, generation: n.generation, job: job, delay: time.Duration(1+i) * n.ackDelay,
-					writes: make(chan []byte), done: make(chan struct{}),
-				})
-			}
+// jobPayload decodes the payload. ok is false if the event does not announce a job.
+func (e *event) jobPayload() (payload eventPayload, ok bool) {
+	if e.Name != jobEventName {
+		return eventPayload{}, false
+	}
+	err := json.Unmarshal(e.Payload, &payload)
+	return payload, err == nil
+}
+
+// gossip decides which nodes a job's event reaches. It returns an agent for each copy
+// that arrives, for the caller to start.
+func (s *Server) gossip(dc *datacenter, payload eventPayload, matches func(*node) bool) []*agent {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	var agents []*agent
+	for _, n := range dc.nodes {
+		if !n.acceptsJobs() || !matches(n) {
+			continue
+		}
+		if n.eventsToMiss > 0 {
+			n.eventsToMiss--
+			continue
+		}
+
+		for i := range 1 + n.extraCopies {
+			agents = append(agents, &agent{
+				srv:        s,
+				node:       n,
+				generation: n.generation,
+				payload:    payload,
+				delay:      time.Duration(1+i) * n.ackDelay,
+				output:     make(chan []byte),
+				done:       make(chan struct{}),
+			})
 		}
 	}
 	return agents
 }
 
-// filter returns a function that reports whether a node accepts the event. Its three
-// unanchored regular expressions match the node's name, the IDs of its services, and the
-// tags of a matching service.
+// filter returns a function that reports whether the event is meant for a node. The
+// event's three regular expressions are not anchored. They match the node's name, the
+// ID of one of its services, and a tag of that service.
 func (e *event) filter() (matches func(*node) bool, err error) {
 	if e.TagFilter != "" && e.ServiceFilter == "" {
 		return nil, errors.New("Cannot provide tag filter without service filter")
 	}
-	nodeRE, err1 := regexp.Compile(e.NodeFilter)
-	serviceRE, err2 := regexp.Compile(e.ServiceFilter)
-	tagRE, err3 := regexp.Compile(e.TagFilter)
-	for i, err := range []error{err1, err2, err3} {
-		if err != nil {
-			return nil, fmt.Errorf("Invalid %s filter: %w", []string{"node", "service", "tag"}[i], err)
-		}
+	nodeRegexp, err := regexp.Compile(e.NodeFilter)
+	if err != nil {
+		return nil, fmt.Errorf("Invalid node filter: %w", err)
 	}
+	serviceRegexp, err := regexp.Compile(e.ServiceFilter)
+	if err != nil {
+		return nil, fmt.Errorf("Invalid service filter: %w", err)
+	}
+	tagRegexp, err := regexp.Compile(e.TagFilter)
+	if err != nil {
+		return nil, fmt.Errorf("Invalid tag filter: %w", err)
+	}
+
 	matchesService := func(s service) bool {
-		return serviceRE.MatchString(s.id) && (e.TagFilter == "" || slices.ContainsFunc(s.tags, tagRE.MatchString))
-	}
-	return func(n *node) bool {
-		return nodeRE.MatchString(n.name) && (e.ServiceFilter == "" || slices.ContainsFunc(n.services, matchesService))
-	}, nil
-}
-
-// encodedSize returns the size of a job's event in gossip, in bytes, while the cluster has had
-// fewer than 128 events. An event is MessagePack within MessagePack.
-func (e *event) encodedSize() int {
-	field := func(key string, length int) int {
-		switch {
-		case length == 0:
-			return 0
-		case length < 32:
-			return len("\xa0") + len(key) + len("\xa0") + length
-		case length < 256:
-			return len("\xa0") + len(key) + len("\xd9\x00") + length
+		if !serviceRegexp.MatchString(s.id) {
+			return false
 		}
-		return len("\xa0") + len(key) + len("\xda\x00\x00") + length
+		return e.TagFilter == "" || slices.ContainsFunc(s.tags, tagRegexp.MatchString)
 	}
-	inner := len("\x84") + field("ID", len(e.ID)) + field("n", len(e.Name)) + field("p", len(e.Payload)) +
-		field("nf", len(e.NodeFilter)) + field("sf", len(e.ServiceFilter)) + field("tf", len(e.TagFilter)) + len("\xa1v\x01")
-	return len("\x03\x84\xa5LTime\x01\xa4Name\xb3consul:event:") + len(e.Name) + len("\xa7Payload\xda\x00\x00") + inner + len("\xa2CC\xc2")
+	matches = func(n *node) bool {
+		if !nodeRegexp.MatchString(n.name) {
+			return false
+		}
+		return e.ServiceFilter == "" || slices.ContainsFunc(n.services, matchesService)
+	}
+	return matches, nil
 }
 
-// A payload is the JSON payload of a job's event.
-type payload struct {
-	Prefix  string
-	Session string
+// encodedSize returns the size of the event in gossip, in bytes. It is exact while the
+// cluster has had fewer than 128 events, so that Serf's Lamport time fits in one byte.
+//
+// Consul encodes the event as MessagePack, and Serf wraps that in a MessagePack
+// message of its own. The string literals below are the constant bytes of both.
+func (e *event) encodedSize() int {
+	consulEvent := len("\x84") +
+		encodedFieldSize("ID", len(e.ID)) +
+		encodedFieldSize("n", len(e.Name)) +
+		encodedFieldSize("p", len(e.Payload)) +
+		encodedFieldSize("nf", len(e.NodeFilter)) +
+		encodedFieldSize("sf", len(e.ServiceFilter)) +
+		encodedFieldSize("tf", len(e.TagFilter)) +
+		len("\xa1v\x01")
+
+	return len("\x03\x84\xa5LTime\x01") +
+		len("\xa4Name\xb3consul:event:") + len(e.Name) +
+		len("\xa7Payload\xda\x00\x00") + consulEvent +
+		len("\xa2CC\xc2")
+}
+
+// encodedFieldSize returns the size in MessagePack of a short key and a string value
+// of the given length. Consul omits empty values.
+func encodedFieldSize(key string, length int) int {
+	if length == 0 {
+		return 0
+	}
+
+	var valueHeader int
+	switch {
+	case length < 32:
+		valueHeader = 1 // fixstr
+	case length < 256:
+		valueHeader = 2 // str 8
+	default:
+		valueHeader = 3 // str 16
+	}
+
+	const keyHeader = 1 // fixstr
+	return keyHeader + len(key) + valueHeader + length
 }

@@ -6,28 +6,32 @@ import (
 	"github.com/hashicorp/go-bexpr"
 )
 
-// newFilter compiles the call's filter expression for lists of type []T.
+// newFilter compiles the request's filter expression for lists of type []T. Without
+// an expression, the filter selects everything.
 func newFilter[T any](c *call) (*bexpr.Filter, error) {
-	return bexpr.CreateFilter(c.params.Get("filter"), &bexpr.EvaluatorConfig{Registry: selectable{}}, []T{})
+	config := &bexpr.EvaluatorConfig{Registry: selectable{}}
+	return bexpr.CreateFilter(c.params.Get("filter"), config, []T{})
 }
 
-// selectable has the fields that an expression can select.
+// selectable is a bexpr.Registry of the fields that a filter expression can select.
 type selectable struct{}
 
+// GetFieldConfigurations returns the selectable fields of a type.
 func (selectable) GetFieldConfigurations(t reflect.Type) (bexpr.FieldConfigurations, error) {
 	fields, err := bexpr.NilRegistry.GetFieldConfigurations(t)
-	hide(fields)
+	removeUnselectable(fields)
 	return fields, err
 }
 
-// hide removes the fields that Consul's expressions can't select.
-func hide(fields bexpr.FieldConfigurations) {
+// removeUnselectable removes, at any depth, the fields that the types of package api
+// have but Consul's expressions cannot select.
+func removeUnselectable(fields bexpr.FieldConfigurations) {
 	for name, field := range fields {
 		switch name {
 		case "CreateIndex", "ModifyIndex", "Locality", "ServiceLocality":
 			delete(fields, name)
 		default:
-			hide(field.SubFields)
+			removeUnselectable(field.SubFields)
 		}
 	}
 }

@@ -8,86 +8,95 @@ import (
 	"github.com/hashicorp/consul/api"
 )
 
-// SetHealth sets the health of a service on a node: passing, warning or
-// critical, as in [api.HealthPassing]. service is an ID or a name. If several
-// services have that name, it sets the health of each. If service is empty, it
-// sets the health of the node itself, which still takes jobs: see
-// [Server.Kill]. Before the first call, all are passing. SetHealth panics if
-// there is no such node, service or status.
-func (s *Server) SetHealth(node, service, status string) {
-	if !slices.Contains([]string{api.HealthPassing, api.HealthWarning, api.HealthCritical}, status) {
-		panic(fmt.Sprintf("exectest: no health %q: want passing, warning or critical", status))
-	}
-	defer s.lock()()
-	n := s.node(node)
-	found := service == ""
-	if found {
-		n.health = status
-	}
-	for i := range n.services {
-		if s := &n.services[i]; s.id == service || s.name == service {
-			s.health, found = status, true
+// serfHealth is the ID of the check in which Consul records whether a node's agent is
+// alive.
+const serfHealth = "serfHealth"
+
+// healthState serves GET /v1/health/state/<status>. The status may be "any".
+func healthState(c *call) (any, error) {
+	return listCatalog(c, func(n *node) []*api.HealthCheck {
+		var checks []*api.HealthCheck
+		for _, check := range n.apiChecks(n.services...) {
+			if c.arg == api.HealthAny || c.arg == check.Status {
+				checks = append(checks, check)
+			}
 		}
-	}
-	if !found {
-		panic(fmt.Sprintf("exectest: no service %q on node %q", service, node))
-	}
-	n.changed()
+		return checks
+	})
 }
 
-// checks returns the health checks of the node and these services, by their IDs.
-// SetHealth has made all but serfHealth.
-func (n *node) checks(services ...service) api.HealthChecks {
-	checks := api.HealthChecks{}
-	add := func(id, name, status string, s service) {
-		if status != "" {
-			checks = append(checks, &api.HealthCheck{
-				Node: n.name, CheckID: id, Name: name, Status: status, ServiceID: s.id, ServiceName: s.name, ServiceTags: s.tags,
-				CreateIndex: n.createIndex, ModifyIndex: n.modifyIndex,
+// healthNode serves GET /v1/health/node/<name>.
+func healthNode(c *call) (any, error) {
+	return listCatalog(c, func(n *node) []*api.HealthCheck {
+		if n.name != c.arg {
+			return nil
+		}
+		return n.apiChecks(n.services...)
+	})
+}
+
+// healthService serves GET /v1/health/service/<name>.
+func healthService(c *call) (any, error) {
+	onlyPassing := c.params.Has("passing") && c.params.Get("passing") != "false"
+
+	return listCatalog(c, func(n *node) []*api.ServiceEntry {
+		var instances []*api.ServiceEntry
+		for _, s := range n.instancesOf(c.arg, c.params["tag"]) {
+			checks := n.apiChecks(s)
+			if onlyPassing && checks.AggregatedStatus() != api.HealthPassing {
+				continue
+			}
+			instances = append(instances, &api.ServiceEntry{
+				Node:    n.apiNode(),
+				Service: n.apiAgentService(s),
+				Checks:  checks,
 			})
 		}
+		return instances
+	})
+}
+
+// apiChecks returns the health checks of the node and of the given services, sorted
+// by ID. Apart from serfHealth, a check exists only once Server.SetHealth has set it.
+func (n *node) apiChecks(services ...service) api.HealthChecks {
+	checks := api.HealthChecks{} // never null in JSON
+	add := func(check api.HealthCheck) {
+		check.Node = n.name
+		check.CreateIndex = n.createIndex
+		check.ModifyIndex = n.modifyIndex
+		checks = append(checks, &check)
 	}
-	add("node", "Node", n.health, service{})
-	switch {
-	case n.external:
-	case n.alive:
-		add(serfHealth, "Serf Health Status", api.HealthPassing, service{})
-	default:
-		add(serfHealth, "Serf Health Status", api.HealthCritical, service{})
+
+	if n.health != "" {
+		add(api.HealthCheck{CheckID: "node", Name: "Node", Status: n.health})
+	}
+	if !n.external {
+		add(api.HealthCheck{CheckID: serfHealth, Name: "Serf Health Status", Status: n.serfStatus()})
 	}
 	for _, s := range services {
-		add("service:"+s.id, fmt.Sprintf("Service '%s' check", s.name), s.health, s)
+		if s.health == "" {
+			continue
+		}
+		add(api.HealthCheck{
+			CheckID:     "service:" + s.id,
+			Name:        fmt.Sprintf("Service '%s' check", s.name),
+			Status:      s.health,
+			ServiceID:   s.id,
+			ServiceName: s.name,
+			ServiceTags: s.tags,
+		})
 	}
-	slices.SortFunc(checks, func(a, b *api.HealthCheck) int { return strings.Compare(a.CheckID, b.CheckID) })
+
+	slices.SortFunc(checks, func(a, b *api.HealthCheck) int {
+		return strings.Compare(a.CheckID, b.CheckID)
+	})
 	return checks
 }
 
-func healthState(c *call) (any, error) {
-	return catalogList(c, func(n *node) []*api.HealthCheck {
-		return slices.DeleteFunc(n.checks(n.services...), func(check *api.HealthCheck) bool {
-			return c.id != "any" && c.id != check.Status
-		})
-	})
-}
-
-func healthNode(c *call) (any, error) {
-	return catalogList(c, func(n *node) []*api.HealthCheck {
-		if n.name != c.id {
-			return nil
-		}
-		return n.checks(n.services...)
-	})
-}
-
-func healthService(c *call) (any, error) {
-	passing := c.params.Has("passing") && c.params.Get("passing") != "false"
-	return catalogList(c, func(n *node) (list []*api.ServiceEntry) {
-		for _, s := range c.instances(n) {
-			checks := n.checks(s)
-			if !passing || checks.AggregatedStatus() == api.HealthPassing {
-				list = append(list, &api.ServiceEntry{Node: n.catalog(), Service: n.agentService(s), Checks: checks})
-			}
-		}
-		return list
-	})
+// serfStatus returns the status of the node's check serfHealth.
+func (n *node) serfStatus() string {
+	if n.alive {
+		return api.HealthPassing
+	}
+	return api.HealthCritical
 }

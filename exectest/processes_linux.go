@@ -6,30 +6,53 @@ import (
 	"os"
 	"strconv"
 	"syscall"
+	"time"
 )
 
-// processes returns the process table without zombies. Before that it waits until
-// processes that are just starting or ending have done so.
-func processes(dir string) (table []process) {
-	// time.Sleep takes no time in a bubble, but moves its clock.
-	syscall.Nanosleep(&syscall.Timespec{Nsec: 5e6}, nil)
+// scanDelay precedes each scan. It gives processes that are just starting, stopping or
+// exiting the time to do so.
+const scanDelay = 5 * time.Millisecond
+
+// listProcesses returns the process table without zombies. It marks the processes
+// that have an environment variable with a path below marker.
+func listProcesses(marker string) []process {
+	// In a bubble, time.Sleep would take no real time, and advance the bubble's clock.
+	delay := syscall.NsecToTimespec(scanDelay.Nanoseconds())
+	syscall.Nanosleep(&delay, nil)
+
+	var table []process
 	entries, _ := os.ReadDir("/proc")
 	for _, e := range entries {
 		pid, err := strconv.Atoi(e.Name())
 		if err != nil {
-			continue
+			continue // not a process
 		}
-		// Both are empty if the process has ended or belongs to another user.
-		stat, _ := os.ReadFile("/proc/" + e.Name() + "/stat")
-		environ, _ := os.ReadFile("/proc/" + e.Name() + "/environ")
-		p := process{pid: pid, marked: bytes.Contains(environ, []byte("="+dir+"/"))}
-		// The name, in parentheses, may itself have spaces and parentheses.
-		stat = stat[bytes.LastIndexByte(stat, ')')+1:]
-		var state string
-		if _, err := fmt.Sscan(string(stat), &state, &p.parent, &p.group); err == nil && state != "Z" {
-			p.running = state == "R"
+		if p, ok := readProcess(pid, marker); ok {
 			table = append(table, p)
 		}
 	}
 	return table
+}
+
+// readProcess reads a process from /proc. ok is false if it has exited.
+func readProcess(pid int, marker string) (p process, ok bool) {
+	// A file that cannot be read counts as empty. The process has then exited, or
+	// belongs to another user.
+	dir := "/proc/" + strconv.Itoa(pid)
+	stat, _ := os.ReadFile(dir + "/stat")
+	environ, _ := os.ReadFile(dir + "/environ")
+
+	// The format is "pid (name) state ppid pgrp ...". The name may itself contain
+	// spaces and parentheses.
+	afterName := stat[bytes.LastIndexByte(stat, ')')+1:]
+	var state string
+	_, err := fmt.Sscan(string(afterName), &state, &p.parentPID, &p.groupID)
+	if err != nil || state == "Z" {
+		return process{}, false
+	}
+
+	p.pid = pid
+	p.marked = bytes.Contains(environ, []byte("="+marker+"/"))
+	p.runnable = state == "R"
+	return p, true
 }

@@ -9,20 +9,15 @@ import (
 	"slices"
 	"strings"
 	"time"
-
-	"github.com/hashicorp/go-uuid"
 )
 
 const (
-	// serfHealth is the ID of the check that Consul keeps for every node with
-	// an agent.
-	serfHealth = "serfHealth"
-
 	// minTTL and maxTTL are Consul's limits for a session's TTL.
 	minTTL = 10 * time.Second
 	maxTTL = 24 * time.Hour
 
-	// maxLockDelay is Consul's limit for a session's lock delay.
+	// maxLockDelay is Consul's limit for a session's lock delay. It accepts a longer
+	// one, but does not apply it.
 	maxLockDelay = 60 * time.Second
 )
 
@@ -38,98 +33,158 @@ type session struct {
 	CreateIndex uint64
 	ModifyIndex uint64
 
-	lifetime time.Duration // without a renewal; 0 means for ever
-	timer    *time.Timer   // nil without a lifetime
+	lifetime time.Duration // without a renewal; 0 means forever
+	timer    *time.Timer   // destroys the session; nil without a lifetime
 }
 
-func newID() string {
-	id, err := uuid.GenerateUUID()
-	if err != nil {
-		panic(fmt.Sprintf("exectest: %v", err)) // the system's random source failed
+// stopTimer keeps the session from expiring. The caller holds Server.mu.
+func (s *session) stopTimer() {
+	if s.timer != nil {
+		s.timer.Stop()
 	}
-	return id
 }
 
-// sessionCreate binds a session to the agent's own node and its check serfHealth,
-// unless the request says otherwise. Its errors have Consul's texts.
+// sessionCreate serves PUT /v1/session/create.
 func sessionCreate(c *call) (any, error) {
-	body := struct {
-		Name, Node, Behavior, TTL, LockDelay string
-		Checks, NodeChecks                   []string
-	}{Node: c.srv.self.name, Behavior: "release", LockDelay: "15s", Checks: []string{serfHealth}, NodeChecks: []string{serfHealth}}
-	if len(c.body) > 0 {
-		if err := json.Unmarshal(c.body, &body); err != nil {
-			return nil, &httpError{http.StatusBadRequest, fmt.Sprintf("Request decode failed: %v", err)}
-		}
-	}
-	delay, err := time.ParseDuration(body.LockDelay)
+	sess, err := parseSession(c.body, c.srv.self.name)
 	if err != nil {
-		return nil, &httpError{http.StatusBadRequest, fmt.Sprintf("Request decode failed: %v", err)}
-	}
-	ttl, err := time.ParseDuration(cmp.Or(body.TTL, "0"))
-	switch {
-	case err != nil:
-		return nil, fmt.Errorf("Session TTL '%s' invalid: %v", body.TTL, err)
-	case ttl != 0 && (ttl < minTTL || ttl > maxTTL):
-		return nil, fmt.Errorf("Invalid Session TTL '%d', must be between [%v=%v]", ttl, minTTL, maxTTL)
-	case body.Behavior != "release" && body.Behavior != "delete":
-		return nil, fmt.Errorf("Invalid Behavior setting '%s'", body.Behavior)
-	}
-	checks := slices.Concat(body.Checks, body.NodeChecks)
-	if len(body.Checks) == 0 || len(body.NodeChecks) == 0 {
-		checks = []string{}
+		return nil, err
 	}
 
-	s, dc := c.srv, c.dc
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	n := dc.node(body.Node)
-	if n == nil || n.left {
-		return nil, errors.New("apply failed: Missing node registration")
+	c.srv.mu.Lock()
+	defer c.srv.mu.Unlock()
+
+	if err := c.dc.validateSession(sess); err != nil {
+		return nil, err
 	}
-	for _, check := range checks {
-		if check != serfHealth || n.external {
-			return nil, fmt.Errorf("apply failed: Missing check '%s' registration", check)
-		}
-		if !n.alive {
-			return nil, fmt.Errorf("apply failed: Check '%s' is in critical state", check)
-		}
-	}
-	dc.sessionIndex = dc.next()
-	sess := &session{
-		ID: newID(), Name: body.Name, Node: body.Node, LockDelay: delay, Behavior: body.Behavior, TTL: body.TTL,
-		NodeChecks: slices.Compact(checks), CreateIndex: dc.sessionIndex, ModifyIndex: dc.sessionIndex,
-		lifetime: 2 * ttl, // Consul guarantees the TTL and may take twice as long
-	}
-	if sess.lifetime > 0 && !s.closed {
+
+	c.dc.sessionIndex = c.dc.nextIndex()
+	sess.ID = newID()
+	sess.CreateIndex = c.dc.sessionIndex
+	sess.ModifyIndex = c.dc.sessionIndex
+
+	if sess.lifetime > 0 && !c.srv.closed {
 		sess.timer = time.AfterFunc(sess.lifetime, func() {
-			s.mu.Lock()
-			defer s.mu.Unlock()
-			dc.destroySession(sess.ID)
+			c.srv.mu.Lock()
+			defer c.srv.mu.Unlock()
+			c.dc.destroySession(sess.ID)
 		})
 	}
-	dc.sessions[sess.ID] = sess
-	dc.changed.notify()
+
+	c.dc.sessions[sess.ID] = sess
+	c.dc.changed.notify()
 	return map[string]string{"ID": sess.ID}, nil
 }
 
-// destroySession ends a session and deletes or releases its keys at once.
+// parseSession returns the session that the body of a request describes, without its
+// ID and indexes. By default it is bound to defaultNode and its check serfHealth.
+func parseSession(body []byte, defaultNode string) (*session, error) {
+	request := struct {
+		Name, Node, Behavior, TTL, LockDelay string
+		Checks, NodeChecks                   []string
+	}{
+		Node:       defaultNode,
+		Behavior:   "release",
+		LockDelay:  "15s",
+		Checks:     []string{serfHealth},
+		NodeChecks: []string{serfHealth},
+	}
+	if len(body) > 0 {
+		if err := json.Unmarshal(body, &request); err != nil {
+			return nil, httpErrorf(http.StatusBadRequest, "Request decode failed: %v", err)
+		}
+	}
+
+	lockDelay, err := time.ParseDuration(request.LockDelay)
+	if err != nil {
+		return nil, httpErrorf(http.StatusBadRequest, "Request decode failed: %v", err)
+	}
+	ttl, err := parseTTL(request.TTL)
+	if err != nil {
+		return nil, err
+	}
+	if request.Behavior != "release" && request.Behavior != "delete" {
+		return nil, fmt.Errorf("Invalid Behavior setting '%s'", request.Behavior)
+	}
+
+	// An empty list in either field means no checks at all.
+	checks := []string{}
+	if len(request.Checks) > 0 && len(request.NodeChecks) > 0 {
+		checks = slices.Compact(slices.Concat(request.Checks, request.NodeChecks))
+	}
+
+	return &session{
+		Name:       request.Name,
+		Node:       request.Node,
+		LockDelay:  lockDelay,
+		Behavior:   request.Behavior,
+		TTL:        request.TTL,
+		NodeChecks: checks,
+		lifetime:   2 * ttl, // Consul guarantees the TTL, and may take twice as long
+	}, nil
+}
+
+// parseTTL parses a session's TTL. It returns 0 if the session has none.
+func parseTTL(text string) (time.Duration, error) {
+	ttl, err := time.ParseDuration(cmp.Or(text, "0"))
+	if err != nil {
+		return 0, fmt.Errorf("Session TTL '%s' invalid: %w", text, err)
+	}
+	if ttl != 0 && (ttl < minTTL || ttl > maxTTL) {
+		return 0, fmt.Errorf("Invalid Session TTL '%d', must be between [%v=%v]", ttl, minTTL, maxTTL)
+	}
+	return ttl, nil
+}
+
+// validateSession returns an error unless the catalog has the node and the checks of a
+// new session, and the checks are not critical. The only check that a session can
+// depend on here is serfHealth.
+func (dc *datacenter) validateSession(sess *session) error {
+	n := dc.registeredNode(sess.Node)
+	if n == nil {
+		return errors.New("apply failed: Missing node registration")
+	}
+
+	for _, check := range sess.NodeChecks {
+		if check != serfHealth || n.external {
+			return fmt.Errorf("apply failed: Missing check '%s' registration", check)
+		}
+		if !n.alive {
+			return fmt.Errorf("apply failed: Check '%s' is in critical state", check)
+		}
+	}
+	return nil
+}
+
+// sessionDestroy serves PUT /v1/session/destroy/<id>. It succeeds even if there is no
+// such session.
+func sessionDestroy(c *call) (any, error) {
+	c.srv.mu.Lock()
+	defer c.srv.mu.Unlock()
+
+	c.dc.destroySession(c.arg)
+	return true, nil
+}
+
+// destroySession destroys a session, if it exists. In the same write, it deletes or
+// releases the keys that the session holds, and starts their lock delay.
 func (dc *datacenter) destroySession(id string) {
 	sess := dc.sessions[id]
 	if sess == nil {
 		return
 	}
-	if sess.timer != nil {
-		sess.timer.Stop()
-	}
+	sess.stopTimer()
 	delete(dc.sessions, id)
-	index := dc.next()
+
+	index := dc.nextIndex()
 	dc.sessionIndex = index
+
 	entries, _ := dc.kv.list("")
 	for _, e := range entries {
 		if e.Session != id {
 			continue
 		}
+
 		if sess.Behavior == "delete" {
 			dc.kv.delete(e.Key, index)
 		} else {
@@ -137,37 +192,19 @@ func (dc *datacenter) destroySession(id string) {
 			released.Session = ""
 			dc.kv.set(released, index)
 		}
-		dc.lockDelay[e.Key] = time.Now().Add(min(sess.LockDelay, maxLockDelay))
+		dc.lockDelayUntil[e.Key] = time.Now().Add(min(sess.LockDelay, maxLockDelay))
 	}
 	dc.changed.notify()
 }
 
-// sessionsOf returns the node's sessions sorted by ID. An empty name means all
-// nodes.
-func (dc *datacenter) sessionsOf(node string) []*session {
-	list := []*session{}
-	for _, sess := range dc.sessions {
-		if node == "" || sess.Node == node {
-			list = append(list, sess)
-		}
-	}
-	slices.SortFunc(list, func(a, b *session) int { return strings.Compare(a.ID, b.ID) })
-	return list
-}
-
-func sessionDestroy(c *call) (any, error) {
-	c.srv.mu.Lock()
-	defer c.srv.mu.Unlock()
-	c.dc.destroySession(c.id)
-	return true, nil
-}
-
+// sessionRenew serves PUT /v1/session/renew/<id>.
 func sessionRenew(c *call) (any, error) {
 	c.srv.mu.Lock()
 	defer c.srv.mu.Unlock()
-	sess := c.dc.sessions[c.id]
+
+	sess := c.dc.sessions[c.arg]
 	if sess == nil {
-		return nil, &httpError{http.StatusNotFound, fmt.Sprintf("Session id '%s' not found", c.id)}
+		return nil, httpErrorf(http.StatusNotFound, "Session id '%s' not found", c.arg)
 	}
 	if sess.timer != nil {
 		sess.timer.Reset(sess.lifetime)
@@ -175,25 +212,40 @@ func sessionRenew(c *call) (any, error) {
 	return []*session{sess}, nil
 }
 
+// sessionInfo serves GET /v1/session/info/<id>. The response is a list of at most one
+// session.
 func sessionInfo(c *call) (any, error) {
-	var list []*session
+	var sessions []*session
 	c.read(&c.dc.changed, func() uint64 {
-		list = []*session{}
-		if sess := c.dc.sessions[c.id]; sess != nil {
-			list = append(list, sess)
+		sessions = []*session{} // never null in JSON
+		if sess := c.dc.sessions[c.arg]; sess != nil {
+			sessions = append(sessions, sess)
 		}
-		c.missing = len(list) == 0
+		c.itemMissing = len(sessions) == 0
 		return max(c.dc.sessionIndex, 1)
 	})
-	return list, nil
+	return sessions, nil
 }
 
-// sessionList lists the sessions of a node, or all.
+// sessionList serves GET /v1/session/list and GET /v1/session/node/<name>.
 func sessionList(c *call) (any, error) {
-	var list []*session
+	var sessions []*session
 	c.read(&c.dc.changed, func() uint64 {
-		list = c.dc.sessionsOf(c.id)
+		sessions = c.dc.sessionsOf(c.arg)
 		return max(c.dc.sessionIndex, 1)
 	})
-	return list, nil
+	return sessions, nil
+}
+
+// sessionsOf returns the sessions of a node, sorted by ID. An empty name means all
+// nodes.
+func (dc *datacenter) sessionsOf(node string) []*session {
+	sessions := []*session{} // never null in JSON
+	for _, sess := range dc.sessions {
+		if node == "" || sess.Node == node {
+			sessions = append(sessions, sess)
+		}
+	}
+	slices.SortFunc(sessions, func(a, b *session) int { return strings.Compare(a.ID, b.ID) })
+	return sessions
 }

@@ -9,38 +9,45 @@ import (
 	"syscall"
 )
 
-// A transport calls the cluster's handler without a socket, on the client's
-// goroutine.
-type transport struct{ srv *Server }
+// A transport serves requests without a socket, on the client's goroutine.
+type transport struct {
+	srv *Server
+}
 
-// RoundTrip fails as a network connection would. It returns a dial error if the
-// request did not reach the cluster, io.EOF if the answer was lost, and the
+// RoundTrip fails in the same ways as a network connection. It returns a dial error if
+// the request did not reach the cluster, io.EOF if the response was lost, and the
 // context's cause if the client gave up.
 func (t transport) RoundTrip(r *http.Request) (*http.Response, error) {
-	if ctx := r.Context(); ctx.Err() != nil {
+	ctx := r.Context()
+	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
-	if err := t.srv.misplaced(); err != nil {
+	// This is an error and not a panic, because the goroutine may not be the test's.
+	if err := t.srv.checkBubble(); err != nil {
 		return nil, err
 	}
-	answer := httptest.NewRecorder()
-	err := t.serve(answer, asServed(r))
-	if ctx := r.Context(); ctx.Err() != nil {
-		return nil, context.Cause(ctx)
+
+	recorder := httptest.NewRecorder()
+	err := t.serve(recorder, serverRequest(r))
+	if ctx.Err() != nil {
+		return nil, context.Cause(ctx) // it is the reason for err, if there is one
 	}
 	if err != nil {
 		return nil, err
 	}
-	resp := answer.Result()
-	resp.Request = r
-	return resp, nil
+
+	response := recorder.Result()
+	response.Request = r
+	return response, nil
 }
 
+// serve serves a request, and converts the panics of Server.serve to network errors.
 func (t transport) serve(w http.ResponseWriter, r *http.Request) (err error) {
 	defer r.Body.Close()
 	defer func() {
 		switch p := recover(); p {
 		case nil:
+			return
 		case errRefused:
 			err = &net.OpError{Op: "dial", Net: "tcp", Addr: &net.TCPAddr{}, Err: syscall.ECONNREFUSED}
 		case http.ErrAbortHandler:
@@ -49,20 +56,22 @@ func (t transport) serve(w http.ResponseWriter, r *http.Request) (err error) {
 			panic(p)
 		}
 	}()
+
 	t.srv.serve(w, r)
 	return nil
 }
 
-// asServed returns the request in the form in which a handler gets it from
-// net/http's server.
-func asServed(r *http.Request) *http.Request {
-	req := r.Clone(r.Context())
-	req.RequestURI, req.RemoteAddr = r.URL.RequestURI(), "127.0.0.1:1"
-	if req.Host == "" {
-		req.Host = r.URL.Host
+// serverRequest returns a client's request in the form in which a handler would get it
+// from an http.Server.
+func serverRequest(r *http.Request) *http.Request {
+	served := r.Clone(r.Context())
+	served.RequestURI = r.URL.RequestURI()
+	served.RemoteAddr = "127.0.0.1:1"
+	if served.Host == "" {
+		served.Host = r.URL.Host
 	}
-	if r.Body == nil {
-		req.Body = http.NoBody
+	if served.Body == nil {
+		served.Body = http.NoBody
 	}
-	return req
+	return served
 }

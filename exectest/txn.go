@@ -8,131 +8,185 @@ import (
 	"strings"
 )
 
-type txnOp struct{ KV kvOp }
+// maxTxnOps is the limit for the operations of a transaction in Consul up to 1.12.
+// Newer servers accept 128.
+const maxTxnOps = 64
 
-type txnResult struct{ KV *entry }
-
-type txnError struct {
-	OpIndex int
-	What    string
-}
-
-type txnAnswer struct {
-	Results []txnResult
-	Errors  []txnError
-}
-
-// txn applies all operations or none.
-func txn(c *call) (any, error) {
-	var ops []txnOp
-	if err := json.Unmarshal(c.body, &ops); err != nil {
-		return nil, &httpError{http.StatusBadRequest, fmt.Sprintf("Failed to parse body: %v", err)}
+// These types are a transaction in the HTTP API's JSON form. Only operations on the KV
+// store are implemented.
+type (
+	txnOp struct {
+		KV kvOp
 	}
-	if len(ops) > maxTxnOps {
-		return nil, &httpError{http.StatusRequestEntityTooLarge,
-			fmt.Sprintf("Transaction contains too many operations (%d > %d)", len(ops), maxTxnOps)}
+	txnResponse struct {
+		Results []txnResult
+		Errors  []txnError
 	}
-	var answer txnAnswer
-	if slices.ContainsFunc(ops, txnOp.writes) {
-		c.write(func(index uint64) {
-			before := c.dc.kv
-			before.entries = slices.Clone(before.entries)
-			if answer = c.dc.transact(ops, index); answer.Errors != nil {
-				c.dc.kv = before
-			}
-		})
-	} else {
-		c.srv.mu.Lock()
-		answer = c.dc.transact(ops, 0)
-		c.srv.mu.Unlock()
+	txnResult struct {
+		KV *entry
 	}
-	if answer.Errors != nil {
-		c.header.Set("Content-Type", "application/json")
-		return nil, &httpError{http.StatusConflict, marshal(txnAnswer{Errors: answer.Errors})}
+	txnError struct {
+		OpIndex int
+		What    string
 	}
-	return answer, nil
-}
+)
 
-// writes reports whether the operation may change something.
-func (op txnOp) writes() bool {
+// isWrite reports whether the operation may change the KV store.
+func (op txnOp) isWrite() bool {
 	return !strings.HasPrefix(op.KV.Verb, "get") && !strings.HasPrefix(op.KV.Verb, "check")
 }
 
-func (dc *datacenter) transact(ops []txnOp, index uint64) txnAnswer {
-	answer := txnAnswer{Results: []txnResult{}}
-	refuse := func(i int, format string, a ...any) {
-		answer.Errors = append(answer.Errors, txnError{i, fmt.Sprintf(format, a...)})
+// txn serves PUT /v1/txn. It applies all operations or none.
+func txn(c *call) (any, error) {
+	var ops []txnOp
+	if err := json.Unmarshal(c.body, &ops); err != nil {
+		return nil, httpErrorf(http.StatusBadRequest, "Failed to parse body: %v", err)
 	}
-	// Consul finds some errors before it applies anything. If there is one, the
-	// answer names no operation that would fail later.
-	for i, op := range ops {
-		if op.KV.Key == "" && op.KV.Verb != "delete-tree" {
-			refuse(i, "Must provide key")
-		} else if op.KV.Verb == "lock" && dc.lockDelayed(op.KV.Key) {
-			refuse(i, "failed to lock key %q due to lock delay", op.KV.Key)
-		}
+	if len(ops) > maxTxnOps {
+		return nil, httpErrorf(http.StatusRequestEntityTooLarge,
+			"Transaction contains too many operations (%d > %d)", len(ops), maxTxnOps)
 	}
-	if answer.Errors != nil {
-		return answer
+
+	var response txnResponse
+	if slices.ContainsFunc(ops, txnOp.isWrite) {
+		c.write(func(index uint64) {
+			snapshot := c.dc.kv.clone()
+			response = c.dc.applyAll(ops, index)
+			if response.Errors != nil {
+				c.dc.kv = snapshot // roll back
+			}
+		})
+	} else {
+		// A read-only transaction uses no index and wakes no blocking query.
+		c.srv.mu.Lock()
+		response = c.dc.applyAll(ops, 0)
+		c.srv.mu.Unlock()
 	}
+
+	if response.Errors != nil {
+		c.header.Set("Content-Type", "application/json")
+		body := mustMarshal(txnResponse{Errors: response.Errors})
+		return nil, &httpError{status: http.StatusConflict, text: body}
+	}
+	return response, nil
+}
+
+// applyAll applies the operations of a transaction. It continues after an error, so
+// that the response names every operation that fails. The caller rolls back.
+func (dc *datacenter) applyAll(ops []txnOp, index uint64) txnResponse {
+	if errs := dc.precheck(ops); errs != nil {
+		return txnResponse{Errors: errs}
+	}
+
+	response := txnResponse{Results: []txnResult{}} // never null in JSON
 	for i, op := range ops {
 		entries, err := dc.apply(op.KV, index)
 		if err != nil {
-			refuse(i, "%v", err)
+			response.Errors = append(response.Errors, txnError{OpIndex: i, What: err.Error()})
 		}
 		for _, e := range entries {
-			answer.Results = append(answer.Results, txnResult{e})
+			response.Results = append(response.Results, txnResult{KV: e})
 		}
 	}
-	return answer
+	return response
 }
 
-// apply applies one operation and returns the keys for the answer. Only get
+// precheck returns the errors that Consul finds before it applies anything. If there
+// is one, the response names no operation that would fail later.
+func (dc *datacenter) precheck(ops []txnOp) []txnError {
+	var errs []txnError
+	for i, op := range ops {
+		switch {
+		case op.KV.Key == "" && op.KV.Verb != "delete-tree":
+			errs = append(errs, txnError{OpIndex: i, What: "Must provide key"})
+		case op.KV.Verb == "lock" && dc.inLockDelay(op.KV.Key):
+			what := fmt.Sprintf("failed to lock key %q due to lock delay", op.KV.Key)
+			errs = append(errs, txnError{OpIndex: i, What: what})
+		}
+	}
+	return errs
+}
+
+// apply applies one operation, and returns its entries for the response. Only the get
 // verbs return values.
 func (dc *datacenter) apply(op kvOp, index uint64) ([]*entry, error) {
-	e, ok, err := dc.kv.get(op.Key), true, error(nil)
+	current := dc.kv.get(op.Key)
+
 	switch op.Verb {
+	case "get":
+		if current == nil {
+			return nil, fmt.Errorf("key %q doesn't exist", op.Key)
+		}
+		return []*entry{current}, nil
+
+	case "get-or-empty":
+		if current == nil {
+			return []*entry{{Key: op.Key}}, nil
+		}
+		return []*entry{current}, nil
+
 	case "get-tree":
 		entries, _ := dc.kv.list(op.Key)
 		return entries, nil
-	case "get", "get-or-empty":
-		if e == nil {
-			if op.Verb == "get" {
-				return nil, fmt.Errorf("key %q doesn't exist", op.Key)
-			}
-			e = &entry{Key: op.Key}
-		}
-		return []*entry{e}, nil
+
 	case "check-not-exists":
-		ok = e == nil
-	case "check-session", "check-index":
-		switch {
-		case e == nil:
-			err = fmt.Errorf("failed to check %s, key %q doesn't exist", strings.TrimPrefix(op.Verb, "check-"), op.Key)
-		case op.Verb == "check-session" && e.Session != op.Session:
-			err = fmt.Errorf("failed session check for key %q, current session %q != %q", op.Key, e.Session, op.Session)
-		case op.Verb == "check-index" && e.ModifyIndex != op.Index:
-			err = fmt.Errorf("failed index check for key %q, current modify index %d != %d", op.Key, e.ModifyIndex, op.Index)
+		if current != nil {
+			return nil, fmt.Errorf("key %q exists", op.Key)
 		}
+		return nil, nil
+
+	case "check-session":
+		if current == nil {
+			return nil, fmt.Errorf("failed to check session, key %q doesn't exist", op.Key)
+		}
+		if current.Session != op.Session {
+			return nil, fmt.Errorf("failed session check for key %q, current session %q != %q",
+				op.Key, current.Session, op.Session)
+		}
+		return withoutValue(current), nil
+
+	case "check-index":
+		if current == nil {
+			return nil, fmt.Errorf("failed to check index, key %q doesn't exist", op.Key)
+		}
+		if current.ModifyIndex != op.Index {
+			return nil, fmt.Errorf("failed index check for key %q, current modify index %d != %d",
+				op.Key, current.ModifyIndex, op.Index)
+		}
+		return withoutValue(current), nil
+
 	default:
-		e, ok, err = dc.write(op, index)
+		return dc.applyWrite(op, index)
 	}
-	if err == nil && !ok {
-		err = fmt.Errorf(txnRefusals[op.Verb], op.Key)
-	}
-	if err != nil || e == nil {
-		return nil, err
-	}
-	shown := *e
-	shown.Value = nil
-	return []*entry{&shown}, nil
 }
 
-// txnRefusals are Consul's error texts for operations whose condition fails.
-var txnRefusals = map[string]string{
-	"cas":              "failed to set key %q, index is stale",
-	"delete-cas":       "failed to delete key %q, index is stale",
-	"lock":             "failed to lock key %q, lock is already held",
-	"unlock":           "failed to unlock key %q, lock isn't held, or is held by another session",
-	"check-not-exists": "key %q exists",
+// applyWrite is apply for the verbs that modify the KV store.
+func (dc *datacenter) applyWrite(op kvOp, index uint64) ([]*entry, error) {
+	stored, ok, err := dc.write(op, index)
+	if err != nil {
+		return nil, err
+	}
+	if !ok {
+		return nil, fmt.Errorf(failedConditionFormats[op.Verb], op.Key)
+	}
+	if stored == nil {
+		return nil, nil // a deletion has no result
+	}
+	return withoutValue(stored), nil
+}
+
+// failedConditionFormats has Consul's error, by verb, for a write whose condition does
+// not hold. The argument is the key.
+var failedConditionFormats = map[string]string{
+	"cas":        "failed to set key %q, index is stale",
+	"delete-cas": "failed to delete key %q, index is stale",
+	"lock":       "failed to lock key %q, lock is already held",
+	"unlock":     "failed to unlock key %q, lock isn't held, or is held by another session",
+}
+
+// withoutValue returns a result that has a copy of e without its value.
+func withoutValue(e *entry) []*entry {
+	result := *e
+	result.Value = nil
+	return []*entry{&result}
 }

@@ -1,0 +1,231 @@
+package exectest
+
+// This file follows agent/remote_exec.go in Consul.
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"path"
+	"strconv"
+	"time"
+
+	"github.com/consulexec/consulexec/internal/runner"
+)
+
+const (
+	// chunkSize is the most output that an agent writes to one key, in bytes.
+	chunkSize = 4096
+
+	// flushDelay is the time from the command's last write until an agent sends a
+	// partial chunk.
+	flushDelay = 500 * time.Millisecond
+
+	// minHeartbeatInterval stands for the time of a write through Raft. A job with a
+	// Wait of 0 floods the KV store, as it does in Consul, but a bubble's clock still
+	// advances.
+	minHeartbeatInterval = time.Millisecond
+
+	// exitAgentFailed is the exit status that an agent reports if it cannot start the
+	// command or write its output.
+	exitAgentFailed = 255
+)
+
+// An agent handles one copy of a job's event on behalf of a node's Consul agent.
+type agent struct {
+	srv        *Server
+	node       *node
+	generation int // the node's, when the event was fired; a restart drops the job
+	payload    eventPayload
+	delay      time.Duration // from the firing of the event to its arrival
+
+	output    chan []byte   // from the command
+	done      chan struct{} // closed when execute no longer receives from output
+	nextChunk int           // used only by execute's goroutine
+	silenced  bool          // see Job.Silence; guarded by Server.mu
+}
+
+// execute reads the job, acknowledges it, starts the command, and reports its output
+// and exit status. It runs on a goroutine of its own.
+func (a *agent) execute() {
+	defer close(a.done)
+
+	if !sleep(a.srv.ctx, a.delay) {
+		return
+	}
+	job, ok := a.readJob()
+	if !ok {
+		return
+	}
+	if !a.report("ack", nil) {
+		return
+	}
+
+	command := a.prepare(job)
+	exited := make(chan int, 1) // buffered, because the command may outlive execute
+	a.srv.start(func() {
+		status := 1 // if the Handler calls runtime.Goexit, as t.Fatal does
+		defer func() { exited <- status }()
+		status = command()
+	})
+
+	status := a.streamOutput(max(job.Wait, minHeartbeatInterval), exited)
+	a.report("exit", []byte(strconv.Itoa(status)))
+}
+
+// readJob reads the job from the KV store. It fails if the job is missing or
+// malformed, or the node's agent has stopped since the event was fired.
+func (a *agent) readJob() (*Job, bool) {
+	a.srv.mu.Lock()
+	defer a.srv.mu.Unlock()
+
+	stored := a.node.dc.kv.get(path.Join(a.payload.Prefix, a.payload.Session, "job"))
+	if stored == nil || a.hasStopped() {
+		return nil, false
+	}
+
+	var document struct {
+		runner.Job // embedded, because its fields are at the top level in JSON
+		Wait       time.Duration
+	}
+	if err := json.Unmarshal(stored.Value, &document); err != nil {
+		return nil, false
+	}
+
+	job := &Job{
+		Node:    a.node.name,
+		Prefix:  a.payload.Prefix,
+		Session: a.payload.Session,
+		Command: document.Command,
+		Args:    document.Args,
+		Script:  document.Script,
+		Wait:    document.Wait,
+		Output:  a,
+		Stderr:  a,
+		agent:   a,
+		raw:     document.Job,
+	}
+	if command, args, ok := given(document.Job); ok {
+		job.Command = command
+		job.Args = args
+	}
+	return job, true
+}
+
+// streamOutput reports output and heartbeats until the command exits. It returns the
+// exit status, or exitAgentFailed as soon as a write fails.
+func (a *agent) streamOutput(heartbeatInterval time.Duration, exited <-chan int) int {
+	heartbeat := time.NewTimer(heartbeatInterval)
+	defer heartbeat.Stop()
+
+	flush := time.NewTimer(flushDelay)
+	flush.Stop() // it runs only while output is buffered
+	defer flush.Stop()
+
+	var buffered []byte
+	for {
+		var due []byte // the beginning of buffered that is sent now
+
+		select {
+		case data := <-a.output:
+			buffered = append(buffered, data...)
+			flush.Reset(flushDelay)
+			if len(buffered) < chunkSize {
+				continue
+			}
+
+			partial := len(buffered) % chunkSize
+			due = buffered[:len(buffered)-partial]
+			if partial == 0 {
+				flush.Stop()
+			}
+
+		case <-flush.C:
+			due = buffered
+
+		case <-heartbeat.C:
+			due = nil // a heartbeat is an empty chunk, even if output is buffered
+
+		case status := <-exited:
+			if len(buffered) > 0 && !a.reportOutput(buffered) {
+				return exitAgentFailed
+			}
+			return status
+
+		case <-a.srv.ctx.Done():
+			return exitAgentFailed
+		}
+
+		if !a.reportOutput(due) {
+			return exitAgentFailed
+		}
+		buffered = bytes.Clone(buffered[len(due):])
+		heartbeat.Reset(heartbeatInterval)
+	}
+}
+
+// reportOutput writes output in chunks, and reports whether all writes succeeded.
+// Empty output makes one empty chunk, which is a heartbeat.
+func (a *agent) reportOutput(output []byte) bool {
+	for {
+		size := min(len(output), chunkSize)
+		if !a.report(fmt.Sprintf("out/%05x", a.nextChunk), output[:size]) {
+			return false
+		}
+		a.nextChunk++
+
+		output = output[size:]
+		if len(output) == 0 {
+			return true
+		}
+	}
+}
+
+// Write passes the command's output to the agent. It discards the output if the agent
+// has abandoned the job.
+func (a *agent) Write(p []byte) (int, error) {
+	if len(p) == 0 {
+		return 0, nil
+	}
+
+	select {
+	case a.output <- bytes.Clone(p):
+	case <-a.done:
+	}
+	return len(p), nil
+}
+
+// report writes a key of the job below the node's name, and reports whether it
+// succeeded.
+func (a *agent) report(key string, value []byte) bool {
+	return a.put(path.Join(a.node.name, key), value)
+}
+
+// put writes a key of the job and locks it with the job's session, as agents do for
+// every write. It reports whether it succeeded.
+func (a *agent) put(key string, value []byte) bool {
+	a.stopIfSignalled()
+
+	a.srv.mu.Lock()
+	defer a.srv.mu.Unlock()
+	if a.srv.closed || a.silenced || a.hasStopped() {
+		return false
+	}
+
+	op := kvOp{
+		Verb:    "lock",
+		Key:     path.Join(a.payload.Prefix, a.payload.Session) + "/" + key,
+		Value:   bytes.Clone(value),
+		Session: a.payload.Session,
+	}
+	dc := a.node.dc
+	_, ok, _ := dc.write(op, dc.nextIndex()) // ok is false after an error, too
+	dc.changed.notify()
+	return ok
+}
+
+// hasStopped reports whether the node's agent has stopped since the event was fired,
+// even if it has started again. The caller holds Server.mu.
+func (a *agent) hasStopped() bool {
+	return a.generation != a.node.generation
+}

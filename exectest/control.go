@@ -1,0 +1,203 @@
+package exectest
+
+// This file has the methods with which a test changes and inspects the cluster.
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/hashicorp/consul/api"
+)
+
+// Kill stops the node's agent at once, as a crash does. The agent writes nothing more,
+// and its check serfHealth becomes critical. Sessions that depend on this check are
+// destroyed. Commands that have started keep running.
+func (s *Server) Kill(name string) {
+	s.mustMatchBubble()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.mustFindNode(name).stopAgent()
+}
+
+// KillControlGroup stops the node's agent, as [Server.Kill] does, and kills all its
+// commands. The contexts of their Handlers are cancelled. That is what systemd does
+// with KillMode=control-group.
+func (s *Server) KillControlGroup(name string) {
+	s.mustMatchBubble()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	n := s.mustFindNode(name)
+	n.stopAgent()
+
+	n.cancelCommands()
+	n.ctx, n.cancelCommands = context.WithCancel(s.ctx) // for later commands
+	for _, g := range n.guards {
+		g.die()
+	}
+	if !s.closed {
+		killProcesses(n.tempDir, []*node{n})
+	}
+}
+
+// Reboot kills the node's agent and commands, as [Server.KillControlGroup] does, and
+// starts the agent again. The node has then forgotten its earlier runs and their
+// output. It still remembers runs that used [RunCommand], because this machine has
+// not restarted.
+func (s *Server) Reboot(name string) {
+	s.KillControlGroup(name)
+
+	s.mu.Lock()
+	clear(s.mustFindNode(name).guards)
+	s.mu.Unlock()
+
+	s.Start(name)
+}
+
+// Leave makes the node leave the cluster gracefully, as "consul leave" does, or
+// SIGTERM to a client agent. The agent stops as with [Server.Kill], and commands that
+// have started keep running. Until [Server.Start], the catalog has neither the node
+// nor its services and checks. All its sessions are destroyed, even those without
+// checks.
+//
+// Runs create their sessions on the first node, which serves the HTTP API. While that
+// node is out of the catalog, no run can start.
+func (s *Server) Leave(name string) {
+	s.mustMatchBubble()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.mustFindNode(name).leave()
+}
+
+// Start starts the agent of a node that is down or has left. The agent knows nothing
+// of earlier jobs. Start does nothing if the agent is running.
+func (s *Server) Start(name string) {
+	s.mustMatchBubble()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.mustFindNode(name).startAgent()
+}
+
+// SetHealth sets the health of a service on a node. The status is passing, warning or
+// critical, as in [api.HealthPassing]. Initially, everything is passing.
+//
+// service is an ID or a name. If several services have that name, SetHealth sets the
+// health of each. If service is empty, it sets the health of the node itself, which
+// still runs jobs; to stop the agent, see [Server.Kill].
+//
+// SetHealth panics if there is no such node, service or status.
+func (s *Server) SetHealth(node, service, status string) {
+	statuses := []string{api.HealthPassing, api.HealthWarning, api.HealthCritical}
+	if !slices.Contains(statuses, status) {
+		panic(fmt.Sprintf("exectest: no health %q: want passing, warning or critical", status))
+	}
+
+	s.mustMatchBubble()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	n := s.mustFindNode(node)
+	found := false
+	if service == "" {
+		n.health = status
+		found = true
+	}
+	for i, svc := range n.services {
+		if svc.id == service || svc.name == service {
+			n.services[i].health = status
+			found = true
+		}
+	}
+	if !found {
+		panic(fmt.Sprintf("exectest: no service %q on node %q", service, node))
+	}
+	n.updateCatalog()
+}
+
+// Executions returns how many times the node has started a command. The status
+// queries and kill jobs of package consulexec do not count.
+func (s *Server) Executions(name string) int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.mustFindNode(name).executions
+}
+
+// Keys returns the keys with this prefix in all datacenters, sorted within each.
+func (s *Server) Keys(prefix string) []string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	var keys []string
+	for _, dc := range s.datacenters {
+		entries, _ := dc.kv.list(prefix)
+		for _, e := range entries {
+			keys = append(keys, e.Key)
+		}
+	}
+	return keys
+}
+
+// Put sets a key in the first datacenter. If the key was locked, it no longer is.
+func (s *Server) Put(key string, value []byte) {
+	s.mustMatchBubble()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	dc := s.localDatacenter()
+	dc.kv.set(entry{Key: key, Value: slices.Clone(value)}, dc.nextIndex())
+	dc.changed.notify()
+}
+
+// Delete deletes a key in the first datacenter, if it exists.
+func (s *Server) Delete(key string) {
+	s.mustMatchBubble()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	dc := s.localDatacenter()
+	dc.kv.delete(key, dc.nextIndex())
+	dc.changed.notify()
+}
+
+// Sessions returns the IDs of the sessions in all datacenters, sorted within each.
+func (s *Server) Sessions() []string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	var ids []string
+	for _, dc := range s.datacenters {
+		for _, sess := range dc.sessionsOf("") {
+			ids = append(ids, sess.ID)
+		}
+	}
+	return ids
+}
+
+// DestroySession destroys a session in any datacenter, as if its TTL had expired. It
+// does nothing if there is no such session.
+func (s *Server) DestroySession(id string) {
+	s.mustMatchBubble()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	for _, dc := range s.datacenters {
+		dc.destroySession(id)
+	}
+}
+
+// RewindIndex makes Consul's index start at 1 again, as after a snapshot is restored.
+// Blocking queries that are waiting return at once. Later queries with an old index
+// block for their whole wait time, and then return the new index.
+func (s *Server) RewindIndex() {
+	s.mustMatchBubble()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	for _, dc := range s.datacenters {
+		dc.rewind()
+	}
+}

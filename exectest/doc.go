@@ -1,0 +1,44 @@
+// Package exectest is an in-process Consul cluster for tests and examples. Its
+// nodes run the commands of package consulexec.
+//
+//	srv := exectest.NewServer(exectest.Node("web-1"), exectest.Node("web-2"))
+//	defer srv.Close()
+//	result, err := consulexec.Run(ctx, "uptime", consulexec.WithClient(srv.Client()))
+//
+// The cluster implements the part of Consul's HTTP API that remote exec needs, in any
+// number of datacenters: sessions, transactions, catalog, health, agent, status,
+// events, and the KV store with locks and blocking queries. Its nodes behave like
+// Consul's agents. By default, they really run the command, on this machine. To
+// script a node, give it a [Handler], which runs instead.
+//
+// Start with [NewServer] and [Node]. The examples show the usual cases:
+//
+//   - A command fails: [Run] and [Answer].
+//   - A node is down: [Down] and [Server.Kill].
+//   - A node leaves the cluster: [Server.Leave].
+//   - Consul has an outage: [Server.Fault].
+//
+// # Time
+//
+// In a bubble of [testing/synctest], tests of long timeouts take no real time.
+// [Server.Client] works there, because it needs no socket. A socket would stop the
+// bubble's clock, so NewServer does not listen in a bubble, and [Server.URL] stays
+// empty. A real command stops the clock while it runs.
+//
+// Use a Server only in the bubble in which it was created. Otherwise its methods
+// panic and the requests of its clients fail, with a message that says why.
+//
+// # What differs from Consul
+//
+//   - Where Consul allows a range of durations, the longest applies: a session
+//     lives for twice its TTL, and a blocking query waits a sixteenth longer
+//     than requested.
+//   - Gossip is immediate and reaches every node. To change that, see [AckAfter],
+//     [MissEvents] and [RepeatEvents].
+//   - ACL tokens are ignored. To refuse requests, see [Denied].
+//   - The commands of all nodes share this machine's files and processes. Only
+//     the temporary directory is different for each node.
+//   - The HTTP API keeps answering when nodes are killed or leave.
+//   - A transaction may have 64 operations, as in Consul up to 1.12.
+//   - Responses are not compressed.
+package exectest

@@ -1,0 +1,122 @@
+package exectest
+
+import (
+	"maps"
+	"time"
+)
+
+// An Option configures a cluster for [NewServer].
+type Option func(*cluster)
+
+// A cluster is what an Option applies to.
+type cluster struct {
+	srv *Server
+	dc  *datacenter // the datacenter that is being configured
+}
+
+// Node adds a node. The first node of a datacenter is its Consul server, unless
+// another one has [ConsulServer]. The agent of the very first node serves the HTTP
+// API. A datacenter without this option has a single node, named localhost.
+func Node(name string, opts ...NodeOption) Option {
+	return func(c *cluster) {
+		n := newNode(c.srv.ctx, c.dc, name)
+		for _, opt := range opts {
+			opt(n)
+		}
+		c.dc.nodes = append(c.dc.nodes, n)
+	}
+}
+
+// Datacenter adds a datacenter and joins it to the first one. The options configure
+// the new datacenter.
+func Datacenter(name string, opts ...Option) Option {
+	return func(c *cluster) { c.srv.addDatacenter(name, opts) }
+}
+
+// LocalDatacenter names the first datacenter. The default is dc1.
+func LocalDatacenter(name string) Option {
+	return func(c *cluster) { c.srv.localDatacenter().name = name }
+}
+
+// WithoutURL leaves [Server.URL] empty. The cluster then listens on no port, and only
+// the clients of [Server.Client] and [Server.Config] reach it.
+func WithoutURL() Option {
+	return func(c *cluster) { c.srv.withoutURL = true }
+}
+
+// A NodeOption configures a node for [Node].
+type NodeOption func(*node)
+
+// WithService registers a service with the node's agent. id is both its ID and its
+// name.
+func WithService(id string, tags ...string) NodeOption {
+	return WithNamedService(id, id, tags...)
+}
+
+// WithNamedService registers a service whose name differs from its ID, such as the
+// instance web-1 of the service web.
+func WithNamedService(id, name string, tags ...string) NodeOption {
+	tags = append([]string{}, tags...) // a copy, and never null in JSON
+	return func(n *node) {
+		n.services = append(n.services, service{id: id, name: name, tags: tags})
+	}
+}
+
+// WithMeta adds metadata to the node's entry in the catalog, as node_meta does in the
+// configuration of an agent. Every node also has consul-version and
+// consul-network-segment.
+func WithMeta(meta map[string]string) NodeOption {
+	meta = maps.Clone(meta)
+	return func(n *node) { maps.Copy(n.meta, meta) }
+}
+
+// Run sets the [Handler] that runs the node's jobs. The default is [RunCommand].
+func Run(h Handler) NodeOption {
+	return func(n *node) { n.run = h }
+}
+
+// AckAfter sets how long a job's event takes to reach the node. The default is 0. On
+// a real LAN it is about 0.2 s, and up to 30 s if gossip misses the node at first.
+func AckAfter(d time.Duration) NodeOption {
+	return func(n *node) { n.ackDelay = d }
+}
+
+// MissEvents makes the node miss the first n events of jobs that are meant for it.
+// The default is 0. In a real cluster of 5 to 9 nodes, gossip misses a node with one
+// or two events in a hundred. Package consulexec resends a job up to twice, so if n
+// is 1 or 2, the node still runs the command, once.
+func MissEvents(n int) NodeOption {
+	return func(node *node) { node.eventsToMiss = n }
+}
+
+// RepeatEvents delivers each job's event n more times, as if a proxy had repeated the
+// request. The default is 0. The copies arrive one after another, at intervals of
+// [AckAfter]. As with a real agent, each copy runs the command again if the job is
+// still in Consul, even while the first one is running. The later execution
+// overwrites the output and exit status of the earlier one.
+func RepeatEvents(n int) NodeOption {
+	return func(node *node) { node.extraCopies = max(n, 0) }
+}
+
+// ExecDisabled makes the node's agent ignore jobs, which is Consul's default.
+func ExecDisabled() NodeOption {
+	return func(n *node) { n.execDisabled = true }
+}
+
+// Down makes the node start with its agent down, so its check serfHealth is critical.
+// [Server.Start] starts the agent.
+func Down() NodeOption {
+	return func(n *node) { n.alive = false }
+}
+
+// External puts the node into the catalog without an agent. It has no check
+// serfHealth and runs no jobs.
+func External() NodeOption {
+	return func(n *node) { n.external = true }
+}
+
+// ConsulServer makes the node a Consul server. Its service consul is in the catalog,
+// but unknown to its agent, so consulexec.WithServiceIDRegexp does not match it.
+func ConsulServer() NodeOption {
+	return func(n *node) { n.consulServer = true }
+}

@@ -1,0 +1,220 @@
+package exectest
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+	"github.com/hashicorp/go-uuid"
+)
+
+// A Server is a Consul cluster. Its methods are safe for concurrent use.
+//
+// A method that takes the name of a node panics if there is no such node. If several
+// datacenters have a node with that name, the one in the first of them is meant.
+type Server struct {
+	// URL is the address of the HTTP API on a loopback port, for CONSUL_HTTP_ADDR.
+	// Its path is a secret: anyone who knows it can run commands on this machine.
+	// URL is empty with [WithoutURL], and in a bubble of [testing/synctest].
+	URL string
+
+	// These fields do not change once NewServer has returned.
+	createdInBubble bool
+	withoutURL      bool
+	datacenters     []*datacenter // the local one is first
+	self            *node         // the node whose agent serves the HTTP API
+	mux             *http.ServeMux
+	web             *httptest.Server // nil if URL is empty
+
+	ctx    context.Context // cancelled by Close
+	cancel context.CancelFunc
+	wg     sync.WaitGroup // counts goroutines, commands and requests in progress
+
+	// mu guards the fields below, the datacenters and the nodes. No goroutine blocks
+	// while it holds mu, because waiting for a mutex stops a bubble's clock. Starting
+	// and killing processes is the exception: it takes only a moment.
+	mu       sync.Mutex
+	closed   bool
+	faults   []*Fault // oldest first
+	requests []Request
+	tempDir  string          // has a directory for each node; empty until a command runs
+	runs     map[string]bool // the IDs of all runs that have used the runner
+}
+
+// NewServer starts a cluster. The caller must call [Server.Close] when it is done.
+// NewServer panics if it cannot listen on a loopback port.
+func NewServer(opts ...Option) *Server {
+	s := &Server{
+		createdInBubble: inBubble(),
+		runs:            make(map[string]bool),
+	}
+	s.ctx, s.cancel = context.WithCancel(context.Background())
+	s.addDatacenter("dc1", opts)
+	s.mux = s.routes()
+
+	if !s.createdInBubble && !s.withoutURL {
+		s.listen()
+	}
+	return s
+}
+
+// listen serves the HTTP API on a loopback port. Every user of this machine can find
+// the port, so the API is below a secret path.
+func (s *Server) listen() {
+	secret := "/" + rand.Text()
+	s.web = httptest.NewServer(http.StripPrefix(secret, s))
+	s.URL = s.web.URL + secret
+}
+
+// Close shuts the cluster down. Requests that are still waiting fail. Close kills the
+// commands of all nodes and the processes that they have started, as [RunCommand]
+// describes. When it returns, no goroutine or temporary file of the cluster is left.
+// A second Close does nothing and returns at once.
+func (s *Server) Close() {
+	s.mu.Lock()
+	if s.closed {
+		s.mu.Unlock()
+		return
+	}
+	s.closed = true
+
+	var nodes []*node
+	for _, dc := range s.datacenters {
+		for _, sess := range dc.sessions {
+			sess.stopTimer()
+		}
+		nodes = append(nodes, dc.nodes...)
+	}
+	// Kill before cancelling. Otherwise each command would scan the process table
+	// for its own children.
+	killProcesses(s.tempDir, nodes)
+	s.mu.Unlock()
+
+	s.cancel()
+	if s.web != nil {
+		s.web.CloseClientConnections()
+		s.web.Close()
+	}
+	s.wg.Wait()
+
+	for _, n := range nodes {
+		for _, group := range n.processGroups {
+			group.release()
+		}
+	}
+	if s.tempDir != "" {
+		s.removeGuards() // first, because it reads tempDir
+		os.RemoveAll(s.tempDir)
+	}
+}
+
+// Client returns a new client for the cluster. It needs no socket.
+func (s *Server) Client() *api.Client {
+	client, err := api.NewClient(s.Config())
+	if err != nil {
+		panic(fmt.Sprintf("exectest: new client: %v", err))
+	}
+	return client
+}
+
+// Config returns a new configuration for [api.NewClient]. Its clients reach the
+// cluster without a socket.
+func (s *Server) Config() *api.Config {
+	s.mustMatchBubble()
+	return &api.Config{
+		Address:    "exectest",
+		Scheme:     "http",
+		HttpClient: &http.Client{Transport: transport{srv: s}},
+	}
+}
+
+// A Request is a request that a client has sent, even if a [Fault] kept it from
+// reaching the cluster.
+type Request struct {
+	Time       time.Time // when it arrived
+	Method     string
+	Path       string // such as /v1/kv/a, without the secret of [Server.URL]
+	Query      url.Values
+	Datacenter string // the value of the dc parameter
+	Token      string // the ACL token in X-Consul-Token; the cluster accepts any
+	Body       []byte
+}
+
+// Requests returns all requests so far, in the order of their arrival.
+func (s *Server) Requests() []Request {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Clone(s.requests)
+}
+
+// start runs f on a goroutine that Close waits for. After Close it does nothing.
+func (s *Server) start(f func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	if !s.closed {
+		s.wg.Go(f)
+	}
+}
+
+// datacenter returns the named datacenter, or nil. An empty name means the local one.
+func (s *Server) datacenter(name string) *datacenter {
+	if name == "" {
+		return s.localDatacenter()
+	}
+	for _, dc := range s.datacenters {
+		if dc.name == name {
+			return dc
+		}
+	}
+	return nil
+}
+
+// localDatacenter returns the datacenter of the agent that serves the HTTP API.
+func (s *Server) localDatacenter() *datacenter {
+	return s.datacenters[0]
+}
+
+// mustFindNode returns the named node from the first datacenter that has it. It
+// panics if none has it.
+func (s *Server) mustFindNode(name string) *node {
+	for _, dc := range s.datacenters {
+		if n := dc.node(name); n != nil {
+			return n
+		}
+	}
+	panic(fmt.Sprintf("exectest: no node %q", name))
+}
+
+// newID returns a random UUID, the form of Consul's IDs.
+func newID() string {
+	id, err := uuid.GenerateUUID()
+	if err != nil {
+		panic(fmt.Sprintf("exectest: %v", err)) // the system's random source failed
+	}
+	return id
+}
+
+// sleep waits for d and reports whether d passed before ctx was done.
+func sleep(ctx context.Context, d time.Duration) bool {
+	if d <= 0 {
+		return ctx.Err() == nil
+	}
+
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
