@@ -1,6 +1,6 @@
-// Package consulexec runs a command on the nodes of a Consul cluster. It reports
-// what happens to the command on each node, as it happens. The nodes need only their
-// Consul agent.
+// Package consulexec runs a command on the nodes of a Consul cluster, and reports the
+// output and the outcome of each node as they arrive. It speaks the protocol of
+// `consul exec`, so the nodes need nothing but their Consul agent.
 //
 //	_, err := consulexec.Run(ctx, "uptime",
 //		consulexec.WithService("web"),
@@ -10,10 +10,21 @@
 //		return err // consulexec: 1 of 40 nodes failed: web-3: exit status 1
 //	}
 //
-// # What a cluster must allow
+// Start with [Run]. Use [New] and [Exec] to run in the background, to range over
+// events, or to list the selected nodes first.
 //
-// By default, Consul's agents ignore commands. Set disable_remote_exec = false in
-// the configuration of each agent that may run them. If the cluster uses ACLs,
+// # How a run works
+//
+// A run asks Consul's catalog which nodes to expect, creates a session, writes the
+// command to the KV store as a job, and fires a user event. Each selected agent reads
+// the job, acknowledges it, runs the command, and writes the output and the exit
+// status to the KV store, where the run reads them. At the end the run removes its
+// session and its keys.
+//
+// # Cluster requirements
+//
+// Consul agents ignore remote commands by default. Set disable_remote_exec = false in
+// the configuration of each agent that may run them. If the cluster uses ACLs, the
 // tokens need these permissions:
 //
 //   - The run's token needs session:write on the node of the agent that it talks
@@ -22,64 +33,69 @@
 //     [WithoutServers] also need service:read.
 //   - The token of each agent needs key:write on the prefix "_rexec/".
 //
-// The run's token can then run any command as the agents' user.
+// Whoever has the run's token can then run any command as the agents' user.
 //
 // # Options by subject
 //
-//   - Which nodes: [WithNodes], [WithService], [WithFilter],
-//     [WithNodeRegexp], [WithServiceIDRegexp], [WithTagRegexp], [WithMaxNodes],
-//     [WithMinNodes], [WithoutServers], [WithoutDown], [WithDatacenter],
-//     [WithoutDiscovery].
-//     [Exec.Targets] lists the nodes and runs nothing.
+//   - Node selection: [WithNodes], [WithService], [WithFilter], [WithNodeRegexp],
+//     [WithServiceIDRegexp], [WithTagRegexp], [WithMaxNodes], [WithMinNodes],
+//     [WithoutServers], [WithoutDown], [WithDatacenter], [WithoutDiscovery].
+//     [Exec.Targets] lists the selected nodes without running anything.
 //   - The command: [WithArgs], [WithEnv], [WithStdin], [WithShell],
-//     [WithCommandTimeout], [WithKillOnCancel], [WithMaxOutput], [WithStderr],
-//     [WithoutOutput], [WithReason].
-//   - Step by step: [WithBatches], [WithGate], [WithConcurrency],
-//     [WithMaxFailures].
-//   - Accidents: [WithRecovery], [WithID], [WithAckTimeout], [WithHeartbeat]. [Stop]
-//     ends an order with an ID.
-//   - Consul: [WithClient], [WithToken], [WithPrefix], [WithLogger].
-//   - What happens: [OnSubmit], [OnAck], [OnOutput], [OnLine], [OnExit], [OnLost],
-//     [OnDone], [OnError]. They are called one at a time, and have to return. They may
-//     keep and change what they get. [Exec.Events] is a loop instead.
+//     [WithCommandTimeout], [WithKillOnCancel], [WithReason].
+//   - Its output: [WithMaxOutput], [WithStderr], [WithoutOutput].
+//   - Rolling runs: [WithBatches], [WithGate], [WithConcurrency], [WithMaxFailures].
+//   - Fault tolerance: [WithRecovery], [WithID], [WithAckTimeout], [WithHeartbeat].
+//     [Stop] stops a run that has an ID.
+//   - Consul and logging: [WithClient], [WithToken], [WithPrefix], [WithLogger].
+//
+// # Callbacks
+//
+// [OnSubmit], [OnAck], [OnOutput], [OnLine], [OnExit], [OnLost], [OnDone] and
+// [OnError] register callbacks. [Exec.Events] offers the same information as a loop.
+//
+// All callbacks of a run, and the function of [WithGate], are called one at a time on
+// the run's goroutine. That is the goroutine that calls [Run] or [Exec.Run], the one
+// that ranges over [Exec.Events], or a new one after [Exec.Start]. The run does not
+// advance while a callback is running, so a callback must return, and must not call
+// [Exec.Wait]. It may keep and modify its arguments.
 //
 // # Errors
 //
-// A run ends when each node has exited, is lost, is down or did not respond in time. If the
-// error is nil, the command exited with status 0 on every node. Otherwise the error
-// says what ended the run and which nodes failed. [Result.Nodes] has the outcome of
-// each.
+// A run ends when every node has exited, is lost, is down, or has failed to respond in
+// time. If the error is nil, the command exited with status 0 on every node. Otherwise
+// the error says what ended the run and which nodes failed. [Result.Nodes] has the
+// outcome of each node.
 //
-// If [errors.Is] finds one of these errors, this call has started the command on no
-// node and never will, so you can safely repeat it, with a new [Exec]:
+// If [errors.Is] finds one of the following errors, this call has not started the
+// command on any node and never will, so it is safe to try again with a new [Exec]:
 //
-//   - [ErrNoTargets]: no node matches and is alive.
+//   - [ErrNoTargets]: no matching node is alive.
 //   - [ErrUnavailable]: Consul could not be reached or did not answer.
 //   - [ErrPermissionDenied]: the token lacks a permission.
 //   - [ErrIDConflict]: the ID of [WithID] belongs to another command.
 //
-// After any other error, nodes may have run the command if [Result.Submitted] is
-// true. If the context ends, the run ends with the context's error. Commands that
-// have started go on, unless you use [WithKillOnCancel].
+// After any other error, nodes may have run the command if [Result.Submitted] is true.
+// If the context is cancelled or expires, the run ends with the context's error.
+// Commands that have started keep running, unless you use [WithKillOnCancel].
 //
 // # The runner
 //
-// An agent can only start a command and report on it. For everything else, the run
-// sends a small shell program along: the runner. It is needed for
+// An agent can only start a command and report its output and exit status. For
+// anything more, the job includes a small shell program, the runner. It is used for
 //
 //   - a script, which is a command that begins with "#!";
 //   - [WithEnv], [WithStdin], [WithMaxOutput], [WithStderr], [WithCommandTimeout],
 //     [WithKillOnCancel], [WithReason], [WithRecovery] and [WithID];
 //   - a command that is over 128 KB including its arguments, or is not valid UTF-8.
 //
-// The runner needs Linux, and dash, bash or busybox as /bin/sh. It changes a few
-// things:
+// The runner needs Linux, with dash, bash or busybox as /bin/sh. A command under the
+// runner differs from a plain one in these ways:
 //
-//   - The command runs at most once on each node, even if the agent gets the job
-//     twice.
-//   - If signal n ends the command, its status is 128+n.
-//   - Status 126 can mean that the runner could not start the command. The output
-//     then says why.
-//   - Files named .consulexec-… stay in /dev/shm and in the agent's TMPDIR for
-//     about a minute, or longer with WithRecovery and WithID.
+//   - It runs at most once on each node, even if the agent receives the job twice.
+//   - If signal n terminates it, its exit status is 128+n.
+//   - Status 126 can mean that the runner could not start it. The output then says
+//     why.
+//   - Files named .consulexec-… remain in /dev/shm and in the agent's TMPDIR for
+//     about a minute, or longer with [WithRecovery] and [WithID].
 package consulexec

@@ -1,85 +1,20 @@
 package consulexec
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"runtime"
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/consulexec/consulexec/internal/lines"
 )
+
+const maxLine = lines.MaxLen
 
 // full is as much of a line as there may be.
 var full = strings.Repeat("x", maxLine)
-
-// TestLine cuts output into lines, however it was cut into pieces before.
-func TestLine(t *testing.T) {
-	for _, test := range []struct {
-		name   string
-		output string
-		want   []string
-	}{
-		{"nothing", "", nil},
-		{"one", "a\n", []string{"a"}},
-		{"two", "a\nbc\n", []string{"a", "bc"}},
-		{"the last without a newline", "a\nbc", []string{"a", "bc"}},
-		{"empty", "\na\n\n\n", []string{"", "a", "", ""}},
-		{"CRLF", "a\r\n\r\nb\r\n", []string{"a", "", "b"}},
-		{"CR in a line", "1%\r2%\r\n", []string{"1%\r2%"}},
-		{"CR before CRLF", "a\r\r\n", []string{"a\r"}},
-		{"CR at the end", "a\r", []string{"a\r"}},
-		{"CR after a newline", "a\n\rb\n", []string{"a", "\rb"}},
-		{"bytes", "caf\xc3\xa9\xff\x00\n\xc3", []string{"café\xff\x00", "\xc3"}},
-		{"full", full + "\na\n", []string{full, "a"}},
-		{"full at the end", full, []string{full}},
-		{"full and CRLF", full + "\r\n\n", []string{full, ""}},
-		{"full with CR", full[1:] + "\r\n", []string{full[1:]}},
-		{"full with CR in it", full[1:] + "\ra\n", []string{full[1:] + "\r", "a"}},
-		{"full and CR", full + "\r", []string{full, "\r"}},
-		{"full, CR and more", full + "\ra\n", []string{full, "\ra"}},
-		{"full, CR and CRLF", full + "\r\r\n", []string{full, "\r"}},
-		{"too long", full + "abc\nd\n", []string{full, "abc", "d"}},
-		{"twice full", full + full + "\n", []string{full, full}},
-		{"twice full and CRLF", full + full + "\r\n", []string{full, full}},
-		{"too long at the end", full + full + "a", []string{full, full, "a"}},
-	} {
-		t.Run(test.name, func(t *testing.T) {
-			for _, size := range []int{1, 2, 3, 5, 7, 4096, maxLine - 1, maxLine, maxLine + 1, 4 * maxLine} {
-				pieces := slices.Collect(slices.Chunk([]byte(test.output), size))
-				if got := cut(t, pieces); !slices.Equal(got, test.want) {
-					t.Errorf("pieces of %d: %s, want %s", size, short(got), short(test.want))
-				}
-			}
-		})
-	}
-}
-
-// cut cuts pieces of output into lines.
-func cut(t *testing.T, pieces [][]byte) (lines []string) {
-	t.Helper()
-	var l line
-	emit := func(text []byte) { lines = append(lines, string(text)) }
-	for _, piece := range pieces {
-		given := slices.Clone(piece)
-		l.add(piece, emit)
-		if !bytes.Equal(piece, given) {
-			t.Fatal("output was changed")
-		}
-		clear(piece) // nobody may look at it later
-	}
-	l.end(emit)
-	return lines
-}
-
-// short describes lines, as quoting what is long would help nobody.
-func short(lines []string) string {
-	var all []string
-	for _, text := range lines {
-		all = append(all, fmt.Sprintf("%d bytes %.20q", len(text), text))
-	}
-	return strings.Join(all, ", ")
-}
 
 // testListener returns the listener of callbacks that say what they are called
 // with.

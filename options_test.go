@@ -338,7 +338,7 @@ func TestNesting(t *testing.T) {
 		")))(((a":                0,
 		`Node == "(" and ((a))`:  2,
 	} {
-		if got := nesting(expression); got != want {
+		if got := nestingDepth(expression); got != want {
 			t.Errorf("%s: %d deep, want %d", expression, got, want)
 		}
 	}

@@ -1,0 +1,457 @@
+package consulexec
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"os/user"
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+	"unicode"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/nodes"
+	"github.com/consulexec/consulexec/internal/runner"
+)
+
+const (
+	// defaultHeartbeat is the default of `consul exec`.
+	defaultHeartbeat = 2 * time.Second
+
+	// defaultAckTimeout is well above the 0.2 s that gossip takes on a LAN. It leaves
+	// time for two more dispatches to a node that gossip has missed.
+	defaultAckTimeout = 5 * time.Second
+
+	// defaultRecovery is the recovery time of a run with an ID, unless WithRecovery
+	// sets another.
+	defaultRecovery = 2 * time.Minute
+
+	// A running node counts as lost after lostHeartbeats missing heartbeats, but not
+	// before minLostTimeout: a leader election may delay its agent for that long.
+	lostHeartbeats = 5
+	minLostTimeout = 15 * time.Second
+
+	// retentionMargin is how much longer a node remembers a run than the run may need
+	// to query it. It is more than the 30 s for which a run tolerates an outage of
+	// Consul, during which the run's timeouts are paused.
+	retentionMargin = 35 * time.Second
+
+	// orphanMargin is how much longer than the recovery time a node remembers a run
+	// while its agent is not running, so that the last status query still finds it.
+	orphanMargin = time.Minute
+
+	// maxDuration is ten years. Longer durations are capped, so that sums of them
+	// cannot overflow.
+	maxDuration = 10 * 365 * 24 * time.Hour
+)
+
+// A config is the command and the options of an Exec, checked and completed with
+// defaults. It does not change after New.
+type config struct {
+	spec   runner.Spec // what each node runs, and how
+	isStop bool        // the call is Stop, which offers the command to no node
+
+	// Node selection. See targets.go.
+	filter        nodeFilter // of the three options that take a regular expression
+	names         []string   // of WithNodes, without duplicates, or nil
+	catalogFilter string     // of WithFilter, or empty
+	service       string     // of WithService, or empty
+	noDiscovery   bool
+	noServers     bool
+	noDown        bool
+
+	// Limits, where 0 means none, and rolling runs.
+	minNodes    int
+	maxNodes    int
+	concurrency int
+	maxFailures int
+	batches     []nodes.Size // or nil
+	gate        gate         // or nil
+
+	// Timeouts and fault tolerance.
+	heartbeat   time.Duration
+	ackTimeout  time.Duration
+	lostTimeout time.Duration // how long a running node may be silent
+	recovery    time.Duration // 0 if recovery is off
+	id          string        // of WithID, or empty
+	retention   time.Duration // the ttl of WithID
+
+	// How to reach Consul.
+	prefix     string
+	datacenter string // or empty for the agent's own
+	token      string // or empty for the client's own
+	client     *api.Client
+	connection *consul.Connection // what the runs with this client share
+
+	// What the caller gets.
+	noOutput bool
+	logger   *slog.Logger
+	handlers handlers
+
+	// options has the last valid call of each option, by the option's name.
+	options map[string]*optionCall
+}
+
+// newConfig applies the options to the defaults. It returns every problem that it
+// finds. The config is usable only if there is none.
+func newConfig(command string, options []Option) (*config, []error) {
+	c := defaultConfig(command)
+
+	errs := c.applyOptions(options)
+	if err := c.checkCommand(); err != nil {
+		errs = append(errs, err)
+	}
+	errs = append(errs, c.checkCombination()...)
+	if err := c.checkEventSize(); err != nil {
+		errs = append(errs, err)
+	}
+	if err := c.resolveClient(); err != nil {
+		errs = append(errs, err)
+	}
+
+	c.spec.Command = protectFromOptionParsing(c.spec.Command)
+	c.deriveDurations()
+	return c, errs
+}
+
+// defaultConfig returns the configuration of a command without options.
+func defaultConfig(command string) *config {
+	return &config{
+		spec:       runner.Spec{Command: command, MaxOutput: runner.NoLimit},
+		heartbeat:  defaultHeartbeat,
+		ackTimeout: defaultAckTimeout,
+		prefix:     defaultPrefix,
+		logger:     slog.New(slog.DiscardHandler),
+		handlers:   make(handlers),
+		options:    make(map[string]*optionCall),
+	}
+}
+
+// applyOptions applies the valid options in order, and returns the errors of the others.
+func (c *config) applyOptions(options []Option) []error {
+	var errs []error
+	for i, option := range options {
+		if option == nil {
+			position := strconv.Itoa(i + 1)
+			call := &optionCall{name: "Option", value: position, args: " " + position}
+			errs = append(errs, call.errorf("is nil"))
+			continue
+		}
+		if err := option(c); err != nil {
+			errs = append(errs, err)
+		}
+	}
+	return errs
+}
+
+// resolveClient finds the connection of the caller's client, or else of the client
+// that the environment describes. It does not use the network.
+func (c *config) resolveClient() error {
+	connection, err := consul.Connect(c.client)
+	if err != nil {
+		return err
+	}
+
+	c.connection = connection
+	c.client = connection.Client
+	return nil
+}
+
+// protectFromOptionParsing puts a space before a command that begins with "-" or "+".
+// In "sh -c COMMAND", the shell would take such a command for one of its own options.
+func protectFromOptionParsing(command string) string {
+	if strings.HasPrefix(command, "-") || strings.HasPrefix(command, "+") {
+		return " " + command
+	}
+	return command
+}
+
+// deriveDurations sets the durations that follow from the options.
+func (c *config) deriveDurations() {
+	if c.id != "" && c.recovery == 0 {
+		c.recovery = defaultRecovery
+	}
+	c.recovery = min(c.recovery, maxDuration)
+	c.retention = min(c.retention, maxDuration)
+	c.lostTimeout = max(lostHeartbeats*min(c.heartbeat, maxDuration), minLostTimeout)
+
+	// A node must remember the run for as long as a status query may come.
+	c.spec.RetainOutput = c.recovery > 0
+	c.spec.OrphanRetention = c.recovery + orphanMargin
+	if c.id != "" {
+		c.spec.Retention = nodeRetention(c.retention)
+	} else {
+		c.spec.Retention = c.recovery + c.lostTimeout + retentionMargin
+	}
+}
+
+// nodeRetention returns how long nodes remember a run whose ID has this TTL. Stop works
+// for a day after the ID has expired.
+func nodeRetention(ttl time.Duration) time.Duration {
+	return ttl + 24*time.Hour
+}
+
+// checkCommand checks that the command reaches the agents unchanged, and that they can
+// run it as intended. Its errors do not quote the command, which may be secret.
+func (c *config) checkCommand() error {
+	command := c.spec.Command
+	call := callWithoutValue("command")
+
+	trimmed := strings.TrimLeftFunc(command, isInvisible)
+	switch {
+	case trimmed == "":
+		return call.errorf("is empty")
+	case strings.HasPrefix(trimmed, "#!") && trimmed != command:
+		return call.errorf("its #! comes after white space or a byte-order mark: " +
+			"it has to be at the very beginning")
+	case c.spec.IsScript():
+		return c.checkScript()
+	case strings.ContainsRune(command, 0):
+		return call.errorf("has a NUL byte, which only a script that begins with #! may have")
+	case c.spec.Shell == "" && windowsLineEnding.MatchString(command):
+		return call.errorf(`its lines end in \r, as on Windows: ` +
+			"the shell would take that for a part of the last word")
+	}
+	return nil
+}
+
+// isInvisible reports whether r is white space or a byte-order mark.
+func isInvisible(r rune) bool {
+	const byteOrderMark = '\ufeff'
+	return unicode.IsSpace(r) || r == byteOrderMark
+}
+
+// windowsLineEnding matches a command whose first or last line ends in "\r". A first
+// line with a quotation mark is exempt, because the "\r" may be part of a string.
+var windowsLineEnding = regexp.MustCompile(`^[^'"\n]*\r\n|\r\n*$`)
+
+// checkScript checks the "#!" line of a script, and the options that a script restricts.
+func (c *config) checkScript() error {
+	if err := checkShebang(c.spec.Command); err != nil {
+		return callWithoutValue("command").errorf("%w", err)
+	}
+
+	if c.spec.Shell != "" {
+		call := callWithValue("WithShell", c.spec.Shell)
+		return call.errorf("the command is a script: its #! line names the interpreter")
+	}
+
+	// The interpreter gets each argument through execve, which limits its length.
+	for i, arg := range c.spec.Args {
+		if len(arg) > runner.MaxArgLen {
+			return callWithoutValue("WithArgs").errorf(
+				"argument %d has %d bytes: a script's can have %d; WithStdin takes more",
+				i+1, len(arg), runner.MaxArgLen)
+		}
+	}
+	return nil
+}
+
+// checkShebang checks the first line of a script.
+func checkShebang(script string) error {
+	line, _, _ := strings.Cut(script, "\n")
+	if strings.HasSuffix(line, "\r") {
+		return errors.New(`its #! line ends in \r, as on Windows: no interpreter has such a name`)
+	}
+
+	interpreter, arg, err := runner.Interpreter(script)
+	switch {
+	case err != nil:
+		return err
+	case interpreter == "":
+		return errors.New("its #! line names no interpreter")
+	case len(interpreter) > runner.MaxArgLen || len(arg) > runner.MaxArgLen:
+		return errors.New("its #! line is too long")
+	}
+	return nil
+}
+
+// Options, grouped by what they require of a run. Errors name the first one of a group
+// that was given.
+var (
+	// rollingOptions keep the job from going to all nodes at once, so the run has to
+	// know its nodes.
+	rollingOptions = []string{
+		"WithID", "WithBatches", "WithGate", "WithMaxNodes", "WithConcurrency", "WithMaxFailures",
+	}
+
+	// catalogOptions select nodes by facts that only Consul's catalog has.
+	catalogOptions = []string{"WithFilter", "WithService", "WithoutServers", "WithoutDown"}
+
+	// eventOptions take up room in the user event.
+	eventOptions = []string{
+		"WithNodes", "WithNodeRegexp", "WithServiceIDRegexp", "WithTagRegexp", "WithPrefix",
+	}
+)
+
+// checkCombination returns an error for each option that conflicts with another one,
+// or that needs another one.
+func (c *config) checkCombination() []error {
+	var errs []error
+
+	// forbid adds an error if one of the named options was given.
+	forbid := func(problem string, names ...string) {
+		if call := c.firstGiven(names...); call != nil {
+			errs = append(errs, call.errorf("%s", problem))
+		}
+	}
+
+	if c.filter.service == nil {
+		forbid("needs WithServiceIDRegexp", "WithTagRegexp")
+	}
+	if c.maxNodes > 0 {
+		maxNodes := c.listGiven("WithMaxNodes")
+		if c.minNodes > c.maxNodes {
+			forbid("want no more than "+maxNodes, "WithMinNodes")
+		}
+		forbid("can't be combined with "+maxNodes, "WithID", "WithBatches", "WithGate")
+	}
+	if c.gate != nil && c.batches == nil {
+		forbid("can't be combined with WithGate alone, which is asked before a batch: "+
+			"give WithBatches too", "WithConcurrency")
+	}
+	if c.spec.Killable {
+		forbid("can't be combined with WithKillOnCancel: "+
+			"the commands keep running when this caller stops", "WithID")
+	}
+	if c.noDiscovery && c.names == nil {
+		forbid("needs to know the nodes: give WithNodes, or drop WithoutDiscovery", rollingOptions...)
+	}
+	if c.noDiscovery {
+		forbid("needs Consul's catalog: drop WithoutDiscovery", catalogOptions...)
+	}
+	return errs
+}
+
+// checkEventSize checks that the node selection and the prefix fit into a user event.
+// The names of WithNodes can be spread over many events, so only the longest counts.
+func (c *config) checkEventSize() error {
+	longest := longestInFilter(c.names)
+	excess := c.eventExcess(c.filter, longest)
+	if excess <= 0 {
+		return nil
+	}
+
+	// All of these options share the blame. The error belongs to the first, and its
+	// text lists the others too.
+	call := *c.firstGiven(eventOptions...)
+	call.args = strings.TrimPrefix(c.listGiven(eventOptions...), call.name)
+	if longest != "" {
+		call.value = longest
+		call.args += fmt.Sprintf(" with the name %q", longest)
+	}
+	return call.errorf("%d bytes too long: the event may have %d in all", excess, maxEventSize)
+}
+
+// longestInFilter returns the name that takes the most room in a regular expression,
+// or "" if there are no names.
+func longestInFilter(names []string) string {
+	longest := ""
+	for _, name := range names {
+		if len(regexp.QuoteMeta(name)) > len(regexp.QuoteMeta(longest)) {
+			longest = name
+		}
+	}
+	return longest
+}
+
+// firstGiven returns the call of the first named option that was given, or nil.
+func (c *config) firstGiven(names ...string) *optionCall {
+	for _, name := range names {
+		if call := c.options[name]; call != nil {
+			return call
+		}
+	}
+	return nil
+}
+
+// listGiven lists the calls of the named options that were given, for error messages.
+func (c *config) listGiven(names ...string) string {
+	var calls []string
+	for _, name := range names {
+		if call := c.options[name]; call != nil {
+			calls = append(calls, call.String())
+		}
+	}
+	return strings.Join(calls, ", ")
+}
+
+// nodesConfig returns the settings of package nodes for the run with this UUID.
+func (c *config) nodesConfig(id string) nodes.Config {
+	settings := nodes.Config{
+		QueryFor:    c.queryFor(),
+		Stderr:      c.spec.Stderr,
+		Heartbeat:   c.heartbeat,
+		AckTimeout:  c.ackTimeout,
+		LostTimeout: c.lostTimeout,
+		MinNodes:    c.minNodes,
+		MaxNodes:    c.maxNodes,
+		Concurrency: c.concurrency,
+		MaxFailures: c.maxFailures,
+		Batches:     c.batches,
+		Gated:       c.gate != nil,
+		Date:        time.Now,
+
+		// An offer carries the filters for services and tags. A status query does
+		// not, so it has room for a longer name.
+		CanName:  func(name string) bool { return c.eventExcess(c.filter, name) <= 0 },
+		CanQuery: func(name string) bool { return c.eventExcess(nodeFilter{}, name) <= 0 },
+	}
+
+	switch {
+	case c.noOutput:
+		settings.Keep = nodes.KeepNone
+	case c.spec.MaxOutput != runner.NoLimit:
+		settings.Keep = nodes.KeepAll // the nodes limit the output themselves
+	}
+	if c.spec.NeedsRunner() {
+		settings.Mark = runner.Mark(id)
+	}
+	return settings
+}
+
+// queryFor returns how long the run keeps sending status queries to an unreachable
+// node. It is 0 for a plain job, because only the runner can answer them.
+func (c *config) queryFor() time.Duration {
+	switch {
+	case c.recovery > 0:
+		return c.recovery
+	case c.spec.NeedsRunner():
+		return c.lostTimeout
+	default:
+		return 0
+	}
+}
+
+// withLogLine expands the text of WithReason, if there is one, into the line that each
+// node writes to its system log. id is the ID of the run.
+func withLogLine(job runner.Spec, id string) runner.Spec {
+	if job.Reason == "" {
+		return job
+	}
+
+	// The values are quoted, or a line break in one could forge a line of the log.
+	line := fmt.Sprintf("run=%q user=%q host=%q pid=%d reason=%q",
+		id, currentUser(), consul.Hostname(), os.Getpid(), job.Reason)
+	if !job.IsScript() {
+		logged := job.Command[:min(len(job.Command), maxLogged)]
+		line += fmt.Sprintf(" command=%q", logged)
+	}
+
+	job.Reason = line
+	return job
+}
+
+// currentUser returns the name of the user who runs this program, or else the user's ID.
+func currentUser() string {
+	current, err := user.Current()
+	if err != nil {
+		return strconv.Itoa(os.Getuid())
+	}
+	return current.Username
+}

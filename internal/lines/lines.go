@@ -1,0 +1,71 @@
+// Package lines cuts a stream of output, which arrives in chunks of any size, into
+// lines. Its only type is [Splitter].
+package lines
+
+import (
+	"bytes"
+	"slices"
+)
+
+// MaxLen is the length in bytes of the longest line that a [Splitter] emits in one
+// piece. A line stays in memory until its end arrives, and one that never ends must
+// not fill the memory. The value is the default limit of bufio.Scanner.
+const MaxLen = 64 << 10
+
+// A Splitter cuts one stream into lines. A line ends with "\n" or "\r\n", which is
+// not part of it. A line that is longer than [MaxLen] is emitted in pieces of that
+// length. The result does not depend on how the stream was cut into chunks.
+//
+// The zero Splitter is ready for use.
+type Splitter struct {
+	partial []byte // the part of the current line that has not been emitted
+}
+
+// Add takes the next chunk of the stream, and calls emit with each line or piece that
+// the chunk completes. The argument of emit is valid only during the call. Add
+// neither changes nor keeps chunk.
+func (s *Splitter) Add(chunk []byte, emit func(line []byte)) {
+	for {
+		text, rest, isComplete := bytes.Cut(chunk, []byte("\n"))
+		s.partial = append(s.partial, text...)
+		if !isComplete {
+			break
+		}
+		s.emitLine(emit)
+		chunk = rest
+	}
+
+	// A final "\r" does not count: the next chunk may turn it into a line ending.
+	for len(trimCR(s.partial)) > MaxLen {
+		s.emitPiece(emit)
+	}
+}
+
+// Flush calls emit with the last line, if the stream has ended without a newline.
+func (s *Splitter) Flush(emit func(line []byte)) {
+	for piece := range slices.Chunk(s.partial, MaxLen) {
+		emit(piece)
+	}
+	s.partial = nil
+}
+
+// emitLine emits the current line, whose "\n" has just arrived.
+func (s *Splitter) emitLine(emit func(line []byte)) {
+	s.partial = trimCR(s.partial)
+	for len(s.partial) > MaxLen {
+		s.emitPiece(emit)
+	}
+
+	emit(s.partial)
+	s.partial = s.partial[:0]
+}
+
+// emitPiece emits the first MaxLen bytes of the current line.
+func (s *Splitter) emitPiece(emit func(line []byte)) {
+	emit(s.partial[:MaxLen])
+	s.partial = append(s.partial[:0], s.partial[MaxLen:]...)
+}
+
+func trimCR(line []byte) []byte {
+	return bytes.TrimSuffix(line, []byte("\r"))
+}

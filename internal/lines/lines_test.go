@@ -1,0 +1,98 @@
+package lines
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+)
+
+func TestSplitterFindsSameLinesForAnyChunkSize(t *testing.T) {
+	full := strings.Repeat("x", MaxLen)
+	chunkSizes := []int{1, 2, 3, 5, 7, 4096, MaxLen - 1, MaxLen, MaxLen + 1, 4 * MaxLen}
+
+	tests := []struct {
+		name   string
+		stream string
+		want   []string
+	}{
+		{name: "empty stream", stream: "", want: nil},
+		{name: "one line", stream: "a\n", want: []string{"a"}},
+		{name: "two lines", stream: "a\nbc\n", want: []string{"a", "bc"}},
+		{name: "no final newline", stream: "a\nbc", want: []string{"a", "bc"}},
+		{name: "empty lines", stream: "\na\n\n\n", want: []string{"", "a", "", ""}},
+		{name: "any bytes", stream: "caf\xc3\xa9\xff\x00\n\xc3", want: []string{"café\xff\x00", "\xc3"}},
+
+		{name: "CRLF", stream: "a\r\n\r\nb\r\n", want: []string{"a", "", "b"}},
+		{name: "CR within a line", stream: "1%\r2%\r\n", want: []string{"1%\r2%"}},
+		{name: "CR before CRLF", stream: "a\r\r\n", want: []string{"a\r"}},
+		{name: "CR at the end", stream: "a\r", want: []string{"a\r"}},
+		{name: "CR after a newline", stream: "a\n\rb\n", want: []string{"a", "\rb"}},
+
+		{name: "full line", stream: full + "\na\n", want: []string{full, "a"}},
+		{name: "full line at the end", stream: full, want: []string{full}},
+		{name: "full line and CRLF", stream: full + "\r\n\n", want: []string{full, ""}},
+		{name: "CR of CRLF fills the line", stream: full[1:] + "\r\n", want: []string{full[1:]}},
+		{name: "lone CR fills the line", stream: full[1:] + "\ra\n", want: []string{full[1:] + "\r", "a"}},
+		{name: "full line and CR", stream: full + "\r", want: []string{full, "\r"}},
+		{name: "full line, CR and text", stream: full + "\ra\n", want: []string{full, "\ra"}},
+		{name: "full line, CR and CRLF", stream: full + "\r\r\n", want: []string{full, "\r"}},
+
+		{name: "overlong line", stream: full + "abc\nd\n", want: []string{full, "abc", "d"}},
+		{name: "two full pieces", stream: full + full + "\n", want: []string{full, full}},
+		{name: "two full pieces and CRLF", stream: full + full + "\r\n", want: []string{full, full}},
+		{name: "overlong line at the end", stream: full + full + "a", want: []string{full, full, "a"}},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			for _, size := range chunkSizes {
+				got := splitInChunks(t, test.stream, size)
+				if !slices.Equal(got, test.want) {
+					t.Errorf("chunks of %d bytes: got %s, want %s", size, abridge(got), abridge(test.want))
+				}
+			}
+		})
+	}
+}
+
+func TestSplitterEmitsPiecesBeforeLineEnds(t *testing.T) {
+	var splitter Splitter
+	pieces := 0
+	splitter.Add(make([]byte, 2*MaxLen+1), func([]byte) { pieces++ })
+
+	if pieces != 2 {
+		t.Errorf("got %d pieces of the unfinished line, want 2", pieces)
+	}
+}
+
+// splitInChunks feeds stream to a Splitter in chunks of this size, and returns the lines.
+// It also checks that the Splitter neither changes nor keeps a chunk.
+func splitInChunks(t *testing.T, stream string, size int) []string {
+	t.Helper()
+
+	var lines []string
+	emit := func(line []byte) { lines = append(lines, string(line)) }
+
+	var splitter Splitter
+	for chunk := range slices.Chunk([]byte(stream), size) {
+		original := slices.Clone(chunk)
+		splitter.Add(chunk, emit)
+		if !bytes.Equal(chunk, original) {
+			t.Fatalf("Add changed the chunk %.20q to %.20q", original, chunk)
+		}
+		clear(chunk) // spoils the lines if the Splitter has kept it
+	}
+
+	splitter.Flush(emit)
+	return lines
+}
+
+// abridge describes lines by their lengths and their beginnings.
+func abridge(lines []string) string {
+	var texts []string
+	for _, line := range lines {
+		texts = append(texts, fmt.Sprintf("%d bytes %.20q", len(line), line))
+	}
+	return "[" + strings.Join(texts, ", ") + "]"
+}

@@ -1,0 +1,330 @@
+package consulexec
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"unicode/utf8"
+)
+
+// Most fields of Event, NodeResult and Result are encoded by their tags. The exit code,
+// the output and the error need another form, which commandJSON and errorJSON provide.
+//
+// The types below combine the two by embedding. If embedded fields have the same name in
+// JSON, encoding/json uses the one that is nested least deeply. So the tagged fields are
+// embedded one level deeper, where those of commandJSON and errorJSON hide them.
+type (
+	// These have the fields of the public types but not their methods, so that encoding
+	// them does not call MarshalJSON again.
+	eventFields  Event
+	nodeFields   NodeResult
+	resultFields Result
+
+	nestedEventFields struct{ eventFields }
+	nestedNodeFields  struct{ nodeFields }
+
+	eventJSON struct {
+		nestedEventFields
+		commandJSON
+		errorJSON
+	}
+
+	nodeJSON struct {
+		nestedNodeFields
+		commandJSON
+		errorJSON
+		Sum string `json:"output_sha256,omitempty"`
+	}
+
+	// A Result has no field to hide.
+	resultJSON struct {
+		errorJSON
+		resultFields
+	}
+)
+
+// MarshalJSON encodes the event as an object whose keys are the tags of [Event]. It omits
+// the fields that the event does not have.
+//
+//   - Output that is not valid UTF-8 is in output_base64 or stderr_base64 instead of
+//     output or stderr.
+//   - Times are in UTC, in the format of RFC 3339.
+//   - error is the text of the error, and error_is lists what [errors.Is] finds in it,
+//     such as "unavailable".
+func (e Event) MarshalJSON() ([]byte, error) {
+	var object eventJSON
+	object.eventFields = eventFields(e)
+	object.Time = e.Time.UTC()
+	object.commandJSON = newCommandJSON(e.Output, e.Stderr)
+	object.errorJSON = newErrorJSON(e.Err)
+
+	if e.Type == EventExit {
+		object.ExitCode = &e.ExitCode
+	}
+	return encodeJSON(object)
+}
+
+// UnmarshalJSON decodes what [Event.MarshalJSON] returns. For errors, see
+// [Result.UnmarshalJSON].
+func (e *Event) UnmarshalJSON(text []byte) error {
+	var object eventJSON
+	if err := json.Unmarshal(text, &object); err != nil {
+		return err
+	}
+
+	*e = Event(object.eventFields)
+	e.ExitCode = object.exitCodeOr(0)
+	e.Output = object.decodeOutput()
+	e.Stderr = object.decodeStderr()
+	e.Err = object.decodeError()
+	return nil
+}
+
+// MarshalJSON encodes the result as an object whose keys are the tags of [NodeResult]. It
+// omits empty fields, except for node and output_bytes, and for exit_code if the command
+// has exited. If output has only a part of what was received, output_sha256 is the hash
+// of all of it. For the formats, see [Event.MarshalJSON].
+func (n NodeResult) MarshalJSON() ([]byte, error) {
+	var object nodeJSON
+	object.nodeFields = nodeFields(n)
+	object.Acked = n.Acked.UTC()
+	object.Exited = n.Exited.UTC()
+	object.commandJSON = newCommandJSON(n.Output, n.Stderr)
+	object.errorJSON = newErrorJSON(n.Err)
+	object.Sum = n.sum
+
+	// A program that builds a NodeResult itself may set the code but no state.
+	hasOnlyCode := n.State == 0 && n.ExitCode != -1
+	if n.State == StateExited || hasOnlyCode {
+		object.ExitCode = &n.ExitCode
+	}
+	return encodeJSON(object)
+}
+
+// UnmarshalJSON decodes what [NodeResult.MarshalJSON] returns. For errors, see
+// [Result.UnmarshalJSON].
+func (n *NodeResult) UnmarshalJSON(text []byte) error {
+	var object nodeJSON
+	if err := json.Unmarshal(text, &object); err != nil {
+		return err
+	}
+
+	*n = NodeResult(object.nodeFields)
+	n.ExitCode = object.exitCodeOr(-1)
+	n.Output = object.decodeOutput()
+	n.Stderr = object.decodeStderr()
+	n.Err = object.decodeError()
+	n.sum = object.Sum
+	return nil
+}
+
+// MarshalJSON encodes the result as an object whose keys are the tags of [Result]. The
+// key error has the text of [Result.Err], and is missing if the run succeeded. Other
+// empty fields may be missing too, but submitted, done and nodes are always present. For
+// the formats, see [Event.MarshalJSON].
+func (r Result) MarshalJSON() ([]byte, error) {
+	object := resultJSON{errorJSON: newErrorJSON(r.Err()), resultFields: resultFields(r)}
+	object.Started = r.Started.UTC()
+	object.Ended = r.Ended.UTC()
+	if r.Nodes == nil {
+		object.Nodes = []NodeResult{} // not null
+	}
+	return encodeJSON(object)
+}
+
+// UnmarshalJSON decodes what [Result.MarshalJSON] returns, so that a Result can pass
+// through a queue or a file. It rejects an object without the key nodes, which would
+// otherwise look like a successful run.
+//
+// Errors keep their text, and [errors.Is] still finds the error variables of this
+// package, [context.Canceled] and [context.DeadlineExceeded] in them.
+func (r *Result) UnmarshalJSON(text []byte) error {
+	var object resultJSON
+	if err := json.Unmarshal(text, &object); err != nil {
+		return err
+	}
+	if object.Nodes == nil {
+		return errors.New("consulexec: this JSON is not a Result: it has no nodes")
+	}
+
+	*r = Result(object.resultFields)
+	r.ran = true
+	r.err = object.decodeError()
+	return nil
+}
+
+// MarshalBinary returns the same as [Result.MarshalJSON]. It is for encoders such as
+// package gob, which would otherwise drop the error.
+func (r Result) MarshalBinary() ([]byte, error) {
+	return r.MarshalJSON()
+}
+
+// UnmarshalBinary decodes what [Result.MarshalBinary] returns.
+func (r *Result) UnmarshalBinary(data []byte) error {
+	return r.UnmarshalJSON(data)
+}
+
+// encodeJSON is like json.Marshal, but does not escape the characters that are special
+// in HTML. An encoder that calls MarshalJSON escapes them itself if it is set to.
+func encodeJSON(value any) ([]byte, error) {
+	var out bytes.Buffer
+	encoder := json.NewEncoder(&out)
+	encoder.SetEscapeHTML(false)
+	if err := encoder.Encode(value); err != nil {
+		return nil, err
+	}
+	return bytes.TrimSuffix(out.Bytes(), []byte("\n")), nil
+}
+
+// commandJSON is the exit code and the output of a command in JSON. Each stream is in
+// one of its two fields: as text if it is valid UTF-8, and otherwise in base64.
+type commandJSON struct {
+	ExitCode     *int   `json:"exit_code,omitempty"` // nil if the command has not exited
+	Output       string `json:"output,omitempty"`
+	OutputBase64 []byte `json:"output_base64,omitempty"`
+	Stderr       string `json:"stderr,omitempty"`
+	StderrBase64 []byte `json:"stderr_base64,omitempty"`
+}
+
+// newCommandJSON returns a commandJSON without an exit code.
+func newCommandJSON(output, stderr []byte) commandJSON {
+	var c commandJSON
+	c.Output, c.OutputBase64 = textOrBinary(output)
+	c.Stderr, c.StderrBase64 = textOrBinary(stderr)
+	return c
+}
+
+// textOrBinary returns data as text if a JSON string can hold it unchanged, and
+// otherwise as binary.
+func textOrBinary(data []byte) (text string, binary []byte) {
+	if utf8.Valid(data) {
+		return string(data), nil
+	}
+	return "", data
+}
+
+// exitCodeOr returns the exit code, or fallback if there is none.
+func (c commandJSON) exitCodeOr(fallback int) int {
+	if c.ExitCode == nil {
+		return fallback
+	}
+	return *c.ExitCode
+}
+
+func (c commandJSON) decodeOutput() []byte { return append(c.OutputBase64, c.Output...) }
+func (c commandJSON) decodeStderr() []byte { return append(c.StderrBase64, c.Stderr...) }
+
+// sentinels has the errors that callers look for with errors.Is, by their names in JSON.
+var sentinels = map[string]error{
+	"no_targets":        ErrNoTargets,
+	"unavailable":       ErrUnavailable,
+	"permission_denied": ErrPermissionDenied,
+	"id_conflict":       ErrIDConflict,
+	"stopped":           ErrStopped,
+	"canceled":          context.Canceled,
+	"deadline_exceeded": context.DeadlineExceeded,
+}
+
+// errorJSON is an error in JSON: its text, and the names of the sentinels that it
+// matches. Both are empty for nil.
+type errorJSON struct {
+	Error   string   `json:"error,omitempty"`
+	ErrorIs []string `json:"error_is,omitempty"`
+}
+
+func newErrorJSON(err error) errorJSON {
+	if err == nil {
+		return errorJSON{}
+	}
+
+	encoded := errorJSON{Error: err.Error()}
+	for _, name := range slices.Sorted(maps.Keys(sentinels)) {
+		if errors.Is(err, sentinels[name]) {
+			encoded.ErrorIs = append(encoded.ErrorIs, name)
+		}
+	}
+	return encoded
+}
+
+// decodeError returns the error, or nil. It ignores the names of unknown sentinels, which
+// another version of this package may have written.
+func (e errorJSON) decodeError() error {
+	if e.Error == "" {
+		return nil
+	}
+
+	err := &runError{text: e.Error}
+	for _, name := range e.ErrorIs {
+		if sentinel, known := sentinels[name]; known {
+			err.wrapped = append(err.wrapped, sentinel)
+		}
+	}
+	return err
+}
+
+// MarshalText returns the state as one word, such as "no_response". It fails if s is not
+// one of the constants.
+func (s State) MarshalText() ([]byte, error) {
+	return stateNames.marshal(s)
+}
+
+// UnmarshalText decodes what [State.MarshalText] returns. It fails for any other text.
+func (s *State) UnmarshalText(text []byte) (err error) {
+	*s, err = stateNames.unmarshal(text)
+	return err
+}
+
+// MarshalText returns the type as one word, such as "ack". It fails if t is not one of
+// the constants.
+func (t EventType) MarshalText() ([]byte, error) {
+	return eventTypeNames.marshal(t)
+}
+
+// UnmarshalText decodes what [EventType.MarshalText] returns. It fails for any other
+// text.
+func (t *EventType) UnmarshalText(text []byte) (err error) {
+	*t, err = eventTypeNames.unmarshal(text)
+	return err
+}
+
+// enumNames converts between the constants of a type and their names.
+type enumNames[T ~int] struct {
+	typeName string
+	names    map[T]string // as String returns them, with spaces between words
+}
+
+// format returns the name of a value, or a text such as "State(9)" if it has none.
+func (e enumNames[T]) format(value T) string {
+	if name, found := e.names[value]; found {
+		return name
+	}
+	return fmt.Sprintf("%s(%d)", e.typeName, int(value))
+}
+
+// marshal returns the name of a value in snake case.
+func (e enumNames[T]) marshal(value T) ([]byte, error) {
+	name, found := e.names[value]
+	if !found {
+		return nil, fmt.Errorf("consulexec: there is no %s", e.format(value))
+	}
+	return []byte(snakeCase(name)), nil
+}
+
+// unmarshal is the inverse of marshal.
+func (e enumNames[T]) unmarshal(text []byte) (T, error) {
+	for value, name := range e.names {
+		if snakeCase(name) == string(text) {
+			return value, nil
+		}
+	}
+	return 0, fmt.Errorf("consulexec: %q is not a valid %s", text, e.typeName)
+}
+
+func snakeCase(name string) string {
+	return strings.ReplaceAll(name, " ", "_")
+}

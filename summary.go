@@ -1,0 +1,212 @@
+package consulexec
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/consulexec/consulexec/internal/catalog"
+	"github.com/consulexec/consulexec/internal/nodes"
+)
+
+// This file words the parts of a run's error that are about its nodes. newRunError joins
+// them.
+
+// These limits keep the error of a run short enough for a line of a log, even if
+// thousands of nodes have failed. The Result has the rest.
+const (
+	maxListedNodes = 10  // nodes in one list
+	maxListBytes   = 500 // bytes for all nodes
+	maxNodeBytes   = 150 // bytes for one node
+)
+
+// summary describes the nodes that have not succeeded, beginning with those on which the
+// command has failed. It returns nil if there are none.
+func summary(results []NodeResult) []string {
+	tally := tallyFailures(results)
+	ofAll := func(count int) string { return fmt.Sprintf("%d of %d nodes", count, len(results)) }
+
+	var parts []string
+	failedList := joinWithin(tally.failed, maxListBytes)
+	if len(tally.failed) > 0 {
+		parts = append(parts, ofAll(len(tally.failed))+" failed: "+failedList)
+	}
+	if len(tally.running) > 0 {
+		runningList := joinWithin(tally.running, maxListBytes-len(failedList))
+		parts = append(parts, ofAll(len(tally.running))+" may still run the command: "+runningList)
+	}
+	if tally.killed > 0 {
+		parts = append(parts, "the command was killed on "+ofAll(tally.killed))
+	}
+	if tally.skipped > 0 {
+		parts = append(parts, ofAll(tally.skipped)+" skipped")
+	}
+
+	if tally.down > 0 {
+		subject := ofAll(tally.down)
+		if len(parts) > 0 {
+			subject = strconv.Itoa(tally.down) // an earlier part has the total
+		}
+		parts = append(parts, subject+describeDown(tally.down, len(results)))
+	}
+	return parts
+}
+
+// A failureTally sorts the nodes that have not succeeded by what became of them.
+type failureTally struct {
+	failed  []string // "name: error"; first the nodes that have exited, then the silent ones
+	running []string // "name" or "name (reason)"
+	killed  int
+	skipped int
+	down    int
+}
+
+func tallyFailures(results []NodeResult) failureTally {
+	var tally failureTally
+	var silent []NodeResult
+	for _, n := range results {
+		if n.Err == nil {
+			continue
+		}
+
+		text := n.Err.Error()
+		switch {
+		case isDown(n):
+			tally.down++
+		case n.State == StateRunning && strings.HasPrefix(text, stillRunning):
+			tally.running = append(tally.running, n.Node+strings.TrimPrefix(text, stillRunning))
+		case n.State == StateKilled:
+			tally.killed++
+		case n.State == StateSkipped:
+			tally.skipped++
+		case n.State == StateExited:
+			tally.failed = append(tally.failed, n.Node+": "+text)
+		default:
+			silent = append(silent, n)
+		}
+	}
+
+	tally.failed = append(tally.failed, describeSilent(silent)...)
+	return tally
+}
+
+// isDown reports whether a node could not acknowledge the job because it was down. It
+// has to go by the text, because the Err of a node wraps nothing.
+func isDown(n NodeResult) bool {
+	if n.State != StateNoResponse || n.Err == nil {
+		return false
+	}
+	return strings.HasSuffix(n.Err.Error(), "("+catalog.ErrDown.Error()+")")
+}
+
+// describeSilent returns a text for each node that is lost or has not responded. Their
+// errors are long and often equal, so a repeated one only refers to its first node.
+func describeSilent(results []NodeResult) []string {
+	var texts []string
+	firstNode := make(map[string]string) // by the text of the error
+	for _, n := range results {
+		reason := n.Err.Error()
+		if first := firstNode[reason]; first != "" {
+			texts = append(texts, fmt.Sprintf("%s: %v (as %s)", n.Node, n.State, first))
+			continue
+		}
+
+		firstNode[reason] = n.Node
+		texts = append(texts, n.Node+": "+reason)
+	}
+	return texts
+}
+
+// describeDown returns what follows the number of nodes that are down. It suggests
+// WithoutDown, unless that would leave no node at all.
+func describeDown(down, total int) string {
+	text, hint := " are down", " (WithoutDown leaves them out)"
+	if down == 1 {
+		text, hint = " is down", " (WithoutDown leaves it out)"
+	}
+
+	if down == total {
+		return text
+	}
+	return text + hint
+}
+
+// joinWithin joins texts about nodes. It lists the first one, and as many others as fit
+// into about maxBytes, and then says how many it has omitted.
+func joinWithin(texts []string, maxBytes int) string {
+	var list strings.Builder
+	for i, text := range texts {
+		if len(text) > maxNodeBytes {
+			text = strings.ToValidUTF8(text[:maxNodeBytes], "") + "…"
+		}
+		if i == 0 {
+			list.WriteString(text)
+			continue
+		}
+
+		if i == maxListedNodes || list.Len()+len(text) > maxBytes {
+			fmt.Fprintf(&list, "; and %d more", len(texts)-i)
+			break
+		}
+		list.WriteString("; " + text)
+	}
+	return list.String()
+}
+
+// shortfall describes the limits that have made a run fail. refused is true if a gate or
+// Stop has ended the run, in which case no limit has stopped it.
+func shortfall(set *nodes.Set, refused bool) []string {
+	var reasons []string
+	if set.Halted() && !refused {
+		reason := "stopped, as all nodes of a batch had failed"
+		if set.MaxFailures > 0 {
+			reason = fmt.Sprintf("stopped by WithMaxFailures(%d)", set.MaxFailures)
+		}
+		reasons = append(reasons, reason)
+	}
+
+	if exited := set.Count(nodes.Exited); exited < set.MinNodes {
+		reason := fmt.Sprintf("%d exited, fewer than WithMinNodes(%d)", exited, set.MinNodes)
+		reasons = append(reasons, reason)
+	}
+	return reasons
+}
+
+// unstopped describes the nodes on which the command may still be running after Stop. It
+// returns nil if there are none.
+func unstopped(set *nodes.Set) []string {
+	var texts []string
+	for _, n := range set.All() {
+		if !n.MayRun() {
+			continue
+		}
+
+		text := n.Name
+		if n.Reason != nil { // there is none if the context of Stop was cancelled
+			text += ": " + n.Reason.Error()
+		}
+		texts = append(texts, text)
+	}
+	if len(texts) == 0 {
+		return nil
+	}
+
+	return []string{fmt.Sprintf("%d of %d nodes may still run the command: %s",
+		len(texts), len(set.All()), joinWithin(texts, maxListBytes))}
+}
+
+// isNologin reports whether the program nologin has answered in place of a shell, on
+// every node that has exited. It is the usual $SHELL of a service account.
+func isNologin(set *nodes.Set) bool {
+	const message = "This account is currently not available."
+
+	for _, n := range set.All() {
+		if n.Phase != nodes.Exited {
+			continue
+		}
+		if n.ExitCode != 1 || strings.TrimSpace(string(n.Head)) != message {
+			return false
+		}
+	}
+	return set.Count(nodes.Exited) > 0
+}

@@ -1,0 +1,236 @@
+package consulexec
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/consulexec/consulexec/internal/catalog"
+	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/keys"
+)
+
+// errDiscoveryOff says why a run with WithoutDiscovery does not know its nodes.
+var errDiscoveryOff = errors.New("WithoutDiscovery: only the nodes of WithNodes are known")
+
+// Targets returns the nodes on which a run would start the command now, in the order
+// in which they would get the job. With [WithMaxNodes] it returns all candidates.
+// Targets only reads Consul's catalog. It does not start the Exec, and may be called
+// any number of times, from any goroutine.
+//
+// If some selected nodes are down or are not in the catalog, Targets returns the other
+// nodes together with an error, whose method Unwrap() []error has an error for each
+// missing node. The error matches [ErrNoTargets] if no node is left, and
+// [ErrPermissionDenied] if the token cannot list all nodes.
+func (e *Exec) Targets(ctx context.Context) ([]string, error) {
+	if ctx == nil {
+		return nil, errNilContext
+	}
+	client, release := e.connect()
+	defer release()
+
+	found, unknown, err := e.config.findTargets(ctx, client, consul.StartRetryTime, nil)
+
+	// A run can do without the catalog, but Targets must not pass off a guess as the
+	// answer. The names of WithNodes are the answer only if the caller has said so.
+	isCallersList := found.Names != nil && errors.Is(unknown, errDiscoveryOff)
+	if err == nil && !isCallersList {
+		err = unknown
+	}
+
+	switch {
+	case len(found.Down) > 0:
+		return found.Names, downNodesError(ctx, found.Down, err)
+	case err != nil:
+		return found.Names, newRunError([]string{err.Error()}, matchable(ctx, err)...)
+	default:
+		return found.Names, nil
+	}
+}
+
+// findTargets asks the catalog which nodes to expect, and retries failed requests for
+// retryFor. hasAcked is for runs with an ID, and otherwise nil: see catalogSelection.
+//
+// If discovery is off, or the token may not read the whole catalog, unknown says so.
+// The run can then still proceed, with the names of WithNodes or without any, unless
+// err is set too. If no selected node is alive, err wraps ErrNoTargets, and found still
+// has the nodes that are down.
+func (c *config) findTargets(
+	ctx context.Context, client *consul.Client, retryFor time.Duration, hasAcked func(string) bool,
+) (found catalog.Nodes, unknown, err error) {
+	found, err = c.discover(ctx, client, retryFor, hasAcked)
+	if isCatalogHidden(err) {
+		unknown = err
+		err = c.checkWithoutCatalog(unknown)
+	}
+	if err != nil {
+		return catalog.Nodes{}, unknown, err
+	}
+
+	if unknown != nil {
+		if c.names == nil {
+			return catalog.Nodes{}, unknown, nil
+		}
+		// If the token hides only services, the catalog has still found the nodes.
+		if found.Names == nil {
+			found.Names = c.matchingNames()
+		}
+	}
+
+	found = c.excludeUnaddressable(found)
+	if len(found.Names) == 0 {
+		found.Names = nil
+		return found, unknown, c.noTargetsError(found)
+	}
+	return found, unknown, nil
+}
+
+// discover reads the selected nodes from the catalog, unless discovery is off.
+func (c *config) discover(
+	ctx context.Context, client *consul.Client, retryFor time.Duration, hasAcked func(string) bool,
+) (catalog.Nodes, error) {
+	if c.noDiscovery {
+		return catalog.Nodes{}, errDiscoveryOff
+	}
+
+	found, err := catalog.Find(ctx, client, retryFor, c.catalogSelection(hasAcked))
+	if reason, refused := consul.RefusedFilter(err); refused {
+		call := callWithValue("WithFilter", c.catalogFilter)
+		return found, call.errorf("is refused by Consul: %s", reason)
+	}
+	return found, err
+}
+
+// isCatalogHidden reports whether an error of discover means that the run may not see
+// the catalog, although Consul works. A refusal by a gateway does not show that.
+func isCatalogHidden(err error) bool {
+	if errors.Is(err, errDiscoveryOff) {
+		return true
+	}
+	return errors.Is(err, ErrPermissionDenied) && !consul.ByGateway(err)
+}
+
+// checkWithoutCatalog returns an error if an option cannot work without the catalog.
+// reason says why the catalog is hidden.
+func (c *config) checkWithoutCatalog(reason error) error {
+	call := c.firstGiven(catalogOptions...)
+	if call == nil && c.names == nil {
+		call = c.firstGiven(rollingOptions...)
+	}
+	if call == nil {
+		return nil
+	}
+	return fmt.Errorf("%s: the nodes are not known: %w", call, reason)
+}
+
+// matchingNames returns the names of WithNodes that also match WithNodeRegexp.
+func (c *config) matchingNames() []string {
+	var names []string
+	for _, name := range c.names {
+		if c.filter.matchNode(name) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// excludeUnaddressable moves the nodes whose names fit into no event from found.Names
+// to found.Down. They come from the catalog: New has checked the names of WithNodes.
+func (c *config) excludeUnaddressable(found catalog.Nodes) catalog.Nodes {
+	if !c.byName() {
+		return found
+	}
+
+	addressable := make([]string, 0, len(found.Names))
+	for _, name := range found.Names {
+		if c.eventExcess(c.filter, name) <= 0 {
+			addressable = append(addressable, name)
+			continue
+		}
+		reason := fmt.Errorf("its name has %d bytes, which no event can carry", len(name))
+		found.Down = append(found.Down, catalog.DownNode{Name: name, Reason: reason})
+	}
+
+	found.Names = addressable
+	return found
+}
+
+// noTargetsError returns the error of a run for which no selected node is alive. It adds
+// a hint at the likely mistake.
+func (c *config) noTargetsError(found catalog.Nodes) error {
+	client := consul.Client{Datacenter: c.datacenter}
+	err := fmt.Errorf("%w is alive%s (%s)", ErrNoTargets, client.InDatacenter(), c.describeSelection())
+
+	switch {
+	case len(found.Down) > 0:
+		return err // the selection is right, and each node has its own reason
+	case found.OnlyServers:
+		return fmt.Errorf("%w: all that match are Consul's own servers", err)
+	case c.service != "":
+		return fmt.Errorf("%w; WithService takes an exact name: see WithServiceIDRegexp", err)
+	case c.filter.service != nil:
+		return fmt.Errorf("%w; WithServiceIDRegexp matches IDs, not names: see WithService", err)
+	default:
+		return err
+	}
+}
+
+// describeSelection lists the options that select nodes, for error messages.
+func (c *config) describeSelection() string {
+	names := slices.Concat(eventOptions, []string{"WithFilter", "WithService", "WithoutServers"})
+	return cmp.Or(c.listGiven(names...), "any node")
+}
+
+// catalogSelection translates the options for package catalog. In a run with an ID,
+// hasAcked reports whether a node has acknowledged the job in any call. Such a node
+// stays selected even if it no longer matches. hasAcked may be nil.
+func (c *config) catalogSelection(hasAcked func(name string) bool) catalog.Selection {
+	selection := catalog.Selection{
+		Names:       c.names,
+		Node:        c.filter.matchNode,
+		Expression:  c.catalogFilter,
+		ServiceName: c.service,
+		NoServers:   c.noServers,
+		NoDown:      c.noDown,
+		Acked:       hasAcked,
+	}
+	if c.filter.service != nil {
+		selection.Service = c.filter.matchService
+	}
+	return selection
+}
+
+// byCatalog reports whether the selection has a part that agents cannot evaluate, so
+// that only the catalog knows which nodes are meant.
+func (c *config) byCatalog() bool {
+	return c.catalogFilter != "" || c.service != ""
+}
+
+// byName reports whether events address nodes by their names. Otherwise the first event
+// goes to all nodes that pass c.filter.
+func (c *config) byName() bool {
+	return c.names != nil || c.byCatalog() || c.firstGiven(rollingOptions...) != nil
+}
+
+// eventExcess returns by how many bytes the largest event for the named node exceeds
+// maxEventSize. The event fits if that is not positive. An empty name stands for the
+// first event of a run whose nodes are not known yet.
+func (c *config) eventExcess(filter nodeFilter, name string) int {
+	if name == "" && !c.byName() {
+		return eventSize(newEvent(c.prefix, filter, anySession)) - maxEventSize
+	}
+
+	event := newEvent(longestEventPrefix(c.prefix), filter, anySession)
+	event.NodeFilter = nameFilter([]string{name})
+	return eventSize(event) - maxEventSize
+}
+
+// longestEventPrefix returns a stand-in for the longest prefix that an event of a run
+// may carry. The prefix of a later dispatch includes the session and the dispatch.
+func longestEventPrefix(prefix string) string {
+	layout := keys.Layout{Prefix: prefix, Session: anySession}
+	return layout.EventPrefix(keys.LongestDispatch)
+}
