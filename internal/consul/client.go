@@ -1,6 +1,14 @@
-// Package consul makes the requests of a run. It knows which failures are
-// transient, how long each request may go on failing, and how to word what went
-// wrong. It knows nothing of runs and nodes.
+// Package consul makes the requests of a run. It knows which failures are transient,
+// how long each request may be retried, and how to describe what went wrong. It knows
+// nothing of jobs and nodes.
+//
+// Start with [Client.Do], which every request goes through. The other files are:
+//
+//   - errors.go classifies failures, and advice.go says which setting to change.
+//   - session.go creates, renews and destroys sessions.
+//   - txn.go makes transactions.
+//   - clock.go has the clock that stops while Consul is slow or unreachable.
+//   - connect.go, pool.go and limiter.go have what the runs of a process share.
 package consul
 
 import (
@@ -21,9 +29,8 @@ const (
 	// election Consul itself holds requests for up to 7 s (rpc_hold_timeout).
 	RequestTimeout = 10 * time.Second
 
-	// StartRetryTime is how long requests may go on failing before a run has a
-	// session. That covers most elections, and a caller whose Consul is down
-	// learns of it soon.
+	// StartRetryTime is how long requests are retried before a run has a session.
+	// That covers most elections, and a caller whose Consul is down learns of it soon.
 	StartRetryTime = 5 * time.Second
 
 	// SessionTTL is how long a session outlives a client that died: Consul ends
@@ -32,65 +39,85 @@ const (
 	SessionTTL = 15 * time.Second
 
 	// SessionLifetime is the longest that a session lives without a renewal. A
-	// request that fails for longer has failed for good.
+	// request that keeps failing for longer has failed permanently.
 	SessionLifetime = 2 * SessionTTL
 
 	// CleanUpTimeout bounds each clean-up request. It is short, so that there is
-	// time for a second try.
+	// time for a second attempt.
 	CleanUpTimeout = 1500 * time.Millisecond
 
-	// The pauses between tries grow from firstPause to lastPause. lastPause is
-	// short beside an election, which takes a second or more.
-	firstPause = 50 * time.Millisecond
-	lastPause  = time.Second
+	// The delay between attempts doubles from minRetryDelay to maxRetryDelay. The
+	// maximum is short compared with an election, which takes a second or more.
+	minRetryDelay = 50 * time.Millisecond
+	maxRetryDelay = time.Second
 )
 
-// errNoAnswer is in the error of a request that took longer than its timeout.
-var errNoAnswer = errors.New("no answer in time")
-
-// Client makes requests in one datacenter and rides out transient failures.
-// Several goroutines may call its methods.
+// A Client makes the requests of one run in one datacenter, and retries transient
+// failures. Its methods are safe for concurrent use.
 type Client struct {
 	API        *api.Client
 	Datacenter string // the agent's own if empty
 	Token      string // API's own if empty
 	Pool       *Pool
 	Log        *slog.Logger
-	Clock      Clock // stands still while Do and Retry wait for Consul
+	Clock      Clock // stops while Do and Retry wait for Consul
 
-	// Reached says that Consul has served the run before. From then on only Consul's
-	// own words can end the run, not those of a gateway in front of it.
+	// Reached is set once Consul has served the run, which proves that address and
+	// certificates are right. From then on only Consul's own refusal is permanent.
+	// That of a gateway in front of Consul counts as an outage.
 	Reached atomic.Bool
 
-	hasToken   atomic.Bool               // whether requests have one
-	failing    atomic.Int64              // how many operations fail now
-	failsSince atomic.Pointer[time.Time] // when the first of them began to fail
+	hasToken     atomic.Bool               // whether a request has carried a token
+	numFailing   atomic.Int64              // how many operations are being retried
+	failingSince atomic.Pointer[time.Time] // when the first of them began
 }
 
-// An Operation describes a request.
+// An Operation describes a request, and how to retry it.
 type Operation struct {
-	Action     string        // what the request does, to what; for its error
-	Permission string        // the permission that it takes; for its error
-	Timeout    time.Duration // bounds one try; RequestTimeout if 0
-	Grace      time.Duration // how long a try goes on after the context has ended
-	RetryFor   time.Duration // how long tries may go on failing; SessionLife if 0
-	Blocking   bool          // it may hold a connection for long
-	Background bool          // the Clock goes on, however long it takes
-	Renews     bool          // it keeps a session alive
+	// Action says what the request does to what, such as "list nodes". It begins
+	// the text of the request's error.
+	Action string
+
+	// Permission names the ACL permission that the request needs, for the error
+	// if it is denied.
+	Permission string
+
+	// Timeout bounds one attempt. The default is RequestTimeout.
+	Timeout time.Duration
+
+	// Grace is how long an attempt keeps running after its context has ended.
+	Grace time.Duration
+
+	// RetryFor is how long failed attempts are repeated. The default is
+	// SessionLifetime.
+	RetryFor time.Duration
+
+	// Blocking marks a blocking query. It does not count towards the pool's limit
+	// of concurrent requests, so the caller has to ask [Pool.MayBlock] first.
+	Blocking bool
+
+	// Background marks a request that does not stop the Clock, however long it takes.
+	Background bool
+
+	// Renews marks the renewal of a session, which never waits for other kinds of
+	// requests.
+	Renews bool
 }
 
 // Query returns the options of a request that reads.
 func (c *Client) Query(ctx context.Context) *api.QueryOptions {
-	return (&api.QueryOptions{Datacenter: c.Datacenter, Token: c.Token}).WithContext(ctx)
+	options := api.QueryOptions{Datacenter: c.Datacenter, Token: c.Token}
+	return options.WithContext(ctx)
 }
 
 // Write returns the options of a request that writes.
 func (c *Client) Write(ctx context.Context) *api.WriteOptions {
-	return (&api.WriteOptions{Datacenter: c.Datacenter, Token: c.Token}).WithContext(ctx)
+	options := api.WriteOptions{Datacenter: c.Datacenter, Token: c.Token}
+	return options.WithContext(ctx)
 }
 
-// InDatacenter names the datacenter for a text, such as ` in datacenter "dc2"`. It is
-// empty for the agent's own.
+// InDatacenter names the datacenter for a message, such as ` in datacenter "dc2"`. It
+// is empty for the agent's own datacenter.
 func (c *Client) InDatacenter() string {
 	if c.Datacenter == "" {
 		return ""
@@ -98,127 +125,231 @@ func (c *Client) InDatacenter() string {
 	return fmt.Sprintf(" in datacenter %q", c.Datacenter)
 }
 
-// Do makes a request by send and retries it while its error is transient. It is
-// for requests that may be repeated.
-func (c *Client) Do(ctx context.Context, op Operation, send func(ctx context.Context) error) error {
+// Do calls send to make a request, and retries it while its error is transient. The
+// request must be safe to repeat. See [Client.Retry] for details.
+func (c *Client) Do(ctx context.Context, op Operation, send func(context.Context) error) error {
 	return c.Retry(ctx, op, IsTransient, send)
 }
 
-// Retry makes a request by send and retries it while its error is retryable,
-// with growing pauses, until the operation's patience or ctx ends. Time spent on
-// refusals by a limit (429) does not count towards the patience, as Consul will serve
-// the request later. Consul may close the connection before the 429 arrives. Then the
-// client only sees a broken connection.
-func (c *Client) Retry(ctx context.Context, op Operation, retryable func(error) bool, send func(ctx context.Context) error) (err error) {
+// Retry calls send to make a request, and retries it with exponential backoff while
+// its error is retryable, until op.RetryFor has passed or ctx ends. It calls send and
+// retryable on the caller's goroutine. The error is that of the last attempt, as
+// [Client.Try] describes it.
+//
+// The retry time starts again whenever one of Consul's limits refuses the request,
+// because Consul will serve it later. A broken or stale connection extends it.
+func (c *Client) Retry(
+	ctx context.Context,
+	op Operation,
+	retryable func(error) bool,
+	send func(context.Context) error,
+) (err error) {
 	if !op.Background {
-		end := c.Clock.TrackRequest()
-		defer func() { end(err) }()
+		endRequest := c.Clock.TrackRequest()
+		defer func() { endRequest(err) }()
 	}
-	began, patience := time.Now(), cmp.Or(op.RetryFor, SessionLifetime)
-	for pause := firstPause; ; pause = min(2*pause, lastPause) {
-		if err = c.Try(ctx, op, send); err == nil || ctx.Err() != nil || !retryable(err) {
-			return err
-		}
-		if pause == firstPause {
-			end := c.logFailing(err, began)
-			defer func() { end(err) }()
-		}
+	shouldRetry := func(err error) bool {
+		return err != nil && ctx.Err() == nil && retryable(err)
+	}
+
+	began := time.Now()
+	err = c.Try(ctx, op, send)
+	if !shouldRetry(err) {
+		return err
+	}
+
+	c.logRetriesBegin(err, began)
+	defer func() { c.logRetriesEnd(err) }()
+
+	retryFor := cmp.Or(op.RetryFor, SessionLifetime)
+	delay := minRetryDelay
+	for shouldRetry(err) {
 		switch {
-		case says(err, full, rateLimited), isReset(err) && c.Pool.isThrottled():
+		case c.isOverLimit(err):
 			began = time.Now()
 		case isReset(err):
-			patience = max(patience, SessionLifetime)
-		case errors.Is(err, errStale):
-			patience = max(patience, 2*RequestTimeout) // for a try on another connection
+			// It may be the connection limit, although no 429 has arrived yet.
+			retryFor = max(retryFor, SessionLifetime)
+		case errors.Is(err, errStaleConn):
+			// Leave time for an attempt on another connection.
+			retryFor = max(retryFor, 2*RequestTimeout)
 		}
-		left := patience - time.Since(began)
-		if left <= 0 {
+
+		remaining := retryFor - time.Since(began)
+		if remaining <= 0 {
 			return err
 		}
-		// The pause is random, so that clients do not retry all at once.
-		if !Sleep(ctx, min(pause/2+rand.N(pause/2), left)) {
+
+		// The jitter keeps clients from retrying all at once.
+		jittered := delay/2 + rand.N(delay/2)
+		if !Sleep(ctx, min(jittered, remaining)) {
 			return fmt.Errorf("%w: %w", ContextError(ctx), err)
 		}
+		delay = min(2*delay, maxRetryDelay)
+
+		err = c.Try(ctx, op, send)
 	}
+	return err
 }
 
-// Try makes a request by send once. Its error says what the request was doing.
-func (c *Client) Try(ctx context.Context, op Operation, send func(ctx context.Context) error) error {
+// isOverLimit reports whether Consul's connection limit or rate limit has refused a
+// request. Consul may close a surplus connection before its 429 arrives, so a broken
+// connection counts too if the limit was hit a moment ago.
+func (c *Client) isOverLimit(err error) bool {
+	if bodyContains(err, msgTooManyConns, msgRateLimited) {
+		return true
+	}
+	return isReset(err) && c.Pool.isThrottled()
+}
+
+// Try calls send once to make a request, as soon as the pool has room for it.
+//
+// The error begins with op.Action. Depending on the cause, it wraps ErrUnavailable,
+// ErrPermissionDenied, ErrSessionLost or the error of ctx.
+func (c *Client) Try(ctx context.Context, op Operation, send func(context.Context) error) error {
 	op.Timeout = cmp.Or(op.Timeout, RequestTimeout)
-	later, end := WithGrace(ctx, op.Grace)
-	defer end()
-	leave, err := c.Pool.enter(later, c.Datacenter, op)
+
+	graceCtx, cancelGrace := WithGrace(ctx, op.Grace)
+	defer cancelGrace()
+
+	release, err := c.Pool.acquire(graceCtx, c.Datacenter, op)
 	if err != nil {
-		return fmt.Errorf("%s%s: %w", op.Action, c.InDatacenter(), marked{err, errNotSent})
+		return c.operationError(op, mark(err, errNotSent))
 	}
-	defer leave()
-	bounded, cancel := context.WithTimeoutCause(later, op.Timeout, errNoAnswer)
-	defer cancel()
-	var line requestTrace
-	err = cutPage(send(c.trace(bounded, &line)))
-	if says(err, full) { // no rate limit: listing without waiting would take more requests, not fewer
-		until := time.Now().Add(crowdedTime)
-		c.Pool.throttledUntil.Store(&until)
-	}
-	const restricted = "%w: this agent takes no such request from here (%s in its http_config): %w"
-	switch {
-	case err == nil:
+	defer release()
+
+	// The timeout starts only now: waiting for the pool is not Consul's fault.
+	attemptCtx, cancelAttempt := WithTimeout(graceCtx, op.Timeout)
+	defer cancelAttempt()
+
+	var trace requestTrace
+	err = send(c.withTrace(attemptCtx, &trace))
+	if err == nil {
 		return nil
-	case hasPassword(err):
-		return fmt.Errorf("%s: the address of Consul has a password, which belongs in %s", op.Action, api.HTTPAuthEnvName)
-	case ctx.Err() != nil:
-		err = withReason(err, ContextError(ctx))
-	case context.Cause(bounded) == errNoAnswer:
-		err = marked{withReason(err, fmt.Errorf("%w (%v)", errNoAnswer, op.Timeout)), ErrUnavailable}
-		if since := line.reused.Load(); since != nil {
-			c.Pool.doubted.Store(since)
-			err = marked{err, errStale}
-		}
-	case says(err, unknownToken):
-		err = fmt.Errorf("%w: Consul does not know the token: %w", ErrPermissionDenied, err)
-	case c.Reached.Load() && !isFinal(err):
-		err = marked{marked{err, errOutage}, ErrUnavailable}
-	case IsTransient(err), isUntrusted(err), ByGateway(err) && line.proxy(err) != "":
-		err = marked{err, ErrUnavailable}
-	case wantsPassword(err):
-		err = fmt.Errorf("%w: %w", ErrPermissionDenied, err)
-	case says(err, noWrites):
-		err = fmt.Errorf(restricted, ErrPermissionDenied, "allow_write_http_from", err)
-	case says(err, blocked):
-		err = fmt.Errorf(restricted, ErrPermissionDenied, "block_endpoints", err)
-	case saysDenied(err), ByGateway(err):
-		err = fmt.Errorf("%w: %w", c.Denied(op), err)
-	case says(err, invalidSession):
-		err = fmt.Errorf("%w: %w", ErrSessionLost, err)
 	}
-	if advice := line.advice(err); advice != "" && !c.Reached.Load() {
+	err = truncatePage(err)
+
+	// Only the connection limit throttles the pool. Under a rate limit, polling in
+	// place of blocking queries would take more requests, not fewer.
+	if bodyContains(err, msgTooManyConns) {
+		c.Pool.throttle()
+	}
+
+	// The order of the cases matters. The first keeps a password out of every error.
+	// An ended ctx comes before the timeout, because attemptCtx inherits its cause.
+	switch {
+	case hasPasswordInURL(err):
+		return fmt.Errorf("%s: the address of Consul has a password, which belongs in %s",
+			op.Action, api.HTTPAuthEnvName)
+	case ctx.Err() != nil:
+		err = replaceCause(err, ContextError(ctx))
+	case context.Cause(attemptCtx) == errTimeout: //nolint:errorlint // only our own timeout
+		err = c.handleTimeout(err, op, &trace)
+	default:
+		err = c.classify(err, op, &trace)
+	}
+
+	// Once Consul has been reached, the settings are known to be right.
+	if advice := trace.advice(err); advice != "" && !c.Reached.Load() {
 		err = fmt.Errorf("%w; %s", err, advice)
 	}
+	return c.operationError(op, err)
+}
+
+// handleTimeout returns the error of an attempt that has timed out. If the attempt
+// reused a connection, the pool stops trusting its other idle connections.
+func (c *Client) handleTimeout(err error, op Operation, trace *requestTrace) error {
+	timeout := fmt.Errorf("%w (%v)", errTimeout, op.Timeout)
+	err = mark(replaceCause(err, timeout), ErrUnavailable)
+
+	reusedAt := trace.reusedAt.Load()
+	if reusedAt == nil {
+		return err
+	}
+	c.Pool.staleSince.Store(reusedAt)
+	return mark(err, errStaleConn)
+}
+
+// classify wraps the error of an attempt in the sentinel error of its cause, if it has
+// one. The first case that matches wins.
+func (c *Client) classify(err error, op Operation, trace *requestTrace) error {
+	const restricted = "%w: this agent takes no such request from here (%s in its http_config): %w"
+
+	switch {
+	case bodyContains(err, msgUnknownToken):
+		// This comes first because the error is also transient, and would be reported
+		// as an outage. No permission would help, so the text asks for none.
+		return fmt.Errorf("%w: Consul does not know the token: %w", ErrPermissionDenied, err)
+
+	case c.Reached.Load() && !endsRun(err):
+		// This comes before the refusals of gateways, which then count as an outage.
+		return mark(mark(err, errOutage), ErrUnavailable)
+
+	case IsTransient(err), isUntrusted(err):
+		return mark(err, ErrUnavailable)
+
+	case ByGateway(err) && trace.proxyVariable(err) != "":
+		// An HTTP proxy has refused to forward the request. No token would help.
+		return mark(err, ErrUnavailable)
+
+	case wantsPassword(err):
+		return fmt.Errorf("%w: %w", ErrPermissionDenied, err)
+
+	case bodyContains(err, msgWritesRestricted):
+		return fmt.Errorf(restricted, ErrPermissionDenied, "allow_write_http_from", err)
+
+	case bodyContains(err, msgEndpointBlocked):
+		return fmt.Errorf(restricted, ErrPermissionDenied, "block_endpoints", err)
+
+	case isDeniedByConsul(err), ByGateway(err):
+		// This includes the three cases above, which have more precise texts.
+		return fmt.Errorf("%w: %w", c.Denied(op), err)
+
+	case bodyContains(err, msgInvalidSession):
+		return fmt.Errorf("%w: %w", ErrSessionLost, err)
+	}
+	return err
+}
+
+// operationError adds to err what was being done, and in which datacenter.
+func (c *Client) operationError(op Operation, err error) error {
 	return fmt.Errorf("%s%s: %w", op.Action, c.InDatacenter(), err)
 }
 
-// Denied returns the error of an operation without the permission that it takes.
+// Denied returns an error that wraps ErrPermissionDenied and names the permission that
+// op needs.
 func (c *Client) Denied(op Operation) error {
 	if !c.hasToken.Load() {
-		return fmt.Errorf("%w: needs %s, and no token is set (%s)", ErrPermissionDenied, op.Permission, api.HTTPTokenEnvName)
+		return fmt.Errorf("%w: needs %s, and no token is set (%s)",
+			ErrPermissionDenied, op.Permission, api.HTTPTokenEnvName)
 	}
 	return fmt.Errorf("%w: needs %s", ErrPermissionDenied, op.Permission)
 }
 
-// logFailing logs when operations begin to fail. Its result logs when none of
-// them fails any more. Each is logged once, however many operations there are.
-func (c *Client) logFailing(err error, since time.Time) (end func(error)) {
-	if c.failing.Add(1) == 1 {
-		c.failsSince.Store(&since)
-		c.Log.Warn("Consul fails, trying again", "error", err)
+// logRetriesBegin counts an operation that is about to be retried. Only the first of
+// several concurrent ones is logged, so that an outage takes two lines in all.
+func (c *Client) logRetriesBegin(err error, began time.Time) {
+	numFailing := c.numFailing.Add(1)
+	if numFailing > 1 {
+		return
 	}
-	return func(err error) {
-		switch {
-		case c.failing.Add(-1) > 0:
-		case err == nil:
-			c.Log.Info("Consul answers again", "after", time.Since(*c.failsSince.Load()))
-		default:
-			c.Log.Warn("no longer trying", "after", time.Since(*c.failsSince.Load()))
-		}
+
+	c.failingSince.Store(&began)
+	c.Log.Warn("Consul fails, trying again", "error", err)
+}
+
+// logRetriesEnd counts an operation that is no longer retried. Only the outcome of the
+// last of several concurrent ones is logged.
+func (c *Client) logRetriesEnd(err error) {
+	numFailing := c.numFailing.Add(-1)
+	if numFailing > 0 {
+		return
 	}
+
+	outage := time.Since(*c.failingSince.Load())
+	if err != nil {
+		c.Log.Warn("no longer trying", "after", outage)
+		return
+	}
+	c.Log.Info("Consul answers again", "after", outage)
 }

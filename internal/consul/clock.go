@@ -6,88 +6,143 @@ import (
 	"time"
 )
 
-// SlowRequest is how long a request may take before Consul counts as busy or away.
+// SlowRequest is how long a request may take before Consul counts as busy or
+// unreachable. A healthy Consul answers within milliseconds.
 const SlowRequest = time.Second
 
-// A Clock counts all of a run's time for nodes. It stands still while a request
-// has been slow or failing for more than Slow, because agents then can't write
-// either. Several goroutines may use it. The zero Clock shows the time of day.
+// minAlarmDelay keeps the caller of [Clock.Alarm] from spinning while the clock is
+// stopped just before the time of the alarm.
+const minAlarmDelay = 10 * time.Millisecond
+
+// A Clock measures the time that a run gives its nodes. It stops while a request has
+// been slow or failing for more than SlowRequest, because agents cannot write then
+// either. It also measures how long such an outage has lasted.
+//
+// The zero Clock shows the current time. A Clock is safe for concurrent use.
 type Clock struct {
-	mu     sync.Mutex    // guards the fields below
-	slow   int           // how many requests are slow now
-	at     time.Time     // when the times below were counted
-	stood  time.Duration // in all
-	outage time.Duration // since Consul last served all requests
-	ran    time.Duration // since it last stood still
+	mu         sync.Mutex    // guards the fields below
+	numSlow    int           // how many requests are slow now
+	updatedAt  time.Time     // when the durations below were brought up to date
+	stoppedFor time.Duration // how far the clock is behind real time
+	outage     time.Duration // how long it has been stopped in the current outage
+	runningFor time.Duration // about how long it has run since it was last stopped
 }
 
-// count brings the clock up to date. c.mu is locked.
-func (c *Clock) count() {
+// advance accounts for the time since its last call. c.mu must be held.
+func (c *Clock) advance() {
 	now := time.Now()
-	if passed := now.Sub(c.at); c.slow > 0 {
-		c.stood, c.outage, c.ran = c.stood+max(0, passed-1), c.outage+passed, 0
-	} else if c.ran += min(passed, StartRetryTime); c.ran >= StartRetryTime {
-		c.outage = 0 // the run was in a gate or callback, so Consul may have been back
+	elapsed := now.Sub(c.updatedAt)
+	c.updatedAt = now
+
+	if c.numSlow > 0 {
+		c.stoppedFor += max(0, elapsed-time.Nanosecond) // see Now
+		c.outage += elapsed
+		c.runningFor = 0
+		return
 	}
-	c.at = now
+
+	// On the first call, elapsed is the largest Duration and would overflow the sum.
+	c.runningFor += min(elapsed, StartRetryTime)
+	if c.runningFor >= StartRetryTime {
+		// The run was at a gate or in a callback, so Consul may have recovered without
+		// a request that shows it.
+		c.outage = 0
+	}
 }
 
-// Now returns what the clock shows. Even a clock that stands gains a nanosecond with
-// each look, because the run tells its probes apart by their times.
+// Now returns the time that the clock shows. Even a stopped clock gains a nanosecond
+// with each call, because the run tells its probes apart by their times.
 func (c *Clock) Now() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.count()
-	return c.at.Add(-c.stood)
+
+	c.advance()
+	return c.updatedAt.Add(-c.stoppedFor)
 }
 
-// Alarm returns a channel that fires when the clock shows t, or sooner if it stands still
-// meanwhile. It is nil if t is zero.
+// Alarm returns a channel that fires when the clock shows t. It fires too early if the
+// clock stops meanwhile, so the caller has to check Now. It is nil if t is zero.
 func (c *Clock) Alarm(t time.Time) <-chan time.Time {
 	if t.IsZero() {
 		return nil
 	}
-	const least = 10 * time.Millisecond // or the caller would spin while the clock stands
-	return time.After(max(t.Sub(c.Now()), least))
+	return time.After(max(t.Sub(c.Now()), minAlarmDelay))
 }
 
-// TrackRequest records that the run begins to wait for Consul. The caller calls end with
-// the outcome.
+// TrackRequest records that the run begins to wait for Consul. The caller must call
+// end once, with the outcome. The clock stops from SlowRequest after the beginning
+// until the end.
 func (c *Clock) TrackRequest() (end func(error)) {
-	change := func(slow int, served bool) {
+	timer := time.AfterFunc(SlowRequest, c.requestIsSlow)
+
+	return func(err error) {
+		wasSlow := !timer.Stop()
+
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.count()
-		if c.slow += slow; served && c.slow <= 0 {
+
+		c.advance() // first, because the time so far counts with the old numSlow
+		if wasSlow {
+			c.numSlow--
+		}
+
+		// numSlow is negative for a moment if the timer has fired, but requestIsSlow
+		// does not have the lock yet.
+		if err == nil && c.numSlow <= 0 {
 			c.outage = 0
 		}
 	}
-	timer := time.AfterFunc(SlowRequest, func() { change(1, false) })
-	return func(err error) {
-		if timer.Stop() {
-			change(0, err == nil)
-		} else {
-			change(-1, err == nil)
-		}
+}
+
+// requestIsSlow stops the clock for one more request.
+func (c *Clock) requestIsSlow() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	c.advance() // first, because the time so far counts with the old numSlow
+	c.numSlow++
+}
+
+// WithOutageLimit returns a context that ends once an outage has lasted for limit,
+// with the same cause as that of [WithTimeout]. An outage that began before the call
+// counts too, but the context lasts for at least minTime.
+//
+// The caller must call the cancel function, which waits for a goroutine.
+func (c *Clock) WithOutageLimit(
+	ctx context.Context,
+	minTime, limit time.Duration,
+) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(ctx)
+
+	var watcher sync.WaitGroup
+	watcher.Go(func() {
+		c.waitForOutage(ctx, minTime, limit)
+		cancel(errTimeout) // no effect if ctx has ended already
+	})
+
+	return ctx, func() {
+		cancel(nil)
+		watcher.Wait()
 	}
 }
 
-// WithOutageLimit returns a context that ends as that of Within does, once an outage has
-// lasted for most. If the outage has begun before, the context still has least.
-func (c *Clock) WithOutageLimit(ctx context.Context, least, most time.Duration) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancelCause(ctx)
-	var watch sync.WaitGroup
-	watch.Go(func() {
-		for left := least; left > 0 && Sleep(ctx, max(left, firstPause)); {
-			c.mu.Lock()
-			c.count()
-			left = most - c.outage
-			c.mu.Unlock()
+// waitForOutage waits for minTime, and then until an outage has lasted for limit. It
+// returns early if ctx ends.
+func (c *Clock) waitForOutage(ctx context.Context, minTime, limit time.Duration) {
+	remaining := minTime
+	for remaining > 0 {
+		if !Sleep(ctx, max(remaining, minRetryDelay)) {
+			return
 		}
-		cancel(errNoAnswer)
-	})
-	return ctx, func() {
-		cancel(nil)
-		watch.Wait()
+		remaining = limit - c.currentOutage()
 	}
+}
+
+// currentOutage returns how long the current outage has lasted, or 0 if there is none.
+func (c *Clock) currentOutage() time.Duration {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	c.advance()
+	return c.outage
 }

@@ -17,7 +17,7 @@ func TestClock(t *testing.T) {
 		if d := c.Now().Sub(before); d <= 0 || d > time.Microsecond {
 			t.Errorf("the clock has gained %v in an outage", d)
 		}
-		end(errNoAnswer)
+		end(errTimeout)
 		time.Sleep(time.Hour)
 		defer c.TrackRequest()(nil)
 		ctx, cancel := c.WithOutageLimit(t.Context(), time.Second, time.Minute)

@@ -12,90 +12,143 @@ import (
 	"github.com/hashicorp/consul/api"
 )
 
-// A Connection is a client for Consul. Runs with the same client share a Pool.
+// A Connection is an API client, which is either the caller's or made from the
+// environment. Runs with the same API client share a [Pool].
 type Connection struct {
 	Client *api.Client
-	own    *http.Client // nil if the client is the caller's
+
+	httpClient *http.Client // that of Client; nil if Client is the caller's
 }
 
-// shared is the connection that Connect has made last.
-var shared struct {
+// cached is the connection that Connect has last made from the environment.
+var cached struct {
 	mu          sync.Mutex // guards the fields below
-	environment string     // for which it was made
+	fingerprint string     // of the environment from which it was made
 	connection  *Connection
 }
 
-// Connect returns the connection of the caller's client. If that is nil, it has the
-// settings of the environment. As long as these stay the same, so does the
-// connection. Connect touches no network.
+// Connect returns a connection for the given client. If that is nil, the connection is
+// configured by the environment variables of Consul's tools, and Connect returns the
+// same one for as long as they stay the same. Connect makes no request.
 func Connect(given *api.Client) (*Connection, error) {
 	if given != nil {
 		return &Connection{Client: given}, nil
 	}
-	shared.mu.Lock()
-	defer shared.mu.Unlock()
-	now := environment()
-	if shared.connection != nil && shared.environment == now {
-		return shared.connection, nil
+
+	cached.mu.Lock()
+	defer cached.mu.Unlock()
+
+	// The fingerprint is taken before the settings are read. If they change in
+	// between, the next call notices it.
+	fingerprint := environmentFingerprint()
+	if cached.connection != nil && cached.fingerprint == fingerprint {
+		return cached.connection, nil
 	}
-	conf := api.DefaultConfig()
-	for _, name := range []string{api.HTTPNamespaceEnvName, api.HTTPPartitionEnvName} {
-		if value := os.Getenv(name); value != "" && value != "default" {
-			return nil, fmt.Errorf("%s=%s: agents look for jobs in the default one only", name, value)
-		}
-	}
-	if strings.Contains(conf.Address, "@") && !strings.HasPrefix(conf.Address, "unix://") {
-		return nil, fmt.Errorf("%s: has a user or a password, which belong in %s", api.HTTPAddrEnvName, api.HTTPAuthEnvName)
-	}
-	conf.Address = strings.TrimRight(conf.Address, "/")
-	transport := conf.Transport
-	// The agent is on this machine or near. Compression takes CPU on both sides
-	// and saves bytes that cost little there.
-	transport.DisableCompression = true
-	transport.MaxIdleConnsPerHost = maxHeld + maxInFlight + maxRenewals
-	// The timeout is for all addresses of a name together. If the first is dead, there has
-	// to be time for the next.
-	transport.DialContext = (&net.Dialer{Timeout: StartRetryTime}).DialContext
-	// Over HTTP/2, all requests would go on using a connection that a firewall has forgotten.
-	transport.ForceAttemptHTTP2 = false
-	client, err := api.NewClient(conf)
+
+	connection, err := connectFromEnvironment()
 	if err != nil {
-		return nil, fmt.Errorf("make a client for Consul at %s: %w", conf.Address, err)
+		return nil, err
 	}
-	// Consul does not redirect, and the token would go along.
-	conf.HttpClient.CheckRedirect = func(to *http.Request, _ []*http.Request) error {
-		return api.StatusError{Code: to.Response.StatusCode, Body: fmt.Sprintf("it redirects to %s://%s: if you trust that, set %s to it", to.URL.Scheme, to.URL.Host, api.HTTPAddrEnvName)}
-	}
-	shared.environment, shared.connection = now, &Connection{client, conf.HttpClient}
-	return shared.connection, nil
+	cached.fingerprint = fingerprint
+	cached.connection = connection
+	return connection, nil
 }
 
-// Refresh returns the connection, or a new one if it has the settings of the environment
-// and these have changed.
+// Refresh returns a new connection if c was made from the environment and that has
+// changed, as it does when a token file is rotated. Otherwise, or if the new settings
+// are invalid, it returns c.
 func (c *Connection) Refresh() *Connection {
-	if c.own == nil {
+	if c.httpClient == nil {
 		return c
 	}
-	if renewed, err := Connect(nil); err == nil {
-		return renewed
+
+	current, err := Connect(nil)
+	if err != nil {
+		return c
 	}
-	return c
+	return current
 }
 
-// environment returns a text that changes with the variables of Consul's tools, and
-// with the files that they name.
-func environment() string {
+// connectFromEnvironment makes a new API client from the environment.
+func connectFromEnvironment() (*Connection, error) {
+	config := api.DefaultConfig()
+	if err := checkEnvironment(config.Address); err != nil {
+		return nil, err
+	}
+	config.Address = strings.TrimRight(config.Address, "/")
+	configureTransport(config.Transport)
+
+	client, err := api.NewClient(config)
+	if err != nil {
+		return nil, fmt.Errorf("make a client for Consul at %s: %w", config.Address, err)
+	}
+
+	// NewClient has only now set config.HttpClient, which it shares with the client.
+	config.HttpClient.CheckRedirect = refuseRedirect
+	return &Connection{Client: client, httpClient: config.HttpClient}, nil
+}
+
+// checkEnvironment returns an error for settings with which no run can work.
+func checkEnvironment(address string) error {
+	for _, name := range []string{api.HTTPNamespaceEnvName, api.HTTPPartitionEnvName} {
+		value := os.Getenv(name)
+		if value != "" && value != "default" {
+			return fmt.Errorf("%s=%s: agents look for jobs in the default one only", name, value)
+		}
+	}
+
+	// This error must not quote the address, as later ones do.
+	if strings.Contains(address, "@") && !strings.HasPrefix(address, "unix://") {
+		return fmt.Errorf("%s: has a user or a password, which belong in %s",
+			api.HTTPAddrEnvName, api.HTTPAuthEnvName)
+	}
+	return nil
+}
+
+// configureTransport adapts the API's default transport to the needs of runs.
+func configureTransport(transport *http.Transport) {
+	// The agent is on this machine or near it. Compression takes CPU on both sides
+	// and saves bytes that cost little there.
+	transport.DisableCompression = true
+
+	transport.MaxIdleConnsPerHost = maxBlocking + maxInFlight + maxRenewals
+
+	// The timeout is for all addresses of a name together. If the first is dead, there
+	// has to be time for the next.
+	dialer := &net.Dialer{Timeout: StartRetryTime}
+	transport.DialContext = dialer.DialContext
+
+	// Over HTTP/2, all requests would keep using a connection that a firewall has
+	// forgotten.
+	transport.ForceAttemptHTTP2 = false
+}
+
+// refuseRedirect is the redirect policy of the library's own client. Consul does not
+// redirect, and following a redirect would send the token to another host.
+func refuseRedirect(next *http.Request, _ []*http.Request) error {
+	return api.StatusError{
+		Code: next.Response.StatusCode,
+		Body: fmt.Sprintf("it redirects to %s://%s: if you trust that, set %s to it",
+			next.URL.Scheme, next.URL.Host, api.HTTPAddrEnvName),
+	}
+}
+
+// environmentFingerprint returns a text that changes with the environment variables of
+// Consul's tools, and with the files that they name.
+func environmentFingerprint() string {
 	var settings []string
 	for _, variable := range os.Environ() {
 		name, value, _ := strings.Cut(variable, "=")
 		if !strings.HasPrefix(name, "CONSUL_") {
 			continue
 		}
+
 		if file, err := os.Stat(value); err == nil {
 			variable += fmt.Sprint(" ", file.ModTime(), file.Size())
 		}
 		settings = append(settings, variable)
 	}
+
 	slices.Sort(settings)
 	return strings.Join(settings, "\n")
 }

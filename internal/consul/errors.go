@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"net/url"
 	"regexp"
-	"slices"
 	"strings"
 
 	"github.com/hashicorp/consul/api"
@@ -23,152 +22,164 @@ var (
 	ErrSessionLost = errors.New("session lost")
 
 	// ErrUnavailable is in the error of a request that Consul did not serve,
-	// for a reason that a retry may mend.
+	// but may serve later.
 	ErrUnavailable = errors.New("unavailable")
 )
 
-// What else an error can be marked as.
+// errTimeout is in the error of a request that took longer than its timeout.
+var errTimeout = errors.New("no answer in time")
+
+// Marks for errors, which only this package looks for. Their texts are never shown.
 var (
-	errOutage  = errors.New("Consul was reached before, and this is not Consul's own refusal")
-	errStale   = errors.New("no answer on a reused connection")
-	errNotSent = errors.New("the request was not made")
+	errOutage    = errors.New("not refused by Consul itself, which was reached before")
+	errStaleConn = errors.New("no answer on a reused connection")
+	errNotSent   = errors.New("the request was not made")
 )
 
-// marked is an error in which errors.Is also finds a mark. Its text does not change.
-type marked struct {
-	error
-	mark error
+// mark returns an error with the text of err, in which errors.Is also finds sentinel.
+func mark(err, sentinel error) error {
+	return markedError{err: err, sentinel: sentinel}
 }
 
-func (e marked) Unwrap() error        { return e.error }
-func (e marked) Is(target error) bool { return target == e.mark }
+type markedError struct {
+	err      error
+	sentinel error
+}
 
-// Consul's own words in its answers.
+func (e markedError) Error() string        { return e.err.Error() }
+func (e markedError) Unwrap() error        { return e.err }
+func (e markedError) Is(target error) bool { return target == e.sentinel }
+
+// Parts of Consul's error messages. The status alone does not tell failures apart: an
+// error that another server has returned may arrive as a 500.
 const (
-	full           = "too many concurrent connections" // http_max_conns_per_client
-	rateLimited    = "rate limit exceeded"
-	unknownToken   = "ACL not found"   // a server that follows may not know a fresh one for some seconds
-	invalidSession = "invalid session" // to a write whose session is gone
-	noWrites       = "Access is restricted"
-	blocked        = "Endpoint is blocked by agent configuration"
-	filterRefused  = "Failed to create boolean expression evaluator: "
+	msgTooManyConns     = "too many concurrent connections" // http_max_conns_per_client
+	msgRateLimited      = "rate limit exceeded"
+	msgInvalidSession   = "invalid session"      // to a write whose session is gone
+	msgWritesRestricted = "Access is restricted" // allow_write_http_from
+	msgEndpointBlocked  = "Endpoint is blocked by agent configuration"
+	msgInvalidFilter    = "Failed to create boolean expression evaluator: "
+
+	// A follower may not know a new token for a few seconds, so this is transient.
+	msgUnknownToken = "ACL not found"
 )
 
-// answer returns the answer to a request that failed. It is zero if there was none.
-func answer(err error) (status api.StatusError) {
-	errors.As(err, &status)
-	return status
-}
-
-// network returns what has failed in the network. It is empty if nothing has.
-func network(err error) *net.OpError {
-	failure := new(net.OpError)
-	errors.As(err, &failure)
-	return failure
-}
-
-// says reports whether the answer contains one of these parts.
-func says(err error, parts ...string) bool { return containsAny(answer(err).Body, parts...) }
-
-func containsAny(text string, parts ...string) bool {
-	return slices.ContainsFunc(parts, func(part string) bool { return strings.Contains(text, part) })
-}
-
-// HasStatus reports whether Consul answered a request with this HTTP status.
-func HasStatus(err error, code int) bool { return answer(err).Code == code }
-
-// IsTransient reports whether a request that failed may succeed when it is
-// repeated: Consul was not reached, did not answer, is overloaded, has no
-// leader, or does not know a fresh token yet.
+// IsTransient reports whether a request that failed may succeed when it is repeated:
+// Consul was not reached, did not answer, is overloaded, has no leader, or does not
+// know a new token yet.
 func IsTransient(err error) bool {
-	switch code := answer(err).Code; {
-	case says(err, unknownToken), errors.Is(err, errOutage):
+	// These come first, because they may also match the permanent failures below.
+	if bodyContains(err, msgUnknownToken) || errors.Is(err, errOutage) {
 		return true
-	case errors.Is(err, ErrPermissionDenied), errors.Is(err, ErrSessionLost), isUntrusted(err), isPage(err), IsPermanent(err):
-		return false
-	default:
-		return code >= 500 || code == http.StatusTooManyRequests ||
-			code == 0 || // the connection: refused, reset, cut short, silent
-			code == http.StatusRequestTimeout || // a gateway's, to a request that came slowly
-			code == http.StatusNotFound // a gateway's, while it reloads: these endpoints exist in Consul
 	}
+
+	// These come before the status, because they have a 500 or no status at all.
+	if errors.Is(err, ErrPermissionDenied) || errors.Is(err, ErrSessionLost) {
+		return false
+	}
+	if isUntrusted(err) || isWebPage(err) || IsPermanent(err) {
+		return false
+	}
+
+	code := responseOf(err).Code
+	switch code {
+	case 0: // no response: the connection was refused, reset, cut short or silent
+		return true
+	case http.StatusTooManyRequests:
+		return true
+	case http.StatusRequestTimeout: // from a gateway, to a request that came slowly
+		return true
+	case http.StatusNotFound: // from a gateway that reloads: Consul has these endpoints
+		return true
+	}
+	return code >= http.StatusInternalServerError
 }
 
 // IsPermanent reports whether Consul itself says that it has not done what a request
 // asks for, and never will.
 func IsPermanent(err error) bool {
-	return saysDenied(err) && !says(err, unknownToken) || says(err,
-		invalidSession,
+	if isDeniedByConsul(err) && !bodyContains(err, msgUnknownToken) {
+		return true
+	}
+	return bodyContains(err,
+		msgInvalidSession,
 		"exceeds", // the event is too large for gossip
 		"Invalid node filter",
 		"Invalid service filter",
 		"Invalid tag filter",
-		filterRefused,
+		msgInvalidFilter,
 		"cross datacenter lock must be created at server agent",
 		"invalid key name",
 	)
 }
 
-// isFinal reports whether a retry can't help, although Consul has served the run
+// endsRun reports whether a retry cannot help even though Consul has been reached
 // before. A request that is too large for a gateway stays too large.
-func isFinal(err error) bool {
-	return IsPermanent(err) || errors.Is(err, ErrSessionLost) || HasStatus(err, http.StatusRequestEntityTooLarge)
+func endsRun(err error) bool {
+	return IsPermanent(err) ||
+		errors.Is(err, ErrSessionLost) ||
+		HasStatus(err, http.StatusRequestEntityTooLarge)
 }
 
-// maxPage is how many bytes of a gateway's page an error keeps.
-const maxPage = 100
-
-// cutPage shortens an error that has the page of a gateway.
-func cutPage(err error) error {
-	status := answer(err)
-	if len(status.Body) <= maxPage || !strings.HasPrefix(strings.TrimSpace(status.Body), "<") {
-		return err
-	}
-	status.Body = strings.ToValidUTF8(status.Body[:maxPage], "") + "…"
-	return status
-}
-
-// isUntrusted reports whether Consul was not reached because one side does not trust the
-// certificate of the other.
-func isUntrusted(err error) bool {
-	return errors.As(err, new(*tls.CertificateVerificationError)) || wantsCertificate(err)
-}
-
-// isReset reports whether an established connection broke. If an answer came before the
-// request was made, only the text of net/http's error says so.
-func isReset(err error) bool {
-	if broken := network(err); broken.Op != "" {
-		return (broken.Op == "read" || broken.Op == "write") && !broken.Timeout()
-	}
-	var request *url.Error
-	return errors.As(err, &request) && containsAny(request.Err.Error(), "readLoopPeekFailLocked", "server closed idle connection")
-}
-
-// NotSent reports whether a request that failed certainly had no effect, so
-// that even a request that must not happen twice may be repeated.
+// NotSent reports whether a request that failed certainly did not reach Consul's API,
+// so that even a request that must not happen twice may be repeated.
+//
+// No other error proves that. An agent that loses its server tries again by itself. So
+// "No cluster leader" or a rate limit may be the answer to its second attempt, and the
+// first may have had its effect.
 func NotSent(err error) bool {
-	// No other text is proof. An agent that loses its server tries again. So "No
-	// cluster leader" or a 429 may be the answer to the second try, and the first may
-	// have had its effect.
-	return errors.Is(err, errNotSent) || network(err).Op == "dial" || isUntrusted(err) || says(err, full) && IsTransient(err)
+	if errors.Is(err, errNotSent) || netErrorOf(err).Op == "dial" || isUntrusted(err) {
+		return true
+	}
+	return bodyContains(err, msgTooManyConns) && IsTransient(err)
 }
 
 // HadNoEffect reports whether Consul answered that it did nothing. For a write that is
-// certain, because an agent tries it once. An event is tried again if the agent loses
-// its server. Then the answer may be to the second try, and the first may have had its
-// effect.
-func HadNoEffect(err error) bool { return says(err, rateLimited, unknownToken) }
-
-// saysDenied reports whether Consul refused a request because of a missing permission.
-// If another server refused it, the status may be 500, but the text says why.
-func saysDenied(err error) bool {
-	return says(err, "Permission denied", "support disabled", unknownToken, noWrites, blocked)
+// certain, because an agent tries it once. For an event it is not: see [NotSent].
+func HadNoEffect(err error) bool {
+	return bodyContains(err, msgRateLimited, msgUnknownToken)
 }
 
-// ByGateway reports whether a gateway, not Consul, refused a request because of a
-// missing permission.
+// HasStatus reports whether a request was answered with this HTTP status.
+func HasStatus(err error, code int) bool {
+	return responseOf(err).Code == code
+}
+
+// ByGateway reports whether a gateway, not Consul, has denied a request.
 func ByGateway(err error) bool {
-	return (HasStatus(err, http.StatusForbidden) || HasStatus(err, http.StatusUnauthorized)) && !saysDenied(err)
+	isDenied := HasStatus(err, http.StatusForbidden) || HasStatus(err, http.StatusUnauthorized)
+	return isDenied && !isDeniedByConsul(err)
+}
+
+// RefusedFilter reports whether Consul refused a list because of its filter
+// expression, and why.
+func RefusedFilter(err error) (reason string, refused bool) {
+	_, reason, refused = strings.Cut(responseOf(err).Body, msgInvalidFilter)
+	return strings.TrimSpace(reason), refused
+}
+
+// CheckAnswer returns a transient error if the answer to a query means nothing: it is
+// not Consul's, or it is empty while the servers have no leader.
+func CheckAnswer(meta *api.QueryMeta, empty bool) error {
+	if meta.LastIndex == 0 {
+		return errors.New("the answer has no index, so it is not Consul's")
+	}
+	if empty && !meta.KnownLeader {
+		return errors.New("the answer is empty, and the servers have no leader")
+	}
+	return nil
+}
+
+// isDeniedByConsul reports whether Consul has denied a request, because of its token
+// or of the agent's configuration.
+func isDeniedByConsul(err error) bool {
+	return bodyContains(err,
+		"Permission denied",
+		"support disabled",
+		msgUnknownToken,
+		msgWritesRestricted,
+		msgEndpointBlocked,
+	)
 }
 
 // wantsPassword reports whether a gateway wants a user and a password.
@@ -176,50 +187,103 @@ func wantsPassword(err error) bool {
 	return HasStatus(err, http.StatusUnauthorized) && ByGateway(err)
 }
 
-// withPassword matches an address with a password, which the client takes for a part of the host.
-var withPassword = regexp.MustCompile(`^https?://[^/]*:[^/]*%40`)
-
-func hasPassword(err error) bool {
-	request := new(url.Error)
-	return errors.As(err, &request) && withPassword.MatchString(request.URL)
+// isUntrusted reports whether Consul was not reached because one side does not trust
+// the certificate of the other.
+func isUntrusted(err error) bool {
+	var verification *tls.CertificateVerificationError
+	return errors.As(err, &verification) || wantsCertificate(err)
 }
 
-// wantsCertificate reports whether Consul has refused a connection because the client has
-// no certificate that Consul trusts.
+// wantsCertificate reports whether Consul has refused a connection because the client
+// has no certificate that Consul trusts.
 func wantsCertificate(err error) bool {
-	return network(err).Op == "remote error" && strings.Contains(network(err).Err.Error(), "certificate")
+	netErr := netErrorOf(err)
+	return netErr.Op == "remote error" && strings.Contains(netErr.Err.Error(), "certificate")
 }
 
-// isPage reports whether a web page has answered, or Consul has no API at the path.
-func isPage(err error) bool {
-	return errors.As(err, new(*json.SyntaxError)) || says(err, "Invalid URL path")
-}
-
-// RefusedFilter reports whether Consul refused a list because of its filter
-// expression, and why.
-func RefusedFilter(err error) (reason string, refused bool) {
-	_, reason, refused = strings.Cut(answer(err).Body, filterRefused)
-	return strings.TrimSpace(reason), refused
-}
-
-// withReason replaces the error of a request that was cut short by the reason.
-// It keeps the request's address.
-func withReason(err, reason error) error {
-	var at *url.Error
-	if errors.As(err, &at) {
-		return &url.Error{Op: at.Op, URL: at.URL, Err: reason}
+// isReset reports whether an established connection broke.
+func isReset(err error) bool {
+	if netErr := netErrorOf(err); netErr.Op != "" {
+		wasEstablished := netErr.Op == "read" || netErr.Op == "write"
+		return wasEstablished && !netErr.Timeout()
 	}
-	return reason
+
+	// If the server answered or hung up before the request was written, only the text
+	// of net/http's error says so.
+	var urlErr *url.Error
+	if !errors.As(err, &urlErr) {
+		return false
+	}
+	return containsAny(urlErr.Err.Error(), "readLoopPeekFailLocked", "server closed idle connection")
 }
 
-// CheckAnswer returns an error if the answer to a query means nothing: it is
-// not Consul's, or it is empty because the servers have no leader.
-func CheckAnswer(meta *api.QueryMeta, empty bool) error {
-	switch {
-	case meta.LastIndex == 0:
-		return errors.New("the answer has no index, so it is not Consul's")
-	case empty && !meta.KnownLeader:
-		return errors.New("the answer is empty, and the servers have no leader")
+// isWebPage reports whether the answer is a web page in place of JSON, or Consul has no
+// API at the path.
+func isWebPage(err error) bool {
+	var syntaxErr *json.SyntaxError
+	return errors.As(err, &syntaxErr) || bodyContains(err, "Invalid URL path")
+}
+
+// urlWithPassword matches the URL of a request whose address has a password. The API
+// client takes that for a part of the host, and escapes the @ as %40.
+var urlWithPassword = regexp.MustCompile(`^https?://[^/]*:[^/]*%40`)
+
+// hasPasswordInURL reports whether the text of err would reveal a password.
+func hasPasswordInURL(err error) bool {
+	var urlErr *url.Error
+	return errors.As(err, &urlErr) && urlWithPassword.MatchString(urlErr.URL)
+}
+
+// maxPageBytes is how much of a gateway's error page an error keeps: enough for the
+// title.
+const maxPageBytes = 100
+
+// truncatePage shortens an error that contains an HTML page.
+func truncatePage(err error) error {
+	response := responseOf(err)
+	isHTML := strings.HasPrefix(strings.TrimSpace(response.Body), "<")
+	if !isHTML || len(response.Body) <= maxPageBytes {
+		return err
 	}
-	return nil
+
+	response.Body = strings.ToValidUTF8(response.Body[:maxPageBytes], "") + "…"
+	return response
+}
+
+// replaceCause replaces the error of a request that was cut short by the cause of
+// that. It keeps the request's method and URL.
+func replaceCause(err, cause error) error {
+	var urlErr *url.Error
+	if !errors.As(err, &urlErr) {
+		return cause
+	}
+	return &url.Error{Op: urlErr.Op, URL: urlErr.URL, Err: cause}
+}
+
+// responseOf returns the status and body in err. They are zero if no response came.
+func responseOf(err error) api.StatusError {
+	var response api.StatusError
+	errors.As(err, &response)
+	return response
+}
+
+// netErrorOf returns the network error in err. Its fields are zero if there is none.
+func netErrorOf(err error) *net.OpError {
+	netErr := new(net.OpError)
+	errors.As(err, &netErr)
+	return netErr
+}
+
+// bodyContains reports whether the response in err contains any of the messages.
+func bodyContains(err error, messages ...string) bool {
+	return containsAny(responseOf(err).Body, messages...)
+}
+
+func containsAny(text string, parts ...string) bool {
+	for _, part := range parts {
+		if strings.Contains(text, part) {
+			return true
+		}
+	}
+	return false
 }

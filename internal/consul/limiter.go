@@ -7,104 +7,140 @@ import (
 	"time"
 )
 
-// Limiter lets several runs do something in turn, at a pace that all of them share. Each
-// run asks for one turn at a time. Turns come in the order in which they were asked
-// for, so a run that needs thousands does not keep others waiting. New runs and runs
-// under way alternate, so a thousand new runs can't stall one that is half done.
-// Several goroutines may use it.
+// A Limiter is a rate limiter that several runs share. It is a token bucket whose
+// tokens are time: a reservation that costs 50 ms can be granted every 50 ms.
+//
+// Each run has one reservation at a time, and reservations are granted in order, so a
+// run that needs thousands does not keep others waiting. Starting runs and running
+// ones have a queue each, and the queues alternate, so a thousand new runs cannot stall
+// one that is half done.
+//
+// A Limiter is safe for concurrent use.
 type Limiter struct {
-	burst time.Duration // how much may be given at once after a while of rest
+	burst time.Duration // the total cost that an idle limiter grants at once
 
-	mu        sync.Mutex     // guards the fields below
-	starting  []*Reservation // of runs that begin, in order
-	underWay  []*Reservation // of runs that are under way, in order
-	lastFirst bool           // whether the last turn was for a run that begins
-	usedUp    time.Time      // when the time of all turns so far is used up
-	timer     *time.Timer
+	mu              sync.Mutex     // guards the fields below
+	starting        []*Reservation // the first reservations of runs, in order
+	running         []*Reservation // all others, in order
+	lastWasStarting bool           // which of the two queues was served last
+	refilledAt      time.Time      // when the bucket is full again
+	timer           *time.Timer    // fires when the next reservation is due
 }
 
-// A Reservation is one run's turn.
+// A Reservation is a place in the queue of a [Limiter].
 type Reservation struct {
-	Ready chan struct{} // closed when the turn has come
+	Ready chan struct{} // closed when the reservation is granted
 
-	of    *Limiter
-	cost  time.Duration
-	first bool
+	limiter    *Limiter
+	cost       time.Duration
+	isStarting bool
 }
 
-// Reserve asks for a turn that costs this much of the shared time, but at most the burst.
-// first says that a run begins with it.
-func (t *Limiter) Reserve(cost time.Duration, first bool) *Reservation {
-	turn := &Reservation{Ready: make(chan struct{}), of: t, cost: min(cost, t.burst), first: first}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	line := t.line(first)
-	*line = append(*line, turn)
-	t.give()
-	return turn
-}
-
-// line returns the turns of runs that begin, or of the others.
-func (t *Limiter) line(first bool) *[]*Reservation {
-	if first {
-		return &t.starting
+// Reserve queues a reservation, and does not wait for it. A cost above the limiter's
+// burst is reduced to the burst. first says that this is a run's first reservation.
+func (l *Limiter) Reserve(cost time.Duration, first bool) *Reservation {
+	r := &Reservation{
+		Ready:      make(chan struct{}),
+		limiter:    l,
+		cost:       min(cost, l.burst),
+		isStarting: first,
 	}
-	return &t.underWay
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	queue := l.queueOf(r)
+	*queue = append(*queue, r)
+	l.grantDue()
+	return r
 }
 
-// give gives the turns whose time has come. t.mu is locked.
-func (t *Limiter) give() {
-	if t.timer != nil {
-		t.timer.Stop()
+// queueOf returns the queue to which r belongs.
+func (l *Limiter) queueOf(r *Reservation) *[]*Reservation {
+	if r.isStarting {
+		return &l.starting
 	}
+	return &l.running
+}
+
+// next returns the reservation to grant next, or nil if none waits. l.mu must be held.
+func (l *Limiter) next() *Reservation {
+	preferred, other := l.starting, l.running
+	if l.lastWasStarting {
+		preferred, other = other, preferred
+	}
+
+	if len(preferred) > 0 {
+		return preferred[0]
+	}
+	if len(other) > 0 {
+		return other[0]
+	}
+	return nil
+}
+
+// grantDue grants the reservations that are due, and sets the timer for the next one.
+// l.mu must be held.
+func (l *Limiter) grantDue() {
+	if l.timer != nil {
+		l.timer.Stop()
+	}
+
 	now := time.Now()
-	for len(t.starting)+len(t.underWay) > 0 {
-		line := t.line(!t.lastFirst)
-		if len(*line) == 0 {
-			line = t.line(t.lastFirst)
-		}
-		turn := (*line)[0]
-		usedUp := now.Add(max(0, t.usedUp.Sub(now)) + turn.cost)
-		if early := usedUp.Sub(now) - t.burst; early > 0 {
-			t.timer = time.AfterFunc(early, func() {
-				t.mu.Lock()
-				defer t.mu.Unlock()
-				t.give()
-			})
+	for r := l.next(); r != nil; r = l.next() {
+		debt := max(0, l.refilledAt.Sub(now)) + r.cost
+		if debt > l.burst {
+			l.timer = time.AfterFunc(debt-l.burst, l.onTimer)
 			return
 		}
-		t.usedUp, t.lastFirst = usedUp, turn.first
-		*line = (*line)[1:]
-		close(turn.Ready)
+
+		l.refilledAt = now.Add(debt)
+		l.lastWasStarting = r.isStarting
+		queue := l.queueOf(r)
+		*queue = (*queue)[1:]
+		close(r.Ready)
 	}
 }
 
-// Wait waits for the turn. It reports false, and leaves, if ctx ends first.
-func (t *Reservation) Wait(ctx context.Context) bool {
+func (l *Limiter) onTimer() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	l.grantDue()
+}
+
+// Wait waits until the reservation is granted, and reports true. If ctx ends, it
+// cancels the reservation and reports false.
+func (r *Reservation) Wait(ctx context.Context) bool {
 	select {
-	case <-t.Ready:
+	case <-r.Ready:
 	case <-ctx.Done():
 	}
+
+	// If both were ready, select has chosen at random. An ended context must win.
 	if ctx.Err() != nil {
-		t.Cancel()
+		r.Cancel()
 		return false
 	}
 	return true
 }
 
-// Cancel gives up a turn that is not used, whether it has come or not. It may be
-// called on nil.
-func (t *Reservation) Cancel() {
-	if t == nil {
+// Cancel gives up a reservation that was not used. If it has been granted, its cost is
+// refunded, so Cancel must not be called twice. It does nothing if r is nil.
+func (r *Reservation) Cancel() {
+	if r == nil {
 		return
 	}
-	t.of.mu.Lock()
-	defer t.of.mu.Unlock()
-	line := t.of.line(t.first)
-	if i := slices.Index(*line, t); i >= 0 {
-		*line = slices.Delete(*line, i, i+1)
+
+	l := r.limiter
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	queue := l.queueOf(r)
+	if i := slices.Index(*queue, r); i >= 0 {
+		*queue = slices.Delete(*queue, i, i+1)
 	} else {
-		t.of.usedUp = t.of.usedUp.Add(-t.cost)
+		l.refilledAt = l.refilledAt.Add(-r.cost)
 	}
-	t.of.give()
+	l.grantDue()
 }

@@ -8,87 +8,116 @@ import (
 )
 
 const (
-	// logWait is how long a handler may take for a line before it counts as
-	// blocked. That is short beside the TTL of a session.
-	logWait = 500 * time.Millisecond
+	// logTimeout is how long a handler may take for a record before it counts as
+	// blocked. That is short compared with the TTL of a session.
+	logTimeout = 500 * time.Millisecond
 
-	// maxQueued is how many lines wait for a handler that is blocked.
-	maxQueued = 1000
+	// maxQueuedRecords bounds the memory of the records that wait for a blocked
+	// handler. Further ones are dropped.
+	maxQueuedRecords = 1000
 )
 
-// Unblocked returns a logger that can't stop a run, as one would that writes to
-// a network that is down. Whoever logs a line waits for a handler that works, so
-// no line is late or lost. Nobody waits for a handler that is blocked.
+// Unblocked returns a logger that writes to log, but cannot stall a run, as a logger
+// would that writes to a network that is down. A call waits for a handler that works,
+// so no record is late or lost. It does not wait for a handler that is blocked.
 func Unblocked(log *slog.Logger) *slog.Logger {
-	return slog.New(queued{log.Handler(), new(logQueue)})
+	return slog.New(queuedHandler{next: log.Handler(), queue: new(logQueue)})
 }
 
-// queued is a handler that calls another one on the goroutine of its queue.
-type queued struct {
-	slog.Handler
-	*logQueue
+// A queuedHandler calls another handler on the goroutine of a queue.
+type queuedHandler struct {
+	next  slog.Handler
+	queue *logQueue // shared with the handlers that are derived from this one
 }
 
-// A logQueue has a goroutine for as long as it has lines.
-type logQueue struct {
-	mu      sync.Mutex // guards the fields below
-	lines   []func()   // each writes a line; the first is being called
-	blocked bool       // whether the first takes longer than logWait
-	dropped int        // lines for which there was no room
+func (h queuedHandler) Enabled(ctx context.Context, level slog.Level) bool {
+	return h.next.Enabled(ctx, level)
 }
 
-func (q queued) WithAttrs(a []slog.Attr) slog.Handler {
-	return queued{q.Handler.WithAttrs(a), q.logQueue}
+func (h queuedHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return queuedHandler{next: h.next.WithAttrs(attrs), queue: h.queue}
 }
 
-func (q queued) WithGroup(name string) slog.Handler {
-	return queued{q.Handler.WithGroup(name), q.logQueue}
+func (h queuedHandler) WithGroup(name string) slog.Handler {
+	return queuedHandler{next: h.next.WithGroup(name), queue: h.queue}
 }
 
-func (q queued) Handle(ctx context.Context, record slog.Record) error {
-	record, written := record.Clone(), make(chan struct{})
-	if wait := q.add(func() {
+func (h queuedHandler) Handle(ctx context.Context, record slog.Record) error {
+	record = record.Clone() // it may be written after Handle has returned
+	written := make(chan struct{})
+	write := func() {
 		defer close(written)
-		_ = q.Handler.Handle(ctx, record) // slog ignores it too
-	}); !wait {
+		_ = h.next.Handle(ctx, record) // slog ignores the error too
+	}
+
+	shouldWait := h.queue.push(write, h.next)
+	if !shouldWait {
 		return nil
 	}
+
 	select {
 	case <-written:
-	case <-time.After(logWait):
-		q.mu.Lock()
-		defer q.mu.Unlock()
-		q.blocked = len(q.lines) > 0
+	case <-time.After(logTimeout):
+		h.queue.markBlocked()
 	}
 	return nil
 }
 
-// add adds a line if there is room, and reports whether to wait for it.
-func (q queued) add(line func()) (wait bool) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if len(q.lines) > maxQueued {
-		q.dropped++
-		return false
-	}
-	if q.lines = append(q.lines, line); len(q.lines) == 1 {
-		go q.write()
-	}
-	return !q.blocked
+// A logQueue writes records in order. It has a goroutine while it is not empty.
+type logQueue struct {
+	mu         sync.Mutex // guards the fields below
+	writes     []func()   // each writes a record; the first is in progress
+	isBlocked  bool       // whether the first takes longer than logTimeout
+	numDropped int        // records that found no room, and are not yet reported
 }
 
-// write writes lines until there is none.
-func (q queued) write() {
+// push queues a write if there is room, and reports whether the caller should wait for
+// it. If push starts the goroutine, that reports dropped records to handler.
+func (q *logQueue) push(write func(), handler slog.Handler) (shouldWait bool) {
 	q.mu.Lock()
-	for len(q.lines) > 0 {
-		line, dropped := q.lines[0], q.dropped
+	defer q.mu.Unlock()
+
+	numWaiting := len(q.writes) - 1
+	if numWaiting >= maxQueuedRecords {
+		q.numDropped++
+		return false
+	}
+
+	q.writes = append(q.writes, write)
+	if len(q.writes) == 1 {
+		go q.drain(handler)
+	}
+	return !q.isBlocked
+}
+
+// markBlocked keeps callers from waiting until the write in progress has finished.
+func (q *logQueue) markBlocked() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+
+	// The queue may have been drained since the timeout. Then nothing would clear the flag.
+	q.isBlocked = len(q.writes) > 0
+}
+
+// drain performs writes until the queue is empty.
+func (q *logQueue) drain(handler slog.Handler) {
+	q.mu.Lock()
+	for len(q.writes) > 0 {
+		// The write stays in the queue until it has finished, or push would start a
+		// second goroutine.
+		write := q.writes[0]
+		numDropped := q.numDropped
 		q.mu.Unlock()
-		if dropped > 0 {
-			slog.New(q.Handler).Warn("the log was blocked, and lines were dropped", "dropped", dropped)
+
+		if numDropped > 0 {
+			slog.New(handler).Warn("the log was blocked, and lines were dropped", "dropped", numDropped)
 		}
-		line()
+		write()
+
 		q.mu.Lock()
-		q.lines, q.blocked, q.dropped = q.lines[1:], false, q.dropped-dropped
+		q.writes = q.writes[1:]
+		q.isBlocked = false
+		q.numDropped -= numDropped // more may have been dropped meanwhile
 	}
 	q.mu.Unlock()
 }

@@ -9,154 +9,208 @@ import (
 	"github.com/hashicorp/consul/api"
 )
 
+// By default an agent grants each client address 200 connections
+// (http_max_conns_per_client). With one datacenter, these limits leave half of them to
+// other programs.
 const (
-	// An agent grants each client address 200 connections, by its default for
-	// http_max_conns_per_client. maxHeld is how many of a process's runs may hold
-	// one for long. maxInFlight is how many further requests it makes at once to each
-	// datacenter. Each has its own limit, because requests hang if a datacenter is cut
-	// off. maxRenewals are reserved for renewals, so hanging requests can't cost a
-	// session. With one datacenter that leaves half of the connections to others.
-	maxHeld     = 50
+	// maxBlocking is how many runs of a process may have a blocking query.
+	maxBlocking = 50
+
+	// maxInFlight is how many other requests a process makes at once to a datacenter.
+	// Each datacenter has its own limit, because requests hang if it is cut off.
 	maxInFlight = 32
+
+	// maxRenewals is how many connections are reserved for renewals, so that requests
+	// that hang cannot cost a session.
 	maxRenewals = 16
-
-	// crowdedTime is how long after a refused connection no run holds one, and
-	// requests go one at a time.
-	crowdedTime = 10 * time.Second
-
-	// If runs may not hold a connection, they list without waiting: together no
-	// more than 250 times a second in the long run.
-	listingCost  = 4 * time.Millisecond
-	listingBurst = 40 * time.Millisecond
-
-	// Gossip carries small events 50 ms apart, and the largest 200 ms apart. On nine
-	// idle agents it missed no event of 180 bytes sent every 50 ms, and none of 410
-	// bytes sent every 100 ms. On busy agents it misses large events at that pace.
-	eventCost     = 50 * time.Millisecond
-	smallEvent    = 200 // bytes
-	largeByteCost = 500 * time.Microsecond
-	largestEvent  = 512 // bytes
-
-	// eventBurst is the time of two of the largest events: they fit in a packet
-	// of gossip.
-	eventBurst = 2 * (eventCost + (largestEvent-smallEvent)*largeByteCost)
 )
 
-// EventCost returns how long gossip takes for an event of this size.
+// throttleTime is how long a pool stays throttled after Consul has refused a
+// connection. Meanwhile no run has a blocking query, and requests go one at a time.
+const throttleTime = 10 * time.Second
+
+// Runs that may not have a blocking query poll instead: together no more than 250
+// times a second in the long run.
+const (
+	pollCost  = 4 * time.Millisecond
+	pollBurst = 40 * time.Millisecond
+)
+
+// Gossip carries small events 50 ms apart, and the largest 200 ms apart. On nine idle
+// agents it missed no event of 180 bytes sent every 50 ms, and none of 410 bytes sent
+// every 100 ms. On busy agents it misses large events at that rate.
+const (
+	smallEventBytes = 200
+	maxEventBytes   = 512
+	smallEventCost  = 50 * time.Millisecond
+	extraByteCost   = 500 * time.Microsecond // for each byte above smallEventBytes
+
+	// eventBurst is the cost of two of the largest events: they fit in one packet of
+	// gossip.
+	eventBurst = 2 * (smallEventCost + (maxEventBytes-smallEventBytes)*extraByteCost)
+)
+
+// EventCost returns how long gossip takes for an event of size bytes. It is the cost to
+// reserve from [Pool.Events].
 func EventCost(size int) time.Duration {
-	return eventCost + time.Duration(max(0, size-smallEvent))*largeByteCost
+	extraBytes := max(0, size-smallEventBytes)
+	return smallEventCost + time.Duration(extraBytes)*extraByteCost
 }
 
-// A Pool is what the runs with the same client share: connections, and the paces
-// of events and listings. It lives as long as one of them does.
+// A Pool is what the runs with the same API client share: connections, and the rate
+// limits of events and polls. It lives as long as one of these runs does, and is safe
+// for concurrent use.
 type Pool struct {
-	Events *Limiter // whose event goes out next
+	Events *Limiter // limits the rate of events; see EventCost
 
 	connection *Connection
-	users      int      // guarded by pools.mu
-	lanes      sync.Map // for each lane, a channel with an element for each request in it
+	numUsers   int // guarded by pools.mu
 
-	listings       *Limiter                  // whose listing is next, of those that do not wait
-	readers        atomic.Int64              // how many runs list
-	throttledUntil atomic.Pointer[time.Time] // until when no run holds a connection; nil if Consul never refused one
-	doubted        atomic.Pointer[time.Time] // connections that are idle since then may be dead; nil if none was
-}
+	semaphores sync.Map     // a buffered chan struct{} for each requestClass
+	polls      *Limiter     // limits the rate of queries that may not block
+	numReaders atomic.Int64 // how many runs watch keys
 
-// A lane limits how many requests are under way at once.
-type lane struct {
-	datacenter string
-	renewals   bool
-	crowded    bool
-}
+	// throttledUntil is nil if Consul has never refused a connection. It is a
+	// time.Time, not a number, so that it has the monotonic clock.
+	throttledUntil atomic.Pointer[time.Time]
 
-// room returns how many requests may be in a lane at once. After Consul has
-// refused a connection it is one: a caller's client keeps two or three
-// connections open, and Consul would refuse more.
-func (l lane) room() int {
-	switch {
-	case l.crowded:
-		return 1
-	case l.renewals:
-		return maxRenewals
-	}
-	return maxInFlight
+	// Connections that have been idle since staleSince may be dead. It is nil if no
+	// request has timed out on a reused connection. See [Client.withTrace].
+	staleSince atomic.Pointer[time.Time]
 }
 
 // pools has the pools that are in use.
 var pools = struct {
-	mu sync.Mutex
-	m  map[*api.Client]*Pool
-}{m: make(map[*api.Client]*Pool)}
+	mu       sync.Mutex
+	byClient map[*api.Client]*Pool
+}{byClient: make(map[*api.Client]*Pool)}
 
-// Open joins the pool of the connection's client. The caller leaves it after its
-// last request.
+// Open returns the pool of the connection's client, and creates it if necessary. The
+// caller must call [Pool.Release] after its last request.
 func (c *Connection) Open() *Pool {
 	pools.mu.Lock()
 	defer pools.mu.Unlock()
-	p := pools.m[c.Client]
+
+	p := pools.byClient[c.Client]
 	if p == nil {
-		p = &Pool{connection: c, Events: &Limiter{burst: eventBurst}, listings: &Limiter{burst: listingBurst}}
-		pools.m[c.Client] = p
+		p = &Pool{
+			Events:     &Limiter{burst: eventBurst},
+			connection: c,
+			polls:      &Limiter{burst: pollBurst},
+		}
+		pools.byClient[c.Client] = p
 	}
-	p.users++
+	p.numUsers++
 	return p
 }
 
-// Release ends the use of the pool. The last to leave closes its connections.
+// Release ends one use of the pool. The last one closes the idle connections, unless
+// the API client is the caller's.
 func (p *Pool) Release() {
 	pools.mu.Lock()
 	defer pools.mu.Unlock()
-	if p.users--; p.users > 0 {
+
+	p.numUsers--
+	if p.numUsers > 0 {
 		return
 	}
-	delete(pools.m, p.connection.Client)
-	if p.connection.own != nil {
-		p.connection.own.CloseIdleConnections()
+
+	delete(pools.byClient, p.connection.Client)
+	if p.connection.httpClient != nil {
+		p.connection.httpClient.CloseIdleConnections()
 	}
 }
 
-// enter waits until a request to a datacenter may be made. The caller calls
-// leave after it.
-func (p *Pool) enter(ctx context.Context, datacenter string, op Operation) (leave func(), err error) {
-	if op.Blocking {
-		return func() {}, nil
-	}
-	for {
-		l := lane{datacenter, op.Renews, p.isThrottled()}
-		found, _ := p.lanes.LoadOrStore(l, make(chan struct{}, l.room()))
-		requests := found.(chan struct{})
-		select {
-		case requests <- struct{}{}:
-			if p.isThrottled() == l.crowded {
-				return func() { <-requests }, nil
-			}
-			<-requests // that has changed meanwhile: the other lane counts
-		case <-ctx.Done():
-			return nil, ContextError(ctx)
-		}
-	}
-}
-
-// AddReader counts a run that begins to list. The caller calls remove in the end.
+// AddReader counts a run that begins to watch keys. The caller must call remove when
+// it stops.
 func (p *Pool) AddReader() (remove func()) {
-	p.readers.Add(1)
-	return func() { p.readers.Add(-1) }
+	p.numReaders.Add(1)
+	return func() { p.numReaders.Add(-1) }
 }
 
-// MayBlock reports whether a run may hold a connection for long. If not, MayHold first
-// waits for the run's turn to list without waiting for a change.
+// MayBlock reports whether a run may make a blocking query. If it may not, MayBlock
+// first waits until the run may poll. It returns an error if ctx ends meanwhile.
 func (p *Pool) MayBlock(ctx context.Context) (bool, error) {
-	if p.readers.Load() <= maxHeld && !p.isThrottled() {
+	if p.numReaders.Load() <= maxBlocking && !p.isThrottled() {
 		return true, nil
 	}
-	if !p.listings.Reserve(listingCost, false).Wait(ctx) {
+
+	reservation := p.polls.Reserve(pollCost, false)
+	if !reservation.Wait(ctx) {
 		return false, ContextError(ctx)
 	}
 	return false, nil
 }
 
-// isThrottled reports whether Consul has refused a connection a moment ago. A change of
-// the machine's clock does not matter.
+// A requestClass is a set of requests that share a limit of concurrency.
+type requestClass struct {
+	datacenter  string
+	isRenewal   bool
+	isThrottled bool
+}
+
+// limit returns how many requests of the class may be in flight.
+func (c requestClass) limit() int {
+	switch {
+	case c.isThrottled:
+		// A caller's client keeps two or three connections open, and Consul would
+		// refuse more.
+		return 1
+	case c.isRenewal:
+		return maxRenewals
+	default:
+		return maxInFlight
+	}
+}
+
+// acquire waits until a request to a datacenter may be made. The caller must call
+// release after the request.
+func (p *Pool) acquire(
+	ctx context.Context,
+	datacenter string,
+	op Operation,
+) (release func(), err error) {
+	if op.Blocking {
+		return func() {}, nil // MayBlock limits these
+	}
+
+	for {
+		class := requestClass{
+			datacenter:  datacenter,
+			isRenewal:   op.Renews,
+			isThrottled: p.isThrottled(),
+		}
+		semaphore := p.semaphoreOf(class)
+
+		select {
+		case semaphore <- struct{}{}:
+		case <-ctx.Done():
+			return nil, ContextError(ctx)
+		}
+
+		// Throttling may have begun or ended during the wait. Then the request belongs
+		// to another class, and has to queue again.
+		if p.isThrottled() == class.isThrottled {
+			return func() { <-semaphore }, nil
+		}
+		<-semaphore
+	}
+}
+
+// semaphoreOf returns a channel that has an element for each request of the class that
+// is in flight.
+func (p *Pool) semaphoreOf(class requestClass) chan struct{} {
+	semaphore, _ := p.semaphores.LoadOrStore(class, make(chan struct{}, class.limit()))
+	return semaphore.(chan struct{})
+}
+
+// throttle records that Consul has refused a connection.
+func (p *Pool) throttle() {
+	until := time.Now().Add(throttleTime)
+	p.throttledUntil.Store(&until)
+}
+
+// isThrottled reports whether Consul has refused a connection within throttleTime.
 func (p *Pool) isThrottled() bool {
 	until := p.throttledUntil.Load()
 	return until != nil && time.Now().Before(*until)

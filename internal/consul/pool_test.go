@@ -60,8 +60,8 @@ func TestPoolConnections(t *testing.T) {
 			t.Fatal("the connection is left")
 		}
 	}
-	if opened.Load() != 2 || len(pools.m) > 0 {
-		t.Errorf("%d connections were opened, want one for each pool; %d pools are left", opened.Load(), len(pools.m))
+	if opened.Load() != 2 || len(pools.byClient) > 0 {
+		t.Errorf("%d connections were opened, want one for each pool; %d pools are left", opened.Load(), len(pools.byClient))
 	}
 }
 
@@ -162,7 +162,7 @@ func TestInFlightCrowded(t *testing.T) {
 			}
 		}
 		start := time.Now()
-		if atOnce(Operation{}, time.Second); time.Since(start) > 2*crowdedTime {
+		if atOnce(Operation{}, time.Second); time.Since(start) > 2*throttleTime {
 			t.Errorf("requests that waited when Consul refused connections went on for %v", time.Since(start))
 		}
 		for op, want := range map[Operation]int{{}: maxInFlight, {Renews: true}: maxRenewals} {
@@ -185,7 +185,7 @@ func TestMayHold(t *testing.T) {
 			return hold
 		}
 		var remove []func()
-		for range maxHeld {
+		for range maxBlocking {
 			remove = append(remove, c.Pool.AddReader())
 		}
 		if !mayHold() {
@@ -218,13 +218,13 @@ func TestMayHold(t *testing.T) {
 		if mayHold() {
 			t.Error("a run may hold a connection although Consul refuses some")
 		}
-		if time.Sleep(crowdedTime); !mayHold() {
+		if time.Sleep(throttleTime); !mayHold() {
 			t.Error("a run may hold no connection any more")
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		c.Pool.AddReader()
-		for range maxHeld {
+		for range maxBlocking {
 			c.Pool.AddReader()
 		}
 		if _, err := c.Pool.MayBlock(ctx); !errors.Is(err, context.Canceled) {

@@ -12,9 +12,19 @@ import (
 	"syscall"
 )
 
-// ProcessName names this process in sessions: by host and PID for operators, and by a
-// hash of what PIDs are unique in, for HasCrashed.
-func ProcessName() string { return fmt.Sprintf("%s[%d] %s", Hostname(), os.Getpid(), pidSpace()) }
+// sessionNamePrefix begins the names of all sessions of this library.
+const sessionNamePrefix = "consulexec "
+
+// processSuffix matches the end of a ProcessName. Its groups are the PID and the ID of
+// the PID namespace.
+var processSuffix = regexp.MustCompile(`\[(\d{1,9})\] ([0-9a-f]{16})$`)
+
+// ProcessName returns the name of this process, with which the names of its sessions
+// end: "<host>[<PID>] <ID of the PID namespace>". Host and PID are for operators, and
+// the ID is for [HasCrashed].
+func ProcessName() string {
+	return fmt.Sprintf("%s[%d] %s", Hostname(), os.Getpid(), pidNamespaceID())
+}
 
 // Hostname returns the name of this machine, for people to read.
 func Hostname() string {
@@ -22,39 +32,58 @@ func Hostname() string {
 	return cmp.Or(host, "unknown host")
 }
 
-// pidSpace returns a hash of the machine's boot and of the PID namespace. It is empty if
-// they are not known, as on other systems than Linux.
-func pidSpace() string {
-	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
-	namespace, errNamespace := os.Readlink("/proc/self/ns/pid")
-	if err != nil || errNamespace != nil {
+// pidNamespaceID identifies the scope in which this process's PID is unique. It is 16
+// hex digits of a hash of the machine's boot ID and the PID namespace. It is empty if
+// these are not known, as on other systems than Linux.
+func pidNamespaceID() string {
+	bootID, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	if err != nil {
 		return ""
 	}
-	return fmt.Sprintf("%x", sha256.Sum256(append(boot, namespace...)))[:16]
+	namespace, err := os.Readlink("/proc/self/ns/pid")
+	if err != nil {
+		return ""
+	}
+
+	hash := sha256.Sum256(append(bootID, namespace...))
+	return fmt.Sprintf("%x", hash[:8])
 }
 
-var processName = regexp.MustCompile(`\[(\d{1,9})\] ([0-9a-f]{16})$`)
+// IsOurs reports whether a session with this name was created by this library.
+func IsOurs(session string) bool {
+	return strings.HasPrefix(session, sessionNamePrefix)
+}
 
-// ours begins the names of all sessions of this library.
-const ours = "consulexec "
-
-// IsOurs reports whether a session's name is that of a run of this library.
-func IsOurs(session string) bool { return strings.HasPrefix(session, ours) }
-
-// IsLocal reports whether a session's name ends in that of a process which runs, or ran, beside
-// this one.
+// IsLocal reports whether a session with this name belongs to a process in the same
+// PID namespace as this one. That process may have ended.
 func IsLocal(session string) bool {
-	match := processName.FindStringSubmatch(session)
-	return match != nil && match[2] == pidSpace()
+	_, isLocal := localPID(session)
+	return isLocal
 }
 
-// HasCrashed reports whether a session's name ends in that of a process which ran beside
-// this one and is gone. It is false if that is not certain.
+// HasCrashed reports whether a session with this name was created by this library, in a
+// local process that no longer exists. It reports false if that is not certain.
 func HasCrashed(session string) bool {
-	if !IsLocal(session) || !IsOurs(session) {
+	pid, isLocal := localPID(session)
+	if !isLocal || !IsOurs(session) {
 		return false
 	}
-	pid, _ := strconv.Atoi(processName.FindStringSubmatch(session)[1])
+
 	process, err := os.FindProcess(pid)
-	return err == nil && errors.Is(process.Signal(syscall.Signal(0)), os.ErrProcessDone)
+	if err != nil {
+		return false
+	}
+	err = process.Signal(syscall.Signal(0)) // only checks that the process exists
+	return errors.Is(err, os.ErrProcessDone)
+}
+
+// localPID returns the PID in a session's name, if that is in this PID namespace.
+func localPID(session string) (pid int, ok bool) {
+	match := processSuffix.FindStringSubmatch(session)
+	if match == nil || match[2] != pidNamespaceID() {
+		return 0, false
+	}
+
+	pid, _ = strconv.Atoi(match[1]) // nine digits always fit
+	return pid, true
 }

@@ -1,7 +1,6 @@
 package consul
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,275 +17,412 @@ const (
 	// renewInterval leaves room for two renewals that fail.
 	renewInterval = SessionTTL / 3
 
-	// createGrace is how long a request that creates a session goes on after
-	// the context has ended. If the request is cut short, an empty session may stay
+	// createGrace is how long a request that creates a session keeps running after
+	// its context has ended. If the request is cut short, an empty session may stay
 	// until its TTL ends it.
 	createGrace = time.Second
 
-	// destroyPause is the pause before a session is destroyed again.
-	destroyPause = 250 * time.Millisecond
+	// destroyRetryDelay gives a new leader time to learn of a session before it is
+	// destroyed again.
+	destroyRetryDelay = 250 * time.Millisecond
 
 	// shortTTL is the TTL of a session whose keys outlive it. It is the shortest that
-	// Consul takes by default.
+	// Consul accepts by default.
 	shortTTL = 10 * time.Second
+
+	// noRetry is a retry time that is over after the first attempt. Zero would select
+	// the default.
+	noRetry = time.Nanosecond
 )
 
-// A Session is one of a run's sessions. Under the first, the run and the agents
-// write every key of the job; under the second, the run writes its fences. The
-// keys are deleted with their session. With an ID, those of the first outlive it, and the
-// second has the job.
+// A Session is a Consul session of a run. A run has up to two at a time:
+//
+//   - Under the main session, the run and the agents write the keys of the job.
+//   - Under the fence session, the run writes its fences. It belongs to the main
+//     session: see [Session.EnsureFenceSession].
+//
+// Keys are deleted with their session. In an idempotent run, those of the main session
+// outlive it, and the job is written under the fence session.
+//
+// A Session with only Client and ID set stands for another run's session. It can be
+// read and destroyed.
 type Session struct {
 	Client *Client
 	ID     string
 
-	node     string // that it is on, if it was named
-	ttl      time.Duration
-	requests chan struct{}           // asks Keep to renew at once
-	fences   atomic.Pointer[Session] // the session for fences, or nil
+	node         string // the node that it is bound to; empty for the agent's own
+	ttl          time.Duration
+	renewNow     chan struct{}           // asks KeepAlive for an early renewal
+	fenceSession atomic.Pointer[Session] // nil until it is needed
 }
 
-// CreateSession creates the session that holds the job. In the agent's own
-// datacenter, whose name is empty, Consul binds it to the agent's node. In a named
-// datacenter, the request has to name a node there. keeps says that the keys stay when
-// the session ends.
-func CreateSession(ctx context.Context, c *Client, name string, keeps bool) (*Session, error) {
-	node := ""
+// CreateSession creates the main session of a run. If keepKeys is true, the keys that
+// the session locks stay when it ends. The caller must run [Session.KeepAlive].
+//
+// In the agent's own datacenter, whose name is empty, Consul binds the session to the
+// agent's node. In a named datacenter the request has to name a node there, so the
+// session is bound to a server.
+func CreateSession(ctx context.Context, c *Client, name string, keepKeys bool) (*Session, error) {
+	spec := sessionSpec{
+		name:     sessionNamePrefix + name,
+		behavior: api.SessionBehaviorDelete,
+		ttl:      SessionTTL,
+		// Locks need no delay: once the session is gone, no agent can start the job.
+		// Zero would select Consul's default.
+		lockDelay: time.Millisecond,
+	}
+	if keepKeys {
+		spec.behavior = api.SessionBehaviorRelease
+		spec.ttl = shortTTL
+	}
 	if c.Datacenter != "" {
-		var err error
-		if node, err = findServer(ctx, c); err != nil {
+		server, err := findServer(ctx, c)
+		if err != nil {
 			return nil, err
 		}
+		spec.node = server
 	}
-	create := func(node string, patience time.Duration) (*Session, error) {
-		// Its locks need no delay: once the session has gone, no agent can begin the job.
-		entry, ttl := &api.SessionEntry{Name: ours + name, Node: node, LockDelay: time.Millisecond, Behavior: api.SessionBehaviorDelete}, SessionTTL
-		if keeps {
-			entry.Behavior, ttl = api.SessionBehaviorRelease, shortTTL
-		}
-		return createSession(ctx, c, entry, ttl, patience)
-	}
-	s, err := create(node, StartRetryTime)
-	if node != "" && errors.Is(err, ErrPermissionDenied) {
-		// If the name is that of the agent's own datacenter, its node will do.
-		if own, refused := create("", time.Nanosecond); refused == nil {
-			s, err = own, nil
+
+	session, err := createSession(ctx, c, spec, StartRetryTime)
+	if spec.node != "" && errors.Is(err, ErrPermissionDenied) {
+		// The named datacenter may be the agent's own, and then the agent's node will
+		// do. If that fails too, the first error is the one that helps the user.
+		spec.node = ""
+		if fallback, fallbackErr := createSession(ctx, c, spec, noRetry); fallbackErr == nil {
+			session, err = fallback, nil
 		}
 	}
-	if err == nil {
-		c.Reached.Store(true)
-	}
-	return s, err
-}
-
-// FenceSession returns the session for fences, or nil if there is none yet.
-func (s *Session) FenceSession() *Session { return s.fences.Load() }
-
-// EnsureFenceSession creates the session for fences, unless there is one. It is on the same
-// node, so both end if that node leaves the catalog. From then on Keep renews it too.
-func (s *Session) EnsureFenceSession(ctx context.Context) error {
-	if s.FenceSession() != nil {
-		return nil
-	}
-	entry, err := s.Read(ctx)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	// Fences have to outlive the session, also if the client is cut off between two renewals.
-	fences, err := createSession(ctx, s.Client, &api.SessionEntry{Name: entry.Name, Node: entry.Node, Behavior: api.SessionBehaviorDelete}, s.ttl*3/2, SessionLifetime)
-	if err == nil {
-		s.fences.Store(fences)
-	}
-	return err
+
+	c.Reached.Store(true)
+	return session, nil
 }
 
-// Read returns Consul's entry of the session. If there is none, the error is
-// ErrSessionLost.
-func (s *Session) Read(ctx context.Context) (entry *api.SessionEntry, err error) {
-	op := Operation{Action: "read session " + s.ID, Permission: "session:read"}
-	err = s.Client.Do(ctx, op, func(ctx context.Context) error {
-		entry, err = s.lookUp(ctx)
+// findServer returns the node of a healthy server in the client's datacenter.
+func findServer(ctx context.Context, c *Client) (string, error) {
+	op := Operation{
+		Action:     "find a server",
+		Permission: `service:read on "consul" and node:read`,
+		RetryFor:   StartRetryTime,
+	}
+	var servers []*api.ServiceEntry
+	var meta *api.QueryMeta
+	err := c.Do(ctx, op, func(ctx context.Context) (err error) {
+		const passingOnly = true
+		servers, meta, err = c.API.Health().Service("consul", "", passingOnly, c.Query(ctx))
 		return err
 	})
-	if err == nil && entry == nil {
-		err = fmt.Errorf("%s: %w", op.Action, ErrSessionLost)
+	if err != nil {
+		return "", err
 	}
-	return entry, err
+
+	if len(servers) > 0 && servers[0] != nil && servers[0].Node != nil {
+		return servers[0].Node.Node, nil
+	}
+	if meta.ResultsFilteredByACLs {
+		return "", c.operationError(op, c.Denied(op))
+	}
+	return "", c.operationError(op, fmt.Errorf("%w: no server is healthy", ErrUnavailable))
 }
 
-// lookUp returns the session's entry, or nil if there is none. It asks for a consistent
-// read, because a new leader may answer other reads before it knows the session.
-func (s *Session) lookUp(ctx context.Context) (*api.SessionEntry, error) {
-	q := s.Client.Query(ctx)
-	q.RequireConsistent = true
-	entry, meta, err := s.Client.API.Session().Info(s.ID, q)
-	if err == nil {
-		err = CheckAnswer(meta, entry == nil)
-	}
-	return entry, err
+// A sessionSpec describes a session to create.
+type sessionSpec struct {
+	name      string
+	node      string // empty for the agent's own
+	behavior  string
+	ttl       time.Duration
+	lockDelay time.Duration // 0 for Consul's default
 }
 
-// WhyNotAcquired returns why a key of the run could not be locked. Only the run uses
-// this key. So if the session lives, the answer was not Consul's, and a retry may help.
-func (s *Session) WhyNotAcquired(ctx context.Context) error {
-	entry, err := s.lookUp(ctx)
-	if err == nil && entry == nil {
-		err = ErrSessionLost
-	}
-	return fmt.Errorf("not acquired: %w", cmp.Or(err, errors.New("the answer was not Consul's")))
-}
+// minTTLPattern finds the shortest TTL in Consul's refusal of a shorter one. Servers
+// have the option session_ttl_min.
+var minTTLPattern = regexp.MustCompile(`Invalid Session TTL '.*', must be between \[(\w+)=`)
 
-// createSession creates a session on the entry's node, or on the agent's own if that is
-// empty. The session has no checks: otherwise it would end with every flap of an
-// agent's health.
-func createSession(ctx context.Context, c *Client, entry *api.SessionEntry, ttl, patience time.Duration) (*Session, error) {
-	s := &Session{Client: c, node: entry.Node, ttl: ttl, requests: make(chan struct{}, 1)}
-	entry.TTL = ttl.String()
-	need := "session:write on the agent's node"
-	if entry.Node != "" {
-		need = fmt.Sprintf("session:write on node %q", entry.Node)
+// createSession creates a session, with a longer TTL if the servers demand that. The
+// session has no checks, or it would end whenever an agent's health flaps.
+func createSession(
+	ctx context.Context,
+	c *Client,
+	spec sessionSpec,
+	retryFor time.Duration,
+) (*Session, error) {
+	session := &Session{
+		Client:   c,
+		node:     spec.node,
+		ttl:      spec.ttl,
+		renewNow: make(chan struct{}, 1),
 	}
-	op := Operation{Action: "create session", Permission: need, Grace: createGrace, RetryFor: patience}
-	err := c.Do(ctx, op, func(ctx context.Context) (err error) {
-		s.ID, _, err = c.API.Session().CreateNoChecks(entry, c.Write(ctx))
-		if least := ttlRange.FindStringSubmatch(answer(err).Body); least != nil {
-			entry.TTL = least[1]
-			s.ttl, _ = time.ParseDuration(entry.TTL)
-			s.ID, _, err = c.API.Session().CreateNoChecks(entry, c.Write(ctx))
+	entry := &api.SessionEntry{
+		Name:      spec.name,
+		Node:      spec.node,
+		Behavior:  spec.behavior,
+		TTL:       spec.ttl.String(),
+		LockDelay: spec.lockDelay,
+	}
+	op := Operation{
+		Action:     "create session",
+		Permission: "session:write on the agent's node",
+		Grace:      createGrace,
+		RetryFor:   retryFor,
+	}
+	if spec.node != "" {
+		op.Permission = fmt.Sprintf("session:write on node %q", spec.node)
+	}
+
+	err := c.Do(ctx, op, func(ctx context.Context) error {
+		id, _, err := c.API.Session().CreateNoChecks(entry, c.Write(ctx))
+		if match := minTTLPattern.FindStringSubmatch(responseOf(err).Body); match != nil {
+			entry.TTL = match[1]
+			session.ttl, _ = time.ParseDuration(entry.TTL) // Consul has formatted it
+			id, _, err = c.API.Session().CreateNoChecks(entry, c.Write(ctx))
 		}
-		if err == nil && s.ID == "" { // its folder would be that of all runs
+		if err != nil {
+			return err
+		}
+
+		// The folder of a session without an ID would be that of all runs.
+		if id == "" {
 			return errors.New("the answer has no session, so it is not Consul's")
 		}
-		return err
+		session.ID = id
+		return nil
 	})
 	if err != nil {
 		return nil, err
 	}
-	c.Log.Debug("session created", "session", s.ID, "name", entry.Name, "ttl", s.ttl)
-	return s, nil
+
+	c.Log.Debug("session created", "session", session.ID, "name", spec.name, "ttl", session.ttl)
+	return session, nil
 }
 
-// ttlRange finds the shortest TTL in Consul's refusal of a shorter one. Servers
-// have the option session_ttl_min.
-var ttlRange = regexp.MustCompile(`Invalid Session TTL '.*', must be between \[(\w+)=`)
+// FenceSession returns the fence session, or nil if there is none yet. Any goroutine
+// may call it.
+func (s *Session) FenceSession() *Session {
+	return s.fenceSession.Load()
+}
 
-// findServer returns the node of a healthy server in the datacenter.
-func findServer(ctx context.Context, c *Client) (string, error) {
-	op := Operation{Action: "find a server", Permission: `service:read on "consul" and node:read`, RetryFor: StartRetryTime}
-	var servers []*api.ServiceEntry
-	var meta *api.QueryMeta
-	err := c.Do(ctx, op, func(ctx context.Context) (err error) {
-		servers, meta, err = c.API.Health().Service("consul", "", true, c.Query(ctx))
+// EnsureFenceSession creates the fence session, unless there is one. From then on
+// KeepAlive renews that too. Calls must not overlap.
+//
+// Both sessions are bound to the same node, so both end if it leaves the catalog.
+func (s *Session) EnsureFenceSession(ctx context.Context) error {
+	if s.FenceSession() != nil {
+		return nil
+	}
+
+	entry, err := s.Read(ctx)
+	if err != nil {
+		return err
+	}
+
+	spec := sessionSpec{
+		name:     entry.Name,
+		node:     entry.Node,
+		behavior: api.SessionBehaviorDelete,
+		// Fences have to outlive the main session, even if the client is cut off
+		// between the renewals of the two.
+		ttl: s.ttl * 3 / 2,
+	}
+	fenceSession, err := createSession(ctx, s.Client, spec, SessionLifetime)
+	if err != nil {
+		return err
+	}
+	s.fenceSession.Store(fenceSession)
+	return nil
+}
+
+// Read returns Consul's entry of the session. If there is none, the error wraps
+// ErrSessionLost.
+func (s *Session) Read(ctx context.Context) (*api.SessionEntry, error) {
+	op := Operation{Action: "read session " + s.ID, Permission: "session:read"}
+	entry, err := s.lookUpWithRetry(ctx, op)
+	if err == nil && entry == nil {
+		return nil, fmt.Errorf("%s: %w", op.Action, ErrSessionLost)
+	}
+	return entry, err
+}
+
+// WhyNotAcquired returns the reason why one of the run's keys could not be locked. It
+// makes one request, and is meant to be called within an attempt of [Client.Do].
+//
+// The error wraps ErrSessionLost if the session is gone. If the session is alive, the
+// refusal was not Consul's, because only the run uses the key. That error is transient.
+func (s *Session) WhyNotAcquired(ctx context.Context) error {
+	entry, err := s.lookUp(ctx)
+	if err != nil {
+		return fmt.Errorf("not acquired: %w", err)
+	}
+	if entry == nil {
+		return fmt.Errorf("not acquired: %w", ErrSessionLost)
+	}
+	return errors.New("not acquired: the answer was not Consul's")
+}
+
+// lookUp requests the session's entry, which is nil if the session is gone. The read
+// is consistent, because a new leader may answer others before it knows the session.
+func (s *Session) lookUp(ctx context.Context) (*api.SessionEntry, error) {
+	query := s.Client.Query(ctx)
+	query.RequireConsistent = true
+
+	entry, meta, err := s.Client.API.Session().Info(s.ID, query)
+	if err != nil {
+		return nil, err
+	}
+	return entry, CheckAnswer(meta, entry == nil)
+}
+
+// lookUpWithRetry is lookUp as an operation of its own.
+func (s *Session) lookUpWithRetry(ctx context.Context, op Operation) (*api.SessionEntry, error) {
+	var entry *api.SessionEntry
+	err := s.Client.Do(ctx, op, func(ctx context.Context) (err error) {
+		entry, err = s.lookUp(ctx)
 		return err
 	})
-	switch {
-	case err != nil:
-		return "", err
-	case len(servers) > 0 && servers[0] != nil && servers[0].Node != nil:
-		return servers[0].Node.Node, nil
-	case meta.ResultsFilteredByACLs:
-		return "", fmt.Errorf("%s%s: %w", op.Action, c.InDatacenter(), c.Denied(op))
-	}
-	return "", fmt.Errorf("%s%s: %w: no server is healthy", op.Action, c.InDatacenter(), ErrUnavailable)
+	return entry, err
 }
 
-// KeepAlive renews the run's sessions every third of the first one's TTL, and whenever Check
-// asks for it. It returns nil when ctx ends, and an error when one of them is lost or
-// could not be renewed for its lifetime. No other goroutine renews them.
+// KeepAlive renews the session and its fence session every renewInterval, and whenever
+// [Session.RenewNow] asks for it. No other goroutine renews them.
+//
+// It returns nil when ctx ends. It returns an error that wraps ErrSessionLost if one
+// of the sessions is gone or could not be renewed for SessionLifetime, and another
+// error if Consul refuses the renewal permanently.
 func (s *Session) KeepAlive(ctx context.Context) error {
 	ticker := time.NewTicker(renewInterval)
 	defer ticker.Stop()
-	for renewed := time.Now(); ; renewed = time.Now() {
+
+	renewedAt := time.Now()
+	for {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-ticker.C:
-		case <-s.requests:
+		case <-s.renewNow:
 		}
-		var err error
-		// The job must not outlive its fences, so these are renewed first.
-		if fences := s.fences.Load(); fences != nil {
-			err = fences.renew(ctx, SessionLifetime-time.Since(renewed))
-		}
-		if err == nil {
-			err = s.renew(ctx, SessionLifetime-time.Since(renewed))
-		}
+
+		err := s.renewBoth(ctx, renewedAt.Add(SessionLifetime))
+
+		// An ended context comes first: a renewal that it cut short is no failure.
 		if ctx.Err() != nil {
 			return nil
 		}
 		if err != nil {
 			return err
 		}
+		renewedAt = time.Now()
 	}
 }
 
-// RenewNow asks Keep to renew the session now, and does not wait for the answer.
+// RenewNow asks KeepAlive to renew the session now, and does not wait for that. Any
+// goroutine may call it.
 func (s *Session) RenewNow() {
 	select {
-	case s.requests <- struct{}{}:
-	default: // asked already
+	case s.renewNow <- struct{}{}:
+	default: // a request is pending
 	}
 }
 
-// renew renews the session. It gives up when that has failed for patience.
-func (s *Session) renew(ctx context.Context, patience time.Duration) error {
-	op := Operation{Action: "renew session " + s.ID, Permission: "session:write", Timeout: renewInterval, RetryFor: patience, Renews: true}
-	within, cancel := WithTimeout(ctx, patience) // Do alone would go on for ever while Consul refuses connections
+// renewBoth renews the fence session, if there is one, and then the main session. The
+// job must not outlive its fences, so the main session is renewed only after them.
+func (s *Session) renewBoth(ctx context.Context, deadline time.Time) error {
+	if fenceSession := s.FenceSession(); fenceSession != nil {
+		if err := fenceSession.renew(ctx, time.Until(deadline)); err != nil {
+			return err
+		}
+	}
+	return s.renew(ctx, time.Until(deadline))
+}
+
+// renew renews the session. After retryFor without success, it counts as lost.
+func (s *Session) renew(ctx context.Context, retryFor time.Duration) error {
+	op := Operation{
+		Action:     "renew session " + s.ID,
+		Permission: "session:write",
+		Timeout:    renewInterval,
+		RetryFor:   retryFor,
+		Renews:     true,
+	}
+
+	// Do alone would retry forever while one of Consul's limits refuses the request.
+	renewCtx, cancel := WithTimeout(ctx, retryFor)
 	defer cancel()
-	err := s.Client.Do(within, op, func(ctx context.Context) error {
-		var entries []*api.SessionEntry
-		_, err := s.Client.API.Raw().Write("/v1/session/renew/"+s.ID, nil, &entries, s.Client.Write(ctx))
-		if !HasStatus(err, http.StatusNotFound) || !says(err, "Session id") { // other words are a gateway's
-			return err
-		}
-		entry, err := s.lookUp(ctx)
-		switch {
-		case err != nil:
-			return err
-		case entry != nil:
-			return errors.New("the leader does not know the session yet") // so the renewal is repeated
-		case s.node != "":
-			return fmt.Errorf("%w: it is gone, perhaps because its node %q has left the catalog", ErrSessionLost, s.node)
-		}
-		return ErrSessionLost
-	})
+
+	err := s.Client.Do(renewCtx, op, s.sendRenewal)
 	if err != nil && ctx.Err() == nil && IsTransient(err) {
 		return fmt.Errorf("%w: not renewed for %v: %w", ErrSessionLost, SessionLifetime, err)
 	}
 	return err
 }
 
-// Destroy ends the session. After that no agent can write under it. A new leader may
-// not know the session yet. It then says that it has destroyed the session, but has
-// not. So Destroy makes sure that the session is gone. Meanwhile it calls beside, and
-// again each time that it has to repeat the request.
-func (s *Session) Destroy(ctx context.Context, beside ...func()) error {
-	op := Operation{Action: "destroy session " + s.ID, Permission: "session:write", Timeout: CleanUpTimeout}
+// sendRenewal makes one attempt to renew the session. It does not use the API's Renew,
+// which takes any 404 for the end of the session, even a gateway's.
+func (s *Session) sendRenewal(ctx context.Context) error {
+	c := s.Client
+
+	var entries []*api.SessionEntry
+	_, err := c.API.Raw().Write("/v1/session/renew/"+s.ID, nil, &entries, c.Write(ctx))
+	isUnknownToConsul := HasStatus(err, http.StatusNotFound) && bodyContains(err, "Session id")
+	if !isUnknownToConsul {
+		return err
+	}
+
+	// A new leader gives the same answer for a session that it does not know yet.
+	entry, err := s.lookUp(ctx)
+	if err != nil {
+		return err
+	}
+	if entry != nil {
+		return errors.New("the leader does not know the session yet") // transient
+	}
+
+	if s.node != "" {
+		return fmt.Errorf("%w: it is gone, perhaps because its node %q has left the catalog",
+			ErrSessionLost, s.node)
+	}
+	return ErrSessionLost
+}
+
+// Destroy ends the session, but not its fence session. Once it has returned nil, no
+// agent can write under the session.
+//
+// A new leader may not know the session yet. It then claims to have destroyed the
+// session, but has not. So Destroy verifies that the session is gone, and otherwise
+// starts again. The functions in alongside run concurrently with each verification,
+// which saves a round trip. They have returned when Destroy does.
+func (s *Session) Destroy(ctx context.Context, alongside ...func()) error {
+	c := s.Client
+	op := Operation{
+		Action:     "destroy session " + s.ID,
+		Permission: "session:write",
+		Timeout:    CleanUpTimeout,
+	}
+
 	for {
-		err := s.Client.Do(ctx, op, func(ctx context.Context) error {
-			_, err := s.Client.API.Session().Destroy(s.ID, s.Client.Write(ctx))
+		err := c.Do(ctx, op, func(ctx context.Context) error {
+			_, err := c.API.Session().Destroy(s.ID, c.Write(ctx))
 			return err
 		})
 		if err != nil {
 			return err
 		}
-		var meanwhile sync.WaitGroup
-		for _, f := range beside {
-			meanwhile.Go(f)
+
+		var others sync.WaitGroup
+		for _, f := range alongside {
+			others.Go(f)
 		}
-		var entry *api.SessionEntry
-		err = s.Client.Do(ctx, op, func(ctx context.Context) (err error) {
-			entry, err = s.lookUp(ctx)
-			return err
-		})
-		meanwhile.Wait()
+		entry, err := s.lookUpWithRetry(ctx, op)
+		others.Wait() // even after an error: the caller reads what they have written
 		if err != nil {
 			return err
 		}
+
 		if entry == nil {
-			s.Client.Log.Debug("session destroyed", "session", s.ID)
+			c.Log.Debug("session destroyed", "session", s.ID)
 			return nil
 		}
-		if !Sleep(ctx, destroyPause) {
+		if !Sleep(ctx, destroyRetryDelay) {
 			return ContextError(ctx)
 		}
 	}

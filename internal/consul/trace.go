@@ -2,108 +2,72 @@ package consul
 
 import (
 	"context"
-	"crypto/x509"
-	"errors"
-	"fmt"
-	"io"
-	"net/http"
 	"net/http/httptrace"
-	"net/url"
-	"os"
 	"strings"
 	"sync/atomic"
 	"time"
 )
 
-// A requestTrace is the way of one request to Consul.
+// A requestTrace records how one attempt travelled to Consul. Its fields are atomic
+// because net/http may call the hooks on other goroutines, even after the attempt.
 type requestTrace struct {
-	first, last atomic.Pointer[string] // host and port; they differ after a redirect
-	connected   atomic.Bool
-	reused      atomic.Pointer[time.Time] // when it got a connection that had served others, or nil
+	// The first and last "host:port" that were contacted. They differ after a
+	// redirect, and are nil if no connection was asked for.
+	firstAddr atomic.Pointer[string]
+	lastAddr  atomic.Pointer[string]
+
+	connected atomic.Bool
+	reusedAt  atomic.Pointer[time.Time] // when it got a used connection; nil for a new one
 }
 
-// trace returns a context that records the line of a request.
+// withTrace returns a context whose requests are recorded in trace, and avoid
+// connections that may be stale.
 //
-// A firewall may forget a connection, and then drops what it carries without a
-// word. net/http closes a connection when a request on it times out, but those
-// that were idle meanwhile may be dead too. So the request does not use them.
-func (c *Client) trace(ctx context.Context, l *requestTrace) context.Context {
+// A firewall may forget a connection, and then silently drops what it carries. net/http
+// closes a connection when a request on it times out, but those that were idle
+// meanwhile may be dead too.
+func (c *Client) withTrace(ctx context.Context, trace *requestTrace) context.Context {
 	return httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
+		GetConn: trace.recordAddress,
+		GotConn: func(info httptrace.GotConnInfo) {
+			now := time.Now()
+			trace.recordConnection(info, now)
+			c.Pool.discardIfStale(info, now)
+		},
+		// The API client does not reveal whether it has a token.
 		WroteHeaderField: func(name string, _ []string) {
 			if strings.EqualFold(name, "X-Consul-Token") {
 				c.hasToken.Store(true)
 			}
 		},
-		GetConn: func(address string) {
-			l.last.Store(&address)
-			l.first.CompareAndSwap(nil, &address)
-		},
-		GotConn: func(got httptrace.GotConnInfo) {
-			now := time.Now()
-			l.connected.Store(true)
-			if l.reused.Store(nil); got.Reused {
-				l.reused.Store(&now)
-			}
-			if doubted := c.Pool.doubted.Load(); got.WasIdle && doubted != nil && got.IdleTime >= now.Sub(*doubted) {
-				// Only net/http may close it. Nothing was written yet, so it takes another one.
-				_ = got.Conn.SetDeadline(time.Unix(1, 0))
-			}
-		},
 	})
 }
 
-// advice says which setting to change, if that is why a request failed.
-func (l *requestTrace) advice(err error) string {
-	if l.first.Load() == nil {
-		return ""
-	}
-	const set = "set CONSUL_HTTP_ADDR, or the address of WithClient's client, to "
-	first, last, text := *l.first.Load(), *l.last.Load(), err.Error()
-	if request := new(url.Error); first != last && errors.As(err, &request) && strings.HasPrefix(request.URL, "https:") {
-		last = "https://" + last
-	}
-	switch {
-	case l.proxy(err) != "":
-		return "the request went to the proxy that " + l.proxy(err) + " names: add Consul's host to NO_PROXY"
-	case first != last:
-		return first + " redirects to " + last + ": " + set + "that"
-	case wantsCertificate(err):
-		return "Consul wants a client certificate that it trusts: set CONSUL_CLIENT_CERT and CONSUL_CLIENT_KEY"
-	case errors.As(err, new(x509.UnknownAuthorityError)):
-		return "set CONSUL_CACERT to the file of the CA that has signed Consul's certificate"
-	case errors.As(err, new(x509.HostnameError)):
-		return "set CONSUL_TLS_SERVER_NAME to a name that Consul's certificate has"
-	case containsAny(text, "HTTP request to an HTTPS server", "HTTP request was sent to HTTPS port"): // the second is nginx's
-		return "it wants https: " + set + "https://" + first
-	case strings.Contains(text, "HTTP response to HTTPS client"):
-		return "it wants http: " + set + "http://" + first
-	case network(err).Op == "dial", !l.connected.Load() && errors.Is(err, errNoAnswer),
-		// An agent's other ports, such as the one that `consul members` prints.
-		isReset(err), errors.Is(err, io.EOF), containsAny(text, "malformed HTTP", "not look like a TLS handshake", "no application protocol"):
-		if network(err).Net == "unix" {
-			first = fmt.Sprint(network(err).Addr)
-		}
-		return "no Consul agent answers at " + first + ": " + set + "that of one, with its HTTP port (often 8500 or 8501)"
-	case wantsPassword(err):
-		return "a gateway in front of Consul wants a user and a password: set CONSUL_HTTP_AUTH"
-	case isPage(err), HasStatus(err, http.StatusNotFound):
-		return "what answers at " + first + " is not Consul's API: " + set + "that of an agent, without /ui/ or a slash at the end"
-	}
-	return ""
+func (t *requestTrace) recordAddress(address string) {
+	// lastAddr is set first, so that it is never nil once firstAddr is not.
+	t.lastAddr.Store(&address)
+	t.firstAddr.CompareAndSwap(nil, &address)
 }
 
-// proxy returns the variable that names the proxy to which a request went, or "" if
-// there was none or Consul itself has answered.
-func (l *requestTrace) proxy(err error) string {
-	if IsPermanent(err) || says(err, unknownToken) || l.first.Load() == nil {
-		return ""
+// recordConnection may be called several times for an attempt, and the last call counts.
+func (t *requestTrace) recordConnection(info httptrace.GotConnInfo, now time.Time) {
+	t.connected.Store(true)
+	if info.Reused {
+		t.reusedAt.Store(&now)
+	} else {
+		t.reusedAt.Store(nil)
 	}
-	for _, name := range []string{"HTTP_PROXY", "http_proxy", "HTTPS_PROXY", "https_proxy"} {
-		parts := strings.Split(os.Getenv(name), "://") // scheme and port may be missing
-		proxy, err := url.Parse("//" + parts[len(parts)-1])
-		if err == nil && proxy.Host != "" && strings.HasPrefix(*l.first.Load()+":", proxy.Host+":") {
-			return name
-		}
+}
+
+// discardIfStale keeps a request from using a connection that has been idle since
+// another one went dead.
+func (p *Pool) discardIfStale(info httptrace.GotConnInfo, now time.Time) {
+	staleSince := p.staleSince.Load()
+	if staleSince == nil || !info.WasIdle || info.IdleTime < now.Sub(*staleSince) {
+		return
 	}
-	return ""
+
+	// Only net/http may close the connection, so a deadline in the past makes it fail.
+	// Nothing has been written yet, so net/http takes another one.
+	_ = info.Conn.SetDeadline(time.Unix(1, 0))
 }

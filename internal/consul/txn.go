@@ -10,51 +10,74 @@ import (
 	"github.com/hashicorp/consul/api"
 )
 
-// MaxTxnOps is how many operations any Consul takes in a transaction. Versions
-// up to 1.12 take no more.
+// MaxTxnOps is how many operations every version of Consul accepts in a transaction.
+// Consul 1.14.0 raised the limit to 128 (maxTxnOps in its agent/txn_endpoint.go).
 const MaxTxnOps = 64
 
-// TxnErrors says why operations of a transaction failed, by their indexes.
+// TxnErrors says why operations of a transaction failed. Its keys are their indexes.
 type TxnErrors map[int]string
 
-// Transact applies operations to keys, all or none. If some of them fail it
-// returns the reasons and no error, unless the token lacks a permission. Otherwise it
-// returns what was read. It does not use API.Txn, whose errors lack the status.
-func (c *Client) Transact(ctx context.Context, ops []*api.KVTxnOp) (api.TxnResults, TxnErrors, error) {
-	body := make(api.TxnOps, len(ops))
-	for i, op := range ops {
-		body[i] = &api.TxnOp{KV: op}
-	}
-	var response struct {
-		Results api.TxnResults
-		Errors  json.RawMessage
-	}
-	_, err := c.API.Raw().Write("/v1/txn", body, &response, c.Write(ctx))
-	var rolledBack api.TxnResponse
-	isOfNone := func(e *api.TxnError) bool { return e == nil || e.OpIndex < 0 || e.OpIndex >= len(ops) }
-	switch {
-	case err == nil && len(response.Errors) == 0:
-		return nil, nil, errors.New("the answer has no errors field, so it is not Consul's")
-	case !HasStatus(err, http.StatusConflict):
-		return response.Results, nil, err
-	case json.Unmarshal([]byte(answer(err).Body), &rolledBack) != nil, len(rolledBack.Errors) == 0, slices.ContainsFunc(rolledBack.Errors, isOfNone):
-		return nil, nil, errors.New("transaction rolled back without a reason")
-	}
-	refusals := make(TxnErrors)
-	for _, e := range rolledBack.Errors {
-		if denied := (api.StatusError{Code: http.StatusForbidden, Body: e.What}); saysDenied(denied) {
-			return nil, nil, denied
-		}
-		refusals[e.OpIndex] = e.What
-	}
-	return nil, refusals, nil
-}
-
-// Apply makes a transaction that reads nothing, and retries it as Do does.
-func (c *Client) Apply(ctx context.Context, op Operation, ops ...*api.KVTxnOp) (refusals TxnErrors, err error) {
-	err = c.Do(ctx, op, func(ctx context.Context) error {
-		_, refusals, err = c.Transact(ctx, ops)
+// Apply makes a transaction that reads nothing, and retries it as [Client.Do] does. It
+// returns TxnErrors and errors as [Client.Transact] does.
+func (c *Client) Apply(ctx context.Context, op Operation, ops ...*api.KVTxnOp) (TxnErrors, error) {
+	var txnErrors TxnErrors
+	err := c.Do(ctx, op, func(ctx context.Context) (err error) {
+		_, txnErrors, err = c.Transact(ctx, ops)
 		return err
 	})
-	return refusals, err
+	return txnErrors, err
+}
+
+// Transact makes one attempt to apply all of ops or none, and returns what they have
+// read. If Consul rolls the transaction back, Transact returns TxnErrors and no error,
+// unless the reason is that the token lacks a permission.
+func (c *Client) Transact(
+	ctx context.Context,
+	ops []*api.KVTxnOp,
+) (api.TxnResults, TxnErrors, error) {
+	request := make(api.TxnOps, len(ops))
+	for i, op := range ops {
+		request[i] = &api.TxnOp{KV: op}
+	}
+
+	// This does not use API.Txn, whose errors lack the status.
+	var response struct {
+		Results api.TxnResults
+		Errors  json.RawMessage // Consul sends it even if it is null
+	}
+	_, err := c.API.Raw().Write("/v1/txn", request, &response, c.Write(ctx))
+
+	if HasStatus(err, http.StatusConflict) {
+		txnErrors, err := parseRollback(responseOf(err).Body, len(ops))
+		return nil, txnErrors, err
+	}
+	if err == nil && len(response.Errors) == 0 {
+		return nil, nil, errors.New("the answer has no errors field, so it is not Consul's")
+	}
+	return response.Results, nil, err
+}
+
+// parseRollback parses the response to a transaction of numOps operations that was
+// rolled back. Callers can rely on at least one reason, and on valid indexes.
+func parseRollback(body string, numOps int) (TxnErrors, error) {
+	isInvalid := func(e *api.TxnError) bool {
+		return e == nil || e.OpIndex < 0 || e.OpIndex >= numOps
+	}
+
+	var response api.TxnResponse
+	err := json.Unmarshal([]byte(body), &response)
+	if err != nil || len(response.Errors) == 0 || slices.ContainsFunc(response.Errors, isInvalid) {
+		return nil, errors.New("transaction rolled back without a reason")
+	}
+
+	txnErrors := make(TxnErrors)
+	for _, e := range response.Errors {
+		// Report a missing permission as it is reported for any other request.
+		denied := api.StatusError{Code: http.StatusForbidden, Body: e.What}
+		if isDeniedByConsul(denied) {
+			return nil, denied
+		}
+		txnErrors[e.OpIndex] = e.What
+	}
+	return txnErrors, nil
 }
