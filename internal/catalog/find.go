@@ -1,5 +1,11 @@
-// Package catalog asks Consul's catalog which nodes to expect, and which of the
-// silent ones are gone. It knows nothing of runs and options.
+// Package catalog asks Consul's catalog which nodes to expect, and which of the silent
+// ones are gone. It knows nothing of runs and options.
+//
+// Start with [Find], which selects the nodes before a run. lookup.go has the queries
+// during and after a run, and list.go has the requests behind both.
+//
+// Consul silently leaves out of a list what the token may not read. A run that trusted
+// such a list would miss nodes, so much of this package is about noticing that.
 package catalog
 
 import (
@@ -11,190 +17,244 @@ import (
 	"strings"
 	"time"
 
-	"github.com/hashicorp/consul/api"
-
 	"github.com/consulexec/consulexec/internal/consul"
 )
 
-// A Selection says which nodes to expect. A node has to pass all fields.
+// A Selection says which nodes to expect. A node has to match all fields that are set.
+// The zero Selection selects all agents. The functions are called on the goroutine that
+// calls Find.
 type Selection struct {
-	Names       []string                            // in their order; nil for all nodes, by name
-	Node        func(name string) bool              // passes nodes by their names; nil for all
-	Service     func(id string, tags []string) bool // passes nodes by one of their services; nil for all
-	Expression  string                              // in Consul's filter language, or empty
-	ServiceName string                              // the name of a service that the node has, or empty
-	NoServers   bool                                // leaves out Consul's own servers
-	NoDown      bool                                // leaves out nodes that are down
-	Acked       func(name string) bool              // passes nodes that only have to pass Names; nil for none
+	// Names lists the nodes, in the order of the result. If it is nil, all agents
+	// are candidates, sorted by name.
+	Names []string
+
+	// Node matches a node by its name.
+	Node func(name string) bool
+
+	// Service matches a node if it is true for one of the node's services.
+	Service func(id string, tags []string) bool
+
+	// Expression matches a node's catalog entry, in Consul's filter language.
+	Expression string
+
+	// ServiceName matches the nodes that have a service with this name.
+	ServiceName string
+
+	NoServers bool // leaves out Consul's own servers
+	NoDown    bool // leaves out nodes that are down
+
+	// Acked reports whether a node has acknowledged the job in an earlier call of an
+	// idempotent run. Such a node only has to be in Names, if it is still an agent.
+	Acked func(name string) bool
 }
 
 // Nodes are the nodes that should answer a job.
 type Nodes struct {
-	Names       []string   // those that are alive
-	Down        []DownNode // those that can't answer
-	Servers     []string   // with Selection.NoServers, Consul's own servers
-	OnlyServers bool       // there are no others
+	Names []string   // those that are alive
+	Down  []DownNode // those that cannot answer
+
+	// These are set only with Selection.NoServers.
+	Servers     []string // all of Consul's own servers, sorted
+	OnlyServers bool     // whether Names is empty only because servers were left out
 }
 
-// An DownNode is a node that should answer and can't.
+// A DownNode is a node that should answer but cannot.
 type DownNode struct {
 	Name   string
-	Reason error
+	Reason error // ErrDown, or that the catalog has no such agent
 }
 
-// ErrDown is the reason of an agent that gossip can't reach.
+// ErrDown says that gossip cannot reach a node's agent.
 var ErrDown = errors.New("is down")
 
-// Find returns the selected nodes. It repeats failing requests for patience, or for
-// consul.SessionLife if patience is 0.
+// Find returns the selected nodes. It retries each request for retryFor, or for
+// consul.SessionLifetime if that is 0.
 //
 // If the token does not show the whole catalog, the error wraps
-// consul.ErrPermissionDenied, because other nodes may answer too. If the token hides
-// only services, Find also returns the nodes that pass the rest of the selection.
-func Find(ctx context.Context, client *consul.Client, patience time.Duration, want Selection) (found Nodes, err error) {
-	l := lister{client, patience}
+// consul.ErrPermissionDenied, because other nodes may answer too. If it hides only the
+// services that Selection.Service needs, Find also returns the nodes that match the
+// rest of the selection.
+func Find(
+	ctx context.Context,
+	client *consul.Client,
+	retryFor time.Duration,
+	want Selection,
+) (Nodes, error) {
+	l := lister{client: client, retryFor: retryFor}
+
+	var servers []string
 	if want.NoServers {
-		if found.Servers, err = l.servers(ctx, listServers); err != nil {
-			return found, err
+		var err error
+		servers, err = l.servers(ctx, listServers)
+		if err != nil {
+			return Nodes{Servers: servers}, err
 		}
 	}
+
 	agents, err := l.agents(ctx)
 	if err != nil {
-		return found, err
+		return Nodes{Servers: servers}, err
 	}
-	taken := func(name string) bool { return want.Acked != nil && agents[name] != "" && want.Acked(name) }
-	names, err := l.selected(ctx, want, agents, taken)
-	for _, name := range names {
-		switch health := agents[name]; {
-		case slices.Contains(found.Servers, name) && !taken(name):
-			found.OnlyServers = found.OnlyServers || health == api.HealthPassing
-		case health == api.HealthPassing:
-			found.Names = append(found.Names, name)
-		case health == "":
-			found.Down = append(found.Down, DownNode{name, l.whyUnknown(name, agents)})
-		default:
-			found.Down = append(found.Down, DownNode{name, ErrDown})
-		}
-	}
-	found.OnlyServers = found.OnlyServers && found.Names == nil
-	return found, err
+
+	s := selector{lister: l, want: want, agents: agents}
+	names, err := s.selectNames(ctx)
+	return s.groupByHealth(names, servers), err // there may be names despite an error
 }
 
-// selected returns the names that pass a selection, servers too. A name without an
-// agent passes all that only the catalog could tell.
-func (l lister) selected(ctx context.Context, want Selection, agents map[string]string, taken func(string) bool) (names []string, err error) {
-	if names = slices.Clone(want.Names); names == nil {
-		names = slices.Sorted(maps.Keys(agents))
+// A selector applies a Selection to the agents of the catalog.
+type selector struct {
+	lister lister
+	want   Selection
+	agents agentHealth
+}
+
+// selectNames returns the names that match all of the selection but NoServers. The
+// filters that need no request come first, since the fewer nodes remain, the fewer
+// lists of services are requested.
+func (s selector) selectNames(ctx context.Context) ([]string, error) {
+	names := slices.Clone(s.want.Names)
+	if names == nil { // an empty list selects no node
+		names = slices.Sorted(maps.Keys(s.agents))
 	}
-	alive := func(name string) bool { return agents[name] == api.HealthPassing }
-	keep := func(passes func(name string) bool) {
-		names = slices.DeleteFunc(names, func(name string) bool { return agents[name] != "" && !taken(name) && !passes(name) })
+
+	if s.want.Node != nil {
+		// Unlike the others, this filter also applies to names without an agent.
+		names = slices.DeleteFunc(names, func(name string) bool {
+			return !s.hasAcked(name) && !s.want.Node(name)
+		})
 	}
-	if want.Node != nil {
-		names = slices.DeleteFunc(names, func(name string) bool { return !taken(name) && !want.Node(name) })
+	if s.want.NoDown {
+		names = s.filter(names, s.agents.isAlive)
 	}
-	if want.NoDown {
-		keep(alive)
+
+	names, err := s.filterByEntry(ctx, names)
+	if err != nil {
+		return nil, err
 	}
-	if want.Expression != "" || want.ServiceName != "" {
-		passes, err := l.byEntry(ctx, want, agents)
+	return s.filterByService(ctx, names)
+}
+
+// filter removes from names the agents that do not match. It keeps those that have
+// acked. It also keeps names without an agent: the catalog cannot tell whether they
+// would match, and the caller has to learn that they are missing.
+func (s selector) filter(names []string, matches func(name string) bool) []string {
+	return slices.DeleteFunc(names, func(name string) bool {
+		return s.agents.has(name) && !s.hasAcked(name) && !matches(name)
+	})
+}
+
+// hasAcked reports whether name is an agent that has acknowledged the job before.
+func (s selector) hasAcked(name string) bool {
+	return s.want.Acked != nil && s.agents.has(name) && s.want.Acked(name)
+}
+
+// filterByEntry applies Selection.Expression and Selection.ServiceName, which Consul
+// evaluates.
+func (s selector) filterByEntry(ctx context.Context, names []string) ([]string, error) {
+	if s.want.Expression == "" && s.want.ServiceName == "" {
+		return names, nil
+	}
+
+	// The run addresses these nodes by name, so a hidden node would never show itself
+	// by an unexpected ack.
+	if err := s.lister.checkServersVisible(ctx, s.agents); err != nil {
+		return nil, err
+	}
+
+	if s.want.Expression != "" {
+		matching, err := s.lister.nodes(ctx, listNodes, "", s.want.Expression)
 		if err != nil {
 			return nil, err
 		}
-		keep(passes)
+		names = s.filter(names, func(name string) bool { return matching[name] })
 	}
-	known := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return agents[name] == "" })
-	if want.Service == nil || len(known) == 0 {
+
+	if s.want.ServiceName != "" {
+		providers, err := s.lister.providers(ctx, s.want.ServiceName)
+		if err != nil {
+			return nil, err
+		}
+		names = s.filter(names, func(name string) bool { return providers[name] })
+	}
+	return names, nil
+}
+
+// filterByService applies Selection.Service. If the services cannot be listed, it
+// returns the unfiltered names with the error.
+func (s selector) filterByService(ctx context.Context, names []string) ([]string, error) {
+	if s.want.Service == nil {
 		return names, nil
 	}
-	services, err := l.services(ctx, known)
-	if err == nil {
-		keep(func(name string) bool {
-			return slices.ContainsFunc(services[name], func(s service) bool { return s.Service != leaders && want.Service(s.ID, s.Tags) })
-		})
-	} else if !slices.ContainsFunc(names, alive) {
-		err = nil // none is alive anyway
-	}
-	return names, err
-}
 
-// byEntry returns which nodes pass the fields Expression and Has.
-func (l lister) byEntry(ctx context.Context, want Selection, agents map[string]string) (passes func(string) bool, err error) {
-	var matching, having map[string]bool
-	if err = l.checkServers(ctx, agents); err == nil && want.Expression != "" {
-		matching, err = l.nodes(ctx, listNodes, "", want.Expression)
-	}
-	if err == nil && want.ServiceName != "" {
-		op := consul.Operation{Action: listServices.Action, Permission: fmt.Sprintf("node:read on every node and service:read on %q", want.ServiceName)}
-		if having, err = l.nodes(ctx, op, want.ServiceName, ""); err == nil && len(having) == 0 {
-			_, err = l.servers(ctx, op)
-		}
-	}
-	return func(name string) bool { return (matching == nil || matching[name]) && (having == nil || having[name]) }, err
-}
-
-// whyUnknown returns the reason of a node that the catalog does not have. If exactly one
-// agent has a name that differs only in case or domain, whyUnknown suggests that name.
-func (l lister) whyUnknown(name string, agents map[string]string) error {
-	host := func(name string) string {
-		name, _, _ = strings.Cut(name, ".")
-		return strings.ToLower(name)
-	}
-	var alike []string
-	for agent := range agents {
-		if host(agent) == host(name) {
-			alike = append(alike, agent)
-		}
-	}
-	hint := ""
-	if len(alike) == 1 {
-		hint = fmt.Sprintf(": did you mean %s?", alike[0])
-	}
-	return fmt.Errorf("the catalog%s has no such agent%s", l.InDatacenter(), hint)
-}
-
-// agents returns what gossip says of each agent's health. A node without the check
-// serfHealth has no agent: something else put it into the catalog.
-func (l lister) agents(ctx context.Context) (map[string]string, error) {
-	var checks []struct{ Node, Status string }
-	whole, err := l.list(ctx, listNodes, "/v1/health/state/any", isSerfHealth, &checks)
-	if err == nil && len(checks) == 0 {
-		err = l.hidden(listNodes) // every datacenter has a server
-	} else if err == nil && !whole {
-		// It may have left out checks of services, which don't matter here.
-		_, err = l.nodes(ctx, listNodes, "", "")
-	}
-	agents := make(map[string]string, len(checks))
-	for _, check := range checks {
-		agents[check.Node] = check.Status
-	}
-	return agents, err
-}
-
-// checkServers returns an error if none of the agents is a server. Every datacenter has
-// a server, so the token hides nodes. Consul does not always say so itself: versions
-// before 1.11 never do, and no version does if there is no token. Any token may read the
-// names of the servers.
-func (l lister) checkServers(ctx context.Context, agents map[string]string) error {
-	var datacenters []api.CoordinateDatacenterMap
-	op := consul.Operation{Action: "list servers", RetryFor: l.patience}
-	err := l.Do(ctx, op, func(ctx context.Context) error {
-		_, err := l.API.Raw().Query("/v1/coordinate/datacenters", &datacenters, l.Query(ctx))
-		return err
+	withAgent := slices.DeleteFunc(slices.Clone(names), func(name string) bool {
+		return !s.agents.has(name)
 	})
-	if errors.Is(err, consul.ErrPermissionDenied) {
-		return nil // the agent has disable_coordinates
+	if len(withAgent) == 0 {
+		return names, nil
 	}
-	for _, dc := range datacenters {
-		if l.Datacenter != "" && l.Datacenter != dc.Datacenter {
+
+	services, err := s.lister.services(ctx, withAgent)
+	if err != nil {
+		if !slices.ContainsFunc(names, s.agents.isAlive) {
+			return names, nil // none of them would answer, whatever its services are
+		}
+		return names, err
+	}
+
+	isWanted := func(svc service) bool {
+		return svc.Name != consulService && s.want.Service(svc.ID, svc.Tags)
+	}
+	hasWantedService := func(name string) bool {
+		return slices.ContainsFunc(services[name], isWanted)
+	}
+	return s.filter(names, hasWantedService), nil
+}
+
+// groupByHealth sorts names into those that are alive and those that are down, and
+// leaves out servers that have not acked.
+func (s selector) groupByHealth(names, servers []string) Nodes {
+	found := Nodes{Servers: servers}
+	skippedLiveServer := false
+
+	for _, name := range names {
+		if slices.Contains(servers, name) && !s.hasAcked(name) {
+			skippedLiveServer = skippedLiveServer || s.agents.isAlive(name)
 			continue
 		}
-		for _, server := range dc.Coordinates {
-			if _, known := agents[server.Node]; known {
-				return nil
-			}
-			err = l.hidden(listNodes)
+
+		switch {
+		case s.agents.isAlive(name):
+			found.Names = append(found.Names, name)
+		case s.agents.has(name):
+			found.Down = append(found.Down, DownNode{Name: name, Reason: ErrDown})
+		default:
+			found.Down = append(found.Down, DownNode{Name: name, Reason: s.noSuchAgent(name)})
 		}
 	}
-	return err
+
+	found.OnlyServers = skippedLiveServer && len(found.Names) == 0
+	return found
+}
+
+// noSuchAgent returns the error for a name that the catalog does not have. If exactly
+// one agent's name differs only in case or domain, the error suggests that name.
+func (s selector) noSuchAgent(name string) error {
+	var similar []string
+	for agent := range s.agents {
+		if shortHostname(agent) == shortHostname(name) {
+			similar = append(similar, agent)
+		}
+	}
+
+	hint := ""
+	if len(similar) == 1 {
+		hint = fmt.Sprintf(": did you mean %s?", similar[0])
+	}
+	return fmt.Errorf("the catalog%s has no such agent%s", s.lister.client.InDatacenter(), hint)
+}
+
+// shortHostname returns name without its domain, in lower case.
+func shortHostname(name string) string {
+	host, _, _ := strings.Cut(name, ".")
+	return strings.ToLower(host)
 }

@@ -1,8 +1,8 @@
 package catalog
 
 import (
-	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"net/url"
@@ -12,150 +12,302 @@ import (
 	"sync"
 	"time"
 
+	"github.com/hashicorp/consul/api"
+
 	"github.com/consulexec/consulexec/internal/consul"
 )
 
-// The lists of the catalog, and the permissions that show all of them.
+// The lists of the catalog, and the permissions that show them completely.
 var (
-	listNodes    = consul.Operation{Action: "list nodes", Permission: "node:read on every node"}
-	listServices = consul.Operation{Action: "list services", Permission: "node:read on every node and service:read on every service"}
-	listServers  = consul.Operation{Action: "list servers", Permission: `node:read on every node and service:read on "consul"`}
+	listNodes = consul.Operation{
+		Action:     "list nodes",
+		Permission: "node:read on every node",
+	}
+	listServices = consul.Operation{
+		Action:     "list services",
+		Permission: "node:read on every node and service:read on every service",
+	}
+	listServers = consul.Operation{
+		Action:     "list servers",
+		Permission: `node:read on every node and service:read on "consul"`,
+	}
 )
 
-// isSerfHealth selects the check by which agents judge each other.
-const isSerfHealth = `CheckID == "serfHealth"`
+const (
+	// serfHealthFilter selects the check that says whether gossip reaches an agent.
+	serfHealthFilter = `CheckID == "serfHealth"`
 
-// lister requests the lists of the catalog.
+	// consulService is the service that every server has in the catalog. The leader
+	// registers it. The servers' own agents do not know it, so no filter of an event
+	// matches it.
+	consulService = "consul"
+
+	// Up to maxServiceLists nodes get a request each for their services. For more
+	// nodes, one list has all services and checks of the cluster: 15 MB for 20,000
+	// checks.
+	maxServiceLists = 64
+)
+
+// A lister requests the lists of the catalog.
 type lister struct {
-	*consul.Client
-	patience time.Duration // how long lists may go on failing; consul.SessionLife if 0
+	client   *consul.Client
+	retryFor time.Duration // of each request; consul.SessionLifetime if 0
 }
 
-// list requests a list and decodes it into out, which is a pointer to a slice or a
-// struct. whole is false if the token hides a part of the list.
-func (l lister) list(ctx context.Context, op consul.Operation, path, filter string, out any) (whole bool, err error) {
-	op.RetryFor, op.Background = l.patience, true // a catalog that fails must not keep silent nodes alive
-	err = l.Do(ctx, op, func(ctx context.Context) error {
-		q := l.Query(ctx)
-		q.Filter = filter
-		meta, err := l.API.Raw().Query(path, out, q)
-		if err != nil {
-			return err
+// agentHealth maps the name of each agent to the status of its check serfHealth. A node
+// without that check has no agent: something else has put it into the catalog.
+type agentHealth map[string]string
+
+func (h agentHealth) has(name string) bool     { return h[name] != "" }
+func (h agentHealth) isAlive(name string) bool { return h[name] == api.HealthPassing }
+
+// agents returns the health of all agents. It fails if the token hides some of them,
+// as far as Consul says so.
+func (l lister) agents(ctx context.Context) (agentHealth, error) {
+	var checks []struct{ Node, Status string }
+	isComplete, err := l.list(ctx, listNodes, "/v1/health/state/any", serfHealthFilter, &checks)
+	if err != nil {
+		return nil, err
+	}
+	if len(checks) == 0 {
+		return nil, l.hiddenError(listNodes) // every datacenter has a server
+	}
+
+	if !isComplete {
+		// The token may hide only the checks of services, which do not matter here.
+		// The list of nodes tells.
+		if _, err := l.nodes(ctx, listNodes, "", ""); err != nil {
+			return nil, err
 		}
-		whole = !meta.ResultsFilteredByACLs
-		got := reflect.ValueOf(out).Elem()
-		return consul.CheckAnswer(meta, got.IsZero() || got.Kind() == reflect.Slice && got.Len() == 0)
-	})
-	return whole, err
+	}
+
+	agents := make(agentHealth, len(checks))
+	for _, check := range checks {
+		agents[check.Node] = check.Status
+	}
+	return agents, nil
 }
 
-// listAll is list for a list that the token has to show in full.
-func (l lister) listAll(ctx context.Context, op consul.Operation, path, filter string, out any) error {
-	whole, err := l.list(ctx, op, path, filter, out)
-	if err == nil && !whole {
-		err = l.hidden(op)
+// checkServersVisible returns an error if agents has none of the servers, which proves
+// that the token hides nodes. Consul does not always say so itself: versions before
+// 1.11 never do, and no version does if there is no token. But any token may read the
+// servers' names from their network coordinates.
+func (l lister) checkServersVisible(ctx context.Context, agents agentHealth) error {
+	c := l.client
+
+	var datacenters []api.CoordinateDatacenterMap
+	op := consul.Operation{Action: "list servers", RetryFor: l.retryFor}
+	err := c.Do(ctx, op, func(ctx context.Context) error {
+		_, err := c.API.Raw().Query("/v1/coordinate/datacenters", &datacenters, c.Query(ctx))
+		return err
+	})
+	if errors.Is(err, consul.ErrPermissionDenied) {
+		return nil // the agent has disable_coordinates
+	}
+
+	// The name of the agent's own datacenter is not known, so any server counts then.
+	hasHiddenServer := false
+	for _, dc := range datacenters {
+		if c.Datacenter != "" && c.Datacenter != dc.Datacenter {
+			continue
+		}
+		for _, server := range dc.Coordinates {
+			if _, isVisible := agents[server.Node]; isVisible {
+				return nil
+			}
+			hasHiddenServer = true
+		}
+	}
+
+	if hasHiddenServer {
+		return l.hiddenError(listNodes)
 	}
 	return err
 }
 
-// hidden returns the error of a list that the token does not show in full.
-func (l lister) hidden(op consul.Operation) error {
-	return fmt.Errorf("%s%s: %w", op.Action, l.InDatacenter(), l.Denied(op))
+// servers returns the sorted names of Consul's own servers. It fails if the token hides
+// any of them, and then still returns the others. Callers also use it to find out
+// whether the token shows services at all.
+func (l lister) servers(ctx context.Context, op consul.Operation) ([]string, error) {
+	names, err := l.nodes(ctx, op, consulService, "")
+	if err == nil && len(names) == 0 {
+		return nil, l.hiddenError(op) // every datacenter has a server
+	}
+	return slices.Sorted(maps.Keys(names)), err
 }
 
-// fitsPath reports whether a node's name can be in a request's path as it is.
-func fitsPath(name string) bool {
-	return url.PathEscape(name) == name && path.Clean("/"+name) == "/"+name
+// providers returns the set of nodes that have the service with this name.
+func (l lister) providers(ctx context.Context, serviceName string) (map[string]bool, error) {
+	op := consul.Operation{
+		Action:     listServices.Action,
+		Permission: fmt.Sprintf("node:read on every node and service:read on %q", serviceName),
+	}
+	names, err := l.nodes(ctx, op, serviceName, "")
+	if err != nil {
+		return nil, err
+	}
+
+	if len(names) == 0 {
+		// Either no node has the service, or the token shows no service at all.
+		if _, err := l.servers(ctx, op); err != nil {
+			return nil, err
+		}
+	}
+	return names, nil
 }
 
-// leaders is a service that each datacenter has. The leader puts it into the
-// catalog, and the servers' own agents do not know it, so no filter of an event
-// matches it.
-const leaders = "consul"
+// nodes returns the set of nodes that have the service with this name, healthy or not,
+// and match the filter expression. Either may be empty. If the token hides some of the
+// nodes, it returns the others with the error.
+func (l lister) nodes(
+	ctx context.Context,
+	op consul.Operation,
+	serviceName, filter string,
+) (map[string]bool, error) {
+	endpoint := "/v1/catalog/nodes"
+	if serviceName != "" {
+		endpoint = "/v1/catalog/service/" + serviceName
+	}
 
-// Up to maxServiceLists nodes get a request each for their services. For more nodes,
-// one list has all services and all checks of the cluster: 15 MB for 20,000 checks.
-const maxServiceLists = 64
+	var entries []struct{ Node, ServiceName string }
+	err := l.listComplete(ctx, op, endpoint, filter, &entries)
 
-// A service is registered with an agent.
+	names := make(map[string]bool, len(entries))
+	for _, entry := range entries {
+		if entry.ServiceName == serviceName { // Consul ignores the case of the name
+			names[entry.Node] = true
+		}
+	}
+	return names, err
+}
+
+// A service is an instance of a service, as registered with an agent.
 type service struct {
-	ID, Service string
-	Tags        []string
+	ID   string
+	Name string `json:"Service"`
+	Tags []string
 }
 
-// services returns the services of these nodes, perhaps of others too. It does not
-// use lists by a service's name, because agents match IDs.
+// services returns the services of these nodes, and perhaps of others. It does not use
+// the lists by service name, because agents match an event's filter against IDs.
 func (l lister) services(ctx context.Context, names []string) (map[string][]service, error) {
-	if len(names) > maxServiceLists || slices.ContainsFunc(names, func(name string) bool { return !fitsPath(name) }) {
+	needsEscaping := func(name string) bool { return !isPathSafe(name) }
+	if len(names) > maxServiceLists || slices.ContainsFunc(names, needsEscaping) {
 		return l.allServices(ctx)
 	}
+
+	// If the token shows no service at all, the lists below may just be empty.
 	if _, err := l.servers(ctx, listServices); err != nil {
 		return nil, err
 	}
-	answers := make([]struct{ Services []service }, len(names))
+
+	responses := make([]struct{ Services []service }, len(names))
 	errs := make([]error, len(names))
-	var lists sync.WaitGroup
+	var requests sync.WaitGroup
 	for i, name := range names {
-		lists.Go(func() {
-			errs[i] = l.listAll(ctx, listServices, "/v1/catalog/node-services/"+name, "", &answers[i])
+		requests.Go(func() {
+			endpoint := "/v1/catalog/node-services/" + name
+			errs[i] = l.listComplete(ctx, listServices, endpoint, "", &responses[i])
 		})
 	}
-	lists.Wait()
-	services := make(map[string][]service)
+	requests.Wait()
+
+	services := make(map[string][]service, len(names))
 	for i, name := range names {
-		services[name] = answers[i].Services
+		if errs[i] != nil {
+			return nil, errs[i]
+		}
+		services[name] = responses[i].Services
 	}
-	return services, cmp.Or(errs...)
+	return services, nil
 }
 
 // allServices returns the services of all nodes. The documented lists have no IDs, or
 // are for one node or service each. So it requests the list that Consul's web UI uses.
 func (l lister) allServices(ctx context.Context) (map[string][]service, error) {
 	var nodes []struct {
-		Node, PeerName string
-		Services       []service
+		Node     string
+		PeerName string // set for a node of another cluster
+		Services []service
 	}
-	if err := l.listAll(ctx, listServices, "/v1/internal/ui/nodes", "", &nodes); err != nil {
+	if err := l.listComplete(ctx, listServices, "/v1/internal/ui/nodes", "", &nodes); err != nil {
 		return nil, err
 	}
+
+	isConsul := func(svc service) bool { return svc.Name == consulService }
 	services := make(map[string][]service, len(nodes))
-	whole := false
-	for _, n := range nodes {
-		if n.PeerName == "" { // otherwise it is a node of another cluster
-			services[n.Node] = n.Services
+	showsServer := false
+	for _, node := range nodes {
+		if node.PeerName == "" {
+			services[node.Node] = node.Services
 		}
-		whole = whole || slices.ContainsFunc(n.Services, func(s service) bool { return s.Service == leaders })
+		showsServer = showsServer || slices.ContainsFunc(node.Services, isConsul)
 	}
-	if !whole {
-		return nil, l.hidden(listServices)
+
+	if !showsServer {
+		return nil, l.hiddenError(listServices) // every datacenter has a server
 	}
 	return services, nil
 }
 
-// servers returns the names of Consul's own servers. There is an error if the token shows
-// none of them: then it shows no service at all.
-func (l lister) servers(ctx context.Context, op consul.Operation) ([]string, error) {
-	names, err := l.nodes(ctx, op, leaders, "")
-	if err == nil && len(names) == 0 {
-		err = l.hidden(op)
+// listComplete is like list, but fails if the token hides a part of the list. The rest
+// is in out even then.
+func (l lister) listComplete(
+	ctx context.Context,
+	op consul.Operation,
+	endpoint, filter string,
+	out any,
+) error {
+	isComplete, err := l.list(ctx, op, endpoint, filter, out)
+	if err != nil {
+		return err
 	}
-	return slices.Sorted(maps.Keys(names)), err
+	if !isComplete {
+		return l.hiddenError(op)
+	}
+	return nil
 }
 
-// nodes returns the nodes that have the service with this name, well or not, and
-// satisfy the filter. Each of the two may be empty.
-func (l lister) nodes(ctx context.Context, op consul.Operation, service, filter string) (map[string]bool, error) {
-	path := "/v1/catalog/nodes"
-	if service != "" {
-		path = "/v1/catalog/service/" + service
-	}
-	var entries []struct{ Node, ServiceName string }
-	err := l.listAll(ctx, op, path, filter, &entries)
-	names := make(map[string]bool, len(entries))
-	for _, e := range entries {
-		if e.ServiceName == service { // Consul ignores the case of the name
-			names[e.Node] = true
+// list requests a list and decodes it into out, which points to a slice or a struct.
+// isComplete is false if Consul says that the token hides a part of the list.
+func (l lister) list(
+	ctx context.Context,
+	op consul.Operation,
+	endpoint, filter string,
+	out any,
+) (isComplete bool, err error) {
+	op.RetryFor = l.retryFor
+	op.Background = true // a catalog that fails must not keep silent nodes alive
+
+	err = l.client.Do(ctx, op, func(ctx context.Context) error {
+		query := l.client.Query(ctx)
+		query.Filter = filter
+		meta, err := l.client.API.Raw().Query(endpoint, out, query)
+		if err != nil {
+			return err
 		}
+
+		isComplete = !meta.ResultsFilteredByACLs
+		return consul.CheckAnswer(meta, isEmpty(out))
+	})
+	return isComplete, err
+}
+
+// isEmpty reports whether out points to an empty slice or a zero struct.
+func isEmpty(out any) bool {
+	value := reflect.ValueOf(out).Elem()
+	if value.Kind() == reflect.Slice {
+		return value.Len() == 0
 	}
-	return names, err
+	return value.IsZero()
+}
+
+// hiddenError returns the error for a list of which the token hides a part.
+func (l lister) hiddenError(op consul.Operation) error {
+	return fmt.Errorf("%s%s: %w", op.Action, l.client.InDatacenter(), l.client.Denied(op))
+}
+
+// isPathSafe reports whether a node's name can be put into a request's path as it is.
+func isPathSafe(name string) bool {
+	return url.PathEscape(name) == name && path.Clean("/"+name) == "/"+name
 }

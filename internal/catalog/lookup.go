@@ -12,68 +12,142 @@ import (
 	"github.com/consulexec/consulexec/internal/consul"
 )
 
-// Up to maxLookedUp nodes get a request each. For more nodes, one list has all agents.
-const maxLookedUp = 8
+const (
+	// Up to maxNodeLookUps nodes get a request each. For more nodes, one list of all
+	// agents is cheaper.
+	maxNodeLookUps = 8
 
-// LookUp returns the agents that gossip can't reach. For the others in names, known
-// says whether the catalog still has them. If that can't be found out, the node is not
-// in known.
-func LookUp(ctx context.Context, client *consul.Client, names []string) (failed []string, known map[string]bool, err error) {
-	l := lister{Client: client}
-	op := consul.Operation{Action: "look up silent nodes", Permission: listNodes.Permission}
-	var checks []struct{ Node string }
-	if _, err := l.list(ctx, op, "/v1/health/state/critical", isSerfHealth, &checks); err != nil {
+	// ExplainSilence only improves messages, so it may delay the end of a run by no
+	// more than explainTimeout. It retries the list of servers for explainRetryTime.
+	explainTimeout   = 2 * time.Second
+	explainRetryTime = time.Second
+
+	// A node that joins accepts jobs a moment before the catalog has it and its
+	// services. CheckJoined gives the catalog joinTime to catch up, and asks it every
+	// joinPollInterval.
+	joinTime         = 5 * time.Second
+	joinPollInterval = 500 * time.Millisecond
+)
+
+// Why a node has not acknowledged the job, besides ErrDown.
+var (
+	// ErrLeft says that the catalog no longer has the node.
+	ErrLeft = errors.New("has left the catalog")
+
+	errServer = errors.New(
+		"it is a Consul server, where remote exec is usually off: see WithoutServers")
+)
+
+var lookUpNodes = consul.Operation{
+	Action:     "look up silent nodes",
+	Permission: listNodes.Permission,
+}
+
+// LookUp asks the catalog about silent nodes.
+//
+// failed has all agents that gossip cannot reach, whether they are in names or not.
+// For the other names, known says whether the catalog still has them. A name is not in
+// known if that cannot be found out. With an error, LookUp returns what it has found
+// out so far.
+func LookUp(
+	ctx context.Context,
+	client *consul.Client,
+	names []string,
+) (failed []string, known map[string]bool, err error) {
+	l := lister{client: client}
+
+	failed, err = l.failedAgents(ctx)
+	if err != nil {
 		return nil, nil, err
 	}
+
+	if len(names) > maxNodeLookUps {
+		known, err = l.lookUpTogether(ctx, names)
+	} else {
+		known, err = l.lookUpEach(ctx, names, failed)
+	}
+	return failed, known, err
+}
+
+// failedAgents returns the agents that gossip cannot reach.
+func (l lister) failedAgents(ctx context.Context) ([]string, error) {
+	var checks []struct{ Node string }
+	_, err := l.list(ctx, lookUpNodes, "/v1/health/state/critical", serfHealthFilter, &checks)
+	if err != nil {
+		return nil, err
+	}
+
+	var failed []string
 	for _, check := range checks {
 		failed = append(failed, check.Node)
 	}
-	known = make(map[string]bool)
-	if len(names) > maxLookedUp {
-		agents, err := l.agents(ctx)
-		for _, name := range names {
-			if err == nil && agents[name] != api.HealthCritical {
-				_, known[name] = agents[name]
-			}
-		}
-		return failed, known, err
-	}
-	for _, name := range names {
-		if slices.Contains(failed, name) || !fitsPath(name) {
-			continue
-		}
-		whole, err := l.list(ctx, op, "/v1/health/node/"+name, isSerfHealth, &checks)
-		if err != nil {
-			return failed, known, err
-		}
-		if len(checks) > 0 || whole {
-			known[name] = len(checks) > 0
-		}
-	}
-	return failed, known, nil
+	return failed, nil
 }
 
-// Why a node has not taken the job, besides ErrDown.
-var (
-	ErrLeft   = errors.New("has left the catalog")
-	errServer = errors.New("it is a Consul server, where remote exec is usually off: see WithoutServers")
-)
+// lookUpTogether returns the result known of LookUp, from one list of all agents.
+func (l lister) lookUpTogether(ctx context.Context, names []string) (map[string]bool, error) {
+	known := make(map[string]bool)
 
-// ExplainSilence returns why nodes have not taken the job, as far as the catalog says it soon.
+	agents, err := l.agents(ctx)
+	if err != nil {
+		return known, err
+	}
+
+	for _, name := range names {
+		status, isListed := agents[name]
+		if status != api.HealthCritical {
+			known[name] = isListed
+		}
+	}
+	return known, nil
+}
+
+// lookUpEach returns the result known of LookUp, with a request for each name that has
+// not failed.
+func (l lister) lookUpEach(ctx context.Context, names, failed []string) (map[string]bool, error) {
+	known := make(map[string]bool)
+	for _, name := range names {
+		if slices.Contains(failed, name) || !isPathSafe(name) {
+			continue
+		}
+
+		var checks []struct{ Node string }
+		isComplete, err := l.list(ctx, lookUpNodes, "/v1/health/node/"+name, serfHealthFilter, &checks)
+		if err != nil {
+			return known, err
+		}
+
+		// An empty list proves nothing if the token may have hidden the node.
+		isListed := len(checks) > 0
+		if isListed || isComplete {
+			known[name] = isListed
+		}
+	}
+	return known, nil
+}
+
+// ExplainSilence returns why nodes have not acknowledged the job, as far as the catalog
+// says that within two seconds. The result may lack some of the names, and have others.
 func ExplainSilence(ctx context.Context, client *consul.Client, names []string) map[string]error {
-	ctx, cancel := consul.WithTimeout(ctx, 2*time.Second)
+	ctx, cancel := consul.WithTimeout(ctx, explainTimeout)
 	defer cancel()
+
+	// Partial results are useful, so neither error ends the function.
 	failed, known, err := LookUp(ctx, client, names)
 	if err != nil {
 		client.Log.Debug("the catalog does not say why nodes are silent", "error", err)
 	}
-	servers, _ := lister{client, time.Second}.servers(ctx, listServers) // the token need not read them
+	l := lister{client: client, retryFor: explainRetryTime}
+	servers, _ := l.servers(ctx, listServers) // the token need not show them
+
+	// A later reason replaces an earlier one: that a server is down matters more than
+	// that it is a server.
 	reasons := make(map[string]error)
 	for _, name := range servers {
 		reasons[name] = errServer
 	}
-	for name, listed := range known {
-		if !listed {
+	for name, isListed := range known {
+		if !isListed {
 			reasons[name] = ErrLeft
 		}
 	}
@@ -83,23 +157,35 @@ func ExplainSilence(ctx context.Context, client *consul.Client, names []string) 
 	return reasons
 }
 
-// CheckJoined returns an error if nodes that took the job unexpectedly are not
-// selected. A node that joins takes jobs a moment before the catalog has it and
-// its services, so the catalog has some seconds to catch up.
+// CheckJoined returns an error if one of the named nodes, which have acknowledged the
+// job unexpectedly, does not match the selection. Those that do match have joined
+// during the run. It waits up to five seconds for the catalog to list them, and returns
+// nil if the catalog is unavailable. It may overwrite the elements of names.
 func CheckJoined(ctx context.Context, client *consul.Client, want Selection, names []string) error {
-	const joinTime, pause = 5 * time.Second, 500 * time.Millisecond
-	want.NoDown = false
-	for began := time.Now(); ; consul.Sleep(ctx, pause) {
+	want.NoDown = false // a node may have joined, and failed since
+
+	began := time.Now()
+	for {
+		// A token that hides nodes is one of the causes to report, so that error does
+		// not excuse them.
 		found, err := Find(ctx, client, consul.StartRetryTime, want)
-		for _, a := range found.Down {
-			found.Names = append(found.Names, a.Name)
-		}
-		names = slices.DeleteFunc(names, func(name string) bool { return slices.Contains(found.Names, name) })
-		if len(names) == 0 || err != nil && !errors.Is(err, consul.ErrPermissionDenied) {
+		names = slices.DeleteFunc(names, found.contains)
+		isUnavailable := err != nil && !errors.Is(err, consul.ErrPermissionDenied)
+		if len(names) == 0 || isUnavailable {
 			return nil
 		}
+
 		if time.Since(began) >= joinTime || ctx.Err() != nil {
-			return fmt.Errorf("%s acknowledged the job, and was not selected: another program may have sent it the event, or the token hides it, and perhaps others", names[0])
+			return fmt.Errorf("%s acknowledged the job, and was not selected: "+
+				"another program may have sent it the event, or the token hides it, and perhaps others",
+				names[0])
 		}
+		consul.Sleep(ctx, joinPollInterval) // if ctx ends, the next Find fails
 	}
+}
+
+// contains reports whether name is one of the nodes, alive or down.
+func (n Nodes) contains(name string) bool {
+	hasName := func(down DownNode) bool { return down.Name == name }
+	return slices.Contains(n.Names, name) || slices.ContainsFunc(n.Down, hasName)
 }
