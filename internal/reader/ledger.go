@@ -11,39 +11,46 @@ import (
 )
 
 const (
-	// maxStrangers bounds how many keys of strangers the ledger remembers.
-	maxStrangers = 1000
+	// maxForeignKeys bounds the memory and the log lines that another program can
+	// cause by writing into the session's folder.
+	maxForeignKeys = 1000
 
-	// strangerPause is how long a stranger's key is left alone before it is
-	// read again: an agent may have overwritten it.
-	strangerPause = 10 * time.Second
+	// foreignKeyRecheck is how long a foreign key is ignored before it is read again.
+	// An agent may have overwritten it by then.
+	foreignKeyRecheck = 10 * time.Second
 )
 
-// ledger records what was read of each node. It decides which keys of a listing
-// are new. It has no clock.
+// A ledger tracks what has been read from each node, and so decides which keys of a
+// listing are new and which may be deleted. It has no clock and makes no requests.
 type ledger struct {
-	session   string
-	hasRunner bool
-	keepsAcks bool
-	log       *slog.Logger
-	fences    string // the session of the fences, if there is one
-	sources   map[source]*progress
-	fenced    map[string]bool      // keys that are fences
-	foreign   map[string]time.Time // keys of other programs, and when they were read
+	session      string // the ID of the session under which agents write
+	fenceSession string // the ID of the fence session, or empty
+	hasRunner    bool
+	keepsAcks    bool
+	log          *slog.Logger
+
+	streams map[streamID]*progress
+	fences  map[string]bool      // the acks that are the run's own fences, by full key
+	foreign map[string]time.Time // when each foreign key was last seen, by full key
 }
 
-// A source is what one node writes for one dispatch.
-type source struct{ node, dispatch string }
+// A streamID identifies a stream: the keys that one node writes for one dispatch.
+type streamID struct {
+	node     string
+	dispatch string
+}
 
-func (e *entry) source() source { return source{e.Key.Node, e.Key.Dispatch} }
+func (e *entry) stream() streamID {
+	return streamID{node: e.key.Node, dispatch: e.key.Dispatch}
+}
 
-// progress is how far a source has been read.
+// progress is how far a stream has been read. It exists once the stream's ack has been
+// delivered.
 type progress struct {
-	acked   bool
-	exited  bool
-	copied  uint64 // the index of an exit of -1, which the job's first copy may overwrite
-	missing bool   // a chunk was not there
-	next    int    // the number of the first chunk not yet read
+	exited    bool   // whether the final exit has been read
+	hasGap    bool   // whether a chunk was missing
+	exitIndex uint64 // the ModifyIndex of the last exit that was read, or 0
+	nextChunk int    // the number of the first chunk that has not been read
 }
 
 func newLedger(session string, hasRunner, keepsAcks bool, log *slog.Logger) *ledger {
@@ -52,143 +59,201 @@ func newLedger(session string, hasRunner, keepsAcks bool, log *slog.Logger) *led
 		hasRunner: hasRunner,
 		keepsAcks: keepsAcks,
 		log:       log,
-		sources:   make(map[source]*progress),
-		fenced:    make(map[string]bool),
+		streams:   make(map[streamID]*progress),
+		fences:    make(map[string]bool),
 		foreign:   make(map[string]time.Time),
 	}
 }
 
-// isOver reports whether a node has nothing more to say for a dispatch. Under the runner
-// the exit may be that of a second copy of the job, while the first one goes on.
-func (l *ledger) isOver(p *progress) bool { return p.exited && !l.hasRunner }
-
-// unread returns the entries of a listing that have not been read yet, in the
-// order in which each node wrote them.
-func (l *ledger) unread(entries []*entry, now time.Time) (fresh []*entry) {
+// unread returns the entries of a listing whose values have to be read, in the order in
+// which each node wrote them. It logs keys that no agent should have written.
+func (l *ledger) unread(entries []*entry, now time.Time) []*entry {
+	var unread []*entry
 	for _, e := range entries {
-		switch {
-		case e.Key.Kind == keys.Job:
-		case e.Key.Kind == keys.Unknown:
-			l.addStranger(e.name, "unknown key", now)
-		case l.isUnread(e, now):
-			fresh = append(fresh, e)
+		if e.key.Kind == keys.Job {
+			continue
+		}
+		if e.key.Kind == keys.Unknown {
+			l.addForeign(e.name, "unknown key", now)
+			continue
+		}
+		if l.isIgnored(e, now) {
+			continue
+		}
+		if l.isOutputAfterExit(e) {
+			l.addForeign(e.name, "output after the exit", now)
+			continue
+		}
+		if !l.isRead(e) {
+			unread = append(unread, e)
 		}
 	}
-	slices.SortFunc(fresh, inOrder)
-	needed := fresh[:0]
-	for i, e := range fresh { // any further key of a node stands for its ack
-		if e.Key.Kind != keys.Ack || i+1 == len(fresh) || fresh[i+1].source() != e.source() {
-			needed = append(needed, e)
-		}
-	}
-	return needed
+
+	slices.SortFunc(unread, compareWriteOrder)
+	return dropImpliedAcks(unread)
 }
 
-func (l *ledger) isUnread(e *entry, now time.Time) bool {
-	if read, ok := l.foreign[e.name]; ok && now.Sub(read) < strangerPause || l.fenced[e.name] {
-		return false
-	}
-	p := l.sources[e.source()]
-	if p != nil && l.isOver(p) && e.Key.Kind == keys.Output && e.Key.Chunk >= p.next {
-		l.addStranger(e.name, "output after the exit", now)
-	}
-	return !l.isRead(e)
-}
-
-// isRead reports whether an entry was read as a node's own, or says nothing new.
-func (l *ledger) isRead(e *entry) bool {
-	p := l.sources[e.source()]
-	switch {
-	case p == nil:
-		return false
-	case e.Key.Kind == keys.Ack:
-		return p.acked
-	case e.Key.Kind == keys.Exit:
-		return p.exited
-	}
-	return l.isOver(p) || e.Key.Chunk < p.next
-}
-
-// read returns the entries that were read, and may be deleted.
-func (l *ledger) read(entries []*entry) (read []*entry) {
-	for _, e := range entries {
-		if l.isRead(e) && !(l.keepsAcks && e.Key.Kind == keys.Ack) {
-			read = append(read, e)
-		}
-	}
-	return read
-}
-
-// inOrder sorts entries by node and dispatch, and then in the order in which
-// the node wrote them: ack, output by number, exit. (Consul sorts "exit" before "out",
-// and chunk 100000 before fffff.)
-func inOrder(a, b *entry) int {
+// compareWriteOrder sorts entries by stream, and then in the order in which the node
+// wrote them: ack, output by number, exit. Consul sorts "exit" before "out", and chunk
+// 100000 before fffff.
+func compareWriteOrder(a, b *entry) int {
 	return cmp.Or(
-		strings.Compare(a.Key.Node, b.Key.Node),
-		strings.Compare(a.Key.Dispatch, b.Key.Dispatch),
-		cmp.Compare(a.Key.Kind, b.Key.Kind),
-		cmp.Compare(a.Key.Chunk, b.Key.Chunk),
+		strings.Compare(a.key.Node, b.key.Node),
+		strings.Compare(a.key.Dispatch, b.key.Dispatch),
+		cmp.Compare(a.key.Kind, b.key.Kind),
+		cmp.Compare(a.key.Chunk, b.key.Chunk),
 	)
 }
 
-// record marks entries as read and returns a Record of each. Agents write under the
-// run's session. A key of another session is a fence, or a stranger's.
-//
-// A value can be newer than the listing of its key, whose index is given. Then the
-// listing may lack what the node wrote before it: output, if a second copy of the job had
-// written the exit first. The next listing has both.
-func (l *ledger) record(entries []*entry, index uint64, now time.Time) []Record {
-	var records []Record
-	for _, e := range entries {
-		if e.pair.ModifyIndex > index {
+// dropImpliedAcks removes, in place, each ack that is followed by another key of its
+// stream. That key implies the ack, which saves reading it.
+func dropImpliedAcks(sorted []*entry) []*entry {
+	kept := sorted[:0]
+	for i, e := range sorted {
+		hasSuccessor := i+1 < len(sorted) && sorted[i+1].stream() == e.stream()
+		if e.key.Kind == keys.Ack && hasSuccessor {
 			continue
 		}
-		if e.Key.Kind == keys.Ack && l.fences != "" && e.pair.Session == l.fences {
-			l.fenced[e.name] = true
+		kept = append(kept, e)
+	}
+	return kept
+}
+
+// isIgnored reports whether e is a fence, or was recently found to be a foreign key.
+func (l *ledger) isIgnored(e *entry, now time.Time) bool {
+	if l.fences[e.name] {
+		return true
+	}
+	seenAt, isForeign := l.foreign[e.name]
+	return isForeign && now.Sub(seenAt) < foreignKeyRecheck
+}
+
+// isOutputAfterExit reports whether e is new output of a stream that has ended.
+func (l *ledger) isOutputAfterExit(e *entry) bool {
+	if e.key.Kind != keys.Output {
+		return false
+	}
+	p := l.streams[e.stream()]
+	return p != nil && l.hasEnded(p) && e.key.Chunk >= p.nextChunk
+}
+
+// hasEnded reports whether a stream can have no further output. Under the runner it
+// always can: the exit may be that of a second copy of the job, while the first one
+// keeps running.
+func (l *ledger) hasEnded(p *progress) bool {
+	return p.exited && !l.hasRunner
+}
+
+// isRead reports whether e has been delivered, or comes too late to be delivered.
+func (l *ledger) isRead(e *entry) bool {
+	p := l.streams[e.stream()]
+	if p == nil {
+		return false
+	}
+
+	switch e.key.Kind {
+	case keys.Ack:
+		return true
+	case keys.Exit:
+		return p.exited
+	default:
+		return l.hasEnded(p) || e.key.Chunk < p.nextChunk
+	}
+}
+
+// deletable returns the entries that are no longer needed in Consul.
+func (l *ledger) deletable(entries []*entry) []*entry {
+	var deletable []*entry
+	for _, e := range entries {
+		mustStay := l.keepsAcks && e.key.Kind == keys.Ack
+		if l.isRead(e) && !mustStay {
+			deletable = append(deletable, e)
+		}
+	}
+	return deletable
+}
+
+// record marks entries as read, and returns the records to deliver. The entries have
+// their values, and come in order from a listing with the given index.
+func (l *ledger) record(entries []*entry, listingIndex uint64, now time.Time) []Record {
+	var records []Record
+	for _, e := range entries {
+		// A value can be newer than the listing of its key. The listing may then lack
+		// what the node wrote before the value: output, if a second copy of the job
+		// had written the exit first. The next listing has both.
+		if e.pair.ModifyIndex > listingIndex {
+			continue
+		}
+
+		// A fence is not under the agents' session either, so this check comes first.
+		if l.isFence(e) {
+			l.fences[e.name] = true
 			continue
 		}
 		if e.pair.Session != l.session {
-			l.addStranger(e.name, "foreign key", now)
+			l.addForeign(e.name, "foreign key", now)
 			continue
 		}
-		p := l.sources[e.source()]
-		if p == nil {
-			p = new(progress)
-			l.sources[e.source()] = p
-		}
-		if !p.acked {
-			p.acked = true
-			records = append(records, Record{Key: keys.Key{Node: e.Key.Node, Dispatch: e.Key.Dispatch, Kind: keys.Ack}})
-		}
-		switch e.Key.Kind {
-		case keys.Ack:
-			continue
-		case keys.Exit:
-			if p.copied != 0 && e.pair.ModifyIndex == p.copied {
-				continue
-			}
-			p.exited, p.copied = !l.hasRunner || string(e.pair.Value) != "-1", e.pair.ModifyIndex
-		case keys.Output:
-			if e.Key.Chunk > p.next {
-				p.missing = true
-				l.log.Warn("output is missing", "node", e.Key.Node, "from", p.next, "before", e.Key.Chunk)
-			}
-			p.next = e.Key.Chunk + 1
-		}
-		records = append(records, Record{Key: e.Key, Value: e.pair.Value, Incomplete: p.missing})
+
+		records = l.appendRecords(records, e)
 	}
 	return records
 }
 
-// addStranger remembers a key that does not belong to the run, and logs it the first
-// time.
-func (l *ledger) addStranger(key, why string, now time.Time) {
-	_, known := l.foreign[key]
-	if !known && len(l.foreign) == maxStrangers {
+// isFence reports whether e, which has its value, is an ack that the run has locked.
+func (l *ledger) isFence(e *entry) bool {
+	return e.key.Kind == keys.Ack && l.fenceSession != "" && e.pair.Session == l.fenceSession
+}
+
+// appendRecords advances the stream of e, which an agent has written, and appends what
+// is new to records.
+func (l *ledger) appendRecords(records []Record, e *entry) []Record {
+	p := l.streams[e.stream()]
+	if p == nil {
+		// The first key of a stream is its ack, or implies it.
+		p = new(progress)
+		l.streams[e.stream()] = p
+		ack := keys.Key{Dispatch: e.key.Dispatch, Node: e.key.Node, Kind: keys.Ack}
+		records = append(records, Record{Key: ack})
+	}
+
+	switch e.key.Kind {
+	case keys.Ack:
+		return records
+
+	case keys.Output:
+		if e.key.Chunk > p.nextChunk {
+			p.hasGap = true
+			l.log.Warn("output is missing",
+				"node", e.key.Node, "from", p.nextChunk, "before", e.key.Chunk)
+		}
+		p.nextChunk = e.key.Chunk + 1
+
+	case keys.Exit:
+		// Under the runner, -1 may be the exit of a second copy of the job, which the
+		// first copy will overwrite. So the key is read again with every listing, but
+		// delivered only when it has changed.
+		if p.exitIndex != 0 && e.pair.ModifyIndex == p.exitIndex {
+			return records
+		}
+		mayBeOverwritten := l.hasRunner && string(e.pair.Value) == "-1"
+		p.exited = !mayBeOverwritten
+		p.exitIndex = e.pair.ModifyIndex
+	}
+
+	return append(records, Record{Key: e.key, Value: e.pair.Value, Incomplete: p.hasGap})
+}
+
+// addForeign remembers a key that does not belong to the run. The first time, it logs
+// the key with the given message.
+func (l *ledger) addForeign(key, message string, now time.Time) {
+	_, isKnown := l.foreign[key]
+	if !isKnown && len(l.foreign) == maxForeignKeys {
 		return
 	}
+
 	l.foreign[key] = now
-	if !known {
-		l.log.Warn(why, "key", key)
+	if !isKnown {
+		l.log.Warn(message, "key", key)
 	}
 }

@@ -21,7 +21,7 @@ const (
 
 // testEntry returns the entry for a key under testBase.
 func testEntry(path string) *entry {
-	return &entry{Key: keys.Parse(path, testSession), name: testBase + path}
+	return &entry{key: keys.Parse(path, testSession), name: testBase + path}
 }
 
 func ownPair(v string) *api.KVPair { return &api.KVPair{Value: []byte(v), Session: testSession} }
@@ -56,10 +56,10 @@ func TestLedgerRecord(t *testing.T) {
 		{"a/out/00003", ownPair("x"), "", false},
 		{"b/exit", ownPair("0"), "ack exit", true}, // the ack was left out
 	} {
-		now = now.Add(strangerPause) // a stranger's key is read again
+		now = now.Add(foreignKeyRecheck) // a stranger's key is read again
 		e := testEntry(step.key)
 		e.pair = step.pair
-		if unread := l.isUnread(e, now); unread != step.unread {
+		if unread := len(l.unread([]*entry{e}, now)) > 0; unread != step.unread {
 			t.Errorf("%s: unread %v, want %v", step.key, unread, step.unread)
 		}
 		if !step.unread {
@@ -114,16 +114,16 @@ func TestStrangers(t *testing.T) {
 	exit := testEntry("a/exit")
 	exit.pair = new(api.KVPair)
 	l.record([]*entry{exit}, 9, now)
-	if l.isUnread(exit, now) {
+	if len(l.unread([]*entry{exit}, now)) > 0 {
 		t.Error("the key is read again at once")
 	}
-	if !l.isUnread(exit, now.Add(strangerPause)) {
+	if len(l.unread([]*entry{exit}, now.Add(foreignKeyRecheck))) == 0 {
 		t.Error("the key is never read again, although its node may have overwritten it")
 	}
-	for i := range 2 * maxStrangers {
-		l.addStranger(fmt.Sprint("x", i), "unknown key", now)
+	for i := range 2 * maxForeignKeys {
+		l.addForeign(fmt.Sprint("x", i), "unknown key", now)
 	}
-	if len(l.foreign) != maxStrangers {
-		t.Errorf("%d strangers are remembered, want %d", len(l.foreign), maxStrangers)
+	if len(l.foreign) != maxForeignKeys {
+		t.Errorf("%d strangers are remembered, want %d", len(l.foreign), maxForeignKeys)
 	}
 }

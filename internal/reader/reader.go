@@ -1,5 +1,9 @@
-// Package reader reads what agents write under a job: it lists the keys whenever
+// Package reader watches what agents write under a session. It lists the keys whenever
 // they change, reads each value once, and deletes what it has read.
+//
+// Start with [Reader.Run]. Its three helpers have a file each: the ledger decides which
+// keys are new, the valueStore reads and deletes them, and the pacer spaces the
+// listings out.
 package reader
 
 import (
@@ -14,188 +18,280 @@ import (
 	"github.com/consulexec/consulexec/internal/keys"
 )
 
-// Consul may hold a blocking query for pollWait while nothing changes. If a proxy
-// cuts such queries, they wait for less time, down to minPollWait.
+// A blocking query waits up to maxWaitTime for a change. If a proxy cuts such queries
+// short, the wait time is halved, down to minWaitTime.
 const (
-	pollWait    = 10 * time.Second
-	minPollWait = time.Second
+	maxWaitTime = 10 * time.Second
+	minWaitTime = time.Second
 )
 
-// A Record is one thing that a node reported: an Ack, Output or an Exit.
+// A Record is one thing that a node has reported. Its kind is Ack, Output or Exit.
 type Record struct {
 	Key        keys.Key
-	Value      []byte // of Output (empty for a heartbeat) and Exit
-	Incomplete bool   // output that the node wrote before is missing
+	Value      []byte // of an Exit, or of Output, where it is empty for a heartbeat
+	Incomplete bool   // whether output that the node wrote before is missing
 }
 
-// A Update has records, the end of a listing, or an error.
+// An Update is a message from a Reader. It has either records, or the end of a listing,
+// or an error.
 type Update struct {
-	Records    []Record  // in the order in which each node wrote them
-	ReceivedAt time.Time // when their listing came, by the run's clock
-	ListedAt   time.Time // ends a listing: the time of the last Refresh, up to which all has come
-	Err        error     // why the reader has ended
+	// Records are in the order in which each node wrote them. ReceivedAt is when
+	// their listing arrived, by the run's clock.
+	Records    []Record
+	ReceivedAt time.Time
+
+	// ListedAt marks the end of a listing. It is the time given to the last Refresh
+	// before the listing was requested, or that of New. All that nodes had written
+	// before that call has been delivered.
+	ListedAt time.Time
+
+	// Err is why the reader has stopped. No update follows it.
+	Err error
 }
 
-// An entry is a key under the job.
-type entry struct {
-	Key  keys.Key
-	name string      // as Consul spells it
-	pair *api.KVPair // nil until it is read
-}
-
-// Reader reads what belongs to one session. One goroutine calls Run, and any may
-// call Refresh.
+// A Reader watches the keys of one session. One goroutine calls Run, and any may call
+// Refresh.
 type Reader struct {
-	Updates chan Update // the reader waits until each batch is taken
+	// Updates is unbuffered, so a slow receiver slows the reading down. It is never
+	// closed.
+	Updates chan Update
 
-	session *consul.Session
-	base    string
-	ledger  *ledger
-	values  values
-	pacer   pacer
-	wait    time.Duration // of a blocking query
+	client   *consul.Client
+	session  *consul.Session
+	folder   string
+	ledger   *ledger
+	values   valueStore
+	pacer    pacer
+	waitTime time.Duration // of the next blocking query
 
-	mu        sync.Mutex         // guards the fields below
-	refreshed time.Time          // what Refresh was given last
-	interrupt context.CancelFunc // ends the listing that waits; nil at first
+	mu          sync.Mutex         // guards the fields below
+	refreshedAt time.Time          // the argument of the last Refresh
+	interrupt   context.CancelFunc // ends the current blocking query; nil at first
 }
 
-// New returns a reader for the keys under base, which is <prefix>/<session>/.
-// hasRunner says whether the job runs under the runner, and keepsAcks that acks
-// are not deleted when they were read.
-func New(session *consul.Session, base string, hasRunner, keepsAcks bool) *Reader {
-	r := &Reader{
-		Updates: make(chan Update), session: session, base: base, wait: pollWait, refreshed: session.Client.Clock.Now(),
-		ledger: newLedger(session.ID, hasRunner, keepsAcks, session.Client.Log),
-		values: values{Client: session.Client, base: base, maxOps: newMaxOps},
-	}
-	if keepsAcks {
-		r.pacer.least = orderPause
-	} else if !hasRunner {
-		r.pacer.least = minPause
-	}
-	return r
+// A listing has the keys in the session's folder.
+type listing struct {
+	entries     []*entry
+	index       uint64    // Consul's index of the listing
+	refreshedAt time.Time // Reader.refreshedAt before the listing was requested
 }
 
-// Refresh makes the reader list again at once. That listing and all later ones
-// have this time as Listed.
+// An entry is a key of a listing.
+type entry struct {
+	name string      // the full key, as Consul spells it
+	key  keys.Key    // the parsed name
+	pair *api.KVPair // set only while its value is being delivered
+}
+
+// New returns a reader for the keys in folder, which is "<prefix>/<session>/".
+// hasRunner says whether the job runs under the runner. keepsAcks says that acks must
+// not be deleted once they are read, as an idempotent run needs.
+func New(session *consul.Session, folder string, hasRunner, keepsAcks bool) *Reader {
+	client := session.Client
+	return &Reader{
+		Updates:     make(chan Update),
+		client:      client,
+		session:     session,
+		folder:      folder,
+		ledger:      newLedger(session.ID, hasRunner, keepsAcks, client.Log),
+		values:      valueStore{client: client, folder: folder, maxOps: largeTxnOps},
+		pacer:       pacer{minPause: minPauseFor(hasRunner, keepsAcks)},
+		waitTime:    maxWaitTime,
+		refreshedAt: client.Clock.Now(),
+	}
+}
+
+// Refresh makes the reader list again without waiting for a change. That listing and
+// all later ones end with an Update whose ListedAt is at.
 func (r *Reader) Refresh(at time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.refreshed = at; r.interrupt != nil {
+
+	r.refreshedAt = at
+	if r.interrupt != nil {
 		r.interrupt()
 	}
 }
 
-// Run reads until ctx ends or reading fails for good.
+// Run sends updates until ctx ends or reading fails permanently.
 func (r *Reader) Run(ctx context.Context) {
-	defer r.session.Client.Pool.AddReader()()
-	for found := (listing{}); ; {
-		err := r.list(ctx, &found)
-		next := time.Now().Add(r.pacer.pause(time.Now(), len(found.entries)+r.values.tombstones))
-		if err == nil {
-			err = r.deliver(ctx, found)
-		}
-		if err != nil {
+	removeReader := r.client.Pool.AddReader()
+	defer removeReader()
+
+	var current listing
+	for {
+		if err := r.list(ctx, &current); err != nil {
 			r.send(ctx, Update{Err: err})
 			return
 		}
-		r.values.delete(ctx, r.ledger.read(found.entries))
-		if !consul.Sleep(ctx, max(r.pacer.least, time.Until(next))) {
+
+		// The pause starts now, so that the time to deliver and delete counts towards it.
+		now := time.Now()
+		pause := r.pacer.pause(now, len(current.entries)+r.values.numTombstones)
+		nextListing := now.Add(pause)
+
+		if err := r.deliver(ctx, current); err != nil {
+			r.send(ctx, Update{Err: err})
 			return
 		}
-		found.entries = nil // the next listing needs the memory
+
+		// Keys are deleted only after the run has received them. A fence succeeds if it
+		// finds no ack, so the run must know of every ack that is gone.
+		r.values.delete(ctx, r.ledger.deletable(current.entries))
+		current.entries = nil // free the memory for the next listing
+
+		if !consul.Sleep(ctx, max(r.pacer.minPause, time.Until(nextListing))) {
+			return
+		}
 	}
 }
 
-// A listing has the keys under the job.
-type listing struct {
-	entries   []*entry
-	index     uint64
-	refreshed time.Time // before it was asked for
-}
-
-// list replaces a listing by the next one. It waits for a change, unless there
-// was a Refresh, the run may not hold a connection, or waiting fails.
+// list replaces l by the next listing. It waits for a change, unless Refresh was
+// called, the pool allows no blocking query, or the blocking query fails.
 func (r *Reader) list(ctx context.Context, l *listing) error {
-	hold, err := r.session.Client.Pool.MayBlock(ctx)
+	mayBlock, err := r.client.Pool.MayBlock(ctx)
 	if err != nil {
 		return err
 	}
-	waiting, interrupt := context.WithCancel(ctx)
-	defer interrupt()
-	refreshed := func() time.Time {
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		r.interrupt = interrupt
-		return r.refreshed
+
+	op := consul.Operation{
+		Action:     "list keys under " + r.folder,
+		Permission: "key:list on " + r.folder,
 	}
-	op := consul.Operation{Action: "list keys under " + r.base, Permission: "key:list on " + r.base}
-	if hold && refreshed().Equal(l.refreshed) {
-		began, held := time.Now(), op
-		held.Blocking, held.Timeout = true, r.wait+r.wait/16+consul.RequestTimeout // Consul adds up to a sixteenth
-		if r.session.Client.Try(waiting, held, func(ctx context.Context) error { return r.ask(ctx, l) }) == nil {
+	if mayBlock {
+		succeeded := r.listBlocking(ctx, op, l)
+		if succeeded {
 			return nil
 		}
-		if waited := time.Since(began); waiting.Err() == nil && waited >= minPollWait && waited <= pollWait {
-			r.wait = max(minPollWait, r.wait/2)
-		}
 	}
-	l.index, l.refreshed = 0, refreshed()
-	return r.session.Client.Do(ctx, op, func(ctx context.Context) error { return r.ask(ctx, l) })
+
+	// The time is read before the request: a Refresh during the request is not covered
+	// by its result, and needs another listing.
+	l.refreshedAt = r.lastRefresh()
+	l.index = 0
+	return r.client.Do(ctx, op, func(ctx context.Context) error {
+		return r.requestListing(ctx, l)
+	})
 }
 
-// ask makes the request of a listing. Consul answers when the keys have changed
-// since the listing's index, or at once if that is 0.
-func (r *Reader) ask(ctx context.Context, l *listing) error {
-	q := r.session.Client.Query(ctx)
-	q.WaitIndex, q.WaitTime = l.index, r.wait
-	names, meta, err := r.session.Client.API.KV().Keys(r.base, "", q)
-	if err == nil {
-		err = consul.CheckAnswer(meta, len(names) == 0)
+// listBlocking tries once to replace l by a blocking query, and reports whether it has
+// done so. It gives up if Refresh is called, or has been since l was requested.
+func (r *Reader) listBlocking(ctx context.Context, op consul.Operation, l *listing) bool {
+	ctx, interrupt := context.WithCancel(ctx)
+	defer interrupt()
+
+	// The interrupt is installed before the check, or a Refresh between the two would
+	// go unnoticed until the query ends.
+	r.setInterrupt(interrupt)
+	if !r.lastRefresh().Equal(l.refreshedAt) {
+		return false
 	}
+
+	maxJitter := r.waitTime / 16 // Consul adds it to the wait time
+	op.Timeout = r.waitTime + maxJitter + consul.RequestTimeout
+	op.Blocking = true
+
+	began := time.Now()
+	err := r.client.Try(ctx, op, func(ctx context.Context) error {
+		return r.requestListing(ctx, l)
+	})
+	if err == nil {
+		return true
+	}
+
+	// A query that fails in the middle of its wait has probably hit a proxy's timeout.
+	waited := time.Since(began)
+	if ctx.Err() == nil && waited >= minWaitTime && waited <= maxWaitTime {
+		r.waitTime = max(minWaitTime, r.waitTime/2)
+	}
+	return false
+}
+
+func (r *Reader) setInterrupt(interrupt context.CancelFunc) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	r.interrupt = interrupt
+}
+
+func (r *Reader) lastRefresh() time.Time {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	return r.refreshedAt
+}
+
+// requestListing makes one request, and updates l if that succeeds. Consul answers when
+// the keys have changed since l.index, or at once if that is 0.
+func (r *Reader) requestListing(ctx context.Context, l *listing) error {
+	query := r.client.Query(ctx)
+	query.WaitIndex = l.index
+	query.WaitTime = r.waitTime
+
+	names, meta, err := r.client.API.KV().Keys(r.folder, "", query)
 	if err != nil {
 		return err
 	}
-	l.entries, l.index = make([]*entry, len(names)), meta.LastIndex
+	if err := consul.CheckAnswer(meta, len(names) == 0); err != nil {
+		return err
+	}
+
+	l.index = meta.LastIndex
+	l.entries = make([]*entry, len(names))
 	for i, name := range names {
-		l.entries[i] = &entry{Key: keys.Parse(strings.TrimPrefix(name, r.base), r.session.ID), name: name}
+		key := keys.Parse(strings.TrimPrefix(name, r.folder), r.session.ID)
+		l.entries[i] = &entry{name: name, key: key}
 	}
 	return nil
 }
 
-// deliver sends the new records of a listing.
-func (r *Reader) deliver(ctx context.Context, found listing) error {
-	came := r.session.Client.Clock.Now()
-	if len(found.entries) == 0 {
-		r.session.RenewNow() // it may be gone
+// deliver reads and sends the new records of a listing, and then marks its end.
+func (r *Reader) deliver(ctx context.Context, l listing) error {
+	receivedAt := r.client.Clock.Now()
+
+	if len(l.entries) == 0 {
+		r.session.RenewNow() // even the job is gone, so the session may be too
 	}
-	if fences := r.session.FenceSession(); fences != nil {
-		r.ledger.fences = fences.ID
+
+	// The fence session is looked up after the listing, so that it is known if the
+	// listing has a fence.
+	if fenceSession := r.session.FenceSession(); fenceSession != nil {
+		r.ledger.fenceSession = fenceSession.ID
 	}
-	for unread := r.ledger.unread(found.entries, time.Now()); len(unread) > 0; {
+
+	unread := r.ledger.unread(l.entries, time.Now())
+	for len(unread) > 0 {
 		group, rest, err := r.values.read(ctx, unread)
 		if err != nil {
 			return err
 		}
-		if records := r.ledger.record(group, found.index, time.Now()); len(records) > 0 {
-			r.send(ctx, Update{Records: records, ReceivedAt: came})
+
+		records := r.ledger.record(group, l.index, time.Now())
+		if len(records) > 0 {
+			r.send(ctx, Update{Records: records, ReceivedAt: receivedAt})
 		}
+
 		for _, e := range group {
-			e.pair = nil // so that the memory is free for the next group
+			e.pair = nil // free the memory for the next group
 		}
 		unread = rest
 	}
-	r.send(ctx, Update{ListedAt: found.refreshed})
+	r.send(ctx, Update{ListedAt: l.refreshedAt})
+
+	// If ctx has ended, send may have dropped records, whose keys must not be deleted.
 	return ctx.Err()
 }
 
-// send hands b over, unless ctx ends first.
-func (r *Reader) send(ctx context.Context, b Update) {
-	if ctx.Err() == nil { // no batch may follow one that was left out
-		select {
-		case r.Updates <- b:
-		case <-ctx.Done():
-		}
+// send hands an update over, unless ctx ends first.
+func (r *Reader) send(ctx context.Context, update Update) {
+	// Without this check select could choose at random, and an update could follow one
+	// that was dropped.
+	if ctx.Err() != nil {
+		return
+	}
+
+	select {
+	case r.Updates <- update:
+	case <-ctx.Done():
 	}
 }

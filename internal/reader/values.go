@@ -13,97 +13,133 @@ import (
 )
 
 const (
-	// newMaxOps is how many operations versions after 1.12 take in a transaction.
-	newMaxOps = 128
+	// largeTxnOps is how many operations Consul accepts in a transaction since 1.14.0.
+	// The reader falls back to consul.MaxTxnOps if an agent refuses so many.
+	largeTxnOps = 128
 
-	// deletionTime is how long deletions may delay the next listing, and
-	// deletionTimeout bounds each of their transactions.
-	deletionTime    = 500 * time.Millisecond
-	deletionTimeout = 2 * time.Second
+	// Deleting is only an optimization, so it must not delay the next listing for
+	// long. No transaction starts after deleteBudget, and each has deleteTimeout.
+	deleteBudget  = 500 * time.Millisecond
+	deleteTimeout = 2 * time.Second
 
-	// deletionPause is how long nothing is deleted after a deletion has failed.
-	deletionPause = 10 * time.Second
+	// deleteBackoff is how long nothing is deleted after a deletion has failed.
+	deleteBackoff = 10 * time.Second
 
-	// tombstoneTTL is how long Consul keeps a tombstone for each deleted key;
-	// every listing scans all of them. It is the default of tombstone_ttl.
+	// tombstoneTTL is how long Consul keeps a tombstone for each deleted key. Every
+	// listing scans all of them. It is the default of tombstone_ttl.
 	tombstoneTTL = 15 * time.Minute
 )
 
-// values reads and deletes keys, as many at once as a transaction takes. One that
-// only reads causes no write in Consul.
-type values struct {
-	*consul.Client
-	base   string
-	maxOps int
+// A valueStore reads and deletes keys, as many at once as fit in a transaction. A
+// transaction that only reads causes no write in Consul.
+type valueStore struct {
+	client *consul.Client
+	folder string // for errors
+	maxOps int    // of a transaction; any call of transact may lower it
 
-	tombstones      int       // about how many tombstones Consul keeps
+	numTombstones   int       // about how many tombstones Consul keeps
 	tombstonesSince time.Time // when their count began
-	failedAt        time.Time // when a deletion failed last, or zero
+	deleteFailedAt  time.Time // zero if no deletion has failed
 }
 
-// read reads the values of the first entries, and returns these and the rest. It
-// may return none: then it has dropped entries that are no longer there.
-func (v *values) read(ctx context.Context, entries []*entry) (group, rest []*entry, err error) {
+// read reads the values of the first entries into their field pair. It returns these
+// entries as group, and the others as rest.
+//
+// If some of the keys no longer exist, Consul returns no value at all. Then group is
+// empty, and rest has all entries but the missing ones.
+func (v *valueStore) read(ctx context.Context, entries []*entry) (group, rest []*entry, err error) {
+	op := consul.Operation{
+		Action:     "read values under " + v.folder,
+		Permission: "key:read on " + v.folder,
+	}
 	var results api.TxnResults
 	var missing consul.TxnErrors
-	op := consul.Operation{Action: "read values under " + v.base, Permission: "key:read on " + v.base}
-	err = v.Do(ctx, op, func(ctx context.Context) (err error) {
+	err = v.client.Do(ctx, op, func(ctx context.Context) (err error) {
 		results, missing, err = v.transact(ctx, api.KVGet, entries)
-		results = slices.DeleteFunc(results, func(r *api.TxnResult) bool { return r == nil || r.KV == nil })
-		if keys := min(len(entries), v.maxOps); err == nil && missing == nil && len(results) != keys {
-			return fmt.Errorf("%d values for %d keys", len(results), keys)
+		if err != nil || missing != nil {
+			return err
 		}
-		return err
+
+		// Results are matched to entries by position, so each entry must have one.
+		results = slices.DeleteFunc(results, func(r *api.TxnResult) bool {
+			return r == nil || r.KV == nil
+		})
+		numKeys := min(len(entries), v.maxOps) // only now: transact may have lowered maxOps
+		if len(results) != numKeys {
+			return fmt.Errorf("%d values for %d keys", len(results), numKeys)
+		}
+		return nil
 	})
 	if err != nil {
 		return nil, nil, err
 	}
+
 	if missing != nil {
 		for i, e := range entries {
-			if _, is := missing[i]; !is {
+			if _, isMissing := missing[i]; !isMissing {
 				rest = append(rest, e)
 			}
 		}
 		return nil, rest, nil
 	}
+
 	for i, result := range results {
 		entries[i].pair = result.KV
 	}
 	return entries[:len(results)], entries[len(results):], nil
 }
 
-// delete deletes keys that were read, as far as they fill transactions. Listings
-// then stay short, however much there is to read. No agent reads what it has
-// written. If a deletion fails, the keys are only listed again.
-func (v *values) delete(ctx context.Context, read []*entry) {
+// delete deletes entries, as far as they fill whole transactions. That keeps listings
+// short however much output there is. It is safe because no agent reads what it has
+// written. Keys that are not deleted are only listed again.
+func (v *valueStore) delete(ctx context.Context, entries []*entry) {
 	began := time.Now()
 	if began.Sub(v.tombstonesSince) > tombstoneTTL {
-		v.tombstones, v.tombstonesSince = 0, began
+		v.numTombstones = 0
+		v.tombstonesSince = began
 	}
-	op := consul.Operation{Action: "delete what was read under " + v.base, Permission: "key:write on " + v.base, Timeout: deletionTimeout}
-	for len(read) >= v.maxOps && time.Since(began) <= deletionTime && time.Since(v.failedAt) >= deletionPause {
-		err := v.Try(ctx, op, func(ctx context.Context) error {
-			_, _, err := v.transact(ctx, api.KVDelete, read)
+	if len(entries) < v.maxOps || began.Sub(v.deleteFailedAt) < deleteBackoff {
+		return
+	}
+
+	op := consul.Operation{
+		Action:     "delete what was read under " + v.folder,
+		Permission: "key:write on " + v.folder,
+		Timeout:    deleteTimeout,
+	}
+	for len(entries) >= v.maxOps && time.Since(began) <= deleteBudget {
+		err := v.client.Try(ctx, op, func(ctx context.Context) error {
+			_, _, err := v.transact(ctx, api.KVDelete, entries)
 			return err
 		})
-		if v.Log.Debug("deleting what was read", "keys", v.maxOps, "error", err); err != nil {
-			v.failedAt = time.Now()
+		numKeys := v.maxOps // only now: transact may have lowered it
+		v.client.Log.Debug("deleting what was read", "keys", numKeys, "error", err)
+
+		v.numTombstones += numKeys // a request that has failed may have had its effect
+		if err != nil {
+			v.deleteFailedAt = time.Now()
+			return
 		}
-		read, v.tombstones = read[v.maxOps:], v.tombstones+v.maxOps
+		entries = entries[numKeys:]
 	}
 }
 
-// transact applies a verb to the first maxOps entries. If this Consul takes
-// fewer, it lowers maxOps.
-func (v *values) transact(ctx context.Context, verb api.KVOp, entries []*entry) (api.TxnResults, consul.TxnErrors, error) {
+// transact applies verb to the first maxOps entries. If Consul refuses so many, it
+// lowers maxOps and tries again.
+func (v *valueStore) transact(
+	ctx context.Context,
+	verb api.KVOp,
+	entries []*entry,
+) (api.TxnResults, consul.TxnErrors, error) {
 	ops := make([]*api.KVTxnOp, min(len(entries), v.maxOps))
 	for i := range ops {
 		ops[i] = &api.KVTxnOp{Verb: verb, Key: entries[i].name}
 	}
-	results, refusals, err := v.Transact(ctx, ops)
+
+	results, txnErrors, err := v.client.Transact(ctx, ops)
 	if consul.HasStatus(err, http.StatusRequestEntityTooLarge) && len(ops) > consul.MaxTxnOps {
 		v.maxOps = consul.MaxTxnOps
-		return v.Transact(ctx, ops[:v.maxOps])
+		return v.client.Transact(ctx, ops[:v.maxOps])
 	}
-	return results, refusals, err
+	return results, txnErrors, err
 }

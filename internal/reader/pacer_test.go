@@ -18,12 +18,12 @@ func TestPacer(t *testing.T) {
 		{35_000, 2, 245, 255, 500 * time.Millisecond},
 		{200_000, 0, 195, 205, 600 * time.Millisecond},
 	} {
-		p := pacer{least: minPause}
+		p := pacer{minPause: plainMinPause}
 		var longest time.Duration
 		burst, total := 0, 0
 		for at := time.Duration(0); at < 100*time.Second; total++ {
 			pause := p.pause(time.Unix(0, 0).Add(at), test.keys)
-			if longest <= minPause && pause == minPause {
+			if longest <= plainMinPause && pause == plainMinPause {
 				burst++
 			}
 			longest = max(longest, pause)
@@ -37,14 +37,14 @@ func TestPacer(t *testing.T) {
 
 // TestPacerRests checks that a rest gives the burst back, and no more.
 func TestPacerRests(t *testing.T) {
-	p := pacer{least: minPause}
+	p := pacer{minPause: plainMinPause}
 	now := time.Now()
 	for range 200 {
 		now = now.Add(p.pause(now, 10))
 	}
 	now = now.Add(time.Hour)
 	burst := 0
-	for p.pause(now, 10) == minPause {
+	for p.pause(now, 10) == plainMinPause {
 		burst++
 	}
 	if burst < 18 || burst > 22 {
