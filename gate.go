@@ -4,40 +4,77 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
-	"sync"
 
-	"github.com/consulexec/consulexec/internal/idempotency"
+	"github.com/consulexec/consulexec/internal/consul"
 )
 
-// errGate ends a session when the gate has to be asked about the next batch.
-var errGate = errors.New("the gate comes next")
+// errGateDue ends the work under a session when the next batch needs the gate's approval.
+var errGateDue = errors.New("the gate comes next")
 
-// A gate is the function of WithGate. While it decides, the run has no session,
-// because no node runs the command. So it may take any time, Consul may fail
-// meanwhile, and lost nodes can't write anything.
+// A gate is the function of WithGate.
 type gate func(ctx context.Context, next []string, soFar *Result) error
 
-// ask calls the gate with copies, which it may change. If the run has an order, the
-// gate's context ends when that is stopped. This counts as a yes: the run goes on
-// to hear who has stopped it.
-func (g gate) ask(ctx context.Context, of *idempotentRun, next []string, soFar *Result) error {
+// askGate asks the gate about the next batch, and opens a new session if it approves.
+//
+// The run has no session while the gate decides. So the gate may take any time, Consul may
+// fail meanwhile, lost nodes can't write anything, and other calls with the run's ID can
+// take its lock.
+func (r *run) askGate() error {
+	r.sessions.suspend(r.ctx)
+	r.reporter.flush()
+
+	next := r.nodes.BatchAtGate()
+	var gateErr error
+	if next != nil && r.ctx.Err() == nil {
+		gateErr = r.callGate(next)
+	}
+
+	// The end of the context is the better explanation, even if the gate has failed.
+	if r.ctx.Err() != nil {
+		return consul.ContextError(r.ctx)
+	}
+	if gateErr != nil {
+		r.refusal = fmt.Errorf("WithGate: %w", gateErr)
+		return r.refusal
+	}
+	if next != nil {
+		r.nodes.PassGate(next)
+	}
+
+	r.refreshConnection()
+	return r.sessions.reopen(r.ctx, nil)
+}
+
+// callGate calls the caller's gate. It passes copies, which the gate may change.
+func (r *run) callGate(next []string) error {
+	soFar := r.partialResult(r.nodes.EarlierBatches())
+	soFar.Submitted = len(soFar.Nodes) > 0
+	soFar.err = newRunError(summary(soFar.Nodes))
 	for i, n := range soFar.Nodes {
-		soFar.Nodes[i].Output, soFar.Nodes[i].Stderr = bytes.Clone(n.Output), bytes.Clone(n.Stderr)
+		soFar.Nodes[i].Output = bytes.Clone(n.Output)
+		soFar.Nodes[i].Stderr = bytes.Clone(n.Stderr)
 	}
-	if of == nil {
-		return g(ctx, slices.Clone(next), soFar)
-	}
-	ctx, end := context.WithCancelCause(ctx)
-	var watch sync.WaitGroup
-	defer watch.Wait()
-	defer end(nil)
-	watch.Go(func() {
-		of.WaitStopped(ctx)
-		end(idempotency.ErrStopped)
+
+	var err error
+	r.watchdog.call(func() {
+		err = r.mode.runGate(r.ctx, func(ctx context.Context) error {
+			return r.cfg.gate(ctx, slices.Clone(next), soFar)
+		})
 	})
-	if err := g(ctx, slices.Clone(next), soFar); context.Cause(ctx) != idempotency.ErrStopped {
-		return err
+	return err
+}
+
+// refreshConnection switches to a new client if the settings in the environment have changed
+// while the gate decided, such as a token in a file.
+func (r *run) refreshConnection() {
+	connection := r.cfg.connection.Refresh()
+	if connection.Client == r.client.API {
+		return
 	}
-	return nil
+
+	r.client.Pool.Release()
+	r.client.API = connection.Client
+	r.client.Pool = connection.Open()
 }

@@ -5,136 +5,410 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/consulexec/consulexec/internal/catalog"
 	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/idempotency"
+	"github.com/consulexec/consulexec/internal/keys"
 	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/internal/runner"
 )
 
-// An idempotentRun joins the nodes of a call to the record of its ID, which all calls with
-// that ID have in common.
-type idempotentRun struct {
-	*idempotency.Record
-	nodes *nodes.Set
-	dead  map[string]bool // nodes that have taken the command, and can't be asked
-	stops bool            // the call is Stop, and has not stopped the order yet
+// A mode is what WithID changes about sessions, jobs and gates. [plainRun] is the mode without
+// an ID, and [idempotentRun] the one with it. The only other difference is [run.lock].
+type mode interface {
+	// keepsAcks reports whether the acks of nodes have to outlive their session.
+	keepsAcks() bool
+
+	// beforeOffer is called before each offer. An error prevents the offer.
+	beforeOffer(ctx context.Context, session *consul.Session) error
+
+	// jobOwner returns the session that locks the jobs, and deletes them when it ends.
+	jobOwner(session *consul.Session) *consul.Session
+
+	// leaseKey returns a key that the run's own session holds while a job is open.
+	leaseKey(jobKey string) string
+
+	// runGate calls the gate, with a context derived from ctx.
+	runGate(ctx context.Context, gate func(context.Context) error) error
+
+	// endSession ends a session that another one may follow.
+	endSession(ctx context.Context, session *consul.Session) error
+
+	// finish ends the run's last session, if jobs has one, within timeout. It also finds out
+	// which of the silent nodes, given by dispatch, will never start the command.
+	finish(ctx context.Context, jobs *dispatcher, silent map[string][]string, timeout time.Duration) error
+
+	// isStopped reports whether the run has seen that Stop was called for it.
+	isStopped() bool
+
+	// isReplayed reports whether earlier calls have reported all that this one does.
+	isReplayed() bool
 }
 
-// commandOf returns what all calls with an ID must agree on, in one form for calls
-// that mean the same.
-func commandOf(job runner.Spec) []byte {
-	text, _ := json.Marshal(struct { // texts can't fail
-		Command, Shell string
-		Args           []string          `json:",omitempty"`
-		Env            map[string]string `json:",omitempty"`
-		Stdin          []byte            `json:",omitempty"`
-	}{job.Command, job.Shell, job.Args, job.Env, job.Stdin})
+// A plainRun is the mode of a run without an ID. Nothing of it outlives its sessions.
+type plainRun struct {
+	prefix string
+}
+
+func (plainRun) keepsAcks() bool                                    { return false }
+func (plainRun) beforeOffer(context.Context, *consul.Session) error { return nil }
+func (plainRun) jobOwner(session *consul.Session) *consul.Session   { return session }
+func (plainRun) leaseKey(jobKey string) string                      { return jobKey }
+func (plainRun) isStopped() bool                                    { return false }
+func (plainRun) isReplayed() bool                                   { return false }
+
+func (plainRun) runGate(ctx context.Context, gate func(context.Context) error) error {
+	return gate(ctx)
+}
+
+func (p plainRun) endSession(ctx context.Context, session *consul.Session) error {
+	layout := keys.Layout{Prefix: p.prefix, Session: session.ID}
+	return destroySessions(ctx, session, layout.Folder())
+}
+
+func (p plainRun) finish(
+	ctx context.Context, jobs *dispatcher, silent map[string][]string, timeout time.Duration,
+) error {
+	// The acks go with the session, so the fences have to come first. They get only half of
+	// the time, because ending the session matters more.
+	fenceCtx, cancel := consul.WithTimeout(ctx, timeout/2)
+	defer cancel()
+	fenceErr := jobs.fence(fenceCtx, silent)
+	jobs.nodes.ResolveSilent(fenceErr, jobs.client.Clock.Now())
+
+	if jobs.session == nil {
+		return nil
+	}
+	return p.endSession(ctx, jobs.session)
+}
+
+// An idempotentRun is the mode of a run with an ID. It connects the nodes of this call with the
+// ID's record in Consul, which all calls share. See package idempotency.
+type idempotentRun struct {
+	record *idempotency.Record
+	client *consul.Client
+	nodes  *nodes.Set
+	prefix string
+
+	// unreachable has the nodes that have acknowledged the command and are down or gone, so
+	// that they can't be queried.
+	unreachable map[string]bool
+
+	// mustStop says that this call is Stop, and has not written the stop mark yet.
+	mustStop bool
+}
+
+func newIdempotentRun(
+	cfg *config, client *consul.Client, set *nodes.Set, uuid string, outageLimit time.Duration,
+) *idempotentRun {
+	record := idempotency.New(client, idempotency.Call{
+		Prefix:   cfg.prefix,
+		ID:       cfg.id,
+		RunName:  uuid,
+		Payload:  payloadOf(cfg.spec),
+		TTL:      cfg.retention,
+		RetryFor: outageLimit,
+	})
+	return &idempotentRun{
+		record:      record,
+		client:      client,
+		nodes:       set,
+		prefix:      cfg.prefix,
+		unreachable: make(map[string]bool),
+		mustStop:    cfg.isStop,
+	}
+}
+
+// payloadOf returns what all calls with an ID must agree on. Calls that mean the same get the
+// same bytes: empty fields are left out, and the variables are sorted.
+func payloadOf(spec runner.Spec) []byte {
+	type payload struct {
+		Command string
+		Shell   string
+		Args    []string          `json:",omitempty"`
+		Env     map[string]string `json:",omitempty"`
+		Stdin   []byte            `json:",omitempty"`
+	}
+	text, _ := json.Marshal(payload{ // strings and bytes can't fail
+		Command: spec.Command,
+		Shell:   spec.Shell,
+		Args:    spec.Args,
+		Env:     spec.Env,
+		Stdin:   spec.Stdin,
+	})
 	return text
 }
 
-// drive makes this call the one that drives the order, as soon as no other does.
-// Stop first stops the order. drive calls open when it needs a session.
-func (o *idempotentRun) drive(ctx context.Context, open func(context.Context) (*consul.Session, error)) error {
-	if o.stops {
-		if _, err := open(ctx); err != nil { // so nothing is noted if the token may not
-			return err
-		}
-		if err := o.RequestStop(ctx); err != nil {
-			return err
-		}
-		o.stops = false
+// lock is the work of stateLock. It takes the lock of the ID, finds the call's nodes unless they
+// are known from an earlier session, and restores what the record says about them.
+func (r *run) lock() error {
+	id := r.idempotent
+	if err := id.acquire(r.sessions.ctx, r.sessions.open); err != nil {
+		return err
 	}
-	for drives := false; !drives; {
-		if err := o.WaitUnlocked(ctx); err != nil {
-			return err
-		}
-		session, err := open(ctx)
-		if err == nil {
-			drives, err = o.TryLock(ctx, session.ID)
-		}
-		if err != nil {
-			return err
-		}
+
+	// All calls use the first call's name on the nodes. So the runner is a second defence
+	// against running the command twice.
+	r.jobs.runName = id.record.Head.RunName
+	r.jobs.spec.Retention = nodeRetention(id.record.Head.TTL)
+
+	r.jobs.queue.ExpireReservation() // the call may have waited for the lock for hours
+
+	var err error
+	if !r.nodes.Known() {
+		err = r.expectWithRecord()
 	}
-	if !bytes.Equal(o.nodes.Mark, runner.Mark(o.Run)) && o.nodes.Count(nodes.Running) > 0 {
-		return fmt.Errorf("%w: its record was deleted, and another call has started over", idempotency.ErrExpired)
+	if err != nil && !errors.Is(err, ErrNoTargets) {
+		return err
 	}
-	o.nodes.Mark = runner.Mark(o.Run)
+
+	stopped := id.restore()
+	if err != nil && stopped != nil {
+		return stopped // this matters more to the caller than that no node matches
+	}
+	if err != nil {
+		return err
+	}
+	if stopped != nil {
+		r.refusal = stopped // the run continues, to kill the commands and report their outcomes
+	}
 	return nil
 }
 
-// choose returns the nodes of the call: first those that have taken the command,
-// dead ones too, and then the others that the catalog has found. The first stand in
-// the order in which the record got them. named has those of WithNodes, or nil.
-func (o *idempotentRun) choose(found catalog.Nodes, named []string) catalog.Nodes {
-	gone := maps.Clone(o.Acked) // from the catalog
+// expectWithRecord sets the nodes that a call with an ID expects.
+func (r *run) expectWithRecord() error {
+	id := r.idempotent
+	if r.cfg.isStop {
+		r.nodes.Expect(id.record.AckedNames(), false)
+		return nil
+	}
+
+	found, unknown, err := r.cfg.findTargets(r.sessions.ctx, r.client, consul.SessionLifetime, id.record.HasAcked)
+	found = id.addAckedNodes(found, r.cfg.names)
+	if found.Names != nil && errors.Is(err, ErrNoTargets) {
+		err = nil // there are outcomes to report
+	}
+	return r.expect(found, unknown, err)
+}
+
+// acquire waits until this call holds the lock of the ID. It calls open when it needs a session.
+func (id *idempotentRun) acquire(
+	ctx context.Context, open func(context.Context) (*consul.Session, error),
+) error {
+	if id.mustStop {
+		// The session comes first, so that a token which may not create one leaves no mark.
+		if _, err := open(ctx); err != nil {
+			return err
+		}
+		if err := id.record.RequestStop(ctx); err != nil {
+			return err
+		}
+		id.mustStop = false
+	}
+
+	for {
+		if err := id.record.WaitUnlocked(ctx); err != nil {
+			return err
+		}
+		session, err := open(ctx)
+		if err != nil {
+			return err
+		}
+		locked, err := id.record.TryLock(ctx, session.ID)
+		if err != nil {
+			return err
+		}
+		if locked {
+			return id.adoptRunName()
+		}
+	}
+}
+
+// adoptRunName has the nodes expect the record's run name in what the runner prints. It fails if
+// commands are running under another name.
+func (id *idempotentRun) adoptRunName() error {
+	mark := runner.Mark(id.record.Head.RunName)
+	if !bytes.Equal(id.nodes.Mark, mark) && id.nodes.Count(nodes.Running) > 0 {
+		return fmt.Errorf("%w: its record was deleted, and another call has started over",
+			idempotency.ErrExpired)
+	}
+	id.nodes.Mark = mark
+	return nil
+}
+
+// addAckedNodes returns the nodes of the call: first those that have acknowledged the command,
+// even unreachable ones, in the order of the record, and then the others that the catalog has
+// found. named has the nodes of WithNodes, or is nil.
+func (id *idempotentRun) addAckedNodes(found catalog.Nodes, named []string) catalog.Nodes {
+	record := id.record
+
+	gone := maps.Clone(record.Acked) // those that the catalog does not have
 	for _, name := range found.Names {
 		delete(gone, idempotency.KeyOf(name))
 	}
-	found.Down = slices.DeleteFunc(found.Down, func(a catalog.DownNode) bool {
-		if delete(gone, idempotency.KeyOf(a.Name)); o.HasAcked(a.Name) {
-			o.dead[a.Name] = true
-		}
-		return o.dead[a.Name]
-	})
-	for _, n := range gone {
-		if named == nil && !n.Outcome.IsFinal() && time.Since(o.Created) < 24*time.Hour {
-			o.dead[n.Name] = true
+	for _, down := range found.Down {
+		delete(gone, idempotency.KeyOf(down.Name))
+		if record.HasAcked(down.Name) {
+			id.unreachable[down.Name] = true
 		}
 	}
-	all := slices.AppendSeq(found.Names, maps.Keys(o.dead))
-	if slices.Sort(all); named == nil {
+	found.Down = slices.DeleteFunc(found.Down, func(down catalog.DownNode) bool {
+		return id.unreachable[down.Name]
+	})
+
+	isRecent := time.Since(record.Head.Created) < 24*time.Hour
+	for _, n := range gone {
+		if named == nil && !n.Outcome.IsFinal() && isRecent {
+			id.unreachable[n.Name] = true
+		}
+	}
+
+	all := slices.AppendSeq(found.Names, maps.Keys(id.unreachable))
+	slices.Sort(all)
+	if named == nil {
 		named = all
 	}
-	var taken, others []string
+
+	var acked, others []string
 	for _, name := range named {
-		if _, chosen := slices.BinarySearch(all, name); chosen && o.HasAcked(name) {
-			taken = append(taken, name)
-		} else if chosen {
+		if _, isSelected := slices.BinarySearch(all, name); !isSelected {
+			continue
+		}
+		if record.HasAcked(name) {
+			acked = append(acked, name)
+		} else {
 			others = append(others, name)
 		}
 	}
-	index := func(name string) uint64 { return o.Acked[idempotency.KeyOf(name)].Index }
-	slices.SortStableFunc(taken, func(a, b string) int { return cmp.Compare(index(a), index(b)) })
-	found.Names = append(taken, others...)
+
+	index := func(name string) uint64 { return record.Acked[idempotency.KeyOf(name)].Index }
+	slices.SortStableFunc(acked, func(a, b string) int { return cmp.Compare(index(a), index(b)) })
+	found.Names = slices.Concat(acked, others)
 	return found
 }
 
-// recall takes over which nodes have taken the command, and how they have ended.
-// If the order is stopped, it has their commands ended, and says who wants that.
-func (o *idempotentRun) recall(now time.Time) (stopped error) {
-	o.nodes.Restore(func(name string) (nodes.Outcome, bool) {
-		n, taken := o.Acked[idempotency.KeyOf(name)]
-		return n.Outcome, taken
-	}, o.dead, now)
-	if o.StoppedBy == nil {
+// restore tells the nodes which of them have acknowledged the command, and with what outcome.
+// If the ID is stopped, it has their commands killed, and returns an error that says by whom.
+func (id *idempotentRun) restore() (stopped error) {
+	now := id.client.Clock.Now()
+	id.nodes.Restore(id.record.OutcomeOf, id.unreachable, now)
+
+	mark := id.record.StoppedBy
+	if mark == nil {
 		return nil
 	}
-	o.nodes.StartKilling(now)
-	return fmt.Errorf("%w by %s at %s", idempotency.ErrStopped, o.StoppedBy.Host, o.StoppedBy.At.Local().Format(time.DateTime))
+	id.nodes.StartKilling(now)
+	return fmt.Errorf("%w by %s at %s", ErrStopped, mark.Host, mark.At.Local().Format(time.DateTime))
 }
 
-// leave ends the call's sessions, if it has any, and notes what nodes have done
-// under them. The fences go last: until then, they tell a fence from an agent's
-// ack. last says that the call is over.
-func (o *idempotentRun) leave(ctx context.Context, session *consul.Session, last bool) error {
-	if session == nil {
-		return o.Checkpoint(ctx, last)
+// keepsAcks is true: the acks are the proof of who has started the command, also if this
+// process dies.
+func (id *idempotentRun) keepsAcks() bool { return true }
+
+func (id *idempotentRun) beforeOffer(ctx context.Context, session *consul.Session) error {
+	// Stop may have written its mark and then failed to end this session. Before the first
+	// offer there is no need to look: taking the lock has just checked the mark.
+	if id.nodes.Submitted() {
+		if err := id.record.CheckLock(ctx, session.ID); err != nil {
+			return err
+		}
 	}
-	if err := o.SaveOutcomes(ctx, session.ID, o.nodes.All()); err != nil {
-		session.Client.Log.Debug("the next call with the ID has to query the nodes again", "error", err)
+	return session.EnsureFenceSession(ctx) // see jobOwner
+}
+
+// jobOwner prefers the session of the fences, because the keys of the run's own session outlive
+// it. Without an offer there may be none, but queries contain no secrets.
+func (id *idempotentRun) jobOwner(session *consul.Session) *consul.Session {
+	return cmp.Or(session.FenceSession(), session)
+}
+
+// leaseKey returns the lock of the ID, because the job belongs to the other session.
+func (id *idempotentRun) leaseKey(string) string { return id.record.LockKey() }
+
+// runGate ends the gate's context if the ID is stopped meanwhile. That counts as an approval:
+// the run continues to stateLock, where it finds the stop mark and starts nothing.
+func (id *idempotentRun) runGate(ctx context.Context, gate func(context.Context) error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	var watcher sync.WaitGroup
+	defer watcher.Wait()
+	defer cancel(nil)
+
+	watcher.Go(func() {
+		id.record.WaitStopped(ctx)
+		cancel(ErrStopped)
+	})
+
+	err := gate(ctx)
+	if errors.Is(context.Cause(ctx), ErrStopped) {
+		return nil
 	}
+	return err
+}
+
+func (id *idempotentRun) endSession(ctx context.Context, session *consul.Session) error {
+	return id.release(ctx, session, id.record.Checkpoint)
+}
+
+// release saves the outcomes of nodes, ends the session, and records its acks by checkpoint.
+func (id *idempotentRun) release(
+	ctx context.Context, session *consul.Session, checkpoint func(context.Context) error,
+) error {
+	// Only the holder of the lock may save outcomes, so this comes before the session's end.
+	if err := id.record.SaveOutcomes(ctx, session.ID, id.nodes.All()); err != nil {
+		id.client.Log.Debug("the next call with the ID has to query the nodes again", "error", err)
+	}
+
+	// Once the session is gone, no agent can write another ack, so the checkpoint is complete.
 	if err := session.Destroy(ctx); err != nil {
 		return err
 	}
-	if err := o.Checkpoint(ctx, last); err != nil || session.FenceSession() == nil {
+	if err := checkpoint(ctx); err != nil {
 		return err
 	}
-	return session.FenceSession().Destroy(ctx)
+
+	// The fences go last. If the checkpoint fails, they keep the next call from taking them
+	// for acks of agents.
+	if fences := session.FenceSession(); fences != nil {
+		return fences.Destroy(ctx)
+	}
+	return nil
 }
+
+func (id *idempotentRun) finish(
+	ctx context.Context, jobs *dispatcher, silent map[string][]string, _ time.Duration,
+) error {
+	var err error
+	if jobs.session == nil {
+		err = id.record.Close(ctx)
+	} else {
+		err = id.release(ctx, jobs.session, id.record.Close)
+	}
+	if err != nil {
+		return err
+	}
+	if jobs.session == nil && len(silent) == 0 {
+		return nil
+	}
+
+	// No fence is needed: the record now has all acks that there will ever be.
+	for _, names := range silent {
+		neverAcked := slices.DeleteFunc(names, id.record.HasAcked)
+		id.nodes.Fenced(neverAcked, nil, id.client.Clock.Now())
+	}
+
+	if err := idempotency.Sweep(ctx, id.client, id.prefix); err != nil {
+		id.client.Log.Debug("old IDs are left to the next run", "error", err)
+	}
+	return nil
+}
+
+func (id *idempotentRun) isStopped() bool { return id.record.StoppedBy != nil }
+
+func (id *idempotentRun) isReplayed() bool { return id.record.IsReplayed() }

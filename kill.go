@@ -2,73 +2,107 @@ package consulexec
 
 import (
 	"context"
-	"errors"
-	"maps"
-	"slices"
 	"sync"
 	"time"
 
 	"github.com/consulexec/consulexec/internal/consul"
 )
 
-// Stop ends the order with this ID (see [WithID]) for all calls, later ones too. Commands
-// that run get SIGTERM and 5 s later SIGKILL; other nodes never get the job. The error is
-// nil if no command goes on. Otherwise it names the nodes, or says that no call had used
-// the ID. The [Result] has the nodes that took the command.
-//
-// Stop takes only the options [WithClient], [WithToken], [WithDatacenter], [WithPrefix]
-// and [WithLogger]. You can safely repeat a call.
-func Stop(ctx context.Context, id string, options ...Option) (*Result, error) {
-	return Run(ctx, "exit 1", append(slices.Clone(options), stopping(id))...)
-}
+const (
+	// killTimeout is how long Consul may be unavailable while the run kills its commands. It
+	// outlasts an election.
+	killTimeout = 15 * time.Second
 
-// callbackGrace is how long a callback may keep the run from ending its commands
-// when the context has ended.
-const callbackGrace = 5 * time.Second
+	// callbackGrace is how long a callback may keep the run from killing its commands after
+	// the context has ended. WithKillOnCancel documents it.
+	callbackGrace = 5 * time.Second
+)
 
-// A watchdog lends the run to another goroutine if a callback does not return. It
-// has an element while a callback runs and the run is not lent.
-type watchdog chan struct{}
+// abortAndKill ends the run early, and kills its commands if WithKillOnCancel says so. It does
+// nothing if the run came to its own end, or has been here before.
+func (r *run) abortAndKill() {
+	r.abort()
+	if r.shutdown != shutdownAborted || !r.cfg.spec.Killable || !r.nodes.MayRun() {
+		return
+	}
+	r.shutdown = shutdownKilled
 
-// call calls a function of the caller's. If the run is lent meanwhile, call waits
-// until it is back. The run's context has ended then, so look at it afterwards.
-func (r watchdog) call(f func()) {
-	r <- struct{}{}
-	defer func() { <-r }()
-	f()
-}
+	// The caller's context has usually ended by now.
+	ctx, cancel := r.client.Clock.WithOutageLimit(context.WithoutCancel(r.ctx), killTimeout, killTimeout)
+	defer cancel()
 
-// standBy calls takeOver beside a callback, if one runs callbackTime or more after
-// the end of ctx. The caller calls end when the run is over.
-func (r watchdog) standBy(ctx context.Context, takeOver func()) (end func()) {
-	late, cancel := consul.WithGrace(ctx, callbackGrace)
-	over := make(chan struct{})
-	var helper sync.WaitGroup
-	helper.Go(func() {
-		<-late.Done()
-		select {
-		case <-r:
-			takeOver()
-			r <- struct{}{}
-		case <-over:
-		}
-	})
-	return func() {
-		close(over)
-		cancel()
-		helper.Wait()
+	err := r.kill(ctx)
+	r.sessions.cleanUp(ctx, cleanUpTimeout)
+	if err != nil && r.nodes.MayRun() {
+		r.killErr = err
+		r.client.Log.Warn("commands may still run", "error", err)
 	}
 }
 
-// stopping is the option of Stop, which comes after those of its caller.
-func stopping(id string) Option {
-	return func(c *config) error {
-		for _, name := range slices.Sorted(maps.Keys(c.options)) {
-			if !slices.Contains([]string{"WithClient", "WithToken", "WithDatacenter", "WithPrefix", "WithLogger"}, name) {
-				return &OptionError{Option: name, Err: errors.New("does not go with Stop, which takes only options that say where Consul is")}
-			}
+// kill sends the kill job to the nodes, and waits for their answers. It uses a new session:
+// under the old one, agents could still start the command.
+func (r *run) kill(ctx context.Context) error {
+	if err := r.sessions.reopen(ctx, nil); err != nil {
+		return err
+	}
+
+	r.nodes.StartKilling(r.client.Clock.Now())
+	if err := r.submit(); err != nil {
+		return err
+	}
+	return r.watch()
+}
+
+// takeOver is what the watchdog does with a run whose callback does not return.
+func (r *run) takeOver() {
+	// If all nodes have ended, the run can still complete once the callback returns.
+	if r.shutdown == shutdownAborted || !r.nodes.Done(time.Time{}) {
+		r.abortAndKill()
+	}
+}
+
+// A watchdog kills the commands of a run if a callback is still blocked callbackGrace after the
+// context has ended. For that, another goroutine has to use the run, which has no mutex. So the
+// run's goroutine hands it over for the duration of each callback.
+type watchdog struct {
+	// available holds a token while the run's goroutine is in a callback. Whoever takes the
+	// token owns the run.
+	available chan struct{}
+}
+
+func newWatchdog() watchdog {
+	return watchdog{available: make(chan struct{}, 1)}
+}
+
+// call calls a function of the caller's. If the watchdog takes over meanwhile, call waits until
+// it has finished. The run's context has ended then, so check it afterwards.
+func (w watchdog) call(callback func()) {
+	w.available <- struct{}{}
+	defer func() { <-w.available }()
+	callback()
+}
+
+// start starts the watchdog's goroutine. From callbackGrace after the end of ctx on, it waits
+// for a callback to be running, and then calls takeOver once. stop ends the goroutine and waits
+// for it.
+func (w watchdog) start(ctx context.Context, takeOver func()) (stop func()) {
+	grace, cancelGrace := consul.WithGrace(ctx, callbackGrace)
+	stopped := make(chan struct{})
+
+	var goroutine sync.WaitGroup
+	goroutine.Go(func() {
+		<-grace.Done()
+		select {
+		case <-w.available:
+			takeOver()
+			w.available <- struct{}{}
+		case <-stopped:
 		}
-		c.isStop = true // so no node gets the command
-		return WithID(id, time.Hour)(c)
+	})
+
+	return func() {
+		close(stopped)
+		cancelGrace()
+		goroutine.Wait()
 	}
 }

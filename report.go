@@ -1,71 +1,221 @@
 package consulexec
 
 import (
+	"errors"
+	"fmt"
 	"log/slog"
+	"slices"
 	"time"
 
+	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/idempotency"
 	"github.com/consulexec/consulexec/internal/nodes"
 )
 
-// A reporter turns what has happened to the nodes into events, in the order that
-// the callbacks promise.
+// A reporter turns what has happened to the nodes into events, in the order that the callbacks
+// promise: the targets, then OnSubmit, then the nodes.
 type reporter struct {
-	listen  listener
-	log     *slog.Logger
-	nodes   *nodes.Set
-	timeout time.Duration // of the command
-	relief  watchdog
+	listen         listener
+	log            *slog.Logger
+	nodes          *nodes.Set
+	commandTimeout time.Duration
+	watchdog       watchdog
 
-	targets   *Event    // the EventTargets that is not reported yet, or nil
-	submitted time.Time // when OnSubmit returned, or zero
+	targets     *Event    // the EventTargets that is not reported yet, or nil
+	submittedAt time.Time // when OnSubmit returned, or zero
+}
+
+// setTargets sets the nodes of EventTargets, which precedes the next event.
+func (p *reporter) setTargets(names []string) {
+	p.targets = &Event{Type: EventTargets, Nodes: names}
+}
+
+// hasSubmitted reports whether OnSubmit has been called.
+func (p *reporter) hasSubmitted() bool {
+	return !p.submittedAt.IsZero()
+}
+
+// submit calls OnSubmit, unless that has happened.
+func (p *reporter) submit() {
+	p.flushTargets()
+	if p.hasSubmitted() {
+		return
+	}
+	p.emit(Event{Type: EventSubmit})
+	p.submittedAt = time.Now()
+}
+
+// flush reports all that is new. Before submit, the events of nodes stay queued.
+func (p *reporter) flush() {
+	p.flushTargets()
+	if p.hasSubmitted() {
+		p.flushNodes()
+	}
+}
+
+func (p *reporter) flushTargets() {
+	event := p.targets
+	if event == nil {
+		return
+	}
+	p.targets = nil // first, because a callback may panic
+	p.emit(*event)
+}
+
+// flushNodes reports what has happened to nodes, even before submit.
+func (p *reporter) flushNodes() {
+	for report := range p.nodes.Reports {
+		event, ok := p.eventOf(report)
+		if !ok {
+			continue
+		}
+
+		if event.State == 0 {
+			p.log.Debug(event.Type.String(), "node", event.Node, "bytes", len(event.Output))
+		} else {
+			p.log.Debug(event.Type.String(), "node", event.Node, "code", report.Node.ExitCode, "reason", event.Err)
+		}
+		p.emit(event)
+	}
+}
+
+// eventOf returns the event for a report, or false if the report is out of date.
+func (p *reporter) eventOf(report nodes.Report) (Event, bool) {
+	n := report.Node
+	event := Event{Node: n.Name, Replayed: n.Replayed(), Output: report.Output}
+
+	switch {
+	case report.Kind == nodes.Acked:
+		event.Type = EventAck
+	case report.Kind == nodes.Heartbeat:
+		event.Type = EventHeartbeat
+	case report.Kind == nodes.Printed:
+		event.Type = EventOutput
+	case n.Phase == nodes.Exited:
+		event.Type = EventExit
+		event.State = StateExited
+		event.Err = nodeError(n, p.commandTimeout)
+		event.ExitCode = n.ExitCode
+		event.Stderr = n.Output.Stderr
+	case n.Phase == nodes.Killed, n.Phase == nodes.Running:
+		return Event{}, false // it was lost, but the kill job has reached it since
+	default:
+		event.Type = EventLost
+		event.State = states[n.Phase]
+		event.Err = nodeError(n, p.commandTimeout)
+	}
+	return event, true
 }
 
 // emit sends an event to the listener.
-func (p *reporter) emit(e Event) {
-	e.Time = time.Now()
-	p.relief.call(func() { p.listen(e) })
+func (p *reporter) emit(event Event) {
+	event.Time = time.Now()
+	p.watchdog.call(func() { p.listen(event) })
 }
 
-// report reports all that is new. Nothing of the nodes comes before OnSubmit,
-// which is due if submit is true.
-func (p *reporter) report(submit bool) {
-	if event := p.targets; event != nil {
-		p.targets = nil
-		p.emit(*event)
-	}
-	if p.submitted.IsZero() && submit {
-		p.emit(Event{Type: EventSubmit})
-		p.submitted = time.Now()
-	}
-	if !p.submitted.IsZero() {
-		p.reportNodes()
+// partialResult returns what is known of the run and of some of its nodes, without an error.
+func (r *run) partialResult(of []*nodes.Node) *Result {
+	return &Result{
+		ID:         r.id,
+		Datacenter: r.cfg.datacenter,
+		Started:    r.startedAt,
+		Nodes:      nodeResults(r.nodes, of, r.cfg.spec.Timeout),
+		Replayed:   r.mode.isReplayed(),
+		ran:        true,
 	}
 }
 
-// reportNodes reports what has happened to nodes.
-func (p *reporter) reportNodes() {
-	for news := range p.nodes.Reports {
-		n := news.Node
-		e := Event{Node: n.Name, Replayed: n.Replayed(), Output: news.Output}
-		switch {
-		case news.Kind == nodes.Acked:
-			e.Type = EventAck
-		case news.Kind == nodes.Heartbeat:
-			e.Type = EventHeartbeat
-		case news.Kind == nodes.Printed:
-			e.Type = EventOutput
-		case n.Phase == nodes.Exited:
-			e.Type, e.State, e.Err, e.ExitCode, e.Stderr = EventExit, StateExited, nodeError(n, p.timeout), n.ExitCode, n.Stderr
-		case n.Phase == nodes.Killed, n.Phase == nodes.Running:
-			continue // it was lost before
-		default:
-			e.Type, e.State, e.Err = EventLost, states[n.Phase], nodeError(n, p.timeout)
+// result returns the final Result. cause is what ended the run, or nil if it came to its own end.
+func (r *run) result(cause error) *Result {
+	result := r.partialResult(r.nodes.All())
+	result.Done = cause == nil
+	result.Ended = time.Now()
+	result.Retryable = r.isRetryable(cause)
+
+	// If the ID has expired, nodes have run the command for an earlier call.
+	result.Submitted = r.nodes.Submitted() || errors.Is(cause, idempotency.ErrExpired)
+
+	var parts []string
+	var wrapped []error
+	stopHasWorked := r.cfg.isStop && r.isRefusal(cause)
+	if cause != nil && !stopHasWorked {
+		parts = append(parts, cause.Error())
+		if r.killErr != nil {
+			parts = append(parts, "commands may still run: "+r.killErr.Error())
 		}
-		if e.State != 0 {
-			p.log.Debug(e.Type.String(), "node", n.Name, "code", n.ExitCode, "reason", e.Err)
-		} else {
-			p.log.Debug(e.Type.String(), "node", n.Name, "bytes", len(e.Output))
-		}
-		p.emit(e)
+		wrapped = r.wrappedErrors(cause)
 	}
+	parts = append(parts, r.describeFailures(result)...)
+	result.err = newRunError(parts, wrapped...)
+	return result
+}
+
+// isRetryable returns Result.Retryable for a run that has ended because of cause.
+func (r *run) isRetryable(cause error) bool {
+	if r.cfg.id == "" || r.cfg.isStop || r.refusal != nil || r.nodes.Halted() {
+		return false
+	}
+	if cause == nil || errors.Is(cause, ErrNoTargets) {
+		return r.nodes.Retryable()
+	}
+	return r.ctx.Err() == nil && isOutage(cause)
+}
+
+// wrappedErrors returns what errors.Is may find in the error of a run that has ended because of
+// cause. Once an event has gone out, it must find none of the errors which promise that no node
+// has run the command.
+func (r *run) wrappedErrors(cause error) []error {
+	switch {
+	case !r.nodes.Submitted():
+		return matchable(r.ctx, cause)
+	case r.isRefusal(cause) && r.mode.isStopped():
+		return []error{ErrStopped}
+	case r.isRefusal(cause):
+		// A gate may return the error of another run, which says nothing about this one.
+		return matchable(r.ctx, cause, slices.Concat(notStartedErrors, []error{ErrStopped})...)
+	case errors.Is(cause, r.ctx.Err()):
+		return matchable(r.ctx, consul.ContextError(r.ctx), notStartedErrors...)
+	default:
+		return nil
+	}
+}
+
+// describeFailures returns the parts of the run's error that are about its nodes.
+func (r *run) describeFailures(result *Result) []string {
+	if r.cfg.isStop {
+		return unstopped(r.nodes)
+	}
+
+	parts := shortfall(r.nodes, r.refusal != nil)
+	mayHaveMissedNodes := !r.nodes.Known() || r.nodes.Unexpected() != nil
+	if r.discoveryErr != nil && r.nodes.Submitted() && mayHaveMissedNodes {
+		parts = append(parts, r.discoveryErr.Error())
+	}
+	parts = append(parts, summary(result.Nodes)...)
+	if !result.Done {
+		return parts
+	}
+
+	selection := r.cfg.describeSelection
+	switch {
+	case len(result.Nodes) == 0 && r.nodes.Known():
+		return append(parts, fmt.Sprintf("no matching node is alive any more (%s)", selection()))
+	case len(result.Nodes) == 0:
+		headline := fmt.Sprintf("no node has answered (%s)", selection())
+		return slices.Concat([]string{headline}, parts, []string{r.whyNoNodeAnswered()})
+	case r.cfg.spec.ByAgentShell() && isNologin(r.nodes):
+		return append(parts, "the agents' $SHELL is nologin: see WithShell")
+	default:
+		return parts
+	}
+}
+
+// whyNoNodeAnswered returns the likely reason why a run that does not know its nodes heard from
+// none.
+func (r *run) whyNoNodeAnswered() string {
+	if err := r.jobs.queue.Unconfirmed(); err != nil {
+		return err.Error()
+	}
+	return fmt.Sprintf("most likely disable_remote_exec is true on all agents, "+
+		"or their tokens lack key:write on %q", r.cfg.prefix)
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"time"
 
@@ -12,203 +11,263 @@ import (
 
 	"github.com/consulexec/consulexec/internal/catalog"
 	"github.com/consulexec/consulexec/internal/consul"
-	"github.com/consulexec/consulexec/internal/idempotency"
 	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/internal/reader"
 )
 
-// cleanUpTimeout limits how long the run takes to remove its session and keys if
-// the context has ended or the run has failed. If Consul does not answer in time,
-// the session ends by its TTL, and its keys go with it.
-const cleanUpTimeout = 4500 * time.Millisecond
+const (
+	// cleanUpTimeout limits how long the run takes to remove its session and keys if the
+	// context has ended or the run has failed. It keeps Run's promise to return within 5 s.
+	// If Consul does not answer in time, the session ends by its TTL, and its keys go with it.
+	cleanUpTimeout = 4500 * time.Millisecond
 
-// sessions opens and ends the sessions of a run, one at a time, and owns the
-// goroutines that work under them. A run has a further session after a gate, after
-// it has lost one, and to end commands.
-type sessions struct {
-	*consul.Client
-	name     string
-	jobs     *dispatcher   // has the session of the moment
-	patience time.Duration // how long Consul may be away
+	// reopenDelay is the pause between attempts to replace a session, each of which has
+	// already retried its own requests.
+	reopenDelay = time.Second
+)
 
-	ctx   context.Context         // ends with the caller's, with the session, and by halt
-	stop  context.CancelCauseFunc // ends ctx
-	tasks sync.WaitGroup
+// A sessionManager opens and ends the Consul sessions of a run, one at a time, and owns the
+// goroutines that work under them. A run needs a further session after a gate, after it has
+// lost one, and to kill its commands.
+type sessionManager struct {
+	client      *consul.Client
+	nodes       *nodes.Set
+	mode        mode
+	jobs        *dispatcher   // holds the current session
+	name        string        // of each session, for operators
+	outageLimit time.Duration // how long Consul may be unavailable
 
-	sightings chan nodes.Health // what lookUp has found
-	busy      time.Duration     // for how long probes have been slow; only they use it
+	// ctx is the context of all work under the current session. It ends with the caller's
+	// context, when the session is lost, and by halt. Its cause says which.
+	ctx    context.Context
+	cancel context.CancelCauseFunc
+	tasks  sync.WaitGroup
+
+	health  chan nodes.Health // delivers the results of lookUp
+	slowFor time.Duration     // for how long probes have been slow; only probes use it
 }
 
-// open returns the session. If there is none, it creates one and begins to renew it.
-func (s *sessions) open(ctx context.Context) (*consul.Session, error) {
-	if s.jobs.session == nil {
-		session, err := consul.CreateSession(ctx, s.Client, s.name, s.jobs.order != nil)
-		if err != nil {
-			return nil, err
-		}
-		s.jobs.use(session)
-		s.tasks.Go(func() { s.stop(session.KeepAlive(s.ctx)) }) // run.main finds a loss as the cause of s.ctx
+// err returns why the work under the current session has to end, or nil.
+func (s *sessionManager) err() error {
+	return consul.ContextError(s.ctx)
+}
+
+// open returns the current session. If there is none, it creates one and keeps it alive.
+func (s *sessionManager) open(ctx context.Context) (*consul.Session, error) {
+	if s.jobs.session != nil {
+		return s.jobs.session, nil
 	}
-	return s.jobs.session, nil
-}
 
-// read begins to read what nodes write under the session.
-func (s *sessions) read() *reader.Reader {
-	keys := reader.New(s.jobs.session, s.jobs.layout().Folder(), s.jobs.spec.NeedsRunner(), s.jobs.order != nil)
-	s.tasks.Go(func() { keys.Run(s.ctx) })
-	return keys
-}
+	session, err := consul.CreateSession(ctx, s.client, s.name, s.mode.keepsAcks())
+	if err != nil {
+		return nil, err
+	}
+	s.jobs.setSession(session)
 
-// probe finds out whether nodes are silent at this time, or Consul is only too busy
-// for their writes. It makes writes of its own until one is quick, while the clock
-// stands still. Then it has the keys listed. If Consul stays slow, or commands have
-// to be ended, one write has to do: those that agents made before it are done too.
-func (s *sessions) probe(keys *reader.Reader, at time.Time) {
-	write := &api.KVTxnOp{Verb: api.KVDelete, Key: s.jobs.layout().Probe()}
-	op := consul.Operation{Action: "try a write", Permission: "key:write on " + s.jobs.layout().Folder()}
-	hurry := s.jobs.nodes.Killing()
 	s.tasks.Go(func() {
-		defer keys.Refresh(at)
-		end := s.Clock.TrackRequest()
-		for {
-			began := time.Now()
-			_, err := s.Apply(s.ctx, op, write)
-			if took := time.Since(began); took <= consul.SlowRequest {
-				s.busy = 0
-			} else if s.busy += took + consul.SlowRequest; s.busy < consul.SessionLifetime && !hurry && consul.Sleep(s.ctx, consul.SlowRequest) {
-				continue
-			}
-			end(err)
-			return
-		}
+		lost := session.KeepAlive(s.ctx)
+		s.cancel(lost)
+	})
+	return session, nil
+}
+
+// startReader starts the long-poll for what nodes write under the current session.
+func (s *sessionManager) startReader() *reader.Reader {
+	folder := s.jobs.layout().Folder()
+	poller := reader.New(s.jobs.session, folder, s.jobs.spec.NeedsRunner(), s.mode.keepsAcks())
+	s.tasks.Go(func() { poller.Run(s.ctx) })
+	return poller
+}
+
+// probe finds out whether nodes are silent at the time at, or Consul is only too busy for
+// their writes. In the background, it makes writes of its own until one is quick. Then it has
+// the keys listed, and that listing has all that nodes wrote before. The run's clock stands
+// still meanwhile.
+func (s *sessionManager) probe(poller *reader.Reader, at time.Time) {
+	// The goroutine must not touch the run's state, so read it here.
+	write := &api.KVTxnOp{Verb: api.KVDelete, Key: s.jobs.layout().Probe()}
+	op := consul.Operation{
+		Action:     "try a write",
+		Permission: "key:write on " + s.jobs.layout().Folder(),
+	}
+	isUrgent := s.nodes.Killing()
+
+	s.tasks.Go(func() {
+		resumeClock := s.client.Clock.TrackRequest()
+		resumeClock(s.writeUntilQuick(op, write, isUrgent))
+		poller.Refresh(at)
 	})
 }
 
-// lookUp looks up silent nodes in the catalog.
-func (s *sessions) lookUp(names []string) {
+// writeUntilQuick repeats a write until Consul answers it quickly. If the run is in a hurry or
+// Consul stays slow, one slow write has to do: the writes that agents made before it are
+// done too.
+func (s *sessionManager) writeUntilQuick(op consul.Operation, write *api.KVTxnOp, isUrgent bool) error {
+	for {
+		start := time.Now()
+		_, err := s.client.Apply(s.ctx, op, write)
+		took := time.Since(start)
+		if took <= consul.SlowRequest {
+			s.slowFor = 0
+			return err
+		}
+
+		s.slowFor += took + consul.SlowRequest // with the pause that follows
+		if isUrgent || s.slowFor >= consul.SessionLifetime {
+			return err
+		}
+		if !consul.Sleep(s.ctx, consul.SlowRequest) {
+			return err
+		}
+	}
+}
+
+// lookUp asks the catalog in the background which agents have failed, and whether it still
+// has the named ones. The answer arrives on s.health.
+func (s *sessionManager) lookUp(names []string) {
 	s.tasks.Go(func() {
-		// If connections are scarce, this request waits for its turn, as listings do.
-		if _, err := s.Pool.MayBlock(s.ctx); err != nil {
+		// If connections are scarce, this request queues for one, as listings do.
+		if _, err := s.client.Pool.MayBlock(s.ctx); err != nil {
 			return
 		}
-		failed, known, err := catalog.LookUp(s.ctx, s.Client, names)
+
+		failed, known, err := catalog.LookUp(s.ctx, s.client, names)
+		health := nodes.Health{
+			Failed: failed,
+			Known:  known,
+			Err:    err,
+			Denied: errors.Is(err, consul.ErrPermissionDenied),
+		}
 		select {
-		case s.sightings <- nodes.Health{Failed: failed, Known: known, Err: err, Denied: errors.Is(err, consul.ErrPermissionDenied)}:
+		case s.health <- health:
 		case <-s.ctx.Done():
 		}
 	})
 }
 
-// halt ends all work under the session.
-func (s *sessions) halt() {
-	s.stop(nil)
+// halt ends all work under the current session, and waits for its goroutines.
+func (s *sessionManager) halt() {
+	s.cancel(nil)
 	s.tasks.Wait()
-	s.jobs.leaveTurn()
+	s.jobs.queue.CancelReservation()
 }
 
 // suspend ends the session before a gate. If that fails, reopen or cleanUp tries again.
-func (s *sessions) suspend(caller context.Context) {
+func (s *sessionManager) suspend(caller context.Context) {
 	s.halt()
+
 	ctx, cancel := context.WithTimeout(caller, cleanUpTimeout)
 	defer cancel()
-	if err := s.end(ctx, false); err != nil {
-		s.Log.Debug("the session is left until the gate has answered", "error", err)
+	if err := s.end(ctx); err != nil {
+		s.client.Log.Debug("the session is left until the gate has answered", "error", err)
 	}
 }
 
-// reopen makes sure that the old session is gone, so that no node can take the job
-// under it any more, and opens a new one. cause says why it was lost, if it was.
-func (s *sessions) reopen(caller context.Context, cause error) (err error) {
+// reopen replaces the session, and keeps trying for as long as an outage may last. cause says
+// why the session was lost, or is nil if the run has ended it itself.
+func (s *sessionManager) reopen(caller context.Context, cause error) error {
 	s.halt()
-	s.ctx, s.stop = context.WithCancelCause(caller)
-	ctx, cancel := s.Clock.WithOutageLimit(caller, consul.StartRetryTime, s.patience)
+	s.ctx, s.cancel = context.WithCancelCause(caller)
+
+	ctx, cancel := s.client.Clock.WithOutageLimit(caller, consul.StartRetryTime, s.outageLimit)
 	defer cancel()
-	end := s.Clock.TrackRequest()
-	defer func() { end(err) }()
-	for again := true; again; again = consul.IsTransient(err) && consul.Sleep(ctx, time.Second) {
-		if err = s.end(ctx, false); err == nil {
-			_, err = s.open(ctx)
-		}
-		if err == nil {
-			s.jobs.nodes.SessionLost(cause, s.Clock.Now())
-			return nil
-		}
+	resumeClock := s.client.Clock.TrackRequest()
+
+	err := s.replace(ctx)
+	for consul.IsTransient(err) && consul.Sleep(ctx, reopenDelay) {
+		err = s.replace(ctx)
 	}
+
 	switch {
+	case err == nil:
+		s.nodes.SessionLost(cause, s.client.Clock.Now())
 	case caller.Err() != nil:
-		return fmt.Errorf("%w: %v", consul.ContextError(caller), err)
+		// The caller sees why its context ended. The last failure is only part of the text.
+		err = fmt.Errorf("%w: %s", consul.ContextError(caller), err.Error())
 	case cause != nil && ctx.Err() != nil:
 		if !errors.Is(cause, consul.ErrSessionLost) {
 			cause = fmt.Errorf("%w: %w", consul.ErrSessionLost, cause)
 		}
-		return fmt.Errorf("%w; no new one for %v: %w", cause, s.patience, err)
+		err = fmt.Errorf("%w; no new one for %v: %w", cause, s.outageLimit, err)
 	}
+	resumeClock(err)
 	return err
 }
 
-// cleanUp decides about silent nodes, and removes the sessions and keys, within
-// timeout. If the caller's context has ended, or ends meanwhile, it has cleanUpTimeout.
-func (s *sessions) cleanUp(caller context.Context, timeout time.Duration) {
+// replace opens a new session. It first makes sure that the old one is gone, because until
+// then nodes can still start the command under it.
+func (s *sessionManager) replace(ctx context.Context) error {
+	if err := s.end(ctx); err != nil {
+		return err
+	}
+	_, err := s.open(ctx)
+	return err
+}
+
+// end ends the current session, if there is one, in a run that may open another.
+func (s *sessionManager) end(ctx context.Context) error {
+	if s.jobs.session == nil {
+		return nil
+	}
+	if err := s.mode.endSession(ctx, s.jobs.session); err != nil {
+		return err
+	}
+	s.jobs.setSession(nil)
+	return nil
+}
+
+// cleanUp ends the run's use of Consul within timeout: it decides what became of silent nodes,
+// and removes the sessions and keys. If the caller's context has ended, or ends meanwhile, it
+// has at most cleanUpTimeout from then on.
+func (s *sessionManager) cleanUp(caller context.Context, timeout time.Duration) {
 	s.halt()
-	grace, end := consul.WithGrace(caller, cleanUpTimeout)
-	defer end()
+
+	grace, cancelGrace := consul.WithGrace(caller, cleanUpTimeout)
+	defer cancelGrace()
 	ctx, cancel := context.WithTimeout(grace, timeout)
 	defer cancel()
-	set, order, had := s.jobs.nodes, s.jobs.order, s.jobs.session != nil
-	silent := set.Abort(s.Clock.Now())
-	if order == nil { // the session is about to go, and with it all acks
-		half, cancel := consul.WithTimeout(ctx, timeout/2)
-		defer cancel()
-		set.ResolveSilent(s.jobs.fence(half, silent), s.Clock.Now())
-	}
-	err := s.end(ctx, true)
-	if err != nil {
-		s.Log.Warn("clean-up failed; Consul removes the rest when the session's TTL ends", "error", err)
-	} else if order != nil && (had || len(silent) > 0) {
-		for _, names := range silent { // the record has all acks
-			set.Fenced(slices.DeleteFunc(names, order.HasAcked), nil, s.Clock.Now())
-		}
-		if err := idempotency.Sweep(ctx, s.Client, s.jobs.prefix); err != nil {
-			s.Log.Debug("old IDs are left to the next run", "error", err)
-		}
-	}
-	set.ResolveSilent(err, s.Clock.Now())
-}
 
-// end ends the session, if there is one. last says that the run is over.
-func (s *sessions) end(ctx context.Context, last bool) (err error) {
-	if session := s.jobs.session; s.jobs.order != nil && (session != nil || last) {
-		err = s.jobs.order.leave(ctx, session, last)
-	} else if session != nil {
-		err = s.destroy(ctx, session)
-	}
+	silent := s.nodes.Abort(s.client.Clock.Now())
+	err := s.mode.finish(ctx, s.jobs, silent, timeout)
 	if err == nil {
-		s.jobs.use(nil)
+		s.jobs.setSession(nil)
+	} else {
+		s.client.Log.Warn("clean-up failed; Consul removes the rest when the session's TTL ends", "error", err)
 	}
-	return err
+	s.nodes.ResolveSilent(err, s.client.Clock.Now())
 }
 
-// destroy destroys the session of the job first. After that no agent can write, so
-// the fences are no longer needed. It also deletes the session's folder, in which
-// other programs may have written.
-func (s *sessions) destroy(ctx context.Context, session *consul.Session) error {
+// destroySessions destroys a session and that of its fences, and deletes the session's folder,
+// in which other programs may have written.
+func destroySessions(ctx context.Context, session *consul.Session, folder string) error {
+	// The fences go last: until the job's session is gone, agents can still write.
+	last := session
 	if fences := session.FenceSession(); fences != nil {
 		if err := session.Destroy(ctx); err != nil {
 			return err
 		}
-		session = fences
+		last = fences
 	}
-	base := s.jobs.layout().Folder()
-	op := consul.Operation{Action: "delete " + base, Permission: "key:write on " + base, Timeout: consul.CleanUpTimeout}
-	var left error
-	err := session.Destroy(ctx, func() {
-		left = s.Do(ctx, op, func(ctx context.Context) error {
-			_, err := s.API.KV().DeleteTree(base, s.Write(ctx))
+
+	client := session.Client
+	op := consul.Operation{
+		Action:     "delete " + folder,
+		Permission: "key:write on " + folder,
+		Timeout:    consul.CleanUpTimeout,
+	}
+	var deleteErr error
+	deleteFolder := func() {
+		deleteErr = client.Do(ctx, op, func(ctx context.Context) error {
+			_, err := client.API.KV().DeleteTree(folder, client.Write(ctx))
 			return err
 		})
-	})
-	if left == nil && err == nil {
-		s.Log.Debug("keys deleted", "prefix", base)
 	}
-	return errors.Join(err, left)
+
+	// Destroy deletes the folder while it confirms the session's end, which saves a round trip.
+	destroyErr := last.Destroy(ctx, deleteFolder)
+	if destroyErr != nil || deleteErr != nil {
+		return errors.Join(destroyErr, deleteErr)
+	}
+	client.Log.Debug("keys deleted", "prefix", folder)
+	return nil
 }

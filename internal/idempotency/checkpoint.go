@@ -14,105 +14,190 @@ import (
 	"github.com/consulexec/consulexec/internal/nodes"
 )
 
-// SaveOutcomes notes what this call knows of its nodes, as long as its session drives the order. Later
-// another call may have the same news.
-func (o *Record) SaveOutcomes(ctx context.Context, session string, all []*nodes.Node) error {
-	var news []*api.KVTxnOp
+// acksPerTxn is how many acks fit into a transaction. Each takes two operations, and the rest is
+// for the check of the lock and for deleting the session's folder.
+const acksPerTxn = consul.MaxTxnOps/2 - 2
+
+// An unusedPolicy says what a checkpoint does with a record that has no node.
+type unusedPolicy int
+
+const (
+	keepUnused   unusedPolicy = iota // the call may open another session
+	deleteUnused                     // the call is over, so the next one is the first again
+)
+
+// SaveOutcomes writes the nodes that have acknowledged the command, and their outcomes, where the
+// record does not have them yet. It writes nothing once the session has lost the lock, because
+// the next holder may report the same outcomes as new.
+func (r *Record) SaveOutcomes(ctx context.Context, session string, all []*nodes.Node) error {
+	var writes []*api.KVTxnOp
 	for _, n := range all {
-		end, taken := n.Outcome()
-		if before, known := o.Acked[KeyOf(n.Name)]; taken && (!known || end.State != before.Outcome.State) {
-			news = append(news, o.saveOp(cmp.Or(before.Name, n.Name), end))
-		}
-	}
-	for group := range slices.Chunk(news, consul.MaxTxnOps-1) {
-		refusals, err := o.transact(ctx, "save the outcomes of nodes", append([]*api.KVTxnOp{o.lockedBy(session)}, group...))
-		if err != nil || len(refusals) > 0 {
-			return err
-		}
-		o.changed = true
-	}
-	return nil
-}
-
-// saveOp returns the operation that notes a node which has taken the command.
-func (o *Record) saveOp(node string, end nodes.Outcome) *api.KVTxnOp {
-	return &api.KVTxnOp{Verb: api.KVSet, Key: o.key("nodes/" + hex.EncodeToString([]byte(node))), Value: end.Marshal()}
-}
-
-// Checkpoint notes which nodes have taken the command under the session of this call, which is gone. If
-// there are none at all, and last says that the call is over, nothing stays of the record.
-func (o *Record) Checkpoint(ctx context.Context, last bool) error {
-	for settled := !o.hasLocked; !settled; {
-		err := o.read(ctx)
-		if err != nil || o.headIndex == 0 || o.lockHolder != "" {
-			return err // another call goes on with it
-		}
-		if settled, err = o.checkpoint(ctx, last); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// base returns the folder of a session's keys.
-func (o *Record) base(session string) string {
-	return keys.Layout{Prefix: strings.TrimSuffix(o.ids, "/ids/"), Session: session}.Folder()
-}
-
-// An ack is the key by which a node has taken a job.
-type ack struct{ node, dispatch, key string }
-
-// checkpoint notes who has taken the command from the session that has driven the order last. No agent can
-// write under it any more. An ack without a session is that of an agent, and all others are fences. It
-// returns false if the record has changed since it was read.
-func (o *Record) checkpoint(ctx context.Context, last bool) (settled bool, err error) {
-	var acks []ack
-	base := o.base(o.lastHolder)
-	if o.lastHolder != "" {
-		listed, err := o.list(ctx, base, "", consul.SessionLifetime)
-		if err != nil {
-			return false, err
-		}
-		for _, key := range listed {
-			k := keys.Parse(strings.TrimPrefix(key, base), o.lastHolder)
-			if _, known := o.Acked[KeyOf(k.Node)]; k.Kind == keys.Ack && !known {
-				acks = append(acks, ack{k.Node, k.Dispatch, key})
-			}
-		}
-		slices.SortStableFunc(acks, func(a, b ack) int { return len(a.dispatch) - len(b.dispatch) }) // 9 before 10
-	}
-	for {
-		ops, group := []*api.KVTxnOp{o.unchanged()}, acks[:min(len(acks), consul.MaxTxnOps/2-2)]
-		for _, a := range group {
-			ops = append(ops, &api.KVTxnOp{Verb: api.KVCheckSession, Key: a.key}, o.saveOp(a.node, nodes.Outcome{}))
-		}
-		done := len(group) == len(acks)
-		if done && o.lastHolder != "" {
-			ops = append(ops, &api.KVTxnOp{Verb: api.KVDeleteTree, Key: base}, &api.KVTxnOp{Verb: api.KVSet, Key: o.LockKey()})
-		}
-		if last && len(acks)+len(o.Acked) == 0 && o.StoppedBy == nil && !o.Expired {
-			ops = append(ops, &api.KVTxnOp{Verb: api.KVDeleteTree, Key: o.key("")}, &api.KVTxnOp{Verb: api.KVDelete, Key: o.expiry(o.Created.Add(o.TTL))})
-		}
-		refusals, err := o.transact(ctx, "checkpoint the acks of nodes", ops)
-		if _, changed := refusals[0]; err != nil || changed {
-			return false, err
-		}
-		var taken []ack
-		for i, a := range group {
-			if refusals[1+2*i] == "" {
-				taken = append(taken, a)
-			}
-		}
-		if acks = acks[len(group):]; len(refusals) > 0 {
-			acks = append(taken, acks...)
+		outcome, hasAcked := n.Outcome()
+		recorded, isRecorded := r.Acked[KeyOf(n.Name)]
+		if !hasAcked || (isRecorded && outcome.State == recorded.Outcome.State) {
 			continue
 		}
-		for _, a := range taken {
-			o.Acked[KeyOf(a.node)] = Node{Name: a.node}
+
+		// Keep the recorded spelling of the name, or the node would have two keys.
+		writes = append(writes, r.writeNode(cmp.Or(recorded.Name, n.Name), outcome))
+	}
+
+	for group := range slices.Chunk(writes, consul.MaxTxnOps-1) {
+		ops := append([]*api.KVTxnOp{r.checkHolder(session)}, group...)
+		failed, err := r.store.transact(ctx, "save the outcomes of nodes", ops...)
+		if err != nil || len(failed) > 0 {
+			return err
 		}
-		if done {
-			o.lastHolder = ""
+		r.changed = true
+	}
+	return nil
+}
+
+// writeNode returns the operation that records a node which has acknowledged the command.
+func (r *Record) writeNode(name string, outcome nodes.Outcome) *api.KVTxnOp {
+	key := r.store.key(nodesFolder + hex.EncodeToString([]byte(name)))
+	return &api.KVTxnOp{Verb: api.KVSet, Key: key, Value: outcome.Marshal()}
+}
+
+// Checkpoint records the nodes that have acknowledged the command under this call's session,
+// which must be gone. Afterwards Acked has all of them, whichever call has made the checkpoint.
+func (r *Record) Checkpoint(ctx context.Context) error {
+	return r.checkpoint(ctx, keepUnused)
+}
+
+// Close is the Checkpoint of a call that is over. If no node has acknowledged the command, it also
+// deletes the record.
+func (r *Record) Close(ctx context.Context) error {
+	return r.checkpoint(ctx, deleteUnused)
+}
+
+func (r *Record) checkpoint(ctx context.Context, policy unusedPolicy) error {
+	if !r.hasLocked {
+		return nil
+	}
+	for {
+		if err := r.read(ctx); err != nil {
+			return err
+		}
+		if r.headIndex == 0 || r.lockHolder != "" {
+			return nil // the record is deleted, or the next holder has made the checkpoint
+		}
+
+		isDone, err := r.checkpointLastHolder(ctx, policy)
+		if isDone || err != nil {
+			return err
+		}
+	}
+}
+
+// An ack is a key "ack" in the folder of a session. It is an agent's if no session holds it any
+// more. Otherwise it is a fence, whose session lives longer.
+type ack struct {
+	key      string
+	node     string
+	dispatch string
+}
+
+// checkpointLastHolder records the acks in the folder of the last lock holder's session, and then
+// deletes that folder. It returns false if the record has changed since it was read.
+func (r *Record) checkpointLastHolder(ctx context.Context, policy unusedPolicy) (isDone bool, err error) {
+	pending, err := r.listNewAcks(ctx)
+	if err != nil {
+		return false, err
+	}
+
+	for {
+		size := min(len(pending), acksPerTxn)
+		group, rest := pending[:size], pending[size:]
+
+		ops := []*api.KVTxnOp{r.checkUnchanged()}
+		for _, a := range group {
+			checkNoFence := &api.KVTxnOp{Verb: api.KVCheckSession, Key: a.key} // with no session
+			ops = append(ops, checkNoFence, r.writeNode(a.node, nodes.Outcome{}))
+		}
+		if len(rest) == 0 {
+			ops = append(ops, r.forgetLastHolder()...)
+		}
+		if policy == deleteUnused && len(pending) == 0 && r.isUnused() {
+			ops = append(ops, r.deleteRecord()...)
+		}
+
+		failed, err := r.store.transact(ctx, "checkpoint the acks of nodes", ops...)
+		if _, hasChanged := failed[0]; err != nil || hasChanged {
+			return false, err
+		}
+		if len(failed) > 0 {
+			pending = append(withoutFences(group, failed), rest...)
+			continue
+		}
+
+		for _, a := range group {
+			r.Acked[KeyOf(a.node)] = Node{Name: a.node}
+		}
+		if len(rest) == 0 {
+			r.lastHolder = ""
 			return true, nil
 		}
+		pending = rest
+	}
+}
+
+// listNewAcks returns the acks in the last holder's folder whose nodes are not recorded yet.
+func (r *Record) listNewAcks(ctx context.Context) ([]ack, error) {
+	if r.lastHolder == "" {
+		return nil, nil
+	}
+	folder := r.store.sessionFolder(r.lastHolder)
+	names, err := r.store.list(ctx, folder, "", consul.SessionLifetime)
+	if err != nil {
+		return nil, err
+	}
+
+	var acks []ack
+	for _, name := range names {
+		key := keys.Parse(strings.TrimPrefix(name, folder), r.lastHolder)
+		if key.Kind == keys.Ack && !r.HasAcked(key.Node) {
+			acks = append(acks, ack{key: name, node: key.Node, dispatch: key.Dispatch})
+		}
+	}
+
+	// Consul sorts dispatch "10" before "9".
+	slices.SortStableFunc(acks, func(a, b ack) int { return len(a.dispatch) - len(b.dispatch) })
+	return acks, nil
+}
+
+// withoutFences returns the acks of a failed transaction whose checks have passed.
+func withoutFences(group []ack, failed consul.TxnErrors) []ack {
+	var acks []ack
+	for i, a := range group {
+		checkIndex := 1 + 2*i // after the check of the lock, each ack has two operations
+		if failed[checkIndex] == "" {
+			acks = append(acks, a)
+		}
+	}
+	return acks
+}
+
+// forgetLastHolder returns the operations that end a checkpoint.
+func (r *Record) forgetLastHolder() []*api.KVTxnOp {
+	if r.lastHolder == "" {
+		return nil
+	}
+	return []*api.KVTxnOp{
+		{Verb: api.KVDeleteTree, Key: r.store.sessionFolder(r.lastHolder)},
+		{Verb: api.KVSet, Key: r.LockKey()},
+	}
+}
+
+// isUnused reports whether the record holds nothing that a later call needs.
+func (r *Record) isUnused() bool {
+	return len(r.Acked) == 0 && r.StoppedBy == nil && !r.Head.Expired
+}
+
+// deleteRecord returns the operations that delete the record.
+func (r *Record) deleteRecord() []*api.KVTxnOp {
+	return []*api.KVTxnOp{
+		{Verb: api.KVDeleteTree, Key: r.store.folder()},
+		{Verb: api.KVDelete, Key: r.store.expiryKey(r.Head.expiresAt())},
 	}
 }

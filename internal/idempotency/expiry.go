@@ -13,89 +13,118 @@ import (
 	"github.com/consulexec/consulexec/internal/consul"
 )
 
-// Consul's keys do not expire. So each record has an empty key in a folder that names the hour in
-// which its time is over. Some time later, a call with any ID forgets its nodes. The ID stays spent:
-// a caller whose clock is fast must not begin the order again for others.
+// Consul's keys do not expire. So each record has an empty key in an index, under the hour in
+// which its TTL ends:
+//
+//	<prefix>/ids/expires/<hours since 1970>/<name of the record>
+//
+// Calls with any ID sweep that index. They first turn an expired record into a tombstone, which
+// has only its head, so that a late call fails instead of running the command again. Much later
+// they delete the tombstone.
 const (
-	margin       = 24 * time.Hour
+	// sweepDelay is how long a record keeps its nodes after its TTL. That protects it from a
+	// caller whose clock is fast, and lets a call that started in time finish.
+	sweepDelay = 24 * time.Hour
+
+	// tombstoneTTL is how long an expired ID keeps failing. WithID documents it.
 	tombstoneTTL = 30 * 24 * time.Hour
 )
 
-// expiry returns the key that says when the time of the record is over.
-func (o *Record) expiry(at time.Time) string {
-	return fmt.Sprintf("%sexpires/%d/%s", o.ids, at.Unix()/3600, o.name)
+// expiryIndex returns the folder of the index.
+func (s store) expiryIndex() string { return s.root() + "expires/" }
+
+// expiryKey returns the key in the index that has the record swept after a time.
+func (s store) expiryKey(at time.Time) string {
+	return fmt.Sprintf("%s%d/%s", s.expiryIndex(), hourOf(at), s.name)
 }
 
-// Sweep forgets the orders under a prefix whose time is over.
+func hourOf(t time.Time) int64 { return t.Unix() / 3600 }
+
+// Sweep expires the records under a prefix whose time is over. It stops at the first failure and
+// repeats no request, because the next call sweeps again.
 func Sweep(ctx context.Context, client *consul.Client, prefix string) error {
-	o := Record{client: client, ids: folder(prefix)}
-	hours, err := o.list(ctx, o.ids+"expires/", "/", 1)
-	for _, hour := range hours {
-		if n, _ := strconv.ParseInt(path.Base(hour), 10, 64); err != nil || time.Now().Add(-margin).Unix()/3600 <= n {
+	index := store{client: client, prefix: prefix}
+	hourFolders, err := index.list(ctx, index.expiryIndex(), "/", noRetry)
+	if err != nil {
+		return err
+	}
+
+	for _, folder := range hourFolders {
+		hour, _ := strconv.ParseInt(path.Base(folder), 10, 64) // a foreign name counts as due
+		if hour >= hourOf(time.Now().Add(-sweepDelay)) {
 			continue
 		}
-		var keys []string
-		keys, err = o.list(ctx, hour, "", 1)
-		for _, key := range keys {
-			if err == nil {
-				o.name = path.Base(key)
-				err = o.expire(ctx, key)
+
+		entries, err := index.list(ctx, folder, "", noRetry)
+		if err != nil {
+			return err
+		}
+		for _, entry := range entries {
+			record := store{client: client, prefix: prefix, name: path.Base(entry)}
+			err := client.Try(ctx, record.operation("expire an old ID"), func(ctx context.Context) error {
+				return record.expire(ctx, entry)
+			})
+			if err != nil {
+				return err
 			}
 		}
 	}
+	return nil
+}
+
+// expire takes the record one step towards deletion if that is due, and deletes its entry in the
+// index. It leaves a record alone while a call holds its lock.
+func (s store) expire(ctx context.Context, entry string) error {
+	head, err := s.get(ctx, headKey)
+	if err != nil {
+		return err
+	}
+	lock, err := s.get(ctx, lockKey)
+	if err != nil {
+		return err
+	}
+	if lock != nil && lock.Session != "" {
+		return nil
+	}
+
+	ops := []*api.KVTxnOp{{Verb: api.KVDelete, Key: entry}}
+	if head != nil {
+		ops = append(ops, s.expiryOps(head, lock)...)
+	}
+
+	// If a call has begun meanwhile, the transaction fails and a later sweep tries again.
+	_, _, err = s.client.Transact(ctx, ops)
 	return err
 }
 
-// list returns the keys in a folder, or up to a separator.
-func (o *Record) list(ctx context.Context, folder, separator string, patience time.Duration) (keys []string, err error) {
-	op := consul.Operation{Action: "list keys under " + folder, Permission: "key:list on " + folder, RetryFor: patience}
-	err = o.client.Do(ctx, op, func(ctx context.Context) error {
-		found, meta, err := o.client.API.KV().Keys(folder, separator, o.client.Query(ctx))
-		if err == nil {
-			err = consul.CheckAnswer(meta, len(found) == 0)
-		}
-		keys = found
-		return err
-	})
-	return keys, err
-}
+// expiryOps returns the operations that are due for a record with these keys. lock may be nil.
+func (s store) expiryOps(headPair, lock *api.KVPair) []*api.KVTxnOp {
+	var head Head
+	err := json.Unmarshal(headPair.Value, &head)
+	isUnknown := err != nil || head.Version != version
 
-// expire marks an order as spent, and forgets its nodes and what its last call has left. If it has
-// been spent for spentTime, or has the form of an older version, nothing stays. The mark alone is not
-// enough: another call may have just made it. An order that a call drives is left alone.
-func (o *Record) expire(ctx context.Context, expiry string) error {
-	return o.client.Try(ctx, consul.Operation{Action: "expire an old ID", Permission: o.need()}, func(ctx context.Context) error {
-		get := func(name string) (*api.KVPair, error) {
-			pair, _, err := o.client.API.KV().Get(o.key(name), o.client.Query(ctx))
-			return pair, err
-		}
-		head, err := get("head")
-		if err != nil {
-			return err
-		}
-		drive, err := get("lock")
-		if err != nil {
-			return err
-		}
-		if drive != nil && drive.Session != "" {
-			return nil
-		}
-		ops := []*api.KVTxnOp{{Verb: api.KVDelete, Key: expiry}}
-		var h Head
-		switch {
-		case head == nil:
-		case json.Unmarshal(head.Value, &h) != nil, h.Version != version, h.Expired && time.Since(h.Created.Add(h.TTL)) > tombstoneTTL:
-			ops = append(ops, &api.KVTxnOp{Verb: api.KVDeleteTree, Key: o.key("")})
-		case time.Since(h.Created.Add(h.TTL)) > margin:
-			h.Expired = true
-			ops = append(ops, &api.KVTxnOp{Verb: api.KVCAS, Key: head.Key, Value: marshal(h), Index: head.ModifyIndex},
-				&api.KVTxnOp{Verb: api.KVDeleteTree, Key: o.key("nodes/")}, &api.KVTxnOp{Verb: api.KVSet, Key: o.expiry(time.Now().Add(tombstoneTTL))})
-			if drive != nil && isID.Match(drive.Value) {
-				ops = append(ops, &api.KVTxnOp{Verb: api.KVCAS, Key: drive.Key, Index: drive.ModifyIndex},
-					&api.KVTxnOp{Verb: api.KVDeleteTree, Key: o.base(string(drive.Value))})
-			}
-		}
-		_, _, err = o.client.Transact(ctx, ops) // it is refused if a call begins now
-		return err
-	})
+	// The field Expired alone is not enough: another sweep may have just set it.
+	overdue := time.Since(head.expiresAt())
+	if isUnknown || (head.Expired && overdue > tombstoneTTL) {
+		return []*api.KVTxnOp{{Verb: api.KVDeleteTree, Key: s.folder()}}
+	}
+	if overdue <= sweepDelay {
+		return nil
+	}
+
+	head.Expired = true
+	ops := []*api.KVTxnOp{
+		{Verb: api.KVCAS, Key: headPair.Key, Value: marshal(head), Index: headPair.ModifyIndex},
+		{Verb: api.KVDeleteTree, Key: s.key(nodesFolder)},
+		{Verb: api.KVSet, Key: s.expiryKey(time.Now().Add(tombstoneTTL))},
+	}
+
+	// A call that died may have left its session's folder.
+	if lock != nil && uuidPattern.Match(lock.Value) {
+		ops = append(ops,
+			&api.KVTxnOp{Verb: api.KVCAS, Key: lock.Key, Index: lock.ModifyIndex},
+			&api.KVTxnOp{Verb: api.KVDeleteTree, Key: s.sessionFolder(string(lock.Value))},
+		)
+	}
+	return ops
 }

@@ -1,14 +1,37 @@
-// Package idempotency keeps in Consul what all calls with one ID have to know: which nodes have taken
-// its command, and how they have ended. Who has taken it is what the agents' own acks say, which
-// outlive the session of the call that offered it. One call at a time drives the order.
+// Package idempotency keeps the record of an ID in Consul's KV store. All calls with the ID
+// share it. It says which nodes have acknowledged the command and with what outcome, so that
+// no node gets the command twice.
+//
+// The record is the folder <prefix>/ids/<hash of the ID>/, with these keys:
+//
+//	head          what all calls have in common; see [Head]
+//	lock          held by the session of the one call that may offer the command
+//	nodes/<name>  a node that has acknowledged the command, and its outcome once it is known
+//	stop          who has stopped the ID, and when
+//
+// The proof that a node has started the command is its agent's own ack. The session of a call
+// with an ID leaves its keys behind when it ends, and from then on no agent can add another.
+// A checkpoint then turns those acks into keys under nodes/. The call does that itself, or the
+// next one does if it has died. So a call goes through these steps, once for each of its
+// sessions:
+//
+//  1. [Record.WaitUnlocked] reads the record, and checkpoints the previous lock holder's session.
+//  2. [Record.TryLock] takes the lock.
+//  3. The call offers the command to the nodes that are not in [Record.Acked].
+//  4. [Record.SaveOutcomes] writes what became of them.
+//  5. The call destroys its session, and [Record.Checkpoint] or [Record.Close] records its acks.
+//
+// The key "lock" stays when it is not held. Its value is the last holder's session until that is
+// checkpointed, and its index is the version of the record, which transactions check.
+//
+// Every agent can write to these keys. So nothing that is read from them is trusted to be part
+// of a key or of a shell program before it has been checked.
 package idempotency
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/pbkdf2"
-	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
@@ -18,7 +41,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"unicode"
 
 	"github.com/hashicorp/consul/api"
 
@@ -27,90 +49,105 @@ import (
 	"github.com/consulexec/consulexec/internal/nodes"
 )
 
-// version is that of the record's form.
+// version is the version of the record's format. A program refuses a record of any other one.
 const version = 4
 
-// Iterations make it slow to guess a command by its checksum. Only tests change them.
+// The keys of a record.
+const (
+	// headKey must keep its name in all versions. A program that did not find it would take the
+	// ID for unused, and run the command again.
+	headKey = "head"
+
+	lockKey     = "lock"
+	stopKey     = "stop"
+	nodesFolder = "nodes/" // followed by the node's name in hex, because it may contain slashes
+)
+
+// Iterations is the cost of the command's checksum. It makes it slow to guess a secret in the
+// command from the record. Only tests change it.
 var Iterations = 100_000
 
 var (
-	// ErrConflict is the error of a call whose ID belongs to another command.
+	// ErrConflict is the error of a call whose ID was used for another command.
 	ErrConflict = errors.New("the ID is in use for another command")
 
-	// ErrExpired is the error of a call that comes too late.
+	// ErrExpired is the error of a call that comes after the ID's TTL.
 	ErrExpired = errors.New("the ID has expired")
 
-	// ErrStopped is the error of a call whose order is stopped.
+	// ErrStopped is the error of a call whose ID has been stopped.
 	ErrStopped = errors.New("stopped")
 )
 
-// An Record is what is known of an ID. One goroutine uses it.
-type Record struct {
-	Head
-	Acked     map[string]Node // the nodes that have taken the command, by KeyOf
-	StoppedBy *StopMark       // who has stopped the order, or nil
+// uuidPattern matches the IDs of sessions and the names of runs.
+var uuidPattern = regexp.MustCompile(`^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$`)
 
-	RetryFor time.Duration // how long a waiting call rides out an outage
-
-	client    *consul.Client
-	ids       string // the folder of all IDs
-	name      string // of this one in it
-	run       string // the name on the nodes that this call would give
-	payload   []byte // what all calls must have in common; nil if this one only stops the order
-	retention time.Duration
-	hasLocked bool // this call has driven the order
-	first     bool // no node had taken the command when it last began to do so
-	changed   bool // it has noted a node, or how one has ended
-
-	headIndex, lockIndex uint64 // the indexes of these keys; 0 if there is no record
-	stored               bool   // Consul has this head
-	lockHolder           string // the session that drives the order, or empty
-	lastHolder           string // the session that has driven it last, or empty
+// A Call describes one call with an ID.
+type Call struct {
+	Prefix   string        // of all keys, without a trailing slash
+	ID       string        // as the caller gave it
+	Payload  []byte        // what all calls with the ID must agree on
+	RunName  string        // a UUID; it becomes Head.RunName if this is the first call
+	TTL      time.Duration // it becomes Head.TTL if this is the first call
+	RetryFor time.Duration // how long an outage may last while the call waits
 }
 
-// A Head is what does not change from call to call.
+// A Head is the part of a record that the first call sets for all later ones.
 type Head struct {
 	Version  int
-	Run      string // what the nodes call the run
-	Salt     []byte
-	Checksum []byte // of what the first call gave; empty if the order was stopped before
+	RunName  string // by which the runner on the nodes knows the run
+	Salt     []byte // of Checksum; also identifies this use of the ID
+	Checksum []byte // of the payload; empty if the ID was stopped before its first call
 	Created  time.Time
-	TTL      time.Duration // how long the order can be repeated
-	Expired  bool          // its nodes are forgotten
+	TTL      time.Duration // for how long after Created calls may use the ID
+	Expired  bool          // the record is a tombstone: its nodes have been deleted
 }
 
-// A Node is a node that has taken the command.
+// expiresAt returns the end of the TTL.
+func (h Head) expiresAt() time.Time { return h.Created.Add(h.TTL) }
+
+// A Node is a node that has acknowledged the command.
 type Node struct {
 	Name    string
-	Outcome nodes.Outcome
-	Index   uint64 // of Consul, when the node was first noted
+	Outcome nodes.Outcome // the zero value until a call has saved one
+	Index   uint64        // Consul's index of when the node was first recorded
 }
 
-// A StopMark says who has stopped an order, and when.
-type StopMark struct {
-	Host string
-	At   time.Time
+// A Record is one call's view of the record of an ID. One goroutine uses it. The exported fields
+// are read-only, and as current as the last method that read the record.
+type Record struct {
+	Head      Head
+	Acked     map[string]Node // by KeyOf
+	StoppedBy *StopMark       // nil unless the ID is stopped
+
+	store store
+	call  Call
+
+	// What was read last.
+	headIndex  uint64 // 0 if there is no record
+	lockIndex  uint64 // 0 if the key does not exist
+	lockHolder string // the session that holds the lock, or empty
+	lastHolder string // the session that has held it last and is not checkpointed yet, or empty
+	headStored bool   // Consul has Head, so TryLock need not write it
+
+	// What this call has done.
+	isStop    bool // it only stops the ID, so it has no payload to compare
+	hasLocked bool // it has held the lock
+	isFirst   bool // no node had acknowledged the command when it last took the lock
+	changed   bool // it has saved a node or an outcome
 }
 
-// New returns the order of an ID, and does not read it yet. If this is its first call, its nodes
-// know it as run. given is what all calls must have in common.
-func New(client *consul.Client, prefix, id, run string, given []byte, keep time.Duration) *Record {
-	sum := sha256.Sum256([]byte(id))
-	return &Record{client: client, ids: folder(prefix), name: hex.EncodeToString(sum[:16]), run: run, payload: given, retention: keep}
+// New returns the record of a call's ID. It does not read it yet.
+func New(client *consul.Client, call Call) *Record {
+	// The ID may contain anything, so keys have a hash of it. 128 bits rule out collisions.
+	hash := sha256.Sum256([]byte(call.ID))
+	return &Record{
+		store: store{client: client, prefix: call.Prefix, name: hex.EncodeToString(hash[:16])},
+		call:  call,
+	}
 }
 
-// folder returns the folder of all IDs under a prefix.
-func folder(prefix string) string { return prefix + "/ids/" }
-
-func (o *Record) key(name string) string { return o.ids + o.name + "/" + name }
-
-func (o *Record) need() string { return "key:read and key:write on " + o.ids }
-
-// LockKey returns the key that the session of the driving call has locked.
-func (o *Record) LockKey() string { return o.key("lock") }
-
-// KeyOf returns a name that is the same for all spellings of a node's name. An agent may spell it
-// in another way than the catalog.
+// KeyOf returns a node's key in [Record.Acked]. It is the same for all spellings of the name,
+// because an agent may spell it differently from the catalog.
 func KeyOf(node string) string {
 	if name := keys.NodeName(node); name != "" {
 		node = name
@@ -118,331 +155,157 @@ func KeyOf(node string) string {
 	return strings.ToLower(node)
 }
 
-// IsReplayed reports whether this call has driven the order, and has added no node and no end to what
-// was known of it.
-func (o *Record) IsReplayed() bool { return o.hasLocked && !o.first && !o.changed && !o.Expired }
+// HasAcked reports whether a node has acknowledged the command.
+func (r *Record) HasAcked(node string) bool {
+	_, hasAcked := r.Acked[KeyOf(node)]
+	return hasAcked
+}
 
-// isID matches IDs of sessions and runs. Every agent can write into the record, and these become
-// parts of keys and of shell programs.
-var isID = regexp.MustCompile(`^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$`)
+// OutcomeOf returns the recorded outcome of a node, and whether it has acknowledged the command.
+func (r *Record) OutcomeOf(node string) (outcome nodes.Outcome, hasAcked bool) {
+	n, hasAcked := r.Acked[KeyOf(node)]
+	return n.Outcome, hasAcked
+}
 
-// read reads the record.
-func (o *Record) read(ctx context.Context) error {
-	op := consul.Operation{Action: "read the record of the ID", Permission: o.need()}
-	if !o.client.Reached.Load() {
-		op.RetryFor = consul.StartRetryTime
+// AckedNames returns the names of the nodes that have acknowledged the command, sorted.
+func (r *Record) AckedNames() []string {
+	var names []string
+	for _, n := range r.Acked {
+		names = append(names, n.Name)
 	}
-	var pairs api.KVPairs
-	err := o.client.Do(ctx, op, func(ctx context.Context) (err error) {
-		q := o.client.Query(ctx)
-		q.RequireConsistent = true
-		var meta *api.QueryMeta
-		if pairs, meta, err = o.client.API.KV().List(o.key(""), q); err == nil {
-			err = consul.CheckAnswer(meta, len(pairs) == 0)
-		}
-		return err
-	})
+	slices.Sort(names)
+	return names
+}
+
+// IsReplayed reports whether this call has held the lock, and has added nothing to what earlier
+// calls had recorded.
+func (r *Record) IsReplayed() bool {
+	return r.hasLocked && !r.isFirst && !r.changed && !r.Head.Expired
+}
+
+// read reads the whole record. It fails with ErrConflict if that belongs to another command.
+func (r *Record) read(ctx context.Context) error {
+	pairs, err := r.store.readAll(ctx)
 	if err != nil {
 		return err
 	}
-	o.client.Reached.Store(true)
+
+	r.Acked = make(map[string]Node)
+	r.StoppedBy = nil
+	r.headIndex = 0
+	r.lockIndex = 0
+	r.lockHolder = ""
+	r.lastHolder = ""
+
 	var head Head
-	o.Acked, o.StoppedBy, o.headIndex, o.lockIndex, o.lockHolder, o.lastHolder = make(map[string]Node), nil, 0, 0, "", ""
-	for _, pair := range slices.DeleteFunc(pairs, func(p *api.KVPair) bool { return p == nil }) {
-		switch name := strings.TrimPrefix(pair.Key, o.key("")); name {
-		case "head":
-			o.headIndex = pair.ModifyIndex
-			if json.Unmarshal(pair.Value, &head) != nil || head.Version != version || !isID.MatchString(head.Run) {
-				return fmt.Errorf("the record of the ID has a format that this version does not know. To start over, which may run the command again, delete the folder %q in Consul's KV store", o.key(""))
+	for _, pair := range pairs {
+		switch name := strings.TrimPrefix(pair.Key, r.store.folder()); name {
+		case headKey:
+			r.headIndex = pair.ModifyIndex
+			head, err = r.parseHead(pair.Value)
+			if err != nil {
+				return err
 			}
-		case "lock":
-			o.lockIndex, o.lockHolder = pair.ModifyIndex, pair.Session
-			if isID.Match(pair.Value) {
-				o.lastHolder = string(pair.Value)
+		case lockKey:
+			r.lockIndex = pair.ModifyIndex
+			r.lockHolder = pair.Session
+			if uuidPattern.Match(pair.Value) {
+				r.lastHolder = string(pair.Value)
 			}
-		case "stop":
-			o.StoppedBy = new(StopMark)
-			json.Unmarshal(pair.Value, o.StoppedBy) // whatever it says, somebody wants that
-			o.StoppedBy.Host = strings.TrimFunc(strings.Join(strings.Fields(o.StoppedBy.Host), " "), unicode.IsControl)
+		case stopKey:
+			r.StoppedBy = parseStopMark(pair.Value)
 		default:
-			node, isNode := strings.CutPrefix(name, "nodes/")
-			if node, err := hex.DecodeString(node); isNode && err == nil {
-				o.Acked[KeyOf(string(node))] = Node{string(node), nodes.ParseOutcome(pair.Value), pair.CreateIndex}
-			}
+			r.addNode(name, pair)
 		}
 	}
-	return o.check(head)
+	return r.adoptHead(head)
 }
 
-// check takes over the head that was read. As long as no node has taken the command, the next call
-// is the first, whatever its command is.
-func (o *Record) check(head Head) error {
-	mine := o.hasLocked && bytes.Equal(head.Salt, o.Salt)
-	checked := o.Checksum != nil && bytes.Equal(head.Checksum, o.Checksum) && bytes.Equal(head.Salt, o.Salt) // sum is slow on purpose
-	unused := len(o.Acked) == 0 && o.StoppedBy == nil && !head.Expired && o.lockHolder == ""                 // Wait reads again when it has settled
-	o.stored = o.headIndex > 0 && (mine || !unused)
-	switch {
-	case !o.stored:
-		if !o.hasLocked { // otherwise somebody has deleted the record, or begun anew
-			o.Head = Head{}
+// parseHead parses the value of the key "head".
+func (r *Record) parseHead(value []byte) (Head, error) {
+	var head Head
+	err := json.Unmarshal(value, &head)
+	if err != nil || head.Version != version || !uuidPattern.MatchString(head.RunName) {
+		return Head{}, fmt.Errorf("the record of the ID has a format that this version does not know. "+
+			"To start over, which may run the command again, delete the folder %q in Consul's KV store",
+			r.store.folder())
+	}
+	return head, nil
+}
+
+// addNode adds the node of a key in the record to Acked. It ignores any other key.
+func (r *Record) addNode(key string, pair *api.KVPair) {
+	encoded, isNode := strings.CutPrefix(key, nodesFolder)
+	name, err := hex.DecodeString(encoded)
+	if !isNode || err != nil {
+		return
+	}
+	r.Acked[KeyOf(string(name))] = Node{
+		Name:    string(name),
+		Outcome: nodes.ParseOutcome(pair.Value),
+		Index:   pair.CreateIndex,
+	}
+}
+
+// adoptHead decides whether the head that was just read applies to this call.
+func (r *Record) adoptHead(head Head) error {
+	isOwn := r.hasLocked && bytes.Equal(head.Salt, r.Head.Salt)
+
+	// As long as no node has acknowledged the command, the next call is the first one, whatever
+	// its command. If a dead holder has left acks, WaitUnlocked checkpoints them and reads again.
+	isUnused := len(r.Acked) == 0 && r.StoppedBy == nil && !head.Expired && r.lockHolder == ""
+
+	r.headStored = r.headIndex > 0 && (isOwn || !isUnused)
+	if !r.headStored {
+		// A call that has held the lock keeps its head and writes it again: somebody has deleted
+		// the record, but its nodes know the run by that name.
+		if !r.hasLocked {
+			r.Head = Head{}
 		}
 		return nil
-	case mine, checked, o.payload == nil, head.Checksum == nil && o.StoppedBy != nil, bytes.Equal(head.Checksum, sum(o.payload, head.Salt)):
-		o.Head = head
-		return nil
 	}
-	o.Head, o.Acked, o.StoppedBy = Head{}, nil, nil
-	return ErrConflict
+
+	if !isOwn && !r.matchesPayload(head) {
+		r.Head = Head{}
+		r.Acked = nil
+		r.StoppedBy = nil
+		return ErrConflict
+	}
+	r.Head = head
+	return nil
 }
 
-// sum returns a salted checksum.
-func sum(text, salt []byte) []byte {
-	sum, err := pbkdf2.Key(sha256.New, string(text), salt, Iterations, sha256.Size)
+// matchesPayload reports whether a head is for the same command as this call.
+func (r *Record) matchesPayload(head Head) bool {
+	if r.isStop {
+		return true
+	}
+	if head.Checksum == nil && r.StoppedBy != nil {
+		return true // the ID was stopped before its first call, for every command
+	}
+
+	// The checksum is slow on purpose, so do not compute it again for the same head.
+	isUnchanged := bytes.Equal(head.Checksum, r.Head.Checksum) && bytes.Equal(head.Salt, r.Head.Salt)
+	if r.Head.Checksum != nil && isUnchanged {
+		return true
+	}
+	return bytes.Equal(head.Checksum, checksum(r.call.Payload, head.Salt))
+}
+
+// checksum returns the salted checksum of a payload.
+func checksum(payload, salt []byte) []byte {
+	sum, err := pbkdf2.Key(sha256.New, string(payload), salt, Iterations, sha256.Size)
 	if err != nil {
 		panic(err) // only for sizes that are not allowed
 	}
 	return sum
 }
 
-// WaitUnlocked waits until no other call drives the order, and reads what is known of it. If a call has
-// ended without settling its session, Wait does that.
-func (o *Record) WaitUnlocked(ctx context.Context) error {
-	for {
-		if err := o.read(ctx); err != nil {
-			return err
-		}
-		over := time.Since(o.Created) > o.TTL && !(o.hasLocked && o.stored)
-		switch {
-		case o.payload != nil && o.StoppedBy == nil && o.Salt != nil && (o.Expired || over):
-			return fmt.Errorf("%w: it was first used at %s, with a TTL of %v", ErrExpired, o.Created.Local().Format(time.DateTime), o.TTL)
-		case o.lockHolder != "":
-			if err := o.await(ctx); err != nil {
-				return err
-			}
-		case o.lastHolder != "":
-			if _, err := o.checkpoint(ctx, false); err != nil {
-				return err
-			}
-		default:
-			return nil
-		}
-	}
-}
-
-const (
-	// A waiting call asks Consul again after waitTime at the latest. If the driving call is on
-	// this machine, that is shorter, so as to notice a crash.
-	waitTime      = 30 * time.Second
-	localWaitTime = time.Second
-)
-
-// await waits until the session that drives the order has gone. If that belongs to a process of
-// this machine that has crashed, await ends it.
-func (o *Record) await(ctx context.Context) error {
-	session := &consul.Session{Client: o.client, ID: o.lockHolder}
-	name := ""
-	if entry, err := session.Read(ctx); err == nil {
-		name = entry.Name
-	}
-	o.client.Log.Info("another call holds the lock of the ID: waiting for it", "session", name, "if it has crashed, for", consul.SessionLifetime)
-	wait := waitTime
-	if consul.IsLocal(name) {
-		wait = localWaitTime
-	}
-	for index := o.lockIndex; ; {
-		if consul.HasCrashed(name) {
-			o.client.Log.Info("that call has crashed: releasing its lock")
-			return session.Destroy(ctx)
-		}
-		pair, next, err := o.watch(ctx, "lock", index, wait)
-		if err != nil || pair == nil || pair.Session != o.lockHolder {
-			return err
-		}
-		index = next
-	}
-}
-
-// watch returns a key once its index has changed, or when the time has passed.
-func (o *Record) watch(ctx context.Context, name string, index uint64, wait time.Duration) (pair *api.KVPair, next uint64, err error) {
-	hold, err := o.client.Pool.MayBlock(ctx)
-	if err != nil {
-		return nil, 0, err
-	}
-	op := consul.Operation{Action: "watch the record of the ID", Permission: o.need(), RetryFor: o.RetryFor, Blocking: hold, Background: true, Timeout: wait + consul.RequestTimeout}
-	if !hold {
-		if !consul.Sleep(ctx, min(wait, localWaitTime)) {
-			return nil, 0, consul.ContextError(ctx)
-		}
-		index = 0
-	}
-	err = o.client.Do(ctx, op, func(ctx context.Context) error {
-		q := o.client.Query(ctx)
-		q.WaitIndex, q.WaitTime = index, wait
-		found, meta, err := o.client.API.KV().Get(o.key(name), q)
-		if err == nil {
-			err = consul.CheckAnswer(meta, found == nil)
-		}
-		if err != nil {
-			index = 0 // a new leader may count anew
-			return err
-		}
-		if pair, next = found, meta.LastIndex; next < index {
-			next = 0
-		}
-		return nil
-	})
-	return pair, next, err
-}
-
-// WaitStopped returns when the order is stopped, or ctx ends. It may run beside other methods.
-func (o *Record) WaitStopped(ctx context.Context) {
-	for index := uint64(0); ctx.Err() == nil; {
-		pair, next, err := o.watch(ctx, "stop", index, waitTime)
-		if pair != nil {
-			return
-		}
-		if index = next; err != nil {
-			index = 0
-		}
-		consul.Sleep(ctx, localWaitTime/4) // changes of other keys wake it too
-	}
-}
-
-// TryLock makes this call the one that drives the order. It returns false, after a moment, if something
-// has changed since Wait.
-func (o *Record) TryLock(ctx context.Context, session string) (bool, error) {
-	ops := []*api.KVTxnOp{{Verb: api.KVLock, Key: o.LockKey(), Session: session, Value: []byte(session)}}
-	if o.StoppedBy == nil {
-		ops = append(ops, &api.KVTxnOp{Verb: api.KVCheckNotExists, Key: o.key("stop")})
-	}
-	before := o.Head
-	if o.Salt == nil {
-		o.Head = Head{Version: version, Run: o.run, Salt: make([]byte, 16), Created: time.Now(), TTL: o.retention}
-		rand.Read(o.Salt)
-		o.Checksum = sum(o.payload, o.Salt)
-	}
-	if !o.stored {
-		ops = append(ops, &api.KVTxnOp{Verb: api.KVCAS, Key: o.key("head"), Value: marshal(o.Head), Index: o.headIndex},
-			&api.KVTxnOp{Verb: api.KVSet, Key: o.expiry(o.Created.Add(o.TTL))})
-	}
-	refusals, err := o.transact(ctx, "lock the ID", append([]*api.KVTxnOp{o.unchanged()}, ops...))
-	if err == nil && len(refusals) > 0 {
-		// The answer to an earlier try may have been lost.
-		refusals, err = o.transact(ctx, "check the lock of the ID", []*api.KVTxnOp{o.lockedBy(session)})
-	}
-	if err != nil || len(refusals) > 0 {
-		o.Head = before
-		consul.Sleep(ctx, localWaitTime/10)
-		return false, err
-	}
-	o.hasLocked, o.first = true, len(o.Acked) == 0
-	return true, nil
-}
-
-// CheckLock returns an error if the session does not drive the order any more, or the order is stopped.
-func (o *Record) CheckLock(ctx context.Context, session string) error {
-	refusals, err := o.transact(ctx, "check whether the ID is stopped", []*api.KVTxnOp{
-		o.lockedBy(session), {Verb: api.KVCheckNotExists, Key: o.key("stop")},
-	})
-	if err == nil && len(refusals) > 0 {
-		err = fmt.Errorf("%w: the ID was stopped, or its record deleted", consul.ErrSessionLost)
-	}
-	return err
-}
-
-// unchanged returns a check that nobody has driven or settled the order since it was read.
-func (o *Record) unchanged() *api.KVTxnOp {
-	if o.lockIndex == 0 {
-		return &api.KVTxnOp{Verb: api.KVCheckNotExists, Key: o.LockKey()}
-	}
-	return &api.KVTxnOp{Verb: api.KVCheckIndex, Key: o.LockKey(), Index: o.lockIndex}
-}
-
-// lockedBy returns a check that a session drives the order.
-func (o *Record) lockedBy(session string) *api.KVTxnOp {
-	return &api.KVTxnOp{Verb: api.KVCheckSession, Key: o.LockKey(), Session: session}
-}
-
-func (o *Record) transact(ctx context.Context, doing string, ops []*api.KVTxnOp) (consul.TxnErrors, error) {
-	return o.client.Apply(ctx, consul.Operation{Action: doing, Permission: o.need()}, ops...)
-}
-
-// RequestStop stops the order for all calls. It notes that first, and then ends the session of the call
-// that drives the order, so it misses none that begins meanwhile. If no call had the ID
-// before, it is spent, and the error says so.
-func (o *Record) RequestStop(ctx context.Context) error {
-	o.payload = nil
-	for {
-		if err := o.read(ctx); err != nil {
-			return err
-		}
-		if o.StoppedBy != nil {
-			return o.evictHolder(ctx)
-		}
-		stop := &api.KVTxnOp{Verb: api.KVCAS, Key: o.key("stop"), Value: marshal(StopMark{consul.Hostname(), time.Now()})}
-		ops := []*api.KVTxnOp{stop, {Verb: api.KVCheckIndex, Key: o.key("head"), Index: o.headIndex}}
-		if used := o.headIndex > 0; !used {
-			if err := o.mayRead(ctx); err != nil {
-				return err
-			}
-			now := time.Now()
-			head := Head{Version: version, Run: o.run, Salt: []byte(o.run), Created: now, Expired: true}
-			ops = []*api.KVTxnOp{stop, {Verb: api.KVCAS, Key: o.key("head"), Value: marshal(head)}, {Verb: api.KVCAS, Key: o.LockKey()},
-				{Verb: api.KVSet, Key: o.expiry(now.Add(tombstoneTTL))}}
-		}
-		if refusals, err := o.transact(ctx, "stop the ID", ops); err != nil || len(refusals) == 0 && o.headIndex == 0 {
-			return cmp.Or(err, errors.New("no call has used this ID: it is now stopped, and calls with it run nothing for 30 days"))
-		}
-	}
-}
-
-// evictHolder ends the session that drives the order, if a call of this library has made it.
-func (o *Record) evictHolder(ctx context.Context) error {
-	if o.lockHolder == "" {
-		return nil
-	}
-	session := &consul.Session{Client: o.client, ID: o.lockHolder}
-	entry, err := session.Read(ctx)
-	switch {
-	case errors.Is(err, consul.ErrSessionLost):
-		return nil
-	case err != nil:
-		return err
-	case !consul.IsOurs(entry.Name):
-		return fmt.Errorf("session %s of another program has locked %s", o.lockHolder, o.LockKey())
-	}
-	return session.Destroy(ctx)
-}
-
-// mayRead returns an error if the token can't read the record. Consul leaves such a record out of
-// lists, and only refuses a request for a single key.
-func (o *Record) mayRead(ctx context.Context) error {
-	op := consul.Operation{Action: "read the record of the ID", Permission: o.need()}
-	return o.client.Do(ctx, op, func(ctx context.Context) error {
-		_, _, err := o.client.API.KV().Get(o.key("head"), o.client.Query(ctx))
-		return err
-	})
-}
-
+// marshal returns a Head or a StopMark as JSON.
 func marshal(v any) []byte {
 	text, err := json.Marshal(v)
 	if err != nil {
 		panic(err) // these types can't fail
 	}
 	return text
-}
-
-// HasAcked reports whether a node has taken the command.
-func (o *Record) HasAcked(node string) bool {
-	_, taken := o.Acked[KeyOf(node)]
-	return taken
-}
-
-// AckedNames returns the nodes that have taken the command, sorted.
-func (o *Record) AckedNames() (names []string) {
-	for _, n := range o.Acked {
-		names = append(names, n.Name)
-	}
-	slices.Sort(names)
-	return names
 }

@@ -361,7 +361,7 @@ func TestForgedRecordRunsNothing(t *testing.T) {
 	}{
 		{
 			name:    "shell code as the name of the run",
-			forged:  map[string]string{"head": `{"Version": 4, "Run": "x'; touch /tmp/forged; '"}`},
+			forged:  map[string]string{"head": `{"Version": 4, "RunName": "x'; touch /tmp/forged; '"}`},
 			wantErr: unreadable,
 		},
 		{name: "an old version", forged: map[string]string{"head": `{"Version": 3}`}, wantErr: unreadable},

@@ -1,0 +1,198 @@
+// Package fence keeps nodes from starting a job that was offered to them.
+//
+// An agent locks its key "ack" before it starts a command, and gives up if that fails
+// (see docs/protocol.md, "Locking acks"). So a run can take that lock first, with a
+// second session. Exactly one of the two wins: either the node has acknowledged the
+// job, or it never will. Only then is it safe to offer the job again, or to report
+// that the node did not run the command.
+//
+// Start with [Locker.Lock].
+package fence
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/keys"
+)
+
+const (
+	// nodesPerTxn leaves room in each transaction for the check of the lease.
+	nodesPerTxn = consul.MaxTxnOps - 1
+
+	// parallelTxns is how many transactions are in flight at once. Consul commits
+	// concurrent transactions together, which is much faster for thousands of nodes.
+	parallelTxns = 8
+)
+
+// A Locker fences nodes out of one dispatch, whose job must not have been deleted yet.
+type Locker struct {
+	Session  *consul.Session // the run's session, under which agents write
+	Layout   keys.Layout     // of that session
+	Dispatch string
+
+	// Lease is a key that Session holds. Each transaction checks it, because once the
+	// session is gone, an agent's ack is no longer locked and a fence would overwrite it.
+	Lease string
+}
+
+// A Result says what became of the nodes. Those in neither list have acknowledged the
+// job, or were not reached because of an error.
+type Result struct {
+	Fenced  []string // they can no longer acknowledge the job
+	Foreign []string // another program has locked their acks, so nothing is certain
+}
+
+// Lock fences the named nodes. If it fails, the Result still has the nodes that were
+// decided before. It creates the session for fences if necessary, but not for an empty
+// list of names.
+func (l Locker) Lock(ctx context.Context, names []string) (Result, error) {
+	var result Result
+	if len(names) == 0 {
+		return result, nil
+	}
+	if err := l.Session.EnsureFenceSession(ctx); err != nil {
+		return result, err
+	}
+
+	for wave := range slices.Chunk(names, nodesPerTxn*parallelTxns) {
+		if err := l.lockInParallel(ctx, wave, &result); err != nil {
+			return result, err
+		}
+	}
+	return result, nil
+}
+
+// lockInParallel makes one transaction for each group of nodes, all at once, and adds
+// their outcomes to result. It returns the first error.
+func (l Locker) lockInParallel(ctx context.Context, names []string, result *Result) error {
+	var (
+		transactions sync.WaitGroup
+		mu           sync.Mutex // guards result and firstErr
+		firstErr     error
+	)
+	for group := range slices.Chunk(names, nodesPerTxn) {
+		transactions.Go(func() {
+			decided, err := l.lockGroup(ctx, group)
+
+			mu.Lock()
+			defer mu.Unlock()
+			result.Fenced = append(result.Fenced, decided.Fenced...)
+			result.Foreign = append(result.Foreign, decided.Foreign...)
+			if firstErr == nil {
+				firstErr = err
+			}
+		})
+	}
+	transactions.Wait()
+	return firstErr
+}
+
+// An attempt is the nodes of one transaction, by what is known of their acks.
+type attempt struct {
+	unlocked []string // the transaction locks their acks
+	locked   []string // the transaction checks that their agents hold the lock
+	foreign  []string // another program holds the lock, so they are left out
+}
+
+// lockGroup fences as many nodes as fit into a transaction.
+//
+// A transaction fails as a whole if one ack is locked already. It is then repeated, and
+// for that node only checks who holds the lock: its agent, or another program.
+func (l Locker) lockGroup(ctx context.Context, names []string) (Result, error) {
+	client := l.Session.Client
+	current := attempt{unlocked: names}
+	for {
+		failed, err := client.Apply(ctx, l.operation(), l.txnOps(current)...)
+		if err != nil {
+			return Result{}, err
+		}
+		if len(failed) == 0 {
+			client.Log.Debug("fenced", "dispatch", l.Dispatch, "nodes", current.unlocked)
+			return Result{Fenced: current.unlocked, Foreign: current.foreign}, nil
+		}
+
+		current, err = l.nextAttempt(ctx, current, failed)
+		if err != nil {
+			return Result{}, err
+		}
+	}
+}
+
+// txnOps returns the operations of an attempt: the check of the lease, the locks, and
+// then the checks of locked acks. nextAttempt relies on this order.
+func (l Locker) txnOps(a attempt) []*api.KVTxnOp {
+	ops := []*api.KVTxnOp{{Verb: api.KVCheckSession, Key: l.Lease, Session: l.Session.ID}}
+	for _, name := range a.unlocked {
+		ops = append(ops, &api.KVTxnOp{
+			Verb:    api.KVLock,
+			Key:     l.Layout.Ack(l.Dispatch, name),
+			Session: l.Session.FenceSession().ID,
+		})
+	}
+	for _, name := range a.locked {
+		ops = append(ops, &api.KVTxnOp{
+			Verb:    api.KVCheckSession,
+			Key:     l.Layout.Ack(l.Dispatch, name),
+			Session: l.Session.ID,
+		})
+	}
+	return ops
+}
+
+// nextAttempt sorts the nodes of a failed transaction by why their operations failed.
+// It returns an error if the cause is that a session is gone.
+func (l Locker) nextAttempt(ctx context.Context, last attempt, failed consul.TxnErrors) (attempt, error) {
+	const leaseIndex, firstLockIndex = 0, 1
+	next := attempt{foreign: last.foreign}
+
+	for i, name := range last.unlocked {
+		reason, hasFailed := failed[firstLockIndex+i]
+		switch {
+		case !hasFailed:
+			next.unlocked = append(next.unlocked, name)
+		case strings.Contains(reason, "lock is already held"):
+			next.locked = append(next.locked, name)
+		case strings.Contains(reason, "due to lock delay"):
+			// A session that held the ack has just ended. If that was not the run's own,
+			// it was another program's.
+			if _, err := l.Session.Read(ctx); err != nil {
+				return attempt{}, err
+			}
+			next.foreign = append(next.foreign, name)
+		default:
+			return attempt{}, l.sessionLost(reason)
+		}
+	}
+
+	firstCheckIndex := firstLockIndex + len(last.unlocked)
+	for i, name := range last.locked {
+		if _, hasFailed := failed[firstCheckIndex+i]; hasFailed {
+			next.foreign = append(next.foreign, name)
+		} else {
+			next.locked = append(next.locked, name)
+		}
+	}
+
+	if reason, hasFailed := failed[leaseIndex]; hasFailed {
+		return attempt{}, l.sessionLost(reason)
+	}
+	return next, nil
+}
+
+func (l Locker) operation() consul.Operation {
+	return consul.Operation{
+		Action:     "fence nodes under " + l.Layout.Job(l.Dispatch),
+		Permission: "key:write and key:read on " + l.Layout.Folder(),
+	}
+}
+
+func (l Locker) sessionLost(reason string) error {
+	return fmt.Errorf("%s: %w: %s", l.operation().Action, consul.ErrSessionLost, reason)
+}

@@ -1,0 +1,193 @@
+package idempotency
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec/internal/consul"
+)
+
+const (
+	// longPollWait is the longest that a waiting call's request blocks.
+	longPollWait = 30 * time.Second
+
+	// pollInterval is how often a waiting call looks if it can't rely on a blocking query: if
+	// connections are scarce, or to notice that a lock holder on this machine has crashed.
+	pollInterval = time.Second
+
+	// contentionDelay keeps calls that compete for the lock from spinning.
+	contentionDelay = 100 * time.Millisecond
+
+	saltSize = 16 // in bytes; the minimum of NIST SP 800-132
+)
+
+// LockKey returns the key that the lock holder's session has locked.
+func (r *Record) LockKey() string { return r.store.key(lockKey) }
+
+// WaitUnlocked reads the record once no call holds the lock. If the last holder has ended without
+// a checkpoint, WaitUnlocked makes it. So afterwards Acked has every node that has started the
+// command. It fails with ErrConflict or ErrExpired if this call may not use the ID.
+func (r *Record) WaitUnlocked(ctx context.Context) error {
+	for {
+		if err := r.read(ctx); err != nil {
+			return err
+		}
+		if r.hasExpired() {
+			return fmt.Errorf("%w: it was first used at %s, with a TTL of %v",
+				ErrExpired, r.Head.Created.Local().Format(time.DateTime), r.Head.TTL)
+		}
+
+		var err error
+		switch {
+		case r.lockHolder != "":
+			err = r.waitForHolder(ctx)
+		case r.lastHolder != "":
+			_, err = r.checkpointLastHolder(ctx, keepUnused)
+		default:
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// hasExpired reports whether this call comes too late.
+func (r *Record) hasExpired() bool {
+	// Stop is never too late, and a stopped ID is reported as such.
+	isUnused := r.Head.Salt == nil
+	if r.isStop || r.StoppedBy != nil || isUnused {
+		return false
+	}
+
+	// A call that has started in time may finish, unless its nodes have been deleted.
+	startedInTime := r.hasLocked && r.headStored
+	return r.Head.Expired || (!startedInTime && time.Since(r.Head.Created) > r.Head.TTL)
+}
+
+// waitForHolder waits until the holder's session has released the lock. If it belongs to a
+// process on this machine that has crashed, waitForHolder destroys it instead of waiting for
+// its TTL.
+func (r *Record) waitForHolder(ctx context.Context) error {
+	log := r.store.client.Log
+	holder := &consul.Session{Client: r.store.client, ID: r.lockHolder}
+
+	var holderName string // it names the process; without it, only the TTL helps after a crash
+	if entry, err := holder.Read(ctx); err == nil {
+		holderName = entry.Name
+	}
+	log.Info("another call holds the lock of the ID: waiting for it",
+		"session", holderName, "if it has crashed, for", consul.SessionLifetime)
+
+	watch := keyWatch{
+		store:    r.store,
+		name:     lockKey,
+		index:    r.lockIndex,
+		wait:     longPollWait,
+		retryFor: r.call.RetryFor,
+	}
+	if consul.IsLocal(holderName) {
+		watch.wait = pollInterval
+	}
+
+	for !consul.HasCrashed(holderName) {
+		lock, err := watch.next(ctx)
+		if err != nil {
+			return err
+		}
+		if lock == nil || lock.Session != holder.ID {
+			return nil
+		}
+	}
+	log.Info("that call has crashed: releasing its lock")
+	return holder.Destroy(ctx)
+}
+
+// TryLock takes the lock with a session, and creates the record if this is the first call. It
+// returns false if the record has changed since WaitUnlocked, which the caller then calls again.
+func (r *Record) TryLock(ctx context.Context, session string) (bool, error) {
+	head := r.Head
+	if head.Salt == nil {
+		head = r.newHead()
+	}
+
+	ops := []*api.KVTxnOp{
+		r.checkUnchanged(),
+		{Verb: api.KVLock, Key: r.LockKey(), Session: session, Value: []byte(session)},
+	}
+	if r.StoppedBy == nil {
+		ops = append(ops, r.checkNotStopped())
+	}
+	if !r.headStored {
+		ops = append(ops,
+			&api.KVTxnOp{Verb: api.KVCAS, Key: r.store.key(headKey), Value: marshal(head), Index: r.headIndex},
+			&api.KVTxnOp{Verb: api.KVSet, Key: r.store.expiryKey(head.expiresAt())},
+		)
+	}
+
+	failed, err := r.store.transact(ctx, "lock the ID", ops...)
+	if err == nil && len(failed) > 0 {
+		// An earlier attempt whose answer was lost may have taken the lock.
+		failed, err = r.store.transact(ctx, "check the lock of the ID", r.checkHolder(session))
+	}
+	if err != nil || len(failed) > 0 {
+		consul.Sleep(ctx, contentionDelay)
+		return false, err
+	}
+
+	r.Head = head
+	r.hasLocked = true
+	r.isFirst = len(r.Acked) == 0
+	return true, nil
+}
+
+// newHead returns the head of a record whose first call this is.
+func (r *Record) newHead() Head {
+	salt := make([]byte, saltSize)
+	rand.Read(salt) // it never fails
+	return Head{
+		Version:  version,
+		RunName:  r.call.RunName,
+		Salt:     salt,
+		Created:  time.Now(),
+		TTL:      r.call.TTL,
+		Checksum: checksum(r.call.Payload, salt),
+	}
+}
+
+// CheckLock fails with consul.ErrSessionLost if the session no longer holds the lock, or the ID
+// has been stopped.
+func (r *Record) CheckLock(ctx context.Context, session string) error {
+	failed, err := r.store.transact(ctx, "check whether the ID is stopped",
+		r.checkHolder(session), r.checkNotStopped())
+	if err != nil {
+		return err
+	}
+	if len(failed) > 0 {
+		return fmt.Errorf("%w: the ID was stopped, or its record deleted", consul.ErrSessionLost)
+	}
+	return nil
+}
+
+// checkUnchanged returns a check that nobody has taken the lock or made a checkpoint since the
+// record was read.
+func (r *Record) checkUnchanged() *api.KVTxnOp {
+	if r.lockIndex == 0 {
+		return &api.KVTxnOp{Verb: api.KVCheckNotExists, Key: r.LockKey()}
+	}
+	return &api.KVTxnOp{Verb: api.KVCheckIndex, Key: r.LockKey(), Index: r.lockIndex}
+}
+
+// checkHolder returns a check that a session holds the lock.
+func (r *Record) checkHolder(session string) *api.KVTxnOp {
+	return &api.KVTxnOp{Verb: api.KVCheckSession, Key: r.LockKey(), Session: session}
+}
+
+// checkNotStopped returns a check that there is no stop mark.
+func (r *Record) checkNotStopped() *api.KVTxnOp {
+	return &api.KVTxnOp{Verb: api.KVCheckNotExists, Key: r.store.key(stopKey)}
+}

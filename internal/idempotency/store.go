@@ -1,0 +1,167 @@
+package idempotency
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/keys"
+)
+
+// noRetry is a retry time that allows a single attempt.
+const noRetry = time.Nanosecond
+
+// A store spells the keys of one record and makes the requests for them. It has no state, so
+// several goroutines may use it.
+type store struct {
+	client *consul.Client
+	prefix string // of all keys, without a trailing slash
+	name   string // of the record's folder
+}
+
+// root returns the folder of all records.
+func (s store) root() string { return s.prefix + "/ids/" }
+
+// folder returns the folder of this record.
+func (s store) folder() string { return s.root() + s.name + "/" }
+
+// key returns a key of this record.
+func (s store) key(name string) string { return s.folder() + name }
+
+// sessionFolder returns the folder in which agents have written under a session.
+func (s store) sessionFolder(session string) string {
+	return keys.Layout{Prefix: s.prefix, Session: session}.Folder()
+}
+
+// operation describes a request for the record.
+func (s store) operation(action string) consul.Operation {
+	return consul.Operation{Action: action, Permission: "key:read and key:write on " + s.root()}
+}
+
+// transact applies operations, all or none, and returns why some have failed. It repeats the
+// request if the answer is lost, so an operation may fail because of an earlier attempt.
+func (s store) transact(ctx context.Context, action string, ops ...*api.KVTxnOp) (consul.TxnErrors, error) {
+	return s.client.Apply(ctx, s.operation(action), ops...)
+}
+
+// readAll returns all keys of the record with their values, by a consistent read.
+func (s store) readAll(ctx context.Context) (api.KVPairs, error) {
+	op := s.operation("read the record of the ID")
+	if !s.client.Reached.Load() {
+		op.RetryFor = consul.StartRetryTime
+	}
+
+	var pairs api.KVPairs
+	err := s.client.Do(ctx, op, func(ctx context.Context) error {
+		query := s.client.Query(ctx)
+		query.RequireConsistent = true
+
+		found, meta, err := s.client.API.KV().List(s.folder(), query)
+		if err != nil {
+			return err
+		}
+		pairs = found
+		return consul.CheckAnswer(meta, len(found) == 0)
+	})
+	if err != nil {
+		return nil, err
+	}
+	s.client.Reached.Store(true)
+
+	// A faulty server or gateway may answer with null in the list.
+	return slices.DeleteFunc(pairs, func(pair *api.KVPair) bool { return pair == nil }), nil
+}
+
+// get returns one key of the record, or nil if it does not exist. It makes a single request.
+func (s store) get(ctx context.Context, name string) (*api.KVPair, error) {
+	pair, _, err := s.client.API.KV().Get(s.key(name), s.client.Query(ctx))
+	return pair, err
+}
+
+// list returns the keys in any folder, cut off after the separator if that is not empty.
+func (s store) list(ctx context.Context, folder, separator string, retryFor time.Duration) ([]string, error) {
+	op := consul.Operation{
+		Action:     "list keys under " + folder,
+		Permission: "key:list on " + folder,
+		RetryFor:   retryFor,
+	}
+
+	var names []string
+	err := s.client.Do(ctx, op, func(ctx context.Context) error {
+		found, meta, err := s.client.API.KV().Keys(folder, separator, s.client.Query(ctx))
+		if err != nil {
+			return err
+		}
+		names = found
+		return consul.CheckAnswer(meta, len(found) == 0)
+	})
+	return names, err
+}
+
+// A keyWatch long-polls one key of a record.
+type keyWatch struct {
+	store    store
+	name     string        // of the key
+	index    uint64        // of the last answer; 0 asks for an answer at once
+	wait     time.Duration // the longest that one request blocks
+	retryFor time.Duration // how long an outage may last
+}
+
+// next returns the key once its index has changed or the wait is over. It returns nil if the key
+// does not exist.
+func (w *keyWatch) next(ctx context.Context) (*api.KVPair, error) {
+	client := w.store.client
+	mayBlock, err := client.Pool.MayBlock(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if !mayBlock {
+		// Connections are scarce, so poll.
+		if !consul.Sleep(ctx, min(w.wait, pollInterval)) {
+			return nil, consul.ContextError(ctx)
+		}
+		w.index = 0
+	}
+
+	op := w.store.operation("watch the record of the ID")
+	op.RetryFor = w.retryFor
+	op.Timeout = w.wait + consul.RequestTimeout
+	op.Blocking = mayBlock
+	op.Background = true
+
+	var pair *api.KVPair
+	err = client.Do(ctx, op, func(ctx context.Context) (err error) {
+		pair, err = w.request(ctx)
+		return err
+	})
+	return pair, err
+}
+
+// request makes one blocking query, and sets the index for the next.
+func (w *keyWatch) request(ctx context.Context) (*api.KVPair, error) {
+	client := w.store.client
+	query := client.Query(ctx)
+	query.WaitIndex = w.index
+	query.WaitTime = w.wait
+
+	pair, meta, err := client.API.KV().Get(w.store.key(w.name), query)
+	if err == nil {
+		err = consul.CheckAnswer(meta, pair == nil)
+	}
+
+	// The index may go backwards, as after a restore or with a new leader. Consul's manual says
+	// to start from 0 then.
+	if err != nil {
+		w.index = 0
+		return nil, err
+	}
+	if meta.LastIndex < w.index {
+		w.index = 0
+	} else {
+		w.index = meta.LastIndex
+	}
+	return pair, nil
+}

@@ -1,0 +1,216 @@
+package consulexec
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/consulexec/consulexec/internal/catalog"
+	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/keys"
+	"github.com/consulexec/consulexec/internal/nodes"
+	"github.com/consulexec/consulexec/internal/reader"
+)
+
+// watch long-polls the session's keys, calls the callbacks for what the nodes write, and
+// reconciles after each listing. It returns nil when all nodes have ended.
+//
+// A timeout alone never decides anything about a node, because Consul may be too busy for the
+// node's writes. When a deadline passes, watch probes Consul, which leads to a fresh listing.
+func (r *run) watch() error {
+	ctx := r.sessions.ctx
+	clock := &r.client.Clock
+	poller := r.sessions.startReader()
+
+	var listedAt time.Time // all that nodes wrote before this time has arrived
+	var probedAt time.Time // a probe is under way while this is after listedAt
+	alarm := clock.Alarm(r.nodes.NextDeadline())
+
+	for {
+		var update reader.Update
+		var err error
+
+		eventReady, eventDelay := r.jobs.queue.Next()
+		select {
+		case <-ctx.Done():
+			// The check below returns the error.
+		case <-eventDelay:
+			// The next round asks the queue again.
+		case <-eventReady:
+			err = r.jobs.queue.Fire(ctx)
+		case health := <-r.sessions.health:
+			r.nodes.UpdateHealth(health)
+		case <-alarm:
+			// The alarm is early if the clock has stood still meanwhile.
+			deadline := r.nodes.NextDeadline()
+			now := clock.Now()
+			if !deadline.IsZero() && !deadline.After(now) {
+				probedAt = now
+				r.sessions.probe(poller, now)
+			}
+		case update = <-poller.Updates:
+			r.apply(update)
+			err = update.Err
+		}
+
+		if !update.ListedAt.IsZero() {
+			listedAt = update.ListedAt
+			err = r.reconcile(listedAt)
+			if err == nil && r.nodes.Done(listedAt) {
+				return nil
+			}
+		}
+
+		r.notify() // even after an error: the run may spend minutes in recovery next
+		if err != nil {
+			return err
+		}
+		if err := r.sessions.err(); err != nil {
+			return err
+		}
+
+		// Finding the next deadline visits every node. Skip that in the middle of a listing,
+		// and while a probe is about to bring one.
+		isProbing := probedAt.After(listedAt)
+		if update.Records == nil && !isProbing {
+			alarm = clock.Alarm(r.nodes.NextDeadline())
+		}
+	}
+}
+
+// apply records what nodes have written, or that it could not be read.
+func (r *run) apply(update reader.Update) {
+	if update.Err != nil {
+		r.unreadable += consul.SessionLifetime // the reader has tried for so long
+	} else if update.Records != nil {
+		r.unreadable = 0
+	}
+
+	for _, record := range update.Records {
+		accepted := r.applyRecord(record, update.ReceivedAt)
+
+		// Under the runner, late keys are normal: several jobs of a node may be writing.
+		if !accepted && !r.cfg.spec.NeedsRunner() {
+			r.client.Log.Warn("ignoring a late key", "node", record.Key.Node, "key", record.Key.Kind)
+		}
+	}
+}
+
+// applyRecord passes one key to the nodes. It returns false if the key came too late to count.
+func (r *run) applyRecord(record reader.Record, now time.Time) bool {
+	key := record.Key
+	switch key.Kind {
+	case keys.Ack:
+		return r.nodes.Ack(key.Node, key.Dispatch, now)
+	case keys.Exit:
+		code, err := keys.ParseExit(record.Value)
+		return r.nodes.Exit(key.Node, key.Dispatch, code, err, now)
+	default:
+		return r.nodes.Output(key.Node, key.Dispatch, record.Value, record.Incomplete, now)
+	}
+}
+
+// notify calls the callbacks for all that is new. It does nothing before OnSubmit, and nothing
+// while the run kills its commands, which no callback may delay.
+//
+// A callback may end the context, so check r.sessions.err afterwards.
+func (r *run) notify() {
+	if r.shutdown == shutdownNone && r.reporter.hasSubmitted() {
+		r.reporter.flush()
+	}
+}
+
+// notifySubmit is like notify, but first calls OnSubmit if that has not happened yet.
+func (r *run) notifySubmit() {
+	if r.shutdown == shutdownNone {
+		r.reporter.submit()
+		r.reporter.flush()
+	}
+}
+
+// reconcile does what the nodes need: it closes dispatches, fences silent nodes, and sends
+// offers and queries. All that the nodes wrote before listedAt must have been applied. It
+// returns errGateDue if the next batch needs approval.
+func (r *run) reconcile(listedAt time.Time) error {
+	ctx := r.sessions.ctx
+
+	plan, isDone, err := r.plan(ctx, listedAt)
+	if isDone || err != nil {
+		return err
+	}
+	if len(plan.Fence) == 0 {
+		return r.jobs.send(ctx, plan)
+	}
+
+	if err := r.jobs.fence(ctx, plan.Fence); err != nil {
+		return err
+	}
+	r.explainSilence()
+
+	// Plan again: fenced nodes get another offer, or make room for others. Nodes that this
+	// plan still wants fenced have acknowledged the job, which the next listing will show.
+	plan, isDone, err = r.plan(ctx, listedAt)
+	if isDone || err != nil {
+		return err
+	}
+	return r.jobs.send(ctx, plan)
+}
+
+// plan asks the nodes what to do, and carries out the parts that start nothing on any node.
+// isDone says that all nodes have ended.
+func (r *run) plan(ctx context.Context, listedAt time.Time) (plan nodes.Plan, isDone bool, err error) {
+	plan = r.nodes.Plan(listedAt)
+
+	// The callbacks come before further offers, so that one which ends the context prevents
+	// them. But if all nodes have ended, that wins over the cancellation.
+	r.notify()
+	if r.nodes.Done(listedAt) {
+		return plan, true, nil
+	}
+	if err := r.sessions.err(); err != nil {
+		return plan, false, err
+	}
+
+	r.jobs.close(ctx, plan.Close, &r.sessions.tasks)
+	if r.nodes.BatchAtGate() != nil {
+		return plan, false, errGateDue
+	}
+	if plan.LookUp {
+		r.sessions.lookUp(plan.Silent)
+	}
+	return plan, false, nil
+}
+
+// explainSilence finds out why the nodes that were just given up did not respond. If the catalog
+// does not know, it names the most likely causes.
+func (r *run) explainSilence() {
+	silent := r.nodes.Unexplained()
+	if silent == nil {
+		return
+	}
+
+	reasons := catalog.ExplainSilence(r.sessions.ctx, r.client, silent)
+	guess := fmt.Errorf("most likely disable_remote_exec is true there, "+
+		"its agent's token lacks key:write on %q, or it has just gone down", r.cfg.prefix)
+
+	for _, name := range silent {
+		reason := reasons[name]
+		isDown := errors.Is(reason, catalog.ErrDown)
+		hasLeft := errors.Is(reason, catalog.ErrLeft)
+
+		// The node would not have been selected if this had happened a moment earlier.
+		isUnselected := (isDown && r.cfg.noDown) || (hasLeft && r.cfg.names == nil)
+
+		switch {
+		case isUnselected:
+			r.nodes.Remove(r.nodes.Node(name))
+		case isDown, hasLeft:
+			r.nodes.MarkDown(name, reason)
+		case reason != nil:
+			r.nodes.Node(name).Reason = reason
+		default:
+			r.nodes.Node(name).Reason = guess
+		}
+	}
+}
