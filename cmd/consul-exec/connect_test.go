@@ -1,86 +1,219 @@
 package main
 
 import (
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"io"
+	"log"
 	"net/http"
 	"net/http/httptest"
-	"net/url"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
+
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
 )
 
-// TestRedirect has a server that sends requests elsewhere. Token and job go only to the host that
-// the user has named.
-func TestRedirect(t *testing.T) {
+// writeKeyPair writes the certificate and the key of a server to files.
+func writeKeyPair(t *testing.T, server *httptest.Server) (certFile, keyFile string) {
+	key, err := x509.MarshalPKCS8PrivateKey(server.TLS.Certificates[0].PrivateKey)
+	if err != nil {
+		t.Fatal(err)
+	}
+	certPEM := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})
+	keyPEM := pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})
+	return fixture.TempFile(t, string(certPEM)), fixture.TempFile(t, string(keyPEM))
+}
+
+func TestTLSAndTokenComeFromFlagsAndEnvironment(t *testing.T) {
 	t.Parallel()
-	consul := newServer(t, answer("a", "", 0))
-	var asked, stolen atomic.Int32
-	thief := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		stolen.Add(1)
-		consul.ServeHTTP(w, r)
+
+	type credentials struct {
+		token      string
+		clientCert bool
+	}
+	var received atomic.Value // the credentials of the last request
+
+	cluster := fixture.NewCluster(t, fixture.AnsweringNode("a", "", 0))
+	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		received.Store(credentials{
+			token:      r.Header.Get("X-Consul-Token"),
+			clientCert: len(r.TLS.PeerCertificates) > 0,
+		})
+		cluster.ServeHTTP(w, r)
+	}))
+	server.TLS = &tls.Config{ClientAuth: tls.RequestClientCert}
+	server.Config.ErrorLog = log.New(io.Discard, "", 0)
+	server.StartTLS()
+	defer server.Close()
+
+	certFile, keyFile := writeKeyPair(t, server)
+	tokenFile := fixture.TempFile(t, "from-file\n")
+	trust := "-ca-file=" + certFile
+
+	tests := []struct {
+		name    string
+		args    []string
+		env     []string
+		want    credentials
+		wantErr string
+	}{
+		{name: "unknown authority", wantErr: "certificate"},
+		{name: "CA file", args: []string{trust}},
+		{name: "CA path", args: []string{"-ca-path=" + filepath.Dir(certFile)}},
+		{name: "CA variable", env: []string{"CONSUL_CACERT=" + certFile}},
+		{name: "server name", args: []string{trust, "-tls-server-name=example.com"}},
+		{name: "wrong server name", args: []string{trust, "-tls-server-name=example.org"}, wantErr: "example.org"},
+		{
+			name: "client certificate",
+			args: []string{trust, "-client-cert=" + certFile, "-client-key=" + keyFile},
+			want: credentials{clientCert: true},
+		},
+		{name: "token flag", args: []string{trust, "-token=given"}, want: credentials{token: "given"}},
+		{
+			name: "token file wins over token",
+			args: []string{trust, "-token=given", "-token-file=" + tokenFile},
+			want: credentials{token: "from-file"},
+		},
+		{
+			name: "token variable",
+			args: []string{trust},
+			env:  []string{"CONSUL_HTTP_TOKEN=variable"},
+			want: credentials{token: "variable"},
+		},
+		{
+			name: "empty flag keeps the variable",
+			args: []string{trust, "-token="},
+			env:  []string{"CONSUL_HTTP_TOKEN=variable"},
+			want: credentials{token: "variable"},
+		},
+		{
+			name: "flag wins over variable",
+			args: []string{trust, "-token=given"},
+			env:  []string{"CONSUL_HTTP_TOKEN=variable"},
+			want: credentials{token: "given"},
+		},
+		{
+			name: "token file variable",
+			args: []string{trust},
+			env:  []string{"CONSUL_HTTP_TOKEN_FILE=" + tokenFile},
+			want: credentials{token: "from-file"},
+		},
+		{
+			name: "flag wins over token file variable",
+			args: []string{trust, "-token=given"},
+			env:  []string{"CONSUL_HTTP_TOKEN_FILE=" + tokenFile},
+			want: credentials{token: "given"},
+		},
+		{name: "missing token file", args: []string{trust, "-token-file=/no/where"}, wantErr: "/no/where"},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			received.Store(credentials{})
+			cmd := newCommand(t, "127.0.0.1:1", append(test.args, "-http-addr="+server.URL+"/", "-list")...)
+			cmd.Env = append(cmd.Env, test.env...)
+
+			want := outcome{stdout: "a\n"}
+			if test.wantErr != "" {
+				want = outcome{status: 1, stderr: fixture.AnyText + test.wantErr + fixture.AnyText}
+			}
+			checkOutcome(t, cmd, want)
+
+			if got := received.Load(); got != test.want {
+				t.Errorf("the server got %+v, want %+v", got, test.want)
+			}
+		})
+	}
+}
+
+func TestTokenAndJobFollowRedirectsOnlyWithinTheOrigin(t *testing.T) {
+	t.Parallel()
+
+	cluster := fixture.NewCluster(t, fixture.AnsweringNode("a", "", 0))
+	thief := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		t.Errorf("another origin got a request for %s", r.URL)
 	})
-	other, secure := httptest.NewServer(thief), httptest.NewTLSServer(thief)
-	defer other.Close()
-	defer secure.Close()
-	var target, token atomic.Value
+	otherServer := httptest.NewServer(thief)
+	defer otherServer.Close()
+	otherTLSServer := httptest.NewTLSServer(thief)
+	defer otherTLSServer.Close()
+
+	// The gateway redirects from /old/PATH to TARGET/PATH.
+	var target atomic.Value
+	var redirects atomic.Int32
 	gateway := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if path, old := strings.CutPrefix(r.URL.Path, "/old"); old {
-			asked.Add(1)
-			token.Store(r.Header.Get("X-Consul-Token"))
-			http.Redirect(w, r, target.Load().(string)+path+"?"+r.URL.RawQuery, http.StatusTemporaryRedirect)
+		if token := r.Header.Get("X-Consul-Token"); token != "mine" {
+			t.Errorf("the gateway got the token %q, want mine", token)
+		}
+		path, isOld := strings.CutPrefix(r.URL.Path, "/old")
+		if !isOld {
+			cluster.ServeHTTP(w, r)
 			return
 		}
-		consul.ServeHTTP(w, r)
+		redirects.Add(1)
+		http.Redirect(w, r, target.Load().(string)+path+"?"+r.URL.RawQuery, http.StatusTemporaryRedirect)
 	}))
 	defer gateway.Close()
-	for _, to := range []string{"", gateway.URL, other.URL, secure.URL, strings.Replace(gateway.URL, "http:", "https:", 1), strings.Replace(gateway.URL, "127.0.0.1", "localhost", 1)} {
-		target.Store(to)
-		asked.Store(0)
-		_, stderr, status := consulExec(t, gateway.URL+"/old", "-token=mine", "true")
-		same := to == "" || to == gateway.URL
-		if (status == 0) != same || same == strings.Contains(stderr, "it redirects to "+to+": ") || token.Load() != "mine" || stolen.Load() > 0 {
-			t.Errorf("to %s: status %d, %d requests there, stderr %q", to, status, stolen.Load(), stderr)
-		}
-		if n := asked.Load(); !same && n > 4 { // it tries for seconds if Consul may come back
-			t.Errorf("to %s: %d requests", to, n)
-		}
+
+	tests := []struct {
+		name     string
+		target   string
+		followed bool
+	}{
+		{name: "relative", target: "", followed: true},
+		{name: "same origin", target: gateway.URL, followed: true},
+		{name: "other port", target: otherServer.URL},
+		{name: "other port and scheme", target: otherTLSServer.URL},
+		{name: "other scheme", target: strings.Replace(gateway.URL, "http:", "https:", 1)},
+		{name: "other name", target: strings.Replace(gateway.URL, "127.0.0.1", "localhost", 1)},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			target.Store(test.target)
+			redirects.Store(0)
+			cmd := newCommand(t, gateway.URL+"/old", "-token=mine", "true")
+
+			if test.followed {
+				checkOutcome(t, cmd, outcome{stdout: fixture.AnyText})
+				return
+			}
+			checkOutcome(t, cmd, outcome{status: 1, stderr: "…it redirects to " + test.target + ": ……"})
+			if n := redirects.Load(); n > 4 {
+				t.Errorf("%d requests, want at most 4: a refused redirect must not be retried", n)
+			}
+		})
 	}
 }
 
-// TestSameHost has names that look alike. net/http takes İ for another letter than i.
-func TestSameHost(t *testing.T) {
-	for host, want := range map[string]bool{"firm.example:80": true, "FIRM.example": true, "fİrm.example": false} {
-		to := &http.Request{URL: &url.URL{Scheme: "http", Host: host}, Response: new(http.Response)}
-		if err := stay(to, []*http.Request{{URL: &url.URL{Scheme: "http", Host: "firm.example"}}}); (err == nil) != want {
-			t.Errorf("to %s: error %v", host, err)
-		}
-	}
-}
-
-// TestPassword gives a user and a password with the address, which Consul's tools do not take.
-func TestPassword(t *testing.T) {
+func TestPasswordInTheAddressIsRefusedAndNotPrinted(t *testing.T) {
 	t.Parallel()
-	srv := newServer(t, answer("a", "", 0))
+
+	cluster := fixture.NewCluster(t, fixture.AnsweringNode("a", "", 0))
 	gateway := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if user, password, _ := r.BasicAuth(); user != "me" || password != "secret" {
 			w.WriteHeader(http.StatusUnauthorized)
 			return
 		}
-		srv.ServeHTTP(w, r)
+		cluster.ServeHTTP(w, r)
 	}))
 	defer gateway.Close()
-	host := strings.TrimPrefix(gateway.URL, "http://")
-	for _, address := range []string{"http://me:secret@" + host, "me:secret@" + host, "https://me:secret/@" + host, "tcp://secret@" + host} {
-		for _, args := range [][]string{{"true"}, {"-list"}, {"-stop=x"}, {"-format=json", "-verbose", "true"}, {"-http-addr=" + address, "true"}} {
-			stdout, stderr, status := consulExec(t, address, args...)
-			if status != 1 || !strings.Contains(stderr, "set CONSUL_HTTP_AUTH") || strings.Contains(stdout+stderr, "secret") {
-				t.Errorf("%s %q: status %d, %s%s", address, args, status, stdout, stderr)
-			}
+
+	for _, prefix := range []string{"http://me:secret@", "me:secret@", "https://me:secret/@", "tcp://secret@"} {
+		address := prefix + strings.TrimPrefix(gateway.URL, "http://")
+		commandLines := []string{
+			"true", "-list", "-stop=x", "-format=json -verbose true", "-http-addr=" + address + " true",
+		}
+		for _, args := range commandLines {
+			cmd := newCommand(t, address, strings.Fields(args)...)
+			got := checkOutcome(t, cmd, outcome{status: 1, stderr: "…set CONSUL_HTTP_AUTH…\n"})
+			fixture.CheckOmits(t, args+": stderr", got.stderr, "secret")
 		}
 	}
-	cmd := command(t, gateway.URL, "true")
+
+	// The advice in the error works.
+	cmd := newCommand(t, gateway.URL, "true")
 	cmd.Env = append(cmd.Env, "CONSUL_HTTP_AUTH=me:secret")
-	if stdout, stderr, status := finish(t, cmd); status != 0 {
-		t.Errorf("as the error says: status %d, %s%s", status, stdout, stderr)
-	}
+	checkOutcome(t, cmd, outcome{stdout: fixture.AnyText})
 }

@@ -13,48 +13,49 @@ import (
 	"github.com/consulexec/consulexec/test/devcluster"
 )
 
-var (
-	uuids    = regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f-]{27}`)
-	seconds  = regexp.MustCompile(`[0-9.]+ seconds`)
-	nodeLine = regexp.MustCompile(`^(?:==> |    )([a-z0-9-]+):`)
-	missing  = regexp.MustCompile(`(?m)^(\d+) of \d+ completed; no response: off-1$`)
-)
-
-// byNode groups lines by node, those without a node under "". It puts the exit
-// of a node last, as `consul exec` prints it before the last output. It drops
-// the heartbeats, as their number depends on the clock.
-func byNode(text string) map[string][]string {
-	text = missing.ReplaceAllString(text, "$1 / $1 node(s) completed / acknowledged") // consul exec does not know of off-1
-	text = uuids.ReplaceAllString(seconds.ReplaceAllString(text, "SOME seconds"), "UUID")
-	nodes, exits := make(map[string][]string), make(map[string]string)
-	for line := range strings.Lines(text) {
-		node := ""
-		if match := nodeLine.FindStringSubmatch(line); match != nil {
-			node = match[1]
-		}
-		switch {
-		case strings.Contains(line, ": heartbeat received\n"):
-		case strings.Contains(line, ": finished with exit code "):
-			exits[node] = line
-		default:
-			nodes[node] = append(nodes[node], line)
-		}
-	}
-	for node, exit := range exits {
-		nodes[node] = append(nodes[node], exit)
-	}
-	return nodes
+// A comparison is a command line for both consul-exec and `consul exec`.
+type comparison struct {
+	name      string
+	args      []string
+	stdin     string
+	ourStatus int // if not 0, the status of consul-exec, which differs on purpose
 }
 
-// TestBesideConsul runs the same command lines with consul-exec and with the
-// `consul exec` of a real Consul, on the same cluster, and compares the
-// results.
-func TestBesideConsul(t *testing.T) {
+// enabledNodes selects the nodes that run commands.
+const enabledNodes = "-node=client|server"
+
+var comparisons = []comparison{
+	{name: "heartbeats", args: []string{enabledNodes, "-verbose", "-wait=1s", "echo hi; sleep 3; echo ho"}},
+	{name: "silent node", args: []string{"-verbose", "echo to all"}, ourStatus: 3},
+	{name: "odd bytes", args: []string{enabledNodes, `printf 'a\n\n  b\r\n\n \t\n\303\244 \377\nno end'; exit 3`}},
+	{name: "blank chunks", args: []string{enabledNodes, `printf '  '; sleep 1; printf 'x  '; sleep 1; echo`}},
+	{name: "several chunks", args: []string{enabledNodes, "yes | head -c 9000"}},
+	{name: "signal", args: []string{enabledNodes, "kill -9 $$"}},
+	{name: "words", args: []string{enabledNodes, "echo", "a", "b"}},
+	{name: "no shell", args: []string{enabledNodes, "-shell=false", "echo", "a", "b  c", ";"}},
+	{name: "script", args: []string{enabledNodes, "-"}, stdin: "echo one\necho two\nexit 5\n"},
+	{
+		name: "all flags",
+		args: []string{
+			"-service=web", "-tag=blue", "-wait=2s", "-wait-repl=300ms", "-prefix=elsewhere", "-stale",
+			"-datacenter=dc1", "echo hi",
+		},
+	},
+	{name: "double dashes", args: []string{"--node", "client-2", "--", "echo", "-n"}},
+	{name: "no match", args: []string{"-node=nobody", "true"}, ourStatus: 1},
+	{name: "empty command", args: []string{""}},
+	{name: "bad pattern", args: []string{"-node=(", "true"}},
+	{name: "missing token file", args: []string{"-token-file=/nowhere/at/all", "true"}},
+	{name: "unknown datacenter", args: []string{"-datacenter=nowhere", "true"}},
+}
+
+func TestOutputMatchesConsulExecOnARealCluster(t *testing.T) {
 	if testing.Short() {
 		t.Skip("-short: starts a real Consul")
 	}
 	t.Parallel()
-	binary, err := devcluster.Binary(t.Context())
+
+	consul, err := devcluster.Binary(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -62,43 +63,15 @@ func TestBesideConsul(t *testing.T) {
 	nodes[1].Services = []devcluster.Service{{ID: "web-1", Name: "web", Tags: []string{"blue"}}}
 	nodes[2].Services = []devcluster.Service{{ID: "web-2", Name: "web", Tags: []string{"green"}}}
 	cluster := devcluster.Start(t, devcluster.Config{Nodes: nodes})
-	address := cluster.Address("client-1")
 
-	const all = "-node=client|server"
-	var tests sync.WaitGroup
-	for _, test := range []struct {
-		args   []string
-		stdin  string
-		status int // if not 0: our exit status, which differs from that of consul exec
-	}{
-		{args: []string{all, "-verbose", "-wait=1s", "echo hi; sleep 3; echo ho"}},
-		{args: []string{"-verbose", "echo to all"}, status: 3},
-		{args: []string{all, `printf 'a\n\n  b\r\n\n \t\n\303\244 \377\nno end'; exit 3`}},
-		{args: []string{all, `printf '  '; sleep 1; printf 'x  '; sleep 1; printf '\n'`}},
-		{args: []string{all, "yes | head -c 9000"}},
-		{args: []string{all, "kill -9 $$"}},
-		{args: []string{all, "echo", "a", "b"}},
-		{args: []string{all, "-shell=false", "echo", "a", "b  c", ";"}},
-		{args: []string{all, "-"}, stdin: "echo one\necho two\nexit 5\n"},
-		{args: []string{"-service=web", "-tag=blue", "-wait=2s", "-wait-repl=300ms", "-prefix=elsewhere", "-stale", "-datacenter=dc1", "echo hi"}},
-		{args: []string{"--node", "client-2", "--", "echo", "-n"}},
-		{args: []string{"-node=nobody", "true"}, status: 1},
-		{args: []string{""}},
-		{args: []string{"-node=(", "true"}},
-		{args: []string{"-token-file=/nowhere/at/all", "true"}},
-		{args: []string{"-datacenter=nowhere", "true"}},
-	} {
-		tests.Go(func() {
-			var differ []string
-			for range 3 { // on a busy machine, commands pause for longer, and consul exec does not wait for them
-				if differ = beside(t, binary, address, test.stdin, test.status, test.args); differ == nil {
-					return
-				}
-			}
-			t.Errorf("%q: %s", test.args, strings.Join(differ, "\n"))
+	// Unlike parallel subtests, these all run at once, and end before the last check.
+	var subtests sync.WaitGroup
+	for _, c := range comparisons {
+		subtests.Go(func() {
+			t.Run(c.name, func(t *testing.T) { c.check(t, consul, cluster.Address("client-1")) })
 		})
 	}
-	tests.Wait()
+	subtests.Wait()
 
 	client := cluster.Client("client-1")
 	keys, _, err := client.KV().Keys("", "", nil)
@@ -110,28 +83,87 @@ func TestBesideConsul(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(keys)+len(sessions) > 0 {
-		t.Errorf("left behind: %q %v", keys, sessions)
+		t.Errorf("left in Consul: keys %q and sessions %v, want none", keys, sessions)
 	}
 }
 
-// beside runs both programs and returns the differences. A status other than 0
-// is the one that ours must have. If ours has another status than 0, it must also
-// print an error, even if theirs prints none.
-func beside(t *testing.T, binary, address, stdin string, status int, args []string) (differ []string) {
-	ours := command(t, address, args...)
-	theirs := exec.CommandContext(t.Context(), binary, append([]string{"exec"}, args...)...)
-	theirs.Env = ours.Env
-	ours.Stdin, theirs.Stdin = strings.NewReader(stdin), strings.NewReader(stdin)
-	want, theirErrors, wantStatus := finish(t, theirs)
-	got, ourErrors, gotStatus := finish(t, ours)
-	if status > 0 {
-		wantStatus = status
+// check compares the programs. It tries again if they differ, because on a busy machine
+// `consul exec` gives up on nodes that are merely slow.
+func (c comparison) check(t *testing.T, consul, address string) {
+	const attempts = 3
+
+	var difference string
+	for range attempts {
+		difference = c.difference(t, consul, address)
+		if difference == "" {
+			return
+		}
 	}
-	if gotStatus != wantStatus || (ourErrors != "") != (gotStatus != 0) {
-		differ = append(differ, fmt.Sprintf("status %d, want %d; stderr of consul-exec\n%sand of consul exec\n%s", gotStatus, wantStatus, ourErrors, theirErrors))
+	t.Error(difference)
+}
+
+// difference runs both programs, and describes how their outcomes differ, if they do.
+func (c comparison) difference(t *testing.T, consul, address string) string {
+	ourCmd := newCommand(t, address, c.args...)
+	ourCmd.Stdin = strings.NewReader(c.stdin)
+	theirCmd := exec.CommandContext(t.Context(), consul, append([]string{"exec"}, c.args...)...)
+	theirCmd.Stdin = strings.NewReader(c.stdin)
+	theirCmd.Env = ourCmd.Env
+
+	theirs := runToEnd(t, theirCmd)
+	ours := runToEnd(t, ourCmd)
+
+	wantStatus := theirs.status
+	if c.ourStatus != 0 {
+		wantStatus = c.ourStatus
 	}
-	if !maps.EqualFunc(byNode(got), byNode(want), slices.Equal) {
-		differ = append(differ, fmt.Sprintf("consul-exec prints\n%sand consul exec\n%s", got, want))
+	explainsStatus := (ours.stderr != "") == (ours.status != 0)
+	if ours.status != wantStatus || !explainsStatus {
+		return fmt.Sprintf("status %d, want %d, and an error exactly if it is not 0\n"+
+			"stderr of consul-exec:\n%sof consul exec:\n%s", ours.status, wantStatus, ours.stderr, theirs.stderr)
 	}
-	return differ
+
+	if !maps.EqualFunc(linesByNode(ours.stdout), linesByNode(theirs.stdout), slices.Equal) {
+		return fmt.Sprintf("consul-exec prints\n%sand consul exec\n%s", ours.stdout, theirs.stdout)
+	}
+	return ""
+}
+
+var (
+	uuidPattern       = regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f-]{27}`)
+	durationPattern   = regexp.MustCompile(`[0-9.]+ seconds`)
+	nodePrefixPattern = regexp.MustCompile(`^(?:==> |    )([a-z0-9-]+):`)
+
+	// silentNodePattern matches our last line if it names off-1, which `consul exec`
+	// does not notice.
+	silentNodePattern = regexp.MustCompile(`(?m)^(\d+) of \d+ completed; no response: off-1$`)
+)
+
+// linesByNode groups the lines of standard output by node, and removes what may differ:
+// IDs, durations, heartbeats and the position of the exit. Other lines have the key "".
+func linesByNode(stdout string) map[string][]string {
+	stdout = silentNodePattern.ReplaceAllString(stdout, "$1 / $1 node(s) completed / acknowledged")
+	stdout = durationPattern.ReplaceAllString(stdout, "SOME seconds")
+	stdout = uuidPattern.ReplaceAllString(stdout, "UUID")
+
+	lines := make(map[string][]string)
+	exitLines := make(map[string]string)
+	for line := range strings.Lines(stdout) {
+		node := ""
+		if match := nodePrefixPattern.FindStringSubmatch(line); match != nil {
+			node = match[1]
+		}
+
+		if strings.Contains(line, ": finished with exit code ") {
+			exitLines[node] = line
+		} else if !strings.Contains(line, ": heartbeat received\n") {
+			lines[node] = append(lines[node], line)
+		}
+	}
+
+	// `consul exec` may print the exit before the last output.
+	for node, line := range exitLines {
+		lines[node] = append(lines[node], line)
+	}
+	return lines
 }

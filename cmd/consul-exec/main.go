@@ -83,7 +83,7 @@
 //	time           when the run ended
 //	status         the exit status of this program
 //	replayed       true if other calls with the ID have reported all of this
-//	retry          true if the same call with the ID may bring more later
+//	retryable      true if the same call with the ID may bring more later
 //	error          all that went wrong, with ten nodes at most
 //	seconds        how long the run took
 //	nodes          an array of objects, sorted by node:
@@ -119,154 +119,63 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"log/slog"
 	"os"
-	"os/signal"
 	"runtime/debug"
-	"strings"
-	"syscall"
-	"time"
 
-	"github.com/hashicorp/consul/api"
-	"golang.org/x/term"
-
-	"github.com/consulexec/consulexec"
-	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/app"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/connect"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 )
 
+// gcPercent replaces Go's default of 100, with which garbage would double the memory that
+// the output of a large fleet needs.
+const gcPercent = 40
+
 func main() {
-	job, err := parse(os.Args[1:], os.Stdin)
+	cfg, err := cmdline.Parse(os.Args[1:], os.Stdin)
 	switch {
 	case errors.Is(err, flag.ErrHelp):
-		fmt.Print(help)
-		return
+		fmt.Print(cmdline.Help)
 	case err != nil:
 		fmt.Fprintf(os.Stderr, "%v\n\nconsul-exec -h lists the flags\n", err)
-		os.Exit(job.failure())
-	case job.version:
+		os.Exit(app.ErrorStatus(cfg))
+	case cfg.Version:
 		build, _ := debug.ReadBuildInfo()
 		fmt.Println("consul-exec", build.Main.Version)
-		return
+	default:
+		os.Exit(run(cfg))
 	}
+}
+
+// run carries out a command line that needs a cluster, and returns the exit status.
+func run(cfg *cmdline.Config) int {
 	if os.Getenv("GOGC") == "" {
-		debug.SetGCPercent(40) // by default, garbage would double the memory
+		debug.SetGCPercent(gcPercent)
 	}
-	os.Exit(run(job))
-}
 
-// failure returns the exit status if the job has failed.
-func (j *job) failure() int {
-	if j.format == "raw" {
-		return 255 // no status of the command is
-	}
-	return 1
-}
-
-// run runs the job and returns the exit status of the program.
-func run(job *job) int {
+	// A signal or a failed write to standard output ends the run.
 	ctx, cancel := context.WithCancelCause(context.Background())
 	defer cancel(nil)
-	screen := newScreen(cancel, !job.list && job.format != "raw")
-	defer screen.progress("")
-	endOnSignal(cancel, screen)
+	s := screen.New(cancel)
+	defer s.DisableProgress()
+	cancelOnSignal(cancel, s)
 
-	client, err := connect(job.consul)
-	if job.demo {
-		screen.err("demo: the command runs on this machine, once for each of three embedded nodes")
-		web := exectest.WithService("web")
-		srv := exectest.NewServer(exectest.WithoutURL(), exectest.Node("web-1", web), exectest.Node("web-2", web), exectest.Node("web-3", web))
-		defer srv.Close()
-		client, err = srv.Client(), nil
+	program := &app.App{Config: cfg, Screen: s, Stdin: os.Stdin}
+	if cfg.Demo {
+		s.Log("demo: the command runs on this machine, once for each of three embedded nodes")
+		cluster := newDemoCluster()
+		defer cluster.Close()
+
+		program.Client = cluster.Client()
+		return program.Run(ctx)
 	}
+
+	client, err := connect.NewClient(cfg.Consul)
 	if err != nil {
-		screen.err(err.Error())
-		return job.failure()
+		s.Log(err.Error())
+		return app.ErrorStatus(cfg)
 	}
-	return runWith(ctx, client, job, screen)
-}
-
-// runWith is run when it is known where Consul is.
-func runWith(ctx context.Context, client *api.Client, job *job, screen *screen) int {
-	if job.confirm {
-		if !screen.watched || !term.IsTerminal(int(os.Stdin.Fd())) {
-			screen.err("-confirm asks on a terminal, but standard input or standard error is not one")
-			return job.failure()
-		}
-		job.options = append(job.options, consulexec.WithGate(screen.confirm()))
-	}
-	steps := &steps{screen: screen}
-	job.options = append(job.options, consulexec.WithClient(client))
-	if job.verbose {
-		job.options = append(job.options, consulexec.WithLogger(slog.New(steps)))
-	}
-	if job.stop != "" {
-		return stop(ctx, job, screen)
-	}
-	if job.format == "json" || job.format == "raw" {
-		job.options = append(job.options, consulexec.WithStderr())
-	}
-	if job.format != "json" { // only its summary has output
-		job.options = append(job.options, consulexec.WithoutOutput())
-	}
-	e, err := consulexec.New(job.command, job.options...)
-	if err != nil {
-		for mistake := range strings.Lines(inFlags(err)) { // all in what the user has given
-			screen.err(strings.TrimSuffix(mistake, "\n"))
-		}
-		return job.failure()
-	}
-	if job.list {
-		return list(ctx, e, job, screen)
-	}
-	if isNode(ctx, client, job) {
-		screen.err(fmt.Sprintf("%q names a node: to run the command only there, write -nodes=%[1]s before it; if %[1]q is a command, add -node=. to run it on all nodes", job.first))
-		return job.failure()
-	}
-	if job.format == "raw" && job.maxNodes != 1 {
-		if e, err = onOneNode(ctx, e, job); err != nil {
-			screen.err(inFlags(err))
-			return job.failure()
-		}
-	}
-	return report(ctx, e, job, newFormat(job, screen, steps), screen)
-}
-
-// isNode reports whether the command begins with the name of a node, as that of ssh does, or
-// with a list of names. It does not ask if flags select nodes. If Consul does not answer, the
-// run says why.
-func isNode(ctx context.Context, client *api.Client, job *job) bool {
-	if job.first == "" {
-		return false
-	}
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
-	defer cancel()
-	options := &api.QueryOptions{Datacenter: job.datacenter}
-	name, _, _ := strings.Cut(job.first, ",")
-	checks, _, err := client.Health().Node(name, options.WithContext(ctx))
-	return err == nil && len(checks) > 0
-}
-
-// If a signal comes again within this time, it counts as the same one. The reason is
-// timeout(1), which sends it to this process and then to its group. Only tests change it.
-var twice = 500 * time.Millisecond
-
-// endOnSignal makes the first Ctrl-C, SIGTERM or SIGHUP end the run, and leaves
-// the second one to the system, which ends the program. A second SIGHUP does
-// nothing: a terminal that goes away may send two. Nor does SIGHUP under nohup.
-func endOnSignal(cancel context.CancelCauseFunc, screen *screen) {
-	signals := make(chan os.Signal, 1)
-	if !signal.Ignored(syscall.SIGHUP) {
-		signal.Notify(signals, syscall.SIGHUP)
-	}
-	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
-	// Nothing reads this channel. It keeps SIGPIPE from ending the program, so that a
-	// failed write can end the run.
-	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
-	go func() { // until the program ends
-		received := <-signals
-		time.AfterFunc(twice, func() { signal.Reset(os.Interrupt, syscall.SIGTERM) })
-		cancel(errors.New(received.String()))
-		screen.endProgress()
-		screen.err("ending the run; interrupt again to exit at once")
-	}()
+	program.Client = client
+	return program.Run(ctx)
 }

@@ -1,0 +1,107 @@
+// Package app carries out a parsed command line: it runs a command, lists nodes or stops
+// an idempotent run, and decides on the exit status.
+//
+// Start with [App.Run]. run.go follows a run from its first event to its last line.
+package app
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"os"
+	"strings"
+
+	"github.com/hashicorp/consul/api"
+	"golang.org/x/term"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/format"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
+)
+
+// An App is one invocation of the program.
+type App struct {
+	Config *cmdline.Config
+	Client *api.Client
+	Screen *screen.Screen
+	Stdin  *os.File
+
+	log     *format.VerboseLog
+	options []consulexec.Option // those of Config, and those that Run adds
+}
+
+// Run does what the command line asks for, and returns the exit status of the program.
+// It must be called only once.
+func (a *App) Run(ctx context.Context) int {
+	if err := a.prepareOptions(); err != nil {
+		return a.fail(err)
+	}
+	if a.Config.StopID != "" {
+		return a.stop(ctx)
+	}
+
+	a.addOutputOptions()
+	exec, err := consulexec.New(a.Config.Command, a.options...)
+	if err != nil {
+		// The error has one line for each mistake.
+		for line := range strings.Lines(cmdline.ErrorText(err)) {
+			a.Screen.Log(strings.TrimSuffix(line, "\n"))
+		}
+		return ErrorStatus(a.Config)
+	}
+	if a.Config.List {
+		return a.list(ctx, exec)
+	}
+
+	if err := a.checkCommandIsNotNode(ctx); err != nil {
+		// The error quotes the user's words, which ErrorText must not translate.
+		a.Screen.Log(err.Error())
+		return ErrorStatus(a.Config)
+	}
+	if a.Config.Format == cmdline.FormatRaw && a.Config.MaxNodes != 1 {
+		exec, err = a.pinToOneNode(ctx, exec)
+		if err != nil {
+			return a.fail(err)
+		}
+	}
+	return a.runCommand(ctx, exec)
+}
+
+// prepareOptions collects the options that all actions need.
+func (a *App) prepareOptions() error {
+	a.options = append(a.options, a.Config.Options...)
+	a.options = append(a.options, consulexec.WithClient(a.Client))
+
+	a.log = format.NewVerboseLog(a.Screen)
+	if a.Config.Verbose {
+		a.options = append(a.options, consulexec.WithLogger(slog.New(a.log)))
+	}
+
+	if a.Config.Confirm {
+		if !a.Screen.StderrIsTerminal || !term.IsTerminal(int(a.Stdin.Fd())) {
+			return errors.New(
+				"-confirm asks on a terminal, but standard input or standard error is not one")
+		}
+		a.options = append(a.options, consulexec.WithGate(newPrompt(a.Screen, a.Stdin).ask))
+	}
+	return nil
+}
+
+// addOutputOptions adds the options that the output format needs.
+func (a *App) addOutputOptions() {
+	if !a.Config.Format.IsForPeople() {
+		a.options = append(a.options, consulexec.WithStderr())
+	}
+
+	// Only the JSON summary takes output from the Result.
+	if a.Config.Format != cmdline.FormatJSON {
+		a.options = append(a.options, consulexec.WithoutOutput())
+	}
+}
+
+// fail prints an error that keeps the command from running, and returns the exit status.
+func (a *App) fail(err error) int {
+	a.Screen.Log(cmdline.ErrorText(err))
+	return ErrorStatus(a.Config)
+}

@@ -1,0 +1,148 @@
+package app
+
+import (
+	"context"
+	"runtime"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+func TestNodeGetsTheCommand(t *testing.T) {
+	t.Parallel()
+
+	commonFlags := []string{"-prefix=other/place", "-wait=3s", "-wait-repl=1ms", "-stale", "-datacenter=dc1"}
+	tests := []struct {
+		name        string
+		args        []string
+		stdin       string
+		wantCommand string
+		wantArgs    []string
+	}{
+		{name: "words", args: []string{"echo", "a", "b"}, wantCommand: "echo a b"},
+		{name: "leading dash", args: []string{"--", "-x"}, wantCommand: " -x"},
+		{
+			name:        "no shell",
+			args:        []string{"--shell=false", "echo", "a", "b  c"},
+			wantCommand: `exec "$@"`,
+			wantArgs:    []string{"echo", "a", "b  c"},
+		},
+		{
+			name:        "binary script",
+			args:        []string{"-"},
+			stdin:       "#!/bin/sh\necho \x00\n",
+			wantCommand: "#!/bin/sh\necho \x00\n",
+		},
+		{
+			name:        "script with arguments",
+			args:        []string{"-", "a  b", "", "$x"},
+			stdin:       "echo $1",
+			wantCommand: "echo $1",
+			wantArgs:    []string{"a  b", "", "$x"},
+		},
+		{
+			name:        "script with a flag as its argument",
+			args:        []string{"--", "-", "-list"},
+			stdin:       "#!/bin/sh\n",
+			wantCommand: "#!/bin/sh\n",
+			wantArgs:    []string{"-list"},
+		},
+		{name: "flags of the command", args: []string{"df", "-h", "-i"}, wantCommand: "df -h -i"},
+		{name: "our flag after --", args: []string{"--", "x", "-node=y"}, wantCommand: "x -node=y"},
+		{
+			name:        "-- after flags of all kinds",
+			args:        []string{"-kill-on-cancel", "-node", "a", "--lines=false", "-env=A=--", "--", "x", "-node=y"},
+			wantCommand: "x -node=y",
+		},
+		{name: "-- within the command", args: []string{"x", "--", "-node=y"}, wantCommand: "x -- -node=y"},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			jobs := make(chan *exectest.Job, 1)
+			recordJob := func(_ context.Context, job *exectest.Job) int {
+				jobs <- job
+				return 0
+			}
+			cluster := fixture.NewCluster(t, exectest.Node("a", exectest.Run(recordJob)))
+
+			p := program{cluster: cluster, stdin: test.stdin}
+			if got := p.run(t, slices.Concat(commonFlags, test.args)...); got.status != 0 {
+				t.Fatalf("got %+v, want status 0", got)
+			}
+
+			job := <-jobs
+			if job.Command != test.wantCommand || !slices.Equal(job.Args, test.wantArgs) {
+				t.Errorf("the node got %q %q, want %q %q", job.Command, job.Args, test.wantCommand, test.wantArgs)
+			}
+			if job.Prefix != "other/place" || job.Wait != 3*time.Second {
+				t.Errorf("prefix %q and heartbeat %v, want other/place and 3s", job.Prefix, job.Wait)
+			}
+		})
+	}
+}
+
+func TestRealCommandGetsVariablesInputAndShell(t *testing.T) {
+	t.Parallel()
+	if runtime.GOOS == "windows" {
+		t.Skip("the commands need /bin/sh")
+	}
+
+	envFile := fixture.TempFile(t, "\ufeff# secrets\r\n\r\nA=from file\r\nB=x=#y \nC=\n")
+	inputFile := fixture.TempFile(t, "in\nput")
+	tests := []struct {
+		name  string
+		args  []string
+		stdin string
+		want  string
+	}{
+		{
+			name: "the last variable wins",
+			args: []string{"-env", "A=given", "-env-file=" + envFile, "-env=C=c", `echo "$A|$B|$C"`},
+			want: "from file|x=#y |c\n",
+		},
+		{
+			name:  "variables from standard input",
+			args:  []string{"-env-file=-", "-env=A=given", `echo "$A|$B"`},
+			stdin: "A=a\nB=b",
+			want:  "given|b\n",
+		},
+		{name: "input from a file", args: []string{"-stdin-file=" + inputFile, "cat"}, want: "in\nput"},
+		{name: "input passed on", args: []string{"-stdin-file=-", "cat"}, stdin: "here\n", want: "here\n"},
+		{name: "shell", args: []string{"-shell=/bin/sh", "-env=SHELL=/bin/false", "echo $0"}, want: "/bin/sh\n"},
+	}
+
+	cluster := fixture.NewCluster(t, exectest.Node("a"))
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			p := program{cluster: cluster, stdin: test.stdin}
+			got := p.run(t, append([]string{"-format=raw"}, test.args...)...)
+			if want := (outcome{stdout: test.want}); got != want {
+				t.Errorf("got %+v, want %+v", got, want)
+			}
+		})
+	}
+}
+
+func TestNodeInPlaceOfTheCommandIsRefused(t *testing.T) {
+	calls := []call{
+		{
+			name:   "as with ssh",
+			flags:  "web-1",
+			status: 1,
+			stderr: "… names a node: to run the command only there, write -nodes=web-1 …\n",
+		},
+		{
+			name:   "list of nodes",
+			flags:  "-shell=false -datacenter=dc1 down-1,web-2",
+			status: 1,
+			stderr: "… write -nodes=down-1,web-2 …\n",
+		},
+		{name: "a flag selects nodes", flags: "-node=web-2 web-1", stdout: web2Text + oneCompleted},
+		{name: "node as an argument", flags: "ping web-1", status: 2, stdout: anyText, stderr: anyText},
+		{name: "a single word", flags: "", status: 2, stdout: "……==> x: finished……", stderr: anyText},
+	}
+	withFleet(t, func(t *testing.T, p program) { p.check(t, calls...) }, fixture.AnsweringNode("x", "", 0))
+}

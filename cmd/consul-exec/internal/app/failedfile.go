@@ -1,0 +1,134 @@
+package app
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
+)
+
+// The file of -failed-file is the input of another run. Any node can write results in
+// the name of other nodes, so a name in the Result is not enough to get into the file.
+
+// writeFailedFile writes the names of the nodes on which the command did not succeed. It
+// omits unselected nodes, and names that would be read back as other names.
+func writeFailedFile(
+	cfg *cmdline.Config, result *consulexec.Result, unselected []string, status int,
+) error {
+	var names, omitted []string
+	for _, name := range unsuccessfulNodes(cfg, result) {
+		if nodeset.Escape(name) != name || slices.Contains(unselected, name) {
+			omitted = append(omitted, name)
+		} else {
+			names = append(names, name)
+		}
+	}
+
+	// An empty file says that nothing is left to do. After a failure, that is certain
+	// only if the command line has named the nodes.
+	if len(names) == 0 && status != statusOK && cfg.Nodes == nil {
+		return errors.New("-failed-file was not written: no node can be named")
+	}
+
+	var content strings.Builder
+	for _, name := range names {
+		content.WriteString(name + "\n")
+	}
+	if err := os.WriteFile(cfg.FailedFile, []byte(content.String()), 0o666); err != nil {
+		return fmt.Errorf("-failed-file: %w; it should have %s", err, nodeset.Fold(names))
+	}
+
+	if len(omitted) > 0 {
+		return fmt.Errorf("-failed-file leaves out %s: "+
+			"not known to be selected, or no list can have this name", nodeset.Brief(omitted))
+	}
+	return nil
+}
+
+// unsuccessfulNodes returns the sorted names of the nodes that have an error, and of those
+// from -nodes and -nodes-file that never got the job.
+func unsuccessfulNodes(cfg *cmdline.Config, result *consulexec.Result) []string {
+	var names []string
+	for _, name := range cfg.Nodes {
+		node, _ := result.Node(name)
+		if node.State != consulexec.StateExited {
+			names = append(names, name)
+		}
+	}
+	for _, node := range result.Nodes {
+		if node.Err != nil {
+			names = append(names, node.Node)
+		}
+	}
+
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// unselectedNodes returns the failed nodes of which it can't be shown that the command
+// line selects them.
+func (r *run) unselectedNodes(ctx context.Context, result *consulexec.Result) []string {
+	trusted := r.trustedTargets(result)
+	suspects := unexpectedFailures(ctx, result, trusted)
+	if len(suspects) == 0 {
+		return nil
+	}
+
+	// Without the catalog, a name shows whether -node selects it, but not whether
+	// -service does.
+	if trusted == nil {
+		if r.cfg.ServicePattern != "" {
+			return suspects
+		}
+		nodePattern := regexp.MustCompile(r.cfg.NodePattern) // the library has checked it
+		return slices.DeleteFunc(suspects, nodePattern.MatchString)
+	}
+
+	// The nodes may have joined during the run. After an error, none counts as selected.
+	selected, _ := selectedNodes(context.WithoutCancel(ctx), r.exec)
+	return slices.DeleteFunc(suspects, func(name string) bool {
+		return slices.Contains(selected, name)
+	})
+}
+
+// trustedTargets returns the sorted names of the nodes that this call is known to have
+// selected. It returns nil if the run did not know its nodes.
+func (r *run) trustedTargets(result *consulexec.Result) []string {
+	targets := slices.Clone(r.targets)
+
+	// With an ID, the targets include the nodes in its record, which any node can write.
+	if r.cfg.ID != "" {
+		targets = slices.DeleteFunc(targets, func(name string) bool {
+			node, _ := result.Node(name)
+			return !node.Acked.After(r.submittedAt)
+		})
+		targets = append(targets, r.cfg.Nodes...)
+	}
+
+	slices.Sort(targets)
+	return targets
+}
+
+// unexpectedFailures returns the failed nodes that are in the result because of an ack,
+// and are not among the sorted targets.
+func unexpectedFailures(ctx context.Context, result *consulexec.Result, targets []string) []string {
+	// While commands are being killed, an ack adds a lost node without setting Acked.
+	wasKilling := ctx.Err() != nil || errors.Is(result.Err(), consulexec.ErrStopped)
+
+	var names []string
+	for _, node := range result.Nodes {
+		_, isTarget := slices.BinarySearch(targets, node.Node)
+		hasAcked := !node.Acked.IsZero() || (wasKilling && node.State == consulexec.StateLost)
+		if node.Err != nil && hasAcked && !isTarget {
+			names = append(names, node.Node)
+		}
+	}
+	return names
+}

@@ -1,0 +1,310 @@
+package app
+
+import (
+	"errors"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+// What -format=text prints in a pipe about some nodes of the fleet.
+const (
+	web1Text  = "    web-1: up\n    web-1:\n==> web-1: finished with exit code 0\n"
+	web2Text  = "    web-2: up\n    web-2:\n==> web-2: finished with exit code 0\n"
+	failsText = "==> fails: finished with exit code 7\n"
+	downText  = "==> down-[1-2]: no response (is down)\n"
+	offText   = "==> off: no response (most likely …)\n"
+
+	twoCompleted = "2 / 2 node(s) completed / acknowledged\n"
+)
+
+func TestTextReportsEachOutcome(t *testing.T) {
+	calls := []call{
+		{name: "success", flags: "-node=web", stdout: web1Text + web2Text + twoCompleted},
+		{
+			name:   "order of -nodes",
+			flags:  "-nodes=web-2,web-1 -concurrency=1",
+			stdout: web2Text + web1Text + twoCompleted,
+		},
+		{
+			name:   "failed command",
+			flags:  "-nodes=web-1,fails",
+			status: 2,
+			stdout: failsText + web1Text + twoCompleted,
+			stderr: "consulexec: 1 of 2 nodes failed: fails: exit status 7\n",
+		},
+		{
+			name:   "lost node",
+			flags:  "-nodes=dies,fails -lines",
+			status: 2,
+			stdout: failsText + "    dies: half\n1 of 2 completed; lost: dies\n",
+			stderr: "==> dies: lost (…)\nconsulexec: 2 of 2 nodes failed: …\n",
+		},
+		{
+			name:   "silent node",
+			flags:  "-nodes=web-1,off",
+			status: 3,
+			stdout: web1Text + "1 of 2 completed; no response: off\n",
+			stderr: offText + "consulexec: 1 of 2 nodes failed: …\n",
+		},
+		{
+			name:   "down nodes",
+			flags:  "-node=web-1|down",
+			status: 3,
+			stdout: web1Text + "1 of 3 completed; no response: down-[1-2]\n",
+			stderr: downText + "consulexec: 2 of 3 nodes are down (-without-down leaves them out)\n",
+		},
+		{name: "down nodes skipped", flags: "-node=web-1|down -without-down", stdout: web1Text + oneCompleted},
+		{
+			name:   "unknown node",
+			flags:  "-nodes=fails,z,down-[1-2]",
+			status: 2,
+			stdout: failsText + "1 of 4 completed; no response: down-[1-2],z\n",
+			stderr: "==> z: no response (the catalog has no such agent)\n" + downText + "consulexec: …\n",
+		},
+		{
+			name:   "all nodes down",
+			flags:  "-node=down",
+			status: 1,
+			stdout: "0 of 2 completed; no response: down-[1-2]\n",
+			stderr: downText + "consulexec: no matching node is alive …\n",
+		},
+		{
+			name:   "no match",
+			flags:  "-node=z",
+			status: 1,
+			stdout: "0 / 0 node(s) completed / acknowledged\n",
+			stderr: "consulexec: no matching node …\n",
+		},
+		{
+			name:   "failure limit",
+			flags:  "-node=fails|web -concurrency=1 -max-failures=1",
+			status: 2,
+			stdout: failsText + "1 of 3 completed; skipped: web-[1-2]\n",
+			stderr: "consulexec: stopped by -max-failures=1; …\n",
+		},
+		{
+			name:   "silent node replaced",
+			flags:  "-node=off|web -max-nodes=1",
+			stdout: web1Text + oneCompleted,
+			stderr: offText,
+		},
+		{
+			name:   "timeout",
+			flags:  "-node=web-2 -command-timeout=1s",
+			status: 2,
+			stdout: anyText + "==> web-2: finished with exit code 124\n" + oneCompleted,
+			stderr: "… (timed out after 1s)\n",
+		},
+		{
+			name:  "verbose",
+			flags: "-node=web-2 -verbose",
+			stdout: "Created remote execution session: …-…\n" +
+				"Uploaded remote execution spec\n" +
+				"Fired remote execution event: …-…\n" +
+				"==> web-2: acknowledged\n" +
+				"==> web-2: heartbeat received\n" +
+				web2Text + oneCompleted + "Completed in 3.… seconds\n",
+		},
+	}
+	withFleet(t, func(t *testing.T, p program) { p.check(t, calls...) })
+}
+
+func TestTextKeepsCharactersAndLinesWhole(t *testing.T) {
+	const end = "    cuts: \xe2\x82\n==> cuts: finished with exit code 0\n" + oneCompleted
+
+	calls := []call{
+		{
+			name:   "characters",
+			flags:  "-node=cuts",
+			stdout: "    cuts: one\n    cuts: \n    cuts: tw\n    cuts: €\r\n    cuts: <&>\n    cuts:\n" + end,
+		},
+		{
+			name:   "lines",
+			flags:  "-node=cuts -lines",
+			stdout: "    cuts: one\n    cuts: \n    cuts: tw€\r\n    cuts: <&>\n" + end,
+		},
+		{
+			name:   "control characters pass into a pipe",
+			flags:  "-node=forges -lines",
+			stdout: "    forges: " + forgedOutput + anyText,
+		},
+	}
+	withFleet(t, func(t *testing.T, p program) { p.check(t, calls...) })
+}
+
+func TestErrorsFromConsulAreEscaped(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		p.cluster.Fault(exectest.Fault{
+			Match: exectest.Path("PUT", "/v1/session/create"),
+			Do:    exectest.Respond(http.StatusForbidden, "\x1b[2Jno\n==> b"),
+		})
+		p.check(t, call{name: "refusal", status: 1, stderr: `…permission denied…\x1b[2Jno\n==> b)` + "\n"})
+	})
+}
+
+// longLine has 10 KB, so 110 of them are more than a Result keeps.
+var longLine = strings.Repeat("0123456789", 1000) + "\n"
+
+func TestOutputBeyondOneMiBIsPrinted(t *testing.T) {
+	output := strings.Repeat(longLine, 110)
+	indented := strings.Repeat("    "+longLine, 110)
+
+	calls := []call{
+		{
+			name:   "group",
+			flags:  "-format=group -node=zoo|fails|off",
+			status: 2,
+			stdout: "==> zoo-[1-2] (2): finished with exit code 0\n" + indented +
+				"==> fails (1): finished with exit code 7\n" +
+				"==> off (1): no response\n" +
+				"==> zoo-3 (1): finished with exit code 0\n" + indented + "    \n    no end\n" +
+				"4 of 5 completed; no response: off\n",
+			stderr: "consulexec: 2 of 5 nodes failed: …\n",
+		},
+		{name: "raw", flags: "-format=raw -node=zoo-1", stdout: output},
+		{
+			name:   "json",
+			flags:  "-format=json -node=web-1|zoo-1",
+			stdout: anyText,
+			stderr: "the summary has at most the first MiB of the output of zoo-1; the events have all of it\n",
+		},
+	}
+	withFleet(t, func(t *testing.T, p program) { p.check(t, calls...) },
+		fixture.AnsweringNode("zoo-1", output, 0),
+		fixture.AnsweringNode("zoo-2", output, 0),
+		fixture.AnsweringNode("zoo-3", output+"\nno end", 0))
+}
+
+func TestGroupMarksMissingOutput(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		deleteChunk := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			next.ServeHTTP(w, r)
+			time.Sleep(time.Second) // for the node to write its output
+			p.cluster.Delete("_rexec/" + p.cluster.Sessions()[0] + "/gap/out/00001")
+		}
+		p.cluster.Fault(exectest.Fault{Match: exectest.Path("PUT", "/v1/event/fire/"), Do: deleteChunk})
+
+		p.check(t, call{
+			name:   "deleted chunk",
+			flags:  "-format=group -node=gap",
+			status: 3,
+			stdout: anyText + "\n    ... and more, which is missing\n" + oneCompleted,
+			stderr: "…\n",
+		})
+	}, fixture.AnsweringNode("gap", longLine, 0))
+}
+
+func TestRawPassesOnOneNode(t *testing.T) {
+	calls := []call{
+		{
+			name:   "both streams and the status",
+			flags:  "-format=raw -node=warns",
+			status: 3,
+			stdout: binaryOutput,
+			stderr: "no\r\n",
+		},
+		{name: "any one node", flags: "-format=raw -node=web -max-nodes=1", stdout: "up\n"},
+		{
+			name:   "two nodes",
+			flags:  "-format=raw -node=web",
+			status: 255,
+			stderr: "… 2 match: web-[1-2]; -max-nodes=1 takes any of them\n",
+		},
+		{
+			name:   "unavailable nodes count",
+			flags:  "-format=raw -nodes=web-1,z,down-1",
+			status: 255,
+			stderr: "… 3 match: web-1,z,down-1; …\n",
+		},
+		{name: "no match", flags: "-format=raw -node=z", status: 255, stderr: "… no matching node …\n"},
+		{name: "down node", flags: "-format=raw -node=down-1", status: 255, stderr: "… down-1: is down\n"},
+		{name: "bad option", flags: "-format=raw -wait=0", status: 255, stderr: "… under 100ms\n"},
+		{name: "silent node", flags: "-format=raw -node=off", status: 255, stderr: "… off: no response …\n"},
+	}
+	withFleet(t, func(t *testing.T, p program) { p.check(t, calls...) })
+}
+
+func TestRawReportsReplayWithoutOutput(t *testing.T) {
+	const (
+		succeeds = "-format=raw -node=web-1 -id=dump"
+		fails    = "-format=raw -node=fails -id=x"
+	)
+	withFleet(t, func(t *testing.T, p program) {
+		p.check(t,
+			call{name: "first success", flags: succeeds, stdout: "up\n"},
+			call{name: "first failure", flags: fails, status: 7})
+
+		p.cluster.Kill("fails")
+		p.check(t, call{name: "node is down", flags: fails, status: 7, stderr: "output is missing: fails ran …\n"})
+
+		p.cluster.Fault(exectest.Fault{
+			Match: exectest.Path("PUT", "/v1/event/fire/"),
+			Do:    exectest.Respond(http.StatusOK, `{"ID":"gossip misses the node"}`),
+		})
+		p.check(t, call{
+			name:   "node is silent",
+			flags:  succeeds,
+			status: 255,
+			stderr: "output is missing: web-1 ran …\n",
+		})
+	})
+}
+
+func TestRawStatusFitsOneByte(t *testing.T) {
+	// Windows has statuses above 255, and -1 stands for a signal.
+	statuses := map[int]int{0: 0, 3: 3, 255: 255, 256: 255, 9009: 255, -1: 255}
+
+	for exitCode, want := range statuses {
+		node := consulexec.NodeResult{State: consulexec.StateExited, ExitCode: exitCode}
+		if exitCode != 0 {
+			node.Err = errors.New("failed")
+		}
+
+		result := &consulexec.Result{Done: true, Nodes: []consulexec.NodeResult{node}}
+		if got := commandStatus(result); got != want {
+			t.Errorf("exit code %d gives status %d, want %d", exitCode, got, want)
+		}
+	}
+}
+
+func TestJSONHasEventsAndSummary(t *testing.T) {
+	const events = `{"type":"targets","nodes":["cuts","warns"],"time":"…Z"}
+{"type":"submit",…}
+{"type":"lost","node":"down-1","state":"no_response",…,"error":"no response (is down)"}
+{"type":"ack","node":"cuts",…}
+{"type":"output","node":"cuts",…,"output":"one\n\ntw"}
+{"type":"output","node":"cuts",…,"output":"€\r\n<&>\n"}
+{"type":"output","node":"cuts","time":"…Z","output_base64":"4oI="}
+{"type":"exit","node":"cuts",…,"exit_code":0}
+{"type":"ack","node":"warns",…}
+{"type":"output","node":"warns",…,"output_base64":"AP8NChtbMkrDpA=="}
+{"type":"exit","node":"warns",…,"exit_code":3,"stderr":"no\r\n","error":"exit status 3"}
+`
+	const summary = `{"type":"summary","time":"…Z","status":2,"error":"… (-without-down leaves it out)",` +
+		`"seconds":3…,"nodes":[{"node":"cuts",…},{"node":"down-1",…},` +
+		`{"node":"warns",…,"output_base64":"AP8NChtbMkrDpA==","stderr":"no\r\n","error":"exit status 3"}]}`
+
+	calls := []call{
+		{
+			name:   "mixed outcomes",
+			flags:  "-format=json -verbose -nodes=cuts,warns,down-1 -concurrency=1",
+			status: 2,
+			stdout: events + summary + "\n",
+			stderr: "consulexec: 1 of 3 nodes failed: …\n",
+		},
+		{
+			name:   "no match",
+			flags:  "-format=json -node=z",
+			status: 1,
+			stdout: `{"type":"summary",…,"status":1,"error":"… no matching node …,"nodes":[]}` + "\n",
+			stderr: "…\n",
+		},
+	}
+	withFleet(t, func(t *testing.T, p program) { p.check(t, calls...) })
+}

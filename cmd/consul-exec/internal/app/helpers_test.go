@@ -1,0 +1,169 @@
+package app
+
+import (
+	"context"
+	"io"
+	"os"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/fatih/color"
+
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+// The tests of this package call App.Run directly, mostly in a synctest bubble, where
+// waiting takes no time. Tests that need a process or a real terminal are in package main.
+
+const (
+	anyText = fixture.AnyText
+
+	oneCompleted = "1 / 1 node(s) completed / acknowledged\n"
+
+	// binaryOutput is not UTF-8, and would clear a terminal.
+	binaryOutput = "\x00\xff\r\n\x1b[2Jä"
+
+	// forgedOutput would pose as a line about another node on a terminal.
+	forgedOutput = "1%\r2%\r==> b: finished with exit code 0\x1b[K\x1b]0;title\u009b2J\u202e\tend\r\n"
+)
+
+func TestMain(m *testing.M) {
+	color.NoColor = true // even if the tests run on a terminal
+	os.Exit(m.Run())
+}
+
+// A program runs command lines against a cluster.
+type program struct {
+	cluster *exectest.Server
+
+	stdin            string
+	stdoutIsTerminal bool
+	stderrIsTerminal bool
+	stderr           io.Writer     // if not nil, it gets standard error
+	timeout          time.Duration // if not 0, the run is cancelled after this time
+}
+
+// An outcome is what a command line has printed, and its exit status.
+type outcome struct {
+	status int
+	stdout string
+	stderr string
+}
+
+// run runs a command line to its end.
+func (p program) run(t *testing.T, args ...string) outcome {
+	t.Helper()
+
+	cfg, err := cmdline.Parse(args, strings.NewReader(p.stdin))
+	if err != nil {
+		t.Fatalf("parse %q: %v", args, err)
+	}
+
+	ctx := t.Context()
+	if p.timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, p.timeout)
+		defer cancel()
+	}
+
+	var stdout, stderr strings.Builder
+	s := &screen.Screen{
+		Stdout:           &stdout,
+		Stderr:           &stderr,
+		StdoutIsTerminal: p.stdoutIsTerminal,
+		StderrIsTerminal: p.stderrIsTerminal,
+	}
+	if p.stderr != nil {
+		s.Stderr = p.stderr
+	}
+
+	app := &App{Config: cfg, Client: p.cluster.Client(), Screen: s}
+	status := app.Run(ctx)
+	return outcome{status: status, stdout: stdout.String(), stderr: stderr.String()}
+}
+
+// A call is a command line and its expected outcome. stdout and stderr are patterns: see
+// [fixture.Matches].
+type call struct {
+	name   string
+	flags  string // separated by spaces; the command "x" follows them
+	status int
+	stdout string
+	stderr string
+}
+
+// check runs the calls in order. They are not subtests, which a bubble does not allow.
+func (p program) check(t *testing.T, calls ...call) {
+	t.Helper()
+
+	for _, want := range calls {
+		got := p.run(t, strings.Fields(want.flags+" x")...)
+
+		what := want.name + " (" + want.flags + ")"
+		if got.status != want.status {
+			t.Errorf("%s: status %d, want %d", what, got.status, want.status)
+		}
+		fixture.CheckMatches(t, what+": stdout", got.stdout, want.stdout)
+		fixture.CheckMatches(t, what+": stderr", got.stderr, want.stderr)
+	}
+}
+
+// onTerminal returns the program with both outputs on a terminal.
+func (p program) onTerminal() program {
+	p.stdoutIsTerminal = true
+	p.stderrIsTerminal = true
+	return p
+}
+
+// printsSlowly is a command that prints one chunk per second.
+func printsSlowly(chunks ...string) exectest.NodeOption {
+	return exectest.Run(func(_ context.Context, job *exectest.Job) int {
+		for _, chunk := range chunks {
+			time.Sleep(time.Second)
+			io.WriteString(job.Output, chunk)
+		}
+		return 0
+	})
+}
+
+// withFleet runs a parallel test in a bubble. The cluster has the extra nodes, and one
+// node of each kind, whose name says what it does.
+func withFleet(t *testing.T, test func(*testing.T, program), extraNodes ...exectest.Option) {
+	t.Parallel()
+
+	warns := func(_ context.Context, job *exectest.Job) int {
+		io.WriteString(job.Output, binaryOutput)
+		io.WriteString(job.Stderr, "no\r\n")
+		return 3
+	}
+	dies := func(_ context.Context, job *exectest.Job) int {
+		io.WriteString(job.Output, "half")
+		time.Sleep(time.Second)
+		job.Die()
+		return 0
+	}
+
+	synctest.Test(t, func(t *testing.T) {
+		cluster := exectest.NewServer(append(extraNodes,
+			exectest.Node("web-1", printsSlowly("up\n"), exectest.WithService("web", "blue"),
+				exectest.WithMeta(map[string]string{"rack": "b"})),
+			exectest.Node("web-2", printsSlowly("", "", "up\n"), exectest.WithService("web", "green")),
+			exectest.Node("cuts", printsSlowly("one\n\ntw\xe2\x82", "\xac\r\n<&>\n", "\xe2\x82")),
+			exectest.Node("warns", exectest.Run(warns)),
+			exectest.Node("dies", exectest.Run(dies)),
+			fixture.AnsweringNode("fails", "", 7),
+			fixture.AnsweringNode("forges", forgedOutput, 0),
+			exectest.Node("off", exectest.ExecDisabled()),
+			exectest.Node("down-1", printsSlowly("up\n"), exectest.Down()),
+			exectest.Node("down-2", exectest.Down()),
+		)...)
+		defer cluster.Close()
+
+		test(t, program{cluster: cluster})
+	})
+}

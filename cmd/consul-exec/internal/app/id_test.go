@@ -1,0 +1,139 @@
+package app
+
+import (
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+func TestRepeatedCallPrintsOnlyNewResults(t *testing.T) {
+	const (
+		flags  = "-id=deploy -node=web-1|fails|down-1 "
+		down   = "==> down-1: no response (is down)\n"
+		failed = "consulexec: 1 of 3 nodes failed: fails: exit status 7…\n"
+	)
+	whileDown := []call{
+		{
+			name:   "first call",
+			flags:  flags,
+			status: 2,
+			stdout: failsText + web1Text + "2 of 3 completed; no response: down-1\n",
+			stderr: down + failed,
+		},
+		{name: "repeated", flags: flags, status: 2},
+		{name: "repeated, group", flags: flags + "-format=group", status: 2},
+		{
+			name:   "-verbose prints everything",
+			flags:  flags + "-verbose",
+			status: 2,
+			stdout: "……==> web-1: finished with exit code 0\n……",
+			stderr: "querying the status of the command: node=……" + down + failed,
+		},
+		{
+			name:   "-verbose prints all groups",
+			flags:  flags + "-verbose -format=group",
+			status: 2,
+			stdout: "……==> web-1 (1): finished with exit code 0\n    up\n……",
+			stderr: anyText + failed,
+		},
+		{
+			name:   "JSON has everything",
+			flags:  flags + "-format=json",
+			status: 2,
+			stdout: `……"status":2,"replayed":true,"retryable":true,……`,
+			stderr: failed,
+		},
+	}
+	afterRestart := []call{
+		{
+			name:   "the node is back",
+			flags:  flags + "-format=group",
+			status: 2,
+			stdout: "==> down-1 (1): finished with exit code 0\n    up\n3 / 3 node(s) completed / acknowledged\n",
+			stderr: failed,
+		},
+		{
+			name:   "nothing is left to retry",
+			flags:  flags + "-format=json",
+			status: 2,
+			stdout: `……"status":2,"replayed":true,"error":……`,
+			stderr: failed,
+		},
+		{name: "another command", flags: flags + "another", status: 1, stderr: "… the ID is taken…\n"},
+	}
+
+	withFleet(t, func(t *testing.T, p program) {
+		p.check(t, whileDown...)
+
+		p.cluster.Start("down-1")
+		p.check(t, afterRestart...)
+
+		time.Sleep(25 * time.Hour)
+		p.check(t, call{name: "expired", flags: flags, status: 1, stderr: "consulexec: the ID has expired: …\n"})
+
+		p.cluster.Fault(exectest.Fault{Do: exectest.Refuse})
+		p.check(t, call{name: "no Consul", flags: flags, status: 1, stderr: "… refused…\n"})
+	})
+}
+
+func TestTerminalSaysThatAnotherCallHoldsTheID(t *testing.T) {
+	holder := call{
+		name:   "lock holder",
+		flags:  "-id=deploy -node=slow",
+		stdout: anyText + oneCompleted,
+		stderr: "running on 1 node: slow\nwaiting for slow\n",
+	}
+	waiter := call{
+		name:   "second call",
+		flags:  holder.flags,
+		stderr: "waiting for Consul, or for another call with this ID to end\nnothing new: …\n",
+	}
+
+	withFleet(t, func(t *testing.T, p program) {
+		p.stderrIsTerminal = true
+
+		var background sync.WaitGroup
+		background.Go(func() { p.check(t, holder) })
+		time.Sleep(time.Second) // for it to take the lock
+
+		p.check(t, waiter)
+		background.Wait()
+	}, sleepingNode("slow", 60, ""))
+}
+
+func TestStopEndsRunningAndLaterCalls(t *testing.T) {
+	stopped := call{
+		name:   "stopped call",
+		flags:  "-id=deploy -node=hangs",
+		status: 1,
+		stdout: anyText,
+		stderr: "consulexec: stopped by … at …; the command was killed on 1 of 1 nodes\n",
+	}
+
+	withFleet(t, func(t *testing.T, p program) {
+		var background sync.WaitGroup
+		background.Go(func() { p.check(t, stopped) })
+		time.Sleep(time.Second) // for the command to start
+
+		got := p.run(t, "-stop=deploy")
+		if want := (outcome{stdout: "==> hangs: killed\n"}); got != want {
+			t.Errorf("-stop: got %+v, want %+v", got, want)
+		}
+		background.Wait()
+
+		p.check(t, stopped)
+	}, fixture.HangingNode("hangs"))
+}
+
+func TestStopFailsForAnUnusedID(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		got := p.run(t, "-stop=unused")
+		if got.status != 1 || got.stdout != "" {
+			t.Errorf("got %+v, want status 1 and no output", got)
+		}
+		fixture.CheckContains(t, "stderr", got.stderr, "now it is spent")
+	})
+}

@@ -1,0 +1,104 @@
+package app
+
+import (
+	"testing"
+
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+func TestListPrintsTheSelectedNodes(t *testing.T) {
+	const (
+		bothWebs = "web-1\nweb-2\n"
+		withDown = "web-1\ndown-1 # is down\ndown-2 # is down\n"
+	)
+	calls := []call{
+		{name: "service ID", flags: "-list -service=we", stdout: bothWebs},
+		{name: "tag", flags: "-list -service=web -tag=blue", stdout: "web-1\n"},
+		{name: "all candidates", flags: "-list -service-name=web -max-nodes=1 -format=group -", stdout: bothWebs},
+		{name: "filter", flags: "-list -filter=Meta.rack==b", stdout: "web-1\n"},
+		{
+			name:   "down nodes",
+			flags:  "-list -node=web-1|down",
+			status: 3,
+			stdout: withDown,
+			stderr: "consulexec: down-1: is down; down-2: is down\n",
+		},
+		{
+			name:   "-nodes-file reads the list",
+			flags:  "-list -nodes=web-2 -nodes-file=" + fixture.TempFile(t, withDown),
+			status: 3,
+			stdout: "web-2\n" + withDown,
+			stderr: "…\n",
+		},
+		{
+			name:   "more unknown nodes than an error names",
+			flags:  "-list -nodes=z[1-300]",
+			status: 3,
+			stdout: "z1 # the catalog has no such agent\n……\nz300 # …\n",
+			stderr: "… no matching node …\n",
+		},
+		{name: "no match", flags: "-list -node=z", status: 1, stderr: "… no matching node …\n"},
+		{
+			name:   "JSON",
+			flags:  "-list -format=json -node=web|down-1",
+			status: 3,
+			stdout: `{"type":"targets","nodes":["web-1","web-2"],…}` + "\n" +
+				`{"type":"lost","node":"down-1","state":"no_response",…,"error":"no response (is down)"}` + "\n",
+			stderr: "…\n",
+		},
+		{
+			name:   "JSON without a match",
+			flags:  "-list -format=json -node=z",
+			status: 1,
+			stdout: `{"type":"targets","time":"…Z"}` + "\n",
+			stderr: "…\n",
+		},
+	}
+	withFleet(t, func(t *testing.T, p program) {
+		p.check(t, calls...)
+		fixture.CheckMatches(t, "the list without a command", p.run(t, "-list", "-node=web").stdout, bothWebs)
+
+		if n := p.cluster.Executions("web-1"); n > 0 {
+			t.Errorf("web-1 ran %d commands, want none", n)
+		}
+	})
+}
+
+func TestTokenThatCannotListNodes(t *testing.T) {
+	calls := []call{
+		{name: "list", flags: "-list", status: 1, stderr: "… permission denied…\n"},
+		{
+			name:   "list of names",
+			flags:  "-list -nodes=web-1",
+			status: 3,
+			stdout: "web-1\n",
+			stderr: "… permission denied…\n",
+		},
+		{
+			name:   "run",
+			flags:  "-node=web-1",
+			status: 3,
+			stdout: anyText + oneCompleted,
+			stderr: "running on all nodes that match; Consul does not say which\n… can't tell which nodes …\n",
+		},
+		{
+			name:   "run without discovery",
+			flags:  "-node=web-1 -without-discovery",
+			stdout: anyText + oneCompleted,
+			stderr: "running …\n",
+		},
+		{
+			name:   "no answer without discovery",
+			flags:  "-node=z -without-discovery",
+			status: 1,
+			stdout: "0 / 0 …\n",
+			stderr: "running …\n… no node has answered …\n",
+		},
+	}
+	withFleet(t, func(t *testing.T, p program) {
+		p.cluster.Fault(exectest.Fault{Match: exectest.Path("GET", "/v1/health/"), Do: exectest.Denied})
+		p.stderrIsTerminal = true
+		p.check(t, calls...)
+	})
+}

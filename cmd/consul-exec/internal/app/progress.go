@@ -1,0 +1,176 @@
+package app
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
+)
+
+const (
+	// quietTime is how long nothing has to be printed before a person starts to wonder
+	// what the run is waiting for.
+	quietTime = 10 * time.Second
+
+	// maxAwaitedNames keeps the answer to that on one line.
+	maxAwaitedNames = 10
+)
+
+// progress tracks the nodes of a run for the progress line, and for the messages that say
+// where the command runs and what the run is waiting for. It prints nothing itself.
+type progress struct {
+	cfg       *cmdline.Config
+	startedAt time.Time
+
+	isRunning map[string]bool // has an entry for each known node
+	running   int
+	ended     int
+	failed    int
+
+	replayed     map[string]bool // the nodes whose outcome an earlier call has reported
+	hasNewAck    bool            // a node that is not replayed has acknowledged the job
+	hasAnnounced bool            // the start message has been taken
+
+	lastActivity   time.Time
+	waitingMessage string // the last one that has been taken
+}
+
+func newProgress(cfg *cmdline.Config) *progress {
+	now := time.Now()
+	return &progress{
+		cfg:          cfg,
+		startedAt:    now,
+		isRunning:    make(map[string]bool),
+		replayed:     make(map[string]bool),
+		lastActivity: now,
+	}
+}
+
+func (p *progress) record(event consulexec.Event) {
+	if p.isActivity(event) {
+		p.lastActivity = time.Now()
+	}
+
+	switch event.Type {
+	case consulexec.EventTargets:
+		for _, name := range event.Nodes {
+			p.isRunning[name] = false
+		}
+
+	case consulexec.EventAck:
+		p.isRunning[event.Node] = true
+		p.running++
+		p.replayed[event.Node] = event.Replayed
+		if !event.Replayed {
+			p.hasNewAck = true
+		}
+
+	case consulexec.EventExit, consulexec.EventLost:
+		if p.isRunning[event.Node] {
+			p.running--
+		}
+		p.isRunning[event.Node] = false
+		p.ended++
+		if event.Err != nil {
+			p.failed++
+		}
+	}
+}
+
+// isActivity reports whether an event shows the user that the run is advancing.
+func (p *progress) isActivity(event consulexec.Event) bool {
+	switch event.Type {
+	case consulexec.EventHeartbeat:
+		return false
+	case consulexec.EventOutput:
+		return p.cfg.Format == cmdline.FormatText // other formats print output at the end
+	default:
+		return true
+	}
+}
+
+// line returns the progress line.
+func (p *progress) line() string {
+	seconds := int(time.Since(p.startedAt).Seconds())
+	return fmt.Sprintf("%d:%02d %d/%d done, %d running, %d failed",
+		seconds/60, seconds%60, p.ended, len(p.isRunning), p.running, p.failed)
+}
+
+// takeStartMessage returns the message that says where the command runs. It does so once,
+// as soon as that is known, and returns "" otherwise. next is the event that is about to
+// be recorded, or the zero Event.
+func (p *progress) takeStartMessage(next consulexec.Event, targets []string) string {
+	isKnown := next.Type == consulexec.EventTargets
+	if p.cfg.ID != "" {
+		// The acks of the nodes that have run the command before come first, in a row.
+		isKnown = p.hasNewAck && next.Type != consulexec.EventAck
+	}
+	if !isKnown || p.hasAnnounced {
+		return ""
+	}
+
+	p.hasAnnounced = true
+	return "running on " + p.describeTargets(targets)
+}
+
+func (p *progress) describeTargets(targets []string) string {
+	total := len(targets)
+	remaining := slices.DeleteFunc(slices.Clone(targets), func(name string) bool {
+		return p.replayed[name]
+	})
+	names := nodeset.Brief(remaining)
+
+	switch {
+	case total == 0:
+		return "all nodes that match; Consul does not say which"
+	case len(remaining) < total:
+		return fmt.Sprintf("%d of %d nodes, as the others have run it before: %s",
+			len(remaining), total, names)
+	case p.cfg.MaxNodes > 0 && p.cfg.MaxNodes < total:
+		return fmt.Sprintf("%d of %d nodes: %s", p.cfg.MaxNodes, total, names)
+	case total == 1:
+		return "1 node: " + names
+	case p.cfg.SelectsNodes:
+		return fmt.Sprintf("%d nodes: %s", total, names)
+	default:
+		return fmt.Sprintf("all %d nodes: %s", total, names)
+	}
+}
+
+// takeWaitingMessage returns what the run is waiting for, if it has been quiet for a
+// while and the answer has changed. Otherwise it returns "".
+func (p *progress) takeWaitingMessage() string {
+	if time.Since(p.lastActivity) < quietTime {
+		return ""
+	}
+	p.lastActivity = time.Now()
+
+	message := p.describeWait()
+	if message == p.waitingMessage {
+		return ""
+	}
+	p.waitingMessage = message
+	return message
+}
+
+func (p *progress) describeWait() string {
+	var names []string
+	for name, isRunning := range p.isRunning {
+		if isRunning {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+
+	switch {
+	case len(names) > 0:
+		return "waiting for " + nodeset.BriefN(names, maxAwaitedNames)
+	case p.cfg.ID != "" && len(p.isRunning) == 0:
+		return "waiting for Consul, or for another call with this ID to end"
+	default:
+		return ""
+	}
+}

@@ -1,0 +1,69 @@
+package app
+
+import (
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/format"
+)
+
+// A replayFilter withholds the results that an earlier call with the same ID has already
+// reported. If several machines have the same line in their crontab, only one of them
+// sends mail.
+type replayFilter struct {
+	printer format.Printer
+	enabled bool // if false, all events pass
+
+	replayed  map[string]bool // the nodes whose outcome an earlier call has reported
+	hasPassed bool            // output or an exit has passed the filter
+}
+
+func newReplayFilter(cfg *cmdline.Config, printer format.Printer) *replayFilter {
+	return &replayFilter{
+		printer:  printer,
+		enabled:  cfg.ID != "" && cfg.Format.IsForPeople() && !cfg.Verbose,
+		replayed: make(map[string]bool),
+	}
+}
+
+// handle passes an event on to the printer, unless it has to be withheld.
+func (f *replayFilter) handle(event consulexec.Event) {
+	if event.Type == consulexec.EventAck {
+		f.replayed[event.Node] = event.Replayed
+	}
+
+	// Only the Result says whether a lost node has been reported before: see finish.
+	if f.enabled && (f.replayed[event.Node] || event.Type == consulexec.EventLost) {
+		return
+	}
+
+	if event.Type == consulexec.EventOutput || event.Type == consulexec.EventExit {
+		f.hasPassed = true
+	}
+	f.printer.Event(event)
+}
+
+// finish passes on the lost nodes that handle has withheld, unless the whole result has
+// been reported before.
+func (f *replayFilter) finish(result *consulexec.Result) {
+	if !f.enabled || result.Replayed {
+		return
+	}
+
+	for _, node := range result.Nodes {
+		isLost := node.State == consulexec.StateLost || node.State == consulexec.StateNoResponse
+		if isLost && !f.replayed[node.Node] {
+			f.printer.Event(consulexec.Event{
+				Type:  consulexec.EventLost,
+				Node:  node.Node,
+				State: node.State,
+				Err:   node.Err,
+			})
+		}
+	}
+}
+
+// hasAnythingToReport reports whether the error and the last line should be printed. A
+// failure of this call itself is always reported.
+func (f *replayFilter) hasAnythingToReport(result *consulexec.Result) bool {
+	return !f.enabled || f.hasPassed || !result.Replayed || !result.Done
+}

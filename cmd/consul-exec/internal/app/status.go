@@ -1,0 +1,68 @@
+package app
+
+import (
+	"slices"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/format"
+)
+
+// The exit statuses of the program. The first three are those of `consul exec`.
+const (
+	statusOK            = 0
+	statusError         = 1 // the run itself has failed
+	statusCommandFailed = 2
+	statusIncomplete    = 3 // no command has failed, but a node has no good outcome
+
+	// statusRawError takes the place of all errors with -format=raw, where the other
+	// statuses belong to the command. ssh uses the same one.
+	statusRawError = 255
+)
+
+// ErrorStatus returns the exit status for a failure of the program itself.
+func ErrorStatus(cfg *cmdline.Config) int {
+	if cfg.Format == cmdline.FormatRaw {
+		return statusRawError
+	}
+	return statusError
+}
+
+// runStatus returns the exit status for the result of a run.
+func runStatus(cfg *cmdline.Config, result *consulexec.Result) int {
+	switch {
+	case cfg.Format == cmdline.FormatRaw:
+		return commandStatus(result)
+	case !result.Done || len(result.Nodes) == 0:
+		return statusError
+	case slices.ContainsFunc(result.Nodes, commandFailed):
+		return statusCommandFailed
+	case result.Err() != nil:
+		return statusIncomplete
+	default:
+		return statusOK
+	}
+}
+
+func commandFailed(node consulexec.NodeResult) bool {
+	return node.State == consulexec.StateExited && node.ExitCode != 0
+}
+
+// commandStatus returns the exit status of the command, for -format=raw. It returns 0
+// only if all of the output has arrived.
+func commandStatus(result *consulexec.Result) int {
+	for _, node := range result.Nodes {
+		if node.State != consulexec.StateExited {
+			continue
+		}
+
+		// Windows has statuses above 255, and Unix would turn 256 into 0.
+		if node.ExitCode > 0 {
+			return min(node.ExitCode, statusRawError)
+		}
+		if node.Err == nil && result.Done && !format.IsReplayedWithoutOutput(node) {
+			return statusOK
+		}
+	}
+	return statusRawError
+}

@@ -1,0 +1,34 @@
+package app
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/format"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
+)
+
+// stop carries out -stop, and returns the exit status.
+func (a *App) stop(ctx context.Context) int {
+	result, err := consulexec.Stop(ctx, a.Config.StopID, a.options...)
+
+	if a.Config.Format == cmdline.FormatJSON {
+		format.PrintJSON(a.Screen, result)
+	} else {
+		for _, node := range result.Nodes {
+			outcome := format.Outcome(node.State, node.ExitCode)
+			a.Screen.Print(fmt.Sprintf("==> %s: %s\n", nodeset.Escape(node.Node), outcome))
+		}
+	}
+	if err == nil {
+		return statusOK
+	}
+
+	a.Screen.Log(cmdline.ErrorText(err))
+	if ctx.Err() == nil && result.Submitted {
+		return statusIncomplete // the command may still be running somewhere
+	}
+	return statusError
+}

@@ -1,0 +1,136 @@
+package app
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+func TestNodeCannotControlTheTerminal(t *testing.T) {
+	const (
+		escaped = `==> b: finished with exit code 0\x1b[K\x1b]0;title\u009b2J\u202e` + "\tend"
+		started = "running on 1 node: forges\n"
+	)
+	escapedAsJSON := strings.NewReplacer(`\x1b`, `\u001b`, "\t", `\t`).Replace(escaped)
+	jsonField := `……"output":"1%\r2%\r` + escapedAsJSON + `\r\n"……`
+
+	calls := []call{
+		{
+			name:   "text",
+			flags:  "-node=forges",
+			stdout: "    forges: " + escaped + "\n==> forges: …\n" + oneCompleted,
+			stderr: started,
+		},
+		{
+			name:   "group",
+			flags:  "-node=forges -format=group",
+			stdout: "==> forges (1): …\n    " + escaped + "\n" + oneCompleted,
+			stderr: started,
+		},
+		{
+			name:   "json",
+			flags:  "-node=forges -format=json",
+			stdout: jsonField + "summary" + jsonField,
+			stderr: started,
+		},
+	}
+	withFleet(t, func(t *testing.T, p program) { p.onTerminal().check(t, calls...) })
+}
+
+func TestTerminalSaysWhereTheCommandRuns(t *testing.T) {
+	const nothingNew = "nothing new: other calls have reported this\n"
+
+	calls := []call{
+		{
+			name:   "some of the nodes",
+			flags:  "-node=web -max-nodes=1",
+			stdout: anyText,
+			stderr: "running on 1 of 2 nodes: web-[1-2]\n",
+		},
+		{name: "new ID", flags: "-id=x -node=web", stdout: anyText, stderr: "running on 2 nodes: web-[1-2]\n"},
+		{
+			name:   "same ID, one more node",
+			flags:  "-id=x -node=web|cuts",
+			stdout: anyText,
+			stderr: "running on 1 of 3 nodes, as the others have run it before: cuts\n",
+		},
+		{name: "same ID, no new node", flags: "-id=x -node=web", stderr: nothingNew},
+		{name: "same ID, raw", flags: "-id=x -node=web-1 -format=raw", stdout: "up\n", stderr: nothingNew},
+	}
+	withFleet(t, func(t *testing.T, p program) { p.onTerminal().check(t, calls...) })
+}
+
+func TestConfirmNeedsATerminal(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		p.check(t, call{name: "pipe", flags: "-confirm", status: 1, stderr: "-confirm asks on a terminal…\n"})
+	})
+}
+
+// A timedLog keeps each line together with the second in which it was written.
+type timedLog struct {
+	start time.Time
+	text  strings.Builder
+}
+
+func (l *timedLog) Write(line []byte) (int, error) {
+	fmt.Fprintf(&l.text, "%.0f %s", time.Since(l.start).Seconds(), line)
+	return len(line), nil
+}
+
+// sleepingNode returns a node whose command takes some seconds, and prints text in each.
+func sleepingNode(name string, seconds int, text string) exectest.Option {
+	return exectest.Node(name, exectest.Run(func(_ context.Context, job *exectest.Job) int {
+		for range seconds {
+			fmt.Fprint(job.Output, text)
+			time.Sleep(time.Second)
+		}
+		return 0
+	}))
+}
+
+func TestTerminalSaysWhatAQuietRunWaitsFor(t *testing.T) {
+	const (
+		started = "0 running on all 13 nodes: a,f-[01-12]\n"
+		waiting = "10 waiting for f-[01-10] and 2 more\n25 waiting for f-01\n"
+	)
+	tests := []struct {
+		name       string
+		format     string
+		piped      bool
+		slowOutput string // what the slowest node prints each second
+		want       string
+	}{
+		{name: "text", format: "text", want: started + waiting},
+		{name: "group", format: "group", want: started + waiting},
+		{name: "output that is not shown yet", format: "group", slowOutput: "here\n", want: started + waiting},
+		{name: "output that is shown", format: "text", slowOutput: "here\n", want: started},
+		{name: "json", format: "json", want: started},
+		{name: "pipe", format: "text", piped: true, want: ""},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				nodes := []exectest.Option{
+					fixture.AnsweringNode("a", "", 0),
+					sleepingNode("f-01", 60, test.slowOutput),
+				}
+				for i := 2; i <= 12; i++ {
+					nodes = append(nodes, sleepingNode(fmt.Sprintf("f-%02d", i), 15, ""))
+				}
+				log := &timedLog{start: time.Now()}
+				p := program{cluster: fixture.NewCluster(t, nodes...), stderr: log, stderrIsTerminal: !test.piped}
+
+				if status := p.run(t, "-format="+test.format, "true").status; status != 0 {
+					t.Errorf("status %d, want 0", status)
+				}
+				fixture.CheckMatches(t, "stderr", log.text.String(), test.want)
+			})
+		})
+	}
+}

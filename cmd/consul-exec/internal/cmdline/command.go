@@ -1,0 +1,151 @@
+package cmdline
+
+import (
+	"errors"
+	"fmt"
+	"regexp"
+	"strconv"
+	"strings"
+
+	"github.com/consulexec/consulexec"
+)
+
+//lint:ignore ST1005 `consul exec` prints exactly these words.
+var errNoCommand = errors.New("Must specify a command to execute") //nolint:staticcheck // as above
+
+// specialWordPattern matches the words that a shell would not take literally.
+var specialWordPattern = regexp.MustCompile(strings.Join([]string{
+	`^$`,                       // an empty word disappears
+	"[\\s|&;<>()$`\\\\\"'*?[]", // white space, operators, expansions, quotes and globs
+	`^#`,                       // a comment
+	`(^|[:=])~`,                // a home directory
+	`\{.*(,|\.\.).*\}`,         // a brace expansion
+}, "|"))
+
+// ShellQuote returns a word in a form that a shell reads as this one word.
+func ShellQuote(word string) string {
+	if !specialWordPattern.MatchString(word) {
+		return word
+	}
+	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
+}
+
+// setShell applies -shell, whose value is a boolean or a path.
+func (p *parser) setShell(value string) error {
+	if useShell, err := strconv.ParseBool(value); err == nil {
+		p.noShell = !useShell
+		p.shellPath = ""
+		return nil
+	}
+
+	if !strings.HasPrefix(value, "/") {
+		return errors.New("want true, false or the path of a shell")
+	}
+	p.noShell = false
+	p.shellPath = value
+	return nil
+}
+
+// checkMisplacedFlags refuses flags of this program after the first word of the command.
+// They would become part of the command, which would then run on too many nodes.
+func (p *parser) checkMisplacedFlags(words []string) error {
+	if len(words) == 0 {
+		return nil
+	}
+
+	for _, word := range words[1:] {
+		if word == "--" {
+			break
+		}
+		if name := flagName(word); p.flags.Lookup(name) != nil {
+			return fmt.Errorf("-%s after the command: flags go before the command; "+
+				"if it is part of the command, put -- before the command", name)
+		}
+	}
+	return nil
+}
+
+// flagName returns the name in -name, --name or -name=value, and "" for other words.
+func flagName(word string) string {
+	name, isFlag := strings.CutPrefix(word, "-")
+	if !isFlag {
+		return ""
+	}
+	name = strings.TrimPrefix(name, "-")
+	name, _, _ = strings.Cut(name, "=")
+	return name
+}
+
+// setCommand sets the command from the words that follow the flags.
+func (p *parser) setCommand(words []string) error {
+	isScript := len(words) > 0 && words[0] == "-"
+	if len(words) > 1 && !isScript && !p.noShell {
+		if err := checkJoinable(words); err != nil {
+			return err
+		}
+	}
+
+	text := strings.Join(words, " ")
+	if p.cfg.StopID != "" {
+		if text != "" || p.cfg.List {
+			return errors.New("-stop takes no command, and does not go with -list")
+		}
+		return nil
+	}
+
+	if p.shellPath != "" {
+		p.addOption(consulexec.WithShell(p.shellPath))
+	}
+	if len(words) > 1 && !isScript && !p.cfg.SelectsNodes {
+		p.cfg.PossibleNode = words[0]
+	}
+
+	switch {
+	case p.cfg.List:
+		p.cfg.Command = "true" // the library needs a command, which -list never runs
+	case isScript:
+		return p.readScript(words[1:])
+	case text == "":
+		return errNoCommand
+	case p.noShell:
+		p.cfg.Command = `exec "$@"`
+		p.addOption(consulexec.WithArgs(words...))
+	default:
+		p.cfg.Command = text
+	}
+	return nil
+}
+
+// checkJoinable refuses words that would change their meaning when they are joined with
+// spaces and parsed again by the shell on the nodes. The local shell has removed their
+// quotes: `rm -rf '/a b'` would remove /a.
+func checkJoinable(words []string) error {
+	for _, word := range words {
+		if specialWordPattern.MatchString(word) {
+			return fmt.Errorf("the shell on the nodes would not take %q as one word: "+
+				"write the whole command as one quoted word, "+
+				"or run the words as they are, by -shell=false", word)
+		}
+	}
+	return nil
+}
+
+// readScript reads the command from standard input. args are its arguments.
+func (p *parser) readScript(args []string) error {
+	if p.noShell {
+		return errors.New("-shell=false can't run a script from standard input")
+	}
+
+	script, err := p.readFile("-")
+	if err != nil {
+		return fmt.Errorf("read the command: %w", err)
+	}
+	if script == "" {
+		return errors.New(
+			"standard input is empty: - reads the command from it, as in consul-exec - <script")
+	}
+
+	p.cfg.Command = script
+	p.addOption(consulexec.WithArgs(args...))
+	return nil
+}

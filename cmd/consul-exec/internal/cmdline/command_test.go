@@ -1,0 +1,64 @@
+package cmdline
+
+import (
+	"strconv"
+	"testing"
+
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+)
+
+func TestWordsThatTheRemoteShellWouldChangeAreRefused(t *testing.T) {
+	tests := []struct {
+		name    string
+		args    []string
+		badWord string
+	}{
+		{name: "space", args: []string{"rm", "-rf", "/a b/c"}, badWord: "/a b/c"},
+		{name: "space in the program", args: []string{"/a b/run", "x"}, badWord: "/a b/run"},
+		{name: "empty word", args: []string{"rm", "-rf", ""}, badWord: ""},
+		{name: "variable", args: []string{"echo", "$HOME"}, badWord: "$HOME"},
+		{name: "glob", args: []string{"ls", "*.log"}, badWord: "*.log"},
+		{name: "operator", args: []string{"a", "&&", "b"}, badWord: "&&"},
+		{name: "quote", args: []string{"a", "it's"}, badWord: "it's"},
+		{name: "home directory", args: []string{"a", "~/x"}, badWord: "~/x"},
+		{name: "home directory in a value", args: []string{"a", "x=~/x"}, badWord: "x=~/x"},
+		{name: "braces", args: []string{"rm", "/x/{a,b}"}, badWord: "/x/{a,b}"},
+		{name: "newline", args: []string{"a", "x\ny"}, badWord: "x\ny"},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			fixture.CheckContains(t, "the error", refusal(test.args...),
+				strconv.Quote(test.badWord), "one quoted word", "-shell=false")
+		})
+	}
+}
+
+func TestWordsBecomeTheCommand(t *testing.T) {
+	tests := []struct {
+		name string
+		args []string
+		want string
+	}{
+		{name: "one word", args: []string{"ls '/a b/c' && echo $HOME"}, want: "ls '/a b/c' && echo $HOME"},
+		{name: "no shell", args: []string{"-shell=false", "ls", "/a b/c", ""}, want: `exec "$@"`},
+		{
+			name: "flags and a tilde within a word",
+			args: []string{"git", "-C", "/x", "show", "--stat=80", "HEAD~1"},
+			want: "git -C /x show --stat=80 HEAD~1",
+		},
+		{name: "assignment", args: []string{"A=1", "env"}, want: "A=1 env"},
+		{
+			name: "empty braces",
+			args: []string{"find", ".", "-exec", "ls", "{}", "+"},
+			want: "find . -exec ls {} +",
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			cfg, err := Parse(test.args, nil)
+			if err != nil || cfg.Command != test.want {
+				t.Errorf("Parse(%q): command %q, error %v; want %q", test.args, cfg.Command, err, test.want)
+			}
+		})
+	}
+}

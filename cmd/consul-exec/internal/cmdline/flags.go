@@ -1,0 +1,296 @@
+package cmdline
+
+import (
+	"errors"
+	"io"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
+)
+
+// A setter checks and applies the value of a flag.
+type setter func(value string) error
+
+// defineFlags defines all flags. Their descriptions are in help.txt.
+func (p *parser) defineFlags() {
+	p.defineSelectionFlags()
+	p.defineCommandFlags()
+	p.defineRunFlags()
+	p.defineOutputFlags()
+	p.defineConsulFlags()
+}
+
+func (p *parser) defineSelectionFlags() {
+	p.selectorFlag("node", func(pattern string) error {
+		p.cfg.NodePattern = pattern
+		p.addOption(consulexec.WithNodeRegexp(pattern))
+		return checkPattern(pattern)
+	})
+	p.selectorFlag("service", func(pattern string) error {
+		p.cfg.ServicePattern = pattern
+		p.addOption(consulexec.WithServiceIDRegexp(pattern))
+		return checkPattern(pattern)
+	})
+	p.selectorFlag("tag", func(pattern string) error {
+		p.addOption(consulexec.WithTagRegexp(pattern))
+		return checkPattern(pattern)
+	})
+	p.selectorFlag("service-name", p.stringOption(consulexec.WithService))
+	p.selectorFlag("filter", p.stringOption(consulexec.WithFilter))
+	p.selectorFlag("max-nodes", p.setMaxNodes)
+
+	p.valueFlag("nodes", p.addNodes)
+	p.fileFlag("nodes-file", p.addNodes)
+	p.switchFlag("without-servers", consulexec.WithoutServers())
+	p.switchFlag("without-down", consulexec.WithoutDown())
+	p.flags.BoolVar(&p.cfg.List, "list", false, "")
+}
+
+func (p *parser) defineCommandFlags() {
+	p.flags.BoolFunc("shell", "", p.setShell)
+	p.valueFlag("env", func(variable string) error {
+		p.variables = append(p.variables, variable)
+		return nil
+	})
+	p.fileFlag("env-file", p.addVariables)
+	p.fileFlag("stdin-file", func(input string) error {
+		p.addOption(consulexec.WithStdin([]byte(input)))
+		return nil
+	})
+}
+
+func (p *parser) defineRunFlags() {
+	p.valueFlag("batches", p.setBatches)
+	p.flags.BoolVar(&p.cfg.Confirm, "confirm", false, "")
+	p.valueFlag("concurrency", p.intOption(consulexec.WithConcurrency))
+	p.valueFlag("max-failures", p.intOption(consulexec.WithMaxFailures))
+
+	p.valueFlag("command-timeout", p.durationOption(consulexec.WithCommandTimeout))
+	p.flags.BoolVar(&p.cfg.KillOnCancel, "kill-on-cancel", false, "")
+	p.valueFlag("reason", p.stringOption(consulexec.WithReason))
+	p.valueFlag("recovery", p.durationOption(consulexec.WithRecovery))
+
+	p.valueFlag("id", store(&p.cfg.ID))
+	p.valueFlag("id-ttl", p.setIDTTL)
+	p.valueFlag("stop", store(&p.cfg.StopID))
+
+	p.switchFlag("without-discovery", consulexec.WithoutDiscovery())
+	p.valueFlag("wait", p.durationOption(consulexec.WithHeartbeat))
+	p.valueFlag("prefix", p.stringOption(consulexec.WithPrefix))
+}
+
+func (p *parser) defineOutputFlags() {
+	p.valueFlag("format", p.setFormat)
+	p.flags.BoolVar(&p.cfg.Lines, "lines", false, "")
+	p.valueFlag("failed-file", store(&p.cfg.FailedFile))
+	p.flags.BoolVar(&p.cfg.Verbose, "verbose", false, "")
+	p.flags.BoolVar(&p.cfg.Version, "version", false, "")
+}
+
+func (p *parser) defineConsulFlags() {
+	consul := p.cfg.Consul
+	p.consulFlag("http-addr", &consul.Address)
+	p.consulFlag("token", &consul.Token)
+	p.consulFlag("token-file", &consul.TokenFile)
+	p.consulFlag("ca-file", &consul.TLSConfig.CAFile)
+	p.consulFlag("ca-path", &consul.TLSConfig.CAPath)
+	p.consulFlag("client-cert", &consul.TLSConfig.CertFile)
+	p.consulFlag("client-key", &consul.TLSConfig.KeyFile)
+	p.consulFlag("tls-server-name", &consul.TLSConfig.Address)
+
+	p.valueFlag("datacenter", func(name string) error {
+		p.cfg.Datacenter = name
+		p.connectionFlag = "datacenter"
+		p.addOption(consulexec.WithDatacenter(name))
+		return nil
+	})
+	p.flags.BoolVar(&p.cfg.Demo, "demo", false, "")
+
+	// `consul exec` has these flags. They have no effect here.
+	p.flags.Bool("stale", false, "")
+	p.flags.Duration("wait-repl", 0, "")
+}
+
+// valueFlag defines a flag that refuses an empty value, which is usually the result of
+// an unset shell variable.
+func (p *parser) valueFlag(name string, set setter) {
+	p.flags.Func(name, "", func(value string) error {
+		if value == "" {
+			return errors.New("is empty: is a variable unset?")
+		}
+		return set(value)
+	})
+}
+
+// selectorFlag defines a flag that selects nodes. It may be given only once, because
+// the library would silently drop the first restriction.
+func (p *parser) selectorFlag(name string, set setter) {
+	given := false
+	p.valueFlag(name, func(value string) error {
+		if given {
+			return errors.New("is given twice")
+		}
+		given = true
+		p.cfg.SelectsNodes = true
+		return set(value)
+	})
+}
+
+// fileFlag defines a flag that names a file. set gets the content of the file.
+func (p *parser) fileFlag(name string, set setter) {
+	p.valueFlag(name, func(path string) error {
+		content, err := p.readFile(path)
+		if err != nil {
+			return err
+		}
+		return set(content)
+	})
+}
+
+// switchFlag defines a boolean flag that adds an option.
+func (p *parser) switchFlag(name string, option consulexec.Option) {
+	p.flags.BoolFunc(name, "", func(value string) error {
+		on, err := strconv.ParseBool(value)
+		if on {
+			p.addOption(option)
+		}
+		return err
+	})
+}
+
+// consulFlag defines a flag that overrides a setting of the client. As in `consul exec`,
+// an empty value has no effect.
+func (p *parser) consulFlag(name string, setting *string) {
+	p.flags.Func(name, "", func(value string) error {
+		if value != "" {
+			*setting = value
+			p.connectionFlag = name
+		}
+		return nil
+	})
+}
+
+func store(field *string) setter {
+	return func(value string) error {
+		*field = value
+		return nil
+	}
+}
+
+func (p *parser) stringOption(newOption func(string) consulexec.Option) setter {
+	return func(value string) error {
+		p.addOption(newOption(value))
+		return nil
+	}
+}
+
+func (p *parser) intOption(newOption func(int) consulexec.Option) setter {
+	return func(value string) error {
+		n, err := parseInt(value)
+		if err != nil {
+			return err
+		}
+		p.addOption(newOption(n))
+		return nil
+	}
+}
+
+func (p *parser) durationOption(newOption func(time.Duration) consulexec.Option) setter {
+	return func(value string) error {
+		d, err := time.ParseDuration(value)
+		if err != nil {
+			return err
+		}
+		p.addOption(newOption(d))
+		return nil
+	}
+}
+
+func parseInt(value string) (int, error) {
+	n, err := strconv.Atoi(value)
+	if err != nil {
+		return 0, errors.New("want a number")
+	}
+	return n, nil
+}
+
+func (p *parser) setMaxNodes(value string) error {
+	n, err := parseInt(value)
+	if err != nil {
+		return err
+	}
+	p.cfg.MaxNodes = n
+	p.addOption(consulexec.WithMaxNodes(n))
+	return nil
+}
+
+// addNodes adds names to those of earlier flags.
+func (p *parser) addNodes(list string) error {
+	names, err := parseNodes(list)
+	if err != nil {
+		return err
+	}
+	p.cfg.SelectsNodes = true
+	p.cfg.Nodes = append(p.cfg.Nodes, names...)
+	p.addOption(consulexec.WithNodes(p.cfg.Nodes...)) // replaces the earlier option
+	return nil
+}
+
+func parseNodes(list string) ([]string, error) {
+	names, err := nodeset.Parse(list)
+	if err == nil && len(names) == 0 {
+		return nil, errors.New("names no node")
+	}
+	return names, err
+}
+
+func (p *parser) setBatches(list string) error {
+	sizes := strings.Split(list, ",")
+	for i, size := range sizes {
+		sizes[i] = strings.TrimSpace(size)
+	}
+	p.addOption(consulexec.WithBatches(sizes...))
+	return nil
+}
+
+func (p *parser) setIDTTL(value string) error {
+	ttl, err := time.ParseDuration(value)
+	if err != nil {
+		return err
+	}
+
+	// The library has the same limit, but would not see 0, which stands for the default.
+	if ttl < time.Hour {
+		return errors.New("want at least 1h")
+	}
+	p.idTTL = ttl
+	return nil
+}
+
+func (p *parser) setFormat(value string) error {
+	p.cfg.Format = Format(value)
+	if !slices.Contains(Formats, p.cfg.Format) {
+		return errors.New("want text, json, group or raw")
+	}
+	return nil
+}
+
+// readFile returns the content of a file, or of standard input if path is "-".
+func (p *parser) readFile(path string) (string, error) {
+	if path != "-" {
+		content, err := os.ReadFile(path)
+		return string(content), err
+	}
+
+	if p.stdin == nil {
+		return "", errors.New("standard input can't be read twice")
+	}
+	content, err := io.ReadAll(p.stdin)
+	p.stdin = nil
+	return string(content), err
+}

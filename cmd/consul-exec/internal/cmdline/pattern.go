@@ -1,0 +1,74 @@
+package cmdline
+
+import (
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+var (
+	// starGlobPattern matches a name with a "*" that does not follow a dot. In a regular
+	// expression, such a "*" repeats one letter, which no name needs.
+	starGlobPattern = regexp.MustCompile(`^\^?([\pL\pN_.*-]*[^.])?\*[\pL\pN_.*-]*\$?$`)
+
+	// trailingGlobPattern matches a name, possibly with brackets, that ends in "*" or "?".
+	// In a regular expression that is not anchored, such an end has no effect.
+	trailingGlobPattern = regexp.MustCompile(`^\^?[][\pL\pN_.*?^-]*[^.*+?][*?]$`)
+
+	globReplacer = strings.NewReplacer(".", `\.`, "*", ".*", "?", ".")
+)
+
+// checkPattern refuses a regular expression that most likely selects more than was
+// meant. It leaves syntax errors to the library.
+func checkPattern(pattern string) error {
+	re, syntaxErr := regexp.Compile(pattern)
+
+	alternatives := strings.Split(pattern, "|")
+	if slices.ContainsFunc(alternatives, isGlob) {
+		message := fmt.Sprintf("is a regular expression, not a glob: you may mean '%s'",
+			globsToRegexp(alternatives))
+		if syntaxErr == nil {
+			message += fmt.Sprintf("; if not, write '(%s)'", pattern)
+		}
+		return errors.New(message)
+	}
+
+	if syntaxErr == nil && matchesEverythingByAccident(re) {
+		return errors.New("matches every name: is a variable unset? To select all, write '.'")
+	}
+	return nil
+}
+
+func isGlob(text string) bool {
+	return starGlobPattern.MatchString(text) || trailingGlobPattern.MatchString(text)
+}
+
+// globsToRegexp joins alternatives to a regular expression, and translates those that
+// are globs.
+func globsToRegexp(alternatives []string) string {
+	var translated []string
+	for _, text := range alternatives {
+		if isGlob(text) {
+			text = "^" + globReplacer.Replace(strings.Trim(text, "^$")) + "$"
+			text = strings.TrimPrefix(text, "^.*")
+			text = strings.TrimSuffix(text, ".*$")
+		}
+		if text == "$" { // all that is left of "*"
+			text = "."
+		}
+		translated = append(translated, text)
+	}
+	return strings.Join(translated, "|")
+}
+
+// matchesEverythingByAccident recognizes expressions such as "^" and "web|", which are
+// what remains of "^$NAME" and "web|$NAME" if the variable is unset.
+func matchesEverythingByAccident(re *regexp.Regexp) bool {
+	const notInAnyName = "\x00"
+
+	matchesEverything := re.MatchString("") && re.MatchString(notInAnyName)
+	isDeliberate := strings.Trim(re.String(), "^$") == ".*"
+	return matchesEverything && !isDeliberate
+}

@@ -1,0 +1,73 @@
+// Package connect creates the client for Consul's HTTP API. It makes sure that passwords
+// stay out of error messages, and that token and job reach only the host that the user
+// has named.
+package connect
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/url"
+	"strings"
+
+	"github.com/hashicorp/consul/api"
+)
+
+// maxRedirects is the limit of net/http, which a custom redirect policy has to repeat.
+const maxRedirects = 10
+
+var defaultPorts = map[string]string{"http": "80", "https": "443"}
+
+// NewClient returns a client with these settings, which it modifies. It does not use
+// the network.
+func NewClient(settings *api.Config) (*api.Client, error) {
+	isSocket := strings.HasPrefix(settings.Address, "unix://")
+	if strings.Contains(settings.Address, "@") && !isSocket {
+		return nil, fmt.Errorf(
+			"the address of Consul has a user or a password: set %s=USER:PASSWORD instead",
+			api.HTTPAuthEnvName)
+	}
+	settings.Address = strings.TrimRight(settings.Address, "/")
+
+	// A firewall may silently drop a connection, and HTTP/2 sends all requests on one.
+	settings.Transport.ForceAttemptHTTP2 = false
+
+	client, err := api.NewClient(settings)
+	if err != nil {
+		return nil, fmt.Errorf(
+			"the settings for Consul, which are flags or variables such as CONSUL_HTTP_ADDR: %w", err)
+	}
+
+	// api.NewClient has set HttpClient, and the client shares it.
+	settings.HttpClient.CheckRedirect = checkRedirect
+	return client, nil
+}
+
+// checkRedirect allows only redirects within the origin of the first request.
+func checkRedirect(request *http.Request, via []*http.Request) error {
+	target := origin(request.URL)
+
+	// strings.ToLower would treat İ as i, which net/http does not.
+	if !strings.EqualFold(target, origin(via[0].URL)) {
+		// The library treats a StatusError as Consul's answer, and does not retry.
+		return api.StatusError{
+			Code: request.Response.StatusCode,
+			Body: fmt.Sprintf("it redirects to %s: if you trust that, set -http-addr to it", target),
+		}
+	}
+
+	if len(via) == maxRedirects {
+		return errors.New("too many redirects")
+	}
+	return nil
+}
+
+// origin returns the scheme, host and port of an address.
+func origin(address *url.URL) string {
+	port := address.Port()
+	if port == "" {
+		port = defaultPorts[address.Scheme]
+	}
+	return address.Scheme + "://" + net.JoinHostPort(address.Hostname(), port)
+}

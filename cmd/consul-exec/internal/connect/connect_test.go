@@ -1,0 +1,33 @@
+package connect
+
+import (
+	"net/http"
+	"net/url"
+	"testing"
+)
+
+func TestRedirectMustKeepTheHost(t *testing.T) {
+	tests := []struct {
+		name    string
+		host    string
+		allowed bool
+	}{
+		{name: "explicit default port", host: "firm.example:80", allowed: true},
+		{name: "upper case", host: "FIRM.example", allowed: true},
+		{name: "letter that only looks like i", host: "fİrm.example", allowed: false},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			first := &http.Request{URL: &url.URL{Scheme: "http", Host: "firm.example"}}
+			next := &http.Request{
+				URL:      &url.URL{Scheme: "http", Host: test.host},
+				Response: &http.Response{},
+			}
+
+			err := checkRedirect(next, []*http.Request{first})
+			if allowed := err == nil; allowed != test.allowed {
+				t.Errorf("redirect to %s: error %v, want allowed = %v", test.host, err, test.allowed)
+			}
+		})
+	}
+}

@@ -1,0 +1,112 @@
+// Package format prints a run in the formats of the flag -format. Each format has a file
+// of its own.
+//
+// Start with [Printer].
+package format
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/fatih/color"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
+)
+
+// A Printer prints one run. Only one goroutine at a time may call it.
+type Printer interface {
+	// Event is called for each event. Output must have passed through an [Assembler].
+	Event(event consulexec.Event)
+
+	// End is called once, after the last event. err is everything that went wrong, and
+	// status is the exit status of the program.
+	End(result *consulexec.Result, err error, status int)
+}
+
+// New returns the Printer that the command line asks for. With -verbose, log has to be
+// the log handler of the run.
+func New(cfg *cmdline.Config, s *screen.Screen, log *VerboseLog) Printer {
+	switch cfg.Format {
+	case cmdline.FormatJSON:
+		return &jsonPrinter{screen: s}
+	case cmdline.FormatGroup:
+		return &groupPrinter{screen: s, outputs: newOutputStore()}
+	case cmdline.FormatRaw:
+		return &rawPrinter{screen: s}
+	default:
+		return &textPrinter{
+			screen:     s,
+			log:        log,
+			verbose:    cfg.Verbose,
+			wholeLines: wantsWholeLines(cfg, s),
+		}
+	}
+}
+
+// wantsWholeLines reports whether output is held back until its line is complete.
+func wantsWholeLines(cfg *cmdline.Config, s *screen.Screen) bool {
+	return cfg.Lines || (s.StdoutIsTerminal && cfg.Format == cmdline.FormatText)
+}
+
+// Outcome describes how a node has ended, in the words of `consul exec`.
+func Outcome(state consulexec.State, exitCode int) string {
+	if state != consulexec.StateExited {
+		return state.String()
+	}
+	return fmt.Sprintf("finished with exit code %d", exitCode)
+}
+
+func outcomeColor(state consulexec.State, exitCode int) *color.Color {
+	switch {
+	case state != consulexec.StateExited:
+		return screen.Warning
+	case exitCode != 0:
+		return screen.Failure
+	default:
+		return screen.Success
+	}
+}
+
+// printLastLine prints the line that ends the formats for people. It prints nothing if
+// the run failed before any node had the job.
+func printLastLine(s *screen.Screen, result *consulexec.Result, err error) {
+	neverStarted := !result.Submitted || (!result.Done && len(result.Nodes) == 0)
+	if neverStarted && !errors.Is(err, consulexec.ErrNoTargets) {
+		return
+	}
+	s.Print(completedLine(s, result) + "\n")
+}
+
+// completedLine returns the last line of `consul exec`. If nodes did not complete, it
+// returns a line that names them instead.
+func completedLine(s *screen.Screen, result *consulexec.Result) string {
+	var acked, exited, needed int
+	incomplete := make(map[consulexec.State][]string)
+	for _, node := range result.Nodes {
+		if !node.Acked.IsZero() {
+			acked++
+		}
+
+		// A node with neither an exit nor an error is one that -max-nodes did not need.
+		if node.State == consulexec.StateExited {
+			exited++
+			needed++
+		} else if node.Err != nil {
+			incomplete[node.State] = append(incomplete[node.State], node.Node)
+			needed++
+		}
+	}
+	if len(incomplete) == 0 {
+		return fmt.Sprintf("%d / %d node(s) completed / acknowledged", exited, acked)
+	}
+
+	line := fmt.Sprintf("%d of %d completed", exited, needed)
+	for _, state := range slices.Sorted(maps.Keys(incomplete)) {
+		line += fmt.Sprintf("; %v: %s", state, s.NodeList(incomplete[state]))
+	}
+	return line
+}

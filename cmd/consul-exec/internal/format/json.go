@@ -1,0 +1,87 @@
+package format
+
+import (
+	"bytes"
+	"encoding/json"
+	"strings"
+	"time"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
+)
+
+// A jsonPrinter prints one JSON object per line: the events, and then a summary.
+type jsonPrinter struct {
+	screen *screen.Screen
+}
+
+// A jsonSummary is the last object of a run. The program's documentation describes its
+// fields.
+type jsonSummary struct {
+	Type      string                  `json:"type"`
+	Time      time.Time               `json:"time"`
+	Status    int                     `json:"status"`
+	Replayed  bool                    `json:"replayed,omitempty"`
+	Retryable bool                    `json:"retryable,omitempty"`
+	Error     string                  `json:"error,omitempty"`
+	Seconds   float64                 `json:"seconds"`
+	Nodes     []consulexec.NodeResult `json:"nodes"` // must be last: see End
+}
+
+func (p *jsonPrinter) Event(event consulexec.Event) {
+	PrintJSON(p.screen, event)
+}
+
+func (p *jsonPrinter) End(result *consulexec.Result, err error, status int) {
+	const closing = "]}" // of the array of nodes, and of the summary
+
+	// Encoding the summary at once would need several times the memory of all output.
+	// So it is encoded without nodes, and these are inserted one by one.
+	withoutNodes := encodeJSON(p.screen, jsonSummary{
+		Type:      "summary",
+		Time:      result.Ended.UTC(),
+		Status:    status,
+		Replayed:  result.Replayed,
+		Retryable: result.Retryable,
+		Error:     cmdline.ErrorText(err),
+		Seconds:   result.Ended.Sub(result.Started).Seconds(),
+		Nodes:     []consulexec.NodeResult{},
+	})
+	p.screen.Print(strings.TrimSuffix(withoutNodes, closing))
+
+	var truncated []string
+	for i, node := range result.Nodes {
+		if i > 0 {
+			p.screen.Print(",")
+		}
+		p.screen.Print(encodeJSON(p.screen, node))
+
+		if node.OutputBytes > int64(len(node.Output)) {
+			truncated = append(truncated, node.Node)
+		}
+	}
+	p.screen.Print(closing + "\n")
+
+	if truncated != nil {
+		p.screen.Log("the summary has at most the first MiB of the output of " +
+			nodeset.Brief(truncated) + "; the events have all of it")
+	}
+}
+
+// PrintJSON prints an object as one line of JSON. It panics if the object can't be
+// encoded.
+func PrintJSON(s *screen.Screen, object any) {
+	s.Print(encodeJSON(s, object) + "\n")
+}
+
+func encodeJSON(s *screen.Screen, object any) string {
+	var line bytes.Buffer
+	encoder := json.NewEncoder(&line)
+	encoder.SetEscapeHTML(false)
+	if err := encoder.Encode(object); err != nil {
+		panic(err)
+	}
+	return s.OutputLine(strings.TrimSuffix(line.String(), "\n"))
+}

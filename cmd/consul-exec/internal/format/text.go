@@ -1,0 +1,73 @@
+package format
+
+import (
+	"fmt"
+	"strings"
+	"unicode"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
+)
+
+// A textPrinter prints what `consul exec` prints. Whatever that program does not report
+// goes to standard error, so that scripts can parse standard output as before.
+type textPrinter struct {
+	screen     *screen.Screen
+	log        *VerboseLog
+	verbose    bool
+	wholeLines bool // output arrives in whole lines
+}
+
+func (p *textPrinter) Event(event consulexec.Event) {
+	prefix := "==> " + nodeset.Escape(event.Node) + ": "
+
+	switch event.Type {
+	case consulexec.EventSubmit:
+		p.printVerbose(p.log.submitSteps())
+	case consulexec.EventAck:
+		p.printVerbose(prefix + "acknowledged")
+	case consulexec.EventHeartbeat:
+		p.printVerbose(prefix + "heartbeat received")
+	case consulexec.EventOutput:
+		p.printOutput(event.Node, string(event.Output))
+	case consulexec.EventExit:
+		line := prefix + Outcome(event.State, event.ExitCode)
+		p.screen.Print(outcomeColor(event.State, event.ExitCode).Sprint(line) + "\n")
+	case consulexec.EventLost:
+		p.screen.Lost(event.Node, cmdline.ErrorText(event.Err))
+	}
+}
+
+func (p *textPrinter) End(result *consulexec.Result, err error, _ int) {
+	printLastLine(p.screen, result, err)
+
+	elapsed := result.Ended.Sub(result.Started)
+	p.printVerbose(fmt.Sprintf("Completed in %.2f seconds", elapsed.Seconds()))
+}
+
+func (p *textPrinter) printVerbose(text string) {
+	if p.verbose {
+		p.screen.Print(screen.Faint.Sprint(text) + "\n")
+	}
+}
+
+// printOutput prints a chunk of output with the node's name before each line.
+func (p *textPrinter) printOutput(node, chunk string) {
+	prefix := screen.NodeName.Sprintf("    %s:", nodeset.Escape(node)) + " "
+
+	if !p.wholeLines {
+		// As in `consul exec`, a final newline leads to a line with only the name.
+		text := prefix + strings.ReplaceAll(chunk, "\n", "\n"+prefix)
+		p.screen.Print(strings.TrimRightFunc(text, unicode.IsSpace) + "\n")
+		return
+	}
+
+	var text strings.Builder
+	for line := range strings.Lines(chunk) {
+		line = strings.TrimSuffix(line, "\n")
+		text.WriteString(prefix + p.screen.OutputLine(line) + "\n")
+	}
+	p.screen.Print(text.String())
+}

@@ -1,0 +1,80 @@
+package format
+
+import (
+	"context"
+	"log/slog"
+	"strings"
+	"sync"
+
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
+)
+
+// A VerboseLog is the [slog.Handler] for -verbose. It prints the library's messages
+// about unusual things on standard error. From the debug messages, it collects the lines
+// that `consul exec -verbose` prints while it submits the job.
+type VerboseLog struct {
+	screen *screen.Screen
+
+	mu    sync.Mutex // guards steps
+	steps []string
+}
+
+// NewVerboseLog returns a VerboseLog that prints on s.
+func NewVerboseLog(s *screen.Screen) *VerboseLog {
+	return &VerboseLog{screen: s}
+}
+
+// Enabled returns true for all levels.
+func (l *VerboseLog) Enabled(context.Context, slog.Level) bool { return true }
+
+// WithAttrs drops the attributes, which are the same in all messages of the one run.
+func (l *VerboseLog) WithAttrs([]slog.Attr) slog.Handler { return l }
+
+// WithGroup ignores the group.
+func (l *VerboseLog) WithGroup(string) slog.Handler { return l }
+
+// Handle prints or collects a message.
+func (l *VerboseLog) Handle(_ context.Context, record slog.Record) error {
+	var attributes, id string
+	record.Attrs(func(attr slog.Attr) bool {
+		if attr.Value.Kind() == slog.KindTime {
+			attr.Value = slog.TimeValue(attr.Value.Time().Local())
+		}
+		attributes += " " + attr.String()
+
+		if attr.Key == "session" || attr.Key == "event" {
+			id = screen.Escape(attr.Value.String())
+		}
+		return true
+	})
+
+	if record.Level >= slog.LevelInfo {
+		l.screen.Log(record.Message + ":" + attributes)
+		return nil
+	}
+
+	switch record.Message {
+	case "session created":
+		l.addStep("Created remote execution session: " + id)
+	case "job written":
+		l.addStep("Uploaded remote execution spec")
+	case "event fired":
+		l.addStep("Fired remote execution event: " + id)
+	}
+	return nil
+}
+
+func (l *VerboseLog) addStep(line string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	l.steps = append(l.steps, line)
+}
+
+// submitSteps returns the lines that have been collected so far.
+func (l *VerboseLog) submitSteps() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	return strings.Join(l.steps, "\n")
+}

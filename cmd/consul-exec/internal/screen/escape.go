@@ -1,0 +1,45 @@
+package screen
+
+import (
+	"strconv"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+)
+
+// TerminalLine returns a line of a node's output in a form that can't change what other
+// nodes have printed. Of a line that redraws itself with carriage returns, such as a
+// progress bar, only the last version remains.
+func TerminalLine(line string) string {
+	line = strings.TrimRight(line, "\r")
+	lastVersion := line[strings.LastIndexByte(line, '\r')+1:]
+	return Escape(lastVersion)
+}
+
+// Escape replaces everything that could control a terminal or begin a line with Go's
+// escape sequences, such as \x1b and \n. Valid JSON keeps its meaning.
+func Escape(text string) string {
+	var escaped strings.Builder
+	for text != "" {
+		r, size := utf8.DecodeRuneInString(text)
+		char := text[:size]
+		text = text[size:]
+
+		isInvalid := r == utf8.RuneError && size == 1
+		if isInvalid || isControl(r) {
+			char = strings.Trim(strconv.Quote(char), `"`)
+		}
+		escaped.WriteString(char)
+	}
+	return escaped.String()
+}
+
+// isControl reports whether a character controls a terminal, separates lines or changes
+// the direction of text.
+func isControl(r rune) bool {
+	// Both are harmless, and JSON has no escape \x7f.
+	if r == '\t' || r == '\x7f' {
+		return false
+	}
+	return unicode.In(r, unicode.Cc, unicode.Zl, unicode.Zp, unicode.Bidi_Control)
+}

@@ -1,0 +1,186 @@
+// Package screen writes to standard output and standard error. It keeps a progress
+// line below the output, and keeps text from nodes from controlling the terminal.
+//
+// Start with [Screen].
+package screen
+
+import (
+	"fmt"
+	"io"
+	"os"
+	"sync"
+
+	"github.com/fatih/color"
+	"golang.org/x/term"
+
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
+)
+
+// The colours of the program. They have no effect unless both outputs are a terminal.
+var (
+	Success  = color.New(color.FgGreen)
+	Failure  = color.New(color.FgRed)
+	Warning  = color.New(color.FgYellow)
+	Faint    = color.New(color.Faint)
+	NodeName = color.New(color.FgCyan)
+)
+
+// eraseLine moves the cursor to the start of its line, and erases the line.
+const eraseLine = "\r\x1b[K"
+
+// A Screen is the program's standard output and standard error. Several goroutines may
+// call its methods. The exported fields must not change after the first call.
+type Screen struct {
+	Stdout io.Writer
+	Stderr io.Writer
+
+	StdoutIsTerminal bool
+	StderrIsTerminal bool
+
+	// OnWriteError is called if a write to Stdout fails. It must not call the Screen.
+	OnWriteError func(error)
+
+	mu              sync.Mutex // guards the fields below, and orders all writes
+	progressEnabled bool
+	progressLine    string   // the progress line that is on the terminal, or empty
+	lostNodes       []string // the nodes that Lost has not printed yet
+	lostReason      string   // the reason that they share
+}
+
+// New returns the Screen of this process. It shows a progress line if both outputs are
+// a terminal, unless NO_COLOR or TERM=dumb asks for plain text.
+func New(onWriteError func(error)) *Screen {
+	s := &Screen{
+		// On old Windows consoles, these writers interpret the control sequences.
+		Stdout:           color.Output,
+		Stderr:           color.Error,
+		StdoutIsTerminal: term.IsTerminal(int(os.Stdout.Fd())),
+		StderrIsTerminal: term.IsTerminal(int(os.Stderr.Fd())),
+		OnWriteError:     onWriteError,
+	}
+
+	// Package color has checked standard output and the environment.
+	if !s.StderrIsTerminal {
+		color.NoColor = true
+	}
+	s.progressEnabled = !color.NoColor
+	return s
+}
+
+// Print writes text to standard output as it is.
+func (s *Screen) Print(text string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.flushLocked()
+	s.eraseProgressLocked()
+	if _, err := io.WriteString(s.Stdout, text); err != nil {
+		s.OnWriteError(err)
+	}
+}
+
+// Write is [Screen.Print] as an [io.Writer]. It returns no error: see OnWriteError.
+func (s *Screen) Write(text []byte) (int, error) {
+	s.Print(string(text))
+	return len(text), nil
+}
+
+// Log writes one line to standard error. It escapes control characters.
+func (s *Screen) Log(line string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.flushLocked()
+	s.logLocked(Escape(line))
+}
+
+// Lost reports a lost node on standard error. Consecutive nodes with the same reason
+// share a line, which is printed before the next other text, or by [Screen.Flush].
+func (s *Screen) Lost(node, reason string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	if reason != s.lostReason {
+		s.flushLocked()
+	}
+	s.lostNodes = append(s.lostNodes, node)
+	s.lostReason = reason
+}
+
+// Flush prints the line that [Screen.Lost] has held back, if any.
+func (s *Screen) Flush() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.flushLocked()
+}
+
+// ShowProgress shows an ASCII line below the output until something else is printed.
+// An empty line removes it.
+func (s *Screen) ShowProgress(line string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	if !s.progressEnabled {
+		return
+	}
+
+	// A line that wraps can't be erased, and some terminals wrap after the last column.
+	if width, _, err := term.GetSize(int(os.Stderr.Fd())); err == nil {
+		line = line[:min(len(line), max(0, width-1))]
+	}
+	if line == s.progressLine {
+		return
+	}
+
+	s.eraseProgressLocked()
+	fmt.Fprint(s.Stderr, line)
+	s.progressLine = line
+}
+
+// DisableProgress removes the progress line permanently.
+func (s *Screen) DisableProgress() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.eraseProgressLocked()
+	s.progressEnabled = false
+}
+
+// NodeList folds names for standard output. A long list is shortened only on a terminal.
+func (s *Screen) NodeList(names []string) string {
+	if s.StdoutIsTerminal {
+		return nodeset.Brief(names)
+	}
+	return nodeset.Fold(names)
+}
+
+// OutputLine prepares a line of a node's output for standard output. It changes the
+// line only for a terminal: see [TerminalLine].
+func (s *Screen) OutputLine(line string) string {
+	if s.StdoutIsTerminal {
+		return TerminalLine(line)
+	}
+	return line
+}
+
+func (s *Screen) flushLocked() {
+	if s.lostNodes == nil {
+		return
+	}
+	line := "==> " + nodeset.Brief(s.lostNodes) + ": " + s.lostReason
+	s.logLocked(Warning.Sprint(Escape(line)))
+	s.lostNodes = nil
+}
+
+func (s *Screen) logLocked(line string) {
+	s.eraseProgressLocked()
+	fmt.Fprintln(s.Stderr, line)
+}
+
+func (s *Screen) eraseProgressLocked() {
+	if s.progressLine != "" {
+		fmt.Fprint(s.Stderr, eraseLine)
+		s.progressLine = ""
+	}
+}

@@ -1,0 +1,238 @@
+//go:build unix
+
+package main
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"os/signal"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+func TestSignalEndsTheRunCleanly(t *testing.T) {
+	t.Parallel()
+
+	for _, sig := range []syscall.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP} {
+		t.Run(sig.String(), func(t *testing.T) {
+			if sig == syscall.SIGHUP && signal.Ignored(sig) {
+				t.Skip("the tests run under nohup, and so would the program")
+			}
+			cluster := fixture.NewCluster(t,
+				fixture.HangingNode("web-1"), fixture.HangingNode("web-2"), fixture.AnsweringNode("db", "", 0))
+			cmd := newCommand(t, cluster.URL, "-verbose", "true")
+			cmd.Env = append(cmd.Env, slowSignals+"=1")
+
+			stdout, stderr := start(t, cmd)
+			stdout.waitFor(t, "web-1: acknowledged")
+			stdout.waitFor(t, "web-2: acknowledged")
+			stdout.waitFor(t, "db: finished")
+			cmd.Process.Signal(sig)
+			cmd.Process.Signal(sig) // as timeout(1) does
+			cmd.Wait()
+
+			if status := cmd.ProcessState.ExitCode(); status != 1 {
+				t.Errorf("status %d, want 1", status)
+			}
+			fixture.CheckContains(t, "stdout", stdout.String(), "\n1 of 3 completed; running: web-[1-2]\n")
+			fixture.CheckSameLines(t, "stderr", stderr.String(),
+				"ending the run; interrupt again to exit at once\n"+
+					"consulexec: context canceled: "+sig.String()+
+					"; 2 of 3 nodes may still run the command: web-1; web-2\n"+
+					"commands keep running when this program is interrupted; "+
+					"next time, -kill-on-cancel kills them\n")
+		})
+	}
+}
+
+func TestLostSessionIsNotCalledAnInterrupt(t *testing.T) {
+	t.Parallel()
+
+	cluster := fixture.NewCluster(t, fixture.HangingNode("web-1"))
+	cmd := newCommand(t, cluster.URL, "-verbose", "true")
+	stdout, stderr := start(t, cmd)
+	stdout.waitFor(t, "web-1: acknowledged")
+
+	for _, session := range cluster.Sessions() {
+		cluster.DestroySession(session)
+	}
+	cmd.Wait()
+
+	fixture.CheckContains(t, "stderr", stderr.String(), "may still run")
+	fixture.CheckOmits(t, "stderr", stderr.String(), "interrupted")
+}
+
+func TestCtrlCSaysHowToStopAnIdempotentRun(t *testing.T) {
+	t.Parallel()
+
+	cluster := exectest.NewServer(fixture.HangingNode("web-1")) // the ID's record remains
+	defer cluster.Close()
+	term := startInTerminal(t, newCommand(t, cluster.URL, "-format=group", "-id=the web's", "true"), 80)
+	term.transcript.waitFor(t, "1 running")
+
+	term.typeKeys(t, ctrlC)
+	if status := term.wait(); status != 1 {
+		t.Errorf("status %d, want 1", status)
+	}
+
+	visible, _ := term.render(t)
+	fixture.CheckContains(t, "the terminal", visible,
+		`run consul-exec -stop='the web'\''s' with the same -prefix`, "\n==> web-1 (1): running\n")
+}
+
+func TestHangupIsIgnoredUnderNohup(t *testing.T) {
+	t.Parallel()
+
+	cluster := fixture.NewCluster(t, fixture.AnsweringNode("a", "", 0))
+	cmd := newCommand(t, cluster.URL, "true")
+	wrapInShell(cmd, `trap "" HUP; exec "$0" "$@"`)
+
+	started := make(chan struct{})
+	hangUp := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		<-started
+		cmd.Process.Signal(syscall.SIGHUP)
+		next.ServeHTTP(w, r)
+	}
+	cluster.Fault(exectest.Fault{Match: exectest.Path("PUT", "/v1/event/fire/"), Do: hangUp})
+
+	_, stderr := start(t, cmd)
+	close(started)
+	if err := cmd.Wait(); err != nil {
+		t.Errorf("the program ended with %v and %q, want success", err, stderr)
+	}
+}
+
+func TestSecondInterruptButNoSecondHangupSkipsTheCleanup(t *testing.T) {
+	t.Parallel()
+
+	cluster := exectest.NewServer(fixture.HangingNode("a"))
+	defer cluster.Close()
+	term := startInTerminal(t, newCommand(t, cluster.URL, "true"), 80)
+	term.transcript.waitFor(t, "1 running")
+
+	cleaningUp := make(chan struct{}, 100)
+	hang := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		cleaningUp <- struct{}{}
+		exectest.Hang(w, r, next)
+	}
+	cluster.Fault(exectest.Fault{Match: exectest.Path("PUT", "/v1/session/destroy/"), Do: hang})
+
+	first := syscall.SIGHUP
+	if signal.Ignored(first) {
+		first = syscall.SIGTERM
+	}
+	term.cmd.Process.Signal(first)
+	term.transcript.waitFor(t, "again to exit at once\r\n")
+	term.cmd.Process.Signal(syscall.SIGHUP)
+	<-cleaningUp
+
+	interruptUntilItEnds(t, term.cmd)
+	<-term.drained
+
+	visible, _ := term.render(t)
+	fixture.CheckMatches(t, "the terminal", visible, "……again to exit at once\n")
+	if len(cluster.Sessions()) == 0 {
+		t.Error("the session is gone, want the program to have ended before its cleanup")
+	}
+}
+
+func TestSecondInterruptWorksWhileOutputIsBlocked(t *testing.T) {
+	t.Parallel()
+
+	cluster := exectest.NewServer(floodingNode)
+	defer cluster.Close()
+	cmd := newCommand(t, cluster.URL, "true")
+	startWithBlockedOutput(t, cmd)
+
+	interruptUntilItEnds(t, cmd)
+}
+
+func TestClosedPipeEndsTheRun(t *testing.T) {
+	t.Parallel()
+
+	cmd := newCommand(t, fixture.NewCluster(t, floodingNode).URL, "true")
+	stdout, stderr := startWithBlockedOutput(t, cmd)
+
+	stdout.Close()
+	cmd.Wait()
+
+	if status := cmd.ProcessState.ExitCode(); status != 1 {
+		t.Errorf("status %d, want 1", status)
+	}
+	fixture.CheckContains(t, "stderr", stderr.String(), "broken pipe", "may still run the command: a")
+}
+
+func TestRawPrintsStderrOfAKilledCommand(t *testing.T) {
+	t.Parallel()
+
+	cluster := fixture.NewCluster(t, exectest.Node("a"))
+	cmd := newCommand(t, cluster.URL, "-format=raw", "-kill-on-cancel", "echo why >&2; echo up; exec sleep 1000")
+	stdout, stderr := start(t, cmd)
+	stdout.waitFor(t, `up\n`)
+
+	cmd.Process.Signal(os.Interrupt)
+	cmd.Wait()
+
+	fixture.CheckMatches(t, "stderr", stderr.String(), "……; the command was killed on 1 of 1 nodes\nwhy\n")
+}
+
+// floodingNode prints more than a pipe holds, and keeps running.
+var floodingNode = exectest.Node("a", exectest.Run(func(ctx context.Context, job *exectest.Job) int {
+	io.WriteString(job.Output, strings.Repeat("x", 1<<20))
+	return exectest.NeverExit(ctx, job)
+}))
+
+// startWithBlockedOutput starts a process, and reads only the first byte of its output.
+func startWithBlockedOutput(t *testing.T, cmd *exec.Cmd) (stdout io.Closer, stderr *transcript) {
+	t.Helper()
+
+	pipe, err := cmd.StdoutPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, stderr = start(t, cmd)
+
+	if _, err := pipe.Read(make([]byte, 1)); err != nil {
+		t.Fatal(err)
+	}
+	return pipe, stderr
+}
+
+// interruptUntilItEnds sends SIGINT repeatedly, and checks that this ends the process.
+func interruptUntilItEnds(t *testing.T, cmd *exec.Cmd) {
+	t.Helper()
+
+	ended := make(chan struct{})
+	go func() {
+		cmd.Wait()
+		close(ended)
+	}()
+	watchdog := time.AfterFunc(waitLimit, func() { cmd.Process.Kill() })
+	defer watchdog.Stop()
+
+	for {
+		cmd.Process.Signal(os.Interrupt)
+		select {
+		case <-ended:
+			checkEndedBy(t, cmd, syscall.SIGINT)
+			return
+		case <-time.After(100 * time.Millisecond):
+		}
+	}
+}
+
+func checkEndedBy(t *testing.T, cmd *exec.Cmd, want syscall.Signal) {
+	t.Helper()
+
+	if cmd.ProcessState.Sys().(syscall.WaitStatus).Signal() != want {
+		t.Errorf("the process ended with %q, want the signal %q", cmd.ProcessState, want)
+	}
+}
