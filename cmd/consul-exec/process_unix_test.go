@@ -18,7 +18,7 @@ import (
 // This file has helpers for tests that interact with a running process.
 
 // waitLimit is how long a test waits for something that should happen at once.
-const waitLimit = 2 * time.Minute
+const waitLimit = time.Minute
 
 const ctrlC = "\x03"
 

@@ -62,7 +62,7 @@ func TestRepeatedCallPrintsOnlyNewResults(t *testing.T) {
 			stdout: `……"status":2,"replayed":true,"error":……`,
 			stderr: failed,
 		},
-		{name: "another command", flags: flags + "another", status: 1, stderr: "… the ID is taken…\n"},
+		{name: "another command", flags: flags + "another", status: 1, stderr: "… the ID is in use …\n"},
 	}
 
 	withFleet(t, func(t *testing.T, p program) {
@@ -134,6 +134,6 @@ func TestStopFailsForAnUnusedID(t *testing.T) {
 		if got.status != 1 || got.stdout != "" {
 			t.Errorf("got %+v, want status 1 and no output", got)
 		}
-		fixture.CheckContains(t, "stderr", got.stderr, "now it is spent")
+		fixture.CheckContains(t, "stderr", got.stderr, "it is now stopped")
 	})
 }
