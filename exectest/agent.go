@@ -105,7 +105,7 @@ func (a *agent) readJob() (*Job, bool) {
 		agent:   a,
 		raw:     document.Job,
 	}
-	if command, args, ok := given(document.Job); ok {
+	if command, args, ok := runner.DecodePlain(document.Job); ok {
 		job.Command = command
 		job.Args = args
 	}

@@ -3,7 +3,6 @@ package exectest
 import (
 	"bytes"
 	"context"
-	"fmt"
 	"os"
 	"path/filepath"
 	"time"
@@ -12,15 +11,12 @@ import (
 )
 
 const (
-	// killDelay is the time from SIGTERM to SIGKILL.
-	killDelay = 5 * time.Second
-
 	// deadLife is how much longer than others the guard of a dead runner stays. A real
 	// one stays until somebody has asked.
 	deadLife = 2 * time.Minute
 
 	// The statuses of a command that the timeout, SIGTERM or SIGKILL has ended.
-	timedOut   = 124
+	timedOut   = runner.StatusTimedOut
 	terminated = 128 + 15
 	killed     = 128 + 9
 
@@ -65,9 +61,9 @@ func (n *node) guard(id string) *guard {
 // removeGuards removes what real runners have outside of the nodes' temporary directories.
 // The processes that would do so later are gone.
 func (s *Server) removeGuards() {
-	names, _ := filepath.Glob(s.tempDir + "/*/.consulexec.*") // of the sweepers; the patterns are valid
+	names, _ := filepath.Glob(s.tempDir + "/*/" + runner.SweeperFilePrefix + "*") // of the sweepers; the patterns are valid
 	for id := range s.runs {
-		guards, _ := filepath.Glob("/dev/shm/.consulexec-" + id + "*")
+		guards, _ := filepath.Glob("/dev/shm/" + runner.RunFilePrefix + id + "*")
 		names = append(names, guards...)
 	}
 	for _, name := range names {
@@ -81,14 +77,14 @@ func (a *agent) prepare(j *Job) (run func() int) {
 	a.srv.mu.Lock()
 	defer a.srv.mu.Unlock()
 	n, ctx := a.node, a.node.ctx
-	p, ok := parseJob(j.raw)
-	g := n.guard(p.id)
-	first := ok && p.word == "start" && g == nil
+	p, ok := runner.Decode(j.raw)
+	g := n.guard(p.RunID)
+	first := ok && p.Action == runner.ActionStart && g == nil
 	if !ok || first {
 		n.executions++
 	}
 	if ok {
-		a.srv.runs[p.id] = true
+		a.srv.runs[p.RunID] = true
 	}
 	switch {
 	case n.run == nil || g != nil && g.real:
@@ -96,13 +92,13 @@ func (a *agent) prepare(j *Job) (run func() int) {
 	case !ok:
 		return func() int { return n.run(ctx, j) }
 	case g == nil:
-		g = &guard{srv: a.srv, id: p.id, spec: p.spec, dispatches: make(map[string]bool), changed: make(signal)}
-		n.guards[p.id] = g
+		g = &guard{srv: a.srv, id: p.RunID, spec: p.Spec, dispatches: make(map[string]bool), changed: make(signal)}
+		n.guards[p.RunID] = g
 	}
-	if g.dispatches[p.dispatch] {
+	if g.dispatches[p.Dispatch] {
 		return func() int { return turnedAway }
 	}
-	g.dispatches[p.dispatch] = true
+	g.dispatches[p.Dispatch] = true
 	if first {
 		ctx, g.cancel = context.WithCancel(ctx)
 		return func() int { return g.start(ctx, j, p) }
@@ -110,10 +106,10 @@ func (a *agent) prepare(j *Job) (run func() int) {
 	if g.cancel == nil { // nothing has started the command
 		g.finish(runner.Trailer{NeverStarted: true}, 0)
 	}
-	g.asked = p.dispatch
+	g.asked = p.Dispatch
 	g.changed.notify()
 	return func() int {
-		if p.word == "end" {
+		if p.Action == runner.ActionKill {
 			g.end(false)
 		}
 		return g.report(ctx, j, p, false)
@@ -122,10 +118,10 @@ func (a *agent) prepare(j *Job) (run func() int) {
 
 // start runs the command, and returns the status that the runner reports. To the Handler
 // the job describes the command, not the runner around it.
-func (g *guard) start(ctx context.Context, j *Job, p runnerJob) int {
+func (g *guard) start(ctx context.Context, j *Job, p runner.Request) int {
 	defer g.cancel()
-	j.Command, j.Args, j.Script = p.spec.Command, p.spec.Args, nil
-	j.Env, j.Stdin, j.Timeout = p.spec.Env, p.spec.Stdin, p.spec.Timeout
+	j.Command, j.Args, j.Script = p.Spec.Command, p.Spec.Args, nil
+	j.Env, j.Stdin, j.Timeout = p.Spec.Env, p.Spec.Stdin, p.Spec.Timeout
 	j.Output, j.Stderr, j.guard = g, g, g
 	if g.spec.Stderr {
 		j.Stderr = (*errorWriter)(g)
@@ -173,7 +169,7 @@ func (g *guard) end(late bool) {
 	}
 	g.ending, g.timedOut = true, late
 	g.cancel()
-	time.AfterFunc(killDelay, func() { g.exited(killed) })
+	time.AfterFunc(runner.KillDelay, func() { g.exited(killed) })
 }
 
 // die records that the runner was killed. The caller holds Server.mu.
@@ -224,25 +220,16 @@ func (g *errorWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// framedErrors returns standard error as the runner prints it before its note.
-func (g *guard) framedErrors() []byte {
-	text, kept := g.errors, runner.StderrLimit
-	if cut := len(text) - 2*kept; cut > 0 {
-		text = fmt.Appendf(nil, "%s\n... omitting %d bytes ...\n%s", text[:kept], cut, text[kept+cut:])
-	}
-	return fmt.Appendf(runner.Mark(g.id), "err %d\x00%s", len(text), text)
-}
-
 // report passes output and note on to the agent of a job, which has started the command or
 // asks for it. It returns the job's exit status.
-func (g *guard) report(ctx context.Context, j *Job, p runnerJob, started bool) int {
-	for from, begun := max(p.from, 0), false; ; begun = true {
+func (g *guard) report(ctx context.Context, j *Job, p runner.Request, started bool) int {
+	for from, begun := p.From, false; ; begun = true {
 		g.srv.mu.Lock()
 		var part []byte
-		if started || p.spec.RetainOutput {
+		if started || p.Spec.RetainOutput {
 			part = g.output[min(from, int64(len(g.output))):]
 		}
-		note, real, changed, newer := g.note, g.real, g.changed, g.asked != p.dispatch
+		note, real, changed, newer := g.note, g.real, g.changed, g.asked != p.Dispatch
 		g.srv.mu.Unlock()
 		switch {
 		case started: // nothing ends this job before the command
@@ -253,7 +240,7 @@ func (g *guard) report(ctx context.Context, j *Job, p runnerJob, started bool) i
 		}
 		if !begun {
 			if note != nil && !started {
-				j.agent.Write(append(runner.Mark(g.id), note.Outcome()+"\x00"...))
+				j.agent.Write(note.OutcomeFrame(g.id))
 			}
 			j.agent.Write(runner.Begin(g.id))
 		}
@@ -262,14 +249,14 @@ func (g *guard) report(ctx context.Context, j *Job, p runnerJob, started bool) i
 		if note != nil {
 			if !started || !real && !note.RunnerDied {
 				if len(g.errors) > 0 {
-					j.agent.Write(g.framedErrors())
+					j.agent.Write(runner.StderrFrame(g.id, g.errors))
 				}
 				j.agent.Write(note.Text(g.id))
 			}
 			if !started {
 				return 0
 			}
-			return note.Status % 255
+			return note.JobStatus()
 		}
 		select {
 		case <-changed:

@@ -202,7 +202,7 @@ func TestData(t *testing.T) {
 			{"a script's", Spec{Command: "#! /bin/sh -e\n" + `printf '%s|' $# "$@"`, Args: words}, printed, 0},
 			{"long ones", Spec{Command: `printf %s "$@"`, Args: []string{strings.Repeat("'", MaxArgLen), strings.Repeat("$", MaxArgLen)}}, strings.Repeat("'", MaxArgLen) + strings.Repeat("$", MaxArgLen), 0},
 			{"too long for a process", Spec{Command: `printf %s "$2"`, Args: []string{strings.Repeat("x", MaxArgLen+1), "b"}}, "b", 0},
-			{"hard to quote", Spec{Command: ": " + strings.Repeat(`\$\$\$\'`, maxText/8-10) + "; echo a"}, "a\n", 0},
+			{"hard to quote", Spec{Command: ": " + strings.Repeat(`\$\$\$\'`, maxInlineCommand/8-10) + "; echo a"}, "a\n", 0},
 			{"interpreter", Spec{Command: "#!" + look("echo") + "  a  b  \n", Args: []string{"c  d"}}, "a  b SHM/.consulexec-ID c  d\n", 0},
 			{"all", Spec{
 				Command:      "#!/bin/sh -u\necho \"$A $1\"; cat; exit 3\n\x00\n",

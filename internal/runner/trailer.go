@@ -7,124 +7,220 @@ import (
 	"strings"
 )
 
-// A Trailer ends the output of each job of this package. It says what became of the run on
-// the node. If a job ends without a note that counts, the node has to be asked.
+// The output of a job consists of the command's output and of frames. A frame is a
+// [Mark], a text and a NUL byte. In this order, a job prints:
+//
+//   - whatever shells and other programs print as they start;
+//   - [Trailer.OutcomeFrame], if the job is a query and the run is already over;
+//   - [Begin];
+//   - the command's output;
+//   - [StderrFrame], if standard error is separate and not empty;
+//   - [Trailer.Text].
+
+// A Trailer ends the output of each job of the runner, and says what became of the run
+// on the node. If a job ends without an authentic trailer, the node has to be queried.
 type Trailer struct {
-	Status int   // of the command, if it has ended
-	Length int64 // how many bytes of output the node has passed on; -1 if that is not known
+	Status int   // the command's exit status, if it has ended
+	Length int64 // how many bytes of output the node has relayed; -1 if unknown
 
 	NeverStarted bool // the command has not started and never will
-	RunnerDied   bool // the program that ran the command is gone without a status
-	Killed       bool // a caller has ended the command
-	TimedOut     bool // the timeout has
-	OutputHeld   bool // other processes held the output; what they print later is thrown away
+	RunnerDied   bool // the runner is gone and has left no exit status
+	Killed       bool // a KillJob has killed the command
+	TimedOut     bool // the time limit has killed the command
+	OutputHeld   bool // other processes held the output open; the rest is discarded
 	Survivors    bool // processes of the command could not be killed
-	OverLimit    bool // the command printed more than MaxOutput
-	OutputLost   bool // some of the output is lost
+	OverLimit    bool // the command printed more than Spec.MaxOutput
+	OutputLost   bool // some of the output or of standard error is lost
 	StartFailed  bool // the command could not start; the output says why
 }
 
-// words returns the parts of a note that are words, in their order.
-func (n *Trailer) words() []word {
-	return []word{{"end", &n.Killed}, {"timeout", &n.TimedOut}, {"held", &n.OutputHeld}, {"left", &n.Survivors}, {"more", &n.OverLimit}, {"cut", &n.OutputLost}, {"refused", &n.StartFailed}}
-}
+// StatusTimedOut is the [Trailer.Status] after a time limit, as with timeout(1).
+const StatusTimedOut = 124
 
-type word struct {
-	text string
-	is   *bool
-}
-
-// Mark returns how each note of a run begins.
-func Mark(id string) []byte { return []byte("\x00consulexec-" + id + " ") }
-
-// Begin returns how the output of each job begins. The runner has not printed what comes
-// before it.
-func Begin(id string) []byte { return append(Mark(id), 0) }
-
-// maxNote is more bytes than a note has, with its mark.
-const maxNote = 200
-
-// IsAuthentic reports whether the note at the end of a job's output is the runner's, and not
-// something that the command has printed. The job's exit shows that, but agents that give
-// up report 255. A second copy may overwrite the exit with -1. So if the run is over, an
-// answer also has the outcome before its output begins.
-func (n Trailer) IsAuthentic(exit int, before []byte) bool {
-	return exit == 0 || exit == n.Status%255 && exit > 0 || exit == -1 && bytes.HasSuffix(before, []byte(" "+n.Outcome()+"\x00"))
-}
-
-// Outcome returns the note without its words.
-func (n Trailer) Outcome() string {
-	switch {
-	case n.NeverStarted:
-		return "never"
-	case n.RunnerDied:
-		return "killed"
-	case n.Length < 0:
-		return fmt.Sprintf("%d-", n.Status)
-	}
-	return fmt.Sprintf("%d-%d", n.Status, n.Length)
-}
-
-// Text returns the note as it is in the output of the run with this ID.
-func (n Trailer) Text(id string) []byte {
-	text := n.Outcome()
-	for _, w := range n.words() {
-		if *w.is {
-			text += "," + w.text
-		}
-	}
-	return append(append(Mark(id), text...), 0)
-}
-
-// StderrLimit is how many bytes the node keeps of the beginning and of the end of standard
-// error, if that comes apart. It may contain anything, also a note, so its length comes first.
+// StderrLimit is how many bytes the node keeps of the beginning of a separate standard
+// error, and how many of its end.
 const StderrLimit = 32 << 10
 
-// ParseStderr reads what follows the mark. If that is the head of errors, it returns what
-// follows the head, and their length. Otherwise the length is negative.
+// maxFrameLen is more bytes than a frame has, including its mark. It is also more than
+// the line that stands for the omitted part of standard error.
+const maxFrameLen = 200
+
+// Texts of frames.
+const (
+	outcomeNeverStarted = "never"
+	outcomeRunnerDied   = "killed"
+	stderrPrefix        = "err "
+)
+
+// A trailerFlag is a word that may follow the outcome in a trailer.
+type trailerFlag struct {
+	word  string
+	value *bool
+}
+
+// flags returns the flags of t, in the order in which the runner prints them.
+func (t *Trailer) flags() []trailerFlag {
+	return []trailerFlag{
+		{word: "end", value: &t.Killed},
+		{word: "timeout", value: &t.TimedOut},
+		{word: "held", value: &t.OutputHeld},
+		{word: "left", value: &t.Survivors},
+		{word: "more", value: &t.OverLimit},
+		{word: "cut", value: &t.OutputLost},
+		{word: "refused", value: &t.StartFailed},
+	}
+}
+
+// Mark returns the bytes with which each frame of a run begins.
+func Mark(id string) []byte {
+	return []byte("\x00" + runTag(id) + " ")
+}
+
+// frame returns the frame of a run with this text.
+func frame(id, text string) []byte {
+	return append(Mark(id), text+"\x00"...)
+}
+
+// Begin returns the empty frame that precedes the command's output in each job. What
+// comes before it is not the command's.
+func Begin(id string) []byte {
+	return frame(id, "")
+}
+
+// Outcome returns the text of the trailer without its flags, such as "3-99" for the
+// exit status 3 after 99 bytes of output.
+func (t Trailer) Outcome() string {
+	switch {
+	case t.NeverStarted:
+		return outcomeNeverStarted
+	case t.RunnerDied:
+		return outcomeRunnerDied
+	case t.Length < 0:
+		return fmt.Sprintf("%d-", t.Status)
+	default:
+		return fmt.Sprintf("%d-%d", t.Status, t.Length)
+	}
+}
+
+// OutcomeFrame returns the frame that a query prints before [Begin] if the run is
+// already over. The command cannot have printed anything at that place.
+func (t Trailer) OutcomeFrame(id string) []byte {
+	return frame(id, t.Outcome())
+}
+
+// Text returns the trailer as a frame of the run with this ID.
+func (t Trailer) Text(id string) []byte {
+	text := t.Outcome()
+	for _, flag := range t.flags() {
+		if *flag.value {
+			text += "," + flag.word
+		}
+	}
+	return frame(id, text)
+}
+
+// JobStatus returns the exit status of the job that has started the command and ends
+// with t. It is never 255, which agents report when they give up. Queries exit with 0.
+func (t Trailer) JobStatus() int {
+	return t.Status % 255
+}
+
+// IsAuthentic reports whether the trailer at the end of a job's output is the runner's,
+// and not an imitation that the command has printed. exit is the status that the agent
+// has reported for the job, and before is the output before [Begin].
+func (t Trailer) IsAuthentic(exit int, before []byte) bool {
+	// A second copy of the job may have overwritten the status with -1. Then only the
+	// outcome frame can confirm the trailer.
+	if exit == -1 {
+		return bytes.HasSuffix(before, []byte(" "+t.Outcome()+"\x00"))
+	}
+	return exit == 0 || (exit > 0 && exit == t.JobStatus())
+}
+
+// ParseTrailer parses what follows the mark of a trailer, including the final NUL byte.
+func ParseTrailer(text []byte) (Trailer, bool) {
+	body, isTerminated := strings.CutSuffix(string(text), "\x00")
+	if !isTerminated {
+		return Trailer{}, false
+	}
+
+	outcome, words, _ := strings.Cut(body, ",")
+	trailer, ok := parseOutcome(outcome)
+	if !ok {
+		return Trailer{}, false
+	}
+
+	for _, flag := range trailer.flags() {
+		words, *flag.value = strings.CutPrefix(words, flag.word)
+		words = strings.TrimPrefix(words, ",")
+	}
+	if words != "" {
+		return Trailer{}, false
+	}
+	return trailer, true
+}
+
+// parseOutcome reverses [Trailer.Outcome].
+func parseOutcome(text string) (Trailer, bool) {
+	switch text {
+	case outcomeNeverStarted:
+		return Trailer{NeverStarted: true, Length: -1}, true
+	case outcomeRunnerDied:
+		return Trailer{RunnerDied: true, Length: -1}, true
+	}
+
+	statusText, lengthText, found := strings.Cut(text, "-")
+	status, err := strconv.Atoi(statusText)
+	if !found || err != nil {
+		return Trailer{}, false
+	}
+	if lengthText == "" {
+		return Trailer{Status: status, Length: -1}, true
+	}
+
+	length, err := strconv.ParseInt(lengthText, 10, 64)
+	if err != nil {
+		return Trailer{}, false
+	}
+	return Trailer{Status: status, Length: length}, true
+}
+
+// StderrFrame returns a separate standard error as the runner prints it: shortened to
+// its first and last [StderrLimit] bytes, after a frame with the length. The length is
+// needed because standard error may contain anything, even a trailer.
+func StderrFrame(id string, stderr []byte) []byte {
+	if omitted := len(stderr) - 2*StderrLimit; omitted > 0 {
+		first, last := stderr[:StderrLimit], stderr[StderrLimit+omitted:]
+		stderr = fmt.Appendf(nil, "%s\n... omitting %d bytes ...\n%s", first, omitted, last)
+	}
+	return append(frame(id, stderrPrefix+strconv.Itoa(len(stderr))), stderr...)
+}
+
+// ParseStderr parses what follows a mark. If that is the frame of a standard error, it
+// returns the bytes after the frame, and how many of them are standard error. Otherwise
+// length is negative.
 func ParseStderr(text []byte) (rest []byte, length int) {
-	head, rest, ended := bytes.Cut(text, []byte{0})
-	number, begins := strings.CutPrefix(string(head), "err ")
-	length, err := strconv.Atoi(number)
-	if !begins || !ended || err != nil || length > 2*StderrLimit+maxNote {
+	body, rest, isTerminated := bytes.Cut(text, []byte{0})
+	digits, hasPrefix := strings.CutPrefix(string(body), stderrPrefix)
+	if !isTerminated || !hasPrefix {
+		return nil, -1
+	}
+
+	length, err := strconv.Atoi(digits)
+	if err != nil || length > 2*StderrLimit+maxFrameLen {
 		return nil, -1
 	}
 	return rest, length
 }
 
-// MayEnd reports whether what follows a mark could be errors and a note, a note, or the
-// beginning of either.
+// MayEnd reports whether text, which follows a mark, could be the end of a job's output
+// or the beginning of that end: a trailer, with or without standard error before it.
 func MayEnd(text []byte) bool {
 	if rest, length := ParseStderr(text); length >= 0 {
-		return len(rest) <= length+maxNote
+		return len(rest) <= length+maxFrameLen
 	}
-	end := bytes.IndexByte(text, 0)
-	return len(text) <= maxNote && (end < 0 || end == len(text)-1)
-}
 
-// ParseTrailer reads what follows the mark, up to the byte that ends it.
-func ParseTrailer(text []byte) (n Trailer, ok bool) {
-	all, ended := strings.CutSuffix(string(text), "\x00")
-	end, words, _ := strings.Cut(all, ",")
-	n = Trailer{Length: -1, NeverStarted: end == "never", RunnerDied: end == "killed"}
-	for _, w := range n.words() {
-		words, *w.is = strings.CutPrefix(words, w.text)
-		words = strings.TrimPrefix(words, ",")
-	}
-	if !ended || words != "" {
-		return Trailer{}, false
-	}
-	if n.NeverStarted || n.RunnerDied {
-		return n, true
-	}
-	status, length, found := strings.Cut(end, "-")
-	var err, errLength error
-	n.Status, err = strconv.Atoi(status)
-	if length != "" {
-		n.Length, errLength = strconv.ParseInt(length, 10, 64)
-	}
-	if !found || err != nil || errLength != nil {
-		return Trailer{}, false
-	}
-	return n, true
+	end := bytes.IndexByte(text, 0)
+	continuesAfterFrame := end >= 0 && end < len(text)-1
+	return len(text) <= maxFrameLen && !continuesAfterFrame
 }

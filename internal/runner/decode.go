@@ -1,0 +1,188 @@
+package runner
+
+import (
+	"bytes"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// A Request is a decoded job of the runner.
+type Request struct {
+	RunID    string
+	Dispatch string
+	Action   Action
+
+	// Spec says what to start, with times in whole seconds. Killable is not encoded, as
+	// the runner can kill every command. For the other actions, Spec has only
+	// Retention, and RetainOutput if the job asks for output.
+	Spec Spec
+
+	// From is the offset of the first byte of output that the job asks for.
+	From int64
+}
+
+// Decode reverses [Spec.Job], [StatusJob] and [KillJob]. It reports false if the job
+// does not start the runner, or if its payload does not fit its parameters.
+func Decode(job Job) (Request, bool) {
+	params, ok := decodeParameters(job)
+	if !ok {
+		return Request{}, false
+	}
+
+	request := Request{
+		RunID:    params[paramRunID],
+		Dispatch: params[paramDispatch],
+		Action:   Action(params[paramAction]),
+		From:     max(params.number(paramFirstByte)-1, 0),
+		Spec: Spec{
+			Command:         params[paramCommand],
+			Shell:           params[paramShell],
+			MaxOutput:       NoLimit,
+			Timeout:         params.duration(paramTimeLimit),
+			Stderr:          params[paramSeparateStderr] != "",
+			Reason:          params[paramReason],
+			RetainOutput:    params[paramFirstByte] != "",
+			Retention:       params.duration(paramRetention),
+			OrphanRetention: params.duration(paramOrphanRetention),
+		},
+	}
+	if params[paramMaxOutput] != "" {
+		request.Spec.MaxOutput = params.number(paramMaxOutput)
+	}
+
+	if params[paramPayloadSize] != "" && !request.Spec.decodePayload(job.Script, params) {
+		return Request{}, false
+	}
+	return request, true
+}
+
+// DecodePlain reverses [Spec.Job] for a command that needs no runner. It reports false
+// if the job has a form that Spec.Job does not give such a command.
+func DecodePlain(job Job) (command string, args []string, ok bool) {
+	// With Spec.Shell, the arguments are: shell -c command shell argument…
+	hasShell := len(job.Args) >= 4 && job.Args[1] == "-c" && job.Args[3] == job.Args[0]
+	if hasShell {
+		return job.Args[2], job.Args[4:], true
+	}
+	if len(job.Args) > 0 || len(job.Script) > 0 {
+		return "", nil, false
+	}
+
+	command, args = cutSetArgs(job.Command)
+	return command, args, true
+}
+
+// decodeParameters reads the assignments in front of the program.
+func decodeParameters(job Job) (parameters, bool) {
+	// The arguments are: /bin/sh -c launcher name text
+	if len(job.Args) != 5 {
+		return nil, false
+	}
+
+	text := job.Args[4]
+	params := make(parameters)
+	for _, name := range parameterOrder {
+		value, found := strings.CutPrefix(text, string(name)+"=")
+		if !found {
+			return nil, false
+		}
+		params[name], text = unquote(value)
+		text = strings.TrimPrefix(text, "\n")
+	}
+	return params, true
+}
+
+// number returns the value of a numeric parameter, or 0 if it is empty.
+func (p parameters) number(name parameter) int64 {
+	n, _ := strconv.ParseInt(p[name], 10, 64)
+	return n
+}
+
+// duration returns the value of a parameter that counts seconds.
+func (p parameters) duration(name parameter) time.Duration {
+	return time.Duration(p.number(name)) * time.Second
+}
+
+// decodePayload sets the fields of s that travel in the payload. It reports whether the
+// payload has the header and the sizes that params announce.
+func (s *Spec) decodePayload(payload []byte, params parameters) bool {
+	body, hasHeader := bytes.CutPrefix(payload, []byte(payloadHeader(params[paramRunID])))
+	if !hasHeader || int64(len(payload)) != params.number(paramPayloadSize) {
+		return false
+	}
+	script, body, hasScript := cutBytes(body, params.number(paramScriptSize))
+	stdin, variables, hasStdin := cutBytes(body, params.number(paramStdinSize))
+	if !hasScript || !hasStdin {
+		return false
+	}
+
+	if len(stdin) > 0 {
+		s.Stdin = stdin
+	}
+	env, rest := cutExports(string(variables))
+	s.Env = env
+	s.Args, _ = unquoteAll(strings.TrimPrefix(rest, appendArgsPrefix))
+
+	if len(script) > 0 {
+		s.decodeScript(string(script))
+	}
+	return true
+}
+
+// decodeScript sets the command from the script in the payload. s.Args has to be set.
+func (s *Spec) decodeScript(script string) {
+	s.Command = script
+	if s.IsScript() {
+		s.Shell = "" // the parameter has the interpreter
+		return
+	}
+
+	// Arguments are in the script only if one of them is too long for a process.
+	command, args := cutSetArgs(script)
+	if s.Args == nil && slices.ContainsFunc(args, isTooLongForProcess) {
+		s.Command = command
+		s.Args = args
+	}
+}
+
+// cutBytes cuts data after n bytes. It reports false if data has no such position.
+func cutBytes(data []byte, n int64) (before, after []byte, ok bool) {
+	if n < 0 || n > int64(len(data)) {
+		return nil, nil, false
+	}
+	return data[:n], data[n:], true
+}
+
+// cutSetArgs splits text into the arguments that [setArgs] has put in front of it, if
+// any, and the command.
+func cutSetArgs(text string) (command string, args []string) {
+	rest, hasPrefix := strings.CutPrefix(text, setArgsPrefix)
+	if !hasPrefix {
+		return text, nil
+	}
+
+	args, rest = unquoteAll(rest)
+	command, hasSuffix := strings.CutPrefix(rest, setArgsSuffix)
+	if !hasSuffix || len(args) == 0 {
+		return text, nil
+	}
+	return command, args
+}
+
+// cutExports reverses [exportEnv] at the beginning of text, and returns the text that
+// follows. env is nil if there are no variables.
+func cutExports(text string) (env map[string]string, rest string) {
+	for strings.HasPrefix(text, unsetPrefix) {
+		_, export, _ := strings.Cut(text, "\n")
+		name, value, _ := strings.Cut(strings.TrimPrefix(export, exportPrefix), "=")
+
+		if env == nil {
+			env = make(map[string]string)
+		}
+		env[name], text = unquote(value)
+		text = strings.TrimPrefix(text, "\n")
+	}
+	return env, text
+}

@@ -1,0 +1,264 @@
+package runner
+
+import (
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode/utf8"
+)
+
+// A Job is the part of Consul's job document that says what a node runs: Args if there
+// are any, otherwise Script, otherwise Command. An agent writes Script to a file in
+// its TMPDIR even if it runs Args. The runner's payload travels that way.
+type Job struct {
+	Command string   `json:",omitempty"`
+	Args    []string `json:",omitempty"`
+	Script  []byte   `json:",omitempty"`
+}
+
+// An Action is what a job asks of the runner.
+type Action string
+
+// The actions.
+const (
+	ActionStart  Action = "start" // start the command, unless the node knows the run
+	ActionStatus Action = "tell"  // report the output and the outcome
+	ActionKill   Action = "end"   // kill the command, and then report
+)
+
+// A parameter is a shell variable that a job assigns in front of the program.
+type parameter string
+
+// The parameters. The program documents their values.
+const (
+	paramRunID           parameter = "cx_id"
+	paramAction          parameter = "cx_word"
+	paramDispatch        parameter = "cx_name"
+	paramRetention       parameter = "cx_stay"
+	paramOrphanRetention parameter = "cx_spare"
+	paramFirstByte       parameter = "cx_from"
+	paramTimeLimit       parameter = "cx_limit"
+	paramMaxOutput       parameter = "cx_max"
+	paramSeparateStderr  parameter = "cx_err"
+	paramReason          parameter = "cx_reason"
+	paramShell           parameter = "cx_shell"
+	paramShellArgument   parameter = "cx_option"
+	paramPayloadSize     parameter = "cx_size"
+	paramScriptSize      parameter = "cx_file"
+	paramStdinSize       parameter = "cx_input"
+	paramCommand         parameter = "cx_command"
+)
+
+// parameterOrder is the order of the assignments. A job assigns all parameters, also
+// the empty ones, or the agent's environment could supply a value.
+var parameterOrder = []parameter{
+	paramRunID, paramAction, paramDispatch, paramRetention, paramOrphanRetention,
+	paramFirstByte, paramTimeLimit, paramMaxOutput, paramSeparateStderr, paramReason,
+	paramShell, paramShellArgument, paramPayloadSize, paramScriptSize, paramStdinSize,
+	paramCommand,
+}
+
+// parameters has the values of a job's parameters. A missing one is empty.
+type parameters map[parameter]string
+
+const (
+	// maxInlineCommand is the length of the longest command that is a parameter. The
+	// parameters share one process argument with the program, so a longer command goes
+	// into the payload.
+	maxInlineCommand = 64 << 10
+
+	// defaultOrphanRetention is what the sweeper assumes without paramOrphanRetention.
+	defaultOrphanRetention = 50 * time.Minute
+)
+
+// Job returns the job that starts the command of the run with this ID. Each dispatch
+// needs a name of its own: the runner ignores a second job with the same name.
+func (s *Spec) Job(id, dispatch string) Job {
+	if s.NeedsRunner() {
+		return s.startJob(id, dispatch)
+	}
+	if s.Shell != "" {
+		return Job{Args: append([]string{s.Shell, "-c", s.Command, s.Shell}, s.Args...)}
+	}
+	return Job{Command: setArgs(s.Args) + s.Command}
+}
+
+// StatusJob returns the job that waits for the end of a run's command and reports its
+// outcome. If withOutput is true, it first prints the retained output from the offset
+// from. A later status query or kill of the same run ends this job.
+//
+// If the command has not started on the node, it never will. The node remembers that
+// for the retention time.
+func StatusJob(id, dispatch string, withOutput bool, from int64, retention time.Duration) Job {
+	params := newParameters(ActionStatus, id, dispatch, retention)
+	if withOutput {
+		params.setOffset(from)
+	}
+	return params.job(nil)
+}
+
+// KillJob is like [StatusJob], but the job first kills the command.
+func KillJob(id, dispatch string, withOutput bool, from int64, retention time.Duration) Job {
+	params := newParameters(ActionKill, id, dispatch, retention)
+	if withOutput {
+		params.setOffset(from)
+	}
+	return params.job(nil)
+}
+
+// startJob returns the job that starts the command under the runner.
+func (s *Spec) startJob(id, dispatch string) Job {
+	params := s.startParameters(id, dispatch)
+
+	script, args := "", s.Args
+	switch {
+	case s.IsScript():
+		// The caller has checked the #! line.
+		params[paramShell], params[paramShellArgument], _ = Interpreter(s.Command)
+		script = s.Command
+	case slices.ContainsFunc(s.Args, isTooLongForProcess):
+		// A shell can still hold such an argument, if it reads it from a file.
+		script = setArgs(s.Args) + s.Command
+		args = nil
+	case len(s.Command) > maxInlineCommand || !utf8.ValidString(s.Command):
+		script = s.Command
+	default:
+		params[paramCommand] = s.Command
+	}
+
+	variables := exportEnv(s.Env) + appendArgs(args)
+	if script == "" && len(s.Stdin) == 0 && variables == "" {
+		return params.job(nil)
+	}
+
+	payload := slices.Concat([]byte(payloadHeader(id)), []byte(script), s.Stdin, []byte(variables))
+	params[paramPayloadSize] = strconv.Itoa(len(payload))
+	params[paramScriptSize] = strconv.Itoa(len(script))
+	params[paramStdinSize] = strconv.Itoa(len(s.Stdin))
+	return params.job(payload)
+}
+
+// startParameters returns the parameters of a start, apart from those that describe
+// the command and the payload.
+func (s *Spec) startParameters(id, dispatch string) parameters {
+	params := newParameters(ActionStart, id, dispatch, s.Retention)
+	params[paramTimeLimit] = seconds(s.Timeout)
+	params[paramReason] = s.Reason
+	params[paramShell] = s.Shell
+
+	if s.RetainOutput {
+		params.setOffset(0)
+	}
+	if s.MaxOutput >= 0 {
+		params[paramMaxOutput] = strconv.FormatInt(s.MaxOutput, 10)
+	}
+	if s.OrphanRetention > defaultOrphanRetention {
+		params[paramOrphanRetention] = seconds(s.OrphanRetention)
+	}
+	if s.Stderr {
+		params[paramSeparateStderr] = withoutComments(keepErrors)
+	}
+	return params
+}
+
+// newParameters returns the parameters that every job has.
+func newParameters(action Action, id, dispatch string, retention time.Duration) parameters {
+	return parameters{
+		paramAction:    string(action),
+		paramRunID:     id,
+		paramDispatch:  dispatch,
+		paramRetention: seconds(retention),
+	}
+}
+
+// setOffset asks for the retained output from an offset. The program counts bytes from
+// 1, as tail does.
+func (p parameters) setOffset(offset int64) {
+	p[paramFirstByte] = strconv.FormatInt(offset+1, 10)
+}
+
+// text returns the shell text of a job: the assignments, and then the program.
+func (p parameters) text() string {
+	var text strings.Builder
+	for _, name := range parameterOrder {
+		fmt.Fprintf(&text, "%s=%s\n", name, quote(p[name]))
+	}
+	text.WriteString(program)
+	return text.String()
+}
+
+// job returns the job that runs the program with these parameters.
+func (p parameters) job(payload []byte) Job {
+	return Job{
+		Args:   []string{"/bin/sh", "-c", launcher(p), "sh", p.text()},
+		Script: payload,
+	}
+}
+
+// runTag returns the word by which the processes, the payload and the frames of a run
+// are recognized.
+func runTag(id string) string {
+	return "consulexec-" + id
+}
+
+// payloadHeader returns the first line of a run's payload. The agent does not tell the
+// runner the name of the file, so the runner looks for this line.
+func payloadHeader(id string) string {
+	return runTag(id) + "\n"
+}
+
+// The fixed parts of the shell text that sets arguments and variables.
+const (
+	setArgsPrefix    = "set --"
+	setArgsSuffix    = "; "
+	appendArgsPrefix = `set -- "$@"`
+	unsetPrefix      = "unset "
+	exportPrefix     = "export "
+)
+
+// setArgs returns shell text that sets $1, $2, …, to be put in front of a command. It
+// is empty if there are no arguments.
+func setArgs(args []string) string {
+	if len(args) == 0 {
+		return ""
+	}
+	return setArgsPrefix + quoteAll(args) + setArgsSuffix
+}
+
+// appendArgs returns shell text that appends to $1, $2, …. It is empty if there are no
+// arguments.
+func appendArgs(args []string) string {
+	if len(args) == 0 {
+		return ""
+	}
+	return appendArgsPrefix + quoteAll(args)
+}
+
+// exportEnv returns shell text that exports variables. It unsets each one first, because
+// names such as SECONDS have a special meaning to a shell until they are unset.
+func exportEnv(env map[string]string) string {
+	var text strings.Builder
+	for _, name := range slices.Sorted(maps.Keys(env)) {
+		text.WriteString(unsetPrefix + name + "\n")
+		text.WriteString(exportPrefix + name + "=" + quote(env[name]) + "\n")
+	}
+	return text.String()
+}
+
+func isTooLongForProcess(arg string) bool {
+	return len(arg) > MaxArgLen
+}
+
+// seconds formats d as whole seconds, rounded up, and limited to what every sleep
+// accepts. It returns "" unless d is positive.
+func seconds(d time.Duration) string {
+	if d <= 0 {
+		return ""
+	}
+	roundedUp := int64((d-1)/time.Second) + 1
+	return strconv.FormatInt(min(roundedUp, math.MaxInt32), 10)
+}
