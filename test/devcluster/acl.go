@@ -1,6 +1,7 @@
 package devcluster
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -9,87 +10,92 @@ import (
 	"github.com/hashicorp/consul/api"
 )
 
-// defaultAgentPolicy lets an agent take part in remote exec: it writes its ack,
-// output and exit below this prefix.
+// antiEntropyRules let an agent keep the catalog up to date: it reads other nodes and
+// writes its services.
+const antiEntropyRules = `
+node_prefix "" { policy = "read" }
+service_prefix "" { policy = "write" }
+`
+
+// defaultAgentPolicy lets an agent take part in remote exec: it writes its ack, output
+// and exit status below this prefix.
 const defaultAgentPolicy = `key_prefix "_rexec" { policy = "write" }`
 
-// agentRules returns the rules of the agent's own token, in addition to those of
-// its node identity.
-func agentRules(n Node) string {
-	rules := n.AgentPolicy
-	if rules == "" {
-		rules = defaultAgentPolicy
-	}
-	// Anti-entropy reads other nodes, and writes services.
-	return fmt.Sprintf(`
-		node_prefix "" { policy = "read" }
-		service_prefix "" { policy = "write" }
-		%s`, rules)
-}
-
-// Token creates an ACL token with the rules and returns its secret. It waits
-// until every running server of every datacenter knows the token, for at most
-// five minutes.
+// Token creates an ACL token with the rules and returns its secret. It waits up to five
+// minutes until every running server of every datacenter knows the token.
 func (c *Cluster) Token(rules string) (secret string, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), readyTimeout)
 	defer cancel()
+
 	secret = newUUID()
-	if err := c.createToken(ctx, secret, rules); err != nil {
-		return "", fmt.Errorf("devcluster: token: %w", err)
+	if err := c.createToken(ctx, secret, rules, nil); err != nil {
+		return "", wrapError("token", err)
 	}
 	return secret, nil
 }
 
-// bootstrapACL creates the agents' own tokens and sets them.
+// bootstrapACL creates a token for each agent and makes the agent use it.
 func (c *Cluster) bootstrapACL(ctx context.Context) error {
-	// Agents of some versions need a moment before they accept the management
-	// token.
-	err := c.eachAgent(ctx, "read the management token", func(ctx context.Context, a *agent) error {
-		_, _, err := a.client.ACL().TokenReadSelf(new(api.QueryOptions).WithContext(ctx))
+	// Agents of some versions need a moment before they accept the management token.
+	err := c.pollAgents(ctx, "read the management token", func(ctx context.Context, a *agent) error {
+		_, _, err := a.client.ACL().TokenReadSelf(queryOptions(ctx))
 		return err
 	})
 	if err != nil {
 		return err
 	}
+
 	for _, a := range c.agents {
-		identity := &api.ACLNodeIdentity{NodeName: a.node.Name, Datacenter: a.node.Datacenter}
-		if err := c.createToken(ctx, a.secret, agentRules(a.node), identity); err != nil {
+		rules := antiEntropyRules + cmp.Or(a.node.AgentPolicy, defaultAgentPolicy)
+		identities := []*api.ACLNodeIdentity{{NodeName: a.node.Name, Datacenter: a.node.Datacenter}}
+		if err := c.createToken(ctx, a.token, rules, identities); err != nil {
 			return fmt.Errorf("token of %s: %w", a.node.Name, err)
 		}
 	}
-	return c.eachAgent(ctx, "set the agent's token", func(ctx context.Context, a *agent) error {
-		_, err := a.client.Agent().UpdateAgentACLToken(a.secret, new(api.WriteOptions).WithContext(ctx))
+
+	return c.pollAgents(ctx, "set the agent's token", func(ctx context.Context, a *agent) error {
+		_, err := a.client.Agent().UpdateAgentACLToken(a.token, writeOptions(ctx))
 		return err
 	})
 }
 
-// createToken creates a policy and a token, and waits until every running
-// server knows both. If an agent used the token earlier, it would cache "not
-// found" for acl.token_ttl, 30 seconds.
-func (c *Cluster) createToken(ctx context.Context, secret, rules string, identities ...*api.ACLNodeIdentity) error {
-	via := c.runningServer(c.nodes[0].Datacenter)
-	if via == nil {
+// createToken creates a policy and a token, and waits until every running server knows
+// both. An agent that used the token earlier would cache "not found" for acl.token_ttl,
+// which is 30 seconds.
+func (c *Cluster) createToken(
+	ctx context.Context, secret, rules string, identities []*api.ACLNodeIdentity,
+) error {
+	server := c.runningServer(c.primaryDatacenter())
+	if server == nil {
 		return errors.New("the primary datacenter has no running server")
 	}
-	write := new(api.WriteOptions).WithContext(ctx)
-	policy, _, err := via.client.ACL().PolicyCreate(&api.ACLPolicy{Name: "devcluster-" + newUUID(), Rules: rules}, write)
+	acl := server.client.ACL()
+
+	policy, _, err := acl.PolicyCreate(&api.ACLPolicy{
+		Name:  "devcluster-" + newUUID(),
+		Rules: rules,
+	}, writeOptions(ctx))
 	if err != nil {
 		return fmt.Errorf("create policy: %w", err)
 	}
-	token, _, err := via.client.ACL().TokenCreate(&api.ACLToken{
+
+	token, _, err := acl.TokenCreate(&api.ACLToken{
 		SecretID:       secret,
 		Policies:       []*api.ACLTokenPolicyLink{{ID: policy.ID}},
 		NodeIdentities: identities,
-	}, write)
+	}, writeOptions(ctx))
 	if err != nil {
 		return fmt.Errorf("create token: %w", err)
 	}
-	return c.eachAgent(ctx, "replicate token", func(ctx context.Context, a *agent) error {
-		if !a.node.Server || !a.responsive() {
+
+	return c.pollAgents(ctx, "replicate token", func(ctx context.Context, a *agent) error {
+		if !a.node.Server || !a.isResponsive() {
 			return nil
 		}
+
 		// A server answers a stale read from its own state.
-		stale := (&api.QueryOptions{AllowStale: true}).WithContext(ctx)
+		stale := queryOptions(ctx)
+		stale.AllowStale = true
 		if _, _, err := a.client.ACL().PolicyRead(policy.ID, stale); err != nil {
 			return err
 		}

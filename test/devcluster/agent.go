@@ -13,78 +13,115 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/hashicorp/consul/api"
 )
 
-// leaveTimeout bounds a graceful leave. A leave takes leave_drain_time, here
-// one second, and the time of its gossip.
+// leaveTimeout bounds a graceful shutdown. That takes leave_drain_time, here one
+// second, and the time for gossip to spread the leave.
 const leaveTimeout = 2 * time.Minute
 
-// processEnv marks every process of a cluster: the environment variable's value
-// is the node's directory. An agent's commands inherit it and keep it after
-// their parent dies.
+// processEnv is the environment variable that marks every process of a cluster. Its
+// value is the node's directory. An agent's commands inherit it, so they can be found
+// even after their parent has died.
 const processEnv = "CONSULEXEC_DEVCLUSTER"
 
-// errPortTaken is the error of an agent that could not bind one of its ports.
-var errPortTaken = errors.New("port taken")
+var (
+	errPortInUse  = errors.New("port in use")
+	errNotRunning = errors.New("the agent is not running")
+)
 
-// agent is one node's Consul agent. Each restart gives it a new process.
+// An agent is one node's Consul agent. Each restart gives it a new process.
 type agent struct {
 	node   Node
 	binary string
 	dir    string
 	host   *host
 	ports  portBlock
-	secret string // the agent's own ACL token; empty without ACLs
+	token  string // the secret of the agent's own ACL token; empty without ACLs
 	client *api.Client
 
-	mu     sync.Mutex // guards run and paused
-	run    *process   // the current process, even if it ended by itself; nil after kill or end
-	paused bool
+	mu sync.Mutex // guards the fields below
+	// process is nil after the agent was killed or shut down on request. It stays if it
+	// exits by itself.
+	process *process
+	paused  bool
 }
 
-// process is one process of an agent.
+// A process is one process of an agent.
 type process struct {
 	cmd  *exec.Cmd
-	done chan struct{} // closed when the process has ended
-	err  error         // from Wait; valid after done is closed
+	done chan struct{} // closed when the process has exited
 }
 
+func (p *process) hasExited() bool {
+	select {
+	case <-p.done:
+		return true
+	default:
+		return false
+	}
+}
+
+// newAgent creates the agent's directory and reserves its ports. It starts no process.
 func newAgent(c *Cluster, node Node, host *host) (*agent, error) {
-	a := &agent{node: node, host: host, binary: c.binary, dir: filepath.Join(c.dir, node.Name)}
-	if c.management != "" {
-		a.secret = newUUID()
+	a := &agent{
+		node:   node,
+		binary: c.binary,
+		dir:    filepath.Join(c.dir, node.Name),
+		host:   host,
 	}
-	if err := os.MkdirAll(a.tmp(), 0o700); err != nil {
+	if c.hasACLs() {
+		a.token = newUUID()
+	}
+	if err := os.MkdirAll(a.tempDir(), 0o700); err != nil {
 		return nil, err
 	}
+
 	var err error
-	if a.ports, err = reservePorts(); err != nil {
+	a.ports, err = reservePorts()
+	if err != nil {
 		return nil, err
 	}
-	if err := host.expose(a.ports.addr(portHTTP)); err != nil {
+	if err := host.expose(a.httpAddr()); err != nil {
 		a.ports.release()
 		return nil, err
 	}
+
 	a.client, err = api.NewClient(&api.Config{
-		Address:    a.ports.addr(portHTTP),
+		Address:    a.httpAddr(),
 		Scheme:     c.scheme, // overrides CONSUL_HTTP_SSL
-		Token:      c.management,
-		HttpClient: c.http,
+		Token:      c.managementToken,
+		HttpClient: c.httpClient,
 	})
 	if err != nil {
 		a.ports.release()
+		return nil, err
 	}
-	return a, err
+	return a, nil
 }
 
-// addr returns the address of a port for the other agents.
-func (a *agent) addr(offset int) string {
+// httpAddr returns the address at which this program reaches the HTTP API.
+func (a *agent) httpAddr() string {
+	return net.JoinHostPort(loopback, strconv.Itoa(a.ports.port(portHTTP)))
+}
+
+// clusterAddr returns the address at which other agents reach one of the agent's ports.
+func (a *agent) clusterAddr(offset int) string {
 	return net.JoinHostPort(a.host.ip, strconv.Itoa(a.ports.port(offset)))
 }
 
+func (a *agent) tempDir() string {
+	return filepath.Join(a.dir, "tmp")
+}
+
+func (a *agent) logPath() string {
+	return filepath.Join(a.dir, "agent.log")
+}
+
+// start starts a new process. It does not wait until the agent is ready.
 func (a *agent) start() error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -95,162 +132,203 @@ func (a *agent) start() error {
 	}
 	defer log.Close() // the process has its own descriptor
 
-	args := slices.Concat(a.node.Start, []string{a.binary, "agent",
-		"-config-file=" + filepath.Join(a.dir, configFile),
-		"-config-file=" + filepath.Join(a.dir, extraConfigFile)})
-	cmd := exec.Command(args[0], args[1:]...)
-	cmd.Dir = a.dir
-	cmd.Env = slices.Concat(os.Environ(), []string{"TMPDIR=" + a.tmp()}, a.node.Env, []string{processEnv + "=" + a.dir})
+	cmd := a.command()
 	cmd.Stdout = log
 	cmd.Stderr = log
-	cmd.SysProcAttr = sysProcAttr()
-	if err := a.host.do(cmd.Start); err != nil {
+	if err := a.host.thread.do(cmd.Start); err != nil {
 		return fmt.Errorf("start the agent of %s: %w", a.node.Name, err)
 	}
-	r := &process{cmd: cmd, done: make(chan struct{})}
-	go func() { // waits for the process and ends with it
-		r.err = cmd.Wait()
-		close(r.done)
+
+	p := &process{cmd: cmd, done: make(chan struct{})}
+	go func() {
+		_ = cmd.Wait() // checkRunning reports the exit status
+		close(p.done)
 	}()
-	a.run, a.paused = r, false
+	a.process = p
+	a.paused = false
 	return nil
 }
 
-// current returns the agent's current process, or nil. The process may have
-// ended by itself.
-func (a *agent) current() *process {
+func (a *agent) command() *exec.Cmd {
+	args := slices.Concat(a.node.Start, []string{
+		a.binary,
+		"agent",
+		"-config-file=" + filepath.Join(a.dir, configFile),
+		"-config-file=" + filepath.Join(a.dir, extraConfigFile),
+	})
+	cmd := exec.Command(args[0], args[1:]...)
+	cmd.Dir = a.dir
+	cmd.SysProcAttr = sysProcAttr()
+
+	// The last value of a variable wins: Node.Env may replace TMPDIR, but not the marker.
+	cmd.Env = append(os.Environ(), "TMPDIR="+a.tempDir())
+	cmd.Env = append(cmd.Env, a.node.Env...)
+	cmd.Env = append(cmd.Env, processEnv+"="+a.dir)
+	return cmd
+}
+
+// currentProcess returns the agent's process, or nil. The process may have exited by
+// itself.
+func (a *agent) currentProcess() *process {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.run
+	return a.process
 }
 
-func (r *process) ended() bool {
-	select {
-	case <-r.done:
-		return true
-	default:
-		return false
-	}
-}
-
-// responsive reports whether the process runs and is not paused.
-func (a *agent) responsive() bool {
+// isResponsive reports whether the process is running and not paused.
+func (a *agent) isResponsive() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.run != nil && !a.run.ended() && !a.paused
+	return a.process != nil && !a.process.hasExited() && !a.paused
 }
 
-// expected reports whether the agent should answer: it was not killed, stopped
-// or paused. It may have ended by itself.
-func (a *agent) expected() bool {
+func (a *agent) isRunningServer(datacenter string) bool {
+	return a.node.Server && a.node.Datacenter == datacenter && a.isResponsive()
+}
+
+// shouldAnswer reports whether the agent was neither killed, shut down nor paused. It
+// may still have exited by itself.
+func (a *agent) shouldAnswer() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.run != nil && !a.paused
+	return a.process != nil && !a.paused
 }
 
-// kill kills the process, if any, and waits for its end.
+// kill kills the process, if there is one, and waits for it to exit.
 func (a *agent) kill() error {
-	r := a.current()
-	if r == nil {
+	p := a.currentProcess()
+	if p == nil {
 		return nil
 	}
-	if err := r.cmd.Process.Kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
+
+	err := p.cmd.Process.Kill()
+	if err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return err
 	}
-	<-r.done
-	a.clear(r)
+	<-p.done
+	a.forget(p)
 	return nil
 }
 
-// clear removes r as the current process after a requested end.
-func (a *agent) clear(r *process) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.run == r {
-		a.run, a.paused = nil, false
-	}
+// terminate sends SIGTERM and waits for the process to exit.
+func (a *agent) terminate() error {
+	return a.shutDown(func(p *os.Process) error {
+		return p.Signal(syscall.SIGTERM)
+	})
 }
 
-// end tells the process to end, and waits for that.
-func (a *agent) end(tell func(*os.Process) error) error {
-	r := a.current()
-	if r == nil || !a.responsive() {
+// leave asks the agent to leave the cluster and waits for the process to exit.
+func (a *agent) leave() error {
+	return a.shutDown(func(*os.Process) error {
+		_ = a.client.Agent().Leave() // the agent may exit before it answers
+		return nil
+	})
+}
+
+// shutDown calls request, which asks the process to exit, and waits for that.
+func (a *agent) shutDown(request func(*os.Process) error) error {
+	p := a.currentProcess()
+	if p == nil || !a.isResponsive() {
 		return errors.New("the agent is not running or is paused")
 	}
-	if err := tell(r.cmd.Process); err != nil {
+	if err := request(p.cmd.Process); err != nil {
 		return err
 	}
+
 	select {
-	case <-r.done:
-		a.clear(r)
+	case <-p.done:
+		a.forget(p)
 		return nil
 	case <-time.After(leaveTimeout):
-		return fmt.Errorf("the agent still runs after %s", leaveTimeout)
+		return fmt.Errorf("the agent is still running after %s", leaveTimeout)
 	}
 }
 
-func (a *agent) pause(pause bool) error {
+// forget records that p has exited on request, unless a restart has replaced it.
+func (a *agent) forget(p *process) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.run == nil || a.run.ended() {
-		return errors.New("the agent is not running")
+
+	if a.process == p {
+		a.process = nil
+		a.paused = false
 	}
-	process := a.run.cmd.Process
-	if err := signalPause(process, pause); err != nil {
+}
+
+// pause stops the process and waits until that has taken effect.
+func (a *agent) pause() error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+
+	if a.process == nil || a.process.hasExited() {
+		return errNotRunning
+	}
+	p := a.process.cmd.Process
+	if err := pauseProcess(p); err != nil {
 		return err
 	}
-	a.paused = pause
-	if !pause {
-		return nil
-	}
-	// The signal takes effect later: a running thread stops when it next enters
-	// the kernel.
+	a.paused = true
+
+	// A running thread stops only when it next enters the kernel.
 	ctx, cancel := context.WithTimeout(context.Background(), readyTimeout)
 	defer cancel()
 	return poll(ctx, func() error {
-		if !frozen(process.Pid) {
+		if !allThreadsStopped(p.Pid) {
 			return errors.New("not all threads have stopped")
 		}
 		return nil
 	})
 }
 
-// exited returns an error if the process has ended by itself, or if there is
-// none. The error wraps errPortTaken if the agent could not bind a port.
-func (a *agent) exited() error {
-	r := a.current()
-	if r == nil {
-		return errors.New("the agent was killed or stopped")
+func (a *agent) resume() error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+
+	if a.process == nil || a.process.hasExited() {
+		return errNotRunning
 	}
-	if !r.ended() {
-		return nil
+	if err := resumeProcess(a.process.cmd.Process); err != nil {
+		return err
 	}
-	for _, text := range []string{
-		"address already in use",
-		"Only one usage of each socket address", // Windows
-	} {
-		if strings.Contains(a.logTail(), text) {
-			return fmt.Errorf("the agent has ended: %w", errPortTaken)
-		}
-	}
-	return fmt.Errorf("the agent has ended: %v", r.err)
+	a.paused = false
+	return nil
 }
 
-// tmp returns the agent's directory for temporary files.
-func (a *agent) tmp() string { return filepath.Join(a.dir, "tmp") }
+// checkRunning returns an error if there is no process, or if it has exited by itself.
+// The error wraps errPortInUse if the agent could not bind a port.
+func (a *agent) checkRunning() error {
+	p := a.currentProcess()
+	if p == nil {
+		return errors.New("the agent was killed or stopped")
+	}
+	if !p.hasExited() {
+		return nil
+	}
 
-func (a *agent) logPath() string { return filepath.Join(a.dir, "agent.log") }
+	const (
+		inUseOnUnix    = "address already in use"
+		inUseOnWindows = "Only one usage of each socket address"
+	)
+	log := a.logTail()
+	if strings.Contains(log, inUseOnUnix) || strings.Contains(log, inUseOnWindows) {
+		return fmt.Errorf("the agent has exited: %w", errPortInUse)
+	}
+	return fmt.Errorf("the agent has exited: %s", p.cmd.ProcessState)
+}
 
-// logTail returns the last lines of the log, at most 4 KiB. An agent logs the
-// reason of a failure last.
+// logTail returns the last lines of the log, at most 4 KiB. That is where an agent logs
+// the reason for a failure.
 func (a *agent) logTail() string {
-	const size = 4096
-	tail, err := os.ReadFile(a.logPath())
+	const maxBytes = 4096
+
+	log, err := os.ReadFile(a.logPath())
 	if err != nil {
 		return err.Error() + "\n"
 	}
-	if len(tail) > size {
-		_, tail, _ = bytes.Cut(tail[len(tail)-size:], []byte("\n"))
+	if len(log) <= maxBytes {
+		return string(log)
 	}
-	return string(tail)
+
+	_, completeLines, _ := bytes.Cut(log[len(log)-maxBytes:], []byte("\n"))
+	return string(completeLines)
 }

@@ -1,7 +1,6 @@
 package devcluster
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,37 +11,37 @@ import (
 	"strings"
 )
 
-// DefaultVersion is the Consul version that Binary builds if none is requested
-// or installed. It is the oldest supported one: it is the quickest to build, so
-// a first `go test` ends before its timeout on a busy machine, too.
+// DefaultVersion is the Consul version that Binary builds if none is requested or
+// installed. It is the oldest supported one and the quickest to build, so a first
+// `go test` finishes before its timeout even on a busy machine.
 const DefaultVersion = "1.8.7"
 
-// module is the path of this package's module.
-const module = "github.com/consulexec/consulexec"
+const (
+	thisModule    = "github.com/consulexec/consulexec"
+	consulPackage = "github.com/hashicorp/consul" // Consul's main package
+)
 
-// consulPackage is Consul's main package.
-const consulPackage = "github.com/hashicorp/consul"
-
-// Binary returns the absolute path of a Consul binary, from the first source
-// that applies:
+// Binary returns the absolute path of a Consul binary, from the first source that
+// applies:
 //
 //   - $CONSUL_BINARY, a path or a name on the PATH
 //   - $CONSUL_VERSION, such as "1.8.7", built from its module below tools/consul
 //   - "consul" on the PATH
 //   - [DefaultVersion], built
 //
-// A built binary is cached in os.UserCacheDir, below consulexec. A build takes
-// some minutes; a line on standard error says so. Processes that need the same
-// binary wait for one build. When ctx ends, Binary stops waiting or building
-// and returns its cause.
+// A built binary is cached in os.UserCacheDir, below consulexec. A build takes a few
+// minutes, and a line on standard error says so. Processes that need the same binary
+// share one build. When ctx ends, Binary stops waiting or building and returns its
+// cause.
 func Binary(ctx context.Context) (string, error) {
-	if path := os.Getenv("CONSUL_BINARY"); path != "" {
-		path, err := exec.LookPath(path)
+	if name := os.Getenv("CONSUL_BINARY"); name != "" {
+		path, err := exec.LookPath(name)
 		if err != nil {
 			return "", fmt.Errorf("CONSUL_BINARY: %w", err)
 		}
 		return filepath.Abs(path) // each agent runs in its own directory
 	}
+
 	version := strings.TrimPrefix(os.Getenv("CONSUL_VERSION"), "v")
 	if version == "" {
 		if path, err := exec.LookPath("consul"); err == nil {
@@ -50,6 +49,7 @@ func Binary(ctx context.Context) (string, error) {
 		}
 		version = DefaultVersion
 	}
+
 	cache, err := os.UserCacheDir()
 	if err != nil {
 		return "", fmt.Errorf("no cache directory for a Consul binary, set CONSUL_BINARY: %w", err)
@@ -57,14 +57,13 @@ func Binary(ctx context.Context) (string, error) {
 	return cachedBinary(ctx, filepath.Join(cache, "consulexec"), version)
 }
 
-// cachedBinary returns the path of the version's binary in the cache directory.
-// It builds the binary if it is missing.
+// cachedBinary returns the path of the version's binary in the cache directory. It
+// builds the binary if it is missing.
 func cachedBinary(ctx context.Context, cache, version string) (string, error) {
-	name := "consul-" + version
+	path := filepath.Join(cache, "consul-"+version)
 	if runtime.GOOS == "windows" {
-		name += ".exe"
+		path += ".exe"
 	}
-	path := filepath.Join(cache, name)
 	if _, err := os.Stat(path); err == nil {
 		return path, nil
 	}
@@ -73,15 +72,9 @@ func cachedBinary(ctx context.Context, cache, version string) (string, error) {
 		return "", err
 	}
 	fmt.Fprintf(os.Stderr, "devcluster: Consul %s is built once, which takes some minutes\n", version)
-	var lock *os.File
-	var failure error
-	err := poll(ctx, func() error {
-		if lock, failure = tryLock(path + ".lock"); errors.Is(failure, errLocked) {
-			return failure
-		}
-		return nil
-	})
-	if err := cmp.Or(err, failure); err != nil {
+
+	lock, err := waitForLock(ctx, path+lockSuffix)
+	if err != nil {
 		return "", fmt.Errorf("wait for the build of Consul %s: %w", version, err)
 	}
 	defer lock.Close()
@@ -89,34 +82,64 @@ func cachedBinary(ctx context.Context, cache, version string) (string, error) {
 		return path, nil // another process built it meanwhile
 	}
 
+	// Build under another name, so that no process finds a partial binary.
 	output := path + ".new"
-	os.Remove(output) // a process that died may have left a part
+	os.Remove(output) // left over if a process died while building
 	if err := buildConsul(ctx, version, output); err != nil {
 		return "", fmt.Errorf("build Consul %s: %w", version, err)
 	}
 	return path, os.Rename(output, path)
 }
 
-func buildConsul(ctx context.Context, version, output string) error {
-	root, err := exec.CommandContext(ctx, "go", "list", "-m", "-f", "{{.Dir}}", module).Output()
+// waitForLock is like tryLock, but waits while another process holds the lock.
+func waitForLock(ctx context.Context, name string) (*os.File, error) {
+	var (
+		lock    *os.File
+		lockErr error
+	)
+	err := poll(ctx, func() error {
+		lock, lockErr = tryLock(name)
+		if errors.Is(lockErr, errLocked) {
+			return lockErr
+		}
+		return nil // other errors are not worth retrying
+	})
 	if err != nil {
-		return fmt.Errorf("look for the source of %s: %w; install Consul, or set CONSUL_BINARY to one", module, err)
+		return nil, err
+	}
+	return lock, lockErr
+}
+
+// buildConsul builds the module for a version below tools/consul into the file output.
+func buildConsul(ctx context.Context, version, output string) error {
+	root, err := exec.CommandContext(ctx, "go", "list", "-m", "-f", "{{.Dir}}", thisModule).Output()
+	if err != nil {
+		return fmt.Errorf("look for the source of %s: %w; install Consul, or set CONSUL_BINARY to one",
+			thisModule, err)
 	}
 	source := filepath.Join(strings.TrimSpace(string(root)), "tools", "consul", version)
 	if _, err := os.Stat(source); err != nil {
-		return fmt.Errorf("tools/consul has no module for this version; set CONSUL_BINARY to test another one: %w", err)
+		return fmt.Errorf("tools/consul has no module for this version; "+
+			"set CONSUL_BINARY to test another one: %w", err)
 	}
-	cmd := exec.CommandContext(ctx, "go", "build", "-trimpath", "-ldflags=-s -w", "-o", output, consulPackage)
+
+	cmd := exec.CommandContext(ctx,
+		"go", "build", "-trimpath", "-ldflags=-s -w", "-o", output, consulPackage)
 	cmd.Dir = source
 	cmd.Env = append(os.Environ(), buildEnv()...)
-	if log, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("go build in %s: %w\n%s", source, cmp.Or(context.Cause(ctx), err), log)
+	log, err := cmd.CombinedOutput()
+	if err == nil {
+		return nil
 	}
-	return nil
+
+	if ctx.Err() != nil {
+		err = context.Cause(ctx) // says more than "signal: killed"
+	}
+	return fmt.Errorf("go build in %s: %w\n%s", source, err, log)
 }
 
-// buildEnv returns variables that keep the settings of the current build, such
-// as a test's, out of Consul's.
+// buildEnv returns variables that keep the settings of the current build, such as a
+// test's, out of Consul's.
 func buildEnv() []string {
 	env := []string{
 		"CGO_ENABLED=0",
@@ -125,8 +148,9 @@ func buildEnv() []string {
 		"GOFLAGS=-mod=readonly",
 		"GOWORK=off",
 	}
-	// GOTOOLCHAIN may name a Go release for this library's tests that is too
-	// old for Consul.
+
+	// GOTOOLCHAIN may name a Go release for this library's tests that is too old for
+	// Consul.
 	if strings.HasPrefix(os.Getenv("GOTOOLCHAIN"), "go") {
 		env = append(env, "GOTOOLCHAIN=auto")
 	}
@@ -134,20 +158,28 @@ func buildEnv() []string {
 }
 
 // version is the part of a Consul version that affects the configuration.
-type version struct{ major, minor int }
+type version struct {
+	major int
+	minor int
+}
 
 func (v version) atLeast(major, minor int) bool {
-	return v.major > major || v.major == major && v.minor >= minor
+	if v.major != major {
+		return v.major > major
+	}
+	return v.minor >= minor
 }
 
 // binaryVersion runs the binary to get its version.
-func binaryVersion(ctx context.Context, path string) (v version, err error) {
+func binaryVersion(ctx context.Context, path string) (version, error) {
 	out, err := exec.CommandContext(ctx, path, "version").Output()
-	if err == nil {
-		_, err = fmt.Sscanf(string(out), "Consul v%d.%d", &v.major, &v.minor)
-	}
 	if err != nil {
-		return v, fmt.Errorf("%s version: output %q: %w", path, out, err)
+		return version{}, fmt.Errorf("%s version: output %q: %w", path, out, err)
+	}
+
+	var v version
+	if _, err := fmt.Sscanf(string(out), "Consul v%d.%d", &v.major, &v.minor); err != nil {
+		return version{}, fmt.Errorf("%s version: output %q: %w", path, out, err)
 	}
 	return v, nil
 }

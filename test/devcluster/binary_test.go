@@ -7,6 +7,7 @@ import (
 	"testing"
 )
 
+// needsConsul skips a test under -short. Otherwise the test runs in parallel.
 func needsConsul(t *testing.T) {
 	t.Helper()
 	if testing.Short() {
@@ -15,15 +16,21 @@ func needsConsul(t *testing.T) {
 	t.Parallel()
 }
 
-// TestBinary builds Consul if it is missing. It has the version that was asked for.
-func TestBinary(t *testing.T) {
+// CI also runs this test by itself, to build Consul before other tests need it.
+func TestBinaryHasRequestedVersion(t *testing.T) {
 	needsConsul(t)
+
 	path, err := Binary(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
 	out, err := exec.Command(path, "version").Output()
-	if want := "Consul v" + os.Getenv("CONSUL_VERSION"); err != nil || !strings.HasPrefix(string(out), want) {
-		t.Errorf("%s, error %v, want %s", out, err, want)
+	if err != nil {
+		t.Fatalf("%s version: %v", path, err)
+	}
+
+	want := "Consul v" + os.Getenv("CONSUL_VERSION")
+	if !strings.HasPrefix(string(out), want) {
+		t.Errorf("%s version printed %q, want the prefix %q", path, out, want)
 	}
 }

@@ -15,95 +15,149 @@ import (
 	"github.com/consulexec/consulexec"
 )
 
-// TestCluster has a command that outlives its agent, but not the cluster, which leaves nothing.
-func TestCluster(t *testing.T) {
+func TestCommandOutlivesAgentButNotCluster(t *testing.T) {
 	needsConsul(t)
+	const node = "client-1"
 	c := Start(t, Config{Nodes: Nodes(1, 1)})
+
+	// Start a command and abandon it. The timeout makes it use the runner, which has
+	// files in /dev/shm.
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	result, err := consulexec.Run(ctx, "echo up; exec sleep 4321", consulexec.WithClient(c.Client("client-1")), consulexec.WithNodes("client-1"),
-		consulexec.WithCommandTimeout(time.Hour), consulexec.OnOutput(func(string, []byte) { cancel() }))
+	result, err := consulexec.Run(ctx, "echo up; exec sleep 4321",
+		consulexec.WithClient(c.Client(node)),
+		consulexec.WithNodes(node),
+		consulexec.WithCommandTimeout(time.Hour),
+		consulexec.OnOutput(func(string, []byte) { cancel() }),
+	)
 	if !errors.Is(err, context.Canceled) {
-		t.Fatal(err)
+		t.Fatalf("Run returned %v, want context.Canceled", err)
 	}
-	// runs reports whether a node has an agent, or a command that sleeps.
-	runs := func(node string, agent bool) bool {
-		t.Helper()
-		processes, err := c.Processes()
-		if err != nil {
-			t.Fatal(err)
-		}
-		return slices.ContainsFunc(processes, func(p Process) bool {
-			return p.Node == node && p.Agent == agent && (agent || slices.Equal(p.Args, []string{"sleep", "4321"}))
-		})
-	}
-	if err := c.Kill("client-1"); err != nil || runs("client-1", true) || !runs("client-1", false) {
-		t.Errorf("killed: error %v, the agent lives: %v, its command lives: %v", err, runs("client-1", true), runs("client-1", false))
-	}
-	if err := c.Restart("client-1"); err != nil || !runs("client-1", true) {
-		t.Errorf("restarted: error %v, the agent lives: %v", err, runs("client-1", true))
-	}
-	if err := c.Close(); err != nil || runs("client-1", false) {
-		t.Errorf("close: error %v, the command lives: %v", err, runs("client-1", false))
-	}
-	for _, pattern := range []string{c.dir + "*", "/dev/shm/.consulexec-" + result.ID + "*"} {
-		if files, _ := filepath.Glob(pattern); len(files) > 0 {
-			t.Errorf("left: %q", files)
-		}
-	}
-}
 
-const helperEnv = "CONSULEXEC_TEST_CLUSTER"
+	isAgent := func(p Process) bool {
+		return p.Node == node && p.Agent
+	}
+	isCommand := func(p Process) bool {
+		return p.Node == node && !p.Agent && slices.Equal(p.Args, []string{"sleep", "4321"})
+	}
 
-// TestProgramDies kills a program that has a cluster. Its agents die with it, and a later New
-// removes the rest.
-func TestProgramDies(t *testing.T) {
-	if os.Getenv(helperEnv) != "" {
-		fmt.Println(Start(t, Config{Nodes: Nodes(1, 0)}).dir)
-		select {}
-	}
-	needsConsul(t)
-	tmp := t.TempDir()
-	program := exec.Command(os.Args[0], "-test.run=^TestProgramDies$")
-	program.Env = append(os.Environ(), helperEnv+"=yes", "TMPDIR="+tmp)
-	stdout, err := program.StdoutPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := program.Start(); err != nil {
-		t.Fatal(err)
-	}
-	lines := bufio.NewScanner(stdout)
-	lines.Scan()
-	dir := lines.Text()
-	running := func() int {
-		processes, err := findProcesses(dir)
-		if err != nil {
-			t.Error(err)
-		}
-		return len(processes)
-	}
-	old := time.Now().Add(-time.Hour)
-	if err := os.Chtimes(dir, old, old); err != nil {
+	if err := c.Kill(node); err != nil {
 		t.Error(err)
 	}
-	if sweep(tmp); running() != 1 {
-		t.Errorf("%d agents in %q", running(), dir)
+	if hasProcess(t, c, isAgent) {
+		t.Error("the agent is still running after Kill")
 	}
-	program.Process.Kill()
-	program.Wait()
-	err = poll(t.Context(), func() error {
-		if running() > 0 {
-			return errors.New("the agent lives")
+	if !hasProcess(t, c, isCommand) {
+		t.Error("the command is gone after Kill, want it to keep running")
+	}
+
+	if err := c.Restart(node); err != nil {
+		t.Error(err)
+	}
+	if !hasProcess(t, c, isAgent) {
+		t.Error("the agent is not running after Restart")
+	}
+
+	if err := c.Close(); err != nil {
+		t.Error(err)
+	}
+	if hasProcess(t, c, isCommand) {
+		t.Error("the command is still running after Close")
+	}
+	checkNoFiles(t, c.dir+"*")
+	checkNoFiles(t, "/dev/shm/.consulexec-"+result.ID+"*")
+}
+
+// childEnv is set for the child process of TestKilledProgramLeavesNothing.
+const childEnv = "CONSULEXEC_TEST_CLUSTER"
+
+// The agents of a killed program die with it, and a later New removes the rest.
+func TestKilledProgramLeavesNothing(t *testing.T) {
+	if os.Getenv(childEnv) != "" {
+		c := Start(t, Config{Nodes: Nodes(1, 0)})
+		fmt.Println(c.dir)
+		select {} // until the parent kills this process
+	}
+
+	needsConsul(t)
+	tmp := t.TempDir()
+	child, dir := startChild(t, tmp)
+
+	// The cluster of a living program stays, however old it is.
+	backdate(t, dir)
+	removeAbandoned(tmp)
+	if got := countProcesses(t, dir); got != 1 {
+		t.Errorf("%d agents are running in %q, want 1", got, dir)
+	}
+
+	child.Process.Kill()
+	child.Wait()
+	err := poll(t.Context(), func() error {
+		if countProcesses(t, dir) > 0 {
+			return errors.New("the agent has outlived its program")
 		}
 		return nil
 	})
 	if err != nil {
 		t.Error(err)
 	}
-	os.Chtimes(dir, old, old)
-	sweep(tmp)
-	if left, _ := filepath.Glob(dir + "*"); len(left) > 0 {
-		t.Errorf("left: %q", left)
+
+	backdate(t, dir)
+	removeAbandoned(tmp)
+	checkNoFiles(t, dir+"*")
+}
+
+// startChild runs the current test in a child process, and returns the directory of the
+// cluster that the child has started below tmp.
+func startChild(t *testing.T, tmp string) (child *exec.Cmd, dir string) {
+	t.Helper()
+
+	child = exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
+	child.Env = append(os.Environ(), childEnv+"=yes", "TMPDIR="+tmp)
+	stdout, err := child.StdoutPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := child.Start(); err != nil {
+		t.Fatal(err)
+	}
+
+	lines := bufio.NewScanner(stdout)
+	lines.Scan()
+	return child, lines.Text()
+}
+
+// backdate makes a directory old enough for removeAbandoned to consider it.
+func backdate(t *testing.T, dir string) {
+	t.Helper()
+	past := time.Now().Add(-time.Hour)
+	if err := os.Chtimes(dir, past, past); err != nil {
+		t.Error(err)
+	}
+}
+
+func hasProcess(t *testing.T, c *Cluster, match func(Process) bool) bool {
+	t.Helper()
+	processes, err := c.Processes()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return slices.ContainsFunc(processes, match)
+}
+
+func countProcesses(t *testing.T, dir string) int {
+	t.Helper()
+	processes, err := findProcesses(dir)
+	if err != nil {
+		t.Error(err)
+	}
+	return len(processes)
+}
+
+func checkNoFiles(t *testing.T, pattern string) {
+	t.Helper()
+	files, _ := filepath.Glob(pattern) // the patterns are valid
+	if len(files) > 0 {
+		t.Errorf("files are left behind: %q", files)
 	}
 }

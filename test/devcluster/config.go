@@ -7,15 +7,16 @@ import (
 )
 
 const (
+	// configFile holds this package's settings.
 	configFile = "agent.json"
-	// extraConfigFile holds Node.Config. Consul reads JSON as HCL too.
+
+	// extraConfigFile holds Node.Config. Consul's HCL parser also reads JSON.
 	extraConfigFile = "extra.hcl"
 )
 
-// writeConfig writes the agent's configuration files. It needs the cluster
-// because agents join by the ports of all servers.
-func (a *agent) writeConfig(c *Cluster, v version) error {
-	config, err := json.MarshalIndent(a.config(c, v), "", "  ")
+// writeConfig writes an agent's configuration files.
+func (c *Cluster) writeConfig(a *agent) error {
+	config, err := json.MarshalIndent(c.agentConfig(a), "", "  ")
 	if err != nil {
 		return err
 	}
@@ -25,86 +26,97 @@ func (a *agent) writeConfig(c *Cluster, v version) error {
 	return os.WriteFile(filepath.Join(a.dir, extraConfigFile), []byte(a.node.Config), 0o600)
 }
 
-func (a *agent) config(c *Cluster, v version) map[string]any {
-	var lan, wan []string // Serf addresses of servers in this datacenter, and in the others
-	for _, s := range c.agents {
-		switch {
-		case !s.node.Server:
-		case s.node.Datacenter == a.node.Datacenter:
-			lan = append(lan, s.addr(portSerfLAN))
-		default:
-			wan = append(wan, s.addr(portSerfWAN))
-		}
-	}
+func (c *Cluster) agentConfig(a *agent) map[string]any {
+	lanServers, wanServers := c.joinAddresses(a.node.Datacenter)
 	config := map[string]any{
 		"node_name":           a.node.Name,
 		"datacenter":          a.node.Datacenter,
-		"primary_datacenter":  c.nodes[0].Datacenter,
+		"primary_datacenter":  c.primaryDatacenter(),
 		"data_dir":            filepath.Join(a.dir, "data"),
 		"bind_addr":           a.host.ip,
 		"client_addr":         loopback,
-		"ports":               a.portConfig(c.scheme, v),
+		"ports":               c.portConfig(a),
 		"server":              a.node.Server,
 		"disable_remote_exec": a.node.ExecDisabled,
 		"log_level":           "INFO",
 
-		"retry_join": lan,
-		// With Consul's default of 30 s every start would take that long: at
-		// the first attempt the servers do not listen yet.
+		"retry_join": lanServers,
+		// The servers do not listen yet at the first attempt. With Consul's default of
+		// 30 s, every start would take that long.
 		"retry_interval": "1s",
 		// A node that has left joins again after a restart.
 		"rejoin_after_leave": true,
+
 		"performance": map[string]any{
-			// Fast elections, as in production. The default suits very small
-			// machines.
+			// Fast elections, as in production. The default suits very small machines.
 			"raft_multiplier": 1,
-			// The default of 5 s lets requests of a large cluster finish.
+			// The default of 5 s is meant for the requests of a large cluster.
 			"leave_drain_time": "1s",
 		},
-		// Remote exec needs neither. Both slow the start or use the network.
+
+		// Remote exec needs neither, and they slow the start or use the network.
 		"disable_update_check": true,
 		"connect":              map[string]any{"enabled": false},
 	}
+
 	if a.node.Server {
-		config["bootstrap_expect"] = len(lan)
-		if len(wan) > 0 {
-			config["retry_join_wan"] = wan
+		config["bootstrap_expect"] = len(lanServers)
+		if len(wanServers) > 0 {
+			config["retry_join_wan"] = wanServers
 			config["retry_interval_wan"] = "1s"
 		}
 	}
-	if c.management != "" {
-		config["acl"] = a.aclConfig(c.management, v)
+	if c.hasACLs() {
+		config["acl"] = c.aclConfig(a)
 	}
 	return config
 }
 
-func (a *agent) portConfig(scheme string, v version) map[string]int {
+// joinAddresses returns the Serf addresses of the servers in a datacenter (lan), and of
+// those in the other datacenters (wan).
+func (c *Cluster) joinAddresses(datacenter string) (lan, wan []string) {
+	for _, a := range c.agents {
+		if !a.node.Server {
+			continue
+		}
+		if a.node.Datacenter == datacenter {
+			lan = append(lan, a.clusterAddr(portSerfLAN))
+		} else {
+			wan = append(wan, a.clusterAddr(portSerfWAN))
+		}
+	}
+	return lan, wan
+}
+
+func (c *Cluster) portConfig(a *agent) map[string]int {
+	const disabled = -1
 	ports := map[string]int{
-		"http":     -1,
 		"server":   a.ports.port(portServer),
 		"serf_lan": a.ports.port(portSerfLAN),
 		"serf_wan": a.ports.port(portSerfWAN),
-		"https":    -1,
-		"dns":      -1,
-		"grpc":     -1,
+		"http":     disabled,
+		"https":    disabled,
+		"dns":      disabled,
+		"grpc":     disabled,
 	}
-	ports[scheme] = a.ports.port(portHTTP)
-	if v.atLeast(1, 14) { // older versions reject the name
-		ports["grpc_tls"] = -1
+	ports[c.scheme] = a.ports.port(portHTTP)
+	if c.version.atLeast(1, 14) { // older versions reject the name
+		ports["grpc_tls"] = disabled
 	}
 	return ports
 }
 
-func (a *agent) aclConfig(management string, v version) map[string]any {
+func (c *Cluster) aclConfig(a *agent) map[string]any {
 	tokens := map[string]any{}
 	if a.node.Server {
-		name := "master" // its name before 1.11
-		if v.atLeast(1, 11) {
-			name = "initial_management"
+		managementKey := "master"
+		if c.version.atLeast(1, 11) {
+			managementKey = "initial_management"
 		}
-		tokens[name] = management
-		tokens["replication"] = management
+		tokens[managementKey] = c.managementToken
+		tokens["replication"] = c.managementToken
 	}
+
 	return map[string]any{
 		"enabled":                  true,
 		"default_policy":           "deny",

@@ -18,16 +18,17 @@ const (
 	lockSuffix = ".lock"
 )
 
-// errLocked is the error of tryLock if another holder has the lock.
+// errLocked is the error of tryLock if the lock is already held.
 var errLocked = errors.New("locked")
 
 // makeDir creates and locks a cluster's directory. The lock protects it from
-// sweep.
+// removeAbandoned.
 func makeDir(parent string) (string, *os.File, error) {
 	dir, err := os.MkdirTemp(parent, dirPrefix)
 	if err != nil {
 		return "", nil, err
 	}
+
 	lock, err := tryLock(dir + lockSuffix)
 	if err != nil {
 		return "", nil, errors.Join(err, os.RemoveAll(dir))
@@ -42,26 +43,30 @@ func removeDir(dir string, lock *os.File) error {
 	return errors.Join(err, os.Remove(dir+lockSuffix))
 }
 
-// sweep cleans up after programs that died before they closed their clusters:
-// it kills their commands and removes their directories. It ignores errors,
-// since a later sweep tries again.
-func sweep(parent string) {
+// removeAbandoned cleans up after programs that died before they closed their clusters:
+// it kills their commands and removes their directories. It ignores errors, since a
+// later call tries again.
+func removeAbandoned(parent string) {
 	entries, err := os.ReadDir(parent)
 	if err != nil {
 		return
 	}
-	for _, e := range entries {
-		// A new directory may not be locked yet.
-		info, err := e.Info()
-		if err != nil || !e.IsDir() || !strings.HasPrefix(e.Name(), dirPrefix) || time.Since(info.ModTime()) < time.Minute {
+
+	for _, entry := range entries {
+		if !entry.IsDir() || !strings.HasPrefix(entry.Name(), dirPrefix) {
 			continue
 		}
-		dir := filepath.Join(parent, e.Name())
+		info, err := entry.Info()
+		if err != nil || time.Since(info.ModTime()) < time.Minute {
+			continue // a new directory may not be locked yet
+		}
+
+		dir := filepath.Join(parent, entry.Name())
 		lock, err := tryLock(dir + lockSuffix)
 		if err != nil {
-			continue
+			continue // still in use
 		}
-		killProcesses(dir)
-		removeDir(dir, lock)
+		_ = killProcesses(dir)
+		_ = removeDir(dir, lock)
 	}
 }

@@ -11,45 +11,24 @@ import (
 	"sync"
 )
 
-// network has the hosts of a cluster's agents.
+// A network holds the hosts of a cluster's agents.
 //
-// Without Config.Network all agents are on this machine. With it each agent has
-// a host of its own. The hosts of a site share a bridge, and a router joins the
-// bridges.
+// Without Config.Network, all agents share this machine as their host. With it, each
+// agent has a host of its own. The hosts of a site share a bridge with the subnet
+// 10.<site>.0.0/16, and a router connects the bridges.
 //
-// Each of these hosts is a network namespace, and so is the router with the
-// bridges. None has a name. The kernel removes a namespace and its links when
-// its last thread or process ends. So a network ends with this program, even if
-// the program is killed.
+// Each of these hosts is an anonymous network namespace, and so is the router with its
+// bridges. The kernel removes a namespace and its links when its last thread or process
+// exits. So a network disappears with this program, even if the program is killed.
 type network struct {
 	hosts  []*host
 	router *host // nil if this machine is the only host
 }
 
-// host is a network namespace, and a thread in it: what that thread starts, and
-// the sockets that it opens, are in the namespace too.
-type host struct {
-	*launcher
-	ip        string
-	namespace string // a file that stands for it; empty for this machine's own
-
-	// For expose.
-	listener net.Listener
-	serving  sync.WaitGroup
-}
-
-// thisMachine returns a network with this machine as the only host.
-func thisMachine() *network {
-	return &network{hosts: []*host{{launcher: newLauncher(), ip: loopback}}}
-}
-
-// host returns the host of a cluster's i-th agent.
-func (n *network) host(i int) *host { return n.hosts[i%len(n.hosts)] }
-
-// CheckNetwork returns why this machine can't run clusters with Config.Network,
-// or nil if it can. It makes a small network to find out.
+// CheckNetwork returns an error that says why this machine cannot run clusters with
+// Config.Network, or nil if it can. It creates a small network to find out.
 func CheckNetwork() error {
-	n, err := newNetwork([]Node{{Site: "a"}, {Site: "b"}})
+	n, err := newNamespaceNetwork([]Node{{Site: "a"}, {Site: "b"}})
 	if err != nil {
 		return fmt.Errorf("devcluster: %w", err)
 	}
@@ -57,64 +36,107 @@ func CheckNetwork() error {
 	return nil
 }
 
-// newNetwork returns a network with a host for each node, at the node's site.
-func newNetwork(nodes []Node) (_ *network, err error) {
-	n := new(network)
-	defer func() {
-		if err != nil {
-			n.close()
-		}
-	}()
-	if n.router, err = newHost(); err != nil {
-		return nil, err
-	}
-	numbers := map[string]int{} // of the sites
-	for i, node := range nodes {
-		site, known := numbers[node.Site]
-		if !known {
-			site = len(numbers)
-			numbers[node.Site] = site
-			if err := n.router.configure(
-				fmt.Sprintf("link add site%d up type bridge", site),
-				fmt.Sprintf("addr add 10.%d.0.1/16 dev site%[1]d", site),
-			); err != nil {
-				return nil, err
-			}
-		}
-		h, err := newHost()
-		if err != nil {
-			return nil, err
-		}
-		n.hosts = append(n.hosts, h)
-		h.ip = fmt.Sprintf("10.%d.%d.%d", site, i/250, i%250+2)
-		if err := n.router.configure(
-			fmt.Sprintf("link add host%d up master site%d type veth peer name eth0 netns %s", i, site, h.namespace),
-		); err != nil {
-			return nil, err
-		}
-		if err := h.configure(
-			"link set lo up",
-			"link set eth0 up",
-			"addr add "+h.ip+"/16 dev eth0",
-			fmt.Sprintf("route add default via 10.%d.0.1", site),
-		); err != nil {
-			return nil, err
-		}
-	}
-	return n, n.join(true)
+// newLoopbackNetwork returns a network with this machine as the only host.
+func newLoopbackNetwork() *network {
+	thisMachine := &host{thread: newThread(), ip: loopback}
+	return &network{hosts: []*host{thisMachine}}
 }
 
-// join turns the router on or off. While it is off, it drops what one site
-// sends to another, and does not tell the sender.
-func (n *network) join(on bool) error {
+// newNamespaceNetwork returns a network with a host for each node, at the node's site.
+func newNamespaceNetwork(nodes []Node) (*network, error) {
+	router, err := newNamespaceHost()
+	if err != nil {
+		return nil, err
+	}
+
+	n := &network{router: router}
+	if err := n.build(nodes); err != nil {
+		n.close()
+		return nil, err
+	}
+	return n, nil
+}
+
+// build adds the sites and hosts of the nodes, and connects them.
+func (n *network) build(nodes []Node) error {
+	siteNumbers := make(map[string]int)
+	for _, node := range nodes {
+		site, exists := siteNumbers[node.Site]
+		if !exists {
+			site = len(siteNumbers)
+			siteNumbers[node.Site] = site
+			if err := n.addSite(site); err != nil {
+				return err
+			}
+		}
+
+		if err := n.addHost(site); err != nil {
+			return err
+		}
+	}
+	return n.startRouting()
+}
+
+// addSite gives the router a bridge for a site.
+func (n *network) addSite(site int) error {
+	return n.router.configure(
+		fmt.Sprintf("link add site%d up type bridge", site),
+		fmt.Sprintf("addr add %s/16 dev site%d", routerIP(site), site),
+	)
+}
+
+// addHost creates a host and connects it to the bridge of a site.
+func (n *network) addHost(site int) error {
+	h, err := newNamespaceHost()
+	if err != nil {
+		return err
+	}
+	i := len(n.hosts)
+	n.hosts = append(n.hosts, h)
+	h.ip = fmt.Sprintf("10.%d.%d.%d", site, i/250, i%250+2) // .1 is the router
+
+	err = n.router.configure(fmt.Sprintf(
+		"link add host%d up master site%d type veth peer name eth0 netns %s", i, site, h.namespace))
+	if err != nil {
+		return err
+	}
+	return h.configure(
+		"link set lo up",
+		"link set eth0 up",
+		"addr add "+h.ip+"/16 dev eth0",
+		"route add default via "+routerIP(site),
+	)
+}
+
+func routerIP(site int) string {
+	return fmt.Sprintf("10.%d.0.1", site)
+}
+
+// host returns the host of a cluster's i-th agent.
+func (n *network) host(i int) *host {
+	if n.router == nil {
+		return n.hosts[0]
+	}
+	return n.hosts[i]
+}
+
+// startRouting makes the router forward packets between the sites.
+func (n *network) startRouting() error {
+	return n.setIPForward("1")
+}
+
+// stopRouting makes the router silently drop what one site sends to another.
+func (n *network) stopRouting() error {
+	return n.setIPForward("0")
+}
+
+func (n *network) setIPForward(value string) error {
 	if n.router == nil {
 		return errors.New("the cluster has no Config.Network")
 	}
-	value := "0"
-	if on {
-		value = "1"
-	}
-	return n.router.do(func() error { // each namespace has its own file of this name
+
+	// Each namespace has its own file of this name.
+	return n.router.thread.do(func() error {
 		return os.WriteFile("/proc/sys/net/ipv4/ip_forward", []byte(value), 0)
 	})
 }
@@ -128,29 +150,44 @@ func (n *network) close() {
 	}
 }
 
-// errMainThread is the error of isolate on the main thread. That thread can't
-// end before the program does, nor could its namespace.
+// A host is a network namespace with a thread in it. The processes that the thread
+// starts and the sockets that it opens are in the namespace too.
+type host struct {
+	thread    *thread
+	ip        string
+	namespace string // the path of the namespace in /proc; empty for this machine's own
+
+	listener   net.Listener   // of expose, or nil
+	forwarding sync.WaitGroup // the goroutines of expose
+}
+
+// errMainThread is the error of enterNewNamespace on the main thread. That thread
+// cannot exit before the program does, so its namespace would never be removed.
 var errMainThread = errors.New("this is the main thread")
 
-func newHost() (*host, error) {
-	h := &host{launcher: newLauncher()}
-	err := h.do(func() (err error) {
-		h.namespace, err = isolate()
+// newNamespaceHost returns a host in a new network namespace.
+func newNamespaceHost() (*host, error) {
+	h := &host{thread: newThread()}
+	err := h.thread.do(func() (err error) {
+		h.namespace, err = enterNewNamespace()
 		return err
 	})
 	if err == nil {
 		return h, nil
 	}
+
+	// Close h only after the retry: while h occupies the main thread, the retry gets
+	// another one.
 	defer h.close()
 	if errors.Is(err, errMainThread) {
-		return newHost() // gets another thread, as h still has the main one
+		return newNamespaceHost()
 	}
 	return nil, fmt.Errorf("make a network namespace: %w", err)
 }
 
-// configure has ip(8) carry out commands in the host's namespace.
+// configure runs commands of ip(8) in the host's namespace.
 func (h *host) configure(commands ...string) error {
-	return h.do(func() error {
+	return h.thread.do(func() error {
 		cmd := exec.Command("ip", "-batch", "-")
 		cmd.Stdin = strings.NewReader(strings.Join(commands, "\n"))
 		if output, err := cmd.CombinedOutput(); err != nil {
@@ -160,52 +197,58 @@ func (h *host) configure(commands ...string) error {
 	})
 }
 
-// expose has this program reach a loopback address of the host by the same
-// address on this machine.
-func (h *host) expose(address string) (err error) {
+// expose forwards connections from a loopback address on this machine to the same
+// address in the host's namespace.
+func (h *host) expose(address string) error {
 	if h.namespace == "" {
 		return nil
 	}
-	if h.listener, err = net.Listen("tcp", address); err != nil {
-		return fmt.Errorf("%w: %w", errPortTaken, err)
+
+	listener, err := net.Listen("tcp", address)
+	if err != nil {
+		return fmt.Errorf("%w: %w", errPortInUse, err)
 	}
-	h.serving.Go(func() {
+	h.listener = listener
+
+	h.forwarding.Go(func() {
 		for {
-			conn, err := h.listener.Accept()
+			conn, err := listener.Accept()
 			if err != nil {
 				return
 			}
-			h.serving.Go(func() { h.connect(conn) })
+			h.forwarding.Go(func() { h.forward(conn) })
 		}
 	})
 	return nil
 }
 
-// connect connects a client with the host's agent until one of them closes its
-// connection.
-func (h *host) connect(client net.Conn) {
+// forward copies data between a client and the host's agent until one of them closes
+// its connection.
+func (h *host) forward(client net.Conn) {
 	defer client.Close()
+
 	var agent net.Conn
-	err := h.do(func() (err error) {
+	err := h.thread.do(func() (err error) {
 		agent, err = net.Dial("tcp", h.listener.Addr().String())
 		return err
 	})
 	if err != nil {
-		return // the agent does not run
+		return // the agent is not running
 	}
-	h.serving.Go(func() {
+
+	h.forwarding.Go(func() {
 		io.Copy(agent, client)
 		agent.Close()
 	})
 	io.Copy(client, agent)
 }
 
-// close ends the host's thread. The agent must have ended: that ends the
-// connections.
+// close ends the host's thread. The agent must have exited, since that is what closes
+// the forwarded connections.
 func (h *host) close() {
 	if h.listener != nil {
 		h.listener.Close()
-		h.serving.Wait()
+		h.forwarding.Wait()
 	}
-	h.launcher.close()
+	h.thread.close()
 }

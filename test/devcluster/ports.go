@@ -1,7 +1,6 @@
 package devcluster
 
 import (
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net"
@@ -32,30 +31,36 @@ const (
 	portBlocks = (lastPort - firstPort + 1) / portsPerAgent
 )
 
-// portBlock is the port range of one agent. A listener on its first port
-// reserves it across processes: a process that cannot listen there tries
-// another block. If another program has one of the other ports, the agent ends, and
-// New starts the cluster on other ports.
+// A portBlock is the port range of one agent. A listener on its first port reserves it
+// across processes: a process that cannot listen there tries another block. If an
+// unrelated program has one of the other ports, the agent exits, and New starts the
+// cluster again on other ports.
 type portBlock struct {
-	base     int
-	reserved net.Listener
+	base        int
+	reservation net.Listener
 }
 
+// reservePorts reserves a free block.
 func reservePorts() (portBlock, error) {
-	start := rand.IntN(portBlocks) // processes seldom compete for the same block
+	// A random start makes processes compete for the same block only rarely.
+	start := rand.IntN(portBlocks)
 	for i := range portBlocks {
-		base := firstPort + (start+i)%portBlocks*portsPerAgent
-		reserved, err := net.Listen("tcp", net.JoinHostPort(loopback, strconv.Itoa(base)))
-		if err != nil {
-			continue
+		block := (start + i) % portBlocks
+		base := firstPort + block*portsPerAgent
+
+		addr := net.JoinHostPort(loopback, strconv.Itoa(base+portReserved))
+		listener, err := net.Listen("tcp", addr)
+		if err == nil {
+			return portBlock{base: base, reservation: listener}, nil
 		}
-		return portBlock{base, reserved}, nil
 	}
-	return portBlock{}, errors.New("no free ports from " + strconv.Itoa(firstPort) + " to " + strconv.Itoa(lastPort))
+	return portBlock{}, fmt.Errorf("no free ports from %d to %d", firstPort, lastPort)
 }
 
-func (b portBlock) port(offset int) int { return b.base + offset }
+func (b portBlock) port(offset int) int {
+	return b.base + offset
+}
 
-func (b portBlock) addr(offset int) string { return fmt.Sprintf("%s:%d", loopback, b.port(offset)) }
-
-func (b portBlock) release() { b.reserved.Close() }
+func (b portBlock) release() {
+	b.reservation.Close()
+}

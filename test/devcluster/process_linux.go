@@ -13,125 +13,148 @@ import (
 	"time"
 )
 
-// dieWithParent makes the kernel kill the process when this program dies in any
-// way.
-func dieWithParent(attr *syscall.SysProcAttr) { attr.Pdeathsig = syscall.SIGKILL }
+// dieWithParent makes the kernel kill the process when this program dies in any way.
+func dieWithParent(attr *syscall.SysProcAttr) {
+	attr.Pdeathsig = syscall.SIGKILL
+}
 
-// isolate puts the calling thread into a new network namespace, and returns a
-// file that stands for it.
-func isolate() (namespace string, err error) {
-	pid, tid := os.Getpid(), syscall.Gettid()
+// enterNewNamespace moves the calling thread into a new network namespace, and returns
+// the namespace's path in /proc.
+func enterNewNamespace() (namespace string, err error) {
+	pid := os.Getpid()
+	tid := syscall.Gettid()
 	if tid == pid {
 		return "", errMainThread
 	}
+
 	if err := syscall.Unshare(syscall.CLONE_NEWNET); err != nil {
 		return "", fmt.Errorf("%w (only root may do that)", err)
 	}
 	return fmt.Sprintf("/proc/%d/task/%d/ns/net", pid, tid), nil
 }
 
-// frozen reports whether all threads of the process have stopped.
-func frozen(pid int) bool {
-	threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", pid))
-	if err != nil || len(threads) == 0 {
+// allThreadsStopped reports whether SIGSTOP has taken effect on the entire process.
+func allThreadsStopped(pid int) bool {
+	statFiles, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", pid))
+	if err != nil || len(statFiles) == 0 {
 		return false
 	}
-	for _, file := range threads {
+
+	for _, file := range statFiles {
 		stat, err := os.ReadFile(file)
 		if err != nil {
 			return false
 		}
-		// The state follows the command name in parentheses. The name may
+		// The state follows the command name, which is in parentheses and may itself
 		// contain parentheses.
-		i := bytes.LastIndexByte(stat, ')')
-		if i < 0 || !bytes.HasPrefix(stat[i+1:], []byte(" T ")) {
+		nameEnd := bytes.LastIndexByte(stat, ')')
+		if nameEnd < 0 || !bytes.HasPrefix(stat[nameEnd+1:], []byte(" T ")) {
 			return false
 		}
 	}
 	return true
 }
 
-// findProcesses returns the processes of the cluster in dir. It finds them by
-// their environment, since a command's parent may be dead and its process group
-// is its own.
-func findProcesses(dir string) (processes []Process, err error) {
+// findProcesses returns the processes of the cluster in dir. It finds them by their
+// environment, since a command has a process group of its own and its parent may be
+// dead.
+func findProcesses(dir string) ([]Process, error) {
 	entries, err := os.ReadDir("/proc")
 	if err != nil {
 		return nil, err
 	}
-	for _, e := range entries {
-		pid, err := strconv.Atoi(e.Name())
+
+	var processes []Process
+	for _, entry := range entries {
+		pid, err := strconv.Atoi(entry.Name())
 		if err != nil {
 			continue
 		}
-		node, ok := nodeOf(pid, dir)
+		node, ok := nodeOfProcess(pid, dir)
 		if !ok {
 			continue
 		}
-		args, _ := os.ReadFile(filepath.Join("/proc", e.Name(), "cmdline"))
-		processes = append(processes, Process{
-			PID:  pid,
-			Node: node,
-			Args: strings.Split(strings.TrimSuffix(string(args), "\x00"), "\x00"),
-		})
+
+		cmdline, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)) // it may have exited
+		args := strings.Split(strings.TrimSuffix(string(cmdline), "\x00"), "\x00")
+		processes = append(processes, Process{PID: pid, Node: node, Args: args})
 	}
 	return processes, nil
 }
 
-// nodeOf returns the node of the process if it belongs to the cluster in dir.
-// An ended process, even a zombie, has no environment.
-func nodeOf(pid int, dir string) (node string, ok bool) {
-	env, err := os.ReadFile(fmt.Sprintf("/proc/%d/environ", pid))
+// nodeOfProcess returns the node of a process, if it belongs to the cluster in dir. A
+// process that has exited, even a zombie, has no environment and so no node.
+func nodeOfProcess(pid int, dir string) (node string, ok bool) {
+	environ, err := os.ReadFile(fmt.Sprintf("/proc/%d/environ", pid))
 	if err != nil {
-		return "", false // the process ended, or belongs to another user
+		return "", false // the process has exited, or belongs to another user
 	}
-	for v := range bytes.SplitSeq(env, []byte{0}) {
-		if node, ok := strings.CutPrefix(string(v), processEnv+"="+dir+"/"); ok {
+
+	for variable := range strings.SplitSeq(string(environ), "\x00") {
+		if node, ok := strings.CutPrefix(variable, processEnv+"="+dir+"/"); ok {
 			return node, true
 		}
 	}
 	return "", false
 }
 
-// killProcesses kills the cluster's processes until findProcesses finds none.
-// It gives up after 10 seconds, since the kernel may delay the end of a
-// process. The processes that remember a run can't remove their files any more,
-// so killProcesses does.
+// killProcesses kills the processes of the cluster in dir until there are none. It
+// gives up after 10 seconds, since the kernel may delay the exit of a process.
 func killProcesses(dir string) error {
 	deadline := time.Now().Add(10 * time.Second)
 	for {
 		processes, err := findProcesses(dir)
-		if err != nil || len(processes) == 0 {
+		if err != nil {
 			return err
 		}
-		if time.Now().After(deadline) {
-			return fmt.Errorf("processes still run after they were killed: %v", processes)
+		if len(processes) == 0 {
+			return nil
 		}
+		if time.Now().After(deadline) {
+			return fmt.Errorf("processes are still running after they were killed: %v", processes)
+		}
+
 		for _, p := range processes {
-			process, err := os.FindProcess(p.PID) // pins the process, so its ID cannot be reused
-			if err != nil {
+			if err := killProcess(p.PID, dir); err != nil {
 				return err
 			}
-			if _, ok := nodeOf(p.PID, dir); ok {
-				err = process.Kill()
-			}
-			process.Release()
-			if err != nil && !errors.Is(err, os.ErrProcessDone) {
-				return err
-			}
-			removeRuns(p.Args)
+			removeSweeperFiles(p.Args)
 		}
 		time.Sleep(5 * time.Millisecond)
 	}
 }
 
-// removeRuns removes an agent's files in /dev/shm, if these are the arguments of its sweeper.
-func removeRuns(args []string) {
-	if i := slices.Index(args, "consulexec-sweeper"); i >= 0 && i+1 < len(args) {
-		files, _ := filepath.Glob(`/dev/shm/.consulexec*[.\-]` + args[i+1] + "*") // the pattern is valid
-		for _, file := range files {
-			os.RemoveAll(file)
-			os.Remove(strings.TrimSuffix(file, "-"+args[i+1])) // a script
-		}
+// killProcess kills a process if it still belongs to the cluster in dir.
+func killProcess(pid int, dir string) error {
+	// FindProcess pins the process, so the signal cannot hit another one that gets the
+	// same ID after the check below.
+	process, err := os.FindProcess(pid)
+	if err != nil {
+		return err
+	}
+	defer process.Release()
+
+	if _, ok := nodeOfProcess(pid, dir); !ok {
+		return nil
+	}
+	if err := process.Kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
+		return err
+	}
+	return nil
+}
+
+// removeSweeperFiles removes the files in /dev/shm that a killed sweeper would have
+// removed later. It does nothing unless args is the command line of a sweeper.
+func removeSweeperFiles(args []string) {
+	i := slices.Index(args, "consulexec-sweeper")
+	if i < 0 || i+1 == len(args) {
+		return
+	}
+	agentID := args[i+1]
+
+	files, _ := filepath.Glob(`/dev/shm/.consulexec*[.\-]` + agentID + "*") // the pattern is valid
+	for _, file := range files {
+		os.RemoveAll(file)
+		os.Remove(strings.TrimSuffix(file, "-"+agentID)) // the run's script, if it has one
 	}
 }

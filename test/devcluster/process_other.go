@@ -8,18 +8,21 @@ import (
 )
 
 // dieWithParent does nothing: only Linux kills a process when its parent dies.
-// If this program is killed, its agents run on.
+// If this program is killed, its agents keep running.
 func dieWithParent(*syscall.SysProcAttr) {}
 
-// isolate returns an error: only Linux has network namespaces.
-func isolate() (namespace string, err error) { return "", errors.New("only Linux has them") }
+// enterNewNamespace returns an error: only Linux has network namespaces.
+func enterNewNamespace() (namespace string, err error) {
+	return "", errors.New("only Linux has them")
+}
 
-// frozen assumes that the signal has taken effect: only Linux has a simple way
-// to check.
-func frozen(int) bool { return true }
+// allThreadsStopped assumes that the signal has taken effect: only Linux has a simple
+// way to check.
+func allThreadsStopped(int) bool { return true }
 
 // findProcesses finds none: only Linux shows a process's environment to
 // other programs.
-func findProcesses(dir string) ([]Process, error) { return nil, nil }
+func findProcesses(string) ([]Process, error) { return nil, nil }
 
-func killProcesses(dir string) error { return nil }
+// killProcesses does nothing, since findProcesses finds none.
+func killProcesses(string) error { return nil }

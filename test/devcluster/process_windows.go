@@ -15,24 +15,37 @@ func sysProcAttr() *syscall.SysProcAttr {
 	return attr
 }
 
-func signalPause(*os.Process, bool) error {
-	return fmt.Errorf("windows cannot pause a process: %w", syscall.EWINDOWS)
+var errCannotPause = fmt.Errorf("windows cannot pause a process: %w", syscall.EWINDOWS)
+
+func pauseProcess(*os.Process) error {
+	return errCannotPause
+}
+
+func resumeProcess(*os.Process) error {
+	return errCannotPause
 }
 
 // tryLock locks the file, or returns errLocked. It opens the file without
 // sharing, so no one else can open the file until it is closed.
 func tryLock(name string) (*os.File, error) {
-	const errorSharingViolation = syscall.Errno(32)
+	const (
+		readWrite             = syscall.GENERIC_READ | syscall.GENERIC_WRITE
+		noSharing             = 0
+		errorSharingViolation = syscall.Errno(32)
+	)
+
 	path, err := syscall.UTF16PtrFromString(name)
 	if err != nil {
 		return nil, err
 	}
-	h, err := syscall.CreateFile(path, syscall.GENERIC_READ|syscall.GENERIC_WRITE, 0, nil, syscall.OPEN_ALWAYS, syscall.FILE_ATTRIBUTE_NORMAL, 0)
+
+	handle, err := syscall.CreateFile(
+		path, readWrite, noSharing, nil, syscall.OPEN_ALWAYS, syscall.FILE_ATTRIBUTE_NORMAL, 0)
+	if errors.Is(err, errorSharingViolation) {
+		return nil, errLocked
+	}
 	if err != nil {
-		if errors.Is(err, errorSharingViolation) {
-			return nil, errLocked
-		}
 		return nil, &os.PathError{Op: "lock", Path: name, Err: err}
 	}
-	return os.NewFile(uintptr(h), name), nil
+	return os.NewFile(uintptr(handle), name), nil
 }
