@@ -1,7 +1,6 @@
 package main
 
 import (
-	"fmt"
 	"os"
 	"runtime"
 	"slices"
@@ -18,82 +17,128 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	if isClient() {
+	if isClientProcess() {
 		clientMain()
 		return
 	}
 	os.Exit(m.Run())
 }
 
-// TestMeasure does small works with each client.
-func TestMeasure(t *testing.T) {
+// needsConsul skips a test under -short. Otherwise the test runs in parallel.
+func needsConsul(t *testing.T) {
+	t.Helper()
 	if testing.Short() {
 		t.Skip("needs a real Consul, which -short leaves out")
 	}
 	t.Parallel()
-	virtual := work{runs: 1, over: time.Second, nodes: 100, chunks: 2, size: 300}
-	for client, w := range map[string]work{ownClient: virtual, consulExec: virtual, noClient: virtual, withClient: {runs: 4, over: time.Second}} {
-		t.Run(client, func(t *testing.T) {
+}
+
+func TestMeasureYieldsMetricsForEachClient(t *testing.T) {
+	needsConsul(t)
+
+	virtual := workload{runs: 1, duration: time.Second, nodes: 100, chunks: 2, chunkSize: 300}
+	tests := []struct {
+		client   string
+		workload workload
+	}{
+		{client: clientDefault, workload: virtual},
+		{client: clientConsulExec, workload: virtual},
+		{client: clientNone, workload: virtual},
+		{client: clientWithClient, workload: workload{runs: 4, duration: time.Second}},
+	}
+	for _, test := range tests {
+		t.Run(test.client, func(t *testing.T) {
 			t.Parallel()
-			figures, err := measure(t.Context(), w, client)
+
+			metrics, err := measure(t.Context(), test.workload, test.client)
 			if err != nil {
 				t.Fatal(err)
 			}
-			for _, f := range figures {
-				if f.value <= 0 && client != noClient && runtime.GOOS == "linux" || f.name == "whole" && f.value != 4 {
-					t.Errorf("%s: "+f.format, f.name, f.value)
+
+			wantPositive := test.client != clientNone && runtime.GOOS == "linux"
+			for _, m := range metrics {
+				if wantPositive && m.value <= 0 {
+					t.Errorf("%s is %v, want more than 0", m.name, m.value)
+				}
+				if m.name == "complete" && int(m.value) != test.workload.runs {
+					t.Errorf("%v runs are complete, want %d", m.value, test.workload.runs)
 				}
 			}
 		})
 	}
 }
 
-// TestMeasureAccident has each client run the command of accidents. The accident would
-// come too late, so all nodes are whole.
-func TestMeasureAccident(t *testing.T) {
-	if testing.Short() {
-		t.Skip("needs a real Consul, which -short leaves out")
-	}
-	t.Parallel()
+func TestAllNodesAreCompleteIfFaultComesTooLate(t *testing.T) {
+	needsConsul(t)
 	cluster := devcluster.Start(t, devcluster.Config{Nodes: devcluster.Nodes(1, 1)})
-	for name, run := range map[string]unluckyRun{"own": runOwn(), "recovery": runOwn(consulexec.WithRecovery(time.Minute)), "consul exec": runConsulExec} {
-		t.Run(name, func(t *testing.T) {
+
+	tests := []struct {
+		name string
+		run  runFunc
+	}{
+		{name: "without recovery", run: runLibrary()},
+		{name: "with recovery", run: runLibrary(consulexec.WithRecovery(time.Minute))},
+		{name: "consul exec", run: runConsulExec},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			whole, err := measureAccident(t.Context(), cluster, t.TempDir(), faults.Groups[0].Accidents[0], time.Hour, run)
-			if whole != 2 || err == nil {
-				t.Errorf("%d of 2 nodes are whole, error %v", whole, err)
+
+			trial := faultTrial{
+				cluster: cluster,
+				dir:     t.TempDir(),
+				fault:   faults.Groups[0].Faults[0],
+				run:     test.run,
+			}
+			complete, err := trial.once(t.Context(), time.Hour)
+			if complete != 2 {
+				t.Errorf("%d nodes are complete, want 2 (error: %v)", complete, err)
+			}
+			if err == nil {
+				t.Error("no error, want one because the fault was never injected")
 			}
 		})
 	}
 }
 
-// TestAgents sends two events to a virtual node, which runs the job twice. Another node
-// is fenced, and does not run it.
-func TestAgents(t *testing.T) {
+// Of three virtual nodes, the first gets two events and runs the job twice. The second is
+// fenced, and the third gets no event.
+func TestVirtualNodesRunJobOncePerEventUnlessFenced(t *testing.T) {
 	srv := exectest.NewServer(exectest.Node("server"))
 	defer srv.Close()
 	client := srv.Client()
-	a := newAgents(work{over: time.Millisecond, nodes: 3, chunks: 1, size: 10}, client)
-	defer a.close()
-	var sessions []string
-	for range 2 {
-		id, _, err := client.Session().Create(&api.SessionEntry{Behavior: api.SessionBehaviorDelete}, nil)
-		if err != nil {
-			t.Fatal(err)
-		}
-		sessions = append(sessions, id)
-	}
-	folder := "_rexec/" + sessions[0] + "/"
-	if _, _, err := client.KV().Acquire(&api.KVPair{Key: folder + "sim-00001/ack", Session: sessions[1]}, nil); err != nil {
+
+	w := workload{duration: time.Millisecond, nodes: 3, chunks: 1, chunkSize: 10}
+	fleet := newVirtualFleet(w, client)
+	defer fleet.close()
+
+	session := createSession(t, client)
+	folder := "_rexec/" + session + "/"
+	fence := &api.KVPair{Key: folder + "sim-00001/ack", Session: createSession(t, client)}
+	if _, _, err := client.KV().Acquire(fence, nil); err != nil {
 		t.Fatal(err)
 	}
-	a.obey("^sim-0000[01]$", fmt.Appendf(nil, `{"Prefix": "_rexec", "Session": %q}`, sessions[0]))
-	a.obey("^sim-00000$", fmt.Appendf(nil, `{"Prefix": %q, "Session": %q}`, folder+"2", sessions[0]))
-	a.running.Wait()
+
+	fleet.handleEvent("^sim-0000[01]$", eventPayload("_rexec", session))
+	fleet.handleEvent("^sim-00000$", eventPayload(folder+"2", session))
+	fleet.jobs.Wait()
+
 	keys, _, err := client.KV().Keys(folder, "", nil)
-	keys = slices.DeleteFunc(keys, func(key string) bool { return !strings.HasSuffix(key, "/exit") })
-	want := []string{folder + "2/" + sessions[0] + "/sim-00000/exit", folder + "sim-00000/exit"}
-	if err != nil || !slices.Equal(keys, want) {
-		t.Errorf("exits %q, want %q, error %v", keys, want, err)
+	if err != nil {
+		t.Fatal(err)
 	}
+	exits := slices.DeleteFunc(keys, func(key string) bool { return !strings.HasSuffix(key, "/exit") })
+	want := []string{folder + "2/" + session + "/sim-00000/exit", folder + "sim-00000/exit"}
+	if !slices.Equal(exits, want) {
+		t.Errorf("the exit keys are %q, want %q", exits, want)
+	}
+}
+
+func createSession(t *testing.T, client *api.Client) string {
+	t.Helper()
+	id, _, err := client.Session().Create(&api.SessionEntry{Behavior: api.SessionBehaviorDelete}, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return id
 }

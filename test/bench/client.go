@@ -1,10 +1,12 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
 	"os"
+	"os/exec"
 	"strconv"
 	"strings"
 	"sync"
@@ -13,83 +15,195 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/test/devcluster"
 )
 
-// A report is what a client has reported of a run.
+// clientTimeout is how long a client's process may run.
+const clientTimeout = 10 * time.Minute
+
+// A report is what a client has reported about one run. The client's process sends it as
+// JSON.
 type report struct {
-	Exited int       // nodes that exited with 0
-	Bytes  int       // that these printed
-	Last   int64     // the latest time that one of them printed, in nanoseconds since 1970
-	Ended  time.Time // when the run ended
-	Err    string
+	Succeeded   int   // nodes that exited with 0
+	OutputBytes int   // of these nodes
+	LastExit    int64 // the latest time that one of them printed, in Unix nanoseconds
+	Ended       time.Time
+	Err         string
 }
 
-// add adds a node that exited with 0. Its output may be cut off.
-func (r *report) add(output []byte, bytes int) {
-	r.Exited++
-	r.Bytes += bytes
-	if printed, err := strconv.ParseInt(strings.TrimSpace(string(output)), 10, 64); err == nil {
-		r.Last = max(r.Last, printed)
+// addSuccess counts a node that exited with 0 after it printed outputBytes. The output
+// itself may be truncated.
+func (r *report) addSuccess(output []byte, outputBytes int) {
+	r.Succeeded++
+	r.OutputBytes += outputBytes
+
+	// Only real nodes print the time.
+	exited, err := strconv.ParseInt(strings.TrimSpace(string(output)), 10, 64)
+	if err == nil {
+		r.LastExit = max(r.LastExit, exited)
 	}
 }
 
-// isClient reports whether this process has to run consulexec. So consulexec has a
-// process of its own, as `consul exec` has. Both have the same arguments:
-//
-//	exec -node REGEXP COMMAND
-//
-// For consulexec, the number of runs at once and the client's name follow.
-func isClient() bool { return len(os.Args) == 7 && os.Args[1] == "exec" }
+// usage is what a client's process has consumed.
+type usage struct {
+	elapsed    time.Duration
+	cpu        time.Duration
+	peakMemory int // in bytes
+}
 
-// clientMain runs consulexec, and prints a report of each run.
-func clientMain() {
-	nodes, command, name := os.Args[3], os.Args[4], os.Args[6]
-	runs, err := strconv.Atoi(os.Args[5])
-	options := []consulexec.Option{consulexec.WithNodeRegexp(nodes)}
-	if name == withClient && err == nil {
-		var client *api.Client
-		client, err = api.NewClient(api.DefaultConfig())
-		options = append(options, consulexec.WithClient(client))
+// runClient runs a workload with a client that reaches Consul at url, and returns a
+// report for each run.
+//
+// The library gets a process of its own, as `consul exec` does: this program starts
+// itself with the same arguments, followed by the number of runs and the client's name.
+//
+//	exec -node REGEXP COMMAND [RUNS CLIENT]
+func runClient(ctx context.Context, w workload, client, url string) ([]report, usage, error) {
+	ctx, cancel := context.WithTimeout(ctx, clientTimeout)
+	defer cancel()
+
+	program := os.Args[0]
+	args := []string{"exec", "-node", w.nodeRegexp(), w.command()}
+	if client == clientConsulExec {
+		var err error
+		program, err = devcluster.Binary(ctx)
+		if err != nil {
+			return nil, usage{}, err
+		}
+	} else {
+		args = append(args, strconv.Itoa(w.runs), client)
 	}
+
+	cmd := exec.CommandContext(ctx, program, args...)
+	cmd.Env = append(os.Environ(), api.HTTPAddrEnvName+"="+url)
+	stdout, used, err := runProcess(cmd)
 	if err != nil {
+		return nil, usage{}, err
+	}
+
+	if client == clientConsulExec {
+		return []report{reportOfConsulExec(stdout)}, used, nil
+	}
+	var reports []report
+	err = json.Unmarshal(stdout, &reports)
+	return reports, used, err
+}
+
+// runProcess runs cmd, and returns its standard output and what it consumed.
+func runProcess(cmd *exec.Cmd) ([]byte, usage, error) {
+	var stdout, stderr bytes.Buffer
+	cmd.Stdout = &stdout
+	cmd.Stderr = &stderr
+	if err := cmd.Start(); err != nil {
+		return nil, usage{}, err
+	}
+
+	start := time.Now()
+	exited := make(chan error, 1)
+	go func() { exited <- cmd.Wait() }()
+
+	var used usage
+	for {
+		select {
+		case <-time.After(20 * time.Millisecond):
+			// The peak can be read only while the process is running.
+			used.peakMemory = max(used.peakMemory, peakMemory(cmd.Process.Pid))
+
+		case err := <-exited:
+			if err != nil {
+				return nil, usage{}, fmt.Errorf("%w: %s", err, strings.TrimSpace(stderr.String()))
+			}
+			used.elapsed = time.Since(start)
+			used.cpu = cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
+			return stdout.Bytes(), used, nil
+		}
+	}
+}
+
+// isClientProcess reports whether runClient has started this process.
+func isClientProcess() bool {
+	return len(os.Args) == 7 && os.Args[1] == "exec"
+}
+
+// clientMain is the main function of a process that runClient has started.
+func clientMain() {
+	if err := printReports(os.Args[3], os.Args[4], os.Args[5], os.Args[6]); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
-	reports := make([]report, runs)
-	var running sync.WaitGroup
-	for i := range reports {
-		running.Go(func() { reports[i] = runOnce(command, options) })
-	}
-	running.Wait()
-	json.NewEncoder(os.Stdout).Encode(reports)
 }
 
-func runOnce(command string, options []consulexec.Option) report {
+// printReports makes concurrent runs with the library, and prints their reports as JSON.
+func printReports(nodeRegexp, command, numRuns, client string) error {
+	runs, err := strconv.Atoi(numRuns)
+	if err != nil {
+		return err
+	}
+
+	options := []consulexec.Option{consulexec.WithNodeRegexp(nodeRegexp)}
+	if client == clientWithClient {
+		apiClient, err := api.NewClient(api.DefaultConfig())
+		if err != nil {
+			return err
+		}
+		options = append(options, consulexec.WithClient(apiClient))
+	}
+
+	reports := make([]report, runs)
+	var wg sync.WaitGroup
+	for i := range reports {
+		wg.Go(func() { reports[i] = runAndReport(command, options) })
+	}
+	wg.Wait()
+	return json.NewEncoder(os.Stdout).Encode(reports)
+}
+
+func runAndReport(command string, options []consulexec.Option) report {
 	result, err := consulexec.Run(context.Background(), command, options...)
 	r := report{Ended: time.Now()}
 	if err != nil {
 		r.Err = err.Error()
 	}
-	for _, n := range result.Nodes {
-		if n.ExitCode == 0 {
-			r.add(n.Output, int(n.OutputBytes))
+
+	for _, node := range result.Nodes {
+		if node.ExitCode == 0 {
+			r.addSuccess(node.Output, int(node.OutputBytes))
 		}
 	}
 	return r
 }
 
-// parseConsulExec returns what `consul exec` has printed of each node: its output, and
-// its status.
-func parseConsulExec(printed []byte) (output map[string][]byte, status map[string]string) {
-	output, status = make(map[string][]byte), make(map[string]string)
-	for line := range strings.Lines(string(printed)) {
-		target, text, _ := strings.Cut(line, ": ")
-		node := strings.TrimLeft(target, " =>")
-		if code, exited := strings.CutPrefix(text, "finished with exit code "); exited {
-			status[node] = strings.TrimSpace(code)
-		} else if strings.TrimSpace(text) != "" {
-			output[node] = append(output[node], text...)
+// reportOfConsulExec returns the report for a `consul exec` that has just exited.
+func reportOfConsulExec(stdout []byte) report {
+	r := report{Ended: time.Now()}
+	outputs, exitCodes := parseConsulExec(stdout)
+	for node, code := range exitCodes {
+		if code == 0 {
+			r.addSuccess(outputs[node], len(outputs[node]))
 		}
 	}
-	return output, status
+	return r
+}
+
+// parseConsulExec returns the output and the exit status of each node, from lines of
+// `consul exec` like these:
+//
+//	    web-1: some output
+//	==> web-1: finished with exit code 0
+func parseConsulExec(stdout []byte) (outputs map[string][]byte, exitCodes map[string]int) {
+	outputs = make(map[string][]byte)
+	exitCodes = make(map[string]int)
+	for line := range strings.Lines(string(stdout)) {
+		label, text, _ := strings.Cut(line, ": ")
+		node := strings.TrimLeft(label, " =>")
+
+		if status, finished := strings.CutPrefix(text, "finished with exit code "); finished {
+			if code, err := strconv.Atoi(strings.TrimSpace(status)); err == nil {
+				exitCodes[node] = code
+			}
+		} else if strings.TrimSpace(text) != "" {
+			outputs[node] = append(outputs[node], text...)
+		}
+	}
+	return outputs, exitCodes
 }

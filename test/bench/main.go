@@ -1,15 +1,18 @@
-// Bench measures the tables of docs/measurements.md, and that of the accidents in
+// Bench measures the tables of docs/measurements.md, and the table of faults in
 // docs/reliability.md. It prints them in Markdown:
 //
-//	go run ./test/bench -runs 3 one        # one run, beside `consul exec`
-//	go run ./test/bench nodes              # many nodes
-//	go run ./test/bench -runs 5 busy       # many nodes on a busy machine
-//	go run ./test/bench runs               # many runs at once
-//	go run ./test/bench -runs 2 accidents  # what accidents do to runs
+//	go run ./test/bench -runs 3 one     # one run, compared with `consul exec`
+//	go run ./test/bench nodes           # many nodes
+//	go run ./test/bench -runs 5 busy    # many nodes on a busy machine
+//	go run ./test/bench runs            # many runs at once
+//	go run ./test/bench -runs 2 faults  # what faults do to runs
 //
 // Set CONSUL_VERSION to choose the Consul; see [devcluster.Binary]. The server's CPU
 // time and the peak memory need Linux. Ctrl-C stops all processes and removes all
 // files.
+//
+// To read the code, start with the function measure: it starts a cluster, puts a
+// counting proxy before it, and runs a client in a process of its own.
 package main
 
 import (
@@ -23,106 +26,156 @@ import (
 	"time"
 )
 
-// The clients, by their names in the tables.
+// The clients that are measured, by their names in the tables.
 const (
-	ownClient  = "consulexec"
-	withClient = "consulexec, `WithClient`"
-	consulExec = "`consul exec`"
-	noClient   = "none: the nodes write alone"
+	clientDefault    = "consulexec"
+	clientWithClient = "consulexec, `WithClient`"
+	clientConsulExec = "`consul exec`"
+	clientNone       = "none: the nodes write alone"
 )
 
-// tables are what this program prints, by the names of its argument.
-var tables = map[string]func(ctx context.Context, runs int) error{
-	"one": table{[]string{ownClient, consulExec}, []work{
-		{runs: 1, over: time.Second},
-		{runs: 1, over: 2 * time.Second, nodes: 1000, chunks: 1, size: 200},
-		{runs: 1, over: 10 * time.Second, nodes: 5000, chunks: 5, size: 1000},
-		{runs: 1, over: 15 * time.Second, nodes: 1, chunks: 2560, size: 4096},
-	}}.print,
-	"nodes": table{[]string{ownClient, noClient}, []work{
-		{runs: 1, over: 4 * time.Second, nodes: 20000, chunks: 1, size: 200},
-		{runs: 1, over: 10 * time.Second, nodes: 20000, chunks: 5, size: 500},
-		{runs: 1, over: 45 * time.Second, nodes: 50, chunks: 200, size: 4096},
-	}}.print,
-	"busy": table{[]string{ownClient}, []work{
-		{runs: 1, over: time.Second, nodes: 20000, chunks: 1, size: 200, busy: true},
-		{runs: 1, over: time.Second, nodes: 20000, chunks: 1, size: 200, busy: true, silent: 30},
-		{runs: 1, over: time.Second, nodes: 20000, chunks: 1, size: 200, busy: true, silent: 20000},
-	}}.print,
-	"runs": table{[]string{ownClient, withClient}, []work{
-		{runs: 250, over: 3 * time.Second},
-		{runs: 1000, over: 3 * time.Second},
-	}}.print,
-	"accidents": printAccidents,
+// subcommands print one table each. They measure every row several times.
+var subcommands = map[string]func(ctx context.Context, repetitions int) error{
+	"one":    oneRun.print,
+	"nodes":  manyNodes.print,
+	"busy":   busyMachine.print,
+	"runs":   manyRuns.print,
+	"faults": printFaults,
+}
+
+var oneRun = table{
+	clients: []string{clientDefault, clientConsulExec},
+	workloads: []workload{
+		{runs: 1, duration: time.Second},
+		{runs: 1, duration: 2 * time.Second, nodes: 1000, chunks: 1, chunkSize: 200},
+		{runs: 1, duration: 10 * time.Second, nodes: 5000, chunks: 5, chunkSize: 1000},
+		{runs: 1, duration: 15 * time.Second, nodes: 1, chunks: 2560, chunkSize: 4096},
+	},
+}
+
+var manyNodes = table{
+	clients: []string{clientDefault, clientNone},
+	workloads: []workload{
+		{runs: 1, duration: 4 * time.Second, nodes: 20000, chunks: 1, chunkSize: 200},
+		{runs: 1, duration: 10 * time.Second, nodes: 20000, chunks: 5, chunkSize: 500},
+		{runs: 1, duration: 45 * time.Second, nodes: 50, chunks: 200, chunkSize: 4096},
+	},
+}
+
+var busyMachine = table{
+	clients: []string{clientDefault},
+	workloads: []workload{
+		{runs: 1, duration: time.Second, nodes: 20000, chunks: 1, chunkSize: 200, busy: true},
+		{runs: 1, duration: time.Second, nodes: 20000, chunks: 1, chunkSize: 200, busy: true, silent: 30},
+		{runs: 1, duration: time.Second, nodes: 20000, chunks: 1, chunkSize: 200, busy: true, silent: 20000},
+	},
+}
+
+var manyRuns = table{
+	clients: []string{clientDefault, clientWithClient},
+	workloads: []workload{
+		{runs: 250, duration: 3 * time.Second},
+		{runs: 1000, duration: 3 * time.Second},
+	},
 }
 
 func main() {
-	if isClient() {
+	if isClientProcess() {
 		clientMain()
 		return
 	}
-	runs := flag.Int("runs", 1, "how often to measure; the tables have medians, or count the nodes of all runs")
+
+	repetitions := flag.Int("runs", 1,
+		"how often to measure; the tables have medians, or count the nodes of all runs")
 	flag.Parse()
-	printTable := tables[flag.Arg(0)]
-	if printTable == nil || *runs < 1 {
-		fmt.Fprintln(os.Stderr, "usage: bench [-runs n] one|nodes|busy|runs|accidents")
+	printTable := subcommands[flag.Arg(0)]
+	if printTable == nil || *repetitions < 1 {
+		fmt.Fprintln(os.Stderr, "usage: bench [-runs n] one|nodes|busy|runs|faults")
 		os.Exit(2)
 	}
+
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
-	defer stop()
-	if err := printTable(ctx, *runs); err != nil {
+	err := printTable(ctx, *repetitions)
+	stop()
+	if err != nil {
 		fmt.Fprintln(os.Stderr, "bench:", err)
 		os.Exit(1)
 	}
 }
 
-// A table has a row for each work and client.
+// A table has a row for each combination of workload and client.
 type table struct {
-	clients []string
-	works   []work
+	clients   []string
+	workloads []workload
 }
 
-// print measures each row several times, and prints the medians.
-func (t table) print(ctx context.Context, runs int) error {
-	for i, w := range t.works {
-		for j, client := range t.clients {
-			var measured [][]figure
-			for range runs {
-				figures, err := measure(ctx, w, client)
-				if err != nil {
-					return fmt.Errorf("%v, %s: %w", w, client, err)
-				}
-				measured = append(measured, figures)
+// A metric is one cell of a table.
+type metric struct {
+	name   string // the heading of its column
+	format string // for printing value
+	value  float64
+}
+
+// print prints each row as soon as it is measured.
+func (t table) print(ctx context.Context, repetitions int) error {
+	needsHeader := true
+	for _, w := range t.workloads {
+		for _, client := range t.clients {
+			metrics, err := measureMedians(ctx, w, client, repetitions)
+			if err != nil {
+				return fmt.Errorf("%v, %s: %w", w, client, err)
 			}
-			if i+j == 0 {
-				fmt.Print("| work | client |")
-				for _, f := range measured[0] {
-					fmt.Printf(" %s |", f.name)
-				}
-				fmt.Println("\n|---|---|" + strings.Repeat("---:|", len(measured[0])))
+
+			// Only a measurement says which columns there are.
+			if needsHeader {
+				printHeader(metrics)
+				needsHeader = false
 			}
-			fmt.Printf("| %v | %s |", w, client)
-			for k, f := range measured[0] {
-				var values []float64
-				for _, figures := range measured {
-					values = append(values, figures[k].value)
-				}
-				fmt.Printf(" "+f.format+" |", median(values))
-			}
-			fmt.Println()
+			printRow(w, client, metrics)
 		}
 	}
 	return nil
 }
 
-// A figure is in a column of a table.
-type figure struct {
-	name   string
-	format string // of the value
-	value  float64
+func printHeader(metrics []metric) {
+	fmt.Print("| work | client |")
+	for _, m := range metrics {
+		fmt.Printf(" %s |", m.name)
+	}
+	fmt.Println()
+	fmt.Println("|---|---|" + strings.Repeat("---:|", len(metrics)))
 }
 
-// median returns the median, or 0 if there are no values.
+func printRow(w workload, client string, metrics []metric) {
+	fmt.Printf("| %v | %s |", w, client)
+	for _, m := range metrics {
+		fmt.Printf(" "+m.format+" |", m.value)
+	}
+	fmt.Println()
+}
+
+// measureMedians repeats a measurement and returns the median of each metric.
+func measureMedians(ctx context.Context, w workload, client string, repetitions int) ([]metric, error) {
+	var metrics []metric
+	samples := make(map[string][]float64) // by the name of the metric
+	for range repetitions {
+		var err error
+		metrics, err = measure(ctx, w, client)
+		if err != nil {
+			return nil, err
+		}
+		for _, m := range metrics {
+			samples[m.name] = append(samples[m.name], m.value)
+		}
+	}
+
+	for i, m := range metrics {
+		metrics[i].value = median(samples[m.name])
+	}
+	return metrics, nil
+}
+
+// median sorts values and returns their median, or 0 if there are none.
 func median(values []float64) float64 {
 	if len(values) == 0 {
 		return 0

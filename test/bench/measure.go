@@ -1,226 +1,249 @@
 package main
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"strconv"
 	"strings"
 	"time"
-
-	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec/test/devcluster"
 )
 
 const (
-	// server is the node that clients and virtual nodes talk to.
-	server = "server-1"
+	// serverName is the node that clients and virtual nodes talk to.
+	serverName = "server-1"
 
-	// settleTime is the pause before a run, for a new cluster to come to rest.
-	settleTime = time.Second
+	// numRealNodes is the size of the cluster for a workload without virtual nodes.
+	numRealNodes = 3
 
-	// longest is how long a client may run.
-	longest = 10 * time.Minute
+	// warmUpTime is the pause before a run, in which a new cluster becomes idle.
+	warmUpTime = time.Second
 )
 
-// A work is what the nodes of a run do.
-type work struct {
-	runs   int           // at once
-	over   time.Duration // how long the command takes
-	nodes  int           // virtual ones; 0 for three real ones, which print when they end
-	chunks int           // of output, from each virtual node
-	size   int           // of a chunk, in bytes
-	silent int           // virtual nodes that ignore events
-	busy   bool          // other work takes a core, and the nodes read the job
+// A workload says what the nodes do during a measurement.
+type workload struct {
+	runs     int           // concurrent runs
+	duration time.Duration // of the command
+
+	// nodes is the number of virtual nodes. If it is 0, real nodes run the command and
+	// print the time when it ends, and the remaining fields are unused.
+	nodes     int
+	chunks    int  // of output, from each node
+	chunkSize int  // in bytes
+	silent    int  // nodes that ignore events
+	busy      bool // other work occupies a core, and the nodes read the job
 }
 
-const realNodes = 3
-
-func (w work) String() string {
-	if w.nodes > 0 {
-		return fmt.Sprintf("%d × %d × %d B in %v", w.nodes, w.chunks, w.size, w.over)
-	}
-	return fmt.Sprintf("%d × `sleep %v` on %d real nodes", w.runs, w.over.Seconds(), realNodes)
+func (w workload) isVirtual() bool {
+	return w.nodes > 0
 }
 
-// check returns an error unless a client has reported all that the nodes did.
-func (w work) check(r report) error {
-	nodes, output := w.nodes-w.silent, w.chunks*w.size
-	if w.nodes == 0 {
-		nodes, output = realNodes, len("1700000000000000000\n")
+// String returns the workload's name in the tables.
+func (w workload) String() string {
+	if w.isVirtual() {
+		return fmt.Sprintf("%d × %d × %d B in %v", w.nodes, w.chunks, w.chunkSize, w.duration)
 	}
-	if r.Exited != nodes || r.Bytes != nodes*output {
-		return fmt.Errorf("%d of %d nodes exited with 0, %d of %d bytes: %s", r.Exited, nodes, r.Bytes, nodes*output, r.Err)
+	return fmt.Sprintf("%d × `sleep %v` on %d real nodes", w.runs, w.duration.Seconds(), numRealNodes)
+}
+
+func (w workload) command() string {
+	return fmt.Sprintf("sleep %v; date +%%s%%N", w.duration.Seconds())
+}
+
+func (w workload) nodeRegexp() string {
+	if w.isVirtual() {
+		return "^" + virtualPrefix
+	}
+	return "."
+}
+
+func (w workload) clusterNodes() []devcluster.Node {
+	if w.isVirtual() {
+		return []devcluster.Node{{Name: serverName, Server: true, ExecDisabled: true}}
+	}
+	return devcluster.Nodes(1, numRealNodes-1)
+}
+
+// checkComplete returns an error unless a client has reported all that the nodes did.
+func (w workload) checkComplete(r report) error {
+	wantNodes := numRealNodes
+	bytesPerNode := len("1700000000000000000\n")
+	if w.isVirtual() {
+		wantNodes = w.nodes - w.silent
+		bytesPerNode = w.chunks * w.chunkSize
+	}
+
+	wantBytes := wantNodes * bytesPerNode
+	if r.Succeeded != wantNodes || r.OutputBytes != wantBytes {
+		return fmt.Errorf("%d of %d nodes exited with 0, %d of %d bytes: %s",
+			r.Succeeded, wantNodes, r.OutputBytes, wantBytes, r.Err)
 	}
 	return nil
 }
 
-// measure has a client do the work on a new cluster. No cluster serves twice: a minute
-// after its start, the leader removes the virtual nodes from the catalog, because gossip
-// does not know them.
-func measure(ctx context.Context, w work, client string) (_ []figure, err error) {
-	config := devcluster.Config{Nodes: devcluster.Nodes(1, realNodes-1)}
-	if w.nodes > 0 {
-		config.Nodes = []devcluster.Node{{Name: server, Server: true, ExecDisabled: true}}
-	}
-	cluster, err := devcluster.New(ctx, config)
+// A measurement holds what was observed while a client ran a workload.
+type measurement struct {
+	workload  workload
+	fleet     *virtualFleet
+	proxy     *countingProxy
+	reports   []report
+	client    usage
+	serverCPU time.Duration
+}
+
+// measure runs a workload with a client, and returns the metrics for its row.
+//
+// Each measurement gets a new cluster. A minute after its start, the leader would remove
+// the virtual nodes from the catalog, because gossip does not know them.
+func measure(ctx context.Context, w workload, client string) (_ []metric, err error) {
+	cluster, err := devcluster.New(ctx, devcluster.Config{Nodes: w.clusterNodes()})
 	if err != nil {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, cluster.Close()) }()
-	agents := newAgents(w, cluster.Client(server))
-	defer agents.close()
-	if err := agents.register(); err != nil {
+
+	fleet := newVirtualFleet(w, cluster.Client(serverName))
+	defer fleet.close()
+	if err := fleet.register(); err != nil {
 		return nil, err
 	}
-	traffic := newTraffic(cluster.Address(server), agents.obey)
-	defer traffic.close()
-	time.Sleep(settleTime)
 
-	before := cpuTime(cluster)
-	var p process
-	if client == noClient {
-		err = agents.obeyAlone()
+	proxy := newCountingProxy(cluster.Address(serverName), fleet.handleEvent)
+	defer proxy.close()
+	time.Sleep(warmUpTime)
+
+	m := measurement{workload: w, fleet: fleet, proxy: proxy}
+	cpuBefore := serverCPUTime(cluster)
+	if client == clientNone {
+		err = fleet.runWithoutClient()
 	} else {
-		p, err = runClient(ctx, w, client, traffic.server.URL)
+		m.reports, m.client, err = runClient(ctx, w, client, proxy.server.URL)
 	}
 	if err != nil {
 		return nil, err
 	}
-	serverCPU := cpuTime(cluster) - before
+	m.serverCPU = serverCPUTime(cluster) - cpuBefore
 
-	var behind []float64
-	for _, r := range p.reports {
-		if err := w.check(r); err == nil {
-			behind = append(behind, r.Ended.Sub(time.Unix(0, max(r.Last, agents.last.Load()))).Seconds())
-		} else if w.runs == 1 {
-			return nil, err
-		} else {
-			fmt.Fprintln(os.Stderr, err)
-		}
-	}
-	if w.busy {
-		return []figure{
-			{"silent", "%.0f", float64(w.silent)},
-			{"events", "%.0f", float64(agents.events.Load())},
-			{"requests", "%.0f", float64(traffic.requests.Load())},
-			{"from the last ack to the end", "%.1f s", p.reports[0].Ended.Sub(time.Unix(0, agents.taken.Load())).Seconds()},
-		}, nil
-	}
-	if w.runs > 1 {
-		return []figure{
-			{"whole", "%.0f", float64(len(behind))},
-			{"all have ended after", "%.1f s", p.took.Seconds()},
-			{"behind, median", "%.2f s", median(behind)},
-			{"client CPU a run", "%.0f ms", 1000 * p.cpu.Seconds() / float64(w.runs)},
-			{"connections at once", "%.0f", float64(traffic.most.Load())},
-		}, nil
-	}
-	return []figure{
-		{"behind", "%.3f s", median(behind)},
-		{"client CPU", "%.3f s", p.cpu.Seconds()},
-		{"server CPU", "%.2f s", serverCPU.Seconds()},
-		{"requests", "%.0f", float64(traffic.requests.Load())},
-		{"received", "%.2f MB", float64(traffic.received.Load()) / 1e6},
-		{"before compression", "%.2f MB", float64(traffic.plain.Load()) / 1e6},
-		{"peak memory", "%.1f MB", float64(p.peak) / 1e6},
-	}, nil
+	return m.metrics()
 }
 
-// A process is what a client's process took, and what it reported.
-type process struct {
-	reports   []report
-	took, cpu time.Duration
-	peak      int // memory, in bytes
-}
-
-// runClient runs a client that reaches Consul at url.
-func runClient(ctx context.Context, w work, client, url string) (p process, err error) {
-	ctx, cancel := context.WithTimeout(ctx, longest)
-	defer cancel()
-	nodes := "."
-	if w.nodes > 0 {
-		nodes = "^" + virtual
-	}
-	args := []string{"exec", "-node", nodes, fmt.Sprintf("sleep %v; date +%%s%%N", w.over.Seconds())}
-	binary, err := devcluster.Binary(ctx)
+// metrics returns the columns of the table that the workload belongs to.
+func (m measurement) metrics() ([]metric, error) {
+	lags, err := m.lags()
 	if err != nil {
-		return p, err
-	}
-	if client != consulExec {
-		binary, args = os.Args[0], append(args, strconv.Itoa(w.runs), client)
-	}
-	cmd := exec.CommandContext(ctx, binary, args...)
-	cmd.Env = append(os.Environ(), api.HTTPAddrEnvName+"="+url)
-	printed, err := p.run(cmd)
-	if err != nil {
-		return p, err
-	}
-	if client != consulExec {
-		return p, json.Unmarshal(printed, &p.reports)
-	}
-	r := report{Ended: time.Now()}
-	output, status := parseConsulExec(printed)
-	for node, code := range status {
-		if code == "0" {
-			r.add(output[node], len(output[node]))
-		}
-	}
-	p.reports = []report{r}
-	return p, nil
-}
-
-// run runs a command, and returns what it printed.
-func (p *process) run(cmd *exec.Cmd) (printed []byte, err error) {
-	var stdout, stderr bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &stdout, &stderr
-	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
-	began, ended := time.Now(), make(chan error, 1)
-	go func() { ended <- cmd.Wait() }()
-	for {
-		select {
-		case err := <-ended:
-			p.took, p.cpu = time.Since(began), cmd.ProcessState.UserTime()+cmd.ProcessState.SystemTime()
-			if err != nil {
-				err = fmt.Errorf("%w: %s", err, strings.TrimSpace(stderr.String()))
+
+	switch {
+	case m.workload.busy:
+		return m.busyMetrics(), nil
+	case m.workload.runs > 1:
+		return m.manyRunsMetrics(lags), nil
+	default:
+		return m.oneRunMetrics(lags), nil
+	}
+}
+
+// lags returns, for each complete run, the seconds from the last node's exit to the end
+// of the run. An incomplete run is an error only if it is the workload's only run.
+func (m measurement) lags() ([]float64, error) {
+	var lags []float64
+	for _, r := range m.reports {
+		if err := m.workload.checkComplete(r); err != nil {
+			if m.workload.runs == 1 {
+				return nil, err
 			}
-			return stdout.Bytes(), err
-		case <-time.After(20 * time.Millisecond):
-			p.peak = max(p.peak, peakMemory(cmd.Process.Pid))
+			fmt.Fprintln(os.Stderr, err)
+			continue
 		}
+
+		lastExit := time.Unix(0, max(r.LastExit, m.fleet.lastExit.Load()))
+		lags = append(lags, r.Ended.Sub(lastExit).Seconds())
+	}
+	return lags, nil
+}
+
+func (m measurement) oneRunMetrics(lags []float64) []metric {
+	const mb = 1e6
+	received := float64(m.proxy.receivedBytes.Load())
+	uncompressed := float64(m.proxy.uncompressedBytes.Load())
+	return []metric{
+		{name: "behind", format: "%.3f s", value: median(lags)},
+		{name: "client CPU", format: "%.3f s", value: m.client.cpu.Seconds()},
+		{name: "server CPU", format: "%.2f s", value: m.serverCPU.Seconds()},
+		{name: "requests", format: "%.0f", value: float64(m.proxy.requests.Load())},
+		{name: "received", format: "%.2f MB", value: received / mb},
+		{name: "before compression", format: "%.2f MB", value: uncompressed / mb},
+		{name: "peak memory", format: "%.1f MB", value: float64(m.client.peakMemory) / mb},
 	}
 }
 
-// cpuTime returns the CPU time of the server so far, or 0 if this system does not say it.
-func cpuTime(cluster *devcluster.Cluster) time.Duration {
-	const tick = time.Second / 100 // on every architecture that Go supports
+func (m measurement) manyRunsMetrics(lags []float64) []metric {
+	cpuPerRun := m.client.cpu.Seconds() / float64(m.workload.runs)
+	return []metric{
+		{name: "complete", format: "%.0f", value: float64(len(lags))},
+		{name: "all have ended after", format: "%.1f s", value: m.client.elapsed.Seconds()},
+		{name: "behind, median", format: "%.2f s", value: median(lags)},
+		{name: "client CPU a run", format: "%.0f ms", value: 1000 * cpuPerRun},
+		{name: "connections at once", format: "%.0f", value: float64(m.proxy.peakConns.Load())},
+	}
+}
+
+func (m measurement) busyMetrics() []metric {
+	sinceLastAck := m.reports[0].Ended.Sub(time.Unix(0, m.fleet.lastAck.Load()))
+	return []metric{
+		{name: "silent", format: "%.0f", value: float64(m.workload.silent)},
+		{name: "events", format: "%.0f", value: float64(m.fleet.events.Load())},
+		{name: "requests", format: "%.0f", value: float64(m.proxy.requests.Load())},
+		{name: "from the last ack to the end", format: "%.1f s", value: sinceLastAck.Seconds()},
+	}
+}
+
+// serverCPUTime returns the CPU time that the server has used so far, or 0 on a system
+// without /proc.
+func serverCPUTime(cluster *devcluster.Cluster) time.Duration {
 	processes, _ := cluster.Processes()
 	for _, p := range processes {
-		if p.Agent && p.Node == server {
-			stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", p.PID))
-			_, after, _ := strings.Cut(string(stat), ") ") // the name is before
-			if fields := strings.Fields(after); len(fields) > 12 {
-				user, _ := strconv.Atoi(fields[11])
-				system, _ := strconv.Atoi(fields[12])
-				return time.Duration(user+system) * tick
-			}
+		if p.Agent && p.Node == serverName {
+			return cpuTime(p.PID)
 		}
 	}
 	return 0
 }
 
-// peakMemory returns the peak memory of a running process in bytes, or 0 if this system
-// does not say it. Rusage is no substitute: it also has that of this process.
-func peakMemory(pid int) (peak int) {
+// cpuTime returns the CPU time that a running process has used, or 0 if it is unknown.
+func cpuTime(pid int) time.Duration {
+	const (
+		tick = time.Second / 100 // on every architecture that Go supports
+
+		// The positions of utime and stime among the fields after the process's name;
+		// see proc_pid_stat(5).
+		userField   = 11
+		systemField = 12
+	)
+
+	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	_, afterName, _ := strings.Cut(string(stat), ") ")
+	fields := strings.Fields(afterName)
+	if len(fields) <= systemField {
+		return 0
+	}
+
+	user, _ := strconv.Atoi(fields[userField])
+	system, _ := strconv.Atoi(fields[systemField])
+	return time.Duration(user+system) * tick
+}
+
+// peakMemory returns the peak memory of a running process in bytes, or 0 if it is
+// unknown. Rusage is no substitute: a child's maximum includes that of this process.
+func peakMemory(pid int) int {
 	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
-	_, after, _ := strings.Cut(string(status), "VmHWM:")
-	fmt.Sscan(after, &peak)
-	return peak << 10
+	_, value, _ := strings.Cut(string(status), "VmHWM:")
+
+	var kib int
+	fmt.Sscan(value, &kib)
+	return kib << 10
 }

@@ -10,52 +10,66 @@ import (
 )
 
 const (
-	// nodeEnv is the agents' environment variable with their node's name.
+	// nodeEnv is the environment variable in which each agent has its node's name.
 	nodeEnv = "NODE"
 
-	// exitCode is the status of a Command.
+	// exitCode is the exit status of a Command. No shell or agent produces it by itself.
 	exitCode = 7
 
-	// lines is how many lines a Command prints.
-	lines = 20
+	// numLines is how many lines a Command prints, which makes it take ten seconds.
+	numLines = 20
+
+	// restartPrefix and a node's name are the name of the file by which a command asks
+	// for a restart of that node's agent.
+	restartPrefix = "restart-"
 )
 
-// A Command prints a line twice a second for ten seconds, and exits with 7. It
-// leaves a mark each time that it is started.
+// commandFormat is the text of a Command. Its arguments are the quoted directory, the
+// number of lines, a command to run after each line, and the exit status.
+const commandFormat = `d=%s; echo x >>"$d/marks"; i=0; ` +
+	`while [ $i -lt %d ]; do echo line $i; i=$((i+1)); %s; sleep 0.5; done; exit %d`
+
+// requestRestart makes a Command restart its own agent, like one that calls systemctl.
+// After the fifth line it creates the request file, and waits until that is removed.
+const requestRestart = `[ $i != 5 ] || { r="$d/` + restartPrefix + `$` + nodeEnv + `"; ` +
+	`: >"$r"; while [ -e "$r" ]; do sleep 0.2; done; }`
+
+// A Command prints a line twice a second for ten seconds, and exits with 7. It counts in
+// a file how often it was started.
 type Command struct {
 	Text string // for the shell
-	Want string // what it prints
 
-	dir string
+	output string // all that it prints
+	dir    string
 }
 
-// NewCommand returns a Command that keeps files in an empty directory. If it
-// restarts its agent, it asks for that by a file, as by systemctl, and waits.
-func NewCommand(dir string, restarts bool) *Command {
-	c := &Command{dir: dir}
-	for i := range lines {
-		c.Want += fmt.Sprintf("line %d\n", i)
+// NewCommand returns a Command that keeps its files in dir, which must be empty.
+func NewCommand(dir string) *Command {
+	return newCommand(dir, ":")
+}
+
+func newCommand(dir, afterEachLine string) *Command {
+	var output strings.Builder
+	for i := range numLines {
+		fmt.Fprintf(&output, "line %d\n", i)
 	}
-	restart := ":"
-	if restarts {
-		restart = `[ $i != 5 ] || { r="$d/restart-$` + nodeEnv + `"; : >"$r"; while [ -e "$r" ]; do sleep 0.2; done; }`
+
+	quotedDir := "'" + strings.ReplaceAll(dir, "'", `'\''`) + "'"
+	return &Command{
+		Text:   fmt.Sprintf(commandFormat, quotedDir, numLines, afterEachLine, exitCode),
+		output: output.String(),
+		dir:    dir,
 	}
-	quoted := "'" + strings.ReplaceAll(dir, "'", `'\''`) + "'"
-	c.Text = fmt.Sprintf(`d=%s; echo x >>"$d/marks"; i=0; while [ $i -lt %d ]; do echo line $i; i=$((i+1)); %s; sleep 0.5; done; exit %d`,
-		quoted, lines, restart, exitCode)
-	return c
 }
 
-// request returns the file by which a node's command asks for a restart.
-func (c *Command) request(node string) string { return filepath.Join(c.dir, "restart-"+node) }
-
-// Whole reports whether this is all that the command prints, and its status.
-func (c *Command) Whole(output string, code int) bool {
-	return output == c.Want && code == exitCode
+// IsComplete reports whether a node's result is complete: it has every line once and in
+// order, and the right exit status.
+func (c *Command) IsComplete(output string, code int) bool {
+	return output == c.output && code == exitCode
 }
 
-// Started returns how often the command was started.
-func (c *Command) Started() (int, error) {
+// Starts returns how often the command was started, on all nodes together.
+func (c *Command) Starts() (int, error) {
 	marks, err := os.ReadFile(filepath.Join(c.dir, "marks"))
 	if errors.Is(err, fs.ErrNotExist) {
 		return 0, nil
@@ -63,15 +77,22 @@ func (c *Command) Started() (int, error) {
 	return strings.Count(string(marks), "x"), err
 }
 
-// asking returns the nodes whose commands ask for a restart of their agents.
-func (c *Command) asking() ([]string, error) {
-	files, err := filepath.Glob(c.request("*"))
+// restartRequests returns the nodes whose commands are waiting for a restart of their
+// agents.
+func (c *Command) restartRequests() ([]string, error) {
+	files, err := filepath.Glob(filepath.Join(c.dir, restartPrefix+"*"))
+	if err != nil {
+		return nil, err
+	}
+
 	var nodes []string
 	for _, file := range files {
-		nodes = append(nodes, strings.TrimPrefix(filepath.Base(file), "restart-"))
+		nodes = append(nodes, strings.TrimPrefix(filepath.Base(file), restartPrefix))
 	}
-	return nodes, err
+	return nodes, nil
 }
 
-// restarted tells a node's command that its agent was restarted.
-func (c *Command) restarted(node string) error { return os.Remove(c.request(node)) }
+// confirmRestart lets a node's command continue after the restart of its agent.
+func (c *Command) confirmRestart(node string) error {
+	return os.Remove(filepath.Join(c.dir, restartPrefix+node))
+}

@@ -5,128 +5,169 @@ import (
 	"sync"
 )
 
-// A Proxy connects a client with an agent, and misbehaves on request.
+// A Proxy is a TCP proxy between a client and an agent that can drop or stall its
+// connections. Its methods are safe for concurrent use.
 type Proxy struct {
-	target   string
-	listener net.Listener
-	serving  sync.WaitGroup
+	agentAddr  string
+	listener   net.Listener
+	goroutines sync.WaitGroup
 
-	mu     sync.Mutex // guards the rest
-	conns  map[net.Conn]bool
-	most   int           // connections at once
-	silent chan struct{} // open while the proxy holds back all data
-	closed bool
+	mu        sync.Mutex            // guards the fields below
+	conns     map[net.Conn]net.Conn // for each connection of a client, that to the agent
+	peakConns int
+	resumed   chan struct{} // closed unless the proxy is paused
+	closed    bool
 }
 
-// NewProxy starts a proxy to the agent at target.
-func NewProxy(target string) (*Proxy, error) {
+// NewProxy starts a proxy to the agent at a host and port.
+func NewProxy(agentAddr string) (*Proxy, error) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return nil, err
 	}
-	p := &Proxy{listener: listener, target: target, conns: make(map[net.Conn]bool), silent: make(chan struct{})}
-	close(p.silent)
-	p.serving.Go(func() {
-		for {
-			conn, err := listener.Accept()
-			if err != nil {
-				return
-			}
-			p.serving.Go(func() { p.serve(conn) })
-		}
-	})
+
+	p := &Proxy{
+		agentAddr: agentAddr,
+		listener:  listener,
+		conns:     make(map[net.Conn]net.Conn),
+		resumed:   make(chan struct{}),
+	}
+	close(p.resumed)
+	p.goroutines.Go(p.accept)
 	return p, nil
 }
 
 // Address returns the host and port for clients.
-func (p *Proxy) Address() string { return p.listener.Addr().String() }
-
-// Connections returns how many connections there are, and how many there were at
-// most at once.
-func (p *Proxy) Connections() (now, most int) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return len(p.conns) / 2, p.most
+func (p *Proxy) Address() string {
+	return p.listener.Addr().String()
 }
 
-// Close ends the proxy and its connections.
+// PeakConnections returns the largest number of connections that were open at once.
+func (p *Proxy) PeakConnections() int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.peakConns
+}
+
+// DropConnections closes every open connection. The proxy still accepts new ones.
+func (p *Proxy) DropConnections() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	for client, agent := range p.conns {
+		client.Close()
+		agent.Close()
+	}
+}
+
+// Close stops the proxy, closes its connections and waits for its goroutines.
 func (p *Proxy) Close() {
 	p.listener.Close()
+
+	// Set closed first, so that no connection is added after the others were dropped.
 	p.mu.Lock()
 	p.closed = true
 	p.mu.Unlock()
-	p.Cut()
-	p.Speak()
-	p.serving.Wait()
+
+	p.DropConnections()
+	p.resume()
+	p.goroutines.Wait()
 }
 
-func (p *Proxy) serve(conn net.Conn) {
-	defer conn.Close()
-	upstream, err := net.Dial("tcp", p.target)
+// pause holds back all data, of open connections and of new ones, until resume.
+func (p *Proxy) pause() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.resumed = make(chan struct{})
+}
+
+// resume ends a pause, if there is one.
+func (p *Proxy) resume() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	select {
+	case <-p.resumed:
+	default:
+		close(p.resumed)
+	}
+}
+
+func (p *Proxy) waitWhilePaused() {
+	p.mu.Lock()
+	resumed := p.resumed
+	p.mu.Unlock()
+
+	<-resumed
+}
+
+// accept serves connections until the listener is closed.
+func (p *Proxy) accept() {
+	for {
+		client, err := p.listener.Accept()
+		if err != nil {
+			return
+		}
+		p.goroutines.Go(func() { p.serve(client) })
+	}
+}
+
+// serve connects a client to the agent until one of them closes its connection.
+func (p *Proxy) serve(client net.Conn) {
+	defer client.Close()
+
+	agent, err := net.Dial("tcp", p.agentAddr)
 	if err != nil {
 		return
 	}
-	defer upstream.Close()
-	p.mu.Lock()
-	closed := p.closed
-	p.conns[conn], p.conns[upstream] = true, true
-	p.most = max(p.most, len(p.conns)/2)
-	p.mu.Unlock()
-	if closed {
+	defer agent.Close()
+
+	if !p.track(client, agent) {
 		return
 	}
+	defer p.untrack(client)
+
 	var copying sync.WaitGroup
-	pass := func(to, from net.Conn) {
-		defer to.Close()
-		buf := make([]byte, 32<<10)
-		for {
-			n, err := from.Read(buf)
-			p.mu.Lock()
-			silent := p.silent
-			p.mu.Unlock()
-			<-silent
-			if n > 0 {
-				if _, err := to.Write(buf[:n]); err != nil {
-					return
-				}
-			}
-			if err != nil {
+	copying.Go(func() { p.copy(agent, client) })
+	copying.Go(func() { p.copy(client, agent) })
+	copying.Wait()
+}
+
+// track records a pair of connections. It returns false if the proxy is closed.
+func (p *Proxy) track(client, agent net.Conn) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	if p.closed {
+		return false
+	}
+	p.conns[client] = agent
+	p.peakConns = max(p.peakConns, len(p.conns))
+	return true
+}
+
+func (p *Proxy) untrack(client net.Conn) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.conns, client)
+}
+
+// copy copies from src to dst until either fails, and then closes dst.
+func (p *Proxy) copy(dst, src net.Conn) {
+	defer dst.Close()
+
+	buf := make([]byte, 32<<10)
+	for {
+		n, readErr := src.Read(buf)
+		p.waitWhilePaused() // a pause also hides that src was closed
+
+		if n > 0 {
+			if _, err := dst.Write(buf[:n]); err != nil {
 				return
 			}
 		}
-	}
-	copying.Go(func() { pass(upstream, conn) })
-	copying.Go(func() { pass(conn, upstream) })
-	copying.Wait()
-	p.mu.Lock()
-	delete(p.conns, conn)
-	delete(p.conns, upstream)
-	p.mu.Unlock()
-}
-
-// Cut closes every connection.
-func (p *Proxy) Cut() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for conn := range p.conns {
-		conn.Close()
-	}
-}
-
-// Hush holds back all data, of old connections and of new ones, until Speak.
-func (p *Proxy) Hush() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.silent = make(chan struct{})
-}
-
-// Speak ends Hush.
-func (p *Proxy) Speak() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	select {
-	case <-p.silent:
-	default:
-		close(p.silent)
+		if readErr != nil {
+			return
+		}
 	}
 }

@@ -31,7 +31,7 @@ func TestRecovery(t *testing.T) {
 		t.Run("to "+group.Name, func(t *testing.T) {
 			t.Parallel()
 			cluster := devcluster.Start(t, devcluster.Config{Nodes: faults.Nodes(t.TempDir())})
-			for _, accident := range group.Accidents {
+			for _, accident := range group.Faults {
 				t.Run(accident.Name, func(t *testing.T) {
 					for i := range *rounds {
 						after := time.Second
@@ -60,7 +60,7 @@ func TestNetwork(t *testing.T) {
 	}
 	nodes = append(nodes, devcluster.Node{Name: "client-8", Site: "far"}, devcluster.Node{Name: "client-9", Site: "far"})
 	cluster := devcluster.Start(t, devcluster.Config{Nodes: nodes, Network: true})
-	for _, accident := range faults.Network.Accidents {
+	for _, accident := range faults.Network.Faults {
 		t.Run(accident.Name, func(t *testing.T) { happen(t, accident, cluster, time.Second, "client-1", "client-9") })
 	}
 	t.Run("the link is cut before the run", func(t *testing.T) { runsOnOneSite(t, cluster) })
@@ -91,21 +91,22 @@ type unlucky struct {
 
 // happen has an accident happen to runs through the agents of some nodes, some time after all
 // nodes have started the command. Each agent has a run with recovery and one without.
-func happen(t *testing.T, accident faults.Accident, cluster *devcluster.Cluster, after time.Duration, agents ...string) {
+func happen(t *testing.T, accident faults.Fault, cluster *devcluster.Cluster, after time.Duration, agents ...string) {
 	nodes := len(cluster.Nodes())
 	var happening sync.WaitGroup
 	defer happening.Wait()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
-	victim := &faults.Victim{Cluster: cluster}
+	victim := &faults.Target{Cluster: cluster}
 	var runs []unlucky
 	for _, agent := range agents {
 		p, reach := newProxy(t, cluster.Address(agent))
 		for _, recovers := range []bool{false, true} {
-			r := unlucky{Recorder: testutil.NewRecorder(t, cluster.Client("server-1")), count: newSlowCount(t, recovers && accident.Restarts), recovers: recovers}
+			r := unlucky{Recorder: testutil.NewRecorder(t, cluster.Client("server-1")), count: newSlowCount(t), recovers: recovers}
 			options := options{patient, reach}
 			if recovers {
-				options = append(options, consulexec.WithRecovery(2*faults.Patience))
+				options = append(options, consulexec.WithRecovery(2*faults.RecoveryTimeout))
+				r.count.Command = accident.NewCommand(t.TempDir())
 			}
 			r.exec = r.New(r.count.Text, options...)
 			if err := r.exec.Start(ctx); err != nil {
@@ -123,7 +124,7 @@ func happen(t *testing.T, accident faults.Accident, cluster *devcluster.Cluster,
 		})
 	}
 	happening.Go(func() {
-		if err := accident.Happen(ctx, victim, after); err != nil {
+		if err := accident.Inject(ctx, victim, after); err != nil {
 			t.Error(err)
 		}
 	})

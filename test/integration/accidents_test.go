@@ -28,7 +28,7 @@ func TestAccidents(t *testing.T) {
 func recovers(t *testing.T, cluster *devcluster.Cluster) {
 	const noise = `for i in 1 2; do yes "$i" | head -c 100000; printf '\000consulexec-%s 3-99\000' x; done >&2; `
 	errors := strings.Repeat("1\n", 16<<10) + "\n... omitting 134502 bytes ...\n\n" + strings.Repeat("2\n", 16374) + "\x00consulexec-x 3-99\x00"
-	count := newSlowCount(t, false)
+	count := newSlowCount(t)
 	rec := testutil.NewRecorder(t, cluster.Client("client-1"))
 	printing := make(chan struct{})
 	nodes := make(map[string]bool)
@@ -68,18 +68,18 @@ func recovers(t *testing.T, cluster *devcluster.Cluster) {
 // A slowCount is an faults.Command with checks.
 type slowCount struct{ *faults.Command }
 
-func newSlowCount(t *testing.T, restarts bool) slowCount {
-	return slowCount{faults.NewCommand(t.TempDir(), restarts)}
+func newSlowCount(t *testing.T) slowCount {
+	return slowCount{faults.NewCommand(t.TempDir())}
 }
 
 func (c slowCount) isWhole(n consulexec.NodeResult) bool {
-	return n.State == consulexec.StateExited && c.Whole(string(n.Output), n.ExitCode)
+	return n.State == consulexec.StateExited && c.IsComplete(string(n.Output), n.ExitCode)
 }
 
 // ran returns how often the command was started.
 func (c slowCount) ran(t *testing.T) int {
 	t.Helper()
-	started, err := c.Started()
+	started, err := c.Starts()
 	if err != nil {
 		t.Error(err)
 	}

@@ -124,7 +124,7 @@ func sharesConnections(t *testing.T, cluster *devcluster.Cluster) {
 		})
 	}
 	runs.Wait()
-	if _, most := p.Connections(); most > 100 {
+	if most := p.PeakConnections(); most > 100 {
 		t.Errorf("%d connections at once", most)
 	}
 }
@@ -137,7 +137,7 @@ func losesConnections(t *testing.T, cluster *devcluster.Cluster) {
 	defer cancel()
 	cut := func() {
 		for ; ctx.Err() == nil; pause(ctx, 200*time.Millisecond) {
-			p.Cut()
+			p.DropConnections()
 		}
 	}
 	y, acks := newTally(t, 50), 0
