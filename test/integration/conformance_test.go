@@ -242,7 +242,7 @@ func conformID(t *testing.T, c cluster) {
 	}
 	for _, pair := range pairs {
 		if strings.HasSuffix(pair.Key, "/head") {
-			pair.Value = regexp.MustCompile(`"Began":"\d+`).ReplaceAll(pair.Value, []byte(`"Began":"2000`))
+			pair.Value = regexp.MustCompile(`"Created":"\d+`).ReplaceAll(pair.Value, []byte(`"Created":"2000`))
 			if _, err := c.client.KV().Put(pair, nil); err != nil {
 				t.Fatal(err)
 			}

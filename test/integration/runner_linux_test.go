@@ -41,7 +41,7 @@ func TestRunner(t *testing.T) {
 	t.Run("copies", func(t *testing.T) { startsOnce(t, cluster) })
 	t.Run("a daemon holds the output", func(t *testing.T) {
 		_, result, err := testutil.Execute(t, cluster.Client("client-1"), "setsid sleep 999 & "+sleeps, patient, consulexec.WithCommandTimeout(2*time.Second))
-		checkNodes(t, cluster, result, err, func(n consulexec.NodeResult) bool { return n.TimedOut && strings.Contains(n.Err.Error(), "go on") })
+		checkNodes(t, cluster, result, err, func(n consulexec.NodeResult) bool { return n.TimedOut && strings.Contains(n.Err.Error(), "keep running") })
 	})
 	t.Run("cancelled, without the catalog", func(t *testing.T) {
 		result := cancelled(t, cluster, 3, "output ", 0, consulexec.WithoutDiscovery())
