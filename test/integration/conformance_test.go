@@ -47,7 +47,7 @@ func TestConformance(t *testing.T) {
 			{Name: "web-1", Server: true, Services: service("web-a", "web", "blue", "v1"), Config: `node_meta { rack = "a", "zone-id" = "z1" }`},
 			{Name: "web-2", Services: service("web-b", "web", "green", "v1"), Config: `node_meta { rack = "b" }`},
 			{Name: "db-1", Services: service("pg", "postgres", "primary"), Config: "node_meta {}"},
-			{Name: "off-1", ExecDisabled: true, Config: "node_meta {}"}, // so that Start waits for its whole entry,
+			{Name: "off-1", ExecDisabled: true, Config: "node_meta {}"}, // so that Start waits for its complete entry,
 			{Name: "far-1", Datacenter: "dc2", Server: true},
 			{Name: "far-2", Datacenter: "dc2"},
 		}})

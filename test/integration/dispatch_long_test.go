@@ -42,7 +42,7 @@ func TestNineNodes(t *testing.T) {
 	t.Run("a thousand names", func(t *testing.T) { runsOnMany(t, cluster) })
 }
 
-// missesNobody makes many runs. Each is whole.
+// missesNobody makes many runs. Each is complete.
 func missesNobody(t *testing.T, cluster *devcluster.Cluster) {
 	for i := range 33 {
 		options := []consulexec.Option{patient}

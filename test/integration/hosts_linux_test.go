@@ -37,8 +37,8 @@ type host struct {
 	// as is a program by which commands start others, such as "sudo -n".
 	as string
 
-	// accident is shell text that runs in the middle of each command.
-	accident string
+	// fault is shell text that runs in the middle of each command.
+	fault string
 
 	// but names the jobs that may fail here, with a regular expression for their errors.
 	but map[string]string
@@ -49,7 +49,7 @@ var hosts = []host{
 	{name: "gnu"},
 	{name: "busybox", start: busybox},
 	{name: "user", start: asUser, as: "sudo -n"},
-	{name: "shm-emptied", start: ownShm, accident: `until rm -rf /dev/shm/.[!.]*; do :; done 2>/dev/null`},
+	{name: "shm-emptied", start: ownShm, fault: `until rm -rf /dev/shm/.[!.]*; do :; done 2>/dev/null`},
 }
 
 // Parts of start.
@@ -268,7 +268,7 @@ func (h host) node(dir, nap string) devcluster.Node {
 		start = append([]string{"unshare", "-m"}, start...)
 	}
 	return devcluster.Node{Name: h.name, Start: start, Env: []string{
-		"DIR=" + dir, "HOST=" + h.name, "NAP=" + nap, "AS=" + h.as, "ACCIDENT=" + h.accident,
+		"DIR=" + dir, "HOST=" + h.name, "NAP=" + nap, "AS=" + h.as, "FAULT=" + h.fault,
 	}}
 }
 
@@ -334,7 +334,7 @@ func (f *fleet) run(t *testing.T, job trial) {
 	// Programs that the command starts print nothing but what they have to.
 	command := `unset LD_PRELOAD LC_ALL; echo x >>"$DIR/$HOST ` + job.name + `"
 		wait_for() { while [ ! -e "$DIR/$1" ]; do sleep 0.1; done; }
-		eval "$ACCIDENT"; echo middle; ` + job.command
+		eval "$FAULT"; echo middle; ` + job.command
 	if job.name == "script" {
 		command = "#!/bin/sh\n" + command
 	}

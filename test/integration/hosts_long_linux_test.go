@@ -53,12 +53,12 @@ END
 				"cancel": "no more processes", "recovery": "no more processes", "ID": "no more processes",
 			}},
 
-		// Accidents.
+		// Faults.
 		host{name: "shm-noexec", start: ownShm + `mount -o remount,bind,noexec /dev/shm`},
 		host{name: "shm-missing", start: `mkdir -p dev; mount -t tmpfs -o mode=755 tmpfs dev
 			for d in null zero full random urandom tty; do : >dev/$d; mount --bind /dev/$d dev/$d; done
 			ln -s /proc/self/fd dev/fd; mount --rbind dev /dev`},
-		host{name: "tmp-emptied", accident: `until rm -rf "$TMPDIR"/* "$TMPDIR"/.[!.]*; do :; done 2>/dev/null`,
+		host{name: "tmp-emptied", fault: `until rm -rf "$TMPDIR"/* "$TMPDIR"/.[!.]*; do :; done 2>/dev/null`,
 			but: map[string]string{"recovery": missing, "ID": missing}},
 		host{name: "moved", start: `mkdir agent-$$; ln -s "$agent" agent-$$/consul; agent=$PWD/agent-$$/consul`},
 		host{name: "container", start: ownShm + `exec 8>lock; flock 8; become="unshare --pid --fork --kill-child --mount-proc"`,

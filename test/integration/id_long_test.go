@@ -40,7 +40,7 @@ func call(t *testing.T, id, command string, options ...consulexec.Option) (*cons
 
 // TestCallerEnds ends programs at random moments of their runs, half of them by SIGKILL,
 // while a server restarts. The same call from here goes on with each run. All nodes are
-// whole, and each has started the command once.
+// complete, and each has started the command once.
 func TestCallerEnds(t *testing.T) {
 	if id, command, found := strings.Cut(os.Getenv(callVariable), "\n"); found {
 		result, err := call(t, id, command)

@@ -19,7 +19,7 @@ import (
 	"github.com/consulexec/consulexec/test/testutil"
 )
 
-// TestRunner shows that a job comes whole through Consul to the runner on real agents, and
+// TestRunner shows that a job comes intact through Consul to the runner on real agents, and
 // that what the runner says comes back. Package internal/runner tests the runner itself.
 func TestRunner(t *testing.T) {
 	needsConsul(t)
@@ -41,7 +41,9 @@ func TestRunner(t *testing.T) {
 	t.Run("copies", func(t *testing.T) { startsOnce(t, cluster) })
 	t.Run("a daemon holds the output", func(t *testing.T) {
 		_, result, err := testutil.Execute(t, cluster.Client("client-1"), "setsid sleep 999 & "+sleeps, patient, consulexec.WithCommandTimeout(2*time.Second))
-		checkNodes(t, cluster, result, err, func(n consulexec.NodeResult) bool { return n.TimedOut && strings.Contains(n.Err.Error(), "keep running") })
+		checkNodes(t, cluster, result, err, func(n consulexec.NodeResult) bool {
+			return n.TimedOut && strings.Contains(n.Err.Error(), "keep running")
+		})
 	})
 	t.Run("cancelled, without the catalog", func(t *testing.T) {
 		result := cancelled(t, cluster, 3, "output ", 0, consulexec.WithoutDiscovery())

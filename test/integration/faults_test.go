@@ -12,8 +12,8 @@ import (
 	"github.com/consulexec/consulexec/test/testutil"
 )
 
-// TestAccidents has accidents happen to runs on one cluster, one after the other.
-func TestAccidents(t *testing.T) {
+// TestFaults has faults happen to runs on one cluster, one after the other.
+func TestFaults(t *testing.T) {
 	needsConsul(t)
 	cluster := startCluster(t, devcluster.Config{Nodes: devcluster.Nodes(1, 2)})
 	t.Run("recovery", func(t *testing.T) { recovers(t, cluster) })
@@ -23,7 +23,7 @@ func TestAccidents(t *testing.T) {
 }
 
 // recovers kills the agent of a node that runs the command, destroys the run's
-// session, and starts the agent again. All nodes are reported whole, and what they print as
+// session, and starts the agent again. All nodes are reported complete, and what they print as
 // errors too, though it has NULs and looks like the end of a run.
 func recovers(t *testing.T, cluster *devcluster.Cluster) {
 	const noise = `for i in 1 2; do yes "$i" | head -c 100000; printf '\000consulexec-%s 3-99\000' x; done >&2; `
@@ -65,14 +65,14 @@ func recovers(t *testing.T, cluster *devcluster.Cluster) {
 	}
 }
 
-// A slowCount is an faults.Command with checks.
+// A slowCount is a faults.Command with checks.
 type slowCount struct{ *faults.Command }
 
 func newSlowCount(t *testing.T) slowCount {
 	return slowCount{faults.NewCommand(t.TempDir())}
 }
 
-func (c slowCount) isWhole(n consulexec.NodeResult) bool {
+func (c slowCount) isComplete(n consulexec.NodeResult) bool {
 	return n.State == consulexec.StateExited && c.IsComplete(string(n.Output), n.ExitCode)
 }
 
@@ -86,14 +86,14 @@ func (c slowCount) ran(t *testing.T) int {
 	return started
 }
 
-// check checks that every node ran the command once and was reported whole.
+// check checks that every node ran the command once and was reported complete.
 func (c slowCount) check(t *testing.T, result *consulexec.Result, nodes int) {
 	t.Helper()
 	if ran := c.ran(t); ran != nodes || len(result.Nodes) != nodes {
 		t.Errorf("%d nodes ran the command, %d are in the result, want %d", ran, len(result.Nodes), nodes)
 	}
 	for _, n := range result.Nodes {
-		if !c.isWhole(n) {
+		if !c.isComplete(n) {
 			t.Errorf("%s: %v, code %d, error %v, output %q", n.Node, n.State, n.ExitCode, n.Err, n.Output)
 		}
 	}

@@ -19,26 +19,26 @@ import (
 	"github.com/consulexec/consulexec/test/testutil"
 )
 
-// rounds has each accident happen several times, at random moments:
+// rounds has each fault happen several times, at random moments:
 //
 //	go test -tags long -count=1 -v -timeout 2h -run TestRecovery ./test/integration -rounds 10
-var rounds = flag.Int("rounds", 1, "how often each accident of TestRecovery happens: once a second after the command has started, the others at random")
+var rounds = flag.Int("rounds", 1, "how often each fault of TestRecovery happens: once a second after the command has started, the others at random")
 
-// TestRecovery has each accident happen to runs with and without WithRecovery.
+// TestRecovery has each fault happen to runs with and without WithRecovery.
 func TestRecovery(t *testing.T) {
 	needsConsul(t)
 	for _, group := range faults.Groups {
 		t.Run("to "+group.Name, func(t *testing.T) {
 			t.Parallel()
 			cluster := devcluster.Start(t, devcluster.Config{Nodes: faults.Nodes(t.TempDir())})
-			for _, accident := range group.Faults {
-				t.Run(accident.Name, func(t *testing.T) {
+			for _, fault := range group.Faults {
+				t.Run(fault.Name, func(t *testing.T) {
 					for i := range *rounds {
 						after := time.Second
 						if i > 0 {
 							after = rand.N(9 * time.Second)
 						}
-						happen(t, accident, cluster, after, "client-1")
+						happen(t, fault, cluster, after, "client-1")
 					}
 				})
 			}
@@ -60,8 +60,8 @@ func TestNetwork(t *testing.T) {
 	}
 	nodes = append(nodes, devcluster.Node{Name: "client-8", Site: "far"}, devcluster.Node{Name: "client-9", Site: "far"})
 	cluster := devcluster.Start(t, devcluster.Config{Nodes: nodes, Network: true})
-	for _, accident := range faults.Network.Faults {
-		t.Run(accident.Name, func(t *testing.T) { happen(t, accident, cluster, time.Second, "client-1", "client-9") })
+	for _, fault := range faults.Network.Faults {
+		t.Run(fault.Name, func(t *testing.T) { happen(t, fault, cluster, time.Second, "client-1", "client-9") })
 	}
 	t.Run("the link is cut before the run", func(t *testing.T) { runsOnOneSite(t, cluster) })
 	checkNothingLeft(t, cluster)
@@ -81,7 +81,7 @@ func checkNothingLeft(t *testing.T, cluster *devcluster.Cluster) {
 	})
 }
 
-// An unlucky run has an accident.
+// An unlucky run has a fault.
 type unlucky struct {
 	*testutil.Recorder
 	exec     *consulexec.Exec
@@ -89,15 +89,15 @@ type unlucky struct {
 	recovers bool
 }
 
-// happen has an accident happen to runs through the agents of some nodes, some time after all
+// happen has a fault happen to runs through the agents of some nodes, some time after all
 // nodes have started the command. Each agent has a run with recovery and one without.
-func happen(t *testing.T, accident faults.Fault, cluster *devcluster.Cluster, after time.Duration, agents ...string) {
+func happen(t *testing.T, fault faults.Fault, cluster *devcluster.Cluster, after time.Duration, agents ...string) {
 	nodes := len(cluster.Nodes())
 	var happening sync.WaitGroup
 	defer happening.Wait()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
-	victim := &faults.Target{Cluster: cluster}
+	target := &faults.Target{Cluster: cluster}
 	var runs []unlucky
 	for _, agent := range agents {
 		p, reach := newProxy(t, cluster.Address(agent))
@@ -106,14 +106,14 @@ func happen(t *testing.T, accident faults.Fault, cluster *devcluster.Cluster, af
 			options := options{patient, reach}
 			if recovers {
 				options = append(options, consulexec.WithRecovery(2*faults.RecoveryTimeout))
-				r.count.Command = accident.NewCommand(t.TempDir())
+				r.count.Command = fault.NewCommand(t.TempDir())
 			}
 			r.exec = r.New(r.count.Text, options...)
 			if err := r.exec.Start(ctx); err != nil {
 				t.Fatal(err)
 			}
 			runs = append(runs, r)
-			victim.Proxy, victim.Command = p, r.count.Command
+			target.Proxy, target.Command = p, r.count.Command
 		}
 	}
 	for _, r := range runs {
@@ -124,7 +124,7 @@ func happen(t *testing.T, accident faults.Fault, cluster *devcluster.Cluster, af
 		})
 	}
 	happening.Go(func() {
-		if err := accident.Inject(ctx, victim, after); err != nil {
+		if err := fault.Inject(ctx, target, after); err != nil {
 			t.Error(err)
 		}
 	})
@@ -133,7 +133,7 @@ func happen(t *testing.T, accident faults.Fault, cluster *devcluster.Cluster, af
 	}
 }
 
-// check waits for the end of a run. With recovery all nodes are whole. Without, the result says
+// check waits for the end of a run. With recovery all nodes are complete. Without, the result says
 // which are not: they are lost or still run, their agents gave up, or output is missing. No
 // node has started the command twice.
 func (r unlucky) check(t *testing.T, nodes int) {
@@ -154,7 +154,7 @@ func (r unlucky) check(t *testing.T, nodes int) {
 	}
 	for _, n := range result.Nodes {
 		said := n.State == consulexec.StateLost || n.State == consulexec.StateRunning || n.ExitCode == 255 || says(n.Err, "output is missing")
-		if !r.count.isWhole(n) && !said {
+		if !r.count.isComplete(n) && !said {
 			t.Errorf("%s: %v, code %d, error %v, output %q", n.Node, n.State, n.ExitCode, n.Err, n.Output)
 		}
 	}
