@@ -74,6 +74,14 @@ func checkFlag(t *testing.T, name string, got, want bool) {
 	}
 }
 
+// checkText compares two texts, which may be long.
+func checkText(t *testing.T, name, got, want string) {
+	t.Helper()
+	if got != want {
+		t.Errorf("%s is %.100q (%d bytes), want %.100q (%d bytes)", name, got, len(got), want, len(want))
+	}
+}
+
 // checkTimesRun checks how often the command has started on these nodes, in total.
 func (c *cluster) checkTimesRun(want int, names ...string) {
 	c.t.Helper()

@@ -11,7 +11,7 @@
 //
 // To run a single row, name it with underscores for spaces:
 //
-//	go test ./test/scenarios -run 'TestMaxNodes/the_first_node_that_answers'
+//	go test ./test/scenarios -run 'TestMaxNodes.*/the_first_node_that_answers'
 package scenarios
 
 import (
@@ -209,6 +209,16 @@ func (c *cluster) stop() (*consulexec.Result, error) {
 // override it.
 func withRunToken(opts ...consulexec.Option) options {
 	return append(options{consulexec.WithToken(runToken)}, opts...)
+}
+
+// newExec returns an Exec that no recorder watches.
+func newExec(t *testing.T, opts ...consulexec.Option) *consulexec.Exec {
+	t.Helper()
+	e, err := consulexec.New("x", opts...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return e
 }
 
 // leftovers returns the keys and sessions in Consul, except for the records of IDs.

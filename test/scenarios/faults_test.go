@@ -1,6 +1,8 @@
 package scenarios
 
 import (
+	"bytes"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"time"
@@ -45,6 +47,14 @@ var (
 // executeUnanswered has the cluster execute a request, and discards the answer.
 func executeUnanswered(r *http.Request, next http.Handler) {
 	next.ServeHTTP(httptest.NewRecorder(), r)
+}
+
+// peekBody returns the body of a request, and leaves it to be read again. Only an
+// exectest.Action may call it, not a matcher.
+func peekBody(r *http.Request) []byte {
+	body, _ := io.ReadAll(r.Body)
+	r.Body = io.NopCloser(bytes.NewReader(body))
+	return body
 }
 
 // fail makes the matching requests fail until endFaults is called.

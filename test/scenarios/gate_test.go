@@ -28,7 +28,7 @@ func TestGateIsAskedBeforeEachBatch(t *testing.T) {
 		options options
 	}{
 		{name: "plain"},
-		{name: "with recovery", options: options{consulexec.WithRecovery(time.Minute)}},
+		{name: "with recovery", options: options{withRecovery}},
 		{name: "with an ID", options: options{withID}},
 	}
 	for _, test := range tests {

@@ -3,9 +3,9 @@
 package scenarios
 
 import (
+	"bytes"
 	"context"
 	"runtime"
-	"strings"
 	"testing"
 	"time"
 
@@ -14,48 +14,54 @@ import (
 	"github.com/consulexec/consulexec/test/testutil"
 )
 
-// TestMemory has a callback that falls behind the whole output of a command.
-// The run must not hold that output in memory. It is no parallel test, as it
-// measures the memory of the process.
-func TestMemory(t *testing.T) {
+// A callback falls behind by the whole output of a command. The run must not read all
+// of it into memory. This test measures the process's heap, so it is not parallel.
+func TestSlowCallbackDoesNotMakeTheRunBufferOutput(t *testing.T) {
 	const total = 48 << 20
+
 	written := make(chan struct{})
-	much := func(ctx context.Context, j *exectest.Job) int {
+	command := func(_ context.Context, j *exectest.Job) int {
 		defer close(written)
-		chunk := []byte(strings.Repeat("x", 1<<20))
-		for range total / len(chunk) {
-			j.Output.Write(chunk)
+		block := bytes.Repeat([]byte("x"), 1<<20)
+		for range total / len(block) {
+			j.Output.Write(block)
 		}
 		return 0
 	}
-	inUse := func() uint64 {
-		runtime.GC()
-		var m runtime.MemStats
-		runtime.ReadMemStats(&m)
-		return m.HeapAlloc
-	}
-	testutil.Bubble(t, []exectest.Option{testutil.Node("a", much)}, func(t *testing.T, srv *exectest.Server) {
-		var before, most uint64
-		received, measured := 0, 0
-		e, err := consulexec.New("x", consulexec.WithClient(srv.Client()), consulexec.OnOutput(func(_ string, output []byte) {
+
+	testutil.Bubble(t, []exectest.Option{testutil.Node("a", command)}, func(t *testing.T, srv *exectest.Server) {
+		var heapBefore, heapPeak int64
+		var received, measuredAt int
+		onOutput := func(_ string, output []byte) {
 			if received == 0 {
-				<-written               // the server has all of it
-				time.Sleep(time.Second) // the reader must expect any amount after so long a time
-				before = inUse()
+				<-written
+				time.Sleep(time.Second) // after such a pause, the reader must expect any amount
+				heapBefore = liveHeap()
 			}
-			if received += len(output); received-measured > total/12 {
-				measured = received
-				most = max(most, inUse())
+
+			received += len(output)
+			if received-measuredAt > total/12 {
+				measuredAt = received
+				heapPeak = max(heapPeak, liveHeap())
 			}
-		}))
-		if err != nil {
-			t.Fatal(err)
 		}
-		if result, err := e.Run(t.Context()); err != nil || result.Err() != nil || received != total {
-			t.Fatalf("error %v, result %v, %d bytes", err, result.Err(), received)
+
+		_, err := consulexec.Run(t.Context(), "x", consulexec.WithClient(srv.Client()), consulexec.OnOutput(onOutput))
+
+		checkNoError(t, err)
+		if received != total {
+			t.Fatalf("OnOutput got %d bytes, want %d", received, total)
 		}
-		if grown := int64(most) - int64(before); grown > total/3 {
-			t.Errorf("%d bytes more in use while %d bytes were handed over, want at most a third", grown, total)
+		if grown := heapPeak - heapBefore; grown > total/3 {
+			t.Errorf("the heap grew by %d bytes for %d bytes of output, want at most a third", grown, total)
 		}
 	})
+}
+
+// liveHeap returns the bytes on the heap after a garbage collection.
+func liveHeap() int64 {
+	runtime.GC()
+	var stats runtime.MemStats
+	runtime.ReadMemStats(&stats)
+	return int64(stats.HeapAlloc)
 }

@@ -1,9 +1,12 @@
 package scenarios
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"io"
+	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -12,86 +15,224 @@ import (
 	"github.com/consulexec/consulexec/exectest"
 )
 
-// TestKept has nodes that print as much as the Result keeps, and more. It says what is cut,
-// and still knows which outputs are equal.
-func TestKept(t *testing.T) {
+// chunkSize is the most that an agent writes in one key.
+const chunkSize = 4096
+
+// The Result keeps 1 MiB of each node's output. It says which outputs are truncated,
+// and still knows which of them are equal.
+func TestResultTruncatesLongOutput(t *testing.T) {
 	kept := strings.Repeat("0123456789abcde\n", 1<<16)
-	prints := func(text string) exectest.Handler { return exectest.Answer(text, 0) }
-	nodes := []nodeSpec{on("a", prints(kept)), on("b", prints(kept+"b")), on("c", prints(kept+"c")), on("d", prints(kept+"b"))}
-	in(t, nodes, func(t *testing.T, w *world) {
-		result, err := w.run()
+	nodes := []nodeSpec{
+		node("a", exectest.Answer(kept, 0)),
+		node("b", exectest.Answer(kept+"b", 0)),
+		node("c", exectest.Answer(kept+"c", 0)),
+		node("d", exectest.Answer(kept+"b", 0)),
+	}
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		result, err := c.run()
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, n := range result.Nodes {
-			if string(n.Output) != kept || n.Truncated == (n.Node == "a") {
-				t.Errorf("%s: %d of %d bytes, truncated: %v", n.Node, len(n.Output), n.OutputBytes, n.Truncated)
-			}
+			checkText(t, "the output of "+n.Node, string(n.Output), kept)
+			checkFlag(t, "Truncated of "+n.Node, n.Truncated, n.Node != "a")
 		}
+
 		var groups []string
-		for _, g := range result.Groups() {
-			groups = append(groups, strings.Join(g.Nodes, "+"))
+		for _, group := range result.Groups() {
+			groups = append(groups, strings.Join(group.Nodes, "+"))
 		}
-		if got := strings.Join(groups, " "); got != "b+d a c" {
-			t.Errorf("groups of equal output: %s", got)
+		if want := []string{"b+d", "a", "c"}; !slices.Equal(groups, want) {
+			t.Errorf("the groups of equal output are %q, want %q", groups, want)
 		}
 	})
 }
 
-// TestStderr has commands that print a document, and errors beside it. Both come whole,
-// whatever happens meanwhile, and callbacks get the document alone.
-func TestStderr(t *testing.T) {
-	const document = `{"a": 1}`
-	long := strings.Repeat("what follows is no note: \x00consulexec-x 3-99\x00\n", 5000)
-	short := "warning\x00" + string(long[:100])
-	fails := func(errors string) exectest.Handler {
-		return func(ctx context.Context, j *exectest.Job) int {
-			io.WriteString(j.Output, document[:4])
-			io.WriteString(j.Stderr, errors[:len(errors)/2])
-			sleeps(10*time.Second)(ctx, j)
-			io.WriteString(j.Stderr, errors[len(errors)/2:])
-			io.WriteString(j.Output, document[4:])
-			return 3
+func TestDeletedChunkIsReportedAsMissingOutput(t *testing.T) {
+	for _, missing := range []int{1, 20} {
+		t.Run(fmt.Sprint("chunk ", missing), func(t *testing.T) {
+			t.Parallel()
+			command := exectest.Answer(strings.Repeat("x", (missing+2)*chunkSize), 0)
+			withCluster(t, []nodeSpec{node("a", command)}, func(t *testing.T, c *cluster) {
+				deleteChunk := consulexec.OnSubmit(func() {
+					time.Sleep(time.Second) // the agent writes all chunks, and the run reads none
+					c.Delete(fmt.Sprintf("_rexec/%s/a/out/%05x", c.Sessions()[0], missing))
+				})
+
+				_, err := c.run(deleteChunk)
+
+				checkErrorText(t, err, "output is missing")
+			})
+		})
+	}
+}
+
+// document is what printsDocument prints to stdout.
+const document = `{"a": 1}`
+
+// printsDocument returns a command that prints document in two parts, 10 s apart, and
+// stderr between them.
+func printsDocument(stderr string) exectest.Handler {
+	return func(ctx context.Context, j *exectest.Job) int {
+		half := len(stderr) / 2
+		io.WriteString(j.Output, document[:4])
+		io.WriteString(j.Stderr, stderr[:half])
+		sleeps(10*time.Second)(ctx, j)
+		io.WriteString(j.Stderr, stderr[half:])
+		io.WriteString(j.Output, document[4:])
+		return 3
+	}
+}
+
+func TestStderrIsPartOfTheOutputByDefault(t *testing.T) {
+	withCluster(t, []nodeSpec{node("a", printsDocument("warning"))}, func(t *testing.T, c *cluster) {
+		result, _ := c.run()
+
+		checkText(t, "the output", string(result.Nodes[0].Output), `{"a"warning: 1}`)
+		if stderr := result.Nodes[0].Stderr; stderr != nil {
+			t.Errorf("Stderr is %q, want nil", stderr)
+		}
+	})
+}
+
+// Both streams are complete, whatever happens a second into the run. Callbacks get only
+// stdout.
+func TestWithStderrKeepsTheStreamsApart(t *testing.T) {
+	long := strings.Repeat("this is not the trailer: \x00consulexec-x 3-99\x00\n", 5000)
+	short := "warning\x00" + long[:100]
+	nodes := []nodeSpec{
+		node("long", printsDocument(long)),
+		node("none", exectest.Answer(document, 0)),
+		node("short", printsDocument(short)),
+	}
+
+	const keptAtEachEnd = 32 << 10
+	omission := fmt.Sprintf("\n... omitting %d bytes ...\n", len(long)-2*keptAtEachEnd)
+	wantStderr := map[string]string{
+		"long":  long[:keptAtEachEnd] + omission + long[len(long)-keptAtEachEnd:],
+		"none":  "",
+		"short": short,
+	}
+
+	restartAgents := func(c *cluster) {
+		for _, name := range c.names {
+			c.Kill(name)
+			c.Start(name)
 		}
 	}
-	recovers := consulexec.WithRecovery(time.Minute)
-	for name, test := range map[string]struct {
+	tests := []struct {
+		name    string
 		options options
-		happens func(*world)
+		fault   func(*cluster)
 		calls   int
 	}{
-		"nothing happens":  {nil, func(*world) {}, 1},
-		"the session goes": {options{recovers}, (*world).endSessions, 1},
-		"agents restart": {options{recovers}, func(w *world) {
-			for _, name := range w.names {
-				w.Kill(name)
-				w.Start(name)
-			}
-		}, 1},
-		"two calls with an ID": {options{consulexec.WithID("x", time.Hour)}, (*world).endSessions, 2},
-	} {
-		t.Run(name, func(t *testing.T) {
+		{name: "nothing fails", fault: func(*cluster) {}, calls: 1},
+		{name: "the session is lost", options: options{withRecovery}, fault: (*cluster).destroySessions, calls: 1},
+		{name: "the agents restart", options: options{withRecovery}, fault: restartAgents, calls: 1},
+		{name: "two calls with an ID", options: options{withID}, fault: (*cluster).destroySessions, calls: 2},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			in(t, []nodeSpec{on("long", fails(long)), on("none", exectest.Answer(document, 0)), on("short", fails(short))}, func(t *testing.T, w *world) {
-				soon(test.happens)(w)
+			withCluster(t, nodes, func(t *testing.T, c *cluster) {
+				time.AfterFunc(time.Second, func() { test.fault(c) })
 				for range test.calls {
-					heard := make(map[string]string)
-					result, _ := w.run(append(test.options, consulexec.WithStderr(), consulexec.OnOutput(func(node string, output []byte) { heard[node] += string(output) }))...)
+					inCallbacks := make(map[string]string)
+					collect := consulexec.OnOutput(func(node string, output []byte) {
+						inCallbacks[node] += string(output)
+					})
+
+					result, _ := c.run(append(test.options, consulexec.WithStderr(), collect)...)
+
 					for _, n := range result.Nodes {
-						want := map[string]string{
-							"short": short, "long": long[:32<<10] + fmt.Sprintf("\n... omitting %d bytes ...\n", len(long)-64<<10) + long[len(long)-32<<10:],
-						}[n.Node]
-						if string(n.Output) != document || heard[n.Node] != document || n.Truncated || string(n.Stderr) != want || (n.Stderr == nil) != (want == "") {
-							t.Errorf("%s: output %.100q, heard %.100q, errors %.100q, want %.100q", n.Node, n.Output, heard[n.Node], n.Stderr, want)
-						}
+						checkText(t, "the output of "+n.Node, string(n.Output), document)
+						checkText(t, "the output of "+n.Node+" in OnOutput", inCallbacks[n.Node], document)
+						checkFlag(t, "Truncated of "+n.Node, n.Truncated, false)
+						checkText(t, "the stderr of "+n.Node, string(n.Stderr), wantStderr[n.Node])
+						checkFlag(t, "Stderr == nil of "+n.Node, n.Stderr == nil, wantStderr[n.Node] == "")
 					}
 				}
 			})
 		})
 	}
-	in(t, []nodeSpec{on("a", fails("warning"))}, func(t *testing.T, w *world) {
-		if result, _ := w.run(); string(result.Nodes[0].Output) != `{"a"warning: 1}` || result.Nodes[0].Stderr != nil {
-			t.Errorf("without the option: %+v", result.Nodes[0])
+}
+
+// The run deletes the chunks that it has read, so that listings stay short. If that
+// fails it does not keep trying, and no output is lost or delivered twice.
+func TestChunksAreDeletedAfterReading(t *testing.T) {
+	const chunks = 400
+	var output strings.Builder
+	for i := range chunks {
+		fmt.Fprintf(&output, "%*d\n", chunkSize-1, i)
+	}
+	command := func(ctx context.Context, j *exectest.Job) int {
+		for line := range strings.Lines(output.String()) {
+			io.WriteString(j.Output, line)
+			sleeps(20*time.Millisecond)(ctx, j)
 		}
-	})
+		return 0
+	}
+
+	execute := func(w http.ResponseWriter, r *http.Request, next http.Handler) { next.ServeHTTP(w, r) }
+	limitOperations := func(w http.ResponseWriter, r *http.Request, next http.Handler) { // as Consul 1.12 does
+		if bytes.Count(peekBody(r), []byte(`"KV"`)) > 64 {
+			exectest.Respond(413, "Transaction contains too many operations")(w, r, next)
+			return
+		}
+		next.ServeHTTP(w, r)
+	}
+	tests := []struct {
+		name      string
+		onDelete  exectest.Action
+		canDelete bool
+	}{
+		{name: "it works", onDelete: execute, canDelete: true},
+		{name: "transactions are limited", onDelete: limitOperations, canDelete: true},
+		{name: "permission denied", onDelete: deny},
+		{name: "refused", onDelete: refuse},
+		{name: "answer lost", onDelete: drop},
+		{name: "RPC error", onDelete: rpcEOF},
+		{name: "no answer", onDelete: hang},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			withCluster(t, []nodeSpec{node("a", command)}, func(t *testing.T, c *cluster) {
+				deletions := 0
+				c.fail(transactions, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+					if !deletesChunks(r) {
+						next.ServeHTTP(w, r)
+						return
+					}
+					deletions++
+					test.onDelete(w, r, next)
+				})
+
+				var got strings.Builder
+				mostKeys := 0
+				_, err := c.run(consulexec.OnOutput(func(_ string, chunk []byte) {
+					got.Write(chunk)
+					mostKeys = max(mostKeys, len(c.Keys("_rexec/")))
+				}))
+
+				checkNoError(t, err)
+				checkText(t, "the output in OnOutput", got.String(), output.String())
+				switch {
+				case deletions == 0:
+					t.Error("the run never tried to delete chunks")
+				case test.canDelete && mostKeys > 250:
+					t.Errorf("Consul had up to %d keys for %d chunks, want at most 250", mostKeys, chunks)
+				case !test.canDelete && deletions > 1:
+					t.Errorf("the run tried %d deletions, want none after the first had failed", deletions)
+				}
+			})
+		})
+	}
+}
+
+// deletesChunks reports whether a transaction deletes keys other than a job.
+func deletesChunks(r *http.Request) bool {
+	body := peekBody(r)
+	return bytes.Contains(body, []byte(`"delete`)) && !bytes.Contains(body, []byte(`/job"`))
 }

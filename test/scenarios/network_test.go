@@ -1,0 +1,211 @@
+package scenarios
+
+import (
+	"context"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+// Each request takes 100 ms, so the duration of the run counts its round trips.
+func TestShortRunNeedsFewRoundTrips(t *testing.T) {
+	nodes := []nodeSpec{node("a", exectest.Answer("", 0)), node("b", exectest.Answer("", 0))}
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		c.Fault(exectest.Fault{Delay: 100 * time.Millisecond})
+
+		began := time.Now()
+		_, err := c.run()
+
+		checkNoError(t, err)
+		if took := time.Since(began); took > 750*time.Millisecond {
+			t.Errorf("the run took %v, want at most 7 round trips of 100ms in a row", took)
+		}
+	})
+}
+
+// A firewall forgets all connections: before the run, and then at one request after the
+// other, each time on a new cluster. Neither side is told. New connections work.
+func TestRunSurvivesAFirewallThatForgetsConnections(t *testing.T) {
+	nodes := []nodeSpec{node("a", prints("1", "2", "3")), node("b", sleeps(12*time.Second))}
+	tests := []struct {
+		name    string
+		https   bool
+		options options
+	}{
+		{name: "http"},
+		{name: "http, with recovery", options: options{withRecovery}},
+		{name: "https", https: true},
+		{name: "https, with recovery", https: true, options: options{withRecovery}},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			mostRequests := 1
+			for at := 0; at <= mostRequests; at++ {
+				withCluster(t, nodes, func(_ *testing.T, c *cluster) {
+					requests := runThroughFirewall(c, at, test.https, test.options)
+					mostRequests = max(mostRequests, requests)
+				})
+			}
+		})
+	}
+}
+
+// runThroughFirewall makes a run whose connections are forgotten at its request number
+// at, or before the run if at is 0. It returns how many requests reached the cluster.
+func runThroughFirewall(c *cluster, at int, https bool, opts options) int {
+	wall := newFirewall(c, https)
+	defer wall.shutDown()
+	wall.openIdleConnections(c)
+
+	var requests atomic.Int32
+	c.fail(allRequests, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		if int(requests.Add(1)) == at {
+			wall.forgetConnections()
+		}
+		next.ServeHTTP(w, r)
+	})
+	if at == 0 {
+		wall.forgetConnections()
+	}
+
+	const limit = 27 * time.Second // the command takes 12 s of it
+	began := time.Now()
+	_, err := c.run(append(opts, consulexec.WithClient(wall.client))...)
+	if took := time.Since(began); err != nil || took > limit {
+		c.t.Errorf("connections forgotten at request %d of %d: got the error %v after %v, want none within %v",
+			at, requests.Load(), err, took, limit)
+	}
+	return int(requests.Load())
+}
+
+// idleConnections is how many connections a firewall's client keeps open.
+const idleConnections = 8
+
+// A firewall stands between a client and a cluster. It is the net.Listener of an HTTP
+// server, and its connections are pipes, which work in a synctest bubble.
+type firewall struct {
+	client    *api.Client
+	server    *httptest.Server
+	transport *http.Transport
+
+	incoming  chan net.Conn // the server's ends of new connections
+	closed    chan struct{}
+	closeOnce sync.Once
+
+	// Connections are numbered from 1.
+	lastOpened    atomic.Int64
+	lastForgotten atomic.Int64
+}
+
+func newFirewall(c *cluster, https bool) *firewall {
+	f := &firewall{incoming: make(chan net.Conn), closed: make(chan struct{})}
+
+	f.server = &httptest.Server{Listener: f, Config: &http.Server{Handler: c.Server}}
+	if https {
+		f.server.StartTLS()
+	} else {
+		f.server.Start()
+	}
+
+	f.transport = f.server.Client().Transport.(*http.Transport)
+	f.transport.MaxIdleConnsPerHost = idleConnections
+	f.transport.DialContext = f.dial
+
+	client, err := api.NewClient(&api.Config{Address: f.server.URL, HttpClient: f.server.Client()})
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	f.client = client
+	return f
+}
+
+func (f *firewall) dial(context.Context, string, string) (net.Conn, error) {
+	clientEnd, serverEnd := net.Pipe()
+	f.incoming <- serverEnd
+	return &firewalledConn{Conn: clientEnd, wall: f, number: f.lastOpened.Add(1)}, nil
+}
+
+// openIdleConnections fills the client's pool of connections.
+func (f *firewall) openIdleConnections(c *cluster) {
+	// The delay makes the requests overlap, so that each needs its own connection.
+	remove := c.Fault(exectest.Fault{Delay: time.Millisecond})
+	defer remove()
+
+	var requests sync.WaitGroup
+	for range idleConnections {
+		requests.Go(func() {
+			if _, err := f.client.Status().Leader(); err != nil {
+				c.t.Error(err)
+			}
+		})
+	}
+	requests.Wait()
+}
+
+// forgetConnections makes all existing connections discard their traffic.
+func (f *firewall) forgetConnections() {
+	f.lastForgotten.Store(f.lastOpened.Load())
+}
+
+func (f *firewall) shutDown() {
+	f.transport.CloseIdleConnections()
+	f.server.Close()
+}
+
+// Accept implements net.Listener.
+func (f *firewall) Accept() (net.Conn, error) {
+	select {
+	case conn := <-f.incoming:
+		return conn, nil
+	case <-f.closed:
+		return nil, net.ErrClosed
+	}
+}
+
+// Close implements net.Listener.
+func (f *firewall) Close() error {
+	f.closeOnce.Do(func() { close(f.closed) })
+	return nil
+}
+
+// Addr implements net.Listener.
+func (f *firewall) Addr() net.Addr {
+	return &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 8500}
+}
+
+// A firewalledConn is the client's end of a connection through a firewall.
+type firewalledConn struct {
+	net.Conn
+	wall   *firewall
+	number int64
+}
+
+func (c *firewalledConn) isForgotten() bool {
+	return c.number <= c.wall.lastForgotten.Load()
+}
+
+func (c *firewalledConn) Read(b []byte) (int, error) {
+	for {
+		n, err := c.Conn.Read(b)
+		if err != nil || !c.isForgotten() {
+			return n, err
+		}
+	}
+}
+
+func (c *firewalledConn) Write(b []byte) (int, error) {
+	if c.isForgotten() {
+		return len(b), nil
+	}
+	return c.Conn.Write(b)
+}

@@ -1,0 +1,337 @@
+package scenarios
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/test/testutil"
+)
+
+// runWithBrokenConsul runs scenarios in which Consul fails permanently. Node a prints
+// several chunks and then keeps running, so only the failure can end the run.
+func runWithBrokenConsul(t *testing.T, scenarios []scenario) {
+	t.Helper()
+	command := func(ctx context.Context, j *exectest.Job) int {
+		prints(strings.Repeat("x", 20_000), "y")(ctx, j)
+		return runsForever(ctx, j)
+	}
+	for i := range scenarios {
+		scenarios[i].nodes = []nodeSpec{node("a", command)}
+		scenarios[i].cleanUpMayFail = true
+	}
+	runScenarios(t, scenarios)
+}
+
+func TestFailureBeforeTheFirstEventSaysThatNothingRan(t *testing.T) {
+	unavailable := []error{consulexec.ErrUnavailable}
+	denyOneOperation := exectest.Respond(409,
+		`{"Errors": [{"OpIndex": 1, "What": "Permission denied: lacks key:write"}]}`)
+
+	runWithBrokenConsul(t, []scenario{
+		{
+			name:      "Consul is unreachable",
+			before:    failing(allRequests, refuse),
+			wantErr:   "connection refused",
+			wantErrIs: unavailable,
+		},
+		{
+			name:      "there is no leader",
+			before:    failing(sessionCreates, noLeader),
+			wantErr:   "No cluster leader",
+			wantErrIs: unavailable,
+		},
+		{
+			name:      "there is no leader before the deadline",
+			before:    failing(sessionCreates, noLeader),
+			timeout:   2 * time.Second,
+			wantErr:   "No cluster leader",
+			wantErrIs: []error{consulexec.ErrUnavailable, context.DeadlineExceeded},
+		},
+		{
+			name:      "Consul is overloaded",
+			before:    failing(sessionCreates, rateLimited),
+			wantErr:   "slow down",
+			wantErrIs: unavailable,
+		},
+		{
+			name:      "Consul does not answer",
+			before:    failing(sessionCreates, hang),
+			wantErr:   "no answer",
+			wantErrIs: unavailable,
+		},
+		{
+			name:      "the other datacenter has no healthy server",
+			dc2Nodes:  []exectest.Option{exectest.Node("far", down)},
+			options:   options{consulexec.WithDatacenter("dc2")},
+			wantErr:   `"dc2"`,
+			wantErrIs: unavailable,
+		},
+		{
+			name:      "the catalog fails",
+			before:    failing(healthReads, noLeader),
+			wantErr:   "No cluster leader",
+			wantErrIs: unavailable,
+		},
+		{
+			name:      "the job can't be written",
+			before:    failing(kvWrites, rpcEOF),
+			wantErr:   "EOF",
+			wantErrIs: unavailable,
+		},
+		{
+			name:       "the event can't be sent",
+			before:     failing(eventFires, refuse),
+			wantStates: "a: skipped",
+			wantErr:    "connection refused",
+			wantErrIs:  unavailable,
+		},
+		{
+			name:       "the event of a run with an ID is denied",
+			options:    options{withID},
+			before:     failing(eventFires, deny),
+			wantStates: "a: skipped",
+			wantErr:    "event:write",
+			wantErrIs:  []error{consulexec.ErrPermissionDenied},
+		},
+		{
+			name:      "the record of an ID is denied",
+			options:   options{withID},
+			before:    failing(transactions, denyOneOperation),
+			wantErr:   "key:write",
+			wantErrIs: []error{consulexec.ErrPermissionDenied},
+		},
+	})
+}
+
+// An event may have gone out, so errors.Is must not find ErrUnavailable.
+func TestFailureAfterTheFirstEventEndsTheRunWithItsCause(t *testing.T) {
+	runWithBrokenConsul(t, []scenario{
+		{
+			name:       "events are rate limited",
+			before:     failing(eventFires, rateLimited),
+			wantStates: "a: no response",
+			wantErr:    "slow down",
+		},
+		{
+			name:       "events are not confirmed",
+			before:     failing(eventFires, rpcEOF),
+			wantStates: "a: no response",
+			wantErr:    "EOF",
+		},
+		{
+			name:       "a gateway swallows events",
+			before:     failing(eventFires, exectest.Respond(410, "<html>Gone</html>")),
+			wantStates: "a: no response",
+			wantErr:    "Gone",
+		},
+		{
+			name:       "listings fail",
+			before:     failing(kvReads, rpcEOF),
+			wantStates: "a: running",
+			wantErr:    "EOF",
+		},
+		{
+			name:       "transactions fail",
+			before:     failing(transactions, rpcEOF),
+			wantStates: "a: lost",
+			wantErr:    "EOF",
+		},
+		{
+			name:       "renewals are refused",
+			before:     failing(sessionRenewals, refuse),
+			wantStates: "a: running",
+			wantErr:    "session lost",
+		},
+		{
+			name:       "renewals hang",
+			before:     failing(sessionRenewals, hang),
+			wantStates: "a: running",
+			wantErr:    "session lost",
+		},
+		{
+			name:       "the session is destroyed",
+			onCall:     "ack a",
+			do:         (*cluster).destroySessions,
+			wantStates: "a: running",
+			wantErr:    "session lost",
+		},
+		{
+			name:       "the session in another datacenter is destroyed",
+			dc2Nodes:   []exectest.Option{testutil.Node("far", runsForever)},
+			options:    options{consulexec.WithDatacenter("dc2")},
+			onCall:     "ack far",
+			do:         (*cluster).destroySessions,
+			wantStates: "far: running",
+			wantErr:    `its node "far"`,
+		},
+		{
+			name:        "listings fail in each new session",
+			options:     options{withRecovery},
+			before:      failing(kvReads, rpcEOF),
+			wantStates:  "a: lost",
+			wantErr:     "EOF",
+			minDuration: time.Minute,
+			maxDuration: 2 * time.Minute,
+		},
+		{
+			name:        "all requests hang after the ack",
+			options:     options{withRecovery},
+			onCall:      "ack a",
+			do:          failing(allRequests, hang),
+			wantStates:  "a: running",
+			wantErr:     "session lost",
+			maxDuration: 2 * time.Minute,
+		},
+	})
+}
+
+func TestRunSurvivesAnOutageIfItsSessionDoes(t *testing.T) {
+	outages := []struct {
+		name   string
+		action exectest.Action
+	}{
+		{name: "connections refused", action: refuse},
+		{name: "no leader", action: noLeader},
+		{name: "RPC errors", action: rpcEOF},
+		{name: "rate limited", action: rateLimited},
+		{name: "no answer", action: hang},
+		{name: "gateway without a route", action: exectest.Respond(404, "<html>404 page not found</html>")},
+		{name: "gateway reloads", action: exectest.Respond(503, "<html>reloading</html>")},
+	}
+	nodes := []nodeSpec{node("a", testutil.Counts(600)), node("b", succeeds)}
+
+	var scenarios []scenario
+	for _, outage := range outages {
+		for _, length := range []time.Duration{7 * time.Second, 20 * time.Second} {
+			scenarios = append(scenarios, scenario{
+				name:        outage.name + " for " + length.String(),
+				nodes:       nodes,
+				onCall:      "ack a",
+				do:          aSecondLater(failingFor(length, allRequests, outage.action)),
+				wantStates:  "a: exit 0, b: exit 0",
+				maxDuration: 5 * time.Minute,
+			})
+		}
+		scenarios = append(scenarios, scenario{
+			name:           outage.name + " for longer than the session lives",
+			nodes:          nodes,
+			onCall:         "exit b 0",
+			do:             aSecondLater(failingFor(2*time.Minute, allRequests, outage.action)),
+			wantStates:     "a: running, b: exit 0",
+			wantErr:        "session lost",
+			cleanUpMayFail: true,
+		})
+	}
+	runScenarios(t, scenarios)
+}
+
+func TestRunWaitsOutAFailureAtItsStart(t *testing.T) {
+	emptyWithoutLeader := func(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
+		w.Header().Set("X-Consul-Index", "7")
+		w.Header().Set("X-Consul-KnownLeader", "false")
+		io.WriteString(w, "[]")
+	}
+	unknownToken := exectest.Respond(403, "rpc error making call: ACL not found")
+
+	runScenarios(t, []scenario{
+		{
+			name:       "the catalog fails",
+			before:     failingFor(8*time.Second, healthReads, noLeader),
+			wantStates: "a: exit 0",
+		},
+		{
+			name:       "the catalog is empty without a leader",
+			before:     failingFor(4*time.Second, exectest.Path("GET", "/v1/health/state/any"), emptyWithoutLeader),
+			wantStates: "a: exit 0",
+		},
+		{
+			name:       "a new token is not replicated yet",
+			before:     failingFor(3*time.Second, allRequests, unknownToken),
+			wantStates: "a: exit 0",
+		},
+		{
+			name: "the first events are rate limited",
+			before: func(c *cluster) {
+				c.failTimes(2, eventFires, exectest.Respond(500, "RPC rate limit exceeded"))
+			},
+			wantStates: "a: exit 0",
+		},
+	})
+}
+
+// While Consul takes more than a second for each write, agents are late too. If it
+// stays that slow, the run still ends.
+func TestSlowWritesDoNotCountAsSilence(t *testing.T) {
+	slowWritesFor := func(d time.Duration) func(*cluster) {
+		return func(c *cluster) {
+			remove := c.Fault(exectest.Fault{Match: transactions, Delay: 1200 * time.Millisecond})
+			time.AfterFunc(d, remove)
+		}
+	}
+	lateAck := []nodeSpec{node("a", succeeds, exectest.AckAfter(20*time.Second))}
+	noHeartbeats := []nodeSpec{node("a", sleepsUnreported(time.Hour))}
+
+	runScenarios(t, []scenario{
+		{
+			name:       "the job is not offered again",
+			nodes:      lateAck,
+			before:     slowWritesFor(20 * time.Second),
+			wantStates: "a: exit 0",
+			maxEvents:  1,
+		},
+		{
+			name:       "the ack timeout waits",
+			nodes:      lateAck,
+			options:    options{consulexec.WithAckTimeout(time.Second)},
+			before:     slowWritesFor(20 * time.Second),
+			wantStates: "a: exit 0",
+		},
+		{
+			name:       "a run without discovery waits",
+			nodes:      lateAck,
+			options:    options{consulexec.WithoutDiscovery()},
+			before:     slowWritesFor(20 * time.Second),
+			wantStates: "a: exit 0",
+		},
+		{
+			name:        "a node is lost later",
+			nodes:       noHeartbeats,
+			before:      slowWritesFor(25 * time.Second),
+			wantStates:  "a: lost",
+			wantErr:     "silent for 15",
+			minDuration: 34 * time.Second,
+		},
+		{
+			name:        "a status query goes out later",
+			nodes:       []nodeSpec{node("a", sleepsUnreported(0))},
+			options:     options{withRecovery},
+			before:      slowWritesFor(25 * time.Second),
+			wantStates:  "a: exit 0",
+			minDuration: 34 * time.Second,
+		},
+		{
+			name:        "the run ends even if writes stay slow",
+			nodes:       []nodeSpec{node("a", succeeds, execDisabled)},
+			before:      slowWritesFor(time.Hour),
+			wantStates:  "a: no response",
+			wantErr:     "no response",
+			minDuration: 30 * time.Second,
+		},
+		{
+			name:       "commands are killed even if writes stay slow",
+			nodes:      noHeartbeats,
+			options:    options{killOnCancel},
+			timeout:    10 * time.Second,
+			before:     slowWritesFor(time.Hour),
+			wantStates: "a: killed",
+			wantErr:    "killed on 1",
+			wantErrIs:  []error{context.DeadlineExceeded},
+		},
+	})
+}

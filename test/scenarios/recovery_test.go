@@ -1,0 +1,312 @@
+package scenarios
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/test/testutil"
+)
+
+var (
+	withRecovery     = consulexec.WithRecovery(time.Minute)
+	withLongRecovery = consulexec.WithRecovery(10 * time.Minute)
+
+	// printsForTwoMinutes prints numbers, so that a gap or a repetition shows.
+	printsForTwoMinutes = testutil.Counts(400)
+)
+
+func TestRecoveryAfterAnAgentFails(t *testing.T) {
+	runScenarios(t, []scenario{
+		{
+			name:       "the agent gives up",
+			nodes:      []nodeSpec{node("a", sleepsUnreported(30*time.Second))},
+			options:    options{withRecovery},
+			wantStates: "a: exit 0",
+		},
+		{
+			name:        "the agent restarts",
+			nodes:       []nodeSpec{node("a", printsForTwoMinutes), node("b", succeeds)},
+			options:     options{withRecovery},
+			onCall:      "ack a",
+			do:          aSecondLater(func(c *cluster) { c.killFor(time.Second, "a") }),
+			wantStates:  "a: exit 0, b: exit 0",
+			maxDuration: 5 * time.Minute,
+		},
+		{
+			name:    "the agent is dead for a minute",
+			nodes:   []nodeSpec{node("a", sleeps(4*time.Minute))},
+			options: options{withLongRecovery},
+			onCall:  "ack a",
+			do: func(c *cluster) {
+				c.killFor(65*time.Second, "a")
+				// A failed look-up must not count as a sign that the agent is back.
+				time.AfterFunc(20*time.Second, func() { c.failFor(40*time.Second, healthReads, noLeader) })
+			},
+			wantStates:  "a: exit 0",
+			maxDuration: 5 * time.Minute,
+			maxEvents:   3,
+		},
+		{
+			name:    "the agent dies permanently",
+			nodes:   []nodeSpec{node("server", succeeds), node("a", sleeps(time.Hour))},
+			options: options{withRecovery},
+			onCall:  "ack a",
+			do: func(c *cluster) {
+				c.Kill("a")
+				c.failFor(15*time.Second, healthReads, refuse)
+				time.AfterFunc(10*time.Second, c.destroySessions)
+			},
+			wantStates:  "a: lost, server: exit 0",
+			wantErr:     "critical",
+			maxDuration: 3 * time.Minute,
+		},
+	})
+}
+
+func TestRecoveryAfterTheSessionIsLost(t *testing.T) {
+	longAndShort := []nodeSpec{node("a", printsForTwoMinutes), node("b", succeeds)}
+
+	runScenarios(t, []scenario{
+		{
+			name:        "once",
+			nodes:       longAndShort,
+			options:     options{withRecovery},
+			onCall:      "ack a",
+			do:          aSecondLater((*cluster).destroySessions),
+			wantStates:  "a: exit 0, b: exit 0",
+			maxDuration: 5 * time.Minute,
+		},
+		{
+			name:    "again and again",
+			nodes:   longAndShort,
+			options: options{withRecovery},
+			onCall:  "ack a",
+			do: aSecondLater(func(c *cluster) {
+				for i := range 5 {
+					time.AfterFunc(time.Duration(7*i)*time.Second, c.destroySessions)
+				}
+			}),
+			wantStates:  "a: exit 0, b: exit 0",
+			maxDuration: 5 * time.Minute,
+		},
+		{
+			name:    "during an outage",
+			nodes:   longAndShort,
+			options: options{withRecovery},
+			onCall:  "ack a",
+			do: aSecondLater(func(c *cluster) {
+				c.destroySessions()
+				c.failFor(25*time.Second, allRequests, noLeader)
+			}),
+			wantStates:  "a: exit 0, b: exit 0",
+			maxDuration: 5 * time.Minute,
+		},
+		{
+			name:    "during a slow callback, before an outage",
+			nodes:   []nodeSpec{node("a", printsForTwoMinutes)},
+			options: options{withRecovery},
+			onCall:  "ack a",
+			do: func(c *cluster) {
+				c.destroySessions()
+				time.Sleep(time.Minute)
+				c.failFor(10*time.Second, allRequests, refuse)
+			},
+			wantStates:  "a: exit 0",
+			maxDuration: 5 * time.Minute,
+		},
+		{
+			name:    "just before a fenced node is offered the job again",
+			nodes:   []nodeSpec{node("a", succeeds, exectest.MissEvents(1))},
+			options: options{withRecovery},
+			onCall:  "submit",
+			do: func(c *cluster) {
+				c.failTimes(1, kvWrites, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+					c.destroySessions()
+					next.ServeHTTP(w, r)
+				})
+			},
+			wantStates: "a: exit 0",
+		},
+		{
+			name:    "after a first event that only seems to fail",
+			nodes:   []nodeSpec{node("a", exectest.Answer("up\n", 3))},
+			options: options{withRecovery},
+			before: func(c *cluster) {
+				c.failTimes(1, eventFires, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+					executeUnanswered(r, next)
+					time.Sleep(time.Second) // the node runs the command
+					c.destroySessions()
+					noLeader(w, r, next)
+				})
+			},
+			wantStates: "a: exit 3",
+			wantErr:    "1 of 1 nodes failed: a: exit status 3",
+		},
+		{
+			name:    "and the node reboots before its ack is read",
+			options: options{withRecovery},
+			before: func(c *cluster) {
+				c.failTimes(1, eventFires, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+					next.ServeHTTP(w, r)
+					time.Sleep(time.Second) // the node runs the command
+					c.destroySessions()
+					c.Reboot("a")
+				})
+			},
+			wantStates: "a: lost",
+			wantErr:    "may have run",
+		},
+		{
+			name:        "and WithMaxNodes does not replace a node in doubt",
+			nodes:       []nodeSpec{node("a", succeeds, execDisabled), node("b", succeeds)},
+			options:     options{withRecovery, consulexec.WithMaxNodes(1)},
+			onCall:      "submit",
+			do:          (*cluster).destroySessions,
+			wantStates:  "a: lost, b: skipped",
+			wantErr:     "may have run",
+			maxDuration: 2 * time.Minute,
+		},
+	})
+}
+
+func TestRecoveryIgnoresCopiesOfEvents(t *testing.T) {
+	printsMuch := prints(slices.Repeat([]string{strings.Repeat("x", 4096)}, 30)...)
+
+	runScenarios(t, []scenario{
+		{
+			name: "a copy arrives after the command's end",
+			nodes: []nodeSpec{
+				node("a", sleepsUnreported(0), exectest.AckAfter(time.Second), exectest.RepeatEvents(1)),
+				node("off", succeeds, execDisabled),
+			},
+			options:    options{withRecovery, consulexec.WithAckTimeout(20 * time.Second)},
+			wantStates: "a: exit 0, off: no response",
+			wantErr:    "off: no response",
+		},
+		{
+			name: "a copy of each event arrives while the command prints",
+			nodes: []nodeSpec{
+				node("a", printsMuch, exectest.AckAfter(500*time.Millisecond), exectest.RepeatEvents(1)),
+				node("slow", succeeds, exectest.AckAfter(1500*time.Millisecond)),
+			},
+			options:    options{withRecovery},
+			wantStates: "a: exit 0, slow: exit 0",
+			maxEvents:  6,
+		},
+	})
+}
+
+func TestRecoveryWaitsForConsulUpToItsLimit(t *testing.T) {
+	silent := []nodeSpec{node("a", succeeds, execDisabled)}
+	loseSessionPermanently := func(c *cluster) {
+		c.fail(sessionCreates, noLeader)
+		c.destroySessions()
+	}
+
+	runScenarios(t, []scenario{
+		{
+			name:        "Consul is unreachable for five minutes",
+			nodes:       []nodeSpec{node("a", sleeps(8*time.Minute))},
+			options:     options{withLongRecovery},
+			onCall:      "ack a",
+			do:          failingFor(5*time.Minute, allRequests, refuse),
+			wantStates:  "a: exit 0",
+			maxDuration: time.Hour,
+		},
+		{
+			name:           "Consul is unreachable permanently",
+			nodes:          []nodeSpec{node("a", sleeps(time.Hour))},
+			options:        options{withLongRecovery},
+			onCall:         "ack a",
+			do:             failing(allRequests, refuse),
+			wantStates:     "a: running",
+			wantErr:        "session lost",
+			minDuration:    10 * time.Minute,
+			maxDuration:    11 * time.Minute,
+			cleanUpMayFail: true,
+		},
+		{
+			name:        "without a new session a silent node is lost",
+			nodes:       silent,
+			options:     options{withRecovery},
+			onCall:      "submit",
+			do:          loseSessionPermanently,
+			wantStates:  "a: lost",
+			wantErr:     "no new one",
+			maxDuration: 2 * time.Minute,
+		},
+		{
+			name:        "without a new session the record of an ID clears a silent node",
+			nodes:       silent,
+			options:     options{withRecovery, withID},
+			onCall:      "submit",
+			do:          loseSessionPermanently,
+			wantStates:  "a: no response",
+			wantErr:     "no new one",
+			maxDuration: 2 * time.Minute,
+		},
+		{
+			name:           "no event goes out",
+			options:        options{withRecovery},
+			before:         failing(eventFires, noLeader),
+			wantStates:     "a: no response",
+			wantErr:        "No cluster leader",
+			cleanUpMayFail: true,
+		},
+	})
+}
+
+// The node's shell can't start a process for the status query. Its complaint is not an
+// answer, and must not become part of the output.
+func TestFailedStatusQueryIsRepeated(t *testing.T) {
+	command := func(ctx context.Context, j *exectest.Job) int {
+		if j.Command == "broken query" {
+			io.WriteString(j.Output, "sh: 1: Cannot fork\n")
+			return 2
+		}
+		return prints("up\n", "down\n")(ctx, j)
+	}
+	breakQuery := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		r.Body = io.NopCloser(strings.NewReader(`{"Command": "broken query", "Wait": 2000000000}`))
+		next.ServeHTTP(w, r)
+	}
+
+	tests := []struct {
+		name       string
+		failures   int
+		wantStates string
+		wantOutput string
+	}{
+		{name: "it fails twice", failures: 2, wantStates: "a: exit 0", wantOutput: "up\ndown\n"},
+		{name: "it always fails", failures: 1000, wantStates: "a: lost", wantOutput: "up\n"},
+	}
+	nodes := []exectest.Option{testutil.Node("a", command)}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			testutil.Bubble(t, nodes, func(t *testing.T, srv *exectest.Server) {
+				loseSession := consulexec.OnOutput(func(_ string, output []byte) {
+					if string(output) == "up\n" {
+						srv.DestroySession(srv.Sessions()[0])
+						srv.Fault(exectest.Fault{Match: kvWrites, Times: test.failures, Do: breakQuery})
+					}
+				})
+
+				client := consulexec.WithClient(srv.Client())
+				result, _ := consulexec.Run(t.Context(), "x", client, withRecovery, loseSession)
+
+				checkStates(t, result, test.wantStates)
+				if got := string(result.Nodes[0].Output); got != test.wantOutput {
+					t.Errorf("the output is %q, want %q", got, test.wantOutput)
+				}
+			})
+		})
+	}
+}

@@ -1,0 +1,285 @@
+package scenarios
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/test/testutil"
+)
+
+// Thirty runs share a client. Their events go out no faster than gossip carries them,
+// even if all runs become ready at the same moment.
+func TestConcurrentRunsShareTheEventRateLimit(t *testing.T) {
+	tests := []struct {
+		name      string
+		command   exectest.Handler
+		options   options
+		before    func(*cluster)
+		timeout   time.Duration
+		wantState consulexec.State
+	}{
+		{
+			name:      "all start at once",
+			command:   succeeds,
+			options:   options{consulexec.WithAckTimeout(time.Second)},
+			timeout:   time.Hour,
+			wantState: consulexec.StateExited,
+		},
+		{
+			name:      "all wait for a leader",
+			command:   succeeds,
+			before:    failingFor(4*time.Second, sessionCreates, noLeader),
+			timeout:   time.Hour,
+			wantState: consulexec.StateExited,
+		},
+		{
+			name:      "all wait for the lock of one ID",
+			command:   sleeps(30 * time.Second),
+			options:   options{withID},
+			timeout:   time.Hour,
+			wantState: consulexec.StateExited,
+		},
+		{
+			name:      "all kill their commands at once",
+			command:   runsForever,
+			options:   options{killOnCancel},
+			timeout:   time.Minute,
+			wantState: consulexec.StateKilled,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			withCluster(t, []nodeSpec{node("a", test.command)}, func(t *testing.T, c *cluster) {
+				if test.before != nil {
+					test.before(c)
+				}
+				ctx, cancel := context.WithTimeout(t.Context(), test.timeout)
+				defer cancel()
+
+				opts := slices.Concat(test.options, options{c.client()})
+				var runs sync.WaitGroup
+				for range 30 {
+					runs.Go(func() {
+						result, err := consulexec.Run(ctx, "x", opts...)
+						if len(result.Nodes) != 1 || result.Nodes[0].State != test.wantState {
+							t.Errorf("got %q, want a: %v; error: %v", testutil.States(result), test.wantState, err)
+						}
+					})
+				}
+				runs.Wait()
+
+				c.checkEventRate()
+			})
+		})
+	}
+}
+
+// checkEventRate checks that no more than 20 events went out within half a second.
+func (c *cluster) checkEventRate() {
+	c.t.Helper()
+	const events, window = 20, 500 * time.Millisecond
+
+	fired := c.eventTimes()
+	for i := events; i < len(fired); i++ {
+		if took := fired[i].Sub(fired[i-events]); took < window {
+			c.t.Fatalf("events %d to %d of %d went out in %v, want at least %v", i-events, i, len(fired), took, window)
+		}
+	}
+}
+
+// eventTimes returns when the requests to fire an event arrived.
+func (c *cluster) eventTimes() []time.Time {
+	var times []time.Time
+	for _, r := range c.Requests() {
+		if strings.HasPrefix(r.Path, "/v1/event/fire/") {
+			times = append(times, r.Time)
+		}
+	}
+	return times
+}
+
+// Hundreds of new runs queue for their first event. A rolling run that has started, and
+// one that has to kill its command, do not wait behind them.
+func TestStartedRunsDoNotQueueBehindNewOnes(t *testing.T) {
+	t.Parallel()
+	nodes := []nodeSpec{node("a", succeeds), node("b", succeeds), node("c", succeeds), node("d", runsForever)}
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		client := c.client()
+		began := time.Now()
+		var runs sync.WaitGroup
+		start := func(ctx context.Context, name string, limit time.Duration, opts ...consulexec.Option) {
+			runs.Go(func() {
+				_, err := consulexec.Run(ctx, "x", append(opts, client)...)
+				if took := time.Since(began); took > limit {
+					t.Errorf("%s took %v, want at most %v", name, took, limit)
+				}
+				if err != nil && !errors.Is(err, context.DeadlineExceeded) {
+					t.Errorf("%s failed: %v", name, err)
+				}
+			})
+		}
+
+		start(t.Context(), "the rolling run", 3*time.Second, consulexec.WithNodes("a", "b", "c"), oneAtATime)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		start(ctx, "the run that kills", 4*time.Second, consulexec.WithNodes("d"), killOnCancel)
+		synctest.Wait()
+
+		for range 300 {
+			start(t.Context(), "a new run", time.Minute, consulexec.WithNodes("a"))
+		}
+		runs.Wait()
+
+		if took := time.Since(began); took < 10*time.Second {
+			t.Errorf("all runs took only %v, want a queue of at least 10s for this test to mean anything", took)
+		}
+	})
+}
+
+// Hundreds of requests hang, in two datacenters. A run with the same client must still
+// be able to renew its session.
+func TestHangingRequestsDoNotStarveARun(t *testing.T) {
+	t.Parallel()
+	dc2 := exectest.Datacenter("dc2", exectest.Node("far"))
+
+	withCluster(t, []nodeSpec{node("a", sleeps(2*time.Minute))}, func(t *testing.T, c *cluster) {
+		client := c.client()
+		c.fail(func(r *http.Request) bool { return healthReads(r) && fromToken("hangs")(r) }, hang)
+
+		var others sync.WaitGroup
+		defer others.Wait()
+		for i := range 400 {
+			opts := options{client, consulexec.WithToken("hangs")}
+			if i%2 == 0 {
+				opts = append(opts, consulexec.WithDatacenter("dc2"))
+			}
+			e := newExec(t, opts...)
+			others.Go(func() {
+				time.Sleep(5 * time.Second)
+				if _, err := e.Targets(t.Context()); err == nil {
+					t.Error("Targets succeeded, want its request to hang and fail")
+				}
+			})
+		}
+
+		_, err := consulexec.Run(t.Context(), "x", withRunToken(client)...)
+		checkNoError(t, err)
+	}, dc2)
+}
+
+func TestHundredsOfNamesNeedFewEventsAndReachNoOtherNode(t *testing.T) {
+	t.Parallel()
+	var nodes []nodeSpec
+	var selected, others []string
+	for i := range 600 {
+		name := fmt.Sprintf("web-%04d.eu-west-1.example.com", 3*i)
+		selected = append(selected, name)
+		others = append(others, "not-"+name)
+		nodes = append(nodes, node(name, succeeds), node("not-"+name, succeeds))
+	}
+
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		_, err := c.run(consulexec.WithNodes(selected...))
+
+		checkNoError(t, err)
+		c.checkTimesRun(600, selected...)
+		c.checkTimesRun(0, others...)
+		if events := c.countEvents(); events > 6 {
+			t.Errorf("the run fired %d events, want at most 6", events)
+		}
+	})
+}
+
+// The nodes' names have nothing in common, so naming them would take dozens of events.
+func TestOneEventQueriesOrKillsHundredsOfNodes(t *testing.T) {
+	web := hashNamedNodes(400, sleeps(time.Minute), func(int) exectest.NodeOption {
+		return exectest.WithService("web")
+	})
+	// These agents answer one after the other, as if Consul were busy with their writes.
+	herd := hashNamedNodes(1000, sleeps(time.Hour), func(i int) exectest.NodeOption {
+		return exectest.AckAfter(time.Duration(i) * 8 * time.Millisecond)
+	})
+	server, quick := node("server", succeeds), node("quick", succeeds)
+
+	deregisterServiceAndCancel := func(c *cluster) {
+		filtersByService := func(r *http.Request) bool { return eventFires(r) && r.URL.Query().Has("service") }
+		c.fail(filtersByService, exectest.Respond(200, "{}")) // no node matches the event
+		c.cancel()
+	}
+
+	runScenarios(t, []scenario{
+		{
+			name:        "a status query after a lost session",
+			nodes:       slices.Concat([]nodeSpec{server}, web, []nodeSpec{quick}),
+			options:     options{withRecovery, consulexec.WithoutServers()},
+			onCall:      "exit quick 0",
+			do:          aSecondLater((*cluster).destroySessions),
+			wantStates:  allInState(web, "exit 0") + ", quick: exit 0",
+			maxEvents:   3,
+			maxDuration: 2 * time.Minute,
+		},
+		{
+			name:       "a kill",
+			nodes:      slices.Concat(web, []nodeSpec{quick}),
+			options:    options{killOnCancel},
+			onCall:     "exit quick 0",
+			do:         aSecondLater(cancelRun),
+			wantStates: allInState(web, "killed") + ", quick: exit 0",
+			wantErr:    "killed on 400 of 401 nodes",
+			wantErrIs:  []error{context.Canceled},
+			maxEvents:  2,
+		},
+		{
+			name:       "a kill whose answers come slowly",
+			nodes:      herd,
+			options:    options{killOnCancel},
+			timeout:    10 * time.Second,
+			wantStates: allInState(herd, "killed"),
+			wantErr:    "killed on 1000 of 1000 nodes",
+			wantErrIs:  []error{context.DeadlineExceeded},
+			maxEvents:  2,
+		},
+		{
+			name:       "a kill falls back to names if the selected service is gone",
+			nodes:      web,
+			options:    options{consulexec.WithServiceIDRegexp("web"), killOnCancel},
+			onCall:     "submit",
+			do:         aSecondLater(deregisterServiceAndCancel),
+			wantStates: allInState(web, "killed"),
+			wantErr:    "killed on 400 of 400 nodes",
+			wantErrIs:  []error{context.Canceled},
+		},
+	})
+}
+
+// hashNamedNodes returns nodes whose names are hashes, sorted by name.
+func hashNamedNodes(count int, command exectest.Handler, agent func(i int) exectest.NodeOption) []nodeSpec {
+	var nodes []nodeSpec
+	for i := range count {
+		name := fmt.Sprintf("%x", sha256.Sum256(fmt.Append(nil, i)))
+		nodes = append(nodes, node(name, command, agent(i)))
+	}
+	slices.SortFunc(nodes, func(a, b nodeSpec) int { return strings.Compare(a.name, b.name) })
+	return nodes
+}
+
+// allInState returns the wantStates of nodes that all have the same state.
+func allInState(nodes []nodeSpec, state string) string {
+	var states []string
+	for _, n := range nodes {
+		states = append(states, n.name+": "+state)
+	}
+	return strings.Join(states, ", ")
+}

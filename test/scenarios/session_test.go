@@ -1,0 +1,94 @@
+package scenarios
+
+import (
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+// The session names the run and its host. It has no health checks, whose failure would
+// end it, and it has the shortest TTL that the servers allow.
+func TestSessionIsNamedAndHasNoChecks(t *testing.T) {
+	t.Parallel()
+	withCluster(t, []nodeSpec{node("a", succeeds)}, func(t *testing.T, c *cluster) {
+		const ttlTooShort = "Invalid Session TTL '15000000000', must be between [40s=24h0m0s]"
+		c.failTimes(1, sessionCreates, exectest.Respond(500, ttlTooShort))
+
+		var sessions []*api.SessionEntry
+		result, err := c.run(consulexec.OnAck(func(string) {
+			sessions, _, _ = c.Client().Session().List(nil)
+		}))
+		checkNoError(t, err)
+		if len(sessions) != 1 {
+			t.Fatalf("the run has %d sessions, want 1", len(sessions))
+		}
+
+		session := sessions[0]
+		host, _ := os.Hostname()
+		if !strings.Contains(session.Name, result.ID) || !strings.Contains(session.Name, host) {
+			t.Errorf("the session's name is %q, want one with the run %q and the host %q",
+				session.Name, result.ID, host)
+		}
+		if checks := append(session.Checks, session.NodeChecks...); len(checks) > 0 {
+			t.Errorf("the session has the checks %q, want none", checks)
+		}
+		checkText(t, "the session's TTL", session.TTL, "40s")
+
+		if n := len(c.Requests()); n > 25 {
+			t.Errorf("a run on one node made %d requests, want at most 25", n)
+		}
+		if n := c.countRequests("GET", "/v1/health/state/critical"); n > 0 {
+			t.Errorf("the run looked for failed agents %d times, want never while no node is silent", n)
+		}
+	})
+}
+
+// A fence holds only while both sessions and the job exist. Without them, the run must
+// not claim that a silent node can never run the command.
+func TestRunFailsIfFencesCannotHold(t *testing.T) {
+	silent := node("off", succeeds, execDisabled)
+	destroyFenceSession := func(c *cluster) {
+		job := c.Keys("_rexec/")[0] // has the ID of the run's own session
+		for _, id := range c.Sessions() {
+			if !strings.Contains(job, id) {
+				c.DestroySession(id)
+			}
+		}
+	}
+
+	runScenarios(t, []scenario{
+		{
+			name:  "the session is lost just before the ack timeout",
+			nodes: []nodeSpec{node("a", succeeds), silent},
+			before: func(c *cluster) {
+				c.Fault(exectest.Fault{Match: sessionRenewals, Delay: 300 * time.Millisecond})
+				time.AfterFunc(4900*time.Millisecond, c.destroySessions)
+			},
+			wantStates: "a: exit 0, off: lost",
+			wantErr:    "session lost",
+		},
+		{
+			name:        "the fence session is lost",
+			nodes:       []nodeSpec{node("a", sleeps(time.Minute)), silent},
+			onCall:      "no-response off",
+			do:          destroyFenceSession,
+			wantStates:  "a: running, off: no response",
+			wantErr:     "session lost",
+			maxDuration: 12 * time.Second,
+		},
+		{
+			name:       "the job is deleted",
+			nodes:      []nodeSpec{node("a", runsForever), silent},
+			onCall:     "ack a",
+			do:         func(c *cluster) { c.Delete("_rexec/" + c.Sessions()[0] + "/job") },
+			wantStates: "a: running, off: lost",
+			wantErr:    "fence nodes under",
+		},
+	})
+}

@@ -1,0 +1,569 @@
+package scenarios
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/test/testutil"
+)
+
+// A selectionTest selects nodes of the cluster that runSelectionTests describes.
+type selectionTest struct {
+	name    string
+	options options
+	before  func(*cluster)
+
+	wantTargets string // of Exec.Targets and EventTargets, separated by spaces
+	wantStates  string
+	wantErr     string // of both Targets and Run
+	wantErrIs   []error
+	maxEvents   int
+}
+
+// runSelectionTests calls Targets and then Run for each test, on a cluster of its own.
+func runSelectionTests(t *testing.T, tests []selectionTest) {
+	t.Helper()
+	rack := func(name string) exectest.NodeOption {
+		return exectest.WithMeta(map[string]string{"rack": name})
+	}
+	// The instances of the service web have IDs that differ from its name.
+	nodes := []nodeSpec{
+		node("server", succeeds),
+		node("web-1", succeeds, rack("a"), exectest.WithNamedService("_nomad-1", "web", "v1")),
+		node("web-2", succeeds, rack("b"), exectest.WithNamedService("_nomad-2", "web", "v2")),
+		node("web-3", succeeds, rack("b"), exectest.WithNamedService("_nomad-3", "web", "v1")),
+		node("down", succeeds, rack("b"), down, exectest.WithNamedService("_nomad-5", "web")),
+		node("no-agent", succeeds, exectest.External()),
+	}
+
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			dc2 := exectest.Datacenter("dc2", exectest.Node("server"), testutil.Node("far", succeeds))
+			withCluster(t, nodes, test.run, dc2)
+		})
+	}
+}
+
+func (test selectionTest) run(t *testing.T, c *cluster) {
+	c.SetHealth("web-3", "web", "warning")
+	if test.before != nil {
+		test.before(c)
+	}
+
+	e := newExec(t, append(withRunToken(test.options...), c.client())...)
+	targets, err := e.Targets(t.Context())
+	checkText(t, "the result of Targets", strings.Join(targets, " "), test.wantTargets)
+	checkErrorText(t, err, test.wantErr)
+	checkErrorIs(t, err, test.wantErrIs...)
+
+	rec := c.runScenario(scenario{
+		options:    test.options,
+		wantStates: test.wantStates,
+		wantErr:    test.wantErr,
+		wantErrIs:  test.wantErrIs,
+		maxEvents:  test.maxEvents,
+	})
+	if !slices.Equal(rec.Targets, targets) {
+		t.Errorf("EventTargets has %q, want what Targets returned: %q", rec.Targets, targets)
+	}
+}
+
+func TestOptionsSelectTheTargets(t *testing.T) {
+	runSelectionTests(t, []selectionTest{
+		{
+			name:        "all agents by default",
+			wantTargets: "server web-1 web-2 web-3",
+			wantStates:  "down: no response, server: exit 0, web-1: exit 0, web-2: exit 0, web-3: exit 0",
+			wantErr:     "is down",
+		},
+		{
+			name:        "names keep their order and count once",
+			options:     options{consulexec.WithNodes("web-3", "server", "web-3")},
+			wantTargets: "web-3 server",
+			wantStates:  "server: exit 0, web-3: exit 0",
+		},
+		{
+			name:        "names without a live agent are reported",
+			options:     options{consulexec.WithNodes("gone", "web-3", "down", "no-agent")},
+			wantTargets: "web-3",
+			wantStates:  "down: no response, gone: no response, no-agent: no response, web-3: exit 0",
+			wantErr:     "the catalog has no such agent",
+		},
+		{
+			name: "an unhealthy service is selected",
+			options: options{
+				consulexec.WithService("web"),
+				consulexec.WithNodes("web-1", "web-3", "server", "gone"),
+				consulexec.WithoutDown(),
+			},
+			wantTargets: "web-1 web-3",
+			wantStates:  "gone: no response, web-1: exit 0, web-3: exit 0",
+			wantErr:     "gone: ",
+		},
+		{
+			name:        "WithoutDown",
+			options:     options{consulexec.WithService("web"), consulexec.WithoutDown()},
+			wantTargets: "web-1 web-2 web-3",
+			wantStates:  "web-1: exit 0, web-2: exit 0, web-3: exit 0",
+		},
+		{
+			name: "a node must match all options",
+			options: options{
+				consulexec.WithFilter(`Meta.rack == "b" or Node == "web-1"`),
+				consulexec.WithService("web"),
+				consulexec.WithServiceIDRegexp("nomad"),
+				consulexec.WithTagRegexp("v"),
+				consulexec.WithNodeRegexp("2"),
+			},
+			wantTargets: "web-2",
+			wantStates:  "web-2: exit 0",
+		},
+		{
+			name:        "a later filter replaces an earlier one",
+			options:     options{consulexec.WithFilter("x"), consulexec.WithFilter("Node == server")},
+			wantTargets: "server",
+			wantStates:  "server: exit 0",
+		},
+		{
+			name:        "WithMaxNodes has all candidates as targets",
+			options:     options{consulexec.WithService("web"), consulexec.WithoutDown(), consulexec.WithMaxNodes(1)},
+			wantTargets: "web-1 web-2 web-3",
+			wantStates:  "web-1: exit 0, web-2: skipped, web-3: skipped",
+		},
+		{
+			name: "named nodes without the service are left out",
+			options: options{
+				consulexec.WithNodes("web-1", "server", "down"),
+				consulexec.WithServiceIDRegexp("nomad-[1-3]"),
+			},
+			wantTargets: "web-1",
+			wantStates:  "web-1: exit 0",
+		},
+		{
+			name:        "names without discovery",
+			options:     options{consulexec.WithNodes("web-2", "web-1"), consulexec.WithoutDiscovery()},
+			wantTargets: "web-2 web-1",
+			wantStates:  "web-1: exit 0, web-2: exit 0",
+		},
+		{
+			name:        "WithoutServers needs only one event",
+			options:     options{consulexec.WithoutServers()},
+			wantTargets: "web-1 web-2 web-3",
+			wantStates:  "down: no response, web-1: exit 0, web-2: exit 0, web-3: exit 0",
+			wantErr:     "is down",
+			maxEvents:   1,
+		},
+		{
+			name:        "WithoutServers wins over a name",
+			options:     options{consulexec.WithoutServers(), consulexec.WithNodes("server", "web-1")},
+			wantTargets: "web-1",
+			wantStates:  "web-1: exit 0",
+		},
+		{
+			name:        "in another datacenter",
+			options:     options{consulexec.WithDatacenter("dc2"), consulexec.WithFilter("Node != server")},
+			wantTargets: "far",
+			wantStates:  "far: exit 0",
+		},
+		{
+			name:        "with coordinates disabled",
+			options:     options{consulexec.WithFilter("Node == server")},
+			before:      failingAt("/v1/coordinate/", exectest.Respond(401, "Coordinate support disabled")),
+			wantTargets: "server",
+			wantStates:  "server: exit 0",
+		},
+		{
+			name:    "an invalid filter is an error",
+			options: options{consulexec.WithFilter(`Rack == "b"`), consulexec.WithNodes("web-1")},
+			wantErr: `WithFilter("Rack == \"b\""): is refused by Consul: Selector "Rack" is not valid`,
+		},
+	})
+}
+
+// failingAt makes the requests with this path prefix fail until the run has ended.
+func failingAt(prefix string, action exectest.Action) func(*cluster) {
+	return failing(exectest.Path("", prefix), action)
+}
+
+func TestSelectionWithoutALiveNodeIsErrNoTargets(t *testing.T) {
+	noTargets := []error{consulexec.ErrNoTargets}
+
+	runSelectionTests(t, []selectionTest{
+		{
+			name:      "no node matches",
+			options:   options{consulexec.WithFilter("Node == x")},
+			wantErr:   `no matching node is alive (WithFilter("Node == x"))`,
+			wantErrIs: noTargets,
+		},
+		{
+			name:       "all that match are down",
+			options:    options{consulexec.WithFilter("Node == down")},
+			wantStates: "down: no response",
+			wantErr:    `no matching node is alive (WithFilter("Node == down"))`,
+			wantErrIs:  noTargets,
+		},
+		{
+			name:       "all names are unknown or down",
+			options:    options{consulexec.WithNodes("web", "down")},
+			wantStates: "down: no response, web: no response",
+			wantErr:    "is down",
+			wantErrIs:  noTargets,
+		},
+		{
+			name:      "all that match are servers",
+			options:   options{consulexec.WithoutServers(), consulexec.WithNodeRegexp("server")},
+			wantErr:   "all that match are Consul's own servers",
+			wantErrIs: noTargets,
+		},
+		{
+			name:      "a service's name is given as its ID",
+			options:   options{consulexec.WithServiceIDRegexp("^web$")},
+			wantErr:   "IDs, not names",
+			wantErrIs: noTargets,
+		},
+		{
+			name:       "the services of a down node are hidden",
+			options:    options{consulexec.WithNodes("down"), consulexec.WithServiceIDRegexp("web")},
+			before:     failingAt("/v1/catalog/", deny),
+			wantStates: "down: no response",
+			wantErr:    "is down",
+			wantErrIs:  noTargets,
+		},
+	})
+}
+
+func TestNoNodeRunsIfTheTokenHidesWhatTheSelectionNeeds(t *testing.T) {
+	denied := []error{consulexec.ErrPermissionDenied}
+
+	runSelectionTests(t, []selectionTest{
+		{
+			name:      "the servers, for WithoutServers",
+			options:   options{consulexec.WithoutServers()},
+			before:    failingAt("/v1/catalog/service/consul", exectest.FilteredByACLs),
+			wantErr:   "WithoutServers: the nodes are not known",
+			wantErrIs: denied,
+		},
+		{
+			name:      "the health checks, for a filter",
+			options:   options{consulexec.WithFilter("Node != x")},
+			before:    failingAt("/v1/health/state/", deny),
+			wantErr:   "node:read",
+			wantErrIs: denied,
+		},
+		{
+			name:      "the nodes, for a filter with names",
+			options:   options{consulexec.WithFilter("Node != x"), consulexec.WithNodes("web-1")},
+			before:    failingAt("/v1/catalog/nodes", exectest.FilteredByACLs),
+			wantErr:   "node:read",
+			wantErrIs: denied,
+		},
+		{
+			name:      "the service",
+			options:   options{consulexec.WithService("web"), consulexec.WithNodes("web-1")},
+			before:    failingAt("/v1/catalog/service/web", exectest.FilteredByACLs),
+			wantErr:   `service:read on "web"`,
+			wantErrIs: denied,
+		},
+		{
+			name:      "the health checks, for a rolling run",
+			options:   options{oneAtATime},
+			before:    failingAt("/v1/health/", deny),
+			wantErr:   "WithConcurrency(1): the nodes are not known",
+			wantErrIs: denied,
+		},
+	})
+}
+
+// showOnly answers a request for health checks as if only the agents that match this
+// filter expression existed. Unlike exectest.FilteredByACLs, it does not say so.
+func showOnly(filter string) exectest.Action {
+	return func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		r.URL.RawQuery = "filter=" + url.QueryEscape(`CheckID == "serfHealth" and `+filter)
+		next.ServeHTTP(w, r)
+	}
+}
+
+// A run that does not know which nodes will answer ends after a period of silence. If
+// the caller has not asked for that, the error says so.
+func TestRunWithUnknownNodesEndsOnSilence(t *testing.T) {
+	const cannotTell = "can't tell which nodes may have run the command"
+	web := exectest.WithService("web")
+	byService := consulexec.WithServiceIDRegexp("web")
+	noDiscovery := consulexec.WithoutDiscovery()
+
+	// Node b acknowledges last. If only b is expected, its ack closes the dispatch.
+	a := node("a", succeeds, web)
+	b := node("b", prints("1", "2", "3"), web, exectest.AckAfter(100*time.Millisecond))
+	other := node("other", succeeds)
+
+	backForOneSecond := func(c *cluster) {
+		c.Fault(exectest.Fault{
+			Match: eventFires,
+			Do: func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+				c.Start("a")
+				time.AfterFunc(time.Second, func() { c.Kill("a") })
+				next.ServeHTTP(w, r)
+			},
+		})
+	}
+
+	runScenarios(t, []scenario{
+		{
+			name:        "WithoutDiscovery",
+			nodes:       []nodeSpec{a, b, other},
+			options:     options{byService, noDiscovery, consulexec.WithHeartbeat(4 * time.Second)},
+			wantStates:  "a: exit 0, b: exit 0",
+			minDuration: 4 * time.Second,
+		},
+		{
+			name:  "WithMinNodes ends the wait early",
+			nodes: []nodeSpec{a, b, other},
+			options: options{
+				byService,
+				noDiscovery,
+				consulexec.WithMinNodes(2),
+				consulexec.WithHeartbeat(time.Hour),
+			},
+			wantStates:  "a: exit 0, b: exit 0",
+			maxDuration: 5 * time.Second,
+		},
+		{
+			name:        "the token hides nodes",
+			nodes:       []nodeSpec{a, b, other},
+			options:     options{byService},
+			before:      failing(healthReads, exectest.FilteredByACLs),
+			wantStates:  "a: exit 0, b: exit 0",
+			wantErr:     cannotTell,
+			minDuration: 4 * time.Second,
+		},
+		{
+			name:        "the token hides services",
+			nodes:       []nodeSpec{a, b, other},
+			options:     options{byService},
+			before:      failing(exectest.Path("GET", "/v1/catalog/"), exectest.FilteredByACLs),
+			wantStates:  "a: exit 0, b: exit 0",
+			wantErr:     cannotTell,
+			minDuration: 4 * time.Second,
+		},
+		{
+			name:       "Consul hides a node without saying so",
+			nodes:      []nodeSpec{a, b},
+			before:     failing(healthReads, showOnly(`Node == "b"`)),
+			wantStates: "a: exit 0, b: exit 0",
+			wantErr: "a acknowledged the job, and was not selected: " +
+				"another program may have sent it the event, or the token hides it",
+		},
+		{
+			name:       "a node that has just joined is no error",
+			nodes:      []nodeSpec{a, b},
+			before:     func(c *cluster) { c.failTimes(3, healthReads, showOnly(`Node == "b"`)) },
+			wantStates: "a: exit 0, b: exit 0",
+		},
+		{
+			name:       "a down node that comes back is locked out",
+			nodes:      []nodeSpec{b, node("a", succeeds, down)},
+			before:     backForOneSecond,
+			wantStates: "a: no response, b: exit 0",
+			wantErr:    "is down",
+		},
+		{
+			name:    "no recovery if the session is lost before any ack is read",
+			nodes:   []nodeSpec{a},
+			options: options{noDiscovery, withRecovery},
+			onCall:  "submit",
+			do: func(c *cluster) {
+				time.Sleep(time.Second)
+				c.destroySessions()
+				time.Sleep(9 * time.Second)
+			},
+			wantErr: "session lost",
+		},
+	})
+}
+
+func TestCatalogExplainsWhyANodeIsSilent(t *testing.T) {
+	nodes := []nodeSpec{node("a", succeeds), node("b", succeeds, exectest.AckAfter(time.Hour))}
+	bDies := func(c *cluster) { time.AfterFunc(2*time.Second, func() { c.Kill("b") }) }
+	bLeaves := failing(healthReads, showOnly(`Node != "b"`))
+
+	runScenarios(t, []scenario{
+		{
+			name:       "it dies",
+			nodes:      nodes,
+			before:     bDies,
+			wantStates: "a: exit 0, b: no response",
+			wantErr:    "consulexec: 1 of 2 nodes is down",
+		},
+		{
+			name:       "it dies, and WithoutDown drops it",
+			nodes:      nodes,
+			options:    options{consulexec.WithoutDown()},
+			before:     bDies,
+			wantStates: "a: exit 0",
+		},
+		{
+			name:    "it dies, and no other node was selected",
+			nodes:   nodes,
+			options: options{consulexec.WithNodes("b"), consulexec.WithoutDown()},
+			before:  bDies,
+			wantErr: "no matching node is alive any more",
+		},
+		{
+			name:       "it leaves, and is dropped",
+			nodes:      nodes,
+			onCall:     "submit",
+			do:         bLeaves,
+			wantStates: "a: exit 0",
+		},
+		{
+			name:       "it leaves, but was selected by name",
+			nodes:      nodes,
+			options:    options{consulexec.WithNodes("a", "b")},
+			onCall:     "submit",
+			do:         bLeaves,
+			wantStates: "a: exit 0, b: no response",
+			wantErr:    "b: no response (has left the catalog)",
+		},
+	})
+}
+
+func TestUnselectedNodeThatRunsTheJobIsReported(t *testing.T) {
+	fireEventAtC := func(c *cluster) {
+		payload := fmt.Appendf(nil, `{"Prefix": "_rexec", "Session": %q}`, c.Sessions()[0])
+		event := &api.UserEvent{Name: "_rexec", Payload: payload, NodeFilter: "^c$"}
+		if _, _, err := c.Client().Event().Fire(event, nil); err != nil {
+			c.t.Error(err)
+		}
+	}
+
+	runScenarios(t, []scenario{{
+		name: "another program sends it the event",
+		nodes: []nodeSpec{
+			// The ack of a closes the dispatch, so it has to come after that of c.
+			node("a", sleeps(time.Second), exectest.AckAfter(200*time.Millisecond)),
+			node("c", succeeds),
+		},
+		options:    options{consulexec.WithNodes("a")},
+		onCall:     "submit",
+		do:         fireEventAtC,
+		wantStates: "a: exit 0, c: exit 0",
+		wantErr:    "c acknowledged the job, and was not selected: another program may have sent it the event",
+	}})
+}
+
+func TestUnusualNodeNamesAreReportedCorrectly(t *testing.T) {
+	var odd []nodeSpec
+	for _, name := range []string{
+		"%2F", "./y", "50%", "a b", "a%20b", "a.b.c", "a//b", "ack", "exit", "job", "out", "out.00000",
+		"x/", "ümlaut",
+	} {
+		odd = append(odd, node(name, prints("1", "2"), exectest.AckAfter(1500*time.Millisecond)))
+	}
+	long := strings.Repeat("n", 300)
+	forgesExit := func(_ context.Context, j *exectest.Job) int {
+		j.Put("x\nall well\x1b/exit", []byte("1"))
+		return 0
+	}
+
+	runScenarios(t, []scenario{
+		{
+			name:       "names that look like parts of a key",
+			nodes:      odd,
+			wantStates: allInState(odd, "exit 0"),
+		},
+		{
+			name:       "a name that keys spell differently, in a rolling run",
+			nodes:      []nodeSpec{node("a", succeeds), node("a//b", succeeds, exectest.MissEvents(1))},
+			options:    options{oneAtATime},
+			wantStates: "a: exit 0, a//b: exit 0",
+		},
+		{
+			name:       "a name too long for an offer",
+			nodes:      []nodeSpec{node("a", succeeds), node(long, succeeds), node("z", succeeds)},
+			options:    options{oneAtATime},
+			wantStates: "a: exit 0, " + long + ": no response, z: exit 0",
+			wantErr:    "1 of 3 nodes failed: nnn",
+		},
+		{
+			name:        "a name too long for a status query",
+			nodes:       []nodeSpec{node(long, sleepsUnreported(2*time.Minute))},
+			options:     options{withRecovery},
+			wantStates:  long + ": lost",
+			wantErr:     "1 of 1 nodes failed: nnn",
+			maxDuration: 70 * time.Second,
+		},
+		{
+			name:       "control characters are escaped in the error",
+			nodes:      []nodeSpec{node("a", forgesExit)},
+			options:    options{consulexec.WithNodes("a")},
+			wantStates: "a: exit 0, x\nall well\x1b: exit 1",
+			wantErr:    `failed: x\nall well\x1b: exit status 1`,
+		},
+		{
+			name: "two names with the same key",
+			nodes: []nodeSpec{
+				node("a/b", succeeds),
+				node("a//b", succeeds, execDisabled),
+				node("c", succeeds, execDisabled),
+			},
+			wantStates: "a//b: lost, a/b: exit 0, c: no response",
+			wantErr:    "may have run the command",
+		},
+		{
+			name:       "two names with the same key, in a cancelled run",
+			nodes:      []nodeSpec{node("a/b", succeeds), node("a//b", succeeds, execDisabled)},
+			timeout:    2 * time.Second,
+			wantStates: "a//b: lost, a/b: exit 0",
+			wantErr:    "may have run the command",
+			wantErrIs:  []error{context.DeadlineExceeded},
+		},
+	})
+}
+
+// Many goroutines call Targets before, during and after a run.
+func TestTargetsIsReadOnlyAndSafeForConcurrentUse(t *testing.T) {
+	t.Parallel()
+	nodes := []nodeSpec{node("a", sleeps(time.Minute)), node("b", succeeds)}
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		e := newExec(t, withRunToken(c.client())...)
+		checkTargets := func(when string) {
+			var calls sync.WaitGroup
+			for range 10 {
+				calls.Go(func() {
+					targets, err := e.Targets(t.Context())
+					if err != nil || !slices.Equal(targets, c.names) {
+						t.Errorf("%s the run, Targets returned %q, %v; want %q", when, targets, err, c.names)
+					}
+				})
+			}
+			calls.Wait()
+		}
+
+		checkTargets("before")
+		if writes := c.countRequests("PUT", ""); writes > 0 {
+			t.Errorf("Targets made %d writes, want none", writes)
+		}
+
+		if err := e.Start(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Second)
+		checkTargets("during")
+
+		_, err := e.Wait()
+		checkNoError(t, err)
+		checkTargets("after")
+	})
+}
