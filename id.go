@@ -235,11 +235,11 @@ func (id *idempotentRun) acquire(
 // commands are running under another name.
 func (id *idempotentRun) adoptRunName() error {
 	mark := runner.Mark(id.record.Head.RunName)
-	if !bytes.Equal(id.nodes.Mark, mark) && id.nodes.Count(nodes.Running) > 0 {
+	if !bytes.Equal(id.nodes.Config.Mark, mark) && id.nodes.Count(nodes.Running) > 0 {
 		return fmt.Errorf("%w: its record was deleted, and another call has started over",
 			idempotency.ErrExpired)
 	}
-	id.nodes.Mark = mark
+	id.nodes.Config.Mark = mark
 	return nil
 }
 

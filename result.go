@@ -333,14 +333,14 @@ func nodeResults(set *nodes.Set, members []*nodes.Node, timeout time.Duration) [
 			State:       states[n.Phase],
 			ExitCode:    n.ExitCode,
 			TimedOut:    n.TimedOut,
-			Output:      slices.Clip(n.Kept), // so that the caller's append copies it
-			OutputBytes: n.Bytes,
-			Truncated:   n.Truncated,
-			Stderr:      n.Stderr,
+			Output:      slices.Clip(n.Output.Kept), // so that the caller's append copies it
+			OutputBytes: n.Output.Bytes,
+			Truncated:   n.Output.Truncated,
+			Stderr:      n.Output.Stderr,
 			Acked:       n.AckedAt,
 			Exited:      n.EndedAt,
 			Replayed:    n.Replayed(),
-			sum:         n.Sum(),
+			sum:         n.Output.Sum(),
 		}
 
 		neverRan := result.State == StateNoResponse || result.State == StateSkipped

@@ -159,14 +159,14 @@ func shortfall(set *nodes.Set, refused bool) []string {
 	var reasons []string
 	if set.Halted() && !refused {
 		reason := "stopped, as all nodes of a batch had failed"
-		if set.MaxFailures > 0 {
-			reason = fmt.Sprintf("stopped by WithMaxFailures(%d)", set.MaxFailures)
+		if set.Config.MaxFailures > 0 {
+			reason = fmt.Sprintf("stopped by WithMaxFailures(%d)", set.Config.MaxFailures)
 		}
 		reasons = append(reasons, reason)
 	}
 
-	if exited := set.Count(nodes.Exited); exited < set.MinNodes {
-		reason := fmt.Sprintf("%d exited, fewer than WithMinNodes(%d)", exited, set.MinNodes)
+	if exited := set.Count(nodes.Exited); exited < set.Config.MinNodes {
+		reason := fmt.Sprintf("%d exited, fewer than WithMinNodes(%d)", exited, set.Config.MinNodes)
 		reasons = append(reasons, reason)
 	}
 	return reasons
@@ -204,7 +204,7 @@ func isNologin(set *nodes.Set) bool {
 		if n.Phase != nodes.Exited {
 			continue
 		}
-		if n.ExitCode != 1 || strings.TrimSpace(string(n.Head)) != message {
+		if n.ExitCode != 1 || strings.TrimSpace(string(n.Output.Head)) != message {
 			return false
 		}
 	}

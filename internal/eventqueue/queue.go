@@ -144,13 +144,13 @@ func (q *Queue) Fire(ctx context.Context) error {
 	if err == nil {
 		q.client.Log.Debug("event fired", "dispatch", next.Dispatch, "event", id, "node", event.NodeFilter)
 		q.backoff = backoff{}
-		q.nodes.Fired(next.Dispatch, pending, q.client.Clock.Now(), nil, time.Time{})
+		q.nodes.Fired(pending, q.client.Clock.Now(), nil, time.Time{})
 		return nil
 	}
 	if canRepeat(err) || consul.IsPermanent(err) {
 		return err // no node has received the event
 	}
-	return q.handleUnconfirmed(ctx, next.Dispatch, pending, err)
+	return q.handleUnconfirmed(ctx, pending, err)
 }
 
 // send makes the request, and repeats it while canRepeat allows that.
@@ -170,7 +170,7 @@ func (q *Queue) send(ctx context.Context, event *api.UserEvent, canRepeat func(e
 
 // handleUnconfirmed records an event that may or may not have reached its nodes, and
 // decides whether the run can continue.
-func (q *Queue) handleUnconfirmed(ctx context.Context, dispatch string, pending []string, err error) error {
+func (q *Queue) handleUnconfirmed(ctx context.Context, pending []string, err error) error {
 	var retryAt time.Time
 	if ctx.Err() == nil {
 		retryAt = q.scheduleRetry(err)
@@ -178,7 +178,7 @@ func (q *Queue) handleUnconfirmed(ctx context.Context, dispatch string, pending 
 
 	// Even if the run ends now, these nodes have to count as offered the job.
 	q.unconfirmed = err
-	q.nodes.Fired(dispatch, pending, q.client.Clock.Now(), err, retryAt)
+	q.nodes.Fired(pending, q.client.Clock.Now(), err, retryAt)
 
 	if ctx.Err() != nil {
 		if errors.Is(err, ctx.Err()) {

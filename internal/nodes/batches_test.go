@@ -34,7 +34,7 @@ func TestSplit(t *testing.T) {
 		{[]Size{{100, true}}, 5, "[5]"},
 		{[]Size{{7, false}, {2, false}}, 5, "[5]"},
 	} {
-		if got := fmt.Sprint(sizes(split(test.sizes, test.nodes))); got != test.want {
+		if got := fmt.Sprint(sizes(assignBatches(test.sizes, test.nodes))); got != test.want {
 			t.Errorf("%v of %d nodes: %s, want %s", test.sizes, test.nodes, got, test.want)
 		}
 	}

@@ -3,262 +3,286 @@ package nodes
 import (
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/consulexec/consulexec/internal/runner"
 )
 
-var (
-	errMayHaveTaken = errors.New("it may have run the command")
-	errGaveUp       = errors.New("its agent gave up reporting")
-	errNoAnswer     = errors.New("its status could not be queried")
-	errMissing      = errors.New("a part of its output is missing")
-	errNoTrace      = errors.New("it has no trace of the run")
-	errForgotten    = errors.New("it acknowledged the job, and now has no trace of it: its machine has restarted, /dev/shm and TMPDIR were emptied, or it was queried too late")
-	errNotStarted   = errors.New("not run: its agent could not write the job to its TMPDIR, or its user can start no more processes")
-	errNoShell      = errors.New("its /bin/sh runs nothing, as with SHELLOPTS=noexec")
-	errKilled       = errors.New("the shell program that ran the command was killed")
-	errIncomplete   = errors.New("output is missing at the end")
-	errNotEnded     = errors.New("does not confirm that the command has ended")
-	errLeft         = errors.New("processes of the command could not be killed, and keep running")
+// Exit codes with a special meaning.
+const (
+	// exitAgentFailed is what an agent reports if it could not start a job, or could not
+	// write the job's output.
+	exitAgentFailed = 255
+
+	// exitSignaled is what an agent reports if a signal ended the job. If an event is
+	// delivered twice, the runner's second copy of the job kills itself, and so has it.
+	exitSignaled = -1
 )
 
-// Exit records the status that an agent has reported of a job, or why that can't be read.
-// Under the runner, it confirms the note with which the output ends. Any other exit means
-// that the agent gave up, or that the job was a second copy (-1). Then the node is asked.
-func (s *Set) Exit(name, dispatch string, code int, unreadable error, now time.Time) (news bool) {
-	n, from := s.find(name, dispatch)
-	if from == nil {
+// refetchDelay is how long a node is given before it is queried for output that its trailer
+// counts but that has not arrived. Agents buffer output for half a second.
+const refetchDelay = time.Second
+
+// Reasons why a node is suspect, is lost, or has an incomplete result.
+var (
+	errMayHaveRun       = errors.New("it may have run the command")
+	errAgentGaveUp      = errors.New("its agent gave up reporting")
+	errCannotQuery      = errors.New("its status could not be queried")
+	errOutputGap        = errors.New("a part of its output is missing")
+	errOutputIncomplete = errors.New("output is missing at the end")
+	errNoShell          = errors.New("its /bin/sh runs nothing, as with SHELLOPTS=noexec")
+	errRunnerDied       = errors.New("the shell program that ran the command was killed")
+	errNoTrace          = errors.New("it has no trace of the run")
+
+	errForgotten = errors.New("it acknowledged the job, and now has no trace of it: " +
+		"its machine has restarted, /dev/shm and TMPDIR were emptied, or it was queried too late")
+	errNotStarted = errors.New("not run: its agent could not write the job to its TMPDIR, " +
+		"or its user can start no more processes")
+)
+
+// Exit records the exit code that an agent has written for the job of a dispatch. If
+// parseErr is not nil, it says why the code is unreadable. Exit returns false if the exit
+// is ignored, because the node is not active or nothing is expected from that dispatch.
+//
+// For a plain job, the code is the command's. Under the runner, the command's status is in
+// the trailer, and the code only proves that the trailer is authentic.
+func (s *Set) Exit(name, dispatch string, code int, parseErr error, now time.Time) bool {
+	n, st := s.findStream(name, dispatch)
+	if st == nil {
 		return false
 	}
-	switch _, note := from.notes.note(); {
-	case s.Mark == nil && unreadable != nil:
-		s.lose(n, unreadable, now)
-	case s.Mark == nil:
-		s.end(n, runner.Trailer{Status: code}, now)
-	case note != nil && unreadable == nil && note.IsAuthentic(code, from.before):
-		s.confirm(n, from, *note, now)
-	case code == -1 && (from.asks && note == nil || s.QueryFor == 0):
-		// A second copy leaves the answer to the first one.
-	case code == -1 && from.asks: // it may have overwritten the first one's exit
-		n.query.answered = time.Time{}
-		n.suspect(errGaveUp)
-	case s.QueryFor == 0:
-		s.lose(n, errNoAnswer, now)
-	case code == 0 && from.begin != nil && n.query.count > 1 && !n.started:
-		s.lose(n, errNoShell, now)
-	case from.asks:
-		n.drop(from)
-		n.suspect(errGaveUp)
+
+	isPlainJob := s.Config.Mark == nil
+	_, trailer := st.filter.trailer()
+
+	switch {
+	case isPlainJob && parseErr != nil:
+		s.markLost(n, parseErr, now)
+	case isPlainJob:
+		s.applyStatus(n, runner.Trailer{Status: code}, now)
+	case trailer != nil && parseErr == nil && trailer.IsAuthentic(code, st.preamble):
+		s.acceptTrailer(n, st, *trailer, now)
 	default:
-		n.notStarted = code == notStarted && from.begin != nil
-		n.suspect(errGaveUp) // a first copy may still bring output
+		s.exitWithoutStatus(n, st, code, now)
 	}
 	return true
 }
 
-// confirmAnswer ends a silent node by an answer that needs no exit, if there is one.
-// Otherwise an agent that never writes its exits would be asked for ever.
-func (s *Set) confirmAnswer(n *Node, now time.Time) bool {
-	for _, from := range n.streams {
-		if _, note := from.notes.note(); note != nil && note.IsAuthentic(-1, from.before) {
-			s.confirm(n, from, *note, now)
-			return true
+// exitWithoutStatus handles a job of the runner that has exited without an authentic
+// trailer. Either the agent gave up, or the job was a second copy. The command may well be
+// running, so the node is queried if that is possible.
+func (s *Set) exitWithoutStatus(n *Node, st *stream, code int, now time.Time) {
+	canQuery := s.Config.QueryFor != 0
+
+	if code == exitSignaled && (st.isQuery || !canQuery) {
+		// This was a second copy, and the first one will normally bring the status. But
+		// if a trailer has arrived, this exit may have overwritten the one that proves it.
+		if _, trailer := st.filter.trailer(); trailer != nil && canQuery {
+			n.query.ackedAt = time.Time{}
+			n.suspect(errAgentGaveUp)
+		}
+		return
+	}
+
+	// The job has succeeded without running the runner, and so did earlier ones.
+	shellRunsNothing := code == 0 && !st.hasBegun() && n.query.attempts > 1 && !n.launch.started
+
+	switch {
+	case !canQuery:
+		s.markLost(n, errCannotQuery, now)
+	case shellRunsNothing:
+		s.markLost(n, errNoShell, now)
+	case st.isQuery:
+		n.dropStream(st)
+		n.suspect(errAgentGaveUp)
+	default:
+		// The offer's stream stays, because a first copy of the job may still print.
+		n.launch.agentFailed = code == exitAgentFailed && !st.hasBegun()
+		n.suspect(errAgentGaveUp)
+	}
+}
+
+// answerWithoutExit returns a stream whose trailer is authentic even without the job's
+// exit code, and that trailer. It returns nil if there is none. Without this, a node whose
+// agent never writes exit codes would be queried forever.
+func (n *Node) answerWithoutExit() (*stream, *runner.Trailer) {
+	for _, st := range n.Output.streams {
+		_, trailer := st.filter.trailer()
+		if trailer != nil && trailer.IsAuthentic(exitSignaled, st.preamble) {
+			return st, trailer
 		}
 	}
-	return false
+	return nil, nil
 }
 
-// confirm ends a node by the note that a stream has brought.
-func (s *Set) confirm(n *Node, from *stream, note runner.Trailer, now time.Time) {
-	output, errors := from.notes.end(s.Stderr)
+// acceptTrailer ends a stream with its authentic trailer, and applies the status in it.
+func (s *Set) acceptTrailer(n *Node, st *stream, trailer runner.Trailer, now time.Time) {
+	// Output and standard error are stored before the status is applied, which compares
+	// the output's length with the trailer's, and may quote from both.
+	output, stderr := st.filter.flush(s.Config.Stderr)
 	if len(output) > 0 {
-		s.take(n, now) // if the node was Unsure
+		s.markRunning(n, now) // a node in doubt is reported as Acked before its output
 	}
-	if s.print(n, from, output); len(errors) > 0 {
-		n.Stderr = errors
+	s.deliver(n, st, output)
+	if len(stderr) > 0 {
+		n.Output.Stderr = stderr
 	}
-	// What holds the output when the command's session was ended has left that session.
-	note.Survivors = note.Survivors || note.OutputHeld && (note.TimedOut || s.killing && n.replayed == nil)
-	s.end(n, note, now)
+
+	// The runner kills the command's whole process session. If a process still holds the
+	// output after that, it has left the session and survived.
+	wasKilled := trailer.TimedOut || (s.killing && n.replayed == nil)
+	if trailer.OutputHeld && wasKilled {
+		trailer.Survivors = true
+	}
+
+	s.applyStatus(n, trailer, now)
 }
 
-// notStarted is the exit status that an agent reports if it could not start a job. It also
-// does so if it could not write output.
-const notStarted = 255
-
-// end acts on what a node says of the command's end.
-func (s *Set) end(n *Node, note runner.Trailer, now time.Time) {
+// applyStatus acts on what a node reports about the end of the command.
+func (s *Set) applyStatus(n *Node, trailer runner.Trailer, now time.Time) {
 	switch {
-	case note.NeverStarted:
-		s.endWithoutTrace(n, now)
-	case note.RunnerDied:
-		s.take(n, now)
-		s.lose(n, errKilled, now)
-	case note.Survivors && s.killing && n.replayed == nil:
-		s.lose(n, errLeft, now)
-	case note.Length > n.Bytes && !n.refetchedOutput && n.replayed == nil && s.QueryFor > 0 && !s.killing:
-		// The agent may hold the rest for half a second.
-		n.refetchedOutput = true
-		n.suspect(errMissing)
-		n.query.next = now.Add(time.Second)
+	case trailer.NeverStarted:
+		s.applyNoTrace(n, now)
+
+	case trailer.RunnerDied:
+		// The command did start. The reason depends on that, so it is recorded first.
+		s.markRunning(n, now)
+		s.markLost(n, errRunnerDied, now)
+
+	case trailer.Survivors && s.killing && n.replayed == nil:
+		s.markLost(n, errSurvivors, now)
+
+	case trailer.Length > n.Output.Bytes && s.mayRefetchOutput(n):
+		n.Output.refetched = true
+		n.suspect(errOutputGap)
+		n.query.nextAt = now.Add(refetchDelay)
+
 	default:
-		s.finish(n, note, now)
+		s.finish(n, trailer, now)
 	}
 }
 
-// endWithoutTrace ends a node that knows nothing of the run, and will never start it.
-// It may have run the command and forgotten that.
-func (s *Set) endWithoutTrace(n *Node, now time.Time) {
-	switch took := !n.AckedAt.IsZero(); {
-	case !took && s.killing && !s.known: // not a node of the run
-		s.Remove(n)
-	case !took:
-		s.lose(n, errNoTrace, now)
-	case n.notStarted:
+// mayRefetchOutput reports whether the node may be queried for the missing end of its
+// output. That is tried once, and only if the output is what the run is waiting for.
+func (s *Set) mayRefetchOutput(n *Node) bool {
+	return s.Config.QueryFor > 0 && !s.killing && n.replayed == nil && !n.Output.refetched
+}
+
+// applyNoTrace ends a node that has no trace of the run, and will never start it now. It
+// may still have run the command and forgotten that.
+func (s *Set) applyNoTrace(n *Node, now time.Time) {
+	switch {
+	case !n.hasAcked() && s.killing && !s.known:
+		s.Remove(n) // it only answered the kill that went to all nodes
+
+	case !n.hasAcked():
+		s.markLost(n, errNoTrace, now)
+
+	case n.launch.agentFailed:
 		n.addReason(errNotStarted)
-		s.finish(n, runner.Trailer{Status: notStarted, Length: -1}, now)
-	case s.killing && !n.started:
-		s.finish(n, runner.Trailer{Killed: true, Length: -1}, now)
+		s.finish(n, runner.Trailer{Status: exitAgentFailed, Length: unknownLength}, now)
+
+	case s.killing && !n.launch.started:
+		// The kill has overtaken the job.
+		s.finish(n, runner.Trailer{Killed: true, Length: unknownLength}, now)
+
 	default:
-		s.lose(n, errForgotten, now)
+		s.markLost(n, errForgotten, now)
 	}
 }
 
-// finish records that the command has exited, or was killed. If an earlier call has
-// reported how, that counts.
-func (s *Set) finish(n *Node, note runner.Trailer, now time.Time) {
-	s.take(n, now)
+// finish records that the command has exited or was killed. If an earlier call has
+// reported the outcome, that outcome takes precedence over the trailer.
+func (s *Set) finish(n *Node, trailer runner.Trailer, now time.Time) {
+	s.markRunning(n, now) // a node in doubt has to pass through Running
 	s.countReply(n.query.herd, now)
-	s.endOutput(n, note.Length)
-	s.lastNews, n.EndedAt = now, s.Date()
-	missing := note.OutputLost || note.Length > n.Bytes
-	n.Truncated = n.Truncated || note.OverLimit || missing
-	if past := n.replayed; past != nil {
-		n.hasSurvivors = note.Survivors
-		note = runner.Trailer{Status: past.ExitCode, TimedOut: past.TimedOut, Killed: past.State == killed}
+	s.lastActivity = now
+	n.EndedAt = s.Config.Date()
+
+	// Output that was held back counts as received, so it is delivered first.
+	s.closeStreams(n, trailer.Length)
+	isIncomplete := trailer.OutputLost || trailer.Length > n.Output.Bytes
+	if isIncomplete || trailer.OverLimit {
+		n.Output.Truncated = true
 	}
-	if note.Killed {
+
+	// The record knows nothing about output or survivors, so the node's trailer is
+	// replaced only after these have been read from it.
+	if n.replayed != nil {
+		n.kill.hasSurvivors = trailer.Survivors
+		trailer = n.replayed.trailer()
+	}
+
+	if trailer.Killed {
 		s.move(n, Killed)
 		return
 	}
+
 	s.move(n, Exited)
-	n.ExitCode, n.TimedOut = note.Status, note.TimedOut
-	if n.explain(note, missing); n.ExitCode != 0 && n.replayed == nil {
-		s.failed++
+	n.ExitCode = trailer.Status
+	n.TimedOut = trailer.TimedOut
+	n.explainExit(trailer, isIncomplete)
+	if n.ExitCode != 0 && n.replayed == nil { // Restore has counted a replayed failure
+		s.numFailed++
 	}
-	n.endReported = false // it may have been lost before
-	s.report(Ended, n, nil)
+
+	// An exit is reported even if the node was reported as lost before.
+	n.endReported = false
+	s.reportEnded(n)
 }
 
-// explain adds what went wrong besides the exit status. missing says that the end of the
-// output has not come.
-func (n *Node) explain(note runner.Trailer, missing bool) {
+// explainExit adds to the node's Reason what went wrong besides the exit code.
+// isIncomplete says that the end of the output has not arrived.
+func (n *Node) explainExit(trailer runner.Trailer, isIncomplete bool) {
 	switch {
 	case n.replayed != nil:
-		if n.Reason = nil; n.replayed.Reason != "" {
+		n.Reason = nil
+		if n.replayed.Reason != "" {
 			n.Reason = errors.New(n.replayed.Reason)
 		}
-	case note.Survivors:
-		n.addReason(errLeft)
-	case note.StartFailed:
-		_, why, _ := strings.Cut(string(n.Head)+string(n.Stderr), "consulexec: ")
-		n.addReason(errors.New(strings.TrimSpace(why)))
+
+	case trailer.Survivors:
+		n.addReason(errSurvivors)
+
+	case trailer.StartFailed:
+		// The runner has printed why.
+		printed := string(n.Output.Head) + string(n.Output.Stderr)
+		_, message, _ := strings.Cut(printed, "consulexec: ")
+		n.addReason(errors.New(strings.TrimSpace(message)))
 	}
-	if missing && !strings.Contains(fmt.Sprint(n.Reason), errIncomplete.Error()) {
-		n.addReason(errIncomplete)
+
+	// A replayed reason may say this already. It is only text, so errors.Is cannot tell.
+	if isIncomplete && !strings.Contains(fmt.Sprint(n.Reason), errOutputIncomplete.Error()) {
+		n.addReason(errOutputIncomplete)
 	}
 }
 
-// lose gives up a node that took the job or may have.
-func (s *Set) lose(n *Node, reason error, now time.Time) {
+// markLost gives up on a node that has acknowledged the job, or may have. The node becomes
+// Lost, with two exceptions: a node with a replayed outcome ends with that outcome, and a
+// running node that does not confirm a kill stays Running.
+func (s *Set) markLost(n *Node, reason error, now time.Time) {
 	if n.replayed != nil {
-		s.endPast(n, now)
+		s.abandonReplay(n, now)
 		return
 	}
-	s.endOutput(n, -1)
-	n.undecided = s.over || s.killing
+
+	s.closeStreams(n, unknownLength) // its last output is reported before its end
+	n.kill.gaveUp = s.aborted || s.killing
+
 	switch {
 	case n.Phase != Running:
-		n.Reason = fmt.Errorf("%w: %w", errMayHaveTaken, reason)
+		n.Reason = fmt.Errorf("%w: %w", errMayHaveRun, reason)
 	case s.killing && !errors.Is(reason, errForgotten):
-		n.addReason(fmt.Errorf("%w: %w", errNotEnded, reason))
-		return // it is Running
+		n.addReason(fmt.Errorf("%w: %w", errKillUnconfirmed, reason))
+		return
 	default:
 		n.addReason(reason)
 	}
-	if s.move(n, Lost) {
-		n.EndedAt = s.Date()
-		s.report(Ended, n, nil)
+
+	if !s.move(n, Lost) {
+		return
 	}
-}
-
-const (
-	// A node that does not take the question that ends its command gets another one
-	// after endPause, and endTries in all.
-	endPause = time.Second
-	endTries = 5
-
-	// endTime is how long a node may take to end the command. After 5 s it uses SIGKILL.
-	endTime = 15 * time.Second
-)
-
-// StartKilling ends all commands that run or may run. No other command begins.
-func (s *Set) StartKilling(now time.Time) {
-	s.killing, s.unknown = true, Waiting
-	for _, n := range s.nodes {
-		if n.Phase == Lost && n.fate() != forgotten && s.move(n, InDoubt) {
-			n.Reason, n.replayed = nil, nil
-		}
-		if n.active() {
-			n.undecided, n.query = false, query{}
-			if !s.known { // an event for all nodes comes first
-				n.query = query{count: 1, at: now}
-			}
-		}
-	}
-	s.reports = slices.DeleteFunc(s.reports, func(r Report) bool {
-		early := r.Kind == Ended && r.Node.Phase == InDoubt // nobody has heard that it was lost
-		r.Node.endReported = r.Node.endReported && !early
-		return early
-	})
-}
-
-// Killing reports whether commands are ended.
-func (s *Set) Killing() bool { return s.killing }
-
-// MayRun reports whether commands of the run may go on.
-func (s *Set) MayRun() bool {
-	return s.Submitted() && (!s.known || slices.ContainsFunc(s.nodes, (*Node).MayRun))
-}
-
-// MayRun reports whether the command may go on there.
-func (n *Node) MayRun() bool {
-	return n.Phase == Running || n.Phase == Lost && n.fate() != forgotten || n.hasSurvivors
-}
-
-// nextOfEnd is next for a node whose command is ended.
-func (s *Set) nextOfEnd(n *Node) (step, time.Time) {
-	switch q := &n.query; {
-	case n.undecided, q.open && q.at.IsZero():
-		return nothing, time.Time{}
-	case !q.answered.IsZero():
-		return giveUp, q.answered.Add(endTime + n.herdDelay())
-	case q.count == 0 && s.CanQuery(n.Name):
-		return ask, time.Time{}
-	case q.count < endTries && s.CanQuery(n.Name):
-		return ask, later(q.at, q.herd.busy()).Add(endPause)
-	default:
-		return giveUp, later(q.at, q.herd.busy()).Add(endPause)
-	}
-}
-
-// addReason adds a reason to those that the node has.
-func (n *Node) addReason(reason error) {
-	if n.Reason != nil {
-		reason = fmt.Errorf("%w; %w", n.Reason, reason)
-	}
-	n.Reason = reason
+	n.EndedAt = s.Config.Date()
+	s.reportEnded(n)
 }

@@ -6,108 +6,145 @@ import (
 	"time"
 )
 
-// A lookUp is the state of looking silent nodes up in the catalog. The catalog has what
-// gossip reports of their agents.
-type lookUp struct {
-	listed   bool      // the catalog had all expected nodes
-	at       time.Time // when they were looked up last
-	underWay bool
-	off      bool // the token may not read the catalog
-}
-
 const (
-	// If gossip reports that an agent has failed, its node is lost after one heartbeat
-	// interval plus agentGrace. If gossip is wrong, a heartbeat comes before that.
-	// maxAgentWait limits the interval.
-	maxAgentWait = 10 * time.Second
-	agentGrace   = time.Second
+	// If gossip reports that an agent has failed, its node may be silent for one
+	// heartbeat interval plus heartbeatGrace. If gossip is wrong, a heartbeat arrives
+	// within that time. maxLookupInterval caps the interval, so that rare heartbeats do
+	// not delay the detection of a dead node.
+	maxLookupInterval = 10 * time.Second
+	heartbeatGrace    = time.Second
 
-	// maxLookedUp is how many silent nodes are looked up one by one, to see whether
-	// they are gone from the catalog. If there are more, only the agents that have
-	// failed are noticed.
-	maxLookedUp = 8
+	// maxNodeLookups is how many silent nodes are looked up individually, to see whether
+	// they have left the catalog. Each costs a request. If more are silent, only failed
+	// agents are noticed.
+	maxNodeLookups = 8
 )
 
 var (
-	errCritical  = errors.New("serfHealth is critical")
-	errNotListed = errors.New("the catalog has no such agent any more")
+	errAgentFailed  = errors.New("serfHealth is critical")
+	errNotInCatalog = errors.New("the catalog has no such agent any more")
+	errAgentIsBack  = errors.New("its agent came back")
 )
 
-// agentWait is how long a node may be silent if gossip does not reach its agent.
-func (s *Set) agentWait() time.Duration { return min(s.Heartbeat, maxAgentWait) + agentGrace }
-
-// lookUpAt returns when a node is looked up if it stays silent.
-func (s *Set) lookUpAt(n *Node) time.Time {
-	return later(n.seen.Add(s.agentWait()), s.looks.at.Add(min(s.Heartbeat, maxAgentWait)))
+// A lookup is the state of looking up silent nodes in the catalog, which reflects what
+// gossip knows about their agents.
+type lookup struct {
+	allListed bool      // all expected nodes were in the catalog when the run began
+	lastAt    time.Time // when the last lookup was planned
+	inFlight  bool      // UpdateHealth has not been called for it yet
+	denied    bool      // the token may not read the catalog
 }
 
-// mayLookUp reports whether silent nodes are looked up when that is due.
-func (s *Set) mayLookUp() bool { return !s.looks.underWay && !s.looks.off }
+// mayStart reports whether a lookup that is due can start.
+func (l *lookup) mayStart() bool {
+	return !l.inFlight && !l.denied
+}
 
-// planLookUp plans to look up the nodes that were silent at the time of a listing. If
-// there are too many to look up one by one, it takes only those that were gone from the
-// catalog, because they may be back.
-func (s *Set) planLookUp(p *Plan, listed time.Time) {
-	if !s.mayLookUp() {
+// lookupInterval returns the minimum time between two lookups.
+func (s *Set) lookupInterval() time.Duration {
+	return min(s.Config.Heartbeat, maxLookupInterval)
+}
+
+// unreachableTimeout returns how long a node may be silent if gossip does not reach its
+// agent.
+func (s *Set) unreachableTimeout() time.Duration {
+	return s.lookupInterval() + heartbeatGrace
+}
+
+// lookupDueAt returns when a node is looked up if it stays silent.
+func (s *Set) lookupDueAt(n *Node) time.Time {
+	silentAt := n.liveness.lastSeen.Add(s.unreachableTimeout())
+	return later(silentAt, s.lookup.lastAt.Add(s.lookupInterval()))
+}
+
+// planLookup adds a lookup to the plan if any node was silent at the time of the listing.
+func (s *Set) planLookup(p *Plan, listedAt time.Time) {
+	if !s.lookup.mayStart() {
 		return
 	}
-	var silent []string
-	for _, n := range s.nodes {
-		if n.active() && !listed.Before(s.lookUpAt(n)) {
-			silent = append(silent, n.Name)
-		}
-	}
+
+	silent := s.namesOf(func(n *Node) bool {
+		return n.isActive() && !listedAt.Before(s.lookupDueAt(n))
+	})
 	if silent == nil {
 		return
 	}
-	s.looks.underWay, s.looks.at, p.LookUp = true, listed, true
-	if len(silent) > maxLookedUp {
-		silent = slices.DeleteFunc(silent, func(name string) bool { return s.byName[name].unreachable != errNotListed })
+
+	// If there are too many to look up individually, keep those that had left the
+	// catalog. Nothing else would show that they are back.
+	if len(silent) > maxNodeLookups {
+		silent = slices.DeleteFunc(silent, func(name string) bool {
+			return !s.byName[name].hasLeftCatalog()
+		})
 	}
-	p.Silent = silent[:min(len(silent), maxLookedUp)]
+
+	s.lookup.inFlight = true
+	s.lookup.lastAt = listedAt
+	p.LookUp = true
+	p.Silent = silent[:min(len(silent), maxNodeLookups)]
 }
 
-// A Health is what the catalog says of agents.
+// hasLeftCatalog reports whether the node was missing when it was last looked up.
+func (n *Node) hasLeftCatalog() bool {
+	return errors.Is(n.liveness.unreachable, errNotInCatalog)
+}
+
+// Health is the result of the lookup that a [Plan] requested.
 type Health struct {
-	Failed []string        // agents that gossip can't reach
-	Known  map[string]bool // for each node that was looked up, whether the catalog has its agent
-	Err    error           // why the catalog could not be asked, or nil
-	Denied bool            // the token may not read the catalog
+	Failed []string        // the agents that gossip cannot reach
+	Known  map[string]bool // for each node of Plan.Silent, whether it is in the catalog
+	Err    error           // why the lookup failed, or nil
+	Denied bool            // it failed because the token may not read the catalog
 }
 
-// UpdateHealth records what the catalog says. If the catalog could not be asked, its last
-// answer still counts.
-func (s *Set) UpdateHealth(found Health) {
-	s.looks.underWay, s.looks.off = false, found.Denied
-	if found.Err != nil && !found.Denied {
+// UpdateHealth records the result of a lookup. If the lookup failed, the previous result
+// stays in force. If it was denied, no node counts as unreachable any more, and there are
+// no further lookups.
+func (s *Set) UpdateHealth(health Health) {
+	// A lookup that failed has ended too, so this precedes the early return.
+	s.lookup.inFlight = false
+	s.lookup.denied = health.Denied
+	if health.Err != nil && !health.Denied {
 		return
 	}
-	failed := make(map[string]bool, len(found.Failed))
-	for _, name := range found.Failed {
+
+	failed := make(map[string]bool, len(health.Failed))
+	for _, name := range health.Failed {
 		failed[name] = true
 	}
+
 	for _, n := range s.nodes {
-		known, lookedUp := found.Known[n.Name]
+		inCatalog, lookedUp := health.Known[n.Name]
+		wasInCatalog := s.lookup.allListed && n.expected
+
 		switch {
 		case failed[n.Name]:
-			n.unreachable, n.wasUnreachable = errCritical, true
-		case lookedUp && !known && s.looks.listed && n.expected:
-			n.unreachable, n.wasUnreachable = errNotListed, true
-		case found.Denied:
-			n.unreachable, n.wasUnreachable = nil, false
-		case n.unreachable != errNotListed || lookedUp:
-			n.unreachable = nil
-			s.back(n)
+			n.markUnreachable(errAgentFailed)
+		case lookedUp && !inCatalog && wasInCatalog:
+			n.markUnreachable(errNotInCatalog)
+		case health.Denied:
+			n.liveness.unreachable = nil
+			n.liveness.wasUnreachable = false
+		case lookedUp || !n.hasLeftCatalog():
+			s.markReachable(n)
 		}
 	}
 }
 
-// back records that gossip reaches a node's agent. If it did not before, the agent may
-// have been restarted.
-func (s *Set) back(n *Node) {
-	if n.wasUnreachable && n.active() && s.QueryFor > 0 {
-		n.suspect(errCameBack)
-		n.query.next = time.Time{} // now
+// markUnreachable records why gossip does not reach the node's agent.
+func (n *Node) markUnreachable(reason error) {
+	n.liveness.unreachable = reason
+	n.liveness.wasUnreachable = true
+}
+
+// markReachable records that gossip reaches the node's agent. If it did not before, the
+// agent may have restarted and lost track of the command, so the node is queried at once.
+func (s *Set) markReachable(n *Node) {
+	if n.liveness.wasUnreachable && n.isActive() && s.Config.QueryFor > 0 {
+		n.suspect(errAgentIsBack)
+		n.query.nextAt = time.Time{}
 	}
-	n.wasUnreachable = false
+
+	n.liveness.unreachable = nil
+	n.liveness.wasUnreachable = false
 }

@@ -32,13 +32,13 @@ func TestLookUp(t *testing.T) {
 		{60, "[]", Health{}, ""}, // never again
 	} {
 		p := new(Plan)
-		g.planLookUp(p, g.at(step.second).now)
+		g.planLookup(p, g.at(step.second).now)
 		if got := fmt.Sprint(p.Silent); got != step.names || p.LookUp != (got != "[]") {
 			t.Errorf("after %v s %s are looked up, want %s", step.second, got, step.names)
 		}
 		if p.LookUp {
 			if again := new(Plan); true {
-				g.planLookUp(again, g.at(100).now)
+				g.planLookup(again, g.at(100).now)
 				if again.LookUp {
 					t.Error("looked up twice at once")
 				}
@@ -47,7 +47,7 @@ func TestLookUp(t *testing.T) {
 		}
 		got := ""
 		for _, n := range g.nodes {
-			if n.unreachable != nil {
+			if n.liveness.unreachable != nil {
 				got += n.Name
 			}
 		}
@@ -61,7 +61,7 @@ func TestLookUp(t *testing.T) {
 // are looked up one by one.
 func TestLookUpMany(t *testing.T) {
 	var names []string
-	for i := range 2 * maxLookedUp {
+	for i := range 2 * maxNodeLookups {
 		names = append(names, fmt.Sprintf("n-%02d", i))
 	}
 	g := play(t, Config{QueryFor: time.Minute}, names...)
@@ -69,7 +69,7 @@ func TestLookUpMany(t *testing.T) {
 	for _, name := range names {
 		g.does(name, "ack")
 	}
-	g.byName["n-03"].unreachable, g.byName["n-11"].unreachable = errNotListed, errNotListed
+	g.byName["n-03"].liveness.unreachable, g.byName["n-11"].liveness.unreachable = errNotInCatalog, errNotInCatalog
 	if p := g.Plan(g.at(2.9).now); p.LookUp {
 		t.Error("looked up too early")
 	}

@@ -6,18 +6,19 @@ import (
 	"github.com/consulexec/consulexec/internal/keys"
 )
 
-// name returns the expected node's name for the name that its agent uses in keys. The
-// two may differ in case, and in keys a name is a clean path. Names of other nodes stay
-// as they are.
-func (s *Set) name(name string) string {
+// resolveName translates the name that an agent uses in its keys to the name of an
+// expected node. The two may differ in case, and a name in a key is a cleaned path.
+// A name that matches no node is returned unchanged.
+func (s *Set) resolveName(name string) string {
 	if s.byName[name] != nil || !s.known {
 		return name
 	}
-	if expected, ok := s.aliases[name]; ok {
-		return expected
+	if resolved, ok := s.aliases[name]; ok {
+		return resolved
 	}
+
 	for _, n := range s.nodes {
-		if !n.unfenceable && strings.EqualFold(keys.NodeName(n.Name), name) {
+		if !n.launch.unfenceable && strings.EqualFold(keys.NodeName(n.Name), name) {
 			s.aliases[name] = n.Name
 			return n.Name
 		}

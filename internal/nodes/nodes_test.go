@@ -61,7 +61,7 @@ func (g *game) act() (offered, asked []string) {
 			for _, n := range q.Nodes {
 				asked = append(asked, n.Name)
 			}
-			g.Fired(dispatch, asked, g.now, nil, time.Time{})
+			g.Fired(asked, g.now, nil, time.Time{})
 		}
 		if plan.LookUp {
 			g.UpdateHealth(g.sees)
@@ -69,7 +69,7 @@ func (g *game) act() (offered, asked []string) {
 		if plan.Broadcast || len(plan.Offer) > 0 {
 			dispatch := g.dispatch("offer")
 			g.Offer(dispatch, plan.Offer)
-			g.Fired(dispatch, g.Pending(dispatch, plan.Offer), g.now, nil, time.Time{})
+			g.Fired(g.Pending(dispatch, plan.Offer), g.now, nil, time.Time{})
 		}
 		return plan.Offer, asked
 	}
@@ -84,10 +84,10 @@ func (g *game) last(name string) string {
 	switch {
 	case n == nil:
 		return ""
-	case len(n.streams) > 0:
-		return n.streams[len(n.streams)-1].dispatch
+	case len(n.Output.streams) > 0:
+		return n.Output.streams[len(n.Output.streams)-1].dispatch
 	}
-	return n.offer.dispatch
+	return n.launch.offer.dispatch
 }
 
 // does plays what a node does: "ack", "exit", "fail", "beat", "lose" or output.
@@ -96,7 +96,7 @@ func (g *game) does(name, what string) (news bool) {
 	switch of := g.last(name); what {
 	case "ack":
 		news = g.Ack(name, of, g.now)
-		if n := g.byName[name]; g.Mark != nil && news && !n.streams[len(n.streams)-1].asks {
+		if n := g.byName[name]; g.Config.Mark != nil && news && !n.Output.streams[len(n.Output.streams)-1].isQuery {
 			g.Output(name, of, runner.Begin("id"), false, g.now)
 		}
 		return news
@@ -110,7 +110,7 @@ func (g *game) does(name, what string) (news bool) {
 		return g.Output(name, of, nil, false, g.now)
 	default:
 		news = g.Output(name, of, []byte(what), false, g.now)
-		if _, from := g.find(name, of); from != nil && len(from.notes.held) > 0 { // the job ends after its note
+		if _, from := g.findStream(name, of); from != nil && len(from.filter.held) > 0 { // the job ends after its note
 			g.Exit(name, of, 0, nil, g.now)
 		}
 		return news
@@ -131,13 +131,13 @@ func (g *game) is(name string, want Phase) *Node {
 func TestNames(t *testing.T) {
 	g := play(t, Config{}, "web-1", "web-2", "a//b", "..", "c/../web-1")
 	for name, want := range map[string]bool{"web-1": false, "a//b": false, "..": true, "c/../web-1": true} {
-		if got := g.byName[name].unfenceable; got != want {
+		if got := g.byName[name].launch.unfenceable; got != want {
 			t.Errorf("%q can't be fenced: %v, want %v", name, got, want)
 		}
 	}
 	for name, want := range map[string]string{"web-1": "web-1", "Web-1": "web-1", "WEB-2": "web-2", "web-3": "web-3", "a/b": "a//b"} {
 		for range 2 {
-			if got := g.name(name); got != want {
+			if got := g.resolveName(name); got != want {
 				t.Errorf("%q means %q, want %q", name, got, want)
 			}
 		}
@@ -163,10 +163,10 @@ func TestEndCommands(t *testing.T) {
 		g.Ack(name, n.query.dispatch, g.now)
 		g.does(name, string(runner.Begin("id"))+string(note.Text("id")))
 	}
-	if n := g.is("ended", Killed); !n.Truncated { // its output was on the way
+	if n := g.is("ended", Killed); !n.Output.Truncated { // its output was on the way
 		t.Error("its output is not truncated")
 	}
-	if n := g.is("slow", Killed); n.Truncated {
+	if n := g.is("slow", Killed); n.Output.Truncated {
 		t.Error("the output of a node that has not started is truncated")
 	}
 	if n := g.is("forgets", Lost); !errors.Is(n.Reason, errForgotten) || n.MayRun() {

@@ -5,196 +5,278 @@ import (
 	"time"
 )
 
-// An offer is what is known of the event that gives a node the job.
-type offer struct {
-	dispatch string
-	at       time.Time // when the event went out, or zero
-	retry    time.Time // when to repeat the event if it may not have gone out, or zero
-	round    int       // how many parts of the ack timeout earlier offers have used
-	last     bool      // no event can carry its name, so it is not offered again
-	herd     *herd     // of its event, or nil
-}
-
+// A node that has not acknowledged its offer is fenced, and then may get a new offer
+// for one of two reasons:
+//
+//   - A retry follows an event that Consul did not confirm, so that it may never have
+//     gone out. It does not use up any of the ack timeout.
+//   - A re-offer follows an event that went out, but that gossip may not have delivered.
 const (
-	// A silent node is offered the job again after one fifth and after two fifths of the
-	// ack timeout, unless the timeout is under minRepeatTimeout.
-	rounds           = 2
-	parts            = 5
-	minRepeatTimeout = 2 * time.Second
+	// The ack timeout is divided into ackIntervals equal intervals. A silent node gets a
+	// re-offer after each of the first maxReoffers, and has the rest for the last offer.
+	ackIntervals = 5
+	maxReoffers  = 2
 
-	// If more than maxRepeats nodes are silent, none gets the job again. Gossip does not
-	// miss so many: they ignore the job, or are still reading it.
-	maxRepeats = 150
+	// With an ack timeout below minTimeoutForReoffers there are no re-offers, because
+	// gossip could hardly deliver an event within one interval.
+	minTimeoutForReoffers = 2 * time.Second
 
-	// All agents read the job before the first ack is written. readTime is about what
-	// that costs a busy server for each thousand.
-	readTime = 100 * time.Millisecond
-
-	// herdSize is how many nodes of one event have to take the job within one part of
-	// the ack timeout to keep the others from being silent.
-	herdSize = 100
+	// If more than maxOverdue nodes are silent, none gets a re-offer. Gossip does not
+	// miss that many: they are ignoring the job, or still reading it.
+	maxOverdue = 150
 )
-
-// A herd is the nodes of a large event. They answer as fast as Consul takes their writes.
-// While many of them do, none of the others is silent.
-type herd struct {
-	reads time.Duration // how long they may read the job: after the event, and after the first answer
-	since time.Time     // when answers began to be counted
-	count int           // since then
-	last  time.Time     // when the last of many answers came, or zero
-}
-
-// busy returns when the last of many answers came, or zero.
-func (c *herd) busy() time.Time {
-	if c == nil {
-		return time.Time{}
-	}
-	return c.last
-}
-
-// countReply counts an answer from a crowd, if there is one. The count begins again after each part
-// of the ack timeout.
-func (s *Set) countReply(c *herd, now time.Time) {
-	if c == nil {
-		return
-	}
-	if c.since.IsZero() && c.reads > 0 {
-		c.last = later(c.last, now.Add(c.reads))
-	}
-	if now.Sub(c.since) > s.AckTimeout/parts {
-		c.since, c.count = now, 0
-	}
-	if c.count++; c.count >= herdSize {
-		c.last = later(c.last, now)
-	}
-}
 
 var (
-	errUnfenced = errors.New("its ack can't be locked, or another program has locked it")
-	errTooSoon  = errors.New("the run ended before the node had answered")
+	errCannotFence      = errors.New("its ack can't be locked, or another program has locked it")
+	errAbortedBeforeAck = errors.New("the run ended before the node had answered")
 )
 
-// Offer records that a dispatch has a job for nodes, and that its event is about to go
-// out. Without names the job is for all nodes, because they are not known.
+// An offer is the state of the dispatch that offers the job to a node.
+type offer struct {
+	dispatch string
+	firedAt  time.Time // when the event went out; zero while it is queued
+	retryAt  time.Time // when to retry an event that may not have gone out, or zero
+	herd     *herd     // of the event, or nil
+
+	// intervalsUsed is how many ack intervals the node's earlier offers have used up.
+	intervalsUsed int
+
+	// isFinal says that there is no re-offer, because no event can carry the node's name.
+	isFinal bool
+}
+
+// silentSince returns the time from which the lack of an ack counts as silence.
+func (o *offer) silentSince() time.Time {
+	return later(o.firedAt, o.herd.busyUntil())
+}
+
+// hasQueuedOffer reports whether the node has an offer whose event has not gone out.
+func (n *Node) hasQueuedOffer() bool {
+	return n.Phase == Offered && n.launch.offer.firedAt.IsZero()
+}
+
+// ackInterval returns how long a node may be silent before it gets a re-offer.
+func (s *Set) ackInterval() time.Duration {
+	return s.Config.AckTimeout / ackIntervals
+}
+
+// Offer records that a dispatch offers the job to the named nodes, and that its event
+// is queued. If names is nil, the run does not know its nodes and the offer is for all.
 func (s *Set) Offer(dispatch string, names []string) {
-	s.unknown = Offered
+	s.broadcast = Offered
+
 	for _, name := range names {
 		n := s.byName[name]
-		if s.move(n, Offered) { // unless another program's event has started it
-			n.offer = offer{dispatch: dispatch, round: n.offer.round}
+		if !s.move(n, Offered) {
+			continue // another program's event has already started the command there
 		}
+		n.launch.offer = offer{dispatch: dispatch, intervalsUsed: n.launch.offer.intervalsUsed}
 	}
+
+	// An offer for all nodes is never closed, because any node may still answer it.
 	if names != nil {
-		s.open = append(s.open, dispatch)
+		s.openDispatches = append(s.openDispatches, dispatch)
 	}
 }
 
-// Pending returns those of an event's nodes that still need it.
-func (s *Set) Pending(dispatch string, names []string) (wanted []string) {
+// Pending returns those of the named nodes that still wait for the event of a dispatch,
+// which may be an offer or a query. It returns nil if none does.
+func (s *Set) Pending(dispatch string, names []string) []string {
+	var pending []string
 	for _, name := range names {
 		n := s.byName[name]
-		offers := n.Phase == Offered && n.offer.dispatch == dispatch && n.offer.at.IsZero()
-		asks := n.active() && n.query.dispatch == dispatch && n.query.open && n.query.at.IsZero()
-		if offers || asks {
-			wanted = append(wanted, name)
+		awaitsOffer := n.hasQueuedOffer() && n.launch.offer.dispatch == dispatch
+		awaitsQuery := n.isActive() && n.query.isQueued() && n.query.dispatch == dispatch
+		if awaitsOffer || awaitsQuery {
+			pending = append(pending, name)
 		}
 	}
-	return wanted
+	return pending
 }
 
-// Fired records that the event of a dispatch went out to nodes that need it. If failed
-// is not nil, it says why the event may not have gone out. If retry is not zero, the
-// nodes that can get the job again are offered it at that time.
-func (s *Set) Fired(dispatch string, names []string, at time.Time, failed error, retry time.Time) {
-	s.lastNews, s.unknown = at, Running
-	var all *herd
-	if len(names) >= herdSize {
-		all = &herd{reads: time.Duration(len(names)/1000) * readTime}
-		all.last = at.Add(all.reads)
-	}
+// Fired records that the event of an offer or a query went out at the given time, to
+// the nodes that [Set.Pending] returned for it.
+//
+// If err is not nil, it says why the event may not have gone out. If retryAt is not
+// zero, the nodes that can be fenced and named are offered the job again at that time.
+func (s *Set) Fired(names []string, at time.Time, err error, retryAt time.Time) {
+	s.lastActivity = at
+	s.broadcast = Running
+
+	h := newHerd(len(names), at)
 	for _, name := range names {
-		if n := s.byName[name]; n.Phase == Offered {
-			n.offer.herd = all
-			if n.offer.at, n.Reason = at, failed; !retry.IsZero() && !n.unfenceable && s.CanName(name) {
-				n.offer.retry = retry
-			}
-		} else {
-			n.asked(at)
-			if all != nil {
-				n.query.herd = all
-			}
+		n := s.byName[name]
+		if n.Phase != Offered {
+			n.query.markFired(at, h)
+			continue
+		}
+
+		n.Reason = err // it explains the silence if the node never answers
+		n.launch.offer.firedAt = at
+		n.launch.offer.herd = h
+		if !retryAt.IsZero() && !n.launch.unfenceable && s.Config.CanName(name) {
+			n.launch.offer.retryAt = retryAt
 		}
 	}
 }
 
-// nextOfOffer is next for a node that may take the job.
-func (s *Set) nextOfOffer(n *Node) (step, time.Time) {
-	o, part := &n.offer, s.AckTimeout/parts
-	silent := later(o.at, o.herd.busy()) // since when the node is silent
+// Ack records that a node has acknowledged the job of a dispatch, which may be an offer
+// or a query. It adds the node if it is new. It returns false if the ack is ignored,
+// because it is a duplicate or comes too late.
+func (s *Set) Ack(name, dispatch string, now time.Time) bool {
+	name = s.resolveName(name)
+
+	if n, st := s.findStream(name, dispatch); st != nil {
+		if !st.isQuery {
+			return false // a duplicate
+		}
+		s.ackQuery(n, dispatch, now)
+		return true
+	}
+	if s.queryDispatches[dispatch] {
+		return false // the query was meant for others, but its event went to all nodes
+	}
+
+	n := s.byName[name]
+	if n == nil {
+		n = s.add(name)
+	}
+	if s.killing {
+		s.ackKillBroadcast(n, dispatch, now)
+		return true
+	}
+
+	if !s.markRunning(n, now) {
+		return false
+	}
+	s.countReply(n.launch.offer.herd, now)
+	n.Output.streams = []*stream{s.newOfferStream(dispatch)}
+	return true
+}
+
+// markRunning records that a node has the job. It changes nothing and returns false if
+// the node is already Running, or has ended.
+func (s *Set) markRunning(n *Node, now time.Time) bool {
+	if !s.move(n, Running) {
+		return false
+	}
+	n.Reason = nil
+
+	// A lost node returns to Running when its command is killed. Its ack is not
+	// reported a second time.
+	if !n.hasAcked() {
+		n.AckedAt = s.Config.Date()
+		s.report(Report{Kind: Acked, Node: n})
+	}
+
+	s.markAlive(n, now)
+	return true
+}
+
+// nextOfferAction is nextAction for a node in the phase Offered.
+func (s *Set) nextOfferAction(n *Node) (action, time.Time) {
+	o := &n.launch.offer
 	switch {
-	case o.at.IsZero():
-		return nothing, time.Time{} // its event waits for its turn
-	case s.retries(o):
-		return fence, o.retry
-	case s.repeats(n):
-		return fence, silent.Add(part)
+	case o.firedAt.IsZero():
+		return actionNone, time.Time{} // the event is still queued
+	case s.willRetry(n):
+		return actionFence, o.retryAt
+	case s.willReoffer(n):
+		return actionFence, o.silentSince().Add(s.ackInterval())
 	default:
-		return fence, silent.Add(s.AckTimeout - part*time.Duration(o.round))
+		remaining := s.Config.AckTimeout - s.ackInterval()*time.Duration(o.intervalsUsed)
+		return actionFence, o.silentSince().Add(remaining)
 	}
 }
 
-// retries reports whether the job is offered again because the event may not have gone out.
-func (s *Set) retries(o *offer) bool { return !o.retry.IsZero() && !s.over && !s.stopped() }
-
-// repeats reports whether the job is offered again to a silent node.
-func (s *Set) repeats(n *Node) bool {
-	return n.offer.round < rounds && s.overdue <= maxRepeats && !n.unfenceable && !n.offer.last && s.AckTimeout >= minRepeatTimeout && !s.over && !s.stopped()
+// willRetry reports whether the node gets a new offer after its fence because its event
+// may not have gone out.
+func (s *Set) willRetry(n *Node) bool {
+	return !n.launch.offer.retryAt.IsZero() && s.mayOfferAgain()
 }
 
-// countOverdue counts the silent nodes that get the job again, or would by now.
-func (s *Set) countOverdue(listed time.Time) {
-	s.overdue = 0
+// willReoffer reports whether the node gets a new offer after its fence because gossip
+// may have missed it.
+func (s *Set) willReoffer(n *Node) bool {
+	o := &n.launch.offer
+	if o.intervalsUsed >= maxReoffers || o.isFinal || n.launch.unfenceable {
+		return false
+	}
+	if s.numOverdue > maxOverdue || s.Config.AckTimeout < minTimeoutForReoffers {
+		return false
+	}
+	return s.mayOfferAgain()
+}
+
+// mayOfferAgain reports whether the run still sends retries and re-offers.
+func (s *Set) mayOfferAgain() bool {
+	return !s.aborted && !s.reachedMaxFailures()
+}
+
+// countOverdue returns the number of nodes with an offer that have been silent for at
+// least one ack interval, on this offer or an earlier one.
+func (s *Set) countOverdue(listedAt time.Time) int {
+	overdue := 0
 	for _, n := range s.nodes {
-		o := &n.offer
-		if n.Phase == Offered && (o.round > 0 || !o.at.IsZero() && listed.Sub(later(o.at, o.herd.busy())) >= s.AckTimeout/parts) {
-			s.overdue++
+		if n.Phase != Offered {
+			continue
+		}
+
+		o := &n.launch.offer
+		if o.intervalsUsed > 0 {
+			overdue++
+		} else if !o.firedAt.IsZero() && listedAt.Sub(o.silentSince()) >= s.ackInterval() {
+			overdue++
 		}
 	}
+	return overdue
 }
 
-// Unexplained returns the nodes that have not responded, and for which there is no reason.
-func (s *Set) Unexplained() (silent []string) {
-	for _, n := range s.nodes {
-		if n.Phase == NoResponse && n.Reason == nil {
-			silent = append(silent, n.Name)
-		}
-	}
-	return silent
-}
-
-// Fenced records that nodes can no longer take the job from the dispatch that offered
-// it. They wait for another offer, or end as NoResponse. The nodes in foreign are lost:
-// their acks can't be locked, so they may have taken it.
+// Fenced records the result of fencing nodes out of the dispatch that offered them the
+// job. The nodes in fenced can no longer acknowledge it: they wait for a new offer, or
+// end as NoResponse. The acks of the nodes in foreign are locked by another program.
+// These nodes may have run the command, so they are Lost.
 func (s *Set) Fenced(fenced, foreign []string, now time.Time) {
 	for _, name := range fenced {
 		n := s.byName[name]
 		switch {
-		case s.retries(&n.offer):
+		case s.willRetry(n):
 			s.move(n, Waiting)
-		case s.repeats(n):
-			if n.offer.round++; n.offer.herd != nil { // reading a crowd takes time, which counts
-				passed := int(now.Sub(n.offer.herd.last) / (s.AckTimeout / parts))
-				n.offer.round = max(n.offer.round, min(passed, rounds+1))
-			}
+		case s.willReoffer(n):
+			s.chargeIntervals(&n.launch.offer, now)
 			s.move(n, Waiting)
 		default:
-			if s.move(n, NoResponse); s.over {
-				n.Reason = errTooSoon
-			}
-			s.report(Ended, n, nil)
+			s.markNoResponse(n)
 		}
 	}
+
 	for _, name := range foreign {
-		s.lose(s.byName[name], errUnfenced, now)
+		s.markLost(s.byName[name], errCannotFence, now)
 	}
+}
+
+// chargeIntervals deducts the time of an unanswered offer from the node's ack timeout.
+// That is one interval, or more if reading the replies of a herd has delayed the fence.
+func (s *Set) chargeIntervals(o *offer, now time.Time) {
+	o.intervalsUsed++
+
+	if o.herd != nil {
+		elapsed := int(now.Sub(o.herd.busyUntil()) / s.ackInterval())
+		o.intervalsUsed = max(o.intervalsUsed, min(elapsed, maxReoffers+1))
+	}
+}
+
+// markNoResponse gives up on a fenced node.
+func (s *Set) markNoResponse(n *Node) {
+	s.move(n, NoResponse)
+	if s.aborted {
+		n.Reason = errAbortedBeforeAck
+	}
+	s.reportEnded(n)
+}
+
+// Unexplained returns the names of the nodes in the phase NoResponse that have no Reason
+// yet, or nil.
+func (s *Set) Unexplained() []string {
+	return s.namesOf(func(n *Node) bool { return n.Phase == NoResponse && n.Reason == nil })
 }

@@ -22,14 +22,14 @@ func (g *game) claim(taken map[string]Outcome, down ...string) {
 func TestClaimDown(t *testing.T) {
 	g := play(t, Config{QueryFor: time.Minute, Concurrency: 1}, "long", "ended", "lost", "runs", "new")
 	g.claim(map[string]Outcome{
-		"long": {State: exited, ExitCode: 3, Reason: errLeft.Error()}, "ended": {State: killed}, "lost": {State: unreachable}, "runs": {}, "gone": {State: forgotten},
+		"long": {State: stateExited, ExitCode: 3, Reason: errSurvivors.Error()}, "ended": {State: stateKilled}, "lost": {State: stateUnreachable}, "runs": {}, "gone": {State: stateForgotten},
 	}, "ended", "lost", "runs")
 	g.act()
 	for name, phase := range map[string]Phase{"long": Exited, "ended": Killed, "lost": Lost, "runs": Running, "new": Waiting} {
 		g.is(name, phase)
 	}
-	if n := g.Node("long"); n.ExitCode != 3 || !n.Truncated || !n.MayRun() {
-		t.Errorf("exit %d, truncated %v, may run %v", n.ExitCode, n.Truncated, n.MayRun())
+	if n := g.Node("long"); n.ExitCode != 3 || !n.Output.Truncated || !n.MayRun() {
+		t.Errorf("exit %d, truncated %v, may run %v", n.ExitCode, n.Output.Truncated, n.MayRun())
 	}
 	g.at(61).act()
 	g.is("runs", Lost)
@@ -40,13 +40,13 @@ func TestClaimDown(t *testing.T) {
 func TestClaimCut(t *testing.T) {
 	for output, want := range map[string]string{"": "<nil>", "half": "output is missing at the end"} {
 		g := play(t, Config{QueryFor: time.Minute, AckTimeout: 5 * time.Second, LostTimeout: 15 * time.Second}, "a")
-		g.claim(map[string]Outcome{"a": {State: exited}})
+		g.claim(map[string]Outcome{"a": {State: stateExited}})
 		g.act()
 		g.does("a", "ack")
 		g.does("a", string(runner.Begin("id"))+output)
 		g.at(30).act()
-		if n := g.is("a", Exited); fmt.Sprint(n.Reason) != want || !n.Truncated {
-			t.Errorf("after %q: reason %v, truncated %v", output, n.Reason, n.Truncated)
+		if n := g.is("a", Exited); fmt.Sprint(n.Reason) != want || !n.Output.Truncated {
+			t.Errorf("after %q: reason %v, truncated %v", output, n.Reason, n.Output.Truncated)
 		}
 	}
 }
@@ -56,14 +56,14 @@ func TestClaimCut(t *testing.T) {
 func TestClaimLeft(t *testing.T) {
 	for note, goesOn := range map[runner.Trailer]bool{{TimedOut: true, Survivors: true}: true, {TimedOut: true, OutputHeld: true}: true, {TimedOut: true}: false, {OutputHeld: true}: false} {
 		g := play(t, Config{QueryFor: time.Minute}, "a")
-		g.claim(map[string]Outcome{"a": {State: exited, ExitCode: 124}})
+		g.claim(map[string]Outcome{"a": {State: stateExited, ExitCode: 124}})
 		g.StartKilling(g.now)
 		g.act()
 		g.does("a", "ack")
 		g.does("a", string(runner.Begin("id"))+string(note.Text("id")))
 		g.Exit("a", g.last("a"), 0, nil, g.now)
-		if n := g.is("a", Exited); n.MayRun() != goesOn || n.Truncated {
-			t.Errorf("%+v: may run %v, truncated %v", note, n.MayRun(), n.Truncated)
+		if n := g.is("a", Exited); n.MayRun() != goesOn || n.Output.Truncated {
+			t.Errorf("%+v: may run %v, truncated %v", note, n.MayRun(), n.Output.Truncated)
 		}
 	}
 }
@@ -71,13 +71,13 @@ func TestClaimLeft(t *testing.T) {
 // TestParseEnd reads texts that somebody else has written.
 func TestParseEnd(t *testing.T) {
 	for text, want := range map[string]Outcome{
-		"": {}, "{": {}, `{"State":"running"}`: {}, `{"State":"exited","ExitCode":7}`: {State: exited, ExitCode: 7}, `{"State":"unreachable"}`: {State: unreachable},
+		"": {}, "{": {}, `{"State":"running"}`: {}, `{"State":"exited","ExitCode":7}`: {State: stateExited, ExitCode: 7}, `{"State":"unreachable"}`: {State: stateUnreachable},
 	} {
 		if got := ParseOutcome([]byte(text)); got != want {
 			t.Errorf("%s: %+v, want %+v", text, got, want)
 		}
 	}
-	if end := (Outcome{State: killed, Reason: "x"}); ParseOutcome(end.Marshal()) != end || (Outcome{}).Marshal() != nil {
+	if end := (Outcome{State: stateKilled, Reason: "x"}); ParseOutcome(end.Marshal()) != end || (Outcome{}).Marshal() != nil {
 		t.Error("what is written is read in another way")
 	}
 }

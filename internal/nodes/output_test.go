@@ -34,7 +34,7 @@ func TestStreams(t *testing.T) {
 	output(question, begin[5:]+"45")
 	output(offer, "4567") // it goes on
 	g.does("a", "6789"+string(runner.Trailer{Status: 255, Length: 10}.Text("id")))
-	if n := g.is("a", Exited); g.printed() != "0123456789" || n.Bytes != 10 || n.ExitCode != 255 || n.Truncated || n.Reason != nil {
+	if n := g.is("a", Exited); g.printed() != "0123456789" || n.Output.Bytes != 10 || n.ExitCode != 255 || n.Output.Truncated || n.Reason != nil {
 		t.Errorf("got %+v", n)
 	}
 }
@@ -70,7 +70,7 @@ func TestMissing(t *testing.T) {
 			g.act()
 			g.does("a", "ack")
 			test.do(g)
-			if n := g.is("a", Exited); !n.Truncated || n.Reason == nil || string(n.Kept) != "0123" {
+			if n := g.is("a", Exited); !n.Output.Truncated || n.Reason == nil || string(n.Output.Kept) != "0123" {
 				t.Errorf("got %+v", n)
 			}
 		})
@@ -88,7 +88,7 @@ func TestHole(t *testing.T) {
 		t.Fatal("not asked")
 	}
 	g.does("a", string(runner.Begin("id"))+"23456"+string(runner.Trailer{Length: 7}.Text("id")))
-	if n := g.is("a", Exited); string(n.Kept) != "0123456" || n.Truncated {
+	if n := g.is("a", Exited); string(n.Output.Kept) != "0123456" || n.Output.Truncated {
 		t.Errorf("got %+v", n)
 	}
 }
@@ -99,15 +99,15 @@ func TestKept(t *testing.T) {
 	sum := fmt.Sprintf("%x", sha256.Sum256([]byte(strings.Repeat(piece, 8))))
 	for keep, want := range map[Keep][]int{KeepFirst: {1 << 20, 5000, 4096}, KeepAll: {2 << 20}, KeepNone: {0}} {
 		g := play(t, Config{Keep: keep})
-		g.kept = 255<<20 - 5000
+		g.keptBytes = 255<<20 - 5000
 		for i, length := range want {
 			name := fmt.Sprint(i)
 			g.does(name, "ack")
 			for range 8 {
 				g.does(name, piece)
 			}
-			if n, cut := g.Node(name), keep != KeepAll; len(n.Kept) != length || n.Bytes != 2<<20 || n.Truncated != cut || cut && n.Sum() != sum || len(n.Head) != max(length, maxHead) {
-				t.Errorf("keep %d: %d of %d bytes, want %d; truncated %v, sum %s", keep, len(n.Kept), n.Bytes, length, n.Truncated, n.Sum())
+			if n, cut := g.Node(name), keep != KeepAll; len(n.Output.Kept) != length || n.Output.Bytes != 2<<20 || n.Output.Truncated != cut || cut && n.Output.Sum() != sum || len(n.Output.Head) != max(length, maxHead) {
+				t.Errorf("keep %d: %d of %d bytes, want %d; truncated %v, sum %s", keep, len(n.Output.Kept), n.Output.Bytes, length, n.Output.Truncated, n.Output.Sum())
 			}
 		}
 	}
@@ -125,8 +125,8 @@ func TestRefused(t *testing.T) {
 		if apart {
 			output, errors = errors, output
 		}
-		if n := g.is("a", Exited); string(n.Kept) != output || string(n.Stderr) != errors || n.Reason == nil || n.Reason.Error() != "not run: there is no /proc" {
-			t.Errorf("apart %v: output %q, errors %q, reason %v", apart, n.Kept, n.Stderr, n.Reason)
+		if n := g.is("a", Exited); string(n.Output.Kept) != output || string(n.Output.Stderr) != errors || n.Reason == nil || n.Reason.Error() != "not run: there is no /proc" {
+			t.Errorf("apart %v: output %q, errors %q, reason %v", apart, n.Output.Kept, n.Output.Stderr, n.Reason)
 		}
 	}
 }

@@ -2,28 +2,31 @@ package nodes
 
 import "slices"
 
-// A Phase is how far a node has got.
+// A Phase is a node's position in the life cycle of the command.
 type Phase int
 
+// The phases. A node in one of the first four has not ended yet.
 const (
-	Waiting    Phase = iota // it has not got the job yet
-	Offered                 // an event offers it the job, or is about to
-	InDoubt                 // the session went before the node had answered its offer
-	Running                 // it has taken the job
-	Exited                  // the command has ended
-	Lost                    // it took the job, or may have, and did not say how the command ended
-	NoResponse              // it has not taken the job and never will
-	Skipped                 // it was not offered the job
-	Down                    // its agent was down, or is unknown, before it could take the job
-	Killed                  // its command was ended
+	Waiting    Phase = iota // the node has no open offer
+	Offered                 // an event offers it the job, or is queued to do so
+	InDoubt                 // it may have started the command; only a query can tell
+	Running                 // it has acknowledged the job
+	Exited                  // the command has exited
+	Lost                    // it ran the command, or may have, and reported no exit
+	NoResponse              // it has not acknowledged the job, and never will
+	Skipped                 // it was never offered the job
+	Down                    // its agent was down or unknown before it could get the job
+	Killed                  // its command was killed
 
-	phases = iota
+	numPhases = iota
 )
 
-// moves has the phases that may follow each phase. A node can run the command without
-// an offer: an earlier call with the ID has offered it the job, or another program has sent
-// the event. A lost node is asked again only to end its command.
-var moves = [phases][]Phase{
+// transitions lists the phases that may follow each phase.
+//
+// A node can run the command without an offer from this run: an earlier call with the
+// same ID may have offered it the job, or another program may have sent the event. A
+// node leaves Lost only so that its command can be killed.
+var transitions = [numPhases][]Phase{
 	Waiting:    {Offered, InDoubt, Running, Lost, NoResponse, Skipped, Down},
 	Offered:    {Waiting, Running, InDoubt, NoResponse, Lost, Skipped},
 	InDoubt:    {Waiting, Running, Lost, NoResponse, Skipped},
@@ -33,49 +36,38 @@ var moves = [phases][]Phase{
 	NoResponse: {Down},
 }
 
-// move changes a node's phase. Nothing else does. If moves does not allow the change,
-// it changes nothing and returns false.
+// move changes a node's phase, and is the only function that does. If the transition
+// is not allowed, it changes nothing and returns false.
 func (s *Set) move(n *Node, to Phase) bool {
-	if !slices.Contains(moves[n.Phase], to) || n.Phase == Lost && !s.killing {
+	if !slices.Contains(transitions[n.Phase], to) {
 		return false
 	}
+	if n.Phase == Lost && !s.killing {
+		return false
+	}
+
 	s.count[n.Phase]--
 	s.count[to]++
 	n.Phase = to
 	return true
 }
 
-// active reports whether the node has the job, or may have it, and has not ended.
-func (n *Node) active() bool { return n.Phase == InDoubt || n.Phase == Running }
+// isActive reports whether the node has the job, or may have it, and has not ended.
+func (n *Node) isActive() bool {
+	return n.Phase == InDoubt || n.Phase == Running
+}
 
-// NumAcked returns how many nodes have taken the job or may have.
+// Count returns the number of nodes in a phase.
+func (s *Set) Count(p Phase) int {
+	return s.count[p]
+}
+
+// NumAcked returns the number of nodes that have acknowledged the job, or may have.
 func (s *Set) NumAcked() int {
 	return s.count[InDoubt] + s.count[Running] + s.count[Exited] + s.count[Lost] + s.count[Killed]
 }
 
-// ReachedMaxNodes reports whether as many nodes have taken the job as MaxNodes allows.
-func (s *Set) ReachedMaxNodes() bool {
-	return s.MaxNodes > 0 && s.NumAcked()-s.count[InDoubt] >= s.MaxNodes
-}
-
-// stopped reports whether so many nodes have failed that no other node gets the job.
-// With MaxNodes a silent node is no failure, because the next one takes its place.
-func (s *Set) stopped() bool {
-	failures := s.failed + s.count[Lost]
-	if s.MaxNodes == 0 {
-		failures += s.count[NoResponse]
-	}
-	return s.MaxFailures > 0 && failures >= s.MaxFailures
-}
-
-// room returns how many nodes may be offered the job now.
-func (s *Set) room() int {
-	room := s.count[Waiting]
-	if s.Concurrency > 0 {
-		room = min(room, s.Concurrency-s.count[Offered]-s.count[InDoubt]-s.count[Running])
-	}
-	if s.MaxNodes > 0 {
-		room = min(room, s.MaxNodes-s.count[Offered]-s.NumAcked())
-	}
-	return max(room, 0)
+// numInFlight returns the number of nodes that have an offer or are active.
+func (s *Set) numInFlight() int {
+	return s.count[Offered] + s.count[InDoubt] + s.count[Running]
 }

@@ -90,7 +90,7 @@ func (w *walk) step() {
 			w.Exit(name, a.taken, w.IntN(2), nil, w.now)
 		}
 	case 7:
-		if w.QueryFor > 0 && w.IntN(5) == 0 {
+		if w.Config.QueryFor > 0 && w.IntN(5) == 0 {
 			w.session++
 			for _, a := range w.agents {
 				a.heard = nil
@@ -161,7 +161,7 @@ func (w *walk) plan() {
 		if w.IntN(5) == 0 {
 			failed, retry = errors.New("no leader"), w.now.Add(time.Second)
 		}
-		w.Fired(dispatch, w.Pending(dispatch, names), w.now, failed, retry)
+		w.Fired(w.Pending(dispatch, names), w.now, failed, retry)
 	}
 	for _, q := range plan.Queries {
 		var names []string
@@ -177,7 +177,7 @@ func (w *walk) plan() {
 
 // check looks at the nodes after each step.
 func (w *walk) check() {
-	var count [phases]int
+	var count [numPhases]int
 	for _, n := range w.nodes {
 		count[n.Phase]++
 		if before := w.phase[n.Name]; before != n.Phase && !w.follows(before, n.Phase) {
@@ -198,10 +198,10 @@ func (w *walk) check() {
 	if count != w.count {
 		w.t.Errorf("counted %v, are %v", w.count, count)
 	}
-	if have := count[Offered] + count[InDoubt] + count[Running]; w.Concurrency > 0 && have > w.Concurrency {
+	if have := count[Offered] + count[InDoubt] + count[Running]; w.Config.Concurrency > 0 && have > w.Config.Concurrency {
 		w.t.Errorf("%d nodes have the job at once", have)
 	}
-	if w.MaxNodes > 0 && w.NumAcked()+count[Offered] > w.MaxNodes {
+	if w.Config.MaxNodes > 0 && w.NumAcked()+count[Offered] > w.Config.MaxNodes {
 		w.t.Errorf("%d nodes have taken the job, and %d may", w.NumAcked(), count[Offered])
 	}
 	for news := range w.Reports {
@@ -213,7 +213,7 @@ func (w *walk) check() {
 
 // follows reports whether a phase may come after another, in one step or two.
 func (w *walk) follows(before, after Phase) bool {
-	return slices.Contains(moves[before], after) || slices.ContainsFunc(moves[before], func(p Phase) bool { return slices.Contains(moves[p], after) })
+	return slices.Contains(transitions[before], after) || slices.ContainsFunc(transitions[before], func(p Phase) bool { return slices.Contains(transitions[p], after) })
 }
 
 // end ends the run early. The fences hold.

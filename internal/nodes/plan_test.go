@@ -121,7 +121,7 @@ func TestRoom(t *testing.T) {
 				var next []string
 				switch step.what {
 				case "silent":
-					for end := g.now.Add(g.AckTimeout); g.now.Before(end); {
+					for end := g.now.Add(g.Config.AckTimeout); g.now.Before(end); {
 						g.now = g.now.Add(time.Second)
 						offered, _ := g.act()
 						next = slices.DeleteFunc(offered, func(name string) bool { return name == step.node })
@@ -247,7 +247,7 @@ func TestBusyCrowd(t *testing.T) {
 func TestUncertainEvent(t *testing.T) {
 	g := play(t, Config{}, "a", "b", "long", "..")
 	g.Offer(g.dispatch(""), g.Plan(g.now).Offer)
-	g.Fired(g.dispatch(""), []string{"a", "b", "long", ".."}, g.now, errors.New("no leader"), g.start.Add(200*time.Millisecond))
+	g.Fired([]string{"a", "b", "long", ".."}, g.now, errors.New("no leader"), g.start.Add(200*time.Millisecond))
 	g.does("b", "ack")
 	if reason := g.byName["b"].Reason; reason != nil {
 		t.Errorf("b has the job, but %v", reason)
@@ -258,8 +258,8 @@ func TestUncertainEvent(t *testing.T) {
 	if offered, _ := g.at(0.2).act(); !slices.Equal(offered, []string{"a"}) {
 		t.Errorf("%q get the job again", offered)
 	}
-	if n := g.byName["a"]; n.offer.round != 0 {
-		t.Errorf("that counts as round %d", n.offer.round)
+	if n := g.byName["a"]; n.launch.offer.intervalsUsed != 0 {
+		t.Errorf("that counts as round %d", n.launch.offer.intervalsUsed)
 	}
 	for _, name := range []string{"long", ".."} { // no event can offer it to these again
 		g.at(4.9).act()

@@ -5,114 +5,191 @@ import (
 	"time"
 )
 
-// A query is what is known of the job that asks a node what became of the command.
+// An unanswered status query is repeated after queryBackoff. Each further pause is longer
+// by that much, up to maxQueryBackoff, because all runs share the capacity of gossip.
+const (
+	queryBackoff    = 5 * time.Second
+	maxQueryBackoff = 15 * time.Second
+)
+
+// A query is the state of the job that asks a node's runner for the status and output of
+// the command. While the set is killing, the job also kills the command.
 type query struct {
 	dispatch string
-	open     bool      // the node has not answered it
-	at       time.Time // when its event went out, or zero
-	count    int       // how often the node was asked since its last sign of life
-	next     time.Time // when it may be asked again
-	answered time.Time // when the node last took a question
-	herd     *herd     // of its event, or nil
+	open     bool      // the node has neither acknowledged it nor shown a sign of life
+	firedAt  time.Time // when the event went out; zero while it is queued
+	herd     *herd     // of the last large event that queried the node, or nil
+
+	attempts int       // queries that went out since the node's last sign of life
+	nextAt   time.Time // the earliest time for the next query; zero means at once
+	ackedAt  time.Time // when the node last acknowledged a query, or zero
 }
 
-// A node that does not answer is asked again after askPause. Each further pause is
-// longer by askPause, up to maxAskPause.
-const (
-	askPause    = 5 * time.Second
-	maxAskPause = 15 * time.Second
-)
-
-var (
-	errCameBack = errors.New("its agent came back")
-	errNotAsked = errors.New("the session was lost, and the node could not be queried")
-)
-
-// markAlive records a sign of life. It settles any doubt.
-func (s *Set) markAlive(n *Node, now time.Time) {
-	s.lastNews, n.seen = now, now
-	n.suspicion, n.unreachable, n.wasUnreachable = nil, nil, false
-	n.query.open, n.query.count, n.query.next = false, 0, time.Time{}
+// isQueued reports whether the query's event has yet to go out.
+func (q *query) isQueued() bool {
+	return q.open && q.firedAt.IsZero()
 }
 
-// suspect records why a node has to be asked.
-func (n *Node) suspect(reason error) {
-	if n.suspicion == nil {
-		n.suspicion = reason
+// silentSince returns the time from which the lack of an ack counts as silence.
+func (q *query) silentSince() time.Time {
+	return later(q.firedAt, q.herd.busyUntil())
+}
+
+// markFired records that the query's event went out. h is the event's herd, or nil.
+func (q *query) markFired(at time.Time, h *herd) {
+	q.attempts++
+	q.firedAt = at
+	q.nextAt = at.Add(min(queryBackoff*time.Duration(q.attempts), maxQueryBackoff))
+
+	// An earlier herd may still keep Consul busy, so a small event does not clear it.
+	if h != nil {
+		q.herd = h
 	}
 }
 
-// Suspicion returns why a node is asked.
-func (n *Node) Suspicion() error { return n.suspicion }
+// markAlive records a sign of life, which clears all suspicion of the node.
+func (s *Set) markAlive(n *Node, now time.Time) {
+	s.lastActivity = now
+	n.liveness = liveness{lastSeen: now}
 
-// Queried records that a dispatch has a question for nodes: their output from a byte on.
-// Its event is about to go out. A new question ends the one before.
+	n.query.open = false
+	n.query.attempts = 0
+	n.query.nextAt = time.Time{}
+}
+
+// lastHeard returns when the node last showed a sign of life or acknowledged a query.
+func (n *Node) lastHeard() time.Time {
+	return later(n.liveness.lastSeen, n.query.ackedAt)
+}
+
+// suspect records that the node needs a status query. The first reason is kept.
+func (n *Node) suspect(reason error) {
+	if n.liveness.suspicion == nil {
+		n.liveness.suspicion = reason
+	}
+}
+
+// Suspicion returns why the node needs a status query, or nil.
+func (n *Node) Suspicion() error {
+	return n.liveness.suspicion
+}
+
+// WasQueried reports whether a query has gone out since the node's last sign of life.
+func (n *Node) WasQueried() bool {
+	return n.query.attempts > 0
+}
+
+// Queried records that a dispatch queries nodes for their status, and for their output
+// from the byte offset from on, and that its event is queued. The query replaces their
+// previous one, but a late answer to that still counts.
 func (s *Set) Queried(dispatch string, from int64, nodes []*Node) {
 	for _, n := range nodes {
-		n.query.dispatch, n.query.open, n.query.at = dispatch, true, time.Time{}
-		n.streams = append(n.streams, s.newStream(dispatch, from, true))
+		n.query.dispatch = dispatch
+		n.query.open = true
+		n.query.firedAt = time.Time{}
+		n.Output.streams = append(n.Output.streams, s.newQueryStream(dispatch, from))
 	}
-	s.open = append(s.open, dispatch)
-	s.asking[dispatch] = true
+
+	s.openDispatches = append(s.openDispatches, dispatch)
+	s.queryDispatches[dispatch] = true
 }
 
-// Bystanders returns the nodes that have to be locked out of a dispatch if its question goes to all
-// nodes of the run. They would send their output again, never start the command, or end what it
-// has left running. few is false if they are most of the nodes, or if one can't be locked out.
-func (s *Set) Bystanders(dispatch string) (names []string, few bool) {
+// Bystanders returns the nodes that must be fenced out of a query's dispatch if its event
+// is to go to all nodes. They would otherwise send their output again, never start the
+// command, or kill what it has left running.
+//
+// ok is false if such an event is not an option: the run does not know its nodes, at
+// least half of them are bystanders, or a bystander cannot be fenced.
+func (s *Set) Bystanders(dispatch string) (names []string, ok bool) {
 	for _, n := range s.nodes {
-		if n.active() && n.query.dispatch == dispatch {
+		if n.isActive() && n.query.dispatch == dispatch {
 			continue
 		}
-		if names = append(names, n.Name); n.unfenceable {
+		if n.launch.unfenceable {
 			return nil, false
 		}
+		names = append(names, n.Name)
 	}
 	return names, s.known && 2*len(names) < len(s.nodes)
 }
 
-// WasQueried reports whether the node has not answered an earlier question.
-func (n *Node) WasQueried() bool { return n.query.count > 0 }
+// ackQuery records that a node has acknowledged a query. That is not a sign of life: only
+// the text of the answer is. Otherwise a node that acknowledges each query and prints
+// nothing would be queried forever.
+func (s *Set) ackQuery(n *Node, dispatch string, now time.Time) {
+	s.lastActivity = now
+	n.query.ackedAt = now
+	n.liveness.suspicion = nil
+	n.liveness.unreachable = nil
 
-// asked records that the event of a question went out.
-func (n *Node) asked(at time.Time) {
-	q := &n.query
-	q.count++
-	q.at, q.next = at, at.Add(min(askPause*time.Duration(q.count), maxAskPause))
-}
-
-// takeQuestion records that a node has taken a question. Only the answer's text shows
-// that the command is alive. Otherwise a node that never says anything would be asked
-// for ever.
-func (s *Set) takeQuestion(n *Node, dispatch string, now time.Time) (news bool) {
-	s.lastNews, n.query.answered = now, now
-	n.suspicion, n.unreachable = nil, nil
+	// The late ack of an earlier query leaves the current one open.
 	if n.query.dispatch == dispatch {
 		n.query.open = false
 		s.countReply(n.query.herd, now)
 	}
-	return true
 }
 
-// SessionLost records that the session has ended and a new one has been opened. Under the
-// old one no node can take the job any more. Those that may have taken it are asked.
+// nextQueryAction is nextAction for an active node that can answer status queries.
+func (s *Set) nextQueryAction(n *Node) (action, time.Time) {
+	q := &n.query
+	lastSeen := n.liveness.lastSeen
+	lostTimeout := s.lostTimeout(n)
+	giveUpAt := lastSeen.Add(max(s.Config.QueryFor, lostTimeout))
+
+	switch {
+	case n.liveness.unreachable != nil:
+		return actionGiveUp, giveUpAt // an event would not reach it
+	case n.liveness.suspicion == nil:
+		return actionSuspect, n.lastHeard().Add(lostTimeout)
+	case q.isQueued():
+		return actionNone, time.Time{}
+	case q.attempts == 0 || q.nextAt.Before(lastSeen.Add(s.Config.QueryFor)):
+		return actionQuery, later(q.nextAt, q.herd.busyUntil().Add(queryBackoff))
+	case q.open:
+		// The node gets a full ack timeout for its last query.
+		return actionGiveUp, later(giveUpAt, q.silentSince().Add(s.Config.AckTimeout))
+	default:
+		return actionGiveUp, giveUpAt
+	}
+}
+
+// errInDoubt is the reason of a node that is still InDoubt when the run is aborted.
+var errInDoubt = errors.New("the session was lost, and the node could not be queried")
+
+// SessionLost records that the session has ended for the given reason, and that a new
+// one is open. No node can acknowledge a job of the old session any more. Nodes that have
+// done so, or may have, get a status query. The others wait for a new offer.
 func (s *Set) SessionLost(reason error, now time.Time) {
 	for _, n := range s.nodes {
 		switch {
-		case n.Phase == Offered && n.offer.at.IsZero():
+		case n.hasQueuedOffer():
 			s.move(n, Waiting)
-			continue
+
 		case n.Phase == Offered:
 			s.move(n, InDoubt)
-			n.seen = now
-		case !n.active():
-			continue
-		case n.suspicion == nil && n.unreachable == nil:
-			n.seen = now // it could not write without the session
+			n.liveness.lastSeen = now
+			n.restartQueries(reason)
+
+		case n.isActive():
+			// The node could not write without the session, so its silence does not
+			// count, unless it was already suspect. restartQueries makes it suspect, and
+			// therefore comes second.
+			if n.liveness.suspicion == nil && n.liveness.unreachable == nil {
+				n.liveness.lastSeen = now
+			}
+			n.restartQueries(reason)
 		}
-		n.suspicion, n.streams = reason, nil
-		n.query = query{answered: n.query.answered}
 	}
-	s.open, s.looks.underWay = nil, false
-	clear(s.asking)
+
+	s.openDispatches = nil
+	clear(s.queryDispatches)
+	s.lookup.inFlight = false // it ended with the session
+}
+
+// restartQueries forgets the node's dispatches of a lost session, and makes a status
+// query due at once.
+func (n *Node) restartQueries(reason error) {
+	n.liveness.suspicion = reason
+	n.Output.streams = nil
+	n.query = query{ackedAt: n.query.ackedAt}
 }

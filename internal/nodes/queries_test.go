@@ -56,15 +56,15 @@ func TestQuestions(t *testing.T) {
 			g.does("a", "ack")
 			var when []float64
 			second := 0.0
-			for ; second < 100 && g.busy(); second++ {
+			for ; second < 100 && g.hasUnfinishedNodes(); second++ {
 				_, asked := g.at(second).act()
 				if asked != nil {
 					when = append(when, second)
 				}
-				if test.second != nil && g.busy() {
+				if test.second != nil && g.hasUnfinishedNodes() {
 					test.second(g, second, asked != nil)
 				}
-				if wake := g.NextDeadline(); g.busy() && !wake.After(g.now) && test.second == nil {
+				if wake := g.NextDeadline(); g.hasUnfinishedNodes() && !wake.After(g.now) && test.second == nil {
 					t.Errorf("after %v s something was due at %v", second, wake.Sub(g.start))
 				}
 			}
@@ -82,7 +82,7 @@ func TestSessionLost(t *testing.T) {
 	g := play(t, Config{QueryFor: time.Minute, Concurrency: 3}, "runs", "silent", "queued", "waits")
 	plan := g.Plan(g.now)
 	g.Offer("", plan.Offer)
-	g.Fired("", []string{"runs", "silent"}, g.now, nil, time.Time{})
+	g.Fired([]string{"runs", "silent"}, g.now, nil, time.Time{})
 	g.does("runs", "ack")
 	g.SessionLost(errors.New("gone"), g.at(1).now)
 	g.is("silent", InDoubt)

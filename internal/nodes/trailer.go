@@ -7,70 +7,111 @@ import (
 	"github.com/consulexec/consulexec/internal/runner"
 )
 
-// A trailerFilter removes what the runner adds to the end of what a job prints: errors if they
-// come apart, and the note. Output that could be the beginning of that ending is held back
-// until more comes or the job ends. The zero noteFilter removes nothing.
+// A trailerFilter separates a command's output from the suffix that the runner appends to
+// it: standard error, if that is sent separately, and then the trailer. Both begin with
+// the mark.
+//
+// The command can print the mark too. So output that could be the beginning of the suffix
+// is held back until more output disproves that, or the job ends.
+//
+// The zero value passes everything through.
 type trailerFilter struct {
-	mark []byte // how a note begins, or nil
-	held []byte // the last bytes of the output, if they may belong to the ending
+	mark []byte // see Config.Mark
+	held []byte // the last bytes of the stream, if they may belong to the suffix
 }
 
-// add takes the next chunk. It returns held output that was not part of an ending after
-// all, and then the output in chunk. Each may be empty.
-func (f *trailerFilter) add(chunk []byte) (before, output []byte) {
+// add takes the stream's next chunk, and returns the output that is now certain, in two
+// parts: bytes that were held back before, and bytes of chunk. Either may be empty.
+func (f *trailerFilter) add(chunk []byte) (released, output []byte) {
 	if f.mark == nil || len(chunk) == 0 {
 		return nil, chunk
 	}
-	held := f.held
-	f.held = slices.Concat(held, chunk) // a copy, as the receiver of the output may change chunk
-	if _, note := f.note(); note != nil && note.StartFailed && len(held) == 0 {
-		return nil, nil // the runner says why, which may belong to the errors
+
+	// Concat copies, which matters because the receiver of the output may modify chunk.
+	previous := f.held
+	f.held = slices.Concat(previous, chunk)
+
+	// If the command could not start, the text before the trailer is the runner's
+	// explanation. It is held back, as flush may have to return it as standard error.
+	if _, trailer := f.trailer(); trailer != nil && trailer.StartFailed && len(previous) == 0 {
+		return nil, nil
 	}
-	from := f.find(f.held, runner.MayEnd)
+
+	start := f.possibleSuffixStart()
+	f.held = f.held[start:]
+	if start <= len(previous) {
+		return previous[:start], nil
+	}
+	return previous, chunk[:start-len(previous)]
+}
+
+// possibleSuffixStart returns the first position in the held bytes at which the suffix
+// could begin, or their length if there is none.
+func (f *trailerFilter) possibleSuffixStart() int {
+	start := f.indexMark(f.held, runner.MayEnd)
+
+	// The bytes may also end in the middle of a mark, whose only NUL is its first byte.
 	if i := bytes.LastIndexByte(f.held, 0); i >= 0 && bytes.HasPrefix(f.mark, f.held[i:]) {
-		from = min(from, i)
+		start = min(start, i)
 	}
-	if f.held = f.held[from:]; from <= len(held) {
-		return held[:from], nil
-	}
-	return held, chunk[:from-len(held)]
+	return start
 }
 
-// find returns the position of the first mark whose rest of the text fits, or else the
-// text's length.
-func (f *trailerFilter) find(text []byte, fits func(rest []byte) bool) int {
-	for rest, found := text, true; found; {
-		if _, rest, found = bytes.Cut(rest, f.mark); found && fits(rest) {
-			return len(text) - len(rest) - len(f.mark)
+// indexMark returns the position of the first mark in text for which accept is true of
+// the text after it, or len(text) if there is none.
+func (f *trailerFilter) indexMark(text []byte, accept func(rest []byte) bool) int {
+	rest := text
+	for {
+		_, after, found := bytes.Cut(rest, f.mark)
+		if !found {
+			return len(text)
 		}
-	}
-	return len(text)
-}
-
-// note returns the note that has come last, or nil if anything has come since, and what
-// is held before it. The command may have printed it.
-func (f *trailerFilter) note() (before []byte, _ *runner.Trailer) {
-	if i := bytes.LastIndex(f.held, f.mark); i >= 0 {
-		if note, ok := runner.ParseTrailer(f.held[i+len(f.mark):]); ok {
-			return f.held[:i], &note
+		if accept(after) {
+			return len(text) - len(after) - len(f.mark)
 		}
+		rest = after
 	}
-	return f.held, nil
 }
 
-// end ends the output. It returns what was held before the note: output, and errors if
-// they come apart. Without a note, these may be incomplete.
-func (f *trailerFilter) end(apart bool) (output, errors []byte) {
-	text, note := f.note()
-	if f.held = nil; !apart {
+// trailer returns the trailer with which the stream currently ends, or nil, and the held
+// bytes before it. The command may have forged that trailer: see Trailer.IsAuthentic.
+func (f *trailerFilter) trailer() (before []byte, _ *runner.Trailer) {
+	i := bytes.LastIndex(f.held, f.mark)
+	if i < 0 {
+		return f.held, nil
+	}
+
+	trailer, ok := runner.ParseTrailer(f.held[i+len(f.mark):])
+	if !ok {
+		return f.held, nil
+	}
+	return f.held[:i], &trailer
+}
+
+// flush ends the stream, and returns the held bytes without the trailer. If the runner
+// sends standard error separately, they are split into output and standard error. Without
+// a trailer, both may be incomplete.
+func (f *trailerFilter) flush(separateStderr bool) (output, stderr []byte) {
+	text, trailer := f.trailer()
+	f.held = nil // on every path, because closeStreams flushes the stream once more
+
+	if !separateStderr {
 		return text, nil
-	} else if note != nil && note.StartFailed {
+	}
+	if trailer != nil && trailer.StartFailed {
 		return nil, text
 	}
-	from := f.find(text, func(rest []byte) bool {
-		rest, length := runner.ParseStderr(rest)
-		return length == len(rest) || length >= 0 && note == nil
+
+	// Standard error has a header with its length, which must reach exactly to the
+	// trailer. If the stream broke off before the trailer, any header will do.
+	start := f.indexMark(text, func(rest []byte) bool {
+		body, length := runner.ParseStderr(rest)
+		return length == len(body) || (length >= 0 && trailer == nil)
 	})
-	errors, _ = runner.ParseStderr(text[min(from+len(f.mark), len(text)):])
-	return text[:from], errors
+	if start == len(text) {
+		return text, nil
+	}
+
+	stderr, _ = runner.ParseStderr(text[start+len(f.mark):])
+	return text[:start], stderr
 }

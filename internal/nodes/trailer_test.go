@@ -64,8 +64,8 @@ func TestNoteFilter(t *testing.T) {
 				output += string(before) + string(after)
 				clear(chunk) // it belongs to the receiver of the output
 			}
-			_, note := f.note()
-			held, apart := f.end(true)
+			_, note := f.trailer()
+			held, apart := f.flush(true)
 			if note != nil && *note == (runner.Trailer{Status: 3, Length: 9}) {
 				errors = string(apart)
 			}

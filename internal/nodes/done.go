@@ -1,0 +1,129 @@
+package nodes
+
+import (
+	"slices"
+	"time"
+)
+
+// Done reports whether the run was complete at the time of a listing. With the zero
+// time, it reports whether the run is complete without another listing.
+func (s *Set) Done(listedAt time.Time) bool {
+	if s.hasUnfinishedNodes() {
+		return false
+	}
+	if s.killing {
+		return s.known || !listedAt.Before(s.idleDeadline())
+	}
+
+	knowsWhenToStop := s.known || s.Config.MinNodes > 0
+	needsNoMoreNodes := s.count[Exited] >= s.Config.MinNodes || s.halted
+	if knowsWhenToStop && needsNoMoreNodes {
+		return true
+	}
+	if !s.Submitted() {
+		return true // no event went out, so no node will answer
+	}
+	return !listedAt.Before(s.idleDeadline())
+}
+
+// hasUnfinishedNodes reports whether the run still waits for a particular node, or has
+// yet to send its event for all nodes.
+func (s *Set) hasUnfinishedNodes() bool {
+	if !s.known && s.broadcast != Running {
+		return true
+	}
+	if !s.killing {
+		return s.count[Waiting]+s.numInFlight() > 0
+	}
+
+	return slices.ContainsFunc(s.nodes, func(n *Node) bool {
+		awaitsKill := n.isActive() && !n.kill.gaveUp
+		return awaitsKill || n.Phase == Waiting || n.Phase == Offered
+	})
+}
+
+// idleDeadline returns until when a run without unfinished nodes waits for nodes that it
+// has not heard of yet.
+func (s *Set) idleDeadline() time.Time {
+	switch {
+	case s.killing:
+		// Unknown nodes get as much time to acknowledge the kill as known ones.
+		return s.lastActivity.Add(max(s.Config.Heartbeat, maxKillAttempts*killRetryInterval))
+	case !s.known && s.Config.MinNodes == 0:
+		return s.lastActivity.Add(s.Config.Heartbeat) // as consul exec does
+	default:
+		// Too few nodes have exited for MinNodes, and others may still acknowledge.
+		return s.lastActivity.Add(s.Config.AckTimeout)
+	}
+}
+
+// NextDeadline returns when the run needs a new listing and a new plan if no node writes
+// anything. It returns the zero time if that depends on an event that is still queued.
+func (s *Set) NextDeadline() time.Time {
+	if !s.hasUnfinishedNodes() {
+		if !s.Submitted() {
+			return time.Time{}
+		}
+		return s.idleDeadline()
+	}
+
+	var deadline time.Time
+	consider := func(dueAt time.Time) {
+		if deadline.IsZero() || dueAt.Before(deadline) {
+			deadline = dueAt
+		}
+	}
+	for _, n := range s.nodes {
+		if next, dueAt := s.nextAction(n); next != actionNone {
+			consider(dueAt)
+		}
+		if n.isActive() && s.lookup.mayStart() {
+			consider(s.lookupDueAt(n))
+		}
+	}
+	return deadline
+}
+
+// Abort records that the run ends early. Nodes that no event has gone out to are skipped,
+// nodes in doubt are lost, and running nodes stay Running.
+//
+// It returns the nodes that could still acknowledge the job, keyed by the dispatch of
+// their offer. The caller fences them, and then calls [Set.Fenced] and
+// [Set.ResolveSilent].
+func (s *Set) Abort(now time.Time) map[string][]string {
+	s.aborted = true
+
+	fences := make(map[string][]string)
+	for _, n := range s.nodes {
+		switch {
+		case n.Phase == Waiting || n.hasQueuedOffer():
+			s.move(n, Skipped)
+		case n.Phase == Offered:
+			s.planFence(fences, n, now)
+		case n.Phase == InDoubt:
+			s.markLost(n, errInDoubt, now)
+		case n.Phase == Running && n.replayed != nil:
+			s.abandonReplay(n, now)
+		case n.Phase == Running:
+			s.closeStreams(n, unknownLength)
+		}
+	}
+	return fences
+}
+
+// ResolveSilent decides the phase of the nodes that [Set.Abort] returned and that were not
+// fenced. If fenceErr is nil, their own acks were in the way, so they are Running.
+// Otherwise it is unknown whether they have the job, and they are Lost.
+func (s *Set) ResolveSilent(fenceErr error, now time.Time) {
+	for _, n := range s.nodes {
+		if n.Phase != Offered {
+			continue
+		}
+
+		if fenceErr != nil {
+			s.markLost(n, fenceErr, now)
+		} else {
+			s.markRunning(n, now)
+		}
+	}
+}

@@ -1,0 +1,122 @@
+package nodes
+
+import (
+	"errors"
+	"slices"
+	"time"
+)
+
+const (
+	// A node that does not acknowledge a kill gets another one after killRetryInterval,
+	// up to maxKillAttempts in all. The interval is short because the caller is waiting,
+	// and a duplicate kill is harmless.
+	killRetryInterval = time.Second
+	maxKillAttempts   = 5
+
+	// killTimeout is how long a node may take to confirm a kill that it has acknowledged.
+	// It leaves ample time after the runner's SIGKILL, which follows SIGTERM by 5 s.
+	killTimeout = 15 * time.Second
+)
+
+var (
+	errKillUnconfirmed = errors.New("does not confirm that the command has ended")
+	errSurvivors       = errors.New("processes of the command could not be killed, and keep running")
+)
+
+// StartKilling switches the set to killing every command that is running, or may be. From
+// now on, the queries and the broadcast of a [Plan] are kills, and it has no offers.
+func (s *Set) StartKilling(now time.Time) {
+	// This comes first, because move lets a node leave Lost only while killing.
+	s.killing = true
+	s.broadcast = Waiting
+
+	for _, n := range s.nodes {
+		// A lost node gets another chance. The test reads the two fields that are then
+		// cleared, so it has to come first.
+		if n.isLostButMayRun() {
+			s.move(n, InDoubt)
+			n.Reason = nil
+			n.replayed = nil
+		}
+		if !n.isActive() {
+			continue
+		}
+
+		n.kill.gaveUp = false
+		n.query = query{}
+		if !s.known {
+			// The broadcast is the first attempt.
+			n.query = query{attempts: 1, firedAt: now}
+		}
+	}
+
+	s.retractLostReports()
+}
+
+// retractLostReports drops the pending Ended reports of nodes that are no longer Lost. The
+// caller has not seen these reports, so it only needs to hear how the nodes finally end.
+func (s *Set) retractLostReports() {
+	isObsolete := func(r Report) bool {
+		return r.Kind == Ended && r.Node.Phase == InDoubt
+	}
+
+	for _, r := range s.reports {
+		if isObsolete(r) {
+			r.Node.endReported = false
+		}
+	}
+	s.reports = slices.DeleteFunc(s.reports, isObsolete)
+}
+
+// Killing reports whether [Set.StartKilling] was called.
+func (s *Set) Killing() bool {
+	return s.killing
+}
+
+// MayRun reports whether the command may still be running on any node, including nodes
+// that the run does not know.
+func (s *Set) MayRun() bool {
+	if !s.Submitted() {
+		return false
+	}
+	return !s.known || slices.ContainsFunc(s.nodes, (*Node).MayRun)
+}
+
+// MayRun reports whether the command may still be running on the node.
+func (n *Node) MayRun() bool {
+	return n.Phase == Running || n.isLostButMayRun() || n.kill.hasSurvivors
+}
+
+// isLostButMayRun reports whether the node is Lost, and has not said that it has no trace
+// of the command.
+func (n *Node) isLostButMayRun() bool {
+	return n.Phase == Lost && n.lostState() != stateForgotten
+}
+
+// ackKillBroadcast records that a node has acknowledged the kill that went to all nodes.
+// Only its answer will show whether it ever ran the command.
+func (s *Set) ackKillBroadcast(n *Node, dispatch string, now time.Time) {
+	s.move(n, InDoubt) // a node that is Running stays so, but its answer counts too
+
+	n.liveness.lastSeen = now
+	n.query.open = false
+	n.query.ackedAt = now
+	n.Output.streams = []*stream{s.newQueryStream(dispatch, 0)}
+}
+
+// nextKillAction is nextAction for an active node whose command is being killed.
+func (s *Set) nextKillAction(n *Node) (action, time.Time) {
+	q := &n.query
+	switch {
+	case n.kill.gaveUp || q.isQueued():
+		return actionNone, time.Time{}
+	case !q.ackedAt.IsZero():
+		return actionGiveUp, q.ackedAt.Add(killTimeout + n.herdDelay())
+	case q.attempts >= maxKillAttempts || !s.Config.CanQuery(n.Name):
+		return actionGiveUp, q.silentSince().Add(killRetryInterval)
+	case q.attempts == 0:
+		return actionQuery, time.Time{}
+	default:
+		return actionQuery, q.silentSince().Add(killRetryInterval)
+	}
+}

@@ -1,0 +1,78 @@
+package nodes
+
+import (
+	"fmt"
+	"time"
+)
+
+// A Node is the state of one node. Other packages only read its fields, except that
+// they may supply the Reason of a node that [Set.Unexplained] returns.
+type Node struct {
+	Name     string
+	Phase    Phase
+	Batch    int       // counted from 0; -1 if the node was down from the start
+	ExitCode int       // -1 until the command has exited
+	TimedOut bool      // the command exceeded its time limit
+	Reason   error     // what went wrong besides the exit code, or nil
+	AckedAt  time.Time // when the run learned that the node had the job, or zero
+	EndedAt  time.Time // when the command ended or the node was lost, or zero
+	Output   Output
+
+	expected    bool     // the node was passed to Expect
+	endReported bool     // an Ended report has been queued
+	replayed    *Outcome // the final outcome that an earlier call reported, or nil
+
+	// These parts change independently of each other, and of the phase.
+	launch   launch
+	liveness liveness
+	query    query
+	kill     kill
+}
+
+// launch is the state of starting the command on a node. See offers.go.
+type launch struct {
+	offer offer // the latest one
+
+	// unfenceable says that the node has no ack key of its own that a fence could lock:
+	// its name leads out of the dispatch's folder, or to the keys of another node.
+	unfenceable bool
+
+	started     bool // the runner's output has begun, so the job did start
+	agentFailed bool // the agent reports that it could not start the job
+}
+
+// liveness is the evidence of whether a node is alive. See queries.go and lookup.go.
+type liveness struct {
+	lastSeen  time.Time // the last sign of life
+	suspicion error     // why the node needs a status query, or nil
+
+	// unreachable says why gossip does not reach the node's agent, or is nil.
+	// wasUnreachable stays true until the catalog shows that the agent is back, or the
+	// node shows a sign of life.
+	unreachable    error
+	wasUnreachable bool
+}
+
+// kill is the state of killing the command on a node. See kill.go.
+type kill struct {
+	// gaveUp says that the run no longer waits for the node to confirm the kill. Such a
+	// node may remain Running.
+	gaveUp bool
+
+	// hasSurvivors says that a node with a replayed outcome reports processes of the
+	// command that keep running.
+	hasSurvivors bool
+}
+
+// hasAcked reports whether the node is known to have acknowledged the job.
+func (n *Node) hasAcked() bool {
+	return !n.AckedAt.IsZero()
+}
+
+// addReason appends a reason to those that the node already has.
+func (n *Node) addReason(reason error) {
+	if n.Reason != nil {
+		reason = fmt.Errorf("%w; %w", n.Reason, reason)
+	}
+	n.Reason = reason
+}

@@ -1,0 +1,48 @@
+package nodes
+
+// A Report is something that has happened to a node.
+type Report struct {
+	Kind   ReportKind
+	Node   *Node  // in its current state, which may be newer than the report
+	Output []byte // set for Printed
+}
+
+// A ReportKind says what has happened to a node.
+type ReportKind int
+
+// The kinds of reports.
+const (
+	Acked     ReportKind = iota // the node has acknowledged the job
+	Heartbeat                   // the command is running but has printed nothing
+	Printed                     // output has arrived
+	Ended                       // the command has exited, or the run gave up on the node
+)
+
+// Reports is an iterator over the reports that have not been yielded yet, oldest
+// first. The loop's body may use the set, and may call Reports again.
+func (s *Set) Reports(yield func(Report) bool) {
+	for len(s.reports) > 0 {
+		// Dequeue first: the loop's body runs callbacks, and a report must not be
+		// repeated if one of them panics, or blocks until the watchdog takes over.
+		next := s.reports[0]
+		s.reports = s.reports[1:]
+
+		if !yield(next) {
+			return
+		}
+	}
+}
+
+// report queues a report. For the kind Ended, use reportEnded.
+func (s *Set) report(r Report) {
+	s.reports = append(s.reports, r)
+}
+
+// reportEnded queues an Ended report, unless the node already had one.
+func (s *Set) reportEnded(n *Node) {
+	if n.endReported {
+		return
+	}
+	n.endReported = true
+	s.report(Report{Kind: Ended, Node: n})
+}
