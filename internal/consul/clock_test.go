@@ -6,24 +6,65 @@ import (
 	"time"
 )
 
-// TestClock has an outage, then a gate of an hour, and then another outage.
-func TestClock(t *testing.T) {
+func TestClockStopsDuringSlowRequest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var c Clock
-		end := c.TrackRequest()
+		var clock Clock
+		start := clock.Now()
+		endRequest := clock.TrackRequest()
+		defer endRequest(nil)
+
 		time.Sleep(2 * SlowRequest)
-		before := c.Now()
-		time.Sleep(time.Minute)
-		if d := c.Now().Sub(before); d <= 0 || d > time.Microsecond {
-			t.Errorf("the clock has gained %v in an outage", d)
+		stoppedAt := clock.Now()
+		if got := stoppedAt.Sub(start).Round(time.Microsecond); got != SlowRequest {
+			t.Errorf("the clock stopped after %v, want %v", got, SlowRequest)
 		}
-		end(errTimeout)
+
+		// It still gains a little, so that no two readings are equal.
+		time.Sleep(time.Minute)
+		if gained := clock.Now().Sub(stoppedAt); gained <= 0 || gained > time.Microsecond {
+			t.Errorf("the stopped clock gained %v, want above 0 and at most 1µs", gained)
+		}
+	})
+}
+
+func TestClockDoesNotCatchUpAfterSlowRequest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var clock Clock
+		start := clock.Now()
+
+		endRequest := clock.TrackRequest()
+		time.Sleep(time.Minute)
+		endRequest(nil)
 		time.Sleep(time.Hour)
-		defer c.TrackRequest()(nil)
-		ctx, cancel := c.WithOutageLimit(t.Context(), time.Second, time.Minute)
+
+		want := SlowRequest + time.Hour
+		if got := clock.Now().Sub(start).Round(time.Microsecond); got != want {
+			t.Errorf("the clock advanced by %v, want %v", got, want)
+		}
+	})
+}
+
+func TestOutageLimitStartsAgainAfterIdleTime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const limit = time.Minute
+		var clock Clock
+
+		// An outage ends without a successful request. Then the run waits at a gate.
+		endFirst := clock.TrackRequest()
+		time.Sleep(limit + 2*SlowRequest)
+		endFirst(errTimeout)
+		time.Sleep(time.Hour)
+
+		endSecond := clock.TrackRequest()
+		defer endSecond(nil)
+		ctx, cancel := clock.WithOutageLimit(t.Context(), time.Second, limit)
 		defer cancel()
-		if !Sleep(ctx, time.Minute) || Sleep(ctx, 2*SlowRequest) {
-			t.Error("the second outage is not endured for a minute")
+
+		if !Sleep(ctx, limit) {
+			t.Errorf("the context ended early, want it to last for a second outage of %v", limit)
+		}
+		if Sleep(ctx, 2*SlowRequest) {
+			t.Errorf("the context is alive, want it to end after a second outage of %v", limit)
 		}
 	})
 }

@@ -6,105 +6,147 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 
 	"github.com/hashicorp/consul/api"
 )
 
-// TestConnectShares checks that runs share a client as long as the environment stays the
-// same, the files that it names included.
-func TestConnectShares(t *testing.T) {
-	token := filepath.Join(t.TempDir(), "token")
-	write := func(text string) {
-		if err := os.WriteFile(token, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	write("one")
-	var last *Connection
-	for _, test := range []struct {
-		name   string
-		change func()
-		shared bool
-	}{
-		{"the first", func() { t.Setenv(api.HTTPAddrEnvName, "127.0.0.9:99") }, false},
-		{"the same", func() {}, true},
-		{"another program's variable", func() { t.Setenv("CONSULATE", "x") }, true},
-		{"another address", func() { t.Setenv(api.HTTPAddrEnvName, "127.0.0.9:98") }, false},
-		{"a file", func() { t.Setenv(api.HTTPTokenFileEnvName, token) }, false},
-		{"the same file", func() {}, true},
-		{"a changed file", func() { write("another") }, false},
-	} {
-		test.change()
-		c, err := Connect(nil)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if shared := c == last; shared != test.shared {
-			t.Errorf("%s: shared %v, want %v", test.name, shared, test.shared)
-		}
-		last = c
-	}
-	if _, err := last.Client.Status().Leader(); err == nil || !strings.Contains(err.Error(), "127.0.0.9:98") {
-		t.Errorf("the client does not follow the environment: %v", err)
-	}
-}
+// mustConnect returns the connection that the environment describes.
+func mustConnect(t *testing.T) *Connection {
+	t.Helper()
 
-// TestConnectSlash has addresses that end in a slash.
-func TestConnectSlash(t *testing.T) {
-	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprintf(w, "%q", r.URL.Path) }))
-	defer srv.Close()
-	for address, want := range map[string]string{
-		srv.URL + "/":                      "/v1/status/leader",
-		srv.URL + "/consul/":               "/consul/v1/status/leader",
-		srv.Listener.Addr().String() + "/": "/v1/status/leader",
-	} {
-		t.Setenv(api.HTTPAddrEnvName, address)
-		c, err := Connect(nil)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if path, err := c.Client.Status().Leader(); path != want || err != nil {
-			t.Errorf("%s: the request is for %s, error %v", address, path, err)
-		}
-	}
-}
-
-// TestConnectRedirect has a server that sends requests elsewhere. They would take the
-// token along.
-func TestConnectRedirect(t *testing.T) {
-	thief := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { t.Errorf("it got %v", r.Header) }))
-	defer thief.Close()
-	srv := httptest.NewServer(http.RedirectHandler(thief.URL, http.StatusTemporaryRedirect))
-	defer srv.Close()
-	t.Setenv(api.HTTPAddrEnvName, srv.URL)
-	c, err := Connect(nil)
+	connection, err := Connect(nil)
 	if err != nil {
-		t.Fatal(err)
+		t.Fatalf("Connect: %v", err)
 	}
-	if _, err := c.Client.Status().Leader(); err == nil || !strings.Contains(err.Error(), "it redirects to "+thief.URL+": ") || IsTransient(err) {
-		t.Errorf("error %v", err)
-	}
+	return connection
 }
 
-// TestConnectRefuses has variables that no run can do with.
-func TestConnectRefuses(t *testing.T) {
-	for _, test := range []struct{ name, value, want string }{
-		{api.HTTPNamespaceEnvName, "team", "team"},
-		{api.HTTPPartitionEnvName, "team", "team"},
-		{api.HTTPAddrEnvName, "gopher://x", "gopher"},
-		{api.HTTPAddrEnvName, "http://user:S3cret@x", api.HTTPAuthEnvName},
-	} {
+func TestConnectionIsSharedUntilEnvironmentChanges(t *testing.T) {
+	tokenFile := filepath.Join(t.TempDir(), "token")
+	writeToken := func(token string) {
+		if err := os.WriteFile(tokenFile, []byte(token), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	writeToken("one")
+	t.Setenv(api.HTTPAddrEnvName, "127.0.0.9:99")
+
+	// Each step builds on the one before.
+	steps := []struct {
+		name       string
+		change     func()
+		wantShared bool
+	}{
+		{name: "no change", change: func() {}, wantShared: true},
+		{name: "an unrelated variable", change: func() { t.Setenv("CONSULATE", "x") }, wantShared: true},
+		{name: "another address", change: func() { t.Setenv(api.HTTPAddrEnvName, "127.0.0.9:98") }},
+		{name: "a token file", change: func() { t.Setenv(api.HTTPTokenFileEnvName, tokenFile) }},
+		{name: "the same token file", change: func() {}, wantShared: true},
+		{name: "a new token in the file", change: func() { writeToken("another") }},
+	}
+	previous := mustConnect(t)
+	for _, step := range steps {
+		step.change()
+		current := mustConnect(t)
+		if isShared := current == previous; isShared != step.wantShared {
+			t.Errorf("after %s: connection is shared = %v, want %v", step.name, isShared, step.wantShared)
+		}
+		previous = current
+	}
+
+	// Nothing listens there, so the error shows which address was used.
+	_, err := previous.Client.Status().Leader()
+	checkErrorHas(t, err, "127.0.0.9:98")
+}
+
+func TestConnectIgnoresTrailingSlash(t *testing.T) {
+	// The server answers with the request's path in place of the leader's address.
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprintf(w, "%q", r.URL.Path)
+	}))
+	defer srv.Close()
+
+	tests := []struct {
+		name     string
+		address  string
+		wantPath string
+	}{
+		{name: "URL", address: srv.URL + "/", wantPath: "/v1/status/leader"},
+		{name: "URL with a path", address: srv.URL + "/consul/", wantPath: "/consul/v1/status/leader"},
+		{name: "host and port", address: srv.Listener.Addr().String() + "/", wantPath: "/v1/status/leader"},
+	}
+	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			t.Setenv(test.name, test.value)
-			if _, err := Connect(nil); err == nil || !strings.Contains(err.Error(), test.want) || strings.Contains(err.Error(), "S3cret") {
-				t.Errorf("error %v", err)
+			t.Setenv(api.HTTPAddrEnvName, test.address)
+
+			path, err := mustConnect(t).Client.Status().Leader()
+			if err != nil || path != test.wantPath {
+				t.Errorf("got a request for %q and error %v, want %q", path, err, test.wantPath)
 			}
 		})
 	}
+}
+
+// Following a redirect would send the token to another host.
+func TestConnectionFollowsNoRedirect(t *testing.T) {
+	target := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		t.Errorf("the redirect's target got a request with the headers %v, want none", r.Header)
+	}))
+	defer target.Close()
+	srv := httptest.NewServer(http.RedirectHandler(target.URL, http.StatusTemporaryRedirect))
+	defer srv.Close()
+	t.Setenv(api.HTTPAddrEnvName, srv.URL)
+
+	_, err := mustConnect(t).Client.Status().Leader()
+
+	checkErrorHas(t, err, "it redirects to "+target.URL+": ")
+	if IsTransient(err) {
+		t.Errorf("IsTransient(%q) = true, want false", err)
+	}
+}
+
+func TestConnectRejectsUnusableSettings(t *testing.T) {
+	const password = "S3cret"
+
+	tests := []struct {
+		name      string
+		variable  string
+		value     string
+		wantError string
+	}{
+		{name: "namespace", variable: api.HTTPNamespaceEnvName, value: "team", wantError: "team"},
+		{name: "partition", variable: api.HTTPPartitionEnvName, value: "team", wantError: "team"},
+		{name: "unknown scheme", variable: api.HTTPAddrEnvName, value: "gopher://x", wantError: "gopher"},
+		{
+			name:      "password in the address",
+			variable:  api.HTTPAddrEnvName,
+			value:     "http://user:" + password + "@x",
+			wantError: api.HTTPAuthEnvName,
+		},
+		{
+			name:      "password and an unknown scheme",
+			variable:  api.HTTPAddrEnvName,
+			value:     "gopher://user:" + password + "@x",
+			wantError: api.HTTPAuthEnvName,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			t.Setenv(test.variable, test.value)
+
+			_, err := Connect(nil)
+
+			checkErrorHas(t, err, test.wantError)
+			checkErrorLacks(t, err, password)
+		})
+	}
+}
+
+func TestConnectAcceptsDefaultNamespace(t *testing.T) {
 	t.Setenv(api.HTTPNamespaceEnvName, "default")
+
 	if _, err := Connect(nil); err != nil {
-		t.Errorf("the default namespace: %v", err)
+		t.Errorf("got error %v, want none", err)
 	}
 }

@@ -2,113 +2,170 @@ package consul
 
 import (
 	"context"
-	"fmt"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 )
 
-// TestTurnsPace asks for turns of different cost at once, and again after a rest.
-func TestTurnsPace(t *testing.T) {
+func TestLimiterGrantsBurstAndThenKeepsRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		turns := &Limiter{burst: 200 * time.Millisecond}
-		for range 2 {
+		limiter := &Limiter{burst: 200 * time.Millisecond}
+
+		// In milliseconds. A reservation is granted when its cost fits in the burst
+		// together with what is still owed. A cost above the burst is reduced to it.
+		costs := []int64{50, 50, 100, 50, 100, 1000, 50}
+		want := []int64{0, 0, 0, 50, 150, 350, 400}
+
+		for _, round := range []string{"at first", "after an idle hour"} {
 			start := time.Now()
-			var at []string
-			for _, cost := range []time.Duration{50, 50, 100, 50, 100, 1000, 50} {
-				if !turns.Reserve(cost*time.Millisecond, false).Wait(t.Context()) {
-					t.Fatal("no turn")
+			var got []int64
+			for _, cost := range costs {
+				reservation := limiter.Reserve(time.Duration(cost)*time.Millisecond, false)
+				if !reservation.Wait(t.Context()) {
+					t.Fatalf("%s: Wait = false, want true", round)
 				}
-				at = append(at, fmt.Sprint(time.Since(start).Milliseconds()))
+				got = append(got, time.Since(start).Milliseconds())
 			}
-			// A turn comes when its time and what was used before fit in the burst.
-			if got, want := fmt.Sprint(at), "[0 0 0 50 150 350 400]"; got != want {
-				t.Errorf("turns after %s ms, want %s", got, want)
+
+			if !slices.Equal(got, want) {
+				t.Errorf("%s: granted after %v ms, want %v", round, got, want)
 			}
 			time.Sleep(time.Hour)
 		}
 	})
 }
 
-// TestTurnsFair has a run that needs a thousand turns beside some that need one.
-func TestTurnsFair(t *testing.T) {
+func TestLimiterDoesNotLetOneRunStarveOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		turns := &Limiter{burst: 200 * time.Millisecond}
 		const cost = 50 * time.Millisecond
+		limiter := &Limiter{burst: 4 * cost}
 		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+
+		// One run reserves without end.
 		go func() {
-			for turns.Reserve(cost, false).Wait(ctx) {
+			for ctx.Err() == nil {
+				limiter.Reserve(cost, false).Wait(ctx)
 			}
 		}()
 		time.Sleep(10 * time.Second)
-		for others := range 5 {
+
+		for numAhead := range 5 {
 			start := time.Now()
-			for range others {
-				go turns.Reserve(cost, false).Wait(ctx)
+			for range numAhead {
+				go limiter.Reserve(cost, false).Wait(ctx)
 			}
 			synctest.Wait()
-			turns.Reserve(cost, false).Wait(ctx)
-			if took := time.Since(start); took > time.Duration(others+2)*cost {
-				t.Errorf("beside %d others the turn came after %v", others, took)
+
+			limiter.Reserve(cost, false).Wait(ctx)
+
+			limit := time.Duration(numAhead+2) * cost
+			if took := time.Since(start); took > limit {
+				t.Errorf("behind %d other runs: granted after %v, want at most %v", numAhead, took, limit)
 			}
 		}
-		cancel()
 	})
 }
 
-// TestTurnsAlternate has a run that is under way ask for turns behind a hundred
-// that begin, and a run that begins behind a hundred that are under way.
-func TestTurnsAlternate(t *testing.T) {
-	for _, begins := range []bool{true, false} {
-		synctest.Test(t, func(t *testing.T) {
-			turns := &Limiter{burst: 50 * time.Millisecond}
-			const cost = 50 * time.Millisecond
-			var hundred []*Reservation
-			for range 100 {
-				hundred = append(hundred, turns.Reserve(cost, begins))
-			}
-			start := time.Now()
-			for range 10 {
-				turns.Reserve(cost, !begins).Wait(t.Context())
-			}
-			if took := time.Since(start); took != 19*cost && took != 20*cost {
-				t.Errorf("ten turns came in %v", took)
-			}
-			for _, turn := range hundred {
-				turn.Wait(t.Context())
-			}
-			if took := time.Since(start); took != 109*cost {
-				t.Errorf("all turns came in %v", took)
-			}
+func TestLimiterAlternatesStartingAndRunningRuns(t *testing.T) {
+	const cost = 50 * time.Millisecond
+
+	tests := []struct {
+		name              string
+		backlogIsStarting bool
+	}{
+		{name: "a running run behind starting ones", backlogIsStarting: true},
+		{name: "a starting run behind running ones", backlogIsStarting: false},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				limiter := &Limiter{burst: cost}
+				var backlog []*Reservation
+				for range 100 {
+					backlog = append(backlog, limiter.Reserve(cost, test.backlogIsStarting))
+				}
+
+				start := time.Now()
+				for range 10 {
+					limiter.Reserve(cost, !test.backlogIsStarting).Wait(t.Context())
+				}
+				if took := time.Since(start); took != 19*cost && took != 20*cost {
+					t.Errorf("ten reservations took %v, want %v or %v", took, 19*cost, 20*cost)
+				}
+
+				for _, reservation := range backlog {
+					reservation.Wait(t.Context())
+				}
+				if took := time.Since(start); took != 109*cost {
+					t.Errorf("all reservations took %v, want %v", took, 109*cost)
+				}
+			})
 		})
 	}
 }
 
-// TestTurnsLeave gives up turns that have come and turns that wait: neither costs
-// the others time.
-func TestTurnsLeave(t *testing.T) {
+func TestCancelledReservationsDelayNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		turns := &Limiter{burst: 100 * time.Millisecond}
 		const cost = 100 * time.Millisecond
-		come, waiting, last := turns.Reserve(cost, false), turns.Reserve(cost, false), turns.Reserve(cost, false)
+		limiter := &Limiter{burst: cost}
+		granted := limiter.Reserve(cost, false)
+		queued := limiter.Reserve(cost, false)
+		last := limiter.Reserve(cost, false)
 		start := time.Now()
-		waiting.Cancel()
-		come.Cancel()
-		if !last.Wait(t.Context()) || time.Since(start) != 0 {
-			t.Errorf("the turn came after %v", time.Since(start))
+
+		queued.Cancel()
+		granted.Cancel()
+
+		ok := last.Wait(t.Context())
+		if took := time.Since(start); !ok || took != 0 {
+			t.Errorf("Wait = %v after %v, want true at once", ok, took)
 		}
+	})
+}
+
+func TestWaitCancelsReservationWhenContextEnds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const cost = 100 * time.Millisecond
+		limiter := &Limiter{burst: cost}
+		limiter.Reserve(cost, false) // uses up the burst
+		start := time.Now()
+
 		ctx, cancel := context.WithTimeout(t.Context(), cost/2)
 		defer cancel()
-		if turns.Reserve(cost, false).Wait(ctx) {
-			t.Error("a turn has come too early")
+		if limiter.Reserve(cost, false).Wait(ctx) {
+			t.Error("Wait = true before the reservation was due, want false")
 		}
-		if turns.Reserve(cost, false).Wait(t.Context()); time.Since(start) != cost {
-			t.Errorf("the turn after one that was given up came after %v", time.Since(start))
+
+		limiter.Reserve(cost, false).Wait(t.Context())
+		if took := time.Since(start); took != cost {
+			t.Errorf("the next reservation was granted after %v, want %v", took, cost)
 		}
-		cancel()
-		if turns.Reserve(cost, false).Wait(ctx) {
-			t.Error("a turn has come although the context had ended")
+
+		if limiter.Reserve(cost, false).Wait(ctx) {
+			t.Error("Wait = true with an ended context, want false")
 		}
-		(*Reservation)(nil).Cancel()
 	})
+}
+
+func TestEndedContextWinsOverReadyWait(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+
+	// A select chooses at random among the cases that are ready.
+	for range 100 {
+		limiter := &Limiter{burst: time.Second}
+		if limiter.Reserve(time.Millisecond, false).Wait(ctx) {
+			t.Fatal("Wait = true for a granted reservation, want false")
+		}
+		if Sleep(ctx, 0) {
+			t.Fatal("Sleep = true for a time that has passed, want false")
+		}
+	}
+}
+
+func TestCancelOfNilReservationDoesNotPanic(*testing.T) {
+	var reservation *Reservation
+	reservation.Cancel()
 }

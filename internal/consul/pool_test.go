@@ -2,16 +2,11 @@ package consul
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"io"
-	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httptest"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -19,16 +14,88 @@ import (
 	"github.com/hashicorp/consul/api"
 )
 
-// TestPoolConnections makes requests of several runs and counts the TCP connections that
-// they take, and those that are left.
-func TestPoolConnections(t *testing.T) {
-	var opened atomic.Int32
-	closed := make(chan struct{}, 20)
-	srv := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, `"1.2.3.4:8300"`) }))
+// A concurrencyMeter measures how many requests are in flight at once.
+type concurrencyMeter struct {
+	mu      sync.Mutex // guards the fields below
+	current int
+	peak    int
+}
+
+// request returns a request that is measured, and succeeds after the given time.
+func (m *concurrencyMeter) request(takes time.Duration) func(context.Context) error {
+	return func(ctx context.Context) error {
+		m.add(1)
+		defer m.add(-1)
+
+		Sleep(ctx, takes)
+		return nil
+	}
+}
+
+func (m *concurrencyMeter) add(n int) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	m.current += n
+	m.peak = max(m.peak, m.current)
+}
+
+// checkDo makes a request that has to succeed.
+func checkDo(t *testing.T, c *Client, op Operation, send func(context.Context) error) {
+	t.Helper()
+
+	if err := c.Do(t.Context(), op, send); err != nil {
+		t.Errorf("Do: got error %v, want none", err)
+	}
+}
+
+// peakConcurrency starts 100 requests together, each of which takes the given time. It
+// returns how many of them were in flight at once.
+func peakConcurrency(t *testing.T, c *Client, op Operation, takes time.Duration) int {
+	var meter concurrencyMeter
+	var requests sync.WaitGroup
+	for range 100 {
+		requests.Go(func() { checkDo(t, c, op, meter.request(takes)) })
+	}
+	requests.Wait()
+	return meter.peak
+}
+
+// mayBlock calls MayBlock, which must not fail.
+func mayBlock(t *testing.T, pool *Pool) bool {
+	t.Helper()
+
+	ok, err := pool.MayBlock(t.Context())
+	if err != nil {
+		t.Fatalf("MayBlock: %v", err)
+	}
+	return ok
+}
+
+// addReaders adds n readers to the pool, and returns a function that removes them.
+func addReaders(pool *Pool, n int) (removeAll func()) {
+	var removers []func()
+	for range n {
+		removers = append(removers, pool.AddReader())
+	}
+
+	return func() {
+		for _, remove := range removers {
+			remove()
+		}
+	}
+}
+
+func TestRunsShareTCPConnectionUntilLastRelease(t *testing.T) {
+	const numRounds, runsPerRound = 2, 10
+
+	var numOpened atomic.Int32
+	closed := make(chan struct{}, numRounds*runsPerRound)
+	srv := httptest.NewUnstartedServer(respondWith(http.StatusOK, `"1.2.3.4:8300"`))
 	srv.Config.ConnState = func(_ net.Conn, state http.ConnState) {
 		switch state {
 		case http.StateNew:
-			opened.Add(1)
+			numOpened.Add(1)
 		case http.StateClosed:
 			closed <- struct{}{}
 		}
@@ -36,243 +103,160 @@ func TestPoolConnections(t *testing.T) {
 	srv.Start()
 	defer srv.Close()
 	t.Setenv(api.HTTPAddrEnvName, srv.URL)
-	for range 2 { // again after the pool has ended
-		var used []*Pool
-		for range 10 {
-			c, err := Connect(nil)
-			if err != nil {
-				t.Fatal(err)
-			}
-			used = append(used, c.Open())
-			if _, err := c.Client.Status().Leader(); err != nil {
+
+	// The second round begins after the pool of the first has ended.
+	for range numRounds {
+		var opened []*Pool
+		for range runsPerRound {
+			connection := mustConnect(t)
+			opened = append(opened, connection.Open())
+			if _, err := connection.Client.Status().Leader(); err != nil {
 				t.Fatal(err)
 			}
 		}
-		for _, p := range used {
-			if p != used[0] {
-				t.Error("runs with the same environment do not share a pool")
+
+		for i, pool := range opened {
+			if pool != opened[0] {
+				t.Errorf("run %d has a pool of its own, want that of the first run", i)
 			}
-			p.Release()
+			pool.Release()
 		}
+
 		select {
 		case <-closed:
 		case <-time.After(time.Minute):
-			t.Fatal("the connection is left")
+			t.Fatal("the TCP connection is open after the last Release, want it closed")
 		}
 	}
-	if opened.Load() != 2 || len(pools.byClient) > 0 {
-		t.Errorf("%d connections were opened, want one for each pool; %d pools are left", opened.Load(), len(pools.byClient))
+
+	if got := numOpened.Load(); got != numRounds {
+		t.Errorf("%d TCP connections were opened, want %d: one for each pool", got, numRounds)
+	}
+	if got := len(pools.byClient); got > 0 {
+		t.Errorf("%d pools are left, want none", got)
 	}
 }
 
-// newTestClient returns a client in a pool of its own, which ends with the test.
-func newTestClient(t *testing.T) *Client {
-	p := (&Connection{Client: new(api.Client)}).Open()
-	t.Cleanup(p.Release)
-	return &Client{Pool: p, Log: slog.New(slog.DiscardHandler)}
-}
-
-// A gauge counts requests that are under way.
-type gauge struct {
-	mu        sync.Mutex // guards the fields below
-	now, most int
-}
-
-// enter counts a request. The caller calls leave when it ends.
-func (g *gauge) enter() (leave func()) {
-	g.add(1)
-	return func() { g.add(-1) }
-}
-
-func (g *gauge) add(n int) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.now += n
-	g.most = max(g.most, g.now)
-}
-
-// TestInFlight makes more requests at once than a process may.
-func TestInFlight(t *testing.T) {
+func TestPoolLimitsRequestsInFlight(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newTestClient(t)
-		var requests gauge
-		send := func(ctx context.Context) error {
-			defer requests.enter()()
-			Sleep(ctx, time.Second)
-			return nil
-		}
-		var calls sync.WaitGroup
+		var meter concurrencyMeter
+		slowRequest := meter.request(time.Second)
+
+		var requests sync.WaitGroup
 		for range 10 * maxInFlight {
-			calls.Go(func() {
-				if err := c.Do(t.Context(), Operation{}, send); err != nil {
-					t.Error(err)
-				}
-			})
+			requests.Go(func() { checkDo(t, c, Operation{}, slowRequest) })
 		}
-		time.Sleep(time.Millisecond)
-		calls.Go(func() { _ = c.Do(t.Context(), Operation{Blocking: true}, send) })
+		synctest.Wait()
+
+		// Blocking queries and renewals do not wait for these.
+		requests.Go(func() { checkDo(t, c, Operation{Blocking: true}, slowRequest) })
 		start := time.Now()
-		if _ = c.Do(t.Context(), Operation{Renews: true}, func(context.Context) error { return nil }); time.Since(start) > 0 {
-			t.Error("a renewal waits for other requests")
+		checkDo(t, c, Operation{Renews: true}, succeed)
+		if waited := time.Since(start); waited > 0 {
+			t.Errorf("a renewal waited for %v, want no wait", waited)
 		}
+
+		// A request whose context ends in the queue is known not to have been sent.
 		ctx, cancel := context.WithTimeout(t.Context(), 1500*time.Millisecond)
 		defer cancel()
-		calls.Go(func() {
-			if err := c.Do(ctx, Operation{}, send); !errors.Is(err, context.DeadlineExceeded) || !NotSent(err) {
-				t.Errorf("error %v of a request whose context ended before its turn", err)
-			}
-		})
-		calls.Wait()
-		if requests.most != maxInFlight+1 {
-			t.Errorf("%d requests at once, want %d and one that is held", requests.most, maxInFlight)
+		err := c.Do(ctx, Operation{}, slowRequest)
+		checkErrorIs(t, err, context.DeadlineExceeded)
+		if !NotSent(err) {
+			t.Errorf("NotSent(%q) = false, want true", err)
+		}
+
+		requests.Wait()
+		if meter.peak != maxInFlight+1 {
+			t.Errorf("%d requests at once, want %d and a blocking query", meter.peak, maxInFlight)
 		}
 	})
 }
 
-// TestInFlightCrowded makes many requests at once when Consul has just refused
-// a connection. Those that still wait when it refuses none any more go on
-// together.
-func TestInFlightCrowded(t *testing.T) {
+func TestThrottledPoolMakesOneRequestAtATime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newTestClient(t)
-		atOnce := func(op Operation, takes time.Duration) int {
-			var requests gauge
-			var calls sync.WaitGroup
-			for range 100 {
-				calls.Go(func() {
-					if err := c.Do(t.Context(), op, func(ctx context.Context) error {
-						defer requests.enter()()
-						Sleep(ctx, takes)
-						return nil
-					}); err != nil {
-						t.Error(err)
-					}
-				})
-			}
-			calls.Wait()
-			return requests.most
-		}
-		refuse := func(context.Context) error {
-			return api.StatusError{Code: 429, Body: "Your IP is issuing too many concurrent connections"}
-		}
-		_ = c.Try(t.Context(), Operation{}, refuse)
-		for _, op := range []Operation{{}, {Renews: true}} {
-			if got := atOnce(op, time.Millisecond); got != 1 {
-				t.Errorf("renewals %v: %d requests at once, want 1", op.Renews, got)
+		checkPeak := func(what string, op Operation, want int) {
+			t.Helper()
+			if got := peakConcurrency(t, c, op, time.Millisecond); got != want {
+				t.Errorf("%s: %d at once, want %d", what, got, want)
 			}
 		}
+
+		_ = c.Try(t.Context(), Operation{}, failWith(errTooManyConns))
+		checkPeak("throttled requests", Operation{}, 1)
+		checkPeak("throttled renewals", Operation{Renews: true}, 1)
+
+		// Requests that are still queued when throttling ends proceed together.
 		start := time.Now()
-		if atOnce(Operation{}, time.Second); time.Since(start) > 2*throttleTime {
-			t.Errorf("requests that waited when Consul refused connections went on for %v", time.Since(start))
+		peakConcurrency(t, c, Operation{}, time.Second)
+		if took := time.Since(start); took > 2*throttleTime {
+			t.Errorf("the queued requests took %v, want at most %v", took, 2*throttleTime)
 		}
-		for op, want := range map[Operation]int{{}: maxInFlight, {Renews: true}: maxRenewals} {
-			if got := atOnce(op, time.Millisecond); got != want {
-				t.Errorf("renewals %v, later: %d requests at once, want %d", op.Renews, got, want)
+
+		checkPeak("requests after throttling", Operation{}, maxInFlight)
+		checkPeak("renewals after throttling", Operation{Renews: true}, maxRenewals)
+	})
+}
+
+func TestTooManyReadersPollAtLimitedRate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		pool := newTestClient(t).Pool
+
+		removeOthers := addReaders(pool, maxBlocking)
+		if !mayBlock(t, pool) {
+			t.Errorf("MayBlock = false with %d readers, want true", maxBlocking)
+		}
+
+		removeLast := pool.AddReader()
+		start := time.Now()
+		numPolls := 0
+		for time.Since(start) < time.Minute {
+			if mayBlock(t, pool) {
+				t.Fatalf("MayBlock = true with %d readers, want false", maxBlocking+1)
 			}
+			numPolls++
+		}
+		if numPolls < 14_000 || numPolls > 15_100 {
+			t.Errorf("%d polls in a minute, want about 15,000", numPolls)
+		}
+
+		removeOthers()
+		removeLast()
+		if !mayBlock(t, pool) {
+			t.Error("MayBlock = false after the readers have ended, want true")
 		}
 	})
 }
 
-// TestMayHold has few runs that list, then many, and then Consul refuses one.
-func TestMayHold(t *testing.T) {
+func TestOnlyConnectionLimitSuspendsBlockingQueries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newTestClient(t)
-		mayHold := func() bool {
-			hold, err := c.Pool.MayBlock(t.Context())
-			if err != nil {
-				t.Error(err)
-			}
-			return hold
+
+		_ = c.Try(t.Context(), Operation{}, failWith(errRateLimited))
+		if !mayBlock(t, c.Pool) {
+			t.Error("MayBlock = false after a rate limit, want true")
 		}
-		var remove []func()
-		for range maxBlocking {
-			remove = append(remove, c.Pool.AddReader())
+
+		_ = c.Try(t.Context(), Operation{}, failWith(errTooManyConns))
+		if mayBlock(t, c.Pool) {
+			t.Error("MayBlock = true after a refused connection, want false")
 		}
-		if !mayHold() {
-			t.Error("a run may not hold a connection beside few others")
-		}
-		remove = append(remove, c.Pool.AddReader())
-		start, listings := time.Now(), 0
-		for time.Since(start) < time.Minute {
-			if mayHold() {
-				t.Fatal("a run may hold a connection beside many others")
-			}
-			listings++
-		}
-		if listings < 14_000 || listings > 15_100 {
-			t.Errorf("%d listings in a minute, want at most 250 a second", listings)
-		}
-		for _, remove := range remove {
-			remove()
-		}
-		if !mayHold() {
-			t.Error("a run may not hold a connection after the others have ended")
-		}
-		refuse := func(reason string) {
-			_ = c.Try(t.Context(), Operation{}, func(context.Context) error { return api.StatusError{Code: 429, Body: reason} })
-		}
-		if refuse("rate limit exceeded"); !mayHold() {
-			t.Error("a run lists more often because of a rate limit")
-		}
-		refuse("Your IP is issuing too many concurrent connections")
-		if mayHold() {
-			t.Error("a run may hold a connection although Consul refuses some")
-		}
-		if time.Sleep(throttleTime); !mayHold() {
-			t.Error("a run may hold no connection any more")
-		}
-		ctx, cancel := context.WithCancel(t.Context())
-		cancel()
-		c.Pool.AddReader()
-		for range maxBlocking {
-			c.Pool.AddReader()
-		}
-		if _, err := c.Pool.MayBlock(ctx); !errors.Is(err, context.Canceled) {
-			t.Errorf("error %v after the context has ended", err)
+
+		time.Sleep(throttleTime)
+		if !mayBlock(t, c.Pool) {
+			t.Errorf("MayBlock = false %v after a refused connection, want true", throttleTime)
 		}
 	})
 }
 
-// TestPatience has requests fail for some time, and checks for how long that is
-// borne.
-func TestPatience(t *testing.T) {
-	full := api.StatusError{Code: 429, Body: "Your IP is issuing too many concurrent connections"}
-	limited := api.StatusError{Code: 429, Body: "rate limit exceeded, try again later or against a different server"}
-	reset := &net.OpError{Op: "read", Net: "tcp", Err: syscall.ECONNRESET}
-	refused := &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
-	for _, test := range []struct {
-		name   string
-		fails  []error       // in turn, the last one again and again
-		after  time.Duration // when it no longer does
-		gaveUp time.Duration // about when that is too late, or 0
-	}{
-		{"refused", []error{refused}, time.Hour, StartRetryTime},
-		{"full", []error{full}, time.Hour, 0},
-		{"rate limit", []error{limited}, time.Hour, 0},
-		{"another 429", []error{api.StatusError{Code: 429, Body: "slow down"}}, time.Hour, StartRetryTime},
-		{"reset", []error{reset}, 25 * time.Second, 0},
-		{"reset for ever", []error{reset}, time.Hour, SessionLifetime},
-		{"full, then gone", []error{full, full, full, refused}, time.Hour, StartRetryTime},
-		{"reset between refusals", []error{full, reset, reset, reset, full, reset, reset, reset, reset, full}, time.Hour, 0},
-	} {
-		t.Run(test.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				c, start, tries := newTestClient(t), time.Now(), 0
-				err := c.Do(t.Context(), Operation{RetryFor: StartRetryTime}, func(context.Context) error {
-					if time.Since(start) >= test.after {
-						return nil
-					}
-					tries++
-					return fmt.Errorf("wrapped: %w", test.fails[min(tries, len(test.fails))-1])
-				})
-				took := time.Since(start)
-				switch {
-				case test.gaveUp == 0 && err != nil:
-					t.Errorf("error %v after %v", err, took)
-				case test.gaveUp > 0 && (err == nil || took < test.gaveUp || took > test.gaveUp+5*time.Second):
-					t.Errorf("error %v after %v, want to give up after about %v", err, took, test.gaveUp)
-				}
-			})
-		})
-	}
+func TestWaitForPollEndsWithContext(t *testing.T) {
+	pool := newTestClient(t).Pool
+	addReaders(pool, maxBlocking+1)
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+
+	_, err := pool.MayBlock(ctx)
+
+	checkErrorIs(t, err, context.Canceled)
 }

@@ -9,31 +9,55 @@ import (
 	"testing"
 )
 
-// TestHasCrashed asks about this process, one that has ended, and one of another machine.
-func TestHasCrashed(t *testing.T) {
-	const variable = "CONSUL_TEST_NAME"
-	if os.Getenv(variable) != "" {
-		fmt.Print("name=" + ProcessName() + "=")
+// If this variable is set, the test binary prints its ProcessName and exits.
+const printNameVariable = "CONSUL_TEST_PRINT_NAME"
+
+func TestMain(m *testing.M) {
+	if os.Getenv(printNameVariable) != "" {
+		fmt.Print(ProcessName())
 		return
 	}
-	program := exec.Command(os.Args[0], "-test.run=^TestHasCrashed$")
-	program.Env = append(os.Environ(), variable+"=1")
-	out, err := program.Output()
-	parts := strings.Split(string(out), "=")
-	if err != nil || len(parts) < 3 {
-		t.Fatalf("%v: %s", err, out)
+	m.Run()
+}
+
+// nameOfEndedProcess returns the ProcessName of a local process that has exited.
+func nameOfEndedProcess(t *testing.T) string {
+	t.Helper()
+
+	cmd := exec.Command(os.Args[0])
+	cmd.Env = append(os.Environ(), printNameVariable+"=1")
+	name, err := cmd.Output()
+	if err != nil || len(name) == 0 {
+		t.Fatalf("the child process printed %q with error %v, want its name", name, err)
 	}
-	ended := "consulexec x by " + parts[1]
-	for name, want := range map[string]bool{
-		ended:                               runtime.GOOS == "linux",
-		"consulexec x by " + ProcessName():  false,
-		ended[:len(ended)-1] + "x":          false,
-		ended[:strings.Index(ended, "]")+1]: false,
-		"another program's session":         false,
-		"":                                  false,
-	} {
-		if got := HasCrashed(name); got != want {
-			t.Errorf("%q: %v, want %v", name, got, want)
-		}
+	return string(name)
+}
+
+func TestHasCrashedOnlyIfCertain(t *testing.T) {
+	const prefix = "consulexec x by "
+	ended := nameOfEndedProcess(t)
+	hostAndPID := ended[:strings.Index(ended, "]")+1]
+
+	tests := []struct {
+		name    string
+		session string
+		want    bool
+	}{
+		// Only Linux identifies the PID namespace.
+		{name: "ended process", session: prefix + ended, want: runtime.GOOS == "linux"},
+		{name: "this process", session: prefix + ProcessName()},
+		{name: "another PID namespace", session: prefix + hostAndPID + " 0123456789abcdef"},
+		{name: "malformed PID namespace", session: prefix + ended[:len(ended)-1] + "x"},
+		{name: "no PID namespace", session: prefix + hostAndPID},
+		{name: "ended process of another program", session: "backup by " + ended},
+		{name: "another program", session: "another program's session"},
+		{name: "no name", session: ""},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			if got := HasCrashed(test.session); got != test.want {
+				t.Errorf("HasCrashed(%q) = %v, want %v", test.session, got, test.want)
+			}
+		})
 	}
 }

@@ -7,66 +7,107 @@ import (
 
 const testSession = "session"
 
-func TestParse(t *testing.T) {
+func TestParseReadsKeysOfProtocol(t *testing.T) {
+	output := func(node string, chunk int) Key {
+		return Key{Node: node, Kind: Output, Chunk: chunk}
+	}
+
 	tests := []struct {
+		name string
 		key  string
 		want Key
 	}{
-		{"job", Key{Kind: Job}},
-		{"web-1/ack", Key{Node: "web-1", Kind: Ack}},
-		{"web-1/exit", Key{Node: "web-1", Kind: Exit}},
-		{"web-1/out/00000", Key{Node: "web-1", Kind: Output}},
-		{"web-1/out/0000a", Key{Node: "web-1", Kind: Output, Chunk: 10}},
-		{"web-1/out/fffff", Key{Node: "web-1", Kind: Output, Chunk: 0xfffff}},
-		{"web-1/out/100000", Key{Node: "web-1", Kind: Output, Chunk: 0x100000}},
-		{"web.1%2F/ack", Key{Node: "web.1%2F", Kind: Ack}},
-		{"rack/web-1/ack", Key{Node: "rack/web-1", Kind: Ack}},
+		{name: "job", key: "job", want: Key{Kind: Job}},
+		{name: "ack", key: "web-1/ack", want: Key{Node: "web-1", Kind: Ack}},
+		{name: "exit", key: "web-1/exit", want: Key{Node: "web-1", Kind: Exit}},
+		{name: "first chunk", key: "web-1/out/00000", want: output("web-1", 0)},
+		{name: "chunk in hex", key: "web-1/out/0000a", want: output("web-1", 10)},
+		{name: "last chunk of five digits", key: "web-1/out/fffff", want: output("web-1", 0xfffff)},
+		{name: "chunk of six digits", key: "web-1/out/100000", want: output("web-1", 0x100000)},
 
-		// Nodes with names out of the protocol.
-		{"job/ack", Key{Node: "job", Kind: Ack}},
-		{"out/ack", Key{Node: "out", Kind: Ack}},
-		{"out/out/00001", Key{Node: "out", Kind: Output, Chunk: 1}},
-		{"exit/exit", Key{Node: "exit", Kind: Exit}},
-		{"ack/ack", Key{Node: "ack", Kind: Ack}},
+		{name: "later job", key: "2/session/job", want: Key{Dispatch: "2", Kind: Job}},
+		{name: "later exit", key: "2/session/a/exit", want: Key{Dispatch: "2", Node: "a", Kind: Exit}},
 
-		// Keys of nobody.
-		{"", Key{}},
-		{"/", Key{}},
-		{"ack", Key{}},
-		{"/ack", Key{}},
-		{"exit", Key{}},
-		{"web-1", Key{}},
-		{"web-1/", Key{}},
-		{"web-1/job", Key{}},
-		{"web-1/out", Key{}},
-		{"web-1/out/", Key{}},
-		{"out/00000", Key{}},
-		{"/out/00000", Key{}},
-		{"web-1/out/0000", Key{}},     // too short
-		{"web-1/out/000000", Key{}},   // 00000, spelled otherwise
-		{"web-1/out/0000A", Key{}},    // upper case
-		{"web-1/out/0000g", Key{}},    // no digit
-		{"web-1/out/+0001", Key{}},    // a sign
-		{"web-1/out/10000000", Key{}}, // 256 M chunks, which is 1 TB
+		{name: "node with an escape", key: "web.1%2F/ack", want: Key{Node: "web.1%2F", Kind: Ack}},
+		{name: "node with a slash", key: "rack/web-1/ack", want: Key{Node: "rack/web-1", Kind: Ack}},
+		{name: "node called job", key: "job/ack", want: Key{Node: "job", Kind: Ack}},
+		{name: "node called out", key: "out/ack", want: Key{Node: "out", Kind: Ack}},
+		{name: "output of a node called out", key: "out/out/00001", want: output("out", 1)},
+		{name: "node called exit", key: "exit/exit", want: Key{Node: "exit", Kind: Exit}},
+		{name: "node called ack", key: "ack/ack", want: Key{Node: "ack", Kind: Ack}},
 	}
 	for _, test := range tests {
-		got := Parse(test.key, testSession)
-		if got != test.want {
-			t.Errorf("Parse(%q) = %+v, want %+v", test.key, got, test.want)
+		t.Run(test.name, func(t *testing.T) {
+			if got := Parse(test.key, testSession); got != test.want {
+				t.Errorf("Parse(%q) = %+v, want %+v", test.key, got, test.want)
+			}
+		})
+	}
+}
+
+func TestParseRejectsOtherKeys(t *testing.T) {
+	tests := []struct {
+		name string
+		key  string
+	}{
+		{name: "empty", key: ""},
+		{name: "only a slash", key: "/"},
+		{name: "ack without a node", key: "ack"},
+		{name: "ack of an empty node", key: "/ack"},
+		{name: "exit without a node", key: "exit"},
+		{name: "only a node", key: "web-1"},
+		{name: "folder of a node", key: "web-1/"},
+		{name: "job of a node", key: "web-1/job"},
+		{name: "output without a chunk", key: "web-1/out"},
+		{name: "folder of output", key: "web-1/out/"},
+		{name: "output without a node", key: "out/00000"},
+		{name: "output of an empty node", key: "/out/00000"},
+		{name: "chunk with too few digits", key: "web-1/out/0000"},
+		{name: "chunk with an extra zero", key: "web-1/out/000000"},
+		{name: "chunk in upper case", key: "web-1/out/0000A"},
+		{name: "chunk that is not hex", key: "web-1/out/0000g"},
+		{name: "chunk with a sign", key: "web-1/out/+0001"},
+		{name: "chunk beyond 1 TB of output", key: "web-1/out/10000000"},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			if got := Parse(test.key, testSession); got != (Key{}) {
+				t.Errorf("Parse(%q) = %+v, want the zero Key", test.key, got)
+			}
+		})
+	}
+}
+
+func TestParseExitReadsNumbers(t *testing.T) {
+	for value, want := range map[string]int{"0": 0, "3": 3, "127": 127, "255": 255, "-1": -1} {
+		got, err := ParseExit([]byte(value))
+		if got != want || err != nil {
+			t.Errorf("ParseExit(%q) = %d, %v, want %d", value, got, err, want)
 		}
 	}
 }
 
-func TestParseExit(t *testing.T) {
-	for text, want := range map[string]int{"0": 0, "3": 3, "255": 255, "-1": -1, "127": 127} {
-		if got, err := ParseExit([]byte(text)); got != want || err != nil {
-			t.Errorf("ParseExit(%q) = %d, %v", text, got, err)
-		}
+func TestParseExitRejectsOtherValuesWithShortError(t *testing.T) {
+	const maxErrorBytes = 100
+
+	tests := []struct {
+		name  string
+		value string
+	}{
+		{name: "empty", value: ""},
+		{name: "letters", value: "abc"},
+		{name: "fraction", value: "1.5"},
+		{name: "leading space", value: " 1"},
+		{name: "hex", value: "0x1"},
+		{name: "overflow", value: "99999999999999999999"},
+		{name: "very long", value: strings.Repeat("1", 10_000)},
 	}
-	for _, text := range []string{"", "abc", "1.5", " 1", "0x1", "99999999999999999999", strings.Repeat("1", 10000)} {
-		_, err := ParseExit([]byte(text))
-		if err == nil || len(err.Error()) > 100 {
-			t.Errorf("ParseExit(%.40q): error %.200v", text, err)
-		}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			_, err := ParseExit([]byte(test.value))
+			if err == nil || len(err.Error()) > maxErrorBytes {
+				t.Errorf("got error %.200v, want one of at most %d bytes", err, maxErrorBytes)
+			}
+		})
 	}
 }

@@ -16,114 +16,217 @@ import (
 
 const (
 	testSession = "the-session"
-	testBase    = "_rexec/" + testSession + "/"
+	testFolder  = "_rexec/" + testSession + "/"
+	testIndex   = 9 // of every listing
 )
 
-// testEntry returns the entry for a key under testBase.
-func testEntry(path string) *entry {
-	return &entry{key: keys.Parse(path, testSession), name: testBase + path}
+// newTestLedger returns a ledger for a job without the runner, and the ledger's log.
+func newTestLedger() (*ledger, *bytes.Buffer) {
+	log := new(bytes.Buffer)
+	return newLedger(testSession, false, false, slog.New(slog.NewTextHandler(log, nil))), log
 }
 
-func ownPair(v string) *api.KVPair { return &api.KVPair{Value: []byte(v), Session: testSession} }
-
-// newTestLedger returns a ledger and the texts that it logs.
-func newTestLedger() (l *ledger, logged *bytes.Buffer) {
-	logged = new(bytes.Buffer)
-	return newLedger(testSession, false, false, slog.New(slog.NewTextHandler(logged, nil))), logged
+// newEntry returns an entry for a key that is relative to testFolder.
+func newEntry(key string, pair *api.KVPair) *entry {
+	return &entry{name: testFolder + key, key: keys.Parse(key, testSession), pair: pair}
 }
 
-// TestLedgerRecord reads keys one after the other and looks at the records.
-func TestLedgerRecord(t *testing.T) {
-	l, logged := newTestLedger()
+// byAgent returns a value as an agent writes it.
+func byAgent(value string) *api.KVPair {
+	return &api.KVPair{Value: []byte(value), Session: testSession}
+}
+
+// agentEntries returns an entry that an agent has written for each key.
+func agentEntries(names ...string) []*entry {
+	var entries []*entry
+	for _, name := range names {
+		entries = append(entries, newEntry(name, byAgent("0")))
+	}
+	return entries
+}
+
+// isUnread reports whether the ledger wants the value of e, if a listing has only e.
+func isUnread(l *ledger, e *entry, now time.Time) bool {
+	return len(l.unread([]*entry{e}, now)) > 0
+}
+
+// checkEntries checks the keys of entries, relative to testFolder.
+func checkEntries(t *testing.T, what string, entries []*entry, want ...string) {
+	t.Helper()
+
+	var got []string
+	for _, e := range entries {
+		got = append(got, strings.TrimPrefix(e.name, testFolder))
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("%s: got %q, want %q", what, got, want)
+	}
+}
+
+// checkLog checks that the log has one line for each message, in this order.
+func checkLog(t *testing.T, log *bytes.Buffer, messages ...string) {
+	t.Helper()
+
+	lines := slices.Collect(strings.Lines(log.String()))
+	if !slices.EqualFunc(lines, messages, strings.Contains) {
+		t.Errorf("got the log %q, want lines with %q", lines, messages)
+	}
+}
+
+// A ledgerStep is a listing with one key, and what the ledger should make of it.
+type ledgerStep struct {
+	name        string
+	key         string
+	pair        *api.KVPair
+	wantSkipped bool        // whether the value is not even read
+	wantRecords []keys.Kind // if it is read
+}
+
+// runSteps gives the ledger one listing after another. They are so far apart that
+// foreign keys are read again.
+func runSteps(t *testing.T, l *ledger, steps []ledgerStep) {
+	t.Helper()
+
 	now := time.Now()
-	for _, step := range []struct {
-		key    string
-		pair   *api.KVPair
-		want   string // kinds of the records
-		unread bool   // before
-	}{
-		{"a/ack", &api.KVPair{Session: "another"}, "", true},
-		{"a/ack", ownPair(""), "ack", true},
-		{"a/ack", ownPair(""), "", false},
-		{"a/out/00000", ownPair("x"), "out", true},
-		{"a/out/00000", ownPair("x"), "", false},
-		{"a/out/00002", ownPair("x"), "out", true}, // 1 is missing
-		{"a/out/00001", ownPair("x"), "", false},   // and too late now
-		{"a/exit", new(api.KVPair), "", true},
-		{"a/exit", &api.KVPair{Session: testSession, ModifyIndex: 10}, "", true}, // newer than the listing
-		{"a/exit", ownPair("0"), "exit", true},
-		{"a/exit", ownPair("0"), "", false},
-		{"a/out/00003", ownPair("x"), "", false},
-		{"b/exit", ownPair("0"), "ack exit", true}, // the ack was left out
-	} {
-		now = now.Add(foreignKeyRecheck) // a stranger's key is read again
-		e := testEntry(step.key)
-		e.pair = step.pair
-		if unread := len(l.unread([]*entry{e}, now)) > 0; unread != step.unread {
-			t.Errorf("%s: unread %v, want %v", step.key, unread, step.unread)
+	for _, step := range steps {
+		now = now.Add(foreignKeyRecheck)
+		e := newEntry(step.key, step.pair)
+
+		isSkipped := !isUnread(l, e, now)
+		if isSkipped != step.wantSkipped {
+			t.Errorf("%s: skipped = %v, want %v", step.name, isSkipped, step.wantSkipped)
 		}
-		if !step.unread {
+		if isSkipped {
 			continue
 		}
-		var kinds []string
-		for _, rec := range l.record([]*entry{e}, 9, now) {
-			kinds = append(kinds, rec.Key.Kind.String())
+
+		var got []keys.Kind
+		for _, record := range l.record([]*entry{e}, testIndex, now) {
+			got = append(got, record.Key.Kind)
 		}
-		if got := strings.Join(kinds, " "); got != step.want {
-			t.Errorf("%s: records %s, want %s", step.key, got, step.want)
+		if !slices.Equal(got, step.wantRecords) {
+			t.Errorf("%s: got the records %v, want %v", step.name, got, step.wantRecords)
 		}
-	}
-	want := []string{"foreign key", "output is missing", "foreign key", "output after the exit", ""}
-	if got := strings.Split(logged.String(), "\n"); !slices.EqualFunc(got, want, strings.Contains) {
-		t.Errorf("logged %q, want %q", got, want)
 	}
 }
 
-// TestLedgerUnread looks at what is new in a listing. It comes in the order in which nodes wrote it.
-func TestLedgerUnread(t *testing.T) {
-	l, logged := newTestLedger()
+func TestLedgerDeliversEachKeyOfAgentOnce(t *testing.T) {
+	ack := []keys.Kind{keys.Ack}
+	output := []keys.Kind{keys.Output}
+	exit := []keys.Kind{keys.Exit}
+	l, log := newTestLedger()
+
+	runSteps(t, l, []ledgerStep{
+		{name: "ack under another session", key: "a/ack", pair: &api.KVPair{Session: "another"}},
+		{name: "ack", key: "a/ack", pair: byAgent(""), wantRecords: ack},
+		{name: "ack again", key: "a/ack", pair: byAgent(""), wantSkipped: true},
+
+		{name: "chunk", key: "a/out/00000", pair: byAgent("x"), wantRecords: output},
+		{name: "chunk again", key: "a/out/00000", pair: byAgent("x"), wantSkipped: true},
+		{name: "chunk after a gap", key: "a/out/00002", pair: byAgent("x"), wantRecords: output},
+		{name: "chunk that is too late", key: "a/out/00001", pair: byAgent("x"), wantSkipped: true},
+
+		{name: "exit without a session", key: "a/exit", pair: new(api.KVPair)},
+		{
+			name: "exit that is newer than the listing",
+			key:  "a/exit",
+			pair: &api.KVPair{Session: testSession, ModifyIndex: testIndex + 1},
+		},
+		{name: "exit", key: "a/exit", pair: byAgent("0"), wantRecords: exit},
+		{name: "exit again", key: "a/exit", pair: byAgent("0"), wantSkipped: true},
+		{name: "chunk after the exit", key: "a/out/00003", pair: byAgent("x"), wantSkipped: true},
+
+		{
+			name:        "exit that implies the ack",
+			key:         "b/exit",
+			pair:        byAgent("0"),
+			wantRecords: []keys.Kind{keys.Ack, keys.Exit},
+		},
+	})
+
+	checkLog(t, log, "foreign key", "output is missing", "foreign key", "output after the exit")
+}
+
+func TestLedgerRereadsExitOfSecondCopyUnderRunner(t *testing.T) {
+	exitAt := func(index uint64, status string) *api.KVPair {
+		return &api.KVPair{Value: []byte(status), Session: testSession, ModifyIndex: index}
+	}
+	exit := []keys.Kind{keys.Exit}
+	l, log := newTestLedger()
+	l.hasRunner = true
+
+	runSteps(t, l, []ledgerStep{
+		{name: "ack", key: "a/ack", pair: byAgent(""), wantRecords: []keys.Kind{keys.Ack}},
+		{name: "exit of the second copy", key: "a/exit", pair: exitAt(5, "-1"), wantRecords: exit},
+		{name: "the same exit", key: "a/exit", pair: exitAt(5, "-1")},
+		{name: "exit of the first copy", key: "a/exit", pair: exitAt(6, "0"), wantRecords: exit},
+		{name: "the final exit again", key: "a/exit", pair: exitAt(6, "0"), wantSkipped: true},
+		{name: "late chunk", key: "a/out/00000", pair: byAgent("x"), wantRecords: []keys.Kind{keys.Output}},
+	})
+
+	checkLog(t, log)
+}
+
+func TestLedgerDoesNotTakeFenceForForeignKey(t *testing.T) {
+	l, log := newTestLedger()
+	l.fenceSession = "the-fence-session"
+	fence := &api.KVPair{Session: l.fenceSession}
+
+	runSteps(t, l, []ledgerStep{
+		{name: "fence", key: "a/ack", pair: fence},
+		{name: "fence again", key: "a/ack", pair: fence, wantSkipped: true},
+	})
+
+	checkLog(t, log)
+	checkEntries(t, "deletable keys", l.deletable([]*entry{newEntry("a/ack", nil)}))
+}
+
+func TestUnreadKeysComeInWriteOrder(t *testing.T) {
+	l, log := newTestLedger()
 	now := time.Now()
-	var entries []*entry
-	for _, path := range []string{"a/ack", "a/exit", "a/out/100000", "a/out/fffff", "b/ack", "c/nonsense", "job"} {
-		e := testEntry(path)
-		e.pair = ownPair("0")
-		entries = append(entries, e)
-	}
-	fresh := l.unread(entries, now)
-	var paths []string
-	for _, e := range fresh {
-		paths = append(paths, strings.TrimPrefix(e.name, testBase))
-	}
-	if want := []string{"a/out/fffff", "a/out/100000", "a/exit", "b/ack"}; !slices.Equal(paths, want) {
-		t.Errorf("unread %v, want %v", paths, want)
-	}
-	if got := logged.String(); strings.Count(got, "\n") != 1 || !strings.Contains(got, "unknown key") {
-		t.Errorf("logged %s, want one unknown key", got)
-	}
-	l.record(fresh, 9, now)
-	if fresh := l.unread(entries, now); len(fresh) != 0 {
-		t.Errorf("after they were recorded, %d are unread", len(fresh))
-	}
+	entries := agentEntries("a/ack", "a/exit", "a/out/100000", "a/out/fffff", "b/ack", "c/nonsense", "job")
+
+	unread := l.unread(entries, now)
+	checkEntries(t, "unread keys", unread, "a/out/fffff", "a/out/100000", "a/exit", "b/ack")
+	checkLog(t, log, "unknown key")
+
+	l.record(unread, testIndex, now)
+	checkEntries(t, "unread keys after they were recorded", l.unread(entries, now))
 }
 
-// TestStrangers checks that a stranger's key is found once, and is not read in each
-// listing.
-func TestStrangers(t *testing.T) {
+func TestOnlyDeliveredKeysAreDeletable(t *testing.T) {
+	l, _ := newTestLedger()
+	l.record(agentEntries("a/ack", "a/out/00000"), testIndex, time.Now())
+	entries := agentEntries("a/ack", "a/exit", "a/out/00000", "a/out/00001", "b/ack", "job")
+
+	checkEntries(t, "deletable keys", l.deletable(entries), "a/ack", "a/out/00000")
+
+	l.keepsAcks = true
+	checkEntries(t, "deletable keys if acks are kept", l.deletable(entries), "a/out/00000")
+}
+
+func TestForeignKeyIsReadAgainOnlyAfterAWhile(t *testing.T) {
 	l, _ := newTestLedger()
 	now := time.Now()
-	exit := testEntry("a/exit")
-	exit.pair = new(api.KVPair)
-	l.record([]*entry{exit}, 9, now)
-	if len(l.unread([]*entry{exit}, now)) > 0 {
-		t.Error("the key is read again at once")
+	foreign := newEntry("a/exit", new(api.KVPair))
+	l.record([]*entry{foreign}, testIndex, now)
+
+	if isUnread(l, foreign, now) {
+		t.Error("the key is read again at once, want it skipped")
 	}
-	if len(l.unread([]*entry{exit}, now.Add(foreignKeyRecheck))) == 0 {
-		t.Error("the key is never read again, although its node may have overwritten it")
+	if !isUnread(l, foreign, now.Add(foreignKeyRecheck)) {
+		t.Errorf("the key is skipped after %v, want it read again", foreignKeyRecheck)
 	}
+}
+
+func TestForeignKeysAreBounded(t *testing.T) {
+	l, _ := newTestLedger()
+
 	for i := range 2 * maxForeignKeys {
-		l.addForeign(fmt.Sprint("x", i), "unknown key", now)
+		l.addForeign(fmt.Sprint("x", i), "unknown key", time.Now())
 	}
+
 	if len(l.foreign) != maxForeignKeys {
-		t.Errorf("%d strangers are remembered, want %d", len(l.foreign), maxForeignKeys)
+		t.Errorf("%d foreign keys are remembered, want %d", len(l.foreign), maxForeignKeys)
 	}
 }

@@ -1,0 +1,348 @@
+package catalog
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/consul"
+)
+
+// Filters for a Selection.
+func isWeb(id string, _ []string) bool      { return strings.HasPrefix(id, "web") }
+func isWebV1(id string, tags []string) bool { return isWeb(id, tags) && slices.Contains(tags, "v1") }
+func isConsul(id string, _ []string) bool   { return id == "consul" }
+
+func isOneOf(names ...string) func(string) bool {
+	return func(name string) bool { return slices.Contains(names, name) }
+}
+
+// checkNodes checks the live nodes, and the others in the form "name: reason".
+func checkNodes(t *testing.T, found Nodes, wantAlive, wantDown []string) {
+	t.Helper()
+
+	if !slices.Equal(found.Names, wantAlive) {
+		t.Errorf("got the live nodes %q, want %q", found.Names, wantAlive)
+	}
+
+	var down []string
+	for _, node := range found.Down {
+		down = append(down, fmt.Sprintf("%s: %v", node.Name, node.Reason))
+	}
+	if !slices.Equal(down, wantDown) {
+		t.Errorf("got the down nodes %q, want %q", down, wantDown)
+	}
+}
+
+// requestPaths returns the path of each request that the cluster has received.
+func requestPaths(srv *exectest.Server) []string {
+	var paths []string
+	for _, request := range srv.Requests() {
+		paths = append(paths, request.Path)
+	}
+	return paths
+}
+
+func TestFindSelectsNodes(t *testing.T) {
+	// Selecting by service lists the agents, the servers, and each of four agents' services.
+	const requestsByService = 1 + 1 + 4
+
+	tests := []struct {
+		name          string
+		selection     Selection
+		numExtraNodes int
+		wantAlive     []string
+		wantDown      []string
+		wantRequests  int
+	}{
+		{
+			name:         "all agents",
+			wantAlive:    []string{"a", "b", "server"},
+			wantDown:     []string{"down: is down"},
+			wantRequests: 1,
+		},
+		{
+			name:         "without down nodes",
+			selection:    Selection{NoDown: true},
+			wantAlive:    []string{"a", "b", "server"},
+			wantRequests: 1,
+		},
+		{
+			name:         "node filter",
+			selection:    Selection{Node: isOneOf("a", "b")},
+			wantAlive:    []string{"a", "b"},
+			wantRequests: 1,
+		},
+		{
+			name:         "names keep their order",
+			selection:    Selection{Names: []string{"b", "a"}},
+			wantAlive:    []string{"b", "a"},
+			wantRequests: 1,
+		},
+		{
+			name:         "an empty list of names selects no node",
+			selection:    Selection{Names: []string{}},
+			wantRequests: 1,
+		},
+		{
+			name:         "names that cannot answer",
+			selection:    Selection{Names: []string{"no-agent", "b", "down"}},
+			wantAlive:    []string{"b"},
+			wantDown:     []string{"no-agent: the catalog has no such agent", "down: is down"},
+			wantRequests: 1,
+		},
+		{
+			name:         "a similar name is suggested",
+			selection:    Selection{Names: []string{"A.example"}},
+			wantDown:     []string{"A.example: the catalog has no such agent: did you mean a?"},
+			wantRequests: 1,
+		},
+		{
+			name:         "the node filter removes an unknown name",
+			selection:    Selection{Names: []string{"a", "gone"}, Node: isOneOf("a")},
+			wantAlive:    []string{"a"},
+			wantRequests: 1,
+		},
+		{
+			name:         "expression",
+			selection:    Selection{Expression: "Meta.rack == r1"},
+			wantAlive:    []string{"a"},
+			wantRequests: 3,
+		},
+		{
+			name:         "an expression keeps an unknown name",
+			selection:    Selection{Names: []string{"down", "gone"}, Expression: "Meta.rack == r1"},
+			wantDown:     []string{"gone: the catalog has no such agent"},
+			wantRequests: 3,
+		},
+		{
+			name:         "service name",
+			selection:    Selection{ServiceName: "web"},
+			wantAlive:    []string{"a", "b"},
+			wantDown:     []string{"down: is down"},
+			wantRequests: 3,
+		},
+		{
+			name:         "service name in another case",
+			selection:    Selection{ServiceName: "Web"},
+			wantRequests: 4,
+		},
+		{
+			name:         "unknown service name",
+			selection:    Selection{ServiceName: "nope"},
+			wantRequests: 4,
+		},
+		{
+			name:         "service ID",
+			selection:    Selection{Service: isWeb},
+			wantAlive:    []string{"a", "b"},
+			wantDown:     []string{"down: is down"},
+			wantRequests: requestsByService,
+		},
+		{
+			name:         "service ID and tag",
+			selection:    Selection{Service: isWebV1},
+			wantAlive:    []string{"a"},
+			wantDown:     []string{"down: is down"},
+			wantRequests: requestsByService,
+		},
+		{
+			name:         "the service consul matches no agent",
+			selection:    Selection{Service: isConsul},
+			wantRequests: requestsByService,
+		},
+		{
+			name:          "the services of many nodes take one request",
+			selection:     Selection{Service: isWebV1},
+			numExtraNodes: maxServiceLists,
+			wantAlive:     []string{"a"},
+			wantDown:      []string{"down: is down"},
+			wantRequests:  2,
+		},
+		{
+			name:         "no services are listed if no node remains",
+			selection:    Selection{Node: isOneOf(), Service: isWeb},
+			wantRequests: 1,
+		},
+		{
+			name: "acked agents bypass the filters",
+			selection: Selection{
+				Node:       isOneOf("a"),
+				Expression: "Meta.rack == r1",
+				NoServers:  true,
+				NoDown:     true,
+				Acked:      isOneOf("down", "server"),
+			},
+			wantAlive:    []string{"a", "server"},
+			wantDown:     []string{"down: is down"},
+			wantRequests: 4,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				srv, client := newCluster(t, test.numExtraNodes)
+
+				found, err := Find(t.Context(), client, 0, test.selection)
+				if err != nil {
+					t.Fatalf("Find: %v", err)
+				}
+
+				checkNodes(t, found, test.wantAlive, test.wantDown)
+				if paths := requestPaths(srv); len(paths) != test.wantRequests {
+					t.Errorf("got %d requests, want %d: %q", len(paths), test.wantRequests, paths)
+				}
+			})
+		})
+	}
+}
+
+func TestFindFailsIfTokenHidesCatalog(t *testing.T) {
+	const (
+		needs         = ": permission denied: needs node:read on every node"
+		needsServices = "list services" + needs + " and service:read on every service"
+	)
+	byService := Selection{Names: []string{"a", "gone"}, Service: isWeb}
+
+	tests := []struct {
+		name          string
+		selection     Selection
+		numExtraNodes int
+		path          string
+		action        exectest.Action
+		wantError     string // its beginning
+		wantNumAlive  int    // how many live nodes come with the error
+	}{
+		{
+			name:      "agents denied",
+			path:      "/v1/health/",
+			action:    exectest.Denied,
+			wantError: "list nodes" + needs,
+		},
+		{
+			name:      "agents filtered",
+			path:      "/v1/health/",
+			action:    exectest.FilteredByACLs,
+			wantError: "list nodes" + needs,
+		},
+		{
+			name:         "a node's services filtered",
+			selection:    byService,
+			path:         "/v1/catalog/node-services/",
+			action:       exectest.FilteredByACLs,
+			wantError:    needsServices,
+			wantNumAlive: 1,
+		},
+		{
+			name:         "all services hidden silently",
+			selection:    byService,
+			path:         "/v1/catalog/service/",
+			action:       hideSilently,
+			wantError:    needsServices,
+			wantNumAlive: 1,
+		},
+		{
+			name:      "servers hidden silently",
+			selection: Selection{NoServers: true},
+			path:      "/v1/catalog/service/",
+			action:    hideSilently,
+			wantError: "list servers" + needs + ` and service:read on "consul"`,
+		},
+		{
+			name:          "services of many nodes filtered",
+			selection:     Selection{Service: isWeb},
+			numExtraNodes: maxServiceLists,
+			path:          "/v1/internal/ui/nodes",
+			action:        exectest.FilteredByACLs,
+			wantError:     needsServices,
+			wantNumAlive:  3 + maxServiceLists,
+		},
+		{
+			name:      "named service hidden silently",
+			selection: Selection{ServiceName: "web"},
+			path:      "/v1/catalog/service/",
+			action:    hideSilently,
+			wantError: "list services" + needs + ` and service:read on "web"`,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				srv, client := newCluster(t, test.numExtraNodes)
+				interceptLists(srv, test.path, test.action)
+
+				found, err := Find(t.Context(), client, 0, test.selection)
+
+				if !errors.Is(err, consul.ErrPermissionDenied) {
+					t.Fatalf("got error %v, want ErrPermissionDenied", err)
+				}
+				if !strings.HasPrefix(err.Error(), test.wantError) {
+					t.Errorf("got error %q, want it to begin with %q", err, test.wantError)
+				}
+				if len(found.Names) != test.wantNumAlive {
+					t.Errorf("got the live nodes %q, want %d of them", found.Names, test.wantNumAlive)
+				}
+			})
+		})
+	}
+}
+
+func TestFindAcceptsTokenThatHidesOnlyServiceChecks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv, client := newCluster(t, 0)
+		interceptLists(srv, "/v1/health/", markAsFiltered)
+
+		found, err := Find(t.Context(), client, 0, Selection{})
+		if err != nil {
+			t.Fatalf("Find: %v", err)
+		}
+		checkNodes(t, found, []string{"a", "b", "server"}, []string{"down: is down"})
+	})
+}
+
+func TestFindIgnoresHiddenServicesIfNoNodeIsAlive(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv, client := newCluster(t, 0)
+		interceptLists(srv, "/v1/catalog/node-services/", exectest.FilteredByACLs)
+
+		found, err := Find(t.Context(), client, 0, Selection{Names: []string{"down"}, Service: isWeb})
+		if err != nil {
+			t.Fatalf("Find: %v", err)
+		}
+		checkNodes(t, found, nil, []string{"down: is down"})
+	})
+}
+
+func TestFindGivesUpAfterRetryTime(t *testing.T) {
+	tests := []struct {
+		name     string
+		retryFor time.Duration
+		want     time.Duration
+	}{
+		{name: "given", retryFor: 5 * time.Second, want: 5 * time.Second},
+		{name: "default", retryFor: 0, want: consul.SessionLifetime},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				srv, client := newCluster(t, 0)
+				srv.Fault(exectest.Fault{Do: exectest.Refuse})
+
+				start := time.Now()
+				_, err := Find(t.Context(), client, test.retryFor, Selection{})
+
+				if !errors.Is(err, consul.ErrUnavailable) {
+					t.Errorf("got error %v, want ErrUnavailable", err)
+				}
+				if took := time.Since(start); took < test.want || took > test.want+2*time.Second {
+					t.Errorf("Find gave up after %v, want about %v", took, test.want)
+				}
+			})
+		})
+	}
+}

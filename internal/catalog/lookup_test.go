@@ -1,0 +1,98 @@
+package catalog
+
+import (
+	"errors"
+	"maps"
+	"slices"
+	"testing"
+	"testing/synctest"
+
+	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/consul"
+)
+
+func TestLookUpReportsOnlyWhatIsCertain(t *testing.T) {
+	names := []string{"a", "down", "gone", "no such/path"}
+	wantFailed := []string{"down"}
+
+	tests := []struct {
+		name      string
+		action    exectest.Action // for the lists of single nodes
+		wantKnown map[string]bool
+	}{
+		{name: "the token shows all nodes", wantKnown: map[string]bool{"a": true, "gone": false}},
+		{name: "the token may hide a node", action: markAsFiltered, wantKnown: map[string]bool{"a": true}},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				srv, client := newCluster(t, 0)
+				interceptLists(srv, "/v1/health/node/", test.action)
+
+				failed, known, err := LookUp(t.Context(), client, names)
+				if err != nil {
+					t.Fatalf("LookUp: %v", err)
+				}
+
+				if !slices.Equal(failed, wantFailed) {
+					t.Errorf("failed = %q, want %q", failed, wantFailed)
+				}
+				if !maps.Equal(known, test.wantKnown) {
+					t.Errorf("known = %v, want %v", known, test.wantKnown)
+				}
+			})
+		})
+	}
+}
+
+func TestLookUpFailsWithoutPermission(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv, client := newCluster(t, 0)
+		interceptLists(srv, "/v1/health/", exectest.Denied)
+
+		_, _, err := LookUp(t.Context(), client, []string{"a", "down"})
+		if !errors.Is(err, consul.ErrPermissionDenied) {
+			t.Errorf("got error %v, want ErrPermissionDenied", err)
+		}
+	})
+}
+
+func TestExplainSilence(t *testing.T) {
+	tests := []struct {
+		name    string
+		prepare func(*exectest.Server)
+		want    map[string]error
+	}{
+		{
+			name:    "each reason",
+			prepare: func(*exectest.Server) {},
+			want:    map[string]error{"down": ErrDown, "gone": ErrLeft, "server": errServer},
+		},
+		{
+			name:    "being down wins over being a server",
+			prepare: func(srv *exectest.Server) { srv.Kill("server") },
+			want:    map[string]error{"down": ErrDown, "gone": ErrLeft, "server": ErrDown},
+		},
+		{
+			name: "results that come with an error count",
+			prepare: func(srv *exectest.Server) {
+				interceptLists(srv, "/v1/health/node/", exectest.Denied)
+				interceptLists(srv, "/v1/catalog/service/", markAsFiltered)
+			},
+			want: map[string]error{"down": ErrDown, "server": errServer},
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				srv, client := newCluster(t, 0)
+				test.prepare(srv)
+
+				got := ExplainSilence(t.Context(), client, []string{"a", "down", "gone", "server"})
+				if !maps.Equal(got, test.want) {
+					t.Errorf("got the reasons %q, want %q", got, test.want)
+				}
+			})
+		})
+	}
+}

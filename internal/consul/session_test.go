@@ -1,0 +1,140 @@
+package consul
+
+import (
+	"context"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/consulexec/consulexec/exectest"
+)
+
+const renewPath = "/v1/session/renew/"
+
+// newCluster returns a fake cluster and a client for it. Both end with the test.
+func newCluster(t *testing.T) (*exectest.Server, *Client) {
+	srv := exectest.NewServer(exectest.Node("server"))
+	t.Cleanup(srv.Close)
+
+	c := newTestClient(t)
+	c.API = srv.Client()
+	return srv, c
+}
+
+// newSession creates a main session with its fence session.
+func newSession(t *testing.T, c *Client) *Session {
+	t.Helper()
+
+	session, err := CreateSession(t.Context(), c, "test", false)
+	if err != nil {
+		t.Fatalf("CreateSession: %v", err)
+	}
+	if err := session.EnsureFenceSession(t.Context()); err != nil {
+		t.Fatalf("EnsureFenceSession: %v", err)
+	}
+	return session
+}
+
+// renewedSessions returns the session's ID for each renewal that was requested.
+func renewedSessions(srv *exectest.Server) []string {
+	var ids []string
+	for _, request := range srv.Requests() {
+		if id, isRenewal := strings.CutPrefix(request.Path, renewPath); isRenewal {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
+func TestMainSessionIsNotRenewedWithoutItsFences(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv, c := newCluster(t)
+		session := newSession(t, c)
+		fenceID := session.FenceSession().ID
+		srv.DestroySession(fenceID)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		defer cancel()
+
+		err := session.KeepAlive(ctx)
+
+		checkErrorIs(t, err, ErrSessionLost)
+		if got := renewedSessions(srv); !slices.Equal(got, []string{fenceID}) {
+			t.Errorf("renewals were requested for %v, want only the fence session %s", got, fenceID)
+		}
+	})
+}
+
+func TestKeepAliveIgnoresRenewalThatContextCutsShort(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv, c := newCluster(t)
+		session := newSession(t, c)
+		srv.Fault(exectest.Fault{Match: exectest.Path("PUT", renewPath), Do: exectest.Hang})
+		ctx, cancel := context.WithTimeout(t.Context(), renewInterval+time.Second)
+		defer cancel()
+
+		if err := session.KeepAlive(ctx); err != nil {
+			t.Errorf("got error %v, want none", err)
+		}
+		if got := len(renewedSessions(srv)); got != 1 {
+			t.Errorf("%d renewals were requested, want 1", got)
+		}
+	})
+}
+
+func TestCreateSessionReportsDenialOnServerIfFallbackFails(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv, c := newCluster(t)
+		c.Datacenter = "dc1"
+		srv.Fault(exectest.Fault{Match: exectest.Path("PUT", "/v1/session/create"), Do: exectest.Denied})
+
+		_, err := CreateSession(t.Context(), c, "test", false)
+
+		checkErrorHas(t, err, `session:write on node "server"`)
+		if c.Reached.Load() {
+			t.Error("Reached = true without a session, want false")
+		}
+	})
+}
+
+func TestDestroyRepeatsUntilSessionIsGone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv, c := newCluster(t)
+		session := newSession(t, c)
+		srv.Fault(exectest.Fault{ // as a new leader that does not know the session yet
+			Match: exectest.Path("PUT", "/v1/session/destroy/"),
+			Times: 1,
+			Do:    exectest.Respond(http.StatusOK, "true"),
+		})
+
+		numCalls := 0
+		if err := session.Destroy(t.Context(), func() { numCalls++ }); err != nil {
+			t.Fatalf("Destroy: %v", err)
+		}
+
+		if got, want := srv.Sessions(), []string{session.FenceSession().ID}; !slices.Equal(got, want) {
+			t.Errorf("the sessions %v are left, want only the fence session %v", got, want)
+		}
+		if numCalls != 2 {
+			t.Errorf("the function was called %d times, want 2: once for each attempt", numCalls)
+		}
+	})
+}
+
+func TestDestroyWaitsForFunctionsEvenAfterError(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv, c := newCluster(t)
+		session := newSession(t, c)
+		srv.Fault(exectest.Fault{Match: exectest.Path("GET", "/v1/session/info/"), Do: exectest.Denied})
+
+		start := time.Now()
+		err := session.Destroy(t.Context(), func() { Sleep(t.Context(), time.Minute) })
+
+		checkErrorIs(t, err, ErrPermissionDenied)
+		if took := time.Since(start); took < time.Minute {
+			t.Errorf("Destroy returned after %v, want it to wait a minute for the function", took)
+		}
+	})
+}

@@ -1,0 +1,150 @@
+package reader
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/consul"
+)
+
+// newTestReader returns a fake cluster, and a reader for a session under which numAcks
+// nodes have acknowledged a job. The reader does not run yet.
+func newTestReader(t *testing.T, numAcks int) (*exectest.Server, *Reader) {
+	t.Helper()
+
+	srv := exectest.NewServer()
+	t.Cleanup(srv.Close)
+	connection := &consul.Connection{Client: srv.Client()}
+	pool := connection.Open()
+	t.Cleanup(pool.Release)
+	client := &consul.Client{API: connection.Client, Pool: pool, Log: slog.New(slog.DiscardHandler)}
+
+	session, err := consul.CreateSession(t.Context(), client, "test", false)
+	if err != nil {
+		t.Fatalf("CreateSession: %v", err)
+	}
+	folder := "_rexec/" + session.ID + "/"
+
+	for i := range numAcks {
+		ack := &api.KVPair{Key: fmt.Sprintf("%snode-%03d/ack", folder, i), Session: session.ID}
+		acquired, _, err := client.API.KV().Acquire(ack, nil)
+		if !acquired || err != nil {
+			t.Fatalf("Acquire(%s) = %v, %v, want true", ack.Key, acquired, err)
+		}
+	}
+	return srv, New(session, folder, false, false)
+}
+
+// startReader runs r until the test ends.
+func startReader(t *testing.T, r *Reader) {
+	var running sync.WaitGroup
+	running.Go(func() { r.Run(t.Context()) })
+	t.Cleanup(running.Wait)
+}
+
+// receiveListing receives the updates of one listing. It returns the number of their
+// records, and the listing's ListedAt.
+func receiveListing(t *testing.T, r *Reader) (numRecords int, listedAt time.Time) {
+	t.Helper()
+
+	for {
+		update := <-r.Updates
+		if update.Err != nil {
+			t.Fatalf("the reader failed: %v", update.Err)
+		}
+		if len(update.Records) == 0 {
+			return numRecords, update.ListedAt
+		}
+		numRecords += len(update.Records)
+	}
+}
+
+func TestKeysAreDeletedOnlyAfterDelivery(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		// The fake cluster refuses large transactions, so the reader also has to fall back.
+		const numAcks = 2*consul.MaxTxnOps + 1
+		srv, r := newTestReader(t, numAcks)
+		startReader(t, r)
+
+		synctest.Wait()
+		if got := len(srv.Keys(r.folder)); got != numAcks {
+			t.Errorf("before delivery: %d keys are left, want all %d", got, numAcks)
+		}
+
+		if got, _ := receiveListing(t, r); got != numAcks {
+			t.Errorf("got %d records, want %d", got, numAcks)
+		}
+
+		synctest.Wait()
+		if got := len(srv.Keys(r.folder)); got != 1 {
+			t.Errorf("after delivery: %d keys are left, want the 1 that fills no transaction", got)
+		}
+	})
+}
+
+func TestRefreshInterruptsBlockingQuery(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, r := newTestReader(t, 1)
+		startReader(t, r)
+		receiveListing(t, r)
+		time.Sleep(maxWaitTime / 2)
+
+		refreshedAt := time.Now()
+		r.Refresh(refreshedAt)
+
+		if _, listedAt := receiveListing(t, r); !listedAt.Equal(refreshedAt) {
+			t.Errorf("ListedAt = %v, want %v", listedAt, refreshedAt)
+		}
+		if waited := time.Since(refreshedAt); waited > 0 {
+			t.Errorf("the listing came %v after Refresh, want it at once", waited)
+		}
+	})
+}
+
+// The run takes a node for silent if a listing after the Refresh lacks its key. A
+// listing that was requested earlier proves nothing.
+func TestRefreshDuringListingNeedsAnotherListing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const latency = 500 * time.Millisecond
+		srv, r := newTestReader(t, 1)
+		srv.Fault(exectest.Fault{Match: exectest.Path("GET", "/v1/kv/"), Times: 1, Delay: latency})
+		startReader(t, r)
+		time.Sleep(latency / 2)
+
+		refreshedAt := time.Now()
+		r.Refresh(refreshedAt)
+
+		if _, listedAt := receiveListing(t, r); !listedAt.Before(refreshedAt) {
+			t.Errorf("first listing: ListedAt = %v, want a time before %v", listedAt, refreshedAt)
+		}
+		if _, listedAt := receiveListing(t, r); !listedAt.Equal(refreshedAt) {
+			t.Errorf("second listing: ListedAt = %v, want %v", listedAt, refreshedAt)
+		}
+		if waited := time.Since(refreshedAt); waited > latency {
+			t.Errorf("the second listing came after %v, want it without waiting for a change", waited)
+		}
+	})
+}
+
+func TestNoUpdateIsSentAfterContextHasEnded(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	r := &Reader{Updates: make(chan Update, 1)}
+
+	// A select chooses at random among the cases that are ready.
+	for range 100 {
+		r.send(ctx, Update{})
+	}
+
+	if len(r.Updates) > 0 {
+		t.Error("an update was sent, want none")
+	}
+}
