@@ -1,7 +1,6 @@
 package consulexec_test
 
 import (
-	"bytes"
 	"flag"
 	"go/ast"
 	"go/doc"
@@ -16,126 +15,149 @@ import (
 	"testing"
 )
 
-var update = flag.Bool("update", false, "write the public names to api.txt")
+// apiFile lists the declarations that other programs compile against.
+const apiFile = "api.txt"
 
-// TestAPI compares the names that other programs compile against with those in api.txt.
-func TestAPI(t *testing.T) {
-	var api bytes.Buffer
-	for _, dir := range []string{".", "exectest"} {
-		p := readDoc(t, dir)
-		api.WriteString("package " + p.Name + "\n")
-		for _, decl := range declarations(p) {
-			// Without a file's lines the layout does not matter.
-			config := printer.Config{Mode: printer.UseSpaces | printer.TabIndent, Tabwidth: 8}
-			if err := config.Fprint(&api, token.NewFileSet(), decl); err != nil {
-				t.Fatal(err)
-			}
-			api.WriteString("\n")
-		}
-	}
-	const file = "api.txt"
+var update = flag.Bool("update", false, "write the public declarations to "+apiFile)
+
+func TestAPIMatchesListing(t *testing.T) {
+	got := listAPI(t, ".") + listAPI(t, "exectest")
 	if *update {
-		if err := os.WriteFile(file, api.Bytes(), 0o600); err != nil {
+		if err := os.WriteFile(apiFile, []byte(got), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
-	table, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if bytes.Equal(table, api.Bytes()) {
+
+	want := readFile(t, apiFile)
+	if got == want {
 		return
 	}
-	t.Errorf("The public names are not those in %s. If that is meant, run go test -run TestAPI -update . and commit the file.", file)
-	before, now := strings.Split(string(table), "\n"), strings.Split(api.String(), "\n")
-	for _, line := range before {
-		if !slices.Contains(now, line) {
-			t.Log("gone:", line)
-		}
+
+	t.Errorf("The public declarations differ from %s. "+
+		"If that is intended, run go test -run TestAPI -update . and commit the file.", apiFile)
+	for _, line := range linesOnlyIn(want, got) {
+		t.Log("removed:", line)
 	}
-	for _, line := range now {
-		if !slices.Contains(before, line) {
-			t.Log("new: ", line)
-		}
+	for _, line := range linesOnlyIn(got, want) {
+		t.Log("added:  ", line)
 	}
 }
 
-// declarations returns what a package exports, without comments and the values of
-// variables.
-func declarations(p *doc.Package) []ast.Decl {
-	var all []ast.Decl
-	values := slices.Concat(p.Consts, p.Vars)
-	for _, typ := range p.Types {
-		all = append(all, typ.Decl)
-		values = slices.Concat(values, typ.Consts, typ.Vars)
-	}
-	for _, value := range values {
-		all = append(all, value.Decl)
-	}
-	for _, f := range functions(p) {
-		all = append(all, f.Decl)
-	}
-	for _, decl := range all {
-		variable := false
-		ast.Inspect(decl, func(n ast.Node) bool {
-			switch n := n.(type) {
-			case *ast.GenDecl:
-				variable = n.Tok == token.VAR
-			case *ast.ValueSpec:
-				if n.Doc, n.Comment = nil, nil; variable {
-					n.Values = nil
-				}
-			case *ast.Field:
-				n.Doc, n.Comment = nil, nil
-			case *ast.StructType:
-				n.Incomplete = false
-			}
-			return true
-		})
-	}
-	return all
+// linesOnlyIn returns the lines of text that other does not have.
+func linesOnlyIn(text, other string) []string {
+	otherLines := strings.Split(other, "\n")
+	return slices.DeleteFunc(strings.Split(text, "\n"), func(line string) bool {
+		return slices.Contains(otherLines, line)
+	})
 }
 
-// functions returns the exported functions and methods of a package.
-func functions(p *doc.Package) []*doc.Func {
-	all := p.Funcs
-	for _, typ := range p.Types {
-		all = slices.Concat(all, typ.Funcs, typ.Methods)
-	}
-	return all
-}
-
-// readDoc returns the documentation of the package in a directory.
-func readDoc(t *testing.T, dir string) *doc.Package {
+// listAPI returns the exported declarations of the package in dir, as apiFile has them.
+func listAPI(t *testing.T, dir string) string {
 	t.Helper()
-	names, err := filepath.Glob(filepath.Join(dir, "*.go"))
+	pkg := parsePackage(t, dir)
+
+	var listing strings.Builder
+	listing.WriteString("package " + pkg.Name + "\n")
+
+	format := printer.Config{Mode: printer.UseSpaces | printer.TabIndent, Tabwidth: 8}
+	for _, decl := range exportedDeclarations(pkg) {
+		stripDetails(decl)
+
+		// An empty file set makes the printer ignore the layout of the source.
+		if err := format.Fprint(&listing, token.NewFileSet(), decl); err != nil {
+			t.Fatal(err)
+		}
+		listing.WriteString("\n")
+	}
+	return listing.String()
+}
+
+// parsePackage returns the documentation of the package in dir, without its tests.
+func parsePackage(t *testing.T, dir string) *doc.Package {
+	t.Helper()
+
+	paths, err := filepath.Glob(filepath.Join(dir, "*.go"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	set := token.NewFileSet()
+
+	fileSet := token.NewFileSet()
 	var files []*ast.File
-	for _, name := range names {
-		if strings.HasSuffix(name, "_test.go") {
+	for _, path := range paths {
+		if strings.HasSuffix(path, "_test.go") {
 			continue
 		}
-		file, err := parser.ParseFile(set, name, nil, parser.ParseComments)
+		file, err := parser.ParseFile(fileSet, path, nil, parser.ParseComments)
 		if err != nil {
 			t.Fatal(err)
 		}
 		files = append(files, file)
 	}
-	p, err := doc.NewFromFiles(set, files, dir)
+
+	pkg, err := doc.NewFromFiles(fileSet, files, dir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return p
+	return pkg
 }
 
-// TestImports checks that what proves the library stays out of it: no program that uses
-// the library builds anything below test.
-func TestImports(t *testing.T) {
-	packages, err := exec.Command("go", "list", "-deps", ".", "./exectest").Output()
-	if err != nil || !strings.Contains(string(packages), "/internal/nodes") || strings.Contains(string(packages), "consulexec/test") {
-		t.Errorf("error %v, packages\n%s", err, packages)
+// exportedDeclarations returns a package's types, then its constants and variables, and
+// then its functions and methods.
+func exportedDeclarations(pkg *doc.Package) []ast.Decl {
+	var decls []ast.Decl
+	values := slices.Concat(pkg.Consts, pkg.Vars)
+	funcs := pkg.Funcs
+	for _, typ := range pkg.Types {
+		decls = append(decls, typ.Decl)
+		values = slices.Concat(values, typ.Consts, typ.Vars)
+		funcs = slices.Concat(funcs, typ.Funcs, typ.Methods)
+	}
+
+	for _, value := range values {
+		decls = append(decls, value.Decl)
+	}
+	for _, fn := range funcs {
+		decls = append(decls, fn.Decl)
+	}
+	return decls
+}
+
+// stripDetails removes from a declaration what other programs do not depend on: comments,
+// the initial values of variables, and the remark that a struct has unexported fields.
+func stripDetails(decl ast.Decl) {
+	general, isGeneral := decl.(*ast.GenDecl)
+	isVariable := isGeneral && general.Tok == token.VAR
+
+	ast.Inspect(decl, func(node ast.Node) bool {
+		switch node := node.(type) {
+		case *ast.ValueSpec:
+			node.Doc = nil
+			node.Comment = nil
+			if isVariable {
+				node.Values = nil
+			}
+		case *ast.Field:
+			node.Doc = nil
+			node.Comment = nil
+		case *ast.StructType:
+			node.Incomplete = false
+		}
+		return true
+	})
+}
+
+func TestPublicPackagesDoNotImportTestHelpers(t *testing.T) {
+	out, err := exec.CommandContext(t.Context(), "go", "list", "-deps", ".", "./exectest").Output()
+	if err != nil {
+		t.Fatalf("go list: %v", err)
+	}
+	dependencies := string(out)
+
+	// Without this, an empty list would pass.
+	if !strings.Contains(dependencies, "/internal/nodes") {
+		t.Fatalf("got these dependencies, want internal/nodes among them:\n%s", dependencies)
+	}
+	if strings.Contains(dependencies, "consulexec/test") {
+		t.Errorf("got these dependencies, want none below test:\n%s", dependencies)
 	}
 }

@@ -12,9 +12,12 @@ import (
 	"github.com/consulexec/consulexec/exectest"
 )
 
-// This program runs a command on all nodes that have the service
-// web. It prints each line of output as it comes. If something went wrong, the error
-// says what, and on which nodes.
+// This example runs a command on all nodes that have the service "web", and prints each
+// line of output as it arrives. If anything goes wrong, the error says what, and on which
+// nodes.
+//
+// It talks to the agent at CONSUL_HTTP_ADDR, or else to the local one. The other examples
+// use the fake cluster of package exectest, so that they run anywhere.
 func Example() {
 	_, err := consulexec.Run(context.Background(), "uptime",
 		consulexec.WithService("web"),
@@ -25,40 +28,50 @@ func Example() {
 	}
 }
 
-// Callbacks report each step of each node. The cluster here is one of package exectest.
+// Callbacks report each step on each node. They are called one at a time, so they need no
+// locking among themselves.
 func Example_callbacks() {
-	srv := exectest.NewServer(exectest.Node("web-1"), exectest.Node("db-1"))
-	defer srv.Close()
+	cluster := exectest.NewServer(exectest.Node("web-1"), exectest.Node("db-1"))
+	defer cluster.Close()
 
 	_, err := consulexec.Run(context.Background(), "echo hello",
-		consulexec.WithClient(srv.Client()),
+		consulexec.WithClient(cluster.Client()),
 		consulexec.WithNodes("web-1"),
-		consulexec.OnAck(func(node string) { fmt.Println(node, "takes it") }),
-		consulexec.OnLine(func(node, line string) { fmt.Println(node, "says", line) }),
-		consulexec.OnExit(func(node string, code int) { fmt.Println(node, "exits with", code) }),
+		consulexec.OnAck(func(node string) { fmt.Println(node, "acknowledged the job") }),
+		consulexec.OnLine(func(node, line string) { fmt.Println(node, "printed", line) }),
+		consulexec.OnExit(func(node string, code int) { fmt.Println(node, "exited with", code) }),
 	)
 	if err != nil {
-		log.Fatal(err)
+		fmt.Println(err)
 	}
+
 	// Output:
-	// web-1 takes it
-	// web-1 says hello
-	// web-1 exits with 0
+	// web-1 acknowledged the job
+	// web-1 printed hello
+	// web-1 exited with 0
 }
 
-// The error names the nodes that failed. The Result has all nodes.
+// The error summarizes the failures. The Result has the outcome of every node, and is
+// valid even if there is an error.
 func ExampleRun() {
-	srv := exectest.NewServer(
+	cluster := exectest.NewServer(
 		exectest.Node("web-1", exectest.Run(exectest.Answer("nginx/1.27\n", 0))),
 		exectest.Node("web-2", exectest.Run(exectest.Answer("nginx: command not found\n", 127))),
 	)
-	defer srv.Close()
+	defer cluster.Close()
 
-	result, err := consulexec.Run(context.Background(), "nginx -v", consulexec.WithClient(srv.Client()), consulexec.WithNodes("web-1", "web-2", "web-9"))
-	fmt.Println(err)
+	result, err := consulexec.Run(context.Background(), "nginx -v",
+		consulexec.WithClient(cluster.Client()),
+		consulexec.WithNodes("web-1", "web-2", "web-9"),
+	)
+	if err != nil {
+		fmt.Println(err)
+	}
+
 	for _, n := range result.Nodes {
 		fmt.Printf("%s: %v, status %d, %q\n", n.Node, n.State, n.ExitCode, n.Output)
 	}
+
 	// Output:
 	// consulexec: 2 of 3 nodes failed: web-2: exit status 127; web-9: no response (the catalog has no such agent)
 	// web-1: exited, status 0, "nginx/1.27\n"
@@ -66,212 +79,333 @@ func ExampleRun() {
 	// web-9: no response, status -1, ""
 }
 
-// An error variable means that no node has run the command. So it is safe to try
-// again.
+// Errors such as ErrNoTargets and ErrUnavailable mean that no node has run the command,
+// so it is safe to try again. After other errors, Result.Submitted says whether a node
+// may have run it.
 func ExampleRun_errors() {
-	srv := exectest.NewServer(exectest.Node("web-1"))
-	defer srv.Close()
+	cluster := exectest.NewServer(exectest.Node("web-1"))
+	defer cluster.Close()
 
-	_, err := consulexec.Run(context.Background(), "systemctl restart nginx", consulexec.WithClient(srv.Client()), consulexec.WithNodeRegexp("^db-"))
+	result, err := consulexec.Run(context.Background(), "systemctl restart postgresql",
+		consulexec.WithClient(cluster.Client()),
+		consulexec.WithNodeRegexp("^db-"),
+	)
+
 	switch {
+	case err == nil:
+		fmt.Println("restarted on all nodes")
 	case errors.Is(err, consulexec.ErrNoTargets):
 		fmt.Println("nothing to do:", err)
 	case errors.Is(err, consulexec.ErrUnavailable):
 		fmt.Println("try again later:", err)
-	case err != nil:
-		fmt.Println("look at the nodes:", err)
+	case result.Submitted:
+		fmt.Println("check the nodes before you try again:", err)
+	default:
+		fmt.Println("nothing has run:", err)
 	}
+
 	// Output:
 	// nothing to do: consulexec: no matching node is alive (WithNodeRegexp("^db-"))
 }
 
-// Start returns at once. The callbacks then come on a goroutine of the run.
+// Start runs the command in the background, and Wait collects the result.
 func ExampleExec_Start() {
-	srv := exectest.NewServer(exectest.Node("web-1"))
-	defer srv.Close()
+	cluster := exectest.NewServer(exectest.Node("web-1"))
+	defer cluster.Close()
 
-	e, err := consulexec.New("sleep 0.1; echo hello",
-		consulexec.WithClient(srv.Client()),
-		consulexec.OnLine(func(node, line string) { fmt.Println(node, "says", line) }),
-	)
+	e, err := consulexec.New("echo hello", consulexec.WithClient(cluster.Client()))
 	if err != nil {
-		log.Fatal(err)
+		fmt.Println(err)
+		return
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	if err := e.Start(ctx); err != nil {
-		log.Fatal(err)
+		fmt.Println(err)
+		return
 	}
-	fmt.Println("other work")
-	if _, err := e.Wait(); err != nil {
-		log.Fatal(err)
+
+	fmt.Println("doing other work")
+
+	result, err := e.Wait()
+	if err != nil {
+		fmt.Println(err)
+		return
 	}
+	for _, n := range result.Nodes {
+		fmt.Printf("%s: %s", n.Node, n.Output)
+	}
+
 	// Output:
-	// other work
-	// web-1 says hello
+	// doing other work
+	// web-1: hello
 }
 
-// The run as a loop. Leaving the loop ends the run: here once one node has found
-// what was looked for.
+// Leaving the loop ends the run. This example searches all nodes for a file, and stops
+// waiting as soon as one of them has found it.
 func ExampleExec_Events() {
-	srv := exectest.NewServer(
+	cluster := exectest.NewServer(
 		exectest.Node("web-1", exectest.Run(exectest.NeverExit)),
-		exectest.Node("web-2", exectest.Run(exectest.Answer("/srv/lost.txt\n", 0)), exectest.AckAfter(100*time.Millisecond)),
+		exectest.Node("web-2", exectest.Run(exectest.Answer("/srv/lost.txt\n", 0))),
 	)
-	defer srv.Close()
+	defer cluster.Close()
 
-	e, err := consulexec.New("find / -name lost.txt", consulexec.WithClient(srv.Client()))
+	e, err := consulexec.New("find / -name lost.txt", consulexec.WithClient(cluster.Client()))
 	if err != nil {
-		log.Fatal(err)
+		fmt.Println(err)
+		return
 	}
+
 	for event := range e.Events(context.Background()) {
 		if event.Type == consulexec.EventOutput {
 			fmt.Printf("%s: %s", event.Node, event.Output)
 			break
 		}
 	}
+
 	_, err = e.Wait()
 	fmt.Println("cancelled:", errors.Is(err, context.Canceled))
+
 	// Output:
 	// web-2: /srv/lost.txt
 	// cancelled: true
 }
 
-// Consul's catalog selects the nodes of a rack, and of these the ones that have the service.
-// Targets says which they are, and which of them are down, before anything runs.
+// Targets previews a selection without running anything. Here the selection is the nodes
+// in rack b that have the service "web". The error names those that are down.
 func ExampleExec_Targets() {
-	rack := func(name string) exectest.NodeOption { return exectest.WithMeta(map[string]string{"rack": name}) }
-	srv := exectest.NewServer(
-		exectest.Node("web-1", rack("a"), exectest.WithNamedService("web-17", "web")),
-		exectest.Node("web-2", rack("b"), exectest.WithNamedService("web-42", "web")),
-		exectest.Node("web-3", rack("b"), exectest.WithNamedService("web-99", "web"), exectest.Down()),
+	rackA := exectest.WithMeta(map[string]string{"rack": "a"})
+	rackB := exectest.WithMeta(map[string]string{"rack": "b"})
+	cluster := exectest.NewServer(
+		exectest.Node("web-1", rackA, exectest.WithNamedService("web-17", "web")),
+		exectest.Node("web-2", rackB, exectest.WithNamedService("web-42", "web")),
+		exectest.Node("web-3", rackB, exectest.WithNamedService("web-99", "web"), exectest.Down()),
 	)
-	defer srv.Close()
+	defer cluster.Close()
 
 	e, err := consulexec.New("uptime",
-		consulexec.WithClient(srv.Client()),
+		consulexec.WithClient(cluster.Client()),
 		consulexec.WithFilter(`Meta.rack == "b"`),
 		consulexec.WithService("web"),
 	)
 	if err != nil {
-		log.Fatal(err)
+		fmt.Println(err)
+		return
 	}
+
 	nodes, err := e.Targets(context.Background())
-	fmt.Println(nodes, err)
+	fmt.Println("would run on:", nodes)
+	if err != nil {
+		fmt.Println(err)
+	}
+
 	// Output:
-	// [web-2] consulexec: web-3: is down
+	// would run on: [web-2]
+	// consulexec: web-3: is down
 }
 
-// Consul knows which instances of a service are healthy. One of them is enough here.
-func ExampleWithMaxNodes() {
-	db, answer := exectest.WithService("db"), exectest.Run(exectest.Answer("backed up\n", 0))
-	srv := exectest.NewServer(exectest.Node("db-1", db, answer), exectest.Node("db-2", db, answer))
-	defer srv.Close()
-	srv.SetHealth("db-1", "db", "critical")
-
-	replicas, _, err := srv.Client().Health().Service("db", "", true, nil)
-	if err != nil {
-		log.Fatal(err)
-	}
-	var healthy []string
-	for _, replica := range replicas {
-		healthy = append(healthy, replica.Node.Node)
-	}
-	result, err := consulexec.Run(context.Background(), "backup",
-		consulexec.WithClient(srv.Client()),
-		consulexec.WithNodes(healthy...), // an error if there is none
-		consulexec.WithMaxNodes(1),
-	)
-	if err != nil {
-		log.Fatal(err)
-	}
-	fmt.Printf("%s: %s", result.Nodes[0].Node, result.Nodes[0].Output)
-	// Output:
-	// db-2: backed up
-}
-
-// Which nodes differ from the others?
+// Groups shows which nodes differ from the others.
 func ExampleResult_Groups() {
-	version := func(v string) exectest.NodeOption { return exectest.Run(exectest.Answer(v+"\n", 0)) }
-	srv := exectest.NewServer(
-		exectest.Node("web-1", version("nginx/1.27")),
-		exectest.Node("web-2", version("nginx/1.26")),
-		exectest.Node("web-3", version("nginx/1.27")),
+	cluster := exectest.NewServer(
+		exectest.Node("web-1", exectest.Run(exectest.Answer("nginx/1.27\n", 0))),
+		exectest.Node("web-2", exectest.Run(exectest.Answer("nginx/1.26\n", 0))),
+		exectest.Node("web-3", exectest.Run(exectest.Answer("nginx/1.27\n", 0))),
 	)
-	defer srv.Close()
+	defer cluster.Close()
 
-	result, err := consulexec.Run(context.Background(), "nginx -v", consulexec.WithClient(srv.Client()))
+	result, err := consulexec.Run(context.Background(), "nginx -v",
+		consulexec.WithClient(cluster.Client()),
+	)
 	if err != nil {
-		log.Fatal(err)
+		fmt.Println(err)
 	}
-	for _, g := range result.Groups() {
-		fmt.Printf("%s: %s", strings.Join(g.Nodes, " "), g.Output)
+
+	for _, group := range result.Groups() {
+		fmt.Printf("%s: %s", strings.Join(group.Nodes, " "), group.Output)
 	}
+
 	// Output:
 	// web-1 web-3: nginx/1.27
 	// web-2: nginx/1.26
 }
 
-// Arguments need no quoting, even if a user typed them.
+// Arguments need no quoting, so they can safely carry untrusted input.
 func ExampleWithArgs() {
-	srv := exectest.NewServer(exectest.Node("web-1"))
-	defer srv.Close()
+	cluster := exectest.NewServer(exectest.Node("web-1"))
+	defer cluster.Close()
 
-	for _, command := range []string{`echo "user: $1"`, `exec "$@"`, "#!/bin/sh -u\necho script: $2"} {
+	run := func(command string, args ...string) {
 		_, err := consulexec.Run(context.Background(), command,
-			consulexec.WithClient(srv.Client()),
-			consulexec.WithArgs("echo", "O'Brien; rm -rf /"),
+			consulexec.WithClient(cluster.Client()),
+			consulexec.WithArgs(args...),
 			consulexec.OnLine(func(_, line string) { fmt.Println(line) }),
 		)
 		if err != nil {
-			log.Fatal(err)
+			fmt.Println(err)
 		}
 	}
+
+	const input = "O'Brien; echo injected"
+	run(`echo "command: $1"`, input)
+	run("#!/bin/sh -u\necho \"script: $1\"", input)
+	run(`exec "$@"`, "echo", "program:", input)
+
 	// Output:
-	// user: echo
-	// O'Brien; rm -rf /
-	// script: O'Brien; rm -rf /
+	// command: O'Brien; echo injected
+	// script: O'Brien; echo injected
+	// program: O'Brien; echo injected
 }
 
-// A rolling run: one node after another, until the first failure.
-func ExampleWithConcurrency() {
-	upgrade := func(code int) exectest.NodeOption { return exectest.Run(exectest.Answer("", code)) }
-	srv := exectest.NewServer(
-		exectest.Node("web-1", upgrade(0)),
-		exectest.Node("web-2", upgrade(3)),
-		exectest.Node("web-3", upgrade(0)),
-	)
-	defer srv.Close()
+// This example runs a backup on any one healthy instance of a service. WithService would
+// select the unhealthy instances too, so it asks Consul's health API for the candidates.
+func ExampleWithMaxNodes() {
+	db := exectest.WithService("db")
+	backsUp := exectest.Run(exectest.Answer("backed up\n", 0))
+	cluster := exectest.NewServer(exectest.Node("db-1", db, backsUp), exectest.Node("db-2", db, backsUp))
+	defer cluster.Close()
+	cluster.SetHealth("db-1", "db", "critical")
+	client := cluster.Client()
 
-	_, err := consulexec.Run(context.Background(), "upgrade",
-		consulexec.WithClient(srv.Client()),
+	const passingOnly = true
+	instances, _, err := client.Health().Service("db", "", passingOnly, nil)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	var healthy []string
+	for _, instance := range instances {
+		healthy = append(healthy, instance.Node.Node)
+	}
+
+	_, err = consulexec.Run(context.Background(), "backup",
+		consulexec.WithClient(client),
+		consulexec.WithNodes(healthy...), // an empty list is an error, not "all nodes"
+		consulexec.WithMaxNodes(1),
+		consulexec.OnLine(func(node, line string) { fmt.Printf("%s: %s\n", node, line) }),
+	)
+	if err != nil {
+		fmt.Println(err)
+	}
+
+	// Output:
+	// db-2: backed up
+}
+
+// This rolling run upgrades one node at a time, and stops at the first failure.
+func ExampleWithConcurrency() {
+	succeeds := exectest.Run(exectest.Answer("", 0))
+	fails := exectest.Run(exectest.Answer("", 3))
+	cluster := exectest.NewServer(
+		exectest.Node("web-1", succeeds),
+		exectest.Node("web-2", fails),
+		exectest.Node("web-3", succeeds),
+	)
+	defer cluster.Close()
+
+	result, err := consulexec.Run(context.Background(), "upgrade",
+		consulexec.WithClient(cluster.Client()),
 		consulexec.WithConcurrency(1),
 		consulexec.WithMaxFailures(1),
-		consulexec.OnExit(func(node string, code int) { fmt.Println(node, "exits with", code) }),
+		consulexec.OnExit(func(node string, code int) { fmt.Println(node, "exited with", code) }),
 	)
-	fmt.Println(err)
+	if err != nil {
+		fmt.Println(err)
+	}
+
+	last, _ := result.Node("web-3")
+	fmt.Println("web-3 was", last.State)
+
 	// Output:
-	// web-1 exits with 0
-	// web-2 exits with 3
+	// web-1 exited with 0
+	// web-2 exited with 3
 	// consulexec: stopped by WithMaxFailures(1); 1 of 3 nodes failed: web-2: exit status 3; 1 of 3 nodes skipped
+	// web-3 was skipped
 }
 
-// When the context ends, the command does too, on every node, children included.
+// This rolling run restarts a canary first, and then two nodes at a time. Before each
+// batch, the gate decides whether to continue.
+func ExampleWithGate() {
+	succeeds := exectest.Run(exectest.Answer("", 0))
+	cluster := exectest.NewServer(
+		exectest.Node("web-1", succeeds),
+		exectest.Node("web-2", succeeds),
+		exectest.Node("web-3", succeeds),
+	)
+	defer cluster.Close()
+
+	// A real gate might also check metrics, or ask an operator.
+	gate := func(_ context.Context, next []string, soFar *consulexec.Result) error {
+		if err := soFar.Err(); err != nil {
+			return err
+		}
+		fmt.Println("restarting", next)
+		return nil
+	}
+
+	_, err := consulexec.Run(context.Background(), "systemctl restart web",
+		consulexec.WithClient(cluster.Client()),
+		consulexec.WithBatches("1", "2"),
+		consulexec.WithGate(gate),
+	)
+	if err != nil {
+		fmt.Println(err)
+	}
+
+	// Output:
+	// restarting [web-1]
+	// restarting [web-2 web-3]
+}
+
+// With an ID, a call is safe to repeat, for example after your program has crashed. The
+// second call reports the earlier result, and does not run the command again.
+func ExampleWithID() {
+	cluster := exectest.NewServer(exectest.Node("db-1", exectest.Run(exectest.Answer("migrated\n", 0))))
+	defer cluster.Close()
+
+	for range 2 {
+		result, err := consulexec.Run(context.Background(), "migrate --to 57",
+			consulexec.WithClient(cluster.Client()),
+			consulexec.WithID("migration-57", 24*time.Hour),
+		)
+		if err != nil {
+			fmt.Println(err)
+			return
+		}
+		fmt.Println("succeeded, replayed:", result.Replayed)
+	}
+	fmt.Println("executions:", cluster.Executions("db-1"))
+
+	// Output:
+	// succeeded, replayed: false
+	// succeeded, replayed: true
+	// executions: 1
+}
+
+// Cancelling the context kills the command and its children on every node.
 func ExampleWithKillOnCancel() {
-	srv := exectest.NewServer(exectest.Node("web-1"))
-	defer srv.Close()
+	cluster := exectest.NewServer(exectest.Node("web-1"))
+	defer cluster.Close()
 
 	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+
 	result, err := consulexec.Run(ctx, "echo started; sleep 4321",
-		consulexec.WithClient(srv.Client()),
+		consulexec.WithClient(cluster.Client()),
 		consulexec.WithKillOnCancel(),
 		consulexec.OnLine(func(node, line string) {
 			fmt.Println(node, line)
 			cancel()
 		}),
 	)
-	fmt.Println(errors.Is(err, context.Canceled), result.Nodes[0].State)
+
+	fmt.Println("cancelled:", errors.Is(err, context.Canceled))
+	for _, n := range result.Nodes {
+		fmt.Println(n.Node, "was", n.State)
+	}
+
 	// Output:
 	// web-1 started
-	// true killed
+	// cancelled: true
+	// web-1 was killed
 }

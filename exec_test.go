@@ -13,46 +13,70 @@ import (
 	"github.com/consulexec/consulexec/exectest"
 )
 
-// The tests in this file are whole runs, as users write them. The clusters are those of package
-// exectest. test/scenarios has what can go wrong, and test has real agents.
+// The tests in this file are complete runs, written as a user would write them, on the
+// fake cluster of package exectest. test/scenarios covers what can go wrong, and
+// test/integration uses real agents.
 
-// TestOneNode runs a command on one node. Callbacks report each step, and the Result has all of it.
-func TestOneNode(t *testing.T) {
+// answers makes a node print output and exit with code, whatever the command is.
+func answers(output string, code int) exectest.NodeOption {
+	return exectest.Run(exectest.Answer(output, code))
+}
+
+func checkErrorText(t *testing.T, err error, want string) {
+	t.Helper()
+	if err == nil || err.Error() != want {
+		t.Errorf("got the error %v, want %s", err, want)
+	}
+}
+
+func TestRunReportsEachStepOfSelectedNode(t *testing.T) {
 	srv := exectest.NewServer(exectest.Node("web-1"), exectest.Node("db-1"))
 	defer srv.Close()
 
 	var calls []string
+	record := func(format string, args ...any) { calls = append(calls, fmt.Sprintf(format, args...)) }
 	result, err := consulexec.Run(t.Context(), `echo "$1"; exit 3`,
 		consulexec.WithClient(srv.Client()),
 		consulexec.WithNodes("web-1"),
-		consulexec.WithArgs("it's well"),
-		consulexec.OnAck(func(node string) { calls = append(calls, node+" takes it") }),
-		consulexec.OnLine(func(node, line string) { calls = append(calls, node+" prints "+line) }),
-		consulexec.OnExit(func(node string, code int) { calls = append(calls, fmt.Sprint(node, " exits with ", code)) }),
+		consulexec.WithArgs("it's up"),
+		consulexec.OnAck(func(node string) { record("%s acknowledges", node) }),
+		consulexec.OnLine(func(node, line string) { record("%s prints %s", node, line) }),
+		consulexec.OnExit(func(node string, code int) { record("%s exits with %d", node, code) }),
 	)
-	if want := "consulexec: 1 of 1 nodes failed: web-1: exit status 3"; err == nil || err.Error() != want {
-		t.Errorf("error %v, want %s", err, want)
+
+	checkErrorText(t, err, "consulexec: 1 of 1 nodes failed: web-1: exit status 3")
+
+	wantCalls := []string{"web-1 acknowledges", "web-1 prints it's up", "web-1 exits with 3"}
+	if !slices.Equal(calls, wantCalls) {
+		t.Errorf("got the calls %q, want %q", calls, wantCalls)
 	}
-	if want := []string{"web-1 takes it", "web-1 prints it's well", "web-1 exits with 3"}; !slices.Equal(calls, want) {
-		t.Errorf("callbacks %q, want %q", calls, want)
+
+	web, found := result.Node("web-1")
+	if !found || len(result.Nodes) != 1 {
+		t.Fatalf("got the nodes %+v, want only web-1", result.Nodes)
 	}
-	node, found := result.Node("web-1")
-	if !found || node.State != consulexec.StateExited || node.ExitCode != 3 || string(node.Output) != "it's well\n" || len(result.Nodes) != 1 {
-		t.Errorf("nodes %+v", result.Nodes)
+	if web.State != consulexec.StateExited || web.ExitCode != 3 {
+		t.Errorf("web-1 is %v with the code %d, want exited with 3", web.State, web.ExitCode)
 	}
-	if node, found := result.Node("db-1"); found || node.Err == nil || srv.Executions("db-1") > 0 {
-		t.Errorf("db-1 ran the command %d times, and is %+v", srv.Executions("db-1"), node)
+	if want := "it's up\n"; string(web.Output) != want {
+		t.Errorf("web-1 has the output %q, want %q", web.Output, want)
+	}
+
+	if db, found := result.Node("db-1"); found || db.Err == nil {
+		t.Errorf(`Node("db-1") = %+v, %t; want a result with an error, false`, db, found)
+	}
+	if n := srv.Executions("db-1"); n != 0 {
+		t.Errorf("db-1 ran the command %d times, want 0", n)
 	}
 }
 
-// TestFleet runs a command on a fleet in which one node is down, one ignores commands, and one fails.
-// Every node is in the Result, with its reason. In a bubble of synctest, waiting takes no time.
-func TestFleet(t *testing.T) {
+func TestRunExplainsEveryNodeThatFails(t *testing.T) {
+	// The run waits for the silent node, which takes no real time in a bubble.
 	synctest.Test(t, func(t *testing.T) {
 		web := exectest.WithService("web")
 		srv := exectest.NewServer(
-			exectest.Node("web-1", web, exectest.Run(exectest.Answer("1.4\n", 0))),
-			exectest.Node("web-2", web, exectest.Run(exectest.Answer("no such file\n", 1))),
+			exectest.Node("web-1", web, answers("1.4\n", 0)),
+			exectest.Node("web-2", web, answers("no such file\n", 1)),
 			exectest.Node("web-3", web, exectest.Down()),
 			exectest.Node("web-4", web, exectest.ExecDisabled()),
 			exectest.Node("db-1"),
@@ -63,93 +87,134 @@ func TestFleet(t *testing.T) {
 			consulexec.WithClient(srv.Client()),
 			consulexec.WithService("web"),
 		)
-		for i, want := range []string{
+
+		const silent = "no response (most likely disable_remote_exec is true there, " +
+			`its agent's token lacks key:write on "_rexec", or it has just gone down)`
+		checkErrorText(t, err, "consulexec: 2 of 4 nodes failed: web-2: exit status 1; "+
+			"web-4: "+silent+"; 1 is down (WithoutDown leaves it out)")
+
+		var got []string
+		for _, n := range result.Nodes {
+			got = append(got, fmt.Sprintf("%s %v: %v", n.Node, n.State, n.Err))
+		}
+		want := []string{
 			"web-1 exited: <nil>",
 			"web-2 exited: exit status 1",
 			"web-3 no response: no response (is down)",
-			`web-4 no response: no response (most likely disable_remote_exec is true there, its agent's token lacks key:write on "_rexec", or it has just gone down)`,
-		} {
-			if n := result.Nodes[i]; fmt.Sprintf("%s %v: %v", n.Node, n.State, n.Err) != want {
-				t.Errorf("%s %v: %v, want %s", n.Node, n.State, n.Err, want)
-			}
+			"web-4 no response: " + silent,
 		}
-		want := "consulexec: 2 of 4 nodes failed: web-2: exit status 1; web-4: " + result.Nodes[3].Err.Error() + "; 1 is down (WithoutDown leaves it out)"
-		if err == nil || err.Error() != want || len(result.Nodes) != 4 {
-			t.Errorf("%d nodes, error %v, want %s", len(result.Nodes), err, want)
+		if !slices.Equal(got, want) {
+			t.Errorf("nodes:\ngot  %q\nwant %q", got, want)
 		}
 	})
 }
 
-// TestRolling changes one node, then half of them, then the others. A gate looks at the outcome of
-// the batches before, so the last batch is spared.
-func TestRolling(t *testing.T) {
-	good, bad := exectest.Run(exectest.Answer("", 0)), exectest.Run(exectest.Answer("", 1))
-	srv := exectest.NewServer(exectest.Node("web-1", good), exectest.Node("web-2", bad), exectest.Node("web-3", good), exectest.Node("web-4", good))
+func TestGateStopsRollingRunAfterFailure(t *testing.T) {
+	srv := exectest.NewServer(
+		exectest.Node("web-1", answers("", 0)),
+		exectest.Node("web-2", answers("", 1)),
+		exectest.Node("web-3", answers("", 0)),
+		exectest.Node("web-4", answers("", 0)),
+	)
 	defer srv.Close()
 
-	var asked [][]string
+	var batches [][]string
 	result, err := consulexec.Run(t.Context(), "systemctl restart web",
 		consulexec.WithClient(srv.Client()),
 		consulexec.WithBatches("1", "50%"),
 		consulexec.WithGate(func(_ context.Context, next []string, soFar *consulexec.Result) error {
-			asked = append(asked, next)
+			batches = append(batches, next)
 			return soFar.Err()
 		}),
 	)
-	if want := "[[web-1] [web-2 web-3] [web-4]]"; fmt.Sprint(asked) != want {
-		t.Errorf("asked about %v, want %s", asked, want)
+
+	if err == nil || result.Done {
+		t.Errorf("got the error %v and Done = %t, want an error and false", err, result.Done)
 	}
-	if n, _ := result.Node("web-4"); n.State != consulexec.StateSkipped || err == nil || result.Done {
-		t.Errorf("web-4 is %v, done %v, error %v", n.State, result.Done, err)
+	if want := "[[web-1] [web-2 web-3] [web-4]]"; fmt.Sprint(batches) != want {
+		t.Errorf("the gate was called for %v, want %s", batches, want)
+	}
+	if last, _ := result.Node("web-4"); last.State != consulexec.StateSkipped {
+		t.Errorf("web-4 is %v, want skipped", last.State)
 	}
 }
 
-// TestStartOnce starts Execs in each way, and then again. Only the first start counts, and any number
-// of goroutines may wait for its end.
-func TestStartOnce(t *testing.T) {
-	srv := exectest.NewServer(exectest.Node("web-1", exectest.Run(exectest.Answer("", 0))))
-	defer srv.Close()
-	starts := map[string]func(context.Context, *consulexec.Exec) error{
-		"Start": func(ctx context.Context, e *consulexec.Exec) error { return e.Start(ctx) },
-		"Run":   func(ctx context.Context, e *consulexec.Exec) error { _, err := e.Run(ctx); return err },
-		"Events": func(ctx context.Context, e *consulexec.Exec) error {
-			err := errors.New("no event")
-			for range e.Events(ctx) {
-				err = nil
-			}
-			return err
-		},
+// starters has the ways to start an Exec. Each returns an error if it has not started it.
+var starters = map[string]func(context.Context, *consulexec.Exec) error{
+	"Start": func(ctx context.Context, e *consulexec.Exec) error {
+		return e.Start(ctx)
+	},
+	"Run": func(ctx context.Context, e *consulexec.Exec) error {
+		_, err := e.Run(ctx)
+		return err
+	},
+	"Events": func(ctx context.Context, e *consulexec.Exec) error {
+		if events := slices.Collect(e.Events(ctx)); len(events) == 0 {
+			return errors.New("no events")
+		}
+		return nil
+	},
+}
+
+// newOneNodeExec returns an Exec, and its cluster with the node web-1.
+func newOneNodeExec(t *testing.T) (*consulexec.Exec, *exectest.Server) {
+	t.Helper()
+
+	srv := exectest.NewServer(exectest.Node("web-1", answers("", 0)))
+	t.Cleanup(srv.Close)
+
+	e, err := consulexec.New("uptime", consulexec.WithClient(srv.Client()))
+	if err != nil {
+		t.Fatal(err)
 	}
-	for name, start := range starts {
-		e, err := consulexec.New("uptime", consulexec.WithClient(srv.Client()))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if result, err := e.Wait(); fmt.Sprint(err) != "consulexec: not started" || result.Err() != err {
-			t.Errorf("Wait before %s: %v", name, err)
-		}
-		if start(nil, e) == nil {
-			t.Errorf("%s accepts a nil context", name)
-		}
-		if err := start(t.Context(), e); err != nil {
-			t.Errorf("%s: %v", name, err)
-		}
-		for again, start := range starts {
-			if start(t.Context(), e) == nil {
-				t.Errorf("%s after %s starts the run again", again, name)
+	return e, srv
+}
+
+func TestExecStartsOnlyOnce(t *testing.T) {
+	for name, start := range starters {
+		t.Run(name, func(t *testing.T) {
+			e, srv := newOneNodeExec(t)
+
+			// Neither of these calls uses up the Exec.
+			result, err := e.Wait()
+			checkErrorText(t, err, "consulexec: not started")
+			if result.Err() != err { //nolint:errorlint // it must be the very same error
+				t.Errorf("before the start, the Result has the error %v, want %v", result.Err(), err)
 			}
-		}
-		var waiters sync.WaitGroup
-		for range 3 {
-			waiters.Go(func() {
-				if result, err := e.Wait(); err != nil || len(result.Nodes) != 1 {
-					t.Errorf("error %v, %d nodes", err, len(result.Nodes))
+			if err := start(nil, e); err == nil {
+				t.Errorf("%s with a nil context returned no error, want one", name)
+			}
+
+			if err := start(t.Context(), e); err != nil {
+				t.Fatalf("%s returned the error %q, want none", name, err)
+			}
+			for second, startAgain := range starters {
+				if err := startAgain(t.Context(), e); err == nil {
+					t.Errorf("%s after %s returned no error, want one", second, name)
 				}
-			})
-		}
-		waiters.Wait()
+			}
+
+			checkConcurrentWaits(t, e)
+			if n := srv.Executions("web-1"); n != 1 {
+				t.Errorf("the node ran the command %d times, want once", n)
+			}
+		})
 	}
-	if n := srv.Executions("web-1"); n != len(starts) {
-		t.Errorf("the command ran %d times, want %d", n, len(starts))
+}
+
+// checkConcurrentWaits checks that several goroutines can wait for a run that succeeds on
+// one node.
+func checkConcurrentWaits(t *testing.T, e *consulexec.Exec) {
+	t.Helper()
+
+	var waiters sync.WaitGroup
+	for range 3 {
+		waiters.Go(func() {
+			result, err := e.Wait()
+			if err != nil || len(result.Nodes) != 1 {
+				t.Errorf("Wait returned %d nodes and the error %v, want 1 and none", len(result.Nodes), err)
+			}
+		})
 	}
+	waiters.Wait()
 }

@@ -8,156 +8,325 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"reflect"
 	"regexp"
 	"strings"
 	"testing"
 	"time"
 )
 
-// TestWords writes states and types as words, and reads them back.
-func TestWords(t *testing.T) {
-	for state, want := range map[State]string{
-		StateNoResponse: "no_response", StateRunning: "running", StateExited: "exited", StateLost: "lost", StateSkipped: "skipped", StateKilled: "killed",
-	} {
-		var back State = -1
-		if text, err := json.Marshal(state); err != nil || string(text) != `"`+want+`"` || json.Unmarshal(text, &back) != nil || back != state {
-			t.Errorf("%v becomes %s and then %v, error %v", state, text, back, err)
-		}
+// mustMarshal encodes value as JSON, without escapes for HTML.
+func mustMarshal(t *testing.T, value any) string {
+	t.Helper()
+
+	var text strings.Builder
+	encoder := json.NewEncoder(&text)
+	encoder.SetEscapeHTML(false)
+	if err := encoder.Encode(value); err != nil {
+		t.Fatalf("encoding %+v: %v", value, err)
 	}
-	for event, want := range map[EventType]string{
-		EventTargets: "targets", EventSubmit: "submit", EventAck: "ack", EventOutput: "output", EventHeartbeat: "heartbeat", EventExit: "exit", EventLost: "lost",
-	} {
-		var back EventType
-		if text, err := json.Marshal(event); err != nil || string(text) != `"`+want+`"` || json.Unmarshal(text, &back) != nil || back != event || event.String() != want {
-			t.Errorf("%v becomes %s and then %v, error %v", event, text, back, err)
-		}
+	return strings.TrimSuffix(text.String(), "\n")
+}
+
+// mustUnmarshal decodes JSON into a new T.
+func mustUnmarshal[T any](t *testing.T, text string) T {
+	t.Helper()
+
+	var value T
+	if err := json.Unmarshal([]byte(text), &value); err != nil {
+		t.Fatalf("decoding %s: %v", text, err)
 	}
-	for _, value := range []encoding.TextMarshaler{StateKilled + 1, State(0), EventType(0), eventDone} {
+	return value
+}
+
+func TestStateIsEncodedAsOneWord(t *testing.T) {
+	words := map[State]string{
+		StateNoResponse: "no_response",
+		StateRunning:    "running",
+		StateExited:     "exited",
+		StateLost:       "lost",
+		StateSkipped:    "skipped",
+		StateKilled:     "killed",
+	}
+	for state, word := range words {
+		t.Run(word, func(t *testing.T) {
+			text := `"` + word + `"`
+			checkEqual(t, "encoded", mustMarshal(t, state), text)
+			checkEqual(t, "decoded", mustUnmarshal[State](t, text), state)
+		})
+	}
+
+	// String is for people, and has no underscore.
+	checkEqual(t, "String", StateNoResponse.String(), "no response")
+}
+
+func TestEventTypeIsEncodedAsOneWord(t *testing.T) {
+	words := map[EventType]string{
+		EventTargets:   "targets",
+		EventSubmit:    "submit",
+		EventAck:       "ack",
+		EventOutput:    "output",
+		EventHeartbeat: "heartbeat",
+		EventExit:      "exit",
+		EventLost:      "lost",
+	}
+	for eventType, word := range words {
+		t.Run(word, func(t *testing.T) {
+			text := `"` + word + `"`
+			checkEqual(t, "encoded", mustMarshal(t, eventType), text)
+			checkEqual(t, "decoded", mustUnmarshal[EventType](t, text), eventType)
+			checkEqual(t, "String", eventType.String(), word)
+		})
+	}
+}
+
+func TestMarshalTextRejectsUnknownValues(t *testing.T) {
+	for _, value := range []encoding.TextMarshaler{State(0), StateKilled + 1, EventType(0), eventDone} {
 		if text, err := value.MarshalText(); err == nil {
-			t.Errorf("%v becomes %s", value, text)
-		}
-	}
-	for _, text := range []string{"", "no response", "Exited", "2", "State(2)"} {
-		var state State
-		var event EventType
-		if state.UnmarshalText([]byte(text)) == nil || event.UnmarshalText([]byte(text)) == nil {
-			t.Errorf("%q is read as %v or %v", text, state, event)
+			t.Errorf("%v is encoded as %q, want an error", value, text)
 		}
 	}
 }
 
-// TestJSON encodes results and events, with all fields and with none.
-func TestJSON(t *testing.T) {
+func TestUnmarshalTextRejectsUnknownWords(t *testing.T) {
+	for _, text := range []string{"", "no response", "Exited", "2", "State(2)"} {
+		var state State
+		if err := state.UnmarshalText([]byte(text)); err == nil {
+			t.Errorf("%q is decoded as the state %v, want an error", text, state)
+		}
+
+		var eventType EventType
+		if err := eventType.UnmarshalText([]byte(text)); err == nil {
+			t.Errorf("%q is decoded as the event type %v, want an error", text, eventType)
+		}
+	}
+}
+
+func TestMarshalJSONWritesDocumentedFields(t *testing.T) {
 	at := time.Date(2030, 1, 2, 3, 4, 5, 6e8, time.FixedZone("", 3600))
-	for _, test := range []struct {
+	const atInUTC = `"2030-01-02T02:04:05.6Z"`
+	why := errors.New("why")
+
+	tests := []struct {
+		name  string
 		value any
 		want  string
 	}{
-		{Event{}, `{}`},
-		{Event{Type: EventSubmit, Time: at}, `{"type":"submit","time":"2030-01-02T02:04:05.6Z"}`},
-		{Event{Type: EventOutput, Node: "a", Output: []byte("<ä>\n")}, `{"type":"output","node":"a","output":"<ä>\n"}`},
-		{Event{Type: EventOutput, Node: "a", Output: []byte("\xff")}, `{"type":"output","node":"a","output_base64":"/w=="}`},
-		{Event{Type: EventExit, Node: "a"}, `{"type":"exit","node":"a","exit_code":0}`},
-		{Event{Type: EventExit, Node: "a", Stderr: []byte("no\n")}, `{"type":"exit","node":"a","exit_code":0,"stderr":"no\n"}`},
-		{&Event{Type: EventLost, Node: "a", State: StateNoResponse, Err: errors.New("why")}, `{"type":"lost","node":"a","state":"no_response","error":"why"}`},
-		{NodeResult{Node: "a", State: StateNoResponse, ExitCode: -1}, `{"node":"a","state":"no_response","output_bytes":0}`},
-		{NodeResult{Node: "a", State: StateExited, Output: []byte("é"), OutputBytes: 2, Stderr: []byte("\xff"), Acked: at, Exited: at},
-			`{"node":"a","state":"exited","output_bytes":2,"acknowledged":"2030-01-02T02:04:05.6Z","exited":"2030-01-02T02:04:05.6Z","exit_code":0,"output":"é","stderr_base64":"/w=="}`},
-		{&NodeResult{Node: "a", State: StateExited, ExitCode: 124, TimedOut: true, Output: []byte("\xff"), OutputBytes: 1, Truncated: true, Err: errors.New("why")},
-			`{"node":"a","state":"exited","timed_out":true,"output_bytes":1,"truncated":true,"exit_code":124,"output_base64":"/w==","error":"why"}`},
-		{NodeResult{Node: "unknown", ExitCode: -1}, `{"node":"unknown","output_bytes":0}`},
-		{Result{}, `{"submitted":false,"done":false,"nodes":[]}`},
-		{(*Result)(nil), `null`},
-		{&Result{ID: "i", Datacenter: "d", Submitted: true, Done: true, Started: at, Ended: at, Nodes: []NodeResult{{Node: "a", State: StateSkipped}}, err: errors.New("why")},
-			`{"error":"why","id":"i","datacenter":"d","submitted":true,"done":true,"started":"2030-01-02T02:04:05.6Z","ended":"2030-01-02T02:04:05.6Z","nodes":[{"node":"a","state":"skipped","output_bytes":0}]}`},
-	} {
-		var got bytes.Buffer
-		encoder := json.NewEncoder(&got)
-		encoder.SetEscapeHTML(false)
-		if err := encoder.Encode(test.value); err != nil || got.String() != test.want+"\n" {
-			t.Errorf("error %v\ngot  %swant %s", err, &got, test.want)
-		}
-	}
-	if text := fmt.Sprint(StateNoResponse); strings.Contains(text, "_") {
-		t.Errorf("String returns %s", text)
-	}
-}
+		{name: "empty event", value: Event{}, want: `{}`},
+		{
+			name:  "event with a time",
+			value: Event{Type: EventSubmit, Time: at},
+			want:  `{"type":"submit","time":` + atInUTC + `}`,
+		},
+		{
+			name:  "event with text",
+			value: Event{Type: EventOutput, Node: "a", Output: []byte("<ä>\n")},
+			want:  `{"type":"output","node":"a","output":"<ä>\n"}`,
+		},
+		{
+			name:  "event with binary output",
+			value: Event{Type: EventOutput, Node: "a", Output: []byte("\xff")},
+			want:  `{"type":"output","node":"a","output_base64":"/w=="}`,
+		},
+		{
+			name:  "event with exit code 0",
+			value: Event{Type: EventExit, Node: "a"},
+			want:  `{"type":"exit","node":"a","exit_code":0}`,
+		},
+		{
+			name:  "event with standard error",
+			value: Event{Type: EventExit, Node: "a", Stderr: []byte("no\n")},
+			want:  `{"type":"exit","node":"a","exit_code":0,"stderr":"no\n"}`,
+		},
+		{
+			name:  "pointer to an event with an error",
+			value: &Event{Type: EventLost, Node: "a", State: StateNoResponse, Err: why},
+			want:  `{"type":"lost","node":"a","state":"no_response","error":"why"}`,
+		},
 
-// TestFromJSON has what a program gets go through JSON. Nothing is lost.
-func TestFromJSON(t *testing.T) {
-	at := time.Date(2030, 1, 2, 3, 4, 5, 6e8, time.UTC)
-	why := errors.New("why")
-	for _, value := range []any{
-		&Result{},
-		&Result{ID: "i", Datacenter: "d", Submitted: true, Done: true, Replayed: true, Started: at, Ended: at, Nodes: []NodeResult{
-			{Node: "a", State: StateExited, ExitCode: 3, TimedOut: true, Output: []byte("ä\x00"), OutputBytes: 9, Truncated: true, Stderr: []byte("\xff"), Acked: at, Exited: at, Err: why, sum: "1"},
-			{Node: "b", State: StateExited, ExitCode: -1, Output: []byte("\xff")},
-			{Node: "c", State: StateLost, ExitCode: -1},
-			{Node: "d", ExitCode: 7},
-		}},
-		&Event{Type: EventTargets, Nodes: []string{"b", "a"}, Time: at},
-		&Event{Type: EventOutput, Node: "a", Output: []byte("\xff")},
-		&Event{Type: EventExit, Node: "a", State: StateExited, ExitCode: -1, Stderr: []byte("no"), Err: why},
-	} {
-		text, err := json.Marshal(value)
-		back := reflect.New(reflect.TypeOf(value).Elem())
-		if err == nil {
-			err = json.Unmarshal(text, back.Interface())
-		}
-		if got, want := fmt.Sprintf("%+v", back.Elem()), fmt.Sprintf("%+v", reflect.ValueOf(value).Elem()); err != nil || unjudged.ReplaceAllString(got, "") != unjudged.ReplaceAllString(want, "") {
-			t.Errorf("error %v\ngot  %s\nwant %s", err, got, want)
-		}
-	}
-}
+		{
+			name:  "node without a state",
+			value: NodeResult{Node: "unknown", ExitCode: -1},
+			want:  `{"node":"unknown","output_bytes":0}`,
+		},
+		{
+			name:  "node that has not responded",
+			value: NodeResult{Node: "a", State: StateNoResponse, ExitCode: -1},
+			want:  `{"node":"a","state":"no_response","output_bytes":0}`,
+		},
+		{
+			name: "node that has succeeded",
+			value: NodeResult{
+				Node: "a", State: StateExited, Acked: at, Exited: at,
+				Output: []byte("é"), OutputBytes: 2, Stderr: []byte("\xff"),
+			},
+			want: `{"node":"a","state":"exited","output_bytes":2,` +
+				`"acknowledged":` + atInUTC + `,"exited":` + atInUTC + `,` +
+				`"exit_code":0,"output":"é","stderr_base64":"/w=="}`,
+		},
+		{
+			name: "pointer to a node that has timed out",
+			value: &NodeResult{
+				Node: "a", State: StateExited, ExitCode: 124, TimedOut: true, Err: why,
+				Output: []byte("\xff"), OutputBytes: 1, Truncated: true,
+			},
+			want: `{"node":"a","state":"exited","timed_out":true,"output_bytes":1,"truncated":true,` +
+				`"exit_code":124,"output_base64":"/w==","error":"why"}`,
+		},
 
-// unjudged matches what says of a Result whether Err has to look at the nodes.
-var unjudged = regexp.MustCompile(`ran:.*`)
-
-// TestErrorFromJSON looks for all errors that programs tell apart, after each went through JSON.
-func TestErrorFromJSON(t *testing.T) {
-	api, err := os.ReadFile("api.txt")
-	if n := len(regexp.MustCompile(`(?m)^(?:\t|var )Err\w+$`).FindAll(api, -1)); err != nil || n+2 != len(sentinels) {
-		t.Errorf("%d public errors, %d are in JSON with those of a context", n, len(sentinels))
+		{name: "empty result", value: Result{}, want: `{"submitted":false,"done":false,"nodes":[]}`},
+		{name: "nil result", value: (*Result)(nil), want: `null`},
+		{
+			name: "result with an error",
+			value: &Result{
+				ID: "i", Datacenter: "d", Submitted: true, Done: true, Started: at, Ended: at,
+				Nodes: []NodeResult{{Node: "a", State: StateSkipped}},
+				err:   why,
+			},
+			want: `{"error":"why","id":"i","datacenter":"d","submitted":true,"done":true,` +
+				`"started":` + atInUTC + `,"ended":` + atInUTC + `,` +
+				`"nodes":[{"node":"a","state":"skipped","output_bytes":0}]}`,
+		},
 	}
-	for name, variable := range sentinels {
-		text, err := json.Marshal(Result{err: newRunError([]string{"bytes such as \xff", "why"}, variable)})
-		var back Result
-		if err == nil {
-			err = json.Unmarshal(bytes.Replace(text, []byte(`error_is":[`), []byte(`error_is":["of another version",`), 1), &back)
-		}
-		if err != nil || back.Err().Error() != "consulexec: bytes such as \ufffd; why" {
-			t.Errorf("error %v, that of the run is %v", err, back.Err())
-		}
-		for other, variable := range sentinels {
-			if errors.Is(back.Err(), variable) != (other == name) {
-				t.Errorf("%s is taken for %s", name, other)
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			if got := mustMarshal(t, test.value); got != test.want {
+				t.Errorf("JSON:\ngot  %s\nwant %s", got, test.want)
 			}
-		}
+		})
 	}
 }
 
-// TestGob has a run that fails without a node. It does not come back as a success.
-func TestGob(t *testing.T) {
-	var queue bytes.Buffer
-	var back Result
-	err := errors.Join(gob.NewEncoder(&queue).Encode(Result{err: ErrNoTargets}), gob.NewDecoder(&queue).Decode(&back))
-	if err != nil || !errors.Is(back.Err(), ErrNoTargets) {
-		t.Errorf("error %v, that of the run is %v", err, back.Err())
+// checkSameFields compares two structs by their printed fields. So errors are equal if
+// their texts are, and an empty slice equals nil.
+func checkSameFields(t *testing.T, got, want any) {
+	t.Helper()
+	if fmt.Sprintf("%+v", got) != fmt.Sprintf("%+v", want) {
+		t.Errorf("fields:\ngot  %+v\nwant %+v", got, want)
 	}
 }
 
-// TestNotFromJSON reads what is no Result, or that of a version that knows more.
-func TestNotFromJSON(t *testing.T) {
-	for text, want := range map[string]string{
-		`{"message":"too busy"}`: "is not a Result",
-		`null`:                   "is not a Result",
-		`{"nodes":[{"node":"a","state":"frozen"}]}`: `"frozen" is not a valid State`,
-		`{"nodes":[{"node":"a","output":["up"]}]}`:  "cannot unmarshal",
-	} {
-		var result Result
-		if err := json.Unmarshal([]byte(text), &result); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: error %v, want %s", text, err, want)
-		}
+func TestEventSurvivesJSON(t *testing.T) {
+	at := time.Date(2030, 1, 2, 3, 4, 5, 6e8, time.UTC)
+
+	events := []Event{
+		{Type: EventTargets, Nodes: []string{"b", "a"}, Time: at},
+		{Type: EventOutput, Node: "a", Output: []byte("\xff")},
+		{
+			Type: EventExit, Node: "a", State: StateExited, ExitCode: -1,
+			Stderr: []byte("no"), Err: errors.New("why"),
+		},
+	}
+	for _, event := range events {
+		t.Run(event.Type.String(), func(t *testing.T) {
+			checkSameFields(t, mustUnmarshal[Event](t, mustMarshal(t, event)), event)
+		})
+	}
+}
+
+func TestResultSurvivesJSON(t *testing.T) {
+	at := time.Date(2030, 1, 2, 3, 4, 5, 6e8, time.UTC)
+	nodes := []NodeResult{
+		{
+			Node: "a", State: StateExited, ExitCode: 3, TimedOut: true, Err: errors.New("why"),
+			Output: []byte("ä\x00"), OutputBytes: 9, Truncated: true, Stderr: []byte("\xff"), sum: "1",
+			Acked: at, Exited: at,
+		},
+		{Node: "b", State: StateExited, ExitCode: -1, Output: []byte("\xff")},
+		{Node: "c", State: StateLost, ExitCode: -1},
+		{Node: "d", ExitCode: 7},
+	}
+
+	tests := []struct {
+		name   string
+		result Result
+	}{
+		{name: "empty", result: Result{}},
+		{
+			name: "all fields",
+			result: Result{
+				ID: "i", Datacenter: "d", Submitted: true, Done: true, Replayed: true, Retryable: true,
+				Started: at, Ended: at, Nodes: nodes,
+			},
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			got := mustUnmarshal[Result](t, mustMarshal(t, test.result))
+			checkEqual(t, "Err", fmt.Sprint(got.Err()), fmt.Sprint(test.result.Err()))
+
+			// The decoded Result stores the error that the original derives from its nodes.
+			got.ran = false
+			got.err = nil
+			checkSameFields(t, got, test.result)
+		})
+	}
+}
+
+func TestEveryPublicErrorHasNameInJSON(t *testing.T) {
+	api, err := os.ReadFile("api.txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	const contextErrors = 2 // Canceled and DeadlineExceeded
+	publicErrors := regexp.MustCompile(`(?m)^(?:\t|var )Err\w+$`).FindAll(api, -1)
+	checkEqual(t, "number of sentinels", len(sentinels), len(publicErrors)+contextErrors)
+}
+
+func TestErrorsStillMatchAfterJSON(t *testing.T) {
+	for name, sentinel := range sentinels {
+		t.Run(name, func(t *testing.T) {
+			text := mustMarshal(t, Result{err: newRunError([]string{"bytes such as \xff", "why"}, sentinel)})
+			text = strings.Replace(text, `"error_is":[`, `"error_is":["of another version",`, 1)
+
+			result := mustUnmarshal[Result](t, text)
+
+			checkEqual(t, "Err", fmt.Sprint(result.Err()), "consulexec: bytes such as \ufffd; why")
+			for otherName, other := range sentinels {
+				checkEqual(t, "matches "+otherName, errors.Is(result.Err(), other), otherName == name)
+			}
+		})
+	}
+}
+
+// A run that fails without any node has nothing but its error to show for it.
+func TestResultKeepsErrorInGob(t *testing.T) {
+	var encoded bytes.Buffer
+	if err := gob.NewEncoder(&encoded).Encode(Result{err: ErrNoTargets}); err != nil {
+		t.Fatalf("encoding: %v", err)
+	}
+
+	var decoded Result
+	if err := gob.NewDecoder(&encoded).Decode(&decoded); err != nil {
+		t.Fatalf("decoding: %v", err)
+	}
+	if !errors.Is(decoded.Err(), ErrNoTargets) {
+		t.Errorf("the decoded Result has the error %v, want ErrNoTargets", decoded.Err())
+	}
+}
+
+func TestUnmarshalJSONRejectsWhatIsNoResult(t *testing.T) {
+	tests := []struct {
+		name string
+		json string
+		want string // part of the error's text
+	}{
+		{name: "another object", json: `{"message":"too busy"}`, want: "is not a Result"},
+		{name: "null", json: `null`, want: "is not a Result"},
+		{
+			name: "unknown state",
+			json: `{"nodes":[{"node":"a","state":"frozen"}]}`,
+			want: `"frozen" is not a valid State`,
+		},
+		{name: "wrong type", json: `{"nodes":[{"node":"a","output":["up"]}]}`, want: "cannot unmarshal"},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			var result Result
+			err := json.Unmarshal([]byte(test.json), &result)
+			if err == nil || !strings.Contains(err.Error(), test.want) {
+				t.Errorf("got the error %v, want one that contains %q", err, test.want)
+			}
+		})
 	}
 }

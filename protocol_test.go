@@ -13,122 +13,184 @@ import (
 	"github.com/consulexec/consulexec/internal/runner"
 )
 
-// TestDocuments holds the bytes that agents are known to take.
-func TestDocuments(t *testing.T) {
+func TestMarshalProducesWhatAgentsAccept(t *testing.T) {
 	const session = "dae8fbde-f4e1-a035-4b48-464820c50899"
+
 	tests := []struct {
+		name     string
 		document any
 		want     string
 	}{
-		{jobSpec{runner.Job{Command: "uptime"}, 2 * time.Second}, `{"Command":"uptime","Wait":2000000000}`},
-		{jobSpec{runner.Job{Args: []string{"ls", "-l", ""}}, time.Second}, `{"Args":["ls","-l",""],"Wait":1000000000}`},
-		{jobSpec{runner.Job{Script: []byte("#!/bin/sh\n\xff")}, time.Second}, `{"Script":"IyEvYmluL3NoCv8=","Wait":1000000000}`},
-		{jobSpec{runner.Job{Command: `<&> "q" \`}, time.Second}, `{"Command":"<&> \"q\" \\","Wait":1000000000}`},
-		{eventPayload{"_rexec", session}, `{"Prefix":"_rexec","Session":"` + session + `"}`},
+		{
+			name:     "command",
+			document: jobSpec{Job: runner.Job{Command: "uptime"}, Wait: 2 * time.Second},
+			want:     `{"Command":"uptime","Wait":2000000000}`,
+		},
+		{
+			name:     "arguments",
+			document: jobSpec{Job: runner.Job{Args: []string{"ls", "-l", ""}}, Wait: time.Second},
+			want:     `{"Args":["ls","-l",""],"Wait":1000000000}`,
+		},
+		{
+			name:     "script in base64",
+			document: jobSpec{Job: runner.Job{Script: []byte("#!/bin/sh\n\xff")}, Wait: time.Second},
+			want:     `{"Script":"IyEvYmluL3NoCv8=","Wait":1000000000}`,
+		},
+		{
+			name:     "no escapes for HTML",
+			document: jobSpec{Job: runner.Job{Command: `<&> "q" \`}, Wait: time.Second},
+			want:     `{"Command":"<&> \"q\" \\","Wait":1000000000}`,
+		},
+		{
+			name:     "event payload",
+			document: eventPayload{Prefix: "_rexec", Session: session},
+			want:     `{"Prefix":"_rexec","Session":"` + session + `"}`,
+		},
 	}
 	for _, test := range tests {
-		if got := string(marshal(test.document)); got != test.want {
-			t.Errorf("marshal(%+v) = %s, want %s", test.document, got, test.want)
-		}
+		t.Run(test.name, func(t *testing.T) {
+			checkEqual(t, "JSON", string(marshal(test.document)), test.want)
+		})
 	}
-	if n := len(marshal(eventPayload{defaultPrefix, session})); n != 68 {
-		t.Errorf("the default event has %d bytes, want 68", n)
-	}
+
+	payload := marshal(eventPayload{Prefix: defaultPrefix, Session: session})
+	checkEqual(t, "size of the default payload", len(payload), 68)
 }
 
-func TestNameFilter(t *testing.T) {
+func TestNameFilterIsShort(t *testing.T) {
 	tests := []struct {
+		name  string
 		names []string
 		want  string
 	}{
-		{[]string{"web-1"}, `^web-1$`},
-		{[]string{"web.1+"}, `^web\.1\+$`},
-		{[]string{"web-2", "web-1", "web-3"}, `^web-[1-3]$`},
-		{[]string{"web-1.example.com", "db-2.example.com"}, `^(db-2|web-1)\.example\.com$`},
-		{[]string{"node-01", "node-02", "node-11", "node-12"}, `^node-(0[12]|1[12])$`},
-		{[]string{"(?:a)", "(?:b)"}, `^\(\?:[ab]\)$`},
+		{name: "one name", names: []string{"web-1"}, want: `^web-1$`},
+		{name: "special characters", names: []string{"web.1+"}, want: `^web\.1\+$`},
+		{name: "common prefix", names: []string{"web-2", "web-1", "web-3"}, want: `^web-[1-3]$`},
+		{
+			name:  "common suffix",
+			names: []string{"web-1.example.com", "db-2.example.com"},
+			want:  `^(db-2|web-1)\.example\.com$`,
+		},
+		{
+			name:  "nested prefixes",
+			names: []string{"node-01", "node-02", "node-11", "node-12"},
+			want:  `^node-(0[12]|1[12])$`,
+		},
+		{name: "names that look like groups", names: []string{"(?:a)", "(?:b)"}, want: `^\(\?:[ab]\)$`},
 	}
 	for _, test := range tests {
-		if got := nameFilter(test.names); got != test.want {
-			t.Errorf("nameFilter(%q) = %s, want %s", test.names, got, test.want)
-		}
+		t.Run(test.name, func(t *testing.T) {
+			if got := nameFilter(test.names); got != test.want {
+				t.Errorf("nameFilter(%q) = %s, want %s", test.names, got, test.want)
+			}
+		})
 	}
 }
 
-// FuzzNameFilter checks that the filter of some names, given in lines, matches
-// them and nothing near them.
+// FuzzNameFilter checks that a filter matches its names, and no similar ones. The input
+// has one name to a line.
 func FuzzNameFilter(f *testing.F) {
-	for _, names := range []string{
-		"web-1", "web-1\nweb-10", "a\nba\ncba", "(?:a)\n(?:b)", "é\nè\nê", "a|b\na\nb", "\\Q\n\\E", "a.b\na-b\nab", "Web\nweb", "x[0-9]\nx]\nx^",
-	} {
-		f.Add(names)
+	seeds := [][]string{
+		{"web-1"},
+		{"web-1", "web-10"},
+		{"Web", "web"},
+		{"a", "ba", "cba"},
+		{"é", "è", "ê"},
+		{"(?:a)", "(?:b)"},
+		{"a|b", "a", "b"},
+		{`\Q`, `\E`},
+		{"a.b", "a-b", "ab"},
+		{"x[0-9]", "x]", "x^"},
 	}
-	f.Fuzz(func(t *testing.T, lines string) {
-		names := slices.Compact(slices.Sorted(strings.SplitSeq(lines, "\n")))
-		if !utf8.ValidString(lines) || names[0] == "" {
-			return // New refuses them
+	for _, names := range seeds {
+		f.Add(strings.Join(names, "\n"))
+	}
+
+	f.Fuzz(func(t *testing.T, input string) {
+		names := slices.Compact(slices.Sorted(strings.SplitSeq(input, "\n")))
+		if !utf8.ValidString(input) || slices.Contains(names, "") {
+			return // New rejects such names
 		}
+
 		filter := nameFilter(names)
 		re, err := regexp.Compile(filter)
 		if err != nil {
-			t.Fatalf("nameFilter(%q) = %s: %v", names, filter, err)
+			t.Fatalf("nameFilter(%q) = %s, which does not compile: %v", names, filter, err)
 		}
+
 		for _, name := range names {
-			_, size := utf8.DecodeRuneInString(name)
-			for _, other := range []string{name, name + "0", "0" + name, name + "\n", name + name, name[size:], strings.ToUpper(name), name + names[0]} {
-				if got := re.MatchString(other); got != slices.Contains(names, other) {
-					t.Errorf("nameFilter(%q) = %s matches %q: %t", names, filter, other, got)
+			_, firstRune := utf8.DecodeRuneInString(name)
+			candidates := []string{
+				name, name + "0", "0" + name, name + "\n", name + name, name + names[0],
+				name[firstRune:], strings.ToUpper(name),
+			}
+			for _, candidate := range candidates {
+				want := slices.Contains(names, candidate)
+				if got := re.MatchString(candidate); got != want {
+					t.Errorf("nameFilter(%q) = %s matches %q: got %t, want %t",
+						names, filter, candidate, got, want)
 				}
 			}
 		}
 	})
 }
 
-func TestGroupNames(t *testing.T) {
-	number := func(n int, format string) []string {
-		names := make([]string, n)
-		for i := range names {
-			names[i] = fmt.Sprintf(format, i)
-		}
-		rand.Shuffle(n, func(i, j int) { names[i], names[j] = names[j], names[i] })
-		return names
+func TestGroupNamesPacksEveryNameIntoFewEvents(t *testing.T) {
+	fits := func(filter string) bool {
+		event := newEvent(defaultPrefix, nodeFilter{}, anySession)
+		event.NodeFilter = filter
+		return eventSize(event) <= maxEventSize
 	}
-	random := make([]string, 60)
-	for i := range random {
-		for range 30 {
-			random[i] += string(rune('a' + rand.IntN(26)))
-		}
-	}
+
 	tests := []struct {
-		name   string
-		names  []string
-		events int // at most
+		name      string
+		names     []string
+		maxGroups int
 	}{
-		{"none", nil, 0},
-		{"one", []string{"a"}, 1},
-		{"in sequence", number(2000, "node-%04d"), 5},
-		{"with a domain", number(500, "web-%03d.eu-west-1.example.com"), 2},
-		{"nothing in common", random, 7},
+		{name: "none", names: nil, maxGroups: 0},
+		{name: "one", names: []string{"a"}, maxGroups: 1},
+		{name: "numbered", names: numberedNames(2000, "node-%04d"), maxGroups: 5},
+		{name: "with a domain", names: numberedNames(500, "web-%03d.eu-west-1.example.com"), maxGroups: 2},
+		{name: "nothing in common", names: randomNames(60, 30), maxGroups: 7},
 	}
-	e := newEvent(defaultPrefix, nodeFilter{}, anySession)
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			fits := func(filter string) bool {
-				e.NodeFilter = filter
-				return eventSize(e) <= maxEventSize
-			}
 			groups := groupNames(test.names, fits)
-			if len(groups) > test.events {
-				t.Errorf("%d events, want at most %d", len(groups), test.events)
+
+			if len(groups) > test.maxGroups {
+				t.Errorf("got %d groups, want at most %d", len(groups), test.maxGroups)
 			}
-			for _, names := range groups {
-				if !fits(nameFilter(names)) {
-					t.Errorf("%s does not fit", nameFilter(names))
+			for _, group := range groups {
+				if filter := nameFilter(group); !fits(filter) {
+					t.Errorf("got a group with the filter %s, want one that fits into an event", filter)
 				}
 			}
-			if !slices.Equal(slices.Concat(groups...), slices.Sorted(slices.Values(test.names))) {
-				t.Error("the groups do not have each name once")
+
+			got := slices.Concat(groups...)
+			want := slices.Sorted(slices.Values(test.names))
+			if !slices.Equal(got, want) {
+				t.Errorf("the groups have the names %q, want %q", got, want)
 			}
 		})
 	}
+}
+
+// numberedNames formats the numbers below count, and returns them in random order.
+func numberedNames(count int, format string) []string {
+	var names []string
+	for _, i := range rand.Perm(count) {
+		names = append(names, fmt.Sprintf(format, i))
+	}
+	return names
+}
+
+// randomNames returns names that consist of random letters.
+func randomNames(count, length int) []string {
+	names := make([]string, count)
+	for i := range names {
+		for range length {
+			names[i] += string(rune('a' + rand.IntN(26)))
+		}
+	}
+	return names
 }

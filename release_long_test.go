@@ -10,26 +10,11 @@ import (
 	"testing"
 )
 
-// TestRelease releases this module and the program, in a clone, by the commands in
-// docs/maintaining.md. Then it installs the program from there, and runs it.
-func TestRelease(t *testing.T) {
-	t.Parallel()
-	text, err := os.ReadFile("docs/maintaining.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, release, _ := strings.Cut(string(text), "\n## Release\n")
-	var steps strings.Builder
-	for _, block := range regexp.MustCompile("(?ms)^ *```sh$(.*?)^ *```$").FindAllStringSubmatch(release, -1) {
-		steps.WriteString(strings.ReplaceAll(block[1], "X.Y.Z", "0.1.0"))
-	}
-	here, err := os.Getwd()
-	if err != nil {
-		t.Fatal(err)
-	}
-	// Git and Go take the clone's origin for the repository at GitHub. Other modules come
-	// from this machine's cache, which is a proxy too. The cache gets none of this.
-	script := `
+// releaseSetup is a shell script that commits the working tree in $1 to a new repository,
+// and enters a clone of that. Git and Go then take this repository for the one on GitHub.
+// Other modules come from this machine's module cache, which also works as a proxy. The
+// script writes nothing to that cache.
+const releaseSetup = `
 cat >git.conf <<END
 [user]
 	name = test
@@ -38,21 +23,62 @@ cat >git.conf <<END
 	insteadOf = https://github.com/consulexec/consulexec
 END
 export GIT_CONFIG_GLOBAL="$PWD/git.conf"
-export GOPROXY="file://$(go env GOMODCACHE)/cache/download,$(go env GOPROXY)" GOPRIVATE=github.com/consulexec GOSUMDB=off
-export GOMODCACHE="$PWD/modules" GOBIN="$PWD" GOFLAGS='-modcacherw -trimpath -run=^$' # go test only builds
+
+export GOPROXY="file://$(go env GOMODCACHE)/cache/download,$(go env GOPROXY)"
+export GOPRIVATE=github.com/consulexec GOSUMDB=off
+export GOMODCACHE="$PWD/modules" GOBIN="$PWD"
+export GOFLAGS='-modcacherw -trimpath -run=^$' # go test only builds
+
 git init --bare -b main origin
 git --git-dir=origin --work-tree="$1" add .
-git --git-dir=origin --work-tree="$1" commit -qm 'As it is now'
+git --git-dir=origin --work-tree="$1" commit -qm 'The working tree'
 git clone origin clone
 cd clone
-` + steps.String() + `
+`
+
+// releaseCheck is a shell script that runs the program that the release has installed.
+const releaseCheck = `
 "$GOBIN/consul-exec" -version
 "$GOBIN/consul-exec" -demo 'echo it runs'
 `
-	sh := exec.CommandContext(t.Context(), "sh", "-exc", script, "sh", here)
-	sh.Dir = t.TempDir()
-	out, err := sh.CombinedOutput()
-	if err != nil || !strings.Contains(string(out), "\nconsul-exec v0.1.0\n") || strings.Count(string(out), ": it runs\n") != 3 {
-		t.Errorf("%v\n%s", err, out)
+
+// TestRelease releases the library and the program from a clone, with the commands in
+// docs/maintaining.md. It then installs the released program, and runs it.
+func TestRelease(t *testing.T) {
+	t.Parallel()
+
+	repository, err := os.Getwd()
+	if err != nil {
+		t.Fatal(err)
 	}
+
+	script := releaseSetup + documentedReleaseSteps(t, "0.1.0") + releaseCheck
+	shell := exec.CommandContext(t.Context(), "sh", "-exc", script, "sh", repository)
+	shell.Dir = t.TempDir()
+	out, err := shell.CombinedOutput()
+	if err != nil {
+		t.Fatalf("the release failed: %v\n%s", err, out)
+	}
+
+	if want := "\nconsul-exec v0.1.0\n"; !strings.Contains(string(out), want) {
+		t.Errorf("got this output, want it to contain %q:\n%s", want, out)
+	}
+	if n := strings.Count(string(out), ": it runs\n"); n != 3 {
+		t.Errorf("the demo ran the command on %d nodes, want 3:\n%s", n, out)
+	}
+}
+
+// documentedReleaseSteps returns the shell commands with which docs/maintaining.md
+// releases this version.
+func documentedReleaseSteps(t *testing.T, version string) string {
+	t.Helper()
+
+	_, section, _ := strings.Cut(readFile(t, "docs/maintaining.md"), "\n## Release\n")
+	shellBlock := regexp.MustCompile("(?ms)^ *```sh$(.*?)^ *```$")
+
+	var steps strings.Builder
+	for _, match := range shellBlock.FindAllStringSubmatch(section, -1) {
+		steps.WriteString(strings.ReplaceAll(match[1], "X.Y.Z", version))
+	}
+	return steps.String()
 }

@@ -11,136 +11,244 @@ import (
 	"github.com/consulexec/consulexec/exectest"
 )
 
-// describe returns groups as text.
-func describe(groups []consulexec.Group) []string {
-	var all []string
+// exited returns the result of a node on which the command has exited.
+func exited(node string, code int, output string) consulexec.NodeResult {
+	return consulexec.NodeResult{
+		Node:        node,
+		State:       consulexec.StateExited,
+		ExitCode:    code,
+		Output:      []byte(output),
+		OutputBytes: int64(len(output)),
+	}
+}
+
+// notExited returns the result of a node in another state. Each node has its own error.
+func notExited(node string, state consulexec.State, output string) consulexec.NodeResult {
+	n := exited(node, -1, output)
+	n.State = state
+	n.Err = errors.New("the error of " + node)
+	return n
+}
+
+// describeGroups returns a text such as `a b: exited 0 "up" of 2` for each group.
+func describeGroups(groups []consulexec.Group) []string {
+	var texts []string
 	for _, g := range groups {
-		text := fmt.Sprintf("%s: %v %d %q of %d", strings.Join(g.Nodes, " "), g.State, g.ExitCode, g.Output, g.OutputBytes)
+		text := fmt.Sprintf("%s: %v %d %q of %d",
+			strings.Join(g.Nodes, " "), g.State, g.ExitCode, g.Output, g.OutputBytes)
 		if g.Truncated {
 			text += ", truncated"
 		}
 		if g.TimedOut {
 			text += ", timed out"
 		}
-		all = append(all, text)
+		texts = append(texts, text)
 	}
-	return all
+	return texts
 }
 
-// TestGroups groups results that differ in one respect each.
-func TestGroups(t *testing.T) {
-	exited := func(node string, code int, output string) consulexec.NodeResult {
-		n := consulexec.NodeResult{Node: node, State: consulexec.StateExited, ExitCode: code, OutputBytes: int64(len(output))}
-		n.Output = append(n.Output, output...)
-		return n
-	}
-	ended := func(node string, state consulexec.State, output string) consulexec.NodeResult {
-		n := exited(node, -1, output)
-		n.State, n.Err = state, errors.New(node)
-		return n
-	}
-	truncated, timedOut := exited("b", 124, "up"), exited("d", 124, "up")
-	truncated.Truncated, timedOut.TimedOut = true, true
-	for _, test := range []struct {
+func TestGroupsCollectsNodesWithSameOutcome(t *testing.T) {
+	truncated := exited("b", 124, "up")
+	truncated.Truncated = true
+	timedOut := exited("d", 124, "up")
+	timedOut.TimedOut = true
+
+	tests := []struct {
 		name  string
 		nodes []consulexec.NodeResult
 		want  []string
 	}{
-		{name: "none"},
+		{name: "no nodes"},
 		{
-			"truncated, timed out, neither",
-			[]consulexec.NodeResult{exited("a", 124, "up"), truncated, exited("c", 124, "up"), timedOut},
-			[]string{`a c: exited 124 "up" of 2`, `b: exited 124 "up" of 2, truncated`, `d: exited 124 "up" of 2, timed out`},
+			name:  "exit codes differ",
+			nodes: []consulexec.NodeResult{exited("a", 0, "x"), exited("b", 1, "x")},
+			want:  []string{`a: exited 0 "x" of 1`, `b: exited 1 "x" of 1`},
 		},
 		{
-			"the largest first",
-			[]consulexec.NodeResult{exited("a", 0, "x"), exited("b", 0, "y"), exited("c", 0, "z"), exited("d", 0, "z"), exited("e", 0, "y"), exited("f", 0, "z")},
-			[]string{`c d f: exited 0 "z" of 1`, `b e: exited 0 "y" of 1`, `a: exited 0 "x" of 1`},
-		},
-		{
-			"then by name",
-			[]consulexec.NodeResult{exited("a", 0, "z"), exited("b", 0, "x"), exited("c", 0, "y")},
-			[]string{`a: exited 0 "z" of 1`, `b: exited 0 "x" of 1`, `c: exited 0 "y" of 1`},
-		},
-		{
-			"sorted by the caller",
-			[]consulexec.NodeResult{exited("d", 0, "x"), exited("c", 0, "y"), exited("b", 0, "y"), exited("a", 0, "x")},
-			[]string{`a d: exited 0 "x" of 1`, `b c: exited 0 "y" of 1`},
-		},
-		{
-			"by code",
-			[]consulexec.NodeResult{exited("a", 0, "x"), exited("b", 1, "x")},
-			[]string{`a: exited 0 "x" of 1`, `b: exited 1 "x" of 1`},
-		},
-		{
-			"by state, whatever the error",
-			[]consulexec.NodeResult{
-				ended("a", consulexec.StateLost, "x"), ended("b", consulexec.StateRunning, "x"), ended("c", consulexec.StateLost, "x"),
-				exited("d", -1, "x"), ended("e", consulexec.StateNoResponse, ""), ended("f", consulexec.StateNoResponse, ""), ended("g", consulexec.StateSkipped, ""),
+			name: "truncation and timeout differ",
+			nodes: []consulexec.NodeResult{
+				exited("a", 124, "up"), truncated, exited("c", 124, "up"), timedOut,
 			},
-			[]string{
-				`a c: lost -1 "x" of 1`, `e f: no response -1 "" of 0`,
-				`b: running -1 "x" of 1`, `d: exited -1 "x" of 1`, `g: skipped -1 "" of 0`,
+			want: []string{
+				`a c: exited 124 "up" of 2`,
+				`b: exited 124 "up" of 2, truncated`,
+				`d: exited 124 "up" of 2, timed out`,
 			},
 		},
-	} {
+		{
+			name: "states differ, and errors do not count",
+			nodes: []consulexec.NodeResult{
+				notExited("a", consulexec.StateLost, "x"),
+				notExited("b", consulexec.StateRunning, "x"),
+				notExited("c", consulexec.StateLost, "x"),
+				exited("d", -1, "x"),
+				notExited("e", consulexec.StateNoResponse, ""),
+				notExited("f", consulexec.StateNoResponse, ""),
+				notExited("g", consulexec.StateSkipped, ""),
+			},
+			want: []string{
+				`a c: lost -1 "x" of 1`,
+				`e f: no response -1 "" of 0`,
+				`b: running -1 "x" of 1`,
+				`d: exited -1 "x" of 1`,
+				`g: skipped -1 "" of 0`,
+			},
+		},
+		{
+			name: "largest group comes first",
+			nodes: []consulexec.NodeResult{
+				exited("a", 0, "x"), exited("b", 0, "y"), exited("c", 0, "z"),
+				exited("d", 0, "z"), exited("e", 0, "y"), exited("f", 0, "z"),
+			},
+			want: []string{`c d f: exited 0 "z" of 1`, `b e: exited 0 "y" of 1`, `a: exited 0 "x" of 1`},
+		},
+		{
+			name:  "groups of the same size are sorted by node",
+			nodes: []consulexec.NodeResult{exited("a", 0, "z"), exited("b", 0, "x"), exited("c", 0, "y")},
+			want:  []string{`a: exited 0 "z" of 1`, `b: exited 0 "x" of 1`, `c: exited 0 "y" of 1`},
+		},
+		{
+			name: "caller has reordered the nodes",
+			nodes: []consulexec.NodeResult{
+				exited("d", 0, "x"), exited("c", 0, "y"), exited("b", 0, "y"), exited("a", 0, "x"),
+			},
+			want: []string{`a d: exited 0 "x" of 1`, `b c: exited 0 "y" of 1`},
+		},
+	}
+	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			result := &consulexec.Result{Nodes: test.nodes}
-			if got := describe(result.Groups()); !slices.Equal(got, test.want) {
-				t.Errorf("groups\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(test.want, "\n"))
+			if got := describeGroups(result.Groups()); !slices.Equal(got, test.want) {
+				t.Errorf("got the groups\n%s\nwant\n%s",
+					strings.Join(got, "\n"), strings.Join(test.want, "\n"))
 			}
 		})
 	}
 }
 
-// TestMadeByHand has results that a program has made or sorted, as to test a gate.
-func TestMadeByHand(t *testing.T) {
-	for _, test := range []struct {
-		node consulexec.NodeResult
-		want string // in the error, or empty
+func TestGroupsComparesOutputThatResultDoesNotKeep(t *testing.T) {
+	tests := []struct {
+		name   string
+		common string // the outputs of the nodes differ only after this
 	}{
-		{consulexec.NodeResult{}, ""},
-		{consulexec.NodeResult{State: consulexec.StateExited}, ""},
-		{consulexec.NodeResult{State: consulexec.StateExited, ExitCode: 7}, "consulexec: 1 of 2 nodes failed: a: exit status 7"},
-		{consulexec.NodeResult{State: consulexec.StateExited, ExitCode: -1}, "a: ended by a signal"},
-		{consulexec.NodeResult{ExitCode: 7}, "a: exit status 7"},
-		{consulexec.NodeResult{Err: errors.New("is ill")}, "a: is ill"},
-		{consulexec.NodeResult{State: consulexec.StateLost}, "a: lost"},
-		{consulexec.NodeResult{State: consulexec.StateNoResponse, ExitCode: -1}, "a: no response"},
-		{consulexec.NodeResult{State: consulexec.StateRunning}, "1 of 2 nodes may still run the command: a"},
-		{consulexec.NodeResult{State: consulexec.StateRunning, Err: errors.New("hangs")}, "a: hangs"},
-		{consulexec.NodeResult{State: consulexec.StateKilled}, "killed on 1 of 2 nodes"},
-		{consulexec.NodeResult{State: consulexec.StateSkipped}, "1 of 2 nodes skipped"},
-	} {
-		test.node.Node = "a"
-		result := &consulexec.Result{Nodes: []consulexec.NodeResult{{Node: "b"}, test.node}}
-		if err := result.Err(); (err == nil) != (test.want == "") || err != nil && !strings.Contains(err.Error(), test.want) {
-			t.Errorf("%+v: error %v, want %q", test.node, err, test.want)
-		}
-		if n, found := result.Node("a"); !found || n.State != test.node.State {
-			t.Errorf("found %v: %+v", found, n)
-		}
-		if n, found := result.Node("c"); found || n.Err == nil {
-			t.Errorf("c is found: %+v", n)
-		}
+		{name: "one chunk", common: "up"},
+		{name: "several chunks", common: strings.Repeat("up", 5000)},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			outputA := test.common + "1"
+			outputB := test.common + "2"
+			srv := exectest.NewServer(
+				exectest.Node("a", exectest.Run(exectest.Answer(outputA, 0))),
+				exectest.Node("b", exectest.Run(exectest.Answer(outputB, 0))),
+			)
+			defer srv.Close()
+
+			received := 0
+			result, err := consulexec.Run(t.Context(), "x",
+				consulexec.WithClient(srv.Client()),
+				consulexec.WithoutOutput(),
+				consulexec.OnOutput(func(_ string, output []byte) { received += len(output) }),
+			)
+			if err != nil {
+				t.Fatalf("the run failed: %v", err)
+			}
+			if want := len(outputA) + len(outputB); received != want {
+				t.Errorf("OnOutput got %d bytes, want %d", received, want)
+			}
+
+			// Node c has printed the same as node a, and all of that is kept.
+			result.Nodes = append(result.Nodes, exited("c", 0, outputA))
+			want := []string{
+				fmt.Sprintf("a c: exited 0 %q of %d", outputA, len(outputA)),
+				fmt.Sprintf(`b: exited 0 "" of %d, truncated`, len(outputB)),
+			}
+			if got := describeGroups(result.Groups()); !slices.Equal(got, want) {
+				t.Errorf("got the groups %.50q, want %.50q", got, want)
+			}
+		})
 	}
 }
 
-// TestWithoutOutput has a Result that keeps no output, and still knows which is equal: also to
-// that of a node of which all is kept.
-func TestWithoutOutput(t *testing.T) {
-	for _, text := range []string{"up", strings.Repeat("up", 5000)} {
-		says := func(text string) exectest.NodeOption { return exectest.Run(exectest.Answer(text, 0)) }
-		srv := exectest.NewServer(exectest.Node("a", says(text+"1")), exectest.Node("b", says(text+"2")))
-		defer srv.Close()
-		heard := 0
-		result, err := consulexec.Run(t.Context(), "x", consulexec.WithClient(srv.Client()), consulexec.WithoutOutput(),
-			consulexec.OnOutput(func(_ string, output []byte) { heard += len(output) }))
-		n := len(text) + 1
-		result.Nodes = append(result.Nodes, consulexec.NodeResult{Node: "c", State: consulexec.StateExited, Output: []byte(text + "1"), OutputBytes: int64(n)})
-		want := []string{fmt.Sprintf("a c: exited 0 %q of %d", text+"1", n), fmt.Sprintf(`b: exited 0 "" of %d, truncated`, n)}
-		if got := describe(result.Groups()); err != nil || heard != 2*n || !slices.Equal(got, want) {
-			t.Errorf("error %v, callbacks got %d bytes, groups %.50q", err, heard, got)
+// A program may build a Result itself, for example to test its gate.
+func TestErrOfHandmadeResultComesFromItsNodes(t *testing.T) {
+	tests := []struct {
+		name string
+		node consulexec.NodeResult
+		want string // part of the error's text, or empty for no error
+	}{
+		{name: "zero value", node: consulexec.NodeResult{}},
+		{name: "success", node: consulexec.NodeResult{State: consulexec.StateExited}},
+		{
+			name: "exit code",
+			node: consulexec.NodeResult{State: consulexec.StateExited, ExitCode: 7},
+			want: "consulexec: 1 of 2 nodes failed: a: exit status 7",
+		},
+		{
+			name: "signal",
+			node: consulexec.NodeResult{State: consulexec.StateExited, ExitCode: -1},
+			want: "a: ended by a signal",
+		},
+		{name: "only an exit code", node: consulexec.NodeResult{ExitCode: 7}, want: "a: exit status 7"},
+		{name: "only an error", node: consulexec.NodeResult{Err: errors.New("broken")}, want: "a: broken"},
+		{name: "lost", node: consulexec.NodeResult{State: consulexec.StateLost}, want: "a: lost"},
+		{
+			name: "no response",
+			node: consulexec.NodeResult{State: consulexec.StateNoResponse, ExitCode: -1},
+			want: "a: no response",
+		},
+		{
+			name: "running",
+			node: consulexec.NodeResult{State: consulexec.StateRunning},
+			want: "1 of 2 nodes may still run the command: a",
+		},
+		{
+			name: "running with an error",
+			node: consulexec.NodeResult{State: consulexec.StateRunning, Err: errors.New("hangs")},
+			want: "a: hangs",
+		},
+		{
+			name: "killed",
+			node: consulexec.NodeResult{State: consulexec.StateKilled},
+			want: "killed on 1 of 2 nodes",
+		},
+		{
+			name: "skipped",
+			node: consulexec.NodeResult{State: consulexec.StateSkipped},
+			want: "1 of 2 nodes skipped",
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			test.node.Node = "a"
+			result := &consulexec.Result{Nodes: []consulexec.NodeResult{{Node: "b"}, test.node}}
+
+			err := result.Err()
+			if test.want == "" {
+				if err != nil {
+					t.Errorf("got the error %q, want none", err)
+				}
+				return
+			}
+			if err == nil || !strings.Contains(err.Error(), test.want) {
+				t.Errorf("got the error %v, want one that contains %q", err, test.want)
+			}
+		})
+	}
+}
+
+func TestNodeFindsNodesInAnyOrder(t *testing.T) {
+	result := &consulexec.Result{Nodes: []consulexec.NodeResult{
+		{Node: "b", State: consulexec.StateExited},
+		{Node: "a", State: consulexec.StateLost},
+	}}
+
+	for _, want := range result.Nodes {
+		if got, found := result.Node(want.Node); !found || got.State != want.State {
+			t.Errorf("Node(%q) = %+v, %t; want %+v, true", want.Node, got, found, want)
 		}
+	}
+	if got, found := result.Node("c"); found || got.Err == nil {
+		t.Errorf(`Node("c") = %+v, %t; want a result with an error, false`, got, found)
 	}
 }

@@ -1,0 +1,210 @@
+package consulexec
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec/internal/catalog"
+)
+
+func TestOptionErrorNamesOptionAndValue(t *testing.T) {
+	long := strings.Repeat("a", 400)
+
+	tests := []struct {
+		name       string
+		command    string
+		options    []Option
+		wantOption string
+		wantValue  string
+	}{
+		// These have no value, or one that may be secret.
+		{name: "empty command", command: "", wantOption: "command"},
+		{name: "NUL in the command", command: "a\x00b", wantOption: "command"},
+		{name: "argument", command: "x", options: []Option{WithArgs("ls", "\x00")}, wantOption: "WithArgs"},
+		{name: "variable", command: "x", options: []Option{withVariable("1", "x")}, wantOption: "WithEnv"},
+		{name: "nil logger", command: "x", options: []Option{WithLogger(nil)}, wantOption: "WithLogger"},
+		{name: "nil callback", command: "x", options: []Option{OnExit(nil)}, wantOption: "OnExit"},
+
+		{name: "nil option", command: "x", options: []Option{nil}, wantOption: "Option", wantValue: "1"},
+		{
+			name:       "number",
+			command:    "x",
+			options:    []Option{WithMaxOutput(-1)},
+			wantOption: "WithMaxOutput",
+			wantValue:  "-1",
+		},
+		{
+			name:       "duration",
+			command:    "x",
+			options:    []Option{WithHeartbeat(time.Millisecond)},
+			wantOption: "WithHeartbeat",
+			wantValue:  "1ms",
+		},
+		{
+			name:       "string",
+			command:    "x",
+			options:    []Option{WithNodeRegexp("(")},
+			wantOption: "WithNodeRegexp",
+			wantValue:  "(",
+		},
+		{
+			name:       "invalid name among several",
+			command:    "x",
+			options:    []Option{WithNodes("a", "b\xff")},
+			wantOption: "WithNodes",
+			wantValue:  "b\xff",
+		},
+		{
+			name:       "empty name among several",
+			command:    "x",
+			options:    []Option{WithNodes("a", "")},
+			wantOption: "WithNodes",
+			wantValue:  `["a" ""]`,
+		},
+
+		// These are valid alone.
+		{
+			name:       "shell for a script",
+			command:    "#!/bin/sh",
+			options:    []Option{WithShell("/bin/sh")},
+			wantOption: "WithShell",
+			wantValue:  "/bin/sh",
+		},
+		{
+			name:       "tag without a service",
+			command:    "x",
+			options:    []Option{WithTagRegexp("v1")},
+			wantOption: "WithTagRegexp",
+			wantValue:  "v1",
+		},
+		{
+			name:       "failure limit without known nodes",
+			command:    "x",
+			options:    []Option{WithMaxFailures(2), WithoutDiscovery()},
+			wantOption: "WithMaxFailures",
+			wantValue:  "2",
+		},
+		{
+			name:       "minimum above the maximum",
+			command:    "x",
+			options:    []Option{WithMaxNodes(2), WithMinNodes(3)},
+			wantOption: "WithMinNodes",
+			wantValue:  "3",
+		},
+		{
+			name:       "name fits no event",
+			command:    "x",
+			options:    []Option{WithNodes("b", long)},
+			wantOption: "WithNodes",
+			wantValue:  long,
+		},
+		{
+			name:       "node regexp and service fit no event",
+			command:    "x",
+			options:    []Option{WithServiceIDRegexp("web"), WithNodeRegexp(long)},
+			wantOption: "WithNodeRegexp",
+			wantValue:  long,
+		},
+		{
+			name:       "prefix and service fit no event",
+			command:    "x",
+			options:    []Option{WithPrefix(strings.Repeat("p", 197)), WithServiceIDRegexp(long)},
+			wantOption: "WithServiceIDRegexp",
+			wantValue:  long,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			_, err := New(test.command, test.options...)
+
+			var got *OptionError
+			if !errors.As(err, &got) {
+				t.Fatalf("got the error %v, want an *OptionError", err)
+			}
+			checkEqual(t, "Option", got.Option, test.wantOption)
+			checkEqual(t, "Value", got.Value, test.wantValue)
+			if got.Err == nil {
+				t.Error("Err is nil, want the problem")
+			}
+		})
+	}
+}
+
+func TestOptionErrorBuiltByCallerShowsValue(t *testing.T) {
+	err := &OptionError{Option: "WithHeartbeat", Value: "1ms", Err: errors.New("is short")}
+	checkEqual(t, "text", err.Error(), "WithHeartbeat(1ms): is short")
+}
+
+func TestNewErrorsDoNotRevealSecrets(t *testing.T) {
+	const secret = "S3cret"
+	tooLong := strings.Repeat(secret, maxArgLen/len(secret)+1)
+
+	check := func(name, wantOption, command string, options ...Option) {
+		t.Run(name, func(t *testing.T) {
+			_, err := New(command, options...)
+			if err == nil {
+				t.Fatalf("got no error, want one about %s", wantOption)
+			}
+
+			if !strings.Contains(err.Error(), wantOption) {
+				t.Errorf("got the error %.200q, want it to name %s", err, wantOption)
+			}
+			if strings.Contains(err.Error(), secret) {
+				t.Errorf("got the error %.200q, want it without %q", err, secret)
+			}
+		})
+	}
+
+	check("NUL in the command", "command", secret+"\x00")
+	check("newline before the shebang", "command", "\n#!"+secret)
+	check("CRLF after the shebang", "command", "#!"+secret+"\r\n")
+	check("shebang too long", "command", "#!"+tooLong)
+	check("shell for a script", "WithShell", "#!/bin/sh\n"+secret, WithShell("/bin/sh"))
+
+	check("NUL in an argument", "WithArgs", "x", WithArgs("x", secret, secret+"\x00"))
+	check("argument too long", "WithArgs", "#!/bin/sh", WithArgs("x", tooLong))
+
+	check("NUL in a variable", "WithEnv", "x", withVariable("A", secret+"\x00"))
+	check("variable is not UTF-8", "WithEnv", "x", withVariable("A", secret+"\xff"))
+	check("variable too long", "WithEnv", "x", withVariable("A", tooLong))
+	check("invalid name of a variable", "WithEnv", "x", withVariable("A-B", secret))
+	check("value in the name of a variable", "WithEnv", "x", withVariable("A="+secret, ""))
+
+	check("NUL in the token", "WithToken", "x", WithToken(secret+"\x00"))
+}
+
+func TestDownNodesErrorWrapsEveryNodeButListsTen(t *testing.T) {
+	// The colon in the name must not confuse anything.
+	down := slices.Repeat([]catalog.DownNode{{Name: "a: b", Reason: catalog.ErrDown}}, 100)
+
+	err := downNodesError(t.Context(), down, fmt.Errorf("%w: here", ErrNoTargets))
+
+	if !errors.Is(err, ErrNoTargets) {
+		t.Errorf("got the error %q, want it to match ErrNoTargets", err)
+	}
+	checkBeginsAndEnds(t, err.Error(), "consulexec: no matching node: here; a: b: is down; ", "; and 90 more")
+
+	joined, ok := err.(interface{ Unwrap() []error })
+	if !ok {
+		t.Fatalf("got an error of type %T, want one with Unwrap() []error", err)
+	}
+	nodeErrors := 0
+	for _, wrapped := range joined.Unwrap() {
+		//nolint:errorlint // callers get the reason itself from a single errors.Unwrap
+		if errors.Unwrap(wrapped) == catalog.ErrDown && wrapped.Error() == "a: b: is down" {
+			nodeErrors++
+		}
+	}
+	checkEqual(t, "wrapped errors of nodes", nodeErrors, len(down))
+}
+
+func checkBeginsAndEnds(t *testing.T, text, prefix, suffix string) {
+	t.Helper()
+	if !strings.HasPrefix(text, prefix) || !strings.HasSuffix(text, suffix) {
+		t.Errorf("got %q, want it to begin with %q and end with %q", text, prefix, suffix)
+	}
+}
