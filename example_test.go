@@ -53,6 +53,8 @@ func Example_callbacks() {
 
 // The error summarizes the failures. The Result has the outcome of every node, and is
 // valid even if there is an error.
+//
+//nolint:lll // a line of expected output cannot be wrapped
 func ExampleRun() {
 	cluster := exectest.NewServer(
 		exectest.Node("web-1", exectest.Run(exectest.Answer("nginx/1.27\n", 0))),
@@ -293,6 +295,8 @@ func ExampleWithMaxNodes() {
 }
 
 // This rolling run upgrades one node at a time, and stops at the first failure.
+//
+//nolint:lll // a line of expected output cannot be wrapped
 func ExampleWithConcurrency() {
 	succeeds := exectest.Run(exectest.Answer("", 0))
 	fails := exectest.Run(exectest.Answer("", 3))

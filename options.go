@@ -398,7 +398,8 @@ func checkVariable(name, value string) error {
 	case strings.ContainsRune(value, 0):
 		return fmt.Errorf("variable %s: its value has a NUL byte", name)
 	case size > runner.MaxArgLen:
-		return fmt.Errorf("variable %s: has %d bytes with its name: Linux starts no process with more than %d",
+		return fmt.Errorf(
+			"variable %s: has %d bytes with its name: Linux starts no process with more than %d",
 			name, size, runner.MaxArgLen)
 	}
 	return nil
