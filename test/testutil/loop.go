@@ -3,105 +3,149 @@ package testutil
 import (
 	"bytes"
 	"context"
-	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/consulexec/consulexec"
 )
 
-// Loop ranges over the events of a run, compares each with the callbacks, and
-// makes all checks at the end. Body, if not nil, gets each event; it leaves the
-// loop by returning false. The error is that of Run.
-func (r *Recorder) Loop(ctx context.Context, command string, body func(consulexec.Event) bool, options ...consulexec.Option) (*consulexec.Result, error) {
+// Loop is like [Recorder.Run], but ranges over Exec.Events. It also checks each event,
+// and that events and callbacks report the same.
+//
+// If body is not nil, it gets each event, and leaves the loop by returning false.
+func (r *Recorder) Loop(
+	ctx context.Context, command string, body func(consulexec.Event) bool, options ...consulexec.Option,
+) (*consulexec.Result, error) {
 	r.tb.Helper()
 	e := r.New(command, options...)
-	output := make(map[string][]byte)
-	var events []string // those that callbacks get, too
-	var last time.Time
-	left := false
+
+	seen := &loopRecord{output: make(map[string][]byte)}
 	for event := range e.Events(ctx) {
-		if nobody := event.State == consulexec.StateNoResponse && r.Targets == nil; (event.Type == consulexec.EventTargets) != last.IsZero() && !nobody {
-			r.tb.Errorf("%s after events %v", EventCall(event), events)
-		}
-		switch event.Type {
-		case consulexec.EventTargets:
-			r.Targets = event.Nodes
-		case consulexec.EventHeartbeat:
-		default:
-			events = append(events, EventCall(event))
-		}
-		if len(events) != len(r.Calls) { // they are compared at the end
-			r.tb.Errorf("events %v after callbacks %v", events, r.Calls)
-		}
-		r.checkEvent(event, last)
-		last = event.Time
-		output[event.Node] = append(output[event.Node], event.Output...)
+		r.recordEvent(seen, event)
 		if body != nil && !body(event) {
-			left = true
+			seen.leftEarly = true
 			break
 		}
 	}
+
 	result, err := r.Check(e)
-	if on := goroutine(); on != r.goroutine {
-		r.tb.Errorf("callbacks are on %s, the loop is on %s", r.goroutine, on)
-	}
-	calls := r.Calls[:len(r.Calls)-1] // without done or error
-	if left {
-		calls = calls[:min(len(calls), len(events))]
-	}
-	if !slices.Equal(events, calls) {
-		r.tb.Errorf("events %v, callbacks %v", events, calls)
-	}
-	if left {
-		return result, err
-	}
-	for _, n := range result.Nodes {
-		if !bytes.Equal(output[n.Node], r.Output[n.Node]) {
-			r.tb.Errorf("%s: output %q in the loop, %q in callbacks", n.Node, output[n.Node], r.Output[n.Node])
-		}
-	}
+	r.compareWithCallbacks(seen, result)
 	return result, err
 }
 
-// checkEvent checks the fields of an event. Last is the time of the one before.
-func (r *Recorder) checkEvent(event consulexec.Event, last time.Time) {
+// A loopRecord is what a loop over the events of a run has seen.
+type loopRecord struct {
+	calls     []string          // the events that have a callback, spelled as in Recorder.Calls
+	output    map[string][]byte // by node
+	lastTime  time.Time         // of the latest event; zero before the first
+	leftEarly bool
+}
+
+// recordEvent checks an event and adds it to seen.
+func (r *Recorder) recordEvent(seen *loopRecord, event consulexec.Event) {
 	r.tb.Helper()
-	if event.Type != consulexec.EventTargets && event.Nodes != nil {
-		r.tb.Errorf("%s with nodes %q", EventCall(event), event.Nodes)
+	call := EventCall(event)
+
+	// A run without targets reports only the nodes that are down.
+	isFirst := seen.lastTime.IsZero()
+	downWithoutTargets := event.State == consulexec.StateNoResponse && r.Targets == nil
+	if isFirst != (event.Type == consulexec.EventTargets) && !downWithoutTargets {
+		r.tb.Errorf("event %q comes after %q, want EventTargets first and only once", call, seen.calls)
 	}
-	if (event.Type == consulexec.EventOutput) != (event.Output != nil) {
-		r.tb.Errorf("%s with output %q", EventCall(event), event.Output)
+	now := time.Now()
+	if event.Time.IsZero() || event.Time.Before(seen.lastTime) || now.Before(event.Time) {
+		r.tb.Errorf("event %q has the time %v, want one from %v to %v", call, event.Time, seen.lastTime, now)
 	}
-	want := consulexec.State(0)
-	switch event.Type {
-	case consulexec.EventExit:
-		want = consulexec.StateExited
-	case consulexec.EventLost:
-		want = consulexec.StateLost
-		if strings.HasPrefix(event.Err.Error(), "no response") {
-			want = consulexec.StateNoResponse
-		}
+	r.checkEventFields(event)
+
+	seen.lastTime = event.Time
+	seen.output[event.Node] = append(seen.output[event.Node], event.Output...)
+	if event.Type == consulexec.EventTargets {
+		r.Targets = event.Nodes
 	}
-	if event.State != want {
-		r.tb.Errorf("%s with state %v, want %v", EventCall(event), event.State, want)
+	if hasCallback(event) {
+		seen.calls = append(seen.calls, call)
 	}
-	if failed := event.Type == consulexec.EventLost || event.ExitCode != 0; failed != (event.Err != nil) {
-		r.tb.Errorf("%s with error %v", EventCall(event), event.Err)
-	}
-	if event.Time.IsZero() || event.Time.Before(last) || time.Now().Before(event.Time) {
-		r.tb.Errorf("%s at %v, the event before it at %v, now it is %v", EventCall(event), event.Time, last, time.Now())
+
+	// The calls themselves are compared at the end.
+	if len(seen.calls) != len(r.Calls) {
+		r.tb.Errorf("the loop has seen %q, want it in step with the callbacks %q", seen.calls, r.Calls)
 	}
 }
 
-// EventCall returns the call that a recorder has for an event.
+// hasCallback reports whether a Recorder has a callback for this type of event.
+func hasCallback(event consulexec.Event) bool {
+	return event.Type != consulexec.EventTargets && event.Type != consulexec.EventHeartbeat
+}
+
+// checkEventFields checks that an event has the fields of its type, and no others.
+func (r *Recorder) checkEventFields(event consulexec.Event) {
+	r.tb.Helper()
+	call := EventCall(event)
+
+	if event.Type != consulexec.EventTargets && event.Nodes != nil {
+		r.tb.Errorf("event %q has the nodes %q, want nil", call, event.Nodes)
+	}
+	if (event.Type == consulexec.EventOutput) != (event.Output != nil) {
+		r.tb.Errorf("event %q has the output %q, want output just in EventOutput", call, event.Output)
+	}
+
+	var wantState consulexec.State
+	switch event.Type {
+	case consulexec.EventExit:
+		wantState = consulexec.StateExited
+	case consulexec.EventLost:
+		wantState = consulexec.StateLost
+		if isNoResponse(event.Err) {
+			wantState = consulexec.StateNoResponse
+		}
+	}
+	if event.State != wantState {
+		r.tb.Errorf("event %q has the state %v, want %v", call, event.State, wantState)
+	}
+
+	failed := event.Type == consulexec.EventLost || event.ExitCode != 0
+	if failed != (event.Err != nil) {
+		r.tb.Errorf("event %q has the error %v, want one just if the node has failed", call, event.Err)
+	}
+}
+
+// compareWithCallbacks checks that a loop has seen the same as the callbacks. It must
+// be called on the goroutine of the loop.
+func (r *Recorder) compareWithCallbacks(seen *loopRecord, result *consulexec.Result) {
+	r.tb.Helper()
+	if loop := goroutineName(); loop != r.goroutine {
+		r.tb.Errorf("the callbacks are on %s, want them on that of the loop, %s", r.goroutine, loop)
+	}
+
+	calls := r.Calls[:len(r.Calls)-1] // OnDone and OnError have no event
+	if seen.leftEarly {
+		calls = calls[:min(len(calls), len(seen.calls))]
+	}
+	if !slices.Equal(seen.calls, calls) {
+		r.tb.Errorf("the loop has seen %q, want the same as the callbacks: %q", seen.calls, calls)
+	}
+	if seen.leftEarly {
+		return
+	}
+
+	for _, n := range result.Nodes {
+		if got, want := seen.output[n.Node], r.Output[n.Node]; !bytes.Equal(got, want) {
+			r.tb.Errorf("the loop has seen the output %q of %s, want what OnOutput got: %q", got, n.Node, want)
+		}
+	}
+}
+
+// EventCall spells an event as Recorder.Calls spells its callback.
 func EventCall(event consulexec.Event) string {
 	switch {
 	case event.Type == consulexec.EventExit:
-		return fmt.Sprintf("exit %s %d", event.Node, event.ExitCode)
+		return exitCall(event.Node, event.ExitCode)
 	case event.State == consulexec.StateNoResponse:
 		return "no-response " + event.Node
+	case event.Node == "":
+		return event.Type.String()
+	default:
+		return event.Type.String() + " " + event.Node
 	}
-	return strings.TrimSpace(event.Type.String() + " " + event.Node)
 }

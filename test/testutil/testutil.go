@@ -1,99 +1,69 @@
-// Package testutil holds what the tests of whole runs share: a [Recorder] that
-// checks the callbacks of a run, checks of what a run leaves behind, and scripted
-// nodes of exectest. This package may change at any time.
+// Package testutil holds what the tests of whole runs share, on exectest and on real
+// agents. Start with [Recorder], which runs a command and checks what every run
+// promises. The package also has commands for the nodes of exectest, and [Main], which
+// finds leaked goroutines.
+//
+// This package is not part of the public API, and may change at any time.
 package testutil
 
 import (
-	"context"
 	"fmt"
 	"os"
 	"runtime"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
-	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec"
 )
 
-// Main runs the tests of a package and returns the exit status for its TestMain.
-// It fails if a goroutine of this module outlives the tests.
+// leakTimeout is how long goroutines may take to end after the last test. It is long
+// enough for a machine under load.
+const leakTimeout = 5 * time.Second
+
+// Main runs the tests of a package and returns the exit status for its TestMain. The
+// status is not 0 if a goroutine of this module outlives the tests.
 func Main(m *testing.M) int {
-	code := m.Run()
-	if left := lingering(); left != "" {
-		fmt.Fprintf(os.Stderr, "goroutines outlive the tests:\n%s\n", left)
-		code = 1
+	status := m.Run()
+
+	deadline := time.Now().Add(leakTimeout)
+	leaked := moduleGoroutines()
+	for len(leaked) > 0 && time.Now().Before(deadline) {
+		time.Sleep(10 * time.Millisecond)
+		leaked = moduleGoroutines()
 	}
-	return code
+	if len(leaked) > 0 {
+		fmt.Fprintf(os.Stderr, "goroutines outlive the tests:\n%s\n", strings.Join(leaked, "\n\n"))
+		return 1
+	}
+	return status
 }
 
-// lingering returns the stacks of the goroutines that run code of this module.
-// It gives them a few seconds to end.
-func lingering() string {
-	var left []string
-	for deadline := time.Now().Add(5 * time.Second); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
-		left = nil
-		stacks := make([]byte, 1<<20)
-		stacks = stacks[:runtime.Stack(stacks, true)]
-		for stack := range strings.SplitSeq(string(stacks), "\n\n") {
-			if strings.Contains(stack, "consulexec/consulexec") && !strings.Contains(stack, "TestMain") {
-				left = append(left, stack)
-			}
+// moduleGoroutines returns the stacks of the goroutines that run code of this module,
+// except for that of TestMain.
+func moduleGoroutines() []string {
+	buf := make([]byte, 1<<20)
+	size := runtime.Stack(buf, true)
+
+	var stacks []string
+	for stack := range strings.SplitSeq(string(buf[:size]), "\n\n") {
+		if strings.Contains(stack, "consulexec/consulexec") && !strings.Contains(stack, "TestMain") {
+			stacks = append(stacks, stack)
 		}
-		if left == nil {
-			return ""
+	}
+	return stacks
+}
+
+// States returns the states of a result's nodes as text, such as
+// "a: exit 0, b: no response".
+func States(result *consulexec.Result) string {
+	var states []string
+	for _, n := range result.Nodes {
+		state := n.State.String()
+		if n.State == consulexec.StateExited {
+			state = fmt.Sprint("exit ", n.ExitCode)
 		}
+		states = append(states, n.Node+": "+state)
 	}
-	return strings.Join(left, "\n\n")
-}
-
-// Bubble runs test in a synctest bubble, with a cluster of exectest. Hours pass
-// there in no time, and a goroutine that does not end fails the test.
-func Bubble(t *testing.T, nodes []exectest.Option, test func(t *testing.T, srv *exectest.Server)) {
-	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
-		srv := exectest.NewServer(nodes...)
-		defer srv.Close()
-		test(t, srv)
-	})
-}
-
-// Node returns a node whose command is h.
-func Node(name string, h exectest.Handler, options ...exectest.NodeOption) exectest.Option {
-	return exectest.Node(name, append(options, exectest.Run(h))...)
-}
-
-// Up is a command that prints "up" and exits with 0.
-var Up = exectest.Answer("up\n", 0)
-
-// Sleeps returns a command that is silent for d.
-func Sleeps(d time.Duration) exectest.Handler {
-	return func(ctx context.Context, j *exectest.Job) int {
-		select {
-		case <-time.After(d):
-		case <-ctx.Done():
-		}
-		return 0
-	}
-}
-
-// Counts returns a command that prints the numbers below n, one each 0.3 s.
-func Counts(n int) exectest.Handler {
-	return func(ctx context.Context, j *exectest.Job) int {
-		for i := range n {
-			fmt.Fprintln(j.Output, i)
-			Sleeps(300*time.Millisecond)(ctx, j)
-		}
-		return 0
-	}
-}
-
-// Dies returns a command that prints "begun". Its agent dies d later.
-func Dies(d time.Duration) exectest.Handler {
-	return func(ctx context.Context, j *exectest.Job) int {
-		fmt.Fprintln(j.Output, "begun")
-		Sleeps(d)(ctx, j)
-		j.Die()
-		return 0
-	}
+	return strings.Join(states, ", ")
 }

@@ -1,0 +1,259 @@
+package testutil
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec"
+)
+
+// Check waits for the end of a run, and checks its callbacks, its result and what it
+// has left in Consul.
+//
+// Unlike Exec.Wait, it returns a nil error whenever Result.Done is true, even if nodes
+// have failed. Their states are in the result.
+func (r *Recorder) Check(e *consulexec.Exec) (*consulexec.Result, error) {
+	r.tb.Helper()
+	result, err := e.Wait()
+	if result == nil {
+		r.tb.Fatalf("Wait returned no result and the error %v, want a result", err)
+	}
+	if result.Err() != err { //nolint:errorlint // it must be the same error, not a wrapped one
+		r.tb.Fatalf("Wait returned the error %v, want that of its result: %v", err, result.Err())
+	}
+
+	r.CheckCalls(result)
+	r.CheckResult(result)
+	r.CheckNothingLeft(e)
+
+	if result.Done {
+		return result, nil
+	}
+	return result, err
+}
+
+// CheckCalls checks the order of the callbacks of a run that has ended. Any callback
+// after it fails the test.
+func (r *Recorder) CheckCalls(result *consulexec.Result) {
+	r.tb.Helper()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.ended = true
+
+	wantLast := "done"
+	if !result.Done {
+		wantLast = "error"
+		if r.Err == nil || r.Err != result.Err() { //nolint:errorlint // it must be the same error
+			r.tb.Errorf("OnError got %v, want the error of the result: %v", r.Err, result.Err())
+		}
+	}
+	if len(r.Calls) == 0 || r.Calls[len(r.Calls)-1] != wantLast {
+		r.tb.Errorf("the callbacks are %q, want %q as the last", r.Calls, wantLast)
+	}
+
+	previous := make(map[string]string) // the kind of each node's latest call
+	for i, call := range r.Calls {
+		kind, rest, _ := strings.Cut(call, " ")
+		node, _, _ := strings.Cut(rest, " ")
+
+		var inOrder bool
+		switch kind {
+		case "submit":
+			inOrder = i == 0
+		case "done", "error":
+			inOrder = i == len(r.Calls)-1
+		default:
+			inOrder = mayFollow(previous[node], kind, result.Done)
+			previous[node] = kind
+		}
+		if !inOrder {
+			r.tb.Errorf("callback %q is out of order in %q", call, r.Calls)
+		}
+
+		// Even if no event goes out, a run may fail and report nodes that are down.
+		needsSubmit := kind != "error" && kind != "no-response"
+		if needsSubmit && r.Calls[0] != "submit" {
+			r.tb.Errorf("callback %q comes without \"submit\" as the first in %q", call, r.Calls)
+		}
+	}
+}
+
+// mayFollow reports whether a node may have a call of this kind after one of the kind
+// previous, which is empty for its first call. done is Result.Done.
+func mayFollow(previous, kind string, done bool) bool {
+	// A run that kills its commands may reach a lost node after all.
+	reachedAgain := previous == "lost" && !done
+	running := previous == "ack" || previous == "output" || reachedAgain
+
+	switch kind {
+	case "ack":
+		return previous == "" || previous == "no-response"
+	case "no-response":
+		return previous == ""
+	case "lost":
+		return previous == "" || running // a node in doubt is lost without an ack
+	default: // output and exit
+		return running
+	}
+}
+
+// CheckResult checks that a result is consistent in itself and with the callbacks.
+func (r *Recorder) CheckResult(result *consulexec.Result) {
+	r.tb.Helper()
+	if result.ID == "" {
+		r.tb.Error("the result has no ID")
+	}
+	now := time.Now()
+	if result.Started.IsZero() || result.Ended.Before(result.Started) || now.Before(result.Ended) {
+		r.tb.Errorf("the run lasted from %v to %v, want a period before now, %v", result.Started, result.Ended, now)
+	}
+
+	r.checkJSON(result)
+	for _, n := range result.Nodes {
+		r.checkNodeTimes(result, n)
+		r.checkNodeOutput(n)
+		if slices.Contains(r.Calls, "submit") { // otherwise nodes need no callbacks
+			r.checkNodeCalls(n)
+		}
+	}
+}
+
+// checkNodeTimes checks that a node has the times that its state implies.
+func (r *Recorder) checkNodeTimes(result *consulexec.Result, n consulexec.NodeResult) {
+	r.tb.Helper()
+	if !n.Acked.IsZero() && !result.Submitted {
+		r.tb.Errorf("%s has acknowledged the job, but Submitted is false", n.Node)
+	}
+
+	hasTime := !n.Exited.IsZero()
+	hasEnded := n.State == consulexec.StateExited ||
+		n.State == consulexec.StateLost ||
+		n.State == consulexec.StateKilled
+	if hasTime != hasEnded {
+		r.tb.Errorf("%s is %v and Exited is %v, want a time just for a node that has ended",
+			n.Node, n.State, n.Exited)
+	}
+	if hasTime && (n.Exited.Before(result.Started) || n.Exited.After(result.Ended)) {
+		r.tb.Errorf("%s ended at %v, want a time during the run, from %v to %v",
+			n.Node, n.Exited, result.Started, result.Ended)
+	}
+}
+
+// checkNodeOutput compares a node's output with what OnOutput got.
+func (r *Recorder) checkNodeOutput(n consulexec.NodeResult) {
+	r.tb.Helper()
+	delivered := r.Output[n.Node]
+
+	if !bytes.HasPrefix(delivered, n.Output) {
+		r.tb.Errorf("%s has the output %.100q, want the start of what OnOutput got: %.100q",
+			n.Node, n.Output, delivered)
+	}
+	if n.OutputBytes != int64(len(delivered)) {
+		r.tb.Errorf("%s has OutputBytes %d, want the %d that OnOutput got", n.Node, n.OutputBytes, len(delivered))
+	}
+	if len(n.Output) < len(delivered) && !n.Truncated {
+		r.tb.Errorf("%s has %d of %d bytes of output, want Truncated", n.Node, len(n.Output), len(delivered))
+	}
+}
+
+// checkNodeCalls checks that a node's ack and its end were reported to the callbacks.
+func (r *Recorder) checkNodeCalls(n consulexec.NodeResult) {
+	r.tb.Helper()
+	acked := !n.Acked.IsZero()
+	if acked != slices.Contains(r.Calls, "ack "+n.Node) {
+		r.tb.Errorf("%s has Acked %v, want a time just if OnAck was called: %q", n.Node, n.Acked, r.Calls)
+	}
+
+	var want string
+	switch n.State {
+	case consulexec.StateExited:
+		want = exitCall(n.Node, n.ExitCode)
+	case consulexec.StateLost:
+		want = "lost " + n.Node
+	case consulexec.StateNoResponse:
+		want = "no-response " + n.Node
+	default:
+		return // the other states have no callback
+	}
+	if !slices.Contains(r.Calls, want) {
+		r.tb.Errorf("%s is %v, want the callback %q in %q", n.Node, n.State, want, r.Calls)
+	}
+}
+
+// checkJSON checks that a result is the same after it was encoded and decoded.
+func (r *Recorder) checkJSON(result *consulexec.Result) {
+	r.tb.Helper()
+	encoded, err := json.Marshal(result)
+	if err != nil {
+		r.tb.Errorf("encoding the result: %v", err)
+		return
+	}
+	var decoded consulexec.Result
+	if err := json.Unmarshal(encoded, &decoded); err != nil {
+		r.tb.Errorf("decoding the result: %v\n%.2000s", err, encoded)
+		return
+	}
+
+	again, err := json.Marshal(decoded)
+	if err != nil || !bytes.Equal(again, encoded) {
+		r.tb.Errorf("JSON changes the result (error %v)\n got: %.2000s\nwant: %.2000s", err, again, encoded)
+	}
+	if got, want := fmt.Sprint(decoded.Err()), fmt.Sprint(result.Err()); got != want {
+		r.tb.Errorf("JSON changes the result's error\n got: %s\nwant: %s", got, want)
+	}
+	if !reflect.DeepEqual(decoded.Groups(), result.Groups()) {
+		r.tb.Errorf("JSON changes the groups of the result\n%.2000s", encoded)
+	}
+}
+
+// CheckNothingLeft checks that the run has left no session and no key in any
+// datacenter.
+func (r *Recorder) CheckNothingLeft(e *consulexec.Exec) {
+	r.tb.Helper()
+	datacenters, err := r.client.Catalog().Datacenters()
+	if err != nil {
+		r.tb.Fatal(err)
+	}
+	for _, datacenter := range datacenters {
+		r.checkNoSessionLeft(datacenter, e.ID())
+		r.checkNoKeyLeft(datacenter)
+	}
+}
+
+func (r *Recorder) checkNoSessionLeft(datacenter, runID string) {
+	r.tb.Helper()
+	sessions, _, err := r.client.Session().List(&api.QueryOptions{Datacenter: datacenter})
+	if err != nil {
+		r.tb.Fatal(err)
+	}
+	for _, session := range sessions {
+		if strings.Contains(session.Name, runID) {
+			r.tb.Errorf("the run has left the session %s (%s) in %s", session.ID, session.Name, datacenter)
+		}
+	}
+}
+
+func (r *Recorder) checkNoKeyLeft(datacenter string) {
+	r.tb.Helper()
+	sessions := r.Sessions()
+	if len(sessions) == 0 {
+		return // each key of a run has the ID of a session in its name
+	}
+
+	keys, _, err := r.client.KV().Keys("", "", &api.QueryOptions{Datacenter: datacenter})
+	if err != nil {
+		r.tb.Fatal(err)
+	}
+	for _, key := range keys {
+		if slices.ContainsFunc(sessions, func(id string) bool { return strings.Contains(key, id) }) {
+			r.tb.Errorf("the run has left the key %s in %s", key, datacenter)
+		}
+	}
+}
