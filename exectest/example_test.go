@@ -2,7 +2,10 @@ package exectest_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"net/http"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/consul/api"
@@ -11,42 +14,156 @@ import (
 	"github.com/consulexec/consulexec/exectest"
 )
 
-// A test of a program that uses package consulexec. One of the nodes ignores commands.
-func Example() {
+// The command fails on one of two nodes.
+func Example_failingNode() {
 	srv := exectest.NewServer(
 		exectest.Node("web-1", exectest.Run(exectest.Answer("ok\n", 0))),
 		exectest.Node("web-2", exectest.Run(exectest.Answer("disk full\n", 1))),
-		exectest.Node("web-3", exectest.ExecDisabled()),
 	)
 	defer srv.Close()
 
-	_, err := consulexec.Run(context.Background(), "check", consulexec.WithClient(srv.Client()))
+	result, err := consulexec.Run(context.Background(), "check", consulexec.WithClient(srv.Client()))
+	for _, node := range result.Nodes {
+		fmt.Printf("%s: exit status %d, output %q\n", node.Node, node.ExitCode, node.Output)
+	}
 	fmt.Println(err)
 	// Output:
-	// consulexec: 2 of 3 nodes failed: web-2: exit status 1; web-3: no response (most likely disable_remote_exec is true there, its agent's token lacks key:write on "_rexec", or it has just gone down)
+	// web-1: exit status 0, output "ok\n"
+	// web-2: exit status 1, output "disk full\n"
+	// consulexec: 1 of 2 nodes failed: web-2: exit status 1
 }
 
-// This node's agent dies 10 seconds after it has started the command.
-func ExampleHandler() {
+// A node whose agent is down stays in the catalog, so the run reports it as failed.
+func Example_nodeDown() {
+	succeeds := exectest.Run(exectest.Answer("ok\n", 0))
 	srv := exectest.NewServer(
-		exectest.Node("web-1", exectest.Run(func(ctx context.Context, j *exectest.Job) int {
-			fmt.Fprintf(j.Output, "running %s\n", j.Command)
-			select {
-			case <-time.After(10 * time.Second):
-				j.Die()
-			case <-ctx.Done():
-			}
-			return 0
-		})),
+		exectest.Node("web-1", succeeds),
+		exectest.Node("web-2", succeeds, exectest.Down()), // or later: srv.Kill("web-2")
 	)
 	defer srv.Close()
+
+	result, err := consulexec.Run(context.Background(), "check", consulexec.WithClient(srv.Client()))
+	for _, node := range result.Nodes {
+		fmt.Printf("%s: %v\n", node.Node, node.State)
+	}
+	fmt.Println("run failed:", err != nil)
+	// Output:
+	// web-1: exited
+	// web-2: no response
+	// run failed: true
 }
 
-// Consul fires the next event, but its answer is lost.
+// A node that has left is not in the catalog, so no run expects it until it rejoins.
+func Example_nodeLeaves() {
+	succeeds := exectest.Run(exectest.Answer("ok\n", 0))
+	srv := exectest.NewServer(
+		exectest.Node("web-1", succeeds),
+		exectest.Node("web-2", succeeds),
+	)
+	defer srv.Close()
+
+	check := func() {
+		result, err := consulexec.Run(context.Background(), "check", consulexec.WithClient(srv.Client()))
+		for _, node := range result.Nodes {
+			fmt.Printf("%s: %v\n", node.Node, node.State)
+		}
+		fmt.Println("error:", err)
+	}
+
+	srv.Leave("web-2")
+	check()
+
+	srv.Start("web-2")
+	check()
+	// Output:
+	// web-1: exited
+	// error: <nil>
+	// web-1: exited
+	// web-2: exited
+	// error: <nil>
+}
+
+// Consul has no leader for a moment, and fails the first two requests. The run retries
+// them.
+func Example_shortOutage() {
+	srv := exectest.NewServer(exectest.Node("web-1", exectest.Run(exectest.Answer("ok\n", 0))))
+	defer srv.Close()
+
+	srv.Fault(exectest.Fault{
+		Times: 2,
+		Do:    exectest.Respond(http.StatusInternalServerError, "No cluster leader"),
+	})
+
+	_, err := consulexec.Run(context.Background(), "check", consulexec.WithClient(srv.Client()))
+	fmt.Println("error:", err)
+	fmt.Println("executions:", srv.Executions("web-1"))
+	// Output:
+	// error: <nil>
+	// executions: 1
+}
+
+// Consul refuses all connections until the test removes the fault.
+//
+// Without the timeout, the first run would retry for several seconds and then fail with
+// consulexec.ErrUnavailable. In a bubble of testing/synctest, that takes no real time.
+func Example_longOutage() {
+	srv := exectest.NewServer(exectest.Node("web-1", exectest.Run(exectest.Answer("ok\n", 0))))
+	defer srv.Close()
+	withCluster := consulexec.WithClient(srv.Client())
+
+	endOutage := srv.Fault(exectest.Fault{Do: exectest.Refuse})
+
+	ctx, cancel := context.WithTimeout(context.Background(), 50*time.Millisecond)
+	defer cancel()
+	_, err := consulexec.Run(ctx, "check", withCluster)
+	fmt.Println("timed out:", errors.Is(err, context.DeadlineExceeded))
+	fmt.Println("executions:", srv.Executions("web-1"))
+
+	endOutage()
+
+	_, err = consulexec.Run(context.Background(), "check", withCluster)
+	fmt.Println("error:", err)
+	fmt.Println("executions:", srv.Executions("web-1"))
+	// Output:
+	// timed out: true
+	// executions: 0
+	// error: <nil>
+	// executions: 1
+}
+
+// This node's result depends on the command.
+func ExampleHandler() {
+	handler := func(_ context.Context, j *exectest.Job) int {
+		if !strings.HasPrefix(j.Command, "systemctl ") {
+			fmt.Fprintln(j.Stderr, "command not found")
+			return 127
+		}
+		fmt.Fprintf(j.Output, "%s ran %s\n", j.Node, j.Command)
+		return 0
+	}
+	srv := exectest.NewServer(exectest.Node("web-1", exectest.Run(handler)))
+	defer srv.Close()
+
+	withCluster := consulexec.WithClient(srv.Client())
+	result, err := consulexec.Run(context.Background(), "systemctl reload nginx", withCluster)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	fmt.Printf("%s", result.Nodes[0].Output)
+	// Output: web-1 ran systemctl reload nginx
+}
+
+// Consul fires the next event, but its response is lost.
 func ExampleServer_Fault() {
 	srv := exectest.NewServer(exectest.Node("web-1"))
 	defer srv.Close()
-	srv.Fault(exectest.Fault{Match: exectest.Path("PUT", "/v1/event/fire/"), Times: 1, Do: exectest.Drop})
+
+	srv.Fault(exectest.Fault{
+		Match: exectest.Path("PUT", "/v1/event/fire/"),
+		Times: 1,
+		Do:    exectest.Drop,
+	})
 
 	_, _, err := srv.Client().Event().Fire(&api.UserEvent{Name: "_rexec"}, nil)
 	fmt.Println(err)
