@@ -11,98 +11,125 @@ import (
 	"github.com/hashicorp/consul/api"
 )
 
-// A use is something that a test does with a Server.
-type use struct {
-	name string
-	do   func() error
-}
-
-// uses are what a test does with a Server. After Kill no session can be created on
-// the node.
-func uses(srv *Server, client *api.Client) []use {
-	return []use{
-		{"Client", func() error { srv.Client(); return nil }},
-		{"Config", func() error { srv.Config(); return nil }},
-		{"Put", func() error { srv.Put("x", nil); return nil }},
-		{"Delete", func() error { srv.Delete("x"); return nil }},
-		{"Rewind", func() error { srv.RewindIndex(); return nil }},
-		{"Destroy", func() error { srv.DestroySession("x"); return nil }},
-		{"ServeHTTP", func() error {
-			srv.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/v1/status/leader", nil))
-			return nil
-		}},
-		{"a request", func() error { _, err := client.Status().Leader(); return err }},
-		{"an update", func() error { _, err := client.KV().Put(&api.KVPair{Key: "x"}, nil); return err }},
-		{"a query", func() error {
-			_, _, err := client.Catalog().Nodes(&api.QueryOptions{WaitIndex: 1000, WaitTime: time.Second})
-			return err
-		}},
-		{"a session", func() error { _, _, err := client.Session().Create(nil, nil); return err }},
-		{"Kill", func() error { srv.Kill("a"); return nil }},
-		{"Start", func() error { srv.Start("a"); return nil }},
-		{"Reboot", func() error { srv.Reboot("a"); return nil }},
-		{"SetHealth", func() error { srv.SetHealth("a", "", "critical"); return nil }},
-	}
-}
-
-// outcome returns the text of the panic or the error of a use, or nothing.
-func outcome(use func() error) (text string) {
-	defer func() {
-		if p := recover(); p != nil {
-			text = fmt.Sprint("panic: ", p)
-		}
-	}()
-	if err := use(); err != nil {
-		return err.Error()
-	}
-	return ""
-}
-
-// TestMisplaced uses a Server on the wrong side of a bubble's wall. Each use says
-// so.
-func TestMisplaced(t *testing.T) {
-	srv := NewServer(Node("a"))
-	defer srv.Close()
-	client := srv.Client()
-	var inner *Server
-	var innerClient *api.Client
+func TestServerInBubbleUsesItsClockAndNoSocket(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		for _, u := range uses(srv, client) {
-			text := outcome(u.do)
-			// The client's goroutine may be the run's, so a request has an error.
-			request := strings.HasPrefix(u.name, "a")
-			if !strings.Contains(text, "exectest: this Server was made outside of the synctest bubble") || strings.HasPrefix(text, "panic: ") == request {
-				t.Errorf("%s: %s", u.name, text)
-			}
+		srv := startServer(t)
+		if srv.URL != "" {
+			t.Errorf("URL: got %q, want none", srv.URL)
 		}
-		inner = NewServer(Node("a"))
-		innerClient = inner.Client()
-		for _, u := range uses(inner, innerClient) {
-			if text := outcome(u.do); text != "" {
-				t.Errorf("%s of a Server in its place: %s", u.name, text)
-			}
+
+		start := time.Now()
+		options := &api.QueryOptions{WaitIndex: 1000, WaitTime: time.Minute}
+		if _, _, err := srv.Client().KV().List("a/", options); err != nil {
+			t.Fatalf("blocking query: %v", err)
 		}
-		inner.Close()
+
+		const want = time.Minute + time.Minute/16
+		if got := time.Since(start); got != want {
+			t.Errorf("duration of a blocking query: got %v, want %v", got, want)
+		}
+	})
+}
+
+func TestServerFromOutsideFailsInBubble(t *testing.T) {
+	srv := startServer(t, Node("a"))
+	client := srv.Client()
+
+	synctest.Test(t, func(t *testing.T) {
+		expectUsesToFail(t, srv, client, "exectest: this Server was made outside of the synctest bubble")
+
+		// Methods that only read work anywhere.
 		srv.Keys("")
 		srv.Requests()
 	})
-	for _, u := range uses(inner, innerClient) {
-		if text := outcome(u.do); !strings.Contains(text, "exectest: this Server was made in a synctest bubble") {
-			t.Errorf("%s: %s", u.name, text)
+
+	expectUsesToWork(t, srv, client)
+}
+
+func TestServerFromBubbleFailsOutside(t *testing.T) {
+	var srv *Server
+	var client *api.Client
+	synctest.Test(t, func(t *testing.T) {
+		srv = startServer(t, Node("a"))
+		client = srv.Client()
+		expectUsesToWork(t, srv, client)
+	})
+
+	expectUsesToFail(t, srv, client, "exectest: this Server was made in a synctest bubble")
+}
+
+// The test fails by a panic or a fatal error of the runtime.
+func TestServerFromOutsideCanBeClosedInBubble(t *testing.T) {
+	srv := NewServer(Node("a"))
+	if _, _, err := srv.Client().Session().Create(nil, nil); err != nil {
+		t.Fatalf("create a session: %v", err)
+	}
+	synctest.Test(t, func(*testing.T) { srv.Close() })
+}
+
+// expectUsesToWork checks that no request fails and no method panics.
+func expectUsesToWork(t *testing.T, srv *Server, client *api.Client) {
+	t.Helper()
+
+	// Requests come first, because the methods make the node unfit for a session.
+	for name, err := range sendRequests(client) {
+		if err != nil {
+			t.Errorf("%s: got error %v, want none", name, err)
 		}
 	}
-	for _, u := range uses(srv, client) {
-		if text := outcome(u.do); text != "" {
-			t.Errorf("%s of a Server in its place: %s", u.name, text)
+	for name, panicValue := range callMethods(srv) {
+		if panicValue != nil {
+			t.Errorf("%s: got panic %v, want none", name, panicValue)
 		}
 	}
 }
 
-// TestMisplacedClose closes a Server in a bubble that has no other part in it.
-func TestMisplacedClose(t *testing.T) {
-	srv := NewServer(Node("a"))
-	if _, _, err := srv.Client().Session().Create(nil, nil); err != nil {
-		t.Fatal(err)
+// expectUsesToFail checks that each request fails and each method panics, with a
+// message that contains want.
+func expectUsesToFail(t *testing.T, srv *Server, client *api.Client, want string) {
+	t.Helper()
+
+	for name, err := range sendRequests(client) {
+		if !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%s: got error %v, want one with %q", name, err, want)
+		}
 	}
-	synctest.Test(t, func(t *testing.T) { srv.Close() })
+	for name, panicValue := range callMethods(srv) {
+		if !strings.Contains(fmt.Sprint(panicValue), want) {
+			t.Errorf("%s: got panic %v, want one with %q", name, panicValue, want)
+		}
+	}
+}
+
+// sendRequests sends one request of each kind, and returns the error of each.
+func sendRequests(client *api.Client) map[string]error {
+	blocking := &api.QueryOptions{WaitIndex: 1000, WaitTime: time.Second}
+
+	errs := make(map[string]error)
+	_, errs["read"] = client.Status().Leader()
+	_, errs["write"] = client.KV().Put(&api.KVPair{Key: "x"}, nil)
+	_, _, errs["blocking query"] = client.Catalog().Nodes(blocking)
+	_, _, errs["new session"] = client.Session().Create(nil, nil)
+	return errs
+}
+
+// callMethods calls each method that depends on the bubble, for a node named "a". It
+// returns the value with which each has panicked, or nil.
+func callMethods(srv *Server) map[string]any {
+	request := httptest.NewRequest("GET", "/v1/status/leader", nil)
+
+	return map[string]any{
+		"Client":         recoverFrom(func() { srv.Client() }),
+		"Config":         recoverFrom(func() { srv.Config() }),
+		"Put":            recoverFrom(func() { srv.Put("x", nil) }),
+		"Delete":         recoverFrom(func() { srv.Delete("x") }),
+		"RewindIndex":    recoverFrom(srv.RewindIndex),
+		"DestroySession": recoverFrom(func() { srv.DestroySession("x") }),
+		"ServeHTTP":      recoverFrom(func() { srv.ServeHTTP(httptest.NewRecorder(), request) }),
+		"Kill":           recoverFrom(func() { srv.Kill("a") }),
+		"Leave":          recoverFrom(func() { srv.Leave("a") }),
+		"Start":          recoverFrom(func() { srv.Start("a") }),
+		"Reboot":         recoverFrom(func() { srv.Reboot("a") }),
+		"SetHealth":      recoverFrom(func() { srv.SetHealth("a", "", "critical") }),
+	}
 }

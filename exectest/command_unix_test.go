@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
-	"strings"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -19,286 +18,414 @@ import (
 	"github.com/hashicorp/consul/api"
 )
 
-func TestRunCommand(t *testing.T) {
+// fillChunk is a shell command that prints a whole chunk, which the agent sends at
+// once. A test that waits for the chunk knows that the commands before it have run.
+const fillChunk = "head -c 4096 /dev/zero"
+
+// A processWatcher tells whether a set of processes is still running. They hold a FIFO
+// open, which reaches its end when the last of them exits.
+type processWatcher struct {
+	t    *testing.T
+	path string
+	fifo *os.File
+}
+
+func newProcessWatcher(t *testing.T) processWatcher {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "fifo")
+	if err := syscall.Mkfifo(path, 0o600); err != nil {
+		t.Fatalf("create a FIFO: %v", err)
+	}
+
+	fifo, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+	if err != nil {
+		t.Fatalf("open the FIFO: %v", err)
+	}
+	t.Cleanup(func() { fifo.Close() })
+	return processWatcher{t: t, path: path, fifo: fifo}
+}
+
+// watch returns a shell program that runs program. The shell and all processes that it
+// starts are watched.
+func (w processWatcher) watch(program string) string {
+	return "exec 3>" + w.path + "; " + program
+}
+
+// exitWithin reports whether all watched processes exit within the timeout.
+func (w processWatcher) exitWithin(timeout time.Duration) bool {
+	w.t.Helper()
+	w.fifo.SetReadDeadline(time.Now().Add(timeout))
+
+	_, err := io.ReadAll(w.fifo)
+	if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
+		w.t.Fatalf("read the FIFO: %v", err)
+	}
+	return err == nil
+}
+
+// expectExited checks that all watched processes exit. what names them.
+func (w processWatcher) expectExited(what string) {
+	w.t.Helper()
+	if !w.exitWithin(patientTimeout) {
+		w.t.Errorf("%s: still running after %v, want it killed", what, patientTimeout)
+	}
+}
+
+// expectRunning checks that a watched process is running. what names it.
+func (w processWatcher) expectRunning(what string) {
+	w.t.Helper()
+	if w.exitWithin(10 * time.Millisecond) {
+		w.t.Errorf("%s: has exited, want it running", what)
+	}
+}
+
+// expectCloseToKill runs a command on a new cluster, and checks that Close kills the
+// watched processes and removes all files. The command must print a chunk once they
+// are watched. If commandExits is true, Close comes after the command's own exit.
+func expectCloseToKill(t *testing.T, w processWatcher, command string, commandExits bool) {
+	t.Helper()
+	tempDir := t.TempDir()
+	t.Setenv("TMPDIR", tempDir)
+	srv := startServer(t, Node("web-1"))
+
+	job := submitJob(t, srv, allNodes, shellJob(command))
+	job.waitForFirstChunk("web-1")
+	if commandExits {
+		job.waitForExit("web-1")
+	}
+	w.expectRunning("the process before Close")
+
+	srv.Close()
+
+	w.expectExited("the process after Close")
+	expectNoGoroutines(t)
+	if files, err := os.ReadDir(tempDir); err != nil || len(files) > 0 {
+		t.Errorf("files after Close: got %v and error %v, want none", files, err)
+	}
+}
+
+// waitForHealth waits until the checks of a node have a status.
+func waitForHealth(t *testing.T, srv *Server, node, want string) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), patientTimeout)
+	defer cancel()
+
+	options := new(api.QueryOptions).WithContext(ctx)
+	for {
+		checks, meta, err := srv.Client().Health().Node(node, options)
+		if err != nil {
+			t.Fatalf("wait for %s to become %s: %v", node, want, err)
+		}
+		if checks.AggregatedStatus() == want {
+			return
+		}
+		options.WaitIndex = meta.LastIndex
+	}
+}
+
+func TestRunCommandReportsOutputAndExitStatus(t *testing.T) {
 	t.Setenv("SHELL", "")
-	srv := NewServer(Node("web-1"))
-	defer srv.Close()
-	client := srv.Client()
-	for _, test := range []struct {
+	srv := startServer(t, Node("web-1"))
+
+	tests := []struct {
 		name       string
-		job        spec
-		want, exit string
-		chunks     int
+		job        jobSpec
+		wantOutput string
+		wantChunks int
+		wantExit   string
 	}{
-		{"success", spec{Command: "echo hello"}, "hello\n", "0", 1},
-		{"failure", spec{Command: "exit 3"}, "", "3", 0},
-		{"nothing at all", spec{}, "", "0", 0},
-		{"no such command", spec{Command: "exec 2>/dev/null; /nonexistent"}, "", "127", 0},
-		{"signal", spec{Command: "kill -9 $$"}, "", "-1", 0},
-		{"both streams", spec{Command: "echo a; echo b >&2"}, "a\nb\n", "0", 1},
-		{"no input", spec{Command: "cat; echo $?"}, "0\n", "0", 1},
-		{"binary", spec{Command: `printf '\000\377x'`}, "\x00\xffx", "0", 1},
-		{"chunks", spec{Command: "head -c 10000 /dev/zero | tr '\\0' x"}, strings.Repeat("x", 10000), "0", 3},
-		{"a megabyte", spec{Command: "head -c 1048576 /dev/zero | tr '\\0' x"}, strings.Repeat("x", 1<<20), "0", 256},
-		{"arguments", spec{Args: []string{"echo", "$HOME", "a  b"}}, "$HOME a  b\n", "0", 1},
-		{"arguments come first", spec{Args: []string{"echo", "args"}, Script: []byte("echo script")}, "args\n", "0", 1},
-		{"only this script's file is there", spec{Args: []string{"sh", "-c", `cat "$TMPDIR"/rexec*`}, Script: []byte("data")}, "data", "0", 1},
-		{"not executable", spec{Args: []string{"/nonexistent"}}, "", "255", 0},
-		{"script", spec{Script: []byte("#!/bin/sh\necho script"), Command: "echo command"}, "script\n", "0", 1},
-		{"script that names no shell", spec{Script: []byte("echo script")}, "script\n", "0", 1},
-		{"a child keeps the output", spec{Command: "(sleep 0.1; echo late) & echo early; exit 4"}, "early\nlate\n", "4", 1},
-		{"the output closes early", spec{Command: "exec >&- 2>&-; sleep 0.1; exit 5"}, "", "5", 0},
-	} {
+		{
+			name:       "success",
+			job:        jobSpec{Command: "echo hello"},
+			wantOutput: "hello\n", wantChunks: 1, wantExit: "0",
+		},
+		{
+			name:     "failure",
+			job:      jobSpec{Command: "exit 3"},
+			wantExit: "3",
+		},
+		{
+			name:     "empty job",
+			job:      jobSpec{},
+			wantExit: "0",
+		},
+		{
+			name:     "the shell finds no such command",
+			job:      jobSpec{Command: "exec 2>/dev/null; /nonexistent"},
+			wantExit: "127",
+		},
+		{
+			name:     "killed by a signal",
+			job:      jobSpec{Command: "kill -9 $$"},
+			wantExit: "-1",
+		},
+		{
+			name:       "stdout and stderr are merged",
+			job:        jobSpec{Command: "echo a; echo b >&2"},
+			wantOutput: "a\nb\n", wantChunks: 1, wantExit: "0",
+		},
+		{
+			name:       "stdin is empty",
+			job:        jobSpec{Command: "cat; echo $?"},
+			wantOutput: "0\n", wantChunks: 1, wantExit: "0",
+		},
+		{
+			name:       "binary output",
+			job:        jobSpec{Command: `printf '\000\377x'`},
+			wantOutput: "\x00\xffx", wantChunks: 1, wantExit: "0",
+		},
+		{
+			name:       "several chunks",
+			job:        jobSpec{Command: `head -c 10000 /dev/zero | tr '\0' x`},
+			wantOutput: filler(10000), wantChunks: 3, wantExit: "0",
+		},
+		{
+			name:       "a megabyte of output",
+			job:        jobSpec{Command: `head -c 1048576 /dev/zero | tr '\0' x`},
+			wantOutput: filler(1 << 20), wantChunks: 256, wantExit: "0",
+		},
+		{
+			name:       "Args run without a shell",
+			job:        jobSpec{Args: []string{"echo", "$HOME", "a  b"}},
+			wantOutput: "$HOME a  b\n", wantChunks: 1, wantExit: "0",
+		},
+		{
+			name:       "Args take precedence over Script",
+			job:        jobSpec{Args: []string{"echo", "args"}, Script: []byte("echo script")},
+			wantOutput: "args\n", wantChunks: 1, wantExit: "0",
+		},
+		{
+			name:       "the scripts of earlier jobs are removed",
+			job:        jobSpec{Args: []string{"sh", "-c", `cat "$TMPDIR"/rexec*`}, Script: []byte("data")},
+			wantOutput: "data", wantChunks: 1, wantExit: "0",
+		},
+		{
+			name:     "Args cannot start",
+			job:      jobSpec{Args: []string{"/nonexistent"}},
+			wantExit: "255",
+		},
+		{
+			name:       "Script takes precedence over Command",
+			job:        jobSpec{Script: []byte("#!/bin/sh\necho script"), Command: "echo command"},
+			wantOutput: "script\n", wantChunks: 1, wantExit: "0",
+		},
+		{
+			name:       "Script without an interpreter line",
+			job:        jobSpec{Script: []byte("echo script")},
+			wantOutput: "script\n", wantChunks: 1, wantExit: "0",
+		},
+		{
+			name:       "a child holds the output open",
+			job:        jobSpec{Command: "(sleep 0.1; echo late) & echo early; exit 4"},
+			wantOutput: "early\nlate\n", wantChunks: 1, wantExit: "4",
+		},
+		{
+			name:     "the output closes before the exit",
+			job:      jobSpec{Command: "exec >&- 2>&-; sleep 0.1; exit 5"},
+			wantExit: "5",
+		},
+	}
+	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			test.job.Wait = time.Hour
-			session, dir := submit(t, client, test.job, api.UserEvent{})
-			defer srv.DestroySession(session)
-			keys := await(t, client, dir, has("web-1/exit"))
-			if got := output(keys); got != test.want {
-				t.Errorf("output is %.100q, want %.100q", got, test.want)
+			test.job.Wait = noHeartbeats
+			job := submitJob(t, srv, allNodes, test.job)
+			defer srv.DestroySession(job.session)
+
+			keys := job.waitForExit("web-1")
+			if got := keys.output("web-1"); got != test.wantOutput {
+				t.Errorf("output: got %.100q, want %.100q", got, test.wantOutput)
 			}
-			if got := keys["web-1/exit"]; got != test.exit {
-				t.Errorf("exit is %q, want %q", got, test.exit)
+			if got := keys.exit("web-1"); got != test.wantExit {
+				t.Errorf("exit status: got %q, want %q", got, test.wantExit)
 			}
-			if got := len(keys) - 3; got != test.chunks { // without job, ack and exit
-				t.Errorf("%d chunks, want %d", got, test.chunks)
+
+			const otherKeys = 3 // job, ack and exit
+			if got := len(keys) - otherKeys; got != test.wantChunks {
+				t.Errorf("chunks: got %d, want %d", got, test.wantChunks)
 			}
 		})
 	}
 }
 
-func TestShell(t *testing.T) {
+func TestRunCommandUsesShellFromEnvironment(t *testing.T) {
 	shell := filepath.Join(t.TempDir(), "shell")
 	if err := os.WriteFile(shell, []byte("#!/bin/sh\necho \"my shell: $*\"\n"), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	t.Setenv("SHELL", shell)
-	srv := NewServer(Node("web-1"))
-	defer srv.Close()
-	_, dir := submit(t, srv.Client(), spec{Command: "uptime", Wait: time.Hour}, api.UserEvent{})
-	if got := output(await(t, srv.Client(), dir, has("web-1/exit"))); got != "my shell: -c uptime\n" {
-		t.Errorf("output is %q", got)
+	srv := startServer(t, Node("web-1"))
+
+	keys := submitJob(t, srv, allNodes, shellJob("uptime")).waitForExit("web-1")
+
+	const want = "my shell: -c uptime\n"
+	if got := keys.output("web-1"); got != want {
+		t.Errorf("output: got %q, want %q", got, want)
 	}
 }
 
-// A real command takes no time on the bubble's clock, which goes on after it.
-func TestCommandInBubble(t *testing.T) {
+func TestRunCommandTakesNoTimeInBubble(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		srv := NewServer(Node("web-1"))
-		defer srv.Close()
+		srv := startServer(t, Node("web-1"))
 		start := time.Now()
-		_, dir := submit(t, srv.Client(), spec{Command: "echo hello", Wait: time.Second}, api.UserEvent{})
-		keys := await(t, srv.Client(), dir, has("web-1/exit"))
-		if output(keys) != "hello\n" || time.Since(start) > 0 {
-			t.Errorf("output is %q, after %v", output(keys), time.Since(start))
+
+		job := submitJob(t, srv, allNodes, jobSpec{Command: "echo hello", Wait: time.Second})
+		keys := job.waitForExit("web-1")
+
+		if got := keys.output("web-1"); got != "hello\n" {
+			t.Errorf("output: got %q, want %q", got, "hello\n")
 		}
-		time.Sleep(time.Hour)
+		if got := time.Since(start); got != 0 {
+			t.Errorf("time on the bubble's clock: got %v, want 0s", got)
+		}
+		time.Sleep(time.Hour) // blocks forever if the command has left the clock stopped
 	})
 }
 
-// A witness is a FIFO that processes hold open. It reaches EOF when the last
-// one ends.
-type witness struct {
-	path string
-	file *os.File
+func TestRunCommandIsKilledWithItsContext(t *testing.T) {
+	runBriefly := func(ctx context.Context, j *Job) int {
+		ctx, cancel := context.WithTimeout(ctx, 10*time.Millisecond)
+		defer cancel()
+		return RunCommand(ctx, j)
+	}
+	srv := startServer(t, Node("web-1", Run(runBriefly)))
+
+	submitJob(t, srv, allNodes, shellJob("sleep 300 & sleep 300")).expectExit("web-1", "-1")
 }
 
-func newWitness(t *testing.T) witness {
-	t.Helper()
-	path := filepath.Join(t.TempDir(), "fifo")
-	if err := syscall.Mkfifo(path, 0o600); err != nil {
-		t.Fatal(err)
+func TestRunCommandStartsNothingAfterClose(t *testing.T) {
+	srv := startServer(t, Node("web-1"))
+	srv.Close()
+
+	job := &Job{agent: &agent{srv: srv, node: srv.self}}
+	if got := RunCommand(t.Context(), job); got != 255 {
+		t.Errorf("exit status: got %d, want 255", got)
 	}
-	file, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { file.Close() })
-	return witness{path, file}
 }
 
-// ended reports whether all processes end within the time.
-func (w witness) ended(t *testing.T, within time.Duration) bool {
-	t.Helper()
-	w.file.SetReadDeadline(time.Now().Add(within))
-	_, err := io.ReadAll(w.file)
-	if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Fatal(err)
+// A script fails with "text file busy" if another process has inherited its open file.
+// This script also fails if two nodes share a TMPDIR.
+func TestManyNodesRunScriptAtOnce(t *testing.T) {
+	const numNodes = 50
+	var nodes []Option
+	for i := range numNodes {
+		nodes = append(nodes, Node(strconv.Itoa(i)))
 	}
-	return err == nil
+	srv := startServer(t, nodes...)
+
+	spec := jobSpec{Script: []byte(`mkdir "$TMPDIR/mine" && exit 7`), Wait: noHeartbeats}
+	job := submitJob(t, srv, allNodes, spec)
+
+	for i := range numNodes {
+		job.expectExit(strconv.Itoa(i), "7")
+	}
 }
 
-func TestCloseKillsProcesses(t *testing.T) {
-	// Each job opens the FIFO and then fills a chunk, which shows that the FIFO
-	// is open.
-	for name, job := range map[string]spec{
-		"command":               {Command: "exec 3>fifo; head -c 4096 /dev/zero; sleep 300; true"},
-		"children":              {Command: "exec 3>fifo; sleep 300 & sleep 300 & head -c 4096 /dev/zero; wait"},
-		"children left running": {Command: "exec 3>fifo; env -i sleep 300 >/dev/null 2>&1 & head -c 4096 /dev/zero"},
-	} {
-		t.Run(name, func(t *testing.T) {
-			w := newWitness(t)
-			t.Chdir(filepath.Dir(w.path))
-			t.Setenv("TMPDIR", t.TempDir())
-			srv := NewServer(Node("web-1"))
-			defer srv.Close()
-			job.Wait = time.Hour
-			_, dir := submit(t, srv.Client(), job, api.UserEvent{})
-			await(t, srv.Client(), dir, has("web-1/out/00000"))
-			if name == "children left running" {
-				await(t, srv.Client(), dir, has("web-1/exit"))
-			}
-			if w.ended(t, 10*time.Millisecond) {
-				t.Fatal("the processes ended before Close")
-			}
-			srv.Close()
-			if !w.ended(t, 10*time.Second) {
-				t.Error("a process outlived Close")
-			}
-			if code := RunCommand(t.Context(), &Job{agent: &agent{srv: srv, node: srv.self}}); code != 255 {
-				t.Errorf("exit after Close is %d, want 255", code)
-			}
-			noGoroutines(t)
-			if files, _ := os.ReadDir(os.Getenv("TMPDIR")); len(files) > 0 {
-				t.Errorf("files after Close: %v", files)
-			}
+func TestCommandOutlivesItsSession(t *testing.T) {
+	w := newProcessWatcher(t)
+	srv := startServer(t, Node("web-1"))
+	job := submitJob(t, srv, allNodes, jobSpec{
+		Command: w.watch("while :; do " + fillChunk + "; sleep 0.01; done"),
+		Wait:    10 * time.Millisecond,
+	})
+	// The first chunk may be a heartbeat, which says nothing about the command.
+	job.waitUntil(func(keys jobKeys) bool { return keys.output("web-1") != "" })
+
+	srv.DestroySession(job.session)
+
+	if w.exitWithin(300 * time.Millisecond) {
+		t.Error("the command exited with its session, want it running")
+	}
+	if keys := srv.Keys(""); len(keys) > 0 {
+		t.Errorf("keys after the session: got %q, want none", keys)
+	}
+}
+
+func TestCloseKillsCommandsAndTheirChildren(t *testing.T) {
+	tests := []struct {
+		name         string
+		command      string
+		commandExits bool
+	}{
+		{
+			name:    "running command",
+			command: fillChunk + "; sleep 300; true",
+		},
+		{
+			name:    "children of a running command",
+			command: "sleep 300 & sleep 300 & " + fillChunk + "; wait",
+		},
+		{
+			name:         "child of a command that has exited",
+			command:      "env -i sleep 300 >/dev/null 2>&1 & " + fillChunk,
+			commandExits: true,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			w := newProcessWatcher(t)
+			expectCloseToKill(t, w, w.watch(test.command), test.commandExits)
 		})
 	}
 }
 
-// awaitHealth waits until the node's agent has a health.
-func awaitHealth(t *testing.T, client *api.Client, node, want string) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-	defer cancel()
-	for index := uint64(0); ; {
-		checks, meta, err := client.Health().Node(node, (&api.QueryOptions{WaitIndex: index}).WithContext(ctx))
-		if err != nil {
-			t.Fatalf("the health of %s does not become %s: %v", node, want, err)
-		}
-		if checks.AggregatedStatus() == want {
-			return
-		}
-		index = meta.LastIndex
+func TestKillControlGroupKillsChildrenThatKillSpares(t *testing.T) {
+	srv := startServer(t, Node("web-1"), Node("web-2"))
+	startDaemon := func(node string) processWatcher {
+		w := newProcessWatcher(t)
+		submitJob(t, srv, node, shellJob(w.watch("sleep 300 >/dev/null 2>&1 &"))).waitForExit(node)
+		return w
 	}
-}
+	onWeb1 := startDaemon("web-1")
+	onWeb2 := startDaemon("web-2")
 
-// TestSignalToGroup has a command of web-1 send SIGTERM to its process group.
-// That ends the node's agent and its other command.
-func TestSignalToGroup(t *testing.T) {
-	srv := NewServer(Node("consul"), Node("web-1"), Node("web-2"))
-	defer srv.Close()
-	client := srv.Client()
-	run := func(node, command string) (dir string) {
-		_, dir = submit(t, client, spec{Command: command, Wait: time.Hour}, api.UserEvent{NodeFilter: node})
-		return dir
-	}
-	if exit := await(t, client, run("web-1", "trap '' HUP; kill -HUP 0"), has("web-1/exit"))["web-1/exit"]; exit != "0" {
-		t.Errorf("exit after SIGHUP is %s, want 0", exit)
-	}
-	others := map[string]witness{"web-1": newWitness(t), "web-2": newWitness(t)}
-	for node, w := range others {
-		dir := run(node, "exec 3>"+w.path+"; head -c 4096 /dev/zero; sleep 300")
-		await(t, client, dir, has(node+"/out/00000"))
-	}
-	bound, _, err := client.Session().Create(&api.SessionEntry{Node: "web-1"}, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	dir := run("web-1", "trap '' TERM; kill 0; head -c 4096 /dev/zero; sleep 300")
-	awaitHealth(t, client, "web-1", api.HealthCritical)
-	if !others["web-1"].ended(t, 10*time.Second) {
-		t.Error("the node's other command goes on")
-	}
-	if others["web-2"].ended(t, 10*time.Millisecond) {
-		t.Error("a command of another node ended")
-	}
-	if slices.Contains(srv.Sessions(), bound) {
-		t.Error("a session of the node goes on")
-	}
-	if keys := srv.Keys(dir + "web-1/"); !slices.Equal(keys, []string{dir + "web-1/ack"}) {
-		t.Errorf("the agent has written %q, want only its ack", keys)
-	}
-
-	srv.Start("web-1")
-	if exit := await(t, client, run("web-1", "exit 3"), has("web-1/exit"))["web-1/exit"]; exit != "3" {
-		t.Errorf("exit after Start is %s, want 3", exit)
-	}
-	awaitHealth(t, client, "web-1", api.HealthPassing)
-	run("web-1", "kill 0") // without output
-	awaitHealth(t, client, "web-1", api.HealthCritical)
-}
-
-// TestKillControlGroupKillsChildren ends what a command has left running.
-func TestKillControlGroupKillsChildren(t *testing.T) {
-	srv := NewServer(Node("web-1"), Node("web-2"))
-	defer srv.Close()
-	witnesses := map[string]witness{"web-1": newWitness(t), "web-2": newWitness(t)}
-	for node, w := range witnesses {
-		job := spec{Command: "exec 3>" + w.path + "; sleep 300 >/dev/null 2>&1 &", Wait: time.Hour}
-		_, dir := submit(t, srv.Client(), job, api.UserEvent{NodeFilter: node})
-		await(t, srv.Client(), dir, has(node+"/exit"))
-	}
 	srv.Kill("web-1")
-	if witnesses["web-1"].ended(t, 10*time.Millisecond) {
-		t.Error("the process ended with the agent")
-	}
+	onWeb1.expectRunning("the child after Kill")
+
 	srv.KillControlGroup("web-1")
-	if !witnesses["web-1"].ended(t, 10*time.Second) {
-		t.Error("the process goes on")
-	}
-	if witnesses["web-2"].ended(t, 10*time.Millisecond) {
-		t.Error("a process of another node ended")
-	}
+	onWeb1.expectExited("the child after KillControlGroup")
+	onWeb2.expectRunning("the child on another node")
 }
 
-// An agent whose session has ended writes nothing more, but leaves its command
-// alone.
-func TestCommandOutlivesSession(t *testing.T) {
-	w := newWitness(t)
-	srv := NewServer(Node("web-1"))
-	defer srv.Close()
-	job := spec{Command: "exec 3>" + w.path + "; while :; do head -c 4096 /dev/zero; sleep 0.01; done", Wait: 10 * time.Millisecond}
-	session, dir := submit(t, srv.Client(), job, api.UserEvent{})
-	await(t, srv.Client(), dir, func(keys map[string]string) bool { return output(keys) != "" }) // and not only heartbeats
-	srv.DestroySession(session)
-	if w.ended(t, 300*time.Millisecond) {
-		t.Error("the command ended with the session")
-	}
-	if keys := srv.Keys(""); len(keys) > 0 {
-		t.Errorf("keys after the session: %q", keys)
-	}
+func TestAgentSurvivesSIGHUPToItsProcessGroup(t *testing.T) {
+	srv := startServer(t, Node("web-1"))
+	submitJob(t, srv, allNodes, shellJob("trap '' HUP; kill -HUP 0")).expectExit("web-1", "0")
 }
 
-func TestCommandEndsWithContext(t *testing.T) {
-	srv := NewServer(Node("web-1", Run(func(ctx context.Context, j *Job) int {
-		ctx, cancel := context.WithTimeout(ctx, 10*time.Millisecond)
-		defer cancel()
-		return RunCommand(ctx, j)
-	})))
-	defer srv.Close()
-	_, dir := submit(t, srv.Client(), spec{Command: "sleep 300 & sleep 300", Wait: time.Hour}, api.UserEvent{})
-	keys := await(t, srv.Client(), dir, has("web-1/exit"))
-	if got := keys["web-1/exit"]; got != strconv.Itoa(-1) {
-		t.Errorf("exit is %s, want -1", got)
+func TestSIGTERMToProcessGroupKillsAgentAndOtherCommands(t *testing.T) {
+	srv := startServer(t, Node("consul"), Node("web-1"), Node("web-2"))
+	startCommand := func(node string) processWatcher {
+		w := newProcessWatcher(t)
+		submitJob(t, srv, node, shellJob(w.watch(fillChunk+"; sleep 300"))).waitForFirstChunk(node)
+		return w
 	}
-}
+	onWeb1 := startCommand("web-1")
+	onWeb2 := startCommand("web-2")
 
-// Each node has a TMPDIR of its own. A script must not fail because another process
-// inherited its open file (text file busy).
-func TestManyScripts(t *testing.T) {
-	var opts []Option
-	for i := range 50 {
-		opts = append(opts, Node(strconv.Itoa(i)))
+	session, _, err := srv.Client().Session().Create(&api.SessionEntry{Node: "web-1"}, nil)
+	if err != nil {
+		t.Fatalf("create a session on web-1: %v", err)
 	}
-	srv := NewServer(opts...)
-	defer srv.Close()
-	_, dir := submit(t, srv.Client(), spec{Script: []byte(`mkdir "$TMPDIR/mine" && exit 7`), Wait: time.Hour}, api.UserEvent{})
-	for i := range opts {
-		key := strconv.Itoa(i) + "/exit"
-		if exit := await(t, srv.Client(), dir, has(key))[key]; exit != "7" {
-			t.Errorf("%s is %s", key, exit)
-		}
+
+	// The command survives its own signal. The agent notices at its next write.
+	job := submitJob(t, srv, "web-1", shellJob("trap '' TERM; kill 0; "+fillChunk+"; sleep 300"))
+	waitForHealth(t, srv, "web-1", api.HealthCritical)
+
+	onWeb1.expectExited("the node's other command")
+	onWeb2.expectRunning("the command on another node")
+	if slices.Contains(srv.Sessions(), session) {
+		t.Error("the node's session still exists, want it destroyed")
 	}
+	wantKeys := []string{job.folder + "web-1/ack"}
+	if got := srv.Keys(job.folder + "web-1/"); !slices.Equal(got, wantKeys) {
+		t.Errorf("keys of the agent: got %q, want %q", got, wantKeys)
+	}
+
+	// The new agent has a new process group.
+	srv.Start("web-1")
+	submitJob(t, srv, "web-1", shellJob("exit 3")).expectExit("web-1", "3")
+	waitForHealth(t, srv, "web-1", api.HealthPassing)
+
+	// A command without output kills it, too.
+	submitJob(t, srv, "web-1", shellJob("kill 0"))
+	waitForHealth(t, srv, "web-1", api.HealthCritical)
 }

@@ -1,145 +1,101 @@
 package exectest
 
 import (
-	"encoding/json"
-	"fmt"
-	"io"
-	"net/http"
-	"os"
-	"regexp"
-	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/consulexec/consulexec/test/devcluster"
 )
 
-// TestConformance sends the same requests to exectest and to a real agent. If
-// only the agent passes a table, exectest is wrong.
+// TestConformance sends the same requests to exectest and to a real agent. If only the
+// agent passes a check, exectest is wrong.
 func TestConformance(t *testing.T) {
 	t.Run("exectest", func(t *testing.T) {
-		srv := catalogServer()
-		defer srv.Close()
-		conform(t, consul{url: srv.URL}, func(node string) error { srv.Kill(node); return nil })
-	})
-	t.Run("consul", func(t *testing.T) {
-		if testing.Short() {
-			t.Skip("needs a real Consul, which -short leaves out")
+		srv := startConformanceServer(t)
+		kill := func(node string) error {
+			srv.Kill(node)
+			return nil
 		}
-		agents := devcluster.Start(t, devcluster.Config{Nodes: []devcluster.Node{
-			{Name: "web-1", Server: true, Services: []devcluster.Service{{Name: "web", Tags: []string{"v1"}}, {ID: "api-1", Name: "api"}}},
-			{Name: "old", Services: []devcluster.Service{{Name: "web"}}},
-		}})
-		c := consul{T: t, url: "http://" + agents.Address("web-1")}
-		c.other = c.ask("GET agent/self#Config.Version") != version
-		c.says(`PUT catalog/register {"Node":"db","Address":"127.0.0.9","Service":{"Service":"postgres"}}`, "true")
-		conform(t, c, agents.Kill)
+		runConformanceSuite(newAPITester(t, srv.URL), kill)
+	})
+
+	t.Run("consul", func(t *testing.T) {
+		agents := startRealAgents(t,
+			devcluster.Node{Name: "web-1", Server: true, Services: []devcluster.Service{
+				{Name: "web", Tags: []string{"v1"}},
+				{ID: "api-1", Name: "api"},
+			}},
+			devcluster.Node{Name: "old", Services: []devcluster.Service{{Name: "web"}}},
+		)
+		c := newAPITester(t, "http://"+agents.Address("web-1"))
+		c.isOtherVersion = c.send("GET agent/self#Config.Version") != version
+
+		const externalNode = `{"Node":"db","Address":"127.0.0.9","Service":{"Service":"postgres"}}`
+		c.expect("PUT catalog/register "+externalNode, "true")
+
+		runConformanceSuite(c, agents.Kill)
 	})
 }
 
-// catalogServer has the nodes that TestConformance gives to real agents.
-func catalogServer() *Server {
-	return NewServer(
+// startConformanceServer starts a cluster with the same nodes as the real cluster of
+// TestConformance.
+func startConformanceServer(t *testing.T) *Server {
+	return startServer(t,
 		Node("web-1", WithService("web", "v1"), WithNamedService("api-1", "api")),
 		Node("old", WithService("web")),
 		Node("db", External(), WithService("postgres")),
 	)
 }
 
-func conform(t *testing.T, c consul, kill func(node string) error) {
-	run := func(name string, table func(consul)) {
-		t.Run(name, func(t *testing.T) {
-			c.T, c.values = t, make(map[string]string)
-			table(c)
-			c.says("DELETE kv/?recurse", "true")
+// startRealAgents starts a real cluster, or skips the test under -short.
+func startRealAgents(t *testing.T, nodes ...devcluster.Node) *devcluster.Cluster {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("needs a real Consul, which -short leaves out")
+	}
+	return devcluster.Start(t, devcluster.Config{Nodes: nodes})
+}
+
+// runConformanceSuite runs each part of the suite as a subtest. Each one starts with an
+// empty KV store and no sessions. kill kills the agent of a node.
+func runConformanceSuite(c apiTester, kill func(node string) error) {
+	run := func(name string, part func(apiTester)) {
+		c.run(name, func(c apiTester) {
+			part(c)
+			deleteKeysAndSessions(c)
+			clear(c.saved)
 		})
 	}
-	run("Keys", conformKeys)
-	run("Sessions", conformSessions)
-	run("Writes", conformWrites)
-	run("Blocking", conformBlocking)
-	run("Transactions", conformTransactions)
-	run("Events", conformEvents)
-	run("Catalog", func(c consul) { conformCatalog(c, kill) })
+
+	run("keys are listed by prefix", conformKeyListings)
+	run("single keys are read", conformKeyReads)
+	run("invalid KV requests are refused", conformInvalidKVRequests)
+	run("conditional writes and locks", conformConditionalWrites)
+	run("blocking queries end on a change", conformBlockingQueries)
+	run("sessions are created and destroyed", conformSessionLifecycle)
+	run("invalid session requests are refused", conformInvalidSessionRequests)
+	run("transactions read keys", conformTxnReads)
+	run("transactions write keys", conformTxnWrites)
+	run("failed transactions name their errors", conformTxnErrors)
+	run("invalid transactions are refused", conformInvalidTxns)
+	run("invalid events are refused", conformInvalidEvents)
+	run("events are limited by their size in gossip", conformEventSize)
+	run("a killed agent loses sessions with checks", func(c apiTester) { conformKill(c, kill) })
+
+	// From here on, the agent of the node "old" is down.
+	run("the catalog lists nodes and services", conformCatalog)
+	run("health checks are listed", conformHealth)
+	run("the status names the leader", conformStatus)
 }
 
-// A consul is the HTTP API of exectest or of a real agent.
-type consul struct {
-	*testing.T
-	url    string
-	other  bool              // its version is not the one that exectest follows
-	values map[string]string // for $name in requests and answers
-}
+// deleteKeysAndSessions removes what a part of the suite has created.
+func deleteKeysAndSessions(c apiTester) {
+	c.t.Helper()
+	c.expect("DELETE kv/?recurse", "true")
 
-// let gives a name to an answer.
-func (c consul) let(name, request string) { c.values[name] = c.ask(request) }
-
-func (c consul) expand(text string) string {
-	return os.Expand(text, func(name string) string { return c.values[name] })
-}
-
-// says checks an answer. In want, "…" stands for any text. Other versions of Consul
-// may say one of the older texts instead.
-func (c consul) says(request, want string, older ...string) {
-	c.Helper()
-	got := c.ask(request)
-	is := func(want string) bool {
-		return regexp.MustCompile("(?s)^" + strings.ReplaceAll(regexp.QuoteMeta(c.expand(want)), "…", ".*") + "$").MatchString(got)
-	}
-	if !is(want) && !(c.other && slices.ContainsFunc(older, is)) {
-		c.Errorf("%.200s\n got %.500s\nwant %s", request, got, c.expand(want))
-	}
-}
-
-// ask sends a request of the form "METHOD path#fields body". It returns the status
-// unless that is 200, and then these fields of the answer, or all of its text. If
-// the field is a header, it returns only that.
-func (c consul) ask(request string) string {
-	c.Helper()
-	method, rest, _ := strings.Cut(c.expand(request), " ")
-	path, body, _ := strings.Cut(rest, " ")
-	r, err := http.NewRequest(method, c.url+"/v1/"+path, strings.NewReader(body))
-	if err != nil {
-		return err.Error()
-	}
-	answer, err := (&http.Client{Timeout: 2 * time.Minute}).Do(r)
-	if err != nil {
-		return err.Error()
-	}
-	defer answer.Body.Close()
-	text, err := io.ReadAll(answer.Body)
-	var document any
-	switch fields := r.URL.Fragment; {
-	case err != nil:
-		return err.Error()
-	case strings.HasPrefix(fields, "X-"):
-		return answer.Header.Get(fields)
-	case fields != "" && json.Unmarshal(text, &document) == nil:
-		text = []byte(pick(document, fields))
-	}
-	return strings.TrimSpace(strings.TrimPrefix(fmt.Sprintf("%d %s", answer.StatusCode, text), "200"))
-}
-
-// pick returns fields of a document, or of each element of a list. "A.B,C" means
-// the fields B and C of the field A.
-func pick(document any, fields string) string {
-	var parts []string
-	switch document := document.(type) {
-	case []any:
-		for _, element := range document {
-			parts = append(parts, pick(element, fields))
-		}
-		return strings.Join(parts, "; ")
-	case map[string]any:
-		if outer, inner, ok := strings.Cut(fields, "."); ok {
-			return pick(document[outer], inner)
-		}
-		for field := range strings.SplitSeq(fields, ",") {
-			if value := document[field]; value != nil {
-				parts = append(parts, fmt.Sprint(value))
-			}
+	for id := range strings.SplitSeq(c.send("GET session/list#ID"), "; ") {
+		if id != "" {
+			c.expect("PUT session/destroy/"+id, "true")
 		}
 	}
-	return strings.Join(parts, " ")
 }

@@ -3,8 +3,10 @@ package exectest
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net"
+	"slices"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -13,94 +15,176 @@ import (
 	"github.com/hashicorp/consul/api"
 )
 
-func TestFaults(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		for _, test := range []struct {
-			name    string
-			fault   Fault
-			wantErr func(error) bool
-			stored  bool
-			elapsed time.Duration
-		}{
-			{"none", Fault{Match: Path("GET", "/v1/")}, func(err error) bool { return err == nil }, true, 0},
-			{"status", Fault{Do: Respond(503, "busy")}, func(err error) bool { return isStatus(err, 503, "busy") }, false, 0},
-			{"denied", Fault{Do: Denied}, func(err error) bool { return isStatus(err, 403, "Permission denied") }, false, 0},
-			{"delay", Fault{Delay: 3 * time.Second}, func(err error) bool { return err == nil }, true, 3 * time.Second},
-			{"refused", Fault{Do: Refuse}, isRefused, false, 0},
-			{"dropped", Fault{Do: Drop}, func(err error) bool { return errors.Is(err, io.EOF) }, true, 0},
-			{"late and dropped", Fault{Delay: time.Second, Do: Drop}, func(err error) bool { return errors.Is(err, io.EOF) }, true, time.Second},
-			{"hanging", Fault{Do: Hang}, func(err error) bool { return errors.Is(err, context.DeadlineExceeded) }, false, 10 * time.Second},
-			{"too late", Fault{Delay: time.Hour}, func(err error) bool { return errors.Is(err, context.DeadlineExceeded) }, false, 10 * time.Second},
-		} {
-			srv := NewServer()
+// An errorMatcher describes the error that a test wants.
+type errorMatcher struct {
+	description string
+	matches     func(error) bool
+}
+
+// errorIs matches target and errors that wrap it. If target is nil, it matches success.
+func errorIs(target error) errorMatcher {
+	return errorMatcher{
+		description: fmt.Sprint(target),
+		matches:     func(err error) bool { return errors.Is(err, target) },
+	}
+}
+
+// statusError matches a response with the status, and a body that contains text.
+func statusError(status int, text string) errorMatcher {
+	return errorMatcher{
+		description: fmt.Sprintf("status %d with %q", status, text),
+		matches:     func(err error) bool { return isStatusError(err, status, text) },
+	}
+}
+
+// isConnectionRefused reports whether err says that a request was never sent.
+func isConnectionRefused(err error) bool {
+	var opErr *net.OpError
+	return errors.As(err, &opErr) && opErr.Op == "dial" && errors.Is(err, syscall.ECONNREFUSED)
+}
+
+func TestFaultDecidesResponseAndEffectOfWrite(t *testing.T) {
+	const clientTimeout = 10 * time.Second
+
+	tests := []struct {
+		name        string
+		fault       Fault
+		wantErr     errorMatcher
+		wantStored  bool
+		wantElapsed time.Duration
+	}{
+		{
+			name:       "fault does not match",
+			fault:      Fault{Match: Path("GET", "/v1/")},
+			wantErr:    errorIs(nil),
+			wantStored: true,
+		},
+		{
+			name:    "Respond",
+			fault:   Fault{Do: Respond(503, "busy")},
+			wantErr: statusError(503, "busy"),
+		},
+		{
+			name:    "Denied",
+			fault:   Fault{Do: Denied},
+			wantErr: statusError(403, "Permission denied"),
+		},
+		{
+			name:        "Delay",
+			fault:       Fault{Delay: 3 * time.Second},
+			wantErr:     errorIs(nil),
+			wantStored:  true,
+			wantElapsed: 3 * time.Second,
+		},
+		{
+			name:    "Refuse",
+			fault:   Fault{Do: Refuse},
+			wantErr: errorMatcher{description: "a refused connection", matches: isConnectionRefused},
+		},
+		{
+			name:       "Drop",
+			fault:      Fault{Do: Drop},
+			wantErr:    errorIs(io.EOF),
+			wantStored: true,
+		},
+		{
+			name:        "Delay and Drop",
+			fault:       Fault{Delay: time.Second, Do: Drop},
+			wantErr:     errorIs(io.EOF),
+			wantStored:  true,
+			wantElapsed: time.Second,
+		},
+		{
+			name:        "Hang",
+			fault:       Fault{Do: Hang},
+			wantErr:     errorIs(context.DeadlineExceeded),
+			wantElapsed: clientTimeout,
+		},
+		{
+			name:        "Delay beyond the client's timeout",
+			fault:       Fault{Delay: time.Hour},
+			wantErr:     errorIs(context.DeadlineExceeded),
+			wantElapsed: clientTimeout,
+		},
+	}
+	for _, test := range tests {
+		runInBubble(t, test.name, func(t *testing.T) {
+			srv := startServer(t)
 			srv.Fault(test.fault)
-			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+			ctx, cancel := context.WithTimeout(t.Context(), clientTimeout)
+			defer cancel()
+
 			start := time.Now()
-			_, err := srv.Client().KV().Put(&api.KVPair{Key: "a"}, (&api.WriteOptions{}).WithContext(ctx))
-			if elapsed := time.Since(start); !test.wantErr(err) || elapsed != test.elapsed {
-				t.Errorf("%s: %v after %v, want %v", test.name, err, elapsed, test.elapsed)
-			}
-			if stored := len(srv.Keys("a")) == 1; stored != test.stored {
-				t.Errorf("%s: stored is %v, want %v", test.name, stored, test.stored)
-			}
-			cancel()
-			srv.Close()
-		}
-	})
-}
+			_, err := srv.Client().KV().Put(&api.KVPair{Key: "a"}, new(api.WriteOptions).WithContext(ctx))
 
-// isRefused reports whether the connection was refused, so that the request was
-// not sent.
-func isRefused(err error) bool {
-	var op *net.OpError
-	return errors.As(err, &op) && op.Op == "dial" && errors.Is(err, syscall.ECONNREFUSED)
-}
-
-func TestFaultsOverHTTP(t *testing.T) {
-	srv := NewServer()
-	defer srv.Close()
-	client, err := api.NewClient(&api.Config{Address: srv.URL})
-	if err != nil {
-		t.Fatal(err)
+			if !test.wantErr.matches(err) {
+				t.Errorf("error: got %v, want %s", err, test.wantErr.description)
+			}
+			if got := time.Since(start); got != test.wantElapsed {
+				t.Errorf("duration: got %v, want %v", got, test.wantElapsed)
+			}
+			if got := len(srv.Keys("a")) == 1; got != test.wantStored {
+				t.Errorf("key is stored: got %v, want %v", got, test.wantStored)
+			}
+		})
 	}
-	for name, do := range map[string]Action{"refused": Refuse, "dropped": Drop} {
-		srv.Fault(Fault{Times: 1, Do: do})
-		if _, err := client.KV().Put(&api.KVPair{Key: name}, nil); !errors.Is(err, io.EOF) {
-			t.Errorf("%s: %v", name, err)
+}
+
+func TestRefuseAndDropCloseSocketWithoutResponse(t *testing.T) {
+	srv := startServer(t)
+	kv := newSocketClient(t, srv).KV()
+
+	for key, action := range map[string]Action{"refused": Refuse, "dropped": Drop} {
+		srv.Fault(Fault{Times: 1, Do: action})
+		if _, err := kv.Put(&api.KVPair{Key: key}, nil); !errors.Is(err, io.EOF) {
+			t.Errorf("%s: got error %v, want EOF", key, err)
 		}
 	}
-	if keys := srv.Keys(""); len(keys) != 1 || keys[0] != "dropped" {
-		t.Errorf("stored keys are %q, want only \"dropped\"", keys)
+
+	want := []string{"dropped"}
+	if got := srv.Keys(""); !slices.Equal(got, want) {
+		t.Errorf("stored keys: got %q, want %q", got, want)
 	}
 }
 
-func TestFaultTimes(t *testing.T) {
-	srv := NewServer()
-	defer srv.Close()
-	c := consul{T: t, url: srv.URL}
+func TestFaultTimesCountsOnlyMatchingRequests(t *testing.T) {
+	srv := startServer(t)
+	c := newAPITester(t, srv.URL)
 	srv.Fault(Fault{Match: Path("PUT", "/v1/kv/"), Times: 2, Do: Respond(500, "busy")})
-	c.says("GET kv/a", "404")
-	for _, want := range []string{"500 busy", "500 busy", "true"} {
-		c.says("PUT kv/a", want)
-	}
-	remove := srv.Fault(Fault{Do: FilteredByACLs})
-	c.says("GET catalog/nodes", "[]")
-	c.says("GET catalog/nodes#X-Consul-Results-Filtered-By-ACLs", "true")
-	remove()
-	remove()
-	c.says("GET catalog/nodes#Node", "localhost")
+
+	c.expect("GET kv/a", "404")
+	c.expect("PUT kv/a", "500 busy")
+	c.expect("PUT kv/a", "500 busy")
+	c.expect("PUT kv/a", "true")
 }
 
-func TestFaultsNest(t *testing.T) {
+func TestFilteredByACLsHidesListUntilRemoved(t *testing.T) {
+	srv := startServer(t)
+	c := newAPITester(t, srv.URL)
+
+	remove := srv.Fault(Fault{Do: FilteredByACLs})
+	c.expect("GET catalog/nodes", "[]")
+	c.expect("GET catalog/nodes#X-Consul-Results-Filtered-By-ACLs", "true")
+
+	remove()
+	remove() // does nothing
+	c.expect("GET catalog/nodes#Node", "localhost")
+}
+
+func TestOlderFaultPassesRequestToNewerOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		srv := NewServer()
-		defer srv.Close()
+		srv := startServer(t)
 		srv.Fault(Fault{Delay: time.Second})
-		srv.Fault(Fault{Delay: time.Second, Do: Respond(500, "inner")})
+		srv.Fault(Fault{Delay: time.Second, Do: Respond(500, "newer")})
+
 		start := time.Now()
 		_, err := srv.Client().KV().Put(&api.KVPair{Key: "a"}, nil)
-		if !isStatus(err, 500, "inner") || time.Since(start) != 2*time.Second {
-			t.Errorf("%v after %v", err, time.Since(start))
+
+		if !isStatusError(err, 500, "newer") {
+			t.Errorf("error: got %v, want the response of the newer fault", err)
+		}
+		if got := time.Since(start); got != 2*time.Second {
+			t.Errorf("duration: got %v, want 2s, the sum of both delays", got)
 		}
 	})
 }

@@ -1,5 +1,8 @@
 package exectest
 
+// The conformance tests in test/integration check what filter expressions select, and
+// do so on real Consul, too.
+
 import (
 	"reflect"
 	"slices"
@@ -10,40 +13,64 @@ import (
 	"github.com/hashicorp/go-bexpr"
 )
 
-// TestFilter selects by each field that expressions can name, as a nil pointer on
-// the way to one makes go-bexpr panic. The conformance tests check what expressions
-// select, on real Consul, too.
-func TestFilter(t *testing.T) {
-	srv := catalogServer()
-	defer srv.Close()
-	for path, item := range map[string]reflect.Type{
-		"/v1/catalog/nodes":             reflect.TypeFor[api.Node](),
-		"/v1/catalog/service/web":       reflect.TypeFor[api.CatalogService](),
-		"/v1/catalog/node-services/old": reflect.TypeFor[api.AgentService](),
-		"/v1/health/service/web":        reflect.TypeFor[api.ServiceEntry](),
-		"/v1/health/node/old":           reflect.TypeFor[api.HealthCheck](),
-	} {
-		filter := func(expression string) error {
-			_, err := srv.Client().Raw().Query(path, new(any), &api.QueryOptions{Filter: expression})
-			return err
-		}
-		fields, err := selectable{}.GetFieldConfigurations(item)
+// filterableLists maps the paths that take a filter expression to the types of their
+// items. The names are those of startConformanceServer.
+var filterableLists = map[string]reflect.Type{
+	"/v1/catalog/nodes":             reflect.TypeFor[api.Node](),
+	"/v1/catalog/service/web":       reflect.TypeFor[api.CatalogService](),
+	"/v1/catalog/node-services/old": reflect.TypeFor[api.AgentService](),
+	"/v1/health/service/web":        reflect.TypeFor[api.ServiceEntry](),
+	"/v1/health/node/old":           reflect.TypeFor[api.HealthCheck](),
+}
+
+// queryWithFilter requests a list with a filter expression, and discards the result.
+func queryWithFilter(srv *Server, path, expression string) error {
+	_, err := srv.Client().Raw().Query(path, new(any), &api.QueryOptions{Filter: expression})
+	return err
+}
+
+// A nil pointer on the way to a field would make go-bexpr panic.
+func TestFilterCanSelectEveryField(t *testing.T) {
+	srv := startConformanceServer(t)
+
+	for path, itemType := range filterableLists {
+		fields, err := selectable{}.GetFieldConfigurations(itemType)
 		if err != nil || len(fields) == 0 {
-			t.Errorf("%s: fields %v, %v", path, fields, err)
+			t.Errorf("%s: got %d fields and error %v, want some fields", path, len(fields), err)
 		}
-		fields.Walk(func(names bexpr.FieldPath, field *bexpr.FieldConfiguration) bool {
-			expression := strings.ReplaceAll(names.String(), "<any>", "lan") + " == 0"
-			if slices.Contains(field.SupportedOperations, bexpr.MatchIsEmpty) {
-				expression = strings.Replace(expression, "== 0", "is empty", 1)
-			}
-			if err := filter(expression); err != nil && field.SupportedOperations != nil {
-				t.Errorf("%s by %s: %v", path, expression, err)
+
+		fields.Walk(func(fieldPath bexpr.FieldPath, field *bexpr.FieldConfiguration) bool {
+			expression := expressionFor(fieldPath, field)
+			err := queryWithFilter(srv, path, expression)
+
+			// A struct supports no operation; only its fields do.
+			if err != nil && field.SupportedOperations != nil {
+				t.Errorf("%s with filter %q: got error %v, want none", path, expression, err)
 			}
 			return true
 		})
-		for _, expression := range []string{"CreateIndex == 1", "Node.CreateIndex == 1", "Locality.Region == x", "Node =="} {
-			if err := filter(expression); !isStatus(err, 500, "Failed to create boolean expression evaluator: ") {
-				t.Errorf("%s by %s: %v", path, expression, err)
+	}
+}
+
+// expressionFor returns a filter expression that reads a field.
+func expressionFor(path bexpr.FieldPath, field *bexpr.FieldConfiguration) string {
+	selector := strings.ReplaceAll(path.String(), "<any>", "lan") // <any> is a map's key
+	if slices.Contains(field.SupportedOperations, bexpr.MatchIsEmpty) {
+		return selector + " is empty"
+	}
+	return selector + " == 0"
+}
+
+func TestFilterRefusesHiddenFieldsAndBadSyntax(t *testing.T) {
+	srv := startConformanceServer(t)
+	expressions := []string{"CreateIndex == 1", "Node.CreateIndex == 1", "Locality.Region == x", "Node =="}
+	const want = "Failed to create boolean expression evaluator: "
+
+	for path := range filterableLists {
+		for _, expression := range expressions {
+			if err := queryWithFilter(srv, path, expression); !isStatusError(err, 500, want) {
+				t.Errorf("%s with filter %q: got error %v, want status 500 with %q",
+					path, expression, err, want)
 			}
 		}
 	}

@@ -9,8 +9,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/hashicorp/consul/api"
-
 	"github.com/consulexec/consulexec/internal/runner"
 )
 
@@ -24,9 +22,7 @@ func receivedJob(t *testing.T, job runner.Job) *Job {
 	})))
 	defer srv.Close()
 
-	document := spec{Command: job.Command, Args: job.Args, Script: job.Script, Wait: time.Hour}
-	_, dir := submit(t, srv.Client(), document, api.UserEvent{})
-	await(t, srv.Client(), dir, has("web-1/exit"))
+	submitJob(t, srv, allNodes, specOf(job)).waitForExit("web-1")
 	return received
 }
 
@@ -38,18 +34,23 @@ func TestHandlerGetsTheCallersCommand(t *testing.T) {
 	env := map[string]string{"A": "it's\n'", "B": "", "C": "unset A\nexport A='x'\n"}
 
 	for name, want := range map[string]runner.Spec{
-		"its own set":           {Command: "set -- 'a' b; x"},
-		"arguments":             {Command: "x", Args: []string{`\'"`, "a'\n'\\"}},
-		"shell":                 {Command: "uptime", Shell: "bash"},
-		"shell and arguments":   {Command: "a", Args: []string{"", "b"}, Shell: "bash"},
-		"shell and time limit":  {Command: "a", Args: []string{"b"}, Shell: "bash", Timeout: time.Minute},
-		"script":                {Command: script},
-		"script and arguments":  {Command: script, Args: []string{"", "-x", "\xff"}},
-		"long command":          {Command: "echo " + long},
-		"longest argument":      {Command: "echo", Args: []string{long, "it's"}, Env: env},
-		"too long an argument":  {Command: "echo", Args: []string{long + "x", "it's"}, Env: env},
-		"input and environment": {Command: script, Args: []string{"'"}, Stdin: []byte("in\x00put\n"), Env: env},
-		"retained output":       {Command: "x", Stdin: []byte("in"), RetainOutput: true, Retention: time.Hour},
+		"its own set":          {Command: "set -- 'a' b; x"},
+		"arguments":            {Command: "x", Args: []string{`\'"`, "a'\n'\\"}},
+		"shell":                {Command: "uptime", Shell: "bash"},
+		"shell and arguments":  {Command: "a", Args: []string{"", "b"}, Shell: "bash"},
+		"shell and time limit": {Command: "a", Args: []string{"b"}, Shell: "bash", Timeout: time.Minute},
+		"script":               {Command: script},
+		"script and arguments": {Command: script, Args: []string{"", "-x", "\xff"}},
+		"long command":         {Command: "echo " + long},
+		"longest argument":     {Command: "echo", Args: []string{long, "it's"}, Env: env},
+		"too long an argument": {Command: "echo", Args: []string{long + "x", "it's"}, Env: env},
+		"input and environment": {
+			Command: script,
+			Args:    []string{"'"},
+			Stdin:   []byte("in\x00put\n"),
+			Env:     env,
+		},
+		"retained output": {Command: "x", Stdin: []byte("in"), RetainOutput: true, Retention: time.Hour},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -57,11 +58,13 @@ func TestHandlerGetsTheCallersCommand(t *testing.T) {
 				got := receivedJob(t, want.Job(newID(), "1"))
 
 				if got.Command != want.Command || !slices.Equal(got.Args, want.Args) || got.Script != nil {
-					t.Errorf("got command %.200q, arguments %.200q and script %.200q; want %.200q, %.200q and none",
+					t.Errorf("got command %.200q, arguments %.200q and script %.200q;\n"+
+						"want %.200q, %.200q and none",
 						got.Command, got.Args, got.Script, want.Command, want.Args)
 				}
 				if !maps.Equal(got.Env, want.Env) || string(got.Stdin) != string(want.Stdin) {
-					t.Errorf("got environment %q and input %q, want %q and %q", got.Env, got.Stdin, want.Env, want.Stdin)
+					t.Errorf("got environment %q and input %q, want %q and %q",
+						got.Env, got.Stdin, want.Env, want.Stdin)
 				}
 				if got.Timeout != want.Timeout {
 					t.Errorf("got time limit %v, want %v", got.Timeout, want.Timeout)
@@ -76,7 +79,8 @@ func TestHandlerGetsAnotherProgramsJobUnchanged(t *testing.T) {
 		for _, want := range []runner.Job{{Script: []byte("x")}, {Args: []string{"echo", "x"}}} {
 			got := receivedJob(t, want)
 			if string(got.Script) != string(want.Script) || !slices.Equal(got.Args, want.Args) {
-				t.Errorf("got script %q and arguments %q, want %q and %q", got.Script, got.Args, want.Script, want.Args)
+				t.Errorf("got script %q and arguments %q, want %q and %q",
+					got.Script, got.Args, want.Script, want.Args)
 			}
 		}
 	})

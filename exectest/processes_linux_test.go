@@ -2,148 +2,171 @@ package exectest
 
 import (
 	"context"
-	"os"
+	"fmt"
 	"os/exec"
 	"strings"
 	"testing"
-	"time"
-
-	"github.com/hashicorp/consul/api"
 )
 
-// inSession returns a shell command that runs in a session of its own. It opens
-// the witness's FIFO, writes a chunk of output and does the rest.
-func inSession(w witness, rest string) string {
-	return "setsid sh -c 'exec 3>" + w.path + "; head -c 4096 /dev/zero; " + rest + "; true'"
+// sleepDetached is a shell program that lets go of the job's output, so that the job
+// can finish, and keeps running.
+const sleepDetached = "exec >/dev/null 2>&1; sleep 300"
+
+// inNewSession returns a shell command that runs program in a session of its own,
+// watched by w. It prints a chunk first.
+func inNewSession(w processWatcher, program string) string {
+	// The final command keeps the shell from replacing itself with the program.
+	return "setsid sh -c '" + w.watch(fillChunk+"; "+program+"; true") + "'"
 }
 
-func needSetsid(t *testing.T) {
+func requireSetsid(t *testing.T) {
 	t.Helper()
 	if _, err := exec.LookPath("setsid"); err != nil {
 		t.Skip(err)
 	}
 }
 
-// TestSetsid runs setsid in place of the shell. It forks if the command leads
-// its process group, and then the command ends at once.
-func TestSetsid(t *testing.T) {
-	needSetsid(t)
-	srv := NewServer(Node("web-1"))
-	defer srv.Close()
-	_, dir := submit(t, srv.Client(), spec{Command: "exec setsid sh -c 'exit 7'", Wait: time.Hour}, api.UserEvent{})
-	if exit := await(t, srv.Client(), dir, has("web-1/exit"))["web-1/exit"]; exit != "7" {
-		t.Errorf("exit is %s, want 7", exit)
-	}
+// If a command led its process group, setsid would fork and exit with 0 at once.
+func TestCommandIsNotProcessGroupLeader(t *testing.T) {
+	requireSetsid(t)
+	srv := startServer(t, Node("web-1"))
+
+	submitJob(t, srv, allNodes, shellJob("exec setsid sh -c 'exit 7'")).expectExit("web-1", "7")
 }
 
-func TestCloseKillsStrays(t *testing.T) {
-	needSetsid(t)
-	const sleep, quietly = "sleep 300", "exec >/dev/null 2>&1; sleep 300"
-	for _, test := range []struct {
-		name, before, rest, after string
-		exits                     bool
+func TestCloseKillsProcessesInOtherSessions(t *testing.T) {
+	requireSetsid(t)
+
+	tests := []struct {
+		name         string
+		command      string // %s is the command that starts the session
+		program      string // runs in the session
+		commandExits bool
 	}{
-		{name: "foreground", rest: sleep, after: "; true"},
-		{name: "in place of the shell", before: "exec ", rest: sleep},
-		{name: "foreground without the output", rest: quietly, after: "; true"},
-		{name: "background", rest: sleep, after: " &"},
-		{name: "left behind", rest: quietly, after: " &", exits: true},
-		{name: "left behind, cleans up later", before: "mkdir $TMPDIR/a;", rest: quietly + "; rmdir $TMPDIR/a", after: " &", exits: true},
-		{name: "stopped", before: "env -i TMPDIR=$TMPDIR PATH=$PATH ", rest: "exec >/dev/null 2>&1; kill -STOP $$", after: " &", exits: true},
-		{name: "left behind, other TMPDIR", before: "export TMPDIR=/;", rest: quietly, after: " &", exits: true},
-		{name: "foreground, other TMPDIR", before: "export TMPDIR=/;", rest: sleep, after: "; true"},
-	} {
+		{
+			name:    "in the foreground",
+			command: "%s; true",
+			program: "sleep 300",
+		},
+		{
+			name:    "in place of the shell",
+			command: "exec %s",
+			program: "sleep 300",
+		},
+		{
+			name:    "in the foreground, without the output",
+			command: "%s; true",
+			program: sleepDetached,
+		},
+		{
+			name:    "in the foreground, with another TMPDIR",
+			command: "export TMPDIR=/; %s; true",
+			program: "sleep 300",
+		},
+		{
+			name:    "in the background",
+			command: "%s &",
+			program: "sleep 300",
+		},
+		{
+			name:         "daemon",
+			command:      "%s &",
+			program:      sleepDetached,
+			commandExits: true,
+		},
+		{
+			name:         "daemon that has files to remove",
+			command:      "mkdir $TMPDIR/a; %s &",
+			program:      sleepDetached + "; rmdir $TMPDIR/a",
+			commandExits: true,
+		},
+		{
+			name:         "stopped daemon that is marked only by TMPDIR",
+			command:      "env -i TMPDIR=$TMPDIR PATH=$PATH %s &",
+			program:      "exec >/dev/null 2>&1; kill -STOP $$",
+			commandExits: true,
+		},
+		{
+			name:         "daemon with another TMPDIR",
+			command:      "export TMPDIR=/; %s &",
+			program:      sleepDetached,
+			commandExits: true,
+		},
+	}
+	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			w := newWitness(t)
-			t.Setenv("TMPDIR", t.TempDir())
-			srv := NewServer(Node("web-1"))
-			defer srv.Close()
-			command := test.before + inSession(w, test.rest) + test.after
-			_, dir := submit(t, srv.Client(), spec{Command: command, Wait: time.Hour}, api.UserEvent{})
-			await(t, srv.Client(), dir, has("web-1/out/00000"))
-			if test.exits {
-				await(t, srv.Client(), dir, has("web-1/exit"))
-			}
-			if w.ended(t, 10*time.Millisecond) {
-				t.Fatal("the process ended before Close")
-			}
-			srv.Close()
-			if !w.ended(t, 10*time.Second) {
-				t.Error("a process outlived Close")
-			}
-			if files, err := os.ReadDir(os.Getenv("TMPDIR")); err != nil || len(files) > 0 {
-				t.Errorf("files after Close: %v, %v", files, err)
-			}
+			w := newProcessWatcher(t)
+			command := fmt.Sprintf(test.command, inNewSession(w, test.program))
+			expectCloseToKill(t, w, command, test.commandExits)
 		})
 	}
 }
 
-// TestCloseSparesOthers closes one of two servers with the same commands.
-func TestCloseSparesOthers(t *testing.T) {
-	needSetsid(t)
-	var servers []*Server
-	var witnesses []witness
-	for range 2 {
-		w, srv := newWitness(t), NewServer(Node("web-1"))
-		defer srv.Close()
-		job := spec{Command: inSession(w, "exec >/dev/null 2>&1; sleep 300") + " &", Wait: time.Hour}
-		_, dir := submit(t, srv.Client(), job, api.UserEvent{})
-		await(t, srv.Client(), dir, has("web-1/exit"))
-		servers, witnesses = append(servers, srv), append(witnesses, w)
+func TestCloseSparesProcessesOfOtherServers(t *testing.T) {
+	requireSetsid(t)
+	startWithDaemon := func() (*Server, processWatcher) {
+		w := newProcessWatcher(t)
+		srv := startServer(t, Node("web-1"))
+		submitJob(t, srv, allNodes, shellJob(inNewSession(w, sleepDetached)+" &")).waitForExit("web-1")
+		return srv, w
 	}
-	servers[0].Close()
-	if !witnesses[0].ended(t, 10*time.Second) {
-		t.Error("a process outlived Close")
-	}
-	if witnesses[1].ended(t, 10*time.Millisecond) {
-		t.Error("a process of another server ended")
-	}
+	srv, ownDaemon := startWithDaemon()
+	_, otherDaemon := startWithDaemon()
+
+	srv.Close()
+
+	ownDaemon.expectExited("the daemon of the closed server")
+	otherDaemon.expectRunning("the daemon of the other server")
 }
 
-// A writerFunc is called for each write.
-type writerFunc func()
+// A cancelWriter cancels a context when it is written to.
+type cancelWriter struct {
+	cancel context.CancelFunc
+}
 
-func (f writerFunc) Write(p []byte) (int, error) { f(); return len(p), nil }
+func (w cancelWriter) Write(p []byte) (int, error) {
+	w.cancel()
+	return len(p), nil
+}
 
-// TestOneCommandEndsWithContext ends one of two commands of a node, and none of
-// another node.
-func TestOneCommandEndsWithContext(t *testing.T) {
-	needSetsid(t)
-	const plain = "exec 3>$FIFO; head -c 4096 /dev/zero; sleep 300; true"
-	for _, test := range []struct{ name, command string }{
-		{"in the agent's group", plain},
-		{"in a session of its own", "setsid sh -c '" + plain + "'; true"},
-		{"without its environment", `env -i FIFO="$FIFO" sh -c '` + plain + `'; true`},
-		{"left behind", "(" + plain + ") &"},
-		{"left behind in a session of its own", "setsid sh -c '" + plain + "' &"},
-	} {
+func TestCancellingOneCommandSparesOthers(t *testing.T) {
+	requireSetsid(t)
+	const program = "exec 3>$FIFO; " + fillChunk + "; sleep 300; true"
+
+	tests := []struct{ name, command string }{
+		{name: "in the agent's process group", command: program},
+		{name: "in a new session", command: "setsid sh -c '" + program + "'; true"},
+		{name: "without its environment", command: `env -i FIFO="$FIFO" sh -c '` + program + `'; true`},
+		{name: "orphaned", command: "(" + program + ") &"},
+		{name: "orphaned in a new session", command: "setsid sh -c '" + program + "' &"},
+	}
+	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			ends, stays, elsewhere := newWitness(t), newWitness(t), newWitness(t)
-			run := Run(func(ctx context.Context, j *Job) int {
-				if strings.Contains(j.Command, ends.path) {
-					var cancel context.CancelFunc
-					ctx, cancel = context.WithCancel(ctx)
-					defer cancel()
-					j.Output = writerFunc(cancel)
+			cancelled := newProcessWatcher(t)
+			onSameNode := newProcessWatcher(t)
+			onOtherNode := newProcessWatcher(t)
+
+			// The handler cancels one of the commands at its first output.
+			handler := func(ctx context.Context, j *Job) int {
+				ctx, cancel := context.WithCancel(ctx)
+				defer cancel()
+				if strings.Contains(j.Command, cancelled.path) {
+					j.Output = cancelWriter{cancel: cancel}
 				}
 				return RunCommand(ctx, j)
-			})
-			srv := NewServer(Node("web-1", run), Node("web-2", run))
-			defer srv.Close()
-			start := func(node string, w witness) (dir string) {
-				job := spec{Command: "export FIFO=" + w.path + "; " + test.command, Wait: time.Hour}
-				_, dir = submit(t, srv.Client(), job, api.UserEvent{NodeFilter: node})
-				return dir
 			}
-			await(t, srv.Client(), start("web-1", stays), has("web-1/out/00000"))
-			await(t, srv.Client(), start("web-2", elsewhere), has("web-2/out/00000"))
-			await(t, srv.Client(), start("web-1", ends), has("web-1/exit"))
-			if !ends.ended(t, 10*time.Second) {
-				t.Error("a process outlived its command's context")
+			srv := startServer(t, Node("web-1", Run(handler)), Node("web-2", Run(handler)))
+			start := func(node string, w processWatcher) submittedJob {
+				return submitJob(t, srv, node, shellJob("export FIFO="+w.path+"; "+test.command))
 			}
-			if stays.ended(t, 10*time.Millisecond) || elsewhere.ended(t, 10*time.Millisecond) {
-				t.Error("a process of another command ended")
-			}
+
+			start("web-1", onSameNode).waitForFirstChunk("web-1")
+			start("web-2", onOtherNode).waitForFirstChunk("web-2")
+			start("web-1", cancelled).waitForExit("web-1")
+
+			cancelled.expectExited("the cancelled command")
+			onSameNode.expectRunning("the other command on its node")
+			onOtherNode.expectRunning("the command on another node")
 		})
 	}
 }
