@@ -30,8 +30,8 @@ import (
 //     daemons that still have the variable EXECTEST_COMMAND in their environment.
 //     Elsewhere, a process whose parent has exited may survive.
 func RunCommand(ctx context.Context, j *Job) int {
-	if j.guard != nil {
-		j.guard.stepOut()
+	if j.runState != nil {
+		j.runState.handOver()
 	}
 	a := j.agent
 

@@ -34,8 +34,8 @@ func (s *Server) KillControlGroup(name string) {
 
 	n.cancelCommands()
 	n.ctx, n.cancelCommands = context.WithCancel(s.ctx) // for later commands
-	for _, g := range n.guards {
-		g.die()
+	for _, state := range n.runs {
+		state.runnerDied()
 	}
 	if !s.closed {
 		killProcesses(n.tempDir, []*node{n})
@@ -50,7 +50,7 @@ func (s *Server) Reboot(name string) {
 	s.KillControlGroup(name)
 
 	s.mu.Lock()
-	clear(s.mustFindNode(name).guards)
+	clear(s.mustFindNode(name).runs)
 	s.mu.Unlock()
 
 	s.Start(name)

@@ -80,9 +80,9 @@ type Job struct {
 	// consulexec was given WithStderr.
 	Stderr io.Writer
 
-	agent *agent
-	raw   runner.Job // the job as the agent has read it
-	guard *guard     // nil unless the node simulates the runner
+	agent    *agent
+	raw      runner.Job // the job as the agent has read it
+	runState *runState  // nil unless the node simulates the runner
 }
 
 // Die stops the node's agent at once, as [Server.Kill] does. The Handler keeps

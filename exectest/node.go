@@ -19,7 +19,7 @@ type node struct {
 	execDisabled bool
 	ackDelay     time.Duration
 	extraCopies  int     // how many more times each event reaches the node
-	run          Handler // nil if RunCommand runs all jobs
+	handler      Handler // nil if RunCommand runs all jobs
 
 	// The node's agent. Server.mu guards this field and all below it.
 	alive        bool
@@ -37,7 +37,7 @@ type node struct {
 	executions     int
 	ctx            context.Context       // the parent of each Handler's context
 	cancelCommands context.CancelFunc    // cancels ctx
-	guards         map[string]*guard     // by the run's ID
+	runs           map[string]*runState  // by the run's ID
 	tempDir        string                // empty until the first real command
 	processGroups  map[int]*processGroup // by the agent's generation
 	commandPIDs    map[int]bool          // the real commands that are running
@@ -62,7 +62,7 @@ func newNode(ctx context.Context, dc *datacenter, name string) *node {
 		dc:            dc,
 		meta:          map[string]string{"consul-network-segment": "", "consul-version": version},
 		alive:         true,
-		guards:        make(map[string]*guard),
+		runs:          make(map[string]*runState),
 		processGroups: make(map[int]*processGroup),
 		commandPIDs:   make(map[int]bool),
 	}

@@ -72,7 +72,7 @@ func WithMeta(meta map[string]string) NodeOption {
 
 // Run sets the [Handler] that runs the node's jobs. The default is [RunCommand].
 func Run(h Handler) NodeOption {
-	return func(n *node) { n.run = h }
+	return func(n *node) { n.handler = h }
 }
 
 // AckAfter sets how long a job's event takes to reach the node. The default is 0. On

@@ -1,5 +1,8 @@
 package exectest
 
+// On a node with a Handler, this file simulates the runner: the shell program of
+// package runner, which wraps a command and answers status queries about it.
+
 import (
 	"bytes"
 	"context"
@@ -11,257 +14,433 @@ import (
 )
 
 const (
-	// deadLife is how much longer than others the guard of a dead runner stays. A real
-	// one stays until somebody has asked.
-	deadLife = 2 * time.Minute
+	// deadRunnerRetention is how much longer than usual a node remembers a run whose
+	// runner has died. A real node remembers it until a status query arrives.
+	deadRunnerRetention = 2 * time.Minute
 
-	// The statuses of a command that the timeout, SIGTERM or SIGKILL has ended.
-	timedOut   = runner.StatusTimedOut
-	terminated = 128 + 15
-	killed     = 128 + 9
+	// exitSIGTERM and exitSIGKILL are the statuses that a shell reports for a command
+	// that was killed by these signals.
+	exitSIGTERM = 128 + 15
+	exitSIGKILL = 128 + 9
 
-	// turnedAway is what an agent reports of a second copy of a job, which ends by
-	// SIGKILL.
-	turnedAway = -1
+	// exitRejected is what an agent reports for a job that the runner rejects, such as
+	// a second copy. The real runner kills itself then, and agents report -1 for that.
+	exitRejected = -1
 )
 
-// A guard is what a scripted node knows of a run under the runner, and plays
-// the runner's part. A real node has a directory for each run. Server.mu guards
-// the fields from cancel on.
-type guard struct {
+// A runState is what a node knows about one run of the simulated runner. It stands for
+// the run's state directory on a real node.
+type runState struct {
 	srv  *Server
 	id   string // of the run
 	spec runner.Spec
 
-	cancel     context.CancelFunc // ends the Handler's context
-	real       bool               // RunCommand runs it, and the node's shells do the rest
-	begun      bool               // the output of these shells has begun
-	ending     bool               // the command was told to end
-	timedOut   bool               // by the timeout
-	note       *runner.Trailer    // how it is over, or nil
-	output     []byte             // what the runner passes on
-	errors     []byte             // the standard error, if it comes apart
-	more       bool               // there was more than that
-	dispatches map[string]bool    // those that came
-	asked      string             // the dispatch of the newest question
-	expires    time.Time          // when the node forgets the run, once it is over
-	changed    signal             // there is more output, it is over, or there is a newer question
+	// Server.mu guards the fields below.
+
+	cancel   context.CancelFunc // cancels the Handler; nil if it has never started
+	killing  bool               // cancel has been called, by a kill job or the timeout
+	timedOut bool               // it was the timeout
+	trailer  *runner.Trailer    // the outcome; nil while there is none
+	expires  time.Time          // when the node forgets the run; set with trailer
+
+	output    []byte
+	overLimit bool   // the command printed more than spec.MaxOutput
+	stderr    []byte // only with spec.Stderr
+
+	handedOver bool // the Handler has called RunCommand, so the real runner is in charge
+	sawBegin   bool // the real runner has printed runner.Begin
+
+	seenDispatches map[string]bool
+	newestQuery    string // the dispatch of the last status query or kill job
+
+	changed signal // output, trailer, handedOver or newestQuery has changed
 }
 
-// guard returns the guard of a run, or nil. The caller holds Server.mu.
-func (n *node) guard(id string) *guard {
-	g := n.guards[id]
-	if g == nil || g.real || g.note == nil || time.Now().Before(g.expires) {
-		return g
-	}
-	delete(n.guards, id)
-	return nil
-}
-
-// removeGuards removes what real runners have outside of the nodes' temporary directories.
-// The processes that would do so later are gone.
-func (s *Server) removeGuards() {
-	names, _ := filepath.Glob(s.tempDir + "/*/" + runner.SweeperFilePrefix + "*") // of the sweepers; the patterns are valid
-	for id := range s.runs {
-		guards, _ := filepath.Glob("/dev/shm/" + runner.RunFilePrefix + id + "*")
-		names = append(names, guards...)
-	}
-	for _, name := range names {
-		os.RemoveAll("/dev/shm/" + filepath.Base(name))
-	}
-}
-
-// prepare returns what the agent does with a job. It decides that at once, as a
-// real node makes the guard by one system call.
+// prepare decides what the agent does with a job, and returns a function that does it
+// and returns the exit status. The decision is atomic, as on a real node, where one
+// system call settles which copy of a job starts the command.
 func (a *agent) prepare(j *Job) (run func() int) {
 	a.srv.mu.Lock()
 	defer a.srv.mu.Unlock()
-	n, ctx := a.node, a.node.ctx
-	p, ok := runner.Decode(j.raw)
-	g := n.guard(p.RunID)
-	first := ok && p.Action == runner.ActionStart && g == nil
-	if !ok || first {
+
+	n := a.node
+	ctx := n.ctx // read now, because KillControlGroup replaces it
+
+	request, isForRunner := runner.Decode(j.raw)
+	if !isForRunner {
+		n.executions++
+		if n.handler == nil {
+			return func() int { return RunCommand(ctx, j) }
+		}
+		return func() int { return n.handler(ctx, j) }
+	}
+
+	a.srv.runIDs[request.RunID] = true
+	state := n.runState(request.RunID)
+	startsCommand := request.Action == runner.ActionStart && state == nil
+	if startsCommand {
 		n.executions++
 	}
-	if ok {
-		a.srv.runs[p.RunID] = true
-	}
-	switch {
-	case n.run == nil || g != nil && g.real:
+
+	usesRealRunner := n.handler == nil || (state != nil && state.handedOver)
+	if usesRealRunner {
 		return func() int { return RunCommand(ctx, j) }
-	case !ok:
-		return func() int { return n.run(ctx, j) }
-	case g == nil:
-		g = &guard{srv: a.srv, id: p.RunID, spec: p.Spec, dispatches: make(map[string]bool), changed: make(signal)}
-		n.guards[p.RunID] = g
 	}
-	if g.dispatches[p.Dispatch] {
-		return func() int { return turnedAway }
+
+	if state == nil {
+		state = newRunState(a.srv, request)
+		n.runs[request.RunID] = state
 	}
-	g.dispatches[p.Dispatch] = true
-	if first {
-		ctx, g.cancel = context.WithCancel(ctx)
-		return func() int { return g.start(ctx, j, p) }
+	if state.seenDispatches[request.Dispatch] {
+		return func() int { return exitRejected }
 	}
-	if g.cancel == nil { // nothing has started the command
-		g.finish(runner.Trailer{NeverStarted: true}, 0)
+	state.seenDispatches[request.Dispatch] = true
+
+	if startsCommand {
+		ctx, state.cancel = context.WithCancel(ctx)
+		return func() int { return state.start(ctx, j, request) }
 	}
-	g.asked = p.Dispatch
-	g.changed.notify()
+
+	// Any other job is a status query, even one that was meant to start the command.
+	state.registerQuery(request.Dispatch)
 	return func() int {
-		if p.Action == runner.ActionKill {
-			g.end(false)
+		if request.Action == runner.ActionKill {
+			state.kill()
 		}
-		return g.report(ctx, j, p, false)
+		return state.answerQuery(ctx, j, request)
 	}
 }
 
-// start runs the command, and returns the status that the runner reports. To the Handler
-// the job describes the command, not the runner around it.
-func (g *guard) start(ctx context.Context, j *Job, p runner.Request) int {
-	defer g.cancel()
-	j.Command, j.Args, j.Script = p.Spec.Command, p.Spec.Args, nil
-	j.Env, j.Stdin, j.Timeout = p.Spec.Env, p.Spec.Stdin, p.Spec.Timeout
-	j.Output, j.Stderr, j.guard = g, g, g
-	if g.spec.Stderr {
-		j.Stderr = (*errorWriter)(g)
+func newRunState(srv *Server, request runner.Request) *runState {
+	return &runState{
+		srv:            srv,
+		id:             request.RunID,
+		spec:           request.Spec,
+		seenDispatches: make(map[string]bool),
+		changed:        make(signal),
 	}
+}
+
+// runState returns the state of a run, or nil if the node does not know the run or its
+// retention has expired. The caller holds Server.mu.
+func (n *node) runState(id string) *runState {
+	state := n.runs[id]
+	if state == nil {
+		return nil
+	}
+
+	mayExpire := state.trailer != nil && !state.handedOver
+	if mayExpire && !time.Now().Before(state.expires) {
+		delete(n.runs, id)
+		return nil
+	}
+	return state
+}
+
+// registerQuery makes a status query supersede earlier ones. If the command has not
+// started, it now never will. The caller holds Server.mu.
+func (r *runState) registerQuery(dispatch string) {
+	if r.cancel == nil {
+		r.finish(runner.Trailer{NeverStarted: true}, r.spec.Retention)
+	}
+	r.newestQuery = dispatch
+	r.changed.notify()
+}
+
+// start runs the Handler and streams its output. It returns the job's exit status.
+func (r *runState) start(ctx context.Context, j *Job, request runner.Request) int {
+	defer r.cancel()
+
+	// For the Handler, the job describes the command and not the runner around it.
+	j.Command = r.spec.Command
+	j.Args = r.spec.Args
+	j.Script = nil
+	j.Env = r.spec.Env
+	j.Stdin = r.spec.Stdin
+	j.Timeout = r.spec.Timeout
+	j.Output = stdoutWriter{run: r}
+	j.Stderr = j.Output
+	if r.spec.Stderr {
+		j.Stderr = stderrWriter{run: r}
+	}
+	j.runState = r
+
 	if j.Timeout > 0 {
-		timer := time.AfterFunc(j.Timeout, func() { g.end(true) })
+		timer := time.AfterFunc(j.Timeout, r.timeOut)
 		defer timer.Stop()
 	}
-	g.srv.start(func() {
-		status := 1
-		defer func() { g.exited(status) }()
-		status = j.agent.node.run(ctx, j)
+
+	r.srv.start(func() {
+		status := 1 // if the Handler calls runtime.Goexit, as t.Fatal does
+		defer func() { r.commandExited(status) }()
+		status = j.agent.node.handler(ctx, j)
 	})
-	return g.report(ctx, j, p, true)
+	return r.stream(j.agent, request.From)
 }
 
-// exited records what the Handler returned.
-func (g *guard) exited(status int) {
-	g.srv.mu.Lock()
-	defer g.srv.mu.Unlock()
-	switch {
-	case g.timedOut:
-		status = timedOut
-	case g.ending && status != killed:
-		status = terminated
-	}
-	g.finish(runner.Trailer{Status: status & 0xff, Length: int64(len(g.output)), Killed: g.ending && !g.timedOut, TimedOut: g.timedOut, OverLimit: g.more}, 0)
-}
+// stream passes the output, from an offset on, and the trailer to the agent of the job
+// that has started the command. It returns that job's exit status.
+func (r *runState) stream(a *agent, offset int64) int {
+	now := r.snapshot(offset)
+	a.Write(runner.Begin(r.id))
 
-// finish records how the command is over, unless it is already. The node remembers it
-// for longer than the job says. The caller holds Server.mu.
-func (g *guard) finish(note runner.Trailer, longer time.Duration) {
-	if g.note == nil {
-		g.note, g.expires = &note, time.Now().Add(g.spec.Retention+longer)
-		g.changed.notify()
-	}
-}
+	for {
+		a.Write(now.output)
+		offset += int64(len(now.output))
 
-// end tells the command to end, and cuts it off if it goes on.
-func (g *guard) end(late bool) {
-	g.srv.mu.Lock()
-	defer g.srv.mu.Unlock()
-	if g.ending || g.note != nil || g.real {
-		return
-	}
-	g.ending, g.timedOut = true, late
-	g.cancel()
-	time.AfterFunc(runner.KillDelay, func() { g.exited(killed) })
-}
-
-// die records that the runner was killed. The caller holds Server.mu.
-func (g *guard) die() {
-	if !g.real {
-		g.finish(runner.Trailer{RunnerDied: true}, deadLife)
-	}
-}
-
-// stepOut leaves the run to the node's shells.
-func (g *guard) stepOut() {
-	g.srv.mu.Lock()
-	defer g.srv.mu.Unlock()
-	if !g.ending && g.note == nil {
-		g.real = true
-		g.changed.notify()
-	}
-}
-
-// Write takes output of the command.
-func (g *guard) Write(p []byte) (int, error) {
-	g.srv.mu.Lock()
-	defer g.srv.mu.Unlock()
-	if g.note != nil {
-		return len(p), nil
-	}
-	passed := p
-	if g.real && !g.begun { // report has said that the output begins
-		_, passed, g.begun = bytes.Cut(p, runner.Begin(g.id))
-	}
-	if limit := g.spec.MaxOutput - int64(len(g.output)); !g.real && g.spec.MaxOutput != runner.NoLimit && int64(len(p)) > limit {
-		passed, g.more = p[:limit], true
-	}
-	g.output = append(g.output, passed...)
-	g.changed.notify()
-	return len(p), nil
-}
-
-// An errorWriter takes the standard error of a command whose caller wants it apart.
-type errorWriter guard
-
-func (g *errorWriter) Write(p []byte) (int, error) {
-	g.srv.mu.Lock()
-	defer g.srv.mu.Unlock()
-	if g.note == nil {
-		g.errors = append(g.errors, p...)
-	}
-	return len(p), nil
-}
-
-// report passes output and note on to the agent of a job, which has started the command or
-// asks for it. It returns the job's exit status.
-func (g *guard) report(ctx context.Context, j *Job, p runner.Request, started bool) int {
-	for from, begun := p.From, false; ; begun = true {
-		g.srv.mu.Lock()
-		var part []byte
-		if started || p.Spec.RetainOutput {
-			part = g.output[min(from, int64(len(g.output))):]
-		}
-		note, real, changed, newer := g.note, g.real, g.changed, g.asked != p.Dispatch
-		g.srv.mu.Unlock()
-		switch {
-		case started: // nothing ends this job before the command
-		case real && !begun:
-			return RunCommand(ctx, j)
-		case real || newer && note == nil: // consulexec asks again
-			return turnedAway
-		}
-		if !begun {
-			if note != nil && !started {
-				j.agent.Write(note.OutcomeFrame(g.id))
+		if now.trailer != nil {
+			// The real runner prints its own trailer, and a dead one prints none.
+			if !now.handedOver && !now.trailer.RunnerDied {
+				r.writeTrailer(a, now.trailer)
 			}
-			j.agent.Write(runner.Begin(g.id))
+			return now.trailer.JobStatus()
 		}
-		j.agent.Write(part)
-		from += int64(len(part))
-		if note != nil {
-			if !started || !real && !note.RunnerDied {
-				if len(g.errors) > 0 {
-					j.agent.Write(runner.StderrFrame(g.id, g.errors))
-				}
-				j.agent.Write(note.Text(g.id))
-			}
-			if !started {
-				return 0
-			}
-			return note.JobStatus()
-		}
-		select {
-		case <-changed:
-		case <-g.srv.ctx.Done():
+
+		if !r.waitForChange(now) {
 			return 1
 		}
+		now = r.snapshot(offset)
+	}
+}
+
+// answerQuery passes the trailer, and the output if the query asks for it, to the agent
+// of a status query or kill job. It returns that job's exit status.
+func (r *runState) answerQuery(ctx context.Context, j *Job, query runner.Request) int {
+	offset := query.From
+	now := r.snapshot(offset)
+	if now.handedOver {
+		return RunCommand(ctx, j)
+	}
+	if now.supersedes(query) {
+		return exitRejected
+	}
+
+	if now.trailer != nil {
+		j.agent.Write(now.trailer.OutcomeFrame(r.id))
+	}
+	j.agent.Write(runner.Begin(r.id))
+
+	for {
+		if query.Spec.RetainOutput {
+			j.agent.Write(now.output)
+			offset += int64(len(now.output))
+		}
+		if now.trailer != nil {
+			r.writeTrailer(j.agent, now.trailer)
+			return 0
+		}
+
+		if !r.waitForChange(now) {
+			return 1
+		}
+		now = r.snapshot(offset)
+
+		// The real runner cannot continue an answer that has begun. After a rejection,
+		// package consulexec sends another query.
+		if now.handedOver || now.supersedes(query) {
+			return exitRejected
+		}
+	}
+}
+
+// writeTrailer ends a job's output with the command's stderr, if that is separate, and
+// the trailer. It needs no lock, because stderr does not change once there is a trailer.
+func (r *runState) writeTrailer(a *agent, trailer *runner.Trailer) {
+	if len(r.stderr) > 0 {
+		a.Write(runner.StderrFrame(r.id, r.stderr))
+	}
+	a.Write(trailer.Text(r.id))
+}
+
+// A runSnapshot is a consistent view of a runState, for use without Server.mu.
+type runSnapshot struct {
+	output      []byte // from the requested offset on
+	trailer     *runner.Trailer
+	handedOver  bool
+	newestQuery string
+	changed     signal // closed by the next change
+}
+
+func (r *runState) snapshot(offset int64) runSnapshot {
+	r.srv.mu.Lock()
+	defer r.srv.mu.Unlock()
+
+	return runSnapshot{
+		output:      r.output[min(offset, int64(len(r.output))):],
+		trailer:     r.trailer,
+		handedOver:  r.handedOver,
+		newestQuery: r.newestQuery,
+		changed:     r.changed,
+	}
+}
+
+// supersedes reports whether a newer query waits for the command in place of this one.
+func (s runSnapshot) supersedes(query runner.Request) bool {
+	return s.trailer == nil && s.newestQuery != query.Dispatch
+}
+
+// waitForChange waits until a snapshot is out of date. It returns false if the cluster
+// is closed first.
+func (r *runState) waitForChange(since runSnapshot) bool {
+	select {
+	case <-since.changed:
+		return true
+	case <-r.srv.ctx.Done():
+		return false
+	}
+}
+
+// kill terminates the command on behalf of a kill job.
+func (r *runState) kill() {
+	r.srv.mu.Lock()
+	defer r.srv.mu.Unlock()
+
+	if r.canTerminate() {
+		r.terminate()
+	}
+}
+
+// timeOut terminates the command because its time limit has passed.
+func (r *runState) timeOut() {
+	r.srv.mu.Lock()
+	defer r.srv.mu.Unlock()
+
+	if r.canTerminate() {
+		r.timedOut = true
+		r.terminate()
+	}
+}
+
+// canTerminate reports whether the command is running under the simulated runner, and
+// is not being killed already. The caller holds Server.mu.
+func (r *runState) canTerminate() bool {
+	return !r.killing && r.trailer == nil && !r.handedOver
+}
+
+// terminate simulates SIGTERM by cancelling the Handler, and SIGKILL by recording an
+// exit if the Handler does not return in time. The caller holds Server.mu.
+func (r *runState) terminate() {
+	r.killing = true
+	r.cancel()
+	time.AfterFunc(runner.KillDelay, func() { r.commandExited(exitSIGKILL) })
+}
+
+// commandExited records the command's exit, unless the run has an outcome already.
+func (r *runState) commandExited(status int) {
+	r.srv.mu.Lock()
+	defer r.srv.mu.Unlock()
+
+	switch {
+	case r.timedOut:
+		status = runner.StatusTimedOut
+	case r.killing && status != exitSIGKILL:
+		status = exitSIGTERM
+	}
+
+	trailer := runner.Trailer{
+		Status:    status & 0xff,
+		Length:    int64(len(r.output)),
+		Killed:    r.killing && !r.timedOut,
+		TimedOut:  r.timedOut,
+		OverLimit: r.overLimit,
+	}
+	r.finish(trailer, r.spec.Retention)
+}
+
+// runnerDied records that the runner was killed. The caller holds Server.mu.
+func (r *runState) runnerDied() {
+	if !r.handedOver {
+		r.finish(runner.Trailer{RunnerDied: true}, r.spec.Retention+deadRunnerRetention)
+	}
+}
+
+// finish records the outcome of the run, unless it has one, and how long the node
+// remembers it. The caller holds Server.mu.
+func (r *runState) finish(trailer runner.Trailer, retention time.Duration) {
+	if r.trailer != nil {
+		return
+	}
+	r.trailer = &trailer
+	r.expires = time.Now().Add(retention)
+	r.changed.notify()
+}
+
+// handOver leaves the run to the real runner, unless it is being killed or is over.
+func (r *runState) handOver() {
+	r.srv.mu.Lock()
+	defer r.srv.mu.Unlock()
+
+	if !r.killing && r.trailer == nil {
+		r.handedOver = true
+		r.changed.notify()
+	}
+}
+
+// A stdoutWriter is Job.Output under the simulated runner. It discards what is written
+// once the run has an outcome.
+type stdoutWriter struct {
+	run *runState
+}
+
+func (w stdoutWriter) Write(p []byte) (int, error) {
+	r := w.run
+	r.srv.mu.Lock()
+	defer r.srv.mu.Unlock()
+
+	if r.trailer != nil {
+		return len(p), nil
+	}
+
+	kept := p
+	switch {
+	case r.handedOver && !r.sawBegin:
+		// stream has sent this mark already, so drop the real runner's.
+		_, kept, r.sawBegin = bytes.Cut(p, runner.Begin(r.id))
+
+	case !r.handedOver && r.spec.MaxOutput != runner.NoLimit:
+		room := r.spec.MaxOutput - int64(len(r.output))
+		if int64(len(p)) > room {
+			kept = p[:room]
+			r.overLimit = true
+		}
+	}
+
+	r.output = append(r.output, kept...)
+	r.changed.notify()
+	return len(p), nil
+}
+
+// A stderrWriter is Job.Stderr under the simulated runner, if stderr is separate. It
+// discards what is written once the run has an outcome.
+type stderrWriter struct {
+	run *runState
+}
+
+func (w stderrWriter) Write(p []byte) (int, error) {
+	r := w.run
+	r.srv.mu.Lock()
+	defer r.srv.mu.Unlock()
+
+	if r.trailer == nil {
+		r.stderr = append(r.stderr, p...)
+	}
+	return len(p), nil
+}
+
+// removeSharedMemoryFiles removes what real runners have left in /dev/shm. Their
+// sweepers would do so later, but Close has killed them.
+func (s *Server) removeSharedMemoryFiles() {
+	const sharedMemory = "/dev/shm/"
+
+	// A sweeper's files have the same names there as in its node's directory. Glob
+	// fails only for a malformed pattern.
+	paths, _ := filepath.Glob(s.tempDir + "/*/" + runner.SweeperFilePrefix + "*")
+	for id := range s.runIDs {
+		stateDirs, _ := filepath.Glob(sharedMemory + runner.RunFilePrefix + id + "*")
+		paths = append(paths, stateDirs...)
+	}
+
+	for _, path := range paths {
+		os.RemoveAll(sharedMemory + filepath.Base(path))
 	}
 }

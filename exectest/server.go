@@ -46,7 +46,7 @@ type Server struct {
 	faults   []*Fault // oldest first
 	requests []Request
 	tempDir  string          // has a directory for each node; empty until a command runs
-	runs     map[string]bool // the IDs of all runs that have used the runner
+	runIDs   map[string]bool // the IDs of all runs that have used the runner
 }
 
 // NewServer starts a cluster. The caller must call [Server.Close] when it is done.
@@ -54,7 +54,7 @@ type Server struct {
 func NewServer(opts ...Option) *Server {
 	s := &Server{
 		createdInBubble: inBubble(),
-		runs:            make(map[string]bool),
+		runIDs:          make(map[string]bool),
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.addDatacenter("dc1", opts)
@@ -111,7 +111,7 @@ func (s *Server) Close() {
 		}
 	}
 	if s.tempDir != "" {
-		s.removeGuards() // first, because it reads tempDir
+		s.removeSharedMemoryFiles() // first, because it reads tempDir
 		os.RemoveAll(s.tempDir)
 	}
 }
