@@ -259,8 +259,9 @@ func conformBlockingQueries(c apiTester) {
 				c.expect(step.change, "true")
 			})
 
+			query := "GET kv/" + step.query + "&index=$index&wait=" + wait.String()
 			start := time.Now()
-			index := c.send("GET kv/" + step.query + "&index=$index&wait=" + wait.String() + "#X-Consul-Index")
+			index := c.send(query + "#X-Consul-Index")
 			elapsed := time.Since(start)
 
 			if moved := index != c.saved["index"]; moved != step.wantEnd {
