@@ -1,41 +1,44 @@
 package nodes
 
 import (
-	"fmt"
+	"slices"
 	"testing"
 )
 
-// sizes counts the nodes of each batch.
-func sizes(batches []int) (sizes []int) {
+// countPerBatch returns the number of nodes in each batch.
+func countPerBatch(batches []int) []int {
+	counts := make([]int, slices.Max(batches)+1)
 	for _, batch := range batches {
-		for batch >= len(sizes) {
-			sizes = append(sizes, 0)
-		}
-		sizes[batch]++
+		counts[batch]++
 	}
-	return sizes
+	return counts
 }
 
-// TestSplit cuts nodes into batches.
-func TestSplit(t *testing.T) {
-	ramp := []Size{{1, false}, {10, true}, {50, true}}
-	for _, test := range []struct {
+func TestAssignBatches(t *testing.T) {
+	ramp := []Size{{N: 1}, {N: 10, Percent: true}, {N: 50, Percent: true}}
+
+	tests := []struct {
+		name  string
 		sizes []Size
 		nodes int
-		want  string
+		want  []int
 	}{
-		{nil, 4, "[4]"},
-		{ramp, 1, "[1]"},
-		{ramp, 3, "[1 1 1]"},
-		{ramp, 9, "[1 1 5 2]"},
-		{ramp, 100, "[1 10 50 39]"},
-		{ramp, 5000, "[1 500 2500 1999]"},
-		{[]Size{{1, true}}, 5, "[1 1 1 1 1]"},
-		{[]Size{{100, true}}, 5, "[5]"},
-		{[]Size{{7, false}, {2, false}}, 5, "[5]"},
-	} {
-		if got := fmt.Sprint(sizes(assignBatches(test.sizes, test.nodes))); got != test.want {
-			t.Errorf("%v of %d nodes: %s, want %s", test.sizes, test.nodes, got, test.want)
-		}
+		{name: "no sizes", nodes: 4, want: []int{4}},
+		{name: "ramp over 1", sizes: ramp, nodes: 1, want: []int{1}},
+		{name: "ramp over 3", sizes: ramp, nodes: 3, want: []int{1, 1, 1}},
+		{name: "ramp over 9", sizes: ramp, nodes: 9, want: []int{1, 1, 5, 2}},
+		{name: "ramp over 100", sizes: ramp, nodes: 100, want: []int{1, 10, 50, 39}},
+		{name: "ramp over 5000", sizes: ramp, nodes: 5000, want: []int{1, 500, 2500, 1999}},
+		{name: "rounds up", sizes: []Size{{N: 1, Percent: true}}, nodes: 5, want: []int{1, 1, 1, 1, 1}},
+		{name: "100 percent", sizes: []Size{{N: 100, Percent: true}}, nodes: 5, want: []int{5}},
+		{name: "larger than the run", sizes: []Size{{N: 7}, {N: 2}}, nodes: 5, want: []int{5}},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			got := countPerBatch(assignBatches(test.sizes, test.nodes))
+			if !slices.Equal(got, test.want) {
+				t.Errorf("nodes per batch = %v, want %v", got, test.want)
+			}
+		})
 	}
 }

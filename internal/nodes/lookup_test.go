@@ -7,73 +7,90 @@ import (
 	"time"
 )
 
-// TestLookUp has nodes fall silent, and the catalog say in turn what it knows of them.
-func TestLookUp(t *testing.T) {
-	g := play(t, Config{LostTimeout: 1 << 60}, "a", "b", "c")
-	g.act()
-	for _, name := range []string{"a", "b", "c", "stranger"} {
-		g.does(name, "ack")
-	}
-	g.at(4).does("a", "beat") // a node is looked up after 3 s
-	for _, step := range []struct {
-		second float64
-		names  string // that are looked up
-		found  Health // thereupon
-		want   string // who is out of reach then
+// A node is looked up after 3 s of silence, and lookups are at least 2 s apart.
+func TestLookupsTrackWhichNodesAreUnreachable(t *testing.T) {
+	r := newAckedRun(t, Config{LostTimeout: 24 * time.Hour}, "a", "b", "c")
+	r.ack("unexpected")
+	r.at(4).write("a", "")
+
+	steps := []struct {
+		name            string
+		second          float64
+		wantLookedUp    string
+		result          Health
+		wantUnreachable string
 	}{
-		{2, "[]", Health{}, ""},
-		{3, "[b c stranger]", Health{Known: map[string]bool{"c": false, "stranger": false}}, "c"},
-		{4, "[]", Health{}, "c"},             // two seconds after the last time at the earliest
-		{5, "[b c stranger]", Health{}, "c"}, // too many to look up each
-		{7, "[a b c stranger]", Health{Known: map[string]bool{"a": true, "b": true, "c": true}}, ""},
-		{9, "[a b c stranger]", Health{Known: map[string]bool{"c": false}}, "c"},
-		{11, "[a b c stranger]", Health{Err: errors.New("no answer")}, "c"},
-		{13, "[a b c stranger]", Health{Err: errors.New("no"), Denied: true}, ""},
-		{60, "[]", Health{}, ""}, // never again
-	} {
-		p := new(Plan)
-		g.planLookup(p, g.at(step.second).now)
-		if got := fmt.Sprint(p.Silent); got != step.names || p.LookUp != (got != "[]") {
-			t.Errorf("after %v s %s are looked up, want %s", step.second, got, step.names)
+		{name: "no node is silent yet", second: 2},
+		{
+			name:            "only an expected node can leave the catalog",
+			second:          3,
+			wantLookedUp:    "b c unexpected",
+			result:          Health{Known: map[string]bool{"c": false, "unexpected": false}},
+			wantUnreachable: "c",
+		},
+		{name: "too soon after the last lookup", second: 4, wantUnreachable: "c"},
+		{
+			name:            "a result without the node changes nothing",
+			second:          5,
+			wantLookedUp:    "b c unexpected",
+			wantUnreachable: "c",
+		},
+		{
+			name:         "the node is back",
+			second:       7,
+			wantLookedUp: "a b c unexpected",
+			result:       Health{Known: map[string]bool{"a": true, "b": true, "c": true}},
+		},
+		{
+			name:            "the node leaves again",
+			second:          9,
+			wantLookedUp:    "a b c unexpected",
+			result:          Health{Known: map[string]bool{"c": false}},
+			wantUnreachable: "c",
+		},
+		{
+			name:            "a failed lookup changes nothing",
+			second:          11,
+			wantLookedUp:    "a b c unexpected",
+			result:          Health{Err: errors.New("no answer")},
+			wantUnreachable: "c",
+		},
+		{
+			name:         "a denied lookup clears the result",
+			second:       13,
+			wantLookedUp: "a b c unexpected",
+			result:       Health{Err: errors.New("permission denied"), Denied: true},
+		},
+		{name: "no lookup follows a denied one", second: 60},
+	}
+	for _, step := range steps {
+		var plan Plan
+		r.planLookup(&plan, r.at(step.second).now)
+		wantNames(t, step.name+": looked up", plan.Silent, step.wantLookedUp)
+		wantEqual(t, step.name+": LookUp", plan.LookUp, step.wantLookedUp != "")
+
+		if plan.LookUp {
+			var concurrent Plan
+			r.planLookup(&concurrent, r.at(100).now)
+			wantEqual(t, step.name+": LookUp while one is in flight", concurrent.LookUp, false)
+
+			r.UpdateHealth(step.result)
 		}
-		if p.LookUp {
-			if again := new(Plan); true {
-				g.planLookup(again, g.at(100).now)
-				if again.LookUp {
-					t.Error("looked up twice at once")
-				}
-			}
-			g.UpdateHealth(step.found)
-		}
-		got := ""
-		for _, n := range g.nodes {
-			if n.liveness.unreachable != nil {
-				got += n.Name
-			}
-		}
-		if got != step.want {
-			t.Errorf("after %v s %q are out of reach, want %q", step.second, got, step.want)
-		}
+
+		unreachable := r.namesOf(func(n *Node) bool { return n.liveness.unreachable != nil })
+		wantNames(t, step.name+": unreachable", unreachable, step.wantUnreachable)
 	}
 }
 
-// TestLookUpMany has many nodes fall silent at once, some of which were gone. Only these
-// are looked up one by one.
-func TestLookUpMany(t *testing.T) {
-	var names []string
-	for i := range 2 * maxNodeLookups {
-		names = append(names, fmt.Sprintf("n-%02d", i))
+func TestOfManySilentNodesOnlyThoseThatLeftAreLookedUp(t *testing.T) {
+	r := newAckedRun(t, Config{QueryFor: time.Minute}, nodeNames(2*maxNodeLookups)...)
+	r.Node("n-3").liveness.unreachable = errNotInCatalog
+	r.Node("n-11").liveness.unreachable = errNotInCatalog
+
+	var plan Plan
+	for _, second := range []float64{2.9, 3} {
+		plan = r.Plan(r.at(second).now)
+		wantEqual(t, fmt.Sprintf("LookUp after %v s", second), plan.LookUp, second == 3)
 	}
-	g := play(t, Config{QueryFor: time.Minute}, names...)
-	g.act()
-	for _, name := range names {
-		g.does(name, "ack")
-	}
-	g.byName["n-03"].liveness.unreachable, g.byName["n-11"].liveness.unreachable = errNotInCatalog, errNotInCatalog
-	if p := g.Plan(g.at(2.9).now); p.LookUp {
-		t.Error("looked up too early")
-	}
-	if p := g.Plan(g.at(3).now); !p.LookUp || fmt.Sprint(p.Silent) != "[n-03 n-11]" {
-		t.Errorf("%s are looked up, %v", p.Silent, p.LookUp)
-	}
+	wantNames(t, "looked up", plan.Silent, "n-3 n-11")
 }

@@ -10,123 +10,134 @@ import (
 	"github.com/consulexec/consulexec/internal/runner"
 )
 
-// printed returns the output that was reported since the last call.
-func (g *game) printed() (text string) {
-	for r := range g.Reports {
-		text += string(r.Output)
-	}
-	return text
-}
-
-// TestStreams lets an offer and a question bring parts of a node's output.
-func TestStreams(t *testing.T) {
-	g := play(t, Config{QueryFor: time.Minute}, "a")
-	g.act()
-	offer := g.last("a")
-	g.does("a", "ack")
-	g.does("a", "0123")
-	g.does("a", "exit") // without a note
-	g.at(1).act()
-	question := g.last("a")
-	output := func(dispatch, text string) { g.Output("a", dispatch, []byte(text), false, g.now) }
-	begin := string(runner.Begin("id"))
-	output(question, "sh: can't fork\n"+begin[:5])
-	output(question, begin[5:]+"45")
-	output(offer, "4567") // it goes on
-	g.does("a", "6789"+string(runner.Trailer{Status: 255, Length: 10}.Text("id")))
-	if n := g.is("a", Exited); g.printed() != "0123456789" || n.Output.Bytes != 10 || n.ExitCode != 255 || n.Output.Truncated || n.Reason != nil {
-		t.Errorf("got %+v", n)
+// wantOutput checks the output that the set keeps of a node.
+func wantOutput(t *testing.T, n *Node, kept string, truncated bool) {
+	t.Helper()
+	if string(n.Output.Kept) != kept || n.Output.Truncated != truncated {
+		t.Errorf("output = %q with Truncated %v, want %q with %v",
+			n.Output.Kept, n.Output.Truncated, kept, truncated)
 	}
 }
 
-// TestMissing has output that does not come, at the end or in the middle.
-func TestMissing(t *testing.T) {
-	note := string(runner.Trailer{Length: 5}.Text("id"))
-	for _, test := range []struct {
-		name  string
-		plain bool
-		do    func(g *game)
+func TestOverlappingStreamsDeliverEachByteOnce(t *testing.T) {
+	r := newAckedRun(t, Config{QueryFor: time.Minute}, "a")
+	offer := r.latestDispatch("a")
+	r.write("a", "0123")
+	r.exit("a", 0) // without a trailer, so the node is queried
+	r.at(1).reconcile()
+
+	// The answer has a preamble, and its begin marker spans two chunks.
+	r.write("a", "sh: can't fork\n"+beginMarker[:5])
+	r.write("a", beginMarker[5:]+"45")
+	r.Output("a", offer, []byte("4567"), false, r.now)
+	r.endJob("a", "6789", runner.Trailer{Status: 255, Length: 10})
+
+	n := r.wantPhase("a", Exited)
+	wantEqual(t, "reported output", r.reportedOutput(), "0123456789")
+	wantOutput(t, n, "0123456789", false)
+	wantEqual(t, "bytes", n.Output.Bytes, 10)
+	wantEqual(t, "exit code", n.ExitCode, 255)
+	wantReason(t, n, nil)
+}
+
+func TestMissingEndOfOutputIsRefetchedOnce(t *testing.T) {
+	trailer := runner.Trailer{Length: 5}
+	r := newAckedRun(t, Config{QueryFor: time.Minute}, "a")
+	r.endJob("a", "0123", trailer)
+
+	_, queried := r.reconcile()
+	wantNames(t, "queried while the agent may still buffer output", queried, "")
+
+	_, queried = r.at(1).reconcile()
+	wantNames(t, "queried after a second", queried, "a")
+	r.answer("a", "", trailer)
+
+	n := r.wantPhase("a", Exited)
+	wantOutput(t, n, "0123", true)
+	wantReason(t, n, errOutputIncomplete)
+}
+
+func TestGapInOutputOfPlainJobIsReported(t *testing.T) {
+	r := newAckedRun(t, Config{}, "a")
+	r.write("a", "01")
+	r.writeAfterGap("a", "23")
+	r.exit("a", 0)
+
+	n := r.wantPhase("a", Exited)
+	wantOutput(t, n, "0123", true)
+	wantReason(t, n, errOutputGap)
+}
+
+func TestGapInOutputIsFilledByAQuery(t *testing.T) {
+	r := newAckedRun(t, Config{QueryFor: time.Minute}, "a")
+	r.write("a", "01")
+	r.writeAfterGap("a", "56")
+
+	_, queried := r.reconcile()
+	wantNames(t, "queried", queried, "a")
+	r.answer("a", "23456", runner.Trailer{Length: 7})
+
+	wantOutput(t, r.wantPhase("a", Exited), "0123456", false)
+}
+
+// A final NUL is held back, because a trailer could begin with it.
+func TestHeldOutputIsDeliveredBeforeTheNodeEnds(t *testing.T) {
+	t.Run("lost", func(t *testing.T) {
+		r := newAckedRun(t, Config{Mark: runner.Mark(runID)}, "a")
+		r.write("a", "\x00")
+		r.wantReports(Acked)
+
+		r.at(15).reconcile()
+		r.wantPhase("a", Lost)
+		r.wantReports(Printed, Ended)
+	})
+
+	t.Run("killed", func(t *testing.T) {
+		r := newAckedRun(t, Config{QueryFor: time.Minute}, "a")
+		r.write("a", "\x00")
+		r.StartKilling(r.now)
+		r.reconcile()
+		r.answer("a", "", runner.Trailer{Killed: true, Length: 1})
+
+		wantOutput(t, r.wantPhase("a", Killed), "\x00", false)
+	})
+}
+
+// Each node prints 2 MiB, after other nodes have nearly used up the limit for all.
+func TestKeepLimitsTheOutputInMemory(t *testing.T) {
+	const chunks, size = 8, 2 << 20
+	chunk := strings.Repeat("x", size/chunks)
+	sum := fmt.Sprintf("%x", sha256.Sum256([]byte(strings.Repeat(chunk, chunks))))
+
+	tests := []struct {
+		name     string
+		keep     Keep
+		wantKept []int // for one node after the other
+		wantSum  string
 	}{
-		{"at the end", false, func(g *game) {
-			g.does("a", "0123"+note)
-			if _, asked := g.act(); asked != nil {
-				g.t.Error("asked at once: the agent may hold it")
-			}
-			g.at(1).act()
-			g.does("a", string(runner.Begin("id"))+note)
-		}},
-		{"in the middle", true, func(g *game) {
-			g.does("a", "01")
-			g.Output("a", g.last("a"), []byte("23"), true, g.now)
-			g.does("a", "exit")
-		}},
-	} {
+		{name: "KeepFirst", keep: KeepFirst, wantKept: []int{1 << 20, 5000, 4096}, wantSum: sum},
+		{name: "KeepAll", keep: KeepAll, wantKept: []int{size}},
+		{name: "KeepNone", keep: KeepNone, wantKept: []int{0}, wantSum: sum},
+	}
+	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			c := Config{QueryFor: time.Minute}
-			if test.plain {
-				c.QueryFor = 0
-			}
-			g := play(t, c, "a")
-			g.act()
-			g.does("a", "ack")
-			test.do(g)
-			if n := g.is("a", Exited); !n.Output.Truncated || n.Reason == nil || string(n.Output.Kept) != "0123" {
-				t.Errorf("got %+v", n)
+			r := newRun(t, Config{Keep: test.keep})
+			r.keptBytes = 255<<20 - 5000
+
+			for i, wantKept := range test.wantKept {
+				name := fmt.Sprint("n-", i)
+				r.ack(name)
+				for range chunks {
+					r.write(name, chunk)
+				}
+
+				output := &r.Node(name).Output
+				wantEqual(t, name+": length of Kept", len(output.Kept), wantKept)
+				wantEqual(t, name+": length of Head", len(output.Head), max(wantKept, maxHead))
+				wantEqual(t, name+": Bytes", output.Bytes, size)
+				wantEqual(t, name+": Truncated", output.Truncated, wantKept < size)
+				wantEqual(t, name+": Sum", output.Sum(), test.wantSum)
 			}
 		})
-	}
-}
-
-// TestHole has a hole in what an agent of the runner wrote. The node is asked for the rest.
-func TestHole(t *testing.T) {
-	g := play(t, Config{QueryFor: time.Minute}, "a")
-	g.act()
-	g.does("a", "ack")
-	g.does("a", "01")
-	g.Output("a", g.last("a"), []byte("56"), true, g.now)
-	if _, asked := g.act(); asked == nil {
-		t.Fatal("not asked")
-	}
-	g.does("a", string(runner.Begin("id"))+"23456"+string(runner.Trailer{Length: 7}.Text("id")))
-	if n := g.is("a", Exited); string(n.Output.Kept) != "0123456" || n.Output.Truncated {
-		t.Errorf("got %+v", n)
-	}
-}
-
-// TestKept has nodes that print 2 MiB each, when others have nearly used up the room.
-func TestKept(t *testing.T) {
-	piece := strings.Repeat("x", 2<<20/8)
-	sum := fmt.Sprintf("%x", sha256.Sum256([]byte(strings.Repeat(piece, 8))))
-	for keep, want := range map[Keep][]int{KeepFirst: {1 << 20, 5000, 4096}, KeepAll: {2 << 20}, KeepNone: {0}} {
-		g := play(t, Config{Keep: keep})
-		g.keptBytes = 255<<20 - 5000
-		for i, length := range want {
-			name := fmt.Sprint(i)
-			g.does(name, "ack")
-			for range 8 {
-				g.does(name, piece)
-			}
-			if n, cut := g.Node(name), keep != KeepAll; len(n.Output.Kept) != length || n.Output.Bytes != 2<<20 || n.Output.Truncated != cut || cut && n.Output.Sum() != sum || len(n.Output.Head) != max(length, maxHead) {
-				t.Errorf("keep %d: %d of %d bytes, want %d; truncated %v, sum %s", keep, len(n.Output.Kept), n.Output.Bytes, length, n.Output.Truncated, n.Output.Sum())
-			}
-		}
-	}
-}
-
-// TestRefused has a node that can't start the command. If errors come apart, the reason is one.
-func TestRefused(t *testing.T) {
-	const why = "consulexec: not run: there is no /proc\n"
-	for _, apart := range []bool{false, true} {
-		g := play(t, Config{QueryFor: time.Minute, Stderr: apart}, "a")
-		g.act()
-		g.does("a", "ack")
-		g.does("a", why+string(runner.Trailer{Status: 126, Length: -1, StartFailed: true}.Text("id")))
-		output, errors := why, ""
-		if apart {
-			output, errors = errors, output
-		}
-		if n := g.is("a", Exited); string(n.Output.Kept) != output || string(n.Output.Stderr) != errors || n.Reason == nil || n.Reason.Error() != "not run: there is no /proc" {
-			t.Errorf("apart %v: output %q, errors %q, reason %v", apart, n.Output.Kept, n.Output.Stderr, n.Reason)
-		}
 	}
 }

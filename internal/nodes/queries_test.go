@@ -2,92 +2,150 @@ package nodes
 
 import (
 	"errors"
-	"fmt"
 	"slices"
 	"testing"
 	"time"
 )
 
-// TestQuestions has nodes in doubt that behave differently, and looks each second who is
-// asked, until they are given up.
-func TestQuestions(t *testing.T) {
-	for _, test := range []struct {
-		name     string
-		patience time.Duration
-		second   func(g *game, second float64, asked bool) // what happens after each look
-		asked    string                                    // when
-		lost     float64
+// The node acknowledges the job and falls silent. The run makes a plan each second.
+func TestSilentNodeIsQueriedUntilItIsLost(t *testing.T) {
+	agentFailed := Health{Failed: []string{"a"}}
+
+	tests := []struct {
+		name          string
+		queryFor      time.Duration
+		afterPlan     func(r *fakeRun, second int, wasQueried bool)
+		wantQueriesAt []int // in seconds
+		wantLostAt    int
 	}{
-		{"silent", time.Minute, nil, "[15 20 30 45]", 60},
-		{"silent, for a shorter time than the lost timeout", time.Second, nil, "[15]", 20},
-		{"takes each question and says nothing", time.Minute, func(g *game, _ float64, asked bool) {
-			if asked {
-				g.does("a", "ack")
-			}
-		}, "[15 30 45]", 60},
-		{"takes each question and ends it", time.Minute, func(g *game, _ float64, asked bool) {
-			if asked {
-				g.does("a", "ack")
-				g.does("a", "exit")
-			}
-		}, "[15 20 30 45]", 60},
-		{"talks again after the first", time.Minute, func(g *game, second float64, _ bool) {
-			if second == 16 {
-				g.Output("a", "offer0s", nil, false, g.now)
-			}
-		}, "[15 31 36 46 61]", 76},
-		{"its agent has failed", time.Minute, func(g *game, _ float64, _ bool) { g.sees.Failed = []string{"a"} }, "[]", 60},
-		{"its agent has failed for a while", time.Minute, func(g *game, second float64, _ bool) {
-			g.sees.Failed = []string{"a"}
-			if second >= 30 {
-				g.sees.Failed = nil
-			}
-		}, "[32 37 47]", 60},
-		{"nobody can say that its agent is back", time.Minute, func(g *game, second float64, _ bool) {
-			g.sees.Failed = []string{"a"}
-			if second >= 20 {
-				g.sees = Health{Err: errors.New("no answer")}
-			}
-		}, "[]", 60},
-	} {
+		{
+			name:          "it stays silent",
+			queryFor:      time.Minute,
+			wantQueriesAt: []int{15, 20, 30, 45},
+			wantLostAt:    60,
+		},
+		{
+			name:          "QueryFor is shorter than the lost timeout",
+			queryFor:      time.Second,
+			wantQueriesAt: []int{15},
+			wantLostAt:    20,
+		},
+		{
+			name:     "it acks each query and prints nothing",
+			queryFor: time.Minute,
+			afterPlan: func(r *fakeRun, _ int, wasQueried bool) {
+				if wasQueried {
+					r.ack("a")
+				}
+			},
+			wantQueriesAt: []int{15, 30, 45},
+			wantLostAt:    60,
+		},
+		{
+			name:     "each query exits without output",
+			queryFor: time.Minute,
+			afterPlan: func(r *fakeRun, _ int, wasQueried bool) {
+				if wasQueried {
+					r.ack("a")
+					r.exit("a", 0)
+				}
+			},
+			wantQueriesAt: []int{15, 20, 30, 45},
+			wantLostAt:    60,
+		},
+		{
+			name:     "the command sends a heartbeat after the first query",
+			queryFor: time.Minute,
+			afterPlan: func(r *fakeRun, second int, _ bool) {
+				if second == 16 {
+					r.Output("a", r.Node("a").launch.offer.dispatch, nil, false, r.now)
+				}
+			},
+			wantQueriesAt: []int{15, 31, 36, 46, 61},
+			wantLostAt:    76,
+		},
+		{
+			name:       "its agent has failed",
+			queryFor:   time.Minute,
+			afterPlan:  func(r *fakeRun, _ int, _ bool) { r.health = agentFailed },
+			wantLostAt: 60,
+		},
+		{
+			name:     "its agent comes back",
+			queryFor: time.Minute,
+			afterPlan: func(r *fakeRun, second int, _ bool) {
+				r.health = agentFailed
+				if second >= 30 {
+					r.health = Health{}
+				}
+			},
+			wantQueriesAt: []int{32, 37, 47},
+			wantLostAt:    60,
+		},
+		{
+			name:     "its agent has failed, and then lookups fail",
+			queryFor: time.Minute,
+			afterPlan: func(r *fakeRun, second int, _ bool) {
+				r.health = agentFailed
+				if second >= 20 {
+					r.health = Health{Err: errors.New("no answer")}
+				}
+			},
+			wantLostAt: 60,
+		},
+	}
+	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			g := play(t, Config{QueryFor: test.patience}, "a")
-			g.act()
-			g.does("a", "ack")
-			var when []float64
-			second := 0.0
-			for ; second < 100 && g.hasUnfinishedNodes(); second++ {
-				_, asked := g.at(second).act()
-				if asked != nil {
-					when = append(when, second)
+			r := newAckedRun(t, Config{QueryFor: test.queryFor}, "a")
+
+			var queriesAt []int
+			for second := range 100 {
+				_, queried := r.at(float64(second)).reconcile()
+				if queried != nil {
+					queriesAt = append(queriesAt, second)
 				}
-				if test.second != nil && g.hasUnfinishedNodes() {
-					test.second(g, second, asked != nil)
+				if !r.hasUnfinishedNodes() {
+					break
 				}
-				if wake := g.NextDeadline(); g.hasUnfinishedNodes() && !wake.After(g.now) && test.second == nil {
-					t.Errorf("after %v s something was due at %v", second, wake.Sub(g.start))
+
+				if test.afterPlan != nil {
+					test.afterPlan(r, second, queried != nil)
+				} else if deadline := r.NextDeadline(); !deadline.After(r.now) {
+					t.Errorf("NextDeadline = %v, want after %v", deadline.Sub(r.start), r.elapsed())
 				}
 			}
-			if got := fmt.Sprint(when); got != test.asked && !(when == nil && test.asked == "[]") || second-1 != test.lost {
-				t.Errorf("asked after %v s, lost after %v s, want %s, %v", when, second-1, test.asked, test.lost)
+
+			if !slices.Equal(queriesAt, test.wantQueriesAt) {
+				t.Errorf("queried after %v s, want %v", queriesAt, test.wantQueriesAt)
 			}
-			g.is("a", Lost)
+			r.wantPhase("a", Lost)
+			wantEqual(t, "lost after", r.elapsed(), time.Duration(test.wantLostAt)*time.Second)
 		})
 	}
 }
 
-// TestSessionLost has nodes that run, may have the job, are about to get it and wait when
-// the session is lost.
-func TestSessionLost(t *testing.T) {
-	g := play(t, Config{QueryFor: time.Minute, Concurrency: 3}, "runs", "silent", "queued", "waits")
-	plan := g.Plan(g.now)
-	g.Offer("", plan.Offer)
-	g.Fired([]string{"runs", "silent"}, g.now, nil, time.Time{})
-	g.does("runs", "ack")
-	g.SessionLost(errors.New("gone"), g.at(1).now)
-	g.is("silent", InDoubt)
-	offered, asked := g.at(2).act()
-	if !slices.Equal(offered, []string{"queued"}) || !slices.Equal(asked, []string{"runs", "silent"}) {
-		t.Errorf("%q get the job, %q are asked", offered, asked)
+func TestLostSessionQueriesNodesThatMayHaveTheJob(t *testing.T) {
+	r := newRun(t, Config{QueryFor: time.Minute, Concurrency: 3}, "runs", "silent", "queued", "waits")
+	r.Offer("first", r.Plan(r.now).Offer)
+	r.Fired([]string{"runs", "silent"}, r.now, nil, time.Time{})
+	r.ack("runs")
+
+	r.SessionLost(errSessionGone, r.at(1).now)
+	r.wantPhase("silent", InDoubt)
+
+	offered, queried := r.at(2).reconcile()
+	wantNames(t, "offered", offered, "queued")
+	wantNames(t, "queried", queried, "runs silent")
+}
+
+func TestLostSessionExcusesSilenceUnlessNodeWasSuspect(t *testing.T) {
+	r := newAckedRun(t, Config{QueryFor: time.Minute}, "healthy", "suspect")
+	r.exit("suspect", exitAgentFailed)
+	r.SessionLost(errSessionGone, r.at(10).now)
+
+	for second := 10.0; second < 70; second++ {
+		r.at(second).reconcile()
 	}
+	r.wantPhase("suspect", Lost)
+	r.wantPhase("healthy", Running)
 }

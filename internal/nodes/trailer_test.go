@@ -5,119 +5,115 @@ import (
 	"math/rand/v2"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/consulexec/consulexec/internal/runner"
 )
 
-// TestNoteFilter cuts what a job prints in all ways. Whatever the pieces are, the output
-// is whole, and the note is found if it is the end. So are errors before the note.
-func TestNoteFilter(t *testing.T) {
-	const id = "id"
-	mark, note := string(runner.Mark(id)), string(runner.Trailer{Status: 3, Length: 9}.Text(id))
-	frame := func(text string) string { return fmt.Sprintf("%serr %d\x00%s", mark, len(text), text) }
+// filterInChunks passes text through a trailerFilter. chunkSize returns the size of the
+// next chunk, given how many bytes are left.
+func filterInChunks(text string, chunkSize func(left int) int) (output, stderr string, _ *runner.Trailer) {
+	f := trailerFilter{mark: runner.Mark(runID)}
+	for text != "" {
+		chunk := []byte(text[:chunkSize(len(text))])
+		text = text[len(chunk):]
+
+		released, fresh := f.add(chunk)
+		output += string(released) + string(fresh)
+		clear(chunk) // the receiver of the output may modify it
+	}
+
+	_, trailer := f.trailer()
+	held, heldStderr := f.flush(true)
+	return output + string(held), string(heldStderr), trailer
+}
+
+func TestTrailerFilterDoesNotDependOnChunking(t *testing.T) {
+	status := runner.Trailer{Status: 3, Length: 9}
+	trailer := trailerText(status)
+	mark := string(runner.Mark(runID))
+
+	// framed returns standard error as the runner prints it.
+	framed := func(stderr string) string {
+		return fmt.Sprintf("%serr %d\x00%s", mark, len(stderr), stderr)
+	}
 	long := strings.Repeat("0123456789\x00", 20_000)
-	cut := long[:32<<10] + "\n... omitting 154464 bytes ...\n" + long[len(long)-32<<10:]
-	const none = "none"
-	for text, want := range map[string]struct {
-		output string
-		errors string // none if there is no note
+	longestStderr := long[:32<<10] + "\n... omitting 154464 bytes ...\n" + long[len(long)-32<<10:]
+
+	// The job prints output, then stderr if it is set, and then the trailer.
+	tests := []struct {
+		name           string
+		output         string
+		stderr         string
+		hasEmptyStderr bool
+		hasNoTrailer   bool
+		brokenSuffix   string // follows the output in place of stderr and the trailer
 	}{
-		"":                                      {"", none},
-		"up\n":                                  {"up\n", none},
-		note:                                    {"", ""},
-		"up\n" + note:                           {"up\n", ""},
-		"\x00" + note:                           {"\x00", ""},
-		mark + note:                             {mark, ""},
-		note + note:                             {note, ""},
-		note + "x":                              {note + "x", none},
-		note[:len(note)-1]:                      {note[:len(note)-1], none},
-		"a" + mark:                              {"a" + mark, none},
-		mark + "x\x00":                          {mark + "x\x00", none},
-		mark + strings.Repeat("x", 200):         {mark + strings.Repeat("x", 200), none},
-		"\x00con\x00consul" + note:              {"\x00con\x00consul", ""},
-		frame("") + note:                        {"", ""},
-		"up\n" + frame("no\x00\n") + note:       {"up\n", "no\x00\n"},
-		"up" + frame(note) + note:               {"up", note},
-		"up" + frame(note+note[:5]) + note:      {"up", note + note[:5]},
-		frame(frame("a")+note) + note:           {"", frame("a") + note},
-		frame("a") + frame("b") + note:          {frame("a"), "b"},
-		frame("a") + "b" + note:                 {frame("a") + "b", ""},
-		mark + "err 99\x00" + note:              {mark + "err 99\x00", ""},
-		mark + "err 99999999\x00" + note:        {mark + "err 99999999\x00", ""},
-		"up" + frame(cut) + note:                {"up", cut},
-		"up" + frame("half of the errors")[:25]: {"up", none},
-		"up" + frame("the errors") + note[:len(note)/2]: {"up", none},
-	} {
-		rng := rand.New(rand.NewPCG(1, 2))
-		for try := range 50 {
-			f := trailerFilter{mark: []byte(mark)}
-			output, errors := "", none
-			for rest := text; rest != ""; {
-				n := 1 + rng.IntN(len(rest))
-				if try == 0 {
-					n = len(rest)
+		{name: "nothing", hasNoTrailer: true},
+		{name: "only output", output: "up\n", hasNoTrailer: true},
+		{name: "only a trailer"},
+		{name: "output and a trailer", output: "up\n"},
+		{name: "output is a NUL", output: "\x00"},
+		{name: "output is a mark", output: mark},
+		{name: "output is a trailer", output: trailer},
+		{name: "output follows a trailer", output: trailer + "x", hasNoTrailer: true},
+		{name: "incomplete trailer", output: trailer[:len(trailer)-1], hasNoTrailer: true},
+		{name: "output ends with a mark", output: "a" + mark, hasNoTrailer: true},
+		{name: "invalid trailer", output: mark + "x\x00", hasNoTrailer: true},
+		{name: "overlong trailer", output: mark + strings.Repeat("x", 200), hasNoTrailer: true},
+		{name: "output has parts of marks", output: "\x00con\x00consul"},
+		{name: "empty stderr", hasEmptyStderr: true},
+		{name: "stderr has a NUL", output: "up\n", stderr: "no\x00\n"},
+		{name: "stderr is a trailer", output: "up", stderr: trailer},
+		{name: "stderr ends with part of a mark", output: "up", stderr: trailer + trailer[:5]},
+		{name: "stderr is a whole suffix", stderr: framed("a") + trailer},
+		{name: "output is framed like stderr", output: framed("a"), stderr: "b"},
+		{name: "output follows a frame", output: framed("a") + "b"},
+		{name: "output is the header of a frame", output: mark + "err 99\x00"},
+		{name: "output is the header of a huge frame", output: mark + "err 99999999\x00"},
+		{name: "longest stderr", output: "up", stderr: longestStderr},
+		{
+			name:         "the job breaks off in stderr",
+			output:       "up",
+			brokenSuffix: framed("half of the errors")[:25],
+			hasNoTrailer: true,
+		},
+		{
+			name:         "the job breaks off in the trailer",
+			output:       "up",
+			brokenSuffix: framed("the errors") + trailer[:len(trailer)/2],
+			hasNoTrailer: true,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			text := test.output + test.brokenSuffix
+			if test.stderr != "" || test.hasEmptyStderr {
+				text += framed(test.stderr)
+			}
+			if !test.hasNoTrailer {
+				text += trailer
+			}
+
+			rng := rand.New(rand.NewPCG(1, 2))
+			for try := range 50 {
+				output, stderr, got := filterInChunks(text, func(left int) int {
+					if try == 0 {
+						return left
+					}
+					return 1 + rng.IntN(left)
+				})
+
+				if output != test.output {
+					t.Fatalf("try %d: output = %.200q, want %.200q", try, output, test.output)
 				}
-				chunk := []byte(rest[:n])
-				rest = rest[n:]
-				before, after := f.add(chunk)
-				output += string(before) + string(after)
-				clear(chunk) // it belongs to the receiver of the output
+				found := got != nil && *got == status
+				if found == test.hasNoTrailer {
+					t.Fatalf("try %d: trailer = %+v, want one: %v", try, got, !test.hasNoTrailer)
+				}
+				if found && stderr != test.stderr {
+					t.Fatalf("try %d: stderr = %.200q, want %.200q", try, stderr, test.stderr)
+				}
 			}
-			_, note := f.trailer()
-			held, apart := f.flush(true)
-			if note != nil && *note == (runner.Trailer{Status: 3, Length: 9}) {
-				errors = string(apart)
-			}
-			if output += string(held); output != want.output || errors != want.errors {
-				t.Fatalf("%.200q: output %.200q, want %.200q, errors %.200q, want %.200q", text, output, want.output, errors, want.errors)
-			}
-		}
-	}
-}
-
-// TestForgedNote has a command print the note of a success, and fail. Each step is output, or
-// an exit that the agent reports, or "ask" if the node has to be asked.
-func TestForgedNote(t *testing.T) {
-	begin, forged := string(runner.Begin("id")), string(runner.Trailer{}.Text("id"))
-	last := string(runner.Trailer{Status: 1, Length: int64(len(forged))}.Text("id"))
-	for name, steps := range map[string][]any{
-		"the last counts":            {forged, "", last, 1},
-		"a second copy":              {forged, -1, last, 1},
-		"the agent gives up":         {forged, 255, "ask", begin + forged, last, 0},
-		"also after a note of 255":   {string(runner.Trailer{Status: 255}.Text("id")), 255, "ask", begin + forged + last, 0},
-		"no exit comes":              {forged, "ask", begin + forged + last, 0},
-		"copies overwrite all exits": {forged, -1, "ask", begin + forged, -1, "ask", last + begin + forged, -1, last, -1},
-	} {
-		g, output := play(t, Config{QueryFor: time.Minute}, "a"), ""
-		g.act()
-		g.does("a", "ack")
-		for i, step := range steps {
-			g.is("a", Running)
-			if exit, ok := step.(int); ok {
-				g.Exit("a", g.last("a"), exit, nil, g.now)
-			} else if step != "ask" {
-				g.Output("a", g.last("a"), []byte(step.(string)), false, g.now)
-			} else if _, asked := g.at(float64(15 + i)).act(); asked == nil {
-				t.Errorf("%s: not asked at step %d", name, i)
-			}
-			output += g.printed()
-		}
-		if n := g.is("a", Exited); n.ExitCode != 1 || n.Reason != nil || output != forged {
-			t.Errorf("%s: exit status %d, reason %v, output %q", name, n.ExitCode, n.Reason, output)
-		}
-	}
-}
-
-// TestNoShell has a node whose shell runs nothing, and exits with 0.
-func TestNoShell(t *testing.T) {
-	g := play(t, Config{QueryFor: time.Minute}, "a")
-	for _, second := range []float64{0, 1, 7} {
-		g.at(second).act()
-		g.Ack("a", g.last("a"), g.now)
-		g.does("a", "exit")
-	}
-	if n := g.is("a", Lost); n.Reason != errNoShell {
-		t.Errorf("reason %v", n.Reason)
+		})
 	}
 }

@@ -1,0 +1,134 @@
+package nodes
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec/internal/runner"
+)
+
+// The command prints the trailer of a success, and then fails.
+func TestForgedTrailerIsOnlyOutput(t *testing.T) {
+	forged := trailerText(runner.Trailer{})
+	authentic := trailerText(runner.Trailer{Status: 1, Length: int64(len(forged))})
+
+	// A step gets its index, by which it may advance the clock.
+	type step func(r *fakeRun, i int)
+	prints := func(chunk string) step {
+		return func(r *fakeRun, _ int) { r.write("a", chunk) }
+	}
+	exits := func(code int) step {
+		return func(r *fakeRun, _ int) { r.exit("a", code) }
+	}
+	isQueried := func(r *fakeRun, i int) {
+		_, queried := r.at(float64(15 + i)).reconcile()
+		wantNames(r.t, fmt.Sprint("queried at step ", i), queried, "a")
+	}
+
+	tests := []struct {
+		name  string
+		steps []step
+	}{
+		{
+			name:  "the last trailer counts",
+			steps: []step{prints(forged), prints(""), prints(authentic), exits(1)},
+		},
+		{
+			name:  "a second copy of the job exits in between",
+			steps: []step{prints(forged), exits(-1), prints(authentic), exits(1)},
+		},
+		{
+			name: "the agent gives up",
+			steps: []step{
+				prints(forged), exits(255),
+				isQueried, prints(beginMarker + forged), prints(authentic), exits(0),
+			},
+		},
+		{
+			name: "the agent gives up after a forged status of 255",
+			steps: []step{
+				prints(trailerText(runner.Trailer{Status: 255})), exits(255),
+				isQueried, prints(beginMarker + forged + authentic), exits(0),
+			},
+		},
+		{
+			name: "the agent writes no exit code",
+			steps: []step{
+				prints(forged),
+				isQueried, prints(beginMarker + forged + authentic), exits(0),
+			},
+		},
+		{
+			name: "second copies overwrite all exit codes",
+			steps: []step{
+				prints(forged), exits(-1),
+				isQueried, prints(beginMarker + forged), exits(-1),
+				isQueried, prints(authentic + beginMarker + forged), exits(-1),
+				prints(authentic), exits(-1),
+			},
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			r := newAckedRun(t, Config{QueryFor: time.Minute}, "a")
+			for i, step := range test.steps {
+				r.wantPhase("a", Running)
+				step(r, i)
+			}
+
+			n := r.wantPhase("a", Exited)
+			wantEqual(t, "exit code", n.ExitCode, 1)
+			wantReason(t, n, nil)
+			if got := r.reportedOutput(); got != forged {
+				t.Errorf("reported output = %q, want %q", got, forged)
+			}
+		})
+	}
+}
+
+func TestNodeWhoseShellRunsNothingIsLost(t *testing.T) {
+	r := newRun(t, Config{QueryFor: time.Minute}, "a")
+
+	// The offer and two queries succeed without any output.
+	for _, second := range []float64{0, 1, 7} {
+		r.at(second).reconcile()
+		r.Ack("a", r.latestDispatch("a"), r.now)
+		r.exit("a", 0)
+	}
+
+	wantEqual(t, "reason", r.wantPhase("a", Lost).Reason, errNoShell)
+}
+
+func TestDeadRunnerProvesThatTheCommandStarted(t *testing.T) {
+	r := newInDoubtRun(t)
+	r.answer("a", "", runner.Trailer{RunnerDied: true})
+
+	wantEqual(t, "reason", r.wantPhase("a", Lost).Reason, errRunnerDied)
+	r.wantReports(Acked, Ended)
+}
+
+func TestRunnerExplainsWhyTheCommandDidNotStart(t *testing.T) {
+	const message = "consulexec: not run: there is no /proc\n"
+
+	tests := []struct {
+		name           string
+		separateStderr bool
+		wantOutput     string
+		wantStderr     string
+	}{
+		{name: "in the output", wantOutput: message},
+		{name: "in standard error", separateStderr: true, wantStderr: message},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			r := newAckedRun(t, Config{QueryFor: time.Minute, Stderr: test.separateStderr}, "a")
+			r.endJob("a", message, runner.Trailer{Status: 126, Length: unknownLength, StartFailed: true})
+
+			n := r.wantPhase("a", Exited)
+			wantEqual(t, "output", string(n.Output.Kept), test.wantOutput)
+			wantEqual(t, "standard error", string(n.Output.Stderr), test.wantStderr)
+			wantEqual(t, "reason", fmt.Sprint(n.Reason), "not run: there is no /proc")
+		})
+	}
+}

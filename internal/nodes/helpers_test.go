@@ -1,0 +1,270 @@
+package nodes
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec/internal/runner"
+)
+
+const runID = "id"
+
+var (
+	beginMarker    = string(runner.Begin(runID))
+	errSessionGone = errors.New("the session is gone")
+	errNoLeader    = errors.New("no cluster leader")
+)
+
+// trailerText returns a trailer as the runner prints it.
+func trailerText(trailer runner.Trailer) string {
+	return string(trailer.Text(runID))
+}
+
+// nodeNames returns the names n-0, n-1 and so on.
+func nodeNames(count int) []string {
+	names := make([]string, count)
+	for i := range names {
+		names[i] = fmt.Sprint("n-", i)
+	}
+	return names
+}
+
+// A fakeRun drives a Set as a run does. The test plays the clock and the agents.
+type fakeRun struct {
+	*Set
+	t      *testing.T
+	start  time.Time
+	now    time.Time
+	health Health // the result of each lookup
+}
+
+// newRun returns a run that expects the named nodes. Without names, it does not know its
+// nodes. It uses the runner if c.QueryFor is set. No event can name a node whose name
+// begins with "long".
+//
+// The heartbeat interval is 2 s, the ack timeout 5 s, and the default lost timeout 15 s.
+func newRun(t *testing.T, c Config, names ...string) *fakeRun {
+	c.Heartbeat = 2 * time.Second
+	c.AckTimeout = 5 * time.Second
+	if c.LostTimeout == 0 {
+		c.LostTimeout = 15 * time.Second
+	}
+	if c.QueryFor > 0 {
+		c.Mark = runner.Mark(runID)
+	}
+	c.CanName = func(name string) bool { return !strings.HasPrefix(name, "long") }
+	c.CanQuery = c.CanName
+	c.Date = time.Now
+
+	now := time.Now()
+	r := &fakeRun{Set: New(c), t: t, start: now, now: now}
+	if names != nil {
+		r.Expect(names, true)
+	}
+	return r
+}
+
+// newAckedRun is like newRun, but all nodes have acknowledged the job at second 0.
+func newAckedRun(t *testing.T, c Config, names ...string) *fakeRun {
+	r := newRun(t, c, names...)
+	r.reconcile()
+	for _, name := range names {
+		r.ack(name)
+	}
+	return r
+}
+
+// newInDoubtRun returns a run whose node "a" is InDoubt and has been sent a query.
+func newInDoubtRun(t *testing.T) *fakeRun {
+	r := newRun(t, Config{QueryFor: time.Minute}, "a")
+	r.reconcile()
+	r.SessionLost(errSessionGone, r.now)
+	r.reconcile()
+	r.wantPhase("a", InDoubt)
+	return r
+}
+
+// at sets the clock to a number of seconds after the start.
+func (r *fakeRun) at(seconds float64) *fakeRun {
+	r.now = r.start.Add(time.Duration(seconds * float64(time.Second)))
+	return r
+}
+
+// elapsed returns the time since the start.
+func (r *fakeRun) elapsed() time.Duration {
+	return r.now.Sub(r.start)
+}
+
+// reconcile makes a plan and carries it out. All fences succeed and all events go out. It
+// returns the nodes that were offered the job, and those that were queried.
+func (r *fakeRun) reconcile() (offered, queried []string) {
+	plan := r.Plan(r.now)
+	if len(plan.Fence) > 0 {
+		for _, names := range plan.Fence {
+			r.Fenced(names, nil, r.now)
+		}
+		plan = r.Plan(r.now)
+	}
+
+	for _, q := range plan.Queries {
+		r.Queried(fmt.Sprint("query-", r.elapsed()), q.From, q.Nodes)
+		r.Fired(namesIn(q), r.now, nil, time.Time{})
+		queried = append(queried, namesIn(q)...)
+	}
+	if plan.LookUp {
+		r.UpdateHealth(r.health)
+	}
+	if plan.Broadcast || len(plan.Offer) > 0 {
+		dispatch := fmt.Sprint("offer-", r.elapsed())
+		r.Offer(dispatch, plan.Offer)
+		r.Fired(r.Pending(dispatch, plan.Offer), r.now, nil, time.Time{})
+	}
+	return plan.Offer, queried
+}
+
+// namesIn returns the names of a query's nodes.
+func namesIn(q Query) []string {
+	var names []string
+	for _, n := range q.Nodes {
+		names = append(names, n.Name)
+	}
+	return names
+}
+
+// latestDispatch returns the dispatch under which the following helpers write for a node.
+func (r *fakeRun) latestDispatch(name string) string {
+	n := r.Node(name)
+	if n == nil {
+		return ""
+	}
+	if streams := n.Output.streams; len(streams) > 0 {
+		return streams[len(streams)-1].dispatch
+	}
+	return n.launch.offer.dispatch
+}
+
+// An agentWrite is something that a node's agent writes. It reports whether the set has
+// accepted that.
+type agentWrite func(r *fakeRun, name string) bool
+
+// The writes that rows of tables use.
+var (
+	acks            agentWrite = (*fakeRun).ack
+	heartbeats      agentWrite = func(r *fakeRun, name string) bool { return r.write(name, "") }
+	succeeds        agentWrite = func(r *fakeRun, name string) bool { return r.exit(name, 0) }
+	fails           agentWrite = func(r *fakeRun, name string) bool { return r.exit(name, 1) }
+	exitsUnreadably agentWrite = func(r *fakeRun, name string) bool {
+		return r.Exit(name, r.latestDispatch(name), 0, errors.New("not a number"), r.now)
+	}
+)
+
+// ack acknowledges a job. If that is an offer, the runner then prints its begin marker.
+func (r *fakeRun) ack(name string) bool {
+	dispatch := r.latestDispatch(name)
+	if !r.Ack(name, dispatch, r.now) {
+		return false
+	}
+
+	streams := r.Node(name).Output.streams
+	if r.Config.Mark != nil && !streams[len(streams)-1].isQuery {
+		r.Output(name, dispatch, []byte(beginMarker), false, r.now)
+	}
+	return true
+}
+
+// write writes a chunk of output.
+func (r *fakeRun) write(name, chunk string) bool {
+	return r.Output(name, r.latestDispatch(name), []byte(chunk), false, r.now)
+}
+
+// writeAfterGap writes a chunk of output whose predecessor is missing.
+func (r *fakeRun) writeAfterGap(name, chunk string) {
+	r.Output(name, r.latestDispatch(name), []byte(chunk), true, r.now)
+}
+
+// exit writes an exit code.
+func (r *fakeRun) exit(name string, code int) bool {
+	return r.Exit(name, r.latestDispatch(name), code, nil, r.now)
+}
+
+// endJob writes the last output of a runner's job, its trailer, and the exit code 0.
+func (r *fakeRun) endJob(name, output string, trailer runner.Trailer) {
+	r.write(name, output+trailerText(trailer))
+	r.exit(name, 0)
+}
+
+// answer writes the complete answer to a query.
+func (r *fakeRun) answer(name, output string, trailer runner.Trailer) {
+	r.endJob(name, beginMarker+output, trailer)
+}
+
+// reportedOutput consumes the pending reports and returns the output in them.
+func (r *fakeRun) reportedOutput() string {
+	var output strings.Builder
+	for report := range r.Reports {
+		output.Write(report.Output)
+	}
+	return output.String()
+}
+
+// wantReports consumes the pending reports and checks their kinds.
+func (r *fakeRun) wantReports(want ...ReportKind) {
+	r.t.Helper()
+
+	var got []ReportKind
+	for report := range r.Reports {
+		got = append(got, report.Kind)
+	}
+	if !slices.Equal(got, want) {
+		r.t.Errorf("after %v: kinds of reports = %v, want %v", r.elapsed(), got, want)
+	}
+}
+
+// wantPhase checks the phase of a node, and returns the node.
+func (r *fakeRun) wantPhase(name string, want Phase) *Node {
+	r.t.Helper()
+
+	n := r.Node(name)
+	if n == nil {
+		r.t.Fatalf("after %v: there is no node %q", r.elapsed(), name)
+	}
+	if n.Phase != want {
+		r.t.Errorf("after %v: %s is %s (reason: %v), want %s",
+			r.elapsed(), name, phaseNames[n.Phase], n.Reason, phaseNames[want])
+	}
+	return n
+}
+
+var phaseNames = [numPhases]string{
+	Waiting: "Waiting", Offered: "Offered", InDoubt: "InDoubt", Running: "Running",
+	Exited: "Exited", Lost: "Lost", NoResponse: "NoResponse", Skipped: "Skipped",
+	Down: "Down", Killed: "Killed",
+}
+
+// wantEqual checks a value. what names it in the failure message.
+func wantEqual[T comparable](t *testing.T, what string, got, want T) {
+	t.Helper()
+	if got != want {
+		t.Errorf("%s = %v, want %v", what, got, want)
+	}
+}
+
+// wantNames checks a list of nodes against names that are separated by spaces.
+func wantNames(t *testing.T, what string, got []string, want string) {
+	t.Helper()
+	if !slices.Equal(got, strings.Fields(want)) {
+		t.Errorf("%s = %v, want [%s]", what, got, want)
+	}
+}
+
+// wantReason checks that a node's Reason wraps an error, or is nil if want is.
+func wantReason(t *testing.T, n *Node, want error) {
+	t.Helper()
+	if !errors.Is(n.Reason, want) {
+		t.Errorf("reason of %s = %v, want %v", n.Name, n.Reason, want)
+	}
+}

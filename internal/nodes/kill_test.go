@@ -1,0 +1,93 @@
+package nodes
+
+import (
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec/internal/runner"
+)
+
+func TestKillEndsEachNodeAccordingToItsAnswer(t *testing.T) {
+	r := newRun(t, Config{QueryFor: time.Minute, Concurrency: 6},
+		"killed", "exits", "silent", "not-started", "forgets", "in-doubt", "waits")
+	r.reconcile()
+	for _, name := range []string{"killed", "exits", "silent", "forgets"} {
+		r.ack(name)
+	}
+	r.Ack("not-started", r.latestDispatch("not-started"), r.now) // without a begin marker
+
+	r.SessionLost(errSessionGone, r.now)
+	r.StartKilling(r.now)
+	r.reconcile()
+	r.wantPhase("waits", Skipped)
+
+	for name, trailer := range map[string]runner.Trailer{
+		"killed":      {Status: 143, Killed: true, Length: 9},
+		"exits":       {Status: 3},
+		"not-started": {NeverStarted: true},
+		"forgets":     {NeverStarted: true},
+	} {
+		r.ack(name)
+		r.answer(name, "", trailer)
+	}
+
+	killed := r.wantPhase("killed", Killed)
+	wantEqual(t, "Truncated of a node whose output has not arrived", killed.Output.Truncated, true)
+
+	notStarted := r.wantPhase("not-started", Killed)
+	wantEqual(t, "Truncated of a node that has not started", notStarted.Output.Truncated, false)
+
+	forgets := r.wantPhase("forgets", Lost)
+	wantReason(t, forgets, errForgotten)
+	wantEqual(t, "MayRun of a node without a trace", forgets.MayRun(), false)
+
+	wantEqual(t, "exit code", r.wantPhase("exits", Exited).ExitCode, 3)
+
+	for second := 1.0; second <= 10; second++ {
+		r.at(second).reconcile()
+	}
+
+	silent := r.wantPhase("silent", Running)
+	wantReason(t, silent, errKillUnconfirmed)
+	wantEqual(t, "MayRun of a silent node", silent.MayRun(), true)
+
+	r.wantPhase("in-doubt", Lost)
+	wantEqual(t, "Done", r.Done(r.now), true)
+}
+
+func TestLostNodeIsKilledUnlessItHasNoTrace(t *testing.T) {
+	r := newAckedRun(t, Config{QueryFor: time.Minute}, "silent", "forgets")
+	r.endJob("forgets", "", runner.Trailer{NeverStarted: true})
+	for second := 1.0; second <= 60; second++ {
+		r.at(second).reconcile()
+	}
+	r.wantPhase("silent", Lost)
+
+	r.StartKilling(r.now)
+
+	_, killed := r.reconcile()
+	wantNames(t, "nodes that get a kill", killed, "silent")
+	wantReason(t, r.wantPhase("forgets", Lost), errForgotten)
+}
+
+func TestLostNodeIsReportedAgainIfItExits(t *testing.T) {
+	for name, lossWasSeen := range map[string]bool{"loss seen": true, "loss not seen": false} {
+		t.Run(name, func(t *testing.T) {
+			r := newAckedRun(t, Config{Mark: runner.Mark(runID)}, "a")
+			r.wantReports(Acked)
+			r.at(15).reconcile()
+			r.wantPhase("a", Lost)
+			if lossWasSeen {
+				r.wantReports(Ended)
+			}
+
+			r.StartKilling(r.now)
+			r.reconcile()
+			r.wantReports()
+
+			r.answer("a", "", runner.Trailer{Status: 3})
+			r.wantPhase("a", Exited)
+			r.wantReports(Ended) // and no second Acked
+		})
+	}
+}

@@ -1,0 +1,198 @@
+package nodes
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+)
+
+// waitOutAckTimeout lets a node miss all its offers. It returns the other nodes that are
+// offered the job when the run gives up on it.
+func (r *fakeRun) waitOutAckTimeout(name string) []string {
+	var offered []string
+	for range r.Config.AckTimeout / time.Second {
+		r.now = r.now.Add(time.Second)
+		offered, _ = r.reconcile()
+	}
+	return slices.DeleteFunc(offered, func(other string) bool { return other == name })
+}
+
+// Each run expects the nodes c, a, d and b, in that order.
+func TestLimitsDecideWhichNodesGetTheJob(t *testing.T) {
+	type step struct {
+		node        string
+		does        agentWrite // after its ack
+		staysSilent bool       // instead, it never acknowledges the job
+		wantOffered string
+	}
+	ramp := []Size{{N: 1}, {N: 50, Percent: true}}
+
+	tests := []struct {
+		name        string
+		config      Config
+		hasDownNode bool
+		wantFirst   string // the nodes that get the job at the start
+		steps       []step
+		wantSkipped int
+		wantHalted  bool
+	}{
+		{
+			name:      "no limit",
+			wantFirst: "c a d b",
+			steps:     []step{{node: "a", does: succeeds}},
+		},
+		{
+			name:      "one at a time",
+			config:    Config{Concurrency: 1},
+			wantFirst: "c",
+			steps: []step{
+				{node: "c", does: succeeds, wantOffered: "a"},
+				{node: "a", does: succeeds, wantOffered: "d"},
+				{node: "d", does: succeeds, wantOffered: "b"},
+				{node: "b", does: succeeds},
+			},
+		},
+		{
+			name:      "two at a time, and one is slow",
+			config:    Config{Concurrency: 2},
+			wantFirst: "c a",
+			steps: []step{
+				{node: "a", does: succeeds, wantOffered: "d"},
+				{node: "d", does: succeeds, wantOffered: "b"},
+				{node: "b", does: succeeds},
+				{node: "c", does: succeeds},
+			},
+		},
+		{
+			name:      "any outcome frees a slot",
+			config:    Config{Concurrency: 1},
+			wantFirst: "c",
+			steps: []step{
+				{node: "c", does: exitsUnreadably, wantOffered: "a"},
+				{node: "a", staysSilent: true, wantOffered: "d"},
+				{node: "d", does: fails, wantOffered: "b"},
+			},
+		},
+		{
+			name:      "the first failure halts the run",
+			config:    Config{Concurrency: 1, MaxFailures: 1},
+			wantFirst: "c",
+			steps: []step{
+				{node: "c", does: succeeds, wantOffered: "a"},
+				{node: "a", does: fails},
+			},
+			wantSkipped: 2,
+			wantHalted:  true,
+		},
+		{
+			name:      "each kind of failure counts",
+			config:    Config{Concurrency: 1, MaxFailures: 3},
+			wantFirst: "c",
+			steps: []step{
+				{node: "c", does: exitsUnreadably, wantOffered: "a"},
+				{node: "a", staysSilent: true, wantOffered: "d"},
+				{node: "d", does: fails},
+			},
+			wantSkipped: 1,
+			wantHalted:  true,
+		},
+		{
+			name:        "a node that is down is not a failure",
+			config:      Config{Concurrency: 1, MaxFailures: 1},
+			hasDownNode: true,
+			wantFirst:   "c",
+			steps:       []step{{node: "c", does: fails}},
+			wantSkipped: 3,
+			wantHalted:  true,
+		},
+		{
+			name:        "MaxNodes skips the other nodes",
+			config:      Config{MaxNodes: 2},
+			wantFirst:   "c a",
+			steps:       []step{{node: "a", does: succeeds}, {node: "c", does: succeeds}},
+			wantSkipped: 2,
+		},
+		{
+			name:        "MaxNodes replaces silent nodes",
+			config:      Config{MaxNodes: 1, MaxFailures: 1},
+			hasDownNode: true,
+			wantFirst:   "c",
+			steps: []step{
+				{node: "c", staysSilent: true, wantOffered: "a"},
+				{node: "a", staysSilent: true, wantOffered: "d"},
+				{node: "d", does: succeeds},
+			},
+			wantSkipped: 1,
+		},
+		{
+			name:      "MaxNodes counts nodes that fail",
+			config:    Config{MaxNodes: 2, Concurrency: 1},
+			wantFirst: "c",
+			steps: []step{
+				{node: "c", does: fails, wantOffered: "a"},
+				{node: "a", does: exitsUnreadably},
+			},
+			wantSkipped: 2,
+		},
+		{
+			name:        "one batch after the other",
+			config:      Config{Batches: ramp},
+			hasDownNode: true,
+			wantFirst:   "c",
+			steps: []step{
+				{node: "c", does: succeeds, wantOffered: "a d"},
+				{node: "a", does: fails},
+				{node: "d", does: succeeds, wantOffered: "b"},
+				{node: "b", does: fails},
+			},
+		},
+		{
+			name:        "a batch without a success halts the run",
+			config:      Config{Batches: ramp},
+			wantFirst:   "c",
+			steps:       []step{{node: "c", staysSilent: true}},
+			wantSkipped: 3,
+			wantHalted:  true,
+		},
+		{
+			name:      "MaxFailures replaces the rule for batches",
+			config:    Config{Batches: ramp, MaxFailures: 2, Concurrency: 1},
+			wantFirst: "c",
+			steps: []step{
+				{node: "c", does: fails, wantOffered: "a"},
+				{node: "a", does: succeeds, wantOffered: "d"},
+				{node: "d", does: fails},
+			},
+			wantSkipped: 1,
+			wantHalted:  true,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			r := newRun(t, test.config)
+			if test.hasDownNode {
+				r.MarkDown("z", errors.New("is not alive"))
+			}
+			r.Expect([]string{"c", "a", "d", "b"}, true)
+
+			offered, _ := r.reconcile()
+			wantNames(t, "first offer", offered, test.wantFirst)
+
+			for _, step := range test.steps {
+				if step.staysSilent {
+					offered = r.waitOutAckTimeout(step.node)
+				} else {
+					r.ack(step.node)
+					step.does(r, step.node)
+					offered, _ = r.reconcile()
+				}
+				wantNames(t, fmt.Sprintf("offer after %s has ended", step.node), offered, step.wantOffered)
+			}
+
+			wantEqual(t, "skipped nodes", r.Count(Skipped), test.wantSkipped)
+			wantEqual(t, "Halted", r.Halted(), test.wantHalted)
+		})
+	}
+}

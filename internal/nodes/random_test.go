@@ -1,0 +1,313 @@
+package nodes
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+// In these runs, events and acks arrive late or never, and sessions are lost. Whatever
+// happens, no node may start the command twice, a node that is reported not to have run it
+// must not have, and the limits and the table of transitions must hold.
+func TestRandomRunsKeepInvariants(t *testing.T) {
+	var finalPhases [numPhases]int
+	for seed := range uint64(3000) {
+		r := newRandomRun(t, seed)
+		for range 100 {
+			r.step()
+			r.checkInvariants()
+		}
+		r.abort()
+		if t.Failed() {
+			t.Fatalf("the seed was %d", seed)
+		}
+
+		for _, n := range r.All() {
+			finalPhases[n.Phase]++
+		}
+	}
+
+	for _, phase := range []Phase{Running, Exited, Lost, NoResponse, Skipped} {
+		if finalPhases[phase] == 0 {
+			t.Errorf("no node ended as %s, so the runs do not cover that phase", phaseNames[phase])
+		}
+	}
+}
+
+// A fakeAgent knows what one agent has really done.
+type fakeAgent struct {
+	received  []string        // dispatches whose event it has received and not acted on
+	ackLocked map[string]bool // dispatches in which a fence or its own ack holds the key
+	starts    int             // how often it has started the command
+	dispatch  string          // of the last job that it ran
+	session   int             // of that job
+}
+
+// fence locks the agent out of a dispatch. It returns false if the ack is already locked.
+func (a *fakeAgent) fence(dispatch string) bool {
+	if a.ackLocked[dispatch] {
+		return false
+	}
+	a.ackLocked[dispatch] = true
+	return true
+}
+
+// mayStart reports whether the agent has received an offer that it can still act on.
+func (a *fakeAgent) mayStart() bool {
+	return slices.ContainsFunc(a.received, func(dispatch string) bool {
+		return isOffer(dispatch) && !a.ackLocked[dispatch]
+	})
+}
+
+func isOffer(dispatch string) bool {
+	return strings.HasPrefix(dispatch, "offer")
+}
+
+var randomRunNodes = []string{"a", "b", "c", "d"}
+
+// A randomRun is a run with a random configuration, to which random things happen.
+type randomRun struct {
+	*fakeRun
+	rng        *rand.Rand
+	agents     map[string]*fakeAgent
+	lastPhase  map[string]Phase // at the last check
+	session    int              // how many sessions were lost
+	dispatches int              // how many there have been
+}
+
+func newRandomRun(t *testing.T, seed uint64) *randomRun {
+	rng := rand.New(rand.NewPCG(seed, 1))
+	batchChoices := [][]Size{nil, {{N: 1}}, {{N: 1}, {N: 50, Percent: true}}}
+
+	c := Config{
+		Concurrency: rng.IntN(3),
+		MaxNodes:    rng.IntN(5) * rng.IntN(2),
+		MaxFailures: rng.IntN(4),
+		Batches:     batchChoices[rng.IntN(len(batchChoices))],
+	}
+	c.Gated = c.MaxNodes == 0 && rng.IntN(3) == 0
+	if rng.IntN(2) == 0 {
+		c.QueryFor = time.Duration(1+rng.IntN(60)) * time.Second
+	}
+
+	r := &randomRun{
+		fakeRun:   newRun(t, c, randomRunNodes...),
+		rng:       rng,
+		agents:    make(map[string]*fakeAgent),
+		lastPhase: make(map[string]Phase),
+	}
+	for _, name := range randomRunNodes {
+		r.agents[name] = &fakeAgent{ackLocked: make(map[string]bool)}
+	}
+	return r
+}
+
+// oneIn returns true with a probability of 1/n.
+func (r *randomRun) oneIn(n int) bool {
+	return r.rng.IntN(n) == 0
+}
+
+// step advances the clock, and lets one random thing happen.
+func (r *randomRun) step() {
+	r.now = r.now.Add(time.Duration(r.rng.IntN(1500)) * time.Millisecond)
+	name := randomRunNodes[r.rng.IntN(len(randomRunNodes))]
+	agent := r.agents[name]
+	canWrite := agent.dispatch != "" && agent.session == r.session
+
+	switch r.rng.IntN(10) {
+	case 0, 1, 2:
+		r.reconcileUnreliably()
+	case 3, 4:
+		r.runJob(name)
+	case 5:
+		if canWrite {
+			r.Output(name, agent.dispatch, nil, false, r.now)
+		}
+	case 6:
+		if canWrite {
+			r.Exit(name, agent.dispatch, r.rng.IntN(2), nil, r.now)
+		}
+	case 7:
+		if r.Config.QueryFor > 0 && r.oneIn(5) {
+			r.loseSession()
+		}
+	case 8:
+		var health Health
+		if r.oneIn(2) {
+			health.Failed = []string{name}
+		}
+		r.UpdateHealth(health)
+	}
+}
+
+func (r *randomRun) loseSession() {
+	r.session++
+	for _, agent := range r.agents {
+		agent.received = nil
+	}
+	r.SessionLost(errSessionGone, r.now)
+}
+
+// runJob has an agent act on an event that it has received. The run may miss its ack.
+func (r *randomRun) runJob(name string) {
+	agent := r.agents[name]
+	i := slices.IndexFunc(agent.received, func(dispatch string) bool { return !agent.ackLocked[dispatch] })
+	if i < 0 {
+		return
+	}
+
+	dispatch := agent.received[i]
+	agent.received = slices.Delete(agent.received, i, i+1)
+	agent.ackLocked[dispatch] = true
+	agent.dispatch = dispatch
+	agent.session = r.session
+
+	if isOffer(dispatch) {
+		agent.starts++
+		if agent.starts > 1 {
+			r.t.Errorf("%s has started the command twice", name)
+		}
+	}
+	if !r.oneIn(4) {
+		r.Ack(name, dispatch, r.now)
+	}
+}
+
+// reconcileUnreliably makes a plan and carries it out, with faults.
+func (r *randomRun) reconcileUnreliably() {
+	plan := r.Plan(r.now)
+	r.checkInvariants()
+	if batch := r.BatchAtGate(); batch != nil {
+		r.PassGate(batch)
+	}
+
+	for dispatch, names := range plan.Fence {
+		var fenced, foreign []string
+		for _, name := range names {
+			if r.oneIn(10) {
+				foreign = append(foreign, name)
+			} else if r.agents[name].fence(dispatch) {
+				fenced = append(fenced, name)
+			}
+		}
+		r.Fenced(fenced, foreign, r.now)
+	}
+
+	for _, q := range plan.Queries {
+		dispatch := r.newDispatch("query")
+		r.Queried(dispatch, q.From, q.Nodes)
+		r.fireUnreliably(dispatch, namesIn(q))
+	}
+	if len(plan.Offer) > 0 {
+		dispatch := r.newDispatch("offer")
+		r.Offer(dispatch, plan.Offer)
+		r.fireUnreliably(dispatch, plan.Offer)
+	}
+}
+
+func (r *randomRun) newDispatch(kind string) string {
+	r.dispatches++
+	return fmt.Sprint(kind, r.dispatches)
+}
+
+// fireUnreliably fires the event of a dispatch. The event may stay queued forever, miss
+// some agents, or not be confirmed.
+func (r *randomRun) fireUnreliably(dispatch string, names []string) {
+	if r.oneIn(5) {
+		return
+	}
+
+	pending := r.Pending(dispatch, names)
+	for _, name := range pending {
+		if !r.oneIn(4) {
+			r.agents[name].received = append(r.agents[name].received, dispatch)
+		}
+	}
+
+	if r.oneIn(5) {
+		r.Fired(pending, r.now, errNoLeader, r.now.Add(time.Second))
+	} else {
+		r.Fired(pending, r.now, nil, time.Time{})
+	}
+}
+
+// abort ends the run early, with fences that succeed, and checks the result.
+func (r *randomRun) abort() {
+	for dispatch, names := range r.Abort(r.now) {
+		var fenced []string
+		for _, name := range names {
+			if r.agents[name].fence(dispatch) {
+				fenced = append(fenced, name)
+			}
+		}
+		r.Fenced(fenced, nil, r.now)
+	}
+	r.ResolveSilent(nil, r.now)
+
+	r.checkInvariants()
+	wantEqual(r.t, "undecided nodes after Abort", r.Count(Waiting)+r.Count(Offered)+r.Count(InDoubt), 0)
+}
+
+func (r *randomRun) checkInvariants() {
+	var count [numPhases]int
+	for _, n := range r.All() {
+		count[n.Phase]++
+		r.checkNode(n)
+	}
+	if r.count != count {
+		r.t.Errorf("nodes per phase = %v, want %v", r.count, count)
+	}
+
+	r.checkLimits()
+
+	for report := range r.Reports {
+		if n := report.Node; report.Kind == Ended && n.Phase <= Running {
+			r.t.Errorf("%s is reported as ended, but is %s", n.Name, phaseNames[n.Phase])
+		}
+	}
+}
+
+func (r *randomRun) checkNode(n *Node) {
+	if last := r.lastPhase[n.Name]; last != n.Phase && !isWithinTwoTransitions(last, n.Phase) {
+		r.t.Errorf("%s went from %s to %s", n.Name, phaseNames[last], phaseNames[n.Phase])
+	}
+	r.lastPhase[n.Name] = n.Phase
+
+	agent := r.agents[n.Name]
+	claimsNotRun := n.Phase == NoResponse || n.Phase == Skipped || n.Phase == Waiting
+	if claimsNotRun && (agent.starts > 0 || agent.mayStart()) {
+		r.t.Errorf("%s is %s, but has started the command (%d times) or still may (%v)",
+			n.Name, phaseNames[n.Phase], agent.starts, agent.mayStart())
+	}
+}
+
+func (r *randomRun) checkLimits() {
+	for i, n := range r.nodes[1:] {
+		previous := r.nodes[i]
+		isInFlight := n.Phase == Offered || n.Phase == InDoubt || n.Phase == Running
+		if isInFlight && previous.Batch < n.Batch && previous.Phase <= Running {
+			r.t.Errorf("%s is %s while %s of an earlier batch is %s",
+				n.Name, phaseNames[n.Phase], previous.Name, phaseNames[previous.Phase])
+		}
+	}
+
+	inFlight := r.Count(Offered) + r.Count(InDoubt) + r.Count(Running)
+	if limit := r.Config.Concurrency; limit > 0 && inFlight > limit {
+		r.t.Errorf("%d nodes have the job at once, want at most %d", inFlight, limit)
+	}
+
+	reached := r.NumAcked() + r.Count(Offered)
+	if limit := r.Config.MaxNodes; limit > 0 && reached > limit {
+		r.t.Errorf("%d nodes have the job or an offer, want at most %d", reached, limit)
+	}
+}
+
+// isWithinTwoTransitions reports whether one or two transitions lead from one phase to
+// another. A single step of a run can make two.
+func isWithinTwoTransitions(from, to Phase) bool {
+	leadsThere := func(p Phase) bool { return slices.Contains(transitions[p], to) }
+	return leadsThere(from) || slices.ContainsFunc(transitions[from], leadsThere)
+}

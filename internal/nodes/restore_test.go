@@ -1,0 +1,132 @@
+package nodes
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec/internal/runner"
+)
+
+// restore restores the run from a record with these outcomes.
+func (r *fakeRun) restore(record map[string]Outcome, down ...string) {
+	isDown := make(map[string]bool)
+	for _, name := range down {
+		isDown[name] = true
+	}
+
+	recorded := func(name string) (Outcome, bool) {
+		outcome, acked := record[name]
+		return outcome, acked
+	}
+	r.Restore(recorded, isDown, r.now)
+}
+
+func TestRecordedOutcomeCountsIfNodeCannotBeQueried(t *testing.T) {
+	r := newRun(t, Config{QueryFor: time.Minute, Concurrency: 1}, "long", "killed", "lost", "runs", "new")
+	record := map[string]Outcome{
+		"long":         {State: stateExited, ExitCode: 3, Reason: errSurvivors.Error()},
+		"killed":       {State: stateKilled},
+		"lost":         {State: stateUnreachable},
+		"runs":         {},
+		"not-selected": {State: stateForgotten},
+	}
+	r.restore(record, "killed", "lost", "runs")
+	r.reconcile()
+
+	r.wantPhase("killed", Killed)
+	r.wantPhase("lost", Lost)
+	r.wantPhase("runs", Running)
+	r.wantPhase("new", Waiting)
+
+	long := r.wantPhase("long", Exited)
+	wantEqual(t, "exit code", long.ExitCode, 3)
+	wantEqual(t, "Truncated", long.Output.Truncated, true)
+	wantEqual(t, "MayRun", long.MayRun(), true)
+
+	r.at(61).reconcile()
+	r.wantPhase("runs", Lost)
+}
+
+func TestNodeThatIsPermanentlyLostStaysLost(t *testing.T) {
+	for _, state := range []string{stateForgotten, stateAbandoned} {
+		t.Run(state, func(t *testing.T) {
+			want := Outcome{State: state, Reason: "why"}
+			r := newRun(t, Config{QueryFor: time.Minute}, "a")
+			r.restore(map[string]Outcome{"a": want})
+
+			got, _ := r.wantPhase("a", Lost).Outcome()
+			wantEqual(t, "outcome", got, want)
+		})
+	}
+}
+
+func TestNodeWithoutRecordedOutcomeIsQueriedAtOnce(t *testing.T) {
+	r := newRun(t, Config{QueryFor: time.Minute}, "a")
+	r.restore(map[string]Outcome{"a": {}})
+
+	_, queried := r.reconcile()
+	wantNames(t, "queried", queried, "a")
+}
+
+func TestInterruptedReplayIsMarkedIncomplete(t *testing.T) {
+	tests := []struct {
+		name       string
+		output     string // before the node falls silent
+		wantReason string
+	}{
+		{name: "no output", wantReason: "<nil>"},
+		{name: "part of the output", output: "half", wantReason: "output is missing at the end"},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			r := newRun(t, Config{QueryFor: time.Minute}, "a")
+			r.restore(map[string]Outcome{"a": {State: stateExited}})
+			r.reconcile()
+			r.ack("a")
+			r.write("a", beginMarker+test.output)
+			r.at(30).reconcile()
+
+			n := r.wantPhase("a", Exited)
+			wantEqual(t, "reason", fmt.Sprint(n.Reason), test.wantReason)
+			wantEqual(t, "Truncated", n.Output.Truncated, true)
+		})
+	}
+}
+
+// A node whose command has already exited keeps that outcome when it gets a kill. The
+// caller still has to learn of processes that should have been killed and were not.
+func TestKillAfterRecordedExitFindsSurvivors(t *testing.T) {
+	tests := []struct {
+		name       string
+		trailer    runner.Trailer
+		wantMayRun bool
+	}{
+		{
+			name:       "processes survived the timeout",
+			trailer:    runner.Trailer{TimedOut: true, Survivors: true},
+			wantMayRun: true,
+		},
+		{
+			name:       "a process holds the output after the timeout",
+			trailer:    runner.Trailer{TimedOut: true, OutputHeld: true},
+			wantMayRun: true,
+		},
+		{name: "the timeout killed everything", trailer: runner.Trailer{TimedOut: true}},
+		{name: "the command started a daemon", trailer: runner.Trailer{OutputHeld: true}},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			r := newRun(t, Config{QueryFor: time.Minute}, "a")
+			r.restore(map[string]Outcome{"a": {State: stateExited, ExitCode: 124}})
+			r.StartKilling(r.now)
+			r.reconcile()
+			r.ack("a")
+			r.answer("a", "", test.trailer)
+
+			n := r.wantPhase("a", Exited)
+			wantEqual(t, "MayRun", n.MayRun(), test.wantMayRun)
+			wantEqual(t, "Truncated", n.Output.Truncated, false)
+		})
+	}
+}
