@@ -67,8 +67,11 @@ func TestUnreliableGossipRunsTheCommandAtMostOnce(t *testing.T) {
 			wantStates: "a: exit 0, slow: exit 0",
 		},
 		{
-			name:       "copies arrive while another node has not acknowledged",
-			nodes:      []nodeSpec{node("a", prints("1", "2"), copies, exectest.AckAfter(100*time.Millisecond)), slow},
+			name: "copies arrive while another node has not acknowledged",
+			nodes: []nodeSpec{
+				node("a", prints("1", "2"), copies, exectest.AckAfter(100*time.Millisecond)),
+				slow,
+			},
 			options:    options{withRecovery},
 			wantStates: "a: exit 0, slow: exit 0",
 		},
@@ -174,7 +177,8 @@ func TestRunnerReportsTheExitStatus(t *testing.T) {
 				c.failFor(10*time.Second, allRequests, refuse)
 				c.RewindIndex() // ends the blocking query, so that the run notices the outage
 			})
-			time.AfterFunc(12*time.Second, func() { executeUnanswered(r.WithContext(context.Background()), next) })
+			late := r.WithContext(context.Background())
+			time.AfterFunc(12*time.Second, func() { executeUnanswered(late, next) })
 		})
 	}
 

@@ -160,7 +160,12 @@ func TestCallerMayModifyWhatItIsGiven(t *testing.T) {
 		wantStderr string
 	}{
 		{name: "stderr in the output", wantOutput: output + "error"},
-		{name: "stderr apart", options: options{consulexec.WithStderr()}, wantOutput: output, wantStderr: "error"},
+		{
+			name:       "stderr apart",
+			options:    options{consulexec.WithStderr()},
+			wantOutput: output,
+			wantStderr: "error",
+		},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -191,7 +196,7 @@ func TestCallerMayModifyWhatItIsGiven(t *testing.T) {
 					checkText(t, "the stderr of "+n.Node, string(n.Stderr), test.wantStderr)
 				}
 				if v.gateCalls != 3 || v.lines < 3000 || len(inLoop) != 4 {
-					t.Errorf("got %d calls of the gate, %d lines and events of %d names; want 3, at least 3000 and 4",
+					t.Errorf("got %d gate calls, %d lines, events of %d names; want 3, 3000 or more, 4",
 						v.gateCalls, v.lines, len(inLoop))
 				}
 

@@ -118,7 +118,8 @@ func TestCancelledRunSaysWhichNodesMayHaveRun(t *testing.T) {
 			options:    options{consulexec.WithBatches("6"), consulexec.WithAckTimeout(time.Hour)},
 			timeout:    30 * time.Second,
 			wantStates: "a: exit 0, b: lost, c: exit 3, d: exit -1, e: running, f: no response, g: skipped",
-			wantErr: "4 of 7 nodes failed: c: exit status 3; d: ended by a signal; b: lost (silent for 15s); " +
+			wantErr: "4 of 7 nodes failed: c: exit status 3; d: ended by a signal; " +
+				"b: lost (silent for 15s); " +
 				"f: no response (the run ended before the node had answered); " +
 				"1 of 7 nodes may still run the command: e; 1 of 7 nodes skipped",
 			wantErrIs: []error{context.DeadlineExceeded},
@@ -146,11 +147,13 @@ func TestKillOnCancelKillsTheCommands(t *testing.T) {
 			wantErrIs:  []error{context.DeadlineExceeded},
 		},
 		{
-			name:        "nothing to kill before any node has the job",
-			nodes:       []nodeSpec{node("a", sleeps(time.Minute)), node("off", succeeds, execDisabled)},
-			options:     options{killOnCancel},
-			timeout:     time.Second,
-			before:      func(c *cluster) { c.Fault(exectest.Fault{Match: healthReads, Delay: 3 * time.Second}) },
+			name:    "nothing to kill before any node has the job",
+			nodes:   []nodeSpec{node("a", sleeps(time.Minute)), node("off", succeeds, execDisabled)},
+			options: options{killOnCancel},
+			timeout: time.Second,
+			before: func(c *cluster) {
+				c.Fault(exectest.Fault{Match: healthReads, Delay: 3 * time.Second})
+			},
 			wantErr:     "deadline",
 			wantErrIs:   []error{context.DeadlineExceeded},
 			maxDuration: 2 * time.Second,
@@ -354,7 +357,8 @@ func TestContextErrorsComeOnlyFromTheCallersContext(t *testing.T) {
 			name: "it is cancelled because of another deadline",
 			derive: func(ctx context.Context) (context.Context, context.CancelFunc) {
 				ctx, cancel := context.WithCancelCause(ctx)
-				time.AfterFunc(soon, func() { cancel(fmt.Errorf("somebody else had %w", context.DeadlineExceeded)) })
+				cause := fmt.Errorf("somebody else had %w", context.DeadlineExceeded)
+				time.AfterFunc(soon, func() { cancel(cause) })
 				return ctx, func() { cancel(nil) }
 			},
 			want: context.Canceled,

@@ -86,7 +86,8 @@ func checkText(t *testing.T, name, got, want string) {
 func (c *cluster) checkTimesRun(want int, names ...string) {
 	c.t.Helper()
 	if got := c.timesRun(names...); got != want {
-		c.t.Errorf("the command has started %d times on the nodes %.200s, want %d", got, fmt.Sprint(names), want)
+		c.t.Errorf("the command has started %d times on the nodes %.200s, want %d",
+			got, fmt.Sprint(names), want)
 	}
 }
 
@@ -115,7 +116,7 @@ func (c *cluster) checkTruthful(result *consulexec.Result) {
 			continue // another call may have run the command there since
 		}
 		if fact := contradiction(n, log.snapshot()); fact != "" {
-			c.t.Errorf("the result is not true: it has %s as %v (status %d, %d bytes of output, error %v), but %s",
+			c.t.Errorf("untrue result: %s is %v (status %d, %d bytes of output, error %v), but %s",
 				n.Node, n.State, n.ExitCode, n.OutputBytes, n.Err, fact)
 		}
 	}
@@ -179,7 +180,8 @@ func (c *cluster) checkComplete(result *consulexec.Result) {
 	for _, n := range result.Nodes {
 		hasRun := c.history[n.Node] != nil && c.timesRun(n.Node) > 0
 		if hasRun && n.State != consulexec.StateExited {
-			c.t.Errorf("%s has run the command and is reported as %v (%v), want exited", n.Node, n.State, n.Err)
+			c.t.Errorf("%s has run the command and is reported as %v (%v), want exited",
+				n.Node, n.State, n.Err)
 		}
 	}
 }
@@ -196,7 +198,7 @@ func (c *cluster) checkSafeToRepeat(result *consulexec.Result) {
 		c.t.Errorf("Submitted is true, but errors.Is says that no node got the command: %v", result.Err())
 	}
 	if starts := c.timesRun(c.names...); starts > 0 && (saysNotStarted || !result.Submitted) {
-		c.t.Errorf("%d nodes have run the command, but the result says that none has: Submitted is %v, error: %v",
+		c.t.Errorf("the result says that no node ran the command, but %d did: Submitted is %v, error: %v",
 			starts, result.Submitted, result.Err())
 	}
 }

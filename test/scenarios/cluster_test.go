@@ -187,7 +187,9 @@ func (c *cluster) runContext(ctx context.Context, opts ...consulexec.Option) (*c
 }
 
 // runWithTimeout is run with a context that ends after timeout.
-func (c *cluster) runWithTimeout(timeout time.Duration, opts ...consulexec.Option) (*consulexec.Result, error) {
+func (c *cluster) runWithTimeout(
+	timeout time.Duration, opts ...consulexec.Option,
+) (*consulexec.Result, error) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.t.Context(), timeout)
 	defer cancel()

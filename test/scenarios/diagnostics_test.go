@@ -126,13 +126,19 @@ func TestErrorHintsAtTheCauseIfAllNodesFailAlike(t *testing.T) {
 			options:  options{oneAtATime, consulexec.WithMaxFailures(1)},
 			wantHint: shellHint,
 		},
-		{name: "nologin, and the other node succeeds", nodes: []nodeSpec{node("a", nologin), node("b", succeeds)}},
+		{
+			name:  "nologin, and the other node succeeds",
+			nodes: []nodeSpec{node("a", nologin), node("b", succeeds)},
+		},
 		{
 			name:    "nologin, but not from the agent's shell",
 			nodes:   []nodeSpec{node("a", nologin)},
 			options: options{consulexec.WithShell("/bin/bash")},
 		},
-		{name: "failures without output, as of grep -q", nodes: []nodeSpec{node("a", fails), node("b", fails)}},
+		{
+			name:  "failures without output, as of grep -q",
+			nodes: []nodeSpec{node("a", fails), node("b", fails)},
+		},
 		{name: "a failure with other output", nodes: []nodeSpec{node("a", exectest.Answer("no\n", 1))}},
 		{name: "a failure with another status", nodes: []nodeSpec{node("a", exectest.Answer("", 2))}},
 		{
@@ -146,7 +152,10 @@ func TestErrorHintsAtTheCauseIfAllNodesFailAlike(t *testing.T) {
 			options:  options{consulexec.WithoutDiscovery()},
 			wantHint: disabledHint,
 		},
-		{name: "one node responds", nodes: []nodeSpec{node("a", succeeds, execDisabled), node("b", succeeds)}},
+		{
+			name:  "one node responds",
+			nodes: []nodeSpec{node("a", succeeds, execDisabled), node("b", succeeds)},
+		},
 		{
 			name:    "no selected node is alive",
 			nodes:   []nodeSpec{node("a", succeeds)},

@@ -325,7 +325,7 @@ func TestGateRefusalEndsOnlyItsOwnCall(t *testing.T) {
 			result, err := c.run(withID, batchesOfOne, consulexec.WithGate(gate))
 
 			checkStates(t, result, call.wantStates)
-			checkFlag(t, "errors.Is(err, the gate's error)", errors.Is(err, errUnhealthy), call.refuses != nil)
+			checkFlag(t, "errors.Is(err, errUnhealthy)", errors.Is(err, errUnhealthy), call.refuses != nil)
 			checkFlag(t, "Retryable", result.Retryable, false)
 			if keys := c.Keys(""); slices.Contains(call.refuses, "a") && len(keys) > 0 {
 				t.Errorf("no node got the job, but Consul has %q; want no record", keys)

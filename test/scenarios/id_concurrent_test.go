@@ -55,7 +55,8 @@ func TestConcurrentCallsShareOneOutcome(t *testing.T) {
 			t.Errorf("%d calls got ErrIDConflict, want the 5 with the other command", conflicts)
 		}
 		if len(outcomes) != 1 {
-			t.Errorf("the calls with the same command have %d outcomes, want one: %v", len(outcomes), outcomes)
+			t.Errorf("the calls with the same command have %d outcomes, want one: %v",
+				len(outcomes), outcomes)
 		}
 		if notReplayed != 1 {
 			t.Errorf("%d calls have Replayed false, want exactly one", notReplayed)

@@ -74,7 +74,8 @@ func TestConcurrentSweepsKeepAnIDExpired(t *testing.T) {
 		time.Sleep(30 * time.Hour)
 
 		// Slow reads make the sweeps of these calls overlap.
-		c.Fault(exectest.Fault{Match: exectest.Path("GET", "/v1/kv/_rexec/ids/"), Delay: 10 * time.Millisecond})
+		recordReads := exectest.Path("GET", "/v1/kv/_rexec/ids/")
+		c.Fault(exectest.Fault{Match: recordReads, Delay: 10 * time.Millisecond})
 		var calls sync.WaitGroup
 		for i := range 8 {
 			calls.Go(func() {

@@ -119,7 +119,11 @@ func TestRepeatedCallRunsOnlyOnNewNodes(t *testing.T) {
 					wantStates: "a: exit 0",
 				},
 				{
-					options:      options{consulexec.WithArgs(), consulexec.WithEnv(nil), consulexec.WithNodes("a", "a")},
+					options: options{
+						consulexec.WithArgs(),
+						consulexec.WithEnv(nil),
+						consulexec.WithNodes("a", "a"),
+					},
 					wantStates:   "a: exit 0",
 					wantReplayed: true,
 				},
@@ -140,14 +144,22 @@ func TestRepeatedCallRunsOnlyOnNewNodes(t *testing.T) {
 			calls: []idCall{
 				{wantStates: "a: exit 0, b: no response", wantRetryable: true},
 				{wantStates: "a: exit 0, b: no response", wantReplayed: true, wantRetryable: true},
-				{before: startB, options: options{consulexec.WithoutDown()}, wantStates: "a: exit 0, b: exit 0"},
+				{
+					before:     startB,
+					options:    options{consulexec.WithoutDown()},
+					wantStates: "a: exit 0, b: exit 0",
+				},
 			},
 		},
 		{
 			name:  "all selected nodes are down at first",
 			nodes: []nodeSpec{node("a", succeeds), node("b", succeeds, down)},
 			calls: []idCall{
-				{options: options{consulexec.WithNodes("b")}, wantStates: "b: no response", wantRetryable: true},
+				{
+					options:       options{consulexec.WithNodes("b")},
+					wantStates:    "b: no response",
+					wantRetryable: true,
+				},
 				{before: startB, options: options{consulexec.WithNodes("b")}, wantStates: "b: exit 0"},
 			},
 		},
@@ -216,7 +228,11 @@ func TestRepeatedCallCountsEarlierFailures(t *testing.T) {
 			nodes: []nodeSpec{node("a", fails), node("b", fails), node("c", succeeds)},
 			calls: []idCall{
 				{options: maxFailures(1), wantStates: "a: exit 1, b: skipped, c: skipped"},
-				{options: maxFailures(1), wantStates: "a: exit 1, b: skipped, c: skipped", wantReplayed: true},
+				{
+					options:      maxFailures(1),
+					wantStates:   "a: exit 1, b: skipped, c: skipped",
+					wantReplayed: true,
+				},
 				{options: maxFailures(2), wantStates: "a: exit 1, b: exit 1, c: skipped"},
 				{options: maxFailures(3), wantStates: "a: exit 1, b: exit 1, c: exit 0"},
 			},
@@ -242,7 +258,11 @@ func TestRepeatedCallCountsEarlierFailures(t *testing.T) {
 			calls: []idCall{
 				{options: options{consulexec.WithNodes("c")}, wantStates: "c: exit 0"},
 				{options: options{batchesOfOne}, wantStates: "a: exit 1, b: skipped, c: exit 0"},
-				{options: options{batchesOfOne}, wantStates: "a: exit 1, b: skipped, c: exit 0", wantReplayed: true},
+				{
+					options:      options{batchesOfOne},
+					wantStates:   "a: exit 1, b: skipped, c: exit 0",
+					wantReplayed: true,
+				},
 			},
 		},
 		{

@@ -29,7 +29,8 @@ func TestSlowCallbackDoesNotMakeTheRunBufferOutput(t *testing.T) {
 		return 0
 	}
 
-	testutil.Bubble(t, []exectest.Option{testutil.Node("a", command)}, func(t *testing.T, srv *exectest.Server) {
+	nodes := []exectest.Option{testutil.Node("a", command)}
+	testutil.Bubble(t, nodes, func(t *testing.T, srv *exectest.Server) {
 		var heapBefore, heapPeak int64
 		var received, measuredAt int
 		onOutput := func(_ string, output []byte) {
@@ -46,7 +47,8 @@ func TestSlowCallbackDoesNotMakeTheRunBufferOutput(t *testing.T) {
 			}
 		}
 
-		_, err := consulexec.Run(t.Context(), "x", consulexec.WithClient(srv.Client()), consulexec.OnOutput(onOutput))
+		client := consulexec.WithClient(srv.Client())
+		_, err := consulexec.Run(t.Context(), "x", client, consulexec.OnOutput(onOutput))
 
 		checkNoError(t, err)
 		if received != total {

@@ -82,7 +82,7 @@ func runThroughFirewall(c *cluster, at int, https bool, opts options) int {
 	began := time.Now()
 	_, err := c.run(append(opts, consulexec.WithClient(wall.client))...)
 	if took := time.Since(began); err != nil || took > limit {
-		c.t.Errorf("connections forgotten at request %d of %d: got the error %v after %v, want none within %v",
+		c.t.Errorf("connections forgotten at request %d of %d: error %v after %v, want none within %v",
 			at, requests.Load(), err, took, limit)
 	}
 	return int(requests.Load())

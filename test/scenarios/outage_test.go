@@ -237,6 +237,7 @@ func TestRunWaitsOutAFailureAtItsStart(t *testing.T) {
 		w.Header().Set("X-Consul-KnownLeader", "false")
 		io.WriteString(w, "[]")
 	}
+	allChecks := exectest.Path("GET", "/v1/health/state/any")
 	unknownToken := exectest.Respond(403, "rpc error making call: ACL not found")
 
 	runScenarios(t, []scenario{
@@ -247,7 +248,7 @@ func TestRunWaitsOutAFailureAtItsStart(t *testing.T) {
 		},
 		{
 			name:       "the catalog is empty without a leader",
-			before:     failingFor(4*time.Second, exectest.Path("GET", "/v1/health/state/any"), emptyWithoutLeader),
+			before:     failingFor(4*time.Second, allChecks, emptyWithoutLeader),
 			wantStates: "a: exit 0",
 		},
 		{

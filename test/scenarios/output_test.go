@@ -128,7 +128,12 @@ func TestWithStderrKeepsTheStreamsApart(t *testing.T) {
 		calls   int
 	}{
 		{name: "nothing fails", fault: func(*cluster) {}, calls: 1},
-		{name: "the session is lost", options: options{withRecovery}, fault: (*cluster).destroySessions, calls: 1},
+		{
+			name:    "the session is lost",
+			options: options{withRecovery},
+			fault:   (*cluster).destroySessions,
+			calls:   1,
+		},
 		{name: "the agents restart", options: options{withRecovery}, fault: restartAgents, calls: 1},
 		{name: "two calls with an ID", options: options{withID}, fault: (*cluster).destroySessions, calls: 2},
 	}
@@ -175,7 +180,8 @@ func TestChunksAreDeletedAfterReading(t *testing.T) {
 	}
 
 	execute := func(w http.ResponseWriter, r *http.Request, next http.Handler) { next.ServeHTTP(w, r) }
-	limitOperations := func(w http.ResponseWriter, r *http.Request, next http.Handler) { // as Consul 1.12 does
+	// Consul up to 1.12 has this limit.
+	limitOperations := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 		if bytes.Count(peekBody(r), []byte(`"KV"`)) > 64 {
 			exectest.Respond(413, "Transaction contains too many operations")(w, r, next)
 			return

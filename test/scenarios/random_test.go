@@ -304,7 +304,9 @@ func (r *randomRun) call(token string, caller randomCaller) *consulexec.Result {
 	defer cancel()
 	if caller.dies {
 		death := time.Now().Add(caller.timeout)
-		afterDeath := func(req *http.Request) bool { return fromToken(token)(req) && !time.Now().Before(death) }
+		afterDeath := func(req *http.Request) bool {
+			return fromToken(token)(req) && !time.Now().Before(death)
+		}
 		c.fail(afterDeath, refuse)
 	}
 

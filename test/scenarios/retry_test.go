@@ -87,14 +87,24 @@ func TestMalformedAnswerIsRetried(t *testing.T) {
 		status int
 		body   string
 	}{
-		{name: "a transaction error that is null", match: transactions, status: 409, body: `{"Errors":[null]}`},
+		{
+			name:   "a transaction error that is null",
+			match:  transactions,
+			status: 409,
+			body:   `{"Errors":[null]}`,
+		},
 		{
 			name:   "a transaction error for no operation",
 			match:  transactions,
 			status: 409,
 			body:   `{"Errors":[{"OpIndex":99}]}`,
 		},
-		{name: "a key that is null", match: exectest.Path("GET", "/v1/kv/_rexec/ids/"), status: 200, body: "[null]"},
+		{
+			name:   "a key that is null",
+			match:  exectest.Path("GET", "/v1/kv/_rexec/ids/"),
+			status: 200,
+			body:   "[null]",
+		},
 		{name: "a session without an ID", match: sessionCreates, status: 200, body: "{}"},
 	}
 	for _, test := range tests {
@@ -190,7 +200,8 @@ func TestRunSurvivesAShortFailureAtAnyRequest(t *testing.T) {
 	nodes := []nodeSpec{
 		node("a", prints("1\n", "2\n", "3\n")),
 		node("much", exectest.Answer(strings.Repeat("x", 20_000), 0)),
-		node("slow", succeeds, exectest.AckAfter(1500*time.Millisecond)), // is fenced and offered the job again
+		// This node is fenced, and then offered the job again.
+		node("slow", succeeds, exectest.AckAfter(1500*time.Millisecond)),
 	}
 	tests := []struct {
 		name    string
@@ -241,7 +252,8 @@ func runWithFourFailures(c *cluster, first int, action exectest.Action, opts opt
 	// And the slow node may be fenced out of each offer.
 	states := testutil.States(result)
 	wroteJob := c.countRequests("PUT", "/v1/kv/") > 0
-	onlySlowFailed := result.Submitted && strings.HasPrefix(states, "a: exit 0, much: exit 0, slow: no response")
+	onlySlowFailed := result.Submitted &&
+		strings.HasPrefix(states, "a: exit 0, much: exit 0, slow: no response")
 	if err != nil && wroteJob && !onlySlowFailed {
 		c.t.Errorf("after %q failed, got %q and the error %q; want the run to succeed", failed, states, err)
 	}

@@ -74,7 +74,8 @@ func TestConcurrentRunsShareTheEventRateLimit(t *testing.T) {
 					runs.Go(func() {
 						result, err := consulexec.Run(ctx, "x", opts...)
 						if len(result.Nodes) != 1 || result.Nodes[0].State != test.wantState {
-							t.Errorf("got %q, want a: %v; error: %v", testutil.States(result), test.wantState, err)
+							t.Errorf("got %q, want a: %v; error: %v",
+								testutil.States(result), test.wantState, err)
 						}
 					})
 				}
@@ -94,7 +95,8 @@ func (c *cluster) checkEventRate() {
 	fired := c.eventTimes()
 	for i := events; i < len(fired); i++ {
 		if took := fired[i].Sub(fired[i-events]); took < window {
-			c.t.Fatalf("events %d to %d of %d went out in %v, want at least %v", i-events, i, len(fired), took, window)
+			c.t.Fatalf("events %d to %d of %d went out in %v, want at least %v",
+				i-events, i, len(fired), took, window)
 		}
 	}
 }
@@ -143,7 +145,7 @@ func TestStartedRunsDoNotQueueBehindNewOnes(t *testing.T) {
 		runs.Wait()
 
 		if took := time.Since(began); took < 10*time.Second {
-			t.Errorf("all runs took only %v, want a queue of at least 10s for this test to mean anything", took)
+			t.Errorf("all runs took only %v, want at least 10s, which shows that they queued", took)
 		}
 	})
 }
@@ -214,7 +216,9 @@ func TestOneEventQueriesOrKillsHundredsOfNodes(t *testing.T) {
 	server, quick := node("server", succeeds), node("quick", succeeds)
 
 	deregisterServiceAndCancel := func(c *cluster) {
-		filtersByService := func(r *http.Request) bool { return eventFires(r) && r.URL.Query().Has("service") }
+		filtersByService := func(r *http.Request) bool {
+			return eventFires(r) && r.URL.Query().Has("service")
+		}
 		c.fail(filtersByService, exectest.Respond(200, "{}")) // no node matches the event
 		c.cancel()
 	}

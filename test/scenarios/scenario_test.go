@@ -119,7 +119,8 @@ func (c *cluster) runScenario(s scenario) *testutil.Recorder {
 	}
 	c.checkOutcome(s, result)
 	if result.Ended.After(lastCallback) {
-		c.t.Errorf("Result.Ended is %v after the last callback began, want it before", result.Ended.Sub(lastCallback))
+		c.t.Errorf("Result.Ended is %v after the last callback began, want it before",
+			result.Ended.Sub(lastCallback))
 	}
 	c.checkCost(s, lastCallback.Sub(started))
 	return rec

@@ -2,6 +2,7 @@ package scenarios
 
 import (
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -35,7 +36,7 @@ func TestSessionIsNamedAndHasNoChecks(t *testing.T) {
 			t.Errorf("the session's name is %q, want one with the run %q and the host %q",
 				session.Name, result.ID, host)
 		}
-		if checks := append(session.Checks, session.NodeChecks...); len(checks) > 0 {
+		if checks := slices.Concat(session.Checks, session.NodeChecks); len(checks) > 0 {
 			t.Errorf("the session has the checks %q, want none", checks)
 		}
 		checkText(t, "the session's TTL", session.TTL, "40s")

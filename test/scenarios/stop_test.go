@@ -99,7 +99,8 @@ func TestStopEndsARunInEachPhase(t *testing.T) {
 					t.Helper()
 					checkStates(t, result, test.wantStates)
 					checkFlag(t, "Done of "+call, result.Done, wantDone)
-					checkFlag(t, "ErrStopped of "+call, errors.Is(result.Err(), consulexec.ErrStopped), !wantDone)
+					stopped := errors.Is(result.Err(), consulexec.ErrStopped)
+					checkFlag(t, "ErrStopped of "+call, stopped, !wantDone)
 					checkFlag(t, "Retryable of "+call, result.Retryable, false)
 				}
 				result, _ := first.Wait()
@@ -110,7 +111,8 @@ func TestStopEndsARunInEachPhase(t *testing.T) {
 				c.checkTimesRun(test.wantTimesRun, c.names...)
 				checkFlag(t, "\"Stop has interrupted a gate\"", interruptedAfter > 0, test.gateTakes > 0)
 				if test.gateTakes > 0 && interruptedAfter >= test.gateTakes {
-					t.Errorf("the gate was interrupted after %v, want less than %v", interruptedAfter, test.gateTakes)
+					t.Errorf("the gate was interrupted after %v, want less than %v",
+						interruptedAfter, test.gateTakes)
 				}
 			})
 		})
@@ -161,11 +163,13 @@ func TestStopKillsALostNodeOnceItIsBack(t *testing.T) {
 		checkStates(t, result, "a: lost, b: exit 0")
 
 		// The agent is down during the first Stop only.
-		for _, want := range []string{"a: running, b: exit 0", "a: killed, b: exit 0", "a: killed, b: exit 0"} {
+		wantStates := []string{"a: running, b: exit 0", "a: killed, b: exit 0", "a: killed, b: exit 0"}
+		for _, want := range wantStates {
 			result, err := c.stop()
 			checkStates(t, result, want)
 			if running := c.isRunning("a"); running != (err != nil) {
-				t.Errorf("Stop returned %v, and \"the command runs\" is %v; want an error just if it runs", err, running)
+				t.Errorf("Stop returned %v, and \"the command runs\" is %v; want an error just if it runs",
+					err, running)
 			}
 			c.Start("a")
 		}

@@ -137,8 +137,12 @@ func TestOptionsSelectTheTargets(t *testing.T) {
 			wantStates:  "server: exit 0",
 		},
 		{
-			name:        "WithMaxNodes has all candidates as targets",
-			options:     options{consulexec.WithService("web"), consulexec.WithoutDown(), consulexec.WithMaxNodes(1)},
+			name: "WithMaxNodes has all candidates as targets",
+			options: options{
+				consulexec.WithService("web"),
+				consulexec.WithoutDown(),
+				consulexec.WithMaxNodes(1),
+			},
 			wantTargets: "web-1 web-2 web-3",
 			wantStates:  "web-1: exit 0, web-2: skipped, web-3: skipped",
 		},
@@ -459,7 +463,8 @@ func TestUnselectedNodeThatRunsTheJobIsReported(t *testing.T) {
 		onCall:     "submit",
 		do:         fireEventAtC,
 		wantStates: "a: exit 0, c: exit 0",
-		wantErr:    "c acknowledged the job, and was not selected: another program may have sent it the event",
+		wantErr: "c acknowledged the job, and was not selected: " +
+			"another program may have sent it the event",
 	}})
 }
 

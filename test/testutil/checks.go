@@ -112,7 +112,8 @@ func (r *Recorder) CheckResult(result *consulexec.Result) {
 	}
 	now := time.Now()
 	if result.Started.IsZero() || result.Ended.Before(result.Started) || now.Before(result.Ended) {
-		r.tb.Errorf("the run lasted from %v to %v, want a period before now, %v", result.Started, result.Ended, now)
+		r.tb.Errorf("the run lasted from %v to %v, want a period before now, %v",
+			result.Started, result.Ended, now)
 	}
 
 	r.checkJSON(result)
@@ -156,7 +157,8 @@ func (r *Recorder) checkNodeOutput(n consulexec.NodeResult) {
 			n.Node, n.Output, delivered)
 	}
 	if n.OutputBytes != int64(len(delivered)) {
-		r.tb.Errorf("%s has OutputBytes %d, want the %d that OnOutput got", n.Node, n.OutputBytes, len(delivered))
+		r.tb.Errorf("%s has OutputBytes %d, want the %d that OnOutput got",
+			n.Node, n.OutputBytes, len(delivered))
 	}
 	if len(n.Output) < len(delivered) && !n.Truncated {
 		r.tb.Errorf("%s has %d of %d bytes of output, want Truncated", n.Node, len(n.Output), len(delivered))

@@ -131,7 +131,8 @@ func (r *Recorder) compareWithCallbacks(seen *loopRecord, result *consulexec.Res
 
 	for _, n := range result.Nodes {
 		if got, want := seen.output[n.Node], r.Output[n.Node]; !bytes.Equal(got, want) {
-			r.tb.Errorf("the loop has seen the output %q of %s, want what OnOutput got: %q", got, n.Node, want)
+			r.tb.Errorf("the loop has seen the output %q of %s, want what OnOutput got: %q",
+				got, n.Node, want)
 		}
 	}
 }
