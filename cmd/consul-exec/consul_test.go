@@ -32,6 +32,7 @@ var comparisons = []comparison{
 	{name: "several chunks", args: []string{enabledNodes, "yes | head -c 9000"}},
 	{name: "signal", args: []string{enabledNodes, "kill -9 $$"}},
 	{name: "words", args: []string{enabledNodes, "echo", "a", "b"}},
+	{name: "operators", args: []string{enabledNodes, "echo", "a", "|", "tr", "a", "b", "&&", "echo", "c"}},
 	{name: "no shell", args: []string{enabledNodes, "-shell=false", "echo", "a", "b  c", ";"}},
 	{name: "script", args: []string{enabledNodes, "-"}, stdin: "echo one\necho two\nexit 5\n"},
 	{
@@ -131,7 +132,7 @@ func (c comparison) difference(t *testing.T, consul, address string) string {
 
 var (
 	uuidPattern       = regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f-]{27}`)
-	durationPattern   = regexp.MustCompile(`[0-9.]+ seconds`)
+	durationPattern   = regexp.MustCompile(`[0-9.]+ s(econds)?\b`)
 	nodePrefixPattern = regexp.MustCompile(`^(?:==> |    )([a-z0-9-]+):`)
 
 	// silentNodePattern matches our last line if it names off-1, which `consul exec`

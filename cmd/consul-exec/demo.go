@@ -1,15 +1,30 @@
 package main
 
-import "github.com/consulexec/consulexec/exectest"
+import (
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
+	"github.com/consulexec/consulexec/exectest"
+)
 
-// newDemoCluster starts the cluster of -demo. It has no port, so no other user of this
-// machine can run commands through it.
-func newDemoCluster() *exectest.Server {
+// newDemoCluster starts the cluster of -demo, and returns a line that describes it. The
+// cluster has no port, so no other user of this machine can run commands through it.
+func newDemoCluster(demo cmdline.Demo) (cluster *exectest.Server, description string) {
 	web := exectest.WithService("web")
-	return exectest.NewServer(
+	options := []exectest.Option{
 		exectest.WithoutURL(),
 		exectest.Node("web-1", web),
 		exectest.Node("web-2", web),
 		exectest.Node("web-3", web),
-	)
+	}
+	description = "demo: web-[1-3] run the command on this machine; "
+
+	if demo == cmdline.DemoFailures {
+		fail := exectest.Answer("No space left on device (simulated)\n", 1)
+		options = append(options,
+			exectest.Node("web-4", web, exectest.Run(fail)),
+			exectest.Node("web-5", web, exectest.Down()))
+		description += "web-4 always fails, and web-5 is down"
+	} else {
+		description += "-demo=failures adds a node that fails and one that is down"
+	}
+	return exectest.NewServer(options...), description
 }

@@ -3,10 +3,12 @@ module github.com/consulexec/consulexec/cmd/consul-exec
 go 1.25.8
 
 require (
+	github.com/aymanbagabas/go-udiff v0.4.2
 	github.com/consulexec/consulexec v0.0.0
 	github.com/creack/pty v1.1.24
 	github.com/fatih/color v1.19.0
 	github.com/hashicorp/consul/api v1.33.7
+	golang.org/x/sys v0.42.0
 	golang.org/x/term v0.40.0
 )
 
@@ -27,7 +29,6 @@ require (
 	github.com/mattn/go-isatty v0.0.20 // indirect
 	github.com/mitchellh/go-homedir v1.1.0 // indirect
 	golang.org/x/exp v0.0.0-20260218203240-3dfff04db8fa // indirect
-	golang.org/x/sys v0.42.0 // indirect
 )
 
 replace github.com/consulexec/consulexec => ../..

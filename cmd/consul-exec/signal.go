@@ -2,12 +2,12 @@ package main
 
 import (
 	"context"
-	"errors"
 	"os"
 	"os/signal"
 	"syscall"
 	"time"
 
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/app"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 )
 
@@ -19,7 +19,9 @@ var duplicateSignalWindow = 500 * time.Millisecond
 // cancelOnSignal makes the first SIGINT, SIGTERM or SIGHUP cancel the run. A second SIGINT
 // or SIGTERM ends the program at once. A second SIGHUP does not, because a terminal that
 // goes away may send two.
-func cancelOnSignal(cancel context.CancelCauseFunc, s *screen.Screen) {
+//
+// The channel gets the first signal, even if something else has cancelled the run before.
+func cancelOnSignal(cancel context.CancelCauseFunc, s *screen.Screen) <-chan app.Interrupt {
 	signals := make(chan os.Signal, 1)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
 	if !signal.Ignored(syscall.SIGHUP) { // nohup ignores it
@@ -30,16 +32,39 @@ func cancelOnSignal(cancel context.CancelCauseFunc, s *screen.Screen) {
 	// run can still clean up.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 
+	interrupted := make(chan app.Interrupt, 1)
 	go func() {
 		received := <-signals
+		interrupt := app.Interrupt{Signal: received.(syscall.Signal)}
+		interrupted <- interrupt
 
 		// This comes before any use of the screen, which blocks if nobody reads the output.
 		time.AfterFunc(duplicateSignalWindow, func() {
 			signal.Reset(os.Interrupt, syscall.SIGTERM)
 		})
-		cancel(errors.New(received.String()))
+		cancel(interrupt)
 
 		s.DisableProgress()
 		s.Log("ending the run; interrupt again to exit at once")
 	}()
+	return interrupted
+}
+
+// exitBySignal ends the program by the signal that has interrupted it. A shell continues
+// its loop or script after Ctrl-C if the program merely exits, whatever the status.
+func exitBySignal(interrupt app.Interrupt) {
+	// deliveryTime is ample for the signal to reach another thread.
+	const deliveryTime = time.Second
+
+	signal.Reset(interrupt.Signal)
+	self, err := os.FindProcess(os.Getpid())
+	if err == nil {
+		err = self.Signal(interrupt.Signal)
+	}
+	if err == nil && !signal.Ignored(interrupt.Signal) {
+		time.Sleep(deliveryTime)
+	}
+
+	// Windows has no such signals, and the program may have been started with it ignored.
+	os.Exit(interrupt.Status())
 }

@@ -39,9 +39,7 @@ func TestSignalEndsTheRunCleanly(t *testing.T) {
 			cmd.Process.Signal(sig) // as timeout(1) does
 			cmd.Wait()
 
-			if status := cmd.ProcessState.ExitCode(); status != 1 {
-				t.Errorf("status %d, want 1", status)
-			}
+			checkEndedBy(t, cmd, sig)
 			fixture.CheckContains(t, "stdout", stdout.String(), "\n1 of 3 completed; running: web-[1-2]\n")
 			fixture.CheckSameLines(t, "stderr", stderr.String(),
 				"ending the run; interrupt again to exit at once\n"+
@@ -79,9 +77,8 @@ func TestCtrlCSaysHowToStopAnIdempotentRun(t *testing.T) {
 	term.transcript.waitFor(t, "1 running")
 
 	term.typeKeys(t, ctrlC)
-	if status := term.wait(); status != 1 {
-		t.Errorf("status %d, want 1", status)
-	}
+	term.wait()
+	checkEndedBy(t, term.cmd, syscall.SIGINT)
 
 	visible, _ := term.render(t)
 	fixture.CheckContains(t, "the terminal", visible,

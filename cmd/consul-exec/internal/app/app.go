@@ -28,6 +28,7 @@ type App struct {
 	Stdin  *os.File
 
 	log     *format.VerboseLog
+	preview *format.Preview     // nil without -confirm
 	options []consulexec.Option // those of Config, and those that Run adds
 }
 
@@ -54,6 +55,9 @@ func (a *App) Run(ctx context.Context) int {
 		return a.list(ctx, exec)
 	}
 
+	if err := a.checkIgnoredInput(); err != nil {
+		return a.fail(err)
+	}
 	if err := a.checkCommandIsNotNode(ctx); err != nil {
 		// The error quotes the user's words, which ErrorText must not translate.
 		a.Screen.Log(err.Error())
@@ -83,7 +87,9 @@ func (a *App) prepareOptions() error {
 			return errors.New(
 				"-confirm asks on a terminal, but standard input or standard error is not one")
 		}
-		a.options = append(a.options, consulexec.WithGate(newPrompt(a.Screen, a.Stdin).ask))
+		a.preview = format.NewPreview(a.Config, a.Screen)
+		gate := newPrompt(a.Screen, a.preview, a.Stdin).ask
+		a.options = append(a.options, consulexec.WithGate(gate))
 	}
 	return nil
 }

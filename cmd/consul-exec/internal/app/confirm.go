@@ -9,13 +9,15 @@ import (
 	"strings"
 
 	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/format"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 )
 
 // A prompt asks the questions of -confirm.
 type prompt struct {
-	screen *screen.Screen
+	screen  *screen.Screen
+	preview *format.Preview
 
 	// answers holds at most one line that the user has typed. It is closed at the end of
 	// the input.
@@ -24,8 +26,8 @@ type prompt struct {
 
 // newPrompt starts to read answers. Reading continues until the input or the program
 // ends, so that lines typed between two questions can be discarded.
-func newPrompt(s *screen.Screen, input io.Reader) *prompt {
-	p := &prompt{screen: s, answers: make(chan string, 1)}
+func newPrompt(s *screen.Screen, preview *format.Preview, input io.Reader) *prompt {
+	p := &prompt{screen: s, preview: preview, answers: make(chan string, 1)}
 	go p.readAnswers(input)
 	return p
 }
@@ -43,7 +45,9 @@ func (p *prompt) readAnswers(input io.Reader) {
 }
 
 // ask is the gate of the run. It returns nil if the user approves the next batch.
-func (p *prompt) ask(ctx context.Context, next []string, _ *consulexec.Result) error {
+func (p *prompt) ask(ctx context.Context, next []string, soFar *consulexec.Result) error {
+	p.preview.Show(soFar)
+
 	// A line that was typed before the question does not answer it.
 	select {
 	case <-p.answers:

@@ -241,7 +241,12 @@ func TestRawReportsReplayWithoutOutput(t *testing.T) {
 			call{name: "first failure", flags: fails, status: 7})
 
 		p.cluster.Kill("fails")
-		p.check(t, call{name: "node is down", flags: fails, status: 7, stderr: "output is missing: fails ran …\n"})
+		p.check(t, call{
+			name:   "node is down",
+			flags:  fails,
+			status: 7,
+			stderr: "replayed: …\noutput is missing: fails ran …\n",
+		})
 
 		p.cluster.Fault(exectest.Fault{
 			Match: exectest.Path("PUT", "/v1/event/fire/"),
@@ -251,7 +256,7 @@ func TestRawReportsReplayWithoutOutput(t *testing.T) {
 			name:   "node is silent",
 			flags:  succeeds,
 			status: 255,
-			stderr: "output is missing: web-1 ran …\n",
+			stderr: "replayed: …\noutput is missing: web-1 ran …\n",
 		})
 	})
 }

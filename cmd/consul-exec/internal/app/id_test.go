@@ -9,9 +9,9 @@ import (
 	"github.com/consulexec/consulexec/exectest"
 )
 
-func TestRepeatedCallPrintsOnlyNewResults(t *testing.T) {
+func TestOnlyNewOmitsReportedResults(t *testing.T) {
 	const (
-		flags  = "-id=deploy -node=web-1|fails|down-1 "
+		flags  = "-only-new -id=deploy -node=web-1|fails|down-1 "
 		down   = "==> down-1: no response (is down)\n"
 		failed = "consulexec: 1 of 3 nodes failed: fails: exit status 7…\n"
 	)
@@ -89,7 +89,8 @@ func TestTerminalSaysThatAnotherCallHoldsTheID(t *testing.T) {
 	waiter := call{
 		name:   "second call",
 		flags:  holder.flags,
-		stderr: "waiting for Consul, or for another call with this ID to end\nnothing new: …\n",
+		stdout: anyText + oneCompleted,
+		stderr: "waiting for Consul, or for another call with this ID to end\nreplayed: …\n",
 	}
 
 	withFleet(t, func(t *testing.T, p program) {
@@ -124,6 +125,7 @@ func TestStopEndsRunningAndLaterCalls(t *testing.T) {
 		}
 		background.Wait()
 
+		stopped.stderr = anyText + stopped.stderr // the later call also says what it replays
 		p.check(t, stopped)
 	}, fixture.HangingNode("hangs"))
 }

@@ -6,9 +6,9 @@ import (
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/format"
 )
 
-// A replayFilter withholds the results that an earlier call with the same ID has already
-// reported. If several machines have the same line in their crontab, only one of them
-// sends mail.
+// A replayFilter implements -only-new: it withholds the results that an earlier call with
+// the same ID has reported. If several machines have the same line in their crontab, only
+// one of them sends mail.
 type replayFilter struct {
 	printer format.Printer
 	enabled bool // if false, all events pass
@@ -20,7 +20,7 @@ type replayFilter struct {
 func newReplayFilter(cfg *cmdline.Config, printer format.Printer) *replayFilter {
 	return &replayFilter{
 		printer:  printer,
-		enabled:  cfg.ID != "" && cfg.Format.IsForPeople() && !cfg.Verbose,
+		enabled:  cfg.OnlyNew && cfg.Format.IsForPeople() && !cfg.Verbose,
 		replayed: make(map[string]bool),
 	}
 }

@@ -1,17 +1,14 @@
 package app
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/format"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/outputdir"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 )
 
@@ -31,6 +28,9 @@ type run struct {
 	filter    *replayFilter
 	printer   format.Printer
 
+	preview   *format.Preview // nil without -confirm
+	outputDir *outputdir.Dir  // nil without -output-dir
+
 	targets     []string // from EventTargets; nil if the run does not know its nodes
 	submittedAt time.Time
 }
@@ -46,6 +46,14 @@ func (a *App) runCommand(ctx context.Context, exec *consulexec.Exec) int {
 		progress:  newProgress(a.Config),
 		filter:    newReplayFilter(a.Config, printer),
 		printer:   printer,
+		preview:   a.preview,
+	}
+	if a.Config.OutputDir != "" {
+		dir, err := outputdir.Create(a.Config.OutputDir)
+		if err != nil {
+			return a.fail(fmt.Errorf("-output-dir: %w", err))
+		}
+		r.outputDir = dir
 	}
 	if a.Config.Format == cmdline.FormatRaw {
 		a.Screen.DisableProgress()
@@ -94,6 +102,13 @@ func (r *run) handleEvent(event consulexec.Event) {
 	r.announceWaiting()
 	r.announceStart(event)
 
+	if r.outputDir != nil {
+		r.outputDir.Record(event)
+	}
+	if r.preview != nil {
+		r.preview.Record(event)
+	}
+
 	switch event.Type {
 	case consulexec.EventOutput:
 		event.Output = r.assembler.Add(event.Node, event.Output)
@@ -115,10 +130,11 @@ func (r *run) handleIdle() {
 // announceStart says on a terminal on which nodes the command runs, as soon as that is
 // known.
 func (r *run) announceStart(event consulexec.Event) {
+	if !r.screen.StderrIsTerminal {
+		return
+	}
 	if message := r.progress.takeStartMessage(event, r.targets); message != "" {
-		if r.screen.StderrIsTerminal {
-			r.screen.Log(message)
-		}
+		r.screen.Log(message)
 	}
 }
 
@@ -158,70 +174,4 @@ func (r *run) collectResult() *consulexec.Result {
 	r.screen.ShowProgress("")
 	r.filter.finish(result)
 	return result
-}
-
-// finish writes the files and prints the messages that end a run. It returns the exit
-// status.
-func (r *run) finish(ctx context.Context, result *consulexec.Result) int {
-	status := runStatus(r.cfg, result)
-
-	var fileErr error
-	if r.cfg.FailedFile != "" {
-		fileErr = writeFailedFile(r.cfg, result, r.unselectedNodes(ctx, result), status)
-	}
-	if fileErr != nil {
-		status = cmp.Or(status, ErrorStatus(r.cfg))
-	}
-
-	r.logRunError(result, status)
-	if fileErr != nil {
-		r.screen.Log(fileErr.Error())
-	}
-	r.logHowToKill(ctx, result)
-	if r.filter.hasAnythingToReport(result) {
-		r.printer.End(result, errors.Join(result.Err(), fileErr), status)
-	}
-
-	// The run's error does not have a write that failed after the last node had ended.
-	if cause := context.Cause(ctx); cause != nil && result.Done {
-		r.screen.Log(cause.Error())
-		return ErrorStatus(r.cfg)
-	}
-	return status
-}
-
-func (r *run) logRunError(result *consulexec.Result, status int) {
-	message := cmdline.ErrorText(result.Err())
-
-	// Like ssh, -format=raw does not comment on the status that it passes on.
-	statusSuffix := fmt.Sprintf(": exit status %d", status)
-	if r.cfg.Format == cmdline.FormatRaw && strings.HasSuffix(message, statusSuffix) {
-		message = ""
-	}
-
-	if r.screen.StderrIsTerminal && result.Replayed && result.Done {
-		r.screen.Log(strings.TrimSuffix("nothing new: other calls have reported this; "+message, "; "))
-		return
-	}
-	if message != "" && r.filter.hasAnythingToReport(result) {
-		r.screen.Log(message)
-	}
-}
-
-// logHowToKill says how to end commands that keep running after the program has exited.
-func (r *run) logHowToKill(ctx context.Context, result *consulexec.Result) {
-	isRunning := func(node consulexec.NodeResult) bool {
-		return node.State == consulexec.StateRunning
-	}
-	if r.cfg.KillOnCancel || !slices.ContainsFunc(result.Nodes, isRunning) {
-		return
-	}
-
-	if r.cfg.ID != "" {
-		r.screen.Log("to kill the commands, run consul-exec -stop=" + cmdline.ShellQuote(r.cfg.ID) +
-			" with the same -prefix and -datacenter, if any")
-	} else if ctx.Err() != nil {
-		r.screen.Log("commands keep running when this program is interrupted; " +
-			"next time, -kill-on-cancel kills them")
-	}
 }

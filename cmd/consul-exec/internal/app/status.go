@@ -2,6 +2,7 @@ package app
 
 import (
 	"slices"
+	"syscall"
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
@@ -19,6 +20,16 @@ const (
 	// statuses belong to the command. ssh uses the same one.
 	statusRawError = 255
 )
+
+// An Interrupt is the cause with which a signal cancels the context of [App.Run].
+type Interrupt struct {
+	Signal syscall.Signal
+}
+
+func (i Interrupt) Error() string { return i.Signal.String() }
+
+// Status returns the exit status that shells report for a process that the signal has ended.
+func (i Interrupt) Status() int { return 128 + int(i.Signal) }
 
 // ErrorStatus returns the exit status for a failure of the program itself.
 func ErrorStatus(cfg *cmdline.Config) int {

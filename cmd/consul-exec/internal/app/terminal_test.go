@@ -24,13 +24,13 @@ func TestNodeCannotControlTheTerminal(t *testing.T) {
 		{
 			name:   "text",
 			flags:  "-node=forges",
-			stdout: "    forges: " + escaped + "\n==> forges: …\n" + oneCompleted,
+			stdout: "    forges: " + escaped + "\n1 ok, in … s\n",
 			stderr: started,
 		},
 		{
 			name:   "group",
 			flags:  "-node=forges -format=group",
-			stdout: "==> forges (1): …\n    " + escaped + "\n" + oneCompleted,
+			stdout: "==> forges (1)\n    " + escaped + "\n1 ok, in … s\n",
 			stderr: started,
 		},
 		{
@@ -44,7 +44,7 @@ func TestNodeCannotControlTheTerminal(t *testing.T) {
 }
 
 func TestTerminalSaysWhereTheCommandRuns(t *testing.T) {
-	const nothingNew = "nothing new: other calls have reported this\n"
+	const nothingNew = "nothing new: earlier calls with this ID have reported everything\n"
 
 	calls := []call{
 		{
@@ -58,10 +58,10 @@ func TestTerminalSaysWhereTheCommandRuns(t *testing.T) {
 			name:   "same ID, one more node",
 			flags:  "-id=x -node=web|cuts",
 			stdout: anyText,
-			stderr: "running on 1 of 3 nodes, as the others have run it before: cuts\n",
+			stderr: "running on 1 of 3 nodes, as the others have run it before: cuts\nreplayed: web-[1-2] …\n",
 		},
-		{name: "same ID, no new node", flags: "-id=x -node=web", stderr: nothingNew},
-		{name: "same ID, raw", flags: "-id=x -node=web-1 -format=raw", stdout: "up\n", stderr: nothingNew},
+		{name: "same ID, no new node", flags: "-id=x -node=web -only-new", stderr: nothingNew},
+		{name: "same ID, raw", flags: "-id=x -node=web-1 -format=raw", stdout: "up\n", stderr: "replayed: …\n"},
 	}
 	withFleet(t, func(t *testing.T, p program) { p.onTerminal().check(t, calls...) })
 }

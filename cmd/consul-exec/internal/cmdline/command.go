@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -21,6 +22,11 @@ var specialWordPattern = regexp.MustCompile(strings.Join([]string{
 	`(^|[:=])~`,                // a home directory
 	`\{.*(,|\.\.).*\}`,         // a brace expansion
 }, "|"))
+
+// passedOperators are the words that scripts quote so that `consul exec` passes them to
+// the shell on the nodes. Redirections, ";" and "&" are not among them, because they are
+// also plausible arguments: `grep '>' app.conf` would empty that file.
+var passedOperators = []string{"|", "&&", "||", "(", ")"}
 
 // ShellQuote returns a word in a form that a shell reads as this one word.
 func ShellQuote(word string) string {
@@ -121,7 +127,7 @@ func (p *parser) setCommand(words []string) error {
 // quotes: `rm -rf '/a b'` would remove /a.
 func checkJoinable(words []string) error {
 	for _, word := range words {
-		if specialWordPattern.MatchString(word) {
+		if specialWordPattern.MatchString(word) && !slices.Contains(passedOperators, word) {
 			return fmt.Errorf("the shell on the nodes would not take %q as one word: "+
 				"write the whole command as one quoted word, "+
 				"or run the words as they are, by -shell=false", word)

@@ -2,6 +2,7 @@ package cmdline
 
 import (
 	"strconv"
+	"strings"
 	"testing"
 
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
@@ -18,7 +19,10 @@ func TestWordsThatTheRemoteShellWouldChangeAreRefused(t *testing.T) {
 		{name: "empty word", args: []string{"rm", "-rf", ""}, badWord: ""},
 		{name: "variable", args: []string{"echo", "$HOME"}, badWord: "$HOME"},
 		{name: "glob", args: []string{"ls", "*.log"}, badWord: "*.log"},
-		{name: "operator", args: []string{"a", "&&", "b"}, badWord: "&&"},
+		{name: "redirection", args: []string{"grep", ">", "app.conf"}, badWord: ">"},
+		{name: "semicolon", args: []string{"a", ";", "b"}, badWord: ";"},
+		{name: "background", args: []string{"a", "&"}, badWord: "&"},
+		{name: "operator within a word", args: []string{"grep", "a|b"}, badWord: "a|b"},
 		{name: "quote", args: []string{"a", "it's"}, badWord: "it's"},
 		{name: "home directory", args: []string{"a", "~/x"}, badWord: "~/x"},
 		{name: "home directory in a value", args: []string{"a", "x=~/x"}, badWord: "x=~/x"},
@@ -46,6 +50,7 @@ func TestWordsBecomeTheCommand(t *testing.T) {
 			args: []string{"git", "-C", "/x", "show", "--stat=80", "HEAD~1"},
 			want: "git -C /x show --stat=80 HEAD~1",
 		},
+		{name: "operators", args: strings.Fields("( a | b ) && c || d"), want: "( a | b ) && c || d"},
 		{name: "assignment", args: []string{"A=1", "env"}, want: "A=1 env"},
 		{
 			name: "empty braces",

@@ -8,11 +8,11 @@ package cmdline
 
 import (
 	"cmp"
-	_ "embed" // for the help
 	"errors"
 	"flag"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -20,11 +20,6 @@ import (
 
 	"github.com/consulexec/consulexec"
 )
-
-// Help is the text that -h prints.
-//
-//go:embed help.txt
-var Help string
 
 // defaultIDTTL lets a daily job be repeated until the next one begins.
 const defaultIDTTL = 24 * time.Hour
@@ -37,16 +32,26 @@ const (
 	FormatText  Format = "text"
 	FormatJSON  Format = "json"
 	FormatGroup Format = "group"
+	FormatDiff  Format = "diff"
 	FormatRaw   Format = "raw"
 )
 
 // Formats lists all output formats.
-var Formats = []Format{FormatText, FormatJSON, FormatGroup, FormatRaw}
+var Formats = []Format{FormatText, FormatGroup, FormatDiff, FormatJSON, FormatRaw}
 
 // IsForPeople reports whether the format is meant to be read rather than parsed.
 func (f Format) IsForPeople() bool {
 	return f != FormatJSON && f != FormatRaw
 }
+
+// A Demo is a value of -demo. It is empty without that flag.
+type Demo string
+
+// The embedded clusters.
+const (
+	DemoHealthy  Demo = "true"
+	DemoFailures Demo = "failures"
+)
 
 // A Config is a parsed command line. Flags that matter only to the library appear only
 // in Options. Fields of flags that were not given have their zero value.
@@ -59,10 +64,15 @@ type Config struct {
 	// in "ssh web-1 uptime": other words follow, and no flag selects nodes.
 	PossibleNode string
 
+	// HandlesInput says that the command line reads standard input, or names other input
+	// for the command.
+	HandlesInput bool
+
 	// What to do instead of running a command.
-	Version bool
-	List    bool
-	StopID  string
+	Completion string // the shell whose completion script is to be printed
+	Version    bool
+	List       bool
+	StopID     string
 
 	// Which nodes.
 	SelectsNodes   bool     // a flag selects nodes
@@ -80,12 +90,14 @@ type Config struct {
 	Format     Format
 	Lines      bool
 	Verbose    bool
+	OnlyNew    bool
 	FailedFile string
+	OutputDir  string
 
 	// Which cluster.
 	Consul     *api.Config
 	Datacenter string
-	Demo       bool
+	Demo       Demo
 }
 
 // Parse parses the arguments of the program. It reads the files that they name, and
@@ -96,6 +108,22 @@ func Parse(args []string, stdin io.Reader) (*Config, error) {
 	p := newParser(stdin)
 	err := p.parse(args)
 	return p.cfg, err
+}
+
+// ParseConnection applies only the flags that say how to reach Consul, and ignores all
+// other flags and all mistakes. Each argument has the form -name or -name=value.
+func ParseConnection(flagArgs []string) *Config {
+	p := &parser{
+		flags: flag.NewFlagSet("consul-exec", flag.ContinueOnError),
+		cfg:   &Config{Consul: api.DefaultConfig()},
+	}
+	p.flags.SetOutput(io.Discard)
+	p.defineConsulFlags()
+
+	for _, arg := range flagArgs {
+		_ = p.flags.Parse([]string{arg})
+	}
+	return p.cfg
 }
 
 // A parser holds the state of one call of [Parse].
@@ -125,10 +153,16 @@ func newParser(stdin io.Reader) *parser {
 
 func (p *parser) parse(args []string) error {
 	if err := p.flags.Parse(args); err != nil {
-		return explainFlagError(err)
+		return p.explainFlagError(err)
 	}
 	if p.cfg.Version {
 		return nil
+	}
+
+	words := p.flags.Args()
+	isLiteral := p.endsWithTerminator(args[:len(args)-len(words)])
+	if !isLiteral && len(words) > 0 && slices.Contains(Subcommands, words[0]) {
+		return p.parseSubcommand(words[0], words[1:])
 	}
 
 	if err := p.checkCombinations(); err != nil {
@@ -144,8 +178,7 @@ func (p *parser) parse(args []string) error {
 		return err
 	}
 
-	words := p.flags.Args()
-	if !endsWithTerminator(args[:len(args)-len(words)]) {
+	if !isLiteral {
 		if err := p.checkMisplacedFlags(words); err != nil {
 			return err
 		}
@@ -155,11 +188,14 @@ func (p *parser) parse(args []string) error {
 
 // checkCombinations refuses flags that do not go together.
 func (p *parser) checkCombinations() error {
-	if p.cfg.Demo && p.connectionFlag != "" {
+	if p.cfg.Demo != "" && p.connectionFlag != "" {
 		return fmt.Errorf("-demo has a cluster of its own: leave out -%s", p.connectionFlag)
 	}
 	if p.idTTL > 0 && p.cfg.ID == "" {
 		return errors.New("-id-ttl is for runs with -id")
+	}
+	if p.cfg.OnlyNew && p.cfg.ID == "" {
+		return errors.New("-only-new is for runs with -id")
 	}
 	return nil
 }
@@ -168,16 +204,52 @@ func (p *parser) addOption(option consulexec.Option) {
 	p.cfg.Options = append(p.cfg.Options, option)
 }
 
-// endsWithTerminator reports whether "--" has ended the flags.
-func endsWithTerminator(flagArgs []string) bool {
-	return len(flagArgs) > 0 && flagArgs[len(flagArgs)-1] == "--"
+// endsWithTerminator reports whether "--" has ended the flags. It may also be the value of
+// the last flag.
+func (p *parser) endsWithTerminator(flagArgs []string) bool {
+	isValue := false
+	for _, arg := range flagArgs {
+		if arg == "--" && !isValue {
+			return true
+		}
+		isValue = !isValue && p.needsValue(arg)
+	}
+	return false
 }
 
-// explainFlagError adds a hint to an error of package flag, if there is one.
-func explainFlagError(err error) error {
-	if strings.HasSuffix(err.Error(), " -healthy-service") {
-		return fmt.Errorf(
-			"%w: -service-name selects all nodes that have the service, unhealthy ones too", err)
+// needsValue reports whether arg is a flag whose value is the next argument.
+func (p *parser) needsValue(arg string) bool {
+	f := p.flags.Lookup(flagName(arg))
+	if f == nil || strings.Contains(arg, "=") {
+		return false
 	}
-	return err
+	boolean, isBoolean := f.Value.(interface{ IsBoolFlag() bool })
+	return !isBoolean || !boolean.IsBoolFlag()
+}
+
+// Subcommands lists the words that are not sent to the nodes, unless they follow "--".
+var Subcommands = []string{"help", "version", "completion"}
+
+// Shells lists the shells that have a completion script.
+var Shells = []string{"bash", "zsh", "fish"}
+
+func (p *parser) parseSubcommand(name string, args []string) error {
+	const advice = "to run a command of that name on the nodes, put -- before it"
+
+	switch name {
+	case "version":
+		if len(args) > 0 {
+			return errors.New("version takes no arguments; " + advice)
+		}
+		p.cfg.Version = true
+		return nil
+	case "completion":
+		if len(args) != 1 || !slices.Contains(Shells, args[0]) {
+			return errors.New("completion needs a shell: bash, zsh or fish; " + advice)
+		}
+		p.cfg.Completion = args[0]
+		return nil
+	default:
+		return flag.ErrHelp
+	}
 }

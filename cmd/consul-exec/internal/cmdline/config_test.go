@@ -2,7 +2,7 @@ package cmdline
 
 import (
 	"flag"
-	"regexp"
+	"fmt"
 	"strings"
 	"testing"
 
@@ -10,6 +10,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/manual"
 )
 
 // refusal returns what the parser or the library says about a command line, or "" if both
@@ -62,6 +63,10 @@ func TestFlagsAfterTheCommandAreRefused(t *testing.T) {
 func TestUnknownFlagsAreRefused(t *testing.T) {
 	checkRefusals(t, map[string]string{
 		"-nonsense x":            "flag provided but not defined: -nonsense",
+		"-timeout=5s x":          "did you mean -command-timeout?",
+		"--json x":               "did you mean -format=json?",
+		"-concurency=2 x":        "did you mean -concurrency?",
+		"-failures=2 x":          "did you mean -max-failures?",
 		"-healthy-service=web x": "not defined: -healthy-service…-service-name",
 	})
 }
@@ -114,6 +119,7 @@ func TestBadValuesAreRefused(t *testing.T) {
 
 func TestBadCombinationsAreRefused(t *testing.T) {
 	checkRefusals(t, map[string]string{
+		"-only-new x":                    "-only-new…-id",
 		"-id-ttl=1h x":                   "-id-ttl…-id",
 		"-demo -http-addr=127.0.0.1:1 x": "-demo…-http-addr",
 		"-token=t -demo x":               "-demo…-token",
@@ -158,15 +164,34 @@ func TestEmptyConnectionFlagsHaveNoEffect(t *testing.T) {
 	}
 }
 
-func TestHelpHasEveryFlagAndFits80Columns(t *testing.T) {
-	newParser(nil).flags.VisitAll(func(f *flag.Flag) {
-		if !regexp.MustCompile(`(?m)^  (-.*, )?-` + f.Name + `[ =,\n]`).MatchString(Help) {
-			t.Errorf("the help lacks -%s", f.Name)
-		}
+func TestManualDescribesExactlyTheDefinedFlags(t *testing.T) {
+	p := newParser(nil)
+	var defined, documented string
+	p.flags.VisitAll(func(f *flag.Flag) {
+		defined += fmt.Sprintln(f.Name, "needs a value:", p.needsValue("-"+f.Name))
 	})
-	for line := range strings.SplitSeq(Help, "\n") {
-		if len(line) > 80 {
-			t.Errorf("the line %q has %d columns, want at most 80", line, len(line))
+	for _, group := range manual.Groups {
+		for _, f := range group.Flags {
+			documented += fmt.Sprintln(f.Name, "needs a value:", f.Value != "")
+		}
+	}
+	fixture.CheckSameLines(t, "documented flags", documented, defined)
+}
+
+func TestSubcommandsAreCommandsOnlyAfterDoubleDash(t *testing.T) {
+	checkRefusals(t, map[string]string{
+		"help":            flag.ErrHelp.Error(),
+		"-node=a help me": flag.ErrHelp.Error(),
+		"-reason -- help": flag.ErrHelp.Error(),
+		"version 2":       "takes no arguments…put --",
+		"completion":      "needs a shell…put --",
+		"completion csh":  "needs a shell",
+	})
+
+	for _, command := range []string{"help", "version", "completion bash"} {
+		cfg, err := Parse(strings.Fields("-verbose -- "+command), nil)
+		if err != nil || cfg.Command != command {
+			t.Errorf("after --: command %q, error %v; want %q", cfg.Command, err, command)
 		}
 	}
 }

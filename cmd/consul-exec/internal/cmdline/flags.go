@@ -16,7 +16,7 @@ import (
 // A setter checks and applies the value of a flag.
 type setter func(value string) error
 
-// defineFlags defines all flags. Their descriptions are in help.txt.
+// defineFlags defines all flags. Their descriptions are in package manual.
 func (p *parser) defineFlags() {
 	p.defineSelectionFlags()
 	p.defineCommandFlags()
@@ -26,19 +26,21 @@ func (p *parser) defineFlags() {
 }
 
 func (p *parser) defineSelectionFlags() {
+	const rangeAdvice = "write alternatives such as (9|10|11), or name the nodes with -nodes"
+
 	p.selectorFlag("node", func(pattern string) error {
 		p.cfg.NodePattern = pattern
 		p.addOption(consulexec.WithNodeRegexp(pattern))
-		return checkPattern(pattern)
+		return checkPattern(pattern, "for a range of names, write -nodes="+ShellQuote(pattern))
 	})
 	p.selectorFlag("service", func(pattern string) error {
 		p.cfg.ServicePattern = pattern
 		p.addOption(consulexec.WithServiceIDRegexp(pattern))
-		return checkPattern(pattern)
+		return checkPattern(pattern, rangeAdvice)
 	})
 	p.selectorFlag("tag", func(pattern string) error {
 		p.addOption(consulexec.WithTagRegexp(pattern))
-		return checkPattern(pattern)
+		return checkPattern(pattern, rangeAdvice)
 	})
 	p.selectorFlag("service-name", p.stringOption(consulexec.WithService))
 	p.selectorFlag("filter", p.stringOption(consulexec.WithFilter))
@@ -59,6 +61,7 @@ func (p *parser) defineCommandFlags() {
 	})
 	p.fileFlag("env-file", p.addVariables)
 	p.fileFlag("stdin-file", func(input string) error {
+		p.cfg.HandlesInput = true
 		p.addOption(consulexec.WithStdin([]byte(input)))
 		return nil
 	})
@@ -87,6 +90,8 @@ func (p *parser) defineRunFlags() {
 func (p *parser) defineOutputFlags() {
 	p.valueFlag("format", p.setFormat)
 	p.flags.BoolVar(&p.cfg.Lines, "lines", false, "")
+	p.flags.BoolVar(&p.cfg.OnlyNew, "only-new", false, "")
+	p.valueFlag("output-dir", store(&p.cfg.OutputDir))
 	p.valueFlag("failed-file", store(&p.cfg.FailedFile))
 	p.flags.BoolVar(&p.cfg.Verbose, "verbose", false, "")
 	p.flags.BoolVar(&p.cfg.Version, "version", false, "")
@@ -109,7 +114,7 @@ func (p *parser) defineConsulFlags() {
 		p.addOption(consulexec.WithDatacenter(name))
 		return nil
 	})
-	p.flags.BoolVar(&p.cfg.Demo, "demo", false, "")
+	p.flags.BoolFunc("demo", "", p.setDemo)
 
 	// `consul exec` has these flags. They have no effect here.
 	p.flags.Bool("stale", false, "")
@@ -275,7 +280,23 @@ func (p *parser) setIDTTL(value string) error {
 func (p *parser) setFormat(value string) error {
 	p.cfg.Format = Format(value)
 	if !slices.Contains(Formats, p.cfg.Format) {
-		return errors.New("want text, json, group or raw")
+		return errors.New("want text, group, diff, json or raw")
+	}
+	return nil
+}
+
+// setDemo applies -demo, whose value is a boolean or "failures".
+func (p *parser) setDemo(value string) error {
+	on, err := strconv.ParseBool(value)
+	switch {
+	case Demo(value) == DemoFailures:
+		p.cfg.Demo = DemoFailures
+	case err != nil:
+		return errors.New("want -demo or -demo=failures")
+	case on:
+		p.cfg.Demo = DemoHealthy
+	default:
+		p.cfg.Demo = ""
 	}
 	return nil
 }
@@ -292,5 +313,6 @@ func (p *parser) readFile(path string) (string, error) {
 	}
 	content, err := io.ReadAll(p.stdin)
 	p.stdin = nil
+	p.cfg.HandlesInput = true
 	return string(content), err
 }

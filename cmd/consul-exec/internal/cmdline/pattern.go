@@ -6,6 +6,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
 )
 
 var (
@@ -17,12 +19,23 @@ var (
 	// In a regular expression that is not anchored, such an end has no effect.
 	trailingGlobPattern = regexp.MustCompile(`^\^?[][\pL\pN_.*?^-]*[^.*+?][*?]$`)
 
+	// bracketPattern matches digits, commas and dashes in brackets that are not escaped.
+	bracketPattern = regexp.MustCompile(`(?:^|[^\\])(\[[0-9,-]+\])`)
+
+	longNumberPattern = regexp.MustCompile(`[0-9]{2}`)
+
 	globReplacer = strings.NewReplacer(".", `\.`, "*", ".*", "?", ".")
 )
 
 // checkPattern refuses a regular expression that most likely selects more than was
-// meant. It leaves syntax errors to the library.
-func checkPattern(pattern string) error {
+// meant. It leaves syntax errors to the library. rangeAdvice says what to write in place
+// of a range of numbers.
+func checkPattern(pattern, rangeAdvice string) error {
+	if numbers := findNumberRange(pattern); numbers != "" {
+		return fmt.Errorf("is a regular expression, in which %s stands for a single character: %s",
+			numbers, rangeAdvice)
+	}
+
 	re, syntaxErr := regexp.Compile(pattern)
 
 	alternatives := strings.Split(pattern, "|")
@@ -39,6 +52,24 @@ func checkPattern(pattern string) error {
 		return errors.New("matches every name: is a variable unset? To select all, write '.'")
 	}
 	return nil
+}
+
+// findNumberRange returns the first brackets in a pattern that look like a range of
+// -nodes, but mean something else: [1-20] matches 1, 2 or 0. It accepts [1-3], which
+// means the same in both, and [135], which is a common character class.
+func findNumberRange(pattern string) string {
+	// Matches can't overlap, so adjacent brackets need a character between them.
+	separated := strings.ReplaceAll(pattern, "][", "] [")
+
+	for _, match := range bracketPattern.FindAllStringSubmatch(separated, -1) {
+		brackets := match[1]
+		_, err := nodeset.Parse(brackets)
+		isRange := err == nil && strings.ContainsAny(brackets, ",-")
+		if isRange && longNumberPattern.MatchString(brackets) {
+			return brackets
+		}
+	}
+	return ""
 }
 
 func isGlob(text string) bool {

@@ -18,6 +18,11 @@ func TestPatternsThatSelectTooMuchAreRefused(t *testing.T) {
 		"db-[12]*":          "'^db-[12]'; if not",
 		"db-1?":             "'^db-1.$'; if not",
 		"db-*|web-1":        "'^db-|web-1'; if not",
+		"web-[1-20]":        "-nodes",
+		"^web-[01-05]$":     "-nodes",
+		"web-[8-12]":        "-nodes",
+		"web-[1,10]":        "-nodes",
+		"r[1-2][1-20]":      "-nodes",
 		"^":                 "matches every name",
 		"web|":              "matches every name",
 		"(b*)":              "matches every name",
@@ -35,11 +40,11 @@ func TestPatternsThatSelectTooMuchAreRefused(t *testing.T) {
 func TestDeliberatePatternsAreAccepted(t *testing.T) {
 	patterns := []string{
 		"db.*?", "(db*)", "db.*", ".*", "^.*$", "^$", ".", "web-[0-9]*$", "^(web|db)-[12]$",
-		"prod-?web", "a.example.com",
+		"prod-?web", "a.example.com", "web-[1-3]", "web-[135]", "web-[1-35-7]", `web-\[1-20\]`,
 		"(", // the library reports syntax errors
 	}
 	for _, pattern := range patterns {
-		if err := checkPattern(pattern); err != nil {
+		if err := checkPattern(pattern, ""); err != nil {
 			t.Errorf("checkPattern(%q) = %v, want nil", pattern, err)
 		}
 	}

@@ -30,11 +30,26 @@ type Printer interface {
 // New returns the Printer that the command line asks for. With -verbose, log has to be
 // the log handler of the run.
 func New(cfg *cmdline.Config, s *screen.Screen, log *VerboseLog) Printer {
+	printer := newPrinter(cfg, s, log)
+	if !IsInteractive(cfg, s) {
+		return printer
+	}
+	return &problemPrinter{
+		next:           printer,
+		screen:         s,
+		showsExitCodes: cfg.Format != cmdline.FormatText || cfg.Verbose,
+		reported:       make(map[string]string),
+	}
+}
+
+func newPrinter(cfg *cmdline.Config, s *screen.Screen, log *VerboseLog) Printer {
 	switch cfg.Format {
 	case cmdline.FormatJSON:
 		return &jsonPrinter{screen: s}
 	case cmdline.FormatGroup:
 		return &groupPrinter{screen: s, outputs: newOutputStore()}
+	case cmdline.FormatDiff:
+		return &diffPrinter{screen: s, outputs: newOutputStore()}
 	case cmdline.FormatRaw:
 		return &rawPrinter{screen: s}
 	default:
@@ -74,11 +89,31 @@ func outcomeColor(state consulexec.State, exitCode int) *color.Color {
 // printLastLine prints the line that ends the formats for people. It prints nothing if
 // the run failed before any node had the job.
 func printLastLine(s *screen.Screen, result *consulexec.Result, err error) {
+	s.Flush()
+
+	if s.StdoutIsTerminal {
+		printSummary(s, result)
+		return
+	}
+
 	neverStarted := !result.Submitted || (!result.Done && len(result.Nodes) == 0)
 	if neverStarted && !errors.Is(err, consulexec.ErrNoTargets) {
 		return
 	}
 	s.Print(completedLine(s, result) + "\n")
+}
+
+func printSummary(s *screen.Screen, result *consulexec.Result) {
+	if len(result.Nodes) == 0 {
+		return
+	}
+
+	lineColor := screen.Success
+	if result.Err() != nil {
+		lineColor = screen.Failure
+	}
+	elapsed := result.Ended.Sub(result.Started)
+	s.Print(lineColor.Sprintf("%s, in %.1f s", Summary(result.Nodes), elapsed.Seconds()) + "\n")
 }
 
 // completedLine returns the last line of `consul exec`. If nodes did not complete, it

@@ -14,6 +14,8 @@ import (
 // indent sets output apart from the headings, so that no node can forge one.
 const indent = "    "
 
+const missingOutputLine = indent + "... and more, which is missing"
+
 // A groupPrinter prints each distinct outcome once, at the end of the run, below the
 // names of its nodes.
 type groupPrinter struct {
@@ -39,7 +41,7 @@ func (p *groupPrinter) printGroup(group consulexec.Group) {
 	fmt.Fprintln(w, groupHeading(p.screen, group))
 	writeIndented(w, p.outputs.reader(group.Nodes[0]), p.screen.OutputLine)
 	if group.Truncated {
-		fmt.Fprintln(w, screen.Warning.Sprint(indent+"... and more, which is missing"))
+		fmt.Fprintln(w, screen.Warning.Sprint(missingOutputLine))
 	}
 }
 
@@ -77,8 +79,12 @@ func hasIncompleteOutput(node consulexec.NodeResult) bool {
 }
 
 func groupHeading(s *screen.Screen, group consulexec.Group) string {
-	heading := fmt.Sprintf("==> %s (%d): %s",
-		s.NodeList(group.Nodes), len(group.Nodes), Outcome(group.State, group.ExitCode))
+	heading := fmt.Sprintf("==> %s (%d)", s.NodeList(group.Nodes), len(group.Nodes))
+
+	succeeded := group.State == consulexec.StateExited && group.ExitCode == 0
+	if !succeeded || !s.StdoutIsTerminal {
+		heading += ": " + Outcome(group.State, group.ExitCode)
+	}
 	return outcomeColor(group.State, group.ExitCode).Sprint(heading)
 }
 

@@ -8,19 +8,20 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/manual"
 )
 
 // documentedSchema returns the section of the documentation that describes -format=json.
-func documentedSchema(t *testing.T) string {
-	_, schema, _ := strings.Cut(fixture.ReadFile(t, "../../main.go"), "# JSON")
-	schema, _, _ = strings.Cut(schema, "\npackage main")
+func documentedSchema() string {
+	_, schema, _ := strings.Cut(manual.Markdown(), "## JSON")
+	schema, _, _ = strings.Cut(schema, "\n## ")
 	return schema
 }
 
 func TestAllJSONFieldsAreDocumented(t *testing.T) {
-	fieldPattern := regexp.MustCompile(`(?m)^//\t *([a-z0-9_]+)  `)
+	fieldPattern := regexp.MustCompile("(?m)^- `([a-z0-9_]+)`:")
 	var documented strings.Builder
-	for _, match := range fieldPattern.FindAllStringSubmatch(documentedSchema(t), -1) {
+	for _, match := range fieldPattern.FindAllStringSubmatch(documentedSchema(), -1) {
 		documented.WriteString(match[1] + "\n")
 	}
 
@@ -45,7 +46,7 @@ func TestAllJSONValuesAreDocumented(t *testing.T) {
 		"targets", "submit", "ack", "output", "heartbeat", "exit", "lost", "summary",
 		"no_response", "exited", "running", "killed", "skipped",
 	}
-	schema := documentedSchema(t)
+	schema := documentedSchema()
 	for _, value := range values {
 		if !regexp.MustCompile(`\b` + value + `\b`).MatchString(schema) {
 			t.Errorf("the value %s is not documented", value)

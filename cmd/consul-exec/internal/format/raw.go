@@ -2,7 +2,6 @@ package format
 
 import (
 	"github.com/consulexec/consulexec"
-	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 )
 
@@ -25,10 +24,6 @@ func (p *rawPrinter) End(result *consulexec.Result, _ error, _ int) {
 		// A killed command has no exit event.
 		if node.State == consulexec.StateKilled {
 			p.screen.Stderr.Write(node.Stderr)
-		}
-		if IsReplayedWithoutOutput(node) {
-			p.screen.Log("output is missing: " + nodeset.Escape(node.Node) +
-				" ran the command for another call, and does not answer now")
 		}
 	}
 }

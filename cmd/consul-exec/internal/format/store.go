@@ -81,3 +81,12 @@ func (s *outputStore) reader(node string) io.Reader {
 	parts = append(parts, bytes.NewReader(output.tail))
 	return io.MultiReader(parts...)
 }
+
+// text returns a copy of the output of a node.
+func (s *outputStore) text(node string) string {
+	output := s.outputs[node]
+	if output == nil {
+		return ""
+	}
+	return strings.Join(output.blocks, "") + string(output.tail)
+}

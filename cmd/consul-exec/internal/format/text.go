@@ -12,7 +12,8 @@ import (
 )
 
 // A textPrinter prints what `consul exec` prints. Whatever that program does not report
-// goes to standard error, so that scripts can parse standard output as before.
+// goes to standard error, so that scripts can parse standard output as before. On a
+// terminal, it leaves the outcomes of nodes to a problemPrinter.
 type textPrinter struct {
 	screen     *screen.Screen
 	log        *VerboseLog
@@ -33,10 +34,14 @@ func (p *textPrinter) Event(event consulexec.Event) {
 	case consulexec.EventOutput:
 		p.printOutput(event.Node, string(event.Output))
 	case consulexec.EventExit:
-		line := prefix + Outcome(event.State, event.ExitCode)
-		p.screen.Print(outcomeColor(event.State, event.ExitCode).Sprint(line) + "\n")
+		if p.verbose || !p.screen.StdoutIsTerminal {
+			line := prefix + Outcome(event.State, event.ExitCode)
+			p.screen.Print(outcomeColor(event.State, event.ExitCode).Sprint(line) + "\n")
+		}
 	case consulexec.EventLost:
-		p.screen.Lost(event.Node, cmdline.ErrorText(event.Err))
+		if !p.screen.StdoutIsTerminal {
+			p.screen.Report(event.Node, cmdline.ErrorText(event.Err), screen.Warning)
+		}
 	}
 }
 

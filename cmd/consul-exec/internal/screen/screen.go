@@ -8,7 +8,9 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"sync"
+	"time"
 
 	"github.com/fatih/color"
 	"golang.org/x/term"
@@ -28,6 +30,16 @@ var (
 // eraseLine moves the cursor to the start of its line, and erases the line.
 const eraseLine = "\r\x1b[K"
 
+// maxReportDelay is how long a report waits for equal ones while other text is printed.
+const maxReportDelay = time.Second
+
+// A report is a message about some nodes.
+type report struct {
+	nodes   []string
+	message string
+	color   *color.Color
+}
+
 // A Screen is the program's standard output and standard error. Several goroutines may
 // call its methods. The exported fields must not change after the first call.
 type Screen struct {
@@ -43,12 +55,12 @@ type Screen struct {
 	mu              sync.Mutex // guards the fields below, and orders all writes
 	progressEnabled bool
 	progressLine    string   // the progress line that is on the terminal, or empty
-	lostNodes       []string // the nodes that Lost has not printed yet
-	lostReason      string   // the reason that they share
+	reports         []report // those that have not been printed yet
+	oldestReportAt  time.Time
 }
 
 // New returns the Screen of this process. It shows a progress line if both outputs are
-// a terminal, unless NO_COLOR or TERM=dumb asks for plain text.
+// a terminal that can erase it. NO_COLOR turns off only the colours.
 func New(onWriteError func(error)) *Screen {
 	s := &Screen{
 		// On old Windows consoles, these writers interpret the control sequences.
@@ -63,7 +75,7 @@ func New(onWriteError func(error)) *Screen {
 	if !s.StderrIsTerminal {
 		color.NoColor = true
 	}
-	s.progressEnabled = !color.NoColor
+	s.progressEnabled = s.StdoutIsTerminal && s.StderrIsTerminal && os.Getenv("TERM") != "dumb"
 	return s
 }
 
@@ -72,7 +84,7 @@ func (s *Screen) Print(text string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	s.flushLocked()
+	s.flushOverdueLocked()
 	s.eraseProgressLocked()
 	if _, err := io.WriteString(s.Stdout, text); err != nil {
 		s.OnWriteError(err)
@@ -94,20 +106,26 @@ func (s *Screen) Log(line string) {
 	s.logLocked(Escape(line))
 }
 
-// Lost reports a lost node on standard error. Consecutive nodes with the same reason
-// share a line, which is printed before the next other text, or by [Screen.Flush].
-func (s *Screen) Lost(node, reason string) {
+// Report prints a message about a node on standard error. Nodes with equal messages share
+// a line. So the line is held back until the next Flush or Log, or for about a second.
+func (s *Screen) Report(node, message string, c *color.Color) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	if reason != s.lostReason {
-		s.flushLocked()
+	s.flushOverdueLocked()
+	if len(s.reports) == 0 {
+		s.oldestReportAt = time.Now()
 	}
-	s.lostNodes = append(s.lostNodes, node)
-	s.lostReason = reason
+
+	i := slices.IndexFunc(s.reports, func(r report) bool { return r.message == message })
+	if i < 0 {
+		i = len(s.reports)
+		s.reports = append(s.reports, report{message: message, color: c})
+	}
+	s.reports[i].nodes = append(s.reports[i].nodes, node)
 }
 
-// Flush prints the line that [Screen.Lost] has held back, if any.
+// Flush prints the lines that [Screen.Report] has held back.
 func (s *Screen) Flush() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -121,6 +139,7 @@ func (s *Screen) ShowProgress(line string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
+	s.flushOverdueLocked()
 	if !s.progressEnabled {
 		return
 	}
@@ -164,13 +183,19 @@ func (s *Screen) OutputLine(line string) string {
 	return line
 }
 
-func (s *Screen) flushLocked() {
-	if s.lostNodes == nil {
-		return
+func (s *Screen) flushOverdueLocked() {
+	if len(s.reports) > 0 && time.Since(s.oldestReportAt) >= maxReportDelay {
+		s.flushLocked()
 	}
-	line := "==> " + nodeset.Brief(s.lostNodes) + ": " + s.lostReason
-	s.logLocked(Warning.Sprint(Escape(line)))
-	s.lostNodes = nil
+}
+
+func (s *Screen) flushLocked() {
+	for _, r := range s.reports {
+		slices.Sort(r.nodes)
+		line := "==> " + nodeset.Brief(r.nodes) + ": " + r.message
+		s.logLocked(r.color.Sprint(Escape(line)))
+	}
+	s.reports = nil
 }
 
 func (s *Screen) logLocked(line string) {

@@ -1,0 +1,143 @@
+package app
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/format"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
+)
+
+// finish writes the files and prints the messages that end a run. It returns the exit
+// status.
+func (r *run) finish(ctx context.Context, result *consulexec.Result) int {
+	status := runStatus(r.cfg, result)
+
+	fileErrs := r.writeFiles(ctx, result, status)
+	if len(fileErrs) > 0 {
+		status = cmp.Or(status, ErrorStatus(r.cfg))
+	}
+	var interrupt Interrupt
+	if errors.As(context.Cause(ctx), &interrupt) {
+		status = interrupt.Status()
+	}
+
+	r.logReplay(result)
+	if r.filter.hasAnythingToReport(result) {
+		r.logMissingOutput(result)
+		r.logRunError(result, status)
+	}
+	for _, err := range fileErrs {
+		r.screen.Log(err.Error())
+	}
+	r.logHowToKill(ctx, result)
+	if r.filter.hasAnythingToReport(result) {
+		r.printer.End(result, errors.Join(result.Err(), errors.Join(fileErrs...)), status)
+	}
+
+	// The run's error does not have a write that failed after the last node had ended.
+	if cause := context.Cause(ctx); cause != nil && result.Done {
+		r.screen.Log(cause.Error())
+		return ErrorStatus(r.cfg)
+	}
+	return status
+}
+
+// writeFiles completes -output-dir and -failed-file, and returns their errors.
+func (r *run) writeFiles(ctx context.Context, result *consulexec.Result, status int) []error {
+	var errs []error
+	if r.outputDir != nil {
+		for _, node := range result.Nodes {
+			r.outputDir.Finish(node)
+		}
+		if err := r.outputDir.Close(); err != nil {
+			errs = append(errs, fmt.Errorf("-output-dir is incomplete: %w", err))
+		}
+	}
+
+	if r.cfg.FailedFile != "" {
+		if err := writeFailedFile(r.cfg, result, r.unselectedNodes(ctx, result), status); err != nil {
+			errs = append(errs, err)
+		}
+	}
+	return errs
+}
+
+// logReplay says which results are those of an earlier call with the same ID.
+func (r *run) logReplay(result *consulexec.Result) {
+	if r.cfg.OnlyNew {
+		if r.screen.StderrIsTerminal && result.Replayed && result.Done {
+			r.screen.Log("nothing new: earlier calls with this ID have reported everything")
+		}
+		return
+	}
+
+	names := nodeNames(result, func(node consulexec.NodeResult) bool { return node.Replayed })
+	if len(names) > 0 {
+		r.screen.Log("replayed: " + nodeset.Brief(names) +
+			" ran the command for an earlier call with this ID, and did not run it again")
+	} else if result.Replayed && result.Done {
+		r.screen.Log("replayed: an earlier call with this ID has reported the same outcome")
+	}
+}
+
+// logMissingOutput names the replayed nodes that could not repeat their output, in the
+// formats that do not mark them.
+func (r *run) logMissingOutput(result *consulexec.Result) {
+	printsAllOutput := r.cfg.Format == cmdline.FormatText && !r.cfg.OnlyNew
+	if r.cfg.Format != cmdline.FormatRaw && !printsAllOutput {
+		return
+	}
+	if names := nodeNames(result, format.IsReplayedWithoutOutput); len(names) > 0 {
+		r.screen.Log("output is missing: " + nodeset.Brief(names) +
+			" ran the command for an earlier call, and can't repeat its output now")
+	}
+}
+
+func nodeNames(result *consulexec.Result, matches func(consulexec.NodeResult) bool) []string {
+	var names []string
+	for _, node := range result.Nodes {
+		if matches(node) {
+			names = append(names, node.Node)
+		}
+	}
+	return names
+}
+
+func (r *run) logRunError(result *consulexec.Result, status int) {
+	message := cmdline.ErrorText(result.Err())
+	if format.IsInteractive(r.cfg, r.screen) {
+		message = format.RunErrorText(result)
+	}
+
+	// Like ssh, -format=raw does not comment on the status that it passes on.
+	statusSuffix := fmt.Sprintf(": exit status %d", status)
+	isPassedOn := r.cfg.Format == cmdline.FormatRaw && strings.HasSuffix(message, statusSuffix)
+	if message != "" && !isPassedOn {
+		r.screen.Log(message)
+	}
+}
+
+// logHowToKill says how to end commands that keep running after the program has exited.
+func (r *run) logHowToKill(ctx context.Context, result *consulexec.Result) {
+	isRunning := func(node consulexec.NodeResult) bool {
+		return node.State == consulexec.StateRunning
+	}
+	if r.cfg.KillOnCancel || !slices.ContainsFunc(result.Nodes, isRunning) {
+		return
+	}
+
+	if r.cfg.ID != "" {
+		r.screen.Log("to kill the commands, run consul-exec -stop=" + cmdline.ShellQuote(r.cfg.ID) +
+			" with the same -prefix and -datacenter, if any")
+	} else if ctx.Err() != nil {
+		r.screen.Log("commands keep running when this program is interrupted; " +
+			"next time, -kill-on-cancel kills them")
+	}
+}

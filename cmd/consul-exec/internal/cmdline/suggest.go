@@ -1,0 +1,92 @@
+package cmdline
+
+import (
+	"flag"
+	"fmt"
+	"strings"
+)
+
+// foreignFlags maps flags of clush, pdsh, pssh, ssh and Ansible, and other natural guesses,
+// to ours.
+var foreignFlags = map[string]string{
+	"timeout": "-command-timeout", "t": "-command-timeout", "u": "-command-timeout",
+	"json": "-format=json", "raw": "-format=raw", "diff": "-format=diff",
+	"group": "-format=group", "b": "-format=group", "dshbak": "-format=group",
+	"output": "-format or -output-dir", "o": "-format or -output-dir", "outdir": "-output-dir",
+	"w": "-nodes", "H": "-nodes", "host": "-nodes", "hosts": "-nodes", "limit": "-nodes",
+	"hostfile": "-nodes-file", "x": "-exclude", "pick": "-max-nodes",
+	"f": "-concurrency", "p": "-concurrency", "fanout": "-concurrency",
+	"forks": "-concurrency", "parallel": "-concurrency",
+	"serial": "-batches", "canary": "-batches",
+	"n": "-dry-run", "check": "-dry-run", "noop": "-dry-run",
+	"v": "-verbose", "debug": "-verbose", "V": "-version",
+	"e": "-env", "stdin": "-stdin-file", "input": "-stdin-file",
+	"dc": "-datacenter", "addr": "-http-addr", "address": "-http-addr",
+	"keep": "-id-ttl", "ttl": "-id-ttl", "follow": "-live", "stream": "-live",
+
+	"healthy-service": "-service-name (which selects unhealthy instances too)",
+}
+
+// explainFlagError adds the most likely flag to the error for an unknown one.
+func (p *parser) explainFlagError(err error) error {
+	name, isUnknown := strings.CutPrefix(err.Error(), "flag provided but not defined: -")
+	if !isUnknown {
+		return err
+	}
+
+	suggestion, found := foreignFlags[name]
+	if !found {
+		suggestion = p.similarFlag(strings.ToLower(name))
+	}
+	if suggestion == "" {
+		return err
+	}
+	return fmt.Errorf("%w; did you mean %s?", err, suggestion)
+}
+
+// similarFlag returns the flag of which name is most likely a typo or a part, or "".
+func (p *parser) similarFlag(name string) string {
+	const (
+		maxTypos      = 2
+		minPartLength = 4 // shorter words are part of too many flags
+	)
+
+	var closest, containing string
+	closestDistance := min(maxTypos, len(name)/2) + 1
+	p.flags.VisitAll(func(f *flag.Flag) {
+		if distance := editDistance(name, f.Name); distance < closestDistance {
+			closest = "-" + f.Name
+			closestDistance = distance
+		}
+		if containing == "" && len(name) >= minPartLength && strings.Contains(f.Name, name) {
+			containing = "-" + f.Name
+		}
+	})
+
+	if closest != "" {
+		return closest
+	}
+	return containing
+}
+
+// editDistance returns the Levenshtein distance between two words.
+func editDistance(a, b string) int {
+	// previous[j] is the distance between a[:i] and b[:j].
+	previous := make([]int, len(b)+1)
+	for j := range previous {
+		previous[j] = j
+	}
+
+	for i := range len(a) {
+		current := []int{i + 1}
+		for j := range len(b) {
+			substitution := previous[j]
+			if a[i] != b[j] {
+				substitution++
+			}
+			current = append(current, min(substitution, previous[j+1]+1, current[j]+1))
+		}
+		previous = current
+	}
+	return previous[len(b)]
+}

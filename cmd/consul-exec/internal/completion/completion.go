@@ -1,0 +1,218 @@
+// Package completion completes command lines of consul-exec for bash, zsh and fish.
+//
+// The script for a shell calls `consul-exec -complete LINE` with the text before the
+// cursor. The first line of the reply is "words" or "files", and the second is the word
+// at the cursor. Each further line is a replacement for that word, optionally followed by
+// a tab and a description.
+//
+// Completion only reads Consul's catalog. It runs nothing, and does not read standard
+// input or the files that the command would get.
+package completion
+
+import (
+	"context"
+	"embed"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/connect"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/manual"
+)
+
+// Flag is the first argument with which the scripts call the program.
+const Flag = "-complete"
+
+// catalogTimeout is about as long as a person waits after pressing Tab.
+const catalogTimeout = 2 * time.Second
+
+//go:embed consul-exec.*
+var scripts embed.FS
+
+var (
+	// wordPattern matches a word of a shell. Its last quote may still be open.
+	wordPattern = regexp.MustCompile(`(?:\\.|'[^']*'?|"[^"]*"?|[^\s'"\\])+`)
+
+	quoteRemover = strings.NewReplacer(`'`, "", `"`, "", `\`, "")
+
+	// safeNamePattern matches the names that may be inserted into a command line. Nodes
+	// choose their own names, which could be shell code.
+	safeNamePattern = regexp.MustCompile(`^[\pL\pN_][\pL\pN_.:@/+-]*$`)
+)
+
+// Script returns the completion script for one of [cmdline.Shells].
+func Script(shell string) string {
+	script, err := scripts.ReadFile("consul-exec." + shell)
+	if err != nil {
+		panic(err)
+	}
+	return string(script)
+}
+
+// Reply returns the reply for the text before the cursor.
+func Reply(ctx context.Context, line string) string {
+	args, word := splitLine(line)
+	flagArgs, command := splitArgs(args)
+
+	// A flag's value is either the next word, or follows "=" in the same word.
+	var flag manual.Flag
+	var flagPrefix string
+	if name, _, hasValue := strings.Cut(word, "="); hasValue {
+		flag = lookUpFlag(name)
+		flagPrefix = name + "="
+	} else if len(command) == 1 && lookUpFlag(command[0]).Value != "" {
+		flag = lookUpFlag(command[0])
+		command = nil
+	}
+
+	var candidates []string
+	switch {
+	case slices.Equal(command, []string{"completion"}):
+		candidates = cmdline.Shells
+	case len(command) > 0:
+		candidates = nil // the command is for other machines
+	case flag.Value == "FILE" || flag.Value == "DIR":
+		return "files\n" + word + "\n"
+	case flag.Name != "":
+		prefix := flagPrefix
+		if flag.Value == "NAMES" { // only the last name of a list is completed
+			prefix = word[:max(len(flagPrefix), strings.LastIndex(word, ",")+1)]
+		}
+		for _, value := range flagValues(ctx, flag.Name, flagArgs) {
+			candidates = append(candidates, prefix+value)
+		}
+	case strings.HasPrefix(word, "-"):
+		candidates = flagNames(word)
+	case len(args) == 0:
+		candidates = cmdline.Subcommands
+	}
+
+	reply := []string{"words", word}
+	for _, candidate := range candidates {
+		if strings.HasPrefix(candidate, word) {
+			reply = append(reply, candidate)
+		}
+	}
+	return strings.Join(reply, "\n") + "\n"
+}
+
+// splitLine returns the complete arguments in a line, and the word at its end.
+func splitLine(line string) (args []string, word string) {
+	const cursor = "\x00" // gives an empty last word a character
+
+	for _, quoted := range wordPattern.FindAllString(line+cursor, -1) {
+		args = append(args, quoteRemover.Replace(quoted))
+	}
+	last := len(args) - 1
+	return args[min(1, last):last], strings.TrimSuffix(args[last], cursor)
+}
+
+// splitArgs returns the complete flags, each as one word, and the remaining arguments.
+func splitArgs(args []string) (flags, rest []string) {
+	for len(args) > 0 && strings.HasPrefix(args[0], "-") && strings.Trim(args[0], "-") != "" {
+		switch {
+		case lookUpFlag(args[0]).Value == "":
+			flags = append(flags, args[0])
+			args = args[1:]
+		case len(args) == 1:
+			return flags, args
+		default:
+			flags = append(flags, args[0]+"="+args[1])
+			args = args[2:]
+		}
+	}
+	return flags, args
+}
+
+// lookUpFlag returns the flag -name or --name. For other words it returns the zero Flag.
+func lookUpFlag(word string) manual.Flag {
+	for _, group := range manual.Groups {
+		for _, flag := range group.Flags {
+			if word == "-"+flag.Name || word == "--"+flag.Name {
+				return flag
+			}
+		}
+	}
+	return manual.Flag{}
+}
+
+// flagNames returns all flags with their descriptions, with as many dashes as word has.
+func flagNames(word string) []string {
+	dashes := "-"
+	if strings.HasPrefix(word, "--") {
+		dashes = "--"
+	}
+
+	var names []string
+	for _, group := range manual.Groups {
+		for _, flag := range group.Flags {
+			names = append(names, dashes+flag.Name+"\t"+flag.Summary)
+		}
+	}
+	return names
+}
+
+// flagValues returns the possible values of a flag. flagArgs say which Consul to ask.
+func flagValues(ctx context.Context, name string, flagArgs []string) []string {
+	switch name {
+	case "format":
+		var formats []string
+		for _, format := range cmdline.Formats {
+			formats = append(formats, string(format))
+		}
+		return formats
+	case "demo":
+		return []string{string(cmdline.DemoFailures)}
+	case "node", "nodes", "exclude":
+		return catalogNames(ctx, flagArgs, listNodes)
+	case "service", "service-name":
+		return catalogNames(ctx, flagArgs, listServices)
+	default:
+		return nil
+	}
+}
+
+type lister func(*api.Catalog, *api.QueryOptions) ([]string, error)
+
+// catalogNames returns safe names from the catalog. After any failure it returns none,
+// because completion has no place for an error message.
+func catalogNames(ctx context.Context, flagArgs []string, list lister) []string {
+	cfg := cmdline.ParseConnection(flagArgs)
+	if cfg.Demo != "" {
+		return nil
+	}
+	client, err := connect.NewClient(cfg.Consul)
+	if err != nil {
+		return nil
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, catalogTimeout)
+	defer cancel()
+	query := &api.QueryOptions{Datacenter: cfg.Datacenter, AllowStale: true}
+	names, err := list(client.Catalog(), query.WithContext(ctx))
+	if err != nil {
+		return nil
+	}
+
+	slices.Sort(names)
+	return slices.DeleteFunc(names, func(name string) bool { return !safeNamePattern.MatchString(name) })
+}
+
+func listNodes(catalog *api.Catalog, query *api.QueryOptions) ([]string, error) {
+	nodes, _, err := catalog.Nodes(query)
+	var names []string
+	for _, node := range nodes {
+		names = append(names, node.Node)
+	}
+	return names, err
+}
+
+func listServices(catalog *api.Catalog, query *api.QueryOptions) ([]string, error) {
+	services, _, err := catalog.Services(query)
+	return slices.Collect(maps.Keys(services)), err
+}

@@ -1,0 +1,86 @@
+package format
+
+import (
+	"bufio"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/aymanbagabas/go-udiff"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
+)
+
+// A diffPrinter groups nodes as a groupPrinter does. In place of each group's output, it
+// prints how that differs from the output of the largest group.
+type diffPrinter struct {
+	screen  *screen.Screen
+	outputs *outputStore
+}
+
+func (p *diffPrinter) Event(event consulexec.Event) {
+	p.outputs.record(event)
+}
+
+func (p *diffPrinter) End(result *consulexec.Result, err error, _ int) {
+	groups := reportedGroups(result, p.outputs)
+
+	// Nodes that never ran the command have no output to compare, however many they are.
+	if i := slices.IndexFunc(groups, hasRun); i >= 0 {
+		reference := groups[i]
+		p.printGroup(reference, "")
+
+		referenceOutput := p.outputs.text(reference.Nodes[0])
+		for _, group := range slices.Delete(groups, i, i+1) {
+			p.printGroup(group, p.diff(reference, referenceOutput, group))
+		}
+	} else {
+		for _, group := range groups {
+			p.printGroup(group, "")
+		}
+	}
+	printLastLine(p.screen, result, err)
+}
+
+func hasRun(group consulexec.Group) bool {
+	return group.State != consulexec.StateNoResponse && group.State != consulexec.StateSkipped
+}
+
+// diff returns a unified diff from the output of the reference to that of a group.
+func (p *diffPrinter) diff(reference consulexec.Group, referenceOutput string, group consulexec.Group) string {
+	if !hasRun(group) {
+		return ""
+	}
+	return udiff.Unified(p.screen.NodeList(reference.Nodes), p.screen.NodeList(group.Nodes),
+		referenceOutput, p.outputs.text(group.Nodes[0]))
+}
+
+func (p *diffPrinter) printGroup(group consulexec.Group, diff string) {
+	w := bufio.NewWriter(p.screen)
+	defer w.Flush()
+
+	fmt.Fprintln(w, groupHeading(p.screen, group))
+	writeIndented(w, strings.NewReader(diff), p.prepareLine)
+	if group.Truncated {
+		fmt.Fprintln(w, screen.Warning.Sprint(missingOutputLine))
+	}
+}
+
+// prepareLine colours a line of a diff. A carriage return is shown as an escape, because
+// it may be the difference.
+func (p *diffPrinter) prepareLine(line string) string {
+	if !p.screen.StdoutIsTerminal {
+		return line
+	}
+
+	line = screen.Escape(line)
+	switch {
+	case strings.HasPrefix(line, "+"):
+		return screen.Success.Sprint(line)
+	case strings.HasPrefix(line, "-"):
+		return screen.Failure.Sprint(line)
+	default:
+		return line
+	}
+}

@@ -1,0 +1,84 @@
+package format
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
+)
+
+// maxPreviewBytes is how much of the end of each node's output a Preview keeps: several
+// screens, and 16 MiB for a batch of 1,000 nodes.
+const maxPreviewBytes = 16 << 10
+
+// A Preview shows what has happened so far, before -confirm asks about the next batch.
+// It prints on standard error, because standard output may not be the terminal.
+type Preview struct {
+	screen      *screen.Screen
+	showsOutput bool              // false if the user has seen the output already
+	tails       map[string][]byte // the end of the output of the nodes not shown yet
+	shown       map[string]bool
+}
+
+// NewPreview returns a Preview that adds to what the format of the run shows.
+func NewPreview(cfg *cmdline.Config, s *screen.Screen) *Preview {
+	return &Preview{
+		screen:      s,
+		showsOutput: cfg.Format != cmdline.FormatText || !s.StdoutIsTerminal,
+		tails:       make(map[string][]byte),
+		shown:       make(map[string]bool),
+	}
+}
+
+// Record keeps the output in an event.
+func (p *Preview) Record(event consulexec.Event) {
+	if !p.showsOutput || event.Type != consulexec.EventOutput {
+		return
+	}
+	tail := append(p.tails[event.Node], event.Output...)
+	if excess := len(tail) - maxPreviewBytes; excess > 0 {
+		tail = bytes.Clone(tail[excess:])
+	}
+	p.tails[event.Node] = tail
+}
+
+// Show prints the output of the nodes that it has not shown before, and then a summary of
+// all nodes so far.
+func (p *Preview) Show(soFar *consulexec.Result) {
+	if len(soFar.Nodes) == 0 {
+		return
+	}
+
+	if p.showsOutput {
+		for _, group := range soFar.Groups() {
+			group.Nodes = slices.DeleteFunc(group.Nodes, func(name string) bool { return p.shown[name] })
+			if len(group.Nodes) > 0 && hasRun(group) {
+				p.showGroup(group)
+			}
+		}
+	}
+	p.screen.Log("so far: " + Summary(soFar.Nodes))
+}
+
+func (p *Preview) showGroup(group consulexec.Group) {
+	p.screen.Log(fmt.Sprintf("==> %s (%d): %s",
+		nodeset.Brief(group.Nodes), len(group.Nodes), Outcome(group.State, group.ExitCode)))
+
+	tail := p.tails[group.Nodes[0]]
+	if omitted := group.OutputBytes - int64(len(tail)); omitted > 0 {
+		p.screen.Log(fmt.Sprintf("%s... %d bytes are not shown", indent, omitted))
+	}
+	for line := range strings.Lines(string(tail)) {
+		p.screen.Log(indent + screen.TerminalLine(strings.TrimSuffix(line, "\n")))
+	}
+
+	for _, name := range group.Nodes {
+		p.shown[name] = true
+		delete(p.tails, name)
+	}
+}

@@ -1,0 +1,110 @@
+package manual
+
+// A Flag describes one flag of the program.
+type Flag struct {
+	Name    string
+	Value   string // a placeholder such as FILE; empty for a boolean flag
+	Summary string // one complete phrase, for a line of -h and for completion
+	Details string // further sentences in Markdown, for the manual only
+}
+
+// A Group is a list of related flags.
+type Group struct {
+	Title string
+	Flags []Flag
+}
+
+// Groups describes all flags, in the order of the documentation.
+var Groups = []Group{
+	{Title: "Selecting nodes (a node must match every flag)", Flags: selectionFlags},
+	{Title: "The command", Flags: commandFlags},
+	{Title: "Rollouts", Flags: rolloutFlags},
+	{Title: "Idempotent runs", Flags: idempotencyFlags},
+	{Title: "Output", Flags: outputFlags},
+	{Title: "Consul (defaults come from CONSUL_HTTP_ADDR and related variables)", Flags: consulFlags},
+}
+
+var selectionFlags = []Flag{
+	{Name: "nodes", Value: "NAMES", Summary: "select these nodes, such as web-[01-20],db-1",
+		Details: "Batches keep this order. The flag may be repeated."},
+	{Name: "nodes-file", Value: "FILE", Summary: "select the nodes in a file (- is standard input)",
+		Details: "Commas or white space separate names, and `#` begins a comment."},
+	{Name: "node", Value: "REGEXP", Summary: "select nodes whose name matches, such as ^web-",
+		Details: "The expression is not anchored: `web-1` also matches web-10."},
+	{Name: "service-name", Value: "NAME", Summary: "select nodes with this service, healthy or not"},
+	{Name: "service", Value: "REGEXP", Summary: "select nodes with a service whose ID matches"},
+	{Name: "tag", Value: "REGEXP", Summary: "require a matching tag on the service of -service"},
+	{Name: "filter", Value: "EXPR", Summary: "select by a Consul filter, such as 'Meta.rack == b'"},
+	{Name: "without-servers", Summary: "skip Consul servers"},
+	{Name: "without-down", Summary: "skip nodes that are down"},
+	{Name: "max-nodes", Value: "N", Summary: "run on only N of the selected nodes",
+		Details: "With `-id`, all calls together run the command on N nodes, and never on more."},
+	{Name: "list", Summary: "print the selected nodes and run nothing"},
+}
+
+var commandFlags = []Flag{
+	{Name: "shell", Summary: "choose the shell: -shell=PATH, or -shell=false for none",
+		Details: "The default is the agent's `$SHELL`. Without a shell, each word is one argument."},
+	{Name: "env", Value: "NAME=VALUE", Summary: "set an environment variable (visible in local ps)"},
+	{Name: "env-file", Value: "FILE", Summary: "set variables, also secret ones, from a file",
+		Details: "Each line is `NAME=VALUE`. Values are taken literally, without quotes."},
+	{Name: "stdin-file", Value: "FILE", Summary: "send a file as input (- is standard input)",
+		Details: "Command, variables and input may have about 380 KB together."},
+	{Name: "command-timeout", Value: "TIME", Summary: "kill the command after this time, such as 90s or 5m"},
+	{Name: "kill-on-cancel", Summary: "kill the commands if this program is interrupted"},
+	{Name: "reason", Value: "TEXT", Summary: "record a reason in the system log of each node"},
+	{Name: "recovery", Value: "TIME", Summary: "survive outages of agents or Consul up to this long"},
+}
+
+var rolloutFlags = []Flag{
+	{Name: "batches", Value: "SIZES", Summary: "run in growing batches, such as 1,10%,50%",
+		Details: "Each size is used until that many nodes have succeeded, and the last one repeats. " +
+			"The rollout stops after the first failure, unless `-max-failures` allows more."},
+	{Name: "confirm", Summary: "show the results so far, and ask before each batch",
+		Details: "The question comes on the terminal, whatever the format. Before it come the " +
+			"nodes that are down, the outcomes, and the last 16 KiB of any output not shown yet."},
+	{Name: "concurrency", Value: "N", Summary: "run on at most N nodes at a time"},
+	{Name: "max-failures", Value: "N", Summary: "stop after N failures (default with -batches: 1)",
+		Details: "A failure is a non-zero exit status or a lost node, not a node that is down or " +
+			"silent. A batch that has begun is completed. With `-id`, the failures of all calls " +
+			"count. The flag needs `-batches`, `-concurrency`, `-max-nodes` or `-id`."},
+}
+
+var idempotencyFlags = []Flag{
+	{Name: "id", Value: "ID", Summary: "run once per node, however often this is repeated"},
+	{Name: "id-ttl", Value: "TIME", Summary: "let the ID expire after this time (default 24h)"},
+	{Name: "only-new", Summary: "omit results that earlier calls have reported",
+		Details: "It has no effect on standard output with `-verbose`, or in the formats json and raw."},
+	{Name: "stop", Value: "ID", Summary: "kill the commands of this ID, and block later calls"},
+}
+
+var outputFlags = []Flag{
+	{Name: "format", Value: "FORMAT", Summary: "print as text (default), group, diff, json or raw"},
+	{Name: "lines", Summary: "print only whole lines, also in a pipe"},
+	{Name: "output-dir", Value: "DIR", Summary: "also save each node's complete output in DIR/NODE",
+		Details: "The formats json and raw save standard error in `NODE.stderr`. Unsafe characters " +
+			"of a name are escaped as in a URL. A node that does not run the command gets no " +
+			"file, and keeps that of an earlier run, so use a new directory each time."},
+	{Name: "failed-file", Value: "FILE", Summary: "save the nodes that did not succeed, for -nodes-file"},
+	{Name: "verbose", Summary: "also print protocol steps, heartbeats and successes"},
+	{Name: "version", Summary: "print the version and run nothing"},
+}
+
+var consulFlags = []Flag{
+	{Name: "http-addr", Value: "ADDRESS", Summary: "use the Consul agent at this address"},
+	{Name: "datacenter", Value: "NAME", Summary: "run in another datacenter"},
+	{Name: "token", Value: "TOKEN", Summary: "use this ACL token (visible in local ps)"},
+	{Name: "token-file", Value: "FILE", Summary: "read the ACL token from a file"},
+	{Name: "ca-file", Value: "FILE", Summary: "verify the agent with this CA certificate"},
+	{Name: "ca-path", Value: "DIR", Summary: "verify the agent with the CA certificates in DIR"},
+	{Name: "client-cert", Value: "FILE", Summary: "present this TLS client certificate"},
+	{Name: "client-key", Value: "FILE", Summary: "use this key for the client certificate"},
+	{Name: "tls-server-name", Value: "NAME", Summary: "expect this name in the agent's certificate"},
+	{Name: "prefix", Value: "PREFIX", Summary: "store the job under this KV prefix (default _rexec)"},
+	{Name: "wait", Value: "TIME", Summary: "set a silent command's heartbeat interval (default 2s)"},
+	{Name: "without-discovery", Summary: "do not ask the catalog which nodes should answer"},
+	{Name: "stale", Summary: "do nothing (accepted for scripts that use consul exec)"},
+	{Name: "wait-repl", Value: "TIME", Summary: "do nothing (accepted for scripts that use consul exec)"},
+	{Name: "demo", Summary: "use three embedded nodes that run on this machine",
+		Details: "`-demo=failures` adds a node that fails and one that is down."},
+}

@@ -1,0 +1,138 @@
+// Package manual is the one source of the program's documentation: the text of -h,
+// docs/cli.md and the man page. flags.go describes the flags, and manual.md.tmpl has the
+// prose. After a change, update the files in docs:
+//
+//	go -C cmd/consul-exec test ./internal/manual -update
+package manual
+
+import (
+	_ "embed" // for the prose
+	"fmt"
+	"regexp"
+	"strings"
+)
+
+// prose is Markdown with only headings, paragraphs, "- " lists, code blocks and `code`.
+//
+//go:embed manual.md.tmpl
+var prose string
+
+const helpHeader = `Usage: consul-exec [flags] command
+       consul-exec [flags] - [arguments] <script
+       consul-exec help | version | completion bash|zsh|fish
+
+Without a flag that selects nodes, the command runs on ALL nodes.
+`
+
+const helpFooter = `
+Exit status (with -format=raw, that of the command, or 255 if it has none):
+  0  the command succeeded on every node
+  1  the run failed: a bad flag, no Consul, no permission or no matching node
+  2  the command failed on a node
+  3  the command failed nowhere, but a node is down or did not answer
+
+Examples:
+  consul-exec -demo=failures -format=group uptime
+  consul-exec -node=^web -batches=1,10% 'sudo -n /usr/bin/systemctl restart web'
+  consul-exec -nodes=db-1 -format=raw 'pg_dump app' >app.sql
+
+The full manual is docs/cli.md in the source, or the man page consul-exec(1).
+`
+
+// Help returns the text of -h.
+func Help() string {
+	var text strings.Builder
+	text.WriteString(helpHeader)
+	for _, group := range Groups {
+		fmt.Fprintf(&text, "\n%s:\n", group.Title)
+		for _, flag := range group.Flags {
+			fmt.Fprintf(&text, "  %-21s  %s\n", flag.usage(), flag.Summary)
+		}
+	}
+	text.WriteString(helpFooter)
+	return text.String()
+}
+
+// Markdown returns docs/cli.md.
+func Markdown() string {
+	var flags strings.Builder
+	for _, group := range Groups {
+		fmt.Fprintf(&flags, "\n### %s\n\n", group.Title)
+		for _, flag := range group.Flags {
+			description := strings.ToUpper(flag.Summary[:1]) + flag.Summary[1:] + ". " + flag.Details
+			fmt.Fprintf(&flags, "- `%s`: %s\n", flag.usage(), strings.TrimSpace(description))
+		}
+	}
+
+	const header = "<!-- Generated from cmd/consul-exec/internal/manual. Do not edit. -->\n# consul-exec\n\n"
+	return header + strings.Replace(prose, "\n{{flags}}\n", flags.String(), 1)
+}
+
+func (f Flag) usage() string {
+	return strings.TrimSpace("-" + f.Name + " " + f.Value)
+}
+
+const manHeader = `.\" Generated from cmd/consul-exec/internal/manual. Do not edit.
+.TH CONSUL-EXEC 1 "" consulexec "User Commands"
+.nh
+.ad l
+.SH NAME
+consul\-exec \- run a command on the nodes of a Consul cluster
+`
+
+// ManPage returns the manual in the roff format of man.
+func ManPage() string {
+	_, body, _ := strings.Cut(Markdown(), "\n\n")
+
+	var page strings.Builder
+	page.WriteString(manHeader)
+	for i, part := range strings.Split(body, "```\n") {
+		if isCode := i%2 == 1; isCode {
+			page.WriteString(".RS 2\n.nf\n" + escapeRoff(part) + ".fi\n.RE\n")
+			continue
+		}
+		for line := range strings.Lines(part) {
+			page.WriteString(roffLine(line))
+		}
+	}
+
+	// A heading begins a paragraph by itself.
+	text := strings.ReplaceAll(page.String(), ".PP\n.S", ".S")
+	text = strings.ReplaceAll(text, ".PP\n.TP", ".TP")
+	return headingParagraphPattern.ReplaceAllString(text, "$1")
+}
+
+var (
+	codePattern             = regexp.MustCompile("`([^`]*)`")
+	itemPattern             = regexp.MustCompile("^- (`[^`]*`): ")
+	leadingDotPattern       = regexp.MustCompile(`(?m)^\.`)
+	headingParagraphPattern = regexp.MustCompile(`(?m)^(\.S[HS] .*\n)\.PP\n`)
+
+	// roff would replace these characters with typographic ones, which shells do not take.
+	roffReplacer = strings.NewReplacer(`\`, `\e`, "-", `\-`, "'", `\(aq`, "^", `\(ha`, "~", `\(ti`)
+)
+
+// roffLine translates one line of Markdown outside a code block.
+func roffLine(line string) string {
+	if title, found := strings.CutPrefix(line, "## "); found {
+		return ".SH " + strings.ToUpper(title)
+	}
+	if title, found := strings.CutPrefix(line, "### "); found {
+		return ".SS " + title
+	}
+	if item := itemPattern.FindStringSubmatch(line); item != nil {
+		return ".TP\n" + roffText(item[1]) + "\n" + roffText(line[len(item[0]):])
+	}
+	if line == "\n" {
+		return ".PP\n"
+	}
+	return roffText(strings.TrimLeft(line, " "))
+}
+
+func roffText(markdown string) string {
+	return codePattern.ReplaceAllString(escapeRoff(markdown), `\fB$1\fR`)
+}
+
+func escapeRoff(text string) string {
+	return leadingDotPattern.ReplaceAllString(roffReplacer.Replace(text), `\&.`)
+}

@@ -1,0 +1,26 @@
+//go:build unix
+
+package stdin
+
+import (
+	"errors"
+	"os"
+
+	"golang.org/x/sys/unix"
+)
+
+// peekPipe returns the state of a pipe or socket at this moment.
+func peekPipe(file *os.File) State {
+	fd := int(file.Fd())
+
+	ready, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0)
+	if ready == 0 || errors.Is(err, unix.EINTR) {
+		return Open
+	}
+
+	// A file is also ready at its end. Only the number of unread bytes tells the two apart.
+	if unread, err := unix.IoctlGetInt(fd, ioctlUnreadBytes); err != nil || unread == 0 {
+		return Empty
+	}
+	return HasData
+}
