@@ -78,7 +78,10 @@ func (r *run) logReplay(result *consulexec.Result) {
 		return
 	}
 
-	names := nodeNames(result, func(node consulexec.NodeResult) bool { return node.Replayed })
+	names := nodeNames(result, func(node consulexec.NodeResult) bool {
+		// Stop reports a killed command before the call that has started it can.
+		return node.Replayed && node.State != consulexec.StateKilled
+	})
 	if len(names) > 0 {
 		r.screen.Log("replayed: " + nodeset.Brief(names) +
 			" ran the command for an earlier call with this ID, and did not run it again")

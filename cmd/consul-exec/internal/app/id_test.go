@@ -125,7 +125,6 @@ func TestStopEndsRunningAndLaterCalls(t *testing.T) {
 		}
 		background.Wait()
 
-		stopped.stderr = anyText + stopped.stderr // the later call also says what it replays
 		p.check(t, stopped)
 	}, fixture.HangingNode("hangs"))
 }
