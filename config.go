@@ -438,7 +438,7 @@ func withLogLine(job runner.Spec, id string) runner.Spec {
 	// The values are quoted, or a line break in one could forge a line of the log.
 	line := fmt.Sprintf("run=%q user=%q host=%q pid=%d reason=%q",
 		id, currentUser(), consul.Hostname(), os.Getpid(), job.Reason)
-	if !job.IsScript() {
+	if !job.IsScript() && !job.AsScript {
 		logged := job.Command[:min(len(job.Command), maxLogged)]
 		line += fmt.Sprintf(" command=%q", logged)
 	}

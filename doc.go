@@ -40,8 +40,9 @@
 //   - Node selection: [WithNodes], [WithService], [WithFilter], [WithNodeRegexp],
 //     [WithServiceIDRegexp], [WithTagRegexp], [WithMaxNodes], [WithMinNodes],
 //     [WithoutServers], [WithoutDown], [WithDatacenter], [WithoutDiscovery].
-//     [Exec.Targets] lists the selected nodes without running anything.
-//   - The command: [WithArgs], [WithEnv], [WithStdin], [WithShell],
+//     [Exec.Targets] lists the selected nodes without running anything,
+//     and [Exec.Job] shows what they would execute.
+//   - The command: [WithArgs], [WithEnv], [WithStdin], [WithScript], [WithShell],
 //     [WithCommandTimeout], [WithKillOnCancel], [WithReason].
 //   - Its output: [WithMaxOutput], [WithStderr], [WithoutOutput].
 //   - Rolling runs: [WithBatches], [WithGate], [WithConcurrency], [WithMaxFailures].
@@ -84,7 +85,7 @@
 // An agent can only start a command and report its output and exit status. For
 // anything more, the job includes a small shell program, the runner. It is used for
 //
-//   - a script, which is a command that begins with "#!";
+//   - a script, which is a command that begins with "#!" or has [WithScript];
 //   - [WithEnv], [WithStdin], [WithMaxOutput], [WithStderr], [WithCommandTimeout],
 //     [WithKillOnCancel], [WithReason], [WithRecovery] and [WithID];
 //   - a command that is over 128 KB including its arguments, or is not valid UTF-8.

@@ -418,6 +418,17 @@ func WithStdin(input []byte) Option {
 	return callWithoutValue("WithStdin").accept(func(c *config) { c.spec.Stdin = stdin })
 }
 
+// WithScript treats a command without a "#!" line as a script, as `consul exec -` does.
+// Its text then appears neither in the agents' logs, nor among process arguments, nor in
+// the log line of [WithReason]. The option uses the runner.
+//
+// As with `consul exec`, the agent's $SHELL runs the script, except that zsh, fish, csh and
+// dash leave that to /bin/sh. [WithShell] chooses another shell, which gets the script's
+// file and the arguments.
+func WithScript() Option {
+	return callWithoutValue("WithScript").accept(func(c *config) { c.spec.AsScript = true })
+}
+
 // WithShell sets the shell that runs the command: a path, or a name in the agent's
 // PATH. The default is the agent's $SHELL, or /bin/sh if that is not set. The shell is
 // called with "-c", the command, its own name as $0, and the arguments of [WithArgs].

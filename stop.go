@@ -18,6 +18,7 @@ import (
 func Stop(ctx context.Context, id string, options ...Option) (*Result, error) {
 	return Run(ctx, "exit 1", append(slices.Clone(options), stopping(id))...)
 }
+
 // stopping is the option of Stop, which comes after those of its caller.
 func stopping(id string) Option {
 	return func(c *config) error {

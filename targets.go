@@ -167,6 +167,9 @@ func (c *config) noTargetsError(found catalog.Nodes) error {
 	switch {
 	case len(found.Down) > 0:
 		return err // the selection is right, and each node has its own reason
+	case found.OnlyServers && found.OneAgent:
+		return fmt.Errorf("%w: the only node is a Consul server: drop WithoutServers, and %s",
+			err, catalog.DevAgentAdvice)
 	case found.OnlyServers:
 		return fmt.Errorf("%w: all that match are Consul's own servers", err)
 	case c.service != "":

@@ -36,6 +36,11 @@ var comparisons = []comparison{
 	{name: "no shell", args: []string{enabledNodes, "-shell=false", "echo", "a", "b  c", ";"}},
 	{name: "script", args: []string{enabledNodes, "-"}, stdin: "echo one\necho two\nexit 5\n"},
 	{
+		name:  "script is hidden, in the same shell",
+		args:  []string{enabledNodes, "-"},
+		stdin: `echo "${BASH_VERSION:+bash}"; grep -c hunter2 /proc/$$/cmdline; true`,
+	},
+	{
 		name: "all flags",
 		args: []string{
 			"-service=web", "-tag=blue", "-wait=2s", "-wait-repl=300ms", "-prefix=elsewhere", "-stale",

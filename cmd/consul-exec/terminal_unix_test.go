@@ -150,3 +150,47 @@ func TestDemoRunsOnThisMachineOnly(t *testing.T) {
 		t.Errorf("the cluster at CONSUL_HTTP_ADDR got %d requests, want none", n)
 	}
 }
+
+func TestConfirmShowsAFailedCanaryInEveryFormat(t *testing.T) {
+	t.Parallel()
+
+	for _, format := range []string{"text", "group", "diff", "json"} {
+		t.Run(format, func(t *testing.T) {
+			cluster := fixture.NewCluster(t,
+				fixture.AnsweringNode("web-1", "disk full\n", 7), fixture.AnsweringNode("web-2", "", 0))
+			cmd := newCommand(t, cluster.URL, "-format="+format, "-batches=1", "-max-failures=2", "-confirm", "x")
+			cmd.Stdout = io.Discard
+			term := startInTerminal(t, cmd, 80)
+
+			term.transcript.waitFor(t, `run it on web-1\?`)
+			term.typeKeys(t, "y\n")
+			term.transcript.waitFor(t, `(?s)disk full.*so far: 0 ok, 1 failed: web-1 \(exit 7\).*on web-2\?`)
+			term.typeKeys(t, "n\n")
+			term.wait()
+		})
+	}
+}
+
+func TestNoColorKeepsTheProgressLine(t *testing.T) {
+	t.Parallel()
+
+	cmd := newCommand(t, fixture.NewCluster(t, fixture.AnsweringNode("a", "up\n", 1)).URL, "x")
+	cmd.Env = append(cmd.Env, "NO_COLOR=1")
+	term := startInTerminal(t, cmd, 80)
+	term.wait()
+
+	fixture.CheckContains(t, "the terminal", term.transcript.String(), "1 running")
+	if colorPattern.MatchString(term.transcript.String()) {
+		t.Errorf("the terminal has colours: %q", term.transcript)
+	}
+}
+
+func TestDemoCanShowFailures(t *testing.T) {
+	t.Parallel()
+
+	checkOutcome(t, newCommand(t, "", "-demo=failures", "-format=group", "true"), outcome{
+		status: 2,
+		stdout: "……==> web-4 (1): finished with exit code 1\n……no response: web-5\n",
+		stderr: fixture.AnyText,
+	})
+}

@@ -55,6 +55,7 @@ type Nodes struct {
 
 	// These are set only with Selection.NoServers.
 	Servers     []string // all of Consul's own servers, sorted
+	OneAgent    bool     // whether the cluster has only one agent
 	OnlyServers bool     // whether Names is empty only because servers were left out
 }
 
@@ -232,6 +233,7 @@ func (s selector) groupByHealth(names, servers []string) Nodes {
 		}
 	}
 
+	found.OneAgent = len(s.agents) == 1
 	found.OnlyServers = skippedLiveServer && len(found.Names) == 0
 	return found
 }

@@ -36,7 +36,13 @@ var (
 
 	errServer = errors.New(
 		"it is a Consul server, where remote exec is usually off: see WithoutServers")
+
+	errOnlyNode = errors.New("it is the only node, and remote exec is off by default: " + DevAgentAdvice)
 )
+
+// DevAgentAdvice is for a cluster whose only node is a server, as that of `consul agent -dev`
+// is. WithoutServers would leave no node there.
+const DevAgentAdvice = "start its agent with -hcl 'disable_remote_exec=false'"
 
 var lookUpNodes = consul.Operation{
 	Action:     "look up silent nodes",
@@ -146,6 +152,9 @@ func ExplainSilence(ctx context.Context, client *consul.Client, names []string) 
 	for _, name := range servers {
 		reasons[name] = errServer
 	}
+	if len(servers) == 1 && slices.Equal(names, servers) && l.hasOneAgent(ctx) {
+		reasons[servers[0]] = errOnlyNode
+	}
 	for name, isListed := range known {
 		if !isListed {
 			reasons[name] = ErrLeft
@@ -155,6 +164,12 @@ func ExplainSilence(ctx context.Context, client *consul.Client, names []string) 
 		reasons[name] = ErrDown
 	}
 	return reasons
+}
+
+// hasOneAgent reports whether the cluster certainly has only one agent, alive or not.
+func (l lister) hasOneAgent(ctx context.Context) bool {
+	agents, err := l.agents(ctx)
+	return err == nil && len(agents) == 1
 }
 
 // CheckJoined returns an error if one of the named nodes, which have acknowledged the

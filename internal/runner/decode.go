@@ -52,6 +52,10 @@ func Decode(job Job) (Request, bool) {
 		request.Spec.MaxOutput = params.number(paramMaxOutput)
 	}
 
+	if request.Spec.Shell == scriptShell {
+		request.Spec.Shell = ""
+		request.Spec.AsScript = true
+	}
 	if params[paramPayloadSize] != "" && !request.Spec.decodePayload(job.Script, params) {
 		return Request{}, false
 	}

@@ -110,6 +110,10 @@ func KillJob(id, dispatch string, withOutput bool, from int64, retention time.Du
 	return params.job(nil)
 }
 
+// scriptShell is the value of paramShell that lets the node choose the shell that the
+// agent's $SHELL would use for a file without #!.
+const scriptShell = "-"
+
 // startJob returns the job that starts the command under the runner.
 func (s *Spec) startJob(id, dispatch string) Job {
 	params := s.startParameters(id, dispatch)
@@ -124,7 +128,7 @@ func (s *Spec) startJob(id, dispatch string) Job {
 		// A shell can still hold such an argument, if it reads it from a file.
 		script = setArgs(s.Args) + s.Command
 		args = nil
-	case len(s.Command) > maxInlineCommand || !utf8.ValidString(s.Command):
+	case s.AsScript || len(s.Command) > maxInlineCommand || !utf8.ValidString(s.Command):
 		script = s.Command
 	default:
 		params[paramCommand] = s.Command
@@ -149,6 +153,9 @@ func (s *Spec) startParameters(id, dispatch string) parameters {
 	params[paramTimeLimit] = seconds(s.Timeout)
 	params[paramReason] = s.Reason
 	params[paramShell] = s.Shell
+	if s.AsScript && s.ByAgentShell() {
+		params[paramShell] = scriptShell
+	}
 
 	if s.RetainOutput {
 		params.setOffset(0)

@@ -16,6 +16,7 @@
 #	cx_err      errors.sh if standard error comes apart, or nothing
 #	cx_reason   a line for the system log, or nothing
 #	cx_shell    what runs the command, if not the agent's shell; cx_option is its argument
+#	            "-" stands for the shell that the agent's shell uses for a file without #!
 #	cx_command  the command, or nothing if it is in the data
 #	cx_size     the length of the data, or nothing. The agent has written them to a file
 #	            rexec… in TMPDIR: a line with the run's name, the command (cx_file bytes),
@@ -269,6 +270,9 @@ start() {
 	[ -z "$cx_bash" ] || while IFS='' read -rd '' cx_n; do # as the agent has them
 		case $cx_n in SHELL=*) export SHELL="${cx_n#*=}" ;; SHELLOPTS=* | BASHOPTS=* | FUNCNEST=*) set -- "$@" "$cx_n" ;; esac
 	done <"/proc/$$/environ"
+	if [ "$cx_shell" = - ]; then # these shells hand a file without a first line #! to /bin/sh
+		case ${SHELL-} in *csh | *dash | *fish | *zsh) cx_shell=/bin/sh ;; *) cx_shell='' ;; esac
+	fi
 	set -- ${1:+/usr/bin/env} "$@" "${cx_shell:=${SHELL:-/bin/sh}}"
 	if [ -n "$cx_command" ]; then
 		set -- "$@" -c "$cx_command" "$cx_shell"

@@ -39,6 +39,9 @@ type Spec struct {
 	Command string   // a script if it begins with #!
 	Args    []string // its $1, $2, …
 
+	// AsScript makes a command without #! travel as a script does, in a file.
+	AsScript bool
+
 	Shell     string            // runs a command that is no script; the agent's if empty
 	Env       map[string]string // added to the agent's environment
 	Stdin     []byte            // no input if nil
@@ -73,7 +76,8 @@ func (s *Spec) ByAgentShell() bool {
 // NeedsRunner reports whether s needs more than an agent can do by itself.
 func (s *Spec) NeedsRunner() bool {
 	tooLong := len(s.Command)+len(setArgs(s.Args)) > MaxArgLen
-	needsPayload := s.IsScript() || tooLong || !s.isUTF8() || len(s.Env) > 0 || s.Stdin != nil
+	isFile := s.IsScript() || s.AsScript
+	needsPayload := isFile || tooLong || !s.isUTF8() || len(s.Env) > 0 || s.Stdin != nil
 	needsSupervisor := s.Timeout > 0 || s.Killable || s.Reason != ""
 	needsRelay := s.MaxOutput != NoLimit || s.Stderr || s.RetainOutput
 

@@ -5,6 +5,7 @@ import (
 	"runtime"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
@@ -145,4 +146,22 @@ func TestNodeInPlaceOfTheCommandIsRefused(t *testing.T) {
 		{name: "a single word", flags: "", status: 2, stdout: "……==> x: finished……", stderr: anyText},
 	}
 	withFleet(t, func(t *testing.T, p program) { p.check(t, calls...) }, fixture.AnsweringNode("x", "", 0))
+}
+
+func TestHintForASilentServerFitsTheCluster(t *testing.T) {
+	const devHint = "-hcl 'disable_remote_exec=false'"
+	server := exectest.Node("server", exectest.ConsulServer(), exectest.ExecDisabled())
+	downClient := exectest.Node("client", exectest.Down())
+
+	synctest.Test(t, func(t *testing.T) {
+		alone := program{cluster: fixture.NewCluster(t, server)}
+		got := alone.run(t, "x").stderr
+		fixture.CheckContains(t, "only node", got, devHint)
+		fixture.CheckOmits(t, "only node", got, "-without-servers")
+		fixture.CheckContains(t, "only node skipped", alone.run(t, "-without-servers", "x").stderr, devHint)
+
+		got = program{cluster: fixture.NewCluster(t, server, downClient)}.run(t, "-nodes=server", "x").stderr
+		fixture.CheckContains(t, "two nodes", got, "-without-servers")
+		fixture.CheckOmits(t, "two nodes", got, devHint)
+	})
 }

@@ -1,6 +1,7 @@
 package app
 
 import (
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -136,5 +137,23 @@ func TestStopFailsForAnUnusedID(t *testing.T) {
 			t.Errorf("got %+v, want status 1 and no output", got)
 		}
 		fixture.CheckContains(t, "stderr", got.stderr, "it is now stopped")
+	})
+}
+
+func TestRepeatedCallPrintsTheWholeOutcome(t *testing.T) {
+	const (
+		flags  = "-id=deploy -nodes=fails,web-1 -concurrency=1"
+		stdout = failsText + web1Text + twoCompleted
+		failed = "consulexec: 1 of 2 nodes failed: …\n"
+	)
+	withFleet(t, func(t *testing.T, p program) {
+		p.check(t, call{name: "first call", flags: flags, status: 2, stdout: stdout, stderr: failed})
+
+		got := p.run(t, strings.Fields(flags+" x")...)
+		fixture.CheckSameLines(t, "stdout of the repeated call", got.stdout, stdout)
+		fixture.CheckMatches(t, "its stderr", got.stderr, "replayed: fails,web-1 …\n"+failed)
+		if got.status != 2 {
+			t.Errorf("its status is %d, want 2", got.status)
+		}
 	})
 }

@@ -134,3 +134,31 @@ func TestTerminalSaysWhatAQuietRunWaitsFor(t *testing.T) {
 		})
 	}
 }
+
+func TestTerminalFoldsErrorsAndCountsOutcomes(t *testing.T) {
+	calls := []call{
+		{
+			name:   "mixed outcomes",
+			flags:  "-nodes=web-1,fails,down-[1-2]",
+			status: 2,
+			stdout: "    web-1: up\n1 ok, 1 failed: fails (exit 7), 2 down: down-[1-2], in 1.… s\n",
+			stderr: "running …\n==> down-[1-2]: no response (is down); -without-down …\n" + failsText,
+		},
+		{
+			name:   "all time out",
+			flags:  "-node=hangs -command-timeout=1s",
+			status: 2,
+			stdout: "0 ok, 2 failed: hangs-[1-2] (timed out), in … s\n",
+			stderr: "running …\n==> hangs-[1-2]: finished with exit code 124 (timed out after 1s)\n",
+		},
+		{
+			name:   "the reason for a stop remains",
+			flags:  "-node=fails|web -concurrency=1 -max-failures=1",
+			status: 2,
+			stdout: "0 ok, 1 failed: fails (exit 7), 2 skipped: web-[1-2], in … s\n",
+			stderr: "running …\n" + failsText + "consulexec: stopped …\n",
+		},
+	}
+	withFleet(t, func(t *testing.T, p program) { p.onTerminal().check(t, calls...) },
+		fixture.HangingNode("hangs-1"), fixture.HangingNode("hangs-2"))
+}

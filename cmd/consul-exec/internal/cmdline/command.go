@@ -152,6 +152,7 @@ func (p *parser) readScript(args []string) error {
 	}
 
 	p.cfg.Command = script
+	p.addOption(consulexec.WithScript())
 	p.addOption(consulexec.WithArgs(args...))
 	return nil
 }

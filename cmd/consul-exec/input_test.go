@@ -1,0 +1,68 @@
+package main
+
+import (
+	"io"
+	"os"
+	"testing"
+
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+)
+
+func TestIgnoredInputIsReportedAndNotConsumed(t *testing.T) {
+	t.Parallel()
+
+	const advice = "…-stdin-file=-…</dev/null…\n"
+	refused := outcome{status: 255, stderr: advice}
+	ran := outcome{stdout: fixture.AnyText}
+	warned := outcome{stdout: fixture.AnyText, stderr: "warning: " + advice}
+
+	tests := []struct {
+		name     string
+		format   string
+		input    string
+		isFile   bool // otherwise a pipe
+		keepOpen bool
+		want     outcome
+	}{
+		{name: "raw, data", format: "raw", input: "new\n", want: refused},
+		{name: "raw, file", format: "raw", input: "new\n", isFile: true, want: refused},
+		{name: "raw, open pipe", format: "raw", keepOpen: true, want: refused},
+		{name: "raw, closed pipe", format: "raw", want: ran},
+		{name: "raw, empty file", format: "raw", isFile: true, want: ran},
+		{name: "text, data", format: "text", input: "new\n", want: warned},
+		{name: "json, open pipe", format: "json", keepOpen: true, want: ran},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			input, writer, err := os.Pipe()
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer input.Close()
+			writer.WriteString(test.input)
+			if !test.keepOpen {
+				writer.Close()
+			}
+			if test.isFile {
+				input, err = os.Open(fixture.TempFile(t, test.input))
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer input.Close()
+			}
+
+			cluster := fixture.NewCluster(t, fixture.AnsweringNode("a", "", 0))
+			cmd := newCommand(t, cluster.URL, "-format="+test.format, "cat >app.conf")
+			cmd.Stdin = input
+			checkOutcome(t, cmd, test.want)
+
+			if hasRun := cluster.Executions("a") > 0; hasRun != (test.want.status == 0) {
+				t.Errorf("the command has run: %v, want the opposite", hasRun)
+			}
+			writer.Close()
+			if rest, err := io.ReadAll(input); err != nil || string(rest) != test.input {
+				t.Errorf("unread input: %q, %v; want %q", rest, err, test.input)
+			}
+		})
+	}
+}

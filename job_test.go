@@ -1,0 +1,102 @@
+package consulexec_test
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+func newJob(t *testing.T, command string, options ...consulexec.Option) consulexec.Job {
+	t.Helper()
+
+	e, err := consulexec.New(command, options...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return e.Job()
+}
+
+func TestJobOfAPlainCommand(t *testing.T) {
+	job := newJob(t, "uptime")
+	if job.Command != "uptime" || job.Args != nil || job.Script != nil || job.Wait != 2*time.Second {
+		t.Errorf("got %+v, want only the command and the default heartbeat", job)
+	}
+}
+
+func TestJobHasTheRunnerButNoSecrets(t *testing.T) {
+	job := newJob(t, "deploy",
+		consulexec.WithEnv(map[string]string{"TOKEN": "hunter2"}), consulexec.WithStdin([]byte("hunter2")))
+
+	text := fmt.Sprintf("%s %s %s", job.Command, job.Args, job.Script)
+	for part, want := range map[string]bool{"deploy": true, "setsid": true, "TOKEN": true, "hunter2": false} {
+		if got := strings.Contains(text, part); got != want {
+			t.Errorf("the job contains %q: %v, want %v", part, got, want)
+		}
+	}
+}
+
+func TestScriptIsInNeitherCommandNorArguments(t *testing.T) {
+	job := newJob(t, "echo hunter2", consulexec.WithScript(), consulexec.WithReason("test"))
+
+	if visible := fmt.Sprint(job.Command, job.Args); strings.Contains(visible, "hunter2") {
+		t.Error("the script is where the agent's log or ps would show it")
+	}
+	if !strings.Contains(string(job.Script), "echo hunter2") {
+		t.Errorf("Script = %q, want it to contain the script", job.Script)
+	}
+}
+
+func TestScriptedNodeGetsAScriptAsItsCommand(t *testing.T) {
+	echoJob := func(_ context.Context, job *exectest.Job) int {
+		fmt.Fprint(job.Output, job.Command, job.Args)
+		return 0
+	}
+	srv := exectest.NewServer(exectest.Node("a", exectest.Run(echoJob)))
+	defer srv.Close()
+
+	result, err := consulexec.Run(t.Context(), "echo $1",
+		consulexec.WithClient(srv.Client()), consulexec.WithScript(), consulexec.WithArgs("x"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got, want := string(result.Nodes[0].Output), "echo $1[x]"; got != want {
+		t.Errorf("the node got %q, want %q", got, want)
+	}
+}
+
+func TestScriptRunsInTheShellThatConsulExecUses(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("the runner needs Linux")
+	}
+
+	// Each of these shells only prints its name. Otherwise /bin/sh prints "sh".
+	outputs := map[string]string{"bash": "bash\n", "zsh": "sh\n", "fish": "sh\n"}
+	for name, want := range outputs {
+		t.Run(name, func(t *testing.T) {
+			shell := filepath.Join(t.TempDir(), name)
+			if err := os.WriteFile(shell, []byte("#!/bin/sh\necho "+name), 0o700); err != nil {
+				t.Fatal(err)
+			}
+			t.Setenv("SHELL", shell)
+			srv := exectest.NewServer()
+			defer srv.Close()
+
+			result, err := consulexec.Run(t.Context(), "echo sh",
+				consulexec.WithClient(srv.Client()), consulexec.WithScript())
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got := string(result.Nodes[0].Output); got != want {
+				t.Errorf("output %q, want %q", got, want)
+			}
+		})
+	}
+}
