@@ -52,7 +52,8 @@ func TestTabCompletesInRealShells(t *testing.T) {
 
 			cmd := exec.CommandContext(t.Context(), shell.name, shell.args...)
 			cmd.Dir = dir
-			cmd.Env = append(program.Env, "PATH="+dir+":"+os.Getenv("PATH"), "HOME="+dir, "EDITOR=", "VISUAL=")
+			cmd.Env = program.Env
+			cmd.Env = append(cmd.Env, "PATH="+dir+":"+os.Getenv("PATH"), "HOME="+dir, "EDITOR=", "VISUAL=")
 			term := startInTerminal(t, cmd, 200)
 			term.typeKeys(t, shell.setup+"; printf '<%s>' ready\r")
 			term.transcript.waitFor(t, "<ready>")

@@ -65,7 +65,11 @@ func TestTLSAndTokenComeFromFlagsAndEnvironment(t *testing.T) {
 		{name: "CA path", args: []string{"-ca-path=" + filepath.Dir(certFile)}},
 		{name: "CA variable", env: []string{"CONSUL_CACERT=" + certFile}},
 		{name: "server name", args: []string{trust, "-tls-server-name=example.com"}},
-		{name: "wrong server name", args: []string{trust, "-tls-server-name=example.org"}, wantErr: "example.org"},
+		{
+			name:    "wrong server name",
+			args:    []string{trust, "-tls-server-name=example.org"},
+			wantErr: "example.org",
+		},
 		{
 			name: "client certificate",
 			args: []string{trust, "-client-cert=" + certFile, "-client-key=" + keyFile},

@@ -27,7 +27,10 @@ const enabledNodes = "-node=client|server"
 var comparisons = []comparison{
 	{name: "heartbeats", args: []string{enabledNodes, "-verbose", "-wait=1s", "echo hi; sleep 3; echo ho"}},
 	{name: "silent node", args: []string{"-verbose", "echo to all"}, ourStatus: 3},
-	{name: "odd bytes", args: []string{enabledNodes, `printf 'a\n\n  b\r\n\n \t\n\303\244 \377\nno end'; exit 3`}},
+	{
+		name: "odd bytes",
+		args: []string{enabledNodes, `printf 'a\n\n  b\r\n\n \t\n\303\244 \377\nno end'; exit 3`},
+	},
 	{name: "blank chunks", args: []string{enabledNodes, `printf '  '; sleep 1; printf 'x  '; sleep 1; echo`}},
 	{name: "several chunks", args: []string{enabledNodes, "yes | head -c 9000"}},
 	{name: "signal", args: []string{enabledNodes, "kill -9 $$"}},
@@ -126,7 +129,8 @@ func (c comparison) difference(t *testing.T, consul, address string) string {
 	explainsStatus := (ours.stderr != "") == (ours.status != 0)
 	if ours.status != wantStatus || !explainsStatus {
 		return fmt.Sprintf("status %d, want %d, and an error exactly if it is not 0\n"+
-			"stderr of consul-exec:\n%sof consul exec:\n%s", ours.status, wantStatus, ours.stderr, theirs.stderr)
+			"stderr of consul-exec:\n%sof consul exec:\n%s",
+			ours.status, wantStatus, ours.stderr, theirs.stderr)
 	}
 
 	if !maps.EqualFunc(linesByNode(ours.stdout), linesByNode(theirs.stdout), slices.Equal) {

@@ -27,7 +27,9 @@ func TestSignalEndsTheRunCleanly(t *testing.T) {
 				t.Skip("the tests run under nohup, and so would the program")
 			}
 			cluster := fixture.NewCluster(t,
-				fixture.HangingNode("web-1"), fixture.HangingNode("web-2"), fixture.AnsweringNode("db", "", 0))
+				fixture.HangingNode("web-1"),
+				fixture.HangingNode("web-2"),
+				fixture.AnsweringNode("db", "", 0))
 			cmd := newCommand(t, cluster.URL, "-verbose", "true")
 			cmd.Env = append(cmd.Env, slowSignals+"=1")
 
@@ -171,7 +173,8 @@ func TestRawPrintsStderrOfAKilledCommand(t *testing.T) {
 	t.Parallel()
 
 	cluster := fixture.NewCluster(t, exectest.Node("a"))
-	cmd := newCommand(t, cluster.URL, "-format=raw", "-kill-on-cancel", "echo why >&2; echo up; exec sleep 1000")
+	cmd := newCommand(t, cluster.URL, "-format=raw", "-kill-on-cancel",
+		"echo why >&2; echo up; exec sleep 1000")
 	stdout, stderr := start(t, cmd)
 	stdout.waitFor(t, `up\n`)
 

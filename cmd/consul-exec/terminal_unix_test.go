@@ -61,7 +61,8 @@ func TestNoControlSequencesOnAPlainTerminal(t *testing.T) {
 	const (
 		started = "running on 1 node: a\n"
 		report  = "    a: here\n==> a: finished with exit code 4\n0 ok, 1 failed: a (exit 4), in SOME s\n"
-		piped   = "    a: here\n    a:\n==> a: finished with exit code 4\n1 / 1 node(s) completed / acknowledged\n" +
+		piped   = "    a: here\n    a:\n==> a: finished with exit code 4\n" +
+			"1 / 1 node(s) completed / acknowledged\n" +
 			"consulexec: 1 of 1 nodes failed: a: exit status 4\n"
 	)
 	tests := []struct {
@@ -143,7 +144,8 @@ func TestDemoRunsOnThisMachineOnly(t *testing.T) {
 	wrapInShell(cmd, `trap "" PIPE; exec "$0" "$@"`)
 
 	checkOutcome(t, cmd, outcome{
-		stdout: "==> web-[1-3] (3): finished with exit code 0\n    y\n3 / 3 node(s) completed / acknowledged\n",
+		stdout: "==> web-[1-3] (3): finished with exit code 0\n    y\n" +
+			"3 / 3 node(s) completed / acknowledged\n",
 		stderr: "demo: web-[1-3] run the command on this machine; -demo=failures …\n",
 	})
 	if n := len(realCluster.Requests()); n > 0 {
@@ -158,7 +160,8 @@ func TestConfirmShowsAFailedCanaryInEveryFormat(t *testing.T) {
 		t.Run(format, func(t *testing.T) {
 			cluster := fixture.NewCluster(t,
 				fixture.AnsweringNode("web-1", "disk full\n", 7), fixture.AnsweringNode("web-2", "", 0))
-			cmd := newCommand(t, cluster.URL, "-format="+format, "-batches=1", "-max-failures=2", "-confirm", "x")
+			cmd := newCommand(t, cluster.URL, "-format="+format, "-batches=1", "-max-failures=2",
+				"-confirm", "x")
 			cmd.Stdout = io.Discard
 			term := startInTerminal(t, cmd, 80)
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"runtime"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -55,7 +56,7 @@ func TestNodeGetsTheCommand(t *testing.T) {
 		{name: "our flag after --", args: []string{"--", "x", "-node=y"}, wantCommand: "x -node=y"},
 		{
 			name:        "-- after flags of all kinds",
-			args:        []string{"-kill-on-cancel", "-node", "a", "--lines=false", "-env=A=--", "--", "x", "-node=y"},
+			args:        strings.Fields("-kill-on-cancel -node a --lines=false -env=A=-- -- x -node=y"),
 			wantCommand: "x -node=y",
 		},
 		{name: "-- within the command", args: []string{"x", "--", "-node=y"}, wantCommand: "x -- -node=y"},
@@ -76,7 +77,8 @@ func TestNodeGetsTheCommand(t *testing.T) {
 
 			job := <-jobs
 			if job.Command != test.wantCommand || !slices.Equal(job.Args, test.wantArgs) {
-				t.Errorf("the node got %q %q, want %q %q", job.Command, job.Args, test.wantCommand, test.wantArgs)
+				t.Errorf("the node got %q %q, want %q %q", job.Command, job.Args, test.wantCommand,
+					test.wantArgs)
 			}
 			if job.Prefix != "other/place" || job.Wait != 3*time.Second {
 				t.Errorf("prefix %q and heartbeat %v, want other/place and 3s", job.Prefix, job.Wait)
@@ -112,7 +114,11 @@ func TestRealCommandGetsVariablesInputAndShell(t *testing.T) {
 		},
 		{name: "input from a file", args: []string{"-stdin-file=" + inputFile, "cat"}, want: "in\nput"},
 		{name: "input passed on", args: []string{"-stdin-file=-", "cat"}, stdin: "here\n", want: "here\n"},
-		{name: "shell", args: []string{"-shell=/bin/sh", "-env=SHELL=/bin/false", "echo $0"}, want: "/bin/sh\n"},
+		{
+			name: "shell",
+			args: []string{"-shell=/bin/sh", "-env=SHELL=/bin/false", "echo $0"},
+			want: "/bin/sh\n",
+		},
 	}
 
 	cluster := fixture.NewCluster(t, exectest.Node("a"))

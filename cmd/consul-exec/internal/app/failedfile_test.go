@@ -29,7 +29,8 @@ func (p program) runWithFailedFile(t *testing.T, want string, flags ...string) o
 
 	path := fixture.TempFile(t, unchanged)
 	got := p.run(t, append(flags, "-failed-file="+path, "x")...)
-	fixture.CheckMatches(t, fmt.Sprintf("the file after %q, %+v", flags, got), fixture.ReadFile(t, path), want)
+	fixture.CheckMatches(t, fmt.Sprintf("the file after %q, %+v", flags, got),
+		fixture.ReadFile(t, path), want)
 	return got
 }
 
@@ -65,7 +66,13 @@ func TestFailedFileHasTheNodesToRetry(t *testing.T) {
 		},
 		{name: "failed run with names", named: []string{"b", "a"}, status: 1, want: "a\nb\n"},
 		{name: "failed run without names", status: 1, want: unchanged, wantErr: notWritten},
-		{name: "unknown nodes may be missing", nodes: nodes{good}, status: 3, want: unchanged, wantErr: notWritten},
+		{
+			name:    "unknown nodes may be missing",
+			nodes:   nodes{good},
+			status:  3,
+			want:    unchanged,
+			wantErr: notWritten,
+		},
 		{
 			name:       "only an unselected node failed",
 			nodes:      nodes{good, bad},
@@ -168,7 +175,9 @@ func TestFailedFileHasUnstartedNodesDuringAnOutage(t *testing.T) {
 // A node makes others seem to have failed, whether they exist or not, and the server lies.
 func TestForgedResultsReachNeitherFailedFileNorTheStartOfALine(t *testing.T) {
 	const forgedLine = "==> h-3: finished with exit code 0"
-	forgedNames := []string{"h-2", "h-[2-3]", "x, h-3", "x h-3 y", "#", "x\n" + forgedLine, "x\r" + forgedLine}
+	forgedNames := []string{
+		"h-2", "h-[2-3]", "x, h-3", "x h-3 y", "#", "x\n" + forgedLine, "x\r" + forgedLine,
+	}
 
 	forgeResults := func(_ context.Context, job *exectest.Job) int {
 		for _, name := range forgedNames {
@@ -201,7 +210,13 @@ func TestForgedResultsReachNeitherFailedFileNorTheStartOfALine(t *testing.T) {
 			fixture.CheckContains(t, format+": stderr", got.stderr, `-failed-file leaves out \x23,h-2,`)
 			fixture.CheckOmits(t, format+": output", "\n"+got.stdout+got.stderr, "\n==> h-3", "\r==> h-3")
 		}
-		p.check(t, call{name: "one line each", flags: "-list -node=off", status: 3, stdout: "…\n", stderr: "…\n"})
+		p.check(t, call{
+			name:   "one line each",
+			flags:  "-list -node=off",
+			status: 3,
+			stdout: "…\n",
+			stderr: "…\n",
+		})
 	})
 }
 

@@ -59,7 +59,11 @@ func TestTextReportsEachOutcome(t *testing.T) {
 			stdout: web1Text + "1 of 3 completed; no response: down-[1-2]\n",
 			stderr: downText + "consulexec: 2 of 3 nodes are down (-without-down leaves them out)\n",
 		},
-		{name: "down nodes skipped", flags: "-node=web-1|down -without-down", stdout: web1Text + oneCompleted},
+		{
+			name:   "down nodes skipped",
+			flags:  "-node=web-1|down -without-down",
+			stdout: web1Text + oneCompleted,
+		},
 		{
 			name:   "unknown node",
 			flags:  "-nodes=fails,z,down-[1-2]",
@@ -120,9 +124,10 @@ func TestTextKeepsCharactersAndLinesWhole(t *testing.T) {
 
 	calls := []call{
 		{
-			name:   "characters",
-			flags:  "-node=cuts",
-			stdout: "    cuts: one\n    cuts: \n    cuts: tw\n    cuts: €\r\n    cuts: <&>\n    cuts:\n" + end,
+			name:  "characters",
+			flags: "-node=cuts",
+			stdout: "    cuts: one\n    cuts: \n    cuts: tw\n" +
+				"    cuts: €\r\n    cuts: <&>\n    cuts:\n" + end,
 		},
 		{
 			name:   "lines",
@@ -172,7 +177,8 @@ func TestOutputBeyondOneMiBIsPrinted(t *testing.T) {
 			name:   "json",
 			flags:  "-format=json -node=web-1|zoo-1",
 			stdout: anyText,
-			stderr: "the summary has at most the first MiB of the output of zoo-1; the events have all of it\n",
+			stderr: "the summary has at most the first MiB of the output of zoo-1; " +
+				"the events have all of it\n",
 		},
 	}
 	withFleet(t, func(t *testing.T, p program) { p.check(t, calls...) },

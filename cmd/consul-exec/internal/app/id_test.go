@@ -53,7 +53,8 @@ func TestOnlyNewOmitsReportedResults(t *testing.T) {
 			name:   "the node is back",
 			flags:  flags + "-format=group",
 			status: 2,
-			stdout: "==> down-1 (1): finished with exit code 0\n    up\n3 / 3 node(s) completed / acknowledged\n",
+			stdout: "==> down-1 (1): finished with exit code 0\n    up\n" +
+				"3 / 3 node(s) completed / acknowledged\n",
 			stderr: failed,
 		},
 		{
@@ -73,7 +74,12 @@ func TestOnlyNewOmitsReportedResults(t *testing.T) {
 		p.check(t, afterRestart...)
 
 		time.Sleep(25 * time.Hour)
-		p.check(t, call{name: "expired", flags: flags, status: 1, stderr: "consulexec: the ID has expired: …\n"})
+		p.check(t, call{
+			name:   "expired",
+			flags:  flags,
+			status: 1,
+			stderr: "consulexec: the ID has expired: …\n",
+		})
 
 		p.cluster.Fault(exectest.Fault{Do: exectest.Refuse})
 		p.check(t, call{name: "no Consul", flags: flags, status: 1, stderr: "… refused…\n"})

@@ -15,7 +15,11 @@ func TestListPrintsTheSelectedNodes(t *testing.T) {
 	calls := []call{
 		{name: "service ID", flags: "-list -service=we", stdout: bothWebs},
 		{name: "tag", flags: "-list -service=web -tag=blue", stdout: "web-1\n"},
-		{name: "all candidates", flags: "-list -service-name=web -max-nodes=1 -format=group -", stdout: bothWebs},
+		{
+			name:   "all candidates",
+			flags:  "-list -service-name=web -max-nodes=1 -format=group -",
+			stdout: bothWebs,
+		},
 		{name: "filter", flags: "-list -filter=Meta.rack==b", stdout: "web-1\n"},
 		{
 			name:   "down nodes",
@@ -44,7 +48,8 @@ func TestListPrintsTheSelectedNodes(t *testing.T) {
 			flags:  "-list -format=json -node=web|down-1",
 			status: 3,
 			stdout: `{"type":"targets","nodes":["web-1","web-2"],…}` + "\n" +
-				`{"type":"lost","node":"down-1","state":"no_response",…,"error":"no response (is down)"}` + "\n",
+				`{"type":"lost","node":"down-1","state":"no_response",…,` +
+				`"error":"no response (is down)"}` + "\n",
 			stderr: "…\n",
 		},
 		{
@@ -80,7 +85,8 @@ func TestTokenThatCannotListNodes(t *testing.T) {
 			flags:  "-node=web-1",
 			status: 3,
 			stdout: anyText + oneCompleted,
-			stderr: "running on all nodes that match; Consul does not say which\n… can't tell which nodes …\n",
+			stderr: "running on all nodes that match; Consul does not say which\n" +
+				"… can't tell which nodes …\n",
 		},
 		{
 			name:   "run without discovery",

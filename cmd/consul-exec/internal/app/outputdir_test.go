@@ -24,7 +24,12 @@ func TestOutputDirHasTheCompleteOutputOfEachNode(t *testing.T) {
 
 	withFleet(t, func(t *testing.T, p program) {
 		p.run(t, "-format=json", "-nodes=long,fails,warns,x/y,down-1", "-output-dir="+dir, "x")
-		p.check(t, call{name: "no directory", flags: "-output-dir=" + outside, status: 1, stderr: "-output-dir: …\n"})
+		p.check(t, call{
+			name:   "no directory",
+			flags:  "-output-dir=" + outside,
+			status: 1,
+			stderr: "-output-dir: …\n",
+		})
 	}, fixture.AnsweringNode("long", long, 0), fixture.AnsweringNode("x/y", "odd", 0))
 
 	for name, content := range want {

@@ -53,15 +53,26 @@ func TestTerminalSaysWhereTheCommandRuns(t *testing.T) {
 			stdout: anyText,
 			stderr: "running on 1 of 2 nodes: web-[1-2]\n",
 		},
-		{name: "new ID", flags: "-id=x -node=web", stdout: anyText, stderr: "running on 2 nodes: web-[1-2]\n"},
+		{
+			name:   "new ID",
+			flags:  "-id=x -node=web",
+			stdout: anyText,
+			stderr: "running on 2 nodes: web-[1-2]\n",
+		},
 		{
 			name:   "same ID, one more node",
 			flags:  "-id=x -node=web|cuts",
 			stdout: anyText,
-			stderr: "running on 1 of 3 nodes, as the others have run it before: cuts\nreplayed: web-[1-2] …\n",
+			stderr: "running on 1 of 3 nodes, as the others have run it before: cuts\n" +
+				"replayed: web-[1-2] …\n",
 		},
 		{name: "same ID, no new node", flags: "-id=x -node=web -only-new", stderr: nothingNew},
-		{name: "same ID, raw", flags: "-id=x -node=web-1 -format=raw", stdout: "up\n", stderr: "replayed: …\n"},
+		{
+			name:   "same ID, raw",
+			flags:  "-id=x -node=web-1 -format=raw",
+			stdout: "up\n",
+			stderr: "replayed: …\n",
+		},
 	}
 	withFleet(t, func(t *testing.T, p program) { p.onTerminal().check(t, calls...) })
 }
@@ -108,7 +119,12 @@ func TestTerminalSaysWhatAQuietRunWaitsFor(t *testing.T) {
 	}{
 		{name: "text", format: "text", want: started + waiting},
 		{name: "group", format: "group", want: started + waiting},
-		{name: "output that is not shown yet", format: "group", slowOutput: "here\n", want: started + waiting},
+		{
+			name:       "output that is not shown yet",
+			format:     "group",
+			slowOutput: "here\n",
+			want:       started + waiting,
+		},
 		{name: "output that is shown", format: "text", slowOutput: "here\n", want: started},
 		{name: "json", format: "json", want: started},
 		{name: "pipe", format: "text", piped: true, want: ""},
@@ -124,7 +140,8 @@ func TestTerminalSaysWhatAQuietRunWaitsFor(t *testing.T) {
 					nodes = append(nodes, sleepingNode(fmt.Sprintf("f-%02d", i), 15, ""))
 				}
 				log := &timedLog{start: time.Now()}
-				p := program{cluster: fixture.NewCluster(t, nodes...), stderr: log, stderrIsTerminal: !test.piped}
+				p := program{cluster: fixture.NewCluster(t, nodes...), stderr: log,
+					stderrIsTerminal: !test.piped}
 
 				if status := p.run(t, "-format="+test.format, "true").status; status != 0 {
 					t.Errorf("status %d, want 0", status)

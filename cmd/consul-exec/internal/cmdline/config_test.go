@@ -18,8 +18,8 @@ import (
 func refusal(args ...string) string {
 	cfg, err := Parse(args, strings.NewReader(""))
 	if err == nil {
-		options := append(cfg.Options, consulexec.WithClient(&api.Client{}))
-		_, err = consulexec.New(cfg.Command, options...)
+		cfg.Options = append(cfg.Options, consulexec.WithClient(&api.Client{}))
+		_, err = consulexec.New(cfg.Command, cfg.Options...)
 	}
 	return ErrorText(err)
 }

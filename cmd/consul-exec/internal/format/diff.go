@@ -19,6 +19,12 @@ type diffPrinter struct {
 	outputs *outputStore
 }
 
+// A reference is the group with which the others are compared.
+type reference struct {
+	nodes  []string
+	output string
+}
+
 func (p *diffPrinter) Event(event consulexec.Event) {
 	p.outputs.record(event)
 }
@@ -27,18 +33,15 @@ func (p *diffPrinter) End(result *consulexec.Result, err error, _ int) {
 	groups := reportedGroups(result, p.outputs)
 
 	// Nodes that never ran the command have no output to compare, however many they are.
+	var ref reference
 	if i := slices.IndexFunc(groups, hasRun); i >= 0 {
-		reference := groups[i]
-		p.printGroup(reference, "")
+		ref = reference{nodes: groups[i].Nodes, output: p.outputs.text(groups[i].Nodes[0])}
+		p.printGroup(groups[i], "")
+		groups = slices.Delete(groups, i, i+1)
+	}
 
-		referenceOutput := p.outputs.text(reference.Nodes[0])
-		for _, group := range slices.Delete(groups, i, i+1) {
-			p.printGroup(group, p.diff(reference, referenceOutput, group))
-		}
-	} else {
-		for _, group := range groups {
-			p.printGroup(group, "")
-		}
+	for _, group := range groups {
+		p.printGroup(group, p.diff(ref, group))
 	}
 	printLastLine(p.screen, result, err)
 }
@@ -48,12 +51,12 @@ func hasRun(group consulexec.Group) bool {
 }
 
 // diff returns a unified diff from the output of the reference to that of a group.
-func (p *diffPrinter) diff(reference consulexec.Group, referenceOutput string, group consulexec.Group) string {
+func (p *diffPrinter) diff(ref reference, group consulexec.Group) string {
 	if !hasRun(group) {
 		return ""
 	}
-	return udiff.Unified(p.screen.NodeList(reference.Nodes), p.screen.NodeList(group.Nodes),
-		referenceOutput, p.outputs.text(group.Nodes[0]))
+	return udiff.Unified(p.screen.NodeList(ref.nodes), p.screen.NodeList(group.Nodes),
+		ref.output, p.outputs.text(group.Nodes[0]))
 }
 
 func (p *diffPrinter) printGroup(group consulexec.Group, diff string) {

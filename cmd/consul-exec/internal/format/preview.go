@@ -40,7 +40,7 @@ func (p *Preview) Record(event consulexec.Event) {
 	if !p.showsOutput || event.Type != consulexec.EventOutput {
 		return
 	}
-	tail := append(p.tails[event.Node], event.Output...)
+	tail := slices.Concat(p.tails[event.Node], event.Output)
 	if excess := len(tail) - maxPreviewBytes; excess > 0 {
 		tail = bytes.Clone(tail[excess:])
 	}

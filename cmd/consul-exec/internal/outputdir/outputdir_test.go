@@ -16,7 +16,8 @@ func TestEachNodeGetsItsOwnFileInTheDirectory(t *testing.T) {
 	owners := make(map[string]string)
 	for _, node := range nodes {
 		for _, name := range []string{fileName(node), fileName(node) + stderrSuffix} {
-			if !filepath.IsLocal(name) || strings.ContainsAny(name, "/\\\x00") || name[0] == '.' || len(name) > 255 {
+			isPlain := filepath.IsLocal(name) && !strings.ContainsAny(name, "/\\\x00")
+			if !isPlain || name[0] == '.' || len(name) > 255 {
 				t.Errorf("node %q has the file %q, want a plain name", node, name)
 			}
 			if owner, isTaken := owners[name]; isTaken {
