@@ -204,7 +204,8 @@ func TestPasswordInTheAddressIsRefusedAndNotPrinted(t *testing.T) {
 	}))
 	defer gateway.Close()
 
-	for _, prefix := range []string{"http://me:secret@", "me:secret@", "https://me:secret/@", "tcp://secret@"} {
+	prefixes := []string{"http://me:secret@", "me:secret@", "https://me:secret/@", "tcp://secret@"}
+	for _, prefix := range prefixes {
 		address := prefix + strings.TrimPrefix(gateway.URL, "http://")
 		commandLines := []string{
 			"true", "-list", "-stop=x", "-format=json -verbose true", "-http-addr=" + address + " true",
