@@ -39,6 +39,6 @@
 //   - The commands of all nodes share this machine's files and processes. Only
 //     the temporary directory is different for each node.
 //   - The HTTP API keeps answering when nodes are killed or leave.
-//   - A transaction may have 64 operations, as in Consul up to 1.12.
+//   - A transaction may have 64 operations, as in Consul before 1.14.
 //   - Responses are not compressed.
 package exectest

@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// maxTxnOps is the limit for the operations of a transaction in Consul up to 1.12.
+// maxTxnOps is the limit for the operations of a transaction in Consul before 1.14.
 // Newer servers accept 128.
 const maxTxnOps = 64
 

@@ -180,7 +180,7 @@ func TestChunksAreDeletedAfterReading(t *testing.T) {
 	}
 
 	execute := func(w http.ResponseWriter, r *http.Request, next http.Handler) { next.ServeHTTP(w, r) }
-	// Consul up to 1.12 has this limit.
+	// Consul before 1.14 has this limit.
 	limitOperations := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 		if bytes.Count(peekBody(r), []byte(`"KV"`)) > 64 {
 			exectest.Respond(413, "Transaction contains too many operations")(w, r, next)
