@@ -72,7 +72,8 @@ func TestCallerEnds(t *testing.T) {
 			y.check(t, result, 5)
 			for _, n := range result.Nodes {
 				// An agent that is killed right after its ack has not started the command.
-				if n.Err != nil && !(n.Node == restarted && says(n.Err, "no trace")) {
+				neverStarted := n.Err != nil && n.Node == restarted && says(n.Err, "no trace")
+				if n.Err != nil && !neverStarted {
 					t.Errorf("%s: %s: %v", id, n.Node, n.Err)
 				}
 			}

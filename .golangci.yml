@@ -1,0 +1,38 @@
+# golangci-lint, as .ci/run calls it. CONTRIBUTING.md has the command.
+version: "2"
+
+run:
+  build-tags: [long]
+
+linters:
+  default: none
+  enable:
+    - errorlint
+    - gocritic
+    - govet
+    - ineffassign
+    - lll
+    - revive
+    - staticcheck
+    - unused
+  settings:
+    gocritic:
+      enabled-checks: [initClause] # no side effect in the header of an if or a switch
+    lll:
+      line-length: 110 # aim for 100
+      tab-width: 4
+  exclusions:
+    rules:
+      # exectest repeats Consul's error texts, which begin with a capital letter.
+      - path: exectest/
+        text: ST1005
+      # These files do not follow the rules for line length and if headers yet.
+      - path: ^(examples/|test/integration/|internal/runner/.*_test\.go)
+        text: "^(initClause: |The line is )"
+
+formatters:
+  enable: [gofmt]
+
+issues:
+  max-issues-per-linter: 0
+  max-same-issues: 0
