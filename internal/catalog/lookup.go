@@ -37,7 +37,8 @@ var (
 	errServer = errors.New(
 		"it is a Consul server, where remote exec is usually off: see WithoutServers")
 
-	errOnlyNode = errors.New("it is the only node, and remote exec is off by default: " + DevAgentAdvice)
+	errOnlyNode = errors.New(
+		"it is the only node, and remote exec is off by default: " + DevAgentAdvice)
 )
 
 // DevAgentAdvice is for a cluster whose only node is a server, as that of `consul agent -dev`
@@ -118,7 +119,8 @@ func (l lister) lookUpEach(ctx context.Context, names, failed []string) (map[str
 		}
 
 		var checks []struct{ Node string }
-		isComplete, err := l.list(ctx, lookUpNodes, "/v1/health/node/"+name, serfHealthFilter, &checks)
+		endpoint := "/v1/health/node/" + name
+		isComplete, err := l.list(ctx, lookUpNodes, endpoint, serfHealthFilter, &checks)
 		if err != nil {
 			return known, err
 		}
@@ -192,7 +194,8 @@ func CheckJoined(ctx context.Context, client *consul.Client, want Selection, nam
 
 		if time.Since(began) >= joinTime || ctx.Err() != nil {
 			return fmt.Errorf("%s acknowledged the job, and was not selected: "+
-				"another program may have sent it the event, or the token hides it, and perhaps others",
+				"another program may have sent it the event, "+
+				"or the token hides it, and perhaps others",
 				names[0])
 		}
 		consul.Sleep(ctx, joinPollInterval) // if ctx ends, the next Find fails

@@ -62,7 +62,7 @@ type Client struct {
 	Log        *slog.Logger
 	Clock      Clock // stops while Do and Retry wait for Consul
 
-	// Reached is set once Consul has served the run, which proves that address and
+	// Reached is set once Consul has answered the run, which proves that address and
 	// certificates are right. From then on only Consul's own refusal is permanent.
 	// That of a gateway in front of Consul counts as an outage.
 	Reached atomic.Bool

@@ -214,7 +214,8 @@ func isReset(err error) bool {
 	if !errors.As(err, &urlErr) {
 		return false
 	}
-	return containsAny(urlErr.Err.Error(), "readLoopPeekFailLocked", "server closed idle connection")
+	return containsAny(urlErr.Err.Error(),
+		"readLoopPeekFailLocked", "server closed idle connection")
 }
 
 // isWebPage reports whether the answer is a web page in place of JSON, or Consul has no

@@ -37,14 +37,21 @@ type Reservation struct {
 }
 
 // Reserve queues a reservation, and does not wait for it. A cost above the limiter's
-// burst is reduced to the burst. first says that this is a run's first reservation.
-func (l *Limiter) Reserve(cost time.Duration, first bool) *Reservation {
-	r := &Reservation{
-		Ready:      make(chan struct{}),
-		limiter:    l,
-		cost:       min(cost, l.burst),
-		isStarting: first,
-	}
+// burst is reduced to the burst.
+func (l *Limiter) Reserve(cost time.Duration) *Reservation {
+	return l.enqueue(&Reservation{cost: cost})
+}
+
+// ReserveFirst is like Reserve, for the first reservation of a run.
+func (l *Limiter) ReserveFirst(cost time.Duration) *Reservation {
+	return l.enqueue(&Reservation{cost: cost, isStarting: true})
+}
+
+// enqueue completes a new reservation, queues it and returns it.
+func (l *Limiter) enqueue(r *Reservation) *Reservation {
+	r.Ready = make(chan struct{})
+	r.limiter = l
+	r.cost = min(r.cost, l.burst)
 
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -21,7 +21,7 @@ func TestLimiterGrantsBurstAndThenKeepsRate(t *testing.T) {
 			start := time.Now()
 			var got []int64
 			for _, cost := range costs {
-				reservation := limiter.Reserve(time.Duration(cost)*time.Millisecond, false)
+				reservation := limiter.Reserve(time.Duration(cost) * time.Millisecond)
 				if !reservation.Wait(t.Context()) {
 					t.Fatalf("%s: Wait = false, want true", round)
 				}
@@ -46,7 +46,7 @@ func TestLimiterDoesNotLetOneRunStarveOthers(t *testing.T) {
 		// One run reserves without end.
 		go func() {
 			for ctx.Err() == nil {
-				limiter.Reserve(cost, false).Wait(ctx)
+				limiter.Reserve(cost).Wait(ctx)
 			}
 		}()
 		time.Sleep(10 * time.Second)
@@ -54,11 +54,11 @@ func TestLimiterDoesNotLetOneRunStarveOthers(t *testing.T) {
 		for numAhead := range 5 {
 			start := time.Now()
 			for range numAhead {
-				go limiter.Reserve(cost, false).Wait(ctx)
+				go limiter.Reserve(cost).Wait(ctx)
 			}
 			synctest.Wait()
 
-			limiter.Reserve(cost, false).Wait(ctx)
+			limiter.Reserve(cost).Wait(ctx)
 
 			limit := time.Duration(numAhead+2) * cost
 			if took := time.Since(start); took > limit {
@@ -82,14 +82,19 @@ func TestLimiterAlternatesStartingAndRunningRuns(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				limiter := &Limiter{burst: cost}
+				reserveBacklog, reserveOther := limiter.Reserve, limiter.ReserveFirst
+				if test.backlogIsStarting {
+					reserveBacklog, reserveOther = reserveOther, reserveBacklog
+				}
+
 				var backlog []*Reservation
 				for range 100 {
-					backlog = append(backlog, limiter.Reserve(cost, test.backlogIsStarting))
+					backlog = append(backlog, reserveBacklog(cost))
 				}
 
 				start := time.Now()
 				for range 10 {
-					limiter.Reserve(cost, !test.backlogIsStarting).Wait(t.Context())
+					reserveOther(cost).Wait(t.Context())
 				}
 				if took := time.Since(start); took != 19*cost && took != 20*cost {
 					t.Errorf("ten reservations took %v, want %v or %v", took, 19*cost, 20*cost)
@@ -110,9 +115,9 @@ func TestCancelledReservationsDelayNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const cost = 100 * time.Millisecond
 		limiter := &Limiter{burst: cost}
-		granted := limiter.Reserve(cost, false)
-		queued := limiter.Reserve(cost, false)
-		last := limiter.Reserve(cost, false)
+		granted := limiter.Reserve(cost)
+		queued := limiter.Reserve(cost)
+		last := limiter.Reserve(cost)
 		start := time.Now()
 
 		queued.Cancel()
@@ -129,21 +134,21 @@ func TestWaitCancelsReservationWhenContextEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const cost = 100 * time.Millisecond
 		limiter := &Limiter{burst: cost}
-		limiter.Reserve(cost, false) // uses up the burst
+		limiter.Reserve(cost) // uses up the burst
 		start := time.Now()
 
 		ctx, cancel := context.WithTimeout(t.Context(), cost/2)
 		defer cancel()
-		if limiter.Reserve(cost, false).Wait(ctx) {
+		if limiter.Reserve(cost).Wait(ctx) {
 			t.Error("Wait = true before the reservation was due, want false")
 		}
 
-		limiter.Reserve(cost, false).Wait(t.Context())
+		limiter.Reserve(cost).Wait(t.Context())
 		if took := time.Since(start); took != cost {
 			t.Errorf("the next reservation was granted after %v, want %v", took, cost)
 		}
 
-		if limiter.Reserve(cost, false).Wait(ctx) {
+		if limiter.Reserve(cost).Wait(ctx) {
 			t.Error("Wait = true with an ended context, want false")
 		}
 	})
@@ -156,7 +161,7 @@ func TestEndedContextWinsOverReadyWait(t *testing.T) {
 	// A select chooses at random among the cases that are ready.
 	for range 100 {
 		limiter := &Limiter{burst: time.Second}
-		if limiter.Reserve(time.Millisecond, false).Wait(ctx) {
+		if limiter.Reserve(time.Millisecond).Wait(ctx) {
 			t.Fatal("Wait = true for a granted reservation, want false")
 		}
 		if Sleep(ctx, 0) {

@@ -110,7 +110,8 @@ func (q *logQueue) drain(handler slog.Handler) {
 		q.mu.Unlock()
 
 		if numDropped > 0 {
-			slog.New(handler).Warn("the log was blocked, and lines were dropped", "dropped", numDropped)
+			slog.New(handler).Warn("the log was blocked, and lines were dropped",
+				"dropped", numDropped)
 		}
 		write()
 

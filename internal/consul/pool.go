@@ -135,7 +135,7 @@ func (p *Pool) MayBlock(ctx context.Context) (bool, error) {
 		return true, nil
 	}
 
-	reservation := p.polls.Reserve(pollCost, false)
+	reservation := p.polls.Reserve(pollCost)
 	if !reservation.Wait(ctx) {
 		return false, ContextError(ctx)
 	}

@@ -67,7 +67,7 @@ func (q *Queue) Unconfirmed() error {
 // WaitFirst waits until gossip has room for the first event of a run, which has this
 // size in bytes, and keeps that room reserved.
 func (q *Queue) WaitFirst(ctx context.Context, size int) error {
-	q.reservation = q.client.Pool.Events.Reserve(consul.EventCost(size), true)
+	q.reservation = q.client.Pool.Events.ReserveFirst(consul.EventCost(size))
 	if !q.reservation.Wait(ctx) {
 		q.reservation = nil // Wait has cancelled it
 		return consul.ContextError(ctx)
@@ -114,7 +114,7 @@ func (q *Queue) Next() (ready <-chan struct{}, delay <-chan time.Time) {
 	}
 
 	if q.reservation == nil {
-		q.reservation = q.client.Pool.Events.Reserve(consul.EventCost(q.events[0].Size), false)
+		q.reservation = q.client.Pool.Events.Reserve(consul.EventCost(q.events[0].Size))
 	}
 	return q.reservation.Ready, nil
 }
@@ -142,7 +142,8 @@ func (q *Queue) Fire(ctx context.Context) error {
 
 	id, err := q.send(ctx, event, canRepeat)
 	if err == nil {
-		q.client.Log.Debug("event fired", "dispatch", next.Dispatch, "event", id, "node", event.NodeFilter)
+		q.client.Log.Debug("event fired",
+			"dispatch", next.Dispatch, "event", id, "node", event.NodeFilter)
 		q.backoff = backoff{}
 		q.nodes.Fired(pending, q.client.Clock.Now(), nil, time.Time{})
 		return nil
@@ -154,7 +155,9 @@ func (q *Queue) Fire(ctx context.Context) error {
 }
 
 // send makes the request, and repeats it while canRepeat allows that.
-func (q *Queue) send(ctx context.Context, event *api.UserEvent, canRepeat func(error) bool) (string, error) {
+func (q *Queue) send(
+	ctx context.Context, event *api.UserEvent, canRepeat func(error) bool,
+) (string, error) {
 	op := consul.Operation{
 		Action:     "fire event " + event.Name,
 		Permission: fmt.Sprintf("event:write on %q", event.Name),

@@ -148,7 +148,9 @@ func (l Locker) txnOps(a attempt) []*api.KVTxnOp {
 
 // nextAttempt sorts the nodes of a failed transaction by why their operations failed.
 // It returns an error if the cause is that a session is gone.
-func (l Locker) nextAttempt(ctx context.Context, last attempt, failed consul.TxnErrors) (attempt, error) {
+func (l Locker) nextAttempt(
+	ctx context.Context, last attempt, failed consul.TxnErrors,
+) (attempt, error) {
 	const leaseIndex, firstLockIndex = 0, 1
 	next := attempt{foreign: last.foreign}
 
