@@ -8,26 +8,59 @@ import (
 	"time"
 )
 
-// Stop ends the order with this ID (see [WithID]) for all calls, later ones too. Commands
-// that run get SIGTERM and 5 s later SIGKILL; other nodes never get the job. The error is
-// nil if no command goes on. Otherwise it names the nodes, or says that no call had used
-// the ID. The [Result] has the nodes that took the command.
+// stopOptions are the options that Stop takes.
+var stopOptions = []string{"WithClient", "WithToken", "WithDatacenter", "WithPrefix", "WithLogger"}
+
+// Stop permanently stops the idempotent run with this ID (see [WithID]), from any machine. It
+// affects the calls that are running or waiting at a gate, and all later ones: they start the
+// command on no further node, and fail with [ErrStopped]. Commands that are running get SIGTERM,
+// and SIGKILL 5 s later.
 //
-// Stop takes only the options [WithClient], [WithToken], [WithDatacenter], [WithPrefix]
-// and [WithLogger]. You can safely repeat a call.
+// The error is nil if the ID is stopped and no command is running any more. Otherwise it names
+// the nodes on which the command may still run, or says why Consul could not be used. It is safe
+// to call Stop again. If no call has used the ID, Stop stops it for 30 days and returns an error,
+// because the ID may be mistyped.
+//
+// The [Result] is never nil. It has the nodes that have acknowledged the command.
+//
+// Stop takes only the options [WithClient], [WithToken], [WithDatacenter], [WithPrefix] and
+// [WithLogger].
 func Stop(ctx context.Context, id string, options ...Option) (*Result, error) {
-	return Run(ctx, "exit 1", append(slices.Clone(options), stopping(id))...)
+	cfg, errs := newStopConfig(id, options)
+	if len(errs) > 0 {
+		err := joinPrefixed(errs)
+		return &Result{err: err}, err
+	}
+
+	e, err := newExec(cfg)
+	if err != nil {
+		return &Result{err: err}, err
+	}
+	return e.Run(ctx)
 }
 
-// stopping is the option of Stop, which comes after those of its caller.
-func stopping(id string) Option {
-	return func(c *config) error {
-		for _, name := range slices.Sorted(maps.Keys(c.options)) {
-			if !slices.Contains([]string{"WithClient", "WithToken", "WithDatacenter", "WithPrefix", "WithLogger"}, name) {
-				return &OptionError{Option: name, Err: errors.New("does not go with Stop, which takes only options that say where Consul is")}
-			}
+// newStopConfig returns the configuration of Stop, or every problem with its arguments. Stop is
+// a run with the ID and without a command, whose nodes are those in the ID's record.
+func newStopConfig(id string, options []Option) (*config, []error) {
+	c := defaultConfig("")
+	c.isStop = true
+
+	errs := c.applyOptions(options)
+	for _, name := range slices.Sorted(maps.Keys(c.options)) {
+		if !slices.Contains(stopOptions, name) {
+			problem := errors.New("does not go with Stop, which takes only options that say where Consul is")
+			errs = append(errs, &OptionError{Option: name, Err: problem})
 		}
-		c.isStop = true // so no node gets the command
-		return WithID(id, time.Hour)(c)
 	}
+
+	// The TTL has no effect, because the record has its own.
+	if err := WithID(id, time.Hour)(c); err != nil {
+		errs = append(errs, err)
+	}
+	if err := c.resolveClient(); err != nil {
+		errs = append(errs, err)
+	}
+
+	c.deriveDurations()
+	return c, errs
 }

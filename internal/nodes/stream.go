@@ -60,7 +60,8 @@ func (st *stream) skipPreamble(chunk []byte) []byte {
 	}
 
 	// The marker may span chunks, so it is searched for in the preamble's end too.
-	text := append(st.preamble, chunk...)
+	st.preamble = append(st.preamble, chunk...)
+	text := st.preamble
 	preamble, rest, found := bytes.Cut(text, st.beginMarker)
 	if !found {
 		st.preamble = text[max(0, len(text)-len(st.beginMarker)):]
