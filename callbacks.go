@@ -40,6 +40,10 @@ const (
 	// EventLost reports that Node did not acknowledge the job, or did not report how
 	// the command ended. State says which. See [OnLost].
 	EventLost
+
+	// EventBatch reports that batch number Batch of [WithBatches] begins, with Nodes. See
+	// [OnBatch].
+	EventBatch
 )
 
 // The types of the events that only go to callbacks. They are negative.
@@ -64,6 +68,7 @@ var eventTypeNames = enumNames[EventType]{
 		EventHeartbeat: "heartbeat",
 		EventExit:      "exit",
 		EventLost:      "lost",
+		EventBatch:     "batch",
 	},
 }
 
@@ -77,12 +82,16 @@ type Event struct {
 	// Type says what has happened, and so which of the other fields are set.
 	Type EventType `json:"type,omitzero"`
 
-	// Node is the node's name in Consul. It is empty for [EventTargets] and
-	// [EventSubmit].
+	// Node is the node's name in Consul. It is empty for [EventTargets],
+	// [EventSubmit] and [EventBatch].
 	Node string `json:"node,omitempty"`
 
-	// Nodes has the expected nodes, for [EventTargets].
+	// Nodes has the expected nodes, for [EventTargets], or the nodes of the batch, for
+	// [EventBatch].
 	Nodes []string `json:"nodes,omitempty"`
+
+	// Batch is the number of the batch in this call, from 1, for [EventBatch].
+	Batch int `json:"batch,omitempty"`
 
 	// Output is the chunk of output, for [EventOutput]. See [OnOutput].
 	Output []byte `json:"output,omitempty"`
@@ -111,7 +120,8 @@ type Event struct {
 }
 
 // OnSubmit calls fn when the job is first sent to the nodes, before any other callback.
-// If all nodes are down, it is not called, but [OnLost] is.
+// The exception is [OnLost] for nodes that are down: it comes before the first call of a gate,
+// and also if OnSubmit never does.
 //
 // fn is called on the run's goroutine; see "Callbacks" in the package overview.
 func OnSubmit(fn func()) Option {
@@ -119,6 +129,17 @@ func OnSubmit(fn func()) Option {
 		return callWithNil("OnSubmit").reject(errNoFunction)
 	}
 	return callbackOption("OnSubmit", EventSubmit, func(Event) { fn() })
+}
+
+// OnBatch calls fn when a batch of [WithBatches] begins, after its gate and before [OnAck] for
+// its nodes. number counts the batches of this call, from 1.
+//
+// fn is called on the run's goroutine; see "Callbacks" in the package overview.
+func OnBatch(fn func(number int, nodes []string)) Option {
+	if fn == nil {
+		return callWithNil("OnBatch").reject(errNoFunction)
+	}
+	return callbackOption("OnBatch", EventBatch, func(e Event) { fn(e.Batch, slices.Clone(e.Nodes)) })
 }
 
 // OnAck calls fn when a node has acknowledged the job and is about to run the command.
@@ -178,9 +199,9 @@ func OnExit(fn func(node string, code int)) Option {
 // "no response" if the node has not run the command and never will, and with "lost" if
 // it may have run it. The text does not name the node.
 //
-// Nodes that are down when the run begins are reported right after [OnSubmit]. If
-// [Stop] or [WithKillOnCancel] later reaches a lost node after all, other callbacks for
-// that node may follow.
+// Nodes that are down when the run begins are reported right after [OnSubmit], or before
+// the first call of a gate. Other callbacks for the node may follow if it is reached after all:
+// by [Stop], by [WithKillOnCancel], or by another call with the ID of [WithID].
 //
 // fn is called on the run's goroutine; see "Callbacks" in the package overview.
 func OnLost(fn func(node string, err error)) Option {

@@ -59,6 +59,7 @@ type config struct {
 	// Node selection. See targets.go.
 	filter        nodeFilter // of the three options that take a regular expression
 	names         []string   // of WithNodes, without duplicates, or nil
+	without       []string   // of WithoutNodes, or nil
 	catalogFilter string     // of WithFilter, or empty
 	service       string     // of WithService, or empty
 	noDiscovery   bool
@@ -278,6 +279,7 @@ var (
 	// know its nodes.
 	rollingOptions = []string{
 		"WithID", "WithBatches", "WithGate", "WithMaxNodes", "WithConcurrency", "WithMaxFailures",
+		"WithoutNodes",
 	}
 
 	// catalogOptions select nodes by facts that only Consul's catalog has.
@@ -309,7 +311,11 @@ func (c *config) checkCombination() []error {
 		if c.minNodes > c.maxNodes {
 			forbid("want no more than "+maxNodes, "WithMinNodes")
 		}
-		forbid("can't be combined with "+maxNodes, "WithID", "WithBatches", "WithGate")
+		forbid("can't be combined with "+maxNodes, "WithBatches", "WithGate")
+	}
+	if c.firstGiven("WithBatches", "WithConcurrency", "WithMaxNodes", "WithID") == nil {
+		forbid("would stop nothing, because all nodes start at once: "+
+			"give WithBatches, WithConcurrency, WithMaxNodes or WithID too", "WithMaxFailures")
 	}
 	if c.gate != nil && c.batches == nil {
 		forbid("can't be combined with WithGate alone, which is asked before a batch: "+
@@ -392,7 +398,7 @@ func (c *config) nodesConfig(id string) nodes.Config {
 		MinNodes:    c.minNodes,
 		MaxNodes:    c.maxNodes,
 		Concurrency: c.concurrency,
-		MaxFailures: c.maxFailures,
+		MaxFailures: c.failureLimit(),
 		Batches:     c.batches,
 		Gated:       c.gate != nil,
 		Date:        time.Now,
@@ -413,6 +419,14 @@ func (c *config) nodesConfig(id string) nodes.Config {
 		settings.Mark = runner.Mark(id)
 	}
 	return settings
+}
+
+// failureLimit returns after how many failures no further node starts, or 0 for no limit.
+func (c *config) failureLimit() int {
+	if c.maxFailures == 0 && c.batches != nil {
+		return 1
+	}
+	return c.maxFailures
 }
 
 // queryFor returns how long the run keeps sending status queries to an unreachable

@@ -171,12 +171,14 @@ func TestNewRejectsConflictingOptions(t *testing.T) {
 			want:    []string{"WithMinNodes(3): want no more than WithMaxNodes(2)"},
 		},
 		{
-			name:    "ID with two conflicts",
-			options: []Option{WithID("a", time.Hour), WithKillOnCancel(), WithMaxNodes(1)},
-			want: []string{
-				`WithID("a"): can't be combined with WithMaxNodes(1)`,
-				`WithID("a"): can't be combined with WithKillOnCancel`,
-			},
+			name:    "ID with WithKillOnCancel",
+			options: []Option{WithID("a", time.Hour), WithKillOnCancel()},
+			want:    []string{`WithID("a"): can't be combined with WithKillOnCancel`},
+		},
+		{
+			name:    "failure limit that could stop nothing",
+			options: []Option{WithMaxFailures(1)},
+			want:    []string{"WithMaxFailures(1): would stop nothing"},
 		},
 		{
 			name:    "concurrency without known nodes",

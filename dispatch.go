@@ -169,7 +169,7 @@ func (d *dispatcher) prepareQueryBroadcast(
 ) (bool, error) {
 	// The event's filter has to select the run's nodes and no others. With an ID, a query
 	// would also keep a node that has just joined from ever running the command.
-	filterSelectsNodes := d.cfg.names == nil && !d.cfg.byCatalog() && d.cfg.id == ""
+	filterSelectsNodes := d.cfg.names == nil && d.cfg.without == nil && !d.cfg.byCatalog() && d.cfg.id == ""
 	if !filterSelectsNodes || event.Size > maxEventSize {
 		return false, nil
 	}

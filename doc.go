@@ -37,7 +37,7 @@
 //
 // # Options by subject
 //
-//   - Node selection: [WithNodes], [WithService], [WithFilter], [WithNodeRegexp],
+//   - Node selection: [WithNodes], [WithoutNodes], [WithService], [WithFilter], [WithNodeRegexp],
 //     [WithServiceIDRegexp], [WithTagRegexp], [WithMaxNodes], [WithMinNodes],
 //     [WithoutServers], [WithoutDown], [WithDatacenter], [WithoutDiscovery].
 //     [Exec.Targets] lists the selected nodes without running anything,
@@ -46,13 +46,14 @@
 //     [WithCommandTimeout], [WithKillOnCancel], [WithReason].
 //   - Its output: [WithMaxOutput], [WithStderr], [WithoutOutput].
 //   - Rolling runs: [WithBatches], [WithGate], [WithConcurrency], [WithMaxFailures].
+//     [Exec.Batches] shows the planned batches.
 //   - Fault tolerance: [WithRecovery], [WithID], [WithAckTimeout], [WithHeartbeat].
 //     [Stop] stops a run that has an ID.
 //   - Consul and logging: [WithClient], [WithToken], [WithPrefix], [WithLogger].
 //
 // # Callbacks
 //
-// [OnSubmit], [OnAck], [OnOutput], [OnLine], [OnExit], [OnLost], [OnDone] and
+// [OnSubmit], [OnBatch], [OnAck], [OnOutput], [OnLine], [OnExit], [OnLost], [OnDone] and
 // [OnError] register callbacks. [Exec.Events] offers the same information as a loop.
 //
 // All callbacks of a run, and the function of [WithGate], are called one at a time on

@@ -122,6 +122,7 @@ func TestGateStopsRollingRunAfterFailure(t *testing.T) {
 	result, err := consulexec.Run(t.Context(), "systemctl restart web",
 		consulexec.WithClient(srv.Client()),
 		consulexec.WithBatches("1", "50%"),
+		consulexec.WithMaxFailures(4), // so that the gate decides
 		consulexec.WithGate(func(_ context.Context, next []string, soFar *consulexec.Result) error {
 			batches = append(batches, next)
 			return soFar.Err()

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/nodes"
 )
 
 // errGateDue ends the work under a session when the next batch needs the gate's approval.
@@ -23,7 +24,9 @@ type gate func(ctx context.Context, next []string, soFar *Result) error
 // take its lock.
 func (r *run) askGate() error {
 	r.sessions.suspend(r.ctx)
-	r.reporter.flush()
+
+	// Whoever decides has to know which nodes are down, even before the first batch.
+	r.flushAll()
 
 	next := r.nodes.BatchAtGate()
 	var gateErr error
@@ -40,7 +43,7 @@ func (r *run) askGate() error {
 		return r.refusal
 	}
 	if next != nil {
-		r.nodes.PassGate(next)
+		r.nodes.AdmitBatch(next)
 	}
 
 	r.refreshConnection()
@@ -49,8 +52,9 @@ func (r *run) askGate() error {
 
 // callGate calls the caller's gate. It passes copies, which the gate may change.
 func (r *run) callGate(next []string) error {
-	soFar := r.partialResult(r.nodes.EarlierBatches())
-	soFar.Submitted = len(soFar.Nodes) > 0
+	isWaiting := func(n *nodes.Node) bool { return n.Phase == nodes.Waiting }
+	soFar := r.partialResult(slices.DeleteFunc(r.nodes.Members(), isWaiting))
+	soFar.Submitted = r.nodes.Submitted()
 	soFar.err = newRunError(summary(soFar.Nodes))
 	for i, n := range soFar.Nodes {
 		soFar.Nodes[i].Output = bytes.Clone(n.Output)

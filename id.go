@@ -7,7 +7,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -97,9 +96,8 @@ type idempotentRun struct {
 	nodes  *nodes.Set
 	prefix string
 
-	// unreachable has the nodes that have acknowledged the command and are down or gone, so
-	// that they can't be queried.
-	unreachable map[string]bool
+	// named has the idempotency.KeyOf each name of WithNodes. It is nil without that option.
+	named map[string]bool
 
 	// mustStop says that this call is Stop, and has not written the stop mark yet.
 	mustStop bool
@@ -116,13 +114,21 @@ func newIdempotentRun(
 		TTL:      cfg.retention,
 		RetryFor: outageLimit,
 	})
+	var named map[string]bool
+	if cfg.names != nil {
+		named = make(map[string]bool, len(cfg.names))
+		for _, name := range cfg.names {
+			named[idempotency.KeyOf(name)] = true
+		}
+	}
+
 	return &idempotentRun{
-		record:      record,
-		client:      client,
-		nodes:       set,
-		prefix:      cfg.prefix,
-		unreachable: make(map[string]bool),
-		mustStop:    cfg.isStop,
+		record:   record,
+		client:   client,
+		nodes:    set,
+		prefix:   cfg.prefix,
+		named:    named,
+		mustStop: cfg.isStop,
 	}
 }
 
@@ -161,20 +167,25 @@ func (r *run) lock() error {
 
 	r.jobs.queue.ExpireReservation() // the call may have waited for the lock for hours
 
+	isFirstLock := !r.nodes.Known()
+	var unreachable map[string]bool
 	var err error
-	if !r.nodes.Known() {
-		err = r.expectWithRecord()
+	if isFirstLock {
+		unreachable, err = r.expectWithRecord()
 	}
 	if err != nil && !errors.Is(err, ErrNoTargets) {
 		return err
 	}
 
-	stopped := id.restore()
+	stopped := id.restore(unreachable)
 	if err != nil && stopped != nil {
 		return stopped // this matters more to the caller than that no node matches
 	}
 	if err != nil {
 		return err
+	}
+	if isFirstLock && !r.cfg.isStop {
+		r.reporter.setTargets(id.targets())
 	}
 	if stopped != nil {
 		r.refusal = stopped // the run continues, to kill the commands and report their outcomes
@@ -182,20 +193,85 @@ func (r *run) lock() error {
 	return nil
 }
 
-// expectWithRecord sets the nodes that a call with an ID expects.
-func (r *run) expectWithRecord() error {
+// expectWithRecord sets the nodes that a call with an ID expects to be alive. It returns the nodes
+// in the record that are down or have left the catalog, which restore adds.
+func (r *run) expectWithRecord() (unreachable map[string]bool, err error) {
 	id := r.idempotent
 	if r.cfg.isStop {
 		r.nodes.Expect(id.record.AckedNames(), false)
-		return nil
+		return nil, nil
 	}
 
-	found, unknown, err := r.cfg.findTargets(r.sessions.ctx, r.client, consul.SessionLifetime, id.record.HasAcked)
-	found = id.addAckedNodes(found, r.cfg.names)
-	if found.Names != nil && errors.Is(err, ErrNoTargets) {
-		err = nil // there are outcomes to report
+	ctx := r.sessions.ctx
+	found, unknown, err := r.cfg.findTargets(ctx, r.client, consul.SessionLifetime, id.record.HasAcked)
+	if err != nil && !errors.Is(err, ErrNoTargets) {
+		return nil, err
 	}
-	return r.expect(found, unknown, err)
+
+	// A node that has acknowledged the command is reported with its outcome, not as down.
+	unreachable = make(map[string]bool)
+	alive := make(map[string]bool, len(found.Names))
+	for _, name := range found.Names {
+		alive[idempotency.KeyOf(name)] = true
+	}
+	for key := range id.record.Acked {
+		if id.isMember(key) && !alive[key] {
+			unreachable[key] = true
+		}
+	}
+	found.Down = slices.DeleteFunc(found.Down, func(down catalog.DownNode) bool {
+		return id.record.HasAcked(down.Name)
+	})
+
+	if err != nil && len(unreachable) > 0 {
+		// No node is alive, but there are outcomes to report.
+		found.Names = []string{}
+		err = nil
+	}
+	if err := r.expect(found, unknown, err); err != nil {
+		return nil, err
+	}
+
+	if unknown == nil {
+		id.findUnreachableOutsiders(ctx, unreachable)
+	}
+	return unreachable, nil
+}
+
+// isMember reports whether the recorded node with this key belongs in the call's Result.
+func (id *idempotentRun) isMember(key string) bool {
+	return id.named == nil || id.named[key]
+}
+
+// findUnreachableOutsiders adds to unreachable the keys of those nodes outside WithNodes that the
+// call would query in vain. If the catalog fails, the call only waits longer for them.
+func (id *idempotentRun) findUnreachableOutsiders(ctx context.Context, unreachable map[string]bool) {
+	var names []string
+	for key, n := range id.record.Acked {
+		if !id.isMember(key) && id.nodes.NeedsOutcome(n.Outcome) {
+			names = append(names, n.Name)
+		}
+	}
+	if names == nil {
+		return
+	}
+
+	found, _ := catalog.Find(ctx, id.client, consul.StartRetryTime, catalog.Selection{Names: names})
+	for _, down := range found.Down {
+		unreachable[idempotency.KeyOf(down.Name)] = true
+	}
+}
+
+// targets returns the nodes of EventTargets: all members but those that are down and have not run
+// the command.
+func (id *idempotentRun) targets() []string {
+	var names []string
+	for _, n := range id.nodes.Members() {
+		if n.Phase != nodes.Down {
+			names = append(names, n.Name)
+		}
+	}
+	return names
 }
 
 // acquire waits until this call holds the lock of the ID. It calls open when it needs a session.
@@ -243,62 +319,40 @@ func (id *idempotentRun) adoptRunName() error {
 	return nil
 }
 
-// addAckedNodes returns the nodes of the call: first those that have acknowledged the command,
-// even unreachable ones, in the order of the record, and then the others that the catalog has
-// found. named has the nodes of WithNodes, or is nil.
-func (id *idempotentRun) addAckedNodes(found catalog.Nodes, named []string) catalog.Nodes {
-	record := id.record
-
-	gone := maps.Clone(record.Acked) // those that the catalog does not have
-	for _, name := range found.Names {
-		delete(gone, idempotency.KeyOf(name))
-	}
-	for _, down := range found.Down {
-		delete(gone, idempotency.KeyOf(down.Name))
-		if record.HasAcked(down.Name) {
-			id.unreachable[down.Name] = true
-		}
-	}
-	found.Down = slices.DeleteFunc(found.Down, func(down catalog.DownNode) bool {
-		return id.unreachable[down.Name]
-	})
-
-	isRecent := time.Since(record.Head.Created) < 24*time.Hour
-	for _, n := range gone {
-		if named == nil && !n.Outcome.IsFinal() && isRecent {
-			id.unreachable[n.Name] = true
-		}
-	}
-
-	all := slices.AppendSeq(found.Names, maps.Keys(id.unreachable))
-	slices.Sort(all)
-	if named == nil {
-		named = all
-	}
-
-	var acked, others []string
-	for _, name := range named {
-		if _, isSelected := slices.BinarySearch(all, name); !isSelected {
-			continue
-		}
-		if record.HasAcked(name) {
-			acked = append(acked, name)
-		} else {
-			others = append(others, name)
-		}
-	}
-
-	index := func(name string) uint64 { return record.Acked[idempotency.KeyOf(name)].Index }
-	slices.SortStableFunc(acked, func(a, b string) int { return cmp.Compare(index(a), index(b)) })
-	found.Names = slices.Concat(acked, others)
-	return found
-}
-
 // restore tells the nodes which of them have acknowledged the command, and with what outcome.
-// If the ID is stopped, it has their commands killed, and returns an error that says by whom.
-func (id *idempotentRun) restore() (stopped error) {
+// unreachable has the keys of those that can't be queried. If the ID is stopped, restore has the
+// commands killed, and returns an error that says by whom.
+func (id *idempotentRun) restore(unreachable map[string]bool) (stopped error) {
+	// The record may spell a name differently from the catalog.
+	spelling := make(map[string]string)
+	for _, n := range id.nodes.All() {
+		spelling[idempotency.KeyOf(n.Name)] = n.Name
+	}
+
+	history := nodes.History{
+		Members:     make(map[string]nodes.Outcome),
+		Outsiders:   make(map[string]nodes.Outcome),
+		Unreachable: make(map[string]bool),
+	}
+	for key, n := range id.record.Acked {
+		name := cmp.Or(spelling[key], n.Name)
+		history.Unreachable[name] = unreachable[key]
+		if id.isMember(key) {
+			history.Members[name] = n.Outcome
+		} else {
+			history.Outsiders[name] = n.Outcome
+		}
+	}
+
+	// Two nodes whose names differ only in spelling share one entry, and neither may run twice.
+	for _, n := range id.nodes.Members() {
+		if recorded, hasAcked := id.record.Acked[idempotency.KeyOf(n.Name)]; hasAcked {
+			history.Members[n.Name] = recorded.Outcome
+		}
+	}
+
 	now := id.client.Clock.Now()
-	id.nodes.Restore(id.record.OutcomeOf, id.unreachable, now)
+	id.nodes.Restore(history, now)
 
 	mark := id.record.StoppedBy
 	if mark == nil {
@@ -361,7 +415,7 @@ func (id *idempotentRun) release(
 	ctx context.Context, session *consul.Session, checkpoint func(context.Context) error,
 ) error {
 	// Only the holder of the lock may save outcomes, so this comes before the session's end.
-	if err := id.record.SaveOutcomes(ctx, session.ID, id.nodes.All()); err != nil {
+	if err := id.record.SaveOutcomes(ctx, session.ID, id.nodes.Members()); err != nil {
 		id.client.Log.Debug("the next call with the ID has to query the nodes again", "error", err)
 	}
 
@@ -386,8 +440,10 @@ func (id *idempotentRun) finish(
 ) error {
 	var err error
 	if jobs.session == nil {
+		id.saveMissing(ctx, "")
 		err = id.record.Close(ctx)
 	} else {
+		id.saveMissing(ctx, jobs.session.ID) // under the lock, so that the next holder sees them
 		err = id.release(ctx, jobs.session, id.record.Close)
 	}
 	if err != nil {
@@ -407,6 +463,17 @@ func (id *idempotentRun) finish(
 		id.client.Log.Debug("old IDs are left to the next run", "error", err)
 	}
 	return nil
+}
+
+// saveMissing records the nodes that this call reports as down, silent or skipped. If no node has
+// acknowledged the command, there is no point: the record is about to be deleted.
+func (id *idempotentRun) saveMissing(ctx context.Context, session string) {
+	if len(id.record.Acked) == 0 && id.nodes.NumAcked() == 0 {
+		return
+	}
+	if err := id.record.SaveMissing(ctx, session, id.nodes.Missing()); err != nil {
+		id.client.Log.Debug("the next call with the ID reports the missing nodes as new", "error", err)
+	}
 }
 
 func (id *idempotentRun) isStopped() bool { return id.record.StoppedBy != nil }

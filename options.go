@@ -148,6 +148,26 @@ func WithNodes(names ...string) Option {
 	return call.accept(func(c *config) { c.names = slices.Clone(unique) })
 }
 
+// WithoutNodes leaves out the nodes with exactly these names: they get no command, and are not in
+// the [Result] unless an earlier call with the ID of [WithID] has reached them. Unlike other
+// options, it accumulates if it is given twice. Without names it leaves out nothing.
+//
+// It needs Consul's catalog or [WithNodes]. If a name is in neither of them, nor in the record of
+// the ID, the run fails with an [*OptionError] before any node gets the command. So a typo cannot
+// expose the node that was to be spared.
+func WithoutNodes(names ...string) Option {
+	if len(names) == 0 {
+		return func(*config) error { return nil }
+	}
+	if slices.Contains(names, "") {
+		return callWithValue("WithoutNodes", "").reject(errEmpty)
+	}
+
+	names = slices.Clone(names)
+	call := &optionCall{name: "WithoutNodes", args: describeNameCount(len(names))}
+	return call.accept(func(c *config) { c.without = append(c.without, names...) })
+}
+
 // describeNameCount stands in for the arguments of WithNodes, which may be thousands.
 func describeNameCount(n int) string {
 	switch n {
@@ -276,7 +296,11 @@ func compileFilter(re string) (*regexp.Regexp, error) {
 // acknowledge the job. The default is no limit. If a node does not acknowledge in time,
 // another one gets the job, and the run does not fail. If fewer than n nodes match, all
 // of them run the command. If fewer than n run it because others do not respond, the
-// run fails.
+// run fails. A node on which the command fails, or that is lost, is not replaced.
+//
+// With [WithID], the nodes of all calls count, whether this call selects them or not. So
+// WithMaxNodes(1) runs the command once, on any one node, however many machines make the
+// call. The option cannot be combined with [WithBatches] or [WithGate].
 func WithMaxNodes(n int) Option {
 	call := callWithValue("WithMaxNodes", n)
 	if n <= 0 {
@@ -537,6 +561,10 @@ func WithStderr() Option {
 // WithConcurrency runs the command on at most n nodes at a time. The default is no
 // limit. Whenever a node finishes, the next one gets the job, in the order of
 // [WithNodes] or else by name. With [WithBatches], the limit applies within each batch.
+//
+// A node that is lost because it is unreachable may still be running the command, so it
+// keeps its slot. If such nodes hold all slots, the remaining nodes are skipped. If the run
+// has a failure limit (see [WithMaxFailures]), a lost node counts towards that instead.
 func WithConcurrency(n int) Option {
 	call := callWithValue("WithConcurrency", n)
 	if n <= 0 {
@@ -548,11 +576,15 @@ func WithConcurrency(n int) Option {
 // WithBatches runs the command on one batch of nodes after another, ordered by name. To
 // choose the order, and so the canary, use [WithNodes].
 //
-// A size is a number of nodes, or a percentage of all nodes, rounded up. The last size
-// repeats: "1", "10%", "50%" splits 100 nodes into batches of 1, 10, 50 and 39.
+// A size is a number of nodes, or a percentage of the nodes that are alive when the call
+// starts, rounded up. Only successes make batches grow: each size is used until that many
+// nodes have succeeded, and the last size from then on. With "1", "10%", "50%" and 100
+// nodes, a batch has 1 node until one has succeeded, then 10 until 11 have, and then 50.
+// With [WithID], the successes of earlier calls count, except those outside [WithNodes].
 //
-// A batch starts when every node of the previous one has finished. If all nodes of a
-// batch fail, the run stops, unless [WithMaxFailures] sets the limit.
+// A batch starts when no node is running the command. By default the run stops at the first
+// failure; [WithMaxFailures] raises that limit. [Exec.Batches] shows the plan, and [OnBatch]
+// reports each batch.
 func WithBatches(sizes ...string) Option {
 	if len(sizes) == 0 {
 		call := &optionCall{name: "WithBatches", args: "()"}
@@ -583,9 +615,15 @@ func parseSize(text string) (nodes.Size, error) {
 }
 
 // WithGate calls gate before each batch of [WithBatches], or once if there are no
-// batches. next has the names of the batch's nodes. soFar has the earlier batches, and
-// its Err is nil if all their nodes succeeded. If gate returns an error, the run ends;
-// with [WithID], only this call does.
+// batches. If gate returns an error, the run ends; with [WithID], only this call does.
+//
+// next has the names of the batch's nodes. soFar has the nodes that have finished, and those
+// that are down. Its Err is nil if all of them have succeeded, so "return soFar.Err()" also
+// means "not while a node is down"; [WithoutDown] leaves such nodes out. To notice nodes that
+// go down later, call [Exec.Targets] in the gate.
+//
+// The gate is not asked once the failure limit is reached, which is 1 by default. So a gate
+// that judges failures itself needs [WithMaxFailures].
 //
 // gate gets the caller's context, is called on the run's goroutine like the callbacks,
 // and may take hours.
@@ -600,9 +638,19 @@ func WithGate(gate func(ctx context.Context, next []string, soFar *Result) error
 }
 
 // WithMaxFailures stops the run once n nodes have failed: no further node gets the job.
-// The default is no limit. A node fails if its exit code is not 0, if it is lost, or if
-// it does not respond. Commands that have started keep running, and the run waits for
-// them.
+// The default is 1 with [WithBatches], and no limit otherwise. Commands that have started
+// keep running and may fail too, so there can be more than n failures.
+//
+// A failure is a non-zero exit status or a lost node. A node that is down or does not respond
+// has certainly not run the command: it is in the run's error, but does not count. However, if
+// no node has ever responded, the run stops after 10 silent ones, or n if that is more.
+//
+// With [WithID], the failures of all calls count, even on nodes that this call does not select
+// or that have left the catalog. A node whose outcome is unknown counts until it has reported
+// one. Each call has its own limit, so a call with a higher one continues the rollout.
+//
+// The option needs [WithBatches], [WithConcurrency], [WithMaxNodes] or [WithID]. Otherwise all
+// nodes would start at once, and it could stop nothing.
 func WithMaxFailures(n int) Option {
 	call := callWithValue("WithMaxFailures", n)
 	if n <= 0 {
@@ -634,6 +682,12 @@ func WithRecovery(d time.Duration) Option {
 // The call can be repeated for ttl, which is at least 1 h and counts from the first
 // call. After that the ID has expired, and calls with it run nothing. So choose a ttl
 // that is longer than the command, its gates and your own repairs may take.
+//
+// The [Result] of each call has every node that has acknowledged the command in any call, even
+// if it has left the catalog. With [WithNodes] it has only the named ones.
+//
+// The calls share a record in Consul's KV store. Deleting it, or restoring a snapshot of Consul
+// from before a call, voids the guarantee and undoes [Stop].
 //
 // The option implies [WithRecovery], with a default of 2 minutes.
 func WithID(id string, ttl time.Duration) Option {

@@ -22,6 +22,7 @@ type reporter struct {
 	watchdog       watchdog
 
 	targets     *Event    // the EventTargets that is not reported yet, or nil
+	numBatches  int       // that were reported
 	submittedAt time.Time // when OnSubmit returned, or zero
 }
 
@@ -65,6 +66,11 @@ func (p *reporter) flushTargets() {
 // flushNodes reports what has happened to nodes, even before submit.
 func (p *reporter) flushNodes() {
 	for report := range p.nodes.Reports {
+		if report.Kind == nodes.BatchStarted {
+			p.emitBatch(report.Batch)
+			continue
+		}
+
 		event, ok := p.eventOf(report)
 		if !ok {
 			continue
@@ -77,6 +83,16 @@ func (p *reporter) flushNodes() {
 		}
 		p.emit(event)
 	}
+}
+
+// emitBatch reports the beginning of a batch, unless the run has ended before its first event.
+func (p *reporter) emitBatch(names []string) {
+	if !p.hasSubmitted() {
+		return
+	}
+	p.numBatches++
+	p.log.Debug("batch", "number", p.numBatches, "nodes", len(names))
+	p.emit(Event{Type: EventBatch, Batch: p.numBatches, Nodes: names})
 }
 
 // eventOf returns the event for a report, or false if the report is out of date.
@@ -127,7 +143,7 @@ func (r *run) partialResult(of []*nodes.Node) *Result {
 
 // result returns the final Result. cause is what ended the run, or nil if it came to its own end.
 func (r *run) result(cause error) *Result {
-	result := r.partialResult(r.nodes.All())
+	result := r.partialResult(r.nodes.Members())
 	result.Done = cause == nil
 	result.Ended = time.Now()
 	result.Retryable = r.isRetryable(cause)
@@ -152,7 +168,7 @@ func (r *run) result(cause error) *Result {
 
 // isRetryable returns Result.Retryable for a run that has ended because of cause.
 func (r *run) isRetryable(cause error) bool {
-	if r.cfg.id == "" || r.cfg.isStop || r.refusal != nil || r.nodes.Halted() {
+	if r.cfg.id == "" || r.cfg.isStop || r.refusal != nil {
 		return false
 	}
 	if cause == nil || errors.Is(cause, ErrNoTargets) {
@@ -186,7 +202,7 @@ func (r *run) describeFailures(result *Result) []string {
 		return unstopped(r.nodes)
 	}
 
-	parts := shortfall(r.nodes, r.refusal != nil)
+	parts := shortfall(r.cfg, r.nodes, r.refusal != nil)
 	mayHaveMissedNodes := !r.nodes.Known() || r.nodes.Unexpected() != nil
 	if r.discoveryErr != nil && r.nodes.Submitted() && mayHaveMissedNodes {
 		parts = append(parts, r.discoveryErr.Error())

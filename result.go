@@ -78,21 +78,26 @@ type Result struct {
 	// is false, this call has not started the command on any node and never will.
 	Submitted bool `json:"submitted"`
 
-	// Done is true if the run was not cut short: every node has finished, or silence,
-	// [WithMaxFailures] or a failed batch has ended the run. It does not imply success;
+	// Done is true if the run was not cut short: every node has finished, or silence
+	// or a limit such as [WithMaxFailures] has ended the run. It does not imply success;
 	// see [Result.Err]. Done is false if no node matched, or if the run was ended by
 	// the context, by a failure of Consul, by a gate, by [Stop], or by leaving the loop
 	// over [Exec.Events].
 	Done bool `json:"done"`
 
 	// Replayed is true if earlier calls with the ID of [WithID] have already reported
-	// every result that this one has. Of several concurrent calls, it is false for
-	// only one.
+	// every result that this one has. A node that is down, silent or skipped is a new
+	// result for the first call that reports it as any of these. Of several concurrent
+	// calls, Replayed is false for only one, unless Consul fails meanwhile. It is always
+	// false while no node has acknowledged the command.
 	Replayed bool `json:"replayed,omitempty"`
 
-	// Retryable is true if repeating the call later may make progress, because Consul
-	// failed, or because nodes were down, silent or unreachable. It is always false
-	// without [WithID].
+	// Retryable is true if repeating the call later may make progress: Consul has
+	// failed, a lost node may still report its outcome, or a node is down or silent and
+	// neither [WithMaxFailures] nor [WithMaxNodes] is reached. It is false without
+	// [WithID], and after a gate's error, [Stop], the end of the context, an expired ID,
+	// a conflict or a missing permission. A node may never come back, so give a retry
+	// loop a deadline.
 	Retryable bool `json:"retryable,omitempty"`
 
 	// Started is when the run began.

@@ -470,13 +470,19 @@ func (r *run) abort() {
 	r.sessions.cleanUp(r.ctx, cleanUpTimeout)
 }
 
-// reportEnd calls the remaining callbacks, and returns the Result. err is what ended the run.
-func (r *run) reportEnd(err error) *Result {
+// flushAll calls the callbacks for all that is new. Unlike notify, it does not wait for OnSubmit,
+// because nodes can be down in a run that has submitted nothing.
+func (r *run) flushAll() {
 	if r.nodes.Submitted() {
 		r.reporter.submit()
 	}
 	r.reporter.flush()
-	r.reporter.flushNodes() // nodes can be down in a run that has submitted nothing
+	r.reporter.flushNodes()
+}
+
+// reportEnd calls the remaining callbacks, and returns the Result. err is what ended the run.
+func (r *run) reportEnd(err error) *Result {
+	r.flushAll()
 
 	result := r.result(err)
 	r.client.Log.Debug("ended", "done", result.Done, "error", result.err)

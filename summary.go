@@ -155,21 +155,46 @@ func joinWithin(texts []string, maxBytes int) string {
 
 // shortfall describes the limits that have made a run fail. refused is true if a gate or
 // Stop has ended the run, in which case no limit has stopped it.
-func shortfall(set *nodes.Set, refused bool) []string {
+func shortfall(cfg *config, set *nodes.Set, refused bool) []string {
 	var reasons []string
-	if set.Halted() && !refused {
-		reason := "stopped, as all nodes of a batch had failed"
-		if set.Config.MaxFailures > 0 {
-			reason = fmt.Sprintf("stopped by WithMaxFailures(%d)", set.Config.MaxFailures)
-		}
-		reasons = append(reasons, reason)
+	if set.Halted() != nodes.NotHalted && !refused {
+		reasons = append(reasons, describeHalt(cfg, set))
 	}
 
-	if exited := set.Count(nodes.Exited); exited < set.Config.MinNodes {
-		reason := fmt.Sprintf("%d exited, fewer than WithMinNodes(%d)", exited, set.Config.MinNodes)
-		reasons = append(reasons, reason)
+	exited := 0
+	for _, n := range set.Members() {
+		if n.Phase == nodes.Exited {
+			exited++
+		}
+	}
+	if exited < cfg.minNodes {
+		reasons = append(reasons, fmt.Sprintf("%d exited, fewer than WithMinNodes(%d)", exited, cfg.minNodes))
 	}
 	return reasons
+}
+
+// describeHalt says why a run has skipped nodes, and how to continue.
+func describeHalt(cfg *config, set *nodes.Set) string {
+	if set.Halted() == nodes.HaltedBySilence {
+		return fmt.Sprintf("stopped, because %d nodes were tried and none has responded",
+			set.Count(nodes.NoResponse))
+	}
+	if set.Halted() == nodes.HaltedByLost {
+		return fmt.Sprintf("stopped, because lost nodes may still be running the command and fill "+
+			"WithConcurrency(%d): to continue past lost nodes, give WithMaxFailures", cfg.concurrency)
+	}
+
+	text := "stopped at the first failure" // the default of WithBatches
+	if cfg.maxFailures > 0 {
+		text = fmt.Sprintf("stopped by WithMaxFailures(%d)", cfg.maxFailures)
+	}
+	if outsiders := set.FailedOutsiders(); outsiders != nil {
+		text += " (failed in other calls: " + joinWithin(outsiders, maxNodeBytes) + ")"
+	}
+	if cfg.id != "" {
+		text += fmt.Sprintf(": to continue, repeat the call with WithMaxFailures(%d)", set.NumFailures()+1)
+	}
+	return text
 }
 
 // unstopped describes the nodes on which the command may still be running after Stop. It

@@ -11,6 +11,7 @@ import (
 	"github.com/consulexec/consulexec/internal/catalog"
 	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/keys"
+	"github.com/consulexec/consulexec/internal/nodes"
 )
 
 // errDiscoveryOff says why a run with WithoutDiscovery does not know its nodes.
@@ -51,6 +52,15 @@ func (e *Exec) Targets(ctx context.Context) ([]string, error) {
 	}
 }
 
+// Batches returns the nodes of [Exec.Targets] in the batches that a run would make of them if the
+// command succeeded everywhere. Without [WithBatches] there is one batch. Like Targets, it runs
+// and writes nothing, and may return nodes together with an error. It does not read the record of
+// [WithID], so it describes the first call.
+func (e *Exec) Batches(ctx context.Context) ([][]string, error) {
+	names, err := e.Targets(ctx)
+	return nodes.SplitIntoBatches(e.config.batches, names), err
+}
+
 // findTargets asks the catalog which nodes to expect, and retries failed requests for
 // retryFor. hasAcked is for runs with an ID, and otherwise nil: see catalogSelection.
 //
@@ -77,7 +87,13 @@ func (c *config) findTargets(
 		// If the token hides only services, the catalog has still found the nodes.
 		if found.Names == nil {
 			found.Names = c.matchingNames()
+			found.Unknown = c.without
 		}
+	}
+
+	found, err = c.applyWithoutNodes(found, hasAcked)
+	if err != nil {
+		return catalog.Nodes{}, unknown, err
 	}
 
 	found = c.excludeUnaddressable(found)
@@ -137,6 +153,28 @@ func (c *config) matchingNames() []string {
 	return names
 }
 
+// applyWithoutNodes removes the nodes of WithoutNodes, unless an earlier call has reached them. It
+// fails if a name is unknown: a typo must not expose the node that was to be spared.
+func (c *config) applyWithoutNodes(found catalog.Nodes, hasAcked func(string) bool) (catalog.Nodes, error) {
+	wasReached := func(name string) bool { return hasAcked != nil && hasAcked(name) }
+
+	// The record ignores case, so its name could be a misspelling of a node that has not been
+	// reached. But then that node counts as reached too, and does not get the command.
+	for _, name := range found.Unknown {
+		if !slices.Contains(c.names, name) && !wasReached(name) {
+			return found, callWithValue("WithoutNodes", name).errorf("no node is known by this name")
+		}
+	}
+
+	excluded := make(map[string]bool, len(c.without))
+	for _, name := range c.without {
+		excluded[name] = !wasReached(name)
+	}
+	found.Names = slices.DeleteFunc(found.Names, func(name string) bool { return excluded[name] })
+	found.Down = slices.DeleteFunc(found.Down, func(down catalog.DownNode) bool { return excluded[down.Name] })
+	return found, nil
+}
+
 // excludeUnaddressable moves the nodes whose names fit into no event from found.Names
 // to found.Down. They come from the catalog: New has checked the names of WithNodes.
 func (c *config) excludeUnaddressable(found catalog.Nodes) catalog.Nodes {
@@ -183,7 +221,7 @@ func (c *config) noTargetsError(found catalog.Nodes) error {
 
 // describeSelection lists the options that select nodes, for error messages.
 func (c *config) describeSelection() string {
-	names := slices.Concat(eventOptions, []string{"WithFilter", "WithService", "WithoutServers"})
+	names := slices.Concat(eventOptions, []string{"WithFilter", "WithService", "WithoutServers", "WithoutNodes"})
 	return cmp.Or(c.listGiven(names...), "any node")
 }
 
@@ -199,6 +237,7 @@ func (c *config) catalogSelection(hasAcked func(name string) bool) catalog.Selec
 		NoServers:   c.noServers,
 		NoDown:      c.noDown,
 		Acked:       hasAcked,
+		Check:       c.without,
 	}
 	if c.filter.service != nil {
 		selection.Service = c.filter.matchService

@@ -40,6 +40,9 @@ type Selection struct {
 	// ServiceName matches the nodes that have a service with this name.
 	ServiceName string
 
+	// Check lists names to look for among all agents. See Nodes.Unknown.
+	Check []string
+
 	NoServers bool // leaves out Consul's own servers
 	NoDown    bool // leaves out nodes that are down
 
@@ -52,6 +55,9 @@ type Selection struct {
 type Nodes struct {
 	Names []string   // those that are alive
 	Down  []DownNode // those that cannot answer
+
+	// Unknown has the names of Selection.Check that are not those of agents.
+	Unknown []string
 
 	// These are set only with Selection.NoServers.
 	Servers     []string // all of Consul's own servers, sorted
@@ -230,6 +236,12 @@ func (s selector) groupByHealth(names, servers []string) Nodes {
 			found.Down = append(found.Down, DownNode{Name: name, Reason: ErrDown})
 		default:
 			found.Down = append(found.Down, DownNode{Name: name, Reason: s.noSuchAgent(name)})
+		}
+	}
+
+	for _, name := range s.want.Check {
+		if !s.agents.has(name) {
+			found.Unknown = append(found.Unknown, name)
 		}
 	}
 

@@ -34,7 +34,7 @@ func (r *Record) SaveOutcomes(ctx context.Context, session string, all []*nodes.
 	for _, n := range all {
 		outcome, hasAcked := n.Outcome()
 		recorded, isRecorded := r.Acked[KeyOf(n.Name)]
-		if !hasAcked || (isRecorded && outcome.State == recorded.Outcome.State) {
+		if !hasAcked || (isRecorded && !outcome.Replaces(recorded.Outcome)) {
 			continue
 		}
 
@@ -93,9 +93,8 @@ func (r *Record) checkpoint(ctx context.Context, policy unusedPolicy) error {
 // An ack is a key "ack" in the folder of a session. It is an agent's if no session holds it any
 // more. Otherwise it is a fence, whose session lives longer.
 type ack struct {
-	key      string
-	node     string
-	dispatch string
+	key  string
+	node string
 }
 
 // checkpointLastHolder records the acks in the folder of the last lock holder's session, and then
@@ -123,8 +122,14 @@ func (r *Record) checkpointLastHolder(ctx context.Context, policy unusedPolicy) 
 		}
 
 		failed, err := r.store.transact(ctx, "checkpoint the acks of nodes", ops...)
-		if _, hasChanged := failed[0]; err != nil || hasChanged {
+		if err != nil {
 			return false, err
+		}
+
+		// Without acks, every operation that can fail is a check of the record.
+		_, lockHasChanged := failed[0]
+		if lockHasChanged || (len(group) == 0 && len(failed) > 0) {
+			return false, nil
 		}
 		if len(failed) > 0 {
 			pending = append(withoutFences(group, failed), rest...)
@@ -157,12 +162,9 @@ func (r *Record) listNewAcks(ctx context.Context) ([]ack, error) {
 	for _, name := range names {
 		key := keys.Parse(strings.TrimPrefix(name, folder), r.lastHolder)
 		if key.Kind == keys.Ack && !r.HasAcked(key.Node) {
-			acks = append(acks, ack{key: name, node: key.Node, dispatch: key.Dispatch})
+			acks = append(acks, ack{key: name, node: key.Node})
 		}
 	}
-
-	// Consul sorts dispatch "10" before "9".
-	slices.SortStableFunc(acks, func(a, b ack) int { return len(a.dispatch) - len(b.dispatch) })
 	return acks, nil
 }
 
@@ -197,6 +199,7 @@ func (r *Record) isUnused() bool {
 // deleteRecord returns the operations that delete the record.
 func (r *Record) deleteRecord() []*api.KVTxnOp {
 	return []*api.KVTxnOp{
+		r.checkNotStopped(), // Stop writes its mark without the lock, and it must not be lost
 		{Verb: api.KVDeleteTree, Key: r.store.folder()},
 		{Verb: api.KVDelete, Key: r.store.expiryKey(r.Head.expiresAt())},
 	}

@@ -87,20 +87,36 @@ func (s store) expire(ctx context.Context, entry string) error {
 		return nil
 	}
 
-	ops := []*api.KVTxnOp{{Verb: api.KVDelete, Key: entry}}
+	// The reads may be stale, and a call or another sweep may act before the transaction.
+	ops := []*api.KVTxnOp{
+		checkAsRead(s.key(headKey), head),
+		checkAsRead(s.key(lockKey), lock),
+		{Verb: api.KVDelete, Key: entry},
+	}
 	if head != nil {
 		ops = append(ops, s.expiryOps(head, lock)...)
 	}
 
-	// If a call has begun meanwhile, the transaction fails and a later sweep tries again.
+	// If a check fails, a later sweep tries again.
 	_, _, err = s.client.Transact(ctx, ops)
 	return err
+}
+
+// checkAsRead returns a check that a key still is what was read, which is nil if it did not exist.
+func checkAsRead(key string, pair *api.KVPair) *api.KVTxnOp {
+	if pair == nil {
+		return &api.KVTxnOp{Verb: api.KVCheckNotExists, Key: key}
+	}
+	return &api.KVTxnOp{Verb: api.KVCheckIndex, Key: key, Index: pair.ModifyIndex}
 }
 
 // expiryOps returns the operations that are due for a record with these keys. lock may be nil.
 func (s store) expiryOps(headPair, lock *api.KVPair) []*api.KVTxnOp {
 	var head Head
 	err := json.Unmarshal(headPair.Value, &head)
+	if err == nil && head.Version > version {
+		return nil // a newer program may still need it
+	}
 	isUnknown := err != nil || head.Version != version
 
 	// The field Expired alone is not enough: another sweep may have just set it.
@@ -116,6 +132,7 @@ func (s store) expiryOps(headPair, lock *api.KVPair) []*api.KVTxnOp {
 	ops := []*api.KVTxnOp{
 		{Verb: api.KVCAS, Key: headPair.Key, Value: marshal(head), Index: headPair.ModifyIndex},
 		{Verb: api.KVDeleteTree, Key: s.key(nodesFolder)},
+		{Verb: api.KVDelete, Key: s.key(missingKey)},
 		{Verb: api.KVSet, Key: s.expiryKey(time.Now().Add(tombstoneTTL))},
 	}
 

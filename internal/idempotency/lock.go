@@ -182,6 +182,11 @@ func (r *Record) checkUnchanged() *api.KVTxnOp {
 	return &api.KVTxnOp{Verb: api.KVCheckIndex, Key: r.LockKey(), Index: r.lockIndex}
 }
 
+// checkHead returns a check that the record has not been deleted or replaced since it was read.
+func (r *Record) checkHead() *api.KVTxnOp {
+	return &api.KVTxnOp{Verb: api.KVCheckIndex, Key: r.store.key(headKey), Index: r.headIndex}
+}
+
 // checkHolder returns a check that a session holds the lock.
 func (r *Record) checkHolder(session string) *api.KVTxnOp {
 	return &api.KVTxnOp{Verb: api.KVCheckSession, Key: r.LockKey(), Session: session}

@@ -7,6 +7,7 @@
 //	head          what all calls have in common; see [Head]
 //	lock          held by the session of the one call that may offer the command
 //	nodes/<name>  a node that has acknowledged the command, and its outcome once it is known
+//	missing       the nodes that a call has reported as down, silent or skipped; see missing.go
 //	stop          who has stopped the ID, and when
 //
 // The proof that a node has started the command is its agent's own ack. The session of a call
@@ -60,6 +61,7 @@ const (
 
 	lockKey     = "lock"
 	stopKey     = "stop"
+	missingKey  = "missing"
 	nodesFolder = "nodes/" // followed by the node's name in hex, because it may contain slashes
 )
 
@@ -109,7 +111,6 @@ func (h Head) expiresAt() time.Time { return h.Created.Add(h.TTL) }
 type Node struct {
 	Name    string
 	Outcome nodes.Outcome // the zero value until a call has saved one
-	Index   uint64        // Consul's index of when the node was first recorded
 }
 
 // A Record is one call's view of the record of an ID. One goroutine uses it. The exported fields
@@ -127,13 +128,14 @@ type Record struct {
 	lockIndex  uint64 // 0 if the key does not exist
 	lockHolder string // the session that holds the lock, or empty
 	lastHolder string // the session that has held it last and is not checkpointed yet, or empty
-	headStored bool   // Consul has Head, so TryLock need not write it
+	missing    missingSet
+	headStored bool // Consul has Head, so TryLock need not write it
 
 	// What this call has done.
 	isStop    bool // it only stops the ID, so it has no payload to compare
 	hasLocked bool // it has held the lock
 	isFirst   bool // no node had acknowledged the command when it last took the lock
-	changed   bool // it has saved a node or an outcome
+	changed   bool // it has a node, an outcome or a missing node that the record lacked
 }
 
 // New returns the record of a call's ID. It does not read it yet.
@@ -159,12 +161,6 @@ func KeyOf(node string) string {
 func (r *Record) HasAcked(node string) bool {
 	_, hasAcked := r.Acked[KeyOf(node)]
 	return hasAcked
-}
-
-// OutcomeOf returns the recorded outcome of a node, and whether it has acknowledged the command.
-func (r *Record) OutcomeOf(node string) (outcome nodes.Outcome, hasAcked bool) {
-	n, hasAcked := r.Acked[KeyOf(node)]
-	return n.Outcome, hasAcked
 }
 
 // AckedNames returns the names of the nodes that have acknowledged the command, sorted.
@@ -196,6 +192,7 @@ func (r *Record) read(ctx context.Context) error {
 	r.lockIndex = 0
 	r.lockHolder = ""
 	r.lastHolder = ""
+	r.missing = missingSet{}
 
 	var head Head
 	for _, pair := range pairs {
@@ -214,6 +211,8 @@ func (r *Record) read(ctx context.Context) error {
 			}
 		case stopKey:
 			r.StoppedBy = parseStopMark(pair.Value)
+		case missingKey:
+			r.missing = parseMissingSet(pair)
 		default:
 			r.addNode(name, pair)
 		}
@@ -243,7 +242,6 @@ func (r *Record) addNode(key string, pair *api.KVPair) {
 	r.Acked[KeyOf(string(name))] = Node{
 		Name:    string(name),
 		Outcome: nodes.ParseOutcome(pair.Value),
-		Index:   pair.CreateIndex,
 	}
 }
 

@@ -67,10 +67,7 @@ func (r *Record) RequestStop(ctx context.Context) error {
 
 // markStopped adds the stop mark to the record, unless that has been replaced since it was read.
 func (r *Record) markStopped(ctx context.Context) error {
-	_, err := r.store.transact(ctx, "stop the ID",
-		r.writeStopMark(),
-		&api.KVTxnOp{Verb: api.KVCheckIndex, Key: r.store.key(headKey), Index: r.headIndex},
-	)
+	_, err := r.store.transact(ctx, "stop the ID", r.writeStopMark(), r.checkHead())
 	return err
 }
 

@@ -82,6 +82,9 @@ func (s store) get(ctx context.Context, name string) (*api.KVPair, error) {
 }
 
 // list returns the keys in any folder, cut off after the separator if that is not empty.
+//
+// The read is consistent. A new leader may answer other reads before it has applied its log, and
+// a checkpoint would then delete acks that it has not seen.
 func (s store) list(ctx context.Context, folder, separator string, retryFor time.Duration) ([]string, error) {
 	op := consul.Operation{
 		Action:     "list keys under " + folder,
@@ -91,7 +94,10 @@ func (s store) list(ctx context.Context, folder, separator string, retryFor time
 
 	var names []string
 	err := s.client.Do(ctx, op, func(ctx context.Context) error {
-		found, meta, err := s.client.API.KV().Keys(folder, separator, s.client.Query(ctx))
+		query := s.client.Query(ctx)
+		query.RequireConsistent = true
+
+		found, meta, err := s.client.API.KV().Keys(folder, separator, query)
 		if err != nil {
 			return err
 		}

@@ -22,120 +22,92 @@ func (s Size) String() string {
 // of returns the size as a number of nodes, out of total. A percentage is rounded up.
 func (s Size) of(total int) int {
 	if s.Percent {
-		return (total*s.N + 99) / 100
+		return max(1, (total*s.N+99)/100)
 	}
 	return s.N
 }
 
-// assignBatches returns the batch of each of total nodes, counted from 0. The last size
-// repeats. Without sizes there is one batch.
-func assignBatches(sizes []Size, total int) []int {
-	batches := make([]int, 0, total)
-	for batch := 0; len(batches) < total; batch++ {
-		size := total - len(batches)
-		if len(sizes) > 0 {
-			size = min(size, sizes[min(batch, len(sizes)-1)].of(total))
+// batchSize returns the size of the next batch, out of total nodes. Each size is used until that
+// many more nodes have succeeded, and the last one from then on. So only successes make batches
+// grow, and a repeated call makes the same batches as the first. Without sizes, there is one
+// batch.
+func batchSize(sizes []Size, total, successes int) int {
+	size := total
+	for _, next := range sizes {
+		size = next.of(total)
+		if successes < size {
+			break
 		}
-		batches = append(batches, slices.Repeat([]int{batch}, size)...)
+		successes -= size
+	}
+	return size
+}
+
+// SplitIntoBatches returns the batches of a run in which the command succeeds on every node.
+func SplitIntoBatches(sizes []Size, names []string) [][]string {
+	var batches [][]string
+	for done := 0; done < len(names); {
+		end := min(done+batchSize(sizes, len(names), done), len(names))
+		batches = append(batches, names[done:end:end])
+		done = end
 	}
 	return batches
 }
 
-// firstWaiting returns the first node in the phase Waiting, or nil.
-func (s *Set) firstWaiting() *Node {
+// isBatched reports whether nodes have to be admitted to a batch before they get the job.
+func (s *Set) isBatched() bool {
+	return s.Config.Batches != nil || s.Config.Gated
+}
+
+// mayGetOffer reports whether a node waits for the job, and not for a later batch.
+func (s *Set) mayGetOffer(n *Node) bool {
+	return n.Phase == Waiting && (n.admitted || !s.isBatched())
+}
+
+// nextBatch returns the names of the batch that is due. It returns nil if no node waits, or if
+// the last batch has not ended.
+func (s *Set) nextBatch() []string {
+	if !s.isBatched() || s.numInFlight() > 0 || slices.ContainsFunc(s.nodes, s.mayGetOffer) {
+		return nil
+	}
+
+	// Success on other nodes, such as those for staging, does not replace a canary.
+	successes := 0
 	for _, n := range s.nodes {
-		if n.Phase == Waiting {
-			return n
+		if n.Phase == Exited && n.ExitCode == 0 && !n.outsider {
+			successes++
 		}
 	}
-	return nil
-}
 
-// nextBatch returns the batch that is due to start. It returns -1 if there is none, or
-// if a node of an earlier batch has not ended.
-func (s *Set) nextBatch() int {
-	if s.numInFlight() > 0 {
-		return -1
-	}
-
-	n := s.firstWaiting()
-	if n == nil || n.Batch < s.batchesStarted {
-		return -1
-	}
-	return n.Batch
-}
-
-// lastBatchFailed reports whether the last batch that was started has failed, which
-// halts the run. If all nodes of a batch have gone down, the batch before it counts.
-// If there is none, only a gate can let the next batch pass.
-func (s *Set) lastBatchFailed() bool {
-	if s.batchesStarted == 0 {
-		return false
-	}
-
-	last := -1
-	for _, n := range s.nodes {
-		if n.Batch < s.batchesStarted && n.Phase != Down {
-			last = max(last, n.Batch)
-		}
-	}
-	if last < 0 && s.Config.Gated {
-		return false
-	}
-	return s.batchFailed(last)
-}
-
-// batchFailed reports whether no node of a batch has succeeded. MaxFailures replaces
-// this rule, so no batch fails if it is set.
-func (s *Set) batchFailed(batch int) bool {
-	succeeded := func(n *Node) bool {
-		return n.Batch == batch && n.Phase == Exited && n.ExitCode == 0
-	}
-	return s.Config.MaxFailures == 0 && !slices.ContainsFunc(s.nodes, succeeded)
+	waiting := s.namesOf(func(n *Node) bool { return n.Phase == Waiting })
+	size := batchSize(s.Config.Batches, s.numAlive, successes)
+	return waiting[:min(size, len(waiting))]
 }
 
 // BatchAtGate returns the names of the next batch's nodes if that batch is waiting for
 // the gate, and nil otherwise.
 func (s *Set) BatchAtGate() []string {
-	if !s.Config.Gated || s.killing || s.reachedMaxFailures() {
+	if !s.Config.Gated || s.killing || s.haltReason() != NotHalted {
 		return nil
 	}
-
-	batch := s.nextBatch()
-	if batch < 0 {
-		return nil
-	}
-	return s.namesOf(func(n *Node) bool { return n.Phase == Waiting && n.Batch == batch })
+	return s.nextBatch()
 }
 
-// PassGate records that the gate has approved the batch that BatchAtGate returned.
-func (s *Set) PassGate(names []string) {
-	s.batchesStarted = s.byName[names[0]].Batch + 1
+// AdmitBatch lets the named nodes get the job, as far as the limits allow. The run calls it when
+// the gate has approved the batch that BatchAtGate returned.
+func (s *Set) AdmitBatch(names []string) {
+	for _, name := range names {
+		s.byName[name].admitted = true
+	}
+	s.mustReportBatch = s.Config.Batches != nil
 }
 
-// EarlierBatches returns the nodes of the batches that have started, and the nodes that
-// acknowledged the job of an earlier call.
-func (s *Set) EarlierBatches() []*Node {
-	var earlier []*Node
-	for _, n := range s.nodes {
-		if n.Batch >= 0 && (n.Batch < s.batchesStarted || n.hasAcked()) {
-			earlier = append(earlier, n)
-		}
+// reportBatch reports the batch that was admitted last, once. That waits until its first nodes get
+// the job, because a limit may halt the run between the gate and the offer.
+func (s *Set) reportBatch() {
+	if !s.mustReportBatch {
+		return
 	}
-	return earlier
-}
-
-// restoreBatches marks the batches as started in which an earlier call has reached a
-// node. With a gate, each call needs its own approval for the nodes that still wait.
-func (s *Set) restoreBatches() {
-	limit := len(s.nodes)
-	if n := s.firstWaiting(); n != nil && s.Config.Gated {
-		limit = n.Batch
-	}
-
-	for _, n := range s.nodes {
-		if n.hasAcked() {
-			s.batchesStarted = max(s.batchesStarted, min(n.Batch+1, limit))
-		}
-	}
+	s.mustReportBatch = false
+	s.report(Report{Kind: BatchStarted, Batch: s.namesOf(s.mayGetOffer)})
 }

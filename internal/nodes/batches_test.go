@@ -5,16 +5,7 @@ import (
 	"testing"
 )
 
-// countPerBatch returns the number of nodes in each batch.
-func countPerBatch(batches []int) []int {
-	counts := make([]int, slices.Max(batches)+1)
-	for _, batch := range batches {
-		counts[batch]++
-	}
-	return counts
-}
-
-func TestAssignBatches(t *testing.T) {
+func TestSplitIntoBatches(t *testing.T) {
 	ramp := []Size{{N: 1}, {N: 10, Percent: true}, {N: 50, Percent: true}}
 
 	tests := []struct {
@@ -35,7 +26,10 @@ func TestAssignBatches(t *testing.T) {
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			got := countPerBatch(assignBatches(test.sizes, test.nodes))
+			var got []int
+			for _, batch := range SplitIntoBatches(test.sizes, make([]string, test.nodes)) {
+				got = append(got, len(batch))
+			}
 			if !slices.Equal(got, test.want) {
 				t.Errorf("nodes per batch = %v, want %v", got, test.want)
 			}

@@ -16,7 +16,7 @@ func (s *Set) Done(listedAt time.Time) bool {
 	}
 
 	knowsWhenToStop := s.known || s.Config.MinNodes > 0
-	needsNoMoreNodes := s.count[Exited] >= s.Config.MinNodes || s.halted
+	needsNoMoreNodes := s.count[Exited] >= s.Config.MinNodes || s.halted != NotHalted
 	if knowsWhenToStop && needsNoMoreNodes {
 		return true
 	}

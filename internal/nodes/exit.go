@@ -183,7 +183,7 @@ func (s *Set) applyNoTrace(n *Node, now time.Time) {
 		n.addReason(errNotStarted)
 		s.finish(n, runner.Trailer{Status: exitAgentFailed, Length: unknownLength}, now)
 
-	case s.killing && !n.launch.started:
+	case s.killing && !n.launch.started && n.replayed == nil:
 		// The kill has overtaken the job.
 		s.finish(n, runner.Trailer{Killed: true, Length: unknownLength}, now)
 
@@ -212,6 +212,10 @@ func (s *Set) finish(n *Node, trailer runner.Trailer, now time.Time) {
 	if n.replayed != nil {
 		n.kill.hasSurvivors = trailer.Survivors
 		trailer = n.replayed.trailer()
+
+		// A recorded success stays one if the node has none of its output any more. But a
+		// part of the output is an error, lest it be mistaken for all of it.
+		isIncomplete = isIncomplete && n.Output.Bytes > 0
 	}
 
 	if trailer.Killed {

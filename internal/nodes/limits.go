@@ -2,64 +2,154 @@ package nodes
 
 import "slices"
 
+// This file has the limits that keep further nodes from getting the job. They depend only on
+// counts of nodes, which an idempotent run restores from its record. So a repeated call stops
+// where the first one has, whichever nodes are in the catalog by then.
+
+// minSilentToHalt is how many nodes may be silent, while none has ever responded, before a run
+// with a failure limit halts. Without this, a rollout in batches of one would wait for the ack
+// timeout of every node of a cluster that has remote exec disabled.
+const minSilentToHalt = 10
+
+// A Halt says why a run has skipped nodes that would otherwise have got the job.
+type Halt int
+
+// The reasons to halt.
+const (
+	NotHalted        Halt = iota
+	HaltedByFailures      // MaxFailures is reached
+	HaltedBySilence       // no node has ever responded, and many were tried
+	HaltedByLost          // lost nodes hold all slots of Concurrency
+)
+
+// Halted reports why nodes were skipped, if that is an error.
+func (s *Set) Halted() Halt {
+	if s.ReachedMaxNodes() {
+		return NotHalted
+	}
+	return s.halted
+}
+
+// haltReason returns why no further node may get the job, apart from MaxNodes.
+func (s *Set) haltReason() Halt {
+	switch {
+	case s.reachedMaxFailures():
+		return HaltedByFailures
+	case s.nobodyResponds():
+		return HaltedBySilence
+	case s.Config.Concurrency > 0 && s.slotsOfLostNodes() >= s.Config.Concurrency:
+		return HaltedByLost
+	default:
+		return NotHalted
+	}
+}
+
+// NumFailures returns on how many nodes the command has failed, in all calls. A failure is a
+// non-zero exit status or a lost node. A node that is down or silent has not run the command,
+// so it is no failure.
+func (s *Set) NumFailures() int {
+	return s.numFailed + s.count[Lost] + len(s.untracked.failed)
+}
+
+func (s *Set) reachedMaxFailures() bool {
+	return s.Config.MaxFailures > 0 && s.NumFailures() >= s.Config.MaxFailures
+}
+
+// awaitsOutcomes reports whether MaxFailures would be reached if the nodes of earlier calls whose
+// outcomes are not known yet had all failed. No node may get the job until they have answered.
+func (s *Set) awaitsOutcomes() bool {
+	if s.Config.MaxFailures == 0 {
+		return false
+	}
+
+	unknown := 0
+	for _, n := range s.nodes {
+		if n.restored && n.isActive() && n.replayed == nil {
+			unknown++
+		}
+	}
+	return s.NumFailures()+unknown >= s.Config.MaxFailures
+}
+
+// nobodyResponds reports whether a run with a failure limit has tried enough nodes in vain. It
+// does not count silent nodes in a row: in a repeated call, all that are always silent are next.
+func (s *Set) nobodyResponds() bool {
+	if s.Config.MaxFailures == 0 || s.numStarted() > 0 {
+		return false
+	}
+	return s.count[NoResponse] >= max(minSilentToHalt, s.Config.MaxFailures)
+}
+
+// numStarted returns how many nodes have started the command in any call, or may have.
+func (s *Set) numStarted() int {
+	return s.NumAcked() + s.untracked.acked
+}
+
 // ReachedMaxNodes reports whether as many nodes have acknowledged the job as MaxNodes
 // allows. Nodes in doubt do not count yet.
 func (s *Set) ReachedMaxNodes() bool {
-	return s.Config.MaxNodes > 0 && s.NumAcked()-s.count[InDoubt] >= s.Config.MaxNodes
+	return s.Config.MaxNodes > 0 && s.numStarted()-s.count[InDoubt] >= s.Config.MaxNodes
 }
 
-// reachedMaxFailures reports whether so many nodes have failed that no further node
-// gets the job.
-func (s *Set) reachedMaxFailures() bool {
-	failures := s.numFailed + s.count[Lost]
-
-	// With MaxNodes, a silent node is not a failure: the next node takes its place.
-	if s.Config.MaxNodes == 0 {
-		failures += s.count[NoResponse]
+// slotsOfLostNodes returns how many slots of Concurrency are held by lost nodes, on which the
+// command may still be running. With a failure limit, they count towards that instead.
+func (s *Set) slotsOfLostNodes() int {
+	if s.Config.MaxFailures > 0 || s.count[Lost] == 0 {
+		return 0
 	}
-	return s.Config.MaxFailures > 0 && failures >= s.Config.MaxFailures
+
+	slots := 0
+	for _, n := range s.nodes {
+		if n.mayReportLater() {
+			slots++
+		}
+	}
+	return slots
 }
 
-// Halted reports whether nodes did not get the job because others had failed.
-func (s *Set) Halted() bool {
-	return s.halted && !s.ReachedMaxNodes()
+// mayReportLater reports whether the node is lost only because it is unreachable.
+func (n *Node) mayReportLater() bool {
+	return n.Phase == Lost && n.lostState() == stateUnreachable
 }
 
-// freeSlots returns how many more nodes Concurrency and MaxNodes allow an offer now.
+// freeSlots returns how many more nodes the limits allow an offer now.
 func (s *Set) freeSlots() int {
+	if s.awaitsOutcomes() {
+		return 0
+	}
+
 	slots := s.count[Waiting]
 	if s.Config.Concurrency > 0 {
-		slots = min(slots, s.Config.Concurrency-s.numInFlight())
+		slots = min(slots, s.Config.Concurrency-s.numInFlight()-s.slotsOfLostNodes())
 	}
 	if s.Config.MaxNodes > 0 {
-		slots = min(slots, s.Config.MaxNodes-s.count[Offered]-s.NumAcked())
+		slots = min(slots, s.Config.MaxNodes-s.count[Offered]-s.numStarted())
 	}
 	return max(slots, 0)
 }
 
-// Retryable reports whether a later call with the same ID could learn the outcome of
-// a lost node, or start the command on a node that has not run it. After too many
-// failures or a failed batch, a later call would start no command.
+// Missing returns the names of the nodes that should have run the command and have not: they
+// are down, silent or skipped. If MaxNodes is reached, no node is missing.
+func (s *Set) Missing() []string {
+	if s.ReachedMaxNodes() {
+		return nil
+	}
+	return s.namesOf(func(n *Node) bool {
+		return n.Phase == Down || n.Phase == NoResponse || n.Phase == Skipped
+	})
+}
+
+// Retryable reports whether a later call with the same ID could learn the outcome of a lost
+// node, or start the command on a node that has not run it.
 func (s *Set) Retryable() bool {
-	lastBatch := -1 // the last one in which a node has acknowledged the job
-	for _, n := range s.nodes {
-		if n.hasAcked() {
-			lastBatch = max(lastBatch, n.Batch)
-		}
+	hasMissing := s.Missing() != nil
+
+	// The outcome of an outsider matters only if it may let the rollout continue.
+	awaitsOutcome := func(n *Node) bool { return n.mayReportLater() && (!n.outsider || hasMissing) }
+	if slices.ContainsFunc(s.nodes, awaitsOutcome) {
+		return true
 	}
 
-	tooManyFailures := s.Config.MaxFailures > 0 && s.numFailed+s.count[Lost] >= s.Config.MaxFailures
-	lastBatchFailed := s.Config.Batches != nil && lastBatch >= 0 && s.batchFailed(lastBatch)
-	mayStartMore := !tooManyFailures && !lastBatchFailed
-
-	return slices.ContainsFunc(s.nodes, func(n *Node) bool {
-		switch n.Phase {
-		case Lost:
-			return n.lostState() == stateUnreachable
-		case NoResponse, Down:
-			return mayStartMore
-		default:
-			return false
-		}
-	})
+	hasAbsent := s.count[Down]+s.count[NoResponse] > 0
+	return hasAbsent && !s.reachedMaxFailures() && !s.ReachedMaxNodes()
 }

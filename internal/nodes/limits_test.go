@@ -36,7 +36,7 @@ func TestLimitsDecideWhichNodesGetTheJob(t *testing.T) {
 		wantFirst   string // the nodes that get the job at the start
 		steps       []step
 		wantSkipped int
-		wantHalted  bool
+		wantHalted  Halt
 	}{
 		{
 			name:      "no limit",
@@ -66,14 +66,25 @@ func TestLimitsDecideWhichNodesGetTheJob(t *testing.T) {
 			},
 		},
 		{
-			name:      "any outcome frees a slot",
+			name:      "silence and failure free a slot",
 			config:    Config{Concurrency: 1},
 			wantFirst: "c",
 			steps: []step{
-				{node: "c", does: exitsUnreadably, wantOffered: "a"},
-				{node: "a", staysSilent: true, wantOffered: "d"},
-				{node: "d", does: fails, wantOffered: "b"},
+				{node: "c", staysSilent: true, wantOffered: "a"},
+				{node: "a", does: fails, wantOffered: "d"},
 			},
+		},
+		{
+			name:      "a lost node keeps its slot",
+			config:    Config{Concurrency: 2},
+			wantFirst: "c a",
+			steps: []step{
+				{node: "c", does: exitsUnreadably},
+				{node: "a", does: succeeds, wantOffered: "d"},
+				{node: "d", does: exitsUnreadably},
+			},
+			wantSkipped: 1,
+			wantHalted:  HaltedByLost,
 		},
 		{
 			name:      "the first failure halts the run",
@@ -84,11 +95,11 @@ func TestLimitsDecideWhichNodesGetTheJob(t *testing.T) {
 				{node: "a", does: fails},
 			},
 			wantSkipped: 2,
-			wantHalted:  true,
+			wantHalted:  HaltedByFailures,
 		},
 		{
-			name:      "each kind of failure counts",
-			config:    Config{Concurrency: 1, MaxFailures: 3},
+			name:      "lost and failed nodes count, silent ones do not",
+			config:    Config{Concurrency: 1, MaxFailures: 2},
 			wantFirst: "c",
 			steps: []step{
 				{node: "c", does: exitsUnreadably, wantOffered: "a"},
@@ -96,7 +107,7 @@ func TestLimitsDecideWhichNodesGetTheJob(t *testing.T) {
 				{node: "d", does: fails},
 			},
 			wantSkipped: 1,
-			wantHalted:  true,
+			wantHalted:  HaltedByFailures,
 		},
 		{
 			name:        "a node that is down is not a failure",
@@ -105,7 +116,7 @@ func TestLimitsDecideWhichNodesGetTheJob(t *testing.T) {
 			wantFirst:   "c",
 			steps:       []step{{node: "c", does: fails}},
 			wantSkipped: 3,
-			wantHalted:  true,
+			wantHalted:  HaltedByFailures,
 		},
 		{
 			name:        "MaxNodes skips the other nodes",
@@ -149,15 +160,17 @@ func TestLimitsDecideWhichNodesGetTheJob(t *testing.T) {
 			},
 		},
 		{
-			name:        "a batch without a success halts the run",
-			config:      Config{Batches: ramp},
-			wantFirst:   "c",
-			steps:       []step{{node: "c", staysSilent: true}},
-			wantSkipped: 3,
-			wantHalted:  true,
+			name:      "only a success makes batches grow",
+			config:    Config{Batches: ramp, MaxFailures: 2},
+			wantFirst: "c",
+			steps: []step{
+				{node: "c", staysSilent: true, wantOffered: "a"},
+				{node: "a", does: fails, wantOffered: "d"},
+				{node: "d", does: succeeds, wantOffered: "b"},
+			},
 		},
 		{
-			name:      "MaxFailures replaces the rule for batches",
+			name:      "MaxFailures halts a run within a batch",
 			config:    Config{Batches: ramp, MaxFailures: 2, Concurrency: 1},
 			wantFirst: "c",
 			steps: []step{
@@ -166,7 +179,7 @@ func TestLimitsDecideWhichNodesGetTheJob(t *testing.T) {
 				{node: "d", does: fails},
 			},
 			wantSkipped: 1,
-			wantHalted:  true,
+			wantHalted:  HaltedByFailures,
 		},
 	}
 	for _, test := range tests {

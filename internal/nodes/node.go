@@ -10,7 +10,6 @@ import (
 type Node struct {
 	Name     string
 	Phase    Phase
-	Batch    int       // counted from 0; -1 if the node was down from the start
 	ExitCode int       // -1 until the command has exited
 	TimedOut bool      // the command exceeded its time limit
 	Reason   error     // what went wrong besides the exit code, or nil
@@ -19,6 +18,9 @@ type Node struct {
 	Output   Output
 
 	expected    bool     // the node was passed to Expect
+	admitted    bool     // its batch has begun, or the gate has approved it
+	restored    bool     // the record of the ID says that it has acknowledged the job
+	outsider    bool     // it counts for the limits, but is not reported; see History
 	endReported bool     // an Ended report has been queued
 	replayed    *Outcome // the final outcome that an earlier call reported, or nil
 

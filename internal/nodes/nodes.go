@@ -47,7 +47,7 @@ type Config struct {
 	MaxFailures int // after this many failures, no further node gets the job
 
 	Batches []Size // a batch gets the job once all nodes of the previous one have ended
-	Gated   bool   // each batch also waits for PassGate
+	Gated   bool   // each batch also waits for the gate; see BatchAtGate
 
 	// Date returns the wall-clock time, for Node.AckedAt and Node.EndedAt. All other
 	// times come from the run's clock, which stands still while Consul is slow.
@@ -82,9 +82,11 @@ type Set struct {
 	// before the first event.
 	lastActivity time.Time
 
-	batchesStarted int  // how many batches may get the job
-	numFailed      int  // nodes on which the command exited with a non-zero status
-	halted         bool // nodes were skipped because others had failed
+	numAlive        int  // nodes that were alive at the start; the base of percentages
+	numFailed       int  // nodes on which the command exited with a non-zero status
+	halted          Halt // why nodes were skipped
+	mustReportBatch bool // see reportBatch
+	untracked       untracked
 
 	aborted bool // Abort was called
 	killing bool // StartKilling was called
@@ -111,10 +113,9 @@ func (s *Set) Expect(names []string, listed bool) {
 	s.known = true
 	s.lookup.allListed = listed
 
-	for i, batch := range assignBatches(s.Config.Batches, len(names)) {
-		n := s.add(names[i])
-		n.expected = true
-		n.Batch = batch
+	s.numAlive = len(names)
+	for _, name := range names {
+		s.add(name).expected = true
 	}
 
 	// This needs a second pass, because a name may collide with a later one.
@@ -131,7 +132,6 @@ func (s *Set) MarkDown(name string, reason error) {
 	n := s.byName[name]
 	if n == nil {
 		n = s.add(name)
-		n.Batch = -1
 	}
 
 	if !s.move(n, Down) {
@@ -163,6 +163,11 @@ func (s *Set) add(name string) *Node {
 // modify the slice.
 func (s *Set) All() []*Node {
 	return s.nodes
+}
+
+// Members returns the nodes of the call's result: all but the outsiders. See [History].
+func (s *Set) Members() []*Node {
+	return slices.DeleteFunc(slices.Clone(s.nodes), func(n *Node) bool { return n.outsider })
 }
 
 // Node returns the node with the given name, or nil.

@@ -210,7 +210,7 @@ func (s *Set) willReoffer(n *Node) bool {
 
 // mayOfferAgain reports whether the run still sends retries and re-offers.
 func (s *Set) mayOfferAgain() bool {
-	return !s.aborted && !s.reachedMaxFailures()
+	return !s.aborted && s.haltReason() == NotHalted
 }
 
 // countOverdue returns the number of nodes with an offer that have been silent for at

@@ -72,6 +72,15 @@ func (o Outcome) IsFinal() bool {
 	}
 }
 
+// Replaces reports whether the record should have this outcome in place of an earlier one. A final
+// outcome stays, except that the command of an abandoned node can still be killed.
+func (o Outcome) Replaces(earlier Outcome) bool {
+	if o.State == earlier.State {
+		return false
+	}
+	return !earlier.IsFinal() || (earlier.State == stateAbandoned && o.IsFinal())
+}
+
 // trailer returns the outcome's status in the form in which a node reports it.
 func (o Outcome) trailer() runner.Trailer {
 	return runner.Trailer{

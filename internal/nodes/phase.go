@@ -25,7 +25,7 @@ const (
 //
 // A node can run the command without an offer from this run: an earlier call with the
 // same ID may have offered it the job, or another program may have sent the event. A
-// node leaves Lost only so that its command can be killed.
+// node leaves Lost only so that its command can be killed. See also reopen.
 var transitions = [numPhases][]Phase{
 	Waiting:    {Offered, InDoubt, Running, Lost, NoResponse, Skipped, Down},
 	Offered:    {Waiting, Running, InDoubt, NoResponse, Lost, Skipped},
@@ -36,7 +36,7 @@ var transitions = [numPhases][]Phase{
 	NoResponse: {Down},
 }
 
-// move changes a node's phase, and is the only function that does. If the transition
+// move changes a node's phase; only reopen does so too. If the transition
 // is not allowed, it changes nothing and returns false.
 func (s *Set) move(n *Node, to Phase) bool {
 	if !slices.Contains(transitions[n.Phase], to) {
@@ -46,10 +46,14 @@ func (s *Set) move(n *Node, to Phase) bool {
 		return false
 	}
 
+	s.setPhase(n, to)
+	return true
+}
+
+func (s *Set) setPhase(n *Node, to Phase) {
 	s.count[n.Phase]--
 	s.count[to]++
 	n.Phase = to
-	return true
 }
 
 // isActive reports whether the node has the job, or may have it, and has not ended.

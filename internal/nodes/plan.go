@@ -201,30 +201,31 @@ func (s *Set) planOffers(p *Plan) {
 		return
 	}
 
-	halt := s.reachedMaxFailures()
-	if batch := s.nextBatch(); batch >= 0 && !s.killing {
-		// The last batch has to be judged before the next one takes its place.
-		halt = halt || s.lastBatchFailed()
-		if !halt && !s.Config.Gated {
-			s.batchesStarted = batch + 1
-		}
-	}
-
-	if halt || s.killing || s.ReachedMaxNodes() {
+	halt := s.haltReason()
+	if halt != NotHalted || s.killing || s.ReachedMaxNodes() {
 		for _, n := range s.nodes {
 			if n.Phase == Waiting || n.hasQueuedOffer() {
 				s.move(n, Skipped)
-				s.halted = s.halted || halt
+				s.halted = halt
 			}
 		}
 		return
 	}
 
+	if !s.Config.Gated {
+		if batch := s.nextBatch(); batch != nil {
+			s.AdmitBatch(batch)
+		}
+	}
+
 	slots := s.freeSlots()
 	for _, n := range s.nodes {
-		if n.Phase == Waiting && n.Batch < s.batchesStarted && len(p.Offer) < slots {
+		if s.mayGetOffer(n) && len(p.Offer) < slots {
 			p.Offer = append(p.Offer, n.Name)
 		}
+	}
+	if p.Offer != nil {
+		s.reportBatch()
 	}
 }
 

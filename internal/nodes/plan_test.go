@@ -6,7 +6,7 @@ import (
 )
 
 func TestLostNodeFreesItsSlotInTheSamePlan(t *testing.T) {
-	r := newRun(t, Config{Concurrency: 1}, "a", "b")
+	r := newRun(t, Config{Concurrency: 1, MaxFailures: 2}, "a", "b")
 	r.reconcile()
 	r.ack("a")
 

@@ -181,7 +181,7 @@ func (r *randomRun) reconcileUnreliably() {
 	plan := r.Plan(r.now)
 	r.checkInvariants()
 	if batch := r.BatchAtGate(); batch != nil {
-		r.PassGate(batch)
+		r.AdmitBatch(batch)
 	}
 
 	for dispatch, names := range plan.Fence {
@@ -285,13 +285,14 @@ func (r *randomRun) checkNode(n *Node) {
 }
 
 func (r *randomRun) checkLimits() {
-	for i, n := range r.nodes[1:] {
-		previous := r.nodes[i]
+	for _, n := range r.nodes {
 		isInFlight := n.Phase == Offered || n.Phase == InDoubt || n.Phase == Running
-		if isInFlight && previous.Batch < n.Batch && previous.Phase <= Running {
-			r.t.Errorf("%s is %s while %s of an earlier batch is %s",
-				n.Name, phaseNames[n.Phase], previous.Name, phaseNames[previous.Phase])
+		if isInFlight && r.isBatched() && !n.admitted {
+			r.t.Errorf("%s is %s, but its batch has not begun", n.Name, phaseNames[n.Phase])
 		}
+	}
+	if batch := r.nextBatch(); len(batch) > 0 && r.numInFlight() > 0 {
+		r.t.Errorf("the batch %q is due while %d nodes have the job", batch, r.numInFlight())
 	}
 
 	inFlight := r.Count(Offered) + r.Count(InDoubt) + r.Count(Running)

@@ -1,10 +1,11 @@
 package nodes
 
-// A Report is something that has happened to a node.
+// A Report is something that has happened to a node, or the beginning of a batch.
 type Report struct {
 	Kind   ReportKind
-	Node   *Node  // in its current state, which may be newer than the report
-	Output []byte // set for Printed
+	Node   *Node    // in its current state, which may be newer than the report
+	Output []byte   // set for Printed
+	Batch  []string // the nodes of BatchStarted, which has no Node
 }
 
 // A ReportKind says what has happened to a node.
@@ -12,10 +13,11 @@ type ReportKind int
 
 // The kinds of reports.
 const (
-	Acked     ReportKind = iota // the node has acknowledged the job
-	Heartbeat                   // the command is running but has printed nothing
-	Printed                     // output has arrived
-	Ended                       // the command has exited, or the run gave up on the node
+	Acked        ReportKind = iota // the node has acknowledged the job
+	Heartbeat                      // the command is running but has printed nothing
+	Printed                        // output has arrived
+	Ended                          // the command has exited, or the run gave up on the node
+	BatchStarted                   // the first nodes of a batch get the job
 )
 
 // Reports is an iterator over the reports that have not been yielded yet, oldest
@@ -35,6 +37,9 @@ func (s *Set) Reports(yield func(Report) bool) {
 
 // report queues a report. For the kind Ended, use reportEnded.
 func (s *Set) report(r Report) {
+	if r.Node != nil && r.Node.outsider {
+		return
+	}
 	s.reports = append(s.reports, r)
 }
 

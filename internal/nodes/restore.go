@@ -2,6 +2,8 @@ package nodes
 
 import (
 	"errors"
+	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -14,30 +16,117 @@ const maxReplayAttempts = 2
 
 var errAckedEarlier = errors.New("it acknowledged the job of an earlier call")
 
-// Restore updates the set from the record of an idempotent run. recorded returns a node's
-// outcome, and whether the node has acknowledged the job. The nodes in down cannot be
-// queried.
+// A History is what the record of an idempotent run says about the nodes that have acknowledged
+// the job, in any call.
+type History struct {
+	// Members has the nodes that belong in this call's result, by their names in the set.
+	Members map[string]Outcome
+
+	// Outsiders has the other nodes, which the caller has not named. They count for MaxFailures
+	// and MaxNodes, but are not reported.
+	Outsiders map[string]Outcome
+
+	// Unreachable has the nodes of either kind that cannot be queried.
+	Unreachable map[string]bool
+}
+
+// untracked sums up the outsiders that are not in the set, because nothing more has to be
+// learned about them.
+type untracked struct {
+	acked  int
+	failed []string
+}
+
+// Restore updates the set from the record of an idempotent run, and adds the nodes that it lacks.
 //
 // A node that has acknowledged the job is queried, for its output if its outcome is
 // already final. The record lists every ack, so other nodes in doubt are Waiting again.
-func (s *Set) Restore(recorded func(name string) (Outcome, bool), down map[string]bool, now time.Time) {
+func (s *Set) Restore(history History, now time.Time) {
+	s.addRecorded(history)
+
 	for _, n := range s.nodes {
-		outcome, acked := recorded(n.Name)
+		outcome, acked := history.Members[n.Name]
+		if n.outsider {
+			outcome, acked = history.Outsiders[n.Name]
+		}
 		if !acked {
 			s.clearDoubt(n)
 			continue
 		}
 
+		s.reopen(n, outcome)
 		if n.Phase == Waiting || n.Phase == InDoubt {
 			s.markRunning(n, now) // this clears any suspicion, so it comes first
 			n.liveness.suspicion = errAckedEarlier
+			n.restored = true
 		}
 		if n.Phase == Running {
-			s.restoreOutcome(n, outcome, down[n.Name], now)
+			s.restoreOutcome(n, outcome, history.Unreachable[n.Name], now)
+		}
+	}
+}
+
+// addRecorded adds the members that the set lacks, and counts the outsiders anew. An outsider is
+// added only if its outcome is still open and the failure limit depends on it.
+func (s *Set) addRecorded(history History) {
+	for _, name := range slices.Sorted(maps.Keys(history.Members)) {
+		if s.byName[name] == nil {
+			s.add(name).expected = true
 		}
 	}
 
-	s.restoreBatches()
+	s.untracked = untracked{}
+	for _, name := range slices.Sorted(maps.Keys(history.Outsiders)) {
+		if s.byName[name] != nil {
+			continue
+		}
+
+		outcome := history.Outsiders[name]
+		if s.NeedsOutcome(outcome) {
+			n := s.add(name)
+			n.expected = true
+			n.outsider = true
+			continue
+		}
+
+		s.untracked.acked++
+		if outcome.State != stateExited || outcome.ExitCode != 0 {
+			s.untracked.failed = append(s.untracked.failed, name)
+		}
+	}
+}
+
+// NeedsOutcome reports whether Restore queries an outsider with this recorded outcome.
+func (s *Set) NeedsOutcome(outcome Outcome) bool {
+	return s.known && s.Config.MaxFailures > 0 && !outcome.IsFinal()
+}
+
+// FailedOutsiders returns the sorted names of the outsiders that count as failures.
+func (s *Set) FailedOutsiders() []string {
+	names := s.namesOf(func(n *Node) bool {
+		return n.outsider && (n.Phase == Lost || (n.Phase == Exited && n.ExitCode != 0))
+	})
+	names = append(names, s.untracked.failed...)
+	slices.Sort(names)
+	return names
+}
+
+// reopen has a node wait again if the record knows more about it than this call. While this call
+// did not hold the lock, another may have started the command there, or learned its outcome.
+func (s *Set) reopen(n *Node, recorded Outcome) {
+	hasNotRun := n.Phase == Down || n.Phase == NoResponse || n.Phase == Skipped
+	hasAnswered := n.mayReportLater() && recorded.IsFinal()
+	if !hasNotRun && !hasAnswered {
+		return
+	}
+
+	s.setPhase(n, Waiting)
+	n.expected = true
+	n.query = query{}
+
+	// If the caller has not heard of the node's end yet, it never should.
+	s.reports = slices.DeleteFunc(s.reports, func(r Report) bool { return r.Node == n && r.Kind == Ended })
+	n.endReported = false
 }
 
 // clearDoubt records that a node has not acknowledged the job. If it was InDoubt, it waits

@@ -15,21 +15,16 @@ func (r *fakeRun) restore(record map[string]Outcome, down ...string) {
 		isDown[name] = true
 	}
 
-	recorded := func(name string) (Outcome, bool) {
-		outcome, acked := record[name]
-		return outcome, acked
-	}
-	r.Restore(recorded, isDown, r.now)
+	r.Restore(History{Members: record, Unreachable: isDown}, r.now)
 }
 
 func TestRecordedOutcomeCountsIfNodeCannotBeQueried(t *testing.T) {
-	r := newRun(t, Config{QueryFor: time.Minute, Concurrency: 1}, "long", "killed", "lost", "runs", "new")
+	r := newRun(t, Config{QueryFor: time.Minute, Concurrency: 2}, "long", "killed", "lost", "runs", "new")
 	record := map[string]Outcome{
-		"long":         {State: stateExited, ExitCode: 3, Reason: errSurvivors.Error()},
-		"killed":       {State: stateKilled},
-		"lost":         {State: stateUnreachable},
-		"runs":         {},
-		"not-selected": {State: stateForgotten},
+		"long":   {State: stateExited, ExitCode: 3, Reason: errSurvivors.Error()},
+		"killed": {State: stateKilled},
+		"lost":   {State: stateUnreachable},
+		"runs":   {},
 	}
 	r.restore(record, "killed", "lost", "runs")
 	r.reconcile()

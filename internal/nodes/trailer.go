@@ -88,17 +88,19 @@ func (f *trailerFilter) trailer() (before []byte, _ *runner.Trailer) {
 	return f.held[:i], &trailer
 }
 
-// flush ends the stream, and returns the held bytes without the trailer. If the runner
-// sends standard error separately, they are split into output and standard error. Without
-// a trailer, both may be incomplete.
+// flush ends the stream, and returns the held bytes without the trailer. They are split
+// into output and standard error, whether or not this call has asked for that: an earlier
+// call with the same ID may have. Without a trailer, both may be incomplete.
+//
+// separateStderr says where the runner's reason for not starting the command belongs.
 func (f *trailerFilter) flush(separateStderr bool) (output, stderr []byte) {
 	text, trailer := f.trailer()
 	f.held = nil // on every path, because closeStreams flushes the stream once more
 
-	if !separateStderr {
+	if f.mark == nil {
 		return text, nil
 	}
-	if trailer != nil && trailer.StartFailed {
+	if trailer != nil && trailer.StartFailed && separateStderr {
 		return nil, text
 	}
 

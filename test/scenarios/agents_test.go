@@ -93,7 +93,7 @@ func TestAckTimeoutEndsTheWaitForASilentNode(t *testing.T) {
 			nodes:       silent,
 			options:     options{consulexec.WithAckTimeout(3 * time.Second)},
 			wantStates:  "a: no response",
-			wantErr:     "a: no response (it is a Consul server",
+			wantErr:     "a: no response (it is the only node, and remote exec is off by default",
 			minDuration: 3 * time.Second,
 			maxDuration: 4 * time.Second,
 		},

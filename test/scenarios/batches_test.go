@@ -56,7 +56,7 @@ func TestMaxFailuresSkipsTheRemainingNodes(t *testing.T) {
 		{
 			name:       "a node that is down at the start does not count",
 			nodes:      []nodeSpec{node("a", succeeds), node("down", succeeds, down)},
-			options:    options{consulexec.WithNodes("down", "a"), consulexec.WithMaxFailures(1)},
+			options:    options{consulexec.WithNodes("down", "a"), oneAtATime, consulexec.WithMaxFailures(1)},
 			wantStates: "a: exit 0, down: no response",
 			wantErr:    "1 of 2 nodes is down",
 		},
@@ -133,7 +133,6 @@ func TestFailedCanarySkipsLaterBatches(t *testing.T) {
 		node      nodeSpec
 	}{
 		{wantState: "exit 1", node: node("a", fails)},
-		{wantState: "no response", node: node("a", succeeds, execDisabled)},
 		{wantState: "lost", node: node("a", testutil.Dies(time.Second))},
 	}
 	canaryFirst := options{exceptServer, consulexec.WithBatches("1", "100%")}
@@ -146,7 +145,7 @@ func TestFailedCanarySkipsLaterBatches(t *testing.T) {
 				nodes:       []nodeSpec{node("server", succeeds), canary.node, node("b", succeeds)},
 				options:     slices.Concat(variant.options, canaryFirst),
 				wantStates:  "a: " + canary.wantState + ", b: skipped",
-				wantErr:     "all nodes of a batch had failed",
+				wantErr:     "stopped at the first failure",
 				maxDuration: 3 * time.Minute,
 			})
 		}

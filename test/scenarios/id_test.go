@@ -274,11 +274,16 @@ func TestRepeatedCallCountsEarlierFailures(t *testing.T) {
 				node("c", succeeds),
 			},
 			calls: []idCall{
-				{options: options{batchesOfOne, exceptServer}, wantStates: "a: lost, b: skipped, c: skipped"},
 				{
-					options:      options{batchesOfOne, exceptServer},
-					wantStates:   "a: lost, b: skipped, c: skipped",
-					wantReplayed: true,
+					options:       options{batchesOfOne, exceptServer},
+					wantStates:    "a: lost, b: skipped, c: skipped",
+					wantRetryable: true, // a may come back and report a success
+				},
+				{
+					options:       options{batchesOfOne, exceptServer},
+					wantStates:    "a: lost, b: skipped, c: skipped",
+					wantRetryable: true,
+					wantReplayed:  true,
 				},
 			},
 		},

@@ -155,16 +155,17 @@ func (g *generator) options() options {
 	opts := options{
 		consulexec.WithRecovery(recovery),
 		consulexec.WithAckTimeout(ackTimeout),
-		consulexec.WithMaxFailures(maxFailures),
 		consulexec.WithHeartbeat(200*time.Millisecond + g.upTo(3*time.Second)),
 	}
 	if g.scenario.hasID {
-		opts = append(opts, withID)
+		opts = append(opts, withID, consulexec.WithMaxFailures(maxFailures))
 	}
 
+	// WithMaxFailures is refused without an ID or batches.
+	limit := consulexec.WithMaxFailures(maxFailures)
 	extras := []options{
-		{consulexec.WithBatches("1", "2")},
-		{consulexec.WithBatches("3"), consulexec.WithConcurrency(2)},
+		{consulexec.WithBatches("1", "2"), limit},
+		{consulexec.WithBatches("3"), consulexec.WithConcurrency(2), limit},
 		{consulexec.WithMaxOutput(g.rand.Int64N(10000))},
 		{consulexec.WithMinNodes(2)},
 	}

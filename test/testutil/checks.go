@@ -59,6 +59,7 @@ func (r *Recorder) CheckCalls(result *consulexec.Result) {
 	}
 
 	previous := make(map[string]string) // the kind of each node's latest call
+	hasSubmitted := false
 	for i, call := range r.Calls {
 		kind, rest, _ := strings.Cut(call, " ")
 		node, _, _ := strings.Cut(rest, " ")
@@ -66,30 +67,40 @@ func (r *Recorder) CheckCalls(result *consulexec.Result) {
 		var inOrder bool
 		switch kind {
 		case "submit":
-			inOrder = i == 0
+			inOrder = !hasSubmitted
+			hasSubmitted = true
+		case "batch":
+			inOrder = true
 		case "done", "error":
 			inOrder = i == len(r.Calls)-1
 		default:
-			inOrder = mayFollow(previous[node], kind, result.Done)
+			inOrder = mayFollow(previous[node], kind, !result.Done || wasReplayed(result, node))
 			previous[node] = kind
 		}
 		if !inOrder {
 			r.tb.Errorf("callback %q is out of order in %q", call, r.Calls)
 		}
 
-		// Even if no event goes out, a run may fail and report nodes that are down.
+		// Before any event goes out, a run may fail, and report nodes that are down.
 		needsSubmit := kind != "error" && kind != "no-response"
-		if needsSubmit && r.Calls[0] != "submit" {
-			r.tb.Errorf("callback %q comes without \"submit\" as the first in %q", call, r.Calls)
+		if needsSubmit && !hasSubmitted {
+			r.tb.Errorf("callback %q comes before \"submit\" in %q", call, r.Calls)
 		}
 	}
 }
 
+// wasReplayed reports whether another call has reported the outcome of a node.
+func wasReplayed(result *consulexec.Result, node string) bool {
+	n, _ := result.Node(node)
+	return n.Replayed
+}
+
 // mayFollow reports whether a node may have a call of this kind after one of the kind
-// previous, which is empty for its first call. done is Result.Done.
-func mayFollow(previous, kind string, done bool) bool {
-	// A run that kills its commands may reach a lost node after all.
-	reachedAgain := previous == "lost" && !done
+// previous, which is empty for its first call.
+func mayFollow(previous, kind string, mayReachAgain bool) bool {
+	// A lost node may be reached after all: by a run that kills its commands, or by another
+	// call with the ID while this one waits at a gate.
+	reachedAgain := previous == "lost" && mayReachAgain
 	running := previous == "ack" || previous == "output" || reachedAgain
 
 	switch kind {

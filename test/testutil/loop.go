@@ -83,7 +83,8 @@ func (r *Recorder) checkEventFields(event consulexec.Event) {
 	r.tb.Helper()
 	call := EventCall(event)
 
-	if event.Type != consulexec.EventTargets && event.Nodes != nil {
+	mayHaveNodes := event.Type == consulexec.EventTargets || event.Type == consulexec.EventBatch
+	if !mayHaveNodes && event.Nodes != nil {
 		r.tb.Errorf("event %q has the nodes %q, want nil", call, event.Nodes)
 	}
 	if (event.Type == consulexec.EventOutput) != (event.Output != nil) {

@@ -24,7 +24,8 @@ const maxChunkSize = 4096
 // promise that holds for all runs:
 //
 //   - All callbacks come on one goroutine, and none comes after the end.
-//   - OnSubmit is the first callback, and OnDone or OnError the last.
+//   - OnSubmit precedes all callbacks but those for nodes that are down, and OnDone or
+//     OnError is the last.
 //   - Each node has its ack, then its output, then its exit or its loss.
 //   - The Result agrees with the callbacks, and survives JSON.
 //   - No session or key of the run is left in Consul.
@@ -40,7 +41,7 @@ type Recorder struct {
 	// added to Calls.
 	Hook func(call string)
 
-	// Calls has the callbacks so far, spelled as "submit", "ack a", "output a",
+	// Calls has the callbacks so far, spelled as "submit", "batch", "ack a", "output a",
 	// "exit a 0", "no-response a", "lost a", "done" and "error".
 	Calls []string
 
@@ -98,6 +99,7 @@ func (r *Recorder) New(command string, options ...consulexec.Option) *consulexec
 		reach,
 		consulexec.WithLogger(slog.New(&r.sessions)),
 		consulexec.OnSubmit(func() { r.record("submit") }),
+		consulexec.OnBatch(func(int, []string) { r.record("batch") }),
 		consulexec.OnAck(func(node string) { r.record("ack " + node) }),
 		consulexec.OnOutput(r.onOutput),
 		consulexec.OnExit(func(node string, code int) { r.record(exitCall(node, code)) }),
