@@ -193,7 +193,7 @@ func (r *run) step(state runState) (runState, error) {
 	case stateVerify:
 		return stateDone, r.verify()
 	case stateRecover:
-		return r.stateAfterReopen(), r.recover()
+		return r.stateAfterReopen(), r.recoverSession()
 	default:
 		panic(fmt.Sprintf("consulexec: no work for state %d", state))
 	}
@@ -274,13 +274,13 @@ func (r *run) prepare() error {
 	defer cancel()
 
 	var (
-		discovery   sync.WaitGroup
-		found       catalog.Nodes
-		unknown     error
-		notFoundErr error
+		discovery  sync.WaitGroup
+		found      catalog.Nodes
+		unknownErr error
+		findErr    error
 	)
 	discovery.Go(func() {
-		found, unknown, notFoundErr = r.cfg.findTargets(ctx, r.client, consul.SessionLifetime, nil)
+		found, unknownErr, findErr = r.cfg.findTargets(ctx, r.client, consul.SessionLifetime, nil)
 	})
 
 	_, err := r.sessions.open(ctx)
@@ -294,7 +294,7 @@ func (r *run) prepare() error {
 	}
 
 	discovery.Wait()
-	if err := r.expect(found, unknown, notFoundErr); err != nil {
+	if err := r.expect(found, unknownErr, findErr); err != nil {
 		return err
 	}
 
@@ -306,14 +306,14 @@ func (r *run) prepare() error {
 
 // discover asks the catalog which nodes to expect.
 func (r *run) discover() error {
-	found, unknown, err := r.cfg.findTargets(r.sessions.ctx, r.client, consul.StartRetryTime, nil)
-	return r.expect(found, unknown, err)
+	found, unknownErr, err := r.cfg.findTargets(r.sessions.ctx, r.client, consul.StartRetryTime, nil)
+	return r.expect(found, unknownErr, err)
 }
 
 // expect sets the nodes that the run expects, from the results of config.findTargets.
-func (r *run) expect(found catalog.Nodes, unknown, err error) error {
-	if unknown != nil && !errors.Is(unknown, errDiscoveryOff) {
-		r.discoveryErr = fmt.Errorf("can't tell which nodes may have run the command: %w", unknown)
+func (r *run) expect(found catalog.Nodes, unknownErr, err error) error {
+	if unknownErr != nil && !errors.Is(unknownErr, errDiscoveryOff) {
+		r.discoveryErr = fmt.Errorf("can't tell which nodes may have run the command: %w", unknownErr)
 	}
 
 	// Do this even after an error: if all nodes are down, the Result has to name them.
@@ -324,11 +324,12 @@ func (r *run) expect(found catalog.Nodes, unknown, err error) error {
 		return err
 	}
 
-	r.client.Log.Debug("targets found", "nodes", len(found.Names), "down", len(found.Down), "unknown", unknown)
+	r.client.Log.Debug("targets found",
+		"nodes", len(found.Names), "down", len(found.Down), "unknown", unknownErr)
 	r.reporter.setTargets(found.Names)
 	r.jobs.excluded = found.Servers
 	if found.Names != nil {
-		r.nodes.Expect(found.Names, unknown == nil)
+		r.nodes.Expect(found.Names, unknownErr == nil)
 	}
 	return nil
 }
@@ -388,9 +389,9 @@ func (r *run) verify() error {
 // verifyAfterCancel returns the error of a run whose last node ended before its context did.
 // Such a run is complete, unless its outcome can't be verified. Then it fails with err.
 func (r *run) verifyAfterCancel(err error) error {
-	verdict := r.verify()
-	if verdict == nil || r.isRefusal(verdict) {
-		return verdict
+	verifyErr := r.verify()
+	if verifyErr == nil || r.isRefusal(verifyErr) {
+		return verifyErr
 	}
 	return err
 }
@@ -427,16 +428,18 @@ func (r *run) canRecover(err error) bool {
 		return r.idempotent != nil && errors.Is(err, consul.ErrSessionLost)
 	}
 	if !r.nodes.Known() {
-		// It can only query the nodes whose acks it has seen, so all must have had time.
+		// Without a list of nodes, recovery reaches only those that have acknowledged the job.
+		// So all nodes must have had the time to do so.
 		return r.nodes.NumAcked() > 0 && time.Since(r.reporter.submittedAt) >= r.cfg.ackTimeout
 	}
 
+	// If only events fail, a new session does not help.
 	onlyEventsFail := errors.Is(err, r.jobs.queue.Unconfirmed())
 	return !onlyEventsFail
 }
 
-// recover replaces the session after an outage.
-func (r *run) recover() error {
+// recoverSession replaces the session after an outage.
+func (r *run) recoverSession() error {
 	r.client.Log.Warn("opening a new session", "error", r.outageErr)
 	return r.sessions.reopen(r.ctx, r.outageErr)
 }

@@ -91,7 +91,7 @@ func (r *run) apply(update reader.Update) {
 		accepted := r.applyRecord(record, update.ReceivedAt)
 
 		// Under the runner, late keys are normal: several jobs of a node may be writing.
-		if !accepted && !r.cfg.spec.NeedsRunner() {
+		if !accepted && r.nodes.Config.Mark == nil {
 			r.client.Log.Warn("ignoring a late key", "node", record.Key.Node, "key", record.Key.Kind)
 		}
 	}

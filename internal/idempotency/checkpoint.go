@@ -111,7 +111,7 @@ func (r *Record) checkpointLastHolder(ctx context.Context, policy unusedPolicy) 
 
 		ops := []*api.KVTxnOp{r.checkUnchanged()}
 		for _, a := range group {
-			checkNoFence := &api.KVTxnOp{Verb: api.KVCheckSession, Key: a.key} // with no session
+			checkNoFence := &api.KVTxnOp{Verb: api.KVCheckSession, Key: a.key} // passes if no session holds the key
 			ops = append(ops, checkNoFence, r.writeNode(a.node, nodes.Outcome{}))
 		}
 		if len(rest) == 0 {
@@ -132,6 +132,7 @@ func (r *Record) checkpointLastHolder(ctx context.Context, policy unusedPolicy) 
 			return false, nil
 		}
 		if len(failed) > 0 {
+			// Some acks were fences. Repeat the transaction without them.
 			pending = append(withoutFences(group, failed), rest...)
 			continue
 		}

@@ -44,6 +44,8 @@ func parseStopMark(value []byte) *StopMark {
 // If no call has used the ID, RequestStop stops it nevertheless, and returns an error that says so.
 func (r *Record) RequestStop(ctx context.Context) error {
 	r.isStop = true
+	r.call.Payload = nil
+
 	for {
 		if err := r.read(ctx); err != nil {
 			return err
