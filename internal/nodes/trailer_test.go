@@ -34,7 +34,7 @@ func TestTrailerFilterDoesNotDependOnChunking(t *testing.T) {
 
 	// framed returns standard error as the runner prints it.
 	framed := func(stderr string) string {
-		return fmt.Sprintf("%serr %d\x00%s", mark, len(stderr), stderr)
+		return fmt.Sprintf("%sstderr %d\x00%s", mark, len(stderr), stderr)
 	}
 	long := strings.Repeat("0123456789\x00", 20_000)
 	longestStderr := long[:32<<10] + "\n... omitting 154464 bytes ...\n" + long[len(long)-32<<10:]
@@ -68,8 +68,8 @@ func TestTrailerFilterDoesNotDependOnChunking(t *testing.T) {
 		{name: "stderr is a whole suffix", stderr: framed("a") + trailer},
 		{name: "output is framed like stderr", output: framed("a"), stderr: "b"},
 		{name: "output follows a frame", output: framed("a") + "b"},
-		{name: "output is the header of a frame", output: mark + "err 99\x00"},
-		{name: "output is the header of a huge frame", output: mark + "err 99999999\x00"},
+		{name: "output is the header of a frame", output: mark + "stderr 99\x00"},
+		{name: "output is the header of a huge frame", output: mark + "stderr 99999999\x00"},
 		{name: "longest stderr", output: "up", stderr: longestStderr},
 		{
 			name:         "the job breaks off in stderr",

@@ -19,7 +19,7 @@ func TestNoTrace(t *testing.T) {
 		theirs := a.file(a.dir, "theirs", []byte("theirs"))
 		a.setenv("SHM", a.shm)
 		s := a.start(kept(Spec{Command: `for g in "$TMPDIR"/.consulexec-* "$SHM"/.consulexec-*; do
-			rm -r "$g"; mkdir "$g"; for n in code-3 length-0 ended-3-0 cut err-end err-all; do ln -s "$PWD/theirs" "$g/$n"; done
+			rm -r "$g"; mkdir "$g"; for n in exit-3 length-0 outcome-3-0 output_lost stderr.tail stderr.new; do ln -s "$PWD/theirs" "$g/$n"; done
 		done; seq 100000 >&2; exit 3`, Stderr: true}).Job(runID(), "start"))
 		s.wait()
 		if text, err := os.ReadFile(theirs); string(text) != "theirs" {
@@ -37,13 +37,13 @@ func TestNoTrace(t *testing.T) {
 func TestOutlivedGuard(t *testing.T) {
 	eachShell(t, func(t *testing.T, sh shell) {
 		a, theirs := newAgent(t, sh, "SHELL=/bin/sh"), t.TempDir()
-		a.edits = append(a.edits, `sleep $cx_limit`, `until is code; do sleep 0.1; done`)
+		a.edits = append(a.edits, `sleep "$cx_time_limit"`, `until command_has_ended; do sleep 0.1; done`)
 		a.run(Spec{Command: "seq 10000 >&2; (until [ -e go ]; do sleep 0.1; done; seq 30000 >&2) &", Stderr: true, Timeout: time.Second}).wait()
 		for _, dir := range []string{a.tmp, a.shm} {
 			guards, _ := filepath.Glob(dir + "/.consulexec-*")
 			must(t, os.RemoveAll(guards[0]), os.Symlink(theirs, guards[0]))
 		}
-		want := []string{a.file(theirs, "err", nil), a.file(theirs, "held", nil)}
+		want := []string{a.file(theirs, "output_held", nil), a.file(theirs, "stderr", nil)}
 		a.file(a.dir, "go", nil)
 		a.untilTrue("an end of the helpers", func() bool { return a.count(".* consulexec-[0-9a-f]{8}-.*") == 0 })
 		if got, _ := filepath.Glob(theirs + "/*"); !slices.Equal(got, want) {
@@ -73,7 +73,7 @@ func TestMissingUtility(t *testing.T) {
 // utilities returns all that the program needs.
 func utilities() []string {
 	list, _, _ := strings.Cut(program, "; do\ncommand -v ")
-	return append(strings.Fields(list[strings.LastIndex(list, " in ")+4:]), "setsid")
+	return strings.Fields(list[strings.LastIndex(list, " in ")+4:])
 }
 
 // TestOtherShells has nodes whose /bin/sh is one that the program does not know.
@@ -143,7 +143,7 @@ func TestFailingUtility(t *testing.T) {
 	eachShell(t, func(t *testing.T, sh shell) {
 		jobs := map[string]*started{}
 		for _, name := range utilities() {
-			for fails := range min(4, strings.Count(source+keepErrors, name+" ")) {
+			for fails := range min(4, strings.Count(program, name+" ")) {
 				a := newAgent(t, sh, "SHELL=/bin/sh")
 				a.fail(name, fails)
 				s := a.start(scarce.Job(runID(), "start"))

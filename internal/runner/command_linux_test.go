@@ -54,7 +54,7 @@ func TestUnchanged(t *testing.T) {
 // means. The command still gets them, but not the agent's OOM score.
 func TestAgentsEnvironment(t *testing.T) {
 	eachShell(t, func(t *testing.T, sh shell) {
-		a := newAgent(t, sh, "BASH=/bin/bash", "BASH_VERSION=5", "KSH_VERSION=1", "FUNCNEST=1", "cx_id=theirs", "BASHOPTS=failglob:lastpipe",
+		a := newAgent(t, sh, "BASH=/bin/bash", "BASH_VERSION=5", "KSH_VERSION=1", "FUNCNEST=1", "cx_run_id=theirs", "BASHOPTS=failglob:lastpipe",
 			"SHELLOPTS=allexport:errexit:keyword:monitor:noglob:nounset:onecmd:pipefail:xtrace", "_POSIX2_VERSION=199209")
 		for _, name := range append(utilities(), "true", "command", "printf", "read", "kill", "cd", "exec", "[") {
 			a.setenv("BASH_FUNC_"+name+"%%", "() { :; }")
@@ -203,6 +203,7 @@ func TestData(t *testing.T) {
 			{"long ones", Spec{Command: `printf %s "$@"`, Args: []string{strings.Repeat("'", MaxArgLen), strings.Repeat("$", MaxArgLen)}}, strings.Repeat("'", MaxArgLen) + strings.Repeat("$", MaxArgLen), 0},
 			{"too long for a process", Spec{Command: `printf %s "$2"`, Args: []string{strings.Repeat("x", MaxArgLen+1), "b"}}, "b", 0},
 			{"hard to quote", Spec{Command: ": " + strings.Repeat(`\$\$\$\'`, maxInlineCommand/8-10) + "; echo a"}, "a\n", 0},
+			{"twice as long when quoted", Spec{Command: ": " + strings.Repeat(`'$'""`, maxInlineCommand/5-10) + "; echo a"}, "a\n", 0},
 			{"interpreter", Spec{Command: "#!" + look("echo") + "  a  b  \n", Args: []string{"c  d"}}, "a  b SHM/.consulexec-ID c  d\n", 0},
 			{"all", Spec{
 				Command:      "#!/bin/sh -u\necho \"$A $1\"; cat; exit 3\n\x00\n",

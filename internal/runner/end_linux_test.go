@@ -36,7 +36,7 @@ func TestEndings(t *testing.T) {
 		var all sync.WaitGroup
 		for i := range 2 * len(endings) {
 			e, a := endings[i/2], newAgent(t, sh, "SHELL=/bin/sh") // another may print "Terminated"
-			a.edits = append(a.edits, `sleep $cx_limit`, `until [ -e up ]; do sleep 0.1; done`, "sleep 1; lags || break", "sleep 1; lags || break; [ $cx_n != 9 ] || : >lagged")
+			a.edits = append(a.edits, `sleep "$cx_time_limit"`, `until [ -e up ]; do sleep 0.1; done`, "relay_is_busy || break", "relay_is_busy || break; [ $cx_unused != 9 ] || : >lagged")
 			if e.slow {
 				a.fail("grep", i%3)
 			} else if e.name == "slow handler" { // as in small builds of busybox
@@ -128,7 +128,7 @@ func TestLeftGoes(t *testing.T) {
 func TestUnseen(t *testing.T) {
 	eachShell(t, func(t *testing.T, sh shell) {
 		a := newAgent(t, sh, "SHELL=/bin/sh")
-		a.edits = append(a.edits, "/proc/[0-9]*/stat) ||", "/dev/null) ||")
+		a.edits = append(a.edits, "/proc/[0-9]*/stat)\n[", "/dev/null)\n[")
 		s := a.run(Spec{Command: "trap '' TERM; : >up; exec sleep 4321"})
 		s.until("up")
 		s.end().check("the end", "", Trailer{Status: 137, Killed: true})
@@ -139,7 +139,7 @@ func TestUnseen(t *testing.T) {
 func TestLateStart(t *testing.T) {
 	eachShell(t, func(t *testing.T, sh shell) {
 		a := newAgent(t, sh)
-		a.edits = append(a.edits, `exec setsid /bin/sh $cx_bash`, `trap '' HUP INT; until has drop; do sleep 0.1; done; exec setsid /bin/sh $cx_bash`)
+		a.edits = append(a.edits, `exec setsid /bin/sh`, `trap '' HUP INT; until state_has abandoned; do sleep 0.1; done; exec setsid /bin/sh`)
 		a.run(Spec{Command: ": >ran", Timeout: time.Second}).wait()
 		if a.nothingLeft(); has(a.dir, "ran") {
 			t.Error("the command has run")
@@ -155,7 +155,7 @@ func TestLivesOn(t *testing.T) {
 		for _, spec := range []Spec{{}, {MaxOutput: 2}, {RetainOutput: true}, {RetainOutput: true, MaxOutput: 2}, {Stderr: true}} {
 			a := newAgent(t, sh, "SHELL=/bin/sh")
 			spec.Command = `(until [ -e go ]; do sleep 0.1; done; echo 1; sleep 0.1; echo 2 && : >survived) >&2 & echo a; echo b >&2; exit 3`
-			spec.Timeout, a.edits = time.Second, append(a.edits, `sleep $cx_limit`, `until is code; do sleep 0.1; done`)
+			spec.Timeout, a.edits = time.Second, append(a.edits, `sleep "$cx_time_limit"`, `until command_has_ended; do sleep 0.1; done`)
 			all.Go(func() {
 				s, output := a.run(spec), "a\nb\n"
 				if spec.MaxOutput != 0 || spec.Stderr && s.wait().errors == "b\n" {
@@ -190,7 +190,7 @@ func TestLeft(t *testing.T) {
 		sudo := a.file(openDir(t), "sudo", text)
 		must(t, os.Chmod(sudo, 0o755|os.ModeSetuid))
 		command := sudo + " --reuid 0 --clear-groups sleep 4321"
-		a.edits = append(a.edits, `sleep $cx_limit`, `until [ -e go ]; do sleep 0.1; done`)
+		a.edits = append(a.edits, `sleep "$cx_time_limit"`, `until [ -e go ]; do sleep 0.1; done`)
 		limited := a.run(Spec{Command: "exec " + command, Timeout: time.Second})
 		loud, quiet := a.run(Spec{Command: "echo a; " + command + "; :"}), a.run(Spec{Command: command + " >/dev/null 2>&1 & wait"})
 		a.untilTrue("the processes", func() bool { return a.count("sleep 4321") == 3 })
@@ -211,7 +211,7 @@ func TestProcesses(t *testing.T) {
 		a := newAgent(t, sh)
 		s := a.run(Spec{Command: ": myapp; " + waits, Timeout: time.Hour, RetainOutput: true})
 		s.until("up")
-		if len(a.find("(?s)cx_dir|consulexec.*myapp")) > 0 {
+		if len(a.find("(?s)cx_|consulexec.*myapp")) > 0 {
 			t.Errorf("too much is in the arguments: %v", a)
 		}
 		for _, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGHUP, syscall.SIGINT} {
@@ -232,8 +232,8 @@ func TestSlowAgent(t *testing.T) {
 		for _, patient := range []bool{true, false} {
 			a := newAgent(t, sh, "SHELL=/bin/sh")
 			a.limits = "mkfifo p; (until [ -e go ]; do sleep 0.1; done; exec cat) <p & exec >p 2>&1"
-			a.edits = append(a.edits, `sleep $cx_limit`, `until is code; do sleep 0.1; done`, "waits || kill", ": >go; waits || kill",
-				"sleep 1; lags || break", map[bool]string{true: "sleep 1; lags || break; : >go", false: "sleep 1; break"}[patient])
+			a.edits = append(a.edits, `sleep "$cx_time_limit"`, `until command_has_ended; do sleep 0.1; done`, "supervisor_is_alive || kill", ": >go; supervisor_is_alive || kill",
+				"relay_is_busy || break", map[bool]string{true: "relay_is_busy || break; : >go", false: "break"}[patient])
 			text := strings.Repeat("x", 100000)
 			s := a.run(Spec{Command: "printf %0100000d 0 | tr 0 x", Timeout: time.Second})
 			if r := s.wait(); patient && (r.output != text || r.note.OutputLost) || !patient && !r.note.OutputLost || r.note.OutputHeld {

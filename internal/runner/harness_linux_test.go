@@ -119,7 +119,7 @@ func newAgent(t testing.TB, sh shell, env ...string) *agent {
 	// A node forgets its runs not after some time, but if the test says so.
 	a.forget = filepath.Join(openDir(t), "forget")
 	must(t, syscall.Mkfifo(a.forget, 0o644))
-	a.edits = []string{"sleep 60", "(exec <" + a.forget + ")", `seen=${seen:-`, "[ ! -e " + a.forget + `.now ] || now=$((now + (looks = looks + 1) * 1000000)); seen=${seen:-`}
+	a.edits = []string{"sleep 60", "(exec <" + a.forget + ")", `cx_agent_seen_at=${cx_agent_seen_at:-`, "[ ! -e " + a.forget + `.now ] || cx_now=$((cx_now + (looks = looks + 1) * 1000000)); cx_agent_seen_at=${cx_agent_seen_at:-`}
 	return a
 }
 
@@ -185,14 +185,14 @@ func (a *agent) adapt(job Job) Job {
 	}
 	here := strings.NewReplacer(append(a.edits, "/bin/sh", a.sh.path, "/dev/shm", a.shm)...)
 	facts := strings.TrimSuffix(job.Args[4], program)
-	job.Args = []string{a.sh.path, "-c", here.Replace(job.Args[2]), "sh", facts + here.Replace(program)}
+	job.Args = []string{a.sh.path, "-c", here.Replace(job.Args[2]), job.Args[3], facts + here.Replace(program)}
 	return job
 }
 
 // start runs a job as an agent does.
 func (a *agent) start(job Job) *started {
 	a.t.Helper()
-	_, id, _ := strings.Cut(strings.Join(job.Args, ""), "cx_id='")
+	_, id, _ := strings.Cut(strings.Join(job.Args, ""), "cx_run_id='")
 	id, _, _ = strings.Cut(id, "'")
 	job = a.adapt(job)
 	s := &started{agent: a, id: id, done: make(chan struct{})}
@@ -210,8 +210,8 @@ func (a *agent) start(job Job) *started {
 	case a.limits != "":
 		job.Args = append([]string{"/bin/sh", "-c", a.limits + `; exec "$@"`, "sh"}, job.Args...)
 	case a.mortal: // its arguments are the same for each job
-		env = append(slices.Clone(env), "launch="+job.Args[2], "text="+job.Args[4])
-		job.Args = []string{a.sh.path, "-c", `l=$launch t=$text; unset launch text; ` + a.sh.path + ` -c "$l" sh "$t"; exit $?`}
+		env = append(slices.Clone(env), "launch="+job.Args[2], "text="+job.Args[4], "tag="+job.Args[3])
+		job.Args = []string{a.sh.path, "-c", `l=$launch t=$text n=$tag; unset launch text tag; ` + a.sh.path + ` -c "$l" "$n" "$t"; exit $?`}
 	}
 	s.cmd = exec.Command(job.Args[0], job.Args[1:]...)
 	s.cmd.Env, s.cmd.Dir = env, a.dir

@@ -25,9 +25,9 @@ type Action string
 
 // The actions.
 const (
-	ActionStart  Action = "start" // start the command, unless the node knows the run
-	ActionStatus Action = "tell"  // report the output and the outcome
-	ActionKill   Action = "end"   // kill the command, and then report
+	ActionStart  Action = "start"  // start the command, unless the node knows the run
+	ActionStatus Action = "status" // report the output and the outcome
+	ActionKill   Action = "kill"   // kill the command, and then report
 )
 
 // A parameter is a shell variable that a job assigns in front of the program.
@@ -35,21 +35,21 @@ type parameter string
 
 // The parameters. The program documents their values.
 const (
-	paramRunID           parameter = "cx_id"
-	paramAction          parameter = "cx_word"
-	paramDispatch        parameter = "cx_name"
-	paramRetention       parameter = "cx_stay"
-	paramOrphanRetention parameter = "cx_spare"
-	paramFirstByte       parameter = "cx_from"
-	paramTimeLimit       parameter = "cx_limit"
-	paramMaxOutput       parameter = "cx_max"
-	paramSeparateStderr  parameter = "cx_err"
+	paramRunID           parameter = "cx_run_id"
+	paramAction          parameter = "cx_action"
+	paramDispatch        parameter = "cx_dispatch"
+	paramRetention       parameter = "cx_retention"
+	paramOrphanRetention parameter = "cx_orphan_retention"
+	paramFirstByte       parameter = "cx_first_byte"
+	paramTimeLimit       parameter = "cx_time_limit"
+	paramMaxOutput       parameter = "cx_max_output"
+	paramSeparateStderr  parameter = "cx_separate_stderr"
 	paramReason          parameter = "cx_reason"
 	paramShell           parameter = "cx_shell"
-	paramShellArgument   parameter = "cx_option"
-	paramPayloadSize     parameter = "cx_size"
-	paramScriptSize      parameter = "cx_file"
-	paramStdinSize       parameter = "cx_input"
+	paramShellArgument   parameter = "cx_shell_argument"
+	paramPayloadSize     parameter = "cx_payload_size"
+	paramScriptSize      parameter = "cx_script_size"
+	paramStdinSize       parameter = "cx_stdin_size"
 	paramCommand         parameter = "cx_command"
 )
 
@@ -66,9 +66,9 @@ var parameterOrder = []parameter{
 type parameters map[parameter]string
 
 const (
-	// maxInlineCommand is the length of the longest command that is a parameter. The
-	// parameters share one process argument with the program, so a longer command goes
-	// into the payload.
+	// maxInlineCommand is how many bytes a command may have, once it is quoted, to be a
+	// parameter. The parameters share one process argument with the program, so a longer
+	// command goes into the payload.
 	maxInlineCommand = 64 << 10
 
 	// defaultOrphanRetention is what the sweeper assumes without paramOrphanRetention.
@@ -128,7 +128,7 @@ func (s *Spec) startJob(id, dispatch string) Job {
 		// A shell can still hold such an argument, if it reads it from a file.
 		script = setArgs(s.Args) + s.Command
 		args = nil
-	case s.AsScript || len(s.Command) > maxInlineCommand || !utf8.ValidString(s.Command):
+	case s.AsScript || !canBeInline(s.Command):
 		script = s.Command
 	default:
 		params[paramCommand] = s.Command
@@ -167,7 +167,7 @@ func (s *Spec) startParameters(id, dispatch string) parameters {
 		params[paramOrphanRetention] = seconds(s.OrphanRetention)
 	}
 	if s.Stderr {
-		params[paramSeparateStderr] = withoutComments(keepErrors)
+		params[paramSeparateStderr] = "yes"
 	}
 	return params
 }
@@ -201,7 +201,7 @@ func (p parameters) text() string {
 // job returns the job that runs the program with these parameters.
 func (p parameters) job(payload []byte) Job {
 	return Job{
-		Args:   []string{"/bin/sh", "-c", launcher(p), "sh", p.text()},
+		Args:   []string{"/bin/sh", "-c", launcher, runTag(p[paramRunID]), p.text()},
 		Script: payload,
 	}
 }
@@ -254,6 +254,12 @@ func exportEnv(env map[string]string) string {
 		text.WriteString(exportPrefix + name + "=" + quote(env[name]) + "\n")
 	}
 	return text.String()
+}
+
+// canBeInline reports whether a command can be a parameter. Quoting may double its
+// size, and JSON would replace bytes that are not UTF-8.
+func canBeInline(command string) bool {
+	return len(quote(command)) <= maxInlineCommand && utf8.ValidString(command)
 }
 
 func isTooLongForProcess(arg string) bool {

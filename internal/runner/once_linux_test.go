@@ -79,7 +79,7 @@ func TestOvertaken(t *testing.T) {
 	eachShell(t, func(t *testing.T, sh shell) {
 		a := newAgent(t, sh)
 		slow := *a
-		slow.edits = append(slow.edits, "cx_why=$(umask", ": >up; sleep 0.5; cx_why=$(umask")
+		slow.edits = append(slow.edits, "cx_mkdir_error=$(", ": >up; sleep 0.5; cx_mkdir_error=$(")
 		s := slow.run(Spec{Command: "echo a; exit 3", RetainOutput: true})
 		s.until("up")
 		a.start(StatusJob(s.id, "two", true, 0, time.Minute)).check("the question", "a\n", ended(3, "a\n"))
@@ -154,7 +154,7 @@ func TestNoChecksum(t *testing.T) {
 	eachShell(t, func(t *testing.T, sh shell) {
 		a, job := newAgent(t, sh), killable(Spec{Command: "echo x >>ran; echo a"}).Job(runID(), "one")
 		busy := *a
-		busy.edits = append(busy.edits, "| cksum)", "| false)")
+		busy.edits = append(busy.edits, "| cksum", "| false")
 		r := busy.start(job).wait()
 		a.start(job).wait()
 		if !r.note.StartFailed {
@@ -185,7 +185,7 @@ func TestDataNotWhole(t *testing.T) {
 		for _, length := range []int{0, size - 1, size + 1, size} {
 			full, id := *a, runID()
 			if length == size { // it gets full when they are there
-				full.edits = append(full.edits, `$cx_input >input`, `$cx_input >/dev/full`)
+				full.edits = append(full.edits, `"$cx_stdin_size" >stdin`, `"$cx_stdin_size" >/dev/full`)
 			}
 			job := spec.Job(id, "one")
 			job.Script = append(job.Script, '\n')[:length]
@@ -193,7 +193,7 @@ func TestDataNotWhole(t *testing.T) {
 			if r.note.Status != 126 || !strings.HasPrefix(r.output, "consulexec: not run: its script, input or environment is not whole in "+a.tmp) {
 				t.Errorf("%d of %d bytes: %+v", length, size, r)
 			}
-			for _, name := range []string{"data", "script", "input", "vars"} {
+			for _, name := range []string{"payload", "script", "stdin", "variables"} {
 				if guard := "/.consulexec-" + id + "-*/" + name; has(a.tmp, guard) || has(a.shm, guard) {
 					t.Errorf("%d of %d bytes: %s is left", length, size, name)
 				}

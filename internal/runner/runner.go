@@ -7,7 +7,7 @@
 //
 // Start with [Spec], which says what a node runs. [Spec.Job], [StatusJob] and [KillJob]
 // encode the three jobs, and [Decode] reverses them. The output of each job ends with
-// a [Trailer]. The program itself begins in job.sh.
+// a [Trailer]. The program itself begins in shell/main.sh.
 package runner
 
 import (

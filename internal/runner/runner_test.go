@@ -57,7 +57,7 @@ func TestShellcheck(t *testing.T) {
 	if err != nil {
 		t.Skip("shellcheck is not installed")
 	}
-	if out, err := exec.CommandContext(t.Context(), path, "job.sh", "sweeper.sh", "errors.sh").CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(t.Context(), path, "shell/main.sh").CombinedOutput(); err != nil {
 		t.Errorf("%v\n%s", err, out)
 	}
 }
@@ -65,12 +65,12 @@ func TestShellcheck(t *testing.T) {
 // TestNote writes notes and reads them.
 func TestNote(t *testing.T) {
 	for text, note := range map[string]Trailer{
-		"never":                            {NeverStarted: true, Length: -1},
-		"killed":                           {RunnerDied: true, Length: -1},
-		"killed,left":                      {RunnerDied: true, Survivors: true, Length: -1},
-		"3-99":                             {Status: 3, Length: 99},
-		"0-":                               {Length: -1},
-		"124-0,timeout,held,left,more,cut": {Status: 124, TimedOut: true, OutputHeld: true, Survivors: true, OverLimit: true, OutputLost: true},
+		"never_started":         {NeverStarted: true, Length: -1},
+		"runner_died":           {RunnerDied: true, Length: -1},
+		"runner_died,survivors": {RunnerDied: true, Survivors: true, Length: -1},
+		"3-99":                  {Status: 3, Length: 99},
+		"0-":                    {Length: -1},
+		"124-0,timed_out,output_held,survivors,over_limit,output_lost": {Status: 124, TimedOut: true, OutputHeld: true, Survivors: true, OverLimit: true, OutputLost: true},
 	} {
 		if got := string(note.Text("id")); got != "\x00consulexec-id "+text+"\x00" {
 			t.Errorf("%+v: %q, want %q", note, got, text)
@@ -79,7 +79,7 @@ func TestNote(t *testing.T) {
 			t.Errorf("%q: %+v, %v, want %+v", text, got, ok, note)
 		}
 	}
-	for _, text := range []string{"", "\x00", "3-99", "3\x00", "x-99\x00", "3-x\x00", "3-99,\x00more", "3-99,what\x00", "3-99,moreover\x00", "3-99,more,held\x00"} {
+	for _, text := range []string{"", "\x00", "3-99", "3\x00", "x-99\x00", "3-x\x00", "3-99,\x00more", "3-99,what\x00", "3-99,over_limits\x00", "3-99,over_limit,output_held\x00"} {
 		if note, ok := ParseTrailer([]byte(text)); ok {
 			t.Errorf("%q is taken for %+v", text, note)
 		}

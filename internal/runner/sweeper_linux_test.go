@@ -14,7 +14,7 @@ import (
 // sweeper's clock ahead and waits until it has looked.
 func clocked(t *testing.T, sh shell) (a *agent, at func(time.Duration)) {
 	a = newAgent(t, sh)
-	a.edits = []string{"sleep 60", "(echo >>" + a.dir + "/looks; exec sleep 0.1)", "seen=${seen:-", "read n <" + a.dir + "/clock || n=0; now=$((now + n)); seen=${seen:-"}
+	a.edits = []string{"sleep 60", "(echo >>" + a.dir + "/looks; exec sleep 0.1)", "cx_agent_seen_at=${cx_agent_seen_at:-", "read n <" + a.dir + "/clock || n=0; cx_now=$((cx_now + n)); cx_agent_seen_at=${cx_agent_seen_at:-"}
 	return a, func(d time.Duration) {
 		must(t, os.Rename(a.file(a.dir, "new", []byte(seconds(d)+"\n")), a.dir+"/clock"))
 		looks := a.file(a.dir, "looks", nil)
@@ -47,11 +47,11 @@ func TestSweeper(t *testing.T) {
 		sum := guards[0][strings.LastIndexByte(guards[0], '-'):]
 		// Runs from before the machine's start, of killed shells, of another agent, and a link.
 		must(t, exec.Command("sh", "-ec", `g() { mkdir -m 700 .consulexec-$1; (cd .consulexec-$1; touch $2); }; for d; do cd $d
-			g old-1 "ended-0-0 stay-1 until-999999999"; g killed$0 by-99999999; g other-1 "ended-0-0 stay-9999999"; g unseen-1 by-99999999
+			g old-1 "outcome-0-0 retention-1 expires-999999999"; g killed$0 supervisor-99999999; g other-1 "outcome-0-0 retention-9999999"; g unseen-1 supervisor-99999999
 			ln -s .consulexec-unseen-1 .consulexec-link$0; done`, sum, a.tmp, a.shm).Run())
 		at(0)
 		a.file(guards[0], "script", nil)
-		a.file(guards[0], "by-99999999", nil) // as if the sweeper had looked only before the start
+		a.file(guards[0], "supervisor-99999999", nil) // as if the sweeper had looked only before the start
 		at(0)
 		at(23 * time.Hour)
 		a.knows(map[string]bool{lives.id: true, long.id: true, short.id: false, "old": false, "killed": false, "link": true})

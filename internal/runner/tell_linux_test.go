@@ -138,7 +138,7 @@ func TestEndless(t *testing.T) {
 	eachShell(t, func(t *testing.T, sh shell) {
 		a := newAgent(t, sh, "SHELL=/bin/sh")
 		a.mortal = true
-		a.edits = append(a.edits, "cx_n=2097152", "cx_n=200")
+		a.edits = append(a.edits, "-f 2097152", "-f 200")
 		s := a.start(kept(Spec{Command: "yes | head -c 200000; until [ -e go ]; do sleep 0.1; done; yes | head -c 999999 && exit 3"}).Job(runID(), "start"))
 		s.untilTrue("output", func() bool { return s.printed() != "" })
 		s.die()
@@ -154,7 +154,7 @@ func TestEndless(t *testing.T) {
 
 // kept returns the files of kept output.
 func (a *agent) kept() []string {
-	files, _ := filepath.Glob(filepath.Join(a.tmp, ".consulexec-*", "out"))
+	files, _ := filepath.Glob(filepath.Join(a.tmp, ".consulexec-*", "stdout"))
 	return files
 }
 
@@ -172,7 +172,7 @@ func (s *started) untilKept(output string) {
 func TestEndsMeanwhile(t *testing.T) {
 	eachShell(t, func(t *testing.T, sh shell) {
 		a := newAgent(t, sh, "SHELL=/bin/sh")
-		a.edits = append(a.edits, "waits || sleep 3", `waits() { : >go; while runs $cx_by consulexec-$cx_id; do sleep 0.1; done; false; }; is by; cx_by=$cx_is`)
+		a.edits = append(a.edits, "supervisor_is_alive || sleep 3", `supervisor_is_alive() { : >go; while process_has_tag $cx_by consulexec-$cx_run_id; do sleep 0.1; done; false; }; state_get supervisor; cx_by=$cx_value`)
 		s := a.start(kept(Spec{Command: "echo a; : >up; until [ -e go ]; do sleep 0.1; done"}).Job(runID(), "start"))
 		s.until("up")
 		s.tell(0).check("a question", "a\n", ended(0, "a\n"))
@@ -210,7 +210,7 @@ func TestKilledRunner(t *testing.T) {
 
 		// Then the time limit can't end the command, but it ends the job.
 		c := newAgent(t, sh, "SHELL=/bin/sh")
-		c.edits = append(c.edits, `sleep $cx_limit`, `while waits; do sleep 0.1; done`)
+		c.edits = append(c.edits, `sleep "$cx_time_limit"`, `while supervisor_is_alive; do sleep 0.1; done`)
 		s = c.run(Spec{Command: waits, Timeout: time.Second})
 		s.until("up")
 		s.cmd.Process.Kill()

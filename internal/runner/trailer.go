@@ -47,9 +47,9 @@ const maxFrameLen = 200
 
 // Texts of frames.
 const (
-	outcomeNeverStarted = "never"
-	outcomeRunnerDied   = "killed"
-	stderrPrefix        = "err "
+	outcomeNeverStarted = "never_started"
+	outcomeRunnerDied   = "runner_died"
+	stderrPrefix        = "stderr "
 )
 
 // A trailerFlag is a word that may follow the outcome in a trailer.
@@ -61,13 +61,13 @@ type trailerFlag struct {
 // flags returns the flags of t, in the order in which the runner prints them.
 func (t *Trailer) flags() []trailerFlag {
 	return []trailerFlag{
-		{word: "end", value: &t.Killed},
-		{word: "timeout", value: &t.TimedOut},
-		{word: "held", value: &t.OutputHeld},
-		{word: "left", value: &t.Survivors},
-		{word: "more", value: &t.OverLimit},
-		{word: "cut", value: &t.OutputLost},
-		{word: "refused", value: &t.StartFailed},
+		{word: "killed", value: &t.Killed},
+		{word: "timed_out", value: &t.TimedOut},
+		{word: "output_held", value: &t.OutputHeld},
+		{word: "survivors", value: &t.Survivors},
+		{word: "over_limit", value: &t.OverLimit},
+		{word: "output_lost", value: &t.OutputLost},
+		{word: "start_failed", value: &t.StartFailed},
 	}
 }
 

@@ -1,0 +1,70 @@
+# Helpers that both the runner and the sweeper have.
+. ./variables.sh
+
+# contains TEXT PART: succeeds if TEXT contains PART.
+contains() {
+	case $1 in
+	*"$2"*) return 0 ;;
+	esac
+	return 1
+}
+
+# is_ours PATH: succeeds if PATH belongs to our user and is no symbolic link.
+is_ours() {
+	# shellcheck disable=SC3067 # dash, bash and busybox have -O
+	[ -O "$1" ] && [ ! -h "$1" ]
+}
+
+# is_same_file PATH PATH: succeeds if both name the same file.
+is_same_file() {
+	# shellcheck disable=SC3013 # dash, bash and busybox have -ef
+	[ "$1" -ef "$2" ]
+}
+
+# exec_find_private ARGUMENT...: becomes find with these arguments, limited to files that belong
+# to our user and that no other user can write to. Call it in a subshell. find takes owner, mode
+# and type from one lstat. Between two tests of the shell, another user could swap the file.
+exec_find_private() {
+	while read -r cx_field cx_uid cx_unused; do
+		[ "$cx_field" != Uid: ] || break
+	done </proc/self/status
+	exec find "$@" ! -perm -020 ! -perm -002 -user "$cx_uid"
+}
+
+# read_arguments PID: reads the arguments of a process, without separators, as "read" drops NUL
+# bytes. They are empty if the process is gone or hidden.
+# Sets: cx_arguments
+read_arguments() {
+	cx_arguments=''
+	read -r cx_arguments <"/proc/$1/cmdline"
+}
+
+# process_has_tag PID TAG: succeeds if the process is alive and has TAG in its arguments. A PID
+# alone proves nothing, as the system uses it again.
+# Reads: cx_arguments
+process_has_tag() {
+	read_arguments "$1"
+	[ "${cx_arguments#*"$2"}" != "$cx_arguments" ]
+}
+
+# read_own_stat: reads the PID, the session and the start time of the calling process. In a
+# subshell, $$ would be the parent's PID. The start time is the machine's uptime in seconds.
+# It fails if there is no /proc.
+# Sets: cx_own_pid, cx_own_session, cx_own_start
+read_own_stat() {
+	read -r cx_own_pid cx_stat </proc/self/stat || return 1
+
+	# What follows the name in parentheses are fields 3 and up of proc_pid_stat(5).
+	# shellcheck disable=SC2086 # split into fields
+	set -- ${cx_stat##*) }
+	cx_own_session=$4
+	cx_own_start=$((${20} / 100))
+}
+
+# print_uptime: prints the machine's uptime in seconds. Unlike the time of day, it never jumps.
+# Call it as "$(print_uptime)": the time is the start of that subshell. This also works where
+# /proc has only processes (ProcSubset=pid).
+# Reads: cx_own_start
+print_uptime() {
+	read_own_stat && echo "$cx_own_start"
+}

@@ -1,0 +1,160 @@
+# Killing the command, for a kill job and for the time limit. The target is the command's session:
+# all process groups in it, as programs such as timeout and sudo make groups of their own.
+# Processes that have left the session, such as daemons, are never signaled.
+. ./variables.sh
+
+# kill_command: is the action "kill". It returns when the run is over or about to be.
+kill_command() {
+	recheck_survivors
+	if ! run_is_over && ! command_has_ended; then
+		state_put killed
+	fi
+
+	# A command that is about to start will see the marker, or record its session first.
+	until run_is_over || state_get session; do
+		wait_for_change
+	done
+	kill_session TERM
+
+	# The supervisor has three seconds to finish by itself.
+	for cx_unused in 1 2 3 4 5 6; do
+		run_is_over || wait_for_change
+	done
+	abandon_output
+}
+
+# recheck_survivors: removes the flag "survivors" if they have ended since an earlier kill.
+# Reads: cx_value
+# Sets: cx_session
+recheck_survivors() {
+	state_get survivors || return 0
+	cx_session=$cx_value
+
+	# With hidepid, they may only be invisible.
+	if [ -r /proc/1/stat ] && ! find_session_groups; then
+		state_remove survivors
+	fi
+}
+
+# kill_session [TERM]: ends all process groups of the command's session: by SIGTERM if that is
+# given, and 5 s later by SIGKILL. It records survivors if that does not help.
+# Reads: cx_value
+# Sets: cx_groups, cx_session
+kill_session() {
+	state_get session || return 0
+	cx_session=$cx_value
+	cx_groups=-$cx_session
+	session_is_still_ours || return 0
+
+	# A step is a signal, or a pause in seconds. A stopped process needs CONT to act on TERM.
+	# KILL is repeated for the groups that were created meanwhile.
+	for cx_step in "$@" CONT 0.2 0.3 0.5 0.5 0.5 1 1 1 KILL KILL 0.2 KILL 0.3 0.5; do
+		if ! find_session_groups; then
+			# The search can miss a process that forks and exits all the time. A signal to its
+			# group cannot. None is sent if the session was empty before the first signal.
+			if [ "$cx_step" != TERM ] || ! command_has_ended; then
+				kill -KILL "-$cx_session"
+			fi
+			return 0
+		fi
+
+		# shellcheck disable=SC2086 # one argument for each group
+		case $cx_step in
+		TERM | CONT | KILL) kill "-$cx_step" $cx_groups ;;
+		*) sleep_briefly "$cx_step" ;;
+		esac
+	done
+
+	if find_session_groups; then
+		state_put survivors
+		state_put "survivors-$cx_session"
+	fi
+}
+
+# session_is_still_ours: fails if the session's number may belong to other processes by now.
+#
+# Linux does not reuse a PID while a process, a group or a session has it. Until the command has
+# an exit status, a live supervisor means that the command still has the number. Afterwards, a
+# process with that number is a stranger. If there is none, the session is taken for the
+# command's. That is wrong in one case, which SECURITY.md describes: the session has emptied, and
+# a stranger has got the number, started a session, and exited before its children.
+# Reads: cx_session
+session_is_still_ours() {
+	if command_has_ended; then
+		[ ! -d "/proc/$cx_session" ]
+	else
+		supervisor_is_alive
+	fi
+}
+
+# find_session_groups: lists the process groups of the session, and fails if there are none. If
+# it cannot search, the list stays as it is.
+# Reads: cx_session
+# Sets: cx_groups
+find_session_groups() {
+	# This matches 19 words of /proc/PID/stat: ")", state, parent, group, session, and 14 more, of
+	# which the last is the number of threads. Any user can choose the name that precedes them,
+	# but its 15 bytes are too few to imitate them.
+	cx_pattern="\) . [0-9]+ [0-9]+ $cx_session( [-0-9]+){14}"
+	cx_matches=$(GREP_OPTIONS='' grep -Eahos "$cx_pattern" /proc/[0-9]*/stat)
+
+	# 2 only means that a process has ended during the search.
+	[ $? -le 2 ] || return 0
+
+	keep_hidden_groups
+	# shellcheck disable=SC2086 # split into words
+	set -- $cx_matches
+	while [ $# -ge 19 ]; do
+		if ! is_zombie "$2" "${19}" && ! contains "$cx_groups" " -$4 "; then
+			cx_groups="$cx_groups-$4 "
+		fi
+		shift 19
+	done
+	[ "$cx_groups" != ' ' ]
+}
+
+# keep_hidden_groups: empties the list of groups. If /proc hides other users' processes, it keeps
+# the groups that still exist. The list has a space before and after each group.
+# Sets: cx_groups
+keep_hidden_groups() {
+	cx_known_groups=$cx_groups
+	cx_groups=' '
+	[ ! -r /proc/1/stat ] || return 0
+
+	# Only the message tells "No such process" from "Operation not permitted".
+	for cx_group in $cx_known_groups; do
+		cx_kill_error=$(
+			export LC_ALL=C
+			kill -0 "$cx_group" 2>&1
+		)
+		contains "$cx_kill_error" 'o such' || cx_groups="$cx_groups$cx_group "
+	done
+}
+
+# is_zombie STATE THREADS: succeeds if the process is dead. A process whose main thread has
+# exited has the state Z too, while its other threads keep running.
+is_zombie() {
+	contains ZX "$1" && [ "$2" -le 1 ]
+}
+
+# abandon_output: makes the supervisor finish although other processes hold the output, or the
+# command cannot be killed. INT ends the relay's dd, and HUP ends the shell that waits for the
+# command. The other processes in the supervisor's group survive both.
+# Reads: cx_supervisor
+abandon_output() {
+	if run_is_over; then
+		return 0
+	fi
+
+	state_put abandoned
+	command_has_ended || state_put exit-143 # as after SIGTERM
+	if supervisor_is_alive; then
+		kill -INT "-$cx_supervisor" && kill -HUP "-$cx_supervisor"
+	fi
+}
+
+# sleep_briefly SECONDS: sleeps for up to a second, and fails if it cannot. Some builds of
+# busybox take whole seconds only.
+sleep_briefly() {
+	sleep "$1" || sleep 1
+}

@@ -1,0 +1,149 @@
+# The runner: the program that a Consul agent runs on a node, beside a command for which an
+# agent alone is not enough. It has the rights of the agent's user, who is often root. It needs
+# Linux, and dash, bash or busybox as /bin/sh.
+#
+# ACTIONS
+#
+# A job is one start of this program by the agent. It has one of three actions:
+#
+#   start    Run the command, and relay its output. This job is the command's supervisor. If
+#            the node already knows the run, act as "status" does.
+#   status   Print the retained output from a given byte on, and wait for the command's end.
+#   kill     Kill the command, and then act as "status" does.
+#
+# Each job ends with a trailer that says what became of the run (frames.sh). After a job without
+# a trailer, the client sends a status query.
+#
+# FILES
+#
+# ../program.go joins the files, without comments and indentation, and ../job.go puts the
+# parameters in front. The agent runs launch.sh, which hands that text to a new shell.
+#
+#   variables.sh   the parameters, and all variables that functions share
+#   state.sh       the run's state directory, and the markers in it
+#   setup.sh       checks the host, and opens the state directory
+#   refuse.sh      how a job says that the command has not run
+#   start.sh       the supervisor
+#   payload.sh     unpacks script, input and environment
+#   child.sh       a program of its own: it becomes the command
+#   output.sh      relays and retains the output
+#   stderr.sh      keeps a separate standard error
+#   timer.sh       the time limit
+#   kill.sh        kills the command
+#   status.sh      answers a status query
+#   frames.sh      what the runner prints around the output
+#   sweeper.sh     a program of its own: it removes expired state directories
+#   common.sh      helpers of both the runner and the sweeper
+#
+# WHY THE COMMAND CANNOT RUN TWICE
+#
+# The only call of start_command is in main below, and only the job that creates the marker
+# "claimed" gets there. state_claim creates it with O_EXCL, in a directory whose name depends
+# only on the run and the agent. No job removes that marker. The sweeper removes the directory
+# when the supervisor is gone and the retention time is over. A status query or a kill that
+# comes first takes the claim itself, so the command never starts after it.
+#
+# WHICH PROCESSES IT SIGNALS
+#
+# These are all uses of kill, apart from "kill -0", which sends nothing:
+#
+#   kill.sh     TERM, CONT and KILL to the process groups in the command's session. The number
+#               of that session is in a marker, and session_is_still_ours checks it first.
+#               INT and HUP to the supervisor's process group, if supervisor_is_alive.
+#   start.sh    USR1 to its own process group, to cancel the timer.
+#   timer.sh    TERM to its own sleep. KILL to its own process group.
+#   status.sh   KILL to the job's own shell.
+#   sweeper.sh  TERM to its own sleep.
+#
+# Its own process group has only processes of this job: launch.sh starts a new session,
+# check_host verifies that, and the command gets another session.
+#
+# WHICH FILES IT CREATES AND DELETES
+#
+# All of them are in /dev/shm and in the agent's TMPDIR. ID is the run's, and SUM identifies the
+# agent (identify_agent).
+#
+#   .consulexec-ID-SUM/    The state directory. Jobs delete single files in it, by name, and
+#                          sweeper.sh deletes all of it. Both first check that it is ours.
+#   .consulexec-ID         A hard link to the run's script. It is deleted only while it is the
+#                          same file as that script.
+#   .consulexec.SUM.PID/   An empty directory that registers a sweeper. Sweepers remove these
+#                          with rmdir.
+#   rexec*                 The agent's file with this run's payload. payload.sh moves it into
+#                          the state directory.
+#
+# Beyond these, it writes only to its own oom_score_adj and, by logger, to the system log.
+#
+# FILE DESCRIPTORS
+#
+#   0, 1, 2   /dev/null, except in pipelines. The shell's own messages go nowhere.
+#   3         The pipe to the agent. The agent waits until all processes have closed it, so
+#             whatever may outlive the job closes it.
+#   4         The rest of the output, while it is discarded.
+#   5         The pipe into which the command writes its output.
+#   6         A second copy of standard error, while it is counted.
+#   7, 8      The two copies of the state directory, after state_pin.
+#   8         Elsewhere: tee's second output, or the retained output that a query reads.
+#   9         The file with the command's variables, or the file that retains the output.
+#
+# CONVENTIONS
+#
+# - All variables begin with cx_. Assigning to a variable that the agent has exported would
+#   change it for the command, and so would "local", or reading into "_".
+# - A variable is either declared in variables.sh, or is private to one function. Headers list
+#   the shared variables that a function's own lines read and set.
+# - A function's status means something only if its header says so.
+# - "return" always has a number. Below an EXIT trap, bash would return the status from before
+#   the trap.
+# - Background work is written "(f) 3>&- &". Without the parentheses, dash and busybox keep a
+#   copy of the closed descriptor, and the agent would wait.
+# - A function that is meant for "$(f)" ends with exec, which saves a process.
+# - A shell that cannot fork exits at once, and only its EXIT trap still runs.
+. ./variables.sh
+
+# main PARENT: runs the job. PARENT is the PID of the agent, as launch.sh saw it.
+# Reads: cx_action, cx_dispatch
+main() {
+	# Never write to a file that exists: it could be another user's link.
+	set -C
+	exec 3>&1 </dev/null >/dev/null 2>&1
+
+	initialize
+	check_host
+	check_agent "$1"
+	trap refuse EXIT # for a fork that fails
+	identify_agent
+	open_state
+
+	# An agent runs a job once for each copy of the event that it gets. This claim has to come
+	# first, or a copy could take the run's claim while the original gives way to it.
+	state_claim "dispatch-$cx_dispatch" || exit_silently
+
+	# A query may have overtaken the start, which it would then prevent.
+	if [ "$cx_action" = status ] && ! state_has claimed; then
+		sleep 2
+	fi
+
+	record_retention
+	if state_claim claimed; then
+		if [ "$cx_action" = start ]; then
+			start_command # does not return
+		fi
+		state_put outcome-never_started
+	fi
+
+	trap - EXIT
+	(become_sweeper) 3>&- &
+	supersede_queries
+	if [ "$cx_action" = kill ]; then
+		kill_command
+	fi
+	report_status
+}
+
+# The arguments come from launch.sh. The command must not inherit the program's text. Bash obeys
+# FUNCNEST even with -p, and invents a SHELL if the agent has none. restore_bash_variables gives
+# both back to the command.
+cx_bash_option=$2
+unset consulexec ${cx_bash_option:+FUNCNEST SHELL}
+main "$1"

@@ -1,0 +1,83 @@
+# The payload has what must not be in the arguments of a process, or does not fit there. The
+# agent has written it to a file rexec* in TMPDIR, but does not say which. Its parts are:
+#
+#   header      the line "consulexec-ID"
+#   script      cx_script_size bytes
+#   stdin       cx_stdin_size bytes
+#   variables   the rest: shell text that exports variables and appends arguments
+. ./variables.sh
+
+# unpack_payload: turns the payload into the files script, stdin and variables in the state
+# directory. It refuses the job if they are not complete, or if the variables cannot be set.
+# Reads: cx_shm, cx_tmp, cx_tmp_state
+unpack_payload() {
+	if ! take_payload || ! (split_payload); then
+		cx_problem="its script, input or environment is not whole in $cx_tmp and $cx_shm"
+		refuse "$cx_problem: is a disk full, or are there too many processes?"
+	fi
+	rm "$cx_tmp_state/payload"
+
+	cx_problem=$( (try_variables) 2>&1) || refuse "its environment: $cx_problem"
+}
+
+# take_payload: moves the agent's file into the state directory, and fails if there is none. An
+# agent whose disk is full runs the job all the same, so the size has to be exact.
+# Reads: cx_payload_size, cx_tmp
+take_payload() {
+	exec_find_private "$cx_tmp/." ! -name . -prune -name 'rexec*' -type f \
+		-size "${cx_payload_size}c" | move_first_payload
+}
+
+# move_first_payload: reads paths, and moves the first file with this run's header. It fails if
+# there is none. Agents that share a TMPDIR have equal files, and each of their jobs gets one.
+# Reads: cx_run_id, cx_tmp_state
+move_first_payload() {
+	while read -r cx_candidate; do
+		read -r cx_header <"$cx_candidate" || continue
+		[ "$cx_header" = "consulexec-$cx_run_id" ] || continue
+		mv "$cx_candidate" "$cx_tmp_state/payload" || continue
+
+		# Since find saw the file, it may have gone, and another user may have taken its name.
+		is_ours "$cx_tmp_state/payload"
+		return $?
+	done
+	return 1
+}
+
+# split_payload: writes the three parts to their files, and fails if one is incomplete. Call it
+# in a subshell.
+# Reads: cx_run_id, cx_script_size, cx_shm_state, cx_stdin_size, cx_tmp_state
+split_payload() {
+	umask 077
+	cd "$cx_shm_state" || return 1
+
+	# Positions count from 1. Besides the ID, the header has 12 bytes.
+	cx_script_at=$((${#cx_run_id} + 13))
+	cx_stdin_at=$((cx_script_at + cx_script_size))
+	cx_variables_at=$((cx_stdin_at + cx_stdin_size))
+
+	print_payload_part "$cx_script_at" "$cx_script_size" >script || return 1
+	print_payload_part "$cx_stdin_at" "$cx_stdin_size" >stdin || return 1
+	tail "-c+$cx_variables_at" <"$cx_tmp_state/payload" >variables || return 1
+
+	# The status of a pipeline does not show that its tail has failed.
+	[ "$(cat script stdin | wc -c)" = $((cx_script_size + cx_stdin_size)) ]
+}
+
+# print_payload_part POSITION SIZE: prints a part of the payload. It fails if it cannot write.
+# Reads: cx_tmp_state
+print_payload_part() {
+	[ "$2" != 0 ] || return 0
+	tail "-c+$1" <"$cx_tmp_state/payload" | head -c "$2"
+}
+
+# try_variables: sets the command's variables as child.sh will, and fails if the shell does not
+# allow one, such as UID in bash. Call it in a subshell.
+# Reads: cx_shm_state
+try_variables() {
+	# An error message then has the same path on each node.
+	exec 9<"$cx_shm_state/variables"
+	set -e
+	# shellcheck source=/dev/null # ../job.go has written it
+	. /proc/self/fd/9
+}

@@ -1,0 +1,137 @@
+# What each job does before it acts: it checks the host, finds out which agent it belongs to,
+# and opens the run's state directory.
+. ./variables.sh
+
+# initialize: gives shared variables their first values. The agent's environment may have others.
+# Sets: cx_has_begun, cx_shm, cx_shm_state, cx_tmp, cx_tmp_state
+initialize() {
+	cx_has_begun=''
+	cx_shm_state=/dev/null
+	cx_tmp_state=/dev/null
+
+	cx_tmp=${TMPDIR:-/tmp}
+	if [ "${cx_tmp#/}" = "$cx_tmp" ]; then
+		cx_tmp=$PWD/$cx_tmp
+	fi
+
+	cx_shm=/dev/shm
+	[ -w /dev/shm/. ] || cx_shm=$cx_tmp
+}
+
+# check_host: refuses the job if the host lacks something that the runner needs.
+# Reads: cx_own_pid, cx_own_session
+check_host() {
+	# These shells treat subshells and descriptors differently. The variables alone may come
+	# from the environment, but only these shells have "whence".
+	if [ -n "$KSH_VERSION$ZSH_VERSION" ] && command -v whence; then
+		refuse "/bin/sh is ksh or zsh: it has to be dash, bash or busybox"
+	fi
+
+	# In the /proc of another PID namespace, all numbers would mean other processes.
+	if ! read_own_stat || [ "$cx_own_pid" != $$ ]; then
+		refuse "it has no /proc of its own"
+	fi
+
+	for cx_utility in setsid cat cksum dd find grep head ln mkdir mv rm rmdir sleep tail tee wc; do
+		command -v "$cx_utility" || refuse "there is no $cx_utility"
+	done
+
+	# Otherwise a signal to our own process group would reach the agent.
+	[ "$cx_own_session" = $$ ] || refuse "setsid could not start"
+}
+
+# check_agent PARENT: exits if the agent has died since launch.sh saw it as PARENT. Nothing would
+# read the output, and the state directory would get a wrong name.
+# Sets: cx_agent_args
+check_agent() {
+	[ "$1" = "$PPID" ] || exit 126
+
+	# With hidepid, an agent that has a capability is invisible even to its own user.
+	[ -e "/proc/$PPID" ] || kill -0 "$PPID" || exit 126
+
+	# A zombie has no arguments.
+	cx_agent_args=''
+	read -r cx_agent_args <"/proc/$PPID/cmdline"
+	if [ -z "$cx_agent_args" ] && [ -r "/proc/$PPID/cmdline" ]; then
+		exit 126
+	fi
+
+	# "/opt/consul agent -dev" reads as "/opt/consulagent-dev". An upgrade may change the path,
+	# which may have a version, as in "agent-1.2". So drop all up to the first option.
+	cx_agent_args=${cx_agent_args#*agent-[!0-9]}
+}
+
+# identify_agent: computes a checksum of what distinguishes this agent from others on the same
+# machine, and stays the same when it is restarted or upgraded.
+# Reads: cx_agent_args, cx_tmp
+# Sets: cx_checksum
+identify_agent() {
+	cx_checksum=$(
+		{
+			printf '%s\n' "$cx_agent_args" "$cx_tmp"
+			pwd -P
+		} | cksum
+	)
+	cx_checksum=${cx_checksum%% *}
+
+	# With another name for the state directory, the command could run a second time.
+	[ -n "$cx_checksum" ] || refuse
+}
+
+# open_state: creates both copies of the state directory, or accepts those that an earlier job
+# has created. It refuses the job if neither is usable.
+# Reads: cx_checksum, cx_run_id, cx_shm, cx_tmp
+# Sets: cx_shm_state, cx_tmp_state
+open_state() {
+	cx_state_name=.consulexec-$cx_run_id-$cx_checksum
+	set -- "$cx_tmp/$cx_state_name" "$cx_shm/$cx_state_name"
+
+	cx_mkdir_error=$(
+		umask 077 # the mkdir of busybox and of uutils sets the mode only afterwards
+		exec mkdir -m 700 "$@" 2>&1
+	)
+	cx_mkdir_status=$?
+
+	# The first usable copy takes both roles, and the second then takes that of /dev/shm.
+	for cx_copy in "$@"; do
+		if [ "$cx_mkdir_status" = 0 ] || is_private_directory "$cx_copy"; then
+			cx_shm_state=$cx_copy
+			[ "$cx_tmp_state" != /dev/null ] || cx_tmp_state=$cx_copy
+		fi
+	done
+	[ "$cx_shm_state" != /dev/null ] || refuse "$cx_mkdir_error"
+}
+
+# is_private_directory PATH: succeeds if PATH is a directory, and no link, that only our user
+# can write to. Other users can see a run's ID, and may have taken the name first.
+is_private_directory() {
+	[ -n "$(exec_find_private "$1" -prune -type d)" ]
+}
+
+# record_retention: tells the sweeper how long to keep the state directory, and whose it is.
+# Reads: cx_orphan_retention, cx_retention
+record_retention() {
+	state_put "retention-$cx_retention"
+	state_put "agent-$PPID"
+	if [ -n "$cx_orphan_retention" ]; then
+		state_put "orphan_retention-$cx_orphan_retention"
+	fi
+}
+
+# become_sweeper: replaces this process by the agent's sweeper, or exits if there is one. Call it
+# in the background. The new program drops the command's text from memory and environment.
+# Reads: cx_agent_args, cx_bash_option, cx_checksum, cx_shm, cx_sweeper_program, cx_tmp
+become_sweeper() {
+	for cx_entry in "$cx_shm/.consulexec.$cx_checksum".* "$cx_tmp/.consulexec.$cx_checksum".*; do
+		is_ours "$cx_entry" || continue
+		if process_has_tag "${cx_entry##*.}" "consulexec-sweeper$cx_checksum"; then
+			exit
+		fi
+	done
+
+	# In the arguments, the agent's own would make the sweeper look like an agent.
+	export consulexec="$cx_sweeper_program" cx_agent_args
+	# shellcheck disable=SC2016 # the new shell expands it
+	exec /bin/sh ${cx_bash_option:+-p} -c 'eval "$consulexec"' \
+		consulexec-sweeper "$cx_checksum" "$cx_tmp" "$cx_shm" "$PPID" "$PWD"
+}

@@ -1,0 +1,215 @@
+# The supervisor starts the command, waits for its end and for the end of its output, and records
+# the outcome. All these processes are in its process group, except for the command:
+#
+#   supervisor -+- run_command --- COMMAND, in a session of its own
+#               +- keep_stderr     reads the command's standard error, if that is separate
+#               +- relay_output    reads the command's output, and writes it to the agent
+#               +- run_timer       if there is a time limit
+#               +- the sweeper     unless the agent has one; it outlives the supervisor
+. ./variables.sh
+
+# start_command: supervises the command, and exits. Only the job that has the claim may call it.
+# Reads: cx_command, cx_payload_size, cx_reason, cx_time_limit
+start_command() {
+	become_supervisor
+	[ -z "$cx_payload_size" ] || unpack_payload
+	if [ -n "$cx_reason" ]; then
+		(log_reason) 3>&- & # nothing waits for it, as a system log may hang
+	fi
+	restore_bash_variables
+	choose_shell
+	[ -n "$cx_command" ] || link_script
+	if [ -n "$cx_time_limit" ]; then
+		(run_timer) 3>&- &
+	fi
+
+	# The pipeline ends when the command has ended and all its children have closed the output.
+	print_begin
+	produce_output | relay_output
+
+	# USR1 ends the timer and its sleep. All else that is left in this group ignores it. If the
+	# agent is gone, printing the trailer must fail and not kill this shell.
+	trap '' PIPE USR1
+	kill -USR1 0
+	state_get session || refuse
+	trap - EXIT
+
+	# An agent that is a container's first process would inherit the timer, and never reap it.
+	if [ "$PPID" = 1 ] && [ -n "$cx_time_limit" ]; then
+		wait $!
+	fi
+
+	finish_killing
+	report_outcome
+}
+
+# become_supervisor: records this shell as the supervisor, and starts the sweeper.
+become_supervisor() {
+	state_put "supervisor-$$"
+	state_get supervisor || refuse
+
+	# The sweeper is in this process group, so it has to ignore the signals that the group gets.
+	trap '' HUP INT USR1
+	(become_sweeper) 3>&- &
+
+	# This shell has to survive them too, and a service manager's TERM. It catches them, because
+	# the command would inherit signals that are ignored.
+	trap : HUP INT TERM
+	trap - USR1
+}
+
+# log_reason: becomes logger, which writes the reason to the system log.
+# Reads: cx_reason
+log_reason() {
+	trap '' USR1 # a short command may end first
+	exec logger -p authpriv.notice -t consulexec -- "$cx_reason"
+}
+
+# restore_bash_variables: reads the agent's values of the variables that bash changes, or that
+# the end of main.sh has unset. It exports SHELL, and exec_child passes on the others.
+# Reads: cx_bash_option
+# Sets: cx_bashopts, cx_funcnest, cx_shellopts
+restore_bash_variables() {
+	cx_bashopts=''
+	cx_funcnest=''
+	cx_shellopts=''
+	[ -n "$cx_bash_option" ] || return 0
+
+	# shellcheck disable=SC3045 # only bash gets here
+	while IFS='' read -rd '' cx_variable; do
+		case $cx_variable in
+		SHELL=*) export SHELL="${cx_variable#*=}" ;;
+		BASHOPTS=*) cx_bashopts=$cx_variable ;;
+		FUNCNEST=*) cx_funcnest=$cx_variable ;;
+		SHELLOPTS=*) cx_shellopts=$cx_variable ;;
+		esac
+	done <"/proc/$$/environ"
+}
+
+# choose_shell: decides what runs the command. The default is the same as the agent's.
+# Sets: cx_shell
+choose_shell() {
+	# For a script without "#!". These shells would hand such a file to /bin/sh.
+	if [ "$cx_shell" = - ]; then
+		case ${SHELL-} in
+		*csh | *dash | *fish | *zsh) cx_shell=/bin/sh ;;
+		*) cx_shell='' ;;
+		esac
+	fi
+
+	cx_shell=${cx_shell:-${SHELL:-/bin/sh}}
+}
+
+# link_script: gives the script a path that is the same on each node, so that messages with $0
+# are equal. If that name is taken, the script runs from the state directory.
+# Reads: cx_run_id, cx_shm, cx_shm_state
+# Sets: cx_script
+link_script() {
+	# Without -T, another user's directory of that name would receive the link.
+	cx_script=$cx_shm/.consulexec-$cx_run_id
+	ln -T "$cx_shm_state/script" "$cx_script" || cx_script=$cx_shm_state/script
+}
+
+# produce_output: runs the command with its output on fd 1. It is the first stage of a pipeline.
+# Reads: cx_separate_stderr
+produce_output() {
+	exec 5>&1
+	if [ -n "$cx_separate_stderr" ]; then
+		run_command | keep_stderr
+	else
+		run_command
+	fi
+}
+
+# run_command: runs the command, and records its exit status. The command is in the foreground,
+# because "&" would make it ignore SIGINT and SIGQUIT, which no shell can undo.
+run_command() {
+	(exec_child)
+	state_put "exit-$?"
+}
+
+# exec_child: becomes child.sh in a new session, with the command line as its arguments. Call it
+# in a subshell.
+# Reads: cx_bash_option, cx_bashopts, cx_child_program, cx_command, cx_funcnest, cx_script,
+#   cx_shell, cx_shell_argument, cx_shellopts, cx_shm_state, cx_tmp_state
+exec_child() {
+	# The agent may be exempt from the OOM killer. The command should not be.
+	echo 0 >|/proc/self/oom_score_adj
+	open_payload_files
+
+	if [ -n "$cx_command" ]; then
+		set -- "$cx_shell" -c "$cx_command" "$cx_shell"
+	else
+		set -- "$cx_shell" ${cx_shell_argument:+"$cx_shell_argument"} "$cx_script"
+	fi
+
+	# Bash cannot assign to BASHOPTS and SHELLOPTS, and would obey FUNCNEST.
+	if [ -n "$cx_bashopts$cx_funcnest$cx_shellopts" ]; then
+		set -- /usr/bin/env ${cx_bashopts:+"$cx_bashopts"} ${cx_funcnest:+"$cx_funcnest"} \
+			${cx_shellopts:+"$cx_shellopts"} "$@"
+	fi
+
+	exec setsid /bin/sh ${cx_bash_option:+-p} -c "$cx_child_program" \
+		sh "$cx_shm_state" "$cx_tmp_state" "$@" 3>&-
+}
+
+# open_payload_files: opens the command's input as fd 0 and its variables as fd 9. Both may have
+# secrets, so their names are removed at once.
+# Reads: cx_payload_size, cx_shm_state, cx_stdin_size
+open_payload_files() {
+	if [ -z "$cx_payload_size" ]; then
+		exec 9</dev/null
+		return 0
+	fi
+
+	[ "$cx_stdin_size" = 0 ] || exec <"$cx_shm_state/stdin"
+	exec 9<"$cx_shm_state/variables"
+	rm "$cx_shm_state/stdin" "$cx_shm_state/variables"
+}
+
+# finish_killing: if the command was being killed, waits until its whole session has ended. The
+# timer is gone by now, and the trailer has to say whether there are survivors.
+finish_killing() {
+	if state_has timed_out || state_has killed; then
+		state_has survivors || kill_session
+	fi
+}
+
+# report_outcome: records the outcome, prints the trailer, and exits with the command's status.
+# Reads: cx_value
+report_outcome() {
+	# Status or length is missing if a process of the runner was killed, or could not start.
+	cx_result=runner_died
+	cx_status=0
+	if command_has_ended; then
+		cx_command_status=$cx_value
+		if state_has timed_out; then
+			cx_command_status=124 # as with timeout(1)
+		fi
+
+		if state_get length; then
+			cx_status=$cx_command_status
+			cx_result=$cx_status-$cx_value
+			output_is_complete "$cx_value" || state_has abandoned || state_put output_lost
+		fi
+	fi
+
+	state_put "outcome-$cx_result"
+
+	# Agents report 255 when they give up, so a job with a trailer never exits with it.
+	print_trailer "$cx_result" || exit 255
+	exit $((cx_status % 255))
+}
+
+# output_is_complete LENGTH: succeeds if each stage that handles output has done its work.
+# Reads: cx_first_byte, cx_separate_stderr, cx_tmp_state
+output_is_complete() {
+	state_has relayed || return 1
+
+	# Without a length, the client could not notice that the retained output is too short.
+	if [ -n "$cx_first_byte" ] && [ -z "$1" ]; then
+		return 1
+	fi
+
+	[ -z "$cx_separate_stderr" ] || [ -e "$cx_tmp_state/stderr" ]
+}

@@ -1,0 +1,128 @@
+# The state directory has all that a node knows of a run. There are two copies of it, in /dev/shm
+# and in TMPDIR, because other programs may empty either.
+#
+# The state consists of markers: empty files, whose names are the information. Creating one is
+# atomic, and needs neither a process nor room on a full disk. A value follows the first "-".
+#
+#   dispatch-NAME        a job with this name has arrived
+#   query-NAME           the newest status query or kill
+#   claimed              the command has been started on this node, or never will be
+#   agent-PID            the agent that has started a job
+#   supervisor-PID       the shell that waits for the command; it leads its process group
+#   session-PID          the command, which leads its session and its process group
+#   recorder-PID         the shell that writes the retained output
+#
+#   exit-STATUS          the command has ended
+#   length-BYTES         so much output was relayed; empty if unknown
+#   relayed              the last stage of the relay has written all that it got
+#   abandoned            the supervisor was told to stop waiting for the output
+#   survivors-SESSION    where the survivors are; it outlasts session-PID
+#   outcome-OUTCOME      the run is over: STATUS-BYTES, never_started or runner_died
+#
+#   killed               a kill has arrived before the command's end
+#   timed_out            the time limit has passed before the command's end
+#   output_held          other processes hold the output open
+#   survivors            some processes of the command could not be killed
+#   over_limit           the command has printed more than cx_max_output
+#   output_lost          some of the output or of standard error is lost
+#   start_failed         the command could not start, and must not start any more
+#
+#   retention-SECONDS          cx_retention, for the sweeper
+#   orphan_retention-SECONDS   cx_orphan_retention, for the sweeper
+#   expires-UPTIME             when the sweeper removes the directory
+#
+# The third group are the flags of the trailer. Besides markers, the copy in /dev/shm has the
+# files script, stdin and variables, and the copy in TMPDIR has payload, stdout and stderr*.
+. ./variables.sh
+
+# state_put MARKER: creates a marker in both copies, as far as that is possible.
+# Reads: cx_shm_state, cx_tmp_state
+state_put() {
+	# With ":" in place of "true", a redirection that fails would end the shell.
+	true >"$cx_shm_state/$1"
+	true >"$cx_tmp_state/$1"
+}
+
+# state_has MARKER: succeeds if either copy has the marker.
+# Reads: cx_shm_state, cx_tmp_state
+state_has() {
+	[ -e "$cx_shm_state/$1" ] || [ -e "$cx_tmp_state/$1" ]
+}
+
+# state_get KEY: succeeds if there is a marker KEY-VALUE, and reads its value. Of several it
+# takes the last, so "length-99" replaces "length-".
+# Reads: cx_shm_state, cx_tmp_state
+# Sets: cx_value
+state_get() {
+	cx_value='*'
+	for cx_path in "$cx_shm_state/$1"-* "$cx_tmp_state/$1"-*; do
+		# A pattern that matches nothing stays as it is.
+		if [ "${cx_path##*-}" != '*' ]; then
+			cx_value=${cx_path##*/"$1"-}
+		fi
+	done
+	[ "$cx_value" != '*' ]
+}
+
+# state_remove MARKER: removes a marker from both copies.
+# Reads: cx_shm_state, cx_tmp_state
+state_remove() {
+	rm -f "$cx_shm_state/$1" "$cx_tmp_state/$1"
+}
+
+# state_claim MARKER: creates a marker, and succeeds if this job is the one that has created it.
+# If there is no room for the marker in either copy, the job is refused.
+state_claim() {
+	state_create "$1"
+	cx_create_status=$?
+
+	state_put "$1"
+	state_has "$1" || refuse
+	return "$cx_create_status"
+}
+
+# state_create MARKER: succeeds if it has created a marker that neither copy had. "set -C" makes
+# the redirections use O_EXCL, so only one of several jobs succeeds. The copy in /dev/shm
+# decides, and the other one only if /dev/shm has no room.
+# Reads: cx_shm_state, cx_tmp_state
+state_create() {
+	if state_has "$1"; then
+		return 1
+	fi
+	if true >"$cx_shm_state/$1"; then
+		return 0
+	fi
+	! state_has "$1" && true >"$cx_tmp_state/$1"
+}
+
+# state_pin: makes this process reach the state directory through open descriptors. Whatever may
+# outlive the directory calls it: once the name is free, another user can put a link there.
+# Sets: cx_shm_state, cx_tmp_state
+state_pin() {
+	# "command" keeps a redirection that fails from ending the shell.
+	if command exec 7<"$cx_shm_state"; then
+		cx_shm_state=/proc/self/fd/7
+	fi
+	if command exec 8<"$cx_tmp_state"; then
+		cx_tmp_state=/proc/self/fd/8
+	fi
+}
+
+# run_is_over: succeeds if the run has an outcome, which is then in cx_value.
+run_is_over() {
+	state_get outcome
+}
+
+# command_has_ended: succeeds if the command has an exit status, which is then in cx_value.
+command_has_ended() {
+	state_get exit
+}
+
+# supervisor_is_alive: succeeds if the shell that has started the command is still there.
+# Reads: cx_run_id, cx_value
+# Sets: cx_supervisor
+supervisor_is_alive() {
+	state_get supervisor || return 1
+	cx_supervisor=$cx_value
+	process_has_tag "$cx_supervisor" "consulexec-$cx_run_id"
+}

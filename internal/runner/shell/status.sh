@@ -1,0 +1,118 @@
+# Status queries. Each job that does not start the command ends as one: it prints the retained
+# output as it grows, and the trailer when the run is over.
+. ./variables.sh
+
+# exit_silently: ends the job by SIGKILL. Only then does its agent write no more output, which
+# could overwrite that of another copy of the job. The agent reports the status -1.
+exit_silently() {
+	kill -KILL $$
+}
+
+# supersede_queries: makes this job the run's only query. Older ones end in wait_for_change.
+# Reads: cx_dispatch, cx_shm_state, cx_tmp_state
+supersede_queries() {
+	rm -f "$cx_shm_state"/query-* "$cx_tmp_state"/query-*
+	state_put "query-$cx_dispatch"
+}
+
+# report_status: prints output until the run is over, and then the trailer. It fails if it
+# cannot print the trailer.
+# Reads: cx_first_byte, cx_tmp_state, cx_value
+# Sets: cx_next_byte, cx_output_file
+report_status() {
+	cx_next_byte=${cx_first_byte:-1}
+	cx_output_file=$cx_tmp_state/stdout
+	wait_for_first_byte
+
+	# The command can imitate a trailer, but it cannot print before the begin frame.
+	if run_is_over; then
+		print_frame "$cx_value"
+	fi
+	print_begin
+
+	until run_is_over; do
+		print_new_output
+		wait_for_change
+	done
+	cx_final_outcome=$cx_value
+
+	# The outcome is recorded after the last byte, so this gets all that is left.
+	print_new_output
+	print_trailer "$cx_final_outcome"
+}
+
+# wait_for_first_byte: waits until the file has all that the client already has, or the run is
+# over. The agent may have got output before the file did.
+# Reads: cx_next_byte, cx_output_size
+wait_for_first_byte() {
+	measure_output
+	until run_is_over || [ "$cx_output_size" -ge $((cx_next_byte - 1)) ]; do
+		wait_for_change
+		measure_output
+	done
+}
+
+# print_new_output: prints what the file has from the next byte on. If it cannot, the job ends.
+# Reads: cx_output_size
+# Sets: cx_next_byte
+print_new_output() {
+	measure_output
+	[ "$cx_output_size" -ge "$cx_next_byte" ] || return 0
+
+	# The file may grow meanwhile, so head makes the number of bytes exact.
+	read_from_next_byte | head -c $((cx_output_size - cx_next_byte + 1)) >&3 || exit
+	cx_next_byte=$((cx_output_size + 1))
+}
+
+# read_from_next_byte: prints the file from the next byte on. If tail cannot start or is killed,
+# the job ends, or its output would have a gap.
+# Reads: cx_next_byte, cx_output_file
+read_from_next_byte() {
+	# The file is opened anew each time: the tail of uutils would not share an offset.
+	tail "-c+$cx_next_byte" <"$cx_output_file"
+	case $? in
+	126 | 127 | 137) exit_silently ;;
+	esac
+}
+
+# measure_output: finds the size of the retained output. It is 0 if the job asks for none.
+# Reads: cx_first_byte, cx_output_file
+# Sets: cx_output_size
+measure_output() {
+	cx_output_size=0
+	[ -n "$cx_first_byte" ] || return 0
+
+	[ -e "$cx_output_file" ] || borrow_output_file
+	cx_output_size=$(wc -c <"$cx_output_file") || cx_output_size=0
+}
+
+# borrow_output_file: opens the retained output through the process that writes it. That works
+# while the command runs, even if the file was deleted or the agent has another TMPDIR now.
+# Reads: cx_value
+# Sets: cx_output_file
+borrow_output_file() {
+	supervisor_is_alive || return 0
+	state_get recorder || return 0
+	if command exec 8<"/proc/$cx_value/fd/9"; then
+		cx_output_file=/proc/self/fd/8
+	fi
+}
+
+# wait_for_change: waits half a second. It ends the job if there is a newer query, and records
+# the outcome if the supervisor has died without one.
+# Reads: cx_dispatch
+wait_for_change() {
+	sleep_briefly 0.5
+	if run_is_over; then
+		return 0
+	fi
+	state_has "query-$cx_dispatch" || exit_silently
+
+	# A job that has just taken the claim needs a moment to record itself as the supervisor.
+	supervisor_is_alive || sleep 3
+
+	# In this order, because a supervisor records the outcome before it exits.
+	if ! supervisor_is_alive && ! run_is_over; then
+		state_put outcome-runner_died
+	fi
+}

@@ -1,0 +1,280 @@
+# The sweeper removes state directories (state.sh) when their retention time is over. It is a
+# program of its own, made of common.sh and this file. Jobs start it by become_sweeper
+# (setup.sh). Each agent has one, which makes a round once a minute, and ends with the agent's
+# last state directory or on SIGTERM.
+#
+# It works in directories that every user can write to, often as root. So it enters only
+# directories that belong to its own user, and deletes by relative names from there.
+#
+# A sweeper registers itself by an empty directory .consulexec.SUM.PID in both places.
+. ./variables.sh
+
+# run_sweeper CHECKSUM TMPDIR SHM AGENT_PID AGENT_CWD: is the sweeper's main function.
+# cx_agent_args comes from the environment.
+# Sets: cx_agent_cwd, cx_agent_is_init, cx_agent_pid, cx_agent_seen_at, cx_checksum,
+#   cx_registration, cx_shm, cx_sleep_pid, cx_tmp
+run_sweeper() {
+	# Never write to a file that exists: it could be another user's link.
+	set -C
+
+	cx_checksum=$1
+	cx_tmp=$2
+	cx_shm=$3
+	cx_agent_pid=$4
+	cx_agent_cwd=$5
+	cx_agent_is_init=''
+	[ "$4" != 1 ] || cx_agent_is_init=yes
+	cx_agent_seen_at=''
+	cx_registration=.consulexec.$1.$$
+	cx_sleep_pid=''
+
+	trap clean_up EXIT
+	trap exit TERM
+	until sweep; do
+		wait_for_next_round
+	done
+}
+
+# clean_up: is the EXIT trap.
+# Reads: cx_sleep_pid
+clean_up() {
+	unregister
+	[ -z "$cx_sleep_pid" ] || kill "$cx_sleep_pid"
+}
+
+# unregister: tells later jobs that they have to start a new sweeper.
+# Reads: cx_registration, cx_shm, cx_tmp
+unregister() {
+	rmdir "$cx_tmp/$cx_registration" "$cx_shm/$cx_registration"
+}
+
+# wait_for_next_round: sleeps for a minute. If sleep cannot start, the sweeper exits, or it would
+# take a whole processor. The next job then starts another one.
+# Sets: cx_sleep_pid
+wait_for_next_round() {
+	# A shell runs a trap during "wait", but not during a command in the foreground.
+	sleep 60 &
+	cx_sleep_pid=$!
+	wait "$cx_sleep_pid"
+	cx_sleep_status=$?
+	cx_sleep_pid=''
+
+	# Above 127, somebody has killed the sleep.
+	[ "$cx_sleep_status" = 0 ] || [ "$cx_sleep_status" -gt 127 ] || exit
+}
+
+# sweep: makes one round, and succeeds if the sweeper is no longer needed.
+# Reads: cx_agent_is_init, cx_registration, cx_shm, cx_tmp
+# Sets: cx_agent_seen_at, cx_now
+sweep() {
+	# In each round, as other programs may empty these places.
+	mkdir -m 700 "$cx_tmp/$cx_registration" "$cx_shm/$cx_registration"
+	check_registrations
+
+	cx_now=$(print_uptime)
+	cx_agent_seen_at=${cx_agent_seen_at:-$cx_now}
+	look_for_agent
+	[ -n "$cx_now" ] || return 1
+	sweep_runs || return 1
+
+	# A container's first process would inherit the sweeper, and never reap it.
+	[ -z "$cx_agent_is_init" ] || return 1
+
+	# A job that has arrived meanwhile may have seen the registration, and relies on this
+	# sweeper. So look once more after removing it.
+	unregister
+	sweep_runs
+}
+
+# check_registrations: removes those of dead sweepers, and exits if the agent has another sweeper
+# with a lower PID. Two jobs may each start one at the same time.
+# Reads: cx_checksum, cx_shm, cx_tmp
+check_registrations() {
+	for cx_other in "$cx_tmp"/.consulexec.*.* "$cx_shm"/.consulexec.*.*; do
+		cx_other_pid=${cx_other##*.}
+
+		# The sweeper of another agent may be invisible, in another container. Its registration
+		# is removed only when it is old, and it registers again in its next round.
+		if ! process_has_tag "$cx_other_pid" consulexec-sweeper; then
+			cx_stale=$(find "$cx_other" -prune -name "*.$cx_checksum.*" -o -mmin +30)
+			[ -z "$cx_stale" ] || rmdir "$cx_other"
+		fi
+
+		[ "$cx_other_pid" -lt $$ ] || continue
+		process_has_tag "$cx_other_pid" "consulexec-sweeper$cx_checksum" || continue
+		[ -z "$(exec_find_private "$cx_other" -prune)" ] || exit
+	done
+}
+
+# look_for_agent: notes the time if the agent is alive. After a restart it has another PID, and
+# is recognized by what its checksum is made of: directory, TMPDIR and arguments.
+# Reads: cx_agent_cwd, cx_agent_pid
+look_for_agent() {
+	if see_agent "$cx_agent_pid"; then
+		return 0
+	fi
+
+	for cx_process in /proc/[0-9]*; do
+		is_same_file "$cx_process/cwd" "$cx_agent_cwd" || continue
+		contains "$(cat "$cx_process/environ")" "${TMPDIR:+TMPDIR=$TMPDIR}" || continue
+		if see_agent "${cx_process##*/}"; then
+			return 0
+		fi
+	done
+}
+
+# see_agent PID: succeeds if the process is the agent, and then notes its PID and the time.
+# Reads: cx_agent_args, cx_arguments, cx_now
+# Sets: cx_agent_pid, cx_agent_seen_at
+see_agent() {
+	read_arguments "$1"
+	[ "${cx_arguments#*agent-[!0-9]}" = "$cx_agent_args" ] || return 1
+
+	# The arguments of a hidden agent are empty, just as those of a dead one.
+	kill -0 "$1" || return 1
+	cx_agent_pid=$1
+	cx_agent_seen_at=$cx_now
+}
+
+# sweep_runs: visits the state directories of our user in both places. It succeeds if none of
+# them belonged to this agent.
+# Reads: cx_shm, cx_tmp
+# Sets: cx_has_runs
+sweep_runs() {
+	cx_has_runs=''
+	for cx_place in "$cx_tmp" "$cx_shm"; do
+		for cx_found in $(list_runs "$cx_place"); do
+			if enter_run "$cx_place" "${cx_found#./}"; then
+				sweep_run "$cx_place" "${cx_found#./}"
+			fi
+		done
+		cd / || exit
+	done
+	[ -z "$cx_has_runs" ]
+}
+
+# list_runs PLACE: prints "./NAME" for each state directory of our user. Call it in a subshell.
+list_runs() {
+	cd "$1" && exec_find_private . ! -name . -prune -name '.consulexec-*-*' -type d
+}
+
+# enter_run PLACE NAME: changes into a state directory. It fails if that has been removed since
+# it was listed, and something else has its name.
+enter_run() {
+	cd "$1/$2" && is_ours . && is_same_file .. "$1" && [ ! -h "$1/$2" ]
+}
+
+# sweep_run PLACE NAME: handles the state directory that is the working directory. The retention
+# time of a run begins with the first round that finds it over, or its supervisor gone.
+# Reads: cx_checksum, cx_expires, cx_outcome, cx_retention, cx_supervisor
+# Sets: cx_has_runs, cx_orphan_retention
+sweep_run() {
+	# NAME is .consulexec-ID-SUM, and the tag is consulexec-ID.
+	cx_tag=${2#.}
+	cx_tag=${cx_tag%-*}
+	read_markers
+
+	if [ "${2##*-}" = "$cx_checksum" ]; then
+		cx_has_runs=yes
+		see_recorded_agents
+	else
+		# Another agent's run, which may have lost its sweeper. Its supervisor and its agent may
+		# be invisible from here, so it has to be over, and gets its full retention time.
+		[ -n "$cx_outcome" ] || return 0
+		cx_orphan_retention=$cx_retention
+	fi
+
+	if [ -z "$cx_outcome" ] && [ -n "$cx_supervisor" ] &&
+		process_has_tag "$cx_supervisor" "$cx_tag"; then
+		# The command runs. An earlier round may have come before its supervisor.
+		[ -z "$cx_expires" ] || rm -f expires-*
+	elif needs_expiry; then
+		begin_retention "$cx_tag"
+	elif has_expired; then
+		remove_script_link "$cx_tag"
+		rm -rf "${1:?}/$2"
+	fi
+}
+
+# read_markers: reads the markers in the working directory. A missing one is empty, or has its
+# default.
+# Sets: cx_expires, cx_orphan_retention, cx_outcome, cx_retention, cx_supervisor
+read_markers() {
+	cx_supervisor=''
+	cx_outcome=''
+	cx_expires=''
+	cx_retention=60
+	cx_orphan_retention=3000 # defaultOrphanRetention in ../job.go
+
+	for cx_name in *-*; do
+		case $cx_name in
+		supervisor-*) cx_supervisor=${cx_name#*-} ;;
+		outcome-*) cx_outcome=${cx_name#*-} ;;
+		expires-*) cx_expires=${cx_name#*-} ;;
+		retention-*) cx_retention=${cx_name#*-} ;;
+		orphan_retention-*) cx_orphan_retention=${cx_name#*-} ;;
+		esac
+	done
+}
+
+# see_recorded_agents: looks for the agent among those that have started jobs of this run.
+see_recorded_agents() {
+	for cx_agent_marker in agent-*; do
+		if [ -e "$cx_agent_marker" ]; then
+			see_agent "${cx_agent_marker#*-}"
+		fi
+	done
+}
+
+# needs_expiry: succeeds if the run has no time of expiry, or one that is not valid.
+# Reads: cx_expires, cx_now, cx_outcome, cx_retention, cx_supervisor
+needs_expiry() {
+	[ -n "$cx_expires" ] || return 0
+
+	# begin_retention removes the supervisor's marker of a run that is over. If it is still
+	# there, the time was set before the end.
+	if [ -n "$cx_outcome" ] && [ -n "$cx_supervisor" ]; then
+		return 0
+	fi
+
+	# A retention time that begins in the future was set before the machine restarted.
+	[ $((cx_expires - cx_retention)) -gt "$cx_now" ]
+}
+
+# begin_retention TAG: sets the time of expiry, and removes what is not needed until then.
+# Reads: cx_now, cx_outcome, cx_retention, cx_supervisor
+begin_retention() {
+	# A supervisor that was killed before the command started has left its payload.
+	rm -f expires-* ${cx_supervisor:+payload stdin variables}
+	true >"expires-$((cx_now + cx_retention))"
+	[ -n "$cx_outcome" ] || return 0
+
+	# The claims, the outcome, its flags and the output stay. The PIDs go, because other
+	# processes may get them.
+	remove_script_link "$1"
+	rm -f script supervisor-* session-* recorder-* exit-* length-* query-*
+}
+
+# has_expired: succeeds if the retention time is over, or if the agent has been gone for the
+# orphan retention time since it began.
+# Reads: cx_agent_seen_at, cx_expires, cx_now, cx_orphan_retention, cx_retention
+has_expired() {
+	[ "$cx_expires" -gt "$cx_now" ] || return 0
+
+	cx_orphaned_at=$((cx_expires - cx_retention))
+	if [ "$cx_agent_seen_at" -gt "$cx_orphaned_at" ]; then
+		cx_orphaned_at=$cx_agent_seen_at
+	fi
+	[ $((cx_now - cx_orphaned_at)) -ge "$cx_orphan_retention" ]
+}
+
+# remove_script_link TAG: removes the hard link to the script in the working directory. A file
+# of that name that is not this script belongs to another agent or another user.
+# Reads: cx_shm
+remove_script_link() {
+	if is_same_file script "$cx_shm/.$1"; then
+		rm -f "$cx_shm/.$1"
+	fi
+}
+
+run_sweeper "$@"

@@ -1,0 +1,76 @@
+# This file declares the variables that functions share, for readers and for ShellCheck. It is
+# not sent to the nodes, and neither are the lines that source it.
+
+# Parameters of every job. ../job.go assigns them in front of the program.
+: "${cx_run_id?}"           # the ID of the run
+: "${cx_action?}"           # start, status or kill
+: "${cx_dispatch?}"         # the name of this job; a second job with that name does nothing
+: "${cx_retention?}"        # seconds for which the node remembers the run after its end
+: "${cx_orphan_retention?}" # the limit to that while the agent is gone; empty for 50 minutes
+: "${cx_first_byte?}"       # the first byte to print, from 1; empty if no output is retained
+
+# Parameters of a start. Each may be empty.
+: "${cx_time_limit?}"      # in seconds
+: "${cx_max_output?}"      # how many bytes of output the node relays
+: "${cx_separate_stderr?}" # not empty if standard error is reported separately
+: "${cx_reason?}"          # a line for the system log
+: "${cx_shell?}"           # the shell or interpreter; if empty or "-", see choose_shell
+: "${cx_shell_argument?}"  # the argument on a script's #! line
+: "${cx_payload_size?}"    # the bytes of the payload (payload.sh)
+: "${cx_script_size?}"     # how many of them are the script
+: "${cx_stdin_size?}"      # how many of them are the input
+: "${cx_command?}"         # the command, unless it is the script in the payload
+
+# The two other programs, as text. ../program.go assigns them.
+: "${cx_child_program?}"
+: "${cx_sweeper_program?}"
+
+# The host and the agent.
+: "${cx_bash_option?}" # -p if /bin/sh is bash, otherwise empty
+: "${cx_tmp?}"         # the agent's TMPDIR, as an absolute path
+: "${cx_shm?}"         # /dev/shm, or the same as cx_tmp if that is not writable
+: "${cx_agent_args?}"  # the agent's arguments, without its program and without separators
+: "${cx_checksum?}"    # identifies the agent among those of this machine
+
+# The state directory. If only one copy is usable, both name that one. Before open_state, both
+# are /dev/null, where no marker can be found or created.
+: "${cx_shm_state?}"
+: "${cx_tmp_state?}"
+
+# The progress of this job.
+: "${cx_has_begun?}"   # not empty once the begin frame is printed
+: "${cx_script?}"      # the path by which the command's script is run
+: "${cx_bashopts?}"    # the agent's "BASHOPTS=...", if bash would change it; otherwise empty
+: "${cx_shellopts?}"   # the same for SHELLOPTS
+: "${cx_funcnest?}"    # the same for FUNCNEST
+: "${cx_session?}"     # the command's session, while it is being killed
+: "${cx_groups?}"      # the process groups in it, as arguments for kill
+: "${cx_output_file?}" # where a query reads the retained output
+: "${cx_next_byte?}"   # the next byte that a query prints, from 1
+
+# Results. Each is valid until the next call of the function that sets it.
+: "${cx_value?}"       # state_get
+: "${cx_supervisor?}"  # supervisor_is_alive
+: "${cx_arguments?}"   # read_arguments
+: "${cx_own_pid?}"     # read_own_stat
+: "${cx_own_session?}" # read_own_stat
+: "${cx_own_start?}"   # read_own_stat
+: "${cx_dd_status?}"   # copy_blocks
+: "${cx_dd_bytes?}"    # copy_blocks
+: "${cx_copied?}"      # copy_up_to_limit
+: "${cx_output_size?}" # measure_output
+
+# The sweeper. It also has cx_tmp, cx_shm, cx_agent_args and cx_checksum.
+: "${cx_registration?}"  # the name of the directories that register this sweeper
+: "${cx_agent_pid?}"     # the agent's process, as last seen
+: "${cx_agent_cwd?}"     # the agent's working directory
+: "${cx_agent_is_init?}" # not empty if the agent is the first process of a container
+: "${cx_agent_seen_at?}" # when the agent was last seen, as an uptime in seconds
+: "${cx_now?}"           # the machine's uptime in seconds, at the beginning of this round
+: "${cx_has_runs?}"      # not empty if this round has found a run of the agent
+: "${cx_sleep_pid?}"     # the sleep between two rounds, or empty
+: "${cx_outcome?}"       # read_markers, as are cx_supervisor and both retention times
+: "${cx_expires?}"       # read_markers
+
+# Takes what "read" has to put somewhere. Nothing reads it.
+: "${cx_unused?}"
