@@ -79,7 +79,8 @@ func (p *reporter) flushNodes() {
 		if event.State == 0 {
 			p.log.Debug(event.Type.String(), "node", event.Node, "bytes", len(event.Output))
 		} else {
-			p.log.Debug(event.Type.String(), "node", event.Node, "code", report.Node.ExitCode, "reason", event.Err)
+			p.log.Debug(event.Type.String(),
+				"node", event.Node, "code", report.Node.ExitCode, "reason", event.Err)
 		}
 		p.emit(event)
 	}

@@ -232,7 +232,8 @@ func (s *sessionManager) cleanUp(caller context.Context, timeout time.Duration) 
 	if err == nil {
 		s.jobs.setSession(nil)
 	} else {
-		s.client.Log.Warn("clean-up failed; Consul removes the rest when the session's TTL ends", "error", err)
+		s.client.Log.Warn("clean-up failed; Consul removes the rest when the session's TTL ends",
+			"error", err)
 	}
 	s.nodes.ResolveSilent(err, s.client.Clock.Now())
 }

@@ -155,11 +155,11 @@ func (c *config) matchingNames() []string {
 
 // applyWithoutNodes removes the nodes of WithoutNodes, unless an earlier call has reached them. It
 // fails if a name is unknown: a typo must not expose the node that was to be spared.
-func (c *config) applyWithoutNodes(found catalog.Nodes, hasAcked func(string) bool) (catalog.Nodes, error) {
+func (c *config) applyWithoutNodes(
+	found catalog.Nodes, hasAcked func(string) bool,
+) (catalog.Nodes, error) {
 	wasReached := func(name string) bool { return hasAcked != nil && hasAcked(name) }
 
-	// The record ignores case, so its name could be a misspelling of a node that has not been
-	// reached. But then that node counts as reached too, and does not get the command.
 	for _, name := range found.Unknown {
 		if !slices.Contains(c.names, name) && !wasReached(name) {
 			return found, callWithValue("WithoutNodes", name).errorf("no node is known by this name")
@@ -171,7 +171,9 @@ func (c *config) applyWithoutNodes(found catalog.Nodes, hasAcked func(string) bo
 		excluded[name] = !wasReached(name)
 	}
 	found.Names = slices.DeleteFunc(found.Names, func(name string) bool { return excluded[name] })
-	found.Down = slices.DeleteFunc(found.Down, func(down catalog.DownNode) bool { return excluded[down.Name] })
+	found.Down = slices.DeleteFunc(found.Down, func(down catalog.DownNode) bool {
+		return excluded[down.Name]
+	})
 	return found, nil
 }
 
@@ -221,8 +223,8 @@ func (c *config) noTargetsError(found catalog.Nodes) error {
 
 // describeSelection lists the options that select nodes, for error messages.
 func (c *config) describeSelection() string {
-	names := slices.Concat(eventOptions, []string{"WithFilter", "WithService", "WithoutServers", "WithoutNodes"})
-	return cmp.Or(c.listGiven(names...), "any node")
+	others := []string{"WithFilter", "WithService", "WithoutServers", "WithoutNodes"}
+	return cmp.Or(c.listGiven(slices.Concat(eventOptions, others)...), "any node")
 }
 
 // catalogSelection translates the options for package catalog. In a run with an ID,

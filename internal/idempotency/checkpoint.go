@@ -111,7 +111,8 @@ func (r *Record) checkpointLastHolder(ctx context.Context, policy unusedPolicy) 
 
 		ops := []*api.KVTxnOp{r.checkUnchanged()}
 		for _, a := range group {
-			checkNoFence := &api.KVTxnOp{Verb: api.KVCheckSession, Key: a.key} // passes if no session holds the key
+			// Without a session, this check passes only if none holds the key.
+			checkNoFence := &api.KVTxnOp{Verb: api.KVCheckSession, Key: a.key}
 			ops = append(ops, checkNoFence, r.writeNode(a.node, nodes.Outcome{}))
 		}
 		if len(rest) == 0 {

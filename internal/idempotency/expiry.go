@@ -114,14 +114,14 @@ func checkAsRead(key string, pair *api.KVPair) *api.KVTxnOp {
 func (s store) expiryOps(headPair, lock *api.KVPair) []*api.KVTxnOp {
 	var head Head
 	err := json.Unmarshal(headPair.Value, &head)
-	if err == nil && head.Version > version {
-		return nil // a newer program may still need it
+	if err == nil && head.Version != version {
+		return nil // only a program of that version knows when it may go
 	}
-	isUnknown := err != nil || head.Version != version
+	isCorrupt := err != nil
 
 	// The field Expired alone is not enough: another sweep may have just set it.
 	overdue := time.Since(head.expiresAt())
-	if isUnknown || (head.Expired && overdue > tombstoneTTL) {
+	if isCorrupt || (head.Expired && overdue > tombstoneTTL) {
 		return []*api.KVTxnOp{{Verb: api.KVDeleteTree, Key: s.folder()}}
 	}
 	if overdue <= sweepDelay {

@@ -123,8 +123,9 @@ func (r *Record) TryLock(ctx context.Context, session string) (bool, error) {
 		ops = append(ops, r.checkNotStopped())
 	}
 	if !r.headStored {
+		key := r.store.key(headKey)
 		ops = append(ops,
-			&api.KVTxnOp{Verb: api.KVCAS, Key: r.store.key(headKey), Value: marshal(head), Index: r.headIndex},
+			&api.KVTxnOp{Verb: api.KVCAS, Key: key, Value: marshal(head), Index: r.headIndex},
 			&api.KVTxnOp{Verb: api.KVSet, Key: r.store.expiryKey(head.expiresAt())},
 		)
 	}

@@ -73,7 +73,12 @@ func (r *Record) SaveMissing(ctx context.Context, session string, names []string
 	if session != "" {
 		check = r.checkHolder(session)
 	}
-	write := &api.KVTxnOp{Verb: api.KVCAS, Key: r.store.key(missingKey), Value: hashes, Index: r.missing.index}
+	write := &api.KVTxnOp{
+		Verb:  api.KVCAS,
+		Key:   r.store.key(missingKey),
+		Value: hashes,
+		Index: r.missing.index,
+	}
 	_, err := r.store.transact(ctx, "save the missing nodes", check, write)
 	return err
 }
