@@ -98,11 +98,18 @@ func nodeOfProcess(pid int, dir string) (node string, ok bool) {
 	return "", false
 }
 
+// exitTimeout is how long a process may take to exit after SIGKILL. The kernel can delay
+// that, for example during I/O.
+const exitTimeout = 10 * time.Second
+
 // killProcesses kills the processes of the cluster in dir until there are none. It
-// gives up after 10 seconds, since the kernel may delay the exit of a process.
+// gives up if one of them outlives SIGKILL by exitTimeout.
 func killProcesses(dir string) error {
-	deadline := time.Now().Add(10 * time.Second)
+	// The timeout is for each process. On a busy machine a scan of /proc can take longer
+	// than exitTimeout, and new processes start meanwhile.
+	killedAt := make(map[int]time.Time)
 	for {
+		scanStart := time.Now()
 		processes, err := findProcesses(dir)
 		if err != nil {
 			return err
@@ -110,13 +117,18 @@ func killProcesses(dir string) error {
 		if len(processes) == 0 {
 			return nil
 		}
-		if time.Now().After(deadline) {
-			return fmt.Errorf("processes are still running after they were killed: %v", processes)
-		}
 
 		for _, p := range processes {
+			killed, wasKilled := killedAt[p.PID]
+			if wasKilled && scanStart.Sub(killed) > exitTimeout {
+				return fmt.Errorf("process %v is still running %s after it was killed", p, exitTimeout)
+			}
+
 			if err := killProcess(p.PID, dir); err != nil {
 				return err
+			}
+			if !wasKilled {
+				killedAt[p.PID] = time.Now()
 			}
 			removeSweeperFiles(p.Args)
 		}
