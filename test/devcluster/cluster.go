@@ -414,6 +414,13 @@ func (c *Cluster) Logs() string {
 	return logs.String()
 }
 
+// Log returns all that a node's agent has logged, also before restarts. It must not be
+// called after Close.
+func (c *Cluster) Log(node string) (string, error) {
+	log, err := os.ReadFile(c.agent(node).logPath())
+	return string(log), wrapError("log of "+node, err)
+}
+
 func (c *Cluster) hasACLs() bool {
 	return c.managementToken != ""
 }

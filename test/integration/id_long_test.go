@@ -40,7 +40,7 @@ func call(t *testing.T, id, command string, options ...consulexec.Option) (*cons
 
 // TestCallerEnds ends programs at random moments of their runs, half of them by SIGKILL,
 // while a server restarts. The same call from here goes on with each run. All nodes are
-// complete, and each has started the command once.
+// complete, and each has started the command once, unless the restart has hit its ack.
 func TestCallerEnds(t *testing.T) {
 	if id, command, found := strings.Cut(os.Getenv(callVariable), "\n"); found {
 		result, err := call(t, id, command)
@@ -51,6 +51,8 @@ func TestCallerEnds(t *testing.T) {
 	cluster := startCluster(t, devcluster.Config{Nodes: devcluster.Nodes(3, 2)})
 	var calls sync.WaitGroup
 	const restarted = "server-2"
+	var mu sync.Mutex                 // guards ackedOnly
+	ackedOnly := make(map[string]int) // how many runs each node has acknowledged, but not started
 	for i := range 8 {
 		id, y := fmt.Sprintf("call %d-%d", i, i%2), newTally(t, 50)
 		after, signal := time.Duration(rand.Int64N(int64(10*time.Second))), []os.Signal{syscall.SIGTERM, syscall.SIGKILL}[i/2%2]
@@ -69,14 +71,19 @@ func TestCallerEnds(t *testing.T) {
 			start := time.Now()
 			result, err := call(t, id, y.command, consulexec.WithClient(cluster.Client("client-2")))
 			t.Logf("%s: %v after %v: %.200s; then %v for %v", id, signal, after, out.String(), err, time.Since(start))
-			y.check(t, result, 5)
+			notStarted := 0
 			for _, n := range result.Nodes {
-				// An agent that is killed right after its ack has not started the command.
-				neverStarted := n.Err != nil && n.Node == restarted && says(n.Err, "no trace")
-				if n.Err != nil && !neverStarted {
+				switch {
+				case says(n.Err, "no trace"):
+					notStarted++
+					mu.Lock()
+					ackedOnly[n.Node]++
+					mu.Unlock()
+				case n.Err != nil:
 					t.Errorf("%s: %s: %v", id, n.Node, n.Err)
 				}
 			}
+			y.check(t, result, 5-notStarted)
 			if len(result.Nodes) != 5 || !result.Done {
 				t.Errorf("%s: %d nodes, error %v", id, len(result.Nodes), err)
 			}
@@ -94,6 +101,37 @@ func TestCallerEnds(t *testing.T) {
 		t.Error(err)
 	}
 	calls.Wait()
+
+	// An agent that is killed right after its ack has not started the command. Any other
+	// agent must have logged why it did not.
+	delete(ackedOnly, restarted)
+	for node, runs := range ackedOnly {
+		failures := acksInDoubt(t, cluster, node)
+		t.Logf("%s has no trace of %d runs. Its acks in doubt: %q", node, runs, failures)
+		if runs > len(failures) {
+			t.Errorf("%s has no trace of %d runs, want at most %d", node, runs, len(failures))
+		}
+	}
+}
+
+// acksInDoubt returns the log lines about acks that failed for a node's agent, but that
+// Consul may have committed. The agent does not start the command then (see "An ack does
+// not prove a start" in docs/protocol.md).
+func acksInDoubt(t *testing.T, cluster *devcluster.Cluster, node string) []string {
+	t.Helper()
+	log, err := cluster.Log(node)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	var failures []string
+	for line := range strings.Lines(log) {
+		wasRefused := strings.Contains(line, "invalid session") || strings.Contains(line, "write failed")
+		if strings.Contains(line, "failed to ack remote exec job") && !wasRefused {
+			failures = append(failures, line)
+		}
+	}
+	return failures
 }
 
 // TestStop has one machine start a run in batches and another one stop it, in the second
