@@ -32,14 +32,26 @@ func (s *Set) hasUnfinishedNodes() bool {
 	if !s.known && s.broadcast != Running {
 		return true
 	}
-	if !s.killing {
-		return s.count[Waiting]+s.numInFlight() > 0
+	if s.count[Waiting]+s.count[Offered] > 0 {
+		return true
 	}
+	return slices.ContainsFunc(s.nodes, s.awaitsEnd)
+}
 
-	return slices.ContainsFunc(s.nodes, func(n *Node) bool {
-		awaitsKill := n.isActive() && !n.kill.gaveUp
-		return awaitsKill || n.Phase == Waiting || n.Phase == Offered
-	})
+// awaitsEnd reports whether the run waits for the command to end on a node, although no
+// further node will get the job.
+func (s *Set) awaitsEnd(n *Node) bool {
+	switch {
+	case !n.isActive():
+		return false
+	case s.killing:
+		return !n.kill.gaveUp
+	case n.outsider:
+		// Its outcome only matters to the error that says which limit would continue.
+		return s.halted == HaltedByFailures
+	default:
+		return true
+	}
 }
 
 // idleDeadline returns until when a run without unfinished nodes waits for nodes that it
