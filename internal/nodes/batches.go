@@ -99,15 +99,15 @@ func (s *Set) AdmitBatch(names []string) {
 	for _, name := range names {
 		s.byName[name].admitted = true
 	}
-	s.mustReportBatch = s.Config.Batches != nil
+	s.batchIsPending = s.Config.Batches != nil
 }
 
 // reportBatch reports the batch that was admitted last, once. That waits until its first nodes get
 // the job, because a limit may halt the run between the gate and the offer.
 func (s *Set) reportBatch() {
-	if !s.mustReportBatch {
+	if !s.batchIsPending {
 		return
 	}
-	s.mustReportBatch = false
+	s.batchIsPending = false
 	s.report(Report{Kind: BatchStarted, Batch: s.namesOf(s.mayGetOffer)})
 }

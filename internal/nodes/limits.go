@@ -117,6 +117,9 @@ func (s *Set) freeSlots() int {
 	if s.awaitsOutcomes() {
 		return 0
 	}
+	if s.batchIsPending && s.numInFlight() > 0 {
+		return 0 // another call has started the command somewhere while the gate decided
+	}
 
 	slots := s.count[Waiting]
 	if s.Config.Concurrency > 0 {

@@ -82,11 +82,11 @@ type Set struct {
 	// before the first event.
 	lastActivity time.Time
 
-	numAlive        int  // nodes that were alive at the start; the base of percentages
-	numFailed       int  // nodes on which the command exited with a non-zero status
-	halted          Halt // why nodes were skipped
-	mustReportBatch bool // see reportBatch
-	untracked       untracked
+	numAlive       int  // nodes that were alive at the start; the base of percentages
+	numFailed      int  // nodes on which the command exited with a non-zero status
+	halted         Halt // why nodes were skipped
+	batchIsPending bool // a batch is admitted, but none of its nodes has got the job
+	untracked      untracked
 
 	aborted bool // Abort was called
 	killing bool // StartKilling was called
