@@ -90,7 +90,10 @@ func (s *Set) addRecorded(history History) {
 		}
 
 		s.untracked.acked++
-		if outcome.State != stateExited || outcome.ExitCode != 0 {
+
+		// An outcome is open here only if the call has no failure limit, or no node to start.
+		hasSucceeded := outcome.State == stateExited && outcome.ExitCode == 0
+		if outcome.IsFinal() && !hasSucceeded {
 			s.untracked.failed = append(s.untracked.failed, name)
 		}
 	}
