@@ -122,7 +122,9 @@ func (r *Record) TryLock(ctx context.Context, session string) (bool, error) {
 	if r.StoppedBy == nil {
 		ops = append(ops, r.checkNotStopped())
 	}
-	if !r.headStored {
+	if r.headStored {
+		ops = append(ops, r.checkHead()) // a sweep deletes the nodes without taking the lock
+	} else {
 		key := r.store.key(headKey)
 		ops = append(ops,
 			&api.KVTxnOp{Verb: api.KVCAS, Key: key, Value: marshal(head), Index: r.headIndex},
