@@ -59,20 +59,26 @@ func (m missingSet) with(names []string) []byte {
 // If another call writes the set in between, this one's nodes are not saved, and a later call
 // reports them as new again. That is better than a node which nobody reports.
 func (r *Record) SaveMissing(ctx context.Context, session string, names []string) error {
-	if !r.hasLocked || r.Head.Expired {
+	if !r.hasLocked || len(names) == 0 {
 		return nil
 	}
+
+	// Either check fails if the record has been deleted, which would leave the key behind.
+	check := r.checkHolder(session)
+	if session == "" {
+		// Other calls may have reported the same nodes while this one waited at its gate.
+		if err := r.read(ctx); err != nil {
+			return err
+		}
+		check = r.checkHead()
+	}
+
 	hashes := r.missing.with(names)
-	if len(hashes) == len(r.missing.hashes) {
+	if r.Head.Expired || len(hashes) == len(r.missing.hashes) {
 		return nil
 	}
 	r.changed = true
 
-	// Either check fails if the record has been deleted, which would leave the key behind.
-	check := r.checkHead()
-	if session != "" {
-		check = r.checkHolder(session)
-	}
 	write := &api.KVTxnOp{
 		Verb:  api.KVCAS,
 		Key:   r.store.key(missingKey),
