@@ -43,6 +43,8 @@ func (r *Record) WaitUnlocked(ctx context.Context) error {
 
 		var err error
 		switch {
+		case r.isStop && r.StoppedBy == nil:
+			err = r.RequestStop(ctx) // the mark was deleted with the record, as by a sweep
 		case r.lockHolder != "":
 			err = r.waitForHolder(ctx)
 		case r.lastHolder != "":
