@@ -229,6 +229,11 @@ func (r *run) afterError(state runState, err error) (runState, error) {
 		return stateDone, err
 	}
 
+	// The nodes that are down have been added, so a new session must not find them again.
+	if state == stateLock && errors.Is(err, ErrNoTargets) {
+		return stateDone, err
+	}
+
 	if r.shutdown != shutdownNone {
 		// A callback blocked for so long that the watchdog has ended the run.
 		return stateDone, consul.ContextError(r.ctx)
