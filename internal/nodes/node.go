@@ -19,7 +19,7 @@ type Node struct {
 
 	expected    bool     // the node was passed to Expect
 	admitted    bool     // its batch has begun, or the gate has approved it
-	restored    bool     // the record of the ID says that it has acknowledged the job
+	restored    bool     // the record says that it has acked, or that a call has lost it
 	outsider    bool     // it counts for the limits, but is not reported; see History
 	endReported bool     // an Ended report has been queued
 	replayed    *Outcome // the final outcome that an earlier call reported, or nil

@@ -167,6 +167,11 @@ func (s *Set) restoreOutcome(n *Node, outcome Outcome, isDown bool, now time.Tim
 		}
 	}
 
+	// Another call may have lost the node while this one had no session.
+	if outcome.State == stateUnreachable {
+		n.restored = true
+	}
+
 	if !isDown {
 		return
 	}
