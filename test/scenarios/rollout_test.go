@@ -1,0 +1,845 @@
+package scenarios
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+// This file tests what stops a rollout. The tests count on the nodes where the command
+// has started, because a Result could be wrong in the same way as the run.
+
+// onFleet selects the nodes of a fleet, without its server.
+var onFleet = consulexec.WithNodeRegexp("^n")
+
+// callTimeout ends a call that waits for too long. The longest commands that calls have
+// to wait for take ten minutes.
+const callTimeout = 30 * time.Minute
+
+// fleet returns a server, and the nodes n01, n02 and so on with these commands.
+func fleet(commands ...exectest.Handler) []nodeSpec {
+	nodes := []nodeSpec{node("server", succeeds)}
+	for i, command := range commands {
+		nodes = append(nodes, node(fmt.Sprintf("n%02d", i+1), command))
+	}
+	return nodes
+}
+
+// uniformFleet returns a fleet of count nodes with the same command.
+func uniformFleet(count int, command exectest.Handler) []nodeSpec {
+	return fleet(slices.Repeat([]exectest.Handler{command}, count)...)
+}
+
+// withAgents gives the agents of some nodes of a fleet a behaviour. n01 has the number 1.
+func withAgents(nodes []nodeSpec, agent exectest.NodeOption, numbers ...int) []nodeSpec {
+	for _, number := range numbers {
+		nodes[number].agent = append(nodes[number].agent, agent)
+	}
+	return nodes
+}
+
+// failsAfter returns a command that exits with 1 after d.
+func failsAfter(d time.Duration) exectest.Handler {
+	return func(ctx context.Context, j *exectest.Job) int {
+		sleeps(d)(ctx, j)
+		return 1
+	}
+}
+
+// outlivesAgent returns a command that kills its agent, and succeeds after d.
+func outlivesAgent(d time.Duration) exectest.Handler {
+	return func(ctx context.Context, j *exectest.Job) int {
+		j.Die()
+		return sleeps(d)(ctx, j)
+	}
+}
+
+// checkStartedOn checks that the command has started once on each of the wanted nodes,
+// and on no other. want looks like "n01 n02".
+func (c *cluster) checkStartedOn(want string) {
+	c.t.Helper()
+	time.Sleep(10 * time.Millisecond) // a command starts just after its ack
+
+	var started []string
+	for _, name := range c.names {
+		started = append(started, slices.Repeat([]string{name}, c.timesRun(name))...)
+	}
+	if got := strings.Join(started, " "); got != want {
+		c.t.Errorf("the command has started on %q, want %q", got, want)
+	}
+}
+
+// rollOut makes a call with withID on the fleet.
+func (c *cluster) rollOut(opts ...consulexec.Option) *consulexec.Result {
+	c.t.Helper()
+	result, _ := c.runWithTimeout(callTimeout, append(options{withID, onFleet}, opts...)...)
+	return result
+}
+
+// crashAfterAck makes a call with withID on one node. The caller dies once the node has
+// acknowledged the job, so no outcome is recorded. Its sessions have ended on return.
+func (c *cluster) crashAfterAck(name string, opts ...consulexec.Option) {
+	c.t.Helper()
+	ctx, cancel := context.WithCancel(c.t.Context())
+	defer cancel()
+
+	token := "token-of-the-crashed-call-on-" + name
+	crash := consulexec.OnAck(func(string) {
+		c.Fault(exectest.Fault{Match: fromToken(token), Do: refuse})
+		cancel()
+	})
+	all := options{c.client(), consulexec.WithToken(token), withID, consulexec.WithNodes(name), crash}
+	consulexec.Run(ctx, "x", append(all, opts...)...)
+	c.destroySessions()
+}
+
+// A rolloutTest is a sequence of calls on one fleet.
+type rolloutTest struct {
+	name      string
+	nodes     []nodeSpec
+	withoutID bool
+	options   options // of all calls that have none of their own
+	calls     []rolloutCall
+}
+
+// A rolloutCall is one call of a rolloutTest.
+type rolloutCall struct {
+	before  func(*cluster) // may be nil
+	options options
+
+	wantStarted   string // all nodes on which the command has started so far
+	wantStates    string // not checked if empty
+	wantBatches   string // such as "n01 | n02 n03"; not checked if empty
+	wantErr       string // a part of the error's text; empty if the call must succeed
+	wantRetryable bool
+	wantReplayed  bool
+}
+
+// runRolloutTests runs each test as a parallel subtest, on a cluster of its own.
+func runRolloutTests(t *testing.T, tests []rolloutTest) {
+	t.Helper()
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			withCluster(t, test.nodes, func(t *testing.T, c *cluster) {
+				for i, call := range test.calls {
+					t.Logf("call %d", i+1)
+					test.makeCall(c, call)
+				}
+			})
+		})
+	}
+}
+
+func (test rolloutTest) makeCall(c *cluster, call rolloutCall) {
+	if call.before != nil {
+		call.before(c)
+	}
+
+	var batches []string
+	opts := options{onFleet, consulexec.OnBatch(func(_ int, nodes []string) {
+		batches = append(batches, strings.Join(nodes, " "))
+	})}
+	if !test.withoutID {
+		opts = append(opts, withID)
+	}
+	if call.options != nil {
+		opts = append(opts, call.options...)
+	} else {
+		opts = append(opts, test.options...)
+	}
+
+	result, err := c.runWithTimeout(callTimeout, opts...)
+
+	c.checkStartedOn(call.wantStarted)
+	checkErrorText(c.t, err, call.wantErr)
+	checkFlag(c.t, "Retryable", result.Retryable, call.wantRetryable)
+	checkFlag(c.t, "Replayed", result.Replayed, call.wantReplayed)
+	if call.wantStates != "" {
+		checkStates(c.t, result, call.wantStates)
+	}
+	if call.wantBatches != "" {
+		checkText(c.t, "the list of batches", strings.Join(batches, " | "), call.wantBatches)
+	}
+}
+
+// The functions below are for the field before of a rolloutCall.
+
+func killingAgent(name string) func(*cluster) {
+	return func(c *cluster) { c.Kill(name) }
+}
+
+func startingAgent(name string) func(*cluster) {
+	return func(c *cluster) { c.Start(name) }
+}
+
+func leavingCatalog(name string) func(*cluster) {
+	return func(c *cluster) { c.Leave(name) }
+}
+
+func crashingAfterAck(name string) func(*cluster) {
+	return func(c *cluster) { c.crashAfterAck(name) }
+}
+
+const atFirstFailure = "stopped at the first failure"
+
+func TestStoppedRolloutStaysStopped(t *testing.T) {
+	canaryFirst := options{consulexec.WithBatches("1", "100%")}
+
+	runRolloutTests(t, []rolloutTest{
+		{
+			name:    "another node goes down, so that percentages change",
+			nodes:   uniformFleet(11, fails),
+			options: options{consulexec.WithBatches("10%", "100%")},
+			calls: []rolloutCall{
+				{wantStarted: "n01 n02", wantErr: atFirstFailure},
+				{
+					before:       killingAgent("n11"),
+					wantStarted:  "n01 n02",
+					wantErr:      atFirstFailure,
+					wantReplayed: true, // n11 was missing before, as skipped
+				},
+			},
+		},
+		{
+			name:    "somebody tries a second node by name",
+			nodes:   uniformFleet(4, fails),
+			options: canaryFirst,
+			calls: []rolloutCall{
+				{wantStarted: "n01", wantErr: "repeat the call with WithMaxFailures(2)"},
+				{
+					options:     options{consulexec.WithNodes("n02")},
+					wantStarted: "n01 n02",
+					wantStates:  "n02: exit 1",
+					wantErr:     "n02: exit status 1",
+				},
+				{wantStarted: "n01 n02", wantErr: "repeat the call with WithMaxFailures(3)", wantReplayed: true},
+			},
+		},
+		{
+			name:    "a success by name does not make up for the canary",
+			nodes:   fleet(fails, succeeds, succeeds),
+			options: canaryFirst,
+			calls: []rolloutCall{
+				{wantStarted: "n01", wantErr: atFirstFailure},
+				{options: options{consulexec.WithNodes("n02")}, wantStarted: "n01 n02"},
+				{wantStarted: "n01 n02", wantErr: atFirstFailure, wantReplayed: true},
+			},
+		},
+		{
+			name:    "the failed node leaves the catalog",
+			nodes:   uniformFleet(3, fails),
+			options: options{consulexec.WithConcurrency(1), consulexec.WithMaxFailures(1)},
+			calls: []rolloutCall{
+				{wantStarted: "n01", wantErr: "stopped by WithMaxFailures(1)"},
+				{
+					before:       leavingCatalog("n01"),
+					wantStarted:  "n01",
+					wantStates:   "n01: exit 1, n02: skipped, n03: skipped",
+					wantErr:      "stopped by WithMaxFailures(1)",
+					wantReplayed: true,
+				},
+			},
+		},
+		{
+			name:    "the failed node is down and WithoutDown is given",
+			nodes:   fleet(fails, succeeds),
+			options: options{consulexec.WithBatches("1"), consulexec.WithoutDown()},
+			calls: []rolloutCall{
+				{wantStarted: "n01", wantErr: atFirstFailure},
+				{before: killingAgent("n01"), wantStarted: "n01", wantErr: atFirstFailure, wantReplayed: true},
+			},
+		},
+		{
+			name:    "the failed node is left out by name",
+			nodes:   fleet(fails, succeeds),
+			options: canaryFirst,
+			calls: []rolloutCall{
+				{wantStarted: "n01", wantErr: atFirstFailure},
+				{
+					options:      options{consulexec.WithBatches("1"), consulexec.WithoutNodes("n01")},
+					wantStarted:  "n01",
+					wantErr:      atFirstFailure,
+					wantReplayed: true,
+				},
+				{
+					options:      options{consulexec.WithBatches("1"), consulexec.WithNodes("n02")},
+					wantStarted:  "n01",
+					wantStates:   "n02: skipped",
+					wantErr:      "failed in other calls: n01",
+					wantReplayed: true,
+				},
+			},
+		},
+		{
+			name:    "the caller dies, and the failed node reboots",
+			nodes:   fleet(failsAfter(time.Second), succeeds),
+			options: canaryFirst,
+			calls: []rolloutCall{{
+				before: func(c *cluster) {
+					c.crashAfterAck("n01")
+					c.Reboot("n01")
+				},
+				wantStarted: "n01",
+				wantStates:  "n01: lost, n02: skipped",
+				wantErr:     atFirstFailure,
+			}},
+		},
+		{
+			name:    "the caller dies, and its node leaves the catalog",
+			nodes:   fleet(sleeps(time.Minute), succeeds),
+			options: canaryFirst,
+			calls: []rolloutCall{
+				{
+					before: func(c *cluster) {
+						c.crashAfterAck("n01")
+						c.Leave("n01")
+					},
+					wantStarted:   "n01",
+					wantStates:    "n01: lost, n02: skipped",
+					wantErr:       atFirstFailure,
+					wantRetryable: true,
+				},
+				{before: startingAgent("n01"), wantStarted: "n01 n02"},
+			},
+		},
+		{
+			name:    "a higher limit continues, and only for its own call",
+			nodes:   fleet(fails, succeeds, fails, succeeds),
+			options: options{consulexec.WithBatches("1")},
+			calls: []rolloutCall{
+				{wantStarted: "n01", wantErr: "repeat the call with WithMaxFailures(2)"},
+				{
+					options:     options{consulexec.WithBatches("1"), consulexec.WithMaxFailures(2)},
+					wantStarted: "n01 n02 n03",
+					wantErr:     "repeat the call with WithMaxFailures(3)",
+				},
+				{wantStarted: "n01 n02 n03", wantErr: atFirstFailure, wantReplayed: true},
+			},
+		},
+	})
+}
+
+func TestWhatCountsAsAFailure(t *testing.T) {
+	oneByOne := options{consulexec.WithBatches("1")}
+
+	runRolloutTests(t, []rolloutTest{
+		{
+			name:      "one failure among the successes of a batch",
+			nodes:     fleet(succeeds, succeeds, fails, succeeds, succeeds),
+			withoutID: true,
+			options:   options{consulexec.WithBatches("1", "2")},
+			calls:     []rolloutCall{{wantStarted: "n01 n02 n03", wantErr: atFirstFailure}},
+		},
+		{
+			name:      "a failure that the gate would accept",
+			nodes:     fleet(fails, succeeds),
+			withoutID: true,
+			options:   options{consulexec.WithBatches("1"), gateThat(func([]string) {})},
+			calls:     []rolloutCall{{wantStarted: "n01", wantErr: atFirstFailure}},
+		},
+		{
+			name:      "a lost node",
+			nodes:     fleet(outlivesAgent(10*time.Minute), succeeds),
+			withoutID: true,
+			options:   oneByOne,
+			calls:     []rolloutCall{{wantStarted: "n01", wantErr: atFirstFailure}},
+		},
+		{
+			name:      "a timeout",
+			nodes:     fleet(runsForever, succeeds),
+			withoutID: true,
+			options:   options{consulexec.WithBatches("1"), consulexec.WithCommandTimeout(time.Minute)},
+			calls:     []rolloutCall{{wantStarted: "n01", wantErr: atFirstFailure}},
+		},
+		{
+			name:      "not a node that is down or silent",
+			nodes:     withAgents(withAgents(uniformFleet(3, succeeds), down, 1), execDisabled, 2),
+			withoutID: true,
+			options:   oneByOne,
+			calls:     []rolloutCall{{wantStarted: "n03", wantErr: "n02: no response"}},
+		},
+		{
+			name:      "without batches there is no limit",
+			nodes:     uniformFleet(3, fails),
+			withoutID: true,
+			options:   options{consulexec.WithConcurrency(1)},
+			calls:     []rolloutCall{{wantStarted: "n01 n02 n03", wantErr: "3 of 3 nodes failed"}},
+		},
+	})
+}
+
+// gateThat returns a gate that calls do, and then approves.
+func gateThat(do func(next []string)) consulexec.Option {
+	return consulexec.WithGate(func(_ context.Context, next []string, _ *consulexec.Result) error {
+		do(next)
+		return nil
+	})
+}
+
+func TestMaxFailuresNeedsSomethingToStop(t *testing.T) {
+	limit := consulexec.WithMaxFailures(1)
+
+	_, err := consulexec.New("x", limit)
+	checkErrorText(t, err, "would stop nothing")
+
+	partners := options{
+		consulexec.WithBatches("1"), consulexec.WithConcurrency(1), consulexec.WithMaxNodes(1), withID,
+	}
+	for _, partner := range partners {
+		_, err := consulexec.New("x", limit, partner)
+		checkNoError(t, err)
+	}
+}
+
+func TestOnlySuccessesMakeBatchesGrow(t *testing.T) {
+	runRolloutTests(t, []rolloutTest{
+		{
+			name:      "the command fails everywhere",
+			nodes:     uniformFleet(6, fails),
+			withoutID: true,
+			options:   options{consulexec.WithBatches("1", "100%"), consulexec.WithMaxFailures(3)},
+			calls: []rolloutCall{{
+				wantStarted: "n01 n02 n03",
+				wantBatches: "n01 | n02 | n03",
+				wantErr:     "stopped by WithMaxFailures(3)",
+			}},
+		},
+		{
+			name:      "a silent canary is replaced",
+			nodes:     withAgents(uniformFleet(4, succeeds), execDisabled, 1),
+			withoutID: true,
+			options:   options{consulexec.WithBatches("1", "100%")},
+			calls: []rolloutCall{{
+				wantStarted: "n02 n03 n04",
+				wantBatches: "n01 | n02 | n03 n04",
+				wantErr:     "n01: no response",
+			}},
+		},
+		{
+			name:      "percentages are of the nodes that are alive",
+			nodes:     withAgents(uniformFleet(6, succeeds), down, 1, 2),
+			withoutID: true,
+			options:   options{consulexec.WithBatches("50%")},
+			calls: []rolloutCall{{
+				wantStarted: "n03 n04 n05 n06",
+				wantBatches: "n03 n04 | n05 n06",
+				wantErr:     "are down",
+			}},
+		},
+		{
+			name:  "a later call continues with the size that is due",
+			nodes: uniformFleet(6, succeeds),
+			calls: []rolloutCall{
+				{options: options{consulexec.WithNodes("n06")}, wantStarted: "n06"},
+				{
+					options:     options{consulexec.WithBatches("1", "2", "100%")},
+					wantStarted: "n01 n02 n03 n04 n05 n06",
+					wantBatches: "n01 n02 | n03 n04 n05",
+				},
+			},
+		},
+		{
+			name:  "success outside WithNodes does not remove the canary",
+			nodes: fleet(succeeds, fails, fails),
+			calls: []rolloutCall{
+				{options: options{consulexec.WithNodes("n01")}, wantStarted: "n01"},
+				{
+					options:     options{consulexec.WithNodes("n02", "n03"), consulexec.WithBatches("1", "100%")},
+					wantStarted: "n01 n02",
+					wantErr:     atFirstFailure,
+				},
+			},
+		},
+		{
+			name:  "nor does one that the call has waited for",
+			nodes: fleet(sleeps(time.Minute), fails, fails),
+			calls: []rolloutCall{{
+				before:      crashingAfterAck("n01"),
+				options:     options{consulexec.WithNodes("n02", "n03"), consulexec.WithBatches("1", "100%")},
+				wantStarted: "n01 n02",
+				wantErr:     atFirstFailure,
+			}},
+		},
+	})
+}
+
+func TestRolloutStopsIfNobodyResponds(t *testing.T) {
+	firstTen := []int{1, 2, 3, 4, 5, 6, 7, 8, 9, 10}
+	oneByOne := options{consulexec.WithBatches("1")}
+
+	runRolloutTests(t, []rolloutTest{
+		{
+			name:      "after ten silent nodes",
+			nodes:     withAgents(uniformFleet(11, succeeds), execDisabled, firstTen...),
+			withoutID: true,
+			options:   oneByOne,
+			calls:     []rolloutCall{{wantErr: "10 nodes were tried and none has responded"}},
+		},
+		{
+			name:      "not before a higher limit",
+			nodes:     withAgents(uniformFleet(11, succeeds), execDisabled, firstTen...),
+			withoutID: true,
+			options:   options{consulexec.WithBatches("1"), consulexec.WithMaxFailures(11)},
+			calls:     []rolloutCall{{wantStarted: "n11", wantErr: "10 of 11 nodes failed"}},
+		},
+		{
+			name:    "not if a node has responded to an earlier call",
+			nodes:   withAgents(uniformFleet(12, succeeds), execDisabled, firstTen...),
+			options: oneByOne,
+			calls: []rolloutCall{
+				{options: options{consulexec.WithNodes("n12")}, wantStarted: "n12"},
+				{wantStarted: "n11 n12", wantErr: "10 of 12 nodes failed", wantRetryable: true},
+			},
+		},
+	})
+}
+
+func TestLostNodeKeepsItsSlot(t *testing.T) {
+	upgrade := outlivesAgent(10 * time.Minute)
+
+	runRolloutTests(t, []rolloutTest{
+		{
+			name:      "the rest is skipped if lost nodes hold all slots",
+			nodes:     uniformFleet(3, upgrade),
+			withoutID: true,
+			options:   options{consulexec.WithConcurrency(1)},
+			calls:     []rolloutCall{{wantStarted: "n01", wantErr: "give WithMaxFailures"}},
+		},
+		{
+			name:      "the other slots are still used",
+			nodes:     fleet(upgrade, sleeps(10*time.Minute), succeeds, upgrade, succeeds),
+			withoutID: true,
+			options:   options{consulexec.WithConcurrency(2)},
+			calls:     []rolloutCall{{wantStarted: "n01 n02 n03 n04", wantErr: "fill WithConcurrency(2)"}},
+		},
+		{
+			name:      "with a failure limit it counts towards that",
+			nodes:     uniformFleet(3, upgrade),
+			withoutID: true,
+			options:   options{consulexec.WithConcurrency(1), consulexec.WithMaxFailures(2)},
+			calls:     []rolloutCall{{wantStarted: "n01 n02", wantErr: "stopped by WithMaxFailures(2)"}},
+		},
+		{
+			name:    "also in later calls, until it has reported",
+			nodes:   fleet(upgrade, succeeds),
+			options: options{consulexec.WithConcurrency(1)},
+			calls: []rolloutCall{
+				{wantStarted: "n01", wantErr: "fill WithConcurrency(1)", wantRetryable: true},
+				{wantStarted: "n01", wantErr: "fill WithConcurrency(1)", wantRetryable: true, wantReplayed: true},
+				{before: startingAgent("n01"), wantStarted: "n01 n02"},
+			},
+		},
+	})
+}
+
+func TestUnknownOutcomeOutsideWithNodesCountsAsAFailure(t *testing.T) {
+	onSecond := options{consulexec.WithNodes("n02"), consulexec.WithMaxFailures(1)}
+
+	runRolloutTests(t, []rolloutTest{
+		{
+			name:    "it fails later",
+			nodes:   fleet(failsAfter(10*time.Minute), succeeds),
+			options: onSecond,
+			calls: []rolloutCall{{
+				before:      crashingAfterAck("n01"),
+				wantStarted: "n01",
+				wantStates:  "n02: skipped",
+				wantErr:     "failed in other calls: n01",
+			}},
+		},
+		{
+			name:    "it succeeds later",
+			nodes:   fleet(sleeps(10*time.Minute), succeeds),
+			options: onSecond,
+			calls: []rolloutCall{
+				{before: crashingAfterAck("n01"), wantStarted: "n01 n02", wantStates: "n02: exit 0"},
+			},
+		},
+		{
+			name:    "it has left the catalog, and comes back",
+			nodes:   fleet(sleeps(time.Minute), succeeds),
+			options: onSecond,
+			calls: []rolloutCall{
+				{
+					before: func(c *cluster) {
+						c.crashAfterAck("n01")
+						c.Leave("n01")
+					},
+					wantStarted:   "n01",
+					wantErr:       "failed in other calls: n01",
+					wantRetryable: true,
+				},
+				{before: startingAgent("n01"), wantStarted: "n01 n02"},
+			},
+		},
+		{
+			name:    "it may still succeed while the named node is down",
+			nodes:   withAgents(fleet(sleeps(time.Minute), succeeds), down, 2),
+			options: onSecond,
+			calls: []rolloutCall{
+				{before: crashingAfterAck("n01"), wantStarted: "n01", wantErr: "is down", wantRetryable: true},
+				{before: startingAgent("n02"), wantStarted: "n01 n02"},
+			},
+		},
+		{
+			name:    "the call does not wait for it if the limit is out of reach",
+			nodes:   fleet(runsForever, succeeds),
+			options: options{consulexec.WithNodes("n02"), consulexec.WithMaxFailures(2)},
+			calls: []rolloutCall{
+				{before: crashingAfterAck("n01"), wantStarted: "n01 n02", wantStates: "n02: exit 0"},
+			},
+		},
+		{
+			name:    "nor if the named nodes have all run the command",
+			nodes:   fleet(runsForever, succeeds),
+			options: onSecond,
+			calls: []rolloutCall{
+				{wantStarted: "n02"},
+				{before: crashingAfterAck("n01"), wantStarted: "n01 n02", wantReplayed: true},
+			},
+		},
+	})
+}
+
+func TestIDWithMaxNodesRunsOnceOnAnyNodes(t *testing.T) {
+	onOne := options{consulexec.WithMaxNodes(1)}
+
+	runRolloutTests(t, []rolloutTest{
+		{
+			name:    "whatever later calls select, and wherever the node is",
+			nodes:   uniformFleet(3, succeeds),
+			options: onOne,
+			calls: []rolloutCall{
+				{wantStarted: "n01"},
+				{
+					options:      options{consulexec.WithMaxNodes(1), consulexec.WithNodes("n03")},
+					wantStarted:  "n01",
+					wantReplayed: true,
+				},
+				{before: leavingCatalog("n01"), wantStarted: "n01", wantReplayed: true},
+				{options: options{consulexec.WithMaxNodes(2)}, wantStarted: "n01 n02"},
+			},
+		},
+		{
+			name:    "a node that is down or silent is passed over",
+			nodes:   withAgents(withAgents(uniformFleet(4, succeeds), down, 1), execDisabled, 2),
+			options: onOne,
+			calls: []rolloutCall{
+				{wantStarted: "n03"},
+				{before: startingAgent("n01"), wantStarted: "n03", wantReplayed: true},
+			},
+		},
+		{
+			name:    "a node that fails is not replaced",
+			nodes:   fleet(fails, succeeds),
+			options: onOne,
+			calls: []rolloutCall{
+				{wantStarted: "n01", wantErr: "n01: exit status 1"},
+				{wantStarted: "n01", wantErr: "n01: exit status 1", wantReplayed: true},
+			},
+		},
+		{
+			name:    "a node that is lost is not replaced",
+			nodes:   fleet(outlivesAgent(10*time.Minute), succeeds),
+			options: onOne,
+			calls: []rolloutCall{
+				{wantStarted: "n01", wantErr: "n01: lost", wantRetryable: true},
+				{before: startingAgent("n01"), wantStarted: "n01"},
+			},
+		},
+		{
+			name:    "the node of a caller that has died counts",
+			nodes:   fleet(succeeds, sleeps(time.Minute)),
+			options: onOne,
+			calls:   []rolloutCall{{before: crashingAfterAck("n02"), wantStarted: "n02"}},
+		},
+	})
+}
+
+func TestRetryableIsTrueIfTheSameCallMayMakeProgress(t *testing.T) {
+	oneByOne := options{consulexec.WithBatches("1")}
+	refuseBatch := consulexec.WithGate(func(context.Context, []string, *consulexec.Result) error {
+		return errors.New("not now")
+	})
+
+	runRolloutTests(t, []rolloutTest{
+		{
+			name:    "a node misses its events",
+			nodes:   withAgents(uniformFleet(3, succeeds), exectest.MissEvents(3), 2),
+			options: oneByOne,
+			calls: []rolloutCall{
+				{wantStarted: "n01 n03", wantErr: "n02: no response", wantRetryable: true},
+				{wantStarted: "n01 n02 n03"},
+			},
+		},
+		{
+			name:    "all nodes are down",
+			nodes:   withAgents(fleet(succeeds), down, 1),
+			options: oneByOne,
+			calls:   []rolloutCall{{wantErr: "is down", wantRetryable: true}},
+		},
+		{
+			name:    "not if a node is down but the limit is reached",
+			nodes:   withAgents(fleet(fails, succeeds), down, 2),
+			options: oneByOne,
+			calls:   []rolloutCall{{wantStarted: "n01", wantErr: "n01: exit status 1"}},
+		},
+		{
+			name:    "not after a refusal of the gate",
+			nodes:   withAgents(uniformFleet(2, succeeds), down, 2),
+			options: options{refuseBatch},
+			calls:   []rolloutCall{{wantErr: "not now"}},
+		},
+		{
+			name:    "not after Stop",
+			nodes:   withAgents(uniformFleet(2, succeeds), down, 2),
+			options: oneByOne,
+			calls: []rolloutCall{
+				{wantStarted: "n01", wantErr: "is down", wantRetryable: true},
+				{before: func(c *cluster) { c.stop() }, wantStarted: "n01", wantErr: "stopped by", wantReplayed: true},
+			},
+		},
+	})
+}
+
+func TestMissingNodeIsNewOnce(t *testing.T) {
+	withSecond := options{consulexec.WithNodes("n01", "n02")}
+	withThird := options{consulexec.WithNodes("n01", "n03")}
+	missing := func(opts options, wantReplayed bool) rolloutCall {
+		return rolloutCall{
+			options:       opts,
+			wantStarted:   "n01",
+			wantErr:       "1 of 2 nodes",
+			wantRetryable: true,
+			wantReplayed:  wantReplayed,
+		}
+	}
+	nowDown := missing(withSecond, true)
+	nowDown.before = killingAgent("n02")
+
+	runRolloutTests(t, []rolloutTest{{
+		name:  "two callers have different selections",
+		nodes: withAgents(uniformFleet(3, succeeds), execDisabled, 2, 3),
+		calls: []rolloutCall{
+			{options: options{consulexec.WithNodes("n01")}, wantStarted: "n01"},
+			missing(withSecond, false),
+			missing(withThird, false),
+			missing(withSecond, true),
+			missing(withThird, true),
+			nowDown,
+		},
+	}})
+}
+
+func TestFirstGateSeesTheNodesThatAreDown(t *testing.T) {
+	for name, opts := range map[string]options{"plain": {onFleet}, "with an ID": {onFleet, withID}} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, withAgents(uniformFleet(2, succeeds), down, 2), func(t *testing.T, c *cluster) {
+				var lost []string
+				onLost := consulexec.OnLost(func(node string, _ error) { lost = append(lost, node) })
+				gate := consulexec.WithGate(func(_ context.Context, _ []string, soFar *consulexec.Result) error {
+					checkText(t, "what OnLost got before the gate", strings.Join(lost, " "), "n02")
+					return soFar.Err()
+				})
+
+				_, err := c.run(slices.Concat(opts, options{onLost, gate})...)
+				checkErrorText(t, err, "1 of 1 nodes is down")
+				c.checkStartedOn("")
+
+				_, err = c.run(slices.Concat(opts, options{gate, consulexec.WithoutDown()})...)
+				checkNoError(t, err)
+				c.checkStartedOn("n01")
+			})
+		})
+	}
+}
+
+func TestRecordedSuccessStaysOneWithoutItsOutput(t *testing.T) {
+	tests := map[string]func(c *cluster, name string){
+		"after a reboot":    (*cluster).Reboot,
+		"while it is down":  (*cluster).Kill,
+		"after it has left": (*cluster).Leave,
+	}
+	for name, forget := range tests {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, fleet(succeeds), func(t *testing.T, c *cluster) {
+				c.rollOut()
+				forget(c, "n01")
+
+				repeated := c.rollOut()
+				stopped, _ := c.stop()
+
+				for _, result := range []*consulexec.Result{repeated, stopped} {
+					checkNoError(t, result.Err())
+					checkStates(t, result, "n01: exit 0")
+					n, _ := result.Node("n01")
+					checkFlag(t, "Truncated", n.Truncated, true)
+				}
+			})
+		})
+	}
+}
+
+func TestBatchesAreAsPlannedAndReportedInOrder(t *testing.T) {
+	withCluster(t, uniformFleet(4, succeeds), func(t *testing.T, c *cluster) {
+		var calls []string
+		e := newExec(t, c.client(), onFleet,
+			consulexec.WithBatches("1", "50%"),
+			consulexec.WithConcurrency(1),
+			gateThat(func(next []string) { calls = append(calls, fmt.Sprint("gate ", next)) }),
+			consulexec.OnAck(func(node string) { calls = append(calls, "ack "+node) }),
+			consulexec.OnBatch(func(number int, nodes []string) {
+				calls = append(calls, fmt.Sprint("batch ", number, nodes))
+				clear(nodes) // it is the callback's own copy
+			}),
+		)
+
+		planned, err := e.Batches(t.Context())
+		checkNoError(t, err)
+		checkText(t, "the plan", fmt.Sprint(planned), "[[n01] [n02 n03] [n04]]")
+		if writes := c.countRequests("PUT", "/"); writes > 0 {
+			t.Errorf("Batches has made %d writes, want none", writes)
+		}
+
+		var reported [][]string
+		for event := range e.Events(t.Context()) {
+			if event.Type == consulexec.EventBatch {
+				reported = append(reported, event.Nodes)
+			}
+		}
+
+		checkText(t, "the nodes of EventBatch", fmt.Sprint(reported), fmt.Sprint(planned))
+		want := []string{
+			"gate [n01]", "batch 1 [n01]", "ack n01",
+			"gate [n02 n03]", "batch 2 [n02 n03]", "ack n02", "ack n03",
+			"gate [n04]", "batch 3 [n04]", "ack n04",
+		}
+		if !slices.Equal(calls, want) {
+			t.Errorf("got the calls %q, want %q", calls, want)
+		}
+	})
+}
+
+func TestRunWithoutBatchesPlansOneAndReportsNone(t *testing.T) {
+	withCluster(t, withAgents(uniformFleet(3, succeeds), down, 2), func(t *testing.T, c *cluster) {
+		e := newExec(t, c.client(), onFleet,
+			gateThat(func([]string) {}),
+			consulexec.OnBatch(func(_ int, nodes []string) { t.Errorf("OnBatch got %q, want no call", nodes) }),
+		)
+
+		planned, err := e.Batches(t.Context())
+		checkErrorText(t, err, "n02")
+		checkText(t, "the plan", fmt.Sprint(planned), "[[n01 n03]]")
+
+		e.Run(t.Context())
+		c.checkStartedOn("n01 n03")
+	})
+}

@@ -1,0 +1,41 @@
+//go:build unix
+
+package scenarios
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+// The node runs a real shell, whose runner still knows the status but has no output.
+func TestRecordedSuccessStaysOneIfTMPDIRIsEmptied(t *testing.T) {
+	t.Parallel()
+	server := exectest.NewServer(exectest.Node("a"))
+	defer server.Close()
+	call := func() consulexec.NodeResult {
+		result, err := consulexec.Run(t.Context(), `echo "$TMPDIR"`, consulexec.WithClient(server.Client()), withID)
+		if err != nil {
+			t.Fatalf("got the error %q, want none", err)
+		}
+		return result.Nodes[0]
+	}
+
+	tempDir := strings.TrimSpace(string(call().Output))
+	outputDirs, _ := filepath.Glob(filepath.Join(tempDir, ".consulexec-*"))
+	if len(outputDirs) == 0 {
+		t.Fatalf("%s has no directory of the runner, want one", tempDir)
+	}
+	for _, dir := range outputDirs {
+		checkNoError(t, os.RemoveAll(dir))
+	}
+
+	repeated := call()
+
+	checkText(t, "the output", string(repeated.Output), "")
+	checkFlag(t, "Truncated", repeated.Truncated, true)
+}
