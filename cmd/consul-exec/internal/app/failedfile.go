@@ -53,7 +53,7 @@ func writeFailedFile(
 }
 
 // unsuccessfulNodes returns the sorted names of the nodes that have an error, and of those
-// from -nodes and -nodes-file that never got the job.
+// from -nodes and -nodes-file that never got the job. It omits excluded nodes.
 func unsuccessfulNodes(cfg *cmdline.Config, result *consulexec.Result) []string {
 	var names []string
 	for _, name := range cfg.Nodes {
@@ -68,6 +68,9 @@ func unsuccessfulNodes(cfg *cmdline.Config, result *consulexec.Result) []string 
 		}
 	}
 
+	names = slices.DeleteFunc(names, func(name string) bool {
+		return slices.Contains(cfg.Excluded, name)
+	})
 	slices.Sort(names)
 	return slices.Compact(names)
 }

@@ -108,3 +108,15 @@ func TestTokenThatCannotListNodes(t *testing.T) {
 		p.check(t, calls...)
 	})
 }
+
+func TestExcludeSkipsNodesAndRefusesTypos(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		typo := call{name: "typo", flags: "-exclude=wbe-1", status: 1, stdout: anyText, stderr: "…wbe-1…\n"}
+		p.check(t, typo)
+		p.runWithFailedFile(t, "fails\n", "-nodes=web-[1-2],fails,off", "-exclude=web-[1-2]", "-exclude=off")
+
+		if n := p.cluster.Executions("web-1"); n > 0 {
+			t.Errorf("web-1 ran %d commands, want none", n)
+		}
+	})
+}

@@ -133,7 +133,7 @@ func (p *progress) describeTargets(targets []string) string {
 		return fmt.Sprintf("%d of %d nodes: %s", p.cfg.MaxNodes, total, names)
 	case total == 1:
 		return "1 node: " + names
-	case p.cfg.SelectsNodes:
+	case p.cfg.SelectsNodes || p.cfg.Excluded != nil:
 		return fmt.Sprintf("%d nodes: %s", total, names)
 	default:
 		return fmt.Sprintf("all %d nodes: %s", total, names)

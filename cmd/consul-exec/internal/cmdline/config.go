@@ -77,6 +77,7 @@ type Config struct {
 	// Which nodes.
 	SelectsNodes   bool     // a flag selects nodes
 	Nodes          []string // from -nodes and -nodes-file
+	Excluded       []string // from -exclude
 	NodePattern    string
 	ServicePattern string
 	MaxNodes       int
@@ -193,6 +194,9 @@ func (p *parser) checkCombinations() error {
 	}
 	if p.idTTL > 0 && p.cfg.ID == "" {
 		return errors.New("-id-ttl is for runs with -id")
+	}
+	if p.cfg.StopID != "" && p.cfg.Excluded != nil {
+		return errors.New("-stop kills the command on all nodes: leave out -exclude")
 	}
 	if p.cfg.OnlyNew && p.cfg.ID == "" {
 		return errors.New("-only-new is for runs with -id")

@@ -12,6 +12,7 @@ var irregularFlags = map[string]string{
 	"WithService":         "-service-name",
 	"WithTagRegexp":       "-tag",
 	"WithHeartbeat":       "-wait",
+	"WithoutNodes":        "-exclude",
 	"WithGate":            "-confirm",
 	"WithID":              "-id",
 	"WithStdin":           "-stdin-file",

@@ -48,6 +48,7 @@ func (p *parser) defineSelectionFlags() {
 
 	p.valueFlag("nodes", p.addNodes)
 	p.fileFlag("nodes-file", p.addNodes)
+	p.valueFlag("exclude", p.excludeNodes)
 	p.switchFlag("without-servers", consulexec.WithoutServers())
 	p.switchFlag("without-down", consulexec.WithoutDown())
 	p.flags.BoolVar(&p.cfg.List, "list", false, "")
@@ -243,6 +244,17 @@ func (p *parser) addNodes(list string) error {
 	p.cfg.SelectsNodes = true
 	p.cfg.Nodes = append(p.cfg.Nodes, names...)
 	p.addOption(consulexec.WithNodes(p.cfg.Nodes...)) // replaces the earlier option
+	return nil
+}
+
+// excludeNodes adds names to those of earlier -exclude flags.
+func (p *parser) excludeNodes(list string) error {
+	names, err := parseNodes(list)
+	if err != nil {
+		return err
+	}
+	p.cfg.Excluded = append(p.cfg.Excluded, names...)
+	p.addOption(consulexec.WithoutNodes(p.cfg.Excluded...)) // replaces the earlier option
 	return nil
 }
 

@@ -35,6 +35,8 @@ var selectionFlags = []Flag{
 	{Name: "service", Value: "REGEXP", Summary: "select nodes with a service whose ID matches"},
 	{Name: "tag", Value: "REGEXP", Summary: "require a matching tag on the service of -service"},
 	{Name: "filter", Value: "EXPR", Summary: "select by a Consul filter, such as 'Meta.rack == b'"},
+	{Name: "exclude", Value: "NAMES", Summary: "skip these nodes, such as web-[3-4],db-1",
+		Details: "An unknown name is an error, so that a typo does not expose the node."},
 	{Name: "without-servers", Summary: "skip Consul servers"},
 	{Name: "without-down", Summary: "skip nodes that are down"},
 	{Name: "max-nodes", Value: "N", Summary: "run on only N of the selected nodes",
