@@ -106,7 +106,7 @@ func (p *progress) takeStartMessage(next consulexec.Event, targets []string) str
 	isKnown := next.Type == consulexec.EventTargets
 	if p.cfg.ID != "" {
 		// The acks of the nodes that have run the command before come first, in a row.
-		isKnown = p.hasNewAck && next.Type != consulexec.EventAck
+		isKnown = (p.hasNewAck && next.Type != consulexec.EventAck) || next.Type == consulexec.EventBatch
 	}
 	if !isKnown || p.hasAnnounced {
 		return ""

@@ -8,6 +8,7 @@ import (
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/format"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/outputdir"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 )
@@ -101,6 +102,9 @@ func (r *run) handleEvent(event consulexec.Event) {
 	}
 	r.announceWaiting()
 	r.announceStart(event)
+	if event.Type == consulexec.EventBatch && r.screen.StderrIsTerminal {
+		r.screen.Log(fmt.Sprintf("batch %d: %s", event.Batch, nodeset.Brief(event.Nodes)))
+	}
 
 	if r.outputDir != nil {
 		r.outputDir.Record(event)

@@ -179,3 +179,14 @@ func TestTerminalFoldsErrorsAndCountsOutcomes(t *testing.T) {
 	withFleet(t, func(t *testing.T, p program) { p.onTerminal().check(t, calls...) },
 		fixture.HangingNode("hangs-1"), fixture.HangingNode("hangs-2"))
 }
+
+func TestTerminalAnnouncesEachBatch(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		p.onTerminal().check(t, call{
+			name:   "canary first",
+			flags:  "-nodes=cuts,web-[1-2] -batches=1,2",
+			stdout: anyText,
+			stderr: "running …\nbatch 1: cuts\nbatch 2: web-[1-2]\n",
+		})
+	})
+}

@@ -43,7 +43,7 @@ func TestAllJSONFieldsAreDocumented(t *testing.T) {
 
 func TestAllJSONValuesAreDocumented(t *testing.T) {
 	values := []string{
-		"targets", "submit", "ack", "output", "heartbeat", "exit", "lost", "summary",
+		"targets", "batch", "submit", "ack", "output", "heartbeat", "exit", "lost", "summary",
 		"no_response", "exited", "running", "killed", "skipped",
 	}
 	schema := documentedSchema()
