@@ -7,6 +7,7 @@ package app
 import (
 	"context"
 	"errors"
+	"io"
 	"log/slog"
 	"os"
 	"strings"
@@ -69,6 +70,9 @@ func (a *App) Run(ctx context.Context) int {
 			return a.fail(err)
 		}
 	}
+	if a.Config.DryRun {
+		return a.dryRun(ctx, exec)
+	}
 	return a.runCommand(ctx, exec)
 }
 
@@ -83,12 +87,19 @@ func (a *App) prepareOptions() error {
 	}
 
 	if a.Config.Confirm {
-		if !a.Screen.StderrIsTerminal || !term.IsTerminal(int(a.Stdin.Fd())) {
+		canAsk := a.Screen.StderrIsTerminal && term.IsTerminal(int(a.Stdin.Fd()))
+		if !canAsk && !a.Config.DryRun {
 			return errors.New(
 				"-confirm asks on a terminal, but standard input or standard error is not one")
 		}
+
+		// A dry run asks nothing, and must not consume input.
+		answers := io.Reader(a.Stdin)
+		if a.Config.DryRun {
+			answers = strings.NewReader("")
+		}
 		a.preview = format.NewPreview(a.Config, a.Screen)
-		gate := newPrompt(a.Screen, a.preview, a.Stdin).ask
+		gate := newPrompt(a.Screen, a.preview, answers).ask
 		a.options = append(a.options, consulexec.WithGate(gate))
 	}
 	return nil

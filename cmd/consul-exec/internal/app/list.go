@@ -22,12 +22,17 @@ func (a *App) list(ctx context.Context, exec *consulexec.Exec) int {
 	} else {
 		a.printTargets(names, unavailable)
 	}
+	return a.finishListing(ctx, len(names)+len(unavailable), err)
+}
+
+// finishListing prints the error of a listing with so many nodes, and returns the exit status.
+func (a *App) finishListing(ctx context.Context, numNodes int, err error) int {
 	if err != nil {
 		a.Screen.Log(cmdline.ErrorText(err))
 	}
 
 	switch {
-	case len(names)+len(unavailable) == 0 || ctx.Err() != nil:
+	case numNodes == 0 || ctx.Err() != nil:
 		return statusError
 	case err != nil:
 		return statusIncomplete

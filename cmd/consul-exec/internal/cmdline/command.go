@@ -115,6 +115,7 @@ func (p *parser) setCommand(words []string) error {
 		return errNoCommand
 	case p.noShell:
 		p.cfg.Command = `exec "$@"`
+		p.cfg.Args = words
 		p.addOption(consulexec.WithArgs(words...))
 	default:
 		p.cfg.Command = text
@@ -152,6 +153,7 @@ func (p *parser) readScript(args []string) error {
 	}
 
 	p.cfg.Command = script
+	p.cfg.Args = args
 	p.addOption(consulexec.WithScript())
 	p.addOption(consulexec.WithArgs(args...))
 	return nil

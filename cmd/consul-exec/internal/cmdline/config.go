@@ -60,6 +60,9 @@ type Config struct {
 	Command string
 	Options []consulexec.Option
 
+	// Args has the arguments of a script, or all words with -shell=false.
+	Args []string
+
 	// PossibleNode is the first word of the command if it could be meant as a node, as
 	// in "ssh web-1 uptime": other words follow, and no flag selects nodes.
 	PossibleNode string
@@ -72,6 +75,7 @@ type Config struct {
 	Completion string // the shell whose completion script is to be printed
 	Version    bool
 	List       bool
+	DryRun     bool
 	StopID     string
 
 	// Which nodes.
@@ -197,6 +201,9 @@ func (p *parser) checkCombinations() error {
 	}
 	if p.cfg.StopID != "" && p.cfg.Excluded != nil {
 		return errors.New("-stop kills the command on all nodes: leave out -exclude")
+	}
+	if p.cfg.DryRun && (p.cfg.List || p.cfg.StopID != "") {
+		return errors.New("-dry-run does not go with -list or -stop")
 	}
 	if p.cfg.OnlyNew && p.cfg.ID == "" {
 		return errors.New("-only-new is for runs with -id")

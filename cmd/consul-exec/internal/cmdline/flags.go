@@ -70,6 +70,7 @@ func (p *parser) defineCommandFlags() {
 
 func (p *parser) defineRunFlags() {
 	p.valueFlag("batches", p.setBatches)
+	p.flags.BoolVar(&p.cfg.DryRun, "dry-run", false, "")
 	p.flags.BoolVar(&p.cfg.Confirm, "confirm", false, "")
 	p.valueFlag("concurrency", p.intOption(consulexec.WithConcurrency))
 	p.valueFlag("max-failures", p.intOption(consulexec.WithMaxFailures))

@@ -62,6 +62,9 @@ var rolloutFlags = []Flag{
 	{Name: "batches", Value: "SIZES", Summary: "run in growing batches, such as 1,10%,50%",
 		Details: "Each size is used until that many nodes have succeeded, and the last one repeats. " +
 			"The rollout stops after the first failure, unless `-max-failures` allows more."},
+	{Name: "dry-run", Summary: "print the batches and the command, and run nothing",
+		Details: "Nothing is written to Consul, and earlier calls with `-id` are not considered. " +
+			"`-verbose` adds the exact job, without input and the values of variables."},
 	{Name: "confirm", Summary: "show the results so far, and ask before each batch",
 		Details: "The question comes on the terminal, whatever the format. Before it come the " +
 			"nodes that are down, the outcomes, and the last 16 KiB of any output not shown yet."},

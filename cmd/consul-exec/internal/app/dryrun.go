@@ -1,0 +1,100 @@
+package app
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/format"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
+)
+
+// A plan is what -dry-run prints. The tags are for -format=json.
+type plan struct {
+	Type        string            `json:"type"`
+	Batches     [][]string        `json:"batches"`
+	MaxNodes    int               `json:"max_nodes,omitempty"`
+	Unavailable map[string]string `json:"unavailable,omitempty"` // the reason for each node
+	Command     string            `json:"command"`
+	Args        []string          `json:"args,omitempty"`
+	Job         *consulexec.Job   `json:"job,omitempty"` // only with -verbose
+}
+
+// dryRun carries out -dry-run, and returns the exit status. It only reads from Consul.
+func (a *App) dryRun(ctx context.Context, exec *consulexec.Exec) int {
+	batches, err := exec.Batches(ctx)
+	unavailable := unavailableNodes(err)
+
+	p := plan{
+		Type:        "plan",
+		Batches:     append([][]string{}, batches...), // never null in JSON
+		MaxNodes:    a.Config.MaxNodes,
+		Unavailable: make(map[string]string),
+		Command:     a.Config.Command,
+		Args:        a.Config.Args,
+	}
+	for _, node := range unavailable {
+		p.Unavailable[node.name] = node.reason.Error()
+	}
+	if a.Config.Verbose {
+		job := exec.Job()
+		p.Job = &job
+	}
+
+	if a.Config.Format == cmdline.FormatJSON {
+		format.PrintJSON(a.Screen, p)
+	} else {
+		a.printPlan(p, unavailable)
+	}
+	return a.finishListing(ctx, len(slices.Concat(batches...))+len(unavailable), err)
+}
+
+func (a *App) printPlan(p plan, unavailable []unavailableNode) {
+	for i, batch := range p.Batches {
+		a.Screen.Print(fmt.Sprintf("batch %d (%d): %s\n", i+1, len(batch), nodeset.Fold(batch)))
+	}
+	if p.MaxNodes > 0 {
+		a.Screen.Print(fmt.Sprintf("at most %d of these nodes run the command\n", p.MaxNodes))
+	}
+	for _, node := range unavailable {
+		reason := screen.Escape(node.reason.Error())
+		a.Screen.Print(fmt.Sprintf("unavailable: %s (%s)\n", nodeset.Escape(node.name), reason))
+	}
+
+	a.printField("command", p.Command)
+	for i, arg := range p.Args {
+		a.printField(fmt.Sprintf("argument %d", i+1), cmdline.ShellQuote(arg))
+	}
+	if p.Job == nil {
+		return
+	}
+
+	a.Screen.Print("the job, without input and the values of variables:\n")
+	a.printField("Command", p.Job.Command)
+	for i, arg := range p.Job.Args {
+		a.printField(fmt.Sprintf("Args[%d]", i), arg)
+	}
+	a.printField("Script", string(p.Job.Script))
+	a.printField("Wait", p.Job.Wait.String())
+}
+
+// printField prints a value unless it is empty. Several lines go below the name, indented.
+// Control characters are escaped, so that none can hide a part of what would run.
+func (a *App) printField(name, value string) {
+	if value == "" {
+		return
+	}
+	if !strings.Contains(value, "\n") {
+		a.Screen.Print(name + ": " + screen.Escape(value) + "\n")
+		return
+	}
+
+	a.Screen.Print(name + ":\n")
+	for line := range strings.Lines(value) {
+		a.Screen.Print("    " + screen.Escape(strings.TrimSuffix(line, "\n")) + "\n")
+	}
+}
