@@ -3,53 +3,143 @@ package main
 import (
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/consulexec/consulexec/exectest"
 )
 
-// TestRolling answers the gate's questions, and has nodes that fail in between.
-func TestRolling(t *testing.T) {
-	os.Unsetenv("CONSUL_HTTP_ADDR")
-	if err := run(false, "web", ""); err == nil || !strings.Contains(err.Error(), "set CONSUL_HTTP_ADDR") {
-		t.Errorf("without a cluster: %v", err)
+func TestRunNeedsAnAddressOrTheDemo(t *testing.T) {
+	t.Setenv("CONSUL_HTTP_ADDR", "")
+
+	err := run(false, "web", "")
+	if err == nil || !strings.Contains(err.Error(), "set CONSUL_HTTP_ADDR") {
+		t.Errorf("got the error %v, want the advice to set CONSUL_HTTP_ADDR", err)
 	}
-	for name, test := range map[string]struct {
-		answers string
-		runs    int // on n1, n2 and n3
-		status  int // of n2
-		service string
-		want    string
+}
+
+func TestGateDecidesHowFarTheRestartGets(t *testing.T) {
+	alwaysYes := strings.Repeat("y\n", 10)
+	fails := exectest.Run(exectest.Answer("", 1))
+
+	tests := []struct {
+		name     string
+		service  string
+		answers  string
+		numNodes int
+		special  map[string]exectest.NodeOption // the other nodes succeed
+
+		wantRestarts int
+		wantErr      string
 	}{
-		"yes":         {"y\ny\ny\n", 3, 0, "web", "<nil>"},
-		"no":          {"y\nn\n", 1, 0, "web", "consulexec: WithGate: you did not say y; 2 of 3 nodes skipped"},
-		"nobody":      {"", 0, 0, "web", "consulexec: WithGate: you did not say y; 3 of 3 nodes skipped"},
-		"it fails":    {"y\ny\ny\n", 2, 1, "web", "stopped, as all nodes of a batch had failed"},
-		"no such web": {"y\n", 0, 0, "gone", "no matching node"},
-	} {
-		t.Run(name, func(t *testing.T) {
-			node := func(name string, status int) exectest.Option {
-				return exectest.Node(name, exectest.WithService("web"), exectest.Run(exectest.Answer("", status)))
+		{name: "yes", service: "web", answers: alwaysYes, numNodes: 3, wantRestarts: 3, wantErr: "<nil>"},
+		{
+			name:         "no after the canary",
+			service:      "web",
+			answers:      "y\nn\n",
+			numNodes:     3,
+			wantRestarts: 1,
+			wantErr:      "consulexec: WithGate: you did not say y; 2 of 3 nodes skipped",
+		},
+		{
+			name:     "no input",
+			service:  "web",
+			numNodes: 3,
+			wantErr:  "consulexec: WithGate: you did not say y; 3 of 3 nodes skipped",
+		},
+		{
+			name:         "one of two restarts fails",
+			service:      "web",
+			answers:      alwaysYes,
+			numNodes:     3,
+			special:      map[string]exectest.NodeOption{"n02": fails},
+			wantRestarts: 2,
+			wantErr:      "WithGate: more than 5% failed; 1 of 3 nodes failed: n02: exit status 1",
+		},
+		{
+			// The batches have 1, 4, 20 and 15 nodes.
+			name:         "one of 25 restarts fails",
+			service:      "web",
+			answers:      alwaysYes,
+			numNodes:     40,
+			special:      map[string]exectest.NodeOption{"n10": fails},
+			wantRestarts: 40,
+			wantErr:      "consulexec: 1 of 40 nodes failed: n10: exit status 1",
+		},
+		{
+			name:         "a node that is down is no failure",
+			service:      "web",
+			answers:      alwaysYes,
+			numNodes:     3,
+			special:      map[string]exectest.NodeOption{"n01": exectest.Down()},
+			wantRestarts: 2,
+			wantErr:      "consulexec: 1 of 3 nodes is down",
+		},
+		{name: "unknown service", service: "gone", answers: alwaysYes, numNodes: 3, wantErr: "no matching node"},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			cluster, names := startCluster(t, test.numNodes, test.special)
+			setStdin(t, test.answers)
+
+			err := run(false, test.service, "")
+			if !strings.Contains(fmt.Sprint(err), test.wantErr) {
+				t.Errorf("got the error %v, want %s", err, test.wantErr)
 			}
-			srv := exectest.NewServer(node("n1", 0), node("n2", test.status), node("n3", 0))
-			defer srv.Close()
-			t.Setenv("CONSUL_HTTP_ADDR", srv.URL)
-			stdin, answers, err := os.Pipe()
-			if err != nil {
-				t.Fatal(err)
+
+			restarts := 0
+			for _, name := range names {
+				restarts += cluster.Executions(name)
 			}
-			defer stdin.Close()
-			fmt.Fprint(answers, test.answers)
-			answers.Close()
-			defer func(before *os.File) { os.Stdin = before }(os.Stdin)
-			os.Stdin = stdin
-			if err := fmt.Sprint(run(false, test.service, "")); !strings.Contains(err, test.want) {
-				t.Errorf("error %s, want %s", err, test.want)
-			}
-			if runs := srv.Executions("n1") + srv.Executions("n2") + srv.Executions("n3"); runs != test.runs {
-				t.Errorf("%d nodes restarted it, want %d", runs, test.runs)
+			if restarts != test.wantRestarts {
+				t.Errorf("%d nodes restarted the service, want %d", restarts, test.wantRestarts)
 			}
 		})
 	}
+}
+
+// startCluster starts the nodes n01, n02 and so on, with the service "web", and points the
+// default client at them. A node succeeds, unless special has an option for it.
+func startCluster(
+	t *testing.T, numNodes int, special map[string]exectest.NodeOption,
+) (cluster *exectest.Server, names []string) {
+	t.Helper()
+
+	var nodes []exectest.Option
+	for i := range numNodes {
+		name := fmt.Sprintf("n%02d", i+1)
+		behaviour, isSpecial := special[name]
+		if !isSpecial {
+			behaviour = exectest.Run(exectest.Answer("", 0))
+		}
+		names = append(names, name)
+		nodes = append(nodes, exectest.Node(name, exectest.WithService("web"), behaviour))
+	}
+
+	cluster = exectest.NewServer(nodes...)
+	t.Cleanup(cluster.Close)
+	t.Setenv("CONSUL_HTTP_ADDR", cluster.URL)
+	return cluster, names
+}
+
+// setStdin replaces standard input with text until the test ends.
+func setStdin(t *testing.T, text string) {
+	t.Helper()
+
+	path := filepath.Join(t.TempDir(), "stdin")
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	file, err := os.Open(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	original := os.Stdin
+	os.Stdin = file
+	t.Cleanup(func() {
+		os.Stdin = original
+		file.Close()
+	})
 }
