@@ -155,8 +155,11 @@ func OnAck(fn func(node string)) Option {
 
 // OnOutput calls fn with each chunk of a node's output, in order. Standard output and
 // standard error are one stream, unless you use [WithStderr]. A chunk has 1 to 4096
-// bytes, and may end in the middle of a line or of a character. Agents send output
-// within half a second.
+// bytes, and may end in the middle of a line or of a character.
+//
+// An agent sends output once it has 4096 bytes, once the command has written nothing for
+// 500 ms, or when the command has ended. Each write restarts that timer. So if a command
+// prints a short line several times a second, its output can be minutes late.
 //
 // fn is called on the run's goroutine; see "Callbacks" in the package overview. It gets
 // its own copy of the chunk.
@@ -171,6 +174,9 @@ func OnOutput(fn func(node string, output []byte)) Option {
 // "\r\n" at its end. A line that is longer than 64 KiB is delivered in pieces of that
 // size. If the output does not end with a newline, its last line is delivered before
 // [OnExit] or [OnLost], or before [OnError] if the command is still running.
+//
+// Agents hold output back while more keeps coming, so a line may arrive long after it was
+// printed. See [OnOutput].
 //
 // fn is called on the run's goroutine; see "Callbacks" in the package overview.
 func OnLine(fn func(node, line string)) Option {
@@ -196,8 +202,8 @@ func OnExit(fn func(node string, code int)) Option {
 }
 
 // OnLost calls fn when the run gives up on a node. The text of err begins with
-// "no response" if the node has not run the command and never will, and with "lost" if
-// it may have run it. The text does not name the node.
+// "no response" if this call has not started the command there and never will, and with
+// "lost" if the node may have run it. The text does not name the node.
 //
 // Nodes that are down when the run begins are reported right after [OnSubmit], or before
 // the first call of a gate. Other callbacks for the node may follow if it is reached after all:

@@ -37,11 +37,11 @@
 //
 // # Options by subject
 //
-//   - Node selection: [WithNodes], [WithoutNodes], [WithService], [WithFilter], [WithNodeRegexp],
-//     [WithServiceIDRegexp], [WithTagRegexp], [WithMaxNodes], [WithMinNodes],
-//     [WithoutServers], [WithoutDown], [WithDatacenter], [WithoutDiscovery].
-//     [Exec.Targets] lists the selected nodes without running anything,
-//     and [Exec.Job] shows what they would execute.
+//   - Node selection: [WithNodes], [WithoutNodes], [WithService], [WithFilter],
+//     [WithNodeRegexp], [WithServiceIDRegexp], [WithTagRegexp], [WithMaxNodes],
+//     [WithMinNodes], [WithoutServers], [WithoutDown], [WithDatacenter],
+//     [WithoutDiscovery]. [Exec.Targets] lists the selected nodes without running
+//     anything, and [Exec.Job] shows what they would execute.
 //   - The command: [WithArgs], [WithEnv], [WithStdin], [WithScript], [WithShell],
 //     [WithCommandTimeout], [WithKillOnCancel], [WithReason].
 //   - Its output: [WithMaxOutput], [WithStderr], [WithoutOutput].
@@ -64,10 +64,10 @@
 //
 // # Errors
 //
-// A run ends when every node has exited, is lost, is down, or has failed to respond in
-// time. If the error is nil, the command exited with status 0 on every node. Otherwise
-// the error says what ended the run and which nodes failed. [Result.Nodes] has the
-// outcome of each node.
+// A run ends when every node has exited, is lost, is down, has failed to respond in
+// time, or is skipped because of a limit. If the error is nil, the command exited with
+// status 0 on every node that had to run it. Otherwise the error says what ended the run
+// and which nodes failed. [Result.Nodes] has the outcome of each node.
 //
 // If [errors.Is] finds one of the following errors, this call has not started the
 // command on any node and never will, so it is safe to try again with a new [Exec]:

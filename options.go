@@ -25,7 +25,7 @@ import (
 
 // An Option is a setting for [New] and [Run]. If an option is given twice, the last
 // value counts. Callbacks, whose names begin with On, accumulate instead: all of them
-// are called, in the order given.
+// are called, in the order given. The names of [WithoutNodes] accumulate too.
 //
 // Options copy the slices and maps that they are given, and one Option may be used for
 // any number of runs. [New] reports an invalid value as an [*OptionError].
@@ -647,7 +647,8 @@ func WithGate(gate func(ctx context.Context, next []string, soFar *Result) error
 //
 // With [WithID], the failures of all calls count, even on nodes that this call does not select
 // or that have left the catalog. A node whose outcome is unknown counts until it has reported
-// one. Each call has its own limit, so a call with a higher one continues the rollout.
+// one. Each call has its own limit, so a call with a higher one continues the rollout. So does
+// a call with neither this option nor [WithBatches], which has no limit.
 //
 // The option needs [WithBatches], [WithConcurrency], [WithMaxNodes] or [WithID]. Otherwise all
 // nodes would start at once, and it could stop nothing.

@@ -17,10 +17,10 @@ type State int
 
 // The states of a node.
 const (
-	// StateNoResponse means that the node has not acknowledged the job, and will never
-	// run the command. It may be down, its agent may ignore remote commands
-	// (disable_remote_exec, which is Consul's default), or the agent's token may lack
-	// key:write on the prefix.
+	// StateNoResponse means that the node has not acknowledged the job, and that this
+	// call will never start the command there. It may be down, its agent may ignore remote
+	// commands (disable_remote_exec, which is Consul's default), or the agent's token may
+	// lack key:write on the prefix. Another call with the ID of [WithID] may reach it.
 	StateNoResponse State = iota + 1
 
 	// StateRunning means that the command was still running when the run ended.
@@ -107,7 +107,7 @@ type Result struct {
 	Ended time.Time `json:"ended,omitzero"`
 
 	// Nodes has all nodes that were expected or that acknowledged the job, sorted by
-	// name.
+	// name. See [WithID] for the nodes of earlier calls.
 	Nodes []NodeResult `json:"nodes"`
 
 	ran bool  // a run has produced the Result, so a nil err means success

@@ -21,7 +21,7 @@ const (
 )
 
 // refetchDelay is how long a node is given before it is queried for output that its trailer
-// counts but that has not arrived. Agents buffer output for half a second.
+// counts but that has not arrived. Agents send output 500 ms after the last write.
 const refetchDelay = time.Second
 
 // Reasons why a node is suspect, is lost, or has an incomplete result.
