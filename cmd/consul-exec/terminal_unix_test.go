@@ -174,6 +174,26 @@ func TestConfirmShowsAFailedCanaryInEveryFormat(t *testing.T) {
 	}
 }
 
+func TestConfirmShowsNodesThatAreDownBeforeTheFirstQuestion(t *testing.T) {
+	t.Parallel()
+
+	for _, flags := range []string{"-format=text", "-format=group", "-format=json", "-id=a -only-new"} {
+		t.Run(flags, func(t *testing.T) {
+			cluster := fixture.NewCluster(t,
+				fixture.AnsweringNode("web-1", "", 0), exectest.Node("web-2", exectest.Down()))
+			cmd := newCommand(t, cluster.URL, strings.Fields(flags+" -batches=1 -confirm x")...)
+			term := startInTerminal(t, cmd, 80)
+
+			term.transcript.waitFor(t, `(?s)so far: 0 ok, 1 down: web-2.*run it on web-1\?`)
+			term.typeKeys(t, "n\n")
+
+			if status := term.wait(); status != 1 {
+				t.Errorf("status %d, want 1", status)
+			}
+		})
+	}
+}
+
 func TestNoColorKeepsTheProgressLine(t *testing.T) {
 	t.Parallel()
 

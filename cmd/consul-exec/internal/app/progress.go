@@ -26,8 +26,8 @@ type progress struct {
 	startedAt time.Time
 
 	isRunning map[string]bool // has an entry for each known node
+	hasFailed map[string]bool // has an entry for each node that has ended
 	running   int
-	ended     int
 	failed    int
 
 	replayed     map[string]bool // the nodes whose outcome an earlier call has reported
@@ -44,6 +44,7 @@ func newProgress(cfg *cmdline.Config) *progress {
 		cfg:          cfg,
 		startedAt:    now,
 		isRunning:    make(map[string]bool),
+		hasFailed:    make(map[string]bool),
 		replayed:     make(map[string]bool),
 		lastActivity: now,
 	}
@@ -61,6 +62,7 @@ func (p *progress) record(event consulexec.Event) {
 		}
 
 	case consulexec.EventAck:
+		p.forgetEnd(event.Node)
 		p.isRunning[event.Node] = true
 		p.running++
 		p.replayed[event.Node] = event.Replayed
@@ -73,11 +75,22 @@ func (p *progress) record(event consulexec.Event) {
 			p.running--
 		}
 		p.isRunning[event.Node] = false
-		p.ended++
+
+		p.forgetEnd(event.Node)
+		p.hasFailed[event.Node] = event.Err != nil
 		if event.Err != nil {
 			p.failed++
 		}
 	}
+}
+
+// forgetEnd undoes the count of a node's end, if there was one. A node that was down or
+// lost has further events if another call with the ID reaches it while -confirm waits.
+func (p *progress) forgetEnd(node string) {
+	if p.hasFailed[node] {
+		p.failed--
+	}
+	delete(p.hasFailed, node)
 }
 
 // isActivity reports whether an event shows the user that the run is advancing.
@@ -96,7 +109,7 @@ func (p *progress) isActivity(event consulexec.Event) bool {
 func (p *progress) line() string {
 	seconds := int(time.Since(p.startedAt).Seconds())
 	return fmt.Sprintf("%d:%02d %d/%d done, %d running, %d failed",
-		seconds/60, seconds%60, p.ended, len(p.isRunning), p.running, p.failed)
+		seconds/60, seconds%60, len(p.hasFailed), len(p.isRunning), p.running, p.failed)
 }
 
 // takeStartMessage returns the message that says where the command runs. It does so once,

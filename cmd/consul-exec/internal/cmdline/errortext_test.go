@@ -14,6 +14,8 @@ func TestErrorTextNamesFlagsInPlaceOfOptions(t *testing.T) {
 		`is usually off: see WithoutServers)`:        `is usually off: see -without-servers)`,
 		`2 are down (WithoutDown leaves them out)`:   `2 are down (-without-down leaves them out)`,
 		`WithService: see WithServiceIDRegexp`:       `-service-name: see -service`,
+		`WithoutNodes("x"): no node is known`:        `-exclude="x": no node is known`,
+		`repeat the call with WithMaxFailures(2)`:    `repeat the call with -max-failures=2`,
 		`NotWithNodeRegexp("a") stays`:               `NotWithNodeRegexp("a") stays`,
 
 		`(WithFilter("\"WithID(x)\" or WithGate"), x)`: `(-filter="\"WithID(x)\" or WithGate", x)`,

@@ -255,7 +255,7 @@ func (p *parser) excludeNodes(list string) error {
 		return err
 	}
 	p.cfg.Excluded = append(p.cfg.Excluded, names...)
-	p.addOption(consulexec.WithoutNodes(p.cfg.Excluded...)) // replaces the earlier option
+	p.addOption(consulexec.WithoutNodes(names...))
 	return nil
 }
 

@@ -36,11 +36,13 @@ var selectionFlags = []Flag{
 	{Name: "tag", Value: "REGEXP", Summary: "require a matching tag on the service of -service"},
 	{Name: "filter", Value: "EXPR", Summary: "select by a Consul filter, such as 'Meta.rack == b'"},
 	{Name: "exclude", Value: "NAMES", Summary: "skip these nodes, such as web-[3-4],db-1",
-		Details: "An unknown name is an error, so that a typo does not expose the node."},
+		Details: "An unknown name is an error, so that a typo does not expose the node. " +
+			"The flag may be repeated."},
 	{Name: "without-servers", Summary: "skip Consul servers"},
 	{Name: "without-down", Summary: "skip nodes that are down"},
-	{Name: "max-nodes", Value: "N", Summary: "run on only N of the selected nodes",
-		Details: "With `-id`, all calls together run the command on N nodes, and never on more."},
+	{Name: "max-nodes", Value: "N", Summary: "run on only N nodes (with -id: in all calls together)",
+		Details: "A node that is down or silent is passed over. One that fails or is lost is not " +
+			"replaced. `-id` with `-max-nodes=1` runs the command once, on any one node."},
 	{Name: "list", Summary: "print the selected nodes and run nothing"},
 }
 
@@ -68,11 +70,13 @@ var rolloutFlags = []Flag{
 	{Name: "confirm", Summary: "show the results so far, and ask before each batch",
 		Details: "The question comes on the terminal, whatever the format. Before it come the " +
 			"nodes that are down, the outcomes, and the last 16 KiB of any output not shown yet."},
-	{Name: "concurrency", Value: "N", Summary: "run on at most N nodes at a time"},
+	{Name: "concurrency", Value: "N", Summary: "run on at most N nodes at a time",
+		Details: "Without a failure limit, a lost node counts as running while it is unreachable."},
 	{Name: "max-failures", Value: "N", Summary: "stop after N failures (default with -batches: 1)",
 		Details: "A failure is a non-zero exit status or a lost node, not a node that is down or " +
-			"silent. A batch that has begun is completed. With `-id`, the failures of all calls " +
-			"count. The flag needs `-batches`, `-concurrency`, `-max-nodes` or `-id`."},
+			"silent. Commands that have started keep running, so more than N may fail. With `-id`, " +
+			"the failures of all calls count. Without `-batches` there is no limit by default. " +
+			"The flag needs `-batches`, `-concurrency`, `-max-nodes` or `-id`."},
 }
 
 var idempotencyFlags = []Flag{

@@ -1,0 +1,103 @@
+package app
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+)
+
+// checkExecutions checks how many commands a node has run.
+func (p program) checkExecutions(t *testing.T, node string, want int) {
+	t.Helper()
+
+	if got := p.cluster.Executions(node); got != want {
+		t.Errorf("%s ran %d commands, want %d", node, got, want)
+	}
+}
+
+func TestRolloutStaysStoppedUntilTheLimitIsRaised(t *testing.T) {
+	const (
+		flags   = "-id=deploy -nodes=fails,web-[1-2] -batches=1,100% "
+		stopped = "……consulexec: stopped at the first failure: " +
+			"to continue, repeat the call with -max-failures=2; …\n"
+	)
+	whileStopped := []call{
+		{name: "first call", flags: flags, status: 2, stdout: anyText, stderr: stopped},
+		{name: "repeated", flags: flags, status: 2, stdout: anyText, stderr: stopped},
+		{
+			name:   "another canary",
+			flags:  "-id=deploy -nodes=web-1 -batches=1",
+			status: 3,
+			stdout: anyText,
+			stderr: "……(failed in other calls: fails): to continue, … -max-failures=2; …\n",
+		},
+	}
+	raised := call{name: "raised", flags: flags + "-max-failures=2", status: 2, stdout: anyText, stderr: anyText}
+
+	withFleet(t, func(t *testing.T, p program) {
+		p.check(t, whileStopped...)
+		p.checkExecutions(t, "web-1", 0)
+
+		p.check(t, raised)
+		p.checkExecutions(t, "fails", 1)
+		p.checkExecutions(t, "web-1", 1)
+		p.checkExecutions(t, "web-2", 1)
+	})
+}
+
+func TestRolloutErrorsNameFlags(t *testing.T) {
+	calls := []call{
+		{
+			name:   "a limit that would stop nothing",
+			flags:  "-max-failures=2",
+			status: 1,
+			stderr: "…-max-failures=2: … give -batches, -concurrency, -max-nodes or -id too\n",
+		},
+		{
+			name:   "a mistyped name",
+			flags:  "-exclude=wbe-1",
+			status: 1,
+			stderr: `…-exclude="wbe-1": no node is known by this name` + "\n",
+		},
+	}
+	withFleet(t, func(t *testing.T, p program) { p.check(t, calls...) })
+}
+
+func TestIDWithMaxNodesRunsOnceOnAnyNode(t *testing.T) {
+	const flags = "-id=report -max-nodes=1 -only-new "
+
+	withFleet(t, func(t *testing.T, p program) {
+		p.check(t,
+			call{name: "first call", flags: flags + "-nodes=web-[1-2]", stdout: web1Text + oneCompleted},
+			call{name: "another order", flags: flags + "-nodes=web-2,web-1"},
+		)
+		p.checkExecutions(t, "web-1", 1)
+		p.checkExecutions(t, "web-2", 0)
+	})
+}
+
+func TestJSONHasAnEventForEachBatch(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		got := p.run(t, "-format=json", "-nodes=web-2,web-1,cuts", "-batches=1,2", "x")
+
+		fixture.CheckMatches(t, "stdout", got.stdout,
+			`……{"type":"batch","nodes":["web-2"],"batch":1,……{"type":"exit","node":"web-2",……`+
+				`{"type":"batch","nodes":["web-1","cuts"],"batch":2,……`)
+	})
+}
+
+func TestProgressCountsANodeThatWasDownOnce(t *testing.T) {
+	p := newProgress(&cmdline.Config{})
+
+	p.record(consulexec.Event{Type: consulexec.EventLost, Node: "a", Err: errors.New("is down")})
+	fixture.CheckContains(t, "while it is down", p.line(), "1/1 done, 0 running, 1 failed")
+
+	p.record(consulexec.Event{Type: consulexec.EventAck, Node: "a"})
+	fixture.CheckContains(t, "after its ack", p.line(), "0/1 done, 1 running, 0 failed")
+
+	p.record(consulexec.Event{Type: consulexec.EventExit, Node: "a"})
+	fixture.CheckContains(t, "after its exit", p.line(), "1/1 done, 0 running, 0 failed")
+}
