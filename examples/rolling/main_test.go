@@ -76,7 +76,13 @@ func TestGateDecidesHowFarTheRestartGets(t *testing.T) {
 			wantRestarts: 2,
 			wantErr:      "consulexec: 1 of 3 nodes is down",
 		},
-		{name: "unknown service", service: "gone", answers: alwaysYes, numNodes: 3, wantErr: "no matching node"},
+		{
+			name:     "unknown service",
+			service:  "gone",
+			answers:  alwaysYes,
+			numNodes: 3,
+			wantErr:  "no matching node",
+		},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {

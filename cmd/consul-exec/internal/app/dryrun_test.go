@@ -25,7 +25,8 @@ func TestDryRunPrintsThePlanAndOnlyReads(t *testing.T) {
 		p.check(t, calls...)
 
 		p.stdin = "hunter2"
-		job := p.run(t, "-dry-run", "-verbose", "-node=web", "-env=TOKEN=hunter2", "-stdin-file=-", "x").stdout
+		args := []string{"-dry-run", "-verbose", "-node=web", "-env=TOKEN=hunter2", "-stdin-file=-", "x"}
+		job := p.run(t, args...).stdout
 		fixture.CheckContains(t, "the job", job, "Args[0]: /bin/sh", "setsid", "TOKEN")
 		fixture.CheckOmits(t, "the job", job, "hunter2")
 

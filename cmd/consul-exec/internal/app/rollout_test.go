@@ -35,7 +35,13 @@ func TestRolloutStaysStoppedUntilTheLimitIsRaised(t *testing.T) {
 			stderr: "……(failed in other calls: fails): to continue, … -max-failures=2; …\n",
 		},
 	}
-	raised := call{name: "raised", flags: flags + "-max-failures=2", status: 2, stdout: anyText, stderr: anyText}
+	raised := call{
+		name:   "raised limit",
+		flags:  flags + "-max-failures=2",
+		status: 2,
+		stdout: anyText,
+		stderr: anyText,
+	}
 
 	withFleet(t, func(t *testing.T, p program) {
 		p.check(t, whileStopped...)
