@@ -192,12 +192,16 @@ func TestNodeThatAnotherCallHasLostCountsAfterAnOutage(t *testing.T) {
 			c.fail(fromToken(slowToken), refuse)
 			defer c.endFaults()
 
-			other, _ := c.runUnchecked(withID, consulexec.WithNodes("n01", "n02"), consulexec.WithRecovery(time.Minute))
+			other, _ := c.runUnchecked(withID,
+				consulexec.WithNodes("n01", "n02"), consulexec.WithRecovery(time.Minute))
 			checkStates(t, other, "n01: lost, n02: exit 0")
 		})
 
 		result := c.rollOut(asSlowCaller,
-			consulexec.WithConcurrency(2), consulexec.WithMaxFailures(1), consulexec.WithRecovery(5*time.Minute))
+			consulexec.WithConcurrency(2),
+			consulexec.WithMaxFailures(1),
+			consulexec.WithRecovery(5*time.Minute),
+		)
 
 		checkErrorText(t, result.Err(), "stopped by WithMaxFailures(1)")
 		c.checkStartedOn("n01 n02")
@@ -223,7 +227,8 @@ func TestLostNodeReportsItsExitDuringTheGate(t *testing.T) {
 			checkStates(t, c.rollOut(consulexec.WithNodes("n01")), "n01: exit 0")
 		})
 
-		result, _ := c.runUnchecked(withID, onFleet, gate, consulexec.WithBatches("1"), consulexec.WithMaxFailures(2))
+		result, _ := c.runUnchecked(withID, onFleet, gate,
+			consulexec.WithBatches("1"), consulexec.WithMaxFailures(2))
 		checkStates(t, result, "n01: exit 0, n02: exit 0")
 
 		c.Reboot("n01") // from now on, only the record knows
@@ -249,9 +254,12 @@ func TestFailureDuringTheGateStopsTheApprovedBatch(t *testing.T) {
 	for where, selection := range selections {
 		for how, otherCall := range otherCalls {
 			t.Run(where+", "+how, func(t *testing.T) {
-				withCluster(t, fleet(succeeds, succeeds, failsAfter(time.Minute)), func(t *testing.T, c *cluster) {
+				nodes := fleet(succeeds, succeeds, failsAfter(time.Minute))
+				withCluster(t, nodes, func(t *testing.T, c *cluster) {
 					var batches []string
-					onBatch := consulexec.OnBatch(func(_ int, nodes []string) { batches = append(batches, nodes...) })
+					onBatch := consulexec.OnBatch(func(_ int, nodes []string) {
+						batches = append(batches, nodes...)
+					})
 					gate := gateBefore("n02", func() { otherCall(c) })
 
 					result := c.rollOut(selection, consulexec.WithBatches("1"), gate, onBatch)
@@ -281,7 +289,8 @@ func TestApprovedBatchWaitsForACommandThatBeganDuringTheGate(t *testing.T) {
 }
 
 func TestNodeReportedMissingDuringTheGateIsNotNewAgain(t *testing.T) {
-	withCluster(t, withAgents(uniformFleet(2, succeeds), execDisabled, 2), func(t *testing.T, c *cluster) {
+	nodes := withAgents(uniformFleet(2, succeeds), execDisabled, 2)
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
 		c.rollOut(consulexec.WithNodes("n01"))
 
 		result := c.rollOut(consulexec.WithGate(func(context.Context, []string, *consulexec.Result) error {
@@ -303,7 +312,10 @@ func TestStopReachesTheNodesOfAllCallers(t *testing.T) {
 		})
 
 		result := c.rollOut(
-			consulexec.WithNodes("n02", "n03"), consulexec.WithConcurrency(2), consulexec.WithMaxFailures(2))
+			consulexec.WithNodes("n02", "n03"),
+			consulexec.WithConcurrency(2),
+			consulexec.WithMaxFailures(2),
+		)
 
 		checkNoError(t, <-stopped)
 		checkErrorIs(t, result.Err(), consulexec.ErrStopped)

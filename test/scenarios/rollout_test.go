@@ -220,7 +220,11 @@ func TestStoppedRolloutStaysStopped(t *testing.T) {
 					wantStates:  "n02: exit 1",
 					wantErr:     "n02: exit status 1",
 				},
-				{wantStarted: "n01 n02", wantErr: "repeat the call with WithMaxFailures(3)", wantReplayed: true},
+				{
+					wantStarted:  "n01 n02",
+					wantErr:      "repeat the call with WithMaxFailures(3)",
+					wantReplayed: true,
+				},
 			},
 		},
 		{
@@ -254,7 +258,12 @@ func TestStoppedRolloutStaysStopped(t *testing.T) {
 			options: options{consulexec.WithBatches("1"), consulexec.WithoutDown()},
 			calls: []rolloutCall{
 				{wantStarted: "n01", wantErr: atFirstFailure},
-				{before: killingAgent("n01"), wantStarted: "n01", wantErr: atFirstFailure, wantReplayed: true},
+				{
+					before:       killingAgent("n01"),
+					wantStarted:  "n01",
+					wantErr:      atFirstFailure,
+					wantReplayed: true,
+				},
 			},
 		},
 		{
@@ -400,6 +409,8 @@ func TestMaxFailuresNeedsSomethingToStop(t *testing.T) {
 }
 
 func TestOnlySuccessesMakeBatchesGrow(t *testing.T) {
+	onProduction := options{consulexec.WithNodes("n02", "n03"), consulexec.WithBatches("1", "100%")}
+
 	runRolloutTests(t, []rolloutTest{
 		{
 			name:      "the command fails everywhere",
@@ -452,7 +463,7 @@ func TestOnlySuccessesMakeBatchesGrow(t *testing.T) {
 			calls: []rolloutCall{
 				{options: options{consulexec.WithNodes("n01")}, wantStarted: "n01"},
 				{
-					options:     options{consulexec.WithNodes("n02", "n03"), consulexec.WithBatches("1", "100%")},
+					options:     onProduction,
 					wantStarted: "n01 n02",
 					wantErr:     atFirstFailure,
 				},
@@ -463,7 +474,7 @@ func TestOnlySuccessesMakeBatchesGrow(t *testing.T) {
 			nodes: fleet(sleeps(time.Minute), fails, fails),
 			calls: []rolloutCall{{
 				before:      crashingAfterAck("n01"),
-				options:     options{consulexec.WithNodes("n02", "n03"), consulexec.WithBatches("1", "100%")},
+				options:     onProduction,
 				wantStarted: "n01 n02",
 				wantErr:     atFirstFailure,
 			}},
@@ -518,14 +529,20 @@ func TestLostNodeKeepsItsSlot(t *testing.T) {
 			nodes:     fleet(upgrade, sleeps(10*time.Minute), succeeds, upgrade, succeeds),
 			withoutID: true,
 			options:   options{consulexec.WithConcurrency(2)},
-			calls:     []rolloutCall{{wantStarted: "n01 n02 n03 n04", wantErr: "fill WithConcurrency(2)"}},
+			calls: []rolloutCall{{
+				wantStarted: "n01 n02 n03 n04",
+				wantErr:     "fill WithConcurrency(2)",
+			}},
 		},
 		{
 			name:      "with a failure limit it counts towards that",
 			nodes:     uniformFleet(3, upgrade),
 			withoutID: true,
 			options:   options{consulexec.WithConcurrency(1), consulexec.WithMaxFailures(2)},
-			calls:     []rolloutCall{{wantStarted: "n01 n02", wantErr: "stopped by WithMaxFailures(2)"}},
+			calls: []rolloutCall{{
+				wantStarted: "n01 n02",
+				wantErr:     "stopped by WithMaxFailures(2)",
+			}},
 		},
 		{
 			name:    "also in later calls, until it has reported",
@@ -533,7 +550,12 @@ func TestLostNodeKeepsItsSlot(t *testing.T) {
 			options: options{consulexec.WithConcurrency(1)},
 			calls: []rolloutCall{
 				{wantStarted: "n01", wantErr: "fill WithConcurrency(1)", wantRetryable: true},
-				{wantStarted: "n01", wantErr: "fill WithConcurrency(1)", wantRetryable: true, wantReplayed: true},
+				{
+					wantStarted:   "n01",
+					wantErr:       "fill WithConcurrency(1)",
+					wantRetryable: true,
+					wantReplayed:  true,
+				},
 				{before: startingAgent("n01"), wantStarted: "n01 n02"},
 			},
 		},
@@ -585,7 +607,12 @@ func TestUnknownOutcomeOutsideWithNodesCountsAsAFailure(t *testing.T) {
 			nodes:   withAgents(fleet(sleeps(time.Minute), succeeds), down, 2),
 			options: onSecond,
 			calls: []rolloutCall{
-				{before: crashingAfterAck("n01"), wantStarted: "n01", wantErr: "is down", wantRetryable: true},
+				{
+					before:        crashingAfterAck("n01"),
+					wantStarted:   "n01",
+					wantErr:       "is down",
+					wantRetryable: true,
+				},
 				{before: startingAgent("n02"), wantStarted: "n01 n02"},
 			},
 		},
@@ -704,7 +731,12 @@ func TestRetryableIsTrueIfTheSameCallMayMakeProgress(t *testing.T) {
 			options: oneByOne,
 			calls: []rolloutCall{
 				{wantStarted: "n01", wantErr: "is down", wantRetryable: true},
-				{before: func(c *cluster) { c.stop() }, wantStarted: "n01", wantErr: "stopped by", wantReplayed: true},
+				{
+					before:       func(c *cluster) { c.stop() },
+					wantStarted:  "n01",
+					wantErr:      "stopped by",
+					wantReplayed: true,
+				},
 			},
 		},
 	})
@@ -742,12 +774,13 @@ func TestMissingNodeIsNewOnce(t *testing.T) {
 func TestFirstGateSeesTheNodesThatAreDown(t *testing.T) {
 	for name, opts := range map[string]options{"plain": {onFleet}, "with an ID": {onFleet, withID}} {
 		t.Run(name, func(t *testing.T) {
-			withCluster(t, withAgents(uniformFleet(2, succeeds), down, 2), func(t *testing.T, c *cluster) {
+			nodes := withAgents(uniformFleet(2, succeeds), down, 2)
+			withCluster(t, nodes, func(t *testing.T, c *cluster) {
 				var lost []string
 				onLost := consulexec.OnLost(func(node string, _ error) { lost = append(lost, node) })
-				gate := consulexec.WithGate(func(_ context.Context, _ []string, soFar *consulexec.Result) error {
+				gate := consulexec.WithGate(func(_ context.Context, _ []string, r *consulexec.Result) error {
 					checkText(t, "what OnLost got before the gate", strings.Join(lost, " "), "n02")
-					return soFar.Err()
+					return r.Err()
 				})
 
 				_, err := c.run(slices.Concat(opts, options{onLost, gate})...)
@@ -832,7 +865,9 @@ func TestRunWithoutBatchesPlansOneAndReportsNone(t *testing.T) {
 	withCluster(t, withAgents(uniformFleet(3, succeeds), down, 2), func(t *testing.T, c *cluster) {
 		e := newExec(t, c.client(), onFleet,
 			gateThat(func([]string) {}),
-			consulexec.OnBatch(func(_ int, nodes []string) { t.Errorf("OnBatch got %q, want no call", nodes) }),
+			consulexec.OnBatch(func(_ int, nodes []string) {
+				t.Errorf("OnBatch got %q, want no call", nodes)
+			}),
 		)
 
 		planned, err := e.Batches(t.Context())

@@ -18,7 +18,8 @@ func TestRecordedSuccessStaysOneIfTMPDIRIsEmptied(t *testing.T) {
 	server := exectest.NewServer(exectest.Node("a"))
 	defer server.Close()
 	call := func() consulexec.NodeResult {
-		result, err := consulexec.Run(t.Context(), `echo "$TMPDIR"`, consulexec.WithClient(server.Client()), withID)
+		client := consulexec.WithClient(server.Client())
+		result, err := consulexec.Run(t.Context(), `echo "$TMPDIR"`, client, withID)
 		if err != nil {
 			t.Fatalf("got the error %q, want none", err)
 		}

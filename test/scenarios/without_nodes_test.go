@@ -25,11 +25,13 @@ func TestWithoutNodesSparesTheNamedNodes(t *testing.T) {
 		}),
 		plain("the option accumulates", uniformFleet(3, succeeds), rolloutCall{
 			options: options{
-				consulexec.WithoutNodes("n01"), consulexec.WithoutNodes("n03", "n01"), consulexec.WithoutNodes(),
+				consulexec.WithoutNodes("n01"),
+				consulexec.WithoutNodes("n03", "n01"),
+				consulexec.WithoutNodes(),
 			},
 			wantStarted: "n02",
 		}),
-		plain("a node that is down makes no error", withAgents(uniformFleet(2, succeeds), down, 2), rolloutCall{
+		plain("one may be down", withAgents(uniformFleet(2, succeeds), down, 2), rolloutCall{
 			options:     options{consulexec.WithoutNodes("n02")},
 			wantStarted: "n01",
 			wantStates:  "n01: exit 0",
