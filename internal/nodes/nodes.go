@@ -86,7 +86,8 @@ type Set struct {
 	numFailed      int  // nodes on which the command exited with a non-zero status
 	halted         Halt // why nodes were skipped
 	batchIsPending bool // a batch is admitted, but none of its nodes has got the job
-	untracked      untracked
+
+	untracked untracked // nodes of other calls that count for the limits
 
 	aborted bool // Abort was called
 	killing bool // StartKilling was called

@@ -180,7 +180,7 @@ func TestGateIsNotAskedAfterCancellation(t *testing.T) {
 	})
 }
 
-// The canary goes down while the gate decides about it. That is not a failed batch: the
+// The canary goes down while the gate decides about it. That is no failure: the
 // gate learns of it, and decides about the next one.
 func TestGateLearnsThatTheCanaryWentDown(t *testing.T) {
 	withCluster(t, []nodeSpec{node("a", succeeds), node("b", succeeds)}, func(t *testing.T, c *cluster) {
