@@ -15,11 +15,14 @@ var (
 	soakSeed = flag.Uint64("seed", 0, "repeat only the run with this seed")
 )
 
-// TestSoak runs one random scenario after the other, until its time is over or one
+// TestSoak runs random scenarios and rollouts in turn, until its time is over or one
 // fails. The name of each subtest has the seed that repeats it.
 func TestSoak(t *testing.T) {
 	runSeed := func(seed uint64) bool {
-		return t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { runRandomScenario(t, seed) })
+		return t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
+			t.Run("scenario", func(t *testing.T) { runRandomScenario(t, seed) })
+			t.Run("rollout", func(t *testing.T) { runRandomRollout(t, seed) })
+		})
 	}
 	if *soakSeed != 0 {
 		runSeed(*soakSeed)
