@@ -31,7 +31,9 @@ func (p *parser) defineSelectionFlags() {
 	p.selectorFlag("node", func(pattern string) error {
 		p.cfg.NodePattern = pattern
 		p.addOption(consulexec.WithNodeRegexp(pattern))
-		return checkPattern(pattern, "for a range of names, write -nodes="+ShellQuote(pattern))
+
+		names := strings.Trim(pattern, "^$") // -nodes would take anchors for part of a name
+		return checkPattern(pattern, "for a range of names, write -nodes="+ShellQuote(names))
 	})
 	p.selectorFlag("service", func(pattern string) error {
 		p.cfg.ServicePattern = pattern

@@ -49,3 +49,8 @@ func TestDeliberatePatternsAreAccepted(t *testing.T) {
 		}
 	}
 }
+
+func TestAdviceForARangeHasNoAnchors(t *testing.T) {
+	got := refusal("-node=^web-[1-20]$", "x")
+	fixture.CheckContains(t, "the error", got, "write -nodes='web-[1-20]'")
+}
