@@ -130,7 +130,8 @@ func TestConfirmAsksBeforeEachBatch(t *testing.T) {
 				t.Errorf("status %d, want %d", status, test.wantStatus)
 			}
 			visible := colorPattern.ReplaceAllString(term.transcript.String(), "")
-			fixture.CheckContains(t, "the terminal", visible, test.wantLine)
+			fixture.CheckContains(t, "the terminal", visible, "selected all 3 nodes", test.wantLine)
+			fixture.CheckOmits(t, "the terminal", visible, "running on")
 		})
 	}
 }

@@ -126,6 +126,9 @@ func (p *progress) takeStartMessage(next consulexec.Event, targets []string) str
 	}
 
 	p.hasAnnounced = true
+	if p.cfg.Confirm { // nothing runs until the user agrees
+		return "selected " + p.describeTargets(targets)
+	}
 	return "running on " + p.describeTargets(targets)
 }
 
