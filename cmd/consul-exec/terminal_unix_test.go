@@ -136,6 +136,22 @@ func TestConfirmAsksBeforeEachBatch(t *testing.T) {
 	}
 }
 
+func TestConfirmAsksWhenTheScriptComesFromStandardInput(t *testing.T) {
+	t.Parallel()
+
+	cluster := fixture.NewCluster(t, fixture.AnsweringNode("web-1", "", 0))
+	cmd := newCommand(t, cluster.URL, "-confirm", "-")
+	wrapInShell(cmd, `echo true | "$0" "$@"`)
+	term := startInTerminal(t, cmd, 80)
+
+	term.transcript.waitFor(t, `run it on web-1\?`)
+	term.typeKeys(t, "y\n")
+
+	if status := term.wait(); status != 0 {
+		t.Errorf("status %d, want 0; the terminal has %q", status, term.transcript)
+	}
+}
+
 func TestDemoRunsOnThisMachineOnly(t *testing.T) {
 	t.Parallel()
 

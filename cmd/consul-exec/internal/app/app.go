@@ -6,14 +6,11 @@ package app
 
 import (
 	"context"
-	"errors"
-	"io"
 	"log/slog"
 	"os"
 	"strings"
 
 	"github.com/hashicorp/consul/api"
-	"golang.org/x/term"
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
@@ -87,16 +84,9 @@ func (a *App) prepareOptions() error {
 	}
 
 	if a.Config.Confirm {
-		canAsk := a.Screen.StderrIsTerminal && term.IsTerminal(int(a.Stdin.Fd()))
-		if !canAsk && !a.Config.DryRun {
-			return errors.New(
-				"-confirm asks on a terminal, but standard input or standard error is not one")
-		}
-
-		// A dry run asks nothing, and must not consume input.
-		answers := io.Reader(a.Stdin)
-		if a.Config.DryRun {
-			answers = strings.NewReader("")
+		answers, err := a.openAnswers()
+		if err != nil {
+			return err
 		}
 		a.preview = format.NewPreview(a.Config, a.Screen)
 		gate := newPrompt(a.Screen, a.preview, answers).ask

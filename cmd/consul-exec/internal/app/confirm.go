@@ -6,13 +6,52 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
+	"runtime"
 	"strings"
+
+	"golang.org/x/term"
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/format"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 )
+
+var errNoTerminal = errors.New(
+	"-confirm asks on a terminal, but standard input or standard error is not one")
+
+// openAnswers returns the input from which -confirm reads its answers. It stays open until
+// the program ends.
+func (a *App) openAnswers() (io.Reader, error) {
+	// A dry run asks nothing, and must not consume input.
+	if a.Config.DryRun {
+		return strings.NewReader(""), nil
+	}
+
+	if !a.Screen.StderrIsTerminal {
+		return nil, errNoTerminal
+	}
+	if term.IsTerminal(int(a.Stdin.Fd())) {
+		return a.Stdin, nil
+	}
+
+	// Input that nothing reads was probably meant as answers, as in `yes | consul-exec`.
+	if !a.Config.HandlesInput {
+		return nil, errNoTerminal
+	}
+
+	// Standard input had the script or a file, so read from the terminal itself, as ssh does.
+	path := "/dev/tty"
+	if runtime.GOOS == "windows" {
+		path = "CONIN$"
+	}
+	terminal, err := os.Open(path)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", errNoTerminal, err)
+	}
+	return terminal, nil
+}
 
 // A prompt asks the questions of -confirm.
 type prompt struct {
