@@ -159,7 +159,8 @@ func OnAck(fn func(node string)) Option {
 //
 // An agent sends output once it has 4096 bytes, once the command has written nothing for
 // 500 ms, or when the command has ended. Each write restarts that timer. So if a command
-// prints a short line several times a second, its output can be minutes late.
+// prints a short line several times a second, its output can be minutes late, unless you
+// use [WithLiveOutput].
 //
 // fn is called on the run's goroutine; see "Callbacks" in the package overview. It gets
 // its own copy of the chunk.
@@ -176,7 +177,7 @@ func OnOutput(fn func(node string, output []byte)) Option {
 // [OnExit] or [OnLost], or before [OnError] if the command is still running.
 //
 // Agents hold output back while more keeps coming, so a line may arrive long after it was
-// printed. See [OnOutput].
+// printed, unless you use [WithLiveOutput]. See [OnOutput].
 //
 // fn is called on the run's goroutine; see "Callbacks" in the package overview.
 func OnLine(fn func(node, line string)) Option {

@@ -393,6 +393,7 @@ func TestRunnerIsUsedIfAgentAloneIsNotEnough(t *testing.T) {
 		{name: "WithEnv", command: "x", options: []Option{withVariable("A", "1")}},
 		{name: "WithStdin", command: "x", options: []Option{WithStdin([]byte("x"))}},
 		{name: "WithMaxOutput", command: "x", options: []Option{WithMaxOutput(0)}},
+		{name: "WithLiveOutput", command: "x", options: []Option{WithLiveOutput()}},
 		{name: "WithStderr", command: "x", options: []Option{WithStderr()}},
 		{name: "WithCommandTimeout", command: "x", options: []Option{WithCommandTimeout(time.Minute)}},
 		{name: "WithKillOnCancel", command: "x", options: []Option{WithKillOnCancel()}},

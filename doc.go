@@ -44,7 +44,7 @@
 //     anything, and [Exec.Job] shows what they would execute.
 //   - The command: [WithArgs], [WithEnv], [WithStdin], [WithScript], [WithShell],
 //     [WithCommandTimeout], [WithKillOnCancel], [WithReason].
-//   - Its output: [WithMaxOutput], [WithStderr], [WithoutOutput].
+//   - Its output: [WithLiveOutput], [WithMaxOutput], [WithStderr], [WithoutOutput].
 //   - Rolling runs: [WithBatches], [WithGate], [WithConcurrency], [WithMaxFailures].
 //     [Exec.Batches] shows the planned batches.
 //   - Fault tolerance: [WithRecovery], [WithID], [WithAckTimeout], [WithHeartbeat].
@@ -87,8 +87,9 @@
 // anything more, the job includes a small shell program, the runner. It is used for
 //
 //   - a script, which is a command that begins with "#!" or has [WithScript];
-//   - [WithEnv], [WithStdin], [WithMaxOutput], [WithStderr], [WithCommandTimeout],
-//     [WithKillOnCancel], [WithReason], [WithRecovery] and [WithID];
+//   - [WithEnv], [WithStdin], [WithMaxOutput], [WithStderr], [WithLiveOutput],
+//     [WithCommandTimeout], [WithKillOnCancel], [WithReason], [WithRecovery] and
+//     [WithID];
 //   - a command that is over 128 KB including its arguments, or is not valid UTF-8.
 //
 // The runner needs Linux, with dash, bash or busybox as /bin/sh. A command under the

@@ -556,6 +556,23 @@ func WithStderr() Option {
 	return callWithoutValue("WithStderr").accept(func(c *config) { c.spec.Stderr = true })
 }
 
+// WithLiveOutput delivers output about a second after the command has written it, if
+// Consul keeps up. Without it, an agent holds output back until it has 4096 bytes or
+// the command has been silent for half a second. So a command that prints a short line
+// every 0.3 s may show nothing until it ends.
+//
+// The option uses the runner, and costs writes to Consul: up to two a second for a node
+// that prints a steady trickle, which is about three times as many as without it. On a
+// large fleet, combine it with [WithConcurrency]. A command can also take longer, if its
+// agent is far from the servers or if it prints large bursts between slow lines.
+//
+// Many programs buffer their own output when it goes to a pipe, which this option cannot
+// change. Run them with "stdbuf -oL", or with a flag such as that of "python -u". With
+// [WithStderr], standard error still arrives only at the end.
+func WithLiveOutput() Option {
+	return callWithoutValue("WithLiveOutput").accept(func(c *config) { c.spec.LiveOutput = true })
+}
+
 // Rolling runs.
 
 // WithConcurrency runs the command on at most n nodes at a time. The default is no

@@ -22,6 +22,8 @@ import (
 //     within 5 s counts as killed by SIGKILL: its output is ignored from then on,
 //     and the status is 137 instead of 143.
 //   - WithMaxOutput limits the output, and WithStderr keeps [Job.Stderr] separate.
+//   - WithLiveOutput delivers output within 1.1 s. Without it, the node holds output
+//     back as an agent does: until it has 4096 bytes, or none has come for 500 ms.
 //   - WithRecovery and WithID retain output and status for as long as a real node
 //     does.
 //   - Any other status is truncated to its lowest 8 bits, as in a shell.

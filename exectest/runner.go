@@ -184,6 +184,7 @@ func (r *runState) stream(a *agent, offset int64) int {
 	now := r.snapshot(offset)
 	a.Write(runner.Begin(r.id))
 
+	pacer := outputPacer{run: r}
 	for {
 		a.Write(now.output)
 		offset += int64(len(now.output))
@@ -196,6 +197,7 @@ func (r *runState) stream(a *agent, offset int64) int {
 			return now.trailer.JobStatus()
 		}
 
+		pacer.pauseAfter(now)
 		if !r.waitForChange(now) {
 			return 1
 		}
@@ -220,6 +222,7 @@ func (r *runState) answerQuery(ctx context.Context, j *Job, query runner.Request
 	}
 	j.agent.Write(runner.Begin(r.id))
 
+	pacer := outputPacer{run: r}
 	for {
 		if query.Spec.RetainOutput {
 			j.agent.Write(now.output)
@@ -230,6 +233,7 @@ func (r *runState) answerQuery(ctx context.Context, j *Job, query runner.Request
 			return 0
 		}
 
+		pacer.pauseAfter(now)
 		if !r.waitForChange(now) {
 			return 1
 		}

@@ -58,7 +58,7 @@ func live(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprint(w, page)
 		return
 	}
-	e, err := consulexec.New("uptime")
+	e, err := consulexec.New("uptime", consulexec.WithLiveOutput())
 	if err = errors.Join(err, http.NewCrossOriginProtection().Check(r)); err != nil {
 		http.Error(w, err.Error(), http.StatusForbidden)
 		return

@@ -42,6 +42,7 @@ func Decode(job Job) (Request, bool) {
 			MaxOutput:       NoLimit,
 			Timeout:         params.duration(paramTimeLimit),
 			Stderr:          params[paramSeparateStderr] != "",
+			LiveOutput:      params[paramLiveOutput] != "",
 			Reason:          params[paramReason],
 			RetainOutput:    params[paramFirstByte] != "",
 			Retention:       params.duration(paramRetention),

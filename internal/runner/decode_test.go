@@ -58,6 +58,7 @@ func FuzzRoundTrip(f *testing.F) {
 			Timeout:      time.Duration(number) * time.Second,
 			Stderr:       number&1 != 0,
 			RetainOutput: number&2 != 0,
+			LiveOutput:   number&8 != 0,
 			Retention:    time.Duration(number/2) * time.Second,
 		}
 		if len(stdin) > 0 {

@@ -44,6 +44,7 @@ const (
 	paramTimeLimit       parameter = "cx_time_limit"
 	paramMaxOutput       parameter = "cx_max_output"
 	paramSeparateStderr  parameter = "cx_separate_stderr"
+	paramLiveOutput      parameter = "cx_live_output"
 	paramReason          parameter = "cx_reason"
 	paramShell           parameter = "cx_shell"
 	paramShellArgument   parameter = "cx_shell_argument"
@@ -57,9 +58,9 @@ const (
 // the empty ones, or the agent's environment could supply a value.
 var parameterOrder = []parameter{
 	paramRunID, paramAction, paramDispatch, paramRetention, paramOrphanRetention,
-	paramFirstByte, paramTimeLimit, paramMaxOutput, paramSeparateStderr, paramReason,
-	paramShell, paramShellArgument, paramPayloadSize, paramScriptSize, paramStdinSize,
-	paramCommand,
+	paramFirstByte, paramTimeLimit, paramMaxOutput, paramSeparateStderr, paramLiveOutput,
+	paramReason, paramShell, paramShellArgument, paramPayloadSize, paramScriptSize,
+	paramStdinSize, paramCommand,
 }
 
 // parameters has the values of a job's parameters. A missing one is empty.
@@ -168,6 +169,9 @@ func (s *Spec) startParameters(id, dispatch string) parameters {
 	}
 	if s.Stderr {
 		params[paramSeparateStderr] = "yes"
+	}
+	if s.LiveOutput {
+		params[paramLiveOutput] = "yes"
 	}
 	return params
 }

@@ -51,6 +51,10 @@ type Spec struct {
 	Stderr    bool              // whether standard error is reported separately
 	Reason    string            // a line for the node's system log; none if empty
 
+	// LiveOutput makes the runner pause between its writes to the agent, which otherwise
+	// holds output back while more keeps coming.
+	LiveOutput bool
+
 	// RetainOutput makes the node keep the output for status queries. Without it, the
 	// node only remembers how the command ended.
 	RetainOutput bool
@@ -79,7 +83,7 @@ func (s *Spec) NeedsRunner() bool {
 	isFile := s.IsScript() || s.AsScript
 	needsPayload := isFile || tooLong || !s.isUTF8() || len(s.Env) > 0 || s.Stdin != nil
 	needsSupervisor := s.Timeout > 0 || s.Killable || s.Reason != ""
-	needsRelay := s.MaxOutput != NoLimit || s.Stderr || s.RetainOutput
+	needsRelay := s.MaxOutput != NoLimit || s.Stderr || s.RetainOutput || s.LiveOutput
 
 	return needsPayload || needsSupervisor || needsRelay
 }

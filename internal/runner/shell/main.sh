@@ -27,6 +27,7 @@
 #   payload.sh     unpacks script, input and environment
 #   child.sh       a program of its own: it becomes the command
 #   output.sh      relays and retains the output
+#   live.sh        paces the output, so that the agent does not hold it back
 #   stderr.sh      keeps a separate standard error
 #   timer.sh       the time limit
 #   kill.sh        kills the command
@@ -54,6 +55,7 @@
 #   timer.sh    TERM to its own sleep. KILL to its own process group.
 #   status.sh   KILL to the job's own shell.
 #   sweeper.sh  TERM to its own sleep.
+#   live.sh     URG to its own process group, to end a pause. KILL to its own sleep.
 #
 # Its own process group has only processes of this job: launch.sh starts a new session,
 # check_host verifies that, and the command gets another session.

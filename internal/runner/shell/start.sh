@@ -9,7 +9,7 @@
 . ./variables.sh
 
 # start_command: supervises the command, and exits. Only the job that has the claim may call it.
-# Reads: cx_command, cx_payload_size, cx_reason, cx_time_limit
+# Reads: cx_command, cx_live_output, cx_payload_size, cx_reason, cx_time_limit
 start_command() {
 	become_supervisor
 	[ -z "$cx_payload_size" ] || unpack_payload
@@ -25,7 +25,11 @@ start_command() {
 
 	# The pipeline ends when the command has ended and all its children have closed the output.
 	print_begin
-	produce_output | relay_output
+	if [ -n "$cx_live_output" ]; then
+		produce_output | relay_live_output
+	else
+		produce_output | relay_output
+	fi
 
 	# USR1 ends the timer and its sleep. All else that is left in this group ignores it. If the
 	# agent is gone, printing the trailer must fail and not kill this shell.

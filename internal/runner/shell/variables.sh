@@ -13,6 +13,7 @@
 : "${cx_time_limit?}"      # in seconds
 : "${cx_max_output?}"      # how many bytes of output the node relays
 : "${cx_separate_stderr?}" # not empty if standard error is reported separately
+: "${cx_live_output?}"     # not empty if the output is paced (live.sh)
 : "${cx_reason?}"          # a line for the system log
 : "${cx_shell?}"           # the shell or interpreter; if empty or "-", see choose_shell
 : "${cx_shell_argument?}"  # the argument on a script's #! line
@@ -58,6 +59,7 @@
 : "${cx_dd_status?}"   # copy_blocks
 : "${cx_dd_bytes?}"    # copy_blocks
 : "${cx_copied?}"      # copy_up_to_limit
+: "${cx_blocks?}"      # pass_on_output
 : "${cx_output_size?}" # measure_output
 
 # The sweeper. It also has cx_tmp, cx_shm, cx_agent_args and cx_checksum.
