@@ -171,3 +171,17 @@ func TestHintForASilentServerFitsTheCluster(t *testing.T) {
 		fixture.CheckOmits(t, "two nodes", got, devHint)
 	})
 }
+
+func TestLiveShowsOutputWhileMoreKeepsComing(t *testing.T) {
+	chatty := exectest.Node("chatty", exectest.Run(func(_ context.Context, job *exectest.Job) int {
+		for range 30 {
+			job.Output.Write([]byte("line\n"))
+			time.Sleep(300 * time.Millisecond)
+		}
+		return 0
+	}))
+	withFleet(t, func(t *testing.T, p program) {
+		p.timeout = 3 * time.Second
+		fixture.CheckContains(t, "stdout", p.run(t, "-live", "-node=chatty", "x").stdout, "chatty: line")
+	}, chatty)
+}

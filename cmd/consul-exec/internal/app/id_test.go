@@ -91,7 +91,7 @@ func TestTerminalSaysThatAnotherCallHoldsTheID(t *testing.T) {
 		name:   "lock holder",
 		flags:  "-id=deploy -node=slow",
 		stdout: anyText + oneCompleted,
-		stderr: "running on 1 node: slow\nwaiting for slow\n",
+		stderr: "running on 1 node: slow\nwaiting for slow (…-live…)\n",
 	}
 	waiter := call{
 		name:   "second call",

@@ -34,8 +34,9 @@ type progress struct {
 	hasNewAck    bool            // a node that is not replayed has acknowledged the job
 	hasAnnounced bool            // the start message has been taken
 
-	lastActivity   time.Time
-	waitingMessage string // the last one that has been taken
+	lastActivity     time.Time
+	waitingMessage   string // the last one that has been taken
+	hasSuggestedLive bool
 }
 
 func newProgress(cfg *cmdline.Config) *progress {
@@ -169,6 +170,13 @@ func (p *progress) takeWaitingMessage() string {
 		return ""
 	}
 	p.waitingMessage = message
+
+	// Only the text format would show the output that agents may be holding back.
+	liveWouldHelp := p.running > 0 && !p.cfg.Live && p.cfg.Format == cmdline.FormatText
+	if liveWouldHelp && !p.hasSuggestedLive {
+		p.hasSuggestedLive = true
+		message += " (agents may hold output back; -live shows it as it is written)"
+	}
 	return message
 }
 

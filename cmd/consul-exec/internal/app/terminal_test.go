@@ -107,8 +107,9 @@ func sleepingNode(name string, seconds int, text string) exectest.Option {
 
 func TestTerminalSaysWhatAQuietRunWaitsFor(t *testing.T) {
 	const (
-		started = "0 running on all 13 nodes: a,f-[01-12]\n"
-		waiting = "10 waiting for f-[01-10] and 2 more\n25 waiting for f-01\n"
+		started  = "0 running on all 13 nodes: a,f-[01-12]\n"
+		withHint = "10 waiting for f-[01-10] and 2 more (…-live…)\n25 waiting for f-01\n"
+		waiting  = "10 waiting for f-[01-10] and 2 more\n25 waiting for f-01\n"
 	)
 	tests := []struct {
 		name       string
@@ -117,7 +118,7 @@ func TestTerminalSaysWhatAQuietRunWaitsFor(t *testing.T) {
 		slowOutput string // what the slowest node prints each second
 		want       string
 	}{
-		{name: "text", format: "text", want: started + waiting},
+		{name: "text", format: "text", want: started + withHint},
 		{name: "group", format: "group", want: started + waiting},
 		{
 			name:       "output that is not shown yet",

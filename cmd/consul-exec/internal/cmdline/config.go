@@ -94,6 +94,7 @@ type Config struct {
 	// What to report.
 	Format     Format
 	Lines      bool
+	Live       bool
 	Verbose    bool
 	OnlyNew    bool
 	FailedFile string
@@ -172,6 +173,9 @@ func (p *parser) parse(args []string) error {
 
 	if err := p.checkCombinations(); err != nil {
 		return err
+	}
+	if p.cfg.Live {
+		p.addOption(consulexec.WithLiveOutput())
 	}
 	if p.cfg.KillOnCancel {
 		p.addOption(consulexec.WithKillOnCancel())

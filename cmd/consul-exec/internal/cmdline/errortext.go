@@ -13,6 +13,7 @@ var irregularFlags = map[string]string{
 	"WithTagRegexp":       "-tag",
 	"WithHeartbeat":       "-wait",
 	"WithoutNodes":        "-exclude",
+	"WithLiveOutput":      "-live",
 	"WithGate":            "-confirm",
 	"WithID":              "-id",
 	"WithStdin":           "-stdin-file",

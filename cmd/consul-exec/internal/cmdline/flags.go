@@ -93,6 +93,7 @@ func (p *parser) defineRunFlags() {
 
 func (p *parser) defineOutputFlags() {
 	p.valueFlag("format", p.setFormat)
+	p.flags.BoolVar(&p.cfg.Live, "live", false, "")
 	p.flags.BoolVar(&p.cfg.Lines, "lines", false, "")
 	p.flags.BoolVar(&p.cfg.OnlyNew, "only-new", false, "")
 	p.valueFlag("output-dir", store(&p.cfg.OutputDir))

@@ -89,6 +89,9 @@ var idempotencyFlags = []Flag{
 
 var outputFlags = []Flag{
 	{Name: "format", Value: "FORMAT", Summary: "print as text (default), group, diff, json or raw"},
+	{Name: "live", Summary: "show output about a second after it is written",
+		Details: "Otherwise agents hold output back while more keeps coming. It can triple a node's " +
+			"writes to Consul, so use `-concurrency` on large fleets."},
 	{Name: "lines", Summary: "print only whole lines, also in a pipe"},
 	{Name: "output-dir", Value: "DIR", Summary: "also save each node's complete output in DIR/NODE",
 		Details: "The formats json and raw save standard error in `NODE.stderr`. Unsafe characters " +
