@@ -197,6 +197,17 @@ func generateRollout(seed uint64) rolloutPlan {
 		plan.faults = append(plan.faults, g.requestFault())
 	}
 
+	// A node that remembers the run refuses a second start by itself, which would hide a mistake
+	// of the caller. After a reboot, only the record protects it.
+	if g.oneIn(3) {
+		rebootClients := func(c *cluster) {
+			for _, name := range names[1:] {
+				c.Reboot(name)
+			}
+		}
+		plan.faults = append(plan.faults, timedFault{after: g.upTo(4 * time.Minute), do: rebootClients})
+	}
+
 	if g.oneIn(3) {
 		plan.stop = plannedStop{
 			atTransaction: 1 + g.rand.IntN(pick(g, []int{5, 30})),
