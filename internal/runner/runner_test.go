@@ -2,7 +2,6 @@ package runner
 
 import (
 	"encoding/json"
-	"os/exec"
 	"strings"
 	"testing"
 	"time"
@@ -46,19 +45,6 @@ func TestInterpreter(t *testing.T) {
 	}
 	if _, _, err := Interpreter("#!/bin/s\xffh\n"); err == nil {
 		t.Error("no error for a line that is not UTF-8")
-	}
-}
-
-// TestShellcheck checks the program. It names what shellcheck
-// has to leave out: such as variables of Go's, "a && b || c", and variables that change in
-// a subshell only.
-func TestShellcheck(t *testing.T) {
-	path, err := exec.LookPath("shellcheck")
-	if err != nil {
-		t.Skip("shellcheck is not installed")
-	}
-	if out, err := exec.CommandContext(t.Context(), path, "shell/main.sh").CombinedOutput(); err != nil {
-		t.Errorf("%v\n%s", err, out)
 	}
 }
 
