@@ -1,7 +1,8 @@
 # Helpers that both the runner and the sweeper have.
 . ./variables.sh
 
-# contains TEXT PART: succeeds if TEXT contains PART.
+# contains TEXT PART: succeeds if TEXT contains PART. Unlike ${TEXT#*PART}, whose time is
+# quadratic, it is fit for text of any length.
 contains() {
 	case $1 in
 	*"$2"*) return 0 ;;
@@ -32,19 +33,22 @@ exec_find_private() {
 }
 
 # read_arguments PID: reads the arguments of a process, without separators, as "read" drops NUL
-# bytes. They are empty if the process is gone or hidden.
+# bytes. They are empty if the process is gone, hidden, or another user's.
 # Sets: cx_arguments
 read_arguments() {
 	cx_arguments=''
+
+	# Another user's process could imitate one of ours, or have megabytes of arguments.
+	is_ours "/proc/$1" || return 0
 	read -r cx_arguments <"/proc/$1/cmdline"
 }
 
-# process_has_tag PID TAG: succeeds if the process is alive and has TAG in its arguments. A PID
-# alone proves nothing, as the system uses it again.
+# process_has_tag PID TAG: succeeds if the process is alive, belongs to our user, and has TAG in
+# its arguments. A PID alone proves nothing, as the system uses it again.
 # Reads: cx_arguments
 process_has_tag() {
 	read_arguments "$1"
-	[ "${cx_arguments#*"$2"}" != "$cx_arguments" ]
+	contains "$cx_arguments" "$2"
 }
 
 # read_own_stat: reads the PID, the session and the start time of the calling process. In a

@@ -88,11 +88,14 @@ measure_output() {
 
 # borrow_output_file: opens the retained output through the process that writes it. That works
 # while the command runs, even if the file was deleted or the agent has another TMPDIR now.
-# Reads: cx_value
+# Reads: cx_run_id, cx_value
 # Sets: cx_output_file
 borrow_output_file() {
 	supervisor_is_alive || return 0
 	state_get recorder || return 0
+
+	# The recorder may have ended before the supervisor, and another process may have its PID.
+	process_has_tag "$cx_value" "consulexec-$cx_run_id" || return 0
 	if command exec 8<"/proc/$cx_value/fd/9"; then
 		cx_output_file=/proc/self/fd/8
 	fi

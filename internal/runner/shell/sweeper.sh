@@ -91,6 +91,7 @@ sweep() {
 # Reads: cx_checksum, cx_shm, cx_tmp
 check_registrations() {
 	for cx_other in "$cx_tmp"/.consulexec.*.* "$cx_shm"/.consulexec.*.*; do
+		is_ours "$cx_other" || continue
 		cx_other_pid=${cx_other##*.}
 
 		# The sweeper of another agent may be invisible, in another container. Its registration
@@ -115,6 +116,7 @@ look_for_agent() {
 	fi
 
 	for cx_process in /proc/[0-9]*; do
+		is_ours "$cx_process" || continue
 		is_same_file "$cx_process/cwd" "$cx_agent_cwd" || continue
 		contains "$(cat "$cx_process/environ")" "${TMPDIR:+TMPDIR=$TMPDIR}" || continue
 		if see_agent "${cx_process##*/}"; then
@@ -128,6 +130,10 @@ look_for_agent() {
 # Sets: cx_agent_pid, cx_agent_seen_at
 see_agent() {
 	read_arguments "$1"
+
+	# The time of "#*" is quadratic, and any user can choose the arguments of a setuid program.
+	# The agent has only a path of up to 4096 bytes and "agent-" in front of cx_agent_args.
+	[ "${#cx_arguments}" -le $((${#cx_agent_args} + 4200)) ] || return 1
 	[ "${cx_arguments#*agent-[!0-9]}" = "$cx_agent_args" ] || return 1
 
 	# The arguments of a hidden agent are empty, just as those of a dead one.

@@ -58,9 +58,12 @@ wait_for_slow_agent() {
 
 # relay_is_busy: succeeds if a dd of this job does something else than wait for input.
 relay_is_busy() {
-	# The fields are: name, state, parent, process group, session.
+	# The fields are: name, state, parent, process group, session, and 14 more. Any user can
+	# choose a name, but its 15 bytes are too few to imitate them all.
+	cx_dd_pattern="\(dd\) . [0-9]+ $$ $$( [-0-9]+){14}"
+
 	# shellcheck disable=SC2013 # these paths have no spaces
-	for cx_dd_stat in $(grep -ls "(dd) . [0-9]* $$ $$ " /proc/[0-9]*/stat); do
+	for cx_dd_stat in $(grep -Els "$cx_dd_pattern" /proc/[0-9]*/stat); do
 		grep -q pipe_read "${cx_dd_stat%stat}wchan" || return 0
 	done
 	return 1
