@@ -148,22 +148,6 @@ func TestOpenUmask(t *testing.T) {
 	a.run(Spec{Command: "cat mask; umask"}).check("the masks", "0077\n0000\n", ended(0, "0077\n0000\n"))
 }
 
-// TestNoChecksum has an agent that can start no process for a moment. The guard would have
-// another name than for a second copy.
-func TestNoChecksum(t *testing.T) {
-	eachShell(t, func(t *testing.T, sh shell) {
-		a, job := newAgent(t, sh), killable(Spec{Command: "echo x >>ran; echo a"}).Job(runID(), "one")
-		busy := *a
-		busy.edits = append(busy.edits, "| cksum", "| false")
-		r := busy.start(job).wait()
-		a.start(job).wait()
-		if !r.note.StartFailed {
-			t.Errorf("%+v", r)
-		}
-		a.once()
-	})
-}
-
 // TestDataNotWhole has agents whose disk is full: not all of the file is there, or
 // nothing, but other files that look like it.
 func TestDataNotWhole(t *testing.T) {

@@ -42,7 +42,8 @@
 # "claimed" gets there. state_claim creates it with O_EXCL, in a directory whose name depends
 # only on the run and the agent. No job removes that marker. The sweeper removes the directory
 # when the supervisor is gone and the retention time is over. A status query or a kill that
-# comes first takes the claim itself, so the command never starts after it.
+# comes first takes the claim itself, so the command never starts after it. refuse.sh
+# explains why a command that is reported as "not run" has not run.
 #
 # WHICH PROCESSES IT SIGNALS
 #
@@ -69,6 +70,9 @@
 #                          sweeper.sh deletes all of it. Both first check that it is ours.
 #   .consulexec-ID         A hard link to the run's script. It is deleted only while it is the
 #                          same file as that script.
+#   .consulexec-ID.refused.PID
+#                          An empty file, left by a job that could not open the state directory.
+#                          Sweepers delete those of their own user after half an hour.
 #   .consulexec.SUM.PID/   An empty directory that registers a sweeper. Sweepers remove these
 #                          with rmdir.
 #   rexec*                 The agent's file with this run's payload. payload.sh moves it into
@@ -105,6 +109,7 @@
 
 # main PARENT: runs the job. PARENT is the PID of the agent, as launch.sh saw it.
 # Reads: cx_action, cx_dispatch
+# Sets: cx_has_claim
 main() {
 	# Never write to a file that exists: it could be another user's link.
 	set -C
@@ -128,6 +133,7 @@ main() {
 
 	record_retention
 	if state_claim claimed; then
+		cx_has_claim=yes
 		if [ "$cx_action" = start ]; then
 			start_command # does not return
 		fi

@@ -3,9 +3,12 @@
 . ./variables.sh
 
 # initialize: gives shared variables their first values. The agent's environment may have others.
-# Sets: cx_has_begun, cx_shm, cx_shm_state, cx_tmp, cx_tmp_state
+# Reads: cx_run_id
+# Sets: cx_has_begun, cx_has_claim, cx_refusal, cx_shm, cx_shm_state, cx_tmp, cx_tmp_state
 initialize() {
 	cx_has_begun=''
+	cx_has_claim=''
+	cx_refusal=.consulexec-$cx_run_id.refused.$PPID
 	cx_shm_state=/dev/null
 	cx_tmp_state=/dev/null
 
@@ -24,16 +27,16 @@ check_host() {
 	# These shells treat subshells and descriptors differently. The variables alone may come
 	# from the environment, but only these shells have "whence".
 	if [ -n "$KSH_VERSION$ZSH_VERSION" ] && command -v whence; then
-		refuse "/bin/sh is ksh or zsh: it has to be dash, bash or busybox"
+		refuse_host "/bin/sh is ksh or zsh: it has to be dash, bash or busybox"
 	fi
 
 	# In the /proc of another PID namespace, all numbers would mean other processes.
 	if ! read_own_stat || [ "$cx_own_pid" != $$ ]; then
-		refuse "it has no /proc of its own"
+		refuse_host "it has no /proc of its own"
 	fi
 
 	for cx_utility in setsid cat cksum dd find grep head ln mkdir mv rm rmdir sleep tail tee wc; do
-		command -v "$cx_utility" || refuse "there is no $cx_utility"
+		command -v "$cx_utility" || refuse_host "there is no $cx_utility"
 	done
 
 	# Otherwise a signal to our own process group would reach the agent.
@@ -91,21 +94,30 @@ open_state() {
 		exec mkdir -m 700 "$@" 2>&1
 	)
 	cx_mkdir_status=$?
+	[ "$cx_mkdir_status" -le 1 ] || refuse # mkdir could not start, or was killed
 
-	# The first usable copy takes both roles, and the second then takes that of /dev/shm.
+	cx_first_copy=''
 	for cx_copy in "$@"; do
 		if [ "$cx_mkdir_status" = 0 ] || is_private_directory "$cx_copy"; then
-			cx_shm_state=$cx_copy
-			[ "$cx_tmp_state" != /dev/null ] || cx_tmp_state=$cx_copy
+			cx_first_copy=${cx_first_copy:-$cx_copy}
+			cx_last_copy=$cx_copy
 		fi
 	done
-	[ "$cx_shm_state" != /dev/null ] || refuse "$cx_mkdir_error"
+	[ -n "$cx_first_copy" ] || refuse "$cx_mkdir_error"
+
+	# Only now, or refuse could take the claim in one copy while another job takes it in the
+	# other. If only one copy is usable, it has both roles.
+	cx_tmp_state=$cx_first_copy
+	cx_shm_state=$cx_last_copy
 }
 
 # is_private_directory PATH: succeeds if PATH is a directory, and no link, that only our user
-# can write to. Other users can see a run's ID, and may have taken the name first.
+# can write to. Other users can see a run's ID, and may have taken the name first. If it cannot
+# tell, it refuses the job: two jobs that use different copies could both take the claim.
 is_private_directory() {
-	[ -n "$(exec_find_private "$1" -prune -type d)" ]
+	is_ours "$1" || return 1
+	cx_private=$(exec_find_private "$1" -prune -type d) || refuse
+	[ -n "$cx_private" ]
 }
 
 # record_retention: tells the sweeper how long to keep the state directory, and whose it is.

@@ -12,6 +12,10 @@
 # Reads: cx_command, cx_live_output, cx_payload_size, cx_reason, cx_time_limit
 start_command() {
 	become_supervisor
+	if was_refused; then
+		refuse
+	fi
+
 	[ -z "$cx_payload_size" ] || unpack_payload
 	if [ -n "$cx_reason" ]; then
 		(log_reason) 3>&- & # nothing waits for it, as a system log may hang

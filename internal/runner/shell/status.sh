@@ -8,6 +8,12 @@ exit_silently() {
 	kill -KILL $$
 }
 
+# give_up: ends the job without a trailer, so that the client asks again. No trailer is authentic
+# with the status 255, so it does not matter if the output so far ends with an imitation.
+give_up() {
+	exit 255
+}
+
 # supersede_queries: makes this job the run's only query. Older ones end in wait_for_change.
 # Reads: cx_dispatch, cx_shm_state, cx_tmp_state
 supersede_queries() {
@@ -112,7 +118,7 @@ wait_for_change() {
 	state_has "query-$cx_dispatch" || exit_silently
 
 	# A job that has just taken the claim needs a moment to record itself as the supervisor.
-	supervisor_is_alive || sleep 3
+	supervisor_is_alive || sleep 3 || give_up
 
 	# In this order, because a supervisor records the outcome before it exits.
 	if ! supervisor_is_alive && ! run_is_over; then

@@ -70,6 +70,7 @@ sweep() {
 	# In each round, as other programs may empty these places.
 	mkdir -m 700 "$cx_tmp/$cx_registration" "$cx_shm/$cx_registration"
 	check_registrations
+	remove_old_refusals
 
 	cx_now=$(print_uptime)
 	cx_agent_seen_at=${cx_agent_seen_at:-$cx_now}
@@ -104,6 +105,16 @@ check_registrations() {
 		[ "$cx_other_pid" -lt $$ ] || continue
 		process_has_tag "$cx_other_pid" "consulexec-sweeper$cx_checksum" || continue
 		[ -z "$(exec_find_private "$cx_other" -prune)" ] || exit
+	done
+}
+
+# remove_old_refusals: removes the files of leave_refusal (refuse.sh) after half an hour. Copies
+# of an event arrive within seconds.
+# Reads: cx_shm, cx_tmp
+remove_old_refusals() {
+	for cx_old in "$cx_tmp"/.consulexec-*.refused.* "$cx_shm"/.consulexec-*.refused.*; do
+		is_ours "$cx_old" || continue
+		[ -z "$(find "$cx_old" -prune -type f -mmin +30)" ] || rm -f "$cx_old"
 	done
 }
 

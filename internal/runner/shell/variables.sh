@@ -40,6 +40,8 @@
 
 # The progress of this job.
 : "${cx_has_begun?}"   # not empty once the begin frame is printed
+: "${cx_has_claim?}"   # not empty once this job has created the marker "claimed"
+: "${cx_refusal?}"     # the name of the files of leave_refusal
 : "${cx_script?}"      # the path by which the command's script is run
 : "${cx_bashopts?}"    # the agent's "BASHOPTS=...", if bash would change it; otherwise empty
 : "${cx_shellopts?}"   # the same for SHELLOPTS
