@@ -118,3 +118,17 @@ func TestFailingSleepDoesNotDeclareSupervisorDead(t *testing.T) {
 		s.check("the command", "", ended(3, ""))
 	})
 }
+
+func TestRefusedScriptIsRemoved(t *testing.T) {
+	eachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh).withEdit("(exec_child)", "false")
+		s := a.run(Spec{Command: "#!/bin/sh\necho secret"})
+		if got := s.wait(); got.note != notRun {
+			t.Errorf("got %+v, want %+v", got, notRun)
+		}
+		if has(a.shm, ".consulexec-"+s.id) {
+			t.Fatal("the script's link is left")
+		}
+		a.nothingLeft()
+	})
+}

@@ -111,8 +111,13 @@ report_not_run() {
 }
 
 # remove_payload_files: removes what was unpacked for a command that will not run.
-# Reads: cx_shm_state, cx_tmp_state
+# Reads: cx_run_id, cx_shm, cx_shm_state, cx_tmp_state
 remove_payload_files() {
-	rm -f "$cx_tmp_state/payload" "$cx_shm_state/stdin" "$cx_shm_state/variables" \
-		"$cx_shm_state/script"
+	set -- "$cx_tmp_state/payload" "$cx_shm_state/stdin" "$cx_shm_state/variables"
+
+	# Without the script, the sweeper could not recognize its link. So one rm removes both.
+	if is_same_file "$cx_shm_state/script" "$cx_shm/.consulexec-$cx_run_id"; then
+		set -- "$@" "$cx_shm/.consulexec-$cx_run_id"
+	fi
+	rm -f "$@" "$cx_shm_state/script"
 }
