@@ -21,8 +21,7 @@ supersede_queries() {
 	state_put "query-$cx_dispatch"
 }
 
-# report_status: prints output until the run is over, and then the trailer. It fails if it
-# cannot print the trailer.
+# report_status: prints output until the run is over, and then the trailer.
 # Reads: cx_first_byte, cx_tmp_state, cx_value
 # Sets: cx_next_byte, cx_output_file
 report_status() {
@@ -44,7 +43,7 @@ report_status() {
 
 	# The outcome is recorded after the last byte, so this gets all that is left.
 	print_new_output
-	print_trailer "$cx_final_outcome"
+	print_trailer "$cx_final_outcome" || give_up
 }
 
 # wait_for_first_byte: waits until the file has all that the client already has, or the run is
@@ -65,23 +64,26 @@ print_new_output() {
 	measure_output
 	[ "$cx_output_size" -ge "$cx_next_byte" ] || return 0
 
-	# The file may grow meanwhile, so head makes the number of bytes exact.
-	read_from_next_byte | head -c $((cx_output_size - cx_next_byte + 1)) >&3 || exit
+	read_from_next_byte | print_exactly $((cx_output_size - cx_next_byte + 1)) || give_up
 	cx_next_byte=$((cx_output_size + 1))
 }
 
-# read_from_next_byte: prints the file from the next byte on. If tail cannot start or is killed,
-# the job ends, or its output would have a gap.
+# read_from_next_byte: prints the file from the next byte on. If tail fails, the job ends, or its
+# output would have a gap. It is the first stage of a pipeline, where give_up would not end it.
 # Reads: cx_next_byte, cx_output_file
 read_from_next_byte() {
 	# The file is opened anew each time: the tail of uutils would not share an offset.
-	tail "-c+$cx_next_byte" <"$cx_output_file"
-	case $? in
-	126 | 127 | 137) exit_silently ;;
-	esac
+	tail "-c+$cx_next_byte" <"$cx_output_file" || exit_silently
 }
 
-# measure_output: finds the size of the retained output. It is 0 if the job asks for none.
+# print_exactly SIZE: prints so many bytes of its input to the agent, and fails if it cannot. The
+# file may have grown since it was measured. The rest is read too, or tail would fail by SIGPIPE.
+print_exactly() {
+	head -c "$1" >&3 && cat >/dev/null
+}
+
+# measure_output: finds the size of the retained output. It is 0 if the job asks for none, or if
+# there is no file. If it cannot measure the file, the job ends.
 # Reads: cx_first_byte, cx_output_file
 # Sets: cx_output_size
 measure_output() {
@@ -89,7 +91,8 @@ measure_output() {
 	[ -n "$cx_first_byte" ] || return 0
 
 	[ -e "$cx_output_file" ] || borrow_output_file
-	cx_output_size=$(wc -c <"$cx_output_file") || cx_output_size=0
+	[ -e "$cx_output_file" ] || return 0
+	cx_output_size=$(wc -c <"$cx_output_file") || give_up
 }
 
 # borrow_output_file: opens the retained output through the process that writes it. That works
