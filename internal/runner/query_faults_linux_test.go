@@ -1,6 +1,10 @@
 package runner
 
-import "testing"
+import (
+	"os"
+	"path/filepath"
+	"testing"
+)
 
 func TestFailingUtilityEndsQuery(t *testing.T) {
 	eachShell(t, func(t *testing.T, sh shell) {
@@ -31,5 +35,18 @@ func TestQueryOfGrowingOutputIsExact(t *testing.T) {
 		// The file grows by more than a pipe holds, after it was measured.
 		a.wrap("tail", "head -c 500000 /dev/zero >>"+a.kept()[0])
 		s.tell(0).check("a query", "abc\n", ended(0, "abc\n"))
+	})
+}
+
+func TestQueryReportsRemovedStderrAsLost(t *testing.T) {
+	eachShell(t, func(t *testing.T, sh shell) {
+		for command, wantLost := range map[string]bool{"echo error >&2": true, ":": false} {
+			a := newAgent(t, sh)
+			s := a.start(kept(Spec{Command: command, Stderr: true}).Job(runID(), "start"))
+			s.wait()
+
+			must(t, os.RemoveAll(filepath.Dir(a.kept()[0])))
+			s.tell(0).check(command, "", Trailer{OutputLost: wantLost})
+		}
 	})
 }

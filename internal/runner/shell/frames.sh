@@ -34,7 +34,13 @@ print_trailer() {
 # many bytes. It prints nothing if there are none, and fails if it cannot print them.
 # Reads: cx_tmp_state
 print_stderr() {
-	[ -s "$cx_tmp_state/stderr" ] || return 0
+	if [ ! -s "$cx_tmp_state/stderr" ]; then
+		# Only the copy in TMPDIR has the file, and another program may have emptied that.
+		if state_has has_stderr; then
+			state_put output_lost
+		fi
+		return 0
+	fi
 
 	cx_stderr_size=$(wc -c <"$cx_tmp_state/stderr") || return 1
 	print_frame "stderr $cx_stderr_size" || return 1

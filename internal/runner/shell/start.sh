@@ -184,7 +184,7 @@ finish_killing() {
 }
 
 # report_outcome: records the outcome, prints the trailer, and exits with the command's status.
-# Reads: cx_value
+# Reads: cx_tmp_state, cx_value
 report_outcome() {
 	# Status or length is missing if a process of the runner was killed, or could not start.
 	cx_result=runner_died
@@ -202,6 +202,9 @@ report_outcome() {
 		fi
 	fi
 
+	if [ -s "$cx_tmp_state/stderr" ]; then
+		state_put has_stderr
+	fi
 	state_put "outcome-$cx_result"
 
 	# Agents report 255 when they give up, so a job with a trailer never exits with it.
