@@ -37,7 +37,7 @@ func TestNoTrace(t *testing.T) {
 func TestOutlivedGuard(t *testing.T) {
 	eachShell(t, func(t *testing.T, sh shell) {
 		a, theirs := newAgent(t, sh, "SHELL=/bin/sh"), t.TempDir()
-		a.edits = append(a.edits, `sleep "$cx_time_limit"`, `until command_has_ended; do sleep 0.1; done`)
+		a.edits = append(a.edits, `sleep "$cx_time_left"`, `until command_has_ended; do sleep 0.1; done`)
 		a.run(Spec{Command: "seq 10000 >&2; (until [ -e go ]; do sleep 0.1; done; seq 30000 >&2) &", Stderr: true, Timeout: time.Second}).wait()
 		for _, dir := range []string{a.tmp, a.shm} {
 			guards, _ := filepath.Glob(dir + "/.consulexec-*")

@@ -36,7 +36,7 @@ func TestEndings(t *testing.T) {
 		var all sync.WaitGroup
 		for i := range 2 * len(endings) {
 			e, a := endings[i/2], newAgent(t, sh, "SHELL=/bin/sh") // another may print "Terminated"
-			a.edits = append(a.edits, `sleep "$cx_time_limit"`, `until [ -e up ]; do sleep 0.1; done`, "relay_is_busy || break", "relay_is_busy || break; [ $cx_unused != 9 ] || : >lagged")
+			a.edits = append(a.edits, `sleep "$cx_time_left"`, `until [ -e up ]; do sleep 0.1; done`, "relay_is_busy || break", "relay_is_busy || break; [ $cx_unused != 9 ] || : >lagged")
 			if e.slow {
 				a.fail("grep", i%3)
 			} else if e.name == "slow handler" { // as in small builds of busybox
@@ -155,7 +155,7 @@ func TestLivesOn(t *testing.T) {
 		for _, spec := range []Spec{{}, {MaxOutput: 2}, {RetainOutput: true}, {RetainOutput: true, MaxOutput: 2}, {Stderr: true}} {
 			a := newAgent(t, sh, "SHELL=/bin/sh")
 			spec.Command = `(until [ -e go ]; do sleep 0.1; done; echo 1; sleep 0.1; echo 2 && : >survived) >&2 & echo a; echo b >&2; exit 3`
-			spec.Timeout, a.edits = time.Second, append(a.edits, `sleep "$cx_time_limit"`, `until command_has_ended; do sleep 0.1; done`)
+			spec.Timeout, a.edits = time.Second, append(a.edits, `sleep "$cx_time_left"`, `until command_has_ended; do sleep 0.1; done`)
 			all.Go(func() {
 				s, output := a.run(spec), "a\nb\n"
 				if spec.MaxOutput != 0 || spec.Stderr && s.wait().errors == "b\n" {
@@ -190,7 +190,7 @@ func TestLeft(t *testing.T) {
 		sudo := a.file(openDir(t), "sudo", text)
 		must(t, os.Chmod(sudo, 0o755|os.ModeSetuid))
 		command := sudo + " --reuid 0 --clear-groups sleep 4321"
-		a.edits = append(a.edits, `sleep "$cx_time_limit"`, `until [ -e go ]; do sleep 0.1; done`)
+		a.edits = append(a.edits, `sleep "$cx_time_left"`, `until [ -e go ]; do sleep 0.1; done`)
 		limited := a.run(Spec{Command: "exec " + command, Timeout: time.Second})
 		loud, quiet := a.run(Spec{Command: "echo a; " + command + "; :"}), a.run(Spec{Command: command + " >/dev/null 2>&1 & wait"})
 		a.untilTrue("the processes", func() bool { return a.count("sleep 4321") == 3 })
@@ -216,8 +216,8 @@ func TestProcesses(t *testing.T) {
 		}
 		for _, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGHUP, syscall.SIGINT} {
 			must(t, s.cmd.Process.Signal(signal))
-			a.signal(syscall.SIGTERM, "^sleep 3600")
-			a.untilTrue("another sleep", func() bool { return a.count("sleep 3600") == 1 })
+			a.signal(syscall.SIGTERM, `^sleep 3\d{3}`)
+			a.untilTrue("another sleep", func() bool { return a.count(`sleep 3\d{3}`) == 1 })
 		}
 		a.file(a.dir, "go", nil)
 		s.check("the command", "a\n", ended(3, "a\n"))
@@ -232,7 +232,7 @@ func TestSlowAgent(t *testing.T) {
 		for _, patient := range []bool{true, false} {
 			a := newAgent(t, sh, "SHELL=/bin/sh")
 			a.limits = "mkfifo p; (until [ -e go ]; do sleep 0.1; done; exec cat) <p & exec >p 2>&1"
-			a.edits = append(a.edits, `sleep "$cx_time_limit"`, `until command_has_ended; do sleep 0.1; done`, "supervisor_is_alive || kill", ": >go; supervisor_is_alive || kill",
+			a.edits = append(a.edits, `sleep "$cx_time_left"`, `until command_has_ended; do sleep 0.1; done`, "supervisor_is_alive || kill", ": >go; supervisor_is_alive || kill",
 				"relay_is_busy || break", map[bool]string{true: "relay_is_busy || break; : >go", false: "break"}[patient])
 			text := strings.Repeat("x", 100000)
 			s := a.run(Spec{Command: "printf %0100000d 0 | tr 0 x", Timeout: time.Second})

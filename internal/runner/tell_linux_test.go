@@ -210,7 +210,7 @@ func TestKilledRunner(t *testing.T) {
 
 		// Then the time limit can't end the command, but it ends the job.
 		c := newAgent(t, sh, "SHELL=/bin/sh")
-		c.edits = append(c.edits, `sleep "$cx_time_limit"`, `while supervisor_is_alive; do sleep 0.1; done`)
+		c.edits = append(c.edits, `sleep "$cx_time_left"`, `while supervisor_is_alive; do sleep 0.1; done`)
 		s = c.run(Spec{Command: waits, Timeout: time.Second})
 		s.until("up")
 		s.cmd.Process.Kill()

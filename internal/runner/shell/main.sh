@@ -53,7 +53,8 @@
 #               of that session is in a marker, and session_is_still_ours checks it first.
 #               INT and HUP to the supervisor's process group, if supervisor_is_alive.
 #   start.sh    USR1 to its own process group, to cancel the timer.
-#   timer.sh    TERM to its own sleep. KILL to its own process group.
+#   timer.sh    TERM to its own sleep. KILL to its own process group. If it cannot fork, KILL to
+#               the command's process group, after session_is_still_ours.
 #   status.sh   KILL to the job's own shell.
 #   sweeper.sh  TERM to its own sleep.
 #   live.sh     URG to its own process group, to end a pause. KILL to its own sleep.

@@ -50,6 +50,8 @@
 : "${cx_groups?}"      # the process groups in it, as arguments for kill
 : "${cx_output_file?}" # where a query reads the retained output
 : "${cx_next_byte?}"   # the next byte that a query prints, from 1
+: "${cx_deadline?}"    # the uptime in seconds at which the time limit has passed
+: "${cx_time_left?}"   # how many seconds the timer still has to sleep
 
 # Results. Each is valid until the next call of the function that sets it.
 : "${cx_value?}"       # state_get
@@ -58,6 +60,7 @@
 : "${cx_own_pid?}"     # read_own_stat
 : "${cx_own_session?}" # read_own_stat
 : "${cx_own_start?}"   # read_own_stat
+: "${cx_uptime?}"      # read_uptime
 : "${cx_dd_status?}"   # copy_blocks
 : "${cx_dd_bytes?}"    # copy_blocks
 : "${cx_copied?}"      # copy_up_to_limit
