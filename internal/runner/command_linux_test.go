@@ -132,6 +132,23 @@ func TestShells(t *testing.T) {
 	})
 }
 
+func TestShellIsFoundInAgentsPATH(t *testing.T) {
+	eachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh)
+		bin := t.TempDir()
+		must(t, os.Symlink("/bin/sh", filepath.Join(bin, "my-shell")))
+		a.setenv("PATH", os.Getenv("PATH")+":"+bin)
+
+		s := a.run(Spec{
+			Command: `echo "$0 $PATH"`,
+			Shell:   "my-shell",
+			Env:     map[string]string{"PATH": "/no/such"},
+		})
+		const want = "my-shell /no/such\n"
+		s.check("the command", want, ended(0, want))
+	})
+}
+
 // TestEnv sets variables of any value, and such as mean something to a shell.
 func TestEnv(t *testing.T) {
 	env := map[string]string{

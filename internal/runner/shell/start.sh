@@ -95,7 +95,7 @@ restore_bash_variables() {
 }
 
 # choose_shell: decides what runs the command. The default is the same as the agent's.
-# Sets: cx_shell
+# Sets: cx_shell, cx_shell_path
 choose_shell() {
 	# For a script without "#!". These shells would hand such a file to /bin/sh.
 	if [ "$cx_shell" = - ]; then
@@ -106,6 +106,13 @@ choose_shell() {
 	fi
 
 	cx_shell=${cx_shell:-${SHELL:-/bin/sh}}
+
+	# Search the agent's PATH now, as child.sh may give the command another one. A name that is
+	# not found here is left to that program.
+	cx_shell_path=$cx_shell
+	if ! contains "$cx_shell" /; then
+		cx_shell_path=$(command -v -- "$cx_shell") || cx_shell_path=$cx_shell
+	fi
 }
 
 # link_script: gives the script a path that is the same on each node, so that messages with $0
@@ -139,16 +146,16 @@ run_command() {
 # exec_child: becomes child.sh in a new session, with the command line as its arguments. Call it
 # in a subshell.
 # Reads: cx_bash_option, cx_bashopts, cx_child_program, cx_command, cx_funcnest, cx_script,
-#   cx_shell, cx_shell_argument, cx_shellopts, cx_shm_state, cx_tmp_state
+#   cx_shell, cx_shell_argument, cx_shell_path, cx_shellopts, cx_shm_state, cx_tmp_state
 exec_child() {
 	# The agent may be exempt from the OOM killer. The command should not be.
 	echo 0 >|/proc/self/oom_score_adj
 	open_payload_files
 
 	if [ -n "$cx_command" ]; then
-		set -- "$cx_shell" -c "$cx_command" "$cx_shell"
+		set -- "$cx_shell_path" -c "$cx_command" "$cx_shell"
 	else
-		set -- "$cx_shell" ${cx_shell_argument:+"$cx_shell_argument"} "$cx_script"
+		set -- "$cx_shell_path" ${cx_shell_argument:+"$cx_shell_argument"} "$cx_script"
 	fi
 
 	# Bash cannot assign to BASHOPTS and SHELLOPTS, and would obey FUNCNEST.
