@@ -266,7 +266,7 @@ func checkShebang(script string) error {
 		return err
 	case interpreter == "":
 		return errors.New("its #! line names no interpreter")
-	case len(interpreter) > runner.MaxArgLen || len(arg) > runner.MaxArgLen:
+	case len(interpreter) > runner.MaxShellLen || len(arg) > runner.MaxShellLen:
 		return errors.New("its #! line is too long")
 	}
 	return nil

@@ -119,6 +119,11 @@ func TestNewRejectsInvalidCommand(t *testing.T) {
 			command: "#!/bin/sh -" + strings.Repeat("x", maxArgLen),
 			want:    "command: its #! line is too long",
 		},
+		{
+			name:    "shebang leaves no room for the runner",
+			command: "#!/bin/sh -" + strings.Repeat("x", 120_000),
+			want:    "command: its #! line is too long",
+		},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {

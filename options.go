@@ -458,7 +458,7 @@ func WithScript() Option {
 // called with "-c", the command, its own name as $0, and the arguments of [WithArgs].
 // The option cannot be used with a script, which names its own interpreter.
 func WithShell(path string) Option {
-	if len(path) > runner.MaxArgLen {
+	if len(path) > runner.MaxShellLen {
 		return callWithoutValue("WithShell").reject(fmt.Errorf("has %d bytes", len(path)))
 	}
 

@@ -141,6 +141,11 @@ func TestNewRejectsInvalidArgsAndShell(t *testing.T) {
 			option: WithShell(strings.Repeat("x", maxArgLen+1)),
 			want:   "WithShell: has 131072 bytes",
 		},
+		{
+			name:   "shell leaves no room for the runner",
+			option: WithShell(strings.Repeat("x", 120_000)),
+			want:   "WithShell: has 120000 bytes",
+		},
 	})
 }
 

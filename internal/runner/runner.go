@@ -25,6 +25,11 @@ const NoLimit = -1
 // have. Linux has the limit MAX_ARG_STRLEN, which counts the terminating NUL byte.
 const MaxArgLen = 128<<10 - 1
 
+// MaxShellLen is how many bytes [Spec.Shell] may have, and each of the two results of
+// [Interpreter]. They share one process argument with the program and the command. No
+// path is longer (PATH_MAX), and Linux itself reads only 255 bytes of a #! line.
+const MaxShellLen = 4096
+
 // KillDelay is how long the runner waits between SIGTERM and SIGKILL.
 const KillDelay = 5 * time.Second
 

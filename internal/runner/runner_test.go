@@ -26,6 +26,22 @@ func TestJob(t *testing.T) {
 	}
 }
 
+// The launcher passes the job's text on as an environment variable.
+func TestLargestJobsFitOneArgument(t *testing.T) {
+	word := strings.Repeat(`'"`, MaxShellLen/2) // twice as long when quoted
+	for name, spec := range map[string]Spec{
+		"longest inline command": {Command: strings.Repeat("x", maxInlineCommand-2), Shell: word},
+		"only quotes":            {Command: strings.Repeat(`'"`, maxInlineCommand/2), Shell: word},
+		"longest #! line":        {Command: "#!" + word + " " + word},
+	} {
+		spec.Reason = word // far more than WithReason allows
+		variable := "consulexec=" + spec.Job("id", "1").Args[4]
+		if len(variable) > MaxArgLen {
+			t.Errorf("%s: got %d bytes, want at most %d", name, len(variable), MaxArgLen)
+		}
+	}
+}
+
 func TestInterpreter(t *testing.T) {
 	for script, want := range map[string][2]string{
 		"#!/bin/sh":                  {"/bin/sh"},
