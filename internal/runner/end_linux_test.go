@@ -60,6 +60,25 @@ func TestEndings(t *testing.T) {
 	})
 }
 
+func TestCommandsOwnGroupIsSignaledFirst(t *testing.T) {
+	eachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh, "SHELL=/bin/sh")
+		const otherGroups = `$(echo "$cx_matches" | grep -v " $cx_session $cx_session ")`
+		a.edits = append(a.edits,
+			// The search finds the other group first, as after the PIDs have wrapped around.
+			"set -- $cx_matches", "set -- "+otherGroups+" $cx_matches",
+			// The runner is preempted between two signals.
+			`kill "-$cx_step" $cx_groups`, `for g in $cx_groups; do kill "-$cx_step" $g; sleep 0.5; done`)
+
+		s := a.run(Spec{Command: "timeout 99 sh -c ': >up; exec sleep 4321'; : >continued"})
+		s.until("up")
+		s.end().wait()
+		if has(a.dir, "continued") {
+			t.Error("the command has run its next step")
+		}
+	})
+}
+
 // end starts the job that ends the command.
 func (s *started) end() *started { return s.start(KillJob(s.id, "end", false, 0, time.Minute)) }
 

@@ -89,8 +89,8 @@ func TestQueryIgnoresProcessWithRecordersPID(t *testing.T) {
 func TestProcessNameCannotImitateBusyRelay(t *testing.T) {
 	eachShell(t, func(t *testing.T, sh shell) {
 		a := newAgent(t, sh, "SHELL=/bin/sh")
-		a.startBystander(`printf 'dd) R 1 7 7 ' >/proc/$$/comm; exec 3<&0; (read -r x <&3) & ` +
-			`: >bystander; wait`)
+		// It must not wait for input, as an idle relay does.
+		a.startBystander(`printf 'dd) R 1 7 7 ' >/proc/$$/comm; : >bystander; cat`)
 		a.edits = append(a.edits,
 			"$$ $$", "7 7",
 			"relay_is_busy || break", "relay_is_busy || break; : >delayed")

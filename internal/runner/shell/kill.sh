@@ -105,12 +105,26 @@ find_session_groups() {
 	# shellcheck disable=SC2086 # split into words
 	set -- $cx_matches
 	while [ $# -ge 19 ]; do
-		if ! is_zombie "$2" "${19}" && ! contains "$cx_groups" " -$4 "; then
-			cx_groups="$cx_groups-$4 "
-		fi
+		is_zombie "$2" "${19}" || add_group "$4"
 		shift 19
 	done
 	[ "$cx_groups" != ' ' ]
+}
+
+# add_group GROUP: adds a process group to the list, unless it is there. The command's own comes
+# first. Otherwise its shell could see a child die, and start the next step, before its signal.
+# Reads: cx_session
+# Sets: cx_groups
+add_group() {
+	if contains "$cx_groups" " -$1 "; then
+		return 0
+	fi
+
+	if [ "$1" = "$cx_session" ]; then
+		cx_groups=" -$1$cx_groups"
+	else
+		cx_groups="$cx_groups-$1 "
+	fi
 }
 
 # keep_hidden_groups: empties the list of groups. If /proc hides other users' processes, it keeps
