@@ -93,7 +93,7 @@ func TestProcessNameCannotImitateBusyRelay(t *testing.T) {
 		a.startBystander(`printf 'dd) R 1 7 7 ' >/proc/$$/comm; : >bystander; cat`)
 		a.edits = append(a.edits,
 			"$$ $$", "7 7",
-			"relay_is_busy || break", "relay_is_busy || break; : >delayed")
+			"relay_is_busy || break", "relay_is_busy || break; : >>delayed")
 
 		a.run(Spec{Command: "sleep 4321 &", Timeout: time.Second}).wait()
 		if has(a.dir, "delayed") {
