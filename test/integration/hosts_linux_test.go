@@ -381,6 +381,13 @@ func (f *fleet) check(t *testing.T, job trial, h host, n consulexec.NodeResult) 
 		syscall.Kill(pid, syscall.SIGKILL)
 	}
 	but, may := h.but[job.name]
+
+	// If a host has lost all output of a recorded result, that is truncated, but no error.
+	mayLoseOutput := may && regexp.MustCompile(but).MatchString("output is missing")
+	if mayLoseOutput && n.Replayed && n.Truncated && len(n.Output) == 0 && n.ExitCode == 3 {
+		but = "^exit status 3$"
+	}
+
 	switch started := bytes.Count(marks, []byte("x")); {
 	case started > 1:
 		return fmt.Errorf("it has started %d times", started)
