@@ -22,6 +22,14 @@ is_same_file() {
 	[ "$1" -ef "$2" ]
 }
 
+# may_remove_link DIRECTORY LINK: succeeds if LINK is the script in a state directory, and no
+# other process is removing it. With two, another agent could link its own script between their
+# removals, and lose it. "set -C" lets only one create the marker, unless there is no room.
+may_remove_link() {
+	is_same_file "$1/script" "$2" || return 1
+	true >"$1/unlinking" || [ ! -e "$1/unlinking" ]
+}
+
 # exec_find_private ARGUMENT...: becomes find with these arguments, limited to files that belong
 # to our user and that no other user can write to. Call it in a subshell. find takes owner, mode
 # and type from one lstat. Between two tests of the shell, another user could swap the file.

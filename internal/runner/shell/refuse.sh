@@ -116,7 +116,7 @@ remove_payload_files() {
 	set -- "$cx_tmp_state/payload" "$cx_shm_state/stdin" "$cx_shm_state/variables"
 
 	# Without the script, the sweeper could not recognize its link. So one rm removes both.
-	if is_same_file "$cx_shm_state/script" "$cx_shm/.consulexec-$cx_run_id"; then
+	if may_remove_link "$cx_shm_state" "$cx_shm/.consulexec-$cx_run_id"; then
 		set -- "$@" "$cx_shm/.consulexec-$cx_run_id"
 	fi
 	rm -f "$@" "$cx_shm_state/script"

@@ -16,6 +16,7 @@
 #   length-BYTES         so much output was relayed; empty if unknown
 #   relayed              the last stage of the relay has written all that it got
 #   has_stderr           the file stderr was not empty in the end
+#   unlinking            a process removes the script's link (may_remove_link)
 #   abandoned            the supervisor was told to stop waiting for the output
 #   relay_ended          the pacer of live output gets no more input
 #   survivors-SESSION    where the survivors are; it outlasts session-PID

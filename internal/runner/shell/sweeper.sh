@@ -259,7 +259,7 @@ needs_expiry() {
 }
 
 # begin_retention TAG: sets the time of expiry, and removes what is not needed until then.
-# Reads: cx_now, cx_outcome, cx_retention, cx_supervisor
+# Reads: cx_now, cx_outcome, cx_retention, cx_shm, cx_supervisor
 begin_retention() {
 	# A supervisor that was killed before the command started has left its payload.
 	rm -f expires-* ${cx_supervisor:+payload stdin variables}
@@ -268,8 +268,14 @@ begin_retention() {
 
 	# The claims, the outcome, its flags and the output stay. The PIDs go, because other
 	# processes may get them.
-	remove_script_link "$1"
-	rm -f script supervisor-* session-* recorder-* exit-* length-* query-*
+	rm -f supervisor-* session-* recorder-* exit-* length-* query-*
+
+	# While its link exists, the script stays, so that remove_script_link recognizes the link.
+	if may_remove_link . "$cx_shm/.$1"; then
+		rm -f "$cx_shm/.$1" script
+	elif [ -e script ] && ! is_same_file script "$cx_shm/.$1"; then
+		rm -f script
+	fi
 }
 
 # has_expired: succeeds if the retention time is over, or if the agent has been gone for the
