@@ -43,7 +43,9 @@
 # only on the run and the agent. No job removes that marker. The sweeper removes the directory
 # when the supervisor is gone and the retention time is over. A status query or a kill that
 # comes first takes the claim itself, so the command never starts after it. refuse.sh
-# explains why a command that is reported as "not run" has not run.
+# explains why a command that is reported as "not run" has not run. The agent is told apart by
+# its arguments, working directory and TMPDIR, so this holds while those stay the same.
+# SECURITY.md lists the limits.
 #
 # WHICH PROCESSES IT SIGNALS
 #

@@ -4,7 +4,8 @@
 # last state directory or on SIGTERM.
 #
 # It works in directories that every user can write to, often as root. So it enters only
-# directories that belong to its own user, and deletes by relative names from there.
+# directories that belong to its own user, and deletes by relative names from there. Only a
+# whole state directory, whose owner it has checked, is removed by its path.
 #
 # A sweeper registers itself by an empty directory .consulexec.SUM.PID in both places.
 . ./variables.sh
