@@ -161,3 +161,13 @@ func TestPublicPackagesDoNotImportTestHelpers(t *testing.T) {
 		t.Errorf("got these dependencies, want none below test:\n%s", dependencies)
 	}
 }
+
+func readFile(t *testing.T, path string) string {
+	t.Helper()
+
+	content, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(content)
+}

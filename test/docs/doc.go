@@ -1,0 +1,7 @@
+// Package docs holds the tests of the documentation. They check the links of all Markdown
+// files, and run the code of the README and the guides on exectest.
+//
+// Each block of Go in a Markdown file is either a complete program, or an excerpt of a Go
+// file of this repository. Most excerpts come from the test file here that is named after
+// the page. The tests read blocks of shell from the pages, and run them as they stand.
+package docs

@@ -1,0 +1,81 @@
+package docs
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/consulexec/consulexec/test/testutil"
+)
+
+func TestMarkdownLinksResolve(t *testing.T) {
+	for _, file := range repositoryFiles(t, ".md") {
+		for _, link := range relativeLinks(testutil.ReadDoc(t, file)) {
+			if err := resolveLink(filepath.Join(testutil.RepositoryRoot, file), link); err != nil {
+				t.Errorf("%s has a broken link to %s: %v", file, link, err)
+			}
+		}
+	}
+}
+
+var (
+	// linkPattern has the target of a Markdown link in its first group, and that of an
+	// HTML attribute in its second.
+	linkPattern = regexp.MustCompile(`\]\(([^)\s]+)\)|(?:src|href)="([^"]+)"`)
+
+	headingPattern = regexp.MustCompile(`(?m)^#+ (.*)$`)
+	notInAnchor    = regexp.MustCompile("[^a-z0-9 _-]")
+)
+
+// relativeLinks returns the targets of the links that stay within the repository.
+func relativeLinks(markdown string) []string {
+	prose := testutil.WithoutCodeBlocks(markdown)
+
+	var links []string
+	for _, match := range linkPattern.FindAllStringSubmatch(prose, -1) {
+		link := match[1] + match[2] // one of them is empty
+		if !strings.Contains(link, "://") {
+			links = append(links, link)
+		}
+	}
+	return links
+}
+
+// resolveLink returns an error if the target of a relative link in file does not exist.
+func resolveLink(file, link string) error {
+	path, anchor, _ := strings.Cut(link, "#")
+	target := file
+	if path != "" {
+		target = filepath.Join(filepath.Dir(file), filepath.FromSlash(path))
+	}
+
+	if anchor == "" {
+		_, err := os.Stat(target)
+		return err
+	}
+
+	markdown, err := os.ReadFile(target)
+	if err != nil {
+		return err
+	}
+	if !slices.Contains(headingAnchors(string(markdown)), anchor) {
+		return fmt.Errorf("%s has no such heading", target)
+	}
+	return nil
+}
+
+// headingAnchors returns the anchors that GitHub derives from the headings of a file.
+func headingAnchors(markdown string) []string {
+	prose := testutil.WithoutCodeBlocks(markdown)
+
+	var anchors []string
+	for _, match := range headingPattern.FindAllStringSubmatch(prose, -1) {
+		words := notInAnchor.ReplaceAllString(strings.ToLower(match[1]), "")
+		anchors = append(anchors, strings.ReplaceAll(words, " ", "-"))
+	}
+	return anchors
+}

@@ -1,0 +1,126 @@
+package docs
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/test/testutil"
+)
+
+// binDir is the directory into which the tests install consul-exec.
+var binDir string
+
+func TestMain(m *testing.M) {
+	var err error
+	binDir, err = os.MkdirTemp("", "consulexec-docs")
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+
+	status := testutil.Main(m)
+	os.RemoveAll(binDir)
+	os.Exit(status)
+}
+
+// installConsulExec builds consul-exec into binDir, once for all tests.
+var installConsulExec = sync.OnceValue(func() error {
+	build := exec.Command("go", "build", "-trimpath", "-buildvcs=false", "-o", binDir, ".")
+	build.Dir = filepath.Join(testutil.RepositoryRoot, "cmd", "consul-exec")
+	if output, err := build.CombinedOutput(); err != nil {
+		return fmt.Errorf("go build: %w\n%s", err, output)
+	}
+	return nil
+})
+
+// A shellResult is what a shell script has printed, and how it has ended.
+type shellResult struct {
+	stdout string
+	stderr string
+	status int
+}
+
+func (r shellResult) String() string {
+	return fmt.Sprintf("exit status %d\nstdout:\n%sstderr:\n%s", r.status, r.stdout, r.stderr)
+}
+
+// runShell runs script with sh in a new, empty directory. consul-exec is on the PATH, and
+// talks to srv. As in a user's shell, the script continues after a command has failed, and
+// its status is that of the last command.
+func runShell(t *testing.T, srv *exectest.Server, script string) shellResult {
+	t.Helper()
+	return runShellIn(t, srv, t.TempDir(), script)
+}
+
+// runShellIn is like runShell, but runs script in dir.
+func runShellIn(t *testing.T, srv *exectest.Server, dir, script string) shellResult {
+	t.Helper()
+
+	if runtime.GOOS == "windows" {
+		t.Skip("the commands in the docs need a POSIX shell")
+	}
+	if err := installConsulExec(); err != nil {
+		t.Fatal(err)
+	}
+
+	var stdout, stderr strings.Builder
+	shell := exec.CommandContext(t.Context(), "sh", "-c", script)
+	shell.Dir = dir
+	shell.Env = shellEnv(srv.URL)
+	shell.Stdout = &stdout
+	shell.Stderr = &stderr
+
+	err := shell.Run()
+	var exitErr *exec.ExitError
+	if err != nil && !errors.As(err, &exitErr) {
+		t.Fatal(err)
+	}
+	return shellResult{
+		stdout: stdout.String(),
+		stderr: stderr.String(),
+		status: shell.ProcessState.ExitCode(),
+	}
+}
+
+// shellEnv returns an environment in which binDir is on the PATH, and programs talk to the
+// agent at address. It leaves out the variables with which the developer may have
+// configured a real cluster.
+func shellEnv(address string) []string {
+	env := slices.DeleteFunc(os.Environ(), func(variable string) bool {
+		return strings.HasPrefix(variable, "CONSUL_")
+	})
+	path := binDir + string(os.PathListSeparator) + os.Getenv("PATH")
+	return append(env, "PATH="+path, "CONSUL_HTTP_ADDR="+address)
+}
+
+// repositoryFiles returns the files with an extension, such as ".md". Their paths are
+// relative to the repository's root.
+func repositoryFiles(t *testing.T, extension string) []string {
+	t.Helper()
+
+	var files []string
+	collect := func(path string, _ fs.DirEntry, err error) error {
+		if filepath.Ext(path) == extension {
+			files = append(files, path)
+		}
+		return err
+	}
+	if err := fs.WalkDir(os.DirFS(testutil.RepositoryRoot), ".", collect); err != nil {
+		t.Fatal(err)
+	}
+
+	if len(files) < 3 {
+		t.Fatalf("found the %s files %q, want at least three", extension, files)
+	}
+	return files
+}

@@ -1,0 +1,67 @@
+package testutil
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+// RepositoryRoot is the repository's root directory, relative to a package in test/.
+const RepositoryRoot = "../.."
+
+// A CodeBlock is a fenced block of code in a Markdown file.
+type CodeBlock struct {
+	Language string // such as "go" or "sh"; empty if the block names none
+	Text     string // without the indentation that the block has in a list
+}
+
+// codeBlockPattern has a block's indentation, language and text in its groups.
+var codeBlockPattern = regexp.MustCompile("(?ms)^( *)```(\\w*)\n(.*?)^ *```$")
+
+// ReadDoc returns the content of a file. path is relative to the repository's root, such
+// as "docs/output.md".
+func ReadDoc(t *testing.T, path string) string {
+	t.Helper()
+
+	content, err := os.ReadFile(filepath.Join(RepositoryRoot, path))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(content)
+}
+
+// CodeBlocks returns the blocks of code in a Markdown text.
+func CodeBlocks(markdown string) []CodeBlock {
+	var blocks []CodeBlock
+	for _, match := range codeBlockPattern.FindAllStringSubmatch(markdown, -1) {
+		indentation := match[1]
+
+		var text strings.Builder
+		for line := range strings.Lines(match[3]) {
+			text.WriteString(strings.TrimPrefix(line, indentation))
+		}
+		blocks = append(blocks, CodeBlock{Language: match[2], Text: text.String()})
+	}
+	return blocks
+}
+
+// WithoutCodeBlocks returns the prose of a Markdown text.
+func WithoutCodeBlocks(markdown string) string {
+	return codeBlockPattern.ReplaceAllString(markdown, "")
+}
+
+// DocBlock returns the text of the first block of code in a Markdown file that contains
+// substring. It fails the test if there is none. path is as for [ReadDoc].
+func DocBlock(t *testing.T, path, substring string) string {
+	t.Helper()
+
+	for _, block := range CodeBlocks(ReadDoc(t, path)) {
+		if strings.Contains(block.Text, substring) {
+			return block.Text
+		}
+	}
+	t.Fatalf("%s has no block of code that contains %q", path, substring)
+	return ""
+}
