@@ -39,14 +39,14 @@ const packaged = `command -v sudo; command -v curl
 // HTTPS with client certificates, and remote exec on client agents only.
 func TestFirstDay(t *testing.T) {
 	needsConsul(t)
-	dir := openDir(t)
+	dir := worldWritableDir(t)
 	client, config := certify(t, dir)
 	start := "sudoers='" + readmeBlock(t, "NOPASSWD") + "'\n" + packaged
 	var nodes []devcluster.Node
 	var unlike error // why this machine can't have such agents
 	for _, name := range []string{"srv-1", "ops-1", "web-1"} {
-		node := host{name: name, start: start}.node(dir, "")
-		if unlike = try(t, node); unlike != nil {
+		node := host{name: name, setup: start}.node(dir, "")
+		if unlike = trySetup(t, node); unlike != nil {
 			node.Start = nil
 		}
 		node.Config, node.AgentPolicy = config, "# README adds what is missing"

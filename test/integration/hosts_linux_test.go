@@ -28,11 +28,11 @@ import (
 type host struct {
 	name string
 
-	// start is shell text that prepares the host before each start of the agent. It runs in
+	// setup is shell text that prepares the host before each start of the agent. It runs in
 	// the agent's directory, and as root in a mount namespace of its own. It may change
 	// $agent, the agent's program, and $become, a command that becomes the agent. If it
 	// fails, this machine can't be such a host.
-	start string
+	setup string
 
 	// as is a program by which commands start others, such as "sudo -n".
 	as string
@@ -47,12 +47,12 @@ type host struct {
 // hosts are the hosts of everyday tests. With the tag long there are more.
 var hosts = []host{
 	{name: "gnu"},
-	{name: "busybox", start: busybox},
-	{name: "user", start: asUser, as: "sudo -n"},
-	{name: "shm-emptied", start: ownShm, fault: `until rm -rf /dev/shm/.[!.]*; do :; done 2>/dev/null`},
+	{name: "busybox", setup: busybox},
+	{name: "user", setup: asUser, as: "sudo -n"},
+	{name: "shm-emptied", setup: ownShm, fault: `until rm -rf /dev/shm/.[!.]*; do :; done 2>/dev/null`},
 }
 
-// Parts of start.
+// Parts of setup.
 const (
 	// busybox has its utilities first in the PATH, and its shell as /bin/sh.
 	busybox = `mkdir -p bin; busybox --install -s bin; mount --bind /bin/busybox /bin/sh; PATH=$PWD/bin:$PATH`
@@ -166,7 +166,7 @@ func TestHosts(t *testing.T) {
 	if needsMachine(t); len(hosts) < 10 {
 		t.Parallel()
 	}
-	f := &fleet{dir: openDir(t), naps: make(map[string]string)}
+	f := &fleet{dir: worldWritableDir(t), naps: make(map[string]string)}
 	nodes := []devcluster.Node{{Name: "server", Server: true, ExecDisabled: true}}
 	for _, h := range hosts {
 		if !regexp.MustCompile(*only).MatchString(h.name) {
@@ -174,7 +174,7 @@ func TestHosts(t *testing.T) {
 		}
 		nap := fmt.Sprint(1<<30 + rand.N(1<<30))
 		node := h.node(f.dir, nap)
-		if err := try(t, node); err != nil {
+		if err := trySetup(t, node); err != nil {
 			t.Logf("%s is left out: %v", h.name, err)
 			continue
 		}
@@ -187,8 +187,8 @@ func TestHosts(t *testing.T) {
 	t.Run("left", f.left)
 }
 
-// openDir returns a directory to which any user may write.
-func openDir(t *testing.T) string {
+// worldWritableDir returns a directory to which any user may write.
+func worldWritableDir(t *testing.T) string {
 	open := t.TempDir()
 	for _, dir := range []string{open, filepath.Dir(open)} {
 		if err := os.Chmod(dir, 0o777); err != nil {
@@ -263,7 +263,7 @@ func files(p devcluster.Process, walked *[]os.FileInfo) (regular []string) {
 
 // node returns the node of a host.
 func (h host) node(dir, nap string) devcluster.Node {
-	start := []string{"sh", "-c", "set -e; agent=$1 become=; shift\n" + h.start + "\n" + `exec $become "$agent" "$@"`, "sh"}
+	start := []string{"sh", "-c", "set -e; agent=$1 become=; shift\n" + h.setup + "\n" + `exec $become "$agent" "$@"`, "sh"}
 	if os.Getuid() == 0 {
 		start = append([]string{"unshare", "-m"}, start...)
 	}
@@ -272,8 +272,8 @@ func (h host) node(dir, nap string) devcluster.Node {
 	}}
 }
 
-// try starts a node, with another program in place of its agent.
-func try(t *testing.T, node devcluster.Node) error {
+// trySetup starts a node, with another program in place of its agent.
+func trySetup(t *testing.T, node devcluster.Node) error {
 	dir := filepath.Join(t.TempDir(), "node")
 	if err := os.MkdirAll(filepath.Join(dir, "tmp"), 0o700); err != nil {
 		return err

@@ -5,8 +5,8 @@ package integration
 func init() {
 	hosts = append(hosts,
 		// Utilities and shells.
-		host{name: "bash", start: bash},
-		host{name: "busybox-1.33", start: busybox + `
+		host{name: "bash", setup: bash},
+		host{name: "busybox-1.33", setup: busybox + `
 			rm bin/dd
 			cat >bin/dd <<'END'
 #!/bin/bash
@@ -14,7 +14,7 @@ for a; do case $a in iflag=*count_bytes*) echo "dd: invalid argument '${a#*=}' t
 exec busybox dd "$@"
 END
 			chmod +x bin/dd`},
-		host{name: "uutils", start: `u=/usr/lib/cargo/bin/coreutils; [ -x $u/dd ]; mkdir -p bin
+		host{name: "uutils", setup: `u=/usr/lib/cargo/bin/coreutils; [ -x $u/dd ]; mkdir -p bin
 			cat >bin/tail <<END # as in Ubuntu 25.10, it opens its standard input anew
 #!/bin/bash
 [ -f "\${@: -1}" ] || set -- "\$@" /proc/self/fd/0
@@ -23,25 +23,25 @@ END
 			chmod +x bin/tail; PATH=$PWD/bin:$u:$PATH`},
 
 		// Users.
-		host{name: "user-plain", start: asUser},
-		host{name: "setuid", start: asUser + setuid, as: "private/setpriv --reuid=0", but: untouchable},
+		host{name: "user-plain", setup: asUser},
+		host{name: "setuid", setup: asUser + setuid, as: "private/setpriv --reuid=0", but: untouchable},
 
 		// Hardening.
-		host{name: "hidepid", start: hidepid + asUser},
-		host{name: "hidepid-sudo", start: hidepid + asUser, as: "sudo -n"},
-		host{name: "hidepid-setuid", start: hidepid + asUser + setuid, as: "private/setpriv --reuid=0", but: untouchable},
-		host{name: "capability", start: asUser + capability},
-		host{name: "hidepid-capability", start: hidepid + asUser + capability},
-		host{name: "private-tmp", start: `mount -t tmpfs tmpfs "$TMPDIR"`, but: map[string]string{"recovery": missing}},
-		host{name: "read-only", start: `for d in "$PWD" "$DIR"; do mount --bind "$d" "$d"; done; cd "$PWD"
+		host{name: "hidepid", setup: hidepid + asUser},
+		host{name: "hidepid-sudo", setup: hidepid + asUser, as: "sudo -n"},
+		host{name: "hidepid-setuid", setup: hidepid + asUser + setuid, as: "private/setpriv --reuid=0", but: untouchable},
+		host{name: "capability", setup: asUser + capability},
+		host{name: "hidepid-capability", setup: hidepid + asUser + capability},
+		host{name: "private-tmp", setup: `mount -t tmpfs tmpfs "$TMPDIR"`, but: map[string]string{"recovery": missing}},
+		host{name: "read-only", setup: `for d in "$PWD" "$DIR"; do mount --bind "$d" "$d"; done; cd "$PWD"
 			mount --bind tmp tmp; mount -o remount,bind,ro "$TMPDIR"; mount -o remount,bind,ro /`,
 			but: map[string]string{"script": "TMPDIR"}},
-		host{name: "tmp-denied", start: asUser + `chown 0 tmp; chmod 755 tmp`, but: map[string]string{"script": "TMPDIR"}},
-		host{name: "tmp-noexec", start: `mount --bind tmp tmp; mount -o remount,bind,noexec "$TMPDIR"`},
-		host{name: "tmp-full", start: `mount -t tmpfs -o size=16k tmpfs "$TMPDIR"; head -c 16384 /dev/zero >"$TMPDIR/full"`,
+		host{name: "tmp-denied", setup: asUser + `chown 0 tmp; chmod 755 tmp`, but: map[string]string{"script": "TMPDIR"}},
+		host{name: "tmp-noexec", setup: `mount --bind tmp tmp; mount -o remount,bind,noexec "$TMPDIR"`},
+		host{name: "tmp-full", setup: `mount -t tmpfs -o size=16k tmpfs "$TMPDIR"; head -c 16384 /dev/zero >"$TMPDIR/full"`,
 			but: map[string]string{"script": "not run: .*disk full", "recovery": missing, "ID": missing}},
-		host{name: "no-new-privileges", start: asUser + `become="$become --no-new-privs"`},
-		host{name: "few-processes", start: `u=61234; ` + asUser + `[ -e dash ] || cp /bin/dash .
+		host{name: "no-new-privileges", setup: asUser + `become="$become --no-new-privs"`},
+		host{name: "few-processes", setup: `u=61234; ` + asUser + `[ -e dash ] || cp /bin/dash .
 			cat >few <<END
 #!$PWD/dash
 [ -n "\$LIMITED" ] || { export LIMITED=1; prlimit --pid \$\$ --nproc=\$((\$(ls /proc/\$PPID/task | wc -l) + 3)); }
@@ -54,38 +54,38 @@ END
 			}},
 
 		// Faults.
-		host{name: "shm-noexec", start: ownShm + `mount -o remount,bind,noexec /dev/shm`},
-		host{name: "shm-missing", start: `mkdir -p dev; mount -t tmpfs -o mode=755 tmpfs dev
+		host{name: "shm-noexec", setup: ownShm + `mount -o remount,bind,noexec /dev/shm`},
+		host{name: "shm-missing", setup: `mkdir -p dev; mount -t tmpfs -o mode=755 tmpfs dev
 			for d in null zero full random urandom tty; do : >dev/$d; mount --bind /dev/$d dev/$d; done
 			ln -s /proc/self/fd dev/fd; mount --rbind dev /dev`},
 		host{name: "tmp-emptied", fault: `until rm -rf "$TMPDIR"/* "$TMPDIR"/.[!.]*; do :; done 2>/dev/null`,
 			but: map[string]string{"recovery": missing, "ID": missing}},
-		host{name: "moved", start: `mkdir agent-$$; ln -s "$agent" agent-$$/consul; agent=$PWD/agent-$$/consul`},
-		host{name: "container", start: ownShm + `exec 8>lock; flock 8; become="unshare --pid --fork --kill-child --mount-proc"`,
+		host{name: "moved", setup: `mkdir agent-$$; ln -s "$agent" agent-$$/consul; agent=$PWD/agent-$$/consul`},
+		host{name: "container", setup: ownShm + `exec 8>lock; flock 8; become="unshare --pid --fork --kill-child --mount-proc"`,
 			but: map[string]string{"recovery": "killed|no trace"}},
-		host{name: "container-shm", start: `exec 8>lock; flock 8; become="unshare --pid --fork --kill-child --mount-proc"`,
+		host{name: "container-shm", setup: `exec 8>lock; flock 8; become="unshare --pid --fork --kill-child --mount-proc"`,
 			but: map[string]string{"recovery": "killed|no trace"}},
-		host{name: "foreign-proc", start: ownShm + `exec 8>lock; flock 8; become="unshare --pid --fork --kill-child"`,
+		host{name: "foreign-proc", setup: ownShm + `exec 8>lock; flock 8; become="unshare --pid --fork --kill-child"`,
 			but: map[string]string{"script": foreign, "time limit": foreign, "output limit": foreign, "cancel": foreign, "recovery": foreign, "ID": foreign}},
 
 		// Limits and settings.
-		host{name: "proc-pids-only", start: `mount -t proc -o subset=pid proc /proc`},
-		host{name: "shm-read-only", start: `mount -t tmpfs -o ro tmpfs /dev/shm`},
-		host{name: "shm-full", start: `mount -t tmpfs -o size=4k tmpfs /dev/shm; echo >/dev/shm/full`,
+		host{name: "proc-pids-only", setup: `mount -t proc -o subset=pid proc /proc`},
+		host{name: "shm-read-only", setup: `mount -t tmpfs -o ro tmpfs /dev/shm`},
+		host{name: "shm-full", setup: `mount -t tmpfs -o size=4k tmpfs /dev/shm; echo >/dev/shm/full`,
 			but: map[string]string{"script": "not run: .*disk full"}},
-		host{name: "small-files", start: `ulimit -f 64`},
-		host{name: "umask", start: `umask 777`},
-		host{name: "nohup", start: `trap '' HUP INT QUIT PIPE CHLD TERM USR1 ALRM`},
-		host{name: "tmp-named-oddly", start: `mkdir -p "a  b'\"*\$x"; export TMPDIR="$PWD/a  b'\"*\$x"`},
-		host{name: "environment", start: `export IFS=/-x ENV=/no/such CDPATH=/:/tmp POSIXLY_CORRECT=1 GREP_OPTIONS=-v LC_ALL=tr_TR.UTF-8 PS4='$(echo oops)'; unset HOME`},
-		host{name: "empty-environment", start: `become="env -i DIR=$DIR HOST=$HOST NAP=$NAP CONSULEXEC_DEVCLUSTER=$CONSULEXEC_DEVCLUSTER"`},
-		host{name: "shell-options", start: bash + `; become="env SHELLOPTS=errexit:nounset:noclobber:noglob:pipefail"`},
-		host{name: "user-namespace", start: `become="unshare --user --map-root-user"`},
+		host{name: "small-files", setup: `ulimit -f 64`},
+		host{name: "umask", setup: `umask 777`},
+		host{name: "nohup", setup: `trap '' HUP INT QUIT PIPE CHLD TERM USR1 ALRM`},
+		host{name: "tmp-named-oddly", setup: `mkdir -p "a  b'\"*\$x"; export TMPDIR="$PWD/a  b'\"*\$x"`},
+		host{name: "environment", setup: `export IFS=/-x ENV=/no/such CDPATH=/:/tmp POSIXLY_CORRECT=1 GREP_OPTIONS=-v LC_ALL=tr_TR.UTF-8 PS4='$(echo oops)'; unset HOME`},
+		host{name: "empty-environment", setup: `become="env -i DIR=$DIR HOST=$HOST NAP=$NAP CONSULEXEC_DEVCLUSTER=$CONSULEXEC_DEVCLUSTER"`},
+		host{name: "shell-options", setup: bash + `; become="env SHELLOPTS=errexit:nounset:noclobber:noglob:pipefail"`},
+		host{name: "user-namespace", setup: `become="unshare --user --map-root-user"`},
 
 		// Noise.
-		host{name: "locale", start: bash + `; export LC_ALL=xx_XX.UTF-8`},
-		host{name: "preload", start: `export LD_PRELOAD=/usr/lib/no-such-library.so`},
-		host{name: "functions", start: bash + `
+		host{name: "locale", setup: bash + `; export LC_ALL=xx_XX.UTF-8`},
+		host{name: "preload", setup: `export LD_PRELOAD=/usr/lib/no-such-library.so`},
+		host{name: "functions", setup: bash + `
 			cat >functions <<'END'
 ls() { command ls -l "$@"; }
 grep() { command grep --color=always "$@"; }
@@ -94,7 +94,7 @@ export -f ls grep up-to-date
 exec "$@"
 END
 			become="bash functions"`},
-		host{name: "directory-gone", start: `mkdir -p gone; cd gone; rmdir ../gone`},
+		host{name: "directory-gone", setup: `mkdir -p gone; cd gone; rmdir ../gone`},
 	)
 }
 
@@ -106,7 +106,7 @@ const (
 	foreign = "no /proc of its own"
 )
 
-// Parts of start.
+// Parts of setup.
 const (
 	bash = `mount --bind /bin/bash /bin/sh`
 
