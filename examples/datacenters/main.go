@@ -1,65 +1,92 @@
-// Datacenters runs `uptime` in one datacenter after the other. If a node fails,
-// it stops there, so a bad command reaches one datacenter only. Try it on three
-// embedded datacenters, on this machine:
+// Datacenters runs `uptime` in one datacenter after another, starting with the nearest.
+// It stops at the first datacenter in which a node fails, so a bad command reaches no
+// further than that.
+//
+// It talks to the agent at CONSUL_HTTP_ADDR. With Consul 1.12 or later, that agent has to
+// be a server to reach other datacenters. In a clone of consulexec, you can try it
+// without Consul:
 //
 //	go run ./examples/datacenters -demo
-//
-// Without -demo it runs in all datacenters that the agent at CONSUL_HTTP_ADDR
-// knows, the nearest first. Consul 1.22 wants that agent to be a server.
 package main
 
 import (
 	"context"
-	"errors"
 	"flag"
 	"fmt"
 	"log"
 	"os"
+	"os/signal"
+	"syscall"
+	"time"
 
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec"
-	"github.com/consulexec/consulexec/exectest"
 )
 
+// timeout limits the listing of the datacenters, and the run in each of them. It is ample
+// for a command as quick as uptime.
+const timeout = time.Minute
+
 func main() {
-	demo := flag.Bool("demo", false, "run on an embedded cluster, on this machine")
 	flag.Parse()
-	if err := run(*demo); err != nil {
+	if flag.NArg() > 0 || os.Getenv("CONSUL_HTTP_ADDR") == "" {
+		fmt.Fprintln(os.Stderr, "usage: CONSUL_HTTP_ADDR=127.0.0.1:8500 datacenters")
+		flag.PrintDefaults()
+		os.Exit(2)
+	}
+
+	if err := run(); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func run(demo bool) error {
-	if demo {
-		server := exectest.Node("server", exectest.ExecDisabled())
-		srv := exectest.NewServer(server, exectest.Node("web-1"),
-			exectest.Datacenter("dc2", server, exectest.Node("web-2")), exectest.Datacenter("dc3", server, exectest.Node("web-3")))
-		defer srv.Close()
-		os.Setenv("CONSUL_HTTP_ADDR", srv.URL)
-		os.Setenv("CONSUL_HTTP_SSL", "false")
-		fmt.Println("three embedded datacenters, on this machine:")
-	} else if os.Getenv("CONSUL_HTTP_ADDR") == "" {
-		return errors.New("set CONSUL_HTTP_ADDR, for example to http://127.0.0.1:8500, or use -demo")
+func run() error {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+
+	datacenters, err := listDatacenters(ctx)
+	if err != nil {
+		return fmt.Errorf("list the datacenters: %w", err)
 	}
 
-	client, err := api.NewClient(api.DefaultConfig())
-	if err != nil {
-		return err
-	}
-	datacenters, err := client.Catalog().Datacenters()
-	if err != nil {
-		return err
-	}
 	for i, name := range datacenters {
-		_, err := consulexec.Run(context.Background(), "uptime",
-			consulexec.WithDatacenter(name),
-			consulexec.WithoutServers(), // where commands are off, and would end it here
-			consulexec.OnLine(func(node, line string) { fmt.Printf("%s: %s: %s\n", name, node, line) }),
-		)
-		if err != nil {
+		if err := runInDatacenter(ctx, name); err != nil {
 			return fmt.Errorf("stopped at datacenter %d of %d, %s: %w", i+1, len(datacenters), name, err)
 		}
 	}
 	return nil
+}
+
+// listDatacenters returns the datacenters that the agent knows, the nearest first.
+func listDatacenters(ctx context.Context) ([]string, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+
+	client, err := api.NewClient(api.DefaultConfig())
+	if err != nil {
+		return nil, err
+	}
+
+	// client.Catalog().Datacenters makes the same request, but takes no context.
+	var names []string
+	options := new(api.QueryOptions).WithContext(ctx)
+	_, err = client.Raw().Query("/v1/catalog/datacenters", &names, options)
+	return names, err
+}
+
+// runInDatacenter runs the command on the client agents of one datacenter.
+func runInDatacenter(ctx context.Context, name string) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+
+	_, err := consulexec.Run(ctx, "uptime",
+		consulexec.WithDatacenter(name),
+
+		// Servers should have remote exec disabled, and their silence would be a failure.
+		consulexec.WithoutServers(),
+
+		consulexec.OnLine(func(node, line string) { fmt.Printf("%s: %s: %s\n", name, node, line) }),
+	)
+	return err
 }

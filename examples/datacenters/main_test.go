@@ -1,30 +1,48 @@
 package main
 
 import (
-	"fmt"
-	"os"
+	"testing"
 
+	"github.com/consulexec/consulexec/examples/internal/exampletest"
 	"github.com/consulexec/consulexec/exectest"
 )
 
-func Example() {
-	os.Unsetenv("CONSUL_HTTP_ADDR")
-	fmt.Println(run(false))
+func TestMain(m *testing.M) {
+	exampletest.Main(m, main)
+}
 
-	server := exectest.Node("server")
-	srv := exectest.NewServer(server,
-		exectest.Node("web-1", exectest.Run(exectest.Answer("up 3 days\n", 0))),
-		exectest.Datacenter("dc2", server, exectest.Node("web-2", exectest.Run(exectest.Answer("broken\n", 1)))),
-		exectest.Datacenter("dc3", server, exectest.Node("web-3")),
+func TestMistakesRunNothing(t *testing.T) {
+	exampletest.CheckMistakesRunNothing(t)
+}
+
+func TestInterruptCleansUp(t *testing.T) {
+	exampletest.CheckInterruptCleansUp(t, exampletest.Config{})
+}
+
+func TestDemoReachesEveryDatacenter(t *testing.T) {
+	result := exampletest.StartDemo(t, exampletest.Config{}).Wait()
+
+	result.Check(t, 0, "dc1: web-1: ", "dc2: web-2: ", "dc3: web-3: ")
+}
+
+func TestFailureKeepsTheCommandFromLaterDatacenters(t *testing.T) {
+	server := exectest.Node("server", exectest.ConsulServer())
+	succeeds := exectest.Run(exectest.Answer("up 3 days\n", 0))
+	fails := exectest.Run(exectest.Answer("broken\n", 1))
+	cluster := exampletest.NewCluster(t,
+		server,
+		exectest.Node("web-1", succeeds),
+		exectest.Datacenter("dc2", server, exectest.Node("web-2", fails)),
+		exectest.Datacenter("dc3", server, exectest.Node("web-3", succeeds)),
 	)
-	defer srv.Close()
-	os.Setenv("CONSUL_HTTP_ADDR", srv.URL)
-	fmt.Println(run(false))
-	fmt.Println("runs in dc3:", srv.Executions("web-3"))
-	// Output:
-	// set CONSUL_HTTP_ADDR, for example to http://127.0.0.1:8500, or use -demo
-	// dc1: web-1: up 3 days
-	// dc2: web-2: broken
-	// stopped at datacenter 2 of 3, dc2: consulexec: 1 of 1 nodes failed: web-2: exit status 1
-	// runs in dc3: 0
+
+	result := exampletest.Run(t, exampletest.Config{Cluster: cluster})
+
+	result.CheckExact(t, 1, `dc1: web-1: up 3 days
+dc2: web-2: broken
+stopped at datacenter 2 of 3, dc2: consulexec: 1 of 1 nodes failed: web-2: exit status 1
+`)
+	if got := cluster.Executions("web-3"); got != 0 {
+		t.Errorf("web-3 in dc3 ran the command %d times, want 0", got)
+	}
 }

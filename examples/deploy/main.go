@@ -1,12 +1,11 @@
-// Deploy runs a command once on every node that has a service. It retries until each of
-// them has run the command, so nodes that are down get it when they are back. If the
-// program is interrupted, start it again with the same ID.
+// Deploy runs a command once on every node that has a service. The run is idempotent, so
+// the program can retry it until the nodes that were down have come back and run the
+// command too. If the program is interrupted, start it again with the same ID.
 //
-// Try it on three embedded nodes on this machine, one of which comes back later:
+// It talks to the agent at CONSUL_HTTP_ADDR. In a clone of consulexec, you can try it
+// without Consul, on Linux:
 //
 //	go run ./examples/deploy -demo deploy-57 web 'echo deployed'
-//
-// Without -demo it runs on the cluster of the agent that CONSUL_HTTP_ADDR names.
 package main
 
 import (
@@ -16,104 +15,95 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"os/signal"
+	"strings"
+	"syscall"
 	"time"
 
 	"github.com/consulexec/consulexec"
-	"github.com/consulexec/consulexec/exectest"
 )
 
 // idTTL is how long the deployment can be repeated. A week leaves time for repairs.
 const idTTL = 7 * 24 * time.Hour
 
+// The delay between two calls doubles, from a value that suits the restart of an agent to
+// one that puts little load on Consul while a machine is being repaired.
+const (
+	minRetryDelay = 2 * time.Second
+	maxRetryDelay = time.Minute
+)
+
 func main() {
-	demo := flag.Bool("demo", false, "run on an embedded cluster, on this machine")
 	timeout := flag.Duration("timeout", time.Hour, "give up after this time")
 	flag.Parse()
-	if flag.NArg() != 3 {
-		log.Fatal("want an ID such as deploy-57, a service and a command")
+	if flag.NArg() != 3 || os.Getenv("CONSUL_HTTP_ADDR") == "" {
+		fmt.Fprintln(os.Stderr, "usage: CONSUL_HTTP_ADDR=127.0.0.1:8500 deploy [flags] ID SERVICE COMMAND")
+		flag.PrintDefaults()
+		os.Exit(2)
 	}
 
 	d := deployment{
-		id:         flag.Arg(0),
-		service:    flag.Arg(1),
-		command:    flag.Arg(2),
-		timeout:    *timeout,
-		retryDelay: time.Minute,
+		id:      flag.Arg(0),
+		service: flag.Arg(1),
+		command: flag.Arg(2),
 	}
-	if err := run(*demo, d); err != nil {
+	if err := run(d, *timeout); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func run(demo bool, d deployment) error {
-	if demo {
-		cluster := startDemoCluster()
-		defer cluster.Close()
-		d.retryDelay = 3 * time.Second
-	}
-	if os.Getenv("CONSUL_HTTP_ADDR") == "" {
-		return errors.New("set CONSUL_HTTP_ADDR, for example to http://127.0.0.1:8500, or use -demo")
-	}
-	return d.deploy(context.Background())
+func run(d deployment, timeout time.Duration) error {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+
+	// A node may never come back, so the retries need a deadline.
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+
+	return d.deploy(ctx)
 }
 
 // A deployment is a command that each node of a service has to run once.
 type deployment struct {
-	id      string
-	service string
+	id      string // the idempotency key, such as "deploy-57"
+	service string // if it is empty, Run fails: it never means all nodes
 	command string
-
-	timeout    time.Duration // for all calls together
-	retryDelay time.Duration // between two calls
 }
 
 // deploy repeats the call for as long as that may reach more nodes.
 func (d deployment) deploy(ctx context.Context) error {
-	// A node may never come back, so the loop needs a deadline.
-	ctx, cancel := context.WithTimeout(ctx, d.timeout)
-	defer cancel()
-
+	delay := minRetryDelay
 	for {
 		result, err := consulexec.Run(ctx, d.command,
 			consulexec.WithID(d.id, idTTL),
 			consulexec.WithService(d.service),
 		)
-		printNewExits(result)
+		printNewResults(result)
 		if !result.Retryable {
 			return err
 		}
 
-		log.Printf("%v; retrying in %v", err, d.retryDelay)
+		log.Printf("%v; retrying in %v", err, delay)
 		select {
-		case <-time.After(d.retryDelay):
+		case <-time.After(delay):
 		case <-ctx.Done():
 			return errors.Join(ctx.Err(), err)
 		}
+		delay = min(2*delay, maxRetryDelay)
 	}
 }
 
-// printNewExits prints the exit statuses that no earlier call has reported.
-func printNewExits(result *consulexec.Result) {
+// printNewResults prints the output and the exit status of the nodes that no earlier call
+// has reported.
+func printNewResults(result *consulexec.Result) {
 	for _, node := range result.Nodes {
-		if node.State == consulexec.StateExited && !node.Replayed {
-			fmt.Printf("%s: exit status %d\n", node.Node, node.ExitCode)
+		if node.State != consulexec.StateExited || node.Replayed {
+			continue
 		}
+
+		for line := range strings.Lines(string(node.Output)) {
+			fmt.Printf("%s: %s\n", node.Node, strings.TrimSuffix(line, "\n"))
+		}
+		fmt.Printf("%s: exit status %d\n", node.Node, node.ExitCode)
 	}
-}
-
-// startDemoCluster starts three embedded nodes, and points the default client at them.
-// One of them is down for the first two seconds.
-func startDemoCluster() *exectest.Server {
-	web := exectest.WithService("web")
-	cluster := exectest.NewServer(
-		exectest.Node("web-1", web),
-		exectest.Node("web-2", web),
-		exectest.Node("web-3", web, exectest.Down()),
-	)
-	time.AfterFunc(2*time.Second, func() { cluster.Start("web-3") })
-
-	os.Setenv("CONSUL_HTTP_ADDR", cluster.URL)
-	os.Setenv("CONSUL_HTTP_SSL", "false")
-	fmt.Println("three embedded nodes, on this machine:")
-	return cluster
 }

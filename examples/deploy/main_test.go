@@ -1,58 +1,60 @@
 package main
 
 import (
-	"context"
-	"errors"
-	"log"
-	"strings"
 	"testing"
-	"time"
 
+	"github.com/consulexec/consulexec/examples/internal/exampletest"
 	"github.com/consulexec/consulexec/exectest"
 )
 
-func newDeployment() deployment {
-	return deployment{id: "deploy-57", service: "web", command: "echo deployed", timeout: time.Minute}
+func TestMain(m *testing.M) {
+	exampletest.Main(m, main)
 }
 
-func TestDemoReachesTheNodeThatComesBack(t *testing.T) {
-	// The demo sets these. Setenv restores them after the test.
-	t.Setenv("CONSUL_HTTP_ADDR", "")
-	t.Setenv("CONSUL_HTTP_SSL", "")
+func TestMistakesRunNothing(t *testing.T) {
+	exampletest.CheckMistakesRunNothing(t, "deploy-57", "web", "true")
+}
 
-	if err := run(true, newDeployment()); err != nil {
-		t.Errorf("got the error %v, want none", err)
+func TestInterruptCleansUp(t *testing.T) {
+	exampletest.CheckInterruptCleansUp(t, exampletest.Config{Args: []string{"deploy-57", "web", "true"}})
+}
+
+func TestEmptyArgumentRunsNothing(t *testing.T) {
+	tests := []struct {
+		name string
+		args []string
+		want string
+	}{
+		{name: "ID", args: []string{"", "web", "true"}, want: `WithID(""): is empty`},
+		{name: "service", args: []string{"deploy-57", "", "true"}, want: `WithService(""): is empty`},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			cluster := exampletest.NewCluster(t)
+
+			result := exampletest.Run(t, exampletest.Config{Cluster: cluster, Args: test.args})
+
+			result.Check(t, 1, test.want)
+			exampletest.CheckNoRequest(t, cluster)
+		})
 	}
 }
 
-func TestRunNeedsAnAddressOrTheDemo(t *testing.T) {
-	t.Setenv("CONSUL_HTTP_ADDR", "")
+func TestLogsEachErrorAndGivesUpAtTheDeadline(t *testing.T) {
+	t.Parallel() // it waits for the deadline
 
-	err := run(false, newDeployment())
-	if err == nil || !strings.Contains(err.Error(), "set CONSUL_HTTP_ADDR") {
-		t.Errorf("got the error %v, want the advice to set CONSUL_HTTP_ADDR", err)
-	}
-}
+	cluster := exampletest.NewCluster(t,
+		exectest.Node("server"),
+		exectest.Node("web-1", exectest.WithService("web"), exectest.Down()),
+	)
 
-func TestDeployLogsEachErrorAndGivesUpAtTheDeadline(t *testing.T) {
-	web := exectest.WithService("web")
-	cluster := exectest.NewServer(exectest.Node("web-1", web, exectest.Down()))
-	defer cluster.Close()
-	t.Setenv("CONSUL_HTTP_ADDR", cluster.URL)
+	// The calls are 2 s and 4 s apart, so the deadline falls between the second and the third.
+	args := []string{"-timeout=4s", "deploy-57", "web", "true"}
+	result := exampletest.Run(t, exampletest.Config{Cluster: cluster, Args: args})
 
-	var logged strings.Builder
-	defer log.SetOutput(log.Writer())
-	log.SetOutput(&logged)
-
-	d := newDeployment()
-	d.timeout = 5 * time.Second
-	d.retryDelay = time.Hour
-	err := run(false, d)
-
-	if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "is down") {
-		t.Errorf("got the error %v, want the deadline and the error of the last call", err)
-	}
-	if !strings.Contains(logged.String(), "is down") {
-		t.Errorf("the log has %q, want the error of the first call", logged.String())
-	}
+	result.Check(t, 1,
+		"is down", "retrying in 2s",
+		"is down", "retrying in 4s",
+		"context deadline exceeded", "is down",
+	)
 }

@@ -1,75 +1,176 @@
-// Handler is a web service that restarts a program on every node that runs it.
-// Try it on two embedded nodes, on this machine, where nothing is restarted:
+// Handler is an HTTP API that restarts a service on its nodes, one node at a time, and
+// answers with the result as JSON.
+//
+// Each request has an idempotency key. A client that gets no answer sends the same request
+// again, and no node restarts the service twice, even if this program was restarted in
+// between. Nodes that were down the first time restart it then.
+//
+// A request must present the token in RESTART_TOKEN, and can only restart the services
+// that -services names. The program speaks plain HTTP, so put a proxy with TLS in front
+// of it before you let other machines connect.
+//
+// It talks to the agent at CONSUL_HTTP_ADDR. In a clone of consulexec, you can try it
+// without Consul, on nodes that restart nothing:
 //
 //	go run ./examples/handler -demo
-//	curl -X POST -H 'Idempotency-Key: deploy-42' 'localhost:8080/restart?service=web'
-//
-// A client that gets no answer sends the same request again. With the same key, no node
-// restarts the program twice, even if this service was restarted in between. Nodes that
-// were down restart it then.
-//
-// Without -demo it runs on the cluster of the agent that CONSUL_HTTP_ADDR names. It
-// does not check permissions: put it behind something that does.
+//	curl -X POST -H 'Authorization: Bearer demo' -H 'Idempotency-Key: 42' \
+//		'localhost:8080/restart?service=web'
 package main
 
 import (
+	"context"
+	"crypto/subtle"
 	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
 	"log"
+	"net"
 	"net/http"
 	"os"
+	"os/signal"
+	"slices"
+	"strings"
+	"syscall"
 	"time"
 
 	"github.com/consulexec/consulexec"
-	"github.com/consulexec/consulexec/exectest"
+)
+
+const (
+	// idTTL is how long a client can repeat a request.
+	idTTL = 24 * time.Hour
+
+	// requestTimeout limits one request. If the restarts take longer, the client repeats
+	// the request, which continues where this one has ended.
+	requestTimeout = 10 * time.Minute
+
+	// shutdownTimeout is ample for cancelled runs, which clean up within 5 s.
+	shutdownTimeout = 15 * time.Second
 )
 
 func main() {
-	demo := flag.Bool("demo", false, "run on an embedded cluster, on this machine")
+	address := flag.String("listen", "localhost:8080", "the `address` to listen on")
+	services := flag.String("services", "web", "the `names` that may be restarted, separated by commas")
 	flag.Parse()
-	log.Fatal(run(*demo))
-}
-
-func run(demo bool) error {
-	if demo {
-		web, answer := exectest.WithService("web"), exectest.Run(exectest.Answer("restarted\n", 0))
-		srv := exectest.NewServer(exectest.Node("web-1", web, answer), exectest.Node("web-2", web, answer))
-		defer srv.Close()
-		os.Setenv("CONSUL_HTTP_ADDR", srv.URL)
-		os.Setenv("CONSUL_HTTP_SSL", "false")
-		fmt.Println("two embedded nodes, on this machine:")
-	} else if os.Getenv("CONSUL_HTTP_ADDR") == "" {
-		return errors.New("set CONSUL_HTTP_ADDR, for example to http://127.0.0.1:8500, or use -demo")
+	if flag.NArg() > 0 || os.Getenv("CONSUL_HTTP_ADDR") == "" {
+		fmt.Fprintln(os.Stderr, "usage: CONSUL_HTTP_ADDR=127.0.0.1:8500 RESTART_TOKEN=secret handler [flags]")
+		flag.PrintDefaults()
+		os.Exit(2)
 	}
 
-	fmt.Println("http://localhost:8080/restart")
-	http.HandleFunc("POST /restart", restart)
-	return http.ListenAndServe("localhost:8080", nil)
+	if err := run(*address, strings.Split(*services, ",")); err != nil {
+		log.Fatal(err)
+	}
 }
 
-func restart(w http.ResponseWriter, r *http.Request) {
-	key, service := r.Header.Get("Idempotency-Key"), r.FormValue("service")
+func run(address string, services []string) error {
+	token := os.Getenv("RESTART_TOKEN")
+	if token == "" {
+		return errors.New("set RESTART_TOKEN to a long random secret, which clients have to present")
+	}
+
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+
+	listener, err := net.Listen("tcp", address)
+	if err != nil {
+		return err
+	}
+	fmt.Printf("listening on http://%s/restart\n", listener.Addr())
+
+	mux := http.NewServeMux()
+	mux.Handle("POST /restart", &restartHandler{token: token, services: services})
+	return serve(ctx, listener, mux)
+}
+
+// serve answers requests until ctx is cancelled. That also cancels the runs in progress,
+// and serve waits until they have cleaned up in Consul.
+func serve(ctx context.Context, listener net.Listener, handler http.Handler) error {
+	server := &http.Server{
+		Handler:           handler,
+		BaseContext:       func(net.Listener) context.Context { return ctx },
+		ReadHeaderTimeout: 10 * time.Second,
+	}
+	failed := make(chan error, 1)
+	go func() { failed <- server.Serve(listener) }()
+
+	select {
+	case err := <-failed:
+		return err
+	case <-ctx.Done():
+	}
+
+	shutdownCtx, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
+	defer cancel()
+	return server.Shutdown(shutdownCtx)
+}
+
+// A restartHandler serves POST /restart?service=NAME.
+type restartHandler struct {
+	token    string   // what clients have to present
+	services []string // what they may restart
+}
+
+func (h *restartHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	// Listening on localhost is no protection: every user of this machine, and every web
+	// page that they visit, can send requests there.
+	authorization := r.Header.Get("Authorization")
+	if subtle.ConstantTimeCompare([]byte(authorization), []byte("Bearer "+h.token)) != 1 {
+		w.Header().Set("WWW-Authenticate", "Bearer")
+		http.Error(w, "the token is missing or wrong", http.StatusUnauthorized)
+		return
+	}
+
+	key := r.Header.Get("Idempotency-Key")
+	service := r.FormValue("service")
 	if key == "" || service == "" {
 		http.Error(w, "want the header Idempotency-Key and the parameter service", http.StatusBadRequest)
 		return
 	}
-	result, err := consulexec.Run(r.Context(), `sudo -n /usr/bin/systemctl restart "$1"`,
-		consulexec.WithID(key, 24*time.Hour),
-		consulexec.WithArgs(service), // needs no quoting
+	if !slices.Contains(h.services, service) {
+		http.Error(w, "this service may not be restarted", http.StatusForbidden)
+		return
+	}
+
+	result, err := restart(r.Context(), key, service)
+
+	w.Header().Set("Content-Type", "application/json")
+	w.WriteHeader(httpStatus(result, err))
+	if err := json.NewEncoder(w).Encode(result); err != nil {
+		log.Printf("send the result for the key %q: %v", key, err)
+	}
+}
+
+// restart restarts the service on those of its nodes that have not yet done so for this
+// key. It stops at the first failure.
+func restart(ctx context.Context, key, service string) (*consulexec.Result, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+
+	// The name is passed as an argument, so the shell never interprets it.
+	return consulexec.Run(ctx, `sudo -n /usr/bin/systemctl restart "$1"`,
+		consulexec.WithArgs(service),
 		consulexec.WithService(service),
 		consulexec.WithConcurrency(1),
 		consulexec.WithMaxFailures(1),
+
+		// The prefix keeps clients away from the IDs of other programs.
+		consulexec.WithID("restart-"+key, idTTL),
 	)
-	w.Header().Set("Content-Type", "application/json")
+}
+
+// httpStatus returns the status code for the outcome of a run.
+func httpStatus(result *consulexec.Result, err error) int {
 	switch {
-	case errors.Is(err, consulexec.ErrIDConflict): // the key belongs to another request
-		w.WriteHeader(http.StatusUnprocessableEntity)
-	case err != nil && !result.Done: // the client can continue the run with the same request
-		w.WriteHeader(http.StatusServiceUnavailable)
-	}
-	if err := json.NewEncoder(w).Encode(result); err != nil { // the result says what went wrong on each node
-		log.Print(err)
+	case errors.Is(err, consulexec.ErrIDConflict):
+		// The key has been used for another service.
+		return http.StatusUnprocessableEntity
+	case err != nil && !result.Done:
+		// The run was cut short or could not begin. The same request continues it.
+		return http.StatusServiceUnavailable
+	default:
+		// Every node has an outcome. If one has failed, the JSON has the key "error".
+		return http.StatusOK
 	}
 }

@@ -3,52 +3,261 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"io"
 	"net/http"
-	"net/http/httptest"
-	"strings"
+	"slices"
 	"testing"
 
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/examples/internal/exampletest"
 	"github.com/consulexec/consulexec/exectest"
 )
 
-// TestRestart sends requests, one of them again.
-func TestRestart(t *testing.T) {
-	web := exectest.WithService("web", "web")
-	run := exectest.Run(func(_ context.Context, j *exectest.Job) int { return len(j.Args) })
-	srv := exectest.NewServer(exectest.Node("consul", exectest.ConsulServer()), exectest.Node("a", web, run), exectest.Node("b", run))
-	defer srv.Close()
-	t.Setenv("CONSUL_HTTP_ADDR", srv.URL)
-	for _, test := range []struct {
-		key, service string
-		status       int
+func TestMain(m *testing.M) {
+	exampletest.Main(m, main)
+}
+
+func TestMistakesRunNothing(t *testing.T) {
+	exampletest.CheckMistakesRunNothing(t)
+}
+
+func TestRefusesToStartWithoutAToken(t *testing.T) {
+	result := exampletest.Run(t, exampletest.Config{
+		Cluster: exampletest.NewCluster(t),
+		Args:    []string{anyPort},
+		Env:     []string{"RESTART_TOKEN="},
+	})
+
+	result.Check(t, 1, "set RESTART_TOKEN")
+}
+
+func TestBadRequestRunsNothing(t *testing.T) {
+	tests := []struct {
+		name       string
+		request    request
+		wantStatus int
 	}{
-		{"", "web", http.StatusBadRequest},
-		{"1", "", http.StatusBadRequest},
-		{"1", "web", http.StatusOK},
-		{"1", "web", http.StatusOK},
-		{"1", "db", http.StatusUnprocessableEntity},
-		{"2", "db", http.StatusServiceUnavailable}, // nowhere
-	} {
-		r := httptest.NewRequest("POST", "/restart?service="+test.service, nil)
-		r.Header.Set("Idempotency-Key", test.key)
-		w := httptest.NewRecorder()
-		restart(w, r)
-		if w.Code != test.status {
-			t.Errorf("%+v: %d %s", test, w.Code, w.Body)
-		}
-		var result struct{ Nodes []struct{ Node string } }
-		if json.Unmarshal(w.Body.Bytes(), &result); w.Code == http.StatusOK && (len(result.Nodes) != 1 || result.Nodes[0].Node != "a") {
-			t.Errorf("%+v: %s", test, w.Body)
-		}
+		{
+			name:       "no token",
+			request:    request{key: "1", service: "web"},
+			wantStatus: http.StatusUnauthorized,
+		},
+		{
+			name:       "the token of the demo",
+			request:    request{token: "demo", key: "1", service: "web"},
+			wantStatus: http.StatusUnauthorized,
+		},
+		{
+			name:       "no key",
+			request:    request{token: token, service: "web"},
+			wantStatus: http.StatusBadRequest,
+		},
+		{
+			name:       "no service",
+			request:    request{token: token, key: "1"},
+			wantStatus: http.StatusBadRequest,
+		},
+		{
+			name:       "a service that -services does not name",
+			request:    request{token: token, key: "1", service: "consul"},
+			wantStatus: http.StatusForbidden,
+		},
 	}
-	if a, b := srv.Executions("a"), srv.Executions("b"); a != 1 || b != 0 {
-		t.Errorf("a restarted it %d times, b %d times", a, b)
+
+	cluster := exampletest.NewCluster(t)
+	_, url := startProgram(t, cluster)
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			status, body := test.request.send(t, url)
+
+			if status != test.wantStatus {
+				t.Errorf("got the status %d with %q, want %d", status, body, test.wantStatus)
+			}
+			exampletest.CheckNoRequest(t, cluster)
+		})
 	}
 }
 
-func TestNoConsul(t *testing.T) {
-	t.Setenv("CONSUL_HTTP_ADDR", "")
-	if err := run(false); err == nil || !strings.Contains(err.Error(), "set CONSUL_HTTP_ADDR") {
+func TestEachKeyRestartsOneServiceOnce(t *testing.T) {
+	restarts := exectest.Run(func(_ context.Context, job *exectest.Job) int {
+		if want := []string{"web"}; !slices.Equal(job.Args, want) {
+			t.Errorf("%s got the arguments %q, want %q", job.Node, job.Args, want)
+		}
+		return 0
+	})
+	cluster := exampletest.NewCluster(t,
+		exectest.Node("server", exectest.ConsulServer()),
+		exectest.Node("web-1", exectest.WithService("web"), restarts),
+		exectest.Node("other", restarts),
+	)
+	_, url := startProgram(t, cluster)
+
+	// Each step depends on those before it.
+	steps := []struct {
+		name       string
+		request    request
+		wantStatus int
+		wantNodes  []string
+	}{
+		{
+			name:       "first request",
+			request:    request{token: token, key: "1", service: "web"},
+			wantStatus: http.StatusOK,
+			wantNodes:  []string{"web-1"},
+		},
+		{
+			name:       "the same request again",
+			request:    request{token: token, key: "1", service: "web"},
+			wantStatus: http.StatusOK,
+			wantNodes:  []string{"web-1"},
+		},
+		{
+			name:       "the same key for another service",
+			request:    request{token: token, key: "1", service: "db"},
+			wantStatus: http.StatusUnprocessableEntity,
+		},
+		{
+			name:       "a service that no node has",
+			request:    request{token: token, key: "2", service: "db"},
+			wantStatus: http.StatusServiceUnavailable,
+		},
+	}
+	for _, step := range steps {
+		status, body := step.request.send(t, url)
+
+		if status != step.wantStatus {
+			t.Errorf("%s: got the status %d with %s, want %d", step.name, status, body, step.wantStatus)
+		}
+		if got := nodeNames(t, body); !slices.Equal(got, step.wantNodes) {
+			t.Errorf("%s: got the nodes %q, want %q", step.name, got, step.wantNodes)
+		}
+	}
+
+	for node, want := range map[string]int{"web-1": 1, "other": 0} {
+		if got := cluster.Executions(node); got != want {
+			t.Errorf("%s restarted the service %d times, want %d", node, got, want)
+		}
+	}
+}
+
+func TestFailedRestartStopsTheRunAndIsInTheResult(t *testing.T) {
+	web := exectest.WithService("web")
+	fails := exectest.Run(exectest.Answer("", 1))
+	cluster := exampletest.NewCluster(t, exectest.Node("web-1", web, fails), exectest.Node("web-2", web, fails))
+	_, url := startProgram(t, cluster)
+
+	status, body := request{token: token, key: "1", service: "web"}.send(t, url)
+
+	if status != http.StatusOK || decodeResult(t, body).Err() == nil {
+		t.Errorf("got the status %d with %s, want 200 with an error", status, body)
+	}
+	if got := cluster.Executions("web-2"); got != 0 {
+		t.Errorf("web-2 restarted the service %d times, want 0", got)
+	}
+}
+
+func TestInterruptCleansUpAndAnswersTheRequestInProgress(t *testing.T) {
+	cluster := exampletest.NewHangingCluster(t)
+	process, url := startProgram(t, cluster.Server)
+
+	answered := make(chan int, 1)
+	go func() {
+		status, _ := request{token: token, key: "1", service: "web"}.send(t, url)
+		answered <- status
+	}()
+	result := cluster.Interrupt(t, process)
+
+	result.Check(t, 0)
+	if got := <-answered; got != http.StatusServiceUnavailable {
+		t.Errorf("got the status %d, want %d", got, http.StatusServiceUnavailable)
+	}
+}
+
+func TestDemoAcceptsItsToken(t *testing.T) {
+	process := exampletest.StartDemo(t, exampletest.Config{Args: []string{anyPort}})
+	process.WaitFor("listening on ")
+
+	status, body := request{token: "demo", key: "42", service: "web"}.send(t, process.ReadLine())
+
+	if status != http.StatusOK {
+		t.Fatalf("got the status %d with %s, want 200", status, body)
+	}
+	if got, want := nodeNames(t, body), []string{"web-1", "web-2"}; !slices.Equal(got, want) {
+		t.Errorf("got the nodes %q, want %q", got, want)
+	}
+	process.Interrupt().Check(t, 0)
+}
+
+const (
+	anyPort = "-listen=localhost:0"
+	token   = "secret"
+)
+
+// startProgram starts the program for the services web and db, and returns its URL.
+func startProgram(t *testing.T, cluster *exectest.Server) (process *exampletest.Process, url string) {
+	t.Helper()
+
+	process = exampletest.Start(t, exampletest.Config{
+		Cluster: cluster,
+		Args:    []string{anyPort, "-services=web,db"},
+		Env:     []string{"RESTART_TOKEN=" + token},
+	})
+	process.WaitFor("listening on ")
+	return process, process.ReadLine()
+}
+
+// A request asks for the restart of a service.
+type request struct {
+	token   string
+	key     string
+	service string
+}
+
+// send returns the response, or the status 0 if there is none. Any goroutine may call it.
+func (r request) send(t *testing.T, url string) (status int, body []byte) {
+	t.Helper()
+
+	post, err := http.NewRequest(http.MethodPost, url+"?service="+r.service, nil)
+	if err != nil {
+		t.Error(err)
+		return 0, nil
+	}
+	post.Header.Set("Idempotency-Key", r.key)
+	if r.token != "" {
+		post.Header.Set("Authorization", "Bearer "+r.token)
+	}
+
+	response, err := http.DefaultClient.Do(post)
+	if err != nil {
+		t.Error(err)
+		return 0, nil
+	}
+	defer response.Body.Close()
+
+	body, err = io.ReadAll(response.Body)
+	if err != nil {
 		t.Error(err)
 	}
+	return response.StatusCode, body
+}
+
+func decodeResult(t *testing.T, body []byte) *consulexec.Result {
+	t.Helper()
+
+	var result consulexec.Result
+	if err := json.Unmarshal(body, &result); err != nil {
+		t.Fatalf("got the body %q, want a result: %v", body, err)
+	}
+	return &result
+}
+
+// nodeNames returns the names of the nodes in the body of a response.
+func nodeNames(t *testing.T, body []byte) []string {
+	t.Helper()
+
+	var names []string
+	for _, node := range decodeResult(t, body).Nodes {
+		names = append(names, node.Node)
+	}
+	return names
 }

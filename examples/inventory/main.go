@@ -1,10 +1,11 @@
-// Inventory asks every node of a Consul cluster for facts in JSON, and prints them as
-// one table. What commands print as errors does not disturb it. Try it on three embedded
-// nodes, on this machine, if that runs Linux:
+// Inventory collects facts from every node of a Consul cluster, and prints them as a
+// table. Each node prints its facts as JSON. Standard error is kept separate, so a
+// warning on a node does not break the parsing.
+//
+// It talks to the agent at CONSUL_HTTP_ADDR. In a clone of consulexec, you can try it
+// without Consul, on Linux:
 //
 //	go run ./examples/inventory -demo
-//
-// Without -demo it runs on the cluster of the agent that CONSUL_HTTP_ADDR names.
 package main
 
 import (
@@ -15,59 +16,85 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"os/signal"
+	"syscall"
 	"text/tabwriter"
+	"time"
 
 	"github.com/consulexec/consulexec"
-	"github.com/consulexec/consulexec/exectest"
 )
 
-// command prints one JSON object, the facts of a node.
-const command = `printf '{"kernel": "%s", "free": "%s"}' "$(uname -r)" "$(df -h / | awk 'END {print $4}')"`
+// command prints the facts of a node as one JSON object.
+const command = `kernel=$(uname -r)
+	free=$(df -h / | awk 'END {print $4}')
+	printf '{"kernel": "%s", "free": "%s"}' "$kernel" "$free"`
 
-type facts struct{ Kernel, Free string }
+// facts is what command prints.
+type facts struct {
+	Kernel string `json:"kernel"` // the release, such as "6.1.0"
+	Free   string `json:"free"`   // on the root file system, such as "12G"
+}
 
 func main() {
-	demo := flag.Bool("demo", false, "run on an embedded cluster, on this machine")
 	flag.Parse()
-	if err := run(*demo); err != nil {
+	if flag.NArg() > 0 || os.Getenv("CONSUL_HTTP_ADDR") == "" {
+		fmt.Fprintln(os.Stderr, "usage: CONSUL_HTTP_ADDR=127.0.0.1:8500 inventory")
+		flag.PrintDefaults()
+		os.Exit(2)
+	}
+
+	if err := run(); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func run(demo bool) error {
-	if demo {
-		srv := exectest.NewServer(exectest.Node("web-1"), exectest.Node("web-2"), exectest.Node("db-1"))
-		defer srv.Close()
-		os.Setenv("CONSUL_HTTP_ADDR", srv.URL)
-		os.Setenv("CONSUL_HTTP_SSL", "false")
-	} else if os.Getenv("CONSUL_HTTP_ADDR") == "" {
-		return errors.New("set CONSUL_HTTP_ADDR, for example to http://127.0.0.1:8500, or use -demo")
-	}
+func run() error {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
 
-	result, err := consulexec.Run(context.Background(), command, consulexec.WithStderr())
+	result, runErr := consulexec.Run(ctx, command, consulexec.WithStderr())
+
+	// Even if the run has failed, the result has the nodes that have succeeded.
+	tableErr := printTable(result)
+	return errors.Join(runErr, tableErr)
+}
+
+// printTable prints a row for each node that has succeeded, and logs the standard error
+// of all nodes. Its error names the nodes whose output cannot be parsed.
+func printTable(result *consulexec.Result) error {
 	table := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "NODE\tKERNEL\tFREE")
+
+	var errs []error
 	for _, node := range result.Nodes {
 		if len(node.Stderr) > 0 {
 			log.Printf("%s: %s", node.Node, node.Stderr)
 		}
 		if node.Err != nil {
-			continue // err says why
+			continue // the error of the run reports it
 		}
-		var f facts
-		if bad := parse(node, &f); bad != nil {
-			err = errors.Join(err, fmt.Errorf("%s: %w", node.Node, bad))
+
+		f, err := parseFacts(node)
+		if err != nil {
+			errs = append(errs, fmt.Errorf("%s: %w", node.Node, err))
 			continue
 		}
 		fmt.Fprintf(table, "%s\t%s\t%s\n", node.Node, f.Kernel, f.Free)
 	}
-	return errors.Join(err, table.Flush())
+
+	errs = append(errs, table.Flush())
+	return errors.Join(errs...)
 }
 
-// parse reads the JSON that a node has printed.
-func parse(node consulexec.NodeResult, into any) error {
+// parseFacts decodes the JSON that a node has printed.
+func parseFacts(node consulexec.NodeResult) (facts, error) {
 	if node.Truncated {
-		return errors.New("its output is not whole")
+		return facts{}, errors.New("its output is truncated")
 	}
-	return json.Unmarshal(node.Output, into)
+
+	var f facts
+	err := json.Unmarshal(node.Output, &f)
+	return f, err
 }

@@ -2,41 +2,64 @@ package main
 
 import (
 	"context"
-	"fmt"
 	"io"
-	"os"
 	"strings"
+	"testing"
 
+	"github.com/consulexec/consulexec/examples/internal/exampletest"
 	"github.com/consulexec/consulexec/exectest"
 )
 
-func Example() {
-	os.Unsetenv("CONSUL_HTTP_ADDR")
-	fmt.Println(run(false))
+func TestMain(m *testing.M) {
+	exampletest.Main(m, main)
+}
 
-	prints := func(output, errors string, code int) exectest.NodeOption {
-		return exectest.Run(func(_ context.Context, j *exectest.Job) int {
-			io.WriteString(j.Stderr, errors)
-			io.WriteString(j.Output, output)
-			return code
-		})
-	}
-	srv := exectest.NewServer(
-		exectest.Node("db-1", prints(`{"kernel": "4.19.0", "free": "900M"}`, "df: /mnt: Permission denied\n", 0)),
-		exectest.Node("db-2", prints("", "sh: printf: not found\n", 127)),
-		exectest.Node("db-3", prints("hello", "", 0)),
-		exectest.Node("db-4", prints(`{"kernel": "`+strings.Repeat("6", 2<<20), "", 0)),
-		exectest.Node("web-1", prints(`{"kernel": "6.1.0", "free": "12G"}`, "", 0)),
+func TestMistakesRunNothing(t *testing.T) {
+	exampletest.CheckMistakesRunNothing(t)
+}
+
+func TestInterruptCleansUp(t *testing.T) {
+	exampletest.CheckInterruptCleansUp(t, exampletest.Config{})
+}
+
+func TestTableHasTheNodesWithValidFactsAndTheErrorHasTheOthers(t *testing.T) {
+	tooLong := `{"kernel": "` + strings.Repeat("6", 2<<20) // the Result keeps 1 MiB
+	cluster := exampletest.NewCluster(t,
+		node("db-1", answer{
+			stdout: `{"kernel": "4.19.0", "free": "900M"}`,
+			stderr: "df: /mnt: Permission denied\n",
+		}),
+		node("db-2", answer{stderr: "sh: printf: not found\n", status: 127}),
+		node("db-3", answer{stdout: "hello"}),
+		node("db-4", answer{stdout: tooLong}),
+		node("web-1", answer{stdout: `{"kernel": "6.1.0", "free": "12G"}`}),
 	)
-	defer srv.Close()
-	os.Setenv("CONSUL_HTTP_ADDR", srv.URL)
-	fmt.Println(run(false))
-	// Output:
-	// set CONSUL_HTTP_ADDR, for example to http://127.0.0.1:8500, or use -demo
-	// NODE   KERNEL  FREE
-	// db-1   4.19.0  900M
-	// web-1  6.1.0   12G
-	// consulexec: 1 of 5 nodes failed: db-2: exit status 127
-	// db-3: invalid character 'h' looking for beginning of value
-	// db-4: its output is not whole
+
+	result := exampletest.Run(t, exampletest.Config{Cluster: cluster})
+
+	result.CheckExact(t, 1, `db-1: df: /mnt: Permission denied
+db-2: sh: printf: not found
+NODE   KERNEL  FREE
+db-1   4.19.0  900M
+web-1  6.1.0   12G
+consulexec: 1 of 5 nodes failed: db-2: exit status 127
+db-3: invalid character 'h' looking for beginning of value
+db-4: its output is truncated
+`)
+}
+
+// An answer is what a node prints, and the status with which it exits.
+type answer struct {
+	stdout string
+	stderr string
+	status int
+}
+
+// node returns a node that gives this answer to every command.
+func node(name string, a answer) exectest.Option {
+	return exectest.Node(name, exectest.Run(func(_ context.Context, job *exectest.Job) int {
+		io.WriteString(job.Stderr, a.stderr)
+		io.WriteString(job.Output, a.stdout)
+		return a.status
+	}))
 }

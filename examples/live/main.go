@@ -1,80 +1,214 @@
-// Live is a web page that runs `uptime` on every node of a Consul cluster, and
-// shows what happens as it happens. Try it on two embedded nodes, on this machine:
+// Live serves a web page that runs `vmstat` on every node of a Consul cluster. The page
+// has a row for each node, with its state and its output as it arrives.
+//
+// The page is the file index.html, which the program reads from the current directory.
+// Copy embed.go as well to build the page into the program.
+//
+// The program prints a link with a random token, without which nobody can start a run. It
+// speaks plain HTTP, so put a proxy with TLS in front of it before you let other machines
+// connect.
+//
+// It talks to the agent at CONSUL_HTTP_ADDR. In a clone of consulexec, you can try it
+// without Consul:
 //
 //	go run ./examples/live -demo
-//
-// Without -demo it runs on the cluster of the agent that CONSUL_HTTP_ADDR names. It
-// does not check permissions: put it behind something that does.
 package main
 
 import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"crypto/subtle"
 	"encoding/json"
-	"errors"
 	"flag"
 	"fmt"
+	"html/template"
+	"io/fs"
 	"log"
+	"net"
 	"net/http"
 	"os"
+	"os/signal"
+	"syscall"
 	"time"
 
 	"github.com/consulexec/consulexec"
-	"github.com/consulexec/consulexec/exectest"
 )
 
-// page sends a POST, which an EventSource can't. What nodes print stays text.
-const page = `<!doctype html><title>live</title>
-<button onclick="this.disabled = true; run()">run uptime</button><pre></pre><script>
-function run() {
-	const post = new XMLHttpRequest()
-	post.onprogress = () => document.querySelector('pre').textContent = post.responseText.replace(/data: (.*)\n\n/g,
-		(_, data) => Object.values({node: '', ...JSON.parse(data), time: ''}).join(' ').trim() + '\n')
-	post.open('POST', '')
-	post.send()
-}</script>`
+// command prints a line of statistics every second, ten times. No part of it comes from
+// a request.
+const command = "vmstat 1 10"
+
+const (
+	// commandTimeout makes sure that the command ends, even if nobody is watching it.
+	commandTimeout = time.Minute
+
+	// runTimeout leaves the nodes time to report that the command has timed out.
+	runTimeout = 2 * commandTimeout
+
+	// sendTimeout limits how long a browser that has stopped reading can hold up a run.
+	sendTimeout = 5 * time.Second
+
+	// shutdownTimeout is ample for cancelled runs, which clean up within 5 s.
+	shutdownTimeout = 15 * time.Second
+)
+
+// pagePolicy is the Content-Security-Policy of the page. It can load nothing, talk only
+// to this program, and not be shown inside another page.
+const pagePolicy = "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; " +
+	"connect-src 'self'; frame-ancestors 'none'"
+
+// pageFiles is where index.html is read from.
+var pageFiles fs.FS = os.DirFS(".")
 
 func main() {
-	demo := flag.Bool("demo", false, "run on an embedded cluster, on this machine")
+	address := flag.String("listen", "localhost:8080", "the `address` to listen on")
 	flag.Parse()
-	log.Fatal(run(*demo))
+	if flag.NArg() > 0 || os.Getenv("CONSUL_HTTP_ADDR") == "" {
+		fmt.Fprintln(os.Stderr, "usage: CONSUL_HTTP_ADDR=127.0.0.1:8500 live [flags]")
+		flag.PrintDefaults()
+		os.Exit(2)
+	}
+
+	if err := run(*address); err != nil {
+		log.Fatal(err)
+	}
 }
 
-func run(demo bool) error {
-	if demo {
-		up := exectest.Run(exectest.Answer("up 3 days\n", 0))
-		srv := exectest.NewServer(exectest.Node("web-1", up), exectest.Node("web-2", up, exectest.AckAfter(time.Second)))
-		defer srv.Close()
-		os.Setenv("CONSUL_HTTP_ADDR", srv.URL)
-		os.Setenv("CONSUL_HTTP_SSL", "false")
-		fmt.Println("two embedded nodes, on this machine:")
-	} else if os.Getenv("CONSUL_HTTP_ADDR") == "" {
-		return errors.New("set CONSUL_HTTP_ADDR, for example to http://127.0.0.1:8500, or use -demo")
+func run(address string) error {
+	page, err := renderPage(pageFiles)
+	if err != nil {
+		return err
 	}
-	fmt.Println("http://localhost:8080")
-	return http.ListenAndServe("localhost:8080", http.HandlerFunc(live))
+
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+
+	listener, err := net.Listen("tcp", address)
+	if err != nil {
+		return err
+	}
+
+	// Browsers do not send what follows the "#", so the token stays out of access logs.
+	token := rand.Text()
+	fmt.Printf("open http://%s/#%s\n", listener.Addr(), token)
+
+	return serve(ctx, listener, newHandler(page, token))
 }
 
-func live(w http.ResponseWriter, r *http.Request) {
-	if r.Method != http.MethodPost {
-		fmt.Fprint(w, page)
+// renderPage returns the template index.html, with the command filled in.
+func renderPage(files fs.FS) ([]byte, error) {
+	source, err := fs.ReadFile(files, "index.html")
+	if err != nil {
+		return nil, fmt.Errorf("%w: copy it from consulexec's examples/live to the current directory", err)
+	}
+	parsed, err := template.New("index.html").Parse(string(source))
+	if err != nil {
+		return nil, err
+	}
+
+	var page bytes.Buffer
+	err = parsed.Execute(&page, command)
+	return page.Bytes(), err
+}
+
+// serve answers requests until ctx is cancelled. That also cancels the runs in progress,
+// and serve waits until they have cleaned up in Consul.
+func serve(ctx context.Context, listener net.Listener, handler http.Handler) error {
+	server := &http.Server{
+		Handler:           handler,
+		BaseContext:       func(net.Listener) context.Context { return ctx },
+		ReadHeaderTimeout: 10 * time.Second,
+	}
+	failed := make(chan error, 1)
+	go func() { failed <- server.Serve(listener) }()
+
+	select {
+	case err := <-failed:
+		return err
+	case <-ctx.Done():
+	}
+
+	shutdownCtx, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
+	defer cancel()
+	return server.Shutdown(shutdownCtx)
+}
+
+// newHandler serves the page to everybody, and POST /run to those who have the token.
+func newHandler(page []byte, token string) http.Handler {
+	mux := http.NewServeMux()
+
+	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "text/html; charset=utf-8")
+		w.Header().Set("Content-Security-Policy", pagePolicy)
+		w.Write(page)
+	})
+
+	// Listening on localhost is no protection: every user of this machine, and every web
+	// page that they visit, can send requests there.
+	mux.HandleFunc("POST /run", func(w http.ResponseWriter, r *http.Request) {
+		authorization := r.Header.Get("Authorization")
+		if subtle.ConstantTimeCompare([]byte(authorization), []byte("Bearer "+token)) != 1 {
+			w.Header().Set("WWW-Authenticate", "Bearer")
+			http.Error(w, "Open the link that the program printed when it started.", http.StatusUnauthorized)
+			return
+		}
+		streamRun(w, r)
+	})
+
+	return http.NewCrossOriginProtection().Handler(mux)
+}
+
+// A resultMessage ends the stream of a run. If it does not arrive, the page knows that
+// the connection has broken.
+type resultMessage struct {
+	Type   string             `json:"type"` // always "result"
+	Result *consulexec.Result `json:"result"`
+}
+
+// streamRun runs the command, and sends each [consulexec.Event] to the browser as it
+// happens. The last message is a resultMessage.
+func streamRun(w http.ResponseWriter, r *http.Request) {
+	ctx, cancel := context.WithTimeout(r.Context(), runTimeout)
+	defer cancel()
+
+	e, err := consulexec.New(command,
+		consulexec.WithLiveOutput(),
+		consulexec.WithCommandTimeout(commandTimeout),
+		consulexec.WithoutOutput(), // the events have it, so the result need not keep it
+	)
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusInternalServerError)
 		return
 	}
-	e, err := consulexec.New("uptime", consulexec.WithLiveOutput())
-	if err = errors.Join(err, http.NewCrossOriginProtection().Check(r)); err != nil {
-		http.Error(w, err.Error(), http.StatusForbidden)
-		return
-	}
+
 	w.Header().Set("Content-Type", "text/event-stream")
-	send := func(event any) error {
-		data, err := json.Marshal(event)
-		fmt.Fprintf(w, "data: %s\n\n", data)
-		return errors.Join(err, http.NewResponseController(w).Flush())
-	}
-	for event := range e.Events(r.Context()) {
-		if send(event) != nil {
-			break // the page is closed, and leaving the loop ends the run
+	for event := range e.Events(ctx) {
+		if err := send(w, event); err != nil {
+			break // the browser has gone, and leaving the loop ends the run
 		}
 	}
-	if _, err := e.Wait(); err != nil && send(consulexec.Event{Err: err}) != nil {
-		log.Print(err) // the page did not get it
+
+	result, _ := e.Wait() // the result includes the error
+	if err := send(w, resultMessage{Type: "result", Result: result}); err != nil {
+		log.Printf("send the result of run %s: %v", e.ID(), err)
 	}
+}
+
+// send sends a message to the browser at once, as a server-sent event with one line of
+// JSON.
+func send(w http.ResponseWriter, message any) error {
+	data, err := json.Marshal(message)
+	if err != nil {
+		return err
+	}
+
+	response := http.NewResponseController(w)
+	if err := response.SetWriteDeadline(time.Now().Add(sendTimeout)); err != nil {
+		return err
+	}
+	if _, err := fmt.Fprintf(w, "data: %s\n\n", data); err != nil {
+		return err
+	}
+	return response.Flush()
 }

@@ -1,12 +1,11 @@
-// Rolling restarts a service on one node, then on a tenth of all nodes, and then on up to
-// half of them at a time. It asks you before each batch, and stops if more than 5 % of
-// the restarts have failed.
+// Rolling restarts a service on one node, the canary, then on a tenth of its nodes, and
+// then on up to half of them at a time. It asks you before each batch, and stops if more
+// than 5% of the restarts have failed.
 //
-// Try it on three embedded nodes on this machine, which restart nothing:
+// It talks to the agent at CONSUL_HTTP_ADDR. In a clone of consulexec, you can try it
+// without Consul, on nodes that restart nothing:
 //
 //	go run ./examples/rolling -demo web
-//
-// Without -demo it runs on the cluster of the agent that CONSUL_HTTP_ADDR names.
 package main
 
 import (
@@ -17,9 +16,12 @@ import (
 	"log"
 	"math"
 	"os"
+	"os/signal"
+	"strings"
+	"syscall"
+	"time"
 
 	"github.com/consulexec/consulexec"
-	"github.com/consulexec/consulexec/exectest"
 )
 
 // command restarts the service $1, and fails unless it answers at $2 within about ten
@@ -28,41 +30,49 @@ import (
 const command = `sudo -n /usr/bin/systemctl restart "$1" &&
 	curl -fsS -o /dev/null -m 5 --retry 10 --retry-delay 1 --retry-connrefused "$2"`
 
+// commandTimeout limits the command on each node. By default, systemd gives a service
+// 90 s to stop and 90 s to start. The run as a whole has no deadline, because it waits
+// for a person.
+const commandTimeout = 5 * time.Minute
+
 // maxFailedPercent tolerates a few broken machines in a large fleet, but no failed canary.
 const maxFailedPercent = 5
 
 func main() {
-	demo := flag.Bool("demo", false, "run on an embedded cluster, on this machine")
-	healthURL := flag.String("health", "http://localhost/", "the URL at which a healthy service answers")
+	healthURL := flag.String("health", "http://localhost/", "the `URL` at which a healthy service answers")
 	flag.Parse()
-	if flag.NArg() != 1 {
-		log.Fatal("name the service to restart")
+	if flag.NArg() != 1 || os.Getenv("CONSUL_HTTP_ADDR") == "" {
+		fmt.Fprintln(os.Stderr, "usage: CONSUL_HTTP_ADDR=127.0.0.1:8500 rolling [flags] SERVICE")
+		flag.PrintDefaults()
+		os.Exit(2)
 	}
 
-	if err := run(*demo, flag.Arg(0), *healthURL); err != nil {
+	if err := run(flag.Arg(0), *healthURL); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func run(demo bool, service, healthURL string) error {
-	if demo {
-		cluster := startDemoCluster()
-		defer cluster.Close()
-	}
-	if os.Getenv("CONSUL_HTTP_ADDR") == "" {
-		return errors.New("set CONSUL_HTTP_ADDR, for example to http://127.0.0.1:8500, or use -demo")
+func run(service, healthURL string) error {
+	// Otherwise the mistake would only show after the canary has been restarted.
+	if !strings.HasPrefix(healthURL, "http://") && !strings.HasPrefix(healthURL, "https://") {
+		return fmt.Errorf("-health=%s: want a URL that begins with http:// or https://", healthURL)
 	}
 
-	gate := func(_ context.Context, next []string, soFar *consulexec.Result) error {
+	// After Ctrl-C no further node begins a restart. Those that have begun one finish it.
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+
+	gate := func(ctx context.Context, next []string, soFar *consulexec.Result) error {
 		if err := checkFailureRate(soFar); err != nil {
 			return err
 		}
-		return confirm(service, next, soFar)
+		return confirm(ctx, service, next, soFar)
 	}
 
-	_, err := consulexec.Run(context.Background(), command,
+	result, err := consulexec.Run(ctx, command,
 		consulexec.WithArgs(service, healthURL),
 		consulexec.WithService(service),
+		consulexec.WithCommandTimeout(commandTimeout),
 		consulexec.WithBatches("1", "10%", "50%"),
 		consulexec.WithGate(gate),
 
@@ -72,7 +82,12 @@ func run(demo bool, service, healthURL string) error {
 		// The output says why a restart has failed.
 		consulexec.OnLine(func(node, line string) { fmt.Println(node, line) }),
 	)
-	return err
+	if err != nil {
+		return err
+	}
+
+	fmt.Printf("restarted %s on %d nodes\n", service, len(result.Nodes))
+	return nil
 }
 
 // checkFailureRate returns an error if too many of the restarts so far have failed.
@@ -97,33 +112,27 @@ func checkFailureRate(soFar *consulexec.Result) error {
 
 // confirm shows what has gone wrong so far, including nodes that are down. It returns an
 // error unless the user approves the next batch.
-func confirm(service string, next []string, soFar *consulexec.Result) error {
+func confirm(ctx context.Context, service string, next []string, soFar *consulexec.Result) error {
 	if err := soFar.Err(); err != nil {
 		fmt.Println("so far:", err)
 	}
 	fmt.Printf("restart %s on %q? [y/N] ", service, next)
 
-	var answer string
-	_, err := fmt.Scanln(&answer)
-	if err != nil || answer != "y" {
-		return errors.New("you did not say y")
+	// A read from the terminal cannot be cancelled, so it gets a goroutine of its own.
+	approved := make(chan bool, 1)
+	go func() {
+		var answer string
+		_, err := fmt.Scanln(&answer)
+		approved <- err == nil && answer == "y"
+	}()
+
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case yes := <-approved:
+		if !yes {
+			return errors.New("you did not say y")
+		}
+		return nil
 	}
-	return nil
-}
-
-// startDemoCluster starts three embedded nodes that only pretend to run commands, and
-// points the default client at them.
-func startDemoCluster() *exectest.Server {
-	web := exectest.WithService("web")
-	succeeds := exectest.Run(exectest.Answer("", 0))
-	cluster := exectest.NewServer(
-		exectest.Node("web-1", web, succeeds),
-		exectest.Node("web-2", web, succeeds),
-		exectest.Node("web-3", web, succeeds),
-	)
-
-	os.Setenv("CONSUL_HTTP_ADDR", cluster.URL)
-	os.Setenv("CONSUL_HTTP_SSL", "false")
-	fmt.Println("three embedded nodes, on this machine:")
-	return cluster
 }

@@ -3,97 +3,170 @@ package main
 import (
 	"fmt"
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/consulexec/consulexec/examples/internal/exampletest"
 	"github.com/consulexec/consulexec/exectest"
 )
 
-func TestRunNeedsAnAddressOrTheDemo(t *testing.T) {
-	t.Setenv("CONSUL_HTTP_ADDR", "")
-
-	err := run(false, "web", "")
-	if err == nil || !strings.Contains(err.Error(), "set CONSUL_HTTP_ADDR") {
-		t.Errorf("got the error %v, want the advice to set CONSUL_HTTP_ADDR", err)
-	}
+func TestMain(m *testing.M) {
+	exampletest.Main(m, main)
 }
 
-func TestGateDecidesHowFarTheRestartGets(t *testing.T) {
-	alwaysYes := strings.Repeat("y\n", 10)
+func TestMistakesRunNothing(t *testing.T) {
+	exampletest.CheckMistakesRunNothing(t, "web")
+}
+
+// alwaysYes approves more batches than any test has.
+var alwaysYes = strings.Repeat("y\n", 10)
+
+func TestInterruptCleansUp(t *testing.T) {
+	exampletest.CheckInterruptCleansUp(t, exampletest.Config{
+		Args:  []string{"web"},
+		Stdin: strings.NewReader(alwaysYes),
+	})
+}
+
+func TestInterruptEndsThePrompt(t *testing.T) {
+	// The input stays open and silent, like a terminal at which nobody types.
+	stdin, keyboard, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer stdin.Close()
+	defer keyboard.Close()
+
+	process := exampletest.StartDemo(t, exampletest.Config{Args: []string{"web"}, Stdin: stdin})
+	process.WaitFor("[y/N] ")
+
+	process.Interrupt().Check(t, 1, "12 of 12 nodes skipped")
+}
+
+func TestDemoRestartsInGrowingBatches(t *testing.T) {
+	t.Parallel()
+
+	config := exampletest.Config{Args: []string{"web"}, Stdin: strings.NewReader(alwaysYes)}
+	result := exampletest.StartDemo(t, config).Wait()
+
+	result.Check(t, 0,
+		`["web-01"]?`,
+		`["web-02" "web-03"]?`,
+		`["web-04" "web-05" "web-06" "web-07" "web-08" "web-09"]?`,
+		`["web-10" "web-11" "web-12"]?`,
+		"restarted web on 12 nodes",
+	)
+}
+
+func TestRestartGetsAsFarAsTheGateAllows(t *testing.T) {
+	t.Parallel()
+
+	web := []string{"web"}
 	fails := exectest.Run(exectest.Answer("", 1))
 
 	tests := []struct {
 		name     string
-		service  string
+		args     []string
 		answers  string
 		numNodes int
 		special  map[string]exectest.NodeOption // the other nodes succeed
 
 		wantRestarts int
-		wantErr      string
+		wantStatus   int
+		wantOutput   string
 	}{
-		{name: "yes", service: "web", answers: alwaysYes, numNodes: 3, wantRestarts: 3, wantErr: "<nil>"},
+		{
+			name:         "yes to every batch",
+			args:         web,
+			answers:      alwaysYes,
+			numNodes:     3,
+			wantRestarts: 3,
+			wantOutput:   "restarted web on 3 nodes",
+		},
 		{
 			name:         "no after the canary",
-			service:      "web",
+			args:         web,
 			answers:      "y\nn\n",
 			numNodes:     3,
 			wantRestarts: 1,
-			wantErr:      "consulexec: WithGate: you did not say y; 2 of 3 nodes skipped",
+			wantStatus:   1,
+			wantOutput:   "consulexec: WithGate: you did not say y; 2 of 3 nodes skipped",
 		},
 		{
-			name:     "no input",
-			service:  "web",
-			numNodes: 3,
-			wantErr:  "consulexec: WithGate: you did not say y; 3 of 3 nodes skipped",
+			name:       "no input",
+			args:       web,
+			numNodes:   3,
+			wantStatus: 1,
+			wantOutput: "consulexec: WithGate: you did not say y; 3 of 3 nodes skipped",
 		},
 		{
 			name:         "one of two restarts fails",
-			service:      "web",
+			args:         web,
 			answers:      alwaysYes,
 			numNodes:     3,
 			special:      map[string]exectest.NodeOption{"n02": fails},
 			wantRestarts: 2,
-			wantErr:      "WithGate: more than 5% failed; 1 of 3 nodes failed: n02: exit status 1",
+			wantStatus:   1,
+			wantOutput:   "WithGate: more than 5% failed; 1 of 3 nodes failed: n02: exit status 1",
 		},
 		{
 			// The batches have 1, 4, 20 and 15 nodes.
 			name:         "one of 25 restarts fails",
-			service:      "web",
+			args:         web,
 			answers:      alwaysYes,
 			numNodes:     40,
 			special:      map[string]exectest.NodeOption{"n10": fails},
 			wantRestarts: 40,
-			wantErr:      "consulexec: 1 of 40 nodes failed: n10: exit status 1",
+			wantStatus:   1,
+			wantOutput:   "consulexec: 1 of 40 nodes failed: n10: exit status 1",
 		},
 		{
 			name:         "a node that is down is no failure",
-			service:      "web",
+			args:         web,
 			answers:      alwaysYes,
 			numNodes:     3,
 			special:      map[string]exectest.NodeOption{"n01": exectest.Down()},
 			wantRestarts: 2,
-			wantErr:      "consulexec: 1 of 3 nodes is down",
+			wantStatus:   1,
+			wantOutput:   "consulexec: 1 of 3 nodes is down",
 		},
 		{
-			name:     "unknown service",
-			service:  "gone",
-			answers:  alwaysYes,
-			numNodes: 3,
-			wantErr:  "no matching node",
+			name:       "unknown service",
+			args:       []string{"gone"},
+			answers:    alwaysYes,
+			numNodes:   3,
+			wantStatus: 1,
+			wantOutput: "no matching node",
+		},
+		{
+			name:       "empty service",
+			args:       []string{""},
+			answers:    alwaysYes,
+			numNodes:   3,
+			wantStatus: 1,
+			wantOutput: `WithService(""): is empty`,
+		},
+		{
+			name:       "-health without a URL swallows -demo",
+			args:       []string{"-health", "-demo", "web"},
+			answers:    alwaysYes,
+			numNodes:   3,
+			wantStatus: 1,
+			wantOutput: "-health=-demo: want a URL",
 		},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
 			cluster, names := startCluster(t, test.numNodes, test.special)
-			setStdin(t, test.answers)
 
-			err := run(false, test.service, "")
-			if !strings.Contains(fmt.Sprint(err), test.wantErr) {
-				t.Errorf("got the error %v, want %s", err, test.wantErr)
-			}
+			result := exampletest.Run(t, exampletest.Config{
+				Cluster: cluster,
+				Args:    test.args,
+				Stdin:   strings.NewReader(test.answers),
+			})
 
+			result.Check(t, test.wantStatus, test.wantOutput)
 			restarts := 0
 			for _, name := range names {
 				restarts += cluster.Executions(name)
@@ -105,13 +178,11 @@ func TestGateDecidesHowFarTheRestartGets(t *testing.T) {
 	}
 }
 
-// startCluster starts the nodes n01, n02 and so on, with the service "web", and points the
-// default client at them. A node succeeds, unless special has an option for it.
+// startCluster starts the nodes n01, n02 and so on, with the service "web". A node succeeds,
+// unless special has an option for it.
 func startCluster(
 	t *testing.T, numNodes int, special map[string]exectest.NodeOption,
 ) (cluster *exectest.Server, names []string) {
-	t.Helper()
-
 	var nodes []exectest.Option
 	for i := range numNodes {
 		name := fmt.Sprintf("n%02d", i+1)
@@ -119,33 +190,9 @@ func startCluster(
 		if !isSpecial {
 			behaviour = exectest.Run(exectest.Answer("", 0))
 		}
+
 		names = append(names, name)
 		nodes = append(nodes, exectest.Node(name, exectest.WithService("web"), behaviour))
 	}
-
-	cluster = exectest.NewServer(nodes...)
-	t.Cleanup(cluster.Close)
-	t.Setenv("CONSUL_HTTP_ADDR", cluster.URL)
-	return cluster, names
-}
-
-// setStdin replaces standard input with text until the test ends.
-func setStdin(t *testing.T, text string) {
-	t.Helper()
-
-	path := filepath.Join(t.TempDir(), "stdin")
-	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	file, err := os.Open(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	original := os.Stdin
-	os.Stdin = file
-	t.Cleanup(func() {
-		os.Stdin = original
-		file.Close()
-	})
+	return exampletest.NewCluster(t, nodes...), names
 }

@@ -1,57 +1,65 @@
-// Tested lists the nodes of a Consul cluster that wait for a reboot. Debian and Ubuntu
-// note that in a file. This example is here for its test: copy main_test.go to test a
-// program of your own without Consul. Try it on two embedded nodes, on this machine:
+// Tested lists the nodes of a Consul cluster that need a reboot, which Debian and Ubuntu
+// record in a file. The example is here for its test: main_test.go shows how to test a
+// program of your own without Consul.
+//
+// It talks to the agent at CONSUL_HTTP_ADDR. In a clone of consulexec, you can try it
+// without Consul:
 //
 //	go run ./examples/tested -demo
-//
-// Without -demo it runs on the cluster of the agent that CONSUL_HTTP_ADDR names.
 package main
 
 import (
 	"context"
-	"errors"
 	"flag"
 	"fmt"
 	"log"
 	"os"
+	"os/signal"
+	"syscall"
+	"time"
 
 	"github.com/consulexec/consulexec"
-	"github.com/consulexec/consulexec/exectest"
 )
 
+// command prints "yes" if the node needs a reboot, and succeeds either way.
+const command = "if test -e /run/reboot-required; then echo yes; fi"
+
 func main() {
-	demo := flag.Bool("demo", false, "run on an embedded cluster, on this machine")
 	flag.Parse()
-	if err := run(*demo); err != nil {
+	if flag.NArg() > 0 || os.Getenv("CONSUL_HTTP_ADDR") == "" {
+		fmt.Fprintln(os.Stderr, "usage: CONSUL_HTTP_ADDR=127.0.0.1:8500 tested")
+		flag.PrintDefaults()
+		os.Exit(2)
+	}
+
+	if err := run(); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func run(demo bool) error {
-	if demo {
-		yes, no := exectest.Run(exectest.Answer("yes\n", 0)), exectest.Run(exectest.Answer("", 0))
-		srv := exectest.NewServer(exectest.Node("web-1", yes), exectest.Node("web-2", no))
-		defer srv.Close()
-		os.Setenv("CONSUL_HTTP_ADDR", srv.URL)
-		os.Setenv("CONSUL_HTTP_SSL", "false")
-		fmt.Println("two embedded nodes, on this machine:")
-	} else if os.Getenv("CONSUL_HTTP_ADDR") == "" {
-		return errors.New("set CONSUL_HTTP_ADDR, for example to http://127.0.0.1:8500, or use -demo")
-	}
+func run() error {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
 
-	nodes, err := waiting(context.Background())
+	nodes, err := nodesToReboot(ctx)
 	fmt.Println("waiting for a reboot:", nodes)
 	return err
 }
 
-// waiting returns the names of the nodes that wait for a reboot. If the error is
-// not nil, it names the nodes that could not be asked. The test adds options.
-func waiting(ctx context.Context, options ...consulexec.Option) (nodes []string, err error) {
-	result, err := consulexec.Run(ctx, "if test -e /run/reboot-required; then echo yes; fi", options...)
+// nodesToReboot returns the names of the nodes that need a reboot. If other nodes have
+// failed or have not responded, it also returns an error that says so.
+//
+// The options let a test pass the client of a fake cluster.
+func nodesToReboot(ctx context.Context, options ...consulexec.Option) ([]string, error) {
+	result, err := consulexec.Run(ctx, command, options...)
+
+	var names []string
 	for _, node := range result.Nodes {
-		if len(node.Output) > 0 {
-			nodes = append(nodes, node.Node)
+		if string(node.Output) == "yes\n" {
+			names = append(names, node.Node)
 		}
 	}
-	return nodes, err
+	return names, err
 }

@@ -12,29 +12,35 @@ import (
 	"github.com/consulexec/consulexec/exectest"
 )
 
-// TestWaiting has a node that waits for a reboot, one that does not, and a silent
-// one. In a bubble of synctest the wait for the silent one takes no time.
-func TestWaiting(t *testing.T) {
+func TestListsNodesThatNeedARebootAndReportsThoseThatCannotTell(t *testing.T) {
+	// The clock is simulated in here, so waiting for the silent node takes no time.
 	synctest.Test(t, func(t *testing.T) {
-		srv := exectest.NewServer(
-			exectest.Node("web-1", exectest.Run(func(_ context.Context, job *exectest.Job) int {
-				if !strings.Contains(job.Command, "/run/reboot-required") {
-					t.Errorf("unexpected command: %s", job.Command)
-				}
-				fmt.Fprintln(job.Output, "yes")
-				return 0 // the exit status
-			})),
-			exectest.Node("web-2", exectest.Run(exectest.Answer("", 0))),
-			exectest.Node("web-3", exectest.ExecDisabled()),
-		)
-		defer srv.Close()
-
-		nodes, err := waiting(t.Context(), consulexec.WithClient(srv.Client()))
-		if want := []string{"web-1"}; !slices.Equal(nodes, want) {
-			t.Errorf("waiting for a reboot: %q, want %q", nodes, want)
+		// A handler stands in for the command. It can inspect the job.
+		needsReboot := func(_ context.Context, job *exectest.Job) int {
+			if !strings.Contains(job.Command, "/run/reboot-required") {
+				t.Errorf("got the command %q, want one that checks /run/reboot-required", job.Command)
+			}
+			fmt.Fprintln(job.Output, "yes")
+			return 0 // the exit status
 		}
-		if err == nil || !strings.Contains(err.Error(), "web-3: no response") {
-			t.Errorf("error %v, want one that names web-3", err)
+
+		cluster := exectest.NewServer(
+			exectest.Node("web-1", exectest.Run(needsReboot)),
+			exectest.Node("web-2", exectest.Run(exectest.Answer("", 0))),
+			exectest.Node("web-3", exectest.ExecDisabled()), // it never responds
+			exectest.Node("web-4", exectest.Run(exectest.Answer("sh: cannot fork\n", 2))),
+		)
+		defer cluster.Close()
+
+		got, err := nodesToReboot(t.Context(), consulexec.WithClient(cluster.Client()))
+
+		if want := []string{"web-1"}; !slices.Equal(got, want) {
+			t.Errorf("got the nodes %q, want %q", got, want)
+		}
+		for _, want := range []string{"web-3: no response", "web-4: exit status 2"} {
+			if err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("got the error %v, want one that says %q", err, want)
+			}
 		}
 	})
 }

@@ -1,49 +1,47 @@
-// Uptime runs `uptime` on every node of a Consul cluster, and prints what
-// happens as it happens. Try it on three embedded nodes, on this machine:
+// Uptime runs `uptime` on every node of a Consul cluster, and prints each line of output
+// with the name of its node. It fails if a node fails or does not respond.
+//
+// It talks to the agent at CONSUL_HTTP_ADDR. In a clone of consulexec, you can try it
+// without Consul:
 //
 //	go run ./examples/uptime -demo
-//
-// Without -demo it runs on the cluster of the agent that CONSUL_HTTP_ADDR names.
 package main
 
 import (
 	"context"
-	"errors"
 	"flag"
 	"fmt"
 	"log"
 	"os"
+	"os/signal"
+	"syscall"
+	"time"
 
 	"github.com/consulexec/consulexec"
-	"github.com/consulexec/consulexec/exectest"
 )
 
 func main() {
-	demo := flag.Bool("demo", false, "run on an embedded cluster, on this machine")
 	flag.Parse()
-	if err := run(*demo); err != nil {
+	if flag.NArg() > 0 || os.Getenv("CONSUL_HTTP_ADDR") == "" {
+		fmt.Fprintln(os.Stderr, "usage: CONSUL_HTTP_ADDR=127.0.0.1:8500 uptime")
+		flag.PrintDefaults()
+		os.Exit(2)
+	}
+
+	if err := run(); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func run(demo bool) error {
-	if demo {
-		srv := exectest.NewServer(exectest.Node("web-1"), exectest.Node("web-2"), exectest.Node("web-3"))
-		defer srv.Close()
-		os.Setenv("CONSUL_HTTP_ADDR", srv.URL)
-		os.Setenv("CONSUL_HTTP_SSL", "false")
-		fmt.Println("three embedded nodes, on this machine:")
-	} else if os.Getenv("CONSUL_HTTP_ADDR") == "" {
-		return errors.New("set CONSUL_HTTP_ADDR, for example to http://127.0.0.1:8500, or use -demo")
-	}
+func run() error {
+	// After Ctrl-C or the deadline, Run cleans up in Consul and returns an error.
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
 
-	_, err := consulexec.Run(context.Background(), "uptime",
-		consulexec.OnSubmit(func() { fmt.Println("submitted") }),
-		consulexec.OnAck(func(node string) { fmt.Printf("%s: ack\n", node) }),
-		consulexec.OnLine(func(node, line string) { fmt.Printf("%s: output: %s\n", node, line) }),
-		consulexec.OnExit(func(node string, code int) { fmt.Printf("%s: exit %d\n", node, code) }),
-		consulexec.OnLost(func(node string, err error) { fmt.Printf("%s: %v\n", node, err) }),
-		consulexec.OnDone(func() { fmt.Println("done") }),
+	_, err := consulexec.Run(ctx, "uptime",
+		consulexec.OnLine(func(node, line string) { fmt.Println(node, line) }),
 	)
 	return err
 }

@@ -1,0 +1,27 @@
+package main
+
+import (
+	"os"
+
+	"github.com/consulexec/consulexec/examples/internal/demo"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+// This file adds the flag -demo. Leave it out when you copy the example.
+
+func init() {
+	demo.Register(`two embedded nodes pretend to restart the service web; the token is "demo"`,
+		startDemoCluster)
+}
+
+func startDemoCluster() *exectest.Server {
+	// A token that everybody knows does no harm here, because the nodes run nothing.
+	os.Setenv("RESTART_TOKEN", "demo")
+
+	web := exectest.WithService("web")
+	succeeds := exectest.Run(exectest.Answer("restarted\n", 0))
+	return exectest.NewServer(
+		exectest.Node("web-1", web, succeeds),
+		exectest.Node("web-2", web, succeeds),
+	)
+}

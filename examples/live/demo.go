@@ -1,0 +1,73 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	"github.com/consulexec/consulexec/examples/internal/demo"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+// This file adds the flag -demo. Leave it out when you copy the example.
+
+func init() {
+	demo.Register("six embedded nodes pretend to run vmstat; two fail, one is lost and one is down",
+		startDemoCluster)
+}
+
+func startDemoCluster() *exectest.Server {
+	var cluster *exectest.Server
+
+	// The agent is back in time for another run.
+	crashes := func(ctx context.Context, job *exectest.Job) int {
+		printStatistics(ctx, job, 3)
+		job.Die()
+		time.AfterFunc(crashDuration, func() { cluster.Start(job.Node) })
+		return 0
+	}
+
+	cluster = exectest.NewServer(
+		exectest.Node("web-1", exectest.Run(succeeds)),
+		exectest.Node("web-2", exectest.Run(succeeds), exectest.AckAfter(2*time.Second)),
+		exectest.Node("web-3", exectest.Run(failsHalfway)),
+		exectest.Node("web-4", exectest.Run(exectest.Answer("sh: 1: vmstat: not found\n", 127))),
+		exectest.Node("web-5", exectest.Run(crashes)),
+		exectest.Node("web-6", exectest.Down()),
+	)
+	return cluster
+}
+
+// crashDuration is long enough for the run to report the node as lost.
+const crashDuration = 15 * time.Second
+
+func succeeds(ctx context.Context, job *exectest.Job) int {
+	printStatistics(ctx, job, 10)
+	return 0
+}
+
+func failsHalfway(ctx context.Context, job *exectest.Job) int {
+	printStatistics(ctx, job, 5)
+	fmt.Fprintln(job.Stderr, "vmstat: Unable to read system stat information")
+	return 1
+}
+
+// printStatistics prints a header and then a line every second, as vmstat does.
+func printStatistics(ctx context.Context, job *exectest.Job, numLines int) {
+	fmt.Fprintln(job.Output, " r  b    free   cache   bi   bo   in   cs us sy id")
+
+	for range numLines {
+		user := 5 + rand.N(40)
+		system := 1 + rand.N(10)
+		fmt.Fprintf(job.Output, "%2d  0 %7d %7d %4d %4d %4d %4d %2d %2d %2d\n",
+			rand.N(4), 810000+rand.N(9000), 2400000+rand.N(9000), rand.N(20), rand.N(300),
+			400+rand.N(900), 900+rand.N(2000), user, system, 100-user-system)
+
+		select {
+		case <-time.After(time.Second):
+		case <-ctx.Done():
+			return
+		}
+	}
+}

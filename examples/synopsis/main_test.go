@@ -1,0 +1,46 @@
+package main
+
+import (
+	"testing"
+
+	"github.com/consulexec/consulexec/examples/internal/exampletest"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+func TestMain(m *testing.M) {
+	exampletest.Main(m, main)
+}
+
+func TestMistakesRunNothing(t *testing.T) {
+	exampletest.CheckMistakesRunNothing(t)
+}
+
+func TestDemoCallsTheCallbacksInOrder(t *testing.T) {
+	result := exampletest.StartDemo(t, exampletest.Config{}).Wait()
+
+	result.Check(t, 0,
+		"on this machine", "submitted", "web-3: ack", "web-3: output: ", "web-3: exit 0", "done")
+}
+
+func TestRunWithAFailingNodeIsDoneButAnError(t *testing.T) {
+	cluster := exampletest.NewCluster(t, exectest.Node("db-1", exectest.Run(exectest.Answer("up\n", 3))))
+
+	result := exampletest.Run(t, exampletest.Config{Cluster: cluster})
+
+	result.CheckExact(t, 1, `submitted
+db-1: ack
+db-1: output: "up\n"
+db-1: exit 3
+done
+consulexec: 1 of 1 nodes failed: db-1: exit status 3
+`)
+}
+
+func TestInterruptCleansUpAndCallsOnError(t *testing.T) {
+	cluster := exampletest.NewHangingCluster(t)
+	process := exampletest.Start(t, exampletest.Config{Cluster: cluster.Server})
+
+	result := cluster.Interrupt(t, process)
+
+	result.Check(t, 1, "cut short: consulexec: ")
+}
