@@ -1,0 +1,126 @@
+package docs
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec/test/devcluster"
+	"github.com/consulexec/consulexec/test/testutil"
+)
+
+// agentStartTimeout is how long a development agent may take to start on a busy machine.
+const agentStartTimeout = time.Minute
+
+func TestQuickstartWorksOnDevelopmentAgent(t *testing.T) {
+	if testing.Short() {
+		t.Skip("needs a real Consul")
+	}
+	t.Parallel()
+
+	consul, err := devcluster.Binary(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := installConsulExec(); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Symlink(consul, filepath.Join(binDir, "consul")); err != nil && !errors.Is(err, os.ErrExist) {
+		t.Fatal(err)
+	}
+	address := startDevelopmentAgent(t, testutil.DocBlock(t, "README.md", "consul agent -dev"))
+
+	dryRun := testutil.DocBlock(t, "README.md", "-dry-run")
+	steps := []struct {
+		name       string
+		script     string
+		wantOutput string
+	}{
+		{
+			name:       "first command",
+			script:     testutil.DocBlock(t, "README.md", "consul services register"),
+			wantOutput: "load average",
+		},
+		{
+			name:       "dry run",
+			script:     dryRun,
+			wantOutput: "web-1",
+		},
+		{
+			name:       "rollout",
+			script:     strings.Replace(dryRun, "-dry-run", "", 1),
+			wantOutput: "web-1: deploying",
+		},
+	}
+	for _, step := range steps {
+		shell := exec.CommandContext(t.Context(), "sh", "-ec", step.script)
+		shell.Env = shellEnv(address)
+		output, err := shell.CombinedOutput()
+		if err != nil || !strings.Contains(string(output), step.wantOutput) {
+			t.Fatalf("%s: got the error %v and the output %q, want success and %q in the output",
+				step.name, err, output, step.wantOutput)
+		}
+	}
+}
+
+// startDevelopmentAgent runs the command line of an agent until the test ends. It returns
+// the agent's HTTP address once the agent is in the catalog.
+func startDevelopmentAgent(t *testing.T, commandLine string) string {
+	t.Helper()
+
+	// A loopback address of its own keeps the agent's default ports from clashing with
+	// those of other agents on this machine.
+	ip := fmt.Sprintf("127.%d.%d.2", 1+rand.IntN(250), rand.IntN(250))
+	address := ip + ":8500"
+	script := fmt.Sprintf("exec %s -bind=%s -client=%[2]s", strings.TrimSpace(commandLine), ip)
+
+	var log strings.Builder
+	agent := exec.Command("sh", "-c", script)
+	agent.Env = shellEnv(address)
+	agent.Stdout = &log
+	agent.Stderr = &log
+	agent.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	if err := agent.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		agent.Process.Kill()
+		agent.Wait()
+		if t.Failed() {
+			t.Logf("the agent's log:\n%s", log.String())
+		}
+	})
+
+	waitUntilAgentIsHealthy(t, address)
+	return address
+}
+
+func waitUntilAgentIsHealthy(t *testing.T, address string) {
+	t.Helper()
+
+	client, err := api.NewClient(&api.Config{Address: "http://" + address})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	deadline := time.Now().Add(agentStartTimeout)
+	for {
+		checks, _, err := client.Health().State(api.HealthPassing, nil)
+		if len(checks) > 0 {
+			return
+		}
+		if time.Now().After(deadline) {
+			t.Fatalf("the agent has no passing check after %v; the last error is %v", agentStartTimeout, err)
+		}
+		time.Sleep(50 * time.Millisecond)
+	}
+}
