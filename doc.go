@@ -10,8 +10,14 @@
 //		return err // consulexec: 1 of 40 nodes failed: web-3: exit status 1
 //	}
 //
+// A run can reach all nodes in parallel, or be a rolling deploy with canaries and gates.
+// With an ID it is idempotent, so that it can be retried. Without an option that selects
+// nodes, the command runs on all nodes of the datacenter.
+//
 // Start with [Run]. Use [New] and [Exec] to run in the background, to range over
-// events, or to list the selected nodes first.
+// events, or for a dry run. Package [github.com/consulexec/consulexec/exectest] has a
+// fake cluster for tests. The repository has guides in the directory docs, and complete
+// programs in examples.
 //
 // # How a run works
 //
@@ -24,8 +30,9 @@
 // # Cluster requirements
 //
 // Consul agents ignore remote commands by default. Set disable_remote_exec = false in
-// the configuration of each agent that may run them. If the cluster uses ACLs, the
-// tokens need these permissions:
+// the configuration of each client agent that may run them. Keep remote exec disabled on
+// Consul's servers, because their data includes all ACL tokens. If the cluster uses ACLs,
+// the tokens need these permissions:
 //
 //   - The run's token needs session:write on the node of the agent that it talks
 //     to, key:write on the prefix "_rexec/", event:write on "_rexec" and node:read
@@ -45,10 +52,10 @@
 //   - The command: [WithArgs], [WithEnv], [WithStdin], [WithScript], [WithShell],
 //     [WithCommandTimeout], [WithKillOnCancel], [WithReason].
 //   - Its output: [WithLiveOutput], [WithMaxOutput], [WithStderr], [WithoutOutput].
-//   - Rolling runs: [WithBatches], [WithGate], [WithConcurrency], [WithMaxFailures].
+//   - Rolling deploys: [WithBatches], [WithGate], [WithConcurrency], [WithMaxFailures].
 //     [Exec.Batches] shows the planned batches.
-//   - Fault tolerance: [WithRecovery], [WithID], [WithAckTimeout], [WithHeartbeat].
-//     [Stop] stops a run that has an ID.
+//   - Idempotent runs: [WithID]. [Stop] stops a run that has an ID.
+//   - Fault tolerance: [WithRecovery], [WithAckTimeout], [WithHeartbeat].
 //   - Consul and logging: [WithClient], [WithToken], [WithPrefix], [WithLogger].
 //
 // # Callbacks
