@@ -1,11 +1,13 @@
 // Package scenarios tests whole runs against the fake cluster of exectest.
 //
 // Nearly all tests run in a bubble of testing/synctest, where hours pass in no time
-// and time.Sleep is exact. Each file covers one subject. Four files hold the helpers:
+// and time.Sleep is exact. Each file covers one subject. Six files hold the helpers:
 //
 //   - scenario_test.go: a scenario is one run, what happens to it, and what its caller
 //     must get. Start here: most new tests are one more row in a table of scenarios.
-//   - cluster_test.go: withCluster, for tests that need several calls or their own checks.
+//   - sequence_test.go: a sequence is several calls on one cluster, usually with one ID.
+//   - cluster_test.go: withCluster, for tests that fit into neither kind of table.
+//   - fleet_test.go: a cluster of numbered nodes, for tests of rollouts.
 //   - faults_test.go: what can go wrong with requests, sessions and keys.
 //   - checks_test.go: checks that compare a result with what the nodes really did.
 //

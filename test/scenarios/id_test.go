@@ -14,55 +14,6 @@ import (
 	"github.com/consulexec/consulexec/test/testutil"
 )
 
-// An idScenario is a sequence of calls with the same ID on one cluster.
-type idScenario struct {
-	name  string
-	nodes []nodeSpec
-	calls []idCall
-}
-
-// An idCall is one call of an idScenario.
-type idCall struct {
-	before  func(*cluster) // may be nil
-	options options        // besides withID
-
-	wantStates    string
-	wantReplayed  bool
-	wantRetryable bool
-}
-
-// runIDScenarios runs each scenario as a parallel subtest, on a cluster of its own.
-func runIDScenarios(t *testing.T, scenarios []idScenario) {
-	t.Helper()
-	for _, s := range scenarios {
-		t.Run(s.name, func(t *testing.T) {
-			t.Parallel()
-			withCluster(t, s.nodes, func(t *testing.T, c *cluster) {
-				for i, call := range s.calls {
-					t.Logf("call %d", i+1)
-					c.runIDCall(call)
-				}
-			})
-		})
-	}
-}
-
-// runIDCall makes one call with withID, and checks its result.
-func (c *cluster) runIDCall(call idCall) *consulexec.Result {
-	if call.before != nil {
-		call.before(c)
-	}
-
-	opts := append(withRunToken(call.options...), withID)
-	result, _ := c.newRecorder().Loop(c.t.Context(), "x", nil, opts...)
-
-	c.checkTruthful(result)
-	checkStates(c.t, result, call.wantStates)
-	checkFlag(c.t, "Replayed", result.Replayed, call.wantReplayed)
-	checkFlag(c.t, "Retryable", result.Retryable, call.wantRetryable)
-	return result
-}
-
 // describeOutcome returns the parts of a result that are the same for all calls with
 // one ID.
 func describeOutcome(result *consulexec.Result) string {
@@ -83,14 +34,19 @@ func TestRepeatedCallReportsTheSameOutcome(t *testing.T) {
 		node("c", sleeps(time.Minute)),
 	}
 	withCluster(t, nodes, func(t *testing.T, c *cluster) {
-		call := idCall{
-			options:    options{consulexec.WithCommandTimeout(5 * time.Second)},
-			wantStates: "a: exit 0, b: exit 3, c: exit 124",
-		}
-		first := c.runIDCall(call)
+		call := func(wantReplayed bool) *consulexec.Result {
+			opts := withRunToken(withID, consulexec.WithCommandTimeout(5*time.Second))
+			result, _ := c.newRecorder().Loop(t.Context(), "x", nil, opts...)
 
-		call.wantReplayed = true
-		second := c.runIDCall(call)
+			c.checkTruthful(result)
+			checkStates(t, result, "a: exit 0, b: exit 3, c: exit 124")
+			checkFlag(t, "Replayed", result.Replayed, wantReplayed)
+			checkFlag(t, "Retryable", result.Retryable, false)
+			return result
+		}
+
+		first := call(false)
+		second := call(true)
 
 		if got, want := describeOutcome(second), describeOutcome(first); got != want {
 			t.Errorf("the second call has another outcome than the first\n got: %s\nwant: %s", got, want)
@@ -103,20 +59,20 @@ func TestRepeatedCallReportsTheSameOutcome(t *testing.T) {
 // silent, down or not selected get it from a later call.
 func TestRepeatedCallRunsOnlyOnNewNodes(t *testing.T) {
 	web := exectest.WithService("web")
-	startB := func(c *cluster) { c.Start("b") }
 
-	runIDScenarios(t, []idScenario{
+	runSequences(t, []sequence{
 		{
 			name:  "equivalent options are the same command",
 			nodes: []nodeSpec{node("a", succeeds)},
-			calls: []idCall{
+			calls: []sequenceCall{
 				{
 					options: options{
 						consulexec.WithArgs([]string{}...),
 						consulexec.WithEnv(map[string]string{}),
 						consulexec.WithNodes("a"),
 					},
-					wantStates: "a: exit 0",
+					wantStarted: "a",
+					wantStates:  "a: exit 0",
 				},
 				{
 					options: options{
@@ -124,6 +80,7 @@ func TestRepeatedCallRunsOnlyOnNewNodes(t *testing.T) {
 						consulexec.WithEnv(nil),
 						consulexec.WithNodes("a", "a"),
 					},
+					wantStarted:  "a",
 					wantStates:   "a: exit 0",
 					wantReplayed: true,
 				},
@@ -132,35 +89,49 @@ func TestRepeatedCallRunsOnlyOnNewNodes(t *testing.T) {
 		{
 			name:  "a node is silent at first",
 			nodes: []nodeSpec{node("a", succeeds), node("b", succeeds, exectest.MissEvents(3))},
-			calls: []idCall{
-				{wantStates: "a: exit 0, b: no response", wantRetryable: true},
-				{wantStates: "a: exit 0, b: exit 0"},
-				{wantStates: "a: exit 0, b: exit 0", wantReplayed: true},
+			calls: []sequenceCall{
+				{
+					wantStarted:   "a",
+					wantStates:    "a: exit 0, b: no response",
+					wantErr:       "b: no response",
+					wantRetryable: true,
+				},
+				{wantStarted: "a b", wantStates: "a: exit 0, b: exit 0"},
+				{wantStarted: "a b", wantStates: "a: exit 0, b: exit 0", wantReplayed: true},
 			},
 		},
 		{
 			name:  "a node is down at first",
 			nodes: []nodeSpec{node("a", succeeds), node("b", succeeds, down)},
-			calls: []idCall{
-				{wantStates: "a: exit 0, b: no response", wantRetryable: true},
-				{wantStates: "a: exit 0, b: no response", wantReplayed: true, wantRetryable: true},
+			calls: []sequenceCall{
 				{
-					before:     startB,
-					options:    options{consulexec.WithoutDown()},
-					wantStates: "a: exit 0, b: exit 0",
+					wantStarted:   "a",
+					wantStates:    "a: exit 0, b: no response",
+					wantErr:       "is down",
+					wantRetryable: true,
+				},
+				{
+					wantStarted:   "a",
+					wantStates:    "a: exit 0, b: no response",
+					wantErr:       "is down",
+					wantRetryable: true,
+					wantReplayed:  true,
+				},
+				{
+					before:      startingAgent("b"),
+					options:     options{consulexec.WithoutDown()},
+					wantStarted: "a b",
+					wantStates:  "a: exit 0, b: exit 0",
 				},
 			},
 		},
 		{
-			name:  "all selected nodes are down at first",
-			nodes: []nodeSpec{node("a", succeeds), node("b", succeeds, down)},
-			calls: []idCall{
-				{
-					options:       options{consulexec.WithNodes("b")},
-					wantStates:    "b: no response",
-					wantRetryable: true,
-				},
-				{before: startB, options: options{consulexec.WithNodes("b")}, wantStates: "b: exit 0"},
+			name:    "all selected nodes are down at first",
+			nodes:   []nodeSpec{node("a", succeeds), node("b", succeeds, down)},
+			options: options{consulexec.WithNodes("b")},
+			calls: []sequenceCall{
+				{wantStates: "b: no response", wantErr: "is down", wantRetryable: true},
+				{before: startingAgent("b"), wantStarted: "b", wantStates: "b: exit 0"},
 			},
 		},
 		{
@@ -171,117 +142,194 @@ func TestRepeatedCallRunsOnlyOnNewNodes(t *testing.T) {
 				node("c", succeeds, web),
 				node("d", succeeds),
 			},
-			calls: []idCall{
-				{options: options{consulexec.WithService("web")}, wantStates: "b: exit 0, c: exit 0"},
-				{options: options{consulexec.WithNodes("a", "b")}, wantStates: "a: exit 0, b: exit 0"},
+			calls: []sequenceCall{
+				{
+					options:     options{consulexec.WithService("web")},
+					wantStarted: "b c",
+					wantStates:  "b: exit 0, c: exit 0",
+				},
+				{
+					options:     options{consulexec.WithNodes("a", "b")},
+					wantStarted: "a b c",
+					wantStates:  "a: exit 0, b: exit 0",
+				},
 				{
 					options:      options{consulexec.WithNodes("b", "a")},
+					wantStarted:  "a b c",
 					wantStates:   "a: exit 0, b: exit 0",
 					wantReplayed: true,
 				},
 				{
 					options:      options{consulexec.WithService("web")},
+					wantStarted:  "a b c",
 					wantStates:   "a: exit 0, b: exit 0, c: exit 0",
 					wantReplayed: true,
 				},
-				{wantStates: "a: exit 0, b: exit 0, c: exit 0, d: exit 0"},
+				{wantStarted: "a b c d", wantStates: "a: exit 0, b: exit 0, c: exit 0, d: exit 0"},
 			},
 		},
 		{
 			name:  "a node dies after it has run the command",
-			nodes: []nodeSpec{node("a", exectest.Answer("well\n", 4)), node("b", succeeds)},
-			calls: []idCall{
-				{options: options{consulexec.WithNodes("a")}, wantStates: "a: exit 4"},
+			nodes: []nodeSpec{node("a", exectest.Answer("no\n", 4)), node("b", succeeds)},
+			calls: []sequenceCall{
 				{
-					before:     func(c *cluster) { c.Kill("a") },
-					options:    options{consulexec.WithoutDown()},
-					wantStates: "a: exit 4, b: exit 0",
+					options:     options{consulexec.WithNodes("a")},
+					wantStarted: "a",
+					wantStates:  "a: exit 4",
+					wantErr:     "a: exit status 4",
 				},
-				{options: options{consulexec.WithNodes("a")}, wantStates: "a: exit 4", wantReplayed: true},
+				{
+					before:      killingAgent("a"),
+					options:     options{consulexec.WithoutDown()},
+					wantStarted: "a b",
+					wantStates:  "a: exit 4, b: exit 0",
+					wantErr:     "a: exit status 4",
+				},
+				{
+					options:      options{consulexec.WithNodes("a")},
+					wantStarted:  "a b",
+					wantStates:   "a: exit 4",
+					wantErr:      "a: exit status 4",
+					wantReplayed: true,
+				},
 			},
 		},
 		{
 			name:  "the command reboots its machine",
 			nodes: []nodeSpec{node("a", succeeds), node("b", sleeps(time.Minute))},
-			calls: []idCall{
+			calls: []sequenceCall{
 				{
-					before:     func(c *cluster) { time.AfterFunc(10*time.Second, func() { c.Reboot("b") }) },
-					wantStates: "a: exit 0, b: lost",
+					before:      func(c *cluster) { time.AfterFunc(10*time.Second, func() { c.Reboot("b") }) },
+					wantStarted: "a b",
+					wantStates:  "a: exit 0, b: lost",
+					wantErr:     "b: lost",
 				},
-				{wantStates: "a: exit 0, b: lost", wantReplayed: true},
+				{
+					wantStarted:  "a b",
+					wantStates:   "a: exit 0, b: lost",
+					wantErr:      "b: lost",
+					wantReplayed: true,
+				},
 			},
 		},
-		{
-			name:  "no node matches",
-			nodes: []nodeSpec{node("a", succeeds)},
-			calls: []idCall{{options: options{consulexec.WithNodeRegexp("x")}, wantStates: ""}},
-		},
+	})
+}
+
+func TestCallThatSelectsNoNodeIsNeitherReplayedNorRetryable(t *testing.T) {
+	withCluster(t, []nodeSpec{node("a", succeeds)}, func(t *testing.T, c *cluster) {
+		opts := withRunToken(withID, consulexec.WithNodeRegexp("x"))
+		result, err := c.newRecorder().Loop(t.Context(), "x", nil, opts...)
+
+		checkErrorIs(t, err, consulexec.ErrNoTargets)
+		checkStates(t, result, "")
+		checkFlag(t, "Replayed", result.Replayed, false)
+		checkFlag(t, "Retryable", result.Retryable, false)
 	})
 }
 
 func TestRepeatedCallCountsEarlierFailures(t *testing.T) {
 	maxFailures := func(n int) options { return options{batchesOfOne, consulexec.WithMaxFailures(n)} }
 
-	runIDScenarios(t, []idScenario{
+	runSequences(t, []sequence{
 		{
 			name:  "only a higher limit continues the run",
 			nodes: []nodeSpec{node("a", fails), node("b", fails), node("c", succeeds)},
-			calls: []idCall{
-				{options: maxFailures(1), wantStates: "a: exit 1, b: skipped, c: skipped"},
+			calls: []sequenceCall{
+				{
+					options:     maxFailures(1),
+					wantStarted: "a",
+					wantStates:  "a: exit 1, b: skipped, c: skipped",
+					wantErr:     "stopped by WithMaxFailures(1)",
+				},
 				{
 					options:      maxFailures(1),
+					wantStarted:  "a",
 					wantStates:   "a: exit 1, b: skipped, c: skipped",
+					wantErr:      "stopped by WithMaxFailures(1)",
 					wantReplayed: true,
 				},
-				{options: maxFailures(2), wantStates: "a: exit 1, b: exit 1, c: skipped"},
-				{options: maxFailures(3), wantStates: "a: exit 1, b: exit 1, c: exit 0"},
+				{
+					options:     maxFailures(2),
+					wantStarted: "a b",
+					wantStates:  "a: exit 1, b: exit 1, c: skipped",
+					wantErr:     "stopped by WithMaxFailures(2)",
+				},
+				{
+					options:     maxFailures(3),
+					wantStarted: "a b c",
+					wantStates:  "a: exit 1, b: exit 1, c: exit 0",
+					wantErr:     "2 of 3 nodes failed",
+				},
 			},
 		},
 		{
 			name:  "a down node is retryable only if the limit would let it run",
 			nodes: []nodeSpec{node("a", fails), node("b", succeeds, down)},
-			calls: []idCall{
-				{options: options{batchesOfOne}, wantStates: "a: exit 1, b: no response"},
-				{options: maxFailures(1), wantStates: "a: exit 1, b: no response", wantReplayed: true},
+			calls: []sequenceCall{
+				{
+					options:     options{batchesOfOne},
+					wantStarted: "a",
+					wantStates:  "a: exit 1, b: no response",
+					wantErr:     "a: exit status 1",
+				},
+				{
+					options:      maxFailures(1),
+					wantStarted:  "a",
+					wantStates:   "a: exit 1, b: no response",
+					wantErr:      "a: exit status 1",
+					wantReplayed: true,
+				},
 				{
 					options:       maxFailures(2),
+					wantStarted:   "a",
 					wantStates:    "a: exit 1, b: no response",
-					wantReplayed:  true,
+					wantErr:       "a: exit status 1",
 					wantRetryable: true,
+					wantReplayed:  true,
 				},
-				{wantStates: "a: exit 1, b: no response", wantReplayed: true, wantRetryable: true},
+				{
+					wantStarted:   "a",
+					wantStates:    "a: exit 1, b: no response",
+					wantErr:       "a: exit status 1",
+					wantRetryable: true,
+					wantReplayed:  true,
+				},
 			},
 		},
 		{
-			name:  "the first batch fails after a later node has succeeded",
-			nodes: []nodeSpec{node("a", fails), node("b", succeeds), node("c", succeeds)},
-			calls: []idCall{
-				{options: options{consulexec.WithNodes("c")}, wantStates: "c: exit 0"},
-				{options: options{batchesOfOne}, wantStates: "a: exit 1, b: skipped, c: exit 0"},
+			name:    "the first batch fails after a later node has succeeded",
+			nodes:   []nodeSpec{node("a", fails), node("b", succeeds), node("c", succeeds)},
+			options: options{batchesOfOne},
+			calls: []sequenceCall{
 				{
-					options:      options{batchesOfOne},
+					options:     options{consulexec.WithNodes("c")},
+					wantStarted: "c",
+					wantStates:  "c: exit 0",
+				},
+				{wantStarted: "a c", wantStates: "a: exit 1, b: skipped, c: exit 0", wantErr: atFirstFailure},
+				{
+					wantStarted:  "a c",
 					wantStates:   "a: exit 1, b: skipped, c: exit 0",
+					wantErr:      atFirstFailure,
 					wantReplayed: true,
 				},
 			},
 		},
 		{
-			name: "the command kills the canary's agent",
-			nodes: []nodeSpec{
-				node("server", succeeds, execDisabled),
-				node("a", testutil.Dies(time.Second)),
-				node("b", testutil.Dies(time.Second)),
-				node("c", succeeds),
-			},
-			calls: []idCall{
+			name:    "the command kills the canary's agent",
+			nodes:   fleet(testutil.Dies(time.Second), testutil.Dies(time.Second), succeeds),
+			options: options{batchesOfOne},
+			calls: []sequenceCall{
 				{
-					options:       options{batchesOfOne, exceptServer},
-					wantStates:    "a: lost, b: skipped, c: skipped",
-					wantRetryable: true, // a may come back and report a success
+					wantStarted:   "n01",
+					wantStates:    "n01: lost, n02: skipped, n03: skipped",
+					wantErr:       atFirstFailure,
+					wantRetryable: true, // n01 may come back and report a success
 				},
 				{
-					options:       options{batchesOfOne, exceptServer},
-					wantStates:    "a: lost, b: skipped, c: skipped",
+					wantStarted:   "n01",
+					wantStates:    "n01: lost, n02: skipped, n03: skipped",
+					wantErr:       atFirstFailure,
 					wantRetryable: true,
 					wantReplayed:  true,
 				},

@@ -53,15 +53,6 @@ func (c *cluster) sweep(opts ...consulexec.Option) {
 	checkNoError(c.t, err)
 }
 
-// gateBefore returns a gate that calls do before the batch that begins with this node.
-func gateBefore(name string, do func()) consulexec.Option {
-	return gateThat(func(next []string) {
-		if next[0] == name {
-			do()
-		}
-	})
-}
-
 func TestStopMarkSurvivesTheEndOfACallThatReachedNoNode(t *testing.T) {
 	withCluster(t, withAgents(fleet(succeeds), down, 1), func(t *testing.T, c *cluster) {
 		// The call's last transaction comes between Stop's mark and its lock.

@@ -13,192 +13,20 @@ import (
 	"github.com/consulexec/consulexec/exectest"
 )
 
-// This file tests what stops a rollout. The tests count on the nodes where the command
-// has started, because a Result could be wrong in the same way as the run.
-
-// onFleet selects the nodes of a fleet, without its server.
-var onFleet = consulexec.WithNodeRegexp("^n")
-
-// callTimeout ends a call that waits for too long. The longest commands that calls have
-// to wait for take ten minutes.
-const callTimeout = 30 * time.Minute
-
-// fleet returns a server, and the nodes n01, n02 and so on with these commands.
-func fleet(commands ...exectest.Handler) []nodeSpec {
-	nodes := []nodeSpec{node("server", succeeds)}
-	for i, command := range commands {
-		nodes = append(nodes, node(fmt.Sprintf("n%02d", i+1), command))
-	}
-	return nodes
-}
-
-// uniformFleet returns a fleet of count nodes with the same command.
-func uniformFleet(count int, command exectest.Handler) []nodeSpec {
-	return fleet(slices.Repeat([]exectest.Handler{command}, count)...)
-}
-
-// withAgents gives the agents of some nodes of a fleet a behaviour. n01 has the number 1.
-func withAgents(nodes []nodeSpec, agent exectest.NodeOption, numbers ...int) []nodeSpec {
-	for _, number := range numbers {
-		nodes[number].agent = append(nodes[number].agent, agent)
-	}
-	return nodes
-}
-
-// failsAfter returns a command that exits with 1 after d.
-func failsAfter(d time.Duration) exectest.Handler {
-	return func(ctx context.Context, j *exectest.Job) int {
-		sleeps(d)(ctx, j)
-		return 1
-	}
-}
-
-// outlivesAgent returns a command that kills its agent, and succeeds after d.
-func outlivesAgent(d time.Duration) exectest.Handler {
-	return func(ctx context.Context, j *exectest.Job) int {
-		j.Die()
-		return sleeps(d)(ctx, j)
-	}
-}
-
-// checkStartedOn checks that the command has started once on each of the wanted nodes,
-// and on no other. want looks like "n01 n02".
-func (c *cluster) checkStartedOn(want string) {
-	c.t.Helper()
-	time.Sleep(10 * time.Millisecond) // a command starts just after its ack
-
-	var started []string
-	for _, name := range c.names {
-		started = append(started, slices.Repeat([]string{name}, c.timesRun(name))...)
-	}
-	if got := strings.Join(started, " "); got != want {
-		c.t.Errorf("the command has started on %q, want %q", got, want)
-	}
-}
-
-// rollOut makes a call with withID on the fleet.
-func (c *cluster) rollOut(opts ...consulexec.Option) *consulexec.Result {
-	c.t.Helper()
-	result, _ := c.runWithTimeout(callTimeout, append(options{withID, onFleet}, opts...)...)
-	return result
-}
-
-// crashAfterAck makes a call with withID on one node. The caller dies once the node has
-// acknowledged the job, so no outcome is recorded. Its sessions have ended on return.
-func (c *cluster) crashAfterAck(name string, opts ...consulexec.Option) {
-	c.t.Helper()
-	ctx, cancel := context.WithCancel(c.t.Context())
-	defer cancel()
-
-	token := "token-of-the-crashed-call-on-" + name
-	crash := consulexec.OnAck(func(string) {
-		c.Fault(exectest.Fault{Match: fromToken(token), Do: refuse})
-		cancel()
-	})
-	all := options{c.client(), consulexec.WithToken(token), withID, consulexec.WithNodes(name), crash}
-	consulexec.Run(ctx, "x", append(all, opts...)...)
-	c.destroySessions()
-}
-
-// A rolloutTest is a sequence of calls on one fleet.
-type rolloutTest struct {
-	name      string
-	nodes     []nodeSpec
-	withoutID bool
-	options   options // of all calls that have none of their own
-	calls     []rolloutCall
-}
-
-// A rolloutCall is one call of a rolloutTest.
-type rolloutCall struct {
-	before  func(*cluster) // may be nil
-	options options
-
-	wantStarted   string // all nodes on which the command has started so far
-	wantStates    string // not checked if empty
-	wantBatches   string // such as "n01 | n02 n03"; not checked if empty
-	wantErr       string // a part of the error's text; empty if the call must succeed
-	wantRetryable bool
-	wantReplayed  bool
-}
-
-// runRolloutTests runs each test as a parallel subtest, on a cluster of its own.
-func runRolloutTests(t *testing.T, tests []rolloutTest) {
-	t.Helper()
-	for _, test := range tests {
-		t.Run(test.name, func(t *testing.T) {
-			t.Parallel()
-			withCluster(t, test.nodes, func(t *testing.T, c *cluster) {
-				for i, call := range test.calls {
-					t.Logf("call %d", i+1)
-					test.makeCall(c, call)
-				}
-			})
-		})
-	}
-}
-
-func (test rolloutTest) makeCall(c *cluster, call rolloutCall) {
-	if call.before != nil {
-		call.before(c)
-	}
-
-	var batches []string
-	opts := options{onFleet, consulexec.OnBatch(func(_ int, nodes []string) {
-		batches = append(batches, strings.Join(nodes, " "))
-	})}
-	if !test.withoutID {
-		opts = append(opts, withID)
-	}
-	if call.options != nil {
-		opts = append(opts, call.options...)
-	} else {
-		opts = append(opts, test.options...)
-	}
-
-	result, err := c.runWithTimeout(callTimeout, opts...)
-
-	c.checkStartedOn(call.wantStarted)
-	checkErrorText(c.t, err, call.wantErr)
-	checkFlag(c.t, "Retryable", result.Retryable, call.wantRetryable)
-	checkFlag(c.t, "Replayed", result.Replayed, call.wantReplayed)
-	if call.wantStates != "" {
-		checkStates(c.t, result, call.wantStates)
-	}
-	if call.wantBatches != "" {
-		checkText(c.t, "the list of batches", strings.Join(batches, " | "), call.wantBatches)
-	}
-}
-
-// The functions below are for the field before of a rolloutCall.
-
-func killingAgent(name string) func(*cluster) {
-	return func(c *cluster) { c.Kill(name) }
-}
-
-func startingAgent(name string) func(*cluster) {
-	return func(c *cluster) { c.Start(name) }
-}
-
-func leavingCatalog(name string) func(*cluster) {
-	return func(c *cluster) { c.Leave(name) }
-}
-
-func crashingAfterAck(name string) func(*cluster) {
-	return func(c *cluster) { c.crashAfterAck(name) }
-}
+// This file tests what stops a rollout. The tests check on which nodes the command has
+// really started, because a Result could be wrong in the same way as the run.
 
 const atFirstFailure = "stopped at the first failure"
 
 func TestStoppedRolloutStaysStopped(t *testing.T) {
 	canaryFirst := options{consulexec.WithBatches("1", "100%")}
 
-	runRolloutTests(t, []rolloutTest{
+	runSequences(t, []sequence{
 		{
 			name:    "another node goes down, so that percentages change",
 			nodes:   uniformFleet(11, fails),
 			options: options{consulexec.WithBatches("10%", "100%")},
-			calls: []rolloutCall{
+			calls: []sequenceCall{
 				{wantStarted: "n01 n02", wantErr: atFirstFailure},
 				{
 					before:       killingAgent("n11"),
@@ -212,7 +40,7 @@ func TestStoppedRolloutStaysStopped(t *testing.T) {
 			name:    "somebody tries a second node by name",
 			nodes:   uniformFleet(4, fails),
 			options: canaryFirst,
-			calls: []rolloutCall{
+			calls: []sequenceCall{
 				{wantStarted: "n01", wantErr: "repeat the call with WithMaxFailures(2)"},
 				{
 					options:     options{consulexec.WithNodes("n02")},
@@ -231,7 +59,7 @@ func TestStoppedRolloutStaysStopped(t *testing.T) {
 			name:    "a success by name does not make up for the canary",
 			nodes:   fleet(fails, succeeds, succeeds),
 			options: canaryFirst,
-			calls: []rolloutCall{
+			calls: []sequenceCall{
 				{wantStarted: "n01", wantErr: atFirstFailure},
 				{options: options{consulexec.WithNodes("n02")}, wantStarted: "n01 n02"},
 				{wantStarted: "n01 n02", wantErr: atFirstFailure, wantReplayed: true},
@@ -241,7 +69,7 @@ func TestStoppedRolloutStaysStopped(t *testing.T) {
 			name:    "the failed node leaves the catalog",
 			nodes:   uniformFleet(3, fails),
 			options: options{consulexec.WithConcurrency(1), consulexec.WithMaxFailures(1)},
-			calls: []rolloutCall{
+			calls: []sequenceCall{
 				{wantStarted: "n01", wantErr: "stopped by WithMaxFailures(1)"},
 				{
 					before:       leavingCatalog("n01"),
@@ -256,7 +84,7 @@ func TestStoppedRolloutStaysStopped(t *testing.T) {
 			name:    "the failed node is down and WithoutDown is given",
 			nodes:   fleet(fails, succeeds),
 			options: options{consulexec.WithBatches("1"), consulexec.WithoutDown()},
-			calls: []rolloutCall{
+			calls: []sequenceCall{
 				{wantStarted: "n01", wantErr: atFirstFailure},
 				{
 					before:       killingAgent("n01"),
@@ -270,7 +98,7 @@ func TestStoppedRolloutStaysStopped(t *testing.T) {
 			name:    "the failed node is left out by name",
 			nodes:   fleet(fails, succeeds),
 			options: canaryFirst,
-			calls: []rolloutCall{
+			calls: []sequenceCall{
 				{wantStarted: "n01", wantErr: atFirstFailure},
 				{
 					options:      options{consulexec.WithBatches("1"), consulexec.WithoutNodes("n01")},
@@ -291,7 +119,7 @@ func TestStoppedRolloutStaysStopped(t *testing.T) {
 			name:    "the caller dies, and the failed node reboots",
 			nodes:   fleet(failsAfter(time.Second), succeeds),
 			options: canaryFirst,
-			calls: []rolloutCall{{
+			calls: []sequenceCall{{
 				before: func(c *cluster) {
 					c.crashAfterAck("n01")
 					c.Reboot("n01")
@@ -305,7 +133,7 @@ func TestStoppedRolloutStaysStopped(t *testing.T) {
 			name:    "the caller dies, and its node leaves the catalog",
 			nodes:   fleet(sleeps(time.Minute), succeeds),
 			options: canaryFirst,
-			calls: []rolloutCall{
+			calls: []sequenceCall{
 				{
 					before: func(c *cluster) {
 						c.crashAfterAck("n01")
@@ -323,7 +151,7 @@ func TestStoppedRolloutStaysStopped(t *testing.T) {
 			name:    "a higher limit continues, and only for its own call",
 			nodes:   fleet(fails, succeeds, fails, succeeds),
 			options: options{consulexec.WithBatches("1")},
-			calls: []rolloutCall{
+			calls: []sequenceCall{
 				{wantStarted: "n01", wantErr: "repeat the call with WithMaxFailures(2)"},
 				{
 					options:     options{consulexec.WithBatches("1"), consulexec.WithMaxFailures(2)},
@@ -339,57 +167,49 @@ func TestStoppedRolloutStaysStopped(t *testing.T) {
 func TestWhatCountsAsAFailure(t *testing.T) {
 	oneByOne := options{consulexec.WithBatches("1")}
 
-	runRolloutTests(t, []rolloutTest{
+	runSequences(t, []sequence{
 		{
 			name:      "one failure among the successes of a batch",
 			nodes:     fleet(succeeds, succeeds, fails, succeeds, succeeds),
 			withoutID: true,
 			options:   options{consulexec.WithBatches("1", "2")},
-			calls:     []rolloutCall{{wantStarted: "n01 n02 n03", wantErr: atFirstFailure}},
+			calls:     []sequenceCall{{wantStarted: "n01 n02 n03", wantErr: atFirstFailure}},
 		},
 		{
 			name:      "a failure that the gate would accept",
 			nodes:     fleet(fails, succeeds),
 			withoutID: true,
 			options:   options{consulexec.WithBatches("1"), gateThat(func([]string) {})},
-			calls:     []rolloutCall{{wantStarted: "n01", wantErr: atFirstFailure}},
+			calls:     []sequenceCall{{wantStarted: "n01", wantErr: atFirstFailure}},
 		},
 		{
 			name:      "a lost node",
 			nodes:     fleet(outlivesAgent(10*time.Minute), succeeds),
 			withoutID: true,
 			options:   oneByOne,
-			calls:     []rolloutCall{{wantStarted: "n01", wantErr: atFirstFailure}},
+			calls:     []sequenceCall{{wantStarted: "n01", wantErr: atFirstFailure}},
 		},
 		{
 			name:      "a timeout",
 			nodes:     fleet(runsForever, succeeds),
 			withoutID: true,
 			options:   options{consulexec.WithBatches("1"), consulexec.WithCommandTimeout(time.Minute)},
-			calls:     []rolloutCall{{wantStarted: "n01", wantErr: atFirstFailure}},
+			calls:     []sequenceCall{{wantStarted: "n01", wantErr: atFirstFailure}},
 		},
 		{
 			name:      "not a node that is down or silent",
 			nodes:     withAgents(withAgents(uniformFleet(3, succeeds), down, 1), execDisabled, 2),
 			withoutID: true,
 			options:   oneByOne,
-			calls:     []rolloutCall{{wantStarted: "n03", wantErr: "n02: no response"}},
+			calls:     []sequenceCall{{wantStarted: "n03", wantErr: "n02: no response"}},
 		},
 		{
 			name:      "without batches there is no limit",
 			nodes:     uniformFleet(3, fails),
 			withoutID: true,
 			options:   options{consulexec.WithConcurrency(1)},
-			calls:     []rolloutCall{{wantStarted: "n01 n02 n03", wantErr: "3 of 3 nodes failed"}},
+			calls:     []sequenceCall{{wantStarted: "n01 n02 n03", wantErr: "3 of 3 nodes failed"}},
 		},
-	})
-}
-
-// gateThat returns a gate that calls do, and then approves.
-func gateThat(do func(next []string)) consulexec.Option {
-	return consulexec.WithGate(func(_ context.Context, next []string, _ *consulexec.Result) error {
-		do(next)
-		return nil
 	})
 }
 
@@ -411,13 +231,13 @@ func TestMaxFailuresNeedsSomethingToStop(t *testing.T) {
 func TestOnlySuccessesMakeBatchesGrow(t *testing.T) {
 	onProduction := options{consulexec.WithNodes("n02", "n03"), consulexec.WithBatches("1", "100%")}
 
-	runRolloutTests(t, []rolloutTest{
+	runSequences(t, []sequence{
 		{
 			name:      "the command fails everywhere",
 			nodes:     uniformFleet(6, fails),
 			withoutID: true,
 			options:   options{consulexec.WithBatches("1", "100%"), consulexec.WithMaxFailures(3)},
-			calls: []rolloutCall{{
+			calls: []sequenceCall{{
 				wantStarted: "n01 n02 n03",
 				wantBatches: "n01 | n02 | n03",
 				wantErr:     "stopped by WithMaxFailures(3)",
@@ -428,7 +248,7 @@ func TestOnlySuccessesMakeBatchesGrow(t *testing.T) {
 			nodes:     withAgents(uniformFleet(4, succeeds), execDisabled, 1),
 			withoutID: true,
 			options:   options{consulexec.WithBatches("1", "100%")},
-			calls: []rolloutCall{{
+			calls: []sequenceCall{{
 				wantStarted: "n02 n03 n04",
 				wantBatches: "n01 | n02 | n03 n04",
 				wantErr:     "n01: no response",
@@ -439,7 +259,7 @@ func TestOnlySuccessesMakeBatchesGrow(t *testing.T) {
 			nodes:     withAgents(uniformFleet(6, succeeds), down, 1, 2),
 			withoutID: true,
 			options:   options{consulexec.WithBatches("50%")},
-			calls: []rolloutCall{{
+			calls: []sequenceCall{{
 				wantStarted: "n03 n04 n05 n06",
 				wantBatches: "n03 n04 | n05 n06",
 				wantErr:     "are down",
@@ -448,7 +268,7 @@ func TestOnlySuccessesMakeBatchesGrow(t *testing.T) {
 		{
 			name:  "a later call continues with the size that is due",
 			nodes: uniformFleet(6, succeeds),
-			calls: []rolloutCall{
+			calls: []sequenceCall{
 				{options: options{consulexec.WithNodes("n06")}, wantStarted: "n06"},
 				{
 					options:     options{consulexec.WithBatches("1", "2", "100%")},
@@ -460,7 +280,7 @@ func TestOnlySuccessesMakeBatchesGrow(t *testing.T) {
 		{
 			name:  "success outside WithNodes does not remove the canary",
 			nodes: fleet(succeeds, fails, fails),
-			calls: []rolloutCall{
+			calls: []sequenceCall{
 				{options: options{consulexec.WithNodes("n01")}, wantStarted: "n01"},
 				{
 					options:     onProduction,
@@ -472,7 +292,7 @@ func TestOnlySuccessesMakeBatchesGrow(t *testing.T) {
 		{
 			name:  "nor does one that the call has waited for",
 			nodes: fleet(sleeps(time.Minute), fails, fails),
-			calls: []rolloutCall{{
+			calls: []sequenceCall{{
 				before:      crashingAfterAck("n01"),
 				options:     onProduction,
 				wantStarted: "n01 n02",
@@ -486,26 +306,26 @@ func TestRolloutStopsIfNobodyResponds(t *testing.T) {
 	firstTen := []int{1, 2, 3, 4, 5, 6, 7, 8, 9, 10}
 	oneByOne := options{consulexec.WithBatches("1")}
 
-	runRolloutTests(t, []rolloutTest{
+	runSequences(t, []sequence{
 		{
 			name:      "after ten silent nodes",
 			nodes:     withAgents(uniformFleet(11, succeeds), execDisabled, firstTen...),
 			withoutID: true,
 			options:   oneByOne,
-			calls:     []rolloutCall{{wantErr: "10 nodes were tried and none has responded"}},
+			calls:     []sequenceCall{{wantErr: "10 nodes were tried and none has responded"}},
 		},
 		{
 			name:      "not before a higher limit",
 			nodes:     withAgents(uniformFleet(11, succeeds), execDisabled, firstTen...),
 			withoutID: true,
 			options:   options{consulexec.WithBatches("1"), consulexec.WithMaxFailures(11)},
-			calls:     []rolloutCall{{wantStarted: "n11", wantErr: "10 of 11 nodes failed"}},
+			calls:     []sequenceCall{{wantStarted: "n11", wantErr: "10 of 11 nodes failed"}},
 		},
 		{
 			name:    "not if a node has responded to an earlier call",
 			nodes:   withAgents(uniformFleet(12, succeeds), execDisabled, firstTen...),
 			options: oneByOne,
-			calls: []rolloutCall{
+			calls: []sequenceCall{
 				{options: options{consulexec.WithNodes("n12")}, wantStarted: "n12"},
 				{wantStarted: "n11 n12", wantErr: "10 of 12 nodes failed", wantRetryable: true},
 			},
@@ -516,20 +336,20 @@ func TestRolloutStopsIfNobodyResponds(t *testing.T) {
 func TestLostNodeKeepsItsSlot(t *testing.T) {
 	upgrade := outlivesAgent(10 * time.Minute)
 
-	runRolloutTests(t, []rolloutTest{
+	runSequences(t, []sequence{
 		{
 			name:      "the rest is skipped if lost nodes hold all slots",
 			nodes:     uniformFleet(3, upgrade),
 			withoutID: true,
 			options:   options{consulexec.WithConcurrency(1)},
-			calls:     []rolloutCall{{wantStarted: "n01", wantErr: "give WithMaxFailures"}},
+			calls:     []sequenceCall{{wantStarted: "n01", wantErr: "give WithMaxFailures"}},
 		},
 		{
 			name:      "the other slots are still used",
 			nodes:     fleet(upgrade, sleeps(10*time.Minute), succeeds, upgrade, succeeds),
 			withoutID: true,
 			options:   options{consulexec.WithConcurrency(2)},
-			calls: []rolloutCall{{
+			calls: []sequenceCall{{
 				wantStarted: "n01 n02 n03 n04",
 				wantErr:     "fill WithConcurrency(2)",
 			}},
@@ -539,7 +359,7 @@ func TestLostNodeKeepsItsSlot(t *testing.T) {
 			nodes:     uniformFleet(3, upgrade),
 			withoutID: true,
 			options:   options{consulexec.WithConcurrency(1), consulexec.WithMaxFailures(2)},
-			calls: []rolloutCall{{
+			calls: []sequenceCall{{
 				wantStarted: "n01 n02",
 				wantErr:     "stopped by WithMaxFailures(2)",
 			}},
@@ -548,7 +368,7 @@ func TestLostNodeKeepsItsSlot(t *testing.T) {
 			name:    "also in later calls, until it has reported",
 			nodes:   fleet(upgrade, succeeds),
 			options: options{consulexec.WithConcurrency(1)},
-			calls: []rolloutCall{
+			calls: []sequenceCall{
 				{wantStarted: "n01", wantErr: "fill WithConcurrency(1)", wantRetryable: true},
 				{
 					wantStarted:   "n01",
@@ -565,12 +385,12 @@ func TestLostNodeKeepsItsSlot(t *testing.T) {
 func TestUnknownOutcomeOutsideWithNodesCountsAsAFailure(t *testing.T) {
 	onSecond := options{consulexec.WithNodes("n02"), consulexec.WithMaxFailures(1)}
 
-	runRolloutTests(t, []rolloutTest{
+	runSequences(t, []sequence{
 		{
 			name:    "it fails later",
 			nodes:   fleet(failsAfter(10*time.Minute), succeeds),
 			options: onSecond,
-			calls: []rolloutCall{{
+			calls: []sequenceCall{{
 				before:      crashingAfterAck("n01"),
 				wantStarted: "n01",
 				wantStates:  "n02: skipped",
@@ -581,7 +401,7 @@ func TestUnknownOutcomeOutsideWithNodesCountsAsAFailure(t *testing.T) {
 			name:    "it succeeds later",
 			nodes:   fleet(sleeps(10*time.Minute), succeeds),
 			options: onSecond,
-			calls: []rolloutCall{
+			calls: []sequenceCall{
 				{before: crashingAfterAck("n01"), wantStarted: "n01 n02", wantStates: "n02: exit 0"},
 			},
 		},
@@ -589,7 +409,7 @@ func TestUnknownOutcomeOutsideWithNodesCountsAsAFailure(t *testing.T) {
 			name:    "it has left the catalog, and comes back",
 			nodes:   fleet(sleeps(time.Minute), succeeds),
 			options: onSecond,
-			calls: []rolloutCall{
+			calls: []sequenceCall{
 				{
 					before: func(c *cluster) {
 						c.crashAfterAck("n01")
@@ -606,7 +426,7 @@ func TestUnknownOutcomeOutsideWithNodesCountsAsAFailure(t *testing.T) {
 			name:    "it may still succeed while the named node is down",
 			nodes:   withAgents(fleet(sleeps(time.Minute), succeeds), down, 2),
 			options: onSecond,
-			calls: []rolloutCall{
+			calls: []sequenceCall{
 				{
 					before:        crashingAfterAck("n01"),
 					wantStarted:   "n01",
@@ -620,7 +440,7 @@ func TestUnknownOutcomeOutsideWithNodesCountsAsAFailure(t *testing.T) {
 			name:    "the call does not wait for it if the limit is out of reach",
 			nodes:   fleet(runsForever, succeeds),
 			options: options{consulexec.WithNodes("n02"), consulexec.WithMaxFailures(2)},
-			calls: []rolloutCall{
+			calls: []sequenceCall{
 				{before: crashingAfterAck("n01"), wantStarted: "n01 n02", wantStates: "n02: exit 0"},
 			},
 		},
@@ -628,7 +448,7 @@ func TestUnknownOutcomeOutsideWithNodesCountsAsAFailure(t *testing.T) {
 			name:    "nor if the named nodes have all run the command",
 			nodes:   fleet(runsForever, succeeds),
 			options: onSecond,
-			calls: []rolloutCall{
+			calls: []sequenceCall{
 				{wantStarted: "n02"},
 				{before: crashingAfterAck("n01"), wantStarted: "n01 n02", wantReplayed: true},
 			},
@@ -639,12 +459,12 @@ func TestUnknownOutcomeOutsideWithNodesCountsAsAFailure(t *testing.T) {
 func TestIDWithMaxNodesRunsOnceOnAnyNodes(t *testing.T) {
 	onOne := options{consulexec.WithMaxNodes(1)}
 
-	runRolloutTests(t, []rolloutTest{
+	runSequences(t, []sequence{
 		{
 			name:    "whatever later calls select, and wherever the node is",
 			nodes:   uniformFleet(3, succeeds),
 			options: onOne,
-			calls: []rolloutCall{
+			calls: []sequenceCall{
 				{wantStarted: "n01"},
 				{
 					options:      options{consulexec.WithMaxNodes(1), consulexec.WithNodes("n03")},
@@ -659,7 +479,7 @@ func TestIDWithMaxNodesRunsOnceOnAnyNodes(t *testing.T) {
 			name:    "a node that is down or silent is passed over",
 			nodes:   withAgents(withAgents(uniformFleet(4, succeeds), down, 1), execDisabled, 2),
 			options: onOne,
-			calls: []rolloutCall{
+			calls: []sequenceCall{
 				{wantStarted: "n03"},
 				{before: startingAgent("n01"), wantStarted: "n03", wantReplayed: true},
 			},
@@ -668,7 +488,7 @@ func TestIDWithMaxNodesRunsOnceOnAnyNodes(t *testing.T) {
 			name:    "a node that fails is not replaced",
 			nodes:   fleet(fails, succeeds),
 			options: onOne,
-			calls: []rolloutCall{
+			calls: []sequenceCall{
 				{wantStarted: "n01", wantErr: "n01: exit status 1"},
 				{wantStarted: "n01", wantErr: "n01: exit status 1", wantReplayed: true},
 			},
@@ -677,7 +497,7 @@ func TestIDWithMaxNodesRunsOnceOnAnyNodes(t *testing.T) {
 			name:    "a node that is lost is not replaced",
 			nodes:   fleet(outlivesAgent(10*time.Minute), succeeds),
 			options: onOne,
-			calls: []rolloutCall{
+			calls: []sequenceCall{
 				{wantStarted: "n01", wantErr: "n01: lost", wantRetryable: true},
 				{before: startingAgent("n01"), wantStarted: "n01"},
 			},
@@ -686,7 +506,7 @@ func TestIDWithMaxNodesRunsOnceOnAnyNodes(t *testing.T) {
 			name:    "the node of a caller that has died counts",
 			nodes:   fleet(succeeds, sleeps(time.Minute)),
 			options: onOne,
-			calls:   []rolloutCall{{before: crashingAfterAck("n02"), wantStarted: "n02"}},
+			calls:   []sequenceCall{{before: crashingAfterAck("n02"), wantStarted: "n02"}},
 		},
 	})
 }
@@ -697,12 +517,12 @@ func TestRetryableIsTrueIfTheSameCallMayMakeProgress(t *testing.T) {
 		return errors.New("not now")
 	})
 
-	runRolloutTests(t, []rolloutTest{
+	runSequences(t, []sequence{
 		{
 			name:    "a node misses its events",
 			nodes:   withAgents(uniformFleet(3, succeeds), exectest.MissEvents(3), 2),
 			options: oneByOne,
-			calls: []rolloutCall{
+			calls: []sequenceCall{
 				{wantStarted: "n01 n03", wantErr: "n02: no response", wantRetryable: true},
 				{wantStarted: "n01 n02 n03"},
 			},
@@ -711,25 +531,25 @@ func TestRetryableIsTrueIfTheSameCallMayMakeProgress(t *testing.T) {
 			name:    "all nodes are down",
 			nodes:   withAgents(fleet(succeeds), down, 1),
 			options: oneByOne,
-			calls:   []rolloutCall{{wantErr: "is down", wantRetryable: true}},
+			calls:   []sequenceCall{{wantErr: "is down", wantRetryable: true}},
 		},
 		{
 			name:    "not if a node is down but the limit is reached",
 			nodes:   withAgents(fleet(fails, succeeds), down, 2),
 			options: oneByOne,
-			calls:   []rolloutCall{{wantStarted: "n01", wantErr: "n01: exit status 1"}},
+			calls:   []sequenceCall{{wantStarted: "n01", wantErr: "n01: exit status 1"}},
 		},
 		{
 			name:    "not after a refusal of the gate",
 			nodes:   withAgents(uniformFleet(2, succeeds), down, 2),
 			options: options{refuseBatch},
-			calls:   []rolloutCall{{wantErr: "not now"}},
+			calls:   []sequenceCall{{wantErr: "not now"}},
 		},
 		{
 			name:    "not after Stop",
 			nodes:   withAgents(uniformFleet(2, succeeds), down, 2),
 			options: oneByOne,
-			calls: []rolloutCall{
+			calls: []sequenceCall{
 				{wantStarted: "n01", wantErr: "is down", wantRetryable: true},
 				{
 					before:       func(c *cluster) { c.stop() },
@@ -745,8 +565,8 @@ func TestRetryableIsTrueIfTheSameCallMayMakeProgress(t *testing.T) {
 func TestMissingNodeIsNewOnce(t *testing.T) {
 	withSecond := options{consulexec.WithNodes("n01", "n02")}
 	withThird := options{consulexec.WithNodes("n01", "n03")}
-	missing := func(opts options, wantReplayed bool) rolloutCall {
-		return rolloutCall{
+	missing := func(opts options, wantReplayed bool) sequenceCall {
+		return sequenceCall{
 			options:       opts,
 			wantStarted:   "n01",
 			wantErr:       "1 of 2 nodes",
@@ -757,10 +577,10 @@ func TestMissingNodeIsNewOnce(t *testing.T) {
 	nowDown := missing(withSecond, true)
 	nowDown.before = killingAgent("n02")
 
-	runRolloutTests(t, []rolloutTest{{
+	runSequences(t, []sequence{{
 		name:  "two callers have different selections",
 		nodes: withAgents(uniformFleet(3, succeeds), execDisabled, 2, 3),
-		calls: []rolloutCall{
+		calls: []sequenceCall{
 			{options: options{consulexec.WithNodes("n01")}, wantStarted: "n01"},
 			missing(withSecond, false),
 			missing(withThird, false),

@@ -13,75 +13,127 @@ const unknownName = "no node is known by this name"
 
 func TestWithoutNodesSparesTheNamedNodes(t *testing.T) {
 	hideCatalog := failing(healthReads, exectest.FilteredByACLs)
-	plain := func(name string, nodes []nodeSpec, call rolloutCall) rolloutTest {
-		return rolloutTest{name: name, nodes: nodes, withoutID: true, calls: []rolloutCall{call}}
-	}
 
-	runRolloutTests(t, []rolloutTest{
-		plain("they are not in the result", uniformFleet(3, succeeds), rolloutCall{
-			options:     options{consulexec.WithoutNodes("n02")},
-			wantStarted: "n01 n03",
-			wantStates:  "n01: exit 0, n03: exit 0",
-		}),
-		plain("the option accumulates", uniformFleet(3, succeeds), rolloutCall{
-			options: options{
-				consulexec.WithoutNodes("n01"),
-				consulexec.WithoutNodes("n03", "n01"),
-				consulexec.WithoutNodes(),
-			},
-			wantStarted: "n02",
-		}),
-		plain("one may be down", withAgents(uniformFleet(2, succeeds), down, 2), rolloutCall{
-			options:     options{consulexec.WithoutNodes("n02")},
-			wantStarted: "n01",
-			wantStates:  "n01: exit 0",
-		}),
-		plain("a node outside the selection is known", uniformFleet(2, succeeds), rolloutCall{
-			options:     options{consulexec.WithNodes("n01"), consulexec.WithoutNodes("n02", "server")},
-			wantStarted: "n01",
-		}),
-		plain("a name that only WithNodes has is known", fleet(succeeds), rolloutCall{
-			options:     options{consulexec.WithNodes("n01", "n99"), consulexec.WithoutNodes("n99")},
-			wantStarted: "n01",
-		}),
-		plain("they do not count for percentages", uniformFleet(4, succeeds), rolloutCall{
-			options:     options{consulexec.WithoutNodes("n01", "n02"), consulexec.WithBatches("50%")},
-			wantStarted: "n03 n04",
-			wantBatches: "n03 | n04",
-		}),
-		plain("no node is left", fleet(succeeds), rolloutCall{
-			options: options{consulexec.WithoutNodes("n01")},
-			wantErr: "WithoutNodes",
-		}),
-		plain("a name in the wrong case is a typo", uniformFleet(2, succeeds), rolloutCall{
-			options: options{consulexec.WithoutNodes("N02")},
-			wantErr: unknownName,
-		}),
-		plain("a hidden catalog is an error", uniformFleet(2, succeeds), rolloutCall{
-			before:  hideCatalog,
-			options: options{consulexec.WithoutNodes("n02")},
-			wantErr: "the nodes are not known",
-		}),
-		plain("WithNodes replaces a hidden catalog", uniformFleet(2, succeeds), rolloutCall{
-			before:      hideCatalog,
-			options:     options{consulexec.WithNodes("n01", "n02"), consulexec.WithoutNodes("n02")},
-			wantStarted: "n01",
-		}),
-		plain("a typo is noticed without the catalog", uniformFleet(2, succeeds), rolloutCall{
-			before:  hideCatalog,
-			options: options{consulexec.WithNodes("n01", "n02"), consulexec.WithoutNodes("n2")},
-			wantErr: unknownName,
-		}),
+	runSequences(t, []sequence{
+		{
+			name:      "they are not in the result",
+			nodes:     uniformFleet(3, succeeds),
+			withoutID: true,
+			calls: []sequenceCall{{
+				options:     options{consulexec.WithoutNodes("n02")},
+				wantStarted: "n01 n03",
+				wantStates:  "n01: exit 0, n03: exit 0",
+			}},
+		},
+		{
+			name:      "the option accumulates",
+			nodes:     uniformFleet(3, succeeds),
+			withoutID: true,
+			calls: []sequenceCall{{
+				options: options{
+					consulexec.WithoutNodes("n01"),
+					consulexec.WithoutNodes("n03", "n01"),
+					consulexec.WithoutNodes(),
+				},
+				wantStarted: "n02",
+			}},
+		},
+		{
+			name:      "one may be down",
+			nodes:     withAgents(uniformFleet(2, succeeds), down, 2),
+			withoutID: true,
+			calls: []sequenceCall{{
+				options:     options{consulexec.WithoutNodes("n02")},
+				wantStarted: "n01",
+				wantStates:  "n01: exit 0",
+			}},
+		},
+		{
+			name:      "a node outside the selection is known",
+			nodes:     uniformFleet(2, succeeds),
+			withoutID: true,
+			calls: []sequenceCall{{
+				options:     options{consulexec.WithNodes("n01"), consulexec.WithoutNodes("n02", "server")},
+				wantStarted: "n01",
+			}},
+		},
+		{
+			name:      "a name that only WithNodes has is known",
+			nodes:     fleet(succeeds),
+			withoutID: true,
+			calls: []sequenceCall{{
+				options:     options{consulexec.WithNodes("n01", "n99"), consulexec.WithoutNodes("n99")},
+				wantStarted: "n01",
+			}},
+		},
+		{
+			name:      "they do not count for percentages",
+			nodes:     uniformFleet(4, succeeds),
+			withoutID: true,
+			calls: []sequenceCall{{
+				options:     options{consulexec.WithoutNodes("n01", "n02"), consulexec.WithBatches("50%")},
+				wantStarted: "n03 n04",
+				wantBatches: "n03 | n04",
+			}},
+		},
+		{
+			name:      "no node is left",
+			nodes:     fleet(succeeds),
+			withoutID: true,
+			calls: []sequenceCall{{
+				options: options{consulexec.WithoutNodes("n01")},
+				wantErr: "WithoutNodes",
+			}},
+		},
+		{
+			name:      "a name in the wrong case is a typo",
+			nodes:     uniformFleet(2, succeeds),
+			withoutID: true,
+			calls: []sequenceCall{{
+				options: options{consulexec.WithoutNodes("N02")},
+				wantErr: unknownName,
+			}},
+		},
+		{
+			name:      "a hidden catalog is an error",
+			nodes:     uniformFleet(2, succeeds),
+			withoutID: true,
+			calls: []sequenceCall{{
+				before:  hideCatalog,
+				options: options{consulexec.WithoutNodes("n02")},
+				wantErr: "the nodes are not known",
+			}},
+		},
+		{
+			name:      "WithNodes replaces a hidden catalog",
+			nodes:     uniformFleet(2, succeeds),
+			withoutID: true,
+			calls: []sequenceCall{{
+				before:      hideCatalog,
+				options:     options{consulexec.WithNodes("n01", "n02"), consulexec.WithoutNodes("n02")},
+				wantStarted: "n01",
+			}},
+		},
+		{
+			name:      "a typo is noticed without the catalog",
+			nodes:     uniformFleet(2, succeeds),
+			withoutID: true,
+			calls: []sequenceCall{{
+				before:  hideCatalog,
+				options: options{consulexec.WithNodes("n01", "n02"), consulexec.WithoutNodes("n2")},
+				wantErr: unknownName,
+			}},
+		},
 	})
 }
 
 func TestWithoutNodesKeepsTheNodesOfEarlierCalls(t *testing.T) {
-	runRolloutTests(t, []rolloutTest{
+	runSequences(t, []sequence{
 		{
 			name:    "a later call can still reach the spared node",
 			nodes:   uniformFleet(2, succeeds),
 			options: options{consulexec.WithoutNodes("n02")},
-			calls: []rolloutCall{
+			calls: []sequenceCall{
 				{wantStarted: "n01", wantStates: "n01: exit 0"},
 				{options: options{}, wantStarted: "n01 n02"},
 				{wantStarted: "n01 n02", wantStates: "n01: exit 0, n02: exit 0", wantReplayed: true},
@@ -90,7 +142,7 @@ func TestWithoutNodesKeepsTheNodesOfEarlierCalls(t *testing.T) {
 		{
 			name:  "the record knows a node that has left",
 			nodes: uniformFleet(2, succeeds),
-			calls: []rolloutCall{
+			calls: []sequenceCall{
 				{options: options{consulexec.WithNodes("n02")}, wantStarted: "n02"},
 				{
 					before:      leavingCatalog("n02"),

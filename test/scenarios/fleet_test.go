@@ -1,0 +1,121 @@
+package scenarios
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+// A fleet is a cluster for tests of rollouts. Its nodes are numbered, and any of them may
+// fail, because a server that gets no command holds the sessions.
+
+// onFleet selects the nodes of a fleet, without its server.
+var onFleet = consulexec.WithNodeRegexp("^n")
+
+// callTimeout ends a call that waits for too long. The longest commands that calls have
+// to wait for take ten minutes.
+const callTimeout = 30 * time.Minute
+
+// fleet returns a server, and the nodes n01, n02 and so on with these commands.
+func fleet(commands ...exectest.Handler) []nodeSpec {
+	nodes := []nodeSpec{node("server", succeeds)}
+	for i, command := range commands {
+		nodes = append(nodes, node(fmt.Sprintf("n%02d", i+1), command))
+	}
+	return nodes
+}
+
+// isFleet reports whether the nodes of the cluster are those of fleet.
+func (c *cluster) isFleet() bool {
+	return len(c.names) > 1 && c.names[0] == "server" && c.names[1] == "n01"
+}
+
+// uniformFleet returns a fleet of count nodes with the same command.
+func uniformFleet(count int, command exectest.Handler) []nodeSpec {
+	return fleet(slices.Repeat([]exectest.Handler{command}, count)...)
+}
+
+// withAgents gives the agents of some nodes of a fleet a behaviour. n01 has the number 1.
+func withAgents(nodes []nodeSpec, agent exectest.NodeOption, numbers ...int) []nodeSpec {
+	for _, number := range numbers {
+		nodes[number].agent = append(nodes[number].agent, agent)
+	}
+	return nodes
+}
+
+// failsAfter returns a command that exits with 1 after d.
+func failsAfter(d time.Duration) exectest.Handler {
+	return func(ctx context.Context, j *exectest.Job) int {
+		sleeps(d)(ctx, j)
+		return 1
+	}
+}
+
+// outlivesAgent returns a command that kills its agent, and succeeds after d.
+func outlivesAgent(d time.Duration) exectest.Handler {
+	return func(ctx context.Context, j *exectest.Job) int {
+		j.Die()
+		return sleeps(d)(ctx, j)
+	}
+}
+
+// checkStartedOn checks that the command has started once on each of the wanted nodes,
+// and on no other. want looks like "n01 n02".
+func (c *cluster) checkStartedOn(want string) {
+	c.t.Helper()
+	time.Sleep(10 * time.Millisecond) // a command starts just after its ack
+
+	var started []string
+	for _, name := range c.names {
+		started = append(started, slices.Repeat([]string{name}, c.timesRun(name))...)
+	}
+	if got := strings.Join(started, " "); got != want {
+		c.t.Errorf("the command has started on %q, want %q", got, want)
+	}
+}
+
+// rollOut makes a call with withID on the fleet.
+func (c *cluster) rollOut(opts ...consulexec.Option) *consulexec.Result {
+	c.t.Helper()
+	result, _ := c.runWithTimeout(callTimeout, append(options{withID, onFleet}, opts...)...)
+	return result
+}
+
+// crashAfterAck makes a call with withID on one node. The caller dies once the node has
+// acknowledged the job, so no outcome is recorded. Its sessions have ended on return.
+func (c *cluster) crashAfterAck(name string, opts ...consulexec.Option) {
+	c.t.Helper()
+	ctx, cancel := context.WithCancel(c.t.Context())
+	defer cancel()
+
+	token := "token-of-the-crashed-call-on-" + name
+	crash := consulexec.OnAck(func(string) {
+		c.Fault(exectest.Fault{Match: fromToken(token), Do: refuse})
+		cancel()
+	})
+	all := options{c.client(), consulexec.WithToken(token), withID, consulexec.WithNodes(name), crash}
+	consulexec.Run(ctx, "x", append(all, opts...)...)
+	c.destroySessions()
+}
+
+// gateThat returns a gate that calls do, and then approves.
+func gateThat(do func(next []string)) consulexec.Option {
+	return consulexec.WithGate(func(_ context.Context, next []string, _ *consulexec.Result) error {
+		do(next)
+		return nil
+	})
+}
+
+// gateBefore returns a gate that calls do before the batch that begins with this node.
+func gateBefore(name string, do func()) consulexec.Option {
+	return gateThat(func(next []string) {
+		if next[0] == name {
+			do()
+		}
+	})
+}
