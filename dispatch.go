@@ -95,7 +95,7 @@ func (d *dispatcher) offer(ctx context.Context, names []string) error {
 	}
 
 	d.prepared = false
-	d.queue.NoteOffer()
+	d.queue.RecordOffer()
 	d.nodes.Offer(dispatch, names)
 	if broadcast {
 		d.queue.Add(d.broadcastEvent(dispatch, names))

@@ -143,38 +143,86 @@ func TestNewErrorsDoNotRevealSecrets(t *testing.T) {
 	const secret = "S3cret"
 	tooLong := strings.Repeat(secret, maxArgLen/len(secret)+1)
 
-	check := func(name, wantOption, command string, options ...Option) {
-		t.Run(name, func(t *testing.T) {
-			_, err := New(command, options...)
+	tests := []struct {
+		name       string
+		command    string
+		options    []Option
+		wantOption string
+	}{
+		{name: "NUL in the command", command: secret + "\x00", wantOption: "command"},
+		{name: "newline before the shebang", command: "\n#!" + secret, wantOption: "command"},
+		{name: "CRLF after the shebang", command: "#!" + secret + "\r\n", wantOption: "command"},
+		{name: "shebang too long", command: "#!" + tooLong, wantOption: "command"},
+		{
+			name:       "shell for a script",
+			command:    "#!/bin/sh\n" + secret,
+			options:    []Option{WithShell("/bin/sh")},
+			wantOption: "WithShell",
+		},
+		{
+			name:       "NUL in an argument",
+			command:    "x",
+			options:    []Option{WithArgs("x", secret, secret+"\x00")},
+			wantOption: "WithArgs",
+		},
+		{
+			name:       "argument too long",
+			command:    "#!/bin/sh",
+			options:    []Option{WithArgs("x", tooLong)},
+			wantOption: "WithArgs",
+		},
+		{
+			name:       "NUL in a variable",
+			command:    "x",
+			options:    []Option{withVariable("A", secret+"\x00")},
+			wantOption: "WithEnv",
+		},
+		{
+			name:       "variable is not UTF-8",
+			command:    "x",
+			options:    []Option{withVariable("A", secret+"\xff")},
+			wantOption: "WithEnv",
+		},
+		{
+			name:       "variable too long",
+			command:    "x",
+			options:    []Option{withVariable("A", tooLong)},
+			wantOption: "WithEnv",
+		},
+		{
+			name:       "invalid name of a variable",
+			command:    "x",
+			options:    []Option{withVariable("A-B", secret)},
+			wantOption: "WithEnv",
+		},
+		{
+			name:       "value in the name of a variable",
+			command:    "x",
+			options:    []Option{withVariable("A="+secret, "")},
+			wantOption: "WithEnv",
+		},
+		{
+			name:       "NUL in the token",
+			command:    "x",
+			options:    []Option{WithToken(secret + "\x00")},
+			wantOption: "WithToken",
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			_, err := New(test.command, test.options...)
 			if err == nil {
-				t.Fatalf("got no error, want one about %s", wantOption)
+				t.Fatalf("got no error, want one about %s", test.wantOption)
 			}
 
-			if !strings.Contains(err.Error(), wantOption) {
-				t.Errorf("got the error %.200q, want it to name %s", err, wantOption)
+			if !strings.Contains(err.Error(), test.wantOption) {
+				t.Errorf("got the error %.200q, want it to name %s", err, test.wantOption)
 			}
 			if strings.Contains(err.Error(), secret) {
 				t.Errorf("got the error %.200q, want it without %q", err, secret)
 			}
 		})
 	}
-
-	check("NUL in the command", "command", secret+"\x00")
-	check("newline before the shebang", "command", "\n#!"+secret)
-	check("CRLF after the shebang", "command", "#!"+secret+"\r\n")
-	check("shebang too long", "command", "#!"+tooLong)
-	check("shell for a script", "WithShell", "#!/bin/sh\n"+secret, WithShell("/bin/sh"))
-
-	check("NUL in an argument", "WithArgs", "x", WithArgs("x", secret, secret+"\x00"))
-	check("argument too long", "WithArgs", "#!/bin/sh", WithArgs("x", tooLong))
-
-	check("NUL in a variable", "WithEnv", "x", withVariable("A", secret+"\x00"))
-	check("variable is not UTF-8", "WithEnv", "x", withVariable("A", secret+"\xff"))
-	check("variable too long", "WithEnv", "x", withVariable("A", tooLong))
-	check("invalid name of a variable", "WithEnv", "x", withVariable("A-B", secret))
-	check("value in the name of a variable", "WithEnv", "x", withVariable("A="+secret, ""))
-
-	check("NUL in the token", "WithToken", "x", WithToken(secret+"\x00"))
 }
 
 func TestDownNodesErrorWrapsEveryNodeButListsTen(t *testing.T) {

@@ -24,7 +24,7 @@ func newJob(t *testing.T, command string, options ...consulexec.Option) consulex
 	return e.Job()
 }
 
-func TestJobOfAPlainCommand(t *testing.T) {
+func TestJobOfAPlainCommandHasNoRunner(t *testing.T) {
 	job := newJob(t, "uptime")
 	if job.Command != "uptime" || job.Args != nil || job.Script != nil || job.Wait != 2*time.Second {
 		t.Errorf("got %+v, want only the command and the default heartbeat", job)
@@ -47,7 +47,8 @@ func TestScriptIsInNeitherCommandNorArguments(t *testing.T) {
 	job := newJob(t, "echo hunter2", consulexec.WithScript(), consulexec.WithReason("test"))
 
 	if visible := fmt.Sprint(job.Command, job.Args); strings.Contains(visible, "hunter2") {
-		t.Error("the script is where the agent's log or ps would show it")
+		t.Errorf("got the command and arguments %.300q, want them without the script, "+
+			"because the agent's log and ps show them", visible)
 	}
 	if !strings.Contains(string(job.Script), "echo hunter2") {
 		t.Errorf("Script = %q, want it to contain the script", job.Script)

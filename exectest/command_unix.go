@@ -109,7 +109,7 @@ type process struct {
 // with an environment variable that names a path below marker.
 func killProcessTrees(groups []*processGroup, pids []int, marker string) {
 	// Stop them all first. If a parent died, its newest child could no longer be
-	// found, and if a child died, its parent could go on to its next command.
+	// found, and if a child died, its parent could start its next command.
 	pids = stopProcessTrees(groups, pids, marker)
 
 	for range maxScans {

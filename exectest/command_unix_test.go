@@ -66,8 +66,8 @@ func (w processWatcher) exitWithin(timeout time.Duration) bool {
 // expectExited checks that all watched processes exit. what names them.
 func (w processWatcher) expectExited(what string) {
 	w.t.Helper()
-	if !w.exitWithin(patientTimeout) {
-		w.t.Errorf("%s: still running after %v, want it killed", what, patientTimeout)
+	if !w.exitWithin(waitLimit) {
+		w.t.Errorf("%s: still running after %v, want it killed", what, waitLimit)
 	}
 }
 
@@ -107,7 +107,7 @@ func expectCloseToKill(t *testing.T, w processWatcher, command string, commandEx
 // waitForHealth waits until the checks of a node have a status.
 func waitForHealth(t *testing.T, srv *Server, node, want string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patientTimeout)
+	ctx, cancel := context.WithTimeout(t.Context(), waitLimit)
 	defer cancel()
 
 	options := new(api.QueryOptions).WithContext(ctx)

@@ -14,9 +14,9 @@ import (
 	"github.com/consulexec/consulexec/internal/runner"
 )
 
-// patientTimeout is how long a test waits, in real time, for something that has to
+// waitLimit is how long a test waits, in real time, for something that has to
 // happen. It allows for a busy machine.
-const patientTimeout = 10 * time.Second
+const waitLimit = 10 * time.Second
 
 // startServer starts a cluster that is closed at the end of the test.
 func startServer(t *testing.T, opts ...Option) *Server {
@@ -242,7 +242,7 @@ func recoverFrom(f func()) (panicValue any) {
 // expectNoGoroutines fails the test unless the goroutines of all clusters exit soon.
 func expectNoGoroutines(t *testing.T) {
 	t.Helper()
-	deadline := time.Now().Add(patientTimeout)
+	deadline := time.Now().Add(waitLimit)
 	buffer := make([]byte, 1<<20)
 
 	for {

@@ -6,8 +6,8 @@ import (
 	"github.com/consulexec/consulexec/test/devcluster"
 )
 
-// TestLeaveConformance lets a node leave and rejoin, in exectest and among real agents.
-func TestLeaveConformance(t *testing.T) {
+// TestNodeLeavesAndRejoinsAsInConsul lets a node leave and rejoin, in exectest and among real agents.
+func TestNodeLeavesAndRejoinsAsInConsul(t *testing.T) {
 	t.Run("exectest", func(t *testing.T) {
 		srv := startServer(t, Node("stays"), Node("leaves", WithService("web", "v1")))
 		leave := func() { srv.Leave("leaves") }

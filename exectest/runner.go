@@ -58,7 +58,7 @@ type runState struct {
 
 // prepare decides what the agent does with a job, and returns a function that does it
 // and returns the exit status. The decision is atomic, as on a real node, where one
-// system call settles which copy of a job starts the command.
+// system call decides which copy of a job starts the command.
 func (a *agent) prepare(j *Job) (run func() int) {
 	a.srv.mu.Lock()
 	defer a.srv.mu.Unlock()

@@ -64,14 +64,14 @@ func (t transport) serve(w http.ResponseWriter, r *http.Request) (err error) {
 // serverRequest returns a client's request in the form in which a handler would get it
 // from an http.Server.
 func serverRequest(r *http.Request) *http.Request {
-	served := r.Clone(r.Context())
-	served.RequestURI = r.URL.RequestURI()
-	served.RemoteAddr = "127.0.0.1:1"
-	if served.Host == "" {
-		served.Host = r.URL.Host
+	incoming := r.Clone(r.Context())
+	incoming.RequestURI = r.URL.RequestURI()
+	incoming.RemoteAddr = "127.0.0.1:1"
+	if incoming.Host == "" {
+		incoming.Host = r.URL.Host
 	}
-	if served.Body == nil {
-		served.Body = http.NoBody
+	if incoming.Body == nil {
+		incoming.Body = http.NoBody
 	}
-	return served
+	return incoming
 }

@@ -136,12 +136,12 @@ func TestTokenAndJobFollowRedirectsOnlyWithinTheOrigin(t *testing.T) {
 	t.Parallel()
 
 	cluster := fixture.NewCluster(t, fixture.AnsweringNode("a", "", 0))
-	thief := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+	otherOrigin := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		t.Errorf("another origin got a request for %s", r.URL)
 	})
-	otherServer := httptest.NewServer(thief)
+	otherServer := httptest.NewServer(otherOrigin)
 	defer otherServer.Close()
-	otherTLSServer := httptest.NewTLSServer(thief)
+	otherTLSServer := httptest.NewTLSServer(otherOrigin)
 	defer otherTLSServer.Close()
 
 	// The gateway redirects from /old/PATH to TARGET/PATH.

@@ -56,8 +56,9 @@ func TestIgnoredInputIsReportedAndNotConsumed(t *testing.T) {
 			cmd.Stdin = input
 			checkOutcome(t, cmd, test.want)
 
-			if hasRun := cluster.Executions("a") > 0; hasRun != (test.want.status == 0) {
-				t.Errorf("the command has run: %v, want the opposite", hasRun)
+			wantRun := test.want.status == 0
+			if hasRun := cluster.Executions("a") > 0; hasRun != wantRun {
+				t.Errorf("the command has run: %v, want %v", hasRun, wantRun)
 			}
 			writer.Close()
 			if rest, err := io.ReadAll(input); err != nil || string(rest) != test.input {

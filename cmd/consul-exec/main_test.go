@@ -129,7 +129,7 @@ func TestNothingRunsWithoutAnAgent(t *testing.T) {
 		stderr: "…: set CONSUL_HTTP_ADDR, or -http-addr, to that of one……",
 	})
 	if fixture.ReadFile(t, marker) != "" {
-		t.Error("the command ran on this machine")
+		t.Error("the command ran on this machine, want it to run nowhere")
 	}
 }
 

@@ -221,7 +221,7 @@ func TestNoColorKeepsTheProgressLine(t *testing.T) {
 
 	fixture.CheckContains(t, "the terminal", term.transcript.String(), "1 running")
 	if colorPattern.MatchString(term.transcript.String()) {
-		t.Errorf("the terminal has colours: %q", term.transcript)
+		t.Errorf("the terminal has %q, want no colours", term.transcript)
 	}
 }
 

@@ -2,7 +2,7 @@ package catalog
 
 import "testing"
 
-func TestIsPathSafe(t *testing.T) {
+func TestOnlyPlainNamesAreSafeInAPath(t *testing.T) {
 	for _, name := range []string{"web-1", "web.example"} {
 		if !isPathSafe(name) {
 			t.Errorf("isPathSafe(%q) = false, want true", name)

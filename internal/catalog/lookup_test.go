@@ -57,7 +57,7 @@ func TestLookUpFailsWithoutPermission(t *testing.T) {
 	})
 }
 
-func TestExplainSilence(t *testing.T) {
+func TestExplainSilenceGivesTheReasonForEachNode(t *testing.T) {
 	tests := []struct {
 		name    string
 		prepare func(*exectest.Server)

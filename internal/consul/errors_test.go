@@ -7,49 +7,65 @@ import (
 	"testing"
 )
 
-func TestErrorClassification(t *testing.T) {
+func TestErrorsSayWhetherARetryMayHelpAndIsSafe(t *testing.T) {
 	tests := []struct {
-		name      string
-		err       error
-		transient bool
-		notSent   bool
+		name          string
+		err           error
+		wantTransient bool
+		wantNotSent   bool
 	}{
 		// Failures that certainly had no effect.
 		{
-			name:      "connection refused",
-			err:       &net.OpError{Op: "dial", Err: errors.New("connection refused")},
-			transient: true,
-			notSent:   true,
+			name:          "connection refused",
+			err:           &net.OpError{Op: "dial", Err: errors.New("connection refused")},
+			wantTransient: true,
+			wantNotSent:   true,
 		},
-		{name: "connection limit", err: errTooManyConns, transient: true, notSent: true},
+		{name: "connection limit", err: errTooManyConns, wantTransient: true, wantNotSent: true},
 
 		// Other transient failures.
 		{
-			name:      "connection reset",
-			err:       &net.OpError{Op: "read", Err: errors.New("connection reset")},
-			transient: true,
+			name:          "connection reset",
+			err:           &net.OpError{Op: "read", Err: errors.New("connection reset")},
+			wantTransient: true,
 		},
-		{name: "response cut short", err: io.ErrUnexpectedEOF, transient: true},
-		{name: "no leader", err: statusError(500, "No cluster leader"), transient: true},
-		{name: "server lost", err: statusError(500, "rpc error making call: EOF"), transient: true},
+		{name: "response cut short", err: io.ErrUnexpectedEOF, wantTransient: true},
+		{name: "no leader", err: statusError(500, "No cluster leader"), wantTransient: true},
 		{
-			name:      "rate limit of a server",
-			err:       statusError(500, "rate limit exceeded, try again later or against a different server"),
-			transient: true,
+			name:          "server lost",
+			err:           statusError(500, "rpc error making call: EOF"),
+			wantTransient: true,
 		},
-		{name: "429 of a gateway", err: statusError(429, "slow down"), transient: true},
-		{name: "503 of a gateway", err: statusError(503, "<html>reloading</html>"), transient: true},
-		{name: "404 of a gateway", err: statusError(404, "<html>404 page not found</html>"), transient: true},
 		{
-			name:      "408 of a gateway",
-			err:       statusError(408, "<html>408 Request Time-out</html>"),
-			transient: true,
+			name:          "rate limit of a server",
+			err:           statusError(500, "rate limit exceeded, try again later or against a different server"),
+			wantTransient: true,
 		},
-		{name: "token unknown to the agent", err: statusError(403, "ACL not found"), transient: true},
+		{name: "429 of a gateway", err: statusError(429, "slow down"), wantTransient: true},
 		{
-			name:      "token unknown to a server",
-			err:       statusError(500, "rpc error making call: ACL not found"),
-			transient: true,
+			name:          "503 of a gateway",
+			err:           statusError(503, "<html>reloading</html>"),
+			wantTransient: true,
+		},
+		{
+			name:          "404 of a gateway",
+			err:           statusError(404, "<html>404 page not found</html>"),
+			wantTransient: true,
+		},
+		{
+			name:          "408 of a gateway",
+			err:           statusError(408, "<html>408 Request Time-out</html>"),
+			wantTransient: true,
+		},
+		{
+			name:          "token unknown to the agent",
+			err:           statusError(403, "ACL not found"),
+			wantTransient: true,
+		},
+		{
+			name:          "token unknown to a server",
+			err:           statusError(500, "rpc error making call: ACL not found"),
+			wantTransient: true,
 		},
 
 		// Permanent failures.
@@ -61,11 +77,11 @@ func TestErrorClassification(t *testing.T) {
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			if got := IsTransient(test.err); got != test.transient {
-				t.Errorf("IsTransient(%q) = %v, want %v", test.err, got, test.transient)
+			if got := IsTransient(test.err); got != test.wantTransient {
+				t.Errorf("IsTransient(%q) = %v, want %v", test.err, got, test.wantTransient)
 			}
-			if got := NotSent(test.err); got != test.notSent {
-				t.Errorf("NotSent(%q) = %v, want %v", test.err, got, test.notSent)
+			if got := NotSent(test.err); got != test.wantNotSent {
+				t.Errorf("NotSent(%q) = %v, want %v", test.err, got, test.wantNotSent)
 			}
 		})
 	}

@@ -88,10 +88,10 @@ func (q *Queue) ExpireReservation() {
 	q.reservation = nil
 }
 
-// NoteOffer records that the run has written the job of a new offer. If a rate limit has
+// RecordOffer records that the run has written the job of a new offer. If a rate limit has
 // refused the last event, the next one waits again, because the fence and the job count
 // towards the same limit.
-func (q *Queue) NoteOffer() {
+func (q *Queue) RecordOffer() {
 	if q.backoff.rateLimited {
 		q.backoff.until = time.Now().Add(rateLimitDelay)
 	}

@@ -56,7 +56,7 @@ func TestAckIsKeyThatAgentWritesAndParseReads(t *testing.T) {
 	}
 }
 
-func TestDispatchName(t *testing.T) {
+func TestDispatchNameIsDecimalAndThenBase36(t *testing.T) {
 	tests := []struct {
 		name string
 		n    int
@@ -96,7 +96,7 @@ func TestDispatchesHaveShortNamesAndKeysOfTheirOwn(t *testing.T) {
 	}
 }
 
-func TestNodeName(t *testing.T) {
+func TestNodeNameIsSpelledAsInAnAgentsKeys(t *testing.T) {
 	tests := []struct {
 		name string
 		node string

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestSplitIntoBatches(t *testing.T) {
+func TestSplitIntoBatchesUsesEachSizeAndRepeatsTheLast(t *testing.T) {
 	ramp := []Size{{N: 1}, {N: 10, Percent: true}, {N: 50, Percent: true}}
 
 	tests := []struct {

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-func TestLostNodeFreesItsSlotInTheSamePlan(t *testing.T) {
+func TestLostNodeFreesItsSlotAtOnceUnderAFailureLimit(t *testing.T) {
 	r := newRun(t, Config{Concurrency: 1, MaxFailures: 2}, "a", "b")
 	r.reconcile()
 	r.ack("a")

@@ -45,7 +45,7 @@ func TestCommandOutlivesAgentButNotCluster(t *testing.T) {
 		t.Error(err)
 	}
 	if hasProcess(t, c, isAgent) {
-		t.Error("the agent is still running after Kill")
+		t.Error("the agent is still running after Kill, want it gone")
 	}
 	if !hasProcess(t, c, isCommand) {
 		t.Error("the command is gone after Kill, want it to keep running")
@@ -55,14 +55,14 @@ func TestCommandOutlivesAgentButNotCluster(t *testing.T) {
 		t.Error(err)
 	}
 	if !hasProcess(t, c, isAgent) {
-		t.Error("the agent is not running after Restart")
+		t.Error("the agent is not running after Restart, want it back")
 	}
 
 	if err := c.Close(); err != nil {
 		t.Error(err)
 	}
 	if hasProcess(t, c, isCommand) {
-		t.Error("the command is still running after Close")
+		t.Error("the command is still running after Close, want it killed")
 	}
 	checkNoFiles(t, c.dir+"*")
 	checkNoFiles(t, "/dev/shm/.consulexec-"+result.ID+"*")
@@ -158,6 +158,6 @@ func checkNoFiles(t *testing.T, pattern string) {
 	t.Helper()
 	files, _ := filepath.Glob(pattern) // the patterns are valid
 	if len(files) > 0 {
-		t.Errorf("files are left behind: %q", files)
+		t.Errorf("the files %q are left behind, want none", files)
 	}
 }

@@ -129,11 +129,12 @@ func TestMaxNodesCountsOnlyNodesThatAnswer(t *testing.T) {
 
 func TestFailedCanarySkipsLaterBatches(t *testing.T) {
 	canaries := []struct {
-		wantState string
+		name      string
 		node      nodeSpec
+		wantState string
 	}{
-		{wantState: "exit 1", node: node("a", fails)},
-		{wantState: "lost", node: node("a", testutil.Dies(time.Second))},
+		{name: "the canary fails", node: node("a", fails), wantState: "exit 1"},
+		{name: "the canary is lost", node: node("a", testutil.Dies(time.Second)), wantState: "lost"},
 	}
 	canaryFirst := options{exceptServer, consulexec.WithBatches("1", "100%")}
 
@@ -141,7 +142,7 @@ func TestFailedCanarySkipsLaterBatches(t *testing.T) {
 	for _, canary := range canaries {
 		for _, variant := range idVariants {
 			scenarios = append(scenarios, scenario{
-				name:        canary.wantState + variant.suffix,
+				name:        canary.name + variant.suffix,
 				nodes:       []nodeSpec{node("server", succeeds), canary.node, node("b", succeeds)},
 				options:     slices.Concat(variant.options, canaryFirst),
 				wantStates:  "a: " + canary.wantState + ", b: skipped",

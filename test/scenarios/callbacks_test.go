@@ -84,7 +84,7 @@ func (test abortTest) run(t *testing.T, c *cluster) {
 	recovered := make(chan any)
 	go func() {
 		defer func() { recovered <- recover() }()
-		test.drive(t, e)
+		test.runExec(t, e)
 		t.Error("the run has returned, want the panic or Goexit to reach its caller")
 	}()
 	if got := <-recovered; got != test.wantPanic {
@@ -102,8 +102,8 @@ func (test abortTest) run(t *testing.T, c *cluster) {
 	}
 }
 
-// drive runs e on the calling goroutine.
-func (test abortTest) drive(t *testing.T, e *consulexec.Exec) {
+// runExec runs e on the calling goroutine.
+func (test abortTest) runExec(t *testing.T, e *consulexec.Exec) {
 	if test.where != "loop" {
 		e.Run(t.Context())
 		return
@@ -170,14 +170,14 @@ func TestCallerMayModifyWhatItIsGiven(t *testing.T) {
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			withCluster(t, nodes, func(t *testing.T, c *cluster) {
-				v := &vandal{t: t, wantOutput: test.wantOutput}
+				o := &overwriter{t: t, wantOutput: test.wantOutput}
 				e := c.newRecorder().New("x", append(withRunToken(test.options...),
 					batchesOfOne,
 					consulexec.WithMaxFailures(9),
-					consulexec.WithGate(v.gate),
-					consulexec.OnOutput(v.onOutput),
-					consulexec.OnOutput(v.onOutput),
-					consulexec.OnLine(v.onLine),
+					consulexec.WithGate(o.gate),
+					consulexec.OnOutput(o.onOutput),
+					consulexec.OnOutput(o.onOutput),
+					consulexec.OnLine(o.onLine),
 				)...)
 
 				inLoop := make(map[string]string) // output by node; EventTargets adds ""
@@ -195,9 +195,9 @@ func TestCallerMayModifyWhatItIsGiven(t *testing.T) {
 					checkText(t, "the output of "+n.Node+" in the loop", inLoop[n.Node], test.wantOutput)
 					checkText(t, "the stderr of "+n.Node, string(n.Stderr), test.wantStderr)
 				}
-				if v.gateCalls != 3 || v.lines < 3000 || len(inLoop) != 4 {
+				if o.gateCalls != 3 || o.lines < 3000 || len(inLoop) != 4 {
 					t.Errorf("got %d gate calls, %d lines, events of %d names; want 3, 3000 or more, 4",
-						v.gateCalls, v.lines, len(inLoop))
+						o.gateCalls, o.lines, len(inLoop))
 				}
 
 				clear(result.Nodes)
@@ -208,25 +208,25 @@ func TestCallerMayModifyWhatItIsGiven(t *testing.T) {
 	}
 }
 
-// A vandal has callbacks and a gate that check their arguments, and then destroy them.
-type vandal struct {
+// An overwriter has callbacks and a gate that check their arguments, and then destroy them.
+type overwriter struct {
 	t          *testing.T
 	wantOutput string // of each node
 	gateCalls  int
 	lines      int
 }
 
-func (v *vandal) gate(_ context.Context, next []string, soFar *consulexec.Result) error {
-	if len(next) != 1 || len(soFar.Nodes) != v.gateCalls {
-		v.t.Errorf("the gate is asked about %q after %q, want one node after %d",
-			next, testutil.States(soFar), v.gateCalls)
+func (o *overwriter) gate(_ context.Context, next []string, soFar *consulexec.Result) error {
+	if len(next) != 1 || len(soFar.Nodes) != o.gateCalls {
+		o.t.Errorf("the gate is asked about %q after %q, want one node after %d",
+			next, testutil.States(soFar), o.gateCalls)
 	}
 	_, found := soFar.Node("a")
-	checkFlag(v.t, "\"the gate's result has node a\"", found, v.gateCalls > 0)
-	v.gateCalls++
+	checkFlag(o.t, "\"the gate's result has node a\"", found, o.gateCalls > 0)
+	o.gateCalls++
 
 	for _, n := range soFar.Nodes {
-		checkText(v.t, "the output of "+n.Node+" in the gate", string(n.Output), v.wantOutput)
+		checkText(o.t, "the output of "+n.Node+" in the gate", string(n.Output), o.wantOutput)
 		overwrite(n.Output)
 		overwrite(n.Stderr)
 	}
@@ -235,14 +235,14 @@ func (v *vandal) gate(_ context.Context, next []string, soFar *consulexec.Result
 	return nil
 }
 
-func (v *vandal) onOutput(_ string, output []byte) {
+func (o *overwriter) onOutput(_ string, output []byte) {
 	overwrite(output)
 }
 
-func (v *vandal) onLine(_, line string) {
-	v.lines++
-	if !strings.Contains(v.wantOutput+"\n", line+"\n") {
-		v.t.Errorf("OnLine got %q, want a line that the command printed", line)
+func (o *overwriter) onLine(_, line string) {
+	o.lines++
+	if !strings.Contains(o.wantOutput+"\n", line+"\n") {
+		o.t.Errorf("OnLine got %q, want a line that the command printed", line)
 	}
 }
 

@@ -61,7 +61,7 @@ func TestCancelledRunSaysWhichNodesMayHaveRun(t *testing.T) {
 			wantErrIs:  []error{context.Canceled},
 		},
 		{
-			name:       "and no node can be fenced",
+			name:       "while no node can be fenced",
 			nodes:      slowAndSilent,
 			onCall:     "submit",
 			do:         cancelWith(transactions, refuse),
@@ -70,7 +70,7 @@ func TestCancelledRunSaysWhichNodesMayHaveRun(t *testing.T) {
 			wantErrIs:  []error{context.Canceled},
 		},
 		{
-			name:           "and Consul does not answer",
+			name:           "while Consul does not answer",
 			nodes:          slowAndSilent,
 			onCall:         "submit",
 			do:             cancelWith(allRequests, hang),

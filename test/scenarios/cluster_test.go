@@ -1,4 +1,4 @@
-// Package scenarios tests whole runs against the fake cluster of exectest.
+// Package scenarios tests complete runs against the fake cluster of exectest.
 //
 // Nearly all tests run in a bubble of testing/synctest, where hours pass in no time
 // and time.Sleep is exact. Each file covers one subject. Six files hold the helpers:

@@ -240,7 +240,7 @@ func TestTokenFileIsReadAgainAfterTheGate(t *testing.T) {
 
 // While the gate decides about the second batch, another call with the same ID runs
 // that batch. Then the batch's agent dies, so only the record can tell the outcome.
-func TestGateIsOvertakenByAnotherCall(t *testing.T) {
+func TestCallReportsWhatAnotherCallRanDuringItsGate(t *testing.T) {
 	tests := []struct {
 		name          string
 		otherTimeout  time.Duration // of the other call; the command takes a minute

@@ -39,8 +39,12 @@ func TestWithLiveOutputDeliversATrickleAsItIsWritten(t *testing.T) {
 		options              options
 		minOldest, maxOldest time.Duration // bounds for the age of the oldest line
 	}{
-		{name: "without", minOldest: numTicks * tickInterval, maxOldest: time.Minute},
-		{name: "with", options: options{consulexec.WithLiveOutput()}, maxOldest: 1500 * time.Millisecond},
+		{name: "without the option", minOldest: numTicks * tickInterval, maxOldest: time.Minute},
+		{
+			name:      "with the option",
+			options:   options{consulexec.WithLiveOutput()},
+			maxOldest: 1500 * time.Millisecond,
+		},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {

@@ -226,7 +226,7 @@ func TestChunksAreDeletedAfterReading(t *testing.T) {
 				checkText(t, "the output in OnOutput", got.String(), output.String())
 				switch {
 				case deletions == 0:
-					t.Error("the run never tried to delete chunks")
+					t.Error("the run never tried to delete chunks, want at least one attempt")
 				case test.canDelete && mostKeys > 250:
 					t.Errorf("Consul had up to %d keys for %d chunks, want at most 250", mostKeys, chunks)
 				case !test.canDelete && deletions > 1:

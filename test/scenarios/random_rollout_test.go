@@ -64,7 +64,7 @@ type plannedStop struct {
 type ending int
 
 const (
-	endsWell        ending = iota
+	endsWithSuccess ending = iota
 	endsWithError          // it exits with 1
 	endsAndLeaves          // it exits with 1, and the node leaves the catalog a bit later
 	endsByLeaving          // the node leaves permanently, before it has reported a status
@@ -89,7 +89,7 @@ type rolloutCaller struct {
 
 	hasGate       bool
 	gateTakes     time.Duration
-	gateRefusesAt int // the number of the question that the gate refuses, from 1
+	gateRefusesAt int // the number of the batch that the gate refuses, from 1
 
 	startAfter    time.Duration
 	diesAtRequest int // neither this request nor a later one reaches Consul
@@ -150,11 +150,11 @@ func (c rolloutCaller) options() options {
 
 // newGate returns the gate of one call.
 func (c rolloutCaller) newGate() func(context.Context, []string, *consulexec.Result) error {
-	questions := 0
+	batches := 0
 	return func(context.Context, []string, *consulexec.Result) error {
 		time.Sleep(c.gateTakes)
-		questions++
-		if questions == c.gateRefusesAt {
+		batches++
+		if batches == c.gateRefusesAt {
 			return errors.New("refused by the test")
 		}
 		return nil
@@ -379,7 +379,7 @@ func (r *rollout) command(n rolloutNode) exectest.Handler {
 		r.checkStart(commandStart{
 			node:   n.name,
 			token:  r.tokenOf(j.Session),
-			fails:  n.ending != endsWell,
+			fails:  n.ending != endsWithSuccess,
 			endsAt: time.Now().Add(n.takes),
 		})
 		sleeps(n.takes)(ctx, j)
@@ -394,7 +394,7 @@ func (r *rollout) command(n rolloutNode) exectest.Handler {
 			r.cluster.Leave(n.name)
 		case endsByRebooting:
 			r.cluster.Reboot(n.name)
-		case endsWell:
+		case endsWithSuccess:
 		}
 		return 0
 	}

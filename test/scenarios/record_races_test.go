@@ -116,7 +116,7 @@ func TestStaleListDoesNotHideAcks(t *testing.T) {
 	})
 }
 
-func TestSessionLostWhileTheCatalogIsRead(t *testing.T) {
+func TestCallRecoversIfItsSessionIsLostWhileItReadsTheCatalog(t *testing.T) {
 	withCluster(t, fleet(sleeps(time.Minute), succeeds), func(t *testing.T, c *cluster) {
 		c.crashAfterAck("n01")
 		c.overtake(healthReads, "", c.destroySessions)
@@ -154,7 +154,7 @@ func (p pausingTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	return &complete, nil
 }
 
-func TestSessionLostAfterTheCatalogSaysThatAllNodesAreDown(t *testing.T) {
+func TestLostSessionDoesNotStartANodeThatIsReportedAsDown(t *testing.T) {
 	withCluster(t, withAgents(fleet(succeeds), down, 1), func(t *testing.T, c *cluster) {
 		config := c.Config()
 		pause := sync.OnceFunc(func() {
@@ -199,7 +199,7 @@ func TestNodeThatAnotherCallHasLostCountsAfterAnOutage(t *testing.T) {
 	})
 }
 
-func TestNodeThatWasDownRunsTheCommandDuringTheGate(t *testing.T) {
+func TestDownNodeIsReportedAsExitedIfAnotherCallRanItDuringTheGate(t *testing.T) {
 	withCluster(t, withAgents(uniformFleet(2, succeeds), down, 1), func(t *testing.T, c *cluster) {
 		result := c.rollOut(gateBefore("n02", func() {
 			c.Start("n01")
@@ -211,7 +211,7 @@ func TestNodeThatWasDownRunsTheCommandDuringTheGate(t *testing.T) {
 	})
 }
 
-func TestLostNodeReportsItsExitDuringTheGate(t *testing.T) {
+func TestLostNodeIsReportedAsExitedIfAnotherCallHeardFromItDuringTheGate(t *testing.T) {
 	withCluster(t, fleet(outlivesAgent(time.Minute), succeeds), func(t *testing.T, c *cluster) {
 		gate := gateBefore("n02", func() {
 			c.Start("n01")
@@ -279,7 +279,7 @@ func TestApprovedBatchWaitsForACommandThatBeganDuringTheGate(t *testing.T) {
 	})
 }
 
-func TestNodeReportedMissingDuringTheGateIsNotNewAgain(t *testing.T) {
+func TestCallIsReplayedIfAnotherCallReportedItsMissingNodeDuringTheGate(t *testing.T) {
 	nodes := withAgents(uniformFleet(2, succeeds), execDisabled, 2)
 	withCluster(t, nodes, func(t *testing.T, c *cluster) {
 		c.rollOut(consulexec.WithNodes("n01"))

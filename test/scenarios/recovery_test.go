@@ -22,7 +22,7 @@ var (
 	printsForTwoMinutes = testutil.Counts(400)
 )
 
-func TestRecoveryAfterAnAgentFails(t *testing.T) {
+func TestRecoveryGetsTheResultOnceTheAgentCanAnswer(t *testing.T) {
 	runScenarios(t, []scenario{
 		{
 			name:       "the agent gives up",
@@ -70,12 +70,12 @@ func TestRecoveryAfterAnAgentFails(t *testing.T) {
 	})
 }
 
-func TestRecoveryAfterTheSessionIsLost(t *testing.T) {
+func TestRecoveryContinuesUnderANewSession(t *testing.T) {
 	longAndShort := []nodeSpec{node("a", printsForTwoMinutes), node("b", succeeds)}
 
 	runScenarios(t, []scenario{
 		{
-			name:        "once",
+			name:        "the session is lost once",
 			nodes:       longAndShort,
 			options:     options{withRecovery},
 			onCall:      "ack a",
@@ -84,7 +84,7 @@ func TestRecoveryAfterTheSessionIsLost(t *testing.T) {
 			maxDuration: 5 * time.Minute,
 		},
 		{
-			name:    "again and again",
+			name:    "it is lost again and again",
 			nodes:   longAndShort,
 			options: options{withRecovery},
 			onCall:  "ack a",
@@ -97,7 +97,7 @@ func TestRecoveryAfterTheSessionIsLost(t *testing.T) {
 			maxDuration: 5 * time.Minute,
 		},
 		{
-			name:    "during an outage",
+			name:    "it is lost during an outage",
 			nodes:   longAndShort,
 			options: options{withRecovery},
 			onCall:  "ack a",
@@ -109,7 +109,7 @@ func TestRecoveryAfterTheSessionIsLost(t *testing.T) {
 			maxDuration: 5 * time.Minute,
 		},
 		{
-			name:    "during a slow callback, before an outage",
+			name:    "it is lost during a slow callback, before an outage",
 			nodes:   []nodeSpec{node("a", printsForTwoMinutes)},
 			options: options{withRecovery},
 			onCall:  "ack a",
@@ -122,7 +122,7 @@ func TestRecoveryAfterTheSessionIsLost(t *testing.T) {
 			maxDuration: 5 * time.Minute,
 		},
 		{
-			name:    "just before a fenced node is offered the job again",
+			name:    "it is lost just before a fenced node is offered the job again",
 			nodes:   []nodeSpec{node("a", succeeds, exectest.MissEvents(1))},
 			options: options{withRecovery},
 			onCall:  "submit",
@@ -135,7 +135,7 @@ func TestRecoveryAfterTheSessionIsLost(t *testing.T) {
 			wantStates: "a: exit 0",
 		},
 		{
-			name:    "after a first event that only seems to fail",
+			name:    "it is lost after a first event that only seems to fail",
 			nodes:   []nodeSpec{node("a", exectest.Answer("up\n", 3))},
 			options: options{withRecovery},
 			before: func(c *cluster) {
@@ -150,7 +150,7 @@ func TestRecoveryAfterTheSessionIsLost(t *testing.T) {
 			wantErr:    "1 of 1 nodes failed: a: exit status 3",
 		},
 		{
-			name:    "and the node reboots before its ack is read",
+			name:    "a node that reboots before its ack is read is lost",
 			options: options{withRecovery},
 			before: func(c *cluster) {
 				c.failTimes(1, eventFires, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
@@ -164,7 +164,7 @@ func TestRecoveryAfterTheSessionIsLost(t *testing.T) {
 			wantErr:    "may have run",
 		},
 		{
-			name:        "and WithMaxNodes does not replace a node in doubt",
+			name:        "WithMaxNodes does not replace a node in doubt",
 			nodes:       []nodeSpec{node("a", succeeds, execDisabled), node("b", succeeds)},
 			options:     options{withRecovery, consulexec.WithMaxNodes(1)},
 			onCall:      "submit",

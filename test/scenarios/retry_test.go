@@ -130,25 +130,87 @@ func TestPermanentErrorIsNotRetried(t *testing.T) {
 	denied := []error{consulexec.ErrPermissionDenied}
 
 	tests := []struct {
+		name      string
 		path      string
 		status    int
 		body      string
 		wantErrIs []error
 	}{
-		{path: session, status: 400, body: "Bad request"},
-		{path: session, status: 403, body: "Permission denied", wantErrIs: denied},
-		{path: session, status: 500, body: "rpc error making call: Permission denied", wantErrIs: denied},
-		{path: session, status: 403, body: "Access is restricted", wantErrIs: denied},
-		{path: job, status: 403, body: "Endpoint is blocked by agent configuration", wantErrIs: denied},
-		{path: job, status: 403, body: "Permission denied", wantErrIs: denied},
-		{path: job, status: 413, body: "Request body(600000 bytes) too large"},
-		{path: job, status: 500, body: "invalid session"},
-		{path: event, status: 403, body: "Permission denied", wantErrIs: denied},
-		{path: event, status: 500, body: "Invalid node filter: error parsing regexp"},
-		{path: event, status: 500, body: "user event exceeds configured limit of 512 bytes"},
+		{
+			name:   "a bad request",
+			path:   session,
+			status: 400,
+			body:   "Bad request",
+		},
+		{
+			name:      "the agent denies the session",
+			path:      session,
+			status:    403,
+			body:      "Permission denied",
+			wantErrIs: denied,
+		},
+		{
+			name:      "a server denies the session",
+			path:      session,
+			status:    500,
+			body:      "rpc error making call: Permission denied",
+			wantErrIs: denied,
+		},
+		{
+			name:      "the agent restricts writes",
+			path:      session,
+			status:    403,
+			body:      "Access is restricted",
+			wantErrIs: denied,
+		},
+		{
+			name:      "the agent blocks the endpoint",
+			path:      job,
+			status:    403,
+			body:      "Endpoint is blocked by agent configuration",
+			wantErrIs: denied,
+		},
+		{
+			name:      "the job is denied",
+			path:      job,
+			status:    403,
+			body:      "Permission denied",
+			wantErrIs: denied,
+		},
+		{
+			name:   "the job is too large",
+			path:   job,
+			status: 413,
+			body:   "Request body(600000 bytes) too large",
+		},
+		{
+			name:   "the session of the job is gone",
+			path:   job,
+			status: 500,
+			body:   "invalid session",
+		},
+		{
+			name:      "the event is denied",
+			path:      event,
+			status:    403,
+			body:      "Permission denied",
+			wantErrIs: denied,
+		},
+		{
+			name:   "the filter of the event is invalid",
+			path:   event,
+			status: 500,
+			body:   "Invalid node filter: error parsing regexp",
+		},
+		{
+			name:   "the event is too large",
+			path:   event,
+			status: 500,
+			body:   "user event exceeds configured limit of 512 bytes",
+		},
 	}
 	for _, test := range tests {
-		t.Run(test.body+" at "+test.path, func(t *testing.T) {
+		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			withCluster(t, []nodeSpec{node("a", succeeds)}, func(t *testing.T, c *cluster) {
 				c.fail(exectest.Path("PUT", test.path), exectest.Respond(test.status, test.body))

@@ -164,40 +164,40 @@ func TestStoppedRolloutStaysStopped(t *testing.T) {
 	})
 }
 
-func TestWhatCountsAsAFailure(t *testing.T) {
+func TestOnlyFailedAndLostNodesStopARollout(t *testing.T) {
 	oneByOne := options{consulexec.WithBatches("1")}
 
 	runSequences(t, []sequence{
 		{
-			name:      "one failure among the successes of a batch",
+			name:      "one failure among the successes of a batch stops it",
 			nodes:     fleet(succeeds, succeeds, fails, succeeds, succeeds),
 			withoutID: true,
 			options:   options{consulexec.WithBatches("1", "2")},
 			calls:     []sequenceCall{{wantStarted: "n01 n02 n03", wantErr: atFirstFailure}},
 		},
 		{
-			name:      "a failure that the gate would accept",
+			name:      "a failure stops it even if the gate would accept it",
 			nodes:     fleet(fails, succeeds),
 			withoutID: true,
 			options:   options{consulexec.WithBatches("1"), gateThat(func([]string) {})},
 			calls:     []sequenceCall{{wantStarted: "n01", wantErr: atFirstFailure}},
 		},
 		{
-			name:      "a lost node",
+			name:      "a lost node stops it",
 			nodes:     fleet(outlivesAgent(10*time.Minute), succeeds),
 			withoutID: true,
 			options:   oneByOne,
 			calls:     []sequenceCall{{wantStarted: "n01", wantErr: atFirstFailure}},
 		},
 		{
-			name:      "a timeout",
+			name:      "a timeout stops it",
 			nodes:     fleet(runsForever, succeeds),
 			withoutID: true,
 			options:   options{consulexec.WithBatches("1"), consulexec.WithCommandTimeout(time.Minute)},
 			calls:     []sequenceCall{{wantStarted: "n01", wantErr: atFirstFailure}},
 		},
 		{
-			name:      "not a node that is down or silent",
+			name:      "a node that is down or silent does not stop it",
 			nodes:     withAgents(withAgents(uniformFleet(3, succeeds), down, 1), execDisabled, 2),
 			withoutID: true,
 			options:   oneByOne,
@@ -213,7 +213,7 @@ func TestWhatCountsAsAFailure(t *testing.T) {
 	})
 }
 
-func TestMaxFailuresNeedsSomethingToStop(t *testing.T) {
+func TestMaxFailuresIsRefusedIfItCouldStopNothing(t *testing.T) {
 	limit := consulexec.WithMaxFailures(1)
 
 	_, err := consulexec.New("x", limit)
@@ -290,7 +290,7 @@ func TestOnlySuccessesMakeBatchesGrow(t *testing.T) {
 			},
 		},
 		{
-			name:  "nor does one that the call has waited for",
+			name:  "an awaited success outside WithNodes does not remove the canary",
 			nodes: fleet(sleeps(time.Minute), fails, fails),
 			calls: []sequenceCall{{
 				before:      crashingAfterAck("n01"),
@@ -308,21 +308,21 @@ func TestRolloutStopsIfNobodyResponds(t *testing.T) {
 
 	runSequences(t, []sequence{
 		{
-			name:      "after ten silent nodes",
+			name:      "it stops after ten silent nodes",
 			nodes:     withAgents(uniformFleet(11, succeeds), execDisabled, firstTen...),
 			withoutID: true,
 			options:   oneByOne,
 			calls:     []sequenceCall{{wantErr: "10 nodes were tried and none has responded"}},
 		},
 		{
-			name:      "not before a higher limit",
+			name:      "it tries as many nodes as a higher failure limit allows",
 			nodes:     withAgents(uniformFleet(11, succeeds), execDisabled, firstTen...),
 			withoutID: true,
 			options:   options{consulexec.WithBatches("1"), consulexec.WithMaxFailures(11)},
 			calls:     []sequenceCall{{wantStarted: "n11", wantErr: "10 of 11 nodes failed"}},
 		},
 		{
-			name:    "not if a node has responded to an earlier call",
+			name:    "it continues if a node has responded to an earlier call",
 			nodes:   withAgents(uniformFleet(12, succeeds), execDisabled, firstTen...),
 			options: oneByOne,
 			calls: []sequenceCall{
@@ -365,7 +365,7 @@ func TestLostNodeKeepsItsSlot(t *testing.T) {
 			}},
 		},
 		{
-			name:    "also in later calls, until it has reported",
+			name:    "it keeps the slot in later calls until it has reported",
 			nodes:   fleet(upgrade, succeeds),
 			options: options{consulexec.WithConcurrency(1)},
 			calls: []sequenceCall{
@@ -445,7 +445,7 @@ func TestUnknownOutcomeOutsideWithNodesCountsAsAFailure(t *testing.T) {
 			},
 		},
 		{
-			name:    "nor if the named nodes have all run the command",
+			name:    "the call does not wait for it if the named nodes have all run the command",
 			nodes:   fleet(runsForever, succeeds),
 			options: onSecond,
 			calls: []sequenceCall{
@@ -519,7 +519,7 @@ func TestRetryableIsTrueIfTheSameCallMayMakeProgress(t *testing.T) {
 
 	runSequences(t, []sequence{
 		{
-			name:    "a node misses its events",
+			name:    "true if a node misses its events",
 			nodes:   withAgents(uniformFleet(3, succeeds), exectest.MissEvents(3), 2),
 			options: oneByOne,
 			calls: []sequenceCall{
@@ -528,25 +528,25 @@ func TestRetryableIsTrueIfTheSameCallMayMakeProgress(t *testing.T) {
 			},
 		},
 		{
-			name:    "all nodes are down",
+			name:    "true if all nodes are down",
 			nodes:   withAgents(fleet(succeeds), down, 1),
 			options: oneByOne,
 			calls:   []sequenceCall{{wantErr: "is down", wantRetryable: true}},
 		},
 		{
-			name:    "not if a node is down but the limit is reached",
+			name:    "false if a node is down but the limit is reached",
 			nodes:   withAgents(fleet(fails, succeeds), down, 2),
 			options: oneByOne,
 			calls:   []sequenceCall{{wantStarted: "n01", wantErr: "n01: exit status 1"}},
 		},
 		{
-			name:    "not after a refusal of the gate",
+			name:    "false after a refusal of the gate",
 			nodes:   withAgents(uniformFleet(2, succeeds), down, 2),
 			options: options{refuseBatch},
 			calls:   []sequenceCall{{wantErr: "not now"}},
 		},
 		{
-			name:    "not after Stop",
+			name:    "false after Stop",
 			nodes:   withAgents(uniformFleet(2, succeeds), down, 2),
 			options: oneByOne,
 			calls: []sequenceCall{
@@ -562,31 +562,50 @@ func TestRetryableIsTrueIfTheSameCallMayMakeProgress(t *testing.T) {
 	})
 }
 
-func TestMissingNodeIsNewOnce(t *testing.T) {
+func TestOnlyTheFirstCallThatMissesANodeIsNotReplayed(t *testing.T) {
+	const oneIsMissing = "1 of 2 nodes"
 	withSecond := options{consulexec.WithNodes("n01", "n02")}
 	withThird := options{consulexec.WithNodes("n01", "n03")}
-	missing := func(opts options, wantReplayed bool) sequenceCall {
-		return sequenceCall{
-			options:       opts,
-			wantStarted:   "n01",
-			wantErr:       "1 of 2 nodes",
-			wantRetryable: true,
-			wantReplayed:  wantReplayed,
-		}
-	}
-	nowDown := missing(withSecond, true)
-	nowDown.before = killingAgent("n02")
 
 	runSequences(t, []sequence{{
 		name:  "two callers have different selections",
 		nodes: withAgents(uniformFleet(3, succeeds), execDisabled, 2, 3),
 		calls: []sequenceCall{
 			{options: options{consulexec.WithNodes("n01")}, wantStarted: "n01"},
-			missing(withSecond, false),
-			missing(withThird, false),
-			missing(withSecond, true),
-			missing(withThird, true),
-			nowDown,
+			{
+				options:       withSecond,
+				wantStarted:   "n01",
+				wantErr:       oneIsMissing,
+				wantRetryable: true,
+			},
+			{
+				options:       withThird,
+				wantStarted:   "n01",
+				wantErr:       oneIsMissing,
+				wantRetryable: true,
+			},
+			{
+				options:       withSecond,
+				wantStarted:   "n01",
+				wantErr:       oneIsMissing,
+				wantRetryable: true,
+				wantReplayed:  true,
+			},
+			{
+				options:       withThird,
+				wantStarted:   "n01",
+				wantErr:       oneIsMissing,
+				wantRetryable: true,
+				wantReplayed:  true,
+			},
+			{
+				before:        killingAgent("n02"),
+				options:       withSecond,
+				wantStarted:   "n01",
+				wantErr:       oneIsMissing,
+				wantRetryable: true,
+				wantReplayed:  true,
+			},
 		},
 	}})
 }
@@ -615,7 +634,7 @@ func TestFirstGateSeesTheNodesThatAreDown(t *testing.T) {
 	}
 }
 
-func TestRecordedSuccessStaysOneWithoutItsOutput(t *testing.T) {
+func TestRecordedSuccessCountsEvenWithoutItsOutput(t *testing.T) {
 	tests := map[string]func(c *cluster, name string){
 		"after a reboot":    (*cluster).Reboot,
 		"while it is down":  (*cluster).Kill,

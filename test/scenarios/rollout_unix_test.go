@@ -13,7 +13,7 @@ import (
 )
 
 // The node runs a real shell, whose runner still knows the status but has no output.
-func TestRecordedSuccessStaysOneIfTMPDIRIsEmptied(t *testing.T) {
+func TestRecordedSuccessCountsEvenIfTMPDIRIsEmptied(t *testing.T) {
 	t.Parallel()
 	server := exectest.NewServer(exectest.Node("a"))
 	defer server.Close()

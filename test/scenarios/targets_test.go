@@ -478,7 +478,7 @@ func TestUnusualNodeNamesAreReportedCorrectly(t *testing.T) {
 	}
 	long := strings.Repeat("n", 300)
 	forgesExit := func(_ context.Context, j *exectest.Job) int {
-		j.Put("x\nall well\x1b/exit", []byte("1"))
+		j.Put("x\nall good\x1b/exit", []byte("1"))
 		return 0
 	}
 
@@ -513,8 +513,8 @@ func TestUnusualNodeNamesAreReportedCorrectly(t *testing.T) {
 			name:       "control characters are escaped in the error",
 			nodes:      []nodeSpec{node("a", forgesExit)},
 			options:    options{consulexec.WithNodes("a")},
-			wantStates: "a: exit 0, x\nall well\x1b: exit 1",
-			wantErr:    `failed: x\nall well\x1b: exit status 1`,
+			wantStates: "a: exit 0, x\nall good\x1b: exit 1",
+			wantErr:    `failed: x\nall good\x1b: exit status 1`,
 		},
 		{
 			name: "two names with the same key",

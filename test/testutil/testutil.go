@@ -1,5 +1,5 @@
-// Package testutil holds what the tests of whole runs share, on exectest and on real
-// agents. Start with [Recorder], which runs a command and checks what every run
+// Package testutil holds what the tests of complete runs share, on exectest and on
+// real agents. Start with [Recorder], which runs a command and checks what every run
 // promises. The package also has commands for the nodes of exectest, and [Main], which
 // finds leaked goroutines.
 //

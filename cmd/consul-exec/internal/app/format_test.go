@@ -119,7 +119,7 @@ func TestTextReportsEachOutcome(t *testing.T) {
 	withFleet(t, func(t *testing.T, p program) { p.check(t, calls...) })
 }
 
-func TestTextKeepsCharactersAndLinesWhole(t *testing.T) {
+func TestTextDoesNotSplitCharactersOrLines(t *testing.T) {
 	const end = "    cuts: \xe2\x82\n==> cuts: finished with exit code 0\n" + oneCompleted
 
 	calls := []call{

@@ -146,7 +146,7 @@ func TestStopFailsForAnUnusedID(t *testing.T) {
 	})
 }
 
-func TestRepeatedCallPrintsTheWholeOutcome(t *testing.T) {
+func TestRepeatedCallPrintsTheCompleteOutcome(t *testing.T) {
 	const (
 		flags  = "-id=deploy -nodes=fails,web-1 -concurrency=1"
 		stdout = failsText + web1Text + twoCompleted

@@ -70,7 +70,7 @@ func TestListPrintsTheSelectedNodes(t *testing.T) {
 	})
 }
 
-func TestTokenThatCannotListNodes(t *testing.T) {
+func TestProgramSaysIfTheTokenCannotListNodes(t *testing.T) {
 	calls := []call{
 		{name: "list", flags: "-list", status: 1, stderr: "… permission denied…\n"},
 		{
