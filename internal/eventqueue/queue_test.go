@@ -1,0 +1,150 @@
+package eventqueue
+
+import (
+	"log/slog"
+	"net/http"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/nodes"
+)
+
+// newQueue returns a fake cluster, and a queue with one event that offers a job to the
+// named nodes. Without names, the run does not know its nodes.
+func newQueue(t *testing.T, names []string) (*exectest.Server, *Queue) {
+	srv := exectest.NewServer()
+	t.Cleanup(srv.Close)
+	connection := &consul.Connection{Client: srv.Client()}
+	pool := connection.Open()
+	t.Cleanup(pool.Release)
+	client := &consul.Client{API: connection.Client, Pool: pool, Log: slog.New(slog.DiscardHandler)}
+
+	set := nodes.New(nodes.Config{CanName: func(string) bool { return true }})
+	if names != nil {
+		set.Expect(names, true)
+	}
+	set.Offer("", names)
+
+	q := New(client, set)
+	q.Add(Event{Nodes: names, Build: func([]string) *api.UserEvent { return &api.UserEvent{Name: "test"} }})
+	return srv, q
+}
+
+// A node runs the command once for each event that it gets.
+func TestRequestIsRepeatedOnlyIfNoEventHasGoneOut(t *testing.T) {
+	known := []string{"a"}
+	rateLimited := exectest.Respond(http.StatusInternalServerError, "RPC rate limit exceeded")
+
+	tests := []struct {
+		name            string
+		nodes           []string
+		firstAnswer     exectest.Action
+		wantRequests    int
+		wantUnconfirmed bool
+		wantErr         bool
+	}{
+		{name: "the event is confirmed", nodes: known, wantRequests: 1},
+		{name: "the connection is refused", nodes: known, firstAnswer: exectest.Refuse, wantRequests: 2},
+		{
+			name:            "the answer is lost",
+			nodes:           known,
+			firstAnswer:     exectest.Drop,
+			wantRequests:    1,
+			wantUnconfirmed: true,
+		},
+		{
+			name:            "no leader, perhaps only at the agent's second attempt",
+			nodes:           known,
+			firstAnswer:     exectest.Respond(http.StatusInternalServerError, "No cluster leader"),
+			wantRequests:    1,
+			wantUnconfirmed: true,
+		},
+		{
+			name:            "a rate limit, perhaps only at the agent's second attempt",
+			nodes:           known,
+			firstAnswer:     rateLimited,
+			wantRequests:    1,
+			wantUnconfirmed: true,
+		},
+		{name: "a rate limit is trusted if no node can be fenced", firstAnswer: rateLimited, wantRequests: 2},
+		{
+			name:         "the event is denied",
+			nodes:        known,
+			firstAnswer:  exectest.Denied,
+			wantRequests: 1,
+			wantErr:      true,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				srv, q := newQueue(t, test.nodes)
+				srv.Fault(exectest.Fault{Times: 1, Do: test.firstAnswer})
+
+				err := q.Fire(t.Context())
+
+				if got := len(srv.Requests()); got != test.wantRequests {
+					t.Errorf("the event was sent %d times, want %d", got, test.wantRequests)
+				}
+				if got := q.Unconfirmed(); (got != nil) != test.wantUnconfirmed {
+					t.Errorf("Unconfirmed() = %v, want an error: %v", got, test.wantUnconfirmed)
+				}
+				if (err != nil) != test.wantErr {
+					t.Errorf("Fire() = %v, want an error: %v", err, test.wantErr)
+				}
+			})
+		})
+	}
+}
+
+func TestResetDropsTheEventsOfThePreviousSession(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, q := newQueue(t, nil)
+
+		q.Reset()
+
+		if ready, delay := q.Next(); ready != nil || delay != nil {
+			t.Error("an event is due after Reset, want none")
+		}
+	})
+}
+
+func TestBackoffDoublesUpToItsLimit(t *testing.T) {
+	const ms = time.Millisecond
+	want := []time.Duration{200 * ms, 400 * ms, 800 * ms, 1600 * ms, 2000 * ms, 2000 * ms}
+
+	synctest.Test(t, func(t *testing.T) {
+		var b backoff
+		var got []time.Duration
+		for range want {
+			b.fail(consul.ErrUnavailable)
+			got = append(got, time.Until(b.until))
+		}
+
+		if !slices.Equal(got, want) {
+			t.Errorf("got the delays %v, want %v", got, want)
+		}
+	})
+}
+
+func TestBackoffIsExhaustedAfterTheLifetimeOfASession(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var b backoff
+		start := time.Now()
+		for _, pause := range []time.Duration{0, consul.SessionLifetime, time.Second} {
+			time.Sleep(pause)
+			b.fail(consul.ErrUnavailable)
+
+			failingFor := time.Since(start)
+			if got, want := b.exhausted(), failingFor > consul.SessionLifetime; got != want {
+				t.Errorf("exhausted() = %v after failures for %v, want %v", got, failingFor, want)
+			}
+		}
+	})
+}
