@@ -10,7 +10,7 @@
 //     [Set.Fired] and [Set.Fenced].
 //  4. It passes [Set.Reports] on to its callbacks, and stops once [Set.Done] is true.
 //
-// docs/design.md defines the terms dispatch, offer, fence and runner.
+// docs/glossary.md defines the terms dispatch, offer, fence and runner.
 //
 // Start with node.go and phase.go, which have the state of one node, and then read
 // plan.go, which decides when a silent node needs attention.
