@@ -120,8 +120,8 @@ type Event struct {
 }
 
 // OnSubmit calls fn when the job is first sent to the nodes, before any other callback.
-// The exception is [OnLost] for nodes that are down: it comes before the first call of a gate,
-// and also if OnSubmit never does.
+// The exception is [OnLost] for nodes that are down, which is called before the first call of
+// a gate, and is called even if the job is never sent.
 //
 // fn is called on the run's goroutine; see "Callbacks" in the package overview.
 func OnSubmit(fn func()) Option {

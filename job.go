@@ -8,8 +8,8 @@ import (
 )
 
 // A Job is the document that agents read from Consul's KV store. An agent writes Script
-// to a file, and then runs the first of Args, Script and Command that is not empty. See
-// docs/protocol.md.
+// to a file, and then runs the first of Args, Script and Command that is not empty. The
+// file docs/protocol.md in the repository has the details.
 type Job struct {
 	Command string        `json:",omitempty"` // for the agent's shell
 	Args    []string      `json:",omitempty"` // a program and its arguments, such as the runner
@@ -21,8 +21,8 @@ type Job struct {
 // nodes execute. It does not use the network, and any number of goroutines may call it.
 //
 // The input of [WithStdin] and the values of [WithEnv] may be secret, so the job is built
-// as if they were empty. Apart from that, a real job differs only in the names of its run
-// and its dispatch.
+// as if they were empty. Apart from that, a real job differs only in the generated names
+// that identify the run and the job on the nodes.
 func (e *Exec) Job() Job {
 	spec := withLogLine(e.config.spec, e.ID())
 	if spec.Stdin != nil {

@@ -148,13 +148,14 @@ func WithNodes(names ...string) Option {
 	return call.accept(func(c *config) { c.names = slices.Clone(unique) })
 }
 
-// WithoutNodes leaves out the nodes with exactly these names: they get no command, and are not in
-// the [Result] unless an earlier call with the ID of [WithID] has reached them. Unlike other
-// options, it accumulates if it is given twice. Without names it leaves out nothing.
+// WithoutNodes excludes the nodes with exactly these names. They do not get the command,
+// and are not in the [Result] unless an earlier call with the same [WithID] has reached
+// them. Unlike other options, it accumulates if it is given twice. Without names it
+// excludes nothing.
 //
-// It needs Consul's catalog or [WithNodes]. If a name is in neither of them, nor in the record of
-// the ID, the run fails with an [*OptionError] before any node gets the command. So a typo cannot
-// expose the node that was to be spared.
+// Each name must be known from Consul's catalog, from [WithNodes] or from the record of
+// the ID. Otherwise the run fails with an [*OptionError] before any node gets the command,
+// so that a typo cannot cause the command to run on a node that you meant to exclude.
 func WithoutNodes(names ...string) Option {
 	if len(names) == 0 {
 		return func(*config) error { return nil }
@@ -294,9 +295,9 @@ func compileFilter(re string) (*regexp.Regexp, error) {
 
 // WithMaxNodes runs the command on n of the matching nodes: the first n that
 // acknowledge the job. The default is no limit. If a node does not acknowledge in time,
-// another one gets the job, and the run does not fail. If fewer than n nodes match, all
-// of them run the command. If fewer than n run it because others do not respond, the
-// run fails. A node on which the command fails, or that is lost, is not replaced.
+// another one gets the job in its place. That is an error only if fewer than n nodes run
+// the command in the end. If fewer than n nodes match, all of them run the command. A
+// node on which the command fails, or that is lost, is not replaced.
 //
 // With [WithID], the nodes of all calls count, whether this call selects them or not. So
 // WithMaxNodes(1) runs the command once, on any one node, however many machines make the
@@ -334,18 +335,18 @@ func WithDatacenter(dc string) Option {
 	return call.accept(func(c *config) { c.datacenter = dc })
 }
 
-// WithoutServers excludes Consul's servers from the run. Remote exec should be disabled
-// on servers, because a command could read their data, including all tokens. Without
-// this option, such servers are reported as nodes that do not respond. The token needs
-// service:read on "consul".
+// WithoutServers excludes Consul's servers from the run. Servers must keep remote exec
+// disabled, because a command could read their data, including all ACL tokens. They then
+// ignore the job, so a run that selects them reports them as [StateNoResponse] and fails.
+// The token needs service:read on "consul".
 func WithoutServers() Option {
 	return callWithoutValue("WithoutServers").accept(func(c *config) { c.noServers = true })
 }
 
 // WithoutDown excludes nodes that are down before they can acknowledge the job. Without
 // this option, the run reports each of them as [StateNoResponse] and fails. Consul
-// keeps a crashed machine in its catalog for 72 h. A name of [WithNodes] that is not in
-// the catalog at all is still a failure.
+// keeps a crashed machine in its catalog for 72 h. The run still fails if [WithNodes]
+// names a node that is not in the catalog at all.
 func WithoutDown() Option {
 	return callWithoutValue("WithoutDown").accept(func(c *config) { c.noDown = true })
 }
@@ -446,9 +447,9 @@ func WithStdin(input []byte) Option {
 // Its text then appears neither in the agents' logs, nor among process arguments, nor in
 // the log line of [WithReason]. The option uses the runner.
 //
-// As with `consul exec`, the agent's $SHELL runs the script, except that zsh, fish, csh and
-// dash leave that to /bin/sh. [WithShell] chooses another shell, which gets the script's
-// file and the arguments.
+// As with `consul exec`, the script is run by the agent's $SHELL, or by /bin/sh if $SHELL
+// is zsh, fish, csh or dash. [WithShell] chooses another shell, which is called with the
+// name of the script's file and the arguments.
 func WithScript() Option {
 	return callWithoutValue("WithScript").accept(func(c *config) { c.spec.AsScript = true })
 }
@@ -456,7 +457,8 @@ func WithScript() Option {
 // WithShell sets the shell that runs the command: a path, or a name in the agent's
 // PATH. The default is the agent's $SHELL, or /bin/sh if that is not set. The shell is
 // called with "-c", the command, its own name as $0, and the arguments of [WithArgs].
-// The option cannot be used with a script, which names its own interpreter.
+// The option cannot be used with a script that begins with "#!", which names its own
+// interpreter. For other scripts, see [WithScript].
 func WithShell(path string) Option {
 	if len(path) > runner.MaxShellLen {
 		return callWithoutValue("WithShell").reject(fmt.Errorf("has %d bytes", len(path)))
@@ -597,7 +599,8 @@ func WithConcurrency(n int) Option {
 // starts, rounded up. Only successes make batches grow: each size is used until that many
 // nodes have succeeded, and the last size from then on. With "1", "10%", "50%" and 100
 // nodes, a batch has 1 node until one has succeeded, then 10 until 11 have, and then 50.
-// With [WithID], the successes of earlier calls count, except those outside [WithNodes].
+// With [WithID], the successes of earlier calls count too. If this call has [WithNodes],
+// only successes on the named nodes count.
 //
 // A batch starts when no node is running the command. By default the run stops at the first
 // failure; [WithMaxFailures] raises that limit. [Exec.Batches] shows the plan, and [OnBatch]
@@ -635,12 +638,12 @@ func parseSize(text string) (nodes.Size, error) {
 // batches. If gate returns an error, the run ends; with [WithID], only this call does.
 //
 // next has the names of the batch's nodes. soFar has the nodes that have finished, and those
-// that are down. Its Err is nil if all of them have succeeded, so "return soFar.Err()" also
-// means "not while a node is down"; [WithoutDown] leaves such nodes out. To notice nodes that
-// go down later, call [Exec.Targets] in the gate.
+// that are down. soFar.Err() is nil only if all of these have succeeded, so a gate that
+// returns it also stops the run if a node is down, unless you use [WithoutDown]. To notice
+// nodes that go down during the run, call [Exec.Targets] in the gate.
 //
-// The gate is not asked once the failure limit is reached, which is 1 by default. So a gate
-// that judges failures itself needs [WithMaxFailures].
+// The gate is not called once the failure limit is reached, which with [WithBatches] is 1
+// by default. To let the gate decide about failures, raise that limit with [WithMaxFailures].
 //
 // gate gets the caller's context, is called on the run's goroutine like the callbacks,
 // and may take hours.
@@ -659,16 +662,18 @@ func WithGate(gate func(ctx context.Context, next []string, soFar *Result) error
 // keep running and may fail too, so there can be more than n failures.
 //
 // A failure is a non-zero exit status or a lost node. A node that is down or does not respond
-// has certainly not run the command: it is in the run's error, but does not count. However, if
-// no node has ever responded, the run stops after 10 silent ones, or n if that is more.
+// has not run the command, so it appears in the run's error but does not count as a failure.
+// However, if no node has responded at all, the run stops after 10 silent nodes, or after n
+// if that is more.
 //
 // With [WithID], the failures of all calls count, even on nodes that this call does not select
 // or that have left the catalog. A node whose outcome is unknown counts until it has reported
-// one. Each call has its own limit, so a call with a higher one continues the rollout. So does
-// a call with neither this option nor [WithBatches], which has no limit.
+// one. Each call has its own limit, so a call with a higher limit continues a rollout that
+// has stopped. A call with neither this option nor [WithBatches] has no limit, and continues
+// it too.
 //
 // The option needs [WithBatches], [WithConcurrency], [WithMaxNodes] or [WithID]. Otherwise all
-// nodes would start at once, and it could stop nothing.
+// nodes would start at once, and the limit would have no effect.
 func WithMaxFailures(n int) Option {
 	call := callWithValue("WithMaxFailures", n)
 	if n <= 0 {
@@ -704,8 +709,8 @@ func WithRecovery(d time.Duration) Option {
 // The [Result] of each call has every node that has acknowledged the command in any call, even
 // if it has left the catalog. With [WithNodes] it has only the named ones.
 //
-// The calls share a record in Consul's KV store. Deleting it, or restoring a snapshot of Consul
-// from before a call, voids the guarantee and undoes [Stop].
+// The calls share a record in Consul's KV store. If it is deleted, or an older snapshot of
+// Consul is restored, nodes may run the command again and [Stop] is undone.
 //
 // The option implies [WithRecovery], with a default of 2 minutes.
 func WithID(id string, ttl time.Duration) Option {
@@ -843,7 +848,8 @@ func hasForbiddenEscapes(prefix string) bool {
 }
 
 // WithLogger sets the logger of the run. By default nothing is logged. Each step is
-// logged at debug level, and anything unusual at warning level. All records of a run
+// logged at debug level, and problems at warning level. Status queries, waiting for the
+// lock of an ID and the end of an outage are logged at info level. All records of a run
 // have the same attribute "run". Neither the token nor the command is logged.
 //
 // The logger's handler may be called on any goroutine. If it blocks for half a second,

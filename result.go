@@ -34,7 +34,7 @@ const (
 	StateLost
 
 	// StateSkipped means that the job was never sent to the node, because the run had
-	// ended or stopped before, or because [WithMaxNodes] did not need the node.
+	// ended or stopped before the node's turn, or because [WithMaxNodes] was reached.
 	StateSkipped
 
 	// StateKilled means that [WithKillOnCancel] or [Stop] has made sure that the
@@ -78,18 +78,18 @@ type Result struct {
 	// is false, this call has not started the command on any node and never will.
 	Submitted bool `json:"submitted"`
 
-	// Done is true if the run was not cut short: every node has finished, or silence
-	// or a limit such as [WithMaxFailures] has ended the run. It does not imply success;
-	// see [Result.Err]. Done is false if no node matched, or if the run was ended by
-	// the context, by a failure of Consul, by a gate, by [Stop], or by leaving the loop
+	// Done is true if the run was not cut short: every node has finished, was given up
+	// on, or was skipped because of a limit such as [WithMaxFailures]. It does not imply
+	// success; see [Result.Err]. Done is false if no node matched, or if the run was ended
+	// by the context, by a failure of Consul, by a gate, by [Stop], or by leaving the loop
 	// over [Exec.Events].
 	Done bool `json:"done"`
 
 	// Replayed is true if earlier calls with the ID of [WithID] have already reported
-	// every result that this one has. A node that is down, silent or skipped is a new
-	// result for the first call that reports it as any of these. Of several concurrent
-	// calls, Replayed is false for only one, unless Consul fails meanwhile. It is always
-	// false while no node has acknowledged the command.
+	// every result that this one has. A node that is down, silent or skipped counts as a
+	// new result only the first time that a call reports it as any of these. If several
+	// calls run concurrently, only one of them has Replayed false, unless Consul fails
+	// meanwhile. Replayed is always false while no node has acknowledged the command.
 	Replayed bool `json:"replayed,omitempty"`
 
 	// Retryable is true if repeating the call later may make progress: Consul has
@@ -178,9 +178,9 @@ type NodeResult struct {
 	// Output is what the command printed: standard output and standard error in one
 	// stream, or standard output alone with [WithStderr].
 	//
-	// It is limited to the first 1 MiB. Once the output of all nodes together has
-	// reached 256 MiB, it grows to 4 KiB at most. [WithMaxOutput] and [WithoutOutput]
-	// replace these limits.
+	// It is limited to the first 1 MiB. Once the Result holds 256 MiB of output from all
+	// nodes together, the limit for each node drops to 4 KiB, although no node loses what
+	// it already has. [WithMaxOutput] and [WithoutOutput] replace these limits.
 	//
 	// The bytes are shared with [Result.Groups] and with other calls of [Exec.Wait].
 	// Copy them before you modify them.

@@ -154,7 +154,7 @@ func (c *config) matchingNames() []string {
 }
 
 // applyWithoutNodes removes the nodes of WithoutNodes, unless an earlier call has reached them. It
-// fails if a name is unknown: a typo must not expose the node that was to be spared.
+// fails if a name is unknown: after a typo, the node to exclude would run the command.
 func (c *config) applyWithoutNodes(
 	found catalog.Nodes, hasAcked func(string) bool,
 ) (catalog.Nodes, error) {

@@ -44,8 +44,8 @@ func (s *Server) KillControlGroup(name string) {
 
 // Reboot kills the node's agent and commands, as [Server.KillControlGroup] does, and
 // starts the agent again. The node has then forgotten its earlier runs and their
-// output. It still remembers runs that used [RunCommand], because this machine has
-// not restarted.
+// output. The exception is runs that used [RunCommand]: their files on this machine
+// remain, so the node still knows them.
 func (s *Server) Reboot(name string) {
 	s.KillControlGroup(name)
 

@@ -21,9 +21,9 @@
 // # Time
 //
 // In a bubble of [testing/synctest], tests of long timeouts take no real time.
-// [Server.Client] works there, because it needs no socket. A socket would stop the
-// bubble's clock, so NewServer does not listen in a bubble, and [Server.URL] stays
-// empty. A real command stops the clock while it runs.
+// [Server.Client] works there, because it needs no socket. An open socket would keep
+// the bubble's clock from advancing, so NewServer does not listen in a bubble, and
+// [Server.URL] stays empty. The clock also does not advance while a real command runs.
 //
 // Use a Server only in the bubble in which it was created. Otherwise its methods
 // panic and the requests of its clients fail, with a message that says why.

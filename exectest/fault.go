@@ -34,8 +34,8 @@ type Fault struct {
 type Action func(w http.ResponseWriter, r *http.Request, next http.Handler)
 
 // Fault injects a fault, and returns a function that removes it. If several faults
-// match a request, the oldest one gets it first, and next in its [Action] leads to
-// the others.
+// match a request, the oldest one handles it first. The request reaches the next fault
+// when the [Action] of this one calls next.
 func (s *Server) Fault(f Fault) (remove func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

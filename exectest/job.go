@@ -97,7 +97,8 @@ func (j *Job) Die() {
 
 // Silence makes the agent's next write fail, as if Consul had no leader at that
 // moment. The agent stays alive, but writes nothing more for this job, not even the
-// exit status. To report one all the same, call [Job.Put] first.
+// exit status. To simulate an agent that still reports one, write it with [Job.Put]
+// before you call Silence.
 func (j *Job) Silence() {
 	j.agent.srv.mu.Lock()
 	defer j.agent.srv.mu.Unlock()

@@ -15,8 +15,8 @@ type cluster struct {
 }
 
 // Node adds a node. The first node of a datacenter is its Consul server, unless
-// another one has [ConsulServer]. The agent of the very first node serves the HTTP
-// API. A datacenter without this option has a single node, named localhost.
+// another one has [ConsulServer]. The first node of the first datacenter serves the HTTP
+// API. A datacenter to which no node is added has a single node, named localhost.
 func Node(name string, opts ...NodeOption) Option {
 	return func(c *cluster) {
 		n := newNode(c.srv.ctx, c.dc, name)
@@ -82,8 +82,8 @@ func AckAfter(d time.Duration) NodeOption {
 }
 
 // MissEvents makes the node miss the first n events of jobs that are meant for it.
-// The default is 0. In a real cluster of 5 to 9 nodes, gossip misses a node with one
-// or two events in a hundred. Package consulexec resends a job up to twice, so if n
+// The default is 0. In a real cluster of 5 to 9 nodes, each node misses about one or
+// two events in a hundred. Package consulexec resends a job up to twice, so if n
 // is 1 or 2, the node still runs the command, once.
 func MissEvents(n int) NodeOption {
 	return func(node *node) { node.eventsToMiss = n }

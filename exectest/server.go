@@ -19,7 +19,7 @@ import (
 // A Server is a Consul cluster. Its methods are safe for concurrent use.
 //
 // A method that takes the name of a node panics if there is no such node. If several
-// datacenters have a node with that name, the one in the first of them is meant.
+// datacenters have a node with that name, the method uses the first such datacenter.
 type Server struct {
 	// URL is the address of the HTTP API on a loopback port, for CONSUL_HTTP_ADDR.
 	// Its path is a secret: anyone who knows it can run commands on this machine.
