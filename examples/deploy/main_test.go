@@ -1,7 +1,12 @@
 package main
 
 import (
+	"context"
+	"errors"
+	"log"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/consulexec/consulexec/examples/internal/exampletest"
 	"github.com/consulexec/consulexec/exectest"
@@ -40,21 +45,45 @@ func TestEmptyArgumentRunsNothing(t *testing.T) {
 	}
 }
 
-func TestLogsEachErrorAndGivesUpAtTheDeadline(t *testing.T) {
-	t.Parallel() // it waits for the deadline
+func TestGivesUpAfterTheTimeout(t *testing.T) {
+	cluster := exampletest.NewHangingCluster(t)
 
-	cluster := exampletest.NewCluster(t,
-		exectest.Node("server"),
-		exectest.Node("web-1", exectest.WithService("web"), exectest.Down()),
-	)
+	args := []string{"-timeout=200ms", "deploy-57", "web", "true"}
+	result := exampletest.Run(t, exampletest.Config{Cluster: cluster.Server, Args: args})
 
-	// The calls are 2 s and 4 s apart, so the deadline falls between the second and the third.
-	args := []string{"-timeout=4s", "deploy-57", "web", "true"}
-	result := exampletest.Run(t, exampletest.Config{Cluster: cluster, Args: args})
+	result.Check(t, 1, "context deadline exceeded")
+}
 
-	result.Check(t, 1,
-		"is down", "retrying in 2s",
-		"is down", "retrying in 4s",
-		"context deadline exceeded", "is down",
-	)
+func TestLogsTheErrorBeforeARetryAndReturnsItIfTheContextEnds(t *testing.T) {
+	down := exectest.Node("web-1", exectest.WithService("web"), exectest.Down())
+	t.Setenv("CONSUL_HTTP_ADDR", exampletest.NewCluster(t, down).URL)
+
+	// The first line of the log ends the context, just before the wait for the retry.
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	logged := &cancellingLog{cancel: cancel}
+	defer log.SetOutput(log.Writer())
+	log.SetOutput(logged)
+
+	d := deployment{id: "deploy-57", service: "web", command: "true"}
+	err := d.deploy(ctx)
+
+	if !errors.Is(err, context.Canceled) || !strings.Contains(err.Error(), "is down") {
+		t.Errorf("got the error %v, want that of the context and that of the last call", err)
+	}
+	if !strings.Contains(logged.text, "is down") {
+		t.Errorf("got the log %q, want the error of the first call", logged.text)
+	}
+}
+
+// A cancellingLog records what is written to it, and then cancels a context.
+type cancellingLog struct {
+	text   string
+	cancel context.CancelFunc
+}
+
+func (l *cancellingLog) Write(p []byte) (int, error) {
+	l.text += string(p)
+	l.cancel()
+	return len(p), nil
 }

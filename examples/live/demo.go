@@ -20,7 +20,7 @@ func init() {
 func startDemoCluster() *exectest.Server {
 	var cluster *exectest.Server
 
-	// The agent is back in time for another run.
+	// The agent crashes in the middle of the command, and restarts later.
 	crashes := func(ctx context.Context, job *exectest.Job) int {
 		printStatistics(ctx, job, 3)
 		job.Die()
@@ -30,7 +30,7 @@ func startDemoCluster() *exectest.Server {
 
 	cluster = exectest.NewServer(
 		exectest.Node("web-1", exectest.Run(succeeds)),
-		exectest.Node("web-2", exectest.Run(succeeds), exectest.AckAfter(2*time.Second)),
+		exectest.Node("web-2", exectest.Run(succeeds), exectest.AckAfter(time.Second)),
 		exectest.Node("web-3", exectest.Run(failsHalfway)),
 		exectest.Node("web-4", exectest.Run(exectest.Answer("sh: 1: vmstat: not found\n", 127))),
 		exectest.Node("web-5", exectest.Run(crashes)),
@@ -39,8 +39,8 @@ func startDemoCluster() *exectest.Server {
 	return cluster
 }
 
-// crashDuration is long enough for the run to report the node as lost.
-const crashDuration = 15 * time.Second
+// crashDuration is longer than the 15 s of silence after which a node is lost.
+const crashDuration = 20 * time.Second
 
 func succeeds(ctx context.Context, job *exectest.Job) int {
 	printStatistics(ctx, job, 10)

@@ -177,30 +177,33 @@ func TestInterruptCleansUpAndEndsTheStreamWithAResult(t *testing.T) {
 	}
 }
 
-// The page tells a node that is down from a silent one by the text of its error.
-func TestPageRecognizesTheDemoNodeThatIsDown(t *testing.T) {
-	const suffix = "(is down)"
+// The page recognizes a node that is down by its state and by the text of its error.
+func TestDemoReportsANodeThatIsDownAsThePageExpects(t *testing.T) {
+	process := exampletest.StartDemo(t, exampletest.Config{Args: []string{anyPort}})
+
+	var got message
+	for m := range startRun(t, process) {
+		if m.Type == "lost" {
+			got = m
+			break
+		}
+	}
+	process.Interrupt().Check(t, 0)
+
+	want := message{Type: "lost", Node: "web-6", State: "no_response", Error: "no response (is down)"}
+	if got != want {
+		t.Errorf("got the message %+v, want %+v", got, want)
+	}
+
 	page, err := renderPage(pageFiles)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !strings.Contains(string(page), suffix) {
-		t.Errorf("the page does not look for %q", suffix)
-	}
-
-	process := exampletest.StartDemo(t, exampletest.Config{Args: []string{anyPort}})
-	var firstLost message
-	for m := range startRun(t, process) {
-		if m.Type == "lost" {
-			firstLost = m
-			break
+	for _, text := range []string{`"no_response"`, `"(is down)"`} {
+		if !strings.Contains(string(page), text) {
+			t.Errorf("the page does not look for %s", text)
 		}
 	}
-
-	if firstLost.Node != "web-6" || !strings.HasSuffix(firstLost.Error, suffix) {
-		t.Errorf("got the message %+v, want an error of web-6 that ends with %q", firstLost, suffix)
-	}
-	process.Interrupt().Check(t, 0)
 }
 
 const anyPort = "-listen=localhost:0"
@@ -209,6 +212,7 @@ const anyPort = "-listen=localhost:0"
 type message struct {
 	Type   string
 	Node   string
+	State  string
 	Output string
 	Error  string
 	Result struct{ Error string }
