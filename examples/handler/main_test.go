@@ -143,7 +143,10 @@ func TestEachKeyRestartsOneServiceOnce(t *testing.T) {
 func TestFailedRestartStopsTheRunAndIsInTheResult(t *testing.T) {
 	web := exectest.WithService("web")
 	fails := exectest.Run(exectest.Answer("", 1))
-	cluster := exampletest.NewCluster(t, exectest.Node("web-1", web, fails), exectest.Node("web-2", web, fails))
+	cluster := exampletest.NewCluster(t,
+		exectest.Node("web-1", web, fails),
+		exectest.Node("web-2", web, fails),
+	)
 	_, url := startProgram(t, cluster)
 
 	status, body := request{token: token, key: "1", service: "web"}.send(t, url)

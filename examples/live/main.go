@@ -59,7 +59,7 @@ const pagePolicy = "default-src 'none'; script-src 'unsafe-inline'; style-src 'u
 	"connect-src 'self'; frame-ancestors 'none'"
 
 // pageFiles is where index.html is read from.
-var pageFiles fs.FS = os.DirFS(".")
+var pageFiles = os.DirFS(".")
 
 func main() {
 	address := flag.String("listen", "localhost:8080", "the `address` to listen on")

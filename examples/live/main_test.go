@@ -38,6 +38,7 @@ func TestMissingPageIsAnErrorThatSaysWhereToGetIt(t *testing.T) {
 
 func TestOnlyAPostFromThePageWithTheTokenRunsTheCommand(t *testing.T) {
 	const token = "secret"
+	const bearer = "Bearer " + token
 
 	tests := []struct {
 		name       string
@@ -58,7 +59,7 @@ func TestOnlyAPostFromThePageWithTheTokenRunsTheCommand(t *testing.T) {
 			name:       "GET with the token",
 			method:     http.MethodGet,
 			path:       "/run",
-			headers:    map[string]string{"Authorization": "Bearer " + token},
+			headers:    map[string]string{"Authorization": bearer},
 			wantStatus: http.StatusMethodNotAllowed,
 		},
 		{
@@ -80,7 +81,7 @@ func TestOnlyAPostFromThePageWithTheTokenRunsTheCommand(t *testing.T) {
 			name:       "from another site",
 			method:     http.MethodPost,
 			path:       "/run",
-			headers:    map[string]string{"Authorization": "Bearer " + token, "Sec-Fetch-Site": "cross-site"},
+			headers:    map[string]string{"Authorization": bearer, "Sec-Fetch-Site": "cross-site"},
 			wantStatus: http.StatusForbidden,
 			wantBody:   "cross-origin",
 		},
@@ -88,7 +89,7 @@ func TestOnlyAPostFromThePageWithTheTokenRunsTheCommand(t *testing.T) {
 			name:       "from another origin, in an old browser",
 			method:     http.MethodPost,
 			path:       "/run",
-			headers:    map[string]string{"Authorization": "Bearer " + token, "Origin": "https://evil.example"},
+			headers:    map[string]string{"Authorization": bearer, "Origin": "https://evil.example"},
 			wantStatus: http.StatusForbidden,
 			wantBody:   "cross-origin",
 		},
