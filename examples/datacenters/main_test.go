@@ -12,20 +12,26 @@ func TestMain(m *testing.M) {
 }
 
 func TestMistakesRunNothing(t *testing.T) {
+	t.Parallel()
 	exampletest.CheckMistakesRunNothing(t)
 }
 
 func TestInterruptCleansUp(t *testing.T) {
+	t.Parallel()
 	exampletest.CheckInterruptCleansUp(t, exampletest.Config{})
 }
 
 func TestDemoReachesEveryDatacenter(t *testing.T) {
+	t.Parallel()
+
 	result := exampletest.StartDemo(t, exampletest.Config{}).Wait()
 
 	result.Check(t, 0, "dc1: web-1: ", "dc2: web-2: ", "dc3: web-3: ")
 }
 
 func TestFailureKeepsTheCommandFromLaterDatacenters(t *testing.T) {
+	t.Parallel()
+
 	server := exectest.Node("server", exectest.ConsulServer())
 	succeeds := exectest.Run(exectest.Answer("up 3 days\n", 0))
 	fails := exectest.Run(exectest.Answer("broken\n", 1))

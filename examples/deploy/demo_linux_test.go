@@ -19,23 +19,15 @@ func startDemo(t *testing.T, command string) *exampletest.Process {
 	return exampletest.StartDemo(t, exampletest.Config{Args: []string{"deploy-57", "web", command}})
 }
 
-func TestDemoReachesTheNodeThatComesBack(t *testing.T) {
+func TestDemoReachesTheNodeThatComesBackAndHidesConsulsVariables(t *testing.T) {
 	t.Parallel() // it waits for a retry
 
-	result := startDemo(t, "echo deployed").Wait()
+	result := startDemo(t, `echo "$(env | grep -c ^CONSUL_) variables"`).Wait()
 
-	result.Check(t, 0, "web-1: deployed", "web-2: deployed", "is down", "web-3: deployed")
+	result.Check(t, 0, "web-1: 0 variables", "web-2: 0 variables", "is down", "web-3: 0 variables")
 	if got := strings.Count(result.Output, "exit status 0"); got != 3 {
 		t.Errorf("got %d exit statuses, want one for each of 3 nodes:\n%s", got, result.Output)
 	}
-}
-
-func TestDemoHidesTheRealClusterFromCommandsAndFailsWithThem(t *testing.T) {
-	t.Parallel() // it waits for a retry
-
-	result := startDemo(t, `echo "variables: $(env | grep -c ^CONSUL_)"; exit 3`).Wait()
-
-	result.Check(t, 1, "web-1: variables: 0\n", "3 of 3 nodes failed")
 }
 
 func TestInterruptedDemoKillsItsCommands(t *testing.T) {

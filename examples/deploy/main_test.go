@@ -17,14 +17,18 @@ func TestMain(m *testing.M) {
 }
 
 func TestMistakesRunNothing(t *testing.T) {
+	t.Parallel()
 	exampletest.CheckMistakesRunNothing(t, "deploy-57", "web", "true")
 }
 
 func TestInterruptCleansUp(t *testing.T) {
+	t.Parallel()
 	exampletest.CheckInterruptCleansUp(t, exampletest.Config{Args: []string{"deploy-57", "web", "true"}})
 }
 
 func TestEmptyArgumentRunsNothing(t *testing.T) {
+	t.Parallel()
+
 	tests := []struct {
 		name string
 		args []string
@@ -46,6 +50,8 @@ func TestEmptyArgumentRunsNothing(t *testing.T) {
 }
 
 func TestGivesUpAfterTheTimeout(t *testing.T) {
+	t.Parallel()
+
 	cluster := exampletest.NewHangingCluster(t)
 
 	args := []string{"-timeout=200ms", "deploy-57", "web", "true"}

@@ -18,10 +18,13 @@ func TestMain(m *testing.M) {
 }
 
 func TestMistakesRunNothing(t *testing.T) {
+	t.Parallel()
 	exampletest.CheckMistakesRunNothing(t)
 }
 
 func TestRefusesToStartWithoutAToken(t *testing.T) {
+	t.Parallel()
+
 	result := exampletest.Run(t, exampletest.Config{
 		Cluster: exampletest.NewCluster(t),
 		Args:    []string{anyPort},
@@ -32,6 +35,8 @@ func TestRefusesToStartWithoutAToken(t *testing.T) {
 }
 
 func TestBadRequestRunsNothing(t *testing.T) {
+	t.Parallel()
+
 	tests := []struct {
 		name       string
 		request    request
@@ -79,6 +84,8 @@ func TestBadRequestRunsNothing(t *testing.T) {
 }
 
 func TestEachKeyRestartsOneServiceOnce(t *testing.T) {
+	t.Parallel()
+
 	restarts := exectest.Run(func(_ context.Context, job *exectest.Job) int {
 		if want := []string{"web"}; !slices.Equal(job.Args, want) {
 			t.Errorf("%s got the arguments %q, want %q", job.Node, job.Args, want)
@@ -141,6 +148,8 @@ func TestEachKeyRestartsOneServiceOnce(t *testing.T) {
 }
 
 func TestFailedRestartStopsTheRunAndIsInTheResult(t *testing.T) {
+	t.Parallel()
+
 	web := exectest.WithService("web")
 	fails := exectest.Run(exectest.Answer("", 1))
 	cluster := exampletest.NewCluster(t,
@@ -160,6 +169,8 @@ func TestFailedRestartStopsTheRunAndIsInTheResult(t *testing.T) {
 }
 
 func TestInterruptCleansUpAndAnswersTheRequestInProgress(t *testing.T) {
+	t.Parallel()
+
 	cluster := exampletest.NewHangingCluster(t)
 	process, url := startProgram(t, cluster.Server)
 
@@ -177,6 +188,8 @@ func TestInterruptCleansUpAndAnswersTheRequestInProgress(t *testing.T) {
 }
 
 func TestDemoAcceptsItsToken(t *testing.T) {
+	t.Parallel()
+
 	process := exampletest.StartDemo(t, exampletest.Config{Args: []string{anyPort}})
 	process.WaitFor("listening on ")
 

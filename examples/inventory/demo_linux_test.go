@@ -9,6 +9,8 @@ import (
 
 // The demo really runs the command, under the runner, which needs Linux.
 func TestDemoPrintsTheFactsOfThisMachine(t *testing.T) {
+	t.Parallel()
+
 	result := exampletest.StartDemo(t, exampletest.Config{}).Wait()
 
 	result.Check(t, 0, "NODE", "KERNEL", "FREE")

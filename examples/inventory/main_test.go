@@ -15,14 +15,18 @@ func TestMain(m *testing.M) {
 }
 
 func TestMistakesRunNothing(t *testing.T) {
+	t.Parallel()
 	exampletest.CheckMistakesRunNothing(t)
 }
 
 func TestInterruptCleansUp(t *testing.T) {
+	t.Parallel()
 	exampletest.CheckInterruptCleansUp(t, exampletest.Config{})
 }
 
 func TestTableHasTheNodesWithValidFactsAndTheErrorHasTheOthers(t *testing.T) {
+	t.Parallel()
+
 	tooLong := `{"kernel": "` + strings.Repeat("6", 2<<20) // the Result keeps 1 MiB
 	cluster := exampletest.NewCluster(t,
 		node("db-1", answer{

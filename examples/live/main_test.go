@@ -23,6 +23,7 @@ func TestMain(m *testing.M) {
 }
 
 func TestMistakesRunNothing(t *testing.T) {
+	t.Parallel()
 	exampletest.CheckMistakesRunNothing(t)
 }
 
@@ -163,6 +164,8 @@ func TestOutputArrivesWhileTheCommandIsRunning(t *testing.T) {
 }
 
 func TestInterruptCleansUpAndEndsTheStreamWithAResult(t *testing.T) {
+	t.Parallel()
+
 	cluster := exampletest.NewHangingCluster(t)
 	process := exampletest.Start(t, exampletest.Config{Cluster: cluster.Server, Args: []string{anyPort}})
 	messages := startRun(t, process)
@@ -180,6 +183,8 @@ func TestInterruptCleansUpAndEndsTheStreamWithAResult(t *testing.T) {
 
 // The page recognizes a node that is down by its state and by the text of its error.
 func TestDemoReportsANodeThatIsDownAsThePageExpects(t *testing.T) {
+	t.Parallel()
+
 	process := exampletest.StartDemo(t, exampletest.Config{Args: []string{anyPort}})
 
 	var got message

@@ -15,6 +15,7 @@ func TestMain(m *testing.M) {
 }
 
 func TestMistakesRunNothing(t *testing.T) {
+	t.Parallel()
 	exampletest.CheckMistakesRunNothing(t, "web")
 }
 
@@ -22,6 +23,8 @@ func TestMistakesRunNothing(t *testing.T) {
 var alwaysYes = strings.Repeat("y\n", 10)
 
 func TestInterruptCleansUp(t *testing.T) {
+	t.Parallel()
+
 	exampletest.CheckInterruptCleansUp(t, exampletest.Config{
 		Args:  []string{"web"},
 		Stdin: strings.NewReader(alwaysYes),
@@ -29,6 +32,8 @@ func TestInterruptCleansUp(t *testing.T) {
 }
 
 func TestInterruptEndsThePrompt(t *testing.T) {
+	t.Parallel()
+
 	// The input stays open and silent, like a terminal at which nobody types.
 	stdin, keyboard, err := os.Pipe()
 	if err != nil {

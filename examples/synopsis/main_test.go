@@ -12,10 +12,13 @@ func TestMain(m *testing.M) {
 }
 
 func TestMistakesRunNothing(t *testing.T) {
+	t.Parallel()
 	exampletest.CheckMistakesRunNothing(t)
 }
 
 func TestDemoCallsTheCallbacksInOrder(t *testing.T) {
+	t.Parallel()
+
 	result := exampletest.StartDemo(t, exampletest.Config{}).Wait()
 
 	result.Check(t, 0,
@@ -23,6 +26,8 @@ func TestDemoCallsTheCallbacksInOrder(t *testing.T) {
 }
 
 func TestRunWithAFailingNodeIsDoneButAnError(t *testing.T) {
+	t.Parallel()
+
 	cluster := exampletest.NewCluster(t, exectest.Node("db-1", exectest.Run(exectest.Answer("up\n", 3))))
 
 	result := exampletest.Run(t, exampletest.Config{Cluster: cluster})
@@ -37,6 +42,8 @@ consulexec: 1 of 1 nodes failed: db-1: exit status 3
 }
 
 func TestInterruptCleansUpAndCallsOnError(t *testing.T) {
+	t.Parallel()
+
 	cluster := exampletest.NewHangingCluster(t)
 	process := exampletest.Start(t, exampletest.Config{Cluster: cluster.Server})
 

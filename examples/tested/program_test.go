@@ -13,14 +13,18 @@ func TestMain(m *testing.M) {
 }
 
 func TestMistakesRunNothing(t *testing.T) {
+	t.Parallel()
 	exampletest.CheckMistakesRunNothing(t)
 }
 
 func TestInterruptCleansUp(t *testing.T) {
+	t.Parallel()
 	exampletest.CheckInterruptCleansUp(t, exampletest.Config{})
 }
 
 func TestDemoListsTheNodeThatNeedsAReboot(t *testing.T) {
+	t.Parallel()
+
 	result := exampletest.StartDemo(t, exampletest.Config{}).Wait()
 
 	result.Check(t, 0, "two embedded nodes", "waiting for a reboot: [web-1]\n")

@@ -12,14 +12,18 @@ func TestMain(m *testing.M) {
 }
 
 func TestMistakesRunNothing(t *testing.T) {
+	t.Parallel()
 	exampletest.CheckMistakesRunNothing(t)
 }
 
 func TestInterruptCleansUp(t *testing.T) {
+	t.Parallel()
 	exampletest.CheckInterruptCleansUp(t, exampletest.Config{})
 }
 
 func TestDemoPrintsALineForEachNode(t *testing.T) {
+	t.Parallel()
+
 	result := exampletest.StartDemo(t, exampletest.Config{}).Wait()
 
 	// The nodes may answer in any order.
@@ -29,6 +33,8 @@ func TestDemoPrintsALineForEachNode(t *testing.T) {
 }
 
 func TestFailingNodeIsReportedAfterItsOutput(t *testing.T) {
+	t.Parallel()
+
 	cluster := exampletest.NewCluster(t, exectest.Node("db-1", exectest.Run(exectest.Answer("up\n", 3))))
 
 	result := exampletest.Run(t, exampletest.Config{Cluster: cluster})
