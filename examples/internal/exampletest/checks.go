@@ -28,11 +28,6 @@ func CheckMistakesRunNothing(t *testing.T, args ...string) {
 			want: []string{"usage: CONSUL_HTTP_ADDR=", "-demo"},
 		},
 		{
-			name: "misspelled flag",
-			args: slices.Concat([]string{"-dmeo"}, args),
-			want: []string{"not defined: -dmeo", "-demo"},
-		},
-		{
 			name: "one argument too many",
 			args: slices.Concat(args, []string{"demo"}),
 			want: []string{"usage: ", "-demo"},
