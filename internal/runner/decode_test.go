@@ -34,26 +34,42 @@ func checkDecodes(t *testing.T, job Job, want Request) {
 	}
 }
 
-// FuzzRoundTrip checks that Decode returns what was encoded. The command and the word
-// are repeated, so that small inputs reach the limits on length.
-func FuzzRoundTrip(f *testing.F) {
-	words := []string{
+// FuzzDecodeReturnsWhatWasEncoded builds a Spec from its inputs. The command and the word
+// are repeated, so that small inputs reach the limits on length. All numbers and flags
+// are derived from number.
+func FuzzDecodeReturnsWhatWasEncoded(f *testing.F) {
+	type seed struct {
+		command        string
+		word           string
+		stdin          string
+		commandRepeats uint16
+		wordRepeats    uint16
+		number         uint16
+	}
+	add := func(s seed) {
+		f.Add(s.command, s.word, []byte(s.stdin), s.commandRepeats, s.wordRepeats, s.number)
+	}
+
+	hardToQuote := []string{
 		"", `\$`, "'", "''", `\'"`, `'$'`, "''''`\\\"$", "a'\n'\\", `"`, `'''\\`, "\xff",
 		"unset A\nexport A='x'\n", "\ncx_command='x'\n",
 	}
-	for i, word := range words {
-		f.Add("echo "+word, word, []byte(word), uint16(0), uint16(0), uint16(i*37))
+	for i, word := range hardToQuote {
+		add(seed{command: "echo " + word, word: word, stdin: word, number: uint16(i * 37)})
 	}
-	f.Add("#!/bin/sh -e\necho \x00\xff", "-x", []byte("in\x00put\n"), uint16(0), uint16(0), uint16(1))
-	f.Add("set -- 'a'; echo;", "", []byte{}, uint16(9000), uint16(0), uint16(0))
-	f.Add("echo", "it's long", []byte{}, uint16(0), uint16(20000), uint16(0xffff))
+	add(seed{command: "#!/bin/sh -e\necho \x00\xff", word: "-x", stdin: "in\x00put\n", number: 1})
+	add(seed{command: "set -- 'a'; echo;", commandRepeats: 9000})
+	add(seed{command: "echo", word: "it's long", wordRepeats: 20000, number: 0xffff})
 
-	f.Fuzz(func(t *testing.T, command, word string, stdin []byte, commands, words, number uint16) {
+	f.Fuzz(func(
+		t *testing.T, command, word string, stdin []byte, commandRepeats, wordRepeats, number uint16,
+	) {
 		if len(command) > 100 || len(word) > 100 {
 			return // repeating them would take gigabytes
 		}
+
 		spec := Spec{
-			Command:      strings.Repeat(command, 1+int(commands)),
+			Command:      strings.Repeat(command, 1+int(commandRepeats)),
 			MaxOutput:    int64(number) - 1,
 			Timeout:      time.Duration(number) * time.Second,
 			Stderr:       number&1 != 0,
@@ -65,7 +81,7 @@ func FuzzRoundTrip(f *testing.F) {
 			spec.Stdin = stdin
 		}
 		if word != "" {
-			spec.Args = []string{strings.Repeat(word, 1+int(words)), "", word}
+			spec.Args = []string{strings.Repeat(word, 1+int(wordRepeats)), "", word}
 			spec.Env = map[string]string{"A": word, "B": ""}
 		}
 		if number&4 != 0 {
@@ -79,12 +95,12 @@ func FuzzRoundTrip(f *testing.F) {
 		}
 
 		want := Request{RunID: "id", Dispatch: "7", Action: ActionStart, Spec: spec}
-		spec.Killable = true
+		spec.Killable = true // forces the runner, and is not encoded
 		checkDecodes(t, spec.Job("id", "7"), want)
 	})
 }
 
-func TestDecodeQueries(t *testing.T) {
+func TestDecodeReturnsStatusQueriesAndKills(t *testing.T) {
 	checkDecodes(t, StatusJob("id", "2", true, 99, time.Minute), Request{
 		RunID:    "id",
 		Dispatch: "2",
@@ -92,6 +108,8 @@ func TestDecodeQueries(t *testing.T) {
 		Spec:     Spec{MaxOutput: NoLimit, RetainOutput: true, Retention: time.Minute},
 		From:     99,
 	})
+
+	// Without output, the offset is not encoded.
 	checkDecodes(t, KillJob("id", "3", false, 99, time.Hour), Request{
 		RunID:    "id",
 		Dispatch: "3",
@@ -100,40 +118,69 @@ func TestDecodeQueries(t *testing.T) {
 	})
 }
 
-func TestDecodeRefusesOtherJobs(t *testing.T) {
+func TestDecodeRejectsOtherJobs(t *testing.T) {
 	script := Spec{Command: "#!/bin/sh\necho", MaxOutput: NoLimit}
 	truncated := script.Job("id", "1")
 	truncated.Script = truncated.Script[:len(truncated.Script)-1]
 
-	for name, job := range map[string]Job{
-		"plain command":     {Command: "uptime"},
-		"five arguments":    {Args: []string{"sh", "-c", "echo", "sh", "cx_"}},
-		"truncated payload": truncated,
-	} {
-		if request, ok := Decode(job); ok {
-			t.Errorf("%s: decoded as %+v, want a refusal", name, request)
-		}
+	tests := []struct {
+		name string
+		job  Job
+	}{
+		{name: "plain command", job: Job{Command: "uptime"}},
+		{name: "five arguments", job: Job{Args: []string{"sh", "-c", "echo", "sh", "cx_"}}},
+		{name: "truncated payload", job: truncated},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			if got, ok := Decode(test.job); ok {
+				t.Errorf("Decode = %+v, want the job rejected", got)
+			}
+		})
 	}
 }
 
-func TestDecodePlain(t *testing.T) {
-	for name, spec := range map[string]Spec{
-		"command":             {Command: "uptime"},
-		"its own set":         {Command: "set -- 'a' b; x"},
-		"arguments":           {Command: "echo", Args: []string{"", "it's", `"$`}},
-		"shell":               {Command: "uptime", Shell: "bash"},
-		"shell and arguments": {Command: "echo", Shell: "bash", Args: []string{"", "b"}},
-	} {
-		spec.MaxOutput = NoLimit
-		command, args, ok := DecodePlain(spec.Job("id", "1"))
-		if !ok || command != spec.Command || !slices.Equal(args, spec.Args) {
-			t.Errorf("%s: got %q, %q, %v; want %q, %q", name, command, args, ok, spec.Command, spec.Args)
-		}
+func TestDecodePlainReturnsCommandAndArguments(t *testing.T) {
+	tests := []struct {
+		name string
+		spec Spec
+	}{
+		{name: "command", spec: Spec{Command: "uptime"}},
+		{name: "command that sets its own arguments", spec: Spec{Command: "set -- 'a' b; x"}},
+		{name: "arguments", spec: Spec{Command: "echo", Args: []string{"", "it's", `"$`}}},
+		{name: "shell", spec: Spec{Command: "uptime", Shell: "bash"}},
+		{
+			name: "shell and arguments",
+			spec: Spec{Command: "echo", Shell: "bash", Args: []string{"", "b"}},
+		},
 	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			spec := test.spec
+			spec.MaxOutput = NoLimit
 
-	for _, job := range []Job{{Script: []byte("x")}, {Args: []string{"echo", "x"}}} {
-		if _, _, ok := DecodePlain(job); ok {
-			t.Errorf("%+v is decoded, although another program has made it", job)
-		}
+			command, args, ok := DecodePlain(spec.Job("id", "1"))
+			if !ok || command != spec.Command || !slices.Equal(args, spec.Args) {
+				t.Errorf("DecodePlain = %q, %q, %v; want %q, %q, true",
+					command, args, ok, spec.Command, spec.Args)
+			}
+		})
+	}
+}
+
+func TestDecodePlainRejectsJobsOfOtherPrograms(t *testing.T) {
+	tests := []struct {
+		name string
+		job  Job
+	}{
+		{name: "script", job: Job{Script: []byte("x")}},
+		{name: "arguments without a shell", job: Job{Args: []string{"echo", "x"}}},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			if command, args, ok := DecodePlain(test.job); ok {
+				t.Errorf("DecodePlain = %q, %q; want the job rejected", command, args)
+			}
+		})
 	}
 }

@@ -1,5 +1,8 @@
 package runner
 
+// In these tests, a process that has nothing to do with the agent could mislead or stall
+// the runner. Any user of the node can start such a process.
+
 import (
 	"fmt"
 	"os"
@@ -12,8 +15,9 @@ import (
 )
 
 // startBystander starts a shell that has nothing to do with the agent, but has its
-// directory and TMPDIR. The shell runs setup, and then waits for the end of the test.
-// startBystander returns its PID when setup is done.
+// directory and TMPDIR. The shell runs setup, and then waits until the test is over.
+// startBystander returns its PID as soon as setup has finished, or has created the file
+// "bystander".
 func (a *agent) startBystander(setup string, args ...string) int {
 	a.t.Helper()
 	script := setup + "; : >bystander; read -r line"
@@ -29,75 +33,87 @@ func (a *agent) startBystander(setup string, args ...string) int {
 		cmd.Wait()
 	})
 
-	a.untilTrue("a bystander", func() bool { return has(a.dir, "bystander") })
+	a.awaitFile("bystander")
 	return cmd.Process.Pid
 }
 
 // The process belongs to the sweeper's own user, as a setuid program would, so that no
 // check of the owner helps.
 func TestLongArgumentsDoNotStallSweeper(t *testing.T) {
-	for _, test := range []struct {
-		name         string
-		isRegistered bool
+	longArgs := slices.Repeat([]string{strings.Repeat("x", 100_000)}, 3)
+
+	tests := []struct {
+		name                  string
+		isRegisteredAsSweeper bool
 	}{
-		{name: "taken for a sweeper", isRegistered: true},
+		{name: "taken for a sweeper", isRegisteredAsSweeper: true},
 		{name: "taken for the agent"},
-	} {
+	}
+	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			eachShell(t, func(t *testing.T, sh shell) {
-				a, advanceTo := clocked(t, sh)
-				a.mortal = true // the sweeper then searches all processes for the agent
-				pid := a.startBystander(":", slices.Repeat([]string{strings.Repeat("x", 100_000)}, 3)...)
-				if test.isRegistered {
-					must(t, os.Mkdir(fmt.Sprintf("%s/.consulexec.0.%d", a.tmp, pid), 0o700))
+			forEachShell(t, func(t *testing.T, sh shell) {
+				a := newAgent(t, sh)
+				a.useSweeperClock()
+				a.isProcess = true // it exits, and the sweeper searches all processes for it
+				pid := a.startBystander(":", longArgs...)
+				if test.isRegisteredAsSweeper {
+					registration := fmt.Sprintf("%s0.%d", SweeperFilePrefix, pid)
+					must(t, os.Mkdir(filepath.Join(a.tmp, registration), 0o700))
 				}
 
-				s := a.run(Spec{Command: ":"})
-				s.wait()
-				a.untilTrue("a time of expiry", func() bool { return has(a.shm, "*/expires-*") })
-				advanceTo(time.Hour)
-				a.untilTrue("an end of the run", func() bool { return !has(a.shm, "*"+s.id+"*") })
+				job := a.startCommand(Spec{Command: ":"})
+				job.wait()
+
+				a.await("the sweeper to set a time of expiry", func() bool {
+					return exists(a.shm, "*/expires-*")
+				})
+				a.sweepAt(time.Hour)
+				a.await("the sweeper to remove the run", func() bool {
+					return !exists(a.shm, "*"+job.runID+"*")
+				})
 			})
 		})
 	}
 }
 
+// If the retained output was removed, a query reads it from descriptor 9 of the recorder.
 func TestQueryIgnoresProcessWithRecordersPID(t *testing.T) {
-	eachShell(t, func(t *testing.T, sh shell) {
-		a := newAgent(t, sh, "SHELL=/bin/sh")
-		s := a.start(kept(Spec{Command: waits}).Job(runID(), "start"))
-		s.untilKept("a\n")
+	forEachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh, shellIsSh)
+		job := a.startCommand(Spec{Command: pausingCommand, RetainOutput: true})
+		a.awaitRetainedOutput(job.runID, "a\n")
 
 		pid := a.startBystander("echo secret >secret; exec 9<secret")
-		for _, place := range []string{a.tmp, a.shm} {
-			markers, err := filepath.Glob(place + "/*/recorder-*")
-			must(t, err)
-			must(t, os.Rename(markers[0], fmt.Sprint(filepath.Dir(markers[0]), "/recorder-", pid)))
+		for _, place := range a.places() {
+			marker := onlyMatch(t, place, "*/recorder-*")
+			must(t, os.Rename(marker, fmt.Sprint(filepath.Dir(marker), "/recorder-", pid)))
 		}
-		must(t, os.Remove(a.kept()[0]))
+		must(t, os.Remove(a.retainedOutputPath(job.runID)))
 
-		query := s.tell(0)
-		query.untilTrue("the begin frame", func() bool { return query.output.String() != "" })
-		a.file(a.dir, "go", nil)
-		if got := query.wait(); got.output != "" || !got.noted {
-			t.Errorf("got %+v, want a trailer and no output", got)
+		query := a.startQuery(job.runID, 0)
+		a.await("the query's begin frame", func() bool { return query.printed.String() != "" })
+		a.letContinue()
+
+		if got := query.wait(); got.output != "" || !got.hasTrailer {
+			t.Errorf("got %v, want a trailer and no output", got)
 		}
 	})
 }
 
 // A name has room for the imitation if the supervisor's PID is small, as in a container.
 func TestProcessNameCannotImitateBusyRelay(t *testing.T) {
-	eachShell(t, func(t *testing.T, sh shell) {
-		a := newAgent(t, sh, "SHELL=/bin/sh")
-		// It must not wait for input, as an idle relay does.
-		a.startBystander(`printf 'dd) R 1 7 7 ' >/proc/$$/comm; : >bystander; cat`)
-		a.edits = append(a.edits,
-			"$$ $$", "7 7",
-			"relay_is_busy || break", "relay_is_busy || break; : >>delayed")
+	forEachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh, shellIsSh)
+		a.patch("$$ $$", "7 7") // the supervisor's process group and session
+		a.patch("relay_is_busy || break", "relay_is_busy || break; : >>delayed")
 
-		a.run(Spec{Command: "sleep 4321 &", Timeout: time.Second}).wait()
-		if has(a.dir, "delayed") {
-			t.Error("the timer has waited for a process that is not the relay")
+		// The shell waits for cat. If it waited for input, it would look like an idle relay.
+		a.startBystander(`printf 'dd) R 1 7 7 ' >/proc/$$/comm; : >bystander; cat`)
+
+		a.startCommand(Spec{Command: "sleep 4321 &", Timeout: time.Second}).wait()
+
+		if exists(a.dir, "delayed") {
+			t.Error("the timer has waited for the bystander, want it to wait only for the relay")
 		}
 	})
 }

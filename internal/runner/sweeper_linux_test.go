@@ -1,113 +1,218 @@
 package runner
 
+// These tests are about the sweeper, which removes expired state directories (sweeper.sh).
+// harness_sweeper_linux_test.go has its clock.
+
 import (
 	"os"
-	"os/exec"
 	"path/filepath"
-	"strings"
 	"syscall"
 	"testing"
 	"time"
 )
 
-// clocked returns an agent whose sweeper looks often, and a function that moves the
-// sweeper's clock ahead and waits until it has looked.
-func clocked(t *testing.T, sh shell) (a *agent, at func(time.Duration)) {
-	a = newAgent(t, sh)
-	a.edits = []string{"sleep 60", "(echo >>" + a.dir + "/looks; exec sleep 0.1)", "cx_agent_seen_at=${cx_agent_seen_at:-", "read n <" + a.dir + "/clock || n=0; cx_now=$((cx_now + n)); cx_agent_seen_at=${cx_agent_seen_at:-"}
-	return a, func(d time.Duration) {
-		must(t, os.Rename(a.file(a.dir, "new", []byte(seconds(d)+"\n")), a.dir+"/clock"))
-		looks := a.file(a.dir, "looks", nil)
-		a.untilTrue("a look", func() bool { text, _ := os.ReadFile(looks); return len(text) > 2 || !has(a.shm, "*") })
-	}
-}
+// sweeperProcess matches the command line of a sweeper.
+const sweeperProcess = ".*consulexec-sweeper.*"
 
-// knows checks which runs the node remembers.
-func (a *agent) knows(runs map[string]bool) {
+// deadSupervisor is the marker of a supervisor whose PID no process has.
+const deadSupervisor = "supervisor-99999999"
+
+// checkRemembers checks that both places have a file of a run.
+func (a *agent) checkRemembers(what, runID string) {
 	a.t.Helper()
-	for id, want := range runs {
-		if has(a.shm, "*-"+id+"*") != want || has(a.tmp, "*-"+id+"*") != want {
-			a.t.Errorf("that it knows %q should be %v: %v", id, want, a)
+	for _, place := range a.places() {
+		if !exists(place, RunFilePrefix+runID+"*") {
+			a.t.Errorf("%s is gone from %s, want it to remain\n%s", what, place, a.describe())
 		}
 	}
 }
 
-// TestSweeper has one sweeper for all runs of an agent. It forgets each of them after its
-// time, and ends with the last one, whatever other agents have.
-func TestSweeper(t *testing.T) {
-	eachShell(t, func(t *testing.T, sh shell) {
-		a, at := clocked(t, sh)
-		lives, short, long := a.run(Spec{Command: "#!/bin/sh\n" + waits}), a.run(Spec{Command: ":"}), a.run(Spec{Command: "#!/bin/sh", Retention: 24 * time.Hour})
-		lives.until("up")
+// checkHasForgotten checks that neither place has a file of a run.
+func (a *agent) checkHasForgotten(what, runID string) {
+	a.t.Helper()
+	for _, place := range a.places() {
+		if exists(place, RunFilePrefix+runID+"*") {
+			a.t.Errorf("%s is still in %s, want it removed\n%s", what, place, a.describe())
+		}
+	}
+}
+
+// awaitSweeperExit waits until the agent has no process, and no registration of a sweeper.
+func (a *agent) awaitSweeperExit() {
+	a.t.Helper()
+	a.await("the sweeper to unregister and exit", func() bool {
+		return !a.hasProcess(anyProcess) && !exists(a.shm, SweeperFilePrefix+"*")
+	})
+}
+
+// createStateDir creates both copies of a state directory, with markers in this order.
+func (a *agent) createStateDir(runID, checksum string, markers ...string) {
+	a.t.Helper()
+	for _, place := range a.places() {
+		dir := filepath.Join(place, RunFilePrefix+runID+"-"+checksum)
+		must(a.t, os.Mkdir(dir, 0o700))
+		for _, marker := range markers {
+			writeFile(a.t, dir, marker, "")
+		}
+	}
+}
+
+func TestOneSweeperRemovesEachRunAfterItsRetention(t *testing.T) {
+	forEachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh)
+		a.useSweeperClock()
+		running := a.startCommand(Spec{Command: "#!/bin/sh\n" + pausingCommand})
+		short := a.startCommand(Spec{Command: ":", Retention: 5 * time.Minute})
+		long := a.startCommand(Spec{Command: "#!/bin/sh", Retention: 24 * time.Hour})
+		a.awaitReady()
 		short.wait()
 		long.wait()
-		a.signal(syscall.SIGHUP, "-sweeper")
-		a.untilTrue("a single sweeper", func() bool { return a.count(".*-sweeper.*") == 1 })
-		guards, _ := filepath.Glob(a.shm + "/*" + long.id + "-*")
-		sum := guards[0][strings.LastIndexByte(guards[0], '-'):]
-		// Runs from before the machine's start, of killed shells, of another agent, and a link.
-		must(t, exec.Command("sh", "-ec", `g() { mkdir -m 700 .consulexec-$1; (cd .consulexec-$1; touch $2); }; for d; do cd $d
-			g old-1 "outcome-0-0 retention-1 expires-999999999"; g killed$0 supervisor-99999999; g other-1 "outcome-0-0 retention-9999999"; g unseen-1 supervisor-99999999
-			ln -s .consulexec-unseen-1 .consulexec-link$0; done`, sum, a.tmp, a.shm).Run())
-		at(0)
-		a.file(guards[0], "script", nil)
-		a.file(guards[0], "supervisor-99999999", nil) // as if the sweeper had looked only before the start
-		at(0)
-		at(23 * time.Hour)
-		a.knows(map[string]bool{lives.id: true, long.id: true, short.id: false, "old": false, "killed": false, "link": true})
-		if has(a.shm, "*"+long.id) || has(a.shm, "*"+long.id+"*/script") || !has(a.shm, "*"+lives.id) {
-			t.Errorf("only the script that runs should be there: %v", a)
-		}
-		a.file(a.dir, "go", nil)
-		lives.check("the command that has run all the time", "a\n", ended(3, "a\n"))
 
-		// systemd waits 90 s for what ignores SIGTERM. Each job brings a sweeper back.
-		for _, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGKILL} {
-			a.signal(signal, "-sweeper")
-			a.untilTrue("its end", func() bool { return a.count(".*") == 0 && (signal == syscall.SIGKILL || !has(a.shm, ".consulexec.*")) })
-			long.tell(0).check("a question", "", Trailer{})
-			at(23 * time.Hour)
+		// Each job may have started a sweeper. One remains, and ignores SIGHUP.
+		a.signalProcesses(syscall.SIGHUP, sweeperProcess)
+		a.awaitProcessCount(sweeperProcess, 1)
+		a.sweepAt(0)
+
+		// This looks as if the sweeper had set the time of expiry before the command started.
+		longStateDir := onlyMatch(t, a.shm, stateDirPattern(long.runID))
+		writeFile(t, longStateDir, "script", "")
+		writeFile(t, longStateDir, deadSupervisor, "")
+		a.sweepAt(0)
+
+		a.sweepAt(23 * time.Hour)
+		a.checkRemembers("the running command", running.runID)
+		a.checkRemembers("the run with a retention of a day", long.runID)
+		a.checkHasForgotten("the run with a retention of minutes", short.runID)
+		if exists(a.shm, RunFilePrefix+long.runID) || exists(longStateDir, "script") {
+			t.Errorf("the script of a finished run is left, want it removed\n%s", a.describe())
 		}
-		a.file(a.dir, "clock", []byte("90000\n"))
-		a.untilTrue("its end", func() bool { return a.count(".*") == 0 && !has(a.shm, ".consulexec.*") })
-		a.knows(map[string]bool{lives.id: false, long.id: false, "other": true, "unseen": true})
+		if !exists(a.shm, RunFilePrefix+running.runID) {
+			t.Errorf("the running script is gone, want it to remain\n%s", a.describe())
+		}
+
+		a.letContinue()
+		running.checkExit(3, "a\n")
+		a.sweepAt(23 * time.Hour) // its retention begins
+
+		a.setSweeperClock(25 * time.Hour)
+		a.awaitSweeperExit()
+		a.checkHasForgotten("the command that has exited last", running.runID)
+		a.checkHasForgotten("the run with a retention of a day", long.runID)
 	})
 }
 
-// TestAgentGone has an agent that ends, is started again without getting a job, and ends for good.
-func TestAgentGone(t *testing.T) {
-	eachShell(t, func(t *testing.T, sh shell) {
-		a, at := clocked(t, sh)
-		a.mortal = true
-		usual, spared := a.run(Spec{Command: ":", Retention: 48 * time.Hour}), a.run(Spec{Command: ":", Retention: 48 * time.Hour, OrphanRetention: 2 * time.Hour})
-		usual.wait()
-		spared.wait()
-		again := a.start(Job{Args: []string{"", "", "while echo; do sleep 0.1; done", "", ""}})
-		at(0)
-		at(10 * time.Hour)
-		again.die()
-		at(10*time.Hour + 48*time.Minute)
-		a.knows(map[string]bool{usual.id: true})
-		at(10*time.Hour + 51*time.Minute)
-		a.knows(map[string]bool{usual.id: false, spared.id: true})
-		at(13 * time.Hour)
-		a.nothingLeft()
+func TestSweeperRemovesOnlyLeftoversThatAreCertainlyOver(t *testing.T) {
+	const otherAgent = "1" // a checksum
+	forEachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh)
+		a.useSweeperClock()
+		job := a.startCommand(Spec{Command: ":", Retention: 24 * time.Hour})
+		job.wait()
+		ourAgent := a.checksum(job.runID)
+
+		// The outcome comes last, as the sweeper acts on another agent's run once it has one.
+		a.createStateDir("rebooted", otherAgent, "retention-1", "expires-999999999", "outcome-0-0")
+		a.createStateDir("unexpired", otherAgent, "retention-9999999", "outcome-0-0")
+		a.createStateDir("invisible", otherAgent, deadSupervisor)
+		a.createStateDir("killed", ourAgent, deadSupervisor)
+		for _, place := range a.places() {
+			link := filepath.Join(place, RunFilePrefix+"link-"+ourAgent)
+			must(t, os.Symlink(RunFilePrefix+"invisible-"+otherAgent, link))
+		}
+
+		a.sweepAt(0)
+		a.sweepAt(23 * time.Hour)
+		a.checkHasForgotten("a run from before the machine's restart", "rebooted")
+		a.checkHasForgotten("a run whose supervisor was killed", "killed")
+		a.checkRemembers("a link with the name of a state directory", "link")
+
+		// The sweeper exits with the last run of its own agent.
+		a.setSweeperClock(25 * time.Hour)
+		a.awaitSweeperExit()
+		a.checkHasForgotten("the agent's last run", job.runID)
+		a.checkRemembers("another agent's run that has not expired", "unexpired")
+		a.checkRemembers("another agent's run whose supervisor may be invisible", "invisible")
 	})
 }
 
-// TestFirstProcess has an agent that is a container's first process. Its sweeper goes on without
-// guards, or it would be a zombie. But if it can't start sleep it ends, or it would take a core.
-func TestFirstProcess(t *testing.T) {
-	eachShell(t, func(t *testing.T, sh shell) {
-		a, at := clocked(t, sh)
-		a.edits = append(a.edits, `"$cx_shm" "$PPID"`, `"$cx_shm" 1`)
-		a.edits[1] = "(echo >>" + a.dir + "/looks; [ ! -e " + a.dir + "/gone ] || exit 127; exec sleep 0.1)"
-		a.run(Spec{Command: ":"}).wait()
-		at(0)
-		if at(time.Hour); has(a.shm, ".consulexec-*") || !has(a.shm, ".consulexec.*") {
-			t.Errorf("only the sweeper should be left: %v", a)
+func TestNextJobReplacesAKilledSweeper(t *testing.T) {
+	forEachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh)
+		a.useSweeperClock()
+		job := a.startCommand(Spec{Command: "#!/bin/sh", Retention: 24 * time.Hour})
+		job.wait()
+		a.sweepAt(0)
+
+		// systemd would wait 90 s for a process that ignores SIGTERM.
+		a.signalProcesses(syscall.SIGTERM, sweeperProcess)
+		a.awaitSweeperExit()
+		a.startQuery(job.runID, 0).checkExit(0, "")
+		a.sweepAt(23 * time.Hour)
+
+		// After SIGKILL the registration remains, and the next sweeper has to remove it.
+		a.signalProcesses(syscall.SIGKILL, sweeperProcess)
+		a.await("the sweeper to die", func() bool { return !a.hasProcess(anyProcess) })
+		a.startQuery(job.runID, 0).checkExit(0, "")
+		a.sweepAt(23 * time.Hour)
+
+		a.setSweeperClock(25 * time.Hour)
+		a.awaitSweeperExit()
+		a.checkHasForgotten("the run", job.runID)
+	})
+}
+
+func TestOrphanRetentionAppliesOnceTheAgentIsGone(t *testing.T) {
+	forEachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh)
+		a.useSweeperClock()
+		a.isProcess = true
+		byDefault := a.startCommand(Spec{Command: ":", Retention: 48 * time.Hour})
+		extended := a.startCommand(Spec{
+			Command:         ":",
+			Retention:       48 * time.Hour,
+			OrphanRetention: 2 * time.Hour,
+		})
+		byDefault.wait()
+		extended.wait()
+
+		// The agent is restarted, gets no job for ten hours, and then exits permanently.
+		const agentExit = 10 * time.Hour
+		restarted := a.startIdle()
+		a.sweepAt(0)
+		a.sweepAt(agentExit)
+		restarted.killAgent()
+
+		a.sweepAt(agentExit + 48*time.Minute)
+		a.checkRemembers("the run with the default of 50 minutes", byDefault.runID)
+
+		a.sweepAt(agentExit + 51*time.Minute)
+		a.checkHasForgotten("the run with the default of 50 minutes", byDefault.runID)
+		a.checkRemembers("the run with an orphan retention of two hours", extended.runID)
+
+		a.sweepAt(agentExit + 3*time.Hour)
+		a.checkNothingIsLeft()
+	})
+}
+
+// An agent that is a container's first process would never reap a sweeper that exits. But
+// a sweeper that cannot sleep has to exit, or it would take a core.
+func TestSweeperOfAnInitProcessExitsOnlyIfItCannotSleep(t *testing.T) {
+	forEachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh)
+		a.useSweeperClock()
+		a.patch(`"$cx_shm" "$PPID"`, `"$cx_shm" 1`) // the agent's PID, as the sweeper gets it
+		a.wrapUtility("sleep", "[ ! -e "+a.dir+"/sleep-fails ] || exit 127")
+		job := a.startCommand(Spec{Command: ":"})
+		job.wait()
+
+		a.sweepAt(0)
+		a.sweepAt(time.Hour)
+		a.checkHasForgotten("the run", job.runID)
+		if !exists(a.shm, SweeperFilePrefix+"*") {
+			t.Errorf("no sweeper is registered, want it to keep running\n%s", a.describe())
 		}
-		a.file(a.dir, "gone", nil)
-		a.nothingLeft()
+
+		a.createFile("sleep-fails")
+		a.checkNothingIsLeft()
 	})
 }

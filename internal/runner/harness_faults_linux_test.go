@@ -1,0 +1,108 @@
+package runner
+
+import (
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+)
+
+// patch replaces each occurrence of a text in the program, for the following jobs. It
+// overrides an earlier patch of the same text. The program has neither comments nor
+// indentation (joinFiles), and parts of it are within quotes.
+func (a *agent) patch(text, replacement string) {
+	a.t.Helper()
+	if !strings.Contains(program, text) {
+		a.t.Fatalf("cannot patch the program: it does not contain %q", text)
+	}
+	a.patches[text] = replacement
+}
+
+// insertBefore patches the program so that shell text runs in front of a text.
+func (a *agent) insertBefore(text, insertion string) {
+	a.t.Helper()
+	a.patch(text, insertion+"\n"+text)
+}
+
+// applyPatches returns a job of the runner with the agent's patches, and with its own
+// paths for /bin/sh and /dev/shm. The parameters stay as they are.
+func (a *agent) applyPatches(job Job) Job {
+	var pairs []string
+	for _, text := range slices.Sorted(maps.Keys(a.patches)) {
+		pairs = append(pairs, text, a.patches[text])
+	}
+	pairs = append(pairs, "/bin/sh", a.shell.path, "/dev/shm", a.shm)
+	replacer := strings.NewReplacer(pairs...)
+
+	// The arguments are: /bin/sh -c launcher tag text
+	assignments := strings.TrimSuffix(job.Args[4], program)
+	job.Args = []string{
+		a.shell.path, "-c", replacer.Replace(job.Args[2]),
+		job.Args[3], assignments + replacer.Replace(program),
+	}
+	return job
+}
+
+// shellWait returns shell text that waits until a shell command succeeds.
+func shellWait(condition string) string {
+	return "until " + condition + "; do sleep 0.1; done"
+}
+
+// expireTimeLimitWhen makes the time limit pass as soon as a shell command succeeds, and
+// not earlier. The command may use the program's functions, but no single quotes. The
+// spec still needs a Timeout, whose value does not matter.
+func (a *agent) expireTimeLimitWhen(condition string) {
+	a.t.Helper()
+	a.patch(`sleep "$cx_time_left"`, shellWait(condition))
+}
+
+// requiredUtilities returns the utilities without which the program refuses to run.
+func requiredUtilities(t *testing.T) []string {
+	t.Helper()
+	match := regexp.MustCompile(`for cx_utility in (.+); do`).FindStringSubmatch(program)
+	if match == nil {
+		t.Fatal("cannot find the list of utilities in check_host")
+	}
+	return strings.Fields(match[1])
+}
+
+// wrapUtility makes shell text run before each start of a utility, for the following
+// jobs. The text sees the utility's arguments, and may change them or exit.
+func (a *agent) wrapUtility(name, text string) {
+	a.t.Helper()
+	wrapper := fmt.Sprintf("#!/bin/sh\n%s\nPATH=%s exec %s \"$@\"", text, a.path, name)
+
+	dir := a.makeDir("bin")
+	writeFile(a.t, dir, name, wrapper)
+	a.path = dir + ":" + a.path
+}
+
+// withBrokenUtility returns a clone of the agent in whose jobs a utility cannot start.
+func (a *agent) withBrokenUtility(name string) *agent {
+	a.t.Helper()
+	broken := a.clone()
+	broken.wrapUtility(name, "exit 127")
+	return broken
+}
+
+// failUtilityOnce makes the nth start of a utility fail, counted from 1.
+func (a *agent) failUtilityOnce(name string, nth int) {
+	a.t.Helper()
+	a.wrapUtility(name, fmt.Sprintf(`
+		read -r starts 2>/dev/null <"$0.starts"
+		starts=$((starts + 1))
+		echo $starts >"$0.starts"
+		[ $starts != %d ] || exit 127`, nth))
+}
+
+// mountSmallDisk mounts a tmpfs with a limit, such as "size=16k", over a directory.
+func (a *agent) mountSmallDisk(dir, limit string) {
+	a.t.Helper()
+	if err := syscall.Mount("none", dir, "tmpfs", 0, limit); err != nil {
+		a.t.Skipf("only root can mount a small disk: %v", err)
+	}
+	a.t.Cleanup(func() { syscall.Unmount(dir, syscall.MNT_DETACH) })
+}

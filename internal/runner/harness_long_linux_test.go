@@ -1,0 +1,7 @@
+//go:build long
+
+package runner
+
+func init() {
+	testsAllShells = true
+}

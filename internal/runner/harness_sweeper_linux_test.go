@@ -1,0 +1,88 @@
+package runner
+
+// No test waits for a retention time. The harness patches the sweeper in one of two ways.
+// Usually it is suspended after its first round, until checkNothingIsLeft. After
+// useSweeperClock, it makes ten rounds a second, and the test sets its clock.
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"syscall"
+	"time"
+)
+
+// Texts in sweeper.sh.
+const (
+	sweeperSleep       = "sleep 60"                              // between two rounds
+	sweeperAfterUptime = "cx_agent_seen_at=${cx_agent_seen_at:-" // cx_now has just been read
+)
+
+// Files in agent.root through which a test controls the sweeper.
+const (
+	wakeUpFIFO  = "wake-up" // a suspended sweeper waits until this has a writer
+	expiredFile = "expired" // if it exists, each round is 11 days after the last
+	clockFile   = "clock"   // by how many seconds the clock is ahead
+	roundsFile  = "rounds"  // gets a byte after each round
+)
+
+// suspendSweeper makes the sweeper wait for resumeSweeper after its first round.
+func (a *agent) suspendSweeper() {
+	a.t.Helper()
+	fifo := filepath.Join(a.root, wakeUpFIFO)
+	must(a.t, syscall.Mkfifo(fifo, 0o644))
+	a.patch(sweeperSleep, "(exec <"+fifo+")")
+
+	a.insertBefore(sweeperAfterUptime, fmt.Sprintf(`
+		if [ -e %s ]; then
+			round=$((round + 1))
+			cx_now=$((cx_now + round * 1000000))
+		fi`, filepath.Join(a.root, expiredFile)))
+}
+
+// resumeSweeper lets a suspended sweeper make rounds without a pause, in which all
+// retention times pass, until suspend is called.
+func (a *agent) resumeSweeper() (suspend func()) {
+	a.t.Helper()
+	writeFile(a.t, a.root, expiredFile, "")
+
+	// With O_WRONLY, this would block if there is no sweeper.
+	fifo, err := os.OpenFile(filepath.Join(a.root, wakeUpFIFO), os.O_RDWR, 0)
+	must(a.t, err)
+	return func() { fifo.Close() }
+}
+
+// useSweeperClock makes the sweeper run all the time, by the clock of setSweeperClock.
+// Call it before the first job.
+func (a *agent) useSweeperClock() {
+	a.t.Helper()
+	a.setSweeperClock(0)
+	a.patch(sweeperSleep, "(echo >>"+filepath.Join(a.root, roundsFile)+"; exec sleep 0.1)")
+
+	a.insertBefore(sweeperAfterUptime, fmt.Sprintf(`
+		read -r ahead <%s
+		cx_now=$((cx_now + ahead))`, filepath.Join(a.root, clockFile)))
+}
+
+// setSweeperClock sets how far the sweeper's clock is ahead of the real one.
+func (a *agent) setSweeperClock(ahead time.Duration) {
+	a.t.Helper()
+
+	// The sweeper must not read half of the file.
+	newFile := writeFile(a.t, a.root, clockFile+".new", fmt.Sprintln(int(ahead.Seconds())))
+	must(a.t, os.Rename(newFile, filepath.Join(a.root, clockFile)))
+}
+
+// sweepAt sets the sweeper's clock, and waits until the sweeper has made two complete
+// rounds at that time, or has removed everything.
+func (a *agent) sweepAt(ahead time.Duration) {
+	a.t.Helper()
+	a.setSweeperClock(ahead)
+	path := writeFile(a.t, a.root, roundsFile, "")
+
+	// The first round may have begun before the clock was set.
+	a.await("three rounds of the sweeper", func() bool {
+		rounds, _ := os.ReadFile(path)
+		return len(rounds) >= 3 || !exists(a.shm, "*")
+	})
+}

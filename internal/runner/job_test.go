@@ -1,0 +1,88 @@
+package runner
+
+import (
+	"encoding/json"
+	"math"
+	"strings"
+	"testing"
+	"time"
+)
+
+func TestSecondsAreRoundedUpAndLimited(t *testing.T) {
+	tests := []struct {
+		name     string
+		duration time.Duration
+		want     string
+	}{
+		{name: "zero", duration: 0, want: ""},
+		{name: "a nanosecond", duration: time.Nanosecond, want: "1"},
+		{name: "a second", duration: time.Second, want: "1"},
+		{name: "just over a second", duration: time.Second + time.Nanosecond, want: "2"},
+		{name: "minutes", duration: 90 * time.Minute, want: "5400"},
+		{name: "the longest duration", duration: math.MaxInt64, want: "2147483647"},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			if got := seconds(test.duration); got != test.want {
+				t.Errorf("seconds(%v) = %q, want %q", test.duration, got, test.want)
+			}
+		})
+	}
+}
+
+// Every user of a node can read the arguments of a process.
+func TestJobIsSmallAndHasNoSecretInItsArguments(t *testing.T) {
+	spec := Spec{
+		Command: "#!/bin/sh\nsecret",
+		Args:    []string{"secret"},
+		Stdin:   []byte("secret"),
+		Env:     map[string]string{"A": "secret"},
+	}
+	document, err := json.Marshal(spec.Job("id", "name"))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	const maxSize = 32 << 10
+	if len(document) > maxSize {
+		t.Errorf("the job has %d bytes, want at most %d", len(document), maxSize)
+	}
+
+	// The payload is in base64, so the search does not find the secrets there.
+	if i := strings.Index(string(document), "secret"); i >= 0 {
+		t.Errorf("the job has %.80q, want secrets only in its payload", document[max(i-40, 0):])
+	}
+}
+
+// The launcher passes the job's text on as an environment variable.
+func TestLargestJobsFitOneArgument(t *testing.T) {
+	longestWord := strings.Repeat(`'"`, MaxShellLen/2) // twice as long when quoted
+
+	tests := []struct {
+		name string
+		spec Spec
+	}{
+		{
+			name: "longest inline command",
+			spec: Spec{Command: strings.Repeat("x", maxInlineCommand-2), Shell: longestWord},
+		},
+		{
+			name: "only quotes",
+			spec: Spec{Command: strings.Repeat(`'"`, maxInlineCommand/2), Shell: longestWord},
+		},
+		{
+			name: "longest interpreter line",
+			spec: Spec{Command: "#!" + longestWord + " " + longestWord},
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			test.spec.Reason = longestWord // far more than WithReason allows
+
+			variable := "consulexec=" + test.spec.Job("id", "1").Args[4]
+			if len(variable) > MaxArgLen {
+				t.Errorf("the variable has %d bytes, want at most %d", len(variable), MaxArgLen)
+			}
+		})
+	}
+}

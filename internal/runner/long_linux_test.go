@@ -1,5 +1,0 @@
-//go:build long
-
-package runner
-
-func init() { everyShell = true }

@@ -1,0 +1,182 @@
+package runner
+
+// These tests are about the timer (timer.sh). Those of how it kills a command are in
+// kill_linux_test.go.
+
+import (
+	"os"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+)
+
+func TestTimeLimitSurvivesFaults(t *testing.T) {
+	const limit = 2 * time.Second
+
+	// The timer sleeps for at most three seconds at a time, which sets its sleeps apart.
+	tests := []struct {
+		name   string
+		inject func(a *agent)
+	}{
+		{
+			name: "each sleep is killed",
+			inject: func(a *agent) {
+				a.wrapUtility("sleep", "case $1 in [1-3]) sleep 0.5; kill $$ ;; esac")
+			},
+		},
+		{
+			name: "sleep cannot start",
+			inject: func(a *agent) {
+				a.wrapUtility("sleep", "case $1 in [1-3]) exit 127 ;; esac")
+			},
+		},
+		{
+			name: "the timer cannot fork",
+			inject: func(a *agent) {
+				if os.Getuid() == 0 {
+					a.uid = otherUser // root has no limit
+				}
+				a.patch("run_timer() {\n", "run_timer() {\nulimit -u 1 || ulimit -p 1\n")
+			},
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			forEachShell(t, func(t *testing.T, sh shell) {
+				a := newAgent(t, sh, shellIsSh)
+				test.inject(a)
+
+				start := time.Now()
+				got := a.startCommand(Spec{Command: "exec sleep 50", Timeout: limit}).wait()
+				elapsed := time.Since(start)
+
+				if got.trailer.Status != StatusTimedOut || !got.trailer.TimedOut || elapsed < limit {
+					t.Errorf("got %v after %v, want a timeout after at least %v", got, elapsed, limit)
+				}
+				a.awaitProcessCount("sleep 50", 0)
+			})
+		})
+	}
+}
+
+func TestCommandDoesNotStartAfterTheTimeLimit(t *testing.T) {
+	forEachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh)
+
+		// The node is so slow that the timer gives up before the command's process starts.
+		a.insertBefore("exec setsid /bin/sh", "trap '' HUP INT; "+shellWait("state_has abandoned"))
+
+		a.startCommand(Spec{Command: ": >ran", Timeout: time.Second}).wait()
+
+		a.checkNothingIsLeft()
+		a.checkHasNotRun()
+	})
+}
+
+// The command exits in time, but has not redirected the standard error of its child. The
+// job exits at the time limit, while the child keeps running and can still print.
+func TestTimeLimitSparesAChildThatHoldsTheOutput(t *testing.T) {
+	const command = `
+		(
+			until [ -e continue ]; do sleep 0.1; done
+			echo 1
+			sleep 0.1
+			echo 2 && : >survived
+		) >&2 &
+		echo a
+		echo b >&2
+		exit 3`
+
+	tests := []struct {
+		name          string
+		spec          Spec
+		wantOutput    string
+		wantStderr    string
+		wantOverLimit bool
+	}{
+		{name: "plain", wantOutput: "a\nb\n"},
+		{name: "limited", spec: Spec{MaxOutput: 2}, wantOutput: "a\n", wantOverLimit: true},
+		{name: "retained", spec: Spec{RetainOutput: true}, wantOutput: "a\nb\n"},
+		{
+			name:          "retained and limited",
+			spec:          Spec{RetainOutput: true, MaxOutput: 2},
+			wantOutput:    "a\n",
+			wantOverLimit: true,
+		},
+		{name: "separate stderr", spec: Spec{Stderr: true}, wantOutput: "a\n", wantStderr: "b\n"},
+	}
+	forEachShell(t, func(t *testing.T, sh shell) {
+		// The rows wait for seconds. With t.Parallel, only a few would do so at once.
+		var rows sync.WaitGroup
+		for _, test := range tests {
+			row := func(t *testing.T) {
+				a := newAgent(t, sh, shellIsSh)
+				a.expireTimeLimitWhen("command_has_ended")
+				spec := test.spec
+				spec.Command = command
+				spec.Timeout = time.Second
+
+				job := a.startCommand(spec)
+
+				want := exitTrailer(3, test.wantOutput)
+				want.OutputHeld = true
+				want.OverLimit = test.wantOverLimit
+				job.check(test.wantOutput, want)
+				job.checkStderr(test.wantStderr)
+				if spec.RetainOutput {
+					a.startQuery(job.runID, 0).check(test.wantOutput, want)
+				}
+
+				a.letContinue()
+				a.awaitFile("survived")
+				a.checkNothingIsLeft()
+				if got := a.startKill(job.runID).wait(); got.trailer.OutputHeld {
+					t.Errorf("got %v after the child's exit, want no OutputHeld", got)
+				}
+			}
+			rows.Go(func() { t.Run(test.name, row) })
+		}
+		rows.Wait()
+	})
+}
+
+// The command exits in time, but the agent only begins to read after the time limit.
+func TestSlowAgentGetsAllOutputOrLearnsOfTheLoss(t *testing.T) {
+	const command = "printf %0100000d 0 | tr 0 x"
+	output := strings.Repeat("x", 100000)
+
+	tests := []struct {
+		name string
+
+		// afterEachWait replaces the timer's test of whether the relay is still busy.
+		afterEachWait string
+		wantLost      bool
+	}{
+		{name: "agent reads while the timer waits", afterEachWait: "relay_is_busy || break; : >continue"},
+		{name: "agent reads after the timer has given up", afterEachWait: "break", wantLost: true},
+	}
+	forEachShell(t, func(t *testing.T, sh shell) {
+		for _, test := range tests {
+			t.Run(test.name, func(t *testing.T) {
+				a := newAgent(t, sh, shellIsSh)
+				a.prelude = `
+					mkfifo fifo
+					(until [ -e continue ]; do sleep 0.1; done; exec cat) <fifo &
+					exec >fifo 2>&1`
+				a.expireTimeLimitWhen("command_has_ended")
+				a.patch("relay_is_busy || break", test.afterEachWait)
+				a.insertBefore("supervisor_is_alive || kill", ": >continue") // after abandon_output
+
+				got := a.startCommand(Spec{Command: command, Timeout: time.Second}).wait()
+
+				if got.trailer.OutputLost != test.wantLost || got.trailer.OutputHeld {
+					t.Errorf("got %v, want OutputLost %v and no OutputHeld", got, test.wantLost)
+				}
+				if !test.wantLost && got.output != output {
+					t.Errorf("got %v, want all %d bytes", got, len(output))
+				}
+			})
+		}
+	})
+}
