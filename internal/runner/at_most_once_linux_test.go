@@ -96,11 +96,21 @@ func TestQueryThatOvertakesTheStartDoesNotPreventIt(t *testing.T) {
 	forEachShell(t, func(t *testing.T, sh shell) {
 		a := newAgent(t, sh)
 		slow := a.clone()
-		slow.insertBefore("cx_mkdir_error=$(", ": >ready; sleep 0.5")
-		job := slow.startCommand(Spec{Command: "echo a; exit 3", RetainOutput: true})
+		slow.insertBefore("cx_mkdir_error=$(", ": >ready; "+shellWait("[ -e continue ]"))
+		job := slow.startCommand(Spec{Command: ": >ran; echo a; exit 3", RetainOutput: true})
 		a.awaitReady()
 
+		// The start catches up while the query pauses for a second or more.
+		a.wrapUtility("sleep", `
+			case $1 in
+			[1-9])
+				: >continue
+				until [ -e ran ]; do sleep 0.1; done
+				;;
+			esac`)
 		a.startQuery(job.runID, 0).checkExit(3, "a\n")
+
+		a.letContinue() // in case the query has not paused
 		job.checkExit(3, "a\n")
 	})
 }

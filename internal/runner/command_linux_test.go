@@ -94,10 +94,11 @@ func TestAgentsEnvironmentReachesTheCommandButNotTheRunner(t *testing.T) {
 		}
 
 		// tail prints its environment unchanged, and then waits for the time limit.
+		a.delayTimerUntil(`grep -q CONSULEXEC_TEST "$cx_tmp_state/stdout"`)
 		job := a.startCommand(Spec{
 			Command:      "#!" + lookPath(t, "tail") + " -fn+1",
 			Args:         []string{"/proc/self/environ"},
-			Timeout:      3 * time.Second,
+			Timeout:      time.Second,
 			RetainOutput: true,
 		})
 		got := job.wait()

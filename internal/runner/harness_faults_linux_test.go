@@ -59,6 +59,13 @@ func (a *agent) expireTimeLimitWhen(condition string) {
 	a.patch(`sleep "$cx_time_left"`, shellWait(condition))
 }
 
+// delayTimerUntil makes the timer begin to sleep only when a shell command succeeds, so
+// that a slow start of the command does not use up its time limit.
+func (a *agent) delayTimerUntil(condition string) {
+	a.t.Helper()
+	a.insertBefore("\nwait_for_time_limit\n", "\n"+shellWait(condition))
+}
+
 // requiredUtilities returns the utilities without which the program refuses to run.
 func requiredUtilities(t *testing.T) []string {
 	t.Helper()

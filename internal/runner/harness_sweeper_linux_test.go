@@ -31,13 +31,20 @@ func (a *agent) suspendSweeper() {
 	a.t.Helper()
 	fifo := filepath.Join(a.root, wakeUpFIFO)
 	must(a.t, syscall.Mkfifo(fifo, 0o644))
-	a.patch(sweeperSleep, "(exec <"+fifo+")")
+	a.patch(sweeperSleep, "(echo >>"+filepath.Join(a.root, roundsFile)+"; exec <"+fifo+")")
 
 	a.insertBefore(sweeperAfterUptime, fmt.Sprintf(`
 		if [ -e %s ]; then
 			round=$((round + 1))
 			cx_now=$((cx_now + round * 1000000))
 		fi`, filepath.Join(a.root, expiredFile)))
+}
+
+// awaitSuspendedSweeper waits until the sweeper has made its first round. It then does not
+// touch later runs.
+func (a *agent) awaitSuspendedSweeper() {
+	a.t.Helper()
+	a.await("the sweeper's first round", func() bool { return exists(a.root, roundsFile) })
 }
 
 // resumeSweeper lets a suspended sweeper make rounds without a pause, in which all

@@ -290,6 +290,7 @@ func TestKillAfterTheExitReachesOnlyTheCommandsSession(t *testing.T) {
 	forEachShell(t, func(t *testing.T, sh shell) {
 		a := newAgent(t, sh)
 		a.startCommand(Spec{Command: "exec sleep 1234", RetainOutput: true})
+		a.awaitSuspendedSweeper() // a round after the exit would remove the session's marker
 		job := a.startCommand(Spec{Command: command, RetainOutput: true})
 		job.checkExit(4, "")
 		for _, process := range processes {

@@ -214,6 +214,7 @@ func TestFullDiskTruncatesRetainedOutputWithoutAGap(t *testing.T) {
 			name:       "full for a moment",
 			fillerSize: 200_000,
 			command: printLines + `
+				until [ "$(stat -f -c %a "$TMPDIR")" = 0 ]; do sleep 0.1; done # no free block
 				sleep 0.5
 				rm "$TMPDIR/filler"
 				sleep 0.1

@@ -188,11 +188,13 @@ func TestLinksInAReplacedStateDirectoryAreNotWrittenTo(t *testing.T) {
 func TestJobExitsAtTheTimeLimitIfTheStateDirectoryIsRemoved(t *testing.T) {
 	const command = `
 		rm -r "$TMPDIR"/.consulexec-* "$SHM"/.consulexec-*
+		: >ready
 		exec sleep 4321`
 
 	forEachShell(t, func(t *testing.T, sh shell) {
 		a := newAgent(t, sh)
 		a.setenv("SHM", a.shm)
+		a.delayTimerUntil("[ -e ready ]")
 
 		job := a.startCommand(Spec{Command: command, Timeout: time.Second, RetainOutput: true})
 
