@@ -130,10 +130,14 @@ func TestTimeLimitSparesAChildThatHoldsTheOutput(t *testing.T) {
 
 				a.letContinue()
 				a.awaitFile("survived")
+
+				// The flag lasts only as long as the child.
+				a.await("the marker output_held to be removed", func() bool {
+					return !exists(a.shm, "*/output_held") && !exists(a.tmp, "*/output_held")
+				})
+				want.OutputHeld = false
+				a.startKill(job.runID).check("", want)
 				a.checkNothingIsLeft()
-				if got := a.startKill(job.runID).wait(); got.trailer.OutputHeld {
-					t.Errorf("got %v after the child's exit, want no OutputHeld", got)
-				}
 			}
 			rows.Go(func() { t.Run(test.name, row) })
 		}
