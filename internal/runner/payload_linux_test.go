@@ -228,7 +228,7 @@ func TestIncompletePayloadIsRefused(t *testing.T) {
 
 				job := a.start(damaged)
 
-				job.checkRefused("its script, input or environment is not whole in " + a.tmp)
+				job.checkRefused("its script, input or environment is incomplete in " + a.tmp)
 				a.checkHasNotRun()
 				a.checkPayloadIsRemoved(job.runID)
 			})

@@ -12,7 +12,7 @@
 # Reads: cx_shm, cx_tmp, cx_tmp_state
 unpack_payload() {
 	if ! take_payload || ! (split_payload); then
-		cx_problem="its script, input or environment is not whole in $cx_tmp and $cx_shm"
+		cx_problem="its script, input or environment is incomplete in $cx_tmp and $cx_shm"
 		refuse "$cx_problem: is a disk full, or are there too many processes?"
 	fi
 	rm "$cx_tmp_state/payload"
