@@ -27,7 +27,7 @@ linters:
       - path: exectest/
         text: ST1005
       # These files do not follow the rules for line length and if headers yet.
-      - path: ^(test/integration/|internal/runner/.*_test\.go)
+      - path: ^test/integration/
         text: "^(initClause: |The line is )"
 
 formatters:
