@@ -1,0 +1,331 @@
+package docs
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"os/exec"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/test/testutil"
+)
+
+const idempotentRunsPage = "docs/idempotent-runs.md"
+
+// idempotentRunNodes returns a server and three nodes of a service, such as web-01 to
+// web-03. They run handler in place of any command.
+func idempotentRunNodes(service string, handler exectest.Handler) []exectest.Option {
+	nodes := []exectest.Option{exectest.Node("srv-1", exectest.ExecDisabled())}
+	for _, suffix := range []string{"-01", "-02", "-03"} {
+		nodes = append(nodes, testutil.Node(service+suffix, handler, exectest.WithService(service)))
+	}
+	return nodes
+}
+
+func startIdempotentRunCluster(t *testing.T, service string, h exectest.Handler) *exectest.Server {
+	srv := exectest.NewServer(idempotentRunNodes(service, h)...)
+	t.Cleanup(srv.Close)
+	return srv
+}
+
+// checkRunsPerNode checks how often each of the three nodes of a service has run a command.
+func checkRunsPerNode(t *testing.T, srv *exectest.Server, service string, want [3]int) {
+	t.Helper()
+
+	var got [3]int
+	for i := range got {
+		got[i] = srv.Executions(fmt.Sprintf("%s-%02d", service, i+1))
+	}
+	if got != want {
+		t.Errorf("the nodes of %s have run the command %v times, want %v", service, got, want)
+	}
+}
+
+// runIdempotentRunsBlock runs the first block of the page that contains text, and checks
+// its exit status.
+func runIdempotentRunsBlock(t *testing.T, srv *exectest.Server, text string, wantStatus int) {
+	t.Helper()
+
+	commands := testutil.DocBlock(t, idempotentRunsPage, text)
+	if result := runShell(t, srv, commands); result.status != wantStatus {
+		t.Fatalf("%s\nwant exit status %d, got %v", commands, wantStatus, result)
+	}
+}
+
+var migrates = exectest.Answer("migrated\n", 0)
+
+func TestIdempotentRunReachesOnlyTheMissingNodeWhenRepeated(t *testing.T) {
+	t.Parallel()
+	srv := startIdempotentRunCluster(t, "web", migrates)
+
+	srv.Kill("web-03")
+	runIdempotentRunsBlock(t, srv, "-id=migrate-12", 3)
+	checkRunsPerNode(t, srv, "web", [3]int{1, 1, 0})
+
+	srv.Start("web-03")
+	runIdempotentRunsBlock(t, srv, "-id=migrate-12", 0)
+	checkRunsPerNode(t, srv, "web", [3]int{1, 1, 1})
+}
+
+func TestIdempotentRunStartsNothingAfterStopFlag(t *testing.T) {
+	t.Parallel()
+	srv := startIdempotentRunCluster(t, "web", migrates)
+
+	srv.Kill("web-03")
+	runIdempotentRunsBlock(t, srv, "-id=migrate-12", 3)
+	runIdempotentRunsBlock(t, srv, "-stop=migrate-12", 0)
+
+	srv.Start("web-03")
+	runIdempotentRunsBlock(t, srv, "-id=migrate-12", 1)
+	checkRunsPerNode(t, srv, "web", [3]int{1, 1, 0})
+}
+
+func TestIdempotentRunShellLoopRetriesUntilTheNodeIsBack(t *testing.T) {
+	t.Parallel()
+	if _, err := exec.LookPath("jq"); err != nil {
+		t.Skip("the loop needs jq")
+	}
+
+	// web-03 comes back during the first call, which is too late for that call.
+	var srv *exectest.Server
+	srv = startIdempotentRunCluster(t, "web", func(context.Context, *exectest.Job) int {
+		srv.Start("web-03")
+		return 0
+	})
+	srv.Kill("web-03")
+
+	const fakeSleep = `sleep() { echo "sleep $1"; }` + "\n"
+	result := runShell(t, srv, fakeSleep+testutil.DocBlock(t, idempotentRunsPage, "for attempt"))
+
+	if want := "sleep 60\nall nodes have succeeded\n"; result.stdout != want {
+		t.Errorf("want the output %q, got %v", want, result)
+	}
+	checkRunsPerNode(t, srv, "web", [3]int{1, 1, 1})
+}
+
+// runCrontabLine runs the command of the page's crontab line that contains text, as cron
+// would on three machines on the given day. It returns how many of them would send mail.
+func runCrontabLine(t *testing.T, srv *exectest.Server, text, day string) (mails int) {
+	t.Helper()
+
+	const numTimeFields = 5
+	line := testutil.DocBlock(t, idempotentRunsPage, text)
+	command := strings.SplitN(line, " ", numTimeFields+1)[numTimeFields]
+	if strings.Count(command, "%") != strings.Count(command, `\%`) {
+		t.Fatalf("cron would cut the command at a %% without a backslash: %s", line)
+	}
+	command = strings.ReplaceAll(command, `\%`, "%")
+
+	result := runShell(t, srv, fmt.Sprintf(`
+		date() { [ "$1" = +%%F ] && echo %s; }
+		for machine in 1 2 3; do
+			{ %s } >mail-$machine 2>&1 || echo "machine $machine: status $?" >&2 &
+		done
+		wait
+		grep -l . mail-*`, day, command))
+	if result.stderr != "" {
+		t.Errorf("want status 0 on every machine, got %v", result)
+	}
+	return len(strings.Fields(result.stdout))
+}
+
+func TestIdempotentRunCrontabLinesRunOnceANightAndSendOneMail(t *testing.T) {
+	t.Parallel()
+
+	tests := []struct {
+		name     string
+		line     string
+		wantRuns [3]int // after two nights
+	}{
+		{name: "on every node", line: "-id=backup-", wantRuns: [3]int{2, 2, 2}},
+		{name: "on any one node", line: "-id=report-", wantRuns: [3]int{2, 0, 0}},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			srv := startIdempotentRunCluster(t, "db", exectest.Answer("done\n", 0))
+
+			for _, day := range []string{"2026-12-23", "2026-12-24"} {
+				if mails := runCrontabLine(t, srv, test.line, day); mails != 1 {
+					t.Errorf("%d machines sent mail on %s, want 1", mails, day)
+				}
+			}
+			checkRunsPerNode(t, srv, "db", test.wantRuns)
+		})
+	}
+}
+
+func TestIdempotentRunCrontabLineChoosesTheNextNodeIfTheFirstIsDown(t *testing.T) {
+	t.Parallel()
+	srv := startIdempotentRunCluster(t, "db", exectest.Answer("done\n", 0))
+	srv.Kill("db-01")
+
+	runCrontabLine(t, srv, "-id=report-", "2026-12-23")
+
+	checkRunsPerNode(t, srv, "db", [3]int{0, 1, 0})
+}
+
+func migrateOnce(ctx context.Context) (*consulexec.Result, error) {
+	result, err := consulexec.Run(ctx, "/opt/web/migrate",
+		consulexec.WithID("migrate-12", 24*time.Hour),
+		consulexec.WithService("web"),
+	)
+	return result, err
+}
+
+func lookAtMigration(ctx context.Context) (*consulexec.Result, error) {
+	refuse := func(context.Context, []string, *consulexec.Result) error {
+		return errors.New("only looking")
+	}
+	result, err := consulexec.Run(ctx, "/opt/web/migrate",
+		consulexec.WithID("migrate-12", 24*time.Hour),
+		consulexec.WithService("web"),
+		consulexec.WithGate(refuse),
+	)
+	return result, err
+}
+
+func stopMigration(ctx context.Context) error {
+	_, err := consulexec.Stop(ctx, "migrate-12")
+	return err
+}
+
+// startUnfinishedMigration returns a cluster in which web-03 has missed the first call,
+// and is back. The default client talks to it.
+func startUnfinishedMigration(t *testing.T) *exectest.Server {
+	t.Helper()
+
+	srv := startIdempotentRunCluster(t, "web", migrates)
+	t.Setenv("CONSUL_HTTP_ADDR", srv.URL)
+
+	srv.Kill("web-03")
+	if result, err := migrateOnce(t.Context()); !result.Retryable {
+		t.Fatalf("the first call ended with the error %v, want a retryable one", err)
+	}
+	srv.Start("web-03")
+	return srv
+}
+
+func TestIdempotentRunCanBeLookedAtAndThenContinued(t *testing.T) {
+	srv := startUnfinishedMigration(t)
+
+	result, _ := lookAtMigration(t.Context()) // the error is that of the gate
+	const want = "web-01: exit 0, web-02: exit 0, web-03: skipped"
+	if got := testutil.States(result); got != want {
+		t.Errorf("got the states %q, want %q", got, want)
+	}
+	checkRunsPerNode(t, srv, "web", [3]int{1, 1, 0})
+
+	if _, err := migrateOnce(t.Context()); err != nil {
+		t.Errorf("the next call failed: %v", err)
+	}
+	checkRunsPerNode(t, srv, "web", [3]int{1, 1, 1})
+}
+
+func TestIdempotentRunStartsNothingAfterStop(t *testing.T) {
+	srv := startUnfinishedMigration(t)
+
+	if err := stopMigration(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+
+	if _, err := migrateOnce(t.Context()); !errors.Is(err, consulexec.ErrStopped) {
+		t.Errorf("got the error %v, want ErrStopped", err)
+	}
+	checkRunsPerNode(t, srv, "web", [3]int{1, 1, 0})
+}
+
+func runDailyReport(ctx context.Context, today time.Time, notify func(error)) {
+	result, err := consulexec.Run(ctx, "/opt/db/report",
+		consulexec.WithID("report-"+today.Format(time.DateOnly), 24*time.Hour),
+		consulexec.WithService("db"),
+		consulexec.WithMaxNodes(1),
+	)
+	if err != nil && !result.Replayed {
+		notify(err)
+	}
+}
+
+func TestIdempotentRunThatFailsOnOneNodeNotifiesOnce(t *testing.T) {
+	srv := startIdempotentRunCluster(t, "db", exectest.Answer("disk full\n", 1))
+	t.Setenv("CONSUL_HTTP_ADDR", srv.URL)
+
+	today := time.Now()
+	var notifications []error
+	for range 3 {
+		runDailyReport(t.Context(), today, func(err error) {
+			notifications = append(notifications, err)
+		})
+	}
+
+	if len(notifications) != 1 {
+		t.Errorf("three calls sent the notifications %v, want one", notifications)
+	}
+	checkRunsPerNode(t, srv, "db", [3]int{1, 0, 0})
+}
+
+func runWithRetries(ctx context.Context, command string, options ...consulexec.Option) error {
+	ctx, cancel := context.WithTimeout(ctx, time.Hour)
+	defer cancel()
+
+	for {
+		result, err := consulexec.Run(ctx, command, options...)
+		if !result.Retryable {
+			return err
+		}
+
+		log.Printf("%v; retrying in a minute", err)
+		select {
+		case <-time.After(time.Minute):
+		case <-ctx.Done():
+			return errors.Join(ctx.Err(), err)
+		}
+	}
+}
+
+func TestIdempotentRunRetryLoopWaitsForANodeUntilTheDeadline(t *testing.T) {
+	tests := []struct {
+		name     string
+		downFor  time.Duration
+		wantErr  error
+		wantRuns [3]int
+	}{
+		{name: "the node comes back", downFor: 90 * time.Second, wantRuns: [3]int{1, 1, 1}},
+		{
+			name:     "the node stays down",
+			downFor:  time.Hour,
+			wantErr:  context.DeadlineExceeded,
+			wantRuns: [3]int{1, 1, 0},
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			nodes := idempotentRunNodes("web", migrates)
+			testutil.Bubble(t, nodes, func(t *testing.T, srv *exectest.Server) {
+				srv.Kill("web-03")
+				comeback := time.AfterFunc(test.downFor, func() { srv.Start("web-03") })
+				defer comeback.Stop()
+
+				// The loop's own hour would mean sixty calls, each with a slow checksum.
+				ctx, cancel := context.WithTimeout(t.Context(), 150*time.Second)
+				defer cancel()
+
+				err := runWithRetries(ctx, "/opt/web/migrate",
+					consulexec.WithClient(srv.Client()),
+					consulexec.WithID("migrate-12", 24*time.Hour),
+					consulexec.WithService("web"),
+				)
+
+				if !errors.Is(err, test.wantErr) {
+					t.Errorf("got the error %v, want %v", err, test.wantErr)
+				}
+				checkRunsPerNode(t, srv, "web", test.wantRuns)
+			})
+		})
+	}
+}

@@ -1,0 +1,300 @@
+package docs
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/test/testutil"
+)
+
+const rollingDeploysPage = "docs/rolling-deploys.md"
+
+// numWebNodes is the size of the page's cluster.
+const numWebNodes = 20
+
+var (
+	becomesHealthy = exectest.Answer("healthy\n", 0)
+	staysUnhealthy = exectest.Answer("curl: (22) The requested URL returned error: 503\n", 22)
+)
+
+// rollingDeployNodes returns the page's cluster: a server, and web-01 to web-20. web-01
+// runs canary in place of any command, and the other nodes run others.
+func rollingDeployNodes(canary, others exectest.Handler) []exectest.Option {
+	web := exectest.WithService("web")
+	nodes := []exectest.Option{
+		exectest.Node("srv-1", exectest.ExecDisabled()),
+		testutil.Node("web-01", canary, web),
+	}
+	for _, name := range webNodeNames(2, numWebNodes) {
+		nodes = append(nodes, testutil.Node(name, others, web))
+	}
+	return nodes
+}
+
+func startRollingDeployCluster(t *testing.T, canary, others exectest.Handler) *exectest.Server {
+	srv := exectest.NewServer(rollingDeployNodes(canary, others)...)
+	t.Cleanup(srv.Close)
+	return srv
+}
+
+// webNodeNames returns the names of the nodes with the numbers from first to last.
+func webNodeNames(first, last int) []string {
+	var names []string
+	for number := first; number <= last; number++ {
+		names = append(names, fmt.Sprintf("web-%02d", number))
+	}
+	return names
+}
+
+// checkDeployedTo checks that the command has run on exactly these nodes. A node that has
+// run it twice is in want twice.
+func checkDeployedTo(t *testing.T, srv *exectest.Server, want []string) {
+	t.Helper()
+
+	var got []string
+	for _, name := range webNodeNames(1, numWebNodes) {
+		got = append(got, slices.Repeat([]string{name}, srv.Executions(name))...)
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("the command has run on %v, want %v", got, want)
+	}
+}
+
+// rollingDeployBlock returns the first block of the page that contains text.
+func rollingDeployBlock(t *testing.T, text string) string {
+	t.Helper()
+	return testutil.DocBlock(t, rollingDeploysPage, text)
+}
+
+// runWithDeployScript runs commands beside the page's deploy.sh, and checks their status.
+func runWithDeployScript(
+	t *testing.T, srv *exectest.Server, commands string, wantStatus int,
+) shellResult {
+	t.Helper()
+
+	result := runShell(t, srv, rollingDeployBlock(t, "cat >deploy.sh")+commands)
+	if result.status != wantStatus {
+		t.Fatalf("%s\nwant exit status %d, got %v", commands, wantStatus, result)
+	}
+	return result
+}
+
+func TestRollingDeployListAndDryRunRunNothing(t *testing.T) {
+	t.Parallel()
+	srv := startRollingDeployCluster(t, becomesHealthy, becomesHealthy)
+
+	list := runWithDeployScript(t, srv, rollingDeployBlock(t, "-list"), 0)
+	got, want := strings.Fields(list.stdout), webNodeNames(1, numWebNodes)
+	if !slices.Equal(got, want) {
+		t.Errorf("-list printed %v, want %v", got, want)
+	}
+
+	dryRun := runWithDeployScript(t, srv, rollingDeployBlock(t, "-dry-run"), 0)
+	if want := rollingDeployBlock(t, "batch 1 (1)"); dryRun.stdout != want {
+		t.Errorf("-dry-run printed:\n%swant what the page shows:\n%s", dryRun.stdout, want)
+	}
+
+	checkDeployedTo(t, srv, nil)
+}
+
+func TestRollingDeployResumesOnTheNodeThatWasDown(t *testing.T) {
+	t.Parallel()
+	srv := startRollingDeployCluster(t, becomesHealthy, becomesHealthy)
+	rollOut := rollingDeployBlock(t, "-id=deploy-57")
+
+	srv.Kill("web-20")
+	runWithDeployScript(t, srv, rollOut, 3)
+	checkDeployedTo(t, srv, webNodeNames(1, 19))
+
+	srv.Start("web-20")
+	runWithDeployScript(t, srv, rollOut, 0)
+	checkDeployedTo(t, srv, webNodeNames(1, 20))
+}
+
+func TestRollingDeployStaysAtAFailedCanaryUntilTheLimitIsRaised(t *testing.T) {
+	t.Parallel()
+	srv := startRollingDeployCluster(t, staysUnhealthy, becomesHealthy)
+
+	const advice = "stopped at the first failure: to continue, repeat the call with -max-failures=2"
+	rollingDeployBlock(t, advice) // the page shows it
+	for range 2 {
+		result := runWithDeployScript(t, srv, rollingDeployBlock(t, "-id=deploy-57"), 2)
+		if !strings.Contains(result.stderr, advice) {
+			t.Errorf("want %q on standard error, got %v", advice, result)
+		}
+		checkDeployedTo(t, srv, []string{"web-01"})
+	}
+
+	runWithDeployScript(t, srv, rollingDeployBlock(t, "-max-failures=2 - <deploy.sh"), 2)
+	checkDeployedTo(t, srv, webNodeNames(1, numWebNodes))
+
+	// Without the ID, the canary gets the script again, and fails again.
+	runWithDeployScript(t, srv, rollingDeployBlock(t, "-nodes=web-01"), 2)
+	checkDeployedTo(t, srv, append([]string{"web-01"}, webNodeNames(1, numWebNodes)...))
+}
+
+func TestRollingDeployCannotContinueAfterStop(t *testing.T) {
+	t.Parallel()
+	srv := startRollingDeployCluster(t, staysUnhealthy, becomesHealthy)
+
+	runWithDeployScript(t, srv, rollingDeployBlock(t, "-id=deploy-57"), 2)
+	runWithDeployScript(t, srv, rollingDeployBlock(t, "-stop=deploy-57"), 0)
+	runWithDeployScript(t, srv, rollingDeployBlock(t, "-max-failures=2 - <deploy.sh"), 1)
+
+	checkDeployedTo(t, srv, []string{"web-01"})
+}
+
+func TestRollingDeployOfABadReleaseEndsAtTheFailureLimit(t *testing.T) {
+	t.Parallel()
+	srv := startRollingDeployCluster(t, staysUnhealthy, staysUnhealthy)
+
+	runWithDeployScript(t, srv, rollingDeployBlock(t, "-max-failures=3"), 2)
+
+	checkDeployedTo(t, srv, webNodeNames(1, 3))
+}
+
+func TestRollingDeployKeepsToItsConcurrency(t *testing.T) {
+	t.Parallel()
+
+	var mu sync.Mutex
+	var running, mostRunning int
+	restart := func(context.Context, *exectest.Job) int {
+		mu.Lock()
+		running++
+		mostRunning = max(mostRunning, running)
+		mu.Unlock()
+
+		time.Sleep(50 * time.Millisecond) // so that the nodes of a batch would overlap
+
+		mu.Lock()
+		running--
+		mu.Unlock()
+		return 0
+	}
+	srv := startRollingDeployCluster(t, restart, restart)
+
+	runWithDeployScript(t, srv, rollingDeployBlock(t, "-concurrency=4"), 0)
+
+	checkDeployedTo(t, srv, webNodeNames(1, numWebNodes))
+	mu.Lock()
+	defer mu.Unlock()
+	if mostRunning > 4 {
+		t.Errorf("%d nodes ran the script at the same time, want at most 4", mostRunning)
+	}
+}
+
+func deployWeb(ctx context.Context, id, script string) error {
+	_, err := consulexec.Run(ctx, script,
+		consulexec.WithID(id, 24*time.Hour),
+		consulexec.WithService("web"),
+		consulexec.WithBatches("1", "10%", "50%"),
+		consulexec.WithCommandTimeout(5*time.Minute),
+		consulexec.OnBatch(func(number int, nodes []string) {
+			log.Printf("batch %d: %v", number, nodes)
+		}),
+		consulexec.OnLine(func(node, line string) {
+			log.Printf("%s: %s", node, line)
+		}),
+	)
+	return err
+}
+
+func TestRollingDeployFromGo(t *testing.T) {
+	tests := []struct {
+		name      string
+		canary    exectest.Handler
+		wantNodes []string
+		wantErr   bool
+	}{
+		{name: "reaches all nodes", canary: becomesHealthy, wantNodes: webNodeNames(1, numWebNodes)},
+		{name: "stops at a failed canary", canary: staysUnhealthy, wantNodes: []string{"web-01"}, wantErr: true},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			srv := startRollingDeployCluster(t, test.canary, becomesHealthy)
+			t.Setenv("CONSUL_HTTP_ADDR", srv.URL)
+
+			err := deployWeb(t.Context(), "deploy-57", "#!/bin/sh\necho healthy\n")
+
+			if (err != nil) != test.wantErr {
+				t.Errorf("got the error %v, want an error: %v", err, test.wantErr)
+			}
+			checkDeployedTo(t, srv, test.wantNodes)
+		})
+	}
+}
+
+// withMonitoringGate returns the option for the page's gate.
+func withMonitoringGate(checkErrorRate func(context.Context) error) consulexec.Option {
+	gate := func(ctx context.Context, next []string, soFar *consulexec.Result) error {
+		if err := soFar.Err(); err != nil {
+			return err // for example, a node is down
+		}
+		if len(soFar.Nodes) == 0 {
+			return nil // the canary is next, so there is nothing to observe yet
+		}
+
+		select {
+		case <-time.After(10 * time.Minute):
+			return checkErrorRate(ctx)
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return consulexec.WithGate(gate)
+}
+
+func TestRollingDeployGateDecidesOnEachBatch(t *testing.T) {
+	tests := []struct {
+		name       string
+		downNode   string
+		monitoring error
+		wantNodes  []string
+		wantWait   time.Duration
+	}{
+		{name: "all is well", wantNodes: webNodeNames(1, numWebNodes), wantWait: 30 * time.Minute},
+		{
+			name:       "the canary raises the error rate",
+			monitoring: errors.New("too many errors"),
+			wantNodes:  []string{"web-01"},
+			wantWait:   10 * time.Minute,
+		},
+		{name: "a node is down", downNode: "web-20"},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			nodes := rollingDeployNodes(becomesHealthy, becomesHealthy)
+			testutil.Bubble(t, nodes, func(t *testing.T, srv *exectest.Server) {
+				if test.downNode != "" {
+					srv.Kill(test.downNode)
+				}
+
+				start := time.Now()
+				_, err := consulexec.Run(t.Context(), "deploy",
+					consulexec.WithClient(srv.Client()),
+					consulexec.WithService("web"),
+					consulexec.WithBatches("1", "10%", "50%"),
+					withMonitoringGate(func(context.Context) error { return test.monitoring }),
+				)
+
+				wantErr := len(test.wantNodes) < numWebNodes
+				if (err != nil) != wantErr {
+					t.Errorf("got the error %v, want an error: %v", err, wantErr)
+				}
+				if got := time.Since(start).Truncate(time.Minute); got != test.wantWait {
+					t.Errorf("the run took %v, want %v", got, test.wantWait)
+				}
+				checkDeployedTo(t, srv, test.wantNodes)
+			})
+		})
+	}
+}
