@@ -1,0 +1,504 @@
+package integration
+
+import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/base64"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"math/big"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec/test/devcluster"
+	"github.com/consulexec/consulexec/test/testutil"
+)
+
+const (
+	productionPage = "docs/production.md"
+	rollingPage    = "docs/rolling-deploys.md"
+)
+
+// The nodes of the production guide, apart from its server, srv-1.
+var (
+	guideClients  = []string{"ops-1", "web-01", "web-02"}
+	guideWebNodes = []string{"web-01", "web-02"} // these have the service web
+)
+
+// TestGuidesLeadToARollingDeploy follows the production guide and the guide to rolling
+// deploys, with their commands as they stand. It begins on a cluster as HashiCorp's packages
+// and hardening guide leave it: unprivileged agents, remote exec disabled, ACLs that deny by
+// default, encrypted gossip, and HTTPS with client certificates.
+func TestGuidesLeadToARollingDeploy(t *testing.T) {
+	needsConsul(t)
+
+	c := startHardenedCluster(t)
+	c.enableRemoteExec(t)
+	anonymous := c.newShell(t)
+	anonymous.checkOutput(t, productionBlock(t, "consul catalog datacenters"), "dc1\n")
+
+	admin := anonymous.withToken(t, c.newAdminToken(t))
+	user := anonymous.withToken(t, createUserToken(t, admin))
+	admin.run(t, productionBlock(t, "policy create -name=consulexec-agent"), 0)
+	c.updateAgentTokens(t, admin, "ops-1", "web-01")
+	c.createAgentToken(t, admin)
+
+	t.Run("the clients run commands", func(t *testing.T) {
+		t.Parallel()
+
+		user.checkOutput(t, productionBlock(t, "-list"), productionBlock(t, "ops-1\nweb-01\n"))
+
+		output := user.run(t, productionBlock(t, "-without-servers 'id -un'"), 0)
+		checkEachNodePrinted(t, output, guideClients, `: \S+`)
+	})
+
+	t.Run("the server runs no command", func(t *testing.T) {
+		t.Parallel()
+
+		output := user.run(t, productionBlock(t, "-service-name=consul"), 3)
+		checkEachNodePrinted(t, output, []string{"srv-1"}, ": no response")
+	})
+
+	t.Run("Go programs work with the same token", func(t *testing.T) {
+		t.Parallel()
+
+		program := filepath.Join(t.TempDir(), "main.go")
+		writeWorldReadable(t, program, testutil.DocBlock(t, "README.md", "package main"))
+		output := user.run(t, `go -C "$REPOSITORY" run `+program, 0)
+		checkEachNodePrinted(t, output, guideWebNodes, " .* up ")
+
+		user.run(t, `go -C "$REPOSITORY" run ./examples/datacenters`, 0)
+	})
+
+	t.Run("rollouts restart the service by sudo", func(t *testing.T) {
+		if c.packagingErr != nil {
+			t.Skip("this machine cannot start agents as HashiCorp's packages do: ", c.packagingErr)
+		}
+		t.Parallel()
+
+		// These steps count restarts, so they cannot run at the same time.
+		checkSudoAllowsOnlyItsCommand(t, c, user)
+		checkRollingDeployGuide(t, c, user)
+		checkRollingExample(t, c, user)
+	})
+}
+
+func productionBlock(t *testing.T, text string) string {
+	t.Helper()
+	return testutil.DocBlock(t, productionPage, text)
+}
+
+// checkEachNodePrinted checks that output has a line for each node in which a match of
+// pattern follows the node's name.
+func checkEachNodePrinted(t *testing.T, output string, nodes []string, pattern string) {
+	t.Helper()
+
+	for _, node := range nodes {
+		line := regexp.MustCompile(`(?m)^(?:==>)? *` + node + pattern)
+		if !line.MatchString(output) {
+			t.Errorf("want a line that matches %q, got:\n%s", line, output)
+		}
+	}
+}
+
+func checkSudoAllowsOnlyItsCommand(t *testing.T, c *hardenedCluster, user guideShell) {
+	output := user.run(t, productionBlock(t, "sudo -n -l"), 0)
+	checkEachNodePrinted(t, output, guideWebNodes, ": /usr/bin/systemctl restart web")
+
+	output = user.run(t, "consul-exec -without-servers 'sudo -n /usr/bin/systemctl restart db'", 2)
+	checkEachNodePrinted(t, output, guideClients, ": sudo: a password is required")
+
+	c.checkNewRestarts(t)
+}
+
+func checkRollingDeployGuide(t *testing.T, c *hardenedCluster, user guideShell) {
+	block := func(text string) string { return testutil.DocBlock(t, rollingPage, text) }
+	writeScript := func(healthURL string) {
+		commands := block("cat >deploy.sh")
+		user.run(t, strings.Replace(commands, "http://localhost:8080/health", healthURL, 1), 0)
+	}
+	healthyURL, unhealthyURL := startHealthEndpoints(t)
+
+	// A bad release stops at the canary, also when the command is repeated.
+	writeScript(unhealthyURL)
+	user.run(t, block("-dry-run"), 0)
+	c.checkNewRestarts(t)
+	output := user.run(t, block("-id=deploy-57"), 2)
+	checkEachNodePrinted(t, output, []string{"web-01"}, ": curl: ")
+	c.checkNewRestarts(t, "web-01")
+	user.run(t, block("-id=deploy-57"), 2)
+	user.run(t, block("-stop=deploy-57"), 0)
+	c.checkNewRestarts(t)
+
+	// The fix reaches all nodes of the service, under a new ID.
+	writeScript(healthyURL)
+	user.run(t, strings.Replace(block("-id=deploy-57"), "deploy-57", "deploy-58", 1), 0)
+	c.checkNewRestarts(t, guideWebNodes...)
+}
+
+func checkRollingExample(t *testing.T, c *hardenedCluster, user guideShell) {
+	const command = `yes | go -C "$REPOSITORY" run ./examples/rolling -health=%s web`
+	healthyURL, unhealthyURL := startHealthEndpoints(t)
+
+	output := user.run(t, fmt.Sprintf(command, unhealthyURL), 1)
+	if !strings.Contains(output, "web-01 curl: ") {
+		t.Errorf("want the canary's error from curl, got:\n%s", output)
+	}
+	c.checkNewRestarts(t, "web-01")
+
+	user.run(t, fmt.Sprintf(command, healthyURL), 0)
+	c.checkNewRestarts(t, guideWebNodes...)
+}
+
+// startHealthEndpoints returns two URLs that stand in for the health check of the service.
+// The unhealthy one answers 404, which curl does not retry.
+func startHealthEndpoints(t *testing.T) (healthyURL, unhealthyURL string) {
+	mux := http.NewServeMux()
+	mux.HandleFunc("/healthy", func(http.ResponseWriter, *http.Request) {})
+	server := httptest.NewServer(mux)
+	t.Cleanup(server.Close)
+	return server.URL + "/healthy", server.URL + "/unhealthy"
+}
+
+// A hardenedCluster has the nodes of the production guide.
+type hardenedCluster struct {
+	agents *devcluster.Cluster
+
+	// dir is the user's home and working directory. It also has a configuration directory
+	// for each node, and the files in which the nodes record their restarts.
+	dir string
+
+	// packagingErr says why this machine cannot start agents as HashiCorp's packages do.
+	// They then run as the user of the test, and without the rule for sudo.
+	packagingErr error
+}
+
+// asPackaged prepares a host as HashiCorp's packages do, with the agent under the user
+// consul. Its systemctl only appends its arguments to a file, if root has called it.
+// The setup fails if sudo or curl is missing.
+const asPackaged = `command -v sudo; command -v curl
+	u=64999
+	(echo "consul:*:$u:$u::/:/bin/false"; cat /etc/passwd) >passwd
+	mount --bind passwd /etc/passwd
+	printf '#!/bin/sh\n[ "$(id -u)" = 0 ] && echo "$@" >>%s/%s\n' "$DIR" "$HOST" >systemctl
+	chmod 755 systemctl
+	mount --bind systemctl /usr/bin/systemctl
+	` + asUser
+
+func startHardenedCluster(t *testing.T) *hardenedCluster {
+	c := &hardenedCluster{dir: worldWritableDir(t)}
+	clientTLS, agentConfig := setUpEncryption(t, c.dir)
+
+	var nodes []devcluster.Node
+	for _, name := range append([]string{"srv-1"}, guideClients...) {
+		node := c.newNode(t, name)
+		node.Config = agentConfig
+		nodes = append(nodes, node)
+	}
+	c.agents = startCluster(t, devcluster.Config{Nodes: nodes, ACL: true, TLS: clientTLS})
+
+	// In the guide, web-02 has no agent token yet.
+	if _, err := c.agents.Client("web-02").Agent().UpdateAgentACLToken("", nil); err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+// newNode returns a node to which the guide has not been applied yet, except for sudoers.
+func (c *hardenedCluster) newNode(t *testing.T, name string) devcluster.Node {
+	setup := "sudoers='" + productionBlock(t, "NOPASSWD") + "'\n" + asPackaged
+	node := host{name: name, setup: setup}.node(c.dir, "")
+	if err := trySetup(t, node); err != nil {
+		c.packagingErr = err
+		node.Start = nil
+	}
+
+	if err := os.Mkdir(c.configDir(name), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	addConfigDir := []string{"sh", "-c", `exec "$@" -config-dir="$0"`, c.configDir(name)}
+	node.Start = append(addConfigDir, node.Start...)
+
+	node.Server = name == "srv-1"
+	node.ExecDisabled = true
+	node.AgentPolicy = "# nothing for remote exec"
+	if slices.Contains(guideWebNodes, name) {
+		node.Services = []devcluster.Service{{Name: "web"}}
+	}
+	return node
+}
+
+// configDir returns the directory that stands in for a node's /etc/consul.d.
+func (c *hardenedCluster) configDir(node string) string {
+	return filepath.Join(c.dir, node+".d")
+}
+
+// reconfigure adds a configuration file to some agents, and restarts them.
+func (c *hardenedCluster) reconfigure(t *testing.T, file, content string, nodes ...string) {
+	t.Helper()
+
+	for _, node := range nodes {
+		writeWorldReadable(t, filepath.Join(c.configDir(node), file), content)
+	}
+	if err := c.agents.Restart(nodes...); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func (c *hardenedCluster) enableRemoteExec(t *testing.T) {
+	c.reconfigure(t, "remote-exec.hcl", productionBlock(t, "disable_remote_exec"), guideClients...)
+}
+
+// newAdminToken returns a token with the one permission that the guide asks for.
+func (c *hardenedCluster) newAdminToken(t *testing.T) string {
+	token, err := c.agents.Token(`acl = "write"`)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return token
+}
+
+// createUserToken follows "Your token", and returns the token's secret.
+func createUserToken(t *testing.T, admin guideShell) string {
+	secret := secretID(t, admin.run(t, productionBlock(t, "policy create -name=consulexec "), 0))
+
+	// SECURITY.md recommends this variant.
+	admin.run(t, "consul acl token create -expires-ttl=8h -policy-name=consulexec", 0)
+	return secret
+}
+
+// updateAgentTokens follows the guide for agents that have a token, and checks that their
+// tokens lose nothing.
+func (c *hardenedCluster) updateAgentTokens(t *testing.T, admin guideShell, nodes ...string) {
+	acl := c.agents.Client("srv-1").ACL()
+	tokens, _, err := acl.TokenList(nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var ids []string
+	for _, token := range tokens {
+		if len(token.NodeIdentities) > 0 && slices.Contains(nodes, token.NodeIdentities[0].NodeName) {
+			ids = append(ids, token.AccessorID)
+		}
+	}
+
+	commands := productionBlock(t, "consul acl token update")
+	admin.run(t, strings.Replace(commands, "ID1 ID2", strings.Join(ids, " "), 1), 0)
+
+	for _, id := range ids {
+		token, _, err := acl.TokenRead(id, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if len(token.NodeIdentities) != 1 || len(token.Policies) != 2 {
+			t.Errorf("an agent's token has %d node identities and %d policies, want 1 and 2",
+				len(token.NodeIdentities), len(token.Policies))
+		}
+	}
+}
+
+// createAgentToken follows the guide for web-02, which has no token.
+func (c *hardenedCluster) createAgentToken(t *testing.T, admin guideShell) {
+	secret := secretID(t, admin.run(t, productionBlock(t, "-node-identity=web-02"), 0))
+	config := strings.Replace(productionBlock(t, "AGENT_SECRET_ID"), "AGENT_SECRET_ID", secret, 1)
+	c.reconfigure(t, "agent-token.hcl", config, "web-02")
+}
+
+// secretID returns the token in the output of "consul acl token create".
+func secretID(t *testing.T, output string) string {
+	t.Helper()
+
+	match := regexp.MustCompile(`SecretID: +(\S+)`).FindStringSubmatch(output)
+	if match == nil {
+		t.Fatalf("want a SecretID, got:\n%s", output)
+	}
+	return match[1]
+}
+
+// checkNewRestarts checks that since the last call, each of these nodes has restarted the
+// service once as root, and that root has not called systemctl otherwise.
+func (c *hardenedCluster) checkNewRestarts(t *testing.T, nodes ...string) {
+	t.Helper()
+
+	want := make(map[string]string)
+	for _, node := range nodes {
+		want[node] = "restart web\n"
+	}
+
+	got := make(map[string]string)
+	for _, node := range c.agents.Nodes() {
+		file := filepath.Join(c.dir, node)
+		calls, err := os.ReadFile(file)
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		got[node] = string(calls)
+
+		if err := os.Remove(file); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	if !maps.Equal(got, want) {
+		t.Errorf("the nodes have called systemctl with %q, want %q", got, want)
+	}
+}
+
+// A guideShell is the shell of a user on ops-1 who follows the guides.
+type guideShell struct {
+	dir     string
+	env     []string
+	profile string // the guide's export commands, which precede each script
+}
+
+// newShell returns a shell that has the programs consul and consul-exec, the variables of
+// the section "TLS", and no token. $REPOSITORY is the root of this repository.
+func (c *hardenedCluster) newShell(t *testing.T) guideShell {
+	consul, err := devcluster.Binary(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Symlink(consul, filepath.Join(c.dir, "consul")); err != nil {
+		t.Fatal(err)
+	}
+	repository, err := filepath.Abs(testutil.RepositoryRoot)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	// Setting HOME instead would move Go's caches.
+	localize := strings.NewReplacer("$HOME", c.dir, "127.0.0.1:8501", c.agents.Address("ops-1"))
+	shell := guideShell{
+		dir: c.dir,
+		env: append(os.Environ(),
+			"PATH="+c.dir+":"+os.Getenv("PATH"),
+			"GOBIN="+c.dir,
+			"REPOSITORY="+repository,
+			"CONSUL_HTTP_TOKEN=",
+		),
+		profile: localize.Replace(productionBlock(t, "export CONSUL_HTTP_ADDR")),
+	}
+	shell.run(t, `go -C "$REPOSITORY/cmd/consul-exec" install .`, 0)
+	return shell
+}
+
+// withToken returns a copy of the shell that uses a token.
+func (s guideShell) withToken(t *testing.T, secret string) guideShell {
+	s.profile += strings.Replace(productionBlock(t, "YOUR_SECRET_ID"), "YOUR_SECRET_ID", secret, 1)
+	return s
+}
+
+// run runs a script, and returns its standard output and standard error. It ends the test
+// unless the script exits with wantStatus.
+func (s guideShell) run(t *testing.T, script string, wantStatus int) string {
+	t.Helper()
+
+	cmd := exec.CommandContext(t.Context(), "sh", "-ec", s.profile+script)
+	cmd.Dir = s.dir
+	cmd.Env = s.env
+	output, err := cmd.CombinedOutput()
+
+	if status := cmd.ProcessState.ExitCode(); status != wantStatus {
+		t.Fatalf("%s\nexited with status %d (%v), want %d. Its output:\n%s",
+			script, status, err, wantStatus, output)
+	}
+	return string(output)
+}
+
+// checkOutput checks that a script succeeds, and prints exactly want.
+func (s guideShell) checkOutput(t *testing.T, script, want string) {
+	t.Helper()
+
+	if got := s.run(t, script, 0); got != want {
+		t.Errorf("%s\nprinted %q, want %q", script, got, want)
+	}
+}
+
+// setUpEncryption writes the certificate files of the section "TLS" into dir. It returns
+// the configuration of clients, and that of agents which accept nothing unencrypted.
+func setUpEncryption(t *testing.T, dir string) (client *tls.Config, agentConfig string) {
+	certPEM, keyPEM := newSelfSignedCertificate(t)
+	caFile := filepath.Join(dir, "consul-agent-ca.pem")
+	certFile := filepath.Join(dir, "dc1-cli-consul-0.pem")
+	keyFile := filepath.Join(dir, "dc1-cli-consul-0-key.pem")
+	writeWorldReadable(t, caFile, string(certPEM))
+	writeWorldReadable(t, certFile, string(certPEM))
+	writeWorldReadable(t, keyFile, string(keyPEM))
+
+	certificate, err := tls.X509KeyPair(certPEM, keyPEM)
+	if err != nil {
+		t.Fatal(err)
+	}
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(certPEM)
+	client = &tls.Config{RootCAs: roots, Certificates: []tls.Certificate{certificate}}
+
+	gossipKey := make([]byte, 32)
+	rand.Read(gossipKey)
+	agentConfig = fmt.Sprintf(`
+		encrypt = %q
+		ca_file = %q
+		cert_file = %q
+		key_file = %q
+		verify_incoming = true
+		verify_outgoing = true
+		verify_server_hostname = true
+	`, base64.StdEncoding.EncodeToString(gossipKey), caFile, certFile, keyFile)
+	return client, agentConfig
+}
+
+// newSelfSignedCertificate returns one certificate for the CA, all agents and all clients.
+func newSelfSignedCertificate(t *testing.T) (certPEM, keyPEM []byte) {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		t.Fatal(err)
+	}
+	keyDER, err := x509.MarshalPKCS8PrivateKey(key)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	template := &x509.Certificate{
+		SerialNumber:          big.NewInt(1),
+		NotAfter:              time.Now().Add(time.Hour),
+		DNSNames:              []string{"server.dc1.consul"},
+		IPAddresses:           []net.IP{net.IPv4(127, 0, 0, 1)},
+		IsCA:                  true,
+		BasicConstraintsValid: true,
+	}
+	certDER, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	certPEM = pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certDER})
+	keyPEM = pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER})
+	return certPEM, keyPEM
+}
+
+// writeWorldReadable writes a file that the agents can read, whichever user runs them.
+func writeWorldReadable(t *testing.T, path, content string) {
+	t.Helper()
+
+	if err := os.WriteFile(path, []byte(content), 0o644); err != nil {
+		t.Fatal(err)
+	}
+}
