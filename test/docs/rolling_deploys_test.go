@@ -216,7 +216,12 @@ func TestRollingDeployFromGo(t *testing.T) {
 		wantErr   bool
 	}{
 		{name: "reaches all nodes", canary: becomesHealthy, wantNodes: webNodeNames(1, numWebNodes)},
-		{name: "stops at a failed canary", canary: staysUnhealthy, wantNodes: []string{"web-01"}, wantErr: true},
+		{
+			name:      "stops at a failed canary",
+			canary:    staysUnhealthy,
+			wantNodes: []string{"web-01"},
+			wantErr:   true,
+		},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -235,7 +240,7 @@ func TestRollingDeployFromGo(t *testing.T) {
 
 // withMonitoringGate returns the option for the page's gate.
 func withMonitoringGate(checkErrorRate func(context.Context) error) consulexec.Option {
-	gate := func(ctx context.Context, next []string, soFar *consulexec.Result) error {
+	gate := func(ctx context.Context, _ []string, soFar *consulexec.Result) error {
 		if err := soFar.Err(); err != nil {
 			return err // for example, a node is down
 		}
