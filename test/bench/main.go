@@ -1,5 +1,4 @@
-// Bench measures the tables of docs/measurements.md, and the table of faults in
-// docs/reliability.md. It prints them in Markdown:
+// Bench measures the tables of docs/measurements.md. It prints them in Markdown:
 //
 //	go run ./test/bench -runs 3 one     # one run, compared with `consul exec`
 //	go run ./test/bench nodes           # many nodes
