@@ -34,7 +34,8 @@ func TestQuickstartWorksOnDevelopmentAgent(t *testing.T) {
 	if err := installConsulExec(); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Symlink(consul, filepath.Join(binDir, "consul")); err != nil && !errors.Is(err, os.ErrExist) {
+	err = os.Symlink(consul, filepath.Join(binDir, "consul"))
+	if err != nil && !errors.Is(err, os.ErrExist) { // it exists with -count=2
 		t.Fatal(err)
 	}
 	address := startDevelopmentAgent(t, testutil.DocBlock(t, "README.md", "consul agent -dev"))
