@@ -2,6 +2,11 @@ package scenarios
 
 import (
 	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -112,7 +117,7 @@ func newFirewall(c *cluster, https bool) *firewall {
 
 	f.server = &httptest.Server{Listener: f, Config: &http.Server{Handler: c.Server}}
 	if https {
-		f.server.StartTLS()
+		startCheapTLS(c.t, f.server)
 	} else {
 		f.server.Start()
 	}
@@ -127,6 +132,31 @@ func newFirewall(c *cluster, https bool) *firewall {
 	}
 	f.client = client
 	return f
+}
+
+// startCheapTLS is like server.StartTLS, but uses only the curve P-256. The test makes
+// hundreds of handshakes, and RSA and the default key exchange are slow under -race.
+func startCheapTLS(t *testing.T, server *httptest.Server) {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		t.Fatal(err)
+	}
+	template := &x509.Certificate{
+		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)},
+		NotAfter:    time.Now().Add(time.Hour),
+	}
+	certificate, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	server.TLS = &tls.Config{
+		Certificates: []tls.Certificate{{Certificate: [][]byte{certificate}, PrivateKey: key}},
+	}
+	server.StartTLS()
+
+	clientConfig := server.Client().Transport.(*http.Transport).TLSClientConfig
+	clientConfig.CurvePreferences = []tls.CurveID{tls.CurveP256}
 }
 
 func (f *firewall) dial(context.Context, string, string) (net.Conn, error) {
