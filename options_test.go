@@ -18,8 +18,11 @@ func checkNewFails(t *testing.T, command string, options []Option, want ...strin
 	t.Helper()
 
 	e, err := New(command, options...)
-	if err == nil || e != nil {
-		t.Fatalf("New returned (%v, %v), want no Exec and an error with %q", e, err, want)
+	if err == nil {
+		t.Fatalf("New returned no error, want one with %q", want)
+	}
+	if e != nil {
+		t.Errorf("New returned an Exec with the error %q, want nil", err)
 	}
 
 	const prefix = "consulexec: "

@@ -123,6 +123,7 @@ func TestAckThatAnotherProgramHasLockedIsForeign(t *testing.T) {
 // The end of the session unlocks the acks of agents, so a fence would overwrite them.
 func TestNoNodeIsFencedOnceTheSessionIsGone(t *testing.T) {
 	withDispatch(t, func(t *testing.T, d openDispatch) {
+		d.checkLock([]string{"first"}, Result{Fenced: []string{"first"}}) // opens the fence session
 		d.srv.DestroySession(d.locker.Session.ID)
 
 		got, err := d.locker.Lock(t.Context(), []string{"silent"})

@@ -212,16 +212,24 @@ func (r *fakeRun) reportedOutput() string {
 }
 
 // wantReports consumes the pending reports and checks their kinds.
-func (r *fakeRun) wantReports(want ...ReportKind) {
+func (r *fakeRun) wantReports(kinds ...ReportKind) {
 	r.t.Helper()
 
-	var got []ReportKind
+	var got, want []string
 	for report := range r.Reports {
-		got = append(got, report.Kind)
+		got = append(got, reportNames[report.Kind])
+	}
+	for _, kind := range kinds {
+		want = append(want, reportNames[kind])
 	}
 	if !slices.Equal(got, want) {
 		r.t.Errorf("after %v: kinds of reports = %v, want %v", r.elapsed(), got, want)
 	}
+}
+
+var reportNames = [...]string{
+	Acked: "Acked", Heartbeat: "Heartbeat", Printed: "Printed", Ended: "Ended",
+	BatchStarted: "BatchStarted",
 }
 
 // wantPhase checks the phase of a node, and returns the node.

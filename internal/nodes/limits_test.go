@@ -19,6 +19,13 @@ func (r *fakeRun) waitOutAckTimeout(name string) []string {
 	return slices.DeleteFunc(offered, func(other string) bool { return other == name })
 }
 
+var haltNames = map[Halt]string{
+	NotHalted:        "NotHalted",
+	HaltedByFailures: "HaltedByFailures",
+	HaltedBySilence:  "HaltedBySilence",
+	HaltedByLost:     "HaltedByLost",
+}
+
 // Each run expects the nodes c, a, d and b, in that order.
 func TestLimitsDecideWhichNodesGetTheJob(t *testing.T) {
 	type step struct {
@@ -205,7 +212,7 @@ func TestLimitsDecideWhichNodesGetTheJob(t *testing.T) {
 			}
 
 			wantEqual(t, "skipped nodes", r.Count(Skipped), test.wantSkipped)
-			wantEqual(t, "Halted", r.Halted(), test.wantHalted)
+			wantEqual(t, "Halted", haltNames[r.Halted()], haltNames[test.wantHalted])
 		})
 	}
 }

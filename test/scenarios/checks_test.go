@@ -95,8 +95,13 @@ func (c *cluster) checkTimesRun(want int, names ...string) {
 // the failure message.
 func (c *cluster) checkNoLeftovers(when string) {
 	c.t.Helper()
-	if left := c.leftovers(); len(left) > 0 {
-		c.t.Errorf("Consul still has %q %s, want no session or key of a run", left, when)
+	if sessions := c.Sessions(); len(sessions) > 0 {
+		c.t.Errorf("sessions are left %s, want none: %q", when, sessions)
+	}
+
+	isRecord := func(key string) bool { return strings.HasPrefix(key, "_rexec/ids/") }
+	if keys := slices.DeleteFunc(c.Keys(""), isRecord); len(keys) > 0 {
+		c.t.Errorf("keys are left %s, want only the records of IDs: %q", when, keys)
 	}
 }
 
@@ -115,7 +120,11 @@ func (c *cluster) checkTruthful(result *consulexec.Result) {
 		if sharedWithOthers && isNotReached(n) {
 			continue // another call may have run the command there since
 		}
-		if fact := contradiction(n, log.snapshot()); fact != "" {
+
+		facts := log.snapshot()
+		if facts.starts > 1 {
+			c.t.Errorf("%s has run the command %d times, want at most once", n.Node, facts.starts)
+		} else if fact := contradiction(n, facts); fact != "" {
 			c.t.Errorf("untrue result: %s is %v (status %d, %d bytes of output, error %v), but %s",
 				n.Node, n.State, n.ExitCode, n.OutputBytes, n.Err, fact)
 		}
@@ -137,9 +146,6 @@ func isNotReached(n consulexec.NodeResult) bool {
 func contradiction(n consulexec.NodeResult, facts commandFacts) string {
 	exited, killed := n.State == consulexec.StateExited, n.State == consulexec.StateKilled
 
-	if facts.starts > 1 {
-		return fmt.Sprintf("it ran the command %d times", facts.starts)
-	}
 	if facts.starts == 0 {
 		if !n.Acked.IsZero() || exited || killed {
 			return "it did not run the command"
@@ -169,7 +175,7 @@ func contradiction(n consulexec.NodeResult, facts commandFacts) string {
 	}
 	silentlyCut := !n.Truncated && len(n.Output) < len(facts.output)
 	if silentlyCut || !strings.HasPrefix(facts.output, string(n.Output)) {
-		return fmt.Sprintf("it printed something else, of %d bytes", len(facts.output))
+		return fmt.Sprintf("it printed %d bytes: %.50q", len(facts.output), facts.output)
 	}
 	return ""
 }

@@ -20,6 +20,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"net/http"
 	"os"
 	"slices"
 	"strings"
@@ -147,7 +148,40 @@ func withCluster(t *testing.T, nodes []nodeSpec, test func(*testing.T, *cluster)
 
 		c.Server = exectest.NewServer(serverOptions...)
 		defer c.Close()
+		c.endEndlessRuns()
 		test(t, c)
+	})
+}
+
+// maxRequests is several times as many requests as the busiest test makes.
+const maxRequests = 20_000
+
+// endEndlessRuns fails the test after maxRequests, and denies all further requests, which
+// ends any run. In a bubble, a run that never ends would otherwise show only as a timeout
+// of the test binary.
+func (c *cluster) endEndlessRuns() {
+	requests := 0 // the server calls matchers one at a time
+	isTooMany := func(*http.Request) bool {
+		requests++
+		return requests > maxRequests
+	}
+
+	started := time.Now()
+	report := sync.OnceFunc(func() {
+		var last strings.Builder
+		for _, r := range c.Requests()[maxRequests-5 : maxRequests] {
+			fmt.Fprintf(&last, "\n%s %s", r.Method, r.Path)
+		}
+		c.t.Errorf("a run has not ended after %v and %d requests, want it to end. The last were:%s",
+			time.Since(started).Round(time.Second), maxRequests, &last)
+	})
+
+	c.Fault(exectest.Fault{
+		Match: isTooMany,
+		Do: func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			report()
+			deny(w, r, next)
+		},
 	})
 }
 
@@ -223,12 +257,6 @@ func newExec(t *testing.T, opts ...consulexec.Option) *consulexec.Exec {
 		t.Fatal(err)
 	}
 	return e
-}
-
-// leftovers returns the keys and sessions in Consul, except for the records of IDs.
-func (c *cluster) leftovers() []string {
-	isRecord := func(key string) bool { return strings.HasPrefix(key, "_rexec/ids/") }
-	return slices.DeleteFunc(append(c.Keys(""), c.Sessions()...), isRecord)
 }
 
 // countRequests returns how many requests had this method and path prefix.

@@ -20,8 +20,8 @@ import (
 // errUnhealthy is what gates return to refuse a batch.
 var errUnhealthy = errors.New("web is unhealthy")
 
-// Each call of the gate takes an hour, during which Consul is unreachable. That does no
-// harm, because Consul has nothing of the run meanwhile.
+// Each call of the gate takes an hour, and Consul is unreachable for longer than the run
+// would otherwise wait. That does no harm, because Consul has nothing of the run meanwhile.
 func TestGateIsAskedBeforeEachBatch(t *testing.T) {
 	tests := []struct {
 		name    string
@@ -44,8 +44,9 @@ func TestGateIsAskedBeforeEachBatch(t *testing.T) {
 					checkFlag(t, "Done in the gate's result", soFar.Done, false)
 
 					// The outage outlasts the gate, so the run has to wait for its end.
-					c.failFor(time.Hour+10*time.Second, allRequests, refuse)
-					time.Sleep(time.Hour)
+					time.Sleep(55 * time.Minute)
+					c.failFor(5*time.Minute+10*time.Second, allRequests, refuse)
+					time.Sleep(5 * time.Minute)
 					return nil
 				}
 
@@ -137,9 +138,15 @@ func TestGateDecidesHowTheRunEnds(t *testing.T) {
 		for _, variant := range idVariants {
 			t.Run(test.name+variant.suffix, func(t *testing.T) {
 				t.Parallel()
-				withCluster(t, numberedNodes(3, succeeds), func(_ *testing.T, c *cluster) {
+				withCluster(t, numberedNodes(3, succeeds), func(t *testing.T, c *cluster) {
+					var gateErr error
 					gate := func(_ context.Context, next []string, _ *consulexec.Result) error {
-						return test.gate(c, next)
+						if gateErr != nil {
+							t.Errorf("the gate is asked again after %q, want its error to be final", gateErr)
+							return errUnhealthy // unlike an outage, nothing retries this
+						}
+						gateErr = test.gate(c, next)
+						return gateErr
 					}
 					gated := options{consulexec.WithBatches("1", "100%"), consulexec.WithGate(gate)}
 

@@ -49,6 +49,23 @@ func TestResultTruncatesLongOutput(t *testing.T) {
 	})
 }
 
+// Consul lists the key "exit" before the keys of the output.
+func TestAllOutputIsDeliveredBeforeTheExit(t *testing.T) {
+	command := exectest.Answer(strings.Repeat("x", 2*chunkSize), 0)
+	withCluster(t, []nodeSpec{node("a", command)}, func(t *testing.T, c *cluster) {
+		// After this pause, one listing has all keys of the node.
+		pause := consulexec.OnSubmit(func() { time.Sleep(time.Second) })
+		rec := c.newRecorder()
+
+		rec.Run(t.Context(), "x", withRunToken(pause)...)
+
+		want := []string{"submit", "ack a", "output a", "output a", "exit a 0", "done"}
+		if !slices.Equal(rec.Calls, want) {
+			t.Errorf("got the callbacks %q, want %q", rec.Calls, want)
+		}
+	})
+}
+
 func TestDeletedChunkIsReportedAsMissingOutput(t *testing.T) {
 	for _, missing := range []int{1, 20} {
 		t.Run(fmt.Sprint("chunk ", missing), func(t *testing.T) {

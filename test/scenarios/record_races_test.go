@@ -93,6 +93,22 @@ func TestStopWritesItsMarkAgainIfTheRecordIsSwept(t *testing.T) {
 	})
 }
 
+// Between the slow caller's read and its lock, another call runs the command on n02.
+func TestCallDoesNotLockARecordThatAnotherCallHasChangedMeanwhile(t *testing.T) {
+	withCluster(t, uniformFleet(2, succeeds), func(t *testing.T, c *cluster) {
+		c.rollOut(consulexec.WithNodes("n01"))
+		c.overtake(transactions, `"lock"`, func() {
+			c.rollOut(consulexec.WithNodes("n02"))
+			c.Reboot("n02") // from now on, only the record knows
+		})
+
+		result := c.rollOut(asSlowCaller)
+
+		c.checkStartedOn("n01 n02")
+		checkFlag(t, "Replayed", result.Replayed, true)
+	})
+}
+
 func TestStaleListDoesNotHideAcks(t *testing.T) {
 	withCluster(t, fleet(sleeps(time.Minute)), func(t *testing.T, c *cluster) {
 		c.crashAfterAck("n01")

@@ -23,7 +23,7 @@ type scenario struct {
 	nodes    []nodeSpec        // the default is one node "a", whose command succeeds
 	dc2Nodes []exectest.Option // the nodes of a second datacenter, if there is one
 	options  options
-	timeout  time.Duration // of the run's context; the default is a day
+	timeout  time.Duration // of the run's context; the default is well after maxDuration
 
 	// before is called before the run starts.
 	before func(*cluster)
@@ -75,7 +75,7 @@ func runScenarios(t *testing.T, scenarios []scenario) {
 func (c *cluster) runScenario(s scenario) *testutil.Recorder {
 	ctx, cancelWithCause := context.WithCancelCause(c.t.Context())
 	c.cancel = func() { cancelWithCause(errCancelCause) }
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(s.timeout, 24*time.Hour))
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(s.timeout, s.maxDuration+10*time.Minute))
 	defer cancel()
 
 	started := time.Now()

@@ -1,6 +1,9 @@
 package scenarios
 
 import (
+	"bytes"
+	"io"
+	"net/http"
 	"os"
 	"slices"
 	"strings"
@@ -47,6 +50,64 @@ func TestSessionIsNamedAndHasNoChecks(t *testing.T) {
 		if n := c.countRequests("GET", "/v1/health/state/critical"); n > 0 {
 			t.Errorf("the run looked for failed agents %d times, want never while no node is silent", n)
 		}
+	})
+}
+
+func TestRunLeavesNoSessionOrKey(t *testing.T) {
+	// The silent node makes the run open a second session, for its fences.
+	nodes := []nodeSpec{node("a", succeeds), node("off", succeeds, execDisabled)}
+	for _, variant := range idVariants {
+		t.Run("a run"+variant.suffix, func(t *testing.T) {
+			withCluster(t, nodes, func(_ *testing.T, c *cluster) {
+				c.run(variant.options...)
+
+				c.checkNoLeftovers("after the run")
+			})
+		})
+	}
+}
+
+// The run gives up its session because listings fail, while the session is still alive.
+// Until it is destroyed, a late event could start the command under it.
+func TestOldSessionIsDestroyedBeforeTheNextIsCreated(t *testing.T) {
+	withCluster(t, []nodeSpec{node("a", sleeps(time.Minute))}, func(t *testing.T, c *cluster) {
+		time.AfterFunc(time.Second, func() { c.failFor(40*time.Second, kvReads, rpcEOF) })
+		c.fail(sessionCreates, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			if old := c.Sessions(); len(old) > 0 {
+				t.Errorf("the run creates a session while %q exists, want that destroyed first", old)
+			}
+			next.ServeHTTP(w, r)
+		})
+
+		_, err := c.run(withRecovery)
+
+		checkNoError(t, err)
+		if n := c.countRequests("PUT", "/v1/session/create"); n != 2 {
+			t.Errorf("the run has created %d sessions, want 2", n)
+		}
+	})
+}
+
+// The event reaches the node after the ack timeout, while another node keeps the run alive.
+func TestSilentNodeIsFencedBeforeTheRunGivesUpOnIt(t *testing.T) {
+	nodes := []nodeSpec{
+		node("a", sleeps(time.Minute)),
+		node("late", succeeds, exectest.AckAfter(10*time.Second)),
+	}
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		// Deleting the job would keep the node out too, unless it has already read the job.
+		c.fail(transactions, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			if body := peekBody(r); bytes.Contains(body, []byte(`"delete"`)) {
+				io.WriteString(w, `{"Errors": null}`)
+				return
+			}
+			next.ServeHTTP(w, r)
+		})
+
+		result, _ := c.run()
+
+		checkStates(t, result, "a: exit 0, late: no response")
+		c.checkTimesRun(0, "late")
 	})
 }
 

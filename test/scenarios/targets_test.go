@@ -312,17 +312,6 @@ func TestRunWithUnknownNodesEndsOnSilence(t *testing.T) {
 	b := node("b", prints("1", "2", "3"), web, exectest.AckAfter(100*time.Millisecond))
 	other := node("other", succeeds)
 
-	backForOneSecond := func(c *cluster) {
-		c.Fault(exectest.Fault{
-			Match: eventFires,
-			Do: func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-				c.Start("a")
-				time.AfterFunc(time.Second, func() { c.Kill("a") })
-				next.ServeHTTP(w, r)
-			},
-		})
-	}
-
 	runScenarios(t, []scenario{
 		{
 			name:        "WithoutDiscovery",
@@ -376,13 +365,6 @@ func TestRunWithUnknownNodesEndsOnSilence(t *testing.T) {
 			wantStates: "a: exit 0, b: exit 0",
 		},
 		{
-			name:       "a down node that comes back is locked out",
-			nodes:      []nodeSpec{b, node("a", succeeds, down)},
-			before:     backForOneSecond,
-			wantStates: "a: no response, b: exit 0",
-			wantErr:    "is down",
-		},
-		{
 			name:    "no recovery if the session is lost before any ack is read",
 			nodes:   []nodeSpec{a},
 			options: options{noDiscovery, withRecovery},
@@ -395,6 +377,32 @@ func TestRunWithUnknownNodesEndsOnSilence(t *testing.T) {
 			wantErr: "session lost",
 		},
 	})
+}
+
+// The run has reported the node as down, and its one event goes to all nodes.
+func TestDownNodeThatComesBackDoesNotRunTheCommand(t *testing.T) {
+	backForOneSecond := func(c *cluster) {
+		c.Fault(exectest.Fault{
+			Match: eventFires,
+			Do: func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+				c.Start("a")
+				time.AfterFunc(time.Second, func() { c.Kill("a") })
+				next.ServeHTTP(w, r)
+			},
+		})
+	}
+
+	runScenarios(t, []scenario{{
+		name: "it is back just for the event",
+		nodes: []nodeSpec{
+			// The ack of b closes the dispatch, so it has to come after a has tried.
+			node("b", prints("1", "2", "3"), exectest.AckAfter(100*time.Millisecond)),
+			node("a", succeeds, down),
+		},
+		before:     backForOneSecond,
+		wantStates: "a: no response, b: exit 0",
+		wantErr:    "is down",
+	}})
 }
 
 func TestCatalogExplainsWhyANodeIsSilent(t *testing.T) {
