@@ -319,7 +319,7 @@ func (d *dispatcher) close(ctx context.Context, dispatches []string, tasks *sync
 			deletions = append(deletions, &api.KVTxnOp{Verb: api.KVDelete, Key: d.layout().Job(dispatch)})
 		}
 		op := consul.Operation{
-			Action:     "close dispatches",
+			Action:     "delete jobs",
 			Permission: "key:write on " + d.layout().Folder(),
 			Timeout:    consul.CleanUpTimeout,
 			RetryFor:   math.MaxInt64,

@@ -35,7 +35,7 @@ func (r *run) abortAndKill() {
 	r.sessions.cleanUp(ctx, cleanUpTimeout)
 	if err != nil && r.nodes.MayRun() {
 		r.killErr = err
-		r.client.Log.Warn("commands may still run", "error", err)
+		r.client.Log.Warn("commands may still be running", "error", err)
 	}
 }
 

@@ -819,7 +819,7 @@ func checkPrefix(prefix string) error {
 	case strings.HasPrefix(prefix, "/"):
 		return errors.New("begins with a slash")
 	case prefix == "." || prefix == ".." || strings.HasPrefix(prefix, "../"):
-		return errors.New("climbs out of its folder")
+		return errors.New(`is "." or begins with ".."`)
 	case strings.HasPrefix(prefix, " "):
 		return errors.New("begins with a space, which Consul refuses")
 	case path.Clean(prefix) != prefix:

@@ -158,7 +158,7 @@ func (r *run) result(cause error) *Result {
 	if cause != nil && !stopHasWorked {
 		parts = append(parts, cause.Error())
 		if r.killErr != nil {
-			parts = append(parts, "commands may still run: "+r.killErr.Error())
+			parts = append(parts, "commands may still be running: "+r.killErr.Error())
 		}
 		wrapped = r.wrappedErrors(cause)
 	}

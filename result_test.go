@@ -200,7 +200,7 @@ func TestErrOfHandmadeResultComesFromItsNodes(t *testing.T) {
 		{
 			name: "running",
 			node: consulexec.NodeResult{State: consulexec.StateRunning},
-			want: "1 of 2 nodes may still run the command: a",
+			want: "1 of 2 nodes may still be running the command: a",
 		},
 		{
 			name: "running with an error",

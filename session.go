@@ -188,7 +188,7 @@ func (s *sessionManager) reopen(caller context.Context, cause error) error {
 		if !errors.Is(cause, consul.ErrSessionLost) {
 			cause = fmt.Errorf("%w: %w", consul.ErrSessionLost, cause)
 		}
-		err = fmt.Errorf("%w; no new one for %v: %w", cause, s.outageLimit, err)
+		err = fmt.Errorf("%w; could not create a new session within %v: %w", cause, s.outageLimit, err)
 	}
 	resumeClock(err)
 	return err

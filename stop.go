@@ -17,7 +17,7 @@ var stopOptions = []string{"WithClient", "WithToken", "WithDatacenter", "WithPre
 // and SIGKILL 5 s later.
 //
 // The error is nil if the ID is stopped and no command is running any more. Otherwise it names
-// the nodes on which the command may still run, or says why Consul could not be used. It is safe
+// the nodes on which the command may be running, or says why Consul could not be used. It is safe
 // to call Stop again. If no call has used the ID, Stop still blocks it for 30 days, but returns an
 // error because the ID may be mistyped.
 //

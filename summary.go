@@ -33,7 +33,8 @@ func summary(results []NodeResult) []string {
 	}
 	if len(tally.running) > 0 {
 		runningList := joinWithin(tally.running, maxListBytes-len(failedList))
-		parts = append(parts, ofAll(len(tally.running))+" may still run the command: "+runningList)
+		parts = append(parts,
+			ofAll(len(tally.running))+" may still be running the command: "+runningList)
 	}
 	if tally.killed > 0 {
 		parts = append(parts, "the command was killed on "+ofAll(tally.killed))
@@ -216,7 +217,7 @@ func unstopped(set *nodes.Set) []string {
 		return nil
 	}
 
-	return []string{fmt.Sprintf("%d of %d nodes may still run the command: %s",
+	return []string{fmt.Sprintf("%d of %d nodes may still be running the command: %s",
 		len(texts), len(set.All()), joinWithin(texts, maxListBytes))}
 }
 

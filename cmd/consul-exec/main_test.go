@@ -126,7 +126,7 @@ func TestNothingRunsWithoutAnAgent(t *testing.T) {
 	marker := fixture.TempFile(t, "")
 	checkOutcome(t, newCommand(t, address, "echo >>"+marker), outcome{
 		status: 1,
-		stderr: "…: set CONSUL_HTTP_ADDR, or -http-addr, to that of one……",
+		stderr: "…: set CONSUL_HTTP_ADDR, or -http-addr, to an agent's host and HTTP port……",
 	})
 	if fixture.ReadFile(t, marker) != "" {
 		t.Error("the command ran on this machine, want it to run nowhere")

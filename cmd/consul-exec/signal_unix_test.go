@@ -46,7 +46,7 @@ func TestSignalEndsTheRunCleanly(t *testing.T) {
 			fixture.CheckSameLines(t, "stderr", stderr.String(),
 				"ending the run; interrupt again to exit at once\n"+
 					"consulexec: context canceled: "+sig.String()+
-					"; 2 of 3 nodes may still run the command: web-1; web-2\n"+
+					"; 2 of 3 nodes may still be running the command: web-1; web-2\n"+
 					"commands keep running when this program is interrupted; "+
 					"next time, -kill-on-cancel kills them\n")
 		})
@@ -66,7 +66,7 @@ func TestLostSessionIsNotCalledAnInterrupt(t *testing.T) {
 	}
 	cmd.Wait()
 
-	fixture.CheckContains(t, "stderr", stderr.String(), "may still run")
+	fixture.CheckContains(t, "stderr", stderr.String(), "may still be running")
 	fixture.CheckOmits(t, "stderr", stderr.String(), "interrupted")
 }
 
@@ -166,7 +166,8 @@ func TestClosedPipeEndsTheRun(t *testing.T) {
 	if status := cmd.ProcessState.ExitCode(); status != 1 {
 		t.Errorf("status %d, want 1", status)
 	}
-	fixture.CheckContains(t, "stderr", stderr.String(), "broken pipe", "may still run the command: a")
+	fixture.CheckContains(t, "stderr", stderr.String(),
+		"broken pipe", "may still be running the command: a")
 }
 
 func TestRawPrintsStderrOfAKilledCommand(t *testing.T) {

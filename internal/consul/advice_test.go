@@ -127,17 +127,17 @@ func TestErrorNamesSettingToChangeUntilConsulIsReached(t *testing.T) {
 		{
 			name:   "http to an https port",
 			config: api.Config{Address: "http://" + secure},
-			want:   "it wants https: " + setAddress + "https://" + secure,
+			want:   "the agent expects HTTPS: " + setAddress + "https://" + secure,
 		},
 		{
 			name:   "http to an https port of nginx",
 			config: api.Config{Address: "http://" + nginx},
-			want:   "it wants https: " + setAddress + "https://" + nginx,
+			want:   "the agent expects HTTPS: " + setAddress + "https://" + nginx,
 		},
 		{
 			name:   "https to an http port",
 			config: api.Config{Address: "https://" + plain},
-			want:   "it wants http: " + setAddress + "http://" + plain,
+			want:   "the agent expects plain HTTP: " + setAddress + "http://" + plain,
 		},
 		{
 			name:   "gateway wants a password",
@@ -147,7 +147,7 @@ func TestErrorNamesSettingToChangeUntilConsulIsReached(t *testing.T) {
 		{
 			name:   "address of the web UI",
 			config: api.Config{Address: "http://" + plain + "/ui/"},
-			want:   "to that of an agent, without /ui/",
+			want:   "to an agent's address, without /ui/",
 		},
 		{
 			name:   "unknown CA",

@@ -273,7 +273,7 @@ func (c *Client) handleTimeout(err error, op Operation, trace *requestTrace) err
 // classify wraps the error of an attempt in the sentinel error of its cause, if it has
 // one. The first case that matches wins.
 func (c *Client) classify(err error, op Operation, trace *requestTrace) error {
-	const restricted = "%w: this agent takes no such request from here (%s in its http_config): %w"
+	const restricted = "%w: the agent's configuration forbids this request (%s in its http_config): %w"
 
 	switch {
 	case bodyContains(err, msgUnknownToken):

@@ -190,7 +190,7 @@ func (l Locker) nextAttempt(
 
 func (l Locker) operation() consul.Operation {
 	return consul.Operation{
-		Action:     "fence nodes under " + l.Layout.Job(l.Dispatch),
+		Action:     "lock out nodes under " + l.Layout.Job(l.Dispatch),
 		Permission: "key:write and key:read on " + l.Layout.Folder(),
 	}
 }

@@ -57,7 +57,7 @@ func TestCancelledRunSaysWhichNodesMayHaveRun(t *testing.T) {
 				c.cancel()
 			},
 			wantStates: "a: running, off: no response",
-			wantErr:    "may still run the command: a",
+			wantErr:    "may still be running the command: a",
 			wantErrIs:  []error{context.Canceled},
 		},
 		{
@@ -121,7 +121,7 @@ func TestCancelledRunSaysWhichNodesMayHaveRun(t *testing.T) {
 			wantErr: "4 of 7 nodes failed: c: exit status 3; d: ended by a signal; " +
 				"b: lost (silent for 15s); " +
 				"f: no response (the run ended before the node had answered); " +
-				"1 of 7 nodes may still run the command: e; 1 of 7 nodes skipped",
+				"1 of 7 nodes may still be running the command: e; 1 of 7 nodes skipped",
 			wantErrIs: []error{context.DeadlineExceeded},
 		},
 		{
@@ -177,7 +177,7 @@ func TestKillOnCancelKillsTheCommands(t *testing.T) {
 				c.cancel()
 			},
 			wantStates: "a: running",
-			wantErr:    "may still run the command: a (does not confirm",
+			wantErr:    "may still be running the command: a (does not confirm",
 			wantErrIs:  []error{context.Canceled},
 		},
 		{

@@ -239,7 +239,7 @@ func TestRecoveryWaitsForConsulUpToItsLimit(t *testing.T) {
 			onCall:      "submit",
 			do:          loseSessionPermanently,
 			wantStates:  "a: lost",
-			wantErr:     "no new one",
+			wantErr:     "could not create a new session",
 			maxDuration: 2 * time.Minute,
 		},
 		{
@@ -249,7 +249,7 @@ func TestRecoveryWaitsForConsulUpToItsLimit(t *testing.T) {
 			onCall:      "submit",
 			do:          loseSessionPermanently,
 			wantStates:  "a: no response",
-			wantErr:     "no new one",
+			wantErr:     "could not create a new session",
 			maxDuration: 2 * time.Minute,
 		},
 		{

@@ -150,7 +150,7 @@ func TestRunFailsIfFencesCannotHold(t *testing.T) {
 			onCall:     "ack a",
 			do:         func(c *cluster) { c.Delete("_rexec/" + c.Sessions()[0] + "/job") },
 			wantStates: "a: running, off: lost",
-			wantErr:    "fence nodes under",
+			wantErr:    "lock out nodes under",
 		},
 	})
 }

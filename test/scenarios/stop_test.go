@@ -129,7 +129,7 @@ func TestStopNamesAnUnreachableNodeUntilItIsKilled(t *testing.T) {
 
 		c.Kill("b")
 		_, err := c.stop()
-		checkErrorText(t, err, "1 of 2 nodes may still run the command: b: ")
+		checkErrorText(t, err, "1 of 2 nodes may still be running the command: b: ")
 		checkFlag(t, "\"the command runs on a\"", c.isRunning("a"), false)
 		checkFlag(t, "\"the command runs on b\"", c.isRunning("b"), true)
 
@@ -193,7 +193,7 @@ func TestStopThatTimesOutNamesTheRunningNodes(t *testing.T) {
 		_, err := consulexec.Stop(ctx, runID, c.client(), consulexec.WithToken(runToken))
 
 		checkErrorIs(t, err, context.DeadlineExceeded)
-		const wantSuffix = "1 of 1 nodes may still run the command: a"
+		const wantSuffix = "1 of 1 nodes may still be running the command: a"
 		if !strings.HasSuffix(fmt.Sprint(err), wantSuffix) {
 			t.Errorf("got the error %v, want one that ends with %q", err, wantSuffix)
 		}

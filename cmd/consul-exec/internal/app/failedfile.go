@@ -34,7 +34,7 @@ func writeFailedFile(
 	// An empty file says that nothing is left to do. After a failure, that is certain
 	// only if the command line has named the nodes.
 	if len(names) == 0 && status != statusOK && cfg.Nodes == nil {
-		return errors.New("-failed-file was not written: no node can be named")
+		return errors.New("-failed-file was not written: the nodes to retry are not known")
 	}
 
 	var content strings.Builder
@@ -47,7 +47,8 @@ func writeFailedFile(
 
 	if len(omitted) > 0 {
 		return fmt.Errorf("-failed-file leaves out %s: "+
-			"not known to be selected, or no list can have this name", nodeset.Brief(omitted))
+			"it may not have been selected, or -nodes-file would misread its name",
+			nodeset.Brief(omitted))
 	}
 	return nil
 }

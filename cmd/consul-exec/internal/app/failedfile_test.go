@@ -44,7 +44,7 @@ func TestFailedFileHasTheNodesToRetry(t *testing.T) {
 		lost     = consulexec.NodeResult{Node: "lost", State: consulexec.StateLost, Err: failure}
 		unneeded = consulexec.NodeResult{Node: "unneeded", State: consulexec.StateSkipped}
 	)
-	const notWritten = "…no node can be named"
+	const notWritten = "…the nodes to retry are not known"
 
 	tests := []struct {
 		name       string

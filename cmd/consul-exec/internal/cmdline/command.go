@@ -130,8 +130,8 @@ func checkJoinable(words []string) error {
 	for _, word := range words {
 		if specialWordPattern.MatchString(word) && !slices.Contains(passedOperators, word) {
 			return fmt.Errorf("the shell on the nodes would not take %q as one word: "+
-				"write the whole command as one quoted word, "+
-				"or run the words as they are, by -shell=false", word)
+				"put the whole command in quotes, "+
+				"or add -shell=false to run it without a shell", word)
 		}
 	}
 	return nil

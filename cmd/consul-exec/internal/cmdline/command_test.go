@@ -32,7 +32,7 @@ func TestWordsThatTheRemoteShellWouldChangeAreRefused(t *testing.T) {
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			fixture.CheckContains(t, "the error", refusal(test.args...),
-				strconv.Quote(test.badWord), "one quoted word", "-shell=false")
+				strconv.Quote(test.badWord), "the whole command in quotes", "-shell=false")
 		})
 	}
 }
