@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/http/httptrace"
 	"syscall"
 )
 
@@ -27,6 +28,8 @@ func (t transport) RoundTrip(r *http.Request) (*http.Response, error) {
 		return nil, err
 	}
 
+	traceHeader(r)
+
 	recorder := httptest.NewRecorder()
 	err := t.serve(recorder, serverRequest(r))
 	if ctx.Err() != nil {
@@ -39,6 +42,18 @@ func (t transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	response := recorder.Result()
 	response.Request = r
 	return response, nil
+}
+
+// traceHeader reports the request's header to its trace, as an http.Transport does. That
+// is how package consulexec learns whether a request that was denied had a token.
+func traceHeader(r *http.Request) {
+	trace := httptrace.ContextClientTrace(r.Context())
+	if trace == nil || trace.WroteHeaderField == nil {
+		return
+	}
+	for name, values := range r.Header {
+		trace.WroteHeaderField(name, values)
+	}
 }
 
 // serve serves a request, and converts the panics of Server.serve to network errors.
