@@ -26,7 +26,7 @@ var Groups = []Group{
 
 var selectionFlags = []Flag{
 	{Name: "nodes", Value: "NAMES", Summary: "select these nodes, such as web-[01-20],db-1",
-		Details: "Batches keep this order. The flag may be repeated."},
+		Details: "A rollout takes the nodes in this order. The flag may be repeated."},
 	{Name: "nodes-file", Value: "FILE", Summary: "select the nodes in a file (- is standard input)",
 		Details: "Commas or white space separate names, and `#` begins a comment."},
 	{Name: "node", Value: "REGEXP", Summary: "select nodes whose name matches, such as ^web-",
@@ -36,13 +36,14 @@ var selectionFlags = []Flag{
 	{Name: "tag", Value: "REGEXP", Summary: "require a matching tag on the service of -service"},
 	{Name: "filter", Value: "EXPR", Summary: "select by a Consul filter, such as 'Meta.rack == b'"},
 	{Name: "exclude", Value: "NAMES", Summary: "skip these nodes, such as web-[3-4],db-1",
-		Details: "An unknown name is an error, so that a typo does not expose the node. " +
-			"The flag may be repeated."},
+		Details: "An unknown name is an error, because a typo would otherwise run the command on " +
+			"the node that you meant to skip. The flag may be repeated."},
 	{Name: "without-servers", Summary: "skip Consul servers"},
 	{Name: "without-down", Summary: "skip nodes that are down"},
 	{Name: "max-nodes", Value: "N", Summary: "run on only N nodes (with -id: in all calls together)",
-		Details: "A node that is down or silent is passed over. One that fails or is lost is not " +
-			"replaced. `-id` with `-max-nodes=1` runs the command once, on any one node."},
+		Details: "A node that is down or does not respond is replaced by another one. A node that " +
+			"fails or is lost is not. `-id` with `-max-nodes=1` runs the command once, on any " +
+			"one node."},
 	{Name: "list", Summary: "print the selected nodes and run nothing"},
 }
 
@@ -50,10 +51,11 @@ var commandFlags = []Flag{
 	{Name: "shell", Summary: "choose the shell: -shell=PATH, or -shell=false for none",
 		Details: "The default is the agent's `$SHELL`. Without a shell, each word is one argument."},
 	{Name: "env", Value: "NAME=VALUE", Summary: "set an environment variable (visible in local ps)"},
-	{Name: "env-file", Value: "FILE", Summary: "set variables, also secret ones, from a file",
-		Details: "Each line is `NAME=VALUE`. Values are taken literally, without quotes."},
+	{Name: "env-file", Value: "FILE", Summary: "set variables from a file, which keeps them out of ps",
+		Details: "Each line is `NAME=VALUE`. Values are taken literally, so do not put them in " +
+			"quotes."},
 	{Name: "stdin-file", Value: "FILE", Summary: "send a file as input (- is standard input)",
-		Details: "Command, variables and input may have about 380 KB together."},
+		Details: "The command, its variables and its input may total about 380 KB."},
 	{Name: "command-timeout", Value: "TIME", Summary: "kill the command after this time, such as 90s or 5m"},
 	{Name: "kill-on-cancel", Summary: "kill the commands if this program is interrupted"},
 	{Name: "reason", Value: "TEXT", Summary: "record a reason in the system log of each node"},
@@ -65,13 +67,16 @@ var rolloutFlags = []Flag{
 		Details: "Each size is used until that many nodes have succeeded, and the last one repeats. " +
 			"The rollout stops after the first failure, unless `-max-failures` allows more."},
 	{Name: "dry-run", Summary: "print the batches and the command, and run nothing",
-		Details: "Nothing is written to Consul, and earlier calls with `-id` are not considered. " +
-			"`-verbose` adds the exact job, without input and the values of variables."},
+		Details: "Nothing is written to Consul. With `-id`, the batches are those of a first call, " +
+			"whatever earlier calls have done. `-verbose` also prints the exact job, except " +
+			"for its input and the values of its variables."},
 	{Name: "confirm", Summary: "show the results so far, and ask before each batch",
-		Details: "The question comes on the terminal, whatever the format. Before it come the " +
-			"nodes that are down, the outcomes, and the last 16 KiB of any output not shown yet."},
+		Details: "The question is asked on the terminal, in every format. Before it, the program " +
+			"shows the nodes that are down, the outcomes so far, and the last 16 KiB of any " +
+			"output that it has not printed yet."},
 	{Name: "concurrency", Value: "N", Summary: "run on at most N nodes at a time",
-		Details: "Without a failure limit, a lost node counts as running while it is unreachable."},
+		Details: "A lost node keeps its slot while it is unreachable, unless the run has a failure " +
+			"limit from `-batches` or `-max-failures`."},
 	{Name: "max-failures", Value: "N", Summary: "stop after N failures (default with -batches: 1)",
 		Details: "A failure is a non-zero exit status or a lost node, not a node that is down or " +
 			"silent. Commands that have started keep running, so more than N may fail. With `-id`, " +
@@ -90,13 +95,14 @@ var idempotencyFlags = []Flag{
 var outputFlags = []Flag{
 	{Name: "format", Value: "FORMAT", Summary: "print as text (default), group, diff, json or raw"},
 	{Name: "live", Summary: "show output about a second after it is written",
-		Details: "Otherwise agents hold output back while more keeps coming. It can triple a node's " +
-			"writes to Consul, so use `-concurrency` on large fleets."},
+		Details: "Without this flag, an agent holds output back for as long as more keeps coming, " +
+			"up to 4 KiB. The flag can triple a node's writes to Consul, so combine it with " +
+			"`-concurrency` on large fleets."},
 	{Name: "lines", Summary: "print only whole lines, also in a pipe"},
 	{Name: "output-dir", Value: "DIR", Summary: "also save each node's complete output in DIR/NODE",
 		Details: "The formats json and raw save standard error in `NODE.stderr`. Unsafe characters " +
-			"of a name are escaped as in a URL. A node that does not run the command gets no " +
-			"file, and keeps that of an earlier run, so use a new directory each time."},
+			"in a name are escaped as in a URL. Use a new directory for each run, because the " +
+			"old file of a node that does not run the command is left in place."},
 	{Name: "failed-file", Value: "FILE", Summary: "save the nodes that did not succeed, for -nodes-file"},
 	{Name: "verbose", Summary: "also print protocol steps, heartbeats and successes"},
 	{Name: "version", Summary: "print the version and run nothing"},
