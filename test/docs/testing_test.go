@@ -1,0 +1,202 @@
+package docs
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+// This file is the code of docs/testing.md, which quotes it.
+
+func reloadNginx(ctx context.Context, client *api.Client) (reloaded []string, err error) {
+	result, err := consulexec.Run(ctx, "sudo -n systemctl reload nginx",
+		consulexec.WithClient(client),
+		consulexec.WithService("nginx"),
+		consulexec.WithBatches("1"),
+		consulexec.WithCommandTimeout(10*time.Minute),
+	)
+	for _, node := range result.Nodes {
+		if node.Err == nil {
+			reloaded = append(reloaded, node.Node)
+		}
+	}
+	return reloaded, err
+}
+
+func TestReloadsOnlyNodesWithNginx(t *testing.T) {
+	succeeds := exectest.Run(exectest.Answer("", 0))
+	srv := exectest.NewServer(
+		exectest.Node("db-1", succeeds),
+		exectest.Node("web-1", succeeds, exectest.WithService("nginx")),
+		exectest.Node("web-2", succeeds, exectest.WithService("nginx")),
+	)
+	defer srv.Close()
+
+	reloaded, err := reloadNginx(t.Context(), srv.Client())
+
+	if err != nil {
+		t.Fatal(err)
+	}
+	if want := []string{"web-1", "web-2"}; !slices.Equal(reloaded, want) {
+		t.Errorf("reloaded %q, want %q", reloaded, want)
+	}
+}
+
+// newNginxCluster returns a cluster in which web-1 has these options, and web-2 succeeds.
+func newNginxCluster(t *testing.T, options ...exectest.NodeOption) *exectest.Server {
+	succeeds := exectest.Run(exectest.Answer("", 0))
+	healthy := []exectest.NodeOption{succeeds, exectest.WithService("nginx")}
+
+	srv := exectest.NewServer(
+		exectest.Node("server-1", succeeds),
+		exectest.Node("web-1", slices.Concat(healthy, options)...),
+		exectest.Node("web-2", healthy...),
+	)
+	t.Cleanup(srv.Close)
+	return srv
+}
+
+func TestReloadUsesSudoWithoutPassword(t *testing.T) {
+	sudo := func(_ context.Context, job *exectest.Job) int {
+		if !strings.HasPrefix(job.Command, "sudo -n ") {
+			fmt.Fprintln(job.Stderr, "Access denied")
+			return 1
+		}
+		fmt.Fprintln(job.Output, "reloaded on", job.Node)
+		return 0
+	}
+	srv := newNginxCluster(t, exectest.Run(sudo))
+
+	if _, err := reloadNginx(t.Context(), srv.Client()); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestReloadGivesUpOnHangingCommand(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv := newNginxCluster(t, exectest.Run(exectest.NeverExit))
+
+		_, err := reloadNginx(t.Context(), srv.Client())
+
+		const want = "web-1: exit status 124 (timed out after 10m0s)"
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got the error %v, want one with %q", err, want)
+		}
+	})
+}
+
+func TestReloadWithFailingNode(t *testing.T) {
+	crashes := func(_ context.Context, job *exectest.Job) int {
+		job.Die() // the agent stops, so the exit status never arrives
+		return 0
+	}
+
+	tests := []struct {
+		name         string
+		web1         exectest.NodeOption
+		wantReloaded []string
+		wantErr      string
+	}{
+		{
+			name:    "the command fails",
+			web1:    exectest.Run(exectest.Answer("invalid configuration\n", 1)),
+			wantErr: "web-1: exit status 1",
+		},
+		{
+			name:    "the agent crashes during the command",
+			web1:    exectest.Run(crashes),
+			wantErr: "web-1: lost",
+		},
+		{
+			name:         "the node is down",
+			web1:         exectest.Down(),
+			wantReloaded: []string{"web-2"},
+			wantErr:      "1 of 2 nodes is down",
+		},
+		{
+			name:         "the node is up but silent",
+			web1:         exectest.ExecDisabled(),
+			wantReloaded: []string{"web-2"},
+			wantErr:      "web-1: no response",
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				srv := newNginxCluster(t, test.web1)
+
+				reloaded, err := reloadNginx(t.Context(), srv.Client())
+
+				if !slices.Equal(reloaded, test.wantReloaded) {
+					t.Errorf("reloaded %q, want %q", reloaded, test.wantReloaded)
+				}
+				if err == nil || !strings.Contains(err.Error(), test.wantErr) {
+					t.Errorf("got the error %v, want one with %q", err, test.wantErr)
+				}
+			})
+		})
+	}
+}
+
+func TestReloadIgnoresNodeThatHasLeft(t *testing.T) {
+	srv := newNginxCluster(t)
+
+	srv.Leave("web-1")
+	if _, err := reloadNginx(t.Context(), srv.Client()); err != nil {
+		t.Errorf("without web-1: %v", err)
+	}
+
+	srv.Start("web-1")
+	if _, err := reloadNginx(t.Context(), srv.Client()); err != nil {
+		t.Errorf("with web-1: %v", err)
+	}
+
+	for node, want := range map[string]int{"server-1": 0, "web-1": 1, "web-2": 2} {
+		if got := srv.Executions(node); got != want {
+			t.Errorf("%s ran the command %d times, want %d", node, got, want)
+		}
+	}
+}
+
+func TestReloadDuringOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv := newNginxCluster(t)
+		endOutage := srv.Fault(exectest.Fault{Do: exectest.Refuse})
+
+		_, err := reloadNginx(t.Context(), srv.Client())
+		if !errors.Is(err, consulexec.ErrUnavailable) {
+			t.Errorf("got the error %v, want ErrUnavailable", err)
+		}
+
+		time.AfterFunc(2*time.Second, endOutage)
+		if _, err := reloadNginx(t.Context(), srv.Client()); err != nil {
+			t.Errorf("after a short outage: %v", err)
+		}
+		if n := srv.Executions("web-1"); n != 1 {
+			t.Errorf("web-1 ran the command %d times, want once", n)
+		}
+	})
+}
+
+func TestReloadWithoutPermission(t *testing.T) {
+	srv := newNginxCluster(t)
+	srv.Fault(exectest.Fault{
+		Match: exectest.Path("PUT", "/v1/event/fire/"),
+		Do:    exectest.Denied,
+	})
+
+	_, err := reloadNginx(t.Context(), srv.Client())
+	if !errors.Is(err, consulexec.ErrPermissionDenied) {
+		t.Errorf("got the error %v, want ErrPermissionDenied", err)
+	}
+}
