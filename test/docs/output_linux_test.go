@@ -1,6 +1,7 @@
 package docs
 
 import (
+	"context"
 	"fmt"
 	"log"
 	"testing"
@@ -28,37 +29,35 @@ func TestOutputPageShowsWhatItsScriptsPrint(t *testing.T) {
 }
 
 func Example_untrustedInput() {
-	ctx, stop := useOutputCluster(exectest.RunCommand)
-	defer stop()
+	withOutputCluster(exectest.RunCommand, func(ctx context.Context) {
+		name := "bob; echo $(whoami)" // from a web form
 
-	name := "bob; echo $(whoami)" // from a web form
-
-	result, err := consulexec.Run(ctx, `printf 'hello, %s\n' "$1"`,
-		consulexec.WithNodes("web-1"),
-		consulexec.WithArgs(name),
-	)
-	if err != nil {
-		log.Fatal(err)
-	}
-	fmt.Printf("%s", result.Nodes[0].Output)
-	// Output: hello, bob; echo $(whoami)
+		result, err := consulexec.Run(ctx, `printf 'hello, %s\n' "$1"`,
+			consulexec.WithNodes("web-1"),
+			consulexec.WithArgs(name),
+		)
+		if err != nil {
+			log.Fatal(err)
+		}
+		fmt.Printf("%s", result.Nodes[0].Output)
+		// Output: hello, bob; echo $(whoami)
+	})
 }
 
 func Example_environmentAndInput() {
-	ctx, stop := useOutputCluster(exectest.RunCommand)
-	defer stop()
-
-	result, err := consulexec.Run(ctx, `echo "release $RELEASE:"; sort`,
-		consulexec.WithNodes("web-1"),
-		consulexec.WithEnv(map[string]string{"RELEASE": "57"}),
-		consulexec.WithStdin([]byte("worker\napi\n")),
-	)
-	if err != nil {
-		log.Fatal(err)
-	}
-	fmt.Printf("%s", result.Nodes[0].Output)
-	// Output:
-	// release 57:
-	// api
-	// worker
+	withOutputCluster(exectest.RunCommand, func(ctx context.Context) {
+		result, err := consulexec.Run(ctx, `echo "release $RELEASE:"; sort`,
+			consulexec.WithNodes("web-1"),
+			consulexec.WithEnv(map[string]string{"RELEASE": "57"}),
+			consulexec.WithStdin([]byte("worker\napi\n")),
+		)
+		if err != nil {
+			log.Fatal(err)
+		}
+		fmt.Printf("%s", result.Nodes[0].Output)
+		// Output:
+		// release 57:
+		// api
+		// worker
+	})
 }

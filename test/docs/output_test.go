@@ -168,151 +168,144 @@ func TestOutputPageLiveCommandSucceeds(t *testing.T) {
 	}
 }
 
-// useOutputCluster makes the page's cluster that of the default client, until stop is
-// called. That is safe in examples, which run one at a time after all tests.
-func useOutputCluster(handler exectest.Handler) (ctx context.Context, stop func()) {
+// withOutputCluster calls example while the default client talks to the page's cluster.
+// Examples may change the environment, because they run one at a time after all tests.
+func withOutputCluster(handler exectest.Handler, example func(context.Context)) {
 	const variable = "CONSUL_HTTP_ADDR"
 
 	srv := newOutputCluster(handler)
+	defer srv.Close()
+
 	previous := os.Getenv(variable)
 	os.Setenv(variable, srv.URL)
+	defer os.Setenv(variable, previous)
 
-	return context.Background(), func() {
-		os.Setenv(variable, previous)
-		srv.Close()
-	}
+	example(context.Background())
 }
 
 func Example_result() {
-	ctx, stop := useOutputCluster(answerOutputPage)
-	defer stop()
-
-	result, err := consulexec.Run(ctx, "/opt/check",
-		consulexec.WithService("web"),
-		consulexec.WithStderr(),
-	)
-	for _, node := range result.Nodes {
-		if node.Err != nil {
-			fmt.Printf("%s: %v, stderr %q\n", node.Node, node.Err, node.Stderr)
-			continue
+	withOutputCluster(answerOutputPage, func(ctx context.Context) {
+		result, err := consulexec.Run(ctx, "/opt/check",
+			consulexec.WithService("web"),
+			consulexec.WithStderr(),
+		)
+		for _, node := range result.Nodes {
+			if node.Err != nil {
+				fmt.Printf("%s: %v, stderr %q\n", node.Node, node.Err, node.Stderr)
+				continue
+			}
+			fmt.Printf("%s: %q\n", node.Node, node.Output)
 		}
-		fmt.Printf("%s: %q\n", node.Node, node.Output)
-	}
-	fmt.Println(err)
-	// Output:
-	// web-1: "checking /var\n"
-	// web-2: "checking /var\n"
-	// web-3: exit status 1, stderr "disk full\n"
-	// consulexec: 1 of 3 nodes failed: web-3: exit status 1
+		fmt.Println(err)
+		// Output:
+		// web-1: "checking /var\n"
+		// web-2: "checking /var\n"
+		// web-3: exit status 1, stderr "disk full\n"
+		// consulexec: 1 of 3 nodes failed: web-3: exit status 1
+	})
 }
 
 func Example_groups() {
-	ctx, stop := useOutputCluster(answerOutputPage)
-	defer stop()
-
-	result, err := consulexec.Run(ctx, "uname -r", consulexec.WithService("web"))
-	if err != nil {
-		log.Fatal(err)
-	}
-	for _, group := range result.Groups() {
-		fmt.Printf("%v: %s", group.Nodes, group.Output)
-	}
-	// Output:
-	// [web-1 web-2]: 6.1.0-28-amd64
-	// [web-3]: 6.1.0-25-amd64
+	withOutputCluster(answerOutputPage, func(ctx context.Context) {
+		result, err := consulexec.Run(ctx, "uname -r", consulexec.WithService("web"))
+		if err != nil {
+			log.Fatal(err)
+		}
+		for _, group := range result.Groups() {
+			fmt.Printf("%v: %s", group.Nodes, group.Output)
+		}
+		// Output:
+		// [web-1 web-2]: 6.1.0-28-amd64
+		// [web-3]: 6.1.0-25-amd64
+	})
 }
 
 func Example_callbacks() {
-	ctx, stop := useOutputCluster(answerOutputPage)
-	defer stop()
-
-	_, err := consulexec.Run(ctx, "cat /etc/resolv.conf",
-		consulexec.WithNodes("web-1"),
-		consulexec.OnLine(func(node, line string) { fmt.Printf("%s: %s\n", node, line) }),
-		consulexec.OnExit(func(node string, code int) { fmt.Printf("%s exited with %d\n", node, code) }),
-		consulexec.OnLost(func(node string, err error) { fmt.Printf("%s: %v\n", node, err) }),
-	)
-	if err != nil {
-		log.Fatal(err)
-	}
-	// Output:
-	// web-1: search example.com
-	// web-1: nameserver 10.0.0.2
-	// web-1 exited with 0
+	withOutputCluster(answerOutputPage, func(ctx context.Context) {
+		_, err := consulexec.Run(ctx, "cat /etc/resolv.conf",
+			consulexec.WithNodes("web-1"),
+			consulexec.OnLine(func(node, line string) { fmt.Printf("%s: %s\n", node, line) }),
+			consulexec.OnExit(func(node string, code int) { fmt.Printf("%s exited with %d\n", node, code) }),
+			consulexec.OnLost(func(node string, err error) { fmt.Printf("%s: %v\n", node, err) }),
+		)
+		if err != nil {
+			log.Fatal(err)
+		}
+		// Output:
+		// web-1: search example.com
+		// web-1: nameserver 10.0.0.2
+		// web-1 exited with 0
+	})
 }
 
 func Example_events() {
-	ctx, stop := useOutputCluster(answerOutputPage)
-	defer stop()
-
-	run, err := consulexec.New("uname -r", consulexec.WithNodes("web-1"))
-	if err != nil {
-		log.Fatal(err)
-	}
-	for event := range run.Events(ctx) {
-		switch event.Type {
-		case consulexec.EventTargets:
-			fmt.Println("waiting for", event.Nodes)
-		case consulexec.EventOutput:
-			fmt.Printf("%s printed %q\n", event.Node, event.Output)
-		case consulexec.EventExit, consulexec.EventLost:
-			fmt.Printf("%s: %v\n", event.Node, event.State)
+	withOutputCluster(answerOutputPage, func(ctx context.Context) {
+		run, err := consulexec.New("uname -r", consulexec.WithNodes("web-1"))
+		if err != nil {
+			log.Fatal(err)
 		}
-	}
-	if _, err := run.Wait(); err != nil {
-		log.Fatal(err)
-	}
-	// Output:
-	// waiting for [web-1]
-	// web-1 printed "6.1.0-28-amd64\n"
-	// web-1: exited
+		for event := range run.Events(ctx) {
+			switch event.Type {
+			case consulexec.EventTargets:
+				fmt.Println("waiting for", event.Nodes)
+			case consulexec.EventOutput:
+				fmt.Printf("%s printed %q\n", event.Node, event.Output)
+			case consulexec.EventExit, consulexec.EventLost:
+				fmt.Printf("%s: %v\n", event.Node, event.State)
+			}
+		}
+		if _, err := run.Wait(); err != nil {
+			log.Fatal(err)
+		}
+		// Output:
+		// waiting for [web-1]
+		// web-1 printed "6.1.0-28-amd64\n"
+		// web-1: exited
+	})
 }
 
 func Example_resultAsJSON() {
-	ctx, stop := useOutputCluster(answerOutputPage)
-	defer stop()
+	withOutputCluster(answerOutputPage, func(ctx context.Context) {
+		result, _ := consulexec.Run(ctx, "uname -r", consulexec.WithService("cache"))
+		data, err := json.Marshal(result)
+		if err != nil {
+			log.Fatal(err)
+		}
 
-	result, _ := consulexec.Run(ctx, "uname -r", consulexec.WithService("cache"))
-	data, err := json.Marshal(result)
-	if err != nil {
-		log.Fatal(err)
-	}
-
-	var decoded consulexec.Result
-	if err := json.Unmarshal(data, &decoded); err != nil {
-		log.Fatal(err)
-	}
-	fmt.Println(errors.Is(decoded.Err(), consulexec.ErrNoTargets))
-	// Output: true
+		var decoded consulexec.Result
+		if err := json.Unmarshal(data, &decoded); err != nil {
+			log.Fatal(err)
+		}
+		fmt.Println(errors.Is(decoded.Err(), consulexec.ErrNoTargets))
+		// Output: true
+	})
 }
 
 func Example_liveOutput() {
-	ctx, stop := useOutputCluster(answerOutputPage)
-	defer stop()
-
-	_, err := consulexec.Run(ctx, "/opt/migrate",
-		consulexec.WithNodes("db-1"),
-		consulexec.WithLiveOutput(),
-		consulexec.OnLine(func(node, line string) { fmt.Println(node, line) }),
-	)
-	if err != nil {
-		log.Fatal(err)
-	}
-	// Output: db-1 migrated
+	withOutputCluster(answerOutputPage, func(ctx context.Context) {
+		_, err := consulexec.Run(ctx, "/opt/migrate",
+			consulexec.WithNodes("db-1"),
+			consulexec.WithLiveOutput(),
+			consulexec.OnLine(func(node, line string) { fmt.Println(node, line) }),
+		)
+		if err != nil {
+			log.Fatal(err)
+		}
+		// Output: db-1 migrated
+	})
 }
 
 func Example_maxOutput() {
-	ctx, stop := useOutputCluster(answerOutputPage)
-	defer stop()
-
-	result, err := consulexec.Run(ctx, "cat /etc/resolv.conf",
-		consulexec.WithNodes("web-1"),
-		consulexec.WithMaxOutput(6),
-	)
-	if err != nil {
-		log.Fatal(err)
-	}
-	node, _ := result.Node("web-1")
-	fmt.Printf("%q, truncated: %v\n", node.Output, node.Truncated)
-	// Output: "search", truncated: true
+	withOutputCluster(answerOutputPage, func(ctx context.Context) {
+		result, err := consulexec.Run(ctx, "cat /etc/resolv.conf",
+			consulexec.WithNodes("web-1"),
+			consulexec.WithMaxOutput(6),
+		)
+		if err != nil {
+			log.Fatal(err)
+		}
+		node, _ := result.Node("web-1")
+		fmt.Printf("%q, truncated: %v\n", node.Output, node.Truncated)
+		// Output: "search", truncated: true
+	})
 }
