@@ -23,7 +23,7 @@ func reloadNginx(ctx context.Context, client *api.Client) (reloaded []string, er
 		consulexec.WithClient(client),
 		consulexec.WithService("nginx"),
 		consulexec.WithBatches("1"),
-		consulexec.WithCommandTimeout(10*time.Minute),
+		consulexec.WithCommandTimeout(time.Minute),
 	)
 	for _, node := range result.Nodes {
 		if node.Err == nil {
@@ -88,7 +88,7 @@ func TestReloadGivesUpOnHangingCommand(t *testing.T) {
 
 		_, err := reloadNginx(t.Context(), srv.Client())
 
-		const want = "web-1: exit status 124 (timed out after 10m0s)"
+		const want = "web-1: exit status 124 (timed out after 1m0s)"
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got the error %v, want one with %q", err, want)
 		}

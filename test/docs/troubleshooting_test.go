@@ -237,7 +237,7 @@ var provokers = map[string]provoker{
 	// Commands that fail.
 	"exit status": provokeByWeb2(exectest.Run(exectest.Answer("sh: 1: check: not found\n", 127))),
 	"timed out after": provokeByWeb2(exectest.Run(exectest.NeverExit),
-		consulexec.WithCommandTimeout(5*time.Minute)),
+		consulexec.WithCommandTimeout(30*time.Second)),
 	"$SHELL is nologin": failingRun{
 		nodes: webNodesWith(2,
 			exectest.Run(exectest.Answer("This account is currently not available.\n", 1))),
@@ -296,6 +296,10 @@ func twoHealthyWebNodes() []exectest.Option {
 	return webNodesWith(2, exectest.Run(testutil.Up))
 }
 
+// failingRunTimeout ends a run whose command never exits. It is longer than all other runs
+// take, but not by much, because each simulated heartbeat costs real time.
+const failingRunTimeout = 90 * time.Second
+
 // A failingRun is a run on exectest, in a bubble.
 type failingRun struct {
 	nodes   []exectest.Option // the default is twoHealthyWebNodes
@@ -308,21 +312,21 @@ func (r failingRun) provoke(t *testing.T) string {
 		r.nodes = twoHealthyWebNodes()
 	}
 	return errorInBubble(t, r.nodes, func(ctx context.Context, srv *exectest.Server) error {
+		ctx, cancel := context.WithTimeout(ctx, failingRunTimeout)
+		defer cancel()
+
 		srv.Fault(r.fault)
 		return runCheck(ctx, srv, r.options...)
 	})
 }
 
-// errorInBubble calls f with a new cluster, and returns the text of its error. The
-// context expires after two hours, which ends a run whose command never exits.
+// errorInBubble calls f with a new cluster, and returns the text of its error.
 func errorInBubble(
 	t *testing.T, nodes []exectest.Option, f func(context.Context, *exectest.Server) error,
 ) string {
 	var err error
 	testutil.Bubble(t, nodes, func(t *testing.T, srv *exectest.Server) {
-		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Hour)
-		defer cancel()
-		err = f(ctx, srv)
+		err = f(t.Context(), srv)
 	})
 	return fmt.Sprint(err)
 }
