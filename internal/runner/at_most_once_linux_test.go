@@ -5,6 +5,7 @@ package runner
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 )
@@ -78,10 +79,12 @@ func TestSimultaneousCopiesRunOnceOnEachAgent(t *testing.T) {
 						copies = append(copies, a.start(job), neighbor.start(job))
 					}
 
-					for _, started := range copies {
-						if !started.exitsSilently() {
-							started.checkExit(3, "a\n")
-						}
+					answers := slices.DeleteFunc(copies, (*startedJob).exitsSilently)
+					if len(answers) != 2 {
+						t.Errorf("%d copies have answered, want one on each of the two agents", len(answers))
+					}
+					for _, answer := range answers {
+						answer.checkExit(3, "a\n")
 					}
 					a.checkHasRunOnce()
 					neighbor.checkHasRunOnce()
