@@ -202,6 +202,31 @@ func TestJobExitsAtTheTimeLimitIfTheStateDirectoryIsRemoved(t *testing.T) {
 	})
 }
 
+func TestTimerDoesNotFollowALinkThatReplacesTheStateDirectory(t *testing.T) {
+	const command = `
+		until [ -e timer-runs ]; do sleep 0.1; done
+		for dir in "$TMPDIR"/.consulexec-* "$SHM"/.consulexec-*; do
+			rm -r "$dir"
+			ln -s "$VICTIM" "$dir"
+		done
+		: >ready
+		exec sleep 4321`
+
+	forEachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh)
+		victimDir := a.makeDir("victim")
+		a.setenv("VICTIM", victimDir)
+		a.setenv("SHM", a.shm)
+		a.expireTimeLimitWhen(": >>timer-runs; [ -e ready ]")
+
+		a.startCommand(Spec{Command: command, Timeout: time.Second}).wait()
+
+		if got := glob(victimDir, "*"); len(got) > 0 {
+			t.Errorf("the other user's directory has %q, want it empty", got)
+		}
+	})
+}
+
 // A child of the command holds standard error for longer than the node remembers the run,
 // so some processes of the runner remain. Another user then takes the directory's name.
 func TestProcessesThatOutliveTheStateDirectoryLeaveItsNameAlone(t *testing.T) {
