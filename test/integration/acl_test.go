@@ -2,6 +2,7 @@ package integration
 
 import (
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -11,125 +12,367 @@ import (
 	"github.com/consulexec/consulexec/test/testutil"
 )
 
-// policy, allNodes and services let a run go through any agent. README asks for less.
-const policy = `
-session_prefix ""        { policy = "write" }
-key_prefix     "_rexec/" { policy = "write" }
-event          "_rexec"  { policy = "write" }
-`
-
+// The rules from which the tokens of these tests are made.
 const (
-	allNodes = `node_prefix "" { policy = "read" } `
-	services = `service_prefix "" { policy = "read" } `
+	writeSessions = `session_prefix "" { policy = "write" }` + "\n"
+	writeKeys     = `key_prefix "_rexec/" { policy = "write" }` + "\n"
+	writeEvent    = `event "_rexec" { policy = "write" }` + "\n"
+	readNodes     = `node_prefix "" { policy = "read" }` + "\n"
+	readServices  = `service_prefix "" { policy = "read" }` + "\n"
+
+	writeClient1Sessions = `session "client-1" { policy = "write" }` + "\n"
+	readClient1          = `node "client-1" { policy = "read" }` + "\n"
+	readServer1          = `node "server-1" { policy = "read" }` + "\n"
+	readWebService       = `service "web" { policy = "read" }` + "\n"
+	readAPIService       = `service "api" { policy = "read" }` + "\n"
+
+	// allWrites lets a run go through any agent, but shows it nothing of the catalog.
+	allWrites = writeSessions + writeKeys + writeEvent
+	allReads  = readNodes + readServices
 )
 
-// TestACL runs with tokens that have all permissions, and with tokens that lack
-// one each.
-func TestACL(t *testing.T) {
+// Outcomes that several cases share.
+const (
+	client1Succeeded          = "client-1: exit 0"
+	client1AndServerSucceeded = "client-1: exit 0, server-1: exit 0"
+	nodesAreUnknown           = "can't tell which nodes may have run the command"
+)
+
+// Selections that several cases share.
+var (
+	client1ByName            = consulexec.WithNodes("client-1")
+	client1AndServerByFilter = consulexec.WithFilter(`Node == "client-1" or Node == "server-1"`)
+	webByName                = consulexec.WithService("web")
+	webByID                  = consulexec.WithServiceIDRegexp("web")
+)
+
+// An aclCase is a run through the agent of client-1, with a token of its own.
+type aclCase struct {
+	name    string
+	rules   string // of the token
+	options options
+
+	wantStates string
+	wantErr    string // a part of the run's error; empty for no error
+	wantDenied bool   // the error is ErrPermissionDenied, and no event has gone out
+}
+
+// A run works with the permissions that the documentation asks for. If its token lacks one
+// of them, the error says which.
+//
+// The cluster has three nodes: server-1; client-1, with the service "web"; and client-2,
+// whose agent may not write to the KV store and so never acknowledges a job.
+func TestRunNeedsOnlyDocumentedPermissions(t *testing.T) {
 	needsConsul(t)
-	nodes := devcluster.Nodes(1, 2)
-	nodes[1].Services = []devcluster.Service{{ID: "web-1", Name: "web", Tags: []string{"v1"}}}
-	nodes[2].AgentPolicy = `key_prefix "_rexec/" { policy = "deny" }` // never acks
-	cluster := startCluster(t, devcluster.Config{Nodes: nodes, ACL: true})
-	token := func(t *testing.T, rules string) consulexec.Option {
-		t.Helper()
-		token, err := cluster.Token(rules)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return consulexec.WithToken(token)
-	}
-	run := func(t *testing.T, rules string, more ...consulexec.Option) *consulexec.Result {
-		t.Helper()
-		// Silence has to last so long that no node is just slow.
-		given := options{token(t, rules), consulexec.WithAckTimeout(15 * time.Second), consulexec.WithHeartbeat(10 * time.Second)}
-		_, result, _ := testutil.Execute(t, cluster.Client("client-1"), "true", append(given, more...)...)
-		return result
-	}
-	const (
-		all      = policy + allNodes + services
-		oneNode  = `node "client-1" { policy = "read" } `
-		web      = `service "web" { policy = "read" } `
-		one, two = "client-1: exit 0", "client-1: exit 0, server-1: exit 0"
-		three    = "client-1: exit 0, client-2: no response, server-1: exit 0"
-		skipped  = "client-1: skipped, client-2: skipped, server-1: skipped"
-		unknown  = "can't tell which nodes may have run the command"
+	cluster := startCluster(t, devcluster.Config{
+		ACL: true,
+		Nodes: []devcluster.Node{
+			{Name: "server-1", Server: true},
+			{
+				Name:     "client-1",
+				Services: []devcluster.Service{{ID: "web-1", Name: "web", Tags: []string{"v1"}}},
+			},
+			{Name: "client-2", AgentPolicy: `key_prefix "_rexec/" { policy = "deny" }`},
+		},
+	})
+
+	cases := slices.Concat(
+		sufficientTokenCases(),
+		hiddenNodeCases(),
+		hiddenSelectionCases(),
+		missingWriteCases(),
 	)
-	without := func(rule string) string { return strings.Replace(all, "\n"+rule, "\n#", 1) }
-	id := func(name string) options { return options{consulexec.WithID(name, time.Hour)} }
-	filter, named := consulexec.WithFilter(`Node == "client-1" or Node == "server-1"`), consulexec.WithNodes("client-1")
-	byName, byID := consulexec.WithService("web"), consulexec.WithServiceIDRegexp("web")
-	type trial struct {
-		rules       string
-		options     options
-		states, err string
-		denied      bool
+	if reportsACLFiltering(t, cluster) {
+		cases = append(cases, reportedFilteringCases()...)
+	} else {
+		cases = append(cases, unreportedFilteringCases()...)
 	}
-	// This token sees the server, so only a Consul that says so shows that it
-	// does not see all. No node runs the command that it does not see.
-	part := trial{policy + oneNode + `node "server-1" { policy = "read" }`, options{consulexec.WithFilter(`Node != "server-1"`)}, one, "", false}
-	hidden := "server-1 acknowledged the job, and was not selected"
-	if saysFiltered(t, cluster) {
-		hidden = unknown
-		part.states, part.err, part.denied = "", "node:read", true
-	}
-	for name, test := range map[string]trial{
-		"enough":          {strings.Replace(policy, `session_prefix ""`, `session "client-1"`, 1) + allNodes, nil, three, "client-2: no response", false},
-		"a service's ID":  {all, options{byID, consulexec.WithTagRegexp("v1")}, one, "", false},
-		"a filter":        {policy + allNodes, options{filter}, two, "", false},
-		"a service":       {policy + allNodes + web, options{byName, filter}, one, "", false},
-		"no such service": {all, options{consulexec.WithService("nope")}, "", "no matching node", false},
-
-		"no catalog":     {policy, nil, two, unknown, false},
-		"no nodes":       {policy + services, nil, two, unknown, false},
-		"some nodes":     {policy + oneNode + services, nil, two, hidden, false},
-		"their services": {policy + oneNode + web, options{byID}, one, unknown, false},
-
-		"a filter, no nodes":       {policy, options{filter, named}, "", "node:read", true},
-		"a filter, some nodes":     {policy + oneNode, options{filter}, "", "node:read", true},
-		"a filter, the server too": part,
-		"a service, some nodes":    {policy + oneNode + services, options{byName}, "", "node:read", true},
-		"no service":               {policy + allNodes, options{byName}, "", "service:read", true},
-		"another service":          {policy + allNodes + `service "api" { policy = "read" }`, options{byName, named}, "", "service:read", true},
-
-		"no session":        {without("session"), nil, "", "session:write on the agent's node", true},
-		"no session, an ID": {without("session"), id("session"), "", "session:write on the agent's node", true},
-		"no keys":           {without("key"), nil, "", "key:write on _rexec/", true},
-		"no keys, an ID":    {without("key"), id("key"), "", "key:write on _rexec/", true},
-		"no event":          {without("event"), nil, skipped, `event:write on "_rexec"`, true},
-		"no event, an ID":   {without("event"), id("event"), skipped, `event:write on "_rexec"`, true},
-		"no such token":     {all, options{consulexec.WithToken("11111111-2222-3333-4444-555555555555")}, "", "ACL not found", true},
-	} {
-		t.Run(name, func(t *testing.T) {
+	for _, test := range cases {
+		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			result := run(t, test.rules, test.options...)
-			checkOutcome(t, result, test.states, test.err)
-			if errors.Is(result.Err(), consulexec.ErrPermissionDenied) != test.denied || test.denied && result.Submitted {
-				t.Errorf("submitted %v, error %v", result.Submitted, result.Err())
-			}
+			test.run(t, cluster)
 		})
 	}
-	t.Run("much output", func(t *testing.T) {
+
+	t.Run("output is deleted while it is read", func(t *testing.T) {
 		t.Parallel()
-		checkOutcome(t, printMuch(t, cluster.Client("client-1"), "client-1", named, token(t, all)), one, "")
+		token := withNewToken(t, cluster, allWrites+allReads)
+
+		result := runWithLargeOutput(t, cluster.Client("client-1"), "client-1", client1ByName, token)
+
+		checkStates(t, result, client1Succeeded)
+		checkErrorText(t, result.Err(), "")
 	})
-	t.Run("stop without the keys", func(t *testing.T) {
+	t.Run("Stop is denied without key:write", func(t *testing.T) {
 		t.Parallel()
-		checkOutcome(t, run(t, all, append(id("secret"), named)...), one, "")
-		_, err := consulexec.Stop(t.Context(), "secret", consulexec.WithClient(cluster.Client("client-1")), token(t, without("key")))
-		if !errors.Is(err, consulexec.ErrPermissionDenied) {
-			t.Errorf("error %v", err)
-		}
+		testStopNeedsKeyWrite(t, cluster)
 	})
 }
 
-// saysFiltered reports whether answers of this Consul say that they were
-// filtered by ACLs. They do from 1.11 on.
-func saysFiltered(t *testing.T, cluster *devcluster.Cluster) bool {
+// run makes the run of the case, and checks its result.
+func (c aclCase) run(t *testing.T, cluster *devcluster.Cluster) {
+	common := options{
+		withNewToken(t, cluster, c.rules),
+		// These are so long that a silent node is not merely slow.
+		consulexec.WithAckTimeout(15 * time.Second),
+		consulexec.WithHeartbeat(10 * time.Second),
+	}
+
+	_, result, _ := testutil.Execute(t, cluster.Client("client-1"), "true", append(common, c.options...)...)
+
+	checkStates(t, result, c.wantStates)
+	checkErrorText(t, result.Err(), c.wantErr)
+	if denied := errors.Is(result.Err(), consulexec.ErrPermissionDenied); denied != c.wantDenied {
+		t.Errorf("errors.Is(%v, ErrPermissionDenied) is %t, want %t", result.Err(), denied, c.wantDenied)
+	}
+	if c.wantDenied && result.Submitted {
+		t.Error("Submitted is true, want false for a run that was denied")
+	}
+}
+
+// sufficientTokenCases have tokens with all that their options need.
+func sufficientTokenCases() []aclCase {
+	return []aclCase{
+		{
+			name:       "the minimal token is enough",
+			rules:      writeClient1Sessions + writeKeys + writeEvent + readNodes,
+			wantStates: "client-1: exit 0, client-2: no response, server-1: exit 0",
+			wantErr:    "client-2: no response",
+		},
+		{
+			name:       "a service ID and a tag work with all permissions",
+			rules:      allWrites + allReads,
+			options:    options{webByID, consulexec.WithTagRegexp("v1")},
+			wantStates: client1Succeeded,
+		},
+		{
+			name:       "a filter needs no service:read",
+			rules:      allWrites + readNodes,
+			options:    options{client1AndServerByFilter},
+			wantStates: client1AndServerSucceeded,
+		},
+		{
+			name:       "a service name needs service:read on that service only",
+			rules:      allWrites + readNodes + readWebService,
+			options:    options{webByName, client1AndServerByFilter},
+			wantStates: client1Succeeded,
+		},
+		{
+			name:    "an unknown service is not mistaken for a hidden one",
+			rules:   allWrites + allReads,
+			options: options{consulexec.WithService("nope")},
+			wantErr: "no matching node",
+		},
+	}
+}
+
+// hiddenNodeCases have tokens that hide nodes, and selections that agents match
+// themselves. The command runs, but the run can't know whether it has heard from all nodes.
+func hiddenNodeCases() []aclCase {
+	return []aclCase{
+		{
+			name:       "nodes are unknown without the catalog",
+			rules:      allWrites,
+			wantStates: client1AndServerSucceeded,
+			wantErr:    nodesAreUnknown,
+		},
+		{
+			name:       "nodes are unknown without node:read",
+			rules:      allWrites + readServices,
+			wantStates: client1AndServerSucceeded,
+			wantErr:    nodesAreUnknown,
+		},
+		{
+			name:       "nodes of a service ID are unknown if other nodes are hidden",
+			rules:      allWrites + readClient1 + readWebService,
+			options:    options{webByID},
+			wantStates: client1Succeeded,
+			wantErr:    nodesAreUnknown,
+		},
+	}
+}
+
+// hiddenSelectionCases have selections that only the catalog can resolve, and tokens that
+// hide a part of it. No node runs the command.
+func hiddenSelectionCases() []aclCase {
+	return []aclCase{
+		{
+			name:       "a filter is denied if all nodes are hidden",
+			rules:      allWrites,
+			options:    options{client1AndServerByFilter, client1ByName},
+			wantErr:    "node:read",
+			wantDenied: true,
+		},
+		{
+			name:       "a filter is denied if the server is hidden",
+			rules:      allWrites + readClient1,
+			options:    options{client1AndServerByFilter},
+			wantErr:    "node:read",
+			wantDenied: true,
+		},
+		{
+			name:       "a service name is denied if the server is hidden",
+			rules:      allWrites + readClient1 + readServices,
+			options:    options{webByName},
+			wantErr:    "node:read",
+			wantDenied: true,
+		},
+		{
+			name:       "a service name is denied without service:read",
+			rules:      allWrites + readNodes,
+			options:    options{webByName},
+			wantErr:    "service:read",
+			wantDenied: true,
+		},
+		{
+			name:       "a service name is denied with service:read on another service",
+			rules:      allWrites + readNodes + readAPIService,
+			options:    options{webByName, client1ByName},
+			wantErr:    "service:read",
+			wantDenied: true,
+		},
+	}
+}
+
+// missingWriteCases have tokens that lack a write permission, or do not exist.
+func missingWriteCases() []aclCase {
+	const (
+		noSessionWrite = writeKeys + writeEvent + allReads
+		noKeyWrite     = writeSessions + writeEvent + allReads
+		noEventWrite   = writeSessions + writeKeys + allReads
+		allSkipped     = "client-1: skipped, client-2: skipped, server-1: skipped"
+	)
+	return []aclCase{
+		{
+			name:       "a run is denied without session:write",
+			rules:      noSessionWrite,
+			wantErr:    "session:write on the agent's node",
+			wantDenied: true,
+		},
+		{
+			name:       "an idempotent run is denied without session:write",
+			rules:      noSessionWrite,
+			options:    options{consulexec.WithID("session", time.Hour)},
+			wantErr:    "session:write on the agent's node",
+			wantDenied: true,
+		},
+		{
+			name:       "a run is denied without key:write",
+			rules:      noKeyWrite,
+			wantErr:    "key:write on _rexec/",
+			wantDenied: true,
+		},
+		{
+			name:       "an idempotent run is denied without key:write",
+			rules:      noKeyWrite,
+			options:    options{consulexec.WithID("key", time.Hour)},
+			wantErr:    "key:write on _rexec/",
+			wantDenied: true,
+		},
+		{
+			name:       "a run is denied without event:write",
+			rules:      noEventWrite,
+			wantStates: allSkipped,
+			wantErr:    `event:write on "_rexec"`,
+			wantDenied: true,
+		},
+		{
+			name:       "an idempotent run is denied without event:write",
+			rules:      noEventWrite,
+			options:    options{consulexec.WithID("event", time.Hour)},
+			wantStates: allSkipped,
+			wantErr:    `event:write on "_rexec"`,
+			wantDenied: true,
+		},
+		{
+			name:       "an unknown token is denied",
+			rules:      allWrites + allReads, // the option replaces this token
+			options:    options{consulexec.WithToken("11111111-2222-3333-4444-555555555555")},
+			wantErr:    "ACL not found",
+			wantDenied: true,
+		},
+	}
+}
+
+// reportedFilteringCases are for a Consul that says when ACLs have filtered an answer.
+func reportedFilteringCases() []aclCase {
+	return []aclCase{
+		{
+			name:       "nodes are unknown if some are hidden",
+			rules:      allWrites + readClient1 + readServices,
+			wantStates: client1AndServerSucceeded,
+			wantErr:    nodesAreUnknown,
+		},
+		{
+			name:       "a filter is denied if only a client is hidden",
+			rules:      allWrites + readClient1 + readServer1,
+			options:    options{consulexec.WithFilter(`Node != "server-1"`)},
+			wantErr:    "node:read",
+			wantDenied: true,
+		},
+	}
+}
+
+// unreportedFilteringCases are the same runs on a Consul that does not say so.
+func unreportedFilteringCases() []aclCase {
+	return []aclCase{
+		{
+			name:       "a hidden node is noticed by its ack",
+			rules:      allWrites + readClient1 + readServices,
+			wantStates: client1AndServerSucceeded,
+			wantErr:    "server-1 acknowledged the job, and was not selected",
+		},
+		{
+			// The token sees the server, so nothing shows that it hides client-2.
+			name:       "a filter selects only visible nodes if only a client is hidden",
+			rules:      allWrites + readClient1 + readServer1,
+			options:    options{consulexec.WithFilter(`Node != "server-1"`)},
+			wantStates: client1Succeeded,
+		},
+	}
+}
+
+// testStopNeedsKeyWrite tries to stop an ID that was used with a more powerful token.
+func testStopNeedsKeyWrite(t *testing.T, cluster *devcluster.Cluster) {
+	const id = "protected"
+	firstCall := aclCase{
+		rules:      allWrites + allReads,
+		options:    options{consulexec.WithID(id, time.Hour), client1ByName},
+		wantStates: client1Succeeded,
+	}
+	firstCall.run(t, cluster)
+
+	_, err := consulexec.Stop(t.Context(), id,
+		consulexec.WithClient(cluster.Client("client-1")),
+		withNewToken(t, cluster, writeSessions+writeEvent+allReads))
+
+	checkErrorIs(t, err, consulexec.ErrPermissionDenied)
+}
+
+// withNewToken creates a token with the rules, and returns the option that uses it.
+func withNewToken(t *testing.T, cluster *devcluster.Cluster, rules string) consulexec.Option {
+	t.Helper()
+	token, err := cluster.Token(rules)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return consulexec.WithToken(token)
+}
+
+// reportsACLFiltering reports whether the cluster's Consul says when ACLs have filtered an
+// answer. It does from version 1.11 on.
+func reportsACLFiltering(t *testing.T, cluster *devcluster.Cluster) bool {
+	t.Helper()
 	self, err := cluster.Client("server-1").Agent().Self()
 	if err != nil {
 		t.Fatal(err)
 	}
 	version := self["Config"]["Version"].(string)
-	return !strings.HasPrefix(version, "1.8.") && !strings.HasPrefix(version, "1.9.") && !strings.HasPrefix(version, "1.10.")
+
+	for _, older := range []string{"1.8.", "1.9.", "1.10."} {
+		if strings.HasPrefix(version, older) {
+			return false
+		}
+	}
+	return true
 }

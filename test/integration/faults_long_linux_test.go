@@ -7,7 +7,6 @@ import (
 	"errors"
 	"flag"
 	"math/rand/v2"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -19,151 +18,213 @@ import (
 	"github.com/consulexec/consulexec/test/testutil"
 )
 
-// rounds has each fault happen several times, at random moments:
+// faultRounds repeats each fault at random moments:
 //
-//	go test -tags long -count=1 -v -timeout 2h -run TestRecovery ./test/integration -rounds 10
-var rounds = flag.Int("rounds", 1, "how often each fault of TestRecovery happens: once a second after the command has started, the others at random")
+//	go test -tags long -count=1 -v -timeout 2h -run AfterEachFault ./test/integration -rounds 10
+var faultRounds = flag.Int("rounds", 1,
+	"how often TestRecoveryCompletesRunsAfterEachFault injects each fault: "+
+		"first a second after the command has started, then at random moments")
 
-// TestRecovery has each fault happen to runs with and without WithRecovery.
-func TestRecovery(t *testing.T) {
+// Each fault of package faults hits two runs at once. The one with WithRecovery has
+// complete results, and the one without says which results are incomplete.
+func TestRecoveryCompletesRunsAfterEachFault(t *testing.T) {
 	needsConsul(t)
 	for _, group := range faults.Groups {
-		t.Run("to "+group.Name, func(t *testing.T) {
+		t.Run(group.Name, func(t *testing.T) {
 			t.Parallel()
 			cluster := devcluster.Start(t, devcluster.Config{Nodes: faults.Nodes(t.TempDir())})
+
 			for _, fault := range group.Faults {
 				t.Run(fault.Name, func(t *testing.T) {
-					for i := range *rounds {
-						after := time.Second
-						if i > 0 {
-							after = rand.N(9 * time.Second)
-						}
-						happen(t, fault, cluster, after, "client-1")
+					for round := range *faultRounds {
+						testFault(t, cluster, fault, faultDelay(round), "client-1")
 					}
 				})
 			}
-			checkNothingLeft(t, cluster)
+			waitUntilConsulIsEmpty(t, cluster)
 		})
 	}
 }
 
-// TestNetwork has twelve nodes at two sites. Four of them, with one of the three servers, are
-// at the far one.
-func TestNetwork(t *testing.T) {
+// faultDelay returns how long after the start of the command the fault of a round comes.
+// The command takes ten seconds.
+func faultDelay(round int) time.Duration {
+	if round == 0 {
+		return time.Second
+	}
+	return rand.N(9 * time.Second)
+}
+
+// The cluster has twelve nodes at two sites. The far site has four of them: server-3,
+// which is one of three servers, and client-2, client-8 and client-9.
+func TestRunsSurviveANetworkPartition(t *testing.T) {
 	needsConsul(t)
 	if err := devcluster.CheckNetwork(); err != nil {
 		t.Skip(err)
 	}
-	nodes := faults.Nodes(t.TempDir())
-	for _, name := range []string{"client-3", "client-4", "client-5", "client-6", "client-7"} {
-		nodes = append(nodes, devcluster.Node{Name: name})
-	}
-	nodes = append(nodes, devcluster.Node{Name: "client-8", Site: "far"}, devcluster.Node{Name: "client-9", Site: "far"})
+	nodes := append(faults.Nodes(t.TempDir()),
+		devcluster.Node{Name: "client-3"},
+		devcluster.Node{Name: "client-4"},
+		devcluster.Node{Name: "client-5"},
+		devcluster.Node{Name: "client-6"},
+		devcluster.Node{Name: "client-7"},
+		devcluster.Node{Name: "client-8", Site: "far"},
+		devcluster.Node{Name: "client-9", Site: "far"},
+	)
 	cluster := devcluster.Start(t, devcluster.Config{Nodes: nodes, Network: true})
+
 	for _, fault := range faults.Network.Faults {
-		t.Run(fault.Name, func(t *testing.T) { happen(t, fault, cluster, time.Second, "client-1", "client-9") })
-	}
-	t.Run("the link is cut before the run", func(t *testing.T) { runsOnOneSite(t, cluster) })
-	checkNothingLeft(t, cluster)
-}
-
-// checkNothingLeft waits until Consul has removed what runs have left that could not reach it.
-func checkNothingLeft(t *testing.T, cluster *devcluster.Cluster) {
-	t.Helper()
-	client := cluster.Client("server-1")
-	await(t, "end of all sessions and keys", func() bool {
-		sessions, _, err := client.Session().List(nil)
-		keys, _, listErr := client.KV().Keys("", "", nil)
-		if err := errors.Join(err, listErr); err != nil {
-			t.Error(err)
-		}
-		return len(sessions)+len(keys) == 0
-	})
-}
-
-// An unlucky run has a fault.
-type unlucky struct {
-	*testutil.Recorder
-	exec     *consulexec.Exec
-	count    slowCount
-	recovers bool
-}
-
-// happen has a fault happen to runs through the agents of some nodes, some time after all
-// nodes have started the command. Each agent has a run with recovery and one without.
-func happen(t *testing.T, fault faults.Fault, cluster *devcluster.Cluster, after time.Duration, agents ...string) {
-	nodes := len(cluster.Nodes())
-	var happening sync.WaitGroup
-	defer happening.Wait()
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
-	defer cancel()
-	target := &faults.Target{Cluster: cluster}
-	var runs []unlucky
-	for _, agent := range agents {
-		p, reach := newProxy(t, cluster.Address(agent))
-		for _, recovers := range []bool{false, true} {
-			r := unlucky{Recorder: testutil.NewRecorder(t, cluster.Client("server-1")), count: newSlowCount(t), recovers: recovers}
-			options := options{patient, reach}
-			if recovers {
-				options = append(options, consulexec.WithRecovery(2*faults.RecoveryTimeout))
-				r.count.Command = fault.NewCommand(t.TempDir())
-			}
-			r.exec = r.New(r.count.Text, options...)
-			if err := r.exec.Start(ctx); err != nil {
-				t.Fatal(err)
-			}
-			runs = append(runs, r)
-			target.Proxy, target.Command = p, r.count.Command
-		}
-	}
-	for _, r := range runs {
-		await(t, "start of each command", func() bool { return r.count.ran(t) >= nodes })
-		await(t, "end of the offers", func() bool { // or an agent that is killed may run a plain command again
-			keys, _, err := cluster.Client("server-1").KV().Keys("_rexec/"+r.Sessions()[0], "", nil)
-			return r.recovers || err == nil && !slices.ContainsFunc(keys, func(key string) bool { return strings.HasSuffix(key, "/job") })
+		t.Run(fault.Name, func(t *testing.T) {
+			testFault(t, cluster, fault, time.Second, "client-1", "client-9") // one at each site
 		})
 	}
-	happening.Go(func() {
-		if err := fault.Inject(ctx, target, after); err != nil {
+	t.Run("the link is cut before the run", func(t *testing.T) {
+		testPartitionBeforeRun(t, cluster)
+	})
+	waitUntilConsulIsEmpty(t, cluster)
+}
+
+// waitUntilConsulIsEmpty waits until there is no session and no key. Consul itself removes
+// those of a run that could not reach it to clean up.
+func waitUntilConsulIsEmpty(t *testing.T, cluster *devcluster.Cluster) {
+	t.Helper()
+	client := cluster.Client("server-1")
+	waitUntil(t, "all sessions and keys of the runs are gone", func() bool {
+		sessions, _, sessionsErr := client.Session().List(nil)
+		keys, _, keysErr := client.KV().Keys("", "", nil)
+		if err := errors.Join(sessionsErr, keysErr); err != nil {
+			t.Error(err)
+		}
+		return len(sessions) == 0 && len(keys) == 0
+	})
+}
+
+// testFault starts a plain run and a run with recovery through each of the agents. When all
+// nodes have started their commands, it waits for delay and injects the fault.
+func testFault(
+	t *testing.T, cluster *devcluster.Cluster, fault faults.Fault, delay time.Duration, agents ...string,
+) {
+	// Some faults last until ctx ends, so it is cancelled before the wait for them.
+	var injection sync.WaitGroup
+	defer injection.Wait()
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
+	defer cancel()
+
+	var plainRuns, recoveringRuns []faultRun
+	var target *faults.Target
+	for _, agent := range agents {
+		proxy, viaProxy := startProxy(t, cluster.Address(agent))
+		plain := startFaultRun(ctx, t, cluster, faults.NewCommand(t.TempDir()), viaProxy)
+		recovering := startFaultRun(ctx, t, cluster, fault.NewCommand(t.TempDir()), viaProxy,
+			consulexec.WithRecovery(2*faults.RecoveryTimeout))
+
+		plainRuns = append(plainRuns, plain)
+		recoveringRuns = append(recoveringRuns, recovering)
+
+		// A fault has one target. Those that are tested with several agents hit all runs.
+		target = &faults.Target{Cluster: cluster, Proxy: proxy, Command: recovering.command}
+	}
+
+	for i := range agents {
+		plainRuns[i].waitUntilStarted(t)
+		// While the job exists, an agent that restarts may run a plain command again.
+		waitUntilKeyIsDeleted(t, cluster.Client("server-1"), plainRuns[i].recorder, "/job")
+		recoveringRuns[i].waitUntilStarted(t)
+	}
+	injection.Go(func() {
+		if err := fault.Inject(ctx, target, delay); err != nil {
 			t.Error(err)
 		}
 	})
-	for _, r := range runs {
-		r.check(t, nodes)
+
+	for i := range agents {
+		plainRuns[i].checkGapsAreReported(t)
+		recoveringRuns[i].checkRecovered(t)
 	}
 }
 
-// check waits for the end of a run. With recovery all nodes are complete. Without, the result says
-// which are not: they are lost or still run, their agents gave up, or output is missing. No
-// node has started the command twice.
-func (r unlucky) check(t *testing.T, nodes int) {
+// A faultRun is a run on all nodes that a fault is going to hit.
+type faultRun struct {
+	exec     *consulexec.Exec
+	recorder *testutil.Recorder
+	command  *faults.Command
+	nodes    int
+}
+
+func startFaultRun(
+	ctx context.Context, t *testing.T, cluster *devcluster.Cluster, command *faults.Command,
+	extra ...consulexec.Option,
+) faultRun {
 	t.Helper()
-	result, err := r.exec.Wait()
-	t.Logf("recovery %v, %v: %s; %v", r.recovers, result.Ended.Sub(result.Started).Round(time.Second), testutil.States(result), err)
-	if r.recovers {
-		if _, err := r.Check(r.exec); err != nil {
+	recorder := testutil.NewRecorder(t, cluster.Client("server-1"))
+	e := recorder.New(command.Text, append(options{longAckTimeout}, extra...)...)
+	if err := e.Start(ctx); err != nil {
+		t.Fatal(err)
+	}
+	return faultRun{exec: e, recorder: recorder, command: command, nodes: len(cluster.Nodes())}
+}
+
+func (r faultRun) waitUntilStarted(t *testing.T) {
+	t.Helper()
+	waitUntil(t, "each node has started the command", func() bool {
+		starts, err := r.command.Starts()
+		if err != nil {
 			t.Error(err)
 		}
-		r.count.check(t, result, nodes)
-		return
-	}
-	r.CheckCalls(result)
-	r.CheckResult(result)
-	if ran := r.count.ran(t); ran != nodes || len(result.Nodes) != nodes {
-		t.Errorf("%d nodes ran the command, %d are in the result, want %d", ran, len(result.Nodes), nodes)
-	}
+		return starts >= r.nodes
+	})
+}
+
+// waitAndLog waits for the end of the run, and logs its outcome after a label.
+func (r faultRun) waitAndLog(t *testing.T, label string) *consulexec.Result {
+	t.Helper()
+	result, err := r.exec.Wait()
+	took := result.Ended.Sub(result.Started).Round(time.Second)
+	t.Logf("%s, after %v: %s; error %v", label, took, testutil.States(result), err)
+	return result
+}
+
+// checkRecovered waits for the end of a run with recovery. Each node has started the
+// command once, and has a complete result.
+func (r faultRun) checkRecovered(t *testing.T) {
+	t.Helper()
+	result := r.waitAndLog(t, "with recovery")
+
+	_, err := r.recorder.Check(r.exec)
+	checkFinished(t, err)
+	checkStartedOnEachNode(t, r.command, result, r.nodes)
+	checkAllComplete(t, r.command, result)
+}
+
+// checkGapsAreReported waits for the end of a run without recovery. Each node has started
+// the command once, and has a result that is complete or says that it is not.
+func (r faultRun) checkGapsAreReported(t *testing.T) {
+	t.Helper()
+	result := r.waitAndLog(t, "without recovery")
+
+	// The run may have been unable to clean up, so Recorder.Check would ask too much.
+	r.recorder.CheckCalls(result)
+	r.recorder.CheckResult(result)
+	checkStartedOnEachNode(t, r.command, result, r.nodes)
+
 	for _, n := range result.Nodes {
-		said := n.State == consulexec.StateLost || n.State == consulexec.StateRunning || n.ExitCode == 255 || says(n.Err, "output is missing")
-		if !r.count.isComplete(n) && !said {
-			t.Errorf("%s: %v, code %d, error %v, output %q", n.Node, n.State, n.ExitCode, n.Err, n.Output)
+		reportsGap := n.State == consulexec.StateLost ||
+			n.State == consulexec.StateRunning ||
+			n.ExitCode == exitAgentGaveUp ||
+			errorContains(n.Err, "output is missing")
+		if !isComplete(r.command, n) && !reportsGap {
+			t.Errorf("%s: %s\nwant a result that is complete, or says that it is not",
+				n.Node, describeNode(n))
 		}
 	}
 }
 
-// runsOnOneSite cuts the link before runs begin. What comes through the site with the leader
-// runs there only. The other one has none, so no node runs what comes through it.
-func runsOnOneSite(t *testing.T, cluster *devcluster.Cluster) {
-	for leader(t, cluster) == "server-3" { // the run would wait for an election
+// testPartitionBeforeRun cuts the link between the sites, and then makes a run at each.
+// The run at the site with the leader reaches only that site. The far site has no leader,
+// so no node runs a command that comes from there.
+func testPartitionBeforeRun(t *testing.T, cluster *devcluster.Cluster) {
+	// With the leader at the far site, the run would have to wait for an election.
+	for currentLeader(t, cluster) == "server-3" {
 		if err := cluster.Restart("server-3"); err != nil {
 			t.Fatal(err)
 		}
@@ -171,35 +232,36 @@ func runsOnOneSite(t *testing.T, cluster *devcluster.Cluster) {
 	if err := cluster.Cut(); err != nil {
 		t.Fatal(err)
 	}
-	none, some := newTally(t, 1), newTally(t, 1)
-	_, result, err := testutil.Execute(t, cluster.Client("server-1"), some.command, consulexec.WithAckTimeout(10*time.Second))
-	if err != nil {
-		t.Error(err)
+
+	nearCommand := newCountingCommand(t, 1)
+	_, nearResult, err := testutil.Execute(t, cluster.Client("server-1"), nearCommand.text,
+		consulexec.WithAckTimeout(10*time.Second))
+	checkFinished(t, err)
+
+	farCommand := newCountingCommand(t, 1)
+	farResult, err := consulexec.Run(t.Context(), farCommand.text,
+		consulexec.WithClient(cluster.Client("client-9")))
+	checkErrorIs(t, err, consulexec.ErrUnavailable)
+	if farResult.Submitted {
+		t.Error("Submitted is true for the run at the site without a leader, want false")
 	}
-	refused, err := consulexec.Run(t.Context(), none.command, consulexec.WithClient(cluster.Client("client-9")))
-	if !errors.Is(err, consulexec.ErrUnavailable) || refused.Submitted {
-		t.Errorf("error %v, submitted %v, want ErrUnavailable", err, refused.Submitted)
-	}
+
+	// Once a later run has reached all nodes, late copies of the events have had their
+	// chance to start the commands.
 	if err := cluster.Heal(); err != nil {
 		t.Fatal(err)
 	}
-	if _, later, err := testutil.Execute(t, cluster.Client("server-1"), "true", patient); err != nil || later.Err() != nil {
-		t.Errorf("a later run: error %v, result %v", err, later.Err())
+	later, _ := runRecorded(t, cluster.Client("server-1"), "true")
+	if err := later.Err(); err != nil {
+		t.Errorf("a run after the partition has the error %q, want none", err)
 	}
+
 	for _, node := range []string{"server-3", "client-2", "client-8", "client-9"} {
-		if n, _ := result.Node(node); n.State != consulexec.StateNoResponse {
-			t.Errorf("%s is %v", node, n.State)
+		if n, _ := nearResult.Node(node); n.State != consulexec.StateNoResponse {
+			t.Errorf("%s was cut off from the run and is %v, want no response", node, n.State)
 		}
 	}
-	none.check(t, refused, 0)
-	some.check(t, result, len(cluster.Nodes())-strings.Count(testutil.States(result), "no response"))
-}
-
-func leader(t *testing.T, cluster *devcluster.Cluster) string {
-	t.Helper()
-	leader, err := cluster.Leader("")
-	if err != nil {
-		t.Fatal(err)
-	}
-	return leader
+	farCommand.checkTruthful(t, farResult, 0)
+	silent := strings.Count(testutil.States(nearResult), "no response")
+	nearCommand.checkTruthful(t, nearResult, len(cluster.Nodes())-silent)
 }

@@ -5,6 +5,9 @@ package integration
 import "github.com/consulexec/consulexec/internal/idempotency"
 
 func init() {
-	atOnce = 8                 // most of these tests have a cluster each, of up to ten agents
-	idempotency.Iterations = 1 // with the race detector, a checksum takes half a second
+	// Most of the long tests have a cluster of their own, with up to twelve agents.
+	maxParallelTests = 8
+
+	// With the race detector, the checksum of a command would take half a second.
+	idempotency.Iterations = 1
 }

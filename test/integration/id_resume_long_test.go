@@ -1,0 +1,199 @@
+//go:build long
+
+package integration
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"os/signal"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/test/devcluster"
+)
+
+// callEnv is the environment variable that turns the test binary into a caller. It holds an
+// idempotentCall as JSON.
+const callEnv = "CONSULEXEC_TEST_CALL"
+
+// An idempotentCall is a call with WithID that several processes make.
+type idempotentCall struct {
+	ID      string
+	Command string
+	Rolling bool // on two nodes at a time
+}
+
+func (c idempotentCall) run(ctx context.Context, extra ...consulexec.Option) (*consulexec.Result, error) {
+	all := append(options{consulexec.WithID(c.ID, time.Hour)}, extra...)
+	if c.Rolling {
+		all = append(all, consulexec.WithConcurrency(2))
+	}
+	return consulexec.Run(ctx, c.Command, all...)
+}
+
+// Eight programs get SIGTERM or SIGKILL at random moments of their runs, while a server
+// restarts. The test repeats the call of each, which resumes the run. Every node has a
+// complete result and has started the command once, unless the restart has hit its ack.
+func TestSameIDResumesTheRunOfAKilledCaller(t *testing.T) {
+	if encoded := os.Getenv(callEnv); encoded != "" {
+		actAsCaller(t, encoded)
+		return
+	}
+	needsConsul(t)
+	cluster := startCluster(t, devcluster.Config{Nodes: devcluster.Nodes(3, 2)})
+
+	// Each of these is tested twice.
+	kinds := []callerDeath{
+		{name: "SIGTERM", signal: syscall.SIGTERM},
+		{name: "SIGTERM during a rolling run", signal: syscall.SIGTERM, rolling: true},
+		{name: "SIGKILL", signal: syscall.SIGKILL},
+		{name: "SIGKILL during a rolling run", signal: syscall.SIGKILL, rolling: true},
+	}
+	var mu sync.Mutex                  // guards notStarted
+	notStarted := make(map[string]int) // by node, the runs that it acknowledged but did not start
+	var callers sync.WaitGroup
+	for _, death := range append(kinds, kinds...) {
+		callers.Go(func() {
+			t.Run(death.name, func(t *testing.T) {
+				nodes := death.run(t, cluster)
+
+				mu.Lock()
+				defer mu.Unlock()
+				for _, node := range nodes {
+					notStarted[node]++
+				}
+			})
+		})
+	}
+
+	const restarted = "server-2"
+	time.Sleep(maxCallerLifetime / 2)
+	if err := cluster.Kill(restarted); err != nil {
+		t.Error(err)
+	}
+	if err := cluster.Restart(restarted); err != nil {
+		t.Error(err)
+	}
+	callers.Wait()
+
+	// An agent that is killed right after its ack has not started the command. Any other
+	// agent must have logged why it did not.
+	delete(notStarted, restarted)
+	for node, runs := range notStarted {
+		failures := acksInDoubt(t, cluster, node)
+		t.Logf("%s has no trace of %d runs. Its acks in doubt: %q", node, runs, failures)
+		if runs > len(failures) {
+			t.Errorf("%s has no trace of %d runs, want at most %d", node, runs, len(failures))
+		}
+	}
+}
+
+// actAsCaller makes the call that callEnv describes. SIGTERM cancels it.
+func actAsCaller(t *testing.T, encoded string) {
+	var call idempotentCall
+	if err := json.Unmarshal([]byte(encoded), &call); err != nil {
+		t.Fatal(err)
+	}
+	ctx, stop := signal.NotifyContext(t.Context(), syscall.SIGTERM)
+	defer stop()
+
+	result, err := call.run(ctx)
+
+	fmt.Printf("Done %t, error %v\n", result.Done, err)
+}
+
+// maxCallerLifetime is the latest moment at which a caller gets its signal. The command
+// takes five seconds, so the signal may come before, during or after the run.
+const maxCallerLifetime = 10 * time.Second
+
+// A callerDeath is a way in which a caller dies during its run.
+type callerDeath struct {
+	name    string
+	signal  os.Signal
+	rolling bool
+}
+
+// run kills a caller, and repeats its call twice: to resume the run, and to replay its
+// result. It returns the nodes that have acknowledged the job without starting the command.
+func (d callerDeath) run(t *testing.T, cluster *devcluster.Cluster) (notStarted []string) {
+	nodes := len(cluster.Nodes())
+	command := newCountingCommand(t, 50)
+	call := idempotentCall{ID: t.Name(), Command: command.text, Rolling: d.rolling}
+	killCallerAtRandom(t, call, cluster.Address("client-1"), d.signal)
+
+	resumed, err := call.run(t.Context(), consulexec.WithClient(cluster.Client("client-2")))
+	t.Logf("the second call took %v, error %v", resumed.Ended.Sub(resumed.Started), err)
+	for _, n := range resumed.Nodes {
+		if errorContains(n.Err, "no trace") {
+			notStarted = append(notStarted, n.Node)
+		} else if n.Err != nil {
+			t.Errorf("%s has the error %q after the second call, want none", n.Node, n.Err)
+		}
+	}
+	command.checkTruthful(t, resumed, nodes-len(notStarted))
+	checkNodeCount(t, resumed, nodes)
+	if !resumed.Done {
+		t.Errorf("the second call was cut short by the error %v, want it to finish", err)
+	}
+
+	replayed, err := call.run(t.Context(), consulexec.WithClient(cluster.Client("client-1")))
+	t.Logf("the third call took %v, error %v", replayed.Ended.Sub(replayed.Started), err)
+	command.checkTruthful(t, replayed, nodes)
+
+	return notStarted
+}
+
+// killCallerAtRandom makes the call in a new process, through the agent at address. It
+// sends the signal at a random moment, and waits for the process to exit.
+func killCallerAtRandom(t *testing.T, call idempotentCall, address string, sig os.Signal) {
+	encoded, err := json.Marshal(call)
+	if err != nil {
+		t.Fatal(err)
+	}
+	topLevelTest, _, _ := strings.Cut(t.Name(), "/")
+
+	var output strings.Builder
+	caller := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+topLevelTest+"$")
+	caller.Env = append(os.Environ(), callEnv+"="+string(encoded), api.HTTPAddrEnvName+"="+address)
+	caller.Stdout = &output
+	caller.Stderr = &output
+	if err := caller.Start(); err != nil {
+		t.Fatal(err)
+	}
+
+	lifetime := rand.N(maxCallerLifetime)
+	time.Sleep(lifetime)
+	_ = caller.Process.Signal(sig) // the caller may have finished
+	err = caller.Wait()
+	t.Logf("the first call got its signal after %v (%v): %.200s", lifetime, err, output.String())
+}
+
+// acksInDoubt returns the log lines about acks that failed for a node's agent, but that
+// Consul may have committed. The agent does not start the command then (see "An ack does
+// not prove a start" in docs/protocol.md).
+func acksInDoubt(t *testing.T, cluster *devcluster.Cluster, node string) []string {
+	t.Helper()
+	log, err := cluster.Log(node)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	var failures []string
+	for line := range strings.Lines(log) {
+		wasRefused := strings.Contains(line, "invalid session") || strings.Contains(line, "write failed")
+		if strings.Contains(line, "failed to ack remote exec job") && !wasRefused {
+			failures = append(failures, line)
+		}
+	}
+	return failures
+}

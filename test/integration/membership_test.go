@@ -1,0 +1,109 @@
+package integration
+
+import (
+	"errors"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/test/devcluster"
+	"github.com/consulexec/consulexec/test/testutil"
+)
+
+// firstClientsSucceeded is how the states of a run begin if the clients before client-4
+// have succeeded.
+const firstClientsSucceeded = "client-1: exit 0, client-2: exit 0, client-3: exit 0"
+
+// Agents go down, leave and join, before runs and during them. Every node that should run
+// the command is in the result, with the true reason if it did not.
+func TestResultAccountsForNodesThatComeAndGo(t *testing.T) {
+	needsConsul(t)
+	cluster := devcluster.Start(t, devcluster.Config{Nodes: devcluster.Nodes(1, 4)})
+	client := cluster.Client("server-1")
+
+	if err := cluster.Kill("client-4"); err != nil {
+		t.Fatal(err)
+	}
+	waitUntil(t, "the catalog says that client-4 is down", func() bool {
+		checks, _, _ := client.Health().Node("client-4", nil)
+		return checks.AggregatedStatus() == api.HealthCritical
+	})
+
+	t.Run("a node that is down is reported", func(t *testing.T) {
+		result, _ := runRecorded(t, client, "true")
+
+		checkStates(t, result, firstClientsSucceeded+", client-4: no response, server-1: exit 0")
+		checkErrorText(t, result.Err(), "consulexec: 1 of 5 nodes is down")
+	})
+	t.Run("WithoutDown leaves it out", func(t *testing.T) {
+		result, _ := runRecorded(t, client, "true", consulexec.WithoutDown())
+
+		checkStates(t, result, firstClientsSucceeded+", server-1: exit 0")
+		checkErrorText(t, result.Err(), "")
+	})
+	t.Run("a node that dies after the event is called down", func(t *testing.T) {
+		testNodeDiesAfterEvent(t, cluster)
+	})
+
+	if err := cluster.Restart("client-3", "client-4"); err != nil {
+		t.Fatal(err)
+	}
+	t.Run("a node that leaves and joins fails no run", func(t *testing.T) {
+		testNodeLeavesAndJoins(t, cluster)
+	})
+}
+
+// testNodeDiesAfterEvent kills client-3 when the event has gone out. Consul detects the
+// failure only later.
+func testNodeDiesAfterEvent(t *testing.T, cluster *devcluster.Cluster) {
+	rec := testutil.NewRecorder(t, cluster.Client("server-1"))
+	rec.Hook = func(call string) {
+		if call != "submit" {
+			return
+		}
+		if err := cluster.Kill("client-3"); err != nil {
+			t.Error(err)
+		}
+	}
+
+	result, err := rec.Run(t.Context(), "true", consulexec.WithoutDown())
+
+	checkFinished(t, err)
+	// The agent may have been quick enough to acknowledge the job.
+	n, found := result.Node("client-3")
+	if found && n.State == consulexec.StateNoResponse {
+		checkErrorText(t, n.Err, "down")
+	}
+}
+
+// testNodeLeavesAndJoins makes one short run after another, while client-4 leaves the
+// cluster and joins it again, twice.
+func testNodeLeavesAndJoins(t *testing.T, cluster *devcluster.Cluster) {
+	var finished atomic.Bool
+	go func() {
+		defer finished.Store(true)
+		for range 2 {
+			leaveErr := cluster.Stop("client-4")
+			joinErr := cluster.Restart("client-4")
+			if err := errors.Join(leaveErr, joinErr); err != nil {
+				t.Error(err)
+			}
+		}
+	}()
+
+	viaServer := consulexec.WithClient(cluster.Client("server-1"))
+	run := 0
+	for !finished.Load() {
+		run++
+		result, err := consulexec.Run(t.Context(), "true", viaServer, longAckTimeout)
+
+		states := testutil.States(result)
+		if err != nil || !strings.HasPrefix(states, firstClientsSucceeded) {
+			t.Errorf("run %d has the states %q and the error %v, want %q at the start and no error",
+				run, states, err, firstClientsSucceeded)
+		}
+	}
+}
