@@ -26,9 +26,6 @@ linters:
       # exectest repeats Consul's error texts, which begin with a capital letter.
       - path: exectest/
         text: ST1005
-      # These files do not follow the rules for line length and if headers yet.
-      - path: ^test/integration/
-        text: "^(initClause: |The line is )"
 
 formatters:
   enable: [gofmt]
