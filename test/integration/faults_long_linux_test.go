@@ -166,8 +166,16 @@ func startFaultRun(
 
 func (r faultRun) waitUntilStarted(t *testing.T) {
 	t.Helper()
+	starts := 0
+	defer func() {
+		if starts < r.nodes { // waitUntil has failed the test
+			t.Logf("the command has started %d times, want %d", starts, r.nodes)
+		}
+	}()
+
 	waitUntil(t, "each node has started the command", func() bool {
-		starts, err := r.command.Starts()
+		var err error
+		starts, err = r.command.Starts()
 		if err != nil {
 			t.Error(err)
 		}
