@@ -97,7 +97,7 @@
 //   - [WithEnv], [WithStdin], [WithMaxOutput], [WithStderr], [WithLiveOutput],
 //     [WithCommandTimeout], [WithKillOnCancel], [WithReason], [WithRecovery] and
 //     [WithID];
-//   - a command that is over 128 KB including its arguments, or is not valid UTF-8.
+//   - a command that is over 128 KiB including its arguments, or is not valid UTF-8.
 //
 // The runner needs Linux, with dash, bash or busybox as /bin/sh. A command under the
 // runner differs from a plain one in these ways:
@@ -107,5 +107,5 @@
 //   - Status 126 can mean that the runner could not start it. The output then says
 //     why.
 //   - Files named .consulexec-… remain in /dev/shm and in the agent's TMPDIR for
-//     about a minute, or longer with [WithRecovery] and [WithID].
+//     a minute or two, or longer with [WithRecovery] and [WithID].
 package consulexec
