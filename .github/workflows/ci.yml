@@ -5,7 +5,7 @@ on:
     branches: [main]
   pull_request:
   schedule:
-    - cron: "17 4 * * 1" # Mondays: new releases of Go and of the browser
+    - cron: "17 4 * * 1" # Mondays: new releases of Go, and new vulnerabilities
 
 permissions:
   contents: read
@@ -21,8 +21,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          # go.mod names the oldest release that builds the library. The Consuls
-          # that the tests build need a newer one.
+          # go.mod names the oldest release that builds the library, not the one to test.
           go-version: stable
           cache-dependency-path: "**/go.sum"
       - run: bash .ci/run

@@ -129,7 +129,7 @@ func (s *Set) acceptTrailer(n *Node, st *stream, trailer runner.Trailer, now tim
 		n.Output.Stderr = stderr
 	}
 
-	// The runner kills the command's whole process session. If a process still holds the
+	// The runner kills the command's entire Unix session. If a process still holds the
 	// output after that, it has left the session and survived.
 	wasKilled := trailer.TimedOut || (s.killing && n.replayed == nil)
 	if trailer.OutputHeld && wasKilled {

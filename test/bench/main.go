@@ -1,6 +1,6 @@
 // Bench measures the tables of docs/measurements.md. It prints them in Markdown:
 //
-//	go run ./test/bench -runs 3 one     # one run, compared with `consul exec`
+//	go run ./test/bench one             # one run, compared with `consul exec`
 //	go run ./test/bench nodes           # many nodes
 //	go run ./test/bench -runs 5 busy    # many nodes on a busy machine
 //	go run ./test/bench runs            # many runs at once
