@@ -154,6 +154,7 @@ var provokers = map[string]provoker{
 	// Connecting to Consul.
 	"no Consul agent answers at": provokeRefusedConnection,
 	"is not Consul's API":        wrongServer{address: "127.0.0.1:8500"}.provoke,
+	"Unknown protocol scheme":    provokeByShell("consul-exec -http-addr=tcp://127.0.0.1:8500 uptime"),
 	"No cluster leader": failingRun{
 		fault: exectest.Fault{Do: exectest.Respond(500, "No cluster leader")},
 	}.provoke,
@@ -165,6 +166,7 @@ var provokers = map[string]provoker{
 	// TLS.
 	"the agent expects HTTPS":      wrongServer{address: "127.0.0.1:8501", usesTLS: true}.provoke,
 	"the agent expects plain HTTP": wrongServer{address: "https://127.0.0.1:8500"}.provoke,
+	"Error loading CA File":        provokeByShell("consul-exec -ca-file=consul-agent-ca.pem uptime"),
 	"certificate signed by unknown authority": wrongServer{
 		address: "https://127.0.0.1:8501",
 		usesTLS: true,
@@ -277,6 +279,7 @@ var provokers = map[string]provoker{
 	// The command line of consul-exec.
 	"flags go before the command":               provokeByShell("consul-exec uptime -nodes=web-1"),
 	"the shell on the nodes would not take":     provokeByShell("consul-exec grep 'disk full' app.log"),
+	"Must specify a command to execute":         provokeByShell("echo uptime | consul-exec -nodes=web-1"),
 	"names a node":                              provokeByShell("consul-exec web-1 uptime"),
 	"-format=raw prints the output of one node": provokeByShell("consul-exec -format=raw uptime"),
 	"the command does not get it": provokeByShell(
