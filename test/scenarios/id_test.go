@@ -11,6 +11,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/test/testutil"
 )
 
@@ -24,6 +25,12 @@ func describeOutcome(result *consulexec.Result) string {
 			n.Node, n.State, n.ExitCode, n.OutputBytes, sha256.Sum256(n.Output), n.TimedOut, n.Truncated)
 	}
 	return text
+}
+
+// recordFolder returns the folder in which Consul has the record of runID.
+func recordFolder() string {
+	hash := sha256.Sum256([]byte(runID))
+	return fmt.Sprintf("_rexec/ids/%x/", hash[:16])
 }
 
 func TestRepeatedCallReportsTheSameOutcome(t *testing.T) {
@@ -338,6 +345,64 @@ func TestRepeatedCallCountsEarlierFailures(t *testing.T) {
 	})
 }
 
+func TestIDIsRefusedIfAnyPartOfTheCommandDiffers(t *testing.T) {
+	tests := []struct {
+		name    string
+		command string
+		options options
+	}{
+		{name: "the text", command: "y"},
+		{name: "the shell", command: "x", options: options{consulexec.WithShell("bash")}},
+		{name: "an argument", command: "x", options: options{consulexec.WithArgs("1")}},
+		{name: "a variable", command: "x", options: options{consulexec.WithEnv(map[string]string{"A": "1"})}},
+		{name: "the input", command: "x", options: options{consulexec.WithStdin([]byte("1"))}},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			withCluster(t, uniformFleet(2, succeeds), func(t *testing.T, c *cluster) {
+				c.rollOut(consulexec.WithNodes("n01"))
+
+				opts := append(test.options, c.client(), withID, onFleet)
+				_, err := consulexec.Run(t.Context(), test.command, withRunToken(opts...)...)
+
+				checkErrorIs(t, err, consulexec.ErrIDConflict)
+				c.checkStartedOn("n01")
+			})
+		})
+	}
+}
+
+// The nodes reboot, so that only the record keeps them from running the command again.
+func TestCheckpointRecordsMoreAcksThanFitIntoATransaction(t *testing.T) {
+	const count = consul.MaxTxnOps / 2 // each ack takes two operations
+	withCluster(t, uniformFleet(count, succeeds), func(_ *testing.T, c *cluster) {
+		names := c.names[1:]
+		c.crashAfterAck("n01", consulexec.WithNodes(names...))
+		c.checkTimesRun(count, names...)
+		for _, name := range names {
+			c.Reboot(name)
+		}
+
+		c.rollOut()
+
+		c.checkTimesRun(count, names...)
+	})
+}
+
+// The record has a name as the agent spells it, which may differ from the catalog.
+func TestRecordMatchesNamesInAnyCase(t *testing.T) {
+	withCluster(t, fleet(succeeds), func(_ *testing.T, c *cluster) {
+		c.rollOut()
+		c.Delete(fmt.Sprintf("%snodes/%x", recordFolder(), "n01"))
+		c.Put(fmt.Sprintf("%snodes/%x", recordFolder(), "N01"), []byte(`{"State":"exited"}`))
+		c.Reboot("n01") // from now on, only the record knows
+
+		c.rollOut()
+
+		c.checkStartedOn("n01")
+	})
+}
+
 // The repeated call can't query the nodes for their output, but the record has their
 // exit statuses.
 func TestRepeatedCallReportsRecordedExitsWithoutEvents(t *testing.T) {
@@ -454,10 +519,8 @@ func TestForgedRecordRunsNothing(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			withCluster(t, nodes, func(t *testing.T, c *cluster) {
 				c.run(withID, consulexec.WithNodes("a"))
-				firstKey := c.Keys("_rexec/ids/")[0]
-				folder := firstKey[:strings.LastIndex(firstKey, "/")+1]
 				for key, value := range test.forged {
-					c.Put(folder+key, []byte(value))
+					c.Put(recordFolder()+key, []byte(value))
 				}
 
 				_, err := c.run(withID, consulexec.WithNodes("a"))

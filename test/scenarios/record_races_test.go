@@ -109,6 +109,48 @@ func TestCallDoesNotLockARecordThatAnotherCallHasChangedMeanwhile(t *testing.T) 
 	})
 }
 
+// Between the slow caller's read and its lock, Stop writes its mark and then dies.
+func TestCallDoesNotStartIfTheIDWasStoppedJustBeforeItsLock(t *testing.T) {
+	withCluster(t, fleet(succeeds), func(t *testing.T, c *cluster) {
+		gate := gateBefore("n01", func() { // the call takes the lock again after its gate
+			c.overtake(transactions, `"lock"`, func() { c.Put(recordFolder()+"stop", []byte("{}")) })
+		})
+
+		result := c.rollOut(asSlowCaller, gate)
+
+		checkErrorIs(t, result.Err(), consulexec.ErrStopped)
+		c.checkStartedOn("")
+	})
+}
+
+// The repeated transaction fails, because the first one has taken the lock.
+func TestCallKnowsThatItHoldsTheLockIfTheAnswerWasLost(t *testing.T) {
+	withCluster(t, fleet(succeeds), func(t *testing.T, c *cluster) {
+		c.failTimes(1, transactions, drop) // the first one takes the lock
+
+		result := c.rollOut()
+
+		checkNoError(t, result.Err())
+		c.checkStartedOn("n01")
+	})
+}
+
+// Both calls checkpoint the session of a dead caller. The quicker one then starts n02, and
+// dies too. The slow checkpoint must not erase the trace of that second session.
+func TestSlowCheckpointDoesNotLoseTheAcksOfTheNextCall(t *testing.T) {
+	withCluster(t, uniformFleet(2, succeeds), func(_ *testing.T, c *cluster) {
+		c.crashAfterAck("n01")
+		c.overtake(transactions, "delete-tree", func() {
+			c.crashAfterAck("n02")
+			c.Reboot("n02") // from now on, only its ack shows that it has run the command
+		})
+
+		c.rollOut(asSlowCaller)
+
+		c.checkStartedOn("n01 n02")
+	})
+}
+
 func TestStaleListDoesNotHideAcks(t *testing.T) {
 	withCluster(t, fleet(sleeps(time.Minute)), func(t *testing.T, c *cluster) {
 		c.crashAfterAck("n01")

@@ -5,6 +5,7 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"path"
 	"slices"
 	"strings"
 	"testing"
@@ -109,6 +110,35 @@ func TestSilentNodeIsFencedBeforeTheRunGivesUpOnIt(t *testing.T) {
 		checkStates(t, result, "a: exit 0, late: no response")
 		c.checkTimesRun(0, "late")
 	})
+}
+
+// Without its fence, a node could still acknowledge the job while the job's session exists.
+func TestFencesOutliveTheSessionOfTheJob(t *testing.T) {
+	nodes := []nodeSpec{node("a", succeeds), node("off", succeeds, execDisabled)}
+	for _, variant := range idVariants {
+		t.Run("a run"+variant.suffix, func(t *testing.T) {
+			withCluster(t, nodes, func(t *testing.T, c *cluster) {
+				var jobSession string // it is created first
+				var destroyed []string
+				c.fail(sessionDestroys, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+					destroyed = append(destroyed, path.Base(r.URL.Path))
+					next.ServeHTTP(w, r)
+				})
+				recordFirst := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+					next.ServeHTTP(w, r)
+					jobSession = c.Sessions()[0]
+				}
+				c.failTimes(1, sessionCreates, recordFirst)
+
+				c.run(variant.options...)
+
+				if len(destroyed) != 2 || destroyed[0] != jobSession {
+					t.Errorf("the run has destroyed %q, want the job's session %s first of two",
+						destroyed, jobSession)
+				}
+			})
+		})
+	}
 }
 
 // A fence holds only while both sessions and the job exist. Without them, the run must

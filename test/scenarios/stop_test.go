@@ -4,9 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
@@ -215,6 +218,24 @@ func TestStopThatFailsHalfwayStillPreventsTheNextBatch(t *testing.T) {
 
 		checkStates(t, result, "a: exit 0, b: skipped")
 		checkErrorText(t, err, "stopped by ")
+	})
+}
+
+// Anybody who may write to the record can lock it, with any session.
+func TestStopDoesNotDestroyTheSessionOfAnotherProgram(t *testing.T) {
+	withCluster(t, fleet(succeeds), func(t *testing.T, c *cluster) {
+		c.rollOut()
+		session, _, err := c.Client().Session().Create(&api.SessionEntry{Name: "backup"}, nil)
+		checkNoError(t, err)
+		_, _, err = c.Client().KV().Acquire(&api.KVPair{Key: recordFolder() + "lock", Session: session}, nil)
+		checkNoError(t, err)
+
+		_, err = c.stop()
+
+		checkErrorText(t, err, "of another program has locked")
+		if left := c.Sessions(); !slices.Contains(left, session) {
+			t.Errorf("the sessions %q are left, want the other program's %s among them", left, session)
+		}
 	})
 }
 

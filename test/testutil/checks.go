@@ -247,7 +247,9 @@ func (r *Recorder) checkNoSessionLeft(datacenter, runID string) {
 		r.tb.Fatal(err)
 	}
 	for _, session := range sessions {
-		if strings.Contains(session.Name, runID) {
+		// The log lacks a session whose creation was not answered, and a session's name
+		// lacks the ID of an idempotent run.
+		if slices.Contains(r.Sessions(), session.ID) || strings.Contains(session.Name, runID) {
 			r.tb.Errorf("the run has left the session %s (%s) in %s", session.ID, session.Name, datacenter)
 		}
 	}
