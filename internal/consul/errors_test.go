@@ -37,8 +37,9 @@ func TestErrorsSayWhetherARetryMayHelpAndIsSafe(t *testing.T) {
 			wantTransient: true,
 		},
 		{
-			name:          "rate limit of a server",
-			err:           statusError(500, "rate limit exceeded, try again later or against a different server"),
+			name: "rate limit of a server",
+			err: statusError(500,
+				"rate limit exceeded, try again later or against a different server"),
 			wantTransient: true,
 		},
 		{name: "429 of a gateway", err: statusError(429, "slow down"), wantTransient: true},

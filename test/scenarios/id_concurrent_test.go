@@ -160,7 +160,7 @@ func TestSecondCallFinishesARunInterruptedAtAnyRequest(t *testing.T) {
 
 				// A has finished before that request.
 				if at < 40 {
-					t.Errorf("the test saw only %d requests of a complete run, want about 40 or more", requests)
+					t.Errorf("a complete run made only %d requests, want about 40 or more", requests)
 				}
 				return
 			}

@@ -206,7 +206,9 @@ func TestRepeatedCallRunsOnlyOnNewNodes(t *testing.T) {
 			nodes: []nodeSpec{node("a", succeeds), node("b", sleeps(time.Minute))},
 			calls: []sequenceCall{
 				{
-					before:      func(c *cluster) { time.AfterFunc(10*time.Second, func() { c.Reboot("b") }) },
+					before: func(c *cluster) {
+						time.AfterFunc(10*time.Second, func() { c.Reboot("b") })
+					},
 					wantStarted: "a b",
 					wantStates:  "a: exit 0, b: lost",
 					wantErr:     "b: lost",
@@ -362,8 +364,8 @@ func TestIDIsRefusedIfAnyPartOfTheCommandDiffers(t *testing.T) {
 			withCluster(t, uniformFleet(2, succeeds), func(t *testing.T, c *cluster) {
 				c.rollOut(consulexec.WithNodes("n01"))
 
-				opts := append(test.options, c.client(), withID, onFleet)
-				_, err := consulexec.Run(t.Context(), test.command, withRunToken(opts...)...)
+				opts := append(withRunToken(test.options...), c.client(), withID, onFleet)
+				_, err := consulexec.Run(t.Context(), test.command, opts...)
 
 				checkErrorIs(t, err, consulexec.ErrIDConflict)
 				c.checkStartedOn("n01")

@@ -113,6 +113,7 @@ func TestCallDoesNotLockARecordThatAnotherCallHasChangedMeanwhile(t *testing.T) 
 func TestCallDoesNotStartIfTheIDWasStoppedJustBeforeItsLock(t *testing.T) {
 	withCluster(t, fleet(succeeds), func(t *testing.T, c *cluster) {
 		gate := gateBefore("n01", func() { // the call takes the lock again after its gate
+			time.Sleep(time.Second) // Consul's lock delay passes
 			c.overtake(transactions, `"lock"`, func() { c.Put(recordFolder()+"stop", []byte("{}")) })
 		})
 
