@@ -202,12 +202,12 @@ func (f *hostFleet) checkHost(t *testing.T, job hostJob, h host, n consulexec.No
 	case h.isAllowedFailure(job.kind, n):
 		t.Logf("%s has failed, as it may: %v", h.name, n.Err)
 	default:
-		want := job.want.description
+		want := job.want.description + ", and no process left"
 		if pattern, ok := h.allowedErrors[job.kind]; ok {
 			want += "; or an error that matches: " + pattern
 		}
-		t.Errorf("wrong result on %s, with %d processes left\n got: %s\nwant: %s",
-			h.name, survivors, describeNode(n), want)
+		t.Errorf("wrong result on %s\n got: %s, processes left: %d\nwant: %s",
+			h.name, describeNode(n), survivors, want)
 	}
 }
 
