@@ -174,7 +174,7 @@ func (s *sessionManager) reopen(caller context.Context, cause error) error {
 	resumeClock := s.client.Clock.TrackRequest()
 
 	err := s.replace(ctx)
-	for err != nil && consul.IsTransient(err) && consul.Sleep(ctx, reopenDelay) {
+	for consul.IsTransient(err) && consul.Sleep(ctx, reopenDelay) {
 		err = s.replace(ctx)
 	}
 

@@ -66,8 +66,12 @@ const (
 
 // IsTransient reports whether a request that failed may succeed when it is repeated:
 // Consul was not reached, did not answer, is overloaded, has no leader, or does not
-// know a new token yet.
+// know a new token yet. It returns false if err is nil.
 func IsTransient(err error) bool {
+	if err == nil {
+		return false
+	}
+
 	// These come first, because they may also match the permanent failures below.
 	if bodyContains(err, msgUnknownToken) || errors.Is(err, errOutage) {
 		return true

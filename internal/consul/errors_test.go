@@ -87,3 +87,9 @@ func TestErrorsSayWhetherARetryMayHelpAndIsSafe(t *testing.T) {
 		})
 	}
 }
+
+func TestSuccessIsNotTransient(t *testing.T) {
+	if IsTransient(nil) {
+		t.Error("IsTransient(nil) = true, want false: a retry loop would repeat a success")
+	}
+}

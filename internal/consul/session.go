@@ -350,7 +350,7 @@ func (s *Session) renew(ctx context.Context, retryFor time.Duration) error {
 	defer cancel()
 
 	err := s.Client.Do(renewCtx, op, s.sendRenewal)
-	if err != nil && ctx.Err() == nil && IsTransient(err) {
+	if ctx.Err() == nil && IsTransient(err) {
 		return fmt.Errorf("%w: not renewed for %v: %w", ErrSessionLost, SessionLifetime, err)
 	}
 	return err
