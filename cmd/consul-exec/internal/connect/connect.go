@@ -35,8 +35,7 @@ func NewClient(settings *api.Config) (*api.Client, error) {
 
 	client, err := api.NewClient(settings)
 	if err != nil {
-		return nil, fmt.Errorf(
-			"the settings for Consul, which are flags or variables such as CONSUL_HTTP_ADDR: %w", err)
+		return nil, fmt.Errorf("invalid connection flags or CONSUL_* variables: %w", err)
 	}
 
 	// api.NewClient has set HttpClient, and the client shares it.
