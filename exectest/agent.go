@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"path"
+	"slices"
 	"strconv"
 	"time"
 
@@ -73,6 +74,36 @@ func (a *agent) execute() {
 	a.report("exit", []byte(strconv.Itoa(status)))
 }
 
+// A jobDocument is the value of the key "job".
+type jobDocument struct {
+	runner.Job // embedded, because its fields are at the top level in JSON
+	Wait       time.Duration
+}
+
+// A jobParser parses jobs, and remembers the last one. In a large cluster, parsing the same
+// job for each node would take a third of a test's time.
+type jobParser struct {
+	text     []byte // empty before the first job
+	document jobDocument
+}
+
+// parse returns the job in text. The caller may modify it.
+func (p *jobParser) parse(text []byte) (jobDocument, error) {
+	if len(p.text) == 0 || !bytes.Equal(text, p.text) {
+		var parsed jobDocument
+		if err := json.Unmarshal(text, &parsed); err != nil {
+			return jobDocument{}, err
+		}
+		p.text = bytes.Clone(text)
+		p.document = parsed
+	}
+
+	document := p.document
+	document.Args = slices.Clone(document.Args)
+	document.Script = bytes.Clone(document.Script)
+	return document, nil
+}
+
 // readJob reads the job from the KV store. It fails if the job is missing or
 // malformed, or the node's agent has stopped since the event was fired.
 func (a *agent) readJob() (*Job, bool) {
@@ -84,11 +115,8 @@ func (a *agent) readJob() (*Job, bool) {
 		return nil, false
 	}
 
-	var document struct {
-		runner.Job // embedded, because its fields are at the top level in JSON
-		Wait       time.Duration
-	}
-	if err := json.Unmarshal(stored.Value, &document); err != nil {
+	document, err := a.srv.jobParser.parse(stored.Value)
+	if err != nil {
 		return nil, false
 	}
 

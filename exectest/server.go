@@ -47,6 +47,8 @@ type Server struct {
 	requests []Request
 	tempDir  string          // has a directory for each node; empty until a command runs
 	runIDs   map[string]bool // the IDs of all runs that have used the runner
+
+	jobParser jobParser
 }
 
 // NewServer starts a cluster. The caller must call [Server.Close] when it is done.
