@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+	"github.com/consulexec/consulexec/test/testenv"
 )
 
 // The tests of this package run the program as a process. Those that do not need one are
@@ -32,6 +33,7 @@ func TestMain(m *testing.M) {
 	}
 
 	flag.Set("test.parallel", "12") // the tests mostly wait
+	testenv.UnsetConsulVariables()
 	os.Exit(m.Run())
 }
 
@@ -47,7 +49,7 @@ func newCommand(t *testing.T, address string, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(t.Context(), path, args...)
 
 	for _, variable := range os.Environ() {
-		if !strings.HasPrefix(variable, "CONSUL_HTTP_") && !strings.HasPrefix(variable, "NO_COLOR=") {
+		if !strings.HasPrefix(variable, "NO_COLOR=") {
 			cmd.Env = append(cmd.Env, variable)
 		}
 	}

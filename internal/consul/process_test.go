@@ -7,6 +7,8 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+
+	"github.com/consulexec/consulexec/test/testenv"
 )
 
 // If this variable is set, the test binary prints its ProcessName and exits.
@@ -17,6 +19,8 @@ func TestMain(m *testing.M) {
 		fmt.Print(ProcessName())
 		return
 	}
+
+	testenv.UnsetConsulVariables()
 	m.Run()
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/test/devcluster"
 	"github.com/consulexec/consulexec/test/faults"
+	"github.com/consulexec/consulexec/test/testenv"
 )
 
 func TestMain(m *testing.M) {
@@ -21,6 +22,8 @@ func TestMain(m *testing.M) {
 		clientMain()
 		return
 	}
+
+	testenv.UnsetConsulVariables()
 	os.Exit(m.Run())
 }
 

@@ -8,7 +8,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -93,14 +92,10 @@ func runShellIn(t *testing.T, srv *exectest.Server, dir, script string) shellRes
 }
 
 // shellEnv returns an environment in which binDir is on the PATH, and programs talk to the
-// agent at address. It leaves out the variables with which the developer may have
-// configured a real cluster.
+// agent at address.
 func shellEnv(address string) []string {
-	env := slices.DeleteFunc(os.Environ(), func(variable string) bool {
-		return strings.HasPrefix(variable, "CONSUL_")
-	})
 	path := binDir + string(os.PathListSeparator) + os.Getenv("PATH")
-	return append(env, "PATH="+path, "CONSUL_HTTP_ADDR="+address)
+	return append(os.Environ(), "PATH="+path, "CONSUL_HTTP_ADDR="+address)
 }
 
 // repositoryFiles returns the files with an extension, such as ".md". Their paths are

@@ -392,7 +392,6 @@ func (c *hardenedCluster) newShell(t *testing.T) guideShell {
 			"PATH="+c.dir+":"+os.Getenv("PATH"),
 			"GOBIN="+c.dir,
 			"REPOSITORY="+repository,
-			"CONSUL_HTTP_TOKEN=",
 		),
 		profile: localize.Replace(productionBlock(t, "export CONSUL_HTTP_ADDR")),
 	}

@@ -31,6 +31,9 @@ type idempotentCall struct {
 	ID      string
 	Command string
 	Rolling bool // on two nodes at a time
+
+	// CallerAgent is the address of the agent that a caller in another process uses.
+	CallerAgent string
 }
 
 func (c idempotentCall) run(ctx context.Context, extra ...consulexec.Option) (*consulexec.Result, error) {
@@ -107,6 +110,7 @@ func actAsCaller(t *testing.T, encoded string) {
 	ctx, stop := signal.NotifyContext(t.Context(), syscall.SIGTERM)
 	defer stop()
 
+	t.Setenv(api.HTTPAddrEnvName, call.CallerAgent)
 	result, err := call.run(ctx)
 
 	fmt.Printf("Done %t, error %v\n", result.Done, err)
@@ -128,8 +132,13 @@ type callerDeath struct {
 func (d callerDeath) run(t *testing.T, cluster *devcluster.Cluster) (notStarted []string) {
 	nodes := len(cluster.Nodes())
 	command := newCountingCommand(t, 50)
-	call := idempotentCall{ID: t.Name(), Command: command.text, Rolling: d.rolling}
-	killCallerAtRandom(t, call, cluster.Address("client-1"), d.signal)
+	call := idempotentCall{
+		ID:          t.Name(),
+		Command:     command.text,
+		Rolling:     d.rolling,
+		CallerAgent: cluster.Address("client-1"),
+	}
+	killCallerAtRandom(t, call, d.signal)
 
 	resumed, err := call.run(t.Context(), consulexec.WithClient(cluster.Client("client-2")))
 	t.Logf("the second call took %v, error %v", resumed.Ended.Sub(resumed.Started), err)
@@ -153,9 +162,9 @@ func (d callerDeath) run(t *testing.T, cluster *devcluster.Cluster) (notStarted 
 	return notStarted
 }
 
-// killCallerAtRandom makes the call in a new process, through the agent at address. It
-// sends the signal at a random moment, and waits for the process to exit.
-func killCallerAtRandom(t *testing.T, call idempotentCall, address string, sig os.Signal) {
+// killCallerAtRandom makes the call in a new process. It sends the signal at a random
+// moment, and waits for the process to exit.
+func killCallerAtRandom(t *testing.T, call idempotentCall, sig os.Signal) {
 	encoded, err := json.Marshal(call)
 	if err != nil {
 		t.Fatal(err)
@@ -164,7 +173,7 @@ func killCallerAtRandom(t *testing.T, call idempotentCall, address string, sig o
 
 	var output strings.Builder
 	caller := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+topLevelTest+"$")
-	caller.Env = append(os.Environ(), callEnv+"="+string(encoded), api.HTTPAddrEnvName+"="+address)
+	caller.Env = append(os.Environ(), callEnv+"="+string(encoded))
 	caller.Stdout = &output
 	caller.Stderr = &output
 	if err := caller.Start(); err != nil {

@@ -119,8 +119,9 @@ func (test abortTest) runExec(t *testing.T, e *consulexec.Exec) {
 // After Start, nobody can recover a callback's panic. It ends the program, but only
 // when the session and the keys are gone.
 func TestPanicAfterStartCleansUpFirst(t *testing.T) {
-	const isChild = "CONSULEXEC_TEST_PANICS"
-	if os.Getenv(isChild) != "" {
+	const childVariable = "CONSULEXEC_TEST_PANICS" // has the address of the cluster
+	if address := os.Getenv(childVariable); address != "" {
+		t.Setenv(api.HTTPAddrEnvName, address)
 		e := newExec(t, consulexec.OnOutput(func(string, []byte) { panic("on purpose") }))
 		if err := e.Start(t.Context()); err != nil {
 			t.Fatal(err)
@@ -131,7 +132,7 @@ func TestPanicAfterStartCleansUpFirst(t *testing.T) {
 	srv := exectest.NewServer(testutil.Node("a", succeeds))
 	defer srv.Close()
 	child := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$")
-	child.Env = append(os.Environ(), isChild+"=yes", api.HTTPAddrEnvName+"="+srv.URL)
+	child.Env = append(os.Environ(), childVariable+"="+srv.URL)
 	output, err := child.CombinedOutput()
 
 	if err == nil || !bytes.Contains(output, []byte("panic: on purpose")) {

@@ -15,15 +15,18 @@ import (
 	"time"
 
 	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/test/testenv"
 )
 
 // leakTimeout is how long goroutines may take to end after the last test. It is long
 // enough for a machine under load.
 const leakTimeout = 5 * time.Second
 
-// Main runs the tests of a package and returns the exit status for its TestMain. The
-// status is not 0 if a goroutine of this module outlives the tests.
+// Main runs the tests of a package without the developer's CONSUL_* variables, and returns
+// the exit status for its TestMain. The status is not 0 if a goroutine of this module
+// outlives the tests.
 func Main(m *testing.M) int {
+	testenv.UnsetConsulVariables()
 	status := m.Run()
 
 	deadline := time.Now().Add(leakTimeout)

@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/test/testenv"
 )
 
 // runMainVariable makes the test binary run the example in place of the tests.
@@ -31,6 +32,7 @@ const timeout = time.Minute
 // Main runs the tests, or calls main if this process was started by [Start].
 func Main(m *testing.M, main func()) {
 	if os.Getenv(runMainVariable) == "" {
+		testenv.UnsetConsulVariables()
 		m.Run()
 		return
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/test/testenv"
 )
 
 // The tests of this package call App.Run directly, mostly in a synctest bubble, where
@@ -34,6 +35,7 @@ const (
 
 func TestMain(m *testing.M) {
 	color.NoColor = true // even if the tests run on a terminal
+	testenv.UnsetConsulVariables()
 	os.Exit(m.Run())
 }
 

@@ -1,0 +1,12 @@
+package completion
+
+import (
+	"testing"
+
+	"github.com/consulexec/consulexec/test/testenv"
+)
+
+func TestMain(m *testing.M) {
+	testenv.UnsetConsulVariables()
+	m.Run()
+}

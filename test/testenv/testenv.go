@@ -1,0 +1,38 @@
+// Package testenv makes tests independent of the machine on which they run. It imports
+// nothing of this module, so that the tests of every package can use it.
+//
+// This package is not part of the public API, and may change at any time.
+package testenv
+
+import (
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+)
+
+// UnsetConsulVariables removes the address, the token and the other settings of the
+// developer's own cluster from the environment. Consul's client would apply them to the
+// clusters of the tests. Call it from TestMain.
+//
+// CONSUL_VERSION and CONSUL_BINARY remain, because they choose the Consul of the tests.
+func UnsetConsulVariables() {
+	for _, variable := range os.Environ() {
+		name, _, _ := strings.Cut(variable, "=")
+
+		choosesConsul := name == "CONSUL_VERSION" || name == "CONSUL_BINARY"
+		if strings.HasPrefix(name, "CONSUL_") && !choosesConsul {
+			os.Unsetenv(name)
+		}
+	}
+}
+
+// RequireProgram skips the test unless a program is on the PATH. It is for programs that
+// a minimal system lacks, such as jq or uptime.
+func RequireProgram(t *testing.T, name string) {
+	t.Helper()
+
+	if _, err := exec.LookPath(name); err != nil {
+		t.Skipf("this test needs the program %s: %v", name, err)
+	}
+}
