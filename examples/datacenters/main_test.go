@@ -5,6 +5,7 @@ import (
 
 	"github.com/consulexec/consulexec/examples/internal/exampletest"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/test/testenv"
 )
 
 func TestMain(m *testing.M) {
@@ -23,6 +24,7 @@ func TestInterruptCleansUp(t *testing.T) {
 
 func TestDemoReachesEveryDatacenter(t *testing.T) {
 	t.Parallel()
+	testenv.RequireProgram(t, "uptime")
 
 	result := exampletest.StartDemo(t, exampletest.Config{}).Wait()
 

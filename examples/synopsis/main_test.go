@@ -5,6 +5,7 @@ import (
 
 	"github.com/consulexec/consulexec/examples/internal/exampletest"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/test/testenv"
 )
 
 func TestMain(m *testing.M) {
@@ -18,6 +19,7 @@ func TestMistakesRunNothing(t *testing.T) {
 
 func TestDemoCallsTheCallbacksInOrder(t *testing.T) {
 	t.Parallel()
+	testenv.RequireProgram(t, "uptime")
 
 	result := exampletest.StartDemo(t, exampletest.Config{}).Wait()
 

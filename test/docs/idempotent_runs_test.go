@@ -5,13 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"log"
-	"os/exec"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/test/testenv"
 	"github.com/consulexec/consulexec/test/testutil"
 )
 
@@ -87,9 +87,7 @@ func TestIdempotentRunStartsNothingAfterStopFlag(t *testing.T) {
 
 func TestIdempotentRunShellLoopRetriesUntilTheNodeIsBack(t *testing.T) {
 	t.Parallel()
-	if _, err := exec.LookPath("jq"); err != nil {
-		t.Skip("the loop needs jq")
-	}
+	testenv.RequireProgram(t, "jq")
 
 	// web-03 comes back during the first call, which is too late for that call.
 	var srv *exectest.Server

@@ -8,7 +8,6 @@ import (
 	"io"
 	"log"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -17,6 +16,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/test/testenv"
 	"github.com/consulexec/consulexec/test/testutil"
 )
 
@@ -91,8 +91,8 @@ func (e shellExample) check(t *testing.T, handler exectest.Handler) {
 	script := blocks[i].Text
 	want := blocks[i+1].Text
 
-	if _, err := exec.LookPath("jq"); err != nil && strings.Contains(script, " jq ") {
-		t.Skip("this recipe needs jq, which is not installed")
+	if strings.Contains(script, " jq ") {
+		testenv.RequireProgram(t, "jq")
 	}
 
 	srv := newOutputCluster(handler)

@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec/test/devcluster"
+	"github.com/consulexec/consulexec/test/testenv"
 	"github.com/consulexec/consulexec/test/testutil"
 )
 
@@ -26,6 +27,7 @@ func TestQuickstartWorksOnDevelopmentAgent(t *testing.T) {
 		t.Skip("needs a real Consul")
 	}
 	t.Parallel()
+	testenv.RequireProgram(t, "uptime")
 
 	consul, err := devcluster.Binary(t.Context())
 	if err != nil {

@@ -3,6 +3,8 @@ package docs
 import (
 	"fmt"
 	"testing"
+
+	"github.com/consulexec/consulexec/test/testenv"
 )
 
 // answerOnTerminal is a format for an answer and a command. It runs the command on a
@@ -12,6 +14,7 @@ const answerOnTerminal = `while echo %s; do sleep 0.1; done | SHELL=/bin/sh scri
 
 func TestRollingDeployWithConfirmPausesAtNoAndResumesAtYes(t *testing.T) {
 	t.Parallel()
+	testenv.RequireProgram(t, "script")
 	srv := startRollingDeployCluster(t, becomesHealthy, becomesHealthy)
 	rollOut := rollingDeployBlock(t, "-confirm")
 

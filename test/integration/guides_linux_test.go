@@ -26,6 +26,7 @@ import (
 	"time"
 
 	"github.com/consulexec/consulexec/test/devcluster"
+	"github.com/consulexec/consulexec/test/testenv"
 	"github.com/consulexec/consulexec/test/testutil"
 )
 
@@ -76,6 +77,7 @@ func TestGuidesLeadToARollingDeploy(t *testing.T) {
 
 	t.Run("Go programs work with the same token", func(t *testing.T) {
 		t.Parallel()
+		testenv.RequireProgram(t, "uptime")
 
 		program := filepath.Join(t.TempDir(), "main.go")
 		writeWorldReadable(t, program, testutil.DocBlock(t, "README.md", "package main"))
