@@ -80,11 +80,17 @@ func TestQuickstartWorksOnDevelopmentAgent(t *testing.T) {
 func startDevelopmentAgent(t *testing.T, commandLine string) string {
 	t.Helper()
 
-	// A loopback address of its own keeps the agent's default ports from clashing with
-	// those of other agents on this machine.
+	// A loopback address of its own keeps the agent apart from those of other tests. The
+	// default ports would not do, because the developer's real agent may listen on them at
+	// every address. This test would then register its service there, and run its commands.
 	ip := fmt.Sprintf("127.%d.%d.2", 1+rand.IntN(250), rand.IntN(250))
-	address := ip + ":8500"
-	script := fmt.Sprintf("exec %s -bind=%s -client=%[2]s", strings.TrimSpace(commandLine), ip)
+	address := ip + ":19500"
+	script := strings.Join([]string{
+		"exec", strings.TrimSpace(commandLine),
+		"-bind=" + ip, "-client=" + ip,
+		"-http-port=19500", "-server-port=19501", "-serf-lan-port=19502", "-serf-wan-port=19503",
+		"-dns-port=-1", "-grpc-port=-1",
+	}, " ")
 
 	var log strings.Builder
 	agent := exec.Command("sh", "-c", script)
