@@ -104,7 +104,9 @@ const launcherFormat = `
 // host's name in $HOST, and sleepMarker in $SLEEP_MARKER.
 func (h host) node(dir, sleepMarker string) devcluster.Node {
 	launcher := []string{"sh", "-c", fmt.Sprintf(launcherFormat, h.setup), "sh"}
-	if os.Getuid() == 0 {
+
+	// A host without a setup also works where root may not create a namespace, as in Docker.
+	if h.setup != "" && os.Getuid() == 0 {
 		launcher = append([]string{"unshare", "-m"}, launcher...)
 	}
 

@@ -84,6 +84,10 @@ func startHostFleet(t *testing.T) *hostFleet {
 		nodes = append(nodes, node)
 	}
 
+	if len(fleet.hosts) == 0 {
+		t.Fatalf("this machine can imitate no host that matches %q, want at least one", chosen)
+	}
+
 	fleet.cluster = startCluster(t, devcluster.Config{Nodes: nodes})
 	return fleet
 }
