@@ -42,7 +42,7 @@ func TestStopEndsARolloutFromAnotherMachine(t *testing.T) {
 		return result
 	}
 
-	firstCall := make(chan *consulexec.Result)
+	firstCall := make(chan *consulexec.Result, 1)
 	go func() { firstCall <- rollOutVia("client-1") }()
 	waitUntil(t, "the second batch has started", func() bool { return countStarts(t, pidFile) == 3 })
 
