@@ -52,8 +52,8 @@ func TestMain(m *testing.M) {
 		syscall.CloseOnExec(fd)
 	}
 
-	// Run more tests at once than there are cores, as they mostly wait for commands.
-	flag.Parse()
+	// Run more tests at once than there are cores, as they mostly wait for commands. The
+	// command line is parsed later, so it can still override this value.
 	if err := flag.Set("test.parallel", "8"); err != nil {
 		panic(err)
 	}

@@ -348,6 +348,12 @@ func TestProcessThatNoSearchFindsIsKilled(t *testing.T) {
 // The agent is not root, and may not signal what a command has started with sudo.
 func TestProcessesOfAnotherUserAreReportedAsSurvivors(t *testing.T) {
 	requireRoot(t, "create a setuid program")
+
+	var tempFS syscall.Statfs_t
+	must(t, syscall.Statfs(os.TempDir(), &tempFS))
+	if tempFS.Flags&syscall.MS_NOSUID != 0 {
+		t.Skipf("%s is mounted with nosuid", os.TempDir())
+	}
 	setprivPath, err := exec.LookPath("setpriv")
 	if err != nil {
 		t.Skipf("setpriv has to stand in for sudo: %v", err)

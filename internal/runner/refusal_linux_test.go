@@ -35,12 +35,12 @@ func TestCommandIsRefusedIfAUtilityIsMissing(t *testing.T) {
 func TestCommandIsRefusedIfTheShellIsNotSupported(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"zsh", "mksh", "ksh93"} {
-		sh, isInstalled := findShell(t, name)
-		if !isInstalled {
-			continue
-		}
-
 		t.Run(name, func(t *testing.T) {
+			sh, isInstalled := findShell(t, name)
+			if !isInstalled {
+				t.Skipf("%s is not installed", name)
+			}
+
 			a := newAgent(t, sh)
 
 			job := a.startCommand(Spec{Command: ": >ran"})

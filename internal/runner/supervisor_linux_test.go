@@ -178,6 +178,7 @@ func TestJobWithoutSupervisorExitsAtTheTimeLimit(t *testing.T) {
 
 		job.signal(syscall.SIGKILL)
 
+		job.checkNoTrailer()
 		a.awaitProcessCount("dd .*", 0)
 		if got := a.startQuery(job.runID, 0).wait(); !got.trailer.RunnerDied {
 			t.Errorf("a status query has got %v, want RunnerDied", got)
