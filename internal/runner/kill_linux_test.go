@@ -354,6 +354,7 @@ func TestProcessesOfAnotherUserAreReportedAsSurvivors(t *testing.T) {
 	if tempFS.Flags&syscall.MS_NOSUID != 0 {
 		t.Skipf("%s is mounted with nosuid", os.TempDir())
 	}
+
 	setprivPath, err := exec.LookPath("setpriv")
 	if err != nil {
 		t.Skipf("setpriv has to stand in for sudo: %v", err)
