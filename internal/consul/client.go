@@ -229,9 +229,7 @@ func (c *Client) Try(ctx context.Context, op Operation, send func(context.Contex
 	}
 	err = truncatePage(err)
 
-	// Only the connection limit throttles the pool. Under a rate limit, polling in
-	// place of blocking queries would take more requests, not fewer.
-	if bodyContains(err, msgTooManyConns) {
+	if needsThrottling(err, op) {
 		c.Pool.throttle()
 	}
 
@@ -254,6 +252,22 @@ func (c *Client) Try(ctx context.Context, op Operation, send func(context.Contex
 		err = fmt.Errorf("%w; %s", err, advice)
 	}
 	return c.operationError(op, err)
+}
+
+// needsThrottling reports whether an attempt has met Consul's connection limit. Its rate
+// limit does not count: polling in place of blocking queries would take more requests, not
+// fewer.
+func needsThrottling(err error, op Operation) bool {
+	if bodyContains(err, msgTooManyConns) {
+		return true
+	}
+
+	// Consul sends its 429 as soon as it has accepted a connection. On a busy machine that
+	// may always be before the request is written, and net/http then discards the answer.
+	// Without throttling, a blocking query would keep the only open connection until the
+	// session expires. Other servers answer early too, and refused requests are retried
+	// without end, so only a renewal counts, which has a deadline of its own.
+	return op.Renews && isEarlyRefusal(err)
 }
 
 // handleTimeout returns the error of an attempt that has timed out. If the attempt

@@ -211,9 +211,12 @@ func isReset(err error) bool {
 		wasEstablished := netErr.Op == "read" || netErr.Op == "write"
 		return wasEstablished && !netErr.Timeout()
 	}
+	return isEarlyRefusal(err)
+}
 
-	// If the server answered or hung up before the request was written, only the text
-	// of net/http's error says so.
+// isEarlyRefusal reports whether the server answered or hung up before the request was
+// written. Only the text of net/http's error says so.
+func isEarlyRefusal(err error) bool {
 	var urlErr *url.Error
 	if !errors.As(err, &urlErr) {
 		return false

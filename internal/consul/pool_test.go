@@ -2,9 +2,12 @@ package consul
 
 import (
 	"context"
+	"errors"
+	"io"
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -171,6 +174,40 @@ func TestPoolLimitsRequestsInFlight(t *testing.T) {
 			t.Errorf("%d requests at once, want %d and a blocking query", meter.peak, maxInFlight)
 		}
 	})
+}
+
+func TestOnlyTheConnectionLimitThrottlesThePool(t *testing.T) {
+	// This is what net/http makes of a 429 that arrives before it has written the request.
+	earlyRefusal := &url.Error{Op: "Put", Err: errors.New("readLoopPeekFailLocked: %!w(<nil>)")}
+
+	tests := []struct {
+		name          string
+		op            Operation
+		err           error
+		wantThrottled bool
+	}{
+		{name: "connection limit", err: errTooManyConns, wantThrottled: true},
+		{name: "rate limit", err: errRateLimited},
+		{
+			name:          "early refusal of a renewal",
+			op:            Operation{Renews: true},
+			err:           earlyRefusal,
+			wantThrottled: true,
+		},
+		{name: "early refusal of another request", err: earlyRefusal},
+		{name: "renewal that is cut short", op: Operation{Renews: true}, err: io.ErrUnexpectedEOF},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			c := newTestClient(t)
+
+			_ = c.Try(t.Context(), test.op, failWith(test.err))
+
+			if got := c.Pool.isThrottled(); got != test.wantThrottled {
+				t.Errorf("after the error %q: throttled is %v, want %v", test.err, got, test.wantThrottled)
+			}
+		})
+	}
 }
 
 func TestThrottledPoolMakesOneRequestAtATime(t *testing.T) {
