@@ -2,7 +2,6 @@ package docs
 
 import (
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -59,7 +58,7 @@ func buildProgram(t *testing.T, source string) string {
 	}
 
 	binary := filepath.Join(dir, "program.exe") // Windows needs the extension
-	build := exec.CommandContext(t.Context(), "go", "build", "-trimpath", "-o", binary, file)
+	build := goBuild(t.Context(), binary, file)
 	if output, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("go build: %v\n%s\nThe program:\n%s", err, output, source)
 	}

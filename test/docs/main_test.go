@@ -1,6 +1,7 @@
 package docs
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -34,13 +35,20 @@ func TestMain(m *testing.M) {
 
 // installConsulExec builds consul-exec into binDir, once for all tests.
 var installConsulExec = sync.OnceValue(func() error {
-	build := exec.Command("go", "build", "-trimpath", "-buildvcs=false", "-o", binDir, ".")
+	build := goBuild(context.Background(), binDir, ".")
 	build.Dir = filepath.Join(testutil.RepositoryRoot, "cmd", "consul-exec")
 	if output, err := build.CombinedOutput(); err != nil {
 		return fmt.Errorf("go build: %w\n%s", err, output)
 	}
 	return nil
 })
+
+// goBuild returns a command that builds source into output. Its flags save time: -trimpath
+// lets clones share Go's cache, and -s leaves out the debugging information.
+func goBuild(ctx context.Context, output, source string) *exec.Cmd {
+	return exec.CommandContext(ctx,
+		"go", "build", "-trimpath", "-buildvcs=false", "-ldflags=-s", "-o", output, source)
+}
 
 // A shellResult is what a shell script has printed, and how it has ended.
 type shellResult struct {
