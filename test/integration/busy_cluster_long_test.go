@@ -107,7 +107,7 @@ func testRunWaitsForConnections(t *testing.T, cluster *devcluster.Cluster) {
 		t.Fatal(err)
 	}
 
-	release := exhaustConnections(t, address)
+	release := exhaustConnections(t, address, occupyRepeatedly)
 	if err := e.Start(t.Context()); err != nil {
 		t.Error(err)
 	}
@@ -115,7 +115,9 @@ func testRunWaitsForConnections(t *testing.T, cluster *devcluster.Cluster) {
 	release()
 	waitUntilClosed(t, "the node has acknowledged the job", acked)
 
-	release = exhaustConnections(t, address)
+	// The run closes a connection when it cancels a request, as it does if a node is slow.
+	// It has to get that connection back, or it may be left without any.
+	release = exhaustConnections(t, address, occupyOnce)
 	defer release()
 	result, err := e.Wait()
 
@@ -124,9 +126,12 @@ func testRunWaitsForConnections(t *testing.T, cluster *devcluster.Cluster) {
 	}
 }
 
-// exhaustConnections occupies all connections that an agent grants, including those that
-// become free later, until release is called.
-func exhaustConnections(t *testing.T, address string) (release func()) {
+// An occupier holds a connection to an agent until ctx ends. It calls onRefusal if the
+// agent closes the connection.
+type occupier func(ctx context.Context, address string, onRefusal func()) error
+
+// exhaustConnections occupies all connections that an agent grants, until release is called.
+func exhaustConnections(t *testing.T, address string, occupy occupier) (release func()) {
 	ctx, cancel := context.WithCancel(t.Context())
 	exhausted := make(chan struct{})
 	onRefusal := sync.OnceFunc(func() { close(exhausted) })
@@ -134,7 +139,7 @@ func exhaustConnections(t *testing.T, address string) (release func()) {
 	var dialers sync.WaitGroup
 	for range agentConnectionLimit + 10 {
 		dialers.Go(func() {
-			if err := occupyConnection(ctx, address, onRefusal); err != nil {
+			if err := occupy(ctx, address, onRefusal); err != nil {
 				t.Error(err)
 			}
 		})
@@ -147,21 +152,29 @@ func exhaustConnections(t *testing.T, address string) (release func()) {
 	}
 }
 
-// occupyConnection keeps a connection to an agent open until ctx ends. If the agent closes
-// the connection, it calls onRefusal and dials again.
-func occupyConnection(ctx context.Context, address string, onRefusal func()) error {
+// occupyOnce is an occupier that gives up when it is refused.
+func occupyOnce(ctx context.Context, address string, onRefusal func()) error {
+	conn, err := net.Dial("tcp", address)
+	if err != nil {
+		return err
+	}
+	context.AfterFunc(ctx, func() { conn.Close() })
+
+	// Consul sends nothing on a connection that it grants, so this blocks.
+	io.Copy(io.Discard, conn)
+	conn.Close()
+
+	onRefusal()
+	return nil
+}
+
+// occupyRepeatedly is an occupier that dials again when it is refused, and so also takes
+// connections that become free later.
+func occupyRepeatedly(ctx context.Context, address string, onRefusal func()) error {
 	for ctx.Err() == nil {
-		conn, err := net.Dial("tcp", address)
-		if err != nil {
+		if err := occupyOnce(ctx, address, onRefusal); err != nil {
 			return err
 		}
-		context.AfterFunc(ctx, func() { conn.Close() })
-
-		// Consul sends nothing on a connection that it grants, so this blocks.
-		io.Copy(io.Discard, conn)
-		conn.Close()
-
-		onRefusal()
 		sleep(ctx, 50*time.Millisecond)
 	}
 	return nil
