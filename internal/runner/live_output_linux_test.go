@@ -207,3 +207,23 @@ func TestLiveOutputIsExactIfThePacersDdCannotStart(t *testing.T) {
 		job.checkExit(0, "1\n2\n")
 	})
 }
+
+// The signal makes dd report that it has read nothing so far, which is not the end of its input.
+func TestLiveOutputIsStillPacedAfterSIGUSR1(t *testing.T) {
+	const command = `
+		until [ -e continue ]; do sleep 0.1; done
+		echo 1
+		exec sleep 999`
+
+	forEachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh)
+		a.makePausesEndless()
+		job := a.startCommand(Spec{Command: command, LiveOutput: true})
+
+		a.askDdForProgress("dd ibs.*")
+		a.letContinue()
+
+		job.awaitOutput("1\n")
+		a.awaitProcessCount("sleep 4321", 1) // the pause
+	})
+}

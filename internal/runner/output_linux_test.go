@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -262,4 +263,68 @@ func TestFullDiskTruncatesRetainedOutputWithoutAGap(t *testing.T) {
 			})
 		}
 	})
+}
+
+// Administrators ask their own dd for its progress with "pkill -USR1 dd". That also reaches
+// those of the runner, which print a further report, or die if they have no handler.
+func TestOutputIsExactIfEachDdGetsSIGUSR1(t *testing.T) {
+	const command = `
+		echo 1
+		until [ -e continue ]; do sleep 0.1; done
+		echo 2`
+
+	tests := []struct {
+		name       string
+		spec       Spec
+		wantOutput string
+		want       Trailer
+	}{
+		{name: "plain", wantOutput: "1\n2\n", want: Trailer{Length: 4}},
+		{name: "live", spec: Spec{LiveOutput: true}, wantOutput: "1\n2\n", want: Trailer{Length: 4}},
+		{name: "limited", spec: Spec{MaxOutput: 2}, wantOutput: "1\n", want: Trailer{Length: 2, OverLimit: true}},
+	}
+	forEachShell(t, func(t *testing.T, sh shell) {
+		// With POSIXLY_CORRECT, GNU's dd has no handler.
+		for _, variable := range []string{"A=", "POSIXLY_CORRECT=1"} {
+			for _, test := range tests {
+				t.Run(variable+"/"+test.name, func(t *testing.T) {
+					a := newAgent(t, sh, variable)
+					spec := test.spec
+					spec.Command = command
+					job := a.startCommand(spec)
+					job.awaitOutput("1\n")
+
+					// With a limit, the dd that looks for a further byte is the last to start.
+					if spec.MaxOutput > 0 {
+						a.awaitProcessCount("dd bs.1 count.1", 1) // busybox overwrites each "="
+					}
+					a.askDdForProgress("dd .*")
+					a.letContinue()
+
+					job.check(test.wantOutput, test.want)
+				})
+			}
+		}
+	})
+}
+
+// askDdForProgress sends SIGUSR1 to each dd whose command line matches a pattern, and waits until
+// they have handled it.
+func (a *agent) askDdForProgress(pattern string) {
+	a.t.Helper()
+	noSignalIsPending := regexp.MustCompile(`(?s)State:\sS.*ShdPnd:\s0+\n`)
+	allWaitForInput := func() bool {
+		pids := a.findProcesses("^" + pattern + "$")
+		for _, pid := range pids {
+			status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid)) // empty if it is gone
+			if !noSignalIsPending.Match(status) {
+				return false
+			}
+		}
+		return len(pids) > 0
+	}
+
+	a.await("dd to wait for input", allWaitForInput)
+	a.signalProcesses(syscall.SIGUSR1, "^"+pattern+"$")
+	a.await("dd to survive SIGUSR1", allWaitForInput)
 }
