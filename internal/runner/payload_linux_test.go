@@ -221,7 +221,7 @@ func TestIncompletePayloadIsRefused(t *testing.T) {
 		for _, test := range tests {
 			a.subtest(test.name, func(_ *testing.T, a *agent) {
 				if test.cannotWriteStdin {
-					a.patch(`"$cx_stdin_size" >stdin`, `"$cx_stdin_size" >/dev/full`)
+					a.patch(`"$cx_stdin_size" >"$cx_shm_state/stdin"`, `"$cx_stdin_size" >/dev/full`)
 				}
 				damaged := newStartJob(newRunID(), spec)
 				damaged.Script = append(damaged.Script, '\n')[:test.writtenBytes]

@@ -49,19 +49,19 @@ move_first_payload() {
 # Reads: cx_run_id, cx_script_size, cx_shm_state, cx_stdin_size, cx_tmp_state
 split_payload() {
 	umask 077
-	cd "$cx_shm_state" || return 1
 
 	# Positions count from 1. Besides the ID, the header has 12 bytes.
 	cx_script_at=$((${#cx_run_id} + 13))
 	cx_stdin_at=$((cx_script_at + cx_script_size))
 	cx_variables_at=$((cx_stdin_at + cx_stdin_size))
 
-	print_payload_part "$cx_script_at" "$cx_script_size" >script || return 1
-	print_payload_part "$cx_stdin_at" "$cx_stdin_size" >stdin || return 1
-	tail "-c+$cx_variables_at" <"$cx_tmp_state/payload" >variables || return 1
+	print_payload_part "$cx_script_at" "$cx_script_size" >"$cx_shm_state/script" || return 1
+	print_payload_part "$cx_stdin_at" "$cx_stdin_size" >"$cx_shm_state/stdin" || return 1
+	tail "-c+$cx_variables_at" <"$cx_tmp_state/payload" >"$cx_shm_state/variables" || return 1
 
 	# The status of a pipeline does not show that its tail has failed.
-	[ "$(cat script stdin | wc -c)" = $((cx_script_size + cx_stdin_size)) ]
+	cx_written=$(cat "$cx_shm_state/script" "$cx_shm_state/stdin" | wc -c)
+	[ "$cx_written" = $((cx_script_size + cx_stdin_size)) ]
 }
 
 # print_payload_part POSITION SIZE: prints a part of the payload. It fails if it cannot write.
