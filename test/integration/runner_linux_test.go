@@ -28,6 +28,7 @@ func TestRunnerWorksUnderRealAgents(t *testing.T) {
 	t.Run("successful runs leave no errors in the logs of agents", c.testNoErrorsLogged)
 	t.Run("the reason goes to the system log", c.testReasonIsLogged)
 	t.Run("a script gets its input and leaks no secret", c.testScriptWithSecrets)
+	t.Run("the largest input that the docs promise arrives", c.testLargestInput)
 	t.Run("copies of the event start the command once", c.testDuplicateEvents)
 	t.Run("a timeout reports a daemon that holds the output", c.testTimeoutWithDaemon)
 	t.Run("cancellation kills commands without discovery", c.testCancelWithoutDiscovery)
@@ -208,6 +209,19 @@ func (c runnerCluster) testScriptWithSecrets(t *testing.T) {
 		return sweepers == runnerNodes && c.countProcesses(t, result.ID) == 0
 	})
 	c.checkNotLogged(t, secret)
+}
+
+// testLargestInput fails if the runner has grown so much that the doc of New is no longer true.
+func (c runnerCluster) testLargestInput(t *testing.T) {
+	const documentedSize = 360_000
+
+	result, err := runRecorded(t, c.client, "wc -c",
+		longAckTimeout, consulexec.WithStdin(make([]byte, documentedSize)))
+
+	checkFinished(t, err)
+	c.checkEachNode(t, result, "the size of the input", func(n consulexec.NodeResult) bool {
+		return string(n.Output) == fmt.Sprintln(documentedSize)
+	})
 }
 
 // checkNotLogged checks that the agents log their jobs, but have not logged the secret.
