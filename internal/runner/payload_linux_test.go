@@ -273,3 +273,75 @@ func (a *agent) checkPayloadIsRemoved(runID string) {
 		}
 	}
 }
+
+// An agent removes its file when a second copy of the job ends, which may be just after the first
+// copy has found that file. Another user then takes its name.
+func TestPayloadThatIsReplacedAfterTheSearchIsRefused(t *testing.T) {
+	tests := []struct {
+		name   string
+		change func(t *testing.T, path string)
+	}{
+		{
+			name: "by a file of another user",
+			change: func(t *testing.T, path string) {
+				requireRoot(t, "give a file to another user")
+				must(t, os.Chown(path, otherUser, -1))
+			},
+		},
+		{
+			name:   "by a hard link to our file that all can write to",
+			change: func(t *testing.T, path string) { must(t, os.Chmod(path, 0o666)) },
+		},
+	}
+	forEachShell(t, func(t *testing.T, sh shell) {
+		for _, test := range tests {
+			t.Run(test.name, func(t *testing.T) {
+				a := newAgent(t, sh)
+				a.insertBefore("read -r cx_header", ": >ready; "+shellWait("[ -e continue ]"))
+				job := a.startCommand(Spec{Command: "#!/bin/sh\n: >ran"})
+				a.awaitReady()
+
+				test.change(t, onlyMatch(t, a.tmp, "rexec*"))
+				a.letContinue()
+
+				job.checkRefused("its script, input or environment is incomplete")
+				a.checkHasNotRun()
+				a.checkPayloadIsRemoved(job.runID)
+			})
+		}
+	})
+}
+
+// Without fs.protected_hardlinks, another user can give the agent's file a further name.
+func TestNewlineInAFileNameDoesNotLeadToAnotherPayload(t *testing.T) {
+	forEachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh)
+		start := newStartJob(newRunID(), Spec{Command: "#!/bin/sh\n: >ran"})
+		writeFile(t, a.tmp, "rexec\nplanted", string(start.Script))
+		writeFile(t, a.dir, "planted", string(start.Script))
+		start.Script = nil
+
+		a.start(start).checkRefused("its script, input or environment is incomplete")
+
+		a.checkHasNotRun()
+	})
+}
+
+// Only a rename keeps the owner of a file, and that works only within TMPDIR.
+func TestOnlyAPayloadNeedsTheStateDirectoryInTMPDIR(t *testing.T) {
+	forEachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh)
+		earlier := a.startCommand(Spec{Command: ":"})
+		earlier.wait()
+		startWithNameTaken := func(spec Spec) *startedJob {
+			runID := newRunID()
+			writeFile(t, a.tmp, RunFilePrefix+runID+"-"+a.checksum(earlier.runID), "")
+			return a.start(newStartJob(runID, spec))
+		}
+
+		startWithNameTaken(Spec{Command: "echo a"}).checkExit(0, "a\n")
+
+		startWithNameTaken(Spec{Command: "#!/bin/sh\n: >ran"}).checkRefused("no state directory in " + a.tmp)
+		a.checkHasNotRun()
+	})
+}

@@ -11,6 +11,11 @@
 # directory. It refuses the job if they are not complete, or if the variables cannot be set.
 # Reads: cx_shm, cx_tmp, cx_tmp_state
 unpack_payload() {
+	# Into /dev/shm, mv would copy the file. Even another user's would then belong to us.
+	if ! is_same_file "$cx_tmp_state/.." "$cx_tmp"; then
+		refuse "no state directory in $cx_tmp: is the disk full, or has another user taken its name?"
+	fi
+
 	if ! take_payload || ! (split_payload); then
 		cx_problem="its script, input or environment is incomplete in $cx_tmp and $cx_shm"
 		refuse "$cx_problem: is a disk full, or are there too many processes?"
@@ -30,15 +35,18 @@ take_payload() {
 
 # move_first_payload: reads paths, and moves the first file with this run's header. It fails if
 # there is none. Agents that share a TMPDIR have equal files, and each of their jobs gets one.
-# Reads: cx_run_id, cx_tmp_state
+# Reads: cx_run_id, cx_tmp, cx_tmp_state
 move_first_payload() {
 	while read -r cx_candidate; do
+		# After a newline in a name, the rest would be a file in the working directory.
+		[ "${cx_candidate%/*}" = "$cx_tmp/." ] || continue
+
 		read -r cx_header <"$cx_candidate" || continue
 		[ "$cx_header" = "consulexec-$cx_run_id" ] || continue
 		mv "$cx_candidate" "$cx_tmp_state/payload" || continue
 
 		# Since find saw the file, it may have gone, and another user may have taken its name.
-		is_ours "$cx_tmp_state/payload"
+		[ -n "$(exec_find_private "$cx_tmp_state/payload" -prune -type f)" ]
 		return $?
 	done
 	return 1
