@@ -108,8 +108,14 @@ func (a *agent) failUtilityOnce(name string, nth int) {
 // mountSmallDisk mounts a tmpfs with a limit, such as "size=16k", over a directory.
 func (a *agent) mountSmallDisk(dir, limit string) {
 	a.t.Helper()
-	if err := syscall.Mount("none", dir, "tmpfs", 0, limit); err != nil {
-		a.t.Skipf("only root can mount a small disk: %v", err)
+	a.mountTmpfs(dir, 0, limit)
+}
+
+// mountTmpfs mounts a tmpfs over a directory until the test is over.
+func (a *agent) mountTmpfs(dir string, flags uintptr, options string) {
+	a.t.Helper()
+	if err := syscall.Mount("none", dir, "tmpfs", flags, options); err != nil {
+		a.t.Skipf("only root can mount a disk: %v", err)
 	}
 	a.t.Cleanup(func() { syscall.Unmount(dir, syscall.MNT_DETACH) })
 }
