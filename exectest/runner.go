@@ -50,8 +50,9 @@ type runState struct {
 	handedOver bool // the Handler has called RunCommand, so the real runner is in charge
 	sawBegin   bool // the real runner has printed runner.Begin
 
-	seenDispatches map[string]bool
-	newestQuery    string // the dispatch of the last status query or kill job
+	seenStarts      map[string]bool // by dispatch
+	newestQuery     string          // the dispatch of the last status query or kill job
+	supersededQuery string          // the dispatch of the one before it
 
 	changed signal // output, trailer, handedOver or newestQuery has changed
 }
@@ -91,10 +92,12 @@ func (a *agent) prepare(j *Job) (run func() int) {
 		state = newRunState(a.srv, request)
 		n.runs[request.RunID] = state
 	}
-	if state.seenDispatches[request.Dispatch] {
+	if state.remembers(request.Dispatch) {
 		return func() int { return exitRejected }
 	}
-	state.seenDispatches[request.Dispatch] = true
+	if request.Action == runner.ActionStart {
+		state.seenStarts[request.Dispatch] = true
+	}
 
 	if startsCommand {
 		ctx, state.cancel = context.WithCancel(ctx)
@@ -113,11 +116,11 @@ func (a *agent) prepare(j *Job) (run func() int) {
 
 func newRunState(srv *Server, request runner.Request) *runState {
 	return &runState{
-		srv:            srv,
-		id:             request.RunID,
-		spec:           request.Spec,
-		seenDispatches: make(map[string]bool),
-		changed:        make(signal),
+		srv:        srv,
+		id:         request.RunID,
+		spec:       request.Spec,
+		seenStarts: make(map[string]bool),
+		changed:    make(signal),
 	}
 }
 
@@ -137,12 +140,19 @@ func (n *node) runState(id string) *runState {
 	return state
 }
 
+// remembers reports whether the node recognises a second copy of a job. Like a real one,
+// it remembers all starts, but only the last two queries. The caller holds Server.mu.
+func (r *runState) remembers(dispatch string) bool {
+	return r.seenStarts[dispatch] || dispatch == r.newestQuery || dispatch == r.supersededQuery
+}
+
 // registerQuery makes a status query supersede earlier ones. If the command has not
 // started, it now never will. The caller holds Server.mu.
 func (r *runState) registerQuery(dispatch string) {
 	if r.cancel == nil {
 		r.finish(runner.Trailer{NeverStarted: true}, r.spec.Retention)
 	}
+	r.supersededQuery = r.newestQuery
 	r.newestQuery = dispatch
 	r.changed.notify()
 }

@@ -194,6 +194,19 @@ func TestSimulatedRunnerAnswersJobs(t *testing.T) {
 			wantExecutions: 1,
 		},
 		{
+			name: "only the last two queries are remembered",
+			steps: []runnerStep{
+				runToExit(startJob("1")),
+				{job: statusQuery("2"), wantExit: "0", wantOutput: exited},
+				{job: statusQuery("3"), wantExit: "0", wantOutput: exited},
+				{job: statusQuery("2"), wantExit: "-1"},
+				{job: statusQuery("4"), wantExit: "0", wantOutput: exited},
+				{job: statusQuery("2"), wantExit: "0", wantOutput: exited},
+				{job: startJob("1"), wantExit: "-1"},
+			},
+			wantExecutions: 1,
+		},
+		{
 			name: "a copy of a query is rejected",
 			steps: []runnerStep{
 				{job: retainingStartJob("1")},

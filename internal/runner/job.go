@@ -77,7 +77,8 @@ const (
 )
 
 // Job returns the job that starts the command of the run with this ID. Each dispatch
-// needs a name of its own: the runner ignores a second job with the same name.
+// needs a name of its own, made of hyphens and lower-case hexadecimal digits. The runner
+// ignores a second start with the same name for as long as it remembers the run.
 func (s *Spec) Job(id, dispatch string) Job {
 	if s.NeedsRunner() {
 		return s.startJob(id, dispatch)
@@ -90,7 +91,8 @@ func (s *Spec) Job(id, dispatch string) Job {
 
 // StatusJob returns the job that waits for the end of a run's command and reports its
 // outcome. If withOutput is true, it first prints the retained output from the offset
-// from. A later status query or kill of the same run ends this job.
+// from. A later status query or kill of the same run ends this job. The runner ignores
+// a second job with the same name until two later ones have arrived.
 //
 // If the command has not started on the node, it never will. The node remembers that
 // for the retention time.

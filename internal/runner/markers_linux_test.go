@@ -51,6 +51,11 @@ func TestOnlyValuesThatTheRunnerWritesAreValid(t *testing.T) {
 			}
 		}
 
+		check("query", newRunID()+"-12", true)
+		for _, name := range []string{"", "*", "..", "a b"} {
+			check("query", name, false)
+		}
+
 		for _, test := range tests {
 			for _, key := range test.keys {
 				for _, value := range test.valid {

@@ -6,8 +6,10 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 )
 
 // makeTailReopenItsInput makes tail behave as that of uutils, which does not share the
@@ -181,5 +183,76 @@ func TestFailingSleepDoesNotDeclareSupervisorDead(t *testing.T) {
 
 		a.letContinue()
 		job.checkExit(3, "")
+	})
+}
+
+// A program may repeat a call with an ID every few seconds, for as long as the ID lasts.
+func TestQueriesDoNotMakeTheNumberOfFilesGrow(t *testing.T) {
+	forEachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh)
+		start := newStartJob(newRunID(), Spec{Command: "echo x >>ran", Retention: time.Minute})
+		job := a.start(start)
+		job.checkExit(0, "")
+		a.awaitSuspendedSweeper()
+		queryTwice := func() (files []string) {
+			a.startQuery(job.runID, 0).checkExit(0, "")
+			a.startKill(job.runID).checkExit(0, "")
+			return glob(a.root, "*/"+stateDirPattern(job.runID)+"/*")
+		}
+
+		first := queryTwice()
+		for range 5 {
+			if got := queryTwice(); len(got) != len(first) {
+				t.Fatalf("the run has %d files, want %d as before\n%s", len(got), len(first), a.describe())
+			}
+		}
+
+		a.start(start).checkExitsSilently()
+		a.checkHasRunOnce()
+	})
+}
+
+// The agent would write the answers of both copies to the same keys.
+func TestSecondCopyOfTheLastTwoQueriesDoesNothing(t *testing.T) {
+	forEachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh)
+		a.useSweeperClock()
+		job := a.startCommand(Spec{Command: pausingCommand, RetainOutput: true})
+		a.awaitReady()
+		older := StatusJob(job.runID, newDispatch(), true, 0, time.Hour)
+		newer := StatusJob(job.runID, newDispatch(), true, 0, time.Hour)
+		a.start(older).awaitOutput("a\n")
+		query := a.start(newer)
+		query.awaitOutput("a\n")
+
+		a.start(older).checkExitsSilently()
+		a.start(newer).checkExitsSilently()
+
+		a.letContinue()
+		query.checkExit(3, "a\n")
+
+		// That also holds after the sweeper has removed what the run no longer needs.
+		a.sweepAt(0)
+		a.start(older).checkExitsSilently()
+		a.start(newer).checkExitsSilently()
+	})
+}
+
+func TestOneOfSimultaneousCopiesOfAQueryAnswers(t *testing.T) {
+	forEachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh)
+		job := a.startCommand(Spec{Command: "exit 3"})
+		job.checkExit(3, "")
+
+		for range 3 { // it is a race
+			query := StatusJob(job.runID, newDispatch(), false, 0, time.Minute)
+			copies := []*startedJob{a.start(query), a.start(query), a.start(query)}
+
+			answers := slices.DeleteFunc(copies, (*startedJob).exitsSilently)
+			if len(answers) != 1 {
+				t.Fatalf("%d copies have answered, want one", len(answers))
+			}
+			answers[0].checkExit(3, "")
+		}
 	})
 }
