@@ -96,7 +96,7 @@ func (s *Set) Queried(dispatch string, from int64, nodes []*Node) {
 
 // Bystanders returns the nodes that must be fenced out of a query's dispatch if its event
 // is to go to all nodes. They would otherwise send their output again, never start the
-// command, or kill what it has left running.
+// command, or kill the children that hold its output.
 //
 // ok is false if such an event is not an option: the run does not know its nodes, at
 // least half of them are bystanders, or a bystander cannot be fenced.

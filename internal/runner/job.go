@@ -104,7 +104,8 @@ func StatusJob(id, dispatch string, withOutput bool, from int64, retention time.
 	return params.job(nil)
 }
 
-// KillJob is like [StatusJob], but the job first kills the command.
+// KillJob is like [StatusJob], but the job first kills the command. If the command has
+// exited and closed its output by itself, the processes that it has left keep running.
 func KillJob(id, dispatch string, withOutput bool, from int64, retention time.Duration) Job {
 	params := newParameters(ActionKill, id, dispatch, retention)
 	if withOutput {

@@ -268,7 +268,65 @@ func TestKillBeforeTheStartPreventsIt(t *testing.T) {
 	})
 }
 
-func TestKillAfterTheExitReachesOnlyTheCommandsSession(t *testing.T) {
+// awaitExitMarker waits until the runner knows that the command of a run has exited.
+func (a *agent) awaitExitMarker(runID string) {
+	a.t.Helper()
+	a.await("the command to exit", func() bool { return exists(a.shm, stateDirPattern(runID)+"/exit-*") })
+}
+
+// checkProcessCount checks what countProcesses returns.
+func (a *agent) checkProcessCount(pattern string, want int) {
+	a.t.Helper()
+	if got := a.countProcesses(pattern); got != want {
+		a.t.Errorf("got %d processes %q, want %d\n%s", got, pattern, want, a.describe())
+	}
+}
+
+func TestKillSparesWhatACommandThatEndedByItselfHasLeft(t *testing.T) {
+	endings := map[string]int{"exit 0": 0, "exit 4": 4, "kill $$": statusSIGTERM}
+
+	forEachShell(t, func(t *testing.T, sh shell) {
+		for ending, status := range endings {
+			t.Run(ending, func(t *testing.T) {
+				a := newAgent(t, sh, shellIsSh)
+				a.startCommand(Spec{Command: ":"})
+				a.awaitSuspendedSweeper() // a round after the exit would remove the session's marker
+				job := a.startCommand(Spec{Command: "nohup sleep 4321 >/dev/null 2>&1 &\n" + ending})
+				job.checkExit(status, "")
+				a.awaitProcessCount("sleep 4321", 1)
+
+				// The first kill must not count as an earlier one that has reached the command.
+				a.startKill(job.runID).checkExit(status, "")
+				a.startKill(job.runID).checkExit(status, "")
+
+				a.checkProcessCount("sleep 4321", 1)
+			})
+		}
+	})
+}
+
+// The command has closed its output, but the run is not over, because the agent reads nothing.
+func TestKillSparesTheChildrenOfACommandThatWaitsOnlyForASlowAgent(t *testing.T) {
+	const command = `
+		printf %0100000d 0
+		sleep 4321 >/dev/null 2>&1 &`
+
+	forEachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh, shellIsSh)
+		slow := a.clone()
+		slow.prelude = agentReadsAfterContinue
+		job := slow.startCommand(Spec{Command: command, Stderr: true})
+		a.awaitExitMarker(job.runID)
+		a.awaitProcessCount("sleep 4321", 1)
+		a.insertBefore("for cx_unused in 1 2 3 4 5 6;", ": >continue") // after the signals
+
+		a.startKill(job.runID).check("", Trailer{Length: 100000})
+
+		a.checkProcessCount("sleep 4321", 1)
+	})
+}
+
+func TestKillAfterTheExitReachesTheSessionIfThatHoldsTheOutput(t *testing.T) {
 	// The daemon's name imitates the fields of /proc/PID/stat, with the command's session.
 	const command = `
 		sleep 4321 >/dev/null 2>&1 &
@@ -278,32 +336,79 @@ func TestKillAfterTheExitReachesOnlyTheCommandsSession(t *testing.T) {
 			:' $$ >/dev/null 2>&1 &
 		exit 4`
 
-	processes := []struct {
-		name        string
-		commandLine string
-		wantCount   int
+	tests := []struct {
+		name           string
+		holder         string
+		spec           Spec
+		isAfterOutcome bool
 	}{
-		{name: "the command's child", commandLine: "sleep 4321", wantCount: 0},
-		{name: "the command's daemon", commandLine: "sleep 5678", wantCount: 1},
-		{name: "the command of another run", commandLine: "sleep 1234", wantCount: 1},
+		{name: "output", holder: "sleep 4321 &"},
+		{name: "retained live output", holder: "sleep 4321 &", spec: Spec{RetainOutput: true, LiveOutput: true}},
+		{name: "separate standard error", holder: "sleep 4321 >/dev/null &", spec: Spec{Stderr: true}},
+		{name: "after the time limit", holder: "sleep 4321 &", spec: Spec{Timeout: time.Hour}, isAfterOutcome: true},
 	}
 	forEachShell(t, func(t *testing.T, sh shell) {
-		a := newAgent(t, sh)
-		a.startCommand(Spec{Command: "exec sleep 1234", RetainOutput: true})
-		a.awaitSuspendedSweeper() // a round after the exit would remove the session's marker
-		job := a.startCommand(Spec{Command: command, RetainOutput: true})
-		job.checkExit(4, "")
-		for _, process := range processes {
-			a.awaitProcessCount(process.commandLine, 1)
+		for _, test := range tests {
+			t.Run(test.name, func(t *testing.T) {
+				a := newAgent(t, sh)
+				a.expireTimeLimitWhen("command_has_ended")
+				a.startCommand(Spec{Command: "exec sleep 1234"})
+				a.awaitSuspendedSweeper() // a round after the outcome would remove the session's marker
+				spec := test.spec
+				spec.Command = test.holder + command
+				job := a.startCommand(spec)
+				a.awaitExitMarker(job.runID)
+				if test.isAfterOutcome {
+					job.check("", Trailer{Status: 4, OutputHeld: true})
+				}
+				a.awaitProcessCount("sleep 4321", 2)
+				a.awaitProcessCount("sleep 5678", 1)
+				a.awaitProcessCount("sleep 1234", 1)
+
+				a.startKill(job.runID).checkExit(4, "")
+
+				a.checkProcessCount("sleep 4321", 0) // the command's children
+				a.checkProcessCount("sleep 5678", 1) // its daemon
+				a.checkProcessCount("sleep 1234", 1) // the command of another run
+			})
 		}
+	})
+}
 
-		a.startKill(job.runID).checkExit(4, "")
+// The first attempt ends the command and closes its output, but misses a child.
+func TestKillAfterTheExitFinishesWhatWasBegun(t *testing.T) {
+	const startChild = `sh -c "trap '' TERM; : >ready; exec sleep 4321" >/dev/null 2>&1 &` + "\n"
 
-		for _, process := range processes {
-			if got := a.countProcesses(process.commandLine); got != process.wantCount {
-				t.Errorf("%s: got %d processes, want %d\n%s",
-					process.name, got, process.wantCount, a.describe())
-			}
+	tests := []struct {
+		name   string
+		spec   Spec
+		byKill bool
+	}{
+		{name: "by a kill", spec: Spec{Command: startChild + "wait"}, byKill: true},
+		{name: "by a kill after the exit", spec: Spec{Command: startChild + "sleep 99 &"}, byKill: true},
+		{name: "by the time limit", spec: Spec{Command: startChild + "wait", Timeout: time.Hour}},
+	}
+	forEachShell(t, func(t *testing.T, sh shell) {
+		for _, test := range tests {
+			t.Run(test.name, func(t *testing.T) {
+				a := newAgent(t, sh, shellIsSh)
+				a.startCommand(Spec{Command: ":"})
+				a.awaitSuspendedSweeper() // a round after the exit would remove the session's marker
+				weak := a.clone()
+				weak.patch("0.2 0.3 0.5 0.5 0.5 1 1 1 KILL KILL 0.2 KILL 0.3 0.5", "")
+				weak.expireTimeLimitWhen("[ -e ready ]")
+				job := weak.startCommand(test.spec)
+				a.awaitReady()
+				if test.byKill {
+					weak.startKill(job.runID).wait()
+				}
+				job.wait()
+				a.awaitProcessCount("sleep 4321", 1)
+
+				a.startKill(job.runID).wait()
+
+				a.checkProcessCount("sleep 4321", 0)
+			})
 		}
 	})
 }

@@ -145,6 +145,12 @@ func TestTimeLimitSparesAChildThatHoldsTheOutput(t *testing.T) {
 	})
 }
 
+// agentReadsAfterContinue is the prelude of an agent that reads nothing before letContinue.
+const agentReadsAfterContinue = `
+	mkfifo fifo
+	(until [ -e continue ]; do sleep 0.1; done; exec cat) <fifo &
+	exec >fifo 2>&1`
+
 // The command exits in time, but the agent only begins to read after the time limit.
 func TestSlowAgentGetsAllOutputOrLearnsOfTheLoss(t *testing.T) {
 	const command = "printf %0100000d 0 | tr 0 x"
@@ -164,10 +170,7 @@ func TestSlowAgentGetsAllOutputOrLearnsOfTheLoss(t *testing.T) {
 		for _, test := range tests {
 			t.Run(test.name, func(t *testing.T) {
 				a := newAgent(t, sh, shellIsSh)
-				a.prelude = `
-					mkfifo fifo
-					(until [ -e continue ]; do sleep 0.1; done; exec cat) <fifo &
-					exec >fifo 2>&1`
+				a.prelude = agentReadsAfterContinue
 				a.expireTimeLimitWhen("command_has_ended")
 				a.patch("relay_is_busy || break", test.afterEachWait)
 				a.insertBefore("supervisor_is_alive || kill", ": >continue") // after abandon_output

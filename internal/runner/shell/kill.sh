@@ -1,6 +1,7 @@
 # Killing the command, for a kill job and for the time limit. The target is the command's session:
 # all process groups in it, as programs such as timeout and sudo make groups of their own.
-# Processes that have left the session, such as daemons, are never signaled.
+# Processes that have left the session, such as daemons, are never signaled, and neither is what a
+# command leaves running when it ends by itself.
 . ./variables.sh
 
 # kill_command: is the action "kill". It returns when the run is over or about to be.
@@ -14,13 +15,72 @@ kill_command() {
 	until run_is_over || state_get session; do
 		wait_for_change
 	done
-	kill_session TERM
+	if ! has_ended_by_itself; then
+		state_put kill_began
+		kill_session TERM
+	fi
 
 	# The supervisor has three seconds to finish by itself.
 	for cx_unused in 1 2 3 4 5 6; do
 		run_is_over || wait_for_change
 	done
 	abandon_output
+}
+
+# has_ended_by_itself: succeeds if the command has exited and closed its output, and neither the
+# time limit nor a kill has reached it before.
+has_ended_by_itself() {
+	command_has_ended || return 1
+	if state_has timed_out || state_has killed || state_has kill_began; then
+		return 1
+	fi
+
+	if run_is_over; then
+		! state_has output_held
+	else
+		! session_holds_output # it may only be the agent that is slow to take the rest
+	fi
+}
+
+# session_holds_output: succeeds if a process of the command's session has a pipe open that the
+# runner reads, or if /proc does not say.
+# Reads: cx_value
+session_holds_output() {
+	[ -r /proc/1/stat ] || return 0 # hidepid
+	state_get session || return 1
+	cx_holders=$(list_session "$cx_value")
+
+	# The pipes of the output and of standard error are fd 0 of the supervisor's children.
+	state_get supervisor || return 1
+	cx_readers=$(list_session "$cx_value")
+
+	for cx_holder in $cx_holders; do
+		[ -e "${cx_holder%stat}root" ] || return 0 # it is another user's
+		for cx_reader in $cx_readers; do
+			if has_pipe_open "${cx_holder%/stat}" "${cx_reader%stat}fd/0"; then
+				return 0
+			fi
+		done
+	done
+	return 1
+}
+
+# list_session SESSION: prints /proc/PID/stat for each process of a session that is no zombie.
+# find_session_groups explains the pattern. Call it in a subshell.
+list_session() {
+	export GREP_OPTIONS=''
+	exec grep -Els "\) [^Z] [0-9]+ [0-9]+ $1( [-0-9]+){14}" /proc/[0-9]*/stat
+}
+
+# has_pipe_open PROCESS PIPE: succeeds if PIPE is one, and the process /proc/PID has it open.
+has_pipe_open() {
+	[ -p "$2" ] || return 1
+	for cx_descriptor in "$1"/fd/*; do
+		if is_same_file "$cx_descriptor" "$2"; then
+			return 0
+		fi
+	done
+	return 1
 }
 
 # recheck_survivors: removes the flag "survivors" if they have ended since an earlier kill.
