@@ -503,6 +503,9 @@ func WithCommandTimeout(d time.Duration) Option {
 // 5 s later. A node is [StateKilled] once none of them is left. The run waits for this:
 // usually a second or two and at most about 25 s, or longer with thousands of nodes. A
 // callback that blocks delays the kill by 5 s.
+//
+// If a command has already exited and closed its output, the processes that it has left
+// in the background keep running.
 func WithKillOnCancel() Option {
 	return callWithoutValue("WithKillOnCancel").accept(func(c *config) { c.spec.Killable = true })
 }
@@ -565,8 +568,11 @@ func WithStderr() Option {
 //
 // The option uses the runner, and costs writes to Consul: up to two a second for a node
 // that prints a steady trickle, which is about three times as many as without it. On a
-// large fleet, combine it with [WithConcurrency]. A command can also take longer, if its
-// agent is far from the servers or if it prints large bursts between slow lines.
+// large fleet, combine it with [WithConcurrency].
+//
+// The option can also slow the command down, because the node pauses between its writes.
+// A command that prints large bursts can take more than twice as long, and so can one
+// whose agent is far from the servers. That time counts against [WithCommandTimeout].
 //
 // Many programs buffer their own output when it goes to a pipe, which this option cannot
 // change. Run them with "stdbuf -oL", or with a flag such as that of "python -u". With

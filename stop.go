@@ -14,7 +14,8 @@ var stopOptions = []string{"WithClient", "WithToken", "WithDatacenter", "WithPre
 // Stop permanently stops the idempotent run with this ID (see [WithID]), from any machine. It
 // affects the calls that are running or waiting at a gate, and all later ones: they start the
 // command on no further node, and fail with [ErrStopped]. Commands that are running get SIGTERM,
-// and SIGKILL 5 s later.
+// and SIGKILL 5 s later. If a command has already exited and closed its output, the processes
+// that it has left in the background keep running.
 //
 // The error is nil if the ID is stopped and no command is running any more. Otherwise it names
 // the nodes on which the command may be running, or says why Consul could not be used. It is safe
