@@ -68,6 +68,16 @@ func TestGuidesLeadToARollingDeploy(t *testing.T) {
 		checkEachNodePrinted(t, output, guideClients, `: \S+`)
 	})
 
+	t.Run("scripts run from the private TMPDIR", func(t *testing.T) {
+		if c.packagingErr != nil {
+			t.Skip("this machine cannot start agents as HashiCorp's packages do: ", c.packagingErr)
+		}
+		t.Parallel()
+
+		output := user.run(t, productionBlock(t, `echo "$0"`), 0)
+		checkEachNodePrinted(t, output, guideClients, ": /var/cache/consul/")
+	})
+
 	t.Run("the server runs no command", func(t *testing.T) {
 		t.Parallel()
 
@@ -186,7 +196,7 @@ type hardenedCluster struct {
 	dir string
 
 	// packagingErr says why this machine cannot start agents as HashiCorp's packages do.
-	// They then run as the user of the test, and without the rule for sudo.
+	// They then run as the user of the test, and without the rule for sudo and the private TMPDIR.
 	packagingErr error
 }
 
@@ -197,6 +207,8 @@ const asPackaged = `command -v sudo; command -v curl
 	u=64999
 	(echo "consul:*:$u:$u::/:/bin/false"; cat /etc/passwd) >passwd
 	mount --bind passwd /etc/passwd
+	(echo "consul:*:$u:"; cat /etc/group) >group
+	mount --bind group /etc/group
 	printf '#!/bin/sh\n[ "$(id -u)" = 0 ] && echo "$@" >>%s/%s\n' "$DIR" "$HOST" >systemctl
 	chmod 755 systemctl
 	mount --bind systemctl /usr/bin/systemctl
@@ -221,9 +233,17 @@ func startHardenedCluster(t *testing.T) *hardenedCluster {
 	return c
 }
 
-// newNode returns a node to which the guide has not been applied yet, except for sudoers.
+// privateTMPDIRSetup returns the part of host.setup that follows "A private TMPDIR". It gives the
+// host a /var/cache of its own, and sets the variable as systemd would.
+func privateTMPDIRSetup(t *testing.T) string {
+	install := strings.TrimPrefix(productionBlock(t, "install -d"), "sudo ")
+	export := strings.Replace(productionBlock(t, "[Service]"), "[Service]\nEnvironment=", "export ", 1)
+	return "mount -t tmpfs -o mode=755 tmpfs /var/cache\n" + install + export
+}
+
+// newNode returns a node to which the guide has not been applied yet, except for sudoers and TMPDIR.
 func (c *hardenedCluster) newNode(t *testing.T, name string) devcluster.Node {
-	setup := "sudoers='" + productionBlock(t, "NOPASSWD") + "'\n" + asPackaged
+	setup := "sudoers='" + productionBlock(t, "NOPASSWD") + "'\n" + asPackaged + privateTMPDIRSetup(t)
 	node := host{name: name, setup: setup}.node(c.dir, "")
 	if err := trySetup(t, node); err != nil {
 		c.packagingErr = err

@@ -147,6 +147,16 @@ var hardenedHosts = []host{
 		allowedErrors: map[jobKind]string{recoveryJob: outputIsMissing},
 	},
 	{
+		// Scripts run from TMPDIR, because no other user can write to it or above it.
+		name: "tmp-only-ours",
+		setup: asUser + `
+			mount -t tmpfs -o mode=755 tmpfs /var/cache
+			mkdir /var/cache/consul
+			mount --bind tmp /var/cache/consul
+			export TMPDIR=/var/cache/consul
+		`,
+	},
+	{
 		name: "read-only",
 		setup: `
 			# Mounts of their own keep the agent's and the test's directory writable.
