@@ -343,9 +343,14 @@ func TestKillAfterTheExitReachesTheSessionIfThatHoldsTheOutput(t *testing.T) {
 		isAfterOutcome bool
 	}{
 		{name: "output", holder: "sleep 4321 &"},
-		{name: "retained live output", holder: "sleep 4321 &", spec: Spec{RetainOutput: true, LiveOutput: true}},
+		{name: "live output", holder: "sleep 4321 &", spec: Spec{RetainOutput: true, LiveOutput: true}},
 		{name: "separate standard error", holder: "sleep 4321 >/dev/null &", spec: Spec{Stderr: true}},
-		{name: "after the time limit", holder: "sleep 4321 &", spec: Spec{Timeout: time.Hour}, isAfterOutcome: true},
+		{
+			name:           "after the time limit",
+			holder:         "sleep 4321 &",
+			spec:           Spec{Timeout: time.Hour},
+			isAfterOutcome: true,
+		},
 	}
 	forEachShell(t, func(t *testing.T, sh shell) {
 		for _, test := range tests {

@@ -15,7 +15,9 @@ import (
 const codeInArithmetic = `x[$(cd $TMPDIR; id >pwned)0]`
 
 func TestOnlyValuesThatTheRunnerWritesAreValid(t *testing.T) {
-	notNumbers := []string{"*", "-1", "+1", "08", "1 2", "1\n", "1e3", "٣", "9999999999999999", codeInArithmetic}
+	notNumbers := []string{
+		"*", "-1", "+1", "08", "1 2", "1\n", "1e3", "٣", "9999999999999999", codeInArithmetic,
+	}
 
 	tests := []struct {
 		keys    []string
@@ -47,7 +49,8 @@ func TestOnlyValuesThatTheRunnerWritesAreValid(t *testing.T) {
 			script := joinFiles("common.sh") + `is_valid_marker "$@"`
 			output, err := exec.Command(sh.path, "-c", script, "sh", key, value).CombinedOutput()
 			if got := err == nil; got != want || len(output) > 0 {
-				t.Errorf("%s-%s is valid: %v, with the output %q; want %v and none", key, value, got, output, want)
+				t.Errorf("%s-%s is valid: %v, with the output %q; want %v and none",
+					key, value, got, output, want)
 			}
 		}
 

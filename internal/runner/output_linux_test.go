@@ -281,7 +281,12 @@ func TestOutputIsExactIfEachDdGetsSIGUSR1(t *testing.T) {
 	}{
 		{name: "plain", wantOutput: "1\n2\n", want: Trailer{Length: 4}},
 		{name: "live", spec: Spec{LiveOutput: true}, wantOutput: "1\n2\n", want: Trailer{Length: 4}},
-		{name: "limited", spec: Spec{MaxOutput: 2}, wantOutput: "1\n", want: Trailer{Length: 2, OverLimit: true}},
+		{
+			name:       "limited",
+			spec:       Spec{MaxOutput: 2},
+			wantOutput: "1\n",
+			want:       Trailer{Length: 2, OverLimit: true},
+		},
 	}
 	forEachShell(t, func(t *testing.T, sh shell) {
 		// With POSIXLY_CORRECT, GNU's dd has no handler.

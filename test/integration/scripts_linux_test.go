@@ -1,7 +1,7 @@
 package integration
 
 import (
-	"strings"
+	"regexp"
 	"testing"
 
 	"github.com/consulexec/consulexec"
@@ -42,10 +42,9 @@ func TestScriptBecomesRootBySudoAndFailsAlikeOnAllMachines(t *testing.T) {
 
 	checkFinished(t, err)
 	checkNodeCount(t, result, len(nodes))
+	message := regexp.MustCompile(`^/dev/shm/\S+: no such release: 57\n$`)
 	for _, n := range result.Nodes {
-		output := string(n.Output)
-		isWanted := strings.HasPrefix(output, "/dev/shm/") && strings.HasSuffix(output, ": no such release: 57\n")
-		if n.ExitCode != 3 || !isWanted {
+		if n.ExitCode != 3 || !message.Match(n.Output) {
 			t.Errorf("wrong result of %s\n got: %s\nwant: status 3, and only the script's message",
 				n.Node, describeNode(n))
 		}
