@@ -309,7 +309,7 @@ func TestKillSparesWhatACommandThatEndedByItselfHasLeft(t *testing.T) {
 func TestKillSparesTheChildrenOfACommandThatWaitsOnlyForASlowAgent(t *testing.T) {
 	const command = `
 		printf %0100000d 0
-		sleep 4321 >/dev/null 2>&1 &`
+		(sleep 4321 & while :; do sleep 0.01; done) >/dev/null 2>&1 &`
 
 	forEachShell(t, func(t *testing.T, sh shell) {
 		a := newAgent(t, sh, shellIsSh)
@@ -318,11 +318,30 @@ func TestKillSparesTheChildrenOfACommandThatWaitsOnlyForASlowAgent(t *testing.T)
 		job := slow.startCommand(Spec{Command: command, Stderr: true})
 		a.awaitExitMarker(job.runID)
 		a.awaitProcessCount("sleep 4321", 1)
-		a.insertBefore("for cx_unused in 1 2 3 4 5 6;", ": >continue") // after the signals
 
-		a.startKill(job.runID).check("", Trailer{Length: 100000})
+		// The agent reads only when the kill has stopped waiting for it.
+		a.insertBefore("if state_has signaled;", ": >continue")
+		got := a.startKill(job.runID).wait()
 
+		if !got.hasTrailer || got.trailer.Status != 0 || got.trailer.Killed || got.trailer.OutputHeld {
+			t.Errorf("got %v, want the status 0, and neither Killed nor OutputHeld", got)
+		}
 		a.checkProcessCount("sleep 4321", 1)
+	})
+}
+
+// A kill cannot look into a process that is hidden, or another user's.
+func TestKillAfterTheExitReachesAHolderOfTheOutputThatItCannotSee(t *testing.T) {
+	forEachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh, shellIsSh)
+		a.patch(`"$1"/fd/*`, "/no/such")
+		job := a.startCommand(Spec{Command: "sleep 4321 & exit 4", RetainOutput: true})
+		a.awaitExitMarker(job.runID)
+		a.awaitSuspendedSweeper()
+
+		a.startKill(job.runID).checkExit(4, "")
+
+		a.checkProcessCount("sleep 4321", 0)
 	})
 }
 
@@ -372,6 +391,9 @@ func TestKillAfterTheExitReachesTheSessionIfThatHoldsTheOutput(t *testing.T) {
 
 				a.startKill(job.runID).checkExit(4, "")
 
+				if !test.isAfterOutcome {
+					job.checkExit(4, "") // with OutputHeld, the kill would have taken seconds
+				}
 				a.checkProcessCount("sleep 4321", 0) // the command's children
 				a.checkProcessCount("sleep 5678", 1) // its daemon
 				a.checkProcessCount("sleep 1234", 1) // the command of another run

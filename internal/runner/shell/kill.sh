@@ -15,9 +15,8 @@ kill_command() {
 	until run_is_over || state_get session; do
 		wait_for_change
 	done
-	if ! has_ended_by_itself; then
-		state_put kill_began
-		kill_session TERM
+	if may_signal_session; then
+		signal_session
 	fi
 
 	# The supervisor has three seconds to finish by itself.
@@ -25,39 +24,54 @@ kill_command() {
 		run_is_over || wait_for_change
 	done
 	abandon_output
-}
-
-# has_ended_by_itself: succeeds if the command has exited and closed its output, and neither the
-# time limit nor a kill has reached it before.
-has_ended_by_itself() {
-	command_has_ended || return 1
-	if state_has timed_out || state_has killed || state_has kill_began; then
-		return 1
+	if state_has signaled; then
+		return 0
 	fi
 
-	if run_is_over; then
-		! state_has output_held
-	else
-		! session_holds_output # it may only be the agent that is slow to take the rest
+	# The command has exited, and nothing in sight holds its output. Either the agent is slow, or
+	# the holder is hidden, another user's or outside the session. The relay now finds out which.
+	until run_is_over || state_has output_held; do
+		wait_for_change
+	done
+	if state_has output_held; then
+		signal_session
 	fi
 }
 
-# session_holds_output: succeeds if a process of the command's session has a pipe open that the
-# runner reads, or if /proc does not say.
+# may_signal_session: fails if the command seems to have exited and closed its output by itself.
+may_signal_session() {
+	command_has_ended || return 0
+	for cx_cause in timed_out killed signaled output_held; do
+		if state_has "$cx_cause"; then
+			return 0
+		fi
+	done
+	session_holds_output
+}
+
+# signal_session: is kill_session for a kill job, and lets later kills continue its work.
+signal_session() {
+	state_put signaled
+	kill_session TERM
+
+	# discard_in_background needs a moment to notice that nothing holds the output any more.
+	if state_has output_held; then
+		sleep_briefly 0.5
+	fi
+}
+
+# session_holds_output: succeeds if /proc shows a process of the command's session that has the
+# output or standard error open. The supervisor's children read those pipes as their fd 0.
 # Reads: cx_value
 session_holds_output() {
-	[ -r /proc/1/stat ] || return 0 # hidepid
 	state_get session || return 1
-	cx_holders=$(list_session "$cx_value")
-
-	# The pipes of the output and of standard error are fd 0 of the supervisor's children.
+	cx_command_stats=$(list_session "$cx_value")
 	state_get supervisor || return 1
-	cx_readers=$(list_session "$cx_value")
+	cx_runner_stats=$(list_session "$cx_value")
 
-	for cx_holder in $cx_holders; do
-		[ -e "${cx_holder%stat}root" ] || return 0 # it is another user's
-		for cx_reader in $cx_readers; do
-			if has_pipe_open "${cx_holder%/stat}" "${cx_reader%stat}fd/0"; then
+	for cx_command_stat in $cx_command_stats; do
+		for cx_runner_stat in $cx_runner_stats; do
+			if has_pipe_open "${cx_command_stat%/stat}" "${cx_runner_stat%/stat}/fd/0"; then
 				return 0
 			fi
 		done
@@ -65,11 +79,11 @@ session_holds_output() {
 	return 1
 }
 
-# list_session SESSION: prints /proc/PID/stat for each process of a session that is no zombie.
+# list_session SESSION: prints the path /proc/PID/stat of each process of a session.
 # find_session_groups explains the pattern. Call it in a subshell.
 list_session() {
 	export GREP_OPTIONS=''
-	exec grep -Els "\) [^Z] [0-9]+ [0-9]+ $1( [-0-9]+){14}" /proc/[0-9]*/stat
+	exec grep -Els "\) . [0-9]+ [0-9]+ $1( [-0-9]+){14}" /proc/[0-9]*/stat
 }
 
 # has_pipe_open PROCESS PIPE: succeeds if PIPE is one, and the process /proc/PID has it open.
