@@ -173,6 +173,7 @@ func TestQueryReportsRemovedStderrAsLost(t *testing.T) {
 				a := newAgent(t, sh)
 				job := a.startCommand(Spec{Command: test.command, Stderr: true, RetainOutput: true})
 				job.wait()
+				a.awaitSuspendedSweeper() // its round would create a marker during the removal
 
 				must(t, os.RemoveAll(filepath.Dir(a.retainedOutputPath(job.runID))))
 
