@@ -171,11 +171,14 @@ func TestLiveOutputHasNoGapIfThePacersDdIsKilled(t *testing.T) {
 
 				// In place of the first dd, a process takes one byte and is killed.
 				a.insertBefore("exec dd ibs=", `
+					: >continue
 					dd bs=1 count=1 >/dev/null
 					read_own_stat
 					kill -KILL $cx_own_pid`)
 
-				spec := Spec{Command: "echo 1", LiveOutput: true, RetainOutput: test.retainOutput}
+				// If the command ended before the pacer began, that would start no dd.
+				command := shellWait("[ -e continue ]") + "; echo 1"
+				spec := Spec{Command: command, LiveOutput: true, RetainOutput: test.retainOutput}
 				job := a.startCommand(spec)
 
 				got := job.wait()
