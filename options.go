@@ -571,8 +571,8 @@ func WithStderr() Option {
 // large fleet, combine it with [WithConcurrency].
 //
 // The option can also slow the command down, because the node pauses between its writes.
-// A command that prints large bursts can take more than twice as long, and so can one
-// whose agent is far from the servers. That time counts against [WithCommandTimeout].
+// A command that prints large bursts can take more than twice as long. A slow connection
+// from the agent to the servers adds time too. Both count against [WithCommandTimeout].
 //
 // Many programs buffer their own output when it goes to a pipe, which this option cannot
 // change. Run them with "stdbuf -oL", or with a flag such as that of "python -u". With
