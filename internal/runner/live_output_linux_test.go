@@ -170,7 +170,7 @@ func TestLiveOutputHasNoGapIfThePacersDdIsKilled(t *testing.T) {
 				a := newAgent(t, sh)
 
 				// In place of the first dd, a process takes one byte and is killed.
-				a.insertBefore("exec dd ibs=", `
+				a.insertBefore("exec_dd ibs=", `
 					: >continue
 					dd bs=1 count=1 >/dev/null
 					read_own_stat
@@ -201,7 +201,7 @@ func TestLiveOutputIsExactIfThePacersDdCannotStart(t *testing.T) {
 
 	forEachShell(t, func(t *testing.T, sh shell) {
 		a := newAgent(t, sh)
-		a.patch("exec dd ibs=", "exec /no/such/dd ibs=")
+		a.patch("exec_dd ibs=", "exec /no/such/dd ibs=")
 
 		job := a.startCommand(Spec{Command: command, LiveOutput: true})
 		job.awaitOutput("1\n")

@@ -333,3 +333,22 @@ func (a *agent) askDdForProgress(pattern string) {
 	a.signalProcesses(syscall.SIGUSR1, "^"+pattern+"$")
 	a.await("dd to survive SIGUSR1", allWaitForInput)
 }
+
+// A shell that cannot fork the last stage of a pipeline exits, and the earlier stages keep running.
+func TestStagesThatOutliveTheRelayPrintNothingAfterTheTrailer(t *testing.T) {
+	forEachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh)
+		a.patch("(copy_to_stdout) | (tee_output) | (record_output) || return 0", `
+			exec 4<&0
+			(copy_to_stdout <&4) | (tee_output) >/dev/null &
+			`+shellWait("[ -e ready ]")+`
+			exit 2`)
+		a.insertBefore("tee -p", ": >ready; "+shellWait("! supervisor_is_alive"))
+
+		got := a.startCommand(Spec{Command: "echo a", RetainOutput: true}).wait()
+
+		if !got.hasTrailer || got.output != "" {
+			t.Errorf("got %v, want a trailer, and nothing before or after it", got)
+		}
+	})
+}
