@@ -284,9 +284,7 @@ func (s *Set) markLost(n *Node, reason error, now time.Time) {
 		n.addReason(reason)
 	}
 
-	if !s.move(n, Lost) {
-		return
-	}
+	s.move(n, Lost)
 	n.EndedAt = s.Config.Date()
 	s.reportEnded(n)
 }

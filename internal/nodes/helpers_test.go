@@ -13,6 +13,8 @@ import (
 
 const runID = "id"
 
+func init() { Strict = true }
+
 var (
 	beginMarker    = string(runner.Begin(runID))
 	errSessionGone = errors.New("the session is gone")

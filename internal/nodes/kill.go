@@ -26,7 +26,6 @@ var (
 // StartKilling switches the set to killing every command that is running, or may be. From
 // now on, the queries and the broadcast of a [Plan] are kills, and it has no offers.
 func (s *Set) StartKilling(now time.Time) {
-	// This comes first, because move lets a node leave Lost only while killing.
 	s.killing = true
 	s.broadcast = Waiting
 
@@ -96,7 +95,10 @@ func (n *Node) isLostButMayRun() bool {
 // ackKillBroadcast records that a node has acknowledged the kill that went to all nodes.
 // Only its answer will show whether it ever ran the command.
 func (s *Set) ackKillBroadcast(n *Node, dispatch string, now time.Time) {
-	s.move(n, InDoubt) // a node that is Running stays so, but its answer counts too
+	// A node that is Running stays so, but its answer counts too.
+	if n.mayBecome(InDoubt) {
+		s.move(n, InDoubt)
+	}
 
 	n.liveness.lastSeen = now
 	n.query.open = false

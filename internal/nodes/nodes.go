@@ -135,9 +135,10 @@ func (s *Set) MarkDown(name string, reason error) {
 		n = s.add(name)
 	}
 
-	if !s.move(n, Down) {
+	if !n.mayBecome(Down) {
 		return
 	}
+	s.move(n, Down)
 	n.Reason = reason
 	s.reportEnded(n)
 }

@@ -67,9 +67,10 @@ func (s *Set) Offer(dispatch string, names []string) {
 
 	for _, name := range names {
 		n := s.byName[name]
-		if !s.move(n, Offered) {
+		if n.Phase != Waiting {
 			continue // another program's event has already started the command there
 		}
+		s.move(n, Offered)
 		n.launch.offer = offer{dispatch: dispatch, intervalsUsed: n.launch.offer.intervalsUsed}
 	}
 
@@ -146,20 +147,22 @@ func (s *Set) Ack(name, dispatch string, now time.Time) bool {
 		return true
 	}
 
-	if !s.markRunning(n, now) {
+	if !n.mayBecome(Running) {
 		return false
 	}
+	s.markRunning(n, now)
 	s.countReply(n.launch.offer.herd, now)
 	n.Output.streams = []*stream{s.newOfferStream(dispatch)}
 	return true
 }
 
-// markRunning records that a node has the job. It changes nothing and returns false if
-// the node is already Running, or has ended.
-func (s *Set) markRunning(n *Node, now time.Time) bool {
-	if !s.move(n, Running) {
-		return false
+// markRunning records that a node has the job. It does nothing if the node is already
+// Running.
+func (s *Set) markRunning(n *Node, now time.Time) {
+	if n.Phase == Running {
+		return
 	}
+	s.move(n, Running)
 	n.Reason = nil
 
 	// A lost node returns to Running when its command is killed. Its ack is not
@@ -170,7 +173,6 @@ func (s *Set) markRunning(n *Node, now time.Time) bool {
 	}
 
 	s.markAlive(n, now)
-	return true
 }
 
 // nextOfferAction is nextAction for a node in the phase Offered.

@@ -1,6 +1,9 @@
 package nodes
 
-import "slices"
+import (
+	"fmt"
+	"slices"
+)
 
 // A Phase is a node's position in the life cycle of the command.
 type Phase int
@@ -27,27 +30,33 @@ const (
 // same ID may have offered it the job, or another program may have sent the event. A
 // node leaves Lost only so that its command can be killed. See also reopen.
 var transitions = [numPhases][]Phase{
-	Waiting:    {Offered, InDoubt, Running, Lost, NoResponse, Skipped, Down},
+	Waiting:    {Offered, InDoubt, Running, Skipped, Down},
 	Offered:    {Waiting, Running, InDoubt, NoResponse, Lost, Skipped},
-	InDoubt:    {Waiting, Running, Lost, NoResponse, Skipped},
+	InDoubt:    {Waiting, Running, Lost},
 	Running:    {Exited, Lost, Killed},
 	Lost:       {InDoubt},
 	Skipped:    {Running},
 	NoResponse: {Down},
 }
 
-// move changes a node's phase; only reopen does so too. If the transition
-// is not allowed, it changes nothing and returns false.
-func (s *Set) move(n *Node, to Phase) bool {
-	if !slices.Contains(transitions[n.Phase], to) {
-		return false
-	}
-	if n.Phase == Lost && !s.killing {
-		return false
-	}
+// Strict makes a transition that is not in the table panic. That is a bug in this package, so
+// tests set Strict before they start. In a service, the node only keeps its phase.
+var Strict bool
 
-	s.setPhase(n, to)
-	return true
+// mayBecome reports whether the table of transitions lets the node enter a phase.
+func (n *Node) mayBecome(to Phase) bool {
+	return slices.Contains(transitions[n.Phase], to)
+}
+
+// move changes a node's phase, which has to be allowed. Only reopen bypasses it.
+func (s *Set) move(n *Node, to Phase) {
+	if n.mayBecome(to) {
+		s.setPhase(n, to)
+		return
+	}
+	if Strict {
+		panic(fmt.Sprintf("nodes: %s cannot move from phase %d to phase %d", n.Name, n.Phase, to))
+	}
 }
 
 func (s *Set) setPhase(n *Node, to Phase) {

@@ -66,3 +66,14 @@ func documentedTransitions(t *testing.T) []string {
 	}
 	return documented
 }
+
+func TestForbiddenTransitionPanicsInTests(t *testing.T) {
+	r := newRun(t, Config{}, "a")
+	defer func() {
+		if recover() == nil {
+			t.Error("a node moved from Waiting to Exited without a panic")
+		}
+		r.wantPhase("a", Waiting)
+	}()
+	r.move(r.Node("a"), Exited)
+}

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/test/testenv"
 )
 
@@ -24,9 +25,10 @@ const leakTimeout = 5 * time.Second
 
 // Main runs the tests of a package without the developer's CONSUL_* variables, and returns
 // the exit status for its TestMain. The status is not 0 if a goroutine of this module
-// outlives the tests.
+// outlives the tests. A node that changes its phase in a way that is not allowed panics.
 func Main(m *testing.M) int {
 	testenv.UnsetConsulVariables()
+	nodes.Strict = true
 	status := m.Run()
 
 	deadline := time.Now().Add(leakTimeout)
