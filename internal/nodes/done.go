@@ -111,10 +111,10 @@ func (s *Set) Abort(now time.Time) map[string][]string {
 		case n.Phase == Waiting || n.hasQueuedOffer():
 			s.move(n, Skipped)
 		case n.Phase == Offered:
-			s.planFence(fences, n, now)
+			s.planFence(fences, n)
 		case n.Phase == InDoubt:
-			s.markLost(n, errInDoubt, now)
-		case n.Phase == Running && n.replayed != nil:
+			s.markLost(n, errInDoubt)
+		case n.Phase == Running && s.goal(n) == goalReplay:
 			s.abandonReplay(n, now)
 		case n.Phase == Running:
 			s.closeStreams(n, unknownLength)
@@ -133,7 +133,7 @@ func (s *Set) ResolveSilent(fenceErr error, now time.Time) {
 		}
 
 		if fenceErr != nil {
-			s.markLost(n, fenceErr, now)
+			s.markLost(n, fenceErr)
 		} else {
 			s.markRunning(n, now)
 		}

@@ -58,7 +58,7 @@ func (s *Set) Exit(name, dispatch string, code int, parseErr error, now time.Tim
 
 	switch {
 	case isPlainJob && parseErr != nil:
-		s.markLost(n, parseErr, now)
+		s.giveUp(n, parseErr, now)
 	case isPlainJob:
 		s.applyStatus(n, runner.Trailer{Status: code}, now)
 	case trailer != nil && parseErr == nil && trailer.IsAuthentic(code, st.preamble):
@@ -90,9 +90,9 @@ func (s *Set) exitWithoutStatus(n *Node, st *stream, code int, now time.Time) {
 
 	switch {
 	case !canQuery:
-		s.markLost(n, errCannotQuery, now)
+		s.giveUp(n, errCannotQuery, now)
 	case shellRunsNothing:
-		s.markLost(n, errNoShell, now)
+		s.giveUp(n, errNoShell, now)
 	case st.isQuery:
 		n.dropStream(st)
 		n.suspect(errAgentGaveUp)
@@ -131,7 +131,7 @@ func (s *Set) acceptTrailer(n *Node, st *stream, trailer runner.Trailer, now tim
 
 	// The runner kills the command's entire Unix session. If a process still holds the
 	// output after that, it has left the session and survived.
-	wasKilled := trailer.TimedOut || (s.killing && n.replayed == nil)
+	wasKilled := trailer.TimedOut || s.goal(n) == goalKill
 	if trailer.OutputHeld && wasKilled {
 		trailer.Survivors = true
 	}
@@ -148,10 +148,10 @@ func (s *Set) applyStatus(n *Node, trailer runner.Trailer, now time.Time) {
 	case trailer.RunnerDied:
 		// The command did start. The reason depends on that, so it is recorded first.
 		s.markRunning(n, now)
-		s.markLost(n, errRunnerDied, now)
+		s.giveUp(n, errRunnerDied, now)
 
-	case trailer.Survivors && s.killing && n.replayed == nil:
-		s.markLost(n, errSurvivors, now)
+	case trailer.Survivors && s.goal(n) == goalKill:
+		s.giveUp(n, errSurvivors, now)
 
 	case trailer.Length > n.Output.Bytes && s.mayRefetchOutput(n):
 		n.Output.refetched = true
@@ -159,14 +159,14 @@ func (s *Set) applyStatus(n *Node, trailer runner.Trailer, now time.Time) {
 		n.query.nextAt = now.Add(refetchDelay)
 
 	default:
-		s.finish(n, trailer, now)
+		s.markEnded(n, trailer, now)
 	}
 }
 
 // mayRefetchOutput reports whether the node may be queried for the missing end of its
 // output. That is tried once, and only if the output is what the run is waiting for.
 func (s *Set) mayRefetchOutput(n *Node) bool {
-	return s.Config.QueryFor > 0 && !s.killing && n.replayed == nil && !n.Output.refetched
+	return s.Config.QueryFor > 0 && s.goal(n) == goalOutcome && !n.Output.refetched
 }
 
 // applyNoTrace ends a node that has no trace of the run, and will never start it now. It
@@ -177,24 +177,24 @@ func (s *Set) applyNoTrace(n *Node, now time.Time) {
 		s.Remove(n) // it only answered the kill that went to all nodes
 
 	case !n.hasAcked():
-		s.markLost(n, errNoTrace, now)
+		s.giveUp(n, errNoTrace, now)
 
 	case n.launch.agentFailed:
 		n.addReason(errNotStarted)
-		s.finish(n, runner.Trailer{Status: exitAgentFailed, Length: unknownLength}, now)
+		s.markEnded(n, runner.Trailer{Status: exitAgentFailed, Length: unknownLength}, now)
 
-	case s.killing && !n.launch.started && n.replayed == nil:
+	case s.goal(n) == goalKill && !n.launch.started:
 		// The kill has overtaken the job.
-		s.finish(n, runner.Trailer{Killed: true, Length: unknownLength}, now)
+		s.markEnded(n, runner.Trailer{Killed: true, Length: unknownLength}, now)
 
 	default:
-		s.markLost(n, errForgotten, now)
+		s.giveUp(n, errForgotten, now)
 	}
 }
 
-// finish records that the command has exited or was killed. If an earlier call has
+// markEnded records that the command has exited or was killed. If an earlier call has
 // reported the outcome, that outcome takes precedence over the trailer.
-func (s *Set) finish(n *Node, trailer runner.Trailer, now time.Time) {
+func (s *Set) markEnded(n *Node, trailer runner.Trailer, now time.Time) {
 	s.markRunning(n, now) // a node in doubt has to pass through Running
 	s.countReply(n.query.herd, now)
 	s.lastActivity = now
@@ -262,26 +262,30 @@ func (n *Node) explainExit(trailer runner.Trailer, isIncomplete bool) {
 	}
 }
 
-// markLost gives up on a node that has acknowledged the job, or may have. The node becomes
-// Lost, with two exceptions: a node with a replayed outcome ends with that outcome, and a
-// running node that does not confirm a kill stays Running.
-func (s *Set) markLost(n *Node, reason error, now time.Time) {
-	if n.replayed != nil {
-		s.abandonReplay(n, now)
-		return
-	}
+// giveUp stops waiting for an active node. What becomes of it depends on the run's goal.
+func (s *Set) giveUp(n *Node, reason error, now time.Time) {
+	isStillRunning := n.Phase == Running && !errors.Is(reason, errForgotten)
 
+	switch {
+	case s.goal(n) == goalReplay:
+		s.abandonReplay(n, now)
+	case s.goal(n) == goalKill && isStillRunning:
+		s.abandonKill(n, reason)
+	default:
+		s.markLost(n, reason)
+	}
+}
+
+// markLost records that a node has acknowledged the job, or may have, and that the run will not
+// learn its outcome.
+func (s *Set) markLost(n *Node, reason error) {
 	s.closeStreams(n, unknownLength) // its last output is reported before its end
 	n.kill.gaveUp = s.aborted || s.killing
 
-	switch {
-	case n.Phase != Running:
-		n.Reason = fmt.Errorf("%w: %w", errMayHaveRun, reason)
-	case s.killing && !errors.Is(reason, errForgotten):
-		n.addReason(fmt.Errorf("%w: %w", errKillUnconfirmed, reason))
-		return
-	default:
+	if n.Phase == Running {
 		n.addReason(reason)
+	} else {
+		n.Reason = fmt.Errorf("%w: %w", errMayHaveRun, reason)
 	}
 
 	s.move(n, Lost)

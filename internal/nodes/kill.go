@@ -2,6 +2,7 @@ package nodes
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 )
@@ -121,4 +122,11 @@ func (s *Set) nextKillAction(n *Node) (action, time.Time) {
 	default:
 		return actionQuery, q.silentSince().Add(killRetryInterval)
 	}
+}
+
+// abandonKill stops waiting for a running node to confirm the kill. The node stays Running.
+func (s *Set) abandonKill(n *Node, reason error) {
+	s.closeStreams(n, unknownLength)
+	n.kill.gaveUp = true
+	n.addReason(fmt.Errorf("%w: %w", errKillUnconfirmed, reason))
 }

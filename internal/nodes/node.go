@@ -66,6 +66,28 @@ type kill struct {
 	hasSurvivors bool
 }
 
+// A goal is what the run wants of an active node. It decides when the node is queried, how its
+// answer is understood, and what becomes of the node if there is none.
+type goal int
+
+const (
+	goalOutcome goal = iota // to learn how the command ends
+	goalKill                // to have it confirm that the command is no longer running
+	goalReplay              // only to get the output: the record has the outcome
+)
+
+// goal returns what the run wants of a node while that is active.
+func (s *Set) goal(n *Node) goal {
+	switch {
+	case n.replayed != nil:
+		return goalReplay
+	case s.killing:
+		return goalKill
+	default:
+		return goalOutcome
+	}
+}
+
 // hasAcked reports whether the node is known to have acknowledged the job.
 func (n *Node) hasAcked() bool {
 	return !n.AckedAt.IsZero()

@@ -253,7 +253,7 @@ func (s *Set) Fenced(fenced, foreign []string, now time.Time) {
 	}
 
 	for _, name := range foreign {
-		s.markLost(s.byName[name], errCannotFence, now)
+		s.markLost(s.byName[name], errCannotFence)
 	}
 }
 

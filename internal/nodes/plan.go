@@ -77,9 +77,9 @@ func (s *Set) nextAction(n *Node) (action, time.Time) {
 		return s.nextOfferAction(n)
 	case !n.isActive():
 		return actionNone, time.Time{}
-	case n.replayed != nil:
+	case s.goal(n) == goalReplay:
 		return s.nextReplayAction(n)
-	case s.killing:
+	case s.goal(n) == goalKill:
 		return s.nextKillAction(n)
 	case s.Config.QueryFor != 0:
 		return s.nextQueryAction(n)
@@ -115,7 +115,7 @@ func (s *Set) planNode(p *Plan, queries queryGroups, n *Node, listedAt time.Time
 				n.launch.offer.isFinal = true
 				continue
 			}
-			s.planFence(p.Fence, n, listedAt)
+			s.planFence(p.Fence, n)
 			return
 
 		case actionSuspect:
@@ -141,9 +141,9 @@ func (s *Set) planNode(p *Plan, queries queryGroups, n *Node, listedAt time.Time
 
 // planFence adds a node with an offer to fences, under the offer's dispatch. A node that
 // cannot be fenced could start the command at any time, so it is lost instead.
-func (s *Set) planFence(fences map[string][]string, n *Node, now time.Time) {
+func (s *Set) planFence(fences map[string][]string, n *Node) {
 	if n.launch.unfenceable {
-		s.markLost(n, errCannotFence, now)
+		s.markLost(n, errCannotFence)
 		return
 	}
 
@@ -170,7 +170,7 @@ func (s *Set) giveUpOnSilent(n *Node, listedAt time.Time) {
 	if n.liveness.unreachable != nil {
 		reason = fmt.Errorf("%w, and %w", reason, n.liveness.unreachable)
 	}
-	s.markLost(n, reason, listedAt)
+	s.giveUp(n, reason, listedAt)
 }
 
 // queryGroups holds the queries of one plan, keyed by size class. All nodes of a query

@@ -148,15 +148,15 @@ func (s *Set) clearDoubt(n *Node) {
 // restoreOutcome applies what the record says about a node that is Running.
 func (s *Set) restoreOutcome(n *Node, outcome Outcome, isDown bool, now time.Time) {
 	if outcome.State == stateForgotten || outcome.State == stateAbandoned {
-		// The node has nothing to replay, and is lost again. markLost would make a node
+		// The node has nothing to replay, and is lost again. giveUp would make a node
 		// with a replayed outcome Exited, so the outcome is attached afterwards.
 		n.replayed = nil
-		s.markLost(n, errors.New(outcome.Reason), now)
+		s.giveUp(n, errors.New(outcome.Reason), now)
 		n.replayed = &outcome
 		return
 	}
 
-	// This precedes markLost, so that a node that is down ends with its known outcome.
+	// This precedes giveUp, so that a node that is down ends with its known outcome.
 	if outcome.IsFinal() && n.replayed == nil {
 		n.replayed = &outcome
 
@@ -178,7 +178,7 @@ func (s *Set) restoreOutcome(n *Node, outcome Outcome, isDown bool, now time.Tim
 	if outcome.State == "" {
 		n.liveness.unreachable = errAgentFailed // no call has waited for it yet
 	} else {
-		s.markLost(n, errAgentFailed, now)
+		s.giveUp(n, errAgentFailed, now)
 	}
 }
 
@@ -217,5 +217,5 @@ func (s *Set) abandonReplay(n *Node, now time.Time) {
 		OutputLost: n.Output.Bytes > 0,
 		Survivors:  strings.Contains(n.replayed.Reason, errSurvivors.Error()),
 	}
-	s.finish(n, trailer, now)
+	s.markEnded(n, trailer, now)
 }
