@@ -55,40 +55,49 @@ func (d *dispatcher) layout() keys.Layout {
 	return keys.Layout{Prefix: d.cfg.prefix, Session: d.session.ID}
 }
 
-// send writes the jobs for the offers and queries of a plan, and queues their events.
-func (d *dispatcher) send(ctx context.Context, plan nodes.Plan) error {
+// send writes the jobs for the offers and queries of work, and queues their events.
+func (d *dispatcher) send(ctx context.Context, work nodes.Work) error {
 	// The offer goes first. If it is for nodes that are not known, New has only checked
 	// that its event fits as the first dispatch of a session, which has the shortest prefix.
-	if plan.Broadcast || len(plan.Offer) > 0 {
-		if err := d.offer(ctx, plan.Offer); err != nil {
+	if work.Broadcast || len(work.Offer) > 0 {
+		if err := d.offer(ctx, work); err != nil {
 			return err
 		}
 	}
 
-	for _, query := range plan.Queries {
-		if err := d.query(ctx, query); err != nil {
+	for _, query := range work.Queries {
+		if err := d.query(ctx, query, work.Kill); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// offer offers the job to the named nodes, or to all if names is nil.
-func (d *dispatcher) offer(ctx context.Context, names []string) error {
+// offer offers the job to the nodes of work.Offer, or to all if that is nil.
+func (d *dispatcher) offer(ctx context.Context, work nodes.Work) error {
 	if err := d.mode.beforeOffer(ctx, d.session); err != nil {
 		return err
 	}
-	if err := d.prepareOffer(ctx); err != nil {
+
+	var err error
+	if work.Kill {
+		// The run does not know its nodes, so it "offers" the kill job to all of them.
+		err = d.writeJob(ctx, runner.KillJob(d.runName, d.nextJobName(), false, 0, d.spec.Retention))
+	} else {
+		err = d.prepareOffer(ctx)
+	}
+	if err != nil {
 		return err
 	}
+
+	names := work.Offer
 	dispatch := keys.DispatchName(d.numJobs)
 
 	broadcast := names == nil
 	if !d.cfg.byName() && !d.nodes.Submitted() {
 		// One event reaches all nodes. But a node that is reported as down must not run
 		// the command if it comes back now.
-		var err error
-		broadcast, err = d.prepareBroadcast(ctx, dispatch, d.nodes.DownNames())
+		broadcast, err = d.prepareBroadcast(ctx, dispatch, work.Down)
 		if err != nil {
 			return err
 		}
@@ -111,13 +120,7 @@ func (d *dispatcher) prepareOffer(ctx context.Context) error {
 		return nil
 	}
 
-	var job runner.Job
-	if d.nodes.Killing() {
-		// The run does not know its nodes, so it "offers" the kill job to all of them.
-		job = runner.KillJob(d.runName, d.nextJobName(), false, 0, d.spec.Retention)
-	} else {
-		job = d.spec.Job(d.runName, d.nextJobName())
-	}
+	job := d.spec.Job(d.runName, d.nextJobName())
 	if err := d.writeJob(ctx, job); err != nil {
 		return err
 	}
@@ -125,11 +128,10 @@ func (d *dispatcher) prepareOffer(ctx context.Context) error {
 	return nil
 }
 
-// query asks nodes for the status of the command. While the run kills its commands, the
-// query also has them kill it.
-func (d *dispatcher) query(ctx context.Context, query nodes.Query) error {
+// query asks nodes for the status of the command. With kill, the query also has them kill it.
+func (d *dispatcher) query(ctx context.Context, query nodes.Query, kill bool) error {
 	newJob := runner.StatusJob
-	if d.nodes.Killing() {
+	if kill {
 		newJob = runner.KillJob
 	}
 	job := newJob(d.runName, d.nextJobName(), d.spec.RetainOutput, query.From, d.spec.Retention)
@@ -313,6 +315,8 @@ func (d *dispatcher) locker(dispatch string) fence.Locker {
 // one when it rejoins, so if the deletion fails, a goroutine in tasks keeps trying until ctx
 // ends.
 func (d *dispatcher) close(ctx context.Context, dispatches []string, tasks *sync.WaitGroup) {
+	d.nodes.Closed(dispatches)
+
 	for group := range slices.Chunk(dispatches, consul.MaxTxnOps) {
 		var deletions []*api.KVTxnOp
 		for _, dispatch := range group {

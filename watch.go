@@ -135,51 +135,54 @@ func (r *run) notifySubmit() {
 func (r *run) reconcile(listedAt time.Time) error {
 	ctx := r.sessions.ctx
 
-	plan, isDone, err := r.plan(ctx, listedAt)
+	work, isDone, err := r.advance(ctx, listedAt)
 	if isDone || err != nil {
 		return err
 	}
-	if len(plan.Fence) == 0 {
-		return r.jobs.send(ctx, plan)
+	if len(work.Fence) == 0 {
+		return r.jobs.send(ctx, work)
 	}
 
-	if err := r.jobs.fence(ctx, plan.Fence); err != nil {
+	if err := r.jobs.fence(ctx, work.Fence); err != nil {
 		return err
 	}
 	r.explainSilence()
 
-	// Plan again: fenced nodes get another offer, or make room for others. Nodes that this
-	// plan still wants fenced have acknowledged the job, which the next listing will show.
-	plan, isDone, err = r.plan(ctx, listedAt)
+	// Advance again: fenced nodes get another offer, or make room for others. Nodes that are still
+	// to be fenced after that have acknowledged the job, which the next listing will show.
+	work, isDone, err = r.advance(ctx, listedAt)
 	if isDone || err != nil {
 		return err
 	}
-	return r.jobs.send(ctx, plan)
+	return r.jobs.send(ctx, work)
 }
 
-// plan asks the nodes what to do, and carries out the parts that start nothing on any node.
-// isDone says that all nodes have ended.
-func (r *run) plan(ctx context.Context, listedAt time.Time) (plan nodes.Plan, isDone bool, err error) {
-	plan = r.nodes.Plan(listedAt)
+// advance applies timeouts and limits to the nodes, and calls the callbacks. Of the work that
+// follows, it does the parts that start nothing on any node, and returns the rest. isDone says that
+// all nodes have ended.
+func (r *run) advance(ctx context.Context, listedAt time.Time) (work nodes.Work, isDone bool, err error) {
+	r.nodes.Advance(listedAt)
 
 	// The callbacks come before further offers, so that one which ends the context prevents
 	// them. But if all nodes have ended, that wins over the cancellation.
 	r.notify()
 	if r.nodes.Done(listedAt) {
-		return plan, true, nil
+		return nodes.Work{}, true, nil
 	}
 	if err := r.sessions.err(); err != nil {
-		return plan, false, err
+		return nodes.Work{}, false, err
 	}
 
-	r.jobs.close(ctx, plan.Close, &r.sessions.tasks)
+	work = r.nodes.Work(listedAt)
+	r.jobs.close(ctx, work.Close, &r.sessions.tasks)
 	if r.nodes.BatchAtGate() != nil {
-		return plan, false, errGateDue
+		return nodes.Work{}, false, errGateDue
 	}
-	if plan.LookUp {
-		r.sessions.lookUp(plan.Silent)
+	if work.LookUp {
+		r.nodes.LookingUp(listedAt)
+		r.sessions.lookUp(work.Silent)
 	}
-	return plan, false, nil
+	return work, false, nil
 }
 
 // explainSilence finds out why the nodes that were just given up did not respond. If the catalog

@@ -101,13 +101,3 @@ func (s *Set) AdmitBatch(names []string) {
 	}
 	s.batchIsPending = s.Config.Batches != nil
 }
-
-// reportBatch reports the batch that was admitted last, once. That waits until its first nodes get
-// the job, because a limit may halt the run between the gate and the offer.
-func (s *Set) reportBatch() {
-	if !s.batchIsPending {
-		return
-	}
-	s.batchIsPending = false
-	s.report(Report{Kind: BatchStarted, Batch: s.namesOf(s.mayGetOffer)})
-}

@@ -69,7 +69,7 @@ func (s *Set) idleDeadline() time.Time {
 	}
 }
 
-// NextDeadline returns when the run needs a new listing and a new plan if no node writes
+// NextDeadline returns when the run needs a new listing and [Set.Advance] if no node writes
 // anything. It returns the zero time if that depends on an event that is still queued.
 func (s *Set) NextDeadline() time.Time {
 	if !s.hasUnfinishedNodes() {
@@ -110,8 +110,11 @@ func (s *Set) Abort(now time.Time) map[string][]string {
 		switch {
 		case n.Phase == Waiting || n.hasQueuedOffer():
 			s.move(n, Skipped)
+		case n.Phase == Offered && n.launch.unfenceable:
+			s.markLost(n, errCannotFence)
 		case n.Phase == Offered:
-			s.planFence(fences, n)
+			dispatch := n.launch.offer.dispatch
+			fences[dispatch] = append(fences[dispatch], n.Name)
 		case n.Phase == InDoubt:
 			s.markLost(n, errInDoubt)
 		case n.Phase == Running && s.goal(n) == goalReplay:

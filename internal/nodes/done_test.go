@@ -4,7 +4,7 @@ import "testing"
 
 // Each run has to be done after its last step, and not before.
 func TestRunIsDoneOnceNoNodeCanAnswer(t *testing.T) {
-	// In each step a node may write something, and then the run makes a plan.
+	// In each step a node may write something, and then the run makes a work.
 	type step struct {
 		second float64
 		node   string

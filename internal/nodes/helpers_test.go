@@ -101,31 +101,43 @@ func (r *fakeRun) elapsed() time.Duration {
 	return r.now.Sub(r.start)
 }
 
-// reconcile makes a plan and carries it out. All fences succeed and all events go out. It
+// advance advances the set and returns its work. It records the lookup and the closing.
+func (r *fakeRun) advance(listedAt time.Time) Work {
+	r.Advance(listedAt)
+
+	work := r.Work(listedAt)
+	r.Closed(work.Close)
+	if work.LookUp {
+		r.LookingUp(listedAt)
+	}
+	return work
+}
+
+// reconcile advances the set and does its work. All fences succeed and all events go out. It
 // returns the nodes that were offered the job, and those that were queried.
 func (r *fakeRun) reconcile() (offered, queried []string) {
-	plan := r.Plan(r.now)
-	if len(plan.Fence) > 0 {
-		for _, names := range plan.Fence {
+	work := r.advance(r.now)
+	if len(work.Fence) > 0 {
+		for _, names := range work.Fence {
 			r.Fenced(names, nil, r.now)
 		}
-		plan = r.Plan(r.now)
+		work = r.advance(r.now)
 	}
 
-	for _, q := range plan.Queries {
+	for _, q := range work.Queries {
 		r.Queried(fmt.Sprint("query-", r.elapsed()), q.From, q.Nodes)
 		r.Fired(namesIn(q), r.now, nil, time.Time{})
 		queried = append(queried, namesIn(q)...)
 	}
-	if plan.LookUp {
+	if work.LookUp {
 		r.UpdateHealth(r.health)
 	}
-	if plan.Broadcast || len(plan.Offer) > 0 {
+	if work.Broadcast || len(work.Offer) > 0 {
 		dispatch := fmt.Sprint("offer-", r.elapsed())
-		r.Offer(dispatch, plan.Offer)
-		r.Fired(r.Pending(dispatch, plan.Offer), r.now, nil, time.Time{})
+		r.Offer(dispatch, work.Offer)
+		r.Fired(r.Pending(dispatch, work.Offer), r.now, nil, time.Time{})
 	}
-	return plan.Offer, queried
+	return work.Offer, queried
 }
 
 // namesIn returns the names of a query's nodes.

@@ -35,7 +35,7 @@ func TestNodesAreNotSilentWhileTheirHerdReplies(t *testing.T) {
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			const plansPerSecond = 4
+			const listingsPerSecond = 4
 
 			names := nodeNames(test.nodes)
 			r := newRun(t, Config{}, names...)
@@ -44,12 +44,12 @@ func TestNodesAreNotSilentWhileTheirHerdReplies(t *testing.T) {
 			yetToAck := names[test.silent:]
 			reoffers := 0
 			gaveUpAt := 0.0
-			for i := 1; i < 60*plansPerSecond && !r.Done(r.now); i++ {
-				second := float64(i) / plansPerSecond
+			for i := 1; i < 60*listingsPerSecond && !r.Done(r.now); i++ {
+				second := float64(i) / listingsPerSecond
 				r.at(second)
 
 				if second >= test.firstAckAt {
-					count := min(len(yetToAck), test.perSecond/plansPerSecond)
+					count := min(len(yetToAck), test.perSecond/listingsPerSecond)
 					for _, name := range yetToAck[:count] {
 						r.ack(name)
 						r.exit(name, 0)

@@ -25,7 +25,7 @@ var (
 )
 
 // StartKilling switches the set to killing every command that is running, or may be. From
-// now on, the queries and the broadcast of a [Plan] are kills, and it has no offers.
+// now on, the queries and the broadcast of its [Work] are kills, and there are no offers.
 func (s *Set) StartKilling(now time.Time) {
 	s.killing = true
 	s.broadcast = Waiting

@@ -30,7 +30,7 @@ var (
 // gossip knows about their agents.
 type lookup struct {
 	allListed bool      // all expected nodes were in the catalog when the run began
-	lastAt    time.Time // when the last lookup was planned
+	lastAt    time.Time // when the last lookup was due
 	inFlight  bool      // UpdateHealth has not been called for it yet
 	denied    bool      // the token may not read the catalog
 }
@@ -57,17 +57,18 @@ func (s *Set) lookupDueAt(n *Node) time.Time {
 	return later(silentAt, s.lookup.lastAt.Add(s.lookupInterval()))
 }
 
-// planLookup adds a lookup to the plan if any node was silent at the time of the listing.
-func (s *Set) planLookup(p *Plan, listedAt time.Time) {
+// nextLookup reports whether a lookup is due, because a node was silent at the time of a listing.
+// It also returns the nodes to look up individually.
+func (s *Set) nextLookup(listedAt time.Time) (isDue bool, silent []string) {
 	if !s.lookup.mayStart() {
-		return
+		return false, nil
 	}
 
-	silent := s.namesOf(func(n *Node) bool {
+	silent = s.namesOf(func(n *Node) bool {
 		return n.isActive() && !listedAt.Before(s.lookupDueAt(n))
 	})
 	if silent == nil {
-		return
+		return false, nil
 	}
 
 	// If there are too many to look up individually, keep those that had left the
@@ -77,11 +78,14 @@ func (s *Set) planLookup(p *Plan, listedAt time.Time) {
 			return !s.byName[name].hasLeftCatalog()
 		})
 	}
+	return true, silent[:min(len(silent), maxNodeLookups)]
+}
 
+// LookingUp records that the run has started the lookup that [Work] asked for at the time of a
+// listing. No other is due until [Set.UpdateHealth] has its result.
+func (s *Set) LookingUp(listedAt time.Time) {
 	s.lookup.inFlight = true
 	s.lookup.lastAt = listedAt
-	p.LookUp = true
-	p.Silent = silent[:min(len(silent), maxNodeLookups)]
 }
 
 // hasLeftCatalog reports whether the node was missing when it was last looked up.
@@ -89,10 +93,10 @@ func (n *Node) hasLeftCatalog() bool {
 	return errors.Is(n.liveness.unreachable, errNotInCatalog)
 }
 
-// Health is the result of the lookup that a [Plan] requested.
+// Health is the result of the lookup that [Work] asked for.
 type Health struct {
 	Failed []string        // the agents that gossip cannot reach
-	Known  map[string]bool // for each node of Plan.Silent, whether it is in the catalog
+	Known  map[string]bool // for each node of Work.Silent, whether it is in the catalog
 	Err    error           // why the lookup failed, or nil
 	Denied bool            // it failed because the token may not read the catalog
 }

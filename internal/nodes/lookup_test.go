@@ -64,14 +64,12 @@ func TestLookupsTrackWhichNodesAreUnreachable(t *testing.T) {
 		{name: "no lookup follows a denied one", second: 60},
 	}
 	for _, step := range steps {
-		var plan Plan
-		r.planLookup(&plan, r.at(step.second).now)
-		wantNames(t, step.name+": looked up", plan.Silent, step.wantLookedUp)
-		wantEqual(t, step.name+": LookUp", plan.LookUp, step.wantLookedUp != "")
+		work := r.lookUp(r.at(step.second).now)
+		wantNames(t, step.name+": looked up", work.Silent, step.wantLookedUp)
+		wantEqual(t, step.name+": LookUp", work.LookUp, step.wantLookedUp != "")
 
-		if plan.LookUp {
-			var concurrent Plan
-			r.planLookup(&concurrent, r.at(100).now)
+		if work.LookUp {
+			concurrent := r.lookUp(r.at(100).now)
 			wantEqual(t, step.name+": LookUp while one is in flight", concurrent.LookUp, false)
 
 			r.UpdateHealth(step.result)
@@ -87,10 +85,19 @@ func TestOfManySilentNodesOnlyThoseThatLeftAreLookedUp(t *testing.T) {
 	r.Node("n-3").liveness.unreachable = errNotInCatalog
 	r.Node("n-11").liveness.unreachable = errNotInCatalog
 
-	var plan Plan
+	var work Work
 	for _, second := range []float64{2.9, 3} {
-		plan = r.Plan(r.at(second).now)
-		wantEqual(t, fmt.Sprintf("LookUp after %v s", second), plan.LookUp, second == 3)
+		work = r.advance(r.at(second).now)
+		wantEqual(t, fmt.Sprintf("LookUp after %v s", second), work.LookUp, second == 3)
 	}
-	wantNames(t, "looked up", plan.Silent, "n-3 n-11")
+	wantNames(t, "looked up", work.Silent, "n-3 n-11")
+}
+
+// lookUp starts the lookup that is due, if any, without advancing the set.
+func (r *fakeRun) lookUp(listedAt time.Time) Work {
+	work := r.Work(listedAt)
+	if work.LookUp {
+		r.LookingUp(listedAt)
+	}
+	return work
 }

@@ -5,15 +5,15 @@
 // A run uses a [Set] in a loop:
 //
 //  1. It records what agents have written, with [Set.Ack], [Set.Output] and [Set.Exit].
-//  2. It calls [Set.Plan], which returns the nodes to offer the job to, fence or query.
-//  3. It carries out the plan, and records that with [Set.Offer], [Set.Queried],
-//     [Set.Fired] and [Set.Fenced].
-//  4. It passes [Set.Reports] on to its callbacks, and stops once [Set.Done] is true.
+//  2. It calls [Set.Advance], which applies timeouts and limits.
+//  3. It passes [Set.Reports] on to its callbacks, and stops once [Set.Done] is true.
+//  4. It carries out [Set.Work], and records that with [Set.Offer], [Set.Queried], [Set.Fired],
+//     [Set.Fenced], [Set.Closed] and [Set.LookingUp].
 //
 // docs/glossary.md defines the terms dispatch, offer, fence and runner.
 //
 // Start with node.go and phase.go, which have the state of one node, and then read
-// plan.go, which decides when a silent node needs attention.
+// work.go, which decides when a silent node needs attention.
 package nodes
 
 import (
@@ -180,11 +180,6 @@ func (s *Set) Node(name string) *Node {
 // Known reports whether the run knows which nodes should answer. See [Set.Expect].
 func (s *Set) Known() bool {
 	return s.known
-}
-
-// DownNames returns the names of the nodes in the phase Down.
-func (s *Set) DownNames() []string {
-	return s.namesOf(func(n *Node) bool { return n.Phase == Down })
 }
 
 // Unexpected returns the names of the nodes that acknowledged the job although they

@@ -14,8 +14,8 @@ func TestSilentNodesGetTwoReoffersIfAnEventCanNameThem(t *testing.T) {
 
 	all := strings.Join(short, " ")
 	for second, want := range []string{"", all, all, "", "", ""} {
-		// A plan whose fences are not carried out must not use up a re-offer.
-		r.Plan(r.at(float64(second)).now)
+		// Fences that are not carried out must not use up a re-offer.
+		r.advance(r.at(float64(second)).now)
 
 		offered, _ := r.reconcile()
 		wantNames(t, fmt.Sprintf("offer after %d s", second), offered, want)
@@ -28,14 +28,14 @@ func TestNoReofferIfTooManyNodesAreSilent(t *testing.T) {
 	r := newRun(t, Config{}, nodeNames(maxOverdue+1)...)
 	r.reconcile()
 
-	plan := r.Plan(r.at(1).now)
-	wantEqual(t, "dispatches with fences", len(plan.Fence), 0)
+	work := r.advance(r.at(1).now)
+	wantEqual(t, "dispatches with fences", len(work.Fence), 0)
 }
 
 func TestUnconfirmedEventIsRetried(t *testing.T) {
 	names := []string{"silent", "acks", "long", ".."}
 	r := newRun(t, Config{}, names...)
-	r.Offer("first", r.Plan(r.now).Offer)
+	r.Offer("first", r.advance(r.now).Offer)
 	r.Fired(names, r.now, errNoLeader, r.start.Add(200*time.Millisecond))
 
 	r.ack("acks")

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// The node acknowledges the job and falls silent. The run makes a plan each second.
+// The node acknowledges the job and falls silent. The run reconciles each second.
 func TestSilentNodeIsQueriedUntilItIsLost(t *testing.T) {
 	agentFailed := Health{Failed: []string{"a"}}
 
@@ -126,7 +126,7 @@ func TestSilentNodeIsQueriedUntilItIsLost(t *testing.T) {
 
 func TestLostSessionQueriesNodesThatMayHaveTheJob(t *testing.T) {
 	r := newRun(t, Config{QueryFor: time.Minute, Concurrency: 3}, "runs", "silent", "queued", "waits")
-	r.Offer("first", r.Plan(r.now).Offer)
+	r.Offer("first", r.advance(r.now).Offer)
 	r.Fired([]string{"runs", "silent"}, r.now, nil, time.Time{})
 	r.ack("runs")
 

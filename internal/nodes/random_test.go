@@ -176,15 +176,15 @@ func (r *randomRun) runJob(name string) {
 	}
 }
 
-// reconcileUnreliably makes a plan and carries it out, with faults.
+// reconcileUnreliably advances the set and does its work, with faults.
 func (r *randomRun) reconcileUnreliably() {
-	plan := r.Plan(r.now)
+	work := r.advance(r.now)
 	r.checkInvariants()
 	if batch := r.BatchAtGate(); batch != nil {
 		r.AdmitBatch(batch)
 	}
 
-	for dispatch, names := range plan.Fence {
+	for dispatch, names := range work.Fence {
 		var fenced, foreign []string
 		for _, name := range names {
 			if r.oneIn(10) {
@@ -196,15 +196,15 @@ func (r *randomRun) reconcileUnreliably() {
 		r.Fenced(fenced, foreign, r.now)
 	}
 
-	for _, q := range plan.Queries {
+	for _, q := range work.Queries {
 		dispatch := r.newDispatch("query")
 		r.Queried(dispatch, q.From, q.Nodes)
 		r.fireUnreliably(dispatch, namesIn(q))
 	}
-	if len(plan.Offer) > 0 {
+	if len(work.Offer) > 0 {
 		dispatch := r.newDispatch("offer")
-		r.Offer(dispatch, plan.Offer)
-		r.fireUnreliably(dispatch, plan.Offer)
+		r.Offer(dispatch, work.Offer)
+		r.fireUnreliably(dispatch, work.Offer)
 	}
 }
 

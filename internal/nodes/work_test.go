@@ -10,22 +10,22 @@ func TestLostNodeFreesItsSlotAtOnceUnderAFailureLimit(t *testing.T) {
 	r.reconcile()
 	r.ack("a")
 
-	plan := r.Plan(r.at(15).now)
+	work := r.advance(r.at(15).now)
 
 	r.wantPhase("a", Lost)
-	wantNames(t, "offer", plan.Offer, "b")
-	wantEqual(t, "LookUp", plan.LookUp, false)
+	wantNames(t, "offer", work.Offer, "b")
+	wantEqual(t, "LookUp", work.LookUp, false)
 }
 
-func TestDispatchOfSkippedNodeIsClosedInTheSamePlan(t *testing.T) {
+func TestDispatchOfSkippedNodeIsClosedInTheSameRound(t *testing.T) {
 	r := newRun(t, Config{MaxFailures: 1}, "fails", "queued")
-	r.Offer("first", r.Plan(r.now).Offer)
+	r.Offer("first", r.advance(r.now).Offer)
 	r.Fired([]string{"fails"}, r.now, nil, time.Time{})
 	r.ack("fails")
 	r.exit("fails", 1)
 
-	plan := r.Plan(r.now)
+	work := r.advance(r.now)
 
 	r.wantPhase("queued", Skipped)
-	wantNames(t, "closed dispatches", plan.Close, "first")
+	wantNames(t, "closed dispatches", work.Close, "first")
 }

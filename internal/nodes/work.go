@@ -7,13 +7,15 @@ import (
 	"time"
 )
 
-// A Plan is what a run has to do now. Nodes are given by name, except in Queries.
-type Plan struct {
+// Work is what a run has to do now. Nodes are given by name, except in Queries.
+type Work struct {
 	Broadcast bool                // offer the job to all nodes, as they are not known
 	Offer     []string            // offer the job to these nodes
+	Down      []string            // fence these first if the run's first offer goes to all nodes
 	Fence     map[string][]string // fence these nodes, keyed by the dispatch of their offer
 	Queries   []Query             // send these queries
-	LookUp    bool                // look up which agents have failed, and call UpdateHealth
+	Kill      bool                // the broadcast and the queries kill the command
+	LookUp    bool                // look up which agents have failed
 	Silent    []string            // in that lookup, check that these are still in the catalog
 	Close     []string            // close these dispatches
 }
@@ -25,37 +27,52 @@ type Query struct {
 	Nodes []*Node
 }
 
-// Plan decides what to do after a listing of the keys that agents write. The caller must
-// have recorded everything that they wrote before listedAt, which may be long ago.
-// Timeouts are measured against listedAt, because only a listing proves silence.
+// Advance brings the set up to date after a listing of the keys that agents write: it gives up on
+// silent nodes, skips nodes if a limit is reached, and starts the next batch.
 //
-// Plan also changes the set: it gives up on nodes, skips nodes and starts batches. It
-// requests each lookup and each closing only once, but repeats offers, fences and
-// queries until the caller records them.
-func (s *Set) Plan(listedAt time.Time) Plan {
-	p := Plan{
-		Broadcast: !s.known && s.broadcast == Waiting,
-		Fence:     make(map[string][]string),
-	}
-
+// The caller must have recorded everything that agents wrote before listedAt, which may be long
+// ago. Timeouts are measured against listedAt, because only a listing proves silence.
+func (s *Set) Advance(listedAt time.Time) {
 	// The count decides whether silent nodes get a re-offer, and so when they are due.
 	s.numOverdue = s.countOverdue(listedAt)
 
-	queries := make(queryGroups)
 	for _, n := range s.nodes {
-		s.planNode(&p, queries, n, listedAt)
-	}
-	for _, q := range queries {
-		p.Queries = append(p.Queries, *q)
+		s.advanceNode(n, listedAt)
 	}
 
-	// These come after the nodes' timeouts. A node that was just lost needs no lookup,
-	// frees a slot, and counts as a failure. Closing comes last, because skipping a node
-	// may leave its dispatch unused.
-	s.planLookup(&p, listedAt)
-	s.planOffers(&p)
-	s.planClosing(&p)
-	return p
+	// This comes last: a node that was just lost frees a slot, and counts as a failure.
+	s.advanceRollout()
+}
+
+// Work returns what the run has to do after [Set.Advance] with the same time. It does not change
+// the set, so it asks for the same work until the caller has recorded it.
+func (s *Set) Work(listedAt time.Time) Work {
+	work := Work{
+		Broadcast: !s.known && s.broadcast == Waiting,
+		Offer:     s.nextOffers(),
+		Fence:     make(map[string][]string),
+		Kill:      s.killing,
+		Close:     s.unusedDispatches(),
+	}
+	work.LookUp, work.Silent = s.nextLookup(listedAt)
+	if !s.Submitted() {
+		work.Down = s.namesOf(func(n *Node) bool { return n.Phase == Down })
+	}
+
+	queries := make(queryGroups)
+	for _, n := range s.nodes {
+		switch s.dueAction(n, listedAt) {
+		case actionFence:
+			dispatch := n.launch.offer.dispatch
+			work.Fence[dispatch] = append(work.Fence[dispatch], n.Name)
+		case actionQuery:
+			queries.add(n)
+		}
+	}
+	for _, q := range queries {
+		work.Queries = append(work.Queries, *q)
+	}
+	return work
 }
 
 // An action is what has to be done about a node if it stays silent.
@@ -98,57 +115,54 @@ func (s *Set) lostTimeout(n *Node) time.Duration {
 	return s.Config.LostTimeout + n.herdDelay()
 }
 
-// planNode takes the actions that are due for a node. An action that only changes the
-// node's state may make another one due, so it is followed by a new decision.
-func (s *Set) planNode(p *Plan, queries queryGroups, n *Node, listedAt time.Time) {
-	for {
-		next, dueAt := s.nextAction(n)
-		if next == actionNone || listedAt.Before(dueAt) {
-			return
-		}
+// dueAction returns the node's next action if that was due at the time of a listing.
+func (s *Set) dueAction(n *Node, listedAt time.Time) action {
+	next, dueAt := s.nextAction(n)
+	if listedAt.Before(dueAt) {
+		return actionNone
+	}
+	return next
+}
 
-		switch next {
-		case actionFence:
-			isForReoffer := !s.willRetry(n) && s.willReoffer(n)
-			if isForReoffer && !s.Config.CanName(n.Name) {
-				// No re-offer could reach it, so this offer gets the whole ack timeout.
-				n.launch.offer.isFinal = true
-				continue
-			}
-			s.planFence(p.Fence, n)
+// advanceNode takes the actions that are due for a node and need no request. Each may make
+// another one due. It returns when none is left, or the next one is work for the run.
+func (s *Set) advanceNode(n *Node, listedAt time.Time) {
+	for {
+		switch s.dueAction(n, listedAt) {
+		case actionNone:
 			return
+
+		case actionFence:
+			if n.launch.unfenceable {
+				s.markLost(n, errCannotFence) // it could start the command at any time
+				return
+			}
+			isForReoffer := !s.willRetry(n) && s.willReoffer(n)
+			if !isForReoffer || s.Config.CanName(n.Name) {
+				return
+			}
+
+			// No re-offer could reach it, so this offer gets the whole ack timeout.
+			n.launch.offer.isFinal = true
 
 		case actionSuspect:
 			s.suspectSilent(n, listedAt)
 
 		case actionQuery:
-			if !s.Config.CanQuery(n.Name) {
-				// No query could reach it. Act as if the last one had gone out, so that
-				// the node is lost no earlier than any other.
-				n.query.attempts = 1
-				n.query.nextAt = n.liveness.lastSeen.Add(s.Config.QueryFor)
-				continue
+			if s.Config.CanQuery(n.Name) {
+				return
 			}
-			queries.add(n)
-			return
+
+			// No query could reach it. Act as if the last one had gone out, so that the node
+			// is lost no earlier than any other.
+			n.query.attempts = 1
+			n.query.nextAt = n.liveness.lastSeen.Add(s.Config.QueryFor)
 
 		case actionGiveUp:
 			s.giveUpOnSilent(n, listedAt)
 			return
 		}
 	}
-}
-
-// planFence adds a node with an offer to fences, under the offer's dispatch. A node that
-// cannot be fenced could start the command at any time, so it is lost instead.
-func (s *Set) planFence(fences map[string][]string, n *Node) {
-	if n.launch.unfenceable {
-		s.markLost(n, errCannotFence)
-		return
-	}
-
-	dispatch := n.launch.offer.dispatch
-	fences[dispatch] = append(fences[dispatch], n.Name)
 }
 
 // suspectSilent makes a silent node due for a status query, unless it has already sent
@@ -173,7 +187,7 @@ func (s *Set) giveUpOnSilent(n *Node, listedAt time.Time) {
 	s.giveUp(n, reason, listedAt)
 }
 
-// queryGroups holds the queries of one plan, keyed by size class. All nodes of a query
+// queryGroups holds the queries of one Work, keyed by size class. All nodes of a query
 // resend their output from the same offset. Grouping them by powers of two keeps both
 // the number of queries and the repeated output small.
 type queryGroups map[int]*Query
@@ -194,9 +208,9 @@ func (g queryGroups) add(n *Node) {
 	q.Nodes = append(q.Nodes, n)
 }
 
-// planOffers starts the next batch if it is due, and chooses the nodes that get the job
-// now. If no further node may get it, it skips those that no event has gone out to.
-func (s *Set) planOffers(p *Plan) {
+// advanceRollout starts the next batch if it is due. If no further node may get the job, it skips
+// those that no event has gone out to.
+func (s *Set) advanceRollout() {
 	if s.count[Waiting]+s.count[Offered] == 0 {
 		return
 	}
@@ -218,23 +232,36 @@ func (s *Set) planOffers(p *Plan) {
 		}
 	}
 
-	slots := s.freeSlots()
-	for _, n := range s.nodes {
-		if s.mayGetOffer(n) && len(p.Offer) < slots {
-			p.Offer = append(p.Offer, n.Name)
-		}
-	}
-	if p.Offer != nil {
-		s.reportBatch()
+	// A batch is reported only when its first nodes get the job, because a limit may halt the run
+	// between the gate and the offer.
+	if s.batchIsPending && s.nextOffers() != nil {
+		s.batchIsPending = false
+		s.report(Report{Kind: BatchStarted, Batch: s.namesOf(s.mayGetOffer)})
 	}
 }
 
-// planClosing closes the dispatches from which no node has an open offer or query.
-func (s *Set) planClosing(p *Plan) {
+// nextOffers returns the names of the nodes that get the job now, or nil.
+func (s *Set) nextOffers() []string {
+	if s.count[Waiting] == 0 {
+		return nil
+	}
+
+	var names []string
+	slots := s.freeSlots()
+	for _, n := range s.nodes {
+		if s.mayGetOffer(n) && len(names) < slots {
+			names = append(names, n.Name)
+		}
+	}
+	return names
+}
+
+// unusedDispatches returns the open dispatches from which no node has an open offer or query.
+func (s *Set) unusedDispatches() []string {
 	// Kills stay open. They follow each other so quickly that a slow agent would
 	// otherwise find none of their jobs.
 	if len(s.openDispatches) == 0 || s.killing {
-		return
+		return nil
 	}
 
 	inUse := make(map[string]bool)
@@ -246,13 +273,14 @@ func (s *Set) planClosing(p *Plan) {
 		}
 	}
 
-	for _, dispatch := range s.openDispatches {
-		if !inUse[dispatch] {
-			p.Close = append(p.Close, dispatch)
-		}
-	}
+	isInUse := func(dispatch string) bool { return inUse[dispatch] }
+	return slices.DeleteFunc(slices.Clone(s.openDispatches), isInUse)
+}
+
+// Closed records that the run has closed dispatches.
+func (s *Set) Closed(dispatches []string) {
 	s.openDispatches = slices.DeleteFunc(s.openDispatches, func(dispatch string) bool {
-		return !inUse[dispatch]
+		return slices.Contains(dispatches, dispatch)
 	})
 }
 
