@@ -471,7 +471,7 @@ func (id *idempotentRun) saveMissing(ctx context.Context, session string) {
 	if len(id.record.Acked) == 0 && id.nodes.NumAcked() == 0 {
 		return
 	}
-	if err := id.record.SaveMissing(ctx, session, id.nodes.Missing()); err != nil {
+	if err := id.record.SaveMissing(ctx, session, id.nodes.Limits().Missing); err != nil {
 		id.client.Log.Debug("the next call with the ID reports the missing nodes as new", "error", err)
 	}
 }

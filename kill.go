@@ -53,6 +53,12 @@ func (r *run) kill(ctx context.Context) error {
 	return r.watch()
 }
 
+// isKilling reports whether the run kills its commands, for WithKillOnCancel or because its ID is
+// stopped.
+func (r *run) isKilling() bool {
+	return r.shutdown == shutdownKilled || r.mode.isStopped()
+}
+
 // takeOver is what the watchdog does with a run whose callback does not return.
 func (r *run) takeOver() {
 	// If all nodes have ended, the run can still complete once the callback returns.

@@ -173,7 +173,7 @@ func (r *run) isRetryable(cause error) bool {
 		return false
 	}
 	if cause == nil || errors.Is(cause, ErrNoTargets) {
-		return r.nodes.Retryable()
+		return r.nodes.Limits().Retryable
 	}
 	return r.ctx.Err() == nil && isOutage(cause)
 }

@@ -331,6 +331,8 @@ var states = map[nodes.Phase]State{
 // nodeResults returns the results of some members of a set, sorted by name. timeout is
 // that of WithCommandTimeout, or 0.
 func nodeResults(set *nodes.Set, members []*nodes.Node, timeout time.Duration) []NodeResult {
+	reachedMaxNodes := set.Limits().ReachedMaxNodes
+
 	results := make([]NodeResult, len(members))
 	for i, n := range members {
 		result := NodeResult{
@@ -349,7 +351,7 @@ func nodeResults(set *nodes.Set, members []*nodes.Node, timeout time.Duration) [
 		}
 
 		neverRan := result.State == StateNoResponse || result.State == StateSkipped
-		wasNotNeeded := neverRan && set.ReachedMaxNodes()
+		wasNotNeeded := neverRan && reachedMaxNodes
 		if !wasNotNeeded {
 			result.Err = nodeError(n, timeout)
 		}

@@ -82,15 +82,14 @@ func (s *sessionManager) startReader() *reader.Reader {
 // probe finds out whether nodes are silent at the time at, or Consul is only too busy for
 // their writes. In the background, it makes writes of its own until one is quick. Then it has
 // the keys listed, and that listing has all that nodes wrote before. The run's clock stands
-// still meanwhile.
-func (s *sessionManager) probe(poller *reader.Reader, at time.Time) {
+// still meanwhile. If isUrgent is true, one slow write is enough.
+func (s *sessionManager) probe(poller *reader.Reader, at time.Time, isUrgent bool) {
 	// The goroutine must not touch the run's state, so read it here.
 	write := &api.KVTxnOp{Verb: api.KVDelete, Key: s.jobs.layout().Probe()}
 	op := consul.Operation{
 		Action:     "try a write",
 		Permission: "key:write on " + s.jobs.layout().Folder(),
 	}
-	isUrgent := s.nodes.Killing()
 
 	s.tasks.Go(func() {
 		resumeClock := s.client.Clock.TrackRequest()

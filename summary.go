@@ -158,7 +158,7 @@ func joinWithin(texts []string, maxBytes int) string {
 // Stop has ended the run, in which case no limit has stopped it.
 func shortfall(cfg *config, set *nodes.Set, refused bool) []string {
 	var reasons []string
-	if set.Halted() != nodes.NotHalted && !refused {
+	if set.Limits().Halt != nodes.NotHalted && !refused {
 		reasons = append(reasons, describeHalt(cfg, set))
 	}
 
@@ -176,11 +176,12 @@ func shortfall(cfg *config, set *nodes.Set, refused bool) []string {
 
 // describeHalt says why a run has skipped nodes, and how to continue.
 func describeHalt(cfg *config, set *nodes.Set) string {
-	if set.Halted() == nodes.HaltedBySilence {
+	limits := set.Limits()
+	if limits.Halt == nodes.HaltedBySilence {
 		return fmt.Sprintf("stopped, because %d nodes were tried and none has responded",
 			set.Count(nodes.NoResponse))
 	}
-	if set.Halted() == nodes.HaltedByLost {
+	if limits.Halt == nodes.HaltedByLost {
 		return fmt.Sprintf("stopped, because lost nodes may still be running the command and fill "+
 			"WithConcurrency(%d): to continue past lost nodes, give WithMaxFailures", cfg.concurrency)
 	}
@@ -189,11 +190,11 @@ func describeHalt(cfg *config, set *nodes.Set) string {
 	if cfg.maxFailures > 0 {
 		text = fmt.Sprintf("stopped by WithMaxFailures(%d)", cfg.maxFailures)
 	}
-	if outsiders := set.FailedOutsiders(); outsiders != nil {
-		text += " (failed in other calls: " + joinWithin(outsiders, maxNodeBytes) + ")"
+	if limits.FailedOutsiders != nil {
+		text += " (failed in other calls: " + joinWithin(limits.FailedOutsiders, maxNodeBytes) + ")"
 	}
 	if cfg.id != "" {
-		text += fmt.Sprintf(": to continue, repeat the call with WithMaxFailures(%d)", set.NumFailures()+1)
+		text += fmt.Sprintf(": to continue, repeat the call with WithMaxFailures(%d)", limits.Failures+1)
 	}
 	return text
 }

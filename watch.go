@@ -47,7 +47,7 @@ func (r *run) watch() error {
 			now := clock.Now()
 			if !deadline.IsZero() && !deadline.After(now) {
 				probedAt = now
-				r.sessions.probe(poller, now)
+				r.sessions.probe(poller, now, r.isKilling())
 			}
 		case update = <-poller.Updates:
 			r.apply(update)
@@ -207,13 +207,13 @@ func (r *run) explainSilence() {
 
 		switch {
 		case isUnselected:
-			r.nodes.Remove(r.nodes.Node(name))
+			r.nodes.Remove(name)
 		case isDown, hasLeft:
 			r.nodes.MarkDown(name, reason)
 		case reason != nil:
-			r.nodes.Node(name).Reason = reason
+			r.nodes.Explain(name, reason)
 		default:
-			r.nodes.Node(name).Reason = guess
+			r.nodes.Explain(name, guess)
 		}
 	}
 }

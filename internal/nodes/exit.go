@@ -174,7 +174,7 @@ func (s *Set) mayRefetchOutput(n *Node) bool {
 func (s *Set) applyNoTrace(n *Node, now time.Time) {
 	switch {
 	case !n.hasAcked() && s.killing && !s.known:
-		s.Remove(n) // it only answered the kill that went to all nodes
+		s.Remove(n.Name) // it only answered the kill that went to all nodes
 
 	case !n.hasAcked():
 		s.giveUp(n, errNoTrace, now)

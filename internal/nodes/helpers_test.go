@@ -90,6 +90,11 @@ func newInDoubtRun(t *testing.T) *fakeRun {
 	return r
 }
 
+// Node returns the node with the given name, or nil.
+func (r *fakeRun) Node(name string) *Node {
+	return r.byName[name]
+}
+
 // at sets the clock to a number of seconds after the start.
 func (r *fakeRun) at(seconds float64) *fakeRun {
 	r.now = r.start.Add(time.Duration(seconds * float64(time.Second)))

@@ -68,11 +68,6 @@ func (s *Set) retractLostReports() {
 	s.reports = slices.DeleteFunc(s.reports, isObsolete)
 }
 
-// Killing reports whether [Set.StartKilling] was called.
-func (s *Set) Killing() bool {
-	return s.killing
-}
-
 // MayRun reports whether the command may still be running on any node, including nodes
 // that the run does not know.
 func (s *Set) MayRun() bool {

@@ -22,12 +22,41 @@ const (
 	HaltedByLost          // lost nodes hold all slots of Concurrency
 )
 
-// Halted reports why nodes were skipped, if that is an error.
-func (s *Set) Halted() Halt {
-	if s.ReachedMaxNodes() {
-		return NotHalted
+// Limits says what the limits of a run have come to.
+type Limits struct {
+	// Halt says why nodes were skipped, if that is an error.
+	Halt Halt
+
+	// ReachedMaxNodes says that as many nodes have acknowledged the job as MaxNodes allows.
+	ReachedMaxNodes bool
+
+	// Failures is on how many nodes the command has failed, in all calls. FailedOutsiders has
+	// the sorted names of those among them that are outsiders.
+	Failures        int
+	FailedOutsiders []string
+
+	// Missing has the nodes that should have run the command and have not: they are down, silent
+	// or skipped. If MaxNodes is reached, no node is missing.
+	Missing []string
+
+	// Retryable says that a later call with the same ID could learn the outcome of a lost node,
+	// or start the command on a node that has not run it.
+	Retryable bool
+}
+
+// Limits returns what the limits have come to so far. It visits every node.
+func (s *Set) Limits() Limits {
+	limits := Limits{
+		ReachedMaxNodes: s.reachedMaxNodes(),
+		Failures:        s.numFailures(),
+		FailedOutsiders: s.failedOutsiders(),
 	}
-	return s.halted
+	if !limits.ReachedMaxNodes {
+		limits.Halt = s.halted
+		limits.Missing = s.namesOf((*Node).isPassedOver)
+	}
+	limits.Retryable = s.isRetryable(limits.Missing != nil)
+	return limits
 }
 
 // haltReason returns why no further node may get the job, apart from MaxNodes.
@@ -44,15 +73,15 @@ func (s *Set) haltReason() Halt {
 	}
 }
 
-// NumFailures returns on how many nodes the command has failed, in all calls. A failure is a
+// numFailures returns on how many nodes the command has failed, in all calls. A failure is a
 // non-zero exit status or a lost node. A node that is down or silent has not run the command,
 // so it is no failure.
-func (s *Set) NumFailures() int {
+func (s *Set) numFailures() int {
 	return s.numFailed + s.count[Lost] + len(s.untracked.failed)
 }
 
 func (s *Set) reachedMaxFailures() bool {
-	return s.Config.MaxFailures > 0 && s.NumFailures() >= s.Config.MaxFailures
+	return s.Config.MaxFailures > 0 && s.numFailures() >= s.Config.MaxFailures
 }
 
 // awaitsOutcomes reports whether MaxFailures would be reached if the nodes of earlier calls whose
@@ -68,7 +97,7 @@ func (s *Set) awaitsOutcomes() bool {
 			unknown++
 		}
 	}
-	return s.NumFailures()+unknown >= s.Config.MaxFailures
+	return s.numFailures()+unknown >= s.Config.MaxFailures
 }
 
 // nobodyResponds reports whether a run with a failure limit has tried enough nodes in vain. It
@@ -85,9 +114,9 @@ func (s *Set) numStarted() int {
 	return s.NumAcked() + s.untracked.acked
 }
 
-// ReachedMaxNodes reports whether as many nodes have acknowledged the job as MaxNodes
+// reachedMaxNodes reports whether as many nodes have acknowledged the job as MaxNodes
 // allows. Nodes in doubt do not count yet.
-func (s *Set) ReachedMaxNodes() bool {
+func (s *Set) reachedMaxNodes() bool {
 	return s.Config.MaxNodes > 0 && s.numStarted()-s.count[InDoubt] >= s.Config.MaxNodes
 }
 
@@ -131,22 +160,8 @@ func (s *Set) freeSlots() int {
 	return max(slots, 0)
 }
 
-// Missing returns the names of the nodes that should have run the command and have not: they
-// are down, silent or skipped. If MaxNodes is reached, no node is missing.
-func (s *Set) Missing() []string {
-	if s.ReachedMaxNodes() {
-		return nil
-	}
-	return s.namesOf(func(n *Node) bool {
-		return n.Phase == Down || n.Phase == NoResponse || n.Phase == Skipped
-	})
-}
-
-// Retryable reports whether a later call with the same ID could learn the outcome of a lost
-// node, or start the command on a node that has not run it.
-func (s *Set) Retryable() bool {
-	hasMissing := s.Missing() != nil
-
+// isRetryable returns Limits.Retryable. hasMissing says whether Limits.Missing has a node.
+func (s *Set) isRetryable(hasMissing bool) bool {
 	// The outcome of an outsider matters only if it may let the rollout continue.
 	awaitsOutcome := func(n *Node) bool { return n.mayReportLater() && (!n.outsider || hasMissing) }
 	if slices.ContainsFunc(s.nodes, awaitsOutcome) {
@@ -154,5 +169,5 @@ func (s *Set) Retryable() bool {
 	}
 
 	hasAbsent := s.count[Down]+s.count[NoResponse] > 0
-	return hasAbsent && !s.reachedMaxFailures() && !s.ReachedMaxNodes()
+	return hasAbsent && !s.reachedMaxFailures() && !s.reachedMaxNodes()
 }

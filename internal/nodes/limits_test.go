@@ -212,7 +212,7 @@ func TestLimitsDecideWhichNodesGetTheJob(t *testing.T) {
 			}
 
 			wantEqual(t, "skipped nodes", r.Count(Skipped), test.wantSkipped)
-			wantEqual(t, "Halted", haltNames[r.Halted()], haltNames[test.wantHalted])
+			wantEqual(t, "Halted", haltNames[r.Limits().Halt], haltNames[test.wantHalted])
 		})
 	}
 }

@@ -5,8 +5,7 @@ import (
 	"time"
 )
 
-// A Node is the state of one node. Other packages only read its fields, except that
-// they may supply the Reason of a node that [Set.Unexplained] returns.
+// A Node is the state of one node. Other packages only read its fields.
 type Node struct {
 	Name     string
 	Phase    Phase

@@ -145,7 +145,8 @@ func (s *Set) MarkDown(name string, reason error) {
 
 // Remove forgets a node that turns out not to belong to the run, along with its
 // pending reports.
-func (s *Set) Remove(n *Node) {
+func (s *Set) Remove(name string) {
+	n := s.byName[name]
 	s.nodes = slices.DeleteFunc(s.nodes, func(other *Node) bool { return other == n })
 	s.reports = slices.DeleteFunc(s.reports, func(r Report) bool { return r.Node == n })
 	s.count[n.Phase]--
@@ -170,11 +171,6 @@ func (s *Set) All() []*Node {
 // Members returns the nodes of the call's result: all but the outsiders. See [History].
 func (s *Set) Members() []*Node {
 	return slices.DeleteFunc(slices.Clone(s.nodes), func(n *Node) bool { return n.outsider })
-}
-
-// Node returns the node with the given name, or nil.
-func (s *Set) Node(name string) *Node {
-	return s.byName[name]
 }
 
 // Known reports whether the run knows which nodes should answer. See [Set.Expect].

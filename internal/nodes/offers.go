@@ -282,3 +282,8 @@ func (s *Set) markNoResponse(n *Node) {
 func (s *Set) Unexplained() []string {
 	return s.namesOf(func(n *Node) bool { return n.Phase == NoResponse && n.Reason == nil })
 }
+
+// Explain records why a node that [Set.Unexplained] has returned did not respond.
+func (s *Set) Explain(name string, reason error) {
+	s.byName[name].Reason = reason
+}

@@ -70,6 +70,11 @@ func (n *Node) isActive() bool {
 	return n.Phase == InDoubt || n.Phase == Running
 }
 
+// isPassedOver reports whether the node has ended without getting the job.
+func (n *Node) isPassedOver() bool {
+	return n.Phase == Down || n.Phase == NoResponse || n.Phase == Skipped
+}
+
 // Count returns the number of nodes in a phase.
 func (s *Set) Count(p Phase) int {
 	return s.count[p]

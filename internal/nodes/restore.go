@@ -104,8 +104,8 @@ func (s *Set) NeedsOutcome(outcome Outcome) bool {
 	return s.known && s.Config.MaxFailures > 0 && !outcome.IsFinal()
 }
 
-// FailedOutsiders returns the sorted names of the outsiders that count as failures.
-func (s *Set) FailedOutsiders() []string {
+// failedOutsiders returns the sorted names of the outsiders that count as failures.
+func (s *Set) failedOutsiders() []string {
 	names := s.namesOf(func(n *Node) bool {
 		return n.outsider && (n.Phase == Lost || (n.Phase == Exited && n.ExitCode != 0))
 	})
@@ -117,9 +117,8 @@ func (s *Set) FailedOutsiders() []string {
 // reopen has a node wait again if the record knows more about it than this call. While this call
 // did not hold the lock, another may have started the command there, or learned its outcome.
 func (s *Set) reopen(n *Node, recorded Outcome) {
-	hasNotRun := n.Phase == Down || n.Phase == NoResponse || n.Phase == Skipped
 	hasAnswered := n.mayReportLater() && recorded.IsFinal()
-	if !hasNotRun && !hasAnswered {
+	if !n.isPassedOver() && !hasAnswered {
 		return
 	}
 

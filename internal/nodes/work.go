@@ -216,7 +216,7 @@ func (s *Set) advanceRollout() {
 	}
 
 	halt := s.haltReason()
-	if halt != NotHalted || s.killing || s.ReachedMaxNodes() {
+	if halt != NotHalted || s.killing || s.reachedMaxNodes() {
 		for _, n := range s.nodes {
 			if n.Phase == Waiting || n.hasQueuedOffer() {
 				s.move(n, Skipped)
