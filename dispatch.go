@@ -6,13 +6,11 @@ import (
 	"math"
 	"net/http"
 	"slices"
-	"sync"
 
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/eventqueue"
-	"github.com/consulexec/consulexec/internal/fence"
 	"github.com/consulexec/consulexec/internal/keys"
 	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/internal/runner"
@@ -25,11 +23,12 @@ const manyEvents = 30
 // the events that point to it. An offer is a dispatch that starts the command. A query
 // asks the runner for the command's status, or has it kill the command.
 type dispatcher struct {
-	cfg    *config
-	client *consul.Client
-	nodes  *nodes.Set
-	mode   mode
-	queue  *eventqueue.Queue
+	cfg      *config
+	client   *consul.Client
+	nodes    *nodes.Set
+	mode     mode
+	queue    *eventqueue.Queue
+	sessions *sessionManager
 
 	spec    runner.Spec // what the nodes run
 	runName string      // by which the runner on the nodes knows the run
@@ -37,22 +36,14 @@ type dispatcher struct {
 	// excluded has the nodes that must be fenced before an event goes to all nodes.
 	excluded []string
 
-	session  *consul.Session // nil if the run has none
-	numJobs  int             // how many jobs were written under the session
-	prepared bool            // the last of them is an offer that has no nodes yet
+	numJobs  int  // how many jobs were written under the current session
+	prepared bool // the last of them is an offer that has no nodes yet
 }
 
-// setSession starts over with another session, or with none.
-func (d *dispatcher) setSession(session *consul.Session) {
-	d.session = session
+// reset starts over under a new session.
+func (d *dispatcher) reset() {
 	d.numJobs = 0
 	d.prepared = false
-	d.queue.Reset()
-}
-
-// layout spells the keys of the session.
-func (d *dispatcher) layout() keys.Layout {
-	return keys.Layout{Prefix: d.cfg.prefix, Session: d.session.ID}
 }
 
 // send writes the jobs for the offers and queries of work, and queues their events.
@@ -75,7 +66,7 @@ func (d *dispatcher) send(ctx context.Context, work nodes.Work) error {
 
 // offer offers the job to the nodes of work.Offer, or to all if that is nil.
 func (d *dispatcher) offer(ctx context.Context, work nodes.Work) error {
-	if err := d.mode.beforeOffer(ctx, d.session); err != nil {
+	if err := d.mode.beforeOffer(ctx, d.sessions.current); err != nil {
 		return err
 	}
 
@@ -192,7 +183,7 @@ func (d *dispatcher) prepareQueryBroadcast(
 // its event can go to all nodes. It returns false if one of them can't be fenced.
 func (d *dispatcher) prepareBroadcast(ctx context.Context, dispatch string, names []string) (bool, error) {
 	names = slices.Concat(names, d.excluded)
-	result, err := d.locker(dispatch).Lock(ctx, names)
+	result, err := d.sessions.locker(dispatch).Lock(ctx, names)
 	if len(result.Fenced) < len(names) {
 		return false, err
 	}
@@ -204,23 +195,23 @@ func (d *dispatcher) prepareBroadcast(ctx context.Context, dispatch string, name
 // nextJobName returns a name for the next job that is unique within the run. By it, the
 // runner recognises a second copy of a job.
 func (d *dispatcher) nextJobName() string {
-	return fmt.Sprintf("%s-%d", d.session.ID, d.numJobs+1)
+	return fmt.Sprintf("%s-%d", d.sessions.current.ID, d.numJobs+1)
 }
 
 // writeJob writes the job of the next dispatch. A job may contain secrets, so it is locked
 // by a session that deletes it when it ends.
 func (d *dispatcher) writeJob(ctx context.Context, job runner.Job) error {
 	dispatch := keys.DispatchName(d.numJobs + 1)
-	owner := d.mode.jobOwner(d.session)
+	owner := d.mode.jobOwner(d.sessions.current)
 	pair := &api.KVPair{
-		Key:     d.layout().Job(dispatch),
+		Key:     d.sessions.layout().Job(dispatch),
 		Value:   marshal(jobSpec{Job: job, Wait: d.cfg.heartbeat}),
 		Session: owner.ID,
 	}
 
 	op := consul.Operation{
 		Action:     "write job to " + pair.Key,
-		Permission: "key:write on " + d.layout().Folder(),
+		Permission: "key:write on " + d.sessions.layout().Folder(),
 	}
 	err := d.client.Do(ctx, op, func(ctx context.Context) error {
 		acquired, _, err := d.client.API.KV().Acquire(pair, d.client.Write(ctx))
@@ -244,7 +235,7 @@ func (d *dispatcher) writeJob(ctx context.Context, job runner.Job) error {
 // broadcastEvent returns the event of a dispatch that goes to all nodes that pass the run's
 // filter. names has the nodes that are expected to answer it, or is nil.
 func (d *dispatcher) broadcastEvent(dispatch string, names []string) eventqueue.Event {
-	event := newEvent(d.layout().EventPrefix(dispatch), d.cfg.filter, d.session.ID)
+	event := newEvent(d.sessions.layout().EventPrefix(dispatch), d.cfg.filter, d.sessions.current.ID)
 	return eventqueue.Event{
 		Dispatch: dispatch,
 		Nodes:    names,
@@ -255,7 +246,7 @@ func (d *dispatcher) broadcastEvent(dispatch string, names []string) eventqueue.
 
 // eventsByName returns as many events of a dispatch as it takes to name its nodes.
 func (d *dispatcher) eventsByName(dispatch string, names []string, filter nodeFilter) []eventqueue.Event {
-	template := newEvent(d.layout().EventPrefix(dispatch), filter, d.session.ID)
+	template := newEvent(d.sessions.layout().EventPrefix(dispatch), filter, d.sessions.current.ID)
 	withNames := func(pattern string) *api.UserEvent {
 		event := *template
 		event.NodeFilter = pattern
@@ -281,50 +272,21 @@ func (d *dispatcher) eventsByName(dispatch string, names []string, filter nodeFi
 	return events
 }
 
-// fence makes sure that silent nodes never start the job of the dispatch that offered it to
-// them. silent has their names by dispatch. If a node has acknowledged the job meanwhile, the
-// next listing has its ack.
-func (d *dispatcher) fence(ctx context.Context, silent map[string][]string) error {
-	if d.session == nil {
-		return consul.ErrSessionLost // and no new one could be opened
-	}
-
-	for dispatch, names := range silent {
-		result, err := d.locker(dispatch).Lock(ctx, names)
-
-		// Fences that were set before an error still count.
-		d.nodes.Fenced(result.Fenced, result.Foreign, d.client.Clock.Now())
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func (d *dispatcher) locker(dispatch string) fence.Locker {
-	return fence.Locker{
-		Session:  d.session,
-		Layout:   d.layout(),
-		Dispatch: dispatch,
-		Lease:    d.mode.leaseKey(d.layout().Job(dispatch)),
-	}
-}
-
 // close deletes the jobs of dispatches whose nodes have all acknowledged them or are fenced.
 // After that, a late copy of their events is harmless. An agent that was killed may receive
-// one when it rejoins, so if the deletion fails, a goroutine in tasks keeps trying until ctx
+// one when it rejoins, so if the deletion fails, a goroutine of the session keeps trying until ctx
 // ends.
-func (d *dispatcher) close(ctx context.Context, dispatches []string, tasks *sync.WaitGroup) {
+func (d *dispatcher) close(ctx context.Context, dispatches []string) {
 	d.nodes.Closed(dispatches)
 
 	for group := range slices.Chunk(dispatches, consul.MaxTxnOps) {
 		var deletions []*api.KVTxnOp
 		for _, dispatch := range group {
-			deletions = append(deletions, &api.KVTxnOp{Verb: api.KVDelete, Key: d.layout().Job(dispatch)})
+			deletions = append(deletions, &api.KVTxnOp{Verb: api.KVDelete, Key: d.sessions.layout().Job(dispatch)})
 		}
 		op := consul.Operation{
 			Action:     "delete jobs",
-			Permission: "key:write on " + d.layout().Folder(),
+			Permission: "key:write on " + d.sessions.layout().Folder(),
 			Timeout:    consul.CleanUpTimeout,
 			RetryFor:   math.MaxInt64,
 			Background: true,
@@ -336,7 +298,7 @@ func (d *dispatcher) close(ctx context.Context, dispatches []string, tasks *sync
 		})
 		d.client.Log.Debug("closing", "dispatches", group, "error", err)
 		if err != nil {
-			tasks.Go(func() {
+			d.sessions.tasks.Go(func() {
 				// If this fails too, the jobs are deleted with the session.
 				_, _ = d.client.Apply(ctx, op, deletions...)
 			})

@@ -40,9 +40,9 @@ type mode interface {
 	// endSession ends a session that another one may follow.
 	endSession(ctx context.Context, session *consul.Session) error
 
-	// finish ends the run's last session, if jobs has one, within timeout. It also finds out
-	// which of the silent nodes, given by dispatch, will never start the command.
-	finish(ctx context.Context, jobs *dispatcher, silent map[string][]string, timeout time.Duration) error
+	// finish ends the run's last session, which is nil if the run has none. If the acks are kept,
+	// it also finds out which of the silent nodes, given by dispatch, never started the command.
+	finish(ctx context.Context, session *consul.Session, silent map[string][]string) error
 
 	// isStopped reports whether the run has seen that Stop was called for it.
 	isStopped() bool
@@ -72,20 +72,11 @@ func (p plainRun) endSession(ctx context.Context, session *consul.Session) error
 	return destroySessions(ctx, session, layout.Folder())
 }
 
-func (p plainRun) finish(
-	ctx context.Context, jobs *dispatcher, silent map[string][]string, timeout time.Duration,
-) error {
-	// The acks go with the session, so the fences have to come first. They get only half of
-	// the time, because ending the session matters more.
-	fenceCtx, cancel := consul.WithTimeout(ctx, timeout/2)
-	defer cancel()
-	fenceErr := jobs.fence(fenceCtx, silent)
-	jobs.nodes.ResolveSilent(fenceErr, jobs.client.Clock.Now())
-
-	if jobs.session == nil {
+func (p plainRun) finish(ctx context.Context, session *consul.Session, _ map[string][]string) error {
+	if session == nil {
 		return nil
 	}
-	return p.endSession(ctx, jobs.session)
+	return p.endSession(ctx, session)
 }
 
 // An idempotentRun is the mode of a run with an ID. It connects the nodes of this call with the
@@ -436,20 +427,20 @@ func (id *idempotentRun) release(
 }
 
 func (id *idempotentRun) finish(
-	ctx context.Context, jobs *dispatcher, silent map[string][]string, _ time.Duration,
+	ctx context.Context, session *consul.Session, silent map[string][]string,
 ) error {
 	var err error
-	if jobs.session == nil {
+	if session == nil {
 		id.saveMissing(ctx, "")
 		err = id.record.Close(ctx)
 	} else {
-		id.saveMissing(ctx, jobs.session.ID) // under the lock, so that the next holder sees them
-		err = id.release(ctx, jobs.session, id.record.Close)
+		id.saveMissing(ctx, session.ID) // under the lock, so that the next holder sees them
+		err = id.release(ctx, session, id.record.Close)
 	}
 	if err != nil {
 		return err
 	}
-	if jobs.session == nil && len(silent) == 0 {
+	if session == nil && len(silent) == 0 {
 		return nil
 	}
 

@@ -112,24 +112,28 @@ func newRun(ctx context.Context, cfg *config, client *consul.Client, uuid string
 		commandTimeout: cfg.spec.Timeout,
 		watchdog:       r.watchdog,
 	}
-	r.jobs = &dispatcher{
-		cfg:     cfg,
-		client:  client,
-		nodes:   r.nodes,
-		mode:    r.mode,
-		queue:   eventqueue.New(client, r.nodes),
-		spec:    withLogLine(cfg.spec, r.id),
-		runName: uuid,
-	}
+	queue := eventqueue.New(client, r.nodes)
 	r.sessions = &sessionManager{
 		client:      client,
 		nodes:       r.nodes,
 		mode:        r.mode,
-		jobs:        r.jobs,
+		queue:       queue,
+		prefix:      cfg.prefix,
 		name:        uuid + " by " + consul.ProcessName(),
 		outageLimit: outageLimit,
 		health:      make(chan nodes.Health),
 	}
+	r.jobs = &dispatcher{
+		cfg:      cfg,
+		client:   client,
+		nodes:    r.nodes,
+		mode:     r.mode,
+		queue:    queue,
+		sessions: r.sessions,
+		spec:     withLogLine(cfg.spec, r.id),
+		runName:  uuid,
+	}
+	r.sessions.onOpen = r.jobs.reset
 	r.sessions.ctx, r.sessions.cancel = context.WithCancelCause(ctx)
 	return r
 }
@@ -379,7 +383,7 @@ func (r *run) verify() error {
 
 	// Silence may mean that the session is gone, so that nodes could not write.
 	if !r.nodes.Known() || r.nodes.Count(nodes.Lost) > 0 {
-		if _, err := r.jobs.session.Read(ctx); err != nil {
+		if _, err := r.sessions.current.Read(ctx); err != nil {
 			return r.rootCause(err)
 		}
 	}

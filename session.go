@@ -11,6 +11,9 @@ import (
 
 	"github.com/consulexec/consulexec/internal/catalog"
 	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/eventqueue"
+	"github.com/consulexec/consulexec/internal/fence"
+	"github.com/consulexec/consulexec/internal/keys"
 	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/internal/reader"
 )
@@ -26,16 +29,20 @@ const (
 	reopenDelay = time.Second
 )
 
-// A sessionManager opens and ends the Consul sessions of a run, one at a time, and owns the
-// goroutines that work under them. A run needs a further session after a gate, after it has
+// A sessionManager owns the Consul sessions of a run, one at a time, and the goroutines that
+// work under them. A run needs a further session after a gate, after it has
 // lost one, and to kill its commands.
 type sessionManager struct {
 	client      *consul.Client
 	nodes       *nodes.Set
 	mode        mode
-	jobs        *dispatcher   // holds the current session
+	queue       *eventqueue.Queue
+	prefix      string        // of all keys
 	name        string        // of each session, for operators
 	outageLimit time.Duration // how long Consul may be unavailable
+
+	current *consul.Session // nil if the run has none
+	onOpen  func()          // is called when current is a new session
 
 	// ctx is the context of all work under the current session. It ends with the caller's
 	// context, when the session is lost, and by halt. Its cause says which.
@@ -54,15 +61,17 @@ func (s *sessionManager) err() error {
 
 // open returns the current session. If there is none, it creates one and keeps it alive.
 func (s *sessionManager) open(ctx context.Context) (*consul.Session, error) {
-	if s.jobs.session != nil {
-		return s.jobs.session, nil
+	if s.current != nil {
+		return s.current, nil
 	}
 
 	session, err := consul.CreateSession(ctx, s.client, s.name, s.mode.keepsAcks())
 	if err != nil {
 		return nil, err
 	}
-	s.jobs.setSession(session)
+	s.current = session
+	s.queue.Reset()
+	s.onOpen()
 
 	s.tasks.Go(func() {
 		lost := session.KeepAlive(s.ctx)
@@ -71,10 +80,16 @@ func (s *sessionManager) open(ctx context.Context) (*consul.Session, error) {
 	return session, nil
 }
 
-// startReader starts the long-poll for what nodes write under the current session.
-func (s *sessionManager) startReader() *reader.Reader {
-	folder := s.jobs.layout().Folder()
-	poller := reader.New(s.jobs.session, folder, s.jobs.spec.NeedsRunner(), s.mode.keepsAcks())
+// layout spells the keys of the current session.
+func (s *sessionManager) layout() keys.Layout {
+	return keys.Layout{Prefix: s.prefix, Session: s.current.ID}
+}
+
+// startReader starts the long-poll for what nodes write under the current session. hasRunner
+// says whether the jobs use the runner.
+func (s *sessionManager) startReader(hasRunner bool) *reader.Reader {
+	folder := s.layout().Folder()
+	poller := reader.New(s.current, folder, hasRunner, s.mode.keepsAcks())
 	s.tasks.Go(func() { poller.Run(s.ctx) })
 	return poller
 }
@@ -85,10 +100,10 @@ func (s *sessionManager) startReader() *reader.Reader {
 // still meanwhile. If isUrgent is true, one slow write is enough.
 func (s *sessionManager) probe(poller *reader.Reader, at time.Time, isUrgent bool) {
 	// The goroutine must not touch the run's state, so read it here.
-	write := &api.KVTxnOp{Verb: api.KVDelete, Key: s.jobs.layout().Probe()}
+	write := &api.KVTxnOp{Verb: api.KVDelete, Key: s.layout().Probe()}
 	op := consul.Operation{
 		Action:     "try a write",
-		Permission: "key:write on " + s.jobs.layout().Folder(),
+		Permission: "key:write on " + s.layout().Folder(),
 	}
 
 	s.tasks.Go(func() {
@@ -144,11 +159,41 @@ func (s *sessionManager) lookUp(names []string) {
 	})
 }
 
+// fence makes sure that silent nodes never start the job of the dispatch that offered it to
+// them. silent has their names by dispatch. If a node has acknowledged the job meanwhile, the
+// next listing has its ack.
+func (s *sessionManager) fence(ctx context.Context, silent map[string][]string) error {
+	if s.current == nil {
+		return consul.ErrSessionLost // and no new one could be opened
+	}
+
+	for dispatch, names := range silent {
+		result, err := s.locker(dispatch).Lock(ctx, names)
+
+		// Fences that were set before an error still count.
+		s.nodes.Fenced(result.Fenced, result.Foreign, s.client.Clock.Now())
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// locker returns what sets the fences of a dispatch of the current session.
+func (s *sessionManager) locker(dispatch string) fence.Locker {
+	return fence.Locker{
+		Session:  s.current,
+		Layout:   s.layout(),
+		Dispatch: dispatch,
+		Lease:    s.mode.leaseKey(s.layout().Job(dispatch)),
+	}
+}
+
 // halt ends all work under the current session, and waits for its goroutines.
 func (s *sessionManager) halt() {
 	s.cancel(nil)
 	s.tasks.Wait()
-	s.jobs.queue.CancelReservation()
+	s.queue.CancelReservation()
 }
 
 // suspend ends the session before a gate. If that fails, reopen or cleanUp tries again.
@@ -205,13 +250,13 @@ func (s *sessionManager) replace(ctx context.Context) error {
 
 // end ends the current session, if there is one, in a run that may open another.
 func (s *sessionManager) end(ctx context.Context) error {
-	if s.jobs.session == nil {
+	if s.current == nil {
 		return nil
 	}
-	if err := s.mode.endSession(ctx, s.jobs.session); err != nil {
+	if err := s.mode.endSession(ctx, s.current); err != nil {
 		return err
 	}
-	s.jobs.setSession(nil)
+	s.current = nil
 	return nil
 }
 
@@ -227,9 +272,18 @@ func (s *sessionManager) cleanUp(caller context.Context, timeout time.Duration) 
 	defer cancel()
 
 	silent := s.nodes.Abort(s.client.Clock.Now())
-	err := s.mode.finish(ctx, s.jobs, silent, timeout)
+	if !s.mode.keepsAcks() {
+		// The acks go with the session, so the fences have to come first. They get only half of
+		// the time, because ending the session matters more.
+		fenceCtx, cancelFence := consul.WithTimeout(ctx, timeout/2)
+		fenceErr := s.fence(fenceCtx, silent)
+		cancelFence()
+		s.nodes.ResolveSilent(fenceErr, s.client.Clock.Now())
+	}
+
+	err := s.mode.finish(ctx, s.current, silent)
 	if err == nil {
-		s.jobs.setSession(nil)
+		s.current = nil
 	} else {
 		s.client.Log.Warn("clean-up failed; Consul removes the rest when the session's TTL ends",
 			"error", err)

@@ -21,7 +21,7 @@ import (
 func (r *run) watch() error {
 	ctx := r.sessions.ctx
 	clock := &r.client.Clock
-	poller := r.sessions.startReader()
+	poller := r.sessions.startReader(r.jobs.spec.NeedsRunner())
 
 	var listedAt time.Time // all that nodes wrote before this time has arrived
 	var probedAt time.Time // a probe is under way while this is after listedAt
@@ -143,7 +143,7 @@ func (r *run) reconcile(listedAt time.Time) error {
 		return r.jobs.send(ctx, work)
 	}
 
-	if err := r.jobs.fence(ctx, work.Fence); err != nil {
+	if err := r.sessions.fence(ctx, work.Fence); err != nil {
 		return err
 	}
 	r.explainSilence()
@@ -174,7 +174,7 @@ func (r *run) advance(ctx context.Context, listedAt time.Time) (work nodes.Work,
 	}
 
 	work = r.nodes.Work(listedAt)
-	r.jobs.close(ctx, work.Close, &r.sessions.tasks)
+	r.jobs.close(ctx, work.Close)
 	if r.nodes.BatchAtGate() != nil {
 		return nodes.Work{}, false, errGateDue
 	}
