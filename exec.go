@@ -189,16 +189,16 @@ func (e *Exec) begin(ctx context.Context) error {
 func (e *Exec) run(ctx context.Context, listen listener) {
 	defer close(e.done)
 
-	client, release := e.connect()
-	defer release()
+	client, disconnect := e.connect()
+	defer disconnect()
 
 	r := newRun(ctx, e.config, client, e.id, listen)
 	r.execute(func(result *Result) { e.result = result })
 }
 
 // connect returns a client for the requests of one run or one call of Targets. The
-// caller must call release when it has finished.
-func (e *Exec) connect() (client *consul.Client, release func()) {
+// caller must call disconnect when it has finished.
+func (e *Exec) connect() (client *consul.Client, disconnect func()) {
 	client = &consul.Client{
 		API:        e.config.client,
 		Datacenter: e.config.datacenter,

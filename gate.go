@@ -23,7 +23,7 @@ type gate func(ctx context.Context, next []string, soFar *Result) error
 // fail meanwhile, lost nodes can't write anything, and other calls with the run's ID can
 // take its lock.
 func (r *run) askGate() error {
-	r.sessions.suspend(r.ctx)
+	r.destroySessionForGate()
 
 	// Whoever decides has to know which nodes are down, even before the first batch.
 	r.flushAll()
@@ -48,6 +48,18 @@ func (r *run) askGate() error {
 
 	r.refreshConnection()
 	return r.sessions.reopen(r.ctx, nil)
+}
+
+// destroySessionForGate destroys the session, if the run has one. If that fails, the run tries
+// again when it opens the next session or cleans up.
+func (r *run) destroySessionForGate() {
+	r.sessions.cancelTasks()
+
+	ctx, cancel := context.WithTimeout(r.ctx, cleanUpTimeout)
+	defer cancel()
+	if err := r.sessions.destroy(ctx); err != nil {
+		r.client.Log.Debug("the session is left until the gate has answered", "error", err)
+	}
 }
 
 // callGate calls the caller's gate. It passes copies, which the gate may change.

@@ -37,12 +37,12 @@ type mode interface {
 	// runGate calls the gate, with a context derived from ctx.
 	runGate(ctx context.Context, gate func(context.Context) error) error
 
-	// endSession ends a session that another one may follow.
-	endSession(ctx context.Context, session *consul.Session) error
+	// destroySession destroys a session that another one may follow.
+	destroySession(ctx context.Context, session *consul.Session) error
 
-	// finish ends the run's last session, which is nil if the run has none. If the acks are kept,
-	// it also finds out which of the silent nodes, given by dispatch, never started the command.
-	finish(ctx context.Context, session *consul.Session, silent map[string][]string) error
+	// cleanUp destroys the run's last session, which is nil if the run has none. If the acks are
+	// kept, it also finds out which of the silent nodes, given by dispatch, never got the job.
+	cleanUp(ctx context.Context, session *consul.Session, silent map[string][]string) error
 
 	// isStopped reports whether the run has seen that Stop was called for it.
 	isStopped() bool
@@ -67,16 +67,16 @@ func (plainRun) runGate(ctx context.Context, gate func(context.Context) error) e
 	return gate(ctx)
 }
 
-func (p plainRun) endSession(ctx context.Context, session *consul.Session) error {
+func (p plainRun) destroySession(ctx context.Context, session *consul.Session) error {
 	layout := keys.Layout{Prefix: p.prefix, Session: session.ID}
-	return destroySessions(ctx, session, layout.Folder())
+	return destroyWithFences(ctx, session, layout.Folder())
 }
 
-func (p plainRun) finish(ctx context.Context, session *consul.Session, _ map[string][]string) error {
+func (p plainRun) cleanUp(ctx context.Context, session *consul.Session, _ map[string][]string) error {
 	if session == nil {
 		return nil
 	}
-	return p.endSession(ctx, session)
+	return p.destroySession(ctx, session)
 }
 
 // An idempotentRun is the mode of a run with an ID. It connects the nodes of this call with the
@@ -397,13 +397,13 @@ func (id *idempotentRun) runGate(ctx context.Context, gate func(context.Context)
 	return err
 }
 
-func (id *idempotentRun) endSession(ctx context.Context, session *consul.Session) error {
-	return id.release(ctx, session, id.record.Checkpoint)
+func (id *idempotentRun) destroySession(ctx context.Context, session *consul.Session) error {
+	return id.checkpoint(ctx, session, id.record.Checkpoint)
 }
 
-// release saves the outcomes of nodes, ends the session, and records its acks by checkpoint.
-func (id *idempotentRun) release(
-	ctx context.Context, session *consul.Session, checkpoint func(context.Context) error,
+// checkpoint saves the outcomes of nodes, destroys the session, and has recordAcks record its acks.
+func (id *idempotentRun) checkpoint(
+	ctx context.Context, session *consul.Session, recordAcks func(context.Context) error,
 ) error {
 	// Only the holder of the lock may save outcomes, so this comes before the session's end.
 	if err := id.record.SaveOutcomes(ctx, session.ID, id.nodes.Members()); err != nil {
@@ -414,7 +414,7 @@ func (id *idempotentRun) release(
 	if err := session.Destroy(ctx); err != nil {
 		return err
 	}
-	if err := checkpoint(ctx); err != nil {
+	if err := recordAcks(ctx); err != nil {
 		return err
 	}
 
@@ -426,7 +426,7 @@ func (id *idempotentRun) release(
 	return nil
 }
 
-func (id *idempotentRun) finish(
+func (id *idempotentRun) cleanUp(
 	ctx context.Context, session *consul.Session, silent map[string][]string,
 ) error {
 	var err error
@@ -435,7 +435,7 @@ func (id *idempotentRun) finish(
 		err = id.record.Close(ctx)
 	} else {
 		id.saveMissing(ctx, session.ID) // under the lock, so that the next holder sees them
-		err = id.release(ctx, session, id.record.Close)
+		err = id.checkpoint(ctx, session, id.record.Close)
 	}
 	if err != nil {
 		return err

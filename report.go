@@ -130,6 +130,30 @@ func (p *reporter) emit(event Event) {
 	p.watchdog.call(func() { p.listen(event) })
 }
 
+// flushAll calls the callbacks for all that is new. Unlike notify, it does not wait for OnSubmit,
+// because nodes can be down in a run that has submitted nothing.
+func (r *run) flushAll() {
+	if r.nodes.Submitted() {
+		r.reporter.submit()
+	}
+	r.reporter.flush()
+	r.reporter.flushNodes()
+}
+
+// reportEnd calls the remaining callbacks, and returns the Result. err is what ended the run.
+func (r *run) reportEnd(err error) *Result {
+	r.flushAll()
+
+	result := r.result(err)
+	r.client.Log.Debug("ended", "done", result.Done, "error", result.err)
+	if result.Done {
+		r.reporter.emit(Event{Type: eventDone})
+	} else {
+		r.reporter.emit(Event{Type: eventError, Err: result.err})
+	}
+	return result
+}
+
 // partialResult returns what is known of the run and of some of its nodes, without an error.
 func (r *run) partialResult(of []*nodes.Node) *Result {
 	return &Result{

@@ -38,24 +38,10 @@ const (
 	stateDone
 )
 
-// A shutdown says how far a run has got with ending. It is separate from the runState because
-// the watchdog advances it from another goroutine, while a callback blocks the state machine.
-type shutdown int
-
-const (
-	shutdownNone     shutdown = iota // the state machine is running
-	shutdownComplete                 // the run came to its own end
-	shutdownAborted                  // it ended early, and has cleaned up in Consul
-	shutdownKilled                   // after that, it kills its commands or has tried to
-)
-
 // reservationTTL is how long a run may take to use the room that it has reserved for its first
 // event. If Consul is slow, many runs hold reservations that they can't use yet. Without this
 // limit, they would all fire at once.
 const reservationTTL = time.Second
-
-// errAborted ends a run if a callback panicked or ended its goroutine.
-var errAborted = errors.New("a callback panicked or ended its goroutine")
 
 // A run is one execution of a command on a cluster. One goroutine at a time owns it and all
 // its parts, so nothing here needs a mutex.
@@ -76,7 +62,7 @@ type run struct {
 	mode       mode           // what differs between runs with and without an ID
 	idempotent *idempotentRun // the mode of a run with an ID, for stateLock; otherwise nil
 
-	shutdown   shutdown
+	stage      stage
 	unreadable time.Duration // for how long reading has failed since a node was last heard
 
 	outageErr    error // why the run is in stateRecover
@@ -138,16 +124,17 @@ func newRun(ctx context.Context, cfg *config, client *consul.Client, uuid string
 	return r
 }
 
-// execute makes the run from beginning to end, and passes its Result to finish. If a callback
-// panics or ends the goroutine, execute still cleans up and calls finish.
-func (r *run) execute(finish func(*Result)) {
+// execute makes the run from beginning to end, and passes its Result to setResult. It cleans up
+// and calls setResult even if a callback panics or ends the goroutine.
+func (r *run) execute(setResult func(*Result)) {
 	var result *Result
 	defer func() {
 		if result == nil {
-			r.abortAndKill()
-			result = r.result(errAborted)
+			r.cleanUp(errCallbackPanicked)
+			r.kill()
+			result = r.result(errCallbackPanicked)
 		}
-		finish(result)
+		setResult(result)
 	}()
 
 	if r.cfg.spec.Killable {
@@ -156,7 +143,17 @@ func (r *run) execute(finish func(*Result)) {
 	}
 
 	err := r.loop()
-	r.shutDown(err)
+	r.cleanUp(err)
+
+	// If the context has ended, no callback may delay the kill.
+	if r.ctx.Err() == nil {
+		r.reporter.flush()
+	}
+
+	// Look at the context again, because one of those callbacks may have ended it.
+	if r.ctx.Err() != nil {
+		r.kill()
+	}
 	result = r.reportEnd(err)
 }
 
@@ -238,7 +235,7 @@ func (r *run) afterError(state runState, err error) (runState, error) {
 		return stateDone, err
 	}
 
-	if r.shutdown != shutdownNone {
+	if r.stage != stageRunning {
 		// A callback blocked for so long that the watchdog has ended the run.
 		return stateDone, consul.ContextError(r.ctx)
 	}
@@ -373,7 +370,7 @@ func (r *run) submit() error {
 // verify checks the outcome once all nodes have ended. It returns nil if the run is complete,
 // the refusal if a gate or Stop has ended it, and any other error if the session is lost.
 func (r *run) verify() error {
-	if r.shutdown != shutdownNone {
+	if r.stage != stageRunning {
 		// The nodes have ended because the watchdog killed their commands.
 		return consul.ContextError(r.ctx)
 	}
@@ -451,57 +448,4 @@ func (r *run) canRecover(err error) bool {
 func (r *run) recoverSession() error {
 	r.client.Log.Warn("opening a new session", "error", r.outageErr)
 	return r.sessions.reopen(r.ctx, r.outageErr)
-}
-
-// shutDown cleans up after the state machine has ended with err. If the context has ended, it
-// also kills the commands, provided that the caller has asked for that.
-func (r *run) shutDown(err error) {
-	if err == nil {
-		r.shutdown = shutdownComplete
-		r.sessions.cleanUp(r.ctx, consul.SessionLifetime) // long enough to outlast an election
-	} else {
-		r.abort()
-	}
-
-	// This is no if/else: a callback in the first block may end the context, and the commands
-	// must then be killed. If it has ended already, killing comes before any callback.
-	if r.ctx.Err() == nil {
-		r.reporter.flush()
-	}
-	if r.ctx.Err() != nil {
-		r.abortAndKill()
-	}
-}
-
-// abort cleans up after a run that ends early. It does nothing if the run has cleaned up.
-func (r *run) abort() {
-	if r.shutdown != shutdownNone {
-		return
-	}
-	r.shutdown = shutdownAborted
-	r.sessions.cleanUp(r.ctx, cleanUpTimeout)
-}
-
-// flushAll calls the callbacks for all that is new. Unlike notify, it does not wait for OnSubmit,
-// because nodes can be down in a run that has submitted nothing.
-func (r *run) flushAll() {
-	if r.nodes.Submitted() {
-		r.reporter.submit()
-	}
-	r.reporter.flush()
-	r.reporter.flushNodes()
-}
-
-// reportEnd calls the remaining callbacks, and returns the Result. err is what ended the run.
-func (r *run) reportEnd(err error) *Result {
-	r.flushAll()
-
-	result := r.result(err)
-	r.client.Log.Debug("ended", "done", result.Done, "error", result.err)
-	if result.Done {
-		r.reporter.emit(Event{Type: eventDone})
-	} else {
-		r.reporter.emit(Event{Type: eventError, Err: result.err})
-	}
-	return result
 }

@@ -45,7 +45,7 @@ type sessionManager struct {
 	onOpen  func()          // is called when current is a new session
 
 	// ctx is the context of all work under the current session. It ends with the caller's
-	// context, when the session is lost, and by halt. Its cause says which.
+	// context, when the session is lost, and by cancelTasks. Its cause says which.
 	ctx    context.Context
 	cancel context.CancelCauseFunc
 	tasks  sync.WaitGroup
@@ -189,28 +189,17 @@ func (s *sessionManager) locker(dispatch string) fence.Locker {
 	}
 }
 
-// halt ends all work under the current session, and waits for its goroutines.
-func (s *sessionManager) halt() {
+// cancelTasks ends all work under the current session, and waits for its goroutines.
+func (s *sessionManager) cancelTasks() {
 	s.cancel(nil)
 	s.tasks.Wait()
 	s.queue.CancelReservation()
 }
 
-// suspend ends the session before a gate. If that fails, reopen or cleanUp tries again.
-func (s *sessionManager) suspend(caller context.Context) {
-	s.halt()
-
-	ctx, cancel := context.WithTimeout(caller, cleanUpTimeout)
-	defer cancel()
-	if err := s.end(ctx); err != nil {
-		s.client.Log.Debug("the session is left until the gate has answered", "error", err)
-	}
-}
-
 // reopen replaces the session, and keeps trying for as long as an outage may last. cause says
 // why the session was lost, or is nil if the run has ended it itself.
 func (s *sessionManager) reopen(caller context.Context, cause error) error {
-	s.halt()
+	s.cancelTasks()
 	s.ctx, s.cancel = context.WithCancelCause(caller)
 
 	ctx, cancel := s.client.Clock.WithOutageLimit(caller, consul.StartRetryTime, s.outageLimit)
@@ -241,19 +230,20 @@ func (s *sessionManager) reopen(caller context.Context, cause error) error {
 // replace opens a new session. It first makes sure that the old one is gone, because until
 // then nodes can still start the command under it.
 func (s *sessionManager) replace(ctx context.Context) error {
-	if err := s.end(ctx); err != nil {
+	if err := s.destroy(ctx); err != nil {
 		return err
 	}
 	_, err := s.open(ctx)
 	return err
 }
 
-// end ends the current session, if there is one, in a run that may open another.
-func (s *sessionManager) end(ctx context.Context) error {
+// destroy destroys the current session, if there is one, in a run that may open another. Its
+// tasks must have been cancelled.
+func (s *sessionManager) destroy(ctx context.Context) error {
 	if s.current == nil {
 		return nil
 	}
-	if err := s.mode.endSession(ctx, s.current); err != nil {
+	if err := s.mode.destroySession(ctx, s.current); err != nil {
 		return err
 	}
 	s.current = nil
@@ -264,36 +254,36 @@ func (s *sessionManager) end(ctx context.Context) error {
 // and removes the sessions and keys. If the caller's context has ended, or ends meanwhile, it
 // has at most cleanUpTimeout from then on.
 func (s *sessionManager) cleanUp(caller context.Context, timeout time.Duration) {
-	s.halt()
+	s.cancelTasks()
 
 	grace, cancelGrace := consul.WithGrace(caller, cleanUpTimeout)
 	defer cancelGrace()
 	ctx, cancel := context.WithTimeout(grace, timeout)
 	defer cancel()
 
-	silent := s.nodes.Abort(s.client.Clock.Now())
+	silent := s.nodes.BeginCleanUp(s.client.Clock.Now())
 	if !s.mode.keepsAcks() {
 		// The acks go with the session, so the fences have to come first. They get only half of
-		// the time, because ending the session matters more.
+		// the time, because destroying the session matters more.
 		fenceCtx, cancelFence := consul.WithTimeout(ctx, timeout/2)
 		fenceErr := s.fence(fenceCtx, silent)
 		cancelFence()
-		s.nodes.ResolveSilent(fenceErr, s.client.Clock.Now())
+		s.nodes.EndCleanUp(fenceErr, s.client.Clock.Now())
 	}
 
-	err := s.mode.finish(ctx, s.current, silent)
+	err := s.mode.cleanUp(ctx, s.current, silent)
 	if err == nil {
 		s.current = nil
 	} else {
 		s.client.Log.Warn("clean-up failed; Consul removes the rest when the session's TTL ends",
 			"error", err)
 	}
-	s.nodes.ResolveSilent(err, s.client.Clock.Now())
+	s.nodes.EndCleanUp(err, s.client.Clock.Now())
 }
 
-// destroySessions destroys a session and that of its fences, and deletes the session's folder,
+// destroyWithFences destroys a session and that of its fences, and deletes the session's folder,
 // in which other programs may have written.
-func destroySessions(ctx context.Context, session *consul.Session, folder string) error {
+func destroyWithFences(ctx context.Context, session *consul.Session, folder string) error {
 	// The fences go last: until the job's session is gone, agents can still write.
 	last := session
 	if fences := session.FenceSession(); fences != nil {

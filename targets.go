@@ -30,8 +30,8 @@ func (e *Exec) Targets(ctx context.Context) ([]string, error) {
 	if ctx == nil {
 		return nil, errNilContext
 	}
-	client, release := e.connect()
-	defer release()
+	client, disconnect := e.connect()
+	defer disconnect()
 
 	found, unknown, err := e.config.findTargets(ctx, client, consul.StartRetryTime, nil)
 

@@ -116,14 +116,14 @@ func (r *run) applyRecord(record reader.Record, now time.Time) bool {
 //
 // A callback may end the context, so check r.sessions.err afterwards.
 func (r *run) notify() {
-	if r.shutdown == shutdownNone && r.reporter.hasSubmitted() {
+	if r.stage == stageRunning && r.reporter.hasSubmitted() {
 		r.reporter.flush()
 	}
 }
 
 // notifySubmit is like notify, but first calls OnSubmit if that has not happened yet.
 func (r *run) notifySubmit() {
-	if r.shutdown == shutdownNone {
+	if r.stage == stageRunning {
 		r.reporter.submit()
 		r.reporter.flush()
 	}

@@ -96,14 +96,14 @@ func (s *Set) NextDeadline() time.Time {
 	return deadline
 }
 
-// Abort records that the run ends early. Nodes that no event has gone out to are skipped,
-// nodes in doubt are lost, and running nodes stay Running.
+// BeginCleanUp records that the run ends. If it was cut short, nodes that no event has gone out
+// to are skipped, nodes in doubt are lost, and running nodes stay Running.
 //
 // It returns the nodes that could still acknowledge the job, keyed by the dispatch of
 // their offer. The caller fences them, and then calls [Set.Fenced] and
-// [Set.ResolveSilent].
-func (s *Set) Abort(now time.Time) map[string][]string {
-	s.aborted = true
+// [Set.EndCleanUp].
+func (s *Set) BeginCleanUp(now time.Time) map[string][]string {
+	s.cleanedUp = true
 
 	fences := make(map[string][]string)
 	for _, n := range s.nodes {
@@ -126,10 +126,10 @@ func (s *Set) Abort(now time.Time) map[string][]string {
 	return fences
 }
 
-// ResolveSilent decides the phase of the nodes that [Set.Abort] returned and that were not
+// EndCleanUp decides the phase of the nodes that [Set.BeginCleanUp] returned and that were not
 // fenced. If fenceErr is nil, their own acks were in the way, so they are Running.
 // Otherwise it is unknown whether they have the job, and they are Lost.
-func (s *Set) ResolveSilent(fenceErr error, now time.Time) {
+func (s *Set) EndCleanUp(fenceErr error, now time.Time) {
 	for _, n := range s.nodes {
 		if n.Phase != Offered {
 			continue

@@ -280,7 +280,7 @@ func (s *Set) giveUp(n *Node, reason error, now time.Time) {
 // learn its outcome.
 func (s *Set) markLost(n *Node, reason error) {
 	s.closeStreams(n, unknownLength) // its last output is reported before its end
-	n.kill.gaveUp = s.aborted || s.killing
+	n.kill.gaveUp = s.cleanedUp || s.killing
 
 	if n.Phase == Running {
 		n.addReason(reason)

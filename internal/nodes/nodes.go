@@ -89,8 +89,9 @@ type Set struct {
 
 	untracked untracked // nodes of other calls that count for the limits
 
-	aborted bool // Abort was called
-	killing bool // StartKilling was called
+	// Once either of these is true, no further node gets the job. See also goal.
+	cleanedUp bool // BeginCleanUp was called
+	killing   bool // StartKilling was called
 
 	lookup    lookup
 	keptBytes int      // the output that is kept in memory, over all nodes

@@ -27,8 +27,8 @@ const (
 )
 
 var (
-	errCannotFence      = errors.New("its ack can't be locked, or another program has locked it")
-	errAbortedBeforeAck = errors.New("the run ended before the node had answered")
+	errCannotFence    = errors.New("its ack can't be locked, or another program has locked it")
+	errEndedBeforeAck = errors.New("the run ended before the node had answered")
 )
 
 // An offer is the state of the dispatch that offers the job to a node.
@@ -212,7 +212,7 @@ func (s *Set) willReoffer(n *Node) bool {
 
 // mayOfferAgain reports whether the run still sends retries and re-offers.
 func (s *Set) mayOfferAgain() bool {
-	return !s.aborted && s.haltReason() == NotHalted
+	return !s.cleanedUp && s.haltReason() == NotHalted
 }
 
 // countOverdue returns the number of nodes with an offer that have been silent for at
@@ -271,8 +271,8 @@ func (s *Set) chargeIntervals(o *offer, now time.Time) {
 // markNoResponse gives up on a fenced node.
 func (s *Set) markNoResponse(n *Node) {
 	s.move(n, NoResponse)
-	if s.aborted {
-		n.Reason = errAbortedBeforeAck
+	if s.cleanedUp {
+		n.Reason = errEndedBeforeAck
 	}
 	s.reportEnded(n)
 }

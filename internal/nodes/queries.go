@@ -153,7 +153,7 @@ func (s *Set) nextQueryAction(n *Node) (action, time.Time) {
 	}
 }
 
-// errInDoubt is the reason of a node that is still InDoubt when the run is aborted.
+// errInDoubt is the reason of a node that is still InDoubt when the run is cut short.
 var errInDoubt = errors.New("the session was lost, and the node could not be queried")
 
 // SessionLost records that the session has ended for the given reason, and that a new

@@ -20,7 +20,7 @@ func TestRandomRunsKeepInvariants(t *testing.T) {
 			r.step()
 			r.checkInvariants()
 		}
-		r.abort()
+		r.cleanUp()
 		if t.Failed() {
 			t.Fatalf("the seed was %d", seed)
 		}
@@ -234,9 +234,9 @@ func (r *randomRun) fireUnreliably(dispatch string, names []string) {
 	}
 }
 
-// abort ends the run early, with fences that succeed, and checks the result.
-func (r *randomRun) abort() {
-	for dispatch, names := range r.Abort(r.now) {
+// cleanUp ends the run early, with fences that succeed, and checks the result.
+func (r *randomRun) cleanUp() {
+	for dispatch, names := range r.BeginCleanUp(r.now) {
 		var fenced []string
 		for _, name := range names {
 			if r.agents[name].fence(dispatch) {
@@ -245,10 +245,10 @@ func (r *randomRun) abort() {
 		}
 		r.Fenced(fenced, nil, r.now)
 	}
-	r.ResolveSilent(nil, r.now)
+	r.EndCleanUp(nil, r.now)
 
 	r.checkInvariants()
-	wantEqual(r.t, "undecided nodes after Abort", r.Count(Waiting)+r.Count(Offered)+r.Count(InDoubt), 0)
+	wantEqual(r.t, "undecided nodes after the clean-up", r.Count(Waiting)+r.Count(Offered)+r.Count(InDoubt), 0)
 }
 
 func (r *randomRun) checkInvariants() {

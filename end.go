@@ -2,10 +2,31 @@ package consulexec
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"time"
 
 	"github.com/consulexec/consulexec/internal/consul"
+)
+
+// This file has what follows the state machine. The words for ending have one meaning each:
+//
+//   - A run is cut short by an error, such as the end of its context. Otherwise it is complete.
+//   - Either way it cleans up: it decides what became of silent nodes, and leaves nothing in Consul.
+//   - A session is destroyed, after its tasks have been cancelled.
+//   - A command is killed.
+//   - A rollout is halted by a limit, and an ID is stopped by Stop. Neither needs this file: the
+//     state machine skips the remaining nodes, and after Stop it kills the commands itself.
+
+// A stage says how far a run has got with ending. It is separate from the runState because the
+// watchdog advances it from another goroutine, while a callback blocks the state machine.
+type stage int
+
+const (
+	stageRunning  stage = iota // the state machine is running
+	stageComplete              // it came to its own end, and the run has cleaned up
+	stageCutShort              // it ended with an error, and the run has cleaned up
+	stageKilled                // after stageCutShort, the run kills its commands or has tried to
 )
 
 const (
@@ -18,20 +39,38 @@ const (
 	callbackGrace = 5 * time.Second
 )
 
-// abortAndKill ends the run early, and kills its commands if WithKillOnCancel says so. It does
-// nothing if the run came to its own end, or has been here before.
-func (r *run) abortAndKill() {
-	r.abort()
-	if r.shutdown != shutdownAborted || !r.cfg.spec.Killable || !r.nodes.MayRun() {
+// errCallbackPanicked cuts a run short if a callback did not return.
+var errCallbackPanicked = errors.New("a callback panicked or ended its goroutine")
+
+// cleanUp ends the run's use of Consul. cause is what has cut the run short, or nil if it is
+// complete. Only the first call has an effect.
+func (r *run) cleanUp(cause error) {
+	if r.stage != stageRunning {
 		return
 	}
-	r.shutdown = shutdownKilled
+
+	if cause != nil {
+		r.stage = stageCutShort
+		r.sessions.cleanUp(r.ctx, cleanUpTimeout)
+		return
+	}
+	r.stage = stageComplete
+	r.sessions.cleanUp(r.ctx, consul.SessionLifetime) // long enough to outlast an election
+}
+
+// kill kills the commands of a run that was cut short and has cleaned up, if WithKillOnCancel says
+// so. It tries only once.
+func (r *run) kill() {
+	if r.stage != stageCutShort || !r.cfg.spec.Killable || !r.nodes.MayRun() {
+		return
+	}
+	r.stage = stageKilled
 
 	// The caller's context has usually ended by now.
 	ctx, cancel := r.client.Clock.WithOutageLimit(context.WithoutCancel(r.ctx), killTimeout, killTimeout)
 	defer cancel()
 
-	err := r.kill(ctx)
+	err := r.runKillJob(ctx)
 	r.sessions.cleanUp(ctx, cleanUpTimeout)
 	if err != nil && r.nodes.MayRun() {
 		r.killErr = err
@@ -39,9 +78,9 @@ func (r *run) abortAndKill() {
 	}
 }
 
-// kill sends the kill job to the nodes, and waits for their answers. It uses a new session:
+// runKillJob sends the kill job to the nodes, and waits for their answers. It uses a new session:
 // under the old one, agents could still start the command.
-func (r *run) kill(ctx context.Context) error {
+func (r *run) runKillJob(ctx context.Context) error {
 	if err := r.sessions.reopen(ctx, nil); err != nil {
 		return err
 	}
@@ -56,15 +95,16 @@ func (r *run) kill(ctx context.Context) error {
 // isKilling reports whether the run kills its commands, for WithKillOnCancel or because its ID is
 // stopped.
 func (r *run) isKilling() bool {
-	return r.shutdown == shutdownKilled || r.mode.isStopped()
+	return r.stage == stageKilled || r.mode.isStopped()
 }
 
 // takeOver is what the watchdog does with a run whose callback does not return.
 func (r *run) takeOver() {
 	// If all nodes have ended, the run can still complete once the callback returns.
-	if r.shutdown == shutdownAborted || !r.nodes.Done(time.Time{}) {
-		r.abortAndKill()
+	if !r.nodes.Done(time.Time{}) {
+		r.cleanUp(r.ctx.Err())
 	}
+	r.kill()
 }
 
 // A watchdog kills the commands of a run if a callback is still blocked callbackGrace after the
