@@ -194,15 +194,15 @@ func (r *run) expectWithRecord() (unreachable map[string]bool, err error) {
 	}
 
 	ctx := r.sessions.ctx
-	found, unknown, err := r.cfg.findTargets(ctx, r.client, consul.SessionLifetime, id.record.HasAcked)
-	if err != nil && !errors.Is(err, ErrNoTargets) {
+	found, err := r.cfg.findTargets(ctx, r.client, consul.SessionLifetime, id.record.HasAcked)
+	if err != nil {
 		return nil, err
 	}
 
 	// A node that has acknowledged the command is reported with its outcome, not as down.
 	unreachable = make(map[string]bool)
-	alive := make(map[string]bool, len(found.Names))
-	for _, name := range found.Names {
+	alive := make(map[string]bool, len(found.alive))
+	for _, name := range found.alive {
 		alive[idempotency.KeyOf(name)] = true
 	}
 	for key := range id.record.Acked {
@@ -210,20 +210,20 @@ func (r *run) expectWithRecord() (unreachable map[string]bool, err error) {
 			unreachable[key] = true
 		}
 	}
-	found.Down = slices.DeleteFunc(found.Down, func(down catalog.DownNode) bool {
+	found.down = slices.DeleteFunc(found.down, func(down catalog.DownNode) bool {
 		return id.record.HasAcked(down.Name)
 	})
 
-	if err != nil && len(unreachable) > 0 {
+	if found.noneAliveErr != nil && len(unreachable) > 0 {
 		// No node is alive, but there are outcomes to report.
-		found.Names = []string{}
-		err = nil
+		found.alive = []string{}
+		found.noneAliveErr = nil
 	}
-	if err := r.expect(found, unknown, err); err != nil {
+	if err := r.expect(found); err != nil {
 		return nil, err
 	}
 
-	if unknown == nil {
+	if found.noCatalogErr == nil {
 		id.findUnreachableOutsiders(ctx, unreachable)
 	}
 	return unreachable, nil

@@ -280,13 +280,12 @@ func (r *run) prepare() error {
 	defer cancel()
 
 	var (
-		discovery  sync.WaitGroup
-		found      catalog.Nodes
-		unknownErr error
-		findErr    error
+		discovery sync.WaitGroup
+		found     targets
+		findErr   error
 	)
 	discovery.Go(func() {
-		found, unknownErr, findErr = r.cfg.findTargets(ctx, r.client, consul.SessionLifetime, nil)
+		found, findErr = r.cfg.findTargets(ctx, r.client, consul.SessionLifetime, nil)
 	})
 
 	_, err := r.sessions.open(ctx)
@@ -300,7 +299,10 @@ func (r *run) prepare() error {
 	}
 
 	discovery.Wait()
-	if err := r.expect(found, unknownErr, findErr); err != nil {
+	if findErr != nil {
+		return findErr
+	}
+	if err := r.expect(found); err != nil {
 		return err
 	}
 
@@ -312,30 +314,33 @@ func (r *run) prepare() error {
 
 // discover asks the catalog which nodes to expect.
 func (r *run) discover() error {
-	found, unknownErr, err := r.cfg.findTargets(r.sessions.ctx, r.client, consul.StartRetryTime, nil)
-	return r.expect(found, unknownErr, err)
-}
-
-// expect sets the nodes that the run expects, from the results of config.findTargets.
-func (r *run) expect(found catalog.Nodes, unknownErr, err error) error {
-	if unknownErr != nil && !errors.Is(unknownErr, errDiscoveryOff) {
-		r.discoveryErr = fmt.Errorf("can't tell which nodes may have run the command: %w", unknownErr)
-	}
-
-	// Do this even after an error: if all nodes are down, the Result has to name them.
-	for _, down := range found.Down {
-		r.nodes.MarkDown(down.Name, down.Reason)
-	}
+	found, err := r.cfg.findTargets(r.sessions.ctx, r.client, consul.StartRetryTime, nil)
 	if err != nil {
 		return err
 	}
+	return r.expect(found)
+}
+
+// expect sets the nodes that the run expects. It fails with ErrNoTargets if none is alive.
+func (r *run) expect(found targets) error {
+	if found.noCatalogErr != nil && !errors.Is(found.noCatalogErr, errDiscoveryOff) {
+		r.discoveryErr = fmt.Errorf("can't tell which nodes may have run the command: %w", found.noCatalogErr)
+	}
+
+	// This comes first: if all nodes are down, the Result has to name them.
+	for _, down := range found.down {
+		r.nodes.MarkDown(down.Name, down.Reason)
+	}
+	if found.noneAliveErr != nil {
+		return found.noneAliveErr
+	}
 
 	r.client.Log.Debug("targets found",
-		"nodes", len(found.Names), "down", len(found.Down), "unknown", unknownErr)
-	r.reporter.setTargets(found.Names)
-	r.jobs.excluded = found.Servers
-	if found.Names != nil {
-		r.nodes.Expect(found.Names, unknownErr == nil)
+		"nodes", len(found.alive), "down", len(found.down), "unknown", found.noCatalogErr)
+	r.reporter.setTargets(found.alive)
+	r.jobs.excluded = found.servers
+	if found.alive != nil {
+		r.nodes.Expect(found.alive, found.noCatalogErr == nil)
 	}
 	return nil
 }

@@ -33,22 +33,21 @@ func (e *Exec) Targets(ctx context.Context) ([]string, error) {
 	client, disconnect := e.connect()
 	defer disconnect()
 
-	found, unknown, err := e.config.findTargets(ctx, client, consul.StartRetryTime, nil)
-
-	// A run can do without the catalog, but Targets must not pass off a guess as the
-	// answer. The names of WithNodes are the answer only if the caller has said so.
-	isCallersList := found.Names != nil && errors.Is(unknown, errDiscoveryOff)
-	if err == nil && !isCallersList {
-		err = unknown
+	found, err := e.config.findTargets(ctx, client, consul.StartRetryTime, nil)
+	if err == nil {
+		err = found.noneAliveErr
+	}
+	if err == nil {
+		err = found.checkCertain()
 	}
 
 	switch {
-	case len(found.Down) > 0:
-		return found.Names, downNodesError(ctx, found.Down, err)
+	case len(found.down) > 0:
+		return found.alive, downNodesError(ctx, found.down, err)
 	case err != nil:
-		return found.Names, newRunError([]string{err.Error()}, matchable(ctx, err)...)
+		return found.alive, newRunError([]string{err.Error()}, matchable(ctx, err)...)
 	default:
-		return found.Names, nil
+		return found.alive, nil
 	}
 }
 
@@ -61,28 +60,51 @@ func (e *Exec) Batches(ctx context.Context) ([][]string, error) {
 	return nodes.SplitIntoBatches(e.config.batches, names), err
 }
 
+// targets is what a call has found out about the nodes that its options select.
+type targets struct {
+	// alive has the nodes that should answer, in the order in which they get the job. It is nil
+	// if they are not known, and if there are none.
+	alive []string
+
+	down    []catalog.DownNode // the nodes that cannot answer
+	servers []string           // Consul's own servers, if WithoutServers leaves them out
+
+	// noCatalogErr says why the catalog could not be used: discovery is off, or the token may
+	// not read all of it. A run can then still proceed, with the names of WithNodes or without any.
+	noCatalogErr error
+
+	// noneAliveErr wraps ErrNoTargets if it is known that no selected node is alive.
+	noneAliveErr error
+}
+
+// checkCertain returns an error if the nodes are a guess. A run can do with that, but a list of its
+// nodes cannot. Without the catalog, the names of WithNodes count only if the caller has said so.
+func (t targets) checkCertain() error {
+	if t.alive != nil && errors.Is(t.noCatalogErr, errDiscoveryOff) {
+		return nil
+	}
+	return t.noCatalogErr
+}
+
 // findTargets asks the catalog which nodes to expect, and retries failed requests for
 // retryFor. hasAcked is for runs with an ID, and otherwise nil: see catalogSelection.
-//
-// If discovery is off, or the token may not read the whole catalog, unknown says so.
-// The run can then still proceed, with the names of WithNodes or without any, unless
-// err is set too. If no selected node is alive, err wraps ErrNoTargets, and found still
-// has the nodes that are down.
+// With an error, nothing is known.
 func (c *config) findTargets(
 	ctx context.Context, client *consul.Client, retryFor time.Duration, hasAcked func(string) bool,
-) (found catalog.Nodes, unknown, err error) {
-	found, err = c.discover(ctx, client, retryFor, hasAcked)
+) (targets, error) {
+	var noCatalogErr error
+	found, err := c.discover(ctx, client, retryFor, hasAcked)
 	if isCatalogHidden(err) {
-		unknown = err
-		err = c.checkWithoutCatalog(unknown)
+		noCatalogErr = err
+		err = c.checkWithoutCatalog(noCatalogErr)
 	}
 	if err != nil {
-		return catalog.Nodes{}, unknown, err
+		return targets{}, err
 	}
 
-	if unknown != nil {
+	if noCatalogErr != nil {
 		if c.names == nil {
-			return catalog.Nodes{}, unknown, nil
+			return targets{noCatalogErr: noCatalogErr}, nil
 		}
 		// If the token hides only services, the catalog has still found the nodes.
 		if found.Names == nil {
@@ -93,15 +115,16 @@ func (c *config) findTargets(
 
 	found, err = c.applyWithoutNodes(found, hasAcked)
 	if err != nil {
-		return catalog.Nodes{}, unknown, err
+		return targets{}, err
 	}
-
 	found = c.excludeUnaddressable(found)
-	if len(found.Names) == 0 {
-		found.Names = nil
-		return found, unknown, c.noTargetsError(found)
+
+	t := targets{alive: found.Names, down: found.Down, servers: found.Servers, noCatalogErr: noCatalogErr}
+	if len(t.alive) == 0 {
+		t.alive = nil
+		t.noneAliveErr = c.noTargetsError(found)
 	}
-	return found, unknown, nil
+	return t, nil
 }
 
 // discover reads the selected nodes from the catalog, unless discovery is off.
