@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/user"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -53,8 +54,7 @@ const (
 // A config is the command and the options of an Exec, checked and completed with
 // defaults. It does not change after New.
 type config struct {
-	spec   runner.Spec // what each node runs, and how
-	isStop bool        // the call is Stop, which offers the command to no node
+	spec runner.Spec // what each node runs, and how
 
 	// Node selection. See targets.go.
 	filter        nodeFilter // of the three options that take a regular expression
@@ -346,7 +346,9 @@ func (c *config) checkEventSize() error {
 	// All of these options share the blame. The error belongs to the first, and its
 	// text lists the others too.
 	call := *c.firstGiven(eventOptions...)
-	call.args = strings.TrimPrefix(c.listGiven(eventOptions...), call.name)
+	if others := c.listGiven(eventOptions[slices.Index(eventOptions, call.name)+1:]...); others != "" {
+		call.args += ", " + others
+	}
 	if longest != "" {
 		call.value = longest
 		call.args += fmt.Sprintf(" with the name %q", longest)

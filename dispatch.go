@@ -160,9 +160,13 @@ func (d *dispatcher) query(ctx context.Context, query nodes.Query, kill bool) er
 func (d *dispatcher) prepareQueryBroadcast(
 	ctx context.Context, query nodes.Query, event eventqueue.Event,
 ) (bool, error) {
-	// The event's filter has to select the run's nodes and no others. With an ID, a query
-	// would also keep a node that has just joined from ever running the command.
-	filterSelectsNodes := d.cfg.names == nil && d.cfg.without == nil && !d.cfg.byCatalog() && d.cfg.id == ""
+	// The query would keep later calls from starting the command on a node that has just joined.
+	if d.mode.hasRecord() {
+		return false, nil
+	}
+
+	// The event's filter has to select the run's nodes and no others.
+	filterSelectsNodes := d.cfg.names == nil && d.cfg.without == nil && !d.cfg.byCatalog()
 	if !filterSelectsNodes || event.Size > maxEventSize {
 		return false, nil
 	}

@@ -28,6 +28,7 @@ var (
 // An Exec can be started only once. Its methods are safe for concurrent use.
 type Exec struct {
 	config *config
+	kind   kind
 	id     string // a UUID, which differs even between calls with the same WithID
 
 	started atomic.Bool
@@ -67,16 +68,16 @@ func New(command string, options ...Option) (*Exec, error) {
 	if len(errs) > 0 {
 		return nil, joinPrefixed(errs)
 	}
-	return newExec(c)
+	return newExec(c, commandKind{})
 }
 
 // newExec returns an Exec for a valid configuration.
-func newExec(c *config) (*Exec, error) {
+func newExec(c *config, k kind) (*Exec, error) {
 	id, err := uuid.GenerateUUID()
 	if err != nil {
 		return nil, prefixed(fmt.Errorf("make the run's ID: %w", err))
 	}
-	return &Exec{config: c, id: id, done: make(chan struct{})}, nil
+	return &Exec{config: c, kind: k, id: id, done: make(chan struct{})}, nil
 }
 
 // ID returns the ID that was given to [WithID], or else a random UUID. The UUID
@@ -192,7 +193,7 @@ func (e *Exec) run(ctx context.Context, listen listener) {
 	client, disconnect := e.connect()
 	defer disconnect()
 
-	r := newRun(ctx, e.config, client, e.id, listen)
+	r := e.newRun(ctx, client, listen)
 	r.execute(func(result *Result) { e.result = result })
 }
 

@@ -19,11 +19,13 @@ import (
 	"github.com/consulexec/consulexec/internal/runner"
 )
 
-// A mode is what WithID changes about sessions, jobs and gates. [plainRun] is the mode without
-// an ID, and [idempotentRun] the one with it. The only other difference is [run.lock].
+// A mode is what WithID changes about a run. [plainRun] is the mode without an ID, and
+// [idempotentRun] the one with it. A run asks its mode, and never looks at the ID itself. Only the
+// state that a run without an ID never enters, [run.lock], uses idempotentRun directly.
 type mode interface {
-	// keepsAcks reports whether the acks of nodes have to outlive their session.
-	keepsAcks() bool
+	// hasRecord reports whether the run has a record, from which later calls can continue it. It
+	// then takes the record's lock under each session, and the acks of nodes outlive that session.
+	hasRecord() bool
 
 	// beforeOffer is called before each offer. An error prevents the offer.
 	beforeOffer(ctx context.Context, session *consul.Session) error
@@ -40,8 +42,8 @@ type mode interface {
 	// destroySession destroys a session that another one may follow.
 	destroySession(ctx context.Context, session *consul.Session) error
 
-	// cleanUp destroys the run's last session, which is nil if the run has none. If the acks are
-	// kept, it also finds out which of the silent nodes, given by dispatch, never got the job.
+	// cleanUp destroys the run's last session, which is nil if the run has none. With a record,
+	// it also finds out which of the silent nodes, given by dispatch, never got the job.
 	cleanUp(ctx context.Context, session *consul.Session, silent map[string][]string) error
 
 	// isStopped reports whether the run has seen that Stop was called for it.
@@ -56,7 +58,7 @@ type plainRun struct {
 	prefix string
 }
 
-func (plainRun) keepsAcks() bool                                    { return false }
+func (plainRun) hasRecord() bool                                    { return false }
 func (plainRun) beforeOffer(context.Context, *consul.Session) error { return nil }
 func (plainRun) jobOwner(session *consul.Session) *consul.Session   { return session }
 func (plainRun) leaseKey(jobKey string) string                      { return jobKey }
@@ -89,9 +91,6 @@ type idempotentRun struct {
 
 	// named has the idempotency.KeyOf each name of WithNodes. It is nil without that option.
 	named map[string]bool
-
-	// mustStop says that this call is Stop, and has not written the stop mark yet.
-	mustStop bool
 }
 
 func newIdempotentRun(
@@ -114,12 +113,11 @@ func newIdempotentRun(
 	}
 
 	return &idempotentRun{
-		record:   record,
-		client:   client,
-		nodes:    set,
-		prefix:   cfg.prefix,
-		named:    named,
-		mustStop: cfg.isStop,
+		record: record,
+		client: client,
+		nodes:  set,
+		prefix: cfg.prefix,
+		named:  named,
 	}
 }
 
@@ -146,6 +144,10 @@ func payloadOf(spec runner.Spec) []byte {
 // lock is the work of stateLock. It takes the lock of the ID, finds the call's nodes unless they
 // are known from an earlier session, and restores what the record says about them.
 func (r *run) lock() error {
+	if err := r.kind.beforeLock(r); err != nil {
+		return err
+	}
+
 	id := r.idempotent
 	if err := id.acquire(r.sessions.ctx, r.sessions.open); err != nil {
 		return err
@@ -162,7 +164,7 @@ func (r *run) lock() error {
 	var unreachable map[string]bool
 	var err error
 	if isFirstLock {
-		unreachable, err = r.expectWithRecord()
+		unreachable, err = r.kind.expectWithRecord(r)
 	}
 	if err != nil && !errors.Is(err, ErrNoTargets) {
 		return err
@@ -175,7 +177,7 @@ func (r *run) lock() error {
 	if err != nil {
 		return err
 	}
-	if isFirstLock && !r.cfg.isStop {
+	if isFirstLock {
 		r.reporter.setTargets(id.targets())
 	}
 	if stopped != nil {
@@ -184,15 +186,10 @@ func (r *run) lock() error {
 	return nil
 }
 
-// expectWithRecord sets the nodes that a call with an ID expects to be alive. It returns the nodes
+// discoverWithRecord is [run.discover] for a call with an ID. It also returns the keys of the nodes
 // in the record that are down or have left the catalog, which restore adds.
-func (r *run) expectWithRecord() (unreachable map[string]bool, err error) {
+func (r *run) discoverWithRecord() (unreachable map[string]bool, err error) {
 	id := r.idempotent
-	if r.cfg.isStop {
-		r.nodes.Expect(id.record.AckedNames(), false)
-		return nil, nil
-	}
-
 	ctx := r.sessions.ctx
 	found, err := r.cfg.findTargets(ctx, r.client, consul.SessionLifetime, id.record.HasAcked)
 	if err != nil {
@@ -269,17 +266,6 @@ func (id *idempotentRun) targets() []string {
 func (id *idempotentRun) acquire(
 	ctx context.Context, open func(context.Context) (*consul.Session, error),
 ) error {
-	if id.mustStop {
-		// The session comes first, so that a token which may not create one leaves no mark.
-		if _, err := open(ctx); err != nil {
-			return err
-		}
-		if err := id.record.RequestStop(ctx); err != nil {
-			return err
-		}
-		id.mustStop = false
-	}
-
 	for {
 		if err := id.record.WaitUnlocked(ctx); err != nil {
 			return err
@@ -353,9 +339,7 @@ func (id *idempotentRun) restore(unreachable map[string]bool) (stopped error) {
 	return fmt.Errorf("%w by %s at %s", ErrStopped, mark.Host, mark.At.Local().Format(time.DateTime))
 }
 
-// keepsAcks is true: the acks are the proof of who has started the command, also if this
-// process dies.
-func (id *idempotentRun) keepsAcks() bool { return true }
+func (id *idempotentRun) hasRecord() bool { return true }
 
 func (id *idempotentRun) beforeOffer(ctx context.Context, session *consul.Session) error {
 	// Stop may have written its mark and then failed to end this session. Before the first

@@ -171,29 +171,31 @@ func (r *run) result(cause error) *Result {
 	result := r.partialResult(r.nodes.Members())
 	result.Done = cause == nil
 	result.Ended = time.Now()
-	result.Retryable = r.isRetryable(cause)
 
 	// If the ID has expired, nodes have run the command for an earlier call.
 	result.Submitted = r.nodes.Submitted() || errors.Is(cause, idempotency.ErrExpired)
 
-	var parts []string
-	var wrapped []error
-	stopHasWorked := r.cfg.isStop && r.isRefusal(cause)
-	if cause != nil && !stopHasWorked {
-		parts = append(parts, cause.Error())
-		if r.killErr != nil {
-			parts = append(parts, "commands may still be running: "+r.killErr.Error())
-		}
-		wrapped = r.wrappedErrors(cause)
-	}
-	parts = append(parts, r.describeFailures(result)...)
-	result.err = newRunError(parts, wrapped...)
+	r.kind.conclude(r, result, cause)
 	return result
+}
+
+// newError returns the error of a run, or nil. cause is what has cut the run short, or nil, and
+// failures describes its nodes.
+func (r *run) newError(cause error, failures []string) error {
+	if cause == nil {
+		return newRunError(failures)
+	}
+
+	parts := []string{cause.Error()}
+	if r.killErr != nil {
+		parts = append(parts, "commands may still be running: "+r.killErr.Error())
+	}
+	return newRunError(append(parts, failures...), r.wrappedErrors(cause)...)
 }
 
 // isRetryable returns Result.Retryable for a run that has ended because of cause.
 func (r *run) isRetryable(cause error) bool {
-	if r.cfg.id == "" || r.cfg.isStop || r.refusal != nil {
+	if !r.mode.hasRecord() || r.refusal != nil {
 		return false
 	}
 	if cause == nil || errors.Is(cause, ErrNoTargets) {
@@ -223,11 +225,7 @@ func (r *run) wrappedErrors(cause error) []error {
 
 // describeFailures returns the parts of the run's error that are about its nodes.
 func (r *run) describeFailures(result *Result) []string {
-	if r.cfg.isStop {
-		return unstopped(r.nodes)
-	}
-
-	parts := shortfall(r.cfg, r.nodes, r.refusal != nil)
+	parts := r.shortfall()
 	mayHaveMissedNodes := !r.nodes.Known() || r.nodes.Unexpected() != nil
 	if r.discoveryErr != nil && r.nodes.Submitted() && mayHaveMissedNodes {
 		parts = append(parts, r.discoveryErr.Error())

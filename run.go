@@ -1,7 +1,6 @@
 package consulexec
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -59,6 +58,7 @@ type run struct {
 	reporter *reporter       // calls the callbacks
 	watchdog watchdog        // kills the commands if a callback blocks
 
+	kind       kind           // what differs between running a command and Stop
 	mode       mode           // what differs between runs with and without an ID
 	idempotent *idempotentRun // the mode of a run with an ID, for stateLock; otherwise nil
 
@@ -71,13 +71,17 @@ type run struct {
 	killErr      error // why commands could not be killed, or nil
 }
 
-// newRun puts a run together. uuid is its name in Consul and on the nodes.
-func newRun(ctx context.Context, cfg *config, client *consul.Client, uuid string, listen listener) *run {
+// newRun puts the run of an Exec together.
+func (e *Exec) newRun(ctx context.Context, client *consul.Client, listen listener) *run {
+	cfg := e.config
+	uuid := e.id // the run's name in Consul and on the nodes
+
 	r := &run{
 		ctx:       ctx,
 		cfg:       cfg,
 		client:    client,
-		id:        cmp.Or(cfg.id, uuid),
+		kind:      e.kind,
+		id:        e.ID(),
 		startedAt: time.Now(),
 		nodes:     nodes.New(cfg.nodesConfig(uuid)),
 		watchdog:  newWatchdog(),
@@ -203,7 +207,7 @@ func (r *run) step(state runState) (runState, error) {
 // stateAfterQueue returns the state in which the run finds its nodes.
 func (r *run) stateAfterQueue() runState {
 	switch {
-	case r.idempotent != nil:
+	case r.mode.hasRecord():
 		return stateLock
 	case r.cfg.gate != nil:
 		return stateDiscover // nothing is written before the gate has approved
@@ -215,7 +219,7 @@ func (r *run) stateAfterQueue() runState {
 // stateAfterReopen returns the first state under a new session. A run with an ID has to take
 // its lock again, because another call may have held it in between.
 func (r *run) stateAfterReopen() runState {
-	if r.idempotent != nil {
+	if r.mode.hasRecord() {
 		return stateLock
 	}
 	return stateSubmit
@@ -265,8 +269,8 @@ func (r *run) afterError(state runState, err error) (runState, error) {
 // queue waits until gossip has room for the run's first event. So a process starts runs no
 // faster than their events can go out, and those that wait hold no session.
 func (r *run) queue() error {
-	if r.cfg.isStop {
-		return nil // it must not wait behind the runs that it may have to stop
+	if !r.kind.waitsForGossip() {
+		return nil
 	}
 	size := firstEventSize(r.cfg.prefix, r.cfg.filter, r.cfg.names)
 	return r.jobs.queue.WaitFirst(r.sessions.ctx, size)
@@ -436,7 +440,7 @@ func (r *run) canRecover(err error) bool {
 	if !r.reporter.hasSubmitted() {
 		// Before the first event, the caller can simply call again. But a call with an ID
 		// may have lost its session while it waited for another call.
-		return r.idempotent != nil && errors.Is(err, consul.ErrSessionLost)
+		return r.mode.hasRecord() && errors.Is(err, consul.ErrSessionLost)
 	}
 	if !r.nodes.Known() {
 		// Without a list of nodes, recovery reaches only those that have acknowledged the job.

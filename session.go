@@ -65,7 +65,7 @@ func (s *sessionManager) open(ctx context.Context) (*consul.Session, error) {
 		return s.current, nil
 	}
 
-	session, err := consul.CreateSession(ctx, s.client, s.name, s.mode.keepsAcks())
+	session, err := consul.CreateSession(ctx, s.client, s.name, s.mode.hasRecord())
 	if err != nil {
 		return nil, err
 	}
@@ -89,7 +89,7 @@ func (s *sessionManager) layout() keys.Layout {
 // says whether the jobs use the runner.
 func (s *sessionManager) startReader(hasRunner bool) *reader.Reader {
 	folder := s.layout().Folder()
-	poller := reader.New(s.current, folder, hasRunner, s.mode.keepsAcks())
+	poller := reader.New(s.current, folder, hasRunner, s.mode.hasRecord())
 	s.tasks.Go(func() { poller.Run(s.ctx) })
 	return poller
 }
@@ -262,7 +262,7 @@ func (s *sessionManager) cleanUp(caller context.Context, timeout time.Duration) 
 	defer cancel()
 
 	silent := s.nodes.BeginCleanUp(s.client.Clock.Now())
-	if !s.mode.keepsAcks() {
+	if !s.mode.hasRecord() {
 		// The acks go with the session, so the fences have to come first. They get only half of
 		// the time, because destroying the session matters more.
 		fenceCtx, cancelFence := consul.WithTimeout(ctx, timeout/2)

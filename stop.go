@@ -33,18 +33,17 @@ func Stop(ctx context.Context, id string, options ...Option) (*Result, error) {
 		return &Result{err: err}, err
 	}
 
-	e, err := newExec(cfg)
+	e, err := newExec(cfg, new(stopKind))
 	if err != nil {
 		return &Result{err: err}, err
 	}
 	return e.Run(ctx)
 }
 
-// newStopConfig returns the configuration of Stop, or every problem with its arguments. Stop is
-// a run with the ID and without a command, whose nodes are those in the ID's record.
+// newStopConfig returns the configuration of Stop, or every problem with its arguments. For what
+// Stop does with it, see [stopKind].
 func newStopConfig(id string, options []Option) (*config, []error) {
 	c := defaultConfig("")
-	c.isStop = true
 
 	errs := c.applyOptions(options)
 	for _, name := range slices.Sorted(maps.Keys(c.options)) {

@@ -154,12 +154,14 @@ func joinWithin(texts []string, maxBytes int) string {
 	return list.String()
 }
 
-// shortfall describes the limits that have made a run fail. refused is true if a gate or
-// Stop has ended the run, in which case no limit has stopped it.
-func shortfall(cfg *config, set *nodes.Set, refused bool) []string {
+// shortfall describes the limits that have made a run fail.
+func (r *run) shortfall() []string {
+	cfg, set := r.cfg, r.nodes
+
+	// If a gate or Stop has ended the run, no limit has halted it.
 	var reasons []string
-	if set.Limits().Halt != nodes.NotHalted && !refused {
-		reasons = append(reasons, describeHalt(cfg, set))
+	if set.Limits().Halt != nodes.NotHalted && r.refusal == nil {
+		reasons = append(reasons, r.describeHalt())
 	}
 
 	exited := 0
@@ -175,7 +177,9 @@ func shortfall(cfg *config, set *nodes.Set, refused bool) []string {
 }
 
 // describeHalt says why a run has skipped nodes, and how to continue.
-func describeHalt(cfg *config, set *nodes.Set) string {
+func (r *run) describeHalt() string {
+	cfg, set := r.cfg, r.nodes
+
 	limits := set.Limits()
 	if limits.Halt == nodes.HaltedBySilence {
 		return fmt.Sprintf("stopped, because %d nodes were tried and none has responded",
@@ -193,7 +197,7 @@ func describeHalt(cfg *config, set *nodes.Set) string {
 	if limits.FailedOutsiders != nil {
 		text += " (failed in other calls: " + joinWithin(limits.FailedOutsiders, maxNodeBytes) + ")"
 	}
-	if cfg.id != "" {
+	if r.mode.hasRecord() {
 		text += fmt.Sprintf(": to continue, repeat the call with WithMaxFailures(%d)", limits.Failures+1)
 	}
 	return text

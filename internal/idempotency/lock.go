@@ -36,15 +36,14 @@ func (r *Record) WaitUnlocked(ctx context.Context) error {
 		if err := r.read(ctx); err != nil {
 			return err
 		}
-		if r.hasExpired() {
-			return fmt.Errorf("%w: it was first used at %s, with a TTL of %v",
-				ErrExpired, r.Head.Created.Local().Format(time.DateTime), r.Head.TTL)
-		}
 
 		var err error
 		switch {
-		case r.isStop && r.StoppedBy == nil:
+		case r.wantsStop && r.StoppedBy == nil:
 			err = r.RequestStop(ctx) // the mark was deleted with the record, as by a sweep
+		case r.hasExpired():
+			err = fmt.Errorf("%w: it was first used at %s, with a TTL of %v",
+				ErrExpired, r.Head.Created.Local().Format(time.DateTime), r.Head.TTL)
 		case r.lockHolder != "":
 			err = r.waitForHolder(ctx)
 		case r.lastHolder != "":
@@ -60,9 +59,9 @@ func (r *Record) WaitUnlocked(ctx context.Context) error {
 
 // hasExpired reports whether this call comes too late.
 func (r *Record) hasExpired() bool {
-	// Stop is never too late, and a stopped ID is reported as such.
+	// The TTL does not apply to a stopped ID: the call starts nothing, and may have commands to kill.
 	isUnused := r.Head.Salt == nil
-	if r.isStop || r.StoppedBy != nil || isUnused {
+	if r.StoppedBy != nil || isUnused {
 		return false
 	}
 

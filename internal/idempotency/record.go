@@ -87,7 +87,7 @@ var uuidPattern = regexp.MustCompile(`^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}
 type Call struct {
 	Prefix   string        // of all keys, without a trailing slash
 	ID       string        // as the caller gave it
-	Payload  []byte        // what all calls with the ID must agree on
+	Payload  []byte        // what all calls with the ID must agree on; nil without a command
 	RunName  string        // a UUID; it becomes Head.RunName if this is the first call
 	TTL      time.Duration // it becomes Head.TTL if this is the first call
 	RetryFor time.Duration // how long an outage may last while the call waits
@@ -132,7 +132,7 @@ type Record struct {
 	headStored bool // Consul has Head, so TryLock need not write it
 
 	// What this call has done.
-	isStop    bool // it only stops the ID, so it has no payload to compare
+	wantsStop bool // it has called RequestStop
 	hasLocked bool // it has held the lock
 	isFirst   bool // no node had acknowledged the command when it last took the lock
 	changed   bool // it has a node, an outcome or a missing node that the record lacked
@@ -275,8 +275,8 @@ func (r *Record) adoptHead(head Head) error {
 
 // matchesPayload reports whether a head is for the same command as this call.
 func (r *Record) matchesPayload(head Head) bool {
-	if r.isStop {
-		return true
+	if r.call.Payload == nil {
+		return true // the call has no command
 	}
 	if head.Checksum == nil && r.StoppedBy != nil {
 		return true // the ID was stopped before its first call, for every command

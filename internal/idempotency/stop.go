@@ -43,7 +43,7 @@ func parseStopMark(value []byte) *StopMark {
 //
 // If no call has used the ID, RequestStop stops it nevertheless, and returns an error that says so.
 func (r *Record) RequestStop(ctx context.Context) error {
-	r.isStop = true
+	r.wantsStop = true
 	r.call.Payload = nil
 
 	for {

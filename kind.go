@@ -1,0 +1,76 @@
+package consulexec
+
+import "errors"
+
+// A kind is what a call is for. All kinds go through the same state machine, and this interface
+// is all that differs between them. [commandKind] runs a command, and [stopKind] is [Stop].
+type kind interface {
+	// waitsForGossip reports whether the call queues behind the other runs of the process.
+	waitsForGossip() bool
+
+	// beforeLock is called each time before a call with an ID waits for the lock.
+	beforeLock(r *run) error
+
+	// expectWithRecord sets the nodes of a call with an ID when it first holds the lock. It
+	// returns the keys of the recorded nodes that are known to be unreachable.
+	expectWithRecord(r *run) (unreachable map[string]bool, err error)
+
+	// conclude sets the error of a result, and whether it is retryable. cause is what has cut the
+	// run short, or nil.
+	conclude(r *run, result *Result, cause error)
+}
+
+// A commandKind offers a command to the nodes that the options select. It succeeds if the command
+// does so on all of them.
+type commandKind struct{}
+
+func (commandKind) waitsForGossip() bool  { return true }
+func (commandKind) beforeLock(*run) error { return nil }
+
+func (commandKind) expectWithRecord(r *run) (map[string]bool, error) {
+	return r.discoverWithRecord()
+}
+
+func (commandKind) conclude(r *run, result *Result, cause error) {
+	result.Retryable = r.isRetryable(cause)
+	result.err = r.newError(cause, r.describeFailures(result))
+}
+
+// A stopKind has no command. It marks its ID as stopped, and from then on does what every call
+// with a stopped ID does: it finds the mark in [run.lock], skips all nodes that have not started,
+// and kills the commands. It succeeds if none of them is running any more.
+type stopKind struct {
+	hasMarked bool // the stop mark is written, and the lock holder of that time is evicted
+}
+
+// waitsForGossip is false, because Stop must not wait behind the runs that it may have to stop.
+func (*stopKind) waitsForGossip() bool { return false }
+
+func (k *stopKind) beforeLock(r *run) error {
+	if k.hasMarked {
+		return nil
+	}
+
+	// The session comes first, so that a token which may not create one leaves no mark.
+	if _, err := r.sessions.open(r.sessions.ctx); err != nil {
+		return err
+	}
+	if err := r.idempotent.record.RequestStop(r.sessions.ctx); err != nil {
+		return err
+	}
+	k.hasMarked = true
+	return nil
+}
+
+// expectWithRecord expects the nodes that have acknowledged the command, without the catalog.
+func (*stopKind) expectWithRecord(r *run) (map[string]bool, error) {
+	r.nodes.Expect(r.idempotent.record.AckedNames(), false)
+	return nil, nil
+}
+
+func (*stopKind) conclude(r *run, result *Result, cause error) {
+	if errors.Is(cause, ErrStopped) {
+		cause = nil // it is what the caller has asked for
+	}
+	result.err = r.newError(cause, unstopped(r.nodes))
+}
