@@ -39,8 +39,8 @@ func (r *run) askGate() error {
 		return consul.ContextError(r.ctx)
 	}
 	if gateErr != nil {
-		r.refusal = fmt.Errorf("WithGate: %w", gateErr)
-		return r.refusal
+		r.veto = fmt.Errorf("WithGate: %w", gateErr)
+		return r.veto
 	}
 	if next != nil {
 		r.nodes.AdmitBatch(next)

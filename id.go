@@ -181,7 +181,7 @@ func (r *run) lock() error {
 		r.reporter.setTargets(id.targets())
 	}
 	if stopped != nil {
-		r.refusal = stopped // the run continues, to kill the commands and report their outcomes
+		r.veto = stopped // the run continues, to kill the commands and report their outcomes
 	}
 	return nil
 }

@@ -195,7 +195,7 @@ func (r *run) newError(cause error, failures []string) error {
 
 // isRetryable returns Result.Retryable for a run that has ended because of cause.
 func (r *run) isRetryable(cause error) bool {
-	if !r.mode.hasRecord() || r.refusal != nil {
+	if !r.mode.hasRecord() || r.veto != nil {
 		return false
 	}
 	if cause == nil || errors.Is(cause, ErrNoTargets) {
@@ -211,9 +211,9 @@ func (r *run) wrappedErrors(cause error) []error {
 	switch {
 	case !r.nodes.Submitted():
 		return matchable(r.ctx, cause)
-	case r.isRefusal(cause) && r.mode.isStopped():
+	case r.isVeto(cause) && r.mode.isStopped():
 		return []error{ErrStopped}
-	case r.isRefusal(cause):
+	case r.isVeto(cause):
 		// A gate may return the error of another run, which says nothing about this one.
 		return matchable(r.ctx, cause, slices.Concat(notStartedErrors, []error{ErrStopped})...)
 	case errors.Is(cause, r.ctx.Err()):

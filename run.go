@@ -67,7 +67,7 @@ type run struct {
 
 	outageErr    error // why the run is in stateRecover
 	discoveryErr error // why the run does not know all nodes that may answer, or nil
-	refusal      error // the gate's error, or who has called Stop; otherwise nil
+	veto         error // the gate's error, or who has called Stop; otherwise nil
 	killErr      error // why commands could not be killed, or nil
 }
 
@@ -377,7 +377,7 @@ func (r *run) submit() error {
 }
 
 // verify checks the outcome once all nodes have ended. It returns nil if the run is complete,
-// the refusal if a gate or Stop has ended it, and any other error if the session is lost.
+// the veto if a gate or Stop has ended it, and any other error if the session is lost.
 func (r *run) verify() error {
 	if r.stage != stageRunning {
 		// The nodes have ended because the watchdog killed their commands.
@@ -395,17 +395,17 @@ func (r *run) verify() error {
 	}
 
 	unexpected := r.nodes.Unexpected()
-	if unexpected != nil && r.discoveryErr == nil && r.refusal == nil {
+	if unexpected != nil && r.discoveryErr == nil && r.veto == nil {
 		r.discoveryErr = catalog.CheckJoined(ctx, r.client, r.cfg.catalogSelection(nil), unexpected)
 	}
-	return r.refusal
+	return r.veto
 }
 
 // verifyAfterCancel returns the error of a run whose last node ended before its context did.
 // Such a run is complete, unless its outcome can't be verified. Then it fails with err.
 func (r *run) verifyAfterCancel(err error) error {
 	verifyErr := r.verify()
-	if verifyErr == nil || r.isRefusal(verifyErr) {
+	if verifyErr == nil || r.isVeto(verifyErr) {
 		return verifyErr
 	}
 	return err
@@ -423,9 +423,9 @@ func (r *run) rootCause(err error) error {
 	return err
 }
 
-// isRefusal reports whether err is that of the gate or of Stop.
-func (r *run) isRefusal(err error) bool {
-	return r.refusal != nil && errors.Is(err, r.refusal)
+// isVeto reports whether err is that of the gate or of Stop.
+func (r *run) isVeto(err error) bool {
+	return r.veto != nil && errors.Is(err, r.veto)
 }
 
 // canRecover reports whether a new session may get the run past err.

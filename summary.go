@@ -160,7 +160,7 @@ func (r *run) shortfall() []string {
 
 	// If a gate or Stop has ended the run, no limit has halted it.
 	var reasons []string
-	if set.Limits().Halt != nodes.NotHalted && r.refusal == nil {
+	if set.Limits().Halt != nodes.NotHalted && r.veto == nil {
 		reasons = append(reasons, r.describeHalt())
 	}
 
