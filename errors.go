@@ -9,7 +9,6 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/consulexec/consulexec/internal/catalog"
 	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/idempotency"
 )
@@ -92,24 +91,27 @@ func joinPrefixed(errs []error) error {
 	return errors.Join(all...)
 }
 
-// A runError is the error of a run. Its text tells everything that went wrong, but it
-// wraps only what the caller may rely on: see matchable.
-type runError struct {
+// A textError is an error whose text tells everything that went wrong, but which wraps only what
+// the caller may rely on: see matchable.
+type textError struct {
 	text    string
 	wrapped []error
 }
 
-func (e *runError) Error() string   { return e.text }
-func (e *runError) Unwrap() []error { return e.wrapped }
+func (e *textError) Error() string   { return e.text }
+func (e *textError) Unwrap() []error { return e.wrapped }
 
-// newRunError returns a runError whose text lists the problems, or nil if there are none.
+// newTextError returns a textError with a printable form of text.
+func newTextError(text string, wrapped ...error) error {
+	return &textError{text: printable(text), wrapped: wrapped}
+}
+
+// newRunError returns an error whose text lists the problems, or nil if there are none.
 func newRunError(problems []string, wrapped ...error) error {
 	if len(problems) == 0 {
 		return nil
 	}
-
-	text := "consulexec: " + strings.Join(problems, "; ")
-	return &runError{text: printable(text), wrapped: wrapped}
+	return newTextError("consulexec: "+strings.Join(problems, "; "), wrapped...)
 }
 
 // unprintable matches control characters, and the separators of lines and paragraphs.
@@ -127,11 +129,11 @@ func printable(text string) string {
 // downNodesError returns the error of Targets if some nodes cannot run the command. It
 // wraps one error for each node, and each of those wraps the node's reason. other is
 // whatever else went wrong, or nil.
-func downNodesError(ctx context.Context, down []catalog.DownNode, other error) error {
+func downNodesError(ctx context.Context, down []downNode, other error) error {
 	var texts []string
 	var wrapped []error
 	for _, node := range down {
-		err := fmt.Errorf("%s: %w", node.Name, node.Reason)
+		err := fmt.Errorf("%s: %w", node.name, errors.New(describeReasons(node.reasons)))
 		texts = append(texts, err.Error())
 		wrapped = append(wrapped, err)
 	}

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/consulexec/consulexec/internal/catalog"
+	"github.com/consulexec/consulexec/internal/nodes"
 )
 
 func TestOptionErrorNamesOptionAndValue(t *testing.T) {
@@ -227,7 +227,7 @@ func TestNewErrorsDoNotRevealSecrets(t *testing.T) {
 
 func TestDownNodesErrorWrapsEveryNodeButListsTen(t *testing.T) {
 	// The colon in the name must not confuse anything.
-	down := slices.Repeat([]catalog.DownNode{{Name: "a: b", Reason: catalog.ErrDown}}, 100)
+	down := slices.Repeat([]downNode{{name: "a: b", reasons: nodes.Because(nodes.AgentDown)}}, 100)
 
 	err := downNodesError(t.Context(), down, fmt.Errorf("%w: here", ErrNoTargets))
 
@@ -242,8 +242,8 @@ func TestDownNodesErrorWrapsEveryNodeButListsTen(t *testing.T) {
 	}
 	nodeErrors := 0
 	for _, wrapped := range joined.Unwrap() {
-		//nolint:errorlint // callers get the reason itself from a single errors.Unwrap
-		if errors.Unwrap(wrapped) == catalog.ErrDown && wrapped.Error() == "a: b: is down" {
+		// Callers get the reason itself from a single errors.Unwrap.
+		if fmt.Sprint(errors.Unwrap(wrapped)) == "is down" && wrapped.Error() == "a: b: is down" {
 			nodeErrors++
 		}
 	}

@@ -207,8 +207,8 @@ func (r *run) discoverWithRecord() (unreachable map[string]bool, err error) {
 			unreachable[key] = true
 		}
 	}
-	found.down = slices.DeleteFunc(found.down, func(down catalog.DownNode) bool {
-		return id.record.HasAcked(down.Name)
+	found.down = slices.DeleteFunc(found.down, func(down downNode) bool {
+		return id.record.HasAcked(down.name)
 	})
 
 	if found.noneAliveErr != nil && len(unreachable) > 0 {

@@ -258,7 +258,7 @@ func (e errorJSON) decodeError() error {
 		return nil
 	}
 
-	err := &runError{text: e.Error}
+	err := &textError{text: e.Error}
 	for _, name := range e.ErrorIs {
 		if sentinel, known := sentinels[name]; known {
 			err.wrapped = append(err.wrapped, sentinel)

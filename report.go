@@ -111,15 +111,15 @@ func (p *reporter) eventOf(report nodes.Report) (Event, bool) {
 	case n.Phase == nodes.Exited:
 		event.Type = EventExit
 		event.State = StateExited
-		event.Err = nodeError(n, p.commandTimeout)
+		event.Err = newNodeError(n, p.commandTimeout)
 		event.ExitCode = n.ExitCode
 		event.Stderr = n.Output.Stderr
 	case n.Phase == nodes.Killed, n.Phase == nodes.Running:
 		return Event{}, false // it was lost, but the kill job has reached it since
 	default:
 		event.Type = EventLost
-		event.State = states[n.Phase]
-		event.Err = nodeError(n, p.commandTimeout)
+		event.State = stateOf(n)
+		event.Err = newNodeError(n, p.commandTimeout)
 	}
 	return event, true
 }

@@ -128,7 +128,7 @@ func (r *Result) Err() error {
 	for i, n := range results {
 		succeeded := n.State.hasExitCode() && n.ExitCode == 0
 		if !succeeded && n.Err == nil {
-			results[i].Err = errors.New(describeOutcome(n.State, n.ExitCode))
+			results[i].Err = &nodeError{outcome: describeOutcome(n.State, n.ExitCode)}
 		}
 	}
 	return newRunError(summary(results))
@@ -328,6 +328,11 @@ var states = map[nodes.Phase]State{
 	nodes.Killed:     StateKilled,
 }
 
+// stateOf returns the State of a node that can be reported.
+func stateOf(n *nodes.Node) State {
+	return states[n.Phase]
+}
+
 // nodeResults returns the results of some members of a set, sorted by name. timeout is
 // that of WithCommandTimeout, or 0.
 func nodeResults(set *nodes.Set, members []*nodes.Node, timeout time.Duration) []NodeResult {
@@ -337,7 +342,7 @@ func nodeResults(set *nodes.Set, members []*nodes.Node, timeout time.Duration) [
 	for i, n := range members {
 		result := NodeResult{
 			Node:        n.Name,
-			State:       states[n.Phase],
+			State:       stateOf(n),
 			ExitCode:    n.ExitCode,
 			TimedOut:    n.TimedOut,
 			Output:      slices.Clip(n.Output.Kept), // so that the caller's append copies it
@@ -353,62 +358,11 @@ func nodeResults(set *nodes.Set, members []*nodes.Node, timeout time.Duration) [
 		neverRan := result.State == StateNoResponse || result.State == StateSkipped
 		wasNotNeeded := neverRan && reachedMaxNodes
 		if !wasNotNeeded {
-			result.Err = nodeError(n, timeout)
+			result.Err = newNodeError(n, timeout)
 		}
 		results[i] = result
 	}
 
 	slices.SortFunc(results, compareNodeResults)
 	return results
-}
-
-// nodeError returns what went wrong on a node, such as "exit status 124 (timed out after
-// 5s)", or nil. timeout is that of WithCommandTimeout, or 0.
-func nodeError(n *nodes.Node, timeout time.Duration) error {
-	if n.Phase == nodes.Exited && n.ExitCode == 0 && n.Reason == nil {
-		return nil
-	}
-
-	var reasons []string
-	if n.TimedOut {
-		reasons = append(reasons, describeTimeout(timeout))
-	}
-	if n.Reason != nil {
-		reasons = append(reasons, n.Reason.Error())
-	}
-
-	text := describeOutcome(states[n.Phase], n.ExitCode)
-	if len(reasons) > 0 {
-		text += " (" + strings.Join(reasons, "; ") + ")"
-	}
-
-	// Do not wrap n.Reason. It may match ErrUnavailable, for example, which promises
-	// that no node has run the command.
-	return errors.New(printable(text))
-}
-
-// describeTimeout says that a command has timed out. timeout is 0 if this call does not
-// know the limit, as Stop does not.
-func describeTimeout(timeout time.Duration) string {
-	if timeout == 0 {
-		return "timed out"
-	}
-	return fmt.Sprintf("timed out after %v", timeout)
-}
-
-// stillRunning begins the Err of a node whose command has not ended.
-const stillRunning = "still running"
-
-// describeOutcome returns the beginning of a node's Err.
-func describeOutcome(state State, exitCode int) string {
-	switch {
-	case state == StateRunning:
-		return stillRunning
-	case !state.hasExitCode():
-		return state.String()
-	case exitCode == -1:
-		return "ended by a signal"
-	default:
-		return fmt.Sprintf("exit status %d", exitCode)
-	}
 }

@@ -205,7 +205,7 @@ func TestErrOfHandmadeResultComesFromItsNodes(t *testing.T) {
 		{
 			name: "running with an error",
 			node: consulexec.NodeResult{State: consulexec.StateRunning, Err: errors.New("hangs")},
-			want: "a: hangs",
+			want: "a (hangs)",
 		},
 		{
 			name: "killed",

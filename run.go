@@ -333,7 +333,7 @@ func (r *run) expect(found targets) error {
 
 	// This comes first: if all nodes are down, the Result has to name them.
 	for _, down := range found.down {
-		r.nodes.MarkDown(down.Name, down.Reason)
+		r.nodes.MarkDown(down.name, down.reasons)
 	}
 	if found.noneAliveErr != nil {
 		return found.noneAliveErr

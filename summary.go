@@ -1,11 +1,11 @@
 package consulexec
 
 import (
+	"errors"
 	"fmt"
 	"strconv"
 	"strings"
 
-	"github.com/consulexec/consulexec/internal/catalog"
 	"github.com/consulexec/consulexec/internal/nodes"
 )
 
@@ -74,8 +74,8 @@ func tallyFailures(results []NodeResult) failureTally {
 		switch {
 		case isDown(n):
 			tally.down++
-		case n.State == StateRunning && strings.HasPrefix(text, stillRunning):
-			tally.running = append(tally.running, n.Node+strings.TrimPrefix(text, stillRunning))
+		case n.State == StateRunning:
+			tally.running = append(tally.running, nameWithDetails(n))
 		case n.State == StateKilled:
 			tally.killed++
 		case n.State == StateSkipped:
@@ -97,7 +97,24 @@ func isDown(n NodeResult) bool {
 	if n.State != StateNoResponse || n.Err == nil {
 		return false
 	}
-	return strings.HasSuffix(n.Err.Error(), "("+catalog.ErrDown.Error()+")")
+	return strings.HasSuffix(n.Err.Error(), "(is down)")
+}
+
+// detailsOf returns what the error of a node says besides its state and exit code, or nil.
+func detailsOf(n NodeResult) error {
+	var err *nodeError
+	if !errors.As(n.Err, &err) {
+		return n.Err // a program has built the result itself
+	}
+	return err.details
+}
+
+// nameWithDetails returns the name of a node, followed by the details of its error if there are any.
+func nameWithDetails(n NodeResult) string {
+	if details := detailsOf(n); details != nil {
+		return fmt.Sprintf("%s (%v)", n.Node, details)
+	}
+	return n.Node
 }
 
 // describeSilent returns a text for each node that is lost or has not responded. Their
@@ -213,8 +230,8 @@ func unstopped(set *nodes.Set) []string {
 		}
 
 		text := n.Name
-		if n.Reason != nil { // there is none if the context of Stop was cancelled
-			text += ": " + n.Reason.Error()
+		if n.Reasons != nil { // there is none if the context of Stop was cancelled
+			text += ": " + describeReasons(n.Reasons)
 		}
 		texts = append(texts, text)
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/consulexec/consulexec/internal/catalog"
@@ -66,8 +67,8 @@ type targets struct {
 	// if they are not known, and if there are none.
 	alive []string
 
-	down    []catalog.DownNode // the nodes that cannot answer
-	servers []string           // Consul's own servers, if WithoutServers leaves them out
+	down    []downNode // the nodes that cannot answer
+	servers []string   // Consul's own servers, if WithoutServers leaves them out
 
 	// noCatalogErr says why the catalog could not be used: discovery is off, or the token may
 	// not read all of it. A run can then still proceed, with the names of WithNodes or without any.
@@ -75,6 +76,12 @@ type targets struct {
 
 	// noneAliveErr wraps ErrNoTargets if it is known that no selected node is alive.
 	noneAliveErr error
+}
+
+// A downNode is a selected node that cannot answer.
+type downNode struct {
+	name    string
+	reasons nodes.Reasons
 }
 
 // checkCertain returns an error if the nodes are a guess. A run can do with that, but a list of its
@@ -117,11 +124,10 @@ func (c *config) findTargets(
 	if err != nil {
 		return targets{}, err
 	}
-	found = c.excludeUnaddressable(found)
 
-	t := targets{alive: found.Names, down: found.Down, servers: found.Servers, noCatalogErr: noCatalogErr}
-	if len(t.alive) == 0 {
-		t.alive = nil
+	t := targets{servers: found.Servers, noCatalogErr: noCatalogErr}
+	t.alive, t.down = c.sortOut(found)
+	if t.alive == nil {
 		t.noneAliveErr = c.noTargetsError(found)
 	}
 	return t, nil
@@ -200,25 +206,36 @@ func (c *config) applyWithoutNodes(
 	return found, nil
 }
 
-// excludeUnaddressable moves the nodes whose names fit into no event from found.Names
-// to found.Down. They come from the catalog: New has checked the names of WithNodes.
-func (c *config) excludeUnaddressable(found catalog.Nodes) catalog.Nodes {
-	if !c.byName() {
-		return found
+// sortOut returns the nodes that can get the job, or nil, and the others with their reasons.
+func (c *config) sortOut(found catalog.Nodes) (alive []string, down []downNode) {
+	for _, node := range found.Down {
+		down = append(down, downNode{name: node.Name, reasons: c.whyDown(node)})
 	}
 
-	addressable := make([]string, 0, len(found.Names))
+	// A name from the catalog may fit into no event. New has checked those of WithNodes.
+	byName := c.byName()
 	for _, name := range found.Names {
-		if c.eventExcess(c.filter, name) <= 0 {
-			addressable = append(addressable, name)
+		if byName && c.eventExcess(c.filter, name) > 0 {
+			reason := nodes.Reason{Code: nodes.NameTooLong, Detail: strconv.Itoa(len(name))}
+			down = append(down, downNode{name: name, reasons: nodes.Reasons{reason}})
 			continue
 		}
-		reason := fmt.Errorf("its name has %d bytes, which no event can carry", len(name))
-		found.Down = append(found.Down, catalog.DownNode{Name: name, Reason: reason})
+		alive = append(alive, name)
+	}
+	return alive, down
+}
+
+// whyDown returns the reasons of a node that the catalog has not found alive.
+func (c *config) whyDown(node catalog.DownNode) nodes.Reasons {
+	if node.IsListed {
+		return nodes.Because(nodes.AgentDown)
 	}
 
-	found.Names = addressable
-	return found
+	reasons := nodes.Reasons{{Code: nodes.NoSuchAgent, Detail: c.datacenter}}
+	if node.Similar != "" {
+		reasons = append(reasons, nodes.Reason{Code: nodes.SimilarName, Detail: node.Similar})
+	}
+	return reasons
 }
 
 // noTargetsError returns the error of a run for which no selected node is alive. It adds
@@ -228,11 +245,11 @@ func (c *config) noTargetsError(found catalog.Nodes) error {
 	err := fmt.Errorf("%w is alive%s (%s)", ErrNoTargets, client.InDatacenter(), c.describeSelection())
 
 	switch {
-	case len(found.Down) > 0:
+	case len(found.Names)+len(found.Down) > 0:
 		return err // the selection is right, and each node has its own reason
 	case found.OnlyServers && found.OneAgent:
 		return fmt.Errorf("%w: the only node is a Consul server: drop WithoutServers, and %s",
-			err, catalog.DevAgentAdvice)
+			err, devAgentAdvice)
 	case found.OnlyServers:
 		return fmt.Errorf("%w: all that match are Consul's own servers", err)
 	case c.service != "":

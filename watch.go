@@ -2,8 +2,6 @@ package consulexec
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"time"
 
 	"github.com/consulexec/consulexec/internal/catalog"
@@ -193,27 +191,32 @@ func (r *run) explainSilence() {
 		return
 	}
 
-	reasons := catalog.ExplainSilence(r.sessions.ctx, r.client, silent)
-	guess := fmt.Errorf("most likely disable_remote_exec is true there, "+
-		"its agent's token lacks key:write on %q, or it has just gone down", r.cfg.prefix)
-
+	explanations := catalog.ExplainSilence(r.sessions.ctx, r.client, silent)
 	for _, name := range silent {
-		reason := reasons[name]
-		isDown := errors.Is(reason, catalog.ErrDown)
-		hasLeft := errors.Is(reason, catalog.ErrLeft)
+		r.applyExplanation(name, explanations[name])
+	}
+}
 
-		// The node would not have been selected if this had happened a moment earlier.
-		isUnselected := (isDown && r.cfg.noDown) || (hasLeft && r.cfg.names == nil)
+// applyExplanation records what the catalog says about a node that has not responded.
+func (r *run) applyExplanation(name string, explanation catalog.Explanation) {
+	isDown := explanation == catalog.IsDown
+	hasLeft := explanation == catalog.HasLeft
 
-		switch {
-		case isUnselected:
-			r.nodes.Remove(name)
-		case isDown, hasLeft:
-			r.nodes.MarkDown(name, reason)
-		case reason != nil:
-			r.nodes.Explain(name, reason)
-		default:
-			r.nodes.Explain(name, guess)
-		}
+	// The node would not have been selected if this had happened a moment earlier.
+	isUnselected := (isDown && r.cfg.noDown) || (hasLeft && r.cfg.names == nil)
+
+	switch {
+	case isUnselected:
+		r.nodes.Remove(name)
+	case isDown:
+		r.nodes.MarkDown(name, nodes.Because(nodes.AgentDown))
+	case hasLeft:
+		r.nodes.MarkDown(name, nodes.Because(nodes.LeftCatalog))
+	case explanation == catalog.IsServer:
+		r.nodes.Explain(name, nodes.Reason{Code: nodes.IsServer})
+	case explanation == catalog.IsOnlyNode:
+		r.nodes.Explain(name, nodes.Reason{Code: nodes.IsOnlyNode})
+	default:
+		r.nodes.Explain(name, nodes.Reason{Code: nodes.IgnoresJobs, Detail: r.cfg.prefix})
 	}
 }

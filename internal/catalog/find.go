@@ -10,8 +10,6 @@ package catalog
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -67,12 +65,14 @@ type Nodes struct {
 
 // A DownNode is a node that should answer but cannot.
 type DownNode struct {
-	Name   string
-	Reason error // ErrDown, or that the catalog has no such agent
-}
+	Name string
 
-// ErrDown says that gossip cannot reach a node's agent.
-var ErrDown = errors.New("is down")
+	// IsListed is true if the catalog has the node's agent, which gossip cannot reach.
+	IsListed bool
+
+	// Similar is the name that may have been meant if the agent is not listed, or empty.
+	Similar string
+}
 
 // Find returns the selected nodes. It retries each request for retryFor, or for
 // consul.SessionLifetime if that is 0.
@@ -233,9 +233,9 @@ func (s selector) groupByHealth(names, servers []string) Nodes {
 		case s.agents.isAlive(name):
 			found.Names = append(found.Names, name)
 		case s.agents.has(name):
-			found.Down = append(found.Down, DownNode{Name: name, Reason: ErrDown})
+			found.Down = append(found.Down, DownNode{Name: name, IsListed: true})
 		default:
-			found.Down = append(found.Down, DownNode{Name: name, Reason: s.noSuchAgent(name)})
+			found.Down = append(found.Down, DownNode{Name: name, Similar: s.similarName(name)})
 		}
 	}
 
@@ -250,9 +250,9 @@ func (s selector) groupByHealth(names, servers []string) Nodes {
 	return found
 }
 
-// noSuchAgent returns the error for a name that the catalog does not have. If exactly
-// one agent's name differs only in case or domain, the error suggests that name.
-func (s selector) noSuchAgent(name string) error {
+// similarName returns the name of the only agent whose name differs from this one just in case
+// or domain. It returns "" if there is none, or several.
+func (s selector) similarName(name string) string {
 	var similar []string
 	for agent := range s.agents {
 		if shortHostname(agent) == shortHostname(name) {
@@ -260,11 +260,10 @@ func (s selector) noSuchAgent(name string) error {
 		}
 	}
 
-	hint := ""
-	if len(similar) == 1 {
-		hint = fmt.Sprintf(": did you mean %s?", similar[0])
+	if len(similar) != 1 {
+		return ""
 	}
-	return fmt.Errorf("the catalog%s has no such agent%s", s.lister.client.InDatacenter(), hint)
+	return similar[0]
 }
 
 // shortHostname returns name without its domain, in lower case.

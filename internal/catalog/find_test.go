@@ -2,7 +2,6 @@ package catalog
 
 import (
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -32,7 +31,14 @@ func checkNodes(t *testing.T, found Nodes, wantAlive, wantDown []string) {
 
 	var down []string
 	for _, node := range found.Down {
-		down = append(down, fmt.Sprintf("%s: %v", node.Name, node.Reason))
+		switch {
+		case node.IsListed:
+			down = append(down, node.Name+": is down")
+		case node.Similar != "":
+			down = append(down, node.Name+": not listed, but "+node.Similar)
+		default:
+			down = append(down, node.Name+": not listed")
+		}
 	}
 	if !slices.Equal(down, wantDown) {
 		t.Errorf("got the down nodes %q, want %q", down, wantDown)
@@ -93,13 +99,13 @@ func TestFindSelectsNodes(t *testing.T) {
 			name:         "names that cannot answer",
 			selection:    Selection{Names: []string{"no-agent", "b", "down"}},
 			wantAlive:    []string{"b"},
-			wantDown:     []string{"no-agent: the catalog has no such agent", "down: is down"},
+			wantDown:     []string{"no-agent: not listed", "down: is down"},
 			wantRequests: 1,
 		},
 		{
 			name:         "a similar name is suggested",
 			selection:    Selection{Names: []string{"A.example"}},
-			wantDown:     []string{"A.example: the catalog has no such agent: did you mean a?"},
+			wantDown:     []string{"A.example: not listed, but a"},
 			wantRequests: 1,
 		},
 		{
@@ -117,7 +123,7 @@ func TestFindSelectsNodes(t *testing.T) {
 		{
 			name:         "an expression keeps an unknown name",
 			selection:    Selection{Names: []string{"down", "gone"}, Expression: "Meta.rack == r1"},
-			wantDown:     []string{"gone: the catalog has no such agent"},
+			wantDown:     []string{"gone: not listed"},
 			wantRequests: 3,
 		},
 		{

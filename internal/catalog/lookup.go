@@ -29,21 +29,16 @@ const (
 	joinPollInterval = 500 * time.Millisecond
 )
 
-// Why a node has not acknowledged the job, besides ErrDown.
-var (
-	// ErrLeft says that the catalog no longer has the node.
-	ErrLeft = errors.New("has left the catalog")
+// An Explanation says why a node has not acknowledged the job.
+type Explanation int
 
-	errServer = errors.New(
-		"it is a Consul server, where remote exec is usually off: see WithoutServers")
-
-	errOnlyNode = errors.New(
-		"it is the only node, and remote exec is off by default: " + DevAgentAdvice)
+// The explanations. The zero value says that the catalog has none.
+const (
+	IsDown     Explanation = iota + 1 // gossip cannot reach the node's agent
+	HasLeft                           // the catalog no longer has the node
+	IsServer                          // it is a Consul server, where remote exec is usually off
+	IsOnlyNode                        // it is a server, and the only node of the cluster
 )
-
-// DevAgentAdvice is for a cluster whose only node is a server, as that of `consul agent -dev`
-// is. WithoutServers would leave no node there.
-const DevAgentAdvice = "start its agent with -hcl 'disable_remote_exec=false'"
 
 var lookUpNodes = consul.Operation{
 	Action:     "look up silent nodes",
@@ -136,7 +131,7 @@ func (l lister) lookUpEach(ctx context.Context, names, failed []string) (map[str
 
 // ExplainSilence returns why nodes have not acknowledged the job, as far as the catalog
 // says that within two seconds. The result may lack some of the names, and have others.
-func ExplainSilence(ctx context.Context, client *consul.Client, names []string) map[string]error {
+func ExplainSilence(ctx context.Context, client *consul.Client, names []string) map[string]Explanation {
 	ctx, cancel := consul.WithTimeout(ctx, explainTimeout)
 	defer cancel()
 
@@ -150,20 +145,20 @@ func ExplainSilence(ctx context.Context, client *consul.Client, names []string) 
 
 	// A later reason replaces an earlier one: that a server is down matters more than
 	// that it is a server.
-	reasons := make(map[string]error)
+	reasons := make(map[string]Explanation)
 	for _, name := range servers {
-		reasons[name] = errServer
+		reasons[name] = IsServer
 	}
 	if len(servers) == 1 && slices.Equal(names, servers) && l.hasOneAgent(ctx) {
-		reasons[servers[0]] = errOnlyNode
+		reasons[servers[0]] = IsOnlyNode
 	}
 	for name, isListed := range known {
 		if !isListed {
-			reasons[name] = ErrLeft
+			reasons[name] = HasLeft
 		}
 	}
 	for _, name := range failed {
-		reasons[name] = ErrDown
+		reasons[name] = IsDown
 	}
 	return reasons
 }

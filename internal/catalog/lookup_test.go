@@ -61,17 +61,17 @@ func TestExplainSilenceGivesTheReasonForEachNode(t *testing.T) {
 	tests := []struct {
 		name    string
 		prepare func(*exectest.Server)
-		want    map[string]error
+		want    map[string]Explanation
 	}{
 		{
 			name:    "each reason",
 			prepare: func(*exectest.Server) {},
-			want:    map[string]error{"down": ErrDown, "gone": ErrLeft, "server": errServer},
+			want:    map[string]Explanation{"down": IsDown, "gone": HasLeft, "server": IsServer},
 		},
 		{
 			name:    "being down wins over being a server",
 			prepare: func(srv *exectest.Server) { srv.Kill("server") },
-			want:    map[string]error{"down": ErrDown, "gone": ErrLeft, "server": ErrDown},
+			want:    map[string]Explanation{"down": IsDown, "gone": HasLeft, "server": IsDown},
 		},
 		{
 			name: "results that come with an error count",
@@ -79,7 +79,7 @@ func TestExplainSilenceGivesTheReasonForEachNode(t *testing.T) {
 				interceptLists(srv, "/v1/health/node/", exectest.Denied)
 				interceptLists(srv, "/v1/catalog/service/", markAsFiltered)
 			},
-			want: map[string]error{"down": ErrDown, "server": errServer},
+			want: map[string]Explanation{"down": IsDown, "server": IsServer},
 		},
 	}
 	for _, test := range tests {

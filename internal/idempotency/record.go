@@ -51,7 +51,7 @@ import (
 )
 
 // version is the version of the record's format. A program refuses a record of any other one.
-const version = 4
+const version = 5
 
 // The keys of a record.
 const (

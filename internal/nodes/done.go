@@ -111,12 +111,12 @@ func (s *Set) BeginCleanUp(now time.Time) map[string][]string {
 		case n.Phase == Waiting || n.hasQueuedOffer():
 			s.move(n, Skipped)
 		case n.Phase == Offered && n.launch.unfenceable:
-			s.markLost(n, errCannotFence)
+			s.markLost(n, Because(CannotFence))
 		case n.Phase == Offered:
 			dispatch := n.launch.offer.dispatch
 			fences[dispatch] = append(fences[dispatch], n.Name)
 		case n.Phase == InDoubt:
-			s.markLost(n, errInDoubt)
+			s.markLost(n, Because(StillInDoubt))
 		case n.Phase == Running && s.goal(n) == goalReplay:
 			s.abandonReplay(n, now)
 		case n.Phase == Running:
@@ -136,7 +136,7 @@ func (s *Set) EndCleanUp(fenceErr error, now time.Time) {
 		}
 
 		if fenceErr != nil {
-			s.markLost(n, fenceErr)
+			s.markLost(n, Reasons{{Code: FenceFailed, Detail: fenceErr.Error()}})
 		} else {
 			s.markRunning(n, now)
 		}

@@ -2,8 +2,7 @@ package nodes
 
 import (
 	"errors"
-	"fmt"
-	"strings"
+	"slices"
 	"time"
 
 	"github.com/consulexec/consulexec/internal/runner"
@@ -24,21 +23,10 @@ const (
 // counts but that has not arrived. Agents send output 500 ms after the last write.
 const refetchDelay = time.Second
 
-// Reasons why a node is suspect, is lost, or has an incomplete result.
+// Why a node is suspect. These only appear in the log.
 var (
-	errMayHaveRun       = errors.New("it may have run the command")
-	errAgentGaveUp      = errors.New("its agent gave up reporting")
-	errCannotQuery      = errors.New("its status could not be queried")
-	errOutputGap        = errors.New("a part of its output is missing")
-	errOutputIncomplete = errors.New("output is missing at the end")
-	errNoShell          = errors.New("its /bin/sh runs nothing, as with SHELLOPTS=noexec")
-	errRunnerDied       = errors.New("the shell program that ran the command was killed")
-	errNoTrace          = errors.New("it has no trace of the run")
-
-	errForgotten = errors.New("it acknowledged the job, and now has no trace of it: " +
-		"its machine has restarted, /dev/shm and TMPDIR were emptied, or it was queried too late")
-	errNotStarted = errors.New("not run: its agent could not write the job to its TMPDIR, " +
-		"or its user can start no more processes")
+	errAgentGaveUp = errors.New("its agent gave up reporting")
+	errOutputGap   = errors.New("a part of its output is missing")
 )
 
 // Exit records the exit code that an agent has written for the job of a dispatch. If
@@ -58,7 +46,7 @@ func (s *Set) Exit(name, dispatch string, code int, parseErr error, now time.Tim
 
 	switch {
 	case isPlainJob && parseErr != nil:
-		s.giveUp(n, parseErr, now)
+		s.giveUp(n, Reasons{{Code: InvalidExit, Detail: parseErr.Error()}}, now)
 	case isPlainJob:
 		s.applyStatus(n, runner.Trailer{Status: code}, now)
 	case trailer != nil && parseErr == nil && trailer.IsAuthentic(code, st.preamble):
@@ -90,9 +78,9 @@ func (s *Set) exitWithoutStatus(n *Node, st *stream, code int, now time.Time) {
 
 	switch {
 	case !canQuery:
-		s.giveUp(n, errCannotQuery, now)
+		s.giveUp(n, Because(CannotQuery), now)
 	case shellRunsNothing:
-		s.giveUp(n, errNoShell, now)
+		s.giveUp(n, Because(NoShell), now)
 	case st.isQuery:
 		n.dropStream(st)
 		n.suspect(errAgentGaveUp)
@@ -148,10 +136,10 @@ func (s *Set) applyStatus(n *Node, trailer runner.Trailer, now time.Time) {
 	case trailer.RunnerDied:
 		// The command did start. The reason depends on that, so it is recorded first.
 		s.markRunning(n, now)
-		s.giveUp(n, errRunnerDied, now)
+		s.giveUp(n, Because(RunnerDied), now)
 
 	case trailer.Survivors && s.goal(n) == goalKill:
-		s.giveUp(n, errSurvivors, now)
+		s.giveUp(n, Because(Survivors), now)
 
 	case trailer.Length > n.Output.Bytes && s.mayRefetchOutput(n):
 		n.Output.refetched = true
@@ -177,10 +165,10 @@ func (s *Set) applyNoTrace(n *Node, now time.Time) {
 		s.Remove(n.Name) // it only answered the kill that went to all nodes
 
 	case !n.hasAcked():
-		s.giveUp(n, errNoTrace, now)
+		s.giveUp(n, Because(NoTrace), now)
 
 	case n.launch.agentFailed:
-		n.addReason(errNotStarted)
+		n.addReasonOnce(JobNotStarted)
 		s.markEnded(n, runner.Trailer{Status: exitAgentFailed, Length: unknownLength}, now)
 
 	case s.goal(n) == goalKill && !n.launch.started:
@@ -188,7 +176,7 @@ func (s *Set) applyNoTrace(n *Node, now time.Time) {
 		s.markEnded(n, runner.Trailer{Killed: true, Length: unknownLength}, now)
 
 	default:
-		s.giveUp(n, errForgotten, now)
+		s.giveUp(n, Because(Forgotten), now)
 	}
 }
 
@@ -236,57 +224,48 @@ func (s *Set) markEnded(n *Node, trailer runner.Trailer, now time.Time) {
 	s.reportEnded(n)
 }
 
-// explainExit adds to the node's Reason what went wrong besides the exit code.
+// explainExit adds to the node's Reasons what went wrong besides the exit code.
 // isIncomplete says that the end of the output has not arrived.
 func (n *Node) explainExit(trailer runner.Trailer, isIncomplete bool) {
 	switch {
 	case n.replayed != nil:
-		n.Reason = nil
-		if n.replayed.Reason != "" {
-			n.Reason = errors.New(n.replayed.Reason)
-		}
-
+		n.Reasons = slices.Clone(n.replayed.Reasons)
 	case trailer.Survivors:
-		n.addReason(errSurvivors)
-
+		n.addReasonOnce(Survivors)
 	case trailer.StartFailed:
-		// The runner has printed why.
-		printed := string(n.Output.Head) + string(n.Output.Stderr)
-		_, message, _ := strings.Cut(printed, "consulexec: ")
-		n.addReason(errors.New(strings.TrimSpace(message)))
+		message := runner.RefusalMessage(slices.Concat(n.Output.Head, n.Output.Stderr))
+		n.Reasons = append(n.Reasons, Reason{Code: Refused, Detail: message})
 	}
 
-	// A replayed reason may say this already. It is only text, so errors.Is cannot tell.
-	if isIncomplete && !strings.Contains(fmt.Sprint(n.Reason), errOutputIncomplete.Error()) {
-		n.addReason(errOutputIncomplete)
+	if isIncomplete {
+		n.addReasonOnce(OutputIncomplete)
 	}
 }
 
 // giveUp stops waiting for an active node. What becomes of it depends on the run's goal.
-func (s *Set) giveUp(n *Node, reason error, now time.Time) {
-	isStillRunning := n.Phase == Running && !errors.Is(reason, errForgotten)
+func (s *Set) giveUp(n *Node, reasons Reasons, now time.Time) {
+	isStillRunning := n.Phase == Running && !reasons.Has(Forgotten)
 
 	switch {
 	case s.goal(n) == goalReplay:
 		s.abandonReplay(n, now)
 	case s.goal(n) == goalKill && isStillRunning:
-		s.abandonKill(n, reason)
+		s.abandonKill(n, reasons)
 	default:
-		s.markLost(n, reason)
+		s.markLost(n, reasons)
 	}
 }
 
 // markLost records that a node has acknowledged the job, or may have, and that the run will not
 // learn its outcome.
-func (s *Set) markLost(n *Node, reason error) {
+func (s *Set) markLost(n *Node, reasons Reasons) {
 	s.closeStreams(n, unknownLength) // its last output is reported before its end
 	n.kill.gaveUp = s.cleanedUp || s.killing
 
-	if n.Phase == Running {
-		n.addReason(reason)
-	} else {
-		n.Reason = fmt.Errorf("%w: %w", errMayHaveRun, reason)
+	if n.Phase != Running {
+		n.Reasons = Because(MayHaveRun)
 	}
+	n.Reasons = append(n.Reasons, reasons...)
 
 	s.move(n, Lost)
 	n.EndedAt = s.Config.Date()

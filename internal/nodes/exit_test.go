@@ -79,7 +79,7 @@ func TestForgedTrailerIsOnlyOutput(t *testing.T) {
 
 			n := r.wantPhase("a", Exited)
 			wantEqual(t, "exit code", n.ExitCode, 1)
-			wantReason(t, n, nil)
+			wantReasons(t, n)
 			if got := r.reportedOutput(); got != forged {
 				t.Errorf("reported output = %q, want %q", got, forged)
 			}
@@ -97,14 +97,14 @@ func TestNodeWhoseShellRunsNothingIsLost(t *testing.T) {
 		r.exit("a", 0)
 	}
 
-	wantEqual(t, "reason", r.wantPhase("a", Lost).Reason, errNoShell)
+	wantReasons(t, r.wantPhase("a", Lost), NoShell)
 }
 
 func TestDeadRunnerProvesThatTheCommandStarted(t *testing.T) {
 	r := newInDoubtRun(t)
 	r.answer("a", "", runner.Trailer{RunnerDied: true})
 
-	wantEqual(t, "reason", r.wantPhase("a", Lost).Reason, errRunnerDied)
+	wantReasons(t, r.wantPhase("a", Lost), RunnerDied)
 	r.wantReports(Acked, Ended)
 }
 
@@ -128,7 +128,8 @@ func TestRunnerExplainsWhyTheCommandDidNotStart(t *testing.T) {
 			n := r.wantPhase("a", Exited)
 			wantEqual(t, "output", string(n.Output.Kept), test.wantOutput)
 			wantEqual(t, "standard error", string(n.Output.Stderr), test.wantStderr)
-			wantEqual(t, "reason", fmt.Sprint(n.Reason), "not run: there is no /proc")
+			wantReasons(t, n, Refused)
+			wantEqual(t, "detail", n.Reasons[0].Detail, "there is no /proc")
 		})
 	}
 }

@@ -3,6 +3,7 @@ package nodes
 import (
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -261,7 +262,7 @@ func (r *fakeRun) wantPhase(name string, want Phase) *Node {
 	}
 	if n.Phase != want {
 		r.t.Errorf("after %v: %s is %s (reason: %v), want %s",
-			r.elapsed(), name, phaseNames[n.Phase], n.Reason, phaseNames[want])
+			r.elapsed(), name, phaseNames[n.Phase], n.Reasons, phaseNames[want])
 	}
 	return n
 }
@@ -288,10 +289,23 @@ func wantNames(t *testing.T, what string, got []string, want string) {
 	}
 }
 
-// wantReason checks that a node's Reason wraps an error, or is nil if want is.
-func wantReason(t *testing.T, n *Node, want error) {
+// wantReasons checks the codes of a node's reasons.
+func wantReasons(t *testing.T, n *Node, want ...Code) {
 	t.Helper()
-	if !errors.Is(n.Reason, want) {
-		t.Errorf("reason of %s = %v, want %v", n.Name, n.Reason, want)
+
+	var got []Code
+	for _, reason := range n.Reasons {
+		got = append(got, reason.Code)
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("reasons of %s = %v, want %v", n.Name, n.Reasons, want)
+	}
+}
+
+// wantOutcome checks an outcome.
+func wantOutcome(t *testing.T, got, want Outcome) {
+	t.Helper()
+	if !reflect.DeepEqual(got, want) {
+		t.Errorf("outcome = %+v, want %+v", got, want)
 	}
 }

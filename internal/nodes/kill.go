@@ -1,8 +1,6 @@
 package nodes
 
 import (
-	"errors"
-	"fmt"
 	"slices"
 	"time"
 )
@@ -19,11 +17,6 @@ const (
 	killTimeout = 15 * time.Second
 )
 
-var (
-	errKillUnconfirmed = errors.New("does not confirm that the command has ended")
-	errSurvivors       = errors.New("processes of the command could not be killed, and keep running")
-)
-
 // StartKilling switches the set to killing every command that is running, or may be. From
 // now on, the queries and the broadcast of its [Work] are kills, and there are no offers.
 func (s *Set) StartKilling(now time.Time) {
@@ -35,7 +28,7 @@ func (s *Set) StartKilling(now time.Time) {
 		// cleared, so it has to come first.
 		if n.isLostButMayRun() {
 			s.move(n, InDoubt)
-			n.Reason = nil
+			n.Reasons = nil
 			n.replayed = nil
 		}
 		if !n.isActive() {
@@ -120,8 +113,8 @@ func (s *Set) nextKillAction(n *Node) (action, time.Time) {
 }
 
 // abandonKill stops waiting for a running node to confirm the kill. The node stays Running.
-func (s *Set) abandonKill(n *Node, reason error) {
+func (s *Set) abandonKill(n *Node, reasons Reasons) {
 	s.closeStreams(n, unknownLength)
 	n.kill.gaveUp = true
-	n.addReason(fmt.Errorf("%w: %w", errKillUnconfirmed, reason))
+	n.Reasons = slices.Concat(n.Reasons, Because(KillUnconfirmed), reasons)
 }

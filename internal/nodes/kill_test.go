@@ -38,7 +38,7 @@ func TestKillEndsEachNodeAccordingToItsAnswer(t *testing.T) {
 	wantEqual(t, "Truncated of a node that has not started", notStarted.Output.Truncated, false)
 
 	forgets := r.wantPhase("forgets", Lost)
-	wantReason(t, forgets, errForgotten)
+	wantReasons(t, forgets, Forgotten)
 	wantEqual(t, "MayRun of a node without a trace", forgets.MayRun(), false)
 
 	wantEqual(t, "exit code", r.wantPhase("exits", Exited).ExitCode, 3)
@@ -48,7 +48,7 @@ func TestKillEndsEachNodeAccordingToItsAnswer(t *testing.T) {
 	}
 
 	silent := r.wantPhase("silent", Running)
-	wantReason(t, silent, errKillUnconfirmed)
+	wantReasons(t, silent, KillUnconfirmed, Silent)
 	wantEqual(t, "MayRun of a silent node", silent.MayRun(), true)
 
 	r.wantPhase("in-doubt", Lost)
@@ -67,7 +67,7 @@ func TestLostNodeIsKilledUnlessItHasNoTrace(t *testing.T) {
 
 	_, killed := r.reconcile()
 	wantNames(t, "nodes that get a kill", killed, "silent")
-	wantReason(t, r.wantPhase("forgets", Lost), errForgotten)
+	wantReasons(t, r.wantPhase("forgets", Lost), Forgotten)
 }
 
 func TestLostNodeIsReportedAgainIfItExits(t *testing.T) {

@@ -1,7 +1,6 @@
 package nodes
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"testing"
@@ -193,7 +192,7 @@ func TestLimitsDecideWhichNodesGetTheJob(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			r := newRun(t, test.config)
 			if test.hasDownNode {
-				r.MarkDown("z", errors.New("is not alive"))
+				r.MarkDown("z", Because(AgentDown))
 			}
 			r.Expect([]string{"c", "a", "d", "b"}, true)
 

@@ -20,11 +20,8 @@ const (
 	maxNodeLookups = 8
 )
 
-var (
-	errAgentFailed  = errors.New("serfHealth is critical")
-	errNotInCatalog = errors.New("the catalog has no such agent any more")
-	errAgentIsBack  = errors.New("its agent came back")
-)
+// errAgentIsBack says in the log why a node is suspect.
+var errAgentIsBack = errors.New("its agent came back")
 
 // A lookup is the state of looking up silent nodes in the catalog, which reflects what
 // gossip knows about their agents.
@@ -90,7 +87,7 @@ func (s *Set) LookingUp(listedAt time.Time) {
 
 // hasLeftCatalog reports whether the node was missing when it was last looked up.
 func (n *Node) hasLeftCatalog() bool {
-	return errors.Is(n.liveness.unreachable, errNotInCatalog)
+	return n.liveness.unreachable == NotInCatalog
 }
 
 // Health is the result of the lookup that [Work] asked for.
@@ -123,11 +120,11 @@ func (s *Set) UpdateHealth(health Health) {
 
 		switch {
 		case failed[n.Name]:
-			n.markUnreachable(errAgentFailed)
+			n.markUnreachable(AgentFailed)
 		case lookedUp && !inCatalog && wasInCatalog:
-			n.markUnreachable(errNotInCatalog)
+			n.markUnreachable(NotInCatalog)
 		case health.Denied:
-			n.liveness.unreachable = nil
+			n.liveness.unreachable = ""
 			n.liveness.wasUnreachable = false
 		case lookedUp || !n.hasLeftCatalog():
 			s.markReachable(n)
@@ -136,7 +133,7 @@ func (s *Set) UpdateHealth(health Health) {
 }
 
 // markUnreachable records why gossip does not reach the node's agent.
-func (n *Node) markUnreachable(reason error) {
+func (n *Node) markUnreachable(reason Code) {
 	n.liveness.unreachable = reason
 	n.liveness.wasUnreachable = true
 }
@@ -149,6 +146,6 @@ func (s *Set) markReachable(n *Node) {
 		n.query.nextAt = time.Time{}
 	}
 
-	n.liveness.unreachable = nil
+	n.liveness.unreachable = ""
 	n.liveness.wasUnreachable = false
 }

@@ -75,15 +75,15 @@ func TestLookupsTrackWhichNodesAreUnreachable(t *testing.T) {
 			r.UpdateHealth(step.result)
 		}
 
-		unreachable := r.namesOf(func(n *Node) bool { return n.liveness.unreachable != nil })
+		unreachable := r.namesOf(func(n *Node) bool { return n.liveness.unreachable != "" })
 		wantNames(t, step.name+": unreachable", unreachable, step.wantUnreachable)
 	}
 }
 
 func TestOfManySilentNodesOnlyThoseThatLeftAreLookedUp(t *testing.T) {
 	r := newAckedRun(t, Config{QueryFor: time.Minute}, nodeNames(2*maxNodeLookups)...)
-	r.Node("n-3").liveness.unreachable = errNotInCatalog
-	r.Node("n-11").liveness.unreachable = errNotInCatalog
+	r.Node("n-3").liveness.unreachable = NotInCatalog
+	r.Node("n-11").liveness.unreachable = NotInCatalog
 
 	var work Work
 	for _, second := range []float64{2.9, 3} {

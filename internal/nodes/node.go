@@ -1,9 +1,6 @@
 package nodes
 
-import (
-	"fmt"
-	"time"
-)
+import "time"
 
 // A Node is the state of one node. Other packages only read its fields.
 type Node struct {
@@ -11,7 +8,7 @@ type Node struct {
 	Phase    Phase
 	ExitCode int       // -1 until the command has exited
 	TimedOut bool      // the command exceeded its time limit
-	Reason   error     // what went wrong besides the exit code, or nil
+	Reasons  Reasons   // what went wrong besides the exit code, or nil
 	AckedAt  time.Time // when the run learned that the node had the job, or zero
 	EndedAt  time.Time // when the command ended or the node was lost, or zero
 	Output   Output
@@ -47,10 +44,10 @@ type liveness struct {
 	lastSeen  time.Time // the last sign of life
 	suspicion error     // why the node needs a status query, or nil
 
-	// unreachable says why gossip does not reach the node's agent, or is nil.
+	// unreachable says why gossip does not reach the node's agent, or is empty.
 	// wasUnreachable stays true until the catalog shows that the agent is back, or the
 	// node shows a sign of life.
-	unreachable    error
+	unreachable    Code
 	wasUnreachable bool
 }
 
@@ -92,10 +89,9 @@ func (n *Node) hasAcked() bool {
 	return !n.AckedAt.IsZero()
 }
 
-// addReason appends a reason to those that the node already has.
-func (n *Node) addReason(reason error) {
-	if n.Reason != nil {
-		reason = fmt.Errorf("%w; %w", n.Reason, reason)
+// addReasonOnce adds a reason without a detail, unless the node has it already.
+func (n *Node) addReasonOnce(code Code) {
+	if !n.Reasons.Has(code) {
+		n.Reasons = append(n.Reasons, Reason{Code: code})
 	}
-	n.Reason = reason
 }

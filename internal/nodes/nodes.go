@@ -130,7 +130,7 @@ func (s *Set) Expect(names []string, listed bool) {
 
 // MarkDown records that a node cannot answer, and why. It adds the node if it is new.
 // It has no effect on a node that has acknowledged the job, or still might.
-func (s *Set) MarkDown(name string, reason error) {
+func (s *Set) MarkDown(name string, reasons Reasons) {
 	n := s.byName[name]
 	if n == nil {
 		n = s.add(name)
@@ -140,7 +140,7 @@ func (s *Set) MarkDown(name string, reason error) {
 		return
 	}
 	s.move(n, Down)
-	n.Reason = reason
+	n.Reasons = reasons
 	s.reportEnded(n)
 }
 

@@ -1,9 +1,6 @@
 package nodes
 
-import (
-	"errors"
-	"time"
-)
+import "time"
 
 // A node that has not acknowledged its offer is fenced, and then may get a new offer
 // for one of two reasons:
@@ -24,11 +21,6 @@ const (
 	// If more than maxOverdue nodes are silent, none gets a re-offer. Gossip does not
 	// miss that many: they are ignoring the job, or still reading it.
 	maxOverdue = 150
-)
-
-var (
-	errCannotFence    = errors.New("its ack can't be locked, or another program has locked it")
-	errEndedBeforeAck = errors.New("the run ended before the node had answered")
 )
 
 // An offer is the state of the dispatch that offers the job to a node.
@@ -112,7 +104,11 @@ func (s *Set) Fired(names []string, at time.Time, err error, retryAt time.Time) 
 			continue
 		}
 
-		n.Reason = err // it explains the silence if the node never answers
+		n.Reasons = nil
+		if err != nil {
+			// This explains the silence if the node never answers.
+			n.Reasons = Reasons{{Code: EventUnconfirmed, Detail: err.Error()}}
+		}
 		n.launch.offer.firedAt = at
 		n.launch.offer.herd = h
 		if !retryAt.IsZero() && !n.launch.unfenceable && s.Config.CanName(name) {
@@ -163,7 +159,7 @@ func (s *Set) markRunning(n *Node, now time.Time) {
 		return
 	}
 	s.move(n, Running)
-	n.Reason = nil
+	n.Reasons = nil
 
 	// A lost node returns to Running when its command is killed. Its ack is not
 	// reported a second time.
@@ -253,7 +249,7 @@ func (s *Set) Fenced(fenced, foreign []string, now time.Time) {
 	}
 
 	for _, name := range foreign {
-		s.markLost(s.byName[name], errCannotFence)
+		s.markLost(s.byName[name], Because(CannotFence))
 	}
 }
 
@@ -272,18 +268,18 @@ func (s *Set) chargeIntervals(o *offer, now time.Time) {
 func (s *Set) markNoResponse(n *Node) {
 	s.move(n, NoResponse)
 	if s.cleanedUp {
-		n.Reason = errEndedBeforeAck
+		n.Reasons = Because(EndedBeforeAck)
 	}
 	s.reportEnded(n)
 }
 
-// Unexplained returns the names of the nodes in the phase NoResponse that have no Reason
+// Unexplained returns the names of the nodes in the phase NoResponse that have no reason
 // yet, or nil.
 func (s *Set) Unexplained() []string {
-	return s.namesOf(func(n *Node) bool { return n.Phase == NoResponse && n.Reason == nil })
+	return s.namesOf(func(n *Node) bool { return n.Phase == NoResponse && n.Reasons == nil })
 }
 
 // Explain records why a node that [Set.Unexplained] has returned did not respond.
-func (s *Set) Explain(name string, reason error) {
-	s.byName[name].Reason = reason
+func (s *Set) Explain(name string, reason Reason) {
+	s.byName[name].Reasons = Reasons{reason}
 }

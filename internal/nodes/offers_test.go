@@ -39,7 +39,7 @@ func TestUnconfirmedEventIsRetried(t *testing.T) {
 	r.Fired(names, r.now, errNoLeader, r.start.Add(200*time.Millisecond))
 
 	r.ack("acks")
-	wantReason(t, r.Node("acks"), nil)
+	wantReasons(t, r.Node("acks"))
 
 	offered, _ := r.at(0.1).reconcile()
 	wantNames(t, "offer before the retry is due", offered, "")
@@ -51,6 +51,6 @@ func TestUnconfirmedEventIsRetried(t *testing.T) {
 	// No retry is possible for these, so their offer stands for the whole ack timeout.
 	for _, name := range []string{"long", ".."} {
 		r.at(4.9).reconcile()
-		wantReason(t, r.wantPhase(name, Offered), errNoLeader)
+		wantReasons(t, r.wantPhase(name, Offered), EventUnconfirmed)
 	}
 }

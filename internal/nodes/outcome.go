@@ -2,7 +2,6 @@ package nodes
 
 import (
 	"encoding/json"
-	"errors"
 	"strings"
 
 	"github.com/consulexec/consulexec/internal/runner"
@@ -12,10 +11,10 @@ import (
 // records it for the next. The zero value describes a node that has acknowledged the job,
 // and about which no call has reported more.
 type Outcome struct {
-	State    string // one of the state constants, or empty
-	ExitCode int    `json:",omitempty"`
-	TimedOut bool   `json:",omitempty"`
-	Reason   string `json:",omitempty"`
+	State    string  // one of the state constants, or empty
+	ExitCode int     `json:",omitempty"`
+	TimedOut bool    `json:",omitempty"`
+	Reasons  Reasons `json:",omitempty"`
 }
 
 // The values of Outcome.State. They are stored in Consul. The last three describe a node
@@ -28,8 +27,13 @@ const (
 	stateUnreachable = "unreachable" // the node may still report the status later
 )
 
-// maxReasonLength limits the bytes of a parsed reason, which ends up in error messages.
-const maxReasonLength = 1000
+// These limit the reasons of an outcome, which end up in Consul and in error messages. No node
+// has that many, but a forged outcome may.
+const (
+	maxReasons      = 8
+	maxCodeLength   = 40  // bytes
+	maxDetailLength = 500 // bytes
+)
 
 // ParseOutcome parses what [Outcome.Marshal] returns. Any agent can write to the keys
 // that hold outcomes, so the text is not trusted: if it is not a valid outcome, the result
@@ -43,15 +47,31 @@ func ParseOutcome(text []byte) Outcome {
 		return Outcome{}
 	}
 
-	// Truncating may split a character, so it comes first.
-	o.Reason = o.Reason[:min(len(o.Reason), maxReasonLength)]
-	o.Reason = strings.ToValidUTF8(o.Reason, "")
+	o.Reasons = o.Reasons.truncated()
 	return o
+}
+
+// truncated returns a copy of the reasons that is within the limits, or nil if there are none. It
+// keeps codes that it does not know, which a newer version may have written.
+func (r Reasons) truncated() Reasons {
+	var kept Reasons
+	for _, reason := range r[:min(len(r), maxReasons)] {
+		kept = append(kept, Reason{
+			Code:   Code(truncate(string(reason.Code), maxCodeLength)),
+			Detail: truncate(reason.Detail, maxDetailLength),
+		})
+	}
+	return kept
+}
+
+// truncate returns at most maxBytes of text, without a character that would be split.
+func truncate(text string, maxBytes int) string {
+	return strings.ToValidUTF8(text[:min(len(text), maxBytes)], "")
 }
 
 // Marshal returns the outcome as JSON, or nil for the zero value.
 func (o Outcome) Marshal() []byte {
-	if o == (Outcome{}) {
+	if o.State == "" {
 		return nil
 	}
 
@@ -110,9 +130,7 @@ func (n *Node) Outcome() (o Outcome, acked bool) {
 
 	o.ExitCode = n.ExitCode
 	o.TimedOut = n.TimedOut
-	if n.Reason != nil {
-		o.Reason = n.Reason.Error()
-	}
+	o.Reasons = n.Reasons.truncated()
 	return o, n.hasAcked()
 }
 
@@ -121,9 +139,9 @@ func (n *Node) lostState() string {
 	switch {
 	case n.replayed != nil:
 		return n.replayed.State
-	case errors.Is(n.Reason, errForgotten), errors.Is(n.Reason, errNoTrace):
+	case n.Reasons.Has(Forgotten), n.Reasons.Has(NoTrace):
 		return stateForgotten
-	case errors.Is(n.Reason, errRunnerDied):
+	case n.Reasons.Has(RunnerDied):
 		return stateAbandoned
 	default:
 		return stateUnreachable

@@ -1,12 +1,13 @@
 package nodes
 
 import (
+	"slices"
 	"strings"
 	"testing"
 )
 
 func TestParseOutcomeAcceptsOnlyValidOutcomes(t *testing.T) {
-	almostFull := strings.Repeat("x", maxReasonLength-1)
+	almostFull := strings.Repeat("x", maxDetailLength-1)
 
 	tests := []struct {
 		name string
@@ -23,21 +24,38 @@ func TestParseOutcomeAcceptsOnlyValidOutcomes(t *testing.T) {
 		},
 		{name: "unreachable", text: `{"State":"unreachable"}`, want: Outcome{State: stateUnreachable}},
 		{
-			name: "a long reason is cut between characters",
-			text: `{"State":"killed","Reason":"` + almostFull + `éé"}`,
-			want: Outcome{State: stateKilled, Reason: almostFull},
+			name: "a long detail is cut between characters",
+			text: `{"State":"killed","Reasons":[{"Code":"silent","Detail":"` + almostFull + `éé"}]}`,
+			want: Outcome{State: stateKilled, Reasons: Reasons{{Code: Silent, Detail: almostFull}}},
+		},
+		{
+			name: "an unknown code is kept, and cut",
+			text: `{"State":"killed","Reasons":[{"Code":"` + almostFull + `"}]}`,
+			want: Outcome{State: stateKilled, Reasons: Because(Code(almostFull[:maxCodeLength]))},
+		},
+		{
+			name: "too many reasons",
+			text: `{"State":"killed","Reasons":[` + strings.Repeat(`{"Code":"silent"},`, 99) + `{}]}`,
+			want: Outcome{State: stateKilled, Reasons: slices.Repeat(Because(Silent), maxReasons)},
+		},
+		{
+			name: "an empty list is no reason",
+			text: `{"State":"exited","Reasons":[]}`,
+			want: Outcome{State: stateExited},
 		},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			wantEqual(t, "outcome", ParseOutcome([]byte(test.text)), test.want)
+			wantOutcome(t, ParseOutcome([]byte(test.text)), test.want)
 		})
 	}
 }
 
 func TestOutcomeSurvivesMarshaling(t *testing.T) {
-	outcome := Outcome{State: stateKilled, Reason: "x"}
-	wantEqual(t, "parsed outcome", ParseOutcome(outcome.Marshal()), outcome)
+	outcome := Outcome{State: stateKilled, Reasons: Reasons{{Code: Silent, Detail: "15s"}}}
+	wantEqual(t, "JSON", string(outcome.Marshal()),
+		`{"State":"killed","Reasons":[{"Code":"silent","Detail":"15s"}]}`)
+	wantOutcome(t, ParseOutcome(outcome.Marshal()), outcome)
 
 	if text := (Outcome{}).Marshal(); text != nil {
 		t.Errorf("the zero value marshals to %q, want nil", text)

@@ -2,7 +2,6 @@ package nodes
 
 import (
 	"crypto/sha256"
-	"errors"
 	"fmt"
 	"hash"
 	"time"
@@ -80,9 +79,9 @@ func (s *Set) Output(name, dispatch string, chunk []byte, afterGap bool, now tim
 		n.suspect(errOutputGap)
 		return true
 	}
-	if afterGap && !errors.Is(n.Reason, errOutputGap) {
+	if afterGap {
 		n.Output.Truncated = true
-		n.addReason(errOutputGap)
+		n.addReasonOnce(OutputGap)
 	}
 
 	// The begin marker alone proves that the job has started, so this precedes the return.

@@ -37,7 +37,7 @@ func TestOverlappingStreamsDeliverEachByteOnce(t *testing.T) {
 	wantOutput(t, n, "0123456789", false)
 	wantEqual(t, "bytes", n.Output.Bytes, 10)
 	wantEqual(t, "exit code", n.ExitCode, 255)
-	wantReason(t, n, nil)
+	wantReasons(t, n)
 }
 
 func TestMissingEndOfOutputIsRefetchedOnce(t *testing.T) {
@@ -54,7 +54,7 @@ func TestMissingEndOfOutputIsRefetchedOnce(t *testing.T) {
 
 	n := r.wantPhase("a", Exited)
 	wantOutput(t, n, "0123", true)
-	wantReason(t, n, errOutputIncomplete)
+	wantReasons(t, n, OutputIncomplete)
 }
 
 func TestGapInOutputOfPlainJobIsReported(t *testing.T) {
@@ -65,7 +65,7 @@ func TestGapInOutputOfPlainJobIsReported(t *testing.T) {
 
 	n := r.wantPhase("a", Exited)
 	wantOutput(t, n, "0123", true)
-	wantReason(t, n, errOutputGap)
+	wantReasons(t, n, OutputGap)
 }
 
 func TestGapInOutputIsFilledByAQuery(t *testing.T) {

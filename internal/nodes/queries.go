@@ -1,9 +1,6 @@
 package nodes
 
-import (
-	"errors"
-	"time"
-)
+import "time"
 
 // An unanswered status query is repeated after queryBackoff. Each further pause is longer
 // by that much, up to maxQueryBackoff, because all runs share the capacity of gossip.
@@ -120,7 +117,7 @@ func (s *Set) ackQuery(n *Node, dispatch string, now time.Time) {
 	s.lastActivity = now
 	n.query.ackedAt = now
 	n.liveness.suspicion = nil
-	n.liveness.unreachable = nil
+	n.liveness.unreachable = ""
 
 	// The late ack of an earlier query leaves the current one open.
 	if n.query.dispatch == dispatch {
@@ -137,7 +134,7 @@ func (s *Set) nextQueryAction(n *Node) (action, time.Time) {
 	giveUpAt := lastSeen.Add(max(s.Config.QueryFor, lostTimeout))
 
 	switch {
-	case n.liveness.unreachable != nil:
+	case n.liveness.unreachable != "":
 		return actionGiveUp, giveUpAt // an event would not reach it
 	case n.liveness.suspicion == nil:
 		return actionSuspect, n.lastHeard().Add(lostTimeout)
@@ -152,9 +149,6 @@ func (s *Set) nextQueryAction(n *Node) (action, time.Time) {
 		return actionGiveUp, giveUpAt
 	}
 }
-
-// errInDoubt is the reason of a node that is still InDoubt when the run is cut short.
-var errInDoubt = errors.New("the session was lost, and the node could not be queried")
 
 // SessionLost records that the session has ended for the given reason, and that a new
 // one is open. No node can acknowledge a job of the old session any more. Nodes that have
@@ -174,7 +168,7 @@ func (s *Set) SessionLost(reason error, now time.Time) {
 			// The node could not write without the session, so its silence does not
 			// count, unless it was already suspect. restartQueries makes it suspect, and
 			// therefore comes second.
-			if n.liveness.suspicion == nil && n.liveness.unreachable == nil {
+			if n.liveness.suspicion == nil && n.liveness.unreachable == "" {
 				n.liveness.lastSeen = now
 			}
 			n.restartQueries(reason)

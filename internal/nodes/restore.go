@@ -4,7 +4,6 @@ import (
 	"errors"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/consulexec/consulexec/internal/runner"
@@ -147,11 +146,9 @@ func (s *Set) clearDoubt(n *Node) {
 // restoreOutcome applies what the record says about a node that is Running.
 func (s *Set) restoreOutcome(n *Node, outcome Outcome, isDown bool, now time.Time) {
 	if outcome.State == stateForgotten || outcome.State == stateAbandoned {
-		// The node has nothing to replay, and is lost again. giveUp would make a node
-		// with a replayed outcome Exited, so the outcome is attached afterwards.
-		n.replayed = nil
-		s.giveUp(n, errors.New(outcome.Reason), now)
+		// The node has no output to replay, and is lost again.
 		n.replayed = &outcome
+		s.markLost(n, outcome.Reasons)
 		return
 	}
 
@@ -175,9 +172,9 @@ func (s *Set) restoreOutcome(n *Node, outcome Outcome, isDown bool, now time.Tim
 		return
 	}
 	if outcome.State == "" {
-		n.liveness.unreachable = errAgentFailed // no call has waited for it yet
+		n.liveness.unreachable = AgentFailed // no call has waited for it yet
 	} else {
-		s.giveUp(n, errAgentFailed, now)
+		s.giveUp(n, Because(AgentFailed), now)
 	}
 }
 
@@ -207,14 +204,14 @@ func (s *Set) nextReplayAction(n *Node) (action, time.Time) {
 }
 
 // abandonReplay ends a node with its replayed outcome, without waiting for the rest of its
-// output. If a part has arrived, the Reason says so, lest it be mistaken for all of it.
+// output. If a part has arrived, a reason says so, lest it be mistaken for all of it.
 func (s *Set) abandonReplay(n *Node, now time.Time) {
 	n.Output.Truncated = true
 
 	trailer := runner.Trailer{
 		Length:     unknownLength,
 		OutputLost: n.Output.Bytes > 0,
-		Survivors:  strings.Contains(n.replayed.Reason, errSurvivors.Error()),
+		Survivors:  n.replayed.Reasons.Has(Survivors),
 	}
 	s.markEnded(n, trailer, now)
 }

@@ -1,7 +1,6 @@
 package nodes
 
 import (
-	"fmt"
 	"testing"
 	"time"
 
@@ -21,7 +20,7 @@ func (r *fakeRun) restore(record map[string]Outcome, down ...string) {
 func TestRecordedOutcomeCountsIfNodeCannotBeQueried(t *testing.T) {
 	r := newRun(t, Config{QueryFor: time.Minute, Concurrency: 2}, "long", "killed", "lost", "runs", "new")
 	record := map[string]Outcome{
-		"long":   {State: stateExited, ExitCode: 3, Reason: errSurvivors.Error()},
+		"long":   {State: stateExited, ExitCode: 3, Reasons: Because(Survivors)},
 		"killed": {State: stateKilled},
 		"lost":   {State: stateUnreachable},
 		"runs":   {},
@@ -46,12 +45,12 @@ func TestRecordedOutcomeCountsIfNodeCannotBeQueried(t *testing.T) {
 func TestNodeThatIsPermanentlyLostStaysLost(t *testing.T) {
 	for _, state := range []string{stateForgotten, stateAbandoned} {
 		t.Run(state, func(t *testing.T) {
-			want := Outcome{State: state, Reason: "why"}
+			want := Outcome{State: state, Reasons: Reasons{{Code: "why", Detail: "x"}}}
 			r := newRun(t, Config{QueryFor: time.Minute}, "a")
 			r.restore(map[string]Outcome{"a": want})
 
 			got, _ := r.wantPhase("a", Lost).Outcome()
-			wantEqual(t, "outcome", got, want)
+			wantOutcome(t, got, want)
 		})
 	}
 }
@@ -66,12 +65,12 @@ func TestNodeWithoutRecordedOutcomeIsQueriedAtOnce(t *testing.T) {
 
 func TestInterruptedReplayIsMarkedIncomplete(t *testing.T) {
 	tests := []struct {
-		name       string
-		output     string // before the node falls silent
-		wantReason string
+		name        string
+		output      string // before the node falls silent
+		wantReasons []Code
 	}{
-		{name: "no output", wantReason: "<nil>"},
-		{name: "part of the output", output: "half", wantReason: "output is missing at the end"},
+		{name: "no output"},
+		{name: "part of the output", output: "half", wantReasons: []Code{OutputIncomplete}},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -83,7 +82,7 @@ func TestInterruptedReplayIsMarkedIncomplete(t *testing.T) {
 			r.at(30).reconcile()
 
 			n := r.wantPhase("a", Exited)
-			wantEqual(t, "reason", fmt.Sprint(n.Reason), test.wantReason)
+			wantReasons(t, n, test.wantReasons...)
 			wantEqual(t, "Truncated", n.Output.Truncated, true)
 		})
 	}

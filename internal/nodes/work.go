@@ -103,7 +103,7 @@ func (s *Set) nextAction(n *Node) (action, time.Time) {
 	}
 
 	// The node cannot answer queries, so the run can only wait for it.
-	if n.liveness.unreachable != nil {
+	if n.liveness.unreachable != "" {
 		timeout := min(s.Config.LostTimeout, s.unreachableTimeout())
 		return actionGiveUp, n.liveness.lastSeen.Add(timeout)
 	}
@@ -134,7 +134,7 @@ func (s *Set) advanceNode(n *Node, listedAt time.Time) {
 
 		case actionFence:
 			if n.launch.unfenceable {
-				s.markLost(n, errCannotFence) // it could start the command at any time
+				s.markLost(n, Because(CannotFence)) // it could start the command at any time
 				return
 			}
 			isForReoffer := !s.willRetry(n) && s.willReoffer(n)
@@ -180,11 +180,11 @@ func (s *Set) suspectSilent(n *Node, listedAt time.Time) {
 // giveUpOnSilent stops waiting for a silent node.
 func (s *Set) giveUpOnSilent(n *Node, listedAt time.Time) {
 	silence := listedAt.Sub(n.liveness.lastSeen)
-	reason := fmt.Errorf("silent for %v", silence.Round(100*time.Millisecond))
-	if n.liveness.unreachable != nil {
-		reason = fmt.Errorf("%w, and %w", reason, n.liveness.unreachable)
+	reasons := Reasons{{Code: Silent, Detail: silence.Round(100 * time.Millisecond).String()}}
+	if n.liveness.unreachable != "" {
+		reasons = append(reasons, Reason{Code: n.liveness.unreachable})
 	}
-	s.giveUp(n, reason, listedAt)
+	s.giveUp(n, reasons, listedAt)
 }
 
 // queryGroups holds the queries of one Work, keyed by size class. All nodes of a query

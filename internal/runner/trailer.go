@@ -185,6 +185,24 @@ func parseOutcome(text string) (Trailer, bool) {
 	return Trailer{Status: status, Length: length}, true
 }
 
+// refusalPrefix begins the line that the runner prints in place of the command's output if it
+// refuses a job. See report_not_run in refuse.sh.
+const refusalPrefix = "consulexec: not run: "
+
+// RefusalOutput returns what the runner prints before a trailer with StartFailed.
+func RefusalOutput(message string) []byte {
+	return []byte(refusalPrefix + message + "\n")
+}
+
+// RefusalMessage reverses [RefusalOutput], for display. Only the trailer says whether a job was
+// refused. Shells may print warnings before the line, and an output without it is returned whole.
+func RefusalMessage(output []byte) string {
+	if _, message, found := bytes.Cut(output, []byte(refusalPrefix)); found {
+		output = message
+	}
+	return string(bytes.TrimSpace(output))
+}
+
 // StderrFrame returns a separate standard error as the runner prints it: shortened to
 // its first and last [StderrLimit] bytes, after a frame with the length. The length is
 // needed because standard error may contain anything, even a trailer.

@@ -501,10 +501,10 @@ func TestForgedRecordRunsNothing(t *testing.T) {
 	}{
 		{
 			name:    "shell code as the name of the run",
-			forged:  map[string]string{"head": `{"Version": 4, "RunName": "x'; touch /tmp/forged; '"}`},
+			forged:  map[string]string{"head": `{"Version": 5, "RunName": "x'; touch /tmp/forged; '"}`},
 			wantErr: unreadable,
 		},
-		{name: "an old version", forged: map[string]string{"head": `{"Version": 3}`}, wantErr: unreadable},
+		{name: "an old version", forged: map[string]string{"head": `{"Version": 4}`}, wantErr: unreadable},
 		{name: "no JSON", forged: map[string]string{"head": "x"}, wantErr: unreadable},
 		{name: "a lock that names no session", forged: map[string]string{"lock": "ids"}},
 		{

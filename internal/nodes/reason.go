@@ -1,0 +1,76 @@
+package nodes
+
+import "slices"
+
+// A Reason is one thing that has gone wrong on a node, besides its exit code. The record of an
+// idempotent run stores reasons as JSON. Package consulexec words them.
+type Reason struct {
+	Code Code
+
+	// Detail is the value that the code's comment names, or empty. It is only for display: it may
+	// come from a node, and nothing is decided by it.
+	Detail string `json:",omitempty"`
+}
+
+// A Code says what kind of thing has gone wrong. Codes are stored in Consul, so their values must
+// not change.
+type Code string
+
+// Why a node is Down.
+const (
+	AgentDown   Code = "agent_down"    // gossip does not reach its agent
+	LeftCatalog Code = "left_catalog"  // it has left the catalog during the run
+	NoSuchAgent Code = "no_such_agent" // the catalog never had it; the datacenter, if not the agent's
+	SimilarName Code = "similar_name"  // follows NoSuchAgent; the name that may have been meant
+	NameTooLong Code = "name_too_long" // no event can carry its name; the length in bytes
+)
+
+// Why a node has not responded.
+const (
+	IsServer         Code = "is_server"         // it is a Consul server
+	IsOnlyNode       Code = "is_only_node"      // it is a server, and the only node
+	IgnoresJobs      Code = "ignores_jobs"      // the catalog knows no reason; the prefix of the keys
+	EventUnconfirmed Code = "event_unconfirmed" // its event may not have gone out; the error
+	EndedBeforeAck   Code = "ended_before_ack"  // the run did not wait for it
+)
+
+// Why a node is Lost, or stays Running after a kill.
+const (
+	MayHaveRun      Code = "may_have_run"     // precedes the reason of a node that has not acked
+	KillUnconfirmed Code = "kill_unconfirmed" // precedes the reason of a node that stays Running
+
+	Silent       Code = "silent"         // it has stopped writing; for how long, such as "15s"
+	AgentFailed  Code = "agent_failed"   // gossip no longer reaches its agent
+	NotInCatalog Code = "not_in_catalog" // the catalog no longer has it
+	CannotFence  Code = "cannot_fence"   // its ack has no key of its own, or a foreign lock
+	FenceFailed  Code = "fence_failed"   // the request for its fence has failed; the error
+	StillInDoubt Code = "still_in_doubt" // the run ended before it could query the node
+	CannotQuery  Code = "cannot_query"   // its job has ended without a status
+	InvalidExit  Code = "invalid_exit"   // its exit code is not a number; the error
+	NoShell      Code = "no_shell"       // its jobs succeed without running the runner
+	RunnerDied   Code = "runner_died"    // the runner was killed, so the status will never be known
+	NoTrace      Code = "no_trace"       // it has not acked, and knows nothing of the run
+	Forgotten    Code = "forgotten"      // it has acked, and knows nothing of the run
+)
+
+// What may be wrong with a node, whether or not its command has ended.
+const (
+	Refused          Code = "refused"           // the runner has not started the command; its message
+	JobNotStarted    Code = "job_not_started"   // the agent could not start the runner
+	OutputGap        Code = "output_gap"        // a chunk of the output is missing
+	OutputIncomplete Code = "output_incomplete" // the end of the output is missing
+	Survivors        Code = "survivors"         // processes of the command could not be killed
+)
+
+// Reasons is all that has gone wrong on a node, in the order in which the run learned of it.
+type Reasons []Reason
+
+// Has reports whether one of the reasons has this code.
+func (r Reasons) Has(code Code) bool {
+	return slices.ContainsFunc(r, func(reason Reason) bool { return reason.Code == code })
+}
+
+// Because returns a single reason without a detail.
+func Because(code Code) Reasons {
+	return Reasons{{Code: code}}
+}

@@ -1,0 +1,182 @@
+package consulexec
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/nodes"
+)
+
+// This file turns what has happened to a node into its error. Nothing depends on the wording.
+
+// A nodeError is the Err of a NodeResult or of an Event, such as "exit status 124 (timed out
+// after 5s)".
+type nodeError struct {
+	outcome string // such as "lost" or "exit status 124"
+	details error  // the part in parentheses, or nil
+}
+
+func (e *nodeError) Error() string {
+	if e.details == nil {
+		return e.outcome
+	}
+	return e.outcome + " (" + e.details.Error() + ")"
+}
+
+func (e *nodeError) Unwrap() error { return e.details }
+
+// newNodeError returns what went wrong on a node, or nil. timeout is that of WithCommandTimeout,
+// or 0.
+func newNodeError(n *nodes.Node, timeout time.Duration) error {
+	if n.Phase == nodes.Exited && n.ExitCode == 0 && n.Reasons == nil {
+		return nil
+	}
+
+	var details []string
+	if n.TimedOut {
+		details = append(details, describeTimeout(timeout))
+	}
+	if n.Reasons != nil {
+		details = append(details, describeReasons(n.Reasons))
+	}
+
+	err := &nodeError{outcome: describeOutcome(stateOf(n), n.ExitCode)}
+	if details != nil {
+		err.details = newTextError(strings.Join(details, "; "))
+	}
+	return err
+}
+
+// describeOutcome returns the beginning of a node's Err.
+func describeOutcome(state State, exitCode int) string {
+	switch {
+	case state == StateRunning:
+		return "still running"
+	case !state.hasExitCode():
+		return state.String()
+	case exitCode == -1:
+		return "ended by a signal"
+	default:
+		return fmt.Sprintf("exit status %d", exitCode)
+	}
+}
+
+// describeTimeout says that a command has timed out. timeout is 0 if this call does not
+// know the limit, as Stop does not.
+func describeTimeout(timeout time.Duration) string {
+	if timeout == 0 {
+		return "timed out"
+	}
+	return fmt.Sprintf("timed out after %v", timeout)
+}
+
+// describeReasons joins the texts of reasons.
+func describeReasons(reasons nodes.Reasons) string {
+	var text strings.Builder
+	for i, reason := range reasons {
+		if i > 0 {
+			text.WriteString(separator(reasons[i-1].Code, reason.Code))
+		}
+		text.WriteString(describeReason(reason))
+	}
+	return text.String()
+}
+
+// separator returns what stands between the texts of two reasons.
+func separator(first, second nodes.Code) string {
+	switch {
+	case first == nodes.MayHaveRun, first == nodes.KillUnconfirmed, second == nodes.SimilarName:
+		return ": "
+	case second == nodes.AgentFailed, second == nodes.NotInCatalog:
+		return ", and "
+	default:
+		return "; "
+	}
+}
+
+// devAgentAdvice is for a cluster whose only node is a server, as that of `consul agent -dev` is.
+// WithoutServers would leave no node there.
+const devAgentAdvice = "start its agent with -hcl 'disable_remote_exec=false'"
+
+// describeReason returns the text of a reason. For a code that a newer version has recorded, that
+// is the code itself.
+func describeReason(reason nodes.Reason) string {
+	detail := reason.Detail
+
+	switch reason.Code {
+	case nodes.AgentDown:
+		return "is down"
+	case nodes.LeftCatalog:
+		return "has left the catalog"
+	case nodes.NoSuchAgent:
+		client := consul.Client{Datacenter: detail}
+		return "the catalog" + client.InDatacenter() + " has no such agent"
+	case nodes.SimilarName:
+		return "did you mean " + detail + "?"
+	case nodes.NameTooLong:
+		return "its name has " + detail + " bytes, which no event can carry"
+
+	case nodes.IsServer:
+		return "it is a Consul server, where remote exec is usually off: see WithoutServers"
+	case nodes.IsOnlyNode:
+		return "it is the only node, and remote exec is off by default: " + devAgentAdvice
+	case nodes.IgnoresJobs:
+		return fmt.Sprintf("most likely disable_remote_exec is true there, "+
+			"its agent's token lacks key:write on %q, or it has just gone down", detail)
+	case nodes.EndedBeforeAck:
+		return "the run ended before the node had answered"
+
+	case nodes.MayHaveRun:
+		return "it may have run the command"
+	case nodes.KillUnconfirmed:
+		return "does not confirm that the command has ended"
+	case nodes.Silent:
+		return "silent for " + detail
+	case nodes.AgentFailed:
+		return "serfHealth is critical"
+	case nodes.NotInCatalog:
+		return "the catalog has no such agent any more"
+	case nodes.CannotFence:
+		return "its ack can't be locked, or another program has locked it"
+	case nodes.StillInDoubt:
+		return "the session was lost, and the node could not be queried"
+	case nodes.CannotQuery:
+		return "its status could not be queried"
+	case nodes.NoShell:
+		return "its /bin/sh runs nothing, as with SHELLOPTS=noexec"
+	case nodes.RunnerDied:
+		return "the shell program that ran the command was killed"
+	case nodes.NoTrace:
+		return "it has no trace of the run"
+	case nodes.Forgotten:
+		return "it acknowledged the job, and now has no trace of it: " +
+			"its machine has restarted, /dev/shm and TMPDIR were emptied, or it was queried too late"
+	case nodes.EventUnconfirmed, nodes.FenceFailed, nodes.InvalidExit:
+		return detail
+
+	case nodes.Refused:
+		return withDetail("not run", detail)
+	case nodes.JobNotStarted:
+		return "not run: its agent could not write the job to its TMPDIR, " +
+			"or its user can start no more processes"
+	case nodes.OutputGap:
+		return "a part of its output is missing"
+	case nodes.OutputIncomplete:
+		return "output is missing at the end"
+	case nodes.Survivors:
+		return "processes of the command could not be killed, and keep running"
+
+	default:
+		return withDetail(string(reason.Code), detail)
+	}
+}
+
+// withDetail appends a detail to a text, unless it is empty.
+func withDetail(text, detail string) string {
+	if detail == "" {
+		return text
+	}
+	return text + ": " + detail
+}
