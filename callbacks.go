@@ -77,7 +77,8 @@ func (t EventType) String() string {
 	return eventTypeNames.format(t)
 }
 
-// An Event is one thing that happens in a run. See [Exec.Events].
+// An Event is one thing that happens in a run. See [OnEvent] and [Exec.Events].
+// It can be encoded as JSON or by package gob, with its error.
 type Event struct {
 	// Type says what has happened, and so which of the other fields are set.
 	Type EventType `json:"type,omitzero"`
@@ -106,6 +107,9 @@ type Event struct {
 
 	// ExitCode is the command's exit code, for [EventExit]. See [NodeResult.ExitCode].
 	ExitCode int `json:"exit_code"`
+
+	// TimedOut is true if [WithCommandTimeout] terminated the command, for [EventExit].
+	TimedOut bool `json:"timed_out,omitempty"`
 
 	// Err is the node's error as far as it is known at that moment, for [EventExit]
 	// and [EventLost]. See [NodeResult.Err].
@@ -216,6 +220,30 @@ func OnLost(fn func(node string, err error)) Option {
 		return callWithNil("OnLost").reject(errNoFunction)
 	}
 	return callbackOption("OnLost", EventLost, func(e Event) { fn(e.Node, e.Err) })
+}
+
+// OnEvent calls fn with each event of the run. It gets exactly what [Exec.Events] yields,
+// which is more than the other callbacks do: the expected nodes, heartbeats, the state
+// of a node that is given up, and whether an outcome is replayed.
+//
+// fn is called on the run's goroutine; see "Callbacks" in the package overview. It gets
+// its own copies of the event's slices.
+func OnEvent(fn func(Event)) Option {
+	if fn == nil {
+		return callWithNil("OnEvent").reject(errNoFunction)
+	}
+
+	callback := func(e Event) {
+		e.Nodes = slices.Clone(e.Nodes)
+		e.Output = bytes.Clone(e.Output)
+		e.Stderr = bytes.Clone(e.Stderr)
+		fn(e)
+	}
+	return callWithoutValue("OnEvent").accept(func(c *config) {
+		for t := range eventTypeNames.names { // the public ones
+			c.handlers[t] = append(c.handlers[t], callback)
+		}
+	})
 }
 
 // OnDone calls fn after all other callbacks if the run was not cut short, even if nodes

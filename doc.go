@@ -61,7 +61,8 @@
 // # Callbacks
 //
 // [OnSubmit], [OnBatch], [OnAck], [OnOutput], [OnLine], [OnExit], [OnLost], [OnDone] and
-// [OnError] register callbacks. [Exec.Events] offers the same information as a loop.
+// [OnError] register callbacks for one kind of event each. [OnEvent] gets every [Event], with
+// all that is known about it, and [Exec.Events] yields the same as a loop.
 //
 // All callbacks of a run, and the function of [WithGate], are called one at a time on
 // the run's goroutine. That is the goroutine that calls [Run] or [Exec.Run], the one

@@ -169,6 +169,26 @@ func (r *Result) UnmarshalBinary(data []byte) error {
 	return r.UnmarshalJSON(data)
 }
 
+// MarshalBinary returns the same as [NodeResult.MarshalJSON]. See [Result.MarshalBinary].
+func (n NodeResult) MarshalBinary() ([]byte, error) {
+	return n.MarshalJSON()
+}
+
+// UnmarshalBinary decodes what [NodeResult.MarshalBinary] returns.
+func (n *NodeResult) UnmarshalBinary(data []byte) error {
+	return n.UnmarshalJSON(data)
+}
+
+// MarshalBinary returns the same as [Event.MarshalJSON]. See [Result.MarshalBinary].
+func (e Event) MarshalBinary() ([]byte, error) {
+	return e.MarshalJSON()
+}
+
+// UnmarshalBinary decodes what [Event.MarshalBinary] returns.
+func (e *Event) UnmarshalBinary(data []byte) error {
+	return e.UnmarshalJSON(data)
+}
+
 // encodeJSON is like json.Marshal, but does not escape the characters that are special
 // in HTML. An encoder that calls MarshalJSON escapes them itself if it is set to.
 func encodeJSON(value any) ([]byte, error) {

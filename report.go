@@ -113,6 +113,7 @@ func (p *reporter) eventOf(report nodes.Report) (Event, bool) {
 		event.State = StateExited
 		event.Err = newNodeError(n, p.commandTimeout)
 		event.ExitCode = n.ExitCode
+		event.TimedOut = n.TimedOut
 		event.Stderr = n.Output.Stderr
 	case n.Phase == nodes.Killed, n.Phase == nodes.Running:
 		return Event{}, false // it was lost, but the kill job has reached it since

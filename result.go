@@ -154,7 +154,8 @@ func (r *Result) Node(name string) (NodeResult, bool) {
 	return NodeResult{Node: name, ExitCode: -1, Err: errors.New("is not a node of this run")}, false
 }
 
-// A NodeResult is the outcome of a run on one node.
+// A NodeResult is the outcome of a run on one node. It can be encoded as JSON or by package
+// gob, with its error.
 type NodeResult struct {
 	// Node is the node's name in Consul.
 	Node string `json:"node"`

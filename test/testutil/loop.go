@@ -3,6 +3,7 @@ package testutil
 import (
 	"bytes"
 	"context"
+	"reflect"
 	"slices"
 	"time"
 
@@ -57,6 +58,9 @@ func (r *Recorder) recordEvent(seen *loopRecord, event consulexec.Event) {
 		r.tb.Errorf("event %q has the time %v, want one from %v to %v", call, event.Time, seen.lastTime, now)
 	}
 	r.checkEventFields(event)
+	if !reflect.DeepEqual(event, r.lastEvent) {
+		r.tb.Errorf("the loop got %+v, want the same as OnEvent: %+v", event, r.lastEvent)
+	}
 
 	seen.lastTime = event.Time
 	seen.output[event.Node] = append(seen.output[event.Node], event.Output...)
@@ -91,18 +95,15 @@ func (r *Recorder) checkEventFields(event consulexec.Event) {
 		r.tb.Errorf("event %q has the output %q, want output just in EventOutput", call, event.Output)
 	}
 
-	var wantState consulexec.State
+	wantStates := []consulexec.State{0}
 	switch event.Type {
 	case consulexec.EventExit:
-		wantState = consulexec.StateExited
+		wantStates = []consulexec.State{consulexec.StateExited}
 	case consulexec.EventLost:
-		wantState = consulexec.StateLost
-		if isNoResponse(event.Err) {
-			wantState = consulexec.StateNoResponse
-		}
+		wantStates = []consulexec.State{consulexec.StateNoResponse, consulexec.StateLost}
 	}
-	if event.State != wantState {
-		r.tb.Errorf("event %q has the state %v, want %v", call, event.State, wantState)
+	if !slices.Contains(wantStates, event.State) {
+		r.tb.Errorf("event %q has the state %v, want one of %v", call, event.State, wantStates)
 	}
 
 	failed := event.Type == consulexec.EventLost || event.ExitCode != 0

@@ -49,9 +49,10 @@ type Recorder struct {
 	Output  map[string][]byte // what OnOutput got, by node
 	Err     error             // what OnError got
 
-	tb       testing.TB
-	client   *api.Client
-	sessions sessionCollector
+	tb        testing.TB
+	client    *api.Client
+	sessions  sessionCollector
+	lastEvent consulexec.Event // of OnEvent
 
 	// mu guards Calls and the fields below, so that a callback on a wrong goroutine is
 	// reported as such.
@@ -98,6 +99,7 @@ func (r *Recorder) New(command string, options ...consulexec.Option) *consulexec
 	recording := []consulexec.Option{
 		reach,
 		consulexec.WithLogger(slog.New(&r.sessions)),
+		consulexec.OnEvent(r.onEvent),
 		consulexec.OnSubmit(func() { r.record("submit") }),
 		consulexec.OnBatch(func(int, []string) { r.record("batch") }),
 		consulexec.OnAck(func(node string) { r.record("ack " + node) }),
@@ -127,21 +129,19 @@ func (r *Recorder) onOutput(node string, output []byte) {
 	r.record("output " + node)
 }
 
-func (r *Recorder) onLost(node string, err error) {
-	if isNoResponse(err) {
-		r.record("no-response " + node)
-		return
-	}
-	if !strings.HasPrefix(err.Error(), "lost") {
-		r.tb.Errorf("OnLost got the error %q for %s, want one that begins with the node's state", err, node)
-	}
-	r.record("lost " + node)
+// onEvent comes before the other callbacks for the same event.
+func (r *Recorder) onEvent(event consulexec.Event) {
+	r.lastEvent = event
 }
 
-// isNoResponse reports whether the error of OnLost is that of a node that never
-// acknowledged the job.
-func isNoResponse(err error) bool {
-	return strings.HasPrefix(err.Error(), "no response")
+// onLost takes the node's state from the event, because OnLost does not get it.
+func (r *Recorder) onLost(node string, err error) {
+	event := r.lastEvent
+	//nolint:errorlint // it must be the same error, not a wrapped one
+	if event.Type != consulexec.EventLost || event.Node != node || event.Err != err {
+		r.tb.Errorf("OnLost got %s and %q, want the same as OnEvent: %+v", node, err, event)
+	}
+	r.record(EventCall(event))
 }
 
 func (r *Recorder) onError(err error) {
