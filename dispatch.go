@@ -231,7 +231,8 @@ func (d *dispatcher) writeJob(ctx context.Context, job runner.Job) error {
 		return err
 	}
 
-	d.client.Log.Debug("job written", "dispatch", dispatch, "key", pair.Key, "bytes", len(pair.Value))
+	d.client.Log.Debug("job written", "step", "job",
+		"dispatch", dispatch, "key", pair.Key, "bytes", len(pair.Value))
 	d.numJobs++
 	return nil
 }

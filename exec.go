@@ -190,22 +190,27 @@ func (e *Exec) begin(ctx context.Context) error {
 func (e *Exec) run(ctx context.Context, listen listener) {
 	defer close(e.done)
 
-	client, disconnect := e.connect()
+	client, disconnect := e.connect(ctx)
 	defer disconnect()
 
 	r := e.newRun(ctx, client, listen)
 	r.execute(func(result *Result) { e.result = result })
 }
 
-// connect returns a client for the requests of one run or one call of Targets. The
-// caller must call disconnect when it has finished.
-func (e *Exec) connect() (client *consul.Client, disconnect func()) {
+// connect returns a client for the requests of one run, or of one call that only reads. Its log
+// passes ctx to the handler. The caller must call disconnect when it has finished.
+func (e *Exec) connect(ctx context.Context) (client *consul.Client, disconnect func()) {
+	log := consul.LogWithContext(ctx, e.config.logger).With("run", e.id)
+	if e.config.id != "" {
+		log = log.With("id", e.config.id)
+	}
+
 	client = &consul.Client{
 		API:        e.config.client,
 		Datacenter: e.config.datacenter,
 		Token:      e.config.token,
 		Pool:       e.config.connection.Open(),
-		Log:        e.config.logger.With("run", e.id),
+		Log:        log,
 	}
 
 	// Read client.Pool only at the end: a run may switch to another pool after a gate.

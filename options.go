@@ -856,12 +856,17 @@ func hasForbiddenEscapes(prefix string) bool {
 
 // WithLogger sets the logger of the run. By default nothing is logged. Each step is
 // logged at debug level, and problems at warning level. Status queries, waiting for the
-// lock of an ID and the end of an outage are logged at info level. All records of a run
-// have the same attribute "run". Neither the token nor the command is logged.
+// lock of an ID, the effect of [Stop] and the end of an outage are logged at info level.
+// Neither the token nor the command is logged.
 //
-// The logger's handler may be called on any goroutine. If it blocks for half a second,
-// the run continues without it. Up to 1,000 records are then queued, even beyond the end
-// of the run. Further records are dropped and counted.
+// All records of a run have the attribute "run", a UUID, and with [WithID] also "id". The
+// messages may be reworded. The records for the three steps that submit a job have the
+// attribute "step", which is "session", "job" or "event".
+//
+// The logger's handler gets the context of the call, even after that has ended. It may be
+// called on any goroutine. If it blocks for half a second, the run continues without it.
+// Up to 1,000 records are then queued, even beyond the end of the run.
+// Further records are dropped and counted.
 func WithLogger(logger *slog.Logger) Option {
 	if logger == nil {
 		return callWithNil("WithLogger").reject(errors.New("no logger"))

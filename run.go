@@ -455,6 +455,14 @@ func (r *run) canRecover(err error) bool {
 
 // recoverSession replaces the session after an outage.
 func (r *run) recoverSession() error {
-	r.client.Log.Warn("opening a new session", "error", r.outageErr)
-	return r.sessions.reopen(r.ctx, r.outageErr)
+	err := r.sessions.reopen(r.ctx, r.outageErr)
+
+	// Stop destroys the session on purpose. The run learns that only from the checkpoint of the
+	// old session, which is a part of replacing it.
+	if r.mode.isStopped() {
+		r.client.Log.Info("the ID has been stopped")
+	} else {
+		r.client.Log.Warn("the session was lost", "error", r.outageErr, "replaced", err == nil)
+	}
+	return err
 }

@@ -31,7 +31,7 @@ func (e *Exec) Targets(ctx context.Context) ([]string, error) {
 	if ctx == nil {
 		return nil, errNilContext
 	}
-	client, disconnect := e.connect()
+	client, disconnect := e.connect(ctx)
 	defer disconnect()
 
 	found, err := e.config.findTargets(ctx, client, consul.StartRetryTime, nil)

@@ -17,6 +17,35 @@ const (
 	maxQueuedRecords = 1000
 )
 
+// LogWithContext returns a logger that writes to log, and passes ctx to its handler with every
+// record, as DebugContext would. Handlers find the caller's trace in it. A run logs from many
+// goroutines, and this way none of them can forget the context.
+func LogWithContext(ctx context.Context, log *slog.Logger) *slog.Logger {
+	return slog.New(contextHandler{next: log.Handler(), ctx: ctx})
+}
+
+// A contextHandler calls another handler with a context of its own.
+type contextHandler struct {
+	next slog.Handler
+	ctx  context.Context
+}
+
+func (h contextHandler) Enabled(_ context.Context, level slog.Level) bool {
+	return h.next.Enabled(h.ctx, level)
+}
+
+func (h contextHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return contextHandler{next: h.next.WithAttrs(attrs), ctx: h.ctx}
+}
+
+func (h contextHandler) WithGroup(name string) slog.Handler {
+	return contextHandler{next: h.next.WithGroup(name), ctx: h.ctx}
+}
+
+func (h contextHandler) Handle(_ context.Context, record slog.Record) error {
+	return h.next.Handle(h.ctx, record)
+}
+
 // Unblocked returns a logger that writes to log, but cannot stall a run, as a logger
 // would that writes to a network that is down. A call waits for a handler that works,
 // so no record is late or lost. It does not wait for a handler that is blocked.
@@ -50,7 +79,7 @@ func (h queuedHandler) Handle(ctx context.Context, record slog.Record) error {
 		_ = h.next.Handle(ctx, record) // slog ignores the error too
 	}
 
-	shouldWait := h.queue.push(write, h.next)
+	shouldWait := h.queue.push(ctx, write, h.next)
 	if !shouldWait {
 		return nil
 	}
@@ -72,8 +101,8 @@ type logQueue struct {
 }
 
 // push queues a write if there is room, and reports whether the caller should wait for
-// it. If push starts the goroutine, that reports dropped records to handler.
-func (q *logQueue) push(write func(), handler slog.Handler) (shouldWait bool) {
+// it. If push starts the goroutine, that reports dropped records to handler, with ctx.
+func (q *logQueue) push(ctx context.Context, write func(), handler slog.Handler) (shouldWait bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
@@ -85,7 +114,7 @@ func (q *logQueue) push(write func(), handler slog.Handler) (shouldWait bool) {
 
 	q.writes = append(q.writes, write)
 	if len(q.writes) == 1 {
-		go q.drain(handler)
+		go q.drain(ctx, handler)
 	}
 	return !q.isBlocked
 }
@@ -100,7 +129,7 @@ func (q *logQueue) markBlocked() {
 }
 
 // drain performs writes until the queue is empty.
-func (q *logQueue) drain(handler slog.Handler) {
+func (q *logQueue) drain(ctx context.Context, handler slog.Handler) {
 	q.mu.Lock()
 	for len(q.writes) > 0 {
 		// The write stays in the queue until it has finished, or push would start a
@@ -110,7 +139,7 @@ func (q *logQueue) drain(handler slog.Handler) {
 		q.mu.Unlock()
 
 		if numDropped > 0 {
-			slog.New(handler).Warn("the log was blocked, and lines were dropped",
+			slog.New(handler).WarnContext(ctx, "the log was blocked, and lines were dropped",
 				"dropped", numDropped)
 		}
 		write()

@@ -193,7 +193,8 @@ func createSession(
 		return nil, err
 	}
 
-	c.Log.Debug("session created", "session", session.ID, "name", spec.name, "ttl", session.ttl)
+	c.Log.Debug("session created", "step", "session",
+		"session", session.ID, "name", spec.name, "ttl", session.ttl)
 	return session, nil
 }
 

@@ -142,7 +142,7 @@ func (q *Queue) Fire(ctx context.Context) error {
 
 	id, err := q.send(ctx, event, canRepeat)
 	if err == nil {
-		q.client.Log.Debug("event fired",
+		q.client.Log.Debug("event fired", "step", "event",
 			"dispatch", next.Dispatch, "event", id, "node", event.NodeFilter)
 		q.backoff = backoff{}
 		q.nodes.Fired(pending, q.client.Clock.Now(), nil, time.Time{})

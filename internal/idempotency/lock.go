@@ -82,7 +82,7 @@ func (r *Record) waitForHolder(ctx context.Context) error {
 		holderName = entry.Name
 	}
 	log.Info("another call holds the lock of the ID: waiting for it",
-		"session", holderName, "if it has crashed, for", consul.SessionLifetime)
+		"session", holderName, "max_wait_after_crash", consul.SessionLifetime)
 
 	watch := keyWatch{
 		store:    r.store,

@@ -35,14 +35,17 @@ func (l *VerboseLog) WithGroup(string) slog.Handler { return l }
 
 // Handle prints or collects a message.
 func (l *VerboseLog) Handle(_ context.Context, record slog.Record) error {
-	var attributes, id string
+	var attributes, step, id string
 	record.Attrs(func(attr slog.Attr) bool {
 		if attr.Value.Kind() == slog.KindTime {
 			attr.Value = slog.TimeValue(attr.Value.Time().Local())
 		}
 		attributes += " " + attr.String()
 
-		if attr.Key == "session" || attr.Key == "event" {
+		switch attr.Key {
+		case "step":
+			step = attr.Value.String()
+		case "session", "event":
 			id = screen.Escape(attr.Value.String())
 		}
 		return true
@@ -53,12 +56,12 @@ func (l *VerboseLog) Handle(_ context.Context, record slog.Record) error {
 		return nil
 	}
 
-	switch record.Message {
-	case "session created":
+	switch step {
+	case "session":
 		l.addStep("Created remote execution session: " + id)
-	case "job written":
+	case "job":
 		l.addStep("Uploaded remote execution spec")
-	case "event fired":
+	case "event":
 		l.addStep("Fired remote execution event: " + id)
 	}
 	return nil
