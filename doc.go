@@ -84,10 +84,17 @@
 //   - [ErrUnavailable]: Consul could not be reached or did not answer.
 //   - [ErrPermissionDenied]: the token lacks a permission.
 //   - [ErrIDConflict]: the ID of [WithID] belongs to another command.
+//   - [ErrIDExpired]: the TTL of that ID has passed.
 //
 // After any other error, nodes may have run the command if [Result.Submitted] is true.
 // If the context is cancelled or expires, the run ends with the context's error.
 // Commands that have started keep running, unless you use [WithKillOnCancel].
+// [ErrFailureLimit] says that failures have halted a rollout, and [ErrStopped] that [Stop]
+// has ended it.
+//
+// For one node, look at [NodeResult.State] and at the exit code. errors.Is finds
+// [ErrRefused], [ErrOutputMissing] and [ErrSurvivors] in the node's error. The texts of all
+// errors are for people, and may change.
 //
 // # The runner
 //
@@ -105,8 +112,8 @@
 //
 //   - It runs at most once on each node, even if the agent receives the job twice.
 //   - If signal n terminates it, its exit status is 128+n.
-//   - Status 126 can mean that the runner could not start it. The output then says
-//     why.
+//   - Status 126 can mean that the runner could not start it. The node's error then
+//     matches [ErrRefused], and says why.
 //   - Files named .consulexec-… remain in /dev/shm and in the agent's TMPDIR for
 //     a minute or two, or longer with [WithRecovery] and [WithID].
 package consulexec

@@ -34,14 +34,46 @@ var (
 	// ErrIDConflict means that the ID of [WithID] has been used with another command,
 	// or with another shell, other arguments, environment or input.
 	ErrIDConflict = idempotency.ErrConflict
+
+	// ErrIDExpired means that the TTL of [WithID] has passed. Earlier calls may have run
+	// the command, and repeating the call does not help.
+	ErrIDExpired = idempotency.ErrExpired
 )
 
 // ErrStopped means that [Stop] has been called for the ID of [WithID]. Nodes may have run
 // the command before that.
 var ErrStopped = idempotency.ErrStopped
 
-// notStartedErrors are the errors that promise that no node has run the command.
-var notStartedErrors = []error{ErrNoTargets, ErrUnavailable, ErrPermissionDenied, ErrIDConflict}
+// ErrFailureLimit means that the run has skipped nodes because it reached the failure limit
+// of [WithMaxFailures] or [WithBatches]. A run whose last nodes fail has skipped none, so its
+// error does not match.
+var ErrFailureLimit = errors.New("the failure limit is reached")
+
+// [errors.Is] finds these errors in [NodeResult.Err] and [Event.Err]. They are about one
+// node, so the error of a run does not match them.
+var (
+	// ErrRefused means that the node has acknowledged the job, but could not start the
+	// command, for example because its disk is full. It has certainly not run the command.
+	// The node is [StateExited], with the code 126 or 255, and counts as a failure. With
+	// [WithID], later calls replay the refusal and do not try again.
+	//
+	// Only the runner (see the package overview) can tell a refusal from a failed command.
+	ErrRefused = errors.New("the node has refused the job")
+
+	// ErrOutputMissing means that a part of the command's output was lost on its way. The
+	// exit code may still be 0. A limit such as [WithMaxOutput] is no error, and only sets
+	// [NodeResult.Truncated].
+	ErrOutputMissing = errors.New("output is missing")
+
+	// ErrSurvivors means that processes of the command keep running, although
+	// [WithCommandTimeout], [WithKillOnCancel] or [Stop] has tried to kill them.
+	ErrSurvivors = errors.New("processes could not be killed")
+)
+
+// notStartedErrors are the errors that promise that the call has started the command on no node.
+var notStartedErrors = []error{
+	ErrNoTargets, ErrUnavailable, ErrPermissionDenied, ErrIDConflict, ErrIDExpired,
+}
 
 // An OptionError says what is wrong with an option or with the command. [New] returns
 // it, and so does a run if Consul rejects the expression of [WithFilter]. Use
@@ -106,12 +138,24 @@ func newTextError(text string, wrapped ...error) error {
 	return &textError{text: printable(text), wrapped: wrapped}
 }
 
-// newRunError returns an error whose text lists the problems, or nil if there are none.
-func newRunError(problems []string, wrapped ...error) error {
-	if len(problems) == 0 {
+// newRunError returns the error of a run, or nil if nothing went wrong. Its text lists the
+// problems of the run as a whole, and then the failures of nodes. It wraps only the problems.
+func newRunError(problems []error, failures []string) error {
+	var texts []string
+	for _, problem := range problems {
+		texts = append(texts, problem.Error())
+	}
+	texts = append(texts, failures...)
+
+	if len(texts) == 0 {
 		return nil
 	}
-	return newTextError("consulexec: "+strings.Join(problems, "; "), wrapped...)
+	return newTextError("consulexec: "+strings.Join(texts, "; "), problems...)
+}
+
+// newReadError returns the error of a method that only reads from Consul, and has failed with err.
+func newReadError(ctx context.Context, err error) error {
+	return newTextError(prefixed(err).Error(), matchable(ctx, err)...)
 }
 
 // unprintable matches control characters, and the separators of lines and paragraphs.
@@ -147,7 +191,7 @@ func downNodesError(ctx context.Context, down []downNode, other error) error {
 		wrapped = append(wrapped, matchable(ctx, other)...)
 	}
 	problems = append(problems, joinWithin(texts, maxListBytes))
-	return newRunError(problems, wrapped...)
+	return newTextError("consulexec: "+strings.Join(problems, "; "), wrapped...)
 }
 
 // matchable returns the errors that a runError wraps if err has ended the call. With

@@ -67,7 +67,7 @@ func (r *run) callGate(next []string) error {
 	isWaiting := func(n *nodes.Node) bool { return n.Phase == nodes.Waiting }
 	soFar := r.partialResult(slices.DeleteFunc(r.nodes.Members(), isWaiting))
 	soFar.Submitted = r.nodes.Submitted()
-	soFar.err = newRunError(summary(soFar.Nodes))
+	soFar.err = newRunError(nil, summary(soFar.Nodes))
 	for i, n := range soFar.Nodes {
 		soFar.Nodes[i].Output = bytes.Clone(n.Output)
 		soFar.Nodes[i].Stderr = bytes.Clone(n.Stderr)

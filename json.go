@@ -142,7 +142,8 @@ func (r Result) MarshalJSON() ([]byte, error) {
 // otherwise look like a successful run.
 //
 // Errors keep their text, and [errors.Is] still finds the error variables of this
-// package, [context.Canceled] and [context.DeadlineExceeded] in them.
+// package, [context.Canceled] and [context.DeadlineExceeded] in them. They do not keep
+// their structure, so do not unwrap them.
 func (r *Result) UnmarshalJSON(text []byte) error {
 	var object resultJSON
 	if err := json.Unmarshal(text, &object); err != nil {
@@ -245,7 +246,12 @@ var sentinels = map[string]error{
 	"unavailable":       ErrUnavailable,
 	"permission_denied": ErrPermissionDenied,
 	"id_conflict":       ErrIDConflict,
+	"id_expired":        ErrIDExpired,
 	"stopped":           ErrStopped,
+	"failure_limit":     ErrFailureLimit,
+	"refused":           ErrRefused,
+	"output_missing":    ErrOutputMissing,
+	"survivors":         ErrSurvivors,
 	"canceled":          context.Canceled,
 	"deadline_exceeded": context.DeadlineExceeded,
 }

@@ -276,7 +276,7 @@ func TestEveryPublicErrorHasNameInJSON(t *testing.T) {
 func TestErrorsStillMatchAfterJSON(t *testing.T) {
 	for name, sentinel := range sentinels {
 		t.Run(name, func(t *testing.T) {
-			text := mustMarshal(t, Result{err: newRunError([]string{"bytes such as \xff", "why"}, sentinel)})
+			text := mustMarshal(t, Result{err: newTextError("consulexec: bytes such as \xff; why", sentinel)})
 			text = strings.Replace(text, `"error_is":[`, `"error_is":["of another version",`, 1)
 
 			result := mustUnmarshal[Result](t, text)

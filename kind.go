@@ -33,7 +33,9 @@ func (commandKind) expectWithRecord(r *run) (map[string]bool, error) {
 
 func (commandKind) conclude(r *run, result *Result, cause error) {
 	result.Retryable = r.isRetryable(cause)
-	result.err = r.newError(cause, r.describeFailures(result))
+
+	problems := append(r.problemsOf(cause), r.otherProblems(result)...)
+	result.err = newRunError(problems, summary(result.Nodes))
 }
 
 // A stopKind has no command. It marks its ID as stopped, and from then on does what every call
@@ -72,5 +74,5 @@ func (*stopKind) conclude(r *run, result *Result, cause error) {
 	if errors.Is(cause, ErrStopped) {
 		cause = nil // it is what the caller has asked for
 	}
-	result.err = r.newError(cause, unstopped(r.nodes))
+	result.err = newRunError(r.problemsOf(cause), unstopped(r.nodes))
 }

@@ -709,9 +709,10 @@ func WithRecovery(d time.Duration) Option {
 // may make progress. Use a new ID for each operation: "deploy-57", not "deploy".
 //
 // The call can be repeated for ttl, which is at least 1 h and counts from the first
-// call. After that the ID has expired, and calls with it run nothing. So choose a ttl
-// that is longer than the command, its gates and your own repairs may take. After 30 more
-// days the ID may be forgotten, and a call with it then runs the command again.
+// call. After that the ID has expired: calls with it run nothing, and fail with
+// [ErrIDExpired]. So choose a ttl that is longer than the command, its gates and your own
+// repairs may take. After 30 more days the ID may be forgotten, and a call with it then runs
+// the command again.
 //
 // The [Result] of each call has every node that has acknowledged the command in any call, even
 // if it has left the catalog. With [WithNodes] it has only the named ones.

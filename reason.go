@@ -44,9 +44,29 @@ func newNodeError(n *nodes.Node, timeout time.Duration) error {
 
 	err := &nodeError{outcome: describeOutcome(stateOf(n), n.ExitCode)}
 	if details != nil {
-		err.details = newTextError(strings.Join(details, "; "))
+		err.details = newTextError(strings.Join(details, "; "), sentinelsOf(n.Reasons)...)
 	}
 	return err
+}
+
+// nodeSentinels has the reasons that callers can recognise, and what errors.Is finds for each.
+var nodeSentinels = map[nodes.Code]error{
+	nodes.Refused:          ErrRefused,
+	nodes.JobNotStarted:    ErrRefused,
+	nodes.OutputGap:        ErrOutputMissing,
+	nodes.OutputIncomplete: ErrOutputMissing,
+	nodes.Survivors:        ErrSurvivors,
+}
+
+// sentinelsOf returns what errors.Is finds in the error of a node with these reasons.
+func sentinelsOf(reasons nodes.Reasons) []error {
+	var errs []error
+	for _, reason := range reasons {
+		if err := nodeSentinels[reason.Code]; err != nil {
+			errs = append(errs, err)
+		}
+	}
+	return errs
 }
 
 // describeOutcome returns the beginning of a node's Err.

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/consulexec/consulexec/internal/consul"
-	"github.com/consulexec/consulexec/internal/idempotency"
 	"github.com/consulexec/consulexec/internal/nodes"
 )
 
@@ -172,26 +171,23 @@ func (r *run) result(cause error) *Result {
 	result := r.partialResult(r.nodes.Members())
 	result.Done = cause == nil
 	result.Ended = time.Now()
-
-	// If the ID has expired, nodes have run the command for an earlier call.
-	result.Submitted = r.nodes.Submitted() || errors.Is(cause, idempotency.ErrExpired)
+	result.Submitted = r.nodes.Submitted()
 
 	r.kind.conclude(r, result, cause)
 	return result
 }
 
-// newError returns the error of a run, or nil. cause is what has cut the run short, or nil, and
-// failures describes its nodes.
-func (r *run) newError(cause error, failures []string) error {
+// problemsOf returns the problems of a run that cause has cut short, or nil if cause is nil.
+func (r *run) problemsOf(cause error) []error {
 	if cause == nil {
-		return newRunError(failures)
+		return nil
 	}
 
-	parts := []string{cause.Error()}
+	problems := []error{newTextError(cause.Error(), r.wrappedErrors(cause)...)}
 	if r.killErr != nil {
-		parts = append(parts, "commands may still be running: "+r.killErr.Error())
+		problems = append(problems, newTextError("commands may still be running: "+r.killErr.Error()))
 	}
-	return newRunError(append(parts, failures...), r.wrappedErrors(cause)...)
+	return problems
 }
 
 // isRetryable returns Result.Retryable for a run that has ended because of cause.
@@ -216,7 +212,8 @@ func (r *run) wrappedErrors(cause error) []error {
 		return []error{ErrStopped}
 	case r.isVeto(cause):
 		// A gate may return the error of another run, which says nothing about this one.
-		return matchable(r.ctx, cause, slices.Concat(notStartedErrors, []error{ErrStopped})...)
+		hidden := slices.Concat(notStartedErrors, []error{ErrStopped, ErrFailureLimit})
+		return matchable(r.ctx, cause, hidden...)
 	case errors.Is(cause, r.ctx.Err()):
 		return matchable(r.ctx, consul.ContextError(r.ctx), notStartedErrors...)
 	default:
@@ -224,29 +221,29 @@ func (r *run) wrappedErrors(cause error) []error {
 	}
 }
 
-// describeFailures returns the parts of the run's error that are about its nodes.
-func (r *run) describeFailures(result *Result) []string {
-	parts := r.shortfall()
+// otherProblems returns the problems of a run that have not cut it short, and that no single
+// node's error tells: a limit, or nodes that it may have missed or did not find.
+func (r *run) otherProblems(result *Result) []error {
+	problems := r.limitProblems()
 	mayHaveMissedNodes := !r.nodes.Known() || r.nodes.Unexpected() != nil
 	if r.discoveryErr != nil && r.nodes.Submitted() && mayHaveMissedNodes {
-		parts = append(parts, r.discoveryErr.Error())
+		problems = append(problems, newTextError(r.discoveryErr.Error()))
 	}
-	parts = append(parts, summary(result.Nodes)...)
 	if !result.Done {
-		return parts
+		return problems
 	}
 
 	selection := r.cfg.describeSelection
 	switch {
 	case len(result.Nodes) == 0 && r.nodes.Known():
-		return append(parts, fmt.Sprintf("no matching node is alive any more (%s)", selection()))
+		return append(problems, newTextError("no matching node is alive any more ("+selection()+")"))
 	case len(result.Nodes) == 0:
-		headline := fmt.Sprintf("no node has answered (%s)", selection())
-		return slices.Concat([]string{headline}, parts, []string{r.whyNoNodeAnswered()})
+		headline := newTextError("no node has answered (" + selection() + ")")
+		return slices.Concat([]error{headline}, problems, []error{newTextError(r.whyNoNodeAnswered())})
 	case r.cfg.spec.ByAgentShell() && isNologin(r.nodes):
-		return append(parts, "the agents' $SHELL is nologin: see WithShell")
+		return append(problems, newTextError("the agents' $SHELL is nologin: see WithShell"))
 	default:
-		return parts
+		return problems
 	}
 }
 

@@ -117,6 +117,10 @@ type Result struct {
 // Err returns the error that [Exec.Run] or [Exec.Wait] returned together with the
 // Result. If it is nil, the command exited with status 0 on every node.
 //
+// The text of a run's error lists the problems of the run as a whole, such as the end of its
+// context or a limit, and then sums up the nodes. Its method Unwrap() []error returns one
+// error for each of those problems, and none if only nodes have failed.
+//
 // For a Result that your program has built itself, for example to test a gate, Err
 // derives the error from Nodes.
 func (r *Result) Err() error {
@@ -131,7 +135,7 @@ func (r *Result) Err() error {
 			results[i].Err = &nodeError{outcome: describeOutcome(n.State, n.ExitCode)}
 		}
 	}
-	return newRunError(summary(results))
+	return newRunError(nil, summary(results))
 }
 
 // Node returns the result of the node with this name, and whether the run has such a
@@ -169,7 +173,8 @@ type NodeResult struct {
 	// could not report its output.
 	//
 	// Under the runner (see the package overview), the code is 128+n if signal n
-	// terminated the command, and 126 can mean that the command could not be started.
+	// terminated the command, and 126 can mean that the node has refused the job: see
+	// [ErrRefused].
 	ExitCode int `json:"exit_code"`
 
 	// TimedOut is true if [WithCommandTimeout] terminated the command. ExitCode is then
@@ -215,6 +220,10 @@ type NodeResult struct {
 	// Err says what went wrong, without the node's name. If it is nil, the exit code is
 	// 0, or [WithMaxNodes] did not need the node. Err can be set even if the exit code
 	// is 0, for example if output was lost.
+	//
+	// [errors.Is] finds [ErrRefused], [ErrOutputMissing] and [ErrSurvivors] in it. Its text
+	// is for people, and may change: "exit status 124 (timed out after 5s)". [errors.Unwrap]
+	// returns the part in parentheses, or nil if the state and the exit code say it all.
 	Err error `json:"error,omitempty"`
 
 	// sum is the SHA-256, in hex, of all output that was received. It is empty if Output

@@ -171,45 +171,43 @@ func joinWithin(texts []string, maxBytes int) string {
 	return list.String()
 }
 
-// shortfall describes the limits that have made a run fail.
-func (r *run) shortfall() []string {
-	cfg, set := r.cfg, r.nodes
+// limitProblems returns a problem for each limit that has made a run fail.
+func (r *run) limitProblems() []error {
+	var problems []error
 
 	// If a gate or Stop has ended the run, no limit has halted it.
-	var reasons []string
-	if set.Limits().Halt != nodes.NotHalted && r.veto == nil {
-		reasons = append(reasons, r.describeHalt())
+	if limits := r.nodes.Limits(); limits.Halt != nodes.NotHalted && r.veto == nil {
+		problems = append(problems, r.haltProblem(limits))
 	}
 
 	exited := 0
-	for _, n := range set.Members() {
+	for _, n := range r.nodes.Members() {
 		if n.Phase == nodes.Exited {
 			exited++
 		}
 	}
-	if exited < cfg.minNodes {
-		reasons = append(reasons, fmt.Sprintf("%d exited, fewer than WithMinNodes(%d)", exited, cfg.minNodes))
+	if exited < r.cfg.minNodes {
+		text := fmt.Sprintf("%d exited, fewer than WithMinNodes(%d)", exited, r.cfg.minNodes)
+		problems = append(problems, newTextError(text))
 	}
-	return reasons
+	return problems
 }
 
-// describeHalt says why a run has skipped nodes, and how to continue.
-func (r *run) describeHalt() string {
-	cfg, set := r.cfg, r.nodes
-
-	limits := set.Limits()
+// haltProblem says why a run has skipped nodes, and how to continue.
+func (r *run) haltProblem(limits nodes.Limits) error {
 	if limits.Halt == nodes.HaltedBySilence {
-		return fmt.Sprintf("stopped, because %d nodes were tried and none has responded",
-			set.Count(nodes.NoResponse))
+		return newTextError(fmt.Sprintf("stopped, because %d nodes were tried and none has responded",
+			r.nodes.Count(nodes.NoResponse)))
 	}
 	if limits.Halt == nodes.HaltedByLost {
-		return fmt.Sprintf("stopped, because lost nodes may still be running the command and fill "+
-			"WithConcurrency(%d): to continue past lost nodes, give WithMaxFailures", cfg.concurrency)
+		return newTextError(fmt.Sprintf("stopped, because lost nodes may still be running the command "+
+			"and fill WithConcurrency(%d): to continue past lost nodes, give WithMaxFailures",
+			r.cfg.concurrency))
 	}
 
 	text := "stopped at the first failure" // the default of WithBatches
-	if cfg.maxFailures > 0 {
-		text = fmt.Sprintf("stopped by WithMaxFailures(%d)", cfg.maxFailures)
+	if r.cfg.maxFailures > 0 {
+		text = fmt.Sprintf("stopped by WithMaxFailures(%d)", r.cfg.maxFailures)
 	}
 	if limits.FailedOutsiders != nil {
 		text += " (failed in other calls: " + joinWithin(limits.FailedOutsiders, maxNodeBytes) + ")"
@@ -217,7 +215,7 @@ func (r *run) describeHalt() string {
 	if r.mode.hasRecord() {
 		text += fmt.Sprintf(": to continue, repeat the call with WithMaxFailures(%d)", limits.Failures+1)
 	}
-	return text
+	return newTextError(text, ErrFailureLimit)
 }
 
 // unstopped describes the nodes on which the command may still be running after Stop. It

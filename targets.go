@@ -46,7 +46,7 @@ func (e *Exec) Targets(ctx context.Context) ([]string, error) {
 	case len(found.down) > 0:
 		return found.alive, downNodesError(ctx, found.down, err)
 	case err != nil:
-		return found.alive, newRunError([]string{err.Error()}, matchable(ctx, err)...)
+		return found.alive, newReadError(ctx, err)
 	default:
 		return found.alive, nil
 	}

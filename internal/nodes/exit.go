@@ -230,6 +230,9 @@ func (n *Node) explainExit(trailer runner.Trailer, isIncomplete bool) {
 	switch {
 	case n.replayed != nil:
 		n.Reasons = slices.Clone(n.replayed.Reasons)
+		if n.kill.hasSurvivors {
+			n.addReasonOnce(Survivors)
+		}
 	case trailer.Survivors:
 		n.addReasonOnce(Survivors)
 	case trailer.StartFailed:

@@ -45,6 +45,7 @@ func TestMaxFailuresSkipsTheRemainingNodes(t *testing.T) {
 			options:    options{exceptServer, oneAtATime, consulexec.WithMaxFailures(1)},
 			wantStates: "a: lost, b: skipped, c: skipped, d: skipped, e: skipped",
 			wantErr:    "stopped by WithMaxFailures(1)",
+			wantErrIs:  []error{consulexec.ErrFailureLimit},
 		},
 		{
 			name:       "the limit is not reached",
@@ -66,6 +67,7 @@ func TestMaxFailuresSkipsTheRemainingNodes(t *testing.T) {
 			options:     options{oneAtATime, consulexec.WithMaxFailures(1), consulexec.WithMinNodes(2)},
 			wantStates:  "a: exit 1, b: skipped",
 			wantErr:     "stopped by WithMaxFailures(1); 1 exited, fewer than WithMinNodes(2)",
+			wantErrIs:   []error{consulexec.ErrFailureLimit},
 			maxDuration: 3 * time.Second,
 		},
 	})
@@ -147,6 +149,7 @@ func TestFailedCanarySkipsLaterBatches(t *testing.T) {
 				options:     slices.Concat(variant.options, canaryFirst),
 				wantStates:  "a: " + canary.wantState + ", b: skipped",
 				wantErr:     "stopped at the first failure",
+				wantErrIs:   []error{consulexec.ErrFailureLimit},
 				maxDuration: 3 * time.Minute,
 			})
 		}

@@ -122,7 +122,7 @@ func TestCancelledRunSaysWhichNodesMayHaveRun(t *testing.T) {
 				"b: lost (silent for 15s); " +
 				"f: no response (the run ended before the node had answered); " +
 				"1 of 7 nodes may still be running the command: e; 1 of 7 nodes skipped",
-			wantErrIs: []error{context.DeadlineExceeded},
+			wantErrIs: []error{context.DeadlineExceeded, consulexec.ErrFailureLimit},
 		},
 		{
 			name:       "at the last exit, which is too late to matter",

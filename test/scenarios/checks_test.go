@@ -19,12 +19,14 @@ var notStartedErrors = []error{
 	consulexec.ErrPermissionDenied,
 	consulexec.ErrNoTargets,
 	consulexec.ErrIDConflict,
+	consulexec.ErrIDExpired,
 }
 
 // sentinels are all errors that programs tell apart with errors.Is.
 var sentinels = slices.Concat(
 	notStartedErrors,
-	[]error{consulexec.ErrStopped, context.DeadlineExceeded, context.Canceled},
+	[]error{consulexec.ErrStopped, consulexec.ErrFailureLimit, context.DeadlineExceeded, context.Canceled},
+	[]error{consulexec.ErrRefused, consulexec.ErrOutputMissing, consulexec.ErrSurvivors},
 )
 
 // checkStates compares the states of a result's nodes with want, which looks like

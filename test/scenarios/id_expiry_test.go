@@ -27,8 +27,8 @@ func TestExpiredIDIsRefusedUntilAMonthLater(t *testing.T) {
 
 			result, err := runOn("b", "x")
 			checkErrorText(t, err, idExpired)
-			checkErrorIs(t, err)
-			checkFlag(t, "Submitted", result.Submitted, true) // node a has run the command
+			checkErrorIs(t, err, consulexec.ErrIDExpired)
+			checkFlag(t, "Submitted", result.Submitted, false)
 			checkFlag(t, "Retryable", result.Retryable, false)
 			checkFlag(t, "Replayed", result.Replayed, false)
 			c.checkTimesRun(0, "b")
