@@ -37,8 +37,8 @@ const (
 	// [OnExit].
 	EventExit
 
-	// EventLost reports that Node did not acknowledge the job, or did not report how
-	// the command ended. State says which. See [OnLost].
+	// EventLost reports that Node is down, did not acknowledge the job, or did not report
+	// how the command ended. State says which. See [OnLost].
 	EventLost
 
 	// EventBatch reports that batch number Batch of [WithBatches] begins, with Nodes. See
@@ -101,7 +101,7 @@ type Event struct {
 	// [NodeResult.Stderr].
 	Stderr []byte `json:"stderr,omitempty"`
 
-	// State is the outcome of the node: [StateExited] for [EventExit], and
+	// State is the outcome of the node: [StateExited] for [EventExit], and [StateDown],
 	// [StateNoResponse] or [StateLost] for [EventLost]. It is 0 for other events.
 	State State `json:"state,omitzero"`
 
@@ -206,9 +206,9 @@ func OnExit(fn func(node string, code int)) Option {
 	return callbackOption("OnExit", EventExit, func(e Event) { fn(e.Node, e.ExitCode) })
 }
 
-// OnLost calls fn when the run gives up on a node. The text of err begins with
-// "no response" if this call has not started the command there and never will, and with
-// "lost" if the node may have run it. The text does not name the node.
+// OnLost calls fn when the run gives up on a node: it is down, has not responded, or is
+// lost. Only a lost node may have run the command. To tell these apart, use [OnEvent] and
+// [Event.State]. err is as [NodeResult.Err], so its text does not name the node.
 //
 // Nodes that are down when the run begins are reported right after [OnSubmit], or before
 // the first call of a gate. Other callbacks for the node may follow if it is reached after all:

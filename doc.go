@@ -53,7 +53,7 @@
 //     [WithCommandTimeout], [WithKillOnCancel], [WithReason].
 //   - Its output: [WithLiveOutput], [WithMaxOutput], [WithStderr], [WithoutOutput].
 //   - Rolling deploys: [WithBatches], [WithGate], [WithConcurrency], [WithMaxFailures].
-//     [Exec.Batches] shows the planned batches.
+//     [Exec.Plan] shows the planned batches.
 //   - Idempotent runs: [WithID]. [Stop] stops a run that has an ID.
 //   - Fault tolerance: [WithRecovery], [WithAckTimeout], [WithHeartbeat].
 //   - Consul and logging: [WithClient], [WithToken], [WithPrefix], [WithLogger].

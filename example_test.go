@@ -75,10 +75,10 @@ func ExampleRun() {
 	}
 
 	// Output:
-	// consulexec: 2 of 3 nodes failed: web-2: exit status 127; web-9: no response (the catalog has no such agent)
+	// consulexec: 1 of 3 nodes failed: web-2: exit status 127; 1 is down: web-9 (the catalog has no such agent)
 	// web-1: exited, status 0, "nginx/1.27\n"
 	// web-2: exited, status 127, "nginx: command not found\n"
-	// web-9: no response, status -1, ""
+	// web-9: down, status -1, ""
 }
 
 // Errors such as ErrNoTargets and ErrUnavailable mean that no node has run the command,

@@ -100,7 +100,7 @@ func TestRunExplainsEveryNodeThatFails(t *testing.T) {
 		want := []string{
 			"web-1 exited: <nil>",
 			"web-2 exited: exit status 1",
-			"web-3 no response: no response (is down)",
+			"web-3 down: down",
 			"web-4 no response: " + silent,
 		}
 		if !slices.Equal(got, want) {

@@ -41,6 +41,7 @@ func mustUnmarshal[T any](t *testing.T, text string) T {
 func TestStateIsEncodedAsOneWord(t *testing.T) {
 	words := map[State]string{
 		StateNoResponse: "no_response",
+		StateDown:       "down",
 		StateRunning:    "running",
 		StateExited:     "exited",
 		StateLost:       "lost",
@@ -80,7 +81,7 @@ func TestEventTypeIsEncodedAsOneWord(t *testing.T) {
 }
 
 func TestMarshalTextRejectsUnknownValues(t *testing.T) {
-	for _, value := range []encoding.TextMarshaler{State(0), StateKilled + 1, EventType(0), eventDone} {
+	for _, value := range []encoding.TextMarshaler{State(0), StateDown + 1, EventType(0), eventDone} {
 		if text, err := value.MarshalText(); err == nil {
 			t.Errorf("%v is encoded as %q, want an error", value, text)
 		}

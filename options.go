@@ -121,7 +121,7 @@ func lacksUnit(d time.Duration) bool {
 
 // WithNodes runs the command on exactly the nodes with these names, in this order.
 // There must be at least one name, and there may be thousands. Duplicates are ignored.
-// A node that is not in Consul's catalog ends as [StateNoResponse]. If other options
+// A node that is not in Consul's catalog ends as [StateDown]. If other options
 // select nodes too, a node must satisfy all of them.
 func WithNodes(names ...string) Option {
 	var unique []string
@@ -344,7 +344,7 @@ func WithoutServers() Option {
 }
 
 // WithoutDown excludes nodes that are down before they can acknowledge the job. Without
-// this option, the run reports each of them as [StateNoResponse] and fails. Consul
+// this option, the run reports each of them as [StateDown] and fails. Consul
 // keeps a crashed machine in its catalog for 72 h. The run still fails if [WithNodes]
 // names a node that is not in the catalog at all.
 func WithoutDown() Option {
@@ -609,7 +609,7 @@ func WithConcurrency(n int) Option {
 // only successes on the named nodes count.
 //
 // A batch starts when no node is running the command. By default the run stops at the first
-// failure; [WithMaxFailures] raises that limit. [Exec.Batches] shows the plan, and [OnBatch]
+// failure; [WithMaxFailures] raises that limit. [Exec.Plan] shows the plan, and [OnBatch]
 // reports each batch.
 func WithBatches(sizes ...string) Option {
 	if len(sizes) == 0 {

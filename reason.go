@@ -38,7 +38,10 @@ func newNodeError(n *nodes.Node, timeout time.Duration) error {
 	if n.TimedOut {
 		details = append(details, describeTimeout(timeout))
 	}
-	if n.Reasons != nil {
+
+	// For an agent that is simply down, the state says it all.
+	isSimplyDown := n.Phase == nodes.Down && n.Reasons.Has(nodes.AgentDown)
+	if n.Reasons != nil && !isSimplyDown {
 		details = append(details, describeReasons(n.Reasons))
 	}
 

@@ -17,10 +17,11 @@ type State int
 
 // The states of a node.
 const (
-	// StateNoResponse means that the node has not acknowledged the job, and that this
-	// call will never start the command there. It may be down, its agent may ignore remote
-	// commands (disable_remote_exec, which is Consul's default), or the agent's token may
-	// lack key:write on the prefix. Another call with the ID of [WithID] may reach it.
+	// StateNoResponse means that the node should have acknowledged the job and has not, and
+	// that this call will never start the command there. Its agent may ignore remote
+	// commands (disable_remote_exec, which is Consul's default), its token may lack
+	// key:write on the prefix, or it may have failed too recently for Consul to know.
+	// Another call with the ID of [WithID] may reach it.
 	StateNoResponse State = iota + 1
 
 	// StateRunning means that the command was still running when the run ended.
@@ -40,6 +41,11 @@ const (
 	// StateKilled means that [WithKillOnCancel] or [Stop] has made sure that the
 	// command is no longer running.
 	StateKilled
+
+	// StateDown means that the node's agent is down, has left the cluster, or is not in
+	// the catalog. The node has certainly not run the command. Another call with the ID of
+	// [WithID] may reach it.
+	StateDown
 )
 
 var stateNames = enumNames[State]{
@@ -51,6 +57,7 @@ var stateNames = enumNames[State]{
 		StateLost:       "lost",
 		StateSkipped:    "skipped",
 		StateKilled:     "killed",
+		StateDown:       "down",
 	},
 }
 
@@ -331,7 +338,7 @@ var states = map[nodes.Phase]State{
 	nodes.Waiting:    StateSkipped,
 	nodes.Skipped:    StateSkipped,
 	nodes.NoResponse: StateNoResponse,
-	nodes.Down:       StateNoResponse,
+	nodes.Down:       StateDown,
 	nodes.Running:    StateRunning,
 	nodes.Exited:     StateExited,
 	nodes.Lost:       StateLost,
@@ -340,6 +347,9 @@ var states = map[nodes.Phase]State{
 
 // stateOf returns the State of a node that can be reported.
 func stateOf(n *nodes.Node) State {
+	if n.Phase == nodes.Down && n.Reasons.Has(nodes.NameTooLong) {
+		return StateNoResponse // its agent is alive, so somebody has to act
+	}
 	return states[n.Phase]
 }
 
@@ -365,8 +375,7 @@ func nodeResults(set *nodes.Set, members []*nodes.Node, timeout time.Duration) [
 			sum:         n.Output.Sum(),
 		}
 
-		neverRan := result.State == StateNoResponse || result.State == StateSkipped
-		wasNotNeeded := neverRan && reachedMaxNodes
+		wasNotNeeded := n.IsPassedOver() && reachedMaxNodes
 		if !wasNotNeeded {
 			result.Err = newNodeError(n, timeout)
 		}

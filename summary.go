@@ -43,10 +43,10 @@ func summary(results []NodeResult) []string {
 		parts = append(parts, ofAll(tally.skipped)+" skipped")
 	}
 
-	if tally.down > 0 {
-		subject := ofAll(tally.down)
+	if len(tally.down) > 0 {
+		subject := ofAll(len(tally.down))
 		if len(parts) > 0 {
-			subject = strconv.Itoa(tally.down) // an earlier part has the total
+			subject = strconv.Itoa(len(tally.down)) // an earlier part has the total
 		}
 		parts = append(parts, subject+describeDown(tally.down, len(results)))
 	}
@@ -59,7 +59,7 @@ type failureTally struct {
 	running []string // "name" or "name (reason)"
 	killed  int
 	skipped int
-	down    int
+	down    []NodeResult
 }
 
 func tallyFailures(results []NodeResult) failureTally {
@@ -70,18 +70,17 @@ func tallyFailures(results []NodeResult) failureTally {
 			continue
 		}
 
-		text := n.Err.Error()
-		switch {
-		case isDown(n):
-			tally.down++
-		case n.State == StateRunning:
+		switch n.State {
+		case StateDown:
+			tally.down = append(tally.down, n)
+		case StateRunning:
 			tally.running = append(tally.running, nameWithDetails(n))
-		case n.State == StateKilled:
+		case StateKilled:
 			tally.killed++
-		case n.State == StateSkipped:
+		case StateSkipped:
 			tally.skipped++
-		case n.State == StateExited:
-			tally.failed = append(tally.failed, n.Node+": "+text)
+		case StateExited:
+			tally.failed = append(tally.failed, n.Node+": "+n.Err.Error())
 		default:
 			silent = append(silent, n)
 		}
@@ -89,15 +88,6 @@ func tallyFailures(results []NodeResult) failureTally {
 
 	tally.failed = append(tally.failed, describeSilent(silent)...)
 	return tally
-}
-
-// isDown reports whether a node could not acknowledge the job because it was down. It
-// has to go by the text, because the Err of a node wraps nothing.
-func isDown(n NodeResult) bool {
-	if n.State != StateNoResponse || n.Err == nil {
-		return false
-	}
-	return strings.HasSuffix(n.Err.Error(), "(is down)")
 }
 
 // detailsOf returns what the error of a node says besides its state and exit code, or nil.
@@ -135,18 +125,32 @@ func describeSilent(results []NodeResult) []string {
 	return texts
 }
 
-// describeDown returns what follows the number of nodes that are down. It suggests
-// WithoutDown, unless that would leave no node at all.
-func describeDown(down, total int) string {
+// describeDown returns what follows the number of nodes that are down, out of total.
+func describeDown(down []NodeResult, total int) string {
 	text, hint := " are down", " (WithoutDown leaves them out)"
-	if down == 1 {
+	if len(down) == 1 {
 		text, hint = " is down", " (WithoutDown leaves it out)"
 	}
 
-	if down == total {
-		return text
+	// A name that is not in the catalog may be a typo, and WithoutDown does not leave it out.
+	// So such nodes are listed, and come first.
+	var unlisted, others []string
+	for _, n := range down {
+		if detailsOf(n) != nil {
+			unlisted = append(unlisted, nameWithDetails(n))
+		} else {
+			others = append(others, n.Node)
+		}
 	}
-	return text + hint
+
+	switch {
+	case unlisted != nil:
+		return text + ": " + joinWithin(append(unlisted, others...), maxListBytes)
+	case len(down) == total:
+		return text // WithoutDown would leave no node at all
+	default:
+		return text + hint
+	}
 }
 
 // joinWithin joins texts about nodes. It lists the first one, and as many others as fit

@@ -26,7 +26,8 @@ var errDiscoveryOff = errors.New("WithoutDiscovery: only the nodes of WithNodes 
 // If some selected nodes are down or are not in the catalog, Targets returns the other
 // nodes together with an error, whose method Unwrap() []error has an error for each
 // missing node. The error matches [ErrNoTargets] if no node is left, and
-// [ErrPermissionDenied] if the token cannot list all nodes.
+// [ErrPermissionDenied] if the token cannot list all nodes. So a nil error means that all
+// selected nodes are alive, which suits a gate. [Exec.Plan] has the others as data.
 func (e *Exec) Targets(ctx context.Context) ([]string, error) {
 	if ctx == nil {
 		return nil, errNilContext
@@ -52,13 +53,67 @@ func (e *Exec) Targets(ctx context.Context) ([]string, error) {
 	}
 }
 
-// Batches returns the nodes of [Exec.Targets] in the batches that a run would make of them if the
-// command succeeded everywhere. Without [WithBatches] there is one batch. Like Targets, it runs
-// and writes nothing, and may return nodes together with an error. It does not read the record of
-// [WithID], so it describes the first call.
-func (e *Exec) Batches(ctx context.Context) ([][]string, error) {
-	names, err := e.Targets(ctx)
-	return nodes.SplitIntoBatches(e.config.batches, names), err
+// A Plan says what a run would do if it started now. See [Exec.Plan]. It can be encoded as
+// JSON or by package gob.
+type Plan struct {
+	// Nodes has the nodes that would get the job, in that order. With [WithMaxNodes] it has
+	// all candidates. It is empty if all selected nodes are down.
+	Nodes []string `json:"nodes,omitempty"`
+
+	// Batches has the same nodes, in the batches that the run would make of them if the command
+	// succeeded everywhere. Without [WithBatches] there is one batch.
+	Batches [][]string `json:"batches,omitempty"`
+
+	// Down has the selected nodes that cannot get the job, sorted by name. Each has its reason
+	// in Err. Their state is [StateDown], except for a node whose name is too long for
+	// Consul's events, which has [StateNoResponse].
+	Down []NodeResult `json:"down,omitempty"`
+}
+
+// Plan returns what a run would do now, as a dry run. Like [Exec.Targets], it only reads
+// Consul's catalog, does not start the Exec, and may be called any number of times, from any
+// goroutine. It does not read the record of [WithID], so it describes the first call.
+//
+// Nodes that are down are a part of the plan, and no error. With an error the plan is nil. The
+// error matches [ErrNoTargets] if the options select no node at all, [ErrPermissionDenied] if the
+// token cannot list all nodes, and [ErrUnavailable] if Consul does not answer. With
+// [WithoutDiscovery], the plan has the names of [WithNodes] as they are given.
+func (e *Exec) Plan(ctx context.Context) (*Plan, error) {
+	if ctx == nil {
+		return nil, errNilContext
+	}
+	client, disconnect := e.connect(ctx)
+	defer disconnect()
+
+	found, err := e.config.findTargets(ctx, client, consul.StartRetryTime, nil)
+	if err != nil {
+		return nil, newReadError(ctx, err)
+	}
+	if found.noneAliveErr != nil && found.down == nil {
+		return nil, newReadError(ctx, found.noneAliveErr)
+	}
+	if err := found.checkCertain(); err != nil {
+		return nil, newReadError(ctx, err)
+	}
+
+	return &Plan{
+		Nodes:   found.alive,
+		Batches: nodes.SplitIntoBatches(e.config.batches, slices.Clone(found.alive)),
+		Down:    downResults(found.down),
+	}, nil
+}
+
+// downResults returns the results that a run would have for nodes that are down, or nil.
+func downResults(down []downNode) []NodeResult {
+	if len(down) == 0 {
+		return nil
+	}
+
+	set := nodes.New(nodes.Config{})
+	for _, node := range down {
+		set.MarkDown(node.name, node.reasons)
+	}
+	return nodeResults(set, set.All(), 0)
 }
 
 // targets is what a call has found out about the nodes that its options select.

@@ -33,7 +33,7 @@ func Example_failingNode() {
 	// consulexec: 1 of 2 nodes failed: web-2: exit status 1
 }
 
-// A node whose agent is down stays in the catalog, so the run reports it as failed.
+// A node whose agent is down stays in the catalog, so the run reports it, and fails.
 func Example_nodeDown() {
 	succeeds := exectest.Run(exectest.Answer("ok\n", 0))
 	srv := exectest.NewServer(
@@ -49,7 +49,7 @@ func Example_nodeDown() {
 	fmt.Println("run failed:", err != nil)
 	// Output:
 	// web-1: exited
-	// web-2: no response
+	// web-2: down
 	// run failed: true
 }
 

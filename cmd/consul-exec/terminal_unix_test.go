@@ -40,11 +40,11 @@ func TestProgressLineStaysBelowTheOutput(t *testing.T) {
 	visible, erased := term.render(t)
 	fixture.CheckSameLines(t, "the terminal", durationPattern.ReplaceAllString(visible, "SOME s"),
 		`running on 2 nodes: web-[1-2]
-==> web-3: no response (the catalog has no such agent)
+==> web-3: down (the catalog has no such agent)
     web-2: bad
 ==> web-2: finished with exit code 3
     web-1: first
-1 ok, 1 failed: web-2 (exit 3), 1 no response: web-3, in SOME s
+1 ok, 1 failed: web-2 (exit 3), 1 down: web-3, in SOME s
 `)
 
 	onlyProgress := regexp.MustCompile(`^(\d:\d\d \d/\d done, \d running, \d fai){2,}$`)
@@ -52,7 +52,7 @@ func TestProgressLineStaysBelowTheOutput(t *testing.T) {
 		t.Errorf("erased %q, want progress lines and nothing else", erased)
 	}
 	fixture.CheckContains(t, "the colours", term.transcript.String(),
-		"\x1b[31m==> web-2: finished", "\x1b[33m==> web-3: no response")
+		"\x1b[31m==> web-2: finished", "\x1b[33m==> web-3: down")
 }
 
 func TestNoControlSequencesOnAPlainTerminal(t *testing.T) {
@@ -230,7 +230,7 @@ func TestDemoCanShowFailures(t *testing.T) {
 
 	checkOutcome(t, newCommand(t, "", "-demo=failures", "-format=group", "true"), outcome{
 		status: 2,
-		stdout: "……==> web-4 (1): finished with exit code 1\n……no response: web-5\n",
+		stdout: "……==> web-4 (1): finished with exit code 1\n……down: web-5\n",
 		stderr: fixture.AnyText,
 	})
 }

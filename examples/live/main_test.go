@@ -181,7 +181,7 @@ func TestInterruptCleansUpAndEndsTheStreamWithAResult(t *testing.T) {
 	}
 }
 
-// The page recognizes a node that is down by its state and by the text of its error.
+// The page recognizes a node that is down by its state.
 func TestDemoReportsANodeThatIsDownAsThePageExpects(t *testing.T) {
 	t.Parallel()
 
@@ -196,7 +196,7 @@ func TestDemoReportsANodeThatIsDownAsThePageExpects(t *testing.T) {
 	}
 	process.Interrupt().Check(t, 0)
 
-	want := message{Type: "lost", Node: "web-6", State: "no_response", Error: "no response (is down)"}
+	want := message{Type: "lost", Node: "web-6", State: "down", Error: "down"}
 	if got != want {
 		t.Errorf("got the message %+v, want %+v", got, want)
 	}
@@ -205,10 +205,8 @@ func TestDemoReportsANodeThatIsDownAsThePageExpects(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, text := range []string{`"no_response"`, `"(is down)"`} {
-		if !strings.Contains(string(page), text) {
-			t.Errorf("the page does not look for %s", text)
-		}
+	if tone := `"` + got.State + `": "bad"`; !strings.Contains(string(page), tone) {
+		t.Errorf("the page does not have %s", tone)
 	}
 }
 

@@ -94,8 +94,8 @@ func run(service, healthURL string) error {
 func checkFailureRate(soFar *consulexec.Result) error {
 	var started, failed int
 	for _, node := range soFar.Nodes {
-		if node.State == consulexec.StateNoResponse {
-			continue // it is down or silent, and has restarted nothing
+		if node.State == consulexec.StateDown || node.State == consulexec.StateNoResponse {
+			continue // it never got the job, and has restarted nothing
 		}
 
 		started++

@@ -53,7 +53,7 @@ func (s *Set) Limits() Limits {
 	}
 	if !limits.ReachedMaxNodes {
 		limits.Halt = s.halted
-		limits.Missing = s.namesOf((*Node).isPassedOver)
+		limits.Missing = s.namesOf((*Node).IsPassedOver)
 	}
 	limits.Retryable = s.isRetryable(limits.Missing != nil)
 	return limits

@@ -70,8 +70,8 @@ func (n *Node) isActive() bool {
 	return n.Phase == InDoubt || n.Phase == Running
 }
 
-// isPassedOver reports whether the node has ended without getting the job.
-func (n *Node) isPassedOver() bool {
+// IsPassedOver reports whether the node has ended without getting the job.
+func (n *Node) IsPassedOver() bool {
 	return n.Phase == Down || n.Phase == NoResponse || n.Phase == Skipped
 }
 

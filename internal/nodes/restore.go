@@ -117,7 +117,7 @@ func (s *Set) failedOutsiders() []string {
 // did not hold the lock, another may have started the command there, or learned its outcome.
 func (s *Set) reopen(n *Node, recorded Outcome) {
 	hasAnswered := n.mayReportLater() && recorded.IsFinal()
-	if !n.isPassedOver() && !hasAnswered {
+	if !n.IsPassedOver() && !hasAnswered {
 		return
 	}
 

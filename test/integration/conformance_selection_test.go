@@ -97,7 +97,7 @@ var nameAndFilterCases = []selectionCase{
 	{
 		name:       "node names are not patterns",
 		options:    options{consulexec.WithNodes("web-2", "web.1", "db-1")},
-		wantStates: "db-1: exit 0, web-2: exit 0, web.1: no response",
+		wantStates: "db-1: exit 0, web-2: exit 0, web.1: down",
 		wantErr:    "the catalog has no such agent",
 	},
 	{
@@ -230,8 +230,8 @@ var withoutDiscoveryCases = []selectionCase{
 			consulexec.WithNodes("web-1", "nobody"),
 			waitForSilentNode,
 		},
-		wantStates: "nobody: no response, web-1: exit 0",
-		wantErr:    "nobody: no response",
+		wantStates: "nobody: down, web-1: exit 0",
+		wantErr:    "is down: nobody (",
 	},
 	{
 		name:    "without discovery no answer is an error",

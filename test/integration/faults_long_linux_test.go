@@ -265,11 +265,14 @@ func testPartitionBeforeRun(t *testing.T, cluster *devcluster.Cluster) {
 	}
 
 	for _, node := range []string{"server-3", "client-2", "client-8", "client-9"} {
-		if n, _ := nearResult.Node(node); n.State != consulexec.StateNoResponse {
-			t.Errorf("%s was cut off from the run and is %v, want no response", node, n.State)
+		// Which of the two it is depends on whether gossip has noticed the partition yet.
+		n, _ := nearResult.Node(node)
+		if n.State != consulexec.StateNoResponse && n.State != consulexec.StateDown {
+			t.Errorf("%s was cut off from the run and is %v, want no response or down", node, n.State)
 		}
 	}
 	farCommand.checkTruthful(t, farResult, 0)
-	silent := strings.Count(testutil.States(nearResult), "no response")
+	states := testutil.States(nearResult)
+	silent := strings.Count(states, "no response") + strings.Count(states, "down")
 	nearCommand.checkTruthful(t, nearResult, len(cluster.Nodes())-silent)
 }

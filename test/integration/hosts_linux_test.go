@@ -141,7 +141,7 @@ func (f *hostFleet) watchReadiness(rec *testutil.Recorder) <-chan struct{} {
 		node, _, _ := strings.Cut(rest, " ")
 
 		hasPrinted := kind == "output" && strings.Contains(string(rec.Output[node]), readyLine)
-		hasEnded := kind == "exit" || kind == "lost" || kind == "no-response"
+		hasEnded := kind == "exit" || kind == "lost" || kind == "no-response" || kind == "down"
 		isReady := hasPrinted || hasEnded
 		if !isReady || ready[node] {
 			return

@@ -35,7 +35,7 @@ func TestResultAccountsForNodesThatComeAndGo(t *testing.T) {
 	t.Run("a node that is down is reported", func(t *testing.T) {
 		result, _ := runRecorded(t, client, "true")
 
-		checkStates(t, result, firstClientsSucceeded+", client-4: no response, server-1: exit 0")
+		checkStates(t, result, firstClientsSucceeded+", client-4: down, server-1: exit 0")
 		checkErrorText(t, result.Err(), "consulexec: 1 of 5 nodes is down")
 	})
 	t.Run("WithoutDown leaves it out", func(t *testing.T) {

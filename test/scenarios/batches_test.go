@@ -58,7 +58,7 @@ func TestMaxFailuresSkipsTheRemainingNodes(t *testing.T) {
 			name:       "a node that is down at the start does not count",
 			nodes:      []nodeSpec{node("a", succeeds), node("down", succeeds, down)},
 			options:    options{consulexec.WithNodes("down", "a"), oneAtATime, consulexec.WithMaxFailures(1)},
-			wantStates: "a: exit 0, down: no response",
+			wantStates: "a: exit 0, down: down",
 			wantErr:    "1 of 2 nodes is down",
 		},
 		{
@@ -112,7 +112,7 @@ func TestMaxNodesCountsOnlyNodesThatAnswer(t *testing.T) {
 				consulexec.WithNodes("z", "d", "c"),
 				consulexec.WithMaxFailures(1),
 			},
-			wantStates: "c: exit 0, d: no response, z: no response",
+			wantStates: "c: exit 0, d: no response, z: down",
 		},
 		{
 			name:       "fewer nodes answer than the limit",

@@ -292,20 +292,20 @@ func TestUnansweredFirstEventCountsAsSubmitted(t *testing.T) {
 		{
 			name:       "the session is lost",
 			before:     unansweredEventThen((*cluster).destroySessions),
-			wantStates: "a: lost, gone: no response",
+			wantStates: "a: lost, gone: down",
 			wantErr:    "session lost",
 		},
 		{
 			name:       "the context is cancelled",
 			before:     unansweredEventThen(cancelRun),
-			wantStates: "a: running, gone: no response",
+			wantStates: "a: running, gone: down",
 			wantErr:    "context canceled",
 			wantErrIs:  []error{context.Canceled},
 		},
 		{
 			name:       "the deadline passes",
 			before:     unansweredEventThen(func(*cluster) {}),
-			wantStates: "a: running, gone: no response",
+			wantStates: "a: running, gone: down",
 			wantErr:    "deadline",
 			wantErrIs:  []error{context.DeadlineExceeded},
 		},

@@ -141,7 +141,9 @@ func (c *cluster) checkTruthful(result *consulexec.Result) {
 
 // isNotReached reports whether a node's state promises that it did not run the command.
 func isNotReached(n consulexec.NodeResult) bool {
-	return n.State == consulexec.StateSkipped || n.State == consulexec.StateNoResponse
+	return n.State == consulexec.StateSkipped ||
+		n.State == consulexec.StateNoResponse ||
+		n.State == consulexec.StateDown
 }
 
 // contradiction returns the fact that contradicts a node's result, or "" if none does.

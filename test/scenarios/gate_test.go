@@ -130,7 +130,7 @@ func TestGateDecidesHowTheRunEnds(t *testing.T) {
 				}
 				return nil
 			},
-			wantStates: "n1: exit 0, n2: no response, n3: exit 0",
+			wantStates: "n1: exit 0, n2: down, n3: exit 0",
 			wantErr:    "1 of 3 nodes is down",
 		},
 	}
@@ -205,7 +205,7 @@ func TestGateLearnsThatTheCanaryWentDown(t *testing.T) {
 
 		result, err := c.run(withID, batchesOfOne, consulexec.WithGate(gate))
 
-		checkStates(t, result, "a: no response, b: exit 0")
+		checkStates(t, result, "a: down, b: exit 0")
 		if err == nil || strings.Contains(err.Error(), "stopped") {
 			t.Errorf("got the error %v, want one about the node that does not say \"stopped\"", err)
 		}

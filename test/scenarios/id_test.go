@@ -113,13 +113,13 @@ func TestRepeatedCallRunsOnlyOnNewNodes(t *testing.T) {
 			calls: []sequenceCall{
 				{
 					wantStarted:   "a",
-					wantStates:    "a: exit 0, b: no response",
+					wantStates:    "a: exit 0, b: down",
 					wantErr:       "is down",
 					wantRetryable: true,
 				},
 				{
 					wantStarted:   "a",
-					wantStates:    "a: exit 0, b: no response",
+					wantStates:    "a: exit 0, b: down",
 					wantErr:       "is down",
 					wantRetryable: true,
 					wantReplayed:  true,
@@ -137,7 +137,7 @@ func TestRepeatedCallRunsOnlyOnNewNodes(t *testing.T) {
 			nodes:   []nodeSpec{node("a", succeeds), node("b", succeeds, down)},
 			options: options{consulexec.WithNodes("b")},
 			calls: []sequenceCall{
-				{wantStates: "b: no response", wantErr: "is down", wantRetryable: true},
+				{wantStates: "b: down", wantErr: "is down", wantRetryable: true},
 				{before: startingAgent("b"), wantStarted: "b", wantStates: "b: exit 0"},
 			},
 		},
@@ -278,27 +278,27 @@ func TestRepeatedCallCountsEarlierFailures(t *testing.T) {
 				{
 					options:     options{batchesOfOne},
 					wantStarted: "a",
-					wantStates:  "a: exit 1, b: no response",
+					wantStates:  "a: exit 1, b: down",
 					wantErr:     "a: exit status 1",
 				},
 				{
 					options:      maxFailures(1),
 					wantStarted:  "a",
-					wantStates:   "a: exit 1, b: no response",
+					wantStates:   "a: exit 1, b: down",
 					wantErr:      "a: exit status 1",
 					wantReplayed: true,
 				},
 				{
 					options:       maxFailures(2),
 					wantStarted:   "a",
-					wantStates:    "a: exit 1, b: no response",
+					wantStates:    "a: exit 1, b: down",
 					wantErr:       "a: exit status 1",
 					wantRetryable: true,
 					wantReplayed:  true,
 				},
 				{
 					wantStarted:   "a",
-					wantStates:    "a: exit 1, b: no response",
+					wantStates:    "a: exit 1, b: down",
 					wantErr:       "a: exit status 1",
 					wantRetryable: true,
 					wantReplayed:  true,

@@ -229,7 +229,7 @@ func TestLostSessionDoesNotStartANodeThatIsReportedAsDown(t *testing.T) {
 
 		result, _ := consulexec.Run(t.Context(), "x", consulexec.WithClient(client), withID, onFleet)
 
-		checkStates(t, result, "n01: no response")
+		checkStates(t, result, "n01: down")
 		checkFlag(t, "Retryable", result.Retryable, true)
 		c.checkStartedOn("")
 	})

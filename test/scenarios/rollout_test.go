@@ -674,11 +674,12 @@ func TestBatchesAreAsPlannedAndReportedInOrder(t *testing.T) {
 			}),
 		)
 
-		planned, err := e.Batches(t.Context())
+		plan, err := e.Plan(t.Context())
 		checkNoError(t, err)
+		planned := plan.Batches
 		checkText(t, "the plan", fmt.Sprint(planned), "[[n01] [n02 n03] [n04]]")
 		if writes := c.countRequests("PUT", "/"); writes > 0 {
-			t.Errorf("Batches has made %d writes, want none", writes)
+			t.Errorf("Plan has made %d writes, want none", writes)
 		}
 
 		var reported [][]string
@@ -709,9 +710,10 @@ func TestRunWithoutBatchesPlansOneAndReportsNone(t *testing.T) {
 			}),
 		)
 
-		planned, err := e.Batches(t.Context())
-		checkErrorText(t, err, "n02")
-		checkText(t, "the plan", fmt.Sprint(planned), "[[n01 n03]]")
+		plan, err := e.Plan(t.Context())
+		checkNoError(t, err)
+		checkText(t, "the plan", fmt.Sprint(plan.Batches), "[[n01 n03]]")
+		checkStates(t, &consulexec.Result{Nodes: plan.Down}, "n02: down")
 
 		e.Run(t.Context())
 		c.checkStartedOn("n01 n03")

@@ -153,7 +153,7 @@ func TestStopWinsOverNoTargets(t *testing.T) {
 
 		result, err := c.run(withID, consulexec.WithNodes("b"))
 
-		checkStates(t, result, "b: no response")
+		checkStates(t, result, "b: down")
 		checkErrorIs(t, err, consulexec.ErrStopped)
 		checkFlag(t, "Retryable", result.Retryable, false)
 	})

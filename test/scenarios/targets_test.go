@@ -85,7 +85,7 @@ func TestOptionsSelectTheTargets(t *testing.T) {
 		{
 			name:        "all agents by default",
 			wantTargets: "server web-1 web-2 web-3",
-			wantStates:  "down: no response, server: exit 0, web-1: exit 0, web-2: exit 0, web-3: exit 0",
+			wantStates:  "down: down, server: exit 0, web-1: exit 0, web-2: exit 0, web-3: exit 0",
 			wantErr:     "is down",
 		},
 		{
@@ -98,7 +98,7 @@ func TestOptionsSelectTheTargets(t *testing.T) {
 			name:        "names without a live agent are reported",
 			options:     options{consulexec.WithNodes("gone", "web-3", "down", "no-agent")},
 			wantTargets: "web-3",
-			wantStates:  "down: no response, gone: no response, no-agent: no response, web-3: exit 0",
+			wantStates:  "down: down, gone: down, no-agent: down, web-3: exit 0",
 			wantErr:     "the catalog has no such agent",
 		},
 		{
@@ -109,8 +109,8 @@ func TestOptionsSelectTheTargets(t *testing.T) {
 				consulexec.WithoutDown(),
 			},
 			wantTargets: "web-1 web-3",
-			wantStates:  "gone: no response, web-1: exit 0, web-3: exit 0",
-			wantErr:     "gone: ",
+			wantStates:  "gone: down, web-1: exit 0, web-3: exit 0",
+			wantErr:     "the catalog has no such agent",
 		},
 		{
 			name:        "WithoutDown",
@@ -165,7 +165,7 @@ func TestOptionsSelectTheTargets(t *testing.T) {
 			name:        "WithoutServers needs only one event",
 			options:     options{consulexec.WithoutServers()},
 			wantTargets: "web-1 web-2 web-3",
-			wantStates:  "down: no response, web-1: exit 0, web-2: exit 0, web-3: exit 0",
+			wantStates:  "down: down, web-1: exit 0, web-2: exit 0, web-3: exit 0",
 			wantErr:     "is down",
 			maxEvents:   1,
 		},
@@ -214,15 +214,15 @@ func TestSelectionWithoutALiveNodeIsErrNoTargets(t *testing.T) {
 		{
 			name:       "all that match are down",
 			options:    options{consulexec.WithFilter("Node == down")},
-			wantStates: "down: no response",
+			wantStates: "down: down",
 			wantErr:    `no matching node is alive (WithFilter("Node == down"))`,
 			wantErrIs:  noTargets,
 		},
 		{
 			name:       "all names are unknown or down",
 			options:    options{consulexec.WithNodes("web", "down")},
-			wantStates: "down: no response, web: no response",
-			wantErr:    "is down",
+			wantStates: "down: down, web: down",
+			wantErr:    "the catalog has no such agent",
 			wantErrIs:  noTargets,
 		},
 		{
@@ -241,7 +241,7 @@ func TestSelectionWithoutALiveNodeIsErrNoTargets(t *testing.T) {
 			name:       "the services of a down node are hidden",
 			options:    options{consulexec.WithNodes("down"), consulexec.WithServiceIDRegexp("web")},
 			before:     failingAt("/v1/catalog/", deny),
-			wantStates: "down: no response",
+			wantStates: "down: down",
 			wantErr:    "is down",
 			wantErrIs:  noTargets,
 		},
@@ -400,7 +400,7 @@ func TestDownNodeThatComesBackDoesNotRunTheCommand(t *testing.T) {
 			node("a", succeeds, down),
 		},
 		before:     backForOneSecond,
-		wantStates: "a: no response, b: exit 0",
+		wantStates: "a: down, b: exit 0",
 		wantErr:    "is down",
 	}})
 }
@@ -415,7 +415,7 @@ func TestCatalogExplainsWhyANodeIsSilent(t *testing.T) {
 			name:       "it dies",
 			nodes:      nodes,
 			before:     bDies,
-			wantStates: "a: exit 0, b: no response",
+			wantStates: "a: exit 0, b: down",
 			wantErr:    "consulexec: 1 of 2 nodes is down",
 		},
 		{
@@ -445,8 +445,8 @@ func TestCatalogExplainsWhyANodeIsSilent(t *testing.T) {
 			options:    options{consulexec.WithNodes("a", "b")},
 			onCall:     "submit",
 			do:         bLeaves,
-			wantStates: "a: exit 0, b: no response",
-			wantErr:    "b: no response (has left the catalog)",
+			wantStates: "a: exit 0, b: down",
+			wantErr:    "is down: b (has left the catalog)",
 		},
 	})
 }

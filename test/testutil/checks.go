@@ -82,7 +82,7 @@ func (r *Recorder) CheckCalls(result *consulexec.Result) {
 		}
 
 		// Before any event goes out, a run may fail, and report nodes that are down.
-		needsSubmit := kind != "error" && kind != "no-response"
+		needsSubmit := kind != "error" && kind != "down" && kind != "no-response"
 		if needsSubmit && !hasSubmitted {
 			r.tb.Errorf("callback %q comes before \"submit\" in %q", call, r.Calls)
 		}
@@ -105,8 +105,8 @@ func mayFollow(previous, kind string, mayReachAgain bool) bool {
 
 	switch kind {
 	case "ack":
-		return previous == "" || previous == "no-response"
-	case "no-response":
+		return previous == "" || previous == "down" || previous == "no-response"
+	case "down", "no-response":
 		return previous == ""
 	case "lost":
 		return previous == "" || running // a node in doubt is lost without an ack
@@ -192,6 +192,8 @@ func (r *Recorder) checkNodeCalls(n consulexec.NodeResult) {
 		want = "lost " + n.Node
 	case consulexec.StateNoResponse:
 		want = "no-response " + n.Node
+	case consulexec.StateDown:
+		want = "down " + n.Node
 	default:
 		return // the other states have no callback
 	}

@@ -49,7 +49,7 @@ func (r *Recorder) recordEvent(seen *loopRecord, event consulexec.Event) {
 
 	// A run without targets reports only the nodes that are down.
 	isFirst := seen.lastTime.IsZero()
-	downWithoutTargets := event.State == consulexec.StateNoResponse && r.Targets == nil
+	downWithoutTargets := event.State == consulexec.StateDown && r.Targets == nil
 	if isFirst != (event.Type == consulexec.EventTargets) && !downWithoutTargets {
 		r.tb.Errorf("event %q comes after %q, want EventTargets first and only once", call, seen.calls)
 	}
@@ -100,7 +100,9 @@ func (r *Recorder) checkEventFields(event consulexec.Event) {
 	case consulexec.EventExit:
 		wantStates = []consulexec.State{consulexec.StateExited}
 	case consulexec.EventLost:
-		wantStates = []consulexec.State{consulexec.StateNoResponse, consulexec.StateLost}
+		wantStates = []consulexec.State{
+			consulexec.StateDown, consulexec.StateNoResponse, consulexec.StateLost,
+		}
 	}
 	if !slices.Contains(wantStates, event.State) {
 		r.tb.Errorf("event %q has the state %v, want one of %v", call, event.State, wantStates)
@@ -144,6 +146,8 @@ func EventCall(event consulexec.Event) string {
 	switch {
 	case event.Type == consulexec.EventExit:
 		return exitCall(event.Node, event.ExitCode)
+	case event.State == consulexec.StateDown:
+		return "down " + event.Node
 	case event.State == consulexec.StateNoResponse:
 		return "no-response " + event.Node
 	case event.Node == "":

@@ -42,7 +42,7 @@ type Recorder struct {
 	Hook func(call string)
 
 	// Calls has the callbacks so far, spelled as "submit", "batch", "ack a", "output a",
-	// "exit a 0", "no-response a", "lost a", "done" and "error".
+	// "exit a 0", "down a", "no-response a", "lost a", "done" and "error".
 	Calls []string
 
 	Targets []string          // the nodes of EventTargets; only Loop sets it

@@ -2,8 +2,8 @@ package app
 
 import (
 	"context"
+	"errors"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/consulexec/consulexec"
@@ -13,32 +13,31 @@ import (
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 )
 
-// A plan is what -dry-run prints. The tags are for -format=json.
-type plan struct {
-	Type        string            `json:"type"`
-	Batches     [][]string        `json:"batches"`
-	MaxNodes    int               `json:"max_nodes,omitempty"`
-	Unavailable map[string]string `json:"unavailable,omitempty"` // the reason for each node
-	Command     string            `json:"command"`
-	Args        []string          `json:"args,omitempty"`
-	Job         *consulexec.Job   `json:"job,omitempty"` // only with -verbose
+// A dryRunReport is what -dry-run prints. The tags are for -format=json.
+type dryRunReport struct {
+	Type     string                  `json:"type"`
+	Batches  [][]string              `json:"batches"`
+	MaxNodes int                     `json:"max_nodes,omitempty"`
+	Down     []consulexec.NodeResult `json:"down,omitempty"`
+	Command  string                  `json:"command"`
+	Args     []string                `json:"args,omitempty"`
+	Job      *consulexec.Job         `json:"job,omitempty"` // only with -verbose
 }
 
 // dryRun carries out -dry-run, and returns the exit status. It only reads from Consul.
 func (a *App) dryRun(ctx context.Context, exec *consulexec.Exec) int {
-	batches, err := exec.Batches(ctx)
-	unavailable := unavailableNodes(err)
-
-	p := plan{
-		Type:        "plan",
-		Batches:     append([][]string{}, batches...), // never null in JSON
-		MaxNodes:    a.Config.MaxNodes,
-		Unavailable: make(map[string]string),
-		Command:     a.Config.Command,
-		Args:        a.Config.Args,
+	plan, err := exec.Plan(ctx)
+	if err != nil {
+		plan = new(consulexec.Plan)
 	}
-	for _, node := range unavailable {
-		p.Unavailable[node.name] = node.reason.Error()
+
+	p := dryRunReport{
+		Type:     "plan",
+		Batches:  append([][]string{}, plan.Batches...), // never null in JSON
+		MaxNodes: a.Config.MaxNodes,
+		Down:     plan.Down,
+		Command:  a.Config.Command,
+		Args:     a.Config.Args,
 	}
 	if a.Config.Verbose {
 		job := exec.Job()
@@ -48,21 +47,24 @@ func (a *App) dryRun(ctx context.Context, exec *consulexec.Exec) int {
 	if a.Config.Format == cmdline.FormatJSON {
 		format.PrintJSON(a.Screen, p)
 	} else {
-		a.printPlan(p, unavailable)
+		a.printPlan(p)
 	}
-	return a.finishListing(ctx, len(slices.Concat(batches...))+len(unavailable), err)
+	return a.finishListing(ctx, plan, err)
 }
 
-func (a *App) printPlan(p plan, unavailable []unavailableNode) {
+func (a *App) printPlan(p dryRunReport) {
 	for i, batch := range p.Batches {
 		a.Screen.Print(fmt.Sprintf("batch %d (%d): %s\n", i+1, len(batch), nodeset.Fold(batch)))
 	}
 	if p.MaxNodes > 0 {
 		a.Screen.Print(fmt.Sprintf("at most %d of these nodes run the command\n", p.MaxNodes))
 	}
-	for _, node := range unavailable {
-		reason := screen.Escape(node.reason.Error())
-		a.Screen.Print(fmt.Sprintf("unavailable: %s (%s)\n", nodeset.Escape(node.name), reason))
+	for _, node := range p.Down {
+		line := fmt.Sprintf("%v: %s", node.State, nodeset.Escape(node.Node))
+		if details := errors.Unwrap(node.Err); details != nil {
+			line += " (" + screen.Escape(details.Error()) + ")"
+		}
+		a.Screen.Print(line + "\n")
 	}
 
 	a.printField("command", p.Command)

@@ -96,7 +96,11 @@ func (r *run) unselectedNodes(ctx context.Context, result *consulexec.Result) []
 	}
 
 	// The nodes may have joined during the run. After an error, none counts as selected.
-	selected, _ := selectedNodes(context.WithoutCancel(ctx), r.exec)
+	plan, err := r.exec.Plan(context.WithoutCancel(ctx))
+	if err != nil {
+		return suspects
+	}
+	selected := selectedNodes(plan)
 	return slices.DeleteFunc(suspects, func(name string) bool {
 		return slices.Contains(selected, name)
 	})

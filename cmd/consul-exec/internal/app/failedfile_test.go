@@ -132,7 +132,7 @@ func TestNodesFileReadsFailedFile(t *testing.T) {
 			name:   "read",
 			flags:  "-list -nodes-file=" + path,
 			status: 3,
-			stdout: "fails\ndown-1 # is down\n",
+			stdout: "fails\ndown-1 # down\n",
 			stderr: anyText,
 		},
 		{

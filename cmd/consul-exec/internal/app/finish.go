@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
@@ -78,14 +77,23 @@ func (r *run) logReplay(result *consulexec.Result) {
 		return
 	}
 
-	names := nodeNames(result, func(node consulexec.NodeResult) bool {
-		// Stop reports a killed command before the call that has started it can.
-		return node.Replayed && node.State != consulexec.StateKilled
+	refused := nodeNames(result, func(node consulexec.NodeResult) bool {
+		return node.Replayed && format.HasRefused(node)
 	})
-	if len(names) > 0 {
-		r.screen.Log("replayed: " + nodeset.Brief(names) +
+	ran := nodeNames(result, func(node consulexec.NodeResult) bool {
+		// Stop reports a killed command before the call that has started it can.
+		return node.Replayed && !format.HasRefused(node) && node.State != consulexec.StateKilled
+	})
+
+	if len(ran) > 0 {
+		r.screen.Log("replayed: " + nodeset.Brief(ran) +
 			" ran the command for an earlier call with this ID, and did not run it again")
-	} else if result.Replayed && result.Done {
+	}
+	if len(refused) > 0 {
+		r.screen.Log("replayed: " + nodeset.Brief(refused) +
+			" refused the job of an earlier call with this ID; only a new ID runs the command there")
+	}
+	if len(ran)+len(refused) == 0 && result.Replayed && result.Done {
 		r.screen.Log("replayed: an earlier call with this ID has reported the same outcome")
 	}
 }
@@ -114,17 +122,33 @@ func nodeNames(result *consulexec.Result, matches func(consulexec.NodeResult) bo
 }
 
 func (r *run) logRunError(result *consulexec.Result, status int) {
+	// Like ssh, -format=raw does not comment on the status that it passes on.
+	if r.cfg.Format == cmdline.FormatRaw && statusSaysAll(result, status) {
+		return
+	}
+
 	message := cmdline.ErrorText(result.Err())
 	if format.IsInteractive(r.cfg, r.screen) {
 		message = format.RunErrorText(result)
 	}
-
-	// Like ssh, -format=raw does not comment on the status that it passes on.
-	statusSuffix := fmt.Sprintf(": exit status %d", status)
-	isPassedOn := r.cfg.Format == cmdline.FormatRaw && strings.HasSuffix(message, statusSuffix)
-	if message != "" && !isPassedOn {
+	if message != "" {
 		r.screen.Log(message)
 	}
+}
+
+// statusSaysAll reports whether nothing went wrong except that the command exited with this status.
+func statusSaysAll(result *consulexec.Result, status int) bool {
+	if len(format.RunProblems(result)) > 0 {
+		return false
+	}
+
+	for _, node := range result.Nodes {
+		isStatus := node.State == consulexec.StateExited && node.ExitCode == status
+		if node.Err != nil && (!isStatus || errors.Unwrap(node.Err) != nil) {
+			return false
+		}
+	}
+	return true
 }
 
 // logHowToKill says how to end commands that keep running after the program has exited.

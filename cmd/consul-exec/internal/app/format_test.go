@@ -17,7 +17,7 @@ const (
 	web1Text  = "    web-1: up\n    web-1:\n==> web-1: finished with exit code 0\n"
 	web2Text  = "    web-2: up\n    web-2:\n==> web-2: finished with exit code 0\n"
 	failsText = "==> fails: finished with exit code 7\n"
-	downText  = "==> down-[1-2]: no response (is down)\n"
+	downText  = "==> down-[1-2]: down\n"
 	offText   = "==> off: no response (most likely …)\n"
 
 	twoCompleted = "2 / 2 node(s) completed / acknowledged\n"
@@ -56,7 +56,7 @@ func TestTextReportsEachOutcome(t *testing.T) {
 			name:   "down nodes",
 			flags:  "-node=web-1|down",
 			status: 3,
-			stdout: web1Text + "1 of 3 completed; no response: down-[1-2]\n",
+			stdout: web1Text + "1 of 3 completed; down: down-[1-2]\n",
 			stderr: downText + "consulexec: 2 of 3 nodes are down (-without-down leaves them out)\n",
 		},
 		{
@@ -68,14 +68,14 @@ func TestTextReportsEachOutcome(t *testing.T) {
 			name:   "unknown node",
 			flags:  "-nodes=fails,z,down-[1-2]",
 			status: 2,
-			stdout: failsText + "1 of 4 completed; no response: down-[1-2],z\n",
-			stderr: "==> z: no response (the catalog has no such agent)\n" + downText + "consulexec: …\n",
+			stdout: failsText + "1 of 4 completed; down: down-[1-2],z\n",
+			stderr: "==> z: down (the catalog has no such agent)\n" + downText + "consulexec: …\n",
 		},
 		{
 			name:   "all nodes down",
 			flags:  "-node=down",
 			status: 1,
-			stdout: "0 of 2 completed; no response: down-[1-2]\n",
+			stdout: "0 of 2 completed; down: down-[1-2]\n",
 			stderr: downText + "consulexec: no matching node is alive …\n",
 		},
 		{
@@ -223,13 +223,13 @@ func TestRawPassesOnOneNode(t *testing.T) {
 			stderr: "… 2 match: web-[1-2]; -max-nodes=1 takes any of them\n",
 		},
 		{
-			name:   "unavailable nodes count",
+			name:   "nodes that are down count",
 			flags:  "-format=raw -nodes=web-1,z,down-1",
 			status: 255,
-			stderr: "… 3 match: web-1,z,down-1; …\n",
+			stderr: "… 3 match: web-1,down-1,z; …\n",
 		},
 		{name: "no match", flags: "-format=raw -node=z", status: 255, stderr: "… no matching node …\n"},
-		{name: "down node", flags: "-format=raw -node=down-1", status: 255, stderr: "… down-1: is down\n"},
+		{name: "down node", flags: "-format=raw -node=down-1", status: 255, stderr: "… down-1: down\n"},
 		{name: "bad option", flags: "-format=raw -wait=0", status: 255, stderr: "… under 100ms\n"},
 		{name: "silent node", flags: "-format=raw -node=off", status: 255, stderr: "… off: no response …\n"},
 	}
@@ -287,7 +287,7 @@ func TestRawStatusFitsOneByte(t *testing.T) {
 func TestJSONHasEventsAndSummary(t *testing.T) {
 	const events = `{"type":"targets","nodes":["cuts","warns"],"time":"…Z"}
 {"type":"submit",…}
-{"type":"lost","node":"down-1","state":"no_response",…,"error":"no response (is down)"}
+{"type":"lost","node":"down-1","state":"down",…,"error":"down"}
 {"type":"ack","node":"cuts",…}
 {"type":"output","node":"cuts",…,"output":"one\n\ntw"}
 {"type":"output","node":"cuts",…,"output":"€\r\n<&>\n"}
@@ -327,7 +327,7 @@ func TestDiffComparesWithTheLargestGroupThatRan(t *testing.T) {
 			flags:  "-format=diff -nodes=cfg-[1-3],down-[1-2],unknown",
 			status: 3,
 			stdout: "==> cfg-[2-3] (2): finished with exit code 0\n" +
-				"==> down-[1-2],unknown (3): no response\n" +
+				"==> down-[1-2],unknown (3): down\n" +
 				"==> cfg-1 (1): finished with exit code 0\n" +
 				"    --- cfg-[2-3]\n    +++ cfg-1\n    @@ -1,2 +1,2 @@\n     a\n    -b\n    +c\n" +
 				"3 of 6 completed; …\n",

@@ -13,7 +13,7 @@ import (
 func TestOnlyNewOmitsReportedResults(t *testing.T) {
 	const (
 		flags  = "-only-new -id=deploy -node=web-1|fails|down-1 "
-		down   = "==> down-1: no response (is down)\n"
+		down   = "==> down-1: down\n"
 		failed = "consulexec: 1 of 3 nodes failed: fails: exit status 7…\n"
 	)
 	whileDown := []call{
@@ -21,7 +21,7 @@ func TestOnlyNewOmitsReportedResults(t *testing.T) {
 			name:   "first call",
 			flags:  flags,
 			status: 2,
-			stdout: failsText + web1Text + "2 of 3 completed; no response: down-1\n",
+			stdout: failsText + web1Text + "2 of 3 completed; down: down-1\n",
 			stderr: down + failed,
 		},
 		{name: "repeated", flags: flags, status: 2},

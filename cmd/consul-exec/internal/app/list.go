@@ -2,7 +2,7 @@ package app
 
 import (
 	"context"
-	"fmt"
+	"errors"
 	"time"
 
 	"github.com/consulexec/consulexec"
@@ -14,25 +14,36 @@ import (
 
 // list carries out -list, and returns the exit status.
 func (a *App) list(ctx context.Context, exec *consulexec.Exec) int {
-	names, err := exec.Targets(ctx)
-	unavailable := unavailableNodes(err)
+	plan, err := exec.Plan(ctx)
+	if err != nil {
+		plan = new(consulexec.Plan)
+	}
+
+	// A token that can't read the catalog can still run the command on the nodes of -nodes.
+	if errors.Is(err, consulexec.ErrPermissionDenied) {
+		plan.Nodes, _ = exec.Targets(ctx) // it has the same error
+	}
 
 	if a.Config.Format == cmdline.FormatJSON {
-		a.printTargetsAsJSON(names, unavailable)
+		a.printTargetsAsJSON(plan)
 	} else {
-		a.printTargets(names, unavailable)
+		a.printTargets(plan)
 	}
-	return a.finishListing(ctx, len(names)+len(unavailable), err)
+	return a.finishListing(ctx, plan, err)
 }
 
-// finishListing prints the error of a listing with so many nodes, and returns the exit status.
-func (a *App) finishListing(ctx context.Context, numNodes int, err error) int {
+// finishListing prints what is wrong with a plan, and returns the exit status. err says why the
+// plan is empty or not certain, or is nil.
+func (a *App) finishListing(ctx context.Context, plan *consulexec.Plan, err error) int {
+	if err == nil {
+		err = downError(plan)
+	}
 	if err != nil {
 		a.Screen.Log(cmdline.ErrorText(err))
 	}
 
 	switch {
-	case numNodes == 0 || ctx.Err() != nil:
+	case len(plan.Nodes)+len(plan.Down) == 0 || ctx.Err() != nil:
 		return statusError
 	case err != nil:
 		return statusIncomplete
@@ -42,29 +53,29 @@ func (a *App) finishListing(ctx context.Context, numNodes int, err error) int {
 }
 
 // printTargets prints a list that -nodes-file can read.
-func (a *App) printTargets(names []string, unavailable []unavailableNode) {
-	for _, name := range names {
+func (a *App) printTargets(plan *consulexec.Plan) {
+	for _, name := range plan.Nodes {
 		a.Screen.Print(nodeset.Escape(name) + "\n")
 	}
-	for _, node := range unavailable {
-		a.Screen.Print(nodeset.Escape(node.name) + " # " + screen.Escape(node.reason.Error()) + "\n")
+	for _, node := range plan.Down {
+		a.Screen.Print(nodeset.Escape(node.Node) + " # " + screen.Escape(node.Err.Error()) + "\n")
 	}
 }
 
 // printTargetsAsJSON prints the events with which a run would begin.
-func (a *App) printTargetsAsJSON(names []string, unavailable []unavailableNode) {
+func (a *App) printTargetsAsJSON(plan *consulexec.Plan) {
 	format.PrintJSON(a.Screen, consulexec.Event{
 		Type:  consulexec.EventTargets,
 		Time:  time.Now(),
-		Nodes: names,
+		Nodes: plan.Nodes,
 	})
-	for _, node := range unavailable {
+	for _, node := range plan.Down {
 		format.PrintJSON(a.Screen, consulexec.Event{
 			Type:  consulexec.EventLost,
 			Time:  time.Now(),
-			Node:  node.name,
-			State: consulexec.StateNoResponse,
-			Err:   fmt.Errorf("%v (%w)", consulexec.StateNoResponse, node.reason),
+			Node:  node.Node,
+			State: node.State,
+			Err:   node.Err,
 		})
 	}
 }

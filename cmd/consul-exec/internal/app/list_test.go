@@ -10,7 +10,7 @@ import (
 func TestListPrintsTheSelectedNodes(t *testing.T) {
 	const (
 		bothWebs = "web-1\nweb-2\n"
-		withDown = "web-1\ndown-1 # is down\ndown-2 # is down\n"
+		withDown = "web-1\ndown-1 # down\ndown-2 # down\n"
 	)
 	calls := []call{
 		{name: "service ID", flags: "-list -service=we", stdout: bothWebs},
@@ -26,7 +26,7 @@ func TestListPrintsTheSelectedNodes(t *testing.T) {
 			flags:  "-list -node=web-1|down",
 			status: 3,
 			stdout: withDown,
-			stderr: "consulexec: down-1: is down; down-2: is down\n",
+			stderr: "consulexec: 2 of 3 nodes are down (-without-down leaves them out)\n",
 		},
 		{
 			name:   "-nodes-file reads the list",
@@ -39,7 +39,7 @@ func TestListPrintsTheSelectedNodes(t *testing.T) {
 			name:   "more unknown nodes than an error names",
 			flags:  "-list -nodes=z[1-300]",
 			status: 3,
-			stdout: "z1 # the catalog has no such agent\n……\nz300 # …\n",
+			stdout: "z1 # down (the catalog has no such agent)\n……\nz300 # …\n……",
 			stderr: "… no matching node …\n",
 		},
 		{name: "no match", flags: "-list -node=z", status: 1, stderr: "… no matching node …\n"},
@@ -48,8 +48,8 @@ func TestListPrintsTheSelectedNodes(t *testing.T) {
 			flags:  "-list -format=json -node=web|down-1",
 			status: 3,
 			stdout: `{"type":"targets","nodes":["web-1","web-2"],…}` + "\n" +
-				`{"type":"lost","node":"down-1","state":"no_response",…,` +
-				`"error":"no response (is down)"}` + "\n",
+				`{"type":"lost","node":"down-1","state":"down",…,` +
+				`"error":"down"}` + "\n",
 			stderr: "…\n",
 		},
 		{

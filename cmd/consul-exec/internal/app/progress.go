@@ -7,6 +7,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/format"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
 )
 
@@ -19,6 +20,12 @@ const (
 	maxAwaitedNames = 10
 )
 
+// An end is how a node has ended, as far as the progress line tells nodes apart.
+type end struct {
+	state  consulexec.State
+	hasErr bool
+}
+
 // progress tracks the nodes of a run for the progress line, and for the messages that say
 // where the command runs and what the run is waiting for. It prints nothing itself.
 type progress struct {
@@ -26,9 +33,9 @@ type progress struct {
 	startedAt time.Time
 
 	isRunning map[string]bool // has an entry for each known node
-	hasFailed map[string]bool // has an entry for each node that has ended
 	running   int
-	failed    int
+	ended     map[string]end // has an entry for each node that has ended
+	numEnded  map[end]int
 
 	replayed     map[string]bool // the nodes whose outcome an earlier call has reported
 	hasNewAck    bool            // a node that is not replayed has acknowledged the job
@@ -45,7 +52,8 @@ func newProgress(cfg *cmdline.Config) *progress {
 		cfg:          cfg,
 		startedAt:    now,
 		isRunning:    make(map[string]bool),
-		hasFailed:    make(map[string]bool),
+		ended:        make(map[string]end),
+		numEnded:     make(map[end]int),
 		replayed:     make(map[string]bool),
 		lastActivity: now,
 	}
@@ -78,20 +86,19 @@ func (p *progress) record(event consulexec.Event) {
 		p.isRunning[event.Node] = false
 
 		p.forgetEnd(event.Node)
-		p.hasFailed[event.Node] = event.Err != nil
-		if event.Err != nil {
-			p.failed++
-		}
+		how := end{state: event.State, hasErr: event.Err != nil}
+		p.ended[event.Node] = how
+		p.numEnded[how]++
 	}
 }
 
 // forgetEnd undoes the count of a node's end, if there was one. A node that was down or
 // lost has further events if another call with the ID reaches it while -confirm waits.
 func (p *progress) forgetEnd(node string) {
-	if p.hasFailed[node] {
-		p.failed--
+	if how, hasEnded := p.ended[node]; hasEnded {
+		p.numEnded[how]--
+		delete(p.ended, node)
 	}
-	delete(p.hasFailed, node)
 }
 
 // isActivity reports whether an event shows the user that the run is advancing.
@@ -106,11 +113,19 @@ func (p *progress) isActivity(event consulexec.Event) bool {
 	}
 }
 
-// line returns the progress line.
+// line returns the progress line. It counts nodes as the summary does.
 func (p *progress) line() string {
 	seconds := int(time.Since(p.startedAt).Seconds())
-	return fmt.Sprintf("%d:%02d %d/%d done, %d running, %d failed",
-		seconds/60, seconds%60, len(p.hasFailed), len(p.isRunning), p.running, p.failed)
+	failed := p.numEnded[end{state: consulexec.StateExited, hasErr: true}]
+	line := fmt.Sprintf("%d:%02d %d/%d done, %d running, %d failed",
+		seconds/60, seconds%60, len(p.ended), len(p.isRunning), p.running, failed)
+
+	for _, state := range format.LostStates {
+		if count := p.numEnded[end{state: state, hasErr: true}]; count > 0 {
+			line += fmt.Sprintf(", %d %v", count, state)
+		}
+	}
+	return line
 }
 
 // takeStartMessage returns the message that says where the command runs. It does so once,
@@ -119,7 +134,7 @@ func (p *progress) line() string {
 func (p *progress) takeStartMessage(next consulexec.Event, targets []string) string {
 	isKnown := next.Type == consulexec.EventTargets
 	if p.cfg.ID != "" {
-		// The acks of the nodes that have run the command before come first, in a row.
+		// The acks of the nodes that have had the job before come first, in a row.
 		isKnown = (p.hasNewAck && next.Type != consulexec.EventAck) || next.Type == consulexec.EventBatch
 	}
 	if !isKnown || p.hasAnnounced {
@@ -144,7 +159,7 @@ func (p *progress) describeTargets(targets []string) string {
 	case total == 0:
 		return "all nodes that match; Consul does not say which"
 	case len(remaining) < total:
-		return fmt.Sprintf("%d of %d nodes, as the others have run it before: %s",
+		return fmt.Sprintf("%d of %d nodes, as the others have had the job before: %s",
 			len(remaining), total, names)
 	case p.cfg.MaxNodes > 0 && p.cfg.MaxNodes < total:
 		return fmt.Sprintf("%d of %d nodes: %s", p.cfg.MaxNodes, total, names)

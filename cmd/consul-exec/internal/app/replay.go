@@ -1,6 +1,8 @@
 package app
 
 import (
+	"slices"
+
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/format"
@@ -50,8 +52,7 @@ func (f *replayFilter) finish(result *consulexec.Result) {
 	}
 
 	for _, node := range result.Nodes {
-		isLost := node.State == consulexec.StateLost || node.State == consulexec.StateNoResponse
-		if isLost && !f.replayed[node.Node] {
+		if slices.Contains(format.LostStates, node.State) && !f.replayed[node.Node] {
 			f.printer.Event(consulexec.Event{
 				Type:  consulexec.EventLost,
 				Node:  node.Node,

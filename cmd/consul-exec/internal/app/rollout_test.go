@@ -98,8 +98,13 @@ func TestJSONHasAnEventForEachBatch(t *testing.T) {
 func TestProgressCountsANodeThatWasDownOnce(t *testing.T) {
 	p := newProgress(&cmdline.Config{})
 
-	p.record(consulexec.Event{Type: consulexec.EventLost, Node: "a", Err: errors.New("is down")})
-	fixture.CheckContains(t, "while it is down", p.line(), "1/1 done, 0 running, 1 failed")
+	p.record(consulexec.Event{
+		Type:  consulexec.EventLost,
+		Node:  "a",
+		State: consulexec.StateDown,
+		Err:   errors.New("any text"),
+	})
+	fixture.CheckContains(t, "while it is down", p.line(), "1/1 done, 0 running, 0 failed, 1 down")
 
 	p.record(consulexec.Event{Type: consulexec.EventAck, Node: "a"})
 	fixture.CheckContains(t, "after its ack", p.line(), "0/1 done, 1 running, 0 failed")

@@ -2,7 +2,6 @@ package app
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -41,53 +40,42 @@ func (a *App) checkCommandIsNotNode(ctx context.Context) error {
 // pinToOneNode returns an Exec for the only node that matches, so that no other node can
 // join the run later. It fails if several nodes match.
 func (a *App) pinToOneNode(ctx context.Context, exec *consulexec.Exec) (*consulexec.Exec, error) {
-	names, err := selectedNodes(ctx, exec)
+	plan, err := exec.Plan(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	names := selectedNodes(plan)
 	if len(names) > 1 {
 		return nil, fmt.Errorf("-format=raw prints the output of one node, and %d match: %s; "+
 			"-max-nodes=1 takes any of them", len(names), nodeset.Brief(names))
 	}
 
 	// With an ID, the node may have run the command before it went down.
-	mayHaveRun := len(names) == 1 && a.Config.ID != "" && errors.Is(err, consulexec.ErrNoTargets)
-	if err != nil && !mayHaveRun {
-		return nil, err
+	if len(plan.Nodes) == 0 && a.Config.ID == "" {
+		return nil, fmt.Errorf("consulexec: no matching node is alive; %s: %w",
+			nodeset.Escape(names[0]), plan.Down[0].Err)
 	}
 
 	options := append(slices.Clone(a.options), consulexec.WithNodes(names...))
 	return consulexec.New(a.Config.Command, options...)
 }
 
-// selectedNodes is like [consulexec.Exec.Targets], but includes unavailable nodes.
-func selectedNodes(ctx context.Context, exec *consulexec.Exec) ([]string, error) {
-	names, err := exec.Targets(ctx)
-	for _, node := range unavailableNodes(err) {
-		names = append(names, node.name)
+// selectedNodes returns the names of all nodes of a plan, alive or down.
+func selectedNodes(plan *consulexec.Plan) []string {
+	names := slices.Clone(plan.Nodes)
+	for _, node := range plan.Down {
+		names = append(names, node.Node)
 	}
-	return names, err
+	return names
 }
 
-// An unavailableNode is selected, but is down or not in the catalog.
-type unavailableNode struct {
-	name   string
-	reason error
-}
-
-// unavailableNodes extracts the nodes from an error of [consulexec.Exec.Targets]. That
-// error wraps one error "name: reason" for each of them, which wraps the reason.
-func unavailableNodes(targetsErr error) []unavailableNode {
-	joined, ok := targetsErr.(interface{ Unwrap() []error })
-	if !ok {
-		return nil
+// downError returns the error that a run of a plan would have if the command succeeded wherever it
+// can run. That is nil if no node is down.
+func downError(plan *consulexec.Plan) error {
+	result := &consulexec.Result{Nodes: slices.Clone(plan.Down)}
+	for _, name := range plan.Nodes {
+		result.Nodes = append(result.Nodes, consulexec.NodeResult{Node: name, State: consulexec.StateExited})
 	}
-
-	var nodes []unavailableNode
-	for _, err := range joined.Unwrap() {
-		reason := errors.Unwrap(err)
-		if reason == nil {
-			continue
-		}
-		name := strings.TrimSuffix(err.Error(), ": "+reason.Error())
-		nodes = append(nodes, unavailableNode{name: name, reason: reason})
-	}
-	return nodes
+	return result.Err()
 }

@@ -63,7 +63,7 @@ func TestTerminalSaysWhereTheCommandRuns(t *testing.T) {
 			name:   "same ID, one more node",
 			flags:  "-id=x -node=web|cuts",
 			stdout: anyText,
-			stderr: "running on 1 of 3 nodes, as the others have run it before: cuts\n" +
+			stderr: "running on 1 of 3 nodes, as the others have had the job before: cuts\n" +
 				"replayed: web-[1-2] …\n",
 		},
 		{name: "same ID, no new node", flags: "-id=x -node=web -only-new", stderr: nothingNew},
@@ -160,7 +160,7 @@ func TestTerminalFoldsErrorsAndCountsOutcomes(t *testing.T) {
 			flags:  "-nodes=web-1,fails,down-[1-2]",
 			status: 2,
 			stdout: "    web-1: up\n1 ok, 1 failed: fails (exit 7), 2 down: down-[1-2], in 1.… s\n",
-			stderr: "running …\n==> down-[1-2]: no response (is down); -without-down …\n" + failsText,
+			stderr: "running …\n==> down-[1-2]: down; -without-down …\n" + failsText,
 		},
 		{
 			name:   "all time out",

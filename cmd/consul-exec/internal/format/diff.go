@@ -33,6 +33,11 @@ func (p *diffPrinter) End(result *consulexec.Result, err error, _ int) {
 	groups := reportedGroups(result, p.outputs)
 
 	// Nodes that never ran the command have no output to compare, however many they are.
+	hasRun := func(group consulexec.Group) bool {
+		node, _ := result.Node(group.Nodes[0])
+		return hasHadJob(group) && !HasRefused(node)
+	}
+
 	var ref reference
 	if i := slices.IndexFunc(groups, hasRun); i >= 0 {
 		ref = reference{nodes: groups[i].Nodes, output: p.outputs.text(groups[i].Nodes[0])}
@@ -46,13 +51,19 @@ func (p *diffPrinter) End(result *consulexec.Result, err error, _ int) {
 	printLastLine(p.screen, result, err)
 }
 
-func hasRun(group consulexec.Group) bool {
-	return group.State != consulexec.StateNoResponse && group.State != consulexec.StateSkipped
+// hasHadJob reports whether the nodes of a group have acknowledged the job, or may have.
+func hasHadJob(group consulexec.Group) bool {
+	switch group.State {
+	case consulexec.StateDown, consulexec.StateNoResponse, consulexec.StateSkipped:
+		return false
+	default:
+		return true
+	}
 }
 
 // diff returns a unified diff from the output of the reference to that of a group.
 func (p *diffPrinter) diff(ref reference, group consulexec.Group) string {
-	if !hasRun(group) {
+	if !hasHadJob(group) {
 		return ""
 	}
 	return udiff.Unified(p.screen.NodeList(ref.nodes), p.screen.NodeList(group.Nodes),

@@ -2,6 +2,7 @@ package format
 
 import (
 	"bufio"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -71,11 +72,10 @@ func reportedGroups(result *consulexec.Result, outputs *outputStore) []consulexe
 // hasIncompleteOutput reports whether the command has printed more than has arrived.
 // Truncated alone does not say so, because the Result keeps no output in this format.
 func hasIncompleteOutput(node consulexec.NodeResult) bool {
-	if !node.Truncated {
+	if !node.Truncated || HasRefused(node) {
 		return false
 	}
-	hasGap := node.Err != nil && strings.Contains(node.Err.Error(), "output is missing")
-	return node.OutputBytes == 0 || hasGap
+	return node.OutputBytes == 0 || errors.Is(node.Err, consulexec.ErrOutputMissing)
 }
 
 func groupHeading(s *screen.Screen, group consulexec.Group) string {

@@ -26,6 +26,7 @@ type jsonSummary struct {
 	Replayed  bool                    `json:"replayed,omitempty"`
 	Retryable bool                    `json:"retryable,omitempty"`
 	Error     string                  `json:"error,omitempty"`
+	ErrorIs   []string                `json:"error_is,omitempty"`
 	Seconds   float64                 `json:"seconds"`
 	Nodes     []consulexec.NodeResult `json:"nodes"` // must be last: see End
 }
@@ -46,6 +47,7 @@ func (p *jsonPrinter) End(result *consulexec.Result, err error, status int) {
 		Replayed:  result.Replayed,
 		Retryable: result.Retryable,
 		Error:     cmdline.ErrorText(err),
+		ErrorIs:   errorNames(err),
 		Seconds:   result.Ended.Sub(result.Started).Seconds(),
 		Nodes:     []consulexec.NodeResult{},
 	})
@@ -68,6 +70,16 @@ func (p *jsonPrinter) End(result *consulexec.Result, err error, status int) {
 		p.screen.Log("the summary has at most the first MiB of the output of " +
 			nodeset.Brief(truncated) + "; the events have all of it")
 	}
+}
+
+// errorNames returns the names that the library's JSON has for what errors.Is finds in err.
+func errorNames(err error) []string {
+	var object struct {
+		ErrorIs []string `json:"error_is"`
+	}
+	encoded, _ := json.Marshal(consulexec.Event{Err: err}) // it has no field that could fail
+	_ = json.Unmarshal(encoded, &object)
+	return object.ErrorIs
 }
 
 // PrintJSON prints an object as one line of JSON. It panics if the object can't be

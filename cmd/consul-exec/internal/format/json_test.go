@@ -25,7 +25,8 @@ func TestAllJSONFieldsAreDocumented(t *testing.T) {
 		documented.WriteString(match[1] + "\n")
 	}
 
-	actual := "output_sha256\n" // NodeResult has it in an unexported field
+	actual := "output_sha256\n"      // NodeResult has it in an unexported field
+	actual += "error_is\nerror_is\n" // Event and NodeResult derive it from their errors
 	for _, object := range []any{consulexec.Event{}, jsonSummary{}, consulexec.NodeResult{}} {
 		for _, field := range reflect.VisibleFields(reflect.TypeOf(object)) {
 			if !field.IsExported() {
@@ -44,7 +45,9 @@ func TestAllJSONFieldsAreDocumented(t *testing.T) {
 func TestAllJSONValuesAreDocumented(t *testing.T) {
 	values := []string{
 		"targets", "batch", "submit", "ack", "output", "heartbeat", "exit", "lost", "summary",
-		"no_response", "exited", "running", "killed", "skipped",
+		"down", "no_response", "exited", "running", "killed", "skipped",
+		"refused", "output_missing", "survivors", "no_targets", "unavailable", "permission_denied",
+		"id_conflict", "id_expired", "stopped", "failure_limit", "canceled", "deadline_exceeded",
 	}
 	schema := documentedSchema()
 	for _, value := range values {

@@ -57,7 +57,7 @@ func (p *Preview) Show(soFar *consulexec.Result) {
 	if p.showsOutput {
 		for _, group := range soFar.Groups() {
 			group.Nodes = slices.DeleteFunc(group.Nodes, func(name string) bool { return p.shown[name] })
-			if len(group.Nodes) > 0 && hasRun(group) {
+			if len(group.Nodes) > 0 && hasHadJob(group) {
 				p.showGroup(group)
 			}
 		}

@@ -1,7 +1,7 @@
 package format
 
 import (
-	"fmt"
+	"errors"
 	"strings"
 
 	"github.com/consulexec/consulexec"
@@ -44,13 +44,20 @@ func (p *problemPrinter) End(result *consulexec.Result, err error, status int) {
 
 func (p *problemPrinter) report(node string, state consulexec.State, exitCode int, err error) {
 	message := cmdline.ErrorText(err)
-	if details, isExit := strings.CutPrefix(message, fmt.Sprintf("exit status %d", exitCode)); isExit {
-		if details == "" && p.showsExitCodes {
-			return
-		}
-		message = Outcome(state, exitCode) + details
-	}
-	if IsDown(err) {
+	details := errors.Unwrap(err)
+
+	// For a command that a signal has ended, the library's words are clearer than "exit code -1".
+	hasExitStatus := state == consulexec.StateExited && exitCode != -1
+
+	switch {
+	case hasExitStatus && details != nil:
+		message = Outcome(state, exitCode) + " (" + cmdline.ErrorText(details) + ")"
+	case hasExitStatus && p.showsExitCodes:
+		return
+	case hasExitStatus:
+		message = Outcome(state, exitCode)
+	case state == consulexec.StateDown && details == nil:
+		// With details, the node is not in the catalog, and the flag would not skip it.
 		message += "; -without-down skips such nodes"
 	}
 
@@ -63,27 +70,23 @@ func (p *problemPrinter) report(node string, state consulexec.State, exitCode in
 // RunErrorText returns the error of a run without its list of failed nodes, which an
 // interactive format has shown. It returns "" if nothing else went wrong.
 func RunErrorText(result *consulexec.Result) string {
-	const prefix = "consulexec: "
-
-	// The error of a Result that a program has made is only that list.
-	onlyNodes := &consulexec.Result{}
-	for _, node := range result.Nodes {
-		if node.Err == nil { // also if -max-nodes did not need it
-			node = consulexec.NodeResult{Node: node.Node, State: consulexec.StateExited}
-		}
-		onlyNodes.Nodes = append(onlyNodes.Nodes, node)
+	var texts []string
+	for _, problem := range RunProblems(result) {
+		texts = append(texts, cmdline.ErrorText(problem))
 	}
 
-	text := cmdline.ErrorText(result.Err())
-	list := strings.TrimPrefix(cmdline.ErrorText(onlyNodes.Err()), prefix)
-	switch {
-	case list == "":
-		return text
-	case text == prefix+list:
+	if len(texts) == 0 {
 		return ""
-	case strings.HasPrefix(text, prefix+list):
-		return strings.Replace(text, list+"; ", "", 1)
-	default:
-		return strings.Replace(text, "; "+list, "", 1)
 	}
+	return "consulexec: " + strings.Join(texts, "; ")
+}
+
+// RunProblems returns what went wrong with a run as a whole, apart from the errors of its nodes.
+// The result has to be that of a run that has been started. See [consulexec.Result.Err].
+func RunProblems(result *consulexec.Result) []error {
+	var problems interface{ Unwrap() []error }
+	if !errors.As(result.Err(), &problems) {
+		return nil
+	}
+	return problems.Unwrap()
 }

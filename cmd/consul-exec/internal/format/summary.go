@@ -1,6 +1,7 @@
 package format
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 
@@ -12,59 +13,52 @@ import (
 // lines before it have more names.
 const maxSummaryNames = 10
 
-// The categories of a summary, other than "ok" and the states of the library.
-const (
-	categoryFailed = "failed"
-	categoryDown   = "down"
-)
+// LostStates are the states of [consulexec.EventLost], in the order in which they are counted.
+var LostStates = []consulexec.State{consulexec.StateLost, consulexec.StateNoResponse, consulexec.StateDown}
 
-// summaryOrder lists the categories of nodes that have an error.
-var summaryOrder = []string{
-	categoryFailed,
-	consulexec.StateLost.String(),
-	consulexec.StateKilled.String(),
-	consulexec.StateRunning.String(),
-	consulexec.StateNoResponse.String(),
-	categoryDown,
-	consulexec.StateSkipped.String(),
+// summaryOrder lists the states of nodes that have an error.
+var summaryOrder = []consulexec.State{
+	consulexec.StateExited,
+	consulexec.StateLost,
+	consulexec.StateKilled,
+	consulexec.StateRunning,
+	consulexec.StateNoResponse,
+	consulexec.StateDown,
+	consulexec.StateSkipped,
 }
 
 // Summary counts the outcomes of nodes, as in "4 ok, 1 failed: web-3 (exit 7)".
 func Summary(nodes []consulexec.NodeResult) string {
 	succeeded := 0
-	byCategory := make(map[string][]consulexec.NodeResult)
+	byState := make(map[consulexec.State][]consulexec.NodeResult)
 	for _, node := range nodes {
 		if node.Err != nil {
-			byCategory[category(node)] = append(byCategory[category(node)], node)
+			byState[node.State] = append(byState[node.State], node)
 		} else if node.State == consulexec.StateExited {
 			succeeded++
 		}
 	}
 
 	parts := []string{fmt.Sprintf("%d ok", succeeded)}
-	for _, name := range summaryOrder {
-		if members := byCategory[name]; members != nil {
-			parts = append(parts, fmt.Sprintf("%d %s: %s", len(members), name, listByCause(members)))
+	for _, state := range summaryOrder {
+		members := byState[state]
+		if members == nil {
+			continue
 		}
+
+		label := state.String()
+		if state == consulexec.StateExited {
+			label = "failed"
+		}
+		parts = append(parts, fmt.Sprintf("%d %s: %s", len(members), label, listByCause(members)))
 	}
 	return strings.Join(parts, ", ")
 }
 
-func category(node consulexec.NodeResult) string {
-	switch {
-	case node.State == consulexec.StateExited:
-		return categoryFailed
-	case IsDown(node.Err):
-		return categoryDown
-	default:
-		return node.State.String()
-	}
-}
-
-// IsDown reports whether the error of a node says that it is down. The library has no
-// value to compare it with.
-func IsDown(err error) bool {
-	return err != nil && strings.HasSuffix(err.Error(), "(is down)")
+// HasRefused reports whether a node has refused the job. It has an exit code, but has not run the
+// command.
+func HasRefused(node consulexec.NodeResult) bool {
+	return errors.Is(node.Err, consulexec.ErrRefused)
 }
 
 // listByCause names nodes, and folds those whose commands have failed in the same way.
@@ -107,10 +101,14 @@ func failureCause(node consulexec.NodeResult) string {
 	switch {
 	case node.State != consulexec.StateExited:
 		return ""
+	case HasRefused(node):
+		return " (refused the job)"
 	case node.TimedOut:
 		return " (timed out)"
 	case node.ExitCode == -1:
 		return " (ended by a signal)"
+	case node.ExitCode == 0 && errors.Is(node.Err, consulexec.ErrOutputMissing):
+		return " (exit 0, but output is missing)"
 	case node.ExitCode == 0:
 		return " (exit 0, with an error)"
 	default:
