@@ -3,7 +3,8 @@
 //
 // Each request has an idempotency key. A client that gets no answer sends the same request
 // again, and no node restarts the service twice, even if this program was restarted in
-// between. Nodes that were down the first time restart it then.
+// between. Nodes that were down the first time restart it then. The status code says whether
+// repeating the request helps: see httpStatus.
 //
 // A request must present the token in RESTART_TOKEN, and can only restart the services
 // that -services names. The program speaks plain HTTP, so put a proxy with TLS in front
@@ -160,17 +161,27 @@ func restart(ctx context.Context, key, service string) (*consulexec.Result, erro
 	)
 }
 
-// httpStatus returns the status code for the outcome of a run.
+// httpStatus returns the status code for the outcome of a run. Only 503 asks the client to
+// repeat the request, which then continues the run. The JSON has the details.
 func httpStatus(result *consulexec.Result, err error) int {
+	isInterrupted := errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
+
 	switch {
-	case errors.Is(err, consulexec.ErrIDConflict):
-		// The key has been used for another service.
-		return http.StatusUnprocessableEntity
-	case err != nil && !result.Done:
-		// The run was cut short or could not begin. The same request continues it.
-		return http.StatusServiceUnavailable
-	default:
-		// Every node has an outcome. If one has failed, the JSON has the key "error".
+	case err == nil:
 		return http.StatusOK
+	case errors.Is(err, consulexec.ErrIDConflict):
+		return http.StatusUnprocessableEntity // the key has been used for another service
+	case errors.Is(err, consulexec.ErrIDExpired):
+		return http.StatusGone // the key is too old to be continued
+	case errors.Is(err, consulexec.ErrStopped):
+		return http.StatusConflict // an operator has stopped the restart permanently
+	case result.Retryable || isInterrupted:
+		return http.StatusServiceUnavailable // nodes or Consul are down, or time has run out
+	case errors.Is(err, consulexec.ErrNoTargets):
+		return http.StatusNotFound // no node has the service
+	case result.Done:
+		return http.StatusBadGateway // the restart has failed on a node
+	default:
+		return http.StatusInternalServerError // such as a token that lacks a permission
 	}
 }

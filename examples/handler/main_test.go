@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"slices"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/examples/internal/exampletest"
@@ -126,7 +128,7 @@ func TestEachKeyRestartsOneServiceOnce(t *testing.T) {
 		{
 			name:       "a service that no node has",
 			request:    request{token: token, key: "2", service: "db"},
-			wantStatus: http.StatusServiceUnavailable,
+			wantStatus: http.StatusNotFound,
 		},
 	}
 	for _, step := range steps {
@@ -160,11 +162,83 @@ func TestFailedRestartStopsTheRunAndIsInTheResult(t *testing.T) {
 
 	status, body := request{token: token, key: "1", service: "web"}.send(t, url)
 
-	if status != http.StatusOK || decodeResult(t, body).Err() == nil {
-		t.Errorf("got the status %d with %s, want 200 with an error", status, body)
+	if status != http.StatusBadGateway || decodeResult(t, body).Err() == nil {
+		t.Errorf("got the status %d with %s, want 502 with an error", status, body)
 	}
 	if got := cluster.Executions("web-2"); got != 0 {
 		t.Errorf("web-2 restarted the service %d times, want 0", got)
+	}
+}
+
+func TestOnlyOutcomesThatARetryCanChangeGet503(t *testing.T) {
+	const id = "restart-1"
+	web := exectest.WithService("web")
+	succeeds := exectest.Run(exectest.Answer("", 0))
+
+	tests := []struct {
+		name       string
+		before     func(ctx context.Context, cluster *exectest.Server) // after a first request
+		wantStatus int
+	}{
+		{
+			name:       "a node is still down",
+			before:     func(context.Context, *exectest.Server) {},
+			wantStatus: http.StatusServiceUnavailable,
+		},
+		{
+			name:       "the node is back",
+			before:     func(_ context.Context, cluster *exectest.Server) { cluster.Start("web-2") },
+			wantStatus: http.StatusOK,
+		},
+		{
+			name: "Consul is down",
+			before: func(_ context.Context, cluster *exectest.Server) {
+				cluster.Fault(exectest.Fault{Do: exectest.Refuse})
+			},
+			wantStatus: http.StatusServiceUnavailable,
+		},
+		{
+			name: "the token lacks a permission",
+			before: func(_ context.Context, cluster *exectest.Server) {
+				cluster.Fault(exectest.Fault{Do: exectest.Denied})
+			},
+			wantStatus: http.StatusInternalServerError,
+		},
+		{
+			name: "the key is stopped",
+			before: func(ctx context.Context, cluster *exectest.Server) {
+				consulexec.Stop(ctx, id, consulexec.WithClient(cluster.Client()))
+			},
+			wantStatus: http.StatusConflict,
+		},
+		{
+			name:       "the key has expired",
+			before:     func(context.Context, *exectest.Server) { time.Sleep(idTTL + time.Minute) },
+			wantStatus: http.StatusGone,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				cluster := exectest.NewServer(
+					exectest.Node("web-1", web, succeeds),
+					exectest.Node("web-2", web, succeeds, exectest.Down()),
+				)
+				defer cluster.Close()
+				call := func() (*consulexec.Result, error) {
+					return consulexec.Run(t.Context(), "restart", consulexec.WithClient(cluster.Client()),
+						consulexec.WithService("web"), consulexec.WithID(id, idTTL))
+				}
+				call()
+				test.before(t.Context(), cluster)
+
+				result, err := call()
+
+				if got := httpStatus(result, err); got != test.wantStatus {
+					t.Errorf("got the status %d for the error %v, want %d", got, err, test.wantStatus)
+				}
+			})
+		})
 	}
 }
 

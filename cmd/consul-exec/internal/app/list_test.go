@@ -40,7 +40,7 @@ func TestListPrintsTheSelectedNodes(t *testing.T) {
 			flags:  "-list -nodes=z[1-300]",
 			status: 3,
 			stdout: "z1 # down (the catalog has no such agent)\n……\nz300 # …\n……",
-			stderr: "… no matching node …\n",
+			stderr: "… 300 of 300 nodes are down: z1 (…; and … more\n",
 		},
 		{name: "no match", flags: "-list -node=z", status: 1, stderr: "… no matching node …\n"},
 		{
