@@ -18,7 +18,10 @@ type node struct {
 	external     bool
 	execDisabled bool
 	ackDelay     time.Duration
-	extraCopies  int     // how many more times each event reaches the node
+	extraCopies  int    // how many more times each event reaches the node
+	refusal      []byte // what the runner prints in place of running a command, or nil
+	losesOutput  bool
+	unkillable   bool
 	handler      Handler // nil if RunCommand runs all jobs
 
 	// The node's agent. Server.mu guards this field and all below it.

@@ -3,6 +3,8 @@ package exectest
 import (
 	"maps"
 	"time"
+
+	"github.com/consulexec/consulexec/internal/runner"
 )
 
 // An Option configures a cluster for [NewServer].
@@ -79,6 +81,29 @@ func Run(h Handler) NodeOption {
 // a real LAN it is about 0.2 s, and up to 30 s if gossip misses the node at first.
 func AckAfter(d time.Duration) NodeOption {
 	return func(n *node) { n.ackDelay = d }
+}
+
+// RefuseJobs makes the node refuse to start any command under the runner, as a node does
+// whose disk is full. reason is what the runner says, such as "there is no /proc". The node's
+// error then matches consulexec.ErrRefused, and [Server.Executions] does not count the job.
+// For the options that need the runner, see the overview of package consulexec. Without any of
+// them, the node runs the command as usual.
+func RefuseJobs(reason string) NodeOption {
+	return func(node *node) { node.refusal = runner.RefusalOutput(reason) }
+}
+
+// LoseOutput makes the node report that it has lost the end of the output of its [Handler].
+// The node's error then matches consulexec.ErrOutputMissing, whatever the exit status.
+// The option has no effect without the runner, or on [RunCommand].
+func LoseOutput() NodeOption {
+	return func(node *node) { node.losesOutput = true }
+}
+
+// Unkillable makes processes of the command survive when the runner kills it, as those of
+// another user do. The context of the [Handler] is still cancelled. The node's error then
+// matches consulexec.ErrSurvivors. The option has no effect on [RunCommand].
+func Unkillable() NodeOption {
+	return func(node *node) { node.unkillable = true }
 }
 
 // MissEvents makes the node miss the first n events of jobs that are meant for it.

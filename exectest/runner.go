@@ -8,6 +8,7 @@ import (
 	"context"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/consulexec/consulexec/internal/runner"
@@ -23,6 +24,9 @@ const (
 	exitSIGTERM = 128 + 15
 	exitSIGKILL = 128 + 9
 
+	// exitRefused is the status of a command that the runner does not start.
+	exitRefused = 126
+
 	// exitRejected is what an agent reports for a job that the runner rejects, such as
 	// a second copy. The real runner kills itself then, and agents report -1 for that.
 	exitRejected = -1
@@ -32,6 +36,7 @@ const (
 // the run's state directory on a real node.
 type runState struct {
 	srv  *Server
+	node *node
 	id   string // of the run
 	spec runner.Spec
 
@@ -79,17 +84,18 @@ func (a *agent) prepare(j *Job) (run func() int) {
 	a.srv.runIDs[request.RunID] = true
 	state := n.runState(request.RunID)
 	startsCommand := request.Action == runner.ActionStart && state == nil
-	if startsCommand {
+	refuses := n.refusal != nil
+	if startsCommand && !refuses {
 		n.executions++
 	}
 
 	usesRealRunner := n.handler == nil || (state != nil && state.handedOver)
-	if usesRealRunner {
+	if usesRealRunner && !refuses {
 		return func() int { return RunCommand(ctx, j) }
 	}
 
 	if state == nil {
-		state = newRunState(a.srv, request)
+		state = newRunState(a.srv, n, request)
 		n.runs[request.RunID] = state
 	}
 	if state.remembers(request.Dispatch) {
@@ -99,6 +105,9 @@ func (a *agent) prepare(j *Job) (run func() int) {
 		state.seenStarts[request.Dispatch] = true
 	}
 
+	if startsCommand && refuses {
+		return state.refuse(a)
+	}
 	if startsCommand {
 		ctx, state.cancel = context.WithCancel(ctx)
 		return func() int { return state.start(ctx, j, request) }
@@ -114,9 +123,10 @@ func (a *agent) prepare(j *Job) (run func() int) {
 	}
 }
 
-func newRunState(srv *Server, request runner.Request) *runState {
+func newRunState(srv *Server, n *node, request runner.Request) *runState {
 	return &runState{
 		srv:        srv,
+		node:       n,
 		id:         request.RunID,
 		spec:       request.Spec,
 		seenStarts: make(map[string]bool),
@@ -155,6 +165,18 @@ func (r *runState) registerQuery(dispatch string) {
 	r.supersededQuery = r.newestQuery
 	r.newestQuery = dispatch
 	r.changed.notify()
+}
+
+// refuse records that the command will never start. It returns a function that says so to the
+// agent, and returns the job's exit status. The caller holds Server.mu.
+func (r *runState) refuse(a *agent) (run func() int) {
+	trailer := runner.Trailer{Status: exitRefused, Length: -1, StartFailed: true}
+	r.finish(trailer, r.spec.Retention)
+
+	return func() int {
+		a.Write(slices.Concat(runner.Begin(r.id), r.node.refusal, trailer.Text(r.id)))
+		return trailer.JobStatus()
+	}
 }
 
 // start runs the Handler and streams its output. It returns the job's exit status.
@@ -352,11 +374,13 @@ func (r *runState) commandExited(status int) {
 	}
 
 	trailer := runner.Trailer{
-		Status:    status & 0xff,
-		Length:    int64(len(r.output)),
-		Killed:    r.killing && !r.timedOut,
-		TimedOut:  r.timedOut,
-		OverLimit: r.overLimit,
+		Status:     status & 0xff,
+		Length:     int64(len(r.output)),
+		Killed:     r.killing && !r.timedOut,
+		TimedOut:   r.timedOut,
+		OverLimit:  r.overLimit,
+		OutputLost: r.node.losesOutput,
+		Survivors:  r.killing && r.node.unkillable,
 	}
 	r.finish(trailer, r.spec.Retention)
 }
