@@ -1,0 +1,34 @@
+package consulexec
+
+import (
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/consulexec/consulexec/internal/nodes"
+)
+
+func TestEveryReasonHasItsOwnText(t *testing.T) {
+	source, err := os.ReadFile("internal/nodes/reason.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	declarations := regexp.MustCompile(`Code = "(\w+)"`).FindAllStringSubmatch(string(source), -1)
+	if len(declarations) == 0 {
+		t.Fatal("found no code")
+	}
+
+	for _, match := range declarations {
+		code := match[1]
+		text := describeReason(nodes.Reason{Code: nodes.Code(code), Detail: "x"})
+		if strings.HasPrefix(text, code+":") {
+			t.Errorf("the code %s is shown as %q, like an unknown one", code, text)
+		}
+	}
+}
+
+func TestReasonOfAnotherVersionIsShownAndEscaped(t *testing.T) {
+	n := &nodes.Node{Phase: nodes.Exited, Reasons: nodes.Reasons{{Code: "new", Detail: "a\nb"}}}
+	checkEqual(t, "text", newNodeError(n, 0).Error(), `exit status 0 (new: a\nb)`)
+}
