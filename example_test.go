@@ -207,6 +207,81 @@ func ExampleExec_Targets() {
 	// consulexec: web-3: is down
 }
 
+// Plan is a dry run. Nodes that are down are a part of the plan, and no error.
+func ExampleExec_Plan() {
+	cluster := exectest.NewServer(
+		exectest.Node("web-1"),
+		exectest.Node("web-2"),
+		exectest.Node("web-3"),
+		exectest.Node("web-4", exectest.Down()),
+	)
+	defer cluster.Close()
+
+	e, err := consulexec.New("uptime",
+		consulexec.WithClient(cluster.Client()),
+		consulexec.WithBatches("1", "100%"),
+	)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	plan, err := e.Plan(context.Background())
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+
+	fmt.Println("batches:", plan.Batches)
+	for _, node := range plan.Down {
+		fmt.Printf("%s: %v\n", node.Node, node.Err)
+	}
+
+	// Output:
+	// batches: [[web-1] [web-2 web-3]]
+	// web-4: down
+}
+
+// OnEvent gets all that is known about each event. The state and errors.Is tell the outcomes of
+// nodes apart, so no program needs to read the text of an error.
+func ExampleOnEvent() {
+	succeeds := exectest.Run(exectest.Answer("", 0))
+	cluster := exectest.NewServer(
+		exectest.Node("web-1", succeeds),
+		exectest.Node("web-2", succeeds, exectest.RefuseJobs("the disk is full")),
+		exectest.Node("web-3", succeeds, exectest.Down()),
+	)
+	defer cluster.Close()
+
+	report := func(event consulexec.Event) {
+		switch {
+		case event.Type == consulexec.EventTargets:
+			fmt.Println("starting on", len(event.Nodes), "nodes")
+		case event.State == consulexec.StateDown:
+			fmt.Println(event.Node, "can be updated later")
+		case errors.Is(event.Err, consulexec.ErrRefused):
+			fmt.Println(event.Node, "needs a repair, and has not run the command")
+		case event.Err != nil:
+			fmt.Println(event.Node, "needs attention:", event.Err)
+		case event.Type == consulexec.EventExit:
+			fmt.Println(event.Node, "is updated")
+		}
+	}
+	_, err := consulexec.Run(context.Background(), "update",
+		consulexec.WithClient(cluster.Client()),
+		consulexec.WithBatches("1"),
+		consulexec.WithCommandTimeout(time.Minute),
+		consulexec.OnEvent(report),
+	)
+	fmt.Println("complete:", err == nil)
+
+	// Output:
+	// starting on 2 nodes
+	// web-3 can be updated later
+	// web-1 is updated
+	// web-2 needs a repair, and has not run the command
+	// complete: false
+}
+
 // Groups shows which nodes differ from the others.
 func ExampleResult_Groups() {
 	cluster := exectest.NewServer(

@@ -93,7 +93,8 @@ func RefuseJobs(reason string) NodeOption {
 }
 
 // LoseOutput makes the node report that it has lost the end of the output of its [Handler].
-// The node's error then matches consulexec.ErrOutputMissing, whatever the exit status.
+// The node's error then matches consulexec.ErrOutputMissing, whatever the exit status. What
+// the Handler has printed still arrives, as the part that was not lost.
 // The option has no effect without the runner, or on [RunCommand].
 func LoseOutput() NodeOption {
 	return func(node *node) { node.losesOutput = true }
