@@ -5,6 +5,7 @@ package integration
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"os"
 	"path/filepath"
@@ -195,6 +196,9 @@ func (f *hostFleet) checkHost(t *testing.T, job hostJob, h host, n consulexec.No
 	case starts > 1:
 		t.Errorf("%s has started the command %d times, want at most once\n got: %s",
 			h.name, starts, describeNode(n))
+	case starts > 0 && errors.Is(n.Err, consulexec.ErrRefused):
+		t.Errorf("%s has started the command, but is said to have refused it\n got: %s",
+			h.name, describeNode(n))
 	case starts == 0 && n.State == consulexec.StateLost:
 		t.Errorf("%s is lost and has not started the command, want an error that says why\n got: %s",
 			h.name, describeNode(n))

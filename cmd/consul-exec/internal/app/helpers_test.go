@@ -15,6 +15,7 @@ import (
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/test/testenv"
 )
 
@@ -35,6 +36,7 @@ const (
 
 func TestMain(m *testing.M) {
 	color.NoColor = true // even if the tests run on a terminal
+	nodes.Strict = true
 	testenv.UnsetConsulVariables()
 	os.Exit(m.Run())
 }
