@@ -50,10 +50,14 @@ func (d *dispatcher) reset() {
 func (d *dispatcher) send(ctx context.Context, work nodes.Work) error {
 	// The offer goes first. If it is for nodes that are not known, New has only checked
 	// that its event fits as the first dispatch of a session, which has the shortest prefix.
-	if work.Broadcast || len(work.Offer) > 0 {
-		if err := d.offer(ctx, work); err != nil {
-			return err
-		}
+	var err error
+	if work.Broadcast && work.Kill {
+		err = d.broadcastKill(ctx)
+	} else if work.Broadcast || len(work.Offer) > 0 {
+		err = d.offer(ctx, work)
+	}
+	if err != nil {
+		return err
 	}
 
 	for _, query := range work.Queries {
@@ -69,15 +73,7 @@ func (d *dispatcher) offer(ctx context.Context, work nodes.Work) error {
 	if err := d.mode.beforeOffer(ctx, d.sessions.current); err != nil {
 		return err
 	}
-
-	var err error
-	if work.Kill {
-		// The run does not know its nodes, so it "offers" the kill job to all of them.
-		err = d.writeJob(ctx, runner.KillJob(d.runName, d.nextJobName(), false, 0, d.spec.Retention))
-	} else {
-		err = d.prepareOffer(ctx)
-	}
-	if err != nil {
+	if err := d.prepareOffer(ctx); err != nil {
 		return err
 	}
 
@@ -88,6 +84,7 @@ func (d *dispatcher) offer(ctx context.Context, work nodes.Work) error {
 	if !d.cfg.byName() && !d.nodes.Submitted() {
 		// One event reaches all nodes. But a node that is reported as down must not run
 		// the command if it comes back now.
+		var err error
 		broadcast, err = d.prepareBroadcast(ctx, dispatch, work.Down)
 		if err != nil {
 			return err
@@ -102,6 +99,21 @@ func (d *dispatcher) offer(ctx context.Context, work nodes.Work) error {
 	} else {
 		d.queue.Add(d.eventsByName(dispatch, names, d.cfg.filter)...)
 	}
+	return nil
+}
+
+// broadcastKill sends the kill job to all nodes, in a run that does not know which have the command.
+func (d *dispatcher) broadcastKill(ctx context.Context) error {
+	job := runner.KillJob(d.runName, d.nextJobName(), false, 0, d.spec.Retention)
+	if err := d.writeJob(ctx, job); err != nil {
+		return err
+	}
+	dispatch := keys.DispatchName(d.numJobs)
+
+	// The nodes and the queue track it as they do an offer to all nodes.
+	d.queue.RecordOffer()
+	d.nodes.Offer(dispatch, nil)
+	d.queue.Add(d.broadcastEvent(dispatch, nil))
 	return nil
 }
 
@@ -292,7 +304,7 @@ func (d *dispatcher) close(ctx context.Context, dispatches []string) {
 		op := consul.Operation{
 			Action:     "delete jobs",
 			Permission: "key:write on " + d.sessions.layout().Folder(),
-			Timeout:    consul.CleanUpTimeout,
+			Timeout:    consul.CleanUpRequestTimeout,
 			RetryFor:   math.MaxInt64,
 			Background: true,
 		}

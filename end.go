@@ -15,8 +15,8 @@ import (
 //   - Either way it cleans up: it decides what became of silent nodes, and leaves nothing in Consul.
 //   - A session is destroyed, after its tasks have been cancelled.
 //   - A command is killed.
-//   - A rollout is halted by a limit, and an ID is stopped by Stop. Neither needs this file: the
-//     state machine skips the remaining nodes, and after Stop it kills the commands itself.
+//   - A rollout is halted by a limit, and an ID is stopped by Stop. Both happen inside the state
+//     machine: it skips the remaining nodes, and after Stop it also kills the commands.
 
 // A stage says how far a run has got with ending. It is separate from the runState because the
 // watchdog advances it from another goroutine, while a callback blocks the state machine.
@@ -26,13 +26,13 @@ const (
 	stageRunning  stage = iota // the state machine is running
 	stageComplete              // it came to its own end, and the run has cleaned up
 	stageCutShort              // it ended with an error, and the run has cleaned up
-	stageKilled                // after stageCutShort, the run kills its commands or has tried to
+	stageKilling               // after stageCutShort, the run kills its commands or has tried to
 )
 
 const (
-	// killTimeout is how long Consul may be unavailable while the run kills its commands. It
+	// killOutageLimit is how long Consul may be unavailable while the run kills its commands. It
 	// outlasts an election.
-	killTimeout = 15 * time.Second
+	killOutageLimit = 15 * time.Second
 
 	// callbackGrace is how long a callback may keep the run from killing its commands after
 	// the context has ended. WithKillOnCancel documents it.
@@ -64,10 +64,10 @@ func (r *run) kill() {
 	if r.stage != stageCutShort || !r.cfg.spec.Killable || !r.nodes.MayRun() {
 		return
 	}
-	r.stage = stageKilled
+	r.stage = stageKilling
 
 	// The caller's context has usually ended by now.
-	ctx, cancel := r.client.Clock.WithOutageLimit(context.WithoutCancel(r.ctx), killTimeout, killTimeout)
+	ctx, cancel := r.client.Clock.WithOutageLimit(context.WithoutCancel(r.ctx), killOutageLimit, killOutageLimit)
 	defer cancel()
 
 	err := r.runKillJob(ctx)
@@ -95,16 +95,28 @@ func (r *run) runKillJob(ctx context.Context) error {
 // isKilling reports whether the run kills its commands, for WithKillOnCancel or because its ID is
 // stopped.
 func (r *run) isKilling() bool {
-	return r.stage == stageKilled || r.mode.isStopped()
+	return r.stage == stageKilling || r.mode.isStopped()
 }
 
 // takeOver is what the watchdog does with a run whose callback does not return.
 func (r *run) takeOver() {
 	// If all nodes have ended, the run can still complete once the callback returns.
-	if !r.nodes.Done(time.Time{}) {
+	if !r.haveAllNodesEnded() {
 		r.cleanUp(r.ctx.Err())
 	}
 	r.kill()
+}
+
+// watchdogTookOver reports to the state machine whether the watchdog has ended the run while a
+// callback was blocked.
+func (r *run) watchdogTookOver() bool {
+	return r.stage != stageRunning
+}
+
+// haveAllNodesEnded reports whether the run is complete without another listing of the keys.
+func (r *run) haveAllNodesEnded() bool {
+	var noListing time.Time
+	return r.nodes.Done(noListing)
 }
 
 // A watchdog kills the commands of a run if a callback is still blocked callbackGrace after the

@@ -194,7 +194,7 @@ func downNodesError(ctx context.Context, down []downNode, other error) error {
 	return newTextError("consulexec: "+strings.Join(problems, "; "), wrapped...)
 }
 
-// matchable returns the errors that a runError wraps if err has ended the call. With
+// matchable returns the errors that a textError wraps if err has ended the call. With
 // them, errors.Is finds everything in err, except for hidden.
 //
 // It finds context.Canceled or context.DeadlineExceeded only if that is the error of the

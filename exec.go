@@ -29,7 +29,7 @@ var (
 type Exec struct {
 	config *config
 	kind   kind
-	id     string // a UUID, which differs even between calls with the same WithID
+	uuid   string // it differs even between calls with the same WithID
 
 	started atomic.Bool
 	done    chan struct{} // closed when result is final
@@ -73,17 +73,17 @@ func New(command string, options ...Option) (*Exec, error) {
 
 // newExec returns an Exec for a valid configuration.
 func newExec(c *config, k kind) (*Exec, error) {
-	id, err := uuid.GenerateUUID()
+	name, err := uuid.GenerateUUID()
 	if err != nil {
 		return nil, prefixed(fmt.Errorf("make the run's ID: %w", err))
 	}
-	return &Exec{config: c, kind: k, id: id, done: make(chan struct{})}, nil
+	return &Exec{config: c, kind: k, uuid: name, done: make(chan struct{})}, nil
 }
 
 // ID returns the ID that was given to [WithID], or else a random UUID. The UUID
 // appears in the run's log and in the name of its Consul session.
 func (e *Exec) ID() string {
-	return cmp.Or(e.config.id, e.id)
+	return cmp.Or(e.config.id, e.uuid)
 }
 
 // Run runs the command and waits for the run to end. It returns what [Exec.Wait]
@@ -200,7 +200,7 @@ func (e *Exec) run(ctx context.Context, listen listener) {
 // connect returns a client for the requests of one run, or of one call that only reads. Its log
 // passes ctx to the handler. The caller must call disconnect when it has finished.
 func (e *Exec) connect(ctx context.Context) (client *consul.Client, disconnect func()) {
-	log := consul.LogWithContext(ctx, e.config.logger).With("run", e.id)
+	log := consul.LogWithContext(ctx, e.config.logger).With("run", e.uuid)
 	if e.config.id != "" {
 		log = log.With("id", e.config.id)
 	}

@@ -19,9 +19,11 @@ import (
 	"github.com/consulexec/consulexec/internal/runner"
 )
 
-// A mode is what WithID changes about a run. [plainRun] is the mode without an ID, and
-// [idempotentRun] the one with it. A run asks its mode, and never looks at the ID itself. Only the
-// state that a run without an ID never enters, [run.lock], uses idempotentRun directly.
+// A mode is what WithID changes about sessions, jobs and gates. [singleCallRun] is the mode without
+// an ID, and [idempotentRun] the one with it.
+//
+// Where an ID only changes a decision, the code asks hasRecord. The work of stateLock, which only a
+// run with an ID enters, uses idempotentRun directly: see [run.lock] and [kind].
 type mode interface {
 	// hasRecord reports whether the run has a record, from which later calls can continue it. It
 	// then takes the record's lock under each session, and the acks of nodes outlive that session.
@@ -53,32 +55,32 @@ type mode interface {
 	isReplayed() bool
 }
 
-// A plainRun is the mode of a run without an ID. Nothing of it outlives its sessions.
-type plainRun struct {
+// A singleCallRun is the mode of a run without an ID. Nothing of it outlives its sessions.
+type singleCallRun struct {
 	prefix string
 }
 
-func (plainRun) hasRecord() bool                                    { return false }
-func (plainRun) beforeOffer(context.Context, *consul.Session) error { return nil }
-func (plainRun) jobOwner(session *consul.Session) *consul.Session   { return session }
-func (plainRun) leaseKey(jobKey string) string                      { return jobKey }
-func (plainRun) isStopped() bool                                    { return false }
-func (plainRun) isReplayed() bool                                   { return false }
+func (singleCallRun) hasRecord() bool                                    { return false }
+func (singleCallRun) beforeOffer(context.Context, *consul.Session) error { return nil }
+func (singleCallRun) jobOwner(session *consul.Session) *consul.Session   { return session }
+func (singleCallRun) leaseKey(jobKey string) string                      { return jobKey }
+func (singleCallRun) isStopped() bool                                    { return false }
+func (singleCallRun) isReplayed() bool                                   { return false }
 
-func (plainRun) runGate(ctx context.Context, gate func(context.Context) error) error {
+func (singleCallRun) runGate(ctx context.Context, gate func(context.Context) error) error {
 	return gate(ctx)
 }
 
-func (p plainRun) destroySession(ctx context.Context, session *consul.Session) error {
-	layout := keys.Layout{Prefix: p.prefix, Session: session.ID}
+func (s singleCallRun) destroySession(ctx context.Context, session *consul.Session) error {
+	layout := keys.Layout{Prefix: s.prefix, Session: session.ID}
 	return destroyWithFences(ctx, session, layout.Folder())
 }
 
-func (p plainRun) cleanUp(ctx context.Context, session *consul.Session, _ map[string][]string) error {
+func (s singleCallRun) cleanUp(ctx context.Context, session *consul.Session, _ map[string][]string) error {
 	if session == nil {
 		return nil
 	}
-	return p.destroySession(ctx, session)
+	return s.destroySession(ctx, session)
 }
 
 // An idempotentRun is the mode of a run with an ID. It connects the nodes of this call with the
@@ -148,50 +150,60 @@ func (r *run) lock() error {
 		return err
 	}
 
-	id := r.idempotent
-	if err := id.acquire(r.sessions.ctx, r.sessions.open); err != nil {
+	idem := r.idempotent
+	if err := idem.acquire(r.sessions.ctx, r.sessions.open); err != nil {
 		return err
 	}
 
 	// All calls use the first call's name on the nodes. So the runner is a second defence
 	// against running the command twice.
-	r.jobs.runName = id.record.Head.RunName
-	r.jobs.spec.Retention = nodeRetention(id.record.Head.TTL)
+	r.jobs.runName = idem.record.Head.RunName
+	r.jobs.spec.Retention = nodeRetention(idem.record.Head.TTL)
 
 	r.jobs.queue.ExpireReservation() // the call may have waited for the lock for hours
 
-	isFirstLock := !r.nodes.Known()
-	var unreachable map[string]bool
-	var err error
-	if isFirstLock {
-		unreachable, err = r.kind.expectWithRecord(r)
+	if r.nodes.Known() {
+		idem.restore(nil) // the call has held the lock before
+	} else if err := r.expectAndRestore(); err != nil {
+		return err
 	}
+
+	// A call with a stopped ID keeps running, to kill the commands and report their outcomes.
+	if idem.isStopped() {
+		r.veto = idem.stoppedError()
+		r.nodes.StartKilling(r.client.Clock.Now())
+	}
+	return nil
+}
+
+// expectAndRestore finds the nodes of a call that holds the lock for the first time, and restores
+// what the record says about them.
+func (r *run) expectAndRestore() error {
+	idem := r.idempotent
+	unreachable, err := r.kind.expectWithRecord(r)
 	if err != nil && !errors.Is(err, ErrNoTargets) {
 		return err
 	}
 
-	stopped := id.restore(unreachable)
-	if err != nil && stopped != nil {
-		return stopped // this matters more to the caller than that no node matches
+	// Even without targets, the record decides whether a limit is reached.
+	idem.restore(unreachable)
+
+	if err != nil && idem.isStopped() {
+		return idem.stoppedError() // this matters more to the caller than that no node matches
 	}
 	if err != nil {
 		return err
 	}
-	if isFirstLock {
-		r.reporter.setTargets(id.targets())
-	}
-	if stopped != nil {
-		r.veto = stopped // the run continues, to kill the commands and report their outcomes
-	}
+	r.reporter.setTargets(idem.targets())
 	return nil
 }
 
 // discoverWithRecord is [run.discover] for a call with an ID. It also returns the keys of the nodes
 // in the record that are down or have left the catalog, which restore adds.
 func (r *run) discoverWithRecord() (unreachable map[string]bool, err error) {
-	id := r.idempotent
+	idem := r.idempotent
 	ctx := r.sessions.ctx
-	found, err := r.cfg.findTargets(ctx, r.client, consul.SessionLifetime, id.record.HasAcked)
+	found, err := r.cfg.findTargets(ctx, r.client, consul.SessionLifetime, idem.record.HasAcked)
 	if err != nil {
 		return nil, err
 	}
@@ -202,41 +214,39 @@ func (r *run) discoverWithRecord() (unreachable map[string]bool, err error) {
 	for _, name := range found.alive {
 		alive[idempotency.KeyOf(name)] = true
 	}
-	for key := range id.record.Acked {
-		if id.isMember(key) && !alive[key] {
+	for key := range idem.record.Acked {
+		if idem.isMember(key) && !alive[key] {
 			unreachable[key] = true
 		}
 	}
 	found.down = slices.DeleteFunc(found.down, func(down downNode) bool {
-		return id.record.HasAcked(down.name)
+		return idem.record.HasAcked(down.name)
 	})
 
-	if found.noneAliveErr != nil && len(unreachable) > 0 {
-		// No node is alive, but there are outcomes to report.
-		found.alive = []string{}
-		found.noneAliveErr = nil
+	// Even if no node is alive, the call goes ahead if it has outcomes to report.
+	r.markDown(found)
+	if found.hasNoneAlive() && len(unreachable) == 0 {
+		return nil, r.cfg.noTargetsError(found)
 	}
-	if err := r.expect(found); err != nil {
-		return nil, err
-	}
+	r.expectAlive(found)
 
 	if found.noCatalogErr == nil {
-		id.findUnreachableOutsiders(ctx, unreachable)
+		idem.findUnreachableOutsiders(ctx, unreachable)
 	}
 	return unreachable, nil
 }
 
 // isMember reports whether the recorded node with this key belongs in the call's Result.
-func (id *idempotentRun) isMember(key string) bool {
-	return id.named == nil || id.named[key]
+func (idem *idempotentRun) isMember(key string) bool {
+	return idem.named == nil || idem.named[key]
 }
 
 // findUnreachableOutsiders adds to unreachable the keys of those nodes outside WithNodes that the
 // call would query in vain. If the catalog fails, the call only waits longer for them.
-func (id *idempotentRun) findUnreachableOutsiders(ctx context.Context, unreachable map[string]bool) {
+func (idem *idempotentRun) findUnreachableOutsiders(ctx context.Context, unreachable map[string]bool) {
 	var names []string
-	for key, n := range id.record.Acked {
-		if !id.isMember(key) && id.nodes.NeedsOutcome(n.Outcome) {
+	for key, n := range idem.record.Acked {
+		if !idem.isMember(key) && idem.nodes.NeedsOutcome(n.Outcome) {
 			names = append(names, n.Name)
 		}
 	}
@@ -244,7 +254,7 @@ func (id *idempotentRun) findUnreachableOutsiders(ctx context.Context, unreachab
 		return
 	}
 
-	found, _ := catalog.Find(ctx, id.client, consul.StartRetryTime, catalog.Selection{Names: names})
+	found, _ := catalog.Find(ctx, idem.client, consul.StartRetryTime, catalog.Selection{Names: names})
 	for _, down := range found.Down {
 		unreachable[idempotency.KeyOf(down.Name)] = true
 	}
@@ -252,9 +262,9 @@ func (id *idempotentRun) findUnreachableOutsiders(ctx context.Context, unreachab
 
 // targets returns the nodes of EventTargets: all members but those that are down and have not run
 // the command.
-func (id *idempotentRun) targets() []string {
+func (idem *idempotentRun) targets() []string {
 	var names []string
-	for _, n := range id.nodes.Members() {
+	for _, n := range idem.nodes.Members() {
 		if n.Phase != nodes.Down {
 			names = append(names, n.Name)
 		}
@@ -263,46 +273,45 @@ func (id *idempotentRun) targets() []string {
 }
 
 // acquire waits until this call holds the lock of the ID. It calls open when it needs a session.
-func (id *idempotentRun) acquire(
+func (idem *idempotentRun) acquire(
 	ctx context.Context, open func(context.Context) (*consul.Session, error),
 ) error {
 	for {
-		if err := id.record.WaitUnlocked(ctx); err != nil {
+		if err := idem.record.WaitUnlocked(ctx); err != nil {
 			return err
 		}
 		session, err := open(ctx)
 		if err != nil {
 			return err
 		}
-		locked, err := id.record.TryLock(ctx, session.ID)
+		locked, err := idem.record.TryLock(ctx, session.ID)
 		if err != nil {
 			return err
 		}
 		if locked {
-			return id.adoptRunName()
+			return idem.adoptRunName()
 		}
 	}
 }
 
 // adoptRunName has the nodes expect the record's run name in what the runner prints. It fails if
 // commands are running under another name.
-func (id *idempotentRun) adoptRunName() error {
-	mark := runner.Mark(id.record.Head.RunName)
-	if !bytes.Equal(id.nodes.Config.Mark, mark) && id.nodes.Count(nodes.Running) > 0 {
+func (idem *idempotentRun) adoptRunName() error {
+	mark := runner.Mark(idem.record.Head.RunName)
+	if !bytes.Equal(idem.nodes.Config.Mark, mark) && idem.nodes.Count(nodes.Running) > 0 {
 		return fmt.Errorf("%w: its record was deleted, and another call has started over",
 			idempotency.ErrExpired)
 	}
-	id.nodes.Config.Mark = mark
+	idem.nodes.Config.Mark = mark
 	return nil
 }
 
 // restore tells the nodes which of them have acknowledged the command, and with what outcome.
-// unreachable has the keys of those that can't be queried. If the ID is stopped, restore has the
-// commands killed, and returns an error that says by whom.
-func (id *idempotentRun) restore(unreachable map[string]bool) (stopped error) {
+// unreachable has the keys of those that can't be queried.
+func (idem *idempotentRun) restore(unreachable map[string]bool) {
 	// The record may spell a name differently from the catalog.
 	spelling := make(map[string]string)
-	for _, n := range id.nodes.All() {
+	for _, n := range idem.nodes.All() {
 		spelling[idempotency.KeyOf(n.Name)] = n.Name
 	}
 
@@ -311,10 +320,10 @@ func (id *idempotentRun) restore(unreachable map[string]bool) (stopped error) {
 		Outsiders:   make(map[string]nodes.Outcome),
 		Unreachable: make(map[string]bool),
 	}
-	for key, n := range id.record.Acked {
+	for key, n := range idem.record.Acked {
 		name := cmp.Or(spelling[key], n.Name)
 		history.Unreachable[name] = unreachable[key]
-		if id.isMember(key) {
+		if idem.isMember(key) {
 			history.Members[name] = n.Outcome
 		} else {
 			history.Outsiders[name] = n.Outcome
@@ -322,30 +331,28 @@ func (id *idempotentRun) restore(unreachable map[string]bool) (stopped error) {
 	}
 
 	// Two nodes whose names differ only in spelling share one entry, and neither may run twice.
-	for _, n := range id.nodes.Members() {
-		if recorded, hasAcked := id.record.Acked[idempotency.KeyOf(n.Name)]; hasAcked {
+	for _, n := range idem.nodes.Members() {
+		if recorded, hasAcked := idem.record.Acked[idempotency.KeyOf(n.Name)]; hasAcked {
 			history.Members[n.Name] = recorded.Outcome
 		}
 	}
 
-	now := id.client.Clock.Now()
-	id.nodes.Restore(history, now)
-
-	mark := id.record.StoppedBy
-	if mark == nil {
-		return nil
-	}
-	id.nodes.StartKilling(now)
-	return fmt.Errorf("%w by %s at %s", ErrStopped, mark.Host, mark.At.Local().Format(time.DateTime))
+	idem.nodes.Restore(history, idem.client.Clock.Now())
 }
 
-func (id *idempotentRun) hasRecord() bool { return true }
+// stoppedError returns the error of a call whose ID is stopped. It says by whom.
+func (idem *idempotentRun) stoppedError() error {
+	by := idem.record.StoppedBy
+	return fmt.Errorf("%w by %s at %s", ErrStopped, by.Host, by.At.Local().Format(time.DateTime))
+}
 
-func (id *idempotentRun) beforeOffer(ctx context.Context, session *consul.Session) error {
+func (idem *idempotentRun) hasRecord() bool { return true }
+
+func (idem *idempotentRun) beforeOffer(ctx context.Context, session *consul.Session) error {
 	// Stop may have written its mark and then failed to end this session. Before the first
 	// offer there is no need to look: taking the lock has just checked the mark.
-	if id.nodes.Submitted() {
-		if err := id.record.CheckLock(ctx, session.ID); err != nil {
+	if idem.nodes.Submitted() {
+		if err := idem.record.CheckLock(ctx, session.ID); err != nil {
 			return err
 		}
 	}
@@ -354,23 +361,23 @@ func (id *idempotentRun) beforeOffer(ctx context.Context, session *consul.Sessio
 
 // jobOwner prefers the session of the fences, because the keys of the run's own session outlive
 // it. Without an offer there may be none, but queries contain no secrets.
-func (id *idempotentRun) jobOwner(session *consul.Session) *consul.Session {
+func (idem *idempotentRun) jobOwner(session *consul.Session) *consul.Session {
 	return cmp.Or(session.FenceSession(), session)
 }
 
 // leaseKey returns the lock of the ID, because the job belongs to the other session.
-func (id *idempotentRun) leaseKey(string) string { return id.record.LockKey() }
+func (idem *idempotentRun) leaseKey(string) string { return idem.record.LockKey() }
 
 // runGate ends the gate's context if the ID is stopped meanwhile. That counts as an approval:
 // the run continues to stateLock, where it finds the stop mark and starts nothing.
-func (id *idempotentRun) runGate(ctx context.Context, gate func(context.Context) error) error {
+func (idem *idempotentRun) runGate(ctx context.Context, gate func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
 	defer cancel(nil)
 
 	watcher.Go(func() {
-		id.record.WaitStopped(ctx)
+		idem.record.WaitStopped(ctx)
 		cancel(ErrStopped)
 	})
 
@@ -381,17 +388,17 @@ func (id *idempotentRun) runGate(ctx context.Context, gate func(context.Context)
 	return err
 }
 
-func (id *idempotentRun) destroySession(ctx context.Context, session *consul.Session) error {
-	return id.checkpoint(ctx, session, id.record.Checkpoint)
+func (idem *idempotentRun) destroySession(ctx context.Context, session *consul.Session) error {
+	return idem.checkpoint(ctx, session, idem.record.Checkpoint)
 }
 
 // checkpoint saves the outcomes of nodes, destroys the session, and has recordAcks record its acks.
-func (id *idempotentRun) checkpoint(
+func (idem *idempotentRun) checkpoint(
 	ctx context.Context, session *consul.Session, recordAcks func(context.Context) error,
 ) error {
 	// Only the holder of the lock may save outcomes, so this comes before the session's end.
-	if err := id.record.SaveOutcomes(ctx, session.ID, id.nodes.Members()); err != nil {
-		id.client.Log.Debug("the next call with the ID has to query the nodes again", "error", err)
+	if err := idem.record.SaveOutcomes(ctx, session.ID, idem.nodes.Members()); err != nil {
+		idem.client.Log.Debug("the next call with the ID has to query the nodes again", "error", err)
 	}
 
 	// Once the session is gone, no agent can write another ack, so the checkpoint is complete.
@@ -410,16 +417,16 @@ func (id *idempotentRun) checkpoint(
 	return nil
 }
 
-func (id *idempotentRun) cleanUp(
+func (idem *idempotentRun) cleanUp(
 	ctx context.Context, session *consul.Session, silent map[string][]string,
 ) error {
 	var err error
 	if session == nil {
-		id.saveMissing(ctx, "")
-		err = id.record.Close(ctx)
+		idem.saveMissing(ctx, "")
+		err = idem.record.Close(ctx)
 	} else {
-		id.saveMissing(ctx, session.ID) // under the lock, so that the next holder sees them
-		err = id.checkpoint(ctx, session, id.record.Close)
+		idem.saveMissing(ctx, session.ID) // under the lock, so that the next holder sees them
+		err = idem.checkpoint(ctx, session, idem.record.Close)
 	}
 	if err != nil {
 		return err
@@ -430,27 +437,27 @@ func (id *idempotentRun) cleanUp(
 
 	// No fence is needed: the record now has all acks that there will ever be.
 	for _, names := range silent {
-		neverAcked := slices.DeleteFunc(names, id.record.HasAcked)
-		id.nodes.Fenced(neverAcked, nil, id.client.Clock.Now())
+		neverAcked := slices.DeleteFunc(names, idem.record.HasAcked)
+		idem.nodes.Fenced(neverAcked, nil, idem.client.Clock.Now())
 	}
 
-	if err := idempotency.Sweep(ctx, id.client, id.prefix); err != nil {
-		id.client.Log.Debug("old IDs are left to the next run", "error", err)
+	if err := idempotency.Sweep(ctx, idem.client, idem.prefix); err != nil {
+		idem.client.Log.Debug("old IDs are left to the next run", "error", err)
 	}
 	return nil
 }
 
 // saveMissing records the nodes that this call reports as down, silent or skipped. If no node has
 // acknowledged the command, there is no point: the record is about to be deleted.
-func (id *idempotentRun) saveMissing(ctx context.Context, session string) {
-	if len(id.record.Acked) == 0 && id.nodes.NumAcked() == 0 {
+func (idem *idempotentRun) saveMissing(ctx context.Context, session string) {
+	if len(idem.record.Acked) == 0 && idem.nodes.NumAcked() == 0 {
 		return
 	}
-	if err := id.record.SaveMissing(ctx, session, id.nodes.Limits().Missing); err != nil {
-		id.client.Log.Debug("the next call with the ID reports the missing nodes as new", "error", err)
+	if err := idem.record.SaveMissing(ctx, session, idem.nodes.Limits().Missing); err != nil {
+		idem.client.Log.Debug("the next call with the ID reports the missing nodes as new", "error", err)
 	}
 }
 
-func (id *idempotentRun) isStopped() bool { return id.record.StoppedBy != nil }
+func (idem *idempotentRun) isStopped() bool { return idem.record.StoppedBy != nil }
 
-func (id *idempotentRun) isReplayed() bool { return id.record.IsReplayed() }
+func (idem *idempotentRun) isReplayed() bool { return idem.record.IsReplayed() }

@@ -33,7 +33,7 @@ func (e *Exec) Job() Job {
 		spec.Env[name] = ""
 	}
 
-	job := spec.Job(e.id, keys.DispatchName(1))
+	job := spec.Job(e.uuid, keys.DispatchName(1))
 	return Job{
 		Command: job.Command,
 		Args:    slices.Clone(job.Args),

@@ -2,8 +2,8 @@ package consulexec
 
 import "errors"
 
-// A kind is what a call is for. All kinds go through the same state machine, and this interface
-// is all that differs between them. [commandKind] runs a command, and [stopKind] is [Stop].
+// A kind is what a call is for. All kinds go through the same state machine, which asks this
+// interface wherever they differ. [commandKind] runs a command, and [stopKind] is [Stop].
 type kind interface {
 	// waitsForGossip reports whether the call queues behind the other runs of the process.
 	waitsForGossip() bool
@@ -41,6 +41,9 @@ func (commandKind) conclude(r *run, result *Result, cause error) {
 // A stopKind has no command. It marks its ID as stopped, and from then on does what every call
 // with a stopped ID does: it finds the mark in [run.lock], skips all nodes that have not started,
 // and kills the commands. It succeeds if none of them is running any more.
+//
+// The call that held the lock loses its session, and competes with Stop for the lock again.
+// Whichever gets it first kills the commands. The other waits, and then kills what is left.
 type stopKind struct {
 	hasMarked bool // the stop mark is written, and the lock holder of that time is evicted
 }
@@ -72,7 +75,7 @@ func (*stopKind) expectWithRecord(r *run) (map[string]bool, error) {
 
 func (*stopKind) conclude(r *run, result *Result, cause error) {
 	if errors.Is(cause, ErrStopped) {
-		cause = nil // it is what the caller has asked for
+		cause = nil // the stop cuts every call short, but this one has asked for it
 	}
 	result.err = newRunError(r.problemsOf(cause), unstopped(r.nodes))
 }

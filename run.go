@@ -74,7 +74,7 @@ type run struct {
 // newRun puts the run of an Exec together.
 func (e *Exec) newRun(ctx context.Context, client *consul.Client, listen listener) *run {
 	cfg := e.config
-	uuid := e.id // the run's name in Consul and on the nodes
+	uuid := e.uuid // the run's name in Consul and on the nodes
 
 	r := &run{
 		ctx:       ctx,
@@ -89,7 +89,7 @@ func (e *Exec) newRun(ctx context.Context, client *consul.Client, listen listene
 	outageLimit := max(cfg.recovery, consul.SessionLifetime)
 
 	if cfg.id == "" {
-		r.mode = plainRun{prefix: cfg.prefix}
+		r.mode = singleCallRun{prefix: cfg.prefix}
 	} else {
 		r.idempotent = newIdempotentRun(cfg, client, r.nodes, uuid, outageLimit)
 		r.mode = r.idempotent
@@ -234,19 +234,19 @@ func (r *run) afterError(state runState, err error) (runState, error) {
 		return stateDone, err
 	}
 
-	// The nodes that are down have been added, so a new session must not find them again.
+	// Do not recover from this. The run has reported the nodes that are down, and a second
+	// discovery could find one of them alive and start the command there.
 	if state == stateLock && errors.Is(err, ErrNoTargets) {
 		return stateDone, err
 	}
 
-	if r.stage != stageRunning {
-		// A callback blocked for so long that the watchdog has ended the run.
+	if r.watchdogTookOver() {
 		return stateDone, consul.ContextError(r.ctx)
 	}
 
 	// verify has found the root cause of its error itself.
 	if state != stateVerify {
-		if r.ctx.Err() != nil && r.reporter.hasSubmitted() && r.nodes.Done(time.Time{}) {
+		if r.ctx.Err() != nil && r.reporter.hasSubmitted() && r.haveAllNodesEnded() {
 			return stateDone, r.verifyAfterCancel(err)
 		}
 		if r.ctx.Err() == nil && r.sessions.ctx.Err() != nil {
@@ -327,26 +327,35 @@ func (r *run) discover() error {
 
 // expect sets the nodes that the run expects. It fails with ErrNoTargets if none is alive.
 func (r *run) expect(found targets) error {
-	if found.noCatalogErr != nil && !errors.Is(found.noCatalogErr, errDiscoveryOff) {
-		r.discoveryErr = fmt.Errorf("can't tell which nodes may have run the command: %w", found.noCatalogErr)
-	}
-
 	// This comes first: if all nodes are down, the Result has to name them.
+	r.markDown(found)
+	if found.hasNoneAlive() {
+		return r.cfg.noTargetsError(found)
+	}
+	r.expectAlive(found)
+	return nil
+}
+
+// markDown adds the targets that cannot answer to the run's nodes.
+func (r *run) markDown(found targets) {
 	for _, down := range found.down {
 		r.nodes.MarkDown(down.name, down.reasons)
 	}
-	if found.noneAliveErr != nil {
-		return found.noneAliveErr
+}
+
+// expectAlive adds the targets that should answer to the run's nodes, if they are known.
+func (r *run) expectAlive(found targets) {
+	if found.noCatalogErr != nil && !errors.Is(found.noCatalogErr, errDiscoveryOff) {
+		r.discoveryErr = fmt.Errorf("can't tell which nodes may have run the command: %w", found.noCatalogErr)
 	}
 
 	r.client.Log.Debug("targets found",
 		"nodes", len(found.alive), "down", len(found.down), "unknown", found.noCatalogErr)
 	r.reporter.setTargets(found.alive)
 	r.jobs.excluded = found.servers
-	if found.alive != nil {
+	if found.isKnown {
 		r.nodes.Expect(found.alive, found.noCatalogErr == nil)
 	}
-	return nil
 }
 
 // submit fires the first event of a session, if gossip can carry it now. Otherwise watch does.
@@ -377,14 +386,15 @@ func (r *run) submit() error {
 }
 
 // verify checks the outcome once all nodes have ended. It returns nil if the run is complete,
-// the veto if a gate or Stop has ended it, and any other error if the session is lost.
+// the veto if a gate or Stop has ended it, and another error if the context has ended or the
+// session is lost.
 func (r *run) verify() error {
-	if r.stage != stageRunning {
+	if r.watchdogTookOver() {
 		// The nodes have ended because the watchdog killed their commands.
 		return consul.ContextError(r.ctx)
 	}
 
-	ctx, cancel := consul.WithGrace(r.sessions.ctx, consul.CleanUpTimeout)
+	ctx, cancel := consul.WithGrace(r.sessions.ctx, consul.CleanUpRequestTimeout)
 	defer cancel()
 
 	// Silence may mean that the session is gone, so that nodes could not write.

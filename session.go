@@ -213,7 +213,7 @@ func (s *sessionManager) reopen(caller context.Context, cause error) error {
 
 	switch {
 	case err == nil:
-		s.nodes.SessionLost(cause, s.client.Clock.Now())
+		s.nodes.SessionReplaced(cause, s.client.Clock.Now())
 	case caller.Err() != nil:
 		// The caller sees why its context ended. The last failure is only part of the text.
 		err = fmt.Errorf("%w: %s", consul.ContextError(caller), err.Error())
@@ -278,7 +278,10 @@ func (s *sessionManager) cleanUp(caller context.Context, timeout time.Duration) 
 		s.client.Log.Warn("clean-up failed; Consul removes the rest when the session's TTL ends",
 			"error", err)
 	}
-	s.nodes.EndCleanUp(err, s.client.Clock.Now())
+
+	if s.mode.hasRecord() {
+		s.nodes.EndCleanUp(err, s.client.Clock.Now()) // the checkpoint stands in for the fences
+	}
 }
 
 // destroyWithFences destroys a session and that of its fences, and deletes the session's folder,
@@ -297,7 +300,7 @@ func destroyWithFences(ctx context.Context, session *consul.Session, folder stri
 	op := consul.Operation{
 		Action:     "delete " + folder,
 		Permission: "key:write on " + folder,
-		Timeout:    consul.CleanUpTimeout,
+		Timeout:    consul.CleanUpRequestTimeout,
 	}
 	var deleteErr error
 	deleteFolder := func() {

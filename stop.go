@@ -22,7 +22,8 @@ var stopOptions = []string{"WithClient", "WithToken", "WithDatacenter", "WithPre
 // to call Stop again. If no call has used the ID, Stop still blocks it for 30 days, but returns an
 // error because the ID may be mistyped.
 //
-// The [Result] is never nil. It has the nodes that have acknowledged the command.
+// The [Result] is never nil. It has the nodes that have acknowledged the command. As in every
+// call with a stopped ID, [Result.Done] is false.
 //
 // Stop takes only the options [WithClient], [WithToken], [WithDatacenter], [WithPrefix] and
 // [WithLogger].

@@ -36,8 +36,8 @@ func (e *Exec) Targets(ctx context.Context) ([]string, error) {
 	defer disconnect()
 
 	found, err := e.config.findTargets(ctx, client, consul.StartRetryTime, nil)
-	if err == nil {
-		err = found.noneAliveErr
+	if found.hasNoneAlive() {
+		err = e.config.noTargetsError(found)
 	}
 	if err == nil {
 		err = found.checkCertain()
@@ -89,8 +89,8 @@ func (e *Exec) Plan(ctx context.Context) (*Plan, error) {
 	if err != nil {
 		return nil, newReadError(ctx, err)
 	}
-	if found.noneAliveErr != nil && found.down == nil {
-		return nil, newReadError(ctx, found.noneAliveErr)
+	if found.hasNoneAlive() && len(found.down) == 0 {
+		return nil, newReadError(ctx, e.config.noTargetsError(found))
 	}
 	if err := found.checkCertain(); err != nil {
 		return nil, newReadError(ctx, err)
@@ -118,19 +118,23 @@ func downResults(down []downNode) []NodeResult {
 
 // targets is what a call has found out about the nodes that its options select.
 type targets struct {
-	// alive has the nodes that should answer, in the order in which they get the job. It is nil
-	// if they are not known, and if there are none.
-	alive []string
-
+	isKnown bool       // the call can name its nodes; otherwise only noCatalogErr is set
+	alive   []string   // the nodes that should answer, in the order in which they get the job
 	down    []downNode // the nodes that cannot answer
-	servers []string   // Consul's own servers, if WithoutServers leaves them out
 
 	// noCatalogErr says why the catalog could not be used: discovery is off, or the token may
 	// not read all of it. A run can then still proceed, with the names of WithNodes or without any.
 	noCatalogErr error
 
-	// noneAliveErr wraps ErrNoTargets if it is known that no selected node is alive.
-	noneAliveErr error
+	// These are set only with WithoutServers. See catalog.Nodes.
+	servers     []string
+	onlyServers bool
+	oneAgent    bool
+}
+
+// hasNoneAlive reports whether it is known that no selected node is alive.
+func (t targets) hasNoneAlive() bool {
+	return t.isKnown && len(t.alive) == 0
 }
 
 // A downNode is a selected node that cannot answer.
@@ -142,7 +146,7 @@ type downNode struct {
 // checkCertain returns an error if the nodes are a guess. A run can do with that, but a list of its
 // nodes cannot. Without the catalog, the names of WithNodes count only if the caller has said so.
 func (t targets) checkCertain() error {
-	if t.alive != nil && errors.Is(t.noCatalogErr, errDiscoveryOff) {
+	if t.isKnown && errors.Is(t.noCatalogErr, errDiscoveryOff) {
 		return nil
 	}
 	return t.noCatalogErr
@@ -180,12 +184,16 @@ func (c *config) findTargets(
 		return targets{}, err
 	}
 
-	t := targets{servers: found.Servers, noCatalogErr: noCatalogErr}
-	t.alive, t.down = c.sortOut(found)
-	if t.alive == nil {
-		t.noneAliveErr = c.noTargetsError(found)
-	}
-	return t, nil
+	alive, down := c.sortOut(found)
+	return targets{
+		isKnown:      true,
+		alive:        alive,
+		down:         down,
+		noCatalogErr: noCatalogErr,
+		servers:      found.Servers,
+		onlyServers:  found.OnlyServers,
+		oneAgent:     found.OneAgent,
+	}, nil
 }
 
 // discover reads the selected nodes from the catalog, unless discovery is off.
@@ -295,17 +303,17 @@ func (c *config) whyDown(node catalog.DownNode) nodes.Reasons {
 
 // noTargetsError returns the error of a run for which no selected node is alive. It adds
 // a hint at the likely mistake.
-func (c *config) noTargetsError(found catalog.Nodes) error {
+func (c *config) noTargetsError(found targets) error {
 	client := consul.Client{Datacenter: c.datacenter}
 	err := fmt.Errorf("%w is alive%s (%s)", ErrNoTargets, client.InDatacenter(), c.describeSelection())
 
 	switch {
-	case len(found.Names)+len(found.Down) > 0:
+	case len(found.down) > 0:
 		return err // the selection is right, and each node has its own reason
-	case found.OnlyServers && found.OneAgent:
+	case found.onlyServers && found.oneAgent:
 		return fmt.Errorf("%w: the only node is a Consul server: drop WithoutServers, and %s",
 			err, devAgentAdvice)
-	case found.OnlyServers:
+	case found.onlyServers:
 		return fmt.Errorf("%w: all that match are Consul's own servers", err)
 	case c.service != "":
 		return fmt.Errorf("%w; WithService takes an exact name: see WithServiceIDRegexp", err)

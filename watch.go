@@ -110,7 +110,7 @@ func (r *run) applyRecord(record reader.Record, now time.Time) bool {
 }
 
 // notify calls the callbacks for all that is new. It does nothing before OnSubmit, and nothing
-// while the run kills its commands, which no callback may delay.
+// once the run has cleaned up: no callback may delay the kill of WithKillOnCancel.
 //
 // A callback may end the context, so check r.sessions.err afterwards.
 func (r *run) notify() {

@@ -42,9 +42,9 @@ const (
 	// request that keeps failing for longer has failed permanently.
 	SessionLifetime = 2 * SessionTTL
 
-	// CleanUpTimeout bounds each clean-up request. It is short, so that there is
+	// CleanUpRequestTimeout bounds each clean-up request. It is short, so that there is
 	// time for a second attempt.
-	CleanUpTimeout = 1500 * time.Millisecond
+	CleanUpRequestTimeout = 1500 * time.Millisecond
 
 	// The delay between attempts doubles from minRetryDelay to maxRetryDelay. The
 	// maximum is short compared with an election, which takes a second or more.

@@ -397,7 +397,7 @@ func (s *Session) Destroy(ctx context.Context, alongside ...func()) error {
 	op := Operation{
 		Action:     "destroy session " + s.ID,
 		Permission: "session:write",
-		Timeout:    CleanUpTimeout,
+		Timeout:    CleanUpRequestTimeout,
 	}
 
 	for {

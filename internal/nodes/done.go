@@ -29,7 +29,7 @@ func (s *Set) Done(listedAt time.Time) bool {
 // hasUnfinishedNodes reports whether the run still waits for a particular node, or has
 // yet to send its event for all nodes.
 func (s *Set) hasUnfinishedNodes() bool {
-	if !s.known && s.broadcast != Running {
+	if !s.known && s.broadcast != broadcastFired {
 		return true
 	}
 	if s.count[Waiting]+s.count[Offered] > 0 {

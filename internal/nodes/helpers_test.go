@@ -85,7 +85,7 @@ func newAckedRun(t *testing.T, c Config, names ...string) *fakeRun {
 func newInDoubtRun(t *testing.T) *fakeRun {
 	r := newRun(t, Config{QueryFor: time.Minute}, "a")
 	r.reconcile()
-	r.SessionLost(errSessionGone, r.now)
+	r.SessionReplaced(errSessionGone, r.now)
 	r.reconcile()
 	r.wantPhase("a", InDoubt)
 	return r

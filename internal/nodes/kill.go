@@ -12,16 +12,21 @@ const (
 	killRetryInterval = time.Second
 	maxKillAttempts   = 5
 
-	// killTimeout is how long a node may take to confirm a kill that it has acknowledged.
+	// killConfirmTimeout is how long a node may take to confirm a kill that it has acknowledged.
 	// It leaves ample time after the runner's SIGKILL, which follows SIGTERM by 5 s.
-	killTimeout = 15 * time.Second
+	killConfirmTimeout = 15 * time.Second
 )
 
-// StartKilling switches the set to killing every command that is running, or may be. From
-// now on, the queries and the broadcast of its [Work] are kills, and there are no offers.
+// StartKilling switches the set to killing every command that is running, or may be. From now on:
+//
+//   - Nodes that have not had the job are skipped, and no batch begins.
+//   - The goal for an active node is goalKill, unless its outcome is replayed.
+//   - The queries and the broadcast of [Work] are kills, and their dispatches stay open.
+//   - A node that acknowledges the broadcast is in doubt until it answers.
+//   - [Set.Done] waits for kills to be confirmed, and no longer for MinNodes.
 func (s *Set) StartKilling(now time.Time) {
 	s.killing = true
-	s.broadcast = Waiting
+	s.broadcast = broadcastDue
 
 	for _, n := range s.nodes {
 		// A lost node gets another chance. The test reads the two fields that are then
@@ -102,7 +107,7 @@ func (s *Set) nextKillAction(n *Node) (action, time.Time) {
 	case n.kill.gaveUp || q.isQueued():
 		return actionNone, time.Time{}
 	case !q.ackedAt.IsZero():
-		return actionGiveUp, q.ackedAt.Add(killTimeout + n.herdDelay())
+		return actionGiveUp, q.ackedAt.Add(killConfirmTimeout + n.herdDelay())
 	case q.attempts >= maxKillAttempts || !s.Config.CanQuery(n.Name):
 		return actionGiveUp, q.silentSince().Add(killRetryInterval)
 	case q.attempts == 0:

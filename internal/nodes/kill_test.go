@@ -16,7 +16,7 @@ func TestKillEndsEachNodeAccordingToItsAnswer(t *testing.T) {
 	}
 	r.Ack("not-started", r.latestDispatch("not-started"), r.now) // without a begin marker
 
-	r.SessionLost(errSessionGone, r.now)
+	r.SessionReplaced(errSessionGone, r.now)
 	r.StartKilling(r.now)
 	r.reconcile()
 	r.wantPhase("waits", Skipped)

@@ -3,7 +3,7 @@ package nodes
 import "slices"
 
 // This file has the limits that keep further nodes from getting the job. They depend only on
-// counts of nodes, which an idempotent run restores from its record. So a repeated call stops
+// counts of nodes, which an idempotent run restores from its record. So a repeated call halts
 // where the first one has, whichever nodes are in the catalog by then.
 
 // minSilentToHalt is how many nodes may be silent, while none has ever responded, before a run

@@ -13,7 +13,7 @@ type Node struct {
 	EndedAt  time.Time // when the command ended or the node was lost, or zero
 	Output   Output
 
-	expected    bool     // the node was passed to Expect
+	expected    bool     // discovery has found it, or the record has it
 	admitted    bool     // its batch has begun, or the gate has approved it
 	restored    bool     // the record says that it has acked, or that a call has lost it
 	outsider    bool     // it counts for the limits, but is not reported; see History

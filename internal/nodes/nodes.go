@@ -70,9 +70,7 @@ type Set struct {
 	known   bool              // Expect was called
 	count   [numPhases]int    // the number of nodes in each phase
 
-	// broadcast is the progress of the event for all nodes that a run sends if it does
-	// not know them: Waiting, then Offered while it is queued, and then Running.
-	broadcast Phase
+	broadcast broadcast
 
 	openDispatches  []string        // dispatches whose job agents can still read
 	queryDispatches map[string]bool // dispatches of this session that carry a query
@@ -97,6 +95,15 @@ type Set struct {
 	keptBytes int      // the output that is kept in memory, over all nodes
 	reports   []Report // not yet yielded by Reports
 }
+
+// A broadcast is the progress of the event for all nodes that a run sends if it does not know them.
+type broadcast int
+
+const (
+	broadcastDue broadcast = iota
+	broadcastQueued
+	broadcastFired
+)
 
 // New returns an empty set.
 func New(c Config) *Set {

@@ -55,7 +55,7 @@ func (s *Set) ackInterval() time.Duration {
 // Offer records that a dispatch offers the job to the named nodes, and that its event
 // is queued. If names is nil, the run does not know its nodes and the offer is for all.
 func (s *Set) Offer(dispatch string, names []string) {
-	s.broadcast = Offered
+	s.broadcast = broadcastQueued
 
 	for _, name := range names {
 		n := s.byName[name]
@@ -94,7 +94,7 @@ func (s *Set) Pending(dispatch string, names []string) []string {
 // zero, the nodes that can be fenced and named are offered the job again at that time.
 func (s *Set) Fired(names []string, at time.Time, err error, retryAt time.Time) {
 	s.lastActivity = at
-	s.broadcast = Running
+	s.broadcast = broadcastFired
 
 	h := newHerd(len(names), at)
 	for _, name := range names {

@@ -28,7 +28,7 @@ const (
 //
 // A node can run the command without an offer from this run: an earlier call with the
 // same ID may have offered it the job, or another program may have sent the event. A
-// node leaves Lost only so that its command can be killed. See also reopen.
+// node leaves Lost only so that its command can be killed. See also revive.
 var transitions = [numPhases][]Phase{
 	Waiting:    {Offered, InDoubt, Running, Skipped, Down},
 	Offered:    {Waiting, Running, InDoubt, NoResponse, Lost, Skipped},
@@ -48,7 +48,7 @@ func (n *Node) mayBecome(to Phase) bool {
 	return slices.Contains(transitions[n.Phase], to)
 }
 
-// move changes a node's phase, which has to be allowed. Only reopen bypasses it.
+// move changes a node's phase, which has to be allowed. Only revive bypasses it.
 func (s *Set) move(n *Node, to Phase) {
 	if n.mayBecome(to) {
 		s.setPhase(n, to)

@@ -15,7 +15,7 @@ func TestDesignPageHasExactlyTheTransitions(t *testing.T) {
 			want = append(want, phaseNames[from]+" -> "+phaseNames[to])
 		}
 	}
-	for _, from := range []Phase{Down, NoResponse, Skipped, Lost} { // see Set.reopen
+	for _, from := range []Phase{Down, NoResponse, Skipped, Lost} { // see Set.revive
 		want = append(want, phaseNames[from]+" -> "+phaseNames[Waiting])
 	}
 

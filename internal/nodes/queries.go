@@ -150,10 +150,13 @@ func (s *Set) nextQueryAction(n *Node) (action, time.Time) {
 	}
 }
 
-// SessionLost records that the session has ended for the given reason, and that a new
-// one is open. No node can acknowledge a job of the old session any more. Nodes that have
-// done so, or may have, get a status query. The others wait for a new offer.
-func (s *Set) SessionLost(reason error, now time.Time) {
+// SessionReplaced records that the run has a new session. No node can acknowledge a job of the
+// old one any more. Nodes that have done so, or may have, get a status query. The others wait for
+// a new offer.
+//
+// reason says why the old session was lost. It is nil if the run has destroyed it itself: for a
+// gate, where no node is active, or to kill the commands, which needs no suspicion.
+func (s *Set) SessionReplaced(reason error, now time.Time) {
 	for _, n := range s.nodes {
 		switch {
 		case n.hasQueuedOffer():

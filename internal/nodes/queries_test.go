@@ -130,7 +130,7 @@ func TestLostSessionQueriesNodesThatMayHaveTheJob(t *testing.T) {
 	r.Fired([]string{"runs", "silent"}, r.now, nil, time.Time{})
 	r.ack("runs")
 
-	r.SessionLost(errSessionGone, r.at(1).now)
+	r.SessionReplaced(errSessionGone, r.at(1).now)
 	r.wantPhase("silent", InDoubt)
 
 	offered, queried := r.at(2).reconcile()
@@ -141,7 +141,7 @@ func TestLostSessionQueriesNodesThatMayHaveTheJob(t *testing.T) {
 func TestLostSessionExcusesSilenceUnlessNodeWasSuspect(t *testing.T) {
 	r := newAckedRun(t, Config{QueryFor: time.Minute}, "healthy", "suspect")
 	r.exit("suspect", exitAgentFailed)
-	r.SessionLost(errSessionGone, r.at(10).now)
+	r.SessionReplaced(errSessionGone, r.at(10).now)
 
 	for second := 10.0; second < 70; second++ {
 		r.at(second).reconcile()

@@ -148,7 +148,7 @@ func (r *randomRun) loseSession() {
 	for _, agent := range r.agents {
 		agent.received = nil
 	}
-	r.SessionLost(errSessionGone, r.now)
+	r.SessionReplaced(errSessionGone, r.now)
 }
 
 // runJob has an agent act on an event that it has received. The run may miss its ack.

@@ -53,7 +53,7 @@ func (s *Set) Restore(history History, now time.Time) {
 			continue
 		}
 
-		s.reopen(n, outcome)
+		s.revive(n, outcome)
 		if n.Phase == Waiting || n.Phase == InDoubt {
 			s.markRunning(n, now) // this clears any suspicion, so it comes first
 			n.liveness.suspicion = errAckedEarlier
@@ -113,9 +113,9 @@ func (s *Set) failedOutsiders() []string {
 	return names
 }
 
-// reopen has a node wait again if the record knows more about it than this call. While this call
+// revive has a node wait again if the record knows more about it than this call. While this call
 // did not hold the lock, another may have started the command there, or learned its outcome.
-func (s *Set) reopen(n *Node, recorded Outcome) {
+func (s *Set) revive(n *Node, recorded Outcome) {
 	hasAnswered := n.mayReportLater() && recorded.IsFinal()
 	if !n.IsPassedOver() && !hasAnswered {
 		return

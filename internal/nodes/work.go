@@ -48,7 +48,7 @@ func (s *Set) Advance(listedAt time.Time) {
 // the set, so it asks for the same work until the caller has recorded it.
 func (s *Set) Work(listedAt time.Time) Work {
 	work := Work{
-		Broadcast: !s.known && s.broadcast == Waiting,
+		Broadcast: !s.known && s.broadcast == broadcastDue,
 		Offer:     s.nextOffers(),
 		Fence:     make(map[string][]string),
 		Kill:      s.killing,
