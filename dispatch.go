@@ -299,7 +299,8 @@ func (d *dispatcher) close(ctx context.Context, dispatches []string) {
 	for group := range slices.Chunk(dispatches, consul.MaxTxnOps) {
 		var deletions []*api.KVTxnOp
 		for _, dispatch := range group {
-			deletions = append(deletions, &api.KVTxnOp{Verb: api.KVDelete, Key: d.sessions.layout().Job(dispatch)})
+			key := d.sessions.layout().Job(dispatch)
+			deletions = append(deletions, &api.KVTxnOp{Verb: api.KVDelete, Key: key})
 		}
 		op := consul.Operation{
 			Action:     "delete jobs",

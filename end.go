@@ -67,7 +67,8 @@ func (r *run) kill() {
 	r.stage = stageKilling
 
 	// The caller's context has usually ended by now.
-	ctx, cancel := r.client.Clock.WithOutageLimit(context.WithoutCancel(r.ctx), killOutageLimit, killOutageLimit)
+	uncancelled := context.WithoutCancel(r.ctx)
+	ctx, cancel := r.client.Clock.WithOutageLimit(uncancelled, killOutageLimit, killOutageLimit)
 	defer cancel()
 
 	err := r.runKillJob(ctx)

@@ -53,11 +53,15 @@ var ErrFailureLimit = errors.New("the failure limit is reached")
 // node, so the error of a run does not match them.
 var (
 	// ErrRefused means that the node has acknowledged the job, but could not start the
-	// command, for example because its disk is full. It has certainly not run the command.
-	// The node is [StateExited], with the code 126 or 255, and counts as a failure. With
-	// [WithID], later calls replay the refusal and do not try again.
+	// command, for example because its disk is full. The node is [StateExited], and counts
+	// as a failure. With [WithID], later calls replay the refusal and do not try again.
 	//
 	// Only the runner (see the package overview) can tell a refusal from a failed command.
+	// With the exit code 126, the runner itself has made sure that the command never runs.
+	// With 255, the agent could not start the runner: it has reported a failure, and the
+	// node had no trace of the command when it was queried right afterwards. If the node
+	// was out of touch in between, a restart may have removed the trace, so its error does
+	// not match.
 	ErrRefused = errors.New("the node has refused the job")
 
 	// ErrOutputMissing means that a part of the command's output was lost on its way. The

@@ -123,6 +123,9 @@ func separator(first, second nodes.Code) string {
 // WithoutServers would leave no node there.
 const devAgentAdvice = "start its agent with -hcl 'disable_remote_exec=false'"
 
+const whyJobNotStarted = "its agent could not write the job to its TMPDIR, " +
+	"or its user can start no more processes"
+
 // describeReason returns the text of a reason. For a code that a newer version has recorded, that
 // is the code itself.
 func describeReason(reason nodes.Reason) string {
@@ -182,8 +185,9 @@ func describeReason(reason nodes.Reason) string {
 	case nodes.Refused:
 		return withDetail("not run", detail)
 	case nodes.JobNotStarted:
-		return "not run: its agent could not write the job to its TMPDIR, " +
-			"or its user can start no more processes"
+		return "not run: " + whyJobNotStarted
+	case nodes.ProbablyNotStarted:
+		return "probably not run: " + whyJobNotStarted
 	case nodes.OutputGap:
 		return "a part of its output is missing"
 	case nodes.OutputIncomplete:

@@ -168,7 +168,13 @@ func (s *Set) applyNoTrace(n *Node, now time.Time) {
 		s.giveUp(n, Because(NoTrace), now)
 
 	case n.launch.agentFailed:
-		n.addReasonOnce(JobNotStarted)
+		// An agent also reports that status if it cannot write the output of a running command.
+		// After a restart, such a node has no trace either.
+		if n.launch.wasOutOfTouch {
+			n.addReasonOnce(ProbablyNotStarted)
+		} else {
+			n.addReasonOnce(JobNotStarted)
+		}
 		s.markEnded(n, runner.Trailer{Status: exitAgentFailed, Length: unknownLength}, now)
 
 	case s.goal(n) == goalKill && !n.launch.started:

@@ -133,3 +133,56 @@ func TestRunnerExplainsWhyTheCommandDidNotStart(t *testing.T) {
 		})
 	}
 }
+
+// An agent reports 255 if it cannot start a job, but also if it cannot write a running job's output.
+func TestFailedJobCountsAsNotStartedOnlyIfTheNodeCannotHaveRestarted(t *testing.T) {
+	tests := []struct {
+		name      string
+		meanwhile func(r *fakeRun)
+		want      Code
+	}{
+		{name: "it answers the first query", meanwhile: func(*fakeRun) {}, want: JobNotStarted},
+		{
+			name: "the first query fails like the job",
+			meanwhile: func(r *fakeRun) {
+				r.ack("a")
+				r.exit("a", exitAgentFailed)
+				r.at(6).reconcile()
+			},
+			want: JobNotStarted,
+		},
+		{
+			name:      "it misses the first query",
+			meanwhile: func(r *fakeRun) { r.at(6).reconcile() },
+			want:      ProbablyNotStarted,
+		},
+		{
+			name:      "its agent is down",
+			meanwhile: func(r *fakeRun) { r.UpdateHealth(Health{Failed: []string{"a"}}) },
+			want:      ProbablyNotStarted,
+		},
+		{
+			name: "the session is lost",
+			meanwhile: func(r *fakeRun) {
+				r.SessionReplaced(errSessionGone, r.now)
+				r.at(1).reconcile()
+			},
+			want: ProbablyNotStarted,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			r := newRun(t, Config{QueryFor: time.Minute}, "a")
+			r.reconcile()
+			r.Ack("a", r.latestDispatch("a"), r.now)
+			r.exit("a", exitAgentFailed)
+			r.reconcile()
+
+			test.meanwhile(r)
+			r.ack("a")
+			r.answer("a", "", runner.Trailer{NeverStarted: true})
+
+			wantReasons(t, r.wantPhase("a", Exited), test.want)
+		})
+	}
+}

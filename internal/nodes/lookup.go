@@ -136,6 +136,7 @@ func (s *Set) UpdateHealth(health Health) {
 func (n *Node) markUnreachable(reason Code) {
 	n.liveness.unreachable = reason
 	n.liveness.wasUnreachable = true
+	n.launch.wasOutOfTouch = true
 }
 
 // markReachable records that gossip reaches the node's agent. If it did not before, the

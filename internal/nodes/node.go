@@ -37,6 +37,10 @@ type launch struct {
 
 	started     bool // the runner's output has begun, so the job did start
 	agentFailed bool // the agent reports that it could not start the job
+
+	// wasOutOfTouch says that the node may have restarted since its ack: it has been unreachable,
+	// has left a query unanswered, or had no session to write under.
+	wasOutOfTouch bool
 }
 
 // liveness is the evidence of whether a node is alive. See queries.go and lookup.go.

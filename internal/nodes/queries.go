@@ -81,6 +81,9 @@ func (n *Node) WasQueried() bool {
 // previous one, but a late answer to that still counts.
 func (s *Set) Queried(dispatch string, from int64, nodes []*Node) {
 	for _, n := range nodes {
+		if n.query.open {
+			n.launch.wasOutOfTouch = true
+		}
 		n.query.dispatch = dispatch
 		n.query.open = true
 		n.query.firedAt = time.Time{}
@@ -187,6 +190,7 @@ func (s *Set) SessionReplaced(reason error, now time.Time) {
 // query due at once.
 func (n *Node) restartQueries(reason error) {
 	n.liveness.suspicion = reason
+	n.launch.wasOutOfTouch = true
 	n.Output.streams = nil
 	n.query = query{ackedAt: n.query.ackedAt}
 }

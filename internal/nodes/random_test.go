@@ -248,7 +248,8 @@ func (r *randomRun) cleanUp() {
 	r.EndCleanUp(nil, r.now)
 
 	r.checkInvariants()
-	wantEqual(r.t, "undecided nodes after the clean-up", r.Count(Waiting)+r.Count(Offered)+r.Count(InDoubt), 0)
+	undecided := r.Count(Waiting) + r.Count(Offered) + r.Count(InDoubt)
+	wantEqual(r.t, "undecided nodes after the clean-up", undecided, 0)
 }
 
 func (r *randomRun) checkInvariants() {

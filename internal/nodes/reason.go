@@ -55,11 +55,12 @@ const (
 
 // What may be wrong with a node, whether or not its command has ended.
 const (
-	Refused          Code = "refused"           // the runner has not started the command; its message
-	JobNotStarted    Code = "job_not_started"   // the agent could not start the runner
-	OutputGap        Code = "output_gap"        // a chunk of the output is missing
-	OutputIncomplete Code = "output_incomplete" // the end of the output is missing
-	Survivors        Code = "survivors"         // processes of the command could not be killed
+	Refused            Code = "refused"              // the runner has not started the command; its message
+	JobNotStarted      Code = "job_not_started"      // the agent could not start the runner
+	ProbablyNotStarted Code = "probably_not_started" // the same, unless the node has restarted
+	OutputGap          Code = "output_gap"           // a chunk of the output is missing
+	OutputIncomplete   Code = "output_incomplete"    // the end of the output is missing
+	Survivors          Code = "survivors"            // processes of the command could not be killed
 )
 
 // Reasons is all that has gone wrong on a node, in the order in which the run learned of it.
