@@ -79,6 +79,12 @@ var notStartedErrors = []error{
 	ErrNoTargets, ErrUnavailable, ErrPermissionDenied, ErrIDConflict, ErrIDExpired,
 }
 
+// notOfGates are the errors that the error of a run does not take over from a gate. A gate may
+// return the error of a node or of another run, which says nothing about this run.
+var notOfGates = []error{
+	ErrIDConflict, ErrIDExpired, ErrStopped, ErrFailureLimit, ErrRefused, ErrOutputMissing, ErrSurvivors,
+}
+
 // An OptionError says what is wrong with an option or with the command. [New] returns
 // it, and so does a run if Consul rejects the expression of [WithFilter]. Use
 // [errors.As] to find it.

@@ -55,7 +55,8 @@ type (
 //     output or stderr.
 //   - Times are in UTC, in the format of RFC 3339.
 //   - error is the text of the error, and error_is lists what [errors.Is] finds in it,
-//     such as "unavailable".
+//     such as "unavailable". error_details is the text of what [errors.Unwrap] returns for
+//     the error of a node.
 func (e Event) MarshalJSON() ([]byte, error) {
 	var object eventJSON
 	object.eventFields = eventFields(e)
@@ -142,8 +143,8 @@ func (r Result) MarshalJSON() ([]byte, error) {
 // otherwise look like a successful run.
 //
 // Errors keep their text, and [errors.Is] still finds the error variables of this
-// package, [context.Canceled] and [context.DeadlineExceeded] in them. They do not keep
-// their structure, so do not unwrap them.
+// package, [context.Canceled] and [context.DeadlineExceeded] in them. The error of a node
+// keeps its details, but that of the run no longer wraps its problems one by one.
 func (r *Result) UnmarshalJSON(text []byte) error {
 	var object resultJSON
 	if err := json.Unmarshal(text, &object); err != nil {
@@ -256,11 +257,12 @@ var sentinels = map[string]error{
 	"deadline_exceeded": context.DeadlineExceeded,
 }
 
-// errorJSON is an error in JSON: its text, and the names of the sentinels that it
-// matches. Both are empty for nil.
+// errorJSON is an error in JSON: its text, the names of the sentinels that it matches, and
+// the details if it is a nodeError. All are empty for nil.
 type errorJSON struct {
-	Error   string   `json:"error,omitempty"`
-	ErrorIs []string `json:"error_is,omitempty"`
+	Error        string   `json:"error,omitempty"`
+	ErrorIs      []string `json:"error_is,omitempty"`
+	ErrorDetails string   `json:"error_details,omitempty"`
 }
 
 func newErrorJSON(err error) errorJSON {
@@ -269,6 +271,11 @@ func newErrorJSON(err error) errorJSON {
 	}
 
 	encoded := errorJSON{Error: err.Error()}
+
+	//nolint:errorlint // an error that only wraps a node's, as a gate's may, has other details
+	if nodeErr, ok := err.(*nodeError); ok && nodeErr.details != nil {
+		encoded.ErrorDetails = nodeErr.details.Error()
+	}
 	for _, name := range slices.Sorted(maps.Keys(sentinels)) {
 		if errors.Is(err, sentinels[name]) {
 			encoded.ErrorIs = append(encoded.ErrorIs, name)
@@ -284,13 +291,17 @@ func (e errorJSON) decodeError() error {
 		return nil
 	}
 
-	err := &textError{text: e.Error}
+	var matched []error
 	for _, name := range e.ErrorIs {
 		if sentinel, known := sentinels[name]; known {
-			err.wrapped = append(err.wrapped, sentinel)
+			matched = append(matched, sentinel)
 		}
 	}
-	return err
+
+	if e.ErrorDetails != "" {
+		return &nodeError{text: e.Error, details: &textError{text: e.ErrorDetails, wrapped: matched}}
+	}
+	return &textError{text: e.Error, wrapped: matched}
 }
 
 // MarshalText returns the state as one word, such as "no_response". It fails if s is not

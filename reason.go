@@ -14,17 +14,11 @@ import (
 // A nodeError is the Err of a NodeResult or of an Event, such as "exit status 124 (timed out
 // after 5s)".
 type nodeError struct {
-	outcome string // such as "lost" or "exit status 124"
-	details error  // the part in parentheses, or nil
+	text    string
+	details error // the part of the text in parentheses, or nil
 }
 
-func (e *nodeError) Error() string {
-	if e.details == nil {
-		return e.outcome
-	}
-	return e.outcome + " (" + e.details.Error() + ")"
-}
-
+func (e *nodeError) Error() string { return e.text }
 func (e *nodeError) Unwrap() error { return e.details }
 
 // newNodeError returns what went wrong on a node, or nil. timeout is that of WithCommandTimeout,
@@ -45,9 +39,10 @@ func newNodeError(n *nodes.Node, timeout time.Duration) error {
 		details = append(details, describeReasons(n.Reasons))
 	}
 
-	err := &nodeError{outcome: describeOutcome(stateOf(n), n.ExitCode)}
+	err := &nodeError{text: describeOutcome(stateOf(n), n.ExitCode)}
 	if details != nil {
 		err.details = newTextError(strings.Join(details, "; "), sentinelsOf(n.Reasons)...)
+		err.text += " (" + err.details.Error() + ")"
 	}
 	return err
 }

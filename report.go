@@ -206,14 +206,14 @@ func (r *run) isRetryable(cause error) bool {
 // has run the command.
 func (r *run) wrappedErrors(cause error) []error {
 	switch {
-	case !r.nodes.Submitted():
-		return matchable(r.ctx, cause)
 	case r.isVeto(cause) && r.mode.isStopped():
 		return []error{ErrStopped}
+	case r.isVeto(cause) && r.nodes.Submitted():
+		return matchable(r.ctx, cause, slices.Concat(notOfGates, notStartedErrors)...)
 	case r.isVeto(cause):
-		// A gate may return the error of another run, which says nothing about this one.
-		hidden := slices.Concat(notStartedErrors, []error{ErrStopped, ErrFailureLimit})
-		return matchable(r.ctx, cause, hidden...)
+		return matchable(r.ctx, cause, notOfGates...)
+	case !r.nodes.Submitted():
+		return matchable(r.ctx, cause)
 	case errors.Is(cause, r.ctx.Err()):
 		return matchable(r.ctx, consul.ContextError(r.ctx), notStartedErrors...)
 	default:

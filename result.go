@@ -139,7 +139,7 @@ func (r *Result) Err() error {
 	for i, n := range results {
 		succeeded := n.State.hasExitCode() && n.ExitCode == 0
 		if !succeeded && n.Err == nil {
-			results[i].Err = &nodeError{outcome: describeOutcome(n.State, n.ExitCode)}
+			results[i].Err = &nodeError{text: describeOutcome(n.State, n.ExitCode)}
 		}
 	}
 	return newRunError(nil, summary(results))
@@ -253,8 +253,9 @@ type Group struct {
 }
 
 // Groups returns the nodes grouped by state, exit code and output. It compares all
-// output that was received, not only the part that the [Result] keeps. The largest group
-// comes first. Groups of the same size are sorted by their first node.
+// output that was received, not only the part that the [Result] keeps. Nodes that have
+// refused the job are never in a group with others. The largest group comes first.
+// Groups of the same size are sorted by their first node.
 func (r *Result) Groups() []Group {
 	// The caller may have reordered the nodes.
 	sorted := slices.SortedFunc(slices.Values(r.Nodes), compareNodeResults)
@@ -284,6 +285,7 @@ type groupKey struct {
 	state       State
 	exitCode    int
 	timedOut    bool
+	refused     bool
 	outputSum   string // of all output that was received
 	outputBytes int64
 	incomplete  bool // the command printed more than was received
@@ -294,6 +296,7 @@ func newGroupKey(n NodeResult) groupKey {
 		state:       n.State,
 		exitCode:    n.ExitCode,
 		timedOut:    n.TimedOut,
+		refused:     errors.Is(n.Err, ErrRefused),
 		outputSum:   n.sum,
 		outputBytes: n.OutputBytes,
 	}

@@ -465,6 +465,7 @@ func (r *run) canRecover(err error) bool {
 
 // recoverSession replaces the session after an outage.
 func (r *run) recoverSession() error {
+	r.client.Log.Info("opening a new session", "error", r.outageErr)
 	err := r.sessions.reopen(r.ctx, r.outageErr)
 
 	// Stop destroys the session on purpose. The run learns that only from the checkpoint of the

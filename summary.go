@@ -74,7 +74,7 @@ func tallyFailures(results []NodeResult) failureTally {
 		case StateDown:
 			tally.down = append(tally.down, n)
 		case StateRunning:
-			tally.running = append(tally.running, nameWithDetails(n))
+			tally.running = append(tally.running, describeRunning(n))
 		case StateKilled:
 			tally.killed++
 		case StateSkipped:
@@ -90,18 +90,17 @@ func tallyFailures(results []NodeResult) failureTally {
 	return tally
 }
 
-// detailsOf returns what the error of a node says besides its state and exit code, or nil.
-func detailsOf(n NodeResult) error {
-	var err *nodeError
-	if !errors.As(n.Err, &err) {
-		return n.Err // a program has built the result itself
+// describeRunning returns the name of a node that is still running, and what else is known of it.
+func describeRunning(n NodeResult) string {
+	if !errors.As(n.Err, new(*nodeError)) {
+		return fmt.Sprintf("%s (%v)", n.Node, n.Err) // a program has built the result itself
 	}
-	return err.details
+	return nameWithDetails(n)
 }
 
 // nameWithDetails returns the name of a node, followed by the details of its error if there are any.
 func nameWithDetails(n NodeResult) string {
-	if details := detailsOf(n); details != nil {
+	if details := errors.Unwrap(n.Err); details != nil {
 		return fmt.Sprintf("%s (%v)", n.Node, details)
 	}
 	return n.Node
@@ -136,7 +135,7 @@ func describeDown(down []NodeResult, total int) string {
 	// So such nodes are listed, and come first.
 	var unlisted, others []string
 	for _, n := range down {
-		if detailsOf(n) != nil {
+		if errors.Unwrap(n.Err) != nil {
 			unlisted = append(unlisted, nameWithDetails(n))
 		} else {
 			others = append(others, n.Node)

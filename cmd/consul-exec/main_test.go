@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/test/testenv"
 )
 
@@ -24,6 +25,7 @@ const (
 )
 
 func TestMain(m *testing.M) {
+	nodes.Strict = true
 	if os.Getenv(asProgram) != "" {
 		if os.Getenv(slowSignals) != "" {
 			duplicateSignalWindow = time.Minute

@@ -107,11 +107,28 @@ func TestEveryOutcomeIsDataAlsoWhenReplayedOrEncoded(t *testing.T) {
 				checkText(t, "the events "+how, classifyEvents(events), want)
 			}
 
-			refused, _ := result.Node("f")
-			checkFlag(t, "Replayed", refused.Replayed, call > 0)
-			checkErrorText(t, errors.Unwrap(refused.Err), "there is no /proc")
+			for _, result := range encodings(t, result) {
+				refused, _ := result.Node("f")
+				checkFlag(t, "Replayed", refused.Replayed, call > 0)
+				checkErrorText(t, errors.Unwrap(refused.Err), "there is no /proc")
+
+				failed, _ := result.Node("b")
+				checkNoError(t, errors.Unwrap(failed.Err))
+			}
 		}
 		c.checkTimesRun(0, "c", "d", "f")
+	})
+}
+
+func TestReplayedRefusalIsNotGroupedWithTheSameExitCode(t *testing.T) {
+	nodes := []nodeSpec{node("a", succeeds, exectest.RefuseJobs("no")), node("b", exectest.Answer("", 126))}
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		c.runUnchecked(consulexec.WithID("x", time.Hour))
+
+		result, _ := c.runUnchecked(consulexec.WithID("x", time.Hour))
+		if groups := result.Groups(); len(groups) != 2 {
+			t.Errorf("got the groups %+v, want one for each node", groups)
+		}
 	})
 }
 
@@ -161,6 +178,9 @@ func TestKillThatLeavesProcessesIsErrSurvivors(t *testing.T) {
 }
 
 func TestRunErrorWrapsOneErrorForEachProblemOfTheRun(t *testing.T) {
+	foreign := errors.Join(
+		consulexec.ErrFailureLimit, consulexec.ErrIDExpired, consulexec.ErrStopped, consulexec.ErrRefused)
+
 	tests := []struct {
 		name         string
 		options      options
@@ -187,7 +207,16 @@ func TestRunErrorWrapsOneErrorForEachProblemOfTheRun(t *testing.T) {
 					if next[0] == "a" {
 						return nil
 					}
-					return errors.Join(consulexec.ErrFailureLimit, consulexec.ErrIDExpired)
+					return foreign
+				}),
+			},
+			wantProblems: 1,
+		},
+		{
+			name: "the first gate does",
+			options: options{
+				consulexec.WithGate(func(context.Context, []string, *consulexec.Result) error {
+					return foreign
 				}),
 			},
 			wantProblems: 1,

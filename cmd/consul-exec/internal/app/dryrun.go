@@ -26,10 +26,7 @@ type dryRunReport struct {
 
 // dryRun carries out -dry-run, and returns the exit status. It only reads from Consul.
 func (a *App) dryRun(ctx context.Context, exec *consulexec.Exec) int {
-	plan, err := exec.Plan(ctx)
-	if err != nil {
-		plan = new(consulexec.Plan)
-	}
+	plan, problem := a.planToShow(ctx, exec)
 
 	p := dryRunReport{
 		Type:     "plan",
@@ -49,7 +46,7 @@ func (a *App) dryRun(ctx context.Context, exec *consulexec.Exec) int {
 	} else {
 		a.printPlan(p)
 	}
-	return a.finishListing(ctx, plan, err)
+	return a.finishListing(ctx, plan, problem)
 }
 
 func (a *App) printPlan(p dryRunReport) {

@@ -3,6 +3,7 @@ package app
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/consulexec/consulexec"
@@ -14,22 +15,35 @@ import (
 
 // list carries out -list, and returns the exit status.
 func (a *App) list(ctx context.Context, exec *consulexec.Exec) int {
-	plan, err := exec.Plan(ctx)
-	if err != nil {
-		plan = new(consulexec.Plan)
-	}
-
-	// A token that can't read the catalog can still run the command on the nodes of -nodes.
-	if errors.Is(err, consulexec.ErrPermissionDenied) {
-		plan.Nodes, _ = exec.Targets(ctx) // it has the same error
-	}
-
+	plan, problem := a.planToShow(ctx, exec)
 	if a.Config.Format == cmdline.FormatJSON {
 		a.printTargetsAsJSON(plan)
 	} else {
 		a.printTargets(plan)
 	}
-	return a.finishListing(ctx, plan, err)
+	return a.finishListing(ctx, plan, problem)
+}
+
+// planToShow returns a plan that is never nil. problem says why it is empty or not certain.
+func (a *App) planToShow(ctx context.Context, exec *consulexec.Exec) (plan *consulexec.Plan, problem error) {
+	plan, problem = exec.Plan(ctx)
+	if problem == nil {
+		return plan, nil
+	}
+	if !errors.Is(problem, consulexec.ErrPermissionDenied) {
+		return new(consulexec.Plan), problem
+	}
+
+	// A token that can't read the catalog can still run the command on the nodes of -nodes.
+	options := append(slices.Clone(a.options), consulexec.WithoutDiscovery())
+	byName, err := consulexec.New(a.Config.Command, options...)
+	if err == nil {
+		plan, err = byName.Plan(ctx)
+	}
+	if err != nil {
+		return new(consulexec.Plan), problem
+	}
+	return plan, problem
 }
 
 // finishListing prints what is wrong with a plan, and returns the exit status. err says why the

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
 	"github.com/consulexec/consulexec/exectest"
 )
 
@@ -41,7 +42,7 @@ func TestNodeThatRefusesHasNotRunTheCommand(t *testing.T) {
 				name:   "JSON",
 				flags:  flags + "-format=json",
 				status: 2,
-				stdout: `……{"type":"exit","node":"full-1",…"error_is":["refused"]}……`,
+				stdout: `……{"type":"exit","node":"full-1",…"error_is":["refused"],…}……`,
 				stderr: anyText,
 			},
 			call{
@@ -51,6 +52,9 @@ func TestNodeThatRefusesHasNotRunTheCommand(t *testing.T) {
 				stderr: "……full-1: exit status 126 (not run: the disk is full)\n",
 			},
 		)
+
+		stopped := p.run(t, "-stop=x")
+		fixture.CheckContains(t, "-stop", stopped.stdout, "==> full-1: refused the job\n")
 	}, exectest.Node("full-1", refuses), exectest.Node("full-2", refuses))
 }
 
@@ -87,5 +91,24 @@ func TestJSONSummaryNamesTheErrorsOfTheRun(t *testing.T) {
 			stdout: `{"type":"summary",…"error_is":["id_expired"],"seconds"……`,
 			stderr: anyText,
 		})
+	})
+}
+
+func TestListingWithoutTheCatalogShowsTheNamesAndIsIncomplete(t *testing.T) {
+	const denied = "… permission denied…\n"
+
+	withFleet(t, func(t *testing.T, p program) {
+		p.cluster.Fault(exectest.Fault{Do: exectest.Denied})
+		p.check(t,
+			call{name: "list", flags: "-list -nodes=a,b", status: 3, stdout: "a\nb\n", stderr: denied},
+			call{
+				name:   "dry run",
+				flags:  "-dry-run -nodes=a,b -batches=1",
+				status: 3,
+				stdout: "batch 1 (1): a\nbatch 2 (1): b\ncommand: x\n",
+				stderr: denied,
+			},
+			call{name: "without names", flags: "-list", status: 1, stderr: denied},
+		)
 	})
 }

@@ -19,6 +19,9 @@ func (a *App) stop(ctx context.Context) int {
 	} else {
 		for _, node := range result.Nodes {
 			outcome := format.Outcome(node.State, node.ExitCode)
+			if format.HasRefused(node) {
+				outcome = "refused the job"
+			}
 			a.Screen.Print(fmt.Sprintf("==> %s: %s\n", nodeset.Escape(node.Node), outcome))
 		}
 	}

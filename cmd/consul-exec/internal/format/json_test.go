@@ -25,8 +25,11 @@ func TestAllJSONFieldsAreDocumented(t *testing.T) {
 		documented.WriteString(match[1] + "\n")
 	}
 
-	actual := "output_sha256\n"      // NodeResult has it in an unexported field
-	actual += "error_is\nerror_is\n" // Event and NodeResult derive it from their errors
+	actual := "output_sha256\n" // NodeResult has it in an unexported field
+
+	// Event and NodeResult derive these from their errors.
+	actual += strings.Repeat("error_is\nerror_details\n", 2)
+
 	for _, object := range []any{consulexec.Event{}, jsonSummary{}, consulexec.NodeResult{}} {
 		for _, field := range reflect.VisibleFields(reflect.TypeOf(object)) {
 			if !field.IsExported() {
