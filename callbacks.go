@@ -18,6 +18,10 @@ const (
 	// expected nodes, in the order in which they get the job, or is nil if the run does
 	// not know its nodes. They may already have the job by then. The event does not
 	// occur if no matching node is alive.
+	//
+	// Nodes that are known to be down are not in Nodes, but each has an EventLost. So to show
+	// progress, count the EventExit and EventLost of the names in Nodes. Nodes that are skipped,
+	// killed or left running have no last event: only the [Result] reports them.
 	EventTargets EventType = iota + 1
 
 	// EventSubmit reports that the job is on its way to the nodes. See [OnSubmit].

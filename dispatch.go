@@ -145,8 +145,12 @@ func (d *dispatcher) query(ctx context.Context, query nodes.Query, kill bool) er
 
 	var names []string
 	for _, n := range query.Nodes {
-		d.client.Log.Info("querying the status of the command",
-			"node", n.Name, "from", query.From, "reason", n.Suspicion())
+		if kill {
+			d.client.Log.Info("killing the command", "node", n.Name)
+		} else {
+			d.client.Log.Info("querying the status of the command",
+				"node", n.Name, "from", query.From, "reason", n.Suspicion())
+		}
 		names = append(names, n.Name)
 	}
 	d.nodes.Queried(dispatch, query.From, query.Nodes)

@@ -856,7 +856,7 @@ func hasForbiddenEscapes(prefix string) bool {
 }
 
 // WithLogger sets the logger of the run. By default nothing is logged. Each step is
-// logged at debug level, and problems at warning level. Status queries, waiting for the
+// logged at debug level, and problems at warning level. Status queries, kills, waiting for the
 // lock of an ID, the effect of [Stop] and the end of an outage are logged at info level.
 // Neither the token nor the command is logged.
 //

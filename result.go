@@ -45,6 +45,9 @@ const (
 	// StateDown means that the node's agent is down, has left the cluster, or is not in
 	// the catalog. The node has certainly not run the command. Another call with the ID of
 	// [WithID] may reach it.
+	//
+	// The node's error has details (see [NodeResult.Err]) just if the catalog lacks the
+	// node, which may mean that its name is mistyped.
 	StateDown
 )
 

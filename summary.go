@@ -132,19 +132,19 @@ func describeDown(down []NodeResult, total int) string {
 	}
 
 	// A name that is not in the catalog may be a typo, and WithoutDown does not leave it out.
-	// So such nodes are listed, and come first.
-	var unlisted, others []string
+	// So such nodes are listed.
+	var unlisted []string
 	for _, n := range down {
 		if errors.Unwrap(n.Err) != nil {
 			unlisted = append(unlisted, nameWithDetails(n))
-		} else {
-			others = append(others, n.Node)
 		}
 	}
 
 	switch {
-	case unlisted != nil:
-		return text + ": " + joinWithin(append(unlisted, others...), maxListBytes)
+	case len(unlisted) == len(down):
+		return text + ": " + joinWithin(unlisted, maxListBytes)
+	case len(unlisted) > 0:
+		return text + ", including " + joinWithin(unlisted, maxListBytes)
 	case len(down) == total:
 		return text // WithoutDown would leave no node at all
 	default:

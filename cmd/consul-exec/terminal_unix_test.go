@@ -29,7 +29,7 @@ func TestProgressLineStaysBelowTheOutput(t *testing.T) {
 	defer close(proceed)
 
 	// The terminal is so narrow that it cuts the line.
-	const progress = `\d:\d\d 2/3 done, 1 running, 2 fai`
+	const progress = `\d:\d\d 2/3 done, 1 running, 1 fai`
 	term := startInTerminal(t, newCommand(t, cluster.URL, "-nodes=web-[1-3]", "true"), 32)
 	term.transcript.waitFor(t, progress)
 	proceed <- struct{}{}

@@ -92,6 +92,11 @@ func (o Outcome) IsFinal() bool {
 	}
 }
 
+// isRefusal reports whether the node has exited without starting the command.
+func (o Outcome) isRefusal() bool {
+	return o.State == stateExited && (o.Reasons.Has(Refused) || o.Reasons.Has(JobNotStarted))
+}
+
 // Replaces reports whether the record should have this outcome in place of an earlier one. A final
 // outcome stays, except that the command of an abandoned node can still be killed.
 func (o Outcome) Replaces(earlier Outcome) bool {

@@ -163,6 +163,12 @@ func (s *Set) restoreOutcome(n *Node, outcome Outcome, isDown bool, now time.Tim
 		}
 	}
 
+	// A node that has refused the job has no output, and often cannot run a query either.
+	if outcome.isRefusal() {
+		s.markEnded(n, runner.Trailer{Length: unknownLength}, now)
+		return
+	}
+
 	// Another call may have lost the node while this one had no session.
 	if outcome.State == stateUnreachable {
 		n.restored = true

@@ -124,3 +124,16 @@ func TestKillAfterRecordedExitFindsSurvivors(t *testing.T) {
 		})
 	}
 }
+
+func TestRecordedRefusalIsReplayedWithoutAQuery(t *testing.T) {
+	r := newRun(t, Config{QueryFor: time.Minute}, "a")
+	r.restore(map[string]Outcome{"a": {State: stateExited, ExitCode: 126, Reasons: Because(Refused)}})
+
+	_, queried := r.reconcile()
+
+	wantNames(t, "queried", queried, "")
+	n := r.wantPhase("a", Exited)
+	wantReasons(t, n, Refused)
+	wantEqual(t, "Truncated", n.Output.Truncated, false)
+	wantEqual(t, "failures", r.Limits().Failures, 1)
+}

@@ -34,19 +34,22 @@ func (p *diffPrinter) End(result *consulexec.Result, err error, _ int) {
 
 	// Nodes that never ran the command have no output to compare, however many they are.
 	hasRun := func(group consulexec.Group) bool {
-		node, _ := result.Node(group.Nodes[0])
-		return hasHadJob(group) && !HasRefused(node)
+		return hasHadJob(group) && !isRefusal(result, group)
 	}
 
 	var ref reference
 	if i := slices.IndexFunc(groups, hasRun); i >= 0 {
 		ref = reference{nodes: groups[i].Nodes, output: p.outputs.text(groups[i].Nodes[0])}
-		p.printGroup(groups[i], "")
+		p.printGroup(result, groups[i], "")
 		groups = slices.Delete(groups, i, i+1)
 	}
 
 	for _, group := range groups {
-		p.printGroup(group, p.diff(ref, group))
+		diff := ""
+		if hasRun(group) {
+			diff = p.diff(ref, group)
+		}
+		p.printGroup(result, group, diff)
 	}
 	printLastLine(p.screen, result, err)
 }
@@ -63,18 +66,15 @@ func hasHadJob(group consulexec.Group) bool {
 
 // diff returns a unified diff from the output of the reference to that of a group.
 func (p *diffPrinter) diff(ref reference, group consulexec.Group) string {
-	if !hasHadJob(group) {
-		return ""
-	}
 	return udiff.Unified(p.screen.NodeList(ref.nodes), p.screen.NodeList(group.Nodes),
 		ref.output, p.outputs.text(group.Nodes[0]))
 }
 
-func (p *diffPrinter) printGroup(group consulexec.Group, diff string) {
+func (p *diffPrinter) printGroup(result *consulexec.Result, group consulexec.Group, diff string) {
 	w := bufio.NewWriter(p.screen)
 	defer w.Flush()
 
-	fmt.Fprintln(w, groupHeading(p.screen, group))
+	fmt.Fprintln(w, groupHeading(p.screen, result, group))
 	writeIndented(w, strings.NewReader(diff), p.prepareLine)
 	if group.Truncated {
 		fmt.Fprintln(w, screen.Warning.Sprint(missingOutputLine))

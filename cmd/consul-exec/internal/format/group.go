@@ -30,16 +30,16 @@ func (p *groupPrinter) Event(event consulexec.Event) {
 
 func (p *groupPrinter) End(result *consulexec.Result, err error, _ int) {
 	for _, group := range reportedGroups(result, p.outputs) {
-		p.printGroup(group)
+		p.printGroup(result, group)
 	}
 	printLastLine(p.screen, result, err)
 }
 
-func (p *groupPrinter) printGroup(group consulexec.Group) {
+func (p *groupPrinter) printGroup(result *consulexec.Result, group consulexec.Group) {
 	w := bufio.NewWriter(p.screen)
 	defer w.Flush()
 
-	fmt.Fprintln(w, groupHeading(p.screen, group))
+	fmt.Fprintln(w, groupHeading(p.screen, result, group))
 	writeIndented(w, p.outputs.reader(group.Nodes[0]), p.screen.OutputLine)
 	if group.Truncated {
 		fmt.Fprintln(w, screen.Warning.Sprint(missingOutputLine))
@@ -72,17 +72,25 @@ func reportedGroups(result *consulexec.Result, outputs *outputStore) []consulexe
 // hasIncompleteOutput reports whether the command has printed more than has arrived.
 // Truncated alone does not say so, because the Result keeps no output in this format.
 func hasIncompleteOutput(node consulexec.NodeResult) bool {
-	if !node.Truncated || HasRefused(node) {
+	if !node.Truncated {
 		return false
 	}
 	return node.OutputBytes == 0 || errors.Is(node.Err, consulexec.ErrOutputMissing)
 }
 
-func groupHeading(s *screen.Screen, group consulexec.Group) string {
+// isRefusal reports whether the nodes of a group have refused the job. Either all have, or none.
+func isRefusal(result *consulexec.Result, group consulexec.Group) bool {
+	node, _ := result.Node(group.Nodes[0])
+	return HasRefused(node)
+}
+
+func groupHeading(s *screen.Screen, result *consulexec.Result, group consulexec.Group) string {
 	heading := fmt.Sprintf("==> %s (%d)", s.NodeList(group.Nodes), len(group.Nodes))
 
 	succeeded := group.State == consulexec.StateExited && group.ExitCode == 0
-	if !succeeded || !s.StdoutIsTerminal {
+	if isRefusal(result, group) {
+		heading += ": refused the job"
+	} else if !succeeded || !s.StdoutIsTerminal {
 		heading += ": " + Outcome(group.State, group.ExitCode)
 	}
 	return outcomeColor(group.State, group.ExitCode).Sprint(heading)
