@@ -4,6 +4,7 @@ package integration
 // conformance_test.go describes the cluster.
 
 import (
+	"errors"
 	"regexp"
 	"slices"
 	"strings"
@@ -255,8 +256,8 @@ func conformIdempotentRun(t *testing.T, client *api.Client) {
 	expireIDs(t, client, prefix)
 	third, err := call()
 	checkErrorText(t, err, "the ID has expired")
-	if !third.Submitted {
-		t.Error("Submitted is false for an expired ID, want true: its command has run")
+	if !errors.Is(err, consulexec.ErrIDExpired) || third.Submitted {
+		t.Errorf("got the error %v and Submitted %v, want ErrIDExpired and false", err, third.Submitted)
 	}
 }
 
