@@ -346,7 +346,8 @@ func (c *config) checkEventSize() error {
 	// All of these options share the blame. The error belongs to the first, and its
 	// text lists the others too.
 	call := *c.firstGiven(eventOptions...)
-	if others := c.listGiven(eventOptions[slices.Index(eventOptions, call.name)+1:]...); others != "" {
+	laterOptions := eventOptions[slices.Index(eventOptions, call.name)+1:]
+	if others := c.listGiven(laterOptions...); others != "" {
 		call.args += ", " + others
 	}
 	if longest != "" {

@@ -79,9 +79,9 @@ var notStartedErrors = []error{
 	ErrNoTargets, ErrUnavailable, ErrPermissionDenied, ErrIDConflict, ErrIDExpired,
 }
 
-// notOfGates are the errors that the error of a run does not take over from a gate. A gate may
+// hiddenInGateErrors are what errors.Is must not find in the error of a gate. A gate may
 // return the error of a node or of another run, which says nothing about this run.
-var notOfGates = []error{
+var hiddenInGateErrors = []error{
 	ErrIDConflict, ErrIDExpired, ErrStopped, ErrFailureLimit, ErrRefused, ErrOutputMissing, ErrSurvivors,
 }
 

@@ -209,9 +209,10 @@ func (r *run) wrappedErrors(cause error) []error {
 	case r.isVeto(cause) && r.mode.isStopped():
 		return []error{ErrStopped}
 	case r.isVeto(cause) && r.nodes.Submitted():
-		return matchable(r.ctx, cause, slices.Concat(notOfGates, notStartedErrors)...)
+		hidden := slices.Concat(hiddenInGateErrors, notStartedErrors)
+		return matchable(r.ctx, cause, hidden...)
 	case r.isVeto(cause):
-		return matchable(r.ctx, cause, notOfGates...)
+		return matchable(r.ctx, cause, hiddenInGateErrors...)
 	case !r.nodes.Submitted():
 		return matchable(r.ctx, cause)
 	case errors.Is(cause, r.ctx.Err()):

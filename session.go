@@ -262,26 +262,28 @@ func (s *sessionManager) cleanUp(caller context.Context, timeout time.Duration) 
 	defer cancel()
 
 	silent := s.nodes.BeginCleanUp(s.client.Clock.Now())
-	if !s.mode.hasRecord() {
+	var err error
+	if s.mode.hasRecord() {
+		// The checkpoint shows which nodes have acked, so no fence is needed.
+		err = s.mode.cleanUp(ctx, s.current, silent)
+		s.nodes.EndCleanUp(err, s.client.Clock.Now())
+	} else {
 		// The acks go with the session, so the fences have to come first. They get only half of
 		// the time, because destroying the session matters more.
 		fenceCtx, cancelFence := consul.WithTimeout(ctx, timeout/2)
 		fenceErr := s.fence(fenceCtx, silent)
 		cancelFence()
 		s.nodes.EndCleanUp(fenceErr, s.client.Clock.Now())
+
+		err = s.mode.cleanUp(ctx, s.current, silent)
 	}
 
-	err := s.mode.cleanUp(ctx, s.current, silent)
-	if err == nil {
-		s.current = nil
-	} else {
+	if err != nil {
 		s.client.Log.Warn("clean-up failed; Consul removes the rest when the session's TTL ends",
 			"error", err)
+		return
 	}
-
-	if s.mode.hasRecord() {
-		s.nodes.EndCleanUp(err, s.client.Clock.Now()) // the checkpoint stands in for the fences
-	}
+	s.current = nil
 }
 
 // destroyWithFences destroys a session and that of its fences, and deletes the session's folder,

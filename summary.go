@@ -132,19 +132,19 @@ func describeDown(down []NodeResult, total int) string {
 	}
 
 	// A name that is not in the catalog may be a typo, and WithoutDown does not leave it out.
-	// So such nodes are listed.
-	var unlisted []string
+	// So the error names such nodes.
+	var notInCatalog []string
 	for _, n := range down {
 		if errors.Unwrap(n.Err) != nil {
-			unlisted = append(unlisted, nameWithDetails(n))
+			notInCatalog = append(notInCatalog, nameWithDetails(n))
 		}
 	}
 
 	switch {
-	case len(unlisted) == len(down):
-		return text + ": " + joinWithin(unlisted, maxListBytes)
-	case len(unlisted) > 0:
-		return text + ", including " + joinWithin(unlisted, maxListBytes)
+	case len(notInCatalog) == len(down):
+		return text + ": " + joinWithin(notInCatalog, maxListBytes)
+	case len(notInCatalog) > 0:
+		return text + ", including " + joinWithin(notInCatalog, maxListBytes)
 	case len(down) == total:
 		return text // WithoutDown would leave no node at all
 	default:

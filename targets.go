@@ -36,10 +36,13 @@ func (e *Exec) Targets(ctx context.Context) ([]string, error) {
 	defer disconnect()
 
 	found, err := e.config.findTargets(ctx, client, consul.StartRetryTime, nil)
+	if err != nil {
+		return nil, newReadError(ctx, err)
+	}
+
 	if found.hasNoneAlive() {
 		err = e.config.noTargetsError(found)
-	}
-	if err == nil {
+	} else {
 		err = found.checkCertain()
 	}
 

@@ -83,9 +83,9 @@ func (a *agent) prepare(j *Job) (run func() int) {
 
 	a.srv.runIDs[request.RunID] = true
 	state := n.runState(request.RunID)
-	startsCommand := request.Action == runner.ActionStart && state == nil
+	isFirstStart := request.Action == runner.ActionStart && state == nil
 	refuses := n.refusal != nil
-	if startsCommand && !refuses {
+	if isFirstStart && !refuses {
 		n.executions++
 	}
 
@@ -105,10 +105,10 @@ func (a *agent) prepare(j *Job) (run func() int) {
 		state.seenStarts[request.Dispatch] = true
 	}
 
-	if startsCommand && refuses {
+	if isFirstStart && refuses {
 		return state.refuse(a)
 	}
-	if startsCommand {
+	if isFirstStart {
 		ctx, state.cancel = context.WithCancel(ctx)
 		return func() int { return state.start(ctx, j, request) }
 	}

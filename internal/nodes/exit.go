@@ -168,8 +168,8 @@ func (s *Set) applyNoTrace(n *Node, now time.Time) {
 		s.giveUp(n, Because(NoTrace), now)
 
 	case n.launch.agentFailed:
-		// An agent also reports that status if it cannot write the output of a running command.
-		// After a restart, such a node has no trace either.
+		// An agent also reports exitAgentFailed if it cannot write the output of a running
+		// command. After a restart, such a node has no trace either.
 		if n.launch.wasOutOfTouch {
 			n.addReasonOnce(ProbablyNotStarted)
 		} else {

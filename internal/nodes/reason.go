@@ -7,8 +7,8 @@ import "slices"
 type Reason struct {
 	Code Code
 
-	// Detail is the value that the code's comment names, or empty. It is only for display: it may
-	// come from a node, and nothing is decided by it.
+	// Detail is the value that the code's comment has in parentheses, or empty. It is only for
+	// display: it may come from a node, and nothing is decided by it.
 	Detail string `json:",omitempty"`
 }
 
@@ -20,17 +20,17 @@ type Code string
 const (
 	AgentDown   Code = "agent_down"    // gossip does not reach its agent
 	LeftCatalog Code = "left_catalog"  // it has left the catalog during the run
-	NoSuchAgent Code = "no_such_agent" // the catalog never had it; the datacenter, if not the agent's
-	SimilarName Code = "similar_name"  // follows NoSuchAgent; the name that may have been meant
-	NameTooLong Code = "name_too_long" // no event can carry its name; the length in bytes
+	NoSuchAgent Code = "no_such_agent" // the catalog does not have it (the datacenter, if one was given)
+	SimilarName Code = "similar_name"  // follows NoSuchAgent (the name that may have been meant)
+	NameTooLong Code = "name_too_long" // no event can carry its name (its length in bytes)
 )
 
 // Why a node has not responded.
 const (
 	IsServer         Code = "is_server"         // it is a Consul server
 	IsOnlyNode       Code = "is_only_node"      // it is a server, and the only node
-	IgnoresJobs      Code = "ignores_jobs"      // the catalog knows no reason; the prefix of the keys
-	EventUnconfirmed Code = "event_unconfirmed" // its event may not have gone out; the error
+	IgnoresJobs      Code = "ignores_jobs"      // the catalog knows no reason (the prefix of the keys)
+	EventUnconfirmed Code = "event_unconfirmed" // its event may not have gone out (the error)
 	EndedBeforeAck   Code = "ended_before_ack"  // the run did not wait for it
 )
 
@@ -39,14 +39,14 @@ const (
 	MayHaveRun      Code = "may_have_run"     // precedes the reason of a node that has not acked
 	KillUnconfirmed Code = "kill_unconfirmed" // precedes the reason of a node that stays Running
 
-	Silent       Code = "silent"         // it has stopped writing; for how long, such as "15s"
+	Silent       Code = "silent"         // it has stopped writing (for how long, such as "15s")
 	AgentFailed  Code = "agent_failed"   // gossip no longer reaches its agent
 	NotInCatalog Code = "not_in_catalog" // the catalog no longer has it
 	CannotFence  Code = "cannot_fence"   // its ack has no key of its own, or a foreign lock
-	FenceFailed  Code = "fence_failed"   // the request for its fence has failed; the error
+	FenceFailed  Code = "fence_failed"   // the request for its fence has failed (the error)
 	StillInDoubt Code = "still_in_doubt" // the run ended before it could query the node
 	CannotQuery  Code = "cannot_query"   // its job has ended without a status
-	InvalidExit  Code = "invalid_exit"   // its exit code is not a number; the error
+	InvalidExit  Code = "invalid_exit"   // its exit code is not a number (the error)
 	NoShell      Code = "no_shell"       // its jobs succeed without running the runner
 	RunnerDied   Code = "runner_died"    // the runner was killed, so the status will never be known
 	NoTrace      Code = "no_trace"       // it has not acked, and knows nothing of the run
@@ -55,9 +55,9 @@ const (
 
 // What may be wrong with a node, whether or not its command has ended.
 const (
-	Refused            Code = "refused"              // the runner has not started the command; its message
+	Refused            Code = "refused"              // the runner has refused (its message)
 	JobNotStarted      Code = "job_not_started"      // the agent could not start the runner
-	ProbablyNotStarted Code = "probably_not_started" // the same, unless the node has restarted
+	ProbablyNotStarted Code = "probably_not_started" // JobNotStarted, or it has run and restarted
 	OutputGap          Code = "output_gap"           // a chunk of the output is missing
 	OutputIncomplete   Code = "output_incomplete"    // the end of the output is missing
 	Survivors          Code = "survivors"            // processes of the command could not be killed

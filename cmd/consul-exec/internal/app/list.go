@@ -37,11 +37,12 @@ func (a *App) planToShow(ctx context.Context, exec *consulexec.Exec) (plan *cons
 	// A token that can't read the catalog can still run the command on the nodes of -nodes.
 	options := append(slices.Clone(a.options), consulexec.WithoutDiscovery())
 	byName, err := consulexec.New(a.Config.Command, options...)
-	if err == nil {
-		plan, err = byName.Plan(ctx)
-	}
 	if err != nil {
-		return new(consulexec.Plan), problem
+		return new(consulexec.Plan), problem // another flag needs the catalog
+	}
+	plan, err = byName.Plan(ctx)
+	if err != nil {
+		return new(consulexec.Plan), problem // there is no -nodes
 	}
 	return plan, problem
 }
