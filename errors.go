@@ -66,7 +66,8 @@ var (
 
 	// ErrOutputMissing means that a part of the command's output was lost on its way. The
 	// exit code may still be 0. A limit such as [WithMaxOutput] is no error, and only sets
-	// [NodeResult.Truncated].
+	// [NodeResult.Truncated]. So does a replayed node that has none of its output any more,
+	// and a killed node whose output is incomplete.
 	ErrOutputMissing = errors.New("output is missing")
 
 	// ErrSurvivors means that processes of the command keep running, although

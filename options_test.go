@@ -247,6 +247,7 @@ func TestNewRejectsNil(t *testing.T) {
 		{name: "OnLine", option: OnLine(nil), want: "OnLine(nil): no function"},
 		{name: "OnExit", option: OnExit(nil), want: "OnExit(nil): no function"},
 		{name: "OnLost", option: OnLost(nil), want: "OnLost(nil): no function"},
+		{name: "OnEvent", option: OnEvent(nil), want: "OnEvent(nil): no function"},
 		{name: "OnDone", option: OnDone(nil), want: "OnDone(nil): no function"},
 		{name: "OnError", option: OnError(nil), want: "OnError(nil): no function"},
 	})
