@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -126,21 +125,23 @@ func newIdempotentRun(
 // payloadOf returns what all calls with an ID must agree on. Calls that mean the same get the
 // same bytes: empty fields are left out, and the variables are sorted.
 func payloadOf(spec runner.Spec) []byte {
-	type payload struct {
-		Command string
+	// What need not be UTF-8 is given as bytes. In a string, JSON would replace invalid ones.
+	payload := struct {
+		Command []byte
 		Shell   string
-		Args    []string          `json:",omitempty"`
+		Args    [][]byte          `json:",omitempty"`
 		Env     map[string]string `json:",omitempty"`
 		Stdin   []byte            `json:",omitempty"`
-	}
-	text, _ := json.Marshal(payload{ // strings and bytes can't fail
-		Command: spec.Command,
+	}{
+		Command: []byte(spec.Command),
 		Shell:   spec.Shell,
-		Args:    spec.Args,
 		Env:     spec.Env,
 		Stdin:   spec.Stdin,
-	})
-	return text
+	}
+	for _, arg := range spec.Args {
+		payload.Args = append(payload.Args, []byte(arg))
+	}
+	return marshal(payload)
 }
 
 // lock is the work of stateLock. It takes the lock of the ID, finds the call's nodes unless they

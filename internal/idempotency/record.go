@@ -186,6 +186,13 @@ func (r *Record) read(ctx context.Context) error {
 		return err
 	}
 
+	// If the record is only hidden, the call must not conclude that no node has the command.
+	if len(pairs) == 0 && r.hasLocked {
+		if err := r.store.checkReadable(ctx); err != nil {
+			return err
+		}
+	}
+
 	r.Acked = make(map[string]Node)
 	r.StoppedBy = nil
 	r.headIndex = 0

@@ -76,7 +76,7 @@ func (r *Record) markStopped(ctx context.Context) error {
 // createStopped creates a record that is stopped from the start, and returns errNeverUsed. It
 // returns nil if a call has created the record first.
 func (r *Record) createStopped(ctx context.Context) error {
-	if err := r.checkReadable(ctx); err != nil {
+	if err := r.store.checkReadable(ctx); err != nil {
 		return err
 	}
 
@@ -104,16 +104,6 @@ func (r *Record) createStopped(ctx context.Context) error {
 func (r *Record) writeStopMark() *api.KVTxnOp {
 	mark := StopMark{Host: consul.Hostname(), At: time.Now()}
 	return &api.KVTxnOp{Verb: api.KVCAS, Key: r.store.key(stopKey), Value: marshal(mark)}
-}
-
-// checkReadable fails if the token may not read the record. Consul silently leaves such keys out
-// of lists, and only refuses a request for a single key.
-func (r *Record) checkReadable(ctx context.Context) error {
-	op := r.store.operation("read the record of the ID")
-	return r.store.client.Do(ctx, op, func(ctx context.Context) error {
-		_, err := r.store.get(ctx, headKey)
-		return err
-	})
 }
 
 // evictHolder destroys the session that holds the lock. Anybody could have locked the key, so it

@@ -63,6 +63,9 @@ func (s store) readAll(ctx context.Context) (api.KVPairs, error) {
 		if err != nil {
 			return err
 		}
+		if meta.ResultsFilteredByACLs {
+			return s.client.Denied(op)
+		}
 		pairs = found
 		return consul.CheckAnswer(meta, len(found) == 0)
 	})
@@ -73,6 +76,17 @@ func (s store) readAll(ctx context.Context) (api.KVPairs, error) {
 
 	// A faulty server or gateway may answer with null in the list.
 	return slices.DeleteFunc(pairs, func(pair *api.KVPair) bool { return pair == nil }), nil
+}
+
+// checkReadable fails if the token may not read the record. Consul leaves such keys out of lists.
+// It says so only since version 1.11, and never to a request without a token. But it refuses a
+// request for a single key.
+func (s store) checkReadable(ctx context.Context) error {
+	op := s.operation("read the record of the ID")
+	return s.client.Do(ctx, op, func(ctx context.Context) error {
+		_, err := s.get(ctx, headKey)
+		return err
+	})
 }
 
 // get returns one key of the record, or nil if it does not exist. It makes a single request.
@@ -100,6 +114,9 @@ func (s store) list(ctx context.Context, folder, separator string, retryFor time
 		found, meta, err := s.client.API.KV().Keys(folder, separator, query)
 		if err != nil {
 			return err
+		}
+		if meta.ResultsFilteredByACLs {
+			return s.client.Denied(op)
 		}
 		names = found
 		return consul.CheckAnswer(meta, len(found) == 0)
