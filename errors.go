@@ -44,6 +44,10 @@ var (
 // the command before that.
 var ErrStopped = idempotency.ErrStopped
 
+// ErrUnknownID means that no call has used the ID that was given to [Stop], or that the ID has been
+// forgotten. It may be mistyped, or belong to another prefix or datacenter.
+var ErrUnknownID = idempotency.ErrUnknown
+
 // ErrFailureLimit means that the run has skipped nodes because it reached the failure limit
 // of [WithMaxFailures] or [WithBatches]. A run whose last nodes fail has skipped none, so its
 // error does not match.
@@ -83,7 +87,8 @@ var notStartedErrors = []error{
 // hiddenInGateErrors are what errors.Is must not find in the error of a gate. A gate may
 // return the error of a node or of another run, which says nothing about this run.
 var hiddenInGateErrors = []error{
-	ErrIDConflict, ErrIDExpired, ErrStopped, ErrFailureLimit, ErrRefused, ErrOutputMissing, ErrSurvivors,
+	ErrIDConflict, ErrIDExpired, ErrUnknownID, ErrStopped, ErrFailureLimit,
+	ErrRefused, ErrOutputMissing, ErrSurvivors,
 }
 
 // An OptionError says what is wrong with an option or with the command. [New] returns

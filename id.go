@@ -100,6 +100,8 @@ func newIdempotentRun(
 	record := idempotency.New(client, idempotency.Call{
 		Prefix:   cfg.prefix,
 		ID:       cfg.id,
+		User:     currentUser() + "@" + consul.Hostname(),
+		Reason:   cfg.spec.Reason,
 		RunName:  uuid,
 		Payload:  payloadOf(cfg.spec),
 		TTL:      cfg.retention,
@@ -152,7 +154,12 @@ func (r *run) lock() error {
 	}
 
 	idem := r.idempotent
-	if err := idem.acquire(r.sessions.ctx, r.sessions.open); err != nil {
+	err := idem.acquire(r.sessions.ctx, r.sessions.open)
+	if errors.Is(err, ErrStopped) {
+		r.veto = idem.stoppedError()
+		return r.veto
+	}
+	if err != nil {
 		return err
 	}
 
@@ -341,10 +348,14 @@ func (idem *idempotentRun) restore(unreachable map[string]bool) {
 	idem.nodes.Restore(history, idem.client.Clock.Now())
 }
 
-// stoppedError returns the error of a call whose ID is stopped. It says by whom.
+// stoppedError returns the error of a call whose ID is stopped. It says by whom, and why.
 func (idem *idempotentRun) stoppedError() error {
-	by := idem.record.StoppedBy
-	return fmt.Errorf("%w by %s at %s", ErrStopped, by.Host, by.At.Local().Format(time.DateTime))
+	mark := idem.record.StoppedBy
+	err := fmt.Errorf("%w by %s at %s", ErrStopped, mark.User, mark.At.Local().Format(time.DateTime))
+	if mark.Reason != "" {
+		return fmt.Errorf("%w (%s)", err, mark.Reason)
+	}
+	return err
 }
 
 func (idem *idempotentRun) hasRecord() bool { return true }

@@ -248,6 +248,7 @@ var sentinels = map[string]error{
 	"permission_denied": ErrPermissionDenied,
 	"id_conflict":       ErrIDConflict,
 	"id_expired":        ErrIDExpired,
+	"unknown_id":        ErrUnknownID,
 	"stopped":           ErrStopped,
 	"failure_limit":     ErrFailureLimit,
 	"refused":           ErrRefused,

@@ -9,7 +9,9 @@ import (
 )
 
 // stopOptions are the options that Stop takes.
-var stopOptions = []string{"WithClient", "WithToken", "WithDatacenter", "WithPrefix", "WithLogger"}
+var stopOptions = []string{
+	"WithReason", "WithClient", "WithToken", "WithDatacenter", "WithPrefix", "WithLogger",
+}
 
 // Stop permanently stops the idempotent run with this ID (see [WithID]), from any machine. It
 // affects the calls that are running or waiting at a gate, and all later ones: they start the
@@ -49,7 +51,7 @@ func newStopConfig(id string, options []Option) (*config, []error) {
 	errs := c.applyOptions(options)
 	for _, name := range slices.Sorted(maps.Keys(c.options)) {
 		if !slices.Contains(stopOptions, name) {
-			problem := errors.New("does not go with Stop, which takes only options that say where Consul is")
+			problem := errors.New("does not go with Stop")
 			errs = append(errs, &OptionError{Option: name, Err: problem})
 		}
 	}

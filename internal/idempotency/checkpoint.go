@@ -195,7 +195,7 @@ func (r *Record) forgetLastHolder() []*api.KVTxnOp {
 
 // isUnused reports whether the record holds nothing that a later call needs.
 func (r *Record) isUnused() bool {
-	return len(r.Acked) == 0 && r.StoppedBy == nil && !r.Head.Expired
+	return len(r.Acked) == 0 && r.StoppedBy == nil && !r.Head.isTombstone()
 }
 
 // deleteRecord returns the operations that delete the record.

@@ -20,14 +20,18 @@ import (
 //
 // Calls with any ID sweep that index. They first turn an expired record into a tombstone, which
 // has only its head, so that a late call fails instead of running the command again. Much later
-// they delete the tombstone.
+// they delete the tombstone. That time is in the head, so a second sweep cannot bring it forward,
+// and a late call can postpone it.
 const (
 	// sweepDelay is how long a record keeps its nodes after its TTL. That protects it from a
 	// caller whose clock is fast, and lets a call that started in time finish.
 	sweepDelay = 24 * time.Hour
 
-	// tombstoneTTL is how long an expired ID keeps failing. WithID documents it.
+	// tombstoneTTL is how long an expired ID keeps failing after its last use. WithID documents it.
 	tombstoneTTL = 30 * 24 * time.Hour
+
+	// postponeInterval is how often late calls postpone the deletion of a tombstone.
+	postponeInterval = 24 * time.Hour
 )
 
 // expiryIndex returns the folder of the index.
@@ -39,6 +43,28 @@ func (s store) expiryKey(at time.Time) string {
 }
 
 func hourOf(t time.Time) int64 { return t.Unix() / 3600 }
+
+// newKeepUntil returns Head.KeepUntil for a tombstone that is used now. It also covers the calls
+// within the next postponeInterval, which write nothing.
+func newKeepUntil() time.Time { return time.Now().Add(tombstoneTTL + postponeInterval) }
+
+// needsPostponing reports whether the record may be deleted within tombstoneTTL. That is only so
+// for a tombstone. Any other record gets that much time when it is swept.
+func (r *Record) needsPostponing() bool {
+	return r.Head.isTombstone() && time.Until(r.Head.KeepUntil) < tombstoneTTL
+}
+
+// postponeDeletion keeps a tombstone for tombstoneTTL from now, unless it has changed since it was
+// read. Its entry in the index stays where it is, and the sweep that finds it moves it.
+func (r *Record) postponeDeletion(ctx context.Context) error {
+	head := r.Head
+	head.KeepUntil = newKeepUntil()
+
+	key := r.store.key(headKey)
+	write := &api.KVTxnOp{Verb: api.KVCAS, Key: key, Value: marshal(head), Index: r.headIndex}
+	_, err := r.store.transact(ctx, "keep the expired or stopped ID", write)
+	return err
+}
 
 // Sweep expires the records under a prefix whose time is over. It stops at the first failure and
 // repeats no request, because the next call sweeps again.
@@ -119,21 +145,21 @@ func (s store) expiryOps(headPair, lock *api.KVPair) []*api.KVTxnOp {
 	}
 	isCorrupt := err != nil
 
-	// The field Expired alone is not enough: another sweep may have just set it.
-	overdue := time.Since(head.expiresAt())
-	if isCorrupt || (head.Expired && overdue > tombstoneTTL) {
+	switch {
+	case isCorrupt, head.isTombstone() && time.Now().After(head.KeepUntil):
 		return []*api.KVTxnOp{{Verb: api.KVDeleteTree, Key: s.folder()}}
-	}
-	if overdue <= sweepDelay {
+	case head.isTombstone():
+		return []*api.KVTxnOp{{Verb: api.KVSet, Key: s.expiryKey(head.KeepUntil)}}
+	case time.Since(head.expiresAt()) <= sweepDelay:
 		return nil
 	}
 
-	head.Expired = true
+	head.KeepUntil = newKeepUntil()
 	ops := []*api.KVTxnOp{
 		{Verb: api.KVCAS, Key: headPair.Key, Value: marshal(head), Index: headPair.ModifyIndex},
 		{Verb: api.KVDeleteTree, Key: s.key(nodesFolder)},
 		{Verb: api.KVDelete, Key: s.key(missingKey)},
-		{Verb: api.KVSet, Key: s.expiryKey(time.Now().Add(tombstoneTTL))},
+		{Verb: api.KVSet, Key: s.expiryKey(head.KeepUntil)},
 	}
 
 	// A call that died may have left its session's folder.

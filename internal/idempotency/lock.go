@@ -30,7 +30,8 @@ func (r *Record) LockKey() string { return r.store.key(lockKey) }
 
 // WaitUnlocked reads the record once no call holds the lock. If the last holder has ended without
 // a checkpoint, WaitUnlocked makes it. So afterwards Acked has every node that has started the
-// command. It fails with ErrConflict or ErrExpired if this call may not use the ID.
+// command. It fails with ErrConflict or ErrExpired if this call may not use the ID, and with
+// ErrStopped if the ID is stopped and its nodes have been swept.
 func (r *Record) WaitUnlocked(ctx context.Context) error {
 	for {
 		if err := r.read(ctx); err != nil {
@@ -39,11 +40,14 @@ func (r *Record) WaitUnlocked(ctx context.Context) error {
 
 		var err error
 		switch {
-		case r.wantsStop && r.StoppedBy == nil:
-			err = r.RequestStop(ctx) // the mark was deleted with the record, as by a sweep
+		case r.wantsStop && (r.StoppedBy == nil || r.Head.isTombstone()):
+			err = r.RequestStop(ctx) // a sweep has come in between
+		case r.needsPostponing():
+			err = r.postponeDeletion(ctx)
 		case r.hasExpired():
-			err = fmt.Errorf("%w: it was first used at %s, with a TTL of %v",
-				ErrExpired, r.Head.Created.Local().Format(time.DateTime), r.Head.TTL)
+			err = r.expiredError()
+		case r.Head.isTombstone() && r.Head.wasUsed():
+			err = ErrStopped
 		case r.lockHolder != "":
 			err = r.waitForHolder(ctx)
 		case r.lastHolder != "":
@@ -67,7 +71,13 @@ func (r *Record) hasExpired() bool {
 
 	// A call that has started in time may finish, unless its nodes have been deleted.
 	startedInTime := r.hasLocked && r.headStored
-	return r.Head.Expired || (!startedInTime && time.Since(r.Head.Created) > r.Head.TTL)
+	return r.Head.isTombstone() || (!startedInTime && time.Since(r.Head.Created) > r.Head.TTL)
+}
+
+// expiredError returns an error that wraps ErrExpired.
+func (r *Record) expiredError() error {
+	return fmt.Errorf("%w: it was first used at %s, with a TTL of %v",
+		ErrExpired, r.Head.Created.Local().Format(time.DateTime), r.Head.TTL)
 }
 
 // waitForHolder waits until the holder's session has released the lock. If it belongs to a

@@ -74,7 +74,7 @@ func (r *Record) SaveMissing(ctx context.Context, session string, names []string
 	}
 
 	hashes := r.missing.with(names)
-	if r.Head.Expired || len(hashes) == len(r.missing.hashes) {
+	if r.Head.isTombstone() || len(hashes) == len(r.missing.hashes) {
 		return nil
 	}
 	r.changed = true

@@ -78,6 +78,9 @@ var (
 
 	// ErrStopped is the error of a call whose ID has been stopped.
 	ErrStopped = errors.New("stopped")
+
+	// ErrUnknown is the error of Stop for an ID that no call has used.
+	ErrUnknown = errors.New("no call has used this ID")
 )
 
 // uuidPattern matches the IDs of sessions and the names of runs.
@@ -88,6 +91,8 @@ type Call struct {
 	Prefix   string        // of all keys, without a trailing slash
 	ID       string        // as the caller gave it
 	Payload  []byte        // what all calls with the ID must agree on; nil without a command
+	User     string        // who makes the call, as "user@host"
+	Reason   string        // why, or empty
 	RunName  string        // a UUID; it becomes Head.RunName if this is the first call
 	TTL      time.Duration // it becomes Head.TTL if this is the first call
 	RetryFor time.Duration // how long an outage may last while the call waits
@@ -101,8 +106,17 @@ type Head struct {
 	Checksum []byte // of the payload; empty if the ID was stopped before its first call
 	Created  time.Time
 	TTL      time.Duration // for how long after Created calls may use the ID
-	Expired  bool          // the record is a tombstone: its nodes have been deleted
+
+	// KeepUntil is set only in a tombstone: a record that has no nodes any more, and is kept so
+	// that late calls fail. See expiry.go.
+	KeepUntil time.Time `json:",omitzero"`
 }
+
+// wasUsed reports whether a call with a command has created the record, and not Stop.
+func (h Head) wasUsed() bool { return h.Checksum != nil }
+
+// isTombstone reports whether the record's nodes have been deleted, or it never had any.
+func (h Head) isTombstone() bool { return !h.KeepUntil.IsZero() }
 
 // expiresAt returns the end of the TTL.
 func (h Head) expiresAt() time.Time { return h.Created.Add(h.TTL) }
@@ -176,7 +190,7 @@ func (r *Record) AckedNames() []string {
 // IsReplayed reports whether this call has held the lock, and has added nothing to what earlier
 // calls had recorded.
 func (r *Record) IsReplayed() bool {
-	return r.hasLocked && !r.isFirst && !r.changed && !r.Head.Expired
+	return r.hasLocked && !r.isFirst && !r.changed && !r.Head.isTombstone()
 }
 
 // read reads the whole record. It fails with ErrConflict if that belongs to another command.
@@ -258,7 +272,7 @@ func (r *Record) adoptHead(head Head) error {
 
 	// As long as no node has acknowledged the command, the next call is the first one, whatever
 	// its command. If a dead holder has left acks, WaitUnlocked checkpoints them and reads again.
-	isUnused := len(r.Acked) == 0 && r.StoppedBy == nil && !head.Expired && r.lockHolder == ""
+	isUnused := len(r.Acked) == 0 && r.StoppedBy == nil && !head.isTombstone() && r.lockHolder == ""
 
 	r.headStored = r.headIndex > 0 && (isOwn || !isUnused)
 	if !r.headStored {
@@ -285,7 +299,7 @@ func (r *Record) matchesPayload(head Head) bool {
 	if r.call.Payload == nil {
 		return true // the call has no command
 	}
-	if head.Checksum == nil && r.StoppedBy != nil {
+	if !head.wasUsed() && r.StoppedBy != nil {
 		return true // the ID was stopped before its first call, for every command
 	}
 

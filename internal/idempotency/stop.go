@@ -5,26 +5,28 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
-	"unicode"
 
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/nodes"
 )
 
 // stopWatchDelay is the pause between requests for the stop mark. While a key does not exist,
 // Consul ends a blocking query for it whenever any other key changes.
 const stopWatchDelay = 250 * time.Millisecond
 
-var errNeverUsed = errors.New(
-	"no call has used this ID: it is now stopped, and calls with it run nothing for 30 days")
+// maxTextLength limits each text that a caller has written into the record, in bytes. No valid one
+// is longer, but a forged one may be.
+const maxTextLength = 500
 
-// A StopMark says who has stopped an ID, and when.
+// A StopMark says who has stopped an ID, when and why. Any agent may have written it, so escape its
+// texts for display.
 type StopMark struct {
-	Host string
-	At   time.Time
+	User   string // as "user@host"
+	Reason string `json:",omitempty"`
+	At     time.Time
 }
 
 // parseStopMark parses the value of the key "stop". Whatever that is, the ID is stopped.
@@ -32,16 +34,16 @@ func parseStopMark(value []byte) *StopMark {
 	var mark StopMark
 	_ = json.Unmarshal(value, &mark)
 
-	// The host ends up in error messages.
-	oneLine := strings.Join(strings.Fields(mark.Host), " ")
-	mark.Host = strings.TrimFunc(oneLine, unicode.IsControl)
+	mark.User = nodes.Truncate(mark.User, maxTextLength)
+	mark.Reason = nodes.Truncate(mark.Reason, maxTextLength)
 	return &mark
 }
 
 // RequestStop stops the ID for all calls. It writes the stop mark first and then destroys the lock
 // holder's session: in the other order, it would miss a call that takes the lock in between.
 //
-// If no call has used the ID, RequestStop stops it nevertheless, and returns an error that says so.
+// It also stops an ID that has no nodes to kill, and then fails: with ErrUnknown if no call has used
+// the ID, and with ErrExpired if its nodes have been swept.
 func (r *Record) RequestStop(ctx context.Context) error {
 	r.wantsStop = true
 	r.call.Payload = nil
@@ -50,21 +52,34 @@ func (r *Record) RequestStop(ctx context.Context) error {
 		if err := r.read(ctx); err != nil {
 			return err
 		}
-		if r.StoppedBy != nil {
-			return r.evictHolder(ctx)
-		}
 
-		// Whether or not the mark is written, the next round reads who holds the lock now.
+		// Whether or not a write takes effect, the next round reads what is in the record now.
 		var err error
-		if r.headIndex > 0 {
-			err = r.markStopped(ctx)
-		} else {
+		switch {
+		case r.StoppedBy == nil && r.headIndex == 0:
 			err = r.createStopped(ctx)
+		case r.StoppedBy == nil:
+			err = r.markStopped(ctx)
+		case r.needsPostponing():
+			err = r.postponeDeletion(ctx)
+		case r.Head.isTombstone():
+			return r.whyNoNodes()
+		default:
+			return r.evictHolder(ctx)
 		}
 		if err != nil {
 			return err
 		}
 	}
+}
+
+// whyNoNodes returns the error of RequestStop for a tombstone.
+func (r *Record) whyNoNodes() error {
+	if !r.Head.wasUsed() {
+		return fmt.Errorf("%w: it is now stopped, and calls with it run nothing for 30 days", ErrUnknown)
+	}
+	return fmt.Errorf("%w; it is now stopped, but commands may still be running: "+
+		"its record no longer says on which nodes", r.expiredError())
 }
 
 // markStopped adds the stop mark to the record, unless that has been replaced since it was read.
@@ -73,36 +88,32 @@ func (r *Record) markStopped(ctx context.Context) error {
 	return err
 }
 
-// createStopped creates a record that is stopped from the start, and returns errNeverUsed. It
-// returns nil if a call has created the record first.
+// createStopped creates a record that is stopped from the start, unless a call has created one
+// first.
 func (r *Record) createStopped(ctx context.Context) error {
 	if err := r.store.checkReadable(ctx); err != nil {
 		return err
 	}
 
-	now := time.Now()
 	head := Head{
-		Version: version,
-		RunName: r.call.RunName,
-		Salt:    []byte(r.call.RunName),
-		Created: now,
-		Expired: true,
+		Version:   version,
+		RunName:   r.call.RunName,
+		Salt:      []byte(r.call.RunName),
+		Created:   time.Now(),
+		KeepUntil: newKeepUntil(),
 	}
-	failed, err := r.store.transact(ctx, "stop the ID",
+	_, err := r.store.transact(ctx, "stop the ID",
 		r.writeStopMark(),
 		&api.KVTxnOp{Verb: api.KVCAS, Key: r.store.key(headKey), Value: marshal(head)},
 		&api.KVTxnOp{Verb: api.KVCAS, Key: r.LockKey()}, // so a first call's TryLock fails
-		&api.KVTxnOp{Verb: api.KVSet, Key: r.store.expiryKey(now.Add(tombstoneTTL))},
+		&api.KVTxnOp{Verb: api.KVSet, Key: r.store.expiryKey(head.KeepUntil)},
 	)
-	if err != nil || len(failed) > 0 {
-		return err
-	}
-	return errNeverUsed
+	return err
 }
 
 // writeStopMark returns the operation that creates the stop mark. It fails if there is one.
 func (r *Record) writeStopMark() *api.KVTxnOp {
-	mark := StopMark{Host: consul.Hostname(), At: time.Now()}
+	mark := StopMark{User: r.call.User, Reason: r.call.Reason, At: time.Now()}
 	return &api.KVTxnOp{Verb: api.KVCAS, Key: r.store.key(stopKey), Value: marshal(mark)}
 }
 

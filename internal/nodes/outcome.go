@@ -57,15 +57,15 @@ func (r Reasons) truncated() Reasons {
 	var kept Reasons
 	for _, reason := range r[:min(len(r), maxReasons)] {
 		kept = append(kept, Reason{
-			Code:   Code(truncate(string(reason.Code), maxCodeLength)),
-			Detail: truncate(reason.Detail, maxDetailLength),
+			Code:   Code(Truncate(string(reason.Code), maxCodeLength)),
+			Detail: Truncate(reason.Detail, maxDetailLength),
 		})
 	}
 	return kept
 }
 
-// truncate returns at most maxBytes of text, without a character that would be split.
-func truncate(text string, maxBytes int) string {
+// Truncate returns at most maxBytes of text, without a character that would be split.
+func Truncate(text string, maxBytes int) string {
 	return strings.ToValidUTF8(text[:min(len(text), maxBytes)], "")
 }
 

@@ -84,7 +84,8 @@ func TestStopWritesItsMarkAgainIfTheRecordIsSwept(t *testing.T) {
 		c.sweep()
 		time.Sleep(40 * 24 * time.Hour)
 
-		c.overtake(transactions, `"lock"`, func() { c.sweep() })
+		postponement := `"Verb":"cas","Key":"` + recordFolder() + "head"
+		c.overtake(transactions, postponement, func() { c.sweep() })
 		consulexec.Stop(t.Context(), runID, c.client(), asSlowCaller)
 
 		_, err := c.runUnchecked(withID, onFleet) // it knows nothing of the ID's earlier use

@@ -288,13 +288,13 @@ func TestStopRejectsInvalidArguments(t *testing.T) {
 
 func TestStopOfAnUnusedIDBlocksLaterCalls(t *testing.T) {
 	withCluster(t, []nodeSpec{node("a", succeeds)}, func(t *testing.T, c *cluster) {
-		result, err := c.stop()
-		checkErrorText(t, err, "no call has used this ID")
-		checkErrorIs(t, err)
-		checkFlag(t, "Submitted", result.Submitted, false)
-
-		_, err = c.stop()
-		checkNoError(t, err)
+		// A second Stop must not hide that the ID may be mistyped.
+		for range 2 {
+			result, err := c.stop()
+			checkErrorText(t, err, "no call has used this ID")
+			checkErrorIs(t, err, consulexec.ErrUnknownID)
+			checkFlag(t, "Submitted", result.Submitted, false)
+		}
 
 		// The ID is blocked at once, and still weeks later.
 		for range 2 {

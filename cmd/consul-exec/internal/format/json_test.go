@@ -50,7 +50,8 @@ func TestAllJSONValuesAreDocumented(t *testing.T) {
 		"targets", "batch", "submit", "ack", "output", "heartbeat", "exit", "lost", "summary",
 		"down", "no_response", "exited", "running", "killed", "skipped",
 		"refused", "output_missing", "survivors", "no_targets", "unavailable", "permission_denied",
-		"id_conflict", "id_expired", "stopped", "failure_limit", "canceled", "deadline_exceeded",
+		"id_conflict", "id_expired", "unknown_id", "stopped",
+		"failure_limit", "canceled", "deadline_exceeded",
 	}
 	schema := documentedSchema()
 	for _, value := range values {
