@@ -163,6 +163,11 @@ func (r *run) lock() error {
 		return err
 	}
 
+	if !idem.isStopped() {
+		ctx, session := r.sessions.ctx, r.sessions.current
+		r.sessions.tasks.Go(func() { idem.record.YieldToStop(ctx, session) })
+	}
+
 	// All calls use the first call's name on the nodes. So the runner is a second defence
 	// against running the command twice.
 	r.jobs.runName = idem.record.Head.RunName

@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// renewInterval leaves room for two renewals that fail.
-	renewInterval = SessionTTL / 3
+	// RenewInterval is how often sessions are renewed. It leaves room for two renewals that fail.
+	RenewInterval = SessionTTL / 3
 
 	// createGrace is how long a request that creates a session keeps running after
 	// its context has ended. If the request is cut short, an empty session may stay
@@ -284,14 +284,14 @@ func (s *Session) lookUpWithRetry(ctx context.Context, op Operation) (*api.Sessi
 	return entry, err
 }
 
-// KeepAlive renews the session and its fence session every renewInterval, and whenever
+// KeepAlive renews the session and its fence session every RenewInterval, and whenever
 // [Session.RenewNow] asks for it. No other goroutine renews them.
 //
 // It returns nil when ctx ends. It returns an error that wraps ErrSessionLost if one
 // of the sessions is gone or could not be renewed for SessionLifetime, and another
 // error if Consul refuses the renewal permanently.
 func (s *Session) KeepAlive(ctx context.Context) error {
-	ticker := time.NewTicker(renewInterval)
+	ticker := time.NewTicker(RenewInterval)
 	defer ticker.Stop()
 
 	renewedAt := time.Now()
@@ -341,7 +341,7 @@ func (s *Session) renew(ctx context.Context, retryFor time.Duration) error {
 	op := Operation{
 		Action:     "renew session " + s.ID,
 		Permission: "session:write",
-		Timeout:    renewInterval,
+		Timeout:    RenewInterval,
 		RetryFor:   retryFor,
 		Renews:     true,
 	}

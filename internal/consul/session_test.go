@@ -72,7 +72,7 @@ func TestKeepAliveIgnoresRenewalThatContextCutsShort(t *testing.T) {
 		srv, c := newCluster(t)
 		session := newSession(t, c)
 		srv.Fault(exectest.Fault{Match: exectest.Path("PUT", renewPath), Do: exectest.Hang})
-		ctx, cancel := context.WithTimeout(t.Context(), renewInterval+time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), RenewInterval+time.Second)
 		defer cancel()
 
 		if err := session.KeepAlive(ctx); err != nil {

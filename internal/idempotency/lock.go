@@ -3,6 +3,7 @@ package idempotency
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"time"
 
@@ -105,7 +106,17 @@ func (r *Record) waitForHolder(ctx context.Context) error {
 		watch.wait = pollInterval
 	}
 
-	for !consul.HasCrashed(holderName) {
+	mayDestroy := true
+	for {
+		if mayDestroy && consul.HasCrashed(holderName) {
+			log.Info("that call has crashed: releasing its lock")
+			err := holder.Destroy(ctx)
+			if !errors.Is(err, consul.ErrPermissionDenied) {
+				return err
+			}
+			mayDestroy = false // it has used another agent, so its TTL has to pass
+		}
+
 		lock, err := watch.next(ctx)
 		if err != nil {
 			return err
@@ -114,8 +125,6 @@ func (r *Record) waitForHolder(ctx context.Context) error {
 			return nil
 		}
 	}
-	log.Info("that call has crashed: releasing its lock")
-	return holder.Destroy(ctx)
 }
 
 // TryLock takes the lock with a session, and creates the record if this is the first call. It

@@ -119,6 +119,9 @@ func (r *Record) writeStopMark() *api.KVTxnOp {
 
 // evictHolder destroys the session that holds the lock. Anybody could have locked the key, so it
 // only destroys a session of this library.
+//
+// That only saves time. Consul hides a session from a token that has no rule for its node, and
+// answers as if it were gone. The holder then ends the session itself: see [Record.YieldToStop].
 func (r *Record) evictHolder(ctx context.Context) error {
 	if r.lockHolder == "" {
 		return nil
@@ -126,21 +129,46 @@ func (r *Record) evictHolder(ctx context.Context) error {
 
 	holder := &consul.Session{Client: r.store.client, ID: r.lockHolder}
 	entry, err := holder.Read(ctx)
-	if errors.Is(err, consul.ErrSessionLost) {
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-
-	if !consul.IsOurs(entry.Name) {
+	if err == nil && !consul.IsOurs(entry.Name) {
 		return fmt.Errorf("session %s of another program has locked %s", holder.ID, r.LockKey())
 	}
-	return holder.Destroy(ctx)
+	if err == nil {
+		err = holder.Destroy(ctx)
+	}
+
+	if errors.Is(err, consul.ErrSessionLost) || errors.Is(err, consul.ErrPermissionDenied) {
+		return nil
+	}
+	return err
 }
 
-// WaitStopped returns when the ID has been stopped, or ctx ends. It outlasts any outage. Unlike
-// the other methods, it may be called on another goroutine.
+// YieldToStop destroys the lock holder's own session once the ID is stopped, as RequestStop does
+// if its token may. It returns then, or when ctx ends. Call it on a goroutine of its own, so that
+// it also works while a callback blocks the run.
+func (r *Record) YieldToStop(ctx context.Context, session *consul.Session) {
+	op := r.store.operation("check whether the ID is stopped")
+	op.Timeout = consul.RenewInterval
+
+	// This polls, because a blocking query would take a second connection for the entire run.
+	for consul.Sleep(ctx, consul.RenewInterval) {
+		var mark *api.KVPair
+		err := r.store.client.Try(ctx, op, func(ctx context.Context) (err error) {
+			mark, err = r.store.get(ctx, stopKey)
+			return err
+		})
+		if err != nil || mark == nil {
+			continue
+		}
+
+		if session.Destroy(ctx) == nil {
+			session.RenewNow() // so that the run notices at once
+			return
+		}
+	}
+}
+
+// WaitStopped returns when the ID has been stopped, or ctx ends. It outlasts any outage. It
+// may be called on another goroutine.
 func (r *Record) WaitStopped(ctx context.Context) {
 	watch := keyWatch{store: r.store, name: stopKey, wait: longPollWait, retryFor: r.call.RetryFor}
 	for ctx.Err() == nil {

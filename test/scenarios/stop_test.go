@@ -203,18 +203,13 @@ func TestStopThatTimesOutNamesTheRunningNodes(t *testing.T) {
 	})
 }
 
-// Stop records its request, but is not allowed to destroy the lock holder's session.
+// Stop writes its mark and dies. The next batch is due before the lock holder looks for the mark.
 func TestStopThatFailsHalfwayStillPreventsTheNextBatch(t *testing.T) {
 	nodes := []nodeSpec{node("a", sleeps(time.Minute)), node("b", succeeds)}
 	withCluster(t, nodes, func(t *testing.T, c *cluster) {
-		time.AfterFunc(10*time.Second, func() {
-			c.failTimes(1, sessionDestroys, deny)
-			if _, err := c.stop(); err == nil {
-				t.Error("Stop could not destroy the session and returned nil, want an error")
-			}
-		})
+		writeMark := consulexec.OnExit(func(string, int) { c.Put(recordFolder()+"stop", []byte("{}")) })
 
-		result, err := c.run(withID, batchesOfOne)
+		result, err := c.run(withID, batchesOfOne, writeMark)
 
 		checkStates(t, result, "a: exit 0, b: skipped")
 		checkErrorText(t, err, "stopped by ")
