@@ -16,6 +16,7 @@ import (
 type nodeError struct {
 	text    string
 	details error // the part of the text in parentheses, or nil
+	hasLeft bool  // the node was in the catalog, and has left it before its turn
 }
 
 func (e *nodeError) Error() string { return e.text }
@@ -39,7 +40,10 @@ func newNodeError(n *nodes.Node, timeout time.Duration) error {
 		details = append(details, describeReasons(n.Reasons))
 	}
 
-	err := &nodeError{text: describeOutcome(stateOf(n), n.ExitCode)}
+	err := &nodeError{
+		text:    describeOutcome(stateOf(n), n.ExitCode),
+		hasLeft: n.Reasons.Has(nodes.LeftCatalog),
+	}
 	if details != nil {
 		err.details = newTextError(strings.Join(details, "; "), sentinelsOf(n.Reasons)...)
 		err.text += " (" + err.details.Error() + ")"

@@ -131,25 +131,30 @@ func describeDown(down []NodeResult, total int) string {
 		text, hint = " is down", " (WithoutDown leaves it out)"
 	}
 
-	// A name that is not in the catalog may be a typo, and WithoutDown does not leave it out.
-	// So the error names such nodes.
+	// The error names the nodes that are not in the catalog. One that never was may be a typo,
+	// and WithoutDown does not leave it out.
 	var notInCatalog []string
+	mayHaveTypo := false
 	for _, n := range down {
+		var err *nodeError
+		hasLeft := errors.As(n.Err, &err) && err.hasLeft
 		if errors.Unwrap(n.Err) != nil {
 			notInCatalog = append(notInCatalog, nameWithDetails(n))
+			mayHaveTypo = mayHaveTypo || !hasLeft
 		}
 	}
 
-	switch {
-	case len(notInCatalog) == len(down):
-		return text + ": " + joinWithin(notInCatalog, maxListBytes)
-	case len(notInCatalog) > 0:
-		return text + ", including " + joinWithin(notInCatalog, maxListBytes)
-	case len(down) == total:
-		return text // WithoutDown would leave no node at all
-	default:
-		return text + hint
+	if len(notInCatalog) == len(down) {
+		text += ": " + joinWithin(notInCatalog, maxListBytes)
+	} else if len(notInCatalog) > 0 {
+		text += ", including " + joinWithin(notInCatalog, maxListBytes)
 	}
+
+	// If all are down, WithoutDown would leave no node.
+	if mayHaveTypo || len(down) == total {
+		return text
+	}
+	return text + hint
 }
 
 // joinWithin joins texts about nodes. It lists the first one, and as many others as fit

@@ -202,11 +202,8 @@ func (r *run) applyExplanation(name string, explanation catalog.Explanation) {
 	isDown := explanation == catalog.IsDown
 	hasLeft := explanation == catalog.HasLeft
 
-	// The node would not have been selected if this had happened a moment earlier.
-	isUnselected := (isDown && r.cfg.noDown) || (hasLeft && r.cfg.names == nil)
-
 	switch {
-	case isUnselected:
+	case (isDown || hasLeft) && r.cfg.noDown:
 		r.nodes.Remove(name)
 	case isDown:
 		r.nodes.MarkDown(name, nodes.Because(nodes.AgentDown))

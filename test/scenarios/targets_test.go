@@ -433,7 +433,16 @@ func TestCatalogExplainsWhyANodeIsSilent(t *testing.T) {
 			wantErr: "no matching node is alive any more",
 		},
 		{
-			name:       "it leaves, and is dropped",
+			name:       "it leaves",
+			nodes:      nodes,
+			onCall:     "submit",
+			do:         bLeaves,
+			wantStates: "a: exit 0, b: down",
+			wantErr:    "is down: b (has left the catalog) (WithoutDown leaves it out)",
+		},
+		{
+			name:       "it leaves, and WithoutDown drops it",
+			options:    options{consulexec.WithoutDown()},
 			nodes:      nodes,
 			onCall:     "submit",
 			do:         bLeaves,
