@@ -59,6 +59,7 @@ type config struct {
 	// Node selection. See targets.go.
 	filter        nodeFilter // of the three options that take a regular expression
 	names         []string   // of WithNodes, without duplicates, or nil
+	givenNames    []string   // the same, unless the program has narrowed them; see package private
 	without       []string   // of WithoutNodes, or nil
 	catalogFilter string     // of WithFilter, or empty
 	service       string     // of WithService, or empty
@@ -91,6 +92,7 @@ type config struct {
 
 	// What the caller gets.
 	noOutput bool
+	noReplay bool
 	logger   *slog.Logger
 	handlers handlers
 
@@ -325,6 +327,9 @@ func (c *config) checkCombination() []error {
 		forbid("can't be combined with WithKillOnCancel: "+
 			"the commands keep running when this caller stops", "WithID")
 	}
+	if c.id == "" {
+		forbid("needs WithID", "WithoutReplay")
+	}
 	if c.noDiscovery && c.names == nil {
 		forbid("needs to know the nodes: give WithNodes, or drop WithoutDiscovery", rollingOptions...)
 	}
@@ -395,6 +400,7 @@ func (c *config) nodesConfig(id string) nodes.Config {
 	settings := nodes.Config{
 		QueryFor:    c.queryFor(),
 		Stderr:      c.spec.Stderr,
+		NoReplay:    c.noReplay,
 		Heartbeat:   c.heartbeat,
 		AckTimeout:  c.ackTimeout,
 		LostTimeout: c.lostTimeout,

@@ -19,7 +19,7 @@ type gate func(ctx context.Context, next []string, soFar *Result) error
 
 // askGate asks the gate about the next batch, and opens a new session if it approves.
 //
-// The run has no session while the gate decides. So the gate may take any time, Consul may
+// The run needs no session while the gate decides. So the gate may take any time, Consul may
 // fail meanwhile, lost nodes can't write anything, and other calls with the run's ID can
 // take its lock.
 func (r *run) askGate() error {
@@ -57,6 +57,8 @@ func (r *run) destroySessionForGate() {
 
 	ctx, cancel := context.WithTimeout(r.ctx, cleanUpTimeout)
 	defer cancel()
+
+	r.mode.enterGate(ctx, r.sessions.name) // first, so that the call is never out of sight
 	if err := r.sessions.destroy(ctx); err != nil {
 		r.client.Log.Debug("the session is left until the gate has answered", "error", err)
 	}

@@ -28,6 +28,9 @@ type mode interface {
 	// then takes the record's lock under each session, and the acks of nodes outlive that session.
 	hasRecord() bool
 
+	// save hands what has happened to nodes to the record. It does not wait for Consul.
+	save()
+
 	// beforeOffer is called before each offer. An error prevents the offer.
 	beforeOffer(ctx context.Context, session *consul.Session) error
 
@@ -36,6 +39,9 @@ type mode interface {
 
 	// leaseKey returns a key that the run's own session holds while a job is open.
 	leaseKey(jobKey string) string
+
+	// enterGate is called before the run gives up its session for the gate.
+	enterGate(ctx context.Context, sessionName string)
 
 	// runGate calls the gate, with a context derived from ctx.
 	runGate(ctx context.Context, gate func(context.Context) error) error
@@ -50,7 +56,7 @@ type mode interface {
 	// isStopped reports whether the run has seen that Stop was called for it.
 	isStopped() bool
 
-	// isReplayed reports whether earlier calls have reported all that this one does.
+	// isReplayed reports, after cleanUp, whether earlier calls have returned every result.
 	isReplayed() bool
 }
 
@@ -60,6 +66,8 @@ type singleCallRun struct {
 }
 
 func (singleCallRun) hasRecord() bool                                    { return false }
+func (singleCallRun) save()                                              {}
+func (singleCallRun) enterGate(context.Context, string)                  {}
 func (singleCallRun) beforeOffer(context.Context, *consul.Session) error { return nil }
 func (singleCallRun) jobOwner(session *consul.Session) *consul.Session   { return session }
 func (singleCallRun) leaseKey(jobKey string) string                      { return jobKey }
@@ -84,14 +92,26 @@ func (s singleCallRun) cleanUp(ctx context.Context, session *consul.Session, _ m
 
 // An idempotentRun is the mode of a run with an ID. It connects the nodes of this call with the
 // ID's record in Consul, which all calls share. See package idempotency.
+//
+// This file has the lock and the sessions, and record.go has the nodes.
 type idempotentRun struct {
-	record *idempotency.Record
+	cfg    *config
 	client *consul.Client
 	nodes  *nodes.Set
-	prefix string
 
-	// named has the idempotency.KeyOf each name of WithNodes. It is nil without that option.
-	named map[string]bool
+	record   *idempotency.Record
+	writer   *idempotency.Writer   // nil unless a session of the call has taken the lock
+	gateMark *idempotency.GateMark // nil unless the call is at its gate, or on its way back
+
+	// These have the idempotency.KeyOf names, and are nil without their options.
+	named    map[string]bool // of WithNodes
+	excluded map[string]bool // of WithoutNodes
+
+	agents catalog.Agents // as the call has found them at its start, or nil
+
+	hasRestored bool // the nodes have the record's results, so the call returns them
+	hasOffered  bool // under the current lock
+	replayed    bool // see mode.isReplayed
 }
 
 func newIdempotentRun(
@@ -100,27 +120,22 @@ func newIdempotentRun(
 	record := idempotency.New(client, idempotency.Call{
 		Prefix:   cfg.prefix,
 		ID:       cfg.id,
+		Payload:  payloadOf(cfg.spec),
+		Options:  cfg.safeguardOptions(),
+		MaxNodes: cfg.maxNodes,
 		User:     currentUser() + "@" + consul.Hostname(),
 		Reason:   cfg.spec.Reason,
 		RunName:  uuid,
-		Payload:  payloadOf(cfg.spec),
 		TTL:      cfg.retention,
 		RetryFor: outageLimit,
 	})
-	var named map[string]bool
-	if cfg.names != nil {
-		named = make(map[string]bool, len(cfg.names))
-		for _, name := range cfg.names {
-			named[idempotency.KeyOf(name)] = true
-		}
-	}
-
 	return &idempotentRun{
-		record: record,
-		client: client,
-		nodes:  set,
-		prefix: cfg.prefix,
-		named:  named,
+		cfg:      cfg,
+		client:   client,
+		nodes:    set,
+		record:   record,
+		named:    recordKeysOf(cfg.names),
+		excluded: recordKeysOf(cfg.without),
 	}
 }
 
@@ -155,18 +170,18 @@ func (r *run) lock() error {
 
 	idem := r.idempotent
 	err := idem.acquire(r.sessions.ctx, r.sessions.open)
-	if errors.Is(err, ErrStopped) {
+	switch {
+	case errors.Is(err, ErrStopped):
 		r.veto = idem.stoppedError()
 		return r.veto
-	}
-	if err != nil {
+	case errors.Is(err, idempotency.ErrSafeguards):
+		return newSafeguardError(idem.record)
+	case err != nil:
 		return err
 	}
 
-	if !idem.isStopped() {
-		ctx, session := r.sessions.ctx, r.sessions.current
-		r.sessions.tasks.Go(func() { idem.record.YieldToStop(ctx, session) })
-	}
+	r.startWriter()
+	idem.leaveGate(r.sessions.ctx) // only now, so that the call is never out of sight
 
 	// All calls use the first call's name on the nodes. So the runner is a second defence
 	// against running the command twice.
@@ -176,8 +191,8 @@ func (r *run) lock() error {
 	r.jobs.queue.ExpireReservation() // the call may have waited for the lock for hours
 
 	if r.nodes.Known() {
-		idem.restore(nil) // the call has held the lock before
-	} else if err := r.expectAndRestore(); err != nil {
+		idem.restore() // the call has held the lock before
+	} else if err := r.expectWithRecord(); err != nil {
 		return err
 	}
 
@@ -189,19 +204,25 @@ func (r *run) lock() error {
 	return nil
 }
 
-// expectAndRestore finds the nodes of a call that holds the lock for the first time, and restores
-// what the record says about them.
-func (r *run) expectAndRestore() error {
+// startWriter starts the goroutines of a session that has taken the lock.
+func (r *run) startWriter() {
 	idem := r.idempotent
-	unreachable, err := r.kind.expectWithRecord(r)
-	if err != nil && !errors.Is(err, ErrNoTargets) {
-		return err
+	ctx, session := r.sessions.ctx, r.sessions.current
+	writer := idem.record.NewWriter(session.ID)
+	idem.writer = writer
+	idem.hasOffered = false
+
+	r.sessions.tasks.Go(func() { writer.Run(ctx) })
+	if !idem.isStopped() {
+		r.sessions.tasks.Go(func() { writer.YieldToStop(ctx, session) })
 	}
+}
 
-	// Even without targets, the record decides whether a limit is reached.
-	idem.restore(unreachable)
-
-	if err != nil && idem.isStopped() {
+// expectWithRecord finds the nodes of a call that holds the lock for the first time.
+func (r *run) expectWithRecord() error {
+	idem := r.idempotent
+	err := r.kind.expectWithRecord(r)
+	if errors.Is(err, ErrNoTargets) && idem.isStopped() {
 		return idem.stoppedError() // this matters more to the caller than that no node matches
 	}
 	if err != nil {
@@ -209,80 +230,6 @@ func (r *run) expectAndRestore() error {
 	}
 	r.reporter.setTargets(idem.targets())
 	return nil
-}
-
-// discoverWithRecord is [run.discover] for a call with an ID. It also returns the keys of the nodes
-// in the record that are down or have left the catalog, which restore adds.
-func (r *run) discoverWithRecord() (unreachable map[string]bool, err error) {
-	idem := r.idempotent
-	ctx := r.sessions.ctx
-	found, err := r.cfg.findTargets(ctx, r.client, consul.SessionLifetime, idem.record.HasAcked)
-	if err != nil {
-		return nil, err
-	}
-
-	// A node that has acknowledged the command is reported with its outcome, not as down.
-	unreachable = make(map[string]bool)
-	alive := make(map[string]bool, len(found.alive))
-	for _, name := range found.alive {
-		alive[idempotency.KeyOf(name)] = true
-	}
-	for key := range idem.record.Acked {
-		if idem.isMember(key) && !alive[key] {
-			unreachable[key] = true
-		}
-	}
-	found.down = slices.DeleteFunc(found.down, func(down downNode) bool {
-		return idem.record.HasAcked(down.name)
-	})
-
-	// Even if no node is alive, the call goes ahead if it has outcomes to report.
-	r.markDown(found)
-	if found.hasNoneAlive() && len(unreachable) == 0 {
-		return nil, r.cfg.noTargetsError(found)
-	}
-	r.expectAlive(found)
-
-	if found.noCatalogErr == nil {
-		idem.findUnreachableOutsiders(ctx, unreachable)
-	}
-	return unreachable, nil
-}
-
-// isMember reports whether the recorded node with this key belongs in the call's Result.
-func (idem *idempotentRun) isMember(key string) bool {
-	return idem.named == nil || idem.named[key]
-}
-
-// findUnreachableOutsiders adds to unreachable the keys of those nodes outside WithNodes that the
-// call would query in vain. If the catalog fails, the call only waits longer for them.
-func (idem *idempotentRun) findUnreachableOutsiders(ctx context.Context, unreachable map[string]bool) {
-	var names []string
-	for key, n := range idem.record.Acked {
-		if !idem.isMember(key) && idem.nodes.NeedsOutcome(n.Outcome) {
-			names = append(names, n.Name)
-		}
-	}
-	if names == nil {
-		return
-	}
-
-	found, _ := catalog.Find(ctx, idem.client, consul.StartRetryTime, catalog.Selection{Names: names})
-	for _, down := range found.Down {
-		unreachable[idempotency.KeyOf(down.Name)] = true
-	}
-}
-
-// targets returns the nodes of EventTargets: all members but those that are down and have not run
-// the command.
-func (idem *idempotentRun) targets() []string {
-	var names []string
-	for _, n := range idem.nodes.Members() {
-		if n.Phase != nodes.Down {
-			names = append(names, n.Name)
-		}
-	}
-	return names
 }
 
 // acquire waits until this call holds the lock of the ID. It calls open when it needs a session.
@@ -319,40 +266,6 @@ func (idem *idempotentRun) adoptRunName() error {
 	return nil
 }
 
-// restore tells the nodes which of them have acknowledged the command, and with what outcome.
-// unreachable has the keys of those that can't be queried.
-func (idem *idempotentRun) restore(unreachable map[string]bool) {
-	// The record may spell a name differently from the catalog.
-	spelling := make(map[string]string)
-	for _, n := range idem.nodes.All() {
-		spelling[idempotency.KeyOf(n.Name)] = n.Name
-	}
-
-	history := nodes.History{
-		Members:     make(map[string]nodes.Outcome),
-		Outsiders:   make(map[string]nodes.Outcome),
-		Unreachable: make(map[string]bool),
-	}
-	for key, n := range idem.record.Acked {
-		name := cmp.Or(spelling[key], n.Name)
-		history.Unreachable[name] = unreachable[key]
-		if idem.isMember(key) {
-			history.Members[name] = n.Outcome
-		} else {
-			history.Outsiders[name] = n.Outcome
-		}
-	}
-
-	// Two nodes whose names differ only in spelling share one entry, and neither may run twice.
-	for _, n := range idem.nodes.Members() {
-		if recorded, hasAcked := idem.record.Acked[idempotency.KeyOf(n.Name)]; hasAcked {
-			history.Members[n.Name] = recorded.Outcome
-		}
-	}
-
-	idem.nodes.Restore(history, idem.client.Clock.Now())
-}
-
 // stoppedError returns the error of a call whose ID is stopped. It says by whom, and why.
 func (idem *idempotentRun) stoppedError() error {
 	mark := idem.record.StoppedBy
@@ -366,8 +279,17 @@ func (idem *idempotentRun) stoppedError() error {
 func (idem *idempotentRun) hasRecord() bool { return true }
 
 func (idem *idempotentRun) beforeOffer(ctx context.Context, session *consul.Session) error {
-	// Stop may have written its mark and then failed to end this session. Before the first
-	// offer there is no need to look: taking the lock has just checked the mark.
+	// If the call dies after an offer, the record has to say which nodes were still to come, and
+	// under which safeguards. All other writes may wait.
+	if !idem.hasOffered {
+		if err := idem.writer.Flush(ctx); err != nil {
+			return err
+		}
+		idem.hasOffered = true
+	}
+
+	// Stop may have written its mark and not have ended this session. Before the first offer there
+	// is no need to look: taking the lock has just checked the mark.
 	if idem.nodes.Submitted() {
 		if err := idem.record.CheckLock(ctx, session.ID); err != nil {
 			return err
@@ -384,6 +306,18 @@ func (idem *idempotentRun) jobOwner(session *consul.Session) *consul.Session {
 
 // leaseKey returns the lock of the ID, because the job belongs to the other session.
 func (idem *idempotentRun) leaseKey(string) string { return idem.record.LockKey() }
+
+func (idem *idempotentRun) enterGate(ctx context.Context, sessionName string) {
+	idem.gateMark = idem.record.ShowAtGate(ctx, sessionName)
+}
+
+// leaveGate undoes enterGate, if that has been called.
+func (idem *idempotentRun) leaveGate(ctx context.Context) {
+	if idem.gateMark != nil {
+		idem.gateMark.Remove(ctx)
+		idem.gateMark = nil
+	}
+}
 
 // runGate ends the gate's context if the ID is stopped meanwhile. That counts as an approval:
 // the run continues to stateLock, where it finds the stop mark and starts nothing.
@@ -406,22 +340,36 @@ func (idem *idempotentRun) runGate(ctx context.Context, gate func(context.Contex
 }
 
 func (idem *idempotentRun) destroySession(ctx context.Context, session *consul.Session) error {
+	if idem.writer != nil {
+		idem.writeLast(ctx, idem.writer.Flush)
+	}
 	return idem.checkpoint(ctx, session, idem.record.Checkpoint)
 }
 
-// checkpoint saves the outcomes of nodes, destroys the session, and has recordAcks record its acks.
+// writeLast makes the writer's last write, before its session ends. It takes only half of the time
+// that ctx has left, because destroying the session matters more.
+func (idem *idempotentRun) writeLast(ctx context.Context, write func(context.Context) error) {
+	if deadline, hasDeadline := ctx.Deadline(); hasDeadline {
+		var cancel context.CancelFunc
+		ctx, cancel = consul.WithTimeout(ctx, time.Until(deadline)/2)
+		defer cancel()
+	}
+
+	idem.save()
+	if err := write(ctx); err != nil {
+		idem.client.Log.Debug("the next call with the ID has to query the nodes again", "error", err)
+	}
+}
+
+// checkpoint destroys the session, and has recordAcks record its acks.
 func (idem *idempotentRun) checkpoint(
 	ctx context.Context, session *consul.Session, recordAcks func(context.Context) error,
 ) error {
-	// Only the holder of the lock may save outcomes, so this comes before the session's end.
-	if err := idem.record.SaveOutcomes(ctx, session.ID, idem.nodes.Members()); err != nil {
-		idem.client.Log.Debug("the next call with the ID has to query the nodes again", "error", err)
-	}
-
 	// Once the session is gone, no agent can write another ack, so the checkpoint is complete.
 	if err := session.Destroy(ctx); err != nil {
 		return err
 	}
+	idem.writer = nil
 	if err := recordAcks(ctx); err != nil {
 		return err
 	}
@@ -437,15 +385,7 @@ func (idem *idempotentRun) checkpoint(
 func (idem *idempotentRun) cleanUp(
 	ctx context.Context, session *consul.Session, silent map[string][]string,
 ) error {
-	var err error
-	if session == nil {
-		idem.saveMissing(ctx, "")
-		err = idem.record.Close(ctx)
-	} else {
-		idem.saveMissing(ctx, session.ID) // under the lock, so that the next holder sees them
-		err = idem.checkpoint(ctx, session, idem.record.Close)
-	}
-	if err != nil {
+	if err := idem.close(ctx, session); err != nil {
 		return err
 	}
 	if session == nil && len(silent) == 0 {
@@ -458,23 +398,34 @@ func (idem *idempotentRun) cleanUp(
 		idem.nodes.Fenced(neverAcked, nil, idem.client.Clock.Now())
 	}
 
-	if err := idempotency.Sweep(ctx, idem.client, idem.prefix); err != nil {
+	if err := idempotency.Sweep(ctx, idem.client, idem.cfg.prefix); err != nil {
 		idem.client.Log.Debug("old IDs are left to the next run", "error", err)
 	}
 	return nil
 }
 
-// saveMissing records the nodes that this call reports as down, silent or skipped. If no node has
-// acknowledged the command, there is no point: the record is about to be deleted.
-func (idem *idempotentRun) saveMissing(ctx context.Context, session string) {
-	if len(idem.record.Acked) == 0 && idem.nodes.NumAcked() == 0 {
-		return
+// close ends the call's use of the record, and of the session if that is not nil.
+func (idem *idempotentRun) close(ctx context.Context, session *consul.Session) error {
+	defer idem.leaveGate(ctx) // in case of an error
+
+	if idem.writer != nil && idem.hasRestored {
+		idem.writeLast(ctx, idem.writer.Close)
+		idem.replayed = idem.writer.IsReplayed()
+	} else if idem.writer != nil {
+		idem.writeLast(ctx, idem.writer.Flush) // the results of other calls stay new
 	}
-	if err := idem.record.SaveMissing(ctx, session, idem.nodes.Limits().Missing); err != nil {
-		idem.client.Log.Debug("the next call with the ID reports the missing nodes as new", "error", err)
+
+	// The gate comes first. If two calls end at their gates, one has to see that it is the last.
+	closeRecord := func(ctx context.Context) error {
+		idem.leaveGate(ctx)
+		return idem.record.Close(ctx)
 	}
+	if session == nil {
+		return closeRecord(ctx)
+	}
+	return idem.checkpoint(ctx, session, closeRecord)
 }
 
 func (idem *idempotentRun) isStopped() bool { return idem.record.StoppedBy != nil }
 
-func (idem *idempotentRun) isReplayed() bool { return idem.record.IsReplayed() }
+func (idem *idempotentRun) isReplayed() bool { return idem.replayed }

@@ -1,6 +1,12 @@
 package consulexec
 
-import "errors"
+import (
+	"errors"
+	"slices"
+
+	"github.com/consulexec/consulexec/internal/catalog"
+	"github.com/consulexec/consulexec/internal/consul"
+)
 
 // A kind is what a call is for. All kinds go through the same state machine, which asks this
 // interface wherever they differ. [commandKind] runs a command, and [stopKind] is [Stop].
@@ -11,9 +17,9 @@ type kind interface {
 	// beforeLock is called each time before a call with an ID waits for the lock.
 	beforeLock(r *run) error
 
-	// expectWithRecord sets the nodes of a call with an ID when it first holds the lock. It
-	// returns the keys of the recorded nodes that are known to be unreachable.
-	expectWithRecord(r *run) (unreachable map[string]bool, err error)
+	// expectWithRecord sets the nodes of a call with an ID when it first holds the lock, and
+	// restores what the record says about them.
+	expectWithRecord(r *run) error
 
 	// conclude sets the error of a result, and whether it is retryable. cause is what has cut the
 	// run short, or nil.
@@ -27,7 +33,7 @@ type commandKind struct{}
 func (commandKind) waitsForGossip() bool  { return true }
 func (commandKind) beforeLock(*run) error { return nil }
 
-func (commandKind) expectWithRecord(r *run) (map[string]bool, error) {
+func (commandKind) expectWithRecord(r *run) error {
 	return r.discoverWithRecord()
 }
 
@@ -45,7 +51,8 @@ func (commandKind) conclude(r *run, result *Result, cause error) {
 // The call that held the lock loses its session, and competes with Stop for the lock again.
 // Whichever gets it first kills the commands. The other waits, and then kills what is left.
 type stopKind struct {
-	hasMarked bool // the stop mark is written, and the lock holder of that time is evicted
+	hasMarked bool  // the stop mark is written, and the lock holder of that time is evicted
+	typo      error // a name of WithoutNodes is unknown, or nil
 }
 
 // waitsForGossip is false, because Stop must not wait behind the runs that it may have to stop.
@@ -67,15 +74,31 @@ func (k *stopKind) beforeLock(r *run) error {
 	return nil
 }
 
-// expectWithRecord expects the nodes that have acknowledged the command, without the catalog.
-func (*stopKind) expectWithRecord(r *run) (map[string]bool, error) {
-	r.nodes.Expect(r.idempotent.record.AckedNames(), false)
-	return nil, nil
+// expectWithRecord expects the nodes that have acknowledged the command, whatever the catalog says.
+func (k *stopKind) expectWithRecord(r *run) error {
+	idem := r.idempotent
+	r.nodes.Expect(slices.DeleteFunc(idem.record.AckedNames(), idem.isExcluded), false)
+	idem.restore()
+
+	// A typo is reported, but must not keep the commands running. Only names that the record lacks
+	// are worth a request.
+	if r.cfg.checkWithoutNodes(nil, idem.record.Knows) != nil {
+		found, err := catalog.Find(r.sessions.ctx, r.client, consul.StartRetryTime, catalog.Selection{})
+		if err == nil {
+			k.typo = r.cfg.checkWithoutNodes(found.Agents, idem.record.Knows)
+		}
+	}
+	return nil
 }
 
-func (*stopKind) conclude(r *run, result *Result, cause error) {
+func (k *stopKind) conclude(r *run, result *Result, cause error) {
 	if errors.Is(cause, ErrStopped) {
 		cause = nil // the stop cuts every call short, but this one has asked for it
 	}
-	result.err = newRunError(r.problemsOf(cause), unstopped(r.nodes))
+
+	problems := r.problemsOf(cause)
+	if k.typo != nil {
+		problems = append(problems, k.typo)
+	}
+	result.err = newRunError(problems, unstopped(r.nodes))
 }

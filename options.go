@@ -145,7 +145,10 @@ func WithNodes(names ...string) Option {
 	if len(unique) == 0 {
 		return call.reject(errors.New("has no name"))
 	}
-	return call.accept(func(c *config) { c.names = slices.Clone(unique) })
+	return call.accept(func(c *config) {
+		c.names = slices.Clone(unique)
+		c.givenNames = c.names
+	})
 }
 
 // WithoutNodes excludes the nodes with exactly these names. They do not get the command,
@@ -726,6 +729,10 @@ func WithID(id string, ttl time.Duration) Option {
 	if id == "" {
 		return call.reject(errEmpty)
 	}
+	if len(id) > maxLogged {
+		tooLong := fmt.Errorf("the ID has %d bytes: want at most %d", len(id), maxLogged)
+		return callWithoutValue("WithID").reject(tooLong)
+	}
 	if ttl < time.Hour {
 		call.value = ttl.String()
 		call.args = fmt.Sprintf("(%q, %v)", id, ttl)
@@ -736,6 +743,17 @@ func WithID(id string, ttl time.Duration) Option {
 		c.id = id
 		c.retention = ttl
 	})
+}
+
+// WithoutReplay does not ask nodes for their output again if the record of [WithID] has their
+// final outcome. By default they send it to every call, through Consul's KV store, which makes
+// a retry loop expensive.
+//
+// Such nodes are still in the [Result], with [NodeResult.Replayed] and [NodeResult.Truncated], and
+// still have their events and callbacks. A call that has nothing else to do contacts no node. The
+// option needs WithID.
+func WithoutReplay() Option {
+	return callWithoutValue("WithoutReplay").accept(func(c *config) { c.noReplay = true })
 }
 
 // WithAckTimeout sets how long a node may take to acknowledge the job. The default is

@@ -178,6 +178,8 @@ func describeReason(reason nodes.Reason) string {
 	case nodes.Forgotten:
 		return "it acknowledged the job, and now has no trace of it: " +
 			"its machine has restarted, /dev/shm and TMPDIR were emptied, or it was queried too late"
+	case nodes.WrittenOff:
+		return "a call has excluded it before it had reported how the command ended"
 	case nodes.EventUnconfirmed, nodes.FenceFailed, nodes.InvalidExit:
 		return detail
 

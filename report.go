@@ -103,6 +103,7 @@ func (p *reporter) eventOf(report nodes.Report) (Event, bool) {
 	switch {
 	case report.Kind == nodes.Acked:
 		event.Type = EventAck
+		event.Replayed = n.AckReplayed()
 	case report.Kind == nodes.Heartbeat:
 		event.Type = EventHeartbeat
 	case report.Kind == nodes.Printed:
@@ -161,7 +162,6 @@ func (r *run) partialResult(of []*nodes.Node) *Result {
 		Datacenter: r.cfg.datacenter,
 		Started:    r.startedAt,
 		Nodes:      nodeResults(r.nodes, of, r.cfg.spec.Timeout),
-		Replayed:   r.mode.isReplayed(),
 		ran:        true,
 	}
 }
@@ -170,6 +170,7 @@ func (r *run) partialResult(of []*nodes.Node) *Result {
 func (r *run) result(cause error) *Result {
 	result := r.partialResult(r.nodes.Members())
 	result.Done = cause == nil
+	result.Replayed = result.Done && r.mode.isReplayed()
 	result.Ended = time.Now()
 	result.Submitted = r.nodes.Submitted()
 

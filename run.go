@@ -192,7 +192,11 @@ func (r *run) step(state runState) (runState, error) {
 	case stateGate:
 		return r.stateAfterReopen(), r.askGate()
 	case stateSubmit:
-		return stateWatch, r.submit()
+		err := r.submit()
+		if r.reporter.hasSubmitted() && r.haveAllNodesEnded() {
+			return stateVerify, nil // the record had every outcome, so there is nothing to watch
+		}
+		return stateWatch, err
 	case stateWatch:
 		return stateVerify, r.watch()
 	case stateVerify:
@@ -406,7 +410,7 @@ func (r *run) verify() error {
 
 	unexpected := r.nodes.Unexpected()
 	if unexpected != nil && r.discoveryErr == nil && r.veto == nil {
-		r.discoveryErr = catalog.CheckJoined(ctx, r.client, r.cfg.catalogSelection(nil), unexpected)
+		r.discoveryErr = catalog.CheckJoined(ctx, r.client, r.cfg.catalogSelection(), unexpected)
 	}
 	return r.veto
 }

@@ -74,7 +74,7 @@ func (s *sessionManager) open(ctx context.Context) (*consul.Session, error) {
 	s.onOpen()
 
 	s.tasks.Go(func() {
-		lost := session.KeepAlive(s.ctx)
+		lost := session.KeepAlive(s.ctx, consul.RenewInterval)
 		s.cancel(lost)
 	})
 	return session, nil

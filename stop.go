@@ -10,7 +10,8 @@ import (
 
 // stopOptions are the options that Stop takes.
 var stopOptions = []string{
-	"WithReason", "WithClient", "WithToken", "WithDatacenter", "WithPrefix", "WithLogger",
+	"WithoutNodes", "WithReason",
+	"WithClient", "WithToken", "WithDatacenter", "WithPrefix", "WithLogger",
 }
 
 // Stop permanently stops the idempotent run with this ID (see [WithID]), from any machine. It

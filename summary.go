@@ -184,8 +184,16 @@ func (r *run) limitProblems() []error {
 	var problems []error
 
 	// If a gate or Stop has ended the run, no limit has halted it.
-	if limits := r.nodes.Limits(); limits.Halt != nodes.NotHalted && r.veto == nil {
+	limits := r.nodes.Limits()
+	if limits.Halt != nodes.NotHalted && r.veto == nil {
 		problems = append(problems, r.haltProblem(limits))
+	}
+
+	// Without this, a call that has none of these nodes in its Result would look like a success.
+	if limits.YieldsToOthers && limits.FailedOutsiders != nil && r.veto == nil {
+		problems = append(problems, newTextError(fmt.Sprintf(
+			"WithMaxNodes(%d) is reached by other calls, whose command has not succeeded on %s",
+			r.cfg.maxNodes, joinWithin(limits.FailedOutsiders, maxNodeBytes))))
 	}
 
 	exited := 0

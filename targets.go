@@ -129,6 +129,8 @@ type targets struct {
 	// not read all of it. A run can then still proceed, with the names of WithNodes or without any.
 	noCatalogErr error
 
+	agents catalog.Agents // all of them, or nil without the catalog
+
 	// These are set only with WithoutServers. See catalog.Nodes.
 	servers     []string
 	onlyServers bool
@@ -156,13 +158,13 @@ func (t targets) checkCertain() error {
 }
 
 // findTargets asks the catalog which nodes to expect, and retries failed requests for
-// retryFor. hasAcked is for runs with an ID, and otherwise nil: see catalogSelection.
-// With an error, nothing is known.
+// retryFor. isRecorded reports whether the record of the run's ID knows a name, and is nil without
+// one. With an error, nothing is known.
 func (c *config) findTargets(
-	ctx context.Context, client *consul.Client, retryFor time.Duration, hasAcked func(string) bool,
+	ctx context.Context, client *consul.Client, retryFor time.Duration, isRecorded func(string) bool,
 ) (targets, error) {
 	var noCatalogErr error
-	found, err := c.discover(ctx, client, retryFor, hasAcked)
+	found, err := c.discover(ctx, client, retryFor)
 	if isCatalogHidden(err) {
 		noCatalogErr = err
 		err = c.checkWithoutCatalog(noCatalogErr)
@@ -178,21 +180,20 @@ func (c *config) findTargets(
 		// If the token hides only services, the catalog has still found the nodes.
 		if found.Names == nil {
 			found.Names = c.matchingNames()
-			found.Unknown = c.without
 		}
 	}
 
-	found, err = c.applyWithoutNodes(found, hasAcked)
-	if err != nil {
+	if err := c.checkWithoutNodes(found.Agents, isRecorded); err != nil {
 		return targets{}, err
 	}
 
-	alive, down := c.sortOut(found)
+	alive, down := c.sortOut(c.applyWithoutNodes(found))
 	return targets{
 		isKnown:      true,
 		alive:        alive,
 		down:         down,
 		noCatalogErr: noCatalogErr,
+		agents:       found.Agents,
 		servers:      found.Servers,
 		onlyServers:  found.OnlyServers,
 		oneAgent:     found.OneAgent,
@@ -201,13 +202,13 @@ func (c *config) findTargets(
 
 // discover reads the selected nodes from the catalog, unless discovery is off.
 func (c *config) discover(
-	ctx context.Context, client *consul.Client, retryFor time.Duration, hasAcked func(string) bool,
+	ctx context.Context, client *consul.Client, retryFor time.Duration,
 ) (catalog.Nodes, error) {
 	if c.noDiscovery {
 		return catalog.Nodes{}, errDiscoveryOff
 	}
 
-	found, err := catalog.Find(ctx, client, retryFor, c.catalogSelection(hasAcked))
+	found, err := catalog.Find(ctx, client, retryFor, c.catalogSelection())
 	if reason, refused := consul.RefusedFilter(err); refused {
 		call := callWithValue("WithFilter", c.catalogFilter)
 		return found, call.errorf("is refused by Consul: %s", reason)
@@ -248,28 +249,30 @@ func (c *config) matchingNames() []string {
 	return names
 }
 
-// applyWithoutNodes removes the nodes of WithoutNodes, unless an earlier call has reached them. It
-// fails if a name is unknown: after a typo, the node to exclude would run the command.
-func (c *config) applyWithoutNodes(
-	found catalog.Nodes, hasAcked func(string) bool,
-) (catalog.Nodes, error) {
-	wasReached := func(name string) bool { return hasAcked != nil && hasAcked(name) }
-
-	for _, name := range found.Unknown {
-		if !slices.Contains(c.names, name) && !wasReached(name) {
-			return found, callWithValue("WithoutNodes", name).errorf("no node is known by this name")
+// checkWithoutNodes fails if a name of WithoutNodes is unknown: after a typo, the node to exclude
+// would run the command. isRecorded may be nil.
+func (c *config) checkWithoutNodes(agents catalog.Agents, isRecorded func(string) bool) error {
+	for _, name := range c.without {
+		isKnown := agents.Has(name) || slices.Contains(c.names, name)
+		if !isKnown && (isRecorded == nil || !isRecorded(name)) {
+			return callWithValue("WithoutNodes", name).errorf("no node is known by this name")
 		}
 	}
+	return nil
+}
 
+// applyWithoutNodes removes the nodes of WithoutNodes.
+func (c *config) applyWithoutNodes(found catalog.Nodes) catalog.Nodes {
 	excluded := make(map[string]bool, len(c.without))
 	for _, name := range c.without {
-		excluded[name] = !wasReached(name)
+		excluded[name] = true
 	}
+
 	found.Names = slices.DeleteFunc(found.Names, func(name string) bool { return excluded[name] })
 	found.Down = slices.DeleteFunc(found.Down, func(down catalog.DownNode) bool {
 		return excluded[down.Name]
 	})
-	return found, nil
+	return found
 }
 
 // sortOut returns the nodes that can get the job, or nil, and the others with their reasons.
@@ -333,10 +336,8 @@ func (c *config) describeSelection() string {
 	return cmp.Or(c.listGiven(slices.Concat(eventOptions, others)...), "any node")
 }
 
-// catalogSelection translates the options for package catalog. In a run with an ID,
-// hasAcked reports whether a node has acknowledged the job in any call. Such a node
-// stays selected even if it no longer matches. hasAcked may be nil.
-func (c *config) catalogSelection(hasAcked func(name string) bool) catalog.Selection {
+// catalogSelection translates the options for package catalog.
+func (c *config) catalogSelection() catalog.Selection {
 	selection := catalog.Selection{
 		Names:       c.names,
 		Node:        c.filter.matchNode,
@@ -344,8 +345,6 @@ func (c *config) catalogSelection(hasAcked func(name string) bool) catalog.Selec
 		ServiceName: c.service,
 		NoServers:   c.noServers,
 		NoDown:      c.noDown,
-		Acked:       hasAcked,
-		Check:       c.without,
 	}
 	if c.filter.service != nil {
 		selection.Service = c.filter.matchService

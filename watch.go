@@ -109,12 +109,17 @@ func (r *run) applyRecord(record reader.Record, now time.Time) bool {
 	}
 }
 
-// notify calls the callbacks for all that is new. It does nothing before OnSubmit, and nothing
+// notify saves all that is new, and calls the callbacks. It calls none before OnSubmit, and none
 // once the run has cleaned up: no callback may delay the kill of WithKillOnCancel.
 //
 // A callback may end the context, so check r.sessions.err afterwards.
 func (r *run) notify() {
-	if r.stage == stageRunning && r.reporter.hasSubmitted() {
+	if r.stage != stageRunning {
+		return
+	}
+
+	r.mode.save() // first, because a callback may block
+	if r.reporter.hasSubmitted() {
 		r.reporter.flush()
 	}
 }
@@ -122,6 +127,7 @@ func (r *run) notify() {
 // notifySubmit is like notify, but first calls OnSubmit if that has not happened yet.
 func (r *run) notifySubmit() {
 	if r.stage == stageRunning {
+		r.mode.save()
 		r.reporter.submit()
 		r.reporter.flush()
 	}

@@ -38,15 +38,8 @@ type Selection struct {
 	// ServiceName matches the nodes that have a service with this name.
 	ServiceName string
 
-	// Check lists names to look for among all agents. See Nodes.Unknown.
-	Check []string
-
 	NoServers bool // leaves out Consul's own servers
 	NoDown    bool // leaves out nodes that are down
-
-	// Acked reports whether a node has acknowledged the job in an earlier call of an
-	// idempotent run. Such a node only has to be in Names, if it is still an agent.
-	Acked func(name string) bool
 }
 
 // Nodes are the nodes that should answer a job.
@@ -54,8 +47,8 @@ type Nodes struct {
 	Names []string   // those that are alive
 	Down  []DownNode // those that cannot answer
 
-	// Unknown has the names of Selection.Check that are not those of agents.
-	Unknown []string
+	// Agents has all agents, whether they are selected or not. It is nil if they are hidden.
+	Agents Agents
 
 	// These are set only with Selection.NoServers.
 	Servers     []string // all of Consul's own servers, sorted
@@ -112,7 +105,7 @@ func Find(
 type selector struct {
 	lister lister
 	want   Selection
-	agents agentHealth
+	agents Agents
 }
 
 // selectNames returns the names that match all of the selection but NoServers. The
@@ -127,11 +120,11 @@ func (s selector) selectNames(ctx context.Context) ([]string, error) {
 	if s.want.Node != nil {
 		// Unlike the others, this filter also applies to names without an agent.
 		names = slices.DeleteFunc(names, func(name string) bool {
-			return !s.hasAcked(name) && !s.want.Node(name)
+			return !s.want.Node(name)
 		})
 	}
 	if s.want.NoDown {
-		names = s.filter(names, s.agents.isAlive)
+		names = s.filter(names, s.agents.IsAlive)
 	}
 
 	names, err := s.filterByEntry(ctx, names)
@@ -141,18 +134,12 @@ func (s selector) selectNames(ctx context.Context) ([]string, error) {
 	return s.filterByService(ctx, names)
 }
 
-// filter removes from names the agents that do not match. It keeps those that have
-// acked. It also keeps names without an agent: the catalog cannot tell whether they
-// would match, and the caller has to learn that they are missing.
+// filter removes from names the agents that do not match. It keeps names without an agent: the
+// catalog cannot tell whether they would match, and the caller has to learn that they are missing.
 func (s selector) filter(names []string, matches func(name string) bool) []string {
 	return slices.DeleteFunc(names, func(name string) bool {
-		return s.agents.has(name) && !s.hasAcked(name) && !matches(name)
+		return s.agents.Has(name) && !matches(name)
 	})
-}
-
-// hasAcked reports whether name is an agent that has acknowledged the job before.
-func (s selector) hasAcked(name string) bool {
-	return s.want.Acked != nil && s.agents.has(name) && s.want.Acked(name)
 }
 
 // filterByEntry applies Selection.Expression and Selection.ServiceName, which Consul
@@ -194,7 +181,7 @@ func (s selector) filterByService(ctx context.Context, names []string) ([]string
 	}
 
 	withAgent := slices.DeleteFunc(slices.Clone(names), func(name string) bool {
-		return !s.agents.has(name)
+		return !s.agents.Has(name)
 	})
 	if len(withAgent) == 0 {
 		return names, nil
@@ -202,7 +189,7 @@ func (s selector) filterByService(ctx context.Context, names []string) ([]string
 
 	services, err := s.lister.services(ctx, withAgent)
 	if err != nil {
-		if !slices.ContainsFunc(names, s.agents.isAlive) {
+		if !slices.ContainsFunc(names, s.agents.IsAlive) {
 			return names, nil // none of them would answer, whatever its services are
 		}
 		return names, err
@@ -218,30 +205,24 @@ func (s selector) filterByService(ctx context.Context, names []string) ([]string
 }
 
 // groupByHealth sorts names into those that are alive and those that are down, and
-// leaves out servers that have not acked.
+// leaves out servers.
 func (s selector) groupByHealth(names, servers []string) Nodes {
-	found := Nodes{Servers: servers}
+	found := Nodes{Agents: s.agents, Servers: servers}
 	skippedLiveServer := false
 
 	for _, name := range names {
-		if slices.Contains(servers, name) && !s.hasAcked(name) {
-			skippedLiveServer = skippedLiveServer || s.agents.isAlive(name)
+		if slices.Contains(servers, name) {
+			skippedLiveServer = skippedLiveServer || s.agents.IsAlive(name)
 			continue
 		}
 
 		switch {
-		case s.agents.isAlive(name):
+		case s.agents.IsAlive(name):
 			found.Names = append(found.Names, name)
-		case s.agents.has(name):
+		case s.agents.Has(name):
 			found.Down = append(found.Down, DownNode{Name: name, IsListed: true})
 		default:
 			found.Down = append(found.Down, DownNode{Name: name, Similar: s.similarName(name)})
-		}
-	}
-
-	for _, name := range s.want.Check {
-		if !s.agents.has(name) {
-			found.Unknown = append(found.Unknown, name)
 		}
 	}
 

@@ -175,19 +175,6 @@ func TestFindSelectsNodes(t *testing.T) {
 			selection:    Selection{Node: isOneOf(), Service: isWeb},
 			wantRequests: 1,
 		},
-		{
-			name: "acked agents bypass the filters",
-			selection: Selection{
-				Node:       isOneOf("a"),
-				Expression: "Meta.rack == r1",
-				NoServers:  true,
-				NoDown:     true,
-				Acked:      isOneOf("down", "server"),
-			},
-			wantAlive:    []string{"a", "server"},
-			wantDown:     []string{"down: is down"},
-			wantRequests: 4,
-		},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {

@@ -54,16 +54,19 @@ type lister struct {
 	retryFor time.Duration // of each request; consul.SessionLifetime if 0
 }
 
-// agentHealth maps the name of each agent to the status of its check serfHealth. A node
+// Agents maps the name of each agent to the status of its check serfHealth. A node
 // without that check has no agent: something else has put it into the catalog.
-type agentHealth map[string]string
+type Agents map[string]string
 
-func (h agentHealth) has(name string) bool     { return h[name] != "" }
-func (h agentHealth) isAlive(name string) bool { return h[name] == api.HealthPassing }
+// Has reports whether the catalog has an agent with this name.
+func (a Agents) Has(name string) bool { return a[name] != "" }
+
+// IsAlive reports whether gossip reaches the agent with this name.
+func (a Agents) IsAlive(name string) bool { return a[name] == api.HealthPassing }
 
 // agents returns the health of all agents. It fails if the token hides some of them,
 // as far as Consul says so.
-func (l lister) agents(ctx context.Context) (agentHealth, error) {
+func (l lister) agents(ctx context.Context) (Agents, error) {
 	var checks []struct{ Node, Status string }
 	isComplete, err := l.list(ctx, listNodes, "/v1/health/state/any", serfHealthFilter, &checks)
 	if err != nil {
@@ -81,7 +84,7 @@ func (l lister) agents(ctx context.Context) (agentHealth, error) {
 		}
 	}
 
-	agents := make(agentHealth, len(checks))
+	agents := make(Agents, len(checks))
 	for _, check := range checks {
 		agents[check.Node] = check.Status
 	}
@@ -92,7 +95,7 @@ func (l lister) agents(ctx context.Context) (agentHealth, error) {
 // that the token hides nodes. Consul does not always say so itself: versions before
 // 1.11 never do, and no version does if there is no token. But any token may read the
 // servers' names from their network coordinates.
-func (l lister) checkServersVisible(ctx context.Context, agents agentHealth) error {
+func (l lister) checkServersVisible(ctx context.Context, agents Agents) error {
 	c := l.client
 
 	var datacenters []api.CoordinateDatacenterMap

@@ -104,6 +104,20 @@ type Operation struct {
 	Renews bool
 }
 
+// Fork returns a client with the same settings, and a Clock of its own. The caller must release its
+// Pool.
+func (c *Client) Fork() *Client {
+	fork := &Client{
+		API:        c.API,
+		Datacenter: c.Datacenter,
+		Token:      c.Token,
+		Pool:       c.Pool.connection.Open(),
+		Log:        c.Log,
+	}
+	fork.Reached.Store(c.Reached.Load())
+	return fork
+}
+
 // Query returns the options of a request that reads.
 func (c *Client) Query(ctx context.Context) *api.QueryOptions {
 	options := api.QueryOptions{Datacenter: c.Datacenter, Token: c.Token}

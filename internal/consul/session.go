@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	// RenewInterval is how often sessions are renewed. It leaves room for two renewals that fail.
+	// RenewInterval is how often a run renews its sessions. It leaves room for two renewals that fail.
 	RenewInterval = SessionTTL / 3
 
 	// createGrace is how long a request that creates a session keeps running after
@@ -284,14 +284,14 @@ func (s *Session) lookUpWithRetry(ctx context.Context, op Operation) (*api.Sessi
 	return entry, err
 }
 
-// KeepAlive renews the session and its fence session every RenewInterval, and whenever
+// KeepAlive renews the session and its fence session at an interval, and whenever
 // [Session.RenewNow] asks for it. No other goroutine renews them.
 //
 // It returns nil when ctx ends. It returns an error that wraps ErrSessionLost if one
 // of the sessions is gone or could not be renewed for SessionLifetime, and another
 // error if Consul refuses the renewal permanently.
-func (s *Session) KeepAlive(ctx context.Context) error {
-	ticker := time.NewTicker(RenewInterval)
+func (s *Session) KeepAlive(ctx context.Context, interval time.Duration) error {
+	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
 
 	renewedAt := time.Now()

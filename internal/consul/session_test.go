@@ -58,7 +58,7 @@ func TestMainSessionIsNotRenewedWithoutItsFences(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
 
-		err := session.KeepAlive(ctx)
+		err := session.KeepAlive(ctx, RenewInterval)
 
 		checkErrorIs(t, err, ErrSessionLost)
 		if got := renewedSessions(srv); !slices.Equal(got, []string{fenceID}) {
@@ -75,7 +75,7 @@ func TestKeepAliveIgnoresRenewalThatContextCutsShort(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), RenewInterval+time.Second)
 		defer cancel()
 
-		if err := session.KeepAlive(ctx); err != nil {
+		if err := session.KeepAlive(ctx, RenewInterval); err != nil {
 			t.Errorf("got error %v, want none", err)
 		}
 		if got := len(renewedSessions(srv)); got != 1 {

@@ -1,11 +1,9 @@
 package idempotency
 
 import (
-	"cmp"
 	"context"
-	"encoding/hex"
-	"slices"
 	"strings"
+	"time"
 
 	"github.com/hashicorp/consul/api"
 
@@ -15,8 +13,8 @@ import (
 )
 
 // acksPerTxn is how many acks fit into a transaction. Each takes two operations, and the rest is
-// for the check of the lock and for deleting the session's folder.
-const acksPerTxn = consul.MaxTxnOps/2 - 2
+// for the check of the lock and the key "new".
+const acksPerTxn = consul.MaxTxnOps/2 - 1
 
 // An unusedPolicy says what a checkpoint does with a record that has no node.
 type unusedPolicy int
@@ -26,47 +24,14 @@ const (
 	deleteUnused                     // the call is over, so the next one is the first again
 )
 
-// SaveOutcomes writes the nodes that have acknowledged the command, and their outcomes, where the
-// record does not have them yet. It writes nothing once the session has lost the lock, because
-// the next holder may report the same outcomes as new.
-func (r *Record) SaveOutcomes(ctx context.Context, session string, all []*nodes.Node) error {
-	var writes []*api.KVTxnOp
-	for _, n := range all {
-		outcome, hasAcked := n.Outcome()
-		recorded, isRecorded := r.Acked[KeyOf(n.Name)]
-		if !hasAcked || (isRecorded && !outcome.Replaces(recorded.Outcome)) {
-			continue
-		}
-
-		// Keep the recorded spelling of the name, or the node would have two keys.
-		writes = append(writes, r.writeNode(cmp.Or(recorded.Name, n.Name), outcome))
-	}
-
-	for group := range slices.Chunk(writes, consul.MaxTxnOps-1) {
-		ops := append([]*api.KVTxnOp{r.checkHolder(session)}, group...)
-		failed, err := r.store.transact(ctx, "save the outcomes of nodes", ops...)
-		if err != nil || len(failed) > 0 {
-			return err
-		}
-		r.changed = true
-	}
-	return nil
-}
-
-// writeNode returns the operation that records a node which has acknowledged the command.
-func (r *Record) writeNode(name string, outcome nodes.Outcome) *api.KVTxnOp {
-	key := r.store.key(nodesFolder + hex.EncodeToString([]byte(name)))
-	return &api.KVTxnOp{Verb: api.KVSet, Key: key, Value: outcome.Marshal()}
-}
-
 // Checkpoint records the nodes that have acknowledged the command under this call's session,
 // which must be gone. Afterwards Acked has all of them, whichever call has made the checkpoint.
 func (r *Record) Checkpoint(ctx context.Context) error {
 	return r.checkpoint(ctx, keepUnused)
 }
 
-// Close is the Checkpoint of a call that is over. If no node has acknowledged the command, it also
-// deletes the record.
+// Close is the Checkpoint of a call that is over. If no node has acknowledged the command and no
+// other call is at its gate, it also deletes the record.
 func (r *Record) Close(ctx context.Context) error {
 	return r.checkpoint(ctx, deleteUnused)
 }
@@ -105,56 +70,80 @@ func (r *Record) checkpointLastHolder(ctx context.Context, policy unusedPolicy) 
 		return false, err
 	}
 
-	for {
+	// A call that is over returns its own acks. Any others stay new until a call does.
+	areNew := policy == keepUnused || r.lastHolder.Session != r.ownSession
+	hasRecordedAcks := false
+
+	for len(pending) > 0 {
 		size := min(len(pending), acksPerTxn)
 		group, rest := pending[:size], pending[size:]
 
-		ops := []*api.KVTxnOp{r.checkUnchanged()}
-		for _, a := range group {
-			// Without a session, this check passes only if none holds the key.
-			checkNoFence := &api.KVTxnOp{Verb: api.KVCheckSession, Key: a.key}
-			ops = append(ops, checkNoFence, r.writeNode(a.node, nodes.Outcome{}))
-		}
-		if len(rest) == 0 {
-			ops = append(ops, r.forgetLastHolder()...)
-		}
-		if policy == deleteUnused && len(pending) == 0 && r.isUnused() {
-			ops = append(ops, r.deleteRecord()...)
-		}
-
-		failed, err := r.store.transact(ctx, "checkpoint the acks of nodes", ops...)
-		if err != nil {
+		failed, err := r.recordAcks(ctx, group, areNew)
+		if _, lockHasChanged := failed[0]; lockHasChanged || err != nil {
 			return false, err
-		}
-
-		// Without acks, every operation that can fail is a check of the record.
-		_, lockHasChanged := failed[0]
-		if lockHasChanged || (len(group) == 0 && len(failed) > 0) {
-			return false, nil
 		}
 		if len(failed) > 0 {
 			// Some acks were fences. Repeat the transaction without them.
 			pending = append(withoutFences(group, failed), rest...)
 			continue
 		}
-
-		for _, a := range group {
-			r.Acked[KeyOf(a.node)] = Node{Name: a.node}
-		}
-		if len(rest) == 0 {
-			r.lastHolder = ""
-			return true, nil
-		}
+		hasRecordedAcks = true
 		pending = rest
 	}
+
+	ops := []*api.KVTxnOp{r.checkUnchanged()}
+	if hasRecordedAcks {
+		value := marshal(r.summarize())
+		ops = append(ops, &api.KVTxnOp{Verb: api.KVSet, Key: r.store.key(summaryKey), Value: value})
+	}
+	ops = append(ops, r.forgetLastHolder()...)
+	if policy == deleteUnused {
+		ops = append(ops, r.closeOps()...)
+	}
+
+	// Every operation that can fail is a check of the record.
+	failed, err := r.store.transact(ctx, "end the checkpoint of the ID", ops...)
+	return err == nil && len(failed) == 0, err
+}
+
+// recordAcks adds nodes to the record, unless the record has changed or one of their acks is a fence.
+// areNew says that they are results which this call does not return.
+func (r *Record) recordAcks(ctx context.Context, acks []ack, areNew bool) (consul.TxnErrors, error) {
+	var added []Node
+	ops := []*api.KVTxnOp{r.checkUnchanged()}
+	for _, a := range acks {
+		n := Node{Name: a.node, Outcome: nodes.Outcome{AckedAt: time.Now()}, call: r.lastHolder.Call}
+		added = append(added, n)
+		ops = append(ops,
+			// Without a session, this check passes only if none holds the key.
+			&api.KVTxnOp{Verb: api.KVCheckSession, Key: a.key},
+			&api.KVTxnOp{Verb: api.KVSet, Key: r.store.key(n.key()), Value: n.value()},
+		)
+	}
+	if areNew {
+		ops = append(ops, &api.KVTxnOp{Verb: api.KVSet, Key: r.store.key(newKey)})
+	}
+
+	failed, err := r.store.transact(ctx, "checkpoint the acks of nodes", ops...)
+	if err != nil || len(failed) > 0 {
+		return failed, err
+	}
+
+	for _, n := range added {
+		r.Acked[KeyOf(n.Name)] = n
+	}
+	if areNew {
+		r.isNewMarkOwn = false
+	}
+	return nil, nil
 }
 
 // listNewAcks returns the acks in the last holder's folder whose nodes are not recorded yet.
 func (r *Record) listNewAcks(ctx context.Context) ([]ack, error) {
-	if r.lastHolder == "" {
+	if r.lastHolder.Session == "" {
 		return nil, nil
 	}
-	folder := r.store.sessionFolder(r.lastHolder)
+	folder := r.store.sessionFolder(r.lastHolder.Session)
 	names, err := r.store.list(ctx, folder, "", consul.SessionLifetime)
 	if err != nil {
 		return nil, err
@@ -162,7 +151,7 @@ func (r *Record) listNewAcks(ctx context.Context) ([]ack, error) {
 
 	var acks []ack
 	for _, name := range names {
-		key := keys.Parse(strings.TrimPrefix(name, folder), r.lastHolder)
+		key := keys.Parse(strings.TrimPrefix(name, folder), r.lastHolder.Session)
 		if key.Kind == keys.Ack && !r.HasAcked(key.Node) {
 			acks = append(acks, ack{key: name, node: key.Node})
 		}
@@ -184,25 +173,27 @@ func withoutFences(group []ack, failed consul.TxnErrors) []ack {
 
 // forgetLastHolder returns the operations that end a checkpoint.
 func (r *Record) forgetLastHolder() []*api.KVTxnOp {
-	if r.lastHolder == "" {
+	if r.lastHolder.Session == "" {
 		return nil
 	}
 	return []*api.KVTxnOp{
-		{Verb: api.KVDeleteTree, Key: r.store.sessionFolder(r.lastHolder)},
+		{Verb: api.KVDeleteTree, Key: r.store.sessionFolder(r.lastHolder.Session)},
 		{Verb: api.KVSet, Key: r.LockKey()},
 	}
 }
 
-// isUnused reports whether the record holds nothing that a later call needs.
-func (r *Record) isUnused() bool {
-	return len(r.Acked) == 0 && r.StoppedBy == nil && !r.Head.isTombstone()
-}
-
-// deleteRecord returns the operations that delete the record.
-func (r *Record) deleteRecord() []*api.KVTxnOp {
-	return []*api.KVTxnOp{
-		r.checkNotStopped(), // Stop writes its mark without the lock, and it must not be lost
-		{Verb: api.KVDeleteTree, Key: r.store.folder()},
-		{Verb: api.KVDelete, Key: r.store.expiryKey(r.Head.expiresAt())},
+// closeOps returns the operations with which a call that is over ends its checkpoint.
+func (r *Record) closeOps() []*api.KVTxnOp {
+	if r.isUnused() {
+		return append(r.deleteIndexEntries(),
+			r.checkNotStopped(), // Stop writes its mark without the lock, and it must not be lost
+			&api.KVTxnOp{Verb: api.KVDeleteTree, Key: r.store.folder()},
+		)
 	}
+
+	// A call that ends at its gate has no Writer to close, but it does return its results.
+	if r.isNewMarkOwn {
+		return []*api.KVTxnOp{{Verb: api.KVDelete, Key: r.store.key(newKey)}}
+	}
+	return nil
 }

@@ -19,7 +19,7 @@ import (
 //	<prefix>/ids/expires/<hours since 1970>/<name of the record>
 //
 // Calls with any ID sweep that index. They first turn an expired record into a tombstone, which
-// has only its head, so that a late call fails instead of running the command again. Much later
+// has no names of nodes, so that a late call fails instead of running the command again. Much later
 // they delete the tombstone. That time is in the head, so a second sweep cannot bring it forward,
 // and a late call can postpone it.
 const (
@@ -147,7 +147,10 @@ func (s store) expiryOps(headPair, lock *api.KVPair) []*api.KVTxnOp {
 
 	switch {
 	case isCorrupt, head.isTombstone() && time.Now().After(head.KeepUntil):
-		return []*api.KVTxnOp{{Verb: api.KVDeleteTree, Key: s.folder()}}
+		return []*api.KVTxnOp{
+			{Verb: api.KVDeleteTree, Key: s.folder()},
+			{Verb: api.KVDelete, Key: s.startedKey(head.Created)},
+		}
 	case head.isTombstone():
 		return []*api.KVTxnOp{{Verb: api.KVSet, Key: s.expiryKey(head.KeepUntil)}}
 	case time.Since(head.expiresAt()) <= sweepDelay:
@@ -158,15 +161,18 @@ func (s store) expiryOps(headPair, lock *api.KVPair) []*api.KVTxnOp {
 	ops := []*api.KVTxnOp{
 		{Verb: api.KVCAS, Key: headPair.Key, Value: marshal(head), Index: headPair.ModifyIndex},
 		{Verb: api.KVDeleteTree, Key: s.key(nodesFolder)},
-		{Verb: api.KVDelete, Key: s.key(missingKey)},
 		{Verb: api.KVSet, Key: s.expiryKey(head.KeepUntil)},
+	}
+	ops = append(ops, s.deleteCalls()...)
+	if lock == nil {
+		return ops
 	}
 
 	// A call that died may have left its session's folder.
-	if lock != nil && uuidPattern.Match(lock.Value) {
+	if last := parseHolder(lock.Value); last.Session != "" {
 		ops = append(ops,
 			&api.KVTxnOp{Verb: api.KVCAS, Key: lock.Key, Index: lock.ModifyIndex},
-			&api.KVTxnOp{Verb: api.KVDeleteTree, Key: s.sessionFolder(string(lock.Value))},
+			&api.KVTxnOp{Verb: api.KVDeleteTree, Key: s.sessionFolder(last.Session)},
 		)
 	}
 	return ops

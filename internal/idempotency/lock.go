@@ -3,6 +3,7 @@ package idempotency
 import (
 	"context"
 	"crypto/rand"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"time"
@@ -26,13 +27,32 @@ const (
 	saltSize = 16 // in bytes; the minimum of NIST SP 800-132
 )
 
+// A holder is the value of the key "lock". It tells a checkpoint where to look for acks, and which
+// call they belong to.
+type holder struct {
+	Session string
+	Call    string // the digest of its options
+}
+
+// parseHolder parses the value of the key "lock". It returns the zero value if that names no session.
+func parseHolder(value []byte) holder {
+	var h holder
+	if err := json.Unmarshal(value, &h); err != nil || !uuidPattern.MatchString(h.Session) {
+		return holder{}
+	}
+	if !digestPattern.MatchString(h.Call) {
+		h.Call = ""
+	}
+	return h
+}
+
 // LockKey returns the key that the lock holder's session has locked.
 func (r *Record) LockKey() string { return r.store.key(lockKey) }
 
 // WaitUnlocked reads the record once no call holds the lock. If the last holder has ended without
 // a checkpoint, WaitUnlocked makes it. So afterwards Acked has every node that has started the
-// command. It fails with ErrConflict or ErrExpired if this call may not use the ID, and with
-// ErrStopped if the ID is stopped and its nodes have been swept.
+// command. It fails with ErrConflict, ErrExpired or ErrSafeguards if this call may not use the ID,
+// and with ErrStopped if the ID is stopped and its nodes have been swept.
 func (r *Record) WaitUnlocked(ctx context.Context) error {
 	for {
 		if err := r.read(ctx); err != nil {
@@ -49,9 +69,15 @@ func (r *Record) WaitUnlocked(ctx context.Context) error {
 			err = r.expiredError()
 		case r.Head.isTombstone() && r.Head.wasUsed():
 			err = ErrStopped
+		case r.isBoundByEarlierCalls() && r.damagedKey != "":
+			err = fmt.Errorf("the key %q in the record of the ID is damaged, so it is not known "+
+				"what earlier calls have selected or limited. To continue nevertheless, delete it",
+				r.damagedKey)
+		case r.isBoundByEarlierCalls() && r.MissingSafeguards() != nil:
+			err = ErrSafeguards
 		case r.lockHolder != "":
 			err = r.waitForHolder(ctx)
-		case r.lastHolder != "":
+		case r.lastHolder.Session != "":
 			_, err = r.checkpointLastHolder(ctx, keepUnused)
 		default:
 			return nil
@@ -60,6 +86,11 @@ func (r *Record) WaitUnlocked(ctx context.Context) error {
 			return err
 		}
 	}
+}
+
+// isBoundByEarlierCalls reports whether this call may start the command, and is not the first.
+func (r *Record) isBoundByEarlierCalls() bool {
+	return r.StoppedBy == nil && !r.isUnused()
 }
 
 // hasExpired reports whether this call comes too late.
@@ -135,9 +166,10 @@ func (r *Record) TryLock(ctx context.Context, session string) (bool, error) {
 		head = r.newHead()
 	}
 
+	value := marshal(holder{Session: session, Call: r.digest})
 	ops := []*api.KVTxnOp{
 		r.checkUnchanged(),
-		{Verb: api.KVLock, Key: r.LockKey(), Session: session, Value: []byte(session)},
+		{Verb: api.KVLock, Key: r.LockKey(), Session: session, Value: value},
 	}
 	if r.StoppedBy == nil {
 		ops = append(ops, r.checkNotStopped())
@@ -145,11 +177,14 @@ func (r *Record) TryLock(ctx context.Context, session string) (bool, error) {
 	if r.headStored {
 		ops = append(ops, r.checkHead()) // a sweep deletes the nodes without taking the lock
 	} else {
-		key := r.store.key(headKey)
-		ops = append(ops,
-			&api.KVTxnOp{Verb: api.KVCAS, Key: key, Value: marshal(head), Index: r.headIndex},
-			&api.KVTxnOp{Verb: api.KVSet, Key: r.store.expiryKey(head.expiresAt())},
-		)
+		ops = append(ops, r.replaceHead(head)...)
+	}
+
+	// What an earlier use of the ID has left must not bind this one.
+	startsOver := !r.headStored && r.headIndex > 0
+	if startsOver {
+		ops = append(ops, r.store.deleteCalls()...)
+		ops = append(ops, &api.KVTxnOp{Verb: api.KVDelete, Key: r.store.key(summaryKey)})
 	}
 
 	failed, err := r.store.transact(ctx, "lock the ID", ops...)
@@ -164,8 +199,31 @@ func (r *Record) TryLock(ctx context.Context, session string) (bool, error) {
 
 	r.Head = head
 	r.hasLocked = true
-	r.isFirst = len(r.Acked) == 0
+	r.ownSession = session
+	if startsOver {
+		r.contents = newContents()
+	}
 	return true, nil
+}
+
+// replaceHead returns the operations that write a head in place of the one that was read, if any.
+func (r *Record) replaceHead(head Head) []*api.KVTxnOp {
+	return append(r.deleteIndexEntries(),
+		&api.KVTxnOp{Verb: api.KVCAS, Key: r.store.key(headKey), Value: marshal(head), Index: r.headIndex},
+		&api.KVTxnOp{Verb: api.KVSet, Key: r.store.expiryKey(head.expiresAt())},
+		&api.KVTxnOp{Verb: api.KVSet, Key: r.store.startedKey(head.Created)},
+	)
+}
+
+// deleteIndexEntries returns the operations that remove the head that was read from the indexes.
+func (r *Record) deleteIndexEntries() []*api.KVTxnOp {
+	if r.headIndex == 0 {
+		return nil
+	}
+	return []*api.KVTxnOp{
+		{Verb: api.KVDelete, Key: r.store.expiryKey(r.foundHead.expiresAt())},
+		{Verb: api.KVDelete, Key: r.store.startedKey(r.foundHead.Created)},
+	}
 }
 
 // newHead returns the head of a record whose first call this is.
@@ -174,6 +232,9 @@ func (r *Record) newHead() Head {
 	rand.Read(salt) // it never fails
 	return Head{
 		Version:  version,
+		ID:       r.call.ID,
+		User:     r.call.User,
+		Reason:   r.call.Reason,
 		RunName:  r.call.RunName,
 		Salt:     salt,
 		Created:  time.Now(),

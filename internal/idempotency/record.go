@@ -1,28 +1,35 @@
 // Package idempotency keeps the record of an ID in Consul's KV store. All calls with the ID
-// share it. It says which nodes have acknowledged the command and with what outcome, so that
-// no node gets the command twice.
+// share it. It is the one account of the run: which nodes have acknowledged the command and with
+// what outcome, so that no node gets it twice, and which are still to come.
 //
 // The record is the folder <prefix>/ids/<hash of the ID>/, with these keys:
 //
-//	head          what all calls have in common; see [Head]
-//	lock          held by the session of the one call that may offer the command
-//	nodes/<name>  a node that has acknowledged the command, and its outcome once it is known
-//	missing       the nodes that a call has reported as down, silent or skipped; see missing.go
-//	stop          who has stopped the ID, and when
+//	head            what all calls have in common; see [Head]
+//	lock            held by the session of the one call that may offer the command
+//	nodes/<name>    a node that has acknowledged the command, and its outcome; see node.go
+//	targets/<page>  the other nodes that calls have selected or excluded; see targets.go
+//	calls/<digest>  the options of an accepted call; see safeguards.go
+//	gates/…         a call waits at its gate; see [GateMark]
+//	summary         how many nodes are in each state; see summary.go
+//	new             there are results that no call has returned; its value names their call
+//	stop            who has stopped the ID, when and why
+//
+// Beside the records are two indexes, ids/expires/ and ids/started/.
 //
 // The proof that a node has started the command is its agent's own ack. The session of a call
 // with an ID leaves its keys behind when it ends, and from then on no agent can add another.
-// A checkpoint then turns those acks into keys under nodes/. The call does that itself, or the
-// next one does if it has died. So a call goes through these steps, once for each of its
-// sessions:
+// A checkpoint then turns those acks into keys under nodes/, unless they are there already. The
+// call does that itself, or the next one does if it has died. So a call goes through these steps,
+// once for each of its sessions:
 //
 //  1. [Record.WaitUnlocked] reads the record, and checkpoints the previous lock holder's session.
 //  2. [Record.TryLock] takes the lock.
-//  3. The call offers the command to the nodes that are not in [Record.Acked].
-//  4. [Record.SaveOutcomes] writes what became of them.
+//  3. A [Writer] records the call's options and nodes. That must succeed before the first offer.
+//  4. The call offers the command to the nodes that are not in [Record.Acked], and the Writer saves
+//     what becomes of them. These writes may fail: no node runs the command twice because of that.
 //  5. The call destroys its session, and [Record.Checkpoint] or [Record.Close] records its acks.
 //
-// The key "lock" stays when it is not held. Its value is the last holder's session until that is
+// The key "lock" stays when it is not held. Its value names the last holder until that is
 // checkpointed, and its index is the version of the record, which transactions check.
 //
 // Every agent can write to these keys. So nothing that is read from them is trusted to be part
@@ -39,15 +46,12 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec/internal/consul"
-	"github.com/consulexec/consulexec/internal/keys"
-	"github.com/consulexec/consulexec/internal/nodes"
 )
 
 // version is the version of the record's format. A program refuses a record of any other one.
@@ -59,10 +63,15 @@ const (
 	// ID for unused, and run the command again.
 	headKey = "head"
 
-	lockKey     = "lock"
-	stopKey     = "stop"
-	missingKey  = "missing"
-	nodesFolder = "nodes/" // followed by the node's name in hex, because it may contain slashes
+	lockKey    = "lock"
+	stopKey    = "stop"
+	summaryKey = "summary"
+	newKey     = "new"
+
+	nodesFolder   = "nodes/"
+	targetsFolder = "targets/"
+	callsFolder   = "calls/"
+	gatesFolder   = "gates/"
 )
 
 // Iterations is the cost of the command's checksum. It makes it slow to guess a secret in the
@@ -72,6 +81,10 @@ var Iterations = 100_000
 var (
 	// ErrConflict is the error of a call whose ID was used for another command.
 	ErrConflict = errors.New("the ID is in use for another command")
+
+	// ErrSafeguards is the error of a call that leaves out a safeguard. See
+	// [Record.MissingSafeguards].
+	ErrSafeguards = errors.New("a safeguard is missing")
 
 	// ErrExpired is the error of a call that comes after the ID's TTL.
 	ErrExpired = errors.New("the ID has expired")
@@ -91,6 +104,8 @@ type Call struct {
 	Prefix   string        // of all keys, without a trailing slash
 	ID       string        // as the caller gave it
 	Payload  []byte        // what all calls with the ID must agree on; nil without a command
+	Options  []Option      // those that provide safeguards, in an order that all calls share
+	MaxNodes int           // of WithMaxNodes, or 0
 	User     string        // who makes the call, as "user@host"
 	Reason   string        // why, or empty
 	RunName  string        // a UUID; it becomes Head.RunName if this is the first call
@@ -101,6 +116,9 @@ type Call struct {
 // A Head is the part of a record that the first call sets for all later ones.
 type Head struct {
 	Version  int
+	ID       string // for readers, as are User and Reason
+	User     string
+	Reason   string `json:",omitempty"`
 	RunName  string // by which the runner on the nodes knows the run
 	Salt     []byte // of Checksum; also identifies this use of the ID
 	Checksum []byte // of the payload; empty if the ID was stopped before its first call
@@ -121,35 +139,55 @@ func (h Head) isTombstone() bool { return !h.KeepUntil.IsZero() }
 // expiresAt returns the end of the TTL.
 func (h Head) expiresAt() time.Time { return h.Created.Add(h.TTL) }
 
-// A Node is a node that has acknowledged the command.
-type Node struct {
-	Name    string
-	Outcome nodes.Outcome // the zero value until a call has saved one
-}
-
-// A Record is one call's view of the record of an ID. One goroutine uses it. The exported fields
-// are read-only, and as current as the last method that read the record.
+// A Record is one call's view of the record of an ID. One goroutine uses it, except where a method
+// says otherwise. The exported fields are read-only. They have what was read last, and what has been
+// given to a [Writer] since.
 type Record struct {
-	Head      Head
-	Acked     map[string]Node // by KeyOf
-	StoppedBy *StopMark       // nil unless the ID is stopped
+	Head Head
+	contents
 
-	store store
-	call  Call
+	store  store
+	call   Call
+	own    acceptedCall // what the record keeps of the call
+	digest string       // of its options
 
-	// What was read last.
-	headIndex  uint64 // 0 if there is no record
-	lockIndex  uint64 // 0 if the key does not exist
-	lockHolder string // the session that holds the lock, or empty
-	lastHolder string // the session that has held it last and is not checkpointed yet, or empty
-	missing    missingSet
 	headStored bool // Consul has Head, so TryLock need not write it
 
 	// What this call has done.
-	wantsStop bool // it has called RequestStop
-	hasLocked bool // it has held the lock
-	isFirst   bool // no node had acknowledged the command when it last took the lock
-	changed   bool // it has a node, an outcome or a missing node that the record lacked
+	wantsStop  bool   // it has called RequestStop
+	hasLocked  bool   // it has held the lock
+	ownSession string // with which it has last taken the lock
+}
+
+// contents is what a read has found in the keys of a record.
+type contents struct {
+	Acked     map[string]Node // by KeyOf
+	StoppedBy *StopMark       // nil unless the ID is stopped
+
+	foundHead  Head // it may be that of an earlier use of the ID; see adoptHead
+	targets    targetList
+	calls      map[string]acceptedCall // by digest
+	damagedKey string                  // a key whose value is not valid, or empty
+
+	lockHolder string // the session that holds the lock, or empty
+	lastHolder holder // who has held it last and is not checkpointed yet, or the zero value
+
+	hasNewMark    bool // the key "new" exists
+	isNewMarkOwn  bool // this call has set it last
+	isOtherAtGate bool // another call waits at its gate
+
+	// The indexes of keys, or 0 if they do not exist.
+	headIndex    uint64
+	lockIndex    uint64
+	summaryIndex uint64
+}
+
+func newContents() contents {
+	return contents{
+		Acked:   make(map[string]Node),
+		targets: newTargetList(),
+		calls:   make(map[string]acceptedCall),
+	}
 }
 
 // New returns the record of a call's ID. It does not read it yet.
@@ -157,40 +195,11 @@ func New(client *consul.Client, call Call) *Record {
 	// The ID may contain anything, so keys have a hash of it. 128 bits rule out collisions.
 	hash := sha256.Sum256([]byte(call.ID))
 	return &Record{
-		store: store{client: client, prefix: call.Prefix, name: hex.EncodeToString(hash[:16])},
-		call:  call,
+		store:  store{client: client, prefix: call.Prefix, name: hex.EncodeToString(hash[:16])},
+		call:   call,
+		own:    newAcceptedCall(call.Options),
+		digest: digestOf(call.Options),
 	}
-}
-
-// KeyOf returns a node's key in [Record.Acked]. It is the same for all spellings of the name,
-// because an agent may spell it differently from the catalog.
-func KeyOf(node string) string {
-	if name := keys.NodeName(node); name != "" {
-		node = name
-	}
-	return strings.ToLower(node)
-}
-
-// HasAcked reports whether a node has acknowledged the command.
-func (r *Record) HasAcked(node string) bool {
-	_, hasAcked := r.Acked[KeyOf(node)]
-	return hasAcked
-}
-
-// AckedNames returns the names of the nodes that have acknowledged the command, sorted.
-func (r *Record) AckedNames() []string {
-	var names []string
-	for _, n := range r.Acked {
-		names = append(names, n.Name)
-	}
-	slices.Sort(names)
-	return names
-}
-
-// IsReplayed reports whether this call has held the lock, and has added nothing to what earlier
-// calls had recorded.
-func (r *Record) IsReplayed() bool {
-	return r.hasLocked && !r.isFirst && !r.changed && !r.Head.isTombstone()
 }
 
 // read reads the whole record. It fails with ErrConflict if that belongs to another command.
@@ -207,38 +216,62 @@ func (r *Record) read(ctx context.Context) error {
 		}
 	}
 
-	r.Acked = make(map[string]Node)
-	r.StoppedBy = nil
-	r.headIndex = 0
-	r.lockIndex = 0
-	r.lockHolder = ""
-	r.lastHolder = ""
-	r.missing = missingSet{}
-
-	var head Head
+	r.contents = newContents()
 	for _, pair := range pairs {
-		switch name := strings.TrimPrefix(pair.Key, r.store.folder()); name {
-		case headKey:
-			r.headIndex = pair.ModifyIndex
-			head, err = r.parseHead(pair.Value)
-			if err != nil {
-				return err
-			}
-		case lockKey:
-			r.lockIndex = pair.ModifyIndex
-			r.lockHolder = pair.Session
-			if uuidPattern.Match(pair.Value) {
-				r.lastHolder = string(pair.Value)
-			}
-		case stopKey:
-			r.StoppedBy = parseStopMark(pair.Value)
-		case missingKey:
-			r.missing = parseMissingSet(pair)
-		default:
-			r.addNode(name, pair)
+		if err := r.parseKey(pair); err != nil {
+			return err
 		}
 	}
-	return r.adoptHead(head)
+	return r.adoptHead()
+}
+
+// parseKey adds one key to the contents. It ignores a key that is not a part of the format.
+func (r *Record) parseKey(pair *api.KVPair) (err error) {
+	key := r.store.relative(pair.Key)
+	isValid := true
+
+	switch {
+	case key == headKey:
+		r.headIndex = pair.ModifyIndex
+		r.foundHead, err = r.parseHead(pair.Value)
+
+	case key == lockKey:
+		r.lockIndex = pair.ModifyIndex
+		r.lockHolder = pair.Session
+		r.lastHolder = parseHolder(pair.Value)
+
+	case key == stopKey:
+		r.StoppedBy = parseStopMark(pair.Value)
+
+	case key == summaryKey:
+		r.summaryIndex = pair.ModifyIndex
+
+	case key == newKey:
+		r.hasNewMark = true
+		r.isNewMarkOwn = string(pair.Value) == r.call.RunName
+
+	case strings.HasPrefix(key, nodesFolder):
+		if n, isNode := parseNode(strings.TrimPrefix(key, nodesFolder), pair.Value); isNode {
+			r.Acked[KeyOf(n.Name)] = n
+		}
+
+	case strings.HasPrefix(key, targetsFolder):
+		isValid = r.targets.parsePage(key, pair.Value)
+
+	case strings.HasPrefix(key, callsFolder):
+		digest := strings.TrimPrefix(key, callsFolder)
+		r.calls[digest], isValid = parseAcceptedCall(pair.Value, pair.CreateIndex)
+
+	case strings.HasPrefix(key, gatesFolder):
+		if pair.Session != "" && !strings.HasPrefix(key, r.ownGateFolder()) {
+			r.isOtherAtGate = true
+		}
+	}
+
+	if !isValid {
+		r.damagedKey = pair.Key
+	}
+	return err
 }
 
 // parseHead parses the value of the key "head".
@@ -253,28 +286,20 @@ func (r *Record) parseHead(value []byte) (Head, error) {
 	return head, nil
 }
 
-// addNode adds the node of a key in the record to Acked. It ignores any other key.
-func (r *Record) addNode(key string, pair *api.KVPair) {
-	encoded, isNode := strings.CutPrefix(key, nodesFolder)
-	name, err := hex.DecodeString(encoded)
-	if !isNode || err != nil {
-		return
-	}
-	r.Acked[KeyOf(string(name))] = Node{
-		Name:    string(name),
-		Outcome: nodes.ParseOutcome(pair.Value),
-	}
+// isUnused reports whether the record holds nothing that a later call needs.
+func (c *contents) isUnused() bool {
+	isInUse := len(c.Acked) > 0 || c.lockHolder != "" || c.isOtherAtGate
+	return !isInUse && c.StoppedBy == nil && !c.foundHead.isTombstone()
 }
 
 // adoptHead decides whether the head that was just read applies to this call.
-func (r *Record) adoptHead(head Head) error {
+func (r *Record) adoptHead() error {
+	head := r.foundHead
 	isOwn := r.hasLocked && bytes.Equal(head.Salt, r.Head.Salt)
 
-	// As long as no node has acknowledged the command, the next call is the first one, whatever
-	// its command. If a dead holder has left acks, WaitUnlocked checkpoints them and reads again.
-	isUnused := len(r.Acked) == 0 && r.StoppedBy == nil && !head.isTombstone() && r.lockHolder == ""
-
-	r.headStored = r.headIndex > 0 && (isOwn || !isUnused)
+	// As long as the record is unused, the next call is the first one, whatever its command. If a
+	// dead holder has left acks, WaitUnlocked checkpoints them and reads again.
+	r.headStored = r.headIndex > 0 && (isOwn || !r.isUnused())
 	if !r.headStored {
 		// A call that has held the lock keeps its head and writes it again: somebody has deleted
 		// the record, but its nodes know the run by that name.
@@ -286,8 +311,7 @@ func (r *Record) adoptHead(head Head) error {
 
 	if !isOwn && !r.matchesPayload(head) {
 		r.Head = Head{}
-		r.Acked = nil
-		r.StoppedBy = nil
+		r.contents = newContents()
 		return ErrConflict
 	}
 	r.Head = head
@@ -320,11 +344,11 @@ func checksum(payload, salt []byte) []byte {
 	return sum
 }
 
-// marshal returns a Head or a StopMark as JSON.
+// marshal returns the value of a key as JSON.
 func marshal(v any) []byte {
 	text, err := json.Marshal(v)
 	if err != nil {
-		panic(err) // these types can't fail
+		panic(err) // the types of this package can't fail
 	}
 	return text
 }

@@ -97,6 +97,7 @@ func (r *Record) createStopped(ctx context.Context) error {
 
 	head := Head{
 		Version:   version,
+		ID:        r.call.ID,
 		RunName:   r.call.RunName,
 		Salt:      []byte(r.call.RunName),
 		Created:   time.Now(),
@@ -107,6 +108,7 @@ func (r *Record) createStopped(ctx context.Context) error {
 		&api.KVTxnOp{Verb: api.KVCAS, Key: r.store.key(headKey), Value: marshal(head)},
 		&api.KVTxnOp{Verb: api.KVCAS, Key: r.LockKey()}, // so a first call's TryLock fails
 		&api.KVTxnOp{Verb: api.KVSet, Key: r.store.expiryKey(head.KeepUntil)},
+		&api.KVTxnOp{Verb: api.KVSet, Key: r.store.startedKey(head.Created)},
 	)
 	return err
 }
@@ -121,7 +123,7 @@ func (r *Record) writeStopMark() *api.KVTxnOp {
 // only destroys a session of this library.
 //
 // That only saves time. Consul hides a session from a token that has no rule for its node, and
-// answers as if it were gone. The holder then ends the session itself: see [Record.YieldToStop].
+// answers as if it were gone. The holder then ends the session itself: see [Writer.YieldToStop].
 func (r *Record) evictHolder(ctx context.Context) error {
 	if r.lockHolder == "" {
 		return nil
@@ -145,7 +147,8 @@ func (r *Record) evictHolder(ctx context.Context) error {
 // YieldToStop destroys the lock holder's own session once the ID is stopped, as RequestStop does
 // if its token may. It returns then, or when ctx ends. Call it on a goroutine of its own, so that
 // it also works while a callback blocks the run.
-func (r *Record) YieldToStop(ctx context.Context, session *consul.Session) {
+func (w *Writer) YieldToStop(ctx context.Context, session *consul.Session) {
+	r := w.record
 	op := r.store.operation("check whether the ID is stopped")
 	op.Timeout = consul.RenewInterval
 
@@ -159,6 +162,11 @@ func (r *Record) YieldToStop(ctx context.Context, session *consul.Session) {
 		if err != nil || mark == nil {
 			continue
 		}
+
+		// Save what is known first, or Stop would have to query those nodes.
+		flushCtx, cancel := consul.WithTimeout(ctx, consul.CleanUpRequestTimeout)
+		_ = w.Flush(flushCtx)
+		cancel()
 
 		if session.Destroy(ctx) == nil {
 			session.RenewNow() // so that the run notices at once

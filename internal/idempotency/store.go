@@ -2,7 +2,9 @@ package idempotency
 
 import (
 	"context"
+	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/consul/api"
@@ -31,9 +33,27 @@ func (s store) folder() string { return s.root() + s.name + "/" }
 // key returns a key of this record.
 func (s store) key(name string) string { return s.folder() + name }
 
+// relative is the inverse of key.
+func (s store) relative(key string) string { return strings.TrimPrefix(key, s.folder()) }
+
+// startedKey returns the record's key in the index that lists records by when they were created.
+// The hour lets a reader find the newest without listing all.
+func (s store) startedKey(at time.Time) string {
+	return fmt.Sprintf("%sstarted/%d/%d-%s", s.root(), hourOf(at), at.UnixNano(), s.name)
+}
+
 // sessionFolder returns the folder in which agents have written under a session.
 func (s store) sessionFolder(session string) string {
 	return keys.Layout{Prefix: s.prefix, Session: session}.Folder()
+}
+
+// deleteCalls returns the operations that delete what calls have written besides nodes/.
+func (s store) deleteCalls() []*api.KVTxnOp {
+	return []*api.KVTxnOp{
+		{Verb: api.KVDeleteTree, Key: s.key(targetsFolder)},
+		{Verb: api.KVDeleteTree, Key: s.key(callsFolder)},
+		{Verb: api.KVDelete, Key: s.key(newKey)},
+	}
 }
 
 // operation describes a request for the record.

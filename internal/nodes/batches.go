@@ -71,10 +71,10 @@ func (s *Set) nextBatch() []string {
 		return nil
 	}
 
-	// Success on other nodes, such as those for staging, does not replace a canary.
+	// Success on a node that is only recorded, such as one for staging, does not replace a canary.
 	successes := 0
 	for _, n := range s.nodes {
-		if n.Phase == Exited && n.ExitCode == 0 && !n.outsider {
+		if n.Phase == Exited && n.ExitCode == 0 && n.selected {
 			successes++
 		}
 	}

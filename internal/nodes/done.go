@@ -47,8 +47,8 @@ func (s *Set) awaitsEnd(n *Node) bool {
 	case s.killing:
 		return !n.kill.gaveUp
 	case n.outsider:
-		// Its outcome only matters to the error that says which limit would continue.
-		return s.halted == HaltedByFailures
+		// Its outcome only matters to the error of a call that a limit keeps from its own nodes.
+		return s.halted == HaltedByFailures || s.yieldsToOthers()
 	default:
 		return true
 	}

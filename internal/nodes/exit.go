@@ -192,7 +192,7 @@ func (s *Set) markEnded(n *Node, trailer runner.Trailer, now time.Time) {
 	s.markRunning(n, now) // a node in doubt has to pass through Running
 	s.countReply(n.query.herd, now)
 	s.lastActivity = now
-	n.EndedAt = s.Config.Date()
+	n.EndedAt = s.endDate(n)
 
 	// Output that was held back counts as received, so it is delivered first.
 	s.closeStreams(n, trailer.Length)
@@ -277,6 +277,14 @@ func (s *Set) markLost(n *Node, reasons Reasons) {
 	n.Reasons = append(n.Reasons, reasons...)
 
 	s.move(n, Lost)
-	n.EndedAt = s.Config.Date()
+	n.EndedAt = s.endDate(n)
 	s.reportEnded(n)
+}
+
+// endDate returns EndedAt for a node that ends now.
+func (s *Set) endDate(n *Node) time.Time {
+	if n.replayed != nil && !n.replayed.EndedAt.IsZero() {
+		return n.replayed.EndedAt
+	}
+	return s.Config.Date()
 }

@@ -31,13 +31,12 @@ type Limits struct {
 	ReachedMaxNodes bool
 
 	// Failures is on how many nodes the command has failed, in all calls. FailedOutsiders has
-	// the sorted names of those among them that are outsiders.
+	// the sorted names of those among them that are outsiders or written off.
 	Failures        int
 	FailedOutsiders []string
 
-	// Missing has the nodes that should have run the command and have not: they are down, silent
-	// or skipped. If MaxNodes is reached, no node is missing.
-	Missing []string
+	// YieldsToOthers says that MaxNodes is reached, and that not all selected nodes were needed.
+	YieldsToOthers bool
 
 	// Retryable says that a later call with the same ID could learn the outcome of a lost node,
 	// or start the command on a node that has not run it.
@@ -48,14 +47,14 @@ type Limits struct {
 func (s *Set) Limits() Limits {
 	limits := Limits{
 		ReachedMaxNodes: s.reachedMaxNodes(),
+		YieldsToOthers:  s.yieldsToOthers(),
+		Retryable:       s.isRetryable(),
 		Failures:        s.numFailures(),
 		FailedOutsiders: s.failedOutsiders(),
 	}
 	if !limits.ReachedMaxNodes {
 		limits.Halt = s.halted
-		limits.Missing = s.namesOf((*Node).IsPassedOver)
 	}
-	limits.Retryable = s.isRetryable(limits.Missing != nil)
 	return limits
 }
 
@@ -120,6 +119,16 @@ func (s *Set) reachedMaxNodes() bool {
 	return s.Config.MaxNodes > 0 && s.numStarted()-s.count[InDoubt] >= s.Config.MaxNodes
 }
 
+// yieldsToOthers returns Limits.YieldsToOthers.
+func (s *Set) yieldsToOthers() bool {
+	return s.reachedMaxNodes() && s.numPassedOver() > 0
+}
+
+// numPassedOver returns how many nodes have ended without getting the job.
+func (s *Set) numPassedOver() int {
+	return s.count[Down] + s.count[NoResponse] + s.count[Skipped]
+}
+
 // slotsOfLostNodes returns how many slots of Concurrency are held by lost nodes, on which the
 // command may still be running. With a failure limit, they count towards that instead.
 func (s *Set) slotsOfLostNodes() int {
@@ -160,10 +169,10 @@ func (s *Set) freeSlots() int {
 	return max(slots, 0)
 }
 
-// isRetryable returns Limits.Retryable. hasMissing says whether Limits.Missing has a node.
-func (s *Set) isRetryable(hasMissing bool) bool {
-	// The outcome of an outsider matters only if it may let the rollout continue.
-	awaitsOutcome := func(n *Node) bool { return n.mayReportLater() && (!n.outsider || hasMissing) }
+// isRetryable returns Limits.Retryable.
+func (s *Set) isRetryable() bool {
+	// The outcome of an outsider matters only if a node of this call has not got the job.
+	awaitsOutcome := func(n *Node) bool { return n.mayReportLater() && (!n.outsider || s.numPassedOver() > 0) }
 	if slices.ContainsFunc(s.nodes, awaitsOutcome) {
 		return true
 	}

@@ -116,7 +116,7 @@ func (s *Set) UpdateHealth(health Health) {
 
 	for _, n := range s.nodes {
 		inCatalog, lookedUp := health.Known[n.Name]
-		wasInCatalog := s.lookup.allListed && n.expected
+		wasInCatalog := s.lookup.allListed && (n.selected || n.recorded)
 
 		switch {
 		case failed[n.Name]:

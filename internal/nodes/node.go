@@ -13,9 +13,17 @@ type Node struct {
 	EndedAt  time.Time // when the command ended or the node was lost, or zero
 	Output   Output
 
-	expected    bool     // discovery has found it, or the record has it
+	// A node is selected if it matches the options of this call. In an idempotent run, it may be
+	// only recorded: another call has started the command there. A node that is neither has
+	// acknowledged the job unexpectedly.
+	selected bool
+	recorded bool // the record says that it has acked
+
+	changed     bool     // it is in Set.changed
 	admitted    bool     // its batch has begun, or the gate has approved it
-	restored    bool     // the record says that it has acked, or that a call has lost it
+	restored    bool     // this call has learned of its ack or its loss from the record
+	ackReplayed bool     // another call has started the command there
+	wasLost     bool     // a call has lost it, and this one has not heard from it since
 	outsider    bool     // it counts for the limits, but is not reported; see History
 	endReported bool     // an Ended report has been queued
 	replayed    *Outcome // the final outcome that an earlier call reported, or nil
@@ -86,6 +94,11 @@ func (s *Set) goal(n *Node) goal {
 	default:
 		return goalOutcome
 	}
+}
+
+// IsSelected reports whether the node matches the options of this call.
+func (n *Node) IsSelected() bool {
+	return n.selected
 }
 
 // hasAcked reports whether the node is known to have acknowledged the job.

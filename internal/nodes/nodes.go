@@ -33,8 +33,9 @@ type Config struct {
 	// queries. It is 0 if nodes could not answer them.
 	QueryFor time.Duration
 
-	Keep   Keep // how much output is kept in memory
-	Stderr bool // the runner sends standard error separately from the output
+	Keep     Keep // how much output is kept in memory
+	Stderr   bool // the runner sends standard error separately from the output
+	NoReplay bool // nodes with a final outcome in the record are not queried for their output
 
 	Heartbeat   time.Duration // the interval between heartbeats of a silent command
 	AckTimeout  time.Duration // how long a node may take to acknowledge the job
@@ -80,7 +81,7 @@ type Set struct {
 	// before the first event.
 	lastActivity time.Time
 
-	numAlive       int  // nodes that were alive at the start; the base of percentages
+	numAlive       int  // selected nodes that were alive at the start; the base of percentages
 	numFailed      int  // nodes on which the command exited with a non-zero status
 	halted         Halt // why nodes were skipped
 	batchIsPending bool // a batch is admitted, but none of its nodes has got the job
@@ -94,6 +95,7 @@ type Set struct {
 	lookup    lookup
 	keptBytes int      // the output that is kept in memory, over all nodes
 	reports   []Report // not yet yielded by Reports
+	changed   []*Node  // not yet returned by Changed
 }
 
 // A broadcast is the progress of the event for all nodes that a run sends if it does not know them.
@@ -115,7 +117,7 @@ func New(c Config) *Set {
 	}
 }
 
-// Expect sets the nodes that should answer, in the order in which they get the job.
+// Expect sets the selected nodes that should answer, in the order in which they get the job.
 // listed says that all of them were found in the catalog, so that a node that is
 // missing from it later has left the cluster.
 func (s *Set) Expect(names []string, listed bool) {
@@ -124,7 +126,7 @@ func (s *Set) Expect(names []string, listed bool) {
 
 	s.numAlive = len(names)
 	for _, name := range names {
-		s.add(name).expected = true
+		s.add(name).selected = true
 	}
 
 	// This needs a second pass, because a name may collide with a later one.
@@ -135,12 +137,13 @@ func (s *Set) Expect(names []string, listed bool) {
 	}
 }
 
-// MarkDown records that a node cannot answer, and why. It adds the node if it is new.
+// MarkDown records that a selected node cannot answer, and why. It adds the node if it is new.
 // It has no effect on a node that has acknowledged the job, or still might.
 func (s *Set) MarkDown(name string, reasons Reasons) {
 	n := s.byName[name]
 	if n == nil {
 		n = s.add(name)
+		n.selected = true
 	}
 
 	if !n.mayBecome(Down) {
@@ -159,6 +162,7 @@ func (s *Set) Remove(name string) {
 	s.reports = slices.DeleteFunc(s.reports, func(r Report) bool { return r.Node == n })
 	s.count[n.Phase]--
 	delete(s.byName, n.Name)
+	s.markChanged(n)
 }
 
 // add adds a node in the phase Waiting.
@@ -192,7 +196,7 @@ func (s *Set) Unexpected() []string {
 	if !s.known {
 		return nil
 	}
-	return s.namesOf(func(n *Node) bool { return !n.expected && n.hasAcked() })
+	return s.namesOf(func(n *Node) bool { return !n.selected && !n.recorded && n.hasAcked() })
 }
 
 // namesOf returns the names of the nodes that match, or nil if none does.

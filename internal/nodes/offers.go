@@ -281,5 +281,7 @@ func (s *Set) Unexplained() []string {
 
 // Explain records why a node that [Set.Unexplained] has returned did not respond.
 func (s *Set) Explain(name string, reason Reason) {
-	s.byName[name].Reasons = Reasons{reason}
+	n := s.byName[name]
+	n.Reasons = Reasons{reason}
+	s.markChanged(n)
 }

@@ -1,20 +1,24 @@
 package nodes
 
 import (
-	"encoding/json"
 	"strings"
+	"time"
 
 	"github.com/consulexec/consulexec/internal/runner"
 )
 
 // An Outcome is how a node has ended, in the form in which one call of an idempotent run
-// records it for the next. The zero value describes a node that has acknowledged the job,
-// and about which no call has reported more.
+// records it for the next. Without a State, it describes a node that has acknowledged
+// the job, and about which no call has learned more.
 type Outcome struct {
-	State    string  // one of the state constants, or empty
+	State    string  `json:",omitempty"` // one of the state constants, or empty
 	ExitCode int     `json:",omitempty"`
 	TimedOut bool    `json:",omitempty"`
 	Reasons  Reasons `json:",omitempty"`
+
+	// As in Node. The record has a shorter form for times.
+	AckedAt time.Time `json:"-"`
+	EndedAt time.Time `json:"-"`
 }
 
 // The values of Outcome.State. They are stored in Consul. The last three describe a node
@@ -35,16 +39,12 @@ const (
 	maxDetailLength = 500 // bytes
 )
 
-// ParseOutcome parses what [Outcome.Marshal] returns. Any agent can write to the keys
-// that hold outcomes, so the text is not trusted: if it is not a valid outcome, the result
-// is the zero value.
-func ParseOutcome(text []byte) Outcome {
-	var o Outcome
-	if err := json.Unmarshal(text, &o); err != nil {
-		return Outcome{}
-	}
+// Sanitized returns an outcome that was read from the record, within the limits. Any agent can
+// write to the keys that hold outcomes, so it is not trusted: if its state is not valid, only the
+// ack counts.
+func (o Outcome) Sanitized() Outcome {
 	if !o.IsFinal() && o.State != stateUnreachable {
-		return Outcome{}
+		return Outcome{AckedAt: o.AckedAt}
 	}
 
 	o.Reasons = o.Reasons.truncated()
@@ -69,19 +69,6 @@ func Truncate(text string, maxBytes int) string {
 	return strings.ToValidUTF8(text[:min(len(text), maxBytes)], "")
 }
 
-// Marshal returns the outcome as JSON, or nil for the zero value.
-func (o Outcome) Marshal() []byte {
-	if o.State == "" {
-		return nil
-	}
-
-	text, err := json.Marshal(o)
-	if err != nil {
-		panic(err) // strings, numbers and booleans always marshal
-	}
-	return text
-}
-
 // IsFinal reports whether a later call could learn nothing more about the node.
 func (o Outcome) IsFinal() bool {
 	switch o.State {
@@ -90,6 +77,25 @@ func (o Outcome) IsFinal() bool {
 	default:
 		return false
 	}
+}
+
+// IsSuccess reports whether the command has exited with 0.
+func (o Outcome) IsSuccess() bool {
+	return o.State == stateExited && o.ExitCode == 0
+}
+
+// IsRunning reports whether the command is running, as far as any call knows.
+func (o Outcome) IsRunning() bool {
+	return o.State == ""
+}
+
+// WrittenOff returns the outcome of a node that a call no longer waits for. If it was running, it
+// is lost. That is not final, so a later call may still learn how the command has ended.
+func (o Outcome) WrittenOff(at time.Time) Outcome {
+	if !o.IsRunning() {
+		return o
+	}
+	return Outcome{State: stateUnreachable, Reasons: Because(WrittenOff), AckedAt: o.AckedAt, EndedAt: at}
 }
 
 // isRefusal reports whether the node has exited without starting the command.
@@ -115,13 +121,15 @@ func (o Outcome) trailer() runner.Trailer {
 	}
 }
 
-// Outcome returns how the node has ended, or the zero value if it is not Exited, Killed
-// or Lost. acked reports whether the node is known to have acknowledged the job.
-func (n *Node) Outcome() (o Outcome, acked bool) {
+// Outcome returns what the record should say about the node. It returns false if there is nothing
+// to say: the node is not known to have acknowledged the job, or it has been lost and is being
+// queried again.
+func (n *Node) Outcome() (Outcome, bool) {
 	if n.replayed != nil {
 		return *n.replayed, true
 	}
 
+	o := Outcome{AckedAt: n.AckedAt}
 	switch n.Phase {
 	case Exited:
 		o.State = stateExited
@@ -130,9 +138,10 @@ func (n *Node) Outcome() (o Outcome, acked bool) {
 	case Lost:
 		o.State = n.lostState()
 	default:
-		return Outcome{}, n.hasAcked()
+		return o, n.Phase == Running && !n.wasLost
 	}
 
+	o.EndedAt = n.EndedAt
 	o.ExitCode = n.ExitCode
 	o.TimedOut = n.TimedOut
 	o.Reasons = n.Reasons.truncated()

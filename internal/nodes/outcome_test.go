@@ -1,12 +1,13 @@
 package nodes
 
 import (
+	"encoding/json"
 	"slices"
 	"strings"
 	"testing"
 )
 
-func TestParseOutcomeAcceptsOnlyValidOutcomes(t *testing.T) {
+func TestSanitizedKeepsOnlyValidOutcomes(t *testing.T) {
 	almostFull := strings.Repeat("x", maxDetailLength-1)
 
 	tests := []struct {
@@ -14,8 +15,7 @@ func TestParseOutcomeAcceptsOnlyValidOutcomes(t *testing.T) {
 		text string
 		want Outcome
 	}{
-		{name: "empty", text: ""},
-		{name: "not JSON", text: "{"},
+		{name: "empty", text: "{}"},
 		{name: "unknown state", text: `{"State":"running"}`},
 		{
 			name: "exited",
@@ -46,18 +46,11 @@ func TestParseOutcomeAcceptsOnlyValidOutcomes(t *testing.T) {
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			wantOutcome(t, ParseOutcome([]byte(test.text)), test.want)
+			var outcome Outcome
+			if err := json.Unmarshal([]byte(test.text), &outcome); err != nil {
+				t.Fatal(err)
+			}
+			wantOutcome(t, outcome.Sanitized(), test.want)
 		})
-	}
-}
-
-func TestOutcomeSurvivesMarshaling(t *testing.T) {
-	outcome := Outcome{State: stateKilled, Reasons: Reasons{{Code: Silent, Detail: "15s"}}}
-	wantEqual(t, "JSON", string(outcome.Marshal()),
-		`{"State":"killed","Reasons":[{"Code":"silent","Detail":"15s"}]}`)
-	wantOutcome(t, ParseOutcome(outcome.Marshal()), outcome)
-
-	if text := (Outcome{}).Marshal(); text != nil {
-		t.Errorf("the zero value marshals to %q, want nil", text)
 	}
 }

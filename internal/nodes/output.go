@@ -103,6 +103,7 @@ func (s *Set) Output(name, dispatch string, chunk []byte, afterGap bool, now tim
 	released, output := st.filter.add(text)
 	if isHeartbeat || len(released)+len(output) > 0 {
 		s.markRunning(n, now)
+		s.markFound(n)
 	}
 
 	if isHeartbeat && n.Phase == Running {

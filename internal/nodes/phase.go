@@ -63,6 +63,7 @@ func (s *Set) setPhase(n *Node, to Phase) {
 	s.count[n.Phase]--
 	s.count[to]++
 	n.Phase = to
+	s.markChanged(n)
 }
 
 // isActive reports whether the node has the job, or may have it, and has not ended.

@@ -51,6 +51,7 @@ const (
 	RunnerDied   Code = "runner_died"    // the runner was killed, so the status will never be known
 	NoTrace      Code = "no_trace"       // it has not acked, and knows nothing of the run
 	Forgotten    Code = "forgotten"      // it has acked, and knows nothing of the run
+	WrittenOff   Code = "written_off"    // a call has excluded it before its outcome was known
 )
 
 // What may be wrong with a node, whether or not its command has ended.

@@ -51,3 +51,21 @@ func (s *Set) reportEnded(n *Node) {
 	n.endReported = true
 	s.report(Report{Kind: Ended, Node: n})
 }
+
+// Changed returns the nodes whose phase or outcome has changed since its last call, and those that
+// were removed. An idempotent run saves them in its record.
+func (s *Set) Changed() []*Node {
+	changed := s.changed
+	s.changed = nil
+	for _, n := range changed {
+		n.changed = false
+	}
+	return changed
+}
+
+func (s *Set) markChanged(n *Node) {
+	if !n.changed {
+		n.changed = true
+		s.changed = append(s.changed, n)
+	}
+}

@@ -16,24 +16,39 @@ const maxReplayAttempts = 2
 var errAckedEarlier = errors.New("it acknowledged the job of an earlier call")
 
 // A History is what the record of an idempotent run says about the nodes that have acknowledged
-// the job, in any call.
+// the job, in any call. All of them count for MaxFailures and MaxNodes.
 type History struct {
-	// Members has the nodes that belong in this call's result, by their names in the set.
+	// Members has the nodes that belong in this call's result, by their names in the set. They
+	// need not be selected.
 	Members map[string]Outcome
 
-	// Outsiders has the other nodes, which the caller has not named. They count for MaxFailures
-	// and MaxNodes, but are not reported.
+	// Outsiders has the nodes that the caller has not named. They are not reported, and are
+	// queried only if a limit depends on their outcome.
 	Outsiders map[string]Outcome
 
-	// Unreachable has the nodes of either kind that cannot be queried.
+	// WrittenOff has the nodes that the caller has excluded. They are neither reported nor queried,
+	// and count as failures unless they have succeeded.
+	WrittenOff map[string]Outcome
+
+	// Unreachable has the members and outsiders that cannot be queried.
 	Unreachable map[string]bool
+
+	// Stopped says that the run is stopped, so that the call is about to kill the commands.
+	Stopped bool
 }
 
-// untracked sums up the outsiders that are not in the set, because nothing more has to be
+// untracked sums up the recorded nodes that are not in the set, because nothing more has to be
 // learned about them.
 type untracked struct {
 	acked  int
 	failed []string
+}
+
+func (u *untracked) add(name string, hasFailed bool) {
+	u.acked++
+	if hasFailed {
+		u.failed = append(u.failed, name)
+	}
 }
 
 // Restore updates the set from the record of an idempotent run, and adds the nodes that it lacks.
@@ -53,24 +68,38 @@ func (s *Set) Restore(history History, now time.Time) {
 			continue
 		}
 
+		n.recorded = true
 		s.revive(n, outcome)
 		if n.Phase == Waiting || n.Phase == InDoubt {
-			s.markRunning(n, now) // this clears any suspicion, so it comes first
-			n.liveness.suspicion = errAckedEarlier
-			n.restored = true
+			s.restoreAck(n, outcome, now)
 		}
 		if n.Phase == Running {
-			s.restoreOutcome(n, outcome, history.Unreachable[n.Name], now)
+			s.restoreOutcome(n, outcome, history, now)
 		}
 	}
 }
 
-// addRecorded adds the members that the set lacks, and counts the outsiders anew. An outsider is
-// added only if its outcome is still open and the failure limit depends on it.
+// restoreAck has a node run the command, because the record says that it has acknowledged the job.
+func (s *Set) restoreAck(n *Node, outcome Outcome, now time.Time) {
+	if n.Phase == Waiting && !n.hasAcked() { // a node in doubt has had this call's offer
+		n.ackReplayed = true
+	}
+	n.restored = true
+
+	// markRunning clears any suspicion and sets the time of the ack, so it comes first.
+	s.markRunning(n, now)
+	n.liveness.suspicion = errAckedEarlier
+	if !outcome.AckedAt.IsZero() {
+		n.AckedAt = outcome.AckedAt
+	}
+}
+
+// addRecorded adds the members that the set lacks, and counts the other nodes anew. An outsider
+// is added only if its outcome is still open and a limit depends on it.
 func (s *Set) addRecorded(history History) {
 	for _, name := range slices.Sorted(maps.Keys(history.Members)) {
 		if s.byName[name] == nil {
-			s.add(name).expected = true
+			s.add(name)
 		}
 	}
 
@@ -81,29 +110,24 @@ func (s *Set) addRecorded(history History) {
 		}
 
 		outcome := history.Outsiders[name]
-		if s.NeedsOutcome(outcome) {
-			n := s.add(name)
-			n.expected = true
-			n.outsider = true
+		hasLimit := s.Config.MaxFailures > 0 || s.Config.MaxNodes > 0
+		if s.known && hasLimit && !outcome.IsFinal() {
+			s.add(name).outsider = true
 			continue
 		}
 
-		s.untracked.acked++
+		// An outcome is open here only if the call has no limit, or no node to start.
+		s.untracked.add(name, outcome.IsFinal() && !outcome.IsSuccess())
+	}
 
-		// An outcome is open here only if the call has no failure limit, or no node to start.
-		hasSucceeded := outcome.State == stateExited && outcome.ExitCode == 0
-		if outcome.IsFinal() && !hasSucceeded {
-			s.untracked.failed = append(s.untracked.failed, name)
+	for name, outcome := range history.WrittenOff {
+		if s.byName[name] == nil {
+			s.untracked.add(name, !outcome.IsSuccess())
 		}
 	}
 }
 
-// NeedsOutcome reports whether Restore queries an outsider with this recorded outcome.
-func (s *Set) NeedsOutcome(outcome Outcome) bool {
-	return s.known && s.Config.MaxFailures > 0 && !outcome.IsFinal()
-}
-
-// failedOutsiders returns the sorted names of the outsiders that count as failures.
+// failedOutsiders returns the sorted names of the nodes that count as failures but are not reported.
 func (s *Set) failedOutsiders() []string {
 	names := s.namesOf(func(n *Node) bool {
 		return n.outsider && (n.Phase == Lost || (n.Phase == Exited && n.ExitCode != 0))
@@ -122,7 +146,6 @@ func (s *Set) revive(n *Node, recorded Outcome) {
 	}
 
 	s.setPhase(n, Waiting)
-	n.expected = true
 	n.query = query{}
 
 	// If the caller has not heard of the node's end yet, it never should.
@@ -144,7 +167,7 @@ func (s *Set) clearDoubt(n *Node) {
 }
 
 // restoreOutcome applies what the record says about a node that is Running.
-func (s *Set) restoreOutcome(n *Node, outcome Outcome, isDown bool, now time.Time) {
+func (s *Set) restoreOutcome(n *Node, outcome Outcome, history History, now time.Time) {
 	if outcome.State == stateForgotten || outcome.State == stateAbandoned {
 		// The node has no output to replay, and is lost again.
 		n.replayed = &outcome
@@ -169,22 +192,51 @@ func (s *Set) restoreOutcome(n *Node, outcome Outcome, isDown bool, now time.Tim
 		return
 	}
 
+	if outcome.IsFinal() && !s.needsReplay(n, history.Stopped) {
+		s.abandonReplay(n, now)
+		return
+	}
+
 	// Another call may have lost the node while this one had no session.
 	if outcome.State == stateUnreachable {
 		n.restored = true
+		n.wasLost = true
 	}
 
-	if !isDown {
+	if !history.Unreachable[n.Name] {
 		return
 	}
-	if outcome.State == "" {
+	if outcome.IsRunning() {
 		n.liveness.unreachable = AgentFailed // no call has waited for it yet
 	} else {
 		s.giveUp(n, Because(AgentFailed), now)
 	}
 }
 
-// Replayed reports whether an earlier call has already reported the node's final outcome.
+// needsReplay reports whether a node is queried although its outcome is final.
+func (s *Set) needsReplay(n *Node, isStopped bool) bool {
+	if isStopped {
+		return n.replayed.TimedOut // processes may have survived that, and get another kill
+	}
+
+	// The rest of the output of a command that this call has started is no replay.
+	return !n.outsider && (!s.Config.NoReplay || !n.ackReplayed)
+}
+
+// markFound records that a node is running the command, although a call may have lost it.
+func (s *Set) markFound(n *Node) {
+	if n.wasLost {
+		n.wasLost = false
+		s.markChanged(n)
+	}
+}
+
+// AckReplayed reports whether another call has started the command on the node.
+func (n *Node) AckReplayed() bool {
+	return n.ackReplayed
+}
+
+// Replayed reports whether the node's final outcome was in the record.
 func (n *Node) Replayed() bool {
 	return n.replayed != nil
 }

@@ -100,7 +100,30 @@ func (c *cluster) checkNoLeftovers(when string) {
 	if sessions := c.Sessions(); len(sessions) > 0 {
 		c.t.Errorf("sessions are left %s, want none: %q", when, sessions)
 	}
+	c.checkOnlyRecords(when)
+}
 
+// checkOnlyGateMark is checkNoLeftovers for a run at its gate. With an ID, it has one session, which
+// shows that in the record.
+func (c *cluster) checkOnlyGateMark() {
+	c.t.Helper()
+	const when = "while the gate decides"
+	if len(c.Keys(recordFolder())) == 0 {
+		c.checkNoLeftovers(when)
+		return
+	}
+
+	c.checkOnlyRecords(when)
+	marks, sessions := c.Keys(recordFolder()+"gates/"), c.Sessions()
+	if len(marks) != 1 || len(sessions) != 1 || !strings.HasSuffix(marks[0], sessions[0]) {
+		c.t.Errorf("got the sessions %q and the marks %q %s, want one session with its mark",
+			sessions, marks, when)
+	}
+}
+
+// checkOnlyRecords checks that Consul has no keys but those of the records of IDs.
+func (c *cluster) checkOnlyRecords(when string) {
+	c.t.Helper()
 	isRecord := func(key string) bool { return strings.HasPrefix(key, "_rexec/ids/") }
 	if keys := slices.DeleteFunc(c.Keys(""), isRecord); len(keys) > 0 {
 		c.t.Errorf("keys are left %s, want only the records of IDs: %q", when, keys)

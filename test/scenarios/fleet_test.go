@@ -17,6 +17,17 @@ import (
 // onFleet selects the nodes of a fleet, without its server.
 var onFleet = consulexec.WithNodeRegexp("^n")
 
+// With these options, a call goes without a safeguard that earlier calls with its ID had.
+var (
+	onAllNodes = consulexec.WithNodeRegexp(".")
+	allTheRest = options{consulexec.WithBatches("100%"), consulexec.WithMaxFailures(1000)}
+)
+
+// onlyOn returns the options of a call on some nodes by name, whatever earlier calls have limited.
+func onlyOn(names ...string) options {
+	return append(options{consulexec.WithNodes(names...)}, allTheRest...)
+}
+
 // callTimeout ends a call that waits for too long. The longest commands that calls have
 // to wait for take ten minutes.
 const callTimeout = 30 * time.Minute

@@ -38,7 +38,7 @@ func TestGateIsAskedBeforeEachBatch(t *testing.T) {
 				var asked []string
 				gate := func(_ context.Context, next []string, soFar *consulexec.Result) error {
 					asked = append(asked, fmt.Sprintf("%d after %d", len(next), len(soFar.Nodes)))
-					c.checkNoLeftovers("while the gate decides")
+					c.checkOnlyGateMark()
 					c.checkTimesRun(0, next...)
 					checkNoError(t, soFar.Err())
 					checkFlag(t, "Done in the gate's result", soFar.Done, false)

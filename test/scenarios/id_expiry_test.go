@@ -38,8 +38,11 @@ func TestExpiredIDIsRefusedUntilAMonthLater(t *testing.T) {
 			time.Sleep(40 * 24 * time.Hour)
 			runOn("a", fmt.Sprint("other ", i))
 		}
-		if keys := c.Keys("_rexec/ids/"); len(keys) > 8 {
-			t.Errorf("the records have %d keys, want at most 8 once old ones are swept: %q", len(keys), keys)
+
+		// The last record has its head, lock, summary, call, targets and node, and the tombstone before
+		// it the first three. Each is in two indexes.
+		if keys := c.Keys("_rexec/ids/"); len(keys) != 13 {
+			t.Errorf("the records have %d keys, want 13 once old ones are swept: %q", len(keys), keys)
 		}
 
 		result, err := runOn("b", "x")

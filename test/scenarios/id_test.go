@@ -172,7 +172,11 @@ func TestRepeatedCallRunsOnlyOnNewNodes(t *testing.T) {
 					wantStates:   "a: exit 0, b: exit 0, c: exit 0",
 					wantReplayed: true,
 				},
-				{wantStarted: "a b c d", wantStates: "a: exit 0, b: exit 0, c: exit 0, d: exit 0"},
+				{
+					options:     options{onAllNodes},
+					wantStarted: "a b c d",
+					wantStates:  "a: exit 0, b: exit 0, c: exit 0, d: exit 0",
+				},
 			},
 		},
 		{
@@ -187,7 +191,7 @@ func TestRepeatedCallRunsOnlyOnNewNodes(t *testing.T) {
 				},
 				{
 					before:      killingAgent("a"),
-					options:     options{consulexec.WithoutDown()},
+					options:     options{onAllNodes, consulexec.WithoutDown()},
 					wantStarted: "a b",
 					wantStates:  "a: exit 4, b: exit 0",
 					wantErr:     "a: exit status 4",
@@ -297,6 +301,7 @@ func TestRepeatedCallCountsEarlierFailures(t *testing.T) {
 					wantReplayed:  true,
 				},
 				{
+					options:       allTheRest,
 					wantStarted:   "a",
 					wantStates:    "a: exit 1, b: down",
 					wantErr:       "a: exit status 1",
@@ -308,7 +313,7 @@ func TestRepeatedCallCountsEarlierFailures(t *testing.T) {
 		{
 			name:    "the first batch fails after a later node has succeeded",
 			nodes:   []nodeSpec{node("a", fails), node("b", succeeds), node("c", succeeds)},
-			options: options{batchesOfOne},
+			options: options{onAllNodes, batchesOfOne},
 			calls: []sequenceCall{
 				{
 					options:     options{consulexec.WithNodes("c")},
@@ -483,7 +488,7 @@ func TestNodeThatForgotTheRunStaysLost(t *testing.T) {
 
 		refuseAll := func(context.Context, []string, *consulexec.Result) error { return errUnhealthy }
 		c.runScenario(scenario{
-			options:    options{withID, consulexec.WithGate(refuseAll)},
+			options:    options{withID, onAllNodes, consulexec.WithGate(refuseAll)},
 			wantStates: "a: lost, b: skipped",
 			wantErr:    errUnhealthy.Error(),
 		})

@@ -146,8 +146,11 @@ func TestRecordHasCodesAndNoSentences(t *testing.T) {
 			}
 		}
 
-		checkText(t, "the outcome", strings.Join(outcomes, " "), `{"State":"unreachable","ExitCode":-1,`+
-			`"Reasons":[{"Code":"silent","Detail":"2m0s"},{"Code":"agent_failed"}]}`)
+		times := regexp.MustCompile(`\b\d{18}\b`)
+		got := times.ReplaceAllString(strings.Join(outcomes, " "), "1")
+		checkText(t, "the outcome", got, `{"State":"unreachable","ExitCode":-1,`+
+			`"Reasons":[{"Code":"silent","Detail":"2m0s"},{"Code":"agent_failed"}],`+
+			`"Acked":1,"Ended":1,"Call":"e3b0c44298fc1c14"}`)
 	})
 }
 

@@ -3,7 +3,6 @@ package scenarios
 import (
 	"bytes"
 	"context"
-	"errors"
 	"io"
 	"net/http"
 	"strings"
@@ -243,8 +242,8 @@ func TestNodeThatAnotherCallHasLostCountsAfterAnOutage(t *testing.T) {
 			c.fail(fromToken(slowToken), refuse)
 			defer c.endFaults()
 
-			other, _ := c.runUnchecked(withID,
-				consulexec.WithNodes("n01", "n02"), consulexec.WithRecovery(time.Minute))
+			opts := append(onlyOn("n01", "n02"), withID, consulexec.WithRecovery(time.Minute))
+			other, _ := c.runUnchecked(opts...)
 			checkStates(t, other, "n01: lost, n02: exit 0")
 		})
 
@@ -275,7 +274,7 @@ func TestLostNodeIsReportedAsExitedIfAnotherCallHeardFromItDuringTheGate(t *test
 	withCluster(t, fleet(outlivesAgent(time.Minute), succeeds), func(t *testing.T, c *cluster) {
 		gate := gateBefore("n02", func() {
 			c.Start("n01")
-			checkStates(t, c.rollOut(consulexec.WithNodes("n01")), "n01: exit 0")
+			checkStates(t, c.rollOut(onlyOn("n01")...), "n01: exit 0")
 		})
 
 		result, _ := c.runUnchecked(withID, onFleet, gate,
@@ -283,7 +282,7 @@ func TestLostNodeIsReportedAsExitedIfAnotherCallHeardFromItDuringTheGate(t *test
 		checkStates(t, result, "n01: exit 0, n02: exit 0")
 
 		c.Reboot("n01") // from now on, only the record knows
-		checkStates(t, c.rollOut(), "n01: exit 0, n02: exit 0")
+		checkStates(t, c.rollOut(allTheRest...), "n01: exit 0, n02: exit 0")
 	})
 }
 
@@ -294,10 +293,10 @@ func TestFailureDuringTheGateStopsTheApprovedBatch(t *testing.T) {
 		"on a node left out": consulexec.WithoutNodes("n03"),
 	}
 	otherCalls := map[string]func(*cluster){
-		"recorded":      func(c *cluster) { c.rollOut(consulexec.WithNodes("n03")) },
-		"not yet known": crashingAfterAck("n03"),
+		"recorded":      func(c *cluster) { c.rollOut(onlyOn("n03")...) },
+		"not yet known": crashingAfterAck("n03", allTheRest...),
 		"never known": func(c *cluster) {
-			c.crashAfterAck("n03")
+			c.crashAfterAck("n03", allTheRest...)
 			c.Leave("n03")
 		},
 	}
@@ -326,7 +325,7 @@ func TestFailureDuringTheGateStopsTheApprovedBatch(t *testing.T) {
 
 func TestApprovedBatchWaitsForACommandThatBeganDuringTheGate(t *testing.T) {
 	withCluster(t, fleet(succeeds, sleeps(10*time.Minute)), func(t *testing.T, c *cluster) {
-		gate := gateBefore("n01", func() { c.crashAfterAck("n02") })
+		gate := gateBefore("n01", func() { c.crashAfterAck("n02", allTheRest...) })
 		onAck := consulexec.OnAck(func(node string) {
 			if node == "n01" && c.isRunning("n02") {
 				t.Error("n01 has started while n02 runs the command, want one node at a time")
@@ -336,6 +335,10 @@ func TestApprovedBatchWaitsForACommandThatBeganDuringTheGate(t *testing.T) {
 		result := c.rollOut(consulexec.WithBatches("1"), consulexec.WithMaxFailures(5), gate, onAck)
 
 		checkNoError(t, result.Err())
+		n02, _ := result.Node("n02")
+		if !n02.Acked.Before(result.Nodes[0].Acked) {
+			t.Error("n02 has started after n01, want the other call to have started it during the gate")
+		}
 	})
 }
 
@@ -344,9 +347,8 @@ func TestCallIsReplayedIfAnotherCallReportedItsMissingNodeDuringTheGate(t *testi
 	withCluster(t, nodes, func(t *testing.T, c *cluster) {
 		c.rollOut(consulexec.WithNodes("n01"))
 
-		result := c.rollOut(consulexec.WithGate(func(context.Context, []string, *consulexec.Result) error {
+		result := c.rollOut(gateThat(func([]string) {
 			checkFlag(t, "Replayed of the other call", c.rollOut().Replayed, false)
-			return errors.New("not now")
 		}))
 
 		checkFlag(t, "Replayed", result.Replayed, true)
@@ -387,13 +389,9 @@ func TestCallWithoutStderrGetsOnlyTheOutput(t *testing.T) {
 	withCluster(t, fleet(printsToBoth), func(t *testing.T, c *cluster) {
 		c.rollOut(consulexec.WithStderr())
 
-		repeated := c.rollOut()
-		stopped, _ := c.stop()
+		n, _ := c.rollOut().Node("n01")
 
-		for _, result := range []*consulexec.Result{repeated, stopped} {
-			n, _ := result.Node("n01")
-			checkText(t, "the output", string(n.Output), "hello\n")
-		}
+		checkText(t, "the output", string(n.Output), "hello\n")
 	})
 }
 

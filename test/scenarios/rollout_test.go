@@ -43,7 +43,7 @@ func TestStoppedRolloutStaysStopped(t *testing.T) {
 			calls: []sequenceCall{
 				{wantStarted: "n01", wantErr: "repeat the call with WithMaxFailures(2)"},
 				{
-					options:     options{consulexec.WithNodes("n02")},
+					options:     onlyOn("n02"),
 					wantStarted: "n01 n02",
 					wantStates:  "n02: exit 1",
 					wantErr:     "n02: exit status 1",
@@ -61,7 +61,7 @@ func TestStoppedRolloutStaysStopped(t *testing.T) {
 			options: canaryFirst,
 			calls: []sequenceCall{
 				{wantStarted: "n01", wantErr: atFirstFailure},
-				{options: options{consulexec.WithNodes("n02")}, wantStarted: "n01 n02"},
+				{options: onlyOn("n02"), wantStarted: "n01 n02"},
 				{wantStarted: "n01 n02", wantErr: atFirstFailure, wantReplayed: true},
 			},
 		},
@@ -450,7 +450,7 @@ func TestUnknownOutcomeOutsideWithNodesCountsAsAFailure(t *testing.T) {
 			options: onSecond,
 			calls: []sequenceCall{
 				{wantStarted: "n02"},
-				{before: crashingAfterAck("n01"), wantStarted: "n01 n02", wantReplayed: true},
+				{before: crashingAfterAck("n01", allTheRest...), wantStarted: "n01 n02"},
 			},
 		},
 	})
@@ -552,10 +552,9 @@ func TestRetryableIsTrueIfTheSameCallMayMakeProgress(t *testing.T) {
 			calls: []sequenceCall{
 				{wantStarted: "n01", wantErr: "is down", wantRetryable: true},
 				{
-					before:       func(c *cluster) { c.stop() },
-					wantStarted:  "n01",
-					wantErr:      "stopped by",
-					wantReplayed: true,
+					before:      func(c *cluster) { c.stop() },
+					wantStarted: "n01",
+					wantErr:     "stopped by",
 				},
 			},
 		},

@@ -109,6 +109,6 @@ func leavingCatalog(name string) func(*cluster) {
 	return func(c *cluster) { c.Leave(name) }
 }
 
-func crashingAfterAck(name string) func(*cluster) {
-	return func(c *cluster) { c.crashAfterAck(name) }
+func crashingAfterAck(name string, opts ...consulexec.Option) func(*cluster) {
+	return func(c *cluster) { c.crashAfterAck(name, opts...) }
 }

@@ -179,7 +179,7 @@ func TestStopKillsALostNodeOnceItIsBack(t *testing.T) {
 
 		result, _ = c.run(withID)
 		checkStates(t, result, "a: killed, b: exit 0")
-		checkFlag(t, "Replayed", result.Replayed, true)
+		checkFlag(t, "Replayed of a", result.Nodes[0].Replayed, true)
 	})
 }
 

@@ -127,7 +127,7 @@ func TestWithoutNodesSparesTheNamedNodes(t *testing.T) {
 	})
 }
 
-func TestWithoutNodesKeepsTheNodesOfEarlierCalls(t *testing.T) {
+func TestWithoutNodesHidesTheNodesOfEarlierCalls(t *testing.T) {
 	runSequences(t, []sequence{
 		{
 			name:    "a later call can still reach the spared node",
@@ -136,7 +136,7 @@ func TestWithoutNodesKeepsTheNodesOfEarlierCalls(t *testing.T) {
 			calls: []sequenceCall{
 				{wantStarted: "n01", wantStates: "n01: exit 0"},
 				{options: options{}, wantStarted: "n01 n02"},
-				{wantStarted: "n01 n02", wantStates: "n01: exit 0, n02: exit 0", wantReplayed: true},
+				{wantStarted: "n01 n02", wantStates: "n01: exit 0", wantReplayed: true},
 			},
 		},
 		{
@@ -148,7 +148,7 @@ func TestWithoutNodesKeepsTheNodesOfEarlierCalls(t *testing.T) {
 					before:      leavingCatalog("n02"),
 					options:     options{consulexec.WithoutNodes("n02")},
 					wantStarted: "n01 n02",
-					wantStates:  "n01: exit 0, n02: exit 0",
+					wantStates:  "n01: exit 0",
 				},
 			},
 		},

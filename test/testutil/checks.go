@@ -152,7 +152,10 @@ func (r *Recorder) checkNodeTimes(result *consulexec.Result, n consulexec.NodeRe
 		r.tb.Errorf("%s is %v and Exited is %v, want a time just for a node that has ended",
 			n.Node, n.State, n.Exited)
 	}
-	if hasTime && (n.Exited.Before(result.Started) || n.Exited.After(result.Ended)) {
+
+	// A replayed node has the time from the record.
+	isTooEarly := n.Exited.Before(result.Started) && !n.Replayed
+	if hasTime && (isTooEarly || n.Exited.After(result.Ended)) {
 		r.tb.Errorf("%s ended at %v, want a time during the run, from %v to %v",
 			n.Node, n.Exited, result.Started, result.Ended)
 	}

@@ -1,0 +1,110 @@
+package idempotency
+
+import (
+	"context"
+	"errors"
+	"sync"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec/internal/consul"
+)
+
+const (
+	// waitsForApproval is the value of a key under gates/. It says what the call is waiting for.
+	waitsForApproval = "approval"
+
+	// gateRenewInterval is as long as the session's TTL allows. A gate may wait for days, and a
+	// session that is lost is simply replaced.
+	gateRenewInterval = consul.SessionTTL * 2 / 3
+)
+
+// A GateMark shows in the record that a call waits at its gate. Such a call has no lock, but the
+// record must not be deleted, or its safeguards would go too.
+//
+// The mark is the key gates/<name of the call>/<session>. That session does nothing else, and deletes
+// the key if the call dies.
+type GateMark struct {
+	client  *consul.Client  // the call's own
+	session *consul.Session // nil if there is none; only the goroutine uses it until that has ended
+
+	cancel    context.CancelFunc
+	goroutine sync.WaitGroup
+}
+
+// ShowAtGate sets a GateMark, and keeps it until it is removed. It waits for the first attempt, but
+// not beyond the end of ctx. Further attempts follow in the background, and after every outage.
+func (r *Record) ShowAtGate(ctx context.Context, sessionName string) *GateMark {
+	background, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	mark := &GateMark{client: r.store.client, cancel: cancel}
+
+	// The call's clock must not count the outages that only this session sees.
+	store := r.store
+	store.client = store.client.Fork()
+	folder := store.key(r.ownGateFolder())
+
+	tried := make(chan struct{})
+	hasTried := sync.OnceFunc(func() { close(tried) })
+	mark.goroutine.Go(func() {
+		defer store.client.Pool.Release()
+		for {
+			err := mark.show(background, store, sessionName, folder)
+			hasTried()
+			if err == nil {
+				err = mark.session.KeepAlive(background, gateRenewInterval)
+			}
+			if errors.Is(err, consul.ErrSessionLost) {
+				mark.session = nil
+			}
+			if !consul.Sleep(background, consul.RenewInterval) {
+				return
+			}
+		}
+	})
+
+	select {
+	case <-tried:
+	case <-ctx.Done():
+	}
+	return mark
+}
+
+// ownGateFolder returns the folder in the record that has the marks of this call.
+func (r *Record) ownGateFolder() string {
+	return gatesFolder + r.call.RunName + "/"
+}
+
+// show creates the session unless there is one, and has it lock a key in the folder.
+func (m *GateMark) show(ctx context.Context, store store, sessionName, folder string) error {
+	if m.session == nil {
+		const keepKeys = false
+		session, err := consul.CreateSession(ctx, store.client, sessionName, keepKeys)
+		if err != nil {
+			return err
+		}
+		m.session = session
+	}
+
+	// If the record has been deleted, there is nothing to show the mark in.
+	id := m.session.ID
+	_, err := store.transact(ctx, "show that the call is at its gate",
+		&api.KVTxnOp{Verb: api.KVGet, Key: store.key(headKey)},
+		&api.KVTxnOp{Verb: api.KVLock, Key: folder + id, Session: id, Value: []byte(waitsForApproval)},
+	)
+	return err
+}
+
+// Remove removes the mark. If that fails, it goes when its session's TTL ends.
+func (m *GateMark) Remove(ctx context.Context) {
+	m.cancel()
+	m.goroutine.Wait()
+	if m.session == nil {
+		return
+	}
+
+	// This uses the call's own client, which may have a newer token by now.
+	session := &consul.Session{Client: m.client, ID: m.session.ID}
+	if err := session.Destroy(ctx); err != nil {
+		m.client.Log.Debug("the call seems to be at its gate until that session ends", "error", err)
+	}
+}

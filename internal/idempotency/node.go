@@ -1,0 +1,110 @@
+package idempotency
+
+import (
+	"encoding/hex"
+	"encoding/json"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/consulexec/consulexec/internal/keys"
+	"github.com/consulexec/consulexec/internal/nodes"
+)
+
+// A Node is a node that has acknowledged the command.
+type Node struct {
+	Name    string
+	Outcome nodes.Outcome
+
+	call string // the digest of the options of the call that has started the command there
+}
+
+// A nodeValue is the value of a key under nodes/.
+type nodeValue struct {
+	nodes.Outcome
+
+	// In nanoseconds since 1970, which are short, and are a valid time whatever their value.
+	Acked int64 `json:",omitempty"`
+	Ended int64 `json:",omitempty"`
+
+	Call string `json:",omitempty"`
+}
+
+// key returns the node's key in the record. The name is in hex, because it may contain slashes.
+func (n Node) key() string {
+	return nodesFolder + hex.EncodeToString([]byte(n.Name))
+}
+
+// value returns the value of the node's key.
+func (n Node) value() []byte {
+	return marshal(nodeValue{
+		Outcome: n.Outcome,
+		Acked:   toUnixNano(n.Outcome.AckedAt),
+		Ended:   toUnixNano(n.Outcome.EndedAt),
+		Call:    n.call,
+	})
+}
+
+// parseNode parses a key under nodes/, without that folder, and its value. It returns false if the
+// key names no node. Whatever the value is, the node has acknowledged the command.
+func parseNode(key string, text []byte) (Node, bool) {
+	name, err := hex.DecodeString(key)
+	if err != nil {
+		return Node{}, false
+	}
+	n := Node{Name: string(name)}
+
+	var value nodeValue
+	if err := json.Unmarshal(text, &value); err != nil {
+		return n, true
+	}
+
+	value.AckedAt = fromUnixNano(value.Acked)
+	value.EndedAt = fromUnixNano(value.Ended)
+	n.Outcome = value.Sanitized()
+	if digestPattern.MatchString(value.Call) {
+		n.call = value.Call
+	}
+	return n, true
+}
+
+// toUnixNano returns t.UnixNano, or 0 for the zero time.
+func toUnixNano(t time.Time) int64 {
+	if t.IsZero() {
+		return 0
+	}
+	return t.UnixNano()
+}
+
+// fromUnixNano is the inverse of toUnixNano.
+func fromUnixNano(nanoseconds int64) time.Time {
+	if nanoseconds == 0 {
+		return time.Time{}
+	}
+	return time.Unix(0, nanoseconds)
+}
+
+// KeyOf returns a node's key in [Record.Acked]. It is the same for all spellings of the name,
+// because an agent may spell it differently from the catalog.
+func KeyOf(node string) string {
+	if name := keys.NodeName(node); name != "" {
+		node = name
+	}
+	return strings.ToLower(node)
+}
+
+// HasAcked reports whether a node has acknowledged the command.
+func (r *Record) HasAcked(node string) bool {
+	_, hasAcked := r.Acked[KeyOf(node)]
+	return hasAcked
+}
+
+// AckedNames returns the names of the nodes that have acknowledged the command, sorted.
+func (r *Record) AckedNames() []string {
+	var names []string
+	for _, n := range r.Acked {
+		names = append(names, n.Name)
+	}
+	slices.Sort(names)
+	return names
+}

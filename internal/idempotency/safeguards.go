@@ -1,0 +1,171 @@
+package idempotency
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"fmt"
+	"regexp"
+	"slices"
+)
+
+// A safeguard keeps the command from spreading. Once a call with an ID has had one, later calls may
+// change it, but not leave it out.
+type safeguard struct {
+	name    string   // for the caller
+	options []string // any of them provides it
+}
+
+var (
+	selection = safeguard{
+		name: "selection",
+		options: []string{
+			"WithNodes", "WithService", "WithFilter",
+			"WithNodeRegexp", "WithServiceIDRegexp", "WithTagRegexp",
+		},
+	}
+
+	safeguards = []safeguard{
+		selection,
+		{name: "bound", options: []string{"WithBatches", "WithConcurrency", "WithMaxNodes"}},
+		{name: "failure limit", options: []string{"WithBatches", "WithMaxFailures"}},
+	}
+)
+
+// isProvidedBy reports whether an option provides the safeguard.
+func (s safeguard) isProvidedBy(option Option) bool {
+	return slices.Contains(s.options, option.Name)
+}
+
+// isIn reports whether one of the options provides the safeguard.
+func (s safeguard) isIn(options []Option) bool {
+	return slices.ContainsFunc(options, s.isProvidedBy)
+}
+
+// An Option is an option of a call that provides a safeguard.
+type Option struct {
+	Name    string   // such as "WithBatches"
+	Values  []string // its arguments as text
+	Omitted int      `json:",omitempty"` // how many further values did not fit into the record
+}
+
+// maxValueBytes limits the values that the record keeps of one option. They are only for display,
+// and WithNodes may have thousands.
+const maxValueBytes = 16 << 10
+
+// truncated returns the option with as many of its values as the record keeps.
+func (o Option) truncated() Option {
+	size := 0
+	for i, value := range o.Values {
+		size += len(value) + len(`"",`)
+		if size > maxValueBytes {
+			return Option{Name: o.Name, Values: o.Values[:i], Omitted: o.Omitted + len(o.Values) - i}
+		}
+	}
+	return o
+}
+
+// digestPattern matches what digestOf returns.
+var digestPattern = regexp.MustCompile(`^[0-9a-f]{16}$`)
+
+// digestOf identifies options with their values. The order of the names of WithNodes does not count.
+func digestOf(options []Option) string {
+	hash := sha256.New()
+	for _, option := range options {
+		values := option.Values
+		if option.Name == "WithNodes" {
+			values = slices.Sorted(slices.Values(values))
+		}
+		fmt.Fprintf(hash, "%s%q", option.Name, values)
+	}
+	return hex.EncodeToString(hash.Sum(nil)[:8])
+}
+
+// An acceptedCall is the value of a key under calls/, which is named after the digest of its
+// options. It stands for all calls with those options.
+type acceptedCall struct {
+	Options   []Option `json:",omitempty"`
+	Selection string   // the digest of the options that select nodes
+
+	index uint64 // of the key when it was created
+}
+
+// newAcceptedCall returns what the record keeps of a call with these options.
+func newAcceptedCall(options []Option) acceptedCall {
+	var call acceptedCall
+	var selecting []Option
+	for _, option := range options {
+		call.Options = append(call.Options, option.truncated())
+		if selection.isProvidedBy(option) {
+			selecting = append(selecting, option)
+		}
+	}
+	call.Selection = digestOf(selecting)
+	return call
+}
+
+// parseAcceptedCall parses the value of a key under calls/. It returns false if that is damaged.
+func parseAcceptedCall(value []byte, index uint64) (acceptedCall, bool) {
+	call := acceptedCall{index: index}
+	if err := json.Unmarshal(value, &call); err != nil {
+		return acceptedCall{}, false
+	}
+
+	for i, option := range call.Options {
+		call.Options[i] = option.truncated()
+	}
+	return call, digestPattern.MatchString(call.Selection)
+}
+
+// numSafeguards returns how many safeguards the call has.
+func (c acceptedCall) numSafeguards() int {
+	count := 0
+	for _, s := range safeguards {
+		if s.isIn(c.Options) {
+			count++
+		}
+	}
+	return count
+}
+
+// Options returns the options of the newest call that has all safeguards of the record. Any agent
+// may have written them, so escape them for display.
+func (r *Record) Options() []Option {
+	var newest acceptedCall
+	for _, call := range r.calls {
+		more := call.numSafeguards() - newest.numSafeguards()
+		if more > 0 || (more == 0 && call.index > newest.index) {
+			newest = call
+		}
+	}
+	return newest.Options
+}
+
+// MissingSafeguards returns the names of the safeguards that earlier calls had and this one leaves
+// out. It returns nil if a call with the same options has been accepted before. Otherwise a repair
+// by hand, with more safeguards, would break a retry loop that has fewer.
+func (r *Record) MissingSafeguards() []string {
+	if _, wasAccepted := r.calls[r.digest]; wasAccepted {
+		return nil
+	}
+
+	var missing []string
+	earlier := r.Options()
+	for _, s := range safeguards {
+		if s.isIn(earlier) && !s.isIn(r.call.Options) {
+			missing = append(missing, s.name)
+		}
+	}
+	return missing
+}
+
+// SelectionHasStarted reports whether a call with the same selection as this one has started the
+// command on a node.
+func (r *Record) SelectionHasStarted() bool {
+	for _, n := range r.Acked {
+		if r.calls[n.call].Selection == r.own.Selection {
+			return true
+		}
+	}
+	return false
+}

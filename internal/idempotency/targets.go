@@ -1,0 +1,250 @@
+package idempotency
+
+import (
+	"encoding/json"
+	"slices"
+	"strconv"
+
+	"github.com/consulexec/consulexec/internal/nodes"
+)
+
+// The keys under targets/ have every name that a call has selected or excluded, and say why that
+// node has not started the command. Once it has, only its key under nodes/ counts.
+//
+// A key for each name would take hundreds of transactions before a large run could start. So the
+// names are in pages. A name never moves to another page, which is why pages can be written in
+// separate transactions.
+const (
+	// With these limits, a page fits into a transaction even if each node has a reason of its own.
+	maxPageTargets   = 500
+	maxPageNameBytes = 16 << 10
+	maxDetailLength  = 100 // bytes
+)
+
+// A TargetState says why a selected node has not started the command.
+type TargetState string
+
+// The states of a target. They are stored in Consul.
+const (
+	Pending TargetState = "pending" // its turn has not come
+	Down    TargetState = "down"
+	Silent  TargetState = "silent"
+	Skipped TargetState = "skipped" // by a limit
+)
+
+// A Target is a node that a call selects, and that has not acknowledged the command.
+type Target struct {
+	Name     string
+	State    TargetState
+	Reason   nodes.Reason // why it is down or silent, or the zero value
+	IsListed bool         // the call has found it in the catalog
+}
+
+// A targetStatus is what the record says about a name.
+type targetStatus struct {
+	// Selections has the sorted digests of the selections that wait for the node. Without any, the
+	// node is dropped: it is no part of the run, and its name is only known not to be a typo.
+	Selections []string `json:",omitempty"`
+
+	// MaxNodes is the highest WithMaxNodes of the calls that have selected the node, or 0 if one of
+	// them had none. Once that many nodes have started, the node counts as dropped.
+	MaxNodes int `json:",omitempty"`
+
+	State  TargetState  `json:",omitempty"`
+	Reason nodes.Reason `json:",omitzero"`
+
+	// WasListed says that a call has found the node in the catalog. If it is missing now, it has left.
+	WasListed bool `json:",omitempty"`
+
+	// WasMissed says that a call has found the node down, silent or skipped. That is a new result
+	// only once. Otherwise two callers with different options could have new results forever.
+	WasMissed bool `json:",omitempty"`
+}
+
+func (s targetStatus) equal(other targetStatus) bool {
+	return slices.Equal(s.Selections, other.Selections) && s.MaxNodes == other.MaxNodes &&
+		s.State == other.State && s.Reason == other.Reason &&
+		s.WasListed == other.WasListed && s.WasMissed == other.WasMissed
+}
+
+// isNeeded reports whether the run still waits for the node, if numAcked others have started.
+func (s targetStatus) isNeeded(numAcked int) bool {
+	return len(s.Selections) > 0 && (s.MaxNodes == 0 || numAcked < s.MaxNodes)
+}
+
+// A target is a name in the record.
+type target struct {
+	name string
+	targetStatus
+}
+
+// selectBy records that a call with this selection and WithMaxNodes waits for the node.
+func (t *target) selectBy(selection string, maxNodes int) {
+	switch {
+	case len(t.Selections) == 0:
+		t.State = Pending
+		t.MaxNodes = maxNodes
+	case t.MaxNodes == 0 || maxNodes == 0:
+		t.MaxNodes = 0
+	default:
+		t.MaxNodes = max(t.MaxNodes, maxNodes)
+	}
+
+	if i, found := slices.BinarySearch(t.Selections, selection); !found {
+		t.Selections = slices.Insert(t.Selections, i, selection)
+	}
+}
+
+// deselectBy records that a selection no longer waits for the node.
+func (t *target) deselectBy(selection string) {
+	t.Selections = slices.DeleteFunc(t.Selections, func(other string) bool { return other == selection })
+	if len(t.Selections) == 0 {
+		t.drop()
+	}
+}
+
+// drop records that no selection waits for the node.
+func (t *target) drop() {
+	t.targetStatus = targetStatus{WasListed: t.WasListed, WasMissed: t.WasMissed}
+}
+
+// A targetGroup is names with the same status. The value of a page is a list of groups.
+type targetGroup struct {
+	targetStatus
+	Names []string
+}
+
+// A page is a key under targets/.
+type page struct {
+	key       string // in the record
+	targets   []*target
+	nameBytes int    // the total length of their names
+	saved     []byte // the value that was last read, or handed to the writer
+}
+
+func (p *page) hasRoomFor(name string) bool {
+	return len(p.targets) < maxPageTargets && p.nameBytes+len(name) <= maxPageNameBytes
+}
+
+// value returns the value that the page's key should have.
+func (p *page) value() []byte {
+	var groups []targetGroup
+	for _, t := range p.targets {
+		i := slices.IndexFunc(groups, func(g targetGroup) bool { return g.equal(t.targetStatus) })
+		if i < 0 {
+			i = len(groups)
+			groups = append(groups, targetGroup{targetStatus: t.targetStatus})
+		}
+		groups[i].Names = append(groups[i].Names, t.name)
+	}
+	return marshal(groups)
+}
+
+// A targetList is all pages of a record.
+type targetList struct {
+	pages []*page
+	byKey map[string]*target // by KeyOf
+}
+
+func newTargetList() targetList {
+	return targetList{byKey: make(map[string]*target)}
+}
+
+// parsePage adds a page that was read. It returns false if its value is damaged.
+func (l *targetList) parsePage(key string, value []byte) bool {
+	var groups []targetGroup
+	if err := json.Unmarshal(value, &groups); err != nil || len(groups) == 0 {
+		return false
+	}
+
+	p := &page{key: key, saved: value}
+	l.pages = append(l.pages, p)
+	for _, group := range groups {
+		status := group.targetStatus
+		status.Reason = truncateReason(status.Reason)
+		for _, name := range group.Names {
+			if len(p.targets) == maxPageTargets {
+				return false
+			}
+			if l.byKey[KeyOf(name)] == nil {
+				status.Selections = slices.Sorted(slices.Values(group.Selections)) // a copy for each
+				l.addTo(p, name).targetStatus = status
+			}
+		}
+	}
+	return true
+}
+
+func truncateReason(reason nodes.Reason) nodes.Reason {
+	return nodes.Reason{
+		Code:   nodes.Code(nodes.Truncate(string(reason.Code), maxDetailLength)),
+		Detail: nodes.Truncate(reason.Detail, maxDetailLength),
+	}
+}
+
+// findOrAdd returns the target with this name. A new one is dropped.
+func (l *targetList) findOrAdd(name string) *target {
+	if t := l.byKey[KeyOf(name)]; t != nil {
+		return t
+	}
+
+	// The newest page is the likeliest to have room.
+	for _, p := range slices.Backward(l.pages) {
+		if p.hasRoomFor(name) {
+			return l.addTo(p, name)
+		}
+	}
+	p := &page{key: l.unusedKey()}
+	l.pages = append(l.pages, p)
+	return l.addTo(p, name)
+}
+
+func (l *targetList) addTo(p *page, name string) *target {
+	t := &target{name: name}
+	p.targets = append(p.targets, t)
+	p.nameBytes += len(name)
+	l.byKey[KeyOf(name)] = t
+	return t
+}
+
+// unusedKey returns the key of a new page. The numbers of pages have gaps if a call has died
+// between two transactions.
+func (l *targetList) unusedKey() string {
+	for number := len(l.pages); ; number++ {
+		key := targetsFolder + strconv.Itoa(number)
+		if !slices.ContainsFunc(l.pages, func(p *page) bool { return p.key == key }) {
+			return key
+		}
+	}
+}
+
+// Knows reports whether any call has selected or excluded a node with this name, or has started
+// the command there.
+func (r *Record) Knows(name string) bool {
+	return r.HasAcked(name) || r.targets.byKey[KeyOf(name)] != nil
+}
+
+// WasListed reports whether an earlier call has selected the node, and found it in the catalog.
+func (r *Record) WasListed(name string) bool {
+	t := r.targets.byKey[KeyOf(name)]
+	return t != nil && t.WasListed
+}
+
+// Awaited returns the sorted names of the nodes that calls with the same selection as this one are
+// still waiting for.
+func (r *Record) Awaited() []string {
+	var names []string
+	for key, t := range r.targets.byKey {
+		if r.isAwaited(key, t) && slices.Contains(t.Selections, r.own.Selection) {
+			names = append(names, t.name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// isAwaited reports whether a target with this KeyOf has not started the command, and should.
+func (r *Record) isAwaited(key string, t *target) bool {
+	_, hasAcked := r.Acked[key]
+	return !hasAcked && t.isNeeded(len(r.Acked))
+}

@@ -1,0 +1,387 @@
+package idempotency
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/nodes"
+)
+
+const (
+	// writeDelay is how long changes are collected for one write. It leaves as much again for the
+	// write itself, within the two seconds that WithID promises.
+	writeDelay = time.Second
+
+	// maxWriteBytes limits the keys and values of a transaction. Base64 adds a third, and Consul
+	// accepts 512 KB.
+	maxWriteBytes = 300 << 10
+
+	// maxWriteOps leaves room in each transaction for the check of the lock, and for the summary.
+	maxWriteOps = consul.MaxTxnOps - 2
+
+	// maxConflicts is how often a transaction is repeated because the summary has changed. An
+	// earlier attempt explains one conflict, and a stale read another.
+	maxConflicts = 3
+)
+
+// A Writer saves what a call learns, for as long as one of its sessions holds the lock.
+//
+// The methods named Set only change the Record in memory, and never wait for Consul. [Writer.Run]
+// writes those changes in the background, so that a callback which blocks does not delay them. All
+// other methods belong to the goroutine that uses the Record.
+type Writer struct {
+	record  *Record
+	session string
+
+	wake chan struct{} // has a value if there are changes that Run has not seen
+
+	// mu guards the fields below, and changes to the record's nodes and targets.
+	mu      sync.Mutex
+	unsaved map[string][]byte // the values to write, by their keys in the record
+	hasNew  bool              // the Writer was given a new result
+
+	// writing holds a token during a write, and so guards the fields below. It is a channel, so that
+	// a context can end the wait for it.
+	writing      chan struct{}
+	numWrites    int
+	summaryIndex uint64
+}
+
+// NewWriter returns the Writer for a session with which TryLock has just succeeded.
+func (r *Record) NewWriter(session string) *Writer {
+	return &Writer{
+		record:       r,
+		session:      session,
+		wake:         make(chan struct{}, 1),
+		unsaved:      make(map[string][]byte),
+		writing:      make(chan struct{}, 1),
+		summaryIndex: r.summaryIndex,
+	}
+}
+
+// SetAccepted records the options of this call, whose safeguards later calls then need too.
+func (w *Writer) SetAccepted() {
+	r := w.record
+	if _, wasAccepted := r.calls[r.digest]; wasAccepted || r.StoppedBy != nil {
+		return
+	}
+
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	r.calls[r.digest] = r.own
+	w.put(callsFolder+r.digest, marshal(r.own))
+}
+
+// SetOutcome records that a node has acknowledged the command, and what has become of it since. It
+// does nothing if the record knows as much already.
+func (w *Writer) SetOutcome(name string, outcome nodes.Outcome) {
+	key := KeyOf(name)
+	n, isRecorded := w.record.Acked[key]
+	if isRecorded && !outcome.Replaces(n.Outcome) {
+		return
+	}
+
+	// A recorded node keeps the spelling of its name, or it would have two keys.
+	if !isRecorded {
+		n = Node{Name: name, call: w.record.digest}
+	}
+	n.Outcome = outcome
+
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.record.Acked[key] = n
+	w.hasNew = true
+	w.put(n.key(), n.value())
+}
+
+// SetTargets records all nodes that this call selects and that have not acknowledged the command.
+// Its selection no longer waits for any other node.
+func (w *Writer) SetTargets(targets []Target) {
+	r := w.record
+	if r.StoppedBy != nil {
+		return
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	selected := make(map[*target]bool, len(targets))
+	for _, update := range targets {
+		t := r.targets.findOrAdd(update.Name)
+		selected[t] = true
+		w.updateTarget(t, update)
+	}
+
+	// The status of a node that has started no longer counts, so its page need not change.
+	for key, t := range r.targets.byKey {
+		if _, hasAcked := r.Acked[key]; !hasAcked && !selected[t] {
+			t.deselectBy(r.own.Selection)
+		}
+	}
+	w.putPages()
+}
+
+// updateTarget applies what this call knows about a node that it selects. w.mu must be held.
+func (w *Writer) updateTarget(t *target, update Target) {
+	r := w.record
+	maxNodes := r.call.MaxNodes
+	t.selectBy(r.own.Selection, maxNodes)
+	t.WasListed = t.WasListed || update.IsListed
+
+	if maxNodes > 0 && len(r.Acked) >= maxNodes {
+		return // this call does not need the node, so it is not missed
+	}
+
+	t.State = update.State
+	t.Reason = truncateReason(update.Reason)
+	if t.State != Pending && !t.WasMissed {
+		t.WasMissed = true
+		w.hasNew = true
+	}
+}
+
+// SetExcluded writes off the nodes of WithoutNodes. One that is running counts as lost, and one that
+// has not started is dropped.
+func (w *Writer) SetExcluded(names []string) {
+	r := w.record
+	for _, name := range names {
+		if n, hasAcked := r.Acked[KeyOf(name)]; hasAcked {
+			w.SetOutcome(name, n.Outcome.WrittenOff(time.Now()))
+		}
+	}
+	if len(names) == 0 || r.StoppedBy != nil {
+		return
+	}
+
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, name := range names {
+		if !r.HasAcked(name) {
+			r.targets.findOrAdd(name).drop()
+		}
+	}
+	w.putPages()
+}
+
+// putPages has the pages written that have changed. w.mu must be held.
+func (w *Writer) putPages() {
+	for _, p := range w.record.targets.pages {
+		if value := p.value(); !bytes.Equal(value, p.saved) {
+			p.saved = value
+			w.put(p.key, value)
+		}
+	}
+}
+
+// put has a key written. w.mu must be held.
+func (w *Writer) put(key string, value []byte) {
+	w.unsaved[key] = value
+	select {
+	case w.wake <- struct{}{}:
+	default: // Run is already due
+	}
+}
+
+// IsReplayed reports whether a node has acknowledged the command, and earlier calls have returned
+// every result that the record has.
+func (w *Writer) IsReplayed() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return len(w.record.Acked) > 0 && !w.hasNew && !w.record.hasNewMark
+}
+
+// Run writes the changes a second after the first of them, until ctx ends or the session loses the
+// lock. It outlasts any other failure. Call it on a goroutine of its own.
+func (w *Writer) Run(ctx context.Context) {
+	client := w.record.store.client
+	op := w.operation()
+
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-w.wake:
+		}
+
+		// Each attempt begins anew, so that it has the latest values and Flush can come in between.
+		for consul.Sleep(ctx, writeDelay) {
+			err := w.write(ctx, keepNewMark, func(request func(context.Context) error) error {
+				return client.Try(ctx, op, request)
+			})
+			if errors.Is(err, consul.ErrSessionLost) {
+				return
+			}
+			if err == nil {
+				break
+			}
+			client.Log.Debug("the record of the ID is not up to date", "error", err)
+		}
+	}
+}
+
+// Flush writes the changes now. It fails with consul.ErrSessionLost if the session has lost the
+// lock. Unlike most methods, it may be called on any goroutine.
+func (w *Writer) Flush(ctx context.Context) error {
+	return w.flush(ctx, keepNewMark)
+}
+
+// Close is the last Flush of a call that is about to return the results in the record. They are no
+// longer new afterwards. Run must have returned.
+func (w *Writer) Close(ctx context.Context) error {
+	return w.flush(ctx, deleteNewMark)
+}
+
+func (w *Writer) flush(ctx context.Context, policy markPolicy) error {
+	client := w.record.store.client
+	return w.write(ctx, policy, func(request func(context.Context) error) error {
+		return client.Do(ctx, w.operation(), request)
+	})
+}
+
+func (w *Writer) operation() consul.Operation {
+	return w.record.store.operation("save the state of nodes in the record of the ID")
+}
+
+// A markPolicy says what a write does with the key "new".
+type markPolicy int
+
+const (
+	keepNewMark markPolicy = iota
+	deleteNewMark
+)
+
+// A sender makes a request, as [consul.Client.Try] or [consul.Client.Do] does.
+type sender func(request func(context.Context) error) error
+
+// write writes all that is unsaved, in as many transactions as it takes.
+func (w *Writer) write(ctx context.Context, policy markPolicy, send sender) error {
+	select {
+	case w.writing <- struct{}{}:
+		defer func() { <-w.writing }()
+	case <-ctx.Done():
+		return consul.ContextError(ctx)
+	}
+
+	ops, current := w.snapshot(policy)
+	for len(ops) > 0 {
+		size := fitIntoTransaction(ops)
+		err := send(func(ctx context.Context) error { return w.transact(ctx, current, ops[:size]) })
+		if err != nil {
+			return err
+		}
+		w.markSaved(ops[:size])
+		ops = ops[size:]
+	}
+	return nil
+}
+
+// snapshot returns the operations that bring the record up to date, and its summary after them.
+func (w *Writer) snapshot(policy markPolicy) ([]*api.KVTxnOp, summary) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	r := w.record
+
+	// The mark comes before the results and goes after them, in case the call dies in between.
+	var ops []*api.KVTxnOp
+	mark := r.store.key(newKey)
+	if w.hasNew && len(w.unsaved) > 0 {
+		ops = append(ops, &api.KVTxnOp{Verb: api.KVSet, Key: mark, Value: []byte(r.call.RunName)})
+	}
+	for _, key := range slices.Sorted(maps.Keys(w.unsaved)) {
+		ops = append(ops, &api.KVTxnOp{Verb: api.KVSet, Key: r.store.key(key), Value: w.unsaved[key]})
+	}
+	if policy == deleteNewMark && (w.hasNew || r.hasNewMark) {
+		ops = append(ops, &api.KVTxnOp{Verb: api.KVDelete, Key: mark})
+	}
+
+	if len(ops) == 0 {
+		return nil, summary{}
+	}
+	return ops, r.summarize()
+}
+
+// fitIntoTransaction returns how many of the operations go into the next transaction.
+func fitIntoTransaction(ops []*api.KVTxnOp) int {
+	size := 0
+	for i, op := range ops {
+		size += len(op.Key) + len(op.Value)
+		if i == maxWriteOps || (i > 0 && size > maxWriteBytes) {
+			return i
+		}
+	}
+	return len(ops)
+}
+
+// markSaved records that operations have been applied. A key that has changed again stays unsaved.
+func (w *Writer) markSaved(ops []*api.KVTxnOp) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	for _, op := range ops {
+		key := w.record.store.relative(op.Key)
+		if bytes.Equal(w.unsaved[key], op.Value) {
+			delete(w.unsaved, key)
+		}
+	}
+}
+
+// transact applies operations if the session holds the lock.
+//
+// A request that has failed may still reach Consul later, and would then replace an outcome by an
+// older one. So each transaction also replaces the summary, provided that no other has done so.
+func (w *Writer) transact(ctx context.Context, current summary, ops []*api.KVTxnOp) error {
+	store := w.record.store
+	const holderIndex = 0
+
+	for range maxConflicts {
+		w.numWrites++
+		current.Write = w.numWrites
+		replaceSummary := &api.KVTxnOp{
+			Verb:  api.KVCAS,
+			Key:   store.key(summaryKey),
+			Value: marshal(current),
+			Index: w.summaryIndex,
+		}
+
+		all := append([]*api.KVTxnOp{w.record.checkHolder(w.session), replaceSummary}, ops...)
+		results, failed, err := store.client.Transact(ctx, all)
+		if err != nil {
+			return err
+		}
+		if len(failed) == 0 {
+			w.summaryIndex = indexOf(replaceSummary.Key, results)
+			return nil
+		}
+		if _, hasLostLock := failed[holderIndex]; hasLostLock {
+			return fmt.Errorf("%w: it no longer holds the lock", consul.ErrSessionLost)
+		}
+
+		pair, err := store.get(ctx, summaryKey)
+		if err != nil {
+			return err
+		}
+		w.summaryIndex = 0
+		if pair != nil {
+			w.summaryIndex = pair.ModifyIndex
+		}
+	}
+	return errors.New("something else keeps writing to the record")
+}
+
+// indexOf returns the index that a transaction has given to a key, or 0.
+func indexOf(key string, results api.TxnResults) uint64 {
+	for _, result := range results {
+		if result != nil && result.KV != nil && result.KV.Key == key {
+			return result.KV.ModifyIndex
+		}
+	}
+	return 0
+}

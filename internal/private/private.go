@@ -1,0 +1,8 @@
+// Package private gives the program consul-exec what the library does not export. Package consulexec
+// sets the variables when it is initialized.
+package private
+
+// NarrowToNodes returns a consulexec.Option that is like WithNodes, but does not count as a selection
+// in the record of an ID. It is for nodes that the program has found by the user's own selection, and
+// has to follow the user's options.
+var NarrowToNodes func(names ...string) any

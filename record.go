@@ -1,0 +1,245 @@
+package consulexec
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/idempotency"
+	"github.com/consulexec/consulexec/internal/nodes"
+)
+
+// This file moves nodes between a call with an ID and its record. To a call, a node is one of these:
+//
+//   - Selected: it matches the call's options. Only such nodes get the job, count for percentages
+//     and make batches grow.
+//   - Only recorded: it does not match, but another call has started the command there. It counts
+//     for the limits. It is a member of the Result, unless the call has WithNodes without it.
+//   - Written off: WithoutNodes names it. If it has started, it counts for the limits too.
+
+// recordKeysOf returns the set of the idempotency.KeyOf names, or nil if names is nil.
+func recordKeysOf(names []string) map[string]bool {
+	if names == nil {
+		return nil
+	}
+
+	keys := make(map[string]bool, len(names))
+	for _, name := range names {
+		keys[idempotency.KeyOf(name)] = true
+	}
+	return keys
+}
+
+// isExcluded reports whether the call writes off the node with this name.
+func (idem *idempotentRun) isExcluded(name string) bool {
+	return idem.excluded != nil && idem.excluded[idempotency.KeyOf(name)]
+}
+
+// isMember reports whether the recorded node with this name belongs in the call's Result.
+func (idem *idempotentRun) isMember(name string) bool {
+	isNamed := idem.named == nil || idem.named[idempotency.KeyOf(name)]
+	return isNamed && !idem.isExcluded(name)
+}
+
+// discoverWithRecord is [run.discover] for a call with an ID. It also restores the nodes.
+func (r *run) discoverWithRecord() error {
+	idem := r.idempotent
+	found, err := r.cfg.findTargets(r.sessions.ctx, r.client, consul.SessionLifetime, idem.record.Knows)
+	if err != nil {
+		return err
+	}
+	idem.agents = found.agents
+	found.down = idem.withLeftNodes(found.down)
+
+	// The results of other selections must not hide that this one is mistyped. But if it has matched
+	// before, the command may have removed what it selects by. A stopped run has commands to kill.
+	matchesNothing := len(found.alive)+len(found.down) == 0
+	if matchesNothing && !idem.record.SelectionHasStarted() && !idem.isStopped() {
+		idem.writer.SetTargets(nil)
+		idem.writer.SetExcluded(r.cfg.without)
+		return r.cfg.noTargetsError(found)
+	}
+
+	// If a node that is down has acknowledged the command, restore gives it its outcome instead.
+	r.markDown(found)
+
+	// Even if no node is alive, the call goes ahead if it has outcomes to report.
+	hasNothingToDo := found.hasNoneAlive() && !slices.ContainsFunc(idem.record.AckedNames(), idem.isMember)
+	if !hasNothingToDo {
+		r.expectAlive(found)
+	}
+	idem.restore() // in either case, the record decides whether a limit is reached
+	if hasNothingToDo {
+		return r.cfg.noTargetsError(found)
+	}
+	return nil
+}
+
+// withLeftNodes returns the selected nodes that are down, including those that have left the catalog
+// since an earlier call selected them. Only the record remembers those.
+func (idem *idempotentRun) withLeftNodes(found []downNode) []downNode {
+	if idem.agents == nil {
+		return found
+	}
+
+	var down []downNode
+	var left []string
+	for _, node := range found {
+		if !idem.agents.Has(node.name) && idem.record.WasListed(node.name) {
+			left = append(left, node.name)
+		} else {
+			down = append(down, node)
+		}
+	}
+
+	// The names of WithNodes are all in found.
+	if idem.named == nil {
+		spelling := idem.catalogSpelling()
+		left = slices.DeleteFunc(idem.record.Awaited(), func(name string) bool {
+			return spelling[idempotency.KeyOf(name)] != "" || idem.isExcluded(name)
+		})
+	}
+
+	if idem.cfg.noDown {
+		return down
+	}
+	for _, name := range left {
+		down = append(down, downNode{name: name, reasons: nodes.Because(nodes.LeftCatalog)})
+	}
+	return down
+}
+
+// catalogSpelling returns the names of all agents, by their idempotency.KeyOf. The record may spell
+// them differently.
+func (idem *idempotentRun) catalogSpelling() map[string]string {
+	spelling := make(map[string]string, len(idem.agents))
+	for name := range idem.agents {
+		spelling[idempotency.KeyOf(name)] = name
+	}
+	return spelling
+}
+
+// restore tells the nodes which of them have acknowledged the command, and with what outcome. Then it
+// hands to the record whatever that lacks. It is called each time that the call has taken the lock.
+func (idem *idempotentRun) restore() {
+	idem.nodes.Restore(idem.history(), idem.client.Clock.Now())
+	idem.hasRestored = true
+
+	// Writes under an earlier session may have failed, so this is not limited to what has changed.
+	idem.nodes.Changed()
+	idem.writer.SetAccepted()
+	idem.saveOutcomes(idem.nodes.All())
+	idem.saveTargets()
+	idem.writer.SetExcluded(idem.cfg.without)
+}
+
+// history returns what the record says about the nodes that have acknowledged the command.
+func (idem *idempotentRun) history() nodes.History {
+	spelling := idem.catalogSpelling()
+	for _, n := range idem.nodes.All() {
+		spelling[idempotency.KeyOf(n.Name)] = n.Name
+	}
+
+	history := nodes.History{
+		Members:     make(map[string]nodes.Outcome),
+		Outsiders:   make(map[string]nodes.Outcome),
+		WrittenOff:  make(map[string]nodes.Outcome),
+		Unreachable: make(map[string]bool),
+		Stopped:     idem.isStopped(),
+	}
+
+	// After a gate or an outage, what the catalog said at the start is out of date.
+	knowsHealth := idem.agents != nil && !idem.hasRestored
+
+	for key, n := range idem.record.Acked {
+		name := cmp.Or(spelling[key], n.Name)
+		history.Unreachable[name] = knowsHealth && !idem.agents.IsAlive(name)
+		switch {
+		case idem.isMember(name):
+			history.Members[name] = n.Outcome
+		case idem.isExcluded(name):
+			history.WrittenOff[name] = n.Outcome
+		default:
+			history.Outsiders[name] = n.Outcome
+		}
+	}
+
+	// Two nodes whose names differ only in spelling share one entry, and neither may run twice.
+	for _, n := range idem.nodes.Members() {
+		if recorded, hasAcked := idem.record.Acked[idempotency.KeyOf(n.Name)]; hasAcked {
+			history.Members[n.Name] = recorded.Outcome
+		}
+	}
+	return history
+}
+
+// targets returns the nodes of EventTargets: all members but those that are down and have not run
+// the command.
+func (idem *idempotentRun) targets() []string {
+	var names []string
+	for _, n := range idem.nodes.Members() {
+		if n.Phase != nodes.Down {
+			names = append(names, n.Name)
+		}
+	}
+	return names
+}
+
+func (idem *idempotentRun) save() {
+	if idem.writer == nil || !idem.hasRestored {
+		return // restore catches up
+	}
+
+	changed := idem.nodes.Changed()
+	idem.saveOutcomes(changed)
+	if slices.ContainsFunc(changed, (*nodes.Node).IsPassedOver) {
+		idem.saveTargets()
+	}
+}
+
+// saveOutcomes hands those of the nodes to the record that have acknowledged the command.
+func (idem *idempotentRun) saveOutcomes(of []*nodes.Node) {
+	for _, n := range of {
+		if outcome, isKnown := n.Outcome(); isKnown {
+			idem.writer.SetOutcome(n.Name, outcome)
+		}
+	}
+}
+
+// saveTargets hands all selected nodes to the record that have not acknowledged the command.
+func (idem *idempotentRun) saveTargets() {
+	isHalted := idem.nodes.Limits().Halt != nodes.NotHalted
+
+	var targets []idempotency.Target
+	for _, n := range idem.nodes.All() {
+		if !n.IsSelected() || !n.AckedAt.IsZero() {
+			continue
+		}
+
+		target := idempotency.Target{
+			Name:     n.Name,
+			State:    targetStateOf(n, isHalted),
+			IsListed: idem.agents.Has(n.Name),
+		}
+		if target.State != idempotency.Pending && len(n.Reasons) > 0 {
+			target.Reason = n.Reasons[0]
+		}
+		targets = append(targets, target)
+	}
+	idem.writer.SetTargets(targets)
+}
+
+// targetStateOf says why a node has not started the command. isHalted says whether a limit has
+// skipped nodes. Those that are skipped only because the call ends are still to come.
+func targetStateOf(n *nodes.Node, isHalted bool) idempotency.TargetState {
+	switch {
+	case n.Phase == nodes.Down:
+		return idempotency.Down
+	case n.Phase == nodes.NoResponse:
+		return idempotency.Silent
+	case n.Phase == nodes.Skipped && isHalted:
+		return idempotency.Skipped
+	default:
+		return idempotency.Pending
+	}
+}

@@ -1,0 +1,136 @@
+package consulexec
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/consulexec/consulexec/internal/idempotency"
+	"github.com/consulexec/consulexec/internal/private"
+)
+
+// A SafeguardError is the error of a call that leaves out a safeguard which an earlier call with the
+// same ID had. See [WithID]. The call has run nothing. The error matches [ErrIDConflict], and
+// [errors.As] finds it in the error of the run.
+type SafeguardError struct {
+	// Missing has the safeguards that were left out: "selection", "bound" or "failure limit".
+	Missing []string
+
+	// Options has the safeguards of the ID. They are those of the last call that has changed them.
+	Options []OptionValue
+}
+
+// An OptionValue is an option with its arguments, as the record of an ID keeps it. Every agent can
+// write to that record, so escape the texts before you display them.
+type OptionValue struct {
+	// Name is the name of the option, such as "WithBatches".
+	Name string `json:"name"`
+
+	// Values has its arguments as text, such as "1" and "50%".
+	Values []string `json:"values"`
+
+	// Omitted is how many further arguments it had. The record keeps about 16 KB of them.
+	Omitted int `json:"omitted,omitempty"`
+}
+
+// String returns the option as Go code would call it, such as `WithBatches("1", "50%")`. It shows at
+// most ten arguments.
+func (o OptionValue) String() string {
+	takesNumber := slices.Contains([]string{"WithConcurrency", "WithMaxNodes", "WithMaxFailures"}, o.Name)
+
+	var args []string
+	for _, value := range o.Values[:min(len(o.Values), maxListedNodes)] {
+		if !takesNumber {
+			value = strconv.Quote(value)
+		}
+		args = append(args, value)
+	}
+	if more := len(o.Values) - len(args) + o.Omitted; more > 0 {
+		args = append(args, fmt.Sprintf("and %d more", more))
+	}
+	return printable(o.Name + "(" + strings.Join(args, ", ") + ")")
+}
+
+// Error says what was left out, what the earlier options were, and how to go without a safeguard.
+func (e *SafeguardError) Error() string {
+	var options []string
+	for _, option := range e.Options {
+		options = append(options, option.String())
+	}
+
+	text := fmt.Sprintf("this call has no %s, but an earlier call with the ID had %s: "+
+		"repeat or change these options", strings.Join(e.Missing, " and no "), strings.Join(options, ", "))
+	if slices.Contains(e.Missing, "selection") {
+		text += `; for all nodes, give WithNodeRegexp(".")`
+	}
+	if slices.ContainsFunc(e.Missing, func(name string) bool { return name != "selection" }) {
+		text += `; for all the rest at once, give WithBatches("100%") and a sufficient WithMaxFailures`
+	}
+	return text
+}
+
+// Is reports whether target is [ErrIDConflict].
+func (e *SafeguardError) Is(target error) bool {
+	return target == ErrIDConflict
+}
+
+// newSafeguardError returns the error of a call that a record has refused for its safeguards.
+func newSafeguardError(record *idempotency.Record) error {
+	err := &SafeguardError{Missing: record.MissingSafeguards()}
+	for _, option := range record.Options() {
+		err.Options = append(err.Options, OptionValue(option))
+	}
+	return err
+}
+
+// safeguardOptions returns the options that provide safeguards. The record recognises a call by
+// them, so their order and their texts must not change.
+func (c *config) safeguardOptions() []idempotency.Option {
+	var options []idempotency.Option
+	add := func(name string, values ...string) {
+		if len(values) > 0 && values[0] != "" {
+			options = append(options, idempotency.Option{Name: name, Values: values})
+		}
+	}
+	addRegexp := func(name string, re *regexp.Regexp) {
+		if re != nil {
+			add(name, re.String())
+		}
+	}
+	addLimit := func(name string, n int) {
+		if n > 0 {
+			add(name, strconv.Itoa(n))
+		}
+	}
+
+	var sizes []string
+	for _, size := range c.batches {
+		sizes = append(sizes, size.String())
+	}
+
+	add("WithNodes", c.givenNames...)
+	add("WithService", c.service)
+	add("WithFilter", c.catalogFilter)
+	addRegexp("WithNodeRegexp", c.filter.node)
+	addRegexp("WithServiceIDRegexp", c.filter.service)
+	addRegexp("WithTagRegexp", c.filter.tag)
+	add("WithBatches", sizes...)
+	addLimit("WithConcurrency", c.concurrency)
+	addLimit("WithMaxNodes", c.maxNodes)
+	addLimit("WithMaxFailures", c.maxFailures)
+	return options
+}
+
+func init() {
+	private.NarrowToNodes = func(names ...string) any {
+		withNodes := WithNodes(names...)
+		return Option(func(c *config) error {
+			given := c.givenNames
+			err := withNodes(c)
+			c.givenNames = given
+			return err
+		})
+	}
+}
