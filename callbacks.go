@@ -119,8 +119,9 @@ type Event struct {
 	// and [EventLost]. See [NodeResult.Err].
 	Err error `json:"error,omitempty"`
 
-	// Replayed is true if an earlier call has already reported how the command ended
-	// on Node. See [NodeResult.Replayed].
+	// Replayed is true for [EventAck] if another call with the ID of [WithID] has started
+	// the command on Node. Its outcome may still be new. For other events, see
+	// [NodeResult.Replayed].
 	Replayed bool `json:"replayed,omitempty"`
 
 	// Time is when this client learned of the event, by its own clock.

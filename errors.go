@@ -20,7 +20,7 @@ import (
 // Once the job may have reached a node, the error of a run matches none of them, even
 // if the cause is the same. See [Result.Submitted].
 var (
-	// ErrNoTargets means that no matching node is alive.
+	// ErrNoTargets means that no matching node is alive. See [WithID] for the nodes of earlier calls.
 	ErrNoTargets = errors.New("no matching node")
 
 	// ErrUnavailable means that Consul could not be reached, had no leader, was
@@ -32,11 +32,12 @@ var (
 	ErrPermissionDenied = consul.ErrPermissionDenied
 
 	// ErrIDConflict means that the ID of [WithID] has been used with another command,
-	// or with another shell, other arguments, environment or input.
+	// or with another shell, other arguments, environment or input. It also means that
+	// the call leaves out a safeguard: see [SafeguardError].
 	ErrIDConflict = idempotency.ErrConflict
 
 	// ErrIDExpired means that the TTL of [WithID] has passed. Earlier calls may have run
-	// the command, and repeating the call does not help.
+	// the command, and repeating the call does not help. See also [Stop].
 	ErrIDExpired = idempotency.ErrExpired
 )
 

@@ -152,13 +152,17 @@ func WithNodes(names ...string) Option {
 }
 
 // WithoutNodes excludes the nodes with exactly these names. They do not get the command,
-// and are not in the [Result] unless an earlier call with the same [WithID] has reached
-// them. Unlike other options, it accumulates if it is given twice. Without names it
-// excludes nothing.
+// and are not in the [Result]. Unlike other options, it accumulates if it is given twice.
+// Without names it excludes nothing.
 //
-// Each name must be known from Consul's catalog, from [WithNodes] or from the record of
-// the ID. Otherwise the run fails with an [*OptionError] before any node gets the command,
-// so that a typo cannot cause the command to run on a node that you meant to exclude.
+// With [WithID], this call also writes off such a node if an earlier call has started the
+// command there: it neither queries the node nor waits for it. The node still counts for
+// [WithMaxNodes], and as a failure unless its success is recorded. Use this for a machine
+// that will never come back. [Stop] takes the option too.
+//
+// Each name must be in Consul's catalog or in [WithNodes], or a call with the same ID must have
+// selected or excluded it. Otherwise the run fails with an [*OptionError] before any node gets the
+// command, so that a typo cannot cause the command to run on a node that you meant to exclude.
 func WithoutNodes(names ...string) Option {
 	if len(names) == 0 {
 		return func(*config) error { return nil }
@@ -304,7 +308,9 @@ func compileFilter(re string) (*regexp.Regexp, error) {
 //
 // With [WithID], the nodes of all calls count, whether this call selects them or not. So
 // WithMaxNodes(1) runs the command once, on any one node, however many machines make the
-// call. The option cannot be combined with [WithBatches] or [WithGate].
+// call. A call that leaves its nodes out for that reason fails if one of those n has failed.
+//
+// The option cannot be combined with [WithBatches] or [WithGate].
 func WithMaxNodes(n int) Option {
 	call := callWithValue("WithMaxNodes", n)
 	if n <= 0 {
@@ -346,10 +352,12 @@ func WithoutServers() Option {
 	return callWithoutValue("WithoutServers").accept(func(c *config) { c.noServers = true })
 }
 
-// WithoutDown excludes nodes that are down before they can acknowledge the job. Without
-// this option, the run reports each of them as [StateDown] and fails. Consul
-// keeps a crashed machine in its catalog for 72 h. The run still fails if [WithNodes]
-// names a node that is not in the catalog at all.
+// WithoutDown excludes nodes that are down, or leave the catalog, before they can acknowledge
+// the job. Without this option, the run reports each of them as [StateDown] and fails. Consul
+// keeps a crashed machine in its catalog for 72 h. With [WithID], a node that has left stays
+// down for later calls with the same selection, so an autoscaled fleet needs this option.
+//
+// The run still fails if [WithNodes] names a node that it has never seen in the catalog.
 func WithoutDown() Option {
 	return callWithoutValue("WithoutDown").accept(func(c *config) { c.noDown = true })
 }
@@ -518,6 +526,8 @@ func WithKillOnCancel() Option {
 // program; text, which may be up to 500 bytes long; and the first 500 bytes of the
 // command. It never has a script, arguments, environment or input. A node that lacks
 // the program logger still runs the command.
+//
+// With [WithID], the text of the first call is also in the record, as is that of [Stop].
 func WithReason(text string) Option {
 	if len(text) > maxLogged {
 		tooLong := fmt.Errorf("has %d bytes: want at most %d", len(text), maxLogged)
@@ -604,12 +614,12 @@ func WithConcurrency(n int) Option {
 // WithBatches runs the command on one batch of nodes after another, ordered by name. To
 // choose the order, and so the canary, use [WithNodes].
 //
-// A size is a number of nodes, or a percentage of the nodes that are alive when the call
-// starts, rounded up. Only successes make batches grow: each size is used until that many
+// A size is a number of nodes, or a percentage of the selected nodes that are alive when the
+// call starts, rounded up. Only successes make batches grow: each size is used until that many
 // nodes have succeeded, and the last size from then on. With "1", "10%", "50%" and 100
 // nodes, a batch has 1 node until one has succeeded, then 10 until 11 have, and then 50.
-// With [WithID], the successes of earlier calls count too. If this call has [WithNodes],
-// only successes on the named nodes count.
+// With [WithID], the successes of earlier calls count too, but only on nodes that this call
+// selects. So success on staging does not replace the canary of production.
 //
 // A batch starts when no node is running the command. By default the run stops at the first
 // failure; [WithMaxFailures] raises that limit. [Exec.Plan] shows the plan, and [OnBatch]
@@ -677,9 +687,7 @@ func WithGate(gate func(ctx context.Context, next []string, soFar *Result) error
 //
 // With [WithID], the failures of all calls count, even on nodes that this call does not select
 // or that have left the catalog. A node whose outcome is unknown counts until it has reported
-// one. Each call has its own limit, so a call with a higher limit continues a rollout that
-// has stopped. A call with neither this option nor [WithBatches] has no limit, and continues
-// it too.
+// one. A call with a higher limit continues a rollout that has stopped.
 //
 // The option needs [WithBatches], [WithConcurrency], [WithMaxNodes] or [WithID]. Otherwise all
 // nodes would start at once, and the limit would have no effect.
@@ -709,19 +717,35 @@ func WithRecovery(d time.Duration) Option {
 // WithID makes the run idempotent, with id as its idempotency key. However often the
 // call is repeated, and from whichever machine, each selected node runs the command
 // once, in the first call that reaches it. [Result.Retryable] says whether another call
-// may make progress. Use a new ID for each operation: "deploy-57", not "deploy".
+// may make progress. Use a new ID for each operation: "deploy-57", not "deploy". It may
+// have up to 500 bytes.
+//
+// The calls share a record in Consul's KV store. Each ack and outcome is saved there within two
+// seconds, unless Consul fails. The record shows the ID, the user, the reason and the options
+// below, but never the command. If it is deleted, or an older snapshot of Consul is restored,
+// nodes may run the command again and [Stop] is undone.
+//
+// A call may change a safeguard of earlier calls, but not leave it out. There are three:
+//
+//   - a selection: [WithNodes], [WithService], [WithFilter] or a regular expression
+//   - a bound: [WithBatches], [WithConcurrency] or [WithMaxNodes]
+//   - a failure limit: [WithBatches] or [WithMaxFailures]
+//
+// A call that lacks one runs nothing, and fails with a [*SafeguardError]. But a call with the same
+// such options and values as any earlier one is always accepted, so that a repair by hand cannot
+// break a retry loop. Nothing is inherited. To select all nodes, give WithNodeRegexp("."). To start
+// all the rest at once, give WithBatches("100%") and a sufficient WithMaxFailures.
+//
+// The [Result] of each call has the nodes that it selects, and every node that has acknowledged
+// the command in any call, even if it has left the catalog. With WithNodes it has only the named
+// ones, and it never has those of [WithoutNodes]. A selection that matches nothing fails with
+// [ErrNoTargets], unless a call with the same selection has started the command somewhere.
 //
 // The call can be repeated for ttl, which is at least 1 h and counts from the first
 // call. After that the ID has expired: calls with it run nothing, and fail with
 // [ErrIDExpired]. So choose a ttl that is longer than the command, its gates and your own
-// repairs may take. After 30 more days the ID may be forgotten, and a call with it then runs
-// the command again.
-//
-// The [Result] of each call has every node that has acknowledged the command in any call, even
-// if it has left the catalog. With [WithNodes] it has only the named ones.
-//
-// The calls share a record in Consul's KV store. If it is deleted, or an older snapshot of
-// Consul is restored, nodes may run the command again and [Stop] is undone.
+// repairs may take. If an expired or stopped ID is not called for 30 days, it may be forgotten,
+// and a call with it then runs the command again.
 //
 // The option implies [WithRecovery], with a default of 2 minutes.
 func WithID(id string, ttl time.Duration) Option {

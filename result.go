@@ -95,11 +95,11 @@ type Result struct {
 	// over [Exec.Events].
 	Done bool `json:"done"`
 
-	// Replayed is true if earlier calls with the ID of [WithID] have already reported
-	// every result that this one has. A node that is down, silent or skipped counts as a
-	// new result only the first time that a call reports it as any of these. If several
-	// calls run concurrently, only one of them has Replayed false, unless Consul fails
-	// meanwhile. Replayed is always false while no node has acknowledged the command.
+	// Replayed is true if the call is Done, a node has acknowledged the command, and there is no
+	// new result in the record of [WithID]. That is an ack, an outcome, or a node that is down,
+	// silent or skipped for the first time. A result stays new until a call returns, so the
+	// successor of a call that has crashed is not replayed. If several calls run concurrently,
+	// only one of them has Replayed false, unless Consul fails meanwhile.
 	Replayed bool `json:"replayed,omitempty"`
 
 	// Retryable is true if repeating the call later may make progress: Consul has
@@ -216,15 +216,17 @@ type NodeResult struct {
 	Stderr []byte `json:"stderr,omitempty"`
 
 	// Acked is when this client learned that the node had acknowledged the job, or
-	// zero.
+	// zero. If another call with the ID of [WithID] learned it first, it is the
+	// recorded time, by the clock of that call.
 	Acked time.Time `json:"acknowledged,omitzero"`
 
 	// Exited is when this client learned that the command had ended, or gave up on the
-	// node. It is zero unless State is [StateExited], [StateLost] or [StateKilled].
+	// node. If Replayed is true, it is the recorded time. It is zero unless State is
+	// [StateExited], [StateLost] or [StateKilled].
 	Exited time.Time `json:"exited,omitzero"`
 
-	// Replayed is true if an earlier call with the ID of [WithID] has already reported
-	// how the command ended on this node.
+	// Replayed is true if the record of [WithID] already had the node's final outcome: the
+	// command has exited or was killed, or the node can never tell how it has ended.
 	Replayed bool `json:"replayed,omitempty"`
 
 	// Err says what went wrong, without the node's name. If it is nil, the exit code is

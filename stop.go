@@ -22,14 +22,23 @@ var stopOptions = []string{
 //
 // The error is nil if the ID is stopped and no command is running any more. Otherwise it names
 // the nodes on which the command may be running, or says why Consul could not be used. It is safe
-// to call Stop again. If no call has used the ID, Stop still blocks it for 30 days, but returns an
-// error because the ID may be mistyped.
+// to call Stop again. In two cases Stop blocks the ID, but fails every time:
 //
-// The [Result] is never nil. It has the nodes that have acknowledged the command. As in every
-// call with a stopped ID, [Result.Done] is false.
+//   - With [ErrUnknownID] if no call has used the ID, which may be mistyped.
+//   - With [ErrIDExpired] if the record no longer has the nodes, as from a day after the ID's TTL.
 //
-// Stop takes only the options [WithClient], [WithToken], [WithDatacenter], [WithPrefix] and
-// [WithLogger].
+// The token needs no more than that of a run. If it may not destroy the session of the call that
+// is running, that call ends it itself within 5 s. If that call has crashed or is paused, Stop
+// waits up to 30 s for its session to expire.
+//
+// The [Result] is never nil. It has the nodes that have acknowledged the command. Those whose exit
+// is recorded are not contacted, unless they have timed out, so the Result lacks their output. As
+// in every call with a stopped ID, [Result.Done] is false.
+//
+// Stop takes only the options [WithClient], [WithToken], [WithDatacenter], [WithPrefix],
+// [WithLogger], [WithReason], whose text later calls have in their errors, and [WithoutNodes].
+// That is for nodes that will never answer: Stop does not wait for them, but another call may still
+// kill their commands. An unknown name is an [*OptionError], and the run is stopped nevertheless.
 func Stop(ctx context.Context, id string, options ...Option) (*Result, error) {
 	cfg, errs := newStopConfig(id, options)
 	if len(errs) > 0 {

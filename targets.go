@@ -7,10 +7,12 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"sync"
 	"time"
 
 	"github.com/consulexec/consulexec/internal/catalog"
 	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/idempotency"
 	"github.com/consulexec/consulexec/internal/keys"
 	"github.com/consulexec/consulexec/internal/nodes"
 )
@@ -20,7 +22,7 @@ var errDiscoveryOff = errors.New("WithoutDiscovery: only the nodes of WithNodes 
 
 // Targets returns the nodes on which a run would start the command now, in the order
 // in which they would get the job. With [WithMaxNodes] it returns all candidates.
-// Targets only reads Consul's catalog. It does not start the Exec, and may be called
+// Targets only reads from Consul. It does not start the Exec, and may be called
 // any number of times, from any goroutine.
 //
 // If some selected nodes are down or are not in the catalog, Targets returns the other
@@ -35,7 +37,7 @@ func (e *Exec) Targets(ctx context.Context) ([]string, error) {
 	client, disconnect := e.connect(ctx)
 	defer disconnect()
 
-	found, err := e.config.findTargets(ctx, client, consul.StartRetryTime, nil)
+	found, err := e.findTargets(ctx, client)
 	if err != nil {
 		return nil, newReadError(ctx, err)
 	}
@@ -74,8 +76,8 @@ type Plan struct {
 }
 
 // Plan returns what a run would do now, as a dry run. Like [Exec.Targets], it only reads
-// Consul's catalog, does not start the Exec, and may be called any number of times, from any
-// goroutine. It does not read the record of [WithID], so it describes the first call.
+// from Consul, does not start the Exec, and may be called any number of times, from any
+// goroutine. With [WithID] it describes the first call, whatever earlier calls have done.
 //
 // Nodes that are down are a part of the plan, and no error. With an error the plan is nil. The
 // error matches [ErrNoTargets] if the options select no node at all, [ErrPermissionDenied] if the
@@ -88,7 +90,7 @@ func (e *Exec) Plan(ctx context.Context) (*Plan, error) {
 	client, disconnect := e.connect(ctx)
 	defer disconnect()
 
-	found, err := e.config.findTargets(ctx, client, consul.StartRetryTime, nil)
+	found, err := e.findTargets(ctx, client)
 	if err != nil {
 		return nil, newReadError(ctx, err)
 	}
@@ -104,6 +106,28 @@ func (e *Exec) Plan(ctx context.Context) (*Plan, error) {
 		Batches: nodes.SplitIntoBatches(e.config.batches, slices.Clone(found.alive)),
 		Down:    downResults(found.down),
 	}, nil
+}
+
+// findTargets finds the nodes for Targets and Plan. It reads the record of an ID only if the catalog
+// does not know a name of WithoutNodes.
+func (e *Exec) findTargets(ctx context.Context, client *consul.Client) (targets, error) {
+	cfg := e.config
+	if cfg.id == "" {
+		return cfg.findTargets(ctx, client, consul.StartRetryTime, nil)
+	}
+
+	record := idempotency.New(client, idempotency.Call{Prefix: cfg.prefix, ID: cfg.id})
+	var readErr error
+	read := sync.OnceFunc(func() { readErr = record.Read(ctx) })
+
+	found, err := cfg.findTargets(ctx, client, consul.StartRetryTime, func(name string) bool {
+		read()
+		return record.Knows(name)
+	})
+	if readErr != nil {
+		return targets{}, readErr // without the record, the name only looks like a typo
+	}
+	return found, err
 }
 
 // downResults returns the results that a run would have for nodes that are down, or nil.

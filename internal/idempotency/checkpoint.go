@@ -41,7 +41,7 @@ func (r *Record) checkpoint(ctx context.Context, policy unusedPolicy) error {
 		return nil
 	}
 	for {
-		if err := r.read(ctx); err != nil {
+		if err := r.Read(ctx); err != nil {
 			return err
 		}
 		if r.headIndex == 0 || r.lockHolder != "" {

@@ -55,7 +55,7 @@ func (r *Record) LockKey() string { return r.store.key(lockKey) }
 // and with ErrStopped if the ID is stopped and its nodes have been swept.
 func (r *Record) WaitUnlocked(ctx context.Context) error {
 	for {
-		if err := r.read(ctx); err != nil {
+		if err := r.Read(ctx); err != nil {
 			return err
 		}
 

@@ -202,8 +202,8 @@ func New(client *consul.Client, call Call) *Record {
 	}
 }
 
-// read reads the whole record. It fails with ErrConflict if that belongs to another command.
-func (r *Record) read(ctx context.Context) error {
+// Read reads the whole record. It fails with ErrConflict if that belongs to another command.
+func (r *Record) Read(ctx context.Context) error {
 	pairs, err := r.store.readAll(ctx)
 	if err != nil {
 		return err

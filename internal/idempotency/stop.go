@@ -49,7 +49,7 @@ func (r *Record) RequestStop(ctx context.Context) error {
 	r.call.Payload = nil
 
 	for {
-		if err := r.read(ctx); err != nil {
+		if err := r.Read(ctx); err != nil {
 			return err
 		}
 

@@ -110,7 +110,10 @@ func (c *cluster) crashAfterAck(name string, opts ...consulexec.Option) {
 		cancel()
 	})
 	all := options{c.client(), consulexec.WithToken(token), withID, consulexec.WithNodes(name), crash}
-	consulexec.Run(ctx, "x", append(all, opts...)...)
+	_, err := consulexec.Run(ctx, "x", append(all, opts...)...)
+	if ctx.Err() == nil {
+		c.t.Errorf("the call on %s has ended with %v, want it to crash after an ack", name, err)
+	}
 	c.destroySessions()
 }
 

@@ -105,6 +105,11 @@ func (a *App) addOutputOptions() {
 	if a.Config.Format != cmdline.FormatJSON {
 		a.options = append(a.options, consulexec.WithoutOutput())
 	}
+
+	// Nodes need not send output again that is neither printed nor written to a file.
+	if withholdsReplays(a.Config) && a.Config.OutputDir == "" {
+		a.options = append(a.options, consulexec.WithoutReplay())
+	}
 }
 
 // fail prints an error that keeps the command from running, and returns the exit status.

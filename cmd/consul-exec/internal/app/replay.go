@@ -15,26 +15,25 @@ type replayFilter struct {
 	printer format.Printer
 	enabled bool // if false, all events pass
 
-	replayed  map[string]bool // the nodes whose outcome an earlier call has reported
-	hasPassed bool            // output or an exit has passed the filter
+	hasPassed bool // output or an exit has passed the filter
 }
 
 func newReplayFilter(cfg *cmdline.Config, printer format.Printer) *replayFilter {
-	return &replayFilter{
-		printer:  printer,
-		enabled:  cfg.OnlyNew && cfg.Format.IsForPeople() && !cfg.Verbose,
-		replayed: make(map[string]bool),
-	}
+	return &replayFilter{printer: printer, enabled: withholdsReplays(cfg)}
+}
+
+// withholdsReplays reports whether -only-new is given, and applies to the format.
+func withholdsReplays(cfg *cmdline.Config) bool {
+	return cfg.OnlyNew && cfg.Format.IsForPeople() && !cfg.Verbose
 }
 
 // handle passes an event on to the printer, unless it has to be withheld.
 func (f *replayFilter) handle(event consulexec.Event) {
-	if event.Type == consulexec.EventAck {
-		f.replayed[event.Node] = event.Replayed
-	}
-
+	// Each event decides for itself. After a replayed ack, the outcome may still be new, because a
+	// call that has crashed has left the command running.
+	//
 	// Only the Result says whether a lost node has been reported before: see finish.
-	if f.enabled && (f.replayed[event.Node] || event.Type == consulexec.EventLost) {
+	if f.enabled && (event.Replayed || event.Type == consulexec.EventLost) {
 		return
 	}
 
@@ -52,7 +51,7 @@ func (f *replayFilter) finish(result *consulexec.Result) {
 	}
 
 	for _, node := range result.Nodes {
-		if slices.Contains(format.LostStates, node.State) && !f.replayed[node.Node] {
+		if slices.Contains(format.LostStates, node.State) && !node.Replayed {
 			f.printer.Event(consulexec.Event{
 				Type:  consulexec.EventLost,
 				Node:  node.Node,

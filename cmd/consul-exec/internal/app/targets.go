@@ -11,6 +11,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
+	"github.com/consulexec/consulexec/internal/private"
 )
 
 // nodeLookupTimeout is how long the library, too, waits for Consul at the start of a run.
@@ -57,7 +58,9 @@ func (a *App) pinToOneNode(ctx context.Context, exec *consulexec.Exec) (*consule
 			nodeset.Escape(names[0]), plan.Down[0].Err)
 	}
 
-	options := append(slices.Clone(a.options), consulexec.WithNodes(names...))
+	// With WithNodes, the record of an ID would take the name for the user's own selection.
+	narrow, _ := private.NarrowToNodes(names...).(consulexec.Option)
+	options := append(slices.Clone(a.options), narrow)
 	return consulexec.New(a.Config.Command, options...)
 }
 

@@ -203,9 +203,6 @@ func (p *parser) checkCombinations() error {
 	if p.idTTL > 0 && p.cfg.ID == "" {
 		return errors.New("-id-ttl is for runs with -id")
 	}
-	if p.cfg.StopID != "" && p.cfg.Excluded != nil {
-		return errors.New("-stop kills the command on all nodes: leave out -exclude")
-	}
 	if p.cfg.DryRun && (p.cfg.List || p.cfg.StopID != "") {
 		return errors.New("-dry-run does not go with -list or -stop")
 	}

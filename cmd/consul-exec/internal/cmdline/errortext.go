@@ -1,8 +1,14 @@
 package cmdline
 
 import (
+	"errors"
+	"fmt"
 	"regexp"
+	"slices"
 	"strings"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
 )
 
 // irregularFlags has the flags whose names do not follow from those of their options.
@@ -35,7 +41,17 @@ func ErrorText(err error) string {
 		return ""
 	}
 
-	text := strings.ReplaceAll(err.Error(), "the address of WithClient's client", "-http-addr")
+	var conflict *consulexec.SafeguardError
+	if errors.As(err, &conflict) {
+		before, after, _ := strings.Cut(err.Error(), conflict.Error())
+		return withFlags(before) + describeConflict(conflict) + withFlags(after)
+	}
+	return withFlags(err.Error())
+}
+
+// withFlags replaces the options in a text of the library by flags.
+func withFlags(text string) string {
+	text = strings.ReplaceAll(text, "the address of WithClient's client", "-http-addr")
 	return optionPattern.ReplaceAllStringFunc(text, func(call string) string {
 		match := optionPattern.FindStringSubmatch(call)
 		name, value := flagForOption(match[1]), match[2]
@@ -53,4 +69,37 @@ func flagForOption(option string) string {
 	}
 	name := strings.ToLower(capitalPattern.ReplaceAllString(option, "-$0"))
 	return strings.Replace(name, "-with-", "-", 1)
+}
+
+// describeConflict says which safeguards a call has left out, and which flags earlier calls had.
+func describeConflict(conflict *consulexec.SafeguardError) string {
+	text := fmt.Sprintf("this call has no %s, but an earlier call with the ID had %s: "+
+		"repeat or change these flags", strings.Join(conflict.Missing, " and no "), flagsOf(conflict.Options))
+
+	if slices.Contains(conflict.Missing, "selection") {
+		text += "; for all nodes, give -node=."
+	}
+	if slices.ContainsFunc(conflict.Missing, func(name string) bool { return name != "selection" }) {
+		text += "; for all the rest at once, give -batches=100% and a sufficient -max-failures"
+	}
+	return text
+}
+
+// flagsOf returns options from the record of an ID as flags, quoted for a shell. They may have
+// control characters.
+func flagsOf(options []consulexec.OptionValue) string {
+	var flags []string
+	for _, option := range options {
+		value := strings.Join(option.Values, ",")
+		if option.Name == "WithNodes" {
+			value = nodeset.Fold(option.Values)
+		}
+
+		flag := flagForOption(option.Name) + "=" + ShellQuote(value)
+		if option.Omitted > 0 {
+			flag += fmt.Sprintf(" (and %d more)", option.Omitted)
+		}
+		flags = append(flags, flag)
+	}
+	return strings.Join(flags, " ")
 }
