@@ -239,8 +239,8 @@ func (c *cluster) runUnchecked(opts ...consulexec.Option) (*consulexec.Result, e
 }
 
 // stop calls Stop for runID.
-func (c *cluster) stop() (*consulexec.Result, error) {
-	return consulexec.Stop(c.t.Context(), runID, c.client(), consulexec.WithToken(runToken))
+func (c *cluster) stop(opts ...consulexec.Option) (*consulexec.Result, error) {
+	return consulexec.Stop(c.t.Context(), runID, append(withRunToken(opts...), c.client())...)
 }
 
 // withRunToken returns opts with WithToken(runToken) in front, so that they can

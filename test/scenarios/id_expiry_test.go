@@ -3,6 +3,8 @@ package scenarios
 import (
 	"context"
 	"fmt"
+	"net/http"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -108,5 +110,79 @@ func TestIDThatExpiresDuringTheGateEndsTheCall(t *testing.T) {
 
 		checkErrorText(t, err, idExpired)
 		checkFlag(t, "Replayed", result.Replayed, false) // no earlier call has reported this error
+	})
+}
+
+func TestIDThatIsStillCalledIsNeverForgotten(t *testing.T) {
+	const day = 24 * time.Hour
+	tests := []struct {
+		name  string
+		begin func(*cluster)
+		want  error
+	}{
+		{name: "expired", begin: func(c *cluster) { c.rollOut() }, want: consulexec.ErrIDExpired},
+		{name: "stopped", begin: func(c *cluster) { c.rollOut(); c.stop() }, want: consulexec.ErrStopped},
+		{name: "stopped before its use", begin: func(c *cluster) { c.stop() }, want: consulexec.ErrStopped},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			withCluster(t, fleet(succeeds), func(t *testing.T, c *cluster) {
+				test.begin(c)
+				runs := c.timesRun("n01")
+
+				for _, pause := range []time.Duration{2 * day, 30 * day, 23 * time.Hour, 30 * day, 30 * day} {
+					time.Sleep(pause)
+					c.sweep()
+					checkErrorIs(t, c.rollOut().Err(), test.want)
+				}
+
+				head := c.recordValue("head")
+				time.Sleep(23 * time.Hour)
+				c.rollOut()
+				checkText(t, "the head after a second call on one day", c.recordValue("head"), head)
+
+				// Another command does not keep the ID.
+				time.Sleep(2 * day)
+				if runs > 0 {
+					_, err := c.runUnchecked(withID, consulexec.WithArgs("other"))
+					checkErrorIs(t, err, consulexec.ErrIDConflict)
+				}
+
+				time.Sleep(30 * day)
+				c.sweep()
+				checkText(t, "the list of keys", strings.Join(c.Keys(recordFolder()), " "), "")
+				c.checkTimesRun(runs, "n01")
+			})
+		})
+	}
+}
+
+// To a sweep whose clock is a month fast, the record looks as it does to this test after a month.
+func TestNoSweepTakesARecordThroughBothSteps(t *testing.T) {
+	withCluster(t, fleet(succeeds), func(t *testing.T, c *cluster) {
+		c.rollOut()
+		time.Sleep(40 * 24 * time.Hour)
+
+		// The second sweep has listed the index, and reads the head after the first has changed it.
+		isHead := func(r *http.Request) bool { return r.URL.Path == "/v1/kv/"+recordFolder()+"head" }
+		c.overtake(isHead, "", func() {
+			time.Sleep(time.Millisecond) // for another ID
+			c.sweep()
+		})
+		c.sweep(asSlowCaller)
+
+		checkErrorIs(t, c.rollOut().Err(), consulexec.ErrIDExpired)
+	})
+}
+
+func TestTombstoneHasNoNames(t *testing.T) {
+	withCluster(t, withAgents(uniformFleet(2, succeeds), down, 2), func(t *testing.T, c *cluster) {
+		c.rollOut(consulexec.WithNodes("n01", "n02"))
+		time.Sleep(27 * time.Hour)
+		c.sweep()
+
+		keys := strings.ReplaceAll(strings.Join(c.Keys(recordFolder()), " "), recordFolder(), "")
+		checkText(t, "the list of keys", keys, "head lock summary")
+		c.checkSummary("Succeeded:1 down:1")
 	})
 }

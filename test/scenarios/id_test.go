@@ -539,3 +539,11 @@ func TestForgedRecordRunsNothing(t *testing.T) {
 		})
 	}
 }
+
+func TestCommandsThatDifferInInvalidUTF8AreAConflict(t *testing.T) {
+	withCluster(t, fleet(succeeds), func(t *testing.T, c *cluster) {
+		c.rollOut(consulexec.WithArgs("\xc4\xe0"))
+
+		checkErrorIs(t, c.rollOut(consulexec.WithArgs("\xcd\xf3")).Err(), consulexec.ErrIDConflict)
+	})
+}

@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"math/rand/v2"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -19,25 +21,53 @@ import (
 	"github.com/consulexec/consulexec/test/testutil"
 )
 
-// Callers with different selections and limits share an ID, while commands fail, nodes
-// leave and return, callers die, requests are delayed, and somebody calls Stop. Whatever
+// Callers with different selections and safeguards share an ID, while commands fail, nodes
+// leave, reboot and return, callers die, requests are delayed, and somebody calls Stop. Whatever
 // happens, these rules hold:
 //
-//   - No node starts the command twice.
+//   - No node starts the command twice, or for a call that does not select it.
 //   - No call starts a node once its own failure limit is reached.
 //   - No call starts a node once its own WithMaxNodes is reached.
+//   - No call starts a node without a safeguard of a call that has started one before.
 //   - No node starts after Stop has returned nil.
+//   - No call forgets an exit that another has reported, or a node that is still to come.
 //   - If a call is Done and not Retryable, repeating it brings nothing new.
 //
 // The checks go by what the nodes do, and not by what the calls report. TestSoak does the
 // same with new seeds.
 func TestRandomRolloutsKeepTheirLimits(t *testing.T) {
-	for seed := range uint64(64) {
+	const numSeeds = 128
+
+	var mu sync.Mutex // guards total
+	var total rolloutCounts
+	for seed := range uint64(numSeeds) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			t.Parallel()
-			runRandomRollout(t, seed)
+			counts := runRandomRollout(t, seed)
+
+			mu.Lock()
+			defer mu.Unlock()
+			total.rollouts++
+			total.calls += counts.calls
+			total.refused += counts.refused
 		})
 	}
+
+	// A call that is refused proves nothing about limits, but safeguards need some.
+	t.Cleanup(func() {
+		t.Logf("%d of %d calls were refused", total.refused, total.calls)
+		percent := 100 * total.refused / max(total.calls, 1)
+		if total.rollouts == numSeeds && (percent < 2 || percent > 15) {
+			t.Errorf("%d%% of the calls were refused, want 2 to 15", percent)
+		}
+	})
+}
+
+// rolloutCounts says how much rollouts have tested.
+type rolloutCounts struct {
+	rollouts int
+	calls    int
+	refused  int // for a missing safeguard, or an unknown name in WithoutNodes
 }
 
 // A rolloutPlan is generated completely before it runs, so that its seed repeats it.
@@ -45,6 +75,8 @@ type rolloutPlan struct {
 	nodes   []rolloutNode
 	callers []rolloutCaller // they run concurrently, and during the faults
 	faults  []timedFault
+
+	disturbsRequests bool // so writes to the record may fail
 
 	// lateCallers run one after the other when all faults are over. Each calls twice.
 	lateCallers []rolloutCaller
@@ -81,7 +113,13 @@ type rolloutNode struct {
 
 // A rolloutCaller is one call of a rolloutPlan. Zero values mean that an option is not given.
 type rolloutCaller struct {
-	selection   options
+	names       []string // of WithNodes
+	matching    []string // what WithNodeRegexp matches
+	excluded    string   // of WithoutNodes
+	noDown      bool
+	noDiscovery bool
+	noReplay    bool
+
 	batches     []int
 	concurrency int
 	maxFailures int
@@ -93,6 +131,47 @@ type rolloutCaller struct {
 
 	startAfter    time.Duration
 	diesAtRequest int // neither this request nor a later one reaches Consul
+}
+
+// selects reports whether the call selects a node.
+func (c rolloutCaller) selects(name string) bool {
+	isNamed := c.names == nil || slices.Contains(c.names, name)
+	matches := c.matching == nil || slices.Contains(c.matching, name)
+	return isNamed && matches && name != c.excluded
+}
+
+// selection is the same for calls with the same selection.
+func (c rolloutCaller) selection() string {
+	return fmt.Sprint(slices.Compact(slices.Sorted(slices.Values(c.names))), c.matching)
+}
+
+// safeguards is the same for calls with the same safeguards and values.
+func (c rolloutCaller) safeguards() string {
+	return fmt.Sprint(c.selection(), c.batches, c.concurrency, c.maxNodes, c.maxFailures)
+}
+
+func (c rolloutCaller) hasSelection() bool { return c.names != nil || c.matching != nil }
+func (c rolloutCaller) hasBound() bool     { return c.batches != nil || c.concurrency+c.maxNodes > 0 }
+
+// leavesOut reports whether the call lacks a safeguard of another one.
+func (c rolloutCaller) leavesOut(other rolloutCaller) bool {
+	return (other.hasSelection() && !c.hasSelection()) ||
+		(other.hasBound() && !c.hasBound()) ||
+		(other.failureLimit() > 0 && c.failureLimit() == 0)
+}
+
+// withAllSafeguards returns the call with the safeguards that it lacks, at values that limit nothing.
+func (c rolloutCaller) withAllSafeguards(names []string) rolloutCaller {
+	if !c.hasSelection() {
+		c.matching = names
+	}
+	if c.failureLimit() == 0 {
+		c.maxFailures = 100
+	}
+	if !c.hasBound() {
+		c.batches = []int{100}
+	}
+	return c
 }
 
 // failureLimit returns the limit that applies to the call, or 0 if there is none.
@@ -124,7 +203,24 @@ func (c rolloutCaller) width(total, successes int) int {
 // options returns the options of the call, except for its token.
 func (c rolloutCaller) options() options {
 	opts := options{withID, consulexec.WithRecovery(2 * time.Minute)}
-	opts = append(opts, c.selection...)
+	if c.names != nil {
+		opts = append(opts, consulexec.WithNodes(c.names...))
+	}
+	if c.matching != nil {
+		opts = append(opts, consulexec.WithNodeRegexp("^("+strings.Join(c.matching, "|")+")$"))
+	}
+	if c.excluded != "" {
+		opts = append(opts, consulexec.WithoutNodes(c.excluded))
+	}
+	if c.noDown {
+		opts = append(opts, consulexec.WithoutDown())
+	}
+	if c.noDiscovery {
+		opts = append(opts, consulexec.WithoutDiscovery())
+	}
+	if c.noReplay {
+		opts = append(opts, consulexec.WithoutReplay())
+	}
 
 	if c.batches != nil {
 		var sizes []string
@@ -178,16 +274,29 @@ func generateRollout(seed uint64) rolloutPlan {
 	// A call without WithMaxNodes soon exceeds the limits of the others, so in some plans all
 	// calls have it.
 	usesMaxNodes := g.oneIn(4)
-	for range 1 + g.rand.IntN(4) {
+	var earlier []rolloutCaller
+	nextCaller := func() rolloutCaller {
 		caller := g.rolloutCaller(names, usesMaxNodes)
+		switch {
+		case earlier != nil && g.oneIn(3):
+			caller = pick(g, earlier) // a retry
+		case !g.oneIn(4):
+			caller = caller.withAllSafeguards(names)
+		}
+		earlier = append(earlier, caller)
+		return caller
+	}
+
+	for range 1 + g.rand.IntN(4) {
+		caller := nextCaller()
 		caller.startAfter = g.upTo(time.Minute)
 		if g.oneIn(2) {
-			caller.diesAtRequest = 1 + g.rand.IntN(40)
+			caller.diesAtRequest = 1 + g.rand.IntN(60)
 		}
 		plan.callers = append(plan.callers, caller)
 	}
 	for range 2 {
-		plan.lateCallers = append(plan.lateCallers, g.rolloutCaller(names, usesMaxNodes))
+		plan.lateCallers = append(plan.lateCallers, nextCaller())
 	}
 
 	for range g.rand.IntN(4) {
@@ -195,6 +304,7 @@ func generateRollout(seed uint64) rolloutPlan {
 	}
 	for range g.rand.IntN(4) {
 		plan.faults = append(plan.faults, g.requestFault())
+		plan.disturbsRequests = true
 	}
 
 	// A node that remembers the run refuses a second start by itself, which would hide a mistake
@@ -209,6 +319,7 @@ func generateRollout(seed uint64) rolloutPlan {
 	}
 
 	if g.oneIn(3) {
+		plan.disturbsRequests = true
 		plan.stop = plannedStop{
 			atTransaction: 1 + g.rand.IntN(pick(g, []int{5, 30})),
 			holdUp:        g.upTo(3 * time.Second),
@@ -237,7 +348,9 @@ func (g *generator) rolloutNode(name string, failsOnOneIn int) rolloutNode {
 }
 
 func (g *generator) rolloutCaller(names []string, usesMaxNodes bool) rolloutCaller {
-	caller := rolloutCaller{selection: g.selection(names), maxFailures: pick(g, []int{0, 1, 1, 2, 3})}
+	caller := g.selection(names)
+	caller.noReplay = g.oneIn(3)
+	caller.maxFailures = pick(g, []int{0, 1, 1, 2, 3})
 	if g.oneIn(3) {
 		caller.concurrency = 1 + g.rand.IntN(2)
 	}
@@ -258,17 +371,18 @@ func (g *generator) rolloutCaller(names []string, usesMaxNodes bool) rolloutCall
 	return caller
 }
 
-// selection returns options that select some of the nodes, or all.
-func (g *generator) selection(names []string) options {
+// selection returns a call that selects some of the nodes, or all.
+func (g *generator) selection(names []string) rolloutCaller {
 	some := []string{pick(g, names), pick(g, names), pick(g, names)}
-	return pick(g, []options{
-		nil,
-		nil,
-		{consulexec.WithoutDown()},
-		{consulexec.WithoutNodes(some[0])},
-		{consulexec.WithNodes(some...)},
-		{consulexec.WithNodes(some...), consulexec.WithoutDiscovery()},
-		{consulexec.WithNodeRegexp("^(" + strings.Join(some, "|") + ")$")},
+	return pick(g, []rolloutCaller{
+		{},
+		{},
+		{noDown: true},
+		{excluded: some[0]},
+		{names: some},
+		{names: some, noDiscovery: true},
+		{matching: some},
+		{matching: some},
 	})
 }
 
@@ -339,6 +453,11 @@ type rollout struct {
 	callers   map[string]rolloutCaller // by token
 	starts    []commandStart
 	isStopped bool // Stop has returned nil
+	counts    rolloutCounts
+
+	began   map[string]time.Time // when the first call with these safeguards began
+	targets map[string][]string  // of each call's EventTargets, by token
+	saved   map[string]int       // the exit codes that have to be in the record, by node
 }
 
 // A commandStart says that a node has started the command.
@@ -346,12 +465,19 @@ type commandStart struct {
 	node   string
 	token  string // of the call that has offered it
 	fails  bool
+	at     time.Time
 	endsAt time.Time
 }
 
 // runRandomRollout runs the plan of a seed, and checks it.
-func runRandomRollout(t *testing.T, seed uint64) {
-	r := &rollout{plan: generateRollout(seed), callers: make(map[string]rolloutCaller)}
+func runRandomRollout(t *testing.T, seed uint64) rolloutCounts {
+	r := &rollout{
+		plan:    generateRollout(seed),
+		callers: make(map[string]rolloutCaller),
+		began:   make(map[string]time.Time),
+		targets: make(map[string][]string),
+		saved:   make(map[string]int),
+	}
 	var nodes []nodeSpec
 	for _, n := range r.plan.nodes {
 		nodes = append(nodes, node(n.name, r.command(n), n.agent...))
@@ -371,6 +497,7 @@ func runRandomRollout(t *testing.T, seed uint64) {
 			r.checkRepetition(fmt.Sprint("late-", i), caller)
 		}
 	})
+	return r.counts
 }
 
 // command returns the command of a node. It checks that the node may start.
@@ -380,6 +507,7 @@ func (r *rollout) command(n rolloutNode) exectest.Handler {
 			node:   n.name,
 			token:  r.tokenOf(j.Session),
 			fails:  n.ending != endsWithSuccess,
+			at:     time.Now(),
 			endsAt: time.Now().Add(n.takes),
 		})
 		sleeps(n.takes)(ctx, j)
@@ -426,14 +554,21 @@ func (r *rollout) checkStart(start commandStart) {
 
 // brokenRule returns why a node must not start now, or "" if it may. The caller holds r.mu.
 func (r *rollout) brokenRule(start commandStart) string {
+	caller := r.callers[start.token]
+	if !caller.selects(start.node) {
+		return "it does not select that node"
+	}
+
 	// A command that is going to fail counts at once, and a success only when it has ended.
 	var successes, ownFailures, otherFailures int
 	for _, earlier := range r.starts {
 		switch {
 		case earlier.node == start.node:
 			return "that node has run it before"
+		case caller.leavesOut(r.callers[earlier.token]) && r.began[caller.safeguards()].After(earlier.at):
+			return "it leaves out a safeguard of " + earlier.token
 		case !earlier.fails:
-			if !earlier.endsAt.After(time.Now()) {
+			if caller.selects(earlier.node) && !earlier.endsAt.After(time.Now()) {
 				successes++
 			}
 		case earlier.token == start.token:
@@ -443,7 +578,6 @@ func (r *rollout) brokenRule(start commandStart) string {
 		}
 	}
 
-	caller := r.callers[start.token]
 	if r.isStopped {
 		return "Stop has returned nil"
 	}
@@ -513,17 +647,27 @@ func (r *rollout) stop() {
 	}
 }
 
+// errDied ends the context of a caller that dies.
+var errDied = errors.New("the caller has died")
+
 // call makes the call of one caller. token tells its requests from those of the others.
 func (r *rollout) call(token string, caller rolloutCaller) *consulexec.Result {
 	c := r.cluster
 	r.mu.Lock()
 	r.callers[token] = caller
+	if r.began[caller.safeguards()].IsZero() {
+		r.began[caller.safeguards()] = time.Now()
+	}
+	saved := maps.Clone(r.saved)
+	awaited := r.awaitedBy(caller)
 	r.mu.Unlock()
 
 	// This is much longer than any call needs, and shorter than the ID's TTL.
 	errHangs := errors.New("the call hangs")
 	ctx, cancel := context.WithTimeoutCause(c.t.Context(), 30*time.Minute, errHangs)
 	defer cancel()
+	ctx, kill := context.WithCancelCause(ctx)
+	defer kill(nil)
 
 	if caller.diesAtRequest > 0 {
 		var requests atomic.Int32
@@ -531,21 +675,113 @@ func (r *rollout) call(token string, caller rolloutCaller) *consulexec.Result {
 			return fromToken(token)(req) && int(requests.Add(1)) >= caller.diesAtRequest
 		}
 		die := func(w http.ResponseWriter, req *http.Request, next http.Handler) {
-			cancel()
+			kill(errDied)
 			refuse(w, req, next)
 		}
 		c.Fault(exectest.Fault{Match: isDead, Do: die})
 	}
 
 	rec := c.newRecorder()
-	result, err := rec.New("x", append(caller.options(), consulexec.WithToken(token))...).Run(ctx)
+	opts := append(caller.options(), consulexec.WithToken(token), r.observe(ctx, token))
+	result, err := rec.New("x", opts...).Run(ctx)
 	if errors.Is(err, errHangs) {
 		c.t.Errorf("%s has not ended by itself: %v", token, err)
 	}
 	rec.CheckCalls(result)
 	rec.CheckResult(result)
 	c.checkTruthful(result)
+	r.count(token, result)
+	if result.Done {
+		r.checkRemembers(token, result, saved, awaited)
+	}
 	return result
+}
+
+// observe returns a callback that records what a call reports. The call dies with ctx.
+func (r *rollout) observe(ctx context.Context, token string) consulexec.Option {
+	return consulexec.OnEvent(func(event consulexec.Event) {
+		if event.Type == consulexec.EventTargets {
+			r.mu.Lock()
+			defer r.mu.Unlock()
+			r.targets[token] = event.Nodes
+		}
+
+		if event.Type != consulexec.EventExit || r.plan.disturbsRequests {
+			return
+		}
+		time.AfterFunc(2*time.Second, func() {
+			r.mu.Lock()
+			defer r.mu.Unlock()
+			if !errors.Is(context.Cause(ctx), errDied) {
+				r.saved[event.Node] = event.ExitCode
+			}
+		})
+	})
+}
+
+// awaitedBy returns the nodes that a new call has to know of, because a call with the same selection
+// has expected them and has started the command. The caller holds r.mu.
+func (r *rollout) awaitedBy(caller rolloutCaller) []string {
+	for _, other := range slices.Concat(r.plan.callers, r.plan.lateCallers) {
+		if other.noDown || other.excluded != "" || other.maxNodes > 0 {
+			return nil // it may drop nodes
+		}
+	}
+
+	var names []string
+	for _, start := range r.starts {
+		if r.callers[start.token].selection() == caller.selection() {
+			names = append(names, r.targets[start.token]...)
+		}
+	}
+	return names
+}
+
+// checkRemembers checks that a complete result has the exit codes that were saved before the call,
+// and the nodes that were awaited. It must also have the nodes that the call has expected itself.
+func (r *rollout) checkRemembers(
+	token string, result *consulexec.Result, saved map[string]int, awaited []string,
+) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	t, caller := r.cluster.t, r.callers[token]
+
+	for name, code := range saved {
+		if n, isInResult := result.Node(name); isInResult && n.ExitCode != code {
+			t.Errorf("%s reports %s as %v (%v), but an earlier call has reported the exit code %d",
+				token, name, n.State, n.Err, code)
+		}
+	}
+
+	if !caller.noDown {
+		awaited = append(awaited, r.targets[token]...)
+	}
+	for _, name := range awaited {
+		if _, isInResult := result.Node(name); !isInResult {
+			t.Errorf("%s has vanished from the result of %s: %s", name, token, testutil.States(result))
+		}
+	}
+
+	if _, isInResult := result.Node(caller.excluded); isInResult {
+		t.Errorf("%s reports %s, which it has excluded", token, caller.excluded)
+	}
+}
+
+// count counts a call. If it was refused, it must have started nothing.
+func (r *rollout) count(token string, result *consulexec.Result) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	r.counts.calls++
+	err := result.Err()
+	if !errors.Is(err, consulexec.ErrIDConflict) && !errors.As(err, new(*consulexec.OptionError)) {
+		return
+	}
+
+	r.counts.refused++
+	if slices.ContainsFunc(r.starts, func(start commandStart) bool { return start.token == token }) {
+		r.cluster.t.Errorf("%s has started the command, but was refused: %v", token, err)
+	}
 }
 
 // checkRepetition makes a call. If its result says that there is no point in repeating it,

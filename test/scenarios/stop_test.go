@@ -4,8 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
+	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -318,5 +321,151 @@ func TestStopOutlastsARefusalOfTheFirstGate(t *testing.T) {
 
 		checkErrorText(t, err, "stopped by ")
 		c.checkTimesRun(0, "a")
+	})
+}
+
+// hideSessionsFromStop treats Stop's token as one without a rule for the node of the sessions that
+// exist now. If mayRead is true, it has a rule that lets it read them.
+func (c *cluster) hideSessionsFromStop(mayRead bool) {
+	for _, id := range c.Sessions() {
+		matcherFor := func(verb string) matcher {
+			return func(r *http.Request) bool {
+				return fromToken(runToken)(r) && r.URL.Path == "/v1/session/"+verb+"/"+id
+			}
+		}
+		c.fail(matcherFor("destroy"), deny)
+		if !mayRead {
+			c.fail(matcherFor("info"), exectest.FilteredByACLs)
+		}
+	}
+}
+
+func TestStopWorksWithoutPermissionForTheLockHoldersSession(t *testing.T) {
+	tests := []struct {
+		name    string
+		mayRead bool
+		onAck   func(*cluster) // in the lock holder
+		within  time.Duration
+	}{
+		{name: "the session is hidden", onAck: func(*cluster) {}, within: 7 * time.Second},
+		{name: "the session is read-only", mayRead: true, onAck: func(*cluster) {}, within: 7 * time.Second},
+		{name: "a callback blocks", onAck: func(*cluster) { time.Sleep(time.Hour) }, within: 7 * time.Second},
+		{
+			name:   "the lock holder is cut off",
+			onAck:  func(c *cluster) { c.failFor(time.Minute, fromToken(slowToken), refuse) },
+			within: 30 * time.Second,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			withCluster(t, uniformFleet(2, runsForever), func(t *testing.T, c *cluster) {
+				var holder sync.WaitGroup
+				holder.Go(func() {
+					onAck := consulexec.OnAck(func(string) { test.onAck(c) })
+					_, err := c.runUnchecked(withID, onFleet, batchesOfOne, asSlowCaller, onAck)
+					checkErrorIs(t, err, consulexec.ErrStopped)
+				})
+				time.Sleep(time.Second)
+				c.hideSessionsFromStop(test.mayRead)
+
+				result, err := c.stop()
+
+				checkNoError(t, err)
+				checkStates(t, result, "n01: killed")
+				checkFlag(t, "whether the command is running", c.isRunning("n01"), false)
+				if took := result.Ended.Sub(result.Started); took > test.within {
+					t.Errorf("Stop took %v, want at most %v", took, test.within)
+				}
+				holder.Wait()
+				c.checkStartedOn("n01")
+			})
+		})
+	}
+}
+
+func TestStopContactsOnlyNodesThatMayBeRunning(t *testing.T) {
+	refusing := node("n02", succeeds, exectest.RefuseJobs("no setsid"))
+	nodes := append(fleet(succeeds), refusing, node("n03", runsForever))
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		var holder sync.WaitGroup
+		holder.Go(func() { c.runUnchecked(withID, onFleet, asSlowCaller) })
+		time.Sleep(5 * time.Second)
+		c.Kill("n01")
+		c.Kill("n02")
+
+		result, err := c.stop()
+		holder.Wait()
+		checkNoError(t, err)
+		checkStates(t, result, "n01: exit 0, n02: exit 126, n03: killed")
+
+		events := c.countEvents()
+		c.stop()
+		result, _ = c.runUnchecked(withID, onFleet)
+		checkStates(t, result, "n01: exit 0, n02: exit 126, n03: killed")
+		checkFlag(t, "whether later calls fire an event", c.countEvents() > events, false)
+	})
+}
+
+func TestStopKillsAgainWhereTheCommandHasTimedOut(t *testing.T) {
+	nodes := withAgents(fleet(runsForever), exectest.Unkillable(), 1)
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		c.runUnchecked(withID, onFleet, consulexec.WithCommandTimeout(time.Minute))
+		events := c.countEvents()
+
+		_, err := c.stop()
+
+		checkFlag(t, "whether Stop has fired an event", c.countEvents() > events, true)
+		checkErrorText(t, err, "n01: processes of the command could not be killed")
+	})
+}
+
+func TestStopWritesOffNodes(t *testing.T) {
+	withCluster(t, uniformFleet(3, runsForever), func(t *testing.T, c *cluster) {
+		c.runWithTimeout(time.Minute, withID, consulexec.WithNodes("n01", "n02"))
+		c.Leave("n01")
+
+		result, err := c.stop(consulexec.WithoutNodes("n01", "typo"))
+		checkFlag(t, "whether the typo is reported", errors.As(err, new(*consulexec.OptionError)), true)
+		checkStates(t, result, "n02: killed")
+
+		_, err = c.stop(consulexec.WithoutNodes("n01", "n03")) // the catalog has n03
+		checkNoError(t, err)
+
+		_, err = c.stop()
+		checkErrorText(t, err, "may still be running the command: n01")
+	})
+}
+
+func TestStoppedCallSaysWhoHasStoppedItAndWhy(t *testing.T) {
+	withCluster(t, fleet(succeeds), func(t *testing.T, c *cluster) {
+		c.rollOut()
+		c.stop(consulexec.WithReason("bad\nbuild"))
+		c.stop(consulexec.WithReason("second"))
+
+		err := c.rollOut().Err()
+
+		want := regexp.MustCompile(`stopped by \S+@.+ at [-\d: ]+ \(bad\\nbuild\)$`)
+		if !want.MatchString(fmt.Sprint(err)) {
+			t.Errorf("got the error %v, want one that matches %v", err, want)
+		}
+	})
+}
+
+func TestStopOfASweptIDCannotKnowWhatIsRunning(t *testing.T) {
+	withCluster(t, fleet(sleeps(100*time.Hour), succeeds), func(t *testing.T, c *cluster) {
+		c.crashAfterAck("n01")
+		time.Sleep(27 * time.Hour)
+		c.sweep()
+
+		for range 2 {
+			_, err := c.stop()
+			checkErrorIs(t, err, consulexec.ErrIDExpired)
+			checkErrorText(t, err, "commands may still be running")
+		}
+
+		// n01 must not be reported as skipped.
+		result := c.rollOut()
+		checkErrorIs(t, result.Err(), consulexec.ErrStopped)
+		checkStates(t, result, "")
 	})
 }

@@ -1,6 +1,8 @@
 package app
 
 import (
+	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
@@ -162,4 +164,78 @@ func TestRepeatedCallPrintsTheCompleteOutcome(t *testing.T) {
 			t.Errorf("its status is %d, want 2", got.status)
 		}
 	})
+}
+
+func TestRefusedCallShowsTheEarlierFlags(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		p.run(t, "-id=deploy", "-nodes=fails,web-1", "-node=^[fw]", "-batches=1,50%", "x")
+
+		p.check(t, call{
+			name:   "without flags",
+			flags:  "-id=deploy",
+			status: 1,
+			stderr: "consulexec: this call has no selection and no bound and no failure limit, but an " +
+				"earlier call with the ID had -nodes=fails,web-1 -node='^[fw]' -batches=1,50%: repeat " +
+				"or change these flags; for all nodes, give -node=.; for all the rest at once, " +
+				"give -batches=100% and a sufficient -max-failures\n",
+		})
+		if runs := p.cluster.Executions("web-1"); runs != 0 {
+			t.Errorf("web-1 has run the command %d times, want the rollout to stay halted", runs)
+		}
+	})
+}
+
+func TestNodeThatRawPicksIsNotTheUsersSelection(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		p.check(t,
+			call{name: "raw", flags: "-id=deploy -node=web-1 -format=raw", stdout: "up\n"},
+			call{name: "no selection", flags: "-id=deploy", status: 1, stderr: "… had -node=web-1: …\n"},
+		)
+	})
+}
+
+func TestOnlyNewShowsWhatACancelledCallLeftRunning(t *testing.T) {
+	const flags = "-only-new -id=deploy -node=late"
+	withFleet(t, func(t *testing.T, p program) {
+		interrupted := p
+		interrupted.timeout = 500 * time.Millisecond
+		interrupted.run(t, strings.Fields(flags+" x")...)
+
+		p.check(t, call{name: "successor", flags: flags, stdout: "    late: done\n……" + oneCompleted})
+
+		requests := len(p.cluster.Requests())
+		p.check(t, call{name: "repeated", flags: flags})
+		for _, r := range p.cluster.Requests()[requests:] {
+			if strings.HasPrefix(r.Path, "/v1/event/") {
+				t.Error("the repeated call has fired an event, want none for output that it hides")
+			}
+		}
+	}, exectest.Node("late", printsSlowly("done\n")))
+}
+
+func TestOnlyNewStillWritesOldOutputToFiles(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		dir := filepath.Join(t.TempDir(), "out")
+		p.run(t, "-id=deploy", "-node=web-1", "x")
+
+		p.run(t, "-id=deploy", "-node=web-1", "-only-new", "-output-dir="+dir, "x")
+
+		if output, err := os.ReadFile(filepath.Join(dir, "web-1.out")); string(output) != "up\n" {
+			t.Errorf("the file has %q (%v), want the output", output, err)
+		}
+	})
+}
+
+func TestStopTakesExcludeAndReason(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		interrupted := p
+		interrupted.timeout = time.Minute
+		interrupted.run(t, "-id=deploy", "-node=hangs", "x")
+		p.cluster.Leave("hangs")
+
+		if got := p.run(t, "-stop=deploy", "-exclude=hangs", "-reason=retired"); got != (outcome{}) {
+			t.Errorf("got %+v, want success without output", got)
+		}
+		fixture.CheckContains(t, "stderr", p.run(t, "-id=deploy", "-node=hangs", "x").stderr, "(retired)")
+	}, fixture.HangingNode("hangs"))
 }

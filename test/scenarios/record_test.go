@@ -1,0 +1,579 @@
+package scenarios
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/test/testutil"
+)
+
+// This file tests what a call writes to the record of its ID, and when.
+
+// crashAt makes a call with withID on the fleet, whose caller dies at the first event of this type
+// for a node. It returns the events until then. Its sessions have ended on return.
+func (c *cluster) crashAt(at consulexec.EventType, name string, opts ...consulexec.Option) []consulexec.Event {
+	c.t.Helper()
+	ctx, cancel := context.WithCancel(c.t.Context())
+	defer cancel()
+
+	token := fmt.Sprint("token-of-the-call-that-crashes-at-", at, "-", name)
+	var events []consulexec.Event
+	crash := consulexec.OnEvent(func(event consulexec.Event) {
+		if ctx.Err() != nil {
+			return
+		}
+		events = append(events, event)
+		if event.Type == at && event.Node == name {
+			c.Fault(exectest.Fault{Match: fromToken(token), Do: refuse})
+			cancel()
+		}
+	})
+
+	all := options{c.client(), consulexec.WithToken(token), withID, onFleet, crash}
+	_, err := consulexec.Run(ctx, "x", append(all, opts...)...)
+	if ctx.Err() == nil {
+		c.t.Errorf("the call has ended with %v, want it to crash at %v of %s", err, at, name)
+	}
+	c.destroySessions()
+	return events
+}
+
+// recordValue returns the value of a key in the record of runID, or "" if there is none.
+func (c *cluster) recordValue(key string) string {
+	c.t.Helper()
+	pair, _, err := c.Client().KV().Get(recordFolder()+key, nil)
+	checkNoError(c.t, err)
+	if pair == nil {
+		return ""
+	}
+	return string(pair.Value)
+}
+
+// checkSummary compares the counts in the record with want, which looks like "Succeeded:1 down:2".
+func (c *cluster) checkSummary(want string) {
+	c.t.Helper()
+	var summary struct {
+		Succeeded, Failed, Running int
+		Waiting                    map[string]int
+	}
+	checkNoError(c.t, json.Unmarshal([]byte(c.recordValue("summary")), &summary))
+
+	counts := map[string]int{"Succeeded": summary.Succeeded, "Failed": summary.Failed, "Running": summary.Running}
+	var got []string
+	for _, name := range []string{"Succeeded", "Failed", "Running", "pending", "down", "silent", "skipped"} {
+		if count := counts[name] + summary.Waiting[name]; count > 0 {
+			got = append(got, fmt.Sprint(name, ":", count))
+		}
+	}
+	checkText(c.t, "the summary", strings.Join(got, " "), want)
+}
+
+// failWritesTo makes the transactions fail whose bodies contain text, until endFaults is called.
+func (c *cluster) failWritesTo(text string, action exectest.Action) {
+	c.fail(transactions, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		if bytes.Contains(peekBody(r), []byte(text)) {
+			action(w, r, next)
+		} else {
+			next.ServeHTTP(w, r)
+		}
+	})
+}
+
+func TestRolloutResumesAfterACrashAlthoughAFinishedNodeIsGone(t *testing.T) {
+	changes := map[string]func(*cluster){
+		"it reboots": func(c *cluster) { c.Reboot("n01") },
+		"it leaves":  leavingCatalog("n01"),
+		"it is down": killingAgent("n01"),
+	}
+	for name, change := range changes {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, uniformFleet(4, sleeps(time.Minute)), func(t *testing.T, c *cluster) {
+				events := c.crashAt(consulexec.EventAck, "n03", batchesOfOne)
+				change(c)
+
+				result := c.rollOut(batchesOfOne)
+
+				checkNoError(t, result.Err())
+				c.checkStartedOn("n01 n02 n03 n04")
+				checkFlag(t, "Replayed", result.Replayed, false)
+
+				n01 := result.Nodes[0]
+				checkFlag(t, "Replayed of n01", n01.Replayed, true)
+				recorded := map[consulexec.EventType]time.Time{
+					consulexec.EventAck:  n01.Acked,
+					consulexec.EventExit: n01.Exited,
+				}
+				for _, event := range events {
+					at, isRecorded := recorded[event.Type]
+					if isRecorded && event.Node == "n01" && !at.Equal(event.Time) {
+						t.Errorf("the %v of n01 is recorded at %v, want %v", event.Type, at, event.Time)
+					}
+				}
+			})
+		})
+	}
+}
+
+func TestResultsAreSavedWhileACallbackBlocks(t *testing.T) {
+	nodes := withAgents(fleet(sleeps(time.Minute), succeeds, succeeds), down, 3)
+	withCluster(t, nodes, func(_ *testing.T, c *cluster) {
+		block := func(want string) {
+			time.Sleep(2 * time.Second)
+			c.checkSummary(want)
+		}
+		onAck := consulexec.OnAck(func(node string) {
+			if node == "n01" {
+				block("Running:1 pending:1 down:1")
+			}
+		})
+		onExit := consulexec.OnExit(func(node string, _ int) {
+			if node == "n01" {
+				block("Succeeded:1 pending:1 down:1")
+			}
+		})
+
+		c.rollOut(batchesOfOne, onAck, onExit)
+
+		c.checkSummary("Succeeded:2 down:1")
+	})
+}
+
+func TestNoNodeStartsUnlessTheRecordHasTheNames(t *testing.T) {
+	withCluster(t, uniformFleet(2, succeeds), func(t *testing.T, c *cluster) {
+		c.failWritesTo("/targets/", noLeader)
+
+		result := c.rollOut()
+
+		checkErrorIs(t, result.Err(), consulexec.ErrUnavailable)
+		checkFlag(t, "Retryable", result.Retryable, true)
+		c.checkStartedOn("")
+		checkText(t, "the list of keys", strings.Join(c.Keys(""), " "), "")
+	})
+}
+
+func TestRunDoesNotDependOnSavingItsOutcomes(t *testing.T) {
+	withCluster(t, uniformFleet(3, sleeps(time.Minute)), func(t *testing.T, c *cluster) {
+		c.failWritesTo("/nodes/", noLeader)
+		time.AfterFunc(90*time.Second, c.endFaults)
+		time.AfterFunc(89*time.Second, func() { c.checkSummary("pending:3") })
+		time.AfterFunc(92*time.Second, func() { c.checkSummary("Succeeded:1 Running:1 pending:1") })
+
+		result := c.rollOut(batchesOfOne)
+
+		checkNoError(t, result.Err())
+		if took := result.Ended.Sub(result.Started); took > 182*time.Second {
+			t.Errorf("the run took %v, want no longer than its commands", took)
+		}
+	})
+}
+
+// The write of the ack fails, and Consul applies it only after that of the outcome.
+func TestLateWriteDoesNotReplaceAnOutcome(t *testing.T) {
+	withCluster(t, fleet(sleeps(10*time.Second), runsForever), func(t *testing.T, c *cluster) {
+		c.failWritesTo("/nodes/", executeLate(30*time.Second))
+		time.AfterFunc(5*time.Second, c.endFaults)
+
+		c.runWithTimeout(time.Minute, withID, onFleet, consulexec.OnExit(func(string, int) {
+			time.Sleep(40 * time.Second)
+			if value := c.recordValue(fmt.Sprintf("nodes/%x", "n01")); !strings.Contains(value, "exited") {
+				t.Errorf("the record has %s for n01, want its exit", value)
+			}
+		}))
+		c.checkSummary("Succeeded:1 Running:1")
+	})
+}
+
+func TestLostNodeIsRunningAgainOnceItIsHeardFrom(t *testing.T) {
+	withCluster(t, fleet(outlivesAgent(time.Hour)), func(t *testing.T, c *cluster) {
+		c.rollOut()
+		c.checkSummary("Failed:1")
+		checkFlag(t, "Replayed while it stays away", c.rollOut().Replayed, true)
+
+		c.Start("n01")
+		c.runWithTimeout(time.Minute, withID, onFleet)
+		c.checkSummary("Running:1")
+	})
+}
+
+func TestRecordKnowsWhichNodesAreStillToCome(t *testing.T) {
+	refuseSecondBatch := consulexec.WithGate(func(_ context.Context, next []string, _ *consulexec.Result) error {
+		if next[0] != "n01" {
+			return errUnhealthy
+		}
+		return nil
+	})
+	type call struct {
+		before  func(*cluster)
+		options options
+		want    string
+	}
+	tests := []struct {
+		name  string
+		nodes []nodeSpec
+		calls []call
+	}{
+		{
+			name:  "a limit skips nodes",
+			nodes: withAgents(withAgents(fleet(succeeds, fails, succeeds, succeeds), execDisabled, 1), down, 4),
+			calls: []call{{options: options{batchesOfOne}, want: "Failed:1 down:1 silent:1 skipped:1"}},
+		},
+		{
+			name:  "nodes stay pending if a call ends before their turn",
+			nodes: uniformFleet(3, succeeds),
+			calls: []call{
+				{options: options{batchesOfOne, refuseSecondBatch}, want: "Succeeded:1 pending:2"},
+				{options: onlyOn("n02"), want: "Succeeded:2 pending:1"},
+			},
+		},
+		{
+			name:  "only the same selection drops a node by WithoutDown",
+			nodes: withAgents(uniformFleet(2, succeeds), down, 2),
+			calls: []call{
+				{want: "Succeeded:1 down:1"},
+				{options: options{consulexec.WithNodeRegexp("^n0"), withoutDown}, want: "Succeeded:1 down:1"},
+				{options: options{withoutDown}, want: "Succeeded:1"},
+				{want: "Succeeded:1 down:1"},
+			},
+		},
+		{
+			name:  "any call drops a node by WithoutNodes",
+			nodes: withAgents(uniformFleet(2, succeeds), down, 2),
+			calls: []call{
+				{want: "Succeeded:1 down:1"},
+				{options: options{consulexec.WithNodes("n01"), consulexec.WithoutNodes("n02")}, want: "Succeeded:1"},
+			},
+		},
+		{
+			name: "a node is dropped when it stops matching",
+			nodes: []nodeSpec{
+				node("server", succeeds, execDisabled),
+				node("n01", succeeds),
+			},
+			calls: []call{
+				{options: options{onAllNodes}, want: "Succeeded:1 silent:1"},
+				{options: options{onAllNodes, consulexec.WithoutServers()}, want: "Succeeded:1"},
+			},
+		},
+		{
+			name:  "WithMaxNodes drops the nodes that it does not need",
+			nodes: withAgents(uniformFleet(3, succeeds), down, 1),
+			calls: []call{
+				{options: options{consulexec.WithMaxNodes(1)}, want: "Succeeded:1"},
+				{options: options{consulexec.WithMaxNodes(3)}, want: "Succeeded:2 down:1"},
+				{options: options{consulexec.WithMaxNodes(1)}, want: "Succeeded:2 down:1"},
+			},
+		},
+		{
+			name:  "WithMaxNodes does not drop the nodes of other calls",
+			nodes: uniformFleet(3, succeeds),
+			calls: []call{
+				{options: options{batchesOfOne, refuseSecondBatch}, want: "Succeeded:1 pending:2"},
+				{
+					options: options{consulexec.WithMaxNodes(2), consulexec.WithMaxFailures(1)},
+					want:    "Succeeded:2 pending:1",
+				},
+			},
+		},
+		{
+			name:  "the checkpoint counts the acks of a call that has crashed",
+			nodes: uniformFleet(2, runsForever),
+			calls: []call{{
+				before:  func(c *cluster) { c.crashAt(consulexec.EventAck, "n01", batchesOfOne) },
+				options: options{consulexec.WithNodeRegexp("typo"), batchesOfOne},
+				want:    "Running:1 pending:1",
+			}},
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			withCluster(t, test.nodes, func(t *testing.T, c *cluster) {
+				for i, call := range test.calls {
+					if call.before != nil {
+						call.before(c)
+					}
+					err := c.rollOut(call.options...).Err()
+					t.Logf("call %d: %v", i+1, err)
+					checkFlag(t, "whether it is refused", errors.Is(err, consulexec.ErrIDConflict), false)
+					c.checkSummary(call.want)
+				}
+			})
+		})
+	}
+}
+
+// The nodes have long names, which JSON makes six times as long.
+func TestLargeRecordFitsIntoTransactions(t *testing.T) {
+	names := []string{"n01"}
+	for i := range 5000 {
+		names = append(names, fmt.Sprint(strings.Repeat("<", 200), i))
+	}
+
+	withCluster(t, fleet(succeeds), func(t *testing.T, c *cluster) {
+		result, _ := c.runUnchecked(withID, consulexec.WithNodes(names...))
+		c.checkSummary("Succeeded:1 down:5000")
+		checkFlag(t, "Replayed", result.Replayed, false)
+
+		for _, r := range c.Requests() {
+			if r.Path == "/v1/txn" && len(r.Body) > 450<<10 {
+				t.Errorf("a transaction has %d bytes, want well under Consul's 512 KB", len(r.Body))
+			}
+		}
+
+		// The order of the names makes no other selection.
+		slices.Reverse(names)
+		result, _ = c.runUnchecked(withID, consulexec.WithNodes(names...))
+		checkFlag(t, "Replayed of the second call", result.Replayed, true)
+
+		var conflict *consulexec.SafeguardError
+		_, err := c.runUnchecked(withID)
+		if !errors.As(err, &conflict) || len(conflict.Options[0].Values)+conflict.Options[0].Omitted != 5001 {
+			t.Errorf("got the error %v, want one that accounts for 5001 names", err)
+		}
+	})
+}
+
+func TestResultStaysNewUntilACallReturns(t *testing.T) {
+	crashAfterSaving := func(c *cluster) {
+		wait := consulexec.OnExit(func(string, int) { time.Sleep(2 * time.Second) })
+		c.crashAt(consulexec.EventExit, "n01", wait)
+	}
+	refuseGate := consulexec.WithGate(func(_ context.Context, next []string, _ *consulexec.Result) error {
+		if next[0] == "n02" {
+			return errUnhealthy
+		}
+		return nil
+	})
+
+	runSequences(t, []sequence{
+		{
+			name:  "the first call has crashed",
+			nodes: fleet(succeeds),
+			calls: []sequenceCall{
+				{before: crashAfterSaving, wantStarted: "n01"},
+				{wantStarted: "n01", wantReplayed: true},
+			},
+		},
+		{
+			name:  "a call with a mistyped selection returns nothing",
+			nodes: fleet(succeeds),
+			calls: []sequenceCall{
+				{
+					before:      crashAfterSaving,
+					options:     options{consulexec.WithService("typo")},
+					wantStarted: "n01",
+					wantErr:     "no matching node",
+				},
+				{wantStarted: "n01"},
+			},
+		},
+		{
+			name:  "a call that ends at its gate returns its results",
+			nodes: uniformFleet(2, succeeds),
+			calls: []sequenceCall{
+				{options: options{batchesOfOne, refuseGate}, wantStarted: "n01", wantErr: errUnhealthy.Error()},
+				{options: onlyOn("n01"), wantStarted: "n01", wantReplayed: true},
+			},
+		},
+	})
+}
+
+func TestAckIsReplayedIfAnotherCallHasStartedTheCommand(t *testing.T) {
+	withCluster(t, fleet(succeeds, sleeps(time.Minute), succeeds), func(t *testing.T, c *cluster) {
+		c.crashAt(consulexec.EventAck, "n02", batchesOfOne, consulexec.OnExit(func(string, int) {
+			time.Sleep(2 * time.Second)
+		}))
+
+		var replayed []string
+		c.rollOut(batchesOfOne, consulexec.OnEvent(func(event consulexec.Event) {
+			if event.Replayed {
+				replayed = append(replayed, fmt.Sprint(event.Type, " ", event.Node))
+			}
+		}))
+
+		checkText(t, "what is replayed", strings.Join(replayed, ", "), "ack n01, ack n02, output n01, exit n01")
+	})
+}
+
+// The call learns of its own ack only from the record.
+func TestOwnAckIsNotReplayedAfterALostSession(t *testing.T) {
+	withCluster(t, fleet(sleeps(time.Minute)), func(t *testing.T, c *cluster) {
+		loseSession := consulexec.OnSubmit(func() {
+			time.Sleep(time.Second)
+			c.destroySessions()
+			time.Sleep(10 * time.Second) // a renewal notices the loss
+		})
+
+		result := c.rollOut(loseSession, consulexec.OnEvent(func(event consulexec.Event) {
+			checkFlag(t, "Replayed of "+event.Type.String(), event.Replayed, false)
+		}))
+
+		checkNoError(t, result.Err())
+		checkFlag(t, "Replayed", result.Replayed, false)
+	})
+}
+
+func TestWithoutReplayContactsNoFinishedNode(t *testing.T) {
+	withCluster(t, fleet(succeeds, exectest.Answer("no\n", 3), succeeds), func(t *testing.T, c *cluster) {
+		c.rollOut(consulexec.WithoutNodes("n03"))
+		result := c.rollOut(consulexec.WithoutReplay())
+		checkText(t, "the new output", string(result.Nodes[2].Output), "up\n")
+
+		events := c.countEvents()
+		var reported []string
+		result = c.rollOut(consulexec.WithoutReplay(), consulexec.OnExit(func(node string, _ int) {
+			reported = append(reported, node)
+		}))
+
+		checkStates(t, result, "n01: exit 0, n02: exit 3, n03: exit 0")
+		checkText(t, "what OnExit got", strings.Join(reported, " "), "n01 n02 n03")
+		checkFlag(t, "Replayed", result.Replayed, true)
+		checkFlag(t, "whether an event was fired", c.countEvents() > events, false)
+		for _, n := range result.Nodes {
+			checkFlag(t, "Truncated of "+n.Node, n.Truncated && n.OutputBytes == 0, true)
+		}
+	})
+}
+
+func TestWithoutReplayGetsTheOutputOfACommandThatIsStillRunning(t *testing.T) {
+	withCluster(t, fleet(prints("a", "b", "c")), func(t *testing.T, c *cluster) {
+		c.crashAt(consulexec.EventAck, "n01")
+
+		result := c.rollOut(consulexec.WithoutReplay())
+
+		checkText(t, "the output", string(result.Nodes[0].Output), "abc")
+		checkFlag(t, "Replayed of the node", result.Nodes[0].Replayed, false)
+	})
+}
+
+func TestRecordShowsWhoAndWhyButNotTheCommand(t *testing.T) {
+	withCluster(t, fleet(succeeds), func(t *testing.T, c *cluster) {
+		secrets := options{
+			consulexec.WithArgs("s3cret"),
+			consulexec.WithEnv(map[string]string{"A": "s3cret"}),
+			consulexec.WithReason("release 7"),
+		}
+		_, err := consulexec.Run(t.Context(), "echo s3cret", append(secrets, c.client(), withID, onFleet)...)
+		checkNoError(t, err)
+
+		var head struct{ ID, User, Reason string }
+		checkNoError(t, json.Unmarshal([]byte(c.recordValue("head")), &head))
+		checkText(t, "the ID", head.ID, runID)
+		checkText(t, "the reason", head.Reason, "release 7")
+		checkFlag(t, "whether the user has a host", strings.Contains(head.User, "@"), true)
+
+		for _, key := range c.Keys(recordFolder()) {
+			if value := c.recordValue(strings.TrimPrefix(key, recordFolder())); strings.Contains(value, "s3cret") {
+				t.Errorf("%s has %s, want no part of the command", key, value)
+			}
+		}
+	})
+}
+
+func TestDamagedKeyBlocksCallsButNotStop(t *testing.T) {
+	tooManyNames := ""
+	for i := range 501 {
+		tooManyNames += fmt.Sprintf(`"x%d",`, i)
+	}
+	forgeries := map[string]string{
+		"targets/0": "{",
+		"targets/1": "null",
+		"targets/2": `[{"Names":[` + tooManyNames + `"y"]}]`,
+		"calls/x":   "{}",
+	}
+
+	for key, value := range forgeries {
+		t.Run(key, func(t *testing.T) {
+			withCluster(t, uniformFleet(2, runsForever), func(t *testing.T, c *cluster) {
+				c.crashAt(consulexec.EventAck, "n01", batchesOfOne)
+				c.Put(recordFolder()+key, []byte(value))
+
+				checkErrorText(t, c.rollOut(allTheRest...).Err(), key+`" in the record of the ID is damaged`)
+
+				result, err := c.stop()
+				checkNoError(t, err)
+				checkStates(t, result, "n01: killed")
+				c.checkStartedOn("n01")
+			})
+		})
+	}
+}
+
+// The token loses its keys after the event. Consul then filters lists without an error.
+func TestHiddenRecordIsNotTakenForAnEmptyOne(t *testing.T) {
+	hideKeys := func(saysSo bool) exectest.Action {
+		return func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			if query := r.URL.Query(); !query.Has("recurse") && !query.Has("keys") {
+				deny(w, r, next)
+				return
+			}
+
+			answer := httptest.NewRecorder()
+			next.ServeHTTP(answer, r)
+			for name, values := range answer.Header() {
+				w.Header()[name] = values
+			}
+			if saysSo {
+				w.Header().Set("X-Consul-Results-Filtered-By-ACLs", "true")
+			}
+			w.WriteHeader(http.StatusNotFound)
+		}
+	}
+
+	for version, saysSo := range map[string]bool{"1.14": true, "1.8": false} {
+		t.Run(version, func(t *testing.T) {
+			nodes := withAgents(fleet(sleeps(time.Minute)), exectest.AckAfter(200*time.Millisecond), 1)
+			withCluster(t, nodes, func(t *testing.T, c *cluster) {
+				result := c.rollOut(consulexec.OnSubmit(func() {
+					c.fail(kvReads, hideKeys(saysSo))
+					c.fail(transactions, deny)
+				}))
+
+				c.checkStartedOn("n01")
+				checkStates(t, result, "n01: lost")
+			})
+		})
+	}
+}
+
+func TestFiveCronCallersSendOneMail(t *testing.T) {
+	variants := map[string]options{
+		"on every node": {consulexec.WithoutReplay()},
+		"on one node":   {consulexec.WithoutReplay(), consulexec.WithMaxNodes(1)},
+		"in batches":    {batchesOfOne},
+	}
+	for name, opts := range variants {
+		t.Run(name, func(t *testing.T) {
+			nodes := withAgents(fleet(succeeds, failsAfter(time.Minute), succeeds), down, 1)
+			withCluster(t, nodes, func(t *testing.T, c *cluster) {
+				c.concurrentCallers = true
+
+				results := make([]*consulexec.Result, 5)
+				var callers sync.WaitGroup
+				for i := range results {
+					callers.Go(func() { results[i] = c.rollOut(opts...) })
+				}
+				callers.Wait()
+
+				mails := slices.DeleteFunc(results, func(r *consulexec.Result) bool { return r.Replayed })
+				if len(mails) != 1 {
+					t.Fatalf("%d calls are not replayed, want 1", len(mails))
+				}
+				if states := testutil.States(mails[0]); !strings.Contains(states, "n02: exit 1") {
+					t.Errorf("the mail says %s, want the failure of n02", states)
+				}
+			})
+		})
+	}
+}
