@@ -49,6 +49,9 @@ type mode interface {
 	// destroySession destroys a session that another one may follow.
 	destroySession(ctx context.Context, session *consul.Session) error
 
+	// abandon is called before cleanUp if the caller may never see the run's Result.
+	abandon()
+
 	// cleanUp destroys the run's last session, which is nil if the run has none. With a record,
 	// it also finds out which of the silent nodes, given by dispatch, never got the job.
 	cleanUp(ctx context.Context, session *consul.Session, silent map[string][]string) error
@@ -66,6 +69,7 @@ type singleCallRun struct {
 }
 
 func (singleCallRun) hasRecord() bool                                    { return false }
+func (singleCallRun) abandon()                                           {}
 func (singleCallRun) save()                                              {}
 func (singleCallRun) enterGate(context.Context, string)                  {}
 func (singleCallRun) beforeOffer(context.Context, *consul.Session) error { return nil }
@@ -109,7 +113,8 @@ type idempotentRun struct {
 
 	agents catalog.Agents // as the call has found them at its start, or nil
 
-	hasRestored bool // the nodes have the record's results, so the call returns them
+	hasRestored bool // the nodes have the record's results
+	isAbandoned bool // see mode.abandon
 	hasOffered  bool // under the current lock
 	replayed    bool // see mode.isReplayed
 }
@@ -308,15 +313,20 @@ func (idem *idempotentRun) jobOwner(session *consul.Session) *consul.Session {
 func (idem *idempotentRun) leaseKey(string) string { return idem.record.LockKey() }
 
 func (idem *idempotentRun) enterGate(ctx context.Context, sessionName string) {
+	idem.leaveGate(ctx) // in case that has failed after the last gate
 	idem.gateMark = idem.record.ShowAtGate(ctx, sessionName)
 }
 
-// leaveGate undoes enterGate, if that has been called.
+// leaveGate undoes enterGate, if that has been called. After a failure, cleanUp tries again.
 func (idem *idempotentRun) leaveGate(ctx context.Context) {
-	if idem.gateMark != nil {
-		idem.gateMark.Remove(ctx)
-		idem.gateMark = nil
+	if idem.gateMark == nil {
+		return
 	}
+	if err := idem.gateMark.Remove(ctx); err != nil {
+		idem.client.Log.Debug("the call still seems to be at its gate", "error", err)
+		return
+	}
+	idem.gateMark = nil
 }
 
 // runGate ends the gate's context if the ID is stopped meanwhile. That counts as an approval:
@@ -404,21 +414,24 @@ func (idem *idempotentRun) cleanUp(
 	return nil
 }
 
+func (idem *idempotentRun) abandon() { idem.isAbandoned = true }
+
 // close ends the call's use of the record, and of the session if that is not nil.
 func (idem *idempotentRun) close(ctx context.Context, session *consul.Session) error {
 	defer idem.leaveGate(ctx) // in case of an error
 
-	if idem.writer != nil && idem.hasRestored {
+	returnsResults := idem.hasRestored && !idem.isAbandoned
+	if idem.writer != nil && returnsResults {
 		idem.writeLast(ctx, idem.writer.Close)
 		idem.replayed = idem.writer.IsReplayed()
 	} else if idem.writer != nil {
-		idem.writeLast(ctx, idem.writer.Flush) // the results of other calls stay new
+		idem.writeLast(ctx, idem.writer.Flush)
 	}
 
 	// The gate comes first. If two calls end at their gates, one has to see that it is the last.
 	closeRecord := func(ctx context.Context) error {
 		idem.leaveGate(ctx)
-		return idem.record.Close(ctx)
+		return idem.record.Close(ctx, returnsResults)
 	}
 	if session == nil {
 		return closeRecord(ctx)

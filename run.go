@@ -134,6 +134,7 @@ func (r *run) execute(setResult func(*Result)) {
 	var result *Result
 	defer func() {
 		if result == nil {
+			r.mode.abandon()
 			r.cleanUp(errCallbackPanicked)
 			r.kill()
 			result = r.result(errCallbackPanicked)

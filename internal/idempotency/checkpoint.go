@@ -16,27 +16,32 @@ import (
 // for the check of the lock and the key "new".
 const acksPerTxn = consul.MaxTxnOps/2 - 1
 
-// An unusedPolicy says what a checkpoint does with a record that has no node.
-type unusedPolicy int
+// An occasion says why a checkpoint is made.
+type occasion int
 
 const (
-	keepUnused   unusedPolicy = iota // the call may open another session
-	deleteUnused                     // the call is over, so the next one is the first again
+	midCall           occasion = iota // the call may open another session
+	endWithResults                    // the call is over, and returns what it knows of the nodes
+	endWithoutResults                 // the call is over, and leaves that to the next one
 )
 
 // Checkpoint records the nodes that have acknowledged the command under this call's session,
 // which must be gone. Afterwards Acked has all of them, whichever call has made the checkpoint.
 func (r *Record) Checkpoint(ctx context.Context) error {
-	return r.checkpoint(ctx, keepUnused)
+	return r.checkpoint(ctx, midCall)
 }
 
 // Close is the Checkpoint of a call that is over. If no node has acknowledged the command and no
-// other call is at its gate, it also deletes the record.
-func (r *Record) Close(ctx context.Context) error {
-	return r.checkpoint(ctx, deleteUnused)
+// other call is at its gate, it also deletes the record, so that the next call is the first again.
+// returnsResults says whether the caller gets the results of this call, which are then no longer new.
+func (r *Record) Close(ctx context.Context, returnsResults bool) error {
+	if returnsResults {
+		return r.checkpoint(ctx, endWithResults)
+	}
+	return r.checkpoint(ctx, endWithoutResults)
 }
 
-func (r *Record) checkpoint(ctx context.Context, policy unusedPolicy) error {
+func (r *Record) checkpoint(ctx context.Context, when occasion) error {
 	if !r.hasLocked {
 		return nil
 	}
@@ -48,7 +53,7 @@ func (r *Record) checkpoint(ctx context.Context, policy unusedPolicy) error {
 			return nil // the record is deleted, or the next holder has made the checkpoint
 		}
 
-		isDone, err := r.checkpointLastHolder(ctx, policy)
+		isDone, err := r.checkpointLastHolder(ctx, when)
 		if isDone || err != nil {
 			return err
 		}
@@ -64,14 +69,14 @@ type ack struct {
 
 // checkpointLastHolder records the acks in the folder of the last lock holder's session, and then
 // deletes that folder. It returns false if the record has changed since it was read.
-func (r *Record) checkpointLastHolder(ctx context.Context, policy unusedPolicy) (isDone bool, err error) {
+func (r *Record) checkpointLastHolder(ctx context.Context, when occasion) (isDone bool, err error) {
 	pending, err := r.listNewAcks(ctx)
 	if err != nil {
 		return false, err
 	}
 
-	// A call that is over returns its own acks. Any others stay new until a call does.
-	areNew := policy == keepUnused || r.lastHolder.Session != r.ownSession
+	// A call returns only its own acks. Any others stay new until a call does.
+	areNew := when != endWithResults || r.lastHolder.Session != r.ownSession
 	hasRecordedAcks := false
 
 	for len(pending) > 0 {
@@ -97,8 +102,8 @@ func (r *Record) checkpointLastHolder(ctx context.Context, policy unusedPolicy) 
 		ops = append(ops, &api.KVTxnOp{Verb: api.KVSet, Key: r.store.key(summaryKey), Value: value})
 	}
 	ops = append(ops, r.forgetLastHolder()...)
-	if policy == deleteUnused {
-		ops = append(ops, r.closeOps()...)
+	if when != midCall {
+		ops = append(ops, r.closeOps(when)...)
 	}
 
 	// Every operation that can fail is a check of the record.
@@ -183,7 +188,7 @@ func (r *Record) forgetLastHolder() []*api.KVTxnOp {
 }
 
 // closeOps returns the operations with which a call that is over ends its checkpoint.
-func (r *Record) closeOps() []*api.KVTxnOp {
+func (r *Record) closeOps(when occasion) []*api.KVTxnOp {
 	if r.isUnused() {
 		return append(r.deleteIndexEntries(),
 			r.checkNotStopped(), // Stop writes its mark without the lock, and it must not be lost
@@ -192,7 +197,7 @@ func (r *Record) closeOps() []*api.KVTxnOp {
 	}
 
 	// A call that ends at its gate has no Writer to close, but it does return its results.
-	if r.isNewMarkOwn {
+	if r.isNewMarkOwn && when == endWithResults {
 		return []*api.KVTxnOp{{Verb: api.KVDelete, Key: r.store.key(newKey)}}
 	}
 	return nil

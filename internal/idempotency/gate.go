@@ -94,17 +94,16 @@ func (m *GateMark) show(ctx context.Context, store store, sessionName, folder st
 	return err
 }
 
-// Remove removes the mark. If that fails, it goes when its session's TTL ends.
-func (m *GateMark) Remove(ctx context.Context) {
+// Remove removes the mark. If that fails, it may be called again. Otherwise the mark goes when its
+// session's TTL ends.
+func (m *GateMark) Remove(ctx context.Context) error {
 	m.cancel()
 	m.goroutine.Wait()
 	if m.session == nil {
-		return
+		return nil
 	}
 
 	// This uses the call's own client, which may have a newer token by now.
 	session := &consul.Session{Client: m.client, ID: m.session.ID}
-	if err := session.Destroy(ctx); err != nil {
-		m.client.Log.Debug("the call seems to be at its gate until that session ends", "error", err)
-	}
+	return session.Destroy(ctx)
 }

@@ -78,7 +78,7 @@ func (r *Record) WaitUnlocked(ctx context.Context) error {
 		case r.lockHolder != "":
 			err = r.waitForHolder(ctx)
 		case r.lastHolder.Session != "":
-			_, err = r.checkpointLastHolder(ctx, keepUnused)
+			_, err = r.checkpointLastHolder(ctx, midCall)
 		default:
 			return nil
 		}

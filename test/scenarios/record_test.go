@@ -366,6 +366,17 @@ func TestResultStaysNewUntilACallReturns(t *testing.T) {
 			},
 		},
 		{
+			name:  "a callback of the first call has panicked",
+			nodes: fleet(succeeds),
+			calls: []sequenceCall{{
+				before: func(c *cluster) {
+					defer func() { _ = recover() }()
+					c.runUnchecked(withID, onFleet, consulexec.OnExit(func(string, int) { panic("bug") }))
+				},
+				wantStarted: "n01",
+			}},
+		},
+		{
 			name:  "a call with a mistyped selection returns nothing",
 			nodes: fleet(succeeds),
 			calls: []sequenceCall{
