@@ -2,7 +2,6 @@ package idempotency
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"path"
 	"strconv"
@@ -138,15 +137,13 @@ func checkAsRead(key string, pair *api.KVPair) *api.KVTxnOp {
 
 // expiryOps returns the operations that are due for a record with these keys. lock may be nil.
 func (s store) expiryOps(headPair, lock *api.KVPair) []*api.KVTxnOp {
-	var head Head
-	err := json.Unmarshal(headPair.Value, &head)
-	if err == nil && head.Version != version {
+	head, isValid := parseHead(headPair.Value)
+	if isValid && head.Version != version {
 		return nil // only a program of that version knows when it may go
 	}
-	isCorrupt := err != nil
 
 	switch {
-	case isCorrupt, head.isTombstone() && time.Now().After(head.KeepUntil):
+	case !isValid, head.isTombstone() && time.Now().After(head.KeepUntil):
 		return []*api.KVTxnOp{
 			{Verb: api.KVDeleteTree, Key: s.folder()},
 			{Verb: api.KVDelete, Key: s.startedKey(head.Created)},

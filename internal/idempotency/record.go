@@ -52,6 +52,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/nodes"
 )
 
 // version is the version of the record's format. A program refuses a record of any other one.
@@ -73,6 +74,10 @@ const (
 	callsFolder   = "calls/"
 	gatesFolder   = "gates/"
 )
+
+// maxTextLength limits each text that a caller has written into the record, in bytes. No valid one
+// is longer, but a forged one may be.
+const maxTextLength = 500
 
 // Iterations is the cost of the command's checksum. It makes it slow to guess a secret in the
 // command from the record. Only tests change it.
@@ -226,14 +231,13 @@ func (r *Record) Read(ctx context.Context) error {
 }
 
 // parseKey adds one key to the contents. It ignores a key that is not a part of the format.
-func (r *Record) parseKey(pair *api.KVPair) (err error) {
+func (r *Record) parseKey(pair *api.KVPair) error {
 	key := r.store.relative(pair.Key)
 	isValid := true
 
 	switch {
 	case key == headKey:
-		r.headIndex = pair.ModifyIndex
-		r.foundHead, err = r.parseHead(pair.Value)
+		return r.readHead(pair)
 
 	case key == lockKey:
 		r.lockIndex = pair.ModifyIndex
@@ -271,19 +275,40 @@ func (r *Record) parseKey(pair *api.KVPair) (err error) {
 	if !isValid {
 		r.damagedKey = pair.Key
 	}
-	return err
+	return nil
 }
 
-// parseHead parses the value of the key "head".
-func (r *Record) parseHead(value []byte) (Head, error) {
+// parseHead parses the value of the key "head". It returns false if that is not JSON of this shape.
+// The head may be of another version.
+func parseHead(value []byte) (Head, bool) {
 	var head Head
-	err := json.Unmarshal(value, &head)
-	if err != nil || head.Version != version || !uuidPattern.MatchString(head.RunName) {
-		return Head{}, fmt.Errorf("the record of the ID has a format that this version does not know. "+
+	if err := json.Unmarshal(value, &head); err != nil {
+		return Head{}, false
+	}
+
+	// A sweep or a late call writes the head again, and JSON does not encode all times that it decodes.
+	if _, err := json.Marshal(head); err != nil {
+		return Head{}, false
+	}
+
+	head.ID = nodes.Truncate(head.ID, maxTextLength)
+	head.User = nodes.Truncate(head.User, maxTextLength)
+	head.Reason = nodes.Truncate(head.Reason, maxTextLength)
+	return head, true
+}
+
+// readHead adds the key "head" to the contents. It fails unless this version can use the record.
+func (r *Record) readHead(pair *api.KVPair) error {
+	head, isValid := parseHead(pair.Value)
+	if !isValid || head.Version != version || !uuidPattern.MatchString(head.RunName) {
+		return fmt.Errorf("the record of the ID has a format that this version does not know. "+
 			"To start over, which may run the command again, delete the folder %q in Consul's KV store",
 			r.store.folder())
 	}
-	return head, nil
+
+	r.foundHead = head
+	r.headIndex = pair.ModifyIndex
+	return nil
 }
 
 // isUnused reports whether the record holds nothing that a later call needs.

@@ -111,7 +111,14 @@ func parseAcceptedCall(value []byte, index uint64) (acceptedCall, bool) {
 		return acceptedCall{}, false
 	}
 
+	// Options are shown to users, who may paste them. So accept only what a call could have had.
+	seen := make(map[string]bool)
 	for i, option := range call.Options {
+		isKnown := slices.ContainsFunc(safeguards, func(s safeguard) bool { return s.isProvidedBy(option) })
+		if !isKnown || seen[option.Name] || option.Omitted < 0 {
+			return acceptedCall{}, false
+		}
+		seen[option.Name] = true
 		call.Options[i] = option.truncated()
 	}
 	return call, digestPattern.MatchString(call.Selection)

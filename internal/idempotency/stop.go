@@ -17,10 +17,6 @@ import (
 // Consul ends a blocking query for it whenever any other key changes.
 const stopWatchDelay = 250 * time.Millisecond
 
-// maxTextLength limits each text that a caller has written into the record, in bytes. No valid one
-// is longer, but a forged one may be.
-const maxTextLength = 500
-
 // A StopMark says who has stopped an ID, when and why. Any agent may have written it, so escape its
 // texts for display.
 type StopMark struct {

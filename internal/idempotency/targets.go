@@ -67,6 +67,17 @@ func (s targetStatus) equal(other targetStatus) bool {
 		s.WasListed == other.WasListed && s.WasMissed == other.WasMissed
 }
 
+// isValid reports whether a Writer could have written the status.
+func (s targetStatus) isValid() bool {
+	if len(s.Selections) == 0 {
+		return s.State == ""
+	}
+
+	isNoDigest := func(text string) bool { return !digestPattern.MatchString(text) }
+	hasState := slices.Contains([]TargetState{Pending, Down, Silent, Skipped}, s.State)
+	return hasState && s.MaxNodes >= 0 && !slices.ContainsFunc(s.Selections, isNoDigest)
+}
+
 // isNeeded reports whether the run still waits for the node, if numAcked others have started.
 func (s targetStatus) isNeeded(numAcked int) bool {
 	return len(s.Selections) > 0 && (s.MaxNodes == 0 || numAcked < s.MaxNodes)
@@ -161,6 +172,9 @@ func (l *targetList) parsePage(key string, value []byte) bool {
 	l.pages = append(l.pages, p)
 	for _, group := range groups {
 		status := group.targetStatus
+		if !status.isValid() {
+			return false
+		}
 		status.Reason = truncateReason(status.Reason)
 		for _, name := range group.Names {
 			if len(p.targets) == maxPageTargets {

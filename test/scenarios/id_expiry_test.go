@@ -186,3 +186,16 @@ func TestTombstoneHasNoNames(t *testing.T) {
 		c.checkSummary("Succeeded:1 down:1")
 	})
 }
+
+// JSON decodes this time zone, but refuses to encode it.
+func TestSweepSurvivesAHeadThatCannotBeWrittenAgain(t *testing.T) {
+	withCluster(t, fleet(succeeds), func(t *testing.T, c *cluster) {
+		c.rollOut()
+		c.Put(recordFolder()+"head", []byte(`{"Version":5,"Created":"1999-01-01T00:00:00+24:00"}`))
+		time.Sleep(27 * time.Hour)
+
+		c.sweep()
+
+		checkText(t, "the list of keys", strings.Join(c.Keys(recordFolder()), " "), "")
+	})
+}

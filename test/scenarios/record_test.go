@@ -501,7 +501,9 @@ func TestDamagedKeyBlocksCallsButNotStop(t *testing.T) {
 		"targets/0": "{",
 		"targets/1": "null",
 		"targets/2": `[{"Names":[` + tooManyNames + `"y"]}]`,
+		"targets/3": `[{"Selections":["0123456789abcdef"],"State":"fine","Names":["x"]}]`,
 		"calls/x":   "{}",
+		"calls/y":   `{"Selection":"0123456789abcdef","Options":[{"Name":"; reboot","Values":["x"]}]}`,
 	}
 
 	for key, value := range forgeries {
