@@ -56,7 +56,7 @@ func run(d deployment, timeout time.Duration) error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 
-	// A node may never come back, so the retries need a deadline.
+	// A node that is down or has left may never come back, so the retries need a deadline.
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
@@ -77,6 +77,9 @@ func (d deployment) deploy(ctx context.Context) error {
 		result, err := consulexec.Run(ctx, d.command,
 			consulexec.WithID(d.id, idTTL),
 			consulexec.WithService(d.service),
+
+			// Otherwise the nodes that have finished would send their output again each time.
+			consulexec.WithoutReplay(),
 		)
 		printNewResults(result)
 		if !result.Retryable {
@@ -93,8 +96,8 @@ func (d deployment) deploy(ctx context.Context) error {
 	}
 }
 
-// printNewResults prints the output and the exit status of the nodes that no earlier call
-// has reported.
+// printNewResults prints the output and the exit status of the nodes whose outcome no earlier
+// call has recorded. If the command has failed on one of the others, the error names it.
 func printNewResults(result *consulexec.Result) {
 	for _, node := range result.Nodes {
 		if node.State != consulexec.StateExited || node.Replayed {
