@@ -4,7 +4,8 @@
 // Each request has an idempotency key. A client that gets no answer sends the same request
 // again, and no node restarts the service twice, even if this program was restarted in
 // between. Nodes that were down the first time restart it then. The status code says whether
-// repeating the request helps: see httpStatus.
+// repeating the request may help: see httpStatus. A node may never come back, so clients have
+// to limit their attempts.
 //
 // A request must present the token in RESTART_TOKEN, and can only restart the services
 // that -services names. The program speaks plain HTTP, so put a proxy with TLS in front
@@ -41,6 +42,9 @@ import (
 const (
 	// idTTL is how long a client can repeat a request.
 	idTTL = 24 * time.Hour
+
+	// maxKeyLength leaves room for a prefix within the 500 bytes of an ID.
+	maxKeyLength = 255
 
 	// requestTimeout limits one request. If the restarts take longer, the client repeats
 	// the request, which continues where this one has ended.
@@ -127,6 +131,10 @@ func (h *restartHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	service := r.FormValue("service")
 	if key == "" || service == "" {
 		http.Error(w, "want the header Idempotency-Key and the parameter service", http.StatusBadRequest)
+		return
+	}
+	if len(key) > maxKeyLength {
+		http.Error(w, "the Idempotency-Key is too long", http.StatusBadRequest)
 		return
 	}
 	if !slices.Contains(h.services, service) {

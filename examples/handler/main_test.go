@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -57,6 +58,11 @@ func TestBadRequestRunsNothing(t *testing.T) {
 		{
 			name:       "no key",
 			request:    request{token: token, service: "web"},
+			wantStatus: http.StatusBadRequest,
+		},
+		{
+			name:       "a key that is too long for an ID",
+			request:    request{token: token, key: strings.Repeat("k", 500), service: "web"},
 			wantStatus: http.StatusBadRequest,
 		},
 		{
