@@ -54,7 +54,7 @@
 //   - Its output: [WithLiveOutput], [WithMaxOutput], [WithStderr], [WithoutOutput].
 //   - Rolling deploys: [WithBatches], [WithGate], [WithConcurrency], [WithMaxFailures].
 //     [Exec.Plan] shows the planned batches.
-//   - Idempotent runs: [WithID]. [Stop] stops a run that has an ID.
+//   - Idempotent runs: [WithID], [WithoutReplay]. [Stop] stops a run that has an ID.
 //   - Fault tolerance: [WithRecovery], [WithAckTimeout], [WithHeartbeat].
 //   - Consul and logging: [WithClient], [WithToken], [WithPrefix], [WithLogger].
 //
@@ -83,14 +83,15 @@
 //   - [ErrNoTargets]: no matching node is alive.
 //   - [ErrUnavailable]: Consul could not be reached or did not answer.
 //   - [ErrPermissionDenied]: the token lacks a permission.
-//   - [ErrIDConflict]: the ID of [WithID] belongs to another command.
+//   - [ErrIDConflict]: the ID of [WithID] belongs to another command, or the call
+//     leaves out a safeguard of earlier calls. See [SafeguardError].
 //   - [ErrIDExpired]: the TTL of that ID has passed.
 //
 // After any other error, nodes may have run the command if [Result.Submitted] is true.
 // If the context is cancelled or expires, the run ends with the context's error.
 // Commands that have started keep running, unless you use [WithKillOnCancel].
 // [ErrFailureLimit] says that failures have halted a rollout, and [ErrStopped] that [Stop]
-// has ended it.
+// has ended it. Stop itself fails with [ErrUnknownID] if no call has used the ID.
 //
 // For one node, look at [NodeResult.State] and at the exit code. errors.Is finds
 // [ErrRefused], [ErrOutputMissing] and [ErrSurvivors] in the node's error. The texts of all

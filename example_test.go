@@ -461,6 +461,33 @@ func ExampleWithID() {
 	// executions: 1
 }
 
+// The rollout stops at its canary. A call that forgets the batches is refused, instead of
+// running the command on all remaining nodes.
+func ExampleSafeguardError() {
+	fails := exectest.Run(exectest.Answer("", 1))
+	cluster := exectest.NewServer(exectest.Node("web-1", fails), exectest.Node("web-2", fails))
+	defer cluster.Close()
+
+	ctx := context.Background()
+	client := consulexec.WithClient(cluster.Client())
+	id := consulexec.WithID("deploy-57", 24*time.Hour)
+
+	_, err := consulexec.Run(ctx, "deploy 57", client, id, consulexec.WithBatches("1", "50%"))
+	fmt.Println("halted:", errors.Is(err, consulexec.ErrFailureLimit))
+
+	_, err = consulexec.Run(ctx, "deploy 57", client, id)
+	var refused *consulexec.SafeguardError
+	if errors.As(err, &refused) {
+		fmt.Printf("missing: %q\n", refused.Missing)
+		fmt.Println("earlier:", refused.Options)
+	}
+
+	// Output:
+	// halted: true
+	// missing: ["bound" "failure limit"]
+	// earlier: [WithBatches("1", "50%")]
+}
+
 // Cancelling the context kills the command and its children on every node.
 func ExampleWithKillOnCancel() {
 	cluster := exectest.NewServer(exectest.Node("web-1"))
