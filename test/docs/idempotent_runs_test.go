@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -48,13 +49,17 @@ func checkRunsPerNode(t *testing.T, srv *exectest.Server, service string, want [
 
 // runIdempotentRunsBlock runs the first block of the page that contains text, and checks
 // its exit status.
-func runIdempotentRunsBlock(t *testing.T, srv *exectest.Server, text string, wantStatus int) {
+func runIdempotentRunsBlock(
+	t *testing.T, srv *exectest.Server, text string, wantStatus int,
+) shellResult {
 	t.Helper()
 
 	commands := testutil.DocBlock(t, idempotentRunsPage, text)
-	if result := runShell(t, srv, commands); result.status != wantStatus {
+	result := runShell(t, srv, commands)
+	if result.status != wantStatus {
 		t.Fatalf("%s\nwant exit status %d, got %v", commands, wantStatus, result)
 	}
+	return result
 }
 
 var migrates = exectest.Answer("migrated\n", 0)
@@ -81,8 +86,49 @@ func TestIdempotentRunStartsNothingAfterStopFlag(t *testing.T) {
 	runIdempotentRunsBlock(t, srv, "-stop=migrate-12", 0)
 
 	srv.Start("web-03")
-	runIdempotentRunsBlock(t, srv, "-id=migrate-12", 1)
+	result := runIdempotentRunsBlock(t, srv, "-id=migrate-12", 1)
+	if !matchesElided(asOneLine(result.stderr), "…stopped by …(wrong schema)…") {
+		t.Errorf("want the user and the reason on standard error, got %v", result)
+	}
 	checkRunsPerNode(t, srv, "web", [3]int{1, 1, 0})
+}
+
+func TestIdempotentRunRefusesACallWithoutItsSelection(t *testing.T) {
+	t.Parallel()
+	srv := startIdempotentRunCluster(t, "web", migrates)
+
+	srv.Kill("web-03")
+	runIdempotentRunsBlock(t, srv, "-id=migrate-12", 3)
+	srv.Start("web-03")
+	result := runIdempotentRunsBlock(t, srv, "-id=migrate-12 /opt/web/migrate", 1)
+
+	want := asOneLine(testutil.DocBlock(t, idempotentRunsPage, "this call has no selection"))
+	if asOneLine(result.stderr) != want {
+		t.Errorf("want what the page shows:\n%s\ngot %v", want, result)
+	}
+	checkRunsPerNode(t, srv, "web", [3]int{1, 1, 0})
+}
+
+func TestIdempotentRunSucceedsOnceALostNodeIsWrittenOff(t *testing.T) {
+	// web-03 is removed while it runs the command, and the first call is interrupted.
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	srv := startIdempotentRunCluster(t, "web", func(jobCtx context.Context, job *exectest.Job) int {
+		if job.Node != "web-03" {
+			return 0
+		}
+		cancel()
+		return exectest.NeverExit(jobCtx, job)
+	})
+	t.Setenv("CONSUL_HTTP_ADDR", srv.URL)
+	if _, err := migrateOnce(ctx); !errors.Is(err, context.Canceled) {
+		t.Fatalf("the first call ended with the error %v, want that of the context", err)
+	}
+	srv.Leave("web-03")
+
+	runIdempotentRunsBlock(t, srv, "-exclude=web-03", 0)
+
+	checkRunsPerNode(t, srv, "web", [3]int{1, 1, 1})
 }
 
 func TestIdempotentRunShellLoopRetriesUntilTheNodeIsBack(t *testing.T) {
@@ -189,7 +235,7 @@ func lookAtMigration(ctx context.Context) (*consulexec.Result, error) {
 }
 
 func stopMigration(ctx context.Context) error {
-	_, err := consulexec.Stop(ctx, "migrate-12")
+	_, err := consulexec.Stop(ctx, "migrate-12", consulexec.WithReason("wrong schema"))
 	return err
 }
 
@@ -271,6 +317,7 @@ func runWithRetries(ctx context.Context, command string, options ...consulexec.O
 	ctx, cancel := context.WithTimeout(ctx, time.Hour)
 	defer cancel()
 
+	options = append(slices.Clone(options), consulexec.WithoutReplay())
 	for {
 		result, err := consulexec.Run(ctx, command, options...)
 		if !result.Retryable {

@@ -148,9 +148,50 @@ func TestRollingDeployCannotContinueAfterStop(t *testing.T) {
 
 	runWithDeployScript(t, srv, rollingDeployBlock(t, "-id=deploy-57"), 2)
 	runWithDeployScript(t, srv, rollingDeployBlock(t, "-stop=deploy-57"), 0)
-	runWithDeployScript(t, srv, rollingDeployBlock(t, "-max-failures=2 - <deploy.sh"), 1)
+	result := runWithDeployScript(t, srv, rollingDeployBlock(t, "-max-failures=2 - <deploy.sh"), 1)
 
+	if !strings.Contains(result.stderr, "stopped by") {
+		t.Errorf("want the stop as the reason on standard error, got %v", result)
+	}
 	checkDeployedTo(t, srv, []string{"web-01"})
+}
+
+func TestRollingDeployStartsAllTheRestIfAskedTo(t *testing.T) {
+	t.Parallel()
+	srv := startRollingDeployCluster(t, staysUnhealthy, becomesHealthy)
+
+	runWithDeployScript(t, srv, rollingDeployBlock(t, "-id=deploy-57"), 2)
+	runWithDeployScript(t, srv, rollingDeployBlock(t, "-batches=100%"), 2)
+
+	checkDeployedTo(t, srv, webNodeNames(1, numWebNodes))
+}
+
+func TestRollingDeployGivesProductionItsOwnCanaryAfterStaging(t *testing.T) {
+	t.Parallel()
+
+	tests := []struct {
+		name      string
+		staging   exectest.Handler
+		wantNodes []string
+	}{
+		{name: "staging succeeds", staging: becomesHealthy, wantNodes: []string{"web-01"}},
+		{name: "staging fails", staging: staysUnhealthy},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			staging := testutil.Node("staging-1", test.staging, exectest.WithService("web-staging"))
+			nodes := append(rollingDeployNodes(staysUnhealthy, becomesHealthy), staging)
+			srv := exectest.NewServer(nodes...)
+			defer srv.Close()
+
+			// The record has to hold production back, even if the shell does not.
+			stages := strings.Replace(rollingDeployBlock(t, "web-staging"), "|| break", "", 1)
+			runWithDeployScript(t, srv, stages, 2)
+
+			checkDeployedTo(t, srv, test.wantNodes)
+		})
+	}
 }
 
 func TestRollingDeployOfABadReleaseEndsAtTheFailureLimit(t *testing.T) {

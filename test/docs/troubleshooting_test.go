@@ -225,7 +225,8 @@ var provokers = map[string]provoker{
 	"it is the only node, and remote exec is off by default": failingRun{
 		nodes: []exectest.Option{exectest.Node("laptop", exectest.ExecDisabled())},
 	}.provoke,
-	"is down": provokeByWeb2(exectest.Down()),
+	"is down":              provokeByWeb2(exectest.Down()),
+	"has left the catalog": provokeLeftNode,
 	"no node has answered": failingRun{
 		nodes:   webNodesWith(2, exectest.ExecDisabled()),
 		options: []consulexec.Option{consulexec.WithoutDiscovery()},
@@ -259,6 +260,9 @@ var provokers = map[string]provoker{
 		nodes:   webNodesWith(2, exectest.Run(exectest.Answer("", 1))),
 		options: []consulexec.Option{consulexec.WithBatches("1"), withHourID},
 	}.provoke,
+	"failed in other calls": provokeByRepeatingFailedCall(
+		[]consulexec.Option{consulexec.WithBatches("1")},
+		[]consulexec.Option{consulexec.WithBatches("1"), consulexec.WithoutNodes("web-1")}),
 	"nodes were tried and none has responded": failingRun{
 		nodes:   webNodesWith(12, exectest.ExecDisabled()),
 		options: []consulexec.Option{consulexec.WithBatches("1")},
@@ -271,10 +275,17 @@ var provokers = map[string]provoker{
 	}.provoke,
 
 	// Idempotent runs.
-	"the ID is in use for another command": provokeIDConflict,
-	"the ID has expired":                   provokeExpiredID,
-	"stopped by":                           provokeStoppedID,
-	"no call has used this ID":             provokeStopOfUnusedID,
+	"the ID is in use for another command":     provokeIDConflict,
+	"the ID has expired":                       provokeExpiredID,
+	"stopped by":                               provokeStoppedID,
+	"no call has used this ID":                 provokeStopOfUnusedID,
+	"in the record of the ID is damaged":       provokeDamagedRecord,
+	"its record no longer says on which nodes": provokeStopOfTombstone,
+	"but an earlier call with the ID had": provokeByRepeatingFailedCall(
+		[]consulexec.Option{consulexec.WithBatches("1", "50%")}, nil),
+	"is reached by other calls": provokeByRepeatingFailedCall(
+		[]consulexec.Option{consulexec.WithMaxNodes(1), consulexec.WithNodes("web-1")},
+		[]consulexec.Option{consulexec.WithMaxNodes(1), consulexec.WithNodes("web-2")}),
 
 	// The command line of consul-exec.
 	"flags go before the command":               provokeByShell("consul-exec uptime -nodes=web-1"),
@@ -384,6 +395,14 @@ func provokeLostSession(t *testing.T) string {
 	})
 }
 
+func provokeLeftNode(t *testing.T) string {
+	nodes := twoHealthyWebNodes()
+	return errorInBubble(t, nodes, func(ctx context.Context, srv *exectest.Server) error {
+		leave := consulexec.OnExit(func(string, int) { srv.Leave("web-2") })
+		return runCheck(ctx, srv, consulexec.WithBatches("1"), leave)
+	})
+}
+
 var withHourID = consulexec.WithID("deploy-57", time.Hour)
 
 // errorAfterFirstCall makes a successful call with withHourID, and then calls f.
@@ -393,6 +412,44 @@ func errorAfterFirstCall(t *testing.T, f func(context.Context, *exectest.Server)
 			return fmt.Errorf("the first call: %w", err)
 		}
 		return f(ctx, srv)
+	})
+}
+
+// provokeByRepeatingFailedCall returns a provoker that makes two calls with withHourID, on nodes
+// where the command fails. It returns the error of the second.
+func provokeByRepeatingFailedCall(first, second []consulexec.Option) provoker {
+	nodes := webNodesWith(2, exectest.Run(exectest.Answer("", 1)))
+	return func(t *testing.T) string {
+		return errorInBubble(t, nodes, func(ctx context.Context, srv *exectest.Server) error {
+			if err := runCheck(ctx, srv, append(first, withHourID)...); err == nil {
+				return errors.New("the first call has succeeded")
+			}
+			return runCheck(ctx, srv, append(second, withHourID)...)
+		})
+	}
+}
+
+func provokeDamagedRecord(t *testing.T) string {
+	return errorAfterFirstCall(t, func(ctx context.Context, srv *exectest.Server) error {
+		for _, key := range srv.Keys("_rexec/ids/") {
+			if strings.Contains(key, "/calls/") {
+				srv.Put(key, []byte("damaged"))
+			}
+		}
+		return runCheck(ctx, srv, withHourID)
+	})
+}
+
+func provokeStopOfTombstone(t *testing.T) string {
+	return errorAfterFirstCall(t, func(ctx context.Context, srv *exectest.Server) error {
+		// A call with any ID turns the records that are due into tombstones.
+		time.Sleep(27 * time.Hour)
+		if err := runCheck(ctx, srv, consulexec.WithID("deploy-58", time.Hour)); err != nil {
+			return fmt.Errorf("the call with another ID: %w", err)
+		}
+
+		_, err := consulexec.Stop(ctx, "deploy-57", consulexec.WithClient(srv.Client()))
+		return err
 	})
 }
 
@@ -411,7 +468,9 @@ func provokeExpiredID(t *testing.T) string {
 
 func provokeStoppedID(t *testing.T) string {
 	return errorAfterFirstCall(t, func(ctx context.Context, srv *exectest.Server) error {
-		if _, err := consulexec.Stop(ctx, "deploy-57", consulexec.WithClient(srv.Client())); err != nil {
+		_, err := consulexec.Stop(ctx, "deploy-57",
+			consulexec.WithClient(srv.Client()), consulexec.WithReason("wrong schema"))
+		if err != nil {
 			return fmt.Errorf("the stop: %w", err)
 		}
 		return runCheck(ctx, srv, withHourID)
