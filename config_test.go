@@ -181,6 +181,11 @@ func TestNewRejectsConflictingOptions(t *testing.T) {
 			want:    []string{`WithID("a"): can't be combined with WithKillOnCancel`},
 		},
 		{
+			name:    "no replay without an ID",
+			options: []Option{WithoutReplay()},
+			want:    []string{"WithoutReplay: needs WithID"},
+		},
+		{
 			name:    "failure limit that could stop nothing",
 			options: []Option{WithMaxFailures(1)},
 			want:    []string{"WithMaxFailures(1): would stop nothing"},

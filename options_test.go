@@ -188,6 +188,11 @@ func TestNewRejectsInvalidLimits(t *testing.T) {
 		{name: "negative minimum", option: WithMinNodes(-1), want: "WithMinNodes(-1): is negative"},
 		{name: "zero nodes", option: WithMaxNodes(0), want: "WithMaxNodes(0): is not positive"},
 		{name: "zero concurrency", option: WithConcurrency(0), want: "WithConcurrency(0): is not positive"},
+		{
+			name:   "long ID",
+			option: WithID(strings.Repeat("x", 501), time.Hour),
+			want:   "WithID: the ID has 501 bytes: want at most 500",
+		},
 		{name: "zero failures", option: WithMaxFailures(0), want: "WithMaxFailures(0): is not positive"},
 	})
 }

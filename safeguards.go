@@ -63,10 +63,10 @@ func (e *SafeguardError) Error() string {
 	text := fmt.Sprintf("this call has no %s, but an earlier call with the ID had %s: "+
 		"repeat or change these options", strings.Join(e.Missing, " and no "), strings.Join(options, ", "))
 	if slices.Contains(e.Missing, "selection") {
-		text += `; for all nodes, give WithNodeRegexp(".")`
+		text += `; WithNodeRegexp(".") selects all nodes`
 	}
 	if slices.ContainsFunc(e.Missing, func(name string) bool { return name != "selection" }) {
-		text += `; for all the rest at once, give WithBatches("100%") and a sufficient WithMaxFailures`
+		text += `; WithBatches("100%") with a sufficient WithMaxFailures starts all the rest at once`
 	}
 	return text
 }

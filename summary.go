@@ -126,9 +126,9 @@ func describeSilent(results []NodeResult) []string {
 
 // describeDown returns what follows the number of nodes that are down, out of total.
 func describeDown(down []NodeResult, total int) string {
-	text, hint := " are down", " (WithoutDown leaves them out)"
+	text, hint := " are down", "WithoutDown leaves them out"
 	if len(down) == 1 {
-		text, hint = " is down", " (WithoutDown leaves it out)"
+		text, hint = " is down", "WithoutDown leaves it out"
 	}
 
 	// The error names the nodes that are not in the catalog. One that never was may be a typo,
@@ -150,11 +150,14 @@ func describeDown(down []NodeResult, total int) string {
 		text += ", including " + joinWithin(notInCatalog, maxListBytes)
 	}
 
-	// If all are down, WithoutDown would leave no node.
-	if mayHaveTypo || len(down) == total {
+	switch {
+	case mayHaveTypo || len(down) == total: // WithoutDown would not help, or leave no node
 		return text
+	case notInCatalog != nil:
+		return text + "; " + hint
+	default:
+		return text + " (" + hint + ")"
 	}
-	return text + hint
 }
 
 // joinWithin joins texts about nodes. It lists the first one, and as many others as fit

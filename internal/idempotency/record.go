@@ -300,7 +300,8 @@ func parseHead(value []byte) (Head, bool) {
 // readHead adds the key "head" to the contents. It fails unless this version can use the record.
 func (r *Record) readHead(pair *api.KVPair) error {
 	head, isValid := parseHead(pair.Value)
-	if !isValid || head.Version != version || !uuidPattern.MatchString(head.RunName) {
+	isComplete := head.ID != "" && uuidPattern.MatchString(head.RunName)
+	if !isValid || head.Version != version || !isComplete {
 		return fmt.Errorf("the record of the ID has a format that this version does not know. "+
 			"To start over, which may run the command again, delete the folder %q in Consul's KV store",
 			r.store.folder())

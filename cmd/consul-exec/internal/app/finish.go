@@ -105,6 +105,9 @@ func (r *run) logMissingOutput(result *consulexec.Result) {
 	if r.cfg.Format != cmdline.FormatRaw && !printsAllOutput {
 		return
 	}
+	if errors.Is(result.Err(), consulexec.ErrStopped) {
+		return // the nodes were not asked for it
+	}
 	if names := nodeNames(result, format.IsReplayedWithoutOutput); len(names) > 0 {
 		r.screen.Log("output is missing: " + nodeset.Brief(names) +
 			" ran the command for an earlier call, and can't repeat its output now")

@@ -176,8 +176,8 @@ func TestRefusedCallShowsTheEarlierFlags(t *testing.T) {
 			status: 1,
 			stderr: "consulexec: this call has no selection and no bound and no failure limit, but an " +
 				"earlier call with the ID had -nodes=fails,web-1 -node='^[fw]' -batches=1,50%: repeat " +
-				"or change these flags; for all nodes, give -node=.; for all the rest at once, " +
-				"give -batches=100% and a sufficient -max-failures\n",
+				"or change these flags; -node=. selects all nodes; -batches=100% with a sufficient " +
+				"-max-failures starts all the rest at once\n",
 		})
 		if runs := p.cluster.Executions("web-1"); runs != 0 {
 			t.Errorf("web-1 has run the command %d times, want the rollout to stay halted", runs)
@@ -220,7 +220,7 @@ func TestOnlyNewStillWritesOldOutputToFiles(t *testing.T) {
 
 		p.run(t, "-id=deploy", "-node=web-1", "-only-new", "-output-dir="+dir, "x")
 
-		if output, err := os.ReadFile(filepath.Join(dir, "web-1.out")); string(output) != "up\n" {
+		if output, err := os.ReadFile(filepath.Join(dir, "web-1")); string(output) != "up\n" {
 			t.Errorf("the file has %q (%v), want the output", output, err)
 		}
 	})
@@ -231,9 +231,17 @@ func TestStopTakesExcludeAndReason(t *testing.T) {
 		interrupted := p
 		interrupted.timeout = time.Minute
 		interrupted.run(t, "-id=deploy", "-node=hangs", "x")
-		p.cluster.Leave("hangs")
+		p.cluster.Kill("hangs")
 
-		if got := p.run(t, "-stop=deploy", "-exclude=hangs", "-reason=retired"); got != (outcome{}) {
+		// The node may still be running the command. That matters more than the typo.
+		if got := p.run(t, "-stop=deploy", "-exclude=typo", "-reason=retired"); got.status != 3 {
+			t.Errorf("with a typo: got %+v, want status 3", got)
+		}
+		if got := p.run(t, "-stop=deploy", "-exclude=hangs,typo"); got.status != 1 {
+			t.Errorf("with nothing but a typo: got %+v, want status 1", got)
+		}
+
+		if got := p.run(t, "-stop=deploy", "-exclude=hangs"); got != (outcome{}) {
 			t.Errorf("got %+v, want success without output", got)
 		}
 		fixture.CheckContains(t, "stderr", p.run(t, "-id=deploy", "-node=hangs", "x").stderr, "(retired)")

@@ -2,7 +2,9 @@ package app
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
@@ -30,8 +32,15 @@ func (a *App) stop(ctx context.Context) int {
 	}
 
 	a.Screen.Log(cmdline.ErrorText(err))
-	if ctx.Err() == nil && result.Submitted {
+	isOnlyTypo := errors.As(err, new(*consulexec.OptionError)) && !slices.ContainsFunc(result.Nodes, mayRun)
+	if ctx.Err() == nil && result.Submitted && !isOnlyTypo {
 		return statusIncomplete // the command may still be running somewhere
 	}
 	return statusError
+}
+
+// mayRun reports whether the command may still be running on a node.
+func mayRun(node consulexec.NodeResult) bool {
+	hasNotEnded := node.State == consulexec.StateRunning || node.State == consulexec.StateLost
+	return hasNotEnded || errors.Is(node.Err, consulexec.ErrSurvivors)
 }

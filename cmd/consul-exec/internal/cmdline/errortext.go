@@ -77,10 +77,10 @@ func describeConflict(conflict *consulexec.SafeguardError) string {
 		"repeat or change these flags", strings.Join(conflict.Missing, " and no "), flagsOf(conflict.Options))
 
 	if slices.Contains(conflict.Missing, "selection") {
-		text += "; for all nodes, give -node=."
+		text += "; -node=. selects all nodes"
 	}
 	if slices.ContainsFunc(conflict.Missing, func(name string) bool { return name != "selection" }) {
-		text += "; for all the rest at once, give -batches=100% and a sufficient -max-failures"
+		text += "; -batches=100% with a sufficient -max-failures starts all the rest at once"
 	}
 	return text
 }
