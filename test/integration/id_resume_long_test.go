@@ -3,53 +3,24 @@
 package integration
 
 import (
-	"context"
-	"encoding/json"
-	"fmt"
 	"math/rand/v2"
 	"os"
-	"os/exec"
-	"os/signal"
 	"strings"
 	"sync"
 	"syscall"
 	"testing"
 	"time"
 
-	"github.com/hashicorp/consul/api"
-
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/test/devcluster"
 )
-
-// callEnv is the environment variable that turns the test binary into a caller. It holds an
-// idempotentCall as JSON.
-const callEnv = "CONSULEXEC_TEST_CALL"
-
-// An idempotentCall is a call with WithID that several processes make.
-type idempotentCall struct {
-	ID      string
-	Command string
-	Rolling bool // on two nodes at a time
-
-	// CallerAgent is the address of the agent that a caller in another process uses.
-	CallerAgent string
-}
-
-func (c idempotentCall) run(ctx context.Context, extra ...consulexec.Option) (*consulexec.Result, error) {
-	all := append(options{consulexec.WithID(c.ID, time.Hour)}, extra...)
-	if c.Rolling {
-		all = append(all, consulexec.WithConcurrency(2))
-	}
-	return consulexec.Run(ctx, c.Command, all...)
-}
 
 // Eight programs get SIGTERM or SIGKILL at random moments of their runs, while a server
 // restarts. The test repeats the call of each, which resumes the run. Every node has a
 // complete result and has started the command once, unless the restart has hit its ack.
 func TestSameIDResumesTheRunOfAKilledCaller(t *testing.T) {
-	if encoded := os.Getenv(callEnv); encoded != "" {
-		actAsCaller(t, encoded)
+	if isCallerProcess() {
+		actAsCaller(t)
 		return
 	}
 	needsConsul(t)
@@ -101,21 +72,6 @@ func TestSameIDResumesTheRunOfAKilledCaller(t *testing.T) {
 	}
 }
 
-// actAsCaller makes the call that callEnv describes. SIGTERM cancels it.
-func actAsCaller(t *testing.T, encoded string) {
-	var call idempotentCall
-	if err := json.Unmarshal([]byte(encoded), &call); err != nil {
-		t.Fatal(err)
-	}
-	ctx, stop := signal.NotifyContext(t.Context(), syscall.SIGTERM)
-	defer stop()
-
-	t.Setenv(api.HTTPAddrEnvName, call.CallerAgent)
-	result, err := call.run(ctx)
-
-	fmt.Printf("Done %t, error %v\n", result.Done, err)
-}
-
 // maxCallerLifetime is the latest moment at which a caller gets its signal. The command
 // takes five seconds, so the signal may come before, during or after the run.
 const maxCallerLifetime = 10 * time.Second
@@ -165,26 +121,12 @@ func (d callerDeath) run(t *testing.T, cluster *devcluster.Cluster) (notStarted 
 // killCallerAtRandom makes the call in a new process. It sends the signal at a random
 // moment, and waits for the process to exit.
 func killCallerAtRandom(t *testing.T, call idempotentCall, sig os.Signal) {
-	encoded, err := json.Marshal(call)
-	if err != nil {
-		t.Fatal(err)
-	}
-	topLevelTest, _, _ := strings.Cut(t.Name(), "/")
-
-	var output strings.Builder
-	caller := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+topLevelTest+"$")
-	caller.Env = append(os.Environ(), callEnv+"="+string(encoded))
-	caller.Stdout = &output
-	caller.Stderr = &output
-	if err := caller.Start(); err != nil {
-		t.Fatal(err)
-	}
+	caller := startCaller(t, call)
 
 	lifetime := rand.N(maxCallerLifetime)
 	time.Sleep(lifetime)
-	_ = caller.Process.Signal(sig) // the caller may have finished
-	err = caller.Wait()
-	t.Logf("the first call got its signal after %v (%v): %.200s", lifetime, err, output.String())
+	_ = caller.process.Signal(sig) // the caller may have finished
+	t.Logf("the first call got its signal after %v: %.200s", lifetime, caller.wait(t))
 }
 
 // acksInDoubt returns the log lines about acks that failed for a node's agent, but that
