@@ -252,6 +252,10 @@ func conformIdempotentRun(t *testing.T, client *api.Client) {
 	if got, want := allOutput(second), allOutput(first); got != want {
 		t.Errorf("the second call has the output %q, want that of the first: %q", got, want)
 	}
+	if first.Replayed || !second.Replayed {
+		t.Errorf("Replayed is %t and then %t, want false and then true",
+			first.Replayed, second.Replayed)
+	}
 
 	expireIDs(t, client, prefix)
 	third, err := call()

@@ -114,6 +114,10 @@ func (d callerDeath) run(t *testing.T, cluster *devcluster.Cluster) (notStarted 
 	replayed, err := call.run(t.Context(), consulexec.WithClient(cluster.Client("client-1")))
 	t.Logf("the third call took %v, error %v", replayed.Ended.Sub(replayed.Started), err)
 	command.checkTruthful(t, replayed, nodes)
+	checkNodeCount(t, replayed, nodes)
+	if !replayed.Done {
+		t.Errorf("the third call was cut short by the error %v, want it to finish", err)
+	}
 
 	return notStarted
 }
