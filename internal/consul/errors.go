@@ -122,6 +122,7 @@ func IsPermanent(err error) bool {
 func endsRun(err error) bool {
 	return IsPermanent(err) ||
 		errors.Is(err, ErrSessionLost) ||
+		errors.Is(err, ErrPermissionDenied) ||
 		HasStatus(err, http.StatusRequestEntityTooLarge)
 }
 

@@ -214,16 +214,17 @@ func (r *Record) Read(ctx context.Context) error {
 		return err
 	}
 
-	// If the record is only hidden, the call must not conclude that no node has the command.
-	if len(pairs) == 0 && r.hasLocked {
-		if err := r.store.checkReadable(ctx); err != nil {
+	r.contents = newContents()
+	for _, pair := range pairs {
+		if err := r.parseKey(pair); err != nil {
 			return err
 		}
 	}
 
-	r.contents = newContents()
-	for _, pair := range pairs {
-		if err := r.parseKey(pair); err != nil {
+	// If the nodes are only hidden, the call must not conclude that none has the command.
+	mayHaveNodes := r.hasLocked || r.summaryIndex > 0
+	if len(r.Acked) == 0 && mayHaveNodes {
+		if err := r.store.checkReadable(ctx); err != nil {
 			return err
 		}
 	}

@@ -98,13 +98,13 @@ func (s store) readAll(ctx context.Context) (api.KVPairs, error) {
 	return slices.DeleteFunc(pairs, func(pair *api.KVPair) bool { return pair == nil }), nil
 }
 
-// checkReadable fails if the token may not read the record. Consul leaves such keys out of lists.
-// It says so only since version 1.11, and never to a request without a token. But it refuses a
-// request for a single key.
+// checkReadable fails if the token may not read the record's nodes. Consul leaves such keys out of
+// lists. It says so only since version 1.11, and never to a request without a token. But it refuses
+// a request for a single key.
 func (s store) checkReadable(ctx context.Context) error {
 	op := s.operation("read the record of the ID")
 	return s.client.Do(ctx, op, func(ctx context.Context) error {
-		_, err := s.get(ctx, headKey)
+		_, err := s.get(ctx, nodesFolder+"any")
 		return err
 	})
 }

@@ -172,7 +172,8 @@ func (s *Set) freeSlots() int {
 // isRetryable returns Limits.Retryable.
 func (s *Set) isRetryable() bool {
 	// The outcome of an outsider matters only if a node of this call has not got the job.
-	awaitsOutcome := func(n *Node) bool { return n.mayReportLater() && (!n.outsider || s.numPassedOver() > 0) }
+	hasPassedOver := s.numPassedOver() > 0
+	awaitsOutcome := func(n *Node) bool { return n.mayReportLater() && (!n.outsider || hasPassedOver) }
 	if slices.ContainsFunc(s.nodes, awaitsOutcome) {
 		return true
 	}

@@ -26,7 +26,8 @@ var notStartedErrors = []error{
 var sentinels = slices.Concat(
 	notStartedErrors,
 	[]error{consulexec.ErrStopped, consulexec.ErrFailureLimit, context.DeadlineExceeded, context.Canceled},
-	[]error{consulexec.ErrUnknownID, consulexec.ErrRefused, consulexec.ErrOutputMissing, consulexec.ErrSurvivors},
+	[]error{consulexec.ErrUnknownID},
+	[]error{consulexec.ErrRefused, consulexec.ErrOutputMissing, consulexec.ErrSurvivors},
 )
 
 // checkStates compares the states of a result's nodes with want, which looks like

@@ -23,7 +23,9 @@ import (
 
 // crashAt makes a call with withID on the fleet, whose caller dies at the first event of this type
 // for a node. It returns the events until then. Its sessions have ended on return.
-func (c *cluster) crashAt(at consulexec.EventType, name string, opts ...consulexec.Option) []consulexec.Event {
+func (c *cluster) crashAt(
+	at consulexec.EventType, name string, opts ...consulexec.Option,
+) []consulexec.Event {
 	c.t.Helper()
 	ctx, cancel := context.WithCancel(c.t.Context())
 	defer cancel()
@@ -70,7 +72,11 @@ func (c *cluster) checkSummary(want string) {
 	}
 	checkNoError(c.t, json.Unmarshal([]byte(c.recordValue("summary")), &summary))
 
-	counts := map[string]int{"Succeeded": summary.Succeeded, "Failed": summary.Failed, "Running": summary.Running}
+	counts := map[string]int{
+		"Succeeded": summary.Succeeded,
+		"Failed":    summary.Failed,
+		"Running":   summary.Running,
+	}
 	var got []string
 	for _, name := range []string{"Succeeded", "Failed", "Running", "pending", "down", "silent", "skipped"} {
 		if count := counts[name] + summary.Waiting[name]; count > 0 {
@@ -207,13 +213,15 @@ func TestLostNodeIsRunningAgainOnceItIsHeardFrom(t *testing.T) {
 	})
 }
 
+// onlyCanary is a gate that refuses all batches but that of n01.
+var onlyCanary = consulexec.WithGate(func(_ context.Context, next []string, _ *consulexec.Result) error {
+	if next[0] != "n01" {
+		return errUnhealthy
+	}
+	return nil
+})
+
 func TestRecordKnowsWhichNodesAreStillToCome(t *testing.T) {
-	refuseSecondBatch := consulexec.WithGate(func(_ context.Context, next []string, _ *consulexec.Result) error {
-		if next[0] != "n01" {
-			return errUnhealthy
-		}
-		return nil
-	})
 	type call struct {
 		before  func(*cluster)
 		options options
@@ -225,15 +233,21 @@ func TestRecordKnowsWhichNodesAreStillToCome(t *testing.T) {
 		calls []call
 	}{
 		{
-			name:  "a limit skips nodes",
-			nodes: withAgents(withAgents(fleet(succeeds, fails, succeeds, succeeds), execDisabled, 1), down, 4),
+			name: "a limit skips nodes",
+			nodes: []nodeSpec{
+				node("server", succeeds),
+				node("n01", succeeds, execDisabled),
+				node("n02", fails),
+				node("n03", succeeds),
+				node("n04", succeeds, down),
+			},
 			calls: []call{{options: options{batchesOfOne}, want: "Failed:1 down:1 silent:1 skipped:1"}},
 		},
 		{
 			name:  "nodes stay pending if a call ends before their turn",
 			nodes: uniformFleet(3, succeeds),
 			calls: []call{
-				{options: options{batchesOfOne, refuseSecondBatch}, want: "Succeeded:1 pending:2"},
+				{options: options{batchesOfOne, onlyCanary}, want: "Succeeded:1 pending:2"},
 				{options: onlyOn("n02"), want: "Succeeded:2 pending:1"},
 			},
 		},
@@ -252,7 +266,7 @@ func TestRecordKnowsWhichNodesAreStillToCome(t *testing.T) {
 			nodes: withAgents(uniformFleet(2, succeeds), down, 2),
 			calls: []call{
 				{want: "Succeeded:1 down:1"},
-				{options: options{consulexec.WithNodes("n01"), consulexec.WithoutNodes("n02")}, want: "Succeeded:1"},
+				{options: options{onStaging, consulexec.WithoutNodes("n02")}, want: "Succeeded:1"},
 			},
 		},
 		{
@@ -279,7 +293,7 @@ func TestRecordKnowsWhichNodesAreStillToCome(t *testing.T) {
 			name:  "WithMaxNodes does not drop the nodes of other calls",
 			nodes: uniformFleet(3, succeeds),
 			calls: []call{
-				{options: options{batchesOfOne, refuseSecondBatch}, want: "Succeeded:1 pending:2"},
+				{options: options{batchesOfOne, onlyCanary}, want: "Succeeded:1 pending:2"},
 				{
 					options: options{consulexec.WithMaxNodes(2), consulexec.WithMaxFailures(1)},
 					want:    "Succeeded:2 pending:1",
@@ -349,12 +363,6 @@ func TestResultStaysNewUntilACallReturns(t *testing.T) {
 		wait := consulexec.OnExit(func(string, int) { time.Sleep(2 * time.Second) })
 		c.crashAt(consulexec.EventExit, "n01", wait)
 	}
-	refuseGate := consulexec.WithGate(func(_ context.Context, next []string, _ *consulexec.Result) error {
-		if next[0] == "n02" {
-			return errUnhealthy
-		}
-		return nil
-	})
 
 	runSequences(t, []sequence{
 		{
@@ -393,7 +401,7 @@ func TestResultStaysNewUntilACallReturns(t *testing.T) {
 			name:  "a call that ends at its gate returns its results",
 			nodes: uniformFleet(2, succeeds),
 			calls: []sequenceCall{
-				{options: options{batchesOfOne, refuseGate}, wantStarted: "n01", wantErr: errUnhealthy.Error()},
+				{options: options{batchesOfOne, onlyCanary}, wantStarted: "n01", wantErr: "WithGate"},
 				{options: onlyOn("n01"), wantStarted: "n01", wantReplayed: true},
 			},
 		},
@@ -413,7 +421,8 @@ func TestAckIsReplayedIfAnotherCallHasStartedTheCommand(t *testing.T) {
 			}
 		}))
 
-		checkText(t, "what is replayed", strings.Join(replayed, ", "), "ack n01, ack n02, output n01, exit n01")
+		const want = "ack n01, ack n02, output n01, exit n01"
+		checkText(t, "what is replayed", strings.Join(replayed, ", "), want)
 	})
 }
 
@@ -485,7 +494,8 @@ func TestRecordShowsWhoAndWhyButNotTheCommand(t *testing.T) {
 		checkFlag(t, "whether the user has a host", strings.Contains(head.User, "@"), true)
 
 		for _, key := range c.Keys(recordFolder()) {
-			if value := c.recordValue(strings.TrimPrefix(key, recordFolder())); strings.Contains(value, "s3cret") {
+			value := c.recordValue(strings.TrimPrefix(key, recordFolder()))
+			if strings.Contains(value, "s3cret") {
 				t.Errorf("%s has %s, want no part of the command", key, value)
 			}
 		}
@@ -555,9 +565,26 @@ func TestHiddenRecordIsNotTakenForAnEmptyOne(t *testing.T) {
 
 				c.checkStartedOn("n01")
 				checkStates(t, result, "n01: lost")
+
+				// No retry would help.
+				result, err := c.stop()
+				checkErrorIs(t, err, consulexec.ErrPermissionDenied)
+				checkFlag(t, "whether Stop has waited", result.Ended.After(result.Started), false)
 			})
 		})
 	}
+}
+
+// Consul 1.8 does not say that it has filtered a list.
+func TestRecordWhoseNodesAreHiddenIsNotTakenForAnUnusedOne(t *testing.T) {
+	withCluster(t, fleet(succeeds), func(t *testing.T, c *cluster) {
+		c.rollOut()
+		c.Delete(fmt.Sprintf("%snodes/%x", recordFolder(), "n01")) // as the token sees it
+		c.fail(exectest.Path("GET", "/v1/kv/"+recordFolder()+"nodes/"), deny)
+
+		checkErrorIs(t, c.rollOut().Err(), consulexec.ErrPermissionDenied)
+		c.checkStartedOn("n01")
+	})
 }
 
 func TestFiveCronCallersSendOneMail(t *testing.T) {

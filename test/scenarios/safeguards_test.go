@@ -98,11 +98,13 @@ func TestCallMayChangeASafeguardButNotLeaveItOut(t *testing.T) {
 }
 
 func TestSafeguardErrorHasTheLatestOptions(t *testing.T) {
-	withCluster(t, []nodeSpec{node("a", fails, hasWeb), node("b", fails, hasWeb)}, func(t *testing.T, c *cluster) {
+	nodes := []nodeSpec{node("a", fails, hasWeb), node("b", fails, hasWeb)}
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		onWeb := consulexec.WithService("web")
 		first := options{withID, consulexec.WithNodes("a")}
 		c.run(first...)
-		c.run(withID, consulexec.WithService("web"), consulexec.WithConcurrency(2), consulexec.WithMaxFailures(1))
-		c.run(withID, consulexec.WithService("web"), consulexec.WithBatches("1", "50%"))
+		c.run(withID, onWeb, consulexec.WithConcurrency(2), consulexec.WithMaxFailures(1))
+		c.run(withID, onWeb, consulexec.WithBatches("1", "50%"))
 
 		// Neither of these changes the options.
 		c.run(first...)

@@ -58,7 +58,11 @@ func TestOnlySelectedNodesCountForBatches(t *testing.T) {
 			nodes: fleet(succeeds, fails, succeeds),
 			calls: []sequenceCall{
 				{options: options{onStaging}, wantStarted: "n01 n02", wantErr: "n02: exit status 1"},
-				{options: options{onProduction, batchesOfOne}, wantStarted: "n01 n02", wantErr: atFirstFailure},
+				{
+					options:     options{onProduction, batchesOfOne},
+					wantStarted: "n01 n02",
+					wantErr:     atFirstFailure,
+				},
 			},
 		},
 	})
@@ -187,7 +191,7 @@ func TestWithoutNodesWritesOffANodeThatHasStarted(t *testing.T) {
 					options:     options{batchesOfOne, withoutFirst},
 					wantStarted: "n01",
 					wantStates:  "n02: skipped",
-					wantErr:     "(failed in other calls: n01): to continue, repeat the call with WithMaxFailures(2)",
+					wantErr:     "stopped at the first failure (failed in other calls: n01)",
 				},
 				{
 					options:     options{batchesOfOne, withoutFirst, twoFailures},
@@ -280,7 +284,9 @@ func TestCallByNameSharesTheFateOfTheNodeThatUsesUpWithMaxNodes(t *testing.T) {
 			name:    "it fails after its caller has crashed",
 			nodes:   fleet(failsAfter(time.Minute), succeeds),
 			options: second,
-			calls:   []sequenceCall{{before: crashingAfterAck("n01", onOne), wantStarted: "n01", wantErr: hasFailed}},
+			calls: []sequenceCall{
+				{before: crashingAfterAck("n01", onOne), wantStarted: "n01", wantErr: hasFailed},
+			},
 		},
 		{
 			name:    "it succeeds after its caller has crashed",
