@@ -57,8 +57,6 @@ func (r *run) destroySessionForGate() {
 
 	ctx, cancel := context.WithTimeout(r.ctx, cleanUpTimeout)
 	defer cancel()
-
-	r.mode.enterGate(ctx, r.sessions.name) // first, so that the call is never out of sight
 	if err := r.sessions.destroy(ctx); err != nil {
 		r.client.Log.Debug("the session is left until the gate has answered", "error", err)
 	}

@@ -40,8 +40,8 @@ type mode interface {
 	// leaseKey returns a key that the run's own session holds while a job is open.
 	leaseKey(jobKey string) string
 
-	// enterGate is called before the run gives up its session for the gate.
-	enterGate(ctx context.Context, sessionName string)
+	// beforeGate is called before the run gives up a session for the gate. An error prevents that.
+	beforeGate(ctx context.Context, sessionName string) error
 
 	// runGate calls the gate, with a context derived from ctx.
 	runGate(ctx context.Context, gate func(context.Context) error) error
@@ -71,7 +71,7 @@ type singleCallRun struct {
 func (singleCallRun) hasRecord() bool                                    { return false }
 func (singleCallRun) abandon()                                           {}
 func (singleCallRun) save()                                              {}
-func (singleCallRun) enterGate(context.Context, string)                  {}
+func (singleCallRun) beforeGate(context.Context, string) error           { return nil }
 func (singleCallRun) beforeOffer(context.Context, *consul.Session) error { return nil }
 func (singleCallRun) jobOwner(session *consul.Session) *consul.Session   { return session }
 func (singleCallRun) leaseKey(jobKey string) string                      { return jobKey }
@@ -285,7 +285,7 @@ func (idem *idempotentRun) hasRecord() bool { return true }
 
 func (idem *idempotentRun) beforeOffer(ctx context.Context, session *consul.Session) error {
 	// If the call dies after an offer, the record has to say which nodes were still to come, and
-	// under which safeguards. All other writes may wait.
+	// under which safeguards. Later writes may wait.
 	if !idem.hasOffered {
 		if err := idem.writer.Flush(ctx); err != nil {
 			return err
@@ -312,12 +312,20 @@ func (idem *idempotentRun) jobOwner(session *consul.Session) *consul.Session {
 // leaseKey returns the lock of the ID, because the job belongs to the other session.
 func (idem *idempotentRun) leaseKey(string) string { return idem.record.LockKey() }
 
-func (idem *idempotentRun) enterGate(ctx context.Context, sessionName string) {
+// beforeGate brings the record up to date, because nothing can be saved while the gate decides. It
+// then shows that the call is at its gate. Without that, another call could ignore its safeguards.
+func (idem *idempotentRun) beforeGate(ctx context.Context, sessionName string) error {
+	if err := idem.writer.Flush(ctx); err != nil {
+		return err
+	}
+
 	idem.leaveGate(ctx) // in case that has failed after the last gate
-	idem.gateMark = idem.record.ShowAtGate(ctx, sessionName)
+	var err error
+	idem.gateMark, err = idem.record.ShowAtGate(ctx, sessionName)
+	return err
 }
 
-// leaveGate undoes enterGate, if that has been called. After a failure, cleanUp tries again.
+// leaveGate undoes beforeGate, if that has been called. After a failure, cleanUp tries again.
 func (idem *idempotentRun) leaveGate(ctx context.Context) {
 	if idem.gateMark == nil {
 		return

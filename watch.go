@@ -180,6 +180,9 @@ func (r *run) advance(ctx context.Context, listedAt time.Time) (work nodes.Work,
 	work = r.nodes.Work(listedAt)
 	r.jobs.close(ctx, work.Close)
 	if r.nodes.BatchAtGate() != nil {
+		if err := r.mode.beforeGate(ctx, r.sessions.name); err != nil {
+			return nodes.Work{}, false, err
+		}
 		return nodes.Work{}, false, errGateDue
 	}
 	if work.LookUp {

@@ -32,9 +32,9 @@ type GateMark struct {
 	goroutine sync.WaitGroup
 }
 
-// ShowAtGate sets a GateMark, and keeps it until it is removed. It waits for the first attempt, but
-// not beyond the end of ctx. Further attempts follow in the background, and after every outage.
-func (r *Record) ShowAtGate(ctx context.Context, sessionName string) *GateMark {
+// ShowAtGate sets a GateMark, and keeps it until it is removed. If its session is lost, it is set
+// again in the background. The error is that of the first attempt. Even then, remove the mark.
+func (r *Record) ShowAtGate(ctx context.Context, sessionName string) (*GateMark, error) {
 	background, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	mark := &GateMark{client: r.store.client, cancel: cancel}
 
@@ -43,13 +43,16 @@ func (r *Record) ShowAtGate(ctx context.Context, sessionName string) *GateMark {
 	store.client = store.client.Fork()
 	folder := store.key(r.ownGateFolder())
 
-	tried := make(chan struct{})
-	hasTried := sync.OnceFunc(func() { close(tried) })
+	attempts := make(chan error, 1) // only the first is received
 	mark.goroutine.Go(func() {
 		defer store.client.Pool.Release()
 		for {
 			err := mark.show(background, store, sessionName, folder)
-			hasTried()
+			select {
+			case attempts <- err:
+			default:
+			}
+
 			if err == nil {
 				err = mark.session.KeepAlive(background, gateRenewInterval)
 			}
@@ -63,10 +66,11 @@ func (r *Record) ShowAtGate(ctx context.Context, sessionName string) *GateMark {
 	})
 
 	select {
-	case <-tried:
+	case err := <-attempts:
+		return mark, err
 	case <-ctx.Done():
+		return mark, consul.ContextError(ctx)
 	}
-	return mark
 }
 
 // ownGateFolder returns the folder in the record that has the marks of this call.

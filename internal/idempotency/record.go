@@ -24,7 +24,8 @@
 //
 //  1. [Record.WaitUnlocked] reads the record, and checkpoints the previous lock holder's session.
 //  2. [Record.TryLock] takes the lock.
-//  3. A [Writer] records the call's options and nodes. That must succeed before the first offer.
+//  3. A [Writer] records the call's options and nodes. That must succeed before the first offer,
+//     and before each gate.
 //  4. The call offers the command to the nodes that are not in [Record.Acked], and the Writer saves
 //     what becomes of them. These writes may fail: no node runs the command twice because of that.
 //  5. The call destroys its session, and [Record.Checkpoint] or [Record.Close] records its acks.

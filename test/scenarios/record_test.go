@@ -185,6 +185,18 @@ func TestRunDoesNotDependOnSavingItsOutcomes(t *testing.T) {
 	})
 }
 
+func TestOutcomesAreSavedBeforeTheGate(t *testing.T) {
+	withCluster(t, uniformFleet(2, sleeps(time.Minute)), func(t *testing.T, c *cluster) {
+		time.AfterFunc(time.Minute, func() { c.failWritesTo("/nodes/", noLeader) })
+		time.AfterFunc(70*time.Second, c.endFaults)
+		gate := gateBefore("n02", func() { c.checkSummary("Succeeded:1 pending:1") })
+
+		result := c.rollOut(batchesOfOne, gate)
+
+		checkNoError(t, result.Err())
+	})
+}
+
 // The write of the ack fails, and Consul applies it only after that of the outcome.
 func TestLateWriteDoesNotReplaceAnOutcome(t *testing.T) {
 	withCluster(t, fleet(sleeps(10*time.Second), runsForever), func(t *testing.T, c *cluster) {

@@ -207,6 +207,26 @@ func TestCallAtItsFirstGateBindsOtherCalls(t *testing.T) {
 	}
 }
 
+func TestGateWaitsUntilTheRecordShowsTheCall(t *testing.T) {
+	faults := map[string]func(*cluster){
+		"the options are not written": func(c *cluster) { c.failWritesTo("/calls/", noLeader) },
+		"the mark is not written":     func(c *cluster) { c.failWritesTo("/gates/", noLeader) },
+	}
+	for name, fault := range faults {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, uniformFleet(2, succeeds), func(t *testing.T, c *cluster) {
+				fault(c)
+				time.AfterFunc(10*time.Second, c.endFaults)
+				gate := gateBefore("n01", func() {
+					checkErrorIs(t, c.rollOut().Err(), consulexec.ErrIDConflict)
+				})
+
+				checkNoError(t, c.rollOut(batchesOfOne, gate).Err())
+			})
+		})
+	}
+}
+
 // refusingGate refuses the first batch after a second.
 var refusingGate = consulexec.WithGate(func(context.Context, []string, *consulexec.Result) error {
 	time.Sleep(time.Second)
