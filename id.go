@@ -107,9 +107,8 @@ type idempotentRun struct {
 	writer   *idempotency.Writer   // nil unless a session of the call has taken the lock
 	gateMark *idempotency.GateMark // nil unless the call is at its gate, or on its way back
 
-	// These have the idempotency.KeyOf names, and are nil without their options.
-	named    map[string]bool // of WithNodes
-	excluded map[string]bool // of WithoutNodes
+	named    map[string]bool // the idempotency.KeyOf each name of WithNodes
+	excluded map[string]bool // the names of WithoutNodes
 
 	agents catalog.Agents // as the call has found them at its start, or nil
 
@@ -134,14 +133,21 @@ func newIdempotentRun(
 		TTL:      cfg.retention,
 		RetryFor: outageLimit,
 	})
-	return &idempotentRun{
+	idem := &idempotentRun{
 		cfg:      cfg,
 		client:   client,
 		nodes:    set,
 		record:   record,
-		named:    recordKeysOf(cfg.names),
-		excluded: recordKeysOf(cfg.without),
+		named:    make(map[string]bool),
+		excluded: make(map[string]bool),
 	}
+	for _, name := range cfg.names {
+		idem.named[idempotency.KeyOf(name)] = true
+	}
+	for _, name := range cfg.without {
+		idem.excluded[name] = true
+	}
+	return idem
 }
 
 // payloadOf returns what all calls with an ID must agree on. Calls that mean the same get the

@@ -3,6 +3,7 @@ package consulexec
 import (
 	"cmp"
 	"slices"
+	"time"
 
 	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/idempotency"
@@ -17,27 +18,14 @@ import (
 //     for the limits. It is a member of the Result, unless the call has WithNodes without it.
 //   - Written off: WithoutNodes names it. If it has started, it counts for the limits too.
 
-// recordKeysOf returns the set of the idempotency.KeyOf names, or nil if names is nil.
-func recordKeysOf(names []string) map[string]bool {
-	if names == nil {
-		return nil
-	}
-
-	keys := make(map[string]bool, len(names))
-	for _, name := range names {
-		keys[idempotency.KeyOf(name)] = true
-	}
-	return keys
-}
-
-// isExcluded reports whether the call writes off the node with this name.
+// isExcluded reports whether the call writes off the node with exactly this name.
 func (idem *idempotentRun) isExcluded(name string) bool {
-	return idem.excluded != nil && idem.excluded[idempotency.KeyOf(name)]
+	return idem.excluded[name]
 }
 
 // isMember reports whether the recorded node with this name belongs in the call's Result.
 func (idem *idempotentRun) isMember(name string) bool {
-	isNamed := idem.named == nil || idem.named[idempotency.KeyOf(name)]
+	isNamed := idem.cfg.names == nil || idem.named[idempotency.KeyOf(name)]
 	return isNamed && !idem.isExcluded(name)
 }
 
@@ -50,13 +38,12 @@ func (r *run) discoverWithRecord() error {
 	}
 	idem.agents = found.agents
 	found.down = idem.withLeftNodes(found.down)
+	idem.dropUnselected(found)
 
 	// The results of other selections must not hide that this one is mistyped. But if it has matched
 	// before, the command may have removed what it selects by. A stopped run has commands to kill.
 	matchesNothing := len(found.alive)+len(found.down) == 0
 	if matchesNothing && !idem.record.SelectionHasStarted() && !idem.isStopped() {
-		idem.writer.SetTargets(nil)
-		idem.writer.SetExcluded(r.cfg.without)
 		return r.cfg.noTargetsError(found)
 	}
 
@@ -64,65 +51,70 @@ func (r *run) discoverWithRecord() error {
 	r.markDown(found)
 
 	// Even if no node is alive, the call goes ahead if it has outcomes to report.
-	hasNothingToDo := found.hasNoneAlive() && !slices.ContainsFunc(idem.record.AckedNames(), idem.isMember)
-	if !hasNothingToDo {
-		r.expectAlive(found)
-	}
-	idem.restore() // in either case, the record decides whether a limit is reached
-	if hasNothingToDo {
+	if found.hasNoneAlive() && !slices.ContainsFunc(idem.record.AckedNames(), idem.isMember) {
+		idem.restore() // the record still decides whether a limit is reached
 		return r.cfg.noTargetsError(found)
 	}
+	r.expectAlive(found)
+	idem.restore()
 	return nil
 }
 
 // withLeftNodes returns the selected nodes that are down, including those that have left the catalog
 // since an earlier call selected them. Only the record remembers those.
-func (idem *idempotentRun) withLeftNodes(found []downNode) []downNode {
+func (idem *idempotentRun) withLeftNodes(down []downNode) []downNode {
 	if idem.agents == nil {
-		return found
+		return down
 	}
 
-	var down []downNode
 	var left []string
-	for _, node := range found {
-		if !idem.agents.Has(node.name) && idem.record.WasListed(node.name) {
-			left = append(left, node.name)
-		} else {
-			down = append(down, node)
-		}
-	}
-
-	// The names of WithNodes are all in found.
-	if idem.named == nil {
-		spelling := idem.catalogSpelling()
+	if idem.cfg.names == nil {
 		left = slices.DeleteFunc(idem.record.Awaited(), func(name string) bool {
-			return spelling[idempotency.KeyOf(name)] != "" || idem.isExcluded(name)
+			return idem.agents.Has(name) || idem.isExcluded(name)
 		})
 	}
 
+	// A name of WithNodes is down already, but as a name that may be mistyped.
+	var others []downNode
+	for _, node := range down {
+		if !idem.agents.Has(node.name) && idem.record.WasListed(node.name) {
+			left = append(left, node.name)
+		} else {
+			others = append(others, node)
+		}
+	}
+
 	if idem.cfg.noDown {
-		return down
+		return others
 	}
 	for _, name := range left {
-		down = append(down, downNode{name: name, reasons: nodes.Because(nodes.LeftCatalog)})
+		others = append(others, downNode{name: name, reasons: nodes.Because(nodes.LeftCatalog)})
 	}
-	return down
+	return others
 }
 
-// catalogSpelling returns the names of all agents, by their idempotency.KeyOf. The record may spell
-// them differently.
-func (idem *idempotentRun) catalogSpelling() map[string]string {
-	spelling := make(map[string]string, len(idem.agents))
-	for name := range idem.agents {
-		spelling[idempotency.KeyOf(name)] = name
+// dropUnselected tells the record which nodes no longer match the call's selection, and which the
+// call excludes. It needs nodes that have just been found. After a gate, a call with the same
+// selection may have added some that this one has never seen.
+func (idem *idempotentRun) dropUnselected(found targets) {
+	isSelected := make(map[string]bool)
+	for _, name := range found.alive {
+		isSelected[name] = true
 	}
-	return spelling
+	for _, node := range found.down {
+		isSelected[node.name] = true
+	}
+
+	unselected := slices.DeleteFunc(idem.record.Awaited(), func(name string) bool { return isSelected[name] })
+	idem.writer.SetUnselected(unselected)
+	idem.writer.SetExcluded(idem.cfg.without)
 }
 
 // restore tells the nodes which of them have acknowledged the command, and with what outcome. Then it
 // hands to the record whatever that lacks. It is called each time that the call has taken the lock.
 func (idem *idempotentRun) restore() {
-	idem.nodes.Restore(idem.history(), idem.client.Clock.Now())
+	history := idem.history()
+	idem.nodes.Restore(history, idem.client.Clock.Now())
 	idem.hasRestored = true
 
 	// Writes under an earlier session may have failed, so this is not limited to what has changed.
@@ -130,12 +122,18 @@ func (idem *idempotentRun) restore() {
 	idem.writer.SetAccepted()
 	idem.saveOutcomes(idem.nodes.All())
 	idem.saveTargets()
-	idem.writer.SetExcluded(idem.cfg.without)
+	for name, outcome := range history.WrittenOff {
+		idem.writer.SetOutcome(name, outcome.WrittenOff(time.Now()))
+	}
 }
 
 // history returns what the record says about the nodes that have acknowledged the command.
 func (idem *idempotentRun) history() nodes.History {
-	spelling := idem.catalogSpelling()
+	// The record may spell a name as its agent does, and not as the catalog or the caller does.
+	spelling := make(map[string]string)
+	for name := range idem.agents {
+		spelling[idempotency.KeyOf(name)] = name
+	}
 	for _, n := range idem.nodes.All() {
 		spelling[idempotency.KeyOf(n.Name)] = n.Name
 	}
@@ -192,9 +190,18 @@ func (idem *idempotentRun) save() {
 
 	changed := idem.nodes.Changed()
 	idem.saveOutcomes(changed)
-	if slices.ContainsFunc(changed, (*nodes.Node).IsPassedOver) {
-		idem.saveTargets()
+	if !slices.ContainsFunc(changed, (*nodes.Node).IsPassedOver) {
+		return
 	}
+
+	var removed []string // by WithoutDown
+	for _, n := range changed {
+		if n.IsPassedOver() && !n.IsSelected() {
+			removed = append(removed, n.Name)
+		}
+	}
+	idem.writer.SetUnselected(removed)
+	idem.saveTargets()
 }
 
 // saveOutcomes hands those of the nodes to the record that have acknowledged the command.
@@ -208,7 +215,8 @@ func (idem *idempotentRun) saveOutcomes(of []*nodes.Node) {
 
 // saveTargets hands all selected nodes to the record that have not acknowledged the command.
 func (idem *idempotentRun) saveTargets() {
-	isHalted := idem.nodes.Limits().Halt != nodes.NotHalted
+	limits := idem.nodes.Limits()
+	isHalted := limits.Halt != nodes.NotHalted || limits.ReachedMaxNodes
 
 	var targets []idempotency.Target
 	for _, n := range idem.nodes.All() {

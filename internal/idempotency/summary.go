@@ -34,8 +34,8 @@ func (r *Record) summarize() summary {
 		}
 	}
 
-	for key, t := range r.targets.byKey {
-		if r.isAwaited(key, t) {
+	for _, t := range r.targets.byName {
+		if r.isAwaited(t) {
 			s.Waiting[t.State]++
 		}
 	}

@@ -9,7 +9,8 @@ import (
 )
 
 // The keys under targets/ have every name that a call has selected or excluded, and say why that
-// node has not started the command. Once it has, only its key under nodes/ counts.
+// node has not started the command. Once it has, only its key under nodes/ counts: its page is not
+// written again for that, and so may still say "pending".
 //
 // A key for each name would take hundreds of transactions before a large run could start. So the
 // names are in pages. A name never moves to another page, which is why pages can be written in
@@ -83,9 +84,11 @@ func (s targetStatus) isNeeded(numAcked int) bool {
 	return len(s.Selections) > 0 && (s.MaxNodes == 0 || numAcked < s.MaxNodes)
 }
 
-// A target is a name in the record.
+// A target is a name in the record, exactly as the catalog or the caller spells it. A name in another
+// case is another target, because it may be a typo.
 type target struct {
 	name string
+	key  string // in Record.Acked, once it has acknowledged the command
 	targetStatus
 }
 
@@ -130,7 +133,7 @@ type page struct {
 	key       string // in the record
 	targets   []*target
 	nameBytes int    // the total length of their names
-	saved     []byte // the value that was last read, or handed to the writer
+	lastValue []byte // as it was read, or given to the Writer
 }
 
 func (p *page) hasRoomFor(name string) bool {
@@ -153,12 +156,12 @@ func (p *page) value() []byte {
 
 // A targetList is all pages of a record.
 type targetList struct {
-	pages []*page
-	byKey map[string]*target // by KeyOf
+	pages  []*page
+	byName map[string]*target
 }
 
 func newTargetList() targetList {
-	return targetList{byKey: make(map[string]*target)}
+	return targetList{byName: make(map[string]*target)}
 }
 
 // parsePage adds a page that was read. It returns false if its value is damaged.
@@ -168,11 +171,11 @@ func (l *targetList) parsePage(key string, value []byte) bool {
 		return false
 	}
 
-	p := &page{key: key, saved: value}
+	p := &page{key: key, lastValue: value}
 	l.pages = append(l.pages, p)
 	for _, group := range groups {
 		status := group.targetStatus
-		if !status.isValid() {
+		if !status.isValid() || len(group.Names) == 0 {
 			return false
 		}
 		status.Reason = truncateReason(status.Reason)
@@ -180,7 +183,7 @@ func (l *targetList) parsePage(key string, value []byte) bool {
 			if len(p.targets) == maxPageTargets {
 				return false
 			}
-			if l.byKey[KeyOf(name)] == nil {
+			if l.byName[name] == nil {
 				status.Selections = slices.Sorted(slices.Values(group.Selections)) // a copy for each
 				l.addTo(p, name).targetStatus = status
 			}
@@ -198,7 +201,7 @@ func truncateReason(reason nodes.Reason) nodes.Reason {
 
 // findOrAdd returns the target with this name. A new one is dropped.
 func (l *targetList) findOrAdd(name string) *target {
-	if t := l.byKey[KeyOf(name)]; t != nil {
+	if t := l.byName[name]; t != nil {
 		return t
 	}
 
@@ -214,10 +217,10 @@ func (l *targetList) findOrAdd(name string) *target {
 }
 
 func (l *targetList) addTo(p *page, name string) *target {
-	t := &target{name: name}
+	t := &target{name: name, key: KeyOf(name)}
 	p.targets = append(p.targets, t)
 	p.nameBytes += len(name)
-	l.byKey[KeyOf(name)] = t
+	l.byName[name] = t
 	return t
 }
 
@@ -232,15 +235,15 @@ func (l *targetList) unusedKey() string {
 	}
 }
 
-// Knows reports whether any call has selected or excluded a node with this name, or has started
-// the command there.
+// Knows reports whether any call has selected or excluded a node with exactly this name, or has
+// started the command there.
 func (r *Record) Knows(name string) bool {
-	return r.HasAcked(name) || r.targets.byKey[KeyOf(name)] != nil
+	return r.targets.byName[name] != nil || r.Acked[KeyOf(name)].Name == name
 }
 
 // WasListed reports whether an earlier call has selected the node, and found it in the catalog.
 func (r *Record) WasListed(name string) bool {
-	t := r.targets.byKey[KeyOf(name)]
+	t := r.targets.byName[name]
 	return t != nil && t.WasListed
 }
 
@@ -248,8 +251,8 @@ func (r *Record) WasListed(name string) bool {
 // still waiting for.
 func (r *Record) Awaited() []string {
 	var names []string
-	for key, t := range r.targets.byKey {
-		if r.isAwaited(key, t) && slices.Contains(t.Selections, r.own.Selection) {
+	for _, t := range r.targets.byName {
+		if r.isAwaited(t) && slices.Contains(t.Selections, r.own.Selection) {
 			names = append(names, t.name)
 		}
 	}
@@ -257,8 +260,8 @@ func (r *Record) Awaited() []string {
 	return names
 }
 
-// isAwaited reports whether a target with this KeyOf has not started the command, and should.
-func (r *Record) isAwaited(key string, t *target) bool {
-	_, hasAcked := r.Acked[key]
+// isAwaited reports whether a target has not started the command, and should.
+func (r *Record) isAwaited(t *target) bool {
+	_, hasAcked := r.Acked[t.key]
 	return !hasAcked && t.isNeeded(len(r.Acked))
 }

@@ -36,8 +36,10 @@ const (
 // A Writer saves what a call learns, for as long as one of its sessions holds the lock.
 //
 // The methods named Set only change the Record in memory, and never wait for Consul. [Writer.Run]
-// writes those changes in the background, so that a callback which blocks does not delay them. All
-// other methods belong to the goroutine that uses the Record.
+// writes those changes in the background, so that a callback which blocks does not delay them.
+//
+// The methods that write may be called on any goroutine. All others belong to the goroutine that
+// uses the Record, which must not read the record again while a write may be under way.
 type Writer struct {
 	record  *Record
 	session string
@@ -103,41 +105,22 @@ func (w *Writer) SetOutcome(name string, outcome nodes.Outcome) {
 	w.put(n.key(), n.value())
 }
 
-// SetTargets records all nodes that this call selects and that have not acknowledged the command.
-// Its selection no longer waits for any other node.
+// SetTargets records that this call selects these nodes, and why they have not started.
 func (w *Writer) SetTargets(targets []Target) {
-	r := w.record
-	if r.StoppedBy != nil {
-		return
-	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-
-	selected := make(map[*target]bool, len(targets))
-	for _, update := range targets {
-		t := r.targets.findOrAdd(update.Name)
-		selected[t] = true
-		w.updateTarget(t, update)
-	}
-
-	// The status of a node that has started no longer counts, so its page need not change.
-	for key, t := range r.targets.byKey {
-		if _, hasAcked := r.Acked[key]; !hasAcked && !selected[t] {
-			t.deselectBy(r.own.Selection)
+	w.changeTargets(func(list *targetList) {
+		for _, update := range targets {
+			w.updateTarget(list.findOrAdd(update.Name), update)
 		}
-	}
-	w.putPages()
+	})
 }
 
 // updateTarget applies what this call knows about a node that it selects. w.mu must be held.
 func (w *Writer) updateTarget(t *target, update Target) {
 	r := w.record
-	maxNodes := r.call.MaxNodes
-	t.selectBy(r.own.Selection, maxNodes)
+	t.selectBy(r.own.Selection, r.call.MaxNodes)
 	t.WasListed = t.WasListed || update.IsListed
-
-	if maxNodes > 0 && len(r.Acked) >= maxNodes {
-		return // this call does not need the node, so it is not missed
+	if !r.isAwaited(t) {
+		return // WithMaxNodes does not need the node, so it is not missed
 	}
 
 	t.State = update.State
@@ -148,34 +131,37 @@ func (w *Writer) updateTarget(t *target, update Target) {
 	}
 }
 
-// SetExcluded writes off the nodes of WithoutNodes. One that is running counts as lost, and one that
-// has not started is dropped.
-func (w *Writer) SetExcluded(names []string) {
-	r := w.record
-	for _, name := range names {
-		if n, hasAcked := r.Acked[KeyOf(name)]; hasAcked {
-			w.SetOutcome(name, n.Outcome.WrittenOff(time.Now()))
+// SetUnselected records that the selection of this call no longer waits for these nodes.
+func (w *Writer) SetUnselected(names []string) {
+	w.changeTargets(func(list *targetList) {
+		for _, name := range names {
+			list.findOrAdd(name).deselectBy(w.record.own.Selection)
 		}
-	}
-	if len(names) == 0 || r.StoppedBy != nil {
+	})
+}
+
+// SetExcluded records that no selection waits for these nodes any more.
+func (w *Writer) SetExcluded(names []string) {
+	w.changeTargets(func(list *targetList) {
+		for _, name := range names {
+			list.findOrAdd(name).drop()
+		}
+	})
+}
+
+// changeTargets calls change with w.mu held, and has the pages written that it has changed. The
+// targets of a stopped ID stay as they are.
+func (w *Writer) changeTargets(change func(*targetList)) {
+	if w.record.StoppedBy != nil {
 		return
 	}
 
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, name := range names {
-		if !r.HasAcked(name) {
-			r.targets.findOrAdd(name).drop()
-		}
-	}
-	w.putPages()
-}
-
-// putPages has the pages written that have changed. w.mu must be held.
-func (w *Writer) putPages() {
+	change(&w.record.targets)
 	for _, p := range w.record.targets.pages {
-		if value := p.value(); !bytes.Equal(value, p.saved) {
-			p.saved = value
+		if value := p.value(); !bytes.Equal(value, p.lastValue) {
+			p.lastValue = value
 			w.put(p.key, value)
 		}
 	}
@@ -228,13 +214,13 @@ func (w *Writer) Run(ctx context.Context) {
 }
 
 // Flush writes the changes now. It fails with consul.ErrSessionLost if the session has lost the
-// lock. Unlike most methods, it may be called on any goroutine.
+// lock.
 func (w *Writer) Flush(ctx context.Context) error {
 	return w.flush(ctx, keepNewMark)
 }
 
 // Close is the last Flush of a call that is about to return the results in the record. They are no
-// longer new afterwards. Run must have returned.
+// longer new afterwards. No other write may follow.
 func (w *Writer) Close(ctx context.Context) error {
 	return w.flush(ctx, deleteNewMark)
 }

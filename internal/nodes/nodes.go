@@ -162,6 +162,7 @@ func (s *Set) Remove(name string) {
 	s.reports = slices.DeleteFunc(s.reports, func(r Report) bool { return r.Node == n })
 	s.count[n.Phase]--
 	delete(s.byName, n.Name)
+	n.selected = false
 	s.markChanged(n)
 }
 

@@ -53,7 +53,7 @@ func (s *Set) reportEnded(n *Node) {
 }
 
 // Changed returns the nodes whose phase or outcome has changed since its last call, and those that
-// were removed. An idempotent run saves them in its record.
+// were removed, which are no longer selected. An idempotent run saves them in its record.
 func (s *Set) Changed() []*Node {
 	changed := s.changed
 	s.changed = nil

@@ -308,7 +308,7 @@ func TestRecordKnowsWhichNodesAreStillToCome(t *testing.T) {
 				{options: options{batchesOfOne, onlyCanary}, want: "Succeeded:1 pending:2"},
 				{
 					options: options{consulexec.WithMaxNodes(2), consulexec.WithMaxFailures(1)},
-					want:    "Succeeded:2 pending:1",
+					want:    "Succeeded:2 skipped:1",
 				},
 			},
 		},
@@ -337,6 +337,29 @@ func TestRecordKnowsWhichNodesAreStillToCome(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestNodeThatGoesDownBeforeItsTurnIsDroppedByWithoutDown(t *testing.T) {
+	withCluster(t, uniformFleet(2, sleeps(time.Minute)), func(t *testing.T, c *cluster) {
+		time.AfterFunc(time.Second, func() { c.Leave("n02") })
+
+		checkNoError(t, c.rollOut(batchesOfOne, withoutDown).Err())
+
+		c.checkSummary("Succeeded:1")
+	})
+}
+
+func TestCallDoesNotDropANodeThatHasJoinedDuringItsGate(t *testing.T) {
+	withCluster(t, uniformFleet(3, succeeds), func(_ *testing.T, c *cluster) {
+		c.Leave("n03")
+
+		c.rollOut(batchesOfOne, gateBefore("n02", func() {
+			c.Start("n03")
+			c.rollOut(batchesOfOne, onlyCanary)
+		}))
+
+		c.checkSummary("Succeeded:2 pending:1")
+	})
 }
 
 // The nodes have long names, which JSON makes six times as long.
@@ -522,6 +545,7 @@ func TestDamagedKeyBlocksCallsButNotStop(t *testing.T) {
 	forgeries := map[string]string{
 		"targets/0": "{",
 		"targets/1": "null",
+		"targets/4": "[{}]",
 		"targets/2": `[{"Names":[` + tooManyNames + `"y"]}]`,
 		"targets/3": `[{"Selections":["0123456789abcdef"],"State":"fine","Names":["x"]}]`,
 		"calls/x":   "{}",

@@ -307,3 +307,30 @@ func TestCallByNameSharesTheFateOfTheNodeThatUsesUpWithMaxNodes(t *testing.T) {
 		},
 	})
 }
+
+func TestNameInAnotherCaseIsStillATypo(t *testing.T) {
+	halted := sequenceCall{options: options{batchesOfOne}, wantStarted: "n01", wantErr: atFirstFailure}
+	anyName := consulexec.WithNodeRegexp("(?i)^n")
+
+	runSequences(t, []sequence{
+		{
+			name:  "in WithoutNodes",
+			nodes: fleet(fails, succeeds, succeeds),
+			calls: []sequenceCall{halted, {
+				options:     append(options{consulexec.WithoutNodes("N03")}, allTheRest...),
+				wantStarted: "n01",
+				wantErr:     "no node is known by this name",
+			}},
+		},
+		{
+			name:  "in WithNodes",
+			nodes: fleet(fails, succeeds, succeeds),
+			calls: []sequenceCall{halted, {
+				options:       append(onlyOn("n02", "N03"), anyName, withoutDown),
+				wantStarted:   "n01 n02",
+				wantErr:       "did you mean n03?",
+				wantRetryable: true,
+			}},
+		},
+	})
+}
