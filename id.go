@@ -224,9 +224,7 @@ func (r *run) startWriter() {
 	idem.hasOffered = false
 
 	r.sessions.tasks.Go(func() { writer.Run(ctx) })
-	if !idem.isStopped() {
-		r.sessions.tasks.Go(func() { writer.YieldToStop(ctx, session) })
-	}
+	r.sessions.tasks.Go(func() { writer.YieldToStop(ctx, session) })
 }
 
 // expectWithRecord finds the nodes of a call that holds the lock for the first time.
@@ -367,7 +365,7 @@ func (idem *idempotentRun) destroySession(ctx context.Context, session *consul.S
 	if idem.writer != nil {
 		idem.writeLast(ctx, idem.writer.Flush)
 	}
-	return idem.checkpoint(ctx, session, idem.record.Checkpoint)
+	return idem.endSession(ctx, session, idem.record.Checkpoint)
 }
 
 // writeLast makes the writer's last write, before its session ends. It takes only half of the time
@@ -381,20 +379,20 @@ func (idem *idempotentRun) writeLast(ctx context.Context, write func(context.Con
 
 	idem.save()
 	if err := write(ctx); err != nil {
-		idem.client.Log.Debug("the next call with the ID has to query the nodes again", "error", err)
+		idem.client.Log.Debug("the record of the ID is not up to date", "error", err)
 	}
 }
 
-// checkpoint destroys the session, and has recordAcks record its acks.
-func (idem *idempotentRun) checkpoint(
-	ctx context.Context, session *consul.Session, recordAcks func(context.Context) error,
+// endSession destroys the session, and has checkpoint record its acks.
+func (idem *idempotentRun) endSession(
+	ctx context.Context, session *consul.Session, checkpoint func(context.Context) error,
 ) error {
 	// Once the session is gone, no agent can write another ack, so the checkpoint is complete.
 	if err := session.Destroy(ctx); err != nil {
 		return err
 	}
 	idem.writer = nil
-	if err := recordAcks(ctx); err != nil {
+	if err := checkpoint(ctx); err != nil {
 		return err
 	}
 
@@ -450,7 +448,7 @@ func (idem *idempotentRun) close(ctx context.Context, session *consul.Session) e
 	if session == nil {
 		return closeRecord(ctx)
 	}
-	return idem.checkpoint(ctx, session, closeRecord)
+	return idem.endSession(ctx, session, closeRecord)
 }
 
 func (idem *idempotentRun) isStopped() bool { return idem.record.StoppedBy != nil }

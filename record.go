@@ -143,6 +143,7 @@ func (idem *idempotentRun) history() nodes.History {
 		Outsiders:   make(map[string]nodes.Outcome),
 		WrittenOff:  make(map[string]nodes.Outcome),
 		Unreachable: make(map[string]bool),
+		Own:         make(map[string]bool),
 		Stopped:     idem.isStopped(),
 	}
 
@@ -152,6 +153,7 @@ func (idem *idempotentRun) history() nodes.History {
 	for key, n := range idem.record.Acked {
 		name := cmp.Or(spelling[key], n.Name)
 		history.Unreachable[name] = knowsHealth && !idem.agents.IsAlive(name)
+		history.Own[name] = idem.record.HasStarted(n)
 		switch {
 		case idem.isMember(name):
 			history.Members[name] = n.Outcome

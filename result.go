@@ -97,8 +97,8 @@ type Result struct {
 
 	// Replayed is true if the call is Done, a node has acknowledged the command, and there is no
 	// new result in the record of [WithID]. That is an ack, an outcome, or a node that is down,
-	// silent or skipped for the first time. A result stays new until a call returns, so the
-	// successor of a call that has crashed is not replayed. If several calls run concurrently,
+	// silent or skipped for the first time. A result stays new until a call is about to
+	// return, so the successor of a call that has crashed is not replayed. Of concurrent calls,
 	// only one of them has Replayed false, unless Consul fails meanwhile.
 	Replayed bool `json:"replayed,omitempty"`
 

@@ -76,8 +76,11 @@ func (r *Record) checkpointLastHolder(ctx context.Context, when occasion) (isDon
 	}
 
 	// A call returns only its own acks. Any others stay new until a call does.
-	areNew := when != endWithResults || r.lastHolder.Session != r.ownSession
-	hasRecordedAcks := false
+	isOwn := r.isOwnSession(sessionTag(r.lastHolder.Session))
+	areNew := when != endWithResults || !isOwn
+
+	// Another call may have died between recording acks and counting them.
+	mayHaveNewCounts := len(pending) > 0 || (r.lastHolder.Session != "" && !isOwn)
 
 	for len(pending) > 0 {
 		size := min(len(pending), acksPerTxn)
@@ -92,12 +95,11 @@ func (r *Record) checkpointLastHolder(ctx context.Context, when occasion) (isDon
 			pending = append(withoutFences(group, failed), rest...)
 			continue
 		}
-		hasRecordedAcks = true
 		pending = rest
 	}
 
 	ops := []*api.KVTxnOp{r.checkUnchanged()}
-	if hasRecordedAcks {
+	if mayHaveNewCounts && len(r.Acked) > 0 {
 		value := marshal(r.summarize())
 		ops = append(ops, &api.KVTxnOp{Verb: api.KVSet, Key: r.store.key(summaryKey), Value: value})
 	}
@@ -117,7 +119,12 @@ func (r *Record) recordAcks(ctx context.Context, acks []ack, areNew bool) (consu
 	var added []Node
 	ops := []*api.KVTxnOp{r.checkUnchanged()}
 	for _, a := range acks {
-		n := Node{Name: a.node, Outcome: nodes.Outcome{AckedAt: time.Now()}, call: r.lastHolder.Call}
+		n := Node{
+			Name:    a.node,
+			Outcome: nodes.Outcome{AckedAt: time.Now()},
+			call:    r.lastHolder.Call,
+			session: sessionTag(r.lastHolder.Session),
+		}
 		added = append(added, n)
 		ops = append(ops,
 			// Without a session, this check passes only if none holds the key.

@@ -192,6 +192,12 @@ func (r *Record) TryLock(ctx context.Context, session string) (bool, error) {
 		// An earlier attempt whose answer was lost may have taken the lock.
 		failed, err = r.store.transact(ctx, "check the lock of the ID", r.checkHolder(session))
 	}
+
+	// Without an answer, the transaction may have created a record that Close has to delete.
+	if consul.IsTransient(err) {
+		r.Head = head
+		r.hasLocked = true
+	}
 	if err != nil || len(failed) > 0 {
 		consul.Sleep(ctx, contentionDelay)
 		return false, err
@@ -199,7 +205,7 @@ func (r *Record) TryLock(ctx context.Context, session string) (bool, error) {
 
 	r.Head = head
 	r.hasLocked = true
-	r.ownSession = session
+	r.ownSessions = append(r.ownSessions, sessionTag(session))
 	if startsOver {
 		r.contents = newContents()
 	}

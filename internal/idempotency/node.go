@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/consulexec/consulexec/internal/keys"
 	"github.com/consulexec/consulexec/internal/nodes"
@@ -16,7 +17,9 @@ type Node struct {
 	Name    string
 	Outcome nodes.Outcome
 
-	call string // the digest of the options of the call that has started the command there
+	// These say which call has started the command there.
+	call    string // the digest of its options
+	session string // the sessionTag of its session
 }
 
 // A nodeValue is the value of a key under nodes/.
@@ -27,7 +30,8 @@ type nodeValue struct {
 	Acked int64 `json:",omitempty"`
 	Ended int64 `json:",omitempty"`
 
-	Call string `json:",omitempty"`
+	Call    string `json:",omitempty"`
+	Session string `json:",omitempty"`
 }
 
 // key returns the node's key in the record. The name is in hex, because it may contain slashes.
@@ -42,6 +46,7 @@ func (n Node) value() []byte {
 		Acked:   toUnixNano(n.Outcome.AckedAt),
 		Ended:   toUnixNano(n.Outcome.EndedAt),
 		Call:    n.call,
+		Session: n.session,
 	})
 }
 
@@ -49,7 +54,7 @@ func (n Node) value() []byte {
 // key names no node. Whatever the value is, the node has acknowledged the command.
 func parseNode(key string, text []byte) (Node, bool) {
 	name, err := hex.DecodeString(key)
-	if err != nil {
+	if err != nil || len(name) == 0 || !utf8.Valid(name) {
 		return Node{}, false
 	}
 	n := Node{Name: string(name)}
@@ -62,10 +67,26 @@ func parseNode(key string, text []byte) (Node, bool) {
 	value.AckedAt = fromUnixNano(value.Acked)
 	value.EndedAt = fromUnixNano(value.Ended)
 	n.Outcome = value.Sanitized()
+	n.session = sessionTag(value.Session)
 	if digestPattern.MatchString(value.Call) {
 		n.call = value.Call
 	}
 	return n, true
+}
+
+// sessionTag returns enough of a session's ID to tell it from the few others that use a record.
+func sessionTag(session string) string {
+	return nodes.Truncate(session, 8)
+}
+
+// isOwnSession reports whether this call has taken the lock with a session, given by its sessionTag.
+func (r *Record) isOwnSession(tag string) bool {
+	return slices.Contains(r.ownSessions, tag)
+}
+
+// HasStarted reports whether it is this call that has started the command on a node.
+func (r *Record) HasStarted(n Node) bool {
+	return r.isOwnSession(n.session)
 }
 
 // toUnixNano returns t.UnixNano, or 0 for the zero time.

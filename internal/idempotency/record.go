@@ -11,7 +11,7 @@
 //	calls/<digest>  the options of an accepted call; see safeguards.go
 //	gates/…         a call waits at its gate; see [GateMark]
 //	summary         how many nodes are in each state; see summary.go
-//	new             there are results that no call has returned; its value names their call
+//	new             there are results that no call has returned; see below
 //	stop            who has stopped the ID, when and why
 //
 // Beside the records are two indexes, ids/expires/ and ids/started/.
@@ -32,6 +32,12 @@
 //
 // The key "lock" stays when it is not held. Its value names the last holder until that is
 // checkpointed, and its index is the version of the record, which transactions check.
+//
+// The key "new" decides which of several calls reports a result. It is set together with each new
+// result, and a call that is about to return deletes it while it still holds the lock. So it stays
+// if a call dies before that. A call that ends at its gate has no lock, and does not know what others
+// have added. It deletes the key only if its value, the name of the last call to set it, is its own.
+// A checkpoint leaves that value empty.
 //
 // Every agent can write to these keys. So nothing that is read from them is trusted to be part
 // of a key or of a shell program before it has been checked.
@@ -160,9 +166,9 @@ type Record struct {
 	headStored bool // Consul has Head, so TryLock need not write it
 
 	// What this call has done.
-	wantsStop  bool   // it has called RequestStop
-	hasLocked  bool   // it has held the lock
-	ownSession string // with which it has last taken the lock
+	wantsStop   bool     // it has called RequestStop
+	hasLocked   bool     // it has taken the lock, or may have
+	ownSessions []string // the sessionTag of each session with which it has done so
 }
 
 // contents is what a read has found in the keys of a record.

@@ -13,9 +13,14 @@ import (
 	"github.com/consulexec/consulexec/internal/nodes"
 )
 
-// stopWatchDelay is the pause between requests for the stop mark. While a key does not exist,
-// Consul ends a blocking query for it whenever any other key changes.
-const stopWatchDelay = 250 * time.Millisecond
+const (
+	// stopWatchDelay is the pause between requests for the stop mark. While a key does not exist,
+	// Consul ends a blocking query for it whenever any other key changes.
+	stopWatchDelay = 250 * time.Millisecond
+
+	// killTime is how long a call waits at most for a few nodes to confirm a kill.
+	killTime = 20 * time.Second
+)
 
 // A StopMark says who has stopped an ID, when and why. Any agent may have written it, so escape its
 // texts for display.
@@ -145,6 +150,16 @@ func (r *Record) evictHolder(ctx context.Context) error {
 // it also works while a callback blocks the run.
 func (w *Writer) YieldToStop(ctx context.Context, session *consul.Session) {
 	r := w.record
+	if r.wantsStop {
+		return
+	}
+
+	// A call that has found the mark kills its own nodes first. But it must not keep Stop from the
+	// others for long, as it would if a callback blocked.
+	if r.StoppedBy != nil && !consul.Sleep(ctx, killTime) {
+		return
+	}
+
 	op := r.store.operation("check whether the ID is stopped")
 	op.Timeout = consul.RenewInterval
 

@@ -94,7 +94,7 @@ func (w *Writer) SetOutcome(name string, outcome nodes.Outcome) {
 
 	// A recorded node keeps the spelling of its name, or it would have two keys.
 	if !isRecorded {
-		n = Node{Name: name, call: w.record.digest}
+		n = Node{Name: name, call: w.record.digest, session: sessionTag(w.session)}
 	}
 	n.Outcome = outcome
 

@@ -186,8 +186,8 @@ func (s *Set) applyNoTrace(n *Node, now time.Time) {
 	}
 }
 
-// markEnded records that the command has exited or was killed. If an earlier call has
-// reported the outcome, that outcome takes precedence over the trailer.
+// markEnded records that the command has exited or was killed. If the record already
+// has the outcome, that outcome takes precedence over the trailer.
 func (s *Set) markEnded(n *Node, trailer runner.Trailer, now time.Time) {
 	s.markRunning(n, now) // a node in doubt has to pass through Running
 	s.countReply(n.query.herd, now)

@@ -26,7 +26,7 @@ type Node struct {
 	wasLost     bool     // a call has lost it, and this one has not heard from it since
 	outsider    bool     // it counts for the limits, but is not reported; see History
 	endReported bool     // an Ended report has been queued
-	replayed    *Outcome // the final outcome that an earlier call reported, or nil
+	replayed    *Outcome // the final outcome that the record had, or nil
 
 	// These parts change independently of each other, and of the phase.
 	launch   launch

@@ -33,6 +33,9 @@ type History struct {
 	// Unreachable has the members and outsiders that cannot be queried.
 	Unreachable map[string]bool
 
+	// Own has the nodes on which this call has started the command, under an earlier session.
+	Own map[string]bool
+
 	// Stopped says that the run is stopped, so that the call is about to kill the commands.
 	Stopped bool
 }
@@ -71,6 +74,7 @@ func (s *Set) Restore(history History, now time.Time) {
 		n.recorded = true
 		s.revive(n, outcome)
 		if n.Phase == Waiting || n.Phase == InDoubt {
+			n.ackReplayed = !history.Own[n.Name]
 			s.restoreAck(n, outcome, now)
 		}
 		if n.Phase == Running {
@@ -81,9 +85,6 @@ func (s *Set) Restore(history History, now time.Time) {
 
 // restoreAck has a node run the command, because the record says that it has acknowledged the job.
 func (s *Set) restoreAck(n *Node, outcome Outcome, now time.Time) {
-	if n.Phase == Waiting && !n.hasAcked() { // a node in doubt has had this call's offer
-		n.ackReplayed = true
-	}
 	n.restored = true
 
 	// markRunning clears any suspicion and sets the time of the ack, so it comes first.
@@ -168,6 +169,10 @@ func (s *Set) clearDoubt(n *Node) {
 
 // restoreOutcome applies what the record says about a node that is Running.
 func (s *Set) restoreOutcome(n *Node, outcome Outcome, history History, now time.Time) {
+	if outcome.IsFinal() && s.omitsOutput(n) {
+		n.Output.Truncated = true
+	}
+
 	if outcome.State == stateForgotten || outcome.State == stateAbandoned {
 		// The node has no output to replay, and is lost again.
 		n.replayed = &outcome
@@ -219,8 +224,13 @@ func (s *Set) needsReplay(n *Node, isStopped bool) bool {
 		return n.replayed.TimedOut // processes may have survived that, and get another kill
 	}
 
-	// The rest of the output of a command that this call has started is no replay.
-	return !n.outsider && (!s.Config.NoReplay || !n.ackReplayed)
+	return !n.outsider && !s.omitsOutput(n)
+}
+
+// omitsOutput reports whether NoReplay applies to a node. If this call has started the command, the
+// rest of its output is no replay.
+func (s *Set) omitsOutput(n *Node) bool {
+	return s.Config.NoReplay && n.ackReplayed
 }
 
 // markFound records that a node is running the command, although a call may have lost it.

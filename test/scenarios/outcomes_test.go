@@ -148,9 +148,10 @@ func TestRecordHasCodesAndNoSentences(t *testing.T) {
 
 		times := regexp.MustCompile(`\b\d{18}\b`)
 		got := times.ReplaceAllString(strings.Join(outcomes, " "), "1")
+		got = regexp.MustCompile(`"Session":"\w{8}"`).ReplaceAllString(got, `"Session":"s"`)
 		checkText(t, "the outcome", got, `{"State":"unreachable","ExitCode":-1,`+
 			`"Reasons":[{"Code":"silent","Detail":"2m0s"},{"Code":"agent_failed"}],`+
-			`"Acked":1,"Ended":1,"Call":"e3b0c44298fc1c14"}`)
+			`"Acked":1,"Ended":1,"Call":"e3b0c44298fc1c14","Session":"s"}`)
 	})
 }
 

@@ -479,6 +479,41 @@ func TestOwnAckIsNotReplayedAfterALostSession(t *testing.T) {
 	})
 }
 
+// The offer of the slow caller never reaches the node, which is in doubt once its session is lost.
+func TestAckIsReplayedIfAnotherCallWasQuicker(t *testing.T) {
+	withCluster(t, withAgents(fleet(succeeds), exectest.MissEvents(1), 1), func(t *testing.T, c *cluster) {
+		overtake := consulexec.OnSubmit(func() {
+			c.destroySessions()
+			c.runUnchecked(withID, onFleet)
+			time.Sleep(10 * time.Second) // a renewal notices the loss
+		})
+
+		result := c.rollOut(asSlowCaller, overtake, consulexec.OnEvent(func(event consulexec.Event) {
+			if event.Type == consulexec.EventAck {
+				checkFlag(t, "Replayed of the ack", event.Replayed, true)
+			}
+		}))
+
+		checkStates(t, result, "n01: exit 0")
+	})
+}
+
+func TestCancellationWhileTheLockIsTakenLeavesNoRecord(t *testing.T) {
+	withCluster(t, fleet(succeeds), func(t *testing.T, c *cluster) {
+		ctx, cancel := context.WithCancel(t.Context())
+		c.failTimes(1, transactions, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			executeUnanswered(r, next)
+			cancel()
+			hang(w, r, next)
+		})
+
+		_, err := c.runContext(ctx, withID, onFleet)
+
+		checkErrorIs(t, err, context.Canceled)
+		checkText(t, "the list of keys", strings.Join(c.Keys(""), " "), "")
+	})
+}
+
 func TestWithoutReplayContactsNoFinishedNode(t *testing.T) {
 	withCluster(t, fleet(succeeds, exectest.Answer("no\n", 3), succeeds), func(t *testing.T, c *cluster) {
 		c.rollOut(consulexec.WithoutNodes("n03"))

@@ -383,6 +383,27 @@ func TestStopWorksWithoutPermissionForTheLockHoldersSession(t *testing.T) {
 	}
 }
 
+func TestCallWithAStoppedIDDoesNotKeepStopWaiting(t *testing.T) {
+	withCluster(t, uniformFleet(2, runsForever), func(t *testing.T, c *cluster) {
+		c.runWithTimeout(time.Minute, withID, onFleet)
+		c.Put(recordFolder()+"stop", []byte("{}"))
+		c.Put(recordFolder()+"nodes/ff", nil) // no event could carry this name
+
+		stopAndBlock := consulexec.OnAck(func(string) {
+			c.hideSessionsFromStop(false)
+			result, err := c.stop()
+			checkNoError(t, err)
+			checkStates(t, result, "n01: killed, n02: killed")
+			if took := result.Ended.Sub(result.Started); took > 30*time.Second {
+				t.Errorf("Stop took %v, want at most 30s", took)
+			}
+		})
+
+		_, err := c.runUnchecked(withID, consulexec.WithNodes("n01"), asSlowCaller, stopAndBlock)
+		checkErrorIs(t, err, consulexec.ErrStopped)
+	})
+}
+
 func TestStopContactsOnlyNodesThatMayBeRunning(t *testing.T) {
 	refusing := node("n02", succeeds, exectest.RefuseJobs("no setsid"))
 	nodes := append(fleet(succeeds), refusing, node("n03", runsForever))
