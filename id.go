@@ -295,6 +295,11 @@ func (idem *idempotentRun) beforeOffer(ctx context.Context, session *consul.Sess
 			return err
 		}
 		idem.hasOffered = true
+	} else if idem.nodes.IsBetweenBatches() {
+		// Whoever sees a batch begin takes the last one for finished, and may retire its nodes.
+		briefly, cancel := consul.WithTimeout(ctx, consul.SlowRequest)
+		_ = idem.writer.Flush(briefly) // after a failure, the writer keeps trying
+		cancel()
 	}
 
 	// Stop may have written its mark and not have ended this session. Before the first offer there

@@ -59,6 +59,11 @@ func (s *Set) isBatched() bool {
 	return s.Config.Batches != nil || s.Config.Gated
 }
 
+// IsBetweenBatches reports whether the run has batches, and no node has the job now.
+func (s *Set) IsBetweenBatches() bool {
+	return s.Config.Batches != nil && s.numInFlight() == 0
+}
+
 // mayGetOffer reports whether a node waits for the job, and not for a later batch.
 func (s *Set) mayGetOffer(n *Node) bool {
 	return n.Phase == Waiting && (n.admitted || !s.isBatched())

@@ -185,6 +185,14 @@ func TestRunDoesNotDependOnSavingItsOutcomes(t *testing.T) {
 	})
 }
 
+func TestBatchIsSavedBeforeTheNextOneStarts(t *testing.T) {
+	withCluster(t, uniformFleet(2, sleeps(time.Minute)), func(_ *testing.T, c *cluster) {
+		c.crashAt(consulexec.EventAck, "n02", batchesOfOne)
+
+		c.checkSummary("Succeeded:1 pending:1")
+	})
+}
+
 func TestOutcomesAreSavedBeforeTheGate(t *testing.T) {
 	withCluster(t, uniformFleet(2, sleeps(time.Minute)), func(t *testing.T, c *cluster) {
 		time.AfterFunc(time.Minute, func() { c.failWritesTo("/nodes/", noLeader) })
