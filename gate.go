@@ -39,6 +39,7 @@ func (r *run) askGate() error {
 		return consul.ContextError(r.ctx)
 	}
 	if gateErr != nil {
+		r.mode.afterRefusal(r.ctx)
 		r.veto = fmt.Errorf("WithGate: %w", gateErr)
 		return r.veto
 	}

@@ -46,6 +46,9 @@ type mode interface {
 	// runGate calls the gate, with a context derived from ctx.
 	runGate(ctx context.Context, gate func(context.Context) error) error
 
+	// afterRefusal is called if the gate has returned an error, before the run cleans up.
+	afterRefusal(ctx context.Context)
+
 	// destroySession destroys a session that another one may follow.
 	destroySession(ctx context.Context, session *consul.Session) error
 
@@ -69,6 +72,7 @@ type singleCallRun struct {
 }
 
 func (singleCallRun) hasRecord() bool                                    { return false }
+func (singleCallRun) afterRefusal(context.Context)                       {}
 func (singleCallRun) abandon()                                           {}
 func (singleCallRun) save()                                              {}
 func (singleCallRun) beforeGate(context.Context, string) error           { return nil }
@@ -364,6 +368,19 @@ func (idem *idempotentRun) runGate(ctx context.Context, gate func(context.Contex
 		return nil
 	}
 	return err
+}
+
+// afterRefusal restores what other calls have done while the gate decided. Otherwise the caller would
+// believe that its refusal has kept the command from nodes that have run it.
+func (idem *idempotentRun) afterRefusal(ctx context.Context) {
+	ctx, cancel := consul.WithTimeout(ctx, consul.CleanUpRequestTimeout)
+	defer cancel()
+
+	if err := idem.record.Read(ctx); err != nil {
+		idem.client.Log.Debug("other calls may have reached the skipped nodes", "error", err)
+		return
+	}
+	idem.nodes.Restore(idem.history(), idem.client.Clock.Now())
 }
 
 func (idem *idempotentRun) destroySession(ctx context.Context, session *consul.Session) error {

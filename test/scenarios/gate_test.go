@@ -340,3 +340,17 @@ func TestGateRefusalEndsOnlyItsOwnCall(t *testing.T) {
 		}
 	})
 }
+
+func TestRefusedCallReportsWhatAnotherCallRanDuringItsGate(t *testing.T) {
+	withCluster(t, fleet(succeeds, runsForever, succeeds), func(t *testing.T, c *cluster) {
+		gate := consulexec.WithGate(func(context.Context, []string, *consulexec.Result) error {
+			c.runWithTimeout(time.Minute, withID, onFleet, batchesOfOne)
+			return errUnhealthy
+		})
+
+		result := c.rollOut(batchesOfOne, gate)
+
+		checkStates(t, result, "n01: exit 0, n02: running, n03: skipped")
+		checkErrorText(t, result.Err(), errUnhealthy.Error())
+	})
+}
