@@ -1,6 +1,7 @@
 package app
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -8,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
 	"github.com/consulexec/consulexec/exectest"
 )
@@ -246,4 +248,11 @@ func TestStopTakesExcludeAndReason(t *testing.T) {
 		}
 		fixture.CheckContains(t, "stderr", p.run(t, "-id=deploy", "-node=hangs", "x").stderr, "(retired)")
 	}, fixture.HangingNode("hangs"))
+}
+
+func TestFlagIsNotTakenForAnID(t *testing.T) {
+	for _, line := range []string{"-id -service-name=web x", "-stop -reason=oops"} {
+		_, err := cmdline.Parse(strings.Fields(line), strings.NewReader(""))
+		fixture.CheckContains(t, "the error of "+line, fmt.Sprint(err), "is a flag, not an ID")
+	}
 }

@@ -82,9 +82,9 @@ func (p *parser) defineRunFlags() {
 	p.valueFlag("reason", p.stringOption(consulexec.WithReason))
 	p.valueFlag("recovery", p.durationOption(consulexec.WithRecovery))
 
-	p.valueFlag("id", store(&p.cfg.ID))
+	p.valueFlag("id", p.storeID(&p.cfg.ID))
 	p.valueFlag("id-ttl", p.setIDTTL)
-	p.valueFlag("stop", store(&p.cfg.StopID))
+	p.valueFlag("stop", p.storeID(&p.cfg.StopID))
 
 	p.switchFlag("without-discovery", consulexec.WithoutDiscovery())
 	p.valueFlag("wait", p.durationOption(consulexec.WithHeartbeat))
@@ -187,6 +187,18 @@ func (p *parser) consulFlag(name string, setting *string) {
 
 func store(field *string) setter {
 	return func(value string) error {
+		*field = value
+		return nil
+	}
+}
+
+// storeID is store for an ID. It refuses a flag: in "-id $UNSET -nodes=a", the selection would become
+// the ID, and the command would run everywhere.
+func (p *parser) storeID(field *string) setter {
+	return func(value string) error {
+		if strings.HasPrefix(value, "-") && p.flags.Lookup(flagName(value)) != nil {
+			return errors.New("is a flag, not an ID: is a variable unset?")
+		}
 		*field = value
 		return nil
 	}
