@@ -706,6 +706,8 @@ func WithMaxFailures(n int) Option {
 // fails at the wrong moment. With this option, each node retains the output and the exit
 // code for a while, and the run queries it for them. Callbacks still get every byte
 // exactly once.
+//
+// A run that cannot reach Consul at its start still fails after 5 s, with [ErrUnavailable].
 func WithRecovery(d time.Duration) Option {
 	call := callWithValue("WithRecovery", d)
 	if err := checkDuration(d); err != nil {
