@@ -3,6 +3,7 @@
 package scenarios
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -31,8 +32,10 @@ func TestRecordedSuccessCountsEvenIfTMPDIRIsEmptied(t *testing.T) {
 	if len(outputDirs) == 0 {
 		t.Fatalf("%s has no directory of the runner, want one", tempDir)
 	}
-	for _, dir := range outputDirs {
-		checkNoError(t, os.RemoveAll(dir))
+
+	// Removing a directory could fail, because the runner may still be adding its last file.
+	for i, dir := range outputDirs {
+		checkNoError(t, os.Rename(dir, filepath.Join(tempDir, fmt.Sprint("gone-", i))))
 	}
 
 	repeated := call()
