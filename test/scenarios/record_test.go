@@ -8,14 +8,18 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/hashicorp/consul/api"
+
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/test/testutil"
 )
 
@@ -552,6 +556,90 @@ func TestWithoutReplayGetsTheOutputOfACommandThatIsStillRunning(t *testing.T) {
 
 		checkText(t, "the output", string(result.Nodes[0].Output), "abc")
 		checkFlag(t, "Replayed of the node", result.Nodes[0].Replayed, false)
+	})
+}
+
+func TestWithoutReplayGetsTheRestOfItsOwnOutput(t *testing.T) {
+	withCluster(t, fleet(prints("a", "b", "c")), func(t *testing.T, c *cluster) {
+		// Another call records the outcome while this one has no session.
+		overtake := sync.OnceFunc(func() {
+			c.destroySessions()
+			c.runUnchecked(withID, onFleet)
+			time.Sleep(10 * time.Second) // a renewal notices the loss
+		})
+		onOutput := consulexec.OnOutput(func(string, []byte) { overtake() })
+
+		result := c.rollOut(consulexec.WithoutReplay(), onOutput)
+
+		checkNoError(t, result.Err())
+		checkFlag(t, "Replayed of the node", result.Nodes[0].Replayed, true)
+		checkText(t, "the output", string(result.Nodes[0].Output), "abc")
+	})
+}
+
+func TestWithoutReplayTruncatesANodeThatHasForgottenTheRun(t *testing.T) {
+	withCluster(t, fleet(runsForever), func(t *testing.T, c *cluster) {
+		c.crashAt(consulexec.EventAck, "n01")
+		c.Reboot("n01")
+		c.rollOut()
+
+		result := c.rollOut(consulexec.WithoutReplay())
+
+		checkStates(t, result, "n01: lost")
+		checkFlag(t, "Truncated", result.Nodes[0].Truncated, true)
+	})
+}
+
+// The second call records the ack of the first, and fails before it has counted it.
+func TestInterruptedCheckpointLeavesNoStaleSummary(t *testing.T) {
+	withCluster(t, fleet(runsForever), func(_ *testing.T, c *cluster) {
+		c.crashAt(consulexec.EventAck, "n01")
+		c.failWritesTo("delete-tree", deny)
+		c.rollOut()
+		c.endFaults()
+		c.checkSummary("pending:1")
+
+		c.rollOut(consulexec.WithService("typo")) // it only ends the checkpoint
+
+		c.checkSummary("Running:1")
+	})
+}
+
+// The token may read the record, but not the folder in which a call that has crashed has left acks.
+func TestHiddenAcksAreNotTakenForMissingOnes(t *testing.T) {
+	withCluster(t, fleet(runsForever), func(t *testing.T, c *cluster) {
+		c.crashAt(consulexec.EventAck, "n01")
+		c.Reboot("n01") // from now on, only its ack shows that it has run the command
+		listsKeys := func(r *http.Request) bool { return r.URL.Query().Has("keys") }
+		c.fail(listsKeys, exectest.FilteredByACLs)
+
+		checkErrorIs(t, c.rollOut().Err(), consulexec.ErrPermissionDenied)
+		c.checkStartedOn("n01")
+	})
+}
+
+// A process on this machine has crashed, but has used an agent for which the token has no rule.
+func TestCallWaitsForACrashedHolderWhoseSessionItMayNotDestroy(t *testing.T) {
+	withCluster(t, uniformFleet(2, succeeds), func(t *testing.T, c *cluster) {
+		c.rollOut(consulexec.WithNodes("n01"))
+
+		const unusedPID = "[999999999]"
+		process := strings.Replace(consul.ProcessName(), fmt.Sprintf("[%d]", os.Getpid()), unusedPID, 1)
+		entry := &api.SessionEntry{
+			Name:      "consulexec x by " + process,
+			TTL:       "10s",
+			LockDelay: time.Millisecond,
+		}
+		session, _, err := c.Client().Session().CreateNoChecks(entry, nil)
+		checkNoError(t, err)
+		time.Sleep(time.Second) // Consul's lock delay passes
+		lock := &api.KVPair{Key: recordFolder() + "lock", Session: session}
+		locked, _, _ := c.Client().KV().Acquire(lock, nil)
+		checkFlag(t, "whether the session has the lock", locked, true)
+		c.fail(exectest.Path("PUT", "/v1/session/destroy/"+session), deny)
+
+		checkNoError(t, c.rollOut().Err())
+		c.checkStartedOn("n01 n02")
 	})
 }
 

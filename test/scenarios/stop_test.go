@@ -404,6 +404,38 @@ func TestCallWithAStoppedIDDoesNotKeepStopWaiting(t *testing.T) {
 	})
 }
 
+// The command exits just before the lock holder finds the stop mark, and its agent dies then.
+func TestLockHolderSavesItsOutcomesBeforeItYieldsToStop(t *testing.T) {
+	withCluster(t, fleet(sleeps(4500*time.Millisecond)), func(t *testing.T, c *cluster) {
+		var holder sync.WaitGroup
+		defer holder.Wait()
+		holder.Go(func() {
+			c.runUnchecked(withID, onFleet, asSlowCaller, consulexec.OnExit(func(string, int) {
+				c.Kill("n01")
+				time.Sleep(time.Minute)
+			}))
+		})
+		time.Sleep(time.Second)
+		c.hideSessionsFromStop(false)
+
+		result, err := c.stop()
+
+		checkNoError(t, err)
+		checkStates(t, result, "n01: exit 0")
+	})
+}
+
+func TestCallWithAStoppedIDAddsNoNodesToTheRecord(t *testing.T) {
+	withCluster(t, uniformFleet(2, succeeds), func(t *testing.T, c *cluster) {
+		c.rollOut(consulexec.WithNodes("n01"))
+		c.stop()
+
+		checkStates(t, c.rollOut(), "n01: exit 0, n02: skipped")
+
+		c.checkSummary("Succeeded:1")
+	})
+}
+
 func TestStopContactsOnlyNodesThatMayBeRunning(t *testing.T) {
 	refusing := node("n02", succeeds, exectest.RefuseJobs("no setsid"))
 	nodes := append(fleet(succeeds), refusing, node("n03", runsForever))
