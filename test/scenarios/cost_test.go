@@ -18,7 +18,7 @@ import (
 	"github.com/consulexec/consulexec/test/testutil"
 )
 
-// printCosts enables TestCosts. That is no Benchmark, because testing/synctest needs a test.
+// printCosts makes TestCosts a measurement. That is no Benchmark, because testing/synctest needs a test.
 var printCosts = flag.Bool("costs", false, "print what a call costs, for docs/measurements.md")
 
 // A workload is one call on nodes that all succeed.
@@ -32,11 +32,22 @@ type workload struct {
 
 	// isRepeated says that an earlier call has finished the run. It needs an ID.
 	isRepeated bool
+
+	// The most Raft writes that the call may make. That is one more than usual, because it depends on
+	// what each listing happens to have. They are 0 for a workload that only -costs measures.
+	maxWrites, maxWritesWithID int
 }
 
 var workloads = []workload{
-	{name: "5", nodes: 5},
-	{name: "5", nodes: 5, shortest: 5 * time.Second, longest: 17 * time.Second},
+	{name: "5", nodes: 5, maxWrites: 5, maxWritesWithID: 10},
+	{
+		name:            "5",
+		nodes:           5,
+		shortest:        5 * time.Second,
+		longest:         17 * time.Second,
+		maxWrites:       6,
+		maxWritesWithID: 16,
+	},
 	{name: "1,000", nodes: 1000, shortest: time.Second, longest: 30 * time.Second},
 	{
 		name:     "1,000, 50 at a time",
@@ -55,14 +66,36 @@ var workloads = []workload{
 	},
 }
 
-// TestCosts prints the table "The cost of an ID" of docs/measurements.md:
+// TestCosts checks the Raft writes of the quick workloads. With a flag, it also prints the table "The
+// cost of an ID" of docs/measurements.md:
 //
 //	go test ./test/scenarios -run TestCosts -costs -v
 func TestCosts(t *testing.T) {
-	if !*printCosts {
-		t.Skip("a measurement, which needs -costs")
+	for _, w := range workloads {
+		if w.maxWrites > 0 {
+			w.checkWrites(t, w.maxWrites)
+		}
+		if w.maxWritesWithID > 0 {
+			w.checkWrites(t, w.maxWritesWithID, withID)
+		}
 	}
 
+	if *printCosts {
+		printCostTable(t)
+	}
+}
+
+// checkWrites checks that the call makes at most so many Raft writes.
+func (w workload) checkWrites(t *testing.T, limit int, extra ...consulexec.Option) {
+	t.Helper()
+	if c := w.measure(t, extra...); c.raftWrites > limit {
+		t.Errorf("nodes: %s, duration: %v: got %d Raft writes, want at most %d",
+			w.name, c.duration, c.raftWrites, limit)
+	}
+}
+
+// printCostTable measures all workloads, and prints them as Markdown.
+func printCostTable(t *testing.T) {
 	fmt.Println("| nodes | ID | duration | requests | Raft writes " +
 		"| record, per node | largest value | largest transaction |")
 	fmt.Println("|---|---|---:|---:|---:|---:|---:|---:|")
