@@ -199,8 +199,10 @@ func TestBatchIsSavedBeforeTheNextOneStarts(t *testing.T) {
 
 func TestOutcomesAreSavedBeforeTheGate(t *testing.T) {
 	withCluster(t, uniformFleet(2, sleeps(time.Minute)), func(t *testing.T, c *cluster) {
-		time.AfterFunc(time.Minute, func() { c.failWritesTo("/nodes/", noLeader) })
-		time.AfterFunc(70*time.Second, c.endFaults)
+		time.AfterFunc(time.Minute, func() {
+			c.failWritesTo("/nodes/", noLeader)
+			time.AfterFunc(10*time.Second, c.endFaults)
+		})
 		gate := gateBefore("n02", func() { c.checkSummary("Succeeded:1 pending:1") })
 
 		result := c.rollOut(batchesOfOne, gate)
