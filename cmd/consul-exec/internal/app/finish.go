@@ -71,7 +71,7 @@ func (r *run) writeFiles(ctx context.Context, result *consulexec.Result, status 
 // logReplay says which results are those of an earlier call with the same ID.
 func (r *run) logReplay(result *consulexec.Result) {
 	if r.cfg.OnlyNew {
-		if r.screen.StderrIsTerminal && result.Replayed && result.Done {
+		if r.screen.StderrIsTerminal && result.Replayed {
 			r.screen.Log("nothing new: earlier calls with this ID have reported everything")
 		}
 		return
@@ -93,7 +93,7 @@ func (r *run) logReplay(result *consulexec.Result) {
 		r.screen.Log("replayed: " + nodeset.Brief(refused) +
 			" refused the job of an earlier call with this ID; only a new ID runs the command there")
 	}
-	if len(ran)+len(refused) == 0 && result.Replayed && result.Done {
+	if len(ran)+len(refused) == 0 && result.Replayed {
 		r.screen.Log("replayed: an earlier call with this ID has reported the same outcome")
 	}
 }

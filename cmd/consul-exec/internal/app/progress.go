@@ -37,7 +37,7 @@ type progress struct {
 	ended     map[string]end // has an entry for each node that has ended
 	numEnded  map[end]int
 
-	replayed     map[string]bool // the nodes whose outcome an earlier call has reported
+	replayed     map[string]bool // the nodes on which another call has started the command
 	hasNewAck    bool            // a node that is not replayed has acknowledged the job
 	hasAnnounced bool            // the start message has been taken
 

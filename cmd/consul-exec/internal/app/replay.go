@@ -63,7 +63,7 @@ func (f *replayFilter) finish(result *consulexec.Result) {
 }
 
 // hasAnythingToReport reports whether the error and the last line should be printed. A
-// failure of this call itself is always reported.
+// call that was cut short is never replayed, so its own failure is always reported.
 func (f *replayFilter) hasAnythingToReport(result *consulexec.Result) bool {
-	return !f.enabled || f.hasPassed || !result.Replayed || !result.Done
+	return !f.enabled || f.hasPassed || !result.Replayed
 }

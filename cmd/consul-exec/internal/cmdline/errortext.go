@@ -41,6 +41,7 @@ func ErrorText(err error) string {
 		return ""
 	}
 
+	// The conflict is worded anew from its fields. Its text only says where it stands in err.
 	var conflict *consulexec.SafeguardError
 	if errors.As(err, &conflict) {
 		before, after, _ := strings.Cut(err.Error(), conflict.Error())

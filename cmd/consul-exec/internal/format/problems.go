@@ -57,7 +57,7 @@ func (p *problemPrinter) report(node string, state consulexec.State, exitCode in
 	case hasExitStatus:
 		message = Outcome(state, exitCode)
 	case state == consulexec.StateDown && details == nil:
-		// With details, the node is not in the catalog, and the flag would not skip it.
+		// With details, the node is not in the catalog. If it never was, the flag would not skip it.
 		message += "; -without-down skips such nodes"
 	}
 
