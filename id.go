@@ -137,6 +137,7 @@ func newIdempotentRun(
 		TTL:      cfg.retention,
 		RetryFor: outageLimit,
 	})
+
 	idem := &idempotentRun{
 		cfg:      cfg,
 		client:   client,

@@ -723,9 +723,9 @@ func WithRecovery(d time.Duration) Option {
 // have up to 500 bytes.
 //
 // The calls share a record in Consul's KV store. Each ack and outcome is saved there within two
-// seconds, unless Consul fails. The record shows the ID, the user, the reason and the options
-// below, but never the command. If it is deleted, or an older snapshot of Consul is restored,
-// nodes may run the command again and [Stop] is undone.
+// seconds, unless Consul fails or is slow, or thousands arrive at once. The record shows the ID,
+// the user, the reason and the options below, but never the command. If it is deleted, or an older
+// snapshot of Consul is restored, nodes may run the command again and [Stop] is undone.
 //
 // A call may change a safeguard of earlier calls, but not leave it out. There are three:
 //

@@ -28,8 +28,8 @@ var stopOptions = []string{
 //   - With [ErrIDExpired] if the record no longer has the nodes, as from a day after the ID's TTL.
 //
 // The token needs no more than that of a run. If it may not destroy the session of the call that
-// is running, that call ends it itself within 5 s. If that call has crashed or is paused, Stop
-// waits up to 30 s for its session to expire.
+// is running, that call ends it itself within 5 s, or within 25 s if it is already killing the
+// commands. If that call has crashed or is paused, Stop waits up to 30 s for its session to expire.
 //
 // The [Result] is never nil. It has the nodes that have acknowledged the command. Those whose exit
 // is recorded are not contacted, unless they have timed out, so the Result lacks their output. As

@@ -79,7 +79,8 @@ func (r *Record) checkpointLastHolder(ctx context.Context, when occasion) (isDon
 	isOwn := r.isOwnSession(sessionTag(r.lastHolder.Session))
 	areNew := when != endWithResults || !isOwn
 
-	// Another call may have died between recording acks and counting them.
+	// The summary has to count new acks. Another call may also have recorded some, and died before it
+	// counted them.
 	mayHaveNewCounts := len(pending) > 0 || (r.lastHolder.Session != "" && !isOwn)
 
 	for len(pending) > 0 {

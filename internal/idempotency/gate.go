@@ -14,7 +14,7 @@ const (
 	// waitsForApproval is the value of a key under gates/. It says what the call is waiting for.
 	waitsForApproval = "approval"
 
-	// gateRenewInterval is as long as the session's TTL allows. A gate may wait for days, and a
+	// gateRenewInterval is longer than that of a run's sessions. A gate may wait for days, and a
 	// session that is lost is simply replaced.
 	gateRenewInterval = consul.SessionTTL * 2 / 3
 )
@@ -33,7 +33,8 @@ type GateMark struct {
 }
 
 // ShowAtGate sets a GateMark, and keeps it until it is removed. If its session is lost, it is set
-// again in the background. The error is that of the first attempt. Even then, remove the mark.
+// again in the background. The error is that of the first attempt. The caller must call Remove
+// even after an error.
 func (r *Record) ShowAtGate(ctx context.Context, sessionName string) (*GateMark, error) {
 	background, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	mark := &GateMark{client: r.store.client, cancel: cancel}
@@ -98,8 +99,8 @@ func (m *GateMark) show(ctx context.Context, store store, sessionName, folder st
 	return err
 }
 
-// Remove removes the mark. If that fails, it may be called again. Otherwise the mark goes when its
-// session's TTL ends.
+// Remove removes the mark. After a failure it may be called again. Even without that, the mark goes
+// when its session's TTL ends.
 func (m *GateMark) Remove(ctx context.Context) error {
 	m.cancel()
 	m.goroutine.Wait()

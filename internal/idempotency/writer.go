@@ -28,8 +28,8 @@ const (
 	// maxWriteOps leaves room in each transaction for the check of the lock, and for the summary.
 	maxWriteOps = consul.MaxTxnOps - 2
 
-	// maxConflicts is how often a transaction is repeated because the summary has changed. An
-	// earlier attempt explains one conflict, and a stale read another.
+	// maxConflicts is after how many changes of the summary a write gives up. An earlier attempt
+	// explains one conflict, and a stale read another.
 	maxConflicts = 3
 )
 
