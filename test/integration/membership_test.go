@@ -2,6 +2,7 @@ package integration
 
 import (
 	"errors"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -51,8 +52,24 @@ func TestResultAccountsForNodesThatComeAndGo(t *testing.T) {
 	if err := cluster.Restart("client-3", "client-4"); err != nil {
 		t.Fatal(err)
 	}
-	t.Run("a node that leaves and joins fails no run", func(t *testing.T) {
+	t.Run("a node that is leaving or joining disturbs no other", func(t *testing.T) {
 		testNodeLeavesAndJoins(t, cluster)
+	})
+	t.Run("a node that has joined again is in the run", func(t *testing.T) {
+		result, _ := runRecorded(t, client, "true")
+
+		checkStates(t, result, firstClientsSucceeded+", client-4: exit 0, server-1: exit 0")
+		checkErrorText(t, result.Err(), "")
+	})
+
+	if err := cluster.Stop("client-4"); err != nil {
+		t.Fatal(err)
+	}
+	t.Run("a node that has left is not missed", func(t *testing.T) {
+		result, _ := runRecorded(t, client, "true")
+
+		checkStates(t, result, firstClientsSucceeded+", server-1: exit 0")
+		checkErrorText(t, result.Err(), "")
 	})
 }
 
@@ -94,16 +111,53 @@ func testNodeLeavesAndJoins(t *testing.T, cluster *devcluster.Cluster) {
 		}
 	}()
 
-	viaServer := consulexec.WithClient(cluster.Client("server-1"))
-	run := 0
 	for !finished.Load() {
-		run++
-		result, err := consulexec.Run(t.Context(), "true", viaServer, longAckTimeout)
+		var targets []string
+		result, err := consulexec.Run(t.Context(), "true",
+			longAckTimeout,
+			consulexec.WithClient(cluster.Client("server-1")),
+			consulexec.OnEvent(func(event consulexec.Event) {
+				if event.Type == consulexec.EventTargets {
+					targets = event.Nodes
+				}
+			}))
 
 		states := testutil.States(result)
-		if err != nil || !strings.HasPrefix(states, firstClientsSucceeded) {
-			t.Errorf("run %d has the states %q and the error %v, want %q at the start and no error",
-				run, states, err, firstClientsSucceeded)
+		othersSucceeded := strings.HasPrefix(states, firstClientsSucceeded) &&
+			strings.HasSuffix(states, "server-1: exit 0")
+		if !result.Done || !othersSucceeded {
+			t.Errorf("got the states %q and the error %v, want a success on all other nodes", states, err)
 		}
+		checkNodeInTransit(t, result, "client-4", slices.Contains(targets, "client-4"))
+	}
+}
+
+// checkNodeInTransit checks what a run says about a node that may be leaving or joining, if all
+// others have succeeded. isTarget says whether the run has found it alive at the start.
+//
+// No single outcome can be demanded. An agent that leaves still runs jobs for seconds after the
+// catalog has dropped it, and may exit in the middle of one. Gossip may also call it failed.
+func checkNodeInTransit(t *testing.T, result *consulexec.Result, name string, isTarget bool) {
+	t.Helper()
+	n, isInResult := result.Node(name)
+
+	switch {
+	case !isInResult && isTarget:
+		t.Errorf("%s is a target, but is not in the result", name)
+	case !isInResult, n.Err == nil && isTarget:
+		checkErrorText(t, result.Err(), "")
+	case n.Err == nil:
+		// It was not selected. That is fine if the catalog has listed it soon afterwards.
+		if result.Err() != nil {
+			checkErrorText(t, result.Err(), name+" acknowledged the job, and was not selected")
+		}
+	case result.Err() == nil:
+		t.Errorf("%s has the error %q, but the run has none", name, n.Err)
+	case n.State == consulexec.StateLost:
+		if n.Acked.IsZero() {
+			t.Errorf("%s is lost (%v) without having acknowledged the job", name, n.Err)
+		}
+	case n.State != consulexec.StateDown && n.State != consulexec.StateNoResponse:
+		t.Errorf("%s has the error %q, want it to be lost, down or silent", name, n.Err)
 	}
 }
