@@ -189,7 +189,7 @@ func CheckJoined(ctx context.Context, client *consul.Client, want Selection, nam
 
 		if time.Since(began) >= joinTime || ctx.Err() != nil {
 			return fmt.Errorf("%s acknowledged the job, and was not selected: "+
-				"another program may have sent it the event, "+
+				"it may be leaving the cluster, another program may have sent it the event, "+
 				"or the token hides it, and perhaps others",
 				names[0])
 		}

@@ -355,7 +355,7 @@ func TestRunWithUnknownNodesEndsOnSilence(t *testing.T) {
 			nodes:      []nodeSpec{a, b},
 			before:     failing(healthReads, showOnly(`Node == "b"`)),
 			wantStates: "a: exit 0, b: exit 0",
-			wantErr: "a acknowledged the job, and was not selected: " +
+			wantErr: "a acknowledged the job, and was not selected: it may be leaving the cluster, " +
 				"another program may have sent it the event, or the token hides it",
 		},
 		{
@@ -480,7 +480,7 @@ func TestUnselectedNodeThatRunsTheJobIsReported(t *testing.T) {
 		onCall:     "submit",
 		do:         fireEventAtC,
 		wantStates: "a: exit 0, c: exit 0",
-		wantErr: "c acknowledged the job, and was not selected: " +
+		wantErr: "c acknowledged the job, and was not selected: it may be leaving the cluster, " +
 			"another program may have sent it the event",
 	}})
 }
