@@ -235,10 +235,11 @@ func (r *Recorder) checkJSON(result *consulexec.Result) {
 // datacenter.
 func (r *Recorder) CheckNothingLeft(e *consulexec.Exec) {
 	r.tb.Helper()
-	datacenters, err := r.client.Catalog().Datacenters()
-	if err != nil {
-		r.tb.Fatal(err)
-	}
+	var datacenters []string
+	r.read(func() (err error) {
+		datacenters, err = r.client.Catalog().Datacenters()
+		return err
+	})
 	for _, datacenter := range datacenters {
 		r.checkNoSessionLeft(datacenter, e.ID())
 		r.checkNoKeyLeft(datacenter)
@@ -247,10 +248,11 @@ func (r *Recorder) CheckNothingLeft(e *consulexec.Exec) {
 
 func (r *Recorder) checkNoSessionLeft(datacenter, runID string) {
 	r.tb.Helper()
-	sessions, _, err := r.client.Session().List(&api.QueryOptions{Datacenter: datacenter})
-	if err != nil {
-		r.tb.Fatal(err)
-	}
+	var sessions []*api.SessionEntry
+	r.read(func() (err error) {
+		sessions, _, err = r.client.Session().List(&api.QueryOptions{Datacenter: datacenter})
+		return err
+	})
 	for _, session := range sessions {
 		// The log lacks a session whose creation was not answered, and a session's name
 		// lacks the ID of an idempotent run.
@@ -267,13 +269,31 @@ func (r *Recorder) checkNoKeyLeft(datacenter string) {
 		return // each key of a run has the ID of a session in its name
 	}
 
-	keys, _, err := r.client.KV().Keys("", "", &api.QueryOptions{Datacenter: datacenter})
-	if err != nil {
-		r.tb.Fatal(err)
-	}
+	var keys []string
+	r.read(func() (err error) {
+		keys, _, err = r.client.KV().Keys("", "", &api.QueryOptions{Datacenter: datacenter})
+		return err
+	})
 	for _, key := range keys {
 		if slices.ContainsFunc(sessions, func(id string) bool { return strings.Contains(key, id) }) {
 			r.tb.Errorf("the run has left the key %s in %s", key, datacenter)
 		}
+	}
+}
+
+// read repeats a request of a check until Consul answers it, for up to a minute. A fault may last
+// longer than the run that it has hit.
+func (r *Recorder) read(request func() error) {
+	r.tb.Helper()
+	deadline := time.Now().Add(time.Minute)
+	for {
+		err := request()
+		if err == nil {
+			return
+		}
+		if time.Now().After(deadline) {
+			r.tb.Fatal(err)
+		}
+		time.Sleep(100 * time.Millisecond)
 	}
 }
