@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"os"
 	"os/user"
 	"regexp"
@@ -120,6 +121,45 @@ func newConfig(command string, options []Option) (*config, []error) {
 	c.spec.Command = protectFromOptionParsing(c.spec.Command)
 	c.deriveDurations()
 	return c, errs
+}
+
+// connectionOptions say how to reach Consul. Every function takes them.
+var connectionOptions = []string{"WithClient", "WithToken", "WithDatacenter", "WithPrefix", "WithLogger"}
+
+// newRecordConfig is newConfig for a function that has no command, and only uses records. It takes
+// the connectionOptions, and those that are named in allowed.
+func newRecordConfig(function string, allowed []string, options []Option) (*config, []error) {
+	c := defaultConfig("")
+
+	errs := c.applyOptions(options)
+	for _, name := range slices.Sorted(maps.Keys(c.options)) {
+		if !slices.Contains(connectionOptions, name) && !slices.Contains(allowed, name) {
+			problem := errors.New("does not go with " + function)
+			errs = append(errs, &OptionError{Option: name, Err: problem})
+		}
+	}
+	if err := c.resolveClient(); err != nil {
+		errs = append(errs, err)
+	}
+
+	c.deriveDurations()
+	return c, errs
+}
+
+// withRecord sets the ID that a function takes as its argument. It checks the ID as WithID does, but
+// does not count as that option.
+func withRecord(id string) Option {
+	return func(c *config) error {
+		// The TTL has no effect, because the record has its own.
+		checked := defaultConfig("")
+		if err := WithID(id, time.Hour)(checked); err != nil {
+			return err
+		}
+
+		c.id = checked.id
+		c.retention = checked.retention
+		return nil
+	}
 }
 
 // defaultConfig returns the configuration of a command without options.

@@ -197,19 +197,24 @@ func (e *Exec) run(ctx context.Context, listen listener) {
 	r.execute(func(result *Result) { e.result = result })
 }
 
-// connect returns a client for the requests of one run, or of one call that only reads. Its log
-// passes ctx to the handler. The caller must call disconnect when it has finished.
+// connect returns a client for the requests of one run, or of one call of a method that only reads.
 func (e *Exec) connect(ctx context.Context) (client *consul.Client, disconnect func()) {
-	log := consul.LogWithContext(ctx, e.config.logger).With("run", e.uuid)
-	if e.config.id != "" {
-		log = log.With("id", e.config.id)
+	return e.config.connect(ctx, "run", e.uuid)
+}
+
+// connect returns a client whose log has these attributes, and passes ctx to the handler. The caller
+// must call disconnect when it has finished.
+func (c *config) connect(ctx context.Context, attrs ...any) (client *consul.Client, disconnect func()) {
+	log := consul.LogWithContext(ctx, c.logger).With(attrs...)
+	if c.id != "" {
+		log = log.With("id", c.id)
 	}
 
 	client = &consul.Client{
-		API:        e.config.client,
-		Datacenter: e.config.datacenter,
-		Token:      e.config.token,
-		Pool:       e.config.connection.Open(),
+		API:        c.client,
+		Datacenter: c.datacenter,
+		Token:      c.token,
+		Pool:       c.connection.Open(),
 		Log:        log,
 	}
 

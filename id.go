@@ -185,14 +185,11 @@ func (r *run) lock() error {
 	}
 
 	idem := r.idempotent
-	err := idem.acquire(r.sessions.ctx, r.sessions.open)
-	switch {
-	case errors.Is(err, ErrStopped):
-		r.veto = idem.stoppedError()
-		return r.veto
-	case errors.Is(err, idempotency.ErrSafeguards):
-		return newSafeguardError(idem.record)
-	case err != nil:
+	err := idem.explain(idem.acquire(r.sessions.ctx, r.sessions.open))
+	if errors.Is(err, ErrStopped) {
+		r.veto = err
+	}
+	if err != nil {
 		return err
 	}
 
@@ -278,6 +275,18 @@ func (idem *idempotentRun) adoptRunName() error {
 	}
 	idem.nodes.Config.Mark = mark
 	return nil
+}
+
+// explain adds to an error of the record what the caller needs to know about it. err may be nil.
+func (idem *idempotentRun) explain(err error) error {
+	switch {
+	case errors.Is(err, ErrStopped):
+		return idem.stoppedError()
+	case errors.Is(err, idempotency.ErrSafeguards):
+		return newSafeguardError(idem.record)
+	default:
+		return err
+	}
 }
 
 // stoppedError returns the error of a call whose ID is stopped. It says by whom, and why.

@@ -36,6 +36,12 @@ func (r *run) discoverWithRecord() error {
 	if err != nil {
 		return err
 	}
+	return r.expectFoundAndRecorded(found)
+}
+
+// expectFoundAndRecorded is [run.expect] for a call with an ID. It also restores the nodes.
+func (r *run) expectFoundAndRecorded(found targets) error {
+	idem := r.idempotent
 	idem.agents = found.agents
 	found.down = idem.withLeftNodes(found.down)
 	idem.dropUnselected(found)

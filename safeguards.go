@@ -78,11 +78,16 @@ func (e *SafeguardError) Is(target error) bool {
 
 // newSafeguardError returns the error of a call that a record has refused for its safeguards.
 func newSafeguardError(record *idempotency.Record) error {
-	err := &SafeguardError{Missing: record.MissingSafeguards()}
-	for _, option := range record.Options() {
-		err.Options = append(err.Options, OptionValue(option))
+	return &SafeguardError{Missing: record.MissingSafeguards(), Options: optionValues(record.Options())}
+}
+
+// optionValues converts the options of a record.
+func optionValues(options []idempotency.Option) []OptionValue {
+	var values []OptionValue
+	for _, option := range options {
+		values = append(values, OptionValue(option))
 	}
-	return err
+	return values
 }
 
 // safeguardOptions returns the options that provide safeguards. The record recognises a call by

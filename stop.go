@@ -2,17 +2,11 @@ package consulexec
 
 import (
 	"context"
-	"errors"
-	"maps"
 	"slices"
-	"time"
 )
 
-// stopOptions are the options that Stop takes.
-var stopOptions = []string{
-	"WithoutNodes", "WithReason",
-	"WithClient", "WithToken", "WithDatacenter", "WithPrefix", "WithLogger",
-}
+// stopOptions are the options that Stop takes, besides the connectionOptions.
+var stopOptions = []string{"WithoutNodes", "WithReason"}
 
 // Stop permanently stops the idempotent run with this ID (see [WithID]), from any machine. It
 // affects the calls that are running or waiting at a gate, and all later ones: they start the
@@ -40,7 +34,7 @@ var stopOptions = []string{
 // That is for nodes that will never answer: Stop does not wait for them, but another call may still
 // kill their commands. An unknown name is an [*OptionError], and the run is stopped nevertheless.
 func Stop(ctx context.Context, id string, options ...Option) (*Result, error) {
-	cfg, errs := newStopConfig(id, options)
+	cfg, errs := newRecordConfig("Stop", stopOptions, append(slices.Clip(options), withRecord(id)))
 	if len(errs) > 0 {
 		err := joinPrefixed(errs)
 		return &Result{err: err}, err
@@ -51,29 +45,4 @@ func Stop(ctx context.Context, id string, options ...Option) (*Result, error) {
 		return &Result{err: err}, err
 	}
 	return e.Run(ctx)
-}
-
-// newStopConfig returns the configuration of Stop, or every problem with its arguments. For what
-// Stop does with it, see [stopKind].
-func newStopConfig(id string, options []Option) (*config, []error) {
-	c := defaultConfig("")
-
-	errs := c.applyOptions(options)
-	for _, name := range slices.Sorted(maps.Keys(c.options)) {
-		if !slices.Contains(stopOptions, name) {
-			problem := errors.New("does not go with Stop")
-			errs = append(errs, &OptionError{Option: name, Err: problem})
-		}
-	}
-
-	// The TTL has no effect, because the record has its own.
-	if err := WithID(id, time.Hour)(c); err != nil {
-		errs = append(errs, err)
-	}
-	if err := c.resolveClient(); err != nil {
-		errs = append(errs, err)
-	}
-
-	c.deriveDurations()
-	return c, errs
 }

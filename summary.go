@@ -184,6 +184,23 @@ func joinWithin(texts []string, maxBytes int) string {
 
 // limitProblems returns a problem for each limit that has made a run fail.
 func (r *run) limitProblems() []error {
+	problems := r.whyLimitsSkip()
+
+	exited := 0
+	for _, n := range r.nodes.Members() {
+		if n.Phase == nodes.Exited {
+			exited++
+		}
+	}
+	if exited < r.cfg.minNodes {
+		text := fmt.Sprintf("%d exited, fewer than WithMinNodes(%d)", exited, r.cfg.minNodes)
+		problems = append(problems, newTextError(text))
+	}
+	return problems
+}
+
+// whyLimitsSkip returns a problem for each limit that keeps nodes from starting, if that is an error.
+func (r *run) whyLimitsSkip() []error {
 	var problems []error
 
 	// If a gate or Stop has ended the run, no limit has halted it.
@@ -197,17 +214,6 @@ func (r *run) limitProblems() []error {
 		problems = append(problems, newTextError(fmt.Sprintf(
 			"WithMaxNodes(%d) is reached by other calls, whose command has not succeeded on %s",
 			r.cfg.maxNodes, joinWithin(limits.FailedOutsiders, maxNodeBytes))))
-	}
-
-	exited := 0
-	for _, n := range r.nodes.Members() {
-		if n.Phase == nodes.Exited {
-			exited++
-		}
-	}
-	if exited < r.cfg.minNodes {
-		text := fmt.Sprintf("%d exited, fewer than WithMinNodes(%d)", exited, r.cfg.minNodes)
-		problems = append(problems, newTextError(text))
 	}
 	return problems
 }

@@ -51,8 +51,7 @@ func (r *Record) LockKey() string { return r.store.key(lockKey) }
 
 // WaitUnlocked reads the record once no call holds the lock. If the last holder has ended without
 // a checkpoint, WaitUnlocked makes it. So afterwards Acked has every node that has started the
-// command. It fails with ErrConflict, ErrExpired or ErrSafeguards if this call may not use the ID,
-// and with ErrStopped if the ID is stopped and its nodes have been swept.
+// command. It fails with ErrConflict or a [Record.Refusal] if this call may not use the ID.
 func (r *Record) WaitUnlocked(ctx context.Context) error {
 	for {
 		if err := r.Read(ctx); err != nil {
@@ -60,21 +59,14 @@ func (r *Record) WaitUnlocked(ctx context.Context) error {
 		}
 
 		var err error
+		refusal := r.Refusal()
 		switch {
 		case r.wantsStop && (r.StoppedBy == nil || r.Head.isTombstone()):
 			err = r.RequestStop(ctx) // a sweep has come in between
 		case r.needsPostponing():
 			err = r.postponeDeletion(ctx)
-		case r.hasExpired():
-			err = r.expiredError()
-		case r.Head.isTombstone() && r.Head.wasUsed():
-			err = ErrStopped
-		case r.isBoundByEarlierCalls() && r.damagedKey != "":
-			err = fmt.Errorf("the key %q in the record of the ID is damaged, so it is not known "+
-				"what earlier calls have selected or limited. To continue nevertheless, delete it",
-				r.damagedKey)
-		case r.isBoundByEarlierCalls() && r.MissingSafeguards() != nil:
-			err = ErrSafeguards
+		case refusal != nil:
+			err = refusal
 		case r.lockHolder != "":
 			err = r.waitForHolder(ctx)
 		case r.lastHolder.Session != "":
@@ -85,6 +77,25 @@ func (r *Record) WaitUnlocked(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+	}
+}
+
+// Refusal returns why this call may not use the record as it was last read, or nil. That is
+// ErrExpired, ErrSafeguards, a damaged key, or ErrStopped if the nodes have been swept too.
+func (r *Record) Refusal() error {
+	switch {
+	case r.hasExpired():
+		return r.expiredError()
+	case r.Head.isTombstone() && r.Head.wasUsed():
+		return ErrStopped
+	case r.isBoundByEarlierCalls() && r.blockingKey != "":
+		return fmt.Errorf("the key %q in the record of the ID is damaged, so it is not known "+
+			"what earlier calls have selected or limited. To continue nevertheless, delete it",
+			r.blockingKey)
+	case r.isBoundByEarlierCalls() && r.MissingSafeguards() != nil:
+		return ErrSafeguards
+	default:
+		return nil
 	}
 }
 

@@ -176,10 +176,10 @@ type contents struct {
 	Acked     map[string]Node // by KeyOf
 	StoppedBy *StopMark       // nil unless the ID is stopped
 
-	foundHead  Head // it may be that of an earlier use of the ID; see adoptHead
-	targets    targetList
-	calls      map[string]acceptedCall // by digest
-	damagedKey string                  // a key whose value is not valid, or empty
+	foundHead   Head // it may be that of an earlier use of the ID; see adoptHead
+	targets     targetList
+	calls       map[string]acceptedCall // by digest
+	blockingKey string                  // a damaged key that a call cannot do without, or empty
 
 	lockHolder string // the session that holds the lock, or empty
 	lastHolder holder // who has held it last and is not checkpointed yet, or the zero value
@@ -216,26 +216,39 @@ func New(client *consul.Client, call Call) *Record {
 
 // Read reads the whole record. It fails with ErrConflict if that belongs to another command.
 func (r *Record) Read(ctx context.Context) error {
+	if err := r.readContents(ctx); err != nil {
+		return err
+	}
+	return r.adoptHead()
+}
+
+// readContents replaces the contents by what Consul has now.
+func (r *Record) readContents(ctx context.Context) error {
 	pairs, err := r.store.readAll(ctx)
 	if err != nil {
 		return err
 	}
+	if err := r.parseKeys(pairs); err != nil {
+		return err
+	}
 
+	// If the nodes are only hidden, the call must not conclude that none has the command.
+	mayHaveNodes := r.hasLocked || r.summaryIndex > 0
+	if len(r.Acked) == 0 && mayHaveNodes {
+		return r.store.checkReadable(ctx)
+	}
+	return nil
+}
+
+// parseKeys replaces the contents by those of these keys.
+func (r *Record) parseKeys(pairs api.KVPairs) error {
 	r.contents = newContents()
 	for _, pair := range pairs {
 		if err := r.parseKey(pair); err != nil {
 			return err
 		}
 	}
-
-	// If the nodes are only hidden, the call must not conclude that none has the command.
-	mayHaveNodes := r.hasLocked || r.summaryIndex > 0
-	if len(r.Acked) == 0 && mayHaveNodes {
-		if err := r.store.checkReadable(ctx); err != nil {
-			return err
-		}
-	}
-	return r.adoptHead()
+	return nil
 }
 
 // parseKey adds one key to the contents. It ignores a key that is not a part of the format.
@@ -281,7 +294,7 @@ func (r *Record) parseKey(pair *api.KVPair) error {
 	}
 
 	if !isValid {
-		r.damagedKey = pair.Key
+		r.blockingKey = pair.Key
 	}
 	return nil
 }
