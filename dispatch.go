@@ -176,8 +176,8 @@ func (d *dispatcher) query(ctx context.Context, query nodes.Query, kill bool) er
 func (d *dispatcher) prepareQueryBroadcast(
 	ctx context.Context, query nodes.Query, event eventqueue.Event,
 ) (bool, error) {
-	// The query would keep later calls from starting the command on a node that has just joined.
-	if d.mode.hasRecord() {
+	// The query would keep calls with the ID from starting the command on any other node.
+	if d.cfg.id != "" {
 		return false, nil
 	}
 

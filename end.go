@@ -18,7 +18,7 @@ import (
 //   - A rollout is halted by a limit, and an ID is stopped by Stop. Both happen inside the state
 //     machine: it skips the remaining nodes, and after Stop it also kills the commands.
 
-// A stage says how far a run has got with ending. It is separate from the runState because the
+// A stage says how far a run has got with ending. It is separate from the machineState because the
 // watchdog advances it from another goroutine, while a callback blocks the state machine.
 type stage int
 

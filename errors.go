@@ -45,8 +45,9 @@ var (
 // the command before that.
 var ErrStopped = idempotency.ErrStopped
 
-// ErrUnknownID means that no call has used the ID that was given to [Stop], or that the ID has been
-// forgotten. It may be mistyped, or belong to another prefix or datacenter.
+// ErrUnknownID means that no call has used the ID that was given to [Status], [OutputOf] or [Stop],
+// or that the ID has been forgotten. It may be mistyped, or belong to another prefix or datacenter.
+// An ID is also unknown again if its calls have ended without starting the command on any node.
 var ErrUnknownID = idempotency.ErrUnknown
 
 // ErrFailureLimit means that the run has skipped nodes because it reached the failure limit
@@ -71,8 +72,8 @@ var (
 
 	// ErrOutputMissing means that a part of the command's output was lost on its way. The
 	// exit code may still be 0. A limit such as [WithMaxOutput] is no error, and only sets
-	// [NodeResult.Truncated]. So does a replayed node that has none of its output any more,
-	// and a killed node whose output is incomplete.
+	// [NodeResult.Truncated]. So does a killed node whose output is incomplete, and a
+	// replayed node that has none of its output any more, except for [OutputOf].
 	ErrOutputMissing = errors.New("output is missing")
 
 	// ErrSurvivors means that processes of the command keep running, although

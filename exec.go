@@ -80,7 +80,12 @@ func newExec(c *config, k kind) (*Exec, error) {
 	return &Exec{config: c, kind: k, uuid: name, done: make(chan struct{})}, nil
 }
 
-// ID returns the ID that was given to [WithID], or else a random UUID. The UUID
+// hasCommand reports whether the Exec is one of New.
+func (e *Exec) hasCommand() bool {
+	return e.config.spec.Command != ""
+}
+
+// ID returns the ID that was given to [WithID] or [OutputOf], or else a random UUID. The UUID
 // appears in the run's log and in the name of its Consul session.
 func (e *Exec) ID() string {
 	return cmp.Or(e.config.id, e.uuid)

@@ -66,7 +66,8 @@ type mode interface {
 	isReplayed() bool
 }
 
-// A singleCallRun is the mode of a run without an ID. Nothing of it outlives its sessions.
+// A singleCallRun is the mode of a run without an ID, and of OutputOf. Nothing of it outlives its
+// sessions.
 type singleCallRun struct {
 	prefix string
 }

@@ -22,8 +22,12 @@ type Job struct {
 //
 // The input of [WithStdin] and the values of [WithEnv] may be secret, so the job is built
 // as if they were empty. Apart from that, a real job differs only in the generated names
-// that identify the run and the job on the nodes.
+// that identify the run and the job on the nodes. For an Exec of [OutputOf], the job is empty.
 func (e *Exec) Job() Job {
+	if !e.hasCommand() {
+		return Job{}
+	}
+
 	spec := withLogLine(e.config.spec, e.ID())
 	if spec.Stdin != nil {
 		spec.Stdin = []byte{} // not nil, because the real job needs the runner

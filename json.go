@@ -24,6 +24,7 @@ type (
 	eventFields  Event
 	nodeFields   NodeResult
 	resultFields Result
+	statusFields RunStatus
 
 	nestedEventFields struct{ eventFields }
 	nestedNodeFields  struct{ nodeFields }
@@ -41,10 +42,14 @@ type (
 		Sum string `json:"output_sha256,omitempty"`
 	}
 
-	// A Result has no field to hide.
+	// These have no field to hide.
 	resultJSON struct {
 		errorJSON
 		resultFields
+	}
+	statusJSON struct {
+		statusFields
+		errorJSON
 	}
 )
 
@@ -158,6 +163,18 @@ func (r *Result) UnmarshalJSON(text []byte) error {
 	r.ran = true
 	r.err = object.decodeError()
 	return nil
+}
+
+// MarshalJSON encodes the status as an object whose keys are the tags of [RunStatus]. The key
+// error has the text of [RunStatus.Err], and is missing if the run has succeeded. That error follows
+// from the other fields, so [json.Unmarshal] decodes the object without loss. For the formats, see
+// [Event.MarshalJSON].
+func (s RunStatus) MarshalJSON() ([]byte, error) {
+	object := statusJSON{statusFields: statusFields(s), errorJSON: newErrorJSON(s.Err())}
+	object.Started = s.Started.UTC()
+	object.Updated = s.Updated.UTC()
+	object.Expires = s.Expires.UTC()
+	return encodeJSON(object)
 }
 
 // MarshalBinary returns the same as [Result.MarshalJSON]. It is for encoders such as
@@ -314,6 +331,18 @@ func (s State) MarshalText() ([]byte, error) {
 // UnmarshalText decodes what [State.MarshalText] returns. It fails for any other text.
 func (s *State) UnmarshalText(text []byte) (err error) {
 	*s, err = stateNames.unmarshal(text)
+	return err
+}
+
+// MarshalText returns the state as one word, such as "at_gate". It fails if s is not one of
+// the constants.
+func (s RunState) MarshalText() ([]byte, error) {
+	return runStateNames.marshal(s)
+}
+
+// UnmarshalText decodes what [RunState.MarshalText] returns. It fails for any other text.
+func (s *RunState) UnmarshalText(text []byte) (err error) {
+	*s, err = runStateNames.unmarshal(text)
 	return err
 }
 

@@ -81,7 +81,8 @@ func TestEventTypeIsEncodedAsOneWord(t *testing.T) {
 }
 
 func TestMarshalTextRejectsUnknownValues(t *testing.T) {
-	for _, value := range []encoding.TextMarshaler{State(0), StateDown + 1, EventType(0), eventDone} {
+	values := []encoding.TextMarshaler{State(0), StatePending + 1, RunState(0), EventType(0), eventDone}
+	for _, value := range values {
 		if text, err := value.MarshalText(); err == nil {
 			t.Errorf("%v is encoded as %q, want an error", value, text)
 		}

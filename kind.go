@@ -3,23 +3,31 @@ package consulexec
 import (
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/consulexec/consulexec/internal/catalog"
 	"github.com/consulexec/consulexec/internal/consul"
 )
 
 // A kind is what a call is for. All kinds go through the same state machine, which asks this
-// interface wherever they differ. [commandKind] runs a command, and [stopKind] is [Stop].
+// interface wherever they differ. [commandKind] runs a command, [stopKind] is [Stop], and
+// [outputKind] is [OutputOf].
 type kind interface {
+	// takesLock reports whether a call with an ID takes its lock, and may change its record.
+	takesLock() bool
+
 	// waitsForGossip reports whether the call queues behind the other runs of the process.
 	waitsForGossip() bool
 
 	// beforeLock is called each time before a call with an ID waits for the lock.
 	beforeLock(r *run) error
 
-	// expectWithRecord sets the nodes of a call with an ID when it first holds the lock, and
-	// restores what the record says about them.
+	// expectWithRecord sets the nodes of a call with an ID, and restores what the record says about
+	// them. It is called once, with the lock if the call takes that.
 	expectWithRecord(r *run) error
+
+	// beforeWork is called each time before the run asks the nodes what is due at listedAt.
+	beforeWork(r *run, listedAt time.Time) error
 
 	// conclude sets the error of a result, and whether it is retryable. cause is what has cut the
 	// run short, or nil.
@@ -30,8 +38,10 @@ type kind interface {
 // does so on all of them.
 type commandKind struct{}
 
-func (commandKind) waitsForGossip() bool  { return true }
-func (commandKind) beforeLock(*run) error { return nil }
+func (commandKind) takesLock() bool                  { return true }
+func (commandKind) waitsForGossip() bool             { return true }
+func (commandKind) beforeLock(*run) error            { return nil }
+func (commandKind) beforeWork(*run, time.Time) error { return nil }
 
 func (commandKind) expectWithRecord(r *run) error {
 	return r.discoverWithRecord()
@@ -54,6 +64,9 @@ type stopKind struct {
 	hasMarked bool  // the stop mark is written, and the lock holder of that time is evicted
 	typo      error // a name of WithoutNodes is unknown, or nil
 }
+
+func (*stopKind) takesLock() bool                  { return true }
+func (*stopKind) beforeWork(*run, time.Time) error { return nil }
 
 // waitsForGossip is false, because Stop must not wait behind the runs that it may have to stop.
 func (*stopKind) waitsForGossip() bool { return false }

@@ -53,11 +53,12 @@ func newNodeError(n *nodes.Node, timeout time.Duration) error {
 
 // nodeSentinels has the reasons that callers can recognise, and what errors.Is finds for each.
 var nodeSentinels = map[nodes.Code]error{
-	nodes.Refused:          ErrRefused,
-	nodes.JobNotStarted:    ErrRefused,
-	nodes.OutputGap:        ErrOutputMissing,
-	nodes.OutputIncomplete: ErrOutputMissing,
-	nodes.Survivors:        ErrSurvivors,
+	nodes.Refused:           ErrRefused,
+	nodes.JobNotStarted:     ErrRefused,
+	nodes.OutputGap:         ErrOutputMissing,
+	nodes.OutputIncomplete:  ErrOutputMissing,
+	nodes.OutputUnavailable: ErrOutputMissing,
+	nodes.Survivors:         ErrSurvivors,
 }
 
 // sentinelsOf returns what errors.Is finds in the error of a node with these reasons.
@@ -180,6 +181,10 @@ func describeReason(reason nodes.Reason) string {
 			"its machine has restarted, /dev/shm and TMPDIR were emptied, or it was queried too late"
 	case nodes.WrittenOff:
 		return "a call has excluded it before it had reported how the command ended"
+	case nodes.Unwatched:
+		return "no call is waiting for its outcome; the command may still be running"
+	case nodes.LeftToOtherCall:
+		return "not queried, because another call holds the lock of the ID"
 	case nodes.EventUnconfirmed, nodes.FenceFailed, nodes.InvalidExit:
 		return detail
 
@@ -193,6 +198,8 @@ func describeReason(reason nodes.Reason) string {
 		return "a part of its output is missing"
 	case nodes.OutputIncomplete:
 		return "output is missing at the end"
+	case nodes.OutputUnavailable:
+		return "its output is not available: it does not answer, or no longer has it"
 	case nodes.Survivors:
 		return "processes of the command could not be killed, and keep running"
 

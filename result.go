@@ -49,6 +49,9 @@ const (
 	// The node's error has details (see [NodeResult.Err]) just if the catalog lacks the
 	// node, which may mean that its name is mistyped.
 	StateDown
+
+	// StatePending means that the node's turn has not come yet. Only [Status] reports it.
+	StatePending
 )
 
 var stateNames = enumNames[State]{
@@ -61,6 +64,7 @@ var stateNames = enumNames[State]{
 		StateSkipped:    "skipped",
 		StateKilled:     "killed",
 		StateDown:       "down",
+		StatePending:    "pending",
 	},
 }
 
@@ -368,28 +372,31 @@ func nodeResults(set *nodes.Set, members []*nodes.Node, timeout time.Duration) [
 
 	results := make([]NodeResult, len(members))
 	for i, n := range members {
-		result := NodeResult{
-			Node:        n.Name,
-			State:       stateOf(n),
-			ExitCode:    n.ExitCode,
-			TimedOut:    n.TimedOut,
-			Output:      slices.Clip(n.Output.Kept), // so that the caller's append copies it
-			OutputBytes: n.Output.Bytes,
-			Truncated:   n.Output.Truncated,
-			Stderr:      n.Output.Stderr,
-			Acked:       n.AckedAt,
-			Exited:      n.EndedAt,
-			Replayed:    n.Replayed(),
-			sum:         n.Output.Sum(),
+		results[i] = nodeResult(n, timeout)
+		if wasNotNeeded := n.IsPassedOver() && reachedMaxNodes; wasNotNeeded {
+			results[i].Err = nil
 		}
-
-		wasNotNeeded := n.IsPassedOver() && reachedMaxNodes
-		if !wasNotNeeded {
-			result.Err = newNodeError(n, timeout)
-		}
-		results[i] = result
 	}
 
 	slices.SortFunc(results, compareNodeResults)
 	return results
+}
+
+// nodeResult returns the result of a node that can be reported.
+func nodeResult(n *nodes.Node, timeout time.Duration) NodeResult {
+	return NodeResult{
+		Node:        n.Name,
+		State:       stateOf(n),
+		ExitCode:    n.ExitCode,
+		TimedOut:    n.TimedOut,
+		Output:      slices.Clip(n.Output.Kept), // so that the caller's append copies it
+		OutputBytes: n.Output.Bytes,
+		Truncated:   n.Output.Truncated,
+		Stderr:      n.Output.Stderr,
+		Acked:       n.AckedAt,
+		Exited:      n.EndedAt,
+		Replayed:    n.Replayed(),
+		Err:         newNodeError(n, timeout),
+		sum:         n.Output.Sum(),
+	}
 }

@@ -13,27 +13,29 @@ import (
 	"github.com/consulexec/consulexec/internal/nodes"
 )
 
-// A runState is a state of a run's state machine:
+// A machineState is a state of a run's state machine:
 //
 //	queue ─┬─▶ prepare ──────────┬─▶ submit ─▶ watch ─▶ verify ─▶ done
 //	       ├─▶ lock (WithID) ────┤
+//	       ├─▶ read (OutputOf) ──┤
 //	       └─▶ discover ─▶ gate ─┘
 //
 // A batch that needs approval leads back to gate, and a lost session to recover. Both open a
 // new session and continue with submit, or with lock if the run has an ID. [run.step] has the
 // regular transitions, and [run.afterError] those after an error.
-type runState int
+type machineState int
 
 const (
-	stateQueue    runState = iota // wait until gossip has room for the first event
-	statePrepare                  // create the session, write the job, and find the nodes
-	stateLock                     // lock the ID, find the nodes, and restore what they have done
-	stateDiscover                 // find the nodes, without a session
-	stateGate                     // ask the gate about the next batch
-	stateSubmit                   // fire the first event of the session
-	stateWatch                    // long-poll what the nodes write, until all have ended
-	stateVerify                   // check that the outcome can be trusted
-	stateRecover                  // replace a lost session
+	stateQueue    machineState = iota // wait until gossip has room for the first event
+	statePrepare                      // create the session, write the job, and find the nodes
+	stateLock                         // lock the ID, find the nodes, and restore what they have done
+	stateRead                         // find the nodes that have started in the record, without its lock
+	stateDiscover                     // find the nodes, without a session
+	stateGate                         // ask the gate about the next batch
+	stateSubmit                       // fire the first event of the session
+	stateWatch                        // long-poll what the nodes write, until all have ended
+	stateVerify                       // check that the outcome can be trusted
+	stateRecover                      // replace a lost session
 	stateDone
 )
 
@@ -58,7 +60,7 @@ type run struct {
 	reporter *reporter       // calls the callbacks
 	watchdog watchdog        // kills the commands if a callback blocks
 
-	kind       kind           // what differs between running a command and Stop
+	kind       kind           // what differs between running a command, Stop and OutputOf
 	mode       mode           // what differs between runs with and without an ID
 	idempotent *idempotentRun // the mode of a run with an ID, for stateLock; otherwise nil
 
@@ -88,7 +90,7 @@ func (e *Exec) newRun(ctx context.Context, client *consul.Client, listen listene
 	}
 	outageLimit := max(cfg.recovery, consul.SessionLifetime)
 
-	if cfg.id == "" {
+	if cfg.id == "" || !e.kind.takesLock() {
 		r.mode = singleCallRun{prefix: cfg.prefix}
 	} else {
 		r.idempotent = newIdempotentRun(cfg, client, r.nodes, uuid, outageLimit)
@@ -180,7 +182,7 @@ func (r *run) loop() error {
 }
 
 // step does the work of a state, and returns the state that follows if there is no error.
-func (r *run) step(state runState) (runState, error) {
+func (r *run) step(state machineState) (machineState, error) {
 	switch state {
 	case stateQueue:
 		return r.stateAfterQueue(), r.queue()
@@ -188,6 +190,8 @@ func (r *run) step(state runState) (runState, error) {
 		return stateSubmit, r.prepare()
 	case stateLock:
 		return stateSubmit, r.lock()
+	case stateRead:
+		return stateSubmit, r.kind.expectWithRecord(r)
 	case stateDiscover:
 		return stateGate, r.discover()
 	case stateGate:
@@ -210,10 +214,12 @@ func (r *run) step(state runState) (runState, error) {
 }
 
 // stateAfterQueue returns the state in which the run finds its nodes.
-func (r *run) stateAfterQueue() runState {
+func (r *run) stateAfterQueue() machineState {
 	switch {
 	case r.mode.hasRecord():
 		return stateLock
+	case r.cfg.id != "":
+		return stateRead
 	case r.cfg.gate != nil:
 		return stateDiscover // nothing is written before the gate has approved
 	default:
@@ -223,7 +229,7 @@ func (r *run) stateAfterQueue() runState {
 
 // stateAfterReopen returns the first state under a new session. A run with an ID has to take
 // its lock again, because another call may have held it in between.
-func (r *run) stateAfterReopen() runState {
+func (r *run) stateAfterReopen() machineState {
 	if r.mode.hasRecord() {
 		return stateLock
 	}
@@ -232,7 +238,7 @@ func (r *run) stateAfterReopen() runState {
 
 // afterError returns the state that follows one that has failed with err, or else the error
 // that ends the run. The order of the checks is their precedence.
-func (r *run) afterError(state runState, err error) (runState, error) {
+func (r *run) afterError(state machineState, err error) (machineState, error) {
 	// These errors are final. A gate's error may wrap anything, even ErrUnavailable, and
 	// recover has already tried for as long as an outage may last.
 	if state == stateGate || state == stateRecover {

@@ -42,6 +42,9 @@ func summary(results []NodeResult) []string {
 	if tally.skipped > 0 {
 		parts = append(parts, ofAll(tally.skipped)+" skipped")
 	}
+	if tally.pending > 0 {
+		parts = append(parts, ofAll(tally.pending)+" pending")
+	}
 
 	if len(tally.down) > 0 {
 		subject := ofAll(len(tally.down))
@@ -59,6 +62,7 @@ type failureTally struct {
 	running []string // "name" or "name (reason)"
 	killed  int
 	skipped int
+	pending int
 	down    []NodeResult
 }
 
@@ -79,6 +83,8 @@ func tallyFailures(results []NodeResult) failureTally {
 			tally.killed++
 		case StateSkipped:
 			tally.skipped++
+		case StatePending:
+			tally.pending++
 		case StateExited:
 			tally.failed = append(tally.failed, n.Node+": "+n.Err.Error())
 		default:

@@ -23,7 +23,8 @@ var errDiscoveryOff = errors.New("WithoutDiscovery: only the nodes of WithNodes 
 // Targets returns the nodes on which a run would start the command now, in the order
 // in which they would get the job. With [WithMaxNodes] it returns all candidates.
 // Targets only reads from Consul. It does not start the Exec, and may be called
-// any number of times, from any goroutine.
+// any number of times, from any goroutine. With [WithID] it returns the whole selection, whatever
+// earlier calls have done; [Exec.Plan] has what is left.
 //
 // If some selected nodes are down or are not in the catalog, Targets returns the other
 // nodes together with an error, whose method Unwrap() []error has an error for each
@@ -33,6 +34,9 @@ var errDiscoveryOff = errors.New("WithoutDiscovery: only the nodes of WithNodes 
 func (e *Exec) Targets(ctx context.Context) ([]string, error) {
 	if ctx == nil {
 		return nil, errNilContext
+	}
+	if !e.hasCommand() {
+		return nil, errNoCommand
 	}
 	client, disconnect := e.connect(ctx)
 	defer disconnect()
@@ -58,57 +62,7 @@ func (e *Exec) Targets(ctx context.Context) ([]string, error) {
 	}
 }
 
-// A Plan says what a run would do if it started now. See [Exec.Plan]. It can be encoded as
-// JSON or by package gob.
-type Plan struct {
-	// Nodes has the nodes that would get the job, in that order. With [WithMaxNodes] it has
-	// all candidates. It is empty if all selected nodes are down.
-	Nodes []string `json:"nodes,omitempty"`
-
-	// Batches has the same nodes, in the batches that the run would make of them if the command
-	// succeeded everywhere. Without [WithBatches] there is one batch.
-	Batches [][]string `json:"batches,omitempty"`
-
-	// Down has the selected nodes that cannot get the job, sorted by name. Each has its reason
-	// in Err. Their state is [StateDown], except for a node whose name is too long for
-	// Consul's events, which has [StateNoResponse].
-	Down []NodeResult `json:"down,omitempty"`
-}
-
-// Plan returns what a run would do now, as a dry run. Like [Exec.Targets], it only reads
-// from Consul, does not start the Exec, and may be called any number of times, from any
-// goroutine. With [WithID] it describes the first call, whatever earlier calls have done.
-//
-// Nodes that are down are a part of the plan, and no error. With an error the plan is nil. The
-// error matches [ErrNoTargets] if the options select no node at all, [ErrPermissionDenied] if the
-// token cannot list all nodes, and [ErrUnavailable] if Consul does not answer. With
-// [WithoutDiscovery], the plan has the names of [WithNodes] as they are given.
-func (e *Exec) Plan(ctx context.Context) (*Plan, error) {
-	if ctx == nil {
-		return nil, errNilContext
-	}
-	client, disconnect := e.connect(ctx)
-	defer disconnect()
-
-	found, err := e.findTargets(ctx, client)
-	if err != nil {
-		return nil, newReadError(ctx, err)
-	}
-	if found.hasNoneAlive() && len(found.down) == 0 {
-		return nil, newReadError(ctx, e.config.noTargetsError(found))
-	}
-	if err := found.checkCertain(); err != nil {
-		return nil, newReadError(ctx, err)
-	}
-
-	return &Plan{
-		Nodes:   found.alive,
-		Batches: nodes.SplitIntoBatches(e.config.batches, slices.Clone(found.alive)),
-		Down:    downResults(found.down),
-	}, nil
-}
-
-// findTargets finds the nodes for Targets and Plan. It reads the record of an ID only if the catalog
+// findTargets finds the nodes for Targets. It reads the record of an ID only if the catalog
 // does not know a name of WithoutNodes.
 func (e *Exec) findTargets(ctx context.Context, client *consul.Client) (targets, error) {
 	cfg := e.config
@@ -128,19 +82,6 @@ func (e *Exec) findTargets(ctx context.Context, client *consul.Client) (targets,
 		return targets{}, readErr // without the record, the name only looks like a typo
 	}
 	return found, err
-}
-
-// downResults returns the results that a run would have for nodes that are down, or nil.
-func downResults(down []downNode) []NodeResult {
-	if len(down) == 0 {
-		return nil
-	}
-
-	set := nodes.New(nodes.Config{})
-	for _, node := range down {
-		set.MarkDown(node.name, node.reasons)
-	}
-	return nodeResults(set, set.All(), 0)
 }
 
 // targets is what a call has found out about the nodes that its options select.

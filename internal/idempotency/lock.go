@@ -6,11 +6,13 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"os"
 	"time"
 
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/nodes"
 )
 
 const (
@@ -32,6 +34,10 @@ const (
 type holder struct {
 	Session string
 	Call    string // the digest of its options
+
+	// Process is "user@host[PID]", for calls that wait. The name of the session has that too, but
+	// Consul hides it from a token without a rule for its node.
+	Process string `json:",omitempty"`
 }
 
 // parseHolder parses the value of the key "lock". It returns the zero value if that names no session.
@@ -43,6 +49,7 @@ func parseHolder(value []byte) holder {
 	if !digestPattern.MatchString(h.Call) {
 		h.Call = ""
 	}
+	h.Process = nodes.Truncate(h.Process, maxTextLength)
 	return h
 }
 
@@ -134,8 +141,9 @@ func (r *Record) waitForHolder(ctx context.Context) error {
 	if entry, err := holder.Read(ctx); err == nil {
 		holderName = entry.Name
 	}
-	log.Info("another call holds the lock of the ID: waiting for it",
-		"session", holderName, "max_wait_after_crash", consul.SessionLifetime)
+	log.Info("another call holds the lock of the ID: waiting for it; Status would not take over",
+		"step", "lock", "holder", r.lastHolder.Process, "session", holderName,
+		"max_wait_after_crash", consul.SessionLifetime)
 
 	watch := keyWatch{
 		store:    r.store,
@@ -177,7 +185,8 @@ func (r *Record) TryLock(ctx context.Context, session string) (bool, error) {
 		head = r.newHead()
 	}
 
-	value := marshal(holder{Session: session, Call: r.digest})
+	process := fmt.Sprintf("%s[%d]", r.call.User, os.Getpid())
+	value := marshal(holder{Session: session, Call: r.digest, Process: process})
 	ops := []*api.KVTxnOp{
 		r.checkUnchanged(),
 		{Verb: api.KVLock, Key: r.LockKey(), Session: session, Value: value},

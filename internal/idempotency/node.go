@@ -50,8 +50,9 @@ func (n Node) value() []byte {
 	})
 }
 
-// parseNode parses a key under nodes/, without that folder, and its value. It returns false if the
-// key names no node. Whatever the value is, the node has acknowledged the command.
+// parseNode parses a key under nodes/, without that folder, and its value. It returns false if either
+// is damaged. The node has a name unless that is the key. Whatever the value is, such a node has
+// acknowledged the command.
 func parseNode(key string, text []byte) (Node, bool) {
 	name, err := hex.DecodeString(key)
 	if err != nil || len(name) == 0 || !utf8.Valid(name) {
@@ -59,9 +60,9 @@ func parseNode(key string, text []byte) (Node, bool) {
 	}
 	n := Node{Name: string(name)}
 
-	var value nodeValue
-	if err := json.Unmarshal(text, &value); err != nil {
-		return n, true
+	var value *nodeValue
+	if err := json.Unmarshal(text, &value); err != nil || value == nil {
+		return n, false
 	}
 
 	value.AckedAt = fromUnixNano(value.Acked)
@@ -71,7 +72,7 @@ func parseNode(key string, text []byte) (Node, bool) {
 	if digestPattern.MatchString(value.Call) {
 		n.call = value.Call
 	}
-	return n, true
+	return n, n.Outcome.State == value.State
 }
 
 // sessionTag returns enough of a session's ID to tell it from the few others that use a record.

@@ -39,6 +39,8 @@
 // have added. It deletes the key only if its value, the name of the last call to set it, is its own.
 // A checkpoint leaves that value empty.
 //
+// [ReadStatus], [List] and [Record.Peek] look at records without the lock, and write nothing.
+//
 // Every agent can write to these keys. So nothing that is read from them is trusted to be part
 // of a key or of a shell program before it has been checked.
 package idempotency
@@ -55,6 +57,7 @@ import (
 	"regexp"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/hashicorp/consul/api"
 
@@ -86,6 +89,12 @@ const (
 // is longer, but a forged one may be.
 const maxTextLength = 500
 
+// No call writes larger values than these, in bytes. Readers take a larger one for damaged.
+const (
+	maxValueSize = 32 << 10
+	maxListSize  = 256 << 10 // under targets/ and calls/
+)
+
 // Iterations is the cost of the command's checksum. It makes it slow to guess a secret in the
 // command from the record. Only tests change it.
 var Iterations = 100_000
@@ -104,7 +113,7 @@ var (
 	// ErrStopped is the error of a call whose ID has been stopped.
 	ErrStopped = errors.New("stopped")
 
-	// ErrUnknown is the error of Stop for an ID that no call has used.
+	// ErrUnknown is the error of Stop and of readers for an ID that no call has used.
 	ErrUnknown = errors.New("no call has used this ID")
 )
 
@@ -151,6 +160,19 @@ func (h Head) isTombstone() bool { return !h.KeepUntil.IsZero() }
 // expiresAt returns the end of the TTL.
 func (h Head) expiresAt() time.Time { return h.Created.Add(h.TTL) }
 
+// belongsIn reports whether a call could have written the head into the record with this name.
+func (h Head) belongsIn(name string) bool {
+	// JSON has replaced the invalid UTF-8 of an ID, which then has another hash.
+	hasItsName := recordName(h.ID) == name || strings.ContainsRune(h.ID, utf8.RuneError)
+	return hasItsName && isPlausible(h.Created) && h.TTL >= 0
+}
+
+// isPlausible reports whether a clock could have shown a time. Such a time can be encoded as JSON in
+// any time zone, even with a duration added.
+func isPlausible(t time.Time) bool {
+	return t.Year() >= 1970 && t.Year() < 9000
+}
+
 // A Record is one call's view of the record of an ID. One goroutine uses it, except where a method
 // says otherwise. The exported fields are read-only. They have what was read last, and what has been
 // given to a [Writer] since.
@@ -179,6 +201,8 @@ type contents struct {
 	foundHead   Head // it may be that of an earlier use of the ID; see adoptHead
 	targets     targetList
 	calls       map[string]acceptedCall // by digest
+	summary     summary                 // the zero value if there is none
+	damagedKey  string                  // a key whose value no call would have written, or empty
 	blockingKey string                  // a damaged key that a call cannot do without, or empty
 
 	lockHolder string // the session that holds the lock, or empty
@@ -204,14 +228,19 @@ func newContents() contents {
 
 // New returns the record of a call's ID. It does not read it yet.
 func New(client *consul.Client, call Call) *Record {
-	// The ID may contain anything, so keys have a hash of it. 128 bits rule out collisions.
-	hash := sha256.Sum256([]byte(call.ID))
 	return &Record{
-		store:  store{client: client, prefix: call.Prefix, name: hex.EncodeToString(hash[:16])},
+		store:  store{client: client, prefix: call.Prefix, name: recordName(call.ID)},
 		call:   call,
 		own:    newAcceptedCall(call.Options),
 		digest: digestOf(call.Options),
 	}
+}
+
+// recordName returns the name of an ID's folder. An ID may contain anything, so this is a hash of it.
+// 128 bits rule out collisions.
+func recordName(id string) string {
+	hash := sha256.Sum256([]byte(id))
+	return hex.EncodeToString(hash[:16])
 }
 
 // Read reads the whole record. It fails with ErrConflict if that belongs to another command.
@@ -255,45 +284,61 @@ func (r *Record) parseKeys(pairs api.KVPairs) error {
 func (r *Record) parseKey(pair *api.KVPair) error {
 	key := r.store.relative(pair.Key)
 	isValid := true
+	maxSize := maxValueSize
 
 	switch {
 	case key == headKey:
-		return r.readHead(pair)
+		if err := r.readHead(pair); err != nil {
+			return err
+		}
+		isValid = r.foundHead.belongsIn(r.store.name)
 
 	case key == lockKey:
 		r.lockIndex = pair.ModifyIndex
 		r.lockHolder = pair.Session
 		r.lastHolder = parseHolder(pair.Value)
+		isValid = len(pair.Value) == 0 || r.lastHolder.Session != ""
 
 	case key == stopKey:
-		r.StoppedBy = parseStopMark(pair.Value)
+		r.StoppedBy, isValid = parseStopMark(pair.Value)
 
 	case key == summaryKey:
 		r.summaryIndex = pair.ModifyIndex
+		r.summary, isValid = parseSummary(pair.Value)
 
 	case key == newKey:
 		r.hasNewMark = true
 		r.isNewMarkOwn = string(pair.Value) == r.call.RunName
 
 	case strings.HasPrefix(key, nodesFolder):
-		if n, isNode := parseNode(strings.TrimPrefix(key, nodesFolder), pair.Value); isNode {
+		var n Node
+		n, isValid = parseNode(strings.TrimPrefix(key, nodesFolder), pair.Value)
+		if n.Name != "" {
 			r.Acked[KeyOf(n.Name)] = n
 		}
 
 	case strings.HasPrefix(key, targetsFolder):
 		isValid = r.targets.parsePage(key, pair.Value)
+		maxSize = maxListSize
 
 	case strings.HasPrefix(key, callsFolder):
 		digest := strings.TrimPrefix(key, callsFolder)
 		r.calls[digest], isValid = parseAcceptedCall(pair.Value, pair.CreateIndex)
+		maxSize = maxListSize
 
 	case strings.HasPrefix(key, gatesFolder):
 		if pair.Session != "" && !strings.HasPrefix(key, r.ownGateFolder()) {
 			r.isOtherAtGate = true
 		}
+
+	default:
+		return nil
 	}
 
-	if !isValid {
+	if !isValid || len(pair.Value) > maxSize {
+		r.damagedKey = pair.Key
+	}
+	if !isValid && (strings.HasPrefix(key, targetsFolder) || strings.HasPrefix(key, callsFolder)) {
 		r.blockingKey = pair.Key
 	}
 	return nil
@@ -323,14 +368,27 @@ func (r *Record) readHead(pair *api.KVPair) error {
 	head, isValid := parseHead(pair.Value)
 	isComplete := head.ID != "" && uuidPattern.MatchString(head.RunName)
 	if !isValid || head.Version != version || !isComplete {
-		return fmt.Errorf("the record of the ID has a format that this version does not know. "+
-			"To start over, which may run the command again, delete the folder %q in Consul's KV store",
-			r.store.folder())
+		return r.unknownFormatError(head)
 	}
 
 	r.foundHead = head
 	r.headIndex = pair.ModifyIndex
 	return nil
+}
+
+// unknownFormatError returns the error for a head that this version cannot use.
+func (r *Record) unknownFormatError(head Head) error {
+	problem := "its head is damaged"
+	if head.Version != 0 && head.Version != version {
+		problem = fmt.Sprintf("its version is %d, not %d", head.Version, version)
+	}
+
+	const unknownFormat = "has a format that this version does not know"
+	if r.store.isReadOnly {
+		return damageError{fmt.Errorf("%s %s: %s", r.describe(head), unknownFormat, problem)}
+	}
+	return fmt.Errorf("the record of the ID %s: %s. To start over, which may run the command again, "+
+		"delete the folder %q in Consul's KV store", unknownFormat, problem, r.store.folder())
 }
 
 // isUnused reports whether the record holds nothing that a later call needs.

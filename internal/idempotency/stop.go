@@ -30,14 +30,15 @@ type StopMark struct {
 	At     time.Time
 }
 
-// parseStopMark parses the value of the key "stop". Whatever that is, the ID is stopped.
-func parseStopMark(value []byte) *StopMark {
+// parseStopMark parses the value of the key "stop". It returns false if that is damaged. The ID is
+// stopped nevertheless, so the mark is never nil.
+func parseStopMark(value []byte) (*StopMark, bool) {
 	var mark StopMark
-	_ = json.Unmarshal(value, &mark)
+	err := json.Unmarshal(value, &mark)
 
 	mark.User = nodes.Truncate(mark.User, maxTextLength)
 	mark.Reason = nodes.Truncate(mark.Reason, maxTextLength)
-	return &mark
+	return &mark, err == nil && isPlausible(mark.At)
 }
 
 // RequestStop stops the ID for all calls. It writes the stop mark first and then destroys the lock

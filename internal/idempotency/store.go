@@ -22,6 +22,9 @@ type store struct {
 	client *consul.Client
 	prefix string // of all keys, without a trailing slash
 	name   string // of the record's folder
+
+	// isReadOnly says that the caller only looks. It needs fewer permissions, and does not wait long.
+	isReadOnly bool
 }
 
 // root returns the folder of all records.
@@ -39,8 +42,11 @@ func (s store) relative(key string) string { return strings.TrimPrefix(key, s.fo
 // startedKey returns the record's key in the index that lists records by when they were created.
 // The hour lets a reader find the newest without listing all.
 func (s store) startedKey(at time.Time) string {
-	return fmt.Sprintf("%sstarted/%d/%d-%s", s.root(), hourOf(at), at.UnixNano(), s.name)
+	return fmt.Sprintf("%s%d/%d-%s", s.startedIndex(), hourOf(at), at.UnixNano(), s.name)
 }
+
+// startedIndex returns the folder of that index.
+func (s store) startedIndex() string { return s.root() + "started/" }
 
 // sessionFolder returns the folder in which agents have written under a session.
 func (s store) sessionFolder(session string) string {
@@ -58,6 +64,13 @@ func (s store) deleteCalls() []*api.KVTxnOp {
 
 // operation describes a request for the record.
 func (s store) operation(action string) consul.Operation {
+	if s.isReadOnly {
+		return consul.Operation{
+			Action:     action,
+			Permission: "key:read on " + s.root(),
+			RetryFor:   consul.StartRetryTime,
+		}
+	}
 	return consul.Operation{Action: action, Permission: "key:read and key:write on " + s.root()}
 }
 
@@ -102,9 +115,13 @@ func (s store) readAll(ctx context.Context) (api.KVPairs, error) {
 // lists. It says so only since version 1.11, and never to a request without a token. But it refuses
 // a request for a single key.
 func (s store) checkReadable(ctx context.Context) error {
-	op := s.operation("read the record of the ID")
+	return s.checkKeyReadable(ctx, s.operation("read the record of the ID"), s.key(nodesFolder+"any"))
+}
+
+// checkKeyReadable fails if the token may not read a key, which need not exist.
+func (s store) checkKeyReadable(ctx context.Context, op consul.Operation, key string) error {
 	return s.client.Do(ctx, op, func(ctx context.Context) error {
-		_, err := s.get(ctx, nodesFolder+"any")
+		_, _, err := s.client.API.KV().Get(key, s.client.Query(ctx))
 		return err
 	})
 }
@@ -125,7 +142,11 @@ func (s store) list(ctx context.Context, folder, separator string, retryFor time
 		Permission: "key:list on " + folder,
 		RetryFor:   retryFor,
 	}
+	return s.listFor(ctx, op, folder, separator)
+}
 
+// listFor is list as a part of another operation.
+func (s store) listFor(ctx context.Context, op consul.Operation, folder, separator string) ([]string, error) {
 	var names []string
 	err := s.client.Do(ctx, op, func(ctx context.Context) error {
 		query := s.client.Query(ctx)

@@ -259,6 +259,7 @@ func (w *Writer) write(ctx context.Context, policy markPolicy, send sender) erro
 	ops, current := w.snapshot(policy)
 	for len(ops) > 0 {
 		size := fitIntoTransaction(ops)
+		current.IsAhead = size < len(ops)
 		err := send(func(ctx context.Context) error { return w.transact(ctx, current, ops[:size]) })
 		if err != nil {
 			return err

@@ -43,15 +43,39 @@ func batchSize(sizes []Size, total, successes int) int {
 	return size
 }
 
-// SplitIntoBatches returns the batches of a run in which the command succeeds on every node.
-func SplitIntoBatches(sizes []Size, names []string) [][]string {
+// Forecast returns the batches in which the waiting nodes would get the job if the command succeeded
+// wherever it has not ended yet. If a limit is reached, it skips those nodes instead, and returns nil.
+func (s *Set) Forecast() [][]string {
+	s.skipAtLimit()
+
+	successes := s.numSuccesses()
+	for _, n := range s.nodes {
+		if n.isActive() && n.selected {
+			successes++
+		}
+	}
+
 	var batches [][]string
-	for done := 0; done < len(names); {
-		end := min(done+batchSize(sizes, len(names), done), len(names))
-		batches = append(batches, names[done:end:end])
-		done = end
+	waiting := s.namesOf(func(n *Node) bool { return n.Phase == Waiting })
+	for len(waiting) > 0 {
+		size := min(batchSize(s.Config.Batches, s.numAlive, successes), len(waiting))
+		batches = append(batches, waiting[:size:size])
+		waiting = waiting[size:]
+		successes += size
 	}
 	return batches
+}
+
+// numSuccesses returns how many nodes make batches grow. Success on a node that is only recorded,
+// such as one for staging, does not replace a canary.
+func (s *Set) numSuccesses() int {
+	successes := 0
+	for _, n := range s.nodes {
+		if n.Phase == Exited && n.ExitCode == 0 && n.selected {
+			successes++
+		}
+	}
+	return successes
 }
 
 // isBatched reports whether nodes have to be admitted to a batch before they get the job.
@@ -76,16 +100,8 @@ func (s *Set) nextBatch() []string {
 		return nil
 	}
 
-	// Success on a node that is only recorded, such as one for staging, does not replace a canary.
-	successes := 0
-	for _, n := range s.nodes {
-		if n.Phase == Exited && n.ExitCode == 0 && n.selected {
-			successes++
-		}
-	}
-
 	waiting := s.namesOf(func(n *Node) bool { return n.Phase == Waiting })
-	size := batchSize(s.Config.Batches, s.numAlive, successes)
+	size := batchSize(s.Config.Batches, s.numAlive, s.numSuccesses())
 	return waiting[:min(size, len(waiting))]
 }
 

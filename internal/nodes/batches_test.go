@@ -2,10 +2,11 @@ package nodes
 
 import (
 	"slices"
+	"strconv"
 	"testing"
 )
 
-func TestSplitIntoBatchesUsesEachSizeAndRepeatsTheLast(t *testing.T) {
+func TestForecastUsesEachSizeAndRepeatsTheLast(t *testing.T) {
 	ramp := []Size{{N: 1}, {N: 10, Percent: true}, {N: 50, Percent: true}}
 
 	tests := []struct {
@@ -27,7 +28,13 @@ func TestSplitIntoBatchesUsesEachSizeAndRepeatsTheLast(t *testing.T) {
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			var got []int
-			for _, batch := range SplitIntoBatches(test.sizes, make([]string, test.nodes)) {
+			set := New(Config{Batches: test.sizes})
+			var names []string
+			for i := range test.nodes {
+				names = append(names, strconv.Itoa(i))
+			}
+			set.Expect(names, true)
+			for _, batch := range set.Forecast() {
 				got = append(got, len(batch))
 			}
 			if !slices.Equal(got, test.want) {

@@ -42,7 +42,7 @@ func (s *Set) hasUnfinishedNodes() bool {
 // further node will get the job.
 func (s *Set) awaitsEnd(n *Node) bool {
 	switch {
-	case !n.isActive():
+	case !n.isActive() || s.goal(n) == goalNone:
 		return false
 	case s.killing:
 		return !n.kill.gaveUp

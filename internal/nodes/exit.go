@@ -207,9 +207,9 @@ func (s *Set) markEnded(n *Node, trailer runner.Trailer, now time.Time) {
 		n.kill.hasSurvivors = trailer.Survivors
 		trailer = n.replayed.trailer()
 
-		// A recorded success stays one if the node has none of its output any more. But a
-		// part of the output is an error, lest it be mistaken for all of it.
-		isIncomplete = isIncomplete && n.Output.Bytes > 0
+		// A recorded success stays one if the node has none of its output any more, unless the run
+		// is for that. But a part of the output is an error, lest it be mistaken for all of it.
+		isIncomplete = isIncomplete && (n.Output.Bytes > 0 || s.Config.NeedsOutput)
 	}
 
 	if trailer.Killed {
@@ -246,7 +246,10 @@ func (n *Node) explainExit(trailer runner.Trailer, isIncomplete bool) {
 		n.Reasons = append(n.Reasons, Reason{Code: Refused, Detail: message})
 	}
 
-	if isIncomplete {
+	switch {
+	case isIncomplete && n.replayed != nil && n.Output.Bytes == 0:
+		n.addReasonOnce(OutputUnavailable)
+	case isIncomplete:
 		n.addReasonOnce(OutputIncomplete)
 	}
 }

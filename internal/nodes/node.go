@@ -82,6 +82,7 @@ const (
 	goalOutcome goal = iota // to learn how the command ends
 	goalKill                // to have it confirm that the command is no longer running
 	goalReplay              // only to get the output: the record has the outcome
+	goalNone                // nothing: another call is waiting for its outcome
 )
 
 // goal returns what the run wants of a node while that is active.
@@ -89,6 +90,8 @@ func (s *Set) goal(n *Node) goal {
 	switch {
 	case n.replayed != nil:
 		return goalReplay
+	case n.Reasons.Has(LeftToOtherCall):
+		return goalNone
 	case s.killing:
 		return goalKill
 	default:

@@ -37,6 +37,10 @@ type Config struct {
 	Stderr   bool // the runner sends standard error separately from the output
 	NoReplay bool // nodes with a final outcome in the record are not queried for their output
 
+	// NeedsOutput says that the run is only for the output of earlier calls. It is then an error if
+	// a node cannot send its own.
+	NeedsOutput bool
+
 	Heartbeat   time.Duration // the interval between heartbeats of a silent command
 	AckTimeout  time.Duration // how long a node may take to acknowledge the job
 	LostTimeout time.Duration // how long a node may be silent after that

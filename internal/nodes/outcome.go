@@ -98,6 +98,37 @@ func (o Outcome) WrittenOff(at time.Time) Outcome {
 	return Outcome{State: stateUnreachable, Reasons: Because(WrittenOff), AckedAt: o.AckedAt, EndedAt: at}
 }
 
+// WithoutOutputReasons returns the outcome without the reasons that only say that the call which has
+// recorded it did not get all of the output.
+func (o Outcome) WithoutOutputReasons() Outcome {
+	var kept Reasons
+	for _, reason := range o.Reasons {
+		if reason.Code != OutputGap && reason.Code != OutputIncomplete {
+			kept = append(kept, reason)
+		}
+	}
+	o.Reasons = kept
+	return o
+}
+
+// Node returns a node with this outcome, which belongs to no set.
+func (o Outcome) Node(name string) *Node {
+	n := &Node{Name: name, ExitCode: -1, Reasons: o.Reasons, AckedAt: o.AckedAt, EndedAt: o.EndedAt}
+	switch o.State {
+	case "":
+		n.Phase = Running
+	case stateExited:
+		n.Phase = Exited
+		n.ExitCode = o.ExitCode
+		n.TimedOut = o.TimedOut
+	case stateKilled:
+		n.Phase = Killed
+	default:
+		n.Phase = Lost
+	}
+	return n
+}
+
 // isRefusal reports whether the node has exited without starting the command.
 func (o Outcome) isRefusal() bool {
 	return o.State == stateExited && (o.Reasons.Has(Refused) || o.Reasons.Has(JobNotStarted))

@@ -54,6 +54,12 @@ const (
 	WrittenOff   Code = "written_off"    // a call has excluded it before its outcome was known
 )
 
+// Why somebody who only looks at a run does not know the outcome of a node. No record has these.
+const (
+	Unwatched       Code = "unwatched"          // no call is waiting for it
+	LeftToOtherCall Code = "left_to_other_call" // a query would disturb the call that is
+)
+
 // What may be wrong with a node, whether or not its command has ended.
 const (
 	Refused            Code = "refused"              // the runner has refused (its message)
@@ -61,6 +67,7 @@ const (
 	ProbablyNotStarted Code = "probably_not_started" // JobNotStarted, or it has run and restarted
 	OutputGap          Code = "output_gap"           // a chunk of the output is missing
 	OutputIncomplete   Code = "output_incomplete"    // the end of the output is missing
+	OutputUnavailable  Code = "output_unavailable"   // none of it has arrived; see Config.NeedsOutput
 	Survivors          Code = "survivors"            // processes of the command could not be killed
 )
 

@@ -233,6 +233,32 @@ func (s *Set) omitsOutput(n *Node) bool {
 	return s.Config.NoReplay && n.ackReplayed
 }
 
+// NeedsOutcomeQuery reports whether [Set.Work] would query a node whose command may be running.
+func (s *Set) NeedsOutcomeQuery(listedAt time.Time) bool {
+	return slices.ContainsFunc(s.nodes, func(n *Node) bool {
+		return s.goal(n) == goalOutcome && s.dueAction(n, listedAt) == actionQuery
+	})
+}
+
+// LeaveToOtherCall stops waiting for the nodes whose outcome is open. Those that the record has as
+// lost stay so, and the others stay Running.
+func (s *Set) LeaveToOtherCall() {
+	for _, n := range s.nodes {
+		if n.Phase != Running || s.goal(n) != goalOutcome {
+			continue
+		}
+
+		n.Output.Truncated = true
+		if n.wasLost {
+			s.markLost(n, Because(LeftToOtherCall))
+			continue
+		}
+		s.closeStreams(n, unknownLength)
+		n.query = query{}
+		n.Reasons = Because(LeftToOtherCall)
+	}
+}
+
 // markFound records that a node is running the command, although a call may have lost it.
 func (s *Set) markFound(n *Node) {
 	if n.wasLost {
@@ -278,7 +304,7 @@ func (s *Set) abandonReplay(n *Node, now time.Time) {
 
 	trailer := runner.Trailer{
 		Length:     unknownLength,
-		OutputLost: n.Output.Bytes > 0,
+		OutputLost: true,
 		Survivors:  n.replayed.Reasons.Has(Survivors),
 	}
 	s.markEnded(n, trailer, now)

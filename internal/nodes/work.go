@@ -92,7 +92,7 @@ func (s *Set) nextAction(n *Node) (action, time.Time) {
 	switch {
 	case n.Phase == Offered:
 		return s.nextOfferAction(n)
-	case !n.isActive():
+	case !n.isActive() || s.goal(n) == goalNone:
 		return actionNone, time.Time{}
 	case s.goal(n) == goalReplay:
 		return s.nextReplayAction(n)
@@ -215,14 +215,7 @@ func (s *Set) advanceRollout() {
 		return
 	}
 
-	halt := s.haltReason()
-	if halt != NotHalted || s.killing || s.reachedMaxNodes() {
-		for _, n := range s.nodes {
-			if n.Phase == Waiting || n.hasQueuedOffer() {
-				s.move(n, Skipped)
-				s.halted = halt
-			}
-		}
+	if s.skipAtLimit() {
 		return
 	}
 
@@ -238,6 +231,23 @@ func (s *Set) advanceRollout() {
 		s.batchIsPending = false
 		s.report(Report{Kind: BatchStarted, Batch: s.namesOf(s.mayGetOffer)})
 	}
+}
+
+// skipAtLimit reports whether no further node may get the job. If so, it skips those that no event
+// has gone out to.
+func (s *Set) skipAtLimit() bool {
+	halt := s.haltReason()
+	if halt == NotHalted && !s.killing && !s.reachedMaxNodes() {
+		return false
+	}
+
+	for _, n := range s.nodes {
+		if n.Phase == Waiting || n.hasQueuedOffer() {
+			s.move(n, Skipped)
+			s.halted = halt
+		}
+	}
+	return true
 }
 
 // nextOffers returns the names of the nodes that get the job now, or nil.

@@ -1,0 +1,241 @@
+package idempotency
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/nodes"
+)
+
+// A Status is what a reader finds in a record. Any agent may have written its texts, so escape them
+// for display.
+type Status struct {
+	ID      string
+	User    string // of the first call, as is Reason; empty if Stop has created the record
+	Reason  string
+	Options []Option  // see [Record.Options]
+	Stop    *StopMark // nil unless the ID is stopped
+
+	Created time.Time
+	Updated time.Time
+	Expires time.Time // zero if Stop has created the record
+
+	IsLocked bool // a call holds the lock
+	IsAtGate bool // a call waits at its gate
+	IsSwept  bool // the record has no nodes any more, only their Counts
+
+	Counts Counts
+
+	// These have the nodes of Counts, in no particular order. [List] leaves them out.
+	Acked   []Node
+	Waiting []Target
+}
+
+// newReader returns a record that is only going to be read. name is that of its folder.
+func newReader(client *consul.Client, prefix, name string) *Record {
+	return &Record{store: store{client: client, prefix: prefix, name: name, isReadOnly: true}}
+}
+
+// ReadStatus reads the whole record of an ID. It fails with ErrUnknown if there is none, and with
+// another error if a key is damaged. It takes one request, or two if no node has started.
+func ReadStatus(ctx context.Context, client *consul.Client, prefix, id string) (*Status, error) {
+	return newReader(client, prefix, recordName(id)).readStatus(ctx)
+}
+
+func (r *Record) readStatus(ctx context.Context) (*Status, error) {
+	pairs, err := r.store.readAll(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if err := r.parseKeys(pairs); err != nil {
+		return nil, err
+	}
+	if len(r.Acked) == 0 {
+		if err := r.store.checkReadable(ctx); err != nil {
+			return nil, err
+		}
+	}
+	if err := r.checkIntact(); err != nil {
+		return nil, err
+	}
+
+	status := r.summaryStatus()
+	if status.IsSwept {
+		return status, nil
+	}
+
+	status.Counts = r.count()
+	status.Acked = slices.Collect(maps.Values(r.Acked))
+	for _, t := range r.targets.byName {
+		if r.isAwaited(t) {
+			status.Waiting = append(status.Waiting, Target{Name: t.name, State: t.State, Reason: t.Reason})
+		}
+	}
+	return status, nil
+}
+
+// summaryStatus returns the status without its nodes, and with the counts of the summary.
+func (r *Record) summaryStatus() *Status {
+	head := r.foundHead
+	status := &Status{
+		ID:       head.ID,
+		User:     head.User,
+		Reason:   head.Reason,
+		Options:  r.Options(),
+		Stop:     r.StoppedBy,
+		Created:  head.Created,
+		IsLocked: r.lockHolder != "",
+		IsAtGate: r.isOtherAtGate,
+		IsSwept:  head.isTombstone(),
+		Counts:   r.summary.Counts,
+	}
+	if head.wasUsed() {
+		status.Expires = head.expiresAt()
+	}
+
+	changes := []time.Time{head.Created, r.summary.Updated}
+	if r.StoppedBy != nil {
+		changes = append(changes, r.StoppedBy.At)
+	}
+	status.Updated = slices.MaxFunc(changes, time.Time.Compare)
+	return status
+}
+
+// checkIntact fails unless the record exists, and is as calls have written it. A call continues
+// wherever that is safe, but a reader must not guess. All keys must have been read.
+func (r *Record) checkIntact() error {
+	if err := r.checkKeys(); err != nil {
+		return err
+	}
+
+	// Without the key of a node that has failed, or a page of pending ones, the rest would look like
+	// a success.
+	counts := r.count()
+	isSummaryExact := !r.summary.IsAhead && !r.foundHead.isTombstone()
+	if isSummaryExact && counts.haveAllSucceeded() && !r.summary.haveAllSucceeded() {
+		return r.damaged("it lacks nodes that its summary counts")
+	}
+	return nil
+}
+
+// checkKeys is the part of checkIntact that does not need all keys of the record.
+func (r *Record) checkKeys() error {
+	switch {
+	case r.damagedKey != "":
+		key := nodes.Truncate(r.store.relative(r.damagedKey), maxTextLength)
+		return r.damaged(fmt.Sprintf("its key %q is not valid, or too large", key))
+	case r.headIndex > 0:
+		return nil
+	case len(r.Acked) > 0 || r.summaryIndex > 0:
+		return r.damaged("it has no head")
+	default:
+		return ErrUnknown
+	}
+}
+
+// A damageError says that one record cannot be read, although Consul has answered.
+type damageError struct {
+	error
+}
+
+// damaged returns a damageError with this problem.
+func (r *Record) damaged(problem string) error {
+	return damageError{fmt.Errorf("%s is damaged: %s", r.describe(r.foundHead), problem)}
+}
+
+// describe names the record for an error: by its folder, and by its ID if that is right.
+func (r *Record) describe(head Head) string {
+	if recordName(head.ID) == r.store.name {
+		return fmt.Sprintf("the record of %q in %q", head.ID, r.store.folder())
+	}
+	return fmt.Sprintf("the record in %q", r.store.folder())
+}
+
+// Peek is [Record.Read] for a caller that does not take the lock, and so can make no checkpoint. If
+// the last holder has died, Peek adds the nodes to Acked that its checkpoint will record.
+func (r *Record) Peek(ctx context.Context) error {
+	if err := r.readContents(ctx); err != nil {
+		return err
+	}
+
+	// A token that may only read records cannot see the folders of sessions.
+	err := r.peekAtLastHolder(ctx)
+	if err != nil && !errors.Is(err, consul.ErrPermissionDenied) {
+		return err
+	}
+	return r.adoptHead()
+}
+
+// peekAtLastHolder adds the acks to Acked that are still in the folder of a session that has ended.
+func (r *Record) peekAtLastHolder(ctx context.Context) error {
+	if r.lockHolder != "" {
+		return nil // the holder is about to record its acks
+	}
+	acks, err := r.listNewAcks(ctx)
+	if err != nil {
+		return err
+	}
+
+	for group := range slices.Chunk(acks, consul.MaxTxnOps) {
+		// Without a session, this check passes only if none holds the key. It fails for a fence.
+		var checks []*api.KVTxnOp
+		for _, a := range group {
+			checks = append(checks, &api.KVTxnOp{Verb: api.KVCheckSession, Key: a.key})
+		}
+		failed, err := r.store.transact(ctx, "tell acks from fences", checks...)
+		if err != nil {
+			return err
+		}
+
+		for i, a := range group {
+			if _, isFence := failed[i]; !isFence {
+				r.Acked[KeyOf(a.node)] = Node{Name: a.node, call: r.lastHolder.Call}
+			}
+		}
+	}
+	return nil
+}
+
+// PeekForOutput is [Record.Peek] for a caller without a command that is going to query the nodes. It
+// fails as [ReadStatus] does, and with ErrExpired if the nodes have been swept.
+func (r *Record) PeekForOutput(ctx context.Context) error {
+	r.call.Payload = nil
+	if err := r.Peek(ctx); err != nil {
+		return err
+	}
+	if r.headIndex == 0 {
+		if err := r.store.checkReadable(ctx); err != nil {
+			return err
+		}
+	}
+	if err := r.checkIntact(); err != nil {
+		return err
+	}
+
+	switch {
+	case !r.foundHead.wasUsed():
+		return ErrUnknown
+	case r.foundHead.isTombstone():
+		return fmt.Errorf("%w, and its record no longer has the nodes", r.expiredError())
+	default:
+		return nil
+	}
+}
+
+// IsLocked asks Consul whether any call holds the lock now.
+func (r *Record) IsLocked(ctx context.Context) (bool, error) {
+	var lock *api.KVPair
+	op := r.store.operation("check whether a call holds the lock of the ID")
+	err := r.store.client.Do(ctx, op, func(ctx context.Context) (err error) {
+		lock, err = r.store.get(ctx, lockKey)
+		return err
+	})
+	return lock != nil && lock.Session != "", err
+}

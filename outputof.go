@@ -1,0 +1,142 @@
+package consulexec
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/consulexec/consulexec/internal/catalog"
+	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/runner"
+)
+
+// outputOptions are the options that OutputOf takes, besides the connectionOptions.
+var outputOptions = []string{
+	"WithNodes", "WithoutOutput", "WithStderr", "WithAckTimeout", "WithHeartbeat", "WithRecovery",
+	"OnSubmit", "OnAck", "OnOutput", "OnLine", "OnExit", "OnLost", "OnEvent", "OnDone", "OnError",
+}
+
+// errNoCommand is the error of the methods that describe a command, for an Exec of OutputOf.
+var errNoCommand = errors.New("consulexec: the Exec of OutputOf starts no command")
+
+// OutputOf returns an Exec that fetches what the command of an idempotent run (see [WithID]) has
+// printed. It needs only the ID, and works from any machine. Like [New], it only checks its arguments.
+// Start the Exec as usual: its events and its [Result] report the nodes that have started the command
+// in any call, with their output and outcome.
+//
+// The Exec starts the command nowhere, does not take the lock, and does not change the record. But the
+// output is kept on the nodes, so it has to query them, and the token needs what that of a run does.
+// Nodes keep their output until a day after the ID's TTL, unless they restart. A node that has exited
+// and cannot send its output has [ErrOutputMissing].
+//
+// If no call holds the lock, the Exec waits for the commands that are still running, and delivers
+// their output as it grows. Otherwise it leaves them to that call: such a node is [StateRunning], and
+// has no last event.
+//
+// The error of the run is nil if the command has exited with status 0 on all of these nodes, and all
+// of them have sent their output. [Status] says whether other nodes are still to come. The error
+// matches [ErrUnknownID], [ErrIDExpired] if the record no longer has the nodes, or [ErrNoTargets] if
+// none has started. [Result.Submitted] is always false.
+//
+// OutputOf takes the options of [Status], the callbacks except for [OnBatch], [WithoutOutput],
+// [WithStderr], [WithAckTimeout], [WithHeartbeat], [WithRecovery] with a default of 15 s, and
+// [WithNodes]. A name that has not started the command is an [*OptionError] of the run, and the other
+// nodes are reported nevertheless. Standard error is separate if the command was started with
+// WithStderr. The Result keeps the first 1 MiB of each node's output, and [OnOutput] gets all of it.
+func OutputOf(id string, options ...Option) (*Exec, error) {
+	// A node that is down is not worth the two minutes for which a call would wait.
+	shortRecovery := WithRecovery(minLostTimeout)
+
+	options = slices.Concat([]Option{shortRecovery}, options, []Option{withRecord(id)})
+	cfg, errs := newRecordConfig("OutputOf", outputOptions, options)
+	if len(errs) > 0 {
+		return nil, joinPrefixed(errs)
+	}
+	return newExec(cfg, new(outputKind))
+}
+
+// An outputKind is [OutputOf]. It has no command, and only queries the nodes that have acknowledged
+// that of its ID. It reads the record once, without the lock, and uses sessions as a run without an ID
+// does.
+//
+// A query is not harmless. A node that has not started the command never will afterwards, so the set
+// must have no other nodes. And on a node that is running it, a query ends the previous one, which may
+// be that of the lock holder.
+type outputKind struct {
+	idem       *idempotentRun // only for reading
+	notStarted []error        // one for each name of WithNodes that the record lacks
+}
+
+func (*outputKind) takesLock() bool       { return false }
+func (*outputKind) waitsForGossip() bool  { return false }
+func (*outputKind) beforeLock(*run) error { return nil }
+
+// expectWithRecord reads the record, opens the session, and expects the nodes that have started.
+func (k *outputKind) expectWithRecord(r *run) error {
+	ctx := r.sessions.ctx
+	idem := newIdempotentRun(r.cfg, r.client, r.nodes, r.jobs.runName, r.sessions.outageLimit)
+	k.idem = idem
+
+	if err := idem.record.PeekForOutput(ctx); err != nil {
+		return r.cfg.explainUnknownID(err)
+	}
+	if !slices.ContainsFunc(idem.record.AckedNames(), idem.isMember) {
+		return fmt.Errorf("%w has started the command (%s)", ErrNoTargets, r.cfg.describeSelection())
+	}
+	for _, name := range r.cfg.names {
+		if !idem.record.HasAcked(name) {
+			err := callWithValue("WithNodes", name).errorf("this node has not started the command")
+			k.notStarted = append(k.notStarted, err)
+		}
+	}
+
+	// Without the catalog, nodes that are down only take longer.
+	if found, err := catalog.Find(ctx, r.client, consul.StartRetryTime, catalog.Selection{}); err == nil {
+		idem.agents = found.Agents
+	}
+	if _, err := r.sessions.open(ctx); err != nil {
+		return err
+	}
+
+	head := idem.record.Head
+	r.jobs.runName = head.RunName
+	r.jobs.spec.Retention = nodeRetention(head.TTL)
+	r.nodes.Config.Mark = runner.Mark(head.RunName)
+	r.nodes.Config.NeedsOutput = true
+
+	history := idem.history()
+	for name, outcome := range history.Members {
+		history.Members[name] = outcome.WithoutOutputReasons()
+	}
+	r.nodes.Expect(nil, false)
+	r.nodes.Restore(history, r.client.Clock.Now())
+	r.reporter.setTargets(idem.targets())
+	return nil
+}
+
+// beforeWork leaves running commands to the call that holds the lock. It looks before each query,
+// because a call may take the lock at any time.
+func (k *outputKind) beforeWork(r *run, listedAt time.Time) error {
+	if !r.nodes.NeedsOutcomeQuery(listedAt) {
+		return nil
+	}
+
+	isLocked, err := k.idem.record.IsLocked(r.sessions.ctx)
+	if isLocked {
+		r.nodes.LeaveToOtherCall()
+	}
+	return err
+}
+
+func (k *outputKind) conclude(r *run, result *Result, cause error) {
+	result.Submitted = false
+
+	// Nothing has been started, so no error has to be hidden.
+	var problems []error
+	if cause != nil {
+		problems = append(problems, newTextError(cause.Error(), matchable(r.ctx, cause)...))
+	}
+	problems = append(problems, k.notStarted[:min(len(k.notStarted), maxListedNodes)]...)
+	result.err = newRunError(problems, summary(result.Nodes))
+}

@@ -1,0 +1,129 @@
+package consulexec
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/nodes"
+)
+
+// A Plan says what a run would do if it started now. See [Exec.Plan]. It can be encoded as
+// JSON or by package gob.
+type Plan struct {
+	// Nodes has the nodes that would get the job, in that order. With [WithMaxNodes] it has
+	// all candidates. It is empty if all selected nodes are down or have started.
+	Nodes []string `json:"nodes,omitempty"`
+
+	// Batches has the same nodes, in the batches that the run would make of them if the command
+	// succeeded everywhere. Without [WithBatches] there is one batch.
+	Batches [][]string `json:"batches,omitempty"`
+
+	// Down has the selected nodes that cannot get the job, sorted by name. Each has its reason
+	// in Err. Their state is [StateDown], except for a node whose name is too long for
+	// Consul's events, which has [StateNoResponse].
+	Down []NodeResult `json:"down,omitempty"`
+
+	// Started has the nodes on which other calls with the ID of [WithID] have started the command,
+	// sorted, whether this call selects them or not. All of them count for WithMaxNodes. [Status]
+	// has their outcomes.
+	Started []string `json:"started,omitempty"`
+}
+
+// Plan returns what a run would do now, as a dry run. Like [Exec.Targets], it only reads
+// from Consul, does not start the Exec, and may be called any number of times, from any
+// goroutine.
+//
+// Nodes that are down are a part of the plan, and no error. With an error the plan is nil. The
+// error matches [ErrNoTargets] if the options select no node at all, [ErrPermissionDenied] if the
+// token cannot list all nodes, and [ErrUnavailable] if Consul does not answer. With
+// [WithoutDiscovery], the plan has the names of [WithNodes] as they are given.
+//
+// With [WithID], Plan also reads the record, and has only the nodes that this call would start. It
+// assumes that commands without an outcome succeed, and does not wait for a call that holds the lock.
+// If the record would keep the call from starting anything, Plan fails as the run would: with
+// [ErrIDConflict], [ErrIDExpired], [ErrStopped], or a limit such as [ErrFailureLimit].
+func (e *Exec) Plan(ctx context.Context) (*Plan, error) {
+	if ctx == nil {
+		return nil, errNilContext
+	}
+	if !e.hasCommand() {
+		return nil, errNoCommand
+	}
+	client, disconnect := e.connect(ctx)
+	defer disconnect()
+
+	// The decisions are those of a run that never gets a session.
+	r := e.newRun(ctx, client, nil)
+	defer r.sessions.cancel(nil)
+
+	if err := r.expectForPlan(); err != nil {
+		return nil, newReadError(ctx, err)
+	}
+	batches := r.nodes.Forecast()
+	if problems := r.whyLimitsSkip(); problems != nil {
+		return nil, newRunError(problems, nil)
+	}
+
+	plan := &Plan{Nodes: slices.Concat(batches...), Batches: batches, Down: r.downResults()}
+	if r.mode.hasRecord() {
+		plan.Started = r.idempotent.record.AckedNames()
+	}
+	return plan, nil
+}
+
+// expectForPlan sets the nodes as the states before stateSubmit do, but writes nothing.
+func (r *run) expectForPlan() error {
+	expect := r.expect
+	var isRecorded func(string) bool
+	if r.mode.hasRecord() {
+		if err := r.idempotent.peekForPlan(r.ctx); err != nil {
+			return err
+		}
+		expect = r.expectFoundAndRecorded
+		isRecorded = r.idempotent.record.Knows
+	}
+
+	found, err := r.cfg.findTargets(r.ctx, r.client, consul.StartRetryTime, isRecorded)
+	if err != nil {
+		return err
+	}
+
+	err = expect(found)
+	areAllDown := errors.Is(err, ErrNoTargets) && r.nodes.Count(nodes.Down) > 0
+	if err != nil && !areAllDown {
+		return err
+	}
+	return found.checkCertain()
+}
+
+// peekForPlan reads the record without its lock, and fails if that would refuse the call.
+func (idem *idempotentRun) peekForPlan(ctx context.Context) error {
+	if err := idem.record.Peek(ctx); err != nil {
+		return err
+	}
+	if err := idem.record.Refusal(); err != nil {
+		return idem.explain(err)
+	}
+	if idem.isStopped() {
+		return idem.stoppedError()
+	}
+
+	idem.nodes.Config.NoReplay = true // so that nodes with a final outcome end at once
+
+	// A writer only changes the record in memory until it is run or flushed, which this one never is.
+	const noSession = ""
+	idem.writer = idem.record.NewWriter(noSession)
+	return nil
+}
+
+// downResults returns the results of the nodes that are down and that the run needs, or nil.
+func (r *run) downResults() []NodeResult {
+	if r.nodes.Count(nodes.Down) == 0 || r.nodes.Limits().ReachedMaxNodes {
+		return nil
+	}
+
+	down := slices.DeleteFunc(r.nodes.Members(), func(n *nodes.Node) bool { return n.Phase != nodes.Down })
+	return nodeResults(r.nodes, down, 0)
+}
