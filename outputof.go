@@ -106,6 +106,7 @@ func (k *outputKind) expectWithRecord(r *run) error {
 	r.nodes.Config.NeedsOutput = true
 
 	history := idem.history()
+	history.Stopped = false // this call kills nothing, and wants the output nevertheless
 	for name, outcome := range history.Members {
 		history.Members[name] = outcome.WithoutOutputReasons()
 	}

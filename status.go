@@ -142,7 +142,7 @@ func (s *RunStatus) Err() error {
 	case RunEnded:
 		// The nodes say it all.
 	case RunStopped:
-		problems = append(problems, fmt.Errorf("%w by %s", ErrStopped, s.StoppedBy))
+		problems = append(problems, newTextError("stopped by "+s.StoppedBy, ErrStopped))
 	case RunExpired:
 		problems = append(problems, ErrIDExpired)
 	case RunAtGate:
