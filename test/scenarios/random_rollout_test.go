@@ -18,6 +18,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/test/testutil"
 )
 
@@ -32,6 +33,8 @@ import (
 //   - No node starts after Stop has returned nil.
 //   - No call forgets an exit that another has reported, or a node that is still to come.
 //   - If a call is Done and not Retryable, repeating it brings nothing new.
+//   - Status never shows a success that has not happened, and a call starts no node beyond its Plan.
+//   - All that holds while OutputOf queries the nodes.
 //
 // The checks go by what the nodes do, and not by what the calls report. TestSoak does the
 // same with new seeds.
@@ -490,10 +493,13 @@ func runRandomRollout(t *testing.T, seed uint64) rolloutCounts {
 			time.AfterFunc(fault.after, func() { fault.do(c) })
 		}
 
+		stopLooking := r.startLooking()
 		r.runCallers()
+		stopLooking()
 		time.Sleep(5 * time.Minute) // the faults end, and sessions that were left expire
 
 		for i, caller := range r.plan.lateCallers {
+			r.checkReaders()
 			r.checkRepetition(fmt.Sprint("late-", i), caller)
 		}
 	})
@@ -788,7 +794,9 @@ func (r *rollout) count(token string, result *consulexec.Result) {
 // checkRepetition checks that this is true.
 func (r *rollout) checkRepetition(token string, caller rolloutCaller) {
 	c := r.cluster
+	plan, _ := c.plan(caller.options()...)
 	first := r.call(token, caller)
+	r.checkKeepsToPlan(token, plan)
 	if !first.Done || first.Retryable {
 		return
 	}
@@ -801,5 +809,73 @@ func (r *rollout) checkRepetition(token string, caller rolloutCaller) {
 		c.t.Errorf("%s is Done and not Retryable, but the same call again brings something new"+
 			"\n first: %s (%v)\nsecond: %s (%v)\nthe call: %+v",
 			token, testutil.States(first), first.Err(), testutil.States(second), second.Err(), caller)
+	}
+}
+
+// checkKeepsToPlan checks that a call has started only nodes of its plan, which is nil if that failed.
+func (r *rollout) checkKeepsToPlan(token string, plan *consulexec.Plan) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	for _, start := range r.starts {
+		if start.token == token && (plan == nil || !slices.Contains(plan.Nodes, start.node)) {
+			r.cluster.t.Errorf("%s has started %s, but its plan was %s",
+				token, start.node, describePlan(plan))
+		}
+	}
+}
+
+// startLooking has readers look at the run again and again, until stop is called.
+func (r *rollout) startLooking() (stop func()) {
+	c := r.cluster
+	ctx, cancel := context.WithCancel(c.t.Context())
+	var readers sync.WaitGroup
+
+	readers.Go(func() {
+		for consul.Sleep(ctx, 1700*time.Millisecond) {
+			if status, err := consulexec.Status(ctx, runID, c.asReader()...); err == nil {
+				r.checkSuccesses(status)
+			}
+		}
+	})
+	readers.Go(func() {
+		for consul.Sleep(ctx, 13*time.Second) {
+			e, _ := consulexec.OutputOf(runID, c.client(), consulexec.WithToken(outputToken))
+			result, _ := e.Run(ctx)
+			c.checkTruthful(result)
+		}
+	})
+
+	return func() {
+		cancel()
+		readers.Wait()
+	}
+}
+
+// checkSuccesses checks that each success in a status has happened.
+func (r *rollout) checkSuccesses(status *consulexec.RunStatus) {
+	c := r.cluster
+	checkCounts(c.t, status)
+	for _, n := range status.Nodes {
+		facts := c.history[n.Node].snapshot()
+		if n.Err == nil && (facts.starts == 0 || facts.running || facts.status != 0) {
+			c.t.Errorf("Status shows %s as a success, but the facts are %+v", n.Node, facts)
+		}
+	}
+}
+
+// checkReaders checks, while no call is running, that the readers agree with each other.
+func (r *rollout) checkReaders() {
+	c := r.cluster
+	status, err := c.status()
+	if err != nil {
+		checkErrorIs(c.t, err, consulexec.ErrUnknownID)
+		return
+	}
+
+	r.checkSuccesses(status)
+	c.checkListAgrees(status)
+	if status.State == consulexec.RunRunning || status.State == consulexec.RunAtGate {
+		c.t.Errorf("the run is %v, although no call is left", status.State)
 	}
 }
