@@ -88,7 +88,6 @@ func (p *parser) defineRunFlags() {
 
 	p.switchFlag("without-discovery", consulexec.WithoutDiscovery())
 	p.valueFlag("wait", p.durationOption(consulexec.WithHeartbeat))
-	p.valueFlag("prefix", p.stringOption(consulexec.WithPrefix))
 }
 
 func (p *parser) defineOutputFlags() {
@@ -119,6 +118,7 @@ func (p *parser) defineConsulFlags() {
 		p.addOption(consulexec.WithDatacenter(name))
 		return nil
 	})
+	p.valueFlag("prefix", p.stringOption(consulexec.WithPrefix))
 	p.flags.BoolFunc("demo", "", p.setDemo)
 
 	// `consul exec` has these flags. They have no effect here.

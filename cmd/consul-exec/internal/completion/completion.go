@@ -28,8 +28,8 @@ import (
 // Flag is the first argument with which the scripts call the program.
 const Flag = "-complete"
 
-// catalogTimeout is about as long as a person waits after pressing Tab.
-const catalogTimeout = 2 * time.Second
+// lookupTimeout is about as long as a person waits after pressing Tab.
+const lookupTimeout = 2 * time.Second
 
 //go:embed consul-exec.*
 var scripts embed.FS
@@ -169,19 +169,20 @@ func flagValues(ctx context.Context, name string, flagArgs []string) []string {
 	case "demo":
 		return []string{string(cmdline.DemoFailures)}
 	case "node", "nodes", "exclude":
-		return catalogNames(ctx, flagArgs, listNodes)
+		return lookUpNames(ctx, flagArgs, listNodes)
 	case "service", "service-name":
-		return catalogNames(ctx, flagArgs, listServices)
+		return lookUpNames(ctx, flagArgs, listServices)
 	default:
 		return nil
 	}
 }
 
-type lister func(*api.Catalog, *api.QueryOptions) ([]string, error)
+// A lister reads names from Consul. cfg has the flags that say where.
+type lister func(ctx context.Context, client *api.Client, cfg *cmdline.Config) ([]string, error)
 
-// catalogNames returns safe names from the catalog. After any failure it returns none,
+// lookUpNames returns safe names from Consul. After any failure it returns none,
 // because completion has no place for an error message.
-func catalogNames(ctx context.Context, flagArgs []string, list lister) []string {
+func lookUpNames(ctx context.Context, flagArgs []string, list lister) []string {
 	cfg := cmdline.ParseConnection(flagArgs)
 	if cfg.Demo != "" {
 		return nil
@@ -191,10 +192,9 @@ func catalogNames(ctx context.Context, flagArgs []string, list lister) []string 
 		return nil
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, catalogTimeout)
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
-	query := &api.QueryOptions{Datacenter: cfg.Datacenter, AllowStale: true}
-	names, err := list(client.Catalog(), query.WithContext(ctx))
+	names, err := list(ctx, client, cfg)
 	if err != nil {
 		return nil
 	}
@@ -203,8 +203,13 @@ func catalogNames(ctx context.Context, flagArgs []string, list lister) []string 
 	return slices.DeleteFunc(names, func(name string) bool { return !safeNamePattern.MatchString(name) })
 }
 
-func listNodes(catalog *api.Catalog, query *api.QueryOptions) ([]string, error) {
-	nodes, _, err := catalog.Nodes(query)
+func catalogQuery(ctx context.Context, cfg *cmdline.Config) *api.QueryOptions {
+	query := &api.QueryOptions{Datacenter: cfg.Datacenter, AllowStale: true}
+	return query.WithContext(ctx)
+}
+
+func listNodes(ctx context.Context, client *api.Client, cfg *cmdline.Config) ([]string, error) {
+	nodes, _, err := client.Catalog().Nodes(catalogQuery(ctx, cfg))
 	var names []string
 	for _, node := range nodes {
 		names = append(names, node.Node)
@@ -212,7 +217,7 @@ func listNodes(catalog *api.Catalog, query *api.QueryOptions) ([]string, error) 
 	return names, err
 }
 
-func listServices(catalog *api.Catalog, query *api.QueryOptions) ([]string, error) {
-	services, _, err := catalog.Services(query)
+func listServices(ctx context.Context, client *api.Client, cfg *cmdline.Config) ([]string, error) {
+	services, _, err := client.Catalog().Services(catalogQuery(ctx, cfg))
 	return slices.Collect(maps.Keys(services)), err
 }
