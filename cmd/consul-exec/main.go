@@ -68,7 +68,7 @@ func runAndExit(cfg *cmdline.Config) {
 	// A signal or a failed write to standard output ends the run.
 	ctx, cancel := context.WithCancelCause(context.Background())
 	s := screen.New(cancel)
-	interrupted := cancelOnSignal(cancel, s)
+	interrupted := cancelOnSignal(cancel, cfg, s)
 
 	status := run(ctx, cfg, s)
 	s.DisableProgress()

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/app"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 )
 
@@ -21,7 +22,9 @@ var duplicateSignalWindow = 500 * time.Millisecond
 // goes away may send two.
 //
 // The channel gets the first signal, even if something else has cancelled the run before.
-func cancelOnSignal(cancel context.CancelCauseFunc, s *screen.Screen) <-chan app.Interrupt {
+func cancelOnSignal(
+	cancel context.CancelCauseFunc, cfg *cmdline.Config, s *screen.Screen,
+) <-chan app.Interrupt {
 	signals := make(chan os.Signal, 1)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
 	if !signal.Ignored(syscall.SIGHUP) { // nohup ignores it
@@ -45,7 +48,9 @@ func cancelOnSignal(cancel context.CancelCauseFunc, s *screen.Screen) <-chan app
 		cancel(interrupt)
 
 		s.DisableProgress()
-		s.Log("ending the run; interrupt again to exit at once")
+		if cfg.View == "" { // a view does not end the run that it shows
+			s.Log("ending the run; interrupt again to exit at once")
+		}
 	}()
 	return interrupted
 }

@@ -1,5 +1,5 @@
-// Package app carries out a parsed command line: it runs a command, lists nodes or stops
-// an idempotent run, and decides on the exit status.
+// Package app carries out a parsed command line: it runs a command, lists nodes, or shows or
+// stops an idempotent run, and decides on the exit status.
 //
 // Start with [App.Run]. run.go follows a run from its first event to its last line.
 package app
@@ -39,15 +39,14 @@ func (a *App) Run(ctx context.Context) int {
 	if a.Config.StopID != "" {
 		return a.stop(ctx)
 	}
+	if a.Config.View != "" {
+		return a.view(ctx)
+	}
 
 	a.addOutputOptions()
 	exec, err := consulexec.New(a.Config.Command, a.options...)
 	if err != nil {
-		// The error has one line for each mistake.
-		for line := range strings.Lines(cmdline.ErrorText(err)) {
-			a.Screen.Log(strings.TrimSuffix(line, "\n"))
-		}
-		return ErrorStatus(a.Config)
+		return a.failForOptions(err)
 	}
 	if a.Config.List {
 		return a.list(ctx, exec)
@@ -115,5 +114,13 @@ func (a *App) addOutputOptions() {
 // fail prints an error that keeps the command from running, and returns the exit status.
 func (a *App) fail(err error) int {
 	a.Screen.Log(cmdline.ErrorText(err))
+	return ErrorStatus(a.Config)
+}
+
+// failForOptions is fail for the library's error about options, which has a line for each mistake.
+func (a *App) failForOptions(err error) int {
+	for line := range strings.Lines(cmdline.ErrorText(err)) {
+		a.Screen.Log(strings.TrimSuffix(line, "\n"))
+	}
 	return ErrorStatus(a.Config)
 }

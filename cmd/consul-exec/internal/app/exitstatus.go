@@ -15,6 +15,7 @@ const (
 	statusError         = 1 // the run itself has failed
 	statusCommandFailed = 2
 	statusIncomplete    = 3 // no command has failed, but a node has no good outcome
+	statusActive        = 4 // -status has found the run in progress
 
 	// statusRawError takes the place of all errors with -format=raw, where the other
 	// statuses belong to the command. ssh uses the same one.
@@ -53,6 +54,25 @@ func runStatus(cfg *cmdline.Config, result *consulexec.Result) int {
 	default:
 		return statusOK
 	}
+}
+
+// viewStatus returns the exit status of -status and -follow.
+func viewStatus(status *consulexec.RunStatus) int {
+	switch {
+	case status.Err() == nil:
+		return statusOK
+	case isActive(status):
+		return statusActive
+	case slices.ContainsFunc(status.Nodes, commandFailed):
+		return statusCommandFailed
+	default:
+		return statusIncomplete
+	}
+}
+
+// isActive reports whether a call is at work on a run.
+func isActive(status *consulexec.RunStatus) bool {
+	return status.State == consulexec.RunRunning || status.State == consulexec.RunAtGate
 }
 
 func commandFailed(node consulexec.NodeResult) bool {

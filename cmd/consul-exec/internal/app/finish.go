@@ -35,7 +35,7 @@ func (r *run) finish(ctx context.Context, result *consulexec.Result) int {
 	for _, err := range fileErrs {
 		r.screen.Log(err.Error())
 	}
-	r.logHowToKill(ctx, result)
+	r.logAdviceOnRunning(ctx, result)
 	if r.filter.hasAnythingToReport(result) {
 		r.printer.End(result, errors.Join(result.Err(), errors.Join(fileErrs...)), status)
 	}
@@ -70,6 +70,9 @@ func (r *run) writeFiles(ctx context.Context, result *consulexec.Result, status 
 
 // logReplay says which results are those of an earlier call with the same ID.
 func (r *run) logReplay(result *consulexec.Result) {
+	if r.cfg.View == cmdline.ViewOutput {
+		return // all of them are
+	}
 	if r.cfg.OnlyNew {
 		if r.screen.StderrIsTerminal && result.Replayed {
 			r.screen.Log("nothing new: earlier calls with this ID have reported everything")
@@ -101,6 +104,9 @@ func (r *run) logReplay(result *consulexec.Result) {
 // logMissingOutput names the replayed nodes that could not repeat their output, in the
 // formats that do not mark them.
 func (r *run) logMissingOutput(result *consulexec.Result) {
+	if r.cfg.View == cmdline.ViewOutput {
+		return // it is the error of those nodes
+	}
 	printsAllOutput := r.cfg.Format == cmdline.FormatText && !r.cfg.OnlyNew
 	if r.cfg.Format != cmdline.FormatRaw && !printsAllOutput {
 		return
@@ -154,8 +160,8 @@ func statusSaysAll(result *consulexec.Result, status int) bool {
 	return true
 }
 
-// logHowToKill says how to end commands that keep running after the program has exited.
-func (r *run) logHowToKill(ctx context.Context, result *consulexec.Result) {
+// logAdviceOnRunning says what to do about commands that keep running after the program has exited.
+func (r *run) logAdviceOnRunning(ctx context.Context, result *consulexec.Result) {
 	isRunning := func(node consulexec.NodeResult) bool {
 		return node.State == consulexec.StateRunning
 	}
@@ -163,10 +169,16 @@ func (r *run) logHowToKill(ctx context.Context, result *consulexec.Result) {
 		return
 	}
 
-	if r.cfg.ID != "" {
+	switch {
+	case r.cfg.View == cmdline.ViewOutput && !result.Done:
+		r.screen.Log(stoppedLooking)
+	case r.cfg.View == cmdline.ViewOutput:
+		r.screen.Log("a call is still at work; -follow=" + format.QuoteID(r.cfg.ViewedID) +
+			" waits for the end of the run")
+	case r.cfg.ID != "":
 		r.screen.Log("to kill the commands, run consul-exec -stop=" + cmdline.ShellQuote(r.cfg.ID) +
 			" with the same -prefix and -datacenter, if any")
-	} else if ctx.Err() != nil {
+	case ctx.Err() != nil:
 		r.screen.Log("commands keep running when this program is interrupted; " +
 			"next time, -kill-on-cancel kills them")
 	}

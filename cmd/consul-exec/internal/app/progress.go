@@ -187,7 +187,8 @@ func (p *progress) takeWaitingMessage() string {
 	p.waitingMessage = message
 
 	// Only the text format would show the output that agents may be holding back.
-	liveWouldHelp := p.running > 0 && !p.cfg.Live && p.cfg.Format == cmdline.FormatText
+	mayAddLive := !p.cfg.Live && p.cfg.View != cmdline.ViewOutput
+	liveWouldHelp := p.running > 0 && mayAddLive && p.cfg.Format == cmdline.FormatText
 	if liveWouldHelp && !p.hasSuggestedLive {
 		p.hasSuggestedLive = true
 		message += " (agents may hold output back; -live shows it as it is written)"

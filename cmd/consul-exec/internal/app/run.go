@@ -134,7 +134,7 @@ func (r *run) handleIdle() {
 // announceStart says on a terminal on which nodes the command runs, as soon as that is
 // known.
 func (r *run) announceStart(event consulexec.Event) {
-	if !r.screen.StderrIsTerminal {
+	if !r.screen.StderrIsTerminal || r.cfg.View == cmdline.ViewOutput {
 		return
 	}
 	if message := r.progress.takeStartMessage(event, r.targets); message != "" {

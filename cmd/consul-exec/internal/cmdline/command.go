@@ -28,6 +28,10 @@ var specialWordPattern = regexp.MustCompile(strings.Join([]string{
 // also plausible arguments: `grep '>' app.conf` would empty that file.
 var passedOperators = []string{"|", "&&", "||", "(", ")"}
 
+// commandOptions have the names of flags of this program, but belong to the command if they follow
+// it. Too many commands have them, as in `journalctl --follow` and `dpkg --status nginx`.
+var commandOptions = []string{"--follow", "--status"}
+
 // ShellQuote returns a word in a form that a shell reads as this one word.
 func ShellQuote(word string) string {
 	if !specialWordPattern.MatchString(word) {
@@ -62,6 +66,9 @@ func (p *parser) checkMisplacedFlags(words []string) error {
 	for _, word := range words[1:] {
 		if word == "--" {
 			break
+		}
+		if option, _, _ := strings.Cut(word, "="); slices.Contains(commandOptions, option) {
+			continue
 		}
 		if name := flagName(word); p.flags.Lookup(name) != nil {
 			return fmt.Errorf("-%s after the command: flags go before the command; "+

@@ -3,7 +3,7 @@
 // values of the library's options are checked later, by the library.
 //
 // Start with [Parse]. flags.go defines the flags, and command.go handles the words that
-// follow them.
+// follow them. view.go has the flags that look at runs.
 package cmdline
 
 import (
@@ -77,6 +77,9 @@ type Config struct {
 	List       bool
 	DryRun     bool
 	StopID     string
+	View       View
+	ViewedID   string // the run that the view shows; empty with -list-runs
+	MaxRuns    int    // how many runs -list-runs shows
 
 	// Which nodes.
 	SelectsNodes   bool     // a flag selects nodes
@@ -104,6 +107,7 @@ type Config struct {
 	Consul     *api.Config
 	Datacenter string
 	Demo       Demo
+	Location   []consulexec.Option // those of Options that say where the records of IDs are
 }
 
 // Parse parses the arguments of the program. It reads the files that they name, and
@@ -144,6 +148,8 @@ type parser struct {
 	variables      []string
 	idTTL          time.Duration
 	connectionFlag string // the last flag that says how to reach Consul
+	views          []View // all that were given
+	runCount       string // the value of -list-runs
 }
 
 func newParser(stdin io.Reader) *parser {
@@ -171,6 +177,10 @@ func (p *parser) parse(args []string) error {
 		return p.parseSubcommand(words[0], words[1:])
 	}
 
+	if len(p.views) > 0 {
+		return p.parseView(words)
+	}
+
 	if err := p.checkCombinations(); err != nil {
 		return err
 	}
@@ -188,6 +198,9 @@ func (p *parser) parse(args []string) error {
 	}
 
 	if !isLiteral {
+		if err := checkCommandIsNotView(words); err != nil {
+			return err
+		}
 		if err := p.checkMisplacedFlags(words); err != nil {
 			return err
 		}
@@ -214,6 +227,12 @@ func (p *parser) checkCombinations() error {
 
 func (p *parser) addOption(option consulexec.Option) {
 	p.cfg.Options = append(p.cfg.Options, option)
+}
+
+// addLocation adds an option that says where the records of IDs are.
+func (p *parser) addLocation(option consulexec.Option) {
+	p.cfg.Location = append(p.cfg.Location, option)
+	p.addOption(option)
 }
 
 // endsWithTerminator reports whether "--" has ended the flags. It may also be the value of
@@ -245,19 +264,20 @@ var Subcommands = []string{"help", "version", "completion"}
 // Shells lists the shells that have a completion script.
 var Shells = []string{"bash", "zsh", "fish"}
 
-func (p *parser) parseSubcommand(name string, args []string) error {
-	const advice = "to run a command of that name on the nodes, put -- before it"
+// literalAdvice ends the errors about a word that was not taken for a command.
+const literalAdvice = "to run a command of that name on the nodes, put -- before it"
 
+func (p *parser) parseSubcommand(name string, args []string) error {
 	switch name {
 	case "version":
 		if len(args) > 0 {
-			return errors.New("version takes no arguments; " + advice)
+			return errors.New("version takes no arguments; " + literalAdvice)
 		}
 		p.cfg.Version = true
 		return nil
 	case "completion":
 		if len(args) != 1 || !slices.Contains(Shells, args[0]) {
-			return errors.New("completion needs a shell: bash, zsh or fish; " + advice)
+			return errors.New("completion needs a shell: bash, zsh or fish; " + literalAdvice)
 		}
 		p.cfg.Completion = args[0]
 		return nil

@@ -75,7 +75,7 @@ func flagForOption(option string) string {
 // describeConflict says which safeguards a call has left out, and which flags earlier calls had.
 func describeConflict(conflict *consulexec.SafeguardError) string {
 	text := fmt.Sprintf("this call has no %s, but an earlier call with the ID had %s: "+
-		"repeat or change these flags", strings.Join(conflict.Missing, " and no "), flagsOf(conflict.Options))
+		"repeat or change these flags", strings.Join(conflict.Missing, " and no "), FlagsOf(conflict.Options))
 
 	if slices.Contains(conflict.Missing, "selection") {
 		text += "; -node=. selects all nodes"
@@ -86,9 +86,9 @@ func describeConflict(conflict *consulexec.SafeguardError) string {
 	return text
 }
 
-// flagsOf returns options from the record of an ID as flags, quoted for a shell. They may have
+// FlagsOf returns options from the record of an ID as flags, quoted for a shell. They may have
 // control characters.
-func flagsOf(options []consulexec.OptionValue) string {
+func FlagsOf(options []consulexec.OptionValue) string {
 	var flags []string
 	for _, option := range options {
 		value := strings.Join(option.Values, ",")
@@ -96,7 +96,7 @@ func flagsOf(options []consulexec.OptionValue) string {
 			value = nodeset.Fold(option.Values)
 		}
 
-		flag := flagForOption(option.Name) + "=" + ShellQuote(value)
+		flag := ShellQuote(flagForOption(option.Name)) + "=" + ShellQuote(value)
 		if option.Omitted > 0 {
 			flag += fmt.Sprintf(" (and %d more)", option.Omitted)
 		}

@@ -21,6 +21,7 @@ func (p *parser) defineFlags() {
 	p.defineSelectionFlags()
 	p.defineCommandFlags()
 	p.defineRunFlags()
+	p.defineViewFlags()
 	p.defineOutputFlags()
 	p.defineConsulFlags()
 }
@@ -115,10 +116,13 @@ func (p *parser) defineConsulFlags() {
 	p.valueFlag("datacenter", func(name string) error {
 		p.cfg.Datacenter = name
 		p.connectionFlag = "datacenter"
-		p.addOption(consulexec.WithDatacenter(name))
+		p.addLocation(consulexec.WithDatacenter(name))
 		return nil
 	})
-	p.valueFlag("prefix", p.stringOption(consulexec.WithPrefix))
+	p.valueFlag("prefix", func(prefix string) error {
+		p.addLocation(consulexec.WithPrefix(prefix))
+		return nil
+	})
 	p.flags.BoolFunc("demo", "", p.setDemo)
 
 	// `consul exec` has these flags. They have no effect here.

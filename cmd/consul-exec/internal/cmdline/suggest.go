@@ -22,7 +22,8 @@ var foreignFlags = map[string]string{
 	"v": "-verbose", "debug": "-verbose", "V": "-version",
 	"e": "-env", "stdin": "-stdin-file", "input": "-stdin-file",
 	"dc": "-datacenter", "addr": "-http-addr", "address": "-http-addr",
-	"keep": "-id-ttl", "ttl": "-id-ttl", "follow": "-live", "stream": "-live",
+	"keep": "-id-ttl", "ttl": "-id-ttl", "stream": "-live",
+	"watch": "-follow", "attach": "-follow", "logs": "-output-of", "history": "-list-runs",
 
 	"healthy-service": "-service-name (which selects unhealthy instances too)",
 }

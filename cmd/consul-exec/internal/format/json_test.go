@@ -30,7 +30,13 @@ func TestAllJSONFieldsAreDocumented(t *testing.T) {
 	// Event and NodeResult derive these from their errors.
 	actual += strings.Repeat("error_is\nerror_details\n", 2)
 
-	for _, object := range []any{consulexec.Event{}, jsonSummary{}, consulexec.NodeResult{}} {
+	// The object of a run has these besides the fields of RunStatus.
+	actual += "type\nerror\nerror_is\n"
+
+	objects := []any{
+		consulexec.Event{}, jsonSummary{}, consulexec.NodeResult{}, consulexec.RunStatus{}, jsonChange{},
+	}
+	for _, object := range objects {
 		for _, field := range reflect.VisibleFields(reflect.TypeOf(object)) {
 			if !field.IsExported() {
 				continue
@@ -52,6 +58,7 @@ func TestAllJSONValuesAreDocumented(t *testing.T) {
 		"refused", "output_missing", "survivors", "no_targets", "unavailable", "permission_denied",
 		"id_conflict", "id_expired", "unknown_id", "stopped",
 		"failure_limit", "canceled", "deadline_exceeded",
+		"run", "change", "pending", "at_gate", "ended", "halted", "interrupted", "expired",
 	}
 	schema := documentedSchema()
 	for _, value := range values {

@@ -19,6 +19,7 @@ var prose string
 
 const helpHeader = `Usage: consul-exec [flags] command
        consul-exec [flags] - [arguments] <script
+       consul-exec [flags] -status=ID | -follow=ID | -output-of=ID | -list-runs
        consul-exec help | version | completion bash|zsh|fish
 
 Without a flag that selects nodes, the command runs on ALL nodes.
@@ -30,11 +31,13 @@ Exit status (with -format=raw, that of the command, or 255 if it has none):
   1  the run failed: a bad flag, no Consul, no permission or no matching node
   2  the command failed on a node
   3  the command failed nowhere, but a node is down or did not answer
+  4  with -status: the run is still in progress
 
 Examples:
   consul-exec -demo=failures -format=group uptime
   consul-exec -node=^web -batches=1,10% 'sudo -n /usr/bin/systemctl restart web'
   consul-exec -nodes=db-1 -format=raw 'pg_dump app' >app.sql
+  consul-exec -follow=deploy-57
 
 The full manual is docs/cli.md in the source, or the man page consul-exec(1).
 `

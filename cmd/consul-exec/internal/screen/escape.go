@@ -1,6 +1,7 @@
 package screen
 
 import (
+	"fmt"
 	"strconv"
 	"strings"
 	"unicode"
@@ -42,4 +43,24 @@ func isControl(r rune) bool {
 		return false
 	}
 	return unicode.In(r, unicode.Cc, unicode.Zl, unicode.Zp, unicode.Bidi_Control)
+}
+
+// Word is like [Escape], but also escapes white space and invisible characters, so that the text
+// can't pose as several columns or as another word. It writes each of their bytes as \xNN.
+func Word(text string) string {
+	var escaped strings.Builder
+	for text != "" {
+		r, size := utf8.DecodeRuneInString(text)
+		char := text[:size]
+		text = text[size:]
+
+		if r != utf8.RuneError && r != ' ' && unicode.IsPrint(r) {
+			escaped.WriteString(char)
+			continue
+		}
+		for _, b := range []byte(char) {
+			fmt.Fprintf(&escaped, `\x%02x`, b)
+		}
+	}
+	return escaped.String()
 }

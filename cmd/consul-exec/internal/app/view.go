@@ -1,0 +1,167 @@
+package app
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/format"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
+)
+
+// stoppedLooking is the message of a view that is cut short.
+const stoppedLooking = "stopped looking; this does not affect any run"
+
+// view carries out a flag that looks at runs, and returns the exit status.
+func (a *App) view(ctx context.Context) int {
+	var status int
+	switch a.Config.View {
+	case cmdline.ViewOutput:
+		return a.showOutput(ctx)
+	case cmdline.ViewStatus:
+		status = a.showStatus(ctx)
+	case cmdline.ViewFollow:
+		status = a.follow(ctx)
+	case cmdline.ViewRuns:
+		status = a.listRuns(ctx)
+	}
+
+	cause := context.Cause(ctx)
+	if cause == nil {
+		return status
+	}
+	var interrupt Interrupt
+	if errors.As(cause, &interrupt) {
+		a.Screen.Log(stoppedLooking)
+		return interrupt.Status()
+	}
+	return a.fail(cause) // a write has failed
+}
+
+// failToRead is like fail, but leaves the end of the context for view to report.
+func (a *App) failToRead(ctx context.Context, err error) int {
+	if ctx.Err() != nil {
+		return statusError
+	}
+	return a.fail(err)
+}
+
+// showStatus carries out -status.
+func (a *App) showStatus(ctx context.Context) int {
+	status, err := consulexec.Status(ctx, a.Config.ViewedID, a.options...)
+	if err != nil {
+		return a.failToRead(ctx, err)
+	}
+	return a.printStatus(status)
+}
+
+// printStatus prints the page of -status, and returns the exit status.
+func (a *App) printStatus(status *consulexec.RunStatus) int {
+	if a.Config.Format != cmdline.FormatJSON {
+		format.PrintRunStatus(a.Screen, status)
+		return viewStatus(status)
+	}
+
+	if err := format.PrintRunJSON(a.Screen, status); err != nil {
+		return a.fail(err)
+	}
+	return viewStatus(status)
+}
+
+// listRuns carries out -list-runs.
+func (a *App) listRuns(ctx context.Context) int {
+	var runs []*consulexec.RunStatus
+	var errs []error
+	hasMore := false
+	for status, err := range consulexec.ListRuns(ctx, a.options...) {
+		if len(runs) == a.Config.MaxRuns {
+			hasMore = true
+			break
+		}
+		if err != nil {
+			errs = append(errs, err)
+			continue
+		}
+		runs = append(runs, status)
+	}
+
+	// The errors come last, where a long list does not push them off the terminal.
+	errs = append(errs, a.printRuns(runs)...)
+	exitStatus := statusOK
+	for _, err := range errs {
+		exitStatus = a.failToRead(ctx, err)
+	}
+
+	if hasMore {
+		a.Screen.Log("there are older runs: -list-runs=N or -list-runs=all shows more")
+	}
+	if len(runs)+len(errs) == 0 {
+		a.Screen.Log("no runs: only those with -id are recorded, for each -prefix and -datacenter")
+	}
+	return exitStatus
+}
+
+// printRuns prints the list of -list-runs. It returns an error for each run that it has left out.
+func (a *App) printRuns(runs []*consulexec.RunStatus) []error {
+	if a.Config.Format != cmdline.FormatJSON {
+		format.PrintRunTable(a.Screen, runs)
+		return nil
+	}
+
+	var errs []error
+	for _, status := range runs {
+		if err := format.PrintRunJSON(a.Screen, status); err != nil {
+			errs = append(errs, err)
+		}
+	}
+	return errs
+}
+
+// showOutput carries out -output-of. The library replays the output as the events of a run.
+func (a *App) showOutput(ctx context.Context) int {
+	a.addOutputOptions()
+
+	if a.Config.Format == cmdline.FormatRaw && a.Config.Nodes == nil {
+		name, err := a.onlyStartedNode(ctx)
+		if err != nil {
+			return a.fail(err)
+		}
+		a.options = append(a.options, consulexec.WithNodes(name))
+	}
+
+	exec, err := consulexec.OutputOf(a.Config.ViewedID, a.options...)
+	if err != nil {
+		return a.failForOptions(err)
+	}
+	return a.runCommand(ctx, exec)
+}
+
+// onlyStartedNode returns the node whose output -output-of prints with -format=raw and no
+// -nodes. It fails unless exactly one node has started the command.
+func (a *App) onlyStartedNode(ctx context.Context) (string, error) {
+	options := append(slices.Clone(a.Config.Location), consulexec.WithClient(a.Client))
+	status, err := consulexec.Status(ctx, a.Config.ViewedID, options...)
+	if err != nil {
+		return "", err
+	}
+
+	var names []string
+	for _, node := range status.Nodes {
+		if !node.Acked.IsZero() {
+			names = append(names, node.Node)
+		}
+	}
+
+	switch len(names) {
+	case 0:
+		return "", errors.New("the record of the ID has no node that has started the command")
+	case 1:
+		return names[0], nil
+	default:
+		return "", fmt.Errorf("-format=raw prints the output of one node, and %d have started the "+
+			"command: %s; choose one with -nodes", len(names), nodeset.Brief(names))
+	}
+}

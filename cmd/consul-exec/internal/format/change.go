@@ -1,0 +1,96 @@
+package format
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
+)
+
+// A Change is the difference between two statuses of a run, as -follow prints it.
+type Change struct {
+	time    time.Time
+	status  *consulexec.RunStatus // the later one
+	nodes   []consulexec.NodeResult
+	dropped []string // the nodes that the record no longer has
+
+	hasNewState bool
+}
+
+// A jsonChange is a Change for -format=json. The program's documentation describes its fields.
+type jsonChange struct {
+	Type    string                  `json:"type"`
+	Time    time.Time               `json:"time"`
+	State   consulexec.RunState     `json:"state"`
+	Nodes   []consulexec.NodeResult `json:"nodes,omitempty"`
+	Dropped []string                `json:"dropped,omitempty"`
+}
+
+// NewChange compares two statuses. If before is nil, everything counts as changed.
+func NewChange(before, after *consulexec.RunStatus, now time.Time) Change {
+	change := Change{time: now, status: after, hasNewState: true}
+
+	earlier := make(map[string]standing)
+	if before != nil {
+		change.hasNewState = stateName(before) != stateName(after)
+		for _, node := range before.Nodes {
+			earlier[node.Node] = standingOf(node)
+		}
+	}
+
+	for _, node := range after.Nodes {
+		if earlier[node.Node] != standingOf(node) {
+			change.nodes = append(change.nodes, node)
+		}
+		delete(earlier, node.Node)
+	}
+	change.dropped = slices.Sorted(maps.Keys(earlier))
+	return change
+}
+
+// IsEmpty reports whether nothing has changed.
+func (c Change) IsEmpty() bool {
+	return !c.hasNewState && len(c.nodes) == 0 && len(c.dropped) == 0
+}
+
+// Print prints a line for each group of nodes that has changed, and one for a new state.
+func (c Change) Print(s *screen.Screen) {
+	lines := nodeLines(s, c.nodes)
+	if len(c.dropped) > 0 {
+		lines = append(lines, labelled("dropped", s.NodeList(c.dropped)))
+	}
+	if c.hasNewState {
+		lines = append(lines, labelled("state", stateColor(c.status).Sprint(stateName(c.status))))
+	}
+
+	var text strings.Builder
+	for _, line := range lines {
+		text.WriteString(screen.Faint.Sprint(c.time.Format(time.TimeOnly)) + "  " + line)
+	}
+	s.Print(text.String())
+}
+
+// PrintJSON prints the change as one line of JSON. It fails as [PrintRunJSON] does.
+func (c Change) PrintJSON(s *screen.Screen) error {
+	var line strings.Builder
+	encoder := json.NewEncoder(&line)
+	encoder.SetEscapeHTML(false)
+
+	err := encoder.Encode(jsonChange{
+		Type:    "change",
+		Time:    c.time.UTC(),
+		State:   c.status.State,
+		Nodes:   c.nodes,
+		Dropped: c.dropped,
+	})
+	if err != nil {
+		return fmt.Errorf("the record of %s is damaged: %w", QuoteID(c.status.ID), err)
+	}
+	s.Print(screen.Escape(strings.TrimSuffix(line.String(), "\n")) + "\n")
+	return nil
+}

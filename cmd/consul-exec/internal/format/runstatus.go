@@ -1,0 +1,207 @@
+package format
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fatih/color"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
+)
+
+// Every text in a RunStatus comes from keys that any agent can write.
+
+// labelWidth fits the longest label, "no response:".
+const labelWidth = 12
+
+var (
+	// plainIDPattern matches the IDs that no shell would change.
+	plainIDPattern = regexp.MustCompile(`^[\pL\pN_.,:@/+=-]+$`)
+
+	idEscaper = strings.NewReplacer(`\`, `\\`, `'`, `\x27`)
+)
+
+// stateExplanations says what the state of a run means, unless the run has succeeded.
+var stateExplanations = map[consulexec.RunState]string{
+	consulexec.RunAtGate:      "a call waits for approval before its next batch",
+	consulexec.RunEnded:       "without success on every node",
+	consulexec.RunHalted:      "a limit keeps the remaining nodes from starting",
+	consulexec.RunInterrupted: "no call is at work; repeating the call continues the run",
+	consulexec.RunStopped:     "no call can start the command any more",
+	consulexec.RunExpired:     "no call can continue the run any more",
+}
+
+// pageOrder lists the states of nodes in the order in which they are printed.
+var pageOrder = []consulexec.State{
+	consulexec.StateExited,
+	consulexec.StateLost,
+	consulexec.StateKilled,
+	consulexec.StateRunning,
+	consulexec.StatePending,
+	consulexec.StateNoResponse,
+	consulexec.StateDown,
+	consulexec.StateSkipped,
+}
+
+// QuoteID returns an ID as one word that is safe to print, and to paste into a shell. An unusual
+// ID is quoted as for bash and zsh: $'nightly\x20backup'.
+func QuoteID(id string) string {
+	if plainIDPattern.MatchString(id) {
+		return id
+	}
+	return "$'" + screen.Word(idEscaper.Replace(id)) + "'"
+}
+
+// PrintRunStatus prints the page of -status.
+func PrintRunStatus(s *screen.Screen, status *consulexec.RunStatus) {
+	var page strings.Builder
+	add := func(label, value string) {
+		if value != "" {
+			page.WriteString(labelled(label, value))
+		}
+	}
+
+	add("id", QuoteID(status.ID))
+	add("state", stateColor(status).Sprint(explainState(status)))
+	add("reason", screen.Escape(status.Reason))
+	add("started", describeStart(status))
+	add("stopped", describeStop(status))
+	add("expires", fullTime(status.Expires))
+	add("options", screen.Escape(cmdline.FlagsOf(status.Options)))
+
+	if len(status.Nodes) == 0 && status.Total > 0 {
+		add("nodes", fmt.Sprintf("%d of %d ok, %d failed; the record no longer has their names",
+			status.Succeeded, status.Total, status.Failed))
+	}
+	for _, line := range nodeLines(s, status.Nodes) {
+		page.WriteString(line)
+	}
+	s.Print(page.String())
+}
+
+// labelled returns a line of the page.
+func labelled(label, value string) string {
+	return fmt.Sprintf("%-*s %s\n", labelWidth, label+":", value)
+}
+
+// stateName returns the state of a run, or "succeeded".
+func stateName(status *consulexec.RunStatus) string {
+	if status.Err() == nil {
+		return "succeeded"
+	}
+	return status.State.String()
+}
+
+func explainState(status *consulexec.RunStatus) string {
+	explanation := stateExplanations[status.State]
+	if status.Err() == nil || explanation == "" {
+		return stateName(status)
+	}
+	return stateName(status) + " (" + explanation + ")"
+}
+
+func stateColor(status *consulexec.RunStatus) *color.Color {
+	switch {
+	case status.Err() == nil:
+		return screen.Success
+	case status.Failed > 0:
+		return screen.Failure
+	default:
+		return screen.Warning
+	}
+}
+
+func describeStart(status *consulexec.RunStatus) string {
+	if status.StartedBy == "" {
+		return "" // the ID was stopped before any call had used it
+	}
+	return fullTime(status.Started) + " by " + screen.Word(status.StartedBy)
+}
+
+func describeStop(status *consulexec.RunStatus) string {
+	if status.StoppedBy == "" && status.StopReason == "" {
+		return ""
+	}
+
+	text := "by " + cmp.Or(screen.Word(status.StoppedBy), "an unknown user")
+	if status.StopReason != "" {
+		text += " (" + screen.Escape(status.StopReason) + ")"
+	}
+	return text
+}
+
+// fullTime returns a time with the local zone, or "" for the zero time.
+func fullTime(t time.Time) string {
+	if t.IsZero() {
+		return ""
+	}
+	return t.Local().Format(time.DateTime + " MST")
+}
+
+// A standing is how far a node has got. Nodes with the same one share a line.
+type standing struct {
+	state consulexec.State
+	label string // such as "ok" or "failed"
+	cause string // a suffix such as " (exit 7)", or empty
+}
+
+func standingOf(node consulexec.NodeResult) standing {
+	switch {
+	case node.State == consulexec.StateExited && node.Err == nil:
+		return standing{state: node.State, label: "ok"}
+	case node.State == consulexec.StateExited:
+		return standing{state: node.State, label: "failed", cause: failureCause(node)}
+	}
+
+	result := standing{state: node.State, label: node.State.String()}
+	mayStillRun := node.State == consulexec.StateLost || node.State == consulexec.StateKilled
+	if details := errors.Unwrap(node.Err); details != nil && mayStillRun {
+		result.cause = " (" + screen.Escape(cmdline.ErrorText(details)) + ")"
+	}
+	return result
+}
+
+// nodeLines returns a line for each standing that the nodes have.
+func nodeLines(s *screen.Screen, nodes []consulexec.NodeResult) []string {
+	var standings []standing
+	names := make(map[standing][]string)
+	for _, node := range nodes {
+		key := standingOf(node)
+		if names[key] == nil {
+			standings = append(standings, key)
+		}
+		names[key] = append(names[key], node.Node)
+	}
+
+	// Nodes that are ok have no cause, so they come before those that have failed.
+	slices.SortFunc(standings, func(a, b standing) int {
+		byState := slices.Index(pageOrder, a.state) - slices.Index(pageOrder, b.state)
+		return cmp.Or(byState, strings.Compare(a.cause, b.cause))
+	})
+
+	var lines []string
+	for _, key := range standings {
+		lines = append(lines, labelled(key.label, s.NodeList(names[key])+key.cause))
+	}
+	return lines
+}
+
+// PrintRunJSON prints the status of a run as one line of JSON. It fails if the record has a value
+// that JSON can't express, such as a time in the year 10000.
+func PrintRunJSON(s *screen.Screen, status *consulexec.RunStatus) error {
+	encoded, err := status.MarshalJSON()
+	if err != nil {
+		return fmt.Errorf("the record of %s is damaged: %w", QuoteID(status.ID), err)
+	}
+
+	fields := strings.TrimPrefix(string(encoded), "{")
+	s.Print(screen.Escape(`{"type":"run",`+fields) + "\n")
+	return nil
+}
