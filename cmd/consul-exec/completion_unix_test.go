@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+	"github.com/consulexec/consulexec/exectest"
 )
 
 func TestTabCompletesInRealShells(t *testing.T) {
@@ -28,6 +29,8 @@ func TestTabCompletesInRealShells(t *testing.T) {
 		"-format=gr":          "-format=group",
 		"-nodes=db,w":         "-nodes=db,web-1",
 		"-nodes w":            "-nodes web-1",
+		"-status=dep":         "-status=deploy:57",
+		"-stop d":             "-stop deploy:57",
 		"-concu":              "-concurrency",
 		"-nodes-file=./scrip": "-nodes-file=./script",
 	}
@@ -39,7 +42,13 @@ func TestTabCompletesInRealShells(t *testing.T) {
 				t.Skipf("this machine has no %s", shell.name)
 			}
 
-			cluster := fixture.NewCluster(t, fixture.AnsweringNode("web-1", "", 0))
+			cluster := exectest.NewServer(fixture.AnsweringNode("web-1", "", 0))
+			defer cluster.Close()
+			ids := []string{"deploy:57", "deploy $(exit)"}
+			for _, id := range ids {
+				fixture.RunWithID(t, cluster, id)
+			}
+
 			program := newCommand(t, cluster.URL, "completion", shell.name)
 			dir := t.TempDir()
 			script := runToEnd(t, program).stdout
@@ -63,7 +72,7 @@ func TestTabCompletesInRealShells(t *testing.T) {
 				term.typeKeys(t, "consul-exec "+typed+"\t\x01echo ' <'\r")
 				term.transcript.waitFor(t, " <consul-exec "+regexp.QuoteMeta(want)+"\r\n")
 			}
-			if n := cluster.Executions("web-1"); n > 0 {
+			if n := cluster.Executions("web-1") - len(ids); n > 0 {
 				t.Errorf("Tab ran %d commands, want none", n)
 			}
 		})

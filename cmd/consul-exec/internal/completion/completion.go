@@ -5,8 +5,8 @@
 // at the cursor. Each further line is a replacement for that word, optionally followed by
 // a tab and a description.
 //
-// Completion only reads Consul's catalog. It runs nothing, and does not read standard
-// input or the files that the command would get.
+// Completion only reads Consul's catalog and the records of IDs. It runs nothing, and does not
+// read standard input or the files that the command would get.
 package completion
 
 import (
@@ -20,6 +20,7 @@ import (
 
 	"github.com/hashicorp/consul/api"
 
+	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/connect"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/manual"
@@ -31,6 +32,9 @@ const Flag = "-complete"
 // lookupTimeout is about as long as a person waits after pressing Tab.
 const lookupTimeout = 2 * time.Second
 
+// maxIDs is how many of the newest runs are read for their IDs. Each Tab reads them again.
+const maxIDs = 200
+
 //go:embed consul-exec.*
 var scripts embed.FS
 
@@ -41,7 +45,7 @@ var (
 	quoteRemover = strings.NewReplacer(`'`, "", `"`, "", `\`, "")
 
 	// safeNamePattern matches the names that may be inserted into a command line. Nodes
-	// choose their own names, which could be shell code.
+	// choose their own names and can forge IDs, which could be shell code.
 	safeNamePattern = regexp.MustCompile(`^[\pL\pN_][\pL\pN_.:@/+-]*$`)
 )
 
@@ -172,6 +176,10 @@ func flagValues(ctx context.Context, name string, flagArgs []string) []string {
 		return lookUpNames(ctx, flagArgs, listNodes)
 	case "service", "service-name":
 		return lookUpNames(ctx, flagArgs, listServices)
+	case "status", "follow", "output-of", "stop":
+		return lookUpNames(ctx, flagArgs, listIDs)
+	case "list-runs":
+		return []string{"all"}
 	default:
 		return nil
 	}
@@ -220,4 +228,21 @@ func listNodes(ctx context.Context, client *api.Client, cfg *cmdline.Config) ([]
 func listServices(ctx context.Context, client *api.Client, cfg *cmdline.Config) ([]string, error) {
 	services, _, err := client.Catalog().Services(catalogQuery(ctx, cfg))
 	return slices.Collect(maps.Keys(services)), err
+}
+
+// listIDs returns the IDs of the newest runs. It skips the records that it can't read in time.
+func listIDs(ctx context.Context, client *api.Client, cfg *cmdline.Config) ([]string, error) {
+	options := append(slices.Clone(cfg.Location), consulexec.WithClient(client))
+
+	var ids []string
+	for status, err := range consulexec.ListRuns(ctx, options...) {
+		if err != nil {
+			continue
+		}
+		ids = append(ids, status.ID)
+		if len(ids) == maxIDs {
+			break
+		}
+	}
+	return ids, nil
 }

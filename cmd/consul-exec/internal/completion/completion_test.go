@@ -3,6 +3,7 @@ package completion
 import (
 	"testing"
 
+	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
 	"github.com/consulexec/consulexec/exectest"
 )
@@ -40,4 +41,30 @@ func TestReplyCompletesTheLastWord(t *testing.T) {
 			t.Errorf("completion sent %s %s, want only reads", request.Method, request.Path)
 		}
 	}
+}
+
+func TestReplyCompletesIDs(t *testing.T) {
+	cluster := exectest.NewServer(fixture.AnsweringNode("web-1", "", 0))
+	defer cluster.Close()
+	for _, id := range []string{"deploy-1", "deploy:2", "d $(reboot)", "d\nforged", "d\tx", "d\u202e"} {
+		fixture.RunWithID(t, cluster, id)
+	}
+	fixture.RunWithID(t, cluster, "db-1", consulexec.WithPrefix("ops"))
+	t.Setenv("CONSUL_HTTP_ADDR", cluster.URL)
+	earlierRequests := len(cluster.Requests())
+
+	replies := map[string]string{ // by the arguments before the cursor
+		"-status=d":                "words\n-status=d\n-status=deploy-1\n-status=deploy:2\n",
+		"-follow ":                 "words\n\ndeploy-1\ndeploy:2\n",
+		"-output-of deploy-":       "words\ndeploy-\ndeploy-1\n",
+		"-prefix ops -stop d":      "words\nd\ndb-1\n",
+		"-prefix=../x -stop d":     "words\nd\n",
+		"-datacenter=none -stop d": "words\nd\n",
+		"-list-runs=":              "words\n-list-runs=\n-list-runs=all\n",
+		"journalctl --follow ":     "words\n\n",
+	}
+	for args, want := range replies {
+		fixture.CheckMatches(t, "the reply for "+args, Reply(t.Context(), "consul-exec "+args), want)
+	}
+	fixture.CheckOnlyReads(t, cluster.Requests()[earlierRequests:])
 }
