@@ -25,9 +25,10 @@ type App struct {
 	Screen *screen.Screen
 	Stdin  *os.File
 
-	log     *format.VerboseLog
-	preview *format.Preview     // nil without -confirm
-	options []consulexec.Option // those of Config, and those that Run adds
+	log      *format.VerboseLog
+	lockWait *lockWait
+	preview  *format.Preview     // nil without -confirm
+	options  []consulexec.Option // those of Config, and those that Run adds
 }
 
 // Run does what the command line asks for, and returns the exit status of the program.
@@ -78,9 +79,11 @@ func (a *App) prepareOptions() error {
 	a.options = append(a.options, consulexec.WithClient(a.Client))
 
 	a.log = format.NewVerboseLog(a.Screen)
+	a.lockWait = new(lockWait)
 	if a.Config.Verbose {
-		a.options = append(a.options, consulexec.WithLogger(slog.New(a.log)))
+		a.lockWait.verbose = a.log
 	}
+	a.options = append(a.options, consulexec.WithLogger(slog.New(a.lockWait)))
 
 	if a.Config.Confirm {
 		answers, err := a.openAnswers()

@@ -2,11 +2,13 @@ package app
 
 import (
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
@@ -90,30 +92,64 @@ func TestOnlyNewOmitsReportedResults(t *testing.T) {
 	})
 }
 
-func TestTerminalSaysThatAnotherCallHoldsTheID(t *testing.T) {
-	holder := call{
-		name:   "lock holder",
-		flags:  "-id=deploy -node=slow",
-		stdout: anyText + oneCompleted,
-		stderr: "running on 1 node: slow\nwaiting for slow (…-live…)\n",
+func TestWaitingCallSaysWhoHoldsTheLock(t *testing.T) {
+	const (
+		flags    = "-id=deploy -node=slow "
+		waiting  = "waiting for …@…[…], which holds the lock of this ID; … use -follow=deploy\n"
+		replayed = "replayed: …\n"
+	)
+	tests := []struct {
+		name       string
+		flags      string
+		isTerminal bool
+		seconds    int // that the command takes; the second call starts after one
+		stderr     string
+	}{
+		{name: "terminal", isTerminal: true, seconds: 60, stderr: waiting + replayed},
+		{name: "pipe", seconds: 60, stderr: waiting + replayed},
+		{name: "brief wait", seconds: 2, stderr: replayed},
+		{name: "cron", flags: "-only-new", seconds: 60},
+		{
+			name:       "-only-new on a terminal",
+			flags:      "-only-new",
+			isTerminal: true,
+			seconds:    60,
+			stderr:     waiting + "nothing new: …\n",
+		},
 	}
-	waiter := call{
-		name:   "second call",
-		flags:  holder.flags,
-		stdout: anyText + oneCompleted,
-		stderr: "waiting for Consul, or for another call with this ID to end\nreplayed: …\n",
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			withFleet(t, func(t *testing.T, p program) {
+				var background sync.WaitGroup
+				background.Go(func() { p.check(t, call{name: "holder", flags: flags, stdout: anyText}) })
+				time.Sleep(time.Second) // for it to take the lock
+
+				waiter := p
+				waiter.stderrIsTerminal = test.isTerminal
+				waiter.check(t, call{
+					name:   "waiter",
+					flags:  flags + test.flags,
+					stdout: anyText,
+					stderr: test.stderr,
+				})
+				background.Wait()
+			}, sleepingNode("slow", test.seconds, ""))
+		})
 	}
+}
 
-	withFleet(t, func(t *testing.T, p program) {
-		p.stderrIsTerminal = true
+func TestNameOfTheLockHolderIsEscaped(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		holders := map[string]string{"": "another call", "a \x1b[2J\u202e": `a\x20\x1b[2J\xe2\x80\xae`}
+		for holder, want := range holders {
+			wait := new(lockWait)
+			slog.New(wait).Info("any text", "step", "lock", "holder", holder)
+			time.Sleep(briefLockWait)
 
-		var background sync.WaitGroup
-		background.Go(func() { p.check(t, holder) })
-		time.Sleep(time.Second) // for it to take the lock
-
-		p.check(t, waiter)
-		background.Wait()
-	}, sleepingNode("slow", 60, ""))
+			fixture.CheckMatches(t, "the message", wait.takeMessage("a"), "waiting for "+want+", which …")
+			fixture.CheckMatches(t, "the next message", wait.takeMessage("a"), "")
+		}
+	})
 }
 
 func TestStopEndsRunningAndLaterCalls(t *testing.T) {

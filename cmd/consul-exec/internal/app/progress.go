@@ -209,7 +209,7 @@ func (p *progress) describeWait() string {
 	case len(names) > 0:
 		return "waiting for " + nodeset.BriefN(names, maxAwaitedNames)
 	case p.cfg.ID != "" && len(p.isRunning) == 0:
-		return "waiting for Consul, or for another call with this ID to end"
+		return "waiting for Consul"
 	default:
 		return ""
 	}

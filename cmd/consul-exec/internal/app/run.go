@@ -19,9 +19,10 @@ const idleTime = 200 * time.Millisecond
 
 // A run reports one run of a command while it happens.
 type run struct {
-	cfg    *cmdline.Config
-	screen *screen.Screen
-	exec   *consulexec.Exec
+	cfg      *cmdline.Config
+	screen   *screen.Screen
+	exec     *consulexec.Exec
+	lockWait *lockWait
 
 	// Events pass through these in order.
 	assembler *format.Assembler
@@ -43,6 +44,7 @@ func (a *App) runCommand(ctx context.Context, exec *consulexec.Exec) int {
 		cfg:       a.Config,
 		screen:    a.Screen,
 		exec:      exec,
+		lockWait:  a.lockWait,
 		assembler: format.NewAssembler(a.Config, a.Screen),
 		progress:  newProgress(a.Config),
 		filter:    newReplayFilter(a.Config, printer),
@@ -101,6 +103,7 @@ func (r *run) handleEvent(event consulexec.Event) {
 		r.submittedAt = event.Time
 	}
 	r.announceWaiting()
+	r.lockWait.end() // only now, because the silence so far was no wait for Consul
 	r.announceStart(event)
 	if event.Type == consulexec.EventBatch && r.screen.StderrIsTerminal {
 		r.screen.Log(fmt.Sprintf("batch %d: %s", event.Batch, nodeset.Brief(event.Nodes)))
@@ -126,6 +129,7 @@ func (r *run) handleEvent(event consulexec.Event) {
 }
 
 func (r *run) handleIdle() {
+	r.announceLockHolder()
 	r.announceWaiting()
 	r.announceStart(consulexec.Event{})
 	r.screen.Flush()
@@ -142,9 +146,19 @@ func (r *run) announceStart(event consulexec.Event) {
 	}
 }
 
+// announceLockHolder says for which other call this one is waiting.
+func (r *run) announceLockHolder() {
+	if r.cfg.OnlyNew && !r.screen.StderrIsTerminal {
+		return // cron would send mail
+	}
+	if message := r.lockWait.takeMessage(r.cfg.ID); message != "" {
+		r.screen.Log(message)
+	}
+}
+
 // announceWaiting says on a terminal what the run is waiting for, after a long silence.
 func (r *run) announceWaiting() {
-	if !r.screen.StderrIsTerminal || !r.cfg.Format.IsForPeople() {
+	if !r.screen.StderrIsTerminal || !r.cfg.Format.IsForPeople() || r.lockWait.isWaiting() {
 		return
 	}
 	if message := r.progress.takeWaitingMessage(); message != "" {

@@ -1,0 +1,99 @@
+package app
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/format"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
+)
+
+// briefLockWait is a wait that needs no explanation. A call that has nothing to do holds the lock
+// for less than that.
+const briefLockWait = 2 * time.Second
+
+// A lockWait knows whether the call is waiting for the lock of its ID, and for whom. The library
+// says so only in its log, so this is a [slog.Handler]. Several goroutines may call its methods.
+type lockWait struct {
+	verbose *format.VerboseLog // gets all messages; nil without -verbose
+
+	mu           sync.Mutex // guards the fields below
+	since        time.Time  // zero unless the call is waiting
+	holder       string     // empty if it is not known
+	hasAnnounced bool       // the message about this holder has been taken
+}
+
+func (w *lockWait) Enabled(_ context.Context, level slog.Level) bool {
+	return w.verbose != nil || level >= slog.LevelInfo
+}
+
+// WithAttrs and WithGroup have no effect, as in a VerboseLog.
+func (w *lockWait) WithAttrs([]slog.Attr) slog.Handler { return w }
+func (w *lockWait) WithGroup(string) slog.Handler      { return w }
+
+func (w *lockWait) Handle(ctx context.Context, record slog.Record) error {
+	var step, holder string
+	record.Attrs(func(attr slog.Attr) bool {
+		switch attr.Key {
+		case "step":
+			step = attr.Value.String()
+		case "holder":
+			holder = attr.Value.String()
+		}
+		return true
+	})
+	if step == "lock" {
+		w.begin(holder)
+	}
+
+	if w.verbose == nil {
+		return nil
+	}
+	return w.verbose.Handle(ctx, record)
+}
+
+// begin notes that the call waits for a holder, which may have taken over from another one.
+func (w *lockWait) begin(holder string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	if w.since.IsZero() || holder != w.holder {
+		w.since = time.Now()
+		w.holder = holder
+		w.hasAnnounced = false
+	}
+}
+
+// end notes that the call is not waiting. Any event of the run shows that.
+func (w *lockWait) end() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	w.since = time.Time{}
+}
+
+func (w *lockWait) isWaiting() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	return !w.since.IsZero()
+}
+
+// takeMessage returns the message that says who holds the lock of an ID. It does so once for each
+// holder, unless the wait is brief, and returns "" otherwise.
+func (w *lockWait) takeMessage(id string) string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	if w.since.IsZero() || time.Since(w.since) < briefLockWait || w.hasAnnounced {
+		return ""
+	}
+	w.hasAnnounced = true
+
+	holder := cmp.Or(screen.Word(w.holder), "another call")
+	return "waiting for " + holder + ", which holds the lock of this ID; this call then continues " +
+		"the run. To watch without taking over, use -follow=" + format.QuoteID(id)
+}
