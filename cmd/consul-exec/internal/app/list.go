@@ -26,11 +26,11 @@ func (a *App) list(ctx context.Context, exec *consulexec.Exec) int {
 
 // planToShow returns a plan that is never nil. problem says why it is empty or not certain.
 func (a *App) planToShow(ctx context.Context, exec *consulexec.Exec) (plan *consulexec.Plan, problem error) {
-	plan, problem = exec.Plan(ctx)
+	plan, problem = a.plan(ctx, exec)
 	if problem == nil {
 		return plan, nil
 	}
-	if !errors.Is(problem, consulexec.ErrPermissionDenied) {
+	if !errors.Is(problem, consulexec.ErrPermissionDenied) || a.Config.Nodes == nil {
 		return new(consulexec.Plan), problem
 	}
 
@@ -40,11 +40,19 @@ func (a *App) planToShow(ctx context.Context, exec *consulexec.Exec) (plan *cons
 	if err != nil {
 		return new(consulexec.Plan), problem // another flag needs the catalog
 	}
-	plan, err = byName.Plan(ctx)
+	plan, err = a.plan(ctx, byName)
 	if err != nil {
-		return new(consulexec.Plan), problem // there is no -nodes
+		return new(consulexec.Plan), err // the record of the ID is hidden, or refuses the call
 	}
 	return plan, problem
+}
+
+// plan returns what this call would start for -dry-run, and all that it selects for -list.
+func (a *App) plan(ctx context.Context, exec *consulexec.Exec) (*consulexec.Plan, error) {
+	if a.Config.DryRun {
+		return exec.Plan(ctx)
+	}
+	return planSelection(ctx, a.Config, a.Client, exec)
 }
 
 // finishListing prints what is wrong with a plan, and returns the exit status. err says why the
@@ -58,7 +66,7 @@ func (a *App) finishListing(ctx context.Context, plan *consulexec.Plan, err erro
 	}
 
 	switch {
-	case len(plan.Nodes)+len(plan.Down) == 0 || ctx.Err() != nil:
+	case len(plan.Nodes)+len(plan.Down)+len(plan.Started) == 0 || ctx.Err() != nil:
 		return statusError
 	case err != nil:
 		return statusIncomplete

@@ -1,7 +1,9 @@
 package app
 
 import (
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
 	"github.com/consulexec/consulexec/exectest"
@@ -119,4 +121,50 @@ func TestExcludeSkipsNodesAndRefusesTypos(t *testing.T) {
 			t.Errorf("web-1 ran %d commands, want none", n)
 		}
 	})
+}
+
+func TestListAndRawSelectWhateverEarlierCallsHaveDone(t *testing.T) {
+	const rollout = "-id=deploy -node=web|down-1|retired -max-failures=5 "
+	lists := []call{
+		{name: "alive", flags: "-list -id=deploy -node=web", stdout: "web-1\nweb-2\n"},
+		{
+			name:   "down, and excluded but only in the record",
+			flags:  "-list -only-new -exclude=retired " + rollout,
+			status: 3,
+			stdout: "web-1\nweb-2\ndown-1 # down\n",
+			stderr: "… 1 of 3 nodes is down …\n",
+		},
+		{
+			name:   "all down",
+			flags:  "-list -id=deploy -node=down-1",
+			status: 3,
+			stdout: "down-1 # down\n",
+			stderr: "…\n",
+		},
+		{name: "typo", flags: "-list -exclude=typo " + rollout, status: 1, stderr: "…typo…\n"},
+		{
+			name:   "all excluded",
+			flags:  "-list -id=deploy -node=down-1 -exclude=down-1",
+			status: 1,
+			stderr: "… no matching node …\n",
+		},
+	}
+	const raw = "-format=raw -id=deploy -max-failures=5 "
+
+	withFleet(t, func(t *testing.T, p program) {
+		p.run(t, strings.Fields(rollout+"x")...)
+		p.cluster.Leave("retired")
+		p.check(t, lists...)
+		p.check(t,
+			call{name: "replay", flags: raw + "-node=web-1", stdout: "up\n", stderr: "replayed: …\n"},
+			call{name: "two replays", flags: raw + "-node=web", status: 255, stderr: "… 2 match…\n"},
+		)
+
+		time.Sleep(25 * time.Hour)
+		p.check(t, lists...)
+		p.check(t, call{name: "expired", flags: raw + "-node=web-1", status: 255, stderr: "… expired: …\n"})
+
+		p.run(t, "-stop=deploy")
+		p.check(t, lists...)
+	}, exectest.Node("local-agent"), fixture.AnsweringNode("retired", "", 0))
 }

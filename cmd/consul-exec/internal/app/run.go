@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/hashicorp/consul/api"
+
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/format"
@@ -21,6 +23,7 @@ const idleTime = 200 * time.Millisecond
 type run struct {
 	cfg      *cmdline.Config
 	screen   *screen.Screen
+	client   *api.Client
 	exec     *consulexec.Exec
 	lockWait *lockWait
 
@@ -43,6 +46,7 @@ func (a *App) runCommand(ctx context.Context, exec *consulexec.Exec) int {
 	r := &run{
 		cfg:       a.Config,
 		screen:    a.Screen,
+		client:    a.Client,
 		exec:      exec,
 		lockWait:  a.lockWait,
 		assembler: format.NewAssembler(a.Config, a.Screen),

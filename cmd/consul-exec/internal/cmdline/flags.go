@@ -274,7 +274,6 @@ func (p *parser) excludeNodes(list string) error {
 		return err
 	}
 	p.cfg.Excluded = append(p.cfg.Excluded, names...)
-	p.addOption(consulexec.WithoutNodes(names...))
 	return nil
 }
 
