@@ -16,8 +16,9 @@ import (
 // A dryRunReport is what -dry-run prints. The tags are for -format=json.
 type dryRunReport struct {
 	Type     string                  `json:"type"`
+	Started  []string                `json:"started,omitempty"`
 	Batches  [][]string              `json:"batches"`
-	MaxNodes int                     `json:"max_nodes,omitempty"`
+	MaxNodes int                     `json:"max_nodes,omitempty"` // what earlier calls have left
 	Down     []consulexec.NodeResult `json:"down,omitempty"`
 	Command  string                  `json:"command"`
 	Args     []string                `json:"args,omitempty"`
@@ -31,7 +32,8 @@ func (a *App) dryRun(ctx context.Context, exec *consulexec.Exec) int {
 	p := dryRunReport{
 		Type:     "plan",
 		Batches:  append([][]string{}, plan.Batches...), // never null in JSON
-		MaxNodes: a.Config.MaxNodes,
+		Started:  plan.Started,
+		MaxNodes: max(0, a.Config.MaxNodes-len(plan.Started)),
 		Down:     plan.Down,
 		Command:  a.Config.Command,
 		Args:     a.Config.Args,
@@ -50,10 +52,16 @@ func (a *App) dryRun(ctx context.Context, exec *consulexec.Exec) int {
 }
 
 func (a *App) printPlan(p dryRunReport) {
+	if len(p.Started) > 0 {
+		a.Screen.Print(fmt.Sprintf("already started (%d): %s\n", len(p.Started), nodeset.Fold(p.Started)))
+	}
+	if len(p.Started) > 0 && len(p.Batches) == 0 {
+		a.Screen.Print("this call would start the command on no further node\n")
+	}
 	for i, batch := range p.Batches {
 		a.Screen.Print(fmt.Sprintf("batch %d (%d): %s\n", i+1, len(batch), nodeset.Fold(batch)))
 	}
-	if p.MaxNodes > 0 {
+	if p.MaxNodes > 0 && len(p.Batches) > 0 {
 		a.Screen.Print(fmt.Sprintf("at most %d of these nodes run the command\n", p.MaxNodes))
 	}
 	for _, node := range p.Down {

@@ -1,9 +1,12 @@
 package app
 
 import (
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+	"github.com/consulexec/consulexec/exectest"
 )
 
 func TestDryRunPrintsThePlanAndOnlyReads(t *testing.T) {
@@ -35,5 +38,86 @@ func TestDryRunPrintsThePlanAndOnlyReads(t *testing.T) {
 				t.Errorf("a dry run sent %s %s, want only reads", request.Method, request.Path)
 			}
 		}
+	})
+}
+
+func TestDryRunShowsWhatThisCallWouldStart(t *testing.T) {
+	const (
+		command     = "command: x\n"
+		nothingLeft = "this call would start the command on no further node\n"
+	)
+	calls := []call{
+		{
+			name:   "the rest of a rollout",
+			flags:  "-dry-run -id=canary -nodes=web-[1-2],cuts -batches=1,2",
+			stdout: "already started (1): web-1\nbatch 1 (2): web-2,cuts\n" + command,
+		},
+		{
+			name:   "nothing is left",
+			flags:  "-dry-run -id=canary -nodes=web-1",
+			stdout: "already started (1): web-1\n" + nothingLeft + command,
+		},
+		{
+			name:   "only a node that is down is left",
+			flags:  "-dry-run -id=canary -nodes=web-1,down-1",
+			status: 3,
+			stdout: "already started (1): web-1\n" + nothingLeft + "down: down-1\n" + command,
+			stderr: "… is down\n",
+		},
+		{
+			name:   "the rest of -max-nodes",
+			flags:  "-dry-run -id=canary -nodes=web-[1-2],cuts -max-nodes=2",
+			stdout: "already …\nbatch 1 (2): …\nat most 1 of these nodes run the command\n" + command,
+		},
+		{
+			name:   "-max-nodes is used up",
+			flags:  "-dry-run -id=canary -nodes=web-[1-2],cuts -max-nodes=1",
+			stdout: "already started (1): web-1\n" + nothingLeft + command,
+		},
+		{
+			name:  "JSON",
+			flags: "-dry-run -id=canary -node=web -max-nodes=3 -format=json",
+			stdout: `{"type":"plan","started":["web-1"],"batches":[["web-2"]],"max_nodes":2,` +
+				`"command":"x"}` + "\n",
+		},
+	}
+	withFleet(t, func(t *testing.T, p program) {
+		p.run(t, "-id=canary", "-nodes=web-1", "x")
+		earlierRequests := len(p.cluster.Requests())
+
+		p.check(t, calls...)
+		fixture.CheckOnlyReads(t, p.cluster.Requests()[earlierRequests:])
+	})
+}
+
+func TestDryRunPrintsTheRefusalOfTheRecord(t *testing.T) {
+	const halted = "-id=halted -nodes=fails,web-1 -batches=1 "
+
+	withFleet(t, func(t *testing.T, p program) {
+		check := func(flags, message string) {
+			t.Helper()
+			p.check(t, call{flags: "-dry-run " + flags, status: 1, stdout: "command: …\n", stderr: message})
+		}
+		p.run(t, strings.Fields(halted+"x")...)
+		p.run(t, "-stop=stopped")
+
+		check(halted, "…-max-failures…\n")
+		check(halted+"another", "… the ID is in use …\n")
+		check("-id=halted -nodes=web-1", "… had -nodes=fails,web-1 -batches=1: …\n")
+		check("-id=stopped -nodes=web-1", "… stopped by …\n")
+
+		// Without the catalog the nodes are a guess, but the refusal is certain.
+		hideCatalog := exectest.Fault{Match: exectest.Path("GET", "/v1/health/"), Do: exectest.Denied}
+		removeFault := p.cluster.Fault(hideCatalog)
+		check("-id=stopped -nodes=web-1", "… stopped by …\n")
+		removeFault()
+
+		hideRecord := exectest.Fault{Match: exectest.Path("GET", "/v1/kv/"), Do: exectest.Denied}
+		removeFault = p.cluster.Fault(hideRecord)
+		check("-id=new -nodes=web-1", "… permission denied…\n")
+		removeFault()
+
+		time.Sleep(25 * time.Hour)
+		check(halted, "… the ID has expired…\n")
 	})
 }
