@@ -87,6 +87,30 @@ func TestCtrlCSaysHowToStopAnIdempotentRun(t *testing.T) {
 		`run consul-exec -stop='the web'\''s' with the same -prefix`, "\n==> web-1 (1): running\n")
 }
 
+func TestCtrlCEndsOnlyTheFollowing(t *testing.T) {
+	t.Parallel()
+
+	cluster := exectest.NewServer(fixture.HangingNode("web-1")) // the ID's record remains
+	defer cluster.Close()
+	caller := newCommand(t, cluster.URL, "-verbose", "-id=deploy", "true")
+	callerOutput, _ := start(t, caller)
+	callerOutput.waitFor(t, "web-1: acknowledged")
+
+	term := startInTerminal(t, newCommand(t, cluster.URL, "-follow=deploy"), 80)
+	term.transcript.waitFor(t, "running: +web-1")
+	term.typeKeys(t, ctrlC)
+	term.wait()
+	checkEndedBy(t, term.cmd, syscall.SIGINT)
+
+	visible, _ := term.render(t)
+	fixture.CheckContains(t, "the terminal", visible, "this does not affect any run")
+	fixture.CheckOmits(t, "the terminal", visible, "ending the run", "canceled")
+	checkOutcome(t, newCommand(t, cluster.URL, "-status=deploy"), outcome{status: 4, stdout: fixture.AnyText})
+
+	caller.Process.Signal(syscall.SIGTERM)
+	caller.Wait()
+}
+
 func TestHangupIsIgnoredUnderNohup(t *testing.T) {
 	t.Parallel()
 

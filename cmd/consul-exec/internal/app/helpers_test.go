@@ -11,6 +11,7 @@ import (
 
 	"github.com/fatih/color"
 
+	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
@@ -45,6 +46,7 @@ func TestMain(m *testing.M) {
 type program struct {
 	cluster *exectest.Server
 
+	token            string
 	stdin            string
 	stdoutIsTerminal bool
 	stderrIsTerminal bool
@@ -84,6 +86,10 @@ func (p program) run(t *testing.T, args ...string) outcome {
 	}
 	if p.stderr != nil {
 		s.Stderr = p.stderr
+	}
+
+	if p.token != "" {
+		cfg.Options = append(cfg.Options, consulexec.WithToken(p.token))
 	}
 
 	app := &App{Config: cfg, Client: p.cluster.Client(), Screen: s}
