@@ -25,11 +25,15 @@ var irregularFlags = map[string]string{
 	"WithStdin":           "-stdin-file",
 }
 
+// quotedText is the expression for what the verb %q prints.
+const quotedText = `"(?:[^"\\]|\\.)*"`
+
 var (
 	// optionPattern matches the name of an option and its optional value, as in WithShell,
-	// WithMaxNodes(3) and WithNodeRegexp("(").
+	// WithMaxNodes(3) and WithNodeRegexp("("). It also matches any other quoted text, such as an
+	// ID, so that no option is found within that.
 	optionPattern = regexp.MustCompile(
-		`\b(With(?:out)?[A-Z]\w*)(?:\(([^()"]*|"(?:[^"\\]|\\.)*")\))?`)
+		`\b(With(?:out)?[A-Z]\w*)(?:\(([^()"]*|` + quotedText + `)\))?|` + quotedText)
 
 	capitalPattern = regexp.MustCompile(`[A-Z]`)
 )
@@ -54,6 +58,9 @@ func ErrorText(err error) string {
 func withFlags(text string) string {
 	text = strings.ReplaceAll(text, "the address of WithClient's client", "-http-addr")
 	return optionPattern.ReplaceAllStringFunc(text, func(call string) string {
+		if strings.HasPrefix(call, `"`) {
+			return call
+		}
 		match := optionPattern.FindStringSubmatch(call)
 		name, value := flagForOption(match[1]), match[2]
 		if value == "" {

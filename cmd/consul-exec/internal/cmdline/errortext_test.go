@@ -30,3 +30,10 @@ func TestErrorTextNamesFlagsInPlaceOfOptions(t *testing.T) {
 		t.Errorf(`ErrorText(nil) = %q, want ""`, got)
 	}
 }
+
+func TestQuotedTextIsNotTakenForAnOption(t *testing.T) {
+	got := ErrorText(errors.New(`no call has used "deploy-WithCanary": see WithPrefix("a")`))
+	if want := `no call has used "deploy-WithCanary": see -prefix="a"`; got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
