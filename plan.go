@@ -7,6 +7,7 @@ import (
 
 	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/nodes"
+	"github.com/consulexec/consulexec/internal/private"
 )
 
 // A Plan says what a run would do if it started now. See [Exec.Plan]. It can be encoded as
@@ -89,11 +90,15 @@ func (r *run) expectForPlan() error {
 	if err != nil {
 		return err
 	}
+	return r.checkPlannable(found, expect(found))
+}
 
-	err = expect(found)
-	areAllDown := errors.Is(err, ErrNoTargets) && r.nodes.Count(nodes.Down) > 0
-	if err != nil && !areAllDown {
-		return err
+// checkPlannable returns why there is no plan for nodes that the run was told to expect, or nil.
+// expectErr is the error of that.
+func (r *run) checkPlannable(found targets, expectErr error) error {
+	areAllDown := errors.Is(expectErr, ErrNoTargets) && r.nodes.Count(nodes.Down) > 0
+	if expectErr != nil && !areAllDown {
+		return expectErr
 	}
 	return found.checkCertain()
 }
@@ -126,4 +131,30 @@ func (r *run) downResults() []NodeResult {
 
 	down := slices.DeleteFunc(r.nodes.Members(), func(n *nodes.Node) bool { return n.Phase != nodes.Down })
 	return nodeResults(r.nodes, down, 0)
+}
+
+func init() {
+	private.PlanSelection = func(ctx context.Context, exec any) (any, error) {
+		e, _ := exec.(*Exec)
+		return e.planSelection(ctx)
+	}
+}
+
+// planSelection is [Exec.Targets] with the nodes that are down as data, and with the errors of a Plan
+// without an ID.
+func (e *Exec) planSelection(ctx context.Context) (*Plan, error) {
+	client, disconnect := e.connect(ctx)
+	defer disconnect()
+
+	r := e.newRun(ctx, client, nil)
+	defer r.sessions.cancel(nil)
+
+	found, err := e.findTargets(ctx, client)
+	if err == nil {
+		err = r.checkPlannable(found, r.expect(found))
+	}
+	if err != nil {
+		return nil, newReadError(ctx, err)
+	}
+	return &Plan{Nodes: found.alive, Down: r.downResults()}, nil
 }

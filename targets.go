@@ -62,8 +62,8 @@ func (e *Exec) Targets(ctx context.Context) ([]string, error) {
 	}
 }
 
-// findTargets finds the nodes for Targets. It reads the record of an ID only if the catalog
-// does not know a name of WithoutNodes.
+// findTargets finds the nodes for Targets and planSelection. It reads the record of an ID only if the
+// catalog does not know a name of WithoutNodes.
 func (e *Exec) findTargets(ctx context.Context, client *consul.Client) (targets, error) {
 	cfg := e.config
 	if cfg.id == "" {

@@ -96,7 +96,7 @@ func (r *run) unselectedNodes(ctx context.Context, result *consulexec.Result) []
 	}
 
 	// The nodes may have joined during the run. After an error, none counts as selected.
-	plan, err := planSelection(context.WithoutCancel(ctx), r.cfg, r.client, r.exec)
+	plan, err := planSelection(context.WithoutCancel(ctx), r.exec)
 	if err != nil {
 		return suspects
 	}

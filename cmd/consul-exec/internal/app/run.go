@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/hashicorp/consul/api"
-
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/format"
@@ -23,7 +21,6 @@ const idleTime = 200 * time.Millisecond
 type run struct {
 	cfg      *cmdline.Config
 	screen   *screen.Screen
-	client   *api.Client
 	exec     *consulexec.Exec
 	lockWait *lockWait
 
@@ -46,7 +43,6 @@ func (a *App) runCommand(ctx context.Context, exec *consulexec.Exec) int {
 	r := &run{
 		cfg:       a.Config,
 		screen:    a.Screen,
-		client:    a.Client,
 		exec:      exec,
 		lockWait:  a.lockWait,
 		assembler: format.NewAssembler(a.Config, a.Screen),

@@ -2,7 +2,6 @@ package app
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -11,7 +10,6 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec"
-	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
 	"github.com/consulexec/consulexec/internal/private"
 )
@@ -43,7 +41,7 @@ func (a *App) checkCommandIsNotNode(ctx context.Context) error {
 // pinToOneNode returns an Exec for the only node that matches, so that no other node can
 // join the run later. It fails if several nodes match.
 func (a *App) pinToOneNode(ctx context.Context, exec *consulexec.Exec) (*consulexec.Exec, error) {
-	plan, err := planSelection(ctx, a.Config, a.Client, exec)
+	plan, err := planSelection(ctx, exec)
 	if err != nil {
 		return nil, err
 	}
@@ -67,43 +65,11 @@ func (a *App) pinToOneNode(ctx context.Context, exec *consulexec.Exec) (*consule
 }
 
 // planSelection returns a plan with all nodes that the command line selects, whatever earlier calls
-// with its ID have done. Only Nodes and Down can be relied on.
-func planSelection(
-	ctx context.Context, cfg *cmdline.Config, client *api.Client, exec *consulexec.Exec,
-) (*consulexec.Plan, error) {
-	if cfg.ID == "" {
-		return exec.Plan(ctx)
-	}
-
-	alive, problem := exec.Targets(ctx)
-	if problem == nil {
-		return &consulexec.Plan{Nodes: alive}, nil
-	}
-	hasSelected := len(alive) > 0 || errors.Is(problem, consulexec.ErrNoTargets)
-	if !hasSelected || errors.Is(problem, consulexec.ErrPermissionDenied) {
-		return nil, problem
-	}
-
-	// Targets has the nodes that are down only in its error, so they come from a plan without the ID.
-	// Like an ID, a concurrency has the nodes addressed by name, and goes with -max-failures.
-	options := append(slices.Clone(cfg.OptionsWithoutRecord),
-		consulexec.WithClient(client), consulexec.WithConcurrency(1))
-	withoutID, err := consulexec.New("true", options...)
-	if err != nil {
-		return nil, err
-	}
-	plan, err := withoutID.Plan(ctx)
-	if err != nil {
-		return nil, err
-	}
-
-	down := slices.DeleteFunc(plan.Down, func(node consulexec.NodeResult) bool {
-		return slices.Contains(cfg.Excluded, node.Node)
-	})
-	if len(alive)+len(down) == 0 {
-		return nil, problem
-	}
-	return &consulexec.Plan{Nodes: alive, Down: down}, nil
+// with its ID have done. It has only Nodes and Down.
+func planSelection(ctx context.Context, exec *consulexec.Exec) (*consulexec.Plan, error) {
+	selection, err := private.PlanSelection(ctx, exec)
+	plan, _ := selection.(*consulexec.Plan)
+	return plan, err
 }
 
 // selectedNodes returns the names of all nodes of a plan, alive or down.

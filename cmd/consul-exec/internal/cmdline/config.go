@@ -60,10 +60,6 @@ type Config struct {
 	Command string
 	Options []consulexec.Option
 
-	// OptionsWithoutRecord selects the nodes of Options, except that it lacks -id and -exclude.
-	// The latter may name nodes that only the record of the ID knows.
-	OptionsWithoutRecord []consulexec.Option
-
 	// Args has the arguments of a script, or all words with -shell=false.
 	Args []string
 
@@ -193,11 +189,6 @@ func (p *parser) parse(args []string) error {
 	}
 	if p.cfg.KillOnCancel {
 		p.addOption(consulexec.WithKillOnCancel())
-	}
-
-	p.cfg.OptionsWithoutRecord = slices.Clone(p.cfg.Options)
-	if p.cfg.Excluded != nil {
-		p.addOption(consulexec.WithoutNodes(p.cfg.Excluded...))
 	}
 	if p.cfg.ID != "" {
 		p.addOption(consulexec.WithID(p.cfg.ID, cmp.Or(p.idTTL, defaultIDTTL)))

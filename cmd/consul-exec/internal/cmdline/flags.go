@@ -274,6 +274,7 @@ func (p *parser) excludeNodes(list string) error {
 		return err
 	}
 	p.cfg.Excluded = append(p.cfg.Excluded, names...)
+	p.addOption(consulexec.WithoutNodes(names...))
 	return nil
 }
 
