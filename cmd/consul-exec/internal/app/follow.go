@@ -87,9 +87,7 @@ func (a *App) printChanges(
 	var unattendedAt time.Time // when the run last became unattended
 
 	for {
-		if err := a.printChange(format.NewChange(previous, status, time.Now())); err != nil {
-			return nil, err
-		}
+		a.printChange(format.NewChange(previous, status, time.Now()))
 
 		wasUnattended := previous != nil && isUnattended(previous)
 		if isUnattended(status) && !wasUnattended {
@@ -114,15 +112,15 @@ func (a *App) printChanges(
 	}
 }
 
-func (a *App) printChange(change format.Change) error {
+func (a *App) printChange(change format.Change) {
 	if change.IsEmpty() {
-		return nil
+		return
 	}
 	if a.Config.Format == cmdline.FormatJSON {
-		return change.PrintJSON(a.Screen)
+		change.PrintJSON(a.Screen)
+		return
 	}
 	change.Print(a.Screen)
-	return nil
 }
 
 // readAgain returns the status of a run that has been seen before. It survives an outage of Consul.

@@ -60,13 +60,10 @@ func (a *App) showStatus(ctx context.Context) int {
 
 // printStatus prints the page of -status, and returns the exit status.
 func (a *App) printStatus(status *consulexec.RunStatus) int {
-	if a.Config.Format != cmdline.FormatJSON {
+	if a.Config.Format == cmdline.FormatJSON {
+		format.PrintRunJSON(a.Screen, status)
+	} else {
 		format.PrintRunStatus(a.Screen, status)
-		return viewStatus(status)
-	}
-
-	if err := format.PrintRunJSON(a.Screen, status); err != nil {
-		return a.fail(err)
 	}
 	return viewStatus(status)
 }
@@ -89,7 +86,7 @@ func (a *App) listRuns(ctx context.Context) int {
 	}
 
 	// The errors come last, where a long list does not push them off the terminal.
-	errs = append(errs, a.printRuns(runs)...)
+	a.printRuns(runs)
 	exitStatus := statusOK
 	for _, err := range errs {
 		exitStatus = a.failToRead(ctx, err)
@@ -104,20 +101,15 @@ func (a *App) listRuns(ctx context.Context) int {
 	return exitStatus
 }
 
-// printRuns prints the list of -list-runs. It returns an error for each run that it has left out.
-func (a *App) printRuns(runs []*consulexec.RunStatus) []error {
+// printRuns prints the list of -list-runs.
+func (a *App) printRuns(runs []*consulexec.RunStatus) {
 	if a.Config.Format != cmdline.FormatJSON {
 		format.PrintRunTable(a.Screen, runs)
-		return nil
+		return
 	}
-
-	var errs []error
 	for _, status := range runs {
-		if err := format.PrintRunJSON(a.Screen, status); err != nil {
-			errs = append(errs, err)
-		}
+		format.PrintRunJSON(a.Screen, status)
 	}
-	return errs
 }
 
 // showOutput carries out -output-of. The library replays the output as the events of a run.

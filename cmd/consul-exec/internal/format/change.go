@@ -1,8 +1,6 @@
 package format
 
 import (
-	"encoding/json"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -75,22 +73,14 @@ func (c Change) Print(s *screen.Screen) {
 	s.Print(text.String())
 }
 
-// PrintJSON prints the change as one line of JSON. It fails as [PrintRunJSON] does.
-func (c Change) PrintJSON(s *screen.Screen) error {
-	var line strings.Builder
-	encoder := json.NewEncoder(&line)
-	encoder.SetEscapeHTML(false)
-
-	err := encoder.Encode(jsonChange{
+// PrintJSON prints the change as one line of JSON.
+func (c Change) PrintJSON(s *screen.Screen) {
+	line := encodeJSON(s, jsonChange{
 		Type:    "change",
 		Time:    c.time.UTC(),
 		State:   c.status.State,
 		Nodes:   c.nodes,
 		Dropped: c.dropped,
 	})
-	if err != nil {
-		return fmt.Errorf("the record of %s is damaged: %w", QuoteID(c.status.ID), err)
-	}
-	s.Print(screen.Escape(strings.TrimSuffix(line.String(), "\n")) + "\n")
-	return nil
+	s.Print(screen.Escape(line) + "\n")
 }

@@ -193,15 +193,8 @@ func nodeLines(s *screen.Screen, nodes []consulexec.NodeResult) []string {
 	return lines
 }
 
-// PrintRunJSON prints the status of a run as one line of JSON. It fails if the record has a value
-// that JSON can't express, such as a time in the year 10000.
-func PrintRunJSON(s *screen.Screen, status *consulexec.RunStatus) error {
-	encoded, err := status.MarshalJSON()
-	if err != nil {
-		return fmt.Errorf("the record of %s is damaged: %w", QuoteID(status.ID), err)
-	}
-
-	fields := strings.TrimPrefix(string(encoded), "{")
+// PrintRunJSON prints the status of a run as one line of JSON.
+func PrintRunJSON(s *screen.Screen, status *consulexec.RunStatus) {
+	fields := strings.TrimPrefix(encodeJSON(s, status), "{")
 	s.Print(screen.Escape(`{"type":"run",`+fields) + "\n")
-	return nil
 }

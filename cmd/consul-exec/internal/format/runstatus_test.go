@@ -71,21 +71,6 @@ func TestOptionsAreShownAsFlags(t *testing.T) {
 		"options:     -nodes='web-[1-2]' (and 3 more) -filter='Meta.rack == WithID' -batches=1,50%\n")
 }
 
-func TestTimeThatJSONCannotExpressIsAnError(t *testing.T) {
-	tooLate := time.Date(10000, time.January, 1, 0, 0, 0, 0, time.UTC)
-	status := &consulexec.RunStatus{
-		State: consulexec.RunEnded,
-		Nodes: []consulexec.NodeResult{{Node: "a", State: consulexec.StateExited, Acked: tooLate}},
-	}
-
-	output := printed(func(s *screen.Screen) {
-		if PrintRunJSON(s, status) == nil || NewChange(nil, status, time.Now()).PrintJSON(s) == nil {
-			t.Error("got no error, want one")
-		}
-	})
-	fixture.CheckMatches(t, "the output", output, "")
-}
-
 func TestChangeHasOnlyWhatDiffers(t *testing.T) {
 	failure := errors.New("exit status 7")
 	before := &consulexec.RunStatus{State: consulexec.RunRunning, Nodes: []consulexec.NodeResult{
