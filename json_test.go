@@ -332,3 +332,22 @@ func TestUnmarshalJSONRejectsWhatIsNoResult(t *testing.T) {
 		})
 	}
 }
+
+func TestRunStatusIsEncodedWithItsErrorAndInUTC(t *testing.T) {
+	at := time.Date(2026, time.December, 26, 7, 0, 0, 0, time.FixedZone("CET", 3600))
+	status := RunStatus{
+		ID:      "x",
+		State:   RunAtGate,
+		Started: at,
+		Updated: at,
+		Expires: at,
+		Total:   1,
+		Pending: 1,
+	}
+
+	want := `{"id":"x","state":"at_gate","started":"2026-12-26T06:00:00Z",` +
+		`"updated":"2026-12-26T06:00:00Z","expires":"2026-12-26T06:00:00Z",` +
+		`"total":1,"succeeded":0,"failed":0,"running":0,"pending":1,` +
+		`"error":"consulexec: the run is at a gate; 0 of 1 nodes have succeeded"}`
+	checkEqual(t, "encoded", mustMarshal(t, status), want)
+}

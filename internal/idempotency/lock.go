@@ -141,7 +141,7 @@ func (r *Record) waitForHolder(ctx context.Context) error {
 	if entry, err := holder.Read(ctx); err == nil {
 		holderName = entry.Name
 	}
-	log.Info("another call holds the lock of the ID: waiting for it; Status would not take over",
+	log.Info("another call holds the lock of the ID: waiting for it",
 		"step", "lock", "holder", r.lastHolder.Process, "session", holderName,
 		"max_wait_after_crash", consul.SessionLifetime)
 

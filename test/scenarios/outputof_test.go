@@ -294,6 +294,49 @@ func TestReadersFindTheAcksOfADeadCallerAndTellThemFromFences(t *testing.T) {
 	})
 }
 
+func TestOutputOfGivesUpSoonOnARunningNodeThatIsDown(t *testing.T) {
+	withCluster(t, uniformFleet(1, runsForever), func(t *testing.T, c *cluster) {
+		c.runWithTimeout(time.Minute, withID, onFleet)
+		c.Kill("n01")
+
+		result, _ := c.outputOf()
+
+		checkStates(t, result, "n01: lost")
+		if took := result.Ended.Sub(result.Started); took > 20*time.Second {
+			t.Errorf("OutputOf took %v, want about 15 s", took)
+		}
+	})
+}
+
+// A node that has rebooted remembers a query in place of the run, for as long as the query says.
+func TestQueryOfOutputOfHasTheRetentionOfTheID(t *testing.T) {
+	withCluster(t, uniformFleet(1, succeeds), func(t *testing.T, c *cluster) {
+		c.run(consulexec.WithID(runID, 100*time.Hour), onFleet)
+
+		c.outputOf()
+
+		seconds := fmt.Sprint(int((124 * time.Hour).Seconds()))
+		hasRetention := func(r exectest.Request) bool {
+			return r.Token == outputToken && strings.Contains(string(r.Body), seconds)
+		}
+		checkFlag(t, "whether a job has "+seconds, slices.ContainsFunc(c.Requests(), hasRetention), true)
+	})
+}
+
+func TestPlanNeedsNoAccessToTheKeysOfADeadCaller(t *testing.T) {
+	withCluster(t, uniformFleet(2, runsForever), func(t *testing.T, c *cluster) {
+		c.crashAt(consulexec.EventAck, "n01", batchesOfOne)
+		c.fail(func(r *http.Request) bool {
+			return kvReads(r) && !strings.Contains(r.URL.Path, "/ids/")
+		}, deny)
+
+		plan, err := c.plan(onFleet, batchesOfOne)
+
+		checkNoError(t, err)
+		checkText(t, "the plan", describePlan(plan), "[[n01] [n02]] started []")
+	})
+}
+
 func TestOutputOfAStoppedRunHasWhatWasPrintedUntilTheKill(t *testing.T) {
 	withCluster(t, fleet(prints("x"), printsAround(time.Hour)), func(t *testing.T, c *cluster) {
 		c.runWithTimeout(time.Minute, withID, onFleet)

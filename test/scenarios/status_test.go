@@ -469,6 +469,28 @@ func TestRunOfADeadCallerIsInterruptedWithinThirtySeconds(t *testing.T) {
 	}
 }
 
+func TestIDThatOnlyStopHasUsedHasNoStartAndNoTTL(t *testing.T) {
+	withCluster(t, fleet(), func(t *testing.T, c *cluster) {
+		c.stop()
+
+		status := c.checkStatus("stopped; ")
+
+		checkText(t, "StartedBy", status.StartedBy, "")
+		checkFlag(t, "whether Expires is zero", status.Expires.IsZero(), true)
+	})
+}
+
+// A later call has written the summary of its nodes, and has died before their pages.
+func TestSummaryThatIsAheadIsNoDamage(t *testing.T) {
+	withCluster(t, uniformFleet(1, succeeds), func(t *testing.T, c *cluster) {
+		c.rollOut()
+		ahead := `{"IsAhead":true,"Waiting":{"pending":9},` + c.recordValue("summary")[1:]
+		c.Put(recordFolder()+"summary", []byte(ahead))
+
+		c.checkStatus("ended; n01: exit 0")
+	})
+}
+
 // The summary is a part of the first transaction, and already counts what the second would write.
 func TestListIsRightAfterACrashBetweenTwoTransactions(t *testing.T) {
 	withCluster(t, uniformFleet(70, sleeps(time.Minute)), func(t *testing.T, c *cluster) {
@@ -615,6 +637,8 @@ func TestDamagedRecordIsAnErrorAndHidesNoOther(t *testing.T) {
 		{name: "version", damage: edit("head", `"Version":5`, `"Version":6`), want: "version is 6, not 5"},
 		{name: "another ID", damage: edit("head", "deploy 7", "deploy 8"), want: `"head"`},
 		{name: "far future", damage: edit("head", `"2000-`, `"9999-`), want: `"head"`},
+		{name: "late update", damage: edit("summary", `"2000-`, `"9999-`), want: `"summary"`},
+		{name: "late stop", damage: put("stop", `{"At":"9999-12-31T23:00:00-05:00"}`), want: `"stop"`},
 		{name: "negative TTL", damage: edit("head", `"TTL":`, `"TTL":-`), want: `"head"`},
 		{name: "lock", damage: put("lock", "x"), want: `"lock"`},
 		{name: "stop", damage: put("stop", "x"), want: `"stop"`},
