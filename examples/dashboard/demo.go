@@ -1,0 +1,89 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/examples/internal/demo"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+// This file adds the flag -demo. Leave it out when you copy the example.
+
+func init() {
+	demo.Register("twelve embedded nodes pretend to deploy one release after another", startDemoCluster)
+}
+
+// demoPause is long enough for the page to show each step of a rollout.
+const demoPause = 5 * time.Second
+
+// startDemoCluster starts a cluster with three earlier runs, and keeps a rollout going on it.
+// The page shows how each run has ended, so their errors are not needed here.
+func startDemoCluster() *exectest.Server {
+	var nodes []exectest.Option
+	for i := range 12 {
+		name := fmt.Sprintf("web-%02d", i+1)
+		nodes = append(nodes, exectest.Node(name, exectest.WithService("web"), exectest.Run(pretend)))
+	}
+	cluster := exectest.NewServer(nodes...)
+	client := consulexec.WithClient(cluster.Client())
+
+	ctx := context.Background()
+	rollOut := func(id, command, reason string, options ...consulexec.Option) {
+		consulexec.Run(ctx, command, append(options,
+			client,
+			consulexec.WithID(id, 24*time.Hour),
+			consulexec.WithReason(reason),
+			consulexec.WithService("web"),
+			consulexec.WithBatches("1", "25%"),
+		)...)
+	}
+
+	rollOut("certificates-12", "renew", "renew the TLS certificates")
+	rollOut("kernel-6.12", "upgrade", "upgrade the kernel")
+
+	stopsAfterTheCanary := func(ctx context.Context, _ []string, soFar *consulexec.Result) error {
+		if len(soFar.Nodes) == 0 {
+			return nil
+		}
+		_, err := consulexec.Stop(ctx, "cache-flush-7", client, consulexec.WithReason("wrong cluster"))
+		return err
+	}
+	rollOut("cache-flush-7", "flush", "flush the page cache", consulexec.WithGate(stopsAfterTheCanary))
+
+	go func() {
+		for release := 57; ; release++ {
+			id := fmt.Sprint("deploy-", release)
+			reason := fmt.Sprint("release ", release)
+			rollOut(id, "deploy", reason, consulexec.WithGate(waitBetweenBatches))
+			time.Sleep(demoPause)
+		}
+	}()
+	return cluster
+}
+
+// waitBetweenBatches stands in for a person who approves each batch after the canary.
+func waitBetweenBatches(_ context.Context, _ []string, soFar *consulexec.Result) error {
+	if len(soFar.Nodes) > 0 {
+		time.Sleep(demoPause)
+	}
+	return nil
+}
+
+// pretend runs the commands of the demo. Only "deploy" takes time, and only "upgrade" fails.
+func pretend(ctx context.Context, job *exectest.Job) int {
+	if job.Command == "upgrade" && job.Node == "web-03" {
+		return 100
+	}
+
+	if job.Command == "deploy" {
+		select {
+		case <-time.After(demoPause + rand.N(demoPause)):
+		case <-ctx.Done():
+		}
+	}
+	return 0
+}

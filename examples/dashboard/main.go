@@ -1,0 +1,346 @@
+// Dashboard serves a read-only web page that lists the idempotent runs of a Consul cluster,
+// and shows one run node by node while it proceeds. It only calls Status and ListRuns, so
+// its token needs no more than key:read on _rexec/ids/.
+//
+// The page is in the directory "page", which the program reads from the current directory.
+// Copy embed.go as well to build the page into the program.
+//
+// Whoever can connect sees all runs, and that includes every user of this machine. For
+// other machines, put a proxy with TLS and a login in front of it.
+//
+// It talks to the agent at CONSUL_HTTP_ADDR. In a clone of consulexec, you can try it
+// without Consul:
+//
+//	go run ./examples/dashboard -demo
+package main
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"html/template"
+	"io/fs"
+	"log"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"os/signal"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec"
+)
+
+const (
+	// runsPerPage and nodesPerPage keep a page small enough to fetch it every two seconds.
+	runsPerPage  = 25
+	nodesPerPage = 200
+
+	// maxListPage limits the load on Consul, because each page reads all newer runs too.
+	maxListPage = 20
+
+	// consulTimeout is longer than the 5 s for which the library retries a request.
+	consulTimeout = 10 * time.Second
+)
+
+// pagePolicy is the Content-Security-Policy. The page can talk only to this program, run no
+// inline script, and not be shown inside another page.
+const pagePolicy = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; " +
+	"form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
+
+// pageFiles is where the directory "page" is read from.
+var pageFiles = os.DirFS(".")
+
+func main() {
+	address := flag.String("listen", "localhost:8080", "the `address` to listen on")
+	flag.Parse()
+	if flag.NArg() > 0 || os.Getenv("CONSUL_HTTP_ADDR") == "" {
+		fmt.Fprintln(os.Stderr, "usage: CONSUL_HTTP_ADDR=127.0.0.1:8500 dashboard [flags]")
+		flag.PrintDefaults()
+		os.Exit(2)
+	}
+
+	if err := run(*address); err != nil {
+		log.Fatal(err)
+	}
+}
+
+func run(address string) error {
+	// With one client, all requests share its connections.
+	client, err := api.NewClient(api.DefaultConfig())
+	if err != nil {
+		return err
+	}
+	handler, err := newHandler(pageFiles, consulexec.WithClient(client))
+	if err != nil {
+		return err
+	}
+	server := &http.Server{
+		Handler:      handler,
+		ReadTimeout:  2 * consulTimeout,
+		WriteTimeout: 2 * consulTimeout,
+	}
+
+	// The program only reads, so it has nothing to clean up or to wait for.
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	context.AfterFunc(ctx, func() { server.Close() })
+
+	listener, err := net.Listen("tcp", address)
+	if err != nil {
+		return err
+	}
+	fmt.Printf("open http://%s/\n", listener.Addr())
+
+	if err := server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
+		return err
+	}
+	return nil
+}
+
+// A dashboard answers the requests for pages.
+type dashboard struct {
+	templates *template.Template
+	options   []consulexec.Option // for Status and ListRuns
+}
+
+// newHandler serves the dashboard. files has the directory "page".
+func newHandler(files fs.FS, options ...consulexec.Option) (http.Handler, error) {
+	templates, err := template.New("").Funcs(template.FuncMap{
+		"visible":     visible,
+		"runOutcome":  runOutcome,
+		"nodeOutcome": nodeOutcome,
+		"add":         func(a, b int) int { return a + b },
+	}).ParseFS(files, "page/templates.html")
+	if err != nil {
+		return nil, fmt.Errorf("%w: copy the directory page from consulexec's examples/dashboard", err)
+	}
+	d := &dashboard{templates: templates, options: options}
+
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET /{$}", d.serveList)
+	mux.HandleFunc("GET /run", d.serveRun) // an ID such as ".." could not be a part of the path
+	for _, name := range []string{"style.css", "refresh.js"} {
+		mux.HandleFunc("GET /"+name, func(w http.ResponseWriter, r *http.Request) {
+			http.ServeFileFS(w, r, files, "page/"+name)
+		})
+	}
+	return protect(mux), nil
+}
+
+// protect adds the security headers and the timeout that every request needs.
+func protect(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		// Any web site can point its own name at this machine, and then read our pages in the
+		// browser of a visitor (DNS rebinding). Such a request has that name as its host.
+		host := (&url.URL{Host: r.Host}).Hostname()
+		if host != "localhost" && net.ParseIP(host) == nil {
+			http.Error(w, "The host must be localhost or an IP address.", http.StatusMisdirectedRequest)
+			return
+		}
+
+		w.Header().Set("Content-Security-Policy", pagePolicy)
+		w.Header().Set("X-Content-Type-Options", "nosniff")
+		w.Header().Set("Cache-Control", "no-store")
+
+		ctx, cancel := context.WithTimeout(r.Context(), consulTimeout)
+		defer cancel()
+		next.ServeHTTP(w, r.WithContext(ctx))
+	})
+}
+
+// A listPage is the data of the template "list".
+type listPage struct {
+	Rows     []listRow
+	Number   int // from 1
+	HasOlder bool
+	IsLimit  bool // Number is maxListPage
+}
+
+// A listRow has either a run, or the reason why its record cannot be read.
+type listRow struct {
+	Run *consulexec.RunStatus
+	Err error
+}
+
+// serveList shows a page of runs, from the newest to the oldest.
+func (d *dashboard) serveList(w http.ResponseWriter, r *http.Request) {
+	page := listPage{Number: pageNumber(r.URL.Query(), maxListPage)}
+	page.IsLimit = page.Number == maxListPage
+
+	var rows []listRow
+	hasReadRun := false
+	for status, err := range consulexec.ListRuns(r.Context(), d.options...) {
+		// Other errors are about one record, which must not hide the rest.
+		if isUnavailable(err) || errors.Is(err, consulexec.ErrPermissionDenied) {
+			d.renderError(w, err)
+			return
+		}
+		if len(rows) == page.Number*runsPerPage {
+			page.HasOlder = true
+			break // the older records are never read
+		}
+
+		rows = append(rows, listRow{Run: status, Err: err})
+		hasReadRun = hasReadRun || err == nil
+	}
+	page.Rows = onPage(rows, page.Number, runsPerPage)
+
+	code := http.StatusOK
+	if len(rows) > 0 && !hasReadRun {
+		code = http.StatusBadGateway
+	}
+	d.render(w, code, "list", page)
+}
+
+// A runPage is the data of the template "run".
+type runPage struct {
+	Run    *consulexec.RunStatus
+	Counts map[string]int // of all nodes, by nodeOutcome
+
+	// If they are not empty, only nodes with this outcome and this part of a name are shown.
+	Outcome string
+	Name    string
+
+	Nodes    []consulexec.NodeResult // of this page
+	Number   int                     // from 1
+	NumPages int
+}
+
+// serveRun shows one run, with a page of its nodes.
+func (d *dashboard) serveRun(w http.ResponseWriter, r *http.Request) {
+	query := r.URL.Query()
+	status, err := consulexec.Status(r.Context(), query.Get("id"), d.options...)
+	if err != nil {
+		d.renderError(w, err)
+		return
+	}
+
+	page := runPage{
+		Run:     status,
+		Counts:  make(map[string]int),
+		Outcome: query.Get("outcome"),
+		Name:    query.Get("name"),
+	}
+	var matching []consulexec.NodeResult
+	for _, node := range status.Nodes {
+		outcome := nodeOutcome(node)
+		page.Counts[outcome]++
+
+		hasOutcome := page.Outcome == "" || page.Outcome == outcome
+		if hasOutcome && strings.Contains(node.Node, page.Name) {
+			matching = append(matching, node)
+		}
+	}
+
+	page.NumPages = max(1, (len(matching)+nodesPerPage-1)/nodesPerPage)
+	page.Number = pageNumber(query, page.NumPages)
+	page.Nodes = onPage(matching, page.Number, nodesPerPage)
+	d.render(w, http.StatusOK, "run", page)
+}
+
+// pageNumber returns the number of the requested page, between 1 and last.
+func pageNumber(query url.Values, last int) int {
+	number, _ := strconv.Atoi(query.Get("page")) // 0 if it is missing
+	return min(max(number, 1), last)
+}
+
+// onPage returns the items on the page with this number, if each page has size items.
+func onPage[T any](items []T, number, size int) []T {
+	start := min((number-1)*size, len(items))
+	end := min(number*size, len(items))
+	return items[start:end]
+}
+
+// An errorPage is the data of the template "error".
+type errorPage struct {
+	Title string
+	Err   error
+}
+
+// renderError shows an error of Status or ListRuns. It is about reading, not about a run.
+func (d *dashboard) renderError(w http.ResponseWriter, err error) {
+	show := func(code int, title string) {
+		d.render(w, code, "error", errorPage{Title: title, Err: err})
+	}
+
+	switch {
+	case errors.Is(err, consulexec.ErrUnknownID):
+		show(http.StatusNotFound, "No run has this ID")
+	case errors.As(err, new(*consulexec.OptionError)):
+		show(http.StatusBadRequest, "This is not a valid ID")
+	case errors.Is(err, consulexec.ErrPermissionDenied):
+		show(http.StatusForbidden, "The dashboard's token may not read runs")
+	case isUnavailable(err):
+		show(http.StatusServiceUnavailable, "Consul is unavailable")
+	default:
+		show(http.StatusBadGateway, "The record of this run cannot be read")
+	}
+}
+
+// isUnavailable reports whether err means that Consul has failed, or has taken too long.
+func isUnavailable(err error) bool {
+	return errors.Is(err, consulexec.ErrUnavailable) || errors.Is(err, context.DeadlineExceeded)
+}
+
+// render responds with the named template. It never sends half a page.
+func (d *dashboard) render(w http.ResponseWriter, code int, name string, data any) {
+	var page bytes.Buffer
+	if err := d.templates.ExecuteTemplate(&page, name, data); err != nil {
+		http.Error(w, err.Error(), http.StatusInternalServerError)
+		return
+	}
+
+	w.Header().Set("Content-Type", "text/html; charset=utf-8")
+	w.WriteHeader(code)
+	w.Write(page.Bytes())
+}
+
+// runOutcome describes a run in a word or two. Only Err says whether it has succeeded: a run
+// has also ended if all of its nodes have failed or are down.
+func runOutcome(status *consulexec.RunStatus) string {
+	switch {
+	case status.Err() == nil:
+		return "succeeded"
+	case status.State != consulexec.RunEnded:
+		return status.State.String()
+	case status.Failed > 0:
+		return "failed"
+	default:
+		return "incomplete"
+	}
+}
+
+// nodeOutcome describes a node in a word or two.
+func nodeOutcome(node consulexec.NodeResult) string {
+	switch {
+	case node.State != consulexec.StateExited:
+		return node.State.String()
+	case node.ExitCode == 0:
+		return "ok"
+	default:
+		return "failed"
+	}
+}
+
+// visible replaces the characters that are not printable by escapes such as \u202e. Every
+// agent can write the texts of a record. html/template keeps them from becoming markup, but
+// not from hiding or reversing the text around them.
+func visible(text string) string {
+	var escaped strings.Builder
+	for _, char := range text {
+		if strconv.IsPrint(char) {
+			escaped.WriteRune(char)
+		} else {
+			escaped.WriteString(strings.Trim(strconv.QuoteRune(char), "'"))
+		}
+	}
+	return escaped.String()
+}

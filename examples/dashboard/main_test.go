@@ -1,0 +1,460 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"encoding/hex"
+	"encoding/json"
+	"fmt"
+	"html"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"testing/fstest"
+	"testing/synctest"
+	"time"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/examples/internal/exampletest"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+func TestMain(m *testing.M) {
+	exampletest.Main(m, main)
+}
+
+func TestMistakesRunNothing(t *testing.T) {
+	t.Parallel()
+	exampletest.CheckMistakesRunNothing(t)
+}
+
+func TestMissingPageIsAnErrorThatSaysWhereToGetIt(t *testing.T) {
+	_, err := newHandler(fstest.MapFS{})
+
+	const want = "copy the directory page from consulexec's examples/dashboard"
+	if err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("got the error %v, want one that says %q", err, want)
+	}
+}
+
+func TestOnlyGetRequestsForThisMachineAreAnswered(t *testing.T) {
+	tests := []struct {
+		method   string
+		url      string
+		wantCode int
+	}{
+		{method: "GET", url: "http://localhost:8080/", wantCode: http.StatusOK},
+		{method: "GET", url: "http://127.0.0.1/style.css", wantCode: http.StatusOK},
+		{method: "GET", url: "http://[::1]:8080/refresh.js", wantCode: http.StatusOK},
+		{method: "GET", url: "http://localhost/embed.go", wantCode: http.StatusNotFound},
+		{method: "POST", url: "http://localhost/", wantCode: http.StatusMethodNotAllowed},
+		{method: "DELETE", url: "http://localhost/run?id=a", wantCode: http.StatusMethodNotAllowed},
+		{method: "GET", url: "http://evil.example:8080/", wantCode: http.StatusMisdirectedRequest},
+		{method: "GET", url: "http://localhost.evil.example/", wantCode: http.StatusMisdirectedRequest},
+	}
+
+	s := newSite(t)
+	for _, test := range tests {
+		response := httptest.NewRecorder()
+		s.handler.ServeHTTP(response, httptest.NewRequest(test.method, test.url, nil))
+
+		if response.Code != test.wantCode {
+			t.Errorf("%s %s: got the status %d, want %d",
+				test.method, test.url, response.Code, test.wantCode)
+		}
+		policy := response.Header().Get("Content-Security-Policy")
+		if response.Code == http.StatusOK && policy != pagePolicy {
+			t.Errorf("%s %s: got the policy %q, want %q", test.method, test.url, policy, pagePolicy)
+		}
+	}
+}
+
+func TestOnlyARunWithoutAnErrorHasSucceeded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t,
+			exectest.Node("ok", succeeds),
+			exectest.Node("fails", fails),
+			exectest.Node("down", exectest.Down()),
+		)
+
+		s.run("a", consulexec.WithNodes("ok"))
+		s.run("b", consulexec.WithNodes("ok", "fails"))
+		s.run("c", consulexec.WithNodes("ok", "down"))
+		s.run("d", consulexec.WithNodes("fails", "ok"), consulexec.WithBatches("1"))
+		s.run("e", consulexec.WithNodes("ok"))
+		if _, err := consulexec.Stop(t.Context(), "e", s.client); err != nil {
+			t.Fatal(err)
+		}
+
+		s.checkBadges("", "stopped", "halted", "incomplete", "failed", "succeeded")
+		s.checkBadges("run?id=a", "succeeded", "ok")
+		s.checkBadges("run?id=b", "failed", "failed", "ok")
+		s.checkBadges("run?id=c", "incomplete", "down", "ok")
+		s.checkBadges("run?id=d", "halted", "failed", "skipped")
+		s.checkBadges("run?id=e", "stopped", "ok")
+	})
+}
+
+func TestPageFollowsARollout(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		proceed := make(chan struct{})
+		waits := exectest.Run(func(context.Context, *exectest.Job) int {
+			<-proceed
+			return 0
+		})
+		gate := func(context.Context, []string, *consulexec.Result) error {
+			<-proceed
+			return nil
+		}
+		s := newSite(t, exectest.Node("web-1", waits), exectest.Node("web-2", waits))
+		go s.run("a", consulexec.WithBatches("1"), consulexec.WithGate(gate))
+
+		for _, want := range [][]string{
+			{"running", "running", "pending"},
+			{"at gate", "ok", "pending"},
+			{"running", "ok", "running"},
+			{"succeeded", "ok", "ok"},
+		} {
+			proceed <- struct{}{}
+			time.Sleep(10 * time.Second) // of the bubble's clock; the record is at most 2 s behind
+			s.checkBadges("run?id=a", want...)
+		}
+	})
+}
+
+func TestHostileTextsAreEscapedAndTheirLinksWork(t *testing.T) {
+	tests := []struct {
+		text string
+		want string // what a reader sees, if that is not the text
+	}{
+		{text: `<script>alert(1)</script>`},
+		{text: `"'><img src=x onerror=alert(1)>`},
+		{text: `javascript:alert(1)`},
+		{text: `../..//evil.example`},
+		{text: `a?b#c%2f&id=d+e; f`},
+		{text: strings.Repeat("W", 500)},
+		{text: "one\ntwo\r\x1b[2J", want: `one\ntwo\r\x1b[2J`},
+		{text: "a\u202edeliaf\u2066\u200b", want: `a\u202edeliaf\u2066\u200b`},
+	}
+	for _, test := range tests {
+		synctest.Test(t, func(t *testing.T) {
+			s := newSite(t, exectest.Node("web-1", succeeds))
+			s.run(test.text, consulexec.WithNodes("web-1", "<img src=option>"))
+			s.forgeNode(test.text)
+			s.forgeHead("User", test.text)
+			s.forgeHead("Reason", test.text)
+
+			list := s.get("", http.StatusOK)
+			run := s.get(links(list, `run\?id=`)[0], http.StatusOK)
+			s.checkBadges(links(run, `[^"]*outcome=ok`)[0], "incomplete", "ok", "ok")
+
+			want := cmp.Or(test.want, test.text)
+			for _, page := range []struct {
+				html      string
+				wantCount int
+			}{
+				{html: list, wantCount: 3}, // the ID, the user and the reason
+				{html: run, wantCount: 4},  // and the node
+			} {
+				got := strings.Count(html.UnescapeString(page.html), ">"+want+"</")
+				if got != page.wantCount {
+					t.Errorf("got %q %d times, want %d:\n%s", want, got, page.wantCount, page.html)
+				}
+				if injected := injectedPattern.FindString(page.html); injected != "" {
+					t.Errorf("got %q, want it escaped in:\n%s", injected, page.html)
+				}
+			}
+		})
+	}
+}
+
+var injectedPattern = regexp.MustCompile(`<script>|<img|href="(javascript|\.\.)|[\x1b\x{202e}]`)
+
+func TestErrorsHaveAMessageAndAStatus(t *testing.T) {
+	tests := []struct {
+		name     string
+		fault    exectest.Action
+		paths    []string
+		wantCode int
+		want     string
+	}{
+		{
+			name:     "unknown ID",
+			paths:    []string{"run?id=b"},
+			wantCode: http.StatusNotFound,
+			want:     "No run has this ID",
+		},
+		{
+			name:     "invalid ID",
+			paths:    []string{"run", "run?id=" + strings.Repeat("a", 501)},
+			wantCode: http.StatusBadRequest,
+			want:     "not a valid ID",
+		},
+		{
+			name:     "missing permission",
+			fault:    exectest.Denied,
+			paths:    []string{"", "run?id=a"},
+			wantCode: http.StatusForbidden,
+			want:     "key:read on _rexec/ids/",
+		},
+		{
+			name:     "Consul is down",
+			fault:    exectest.Refuse,
+			paths:    []string{"", "run?id=a"},
+			wantCode: http.StatusServiceUnavailable,
+			want:     "Consul is unavailable",
+		},
+		{
+			name:     "Consul hangs",
+			fault:    exectest.Hang,
+			paths:    []string{"", "run?id=a"},
+			wantCode: http.StatusServiceUnavailable,
+			want:     "Consul is unavailable",
+		},
+		{
+			name:     "another error of Consul",
+			fault:    exectest.Respond(http.StatusBadRequest, "not today"),
+			paths:    []string{"", "run?id=a"},
+			wantCode: http.StatusBadGateway,
+			want:     "not today",
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := newSite(t, exectest.Node("web-1", succeeds))
+				s.run("a")
+				s.cluster.Fault(exectest.Fault{Do: test.fault})
+
+				for _, path := range test.paths {
+					page := s.get(path, test.wantCode)
+					if !strings.Contains(page, test.want) || strings.Contains(page, "succeeded") {
+						t.Errorf("/%s: got this page, want %q and no success:\n%s", path, test.want, page)
+					}
+				}
+			})
+		})
+	}
+}
+
+func TestDamagedRecordDoesNotHideTheOthers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, exectest.Node("web-1", succeeds))
+		s.run("damaged")
+		head := s.headKey()
+		s.run("b")
+		s.cluster.Put(head, []byte("not JSON"))
+
+		s.checkBadges("", "succeeded", "unreadable")
+		page := s.get("run?id=damaged", http.StatusBadGateway)
+		if !strings.Contains(page, "is damaged") {
+			t.Errorf("got this page, want it to say that the record is damaged:\n%s", page)
+		}
+	})
+}
+
+func TestListHasPagesFromNewestToOldest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, exectest.Node("web-1", succeeds))
+		var want []string
+		for i := range runsPerPage + 2 {
+			s.run(fmt.Sprint(i))
+			want = slices.Insert(want, 0, fmt.Sprint("run?id=", i))
+		}
+
+		first := s.get("", http.StatusOK)
+		second := s.get(links(first, `\?page=2`)[0], http.StatusOK)
+
+		if got := links(first, `run\?`); !slices.Equal(got, want[:runsPerPage]) {
+			t.Errorf("got the links %q on the first page, want %q", got, want[:runsPerPage])
+		}
+		if got := links(second, `run\?`); !slices.Equal(got, want[runsPerPage:]) {
+			t.Errorf("got the links %q on the second page, want %q", got, want[runsPerPage:])
+		}
+		if got := links(second, `\?page=3`); got != nil {
+			t.Errorf("got the links %q on the last page, want none to a further one", got)
+		}
+		s.checkBadges("?page=99999999999999999999")
+	})
+}
+
+func TestLargeRunHasPagesAndFilters(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		// Only the canary exists. The other nodes count as down.
+		names := []string{"web-1"}
+		for i := range 3*nodesPerPage - 1 {
+			names = append(names, fmt.Sprintf("node-%05d", i))
+		}
+		s := newSite(t, exectest.Node("web-1", fails))
+		s.run("a&b #c", consulexec.WithNodes(names...))
+		const path = "run?id=a%26b+%23c"
+
+		first := s.get(path, http.StatusOK)
+		if got := len(badges(first)) - 1; got != nodesPerPage {
+			t.Errorf("got %d nodes on the first page, want %d", got, nodesPerPage)
+		}
+		second := s.get(links(first, `[^"]*page=2`)[0], http.StatusOK)
+		for _, want := range []string{"Page 2 of 3", ">node-00200<", ">down 599<"} {
+			if !strings.Contains(second, want) {
+				t.Errorf("the second page lacks %q", want)
+			}
+		}
+
+		s.checkBadges(path+"&outcome=failed&page=7", "failed", "failed")
+		s.checkBadges(path+"&name=-00512", "failed", "down")
+	})
+}
+
+func TestDemoHasAHistoryAndARollout(t *testing.T) {
+	t.Parallel()
+
+	process := exampletest.StartDemo(t, exampletest.Config{Args: []string{"-listen=localhost:0"}})
+	process.WaitFor("open ")
+	url := process.ReadLine()
+
+	// If the rollout never shows, exampletest ends the process, and the request fails.
+	var got []string
+	for !slices.Contains(got, "running") {
+		response, err := http.Get(url)
+		if err != nil {
+			t.Fatalf("got the outcomes %q and then %v, want a rollout", got, err)
+		}
+		page, _ := io.ReadAll(response.Body) // a broken connection fails the next request
+		response.Body.Close()
+		got = badges(string(page))
+	}
+	process.Interrupt().Check(t, 0)
+
+	if want := []string{"running", "stopped", "halted", "succeeded"}; !slices.Equal(got, want) {
+		t.Errorf("got the outcomes %q, want %q", got, want)
+	}
+}
+
+var (
+	succeeds = exectest.Run(exectest.Answer("", 0))
+	fails    = exectest.Run(exectest.Answer("", 1))
+)
+
+// A site is a dashboard with its cluster.
+type site struct {
+	t       *testing.T
+	cluster *exectest.Server
+	client  consulexec.Option
+	handler http.Handler
+}
+
+func newSite(t *testing.T, nodes ...exectest.Option) *site {
+	t.Helper()
+
+	cluster := exampletest.NewCluster(t, nodes...)
+	client := consulexec.WithClient(cluster.Client())
+	handler, err := newHandler(pageFiles, client)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return &site{t: t, cluster: cluster, client: client, handler: handler}
+}
+
+// run runs a command with this ID. It may fail on the nodes. The caller must be in a bubble of
+// synctest, whose clock run advances so that the next run is newer.
+func (s *site) run(id string, options ...consulexec.Option) {
+	s.t.Helper()
+
+	options = append(options, s.client, consulexec.WithID(id, time.Hour))
+	if result, err := consulexec.Run(s.t.Context(), "deploy", options...); !result.Submitted {
+		s.t.Errorf("got %v, want the run %q to start", err, id)
+	}
+	time.Sleep(time.Second)
+}
+
+// headKey returns the key that describes the cluster's only run.
+func (s *site) headKey() string {
+	s.t.Helper()
+
+	for _, key := range s.cluster.Keys("_rexec/ids/") {
+		if strings.HasSuffix(key, "/head") {
+			return key
+		}
+	}
+	s.t.Fatal("got no record, want one")
+	return ""
+}
+
+// forgeHead changes a text in the record of the cluster's only run, as any agent can.
+func (s *site) forgeHead(field, text string) {
+	s.t.Helper()
+
+	var head map[string]any
+	if err := json.Unmarshal(s.read(s.headKey()), &head); err != nil {
+		s.t.Fatal(err)
+	}
+
+	head[field] = text
+	forged, err := json.Marshal(head)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	s.cluster.Put(s.headKey(), forged)
+}
+
+// forgeNode adds a node with the outcome of web-1 to the record of the cluster's only run.
+func (s *site) forgeNode(name string) {
+	s.t.Helper()
+
+	folder := strings.TrimSuffix(s.headKey(), "head") + "nodes/"
+	value := s.read(folder + hex.EncodeToString([]byte("web-1")))
+	s.cluster.Put(folder+hex.EncodeToString([]byte(name)), value)
+}
+
+func (s *site) read(key string) []byte {
+	s.t.Helper()
+
+	pair, _, err := s.cluster.Client().KV().Get(key, nil)
+	if pair == nil {
+		s.t.Fatalf("got the error %v, want the key %s", err, key)
+	}
+	return pair.Value
+}
+
+// get returns the page at a path, which has no leading slash, and checks its HTTP status.
+func (s *site) get(path string, wantCode int) string {
+	s.t.Helper()
+
+	response := httptest.NewRecorder()
+	s.handler.ServeHTTP(response, httptest.NewRequest(http.MethodGet, "http://localhost/"+path, nil))
+	if response.Code != wantCode {
+		s.t.Fatalf("/%s: got the status %d, want %d:\n%s", path, response.Code, wantCode, response.Body)
+	}
+	return response.Body.String()
+}
+
+// checkBadges checks the outcomes on a page: those of its runs, and then those of its nodes.
+func (s *site) checkBadges(path string, want ...string) {
+	s.t.Helper()
+
+	if got := badges(s.get(path, http.StatusOK)); !slices.Equal(got, want) {
+		s.t.Errorf("/%s: got the outcomes %q, want %q", path, got, want)
+	}
+}
+
+func badges(page string) []string {
+	return findAll(page, `class="badge"[^>]*>([^<]*)`)
+}
+
+// links returns the paths of a page's links that begin with a match of pattern.
+func links(page, pattern string) []string {
+	return findAll(page, `href="(`+pattern+`[^"]*)`)
+}
+
+// findAll returns the first group of each match of pattern, as a browser would decode it.
+func findAll(page, pattern string) []string {
+	var texts []string
+	for _, match := range regexp.MustCompile(pattern).FindAllStringSubmatch(page, -1) {
+		texts = append(texts, html.UnescapeString(match[1]))
+	}
+	return texts
+}
