@@ -488,6 +488,118 @@ func ExampleSafeguardError() {
 	// earlier: [WithBatches("1", "50%")]
 }
 
+// Status needs only the ID, so another program can see how far a run has got. Its error is about
+// reading the record. Whether the run has succeeded is for RunStatus.Err to say.
+func ExampleStatus() {
+	succeeds := exectest.Run(exectest.Answer("", 0))
+	cluster := exectest.NewServer(
+		exectest.Node("web-1", succeeds),
+		exectest.Node("web-2", exectest.Run(exectest.Answer("", 1))),
+		exectest.Node("web-3", succeeds),
+	)
+	defer cluster.Close()
+
+	ctx := context.Background()
+	client := consulexec.WithClient(cluster.Client())
+
+	// This rollout halts at web-2. It could have run on any machine.
+	id := consulexec.WithID("deploy-57", 24*time.Hour)
+	consulexec.Run(ctx, "deploy 57", client, id, consulexec.WithBatches("1"))
+
+	status, err := consulexec.Status(ctx, "deploy-57", client)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+
+	fmt.Println("state:", status.State)
+	fmt.Println("succeeded:", status.Err() == nil)
+	for _, n := range status.Nodes {
+		fmt.Printf("%q: %v, status %d\n", n.Node, n.State, n.ExitCode)
+	}
+
+	// Output:
+	// state: halted
+	// succeeded: false
+	// "web-1": exited, status 0
+	// "web-2": exited, status 1
+	// "web-3": skipped, status -1
+}
+
+// This example shows the two newest runs. Records are read as the loop needs them, so leaving
+// it early is cheap however many there are.
+func ExampleListRuns() {
+	cluster := exectest.NewServer(exectest.Node("web-1", exectest.Run(exectest.Answer("", 0))))
+	defer cluster.Close()
+
+	ctx := context.Background()
+	client := consulexec.WithClient(cluster.Client())
+
+	for _, id := range []string{"deploy-56", "deploy-57", "deploy-58"} {
+		_, err := consulexec.Run(ctx, "deploy", client, consulexec.WithID(id, 24*time.Hour))
+		if err != nil {
+			fmt.Println(err)
+			return
+		}
+	}
+
+	shown := 0
+	for run, err := range consulexec.ListRuns(ctx, client) {
+		if err != nil {
+			fmt.Println(err)
+			continue // one damaged record should not hide the others
+		}
+
+		// Every agent can write to a record, so its texts are quoted.
+		fmt.Printf("%q: %v, %d of %d succeeded\n", run.ID, run.State, run.Succeeded, run.Total)
+		shown++
+		if shown == 2 {
+			break
+		}
+	}
+
+	// Output:
+	// "deploy-58": ended, 1 of 1 succeeded
+	// "deploy-57": ended, 1 of 1 succeeded
+}
+
+// OutputOf fetches what an earlier run has printed. It needs only the ID, and does not run the
+// command again.
+func ExampleOutputOf() {
+	cluster := exectest.NewServer(
+		exectest.Node("db-1", exectest.Run(exectest.Answer("backed up\n", 0))),
+		exectest.Node("db-2", exectest.Run(exectest.Answer("the disk is full\n", 1))),
+	)
+	defer cluster.Close()
+
+	ctx := context.Background()
+	client := consulexec.WithClient(cluster.Client())
+
+	// Last night's job has failed on db-2, and nobody has kept its output.
+	consulexec.Run(ctx, "backup", client, consulexec.WithID("backup-57", 24*time.Hour))
+
+	e, err := consulexec.OutputOf("backup-57", client)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	result, err := e.Run(ctx)
+	if err != nil {
+		fmt.Println(err)
+	}
+
+	for _, n := range result.Nodes {
+		fmt.Printf("%s: %s", n.Node, n.Output)
+	}
+	fmt.Println("executions:", cluster.Executions("db-2"))
+
+	// Output:
+	// consulexec: 1 of 2 nodes failed: db-2: exit status 1
+	// db-1: backed up
+	// db-2: the disk is full
+	// executions: 1
+}
+
 // Cancelling the context kills the command and its children on every node.
 func ExampleWithKillOnCancel() {
 	cluster := exectest.NewServer(exectest.Node("web-1"))
