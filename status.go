@@ -185,10 +185,7 @@ func Status(ctx context.Context, id string, options ...Option) (*RunStatus, erro
 	if err != nil {
 		return nil, newReadError(ctx, cfg.explainUnknownID(err))
 	}
-
-	status := newRunStatus(found, time.Now())
-	status.ID = id // the record does not keep invalid UTF-8
-	return status, nil
+	return newRunStatus(found, time.Now()), nil
 }
 
 // ListRuns returns the idempotent runs under the prefix, from the newest to the oldest. That includes

@@ -259,6 +259,7 @@ func (r *Record) newHead() Head {
 	return Head{
 		Version:  version,
 		ID:       r.call.ID,
+		RawID:    rawID(r.call.ID),
 		User:     r.call.User,
 		Reason:   r.call.Reason,
 		RunName:  r.call.RunName,

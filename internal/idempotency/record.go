@@ -47,6 +47,7 @@ package idempotency
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/pbkdf2"
 	"crypto/sha256"
@@ -138,6 +139,7 @@ type Call struct {
 type Head struct {
 	Version  int
 	ID       string // for readers, as are User and Reason
+	RawID    []byte `json:",omitempty"` // the ID if it is not valid UTF-8, which JSON would replace
 	User     string
 	Reason   string `json:",omitempty"`
 	RunName  string // by which the runner on the nodes knows the run
@@ -160,10 +162,20 @@ func (h Head) isTombstone() bool { return !h.KeepUntil.IsZero() }
 // expiresAt returns the end of the TTL.
 func (h Head) expiresAt() time.Time { return h.Created.Add(h.TTL) }
 
+// rawID returns Head.RawID for an ID.
+func rawID(id string) []byte {
+	if utf8.ValidString(id) {
+		return nil
+	}
+	return []byte(id)
+}
+
+// exactID returns the ID as the first call has given it.
+func (h Head) exactID() string { return cmp.Or(string(h.RawID), h.ID) }
+
 // belongsIn reports whether a call could have written the head into the record with this name.
 func (h Head) belongsIn(name string) bool {
-	// JSON has replaced the invalid UTF-8 of an ID, which then has another hash.
-	hasItsName := recordName(h.ID) == name || strings.ContainsRune(h.ID, utf8.RuneError)
+	hasItsName := len(h.RawID) <= maxTextLength && recordName(h.exactID()) == name
 	return hasItsName && isPlausible(h.Created) && h.TTL >= 0
 }
 

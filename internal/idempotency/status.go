@@ -85,7 +85,7 @@ func (r *Record) readStatus(ctx context.Context) (*Status, error) {
 func (r *Record) summaryStatus() *Status {
 	head := r.foundHead
 	status := &Status{
-		ID:       head.ID,
+		ID:       head.exactID(),
 		User:     head.User,
 		Reason:   head.Reason,
 		Options:  r.Options(),
@@ -150,10 +150,10 @@ func (r *Record) damaged(problem string) error {
 	return damageError{fmt.Errorf("%s is damaged: %s", r.describe(r.foundHead), problem)}
 }
 
-// describe names the record for an error: by its folder, and by its ID if that is right.
+// describe names the record for an error: by its folder, and by its ID if the head is credible.
 func (r *Record) describe(head Head) string {
-	if recordName(head.ID) == r.store.name {
-		return fmt.Sprintf("the record of %q in %q", head.ID, r.store.folder())
+	if head.belongsIn(r.store.name) {
+		return fmt.Sprintf("the record of %q in %q", head.exactID(), r.store.folder())
 	}
 	return fmt.Sprintf("the record in %q", r.store.folder())
 }

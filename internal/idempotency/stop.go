@@ -100,6 +100,7 @@ func (r *Record) createStopped(ctx context.Context) error {
 	head := Head{
 		Version:   version,
 		ID:        r.call.ID,
+		RawID:     rawID(r.call.ID),
 		RunName:   r.call.RunName,
 		Salt:      []byte(r.call.RunName),
 		Created:   time.Now(),

@@ -636,6 +636,7 @@ func TestDamagedRecordIsAnErrorAndHidesNoOther(t *testing.T) {
 		{name: "large head", damage: pad("head"), want: `"head" is not valid, or too large`},
 		{name: "version", damage: edit("head", `"Version":5`, `"Version":6`), want: "version is 6, not 5"},
 		{name: "another ID", damage: edit("head", "deploy 7", "deploy 8"), want: `"head"`},
+		{name: "an ID like no other", damage: edit("head", "deploy 7", "\ufffd"), want: `"head"`},
 		{name: "far future", damage: edit("head", `"2000-`, `"9999-`), want: `"head"`},
 		{name: "late update", damage: edit("summary", `"2000-`, `"9999-`), want: `"summary"`},
 		{name: "late stop", damage: put("stop", `{"At":"9999-12-31T23:00:00-05:00"}`), want: `"stop"`},
@@ -735,6 +736,7 @@ func TestAnyIDCanBeRead(t *testing.T) {
 			status, err := consulexec.Status(t.Context(), id, c.asReader()...)
 			checkNoError(t, err)
 			checkText(t, "the ID", status.ID, id)
+			c.checkListAgrees(status)
 		}
 
 		runs, errs := c.listRuns()
