@@ -50,6 +50,11 @@ var ErrStopped = idempotency.ErrStopped
 // An ID is also unknown again if its calls have ended without starting the command on any node.
 var ErrUnknownID = idempotency.ErrUnknown
 
+// ErrInvalidRecord means that the record of an ID is damaged, or is of another version of this
+// package. The text of the error names it in Consul's KV store. [Status] and [OutputOf] refuse any
+// damaged key, but a run does so only if it cannot safely continue.
+var ErrInvalidRecord = idempotency.ErrInvalid
+
 // ErrFailureLimit means that the run has skipped nodes because it reached the failure limit
 // of [WithMaxFailures] or [WithBatches]. A run whose last nodes fail has skipped none, so its
 // error does not match.
@@ -89,7 +94,7 @@ var notStartedErrors = []error{
 // hiddenInGateErrors are what errors.Is must not find in the error of a gate. A gate may
 // return the error of a node or of another run, which says nothing about this run.
 var hiddenInGateErrors = []error{
-	ErrIDConflict, ErrIDExpired, ErrUnknownID, ErrStopped, ErrFailureLimit,
+	ErrIDConflict, ErrIDExpired, ErrUnknownID, ErrInvalidRecord, ErrStopped, ErrFailureLimit,
 	ErrRefused, ErrOutputMissing, ErrSurvivors,
 }
 

@@ -266,6 +266,7 @@ var sentinels = map[string]error{
 	"id_conflict":       ErrIDConflict,
 	"id_expired":        ErrIDExpired,
 	"unknown_id":        ErrUnknownID,
+	"invalid_record":    ErrInvalidRecord,
 	"stopped":           ErrStopped,
 	"failure_limit":     ErrFailureLimit,
 	"refused":           ErrRefused,

@@ -36,8 +36,8 @@ var errNoCommand = errors.New("consulexec: the Exec of OutputOf starts no comman
 //
 // The error of the run is nil if the command has exited with status 0 on all of these nodes, and all
 // of them have sent their output. [Status] says whether other nodes are still to come. The error
-// matches [ErrUnknownID], [ErrIDExpired] if the record no longer has the nodes, or [ErrNoTargets] if
-// none has started. [Result.Submitted] is always false.
+// matches what that of Status does, [ErrIDExpired] if the record no longer has the nodes, or
+// [ErrNoTargets] if none has started. [Result.Submitted] is always false.
 //
 // OutputOf takes the options of [Status], the callbacks except for [OnBatch], [WithoutOutput],
 // [WithStderr], [WithAckTimeout], [WithHeartbeat], [WithRecovery] with a default of 15 s, and

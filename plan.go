@@ -44,7 +44,8 @@ type Plan struct {
 // With [WithID], Plan also reads the record, and has only the nodes that this call would start. It
 // assumes that commands without an outcome succeed, and does not wait for a call that holds the lock.
 // If the record would keep the call from starting anything, Plan fails as the run would: with
-// [ErrIDConflict], [ErrIDExpired], [ErrStopped], or a limit such as [ErrFailureLimit].
+// [ErrIDConflict], [ErrIDExpired], [ErrStopped], [ErrInvalidRecord], or a limit such as
+// [ErrFailureLimit].
 func (e *Exec) Plan(ctx context.Context) (*Plan, error) {
 	if ctx == nil {
 		return nil, errNilContext

@@ -164,8 +164,8 @@ func (s *RunStatus) Err() error {
 // most about two seconds behind the call, so to follow a run, call Status every second or two.
 //
 // The error is about reading, not about the run: see [RunStatus.Err] for that. It matches
-// [ErrUnknownID], [ErrPermissionDenied] or [ErrUnavailable], or says that the record is damaged or of
-// another version. With an error, the status is nil.
+// [ErrUnknownID], [ErrInvalidRecord], [ErrPermissionDenied], [ErrUnavailable] or the error of ctx.
+// With an error, the status is nil.
 //
 // Status takes only the options [WithClient], [WithToken], [WithDatacenter], [WithPrefix] and
 // [WithLogger].
@@ -197,9 +197,8 @@ func Status(ctx context.Context, id string, options ...Option) (*RunStatus, erro
 // many there are. Its requests are transactions, which use the method PUT although they only read.
 // It takes the counts from each record's summary, so only Status finds damaged keys of nodes.
 //
-// Each element has either a status or an error. After the error of a record that is damaged or of
-// another version, the sequence continues. After any other, such as [ErrPermissionDenied] or
-// [ErrUnavailable], it ends.
+// Each element has either a status or an error. [ErrInvalidRecord] stands for one record, and the
+// sequence continues. After any other error, such as [ErrPermissionDenied], it ends.
 func ListRuns(ctx context.Context, options ...Option) iter.Seq2[*RunStatus, error] {
 	cfg, errs := newRecordConfig("ListRuns", nil, options)
 

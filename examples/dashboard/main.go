@@ -6,7 +6,8 @@
 // Copy embed.go as well to build the page into the program.
 //
 // Whoever can connect sees all runs, and that includes every user of this machine. For
-// other machines, put a proxy with TLS and a login in front of it.
+// other machines, put a proxy with TLS and a login in front of it, which sends "localhost" as
+// the Host header.
 //
 // It talks to the agent at CONSUL_HTTP_ADDR. In a clone of consulexec, you can try it
 // without Consul:
@@ -178,8 +179,8 @@ func (d *dashboard) serveList(w http.ResponseWriter, r *http.Request) {
 	var rows []listRow
 	hasReadRun := false
 	for status, err := range consulexec.ListRuns(r.Context(), d.options...) {
-		// Other errors are about one record, which must not hide the rest.
-		if isUnavailable(err) || errors.Is(err, consulexec.ErrPermissionDenied) {
+		// One bad record must not hide the rest.
+		if err != nil && !errors.Is(err, consulexec.ErrInvalidRecord) {
 			d.renderError(w, err)
 			return
 		}
@@ -278,16 +279,11 @@ func (d *dashboard) renderError(w http.ResponseWriter, err error) {
 		show(http.StatusBadRequest, "This is not a valid ID")
 	case errors.Is(err, consulexec.ErrPermissionDenied):
 		show(http.StatusForbidden, "The dashboard's token may not read runs")
-	case isUnavailable(err):
-		show(http.StatusServiceUnavailable, "Consul is unavailable")
-	default:
+	case errors.Is(err, consulexec.ErrInvalidRecord):
 		show(http.StatusBadGateway, "The record of this run cannot be read")
+	default:
+		show(http.StatusServiceUnavailable, "Consul is unavailable")
 	}
-}
-
-// isUnavailable reports whether err means that Consul has failed, or has taken too long.
-func isUnavailable(err error) bool {
-	return errors.Is(err, consulexec.ErrUnavailable) || errors.Is(err, context.DeadlineExceeded)
 }
 
 // render responds with the named template. It never sends half a page.

@@ -38,8 +38,8 @@ type lister struct {
 }
 
 // List yields the status of each record under a prefix, without its nodes, from the newest to the
-// oldest. It reads them as they are needed. It yields an error in place of a record that is damaged,
-// and continues. After any other error it ends.
+// oldest. It reads them as they are needed. It yields ErrInvalid in place of a record that is
+// damaged, and continues. After any other error it ends.
 func List(ctx context.Context, client *consul.Client, prefix string) iter.Seq2[*Status, error] {
 	return func(yield func(*Status, error) bool) {
 		l := lister{
@@ -163,7 +163,7 @@ func (l lister) yieldRecords(ctx context.Context, names []string, yield func(*St
 		switch {
 		case errors.Is(err, ErrUnknown):
 			continue // it has been deleted
-		case err != nil && !errors.As(err, new(damageError)):
+		case err != nil && !errors.Is(err, ErrInvalid):
 			return err
 		case !yield(status, err):
 			return errHasEnough

@@ -88,7 +88,7 @@ func (r *Record) WaitUnlocked(ctx context.Context) error {
 }
 
 // Refusal returns why this call may not use the record as it was last read, or nil. That is
-// ErrExpired, ErrSafeguards, a damaged key, or ErrStopped if the nodes have been swept too.
+// ErrExpired, ErrSafeguards, ErrInvalid, or ErrStopped if the nodes have been swept too.
 func (r *Record) Refusal() error {
 	switch {
 	case r.hasExpired():
@@ -96,7 +96,7 @@ func (r *Record) Refusal() error {
 	case r.Head.isTombstone() && r.Head.wasUsed():
 		return ErrStopped
 	case r.isBoundByEarlierCalls() && r.blockingKey != "":
-		return fmt.Errorf("the key %q in the record of the ID is damaged, so it is not known "+
+		return invalidf("the key %q in the record of the ID is damaged, so it is not known "+
 			"what earlier calls have selected or limited. To continue nevertheless, delete it",
 			r.blockingKey)
 	case r.isBoundByEarlierCalls() && r.MissingSafeguards() != nil:

@@ -114,6 +114,9 @@ var (
 	// ErrStopped is the error of a call whose ID has been stopped.
 	ErrStopped = errors.New("stopped")
 
+	// ErrInvalid is the error for a record that is damaged, or of another version.
+	ErrInvalid = errors.New("the record of the ID is not valid")
+
 	// ErrUnknown is the error of Stop and of readers for an ID that no call has used.
 	ErrUnknown = errors.New("no call has used this ID")
 )
@@ -390,17 +393,30 @@ func (r *Record) readHead(pair *api.KVPair) error {
 
 // unknownFormatError returns the error for a head that this version cannot use.
 func (r *Record) unknownFormatError(head Head) error {
-	problem := "its head is damaged"
-	if head.Version != 0 && head.Version != version {
-		problem = fmt.Sprintf("its version is %d, not %d", head.Version, version)
-	}
+	isOtherVersion := head.Version != 0 && head.Version != version
 
-	const unknownFormat = "has a format that this version does not know"
-	if r.store.isReadOnly {
-		return damageError{fmt.Errorf("%s %s: %s", r.describe(head), unknownFormat, problem)}
+	switch {
+	case !r.store.isReadOnly:
+		return invalidf("the record of the ID has a format that this version does not know. "+
+			"To start over, which may run the command again, delete the folder %q in Consul's KV store",
+			r.store.folder())
+	case isOtherVersion:
+		return invalidf("%s has the version %d, and this program reads only %d",
+			r.describe(head), head.Version, version)
+	default:
+		return r.damaged(`its key "head" is not valid`)
 	}
-	return fmt.Errorf("the record of the ID %s: %s. To start over, which may run the command again, "+
-		"delete the folder %q in Consul's KV store", unknownFormat, problem, r.store.folder())
+}
+
+// An invalidError matches ErrInvalid, and has a text of its own.
+type invalidError string
+
+func (e invalidError) Error() string { return string(e) }
+func (e invalidError) Unwrap() error { return ErrInvalid }
+
+// invalidf formats an invalidError.
+func invalidf(format string, args ...any) error {
+	return invalidError(fmt.Sprintf(format, args...))
 }
 
 // isUnused reports whether the record holds nothing that a later call needs.

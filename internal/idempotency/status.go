@@ -44,7 +44,7 @@ func newReader(client *consul.Client, prefix, name string) *Record {
 }
 
 // ReadStatus reads the whole record of an ID. It fails with ErrUnknown if there is none, and with
-// another error if a key is damaged. It takes one request, or two if no node has started.
+// ErrInvalid if a key is damaged. It takes one request, or two if no node has started.
 func ReadStatus(ctx context.Context, client *consul.Client, prefix, id string) (*Status, error) {
 	return newReader(client, prefix, recordName(id)).readStatus(ctx)
 }
@@ -140,14 +140,9 @@ func (r *Record) checkKeys() error {
 	}
 }
 
-// A damageError says that one record cannot be read, although Consul has answered.
-type damageError struct {
-	error
-}
-
-// damaged returns a damageError with this problem.
+// damaged returns the error of a reader for a record with this problem.
 func (r *Record) damaged(problem string) error {
-	return damageError{fmt.Errorf("%s is damaged: %s", r.describe(r.foundHead), problem)}
+	return invalidf("%s is damaged: %s", r.describe(r.foundHead), problem)
 }
 
 // describe names the record for an error: by its folder, and by its ID if the head is credible.
@@ -207,6 +202,7 @@ func (r *Record) peekAtLastHolder(ctx context.Context) error {
 // fails as [ReadStatus] does, and with ErrExpired if the nodes have been swept.
 func (r *Record) PeekForOutput(ctx context.Context) error {
 	r.call.Payload = nil
+	r.store.isReadOnly = true
 	if err := r.Peek(ctx); err != nil {
 		return err
 	}

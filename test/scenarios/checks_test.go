@@ -26,7 +26,7 @@ var notStartedErrors = []error{
 var sentinels = slices.Concat(
 	notStartedErrors,
 	[]error{consulexec.ErrStopped, consulexec.ErrFailureLimit, context.DeadlineExceeded, context.Canceled},
-	[]error{consulexec.ErrUnknownID},
+	[]error{consulexec.ErrUnknownID, consulexec.ErrInvalidRecord},
 	[]error{consulexec.ErrRefused, consulexec.ErrOutputMissing, consulexec.ErrSurvivors},
 )
 

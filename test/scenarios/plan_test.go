@@ -208,9 +208,10 @@ func TestPlanFailsAsTheRunWould(t *testing.T) {
 			sentinel: consulexec.ErrStopped,
 		},
 		{
-			name:    "a damaged page",
-			before:  func(c *cluster) { c.Put(recordFolder()+"targets/0", []byte("x")) },
-			options: same,
+			name:     "a damaged page",
+			before:   func(c *cluster) { c.Put(recordFolder()+"targets/0", []byte("x")) },
+			options:  same,
+			sentinel: consulexec.ErrInvalidRecord,
 		},
 	}
 	for _, test := range tests {

@@ -631,10 +631,10 @@ func TestDamagedRecordIsAnErrorAndHidesNoOther(t *testing.T) {
 		want        string
 		isNotInList bool // ListRuns does not read the key
 	}{
-		{name: "head", damage: put("head", "{"), want: "its head is damaged"},
+		{name: "head", damage: put("head", "{"), want: `"head" is not valid`},
 		{name: "no head", damage: remove("head"), want: "it has no head"},
 		{name: "large head", damage: pad("head"), want: `"head" is not valid, or too large`},
-		{name: "version", damage: edit("head", `"Version":5`, `"Version":6`), want: "version is 6, not 5"},
+		{name: "version", damage: edit("head", `"Version":5`, `"Version":6`), want: "has the version 6"},
 		{name: "another ID", damage: edit("head", "deploy 7", "deploy 8"), want: `"head"`},
 		{name: "an ID like no other", damage: edit("head", "deploy 7", "\ufffd"), want: `"head"`},
 		{name: "far future", damage: edit("head", `"2000-`, `"9999-`), want: `"head"`},
@@ -678,7 +678,7 @@ func TestDamagedRecordIsAnErrorAndHidesNoOther(t *testing.T) {
 				for _, err := range append(errs, statusErr, outputErr) {
 					checkErrorText(t, err, test.want)
 					checkErrorText(t, err, recordFolder())
-					checkErrorIs(t, err)
+					checkErrorIs(t, err, consulexec.ErrInvalidRecord)
 				}
 				checkFlag(t, "whether OutputOf has fired an event", c.countEvents() > events, false)
 				if test.isNotInList {

@@ -56,7 +56,7 @@ func TestAllJSONValuesAreDocumented(t *testing.T) {
 		"targets", "batch", "submit", "ack", "output", "heartbeat", "exit", "lost", "summary",
 		"down", "no_response", "exited", "running", "killed", "skipped",
 		"refused", "output_missing", "survivors", "no_targets", "unavailable", "permission_denied",
-		"id_conflict", "id_expired", "unknown_id", "stopped",
+		"id_conflict", "id_expired", "unknown_id", "invalid_record", "stopped",
 		"failure_limit", "canceled", "deadline_exceeded",
 		"run", "change", "pending", "at_gate", "ended", "halted", "interrupted", "expired",
 	}
