@@ -281,8 +281,10 @@ func (d *dashboard) renderError(w http.ResponseWriter, err error) {
 		show(http.StatusForbidden, "The dashboard's token may not read runs")
 	case errors.Is(err, consulexec.ErrInvalidRecord):
 		show(http.StatusBadGateway, "The record of this run cannot be read")
-	default:
+	case errors.Is(err, consulexec.ErrUnavailable), errors.Is(err, context.DeadlineExceeded):
 		show(http.StatusServiceUnavailable, "Consul is unavailable")
+	default:
+		show(http.StatusBadGateway, "The request to Consul has failed")
 	}
 }
 
