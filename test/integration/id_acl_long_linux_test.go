@@ -4,7 +4,6 @@ package integration
 
 import (
 	"context"
-	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
@@ -387,8 +386,8 @@ func testHiddenRecordIsNotEmpty(t *testing.T, cluster *devcluster.Cluster) {
 	}
 	if reportsACLFiltering(t, cluster) {
 		// This token may take the lock, and would find that no node has started.
-		hash := sha256.Sum256([]byte(call.ID))
-		denyNodes := fmt.Sprintf(`key_prefix "_rexec/ids/%x/nodes/" { policy = "deny" }`, hash[:16])
+		nodesFolder := recordsFolder + recordName(call.ID) + "/nodes/"
+		denyNodes := fmt.Sprintf(`key_prefix %q { policy = "deny" }`, nodesFolder)
 		rules := operatorRules("ops-2") + denyNodes
 		outsiders["denied nodes"] = throughAgent(t, cluster, "ops-2", rules)
 	}

@@ -49,6 +49,11 @@ type idempotentCall struct {
 func (c idempotentCall) run(
 	ctx context.Context, extra ...consulexec.Option,
 ) (*consulexec.Result, error) {
+	return consulexec.Run(ctx, c.Command, c.options(extra...)...)
+}
+
+// options returns the options of the call, including the extra ones.
+func (c idempotentCall) options(extra ...consulexec.Option) options {
 	all := append(options{consulexec.WithID(c.ID, time.Hour)}, extra...)
 	if c.Rolling {
 		all = append(all, consulexec.WithConcurrency(2))
@@ -60,7 +65,7 @@ func (c idempotentCall) run(
 			consulexec.WithBatches("1"),
 			consulexec.WithMaxFailures(c.MaxFailures))
 	}
-	return consulexec.Run(ctx, c.Command, all...)
+	return all
 }
 
 // isCallerProcess reports whether startCaller has started this process. The test then calls
