@@ -55,6 +55,7 @@ func TestGuidesLeadToARollingDeploy(t *testing.T) {
 
 	admin := anonymous.withToken(t, c.newAdminToken(t))
 	user := anonymous.withToken(t, createUserToken(t, admin))
+	reader := anonymous.withToken(t, createReaderToken(t, admin))
 	admin.run(t, productionBlock(t, "policy create -name=consulexec-agent"), 0)
 	c.updateAgentTokens(t, admin, "ops-1", "web-01")
 	c.createAgentToken(t, admin)
@@ -95,6 +96,20 @@ func TestGuidesLeadToARollingDeploy(t *testing.T) {
 		checkEachNodePrinted(t, output, guideWebNodes, " .* up ")
 
 		user.run(t, `go -C "$REPOSITORY" run ./examples/datacenters`, 0)
+	})
+
+	t.Run("the read-only token only looks at runs", func(t *testing.T) {
+		t.Parallel()
+		user.run(t, "consul-exec -id=look-1 -service-name=web 'echo secret'", 0)
+
+		reader.run(t, "consul-exec -status=look-1", 0)
+		reader.run(t, "consul-exec -follow=look-1", 0)
+		reader.run(t, "consul-exec -list-runs | grep look-1", 0)
+		reader.run(t, "consul-exec -output-of=look-1", 1)
+		reader.run(t, "consul-exec -stop=look-1", 1)
+
+		output := user.run(t, "consul-exec -output-of=look-1", 0)
+		checkEachNodePrinted(t, output, guideWebNodes, ": secret")
 	})
 
 	t.Run("rollouts restart the service by sudo", func(t *testing.T) {
@@ -302,6 +317,11 @@ func createUserToken(t *testing.T, admin guideShell) string {
 	// SECURITY.md recommends this variant.
 	admin.run(t, "consul acl token create -expires-ttl=8h -policy-name=consulexec", 0)
 	return secret
+}
+
+// createReaderToken follows "A read-only token", and returns the token's secret.
+func createReaderToken(t *testing.T, admin guideShell) string {
+	return secretID(t, admin.run(t, productionBlock(t, "policy create -name=consulexec-reader"), 0))
 }
 
 // updateAgentTokens follows the guide for agents that have a token, and checks that their
