@@ -11,8 +11,8 @@
 //	}
 //
 // A run can reach all nodes in parallel, or be a rolling deploy with canaries and gates.
-// With an ID it is idempotent, so that it can be retried. Without an option that selects
-// nodes, the command runs on all nodes of the datacenter.
+// With an ID it is idempotent, so that it can be retried, and other programs can see how far
+// it is. Without an option that selects nodes, the command runs on all nodes of the datacenter.
 //
 // Start with [Run]. Use [New] and [Exec] to run in the background, to range over
 // events, or for a dry run. Package [github.com/consulexec/consulexec/exectest] has a
@@ -39,6 +39,7 @@
 //     on all nodes. [WithService], [WithServiceIDRegexp], [WithDatacenter] and
 //     [WithoutServers] also need service:read.
 //   - The token of each agent needs key:write on the prefix "_rexec/".
+//   - A token for [Status] and [ListRuns] needs only key:read on the prefix "_rexec/ids/".
 //
 // Whoever has the run's token can then run any command as the agents' user.
 //
@@ -57,6 +58,12 @@
 //   - Idempotent runs: [WithID], [WithoutReplay]. [Stop] stops a run that has an ID.
 //   - Fault tolerance: [WithRecovery], [WithAckTimeout], [WithHeartbeat].
 //   - Consul and logging: [WithClient], [WithToken], [WithPrefix], [WithLogger].
+//
+// # Looking at a run
+//
+// A run with [WithID] leaves a record in Consul, so any machine can look at it without
+// continuing it. [Status] returns its state and the outcome of each node, [ListRuns] lists
+// such runs, and [OutputOf] fetches what the command has printed.
 //
 // # Callbacks
 //
@@ -91,7 +98,8 @@
 // If the context is cancelled or expires, the run ends with the context's error.
 // Commands that have started keep running, unless you use [WithKillOnCancel].
 // [ErrFailureLimit] says that failures have halted a rollout, and [ErrStopped] that [Stop]
-// has ended it. Stop itself fails with [ErrUnknownID] if no call has used the ID.
+// has ended it. Stop, [Status] and [OutputOf] fail with [ErrUnknownID] if no call has used
+// the ID.
 //
 // For one node, look at [NodeResult.State] and at the exit code. errors.Is finds
 // [ErrRefused], [ErrOutputMissing] and [ErrSurvivors] in the node's error. The texts of all

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -222,18 +224,6 @@ func migrateOnce(ctx context.Context) (*consulexec.Result, error) {
 	return result, err
 }
 
-func lookAtMigration(ctx context.Context) (*consulexec.Result, error) {
-	refuse := func(context.Context, []string, *consulexec.Result) error {
-		return errors.New("only looking")
-	}
-	result, err := consulexec.Run(ctx, "/opt/web/migrate",
-		consulexec.WithID("migrate-12", 24*time.Hour),
-		consulexec.WithService("web"),
-		consulexec.WithGate(refuse),
-	)
-	return result, err
-}
-
 func stopMigration(ctx context.Context) error {
 	_, err := consulexec.Stop(ctx, "migrate-12", consulexec.WithReason("wrong schema"))
 	return err
@@ -255,13 +245,58 @@ func startUnfinishedMigration(t *testing.T) *exectest.Server {
 	return srv
 }
 
+func printMigrationStatus(ctx context.Context, w io.Writer) error {
+	status, err := consulexec.Status(ctx, "migrate-12")
+	if err != nil {
+		return err // for example, ErrUnknownID
+	}
+	fmt.Fprintf(w, "%v, %d of %d nodes have succeeded\n", status.State, status.Succeeded, status.Total)
+	return status.Err()
+}
+
+func printRecentRuns(ctx context.Context, w io.Writer) {
+	for status, err := range consulexec.ListRuns(ctx) {
+		if err != nil {
+			log.Print(err) // after a damaged record, the list continues
+			continue
+		}
+		if time.Since(status.Started) > 24*time.Hour {
+			break
+		}
+		fmt.Fprintf(w, "%q: %v\n", status.ID, status.State)
+	}
+}
+
+func printMigrationOutput(ctx context.Context, w io.Writer) error {
+	e, err := consulexec.OutputOf("migrate-12",
+		consulexec.OnLine(func(node, line string) { fmt.Fprintln(w, node, line) }),
+	)
+	if err != nil {
+		return err
+	}
+	_, err = e.Run(ctx)
+	return err
+}
+
 func TestIdempotentRunCanBeLookedAtAndThenContinued(t *testing.T) {
 	srv := startUnfinishedMigration(t)
 
-	result, _ := lookAtMigration(t.Context()) // the error is that of the gate
-	const want = "web-01: exit 0, web-02: exit 0, web-03: skipped"
-	if got := testutil.States(result); got != want {
-		t.Errorf("got the states %q, want %q", got, want)
+	var printed strings.Builder
+	if err := printMigrationStatus(t.Context(), &printed); err == nil {
+		t.Error("the status has no error, want one for web-03")
+	}
+	printRecentRuns(t.Context(), &printed)
+	if err := printMigrationOutput(t.Context(), &printed); err != nil {
+		t.Errorf("fetching the output failed: %v", err)
+	}
+
+	want := comparableLines(`ended, 2 of 3 nodes have succeeded
+"migrate-12": ended
+web-01 migrated
+web-02 migrated
+`)
+	if got := comparableLines(printed.String()); !slices.Equal(got, want) {
+		t.Errorf("got the lines %q, want %q", got, want)
 	}
 	checkRunsPerNode(t, srv, "web", [3]int{1, 1, 0})
 
@@ -269,6 +304,42 @@ func TestIdempotentRunCanBeLookedAtAndThenContinued(t *testing.T) {
 		t.Errorf("the next call failed: %v", err)
 	}
 	checkRunsPerNode(t, srv, "web", [3]int{1, 1, 1})
+	if err := printMigrationStatus(t.Context(), io.Discard); err != nil {
+		t.Errorf("the status has the error %v, want none at the end", err)
+	}
+}
+
+// varyingWords matches the times and users of the page's screens.
+var varyingWords = regexp.MustCompile(`\d{4}-\d\d-\d\d \d\d:\d\d:\d\d( UTC)?|deploy@ops-1`)
+
+func TestIdempotentRunFlagsThatLookPrintWhatThePageShows(t *testing.T) {
+	t.Parallel()
+	srv := startIdempotentRunCluster(t, "web", migrates)
+
+	srv.Kill("web-03")
+	runIdempotentRunsBlock(t, srv, "-id=migrate-12", 3)
+	srv.Start("web-03")
+
+	statusPage := testutil.DocBlock(t, idempotentRunsPage, "expires:")
+	tests := []struct {
+		flag       string
+		wantStatus int
+		wantOutput string
+	}{
+		{flag: "-status=", wantStatus: 3, wantOutput: statusPage},
+		{flag: "-follow=", wantStatus: 3, wantOutput: statusPage},
+		{flag: "-list-runs", wantOutput: testutil.DocBlock(t, idempotentRunsPage, "STARTED")},
+		{flag: "-output-of=", wantOutput: "migrated"},
+	}
+	for _, test := range tests {
+		result := runIdempotentRunsBlock(t, srv, test.flag, test.wantStatus)
+
+		want := varyingWords.ReplaceAllString(asOneLine(test.wantOutput), "…")
+		if !matchesElided(asOneLine(result.stdout), want) {
+			t.Errorf("want %s to print:\n%s\ngot %v", test.flag, test.wantOutput, result)
+		}
+	}
+	checkRunsPerNode(t, srv, "web", [3]int{1, 1, 0})
 }
 
 func TestIdempotentRunStartsNothingAfterStop(t *testing.T) {

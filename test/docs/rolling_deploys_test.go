@@ -116,6 +116,11 @@ func TestRollingDeployResumesOnTheNodeThatWasDown(t *testing.T) {
 	checkDeployedTo(t, srv, webNodeNames(1, 19))
 
 	srv.Start("web-20")
+	dryRun := runWithDeployScript(t, srv, strings.Replace(rollOut, "-id=", "-dry-run -id=", 1), 0)
+	if !strings.Contains(dryRun.stdout, "batch 1 (1): web-20\ncommand:") {
+		t.Errorf("want -dry-run to plan only web-20, got %v", dryRun)
+	}
+
 	runWithDeployScript(t, srv, rollOut, 0)
 	checkDeployedTo(t, srv, webNodeNames(1, 20))
 }

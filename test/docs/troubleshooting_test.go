@@ -279,6 +279,8 @@ var provokers = map[string]provoker{
 	"the ID has expired":                       provokeExpiredID,
 	"stopped by":                               provokeStoppedID,
 	"no call has used this ID":                 provokeStopOfUnusedID,
+	"under the prefix":                         provokeStatusOfUnusedID,
+	"is damaged:":                              provokeStatusOfDamagedRecord,
 	"in the record of the ID is damaged":       provokeDamagedRecord,
 	"its record no longer says on which nodes": provokeStopOfTombstone,
 	"but an earlier call with the ID had": provokeByRepeatingFailedCall(
@@ -437,6 +439,25 @@ func provokeDamagedRecord(t *testing.T) string {
 			}
 		}
 		return runCheck(ctx, srv, withHourID)
+	})
+}
+
+func provokeStatusOfDamagedRecord(t *testing.T) string {
+	return errorAfterFirstCall(t, func(ctx context.Context, srv *exectest.Server) error {
+		for _, key := range srv.Keys("_rexec/ids/") {
+			if strings.Contains(key, "/nodes/") {
+				srv.Put(key, []byte("damaged"))
+			}
+		}
+		_, err := consulexec.Status(ctx, "deploy-57", consulexec.WithClient(srv.Client()))
+		return err
+	})
+}
+
+func provokeStatusOfUnusedID(t *testing.T) string {
+	return errorAfterFirstCall(t, func(ctx context.Context, srv *exectest.Server) error {
+		_, err := consulexec.Status(ctx, "deploy-75", consulexec.WithClient(srv.Client()))
+		return err
 	})
 }
 
