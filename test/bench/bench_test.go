@@ -71,6 +71,32 @@ func TestMeasureYieldsMetricsForEachClient(t *testing.T) {
 	}
 }
 
+func TestReadingTakesFewRequests(t *testing.T) {
+	needsConsul(t)
+
+	tests := []struct {
+		workload    readWorkload
+		maxRequests int64
+	}{
+		{workload: readWorkload{name: "Status", records: 1, nodes: 100}, maxRequests: 1},
+		{
+			workload:    readWorkload{name: "ListRuns", records: 100, nodes: 3, interval: time.Hour},
+			maxRequests: 9,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.workload.name, func(t *testing.T) {
+			cost, err := test.workload.measure(t.Context(), 1)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if cost.requests < 1 || cost.requests > test.maxRequests {
+				t.Errorf("got %d requests, want 1 to %d", cost.requests, test.maxRequests)
+			}
+		})
+	}
+}
+
 func TestAllNodesAreCompleteIfFaultComesTooLate(t *testing.T) {
 	needsConsul(t)
 	cluster := devcluster.Start(t, devcluster.Config{Nodes: devcluster.Nodes(1, 1)})

@@ -4,6 +4,7 @@
 //	go run ./test/bench nodes           # many nodes
 //	go run ./test/bench -runs 5 busy    # many nodes on a busy machine
 //	go run ./test/bench runs            # many runs at once
+//	go run ./test/bench -runs 21 read   # Status and ListRuns
 //	go run ./test/bench live            # the age of output, with WithLiveOutput and without
 //	go run ./test/bench -runs 2 faults  # what faults do to runs
 //
@@ -40,6 +41,7 @@ var subcommands = map[string]func(ctx context.Context, repetitions int) error{
 	"nodes":  manyNodes.print,
 	"busy":   busyMachine.print,
 	"runs":   manyRuns.print,
+	"read":   printReading,
 	"live":   printLive,
 	"faults": printFaults,
 }
@@ -91,7 +93,7 @@ func main() {
 	flag.Parse()
 	printTable := subcommands[flag.Arg(0)]
 	if printTable == nil || *repetitions < 1 {
-		fmt.Fprintln(os.Stderr, "usage: bench [-runs n] one|nodes|busy|runs|live|faults")
+		fmt.Fprintln(os.Stderr, "usage: bench [-runs n] one|nodes|busy|runs|read|live|faults")
 		os.Exit(2)
 	}
 
