@@ -99,7 +99,7 @@
 // Commands that have started keep running, unless you use [WithKillOnCancel].
 // [ErrFailureLimit] says that failures have halted a rollout, and [ErrStopped] that [Stop]
 // has ended it. Stop, [Status] and [OutputOf] fail with [ErrUnknownID] if no call has used
-// the ID.
+// the ID. [ErrInvalidRecord] says that the record of an ID is damaged or of another version.
 //
 // For one node, look at [NodeResult.State] and at the exit code. errors.Is finds
 // [ErrRefused], [ErrOutputMissing] and [ErrSurvivors] in the node's error. The texts of all
