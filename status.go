@@ -160,8 +160,10 @@ func (s *RunStatus) Err() error {
 
 // Status returns the status of the idempotent run with this ID (see [WithID]), from any machine. It
 // reads the record once, usually in one request. It writes nothing, does not wait for the call that
-// is running, and contacts no node. The token needs only key:read on <prefix>/ids/. The record is at
-// most about two seconds behind the call, so to follow a run, call Status every second or two.
+// is running, and contacts no node. The record is at most about two seconds behind the call, so to
+// follow a run, call Status every second or two.
+//
+// The token needs only key:read on <prefix>/ids/, or key:list if Consul has enable_key_list_policy.
 //
 // The error is about reading, not about the run: see [RunStatus.Err] for that. It matches
 // [ErrUnknownID], [ErrInvalidRecord], [ErrPermissionDenied], [ErrUnavailable] or the error of ctx.

@@ -160,6 +160,13 @@ func (r *Record) Peek(ctx context.Context) error {
 		return err
 	}
 
+	// A call learns that the record is only hidden when it tries to take the lock.
+	if r.headIndex == 0 {
+		if err := r.store.checkReadable(ctx); err != nil {
+			return err
+		}
+	}
+
 	// A token that may only read records cannot see the folders of sessions.
 	err := r.peekAtLastHolder(ctx)
 	if err != nil && !errors.Is(err, consul.ErrPermissionDenied) {
@@ -205,11 +212,6 @@ func (r *Record) PeekForOutput(ctx context.Context) error {
 	r.store.isReadOnly = true
 	if err := r.Peek(ctx); err != nil {
 		return err
-	}
-	if r.headIndex == 0 {
-		if err := r.store.checkReadable(ctx); err != nil {
-			return err
-		}
 	}
 	if err := r.checkIntact(); err != nil {
 		return err

@@ -67,7 +67,7 @@ func (s store) operation(action string) consul.Operation {
 	if s.isReadOnly {
 		return consul.Operation{
 			Action:     action,
-			Permission: "key:read on " + s.root(),
+			Permission: "key:read on " + s.root() + " (key:list with enable_key_list_policy)",
 			RetryFor:   consul.StartRetryTime,
 		}
 	}

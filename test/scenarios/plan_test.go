@@ -247,3 +247,14 @@ func TestPlanDoesNotWaitForTheLock(t *testing.T) {
 		checkNoError(t, c.rollOut(batchesOfOne).Err())
 	})
 }
+
+func TestPlanDoesNotTakeAHiddenRecordForUnused(t *testing.T) {
+	withCluster(t, uniformFleet(1, succeeds), func(t *testing.T, c *cluster) {
+		c.rollOut()
+		c.fail(kvReads, hideLists)
+
+		_, err := c.plan(onFleet)
+
+		checkErrorIs(t, err, consulexec.ErrPermissionDenied)
+	})
+}

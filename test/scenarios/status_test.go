@@ -482,7 +482,7 @@ func TestIDThatOnlyStopHasUsedHasNoStartAndNoTTL(t *testing.T) {
 
 // A later call has written the summary of its nodes, and has died before their pages.
 func TestSummaryThatIsAheadIsNoDamage(t *testing.T) {
-	withCluster(t, uniformFleet(1, succeeds), func(t *testing.T, c *cluster) {
+	withCluster(t, uniformFleet(1, succeeds), func(_ *testing.T, c *cluster) {
 		c.rollOut()
 		ahead := `{"IsAhead":true,"Waiting":{"pending":9},` + c.recordValue("summary")[1:]
 		c.Put(recordFolder()+"summary", []byte(ahead))
