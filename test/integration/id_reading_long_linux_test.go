@@ -147,6 +147,9 @@ func (c *readingCluster) checkOutsidersAreDenied(t *testing.T) {
 
 				_, err = fetchOutput(t, id, outsider)
 				checkOnlyDenied(t, err)
+
+				_, err = planCall(t, idempotentCall{ID: id, Command: "true"}, outsider)
+				checkOnlyDenied(t, err)
 			}
 		})
 	}
