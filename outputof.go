@@ -27,8 +27,8 @@ var errNoCommand = errors.New("consulexec: the Exec of OutputOf starts no comman
 //
 // The Exec starts the command nowhere, does not take the lock, and does not change the record. But the
 // output is kept on the nodes, so it has to query them, and the token needs what that of a run does.
-// Nodes keep their output until a day after the ID's TTL, unless they restart. A node that has exited
-// and cannot send its output has [ErrOutputMissing].
+// A node keeps its output for the ID's TTL plus a day, unless it reboots or its agent stays down. One
+// that has exited and cannot send its output has [ErrOutputMissing].
 //
 // If no call holds the lock, the Exec waits for the commands that are still running, and delivers
 // their output as it grows. Otherwise it leaves them to that call: such a node is [StateRunning], and
