@@ -324,7 +324,7 @@ func (l *lineListener) handle(e Event) {
 		l.flush(e.Node)
 		l.next(e)
 
-	case eventDone, eventError:
+	case eventError:
 		for _, node := range slices.Sorted(maps.Keys(l.splitters)) {
 			l.flush(node)
 		}

@@ -136,6 +136,8 @@ func (d *dispatcher) query(ctx context.Context, query nodes.Query, kill bool) er
 	newJob := runner.StatusJob
 	if kill {
 		newJob = runner.KillJob
+	} else if d.nodes.Config.OnlyReads {
+		newJob = runner.ReadJob
 	}
 	job := newJob(d.runName, d.nextJobName(), d.spec.RetainOutput, query.From, d.spec.Retention)
 	if err := d.writeJob(ctx, job); err != nil {
@@ -176,7 +178,8 @@ func (d *dispatcher) query(ctx context.Context, query nodes.Query, kill bool) er
 func (d *dispatcher) prepareQueryBroadcast(
 	ctx context.Context, query nodes.Query, event eventqueue.Event,
 ) (bool, error) {
-	// The query would keep calls with the ID from starting the command on any other node.
+	// The query would keep calls with the ID from starting the command on any other node. A read
+	// would not, but it would leave files on nodes that have nothing to do with the run.
 	if d.cfg.id != "" {
 		return false, nil
 	}

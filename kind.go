@@ -3,7 +3,6 @@ package consulexec
 import (
 	"errors"
 	"slices"
-	"time"
 
 	"github.com/consulexec/consulexec/internal/catalog"
 	"github.com/consulexec/consulexec/internal/consul"
@@ -26,9 +25,6 @@ type kind interface {
 	// them. It is called once, with the lock if the call takes that.
 	expectWithRecord(r *run) error
 
-	// beforeWork is called each time before the run asks the nodes what is due at listedAt.
-	beforeWork(r *run, listedAt time.Time) error
-
 	// conclude sets the error of a result, and whether it is retryable. cause is what has cut the
 	// run short, or nil.
 	conclude(r *run, result *Result, cause error)
@@ -38,10 +34,9 @@ type kind interface {
 // does so on all of them.
 type commandKind struct{}
 
-func (commandKind) takesLock() bool                  { return true }
-func (commandKind) waitsForGossip() bool             { return true }
-func (commandKind) beforeLock(*run) error            { return nil }
-func (commandKind) beforeWork(*run, time.Time) error { return nil }
+func (commandKind) takesLock() bool       { return true }
+func (commandKind) waitsForGossip() bool  { return true }
+func (commandKind) beforeLock(*run) error { return nil }
 
 func (commandKind) expectWithRecord(r *run) error {
 	return r.discoverWithRecord()
@@ -65,8 +60,7 @@ type stopKind struct {
 	typo      error // a name of WithoutNodes is unknown, or nil
 }
 
-func (*stopKind) takesLock() bool                  { return true }
-func (*stopKind) beforeWork(*run, time.Time) error { return nil }
+func (*stopKind) takesLock() bool { return true }
 
 // waitsForGossip is false, because Stop must not wait behind the runs that it may have to stop.
 func (*stopKind) waitsForGossip() bool { return false }

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/consulexec/consulexec/internal/catalog"
 	"github.com/consulexec/consulexec/internal/consul"
@@ -25,14 +24,14 @@ var errNoCommand = errors.New("consulexec: the Exec of OutputOf starts no comman
 // Start the Exec as usual: its events and its [Result] report the nodes that have started the command
 // in any call, with their output and outcome.
 //
-// The Exec starts the command nowhere, does not take the lock, and does not change the record. But the
-// output is kept on the nodes, so it has to query them, and the token needs what that of a run does.
+// The Exec does not take the lock, and affects neither the record, nor the command, nor other calls. But
+// the output is kept on the nodes, so it has to query them, and the token needs what that of a run does.
 // A node keeps its output for the ID's TTL plus a day, unless it reboots or its agent stays down. One
 // that has exited and cannot send its output has [ErrOutputMissing].
 //
-// If no call holds the lock, the Exec waits for the commands that are still running, and delivers
-// their output as it grows. Otherwise it leaves them to that call: such a node is [StateRunning], and
-// has no last event.
+// If no call holds the lock at the start, the Exec waits for commands that are still running, and
+// delivers their output as it grows. Otherwise it leaves them to that call: such a node is
+// [StateRunning], and has no last event.
 //
 // The error of the run is nil if the command has exited with status 0 on all of these nodes, and all
 // of them have sent their output. [Status] says whether other nodes are still to come. The error
@@ -42,8 +41,9 @@ var errNoCommand = errors.New("consulexec: the Exec of OutputOf starts no comman
 // OutputOf takes the options of [Status], the callbacks except for [OnBatch], [WithoutOutput],
 // [WithStderr], [WithAckTimeout], [WithHeartbeat], [WithRecovery] with a default of 15 s, and
 // [WithNodes]. A name that has not started the command is an [*OptionError] of the run, and the other
-// nodes are reported nevertheless. Standard error is separate if the command was started with
-// WithStderr. The Result keeps the first 1 MiB of each node's output, and [OnOutput] gets all of it.
+// nodes are reported nevertheless. Standard error is in [NodeResult.Stderr] if the command was started
+// with WithStderr, whether or not OutputOf has that option. The Result keeps the first 1 MiB of each
+// node's output, and [OnOutput] gets all of it.
 func OutputOf(id string, options ...Option) (*Exec, error) {
 	// A node that is down is not worth the two minutes for which a call would wait.
 	shortRecovery := WithRecovery(minLostTimeout)
@@ -58,14 +58,9 @@ func OutputOf(id string, options ...Option) (*Exec, error) {
 
 // An outputKind is [OutputOf]. It has no command, and only queries the nodes that have acknowledged
 // that of its ID. It reads the record once, without the lock, and uses sessions as a run without an ID
-// does.
-//
-// A query is not harmless. A node that has not started the command never will afterwards, so the set
-// must have no other nodes. And on a node that is running it, a query ends the previous one, which may
-// be that of the lock holder.
+// does. Its queries are those of [runner.ReadJob], because status queries would affect the run.
 type outputKind struct {
-	idem       *idempotentRun // only for reading
-	notStarted []error        // one for each name of WithNodes that the record lacks
+	notStarted []error // one for each name of WithNodes that the record lacks
 }
 
 func (*outputKind) takesLock() bool       { return false }
@@ -76,7 +71,6 @@ func (*outputKind) beforeLock(*run) error { return nil }
 func (k *outputKind) expectWithRecord(r *run) error {
 	ctx := r.sessions.ctx
 	idem := newIdempotentRun(r.cfg, r.client, r.nodes, r.jobs.runName, r.sessions.outageLimit)
-	k.idem = idem
 
 	if err := idem.record.PeekForOutput(ctx); err != nil {
 		return r.cfg.explainUnknownID(err)
@@ -103,7 +97,7 @@ func (k *outputKind) expectWithRecord(r *run) error {
 	r.jobs.runName = head.RunName
 	r.jobs.spec.Retention = nodeRetention(head.TTL)
 	r.nodes.Config.Mark = runner.Mark(head.RunName)
-	r.nodes.Config.NeedsOutput = true
+	r.nodes.Config.OnlyReads = true
 
 	history := idem.history()
 	history.Stopped = false // this call kills nothing, and wants the output nevertheless
@@ -112,22 +106,11 @@ func (k *outputKind) expectWithRecord(r *run) error {
 	}
 	r.nodes.Expect(nil, false)
 	r.nodes.Restore(history, r.client.Clock.Now())
-	r.reporter.setTargets(idem.targets())
-	return nil
-}
-
-// beforeWork leaves running commands to the call that holds the lock. It looks before each query,
-// because a call may take the lock at any time.
-func (k *outputKind) beforeWork(r *run, listedAt time.Time) error {
-	if !r.nodes.NeedsOutcomeQuery(listedAt) {
-		return nil
-	}
-
-	isLocked, err := k.idem.record.IsLocked(r.sessions.ctx)
-	if isLocked {
+	if idem.record.IsLocked() {
 		r.nodes.LeaveToOtherCall()
 	}
-	return err
+	r.reporter.setTargets(idem.targets())
+	return nil
 }
 
 func (k *outputKind) conclude(r *run, result *Result, cause error) {

@@ -30,6 +30,9 @@ const (
 	// exitRejected is what an agent reports for a job that the runner rejects, such as
 	// a second copy. The real runner kills itself then, and agents report -1 for that.
 	exitRejected = -1
+
+	// exitGaveUp is the status of a query that ends without an answer.
+	exitGaveUp = 255
 )
 
 // A runState is what a node knows about one run of the simulated runner. It stands for
@@ -55,7 +58,7 @@ type runState struct {
 	handedOver bool // the Handler has called RunCommand, so the real runner is in charge
 	sawBegin   bool // the real runner has printed runner.Begin
 
-	seenStarts      map[string]bool // by dispatch
+	seenJobs        map[string]bool // the starts and reads, by dispatch
 	newestQuery     string          // the dispatch of the last status query or kill job
 	supersededQuery string          // the dispatch of the one before it
 
@@ -94,6 +97,12 @@ func (a *agent) prepare(j *Job) (run func() int) {
 		return func() int { return RunCommand(ctx, j) }
 	}
 
+	isRead := request.Action == runner.ActionRead
+	if state == nil && isRead {
+		// The node does not keep this state, so the command may still start.
+		state = newRunState(a.srv, n, request)
+		state.finish(runner.Trailer{NeverStarted: true}, 0)
+	}
 	if state == nil {
 		state = newRunState(a.srv, n, request)
 		n.runs[request.RunID] = state
@@ -101,8 +110,8 @@ func (a *agent) prepare(j *Job) (run func() int) {
 	if state.remembers(request.Dispatch) {
 		return func() int { return exitRejected }
 	}
-	if request.Action == runner.ActionStart {
-		state.seenStarts[request.Dispatch] = true
+	if request.Action == runner.ActionStart || isRead {
+		state.seenJobs[request.Dispatch] = true
 	}
 
 	if isFirstStart && refuses {
@@ -114,7 +123,9 @@ func (a *agent) prepare(j *Job) (run func() int) {
 	}
 
 	// Any other job is a status query, even one that was meant to start the command.
-	state.registerQuery(request.Dispatch)
+	if !isRead {
+		state.registerQuery(request.Dispatch)
+	}
 	return func() int {
 		if request.Action == runner.ActionKill {
 			state.kill()
@@ -125,12 +136,12 @@ func (a *agent) prepare(j *Job) (run func() int) {
 
 func newRunState(srv *Server, n *node, request runner.Request) *runState {
 	return &runState{
-		srv:        srv,
-		node:       n,
-		id:         request.RunID,
-		spec:       request.Spec,
-		seenStarts: make(map[string]bool),
-		changed:    make(signal),
+		srv:      srv,
+		node:     n,
+		id:       request.RunID,
+		spec:     request.Spec,
+		seenJobs: make(map[string]bool),
+		changed:  make(signal),
 	}
 }
 
@@ -151,9 +162,10 @@ func (n *node) runState(id string) *runState {
 }
 
 // remembers reports whether the node recognises a second copy of a job. Like a real one,
-// it remembers all starts, but only the last two queries. The caller holds Server.mu.
+// it remembers all starts and reads, but only the last two queries. The caller holds
+// Server.mu.
 func (r *runState) remembers(dispatch string) bool {
-	return r.seenStarts[dispatch] || dispatch == r.newestQuery || dispatch == r.supersededQuery
+	return r.seenJobs[dispatch] || dispatch == r.newestQuery || dispatch == r.supersededQuery
 }
 
 // registerQuery makes a status query supersede earlier ones. If the command has not
@@ -230,7 +242,7 @@ func (r *runState) stream(a *agent, offset int64) int {
 		}
 
 		pacer.pauseAfter(now)
-		if !r.waitForChange(now) {
+		if !r.waitForChange(r.srv.ctx, now) {
 			return 1
 		}
 		now = r.snapshot(offset)
@@ -238,7 +250,7 @@ func (r *runState) stream(a *agent, offset int64) int {
 }
 
 // answerQuery passes the trailer, and the output if the query asks for it, to the agent
-// of a status query or kill job. It returns that job's exit status.
+// of a status query, kill job or read. It returns that job's exit status.
 func (r *runState) answerQuery(ctx context.Context, j *Job, query runner.Request) int {
 	offset := query.From
 	now := r.snapshot(offset)
@@ -254,6 +266,13 @@ func (r *runState) answerQuery(ctx context.Context, j *Job, query runner.Request
 	}
 	j.agent.Write(runner.Begin(r.id))
 
+	waiting := r.srv.ctx
+	if query.Action == runner.ActionRead {
+		var cancel context.CancelFunc
+		waiting, cancel = context.WithTimeout(waiting, runner.ReadLimit)
+		defer cancel()
+	}
+
 	pacer := outputPacer{run: r}
 	for {
 		if query.Spec.RetainOutput {
@@ -266,8 +285,8 @@ func (r *runState) answerQuery(ctx context.Context, j *Job, query runner.Request
 		}
 
 		pacer.pauseAfter(now)
-		if !r.waitForChange(now) {
-			return 1
+		if !r.waitForChange(waiting, now) {
+			return exitGaveUp
 		}
 		now = r.snapshot(offset)
 
@@ -312,16 +331,16 @@ func (r *runState) snapshot(offset int64) runSnapshot {
 
 // supersedes reports whether a newer query waits for the command in place of this one.
 func (s runSnapshot) supersedes(query runner.Request) bool {
-	return s.trailer == nil && s.newestQuery != query.Dispatch
+	return query.Action != runner.ActionRead && s.trailer == nil && s.newestQuery != query.Dispatch
 }
 
-// waitForChange waits until a snapshot is out of date. It returns false if the cluster
-// is closed first.
-func (r *runState) waitForChange(since runSnapshot) bool {
+// waitForChange waits until a snapshot is out of date. It returns false if ctx ends
+// first.
+func (r *runState) waitForChange(ctx context.Context, since runSnapshot) bool {
 	select {
 	case <-since.changed:
 		return true
-	case <-r.srv.ctx.Done():
+	case <-ctx.Done():
 		return false
 	}
 }

@@ -91,7 +91,7 @@ func (r *Record) summaryStatus() *Status {
 		Options:  r.Options(),
 		Stop:     r.StoppedBy,
 		Created:  head.Created,
-		IsLocked: r.lockHolder != "",
+		IsLocked: r.IsLocked(),
 		IsAtGate: r.isOtherAtGate,
 		IsSwept:  head.isTombstone(),
 		Counts:   r.summary.Counts,
@@ -227,13 +227,5 @@ func (r *Record) PeekForOutput(ctx context.Context) error {
 	}
 }
 
-// IsLocked asks Consul whether any call holds the lock now.
-func (r *Record) IsLocked(ctx context.Context) (bool, error) {
-	var lock *api.KVPair
-	op := r.store.operation("check whether a call holds the lock of the ID")
-	err := r.store.client.Do(ctx, op, func(ctx context.Context) (err error) {
-		lock, err = r.store.get(ctx, lockKey)
-		return err
-	})
-	return lock != nil && lock.Session != "", err
-}
+// IsLocked reports whether any call held the lock when the record was last read.
+func (r *Record) IsLocked() bool { return r.lockHolder != "" }

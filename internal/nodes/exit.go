@@ -164,7 +164,7 @@ func (s *Set) applyNoTrace(n *Node, now time.Time) {
 	case !n.hasAcked() && s.killing && !s.known:
 		s.Remove(n.Name) // it only answered the kill that went to all nodes
 
-	case !n.hasAcked():
+	case !n.hasAcked(), s.Config.OnlyReads: // after a read, the command may still start
 		s.giveUp(n, Because(NoTrace), now)
 
 	case n.launch.agentFailed:
@@ -209,7 +209,7 @@ func (s *Set) markEnded(n *Node, trailer runner.Trailer, now time.Time) {
 
 		// A recorded success stays one if the node has none of its output any more, unless the run
 		// is for that. But a part of the output is an error, lest it be mistaken for all of it.
-		isIncomplete = isIncomplete && (n.Output.Bytes > 0 || s.Config.NeedsOutput)
+		isIncomplete = isIncomplete && (n.Output.Bytes > 0 || s.Config.OnlyReads)
 	}
 
 	if trailer.Killed {

@@ -37,9 +37,9 @@ type Config struct {
 	Stderr   bool // the runner sends standard error separately from the output
 	NoReplay bool // nodes with a final outcome in the record are not queried for their output
 
-	// NeedsOutput says that the run is only for the output of earlier calls. It is then an error if
-	// a node cannot send its own.
-	NeedsOutput bool
+	// OnlyReads says that the run only fetches the output of other calls, by queries that affect
+	// nothing. It is then an error if a node cannot send its own.
+	OnlyReads bool
 
 	Heartbeat   time.Duration // the interval between heartbeats of a silent command
 	AckTimeout  time.Duration // how long a node may take to acknowledge the job

@@ -49,7 +49,7 @@ const (
 	InvalidExit  Code = "invalid_exit"   // its exit code is not a number (the error)
 	NoShell      Code = "no_shell"       // its jobs succeed without running the runner
 	RunnerDied   Code = "runner_died"    // the runner was killed, so the status will never be known
-	NoTrace      Code = "no_trace"       // it has not acked, and knows nothing of the run
+	NoTrace      Code = "no_trace"       // it knows nothing of the run, and may never have had it
 	Forgotten    Code = "forgotten"      // it has acked, and knows nothing of the run
 	WrittenOff   Code = "written_off"    // a call has excluded it before its outcome was known
 )
@@ -57,7 +57,7 @@ const (
 // Why somebody who only looks at a run does not know the outcome of a node. No record has these.
 const (
 	Unwatched       Code = "unwatched"          // no call is waiting for it
-	LeftToOtherCall Code = "left_to_other_call" // a query would disturb the call that is
+	LeftToOtherCall Code = "left_to_other_call" // a call is waiting for it, and will report it
 )
 
 // What may be wrong with a node, whether or not its command has ended.
@@ -67,7 +67,7 @@ const (
 	ProbablyNotStarted Code = "probably_not_started" // JobNotStarted, or it has run and restarted
 	OutputGap          Code = "output_gap"           // a chunk of the output is missing
 	OutputIncomplete   Code = "output_incomplete"    // the end of the output is missing
-	OutputUnavailable  Code = "output_unavailable"   // none of it has arrived; see Config.NeedsOutput
+	OutputUnavailable  Code = "output_unavailable"   // none of it has arrived; see Config.OnlyReads
 	Survivors          Code = "survivors"            // processes of the command could not be killed
 )
 

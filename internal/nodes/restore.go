@@ -233,15 +233,8 @@ func (s *Set) omitsOutput(n *Node) bool {
 	return s.Config.NoReplay && n.ackReplayed
 }
 
-// NeedsOutcomeQuery reports whether [Set.Work] would query a node whose command may be running.
-func (s *Set) NeedsOutcomeQuery(listedAt time.Time) bool {
-	return slices.ContainsFunc(s.nodes, func(n *Node) bool {
-		return s.goal(n) == goalOutcome && s.dueAction(n, listedAt) == actionQuery
-	})
-}
-
-// LeaveToOtherCall stops waiting for the nodes whose outcome is open. Those that the record has as
-// lost stay so, and the others stay Running.
+// LeaveToOtherCall follows Restore, and keeps the run from waiting for the nodes whose outcome is open.
+// Those that the record has as lost stay so, and the others stay Running.
 func (s *Set) LeaveToOtherCall() {
 	for _, n := range s.nodes {
 		if n.Phase != Running || s.goal(n) != goalOutcome {
@@ -251,11 +244,9 @@ func (s *Set) LeaveToOtherCall() {
 		n.Output.Truncated = true
 		if n.wasLost {
 			s.markLost(n, Because(LeftToOtherCall))
-			continue
+		} else {
+			n.Reasons = Because(LeftToOtherCall)
 		}
-		s.closeStreams(n, unknownLength)
-		n.query = query{}
-		n.Reasons = Because(LeftToOtherCall)
 	}
 }
 

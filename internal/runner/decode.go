@@ -23,8 +23,8 @@ type Request struct {
 	From int64
 }
 
-// Decode reverses [Spec.Job], [StatusJob] and [KillJob]. It reports false if the job
-// does not start the runner, or if its payload does not fit its parameters.
+// Decode reverses [Spec.Job], [StatusJob], [KillJob] and [ReadJob]. It reports false if
+// the job does not start the runner, or if its payload does not fit its parameters.
 func Decode(job Job) (Request, bool) {
 	params, ok := decodeParameters(job)
 	if !ok {

@@ -28,7 +28,11 @@ const (
 	ActionStart  Action = "start"  // start the command, unless the node knows the run
 	ActionStatus Action = "status" // report the output and the outcome
 	ActionKill   Action = "kill"   // kill the command, and then report
+	ActionRead   Action = "read"   // report, without any effect on the run
 )
+
+// ReadLimit is about how long a [ReadJob] waits for the end of the command.
+const ReadLimit = 5 * time.Minute
 
 // A parameter is a shell variable that a job assigns in front of the program.
 type parameter string
@@ -108,6 +112,17 @@ func StatusJob(id, dispatch string, withOutput bool, from int64, retention time.
 // exited and closed its output by itself, the processes that it has left keep running.
 func KillJob(id, dispatch string, withOutput bool, from int64, retention time.Duration) Job {
 	params := newParameters(ActionKill, id, dispatch, retention)
+	if withOutput {
+		params.setOffset(from)
+	}
+	return params.job(nil)
+}
+
+// ReadJob is like [StatusJob], but affects neither the run nor its other jobs, and no later job ends
+// it. It reports NeverStarted if the command has not started so far, although it still may. After
+// ReadLimit it ends with the status 255 and without a trailer, because its client may be gone.
+func ReadJob(id, dispatch string, withOutput bool, from int64, retention time.Duration) Job {
+	params := newParameters(ActionRead, id, dispatch, retention)
 	if withOutput {
 		params.setOffset(from)
 	}

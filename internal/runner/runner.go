@@ -5,9 +5,9 @@
 // runner adds what is missing: time limits, kills, status queries, input and
 // environment, and the guarantee that a command starts at most once.
 //
-// Start with [Spec], which says what a node runs. [Spec.Job], [StatusJob] and [KillJob]
-// encode the three jobs, and [Decode] reverses them. The output of each job ends with
-// a [Trailer]. The program itself begins in shell/main.sh.
+// Start with [Spec], which says what a node runs. [Spec.Job], [StatusJob], [KillJob]
+// and [ReadJob] encode the four jobs, and [Decode] reverses them. The output of each job
+// ends with a [Trailer]. The program itself begins in shell/main.sh.
 package runner
 
 import (

@@ -23,7 +23,7 @@ type Trailer struct {
 	Status int   // the command's exit status, if it has ended
 	Length int64 // how many bytes of output the node has relayed; -1 if unknown
 
-	NeverStarted bool // the command has not started and never will
+	NeverStarted bool // the command has not started and never will, unless a ReadJob says so
 	RunnerDied   bool // the runner is gone and has left no exit status
 	Killed       bool // a KillJob has killed the command
 	TimedOut     bool // the time limit has killed the command

@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -229,25 +230,51 @@ func TestOutputOfKeepsALostNodeLostWhileACallHoldsTheLock(t *testing.T) {
 	})
 }
 
-// Each query ends the previous one on its node, so the two would keep disturbing each other.
-func TestOutputOfYieldsToACallThatTakesTheLockLater(t *testing.T) {
-	withCluster(t, uniformFleet(1, printsAround(10*time.Minute)), func(t *testing.T, c *cluster) {
+// A status query ends the previous one on its node, and the long heartbeat would make that costly.
+func TestReadersAndACallDoNotDelayEachOther(t *testing.T) {
+	withCluster(t, uniformFleet(1, printsAround(12*time.Minute)), func(t *testing.T, c *cluster) {
+		endsAt := time.Now().Add(12 * time.Minute)
 		c.runWithTimeout(time.Minute, withID, onFleet)
-		resumed := newExec(t, withRunToken(c.client(), withID, onFleet)...)
-		time.AfterFunc(time.Minute, func() { checkNoError(t, resumed.Start(t.Context())) })
+		check := func(result *consulexec.Result, err error) {
+			checkNoError(t, err)
+			checkOutputs(t, result, "ab")
+			if late := result.Ended.Sub(endsAt); late > time.Second {
+				t.Errorf("a call has ended %v after the command, want at once", late)
+			}
+		}
+		c.Fault(exectest.Fault{
+			Match: func(r *http.Request) bool { return eventFires(r) && fromToken(outputToken)(r) },
+			Delay: 2 * time.Second, // so the queries of readers arrive after that of the call
+		})
 		events := c.countEvents()
-		var lines []string
 
-		result, _ := c.outputOf(consulexec.OnLine(func(_, line string) { lines = append(lines, line) }))
+		var readers sync.WaitGroup
+		for range 4 {
+			readers.Go(func() { check(c.outputOf()) })
+		}
+		time.Sleep(time.Second)
+		check(c.runUnchecked(withID, onFleet, consulexec.WithHeartbeat(time.Minute)))
+		readers.Wait()
 
-		checkStates(t, result, "n01: running")
-		checkOutputs(t, result, "a")
-		checkText(t, "the lines", fmt.Sprint(lines), "[a]")
+		// Each reader has to ask again every five minutes.
+		checkText(t, "the number of queries", fmt.Sprint(c.countEvents()-events), "13")
+	})
+}
 
-		result, err := resumed.Wait()
+// A forged ack stands in for that of a node which is slow to start the command.
+func TestOutputOfLeavesNoMarkOnANodeThatHasNotStarted(t *testing.T) {
+	withCluster(t, uniformFleet(2, succeeds), func(t *testing.T, c *cluster) {
+		c.rollOut(batchesOfOne, onlyCanary)
+		key := recordFolder() + fmt.Sprintf("nodes/%x", "n02")
+		c.Put(key, []byte("{}"))
+		e, err := consulexec.OutputOf(runID, withRunToken(c.client())...)
 		checkNoError(t, err)
-		checkOutputs(t, result, "ab")
-		checkText(t, "the number of queries", fmt.Sprint(c.countEvents()-events), "2")
+
+		result, _ := e.Run(t.Context())
+
+		checkErrorText(t, result.Nodes[1].Err, "lost (it has no trace of the run)")
+		c.Delete(key)
+		checkStates(t, c.rollOut(batchesOfOne), "n01: exit 0, n02: exit 0")
 	})
 }
 
@@ -308,7 +335,7 @@ func TestOutputOfGivesUpSoonOnARunningNodeThatIsDown(t *testing.T) {
 	})
 }
 
-// A node that has rebooted remembers a query in place of the run, for as long as the query says.
+// A query that finds no state directory creates one, which must outlast a start that comes late.
 func TestQueryOfOutputOfHasTheRetentionOfTheID(t *testing.T) {
 	withCluster(t, uniformFleet(1, succeeds), func(t *testing.T, c *cluster) {
 		c.run(consulexec.WithID(runID, 100*time.Hour), onFleet)
