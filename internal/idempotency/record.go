@@ -93,7 +93,10 @@ const maxTextLength = 500
 // No call writes larger values than these, in bytes. Readers take a larger one for damaged.
 const (
 	maxValueSize = 32 << 10
-	maxListSize  = 256 << 10 // under targets/ and calls/
+
+	// maxListSize is for targets/ and calls/. In base64, more does not fit into the 512 KB that Consul
+	// accepts in a transaction by default.
+	maxListSize = 384 << 10
 )
 
 // Iterations is the cost of the command's checksum. It makes it slow to guess a secret in the

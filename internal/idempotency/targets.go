@@ -45,6 +45,8 @@ type Target struct {
 type targetStatus struct {
 	// Selections has the sorted digests of the selections that wait for the node. Without any, the
 	// node is dropped: it is no part of the run, and its name is only known not to be a typo.
+	//
+	// The targets of a group share the slice, so it is copied before each change.
 	Selections []string `json:",omitempty"`
 
 	// MaxNodes is the highest WithMaxNodes of the calls that have selected the node, or 0 if one of
@@ -105,13 +107,14 @@ func (t *target) selectBy(selection string, maxNodes int) {
 	}
 
 	if i, found := slices.BinarySearch(t.Selections, selection); !found {
-		t.Selections = slices.Insert(t.Selections, i, selection)
+		t.Selections = slices.Insert(slices.Clone(t.Selections), i, selection)
 	}
 }
 
 // deselectBy records that a selection no longer waits for the node.
 func (t *target) deselectBy(selection string) {
-	t.Selections = slices.DeleteFunc(t.Selections, func(other string) bool { return other == selection })
+	isThis := func(other string) bool { return other == selection }
+	t.Selections = slices.DeleteFunc(slices.Clone(t.Selections), isThis)
 	if len(t.Selections) == 0 {
 		t.drop()
 	}
@@ -179,12 +182,12 @@ func (l *targetList) parsePage(key string, value []byte) bool {
 			return false
 		}
 		status.Reason = truncateReason(status.Reason)
+		slices.Sort(status.Selections)
 		for _, name := range group.Names {
 			if len(p.targets) == maxPageTargets {
 				return false
 			}
 			if l.byName[name] == nil {
-				status.Selections = slices.Sorted(slices.Values(group.Selections)) // a copy for each
 				l.addTo(p, name).targetStatus = status
 			}
 		}

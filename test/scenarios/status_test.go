@@ -8,9 +8,11 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"net/http"
 	"os"
 	"reflect"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -848,6 +850,52 @@ func TestWaitingCallLogsWhoHoldsTheLock(t *testing.T) {
 		want := fmt.Sprintf("step=lock holder=%s[%d]", status.StartedBy, os.Getpid())
 		if !strings.Contains(log.String(), want) {
 			t.Errorf("the log is %q, want %q in it", &log, want)
+		}
+	})
+}
+
+// A page has the digest of each selection that waits for each of its nodes.
+func TestRecordOfManySelectionsIsNotTooLarge(t *testing.T) {
+	withCluster(t, uniformFleet(500, fails), func(t *testing.T, c *cluster) {
+		random := rand.New(rand.NewPCG(1, 1))
+		isLeftOut := func(string) bool { return random.IntN(5) == 0 }
+		for range 32 {
+			names := slices.DeleteFunc(slices.Clone(c.names[1:]), isLeftOut)
+			c.runUnchecked(withID, consulexec.WithNodes(names...), batchesOfOne)
+		}
+		checkFlag(t, "whether the page is large", len(c.recordValue("targets/0")) > 256<<10, true)
+
+		status, err := c.status()
+
+		checkNoError(t, err)
+		checkText(t, "the state", status.State.String(), "halted")
+	})
+}
+
+func TestForgedPageTakesLittleMemory(t *testing.T) {
+	withCluster(t, uniformFleet(1, succeeds), func(t *testing.T, c *cluster) {
+		c.rollOut()
+		group := map[string]any{"State": "pending"}
+		var selections, names []string
+		for i := range 12_000 {
+			selections = append(selections, fmt.Sprintf("%016x", i))
+		}
+		for i := range 500 {
+			names = append(names, fmt.Sprint("forged-", i))
+		}
+		group["Selections"] = selections
+		group["Names"] = names
+		page, _ := json.Marshal([]any{group})
+		c.Put(recordFolder()+"targets/1", page)
+
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		_, err := c.status()
+		runtime.ReadMemStats(&after)
+
+		checkNoError(t, err)
+		if allocated := after.TotalAlloc - before.TotalAlloc; allocated > 40<<20 {
+			t.Errorf("Status has allocated %d MB for a page of %d KB", allocated>>20, len(page)>>10)
 		}
 	})
 }
