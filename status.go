@@ -197,7 +197,8 @@ func Status(ctx context.Context, id string, options ...Option) (*RunStatus, erro
 //
 // The sequence reads ten records at a time as the loop needs them, so the newest are cheap however
 // many there are. Its requests are transactions, which use the method PUT although they only read.
-// It takes the counts from each record's summary, so only Status finds damaged keys of nodes.
+// It takes the counts from each record's summary. It checks the keys of the nodes too only before it
+// reports the success of a run with up to 100 nodes, so Status may find damage that it does not.
 //
 // Each element has either a status or an error. [ErrInvalidRecord] stands for one record, and the
 // sequence continues. After any other error, such as [ErrPermissionDenied], it ends.
@@ -223,6 +224,7 @@ func ListRuns(ctx context.Context, options ...Option) iter.Seq2[*RunStatus, erro
 				err = newReadError(ctx, err)
 			} else {
 				status = newRunStatus(found, time.Now())
+				status.Nodes = nil // it has them only for some runs
 			}
 			if !yield(status, err) {
 				return

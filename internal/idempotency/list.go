@@ -10,7 +10,6 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
-	"strings"
 
 	"github.com/hashicorp/consul/api"
 
@@ -21,11 +20,15 @@ import (
 // the number of nodes.
 var listedKeys = []string{headKey, lockKey, stopKey, summaryKey, gatesFolder, callsFolder}
 
+// maxVerifiedNodes is up to how many nodes a list reads all keys of a run before it calls that a
+// success. They take about 33 KB. Of a larger run, it believes the summary.
+const maxVerifiedNodes = 100
+
 // The index is read from its newest hour back. The first request is for few hours, because each may
-// have thousands of records. Each further one is for more, because each may have only one.
+// have thousands of records. The others are for more, because each may have only one.
 const (
-	firstHours  = 2
-	hoursGrowth = 4
+	firstHours = 2
+	laterHours = 32
 )
 
 // startedEntryPattern matches the last part of what store.startedKey returns.
@@ -37,8 +40,8 @@ type lister struct {
 	seen  map[string]bool // the names that the index has had so far
 }
 
-// List yields the status of each record under a prefix, without its nodes, from the newest to the
-// oldest. It reads them as they are needed. It yields ErrInvalid in place of a record that is
+// List yields the status of each record under a prefix, mostly without its nodes, from the newest to
+// the oldest. It reads them as they are needed. It yields ErrInvalid in place of a record that is
 // damaged, and continues. After any other error it ends.
 func List(ctx context.Context, client *consul.Client, prefix string) iter.Seq2[*Status, error] {
 	return func(yield func(*Status, error) bool) {
@@ -62,19 +65,27 @@ func (l lister) list(ctx context.Context, yield func(*Status, error) bool) error
 		return err
 	}
 
-	for numHours := firstHours; len(hours) > 0; numHours = min(numHours*hoursGrowth, consul.MaxTxnOps) {
-		size := min(numHours, len(hours))
-		names, err := l.readNames(ctx, hours[:size])
-		if err != nil {
-			return err
-		}
-		hours = hours[size:]
-
-		for group := range slices.Chunk(names, consul.MaxTxnOps/len(listedKeys)) {
-			if err := l.yieldRecords(ctx, group, yield); err != nil {
+	groupSize := consul.MaxTxnOps / len(listedKeys)
+	numHours := firstHours
+	var names []string
+	for len(hours)+len(names) > 0 {
+		if len(names) < groupSize && len(hours) > 0 {
+			size := min(numHours, len(hours))
+			older, err := l.readNames(ctx, hours[:size])
+			if err != nil {
 				return err
 			}
+			names = append(names, older...)
+			hours = hours[size:]
+			numHours = laterHours
+			continue
 		}
+
+		size := min(groupSize, len(names))
+		if err := l.yieldRecords(ctx, names[:size], yield); err != nil {
+			return err
+		}
+		names = names[size:]
 	}
 	return nil
 }
@@ -141,7 +152,7 @@ func (l lister) readNames(ctx context.Context, hours []int64) ([]string, error) 
 	return names, nil
 }
 
-// yieldRecords reads the named records in one request, and yields those that exist.
+// yieldRecords reads the named records in one or two requests, and yields those that exist.
 func (l lister) yieldRecords(ctx context.Context, names []string, yield func(*Status, error) bool) error {
 	var records []*Record
 	var trees []string
@@ -152,14 +163,29 @@ func (l lister) yieldRecords(ctx context.Context, names []string, yield func(*St
 			trees = append(trees, r.store.key(key))
 		}
 	}
-	pairs, err := l.readTrees(ctx, trees)
+	someKeys, err := l.readTrees(ctx, trees)
+	if err != nil {
+		return err
+	}
+
+	var folders []string
+	for _, r := range records {
+		if r.parseKeys(r.store.ownKeys(someKeys)) != nil || r.needsAllKeys() {
+			folders = append(folders, r.store.folder())
+		}
+	}
+	allKeys, err := l.readTrees(ctx, folders)
 	if err != nil {
 		return err
 	}
 
 	for _, r := range records {
-		isForeign := func(pair *api.KVPair) bool { return !strings.HasPrefix(pair.Key, r.store.folder()) }
-		status, err := r.listedStatus(ctx, slices.DeleteFunc(slices.Clone(pairs), isForeign))
+		status := r.summaryStatus()
+		var err error
+		if slices.Contains(folders, r.store.folder()) {
+			status, err = r.statusOf(ctx, r.store.ownKeys(allKeys))
+		}
+
 		switch {
 		case errors.Is(err, ErrUnknown):
 			continue // it has been deleted
@@ -172,35 +198,27 @@ func (l lister) yieldRecords(ctx context.Context, names []string, yield func(*St
 	return nil
 }
 
-// listedStatus returns the status of a record without its nodes. pairs has its listedKeys.
-func (r *Record) listedStatus(ctx context.Context, pairs api.KVPairs) (*Status, error) {
-	if err := r.parseKeys(pairs); err != nil {
-		return nil, err
+// needsAllKeys reports whether the listedKeys of a record, which it has parsed, are not enough.
+func (r *Record) needsAllKeys() bool {
+	switch {
+	case r.headIndex == 0 || r.damagedKey != "":
+		return true // for the error; a transaction also leaves out what the token may not read
+	case r.IsLocked() || r.foundHead.isTombstone():
+		return false
+	case r.summaryIndex == 0 || r.summary.IsAhead:
+		return true // a call has died before or between its transactions
+	default:
+		return r.summary.haveAllSucceeded() && r.summary.Total() <= maxVerifiedNodes
 	}
-
-	// A transaction leaves out what the token may not read, so a missing head proves nothing. The
-	// summary is missing or ahead if a call has died before or between its transactions.
-	mayHaveNodes := r.lockHolder == "" && !r.foundHead.isTombstone()
-	hasWrongCounts := mayHaveNodes && (r.summaryIndex == 0 || r.summary.IsAhead)
-	if r.headIndex > 0 && !hasWrongCounts {
-		if err := r.checkKeys(); err != nil {
-			return nil, err
-		}
-		return r.summaryStatus(), nil
-	}
-
-	status, err := r.readStatus(ctx)
-	if err != nil {
-		return nil, err
-	}
-	status.Acked = nil
-	status.Waiting = nil
-	return status, nil
 }
 
 // readTrees returns all keys that begin with one of these texts. Only a transaction can read several
 // trees in one request. It has no writes, so it does not enter Raft's log.
 func (l lister) readTrees(ctx context.Context, trees []string) (api.KVPairs, error) {
+	if len(trees) == 0 {
+		return nil, nil
+	}
+
 	var ops []*api.KVTxnOp
 	for _, tree := range trees {
 		ops = append(ops, &api.KVTxnOp{Verb: api.KVGetTree, Key: tree})

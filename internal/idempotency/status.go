@@ -33,7 +33,7 @@ type Status struct {
 
 	Counts Counts
 
-	// These have the nodes of Counts, in no particular order. [List] leaves them out.
+	// These have the nodes of Counts, in no particular order. [List] may leave them out.
 	Acked   []Node
 	Waiting []Target
 }
@@ -46,14 +46,16 @@ func newReader(client *consul.Client, prefix, name string) *Record {
 // ReadStatus reads the whole record of an ID. It fails with ErrUnknown if there is none, and with
 // ErrInvalid if a key is damaged. It takes one request, or two if no node has started.
 func ReadStatus(ctx context.Context, client *consul.Client, prefix, id string) (*Status, error) {
-	return newReader(client, prefix, recordName(id)).readStatus(ctx)
-}
-
-func (r *Record) readStatus(ctx context.Context) (*Status, error) {
+	r := newReader(client, prefix, recordName(id))
 	pairs, err := r.store.readAll(ctx)
 	if err != nil {
 		return nil, err
 	}
+	return r.statusOf(ctx, pairs)
+}
+
+// statusOf returns the status of a record whose keys these are, all of them.
+func (r *Record) statusOf(ctx context.Context, pairs api.KVPairs) (*Status, error) {
 	if err := r.parseKeys(pairs); err != nil {
 		return nil, err
 	}
@@ -111,33 +113,25 @@ func (r *Record) summaryStatus() *Status {
 // checkIntact fails unless the record exists, and is as calls have written it. A call continues
 // wherever that is safe, but a reader must not guess. All keys must have been read.
 func (r *Record) checkIntact() error {
-	if err := r.checkKeys(); err != nil {
-		return err
-	}
-
-	// Without the key of a node that has failed, or a page of pending ones, the rest would look like
-	// a success.
-	counts := r.count()
-	isSummaryExact := !r.summary.IsAhead && !r.foundHead.isTombstone()
-	if isSummaryExact && counts.haveAllSucceeded() && !r.summary.haveAllSucceeded() {
-		return r.damaged("it lacks nodes that its summary counts")
-	}
-	return nil
-}
-
-// checkKeys is the part of checkIntact that does not need all keys of the record.
-func (r *Record) checkKeys() error {
 	switch {
 	case r.damagedKey != "":
 		key := nodes.Truncate(r.store.relative(r.damagedKey), maxTextLength)
 		return r.damaged(fmt.Sprintf("its key %q is not valid, or too large", key))
-	case r.headIndex > 0:
-		return nil
-	case len(r.Acked) > 0 || r.summaryIndex > 0:
+	case r.headIndex == 0 && (len(r.Acked) > 0 || r.summaryIndex > 0):
 		return r.damaged("it has no head")
-	default:
+	case r.headIndex == 0:
 		return ErrUnknown
 	}
+
+	// Without the key of a node that has failed, or a page of pending ones, the rest would look like
+	// a success.
+	isSummaryExact := r.summaryIndex > 0 && !r.summary.IsAhead && !r.foundHead.isTombstone()
+	counts := r.count()
+	lacksNodes := !r.summary.haveAllSucceeded() || counts.Succeeded < r.summary.Succeeded
+	if isSummaryExact && counts.haveAllSucceeded() && lacksNodes {
+		return r.damaged("it lacks nodes that its summary counts")
+	}
+	return nil
 }
 
 // damaged returns the error of a reader for a record with this problem.

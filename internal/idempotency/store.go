@@ -39,6 +39,12 @@ func (s store) key(name string) string { return s.folder() + name }
 // relative is the inverse of key.
 func (s store) relative(key string) string { return strings.TrimPrefix(key, s.folder()) }
 
+// ownKeys returns those of the keys that belong to this record.
+func (s store) ownKeys(pairs api.KVPairs) api.KVPairs {
+	isForeign := func(pair *api.KVPair) bool { return !strings.HasPrefix(pair.Key, s.folder()) }
+	return slices.DeleteFunc(slices.Clone(pairs), isForeign)
+}
+
 // startedKey returns the record's key in the index that lists records by when they were created.
 // The hour lets a reader find the newest without listing all.
 func (s store) startedKey(at time.Time) string {

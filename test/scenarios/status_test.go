@@ -519,6 +519,10 @@ func TestStatusTakesOneRequest(t *testing.T) {
 		checkNoError(t, err)
 		checkText(t, "Succeeded", fmt.Sprint(status.Succeeded), "600")
 		checkText(t, "the number of requests", fmt.Sprint(c.countRequestsOf(readerToken)), "1")
+
+		// A list takes three more: for the hours, the names and the summaries, but not for the nodes.
+		c.checkListAgrees(status)
+		checkText(t, "the number of requests", fmt.Sprint(c.countRequestsOf(readerToken)), "4")
 	})
 }
 
@@ -695,6 +699,29 @@ func TestDamagedRecordIsAnErrorAndHidesNoOther(t *testing.T) {
 	}
 }
 
+func TestListDoesNotShowADamagedRecordAsASuccess(t *testing.T) {
+	key := recordFolder() + fmt.Sprintf("nodes/%x", "n02")
+	damages := map[string]func(*cluster){
+		"node":         func(c *cluster) { c.Put(key, []byte("x")) },
+		"missing node": func(c *cluster) { c.Delete(key); c.Delete(recordFolder() + "targets/0") },
+		"page":         func(c *cluster) { c.Put(recordFolder()+"targets/0", []byte("x")) },
+	}
+	for name, damage := range damages {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, uniformFleet(2, succeeds), func(t *testing.T, c *cluster) {
+				c.runAs("older")
+				c.runUnchecked(withID, onFleet)
+				damage(c)
+
+				runs, errs := c.listRuns()
+
+				checkText(t, "the list", idsOf(runs), "older")
+				checkErrorIs(t, errors.Join(errs...), consulexec.ErrInvalidRecord)
+			})
+		})
+	}
+}
+
 // runAs runs the command on the server of a fleet, with another ID than runID, at a time of its own.
 func (c *cluster) runAs(id string) {
 	c.t.Helper()
@@ -766,8 +793,8 @@ func TestNewestRunsTakeFewRequests(t *testing.T) {
 					}
 				}
 				checkText(t, "the newest", idsOf(newest), strings.Join(ids[:20], " "))
-				if requests := c.countRequestsOf(readerToken); requests > 8 {
-					t.Errorf("the newest 20 took %d requests, want at most 8", requests)
+				if requests := c.countRequestsOf(readerToken); requests > 7 {
+					t.Errorf("the newest 20 took %d requests, want at most 7", requests)
 				}
 
 				all, _ := c.listRuns()
