@@ -75,6 +75,22 @@ func CreateSession(ctx context.Context, c *Client, name string, keepKeys bool) (
 		spec.behavior = api.SessionBehaviorRelease
 		spec.ttl = shortTTL
 	}
+	return createBound(ctx, c, spec)
+}
+
+// CreateMarkSession is like [CreateSession] for a session that only shows that its client is alive. It
+// has this TTL, and deletes its keys.
+func CreateMarkSession(ctx context.Context, c *Client, name string, ttl time.Duration) (*Session, error) {
+	return createBound(ctx, c, sessionSpec{
+		name:      sessionNamePrefix + name,
+		behavior:  api.SessionBehaviorDelete,
+		ttl:       ttl,
+		lockDelay: time.Millisecond,
+	})
+}
+
+// createBound creates a session on the node that CreateSession describes.
+func createBound(ctx context.Context, c *Client, spec sessionSpec) (*Session, error) {
 	if c.Datacenter != "" {
 		server, err := findServer(ctx, c)
 		if err != nil {

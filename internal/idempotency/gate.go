@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"time"
 
 	"github.com/hashicorp/consul/api"
 
@@ -16,7 +17,11 @@ const (
 
 	// gateRenewInterval is longer than that of a run's sessions. A gate may wait for days, and a
 	// session that is lost is simply replaced.
-	gateRenewInterval = consul.SessionTTL * 2 / 3
+	gateRenewInterval = 10 * time.Second
+
+	// gateTTL makes the mark of a dead call go well within the 30 s that RunAtGate promises. Consul ends
+	// a session after twice its TTL.
+	gateTTL = 12 * time.Second
 )
 
 // A GateMark shows in the record that a call waits at its gate. Such a call has no lock, but the
@@ -82,8 +87,7 @@ func (r *Record) ownGateFolder() string {
 // show creates the session unless there is one, and has it lock a key in the folder.
 func (m *GateMark) show(ctx context.Context, store store, sessionName, folder string) error {
 	if m.session == nil {
-		const keepKeys = false
-		session, err := consul.CreateSession(ctx, store.client, sessionName, keepKeys)
+		session, err := consul.CreateMarkSession(ctx, store.client, sessionName, gateTTL)
 		if err != nil {
 			return err
 		}

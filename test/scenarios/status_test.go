@@ -461,7 +461,7 @@ func TestRunOfADeadCallerIsInterruptedWithinThirtySeconds(t *testing.T) {
 				context.AfterFunc(ctx, func() {
 					status, _ := c.status()
 					checkText(t, "the state just after the crash", status.State.String(), place)
-					time.Sleep(30 * time.Second)
+					time.Sleep(25 * time.Second) // Consul needs a moment too
 					c.checkStatus(want)
 				})
 				c.runContext(ctx, withID, onFleet, batchesOfOne, gateBefore("n02", die))
