@@ -183,6 +183,8 @@ func describeReason(reason nodes.Reason) string {
 		return "a call has excluded it before it had reported how the command ended"
 	case nodes.Unwatched:
 		return "no call is waiting for its outcome; the command may still be running"
+	case nodes.MayBeUnrecorded:
+		return "the last call did not clean up, and may have started nodes that it has not recorded"
 	case nodes.LeftToOtherCall:
 		return "not queried, because another call holds the lock of the ID"
 	case nodes.EventUnconfirmed, nodes.FenceFailed, nodes.InvalidExit:

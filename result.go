@@ -347,7 +347,7 @@ func compareNodeResults(a, b NodeResult) int {
 
 // states has the State that callers see for each phase in which a node can be reported.
 var states = map[nodes.Phase]State{
-	nodes.Waiting:    StateSkipped,
+	nodes.Waiting:    StatePending,
 	nodes.Skipped:    StateSkipped,
 	nodes.NoResponse: StateNoResponse,
 	nodes.Down:       StateDown,

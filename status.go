@@ -118,7 +118,8 @@ type RunStatus struct {
 
 	// Pending is the number of nodes whose turn has not come. Once the run is stopped or expired, they
 	// are skipped instead. A call that crashes may not have recorded the acks of its last two
-	// seconds, and those nodes count as not started until the next call or Stop.
+	// seconds, and those nodes count as not started until the next call or Stop. The error of each
+	// such node then has details that say so.
 	Pending int `json:"pending"`
 
 	// Nodes has the nodes of Total, sorted by name. They have no output; see [OutputOf]. Nodes is nil
@@ -277,7 +278,7 @@ func newRunStatus(record *idempotency.Status, now time.Time) *RunStatus {
 		status.Nodes = append(status.Nodes, ackedResult(n, record.IsLocked))
 	}
 	for _, target := range record.Waiting {
-		status.Nodes = append(status.Nodes, waitingResult(target, mayContinue))
+		status.Nodes = append(status.Nodes, waitingResult(target, mayContinue, record.MayLackAcks))
 	}
 	slices.SortFunc(status.Nodes, compareNodeResults)
 	return status
@@ -322,24 +323,22 @@ func ackedResult(recorded idempotency.Node, isLocked bool) NodeResult {
 	return nodeResult(n, 0)
 }
 
-// waitingResult returns the result of a node that has not started the command. mayContinue says
-// whether a call could still start it.
-func waitingResult(target idempotency.Target, mayContinue bool) NodeResult {
-	if target.State == idempotency.Pending && mayContinue {
-		err := &nodeError{text: StatePending.String()}
-		return NodeResult{Node: target.Name, State: StatePending, ExitCode: -1, Err: err}
+// waitingResult returns the result of a node that has not started the command, as far as the record
+// knows. mayContinue says whether a call could still start it.
+func waitingResult(target idempotency.Target, mayContinue, mayLackAcks bool) NodeResult {
+	n := &nodes.Node{Name: target.Name, Phase: nodes.Skipped, ExitCode: -1}
+	switch {
+	case target.State == idempotency.Down:
+		n.Phase = nodes.Down
+	case target.State == idempotency.Silent:
+		n.Phase = nodes.NoResponse
+	case target.State == idempotency.Pending && mayContinue:
+		n.Phase = nodes.Waiting
 	}
 
-	n := &nodes.Node{Name: target.Name, ExitCode: -1}
-	switch target.State {
-	case idempotency.Down:
-		n.Phase = nodes.Down
-	case idempotency.Silent:
-		n.Phase = nodes.NoResponse
-	default:
-		n.Phase = nodes.Skipped
-	}
-	if target.Reason.Code != "" {
+	if target.State == idempotency.Pending && mayLackAcks {
+		n.Reasons = nodes.Because(nodes.MayBeUnrecorded)
+	} else if target.Reason.Code != "" && n.Phase != nodes.Skipped {
 		n.Reasons = nodes.Reasons{target.Reason}
 	}
 	return nodeResult(n, 0)

@@ -31,6 +31,10 @@ type Status struct {
 	IsAtGate bool // a call waits at its gate
 	IsSwept  bool // the record has no nodes any more, only their Counts
 
+	// MayLackAcks says that the last lock holder has ended without a checkpoint, so that a waiting
+	// node may have started.
+	MayLackAcks bool
+
 	Counts Counts
 
 	// These have the nodes of Counts, in no particular order. [List] may leave them out.
@@ -97,6 +101,8 @@ func (r *Record) summaryStatus() *Status {
 		IsAtGate: r.isOtherAtGate,
 		IsSwept:  head.isTombstone(),
 		Counts:   r.summary.Counts,
+
+		MayLackAcks: !r.IsLocked() && r.lastHolder.Session != "",
 	}
 	if head.wasUsed() {
 		status.Expires = head.expiresAt()

@@ -57,6 +57,7 @@ const (
 // Why somebody who only looks at a run does not know the outcome of a node. No record has these.
 const (
 	Unwatched       Code = "unwatched"          // no call is waiting for it
+	MayBeUnrecorded Code = "may_be_unrecorded"  // it is waiting, unless its ack was not saved
 	LeftToOtherCall Code = "left_to_other_call" // a call is waiting for it, and will report it
 )
 

@@ -926,3 +926,18 @@ func TestForgedPageTakesLittleMemory(t *testing.T) {
 		}
 	})
 }
+
+func TestStatusAdmitsThatADeadCallerMayHaveStartedMoreNodes(t *testing.T) {
+	withCluster(t, uniformFleet(2, runsForever), func(t *testing.T, c *cluster) {
+		const doubt = "may have started nodes that it has not recorded"
+		c.crashAt(consulexec.EventAck, "n01", batchesOfOne)
+
+		checkErrorText(t, c.checkStatus("interrupted; n01: pending, n02: pending").Nodes[0].Err, doubt)
+		outliveTTL()
+		checkErrorText(t, c.checkStatus("expired; n01: skipped, n02: skipped").Nodes[0].Err, doubt)
+
+		c.stop()
+		status := c.checkStatus("stopped; n01: killed, n02: skipped")
+		checkText(t, "the error of n02", status.Nodes[1].Err.Error(), "skipped")
+	})
+}

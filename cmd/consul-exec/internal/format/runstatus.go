@@ -83,7 +83,20 @@ func PrintRunStatus(s *screen.Screen, status *consulexec.RunStatus) {
 	for _, line := range nodeLines(s, status.Nodes) {
 		page.WriteString(line)
 	}
+	add("note", screen.Escape(doubtAboutWaiting(status.Nodes)))
 	s.Print(page.String())
+}
+
+// doubtAboutWaiting returns why the nodes that are pending or skipped may have started nevertheless,
+// or "".
+func doubtAboutWaiting(nodes []consulexec.NodeResult) string {
+	for _, node := range nodes {
+		isWaiting := node.State == consulexec.StatePending || node.State == consulexec.StateSkipped
+		if details := errors.Unwrap(node.Err); details != nil && isWaiting {
+			return details.Error()
+		}
+	}
+	return ""
 }
 
 // labelled returns a line of the page.

@@ -2,6 +2,7 @@ package format
 
 import (
 	"errors"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -91,4 +92,14 @@ func TestChangeHasOnlyWhatDiffers(t *testing.T) {
 	if !NewChange(after, after, noon).IsEmpty() {
 		t.Error("equal statuses have a change, want none")
 	}
+}
+
+func TestPageHasANoteIfPendingNodesMayHaveStarted(t *testing.T) {
+	doubt := fmt.Errorf("pending (%w)", errors.New("a call has crashed"))
+	status := &consulexec.RunStatus{State: consulexec.RunInterrupted, Nodes: []consulexec.NodeResult{
+		{Node: "a", State: consulexec.StatePending, Err: doubt},
+	}}
+
+	fixture.CheckContains(t, "the page", printed(func(s *screen.Screen) { PrintRunStatus(s, status) }),
+		"pending:     a\nnote:        a call has crashed\n")
 }
