@@ -42,7 +42,9 @@ type Plan struct {
 // [WithoutDiscovery], the plan has the names of [WithNodes] as they are given.
 //
 // With [WithID], Plan also reads the record, and has only the nodes that this call would start. It
-// assumes that commands without an outcome succeed, and does not wait for a call that holds the lock.
+// does not query nodes: it assumes that commands without an outcome succeed, unless their agent is
+// down. Nor does it wait for a call that holds the lock. So the run may start fewer nodes.
+//
 // If the record would keep the call from starting anything, Plan fails as the run would: with
 // [ErrIDConflict], [ErrIDExpired], [ErrStopped], [ErrInvalidRecord], or a limit such as
 // [ErrFailureLimit].

@@ -44,8 +44,14 @@ func batchSize(sizes []Size, total, successes int) int {
 }
 
 // Forecast returns the batches in which the waiting nodes would get the job if the command succeeded
-// wherever it has not ended yet. If a limit is reached, it skips those nodes instead, and returns nil.
+// wherever it has not ended yet, except on nodes that are unreachable. If a limit is reached, it skips
+// the waiting nodes instead, and returns nil.
 func (s *Set) Forecast() [][]string {
+	for _, n := range s.nodes {
+		if n.isActive() && n.liveness.unreachable != "" {
+			s.markLost(n, Because(n.liveness.unreachable))
+		}
+	}
 	s.skipAtLimit()
 
 	successes := s.numSuccesses()

@@ -258,3 +258,15 @@ func TestPlanDoesNotTakeAHiddenRecordForUnused(t *testing.T) {
 		checkErrorIs(t, err, consulexec.ErrPermissionDenied)
 	})
 }
+
+func TestPlanCountsAStartedNodeThatIsGoneAsAFailure(t *testing.T) {
+	withCluster(t, uniformFleet(2, runsForever), func(t *testing.T, c *cluster) {
+		c.runWithTimeout(time.Minute, withID, onFleet, batchesOfOne)
+		c.Leave("n01")
+
+		_, err := c.plan(onFleet, batchesOfOne)
+
+		checkErrorIs(t, err, consulexec.ErrFailureLimit)
+		checkErrorIs(t, c.rollOut(batchesOfOne).Err(), consulexec.ErrFailureLimit)
+	})
+}

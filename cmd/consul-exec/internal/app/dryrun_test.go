@@ -62,7 +62,7 @@ func TestDryRunShowsWhatThisCallWouldStart(t *testing.T) {
 			flags:  "-dry-run -id=canary -nodes=web-1,down-1",
 			status: 3,
 			stdout: "already started (1): web-1\n" + nothingLeft + "down: down-1\n" + command,
-			stderr: "… is down\n",
+			stderr: "consulexec: 1 of 2 nodes is down…\n",
 		},
 		{
 			name:   "the rest of -max-nodes",
