@@ -76,7 +76,8 @@ func (k *outputKind) expectWithRecord(r *run) error {
 		return r.cfg.explainUnknownID(err)
 	}
 	if !slices.ContainsFunc(idem.record.AckedNames(), idem.isMember) {
-		return fmt.Errorf("%w has started the command (%s)", ErrNoTargets, r.cfg.describeSelection())
+		names := joinWithin(r.cfg.names, maxListBytes)
+		return fmt.Errorf("%w %s", ErrNoTargets, withDetail("has started the command", names))
 	}
 	for _, name := range r.cfg.names {
 		if !idem.record.HasAcked(name) {

@@ -3,6 +3,7 @@ package app
 import (
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/consulexec/consulexec"
@@ -124,8 +125,23 @@ func (r *run) handleEvent(event consulexec.Event) {
 		}
 	case consulexec.EventExit, consulexec.EventLost:
 		r.flushOutput(event.Node)
+		r.logStderr(event)
 	}
 	r.print(event)
+}
+
+// logStderr prints a node's standard error in the formats for people, which expect it in the output.
+// It is separate if a call in another format has started the command.
+func (r *run) logStderr(event consulexec.Event) {
+	isWithheld := event.Replayed && withholdsReplays(r.cfg)
+	if !r.cfg.Format.IsForPeople() || isWithheld {
+		return
+	}
+
+	for line := range strings.Lines(string(event.Stderr)) {
+		line = screen.TerminalLine(strings.TrimSuffix(line, "\n"))
+		r.screen.Log(nodeset.Escape(event.Node) + " (stderr): " + line)
+	}
 }
 
 func (r *run) handleIdle() {

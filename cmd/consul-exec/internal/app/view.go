@@ -149,7 +149,8 @@ func (a *App) onlyStartedNode(ctx context.Context) (string, error) {
 
 	switch len(names) {
 	case 0:
-		return "", errors.New("the record of the ID has no node that has started the command")
+		return "", errors.New("the record of the ID has no node that has started the command; " +
+			"after a crash, name one with -nodes")
 	case 1:
 		return names[0], nil
 	default:

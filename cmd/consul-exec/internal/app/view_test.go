@@ -235,6 +235,16 @@ func TestOutputOfPrintsWhatTheNodesHavePrinted(t *testing.T) {
 				stdout: binaryOutput,
 				stderr: "no\r\n",
 			},
+			"-output-of=once": {
+				status: 2,
+				stdout: anyText,
+				stderr: "warns (stderr): no\nconsulexec: …\n",
+			},
+			"-output-of=once -format=group": {
+				status: 2,
+				stdout: anyText,
+				stderr: "warns (stderr): no\nconsulexec: …\n",
+			},
 			"-output-of=halted -format=raw": {
 				status: 255,
 				stderr: "… 2 have started …-nodes\n",
@@ -242,7 +252,7 @@ func TestOutputOfPrintsWhatTheNodesHavePrinted(t *testing.T) {
 			"-output-of=halted -nodes=web-2": {
 				status: 1,
 				stdout: "0 / 0 …\n",
-				stderr: "… has started …\n",
+				stderr: "… has started the command: web-2\n",
 			},
 			"-output-of=typo": {status: 1, stderr: `…"typo"…` + "\n"},
 			"-output-of=halted -nodes=web-[1-2]": {
