@@ -665,7 +665,8 @@ func parseSize(text string) (nodes.Size, error) {
 // by default. To let the gate decide about failures, raise that limit with [WithMaxFailures].
 //
 // gate gets the caller's context, is called on the run's goroutine like the callbacks,
-// and may take hours.
+// and may take hours. With [WithID], it holds back only this call: another may continue the run
+// meanwhile.
 //
 // Consul's health checks lag by many seconds, so let the command itself wait until its
 // service is healthy, and fail otherwise.

@@ -143,9 +143,13 @@ func (p *parser) setMaxRuns(count string) error {
 	return nil
 }
 
-// checkCommandIsNotView refuses a view that is written as a subcommand, as in "status deploy-57".
+// checkCommandIsNotView refuses a view or -stop that is written as a subcommand, as in "status
+// deploy-57".
 func checkCommandIsNotView(words []string) error {
-	if len(words) == 0 || !slices.Contains(views, View(words[0])) {
+	if len(words) == 0 {
+		return nil
+	}
+	if !slices.Contains(views, View(words[0])) && words[0] != "stop" {
 		return nil
 	}
 

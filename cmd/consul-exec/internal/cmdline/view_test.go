@@ -106,3 +106,11 @@ func TestCommandsKeepTheirOwnStatusAndFollow(t *testing.T) {
 		}
 	}
 }
+
+func TestStopIsRefusedAsASubcommand(t *testing.T) {
+	_, err := Parse([]string{"stop", "deploy-57"}, nil)
+
+	if err == nil || !strings.Contains(err.Error(), "write -stop=ID") {
+		t.Errorf("got the error %v, want one that names the flag", err)
+	}
+}
