@@ -173,8 +173,8 @@ func (r *run) logAdviceOnRunning(ctx context.Context, result *consulexec.Result)
 	case r.cfg.View == cmdline.ViewOutput && !result.Done:
 		r.screen.Log(stoppedLooking)
 	case r.cfg.View == cmdline.ViewOutput:
-		r.screen.Log("a call is still at work, or has just crashed; -follow=" + format.QuoteID(r.cfg.ViewedID) +
-			" waits for the end of the run")
+		r.screen.Log("a call is still at work, or has just crashed; -follow=" +
+			format.QuoteID(r.cfg.ViewedID) + " waits for the end of the run")
 	case r.cfg.ID != "":
 		r.screen.Log("to kill the commands, run consul-exec -stop=" + cmdline.ShellQuote(r.cfg.ID) +
 			" with the same -prefix and -datacenter, if any")
