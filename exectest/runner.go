@@ -99,7 +99,8 @@ func (a *agent) prepare(j *Job) (run func() int) {
 
 	isRead := request.Action == runner.ActionRead
 	if state == nil && isRead {
-		// The node does not keep this state, so the command may still start.
+		// The node does not keep this state, so the command may still start. Unlike a real one, it
+		// answers at once, and would answer a second copy too.
 		state = newRunState(a.srv, n, request)
 		state.finish(runner.Trailer{NeverStarted: true}, 0)
 	}

@@ -157,8 +157,8 @@ func (s *Set) mayRefetchOutput(n *Node) bool {
 	return s.Config.QueryFor > 0 && s.goal(n) == goalOutcome && !n.Output.refetched
 }
 
-// applyNoTrace ends a node that has no trace of the run, and will never start it now. It
-// may still have run the command and forgotten that.
+// applyNoTrace ends a node that has no trace of the run. It will never start it now, unless the
+// query was a read. It may still have run the command and forgotten that.
 func (s *Set) applyNoTrace(n *Node, now time.Time) {
 	switch {
 	case !n.hasAcked() && s.killing && !s.known:

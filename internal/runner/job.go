@@ -31,8 +31,9 @@ const (
 	ActionRead   Action = "read"   // report, without any effect on the run
 )
 
-// ReadLimit is about how long a [ReadJob] waits for the end of the command.
-const ReadLimit = 5 * time.Minute
+// ReadLimit is about how long a [ReadJob] waits for the end of the command. It is short, because the
+// reads of clients that have gone keep polling on the node until then.
+const ReadLimit = time.Minute
 
 // A parameter is a shell variable that a job assigns in front of the program.
 type parameter string

@@ -250,14 +250,14 @@ func TestReadersAndACallDoNotDelayEachOther(t *testing.T) {
 
 		var readers sync.WaitGroup
 		for range 4 {
-			readers.Go(func() { check(c.outputOf()) })
+			readers.Go(func() { check(c.outputOf(consulexec.WithHeartbeat(time.Hour))) })
 		}
 		time.Sleep(time.Second)
 		check(c.runUnchecked(withID, onFleet, consulexec.WithHeartbeat(time.Minute)))
 		readers.Wait()
 
-		// Each reader has to ask again every five minutes.
-		checkText(t, "the number of queries", fmt.Sprint(c.countEvents()-events), "13")
+		// Each reader has to ask again every minute.
+		checkText(t, "the number of queries", fmt.Sprint(c.countEvents()-events), "45")
 	})
 }
 

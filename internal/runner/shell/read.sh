@@ -20,7 +20,7 @@ answer_reader() {
 	state_has claimed || sleep 2
 	state_has claimed || end_read never_started
 
-	cx_waits_left=600 # about five minutes: ReadLimit in ../job.go
+	cx_waits_left=120 # about a minute: ReadLimit in ../job.go
 	report_status
 	exit 0
 }
