@@ -15,7 +15,7 @@ import (
 // indentation (joinFiles), and parts of it are within quotes.
 func (a *agent) patch(text, replacement string) {
 	a.t.Helper()
-	if !strings.Contains(program, text) {
+	if !strings.Contains(readFunctions+program, text) {
 		a.t.Fatalf("cannot patch the program: it does not contain %q", text)
 	}
 	a.patches[text] = replacement

@@ -217,6 +217,9 @@ func (p parameters) text() string {
 	for _, name := range parameterOrder {
 		fmt.Fprintf(&text, "%s=%s\n", name, quote(p[name]))
 	}
+	if p[paramAction] == string(ActionRead) {
+		text.WriteString(readFunctions)
+	}
 	text.WriteString(program)
 	return text.String()
 }

@@ -17,7 +17,10 @@ var (
 		"cx_sweeper_program=" + quote(joinFiles("common.sh", "sweeper.sh")) + "\n" +
 		joinFiles("common.sh", "state.sh", "frames.sh", "setup.sh", "refuse.sh", "payload.sh",
 			"script.sh", "start.sh", "output.sh", "live.sh", "stderr.sh", "timer.sh", "kill.sh",
-			"status.sh", "read.sh", "main.sh")
+			"status.sh", "main.sh")
+
+	// readFunctions precede the program in a read. No other job calls them, or has to carry them.
+	readFunctions = joinFiles("read.sh")
 )
 
 // joinFiles joins shell files without comments, indentation and the lines that source
