@@ -38,10 +38,11 @@ func (a *agent) applyPatches(job Job) Job {
 	replacer := strings.NewReplacer(pairs...)
 
 	// The arguments are: /bin/sh -c launcher tag text
-	assignments := strings.TrimSuffix(job.Args[4], program)
+	assignments := strings.TrimSuffix(strings.TrimSuffix(job.Args[4], program), readFunctions)
+	code := job.Args[4][len(assignments):]
 	job.Args = []string{
 		a.shell.path, "-c", replacer.Replace(job.Args[2]),
-		job.Args[3], assignments + replacer.Replace(program),
+		job.Args[3], assignments + replacer.Replace(code),
 	}
 	return job
 }
