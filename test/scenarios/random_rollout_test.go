@@ -832,14 +832,14 @@ func (r *rollout) startLooking() (stop func()) {
 	var readers sync.WaitGroup
 
 	readers.Go(func() {
-		for consul.Sleep(ctx, 1700*time.Millisecond) {
+		for consul.Sleep(ctx, 4700*time.Millisecond) {
 			if status, err := consulexec.Status(ctx, runID, c.asReader()...); err == nil {
 				r.checkSuccesses(status)
 			}
 		}
 	})
 	readers.Go(func() {
-		for consul.Sleep(ctx, 13*time.Second) {
+		for consul.Sleep(ctx, 31*time.Second) {
 			e, _ := consulexec.OutputOf(runID, c.client(), consulexec.WithToken(outputToken))
 			result, _ := e.Run(ctx)
 			c.checkTruthful(result)

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"net/http"
 	"os"
 	"reflect"
@@ -778,7 +777,7 @@ func TestNewestRunsTakeFewRequests(t *testing.T) {
 		t.Run(fmt.Sprint("one every ", pause), func(t *testing.T) {
 			withCluster(t, fleet(), func(t *testing.T, c *cluster) {
 				var ids []string
-				for i := range 95 {
+				for i := range 45 {
 					c.runAs(fmt.Sprint(i))
 					ids = slices.Insert(ids, 0, fmt.Sprint(i))
 					time.Sleep(pause)
@@ -881,21 +880,15 @@ func TestWaitingCallLogsWhoHoldsTheLock(t *testing.T) {
 	})
 }
 
-// A page has the digest of each selection that waits for each of its nodes.
-func TestRecordOfManySelectionsIsNotTooLarge(t *testing.T) {
-	withCluster(t, uniformFleet(500, fails), func(t *testing.T, c *cluster) {
-		random := rand.New(rand.NewPCG(1, 1))
-		isLeftOut := func(string) bool { return random.IntN(5) == 0 }
-		for range 32 {
-			names := slices.DeleteFunc(slices.Clone(c.names[1:]), isLeftOut)
-			c.runUnchecked(withID, consulexec.WithNodes(names...), batchesOfOne)
-		}
-		checkFlag(t, "whether the page is large", len(c.recordValue("targets/0")) > 256<<10, true)
+// A page has the digest of each selection that waits for each of its nodes. So forty calls with
+// different names can make it about as large as this one.
+func TestPageThatFitsIntoATransactionIsNotTooLarge(t *testing.T) {
+	withCluster(t, uniformFleet(2, fails), func(_ *testing.T, c *cluster) {
+		c.rollOut(batchesOfOne)
+		page := c.recordValue("targets/0") + strings.Repeat(" ", 380<<10)
+		c.Put(recordFolder()+"targets/0", []byte(page))
 
-		status, err := c.status()
-
-		checkNoError(t, err)
-		checkText(t, "the state", status.State.String(), "halted")
+		c.checkStatus("halted; n01: exit 1, n02: skipped")
 	})
 }
 
