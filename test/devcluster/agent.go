@@ -13,6 +13,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -52,6 +53,8 @@ type agent struct {
 
 // A process is one process of an agent.
 type process struct {
+	isKilled atomic.Bool // on purpose
+
 	cmd  *exec.Cmd
 	done chan struct{} // closed when the process has exited
 }
@@ -191,7 +194,7 @@ func (a *agent) isRunningServer(datacenter string) bool {
 func (a *agent) shouldAnswer() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.process != nil && !a.paused
+	return a.process != nil && !a.paused && !a.process.isKilled.Load()
 }
 
 // kill kills the process, if there is one, and waits for it to exit.
@@ -201,6 +204,7 @@ func (a *agent) kill() error {
 		return nil
 	}
 
+	p.isKilled.Store(true) // first, so that nobody takes its exit for a crash
 	err := p.cmd.Process.Kill()
 	if err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return err

@@ -71,7 +71,13 @@ func (c *Cluster) pollAgents(
 		}
 		wg.Go(func() {
 			err := poll(ctx, func() error {
-				if err := a.checkRunning(); err != nil {
+				err := a.checkRunning()
+
+				// Another goroutine may kill the agent on purpose at any time, so this comes second.
+				if !a.shouldAnswer() {
+					return nil
+				}
+				if err != nil {
 					cancel(fmt.Errorf("%s: node %s: %w", label, a.node.Name, err))
 					return err
 				}
