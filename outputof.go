@@ -38,12 +38,17 @@ var errNoCommand = errors.New("consulexec: the Exec of OutputOf starts no comman
 // error matches what that of Status does, [ErrIDExpired] if the record no longer has the nodes, or
 // [ErrNoTargets] if none has started. [Result.Submitted] is always false.
 //
-// OutputOf takes the options of [Status], the callbacks except for [OnBatch], [WithoutOutput],
-// [WithStderr], [WithAckTimeout], [WithHeartbeat], which counts as at most 15 s, [WithRecovery]
-// with a default of 15 s, and [WithNodes]. A name that has not started the command is an
-// [*OptionError] of the run, and the other nodes are reported nevertheless. Standard error is in
-// [NodeResult.Stderr] if the command was started with WithStderr, whether or not OutputOf has that
-// option. The Result keeps the first 1 MiB of each node's output, and [OnOutput] gets all of it.
+// Standard error is in [NodeResult.Stderr] if the command was started with [WithStderr]. The Result
+// keeps the first 1 MiB of each node's output, and [OnOutput] gets all of it.
+//
+// OutputOf takes the options of [Status], and these:
+//
+//   - [WithNodes]. A name that has not started the command is an [*OptionError] of the run, and the
+//     other nodes are reported nevertheless.
+//   - All callbacks but [OnBatch].
+//   - [WithoutOutput] and [WithAckTimeout].
+//   - [WithHeartbeat], which counts as at most 15 s, and [WithRecovery], with a default of 15 s.
+//   - WithStderr, which has no effect.
 func OutputOf(id string, options ...Option) (*Exec, error) {
 	// A node that is down is not worth the two minutes for which a call would wait.
 	shortRecovery := WithRecovery(minLostTimeout)
@@ -63,8 +68,8 @@ func limitHeartbeat(c *config) error {
 	return nil
 }
 
-// An outputKind is [OutputOf]. It has no command, and only queries the nodes that have acknowledged
-// that of its ID. It reads the record once, without the lock, and uses sessions as a run without an ID
+// An outputKind is [OutputOf]. It has no command, and only queries the nodes that the record has as
+// started. It reads the record once, without the lock, and uses sessions as a run without an ID
 // does. Its queries are those of [runner.ReadJob], because status queries would affect the run.
 type outputKind struct {
 	notStarted []error // one for each name of WithNodes that the record lacks

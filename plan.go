@@ -43,11 +43,12 @@ type Plan struct {
 //
 // With [WithID], Plan also reads the record, and has only the nodes that this call would start. It
 // does not query nodes: it assumes that commands without an outcome succeed, unless their agent is
-// down. Nor does it wait for a call that holds the lock. So the run may start fewer nodes.
+// down. Nor does it wait for a call that holds the lock. So the run may start fewer nodes, or more
+// if an agent comes back.
 //
-// If the record would keep the call from starting anything, Plan fails as the run would: with
+// If the record would refuse the call or halt it at once, Plan fails as the run would: with
 // [ErrIDConflict], [ErrIDExpired], [ErrStopped], [ErrInvalidRecord], or a limit such as
-// [ErrFailureLimit].
+// [ErrFailureLimit]. It is no error if no node is left to start.
 func (e *Exec) Plan(ctx context.Context) (*Plan, error) {
 	if ctx == nil {
 		return nil, errNilContext

@@ -18,7 +18,8 @@ import (
 // until the ID expires.
 type RunState int
 
-// The states of a run. If several descriptions fit, the first one counts.
+// The states of a run. If several descriptions fit, the first one counts. A dead caller shows when
+// Consul ends its session, which a leader election or a raised session_ttl_min delays beyond 30 s.
 const (
 	// RunStopped means that [Stop] has been called. It may still be killing commands.
 	RunStopped RunState = iota + 1
@@ -36,7 +37,8 @@ const (
 	RunEnded
 
 	// RunExpired means that the TTL of [WithID] has passed before the run had ended. From about a day
-	// after the TTL, a run that had ended is expired too, and its record has no nodes any more.
+	// after the TTL, a call with any ID removes the nodes from the record. A run that had ended is
+	// then expired too.
 	RunExpired
 
 	// RunInterrupted means that no call is working on the run, although nodes are pending, or have
@@ -161,8 +163,9 @@ func (s *RunStatus) Err() error {
 
 // Status returns the status of the idempotent run with this ID (see [WithID]), from any machine. It
 // reads the record once, usually in one request. It writes nothing, does not wait for the call that
-// is running, and contacts no node. The record is at most about two seconds behind the call, so to
-// follow a run, call Status every second or two.
+// is running, and contacts no node. The record is at most about two seconds behind the call, unless
+// Consul fails or is slow, or thousands of results arrive at once. To follow a run, call Status every
+// second or two.
 //
 // The token needs only key:read on <prefix>/ids/, or key:list if Consul has enable_key_list_policy.
 //
@@ -198,8 +201,9 @@ func Status(ctx context.Context, id string, options ...Option) (*RunStatus, erro
 //
 // The sequence reads ten records at a time as the loop needs them, so the newest are cheap however
 // many there are. Its requests are transactions, which use the method PUT although they only read.
-// It takes the counts from each record's summary. It checks the keys of the nodes too only before it
-// reports the success of a run with up to 100 nodes, so Status may find damage that it does not.
+//
+// The counts come from each record's summary. A success of up to 100 nodes is checked against the keys
+// of those nodes. A larger one is not, so it is listed as a success even if Status finds it damaged.
 //
 // Each element has either a status or an error. [ErrInvalidRecord] stands for one record, and the
 // sequence continues. After any other error, such as [ErrPermissionDenied], it ends.

@@ -58,7 +58,7 @@ func ReadStatus(ctx context.Context, client *consul.Client, prefix, id string) (
 	return r.statusOf(ctx, pairs)
 }
 
-// statusOf returns the status of a record whose keys these are, all of them.
+// statusOf returns the status of a record. pairs must have all of its keys.
 func (r *Record) statusOf(ctx context.Context, pairs api.KVPairs) (*Status, error) {
 	if err := r.parseKeys(pairs); err != nil {
 		return nil, err
