@@ -113,7 +113,7 @@ func (e *Exec) newRun(ctx context.Context, client *consul.Client, listen listene
 		prefix:      cfg.prefix,
 		name:        uuid + " by " + consul.ProcessName(),
 		outageLimit: outageLimit,
-		health:      make(chan nodes.Health),
+		lookups:     make(chan nodes.LookupResult),
 	}
 	r.jobs = &dispatcher{
 		cfg:      cfg,

@@ -50,8 +50,8 @@ type sessionManager struct {
 	cancel context.CancelCauseFunc
 	tasks  sync.WaitGroup
 
-	health  chan nodes.Health // delivers the results of lookUp
-	slowFor time.Duration     // for how long probes have been slow; only probes use it
+	lookups chan nodes.LookupResult // delivers the results of lookUp
+	slowFor time.Duration           // for how long probes have been slow; only probes use it
 }
 
 // err returns why the work under the current session has to end, or nil.
@@ -137,7 +137,7 @@ func (s *sessionManager) writeUntilQuick(op consul.Operation, write *api.KVTxnOp
 }
 
 // lookUp asks the catalog in the background which agents have failed, and whether it still
-// has the named ones. The answer arrives on s.health.
+// has the named ones. The answer arrives on s.lookups.
 func (s *sessionManager) lookUp(names []string) {
 	s.tasks.Go(func() {
 		// If connections are scarce, this request queues for one, as listings do.
@@ -146,14 +146,14 @@ func (s *sessionManager) lookUp(names []string) {
 		}
 
 		failed, known, err := catalog.LookUp(s.ctx, s.client, names)
-		health := nodes.Health{
+		result := nodes.LookupResult{
 			Failed: failed,
 			Known:  known,
 			Err:    err,
 			Denied: errors.Is(err, consul.ErrPermissionDenied),
 		}
 		select {
-		case s.health <- health:
+		case s.lookups <- result:
 		case <-s.ctx.Done():
 		}
 	})

@@ -37,8 +37,8 @@ func (r *run) watch() error {
 			// The next round asks the queue again.
 		case <-eventReady:
 			err = r.jobs.queue.Fire(ctx)
-		case health := <-r.sessions.health:
-			r.nodes.UpdateHealth(health)
+		case result := <-r.sessions.lookups:
+			r.nodes.LookedUp(result)
 		case <-alarm:
 			// The alarm is early if the clock has stood still meanwhile.
 			deadline := r.nodes.NextDeadline()

@@ -158,7 +158,7 @@ func TestFailedJobCountsAsNotStartedOnlyIfTheNodeCannotHaveRestarted(t *testing.
 		},
 		{
 			name:      "its agent is down",
-			meanwhile: func(r *fakeRun) { r.UpdateHealth(Health{Failed: []string{"a"}}) },
+			meanwhile: func(r *fakeRun) { r.LookedUp(LookupResult{Failed: []string{"a"}}) },
 			want:      ProbablyNotStarted,
 		},
 		{

@@ -39,10 +39,10 @@ func nodeNames(count int) []string {
 // A fakeRun drives a Set as a run does. The test plays the clock and the agents.
 type fakeRun struct {
 	*Set
-	t      *testing.T
-	start  time.Time
-	now    time.Time
-	health Health // the result of each lookup
+	t            *testing.T
+	start        time.Time
+	now          time.Time
+	lookupResult LookupResult // the result of each lookup
 }
 
 // newRun returns a run that expects the named nodes. Without names, it does not know its
@@ -136,7 +136,7 @@ func (r *fakeRun) reconcile() (offered, queried []string) {
 		queried = append(queried, namesIn(q)...)
 	}
 	if work.LookUp {
-		r.UpdateHealth(r.health)
+		r.LookedUp(r.lookupResult)
 	}
 	if work.Broadcast || len(work.Offer) > 0 {
 		dispatch := fmt.Sprint("offer-", r.elapsed())

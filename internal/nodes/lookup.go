@@ -28,7 +28,7 @@ var errAgentIsBack = errors.New("its agent came back")
 type lookup struct {
 	allListed bool      // all expected nodes were in the catalog when the run began
 	lastAt    time.Time // when the last lookup was due
-	inFlight  bool      // UpdateHealth has not been called for it yet
+	inFlight  bool      // LookedUp has not been called for it yet
 	denied    bool      // the token may not read the catalog
 }
 
@@ -79,7 +79,7 @@ func (s *Set) nextLookup(listedAt time.Time) (isDue bool, silent []string) {
 }
 
 // LookingUp records that the run has started the lookup that [Work] asked for at the time of a
-// listing. No other is due until [Set.UpdateHealth] has its result.
+// listing. No other is due until [Set.LookedUp] has its result.
 func (s *Set) LookingUp(listedAt time.Time) {
 	s.lookup.inFlight = true
 	s.lookup.lastAt = listedAt
@@ -90,32 +90,32 @@ func (n *Node) hasLeftCatalog() bool {
 	return n.liveness.unreachable == NotInCatalog
 }
 
-// Health is the result of the lookup that [Work] asked for.
-type Health struct {
+// LookupResult is the result of the lookup that [Work] asked for.
+type LookupResult struct {
 	Failed []string        // the agents that gossip cannot reach
 	Known  map[string]bool // for each node of Work.Silent, whether it is in the catalog
 	Err    error           // why the lookup failed, or nil
 	Denied bool            // it failed because the token may not read the catalog
 }
 
-// UpdateHealth records the result of a lookup. If the lookup failed, the previous result
+// LookedUp records the result of a lookup. If the lookup failed, the previous result
 // stays in force. If it was denied, no node counts as unreachable any more, and there are
 // no further lookups.
-func (s *Set) UpdateHealth(health Health) {
+func (s *Set) LookedUp(result LookupResult) {
 	// A lookup that failed has ended too, so this precedes the early return.
 	s.lookup.inFlight = false
-	s.lookup.denied = health.Denied
-	if health.Err != nil && !health.Denied {
+	s.lookup.denied = result.Denied
+	if result.Err != nil && !result.Denied {
 		return
 	}
 
-	failed := make(map[string]bool, len(health.Failed))
-	for _, name := range health.Failed {
+	failed := make(map[string]bool, len(result.Failed))
+	for _, name := range result.Failed {
 		failed[name] = true
 	}
 
 	for _, n := range s.nodes {
-		inCatalog, lookedUp := health.Known[n.Name]
+		inCatalog, lookedUp := result.Known[n.Name]
 		wasInCatalog := s.lookup.allListed && (n.selected || n.recorded)
 
 		switch {
@@ -123,7 +123,7 @@ func (s *Set) UpdateHealth(health Health) {
 			n.markUnreachable(AgentFailed)
 		case lookedUp && !inCatalog && wasInCatalog:
 			n.markUnreachable(NotInCatalog)
-		case health.Denied:
+		case result.Denied:
 			n.liveness.unreachable = ""
 			n.liveness.wasUnreachable = false
 		case lookedUp || !n.hasLeftCatalog():

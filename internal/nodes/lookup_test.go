@@ -17,7 +17,7 @@ func TestLookupsTrackWhichNodesAreUnreachable(t *testing.T) {
 		name            string
 		second          float64
 		wantLookedUp    string
-		result          Health
+		result          LookupResult
 		wantUnreachable string
 	}{
 		{name: "no node is silent yet", second: 2},
@@ -25,7 +25,7 @@ func TestLookupsTrackWhichNodesAreUnreachable(t *testing.T) {
 			name:            "only an expected node can leave the catalog",
 			second:          3,
 			wantLookedUp:    "b c unexpected",
-			result:          Health{Known: map[string]bool{"c": false, "unexpected": false}},
+			result:          LookupResult{Known: map[string]bool{"c": false, "unexpected": false}},
 			wantUnreachable: "c",
 		},
 		{name: "too soon after the last lookup", second: 4, wantUnreachable: "c"},
@@ -39,27 +39,27 @@ func TestLookupsTrackWhichNodesAreUnreachable(t *testing.T) {
 			name:         "the node is back",
 			second:       7,
 			wantLookedUp: "a b c unexpected",
-			result:       Health{Known: map[string]bool{"a": true, "b": true, "c": true}},
+			result:       LookupResult{Known: map[string]bool{"a": true, "b": true, "c": true}},
 		},
 		{
 			name:            "the node leaves again",
 			second:          9,
 			wantLookedUp:    "a b c unexpected",
-			result:          Health{Known: map[string]bool{"c": false}},
+			result:          LookupResult{Known: map[string]bool{"c": false}},
 			wantUnreachable: "c",
 		},
 		{
 			name:            "a failed lookup changes nothing",
 			second:          11,
 			wantLookedUp:    "a b c unexpected",
-			result:          Health{Err: errors.New("no answer")},
+			result:          LookupResult{Err: errors.New("no answer")},
 			wantUnreachable: "c",
 		},
 		{
 			name:         "a denied lookup clears the result",
 			second:       13,
 			wantLookedUp: "a b c unexpected",
-			result:       Health{Err: errors.New("permission denied"), Denied: true},
+			result:       LookupResult{Err: errors.New("permission denied"), Denied: true},
 		},
 		{name: "no lookup follows a denied one", second: 60},
 	}
@@ -72,7 +72,7 @@ func TestLookupsTrackWhichNodesAreUnreachable(t *testing.T) {
 			concurrent := r.lookUp(r.at(100).now)
 			wantEqual(t, step.name+": LookUp while one is in flight", concurrent.LookUp, false)
 
-			r.UpdateHealth(step.result)
+			r.LookedUp(step.result)
 		}
 
 		unreachable := r.namesOf(func(n *Node) bool { return n.liveness.unreachable != "" })

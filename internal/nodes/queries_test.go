@@ -9,7 +9,7 @@ import (
 
 // The node acknowledges the job and falls silent. The run reconciles each second.
 func TestSilentNodeIsQueriedUntilItIsLost(t *testing.T) {
-	agentFailed := Health{Failed: []string{"a"}}
+	agentFailed := LookupResult{Failed: []string{"a"}}
 
 	tests := []struct {
 		name          string
@@ -67,16 +67,16 @@ func TestSilentNodeIsQueriedUntilItIsLost(t *testing.T) {
 		{
 			name:       "its agent has failed",
 			queryFor:   time.Minute,
-			afterPlan:  func(r *fakeRun, _ int, _ bool) { r.health = agentFailed },
+			afterPlan:  func(r *fakeRun, _ int, _ bool) { r.lookupResult = agentFailed },
 			wantLostAt: 60,
 		},
 		{
 			name:     "its agent comes back",
 			queryFor: time.Minute,
 			afterPlan: func(r *fakeRun, second int, _ bool) {
-				r.health = agentFailed
+				r.lookupResult = agentFailed
 				if second >= 30 {
-					r.health = Health{}
+					r.lookupResult = LookupResult{}
 				}
 			},
 			wantQueriesAt: []int{32, 37, 47},
@@ -86,9 +86,9 @@ func TestSilentNodeIsQueriedUntilItIsLost(t *testing.T) {
 			name:     "its agent has failed, and then lookups fail",
 			queryFor: time.Minute,
 			afterPlan: func(r *fakeRun, second int, _ bool) {
-				r.health = agentFailed
+				r.lookupResult = agentFailed
 				if second >= 20 {
-					r.health = Health{Err: errors.New("no answer")}
+					r.lookupResult = LookupResult{Err: errors.New("no answer")}
 				}
 			},
 			wantLostAt: 60,

@@ -135,11 +135,11 @@ func (r *randomRun) step() {
 			r.loseSession()
 		}
 	case 8:
-		var health Health
+		var health LookupResult
 		if r.oneIn(2) {
 			health.Failed = []string{name}
 		}
-		r.UpdateHealth(health)
+		r.LookedUp(health)
 	}
 }
 
