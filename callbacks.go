@@ -48,6 +48,17 @@ const (
 	// EventBatch reports that batch number Batch of [WithBatches] begins, with Nodes. See
 	// [OnBatch].
 	EventBatch
+
+	// EventHealthWait reports that a wait of [WithMinHealthyTime] begins. It recurs when Nodes changes,
+	// or an outage has postponed Until. If nodes are not passing, Nodes has those, and Node and Err are
+	// for the first of them. Otherwise Nodes has all that the run is watching.
+	//
+	// With [WithID], this event and the next may name nodes of other calls that are not in the [Result].
+	EventHealthWait
+
+	// EventUnhealthy reports that Node has failed, because it is not healthy after the deadline of
+	// [WithHealthyDeadline]. It follows the node's EventExit.
+	EventUnhealthy
 )
 
 // The types of the events that only go to callbacks. They are negative.
@@ -65,14 +76,16 @@ func (t EventType) isPublic() bool {
 var eventTypeNames = enumNames[EventType]{
 	typeName: "EventType",
 	names: map[EventType]string{
-		EventTargets:   "targets",
-		EventSubmit:    "submit",
-		EventAck:       "ack",
-		EventOutput:    "output",
-		EventHeartbeat: "heartbeat",
-		EventExit:      "exit",
-		EventLost:      "lost",
-		EventBatch:     "batch",
+		EventTargets:    "targets",
+		EventSubmit:     "submit",
+		EventAck:        "ack",
+		EventOutput:     "output",
+		EventHeartbeat:  "heartbeat",
+		EventExit:       "exit",
+		EventLost:       "lost",
+		EventBatch:      "batch",
+		EventHealthWait: "health wait",
+		EventUnhealthy:  "unhealthy",
 	},
 }
 
@@ -88,15 +101,19 @@ type Event struct {
 	Type EventType `json:"type,omitzero"`
 
 	// Node is the node's name in Consul. It is empty for [EventTargets],
-	// [EventSubmit] and [EventBatch].
+	// [EventSubmit] and [EventBatch], and for [EventHealthWait] if all nodes are passing.
 	Node string `json:"node,omitempty"`
 
-	// Nodes has the expected nodes, for [EventTargets], or the nodes of the batch, for
-	// [EventBatch].
+	// Nodes has the expected nodes, for [EventTargets], the nodes of the batch, for
+	// [EventBatch], or those that the run waits for, for [EventHealthWait].
 	Nodes []string `json:"nodes,omitempty"`
 
 	// Batch is the number of the batch in this call, from 1, for [EventBatch].
 	Batch int `json:"batch,omitempty"`
+
+	// Until is for [EventHealthWait]. If Err is nil, it is when the nodes will have been healthy for
+	// long enough. Otherwise it is their deadline. The run acts at its next request after that.
+	Until time.Time `json:"until,omitzero"`
 
 	// Output is the chunk of output, for [EventOutput]. See [OnOutput].
 	Output []byte `json:"output,omitempty"`
@@ -116,7 +133,8 @@ type Event struct {
 	TimedOut bool `json:"timed_out,omitempty"`
 
 	// Err is the node's error as far as it is known at that moment, for [EventExit]
-	// and [EventLost]. See [NodeResult.Err].
+	// and [EventLost]. See [NodeResult.Err]. For [EventHealthWait] and [EventUnhealthy], it is the
+	// [*UnhealthyError] of Node.
 	Err error `json:"error,omitempty"`
 
 	// Replayed is true for [EventAck] if another call with the ID of [WithID] has started
@@ -229,7 +247,7 @@ func OnLost(fn func(node string, err error)) Option {
 
 // OnEvent calls fn with each event of the run. It gets exactly what [Exec.Events] yields,
 // which is more than the other callbacks do: the expected nodes, heartbeats, the state
-// of a node that is given up, and whether an outcome is replayed.
+// of a node that is given up, whether an outcome is replayed, and the waits for health.
 //
 // fn is called on the run's goroutine; see "Callbacks" in the package overview. It gets
 // its own copies of the event's slices.

@@ -29,6 +29,9 @@ const (
 	// time for two more dispatches to a node that gossip has missed.
 	defaultAckTimeout = 5 * time.Second
 
+	// defaultHealthyDeadline is that of Nomad. It is enough for most machines to reboot.
+	defaultHealthyDeadline = 5 * time.Minute
+
 	// defaultRecovery is the recovery time of a run with an ID, unless WithRecovery
 	// sets another.
 	defaultRecovery = 2 * time.Minute
@@ -75,6 +78,9 @@ type config struct {
 	maxFailures int
 	batches     []nodes.Size // or nil
 	gate        gate         // or nil
+
+	minHealthyTime  time.Duration // 0 if the run does not wait for health
+	healthyDeadline time.Duration
 
 	// Timeouts and fault tolerance.
 	heartbeat   time.Duration
@@ -165,13 +171,14 @@ func withRecord(id string) Option {
 // defaultConfig returns the configuration of a command without options.
 func defaultConfig(command string) *config {
 	return &config{
-		spec:       runner.Spec{Command: command, MaxOutput: runner.NoLimit},
-		heartbeat:  defaultHeartbeat,
-		ackTimeout: defaultAckTimeout,
-		prefix:     defaultPrefix,
-		logger:     slog.New(slog.DiscardHandler),
-		handlers:   make(handlers),
-		options:    make(map[string]*optionCall),
+		spec:            runner.Spec{Command: command, MaxOutput: runner.NoLimit},
+		heartbeat:       defaultHeartbeat,
+		ackTimeout:      defaultAckTimeout,
+		healthyDeadline: defaultHealthyDeadline,
+		prefix:          defaultPrefix,
+		logger:          slog.New(slog.DiscardHandler),
+		handlers:        make(handlers),
+		options:         make(map[string]*optionCall),
 	}
 }
 
@@ -221,6 +228,8 @@ func (c *config) deriveDurations() {
 	}
 	c.recovery = min(c.recovery, maxDuration)
 	c.retention = min(c.retention, maxDuration)
+	c.minHealthyTime = min(c.minHealthyTime, maxDuration)
+	c.healthyDeadline = min(c.healthyDeadline, maxDuration)
 	c.lostTimeout = max(lostHeartbeats*min(c.heartbeat, maxDuration), minLostTimeout)
 
 	// A node must remember the run for as long as a status query may come.
@@ -324,8 +333,10 @@ var (
 		"WithoutNodes",
 	}
 
-	// catalogOptions select nodes by facts that only Consul's catalog has.
-	catalogOptions = []string{"WithFilter", "WithService", "WithoutServers", "WithoutDown"}
+	// catalogOptions depend on facts that only Consul's catalog has.
+	catalogOptions = []string{
+		"WithFilter", "WithService", "WithoutServers", "WithoutDown", "WithMinHealthyTime",
+	}
 
 	// eventOptions take up room in the user event.
 	eventOptions = []string{
@@ -362,6 +373,16 @@ func (c *config) checkCombination() []error {
 	if c.gate != nil && c.batches == nil {
 		forbid("can't be combined with WithGate alone, which is asked before a batch: "+
 			"give WithBatches too", "WithConcurrency")
+	}
+	if c.minHealthyTime == 0 {
+		forbid("needs WithMinHealthyTime", "WithHealthyDeadline")
+	}
+	if c.batches == nil {
+		forbid("needs WithBatches, because it waits after each batch", "WithMinHealthyTime")
+	}
+	if c.filter.service != nil && c.service == "" {
+		forbid("would ignore the checks of the service that WithServiceIDRegexp selects: "+
+			"give its name with WithService", "WithMinHealthyTime")
 	}
 	if c.spec.Killable {
 		forbid("can't be combined with WithKillOnCancel: "+
@@ -451,6 +472,9 @@ func (c *config) nodesConfig(id string) nodes.Config {
 		Batches:     c.batches,
 		Gated:       c.gate != nil,
 		Date:        time.Now,
+
+		MinHealthyTime:  c.minHealthyTime,
+		HealthyDeadline: c.healthyDeadline,
 
 		// An offer carries the filters for services and tags. A status query does
 		// not, so it has room for a longer name.

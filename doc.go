@@ -10,7 +10,8 @@
 //		return err // consulexec: 1 of 40 nodes failed: web-3: exit status 1
 //	}
 //
-// A run can reach all nodes in parallel, or be a rolling deploy with canaries and gates.
+// A run can reach all nodes in parallel, or be a rolling deploy with canaries and gates
+// that continues only while Consul says that its nodes are healthy.
 // With an ID it is idempotent, so that it can be retried, and other programs can see how far
 // it is. Without an option that selects nodes, the command runs on all nodes of the datacenter.
 //
@@ -53,8 +54,8 @@
 //   - The command: [WithArgs], [WithEnv], [WithStdin], [WithScript], [WithShell],
 //     [WithCommandTimeout], [WithKillOnCancel], [WithReason].
 //   - Its output: [WithLiveOutput], [WithMaxOutput], [WithStderr], [WithoutOutput].
-//   - Rolling deploys: [WithBatches], [WithGate], [WithConcurrency], [WithMaxFailures].
-//     [Exec.Plan] shows the planned batches.
+//   - Rolling deploys: [WithBatches], [WithMinHealthyTime], [WithHealthyDeadline], [WithGate],
+//     [WithConcurrency], [WithMaxFailures]. [Exec.Plan] shows the planned batches.
 //   - Idempotent runs: [WithID], [WithoutReplay]. [Stop] stops a run that has an ID.
 //   - Fault tolerance: [WithRecovery], [WithAckTimeout], [WithHeartbeat].
 //   - Consul and logging: [WithClient], [WithToken], [WithPrefix], [WithLogger].
@@ -102,8 +103,9 @@
 // the ID. [ErrInvalidRecord] says that the record of an ID is damaged or of another version.
 //
 // For one node, look at [NodeResult.State] and at the exit code. errors.Is finds
-// [ErrRefused], [ErrOutputMissing] and [ErrSurvivors] in the node's error. The texts of all
-// errors are for people, and may change.
+// [ErrRefused], [ErrOutputMissing] and [ErrSurvivors] in the node's error, and [errors.As] an
+// [*UnhealthyError], which may come with the exit code 0. The texts of all errors are for people, and
+// may change.
 //
 // # The runner
 //

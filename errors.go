@@ -151,10 +151,18 @@ func joinPrefixed(errs []error) error {
 type textError struct {
 	text    string
 	wrapped []error
+
+	// unhealthy is what errors.As finds, or nil. It is not wrapped, because the error of a run wraps
+	// only the problems of the run as a whole.
+	unhealthy *UnhealthyError
 }
 
 func (e *textError) Error() string   { return e.text }
 func (e *textError) Unwrap() []error { return e.wrapped }
+
+func (e *textError) As(target any) bool {
+	return e.unhealthy != nil && errors.As(e.unhealthy, target)
+}
 
 // newTextError returns a textError with a printable form of text.
 func newTextError(text string, wrapped ...error) error {
@@ -164,6 +172,26 @@ func newTextError(text string, wrapped ...error) error {
 // newRunError returns the error of a run, or nil if nothing went wrong. Its text lists the
 // problems of the run as a whole, and then the failures of nodes. It wraps only the problems.
 func newRunError(problems []error, failures []string) error {
+	return newRunErrorWith(nil, problems, failures)
+}
+
+// newNodesError is newRunError with the failures of these nodes.
+func newNodesError(problems []error, results []NodeResult) error {
+	return newRunErrorWith(firstUnhealthy(results), problems, summary(results))
+}
+
+// firstUnhealthy returns the error of the first node that is unhealthy, or nil.
+func firstUnhealthy(results []NodeResult) *UnhealthyError {
+	for _, n := range results {
+		if unhealthy := unhealthyIn(n.Err); unhealthy != nil {
+			return unhealthy
+		}
+	}
+	return nil
+}
+
+// newRunErrorWith is newRunError for an error in which errors.As finds unhealthy, unless that is nil.
+func newRunErrorWith(unhealthy *UnhealthyError, problems []error, failures []string) error {
 	var texts []string
 	for _, problem := range problems {
 		texts = append(texts, problem.Error())
@@ -173,7 +201,8 @@ func newRunError(problems []error, failures []string) error {
 	if len(texts) == 0 {
 		return nil
 	}
-	return newTextError("consulexec: "+strings.Join(texts, "; "), problems...)
+	text := printable("consulexec: " + strings.Join(texts, "; "))
+	return &textError{text: text, wrapped: problems, unhealthy: unhealthy}
 }
 
 // newReadError returns the error of a method that only reads from Consul, and has failed with err.

@@ -23,7 +23,7 @@ type gate func(ctx context.Context, next []string, soFar *Result) error
 // fail meanwhile, lost nodes can't write anything, and other calls with the run's ID can
 // take its lock.
 func (r *run) askGate() error {
-	r.destroySessionForGate()
+	r.destroySessionForWait()
 
 	// Whoever decides has to know which nodes are down, even before the first batch.
 	r.flushAll()
@@ -51,15 +51,15 @@ func (r *run) askGate() error {
 	return r.sessions.reopen(r.ctx, nil)
 }
 
-// destroySessionForGate destroys the session, if the run has one. If that fails, the run tries
+// destroySessionForWait destroys the session, if the run has one. If that fails, the run tries
 // again when it opens the next session or cleans up.
-func (r *run) destroySessionForGate() {
+func (r *run) destroySessionForWait() {
 	r.sessions.cancelTasks()
 
 	ctx, cancel := context.WithTimeout(r.ctx, cleanUpTimeout)
 	defer cancel()
 	if err := r.sessions.destroy(ctx); err != nil {
-		r.client.Log.Debug("the session is left until the gate has answered", "error", err)
+		r.client.Log.Debug("the session is left until the wait has ended", "error", err)
 	}
 }
 
@@ -68,7 +68,7 @@ func (r *run) callGate(next []string) error {
 	isWaiting := func(n *nodes.Node) bool { return n.Phase == nodes.Waiting }
 	soFar := r.partialResult(slices.DeleteFunc(r.nodes.Members(), isWaiting))
 	soFar.Submitted = r.nodes.Submitted()
-	soFar.err = newRunError(nil, summary(soFar.Nodes))
+	soFar.err = newNodesError(nil, soFar.Nodes)
 	for i, n := range soFar.Nodes {
 		soFar.Nodes[i].Output = bytes.Clone(n.Output)
 		soFar.Nodes[i].Stderr = bytes.Clone(n.Stderr)
@@ -76,7 +76,7 @@ func (r *run) callGate(next []string) error {
 
 	var err error
 	r.watchdog.call(func() {
-		err = r.mode.runGate(r.ctx, func(ctx context.Context) error {
+		err = r.mode.untilStopped(r.ctx, func(ctx context.Context) error {
 			return r.cfg.gate(ctx, slices.Clone(next), soFar)
 		})
 	})
@@ -84,7 +84,7 @@ func (r *run) callGate(next []string) error {
 }
 
 // refreshConnection switches to a new client if the settings in the environment have changed
-// while the gate decided, such as a token in a file.
+// while the run waited, such as a token in a file.
 func (r *run) refreshConnection() {
 	connection := r.cfg.connection.Refresh()
 	if connection.Client == r.client.API {

@@ -40,11 +40,12 @@ type mode interface {
 	// leaseKey returns a key that the run's own session holds while a job is open.
 	leaseKey(jobKey string) string
 
-	// beforeGate is called before the run gives up a session for the gate. An error prevents that.
-	beforeGate(ctx context.Context, sessionName string) error
+	// beforeWait is called before the run gives up a session to wait for health or for the gate. An
+	// error prevents that.
+	beforeWait(ctx context.Context, sessionName string, wait idempotency.Wait) error
 
-	// runGate calls the gate, with a context derived from ctx.
-	runGate(ctx context.Context, gate func(context.Context) error) error
+	// untilStopped calls wait, with a context derived from ctx.
+	untilStopped(ctx context.Context, wait func(context.Context) error) error
 
 	// afterRefusal is called if the gate has returned an error, before the run cleans up.
 	afterRefusal(ctx context.Context)
@@ -76,15 +77,18 @@ func (singleCallRun) hasRecord() bool                                    { retur
 func (singleCallRun) afterRefusal(context.Context)                       {}
 func (singleCallRun) abandon()                                           {}
 func (singleCallRun) save()                                              {}
-func (singleCallRun) beforeGate(context.Context, string) error           { return nil }
 func (singleCallRun) beforeOffer(context.Context, *consul.Session) error { return nil }
 func (singleCallRun) jobOwner(session *consul.Session) *consul.Session   { return session }
 func (singleCallRun) leaseKey(jobKey string) string                      { return jobKey }
 func (singleCallRun) isStopped() bool                                    { return false }
 func (singleCallRun) isReplayed() bool                                   { return false }
 
-func (singleCallRun) runGate(ctx context.Context, gate func(context.Context) error) error {
-	return gate(ctx)
+func (singleCallRun) beforeWait(context.Context, string, idempotency.Wait) error {
+	return nil
+}
+
+func (singleCallRun) untilStopped(ctx context.Context, wait func(context.Context) error) error {
+	return wait(ctx)
 }
 
 func (s singleCallRun) destroySession(ctx context.Context, session *consul.Session) error {
@@ -110,12 +114,14 @@ type idempotentRun struct {
 
 	record   *idempotency.Record
 	writer   *idempotency.Writer   // nil unless a session of the call has taken the lock
-	gateMark *idempotency.GateMark // nil unless the call is at its gate, or on its way back
+	gateMark *idempotency.GateMark // nil unless the call is waiting, or on its way back
 
 	named    map[string]bool // the idempotency.KeyOf each name of WithNodes
 	excluded map[string]bool // the names of WithoutNodes
 
-	agents catalog.Agents // as the call has found them at its start, or nil
+	// As the call has found them at its start, or nil. See catalog.Nodes.
+	agents    catalog.Agents
+	providers map[string]bool
 
 	hasRestored bool // the nodes have the record's results
 	isAbandoned bool // see mode.abandon
@@ -127,16 +133,18 @@ func newIdempotentRun(
 	cfg *config, client *consul.Client, set *nodes.Set, uuid string, outageLimit time.Duration,
 ) *idempotentRun {
 	record := idempotency.New(client, idempotency.Call{
-		Prefix:   cfg.prefix,
-		ID:       cfg.id,
-		Payload:  payloadOf(cfg.spec),
-		Options:  cfg.safeguardOptions(),
-		MaxNodes: cfg.maxNodes,
-		User:     currentUser() + "@" + consul.Hostname(),
-		Reason:   cfg.spec.Reason,
-		RunName:  uuid,
-		TTL:      cfg.retention,
-		RetryFor: outageLimit,
+		Prefix:      cfg.prefix,
+		ID:          cfg.id,
+		Payload:     payloadOf(cfg.spec),
+		Options:     cfg.safeguardOptions(),
+		Service:     cfg.service,
+		MaxNodes:    cfg.maxNodes,
+		MaxFailures: cfg.failureLimit(),
+		User:        currentUser() + "@" + consul.Hostname(),
+		Reason:      cfg.spec.Reason,
+		RunName:     uuid,
+		TTL:         cfg.retention,
+		RetryFor:    outageLimit,
 	})
 
 	idem := &idempotentRun{
@@ -336,20 +344,21 @@ func (idem *idempotentRun) jobOwner(session *consul.Session) *consul.Session {
 // leaseKey returns the lock of the ID, because the job belongs to the other session.
 func (idem *idempotentRun) leaseKey(string) string { return idem.record.LockKey() }
 
-// beforeGate brings the record up to date, because nothing can be saved while the gate decides. It
-// then shows that the call is at its gate. Without that, another call could ignore its safeguards.
-func (idem *idempotentRun) beforeGate(ctx context.Context, sessionName string) error {
+// beforeWait brings the record up to date, because nothing can be saved without the lock. It then
+// shows that the call is waiting. Without that, another call could ignore its safeguards.
+func (idem *idempotentRun) beforeWait(ctx context.Context, sessionName string, wait idempotency.Wait) error {
 	if err := idem.writer.Flush(ctx); err != nil {
 		return err
 	}
+	idem.nodes.ClearVerdicts() // or they would replace what other calls find out meanwhile
 
-	idem.leaveGate(ctx) // in case that has failed after the last gate
+	idem.leaveGate(ctx) // in case that has failed after the last wait
 	var err error
-	idem.gateMark, err = idem.record.ShowAtGate(ctx, sessionName)
+	idem.gateMark, err = idem.record.ShowAtGate(ctx, sessionName, wait)
 	return err
 }
 
-// leaveGate undoes beforeGate, if that has been called. After a failure, cleanUp tries again.
+// leaveGate undoes beforeWait, if that has been called. After a failure, cleanUp tries again.
 func (idem *idempotentRun) leaveGate(ctx context.Context) {
 	if idem.gateMark == nil {
 		return
@@ -361,9 +370,9 @@ func (idem *idempotentRun) leaveGate(ctx context.Context) {
 	idem.gateMark = nil
 }
 
-// runGate ends the gate's context if the ID is stopped meanwhile. That counts as an approval:
+// untilStopped ends the context of wait if the ID is stopped meanwhile. That counts as its success:
 // the run continues to stateLock, where it finds the stop mark and starts nothing.
-func (idem *idempotentRun) runGate(ctx context.Context, gate func(context.Context) error) error {
+func (idem *idempotentRun) untilStopped(ctx context.Context, wait func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
@@ -374,7 +383,7 @@ func (idem *idempotentRun) runGate(ctx context.Context, gate func(context.Contex
 		cancel(ErrStopped)
 	})
 
-	err := gate(ctx)
+	err := wait(ctx)
 	if errors.Is(context.Cause(ctx), ErrStopped) {
 		return nil
 	}

@@ -61,11 +61,12 @@ type (
 //   - Times are in UTC, in the format of RFC 3339.
 //   - error is the text of the error, and error_is lists what [errors.Is] finds in it,
 //     such as "unavailable". error_details is the text of what [errors.Unwrap] returns for
-//     the error of a node.
+//     the error of a node, and unhealthy is the [UnhealthyError] that [errors.As] finds.
 func (e Event) MarshalJSON() ([]byte, error) {
 	var object eventJSON
 	object.eventFields = eventFields(e)
 	object.Time = e.Time.UTC()
+	object.Until = e.Until.UTC()
 	object.commandJSON = newCommandJSON(e.Output, e.Stderr)
 	object.errorJSON = newErrorJSON(e.Err)
 
@@ -148,8 +149,9 @@ func (r Result) MarshalJSON() ([]byte, error) {
 // otherwise look like a successful run.
 //
 // Errors keep their text, and [errors.Is] still finds the error variables of this
-// package, [context.Canceled] and [context.DeadlineExceeded] in them. The error of a node
-// keeps its details, but that of the run no longer wraps its problems one by one.
+// package, [context.Canceled] and [context.DeadlineExceeded] in them, and [errors.As] an
+// [*UnhealthyError]. The error of a node keeps its details, but that of the run no longer wraps its
+// problems one by one.
 func (r *Result) UnmarshalJSON(text []byte) error {
 	var object resultJSON
 	if err := json.Unmarshal(text, &object); err != nil {
@@ -276,12 +278,14 @@ var sentinels = map[string]error{
 	"deadline_exceeded": context.DeadlineExceeded,
 }
 
-// errorJSON is an error in JSON: its text, the names of the sentinels that it matches, and
-// the details if it is a nodeError. All are empty for nil.
+// errorJSON is an error in JSON: its text, the names of the sentinels that it matches, the details if it
+// is a nodeError, and its UnhealthyError. All are empty for nil.
 type errorJSON struct {
 	Error        string   `json:"error,omitempty"`
 	ErrorIs      []string `json:"error_is,omitempty"`
 	ErrorDetails string   `json:"error_details,omitempty"`
+
+	Unhealthy *UnhealthyError `json:"unhealthy,omitempty"`
 }
 
 func newErrorJSON(err error) errorJSON {
@@ -289,7 +293,7 @@ func newErrorJSON(err error) errorJSON {
 		return errorJSON{}
 	}
 
-	encoded := errorJSON{Error: err.Error()}
+	encoded := errorJSON{Error: err.Error(), Unhealthy: unhealthyIn(err)}
 
 	//nolint:errorlint // an error that only wraps a node's, as a gate's may, has other details
 	if nodeErr, ok := err.(*nodeError); ok && nodeErr.details != nil {
@@ -318,9 +322,10 @@ func (e errorJSON) decodeError() error {
 	}
 
 	if e.ErrorDetails != "" {
-		return &nodeError{text: e.Error, details: &textError{text: e.ErrorDetails, wrapped: matched}}
+		details := &textError{text: e.ErrorDetails, wrapped: matched, unhealthy: e.Unhealthy}
+		return &nodeError{text: e.Error, details: details}
 	}
-	return &textError{text: e.Error, wrapped: matched}
+	return &textError{text: e.Error, wrapped: matched, unhealthy: e.Unhealthy}
 }
 
 // MarshalText returns the state as one word, such as "no_response". It fails if s is not

@@ -46,7 +46,7 @@ func (commandKind) conclude(r *run, result *Result, cause error) {
 	result.Retryable = r.isRetryable(cause)
 
 	problems := append(r.problemsOf(cause), r.otherProblems(result)...)
-	result.err = newRunError(problems, summary(result.Nodes))
+	result.err = newNodesError(problems, result.Nodes)
 }
 
 // A stopKind has no command. It marks its ID as stopped, and from then on does what every call

@@ -622,8 +622,8 @@ func WithConcurrency(n int) Option {
 // selects. So success on staging does not replace the canary of production.
 //
 // A batch starts when no node is running the command. By default the run stops at the first
-// failure; [WithMaxFailures] raises that limit. [Exec.Plan] shows the plan, and [OnBatch]
-// reports each batch.
+// failure; [WithMaxFailures] raises that limit. Only the exit status counts, unless you use
+// [WithMinHealthyTime]. [Exec.Plan] shows the plan, and [OnBatch] reports each batch.
 func WithBatches(sizes ...string) Option {
 	if len(sizes) == 0 {
 		call := &optionCall{name: "WithBatches", args: "()"}
@@ -653,6 +653,53 @@ func parseSize(text string) (nodes.Size, error) {
 	return nodes.Size{N: int(n), Percent: isPercent}, nil
 }
 
+// WithMinHealthyTime makes a rollout wait after each batch of [WithBatches], including the last, until
+// every node on which the command has succeeded has been healthy for d without interruption. By default
+// it does not wait. Each wait is for all of these nodes, and their earlier health does not count.
+//
+// A node is healthy if Consul's catalog has it, and all checks of the node are passing. With
+// [WithService], it must also have that service, and all checks of its instances must be passing. A
+// warning or maintenance is not healthy. Other services do not count, so without WithService a service
+// that has crashed goes unnoticed. Checks lag: choose at least twice their interval for d. The run logs
+// a warning if Consul shows that d is less, or that the service has no check.
+//
+// A node that is not healthy after [WithHealthyDeadline] fails with an [*UnhealthyError]. It stays
+// [StateExited] with the code 0, counts for [WithMaxFailures], and does not make batches grow. At the
+// failure limit, waiting ends. [EventHealthWait] and [EventUnhealthy] report the waits.
+//
+// A wait makes at most one request a second, and with more than 1,000 nodes in the answer it pauses for
+// 1 ms per node. It may miss an interruption between two requests. An outage of Consul postpones the
+// deadline, and one of more than a second starts d again. If the outages of one wait add up to more
+// than the time of [WithRecovery], and to at least 30 s, the run is cut short without blaming a node.
+//
+// With [WithID], the option is a safeguard, and a wait holds no lock. Each call judges the successes of
+// other calls anew, so a repeated call continues once the nodes are healthy. Besides those that it
+// selects, it judges the nodes of calls with the same WithService, or likewise without one, and nodes
+// of calls without one that have its service. It never judges those of [WithoutNodes].
+//
+// The option needs WithBatches and a token that can list all nodes. It cannot be combined with
+// [WithoutDiscovery], or with [WithServiceIDRegexp] unless WithService is given too.
+func WithMinHealthyTime(d time.Duration) Option {
+	call := callWithValue("WithMinHealthyTime", d)
+	if err := checkDuration(d); err != nil {
+		return call.reject(err)
+	}
+	return call.accept(func(c *config) { c.minHealthyTime = d })
+}
+
+// WithHealthyDeadline sets how long nodes may take to become healthy, counted from the start of each
+// wait of [WithMinHealthyTime], which the option needs. The default is 5 minutes.
+//
+// From then on, a node fails as soon as it is not healthy. One that is healthy may still complete its
+// minimum time, so d may be shorter than that.
+func WithHealthyDeadline(d time.Duration) Option {
+	call := callWithValue("WithHealthyDeadline", d)
+	if err := checkDuration(d); err != nil {
+		return call.reject(err)
+	}
+	return call.accept(func(c *config) { c.healthyDeadline = d })
+}
+
 // WithGate calls gate before each batch of [WithBatches], or once if there are no
 // batches. If gate returns an error, the run ends; with [WithID], only this call does.
 //
@@ -668,8 +715,9 @@ func parseSize(text string) (nodes.Size, error) {
 // and may take hours. With [WithID], it holds back only this call: another may continue the run
 // meanwhile.
 //
-// Consul's health checks lag by many seconds, so let the command itself wait until its
-// service is healthy, and fail otherwise.
+// With [WithMinHealthyTime], the gate follows the wait, and soFar has the unhealthy nodes that the
+// failure limit tolerates. If another node is not passing after the approval, or another call has run
+// nodes meanwhile, the wait and the gate are repeated.
 func WithGate(gate func(ctx context.Context, next []string, soFar *Result) error) Option {
 	if gate == nil {
 		return callWithNil("WithGate").reject(errNoFunction)
@@ -681,8 +729,9 @@ func WithGate(gate func(ctx context.Context, next []string, soFar *Result) error
 // The default is 1 with [WithBatches], and no limit otherwise. Commands that have started
 // keep running and may fail too, so there can be more than n failures.
 //
-// A failure is a non-zero exit status or a lost node. A node that is down or does not respond
-// has not run the command, so it appears in the run's error but does not count as a failure.
+// A failure is a non-zero exit status, a lost node, or an unhealthy one (see [WithMinHealthyTime]).
+// A node that is down or does not respond has not run the command, so it appears in the run's error
+// but does not count as a failure.
 // However, if no node has responded at all, the run stops after 10 silent nodes, or after n
 // if that is more.
 //
@@ -728,11 +777,12 @@ func WithRecovery(d time.Duration) Option {
 // the user, the reason and the options below, but never the command. If it is deleted, or an older
 // snapshot of Consul is restored, nodes may run the command again and [Stop] is undone.
 //
-// A call may change a safeguard of earlier calls, but not leave it out. There are three:
+// A call may change a safeguard of earlier calls, but not leave it out. There are four:
 //
 //   - a selection: [WithNodes], [WithService], [WithFilter] or a regular expression
 //   - a bound: [WithBatches], [WithConcurrency] or [WithMaxNodes]
 //   - a failure limit: [WithBatches] or [WithMaxFailures]
+//   - a minimum healthy time: [WithMinHealthyTime]
 //
 // A call that lacks one runs nothing, and fails with a [*SafeguardError]. But a call with the same
 // such options and values as any earlier one is always accepted, so that a repair by hand cannot

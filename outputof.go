@@ -135,5 +135,5 @@ func (k *outputKind) conclude(r *run, result *Result, cause error) {
 		problems = append(problems, newTextError(cause.Error(), matchable(r.ctx, cause)...))
 	}
 	problems = append(problems, k.notStarted[:min(len(k.notStarted), maxListedNodes)]...)
-	result.err = newRunError(problems, summary(result.Nodes))
+	result.err = newNodesError(problems, result.Nodes)
 }

@@ -25,11 +25,18 @@ func (e *nodeError) Unwrap() error { return e.details }
 // newNodeError returns what went wrong on a node, or nil. timeout is that of WithCommandTimeout,
 // or 0.
 func newNodeError(n *nodes.Node, timeout time.Duration) error {
-	if n.Phase == nodes.Exited && n.ExitCode == 0 && n.Reasons == nil {
+	if n.Phase == nodes.Exited && n.ExitCode == 0 && n.Reasons == nil && n.Unhealthy == nil {
 		return nil
 	}
 
 	var details []string
+	var unhealthy *UnhealthyError
+	outcome := describeOutcome(stateOf(n), n.ExitCode)
+	if n.Unhealthy != nil {
+		unhealthy = newUnhealthyError(n.Name, n.Unhealthy)
+		outcome = "unhealthy"
+		details = append(details, unhealthy.Error())
+	}
 	if n.TimedOut {
 		details = append(details, describeTimeout(timeout))
 	}
@@ -40,12 +47,13 @@ func newNodeError(n *nodes.Node, timeout time.Duration) error {
 		details = append(details, describeReasons(n.Reasons))
 	}
 
-	err := &nodeError{
-		text:    describeOutcome(stateOf(n), n.ExitCode),
-		hasLeft: n.Reasons.Has(nodes.LeftCatalog),
-	}
+	err := &nodeError{text: outcome, hasLeft: n.Reasons.Has(nodes.LeftCatalog)}
 	if details != nil {
-		err.details = newTextError(strings.Join(details, "; "), sentinelsOf(n.Reasons)...)
+		err.details = &textError{
+			text:      printable(strings.Join(details, "; ")),
+			wrapped:   sentinelsOf(n.Reasons),
+			unhealthy: unhealthy,
+		}
 		err.text += " (" + err.details.Error() + ")"
 	}
 	return err

@@ -43,6 +43,7 @@ func (r *run) discoverWithRecord() error {
 func (r *run) expectFoundAndRecorded(found targets) error {
 	idem := r.idempotent
 	idem.agents = found.agents
+	idem.providers = found.providers
 	found.down = idem.withLeftNodes(found.down)
 	idem.dropUnselected(found)
 
@@ -128,6 +129,9 @@ func (idem *idempotentRun) restore() {
 	idem.writer.SetAccepted()
 	idem.saveOutcomes(idem.nodes.All())
 	idem.saveTargets()
+	for name, verdict := range idem.nodes.Verdicts() {
+		idem.writer.SetVerdict(name, verdict)
+	}
 	for name, outcome := range history.WrittenOff {
 		idem.writer.SetOutcome(name, outcome.WrittenOff(time.Now()))
 	}
@@ -149,6 +153,7 @@ func (idem *idempotentRun) history() nodes.History {
 		Outsiders:   make(map[string]nodes.Outcome),
 		WrittenOff:  make(map[string]nodes.Outcome),
 		Unreachable: make(map[string]bool),
+		Judged:      make(map[string]bool),
 		Own:         make(map[string]bool),
 		Stopped:     idem.isStopped(),
 	}
@@ -159,6 +164,7 @@ func (idem *idempotentRun) history() nodes.History {
 	for key, n := range idem.record.Acked {
 		name := cmp.Or(spelling[key], n.Name)
 		history.Unreachable[name] = knowsHealth && !idem.agents.IsAlive(name)
+		history.Judged[name] = idem.judges(name, n)
 		history.Own[name] = idem.record.HasStarted(n)
 		switch {
 		case idem.isMember(name):
@@ -177,6 +183,17 @@ func (idem *idempotentRun) history() nodes.History {
 		}
 	}
 	return history
+}
+
+// judges reports whether the call waits for the health of a recorded node even if it does not select it.
+// That is so if the node's call was for the same service. A call without one, such as that for a canary
+// by name, counts as being for the services that the node has.
+func (idem *idempotentRun) judges(name string, n idempotency.Node) bool {
+	if idem.cfg.minHealthyTime == 0 {
+		return false
+	}
+	service := idem.record.ServiceOf(n)
+	return service == idem.cfg.service || (service == "" && idem.providers[name])
 }
 
 // targets returns the nodes of EventTargets: all members but those that are down and have not run

@@ -65,24 +65,51 @@ func (p *reporter) flushTargets() {
 // flushNodes reports what has happened to nodes, even before submit.
 func (p *reporter) flushNodes() {
 	for report := range p.nodes.Reports {
-		if report.Kind == nodes.BatchStarted {
+		switch report.Kind {
+		case nodes.BatchStarted:
 			p.emitBatch(report.Batch)
-			continue
+		case nodes.WaitsForHealth:
+			p.emitHealthWait(report.Wait)
+		case nodes.FoundUnhealthy:
+			p.emitUnhealthy(report.Node)
+		default:
+			p.emitProgress(report)
 		}
-
-		event, ok := p.eventOf(report)
-		if !ok {
-			continue
-		}
-
-		if event.State == 0 {
-			p.log.Debug(event.Type.String(), "node", event.Node, "bytes", len(event.Output))
-		} else {
-			p.log.Debug(event.Type.String(),
-				"node", event.Node, "code", report.Node.ExitCode, "reason", event.Err)
-		}
-		p.emit(event)
 	}
+}
+
+// emitProgress reports how the command is doing on a node, unless the report is out of date.
+func (p *reporter) emitProgress(report nodes.Report) {
+	event, ok := p.eventOf(report)
+	if !ok {
+		return
+	}
+
+	if event.State == 0 {
+		p.log.Debug(event.Type.String(), "node", event.Node, "bytes", len(event.Output))
+	} else {
+		p.log.Debug(event.Type.String(),
+			"node", event.Node, "code", report.Node.ExitCode, "reason", event.Err)
+	}
+	p.emit(event)
+}
+
+func (p *reporter) emitHealthWait(wait nodes.WaitReport) {
+	// The set keeps the names, and a loop over the events may change those that it gets.
+	event := Event{Type: EventHealthWait, Nodes: slices.Clone(wait.Nodes), Until: wait.Until}
+	if wait.Check != nil {
+		event.Node = wait.Nodes[0]
+		event.Err = newUnhealthyError(event.Node, wait.Check)
+	}
+
+	p.log.Debug(event.Type.String(), "nodes", len(event.Nodes), "node", event.Node, "reason", event.Err)
+	p.emit(event)
+}
+
+func (p *reporter) emitUnhealthy(n *nodes.Node) {
+	event := Event{Type: EventUnhealthy, Node: n.Name, Err: newUnhealthyError(n.Name, n.Unhealthy)}
+	p.log.Debug(event.Type.String(), "node", event.Node, "reason", event.Err)
+	p.emit(event)
 }
 
 // emitBatch reports the beginning of a batch, unless the run has ended before its first event.
@@ -170,7 +197,7 @@ func (r *run) partialResult(of []*nodes.Node) *Result {
 func (r *run) result(cause error) *Result {
 	result := r.partialResult(r.nodes.Members())
 	result.Done = cause == nil
-	result.Replayed = result.Done && r.mode.isReplayed()
+	result.Replayed = result.Done && r.mode.isReplayed() && len(r.nodes.Unhealthy()) == 0
 	result.Ended = time.Now()
 	result.Submitted = r.nodes.Submitted()
 

@@ -103,7 +103,8 @@ type Result struct {
 	// new result in the record of [WithID]. That is an ack, an outcome, or a node that is down,
 	// silent or skipped for the first time. A result stays new until a call is about to
 	// return, so the successor of a call that has crashed is not replayed. Of concurrent calls,
-	// only one of them has Replayed false, unless Consul fails meanwhile.
+	// only one of them has Replayed false, unless Consul fails meanwhile. It is also false if
+	// this call has found a node unhealthy.
 	Replayed bool `json:"replayed,omitempty"`
 
 	// Retryable is true if repeating the call later may make progress: Consul has
@@ -149,7 +150,7 @@ func (r *Result) Err() error {
 			results[i].Err = &nodeError{text: describeOutcome(n.State, n.ExitCode)}
 		}
 	}
-	return newRunError(nil, summary(results))
+	return newNodesError(nil, results)
 }
 
 // Node returns the result of the node with this name, and whether the run has such a
@@ -233,13 +234,19 @@ type NodeResult struct {
 	// command has exited or was killed, or the node can never tell how it has ended.
 	Replayed bool `json:"replayed,omitempty"`
 
+	// Unverified is true if the command has exited with status 0, but no wait of [WithMinHealthyTime]
+	// has found the node healthy or unhealthy yet. In a [Result], only the waits of that call count.
+	// The run then has an error, although the node has none.
+	Unverified bool `json:"unverified,omitempty"`
+
 	// Err says what went wrong, without the node's name. If it is nil, the exit code is
 	// 0, or [WithMaxNodes] did not need the node. Err can be set even if the exit code
-	// is 0, for example if output was lost.
+	// is 0, for example if output was lost, or the node is unhealthy.
 	//
-	// [errors.Is] finds [ErrRefused], [ErrOutputMissing] and [ErrSurvivors] in it. Its text
-	// is for people, and may change: "exit status 124 (timed out after 5s)". [errors.Unwrap]
-	// returns the part in parentheses, or nil if the state and the exit code say it all.
+	// [errors.Is] finds [ErrRefused], [ErrOutputMissing] and [ErrSurvivors] in it, and [errors.As] an
+	// [*UnhealthyError]. Its text is for people, and may change: "exit status 124 (timed out after
+	// 5s)". [errors.Unwrap] returns the part in parentheses, or nil if the state and the exit code
+	// say it all.
 	Err error `json:"error,omitempty"`
 
 	// sum is the SHA-256, in hex, of all output that was received. It is empty if Output
@@ -263,7 +270,8 @@ type Group struct {
 
 // Groups returns the nodes grouped by state, exit code and output. It compares all
 // output that was received, not only the part that the [Result] keeps. Nodes that have
-// refused the job are never in a group with others. The largest group comes first.
+// refused the job are never in a group with others, and unhealthy ones only with those that fail
+// the same check in the same way. The largest group comes first.
 // Groups of the same size are sorted by their first node.
 func (r *Result) Groups() []Group {
 	// The caller may have reordered the nodes.
@@ -295,6 +303,8 @@ type groupKey struct {
 	exitCode    int
 	timedOut    bool
 	refused     bool
+	unhealthy   UnhealthyError // without Node and Output
+	isUnhealthy bool
 	outputSum   string // of all output that was received
 	outputBytes int64
 	incomplete  bool // the command printed more than was received
@@ -308,6 +318,11 @@ func newGroupKey(n NodeResult) groupKey {
 		refused:     errors.Is(n.Err, ErrRefused),
 		outputSum:   n.sum,
 		outputBytes: n.OutputBytes,
+	}
+
+	if unhealthy := unhealthyIn(n.Err); unhealthy != nil {
+		key.isUnhealthy = true
+		key.unhealthy = UnhealthyError{CheckID: unhealthy.CheckID, Status: unhealthy.Status}
 	}
 
 	// Without a sum, Output has all that was received. Truncated then means that the
@@ -396,6 +411,7 @@ func nodeResult(n *nodes.Node, timeout time.Duration) NodeResult {
 		Acked:       n.AckedAt,
 		Exited:      n.EndedAt,
 		Replayed:    n.Replayed(),
+		Unverified:  n.Unverified,
 		Err:         newNodeError(n, timeout),
 		sum:         n.Output.Sum(),
 	}

@@ -15,14 +15,15 @@ import (
 
 // A machineState is a state of a run's state machine:
 //
-//	queue ─┬─▶ prepare ──────────┬─▶ submit ─▶ watch ─▶ verify ─▶ done
-//	       ├─▶ lock (WithID) ────┤
-//	       ├─▶ read (OutputOf) ──┤
-//	       └─▶ discover ─▶ gate ─┘
+//	queue ─┬─▶ prepare ──────────┬─▶ submit ─▶ watch ─┬─▶ verify ─▶ done
+//	       ├─▶ lock (WithID) ────┤                    ├─▶ health ──┐
+//	       ├─▶ read (OutputOf) ──┤                    ├─▶ gate ────┤
+//	       └─▶ discover ─▶ gate ─┤                    └─▶ recover ─┤
+//	                             └───────── a new session ◀────────┘
 //
-// A batch that needs approval leads back to gate, and a lost session to recover. Both open a
-// new session and continue with submit, or with lock if the run has an ID. [run.step] has the
-// regular transitions, and [run.afterError] those after an error.
+// A batch that has ended leads to health, one that needs approval to gate, and a lost session to
+// recover. All three open a new session and continue with submit, by way of lock if the run has an ID.
+// [run.step] has the regular transitions, and [run.afterError] those after an error.
 type machineState int
 
 const (
@@ -34,6 +35,7 @@ const (
 	stateGate                         // ask the gate about the next batch
 	stateSubmit                       // fire the first event of the session
 	stateWatch                        // long-poll what the nodes write, until all have ended
+	stateHealth                       // wait until the nodes have stayed healthy, without a session
 	stateVerify                       // check that the outcome can be trusted
 	stateRecover                      // replace a lost session
 	stateDone
@@ -66,6 +68,7 @@ type run struct {
 
 	stage      stage
 	unreadable time.Duration // for how long reading has failed since a node was last heard
+	warnings   []string      // the messages of warnOnce
 
 	outageErr    error // why the run is in stateRecover
 	discoveryErr error // why the run does not know all nodes that may answer, or nil
@@ -204,6 +207,8 @@ func (r *run) step(state machineState) (machineState, error) {
 		return stateWatch, err
 	case stateWatch:
 		return stateVerify, r.watch()
+	case stateHealth:
+		return r.stateAfterReopen(), r.waitForHealth()
 	case stateVerify:
 		return stateDone, r.verify()
 	case stateRecover:
@@ -240,8 +245,8 @@ func (r *run) stateAfterReopen() machineState {
 // that ends the run. The order of the checks is their precedence.
 func (r *run) afterError(state machineState, err error) (machineState, error) {
 	// These errors are final. A gate's error may wrap anything, even ErrUnavailable, and
-	// recover has already tried for as long as an outage may last.
-	if state == stateGate || state == stateRecover {
+	// the others have already tried for as long as an outage may last.
+	if state == stateGate || state == stateHealth || state == stateRecover {
 		return stateDone, err
 	}
 
@@ -262,11 +267,14 @@ func (r *run) afterError(state machineState, err error) (machineState, error) {
 		}
 		if r.ctx.Err() == nil && r.sessions.ctx.Err() != nil {
 			// The session is lost. That is behind every other failure, and also has to be
-			// dealt with before a gate that is due.
+			// dealt with before a wait or a gate that is due.
 			err = context.Cause(r.sessions.ctx)
 		}
 	}
 
+	if errors.Is(err, errHealthWaitDue) {
+		return stateHealth, nil
+	}
 	if errors.Is(err, errGateDue) {
 		return stateGate, nil
 	}
@@ -372,6 +380,9 @@ func (r *run) expectAlive(found targets) {
 // submit fires the first event of a session, if gossip can carry it now. Otherwise watch does.
 // The callbacks come afterwards, so that they do not delay the event.
 func (r *run) submit() error {
+	if err := r.recheckHealth(); err != nil {
+		return err
+	}
 	if err := r.reconcile(r.client.Clock.Now()); err != nil {
 		return err
 	}

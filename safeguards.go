@@ -15,7 +15,8 @@ import (
 // same ID had. See [WithID]. The call has run nothing. The error matches [ErrIDConflict], and
 // [errors.As] finds it in the error of the run.
 type SafeguardError struct {
-	// Missing has the safeguards that were left out: "selection", "bound" or "failure limit".
+	// Missing has the safeguards that were left out: "selection", "bound", "failure limit" or
+	// "minimum healthy time".
 	Missing []string
 
 	// Options has the safeguards of the ID. They are those of the last call that has changed them.
@@ -38,7 +39,8 @@ type OptionValue struct {
 // String returns the option as Go code would call it, such as `WithBatches("1", "50%")`. It shows at
 // most ten arguments.
 func (o OptionValue) String() string {
-	takesNumber := slices.Contains([]string{"WithConcurrency", "WithMaxNodes", "WithMaxFailures"}, o.Name)
+	takingNumbers := []string{"WithConcurrency", "WithMaxNodes", "WithMaxFailures", "WithMinHealthyTime"}
+	takesNumber := slices.Contains(takingNumbers, o.Name)
 
 	var args []string
 	for _, value := range o.Values[:min(len(o.Values), maxListedNodes)] {
@@ -65,7 +67,7 @@ func (e *SafeguardError) Error() string {
 	if slices.Contains(e.Missing, "selection") {
 		text += `; WithNodeRegexp(".") selects all nodes`
 	}
-	if slices.ContainsFunc(e.Missing, func(name string) bool { return name != "selection" }) {
+	if slices.Contains(e.Missing, "bound") || slices.Contains(e.Missing, "failure limit") {
 		text += `; WithBatches("100%") with a sufficient WithMaxFailures starts all the rest at once`
 	}
 	return text
@@ -125,6 +127,9 @@ func (c *config) safeguardOptions() []idempotency.Option {
 	addLimit("WithConcurrency", c.concurrency)
 	addLimit("WithMaxNodes", c.maxNodes)
 	addLimit("WithMaxFailures", c.maxFailures)
+	if c.minHealthyTime > 0 {
+		add("WithMinHealthyTime", c.minHealthyTime.String())
+	}
 	return options
 }
 

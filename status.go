@@ -28,8 +28,9 @@ const (
 	// within 30 s.
 	RunRunning
 
-	// RunAtGate means that a call is waiting for the gate of [WithGate]. If its process dies, the
-	// state changes within 30 s.
+	// RunAtGate means that a call is waiting for the gate of [WithGate], or for the health of nodes
+	// (see [WithMinHealthyTime]). [RunStatus.WaitingFor] says which. If its process dies, the state
+	// changes within 30 s.
 	RunAtGate
 
 	// RunEnded means that nothing is left to do: each node has an outcome, is down, or has not
@@ -41,9 +42,10 @@ const (
 	// then expired too.
 	RunExpired
 
-	// RunInterrupted means that no call is working on the run, although nodes are pending, or have
-	// started and have no outcome. The last call has crashed, was cancelled, has lost Consul, or was
-	// refused by its gate. Repeating it resumes the run.
+	// RunInterrupted means that no call is working on the run, although nodes are pending, have
+	// started and have no outcome, or are unverified (see [NodeResult.Unverified]) while no limit is
+	// reached. The last call has crashed, was cancelled, has lost Consul, or was refused by its gate.
+	// Repeating it resumes the run.
 	RunInterrupted
 
 	// RunHalted means that a limit such as [WithMaxFailures] keeps the remaining nodes from starting.
@@ -68,6 +70,12 @@ func (s RunState) String() string {
 	return runStateNames.format(s)
 }
 
+// The values of [RunStatus.WaitingFor].
+const (
+	WaitingForApproval = "approval" // by the gate of [WithGate]
+	WaitingForHealth   = "health"   // see [WithMinHealthyTime]
+)
+
 // A RunStatus is what the record of an idempotent run says about it, for all of its calls together.
 // See [Status] and [ListRuns]. It can be encoded as JSON or by package gob.
 //
@@ -79,6 +87,10 @@ type RunStatus struct {
 
 	// State says how far the run has got.
 	State RunState `json:"state,omitzero"`
+
+	// WaitingFor is [WaitingForApproval] or [WaitingForHealth] if State is [RunAtGate], and otherwise
+	// empty. If calls wait for both, it is the approval.
+	WaitingFor string `json:"waiting_for,omitempty"`
 
 	// Reason is the text that the first call has given to [WithReason], or empty.
 	Reason string `json:"reason,omitempty"`
@@ -108,10 +120,12 @@ type RunStatus struct {
 	Total int `json:"total"`
 
 	// Succeeded is the number of nodes on which the command has exited with status 0, whether or not
-	// the caller got all of its output.
+	// the caller got all of its output. It includes those that are unverified, but not the unhealthy ones.
 	Succeeded int `json:"succeeded"`
 
-	// Failed is the number of nodes that have another exit status, are lost, or were killed.
+	// Failed is the number of nodes that have another exit status, are lost, were killed, or
+	// are unhealthy. A node is unhealthy from the end of a wait that has failed it, until the end of one
+	// that finds it healthy.
 	Failed int `json:"failed"`
 
 	// Running is the number of nodes that have started and have no outcome, while a call holds the
@@ -149,7 +163,11 @@ func (s *RunStatus) Err() error {
 	case RunExpired:
 		problems = append(problems, ErrIDExpired)
 	case RunAtGate:
-		problems = append(problems, newTextError("the run is at a gate"))
+		text := "the run is at a gate"
+		if s.WaitingFor == WaitingForHealth {
+			text = "the run is waiting for health"
+		}
+		problems = append(problems, newTextError(text))
 	default:
 		problems = append(problems, newTextError("the run is "+s.State.String()))
 	}
@@ -158,7 +176,7 @@ func (s *RunStatus) Err() error {
 	if failures == nil {
 		failures = []string{fmt.Sprintf("%d of %d nodes have succeeded", s.Succeeded, s.Total)}
 	}
-	return newRunError(problems, failures)
+	return newRunErrorWith(firstUnhealthy(s.Nodes), problems, failures)
 }
 
 // Status returns the status of the idempotent run with this ID (see [WithID]), from any machine. It
@@ -263,6 +281,9 @@ func newRunStatus(record *idempotency.Status, now time.Time) *RunStatus {
 		Succeeded: counts.Succeeded,
 		Failed:    counts.Failed,
 	}
+	if status.State == RunAtGate {
+		status.WaitingFor = string(record.Wait)
+	}
 	if record.Stop != nil {
 		status.StoppedBy = record.Stop.User
 		status.StopReason = record.Stop.Reason
@@ -296,12 +317,16 @@ func stateOfRun(record *idempotency.Status, now time.Time) RunState {
 	isUnfinished := counts.Running > 0 || counts.Waiting[idempotency.Pending] > 0 || counts.Total() == 0
 	hasSkipped := counts.Waiting[idempotency.Skipped] > 0
 
+	// At a limit, no call would wait for the nodes that are unverified.
+	isAtLimit := hasSkipped || (record.MaxFailures > 0 && counts.Failed >= record.MaxFailures)
+	isUnfinished = isUnfinished || (counts.Unverified > 0 && !isAtLimit)
+
 	switch {
 	case record.Stop != nil:
 		return RunStopped
 	case record.IsLocked:
 		return RunRunning
-	case record.IsAtGate:
+	case record.Wait != "":
 		return RunAtGate
 	case record.IsSwept:
 		return RunExpired
@@ -320,6 +345,8 @@ func stateOfRun(record *idempotency.Status, now time.Time) RunState {
 // holds the lock, and so may be waiting for it.
 func ackedResult(recorded idempotency.Node, isLocked bool) NodeResult {
 	n := recorded.Outcome.WithoutOutputReasons().Node(recorded.Name)
+	n.Unverified = recorded.Unverified
+	n.Unhealthy = recorded.Unhealthy
 	if n.Phase == nodes.Running && !isLocked {
 		n.Phase = nodes.Lost
 		n.Reasons = nodes.Because(nodes.Unwatched)

@@ -1,8 +1,10 @@
 package consulexec
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -36,6 +38,9 @@ func summary(results []NodeResult) []string {
 		parts = append(parts,
 			ofAll(len(tally.running))+" may still be running the command: "+runningList)
 	}
+	if tally.unverified > 0 {
+		parts = append(parts, ofAll(tally.unverified)+" unverified")
+	}
 	if tally.killed > 0 {
 		parts = append(parts, "the command was killed on "+ofAll(tally.killed))
 	}
@@ -58,18 +63,22 @@ func summary(results []NodeResult) []string {
 
 // A failureTally sorts the nodes that have not succeeded by what became of them.
 type failureTally struct {
-	failed  []string // "name: error"; first the nodes that have exited, then the silent ones
-	running []string // "name" or "name (reason)"
-	killed  int
-	skipped int
-	pending int
-	down    []NodeResult
+	failed     []string // "name: error"; first the nodes that have exited, then the silent ones
+	running    []string // "name" or "name (reason)"
+	unverified int
+	killed     int
+	skipped    int
+	pending    int
+	down       []NodeResult
 }
 
 func tallyFailures(results []NodeResult) failureTally {
 	var tally failureTally
 	var silent []NodeResult
 	for _, n := range results {
+		if n.Unverified {
+			tally.unverified++
+		}
 		if n.Err == nil {
 			continue
 		}
@@ -192,6 +201,16 @@ func joinWithin(texts []string, maxBytes int) string {
 func (r *run) limitProblems() []error {
 	problems := r.whyLimitsSkip()
 
+	// With nothing left to skip, the limit may still have ended a wait. Only nodes of other calls can
+	// explain that, and the error of the run does not list those.
+	limits := r.nodes.Limits()
+	endsWaiting := r.cfg.minHealthyTime > 0 && limits.ReachedMaxFailures && limits.Halt == nodes.NotHalted
+	if endsWaiting && limits.FailedOutsiders != nil && r.veto == nil {
+		outsiders, unhealthy := r.describeFailedOutsiders(limits)
+		text := printable("the failure limit has ended the wait for health" + outsiders)
+		problems = append(problems, &textError{text: text, unhealthy: unhealthy})
+	}
+
 	exited := 0
 	for _, n := range r.nodes.Members() {
 		if n.Phase == nodes.Exited {
@@ -240,13 +259,33 @@ func (r *run) haltProblem(limits nodes.Limits) error {
 	if r.cfg.maxFailures > 0 {
 		text = fmt.Sprintf("stopped by WithMaxFailures(%d)", r.cfg.maxFailures)
 	}
-	if limits.FailedOutsiders != nil {
-		text += " (failed in other calls: " + joinWithin(limits.FailedOutsiders, maxNodeBytes) + ")"
-	}
+	outsiders, unhealthy := r.describeFailedOutsiders(limits)
+	text += outsiders
+
 	if r.mode.hasRecord() {
 		text += fmt.Sprintf(": to continue, repeat the call with WithMaxFailures(%d)", limits.Failures+1)
+		if limits.Failures-len(r.nodes.Unhealthy()) < r.cfg.failureLimit() {
+			text += ", or as it is once the nodes are healthy"
+		}
 	}
-	return newTextError(text, ErrFailureLimit)
+	return &textError{text: printable(text), wrapped: []error{ErrFailureLimit}, unhealthy: unhealthy}
+}
+
+// describeFailedOutsiders returns a clause that names the failed nodes which are not in the Result, or
+// "". It also returns the error of the first of them that is unhealthy, or nil.
+func (r *run) describeFailedOutsiders(limits nodes.Limits) (clause string, first *UnhealthyError) {
+	if limits.FailedOutsiders == nil {
+		return "", nil
+	}
+
+	texts := slices.Clone(limits.FailedOutsiders)
+	for _, n := range r.nodes.Unhealthy() {
+		if i, isOutsider := slices.BinarySearch(limits.FailedOutsiders, n.Name); isOutsider {
+			texts[i] += ", which is unhealthy"
+			first = cmp.Or(first, newUnhealthyError(n.Name, n.Unhealthy))
+		}
+	}
+	return " (failed in other calls: " + joinWithin(texts, maxNodeBytes) + ")", first
 }
 
 // unstopped describes the nodes on which the command may still be running after Stop. It

@@ -94,7 +94,8 @@ type targets struct {
 	// not read all of it. A run can then still proceed, with the names of WithNodes or without any.
 	noCatalogErr error
 
-	agents catalog.Agents // all of them, or nil without the catalog
+	agents    catalog.Agents  // all of them, or nil without the catalog
+	providers map[string]bool // all nodes with the service of WithService, or nil
 
 	// These are set only with WithoutServers. See catalog.Nodes.
 	servers     []string
@@ -159,6 +160,7 @@ func (c *config) findTargets(
 		down:         down,
 		noCatalogErr: noCatalogErr,
 		agents:       found.Agents,
+		providers:    found.Providers,
 		servers:      found.Servers,
 		onlyServers:  found.OnlyServers,
 		oneAgent:     found.OneAgent,

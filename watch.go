@@ -6,6 +6,7 @@ import (
 
 	"github.com/consulexec/consulexec/internal/catalog"
 	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/idempotency"
 	"github.com/consulexec/consulexec/internal/keys"
 	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/internal/reader"
@@ -135,7 +136,7 @@ func (r *run) notifySubmit() {
 
 // reconcile does what the nodes need: it closes dispatches, fences silent nodes, and sends
 // offers and queries. All that the nodes wrote before listedAt must have been applied. It
-// returns errGateDue if the next batch needs approval.
+// returns errHealthWaitDue or errGateDue if the run has to wait before it continues.
 func (r *run) reconcile(listedAt time.Time) error {
 	ctx := r.sessions.ctx
 
@@ -179,17 +180,34 @@ func (r *run) advance(ctx context.Context, listedAt time.Time) (work nodes.Work,
 
 	work = r.nodes.Work(listedAt)
 	r.jobs.close(ctx, work.Close)
-	if r.nodes.BatchAtGate() != nil {
-		if err := r.mode.beforeGate(ctx, r.sessions.name); err != nil {
-			return nodes.Work{}, false, err
-		}
-		return nodes.Work{}, false, errGateDue
+	if err := r.prepareWait(ctx); err != nil {
+		return nodes.Work{}, false, err
 	}
 	if work.LookUp {
 		r.nodes.LookingUp(listedAt)
 		r.sessions.lookUp(work.Silent)
 	}
 	return work, false, nil
+}
+
+// prepareWait returns nil unless the run has to wait for health or for its gate. Then it gets the
+// record ready for that, and returns the error that leads to the state.
+func (r *run) prepareWait(ctx context.Context) error {
+	var wait idempotency.Wait
+	var isDue error
+	switch {
+	case r.nodes.IsHealthWaitDue():
+		wait, isDue = idempotency.ForHealth, errHealthWaitDue
+	case r.nodes.BatchAtGate() != nil:
+		wait, isDue = idempotency.ForApproval, errGateDue
+	default:
+		return nil
+	}
+
+	if err := r.mode.beforeWait(ctx, r.sessions.name, wait); err != nil {
+		return err
+	}
+	return isDue
 }
 
 // explainSilence finds out why the nodes that were just given up did not respond. If the catalog

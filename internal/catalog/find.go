@@ -2,7 +2,8 @@
 // ones are gone. It knows nothing of runs and options.
 //
 // Start with [Find], which selects the nodes before a run. lookup.go has the queries
-// during and after a run, and list.go has the requests behind both.
+// during and after a run, and list.go has the requests behind both. health.go reads
+// the health checks for a rollout.
 //
 // Consul silently leaves out of a list what the token may not read. A run that trusted
 // such a list would miss nodes, so much of this package is about noticing that.
@@ -49,6 +50,10 @@ type Nodes struct {
 
 	// Agents has all agents, whether they are selected or not. It is nil if they are hidden.
 	Agents Agents
+
+	// Providers has all nodes with the service of Selection.ServiceName, whether they are selected or
+	// not. It is nil without that.
+	Providers map[string]bool
 
 	// These are set only with Selection.NoServers.
 	Servers     []string // all of Consul's own servers, sorted
@@ -106,12 +111,14 @@ type selector struct {
 	lister lister
 	want   Selection
 	agents Agents
+
+	providers map[string]bool // see Nodes.Providers; set by filterByEntry
 }
 
 // selectNames returns the names that match all of the selection but NoServers. The
 // filters that need no request come first, since the fewer nodes remain, the fewer
 // lists of services are requested.
-func (s selector) selectNames(ctx context.Context) ([]string, error) {
+func (s *selector) selectNames(ctx context.Context) ([]string, error) {
 	names := slices.Clone(s.want.Names)
 	if names == nil { // an empty list selects no node
 		names = slices.Sorted(maps.Keys(s.agents))
@@ -136,7 +143,7 @@ func (s selector) selectNames(ctx context.Context) ([]string, error) {
 
 // filter removes from names the agents that do not match. It keeps names without an agent: the
 // catalog cannot tell whether they would match, and the caller has to learn that they are missing.
-func (s selector) filter(names []string, matches func(name string) bool) []string {
+func (s *selector) filter(names []string, matches func(name string) bool) []string {
 	return slices.DeleteFunc(names, func(name string) bool {
 		return s.agents.Has(name) && !matches(name)
 	})
@@ -144,7 +151,7 @@ func (s selector) filter(names []string, matches func(name string) bool) []strin
 
 // filterByEntry applies Selection.Expression and Selection.ServiceName, which Consul
 // evaluates.
-func (s selector) filterByEntry(ctx context.Context, names []string) ([]string, error) {
+func (s *selector) filterByEntry(ctx context.Context, names []string) ([]string, error) {
 	if s.want.Expression == "" && s.want.ServiceName == "" {
 		return names, nil
 	}
@@ -168,6 +175,7 @@ func (s selector) filterByEntry(ctx context.Context, names []string) ([]string, 
 		if err != nil {
 			return nil, err
 		}
+		s.providers = providers
 		names = s.filter(names, func(name string) bool { return providers[name] })
 	}
 	return names, nil
@@ -175,7 +183,7 @@ func (s selector) filterByEntry(ctx context.Context, names []string) ([]string, 
 
 // filterByService applies Selection.Service. If the services cannot be listed, it
 // returns the unfiltered names with the error.
-func (s selector) filterByService(ctx context.Context, names []string) ([]string, error) {
+func (s *selector) filterByService(ctx context.Context, names []string) ([]string, error) {
 	if s.want.Service == nil {
 		return names, nil
 	}
@@ -206,8 +214,8 @@ func (s selector) filterByService(ctx context.Context, names []string) ([]string
 
 // groupByHealth sorts names into those that are alive and those that are down, and
 // leaves out servers.
-func (s selector) groupByHealth(names, servers []string) Nodes {
-	found := Nodes{Agents: s.agents, Servers: servers}
+func (s *selector) groupByHealth(names, servers []string) Nodes {
+	found := Nodes{Agents: s.agents, Providers: s.providers, Servers: servers}
 	skippedLiveServer := false
 
 	for _, name := range names {
@@ -233,7 +241,7 @@ func (s selector) groupByHealth(names, servers []string) Nodes {
 
 // similarName returns the name of the only agent whose name differs from this one just in case
 // or domain. It returns "" if there is none, or several.
-func (s selector) similarName(name string) string {
+func (s *selector) similarName(name string) string {
 	var similar []string
 	for agent := range s.agents {
 		if shortHostname(agent) == shortHostname(name) {

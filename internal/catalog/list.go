@@ -34,8 +34,9 @@ var (
 )
 
 const (
-	// serfHealthFilter selects the check that says whether gossip reaches an agent.
-	serfHealthFilter = `CheckID == "serfHealth"`
+	// serfHealth is the check that says whether gossip reaches an agent.
+	serfHealth       = "serfHealth"
+	serfHealthFilter = `CheckID == "` + serfHealth + `"`
 
 	// consulService is the service that every server has in the catalog. The leader
 	// registers it. The servers' own agents do not know it, so no filter of an event

@@ -11,10 +11,33 @@ import (
 	"github.com/consulexec/consulexec/internal/consul"
 )
 
-const (
-	// waitsForApproval is the value of a key under gates/. It says what the call is waiting for.
-	waitsForApproval = "approval"
+// A Wait says what a call without the lock is waiting for. It is the value of a key under gates/.
+type Wait string
 
+// What a call may wait for.
+const (
+	ForApproval Wait = "approval"
+	ForHealth   Wait = "health"
+)
+
+// parseWait parses the value of a key under gates/.
+func parseWait(value []byte) Wait {
+	if Wait(value) == ForHealth {
+		return ForHealth
+	}
+	return ForApproval
+}
+
+// with returns what a run is waiting for if another of its calls waits too. An approval matters more,
+// because somebody has to give it.
+func (w Wait) with(other Wait) Wait {
+	if w == ForApproval {
+		return w
+	}
+	return other
+}
+
+const (
 	// gateRenewInterval is longer than that of a run's sessions. A gate may wait for days, and a
 	// session that is lost is simply replaced.
 	gateRenewInterval = 10 * time.Second
@@ -24,12 +47,13 @@ const (
 	gateTTL = 12 * time.Second
 )
 
-// A GateMark shows in the record that a call waits at its gate. Such a call has no lock, but the
-// record must not be deleted, or its safeguards would go too.
+// A GateMark shows in the record that a call waits at its gate, or for health. Such a call has no lock,
+// but the record must not be deleted, or its safeguards would go too.
 //
 // The mark is the key gates/<name of the call>/<session>. That session does nothing else, and deletes
 // the key if the call dies.
 type GateMark struct {
+	wait    Wait
 	client  *consul.Client  // the call's own
 	session *consul.Session // nil if there is none; only the goroutine uses it until that has ended
 
@@ -40,9 +64,9 @@ type GateMark struct {
 // ShowAtGate sets a GateMark, and keeps it until it is removed. If its session is lost, it is set
 // again in the background. The error is that of the first attempt. The caller must call Remove
 // even after an error.
-func (r *Record) ShowAtGate(ctx context.Context, sessionName string) (*GateMark, error) {
+func (r *Record) ShowAtGate(ctx context.Context, sessionName string, wait Wait) (*GateMark, error) {
 	background, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	mark := &GateMark{client: r.store.client, cancel: cancel}
+	mark := &GateMark{wait: wait, client: r.store.client, cancel: cancel}
 
 	// The call's clock must not count the outages that only this session sees.
 	store := r.store
@@ -98,7 +122,7 @@ func (m *GateMark) show(ctx context.Context, store store, sessionName, folder st
 	id := m.session.ID
 	_, err := store.transact(ctx, "show that the call is at its gate",
 		&api.KVTxnOp{Verb: api.KVGet, Key: store.key(headKey)},
-		&api.KVTxnOp{Verb: api.KVLock, Key: folder + id, Session: id, Value: []byte(waitsForApproval)},
+		&api.KVTxnOp{Verb: api.KVLock, Key: folder + id, Session: id, Value: []byte(m.wait)},
 	)
 	return err
 }

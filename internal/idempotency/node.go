@@ -16,15 +16,36 @@ import (
 type Node struct {
 	Name    string
 	Outcome nodes.Outcome
+	Note
 
 	// These say which call has started the command there.
 	call    string // the digest of its options
 	session string // the sessionTag of its session
 }
 
+// A Note says what is known about the health of a node on which the command has succeeded. It is only
+// for readers: each call judges the health anew.
+type Note struct {
+	// Unverified says that the node's call waits for health, and that no wait has judged it yet.
+	Unverified bool `json:",omitempty"`
+
+	// Unhealthy says why the last wait that has judged the node has failed it, or is nil.
+	Unhealthy *nodes.Check `json:",omitempty"`
+}
+
+// newNote returns the note for a verdict.
+func newNote(verdict nodes.Verdict) Note {
+	if verdict.Unhealthy == nil {
+		return Note{}
+	}
+	check := verdict.Unhealthy.Truncated()
+	return Note{Unhealthy: &check}
+}
+
 // A nodeValue is the value of a key under nodes/.
 type nodeValue struct {
 	nodes.Outcome
+	Note
 
 	// In nanoseconds since 1970, which are short, and are a valid time whatever their value.
 	Acked int64 `json:",omitempty"`
@@ -43,6 +64,7 @@ func (n Node) key() string {
 func (n Node) value() []byte {
 	return marshal(nodeValue{
 		Outcome: n.Outcome,
+		Note:    n.Note,
 		Acked:   toUnixNano(n.Outcome.AckedAt),
 		Ended:   toUnixNano(n.Outcome.EndedAt),
 		Call:    n.call,
@@ -68,6 +90,10 @@ func parseNode(key string, text []byte) (Node, bool) {
 	value.AckedAt = fromUnixNano(value.Acked)
 	value.EndedAt = fromUnixNano(value.Ended)
 	n.Outcome = value.Sanitized()
+	if n.Outcome.IsSuccess() {
+		n.Note = newNote(nodes.Verdict{Unhealthy: value.Unhealthy})
+		n.Unverified = value.Unverified && value.Unhealthy == nil
+	}
 	n.session = sessionTag(value.Session)
 	if digestPattern.MatchString(value.Call) {
 		n.call = value.Call
@@ -88,6 +114,11 @@ func (r *Record) isOwnSession(tag string) bool {
 // HasStarted reports whether it is this call that has started the command on a node.
 func (r *Record) HasStarted(n Node) bool {
 	return r.isOwnSession(n.session)
+}
+
+// ServiceOf returns the service by which the call that has started a node has selected it, or "".
+func (r *Record) ServiceOf(n Node) string {
+	return r.calls[n.call].Service
 }
 
 // toUnixNano returns t.UnixNano, or 0 for the zero time.

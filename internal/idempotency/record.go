@@ -9,7 +9,7 @@
 //	nodes/<name>    a node that has acknowledged the command, and its outcome; see node.go
 //	targets/<page>  the other nodes that calls have selected or excluded; see targets.go
 //	calls/<digest>  the options of an accepted call; see safeguards.go
-//	gates/…         a call waits at its gate; see [GateMark]
+//	gates/…         a call waits for approval or for health; see [GateMark]
 //	summary         how many nodes are in each state; see summary.go
 //	new             there are results that no call has returned; see below
 //	stop            who has stopped the ID, when and why
@@ -129,16 +129,18 @@ var uuidPattern = regexp.MustCompile(`^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}
 
 // A Call describes one call with an ID.
 type Call struct {
-	Prefix   string        // of all keys, without a trailing slash
-	ID       string        // as the caller gave it
-	Payload  []byte        // what all calls with the ID must agree on; nil without a command
-	Options  []Option      // those that provide safeguards, in an order that all calls share
-	MaxNodes int           // of WithMaxNodes, or 0
-	User     string        // who makes the call, as "user@host"
-	Reason   string        // why, or empty
-	RunName  string        // a UUID; it becomes Head.RunName if this is the first call
-	TTL      time.Duration // it becomes Head.TTL if this is the first call
-	RetryFor time.Duration // how long an outage may last while the call waits
+	Prefix      string        // of all keys, without a trailing slash
+	ID          string        // as the caller gave it
+	Payload     []byte        // what all calls with the ID must agree on; nil without a command
+	Options     []Option      // those that provide safeguards, in an order that all calls share
+	Service     string        // of WithService, or empty
+	MaxNodes    int           // of WithMaxNodes, or 0
+	MaxFailures int           // the failure limit, or 0
+	User        string        // who makes the call, as "user@host"
+	Reason      string        // why, or empty
+	RunName     string        // a UUID; it becomes Head.RunName if this is the first call
+	TTL         time.Duration // it becomes Head.TTL if this is the first call
+	RetryFor    time.Duration // how long an outage may last while the call waits
 }
 
 // A Head is the part of a record that the first call sets for all later ones.
@@ -226,9 +228,9 @@ type contents struct {
 	lockHolder string // the session that holds the lock, or empty
 	lastHolder holder // who has held it last and is not checkpointed yet, or the zero value
 
-	hasNewMark    bool // the key "new" exists
-	isNewMarkOwn  bool // this call has set it last
-	isOtherAtGate bool // another call waits at its gate
+	hasNewMark   bool // the key "new" exists
+	isNewMarkOwn bool // this call has set it last
+	othersWait   Wait // what other calls are waiting for, or empty
 
 	// The indexes of keys, or 0 if they do not exist.
 	headIndex    uint64
@@ -249,7 +251,7 @@ func New(client *consul.Client, call Call) *Record {
 	return &Record{
 		store:  store{client: client, prefix: call.Prefix, name: recordName(call.ID)},
 		call:   call,
-		own:    newAcceptedCall(call.Options),
+		own:    newAcceptedCall(call),
 		digest: digestOf(call.Options),
 	}
 }
@@ -346,7 +348,7 @@ func (r *Record) parseKey(pair *api.KVPair) error {
 
 	case strings.HasPrefix(key, gatesFolder):
 		if pair.Session != "" && !strings.HasPrefix(key, r.ownGateFolder()) {
-			r.isOtherAtGate = true
+			r.othersWait = r.othersWait.with(parseWait(pair.Value))
 		}
 
 	default:
@@ -424,7 +426,7 @@ func invalidf(format string, args ...any) error {
 
 // isUnused reports whether the record holds nothing that a later call needs.
 func (c *contents) isUnused() bool {
-	isInUse := len(c.Acked) > 0 || c.lockHolder != "" || c.isOtherAtGate
+	isInUse := len(c.Acked) > 0 || c.lockHolder != "" || c.othersWait != ""
 	return !isInUse && c.StoppedBy == nil && !c.foundHead.isTombstone()
 }
 

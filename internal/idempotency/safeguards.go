@@ -25,10 +25,13 @@ var (
 		},
 	}
 
+	healthWait = safeguard{name: "minimum healthy time", options: []string{"WithMinHealthyTime"}}
+
 	safeguards = []safeguard{
 		selection,
 		{name: "bound", options: []string{"WithBatches", "WithConcurrency", "WithMaxNodes"}},
 		{name: "failure limit", options: []string{"WithBatches", "WithMaxFailures"}},
+		healthWait,
 	}
 )
 
@@ -87,14 +90,18 @@ type acceptedCall struct {
 	Options   []Option `json:",omitempty"`
 	Selection string   // the digest of the options that select nodes
 
+	// As in Call. They follow from the options, which are only for display.
+	Service     string `json:",omitempty"`
+	MaxFailures int    `json:",omitempty"`
+
 	index uint64 // of the key when it was created
 }
 
-// newAcceptedCall returns what the record keeps of a call with these options.
-func newAcceptedCall(options []Option) acceptedCall {
-	var call acceptedCall
+// newAcceptedCall returns what the record keeps of a call.
+func newAcceptedCall(c Call) acceptedCall {
+	call := acceptedCall{Service: c.Service, MaxFailures: c.MaxFailures}
 	var selecting []Option
-	for _, option := range options {
+	for _, option := range c.Options {
 		call.Options = append(call.Options, option.truncated())
 		if selection.isProvidedBy(option) {
 			selecting = append(selecting, option)
@@ -138,6 +145,11 @@ func (c acceptedCall) numSafeguards() int {
 // Options returns the options of the newest call that has all safeguards of the record. Any agent
 // may have written them, so escape them for display.
 func (r *Record) Options() []Option {
+	return r.strictestCall().Options
+}
+
+// strictestCall returns the newest call that has all safeguards of the record.
+func (r *Record) strictestCall() acceptedCall {
 	var newest acceptedCall
 	for _, call := range r.calls {
 		more := call.numSafeguards() - newest.numSafeguards()
@@ -145,7 +157,7 @@ func (r *Record) Options() []Option {
 			newest = call
 		}
 	}
-	return newest.Options
+	return newest
 }
 
 // MissingSafeguards returns the names of the safeguards that earlier calls had and this one leaves

@@ -28,14 +28,15 @@ type Status struct {
 	Expires time.Time // zero if Stop has created the record
 
 	IsLocked bool // a call holds the lock
-	IsAtGate bool // a call waits at its gate
+	Wait     Wait // what calls without the lock are waiting for, or empty
 	IsSwept  bool // the record has no nodes any more, only their Counts
 
 	// MayLackAcks says that the last lock holder has ended without a checkpoint, so that a waiting
 	// node may have started.
 	MayLackAcks bool
 
-	Counts Counts
+	Counts      Counts
+	MaxFailures int // the failure limit that Options set, or 0
 
 	// These have the nodes of Counts, in no particular order. [List] may leave them out.
 	Acked   []Node
@@ -98,10 +99,11 @@ func (r *Record) summaryStatus() *Status {
 		Stop:     r.StoppedBy,
 		Created:  head.Created,
 		IsLocked: r.IsLocked(),
-		IsAtGate: r.isOtherAtGate,
+		Wait:     r.othersWait,
 		IsSwept:  head.isTombstone(),
 		Counts:   r.summary.Counts,
 
+		MaxFailures: r.strictestCall().MaxFailures,
 		MayLackAcks: !r.IsLocked() && r.lastHolder.Session != "",
 	}
 	if head.wasUsed() {

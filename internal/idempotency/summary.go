@@ -29,8 +29,11 @@ type summary struct {
 type Counts struct {
 	// Nodes that have acknowledged the command.
 	Succeeded int `json:",omitempty"`
-	Failed    int `json:",omitempty"` // including those that are lost or killed
+	Failed    int `json:",omitempty"` // including those that are lost, killed or unhealthy
 	Running   int `json:",omitempty"` // without an outcome
+
+	// Unverified is how many of Succeeded have that in their [Note].
+	Unverified int `json:",omitempty"`
 
 	// Waiting counts the other nodes by their state, except for those that are dropped.
 	Waiting map[TargetState]int `json:",omitempty"`
@@ -57,7 +60,7 @@ func parseSummary(value []byte) (summary, bool) {
 		return summary{}, false
 	}
 
-	counts := slices.AppendSeq([]int{s.Succeeded, s.Failed, s.Running}, maps.Values(s.Waiting))
+	counts := slices.AppendSeq([]int{s.Succeeded, s.Failed, s.Running, s.Unverified}, maps.Values(s.Waiting))
 	if slices.Min(counts) < 0 || slices.Max(counts) > maxCount {
 		return summary{}, false
 	}
@@ -74,7 +77,10 @@ func (r *Record) count() Counts {
 	c := Counts{Waiting: make(map[TargetState]int)}
 	for _, n := range r.Acked {
 		switch {
-		case n.Outcome.IsSuccess():
+		case n.Unverified:
+			c.Succeeded++
+			c.Unverified++
+		case n.Outcome.IsSuccess() && n.Unhealthy == nil:
 			c.Succeeded++
 		case n.Outcome.IsRunning():
 			c.Running++

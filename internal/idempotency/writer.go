@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"sync"
 	"time"
@@ -97,11 +98,28 @@ func (w *Writer) SetOutcome(name string, outcome nodes.Outcome) {
 		n = Node{Name: name, call: w.record.digest, session: sessionTag(w.session)}
 	}
 	n.Outcome = outcome
+	n.Unverified = outcome.IsSuccess() && healthWait.isIn(w.record.calls[n.call].Options)
 
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.record.Acked[key] = n
 	w.hasNew = true
+	w.put(n.key(), n.value())
+}
+
+// SetVerdict records what a wait has found out about the health of a node. That is no new result.
+func (w *Writer) SetVerdict(name string, verdict nodes.Verdict) {
+	key := KeyOf(name)
+	n := w.record.Acked[key]
+	note := newNote(verdict)
+	if !n.Outcome.IsSuccess() || reflect.DeepEqual(note, n.Note) {
+		return
+	}
+	n.Note = note
+
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.record.Acked[key] = n
 	w.put(n.key(), n.value())
 }
 

@@ -77,7 +77,7 @@ func (s *Set) Forecast() [][]string {
 func (s *Set) numSuccesses() int {
 	successes := 0
 	for _, n := range s.nodes {
-		if n.Phase == Exited && n.ExitCode == 0 && n.selected {
+		if n.hasSucceeded() && n.selected {
 			successes++
 		}
 	}
@@ -99,10 +99,18 @@ func (s *Set) mayGetOffer(n *Node) bool {
 	return n.Phase == Waiting && (n.admitted || !s.isBatched())
 }
 
-// nextBatch returns the names of the batch that is due. It returns nil if no node waits, or if
-// the last batch has not ended.
+// isBatchDue reports whether nodes wait for a batch, and the last one has ended.
+func (s *Set) isBatchDue() bool {
+	if !s.isBatched() || s.count[Waiting] == 0 || s.numInFlight() > 0 {
+		return false
+	}
+	return !slices.ContainsFunc(s.nodes, s.mayGetOffer)
+}
+
+// nextBatch returns the names of the batch that is due. It returns nil if there is none, or if a wait
+// for health comes first.
 func (s *Set) nextBatch() []string {
-	if !s.isBatched() || s.numInFlight() > 0 || slices.ContainsFunc(s.nodes, s.mayGetOffer) {
+	if !s.isBatchDue() || s.needsHealthWait() {
 		return nil
 	}
 

@@ -8,7 +8,7 @@ import (
 // Done reports whether the run was complete at the time of a listing. With the zero
 // time, it reports whether the run is complete without another listing.
 func (s *Set) Done(listedAt time.Time) bool {
-	if s.hasUnfinishedNodes() {
+	if s.hasUnfinishedNodes() || s.needsHealthWait() {
 		return false
 	}
 	if s.killing {

@@ -224,6 +224,10 @@ func (s *Set) markEnded(n *Node, trailer runner.Trailer, now time.Time) {
 	if n.ExitCode != 0 && n.replayed == nil { // Restore has counted a replayed failure
 		s.numFailed++
 	}
+	if n.isWatched() {
+		n.Unverified = true
+		s.health.isCurrent = false
+	}
 
 	// An exit is reported even if the node was reported as lost before.
 	n.endReported = false

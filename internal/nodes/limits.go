@@ -30,6 +30,9 @@ type Limits struct {
 	// ReachedMaxNodes says that as many nodes have acknowledged the job as MaxNodes allows.
 	ReachedMaxNodes bool
 
+	// ReachedMaxFailures says so even if no node was left to skip.
+	ReachedMaxFailures bool
+
 	// Failures is on how many nodes the command has failed, in all calls. FailedOutsiders has
 	// the sorted names of those among them that are outsiders or written off.
 	Failures        int
@@ -46,11 +49,12 @@ type Limits struct {
 // Limits returns what the limits have come to so far. It visits every node.
 func (s *Set) Limits() Limits {
 	limits := Limits{
-		ReachedMaxNodes: s.reachedMaxNodes(),
-		YieldsToOthers:  s.yieldsToOthers(),
-		Retryable:       s.isRetryable(),
-		Failures:        s.numFailures(),
-		FailedOutsiders: s.failedOutsiders(),
+		ReachedMaxNodes:    s.reachedMaxNodes(),
+		ReachedMaxFailures: s.reachedMaxFailures(),
+		YieldsToOthers:     s.yieldsToOthers(),
+		Retryable:          s.isRetryable(),
+		Failures:           s.numFailures(),
+		FailedOutsiders:    s.failedOutsiders(),
 	}
 	if !limits.ReachedMaxNodes {
 		limits.Halt = s.halted
@@ -73,8 +77,8 @@ func (s *Set) haltReason() Halt {
 }
 
 // numFailures returns on how many nodes the command has failed, in all calls. A failure is a
-// non-zero exit status or a lost node. A node that is down or silent has not run the command,
-// so it is no failure.
+// non-zero exit status, a lost node or an unhealthy one. A node that is down or silent has not run
+// the command, so it is no failure.
 func (s *Set) numFailures() int {
 	return s.numFailed + s.count[Lost] + len(s.untracked.failed)
 }

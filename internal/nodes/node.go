@@ -13,12 +13,17 @@ type Node struct {
 	EndedAt  time.Time // when the command ended or the node was lost, or zero
 	Output   Output
 
+	// These are set only if the command has exited with 0, and the run waits for the node's health.
+	Unverified bool   // no wait has found it healthy or unhealthy yet
+	Unhealthy  *Check // why a wait has failed it, or nil
+
 	// A node is selected if it matches the options of this call. In an idempotent run, it may be
 	// only recorded: another call has started the command there. A node that is neither has
 	// acknowledged the job unexpectedly.
 	selected bool
 	recorded bool // the record says that it has acked
 
+	judged      bool     // if it succeeds, the run waits for its health
 	changed     bool     // it is in Set.changed
 	admitted    bool     // its batch has begun, or the gate has approved it
 	restored    bool     // this call has learned of its ack or its loss from the record

@@ -10,6 +10,8 @@
 //  4. It carries out [Set.Work], and records that with [Set.Offer], [Set.Queried], [Set.Fired],
 //     [Set.Fenced], [Set.Closed] and [Set.LookingUp].
 //
+// Between batches it may wait for the health of the nodes instead: see health.go.
+//
 // docs/glossary.md defines the terms dispatch, offer, fence and runner.
 //
 // Start with node.go and phase.go, which have the state of one node, and then read
@@ -54,6 +56,11 @@ type Config struct {
 	Batches []Size // a batch gets the job once all nodes of the previous one have ended
 	Gated   bool   // each batch also waits for the gate; see BatchAtGate
 
+	// After each batch, the run waits until its nodes have been healthy for MinHealthyTime, unless
+	// that is 0. After HealthyDeadline, a node that is not healthy fails. See health.go.
+	MinHealthyTime  time.Duration
+	HealthyDeadline time.Duration
+
 	// Date returns the wall-clock time, for Node.AckedAt and Node.EndedAt. All other
 	// times come from the run's clock, which stands still while Consul is slow.
 	Date func() time.Time
@@ -86,7 +93,7 @@ type Set struct {
 	lastActivity time.Time
 
 	numAlive       int  // selected nodes that were alive at the start; the base of percentages
-	numFailed      int  // nodes on which the command exited with a non-zero status
+	numFailed      int  // nodes that have exited with a non-zero status, or are unhealthy
 	halted         Halt // why nodes were skipped
 	batchIsPending bool // a batch is admitted, but none of its nodes has got the job
 
@@ -95,6 +102,9 @@ type Set struct {
 	// Once either of these is true, no further node gets the job. See also goal.
 	cleanedUp bool // BeginCleanUp was called
 	killing   bool // StartKilling was called
+
+	health   health
+	verdicts map[string]Verdict // see Verdicts
 
 	lookup    lookup
 	keptBytes int      // the output that is kept in memory, over all nodes
@@ -118,6 +128,7 @@ func New(c Config) *Set {
 		byName:          make(map[string]*Node),
 		aliases:         make(map[string]string),
 		queryDispatches: make(map[string]bool),
+		verdicts:        make(map[string]Verdict),
 	}
 }
 
@@ -130,7 +141,7 @@ func (s *Set) Expect(names []string, listed bool) {
 
 	s.numAlive = len(names)
 	for _, name := range names {
-		s.add(name).selected = true
+		s.addSelected(name)
 	}
 
 	// This needs a second pass, because a name may collide with a later one.
@@ -146,8 +157,7 @@ func (s *Set) Expect(names []string, listed bool) {
 func (s *Set) MarkDown(name string, reasons Reasons) {
 	n := s.byName[name]
 	if n == nil {
-		n = s.add(name)
-		n.selected = true
+		n = s.addSelected(name)
 	}
 
 	if !n.mayBecome(Down) {
@@ -176,6 +186,14 @@ func (s *Set) add(name string) *Node {
 	s.byName[name] = n
 	s.nodes = append(s.nodes, n)
 	s.count[Waiting]++
+	return n
+}
+
+// addSelected adds a node that matches the options of this call.
+func (s *Set) addSelected(name string) *Node {
+	n := s.add(name)
+	n.selected = true
+	n.judged = s.Config.MinHealthyTime > 0
 	return n
 }
 

@@ -64,6 +64,15 @@ func (r Reasons) truncated() Reasons {
 	return kept
 }
 
+// Truncated returns the check within the limits of the record.
+func (c Check) Truncated() Check {
+	return Check{
+		ID:     Truncate(c.ID, maxDetailLength),
+		Status: Truncate(c.Status, maxCodeLength),
+		Output: Truncate(c.Output, maxDetailLength),
+	}
+}
+
 // Truncate returns at most maxBytes of text, without a character that would be split.
 func Truncate(text string, maxBytes int) string {
 	return strings.ToValidUTF8(text[:min(len(text), maxBytes)], "")

@@ -135,11 +135,11 @@ func (r *randomRun) step() {
 			r.loseSession()
 		}
 	case 8:
-		var health LookupResult
+		var result LookupResult
 		if r.oneIn(2) {
-			health.Failed = []string{name}
+			result.Failed = []string{name}
 		}
-		r.LookedUp(health)
+		r.LookedUp(result)
 	}
 }
 

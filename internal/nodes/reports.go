@@ -1,11 +1,12 @@
 package nodes
 
-// A Report is something that has happened to a node, or the beginning of a batch.
+// A Report is something that has happened to a node, or to the rollout.
 type Report struct {
 	Kind   ReportKind
-	Node   *Node    // in its current state, which may be newer than the report
-	Output []byte   // set for Printed
-	Batch  []string // the nodes of BatchStarted, which has no Node
+	Node   *Node      // in its current state, which may be newer than the report
+	Output []byte     // set for Printed
+	Batch  []string   // the nodes of BatchStarted, which has no Node
+	Wait   WaitReport // set for WaitsForHealth, which has no Node
 }
 
 // A ReportKind says what has happened to a node.
@@ -13,11 +14,13 @@ type ReportKind int
 
 // The kinds of reports.
 const (
-	Acked        ReportKind = iota // the node has acknowledged the job
-	Heartbeat                      // the command is running but has printed nothing
-	Printed                        // output has arrived
-	Ended                          // the command has exited, or the run gave up on the node
-	BatchStarted                   // the first nodes of a batch get the job
+	Acked          ReportKind = iota // the node has acknowledged the job
+	Heartbeat                        // the command is running but has printed nothing
+	Printed                          // output has arrived
+	Ended                            // the command has exited, or the run gave up on the node
+	BatchStarted                     // the first nodes of a batch get the job
+	WaitsForHealth                   // a wait for health begins, or has changed
+	FoundUnhealthy                   // a wait has failed the node
 )
 
 // Reports is an iterator over the reports that have not been yielded yet, oldest

@@ -33,6 +33,10 @@ type History struct {
 	// Unreachable has the members and outsiders that cannot be queried.
 	Unreachable map[string]bool
 
+	// Judged has the members and outsiders whose health this call waits for, besides those that it
+	// selects.
+	Judged map[string]bool
+
 	// Own has the nodes on which this call has started the command, under an earlier session.
 	Own map[string]bool
 
@@ -61,6 +65,7 @@ func (u *untracked) add(name string, hasFailed bool) {
 func (s *Set) Restore(history History, now time.Time) {
 	s.addRecorded(history)
 
+	haveOthersRunNodes := false
 	for _, n := range s.nodes {
 		outcome, acked := history.Members[n.Name]
 		if n.outsider {
@@ -72,14 +77,20 @@ func (s *Set) Restore(history History, now time.Time) {
 		}
 
 		n.recorded = true
+		n.judged = n.judged || history.Judged[n.Name]
 		s.revive(n, outcome)
 		if n.Phase == Waiting || n.Phase == InDoubt {
 			n.ackReplayed = !history.Own[n.Name]
 			s.restoreAck(n, outcome, now)
+			haveOthersRunNodes = haveOthersRunNodes || (n.judged && n.ackReplayed)
 		}
 		if n.Phase == Running {
 			s.restoreOutcome(n, outcome, history, now)
 		}
+	}
+
+	if haveOthersRunNodes {
+		s.repeatWaitAndGate()
 	}
 }
 
@@ -96,7 +107,7 @@ func (s *Set) restoreAck(n *Node, outcome Outcome, now time.Time) {
 }
 
 // addRecorded adds the members that the set lacks, and counts the other nodes anew. An outsider
-// is added only if its outcome is still open and a limit depends on it.
+// is added only if a limit depends on it: its outcome is still open, or its health is judged.
 func (s *Set) addRecorded(history History) {
 	for _, name := range slices.Sorted(maps.Keys(history.Members)) {
 		if s.byName[name] == nil {
@@ -112,7 +123,7 @@ func (s *Set) addRecorded(history History) {
 
 		outcome := history.Outsiders[name]
 		hasLimit := s.Config.MaxFailures > 0 || s.Config.MaxNodes > 0
-		if s.known && hasLimit && !outcome.IsFinal() {
+		if s.known && hasLimit && (!outcome.IsFinal() || history.Judged[name]) {
 			s.add(name).outsider = true
 			continue
 		}
@@ -131,7 +142,7 @@ func (s *Set) addRecorded(history History) {
 // failedOutsiders returns the sorted names of the nodes that count as failures but are not reported.
 func (s *Set) failedOutsiders() []string {
 	names := s.namesOf(func(n *Node) bool {
-		return n.outsider && (n.Phase == Lost || (n.Phase == Exited && n.ExitCode != 0))
+		return n.outsider && (n.Phase == Lost || (n.Phase == Exited && !n.hasSucceeded()))
 	})
 	names = append(names, s.untracked.failed...)
 	slices.Sort(names)

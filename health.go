@@ -1,0 +1,199 @@
+package consulexec
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/consulexec/consulexec/internal/catalog"
+	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/nodes"
+)
+
+// This file makes the requests of a wait for health. Package nodes decides when it begins and ends.
+
+// maxCheckOutput is how many bytes of a check's output are in the text of an error. An HTTP check
+// quotes up to 4 KB of the response.
+const maxCheckOutput = 300
+
+// errHealthWaitDue ends the work under a session when the run has to wait for the health of its nodes.
+var errHealthWaitDue = errors.New("a wait for health comes next")
+
+// An UnhealthyError says why a node is not healthy. See [WithMinHealthyTime].
+//
+// If the node has failed for that reason, [errors.As] finds the error in [NodeResult.Err]. In the error
+// of a run or of a [RunStatus], it finds that of the first such node. That also works after those have
+// been decoded from JSON or by package gob.
+//
+// Whoever runs a node controls these texts, so escape them before you display them.
+type UnhealthyError struct {
+	// Node is the node's name in Consul.
+	Node string `json:"node"`
+
+	// CheckID is the ID of a check that is not passing, such as "service:web" or "serfHealth". If there
+	// are several, a critical one comes before a warning. CheckID, Status and Output are empty if the
+	// catalog lacks the node or its service, or the token cannot see them.
+	CheckID string `json:"check_id,omitempty"`
+
+	// Status is the status of that check: "critical" or "warning". Maintenance is critical.
+	Status string `json:"status,omitempty"`
+
+	// Output is the output of that check, or its notes if it has none. [Status] has only the first 500
+	// bytes.
+	Output string `json:"output,omitempty"`
+}
+
+// Error returns the check, its status and the beginning of its output, without the node's name and
+// without control characters: "check service:web is critical: connection refused".
+func (e *UnhealthyError) Error() string {
+	if e.CheckID == "" {
+		return "the node or its service is not in the catalog"
+	}
+
+	output := strings.TrimSpace(e.Output)
+	if len(output) > maxCheckOutput {
+		output = nodes.Truncate(output, maxCheckOutput) + "…"
+	}
+	return printable(withDetail("check "+e.CheckID+" is "+e.Status, output))
+}
+
+// newUnhealthyError returns the error of a node that fails a check.
+func newUnhealthyError(node string, check *nodes.Check) *UnhealthyError {
+	return &UnhealthyError{Node: node, CheckID: check.ID, Status: check.Status, Output: check.Output}
+}
+
+// unhealthyIn returns the UnhealthyError in err, or nil.
+func unhealthyIn(err error) *UnhealthyError {
+	var unhealthy *UnhealthyError
+	errors.As(err, &unhealthy)
+	return unhealthy
+}
+
+// waitForHealth is the work of stateHealth. Like the gate, it needs no session, and opens a new one
+// at its end. Its verdicts reach the record when the run has taken the lock again.
+func (r *run) waitForHealth() error {
+	r.destroySessionForWait()
+	r.flushAll()
+
+	err := r.mode.untilStopped(r.ctx, r.pollUntilJudged)
+	if r.ctx.Err() != nil {
+		return consul.ContextError(r.ctx)
+	}
+	if err != nil {
+		return err
+	}
+
+	r.refreshConnection()
+	return r.sessions.reopen(r.ctx, nil)
+}
+
+// pollUntilJudged makes the polls of one wait, and calls the callbacks for what they show.
+func (r *run) pollUntilJudged(ctx context.Context) error {
+	r.nodes.BeginHealthWait(time.Now())
+
+	for r.nodes.IsWaitingForHealth() {
+		poll, err := r.pollHealth(ctx)
+		if err != nil && !isWorthAnotherPoll(ctx, err) {
+			return err
+		}
+
+		outages := r.nodes.Polled(poll)
+		r.reporter.flushNodes()
+		if outages > r.sessions.outageLimit && r.nodes.IsWaitingForHealth() {
+			return fmt.Errorf("wait for health: Consul has failed for more than %v in total: %w",
+				r.sessions.outageLimit, cmp.Or(err, errSlowAnswers))
+		}
+	}
+	return nil
+}
+
+// errSlowAnswers is the cause of an outage in which no request has failed.
+var errSlowAnswers = newTextError("it is slow to answer", ErrUnavailable)
+
+// recheckHealth makes sure that the nodes are still passing when a batch begins, although a gate or
+// the lock of the ID has kept the run waiting.
+func (r *run) recheckHealth() error {
+	began := time.Now()
+	if !r.nodes.NeedsRecheck(began) {
+		return nil
+	}
+
+	ctx := r.sessions.ctx
+	for {
+		poll, err := r.pollHealth(ctx)
+		r.nodes.Rechecked(poll)
+		if !isWorthAnotherPoll(ctx, err) || time.Since(began) > r.sessions.outageLimit {
+			return err
+		}
+	}
+}
+
+// isWorthAnotherPoll reports whether a poll has failed for a reason that may pass.
+func isWorthAnotherPoll(ctx context.Context, err error) bool {
+	return ctx.Err() == nil && consul.IsTransient(err)
+}
+
+// pollHealth waits until the next poll is due, and makes it. With an error, the poll has failed.
+func (r *run) pollHealth(ctx context.Context) (nodes.Poll, error) {
+	// If ctx ends meanwhile, the request fails with its error.
+	consul.Sleep(ctx, time.Until(r.nodes.NextPoll()))
+
+	sentAt := time.Now()
+	health, err := catalog.ReadHealth(ctx, r.client, r.cfg.service)
+	poll := nodes.Poll{SentAt: sentAt, EndedAt: time.Now(), Failed: err != nil}
+	if err != nil {
+		if ctx.Err() == nil {
+			r.warnOnce("can't read the health of nodes", "error", err)
+		}
+		return poll, err
+	}
+
+	poll.NumListed = health.NumNodes()
+	poll.NotPassing = make(map[string]nodes.Check)
+	for _, name := range r.nodes.Watched() {
+		checks, isListed := health.Of(name)
+		if !isListed {
+			poll.NotPassing[name] = nodes.Check{}
+			continue
+		}
+
+		r.warnIfUnprotected(name, checks)
+		if worst, isFailing := checks.Worst(); isFailing {
+			output := cmp.Or(worst.Output, worst.Notes)
+			poll.NotPassing[name] = nodes.Check{ID: worst.CheckID, Status: worst.Status, Output: output}
+		}
+	}
+	return poll, nil
+}
+
+// warnIfUnprotected warns if the checks of a node could miss a broken release.
+func (r *run) warnIfUnprotected(node string, checks catalog.Checks) {
+	isOfService := func(check catalog.Check) bool { return check.ServiceID != "" }
+	if r.cfg.service != "" && !slices.ContainsFunc(checks, isOfService) {
+		r.warnOnce("the service has no health check, so the wait would not notice that it has failed",
+			"service", r.cfg.service, "node", node)
+	}
+
+	// The first run of a check may begin just before the release breaks it.
+	for _, check := range checks {
+		if interval := check.Period(); interval > r.cfg.minHealthyTime/2 {
+			r.warnOnce("the minimum healthy time is less than twice the interval of a check, "+
+				"so the wait may miss a failure",
+				"min_healthy_time", r.cfg.minHealthyTime, "interval", interval,
+				"check", check.CheckID, "node", node)
+		}
+	}
+}
+
+// warnOnce logs a warning, unless the run has logged this message before.
+func (r *run) warnOnce(message string, attrs ...any) {
+	if slices.Contains(r.warnings, message) {
+		return
+	}
+	r.warnings = append(r.warnings, message)
+	r.client.Log.Warn(message, attrs...)
+}

@@ -1,0 +1,355 @@
+package nodes
+
+import (
+	"slices"
+	"time"
+)
+
+// This file decides when a rollout waits for the health of its nodes, and how that ends. The run
+// makes the requests:
+//
+//  1. Once [Set.IsHealthWaitDue], it calls [Set.BeginHealthWait].
+//  2. While [Set.IsWaitingForHealth], it reads the health at [Set.NextPoll], and calls [Set.Polled].
+//  3. Before it offers the job, it makes one more poll if [Set.NeedsRecheck], for [Set.Rechecked].
+//
+// All times here are real ones, because the wait accounts for outages itself.
+
+const (
+	// Polls are minPollInterval apart. A long list of nodes costs Consul's servers more, so each
+	// node in it is worth pollIntervalPerNode.
+	minPollInterval     = time.Second
+	pollIntervalPerNode = time.Millisecond
+
+	// maxBlindTime is for how long a wait may fail to see the nodes, beyond the interval of its
+	// polls, before their healthy time starts again.
+	maxBlindTime = time.Second
+
+	// maxPollAge is how old the last poll may be when a batch begins. Taking the lock of an ID
+	// usually takes far less, unless another call has it.
+	maxPollAge = 5 * time.Second
+)
+
+// A Check is the reason why a node is not healthy: a health check that is not passing. The zero value
+// says that the catalog lacks the node or its service. The record of an idempotent run stores it.
+type Check struct {
+	ID     string `json:",omitempty"`
+	Status string `json:",omitempty"`
+	Output string `json:",omitempty"`
+}
+
+// A Poll is one attempt to read the health of the nodes.
+type Poll struct {
+	SentAt  time.Time
+	EndedAt time.Time
+
+	// Failed says that Consul has not answered. The fields below are then empty.
+	Failed bool
+
+	// NotPassing has those of [Set.Watched] that are not healthy, by name.
+	NotPassing map[string]Check
+
+	// NumListed is how many nodes the answer had, whether they are watched or not.
+	NumListed int
+}
+
+// A WaitReport says what a wait for health is waiting for.
+type WaitReport struct {
+	// Nodes has the nodes that are not passing, and Check is the reason of the first. If all are
+	// passing, it has all watched nodes, and Check is nil.
+	Nodes []string
+	Check *Check
+
+	// Until is the deadline if Check is set, and otherwise the end of the minimum time.
+	Until time.Time
+}
+
+// differsFrom reports whether the caller has to hear of this state after an earlier one.
+func (r WaitReport) differsFrom(earlier WaitReport) bool {
+	hasOtherNodes := !slices.Equal(r.Nodes, earlier.Nodes) || (r.Check == nil) != (earlier.Check == nil)
+	return hasOtherNodes || r.Until.Sub(earlier.Until) > maxBlindTime+minPollInterval
+}
+
+// health is what a set knows about the health of its nodes as a whole.
+type health struct {
+	// isCurrent says that a wait has ended, and that nothing has happened since which needs another.
+	isCurrent bool
+
+	wait *healthWait // nil unless one is under way
+
+	polledAt     time.Time     // when the last poll has ended, or zero
+	pollInterval time.Duration // from then until the next one
+}
+
+// A healthWait is the state of one wait.
+type healthWait struct {
+	deadline     time.Time
+	passingSince map[*Node]time.Time // has only the nodes that were passing in the last answer
+	reported     WaitReport          // the zero value before the first poll
+
+	seenAt       time.Time     // when the last poll has ended, or else when the wait has begun
+	failingSince time.Time     // when the first of the latest failed polls was sent, or zero
+	outages      time.Duration // their total, without the current one
+	usualLatency time.Duration // about how long the last answers took
+}
+
+// isWatched reports whether the next wait is for this node.
+func (n *Node) isWatched() bool {
+	return n.judged && n.hasSucceeded()
+}
+
+// hasSucceeded reports whether the command has exited with 0, and no wait has failed the node.
+func (n *Node) hasSucceeded() bool {
+	return n.Phase == Exited && n.ExitCode == 0 && n.Unhealthy == nil
+}
+
+// Watched returns the names of the nodes whose health a wait is about.
+func (s *Set) Watched() []string {
+	return s.namesOf((*Node).isWatched)
+}
+
+// Unhealthy returns the nodes that a wait has failed, including outsiders.
+func (s *Set) Unhealthy() []*Node {
+	return slices.DeleteFunc(slices.Clone(s.nodes), func(n *Node) bool { return n.Unhealthy == nil })
+}
+
+// needsHealthWait reports whether a wait has to precede the next batch, and the end of the run.
+func (s *Set) needsHealthWait() bool {
+	if s.Config.MinHealthyTime == 0 || s.health.isCurrent || s.killing || s.reachedMaxFailures() {
+		return false
+	}
+	return slices.ContainsFunc(s.nodes, (*Node).isWatched)
+}
+
+// IsHealthWaitDue reports whether only a wait keeps the run from its next batch, or from its end.
+func (s *Set) IsHealthWaitDue() bool {
+	return s.needsHealthWait() && (s.isBatchDue() || !s.hasUnfinishedNodes())
+}
+
+// BeginHealthWait begins a wait. How healthy the nodes have been so far does not count.
+func (s *Set) BeginHealthWait(now time.Time) {
+	s.health.wait = &healthWait{
+		deadline:     now.Add(s.Config.HealthyDeadline),
+		passingSince: make(map[*Node]time.Time),
+		seenAt:       now,
+	}
+}
+
+// IsWaitingForHealth reports whether the wait needs another poll.
+func (s *Set) IsWaitingForHealth() bool {
+	return s.health.wait != nil
+}
+
+// NextPoll returns the earliest time for the next poll, even if that belongs to another wait.
+func (s *Set) NextPoll() time.Time {
+	return s.health.polledAt.Add(s.health.pollInterval)
+}
+
+// recordPoll sets the time of the poll that follows this one.
+func (s *Set) recordPoll(poll Poll) {
+	s.health.polledAt = poll.EndedAt
+	s.health.pollInterval = max(minPollInterval, time.Duration(poll.NumListed)*pollIntervalPerNode)
+}
+
+// Polled applies a poll to the wait, which may end it. It returns for how long Consul has failed
+// during this wait, in total.
+func (s *Set) Polled(poll Poll) (outages time.Duration) {
+	w := s.health.wait
+	w.discountBlindTime(poll, s.health.pollInterval)
+	s.recordPoll(poll)
+
+	if poll.Failed {
+		if w.reported.Nodes == nil {
+			s.reportWait(poll)
+		}
+		return w.outages + poll.EndedAt.Sub(w.failingSince)
+	}
+
+	s.judge(poll)
+	if s.reachedMaxFailures() || s.haveAllStayedHealthy(poll.EndedAt) {
+		s.endHealthWait(poll.EndedAt)
+	} else {
+		s.reportWait(poll)
+	}
+	return w.outages
+}
+
+// discountBlindTime keeps the time in which the wait could not see the nodes from counting for them
+// or against them. interval is the pause that was planned before the poll.
+func (w *healthWait) discountBlindTime(poll Poll, interval time.Duration) {
+	// The poll is late if a callback has blocked, or the process was suspended.
+	if poll.SentAt.Sub(w.seenAt) > interval+maxBlindTime {
+		clear(w.passingSince)
+	}
+	w.seenAt = poll.EndedAt
+
+	if poll.Failed {
+		if w.failingSince.IsZero() {
+			w.failingSince = poll.SentAt
+		}
+		if poll.EndedAt.Sub(w.failingSince) > maxBlindTime {
+			clear(w.passingSince)
+		}
+		return
+	}
+
+	if !w.failingSince.IsZero() {
+		w.addOutage(poll.SentAt.Sub(w.failingSince))
+		w.failingSince = time.Time{}
+	}
+
+	// A frozen server answers late, and then with what it knew before. So a slow answer is an outage
+	// too, unless the earlier ones were about as slow.
+	latency := poll.EndedAt.Sub(poll.SentAt)
+	allowed := maxBlindTime + 2*w.usualLatency
+	if latency > allowed {
+		w.addOutage(latency)
+		clear(w.passingSince)
+	}
+	w.usualLatency = min(latency, allowed)
+}
+
+// addOutage postpones the deadline by an outage that has ended.
+func (w *healthWait) addOutage(d time.Duration) {
+	w.outages += d
+	w.deadline = w.deadline.Add(d)
+}
+
+// judge applies an answer to each watched node. From the deadline on, one that is not passing fails.
+func (s *Set) judge(poll Poll) {
+	w := s.health.wait
+	for _, n := range s.nodes {
+		if !n.isWatched() {
+			continue
+		}
+
+		check, isNotPassing := poll.NotPassing[n.Name]
+		if !isNotPassing {
+			if _, wasPassing := w.passingSince[n]; !wasPassing {
+				w.passingSince[n] = poll.EndedAt
+			}
+			continue
+		}
+
+		delete(w.passingSince, n)
+		if !poll.EndedAt.Before(w.deadline) {
+			s.markUnhealthy(n, check)
+		}
+	}
+}
+
+// markUnhealthy fails a node. It stays Exited.
+func (s *Set) markUnhealthy(n *Node, check Check) {
+	n.Unhealthy = &check
+	n.Unverified = false
+	s.numFailed++
+
+	// This bypasses Set.report, because the caller has to hear even of an outsider.
+	s.reports = append(s.reports, Report{Kind: FoundUnhealthy, Node: n})
+	s.verdicts[n.Name] = Verdict{Unhealthy: n.Unhealthy}
+}
+
+// hasStayedHealthy reports whether a node has been passing for the minimum time, until now.
+func (s *Set) hasStayedHealthy(n *Node, now time.Time) bool {
+	since, isPassing := s.health.wait.passingSince[n]
+	return isPassing && now.Sub(since) >= s.Config.MinHealthyTime
+}
+
+func (s *Set) haveAllStayedHealthy(now time.Time) bool {
+	return !slices.ContainsFunc(s.nodes, func(n *Node) bool {
+		return n.isWatched() && !s.hasStayedHealthy(n, now)
+	})
+}
+
+// endHealthWait ends the wait. At the failure limit, some nodes may stay unverified.
+func (s *Set) endHealthWait(now time.Time) {
+	for _, n := range s.nodes {
+		if n.isWatched() && s.hasStayedHealthy(n, now) {
+			n.Unverified = false
+			s.verdicts[n.Name] = Verdict{}
+		}
+	}
+	s.health.wait = nil
+	s.health.isCurrent = true
+}
+
+// reportWait reports what the wait is waiting for after a poll, if that is news.
+func (s *Set) reportWait(poll Poll) {
+	w := s.health.wait
+
+	report := WaitReport{Until: w.deadline}
+	report.Nodes = s.namesOf(func(n *Node) bool {
+		_, isNotPassing := poll.NotPassing[n.Name]
+		return n.isWatched() && isNotPassing
+	})
+	if report.Nodes != nil {
+		check := poll.NotPassing[report.Nodes[0]]
+		report.Check = &check
+	} else {
+		report.Nodes = s.Watched()
+		report.Until = w.lastRecovery(poll.EndedAt).Add(s.Config.MinHealthyTime)
+	}
+
+	if report.differsFrom(w.reported) {
+		w.reported = report
+		s.report(Report{Kind: WaitsForHealth, Wait: report})
+	}
+}
+
+// lastRecovery returns since when all nodes in passingSince have been passing, or now if it is empty.
+func (w *healthWait) lastRecovery(now time.Time) time.Time {
+	if len(w.passingSince) == 0 {
+		return now
+	}
+
+	var last time.Time
+	for _, since := range w.passingSince {
+		last = later(last, since)
+	}
+	return last
+}
+
+// NeedsRecheck reports whether a batch is about to begin or to get its gate's approval, although the
+// last poll precedes that approval or is old.
+func (s *Set) NeedsRecheck(now time.Time) bool {
+	isDueToContinue := s.health.isCurrent && s.count[Waiting] > 0 && !s.killing && !s.reachedMaxFailures()
+	if !isDueToContinue || s.Watched() == nil {
+		return false
+	}
+	return s.batchIsPending || now.Sub(s.health.polledAt) > s.health.pollInterval+maxPollAge
+}
+
+// Rechecked applies a poll outside of a wait. If a node is not passing, the wait and the gate are due
+// again.
+func (s *Set) Rechecked(poll Poll) {
+	s.recordPoll(poll)
+	if len(poll.NotPassing) > 0 {
+		s.repeatWaitAndGate()
+	}
+}
+
+// repeatWaitAndGate takes back the result of the last wait, and the batch that has followed from it.
+func (s *Set) repeatWaitAndGate() {
+	s.health.isCurrent = false
+	s.batchIsPending = false
+	for _, n := range s.nodes {
+		if n.Phase == Waiting {
+			n.admitted = false
+		}
+	}
+}
+
+// A Verdict is what a wait has found out about a node. The zero value says that it is healthy.
+type Verdict struct {
+	Unhealthy *Check
+}
+
+// Verdicts returns what waits have found out since [Set.ClearVerdicts], by the name of the node. The
+// caller must not modify the map.
+func (s *Set) Verdicts() map[string]Verdict {
+	return s.verdicts
+}
+
+// ClearVerdicts says that the record has the verdicts.
+func (s *Set) ClearVerdicts() {
+	clear(s.verdicts)
+}
