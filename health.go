@@ -74,7 +74,7 @@ func unhealthyIn(err error) *UnhealthyError {
 }
 
 // waitForHealth is the work of stateHealth. Like the gate, it needs no session, and opens a new one
-// at its end. Its verdicts reach the record when the run has taken the lock again.
+// at its end.
 func (r *run) waitForHealth() error {
 	r.destroySessionForWait()
 	r.flushAll()
@@ -91,24 +91,31 @@ func (r *run) waitForHealth() error {
 	return r.sessions.reopen(r.ctx, nil)
 }
 
-// pollUntilJudged makes the polls of one wait, and calls the callbacks for what they show.
+// pollUntilJudged makes the polls of a wait, and calls the callbacks for what they show.
+//
+// A run with an ID needs the lock to save a verdict. So it leaves even a wait that is not over as soon as
+// a node has failed, and returns to it afterwards. The callbacks hear of that node once it is saved.
 func (r *run) pollUntilJudged(ctx context.Context) error {
 	r.nodes.BeginHealthWait(time.Now())
 
-	for r.nodes.IsWaitingForHealth() {
+	for {
 		poll, err := r.pollHealth(ctx)
 		if err != nil && !isWorthAnotherPoll(ctx, err) {
 			return err
 		}
 
 		outages := r.nodes.Polled(poll)
+		hasUnsavedVerdicts := r.mode.hasRecord() && len(r.nodes.Verdicts()) > 0
+		if !r.nodes.IsWaitingForHealth() || hasUnsavedVerdicts {
+			return nil
+		}
+
 		r.reporter.flushNodes()
-		if outages > r.sessions.outageLimit && r.nodes.IsWaitingForHealth() {
+		if outages > r.sessions.outageLimit {
 			return fmt.Errorf("wait for health: Consul has failed for more than %v in total: %w",
 				r.sessions.outageLimit, cmp.Or(err, errSlowAnswers))
 		}
 	}
-	return nil
 }
 
 // errSlowAnswers is the cause of an outage in which no request has failed.

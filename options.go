@@ -672,10 +672,13 @@ func parseSize(text string) (nodes.Size, error) {
 // deadline, and one of more than a second starts d again. If the outages of one wait add up to more
 // than the time of [WithRecovery], and to at least 30 s, the run is cut short without blaming a node.
 //
-// With [WithID], the option is a safeguard, and a wait holds no lock. Each call judges the successes of
-// other calls anew, so a repeated call continues once the nodes are healthy. Besides those that it
-// selects, it judges the nodes of calls with the same WithService, or likewise without one, and nodes
-// of calls without one that have its service. It never judges those of [WithoutNodes].
+// With [WithID], the option is a safeguard, and a wait takes the lock only to record its verdicts. Each
+// call judges the successes of other calls anew, so a repeated call continues once the nodes are
+// healthy. It never judges the nodes of [WithoutNodes], but it does judge:
+//
+//   - the nodes that it selects;
+//   - those of calls with the same WithService, or without one if it has none either;
+//   - those of calls without WithService, such as a canary by name, that have its service.
 //
 // The option needs WithBatches and a token that can list all nodes. It cannot be combined with
 // [WithoutDiscovery], or with [WithServiceIDRegexp] unless WithService is given too.

@@ -124,8 +124,7 @@ type RunStatus struct {
 	Succeeded int `json:"succeeded"`
 
 	// Failed is the number of nodes that have another exit status, are lost, were killed, or
-	// are unhealthy. A node is unhealthy from the end of a wait that has failed it, until the end of one
-	// that finds it healthy.
+	// are unhealthy. A node that a wait has failed stays unhealthy until a later call finds it healthy.
 	Failed int `json:"failed"`
 
 	// Running is the number of nodes that have started and have no outcome, while a call holds the

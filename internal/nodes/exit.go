@@ -226,7 +226,7 @@ func (s *Set) markEnded(n *Node, trailer runner.Trailer, now time.Time) {
 	}
 	if n.isWatched() {
 		n.Unverified = true
-		s.health.isCurrent = false
+		s.health.invalidate()
 	}
 
 	// An exit is reported even if the node was reported as lost before.

@@ -80,6 +80,12 @@ type health struct {
 	pollInterval time.Duration // from then until the next one
 }
 
+// invalidate makes a new wait necessary.
+func (h *health) invalidate() {
+	h.isCurrent = false
+	h.wait = nil
+}
+
 // A healthWait is the state of one wait.
 type healthWait struct {
 	deadline     time.Time
@@ -125,8 +131,12 @@ func (s *Set) IsHealthWaitDue() bool {
 	return s.needsHealthWait() && (s.isBatchDue() || !s.hasUnfinishedNodes())
 }
 
-// BeginHealthWait begins a wait. How healthy the nodes have been so far does not count.
+// BeginHealthWait begins a wait. How healthy the nodes have been so far does not count. But if the run
+// has only left a wait to save its verdicts, that one continues.
 func (s *Set) BeginHealthWait(now time.Time) {
+	if s.IsWaitingForHealth() {
+		return
+	}
 	s.health.wait = &healthWait{
 		deadline:     now.Add(s.Config.HealthyDeadline),
 		passingSince: make(map[*Node]time.Time),
@@ -329,7 +339,7 @@ func (s *Set) Rechecked(poll Poll) {
 
 // repeatWaitAndGate takes back the result of the last wait, and the batch that has followed from it.
 func (s *Set) repeatWaitAndGate() {
-	s.health.isCurrent = false
+	s.health.invalidate()
 	s.batchIsPending = false
 	for _, n := range s.nodes {
 		if n.Phase == Waiting {

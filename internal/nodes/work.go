@@ -229,7 +229,7 @@ func (s *Set) advanceRollout() {
 	// between the gate and the offer.
 	if s.batchIsPending && s.nextOffers() != nil {
 		s.batchIsPending = false
-		s.health.isCurrent = false
+		s.health.invalidate()
 		s.report(Report{Kind: BatchStarted, Batch: s.namesOf(s.mayGetOffer)})
 	}
 }
