@@ -181,6 +181,28 @@ func TestNewRejectsConflictingOptions(t *testing.T) {
 			want:    []string{`WithID("a"): can't be combined with WithKillOnCancel`},
 		},
 		{
+			name:    "healthy deadline alone",
+			options: []Option{WithBatches("1"), WithHealthyDeadline(time.Minute)},
+			want:    []string{"WithHealthyDeadline(1m0s): needs WithMinHealthyTime"},
+		},
+		{
+			name:    "minimum healthy time without batches",
+			options: []Option{WithConcurrency(1), WithMinHealthyTime(time.Second)},
+			want:    []string{"WithMinHealthyTime(1s): needs WithBatches"},
+		},
+		{
+			name: "minimum healthy time without the catalog",
+			options: []Option{
+				WithNodes("a"), WithoutDiscovery(), WithBatches("1"), WithMinHealthyTime(time.Second),
+			},
+			want: []string{"WithMinHealthyTime(1s): needs Consul's catalog"},
+		},
+		{
+			name:    "minimum healthy time for a service without a name",
+			options: []Option{WithServiceIDRegexp("web"), WithBatches("1"), WithMinHealthyTime(time.Second)},
+			want:    []string{"WithMinHealthyTime(1s): would ignore the checks of the service"},
+		},
+		{
 			name:    "no replay without an ID",
 			options: []Option{WithoutReplay()},
 			want:    []string{"WithoutReplay: needs WithID"},
@@ -311,6 +333,13 @@ func TestNewAcceptsValidOptions(t *testing.T) {
 		{
 			name:    "rolling run on named nodes without the catalog",
 			options: []Option{WithNodes("a"), WithoutDiscovery(), WithConcurrency(100), WithMaxFailures(1)},
+		},
+		{
+			name: "healthy deadline that is shorter than the minimum time",
+			options: []Option{
+				WithService("web"), WithServiceIDRegexp("web"), WithBatches("1"), WithConcurrency(2),
+				WithMinHealthyTime(time.Minute), WithHealthyDeadline(time.Second),
+			},
 		},
 		{name: "prefix and datacenter", options: []Option{WithPrefix("ops/exec"), WithDatacenter("dc2")}},
 		{

@@ -216,6 +216,21 @@ func TestNewRejectsInvalidDurations(t *testing.T) {
 			option: WithAckTimeout(999 * time.Microsecond),
 			want:   "WithAckTimeout(999µs): want a unit",
 		},
+		{
+			name:   "zero minimum healthy time",
+			option: WithMinHealthyTime(0),
+			want:   "WithMinHealthyTime(0s): is not positive",
+		},
+		{
+			name:   "minimum healthy time without a unit",
+			option: WithMinHealthyTime(30),
+			want:   "WithMinHealthyTime(30ns): want a unit",
+		},
+		{
+			name:   "negative healthy deadline",
+			option: WithHealthyDeadline(-time.Second),
+			want:   "WithHealthyDeadline(-1s): is not positive",
+		},
 		{name: "zero heartbeat", option: WithHeartbeat(0), want: "WithHeartbeat(0s): is under 100ms"},
 		{name: "heartbeat without a unit", option: WithHeartbeat(2), want: "WithHeartbeat(2ns): want a unit"},
 		{

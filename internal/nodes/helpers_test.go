@@ -249,7 +249,7 @@ func (r *fakeRun) wantReports(kinds ...ReportKind) {
 
 var reportNames = [...]string{
 	Acked: "Acked", Heartbeat: "Heartbeat", Printed: "Printed", Ended: "Ended",
-	BatchStarted: "BatchStarted",
+	BatchStarted: "BatchStarted", WaitsForHealth: "WaitsForHealth", FoundUnhealthy: "FoundUnhealthy",
 }
 
 // wantPhase checks the phase of a node, and returns the node.

@@ -90,8 +90,11 @@ func checkCounts(t *testing.T, status *consulexec.RunStatus) {
 
 	var succeeded, failed, running, pending int
 	for _, n := range status.Nodes {
-		isSuccess := n.State == consulexec.StateExited && n.ExitCode == 0
+		isSuccess := n.State == consulexec.StateExited && n.ExitCode == 0 && unhealthyIn(n.Err) == nil
 		checkFlag(t, "whether "+n.Node+" has no error", n.Err == nil, isSuccess)
+		if n.Unverified && status.Err() == nil {
+			t.Errorf("the run has succeeded, although %s is unverified", n.Node)
+		}
 		switch {
 		case isSuccess:
 			succeeded++

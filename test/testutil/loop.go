@@ -79,7 +79,12 @@ func (r *Recorder) recordEvent(seen *loopRecord, event consulexec.Event) {
 
 // hasCallback reports whether a Recorder has a callback for this type of event.
 func hasCallback(event consulexec.Event) bool {
-	return event.Type != consulexec.EventTargets && event.Type != consulexec.EventHeartbeat
+	return event.Type != consulexec.EventTargets && event.Type != consulexec.EventHeartbeat &&
+		!isAboutHealth(event)
+}
+
+func isAboutHealth(event consulexec.Event) bool {
+	return event.Type == consulexec.EventHealthWait || event.Type == consulexec.EventUnhealthy
 }
 
 // checkEventFields checks that an event has the fields of its type, and no others.
@@ -87,7 +92,11 @@ func (r *Recorder) checkEventFields(event consulexec.Event) {
 	r.tb.Helper()
 	call := EventCall(event)
 
-	mayHaveNodes := event.Type == consulexec.EventTargets || event.Type == consulexec.EventBatch
+	isWait := event.Type == consulexec.EventHealthWait
+	if isWait == event.Until.IsZero() {
+		r.tb.Errorf("event %q has Until %v, want a time just in EventHealthWait", call, event.Until)
+	}
+	mayHaveNodes := event.Type == consulexec.EventTargets || event.Type == consulexec.EventBatch || isWait
 	if !mayHaveNodes && event.Nodes != nil {
 		r.tb.Errorf("event %q has the nodes %q, want nil", call, event.Nodes)
 	}
@@ -109,6 +118,7 @@ func (r *Recorder) checkEventFields(event consulexec.Event) {
 	}
 
 	failed := event.Type == consulexec.EventLost || event.ExitCode != 0
+	failed = failed || (isAboutHealth(event) && event.Node != "")
 	if failed != (event.Err != nil) {
 		r.tb.Errorf("event %q has the error %v, want one just if the node has failed", call, event.Err)
 	}

@@ -7,6 +7,7 @@
 package testutil
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"runtime"
@@ -67,6 +68,12 @@ func States(result *consulexec.Result) string {
 		state := n.State.String()
 		if n.State == consulexec.StateExited {
 			state = fmt.Sprint("exit ", n.ExitCode)
+		}
+		if errors.As(n.Err, new(*consulexec.UnhealthyError)) {
+			state = "unhealthy"
+		}
+		if n.Unverified {
+			state = "unverified"
 		}
 		states = append(states, n.Node+": "+state)
 	}

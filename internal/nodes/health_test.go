@@ -1,0 +1,262 @@
+package nodes
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+var critical = Check{ID: "service:web", Status: "critical"}
+
+// newWaitingRun returns a run whose first batch has succeeded on a and b, and whose wait has begun at
+// second 0. c is still to come. The minimum time is 3 s, and the deadline 5 s.
+func newWaitingRun(t *testing.T, c Config) *fakeRun {
+	c.Batches = []Size{{N: 2}}
+	c.MinHealthyTime = 3 * time.Second
+	c.HealthyDeadline = 5 * time.Second
+
+	r := newRun(t, c, "a", "b", "c")
+	r.AdmitBatch([]string{"a", "b"})
+	r.reconcile()
+	for _, name := range []string{"a", "b"} {
+		wantEqual(t, "whether a wait is due during the batch", r.IsHealthWaitDue(), false)
+		r.ack(name)
+		r.exit(name, 0)
+	}
+
+	offered, _ := r.reconcile()
+	wantNames(t, "nodes offered before the wait", offered, "")
+	wantNames(t, "the batch at the gate before the wait", r.BatchAtGate(), "")
+	wantEqual(t, "whether a wait is due after the batch", r.IsHealthWaitDue(), true)
+	r.reportedOutput()
+	r.BeginHealthWait(r.now)
+	return r
+}
+
+// poll returns the next poll. It is sent as soon as it may be. step says what happens:
+//
+//	.   all nodes are passing
+//	ab  these nodes are not
+//	!   the request fails
+//	~   a prefix: the request takes a second longer
+//	_   a prefix: it is sent a second later
+func (r *fakeRun) poll(step string) Poll {
+	sentAt := later(r.now, r.NextPoll()).Add(time.Duration(strings.Count(step, "_")) * time.Second)
+	r.now = sentAt.Add(time.Duration(strings.Count(step, "~")) * time.Second)
+
+	poll := Poll{SentAt: sentAt, EndedAt: r.now, Failed: strings.HasSuffix(step, "!")}
+	poll.NotPassing = make(map[string]Check)
+	for _, name := range strings.Trim(step, ".!~_") {
+		poll.NotPassing[string(name)] = critical
+	}
+	return poll
+}
+
+// wait makes polls until the wait ends, which has to be with the last one. It returns the total of the
+// outages.
+func (r *fakeRun) wait(steps string) (outages time.Duration) {
+	r.t.Helper()
+	for i, step := range strings.Fields(steps) {
+		if !r.IsWaitingForHealth() {
+			r.t.Fatalf("the wait has ended after %d polls of %q, want it to need all", i, steps)
+		}
+		outages = r.Polled(r.poll(step))
+	}
+	if r.IsWaitingForHealth() {
+		r.t.Fatalf("the wait has not ended after the polls %q", steps)
+	}
+	return outages
+}
+
+func TestHealthWaitEnds(t *testing.T) {
+	tests := []struct {
+		name        string
+		maxFailures int // the default is 1
+		polls       string
+
+		wantUnhealthy  string
+		wantUnverified string
+		wantOutages    time.Duration
+	}{
+		{name: "after the minimum time", polls: ". . . ."},
+		{name: "the time counts from the last recovery", polls: "a b . . . ."},
+		{name: "an interruption starts the time again", polls: ". . . a . . . ."},
+		{name: "a node that has had its time must stay healthy", polls: "b b . . a . . . ."},
+		{name: "a healthy node completes its time after the deadline", polls: "a a a a a . . . ."},
+		{name: "at the deadline", polls: "a a a a a a", wantUnhealthy: "a"},
+		{name: "with all nodes that fail at once", polls: "ab ab ab ab ab ab", wantUnhealthy: "a b"},
+		{name: "at the first interruption after the deadline", polls: "a a a a a . . a", wantUnhealthy: "a"},
+		{name: "a crash loop", polls: ". a . . a . a", wantUnhealthy: "a"},
+		{
+			name: "at the limit, before another node has had its time", polls: "ab ab ab ab a a",
+			wantUnhealthy: "a", wantUnverified: "b",
+		},
+		{
+			name: "below the limit, only the other node is waited for", maxFailures: 2,
+			polls: "ab ab ab ab a a a a", wantUnhealthy: "a",
+		},
+		{
+			name: "an unhealthy node stays so if it recovers", maxFailures: 2,
+			polls: "ab ab ab ab a a . .", wantUnhealthy: "a",
+		},
+		{name: "when no node is left", maxFailures: 3, polls: "ab ab ab ab ab ab", wantUnhealthy: "a b"},
+
+		{name: "one quick failure does not start the time again", polls: ". . ! .", wantOutages: time.Second},
+		{name: "a failure cannot complete the time", polls: ". . . ! .", wantOutages: time.Second},
+		{name: "failures for over a second do", polls: ". . ! ! ! . . . .", wantOutages: 3 * time.Second},
+		{name: "and so does one slow failure", polls: ". . ~~! . . . .", wantOutages: 3 * time.Second},
+		{name: "and an answer that is suddenly slow", polls: ". . ~~~~. . . .", wantOutages: 4 * time.Second},
+		{name: "answers that are all slow count", polls: "~~. ~~.", wantOutages: 2 * time.Second},
+		{name: "a late poll starts the time again", polls: ". . ___. . . ."},
+		{
+			name: "failures postpone the deadline", polls: "a a ! ! ! a a a a",
+			wantUnhealthy: "a", wantUnverified: "", wantOutages: 3 * time.Second,
+		},
+		{
+			name: "a slow answer postpones it too", polls: "a ~~~~a a a a a",
+			wantUnhealthy: "a", wantOutages: 4 * time.Second,
+		},
+		{name: "outages add up", polls: "! a ! ! a ! . . . .", wantOutages: 4 * time.Second},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			r := newWaitingRun(t, Config{MaxFailures: max(1, test.maxFailures)})
+
+			wantEqual(t, "outages", r.wait(test.polls), test.wantOutages)
+
+			unhealthy := r.namesOf(func(n *Node) bool { return n.Unhealthy != nil })
+			wantNames(t, "unhealthy nodes", unhealthy, test.wantUnhealthy)
+			unverified := r.namesOf(func(n *Node) bool { return n.Unverified })
+			wantNames(t, "unverified nodes", unverified, test.wantUnverified)
+			wantEqual(t, "failures", r.Limits().Failures, len(unhealthy))
+			wantEqual(t, "verdicts", len(r.Verdicts()), 2-len(unverified))
+
+			wantNext := "c"
+			if len(unhealthy) >= r.Config.MaxFailures {
+				wantNext = ""
+			}
+			offered, _ := r.reconcile()
+			wantNames(t, "nodes offered after the wait", offered, wantNext)
+			wantEqual(t, "Done", r.Done(r.now), wantNext == "")
+		})
+	}
+}
+
+func TestHealthWaitCountsAnOutageThatHasNotEnded(t *testing.T) {
+	r := newWaitingRun(t, Config{MaxFailures: 1})
+
+	var outages time.Duration
+	for step := range strings.FieldsSeq("! . ! ! ~!") {
+		outages = r.Polled(r.poll(step))
+	}
+	wantEqual(t, "outages", outages, 4*time.Second)
+}
+
+func TestHealthWaitReportsChanges(t *testing.T) {
+	tests := []struct {
+		name  string
+		polls string
+		want  []string // each with the second of Until
+	}{
+		{name: "all stay healthy", polls: ". . . .", want: []string{"stay [a b] 3"}},
+		{
+			name: "nodes recover one by one", polls: "ab ab b . . . .",
+			want: []string{"become [a b] 5", "become [b] 5", "stay [a b] 6"},
+		},
+		{
+			name: "the same nodes fail", polls: ". ab . . . .",
+			want: []string{"stay [a b] 3", "become [a b] 5", "stay [a b] 5"},
+		},
+		{name: "a node fails", polls: "a a a a a a", want: []string{"become [a] 5", "unhealthy a"}},
+		{name: "Consul fails at first", polls: "! . . . .", want: []string{"stay [a b] 3"}},
+		{name: "an outage moves the end", polls: ". ! ! ! . . . .", want: []string{"stay [a b] 3", "stay [a b] 7"}},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			r := newWaitingRun(t, Config{MaxFailures: 1})
+			r.wait(test.polls)
+
+			var got []string
+			for report := range r.Reports {
+				wait := report.Wait
+				switch {
+				case report.Kind == FoundUnhealthy:
+					got = append(got, "unhealthy "+report.Node.Name)
+				case wait.Check != nil:
+					got = append(got, fmt.Sprint("become ", wait.Nodes, wait.Until.Sub(r.start).Seconds()))
+				default:
+					got = append(got, fmt.Sprint("stay ", wait.Nodes, wait.Until.Sub(r.start).Seconds()))
+				}
+			}
+			if !slices.Equal(got, test.want) {
+				t.Errorf("reports = %q, want %q", got, test.want)
+			}
+		})
+	}
+}
+
+func TestPollsAreSpacedByTheSizeOfTheAnswer(t *testing.T) {
+	intervals := map[int]time.Duration{0: time.Second, 1000: time.Second, 5000: 5 * time.Second}
+	for numListed, want := range intervals {
+		r := newWaitingRun(t, Config{MaxFailures: 1})
+		poll := r.poll("~.")
+		poll.NumListed = numListed
+		r.Polled(poll)
+
+		wantEqual(t, fmt.Sprint("the pause after ", numListed, " nodes"), r.NextPoll().Sub(poll.EndedAt), want)
+	}
+}
+
+func TestLastBatchIsFollowedByAWaitForAllNodes(t *testing.T) {
+	r := newWaitingRun(t, Config{MaxFailures: 1})
+	r.wait(". . . .")
+	r.reconcile()
+	r.ack("c")
+	r.exit("c", 0)
+
+	wantEqual(t, "Done before the wait", r.Done(r.now), false)
+	wantEqual(t, "whether a wait is due", r.IsHealthWaitDue(), true)
+	wantNames(t, "watched nodes", r.Watched(), "a b c")
+
+	r.BeginHealthWait(r.now)
+	r.wait(". . . .")
+	wantEqual(t, "Done after the wait", r.Done(r.now), true)
+}
+
+func TestHealthIsRechecked(t *testing.T) {
+	tests := []struct {
+		name     string
+		gated    bool
+		delay    time.Duration // after the wait
+		poll     string        // or empty if none may be needed
+		wantNext string        // or empty if the wait is due again
+	}{
+		{name: "not right after the wait", delay: time.Second, wantNext: "c"},
+		{name: "after a long time", delay: time.Minute, poll: ".", wantNext: "c"},
+		{name: "after a long time, in vain", delay: time.Minute, poll: "a"},
+		{name: "after any approval", gated: true, poll: ".", wantNext: "c"},
+		{name: "after any approval, in vain", gated: true, poll: "b"},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			r := newWaitingRun(t, Config{MaxFailures: 1, Gated: test.gated})
+			r.wait(". . . .")
+			if test.gated {
+				wantNames(t, "the batch at the gate", r.BatchAtGate(), "c")
+				r.AdmitBatch([]string{"c"})
+			}
+			r.now = r.now.Add(test.delay)
+
+			wantEqual(t, "NeedsRecheck", r.NeedsRecheck(r.now), test.poll != "")
+			if test.poll != "" {
+				r.Rechecked(r.poll(test.poll))
+			}
+
+			offered, _ := r.reconcile()
+			wantNames(t, "offered nodes", offered, test.wantNext)
+			wantEqual(t, "whether a wait is due", r.IsHealthWaitDue(), test.wantNext == "")
+		})
+	}
+}

@@ -1,0 +1,833 @@
+package scenarios
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+// This file tests WithMinHealthyTime. The tables of internal/nodes have the details of its timing.
+
+const (
+	minHealthyTime  = 10 * time.Second
+	healthyDeadline = time.Minute
+)
+
+// healthPolls matches the requests of a wait for the service web.
+var healthPolls = exectest.Path("GET", "/v1/health/service/web")
+
+// webFleet returns a fleet of count nodes that have the service web.
+func webFleet(count int) []nodeSpec {
+	nodes := uniformFleet(count, succeeds)
+	for i := range count {
+		withAgents(nodes, exectest.WithService("web"), i+1)
+	}
+	return nodes
+}
+
+// checked returns the options of a rollout that waits for the checks of nodes: a canary, and then two
+// nodes at a time.
+func checked(more ...consulexec.Option) options {
+	return append(options{
+		consulexec.WithBatches("1", "2"),
+		consulexec.WithMinHealthyTime(minHealthyTime),
+		consulexec.WithHealthyDeadline(healthyDeadline),
+	}, more...)
+}
+
+// checkedWeb is checked for the service web.
+func checkedWeb(more ...consulexec.Option) options {
+	return append(checked(consulexec.WithService("web")), more...)
+}
+
+// settingWeb returns a function that sets the health of the service web on some nodes.
+func settingWeb(status string, names ...string) func(*cluster) {
+	return func(c *cluster) {
+		for _, name := range names {
+			c.SetHealth(name, "web", status)
+		}
+	}
+}
+
+// afterStart returns a function that has do called d after a node has started the command.
+func afterStart(name string, d time.Duration, do func(*cluster)) func(*cluster) {
+	return func(c *cluster) {
+		go func() {
+			for c.timesRun(name) == 0 {
+				select {
+				case <-c.t.Context().Done():
+					return
+				case <-time.After(100 * time.Millisecond):
+				}
+			}
+			time.AfterFunc(d, func() { do(c) })
+		}()
+	}
+}
+
+// atFirstWait returns a callback that calls do when the first wait begins.
+func atFirstWait(do func()) consulexec.Option {
+	once := sync.OnceFunc(do)
+	return consulexec.OnEvent(func(event consulexec.Event) {
+		if event.Type == consulexec.EventHealthWait {
+			once()
+		}
+	})
+}
+
+// A healthLog spells the batches, the waits and the gate's calls of a run.
+type healthLog []string
+
+func (l *healthLog) String() string { return strings.Join(*l, "; ") }
+
+func (l *healthLog) onEvent() consulexec.Option {
+	return consulexec.OnEvent(func(event consulexec.Event) {
+		names := strings.Join(event.Nodes, " ")
+		switch {
+		case event.Type == consulexec.EventBatch:
+			*l = append(*l, "batch "+names)
+		case event.Type == consulexec.EventUnhealthy:
+			*l = append(*l, "unhealthy "+event.Node)
+		case event.Type == consulexec.EventHealthWait && event.Err != nil:
+			*l = append(*l, "become "+names)
+		case event.Type == consulexec.EventHealthWait:
+			*l = append(*l, "stay "+names)
+		}
+	})
+}
+
+// gate returns a gate that approves. It calls first, the first time that it is asked about that node.
+func (l *healthLog) gate(name string, first func()) consulexec.Option {
+	once := sync.OnceFunc(first)
+	return gateThat(func(next []string) {
+		*l = append(*l, "gate "+strings.Join(next, " "))
+		if next[0] == name {
+			once()
+		}
+	})
+}
+
+func (l *healthLog) check(t *testing.T, want string) {
+	t.Helper()
+	if got := l.String(); got != want {
+		t.Errorf("the rollout took the wrong steps\n got: %s\nwant: %s", got, want)
+	}
+}
+
+// unhealthyIn returns the UnhealthyError in err, or nil.
+func unhealthyIn(err error) *consulexec.UnhealthyError {
+	var unhealthy *consulexec.UnhealthyError
+	errors.As(err, &unhealthy)
+	return unhealthy
+}
+
+func checkUnhealthy(t *testing.T, what string, err error, want consulexec.UnhealthyError) {
+	t.Helper()
+	if got := unhealthyIn(err); got == nil || *got != want {
+		t.Errorf("%s has the UnhealthyError %#v, want %#v; its text is: %v", what, got, want, err)
+	}
+}
+
+func TestHealthDecidesWhetherARolloutContinues(t *testing.T) {
+	const (
+		all          = "n01 n02 n03 n04"
+		haltedStates = "n01: unhealthy, n02: skipped, n03: skipped, n04: skipped"
+		webIsDown    = "n01: unhealthy (check service:web is critical)"
+	)
+	breakCanary := settingWeb(api.HealthCritical, "n01")
+
+	tests := []struct {
+		name    string
+		options options
+		after   time.Duration // the start of the canary, when do is called
+		do      func(*cluster)
+		wantErr string // or empty if all nodes get the release
+	}{
+		{name: "a healthy release", options: checkedWeb(), do: settingWeb(api.HealthPassing, "n01")},
+		{name: "a service that never starts", options: checkedWeb(), do: breakCanary, wantErr: webIsDown},
+		{
+			name: "a service that crashes late", options: checkedWeb(),
+			after: minHealthyTime - time.Second, do: breakCanary, wantErr: webIsDown,
+		},
+		{
+			name: "a warning", options: checkedWeb(), do: settingWeb(api.HealthWarning, "n01"),
+			wantErr: "unhealthy (check service:web is warning)",
+		},
+		{
+			name: "a check of the node, with a service", options: checkedWeb(),
+			do:      func(c *cluster) { c.SetHealth("n01", "", api.HealthCritical) },
+			wantErr: "unhealthy (check node is critical)",
+		},
+		{
+			name: "a check of the node, without a service", options: checked(),
+			do:      func(c *cluster) { c.SetHealth("n01", "", api.HealthCritical) },
+			wantErr: "unhealthy (check node is critical)",
+		},
+		{name: "a service that was not named", options: checked(), do: breakCanary},
+		{
+			name: "another service", options: checkedWeb(),
+			do: func(c *cluster) { c.SetHealth("n01", "cache", api.HealthCritical) },
+		},
+		{
+			name: "a second instance", options: checkedWeb(),
+			do:      func(c *cluster) { c.SetHealth("n01", "web-2", api.HealthCritical) },
+			wantErr: "unhealthy (check service:web-2 is critical)",
+		},
+		{
+			name: "an agent that dies explains the rest", options: checkedWeb(), after: 3 * time.Second,
+			do: func(c *cluster) {
+				c.SetHealth("n01", "", api.HealthCritical)
+				c.Kill("n01")
+			},
+			wantErr: "unhealthy (check serfHealth is critical)",
+		},
+		{
+			name: "a node that never returns", options: checked(), after: 3 * time.Second,
+			do: leavingCatalog("n01"), wantErr: "unhealthy (the node or its service is not in the catalog)",
+		},
+		{
+			name: "a node that returns", options: checked(), after: 3 * time.Second,
+			do: func(c *cluster) {
+				c.Leave("n01")
+				time.AfterFunc(healthyDeadline-5*time.Second, func() { c.Start("n01") })
+			},
+		},
+	}
+
+	var sequences []sequence
+	for _, test := range tests {
+		nodes := withAgents(webFleet(4), exectest.WithService("cache"), 1)
+		call := sequenceCall{before: afterStart("n01", test.after, test.do), wantStarted: all}
+		if test.wantErr != "" {
+			call.wantStarted, call.wantStates, call.wantErr = "n01", haltedStates, test.wantErr
+		}
+
+		s := sequence{
+			name:    test.name,
+			nodes:   withAgents(nodes, exectest.WithNamedService("web-2", "web"), 1),
+			options: test.options,
+			calls:   []sequenceCall{call},
+		}
+		sequences = append(sequences, s)
+		s.name += ", without an ID"
+		s.withoutID = true
+		sequences = append(sequences, s)
+	}
+	runSequences(t, sequences)
+}
+
+func TestEachWaitIsForAllNodesThatHaveSucceeded(t *testing.T) {
+	withCluster(t, webFleet(4), func(t *testing.T, c *cluster) {
+		var log healthLog
+		result := c.rollOut(checkedWeb(log.onEvent())...)
+
+		checkNoError(t, result.Err())
+		log.check(t, "batch n01; stay n01; batch n02 n03; stay n01 n02 n03; batch n04; stay n01 n02 n03 n04")
+		took := result.Ended.Sub(result.Started)
+		if took < 3*minHealthyTime || took > 3*(minHealthyTime+2*time.Second) {
+			t.Errorf("the rollout has taken %v, want a little more than three times %v", took, minHealthyTime)
+		}
+		c.checkStatus("ended; n01: exit 0, n02: exit 0, n03: exit 0, n04: exit 0")
+		c.checkNoLeftovers("after the run")
+	})
+}
+
+func TestUnhealthyNodesCountAsFailures(t *testing.T) {
+	runSequences(t, []sequence{
+		{
+			name: "a canary that breaks during a later wait", nodes: webFleet(4), options: checkedWeb(),
+			calls: []sequenceCall{{
+				before:      afterStart("n02", time.Second, settingWeb(api.HealthCritical, "n01")),
+				wantStarted: "n01 n02 n03",
+				wantStates:  "n01: unhealthy, n02: exit 0, n03: exit 0, n04: skipped",
+				wantErr:     "with WithMaxFailures(2), or as it is once the nodes are healthy",
+			}},
+		},
+		{
+			name: "a tolerated canary does not make batches grow", nodes: webFleet(4),
+			options: checkedWeb(consulexec.WithMaxFailures(2)),
+			calls: []sequenceCall{{
+				before:      settingWeb(api.HealthCritical, "n01"),
+				wantStarted: "n01 n02 n03 n04",
+				wantBatches: "n01 | n02 | n03 n04",
+				wantErr:     "consulexec: 1 of 4 nodes failed: n01: unhealthy",
+			}},
+		},
+		{
+			name: "the last batch, which is never replayed", nodes: webFleet(2), options: checkedWeb(),
+			calls: []sequenceCall{
+				{before: settingWeb(api.HealthCritical, "n02"), wantStarted: "n01 n02", wantErr: "n02: unhealthy"},
+				{wantStarted: "n01 n02", wantErr: "n02: unhealthy"},
+				{before: settingWeb(api.HealthPassing, "n02"), wantStarted: "n01 n02", wantReplayed: true},
+			},
+		},
+		{
+			name:    "an exit status at the limit leaves nothing to wait for",
+			nodes:   fleet(succeeds, fails, succeeds, succeeds),
+			options: checked(),
+			calls: []sequenceCall{{
+				wantStarted: "n01 n02 n03",
+				wantStates:  "n01: exit 0, n02: exit 1, n03: unverified, n04: skipped",
+				wantErr:     "with WithMaxFailures(2); 1 of 4 nodes failed: n02: exit status 1; 1 of 4 nodes unverified",
+			}},
+		},
+	})
+}
+
+func TestEachCallJudgesHealthAnew(t *testing.T) {
+	const all = "n01 n02 n03"
+	breakCanary := settingWeb(api.HealthCritical, "n01")
+	unhealthyCanary := sequenceCall{before: breakCanary, wantStarted: "n01", wantErr: "n01: unhealthy"}
+	canary := consulexec.WithNodes("n01")
+	theRest := consulexec.WithNodes("n02", "n03")
+	const inOtherCall = "(failed in other calls: n01, which is unhealthy)"
+
+	runSequences(t, []sequence{
+		{
+			name: "and continues once the canary is healthy", nodes: webFleet(3), options: checkedWeb(),
+			calls: []sequenceCall{
+				unhealthyCanary,
+				unhealthyCanary,
+				{before: settingWeb(api.HealthPassing, "n01"), wantStarted: all, wantBatches: "n02 n03"},
+			},
+		},
+		{
+			name: "but not an excluded node", nodes: webFleet(3), options: checkedWeb(),
+			calls: []sequenceCall{
+				unhealthyCanary,
+				{options: checkedWeb(consulexec.WithoutNodes("n01")), wantStarted: all, wantBatches: "n02 | n03"},
+			},
+		},
+		{
+			name: "so it must not leave the option out", nodes: webFleet(3), options: checkedWeb(),
+			calls: []sequenceCall{
+				unhealthyCanary,
+				{
+					options:     options{consulexec.WithService("web"), consulexec.WithBatches("1", "2")},
+					wantStarted: "n01",
+					wantErr: `no minimum healthy time, but an earlier call with the ID had WithService("web"), ` +
+						`WithNodeRegexp("^n"), WithBatches("1", "2"), WithMinHealthyTime(10s): repeat`,
+				},
+			},
+		},
+		{
+			name: "even of a node that it does not select", nodes: webFleet(3),
+			calls: []sequenceCall{
+				{options: checkedWeb(canary), wantStarted: "n01"},
+				{
+					before: breakCanary, options: checkedWeb(theRest), wantStarted: "n01",
+					wantStates: "n02: skipped, n03: skipped", wantErr: inOtherCall,
+				},
+				{before: settingWeb(api.HealthPassing, "n01"), options: checkedWeb(theRest), wantStarted: all},
+			},
+		},
+		{
+			name: "even of one that has left, and so no longer has the service", nodes: webFleet(3),
+			calls: []sequenceCall{
+				{options: checkedWeb(canary), wantStarted: "n01"},
+				{before: leavingCatalog("n01"), options: checkedWeb(), wantStarted: "n01", wantErr: "n01: unhealthy"},
+			},
+		},
+		{
+			name: "even if that was a canary by name, without a wait", nodes: webFleet(3),
+			calls: []sequenceCall{
+				{options: options{canary}, wantStarted: "n01"},
+				{before: breakCanary, options: checkedWeb(theRest), wantStarted: "n01", wantErr: inOtherCall},
+			},
+		},
+		{
+			name: "even after its own last batch", nodes: webFleet(3),
+			calls: []sequenceCall{
+				{options: checkedWeb(canary), wantStarted: "n01"},
+				{
+					before:  afterStart("n02", time.Second, breakCanary),
+					options: checkedWeb(consulexec.WithNodes("n02")), wantStarted: "n01 n02",
+					wantStates: "n02: exit 0", wantErr: "the failure limit has ended the wait for health " + inOtherCall,
+				},
+			},
+		},
+		{
+			name: "but not of nodes that lack its service",
+			nodes: []nodeSpec{
+				node("server", succeeds),
+				node("n01", succeeds),
+				node("n02", succeeds, exectest.WithService("db")),
+				node("n03", succeeds, exectest.WithService("web")),
+			},
+			calls: []sequenceCall{
+				{options: checked(canary), wantStarted: "n01"},
+				{options: checked(consulexec.WithService("db")), wantStarted: "n01 n02"},
+				{
+					before:  func(c *cluster) { c.SetHealth("n02", "", api.HealthCritical) },
+					options: checkedWeb(), wantStarted: all,
+				},
+			},
+		},
+	})
+}
+
+func TestUnhealthyErrorIsDataAlsoWhenEncoded(t *testing.T) {
+	withCluster(t, webFleet(3), func(t *testing.T, c *cluster) {
+		const hostile = "no database\n\x1b[2J"
+		c.fail(healthPolls, answerWithChecks(api.HealthCheck{
+			CheckID: "ttl", ServiceID: "web", Status: api.HealthCritical, Notes: hostile,
+		}))
+		want := consulexec.UnhealthyError{Node: "n01", CheckID: "ttl", Status: "critical", Output: hostile}
+
+		var events []consulexec.Event
+		result := c.rollOut(checkedWeb(consulexec.OnEvent(func(event consulexec.Event) {
+			if event.Err != nil {
+				events = append(events, event)
+			}
+		}))...)
+
+		checkFlag(t, "Done", result.Done, true)
+		for how, decoded := range encodings(t, *result) {
+			checkUnhealthy(t, "the run "+how, decoded.Err(), want)
+			checkUnhealthy(t, "the node "+how, decoded.Nodes[0].Err, want)
+			checkErrorIs(t, decoded.Err(), consulexec.ErrFailureLimit)
+			checkErrorText(t, decoded.Nodes[0].Err, `unhealthy (check ttl is critical: no database\n\x1b[2J)`)
+		}
+		if len(events) != 2 {
+			t.Errorf("got the events %v with errors, want a wait and the node's failure", events)
+		}
+		for _, event := range events {
+			for how, decoded := range encodings(t, event) {
+				checkUnhealthy(t, event.Type.String()+" "+how, decoded.Err, want)
+				checkFlag(t, "whether Until is the same "+how, decoded.Until.Equal(event.Until), true)
+			}
+		}
+
+		status := c.checkStatus("halted; n01: unhealthy, n02: skipped, n03: skipped")
+		for how, decoded := range encodings(t, *status) {
+			checkUnhealthy(t, "the status "+how, decoded.Err(), want)
+		}
+
+		other := c.rollOut(checkedWeb(consulexec.WithNodes("n02"))...)
+		for how, decoded := range encodings(t, *other) {
+			checkUnhealthy(t, "a call on another node "+how, decoded.Err(), want)
+		}
+	})
+}
+
+// answerWithChecks returns an action that lists the service web on n01 alone, with these checks.
+func answerWithChecks(checks ...api.HealthCheck) exectest.Action {
+	entry := api.ServiceEntry{Node: &api.Node{Node: "n01"}, Service: &api.AgentService{Service: "web"}}
+	for _, check := range checks {
+		entry.Checks = append(entry.Checks, &check)
+	}
+
+	return func(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
+		w.Header().Set("X-Consul-Index", "1")
+		w.Header().Set("X-Consul-LastContact", "0")
+		json.NewEncoder(w).Encode([]api.ServiceEntry{entry})
+	}
+}
+
+func TestUnhealthyNodesAreAGroupOfTheirOwn(t *testing.T) {
+	withCluster(t, webFleet(4), func(t *testing.T, c *cluster) {
+		settingWeb(api.HealthCritical, "n01", "n02")(c)
+		settingWeb(api.HealthWarning, "n03")(c)
+		result := c.rollOut(checkedWeb(allTheRest...)...)
+
+		var groups [][]string
+		for _, group := range result.Groups() {
+			groups = append(groups, group.Nodes)
+		}
+		checkText(t, "the groups", fmt.Sprint(groups), "[[n01 n02] [n03] [n04]]")
+	})
+}
+
+func TestGateFollowsTheWait(t *testing.T) {
+	const start = "gate n01; batch n01; stay n01; gate n02 n03; "
+	const end = "batch n02 n03; stay n01 n02 n03"
+
+	tests := []struct {
+		name   string
+		atGate func(*cluster) // before the second batch
+		want   string
+	}{
+		{name: "once", atGate: func(*cluster) { time.Sleep(15 * time.Minute) }, want: start + end},
+		{
+			name: "both are repeated if a node is not passing after the approval",
+			atGate: func(c *cluster) {
+				c.SetHealth("n01", "web", api.HealthCritical)
+				time.AfterFunc(5*time.Second, func() { c.SetHealth("n01", "web", api.HealthPassing) })
+			},
+			want: start + "become n01; stay n01; gate n02 n03; " + end,
+		},
+		{
+			name:   "and the approval is void if it stays so",
+			atGate: settingWeb(api.HealthCritical, "n01"),
+			want:   start + "become n01; unhealthy n01",
+		},
+		{
+			name: "or if another call has run a node",
+			atGate: func(c *cluster) {
+				c.runUnchecked(checkedWeb(withID, consulexec.WithToken("other"), consulexec.WithNodes("n03"))...)
+			},
+			want: start + "stay n01 n03; gate n02; batch n02; stay n01 n02 n03",
+		},
+		{
+			name:   "but not after an outage",
+			atGate: failingFor(5*time.Second, healthPolls, noLeader),
+			want:   start + end,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			withCluster(t, webFleet(3), func(t *testing.T, c *cluster) {
+				var log healthLog
+				c.rollOut(checkedWeb(log.onEvent(), log.gate("n02", func() { test.atGate(c) }))...)
+
+				log.check(t, test.want)
+				c.checkPollRate(runToken)
+			})
+		})
+	}
+}
+
+// checkPollRate checks that the polls with this token are at least a second apart.
+func (c *cluster) checkPollRate(token string) {
+	c.t.Helper()
+	var last time.Time
+	for _, r := range c.Requests() {
+		if r.Token != token || r.Path != "/v1/health/service/web" {
+			continue
+		}
+		if pause := r.Time.Sub(last); pause < time.Second {
+			c.t.Errorf("two requests for health are %v apart, want at least a second", pause)
+		}
+		last = r.Time
+	}
+	if last.IsZero() {
+		c.t.Error("there was no request for health")
+	}
+}
+
+func TestGateSeesToleratedNodes(t *testing.T) {
+	withCluster(t, webFleet(2), func(t *testing.T, c *cluster) {
+		c.SetHealth("n01", "web", api.HealthCritical)
+		gate := func(_ context.Context, next []string, soFar *consulexec.Result) error {
+			if next[0] == "n02" {
+				checkStates(t, soFar, "n01: unhealthy")
+				status := c.checkStatus("at gate; n01: unhealthy, n02: pending")
+				checkText(t, "WaitingFor", status.WaitingFor, consulexec.WaitingForApproval)
+			}
+			return soFar.Err()
+		}
+
+		result := c.rollOut(checkedWeb(consulexec.WithMaxFailures(2), consulexec.WithGate(gate))...)
+
+		checkErrorText(t, result.Err(), "WithGate")
+		c.checkStartedOn("n01")
+	})
+}
+
+func TestWaitOutlastsOutages(t *testing.T) {
+	tests := []struct {
+		name    string
+		options options
+		outage  func(*cluster) // begins 5 s into the first wait
+
+		wantErr       string // or empty
+		wantRetryable bool
+	}{
+		{
+			name: "one that is longer than the deadline", options: options{withID},
+			outage: failingFor(100*time.Second, allRequests, refuse),
+		},
+		{name: "a frozen server", outage: failingFor(15*time.Second, allRequests, hang)},
+		{
+			name: "but not for longer than 30 s", outage: failingFor(40*time.Second, allRequests, noLeader),
+			wantErr: "wait for health: Consul has failed for more than 30s in total",
+		},
+		{
+			name: "or than the recovery time", options: options{withID},
+			outage:  failingFor(3*time.Minute, healthPolls, noLeader),
+			wantErr: "more than 2m0s in total", wantRetryable: true,
+		},
+		{
+			name: "in total",
+			outage: func(c *cluster) {
+				c.failFor(20*time.Second, healthPolls, noLeader)
+				time.AfterFunc(25*time.Second, func() { c.failFor(20*time.Second, healthPolls, noLeader) })
+			},
+			wantErr: "more than 30s in total",
+		},
+		{
+			name: "a token that loses its permission is no outage", options: options{withID},
+			outage: failing(healthPolls, deny), wantErr: `service:read on "web"`,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			withCluster(t, webFleet(2), func(t *testing.T, c *cluster) {
+				afterStart("n01", 5*time.Second, test.outage)(c)
+
+				result, err := c.run(checkedWeb(test.options...)...)
+
+				checkErrorText(t, err, test.wantErr)
+				checkErrorIs(t, err)
+				checkFlag(t, "Done", result.Done, test.wantErr == "")
+				checkFlag(t, "Retryable", result.Retryable, test.wantRetryable)
+				c.checkPollRate(runToken)
+				if test.wantErr != "" {
+					checkStates(t, result, "n01: unverified, n02: skipped")
+				}
+			})
+		})
+	}
+}
+
+func TestOutageDoesNotCountAsHealthyTime(t *testing.T) {
+	withCluster(t, webFleet(2), func(t *testing.T, c *cluster) {
+		// The check catches up with the service only a moment after the outage.
+		afterStart("n01", 5*time.Second, failingFor(20*time.Second, allRequests, refuse))(c)
+		afterStart("n01", 30*time.Second, settingWeb(api.HealthCritical, "n01"))(c)
+
+		result := c.rollOut(checkedWeb()...)
+
+		checkStates(t, result, "n01: unhealthy, n02: skipped")
+	})
+}
+
+func TestTokenThatCannotListNodesStartsNothing(t *testing.T) {
+	withCluster(t, webFleet(2), func(t *testing.T, c *cluster) {
+		c.fail(healthReads, deny)
+
+		_, err := c.run(checked(consulexec.WithNodes("n01", "n02"))...)
+
+		checkErrorIs(t, err, consulexec.ErrPermissionDenied)
+		c.checkStartedOn("")
+	})
+}
+
+func TestWaitHoldsNoLockAndShowsInTheRecord(t *testing.T) {
+	withCluster(t, webFleet(2), func(t *testing.T, c *cluster) {
+		hasLooked := false
+		result := c.rollOut(checkedWeb(atFirstWait(func() {
+			hasLooked = true
+			c.checkOnlyGateMark()
+			status := c.checkStatus("at gate; n01: unverified, n02: pending")
+			checkText(t, "WaitingFor", status.WaitingFor, consulexec.WaitingForHealth)
+			checkErrorText(t, status.Err(), "the run is waiting for health")
+		}))...)
+
+		checkNoError(t, result.Err())
+		checkFlag(t, "whether the test has looked", hasLooked, true)
+		checkText(t, "WaitingFor", c.checkStatus("ended; n01: exit 0, n02: exit 0").WaitingFor, "")
+	})
+}
+
+func TestCancelledLastWaitLeavesTheRunInterrupted(t *testing.T) {
+	withCluster(t, webFleet(1), func(t *testing.T, c *cluster) {
+		result, err := c.runWithTimeout(minHealthyTime/2, checkedWeb(withID)...)
+
+		checkErrorIs(t, err, context.DeadlineExceeded)
+		checkFlag(t, "Done", result.Done, false)
+		checkStates(t, result, "n01: unverified")
+		c.checkNoLeftovers("after the wait was cancelled")
+		c.checkStatus("interrupted; n01: unverified")
+
+		checkNoError(t, c.rollOut(checkedWeb()...).Err())
+		c.checkStatus("ended; n01: exit 0")
+	})
+}
+
+func TestSuccessThatAnotherCallLearnsIsUnverified(t *testing.T) {
+	nodes := withAgents(fleet(succeeds, sleeps(time.Minute)), exectest.WithService("web"), 1, 2)
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		once := consulexec.WithMaxNodes(1)
+		c.rollOut(once)
+		c.crashAt(consulexec.EventAck, "n02", checkedWeb()...)
+
+		// This call is accepted without the option, because it is the same as the first.
+		c.rollOut(once)
+		c.checkStatus("interrupted; n01: exit 0, n02: unverified")
+	})
+}
+
+func TestReadersSeeVerdicts(t *testing.T) {
+	withCluster(t, webFleet(3), func(t *testing.T, c *cluster) {
+		c.SetHealth("n01", "web", api.HealthCritical)
+		opts := checkedWeb(consulexec.WithBatches("2"), consulexec.WithMaxFailures(2),
+			consulexec.WithHealthyDeadline(time.Second))
+
+		// The verdict is saved although the wait for n02 has not ended, and the caller gives up at once.
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		giveUp := consulexec.OnEvent(func(event consulexec.Event) {
+			if event.Type == consulexec.EventUnhealthy {
+				cancel()
+			}
+		})
+		c.runContext(ctx, slices.Concat(opts, options{withID, giveUp})...)
+		c.checkStatus("interrupted; n01: unhealthy, n02: unverified, n03: pending")
+
+		// Saving a verdict does not start the time of the other node again.
+		var firstWait, secondBatch time.Time
+		c.rollOut(append(opts,
+			atFirstWait(func() { firstWait = time.Now() }),
+			consulexec.OnBatch(func(int, []string) { secondBatch = time.Now() }))...)
+		checkText(t, "the length of the wait", secondBatch.Sub(firstWait).Round(time.Second).String(), "10s")
+		c.checkStatus("ended; n01: unhealthy, n02: exit 0, n03: exit 0")
+
+		c.SetHealth("n01", "web", api.HealthPassing)
+		c.rollOut(append(opts, atFirstWait(func() {
+			c.checkStatus("at gate; n01: unhealthy, n02: exit 0, n03: exit 0")
+		}))...)
+		checkNoError(t, c.checkStatus("ended; n01: exit 0, n02: exit 0, n03: exit 0").Err())
+	})
+}
+
+func TestUnverifiedNodeAtALimitIsNoInterruption(t *testing.T) {
+	tests := map[string]struct {
+		nodes []nodeSpec
+		want  string
+	}{
+		"with skipped nodes": {
+			nodes: fleet(succeeds, fails, succeeds, succeeds),
+			want:  "halted; n01: exit 0, n02: exit 1, n03: unverified, n04: skipped",
+		},
+		"in the last batch": {
+			nodes: fleet(succeeds, fails, succeeds),
+			want:  "ended; n01: exit 0, n02: exit 1, n03: unverified",
+		},
+	}
+	for name, test := range tests {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, test.nodes, func(_ *testing.T, c *cluster) {
+				c.rollOut(checked()...)
+				c.checkStatus(test.want)
+			})
+		})
+	}
+}
+
+func TestGateDoesNotReplaceNewerVerdicts(t *testing.T) {
+	withCluster(t, webFleet(2), func(t *testing.T, c *cluster) {
+		judgeElsewhere := gateBefore("n02", func() {
+			c.SetHealth("n01", "web", api.HealthCritical)
+			c.runUnchecked(checkedWeb(withID, onFleet)...)
+		})
+
+		// The call gives up in the wait that follows its gate.
+		c.runWithTimeout(healthyDeadline+4*minHealthyTime, checkedWeb(withID, onFleet, judgeElsewhere)...)
+
+		c.checkStatus("interrupted; n01: unhealthy, n02: pending")
+	})
+}
+
+func TestStopEndsAWait(t *testing.T) {
+	withCluster(t, webFleet(2), func(t *testing.T, c *cluster) {
+		c.SetHealth("n01", "web", api.HealthCritical)
+		var stopper sync.WaitGroup
+		stop := atFirstWait(func() {
+			stopper.Go(func() {
+				_, err := c.stop()
+				checkNoError(t, err)
+			})
+		})
+
+		result := c.rollOut(checkedWeb(stop)...)
+		stopper.Wait()
+
+		checkErrorIs(t, result.Err(), consulexec.ErrStopped)
+		if took := result.Ended.Sub(result.Started); took > 5*time.Second {
+			t.Errorf("the run has taken %v, want it to end at once", took)
+		}
+		c.checkStartedOn("n01")
+		c.checkStatus("stopped; n01: unverified, n02: skipped")
+		c.checkNoLeftovers("after Stop")
+	})
+}
+
+func TestCallersThatShareARolloutAllWait(t *testing.T) {
+	for _, delay := range []time.Duration{0, 3 * time.Second, minHealthyTime + time.Second} {
+		t.Run(fmt.Sprint("the second after ", delay), func(t *testing.T) {
+			withCluster(t, webFleet(5), func(t *testing.T, c *cluster) {
+				c.concurrentCallers = true
+				afterStart("n03", minHealthyTime-time.Second, settingWeb(api.HealthCritical, "n03"))(c)
+
+				var callers sync.WaitGroup
+				for i := range 2 {
+					callers.Go(func() {
+						time.Sleep(time.Duration(i) * delay)
+						token := fmt.Sprint("caller-", i)
+						result := c.rollOut(checkedWeb(consulexec.WithToken(token))...)
+						checkStates(t, result, "n01: exit 0, n02: exit 0, n03: unhealthy, n04: skipped, n05: skipped")
+						c.checkPollRate(token)
+					})
+				}
+				callers.Wait()
+				c.checkStartedOn("n01 n02 n03")
+			})
+		})
+	}
+}
+
+func TestWaitMakesOneRequestASecondForAnyBatch(t *testing.T) {
+	withCluster(t, webFleet(40), func(t *testing.T, c *cluster) {
+		var before int
+		result := c.rollOut(checkedWeb(consulexec.WithBatches("100%"), atFirstWait(func() {
+			before = c.countRequests("GET", "/v1/health/") + c.countRequests("GET", "/v1/catalog/")
+		}))...)
+
+		checkNoError(t, result.Err())
+		after := c.countRequests("GET", "/v1/health/") + c.countRequests("GET", "/v1/catalog/")
+		checkText(t, "the number of requests in 10 s", fmt.Sprint(after-before), "10")
+	})
+}
+
+func TestRunWarnsIfChecksCannotProtectIt(t *testing.T) {
+	const noCheck, slowCheck = "has no health check", "less than twice the interval"
+	every := func(interval time.Duration) api.HealthCheck {
+		return api.HealthCheck{
+			ServiceID:  "web",
+			Status:     api.HealthPassing,
+			Definition: api.HealthCheckDefinition{IntervalDuration: interval},
+		}
+	}
+
+	tests := []struct {
+		name  string
+		check api.HealthCheck
+		want  string // or empty
+	}{
+		{name: "only a check of the node", check: api.HealthCheck{Status: api.HealthPassing}, want: noCheck},
+		{name: "a slow check", check: every(minHealthyTime/2 + time.Second), want: slowCheck},
+		{name: "a check that runs twice", check: every(minHealthyTime / 2)},
+		{name: "a check without an interval", check: every(0)},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			withCluster(t, webFleet(1), func(t *testing.T, c *cluster) {
+				c.fail(healthPolls, answerWithChecks(test.check))
+				var log bytes.Buffer
+				handler := slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn})
+
+				checkNoError(t, c.rollOut(checkedWeb(consulexec.WithLogger(slog.New(handler)))...).Err())
+
+				wantLines := min(len(test.want), 1)
+				if strings.Count(log.String(), "\n") != wantLines || !strings.Contains(log.String(), test.want) {
+					t.Errorf("got the warnings %q, want %d with %q", &log, wantLines, test.want)
+				}
+			})
+		})
+	}
+}
