@@ -3,6 +3,7 @@ package scenarios
 import (
 	"bytes"
 	"context"
+	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -830,4 +831,26 @@ func TestRunWarnsIfChecksCannotProtectIt(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestForgedNotesDoNotDecideAnything(t *testing.T) {
+	canaryKey := recordFolder() + "nodes/" + hex.EncodeToString([]byte("n01"))
+
+	withCluster(t, webFleet(2), func(t *testing.T, c *cluster) {
+		c.SetHealth("n01", "web", api.HealthCritical)
+		c.rollOut(checkedWeb()...)
+
+		c.Put(canaryKey, []byte(`{"State":"exited","Acked":1,"Ended":1}`))
+		checkStates(t, c.rollOut(checkedWeb()...), "n01: unhealthy, n02: skipped")
+
+		long := strings.Repeat("x", 10_000)
+		forged := `{"State":"exited","Acked":1,"Ended":1,"Unverified":true,"Unhealthy":{"ID":"%s","Output":"%s"}}`
+		c.Put(canaryKey, fmt.Appendf(nil, forged, long, long))
+		status := c.checkStatus("halted; n01: unhealthy, n02: skipped")
+		want := consulexec.UnhealthyError{Node: "n01", CheckID: long[:500], Output: long[:500]}
+		checkUnhealthy(t, "the status", status.Err(), want)
+
+		c.SetHealth("n01", "web", api.HealthPassing)
+		checkNoError(t, c.rollOut(checkedWeb()...).Err())
+	})
 }

@@ -22,6 +22,7 @@ func TestSoak(t *testing.T) {
 		return t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			t.Run("scenario", func(t *testing.T) { runRandomScenario(t, seed) })
 			t.Run("rollout", func(t *testing.T) { runRandomRollout(t, seed) })
+			t.Run("health", func(t *testing.T) { runRandomHealthRollout(t, seed) })
 		})
 	}
 	if *soakSeed != 0 {

@@ -1,0 +1,135 @@
+package scenarios
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+// Callers share a rollout in batches of one, while they die and requests fail. In half of the rollouts,
+// the release breaks one node within the minimum time. Whatever happens, these rules hold:
+//
+//   - No node starts less than the minimum time after the command has ended on another.
+//   - No node starts after the one that breaks, and neither a call nor Status reports a success.
+//   - Without such a node, the rollout can be finished.
+func TestRandomRolloutsWaitForHealth(t *testing.T) {
+	for seed := range uint64(32) {
+		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
+			t.Parallel()
+			runRandomHealthRollout(t, seed)
+		})
+	}
+}
+
+// A release is the command of a random rollout, and what it has done on all nodes.
+type release struct {
+	cluster     *cluster
+	breaks      string // the name of a node, or empty
+	breaksAfter time.Duration
+
+	mu        sync.Mutex // guards the fields below
+	endsAt    time.Time  // on the last node
+	hasBroken bool       // or will
+}
+
+// command returns the command of a node. It checks that the node may start.
+func (r *release) command(name string, takes time.Duration) exectest.Handler {
+	return func(ctx context.Context, j *exectest.Job) int {
+		r.mu.Lock()
+		if pause := time.Since(r.endsAt); pause < minHealthyTime || r.hasBroken {
+			r.cluster.t.Errorf("%s has started %v after the last node, although %q breaks", name, pause, r.breaks)
+		}
+		r.endsAt = time.Now().Add(takes)
+		r.hasBroken = r.hasBroken || name == r.breaks
+		r.mu.Unlock()
+
+		if name == r.breaks {
+			time.AfterFunc(takes+r.breaksAfter, func() { r.cluster.SetHealth(name, "web", api.HealthCritical) })
+		}
+		return sleeps(takes)(ctx, j)
+	}
+}
+
+func runRandomHealthRollout(t *testing.T, seed uint64) {
+	g := &generator{rand: rand.New(rand.NewPCG(seed, 2))}
+	r := &release{breaksAfter: g.upTo(minHealthyTime - time.Second)}
+
+	nodes := webFleet(3)
+	for i := 1; i < len(nodes); i++ {
+		nodes[i].command = r.command(nodes[i].name, g.upTo(5*time.Second))
+	}
+	if g.oneIn(2) {
+		r.breaks = pick(g, nodes[1:]).name
+	}
+
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		c.concurrentCallers = true
+		r.cluster = c
+		for range g.rand.IntN(4) {
+			outage := timedFault{after: g.upTo(time.Minute), do: failingFor(g.upTo(time.Minute), allRequests, refuse)}
+			fault := pick(g, []timedFault{g.requestFault(), outage})
+			time.AfterFunc(fault.after, func() { fault.do(c) })
+		}
+
+		var callers sync.WaitGroup
+		for i := range 1 + g.rand.IntN(3) {
+			opts := checkedWeb(withID, batchesOfOne, consulexec.WithHealthyDeadline(time.Second+g.upTo(9*time.Second)))
+			if g.oneIn(3) {
+				gateTakes := g.upTo(15 * time.Second)
+				opts = append(opts, gateThat(func([]string) { time.Sleep(gateTakes) }))
+			}
+			startAfter := g.upTo(30 * time.Second)
+			diesAt := pick(g, []int{1 + g.rand.IntN(120), maxRequests})
+
+			callers.Go(func() {
+				time.Sleep(startAfter)
+				result := c.runUntilRequest(diesAt, fmt.Sprint("caller-", i), opts)
+				if result.Err() == nil && r.breaks != "" {
+					t.Errorf("caller %d has succeeded, although %s breaks", i, r.breaks)
+				}
+			})
+		}
+		callers.Wait()
+		time.Sleep(5 * time.Minute) // the faults end, and sessions that were left expire
+
+		if status, err := c.status(); err == nil {
+			c.checkListAgrees(status)
+			if status.Err() == nil && r.breaks != "" {
+				t.Errorf("Status shows a success, although %s breaks", r.breaks)
+			}
+		}
+
+		result := c.rollOut(checkedWeb(batchesOfOne, consulexec.WithHealthyDeadline(time.Second))...)
+		status, _ := c.status()
+		checkFlag(t, "whether the last call has succeeded", result.Err() == nil, r.breaks == "")
+		checkFlag(t, "whether Status shows a success", status.Err() == nil, r.breaks == "")
+	})
+}
+
+// runUntilRequest makes a call that dies at the request with this number.
+func (c *cluster) runUntilRequest(number int, token string, opts options) *consulexec.Result {
+	ctx, kill := context.WithTimeout(c.t.Context(), callTimeout)
+	defer kill()
+
+	var requests atomic.Int64
+	c.Fault(exectest.Fault{
+		Match: func(r *http.Request) bool { return fromToken(token)(r) && int(requests.Add(1)) >= number },
+		Do: func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			kill()
+			refuse(w, r, next)
+		},
+	})
+
+	result, _ := c.runContext(ctx, append(opts, consulexec.WithToken(token))...)
+	return result
+}
