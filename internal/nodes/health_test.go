@@ -112,7 +112,7 @@ func TestHealthWaitEnds(t *testing.T) {
 		{name: "a late poll starts the time again", polls: ". . ___. . . ."},
 		{
 			name: "failures postpone the deadline", polls: "a a ! ! ! a a a a",
-			wantUnhealthy: "a", wantUnverified: "", wantOutages: 3 * time.Second,
+			wantUnhealthy: "a", wantOutages: 3 * time.Second,
 		},
 		{
 			name: "a slow answer postpones it too", polls: "a ~~~~a a a a a",
@@ -171,7 +171,10 @@ func TestHealthWaitReportsChanges(t *testing.T) {
 		},
 		{name: "a node fails", polls: "a a a a a a", want: []string{"become [a] 5", "unhealthy a"}},
 		{name: "Consul fails at first", polls: "! . . . .", want: []string{"stay [a b] 3"}},
-		{name: "an outage moves the end", polls: ". ! ! ! . . . .", want: []string{"stay [a b] 3", "stay [a b] 7"}},
+		{
+			name: "an outage moves the end", polls: ". ! ! ! . . . .",
+			want: []string{"stay [a b] 3", "stay [a b] 7"},
+		},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -205,7 +208,8 @@ func TestPollsAreSpacedByTheSizeOfTheAnswer(t *testing.T) {
 		poll.NumListed = numListed
 		r.Polled(poll)
 
-		wantEqual(t, fmt.Sprint("the pause after ", numListed, " nodes"), r.NextPoll().Sub(poll.EndedAt), want)
+		pause := r.NextPoll().Sub(poll.EndedAt)
+		wantEqual(t, fmt.Sprint("the pause after ", numListed, " nodes"), pause, want)
 	}
 }
 

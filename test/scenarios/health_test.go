@@ -271,7 +271,10 @@ func TestUnhealthyNodesCountAsFailures(t *testing.T) {
 		{
 			name: "the last batch, which is never replayed", nodes: webFleet(2), options: checkedWeb(),
 			calls: []sequenceCall{
-				{before: settingWeb(api.HealthCritical, "n02"), wantStarted: "n01 n02", wantErr: "n02: unhealthy"},
+				{
+					before:      settingWeb(api.HealthCritical, "n02"),
+					wantStarted: "n01 n02", wantErr: "n02: unhealthy",
+				},
 				{wantStarted: "n01 n02", wantErr: "n02: unhealthy"},
 				{before: settingWeb(api.HealthPassing, "n02"), wantStarted: "n01 n02", wantReplayed: true},
 			},
@@ -283,7 +286,8 @@ func TestUnhealthyNodesCountAsFailures(t *testing.T) {
 			calls: []sequenceCall{{
 				wantStarted: "n01 n02 n03",
 				wantStates:  "n01: exit 0, n02: exit 1, n03: unverified, n04: skipped",
-				wantErr:     "with WithMaxFailures(2); 1 of 4 nodes failed: n02: exit status 1; 1 of 4 nodes unverified",
+				wantErr: "with WithMaxFailures(2); " +
+					"1 of 4 nodes failed: n02: exit status 1; 1 of 4 nodes unverified",
 			}},
 		},
 	})
@@ -310,7 +314,10 @@ func TestEachCallJudgesHealthAnew(t *testing.T) {
 			name: "but not an excluded node", nodes: webFleet(3), options: checkedWeb(),
 			calls: []sequenceCall{
 				unhealthyCanary,
-				{options: checkedWeb(consulexec.WithoutNodes("n01")), wantStarted: all, wantBatches: "n02 | n03"},
+				{
+					options:     checkedWeb(consulexec.WithoutNodes("n01")),
+					wantStarted: all, wantBatches: "n02 | n03",
+				},
 			},
 		},
 		{
@@ -320,7 +327,8 @@ func TestEachCallJudgesHealthAnew(t *testing.T) {
 				{
 					options:     options{consulexec.WithService("web"), consulexec.WithBatches("1", "2")},
 					wantStarted: "n01",
-					wantErr: `no minimum healthy time, but an earlier call with the ID had WithService("web"), ` +
+					wantErr: `no minimum healthy time, but an earlier call with the ID had ` +
+						`WithService("web"), ` +
 						`WithNodeRegexp("^n"), WithBatches("1", "2"), WithMinHealthyTime(10s): repeat`,
 				},
 			},
@@ -333,14 +341,20 @@ func TestEachCallJudgesHealthAnew(t *testing.T) {
 					before: breakCanary, options: checkedWeb(theRest), wantStarted: "n01",
 					wantStates: "n02: skipped, n03: skipped", wantErr: inOtherCall,
 				},
-				{before: settingWeb(api.HealthPassing, "n01"), options: checkedWeb(theRest), wantStarted: all},
+				{
+					before: settingWeb(api.HealthPassing, "n01"), options: checkedWeb(theRest),
+					wantStarted: all,
+				},
 			},
 		},
 		{
 			name: "even of one that has left, and so no longer has the service", nodes: webFleet(3),
 			calls: []sequenceCall{
 				{options: checkedWeb(canary), wantStarted: "n01"},
-				{before: leavingCatalog("n01"), options: checkedWeb(), wantStarted: "n01", wantErr: "n01: unhealthy"},
+				{
+					before: leavingCatalog("n01"), options: checkedWeb(),
+					wantStarted: "n01", wantErr: "n01: unhealthy",
+				},
 			},
 		},
 		{
@@ -357,7 +371,8 @@ func TestEachCallJudgesHealthAnew(t *testing.T) {
 				{
 					before:  afterStart("n02", time.Second, breakCanary),
 					options: checkedWeb(consulexec.WithNodes("n02")), wantStarted: "n01 n02",
-					wantStates: "n02: exit 0", wantErr: "the failure limit has ended the wait for health " + inOtherCall,
+					wantStates: "n02: exit 0",
+					wantErr:    "the failure limit has ended the wait for health " + inOtherCall,
 				},
 			},
 		},
@@ -652,7 +667,7 @@ func TestCancelledLastWaitLeavesTheRunInterrupted(t *testing.T) {
 
 func TestSuccessThatAnotherCallLearnsIsUnverified(t *testing.T) {
 	nodes := withAgents(fleet(succeeds, sleeps(time.Minute)), exectest.WithService("web"), 1, 2)
-	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+	withCluster(t, nodes, func(_ *testing.T, c *cluster) {
 		once := consulexec.WithMaxNodes(1)
 		c.rollOut(once)
 		c.crashAt(consulexec.EventAck, "n02", checkedWeb()...)
@@ -721,7 +736,7 @@ func TestUnverifiedNodeAtALimitIsNoInterruption(t *testing.T) {
 }
 
 func TestGateDoesNotReplaceNewerVerdicts(t *testing.T) {
-	withCluster(t, webFleet(2), func(t *testing.T, c *cluster) {
+	withCluster(t, webFleet(2), func(_ *testing.T, c *cluster) {
 		judgeElsewhere := gateBefore("n02", func() {
 			c.SetHealth("n01", "web", api.HealthCritical)
 			c.runUnchecked(checkedWeb(withID, onFleet)...)
@@ -771,7 +786,8 @@ func TestCallersThatShareARolloutAllWait(t *testing.T) {
 						time.Sleep(time.Duration(i) * delay)
 						token := fmt.Sprint("caller-", i)
 						result := c.rollOut(checkedWeb(consulexec.WithToken(token))...)
-						checkStates(t, result, "n01: exit 0, n02: exit 0, n03: unhealthy, n04: skipped, n05: skipped")
+						checkStates(t, result,
+							"n01: exit 0, n02: exit 0, n03: unhealthy, n04: skipped, n05: skipped")
 						c.checkPollRate(token)
 					})
 				}
@@ -825,8 +841,9 @@ func TestRunWarnsIfChecksCannotProtectIt(t *testing.T) {
 				checkNoError(t, c.rollOut(checkedWeb(consulexec.WithLogger(slog.New(handler)))...).Err())
 
 				wantLines := min(len(test.want), 1)
-				if strings.Count(log.String(), "\n") != wantLines || !strings.Contains(log.String(), test.want) {
-					t.Errorf("got the warnings %q, want %d with %q", &log, wantLines, test.want)
+				got := log.String()
+				if strings.Count(got, "\n") != wantLines || !strings.Contains(got, test.want) {
+					t.Errorf("got the warnings %q, want %d with %q", got, wantLines, test.want)
 				}
 			})
 		})
@@ -844,7 +861,8 @@ func TestForgedNotesDoNotDecideAnything(t *testing.T) {
 		checkStates(t, c.rollOut(checkedWeb()...), "n01: unhealthy, n02: skipped")
 
 		long := strings.Repeat("x", 10_000)
-		forged := `{"State":"exited","Acked":1,"Ended":1,"Unverified":true,"Unhealthy":{"ID":"%s","Output":"%s"}}`
+		forged := `{"State":"exited","Acked":1,"Ended":1,"Unverified":true,` +
+			`"Unhealthy":{"ID":"%s","Output":"%s"}}`
 		c.Put(canaryKey, fmt.Appendf(nil, forged, long, long))
 		status := c.checkStatus("halted; n01: unhealthy, n02: skipped")
 		want := consulexec.UnhealthyError{Node: "n01", CheckID: long[:500], Output: long[:500]}

@@ -47,14 +47,17 @@ func (r *release) command(name string, takes time.Duration) exectest.Handler {
 	return func(ctx context.Context, j *exectest.Job) int {
 		r.mu.Lock()
 		if pause := time.Since(r.endsAt); pause < minHealthyTime || r.hasBroken {
-			r.cluster.t.Errorf("%s has started %v after the last node, although %q breaks", name, pause, r.breaks)
+			r.cluster.t.Errorf("%s has started %v after the last node; the one that breaks is %q",
+				name, pause, r.breaks)
 		}
 		r.endsAt = time.Now().Add(takes)
 		r.hasBroken = r.hasBroken || name == r.breaks
 		r.mu.Unlock()
 
 		if name == r.breaks {
-			time.AfterFunc(takes+r.breaksAfter, func() { r.cluster.SetHealth(name, "web", api.HealthCritical) })
+			time.AfterFunc(takes+r.breaksAfter, func() {
+				r.cluster.SetHealth(name, "web", api.HealthCritical)
+			})
 		}
 		return sleeps(takes)(ctx, j)
 	}
@@ -76,14 +79,16 @@ func runRandomHealthRollout(t *testing.T, seed uint64) {
 		c.concurrentCallers = true
 		r.cluster = c
 		for range g.rand.IntN(4) {
-			outage := timedFault{after: g.upTo(time.Minute), do: failingFor(g.upTo(time.Minute), allRequests, refuse)}
+			outage := timedFault{after: g.upTo(time.Minute)}
+			outage.do = failingFor(g.upTo(time.Minute), allRequests, refuse)
 			fault := pick(g, []timedFault{g.requestFault(), outage})
 			time.AfterFunc(fault.after, func() { fault.do(c) })
 		}
 
 		var callers sync.WaitGroup
 		for i := range 1 + g.rand.IntN(3) {
-			opts := checkedWeb(withID, batchesOfOne, consulexec.WithHealthyDeadline(time.Second+g.upTo(9*time.Second)))
+			deadline := time.Second + g.upTo(9*time.Second)
+			opts := checkedWeb(withID, batchesOfOne, consulexec.WithHealthyDeadline(deadline))
 			if g.oneIn(3) {
 				gateTakes := g.upTo(15 * time.Second)
 				opts = append(opts, gateThat(func([]string) { time.Sleep(gateTakes) }))

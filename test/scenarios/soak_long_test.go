@@ -15,7 +15,7 @@ var (
 	soakSeed = flag.Uint64("seed", 0, "repeat only the run with this seed")
 )
 
-// TestSoak runs random scenarios and rollouts in turn, until its time is over or one
+// TestSoak runs the kinds of random tests in turn, until its time is over or one
 // fails. The name of each subtest has the seed that repeats it.
 func TestSoak(t *testing.T) {
 	runSeed := func(seed uint64) bool {
