@@ -80,10 +80,11 @@ func (a *App) prepareOptions() error {
 
 	a.log = format.NewVerboseLog(a.Screen)
 	a.lockWait = new(lockWait)
+	handler := &logHandler{lockWait: a.lockWait}
 	if a.Config.Verbose {
-		a.lockWait.verbose = a.log
+		handler.verbose = a.log
 	}
-	a.options = append(a.options, consulexec.WithLogger(slog.New(a.lockWait)))
+	a.options = append(a.options, consulexec.WithLogger(slog.New(handler)))
 
 	if a.Config.Confirm {
 		answers, err := a.openAnswers()

@@ -143,7 +143,7 @@ func TestNameOfTheLockHolderIsEscaped(t *testing.T) {
 		holders := map[string]string{"": "another call", "a \x1b[2J\u202e": `a\x20\x1b[2J\xe2\x80\xae`}
 		for holder, want := range holders {
 			wait := new(lockWait)
-			slog.New(wait).Info("any text", "step", "lock", "holder", holder)
+			slog.New(&logHandler{lockWait: wait}).Info("any text", "step", "lock", "holder", holder)
 			time.Sleep(briefLockWait)
 
 			fixture.CheckMatches(t, "the message", wait.takeMessage("a"), "waiting for "+want+", which …")

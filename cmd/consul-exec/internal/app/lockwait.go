@@ -2,8 +2,6 @@ package app
 
 import (
 	"cmp"
-	"context"
-	"log/slog"
 	"sync"
 	"time"
 
@@ -16,43 +14,12 @@ import (
 const briefLockWait = 2 * time.Second
 
 // A lockWait knows whether the call is waiting for the lock of its ID, and for whom. The library
-// says so only in its log, so this is a [slog.Handler]. Several goroutines may call its methods.
+// says so only in its log, so a [logHandler] tells it. Several goroutines may call its methods.
 type lockWait struct {
-	verbose *format.VerboseLog // gets all messages; nil without -verbose
-
 	mu           sync.Mutex // guards the fields below
 	since        time.Time  // zero unless the call is waiting
 	holder       string     // empty if it is not known
 	hasAnnounced bool       // the message about this holder has been taken
-}
-
-func (w *lockWait) Enabled(_ context.Context, level slog.Level) bool {
-	return w.verbose != nil || level >= slog.LevelInfo
-}
-
-// WithAttrs and WithGroup have no effect, as in a VerboseLog.
-func (w *lockWait) WithAttrs([]slog.Attr) slog.Handler { return w }
-func (w *lockWait) WithGroup(string) slog.Handler      { return w }
-
-func (w *lockWait) Handle(ctx context.Context, record slog.Record) error {
-	var step, holder string
-	record.Attrs(func(attr slog.Attr) bool {
-		switch attr.Key {
-		case "step":
-			step = attr.Value.String()
-		case "holder":
-			holder = attr.Value.String()
-		}
-		return true
-	})
-	if step == "lock" {
-		w.begin(holder)
-	}
-
-	if w.verbose == nil {
-		return nil
-	}
-	return w.verbose.Handle(ctx, record)
 }
 
 // begin notes that the call waits for a holder, which may have taken over from another one.
