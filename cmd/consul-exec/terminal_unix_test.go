@@ -136,6 +136,41 @@ func TestConfirmAsksBeforeEachBatch(t *testing.T) {
 	}
 }
 
+func TestConfirmFollowsTheWaitForHealth(t *testing.T) {
+	t.Parallel()
+
+	cluster := fixture.NewCluster(t,
+		fixture.AnsweringNode("web-1", "", 0), fixture.AnsweringNode("web-2", "", 0))
+	cmd := newCommand(t, cluster.URL, "-format=group", "-batches=1", "-max-failures=2", "-confirm",
+		"-min-healthy-time=1s", "-healthy-deadline=1ms", "x")
+	term := startInTerminal(t, cmd, 80)
+
+	term.transcript.waitFor(t, `run it on web-1\?`)
+	term.typeKeys(t, "y\n")
+	term.transcript.waitFor(t, `\d:\d\d waiting for web-1 to stay healthy, 0:01 left; 1/2 done, 0 failed`)
+	term.transcript.waitFor(t, `run it on web-2\?`)
+	cluster.SetHealth("web-1", "", "critical")
+	term.typeKeys(t, "y\n")
+	term.transcript.waitFor(t, `(?s)asking again.*run it on web-2\?`)
+	term.typeKeys(t, "n\n")
+	term.wait()
+
+	visible, _ := term.render(t)
+	fixture.CheckMatches(t, "the terminal", visible, `……
+batch 1: web-1
+waiting for web-1 to stay healthy
+==> web-1 (1): finished with exit code 0
+so far: 1 ok
+run it on web-2? [y/N]
+y
+……==> web-1: unhealthy: check node is critical
+so far: 0 ok, 1 failed: web-1 (unhealthy)
+asking again, because …
+run it on web-2? [y/N]
+n
+……`)
+}
+
 func TestConfirmAsksWhenTheScriptComesFromStandardInput(t *testing.T) {
 	t.Parallel()
 

@@ -27,6 +27,8 @@ type App struct {
 
 	log      *format.VerboseLog
 	lockWait *lockWait
+	warnings *healthWarnings
+	asking   chan struct{}       // nil without -confirm; see prompt.asking
 	preview  *format.Preview     // nil without -confirm
 	options  []consulexec.Option // those of Config, and those that Run adds
 }
@@ -80,7 +82,8 @@ func (a *App) prepareOptions() error {
 
 	a.log = format.NewVerboseLog(a.Screen)
 	a.lockWait = new(lockWait)
-	handler := &logHandler{lockWait: a.lockWait}
+	a.warnings = new(healthWarnings)
+	handler := &logHandler{lockWait: a.lockWait, warnings: a.warnings}
 	if a.Config.Verbose {
 		handler.verbose = a.log
 	}
@@ -92,8 +95,9 @@ func (a *App) prepareOptions() error {
 			return err
 		}
 		a.preview = format.NewPreview(a.Config, a.Screen)
-		gate := newPrompt(a.Screen, a.preview, answers).ask
-		a.options = append(a.options, consulexec.WithGate(gate))
+		prompt := newPrompt(a.Screen, a.preview, answers)
+		a.asking = prompt.asking
+		a.options = append(a.options, consulexec.WithGate(prompt.ask))
 	}
 	return nil
 }

@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"runtime"
+	"slices"
 	"strings"
 
 	"golang.org/x/term"
@@ -61,12 +62,18 @@ type prompt struct {
 	// answers holds at most one line that the user has typed. It is closed at the end of
 	// the input.
 	answers chan string
+
+	// asking gets a value before each question. No event says that a wait for health has ended, and its
+	// progress line must not cover the answer.
+	asking chan struct{}
+
+	approved []string // the batch of the last answer
 }
 
 // newPrompt starts to read answers. Reading continues until the input or the program
 // ends, so that lines typed between two questions can be discarded.
 func newPrompt(s *screen.Screen, preview *format.Preview, input io.Reader) *prompt {
-	p := &prompt{screen: s, preview: preview, answers: make(chan string, 1)}
+	p := &prompt{screen: s, preview: preview, answers: make(chan string, 1), asking: make(chan struct{})}
 	go p.readAnswers(input)
 	return p
 }
@@ -85,7 +92,11 @@ func (p *prompt) readAnswers(input io.Reader) {
 
 // ask is the gate of the run. It returns nil if the user approves the next batch.
 func (p *prompt) ask(ctx context.Context, next []string, soFar *consulexec.Result) error {
+	p.asking <- struct{}{}
 	p.preview.Show(soFar)
+	if slices.Equal(next, p.approved) {
+		p.screen.Log("asking again, because the state of the nodes changed before this batch could begin")
+	}
 
 	// A line that was typed before the question does not answer it.
 	select {
@@ -101,6 +112,7 @@ func (p *prompt) ask(ctx context.Context, next []string, soFar *consulexec.Resul
 		if !isYes(answer) {
 			return errors.New("you did not say yes")
 		}
+		p.approved = next
 		return nil
 	}
 }

@@ -15,14 +15,22 @@ import (
 
 // A dryRunReport is what -dry-run prints. The tags are for -format=json.
 type dryRunReport struct {
-	Type     string                  `json:"type"`
-	Started  []string                `json:"started,omitempty"`
-	Batches  [][]string              `json:"batches"`
-	MaxNodes int                     `json:"max_nodes,omitempty"` // what earlier calls have left
-	Down     []consulexec.NodeResult `json:"down,omitempty"`
-	Command  string                  `json:"command"`
-	Args     []string                `json:"args,omitempty"`
-	Job      *consulexec.Job         `json:"job,omitempty"` // only with -verbose
+	Type       string                  `json:"type"`
+	Started    []string                `json:"started,omitempty"`
+	Batches    [][]string              `json:"batches"`
+	HealthWait *plannedWait            `json:"health_wait,omitempty"`
+	MaxNodes   int                     `json:"max_nodes,omitempty"` // what earlier calls have left
+	Down       []consulexec.NodeResult `json:"down,omitempty"`
+	Command    string                  `json:"command"`
+	Args       []string                `json:"args,omitempty"`
+	Job        *consulexec.Job         `json:"job,omitempty"` // only with -verbose
+}
+
+// A plannedWait describes the wait for health that follows each batch.
+type plannedWait struct {
+	MinHealthySeconds float64 `json:"min_healthy_seconds"`
+	DeadlineSeconds   float64 `json:"deadline_seconds"`
+	BeforeFirstBatch  bool    `json:"before_first_batch,omitempty"` // for the nodes of earlier calls
 }
 
 // dryRun carries out -dry-run, and returns the exit status. It only reads from Consul.
@@ -37,6 +45,13 @@ func (a *App) dryRun(ctx context.Context, exec *consulexec.Exec) int {
 		Down:     plan.Down,
 		Command:  a.Config.Command,
 		Args:     a.Config.Args,
+	}
+	if a.Config.MinHealthyTime > 0 && len(plan.Started)+len(plan.Batches) > 0 {
+		p.HealthWait = &plannedWait{
+			MinHealthySeconds: a.Config.MinHealthyTime.Seconds(),
+			DeadlineSeconds:   a.Config.HealthyDeadline.Seconds(),
+			BeforeFirstBatch:  len(plan.Started) > 0,
+		}
 	}
 	if a.Config.Verbose {
 		job := exec.Job()
@@ -54,12 +69,14 @@ func (a *App) dryRun(ctx context.Context, exec *consulexec.Exec) int {
 func (a *App) printPlan(p dryRunReport) {
 	if len(p.Started) > 0 {
 		a.Screen.Print(fmt.Sprintf("already started (%d): %s\n", len(p.Started), nodeset.Fold(p.Started)))
+		a.printHealthWait()
 	}
 	if len(p.Started) > 0 && len(p.Batches) == 0 {
 		a.Screen.Print("this call would start the command on no further node\n")
 	}
 	for i, batch := range p.Batches {
 		a.Screen.Print(fmt.Sprintf("batch %d (%d): %s\n", i+1, len(batch), nodeset.Fold(batch)))
+		a.printHealthWait()
 	}
 	if p.MaxNodes > 0 && len(p.Batches) > 0 {
 		a.Screen.Print(fmt.Sprintf("at most %d of these nodes run the command\n", p.MaxNodes))
@@ -87,6 +104,15 @@ func (a *App) printPlan(p dryRunReport) {
 	}
 	a.printField("Script", string(p.Job.Script))
 	a.printField("Wait", p.Job.Wait.String())
+}
+
+// printHealthWait prints the line for one wait, if the run has any.
+func (a *App) printHealthWait() {
+	const line = "wait until the nodes that have succeeded stay healthy for %v (deadline %v)\n"
+
+	if a.Config.MinHealthyTime > 0 {
+		a.Screen.Print(fmt.Sprintf(line, a.Config.MinHealthyTime, a.Config.HealthyDeadline))
+	}
 }
 
 // printField prints a value unless it is empty. Several lines go below the name, indented.

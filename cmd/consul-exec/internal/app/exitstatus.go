@@ -13,7 +13,7 @@ import (
 const (
 	statusOK            = 0
 	statusError         = 1 // the run itself has failed
-	statusCommandFailed = 2
+	statusCommandFailed = 2 // or it has left a node unhealthy
 	statusIncomplete    = 3 // no command has failed, but a node has no good outcome
 	statusActive        = 4 // -status has found the run in progress
 
@@ -45,6 +45,8 @@ func runStatus(cfg *cmdline.Config, result *consulexec.Result) int {
 	switch {
 	case cfg.Format == cmdline.FormatRaw:
 		return commandStatus(result)
+	case result.Done && format.UnhealthyIn(result.Err()) != nil: // it may be a node of another call
+		return statusCommandFailed
 	case !result.Done || len(result.Nodes) == 0:
 		return statusError
 	case slices.ContainsFunc(result.Nodes, commandFailed):
@@ -63,7 +65,7 @@ func viewStatus(status *consulexec.RunStatus) int {
 		return statusOK
 	case isActive(status):
 		return statusActive
-	case slices.ContainsFunc(status.Nodes, commandFailed):
+	case slices.ContainsFunc(status.Nodes, commandFailed) || format.UnhealthyIn(status.Err()) != nil:
 		return statusCommandFailed
 	default:
 		return statusIncomplete
@@ -80,7 +82,7 @@ func commandFailed(node consulexec.NodeResult) bool {
 }
 
 // commandStatus returns the exit status of the command, for -format=raw. It returns 0
-// only if all of the output has arrived.
+// only if all of the output has arrived, and the health of no node is in doubt.
 func commandStatus(result *consulexec.Result) int {
 	for _, node := range result.Nodes {
 		if node.State != consulexec.StateExited {
@@ -91,7 +93,8 @@ func commandStatus(result *consulexec.Result) int {
 		if node.ExitCode > 0 {
 			return min(node.ExitCode, statusRawError)
 		}
-		if node.Err == nil && result.Done && !format.IsReplayedWithoutOutput(node) {
+		isHealthInDoubt := node.Unverified || format.UnhealthyIn(result.Err()) != nil
+		if node.Err == nil && result.Done && !isHealthInDoubt && !format.IsReplayedWithoutOutput(node) {
 			return statusOK
 		}
 	}

@@ -53,7 +53,7 @@ func writeFailedFile(
 	return nil
 }
 
-// unsuccessfulNodes returns the sorted names of the nodes that have an error, and of those
+// unsuccessfulNodes returns the sorted names of the nodes that need a retry, and of those
 // from -nodes and -nodes-file that never got the job. It omits excluded nodes.
 func unsuccessfulNodes(cfg *cmdline.Config, result *consulexec.Result) []string {
 	var names []string
@@ -64,7 +64,7 @@ func unsuccessfulNodes(cfg *cmdline.Config, result *consulexec.Result) []string 
 		}
 	}
 	for _, node := range result.Nodes {
-		if node.Err != nil {
+		if needsRetry(node) {
 			names = append(names, node.Node)
 		}
 	}
@@ -74,6 +74,11 @@ func unsuccessfulNodes(cfg *cmdline.Config, result *consulexec.Result) []string 
 	})
 	slices.Sort(names)
 	return slices.Compact(names)
+}
+
+// needsRetry reports whether a node has an error, or is not known to be healthy after the command.
+func needsRetry(node consulexec.NodeResult) bool {
+	return node.Err != nil || node.Unverified
 }
 
 // unselectedNodes returns the failed nodes of which it can't be shown that the command
@@ -134,7 +139,7 @@ func unexpectedFailures(ctx context.Context, result *consulexec.Result, targets 
 	for _, node := range result.Nodes {
 		_, isTarget := slices.BinarySearch(targets, node.Node)
 		hasAcked := !node.Acked.IsZero() || (wasKilling && node.State == consulexec.StateLost)
-		if node.Err != nil && hasAcked && !isTarget {
+		if needsRetry(node) && hasAcked && !isTarget {
 			names = append(names, node.Node)
 		}
 	}

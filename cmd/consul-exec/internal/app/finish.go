@@ -29,7 +29,9 @@ func (r *run) finish(ctx context.Context, result *consulexec.Result) int {
 
 	r.logReplay(result)
 	if r.filter.hasAnythingToReport(result) {
+		r.logWarnings()
 		r.logMissingOutput(result)
+		r.logUnverified(result)
 		r.logRunError(result, status)
 	}
 	for _, err := range fileErrs {
@@ -117,6 +119,19 @@ func (r *run) logMissingOutput(result *consulexec.Result) {
 	if names := nodeNames(result, format.IsReplayedWithoutOutput); len(names) > 0 {
 		r.screen.Log("output is missing: " + nodeset.Brief(names) +
 			" ran the command for an earlier call, and can't repeat its output now")
+	}
+}
+
+// logUnverified names the nodes whose health no wait has judged. The run's error only counts them.
+func (r *run) logUnverified(result *consulexec.Result) {
+	if format.IsInteractive(r.cfg, r.screen) {
+		return // the summary has their names
+	}
+
+	isUnverified := func(node consulexec.NodeResult) bool { return node.Unverified }
+	if names := nodeNames(result, isUnverified); len(names) > 0 {
+		r.screen.Log("unverified: " + nodeset.Brief(names) +
+			" ran the command, but the run has ended without a verdict on health")
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 type logHandler struct {
 	verbose  *format.VerboseLog // nil without -verbose
 	lockWait *lockWait
+	warnings *healthWarnings
 }
 
 func (h *logHandler) Enabled(_ context.Context, level slog.Level) bool {
@@ -31,6 +32,9 @@ func (h *logHandler) Handle(ctx context.Context, record slog.Record) error {
 
 	if attrs["step"] == "lock" {
 		h.lockWait.begin(attrs["holder"])
+	}
+	if record.Level == slog.LevelWarn && h.warnings.add(attrs) {
+		return nil // -verbose would repeat it
 	}
 
 	if h.verbose == nil {

@@ -37,6 +37,8 @@ type progress struct {
 	ended     map[string]end // has an entry for each node that has ended
 	numEnded  map[end]int
 
+	healthWait *healthWait // nil unless the run is waiting for health
+
 	replayed     map[string]bool // the nodes on which another call has started the command
 	hasNewAck    bool            // a node that is not replayed has acknowledged the job
 	hasAnnounced bool            // the start message has been taken
@@ -70,7 +72,20 @@ func (p *progress) record(event consulexec.Event) {
 			p.isRunning[name] = false
 		}
 
+	case consulexec.EventHealthWait:
+		p.healthWait = newHealthWait(event)
+
+	case consulexec.EventUnhealthy:
+		// A node of another call may not be a part of this run.
+		if _, hasEnded := p.ended[event.Node]; hasEnded {
+			p.setEnd(event.Node, end{state: consulexec.StateExited, hasErr: true})
+		}
+
+	case consulexec.EventBatch:
+		p.endHealthWait()
+
 	case consulexec.EventAck:
+		p.endHealthWait() // another call may have run the next batch
 		p.forgetEnd(event.Node)
 		p.isRunning[event.Node] = true
 		p.running++
@@ -84,12 +99,20 @@ func (p *progress) record(event consulexec.Event) {
 			p.running--
 		}
 		p.isRunning[event.Node] = false
-
-		p.forgetEnd(event.Node)
-		how := end{state: event.State, hasErr: event.Err != nil}
-		p.ended[event.Node] = how
-		p.numEnded[how]++
+		p.setEnd(event.Node, end{state: event.State, hasErr: event.Err != nil})
 	}
+}
+
+// endHealthWait notes that the run is not waiting for health. No event says so directly.
+func (p *progress) endHealthWait() {
+	p.healthWait = nil
+}
+
+// setEnd counts the end of a node, in place of an earlier one.
+func (p *progress) setEnd(node string, how end) {
+	p.forgetEnd(node)
+	p.ended[node] = how
+	p.numEnded[how]++
 }
 
 // forgetEnd undoes the count of a node's end, if there was one. A node that was down or
@@ -115,10 +138,16 @@ func (p *progress) isActivity(event consulexec.Event) bool {
 
 // line returns the progress line. It counts nodes as the summary does.
 func (p *progress) line() string {
-	seconds := int(time.Since(p.startedAt).Seconds())
-	failed := p.numEnded[end{state: consulexec.StateExited, hasErr: true}]
-	line := fmt.Sprintf("%d:%02d %d/%d done, %d running, %d failed",
-		seconds/60, seconds%60, len(p.ended), len(p.isRunning), p.running, failed)
+	line := minutesAndSeconds(time.Since(p.startedAt))
+	done := fmt.Sprintf("%d/%d done", len(p.ended), len(p.isRunning))
+
+	// The wait comes first, because a narrow terminal cuts the end off.
+	if p.healthWait != nil {
+		line += " " + p.healthWait.progressText() + "; " + done
+	} else {
+		line += fmt.Sprintf(" %s, %d running", done, p.running)
+	}
+	line += fmt.Sprintf(", %d failed", p.numEnded[end{state: consulexec.StateExited, hasErr: true}])
 
 	for _, state := range format.LostStates {
 		if count := p.numEnded[end{state: state, hasErr: true}]; count > 0 {
@@ -126,6 +155,12 @@ func (p *progress) line() string {
 		}
 	}
 	return line
+}
+
+// minutesAndSeconds returns a duration such as 1:05, rounded down.
+func minutesAndSeconds(d time.Duration) string {
+	seconds := int64(d / time.Second)
+	return fmt.Sprintf("%d:%02d", seconds/60, seconds%60)
 }
 
 // takeStartMessage returns the message that says where the command runs. It does so once,

@@ -24,6 +24,7 @@ type run struct {
 	screen   *screen.Screen
 	exec     *consulexec.Exec
 	lockWait *lockWait
+	warnings *healthWarnings
 
 	// Events pass through these in order.
 	assembler *format.Assembler
@@ -31,6 +32,7 @@ type run struct {
 	filter    *replayFilter
 	printer   format.Printer
 
+	asking    <-chan struct{} // nil without -confirm
 	preview   *format.Preview // nil without -confirm
 	outputDir *outputdir.Dir  // nil without -output-dir
 
@@ -46,10 +48,12 @@ func (a *App) runCommand(ctx context.Context, exec *consulexec.Exec) int {
 		screen:    a.Screen,
 		exec:      exec,
 		lockWait:  a.lockWait,
+		warnings:  a.warnings,
 		assembler: format.NewAssembler(a.Config, a.Screen),
 		progress:  newProgress(a.Config),
 		filter:    newReplayFilter(a.Config, printer),
 		printer:   printer,
+		asking:    a.asking,
 		preview:   a.preview,
 	}
 	if a.Config.OutputDir != "" {
@@ -90,6 +94,8 @@ func (r *run) watch(ctx context.Context) *consulexec.Result {
 			}
 			r.handleEvent(event)
 			handled <- struct{}{}
+		case <-r.asking:
+			r.progress.endHealthWait()
 		case <-time.After(idleTime):
 			r.handleIdle()
 		}
@@ -106,9 +112,8 @@ func (r *run) handleEvent(event consulexec.Event) {
 	r.announceWaiting()
 	r.lockWait.end() // only now, because the silence so far was no wait for Consul
 	r.announceStart(event)
-	if event.Type == consulexec.EventBatch && r.screen.StderrIsTerminal {
-		r.screen.Log(fmt.Sprintf("batch %d: %s", event.Batch, nodeset.Brief(event.Nodes)))
-	}
+	r.announceWarnings()
+	r.announceStep(event)
 
 	if r.outputDir != nil {
 		r.outputDir.Record(event)
@@ -148,7 +153,52 @@ func (r *run) handleIdle() {
 	r.announceLockHolder()
 	r.announceWaiting()
 	r.announceStart(consulexec.Event{})
+	r.announceWarnings()
 	r.screen.Flush()
+	r.countDown()
+}
+
+// countDown keeps the progress line up to date during a wait for health, which has no heartbeats.
+func (r *run) countDown() {
+	if r.progress.healthWait == nil {
+		return
+	}
+	if r.lockWait.isWaiting() { // that comes after the wait for health
+		r.progress.endHealthWait()
+	}
+	r.screen.ShowProgress(r.progress.line())
+}
+
+// announceStep says on a terminal that a batch begins, or whose health the run waits for.
+func (r *run) announceStep(event consulexec.Event) {
+	if !r.screen.StderrIsTerminal {
+		return
+	}
+
+	switch event.Type {
+	case consulexec.EventBatch:
+		r.screen.Log(fmt.Sprintf("batch %d: %s", event.Batch, nodeset.Brief(event.Nodes)))
+	case consulexec.EventHealthWait:
+		// The event recurs if only its time has changed.
+		message := newHealthWait(event).message()
+		if current := r.progress.healthWait; current == nil || current.message() != message {
+			r.screen.Log(message)
+		}
+	}
+}
+
+// announceWarnings prints the warnings about health checks. If that could make cron send mail although
+// nothing is new, it leaves them to the end of the run.
+func (r *run) announceWarnings() {
+	if !r.cfg.OnlyNew || r.screen.StderrIsTerminal {
+		r.logWarnings()
+	}
+}
+
+func (r *run) logWarnings() {
+	for _, message := range r.warnings.take() {
+		r.screen.Log(message)
+	}
 }
 
 // announceStart says on a terminal on which nodes the command runs, as soon as that is

@@ -24,6 +24,9 @@ import (
 // defaultIDTTL lets a daily job be repeated until the next one begins.
 const defaultIDTTL = 24 * time.Hour
 
+// defaultHealthyDeadline is the library's default, which -dry-run shows.
+const defaultHealthyDeadline = 5 * time.Minute
+
 // A Format is a value of -format.
 type Format string
 
@@ -93,6 +96,10 @@ type Config struct {
 	ID           string
 	Confirm      bool
 	KillOnCancel bool
+
+	// How to wait for health.
+	MinHealthyTime  time.Duration
+	HealthyDeadline time.Duration // has its default if only -min-healthy-time is given
 
 	// What to report.
 	Format     Format
@@ -189,6 +196,9 @@ func (p *parser) parse(args []string) error {
 	}
 	if p.cfg.KillOnCancel {
 		p.addOption(consulexec.WithKillOnCancel())
+	}
+	if p.cfg.MinHealthyTime > 0 {
+		p.cfg.HealthyDeadline = cmp.Or(p.cfg.HealthyDeadline, defaultHealthyDeadline)
 	}
 	if p.cfg.ID != "" {
 		p.addOption(consulexec.WithID(p.cfg.ID, cmp.Or(p.idTTL, defaultIDTTL)))

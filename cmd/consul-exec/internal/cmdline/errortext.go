@@ -51,6 +51,16 @@ func ErrorText(err error) string {
 		before, after, _ := strings.Cut(err.Error(), conflict.Error())
 		return withFlags(before) + describeConflict(conflict) + withFlags(after)
 	}
+
+	// The output of a health check may have a word such as WithTimeout, which is no option.
+	var unhealthy *consulexec.UnhealthyError
+	if errors.As(err, &unhealthy) {
+		parts := strings.Split(err.Error(), unhealthy.Error())
+		for i, part := range parts {
+			parts[i] = withFlags(part)
+		}
+		return strings.Join(parts, unhealthy.Error())
+	}
 	return withFlags(err.Error())
 }
 
@@ -87,7 +97,7 @@ func describeConflict(conflict *consulexec.SafeguardError) string {
 	if slices.Contains(conflict.Missing, "selection") {
 		text += "; -node=. selects all nodes"
 	}
-	if slices.ContainsFunc(conflict.Missing, func(name string) bool { return name != "selection" }) {
+	if slices.Contains(conflict.Missing, "bound") || slices.Contains(conflict.Missing, "failure limit") {
 		text += "; -batches=100% with a sufficient -max-failures starts all the rest at once"
 	}
 	return text

@@ -77,6 +77,14 @@ func (p *parser) defineRunFlags() {
 	p.flags.BoolVar(&p.cfg.Confirm, "confirm", false, "")
 	p.valueFlag("concurrency", p.intOption(consulexec.WithConcurrency))
 	p.valueFlag("max-failures", p.intOption(consulexec.WithMaxFailures))
+	p.valueFlag("min-healthy-time", p.durationOption(func(d time.Duration) consulexec.Option {
+		p.cfg.MinHealthyTime = d
+		return consulexec.WithMinHealthyTime(d)
+	}))
+	p.valueFlag("healthy-deadline", p.durationOption(func(d time.Duration) consulexec.Option {
+		p.cfg.HealthyDeadline = d
+		return consulexec.WithHealthyDeadline(d)
+	}))
 
 	p.valueFlag("command-timeout", p.durationOption(consulexec.WithCommandTimeout))
 	p.flags.BoolVar(&p.cfg.KillOnCancel, "kill-on-cancel", false, "")

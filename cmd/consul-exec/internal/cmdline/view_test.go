@@ -69,6 +69,7 @@ func TestViewsRefuseTheFlagsOfRuns(t *testing.T) {
 		for _, flag := range []string{
 			"-node=a", "-exclude=a", "-id=a", "-stop=a", "-list", "-dry-run", "-batches=1", "-reason=a",
 			"-only-new", "-live", "-failed-file=a", "-env=A=1", "-stale", "-without-discovery",
+			"-min-healthy-time=6s", "-healthy-deadline=6s",
 		} {
 			_, err := Parse([]string{view, flag}, nil)
 			name, _, _ := strings.Cut(flag, "=")

@@ -22,11 +22,12 @@ type Change struct {
 
 // A jsonChange is a Change for -format=json. The program's documentation describes its fields.
 type jsonChange struct {
-	Type    string                  `json:"type"`
-	Time    time.Time               `json:"time"`
-	State   consulexec.RunState     `json:"state"`
-	Nodes   []consulexec.NodeResult `json:"nodes,omitempty"`
-	Dropped []string                `json:"dropped,omitempty"`
+	Type       string                  `json:"type"`
+	Time       time.Time               `json:"time"`
+	State      consulexec.RunState     `json:"state"`
+	WaitingFor string                  `json:"waiting_for,omitempty"`
+	Nodes      []consulexec.NodeResult `json:"nodes,omitempty"`
+	Dropped    []string                `json:"dropped,omitempty"`
 }
 
 // NewChange compares two statuses. If before is nil, everything counts as changed.
@@ -35,7 +36,7 @@ func NewChange(before, after *consulexec.RunStatus, now time.Time) Change {
 
 	earlier := make(map[string]standing)
 	if before != nil {
-		change.hasNewState = stateName(before) != stateName(after)
+		change.hasNewState = briefState(before) != briefState(after)
 		for _, node := range before.Nodes {
 			earlier[node.Node] = standingOf(node)
 		}
@@ -63,7 +64,7 @@ func (c Change) Print(s *screen.Screen) {
 		lines = append(lines, labelled("dropped", s.NodeList(c.dropped)))
 	}
 	if c.hasNewState {
-		lines = append(lines, labelled("state", stateColor(c.status).Sprint(stateName(c.status))))
+		lines = append(lines, labelled("state", stateColor(c.status).Sprint(briefState(c.status))))
 	}
 
 	var text strings.Builder
@@ -76,11 +77,12 @@ func (c Change) Print(s *screen.Screen) {
 // PrintJSON prints the change as one line of JSON.
 func (c Change) PrintJSON(s *screen.Screen) {
 	line := encodeJSON(s, jsonChange{
-		Type:    "change",
-		Time:    c.time.UTC(),
-		State:   c.status.State,
-		Nodes:   c.nodes,
-		Dropped: c.dropped,
+		Type:       "change",
+		Time:       c.time.UTC(),
+		State:      c.status.State,
+		WaitingFor: c.status.WaitingFor,
+		Nodes:      c.nodes,
+		Dropped:    c.dropped,
 	})
 	s.Print(screen.Escape(line) + "\n")
 }

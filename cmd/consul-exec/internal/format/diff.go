@@ -33,12 +33,14 @@ func (p *diffPrinter) End(result *consulexec.Result, err error, _ int) {
 	groups := reportedGroups(result, p.outputs)
 
 	// Nodes that never ran the command have no output to compare, however many they are.
-	hasRun := func(group consulexec.Group) bool {
-		return hasHadJob(group) && !isRefusal(result, group)
+	// Nor do those whose output has been withheld.
+	hasOutput := func(group consulexec.Group) bool {
+		node, _ := result.Node(group.Nodes[0])
+		return hasHadJob(group) && !HasRefused(node) && !p.outputs.isWithheld(node)
 	}
 
 	var ref reference
-	if i := slices.IndexFunc(groups, hasRun); i >= 0 {
+	if i := slices.IndexFunc(groups, hasOutput); i >= 0 {
 		ref = reference{nodes: groups[i].Nodes, output: p.outputs.text(groups[i].Nodes[0])}
 		p.printGroup(result, groups[i], "")
 		groups = slices.Delete(groups, i, i+1)
@@ -46,7 +48,7 @@ func (p *diffPrinter) End(result *consulexec.Result, err error, _ int) {
 
 	for _, group := range groups {
 		diff := ""
-		if hasRun(group) {
+		if hasOutput(group) {
 			diff = p.diff(ref, group)
 		}
 		p.printGroup(result, group, diff)

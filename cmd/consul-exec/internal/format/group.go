@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/fatih/color"
+
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 )
@@ -46,26 +48,47 @@ func (p *groupPrinter) printGroup(result *consulexec.Result, group consulexec.Gr
 	}
 }
 
-// reportedGroups returns the groups of a result, the largest first. It omits replayed
-// nodes whose events were withheld. Truncated is true only if output never arrived.
+// reportedGroups returns the groups of a result, the largest first. It omits replayed nodes whose
+// events were withheld, unless they are unhealthy. Those get groups of their own, as do unverified
+// nodes. Truncated is true only if output never arrived.
 func reportedGroups(result *consulexec.Result, outputs *outputStore) []consulexec.Group {
 	isIncomplete := func(name string) bool {
 		node, _ := result.Node(name)
 		return hasIncompleteOutput(node)
 	}
-	isWithheld := func(name string) bool {
-		node, _ := result.Node(name)
-		return node.Replayed && !outputs.has(name)
-	}
 
 	var groups []consulexec.Group
-	for _, group := range result.Groups() {
-		group.Truncated = slices.ContainsFunc(group.Nodes, isIncomplete)
-		group.Nodes = slices.DeleteFunc(group.Nodes, isWithheld)
-		if len(group.Nodes) > 0 {
+	add := func(group consulexec.Group, names []string, isTruncated bool) {
+		if len(names) > 0 {
+			group.Nodes = names
+			group.Truncated = isTruncated
 			groups = append(groups, group)
 		}
 	}
+
+	for _, group := range result.Groups() {
+		var plain, unverified, withheldUnhealthy []string
+		for _, name := range group.Nodes {
+			node, _ := result.Node(name)
+			switch {
+			case outputs.isWithheld(node):
+				if UnhealthyIn(node.Err) != nil {
+					withheldUnhealthy = append(withheldUnhealthy, name)
+				}
+			case node.Unverified:
+				unverified = append(unverified, name)
+			default:
+				plain = append(plain, name)
+			}
+		}
+
+		isTruncated := slices.ContainsFunc(group.Nodes, isIncomplete)
+		add(group, plain, isTruncated)
+		add(group, unverified, isTruncated)
+		add(group, withheldUnhealthy, false)
+	}
+
+	slices.SortStableFunc(groups, func(a, b consulexec.Group) int { return len(b.Nodes) - len(a.Nodes) })
 	return groups
 }
 
@@ -78,22 +101,34 @@ func hasIncompleteOutput(node consulexec.NodeResult) bool {
 	return node.OutputBytes == 0 || errors.Is(node.Err, consulexec.ErrOutputMissing)
 }
 
-// isRefusal reports whether the nodes of a group have refused the job. Either all have, or none.
-func isRefusal(result *consulexec.Result, group consulexec.Group) bool {
-	node, _ := result.Node(group.Nodes[0])
-	return HasRefused(node)
-}
-
 func groupHeading(s *screen.Screen, result *consulexec.Result, group consulexec.Group) string {
 	heading := fmt.Sprintf("==> %s (%d)", s.NodeList(group.Nodes), len(group.Nodes))
 
-	succeeded := group.State == consulexec.StateExited && group.ExitCode == 0
-	if isRefusal(result, group) {
-		heading += ": refused the job"
-	} else if !succeeded || !s.StdoutIsTerminal {
-		heading += ": " + Outcome(group.State, group.ExitCode)
+	outcome, headingColor := groupOutcome(result, group)
+	if headingColor != screen.Success || !s.StdoutIsTerminal {
+		heading += ": " + outcome
 	}
-	return outcomeColor(group.State, group.ExitCode).Sprint(heading)
+	return headingColor.Sprint(heading)
+}
+
+// groupOutcome describes how the nodes of a group have ended. The colour is screen.Success only if
+// they are ok.
+func groupOutcome(result *consulexec.Result, group consulexec.Group) (string, *color.Color) {
+	node, _ := result.Node(group.Nodes[0])
+	unhealthy := UnhealthyIn(node.Err)
+
+	switch {
+	case HasRefused(node):
+		return "refused the job", screen.Failure
+	case unhealthy != nil:
+		// The output of the check may differ from node to node.
+		common := &consulexec.UnhealthyError{CheckID: unhealthy.CheckID, Status: unhealthy.Status}
+		return describeUnhealthy(common), screen.Failure
+	case node.Unverified:
+		return Outcome(group.State, group.ExitCode) + ", but unverified", screen.Warning
+	default:
+		return Outcome(group.State, group.ExitCode), outcomeColor(group.State, group.ExitCode)
+	}
 }
 
 // writeIndented copies output line by line. It passes each line through prepare.

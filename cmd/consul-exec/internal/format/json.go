@@ -20,15 +20,16 @@ type jsonPrinter struct {
 // A jsonSummary is the last object of a run. The program's documentation describes its
 // fields.
 type jsonSummary struct {
-	Type      string                  `json:"type"`
-	Time      time.Time               `json:"time"`
-	Status    int                     `json:"status"`
-	Replayed  bool                    `json:"replayed,omitempty"`
-	Retryable bool                    `json:"retryable,omitempty"`
-	Error     string                  `json:"error,omitempty"`
-	ErrorIs   []string                `json:"error_is,omitempty"`
-	Seconds   float64                 `json:"seconds"`
-	Nodes     []consulexec.NodeResult `json:"nodes"` // must be last: see End
+	Type      string                     `json:"type"`
+	Time      time.Time                  `json:"time"`
+	Status    int                        `json:"status"`
+	Replayed  bool                       `json:"replayed,omitempty"`
+	Retryable bool                       `json:"retryable,omitempty"`
+	Error     string                     `json:"error,omitempty"`
+	ErrorIs   []string                   `json:"error_is,omitempty"`
+	Unhealthy *consulexec.UnhealthyError `json:"unhealthy,omitempty"`
+	Seconds   float64                    `json:"seconds"`
+	Nodes     []consulexec.NodeResult    `json:"nodes"` // must be last: see End
 }
 
 func (p *jsonPrinter) Event(event consulexec.Event) {
@@ -48,6 +49,7 @@ func (p *jsonPrinter) End(result *consulexec.Result, err error, status int) {
 		Retryable: result.Retryable,
 		Error:     cmdline.ErrorText(err),
 		ErrorIs:   errorNames(err),
+		Unhealthy: UnhealthyIn(err),
 		Seconds:   result.Ended.Sub(result.Started).Seconds(),
 		Nodes:     []consulexec.NodeResult{},
 	})

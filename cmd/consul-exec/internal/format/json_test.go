@@ -28,10 +28,10 @@ func TestAllJSONFieldsAreDocumented(t *testing.T) {
 	actual := "output_sha256\n" // NodeResult has it in an unexported field
 
 	// Event and NodeResult derive these from their errors.
-	actual += strings.Repeat("error_is\nerror_details\n", 2)
+	actual += strings.Repeat("error_is\nerror_details\nunhealthy\n", 2)
 
 	// The object of a run has these besides the fields of RunStatus.
-	actual += "type\nerror\nerror_is\n"
+	actual += "type\nerror\nerror_is\nunhealthy\n"
 
 	objects := []any{
 		consulexec.Event{}, jsonSummary{}, consulexec.NodeResult{}, consulexec.RunStatus{}, jsonChange{},
@@ -59,6 +59,7 @@ func TestAllJSONValuesAreDocumented(t *testing.T) {
 		"id_conflict", "id_expired", "unknown_id", "invalid_record", "stopped",
 		"failure_limit", "canceled", "deadline_exceeded",
 		"run", "change", "pending", "at_gate", "ended", "halted", "interrupted", "expired",
+		"health_wait", "unhealthy", "approval", "health",
 	}
 	schema := documentedSchema()
 	for _, value := range values {

@@ -58,16 +58,16 @@ func (p *Preview) Show(soFar *consulexec.Result) {
 		for _, group := range soFar.Groups() {
 			group.Nodes = slices.DeleteFunc(group.Nodes, func(name string) bool { return p.shown[name] })
 			if len(group.Nodes) > 0 && hasHadJob(group) {
-				p.showGroup(group)
+				p.showGroup(soFar, group)
 			}
 		}
 	}
 	p.screen.Log("so far: " + Summary(soFar.Nodes))
 }
 
-func (p *Preview) showGroup(group consulexec.Group) {
-	p.screen.Log(fmt.Sprintf("==> %s (%d): %s",
-		nodeset.Brief(group.Nodes), len(group.Nodes), Outcome(group.State, group.ExitCode)))
+func (p *Preview) showGroup(soFar *consulexec.Result, group consulexec.Group) {
+	outcome, _ := groupOutcome(soFar, group)
+	p.screen.Log(fmt.Sprintf("==> %s (%d): %s", nodeset.Brief(group.Nodes), len(group.Nodes), outcome))
 
 	tail := p.tails[group.Nodes[0]]
 	if omitted := group.OutputBytes - int64(len(tail)); omitted > 0 {

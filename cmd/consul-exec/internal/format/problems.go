@@ -26,7 +26,9 @@ type problemPrinter struct {
 
 func (p *problemPrinter) Event(event consulexec.Event) {
 	p.next.Event(event)
-	if event.Err != nil {
+
+	// A node that the run is waiting for has not failed yet.
+	if event.Err != nil && event.Type != consulexec.EventHealthWait {
 		p.report(event.Node, event.State, event.ExitCode, event.Err)
 	}
 }
@@ -44,12 +46,17 @@ func (p *problemPrinter) End(result *consulexec.Result, err error, status int) {
 
 func (p *problemPrinter) report(node string, state consulexec.State, exitCode int, err error) {
 	message := cmdline.ErrorText(err)
+	messageColor := outcomeColor(state, exitCode)
 	details := errors.Unwrap(err)
+	unhealthy := UnhealthyIn(err)
 
 	// For a command that a signal has ended, the library's words are clearer than "exit code -1".
 	hasExitStatus := state == consulexec.StateExited && exitCode != -1
 
 	switch {
+	case unhealthy != nil:
+		message = describeUnhealthy(unhealthy)
+		messageColor = screen.Failure
 	case hasExitStatus && details != nil:
 		message = Outcome(state, exitCode) + " (" + cmdline.ErrorText(details) + ")"
 	case hasExitStatus && p.showsExitCodes:
@@ -63,7 +70,7 @@ func (p *problemPrinter) report(node string, state consulexec.State, exitCode in
 
 	if p.reported[node] != message {
 		p.reported[node] = message
-		p.screen.Report(node, message, outcomeColor(state, exitCode))
+		p.screen.Report(node, message, messageColor)
 	}
 }
 

@@ -56,7 +56,7 @@ func newRunRow(status *consulexec.RunStatus) runRow {
 
 	row := runRow{
 		started: unknown,
-		state:   stateName(status),
+		state:   briefState(status),
 		ok:      fmt.Sprintf("%d/%d", status.Succeeded, status.Total),
 		id:      QuoteID(status.ID),
 		by:      cmp.Or(screen.Word(status.StartedBy), unknown),

@@ -112,8 +112,33 @@ func stateName(status *consulexec.RunStatus) string {
 	return status.State.String()
 }
 
+// briefState is stateName with a word on what the run is waiting for, or has left undone. It does not
+// need the nodes of the status.
+func briefState(status *consulexec.RunStatus) string {
+	switch {
+	case status.WaitingFor == consulexec.WaitingForApproval:
+		return stateName(status) + " (approval)"
+	case status.WaitingFor == consulexec.WaitingForHealth:
+		return stateName(status) + " (health)"
+	case status.State == consulexec.RunInterrupted && status.Total > 0 && status.Succeeded == status.Total:
+		return stateName(status) + " (unverified)" // nothing else can be left to do
+	default:
+		return stateName(status)
+	}
+}
+
 func explainState(status *consulexec.RunStatus) string {
+	isUnverified := func(node consulexec.NodeResult) bool { return node.Unverified }
+
 	explanation := stateExplanations[status.State]
+	switch {
+	case status.WaitingFor == consulexec.WaitingForHealth:
+		explanation = "a call waits for the health of its nodes"
+	case status.State == consulexec.RunInterrupted && slices.ContainsFunc(status.Nodes, isUnverified):
+		explanation = "no call waits for the health of the unverified nodes; " +
+			"repeating the call continues the run"
+	}
+
 	if status.Err() == nil || explanation == "" {
 		return stateName(status)
 	}
@@ -166,7 +191,12 @@ type standing struct {
 }
 
 func standingOf(node consulexec.NodeResult) standing {
+	unhealthy := UnhealthyIn(node.Err)
 	switch {
+	case unhealthy != nil:
+		return standing{state: node.State, label: "failed", cause: " (" + describeUnhealthy(unhealthy) + ")"}
+	case node.Unverified && node.Err == nil:
+		return standing{state: node.State, label: "unverified"}
 	case node.State == consulexec.StateExited && node.Err == nil:
 		return standing{state: node.State, label: "ok"}
 	case node.State == consulexec.StateExited:
@@ -193,10 +223,10 @@ func nodeLines(s *screen.Screen, nodes []consulexec.NodeResult) []string {
 		names[key] = append(names[key], node.Node)
 	}
 
-	// Nodes that are ok have no cause, so they come before those that have failed.
+	// Nodes that are ok or unverified have no cause, so they come before those that have failed.
 	slices.SortFunc(standings, func(a, b standing) int {
 		byState := slices.Index(pageOrder, a.state) - slices.Index(pageOrder, b.state)
-		return cmp.Or(byState, strings.Compare(a.cause, b.cause))
+		return cmp.Or(byState, strings.Compare(a.cause, b.cause), strings.Compare(a.label, b.label))
 	})
 
 	var lines []string

@@ -103,3 +103,11 @@ func TestPageHasANoteIfPendingNodesMayHaveStarted(t *testing.T) {
 	fixture.CheckContains(t, "the page", printed(func(s *screen.Screen) { PrintRunStatus(s, status) }),
 		"pending:     a\nnote:        a call has crashed\n")
 }
+
+func TestChangeSaysWhatTheGateWaitsFor(t *testing.T) {
+	before := &consulexec.RunStatus{State: consulexec.RunAtGate, WaitingFor: consulexec.WaitingForHealth}
+	after := &consulexec.RunStatus{State: consulexec.RunAtGate, WaitingFor: consulexec.WaitingForApproval}
+
+	fixture.CheckMatches(t, "the change", printed(NewChange(before, after, time.Now()).Print),
+		"…  state:       at gate (approval)\n")
+}

@@ -33,6 +33,11 @@ func newOutputStore() *outputStore {
 
 // record notes that the event's node has been reported, and stores its output.
 func (s *outputStore) record(event consulexec.Event) {
+	// These are also about nodes whose output has been withheld.
+	if event.Type == consulexec.EventHealthWait || event.Type == consulexec.EventUnhealthy {
+		return
+	}
+
 	output := s.outputs[event.Node]
 	if output == nil {
 		output = &storedOutput{}
@@ -62,9 +67,9 @@ func (s *outputStore) moveToBlock(output *storedOutput, n int) {
 	output.tail = bytes.Clone(output.tail[n:]) // releases the old array
 }
 
-// has reports whether an event of the node has been recorded.
-func (s *outputStore) has(node string) bool {
-	return s.outputs[node] != nil
+// isWithheld reports whether a node is replayed, and -only-new has withheld its events.
+func (s *outputStore) isWithheld(node consulexec.NodeResult) bool {
+	return node.Replayed && s.outputs[node.Node] == nil
 }
 
 // reader returns the output of a node, which is empty for an unknown node.

@@ -30,16 +30,23 @@ var summaryOrder = []consulexec.State{
 // Summary counts the outcomes of nodes, as in "4 ok, 1 failed: web-3 (exit 7)".
 func Summary(nodes []consulexec.NodeResult) string {
 	succeeded := 0
+	var unverified []string
 	byState := make(map[consulexec.State][]consulexec.NodeResult)
 	for _, node := range nodes {
-		if node.Err != nil {
+		switch {
+		case node.Err != nil:
 			byState[node.State] = append(byState[node.State], node)
-		} else if node.State == consulexec.StateExited {
+		case node.Unverified:
+			unverified = append(unverified, node.Node)
+		case node.State == consulexec.StateExited:
 			succeeded++
 		}
 	}
 
 	parts := []string{fmt.Sprintf("%d ok", succeeded)}
+	if unverified != nil {
+		parts = append(parts, fmt.Sprintf("%d unverified: %s", len(unverified), shortList(unverified)))
+	}
 	for _, state := range summaryOrder {
 		members := byState[state]
 		if members == nil {
@@ -103,6 +110,8 @@ func failureCause(node consulexec.NodeResult) string {
 		return ""
 	case HasRefused(node):
 		return " (refused the job)"
+	case UnhealthyIn(node.Err) != nil:
+		return " (unhealthy)"
 	case node.TimedOut:
 		return " (timed out)"
 	case node.ExitCode == -1:

@@ -42,6 +42,10 @@ func (p *textPrinter) Event(event consulexec.Event) {
 		if !p.screen.StdoutIsTerminal {
 			p.screen.Report(event.Node, cmdline.ErrorText(event.Err), screen.Warning)
 		}
+	case consulexec.EventUnhealthy:
+		if !p.screen.StdoutIsTerminal {
+			p.screen.Report(event.Node, describeUnhealthy(UnhealthyIn(event.Err)), screen.Failure)
+		}
 	}
 }
 

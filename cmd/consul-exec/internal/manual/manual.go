@@ -29,7 +29,7 @@ const helpFooter = `
 Exit status (with -format=raw, that of the command, or 255 if it has none):
   0  the command succeeded on every node
   1  the run failed: a bad flag, no Consul, no permission or no matching node
-  2  the command failed on a node
+  2  the command failed on a node, or left it unhealthy
   3  the command failed nowhere, but a node is down or did not answer
   4  with -status: the run is still in progress
 
@@ -49,7 +49,7 @@ func Help() string {
 	for _, group := range Groups {
 		fmt.Fprintf(&text, "\n%s:\n", group.Title)
 		for _, flag := range group.Flags {
-			fmt.Fprintf(&text, "  %-21s  %s\n", flag.usage(), flag.Summary)
+			fmt.Fprintf(&text, "  %-22s %s\n", flag.usage(), flag.Summary)
 		}
 	}
 	text.WriteString(helpFooter)

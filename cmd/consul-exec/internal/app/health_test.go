@@ -1,0 +1,425 @@
+package app
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+const (
+	// healthRollout runs on web-1, and then on web-[2-3].
+	healthRollout = "-service-name=web -batches=1,2 -min-healthy-time=6s -healthy-deadline=6s "
+
+	criticalCheck = "check service:web is critical"
+	web1Unhealthy = "==> web-1: unhealthy: " + criticalCheck + "\n"
+)
+
+// withWebService runs a parallel test in a bubble, with the nodes web-[1-3]. Their service web has a
+// passing check, which turns critical two seconds after the command on the nodes in broken.
+func withWebService(t *testing.T, test func(*testing.T, program), broken ...string) {
+	t.Parallel()
+
+	synctest.Test(t, func(t *testing.T) {
+		var cluster *exectest.Server
+		release := func(_ context.Context, job *exectest.Job) int {
+			io.WriteString(job.Output, "released\n")
+			if slices.Contains(broken, job.Node) {
+				crash := func() { cluster.SetHealth(job.Node, "web", api.HealthCritical) }
+				time.AfterFunc(2*time.Second, crash)
+			}
+			return 0
+		}
+
+		names := []string{"web-1", "web-2", "web-3"}
+		var nodes []exectest.Option
+		for _, name := range names {
+			nodes = append(nodes, exectest.Node(name, exectest.Run(release), exectest.WithService("web")))
+		}
+		cluster = exectest.NewServer(nodes...)
+		defer cluster.Close()
+		for _, name := range names {
+			cluster.SetHealth(name, "web", api.HealthPassing)
+		}
+
+		test(t, program{cluster: cluster})
+	})
+}
+
+// setCheckField gives all checks a field that exectest leaves empty, such as `"Output":"x"`.
+func (p program) setCheckField(field string) {
+	p.cluster.Fault(exectest.Fault{
+		Match: exectest.Path("GET", "/v1/health/service/"),
+		Do: func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			answer := httptest.NewRecorder()
+			next.ServeHTTP(answer, r)
+			for name, values := range answer.Header() {
+				w.Header()[name] = values
+			}
+
+			// This field follows all that the tests set, and the last of two equal ones counts.
+			const later = `"ServiceTags":`
+			w.Write(bytes.ReplaceAll(answer.Body.Bytes(), []byte(later), []byte(field+","+later)))
+		},
+	})
+}
+
+func TestTerminalShowsAnUnhealthyCanary(t *testing.T) {
+	withWebService(t, func(t *testing.T, p program) {
+		p.onTerminal().check(t, call{
+			flags:  "-id=deploy " + healthRollout,
+			status: 2,
+			stdout: "    web-1: released\n" +
+				"0 ok, 1 failed: web-1 (unhealthy), 2 skipped: web-[2-3], in 6.… s\n",
+			stderr: "running on 3 nodes: web-[1-3]\nbatch 1: web-1\n" +
+				"waiting for web-1 to stay healthy\n" +
+				"waiting for web-1 to become healthy: " + criticalCheck + "\n" +
+				web1Unhealthy +
+				"consulexec: stopped at the first failure: to continue, repeat the call with " +
+				"-max-failures=2, or as it is once the nodes are healthy\n",
+		})
+
+		p.cluster.SetHealth("web-1", "web", api.HealthPassing)
+		p.onTerminal().check(t, call{
+			name:   "after the recovery",
+			flags:  "-id=deploy " + healthRollout,
+			stdout: "……\n3 ok, in … s\n",
+			stderr: "waiting for web-1 to stay healthy\nrunning on 2 of 3 nodes…\nbatch 1: web-[2-3]\n" +
+				"waiting for web-[1-3] to stay healthy\nreplayed: web-1 …\n",
+		})
+	}, "web-1")
+}
+
+func TestUnhealthyNodeIsUnhealthyInEveryFormat(t *testing.T) {
+	const (
+		all       = "-service-name=web -batches=3 -max-failures=2 -min-healthy-time=6s -healthy-deadline=6s "
+		runError  = "consulexec: 1 of 3 nodes failed: web-1: unhealthy (" + criticalCheck + ")\n"
+		heading   = "==> web-1 (1): unhealthy: " + criticalCheck + "\n"
+		completed = "3 / 3 node(s) completed / acknowledged\n"
+		object    = `"unhealthy":{"node":"web-1","check_id":"service:web","status":"critical"}`
+	)
+	piped := []call{
+		{
+			flags:  all + "-nodes=web-1",
+			status: 2,
+			stdout: "    web-1: released\n    web-1:\n==> web-1: finished with exit code 0\n" + oneCompleted,
+			stderr: web1Unhealthy + "consulexec: 1 of 1 nodes failed: web-1: unhealthy …\n",
+		},
+		{
+			flags:  all + "-format=group",
+			status: 2,
+			stdout: "==> web-[2-3] (2): finished with exit code 0\n    released\n" +
+				heading + "    released\n" + completed,
+			stderr: runError,
+		},
+		{
+			flags:  all + "-format=diff",
+			status: 2,
+			stdout: "==> web-[2-3] (2): finished with exit code 0\n" + heading + completed,
+			stderr: runError,
+		},
+		{
+			flags:  all + "-format=json",
+			status: 2,
+			stdout: `……{"type":"health_wait",…"until":…}` + "\n" +
+				`……{"type":"unhealthy","node":"web-1",…` + object + "…}\n" +
+				`……{"type":"summary",…"status":2,…` + object +
+				`,…"nodes":[{"node":"web-1",…` + object + "…\n",
+			stderr: runError,
+		},
+		{
+			flags:  all + "-format=raw -nodes=web-1",
+			status: 255,
+			stdout: "released\n",
+			stderr: "…web-1: unhealthy (" + criticalCheck + ")\n",
+		},
+	}
+	onTerminal := call{
+		flags:  all + "-format=group",
+		status: 2,
+		stdout: "==> web-[2-3] (2)\n    released\n" + heading + "    released\n" +
+			"2 ok, 1 failed: web-1 (unhealthy), in … s\n",
+		stderr: "……to become healthy: " + criticalCheck + "\n" + web1Unhealthy + "……",
+	}
+	withWebService(t, func(t *testing.T, p program) {
+		p.check(t, piped...)
+		p.onTerminal().check(t, onTerminal)
+	}, "web-1")
+}
+
+func TestOnlyNewDoesNotHideAnUnhealthyNode(t *testing.T) {
+	const (
+		flags   = "-id=deploy -only-new " + healthRollout
+		heading = "==> web-1 (1): unhealthy: " + criticalCheck + "\n"
+		groups  = "==> web-[2-3] (2): skipped\n" + heading + "1 of 3 completed; …\n"
+	)
+	withWebService(t, func(t *testing.T, p program) {
+		p.check(t,
+			call{name: "first call", flags: flags, status: 2, stdout: anyText, stderr: anyText},
+			call{flags: flags, status: 2, stdout: "1 of 3 completed; …\n", stderr: web1Unhealthy + "…\n"},
+			call{flags: flags + "-format=group", status: 2, stdout: groups, stderr: anyText},
+			call{flags: flags + "-format=diff", status: 2, stdout: groups, stderr: anyText},
+		)
+	}, "web-1")
+}
+
+func TestUnhealthyNodeOfAnotherCallFailsTheRun(t *testing.T) {
+	const flags = "-id=deploy " + healthRollout
+
+	withWebService(t, func(t *testing.T, p program) {
+		p.run(t, strings.Fields(flags+"-nodes=web-1 x")...)
+
+		dir := t.TempDir()
+		p.onTerminal().check(t, call{
+			flags:  flags + "-nodes=web-2 -output-dir=" + dir,
+			status: 2,
+			stdout: "0 ok, 1 skipped: web-2, in … s\n",
+			stderr: "waiting for web-1 …\n" + web1Unhealthy + "…(failed in other calls: web-1, …\n",
+		})
+		if files, err := os.ReadDir(dir); err != nil || len(files) > 0 {
+			t.Errorf("-output-dir has %v, with the error %v; want no file", files, err)
+		}
+
+		p.check(t, call{
+			flags:  flags + "-nodes=web-2 -format=json",
+			status: 2,
+			stdout: `……{"type":"summary",…"unhealthy":{"node":"web-1",…"nodes":[{"node":"web-2",…` + "\n",
+			stderr: anyText,
+		})
+	}, "web-1")
+}
+
+func TestCheckOutputCannotControlTheTerminal(t *testing.T) {
+	const flags = "-id=deploy " + healthRollout
+
+	withWebService(t, func(t *testing.T, p program) {
+		p.setCheckField(`"Output":"WithID\n==> web-2: forged\u001b[2J\u202e"`)
+
+		for _, line := range []string{flags + "x", flags + "-format=group x", "-status=deploy"} {
+			for _, p := range []program{p, p.onTerminal()} {
+				got := p.run(t, strings.Fields(line)...)
+				fixture.CheckContains(t, line, got.stdout+got.stderr, criticalCheck+": WithID", "forged")
+				fixture.CheckOmits(t, line, got.stdout+got.stderr, "\n==> web-2: forged", "\x1b", "\u202e")
+			}
+		}
+	}, "web-1")
+}
+
+func TestCancelledWaitLeavesNodesUnverified(t *testing.T) {
+	const unverified = "unverified: web-1 ran the command, but …\n"
+
+	withWebService(t, func(t *testing.T, p program) {
+		p.timeout = 3 * time.Second
+		failedFile := filepath.Join(t.TempDir(), "failed")
+
+		p.onTerminal().check(t, call{
+			flags:  healthRollout + "-format=group -failed-file=" + failedFile,
+			status: 1,
+			stdout: "……==> web-1 (1): finished with exit code 0, but unverified\n    released\n" +
+				"0 ok, 1 unverified: web-1, 2 skipped: web-[2-3], in … s\n",
+			stderr: "……to stay healthy\nconsulexec: context deadline exceeded\n",
+		})
+		fixture.CheckMatches(t, "-failed-file", fixture.ReadFile(t, failedFile), "web-1\nweb-2\nweb-3\n")
+
+		p.check(t, call{
+			flags:  healthRollout + "-id=deploy -nodes=web-1",
+			status: 1,
+			stdout: anyText,
+			stderr: unverified + "consulexec: context deadline exceeded; 1 of 1 nodes unverified\n",
+		})
+		p.checkView(t, "-status=deploy", outcome{
+			status: 3,
+			stdout: "……interrupted (no call waits for the health of the unverified nodes; …)\n" +
+				"……unverified:  web-1\n",
+		})
+		p.checkView(t, "-list-runs", outcome{stdout: "…\n…  interrupted (unverified)  1/1  deploy …\n"})
+	})
+}
+
+func TestUnverifiedNodesHaveTheirOwnGroup(t *testing.T) {
+	withWebService(t, func(t *testing.T, p program) {
+		p.timeout = 9 * time.Second // in the second wait
+		p.check(t, call{
+			flags:  healthRollout + "-format=diff",
+			status: 1,
+			stdout: "==> web-[2-3] (2): finished with exit code 0, but unverified\n" +
+				"==> web-1 (1): finished with exit code 0\n…\n",
+			stderr: anyText,
+		})
+	})
+}
+
+func TestOutageDuringAWaitBlamesNoNode(t *testing.T) {
+	withWebService(t, func(t *testing.T, p program) {
+		time.AfterFunc(3*time.Second, func() {
+			p.cluster.Fault(exectest.Fault{Match: exectest.Path("GET", "/v1/health/"), Do: exectest.Refuse})
+		})
+		got := p.run(t, strings.Fields("-id=deploy -format=json "+healthRollout+"x")...)
+
+		fixture.CheckContains(t, "stdout", got.stdout, `"status":1,"retryable":true`, `"unverified":true`)
+		fixture.CheckOmits(t, "the output", got.stdout+got.stderr, "unhealthy", "warning")
+	})
+}
+
+func TestProgressLineCountsDownAWaitForHealth(t *testing.T) {
+	t.Parallel()
+
+	synctest.Test(t, func(t *testing.T) {
+		p := newProgress(&cmdline.Config{})
+		check := func(want string) {
+			t.Helper()
+			fixture.CheckMatches(t, "the progress line", p.line(), want)
+		}
+		waitFor := func(reason error, nodes ...string) {
+			until := time.Now().Add(90 * time.Second)
+			p.record(consulexec.Event{
+				Type: consulexec.EventHealthWait, Nodes: nodes, Until: until, Err: reason,
+			})
+		}
+		unhealthy := new(consulexec.UnhealthyError)
+		p.record(consulexec.Event{Type: consulexec.EventExit, Node: "a", State: consulexec.StateExited})
+
+		waitFor(nil, "a")
+		time.Sleep(1500 * time.Millisecond)
+		check("0:01 waiting for a to stay healthy, 1:29 left; 1/1 done, 0 failed")
+
+		waitFor(unhealthy, "a", "a-node-of-another-call")
+		check("0:01 waiting for 2 nodes to become healthy, 1:30 left; 1/1 done, 0 failed")
+
+		waitFor(unhealthy, "größe")
+		time.Sleep(2 * time.Minute)
+		check("2:01 waiting for 1 node to become healthy; 1/1 done, 0 failed")
+
+		for _, name := range []string{"a", "a-node-of-another-call"} {
+			p.record(consulexec.Event{Type: consulexec.EventUnhealthy, Node: name, Err: unhealthy})
+		}
+		p.record(consulexec.Event{Type: consulexec.EventBatch})
+		check("2:01 1/1 done, 0 running, 1 failed")
+	})
+}
+
+func TestWarningsAboutChecksNeedNoVerbose(t *testing.T) {
+	const (
+		flags   = "-service-name=web -nodes=web-1 -batches=1 -min-healthy-time=6s "
+		noCheck = "warning: service web has no health check on web-1, so -min-healthy-time would not …\n"
+		tooSlow = "warning: check serfHealth on web-1 runs every 10s, so -min-healthy-time=6s may miss …\n"
+	)
+	withFleet(t, func(t *testing.T, p program) {
+		p.check(t,
+			call{flags: flags, stdout: anyText, stderr: noCheck},
+			call{flags: flags + "-verbose", stdout: anyText, stderr: noCheck},
+			call{name: "first call", flags: flags + "-id=a -only-new", stdout: anyText, stderr: noCheck},
+			call{name: "cron must send no mail", flags: flags + "-id=a -only-new"},
+		)
+
+		p.setCheckField(`"Interval":"10s"`)
+		p.check(t, call{flags: flags, stdout: anyText, stderr: noCheck + tooSlow})
+	})
+}
+
+func TestHealthErrorsNameFlags(t *testing.T) {
+	const waits = "-batches=1 -min-healthy-time=6s "
+	messages := map[string]string{
+		"-min-healthy-time=6s":                "-min-healthy-time=6s: needs -batches, …",
+		"-batches=1 -healthy-deadline=6s":     "-healthy-deadline=6s: needs -min-healthy-time",
+		"-batches=1 -min-healthy-time=-1s":    "-min-healthy-time=-1s: …",
+		waits + "-healthy-deadline=0":         "-healthy-deadline=0s: …",
+		waits + "-service=web":                "-min-healthy-time=6s: … -service selects: … -service-name",
+		waits + "-nodes=a -without-discovery": "-min-healthy-time=6s: … -without-discovery…",
+
+		"-id=a -nodes=web-1 -batches=1": "this call has no minimum healthy time, but an earlier call with " +
+			"the ID had -nodes=web-1 -batches=1 -min-healthy-time=6s: repeat or change these flags",
+	}
+	withWebService(t, func(t *testing.T, p program) {
+		p.run(t, strings.Fields(waits+"-id=a -nodes=web-1 x")...)
+
+		for flags, message := range messages {
+			p.check(t, call{flags: flags, status: 1, stderr: "consulexec: " + message + "\n"})
+		}
+		p.checkView(t, "-stop=a -min-healthy-time=6s", outcome{
+			status: 1,
+			stderr: "consulexec: -min-healthy-time: does not go with …\n",
+		})
+	})
+}
+
+func TestDryRunShowsTheWaits(t *testing.T) {
+	const (
+		flags = "-id=deploy -service-name=web -batches=1,2 -min-healthy-time=6s "
+		wait  = "wait until the nodes that have succeeded stay healthy for 6s (deadline 5m0s)\n"
+	)
+	withWebService(t, func(t *testing.T, p program) {
+		p.check(t, call{
+			flags:  flags + "-dry-run",
+			stdout: "batch 1 (1): web-1\n" + wait + "batch 2 (2): web-[2-3]\n" + wait + "command: x\n",
+		})
+
+		// The deadline that the dry run has shown must be that of the library.
+		p.onTerminal().check(t, call{
+			flags:  flags + "-nodes=web-1",
+			status: 2,
+			stdout: "……(unhealthy), in 300.… s\n",
+			stderr: anyText,
+		})
+
+		p.check(t,
+			call{
+				flags:  flags + "-dry-run",
+				stdout: "already started (1): web-1\n" + wait + "batch 1 …\n" + wait + "……",
+			},
+			call{
+				flags: flags + "-dry-run -format=json -healthy-deadline=90s",
+				stdout: `…"health_wait":{"min_healthy_seconds":6,"deadline_seconds":90,` +
+					`"before_first_batch":true}…` + "\n",
+			},
+		)
+	}, "web-1")
+}
+
+func TestViewsShowAWaitAndItsVerdict(t *testing.T) {
+	const (
+		failed  = "failed:      web-1 (unhealthy: " + criticalCheck + ")\n"
+		changes = "…  unverified:  web-1\n…  pending:     web-[2-3]\n…  state:       at gate (health)\n"
+	)
+	withWebService(t, func(t *testing.T, p program) {
+		waitForCall := p.start(t, "-id=deploy "+healthRollout+"x")
+		time.Sleep(2 * time.Second)
+
+		p.checkView(t, "-status=deploy", outcome{
+			status: 4,
+			stdout: "……state:       at gate (a call waits for the health of its nodes)\n" +
+				"……options:     … -min-healthy-time=6s\nunverified:  web-1\npending:     web-[2-3]\n",
+		})
+		p.checkView(t, "-list-runs", outcome{stdout: "…\n…  at gate (health)  1/3  deploy …\n"})
+
+		var background sync.WaitGroup
+		background.Go(func() {
+			p.checkView(t, "-follow=deploy -format=json", outcome{
+				status: 2,
+				stdout: `{"type":"change",…"state":"at_gate","waiting_for":"health",……"unhealthy":{……`,
+			})
+		})
+		p.checkView(t, "-follow=deploy", outcome{
+			status: 2,
+			stdout: changes + "……  " + failed + "……\n\nid: ……halted (……" + failed + "skipped: …\n",
+		})
+		background.Wait()
+		waitForCall()
+	}, "web-1")
+}

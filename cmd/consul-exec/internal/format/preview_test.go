@@ -1,0 +1,27 @@
+package format
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
+)
+
+func TestPreviewShowsAnUnhealthyNode(t *testing.T) {
+	unhealthy := &consulexec.UnhealthyError{Node: "b", CheckID: "disk", Status: "warning"}
+	soFar := &consulexec.Result{Nodes: []consulexec.NodeResult{
+		{Node: "a", State: consulexec.StateExited},
+		{Node: "b", State: consulexec.StateExited, Err: unhealthy},
+	}}
+
+	var stderr strings.Builder
+	NewPreview(&cmdline.Config{}, &screen.Screen{Stderr: &stderr}).Show(soFar)
+
+	fixture.CheckMatches(t, "the preview", stderr.String(), `==> a (1): finished with exit code 0
+==> b (1): unhealthy: check disk is warning
+so far: 1 ok, 1 failed: b (unhealthy)
+`)
+}
