@@ -1,7 +1,10 @@
 package main
 
 import (
+	"context"
 	"fmt"
+
+	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec/examples/internal/demo"
 	"github.com/consulexec/consulexec/exectest"
@@ -10,17 +13,26 @@ import (
 // This file adds the flag -demo. Leave it out when you copy the example.
 
 func init() {
-	demo.Register("twelve embedded nodes pretend to restart the service web", startDemoCluster)
+	demo.Register("twelve embedded nodes pretend to restart the service web or api", startDemoCluster)
 }
 
 func startDemoCluster() *exectest.Server {
-	web := exectest.WithService("web")
-	succeeds := exectest.Run(exectest.Answer("", 0))
+	var cluster *exectest.Server
+
+	// Every restart exits with 0, but the service api does not survive it.
+	restart := func(_ context.Context, job *exectest.Job) int {
+		if job.Args[0] == "api" {
+			cluster.SetHealth(job.Node, "api", api.HealthCritical)
+		}
+		return 0
+	}
 
 	// With twelve nodes, the batches have 1, 2, 6 and 3.
 	var nodes []exectest.Option
 	for i := range 12 {
-		nodes = append(nodes, exectest.Node(fmt.Sprintf("web-%02d", i+1), web, succeeds))
+		nodes = append(nodes, exectest.Node(fmt.Sprintf("web-%02d", i+1),
+			exectest.WithService("web"), exectest.WithService("api"), exectest.Run(restart)))
 	}
-	return exectest.NewServer(nodes...)
+	cluster = exectest.NewServer(nodes...)
+	return cluster
 }

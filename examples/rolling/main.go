@@ -1,11 +1,12 @@
 // Rolling restarts a service on one node, the canary, then on a tenth of its nodes, and
-// then on up to half of them at a time. It asks you before each batch, and stops if more
-// than 5% of the restarts have failed.
+// then on up to half of them at a time. It asks you before each batch, and stops if a
+// restart fails, or if Consul's health checks show that the service has not survived it.
 //
 // It talks to the agent at CONSUL_HTTP_ADDR. In a clone of consulexec, you can try it
-// without Consul, on nodes that restart nothing:
+// without Consul, on nodes that pretend that a restart breaks api, but not web:
 //
-//	go run ./examples/rolling -demo web
+//	go run ./examples/rolling -demo -min-healthy-time=2s web
+//	go run ./examples/rolling -demo -healthy-deadline=2s api
 package main
 
 import (
@@ -14,32 +15,24 @@ import (
 	"flag"
 	"fmt"
 	"log"
-	"math"
 	"os"
 	"os/signal"
-	"strings"
 	"syscall"
 	"time"
 
 	"github.com/consulexec/consulexec"
 )
 
-// command restarts the service $1, and fails unless it answers at $2 within about ten
-// seconds. Consul's own health checks are too slow for that: a service may be dead for
-// ten seconds or more before its check fails.
-const command = `sudo -n /usr/bin/systemctl restart "$1" &&
-	curl -fsS -o /dev/null -m 5 --retry 10 --retry-delay 1 --retry-connrefused "$2"`
-
 // commandTimeout limits the command on each node. By default, systemd gives a service
 // 90 s to stop and 90 s to start. The run as a whole has no deadline, because it waits
 // for a person.
 const commandTimeout = 5 * time.Minute
 
-// maxFailedPercent tolerates a few broken machines in a large fleet, but no failed canary.
-const maxFailedPercent = 5
-
 func main() {
-	healthURL := flag.String("health", "http://localhost/", "the `URL` at which a healthy service answers")
+	minHealthyTime := flag.Duration("min-healthy-time", 30*time.Second,
+		"how long the nodes must stay healthy; at least twice the interval of their checks")
+	healthyDeadline := flag.Duration("healthy-deadline", time.Minute,
+		"how long they may take to become healthy")
 	flag.Parse()
 	if flag.NArg() != 1 || os.Getenv("CONSUL_HTTP_ADDR") == "" {
 		fmt.Fprintln(os.Stderr, "usage: CONSUL_HTTP_ADDR=127.0.0.1:8500 rolling [flags] SERVICE")
@@ -47,37 +40,29 @@ func main() {
 		os.Exit(2)
 	}
 
-	if err := run(flag.Arg(0), *healthURL); err != nil {
+	if err := run(flag.Arg(0), *minHealthyTime, *healthyDeadline); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func run(service, healthURL string) error {
-	// Otherwise the mistake would only show after the canary has been restarted.
-	if !strings.HasPrefix(healthURL, "http://") && !strings.HasPrefix(healthURL, "https://") {
-		return fmt.Errorf("-health=%s: want a URL that begins with http:// or https://", healthURL)
-	}
-
+func run(service string, minHealthyTime, healthyDeadline time.Duration) error {
 	// After Ctrl-C no further node begins a restart. Those that have begun one finish it.
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 
 	gate := func(ctx context.Context, next []string, soFar *consulexec.Result) error {
-		if err := checkFailureRate(soFar); err != nil {
-			return err
-		}
 		return confirm(ctx, service, next, soFar)
 	}
 
-	result, err := consulexec.Run(ctx, command,
-		consulexec.WithArgs(service, healthURL),
+	result, err := consulexec.Run(ctx, `sudo -n /usr/bin/systemctl restart "$1"`,
+		consulexec.WithArgs(service),
 		consulexec.WithService(service),
 		consulexec.WithCommandTimeout(commandTimeout),
 		consulexec.WithBatches("1", "10%", "50%"),
+		consulexec.WithMinHealthyTime(minHealthyTime),
+		consulexec.WithHealthyDeadline(healthyDeadline),
 		consulexec.WithGate(gate),
-
-		// By default the first failure stops a rollout, and the gate never sees it.
-		consulexec.WithMaxFailures(math.MaxInt),
+		consulexec.OnEvent(showWait),
 
 		// The output says why a restart has failed.
 		consulexec.OnLine(func(node, line string) { fmt.Println(node, line) }),
@@ -90,27 +75,20 @@ func run(service, healthURL string) error {
 	return nil
 }
 
-// checkFailureRate returns an error if too many of the restarts so far have failed.
-func checkFailureRate(soFar *consulexec.Result) error {
-	var started, failed int
-	for _, node := range soFar.Nodes {
-		if node.State == consulexec.StateDown || node.State == consulexec.StateNoResponse {
-			continue // it never got the job, and has restarted nothing
-		}
-
-		started++
-		if node.Err != nil {
-			failed++
-		}
+// showWait says what the rollout is waiting for.
+func showWait(event consulexec.Event) {
+	if event.Type != consulexec.EventHealthWait {
+		return
 	}
 
-	if 100*failed > maxFailedPercent*started {
-		return fmt.Errorf("more than %d%% failed", maxFailedPercent)
+	if event.Err != nil {
+		fmt.Printf("waiting for %q to become healthy: %v\n", event.Node, event.Err)
+	} else {
+		fmt.Printf("waiting for %q to stay healthy\n", event.Nodes)
 	}
-	return nil
 }
 
-// confirm shows what has gone wrong so far, including nodes that are down. It returns an
+// confirm shows what has gone wrong so far, such as nodes that are down. It returns an
 // error unless the user approves the next batch.
 func confirm(ctx context.Context, service string, next []string, soFar *consulexec.Result) error {
 	if err := soFar.Err(); err != nil {

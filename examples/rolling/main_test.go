@@ -22,6 +22,9 @@ func TestMistakesRunNothing(t *testing.T) {
 // alwaysYes approves more batches than any test has.
 var alwaysYes = strings.Repeat("y\n", 10)
 
+// shortWait makes a wait end with its second request.
+const shortWait = "-min-healthy-time=1ms"
+
 func TestInterruptCleansUp(t *testing.T) {
 	t.Parallel()
 
@@ -51,11 +54,12 @@ func TestInterruptEndsThePrompt(t *testing.T) {
 func TestDemoRestartsInGrowingBatches(t *testing.T) {
 	t.Parallel()
 
-	config := exampletest.Config{Args: []string{"web"}, Stdin: strings.NewReader(alwaysYes)}
+	config := exampletest.Config{Args: []string{shortWait, "web"}, Stdin: strings.NewReader(alwaysYes)}
 	result := exampletest.StartDemo(t, config).Wait()
 
 	result.Check(t, 0,
 		`["web-01"]?`,
+		`waiting for ["web-01"] to stay healthy`,
 		`["web-02" "web-03"]?`,
 		`["web-04" "web-05" "web-06" "web-07" "web-08" "web-09"]?`,
 		`["web-10" "web-11" "web-12"]?`,
@@ -63,10 +67,24 @@ func TestDemoRestartsInGrowingBatches(t *testing.T) {
 	)
 }
 
+func TestDemoStopsAtACanaryThatExitsWithZeroAndIsUnhealthy(t *testing.T) {
+	t.Parallel()
+
+	result := exampletest.StartDemo(t, exampletest.Config{
+		Args:  []string{"-healthy-deadline=1s", "api"},
+		Stdin: strings.NewReader(alwaysYes),
+	}).Wait()
+
+	result.Check(t, 1,
+		"1 of 12 nodes failed: web-01: unhealthy (check service:api is critical",
+		"11 of 12 nodes skipped",
+	)
+}
+
 func TestRestartGetsAsFarAsTheGateAllows(t *testing.T) {
 	t.Parallel()
 
-	web := []string{"web"}
+	web := []string{shortWait, "web"}
 	fails := exectest.Run(exectest.Answer("", 1))
 
 	tests := []struct {
@@ -80,14 +98,6 @@ func TestRestartGetsAsFarAsTheGateAllows(t *testing.T) {
 		wantStatus   int
 		wantOutput   string
 	}{
-		{
-			name:         "yes to every batch",
-			args:         web,
-			answers:      alwaysYes,
-			numNodes:     3,
-			wantRestarts: 3,
-			wantOutput:   "restarted web on 3 nodes",
-		},
 		{
 			name:         "no after the canary",
 			args:         web,
@@ -105,35 +115,24 @@ func TestRestartGetsAsFarAsTheGateAllows(t *testing.T) {
 			wantOutput: "consulexec: WithGate: you did not say y; 3 of 3 nodes skipped",
 		},
 		{
-			name:         "one of two restarts fails",
+			name:         "the canary's restart fails",
 			args:         web,
 			answers:      alwaysYes,
 			numNodes:     3,
-			special:      map[string]exectest.NodeOption{"n02": fails},
-			wantRestarts: 2,
+			special:      map[string]exectest.NodeOption{"n01": fails},
+			wantRestarts: 1,
 			wantStatus:   1,
-			wantOutput:   "WithGate: more than 5% failed; 1 of 3 nodes failed: n02: exit status 1",
-		},
-		{
-			// The batches have 1, 4, 20 and 15 nodes.
-			name:         "one of 25 restarts fails",
-			args:         web,
-			answers:      alwaysYes,
-			numNodes:     40,
-			special:      map[string]exectest.NodeOption{"n10": fails},
-			wantRestarts: 40,
-			wantStatus:   1,
-			wantOutput:   "consulexec: 1 of 40 nodes failed: n10: exit status 1",
+			wantOutput:   "stopped at the first failure; 1 of 3 nodes failed: n01: exit status 1",
 		},
 		{
 			name:         "a node that is down is no failure",
 			args:         web,
 			answers:      alwaysYes,
-			numNodes:     3,
+			numNodes:     2,
 			special:      map[string]exectest.NodeOption{"n01": exectest.Down()},
-			wantRestarts: 2,
+			wantRestarts: 1,
 			wantStatus:   1,
-			wantOutput:   "consulexec: 1 of 3 nodes is down",
+			wantOutput:   "consulexec: 1 of 2 nodes is down",
 		},
 		{
 			name:       "unknown service",
@@ -152,12 +151,12 @@ func TestRestartGetsAsFarAsTheGateAllows(t *testing.T) {
 			wantOutput: `WithService(""): is empty`,
 		},
 		{
-			name:       "-health without a URL swallows -demo",
-			args:       []string{"-health", "-demo", "web"},
+			name:       "a flag without a value swallows -demo",
+			args:       []string{"-min-healthy-time", "-demo", "web"},
 			answers:    alwaysYes,
 			numNodes:   3,
-			wantStatus: 1,
-			wantOutput: "-health=-demo: want a URL",
+			wantStatus: 2,
+			wantOutput: `invalid value "-demo"`,
 		},
 	}
 	for _, test := range tests {

@@ -179,16 +179,7 @@ func checkRollingDeployGuide(t *testing.T, c *hardenedCluster, user guideShell) 
 }
 
 func checkRollingExample(t *testing.T, c *hardenedCluster, user guideShell) {
-	const command = `yes | go -C "$REPOSITORY" run ./examples/rolling -health=%s web`
-	healthyURL, unhealthyURL := startHealthEndpoints(t)
-
-	output := user.run(t, fmt.Sprintf(command, unhealthyURL), 1)
-	if !strings.Contains(output, "web-01 curl: ") {
-		t.Errorf("want the canary's error from curl, got:\n%s", output)
-	}
-	c.checkNewRestarts(t, "web-01")
-
-	user.run(t, fmt.Sprintf(command, healthyURL), 0)
+	user.run(t, `yes | go -C "$REPOSITORY" run ./examples/rolling -min-healthy-time=1s web`, 0)
 	c.checkNewRestarts(t, guideWebNodes...)
 }
 
