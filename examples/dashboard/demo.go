@@ -6,6 +6,8 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/hashicorp/consul/api"
+
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/examples/internal/demo"
 	"github.com/consulexec/consulexec/exectest"
@@ -20,7 +22,7 @@ func init() {
 // demoPause is long enough for the page to show each step of a rollout.
 const demoPause = 5 * time.Second
 
-// startDemoCluster starts a cluster with three earlier runs, and keeps a rollout going on it.
+// startDemoCluster starts a cluster with four earlier runs, and keeps a rollout going on it.
 // The page shows how each run has ended, so their errors are not needed here.
 func startDemoCluster() *exectest.Server {
 	var nodes []exectest.Option
@@ -54,11 +56,18 @@ func startDemoCluster() *exectest.Server {
 	}
 	rollOut("cache-flush-7", "flush", "flush the page cache", consulexec.WithGate(stopsAfterTheCanary))
 
+	// This canary is unhealthy. Its deadline is short, so that the demo starts soon.
+	waitsForHealth := consulexec.WithMinHealthyTime(demoPause)
+	cluster.SetHealth("web-01", "web", api.HealthCritical)
+	rollOut("config-31", "reload", "reload the configuration",
+		waitsForHealth, consulexec.WithHealthyDeadline(time.Millisecond))
+	cluster.SetHealth("web-01", "web", api.HealthPassing)
+
 	go func() {
 		for release := 57; ; release++ {
 			id := fmt.Sprint("deploy-", release)
 			reason := fmt.Sprint("release ", release)
-			rollOut(id, "deploy", reason, consulexec.WithGate(waitBetweenBatches))
+			rollOut(id, "deploy", reason, waitsForHealth, consulexec.WithGate(waitBetweenBatches))
 			time.Sleep(demoPause)
 		}
 	}()

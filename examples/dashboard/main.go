@@ -301,12 +301,14 @@ func (d *dashboard) render(w http.ResponseWriter, code int, name string, data an
 	w.Write(page.Bytes())
 }
 
-// runOutcome describes a run in a word or two. Only Err says whether it has succeeded: a run
+// runOutcome describes a run in a few words. Only Err says whether it has succeeded: a run
 // has also ended if all of its nodes have failed or are down.
 func runOutcome(status *consulexec.RunStatus) string {
 	switch {
 	case status.Err() == nil:
 		return "succeeded"
+	case status.State == consulexec.RunAtGate:
+		return "waiting for " + status.WaitingFor
 	case status.State != consulexec.RunEnded:
 		return status.State.String()
 	case status.Failed > 0:
@@ -316,11 +318,16 @@ func runOutcome(status *consulexec.RunStatus) string {
 	}
 }
 
-// nodeOutcome describes a node in a word or two.
+// nodeOutcome describes a node in a word or two. If a rollout waits for health, the exit code 0
+// is not enough.
 func nodeOutcome(node consulexec.NodeResult) string {
 	switch {
 	case node.State != consulexec.StateExited:
 		return node.State.String()
+	case errors.As(node.Err, new(*consulexec.UnhealthyError)):
+		return "unhealthy"
+	case node.Unverified:
+		return "unverified"
 	case node.ExitCode == 0:
 		return "ok"
 	default:

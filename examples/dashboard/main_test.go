@@ -117,13 +117,42 @@ func TestPageFollowsARollout(t *testing.T) {
 
 		for _, want := range [][]string{
 			{"running", "running", "pending"},
-			{"at gate", "ok", "pending"},
+			{"waiting for approval", "ok", "pending"},
 			{"running", "ok", "running"},
 			{"succeeded", "ok", "ok"},
 		} {
 			proceed <- struct{}{}
 			time.Sleep(10 * time.Second) // of the bubble's clock; the record is at most 2 s behind
 			s.checkBadges("run?id=a", want...)
+		}
+	})
+}
+
+func TestExitCodeZeroIsNotOKUntilTheNodeHasStayedHealthy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		web := exectest.WithService("web")
+		s := newSite(t,
+			exectest.Node("web-1", web, succeeds),
+			exectest.Node("web-2", web, succeeds),
+			exectest.Node("web-3", web, succeeds),
+		)
+		go s.run("a",
+			consulexec.WithService("web"),
+			consulexec.WithBatches("1"),
+			consulexec.WithMinHealthyTime(time.Minute),
+		)
+
+		time.Sleep(30 * time.Second) // of the bubble's clock
+		s.checkBadges("", "waiting for health")
+		s.checkBadges("run?id=a", "waiting for health", "unverified", "pending", "pending")
+
+		s.cluster.SetHealth("web-2", "web", "critical")
+		time.Sleep(10 * time.Minute)
+		s.checkBadges("run?id=a", "halted", "ok", "unhealthy", "skipped")
+
+		const want = "check service:web is critical"
+		if page := s.get("run?id=a", http.StatusOK); !strings.Contains(page, want) {
+			t.Errorf("got this page, want it to say %q:\n%s", want, page)
 		}
 	})
 }
@@ -331,7 +360,8 @@ func TestDemoHasAHistoryAndARollout(t *testing.T) {
 	}
 	process.Interrupt().Check(t, 0)
 
-	if want := []string{"running", "stopped", "halted", "succeeded"}; !slices.Equal(got, want) {
+	want := []string{"running", "halted", "stopped", "halted", "succeeded"}
+	if !slices.Equal(got, want) {
 		t.Errorf("got the outcomes %q, want %q", got, want)
 	}
 }
