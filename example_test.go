@@ -402,6 +402,43 @@ func ExampleWithConcurrency() {
 	// web-3 was skipped
 }
 
+// This release exits with 0, but breaks the service. The rollout notices that in Consul's health
+// checks, and stops at its canary.
+func ExampleWithMinHealthyTime() {
+	var cluster *exectest.Server
+	breaksWeb := exectest.Run(func(_ context.Context, job *exectest.Job) int {
+		cluster.SetHealth(job.Node, "web", "critical")
+		return 0
+	})
+	web := exectest.WithService("web")
+	cluster = exectest.NewServer(
+		exectest.Node("web-1", web, breaksWeb),
+		exectest.Node("web-2", web, breaksWeb),
+	)
+	defer cluster.Close()
+
+	result, err := consulexec.Run(context.Background(), "deploy 57",
+		consulexec.WithClient(cluster.Client()),
+		consulexec.WithService("web"),
+		consulexec.WithBatches("1", "50%"),
+		consulexec.WithMinHealthyTime(30*time.Second), // at least twice the interval of the checks
+		consulexec.WithHealthyDeadline(time.Second),   // a real service needs longer to start
+	)
+
+	var unhealthy *consulexec.UnhealthyError
+	if errors.As(err, &unhealthy) {
+		fmt.Printf("%q: check %q is %q\n", unhealthy.Node, unhealthy.CheckID, unhealthy.Status)
+	}
+	for _, n := range result.Nodes {
+		fmt.Printf("%s: %v, status %d\n", n.Node, n.State, n.ExitCode)
+	}
+
+	// Output:
+	// "web-1": check "service:web" is "critical"
+	// web-1: exited, status 0
+	// web-2: skipped, status -1
+}
+
 // This rolling run restarts a canary first, and then two nodes at a time. Before each
 // batch, the gate decides whether to continue.
 func ExampleWithGate() {
