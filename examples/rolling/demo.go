@@ -21,9 +21,12 @@ func startDemoCluster() *exectest.Server {
 
 	// Every restart exits with 0, but the service api does not survive it.
 	restart := func(_ context.Context, job *exectest.Job) int {
-		if job.Args[0] == "api" {
-			cluster.SetHealth(job.Node, "api", api.HealthCritical)
+		service := job.Args[0]
+		health := api.HealthPassing
+		if service == "api" {
+			health = api.HealthCritical
 		}
+		cluster.SetHealth(job.Node, service, health)
 		return 0
 	}
 

@@ -15,6 +15,7 @@ import (
 	"flag"
 	"fmt"
 	"log"
+	"log/slog"
 	"os"
 	"os/signal"
 	"syscall"
@@ -63,6 +64,9 @@ func run(service string, minHealthyTime, healthyDeadline time.Duration) error {
 		consulexec.WithHealthyDeadline(healthyDeadline),
 		consulexec.WithGate(gate),
 		consulexec.OnEvent(showWait),
+
+		// The log warns if the service has no check, or one that is too slow for the wait.
+		consulexec.WithLogger(slog.Default()),
 
 		// The output says why a restart has failed.
 		consulexec.OnLine(func(node, line string) { fmt.Println(node, line) }),

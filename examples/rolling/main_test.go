@@ -108,6 +108,14 @@ func TestRestartGetsAsFarAsTheGateAllows(t *testing.T) {
 			wantOutput:   "consulexec: WithGate: you did not say y; 2 of 3 nodes skipped",
 		},
 		{
+			name:         "a service without a check gets a warning",
+			args:         web,
+			answers:      alwaysYes,
+			numNodes:     1,
+			wantRestarts: 1,
+			wantOutput:   "WARN the service has no health check",
+		},
+		{
 			name:       "no input",
 			args:       web,
 			numNodes:   3,
