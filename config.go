@@ -188,7 +188,7 @@ func (c *config) applyOptions(options []Option) []error {
 	for i, option := range options {
 		if option == nil {
 			position := strconv.Itoa(i + 1)
-			call := &optionCall{name: "Option", value: position, args: " " + position}
+			call := &optionCall{name: "Option", value: position, text: "Option " + position}
 			errs = append(errs, call.errorf("is nil"))
 			continue
 		}
@@ -297,8 +297,8 @@ func (c *config) checkScript() error {
 	for i, arg := range c.spec.Args {
 		if len(arg) > runner.MaxArgLen {
 			return callWithoutValue("WithArgs").errorf(
-				"argument %d has %d bytes: a script's can have %d; WithStdin takes more",
-				i+1, len(arg), runner.MaxArgLen)
+				"argument %d has %d bytes: a script's can have %d; %s takes more",
+				i+1, len(arg), runner.MaxArgLen, spellOption("WithStdin"))
 		}
 	}
 	return nil
@@ -357,7 +357,7 @@ func (c *config) checkCombination() []error {
 	}
 
 	if c.filter.service == nil {
-		forbid("needs WithServiceIDRegexp", "WithTagRegexp")
+		forbid(namingOptions("needs %s", "WithServiceIDRegexp"), "WithTagRegexp")
 	}
 	if c.maxNodes > 0 {
 		maxNodes := c.listGiven("WithMaxNodes")
@@ -366,36 +366,39 @@ func (c *config) checkCombination() []error {
 		}
 		forbid("can't be combined with "+maxNodes, "WithBatches", "WithGate")
 	}
-	if c.firstGiven("WithBatches", "WithConcurrency", "WithMaxNodes", "WithID") == nil {
-		forbid("would stop nothing, because all nodes start at once: "+
-			"give WithBatches, WithConcurrency, WithMaxNodes or WithID too", "WithMaxFailures")
+	bounds := []string{"WithBatches", "WithConcurrency", "WithMaxNodes", "WithID"}
+	if c.firstGiven(bounds...) == nil {
+		advice := namingOptions("give %s, %s, %s or %s too", bounds...)
+		forbid("would stop nothing, because all nodes start at once: "+advice, "WithMaxFailures")
 	}
 	if c.gate != nil && c.batches == nil {
-		forbid("can't be combined with WithGate alone, which is asked before a batch: "+
-			"give WithBatches too", "WithConcurrency")
+		const problem = "can't be combined with %s alone, which is asked before a batch: give %s too"
+		forbid(namingOptions(problem, "WithGate", "WithBatches"), "WithConcurrency")
 	}
 	if c.minHealthyTime == 0 {
-		forbid("needs WithMinHealthyTime", "WithHealthyDeadline")
+		forbid(namingOptions("needs %s", "WithMinHealthyTime"), "WithHealthyDeadline")
 	}
 	if c.batches == nil {
-		forbid("needs WithBatches, because it waits after each batch", "WithMinHealthyTime")
+		const problem = "needs %s, because it waits after each batch"
+		forbid(namingOptions(problem, "WithBatches"), "WithMinHealthyTime")
 	}
 	if c.filter.service != nil && c.service == "" {
-		forbid("would ignore the checks of the service that WithServiceIDRegexp selects: "+
-			"give its name with WithService", "WithMinHealthyTime")
+		const problem = "would ignore the checks of the service that %s selects: give its name with %s"
+		forbid(namingOptions(problem, "WithServiceIDRegexp", "WithService"), "WithMinHealthyTime")
 	}
 	if c.spec.Killable {
-		forbid("can't be combined with WithKillOnCancel: "+
-			"the commands keep running when this caller stops", "WithID")
+		const problem = "can't be combined with %s: the commands keep running when this caller stops"
+		forbid(namingOptions(problem, "WithKillOnCancel"), "WithID")
 	}
 	if c.id == "" {
-		forbid("needs WithID", "WithoutReplay")
+		forbid(namingOptions("needs %s", "WithID"), "WithoutReplay")
 	}
 	if c.noDiscovery && c.names == nil {
-		forbid("needs to know the nodes: give WithNodes, or drop WithoutDiscovery", rollingOptions...)
+		const problem = "needs to know the nodes: give %s, or drop %s"
+		forbid(namingOptions(problem, "WithNodes", "WithoutDiscovery"), rollingOptions...)
 	}
 	if c.noDiscovery {
-		forbid("needs Consul's catalog: drop WithoutDiscovery", catalogOptions...)
+		forbid(namingOptions("needs Consul's catalog: drop %s", "WithoutDiscovery"), catalogOptions...)
 	}
 	return errs
 }
@@ -414,11 +417,11 @@ func (c *config) checkEventSize() error {
 	call := *c.firstGiven(eventOptions...)
 	laterOptions := eventOptions[slices.Index(eventOptions, call.name)+1:]
 	if others := c.listGiven(laterOptions...); others != "" {
-		call.args += ", " + others
+		call.text += ", " + others
 	}
 	if longest != "" {
 		call.value = longest
-		call.args += fmt.Sprintf(" with the name %q", longest)
+		call.text += fmt.Sprintf(" with the name %q", longest)
 	}
 	return call.errorf("%d bytes too long: the event may have %d in all", excess, maxEventSize)
 }

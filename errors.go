@@ -1,6 +1,7 @@
 package consulexec
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -114,17 +115,17 @@ type OptionError struct {
 	// Err says what is wrong.
 	Err error
 
-	args string // see optionCall.args; empty if another package has built the error
+	call string // see optionCall.text; empty if another package has built the error
 }
 
 // Error returns the option, its value and the problem, as in
 // "WithHeartbeat(99ms): is under 100ms".
 func (e *OptionError) Error() string {
-	args := e.args
-	if args == "" && e.Value != "" {
-		args = "(" + e.Value + ")"
+	call := cmp.Or(e.call, spellOption(e.Option))
+	if e.call == "" && e.Value != "" {
+		call = spellOption(e.Option, e.Value)
 	}
-	return e.Option + args + ": " + e.Err.Error()
+	return call + ": " + e.Err.Error()
 }
 
 // Unwrap returns e.Err.

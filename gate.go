@@ -40,7 +40,7 @@ func (r *run) askGate() error {
 	}
 	if gateErr != nil {
 		r.mode.afterRefusal(r.ctx)
-		r.veto = fmt.Errorf("WithGate: %w", gateErr)
+		r.veto = fmt.Errorf("%s: %w", spellOption("WithGate"), gateErr)
 		return r.veto
 	}
 	if next != nil {

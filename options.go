@@ -20,6 +20,7 @@ import (
 
 	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/nodes"
+	"github.com/consulexec/consulexec/internal/private"
 	"github.com/consulexec/consulexec/internal/runner"
 )
 
@@ -37,33 +38,56 @@ type Option func(*config) error
 type optionCall struct {
 	name  string // such as "WithPrefix"
 	value string // for OptionError.Value
-	args  string // what follows the name in a message, such as `("ops/exec")`
+	text  string // the call as messages show it, such as `WithPrefix("ops/exec")`
+}
+
+// spellOption returns an option as messages show it, with its arguments if there are any. Every
+// message has to name options through this function, so that the program can show its flags.
+func spellOption(name string, args ...any) string {
+	var texts []string
+	for _, arg := range args {
+		texts = append(texts, fmt.Sprint(arg))
+	}
+	return private.Wording.Option(name, texts...)
+}
+
+// namingOptions returns a message in which each %s of format stands for the name of an option.
+func namingOptions(format string, names ...string) string {
+	var spelled []any
+	for _, name := range names {
+		spelled = append(spelled, spellOption(name))
+	}
+	return fmt.Sprintf(format, spelled...)
+}
+
+// callWithSummary describes a call by a text that stands in for its arguments.
+func callWithSummary(name, summary string) *optionCall {
+	return &optionCall{name: name, text: spellOption(name, summary)}
 }
 
 // callWithValue describes a call whose argument may appear in error messages.
 func callWithValue(name string, value any) *optionCall {
 	if text, isString := value.(string); isString {
-		return &optionCall{name: name, value: text, args: fmt.Sprintf("(%q)", text)}
+		return &optionCall{name: name, value: text, text: spellOption(name, strconv.Quote(text))}
 	}
 
 	text := fmt.Sprint(value)
-	return &optionCall{name: name, value: text, args: "(" + text + ")"}
+	return &optionCall{name: name, value: text, text: spellOption(name, text)}
 }
 
 // callWithoutValue describes a call that has no argument, or whose argument may be
 // secret or very long.
 func callWithoutValue(name string) *optionCall {
-	return &optionCall{name: name}
+	return &optionCall{name: name, text: spellOption(name)}
 }
 
 // callWithNil describes a call whose argument is nil.
 func callWithNil(name string) *optionCall {
-	return &optionCall{name: name, args: "(nil)"}
+	return callWithSummary(name, "nil")
 }
 
-// String returns the call as messages show it, such as `WithPrefix("ops/exec")`.
 func (call *optionCall) String() string {
-	return call.name + call.args
+	return call.text
 }
 
 // accept returns an Option that calls set, and records that the option was given.
@@ -82,7 +106,7 @@ func (call *optionCall) reject(problem error) Option {
 
 // wrap returns the *OptionError for a problem with the call.
 func (call *optionCall) wrap(problem error) error {
-	return &OptionError{Option: call.name, Value: call.value, Err: problem, args: call.args}
+	return &OptionError{Option: call.name, Value: call.value, Err: problem, call: call.text}
 }
 
 // errorf is wrap for a problem that is formatted as by fmt.Errorf.
@@ -129,7 +153,7 @@ func WithNodes(names ...string) Option {
 	for _, name := range names {
 		if name == "" {
 			all := fmt.Sprintf("%q", names)
-			call := &optionCall{name: "WithNodes", value: all, args: "(" + all + ")"}
+			call := &optionCall{name: "WithNodes", value: all, text: spellOption("WithNodes", all)}
 			return call.reject(errors.New("has an empty name"))
 		}
 		if !utf8.ValidString(name) {
@@ -141,7 +165,7 @@ func WithNodes(names ...string) Option {
 		}
 	}
 
-	call := &optionCall{name: "WithNodes", args: describeNameCount(len(unique))}
+	call := callWithSummary("WithNodes", describeNameCount(len(unique)))
 	if len(unique) == 0 {
 		return call.reject(errors.New("has no name"))
 	}
@@ -172,7 +196,7 @@ func WithoutNodes(names ...string) Option {
 	}
 
 	names = slices.Clone(names)
-	call := &optionCall{name: "WithoutNodes", args: describeNameCount(len(names))}
+	call := callWithSummary("WithoutNodes", describeNameCount(len(names)))
 	return call.accept(func(c *config) { c.without = append(c.without, names...) })
 }
 
@@ -180,11 +204,11 @@ func WithoutNodes(names ...string) Option {
 func describeNameCount(n int) string {
 	switch n {
 	case 0:
-		return "()"
+		return ""
 	case 1:
-		return "(1 name)"
+		return "1 name"
 	default:
-		return fmt.Sprintf("(%d names)", n)
+		return fmt.Sprintf("%d names", n)
 	}
 }
 
@@ -626,8 +650,7 @@ func WithConcurrency(n int) Option {
 // [WithMinHealthyTime]. [Exec.Plan] shows the plan, and [OnBatch] reports each batch.
 func WithBatches(sizes ...string) Option {
 	if len(sizes) == 0 {
-		call := &optionCall{name: "WithBatches", args: "()"}
-		return call.reject(errors.New("has no size"))
+		return callWithSummary("WithBatches", "").reject(errors.New("has no size"))
 	}
 
 	var batches []nodes.Size
@@ -815,7 +838,7 @@ func WithID(id string, ttl time.Duration) Option {
 	}
 	if ttl < time.Hour {
 		call.value = ttl.String()
-		call.args = fmt.Sprintf("(%q, %v)", id, ttl)
+		call.text = spellOption("WithID", strconv.Quote(id), ttl)
 		return call.reject(errors.New("want at least 1h"))
 	}
 

@@ -270,7 +270,8 @@ func (r *run) otherProblems(result *Result) []error {
 		headline := newTextError("no node has answered (" + selection() + ")")
 		return slices.Concat([]error{headline}, problems, []error{newTextError(r.whyNoNodeAnswered())})
 	case r.cfg.spec.ByAgentShell() && isNologin(r.nodes):
-		return append(problems, newTextError("the agents' $SHELL is nologin: see WithShell"))
+		text := namingOptions("the agents' $SHELL is nologin: see %s", "WithShell")
+		return append(problems, newTextError(text))
 	default:
 		return problems
 	}

@@ -57,6 +57,10 @@ func (o OptionValue) String() string {
 
 // Error says what was left out, what the earlier options were, and how to go without a safeguard.
 func (e *SafeguardError) Error() string {
+	if private.Wording.Conflict != nil {
+		return printable(private.Wording.Conflict(e))
+	}
+
 	var options []string
 	for _, option := range e.Options {
 		options = append(options, option.String())

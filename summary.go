@@ -141,9 +141,9 @@ func describeSilent(results []NodeResult) []string {
 
 // describeDown returns what follows the number of nodes that are down, out of total.
 func describeDown(down []NodeResult, total int) string {
-	text, hint := " are down", "WithoutDown leaves them out"
+	text, hint := " are down", namingOptions("%s leaves them out", "WithoutDown")
 	if len(down) == 1 {
-		text, hint = " is down", "WithoutDown leaves it out"
+		text, hint = " is down", namingOptions("%s leaves it out", "WithoutDown")
 	}
 
 	// The error names the nodes that are not in the catalog. One that never was may be a typo,
@@ -218,7 +218,7 @@ func (r *run) limitProblems() []error {
 		}
 	}
 	if exited < r.cfg.minNodes {
-		text := fmt.Sprintf("%d exited, fewer than WithMinNodes(%d)", exited, r.cfg.minNodes)
+		text := fmt.Sprintf("%d exited, fewer than %s", exited, spellOption("WithMinNodes", r.cfg.minNodes))
 		problems = append(problems, newTextError(text))
 	}
 	return problems
@@ -237,8 +237,8 @@ func (r *run) whyLimitsSkip() []error {
 	// Without this, a call that has none of these nodes in its Result would look like a success.
 	if limits.YieldsToOthers && limits.FailedOutsiders != nil && r.veto == nil {
 		problems = append(problems, newTextError(fmt.Sprintf(
-			"WithMaxNodes(%d) is reached by other calls, whose command has not succeeded on %s",
-			r.cfg.maxNodes, joinWithin(limits.FailedOutsiders, maxNodeBytes))))
+			"%s is reached by other calls, whose command has not succeeded on %s",
+			spellOption("WithMaxNodes", r.cfg.maxNodes), joinWithin(limits.FailedOutsiders, maxNodeBytes))))
 	}
 	return problems
 }
@@ -251,19 +251,19 @@ func (r *run) haltProblem(limits nodes.Limits) error {
 	}
 	if limits.Halt == nodes.HaltedByLost {
 		return newTextError(fmt.Sprintf("stopped, because lost nodes may still be running the command "+
-			"and fill WithConcurrency(%d): to continue past lost nodes, give WithMaxFailures",
-			r.cfg.concurrency))
+			"and fill %s: to continue past lost nodes, give %s",
+			spellOption("WithConcurrency", r.cfg.concurrency), spellOption("WithMaxFailures")))
 	}
 
 	text := "stopped at the first failure" // the default of WithBatches
 	if r.cfg.maxFailures > 0 {
-		text = fmt.Sprintf("stopped by WithMaxFailures(%d)", r.cfg.maxFailures)
+		text = "stopped by " + spellOption("WithMaxFailures", r.cfg.maxFailures)
 	}
 	outsiders, unhealthy := r.describeFailedOutsiders(limits)
 	text += outsiders
 
 	if r.mode.hasRecord() {
-		text += fmt.Sprintf(": to continue, repeat the call with WithMaxFailures(%d)", limits.Failures+1)
+		text += ": to continue, repeat the call with " + spellOption("WithMaxFailures", limits.Failures+1)
 		if limits.Failures-len(r.nodes.Unhealthy()) < r.cfg.failureLimit() {
 			text += ", or as it is once the nodes are healthy"
 		}

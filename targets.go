@@ -18,7 +18,14 @@ import (
 )
 
 // errDiscoveryOff says why a run with WithoutDiscovery does not know its nodes.
-var errDiscoveryOff = errors.New("WithoutDiscovery: only the nodes of WithNodes are known")
+var errDiscoveryOff error = discoveryOffError{}
+
+// A discoveryOffError is worded only when it is shown, because that depends on [spellOption].
+type discoveryOffError struct{}
+
+func (discoveryOffError) Error() string {
+	return namingOptions("%s: only the nodes of %s are known", "WithoutDiscovery", "WithNodes")
+}
 
 // Targets returns the nodes on which a run would start the command now, in the order
 // in which they would get the job. With [WithMaxNodes] it returns all candidates.
@@ -284,14 +291,16 @@ func (c *config) noTargetsError(found targets) error {
 	case len(found.down) > 0:
 		return err // the selection is right, and each node has its own reason
 	case found.onlyServers && found.oneAgent:
-		return fmt.Errorf("%w: the only node is a Consul server: drop WithoutServers, and %s",
-			err, devAgentAdvice)
+		return fmt.Errorf("%w: the only node is a Consul server: drop %s, and %s",
+			err, spellOption("WithoutServers"), devAgentAdvice)
 	case found.onlyServers:
 		return fmt.Errorf("%w: all that match are Consul's own servers", err)
 	case c.service != "":
-		return fmt.Errorf("%w; WithService takes an exact name: see WithServiceIDRegexp", err)
+		hint := namingOptions("%s takes an exact name: see %s", "WithService", "WithServiceIDRegexp")
+		return fmt.Errorf("%w; %s", err, hint)
 	case c.filter.service != nil:
-		return fmt.Errorf("%w; WithServiceIDRegexp matches IDs, not names: see WithService", err)
+		hint := namingOptions("%s matches IDs, not names: see %s", "WithServiceIDRegexp", "WithService")
+		return fmt.Errorf("%w; %s", err, hint)
 	default:
 		return err
 	}

@@ -9,10 +9,14 @@ import (
 	"net/url"
 	"os"
 	"strings"
+
+	"github.com/consulexec/consulexec/internal/private"
 )
 
 // setAddressTo begins the advice to change Consul's address.
-const setAddressTo = "set CONSUL_HTTP_ADDR, or the address of WithClient's client, to "
+func setAddressTo() string {
+	return "set CONSUL_HTTP_ADDR, or " + private.Wording.Address + ", to "
+}
 
 // advice says which setting to change, if a setting is why the attempt failed with err.
 // Otherwise it returns "".
@@ -31,7 +35,7 @@ func (t *requestTrace) advice(err error) string {
 		if isHTTPS(err) {
 			target = "https://" + target
 		}
-		return address + " redirects to " + target + ": " + setAddressTo + "that address"
+		return address + " redirects to " + target + ": " + setAddressTo() + "that address"
 	}
 
 	// TLS comes next, because a failed handshake can also look like a broken connection.
@@ -45,14 +49,14 @@ func (t *requestTrace) advice(err error) string {
 			address = fmt.Sprint(netErr.Addr)
 		}
 		return "no Consul agent answers at " + address + ": " +
-			setAddressTo + "an agent's host and HTTP port (often 8500 or 8501)"
+			setAddressTo() + "an agent's host and HTTP port (often 8500 or 8501)"
 
 	case wantsPassword(err):
 		return "a gateway in front of Consul wants a user and a password: set CONSUL_HTTP_AUTH"
 
 	case isWebPage(err), HasStatus(err, http.StatusNotFound):
 		return "what answers at " + address + " is not Consul's API: " +
-			setAddressTo + "an agent's address, without /ui/ or a slash at the end"
+			setAddressTo() + "an agent's address, without /ui/ or a slash at the end"
 	}
 	return ""
 }
@@ -73,9 +77,9 @@ func tlsAdvice(err error, address string) string {
 	case errors.As(err, new(x509.HostnameError)):
 		return "set CONSUL_TLS_SERVER_NAME to a name that Consul's certificate has"
 	case containsAny(err.Error(), goWantsHTTPS, nginxWantsHTTPS):
-		return "the agent expects HTTPS: " + setAddressTo + "https://" + address
+		return "the agent expects HTTPS: " + setAddressTo() + "https://" + address
 	case strings.Contains(err.Error(), "HTTP response to HTTPS client"):
-		return "the agent expects plain HTTP: " + setAddressTo + "http://" + address
+		return "the agent expects plain HTTP: " + setAddressTo() + "http://" + address
 	}
 	return ""
 }

@@ -494,7 +494,8 @@ func TestGateFollowsTheWait(t *testing.T) {
 		{
 			name: "or if another call has run a node",
 			atGate: func(c *cluster) {
-				c.runUnchecked(checkedWeb(withID, consulexec.WithToken("other"), consulexec.WithNodes("n03"))...)
+				other := consulexec.WithToken("other")
+				c.runUnchecked(checkedWeb(withID, other, consulexec.WithNodes("n03"))...)
 			},
 			want: start + "stay n01 n03; gate n02; batch n02; stay n01 n02 n03",
 		},

@@ -121,13 +121,13 @@ func (a *App) addOutputOptions() {
 
 // fail prints an error that keeps the command from running, and returns the exit status.
 func (a *App) fail(err error) int {
-	a.Screen.Log(cmdline.ErrorText(err))
+	a.Screen.Log(err.Error())
 	return ErrorStatus(a.Config)
 }
 
 // failForOptions is fail for the library's error about options, which has a line for each mistake.
 func (a *App) failForOptions(err error) int {
-	for line := range strings.Lines(cmdline.ErrorText(err)) {
+	for line := range strings.Lines(err.Error()) {
 		a.Screen.Log(strings.TrimSuffix(line, "\n"))
 	}
 	return ErrorStatus(a.Config)

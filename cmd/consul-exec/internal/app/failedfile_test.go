@@ -113,7 +113,11 @@ func TestFailedFileHasTheNodesToRetry(t *testing.T) {
 			err := writeFailedFile(cfg, &consulexec.Result{Nodes: test.nodes}, test.unselected, test.status)
 
 			fixture.CheckMatches(t, "the file", fixture.ReadFile(t, cfg.FailedFile), test.want)
-			fixture.CheckMatches(t, "the error", cmdline.ErrorText(err), test.wantErr)
+			text := ""
+			if err != nil {
+				text = err.Error()
+			}
+			fixture.CheckMatches(t, "the error", text, test.wantErr)
 		})
 	}
 }

@@ -151,7 +151,11 @@ func (r *run) logRunError(result *consulexec.Result, status int) {
 		return
 	}
 
-	message := cmdline.ErrorText(result.Err())
+	if result.Err() == nil {
+		return
+	}
+
+	message := result.Err().Error()
 	if format.IsInteractive(r.cfg, r.screen) {
 		message = format.RunErrorText(result)
 	}

@@ -130,8 +130,8 @@ func (a *App) readAgain(ctx context.Context) (*consulexec.RunStatus, error) {
 
 	isOutage := errors.Is(err, consulexec.ErrUnavailable) && ctx.Err() == nil
 	if isOutage {
-		a.Screen.Log(fmt.Sprintf("%s; trying again for up to %.0f minutes",
-			cmdline.ErrorText(err), followOutageLimit.Minutes()))
+		a.Screen.Log(fmt.Sprintf("%v; trying again for up to %.0f minutes",
+			err, followOutageLimit.Minutes()))
 	}
 	for errors.Is(err, consulexec.ErrUnavailable) && time.Since(start) < followOutageLimit {
 		if err := sleep(ctx, followInterval); err != nil {

@@ -62,7 +62,7 @@ func (a *App) finishListing(ctx context.Context, plan *consulexec.Plan, err erro
 		err = downError(plan)
 	}
 	if err != nil {
-		a.Screen.Log(cmdline.ErrorText(err))
+		a.Screen.Log(err.Error())
 	}
 
 	switch {

@@ -31,7 +31,7 @@ func (a *App) stop(ctx context.Context) int {
 		return statusOK
 	}
 
-	a.Screen.Log(cmdline.ErrorText(err))
+	a.Screen.Log(err.Error())
 	isOnlyTypo := errors.As(err, new(*consulexec.OptionError)) && !slices.ContainsFunc(result.Nodes, mayRun)
 	if ctx.Err() == nil && result.Submitted && !isOnlyTypo {
 		return statusIncomplete // the command may still be running somewhere

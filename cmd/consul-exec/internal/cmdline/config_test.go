@@ -21,7 +21,10 @@ func refusal(args ...string) string {
 		cfg.Options = append(cfg.Options, consulexec.WithClient(&api.Client{}))
 		_, err = consulexec.New(cfg.Command, cfg.Options...)
 	}
-	return ErrorText(err)
+	if err == nil {
+		return ""
+	}
+	return err.Error()
 }
 
 // checkRefusals checks the errors for command lines, which are the keys of the map. The

@@ -73,7 +73,7 @@ func TestViewsRefuseTheFlagsOfRuns(t *testing.T) {
 		} {
 			_, err := Parse([]string{view, flag}, nil)
 			name, _, _ := strings.Cut(flag, "=")
-			fixture.CheckContains(t, view+" "+flag, ErrorText(err), name+" does not go with")
+			fixture.CheckContains(t, view+" "+flag, err.Error(), name+" does not go with")
 		}
 	}
 }

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/consulexec/consulexec"
-	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 )
@@ -47,7 +46,7 @@ func (p *jsonPrinter) End(result *consulexec.Result, err error, status int) {
 		Status:    status,
 		Replayed:  result.Replayed,
 		Retryable: result.Retryable,
-		Error:     cmdline.ErrorText(err),
+		Error:     errorText(err),
 		ErrorIs:   errorNames(err),
 		Unhealthy: UnhealthyIn(err),
 		Seconds:   result.Ended.Sub(result.Started).Seconds(),
@@ -98,4 +97,12 @@ func encodeJSON(s *screen.Screen, object any) string {
 		panic(err)
 	}
 	return s.OutputLine(strings.TrimSuffix(line.String(), "\n"))
+}
+
+// errorText returns the text of an error, or "" for nil.
+func errorText(err error) string {
+	if err == nil {
+		return ""
+	}
+	return err.Error()
 }

@@ -45,7 +45,7 @@ func (p *problemPrinter) End(result *consulexec.Result, err error, status int) {
 }
 
 func (p *problemPrinter) report(node string, state consulexec.State, exitCode int, err error) {
-	message := cmdline.ErrorText(err)
+	message := err.Error()
 	messageColor := outcomeColor(state, exitCode)
 	details := errors.Unwrap(err)
 	unhealthy := UnhealthyIn(err)
@@ -58,7 +58,7 @@ func (p *problemPrinter) report(node string, state consulexec.State, exitCode in
 		message = describeUnhealthy(unhealthy)
 		messageColor = screen.Failure
 	case hasExitStatus && details != nil:
-		message = Outcome(state, exitCode) + " (" + cmdline.ErrorText(details) + ")"
+		message = Outcome(state, exitCode) + " (" + details.Error() + ")"
 	case hasExitStatus && p.showsExitCodes:
 		return
 	case hasExitStatus:
@@ -79,7 +79,7 @@ func (p *problemPrinter) report(node string, state consulexec.State, exitCode in
 func RunErrorText(result *consulexec.Result) string {
 	var texts []string
 	for _, problem := range RunProblems(result) {
-		texts = append(texts, cmdline.ErrorText(problem))
+		texts = append(texts, problem.Error())
 	}
 
 	if len(texts) == 0 {

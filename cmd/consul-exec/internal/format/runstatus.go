@@ -206,7 +206,7 @@ func standingOf(node consulexec.NodeResult) standing {
 	result := standing{state: node.State, label: node.State.String()}
 	mayStillRun := node.State == consulexec.StateLost || node.State == consulexec.StateKilled
 	if details := errors.Unwrap(node.Err); details != nil && mayStillRun {
-		result.cause = " (" + screen.Escape(cmdline.ErrorText(details)) + ")"
+		result.cause = " (" + screen.Escape(details.Error()) + ")"
 	}
 	return result
 }

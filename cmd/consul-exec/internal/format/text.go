@@ -6,7 +6,6 @@ import (
 	"unicode"
 
 	"github.com/consulexec/consulexec"
-	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 )
@@ -40,7 +39,7 @@ func (p *textPrinter) Event(event consulexec.Event) {
 		}
 	case consulexec.EventLost:
 		if !p.screen.StdoutIsTerminal {
-			p.screen.Report(event.Node, cmdline.ErrorText(event.Err), screen.Warning)
+			p.screen.Report(event.Node, event.Err.Error(), screen.Warning)
 		}
 	case consulexec.EventUnhealthy:
 		if !p.screen.StdoutIsTerminal {

@@ -1,7 +1,6 @@
 package cmdline
 
 import (
-	"errors"
 	"fmt"
 	"regexp"
 	"slices"
@@ -9,6 +8,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
+	"github.com/consulexec/consulexec/internal/private"
 )
 
 // irregularFlags has the flags whose names do not follow from those of their options.
@@ -25,62 +25,30 @@ var irregularFlags = map[string]string{
 	"WithStdin":           "-stdin-file",
 }
 
-// quotedText is the expression for what the verb %q prints.
-const quotedText = `"(?:[^"\\]|\\.)*"`
+var capitalPattern = regexp.MustCompile(`[A-Z]`)
 
-var (
-	// optionPattern matches the name of an option and its optional value, as in WithShell,
-	// WithMaxNodes(3) and WithNodeRegexp("("). It also matches any other quoted text, such as an
-	// ID, so that no option is found within that.
-	optionPattern = regexp.MustCompile(
-		`\b(With(?:out)?[A-Z]\w*)(?:\(([^()"]*|` + quotedText + `)\))?|` + quotedText)
-
-	capitalPattern = regexp.MustCompile(`[A-Z]`)
-)
-
-// ErrorText returns the text of an error of the library, with flags in place of options:
-// -node="a" instead of WithNodeRegexp("a"). For a nil error it returns "".
-func ErrorText(err error) string {
-	if err == nil {
-		return ""
+// The errors of the library name flags in place of options, everywhere in this process.
+func init() {
+	private.Wording.Option = spellFlag
+	private.Wording.Address = "-http-addr"
+	private.Wording.Conflict = func(conflict any) string {
+		safeguards, _ := conflict.(*consulexec.SafeguardError)
+		return describeConflict(safeguards)
 	}
-
-	// The conflict is worded anew from its fields. Its text only says where it stands in err.
-	var conflict *consulexec.SafeguardError
-	if errors.As(err, &conflict) {
-		before, after, _ := strings.Cut(err.Error(), conflict.Error())
-		return withFlags(before) + describeConflict(conflict) + withFlags(after)
-	}
-
-	// The output of a health check may have a word such as WithTimeout, which is no option.
-	var unhealthy *consulexec.UnhealthyError
-	if errors.As(err, &unhealthy) {
-		parts := strings.Split(err.Error(), unhealthy.Error())
-		for i, part := range parts {
-			parts[i] = withFlags(part)
-		}
-		return strings.Join(parts, unhealthy.Error())
-	}
-	return withFlags(err.Error())
 }
 
-// withFlags replaces the options in a text of the library by flags.
-func withFlags(text string) string {
-	text = strings.ReplaceAll(text, "the address of WithClient's client", "-http-addr")
-	return optionPattern.ReplaceAllStringFunc(text, func(call string) string {
-		if strings.HasPrefix(call, `"`) {
-			return call
-		}
-		match := optionPattern.FindStringSubmatch(call)
-		name, value := flagForOption(match[1]), match[2]
-		if value == "" {
-			return name
-		}
-		return name + "=" + value
-	})
+// spellFlag returns -node="a" for the option WithNodeRegexp and the argument "a", or just the flag if
+// there is no value.
+func spellFlag(option string, args ...string) string {
+	value := strings.Join(args, ",")
+	if value == "" {
+		return flagForOption(option)
+	}
+	return flagForOption(option) + "=" + value
 }
 
-// flagForOption returns -max-nodes for WithMaxNodes, and -without-down for WithoutDown.
+// flagForOption returns -max-nodes for WithMaxNodes, and -without-down for WithoutDown. Other
+// names, such as "command", stay as they are.
 func flagForOption(option string) string {
 	if name, found := irregularFlags[option]; found {
 		return name
