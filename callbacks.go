@@ -57,7 +57,8 @@ const (
 	EventHealthWait
 
 	// EventUnhealthy reports that Node has failed, because it is not healthy after the deadline of
-	// [WithHealthyDeadline]. It follows the node's EventExit.
+	// [WithHealthyDeadline]. It follows the node's EventExit. With [WithID], the call first takes the
+	// lock to record that, so another call can delay the event.
 	EventUnhealthy
 )
 

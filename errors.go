@@ -170,15 +170,9 @@ func newTextError(text string, wrapped ...error) error {
 	return &textError{text: printable(text), wrapped: wrapped}
 }
 
-// newRunError returns the error of a run, or nil if nothing went wrong. Its text lists the
-// problems of the run as a whole, and then the failures of nodes. It wraps only the problems.
-func newRunError(problems []error, failures []string) error {
-	return newRunErrorWith(nil, problems, failures)
-}
-
 // newNodesError is newRunError with the failures of these nodes.
 func newNodesError(problems []error, results []NodeResult) error {
-	return newRunErrorWith(firstUnhealthy(results), problems, summary(results))
+	return newRunError(problems, summary(results), firstUnhealthy(results))
 }
 
 // firstUnhealthy returns the error of the first node that is unhealthy, or nil.
@@ -191,8 +185,10 @@ func firstUnhealthy(results []NodeResult) *UnhealthyError {
 	return nil
 }
 
-// newRunErrorWith is newRunError for an error in which errors.As finds unhealthy, unless that is nil.
-func newRunErrorWith(unhealthy *UnhealthyError, problems []error, failures []string) error {
+// newRunError returns the error of a run, or nil if nothing went wrong. Its text lists the
+// problems of the run as a whole, and then the failures of nodes. It wraps only the problems.
+// errors.As also finds unhealthy in it, unless that is nil.
+func newRunError(problems []error, failures []string, unhealthy *UnhealthyError) error {
 	var texts []string
 	for _, problem := range problems {
 		texts = append(texts, problem.Error())

@@ -94,7 +94,8 @@ func (r *run) waitForHealth() error {
 // pollUntilJudged makes the polls of a wait, and calls the callbacks for what they show.
 //
 // A run with an ID needs the lock to save a verdict. So it leaves even a wait that is not over as soon as
-// a node has failed, and returns to it afterwards. The callbacks hear of that node once it is saved.
+// a node has failed, and returns to it afterwards. The callbacks hear of that node after
+// [idempotentRun.saveVerdicts].
 func (r *run) pollUntilJudged(ctx context.Context) error {
 	r.nodes.BeginHealthWait(time.Now())
 
@@ -111,32 +112,25 @@ func (r *run) pollUntilJudged(ctx context.Context) error {
 		}
 
 		r.reporter.flushNodes()
-		if outages > r.sessions.outageLimit {
+		if err != nil && outages > r.sessions.outageLimit {
 			return fmt.Errorf("wait for health: Consul has failed for more than %v in total: %w",
-				r.sessions.outageLimit, cmp.Or(err, errSlowAnswers))
+				r.sessions.outageLimit, err)
 		}
 	}
 }
 
-// errSlowAnswers is the cause of an outage in which no request has failed.
-var errSlowAnswers = newTextError("it is slow to answer", ErrUnavailable)
-
-// recheckHealth makes sure that the nodes are still passing when a batch begins, although a gate or
-// the lock of the ID has kept the run waiting.
-func (r *run) recheckHealth() error {
+// recheckHealth finds out whether the nodes are still passing, when a batch is about to begin after a
+// gate or another delay.
+func (r *run) recheckHealth(ctx context.Context) error {
 	began := time.Now()
-	if !r.nodes.NeedsRecheck(began) {
-		return nil
-	}
-
-	ctx := r.sessions.ctx
-	for {
+	for r.nodes.NeedsRecheck() {
 		poll, err := r.pollHealth(ctx)
-		r.nodes.Rechecked(poll)
-		if !isWorthAnotherPoll(ctx, err) || time.Since(began) > r.sessions.outageLimit {
+		if err != nil && !isWorthAnotherPoll(ctx, err) {
 			return err
 		}
+		r.nodes.Rechecked(poll, began)
 	}
+	return nil
 }
 
 // isWorthAnotherPoll reports whether a poll has failed for a reason that may pass.

@@ -218,6 +218,8 @@ func (r *run) lock() error {
 		return err
 	}
 
+	idem.saveVerdicts(r.sessions.ctx)
+
 	// A call with a stopped ID keeps running, to kill the commands and report their outcomes.
 	if idem.isStopped() {
 		r.veto = idem.stoppedError()
@@ -320,9 +322,7 @@ func (idem *idempotentRun) beforeOffer(ctx context.Context, session *consul.Sess
 		idem.hasOffered = true
 	} else if idem.nodes.IsBetweenBatches() {
 		// Whoever sees a batch begin takes the last one for finished, and may retire its nodes.
-		briefly, cancel := consul.WithTimeout(ctx, consul.SlowRequest)
-		_ = idem.writer.Flush(briefly) // after a failure, the writer keeps trying
-		cancel()
+		idem.flushBriefly(ctx)
 	}
 
 	// Stop may have written its mark and not have ended this session. Before the first offer there
@@ -333,6 +333,13 @@ func (idem *idempotentRun) beforeOffer(ctx context.Context, session *consul.Sess
 		}
 	}
 	return session.EnsureFenceSession(ctx) // see jobOwner
+}
+
+// flushBriefly brings the record up to date if Consul is quick. Otherwise the writer keeps trying.
+func (idem *idempotentRun) flushBriefly(ctx context.Context) {
+	ctx, cancel := consul.WithTimeout(ctx, consul.SlowRequest)
+	defer cancel()
+	_ = idem.writer.Flush(ctx)
 }
 
 // jobOwner prefers the session of the fences, because the keys of the run's own session outlive

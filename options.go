@@ -692,8 +692,10 @@ func parseSize(text string) (nodes.Size, error) {
 //
 // A wait makes at most one request a second, and with more than 1,000 nodes in the answer it pauses for
 // 1 ms per node. It may miss an interruption between two requests. An outage of Consul postpones the
-// deadline, and one of more than a second starts d again. If the outages of one wait add up to more
-// than the time of [WithRecovery], and to at least 30 s, the run is cut short without blaming a node.
+// deadline, and one of more than a second starts d again. An answer that is suddenly slow counts as
+// an outage, and a callback that blocks for seconds starts d again too. If the outages of one wait add
+// up to more than the time of [WithRecovery], and to at least 30 s, the run is cut short without
+// blaming a node.
 //
 // With [WithID], the option is a safeguard, and a wait takes the lock only to record its verdicts. Each
 // call judges the successes of other calls anew, so a repeated call continues once the nodes are
@@ -702,6 +704,9 @@ func parseSize(text string) (nodes.Size, error) {
 //   - the nodes that it selects;
 //   - those of calls with the same WithService, or without one if it has none either;
 //   - those of calls without WithService, such as a canary by name, that have its service.
+//
+// A call goes by its own WithService. If it selects the same nodes in another way, it passes a canary
+// whose service has crashed.
 //
 // The option needs WithBatches and a token that can list all nodes. It cannot be combined with
 // [WithoutDiscovery], or with [WithServiceIDRegexp] unless WithService is given too.
@@ -983,7 +988,8 @@ func hasForbiddenEscapes(prefix string) bool {
 //
 // All records of a run have the attribute "run", a UUID, and with [WithID] also "id". The
 // messages may be reworded. The records for the three steps that submit a job have the
-// attribute "step", which is "session", "job" or "event".
+// attribute "step", which is "session", "job" or "event". The warnings of [WithMinHealthyTime] have
+// "node", and either "service" if that has no check, or "check", "interval" and "min_healthy_time".
 //
 // The logger's handler gets the context of the call, even after that has ended. It may be
 // called on any goroutine. If it blocks for half a second, the run continues without it.

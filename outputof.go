@@ -34,9 +34,10 @@ var errNoCommand = errors.New("consulexec: the Exec of OutputOf starts no comman
 // [StateRunning], and has no last event.
 //
 // The error of the run is nil if the command has exited with status 0 on all of these nodes, and
-// all of them have sent their output. [Status] says whether other nodes are still to come. The
-// error matches what that of Status does, [ErrIDExpired] if the record no longer has the nodes, or
-// [ErrNoTargets] if none has started. [Result.Submitted] is always false.
+// all of them have sent their output. [Status] says whether other nodes are still to come, and
+// whether they are healthy. The error matches what that of Status does, [ErrIDExpired] if the record
+// no longer has the nodes, or [ErrNoTargets] if none has started. [Result.Submitted] is always
+// false.
 //
 // Standard error is in [NodeResult.Stderr] if the command was started with [WithStderr]. The Result
 // keeps the first 1 MiB of each node's output, and [OnOutput] gets all of it.

@@ -43,8 +43,8 @@ type Plan struct {
 //
 // With [WithID], Plan also reads the record, and has only the nodes that this call would start. It
 // does not query nodes: it assumes that commands without an outcome succeed, unless their agent is
-// down. Nor does it wait for a call that holds the lock. So the run may start fewer nodes, or more
-// if an agent comes back.
+// down, and that all nodes are healthy. Nor does it wait for a call that holds the lock. So the run
+// may start fewer nodes, or more if an agent comes back.
 //
 // If the record would refuse the call or halt it at once, Plan fails as the run would: with
 // [ErrIDConflict], [ErrIDExpired], [ErrStopped], [ErrInvalidRecord], or a limit such as
@@ -68,7 +68,7 @@ func (e *Exec) Plan(ctx context.Context) (*Plan, error) {
 	}
 	batches := r.nodes.Forecast()
 	if problems := r.whyLimitsSkip(); problems != nil {
-		return nil, newRunError(problems, nil)
+		return nil, newRunError(problems, nil, nil)
 	}
 
 	plan := &Plan{Nodes: slices.Concat(batches...), Batches: batches, Down: r.downResults()}

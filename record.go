@@ -2,6 +2,7 @@ package consulexec
 
 import (
 	"cmp"
+	"context"
 	"slices"
 	"time"
 
@@ -129,11 +130,21 @@ func (idem *idempotentRun) restore() {
 	idem.writer.SetAccepted()
 	idem.saveOutcomes(idem.nodes.All())
 	idem.saveTargets()
-	for name, verdict := range idem.nodes.Verdicts() {
-		idem.writer.SetVerdict(name, verdict)
-	}
 	for name, outcome := range history.WrittenOff {
 		idem.writer.SetOutcome(name, outcome.WrittenOff(time.Now()))
+	}
+}
+
+// saveVerdicts hands to the record what a wait for health has found out. An unhealthy node is written at
+// once, because readers may be showing it as a success.
+func (idem *idempotentRun) saveVerdicts(ctx context.Context) {
+	hasUnhealthy := false
+	for name, verdict := range idem.nodes.Verdicts() {
+		idem.writer.SetVerdict(name, verdict)
+		hasUnhealthy = hasUnhealthy || verdict.Unhealthy != nil
+	}
+	if hasUnhealthy {
+		idem.flushBriefly(ctx)
 	}
 }
 

@@ -380,9 +380,6 @@ func (r *run) expectAlive(found targets) {
 // submit fires the first event of a session, if gossip can carry it now. Otherwise watch does.
 // The callbacks come afterwards, so that they do not delay the event.
 func (r *run) submit() error {
-	if err := r.recheckHealth(); err != nil {
-		return err
-	}
 	if err := r.reconcile(r.client.Clock.Now()); err != nil {
 		return err
 	}

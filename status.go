@@ -45,7 +45,7 @@ const (
 	// RunInterrupted means that no call is working on the run, although nodes are pending, have
 	// started and have no outcome, or are unverified (see [NodeResult.Unverified]) while no limit is
 	// reached. The last call has crashed, was cancelled, has lost Consul, or was refused by its gate.
-	// Repeating it resumes the run.
+	// Repeating it resumes the run, unless the only nodes that are left are unverified and excluded.
 	RunInterrupted
 
 	// RunHalted means that a limit such as [WithMaxFailures] keeps the remaining nodes from starting.
@@ -124,7 +124,8 @@ type RunStatus struct {
 	Succeeded int `json:"succeeded"`
 
 	// Failed is the number of nodes that have another exit status, are lost, were killed, or
-	// are unhealthy. A node that a wait has failed stays unhealthy until a later call finds it healthy.
+	// are unhealthy. A node that a wait has failed stays unhealthy until a later call for the same
+	// service finds it healthy.
 	Failed int `json:"failed"`
 
 	// Running is the number of nodes that have started and have no outcome, while a call holds the
@@ -175,7 +176,7 @@ func (s *RunStatus) Err() error {
 	if failures == nil {
 		failures = []string{fmt.Sprintf("%d of %d nodes have succeeded", s.Succeeded, s.Total)}
 	}
-	return newRunErrorWith(firstUnhealthy(s.Nodes), problems, failures)
+	return newRunError(problems, failures, firstUnhealthy(s.Nodes))
 }
 
 // Status returns the status of the idempotent run with this ID (see [WithID]), from any machine. It

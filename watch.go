@@ -167,6 +167,12 @@ func (r *run) reconcile(listedAt time.Time) error {
 // all nodes have ended.
 func (r *run) advance(ctx context.Context, listedAt time.Time) (work nodes.Work, isDone bool, err error) {
 	r.nodes.Advance(listedAt)
+	if r.nodes.NeedsRecheck() {
+		if err := r.recheckHealth(ctx); err != nil {
+			return nodes.Work{}, false, err
+		}
+		r.nodes.Advance(listedAt)
+	}
 
 	// The callbacks come before further offers, so that one which ends the context prevents
 	// them. But if all nodes have ended, that wins over the cancellation.

@@ -1,6 +1,7 @@
 package idempotency
 
 import (
+	"cmp"
 	"encoding/hex"
 	"encoding/json"
 	"slices"
@@ -31,15 +32,34 @@ type Note struct {
 
 	// Unhealthy says why the last wait that has judged the node has failed it, or is nil.
 	Unhealthy *nodes.Check `json:",omitempty"`
+
+	// Service is the service that such a wait is for, or empty if only the checks of the node count.
+	Service string `json:",omitempty"`
 }
 
-// newNote returns the note for a verdict.
-func newNote(verdict nodes.Verdict) Note {
-	if verdict.Unhealthy == nil {
+// after returns the note that follows from the verdict of a wait for a service, which may be empty. A
+// wait for another service does not show that the node is healthy.
+func (n Note) after(verdict nodes.Verdict, service string) Note {
+	isForOtherService := n.Service != "" && n.Service != service
+
+	switch {
+	case verdict.Unhealthy != nil:
+		check := verdict.Unhealthy.Truncated()
+		return Note{Unhealthy: &check, Service: cmp.Or(n.Service, service)}
+	case isForOtherService:
+		return n
+	default:
 		return Note{}
 	}
-	check := verdict.Unhealthy.Truncated()
-	return Note{Unhealthy: &check}
+}
+
+// sanitized returns a note that was read from the record, within the limits.
+func (n Note) sanitized() Note {
+	if n.Unhealthy == nil {
+		return n
+	}
+	check := n.Unhealthy.Truncated()
+	return Note{Unhealthy: &check, Service: n.Service}
 }
 
 // A nodeValue is the value of a key under nodes/.
@@ -91,8 +111,7 @@ func parseNode(key string, text []byte) (Node, bool) {
 	value.EndedAt = fromUnixNano(value.Ended)
 	n.Outcome = value.Sanitized()
 	if n.Outcome.IsSuccess() {
-		n.Note = newNote(nodes.Verdict{Unhealthy: value.Unhealthy})
-		n.Unverified = value.Unverified && value.Unhealthy == nil
+		n.Note = value.sanitized()
 	}
 	n.session = sessionTag(value.Session)
 	if digestPattern.MatchString(value.Call) {

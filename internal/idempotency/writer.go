@@ -98,7 +98,9 @@ func (w *Writer) SetOutcome(name string, outcome nodes.Outcome) {
 		n = Node{Name: name, call: w.record.digest, session: sessionTag(w.session)}
 	}
 	n.Outcome = outcome
-	n.Unverified = outcome.IsSuccess() && healthWait.isIn(w.record.calls[n.call].Options)
+	if call := w.record.calls[n.call]; outcome.IsSuccess() && healthWait.isIn(call.Options) {
+		n.Note = Note{Unverified: true, Service: call.Service}
+	}
 
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -111,7 +113,7 @@ func (w *Writer) SetOutcome(name string, outcome nodes.Outcome) {
 func (w *Writer) SetVerdict(name string, verdict nodes.Verdict) {
 	key := KeyOf(name)
 	n := w.record.Acked[key]
-	note := newNote(verdict)
+	note := n.after(verdict, w.record.call.Service)
 	if !n.Outcome.IsSuccess() || reflect.DeepEqual(note, n.Note) {
 		return
 	}

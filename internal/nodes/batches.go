@@ -3,6 +3,7 @@ package nodes
 import (
 	"fmt"
 	"slices"
+	"time"
 )
 
 // A Size is the size of a batch: a number of nodes, or a percentage of all nodes.
@@ -135,4 +136,7 @@ func (s *Set) AdmitBatch(names []string) {
 		s.byName[name].admitted = true
 	}
 	s.batchIsPending = s.Config.Batches != nil
+	if s.Config.Gated {
+		s.health.answeredAt = time.Time{} // however quickly the gate has answered
+	}
 }

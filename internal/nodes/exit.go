@@ -227,6 +227,9 @@ func (s *Set) markEnded(n *Node, trailer runner.Trailer, now time.Time) {
 	if n.isWatched() {
 		n.Unverified = true
 		s.health.invalidate()
+		if s.batchIsPending {
+			s.repeatWaitAndGate() // the node was lost when that batch was admitted
+		}
 	}
 
 	// An exit is reported even if the node was reported as lost before.

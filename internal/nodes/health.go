@@ -10,7 +10,7 @@ import (
 //
 //  1. Once [Set.IsHealthWaitDue], it calls [Set.BeginHealthWait].
 //  2. While [Set.IsWaitingForHealth], it reads the health at [Set.NextPoll], and calls [Set.Polled].
-//  3. Before it offers the job, it makes one more poll if [Set.NeedsRecheck], for [Set.Rechecked].
+//  3. While [Set.NeedsRecheck] before the next batch, it polls again, for [Set.Rechecked].
 //
 // All times here are real ones, because the wait accounts for outages itself.
 
@@ -24,9 +24,13 @@ const (
 	// polls, before their healthy time starts again.
 	maxBlindTime = time.Second
 
-	// maxPollAge is how old the last poll may be when a batch begins. Taking the lock of an ID
-	// usually takes far less, unless another call has it.
-	maxPollAge = 5 * time.Second
+	// maxAnswerAge is how old the last answer may be when a batch begins. Opening a session takes far
+	// less, unless Consul fails or another call has the lock of the ID.
+	maxAnswerAge = 5 * time.Second
+
+	// maxRecheckTime lets a recheck outlast an election, so that an approval need not be given twice.
+	// A longer outage is left to a wait, which does not hold the lock.
+	maxRecheckTime = 10 * time.Second
 )
 
 // A Check is the reason why a node is not healthy: a health check that is not passing. The zero value
@@ -61,12 +65,18 @@ type WaitReport struct {
 
 	// Until is the deadline if Check is set, and otherwise the end of the minimum time.
 	Until time.Time
+
+	outages time.Duration // of the wait so far
 }
 
-// differsFrom reports whether the caller has to hear of this state after an earlier one.
-func (r WaitReport) differsFrom(earlier WaitReport) bool {
+// isNewsAfter reports whether the caller has to hear of this state after an earlier one.
+//
+// A later Until is news only after an outage. A callback that blocks postpones it too, and would then
+// be called again and again.
+func (r WaitReport) isNewsAfter(earlier WaitReport) bool {
 	hasOtherNodes := !slices.Equal(r.Nodes, earlier.Nodes) || (r.Check == nil) != (earlier.Check == nil)
-	return hasOtherNodes || r.Until.Sub(earlier.Until) > maxBlindTime+minPollInterval
+	isPostponed := r.outages > earlier.outages && r.Until.Sub(earlier.Until) > minPollInterval
+	return hasOtherNodes || isPostponed
 }
 
 // health is what a set knows about the health of its nodes as a whole.
@@ -78,6 +88,7 @@ type health struct {
 
 	polledAt     time.Time     // when the last poll has ended, or zero
 	pollInterval time.Duration // from then until the next one
+	answeredAt   time.Time     // of the last poll that has not failed; zero if a gate has come since
 }
 
 // invalidate makes a new wait necessary.
@@ -95,7 +106,7 @@ type healthWait struct {
 	seenAt       time.Time     // when the last poll has ended, or else when the wait has begun
 	failingSince time.Time     // when the first of the latest failed polls was sent, or zero
 	outages      time.Duration // their total, without the current one
-	usualLatency time.Duration // about how long the last answers took
+	usualLatency time.Duration // about the longest that answers have taken
 }
 
 // isWatched reports whether the next wait is for this node.
@@ -154,9 +165,12 @@ func (s *Set) NextPoll() time.Time {
 	return s.health.polledAt.Add(s.health.pollInterval)
 }
 
-// recordPoll sets the time of the poll that follows this one.
+// recordPoll notes when a poll was made, and so when the next one is due.
 func (s *Set) recordPoll(poll Poll) {
 	s.health.polledAt = poll.EndedAt
+	if !poll.Failed {
+		s.health.answeredAt = poll.EndedAt
+	}
 	s.health.pollInterval = max(minPollInterval, time.Duration(poll.NumListed)*pollIntervalPerNode)
 }
 
@@ -164,17 +178,25 @@ func (s *Set) recordPoll(poll Poll) {
 // during this wait, in total.
 func (s *Set) Polled(poll Poll) (outages time.Duration) {
 	w := s.health.wait
-	w.discountBlindTime(poll, s.health.pollInterval)
+	w.discountDelay(poll, s.health.pollInterval)
 	s.recordPoll(poll)
 
 	if poll.Failed {
-		if w.reported.Nodes == nil {
-			s.reportWait(poll)
-		}
+		w.discountFailure(poll)
+	} else {
+		w.discountOutage(poll)
+		s.observe(poll)
+	}
+
+	// Each wait is reported, even if its first poll fails or ends it.
+	if w.reported.Nodes == nil {
+		s.reportWait(poll)
+	}
+	if poll.Failed {
 		return w.outages + poll.EndedAt.Sub(w.failingSince)
 	}
 
-	s.judge(poll)
+	s.failOverdue(poll)
 	if s.reachedMaxFailures() || s.haveAllStayedHealthy(poll.EndedAt) {
 		s.endHealthWait(poll.EndedAt)
 	} else {
@@ -183,39 +205,46 @@ func (s *Set) Polled(poll Poll) (outages time.Duration) {
 	return w.outages
 }
 
-// discountBlindTime keeps the time in which the wait could not see the nodes from counting for them
-// or against them. interval is the pause that was planned before the poll.
-func (w *healthWait) discountBlindTime(poll Poll, interval time.Duration) {
-	// The poll is late if a callback has blocked, or the process was suspended.
+// The following three methods keep the time in which a wait could not see the nodes from counting for
+// them or against them.
+
+// discountDelay starts the minimum time again if a poll was sent late, because a callback has blocked or
+// the process was suspended. interval is the pause that was planned before it.
+func (w *healthWait) discountDelay(poll Poll, interval time.Duration) {
 	if poll.SentAt.Sub(w.seenAt) > interval+maxBlindTime {
 		clear(w.passingSince)
 	}
 	w.seenAt = poll.EndedAt
+}
 
-	if poll.Failed {
-		if w.failingSince.IsZero() {
-			w.failingSince = poll.SentAt
-		}
-		if poll.EndedAt.Sub(w.failingSince) > maxBlindTime {
-			clear(w.passingSince)
-		}
-		return
+// discountFailure begins or continues an outage. A single quick failure does not start the minimum time
+// again.
+func (w *healthWait) discountFailure(poll Poll) {
+	if w.failingSince.IsZero() {
+		w.failingSince = poll.SentAt
 	}
+	if poll.EndedAt.Sub(w.failingSince) >= maxBlindTime {
+		clear(w.passingSince)
+	}
+}
 
+// discountOutage postpones the deadline by the outage that an answer ends, if there was one.
+func (w *healthWait) discountOutage(poll Poll) {
 	if !w.failingSince.IsZero() {
 		w.addOutage(poll.SentAt.Sub(w.failingSince))
 		w.failingSince = time.Time{}
 	}
 
-	// A frozen server answers late, and then with what it knew before. So a slow answer is an outage
-	// too, unless the earlier ones were about as slow.
+	// A frozen server answers late, and then with what it knew before. So an answer that is much slower
+	// than all earlier ones is an outage too. Each raises the bar, so a Consul that is just slow cannot
+	// keep the wait from ending.
 	latency := poll.EndedAt.Sub(poll.SentAt)
 	allowed := maxBlindTime + 2*w.usualLatency
 	if latency > allowed {
 		w.addOutage(latency)
 		clear(w.passingSince)
 	}
-	w.usualLatency = min(latency, allowed)
+	w.usualLatency = max(w.usualLatency, min(latency, allowed))
 }
 
 // addOutage postpones the deadline by an outage that has ended.
@@ -224,24 +253,27 @@ func (w *healthWait) addOutage(d time.Duration) {
 	w.deadline = w.deadline.Add(d)
 }
 
-// judge applies an answer to each watched node. From the deadline on, one that is not passing fails.
-func (s *Set) judge(poll Poll) {
+// observe notes since when each watched node has been passing.
+func (s *Set) observe(poll Poll) {
 	w := s.health.wait
 	for _, n := range s.nodes {
-		if !n.isWatched() {
-			continue
+		_, isNotPassing := poll.NotPassing[n.Name]
+		_, wasPassing := w.passingSince[n]
+		if isNotPassing {
+			delete(w.passingSince, n)
+		} else if n.isWatched() && !wasPassing {
+			w.passingSince[n] = poll.EndedAt
 		}
+	}
+}
 
-		check, isNotPassing := poll.NotPassing[n.Name]
-		if !isNotPassing {
-			if _, wasPassing := w.passingSince[n]; !wasPassing {
-				w.passingSince[n] = poll.EndedAt
-			}
-			continue
-		}
-
-		delete(w.passingSince, n)
-		if !poll.EndedAt.Before(w.deadline) {
+// failOverdue fails the watched nodes that are not passing, from the deadline on.
+func (s *Set) failOverdue(poll Poll) {
+	if poll.EndedAt.Before(s.health.wait.deadline) {
+		return
+	}
+	for _, n := range s.nodes {
+		if check, isNotPassing := poll.NotPassing[n.Name]; isNotPassing && n.isWatched() {
 			s.markUnhealthy(n, check)
 		}
 	}
@@ -286,7 +318,7 @@ func (s *Set) endHealthWait(now time.Time) {
 func (s *Set) reportWait(poll Poll) {
 	w := s.health.wait
 
-	report := WaitReport{Until: w.deadline}
+	report := WaitReport{Until: w.deadline, outages: w.outages}
 	report.Nodes = s.namesOf(func(n *Node) bool {
 		_, isNotPassing := poll.NotPassing[n.Name]
 		return n.isWatched() && isNotPassing
@@ -299,7 +331,7 @@ func (s *Set) reportWait(poll Poll) {
 		report.Until = w.lastRecovery(poll.EndedAt).Add(s.Config.MinHealthyTime)
 	}
 
-	if report.differsFrom(w.reported) {
+	if report.isNewsAfter(w.reported) {
 		w.reported = report
 		s.report(Report{Kind: WaitsForHealth, Wait: report})
 	}
@@ -318,21 +350,24 @@ func (w *healthWait) lastRecovery(now time.Time) time.Time {
 	return last
 }
 
-// NeedsRecheck reports whether a batch is about to begin or to get its gate's approval, although the
-// last poll precedes that approval or is old.
-func (s *Set) NeedsRecheck(now time.Time) bool {
-	isDueToContinue := s.health.isCurrent && s.count[Waiting] > 0 && !s.killing && !s.reachedMaxFailures()
-	if !isDueToContinue || s.Watched() == nil {
+// NeedsRecheck reports whether a batch would begin now, if the last answer were not old, or older than
+// its gate's approval.
+func (s *Set) NeedsRecheck() bool {
+	if !s.batchIsPending || s.count[Waiting] == 0 || s.numInFlight() > 0 {
 		return false
 	}
-	return s.batchIsPending || now.Sub(s.health.polledAt) > s.health.pollInterval+maxPollAge
+
+	isOld := s.Config.Date().Sub(s.health.answeredAt) > maxAnswerAge
+	return isOld && slices.ContainsFunc(s.nodes, (*Node).isWatched)
 }
 
-// Rechecked applies a poll outside of a wait. If a node is not passing, the wait and the gate are due
-// again.
-func (s *Set) Rechecked(poll Poll) {
+// Rechecked applies a poll of a recheck that has begun at the given time. If a node is not passing, or
+// Consul keeps failing, the wait and the gate are due again.
+func (s *Set) Rechecked(poll Poll, began time.Time) {
 	s.recordPoll(poll)
-	if len(poll.NotPassing) > 0 {
+
+	keepsFailing := poll.Failed && poll.EndedAt.Sub(began) >= maxRecheckTime
+	if keepsFailing || len(poll.NotPassing) > 0 {
 		s.repeatWaitAndGate()
 	}
 }

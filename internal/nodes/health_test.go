@@ -18,6 +18,7 @@ func newWaitingRun(t *testing.T, c Config) *fakeRun {
 	c.HealthyDeadline = 5 * time.Second
 
 	r := newRun(t, c, "a", "b", "c")
+	r.Config.Date = func() time.Time { return r.now }
 	r.AdmitBatch([]string{"a", "b"})
 	r.reconcile()
 	for _, name := range []string{"a", "b"} {
@@ -105,10 +106,11 @@ func TestHealthWaitEnds(t *testing.T) {
 
 		{name: "one quick failure does not start the time again", polls: ". . ! .", wantOutages: time.Second},
 		{name: "a failure cannot complete the time", polls: ". . . ! .", wantOutages: time.Second},
-		{name: "failures for over a second do", polls: ". . ! ! ! . . . .", wantOutages: 3 * time.Second},
+		{name: "failures for over a second do", polls: ". . ! ! . . . .", wantOutages: 2 * time.Second},
 		{name: "and so does one slow failure", polls: ". . ~~! . . . .", wantOutages: 3 * time.Second},
 		{name: "and an answer that is suddenly slow", polls: ". . ~~~~. . . .", wantOutages: 4 * time.Second},
 		{name: "answers that are all slow count", polls: "~~. ~~.", wantOutages: 2 * time.Second},
+		{name: "also if only some are", polls: "~~. . ~~.", wantOutages: 2 * time.Second},
 		{name: "a late poll starts the time again", polls: ". . ___. . . ."},
 		{
 			name: "failures postpone the deadline", polls: "a a ! ! ! a a a a",
@@ -170,6 +172,8 @@ func TestHealthWaitReportsChanges(t *testing.T) {
 			want: []string{"stay [a b] 3", "become [a b] 5", "stay [a b] 5"},
 		},
 		{name: "a node fails", polls: "a a a a a a", want: []string{"become [a] 5", "unhealthy a"}},
+		{name: "the first poll ends it", polls: "_____a", want: []string{"become [a] 5", "unhealthy a"}},
+		{name: "a slow callback is not called again", polls: ". ___. . . .", want: []string{"stay [a b] 3"}},
 		{name: "Consul fails at first", polls: "! . . . .", want: []string{"stay [a b] 3"}},
 		{
 			name: "an outage moves the end", polls: ". ! ! ! . . . .",
@@ -234,14 +238,17 @@ func TestHealthIsRechecked(t *testing.T) {
 		name     string
 		gated    bool
 		delay    time.Duration // after the wait
-		poll     string        // or empty if none may be needed
+		polls    string        // those that are needed
 		wantNext string        // or empty if the wait is due again
 	}{
 		{name: "not right after the wait", delay: time.Second, wantNext: "c"},
-		{name: "after a long time", delay: time.Minute, poll: ".", wantNext: "c"},
-		{name: "after a long time, in vain", delay: time.Minute, poll: "a"},
-		{name: "after any approval", gated: true, poll: ".", wantNext: "c"},
-		{name: "after any approval, in vain", gated: true, poll: "b"},
+		{name: "after a long time", delay: time.Minute, polls: ".", wantNext: "c"},
+		{name: "after a long time, in vain", delay: time.Minute, polls: "a"},
+		{name: "after any approval", gated: true, polls: ".", wantNext: "c"},
+		{name: "a failure is no answer", delay: time.Minute, polls: "! ! a"},
+		{name: "through a short outage", gated: true, polls: "! ! .", wantNext: "c"},
+		{name: "but not through a long one", gated: true, polls: "! ~~~~~~~~!"},
+		{name: "after any approval, in vain", gated: true, polls: "b"},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -253,14 +260,55 @@ func TestHealthIsRechecked(t *testing.T) {
 			}
 			r.now = r.now.Add(test.delay)
 
-			wantEqual(t, "NeedsRecheck", r.NeedsRecheck(r.now), test.poll != "")
-			if test.poll != "" {
-				r.Rechecked(r.poll(test.poll))
+			began := r.now
+			for step := range strings.FieldsSeq(test.polls) {
+				offered, _ := r.reconcile()
+				wantNames(t, "nodes offered before the recheck", offered, "")
+				wantEqual(t, "NeedsRecheck before "+step, r.NeedsRecheck(), true)
+				r.Rechecked(r.poll(step), began)
 			}
 
 			offered, _ := r.reconcile()
 			wantNames(t, "offered nodes", offered, test.wantNext)
+			wantEqual(t, "NeedsRecheck in the end", r.NeedsRecheck(), false)
 			wantEqual(t, "whether a wait is due", r.IsHealthWaitDue(), test.wantNext == "")
+		})
+	}
+}
+
+func TestBatchThatNoNodeAcknowledgesIsFollowedByAWait(t *testing.T) {
+	r := newWaitingRun(t, Config{MaxFailures: 1})
+	r.wait(". . . .")
+	for range 10 {
+		r.reconcile()
+		r.now = r.now.Add(time.Second)
+	}
+
+	r.wantPhase("c", NoResponse)
+	wantEqual(t, "whether a wait is due", r.IsHealthWaitDue(), true)
+}
+
+func TestWaitThatTheRunHasLeftContinuesUnlessOthersHaveRunNodes(t *testing.T) {
+	otherNode := map[string]Outcome{"d": {State: stateExited}}
+	tests := []struct {
+		name    string
+		history History
+		polls   string
+	}{
+		{name: "nothing has happened", polls: ". ."},
+		{name: "a member", history: History{Members: otherNode}, polls: ". . . ."},
+		{name: "an outsider", history: History{Outsiders: otherNode}, polls: ". . . ."},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			r := newWaitingRun(t, Config{MaxFailures: 1, NoReplay: true})
+			r.Polled(r.poll("."))
+			r.Polled(r.poll("."))
+
+			r.Restore(test.history, r.now)
+			wantEqual(t, "whether a wait is due", r.IsHealthWaitDue(), true)
+			r.BeginHealthWait(r.now)
+			r.wait(test.polls)
 		})
 	}
 }

@@ -162,6 +162,9 @@ func (s *Set) freeSlots() int {
 	if s.batchIsPending && s.numInFlight() > 0 {
 		return 0 // another call has started the command somewhere while the gate decided
 	}
+	if s.NeedsRecheck() {
+		return 0
+	}
 
 	slots := s.count[Waiting]
 	if s.Config.Concurrency > 0 {

@@ -61,7 +61,7 @@ type Config struct {
 	MinHealthyTime  time.Duration
 	HealthyDeadline time.Duration
 
-	// Date returns the wall-clock time, for Node.AckedAt and Node.EndedAt. All other
+	// Date returns the wall-clock time, for Node.AckedAt, Node.EndedAt and health. All other
 	// times come from the run's clock, which stands still while Consul is slow.
 	Date func() time.Time
 

@@ -63,9 +63,10 @@ func (u *untracked) add(name string, hasFailed bool) {
 // A node that has acknowledged the job is queried, for its output if its outcome is
 // already final. The record lists every ack, so other nodes in doubt are Waiting again.
 func (s *Set) Restore(history History, now time.Time) {
+	numUntracked := s.untracked.acked
 	s.addRecorded(history)
 
-	haveOthersRunNodes := false
+	haveOthersRunNodes := s.untracked.acked > numUntracked
 	for _, n := range s.nodes {
 		outcome, acked := history.Members[n.Name]
 		if n.outsider {
@@ -82,14 +83,14 @@ func (s *Set) Restore(history History, now time.Time) {
 		if n.Phase == Waiting || n.Phase == InDoubt {
 			n.ackReplayed = !history.Own[n.Name]
 			s.restoreAck(n, outcome, now)
-			haveOthersRunNodes = haveOthersRunNodes || (n.judged && n.ackReplayed)
+			haveOthersRunNodes = haveOthersRunNodes || n.ackReplayed
 		}
 		if n.Phase == Running {
 			s.restoreOutcome(n, outcome, history, now)
 		}
 	}
 
-	if haveOthersRunNodes {
+	if haveOthersRunNodes && s.Config.MinHealthyTime > 0 {
 		s.repeatWaitAndGate()
 	}
 }

@@ -9,6 +9,8 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -500,7 +502,17 @@ func TestGateFollowsTheWait(t *testing.T) {
 			want: start + "stay n01 n03; gate n02; batch n02; stay n01 n02 n03",
 		},
 		{
-			name:   "but not after an outage",
+			name:   "or after a long outage",
+			atGate: failingFor(time.Minute, healthPolls, noLeader),
+			want:   start + "stay n01; stay n01; gate n02 n03; " + end,
+		},
+		{
+			name:   "which ends the run if it lasts",
+			atGate: failing(healthPolls, noLeader),
+			want:   start + "stay n01",
+		},
+		{
+			name:   "but not after a short one",
 			atGate: failingFor(5*time.Second, healthPolls, noLeader),
 			want:   start + end,
 		},
@@ -509,8 +521,10 @@ func TestGateFollowsTheWait(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			withCluster(t, webFleet(3), func(t *testing.T, c *cluster) {
 				var log healthLog
-				c.rollOut(checkedWeb(log.onEvent(), log.gate("n02", func() { test.atGate(c) }))...)
+				result := c.rollOut(checkedWeb(log.onEvent(), log.gate("n02", func() { test.atGate(c) }))...)
 
+				hangs := errors.Is(result.Err(), context.DeadlineExceeded)
+				checkFlag(t, "whether the call hangs", hangs, false)
 				log.check(t, test.want)
 				c.checkPollRate(runToken)
 			})
@@ -690,6 +704,7 @@ func TestReadersSeeVerdicts(t *testing.T) {
 		defer cancel()
 		giveUp := consulexec.OnEvent(func(event consulexec.Event) {
 			if event.Type == consulexec.EventUnhealthy {
+				c.checkStatus("running; n01: unhealthy, n02: unverified, n03: pending")
 				cancel()
 			}
 		})
@@ -872,4 +887,120 @@ func TestForgedNotesDoNotDecideAnything(t *testing.T) {
 		c.SetHealth("n01", "web", api.HealthPassing)
 		checkNoError(t, c.rollOut(checkedWeb()...).Err())
 	})
+}
+
+func TestBatchDoesNotBeginOnAnOldAnswer(t *testing.T) {
+	const lateBreak = minHealthyTime + 5*time.Second
+	nodes := append(webFleet(2), node("db", sleeps(5*time.Minute), exectest.WithService("db")))
+
+	delays := map[string]func(*cluster){
+		"no session can be opened, and then it is lost": func(c *cluster) {
+			c.failFor(30*time.Second, sessionCreates, noLeader)
+			time.AfterFunc(lateBreak, func() { c.failFor(30*time.Second, healthPolls, noLeader) })
+			time.AfterFunc(36*time.Second, c.destroySessions)
+		},
+		"another call leaves a command running": func(c *cluster) {
+			c.runWithTimeout(time.Second, checked(withID, consulexec.WithService("db"))...)
+		},
+	}
+	for name, delay := range delays {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, nodes, func(_ *testing.T, c *cluster) {
+				c.concurrentCallers = true
+				afterStart("n01", lateBreak, settingWeb(api.HealthCritical, "n01"))(c)
+
+				c.rollOut(checkedWeb(atFirstWait(func() { delay(c) }))...)
+
+				c.checkTimesRun(0, "n02")
+			})
+		})
+	}
+}
+
+func TestLateSuccessTakesBackAnApprovedBatch(t *testing.T) {
+	nodes := webFleet(2)
+	nodes[1].command = outlivesAgent(20 * time.Second)
+
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		afterStart("n01", time.Second, killingAgent("n01"))(c)
+		opts := checkedWeb(withID, consulexec.WithMaxFailures(2))
+
+		var log healthLog
+		findCanary := log.gate("n02", func() {
+			c.Start("n01")
+			c.runUnchecked(append(opts, consulexec.WithNodes("n01"))...)
+		})
+		c.rollOut(slices.Concat(opts, options{log.onEvent(), findCanary})...)
+
+		log.check(t, "gate n01; batch n01; gate n02; stay n01; gate n02; batch n02; stay n01 n02")
+	})
+}
+
+func TestSlowCallbackDoesNotKeepAWaitFromEnding(t *testing.T) {
+	withCluster(t, webFleet(2), func(t *testing.T, c *cluster) {
+		slow := consulexec.OnEvent(func(consulexec.Event) { time.Sleep(3 * time.Second) })
+
+		checkNoError(t, c.rollOut(checkedWeb(slow)...).Err())
+	})
+}
+
+func TestOnlyAWaitForItsServiceClearsANode(t *testing.T) {
+	withCluster(t, withAgents(webFleet(1), exectest.WithService("db"), 1), func(_ *testing.T, c *cluster) {
+		forDB := checked(consulexec.WithService("db"))
+		c.runWithTimeout(minHealthyTime/2, checkedWeb(withID)...)
+		c.rollOut(forDB...)
+		c.checkStatus("interrupted; n01: unverified")
+
+		c.SetHealth("n01", "web", api.HealthCritical)
+		c.rollOut(checkedWeb()...)
+		c.rollOut(forDB...)
+		c.rollOut(checked()...)
+		c.checkStatus("ended; n01: unhealthy")
+
+		c.SetHealth("n01", "web", api.HealthPassing)
+		c.rollOut(checkedWeb()...)
+		c.checkStatus("ended; n01: exit 0")
+	})
+}
+
+func TestApprovalMattersMoreToReadersThanHealth(t *testing.T) {
+	withCluster(t, webFleet(2), func(t *testing.T, c *cluster) {
+		var waitsFor []string
+		look := atFirstWait(func() {
+			// The marks are read in the order of their keys.
+			for _, name := range []string{"0", "g"} {
+				c.Delete(recordFolder() + "gates/0")
+				session, _, err := c.Client().Session().Create(nil, nil)
+				checkNoError(t, err)
+				key := recordFolder() + "gates/" + name
+				mark := &api.KVPair{Key: key, Session: session, Value: []byte("approval")}
+				_, _, err = c.Client().KV().Acquire(mark, &api.WriteOptions{Token: "other"})
+				checkNoError(t, err)
+
+				status, _ := c.status()
+				waitsFor = append(waitsFor, status.WaitingFor)
+			}
+		})
+		c.runUnchecked(checkedWeb(withID, look)...)
+
+		checkText(t, "WaitingFor", fmt.Sprint(waitsFor), "[approval approval]")
+	})
+}
+
+func TestTokenFileIsReadAgainAfterAWait(t *testing.T) {
+	srv := exectest.NewServer(exectest.Node("a", exectest.Run(succeeds)))
+	defer srv.Close()
+
+	tokenFile := filepath.Join(t.TempDir(), "token")
+	writeToken := func(token string) { checkNoError(t, os.WriteFile(tokenFile, []byte(token), 0o600)) }
+	writeToken("old")
+	t.Setenv(api.HTTPAddrEnvName, srv.URL)
+	t.Setenv(api.HTTPTokenFileEnvName, tokenFile)
+
+	_, err := consulexec.Run(t.Context(), "x", batchesOfOne, consulexec.WithMinHealthyTime(time.Millisecond),
+		atFirstWait(func() { writeToken("new") }))
+	checkNoError(t, err)
+
+	requests := srv.Requests()
+	checkText(t, "the token of the last request", requests[len(requests)-1].Token, "new")
 }

@@ -1,0 +1,48 @@
+package catalog
+
+import (
+	"io"
+	"net/http"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// serviceHealth has the fields that matter of an answer of Consul 1.14.11. It ignores the case of a
+// service's name.
+const serviceHealth = `[
+	{"Node": {"Node": "Web-1"}, "Service": {"Service": "web"}, "Checks": [
+		{"CheckID": "slow", "Status": "warning", "ServiceID": "web", "Interval": "2s", "Definition": {}},
+		{"CheckID": "ttl", "Status": "critical", "ServiceID": "web", "Interval": "", "Definition": {}}]},
+	{"Node": {"Node": "web-2"}, "Service": {"Service": "WEB"}, "Checks": []}
+]`
+
+func TestReadHealthOfAService(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv, client := newCluster(t, 0)
+		interceptLists(srv, "/v1/health/", func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
+			if query := r.URL.Query(); !query.Has("consistent") || query.Has("index") {
+				t.Errorf("the query is %q, want one that is consistent and does not block", r.URL.RawQuery)
+			}
+			w.Header().Set("X-Consul-Index", "1")
+			w.Header().Set("X-Consul-LastContact", "0")
+			io.WriteString(w, serviceHealth)
+		})
+
+		health, err := ReadHealth(t.Context(), client, "web")
+		if err != nil {
+			t.Fatalf("ReadHealth: %v", err)
+		}
+
+		if _, isListed := health.Of("web-2"); isListed {
+			t.Error("web-2 is listed, although it has another service")
+		}
+		checks, _ := health.Of("web-1")
+		if len(checks) != 2 || checks[0].Period() != 2*time.Second || checks[1].Period() != 0 {
+			t.Fatalf("web-1 has the checks %+v, want two, with the intervals 2s and 0", checks)
+		}
+		if worst, _ := checks.Worst(); worst.CheckID != "ttl" {
+			t.Errorf("the worst check is %q, want the one that is critical", worst.CheckID)
+		}
+	})
+}
