@@ -51,7 +51,8 @@ func (f *replayFilter) finish(result *consulexec.Result) {
 	}
 
 	for _, node := range result.Nodes {
-		if slices.Contains(format.LostStates, node.State) && !node.Replayed {
+		// A node that -max-nodes has not needed has no error.
+		if slices.Contains(format.LostStates, node.State) && !node.Replayed && node.Err != nil {
 			f.printer.Event(consulexec.Event{
 				Type:  consulexec.EventLost,
 				Node:  node.Node,
