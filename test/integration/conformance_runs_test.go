@@ -293,3 +293,27 @@ func expireIDs(t *testing.T, client *api.Client, prefix string) {
 		}
 	}
 }
+
+// conformHealthWait rolls out to web-1, whose service is unhealthy, and then to web-2.
+func conformHealthWait(t *testing.T, client *api.Client) {
+	rollOut := func(selection consulexec.Option) *consulexec.Result {
+		result, err := runRecorded(t, client, "true", selection,
+			consulexec.WithBatches("1"),
+			consulexec.WithMinHealthyTime(time.Millisecond),
+			consulexec.WithHealthyDeadline(time.Millisecond))
+		checkFinished(t, err)
+		return result
+	}
+
+	byService := rollOut(consulexec.WithService("web"))
+	checkStates(t, byService, "web-1: exit 0, web-2: skipped")
+	want := consulexec.UnhealthyError{Node: "web-1", CheckID: "service:web-a", Status: api.HealthCritical}
+	var got *consulexec.UnhealthyError
+	if !errors.As(byService.Err(), &got) || *got != want {
+		t.Errorf("got the error %v with %#v, want %#v", byService.Err(), got, want)
+	}
+
+	byName := rollOut(consulexec.WithNodes("web-1", "web-2"))
+	checkStates(t, byName, "web-1: exit 0, web-2: exit 0")
+	checkErrorText(t, byName.Err(), "")
+}

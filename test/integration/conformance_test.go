@@ -53,6 +53,7 @@ func runConformanceSuite(t *testing.T, client *api.Client) {
 		{name: "a lost session ends the run", run: conformLostSession},
 		{name: "silent commands send heartbeats", run: conformHeartbeats},
 		{name: "an ID runs its command once", run: conformIdempotentRun},
+		{name: "a rollout judges the checks of its service", run: conformHealthWait},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -113,6 +114,7 @@ func startConformanceAgents(t *testing.T) *api.Client {
 
 	// A TTL check is critical until it is first updated.
 	err := client.Agent().CheckRegister(&api.AgentCheckRegistration{
+		ID:                "service:web-a",
 		Name:              "unhealthy",
 		ServiceID:         "web-a",
 		AgentServiceCheck: api.AgentServiceCheck{TTL: "1h"},

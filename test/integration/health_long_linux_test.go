@@ -1,0 +1,394 @@
+//go:build long
+
+package integration
+
+// The helpers of the tests in this file are in health_rollout_long_linux_test.go.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/test/devcluster"
+)
+
+// Parts of the warnings of a run that cannot protect its service.
+const (
+	noCheckWarning  = "the service has no health check"
+	intervalWarning = "less than twice the interval of a check"
+)
+
+// A release exits with status 0, and Consul's checks decide whether it gets past its canary. Each
+// subtest has a service of its own on the same three nodes, so they also show that other services do
+// not count.
+func TestRolloutsWaitForTheHealthOfTheirService(t *testing.T) {
+	needsConsul(t)
+
+	names := []string{"web-1", "web-2", "web-3"}
+	nodes := []devcluster.Node{{Name: "server-1", Server: true, ExecDisabled: true}}
+	for _, name := range names {
+		nodes = append(nodes, devcluster.Node{Name: name, Env: []string{"NODE=" + name}})
+	}
+	cluster := startCluster(t, devcluster.Config{ACL: true, Nodes: nodes})
+
+	// These wait most of the time. They do so all at once, whatever -parallel is.
+	var subtests sync.WaitGroup
+	start := func(name string, test func(*testing.T, *rollout)) {
+		subtests.Go(func() {
+			t.Run(name, func(t *testing.T) { test(t, newRollout(t, cluster, "server-1", names...)) })
+		})
+	}
+	start("a good release needs one request a second", testGoodRelease)
+	start("the service crashes after its start", testCrashAfterStart)
+	start("the service is in a crash loop", testCrashLoop)
+	start("the service is in maintenance", testServiceMaintenance)
+	start("the service has no check", testServiceWithoutCheck)
+	start("the check is too slow", testSlowCheck)
+	start("the token cannot read the service", testHiddenService)
+	start("the token loses the service during the wait", testServiceHiddenDuringWait)
+	start("two callers stop at the same canary", testTwoCallersOfBadRelease)
+	start("two callers share a good release", testTwoCallersOfGoodRelease)
+	start("Stop ends the wait", testStopDuringHealthWait)
+	start("a repeated call judges the canary anew", testRepeatAfterUnhealthyCanary)
+	subtests.Wait()
+
+	// A client agent stays up, and answers for the server.
+	viaClient := func(t *testing.T) *rollout { return newRollout(t, cluster, "web-3", names...) }
+	t.Run("the server is frozen during the wait", func(t *testing.T) {
+		testFrozenServer(t, viaClient(t), viaClient(t))
+	})
+	t.Run("the server is killed during the wait", func(t *testing.T) {
+		testKilledServer(t, viaClient(t))
+	})
+}
+
+func testGoodRelease(t *testing.T, r *rollout) {
+	r.addService(t, httpCheck(t, time.Second, func(string) bool { return true }))
+	token, err := r.cluster.Token(operatorRules(r.agent))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var requests healthRequests
+	client := newClient(t, &api.Config{
+		Address:    r.cluster.Address(r.agent),
+		Token:      token,
+		HttpClient: &http.Client{Transport: &requests},
+	})
+	var warnings warningLog
+
+	result := r.run(t, shortHealthyTime,
+		consulexec.WithClient(client), consulexec.OnEvent(requests.onEvent), warnings.option())
+
+	r.checkReachedAll(t, result)
+	requests.checkOneASecond(t)
+	warnings.checkCount(t, noCheckWarning, 0)
+	warnings.checkCount(t, intervalWarning, 0)
+
+	canary, second := result.Nodes[0], result.Nodes[1]
+	afterCanary, afterLast := second.Acked.Sub(canary.Exited), result.Ended.Sub(second.Exited)
+	if min(afterCanary, afterLast) < shortHealthyTime {
+		t.Errorf("the run has waited %v after the canary and %v after the last batch, want at least %v",
+			afterCanary, afterLast, shortHealthyTime)
+	}
+}
+
+// healthRequests is an http.RoundTripper that records when a waiting run asks for health.
+type healthRequests struct {
+	mu        sync.Mutex // guards the fields below
+	isWaiting bool
+	times     []time.Time
+}
+
+func (h *healthRequests) onEvent(event consulexec.Event) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.isWaiting = event.Type == consulexec.EventHealthWait
+}
+
+func (h *healthRequests) RoundTrip(request *http.Request) (*http.Response, error) {
+	h.mu.Lock()
+	if h.isWaiting && strings.HasPrefix(request.URL.Path, "/v1/health/") {
+		h.times = append(h.times, time.Now())
+	}
+	h.mu.Unlock()
+
+	return http.DefaultTransport.RoundTrip(request)
+}
+
+func (h *healthRequests) checkOneASecond(t *testing.T) {
+	t.Helper()
+	h.mu.Lock()
+	defer h.mu.Unlock()
+
+	if len(h.times) < 2 {
+		t.Errorf("the waits have made %d requests for health, want several", len(h.times))
+	}
+	for i := 1; i < len(h.times); i++ {
+		if pause := h.times[i].Sub(h.times[i-1]); pause < time.Second {
+			t.Errorf("request %d for health came %v after the one before, want at least 1s", i+1, pause)
+		}
+	}
+}
+
+// The release passes two checks after the wait has begun. So it is healthy at its deadline, and fails
+// later.
+func testCrashAfterStart(t *testing.T, r *rollout) {
+	var isWaiting atomic.Bool
+	var numChecks atomic.Int32
+	r.addService(t, httpCheck(t, time.Second, func(node string) bool {
+		return !r.hasRelease(t, node) || !isWaiting.Load() || numChecks.Add(1) <= 2
+	}))
+
+	result := r.run(t, longHealthyTime, failsAtOnce, onFirstHealthWait(func() { isWaiting.Store(true) }))
+
+	r.checkStoppedAtCanary(t, result, r.checkID(), api.HealthCritical, canaryProblem)
+}
+
+// The canary is passing in every other answer. That adds up to more than the minimum time.
+func testCrashLoop(t *testing.T, r *rollout) {
+	r.addService(t, ttlCheck)
+	flip := onHealthWait(func(isPassing bool) {
+		if isPassing {
+			r.setCanary(t, api.HealthCritical)
+		} else {
+			r.setCanary(t, api.HealthPassing)
+		}
+	})
+
+	result := r.run(t, shortHealthyTime, consulexec.WithHealthyDeadline(3*shortHealthyTime), flip)
+
+	r.checkStoppedAtCanary(t, result, r.checkID(), api.HealthCritical, canaryProblem)
+}
+
+func testServiceMaintenance(t *testing.T, r *rollout) {
+	r.addService(t, ttlCheck)
+	if err := r.cluster.Client(r.canary()).Agent().EnableServiceMaintenance(r.name, "new index"); err != nil {
+		t.Fatal(err)
+	}
+	checkID := api.ServiceMaintPrefix + r.name
+	r.waitForCanary(t, checkID, api.HealthCritical)
+
+	result := r.run(t, shortHealthyTime, failsAtOnce)
+
+	r.checkStoppedAtCanary(t, result, checkID, api.HealthCritical, "new index")
+}
+
+func testServiceWithoutCheck(t *testing.T, r *rollout) {
+	r.addService(t, func(string) *api.AgentServiceCheck { return nil })
+	var warnings warningLog
+
+	result := r.run(t, shortHealthyTime, warnings.option())
+
+	r.checkReachedAll(t, result)
+	warnings.checkCount(t, noCheckWarning, 1)
+}
+
+// The release is bad, but the run has ended before the next check.
+func testSlowCheck(t *testing.T, r *rollout) {
+	const interval = 10_000 * time.Hour // the first check is at a random time within it
+	r.addService(t, httpCheck(t, interval, func(node string) bool { return !r.hasRelease(t, node) }))
+	var warnings warningLog
+
+	result := r.run(t, shortHealthyTime, warnings.option())
+
+	r.checkReachedAll(t, result)
+	if reportsCheckIntervals(t, r.client()) {
+		warnings.checkCount(t, intervalWarning, 1)
+	} else {
+		warnings.checkCount(t, intervalWarning, 0)
+	}
+}
+
+// reportsCheckIntervals reports whether the catalog has the interval of any check. In Consul 1.8 it
+// has none.
+func reportsCheckIntervals(t *testing.T, client *api.Client) bool {
+	var checks []struct{ Interval string }
+	if _, err := client.Raw().Query("/v1/health/state/any", &checks, nil); err != nil {
+		t.Fatal(err)
+	}
+	for _, check := range checks {
+		if check.Interval != "" {
+			return true
+		}
+	}
+	return false
+}
+
+// rulesWithoutService returns the rules of an operator who may not see the rollout's service.
+func rulesWithoutService(r *rollout) string {
+	return operatorRules(r.agent) + fmt.Sprintf(`service %q { policy = "deny" }`, r.name)
+}
+
+func testHiddenService(t *testing.T, r *rollout) {
+	r.addService(t, ttlCheck)
+
+	result := r.run(t, shortHealthyTime, withNewToken(t, r.cluster, rulesWithoutService(r)))
+
+	if reportsACLFiltering(t, r.cluster) {
+		checkErrorIs(t, result.Err(), consulexec.ErrPermissionDenied)
+	} else {
+		checkErrorText(t, result.Err(), noMatchingNode)
+	}
+	r.starts.checkStartedOnceOn(t)
+}
+
+func testServiceHiddenDuringWait(t *testing.T, r *rollout) {
+	r.addService(t, ttlCheck)
+	secret, err := r.cluster.Token(operatorRules(r.agent))
+	if err != nil {
+		t.Fatal(err)
+	}
+	acl := r.client().ACL()
+	token, _, err := acl.TokenReadSelf(&api.QueryOptions{Token: secret})
+	if err != nil {
+		t.Fatal(err)
+	}
+	hide := onFirstHealthWait(func() {
+		link := token.Policies[0]
+		policy := &api.ACLPolicy{ID: link.ID, Name: link.Name, Rules: rulesWithoutService(r)}
+		if _, _, err := acl.PolicyUpdate(policy, nil); err != nil {
+			t.Error(err)
+		}
+	})
+
+	result := r.run(t, longHealthyTime, failsAtOnce, consulexec.WithToken(secret), hide)
+
+	r.checkStoppedAtCanary(t, result, "", "", "")
+}
+
+// Both calls are waiting for the canary when it fails.
+func testTwoCallersOfBadRelease(t *testing.T, r *rollout) {
+	r.addService(t, ttlCheck)
+	first := r.startAndAwaitWait(t, longHealthyTime, r.withID(), failsAtOnce)
+	second := r.startAndAwaitWait(t, longHealthyTime, r.withID(), failsAtOnce)
+
+	r.setCanary(t, api.HealthCritical)
+
+	r.checkStoppedAtCanary(t, first(), r.checkID(), api.HealthCritical, canaryProblem)
+	r.checkStoppedAtCanary(t, second(), r.checkID(), api.HealthCritical, canaryProblem)
+}
+
+// Both calls are waiting for the canary when it becomes healthy.
+func testTwoCallersOfGoodRelease(t *testing.T, r *rollout) {
+	r.addService(t, ttlCheck)
+	r.setCanary(t, api.HealthCritical)
+	first := r.startAndAwaitWait(t, shortHealthyTime, r.withID())
+	second := r.startAndAwaitWait(t, shortHealthyTime, r.withID())
+	r.starts.checkStartedOnceOn(t, r.canary())
+
+	r.setCanary(t, api.HealthPassing)
+
+	r.checkReachedAll(t, first())
+	r.checkReachedAll(t, second())
+}
+
+func testStopDuringHealthWait(t *testing.T, r *rollout) {
+	r.addService(t, ttlCheck)
+	r.setCanary(t, api.HealthCritical)
+	call := r.startAndAwaitWait(t, shortHealthyTime, r.withID())
+
+	status := r.status(t)
+	if status.State != consulexec.RunAtGate || status.WaitingFor != consulexec.WaitingForHealth {
+		t.Errorf("the run is %v and waits for %q, want a wait for health", status.State, status.WaitingFor)
+	}
+	_, err := consulexec.Stop(t.Context(), r.name, consulexec.WithClient(r.cluster.Client("web-2")))
+
+	checkErrorText(t, err, "")
+	checkErrorIs(t, call().Err(), consulexec.ErrStopped)
+	r.starts.checkStartedOnceOn(t, r.canary())
+}
+
+func testRepeatAfterUnhealthyCanary(t *testing.T, r *rollout) {
+	r.addService(t, ttlCheck)
+	r.setCanary(t, api.HealthWarning)
+
+	for range 2 {
+		result := r.run(t, shortHealthyTime, r.withID(), failsAtOnce)
+		r.checkStoppedAtCanary(t, result, r.checkID(), api.HealthWarning, canaryProblem)
+		r.checkStatus(t, consulexec.RunHalted, 1)
+	}
+
+	// The canary's exit status alone would let this call continue.
+	_, err := runRecorded(t, r.client(), r.starts.command("true"),
+		r.withID(), r.selection, consulexec.WithBatches("1", "100%"))
+	if refusal := new(consulexec.SafeguardError); !errors.As(err, &refusal) {
+		t.Errorf("a call without WithMinHealthyTime has the error %v, want a SafeguardError", err)
+	}
+	r.starts.checkStartedOnceOn(t, r.canary())
+
+	r.setCanary(t, api.HealthPassing)
+	r.checkReachedAll(t, r.run(t, shortHealthyTime, r.withID(), failsAtOnce))
+	r.checkStatus(t, consulexec.RunEnded, 0)
+}
+
+// Two rollouts are waiting when the server freezes, for longer than the minimum time of one and the
+// deadline of the other. After that, the canary of the first crashes, and that of the second recovers.
+func testFrozenServer(t *testing.T, crashing, recovering *rollout) {
+	const (
+		deadline = 4 * time.Second
+		outage   = deadline + time.Second
+	)
+	crashing.addService(t, ttlCheck)
+	recovering.addService(t, ttlCheck)
+	recovering.setCanary(t, api.HealthCritical)
+
+	// The first event of a wait precedes the outage. The second says that it has postponed the end.
+	frozen, announce := context.WithCancel(t.Context())
+	defer announce()
+	setAfterOutage := func(r *rollout, status string) consulexec.Option {
+		numEvents := 0
+		return onHealthWait(func(bool) {
+			numEvents++
+			<-frozen.Done()
+			if numEvents == 2 {
+				r.setCanary(t, status)
+			}
+		})
+	}
+	crashingCall := crashing.startAndAwaitWait(t, shortHealthyTime,
+		failsAtOnce, setAfterOutage(crashing, api.HealthCritical))
+	recoveringCall := recovering.startAndAwaitWait(t, time.Millisecond,
+		consulexec.WithHealthyDeadline(deadline), setAfterOutage(recovering, api.HealthPassing))
+
+	pauseAgent(t, crashing.cluster, "server-1")
+	announce()
+	sleep(t.Context(), outage)
+	if err := crashing.cluster.Resume("server-1"); err != nil {
+		t.Fatal(err)
+	}
+
+	crashing.checkStoppedAtCanary(t, crashingCall(), crashing.checkID(), api.HealthCritical, canaryProblem)
+	recovering.checkReachedAll(t, recoveringCall())
+}
+
+// The requests of the wait fail, and that fails no node, although the deadline has passed.
+func testKilledServer(t *testing.T, r *rollout) {
+	r.addService(t, ttlCheck)
+	var warnings warningLog
+	kill := onFirstHealthWait(func() {
+		if err := r.cluster.Kill("server-1"); err != nil {
+			t.Error(err)
+		}
+	})
+	call := r.start(t, time.Millisecond, failsAtOnce, consulexec.WithRecovery(waitTimeout), kill,
+		warnings.option())
+
+	waitUntil(t, "a request of the wait has failed", func() bool {
+		return warnings.count("can't read the health of nodes") > 0
+	})
+	r.starts.checkStartedOnceOn(t, r.canary())
+	if err := r.cluster.Restart("server-1"); err != nil {
+		t.Fatal(err)
+	}
+
+	r.checkReachedAll(t, call())
+}
