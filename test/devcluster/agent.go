@@ -53,7 +53,7 @@ type agent struct {
 
 // A process is one process of an agent.
 type process struct {
-	isKilled atomic.Bool // on purpose
+	isEnding atomic.Bool // it was killed, or asked to exit
 
 	cmd  *exec.Cmd
 	done chan struct{} // closed when the process has exited
@@ -194,7 +194,7 @@ func (a *agent) isRunningServer(datacenter string) bool {
 func (a *agent) shouldAnswer() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.process != nil && !a.paused && !a.process.isKilled.Load()
+	return a.process != nil && !a.paused && !a.process.isEnding.Load()
 }
 
 // kill kills the process, if there is one, and waits for it to exit.
@@ -204,7 +204,7 @@ func (a *agent) kill() error {
 		return nil
 	}
 
-	p.isKilled.Store(true) // first, so that nobody takes its exit for a crash
+	p.isEnding.Store(true) // first, so that nobody takes its exit for a crash
 	err := p.cmd.Process.Kill()
 	if err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return err
@@ -235,7 +235,10 @@ func (a *agent) shutDown(request func(*os.Process) error) error {
 	if p == nil || !a.isResponsive() {
 		return errors.New("the agent is not running or is paused")
 	}
+
+	p.isEnding.Store(true) // first, so that nobody takes its exit for a crash
 	if err := request(p.cmd.Process); err != nil {
+		p.isEnding.Store(false)
 		return err
 	}
 
