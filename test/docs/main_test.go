@@ -3,6 +3,7 @@ package docs
 import (
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"io/fs"
 	"os"
@@ -21,6 +22,12 @@ import (
 var binDir string
 
 func TestMain(m *testing.M) {
+	// The rollouts mostly wait for health. The command line is parsed later, so it can override this.
+	if err := flag.Set("test.parallel", "12"); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+
 	var err error
 	binDir, err = os.MkdirTemp("", "consulexec-docs")
 	if err != nil {

@@ -15,7 +15,7 @@ const answerOnTerminal = `while echo %s; do sleep 0.1; done | SHELL=/bin/sh scri
 func TestRollingDeployWithConfirmPausesAtNoAndResumesAtYes(t *testing.T) {
 	t.Parallel()
 	testenv.RequireProgram(t, "script")
-	srv := startRollingDeployCluster(t, becomesHealthy, becomesHealthy)
+	srv := startRollingDeployCluster(t, restarts, restarts)
 	rollOut := rollingDeployBlock(t, "-confirm")
 
 	runWithDeployScript(t, srv, fmt.Sprintf(answerOnTerminal, "n", rollOut), 1)

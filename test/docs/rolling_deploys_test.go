@@ -5,11 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	"log/slog"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
@@ -22,8 +25,8 @@ const rollingDeploysPage = "docs/rolling-deploys.md"
 const numWebNodes = 20
 
 var (
-	becomesHealthy = exectest.Answer("healthy\n", 0)
-	staysUnhealthy = exectest.Answer("curl: (22) The requested URL returned error: 503\n", 22)
+	restarts       = exectest.Answer("restarted\n", 0)
+	failsToRestart = exectest.Answer("Job for web.service failed.\n", 1)
 )
 
 // rollingDeployNodes returns the page's cluster: a server, and web-01 to web-20. web-01
@@ -75,13 +78,18 @@ func rollingDeployBlock(t *testing.T, text string) string {
 	return testutil.DocBlock(t, rollingDeploysPage, text)
 }
 
-// runWithDeployScript runs commands beside the page's deploy.sh, and checks their status.
+// shortenWaits makes each wait for health as short as it can be, which is one or two seconds.
+var shortenWaits = strings.NewReplacer(
+	"-min-healthy-time=30s", "-min-healthy-time=1ms -healthy-deadline=1ms")
+
+// runWithDeployScript runs commands beside the page's deploy.sh, with short waits, and checks their
+// status.
 func runWithDeployScript(
 	t *testing.T, srv *exectest.Server, commands string, wantStatus int,
 ) shellResult {
 	t.Helper()
 
-	result := runShell(t, srv, rollingDeployBlock(t, "cat >deploy.sh")+commands)
+	result := runShell(t, srv, rollingDeployBlock(t, "cat >deploy.sh")+shortenWaits.Replace(commands))
 	if result.status != wantStatus {
 		t.Fatalf("%s\nwant exit status %d, got %v", commands, wantStatus, result)
 	}
@@ -90,7 +98,7 @@ func runWithDeployScript(
 
 func TestRollingDeployListAndDryRunRunNothing(t *testing.T) {
 	t.Parallel()
-	srv := startRollingDeployCluster(t, becomesHealthy, becomesHealthy)
+	srv := startRollingDeployCluster(t, restarts, restarts)
 
 	list := runWithDeployScript(t, srv, rollingDeployBlock(t, "-list"), 0)
 	got, want := strings.Fields(list.stdout), webNodeNames(1, numWebNodes)
@@ -98,9 +106,9 @@ func TestRollingDeployListAndDryRunRunNothing(t *testing.T) {
 		t.Errorf("-list printed %v, want %v", got, want)
 	}
 
-	dryRun := runWithDeployScript(t, srv, rollingDeployBlock(t, "-dry-run"), 0)
-	if want := rollingDeployBlock(t, "batch 1 (1)"); dryRun.stdout != want {
-		t.Errorf("-dry-run printed:\n%swant what the page shows:\n%s", dryRun.stdout, want)
+	dryRun := runShell(t, srv, rollingDeployBlock(t, "cat >deploy.sh")+rollingDeployBlock(t, "-dry-run"))
+	if want := rollingDeployBlock(t, "batch 1 (1)"); dryRun.stdout != want || dryRun.status != 0 {
+		t.Errorf("-dry-run has ended with %vwant what the page shows:\n%s", dryRun, want)
 	}
 
 	checkDeployedTo(t, srv, nil)
@@ -108,7 +116,7 @@ func TestRollingDeployListAndDryRunRunNothing(t *testing.T) {
 
 func TestRollingDeployResumesOnTheNodeThatWasDown(t *testing.T) {
 	t.Parallel()
-	srv := startRollingDeployCluster(t, becomesHealthy, becomesHealthy)
+	srv := startRollingDeployCluster(t, restarts, restarts)
 	rollOut := rollingDeployBlock(t, "-id=deploy-57")
 
 	srv.Kill("web-20")
@@ -117,7 +125,8 @@ func TestRollingDeployResumesOnTheNodeThatWasDown(t *testing.T) {
 
 	srv.Start("web-20")
 	dryRun := runWithDeployScript(t, srv, strings.Replace(rollOut, "-id=", "-dry-run -id=", 1), 0)
-	if !strings.Contains(dryRun.stdout, "batch 1 (1): web-20\ncommand:") {
+	plan := dryRun.stdout
+	if !strings.Contains(plan, "batch 1 (1): web-20\n") || strings.Contains(plan, "batch 2") {
 		t.Errorf("want -dry-run to plan only web-20, got %v", dryRun)
 	}
 
@@ -125,9 +134,61 @@ func TestRollingDeployResumesOnTheNodeThatWasDown(t *testing.T) {
 	checkDeployedTo(t, srv, webNodeNames(1, 20))
 }
 
+func TestRollingDeployGetsPastAnUnhealthyCanary(t *testing.T) {
+	t.Parallel()
+	rollOut := rollingDeployBlock(t, "-id=deploy-57")
+
+	tests := []struct {
+		name       string
+		repair     func(*exectest.Server)
+		repeat     string
+		wantStatus int
+	}{
+		{
+			name:   "once it is healthy",
+			repair: func(srv *exectest.Server) { srv.SetHealth("web-01", "web", api.HealthPassing) },
+			repeat: rollOut,
+		},
+		{
+			name:   "if it has left and is excluded",
+			repair: func(srv *exectest.Server) { srv.Leave("web-01") },
+			repeat: strings.Replace(rollOut, "-id=", "-exclude=web-01 -id=", 1),
+		},
+		{
+			name:       "with a higher limit",
+			repair:     func(*exectest.Server) {},
+			repeat:     rollingDeployBlock(t, "-max-failures=2 - <deploy.sh"),
+			wantStatus: 2,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			srv := startRollingDeployCluster(t, restarts, restarts)
+			srv.SetHealth("web-01", "web", api.HealthCritical)
+
+			result := runWithDeployScript(t, srv, rollOut, 2)
+			checkDeployedTo(t, srv, []string{"web-01"})
+			for _, text := range []string{
+				"web-01: unhealthy: check service:web is critical",
+				"repeat the call with -max-failures=2, or as it is once the nodes are healthy",
+			} {
+				rollingDeployBlock(t, text) // the page shows it
+				if !strings.Contains(result.stdout+result.stderr, text) {
+					t.Errorf("want %q, got %v", text, result)
+				}
+			}
+
+			test.repair(srv)
+			runWithDeployScript(t, srv, test.repeat, test.wantStatus)
+			checkDeployedTo(t, srv, webNodeNames(1, numWebNodes))
+		})
+	}
+}
+
 func TestRollingDeployStaysAtAFailedCanaryUntilTheLimitIsRaised(t *testing.T) {
 	t.Parallel()
-	srv := startRollingDeployCluster(t, staysUnhealthy, becomesHealthy)
+	srv := startRollingDeployCluster(t, failsToRestart, restarts)
 
 	const advice = "stopped at the first failure: to continue, repeat the call with -max-failures=2"
 	rollingDeployBlock(t, advice) // the page shows it
@@ -149,7 +210,7 @@ func TestRollingDeployStaysAtAFailedCanaryUntilTheLimitIsRaised(t *testing.T) {
 
 func TestRollingDeployCannotContinueAfterStop(t *testing.T) {
 	t.Parallel()
-	srv := startRollingDeployCluster(t, staysUnhealthy, becomesHealthy)
+	srv := startRollingDeployCluster(t, failsToRestart, restarts)
 
 	runWithDeployScript(t, srv, rollingDeployBlock(t, "-id=deploy-57"), 2)
 	runWithDeployScript(t, srv, rollingDeployBlock(t, "-stop=deploy-57"), 0)
@@ -163,7 +224,7 @@ func TestRollingDeployCannotContinueAfterStop(t *testing.T) {
 
 func TestRollingDeployStartsAllTheRestIfAskedTo(t *testing.T) {
 	t.Parallel()
-	srv := startRollingDeployCluster(t, staysUnhealthy, becomesHealthy)
+	srv := startRollingDeployCluster(t, failsToRestart, restarts)
 
 	runWithDeployScript(t, srv, rollingDeployBlock(t, "-id=deploy-57"), 2)
 	runWithDeployScript(t, srv, rollingDeployBlock(t, "-batches=100%"), 2)
@@ -179,14 +240,14 @@ func TestRollingDeployGivesProductionItsOwnCanaryAfterStaging(t *testing.T) {
 		staging   exectest.Handler
 		wantNodes []string
 	}{
-		{name: "staging succeeds", staging: becomesHealthy, wantNodes: []string{"web-01"}},
-		{name: "staging fails", staging: staysUnhealthy},
+		{name: "staging succeeds", staging: restarts, wantNodes: []string{"web-01"}},
+		{name: "staging fails", staging: failsToRestart},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			staging := testutil.Node("staging-1", test.staging, exectest.WithService("web-staging"))
-			nodes := append(rollingDeployNodes(staysUnhealthy, becomesHealthy), staging)
+			nodes := append(rollingDeployNodes(failsToRestart, restarts), staging)
 			srv := exectest.NewServer(nodes...)
 			defer srv.Close()
 
@@ -199,9 +260,24 @@ func TestRollingDeployGivesProductionItsOwnCanaryAfterStaging(t *testing.T) {
 	}
 }
 
+func TestRollingDeployNeedsTheShellToStopAtUnhealthyStaging(t *testing.T) {
+	t.Parallel()
+	staging := testutil.Node("staging-1", restarts, exectest.WithService("web-staging"))
+	srv := exectest.NewServer(append(rollingDeployNodes(failsToRestart, restarts), staging)...)
+	defer srv.Close()
+	srv.SetHealth("staging-1", "web-staging", api.HealthCritical)
+	stages := rollingDeployBlock(t, "web-staging")
+
+	runWithDeployScript(t, srv, stages, 0) // the status of break
+	checkDeployedTo(t, srv, nil)
+
+	runWithDeployScript(t, srv, strings.Replace(stages, "|| break", "", 1), 2)
+	checkDeployedTo(t, srv, []string{"web-01"})
+}
+
 func TestRollingDeployOfABadReleaseEndsAtTheFailureLimit(t *testing.T) {
 	t.Parallel()
-	srv := startRollingDeployCluster(t, staysUnhealthy, staysUnhealthy)
+	srv := startRollingDeployCluster(t, failsToRestart, failsToRestart)
 
 	runWithDeployScript(t, srv, rollingDeployBlock(t, "-max-failures=3"), 2)
 
@@ -238,12 +314,15 @@ func TestRollingDeployKeepsToItsConcurrency(t *testing.T) {
 	}
 }
 
-func deployWeb(ctx context.Context, id, script string) error {
+func deployWeb(ctx context.Context, client *api.Client, id, script string) error {
 	_, err := consulexec.Run(ctx, script,
+		consulexec.WithClient(client),
 		consulexec.WithID(id, 24*time.Hour),
 		consulexec.WithService("web"),
 		consulexec.WithBatches("1", "10%", "50%"),
+		consulexec.WithMinHealthyTime(30*time.Second),
 		consulexec.WithCommandTimeout(5*time.Minute),
+		consulexec.WithLogger(slog.Default()),
 		consulexec.OnBatch(func(number int, nodes []string) {
 			log.Printf("batch %d: %v", number, nodes)
 		}),
@@ -256,30 +335,30 @@ func deployWeb(ctx context.Context, id, script string) error {
 
 func TestRollingDeployFromGo(t *testing.T) {
 	tests := []struct {
-		name      string
-		canary    exectest.Handler
-		wantNodes []string
-		wantErr   bool
+		name         string
+		canaryHealth string
+		wantNodes    []string
 	}{
-		{name: "reaches all nodes", canary: becomesHealthy, wantNodes: webNodeNames(1, numWebNodes)},
-		{
-			name:      "stops at a failed canary",
-			canary:    staysUnhealthy,
-			wantNodes: []string{"web-01"},
-			wantErr:   true,
-		},
+		{name: "a healthy canary", canaryHealth: api.HealthPassing, wantNodes: webNodeNames(1, numWebNodes)},
+		{name: "an unhealthy canary", canaryHealth: api.HealthCritical, wantNodes: []string{"web-01"}},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			srv := startRollingDeployCluster(t, test.canary, becomesHealthy)
-			t.Setenv("CONSUL_HTTP_ADDR", srv.URL)
+			nodes := rollingDeployNodes(restarts, restarts)
+			testutil.Bubble(t, nodes, func(t *testing.T, srv *exectest.Server) {
+				srv.SetHealth("web-01", "web", test.canaryHealth)
 
-			err := deployWeb(t.Context(), "deploy-57", "#!/bin/sh\necho healthy\n")
+				err := deployWeb(t.Context(), srv.Client(), "deploy-57", "#!/bin/sh\necho restarted\n")
 
-			if (err != nil) != test.wantErr {
-				t.Errorf("got the error %v, want an error: %v", err, test.wantErr)
-			}
-			checkDeployedTo(t, srv, test.wantNodes)
+				var unhealthy *consulexec.UnhealthyError
+				if test.canaryHealth == api.HealthPassing && err != nil {
+					t.Errorf("got the error %v, want none", err)
+				}
+				if test.canaryHealth != api.HealthPassing && !errors.As(err, &unhealthy) {
+					t.Errorf("got the error %v, want an UnhealthyError", err)
+				}
+				checkDeployedTo(t, srv, test.wantNodes)
+			})
 		})
 	}
 }
@@ -293,13 +372,7 @@ func withMonitoringGate(checkErrorRate func(context.Context) error) consulexec.O
 		if len(soFar.Nodes) == 0 {
 			return nil // the canary is next, so there is nothing to observe yet
 		}
-
-		select {
-		case <-time.After(10 * time.Minute):
-			return checkErrorRate(ctx)
-		case <-ctx.Done():
-			return ctx.Err()
-		}
+		return checkErrorRate(ctx)
 	}
 	return consulexec.WithGate(gate)
 }
@@ -312,18 +385,18 @@ func TestRollingDeployGateDecidesOnEachBatch(t *testing.T) {
 		wantNodes  []string
 		wantWait   time.Duration
 	}{
-		{name: "all is well", wantNodes: webNodeNames(1, numWebNodes), wantWait: 30 * time.Minute},
+		{name: "all is well", wantNodes: webNodeNames(1, numWebNodes), wantWait: 4 * time.Minute},
 		{
 			name:       "the canary raises the error rate",
 			monitoring: errors.New("too many errors"),
 			wantNodes:  []string{"web-01"},
-			wantWait:   10 * time.Minute,
+			wantWait:   time.Minute,
 		},
 		{name: "a node is down", downNode: "web-20"},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			nodes := rollingDeployNodes(becomesHealthy, becomesHealthy)
+			nodes := rollingDeployNodes(restarts, restarts)
 			testutil.Bubble(t, nodes, func(t *testing.T, srv *exectest.Server) {
 				if test.downNode != "" {
 					srv.Kill(test.downNode)
@@ -334,6 +407,7 @@ func TestRollingDeployGateDecidesOnEachBatch(t *testing.T) {
 					consulexec.WithClient(srv.Client()),
 					consulexec.WithService("web"),
 					consulexec.WithBatches("1", "10%", "50%"),
+					consulexec.WithMinHealthyTime(time.Minute),
 					withMonitoringGate(func(context.Context) error { return test.monitoring }),
 				)
 

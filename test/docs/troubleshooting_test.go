@@ -263,6 +263,16 @@ var provokers = map[string]provoker{
 	"failed in other calls": provokeByRepeatingFailedCall(
 		[]consulexec.Option{consulexec.WithBatches("1")},
 		[]consulexec.Option{consulexec.WithBatches("1"), consulexec.WithoutNodes("web-1")}),
+	"unhealthy": provokeInHealthWait(func(srv *exectest.Server) {
+		srv.SetHealth("web-1", "web", api.HealthCritical)
+	}, time.Second),
+	"unverified": provokeInHealthWait(func(*exectest.Server) {}, 2*failingRunTimeout),
+	"wait for health: Consul has failed": provokeInHealthWait(func(srv *exectest.Server) {
+		srv.Fault(exectest.Fault{
+			Match: exectest.Path("GET", "/v1/health/"),
+			Do:    exectest.Respond(500, "No cluster leader"),
+		})
+	}, time.Second),
 	"nodes were tried and none has responded": failingRun{
 		nodes:   webNodesWith(12, exectest.ExecDisabled()),
 		options: []consulexec.Option{consulexec.WithBatches("1")},
@@ -403,6 +413,28 @@ func provokeLeftNode(t *testing.T) string {
 		leave := consulexec.OnExit(func(string, int) { srv.Leave("web-2") })
 		return runCheck(ctx, srv, consulexec.WithBatches("1"), leave)
 	})
+}
+
+// provokeInHealthWait returns a provoker for a rollout that calls disturb when its canary has exited.
+func provokeInHealthWait(disturb func(*exectest.Server), minHealthyTime time.Duration) provoker {
+	web := exectest.WithService("web")
+	nodes := []exectest.Option{
+		testutil.Node("web-1", testutil.Up, web),
+		testutil.Node("web-2", testutil.Up, web),
+	}
+	return func(t *testing.T) string {
+		return errorInBubble(t, nodes, func(ctx context.Context, srv *exectest.Server) error {
+			ctx, cancel := context.WithTimeout(ctx, failingRunTimeout)
+			defer cancel()
+
+			return runCheck(ctx, srv,
+				consulexec.WithService("web"),
+				consulexec.WithBatches("1"),
+				consulexec.WithMinHealthyTime(minHealthyTime),
+				consulexec.WithHealthyDeadline(time.Second),
+				consulexec.OnExit(func(string, int) { disturb(srv) }))
+		})
+	}
 }
 
 var withHourID = consulexec.WithID("deploy-57", time.Hour)

@@ -25,6 +25,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hashicorp/consul/api"
+
 	"github.com/consulexec/consulexec/test/devcluster"
 	"github.com/consulexec/consulexec/test/testenv"
 	"github.com/consulexec/consulexec/test/testutil"
@@ -154,28 +156,55 @@ func checkSudoAllowsOnlyItsCommand(t *testing.T, c *hardenedCluster, user guideS
 }
 
 func checkRollingDeployGuide(t *testing.T, c *hardenedCluster, user guideShell) {
-	block := func(text string) string { return testutil.DocBlock(t, rollingPage, text) }
-	writeScript := func(healthURL string) {
-		commands := block("cat >deploy.sh")
-		user.run(t, strings.Replace(commands, "http://localhost:8080/health", healthURL, 1), 0)
+	block := func(text string) string {
+		return strings.Replace(testutil.DocBlock(t, rollingPage, text),
+			"-min-healthy-time=30s", "-min-healthy-time=1ms -healthy-deadline=1ms", 1)
 	}
 	healthyURL, unhealthyURL := startHealthEndpoints(t)
+	user.run(t, block("cat >deploy.sh"), 0)
 
 	// A bad release stops at the canary, also when the command is repeated.
-	writeScript(unhealthyURL)
+	c.defineWebService(t, unhealthyURL, api.HealthCritical)
 	user.run(t, block("-dry-run"), 0)
 	c.checkNewRestarts(t)
 	output := user.run(t, block("-id=deploy-57"), 2)
-	checkEachNodePrinted(t, output, []string{"web-01"}, ": curl: ")
+	checkEachNodePrinted(t, output, []string{"web-01"}, ": unhealthy: check service:web is critical")
 	c.checkNewRestarts(t, "web-01")
 	user.run(t, block("-id=deploy-57"), 2)
 	user.run(t, block("-stop=deploy-57"), 0)
 	c.checkNewRestarts(t)
 
 	// The fix reaches all nodes of the service, under a new ID.
-	writeScript(healthyURL)
+	c.defineWebService(t, healthyURL, api.HealthPassing)
 	user.run(t, strings.Replace(block("-id=deploy-57"), "deploy-57", "deploy-58", 1), 0)
 	c.checkNewRestarts(t, guideWebNodes...)
+}
+
+// defineWebService follows "Give the service a health check", with a token, another URL and a shorter
+// interval. It waits until the check has this status on each node.
+func (c *hardenedCluster) defineWebService(t *testing.T, healthURL, status string) {
+	token, err := c.agents.Token(`service "web" { policy = "write" }`)
+	if err != nil {
+		t.Fatal(err)
+	}
+	localize := strings.NewReplacer(
+		"service {", fmt.Sprintf("service {\n  token = %q", token),
+		"http://localhost:8080/health", healthURL,
+		`"10s"`, `"1s"`)
+	definition := localize.Replace(testutil.DocBlock(t, rollingPage, "service {"))
+
+	for _, node := range guideWebNodes {
+		writeWorldReadable(t, filepath.Join(c.configDir(node), "web.hcl"), definition)
+		if err := c.agents.Client(node).Agent().Reload(); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	waitUntil(t, "the check of web is "+status+" on each node", func() bool {
+		checks, _, _ := c.agents.Client("srv-1").Health().Checks("web", nil)
+		differs := func(check *api.HealthCheck) bool { return check.Status != status }
+		return len(checks) == len(guideWebNodes) && !slices.ContainsFunc(checks, differs)
+	})
 }
 
 func checkRollingExample(t *testing.T, c *hardenedCluster, user guideShell) {
@@ -184,7 +213,6 @@ func checkRollingExample(t *testing.T, c *hardenedCluster, user guideShell) {
 }
 
 // startHealthEndpoints returns two URLs that stand in for the health check of the service.
-// The unhealthy one answers 404, which curl does not retry.
 func startHealthEndpoints(t *testing.T) (healthyURL, unhealthyURL string) {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/healthy", func(http.ResponseWriter, *http.Request) {})
@@ -208,8 +236,8 @@ type hardenedCluster struct {
 
 // asPackaged prepares a host as HashiCorp's packages do, with the agent under the user
 // consul. Its systemctl only appends its arguments to a file, if root has called it.
-// The setup fails if sudo or curl is missing.
-const asPackaged = `command -v sudo; command -v curl
+// The setup fails if sudo is missing.
+const asPackaged = `command -v sudo
 	u=64999
 	(echo "consul:*:$u:$u::/:/bin/false"; cat /etc/passwd) >passwd
 	mount --bind passwd /etc/passwd
