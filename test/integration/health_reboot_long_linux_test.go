@@ -3,34 +3,138 @@
 package integration
 
 import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/consul/api"
 
+	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/test/devcluster"
+	"github.com/consulexec/consulexec/test/testutil"
 )
 
-// serfHealth is the check that fails when gossip no longer reaches an agent.
-const serfHealth = "serfHealth"
+const (
+	// serfHealth is the check that fails when gossip no longer reaches an agent.
+	serfHealth = "serfHealth"
+
+	// rebootHealthyTime is longer than the five seconds that an agent takes to leave.
+	rebootHealthyTime = 6 * time.Second
+)
 
 // Machines go down after their command has succeeded. A rollout continues only when they are back.
 func TestRolloutsWaitForTheHealthOfTheirMachines(t *testing.T) {
 	needsConsul(t)
 
-	var nodes []devcluster.Node
-	for _, name := range []string{"ops-1", "db-1"} {
-		nodes = append(nodes, devcluster.Node{Name: name, Server: name == "ops-1", Env: []string{"NODE=" + name}})
+	nodes := []devcluster.Node{{Name: "ops-1", Server: true}, {Name: "db-1"}}
+	for _, name := range guideWebNodes {
+		nodes = append(nodes, devcluster.Node{Name: name, Services: []devcluster.Service{{Name: "web"}}})
+	}
+	for i := range nodes {
+		nodes[i].Env = []string{"NODE=" + nodes[i].Name}
 	}
 	cluster := devcluster.Start(t, devcluster.Config{Nodes: nodes})
 
-	// These have the same canary, so they run one after another.
+	var recipe sync.WaitGroup
+	defer recipe.Wait()
+	recipe.Go(func() {
+		t.Run("the guide reboots one batch at a time", func(t *testing.T) { testRebootRecipe(t, cluster) })
+	})
+
+	// Meanwhile these run one after another, because they have the same canary.
 	run := func(name string, test func(*testing.T, *rollout)) {
 		t.Run(name, func(t *testing.T) { test(t, newRollout(t, cluster, "ops-1", "db-1", "ops-1")) })
 	}
 	run("the canary is in maintenance", testNodeMaintenance)
 	run("the canary reboots and returns", testCanaryReturns)
 	run("the canary never returns", testCanaryNeverReturns)
+}
+
+// testRebootRecipe follows "Reboot the machines" in the guide to rolling deploys. The test plays the
+// part of shutdown: during the wait, it lets the agent leave as systemd would, and starts it again.
+func testRebootRecipe(t *testing.T, cluster *devcluster.Cluster) {
+	starts := startLog(t.TempDir())
+	wait := startRebootRecipe(t, cluster.Address("ops-1"), starts.command("true"))
+	client := cluster.Client("ops-1")
+
+	// Restart waits for all agents, which may take longer than the next batch.
+	var restarts sync.WaitGroup
+	defer restarts.Wait()
+
+	var bootedAt time.Time
+	checkWaitedAfterBoot := func() {
+		if waited := time.Since(bootedAt); waited < rebootHealthyTime {
+			t.Errorf("the rollout has continued %v after a boot, want at least %v", waited, rebootHealthyTime)
+		}
+	}
+
+	for i, node := range guideWebNodes {
+		starts.waitForStart(t, node)
+		checkWaitedAfterBoot()
+		waitUntil(t, "the rollout waits for "+node, func() bool {
+			status, err := consulexec.Status(t.Context(), "reboot-12", consulexec.WithClient(client))
+			return err == nil && status.WaitingFor == consulexec.WaitingForHealth && status.Succeeded == i+1
+		})
+
+		if err := cluster.Stop(node); err != nil {
+			t.Fatal(err)
+		}
+		starts.checkStartedOnceOn(t, guideWebNodes[:i+1]...)
+
+		bootedAt = time.Now()
+		restarts.Go(func() {
+			if err := cluster.Restart(node); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+
+	wait()
+	checkWaitedAfterBoot()
+	starts.checkStartedOnceOn(t, guideWebNodes...)
+}
+
+// startRebootRecipe starts the guide's call of consul-exec, with a shorter minimum time and another
+// command. The function that it returns waits for the call, and checks that it has succeeded.
+func startRebootRecipe(t *testing.T, address, command string) (wait func()) {
+	// The nodes are this machine, so they must never get the guide's own command.
+	const reboot = "/usr/sbin/shutdown -r +1"
+	flags, found := strings.CutSuffix(testutil.DocBlock(t, rollingPage, "-id=reboot-12"),
+		"'sudo -n "+reboot+"'\n")
+	if !found || strings.Contains(flags, "shutdown") {
+		t.Fatalf("want a recipe whose only command is %q, got:\n%s", reboot, flags)
+	}
+	testutil.DocBlock(t, rollingPage, "NOPASSWD: "+reboot+"\n") // sudo allows exactly that
+
+	flags = strings.Replace(flags, "-min-healthy-time=2m", "-min-healthy-time="+rebootHealthyTime.String(), 1)
+
+	bin := t.TempDir()
+	build := exec.CommandContext(t.Context(), "go", "build", "-trimpath", "-ldflags=-s", "-o", bin, ".")
+	build.Dir = filepath.Join(testutil.RepositoryRoot, "cmd", "consul-exec")
+	if output, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("go build: %v\n%s", err, output)
+	}
+
+	var output strings.Builder
+	call := exec.CommandContext(t.Context(), "sh", "-c", "exec "+flags+`"$0"`, command)
+	call.Env = append(os.Environ(), "PATH="+bin+":"+os.Getenv("PATH"), "CONSUL_HTTP_ADDR="+address)
+	call.Stdout = &output
+	call.Stderr = &output
+	if err := call.Start(); err != nil {
+		t.Fatal(err)
+	}
+
+	wait = sync.OnceFunc(func() {
+		if err := call.Wait(); err != nil {
+			t.Errorf("the recipe has failed: %v. Its output:\n%s", err, &output)
+		}
+	})
+	t.Cleanup(wait)
+	return wait
 }
 
 func testNodeMaintenance(t *testing.T, r *rollout) {
