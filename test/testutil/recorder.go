@@ -210,6 +210,9 @@ func (s *sessionCollector) WithGroup(string) slog.Handler            { return s 
 
 func (s *sessionCollector) Handle(_ context.Context, record slog.Record) error {
 	for attr := range record.Attrs {
+		if attr.Key == "holder" {
+			break // the session that follows is another call's, and its name may be empty
+		}
 		if attr.Key == "session" {
 			s.add(attr.Value.String())
 		}
