@@ -36,7 +36,7 @@ type UnhealthyError struct {
 
 	// CheckID is the ID of a check that is not passing, such as "service:web" or "serfHealth". If there
 	// are several, a critical one comes before a warning. CheckID, Status and Output are empty if the
-	// catalog lacks the node or its service, or the token cannot see them.
+	// catalog lacks the node, its agent or its service, or the token cannot see them.
 	CheckID string `json:"check_id,omitempty"`
 
 	// Status is the status of that check: "critical" or "warning". Maintenance is critical.

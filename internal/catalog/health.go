@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -72,9 +73,13 @@ type Health struct {
 
 // Of returns the checks of a node. It returns false if the catalog lacks the node or the service, or
 // the token hides them.
+//
+// A node without the check serfHealth counts as missing too. An agent that is leaving registers its
+// node again if one of its checks changes, and those checks then stay as they are.
 func (h Health) Of(node string) (Checks, bool) {
-	checks, isListed := h.byNode[strings.ToLower(node)]
-	return checks, isListed
+	checks := h.byNode[strings.ToLower(node)]
+	hasAgent := slices.ContainsFunc(checks, func(check Check) bool { return check.CheckID == serfHealth })
+	return checks, hasAgent
 }
 
 // NumNodes returns how many nodes are listed.

@@ -13,8 +13,12 @@ import (
 const serviceHealth = `[
 	{"Node": {"Node": "Web-1"}, "Service": {"Service": "web"}, "Checks": [
 		{"CheckID": "slow", "Status": "warning", "ServiceID": "web", "Interval": "2s", "Definition": {}},
-		{"CheckID": "ttl", "Status": "critical", "ServiceID": "web", "Interval": "", "Definition": {}}]},
-	{"Node": {"Node": "web-2"}, "Service": {"Service": "WEB"}, "Checks": []}
+		{"CheckID": "ttl", "Status": "critical", "ServiceID": "web", "Interval": "", "Definition": {}},
+		{"CheckID": "serfHealth", "Status": "passing"}]},
+	{"Node": {"Node": "web-2"}, "Service": {"Service": "WEB"}, "Checks": [
+		{"CheckID": "serfHealth", "Status": "passing"}]},
+	{"Node": {"Node": "left"}, "Service": {"Service": "web"}, "Checks": [
+		{"CheckID": "ttl", "Status": "passing", "ServiceID": "web"}]}
 ]`
 
 func TestReadHealthOfAService(t *testing.T) {
@@ -37,9 +41,12 @@ func TestReadHealthOfAService(t *testing.T) {
 		if _, isListed := health.Of("web-2"); isListed {
 			t.Error("web-2 is listed, although it has another service")
 		}
+		if _, isListed := health.Of("left"); isListed {
+			t.Error("a node is listed, although it has no agent")
+		}
 		checks, _ := health.Of("web-1")
-		if len(checks) != 2 || checks[0].Period() != 2*time.Second || checks[1].Period() != 0 {
-			t.Fatalf("web-1 has the checks %+v, want two, with the intervals 2s and 0", checks)
+		if len(checks) != 3 || checks[0].Period() != 2*time.Second || checks[1].Period() != 0 {
+			t.Fatalf("web-1 has the checks %+v, want three, the first of them every 2s", checks)
 		}
 		if worst, _ := checks.Worst(); worst.CheckID != "ttl" {
 			t.Errorf("the worst check is %q, want the one that is critical", worst.CheckID)

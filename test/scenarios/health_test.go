@@ -445,6 +445,7 @@ func TestUnhealthyErrorIsDataAlsoWhenEncoded(t *testing.T) {
 // answerWithChecks returns an action that lists the service web on n01 alone, with these checks.
 func answerWithChecks(checks ...api.HealthCheck) exectest.Action {
 	entry := api.ServiceEntry{Node: &api.Node{Node: "n01"}, Service: &api.AgentService{Service: "web"}}
+	entry.Checks = api.HealthChecks{{CheckID: "serfHealth", Status: api.HealthPassing}}
 	for _, check := range checks {
 		entry.Checks = append(entry.Checks, &check)
 	}
