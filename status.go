@@ -345,8 +345,8 @@ func stateOfRun(record *idempotency.Status, now time.Time) RunState {
 // holds the lock, and so may be waiting for it.
 func ackedResult(recorded idempotency.Node, isLocked bool) NodeResult {
 	n := recorded.Outcome.WithoutOutputReasons().Node(recorded.Name)
-	n.Unverified = recorded.Unverified
-	n.Unhealthy = recorded.Unhealthy
+	n.Unhealthy = recorded.FailedCheck()
+	n.Unverified = recorded.Unverified && n.Unhealthy == nil
 	if n.Phase == nodes.Running && !isLocked {
 		n.Phase = nodes.Lost
 		n.Reasons = nodes.Because(nodes.Unwatched)

@@ -1,9 +1,9 @@
 package idempotency
 
 import (
-	"cmp"
 	"encoding/hex"
 	"encoding/json"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -27,39 +27,48 @@ type Node struct {
 // A Note says what is known about the health of a node on which the command has succeeded. It is only
 // for readers: each call judges the health anew.
 type Note struct {
-	// Unverified says that the node's call waits for health, and that no wait has judged it yet.
+	// Unverified says that the node's call waits for health, and that no wait for its service has judged
+	// the node yet.
 	Unverified bool `json:",omitempty"`
 
-	// Unhealthy says why the last wait that has judged the node has failed it, or is nil.
-	Unhealthy *nodes.Check `json:",omitempty"`
-
-	// Service is the service that such a wait is for, or empty if only the checks of the node count.
-	Service string `json:",omitempty"`
+	// Unhealthy says why waits have failed the node. The key is the service that a wait was for, or
+	// empty if only the checks of the node have counted.
+	Unhealthy map[string]nodes.Check `json:",omitempty"`
 }
 
-// after returns the note that follows from the verdict of a wait for a service, which may be empty. A
-// wait for another service does not show that the node is healthy.
-func (n Note) after(verdict nodes.Verdict, service string) Note {
-	isForOtherService := n.Service != "" && n.Service != service
-
-	switch {
-	case verdict.Unhealthy != nil:
-		check := verdict.Unhealthy.Truncated()
-		return Note{Unhealthy: &check, Service: cmp.Or(n.Service, service)}
-	case isForOtherService:
-		return n
-	default:
-		return Note{}
+// after returns the note that follows from the verdict of a wait for a service, which may be empty.
+// startedFor is the service of the node's own call.
+//
+// A wait says nothing about other services, but each covers the checks of the node.
+func (n Note) after(verdict nodes.Verdict, service, startedFor string) Note {
+	if startedFor == service || startedFor == "" {
+		n.Unverified = false
 	}
+
+	unhealthy := make(map[string]nodes.Check)
+	maps.Copy(unhealthy, n.Unhealthy)
+	if verdict.Unhealthy != nil {
+		unhealthy[service] = verdict.Unhealthy.Truncated()
+	} else {
+		delete(unhealthy, service)
+		delete(unhealthy, "")
+	}
+	n.Unhealthy = unhealthy
+	return n
 }
 
-// sanitized returns a note that was read from the record, within the limits.
-func (n Note) sanitized() Note {
-	if n.Unhealthy == nil {
-		return n
+func (n Note) equal(other Note) bool {
+	return n.Unverified == other.Unverified && maps.Equal(n.Unhealthy, other.Unhealthy)
+}
+
+// FailedCheck returns one reason why the node is unhealthy, or nil if it is not.
+func (n Note) FailedCheck() *nodes.Check {
+	if len(n.Unhealthy) == 0 {
+		return nil
 	}
-	check := n.Unhealthy.Truncated()
-	return Note{Unhealthy: &check, Service: n.Service}
+	first := slices.Min(slices.Collect(maps.Keys(n.Unhealthy)))
+	check := n.Unhealthy[first].Truncated() // it may be forged
+	return &check
 }
 
 // A nodeValue is the value of a key under nodes/.
@@ -111,7 +120,7 @@ func parseNode(key string, text []byte) (Node, bool) {
 	value.EndedAt = fromUnixNano(value.Ended)
 	n.Outcome = value.Sanitized()
 	if n.Outcome.IsSuccess() {
-		n.Note = value.sanitized()
+		n.Note = value.Note
 	}
 	n.session = sessionTag(value.Session)
 	if digestPattern.MatchString(value.Call) {

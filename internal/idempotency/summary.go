@@ -77,10 +77,12 @@ func (r *Record) count() Counts {
 	c := Counts{Waiting: make(map[TargetState]int)}
 	for _, n := range r.Acked {
 		switch {
+		case len(n.Unhealthy) > 0:
+			c.Failed++
 		case n.Unverified:
 			c.Succeeded++
 			c.Unverified++
-		case n.Outcome.IsSuccess() && n.Unhealthy == nil:
+		case n.Outcome.IsSuccess():
 			c.Succeeded++
 		case n.Outcome.IsRunning():
 			c.Running++

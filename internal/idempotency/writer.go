@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"reflect"
 	"slices"
 	"sync"
 	"time"
@@ -98,9 +97,7 @@ func (w *Writer) SetOutcome(name string, outcome nodes.Outcome) {
 		n = Node{Name: name, call: w.record.digest, session: sessionTag(w.session)}
 	}
 	n.Outcome = outcome
-	if call := w.record.calls[n.call]; outcome.IsSuccess() && healthWait.isIn(call.Options) {
-		n.Note = Note{Unverified: true, Service: call.Service}
-	}
+	n.Unverified = outcome.IsSuccess() && healthWait.isIn(w.record.calls[n.call].Options)
 
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -113,8 +110,8 @@ func (w *Writer) SetOutcome(name string, outcome nodes.Outcome) {
 func (w *Writer) SetVerdict(name string, verdict nodes.Verdict) {
 	key := KeyOf(name)
 	n := w.record.Acked[key]
-	note := n.after(verdict, w.record.call.Service)
-	if !n.Outcome.IsSuccess() || reflect.DeepEqual(note, n.Note) {
+	note := n.after(verdict, w.record.call.Service, w.record.ServiceOf(n))
+	if !n.Outcome.IsSuccess() || note.equal(n.Note) {
 		return
 	}
 	n.Note = note

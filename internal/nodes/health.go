@@ -88,7 +88,7 @@ type health struct {
 
 	polledAt     time.Time     // when the last poll has ended, or zero
 	pollInterval time.Duration // from then until the next one
-	answeredAt   time.Time     // of the last poll that has not failed; zero if a gate has come since
+	answeredAt   time.Time     // of the last poll that has not failed; zero if that no longer counts
 }
 
 // invalidate makes a new wait necessary.
@@ -366,9 +366,13 @@ func (s *Set) NeedsRecheck() bool {
 func (s *Set) Rechecked(poll Poll, began time.Time) {
 	s.recordPoll(poll)
 
-	keepsFailing := poll.Failed && poll.EndedAt.Sub(began) >= maxRecheckTime
-	if keepsFailing || len(poll.NotPassing) > 0 {
+	isTimeUp := poll.EndedAt.Sub(began) >= maxRecheckTime
+	isSlow := poll.EndedAt.Sub(poll.SentAt) > maxBlindTime
+	switch {
+	case len(poll.NotPassing) > 0, poll.Failed && isTimeUp:
 		s.repeatWaitAndGate()
+	case isSlow && !isTimeUp:
+		s.health.answeredAt = time.Time{} // the answer may have been held up, so poll again
 	}
 }
 
@@ -377,9 +381,16 @@ func (s *Set) repeatWaitAndGate() {
 	s.health.invalidate()
 	s.batchIsPending = false
 	for _, n := range s.nodes {
-		if n.Phase == Waiting {
-			n.admitted = false
-		}
+		n.admitted = false
+	}
+}
+
+// interruptBatch is for an outage that has cost the run its session. If that has held up the rest of a
+// batch, those nodes get the job only after another wait.
+func (s *Set) interruptBatch() {
+	isHeldUp := func(n *Node) bool { return n.admitted && (n.Phase == Waiting || n.Phase == InDoubt) }
+	if !s.batchIsPending && slices.ContainsFunc(s.nodes, isHeldUp) && s.Watched() != nil {
+		s.repeatWaitAndGate()
 	}
 }
 

@@ -246,6 +246,8 @@ func TestHealthIsRechecked(t *testing.T) {
 		{name: "after a long time, in vain", delay: time.Minute, polls: "a"},
 		{name: "after any approval", gated: true, polls: ".", wantNext: "c"},
 		{name: "a failure is no answer", delay: time.Minute, polls: "! ! a"},
+		{name: "again after a slow answer", gated: true, polls: "~~. a"},
+		{name: "but not endlessly", gated: true, polls: "~~~. ~~~. ~~~.", wantNext: "c"},
 		{name: "through a short outage", gated: true, polls: "! ! .", wantNext: "c"},
 		{name: "but not through a long one", gated: true, polls: "! ~~~~~~~~!"},
 		{name: "after any approval, in vain", gated: true, polls: "b"},

@@ -181,6 +181,8 @@ func (s *Set) SessionReplaced(reason error, now time.Time) {
 		}
 	}
 
+	s.interruptBatch()
+
 	s.openDispatches = nil
 	clear(s.queryDispatches)
 	s.lookup.inFlight = false // it ended with the session

@@ -879,7 +879,7 @@ func TestForgedNotesDoNotDecideAnything(t *testing.T) {
 
 		long := strings.Repeat("x", 10_000)
 		forged := `{"State":"exited","Acked":1,"Ended":1,"Unverified":true,` +
-			`"Unhealthy":{"ID":"%s","Output":"%s"}}`
+			`"Unhealthy":{"web":{"ID":"%s","Output":"%s"}}}`
 		c.Put(canaryKey, fmt.Appendf(nil, forged, long, long))
 		status := c.checkStatus("halted; n01: unhealthy, n02: skipped")
 		want := consulexec.UnhealthyError{Node: "n01", CheckID: long[:500], Output: long[:500]}
@@ -913,6 +913,35 @@ func TestBatchDoesNotBeginOnAnOldAnswer(t *testing.T) {
 				c.rollOut(checkedWeb(atFirstWait(func() { delay(c) }))...)
 
 				c.checkTimesRun(0, "n02")
+			})
+		})
+	}
+}
+
+func TestBatchThatAnOutageHasHeldUpWaitsAgain(t *testing.T) {
+	for name, recovers := range map[string]bool{"in vain": false, "and continues": true} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, webFleet(2), func(t *testing.T, c *cluster) {
+				outage := consulexec.OnBatch(func(number int, _ []string) {
+					if number != 2 {
+						return
+					}
+					c.failFor(90*time.Second, allRequests, noLeader)
+					c.SetHealth("n01", "web", api.HealthCritical)
+					if recovers {
+						time.AfterFunc(time.Minute, func() { c.SetHealth("n01", "web", api.HealthPassing) })
+					}
+				})
+
+				var log healthLog
+				c.rollOut(checkedWeb(log.onEvent(), outage)...)
+
+				if recovers {
+					log.check(t, "batch n01; stay n01; batch n02; stay n01; batch n02; stay n01 n02")
+				} else {
+					log.check(t, "batch n01; stay n01; batch n02; become n01; unhealthy n01")
+					c.checkStartedOn("n01")
+				}
 			})
 		})
 	}
@@ -958,8 +987,14 @@ func TestOnlyAWaitForItsServiceClearsANode(t *testing.T) {
 		c.rollOut(checked()...)
 		c.checkStatus("ended; n01: unhealthy")
 
+		c.SetHealth("n01", "db", api.HealthCritical)
+		c.rollOut(forDB...)
 		c.SetHealth("n01", "web", api.HealthPassing)
 		c.rollOut(checkedWeb()...)
+		c.checkStatus("ended; n01: unhealthy")
+
+		c.SetHealth("n01", "db", api.HealthPassing)
+		c.rollOut(forDB...)
 		c.checkStatus("ended; n01: exit 0")
 	})
 }

@@ -131,7 +131,7 @@ func (r *run) logUnverified(result *consulexec.Result) {
 	isUnverified := func(node consulexec.NodeResult) bool { return node.Unverified }
 	if names := nodeNames(result, isUnverified); len(names) > 0 {
 		r.screen.Log("unverified: " + nodeset.Brief(names) +
-			" ran the command, but the run has ended without a verdict on health")
+			" ran the command, but this call has no verdict on health")
 	}
 }
 
