@@ -34,7 +34,7 @@ var (
 
 	// ErrIDConflict means that the ID of [WithID] has been used with another command,
 	// or with another shell, other arguments, environment or input. It also means that
-	// the call leaves out a safeguard: see [SafeguardError].
+	// the call leaves out a safeguard: see [SafeguardError], and [WithMinHealthyTime] for its service.
 	ErrIDConflict = idempotency.ErrConflict
 
 	// ErrIDExpired means that the TTL of [WithID] has passed. Earlier calls may have run

@@ -147,11 +147,13 @@ func (r *run) pollHealth(ctx context.Context) (nodes.Poll, error) {
 	health, err := catalog.ReadHealth(ctx, r.client, r.cfg.service)
 	poll := nodes.Poll{SentAt: sentAt, EndedAt: time.Now(), Failed: err != nil}
 	if err != nil {
-		if ctx.Err() == nil {
-			r.warnOnce("can't read the health of nodes", "error", err)
+		if isWorthAnotherPoll(ctx, err) && !r.isPollFailing {
+			r.client.Log.Warn("can't read the health of nodes, trying again", "step", "health", "error", err)
 		}
+		r.isPollFailing = true
 		return poll, err
 	}
+	r.isPollFailing = false
 
 	poll.NumListed = health.NumNodes()
 	poll.NotPassing = make(map[string]nodes.Check)

@@ -223,6 +223,7 @@ func (r *run) lock() error {
 	// A call with a stopped ID keeps running, to kill the commands and report their outcomes.
 	if idem.isStopped() {
 		r.veto = idem.stoppedError()
+		idem.restoreNotes()
 		r.nodes.StartKilling(r.client.Clock.Now())
 	}
 	return nil

@@ -705,8 +705,8 @@ func parseSize(text string) (nodes.Size, error) {
 //   - those of calls with the same WithService, or without one if it has none either;
 //   - those of calls without WithService, such as a canary by name, that have its service.
 //
-// A call goes by its own WithService. If it selects the same nodes in another way, it passes a canary
-// whose service has crashed.
+// A call checks only its own service. So it fails with [ErrIDConflict] if it selects a node that is
+// unhealthy or unverified for another one, unless a call with the same safeguards has been accepted.
 //
 // The option needs WithBatches and a token that can list all nodes. It cannot be combined with
 // [WithoutDiscovery], or with [WithServiceIDRegexp] unless WithService is given too.
@@ -990,6 +990,7 @@ func hasForbiddenEscapes(prefix string) bool {
 // messages may be reworded. The records for the three steps that submit a job have the
 // attribute "step", which is "session", "job" or "event". The warnings of [WithMinHealthyTime] have
 // "node", and either "service" if that has no check, or "check", "interval" and "min_healthy_time".
+// That for an outage during a wait has the step "health".
 //
 // The logger's handler gets the context of the call, even after that has ended. It may be
 // called on any goroutine. If it blocks for half a second, the run continues without it.

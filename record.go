@@ -3,7 +3,9 @@ package consulexec
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/consulexec/consulexec/internal/consul"
@@ -43,6 +45,10 @@ func (r *run) discoverWithRecord() error {
 // expectFoundAndRecorded is [run.expect] for a call with an ID. It also restores the nodes.
 func (r *run) expectFoundAndRecorded(found targets) error {
 	idem := r.idempotent
+	if err := idem.checkServices(found); err != nil {
+		return err
+	}
+
 	idem.agents = found.agents
 	idem.providers = found.providers
 	found.down = idem.withLeftNodes(found.down)
@@ -65,6 +71,31 @@ func (r *run) expectFoundAndRecorded(found targets) error {
 	}
 	r.expectAlive(found)
 	idem.restore()
+	return nil
+}
+
+// checkServices fails if the call would wait for the health of a selected node, but not look at the
+// service that an earlier call has left in doubt there.
+func (idem *idempotentRun) checkServices(found targets) error {
+	if idem.cfg.minHealthyTime == 0 {
+		return nil
+	}
+
+	selected := slices.Clone(found.alive)
+	for _, node := range found.down {
+		selected = append(selected, node.name) // it may come back during the wait
+	}
+
+	for _, name := range selected {
+		service := idem.record.MissingService(name)
+		if service == "" {
+			continue
+		}
+		text := fmt.Sprintf("the service %q is unhealthy or unverified on %s, "+
+			"and this call would not check it: give %s, or leave the node out with %s",
+			service, name, spellOption("WithService", strconv.Quote(service)), spellOption("WithoutNodes"))
+		return newTextError(text, ErrIDConflict)
+	}
 	return nil
 }
 
@@ -145,6 +176,15 @@ func (idem *idempotentRun) saveVerdicts(ctx context.Context) {
 	}
 	if hasUnhealthy {
 		idem.flushBriefly(ctx)
+	}
+}
+
+// restoreNotes tells the nodes what the record says about their health. It is for a stopped ID, whose
+// calls do not judge that themselves.
+func (idem *idempotentRun) restoreNotes() {
+	for _, n := range idem.nodes.Members() {
+		recorded := idem.record.Acked[idempotency.KeyOf(n.Name)]
+		n.RestoreHealth(recorded.Unverified, recorded.FailedCheck())
 	}
 }
 

@@ -235,8 +235,8 @@ type NodeResult struct {
 	Replayed bool `json:"replayed,omitempty"`
 
 	// Unverified is true if the command has exited with status 0, but no wait of [WithMinHealthyTime]
-	// has found the node healthy or unhealthy yet. In a [Result], only the waits of that call count.
-	// The run then has an error, although the node has none.
+	// has found the node healthy or unhealthy yet. In a [Result], only the waits of that call count,
+	// unless the ID is stopped. The run then has an error, except for [Stop], although the node has none.
 	Unverified bool `json:"unverified,omitempty"`
 
 	// Err says what went wrong, without the node's name. If it is nil, the exit code is

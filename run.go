@@ -66,9 +66,10 @@ type run struct {
 	mode       mode           // what differs between runs with and without an ID
 	idempotent *idempotentRun // the mode of a run with an ID, for stateLock; otherwise nil
 
-	stage      stage
-	unreadable time.Duration // for how long reading has failed since a node was last heard
-	warnings   []string      // the messages of warnOnce
+	stage         stage
+	unreadable    time.Duration // for how long reading has failed since a node was last heard
+	warnings      []string      // the messages of warnOnce
+	isPollFailing bool          // the last request for health has failed
 
 	outageErr    error // why the run is in stateRecover
 	discoveryErr error // why the run does not know all nodes that may answer, or nil

@@ -345,8 +345,7 @@ func stateOfRun(record *idempotency.Status, now time.Time) RunState {
 // holds the lock, and so may be waiting for it.
 func ackedResult(recorded idempotency.Node, isLocked bool) NodeResult {
 	n := recorded.Outcome.WithoutOutputReasons().Node(recorded.Name)
-	n.Unhealthy = recorded.FailedCheck()
-	n.Unverified = recorded.Unverified && n.Unhealthy == nil
+	n.RestoreHealth(recorded.Unverified, recorded.FailedCheck())
 	if n.Phase == nodes.Running && !isLocked {
 		n.Phase = nodes.Lost
 		n.Reasons = nodes.Because(nodes.Unwatched)

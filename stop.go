@@ -27,7 +27,8 @@ var stopOptions = []string{"WithoutNodes", "WithReason"}
 //
 // The [Result] is never nil. It has the nodes that have acknowledged the command. Those whose exit
 // is recorded are not contacted, unless they have timed out, so the Result lacks their output. As
-// in every call with a stopped ID, [Result.Done] is false.
+// in every call with a stopped ID, [Result.Done] is false, and nodes are unhealthy or unverified as in
+// [Status].
 //
 // Stop takes only the options [WithClient], [WithToken], [WithDatacenter], [WithPrefix],
 // [WithLogger], [WithReason], whose text later calls have in their errors, and [WithoutNodes].

@@ -24,8 +24,8 @@ type Node struct {
 	session string // the sessionTag of its session
 }
 
-// A Note says what is known about the health of a node on which the command has succeeded. It is only
-// for readers: each call judges the health anew.
+// A Note says what is known about the health of a node on which the command has succeeded. It is for
+// readers and for [Record.MissingService]: each call judges the health anew.
 type Note struct {
 	// Unverified says that the node's call waits for health, and that no wait for its service has judged
 	// the node yet.

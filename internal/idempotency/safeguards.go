@@ -5,8 +5,11 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"regexp"
 	"slices"
+
+	"github.com/consulexec/consulexec/internal/nodes"
 )
 
 // A safeguard keeps the command from spreading. Once a call with an ID has had one, later calls may
@@ -164,7 +167,7 @@ func (r *Record) strictestCall() acceptedCall {
 // out. It returns nil if a call with the same options has been accepted before. Otherwise a repair
 // by hand, with more safeguards, would break a retry loop that has fewer.
 func (r *Record) MissingSafeguards() []string {
-	if _, wasAccepted := r.calls[r.digest]; wasAccepted {
+	if r.wasAccepted() {
 		return nil
 	}
 
@@ -176,6 +179,33 @@ func (r *Record) MissingSafeguards() []string {
 		}
 	}
 	return missing
+}
+
+// wasAccepted reports whether the record has accepted a call with the same options.
+func (r *Record) wasAccepted() bool {
+	_, wasAccepted := r.calls[r.digest]
+	return wasAccepted
+}
+
+// MissingService returns a service for which the node is unhealthy or unverified, and which is not that
+// of this call. If the call selected the node and waited for its health, it would take a broken canary
+// for a good one. It returns "" if there is none, and for the same calls as [Record.MissingSafeguards].
+func (r *Record) MissingService(node string) string {
+	if r.wasAccepted() || r.StoppedBy != nil {
+		return ""
+	}
+
+	n := r.Acked[KeyOf(node)]
+	services := slices.Sorted(maps.Keys(n.Unhealthy))
+	if n.Unverified {
+		services = append(services, r.ServiceOf(n))
+	}
+	for _, service := range services {
+		if service != "" && service != r.call.Service {
+			return nodes.Truncate(service, maxTextLength)
+		}
+	}
+	return ""
 }
 
 // SelectionHasStarted reports whether a call with the same selection as this one has started the

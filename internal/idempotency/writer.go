@@ -73,7 +73,7 @@ func (r *Record) NewWriter(session string) *Writer {
 // SetAccepted records the options of this call, whose safeguards later calls then need too.
 func (w *Writer) SetAccepted() {
 	r := w.record
-	if _, wasAccepted := r.calls[r.digest]; wasAccepted || r.StoppedBy != nil {
+	if r.wasAccepted() || r.StoppedBy != nil {
 		return
 	}
 

@@ -394,6 +394,16 @@ func (s *Set) interruptBatch() {
 	}
 }
 
+// RestoreHealth sets what earlier calls have found out about the node, for a reader, or for a run that
+// starts nothing. unhealthy may be nil. It has no effect unless the command has exited with 0.
+func (n *Node) RestoreHealth(isUnverified bool, unhealthy *Check) {
+	if n.Phase != Exited || n.ExitCode != 0 {
+		return
+	}
+	n.Unhealthy = unhealthy
+	n.Unverified = isUnverified && unhealthy == nil
+}
+
 // A Verdict is what a wait has found out about a node. The zero value says that it is healthy.
 type Verdict struct {
 	Unhealthy *Check

@@ -266,7 +266,8 @@ var provokers = map[string]provoker{
 	"unhealthy": provokeInHealthWait(func(srv *exectest.Server) {
 		srv.SetHealth("web-1", "web", api.HealthCritical)
 	}, time.Second),
-	"unverified": provokeInHealthWait(func(*exectest.Server) {}, 2*failingRunTimeout),
+	"unverified":                   provokeInHealthWait(func(*exectest.Server) {}, 2*failingRunTimeout),
+	"this call would not check it": provokeDroppedService,
 	"wait for health: Consul has failed": provokeInHealthWait(func(srv *exectest.Server) {
 		srv.Fault(exectest.Fault{
 			Match: exectest.Path("GET", "/v1/health/"),
@@ -435,6 +436,21 @@ func provokeInHealthWait(disturb func(*exectest.Server), minHealthyTime time.Dur
 				consulexec.OnExit(func(string, int) { disturb(srv) }))
 		})
 	}
+}
+
+// provokeDroppedService repeats a rollout with an unhealthy canary, but by the name of the node.
+func provokeDroppedService(t *testing.T) string {
+	nodes := []exectest.Option{testutil.Node("web-1", testutil.Up, exectest.WithService("web"))}
+	return errorInBubble(t, nodes, func(ctx context.Context, srv *exectest.Server) error {
+		rollOut := func(selection consulexec.Option) error {
+			return runCheck(ctx, srv, selection, withHourID,
+				consulexec.WithBatches("1"), consulexec.WithMinHealthyTime(time.Second))
+		}
+
+		srv.SetHealth("web-1", "web", api.HealthCritical)
+		rollOut(consulexec.WithService("web"))
+		return rollOut(consulexec.WithNodes("web-1"))
+	})
 }
 
 var withHourID = consulexec.WithID("deploy-57", time.Hour)

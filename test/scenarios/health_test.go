@@ -974,28 +974,75 @@ func TestSlowCallbackDoesNotKeepAWaitFromEnding(t *testing.T) {
 	})
 }
 
+func TestCallMustNotDropTheServiceOfANodeInDoubt(t *testing.T) {
+	const refusal = `the service "web" is unhealthy or unverified on n01, ` +
+		`and this call would not check it: give WithService("web"), or leave the node out with WithoutNodes`
+
+	for name, timeout := range map[string]time.Duration{"unverified": time.Second, "unhealthy": time.Hour} {
+		t.Run(name, func(t *testing.T) {
+			nodes := withAgents(webFleet(2), exectest.WithService("db"), 1)
+			withCluster(t, nodes, func(t *testing.T, c *cluster) {
+				c.SetHealth("n01", "web", api.HealthCritical)
+				c.runWithTimeout(timeout, checkedWeb(withID)...)
+
+				for _, opts := range []options{checked(), checked(consulexec.WithService("db"))} {
+					err := c.rollOut(opts...).Err()
+					checkErrorIs(t, err, consulexec.ErrIDConflict)
+					checkErrorText(t, err, refusal)
+
+					_, err = c.plan(append(opts, withID, onFleet)...)
+					checkErrorText(t, err, refusal)
+				}
+				c.Kill("n01")
+				checkErrorText(t, c.rollOut(checked()...).Err(), refusal)
+				c.checkStartedOn("n01")
+
+				checkNoError(t, c.rollOut(checked(consulexec.WithoutNodes("n01"))...).Err())
+			})
+		})
+	}
+}
+
 func TestOnlyAWaitForItsServiceClearsANode(t *testing.T) {
-	withCluster(t, withAgents(webFleet(1), exectest.WithService("db"), 1), func(_ *testing.T, c *cluster) {
+	nodes := withAgents(webFleet(2), exectest.WithService("db"), 1, 2)
+	withCluster(t, nodes, func(_ *testing.T, c *cluster) {
+		// These calls are accepted from now on.
 		forDB := checked(consulexec.WithService("db"))
-		c.runWithTimeout(minHealthyTime/2, checkedWeb(withID)...)
+		c.rollOut(append(forDB, consulexec.WithoutNodes("n01"))...)
+		c.rollOut(checked(consulexec.WithoutNodes("n01"))...)
+
+		c.runWithTimeout(minHealthyTime+5*time.Second, checkedWeb(withID)...)
 		c.rollOut(forDB...)
-		c.checkStatus("interrupted; n01: unverified")
+		c.checkStatus("interrupted; n01: unverified, n02: exit 0")
 
 		c.SetHealth("n01", "web", api.HealthCritical)
 		c.rollOut(checkedWeb()...)
 		c.rollOut(forDB...)
 		c.rollOut(checked()...)
-		c.checkStatus("ended; n01: unhealthy")
+		c.checkStatus("ended; n01: unhealthy, n02: exit 0")
 
 		c.SetHealth("n01", "db", api.HealthCritical)
 		c.rollOut(forDB...)
 		c.SetHealth("n01", "web", api.HealthPassing)
 		c.rollOut(checkedWeb()...)
-		c.checkStatus("ended; n01: unhealthy")
+		c.checkStatus("ended; n01: unhealthy, n02: exit 0")
 
 		c.SetHealth("n01", "db", api.HealthPassing)
 		c.rollOut(forDB...)
-		c.checkStatus("ended; n01: exit 0")
+		c.checkStatus("ended; n01: exit 0, n02: exit 0")
+	})
+}
+
+func TestStoppedRunReportsTheRecordedHealth(t *testing.T) {
+	withCluster(t, webFleet(4), func(t *testing.T, c *cluster) {
+		c.SetHealth("n02", "web", api.HealthCritical)
+		c.rollOut(checkedWeb(consulexec.WithHealthyDeadline(time.Second))...)
+		const want = "n01: exit 0, n02: unhealthy, n03: unverified"
+
+		result, err := c.stop()
+		checkNoError(t, err)
+		checkStates(t, result, want)
+		checkStates(t, c.rollOut(checkedWeb()...), want+", n04: skipped")
 	})
 }
 

@@ -71,6 +71,9 @@ func (a *App) printPlan(p dryRunReport) {
 		a.Screen.Print(fmt.Sprintf("already started (%d): %s\n", len(p.Started), nodeset.Fold(p.Started)))
 		a.printHealthWait()
 	}
+	if p.HealthWait != nil && p.HealthWait.BeforeFirstBatch && len(p.Batches) > 0 {
+		a.Screen.Print("the following batches assume that these nodes are healthy: see -status\n")
+	}
 	if len(p.Started) > 0 && len(p.Batches) == 0 {
 		a.Screen.Print("this call would start the command on no further node\n")
 	}

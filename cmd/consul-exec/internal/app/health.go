@@ -65,8 +65,8 @@ func (w *healthWait) describe(who string) string {
 	return "waiting for " + who + " to become healthy"
 }
 
-// healthWarnings holds the library's warnings that a wait for health could miss a failure, until they
-// are printed. Several goroutines may call its methods.
+// healthWarnings holds the library's warnings that a wait for health could miss a failure or is paused,
+// until they are printed. Several goroutines may call its methods.
 type healthWarnings struct {
 	mu       sync.Mutex
 	messages []string
@@ -79,6 +79,8 @@ func (w *healthWarnings) add(attrs map[string]string) bool {
 
 	var message string
 	switch {
+	case attrs["step"] == "health":
+		message = attrs["error"] + "; the wait for health is paused until Consul answers"
 	case attrs["min_healthy_time"] != "":
 		message = fmt.Sprintf("warning: check %s on %s runs every %s, so -min-healthy-time=%s may miss a "+
 			"failure; give at least twice the interval",

@@ -265,6 +265,16 @@ func TestUnverifiedNodesHaveTheirOwnGroup(t *testing.T) {
 	})
 }
 
+func TestStopShowsAnUnhealthyNode(t *testing.T) {
+	withWebService(t, func(t *testing.T, p program) {
+		p.run(t, strings.Fields("-id=deploy "+healthRollout+"x")...)
+
+		got := p.run(t, "-stop=deploy")
+
+		fixture.CheckMatches(t, "stdout", got.stdout, web1Unhealthy)
+	}, "web-1")
+}
+
 func TestOutageDuringAWaitBlamesNoNode(t *testing.T) {
 	withWebService(t, func(t *testing.T, p program) {
 		time.AfterFunc(3*time.Second, func() {
@@ -274,6 +284,9 @@ func TestOutageDuringAWaitBlamesNoNode(t *testing.T) {
 
 		fixture.CheckContains(t, "stdout", got.stdout, `"status":1,"retryable":true`, `"unverified":true`)
 		fixture.CheckOmits(t, "the output", got.stdout+got.stderr, "unhealthy", "warning")
+		if count := strings.Count(got.stderr, "the wait for health is paused"); count != 1 {
+			t.Errorf("stderr is %q, want it to say once that the wait is paused", got.stderr)
+		}
 	})
 }
 
@@ -380,8 +393,9 @@ func TestDryRunShowsTheWaits(t *testing.T) {
 
 		p.check(t,
 			call{
-				flags:  flags + "-dry-run",
-				stdout: "already started (1): web-1\n" + wait + "batch 1 …\n" + wait + "……",
+				flags: flags + "-dry-run",
+				stdout: "already started (1): web-1\n" + wait + "… assume that these nodes are healthy…\n" +
+					"batch 1 …\n" + wait + "……",
 			},
 			call{
 				flags: flags + "-dry-run -format=json -healthy-deadline=90s",

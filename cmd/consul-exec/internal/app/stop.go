@@ -20,10 +20,7 @@ func (a *App) stop(ctx context.Context) int {
 		format.PrintJSON(a.Screen, result)
 	} else {
 		for _, node := range result.Nodes {
-			outcome := format.Outcome(node.State, node.ExitCode)
-			if format.HasRefused(node) {
-				outcome = "refused the job"
-			}
+			outcome := format.NodeOutcome(node)
 			a.Screen.Print(fmt.Sprintf("==> %s: %s\n", nodeset.Escape(node.Node), outcome))
 		}
 	}

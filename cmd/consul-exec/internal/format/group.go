@@ -111,10 +111,20 @@ func groupHeading(s *screen.Screen, result *consulexec.Result, group consulexec.
 	return headingColor.Sprint(heading)
 }
 
+// NodeOutcome describes how a node has ended, in the words of a group's heading.
+func NodeOutcome(node consulexec.NodeResult) string {
+	outcome, _ := outcomeOf(node)
+	return outcome
+}
+
 // groupOutcome describes how the nodes of a group have ended. The colour is screen.Success only if
 // they are ok.
 func groupOutcome(result *consulexec.Result, group consulexec.Group) (string, *color.Color) {
 	node, _ := result.Node(group.Nodes[0])
+	return outcomeOf(node)
+}
+
+func outcomeOf(node consulexec.NodeResult) (string, *color.Color) {
 	unhealthy := UnhealthyIn(node.Err)
 
 	switch {
@@ -125,9 +135,9 @@ func groupOutcome(result *consulexec.Result, group consulexec.Group) (string, *c
 		common := &consulexec.UnhealthyError{CheckID: unhealthy.CheckID, Status: unhealthy.Status}
 		return describeUnhealthy(common), screen.Failure
 	case node.Unverified:
-		return Outcome(group.State, group.ExitCode) + ", but unverified", screen.Warning
+		return Outcome(node.State, node.ExitCode) + ", but unverified", screen.Warning
 	default:
-		return Outcome(group.State, group.ExitCode), outcomeColor(group.State, group.ExitCode)
+		return Outcome(node.State, node.ExitCode), outcomeColor(node.State, node.ExitCode)
 	}
 }
 
