@@ -762,9 +762,8 @@ func WithGate(gate func(ctx context.Context, next []string, soFar *Result) error
 //
 // A failure is a non-zero exit status, a lost node, or an unhealthy one (see [WithMinHealthyTime]).
 // A node that is down or does not respond has not run the command, so it appears in the run's error
-// but does not count as a failure.
-// However, if no node has responded at all, the run stops after 10 silent nodes, or after n
-// if that is more.
+// but does not count as a failure. However, if no node has responded at all, the run stops after 10
+// silent nodes, or after n if that is more.
 //
 // With [WithID], the failures of all calls count, even on nodes that this call does not select
 // or that have left the catalog. A node whose outcome is unknown counts until it has reported

@@ -166,6 +166,7 @@ func (r *run) reconcile(listedAt time.Time) error {
 // follows, it does the parts that start nothing on any node, and returns the rest. isDone says that
 // all nodes have ended.
 func (r *run) advance(ctx context.Context, listedAt time.Time) (work nodes.Work, isDone bool, err error) {
+	r.nodes.ExpireAnswer(time.Now())
 	r.nodes.Advance(listedAt)
 	if r.nodes.NeedsRecheck() {
 		if err := r.recheckHealth(ctx); err != nil {

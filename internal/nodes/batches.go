@@ -3,7 +3,6 @@ package nodes
 import (
 	"fmt"
 	"slices"
-	"time"
 )
 
 // A Size is the size of a batch: a number of nodes, or a percentage of all nodes.
@@ -137,6 +136,6 @@ func (s *Set) AdmitBatch(names []string) {
 	}
 	s.batchIsPending = s.Config.Batches != nil
 	if s.Config.Gated {
-		s.health.answeredAt = time.Time{} // however quickly the gate has answered
+		s.health.hasAnswer = false // however quickly the gate has answered
 	}
 }

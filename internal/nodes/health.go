@@ -10,7 +10,8 @@ import (
 //
 //  1. Once [Set.IsHealthWaitDue], it calls [Set.BeginHealthWait].
 //  2. While [Set.IsWaitingForHealth], it reads the health at [Set.NextPoll], and calls [Set.Polled].
-//  3. While [Set.NeedsRecheck] before the next batch, it polls again, for [Set.Rechecked].
+//  3. It calls [Set.ExpireAnswer] before each [Set.Advance]. While [Set.NeedsRecheck] after that, it
+//     polls again, for [Set.Rechecked].
 //
 // All times here are real ones, because the wait accounts for outages itself.
 
@@ -88,7 +89,7 @@ type health struct {
 
 	polledAt     time.Time     // when the last poll has ended, or zero
 	pollInterval time.Duration // from then until the next one
-	answeredAt   time.Time     // of the last poll that has not failed; zero if that no longer counts
+	hasAnswer    bool          // that poll has not failed, and a batch may still begin on it
 }
 
 // invalidate makes a new wait necessary.
@@ -168,9 +169,7 @@ func (s *Set) NextPoll() time.Time {
 // recordPoll notes when a poll was made, and so when the next one is due.
 func (s *Set) recordPoll(poll Poll) {
 	s.health.polledAt = poll.EndedAt
-	if !poll.Failed {
-		s.health.answeredAt = poll.EndedAt
-	}
+	s.health.hasAnswer = !poll.Failed
 	s.health.pollInterval = max(minPollInterval, time.Duration(poll.NumListed)*pollIntervalPerNode)
 }
 
@@ -350,15 +349,20 @@ func (w *healthWait) lastRecovery(now time.Time) time.Time {
 	return last
 }
 
-// NeedsRecheck reports whether a batch would begin now, if the last answer were not old, or older than
-// its gate's approval.
+// ExpireAnswer forgets the last answer if it is too old for a batch to begin on it.
+func (s *Set) ExpireAnswer(now time.Time) {
+	if now.Sub(s.health.polledAt) > maxAnswerAge {
+		s.health.hasAnswer = false
+	}
+}
+
+// NeedsRecheck reports whether a batch would begin now, if the last answer had not expired, or were not
+// older than its gate's approval.
 func (s *Set) NeedsRecheck() bool {
-	if !s.batchIsPending || s.count[Waiting] == 0 || s.numInFlight() > 0 {
+	if !s.batchIsPending || s.health.hasAnswer || s.count[Waiting] == 0 || s.numInFlight() > 0 {
 		return false
 	}
-
-	isOld := s.Config.Date().Sub(s.health.answeredAt) > maxAnswerAge
-	return isOld && slices.ContainsFunc(s.nodes, (*Node).isWatched)
+	return slices.ContainsFunc(s.nodes, (*Node).isWatched)
 }
 
 // Rechecked applies a poll of a recheck that has begun at the given time. If a node is not passing, or
@@ -372,7 +376,7 @@ func (s *Set) Rechecked(poll Poll, began time.Time) {
 	case len(poll.NotPassing) > 0, poll.Failed && isTimeUp:
 		s.repeatWaitAndGate()
 	case isSlow && !isTimeUp:
-		s.health.answeredAt = time.Time{} // the answer may have been held up, so poll again
+		s.health.hasAnswer = false // the answer may have been held up, so poll again
 	}
 }
 

@@ -18,7 +18,6 @@ func newWaitingRun(t *testing.T, c Config) *fakeRun {
 	c.HealthyDeadline = 5 * time.Second
 
 	r := newRun(t, c, "a", "b", "c")
-	r.Config.Date = func() time.Time { return r.now }
 	r.AdmitBatch([]string{"a", "b"})
 	r.reconcile()
 	for _, name := range []string{"a", "b"} {
@@ -261,6 +260,7 @@ func TestHealthIsRechecked(t *testing.T) {
 				r.AdmitBatch([]string{"c"})
 			}
 			r.now = r.now.Add(test.delay)
+			r.ExpireAnswer(r.now)
 
 			began := r.now
 			for step := range strings.FieldsSeq(test.polls) {

@@ -61,8 +61,8 @@ type Config struct {
 	MinHealthyTime  time.Duration
 	HealthyDeadline time.Duration
 
-	// Date returns the wall-clock time, for Node.AckedAt, Node.EndedAt and health. All other
-	// times come from the run's clock, which stands still while Consul is slow.
+	// Date returns the wall-clock time, for Node.AckedAt and Node.EndedAt. Except in health.go, all
+	// other times come from the run's clock, which stands still while Consul is slow.
 	Date func() time.Time
 
 	// CanName reports whether the node's name fits into the event of an offer.
