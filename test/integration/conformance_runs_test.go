@@ -306,7 +306,7 @@ func conformHealthWait(t *testing.T, client *api.Client) {
 	}
 
 	byService := rollOut(consulexec.WithService("web"))
-	checkStates(t, byService, "web-1: exit 0, web-2: skipped")
+	checkStates(t, byService, "web-1: unhealthy, web-2: skipped")
 	want := consulexec.UnhealthyError{Node: "web-1", CheckID: "service:web-a", Status: api.HealthCritical}
 	var got *consulexec.UnhealthyError
 	if !errors.As(byService.Err(), &got) || *got != want {

@@ -239,7 +239,7 @@ func (r *rollout) checkStoppedAtCanary(
 ) {
 	t.Helper()
 	r.starts.checkStartedOnceOn(t, r.canary())
-	checkStates(t, result, r.canary()+": exit 0, "+strings.Join(r.nodes[1:], ": skipped, ")+": skipped")
+	checkStates(t, result, r.canary()+": unhealthy, "+strings.Join(r.nodes[1:], ": skipped, ")+": skipped")
 	checkErrorIs(t, result.Err(), consulexec.ErrFailureLimit)
 	if !result.Done || result.Retryable || result.Replayed {
 		t.Errorf("got Done %t, Retryable %t and Replayed %t, want only Done",

@@ -69,10 +69,10 @@ func States(result *consulexec.Result) string {
 		if n.State == consulexec.StateExited {
 			state = fmt.Sprint("exit ", n.ExitCode)
 		}
-		if errors.As(n.Err, new(*consulexec.UnhealthyError)) {
+		if state == "exit 0" && errors.As(n.Err, new(*consulexec.UnhealthyError)) {
 			state = "unhealthy"
 		}
-		if n.Unverified {
+		if state == "exit 0" && n.Unverified {
 			state = "unverified"
 		}
 		states = append(states, n.Node+": "+state)
