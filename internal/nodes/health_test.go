@@ -314,3 +314,22 @@ func TestWaitThatTheRunHasLeftContinuesUnlessOthersHaveRunNodes(t *testing.T) {
 		})
 	}
 }
+
+func TestSuccessOfALostNodeNeedsAnotherWait(t *testing.T) {
+	config := Config{MaxFailures: 2, Batches: []Size{{N: 2}}, MinHealthyTime: time.Second}
+	r := newAckedRun(t, config, "a", "b")
+	r.exit("a", 0)
+	r.at(20).reconcile()
+	r.wantPhase("b", Lost)
+	r.BeginHealthWait(r.now)
+	r.wait(". .")
+
+	r.Restore(History{
+		Members:     map[string]Outcome{"b": {State: stateExited}},
+		Own:         map[string]bool{"b": true},
+		Unreachable: map[string]bool{"b": true},
+	}, r.now)
+
+	r.wantPhase("b", Exited)
+	wantEqual(t, "whether a wait is due", r.IsHealthWaitDue(), true)
+}

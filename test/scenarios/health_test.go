@@ -752,6 +752,18 @@ func TestUnverifiedNodeAtALimitIsNoInterruption(t *testing.T) {
 	}
 }
 
+func TestUnverifiedNodeOfAHaltedCallIsNoInterruption(t *testing.T) {
+	withCluster(t, fleet(succeeds, fails, succeeds, succeeds), func(_ *testing.T, c *cluster) {
+		c.rollOut(checked()...)
+
+		// The newest call has not reached its limit, but does not continue the first one either.
+		c.rollOut(checked(
+			consulexec.WithNodes("n01"), consulexec.WithoutNodes("n03"), consulexec.WithMaxFailures(5))...)
+
+		c.checkStatus("halted; n01: exit 0, n02: exit 1, n03: unverified, n04: skipped")
+	})
+}
+
 func TestGateDoesNotReplaceNewerVerdicts(t *testing.T) {
 	withCluster(t, webFleet(2), func(_ *testing.T, c *cluster) {
 		judgeElsewhere := gateBefore("n02", func() {
@@ -1043,6 +1055,7 @@ func TestStoppedRunReportsTheRecordedHealth(t *testing.T) {
 		checkNoError(t, err)
 		checkStates(t, result, want)
 		checkStates(t, c.rollOut(checkedWeb()...), want+", n04: skipped")
+		checkErrorIs(t, c.rollOut(checked()...).Err(), consulexec.ErrStopped)
 	})
 }
 
