@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"sync/atomic"
 
 	"github.com/hashicorp/consul/api"
 
@@ -17,7 +18,7 @@ func init() {
 }
 
 func startDemoCluster() *exectest.Server {
-	var cluster *exectest.Server
+	var cluster atomic.Pointer[exectest.Server] // the nodes use it from their own goroutines
 
 	// Every restart exits with 0, but the service api does not survive it.
 	restart := func(_ context.Context, job *exectest.Job) int {
@@ -26,7 +27,7 @@ func startDemoCluster() *exectest.Server {
 		if service == "api" {
 			health = api.HealthCritical
 		}
-		cluster.SetHealth(job.Node, service, health)
+		cluster.Load().SetHealth(job.Node, service, health)
 		return 0
 	}
 
@@ -36,6 +37,6 @@ func startDemoCluster() *exectest.Server {
 		nodes = append(nodes, exectest.Node(fmt.Sprintf("web-%02d", i+1),
 			exectest.WithService("web"), exectest.WithService("api"), exectest.Run(restart)))
 	}
-	cluster = exectest.NewServer(nodes...)
-	return cluster
+	cluster.Store(exectest.NewServer(nodes...))
+	return cluster.Load()
 }
