@@ -59,7 +59,6 @@ func (a *App) Run(ctx context.Context) int {
 		return a.fail(err)
 	}
 	if err := a.checkCommandIsNotNode(ctx); err != nil {
-		// The error quotes the user's words, which ErrorText must not translate.
 		a.Screen.Log(err.Error())
 		return ErrorStatus(a.Config)
 	}
