@@ -3,11 +3,11 @@ module github.com/consulexec/consulexec/cmd/consul-exec
 go 1.25.8
 
 require (
-	github.com/aymanbagabas/go-udiff v0.4.2
 	github.com/consulexec/consulexec v0.0.0
 	github.com/creack/pty v1.1.24
 	github.com/fatih/color v1.19.0
 	github.com/hashicorp/consul/api v1.33.7
+	github.com/rogpeppe/go-internal v1.16.0
 	golang.org/x/sys v0.42.0
 	golang.org/x/term v0.40.0
 )

@@ -6,9 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/aymanbagabas/go-udiff"
-
 	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/linediff"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 )
 
@@ -68,8 +67,11 @@ func hasHadJob(group consulexec.Group) bool {
 
 // diff returns a unified diff from the output of the reference to that of a group.
 func (p *diffPrinter) diff(ref reference, group consulexec.Group) string {
-	return udiff.Unified(p.screen.NodeList(ref.nodes), p.screen.NodeList(group.Nodes),
-		ref.output, p.outputs.text(group.Nodes[0]))
+	hunks := linediff.Hunks(ref.output, p.outputs.text(group.Nodes[0]))
+	if hunks == "" {
+		return ""
+	}
+	return "--- " + p.screen.NodeList(ref.nodes) + "\n+++ " + p.screen.NodeList(group.Nodes) + "\n" + hunks
 }
 
 func (p *diffPrinter) printGroup(result *consulexec.Result, group consulexec.Group, diff string) {
