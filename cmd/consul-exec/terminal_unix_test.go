@@ -24,7 +24,7 @@ func TestProgressLineStaysBelowTheOutput(t *testing.T) {
 		return 0
 	}
 	cluster := fixture.NewCluster(t,
-		fixture.AnsweringNode("web-2", "bad", 3),
+		fixture.AnsweringNode("web-2", "\x1b[35mbad", 3),
 		exectest.Node("web-1", exectest.Run(stepwise)))
 	defer close(proceed)
 
@@ -52,7 +52,7 @@ func TestProgressLineStaysBelowTheOutput(t *testing.T) {
 		t.Errorf("erased %q, want progress lines and nothing else", erased)
 	}
 	fixture.CheckContains(t, "the colours", term.transcript.String(),
-		"\x1b[31m==> web-2: finished", "\x1b[33m==> web-3: down")
+		"\x1b[35mbad\x1b[0m", "\x1b[31m==> web-2: finished", "\x1b[33m==> web-3: down")
 }
 
 func TestNoControlSequencesOnAPlainTerminal(t *testing.T) {
@@ -249,12 +249,12 @@ func TestConfirmShowsNodesThatAreDownBeforeTheFirstQuestion(t *testing.T) {
 func TestNoColorKeepsTheProgressLine(t *testing.T) {
 	t.Parallel()
 
-	cmd := newCommand(t, fixture.NewCluster(t, fixture.AnsweringNode("a", "up\n", 1)).URL, "x")
+	cmd := newCommand(t, fixture.NewCluster(t, fixture.AnsweringNode("a", "\x1b[1mup\n", 1)).URL, "x")
 	cmd.Env = append(cmd.Env, "NO_COLOR=1")
 	term := startInTerminal(t, cmd, 80)
 	term.wait()
 
-	fixture.CheckContains(t, "the terminal", term.transcript.String(), "1 running")
+	fixture.CheckContains(t, "the terminal", term.transcript.String(), "1 running", "a: up")
 	if colorPattern.MatchString(term.transcript.String()) {
 		t.Errorf("the terminal has %q, want no colours", term.transcript)
 	}

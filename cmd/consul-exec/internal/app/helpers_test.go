@@ -85,6 +85,7 @@ func (p program) run(t *testing.T, args ...string) outcome {
 		Stderr:           &stderr,
 		StdoutIsTerminal: p.stdoutIsTerminal,
 		StderrIsTerminal: p.stderrIsTerminal,
+		ShowsColors:      true,
 	}
 	if p.stderr != nil {
 		s.Stderr = p.stderr

@@ -144,8 +144,7 @@ func (r *run) logStderr(event consulexec.Event) {
 	}
 
 	for line := range strings.Lines(string(event.Stderr)) {
-		line = screen.TerminalLine(strings.TrimSuffix(line, "\n"))
-		r.screen.Log(nodeset.Escape(event.Node) + " (stderr): " + line)
+		r.screen.LogOutput(nodeset.Escape(event.Node)+" (stderr): ", strings.TrimSuffix(line, "\n"))
 	}
 }
 

@@ -43,6 +43,35 @@ func TestNodeCannotControlTheTerminal(t *testing.T) {
 	withFleet(t, func(t *testing.T, p program) { p.onTerminal().check(t, calls...) })
 }
 
+func TestColorsOfACommandReachTheTerminal(t *testing.T) {
+	const (
+		first  = "\x1b[0;33ma\x1b[0m\n"
+		second = `b\x1b[8m` + "\n"
+	)
+	calls := []call{
+		{
+			name:   "text",
+			flags:  "-node=paints",
+			stdout: "    paints: " + first + "    paints: " + second + "1 ok, in … s\n",
+			stderr: anyText,
+		},
+		{
+			name:   "group",
+			flags:  "-node=paints -format=group",
+			stdout: "==> paints (1)\n    " + first + "    " + second + "1 ok, in … s\n",
+			stderr: anyText,
+		},
+		{
+			name:   "json",
+			flags:  "-node=paints -format=json",
+			stdout: `……"output":"\u001b[0;33ma\nb\u001b[8m\n"}]}` + "\n",
+			stderr: anyText,
+		},
+	}
+	withFleet(t, func(t *testing.T, p program) { p.onTerminal().check(t, calls...) },
+		exectest.Node("paints", printsSlowly("\x1b[0;", "33ma\nb\x1b[8m\n")))
+}
+
 func TestTerminalSaysWhereTheCommandRuns(t *testing.T) {
 	const nothingNew = "nothing new: earlier calls with this ID have reported everything\n"
 

@@ -96,7 +96,12 @@ func encodeJSON(s *screen.Screen, object any) string {
 	if err := encoder.Encode(object); err != nil {
 		panic(err)
 	}
-	return s.OutputLine(strings.TrimSuffix(line.String(), "\n"))
+
+	text := strings.TrimSuffix(line.String(), "\n")
+	if s.StdoutIsTerminal {
+		return screen.Escape(text)
+	}
+	return text
 }
 
 // errorText returns the text of an error, or "" for nil.

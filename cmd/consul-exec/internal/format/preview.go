@@ -74,7 +74,7 @@ func (p *Preview) showGroup(soFar *consulexec.Result, group consulexec.Group) {
 		p.screen.Log(fmt.Sprintf("%s... %d bytes are not shown", indent, omitted))
 	}
 	for line := range strings.Lines(string(tail)) {
-		p.screen.Log(indent + screen.TerminalLine(strings.TrimSuffix(line, "\n")))
+		p.screen.LogOutput(indent, strings.TrimSuffix(line, "\n"))
 	}
 
 	for _, name := range group.Nodes {

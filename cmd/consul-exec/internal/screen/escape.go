@@ -8,15 +8,6 @@ import (
 	"unicode/utf8"
 )
 
-// TerminalLine returns a line of a node's output in a form that can't change what other
-// nodes have printed. Of a line that redraws itself with carriage returns, such as a
-// progress bar, only the last version remains.
-func TerminalLine(line string) string {
-	line = strings.TrimRight(line, "\r")
-	lastVersion := line[strings.LastIndexByte(line, '\r')+1:]
-	return Escape(lastVersion)
-}
-
 // Escape replaces everything that could control a terminal or begin a line with Go's
 // escape sequences, such as \x1b and \n. Valid JSON keeps its meaning.
 func Escape(text string) string {

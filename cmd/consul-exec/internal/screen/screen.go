@@ -49,6 +49,9 @@ type Screen struct {
 	StdoutIsTerminal bool
 	StderrIsTerminal bool
 
+	// ShowsColors lets the colours in the output of nodes through to a terminal.
+	ShowsColors bool
+
 	// OnWriteError is called if a write to Stdout fails. It must not call the Screen.
 	OnWriteError func(error)
 
@@ -62,12 +65,14 @@ type Screen struct {
 // New returns the Screen of this process. It shows a progress line if both outputs are
 // a terminal that can erase it. NO_COLOR turns off only the colours.
 func New(onWriteError func(error)) *Screen {
+	isDumb := os.Getenv("TERM") == "dumb"
 	s := &Screen{
 		// On old Windows consoles, these writers interpret the control sequences.
 		Stdout:           color.Output,
 		Stderr:           color.Error,
 		StdoutIsTerminal: term.IsTerminal(int(os.Stdout.Fd())),
 		StderrIsTerminal: term.IsTerminal(int(os.Stderr.Fd())),
+		ShowsColors:      !isDumb && os.Getenv("NO_COLOR") == "",
 		OnWriteError:     onWriteError,
 	}
 
@@ -75,7 +80,7 @@ func New(onWriteError func(error)) *Screen {
 	if !s.StderrIsTerminal {
 		color.NoColor = true
 	}
-	s.progressEnabled = s.StdoutIsTerminal && s.StderrIsTerminal && os.Getenv("TERM") != "dumb"
+	s.progressEnabled = s.StdoutIsTerminal && s.StderrIsTerminal && !isDumb
 	return s
 }
 
@@ -172,15 +177,6 @@ func (s *Screen) NodeList(names []string) string {
 		return nodeset.Brief(names)
 	}
 	return nodeset.Fold(names)
-}
-
-// OutputLine prepares a line of a node's output for standard output. It changes the
-// line only for a terminal: see [TerminalLine].
-func (s *Screen) OutputLine(line string) string {
-	if s.StdoutIsTerminal {
-		return TerminalLine(line)
-	}
-	return line
 }
 
 func (s *Screen) flushOverdueLocked() {
