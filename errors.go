@@ -123,7 +123,7 @@ type OptionError struct {
 func (e *OptionError) Error() string {
 	call := cmp.Or(e.call, spellOption(e.Option))
 	if e.call == "" && e.Value != "" {
-		call = spellOption(e.Option, e.Value)
+		call = e.Option + "(" + e.Value + ")"
 	}
 	return call + ": " + e.Err.Error()
 }

@@ -44,11 +44,7 @@ type optionCall struct {
 // spellOption returns an option as messages show it, with its arguments if there are any. Every
 // message has to name options through this function, so that the program can show its flags.
 func spellOption(name string, args ...any) string {
-	var texts []string
-	for _, arg := range args {
-		texts = append(texts, fmt.Sprint(arg))
-	}
-	return private.Wording.Option(name, texts...)
+	return private.Wording.Option(name, args...)
 }
 
 // namingOptions returns a message in which each %s of format stands for the name of an option.
@@ -60,19 +56,14 @@ func namingOptions(format string, names ...string) string {
 	return fmt.Sprintf(format, spelled...)
 }
 
-// callWithSummary describes a call by a text that stands in for its arguments.
-func callWithSummary(name, summary string) *optionCall {
-	return &optionCall{name: name, text: spellOption(name, summary)}
-}
-
 // callWithValue describes a call whose argument may appear in error messages.
 func callWithValue(name string, value any) *optionCall {
-	if text, isString := value.(string); isString {
-		return &optionCall{name: name, value: text, text: spellOption(name, strconv.Quote(text))}
-	}
+	return &optionCall{name: name, value: fmt.Sprint(value), text: spellOption(name, value)}
+}
 
-	text := fmt.Sprint(value)
-	return &optionCall{name: name, value: text, text: spellOption(name, text)}
+// callWithNames describes a call whose arguments are the names of nodes.
+func callWithNames(name string, names []string) *optionCall {
+	return &optionCall{name: name, text: spellOption(name, private.Names(names))}
 }
 
 // callWithoutValue describes a call that has no argument, or whose argument may be
@@ -83,7 +74,7 @@ func callWithoutValue(name string) *optionCall {
 
 // callWithNil describes a call whose argument is nil.
 func callWithNil(name string) *optionCall {
-	return callWithSummary(name, "nil")
+	return &optionCall{name: name, text: spellOption(name, nil)}
 }
 
 func (call *optionCall) String() string {
@@ -121,7 +112,6 @@ var (
 	errNotPositive = errors.New("is not positive")
 	errNotUTF8     = errors.New("is not valid UTF-8")
 	errNoFunction  = errors.New("no function")
-	errNoUnit      = errors.New("want a unit, as in 5*time.Second")
 )
 
 // checkDuration checks that d is positive and has a unit.
@@ -130,7 +120,7 @@ func checkDuration(d time.Duration) error {
 	case d <= 0:
 		return errNotPositive
 	case lacksUnit(d):
-		return errNoUnit
+		return errors.New(private.Wording.TinyDuration)
 	}
 	return nil
 }
@@ -152,8 +142,8 @@ func WithNodes(names ...string) Option {
 	seen := make(map[string]bool, len(names))
 	for _, name := range names {
 		if name == "" {
-			all := fmt.Sprintf("%q", names)
-			call := &optionCall{name: "WithNodes", value: all, text: spellOption("WithNodes", all)}
+			call := callWithNames("WithNodes", names)
+			call.value = fmt.Sprintf("%q", names)
 			return call.reject(errors.New("has an empty name"))
 		}
 		if !utf8.ValidString(name) {
@@ -165,7 +155,7 @@ func WithNodes(names ...string) Option {
 		}
 	}
 
-	call := callWithSummary("WithNodes", describeNameCount(len(unique)))
+	call := callWithNames("WithNodes", unique)
 	if len(unique) == 0 {
 		return call.reject(errors.New("has no name"))
 	}
@@ -196,19 +186,10 @@ func WithoutNodes(names ...string) Option {
 	}
 
 	names = slices.Clone(names)
-	call := callWithSummary("WithoutNodes", describeNameCount(len(names)))
-	return call.accept(func(c *config) { c.without = append(c.without, names...) })
-}
-
-// describeNameCount stands in for the arguments of WithNodes, which may be thousands.
-func describeNameCount(n int) string {
-	switch n {
-	case 0:
-		return ""
-	case 1:
-		return "1 name"
-	default:
-		return fmt.Sprintf("%d names", n)
+	return func(c *config) error {
+		c.without = append(c.without, names...)
+		c.options["WithoutNodes"] = callWithNames("WithoutNodes", c.without)
+		return nil
 	}
 }
 
@@ -650,7 +631,8 @@ func WithConcurrency(n int) Option {
 // [WithMinHealthyTime]. [Exec.Plan] shows the plan, and [OnBatch] reports each batch.
 func WithBatches(sizes ...string) Option {
 	if len(sizes) == 0 {
-		return callWithSummary("WithBatches", "").reject(errors.New("has no size"))
+		call := &optionCall{name: "WithBatches", text: spellOption("WithBatches", sizes)}
+		return call.reject(errors.New("has no size"))
 	}
 
 	var batches []nodes.Size
@@ -661,7 +643,7 @@ func WithBatches(sizes ...string) Option {
 		}
 		batches = append(batches, size)
 	}
-	return callWithValue("WithBatches", batches).accept(func(c *config) { c.batches = batches })
+	return callWithValue("WithBatches", sizes).accept(func(c *config) { c.batches = batches })
 }
 
 // parseSize parses a positive number of nodes, such as "5", or a percentage, such as
@@ -842,7 +824,7 @@ func WithID(id string, ttl time.Duration) Option {
 	}
 	if ttl < time.Hour {
 		call.value = ttl.String()
-		call.text = spellOption("WithID", strconv.Quote(id), ttl)
+		call.text = spellOption("WithID", id, ttl)
 		return call.reject(errors.New("want at least 1h"))
 	}
 
@@ -887,7 +869,7 @@ func WithAckTimeout(d time.Duration) Option {
 func WithHeartbeat(interval time.Duration) Option {
 	call := callWithValue("WithHeartbeat", interval)
 	if lacksUnit(interval) {
-		return call.reject(errNoUnit)
+		return call.reject(errors.New(private.Wording.TinyDuration))
 	}
 	if interval < minHeartbeat {
 		return call.reject(fmt.Errorf("is under %v", minHeartbeat))

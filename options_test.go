@@ -60,7 +60,7 @@ func TestNewRejectsInvalidSelection(t *testing.T) {
 		{
 			name:   "empty node name",
 			option: WithNodes("a", ""),
-			want:   `WithNodes(["a" ""]): has an empty name`,
+			want:   `WithNodes("a", ""): has an empty name`,
 		},
 		{
 			name:   "node name is not UTF-8",

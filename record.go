@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strconv"
 	"time"
 
 	"github.com/consulexec/consulexec/internal/consul"
@@ -93,7 +92,7 @@ func (idem *idempotentRun) checkServices(found targets) error {
 		}
 		text := fmt.Sprintf("the service %q is unhealthy or unverified on %s, "+
 			"and this call would not check it: give %s, or leave the node out with %s",
-			service, name, spellOption("WithService", strconv.Quote(service)), spellOption("WithoutNodes"))
+			service, name, spellOption("WithService", service), spellOption("WithoutNodes"))
 		return newTextError(text, ErrIDConflict)
 	}
 	return nil

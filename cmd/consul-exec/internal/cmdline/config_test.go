@@ -79,10 +79,10 @@ func TestBadSelectionsAreRefused(t *testing.T) {
 	brokenList := fixture.TempFile(t, "secret\nb[1\n")
 
 	checkRefusals(t, map[string]string{
-		"-node=( x":              `-node="("…missing closing )`,
-		"-service=x -tag=[ x":    `-tag="["…missing closing ]`,
-		"-tag=blue x":            `-tag="blue": needs -service`,
-		"-service-name=a/../b x": `-service-name="a/../b"`,
+		"-node=( x":              `-node='('…missing closing )`,
+		"-service=x -tag=[ x":    `-tag='['…missing closing ]`,
+		"-tag=blue x":            `-tag=blue: needs -service`,
+		"-service-name=a/../b x": `-service-name=a/../b: `,
 		"-max-nodes=0 x":         "-max-nodes=0",
 		"-nodes=, x":             `","…-nodes: names no node`,
 		"-nodes=web-[1 x":        `-nodes: "web-[1"`,
@@ -102,14 +102,14 @@ func TestBadSelectionsAreRefused(t *testing.T) {
 
 func TestBadValuesAreRefused(t *testing.T) {
 	checkRefusals(t, map[string]string{
-		"-prefix=../x x":        `-prefix="../x"`,
+		"-prefix=../x x":        `-prefix=../x: `,
 		"-shell=2 x":            `"2"…-shell…path`,
 		"-stale=2 x":            `"2"…-stale`,
 		"-kill-on-cancel=2 x":   `"2"…-kill-on-cancel`,
 		"-wait=soon x":          `"soon"…-wait`,
 		"-wait=99ms x":          "-wait=99ms…under 100ms",
 		"-wait-repl=soon x":     `"soon"…-wait-repl`,
-		"-batches=1,,2 x":       `-batches=""…a number of nodes`,
+		"-batches=1,,2 x":       `-batches=''…a number of nodes`,
 		"-concurrency=0 x":      "-concurrency=0",
 		"-concurrency=some x":   `"some"…-concurrency…number`,
 		"-max-failures=10% x":   `"10%"…-max-failures`,

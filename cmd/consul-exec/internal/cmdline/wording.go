@@ -4,7 +4,10 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
+	"unicode"
+	"unicode/utf8"
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
@@ -31,20 +34,47 @@ var capitalPattern = regexp.MustCompile(`[A-Z]`)
 func init() {
 	private.Wording.Option = spellFlag
 	private.Wording.Address = "-http-addr"
+	private.Wording.TinyDuration = "is less than a millisecond: want a duration such as 30s or 5m"
 	private.Wording.Conflict = func(conflict any) string {
 		safeguards, _ := conflict.(*consulexec.SafeguardError)
 		return describeConflict(safeguards)
 	}
 }
 
-// spellFlag returns -node="a" for the option WithNodeRegexp and the argument "a", or just the flag if
+// maxSpelledNames is how many nodes a flag shows in a message. Folded, they usually fit into a line.
+const maxSpelledNames = 100
+
+// spellFlag returns -node=a for the option WithNodeRegexp and the argument "a", or just the flag if
 // there is no value.
-func spellFlag(option string, args ...string) string {
-	value := strings.Join(args, ",")
+func spellFlag(option string, args ...any) string {
+	var values []string
+	for _, arg := range args {
+		values = append(values, spellValue(arg))
+	}
+
+	value := strings.Join(values, ",")
 	if value == "" {
 		return flagForOption(option)
 	}
 	return flagForOption(option) + "=" + value
+}
+
+// spellValue returns the argument of an option as a user would type it.
+func spellValue(arg any) string {
+	switch arg := arg.(type) {
+	case private.Names:
+		return nodeset.BriefN(arg, maxSpelledNames)
+	case []string:
+		return spellValue(strings.Join(arg, ","))
+	case string:
+		isUnprintable := func(r rune) bool { return r == utf8.RuneError || !unicode.IsPrint(r) }
+		if strings.ContainsFunc(arg, isUnprintable) {
+			return strconv.Quote(arg)
+		}
+		return ShellQuote(arg)
+	default:
+		return fmt.Sprint(arg)
+	}
 }
 
 // flagForOption returns -max-nodes for WithMaxNodes, and -without-down for WithoutDown. Other

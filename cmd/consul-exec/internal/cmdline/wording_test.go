@@ -2,6 +2,7 @@ package cmdline
 
 import (
 	"testing"
+	"time"
 
 	"github.com/consulexec/consulexec"
 )
@@ -9,13 +10,19 @@ import (
 func TestErrorsOfTheLibraryNameFlags(t *testing.T) {
 	tests := map[string]consulexec.Option{
 		`-max-nodes=0: is not positive`: consulexec.WithMaxNodes(0),
-		`-exclude="": is empty`:         consulexec.WithoutNodes(""),
-		`-tag="a": needs -service`:      consulexec.WithTagRegexp("a"),
+		`-exclude='': is empty`:         consulexec.WithoutNodes(""),
+		`-tag=a: needs -service`:        consulexec.WithTagRegexp("a"),
 		`-without-replay: needs -id`:    consulexec.WithoutReplay(),
 		`-nodes: has no name`:           consulexec.WithNodes(),
 
+		`-tag='\d': needs -service`:   consulexec.WithTagRegexp(`\d`),
+		`-tag="a\nb": needs -service`: consulexec.WithTagRegexp("a\nb"),
+
+		`-wait=5ns: is less than a millisecond: want a duration such as 30s or 5m`: consulexec.WithHeartbeat(
+			5 * time.Nanosecond),
+
 		// A value is never taken for an option.
-		`-prefix="/WithID(x)": begins with a slash`: consulexec.WithPrefix("/WithID(x)"),
+		`-prefix='/WithID(x)': begins with a slash`: consulexec.WithPrefix("/WithID(x)"),
 	}
 	for want, option := range tests {
 		_, err := consulexec.New("true", option)
@@ -29,5 +36,23 @@ func TestCommandIsNoFlag(t *testing.T) {
 	_, err := consulexec.New("")
 	if want := "consulexec: command: is empty"; err == nil || err.Error() != want {
 		t.Errorf("got the error %v, want %s", err, want)
+	}
+}
+
+func TestErrorsOfTheLibraryShowListsAsTheyAreTyped(t *testing.T) {
+	tests := map[string][]consulexec.Option{
+		"-batches=1,50%: can't be combined with -max-nodes=2": {
+			consulexec.WithBatches("1", "50%"), consulexec.WithMaxNodes(2),
+		},
+		"-exclude=web-[1-2],db: needs to know the nodes: give -nodes, or drop -without-discovery": {
+			consulexec.WithoutNodes("web-1", "web-2"), consulexec.WithoutNodes("db"),
+			consulexec.WithoutDiscovery(),
+		},
+	}
+	for want, options := range tests {
+		_, err := consulexec.New("true", options...)
+		if err == nil || err.Error() != "consulexec: "+want {
+			t.Errorf("got the error %v, want %s", err, want)
+		}
 	}
 }
