@@ -113,7 +113,7 @@ func (a *App) addOutputOptions() {
 	}
 
 	// Nodes need not send output again that is neither printed nor written to a file.
-	if withholdsReplays(a.Config) && a.Config.OutputDir == "" {
+	if a.Config.OnlyNew && a.Config.OutputDir == "" {
 		a.options = append(a.options, consulexec.WithoutReplay())
 	}
 }

@@ -365,10 +365,6 @@ func TestHealthErrorsNameFlags(t *testing.T) {
 		for flags, message := range messages {
 			p.check(t, call{flags: flags, status: 1, stderr: "consulexec: " + message + "\n"})
 		}
-		p.checkView(t, "-stop=a -min-healthy-time=6s", outcome{
-			status: 1,
-			stderr: "consulexec: -min-healthy-time: does not go with …\n",
-		})
 	})
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -104,7 +105,7 @@ func (p program) run(t *testing.T, args ...string) outcome {
 // [fixture.Matches].
 type call struct {
 	name   string
-	flags  string // separated by spaces; the command "x" follows them
+	flags  string // separated by spaces; the command "x" follows them, except with -list
 	status int
 	stdout string
 	stderr string
@@ -115,7 +116,11 @@ func (p program) check(t *testing.T, calls ...call) {
 	t.Helper()
 
 	for _, want := range calls {
-		got := p.run(t, strings.Fields(want.flags+" x")...)
+		args := strings.Fields(want.flags)
+		if !slices.Contains(args, "-list") {
+			args = append(args, "x")
+		}
+		got := p.run(t, args...)
 
 		what := want.name + " (" + want.flags + ")"
 		if got.status != want.status {

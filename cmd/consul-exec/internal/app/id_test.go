@@ -1,7 +1,6 @@
 package app
 
 import (
-	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -11,14 +10,14 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
 	"github.com/consulexec/consulexec/exectest"
 )
 
 func TestOnlyNewOmitsReportedResults(t *testing.T) {
 	const (
-		flags  = "-only-new -id=deploy -node=web-1|fails|down-1 "
+		deploy = "-id=deploy -node=web-1|fails|down-1 "
+		flags  = "-only-new " + deploy
 		down   = "==> down-1: down\n"
 		failed = "consulexec: 1 of 3 nodes failed: fails: exit status 7…\n"
 	)
@@ -32,26 +31,13 @@ func TestOnlyNewOmitsReportedResults(t *testing.T) {
 		},
 		{name: "repeated", flags: flags, status: 2},
 		{name: "repeated, group", flags: flags + "-format=group", status: 2},
-		{
-			name:   "-verbose prints everything",
-			flags:  flags + "-verbose",
-			status: 2,
-			stdout: "……==> web-1: finished with exit code 0\n……",
-			stderr: "querying the status of the command: node=……" + down + failed,
-		},
-		{
-			name:   "-verbose prints all groups",
-			flags:  flags + "-verbose -format=group",
-			status: 2,
-			stdout: "……==> web-1 (1): finished with exit code 0\n    up\n……",
-			stderr: anyText + failed,
-		},
+		{name: "repeated, verbose", flags: flags + "-verbose -format=group", status: 2},
 		{
 			name:   "JSON has everything",
-			flags:  flags + "-format=json",
+			flags:  deploy + "-format=json",
 			status: 2,
 			stdout: `……"status":2,"replayed":true,"retryable":true,……`,
-			stderr: failed,
+			stderr: "replayed: …\n" + failed,
 		},
 	}
 	afterRestart := []call{
@@ -65,10 +51,10 @@ func TestOnlyNewOmitsReportedResults(t *testing.T) {
 		},
 		{
 			name:   "nothing is left to retry",
-			flags:  flags + "-format=json",
+			flags:  deploy + "-format=json",
 			status: 2,
 			stdout: `……"status":2,"replayed":true,"error":……`,
-			stderr: failed,
+			stderr: "replayed: …\n" + failed,
 		},
 		{name: "another command", flags: flags + "another", status: 1, stderr: "… the ID is in use …\n"},
 	}
@@ -284,11 +270,4 @@ func TestStopTakesExcludeAndReason(t *testing.T) {
 		}
 		fixture.CheckContains(t, "stderr", p.run(t, "-id=deploy", "-node=hangs", "x").stderr, "(retired)")
 	}, fixture.HangingNode("hangs"))
-}
-
-func TestFlagIsNotTakenForAnID(t *testing.T) {
-	for _, line := range []string{"-id -service-name=web x", "-stop -reason=oops"} {
-		_, err := cmdline.Parse(strings.Fields(line), strings.NewReader(""))
-		fixture.CheckContains(t, "the error of "+line, fmt.Sprint(err), "is a flag, not an ID")
-	}
 }

@@ -1,7 +1,6 @@
 package app
 
 import (
-	"strings"
 	"testing"
 	"time"
 
@@ -17,11 +16,7 @@ func TestListPrintsTheSelectedNodes(t *testing.T) {
 	calls := []call{
 		{name: "service ID", flags: "-list -service=we", stdout: bothWebs},
 		{name: "tag", flags: "-list -service=web -tag=blue", stdout: "web-1\n"},
-		{
-			name:   "all candidates",
-			flags:  "-list -service-name=web -max-nodes=1 -format=group -",
-			stdout: bothWebs,
-		},
+		{name: "service name", flags: "-list -service-name=web", stdout: bothWebs},
 		{name: "filter", flags: "-list -filter=Meta.rack==b", stdout: "web-1\n"},
 		{
 			name:   "down nodes",
@@ -64,7 +59,6 @@ func TestListPrintsTheSelectedNodes(t *testing.T) {
 	}
 	withFleet(t, func(t *testing.T, p program) {
 		p.check(t, calls...)
-		fixture.CheckMatches(t, "the list without a command", p.run(t, "-list", "-node=web").stdout, bothWebs)
 
 		if n := p.cluster.Executions("web-1"); n > 0 {
 			t.Errorf("web-1 ran %d commands, want none", n)
@@ -123,48 +117,36 @@ func TestExcludeSkipsNodesAndRefusesTypos(t *testing.T) {
 	})
 }
 
-func TestListAndRawSelectWhateverEarlierCallsHaveDone(t *testing.T) {
-	const rollout = "-id=deploy -node=web|down-1|retired -max-failures=5 "
-	lists := []call{
-		{name: "alive", flags: "-list -id=deploy -node=web", stdout: "web-1\nweb-2\n"},
+func TestRawSelectsWhateverEarlierCallsHaveDone(t *testing.T) {
+	const raw = "-format=raw -id=deploy -max-failures=5 "
+	selections := []call{
+		{name: "two replays", flags: raw + "-node=web", status: 255, stderr: "… 2 match…\n"},
 		{
 			name:   "down, and excluded but only in the record",
-			flags:  "-list -only-new -exclude=retired " + rollout,
-			status: 3,
-			stdout: "web-1\nweb-2\ndown-1 # down\n",
-			stderr: "… 1 of 3 nodes is down …\n",
+			flags:  raw + "-node=web|down-1|retired -exclude=retired",
+			status: 255,
+			stderr: "… 3 match…\n",
 		},
-		{
-			name:   "all down",
-			flags:  "-list -id=deploy -node=down-1",
-			status: 3,
-			stdout: "down-1 # down\n",
-			stderr: "…\n",
-		},
-		{name: "typo", flags: "-list -exclude=typo " + rollout, status: 1, stderr: "…typo…\n"},
+		{name: "typo", flags: raw + "-node=web -exclude=typo", status: 255, stderr: "…typo…\n"},
 		{
 			name:   "all excluded",
-			flags:  "-list -id=deploy -node=down-1 -exclude=down-1",
-			status: 1,
+			flags:  raw + "-node=down-1 -exclude=down-1",
+			status: 255,
 			stderr: "… no matching node …\n",
 		},
 	}
-	const raw = "-format=raw -id=deploy -max-failures=5 "
 
 	withFleet(t, func(t *testing.T, p program) {
-		p.run(t, strings.Fields(rollout+"x")...)
+		p.run(t, "-id=deploy", "-node=web|down-1|retired", "-max-failures=5", "x")
 		p.cluster.Leave("retired")
-		p.check(t, lists...)
-		p.check(t,
-			call{name: "replay", flags: raw + "-node=web-1", stdout: "up\n", stderr: "replayed: …\n"},
-			call{name: "two replays", flags: raw + "-node=web", status: 255, stderr: "… 2 match…\n"},
-		)
+		p.check(t, selections...)
+		p.check(t, call{name: "replay", flags: raw + "-node=web-1", stdout: "up\n", stderr: "replayed: …\n"})
 
 		time.Sleep(25 * time.Hour)
-		p.check(t, lists...)
+		p.check(t, selections...)
 		p.check(t, call{name: "expired", flags: raw + "-node=web-1", status: 255, stderr: "… expired: …\n"})
 
 		p.run(t, "-stop=deploy")
-		p.check(t, lists...)
+		p.check(t, selections...)
 	}, exectest.Node("local-agent"), fixture.AnsweringNode("retired", "", 0))
 }

@@ -19,12 +19,7 @@ type replayFilter struct {
 }
 
 func newReplayFilter(cfg *cmdline.Config, printer format.Printer) *replayFilter {
-	return &replayFilter{printer: printer, enabled: withholdsReplays(cfg)}
-}
-
-// withholdsReplays reports whether -only-new is given, and applies to the format.
-func withholdsReplays(cfg *cmdline.Config) bool {
-	return cfg.OnlyNew && cfg.Format.IsForPeople() && !cfg.Verbose
+	return &replayFilter{printer: printer, enabled: cfg.OnlyNew}
 }
 
 // handle passes an event on to the printer, unless it has to be withheld.

@@ -138,7 +138,7 @@ func (r *run) handleEvent(event consulexec.Event) {
 // logStderr prints a node's standard error in the formats for people, which expect it in the output.
 // It is separate if a call in another format has started the command.
 func (r *run) logStderr(event consulexec.Event) {
-	isWithheld := event.Replayed && withholdsReplays(r.cfg)
+	isWithheld := event.Replayed && r.cfg.OnlyNew
 	if !r.cfg.Format.IsForPeople() || isWithheld {
 		return
 	}

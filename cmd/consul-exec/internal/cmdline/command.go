@@ -59,10 +59,6 @@ func (p *parser) setShell(value string) error {
 // checkMisplacedFlags refuses flags of this program after the first word of the command.
 // They would become part of the command, which would then run on too many nodes.
 func (p *parser) checkMisplacedFlags(words []string) error {
-	if len(words) == 0 {
-		return nil
-	}
-
 	for _, word := range words[1:] {
 		if word == "--" {
 			break
@@ -99,13 +95,6 @@ func (p *parser) setCommand(words []string) error {
 	}
 
 	text := strings.Join(words, " ")
-	if p.cfg.StopID != "" {
-		if text != "" || p.cfg.List {
-			return errors.New("-stop takes no command, and does not go with -list")
-		}
-		return nil
-	}
-
 	if p.shellPath != "" {
 		p.addOption(consulexec.WithShell(p.shellPath))
 	}
@@ -114,8 +103,6 @@ func (p *parser) setCommand(words []string) error {
 	}
 
 	switch {
-	case p.cfg.List:
-		p.cfg.Command = "true" // the library needs a command, which -list never runs
 	case isScript:
 		return p.readScript(words[1:])
 	case text == "":

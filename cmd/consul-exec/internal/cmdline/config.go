@@ -3,17 +3,15 @@
 // values of the library's options are checked later, by the library.
 //
 // Start with [Parse]. flags.go defines the flags, and command.go handles the words that
-// follow them. view.go has the flags that look at runs.
+// follow them. mode.go says which flags go together.
 package cmdline
 
 import (
 	"cmp"
 	"errors"
 	"flag"
-	"fmt"
 	"io"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/hashicorp/consul/api"
@@ -149,14 +147,14 @@ type parser struct {
 	cfg   *Config
 	stdin io.Reader // nil once it has been read
 
+	given []givenFlag // in the order of the command line
+
 	// Values that become options only when all flags are known.
-	noShell        bool   // -shell=false
-	shellPath      string // -shell=PATH
-	variables      []string
-	idTTL          time.Duration
-	connectionFlag string // the last flag that says how to reach Consul
-	views          []View // all that were given
-	runCount       string // the value of -list-runs
+	noShell   bool   // -shell=false
+	shellPath string // -shell=PATH
+	variables []string
+	idTTL     time.Duration
+	runCount  string // the value of -list-runs
 }
 
 func newParser(stdin io.Reader) *parser {
@@ -174,23 +172,52 @@ func (p *parser) parse(args []string) error {
 	if err := p.flags.Parse(args); err != nil {
 		return p.explainFlagError(err)
 	}
-	if p.cfg.Version {
-		return nil
-	}
 
 	words := p.flags.Args()
-	isLiteral := p.endsWithTerminator(args[:len(args)-len(words)])
-	if !isLiteral && len(words) > 0 && slices.Contains(Subcommands, words[0]) {
-		return p.parseSubcommand(words[0], words[1:])
-	}
-
-	if len(p.views) > 0 {
-		return p.parseView(words)
-	}
-
-	if err := p.checkCombinations(); err != nil {
+	given, isLiteral := p.listFlags(args[:len(args)-len(words)])
+	p.given = given
+	if err := p.checkMissingValues(); err != nil {
 		return err
 	}
+	if err := p.checkRepetitions(); err != nil {
+		return err
+	}
+
+	if !isLiteral && len(words) > 0 {
+		if slices.Contains(Subcommands, words[0]) {
+			return p.parseSubcommand(words[0], words[1:])
+		}
+		if err := checkCommandIsNotView(words); err != nil {
+			return err
+		}
+		if err := p.checkMisplacedFlags(words); err != nil {
+			return err
+		}
+	}
+
+	m := p.chooseMode()
+	if m != modeRun && len(words) > 0 {
+		return m.explainCommand(words[0])
+	}
+	if err := p.checkScopes(m); err != nil {
+		return err
+	}
+
+	switch m {
+	case modeRun:
+		return p.completeRun(words)
+	case modeList:
+		p.cfg.Command = "true" // the library needs a command, which -list never runs
+	case modeOutput:
+		return p.checkRawOutput()
+	case modeRuns:
+		return p.setMaxRuns(p.runCount)
+	}
+	return nil
+}
+
+// completeRun adds the command, and the options that depend on several flags.
+func (p *parser) completeRun(words []string) error {
 	if p.cfg.Live {
 		p.addOption(consulexec.WithLiveOutput())
 	}
@@ -206,33 +233,7 @@ func (p *parser) parse(args []string) error {
 	if err := p.addEnvironment(); err != nil {
 		return err
 	}
-
-	if !isLiteral {
-		if err := checkCommandIsNotView(words); err != nil {
-			return err
-		}
-		if err := p.checkMisplacedFlags(words); err != nil {
-			return err
-		}
-	}
 	return p.setCommand(words)
-}
-
-// checkCombinations refuses flags that do not go together.
-func (p *parser) checkCombinations() error {
-	if p.cfg.Demo != "" && p.connectionFlag != "" {
-		return fmt.Errorf("-demo has a cluster of its own: leave out -%s", p.connectionFlag)
-	}
-	if p.idTTL > 0 && p.cfg.ID == "" {
-		return errors.New("-id-ttl is for runs with -id")
-	}
-	if p.cfg.DryRun && (p.cfg.List || p.cfg.StopID != "") {
-		return errors.New("-dry-run does not go with -list or -stop")
-	}
-	if p.cfg.OnlyNew && p.cfg.ID == "" {
-		return errors.New("-only-new is for runs with -id")
-	}
-	return nil
 }
 
 func (p *parser) addOption(option consulexec.Option) {
@@ -243,29 +244,6 @@ func (p *parser) addOption(option consulexec.Option) {
 func (p *parser) addLocation(option consulexec.Option) {
 	p.cfg.Location = append(p.cfg.Location, option)
 	p.addOption(option)
-}
-
-// endsWithTerminator reports whether "--" has ended the flags. It may also be the value of
-// the last flag.
-func (p *parser) endsWithTerminator(flagArgs []string) bool {
-	isValue := false
-	for _, arg := range flagArgs {
-		if arg == "--" && !isValue {
-			return true
-		}
-		isValue = !isValue && p.needsValue(arg)
-	}
-	return false
-}
-
-// needsValue reports whether arg is a flag whose value is the next argument.
-func (p *parser) needsValue(arg string) bool {
-	f := p.flags.Lookup(flagName(arg))
-	if f == nil || strings.Contains(arg, "=") {
-		return false
-	}
-	boolean, isBoolean := f.Value.(interface{ IsBoolFlag() bool })
-	return !isBoolean || !boolean.IsBoolFlag()
 }
 
 // Subcommands lists the words that are not sent to the nodes, unless they follow "--".
@@ -284,13 +262,13 @@ func (p *parser) parseSubcommand(name string, args []string) error {
 			return errors.New("version takes no arguments; " + literalAdvice)
 		}
 		p.cfg.Version = true
-		return nil
+		return p.checkScopes(modeVersion)
 	case "completion":
 		if len(args) != 1 || !slices.Contains(Shells, args[0]) {
 			return errors.New("completion needs a shell: bash, zsh or fish; " + literalAdvice)
 		}
 		p.cfg.Completion = args[0]
-		return nil
+		return p.checkScopes(modeCompletion)
 	default:
 		return flag.ErrHelp
 	}

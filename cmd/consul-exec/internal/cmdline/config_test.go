@@ -48,7 +48,7 @@ func TestBadCommandsAreRefused(t *testing.T) {
 		"- a":              "standard input is empty",
 		"-shell=false - x": "-shell=false",
 		"-stop=a x":        "-stop takes no command",
-		"-stop=a -list":    "-stop…-list",
+		"-stop=a -list":    "-list does not go with -stop",
 	})
 }
 
@@ -92,11 +92,11 @@ func TestBadSelectionsAreRefused(t *testing.T) {
 		"-nodes-file=/nowhere/at/all x":    "-nodes-file: …/nowhere/at/all",
 		"-nodes-file=- x":                  "-nodes-file: names no node",
 
-		"-node=a -node=b x":           `"b"…-node: is given twice`,
-		"-service=a -service=b x":     "-service: is given twice",
-		"-service=a -tag=b -tag=c x":  "-tag: is given twice",
-		"-filter=a -filter=b x":       "-filter: is given twice",
-		"-max-nodes=1 -max-nodes=2 x": "-max-nodes: is given twice",
+		"-node=a -node=b x":           `-node is given twice…"b"`,
+		"-service=a -service=b x":     "-service is given twice",
+		"-service=a -tag=b -tag=c x":  "-tag is given twice",
+		"-filter=a -filter=b x":       "-filter is given twice",
+		"-max-nodes=1 -max-nodes=2 x": "-max-nodes is given twice",
 	})
 }
 
@@ -171,7 +171,7 @@ func TestManualDescribesExactlyTheDefinedFlags(t *testing.T) {
 	p := newParser(nil)
 	var defined, documented string
 	p.flags.VisitAll(func(f *flag.Flag) {
-		defined += fmt.Sprintln(f.Name, "needs a value:", p.needsValue("-"+f.Name))
+		defined += fmt.Sprintln(f.Name, "needs a value:", p.needsValue(f.Name))
 	})
 	for _, group := range manual.Groups {
 		for _, f := range group.Flags {

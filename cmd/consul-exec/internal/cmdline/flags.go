@@ -91,9 +91,9 @@ func (p *parser) defineRunFlags() {
 	p.valueFlag("reason", p.stringOption(consulexec.WithReason))
 	p.valueFlag("recovery", p.durationOption(consulexec.WithRecovery))
 
-	p.valueFlag("id", p.storeID(&p.cfg.ID))
+	p.valueFlag("id", store(&p.cfg.ID))
 	p.valueFlag("id-ttl", p.setIDTTL)
-	p.valueFlag("stop", p.storeID(&p.cfg.StopID))
+	p.valueFlag("stop", store(&p.cfg.StopID))
 
 	p.switchFlag("without-discovery", consulexec.WithoutDiscovery())
 	p.valueFlag("wait", p.durationOption(consulexec.WithHeartbeat))
@@ -123,7 +123,6 @@ func (p *parser) defineConsulFlags() {
 
 	p.valueFlag("datacenter", func(name string) error {
 		p.cfg.Datacenter = name
-		p.connectionFlag = "datacenter"
 		p.addLocation(consulexec.WithDatacenter(name))
 		return nil
 	})
@@ -149,15 +148,9 @@ func (p *parser) valueFlag(name string, set setter) {
 	})
 }
 
-// selectorFlag defines a flag that selects nodes. It may be given only once, because
-// the library would silently drop the first restriction.
+// selectorFlag defines a flag that selects nodes.
 func (p *parser) selectorFlag(name string, set setter) {
-	given := false
 	p.valueFlag(name, func(value string) error {
-		if given {
-			return errors.New("is given twice")
-		}
-		given = true
 		p.cfg.SelectsNodes = true
 		return set(value)
 	})
@@ -191,7 +184,6 @@ func (p *parser) consulFlag(name string, setting *string) {
 	p.flags.Func(name, "", func(value string) error {
 		if value != "" {
 			*setting = value
-			p.connectionFlag = name
 		}
 		return nil
 	})
@@ -199,18 +191,6 @@ func (p *parser) consulFlag(name string, setting *string) {
 
 func store(field *string) setter {
 	return func(value string) error {
-		*field = value
-		return nil
-	}
-}
-
-// storeID is store for an ID. It refuses a flag: in "-id $UNSET -nodes=a", the selection would become
-// the ID, and the command would run everywhere.
-func (p *parser) storeID(field *string) setter {
-	return func(value string) error {
-		if strings.HasPrefix(value, "-") && p.flags.Lookup(flagName(value)) != nil {
-			return errors.New("is a flag, not an ID: is a variable unset?")
-		}
 		*field = value
 		return nil
 	}

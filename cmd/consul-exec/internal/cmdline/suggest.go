@@ -4,6 +4,8 @@ import (
 	"flag"
 	"fmt"
 	"strings"
+
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/manual"
 )
 
 // foreignFlags maps flags of clush, pdsh, pssh, ssh and Ansible, and other natural guesses,
@@ -28,8 +30,20 @@ var foreignFlags = map[string]string{
 	"healthy-service": "-service-name (which selects unhealthy instances too)",
 }
 
-// explainFlagError adds the most likely flag to the error for an unknown one.
+// usage returns a flag with a placeholder for its value, if it needs one: -nodes=NAMES.
+func usage(name string) string {
+	if placeholder := manual.Lookup(name).Value; placeholder != "" {
+		return "-" + name + "=" + placeholder
+	}
+	return "-" + name
+}
+
+// explainFlagError adds to an error of package flag what the user most likely meant.
 func (p *parser) explainFlagError(err error) error {
+	if name, lacksValue := strings.CutPrefix(err.Error(), "flag needs an argument: -"); lacksValue {
+		return fmt.Errorf("%w; write %s", err, usage(name))
+	}
+
 	name, isUnknown := strings.CutPrefix(err.Error(), "flag provided but not defined: -")
 	if !isUnknown {
 		return err

@@ -2,12 +2,8 @@ package cmdline
 
 import (
 	"math"
-	"slices"
 	"strings"
 	"testing"
-
-	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
-	"github.com/consulexec/consulexec/cmd/consul-exec/internal/manual"
 )
 
 func TestViewsAreParsed(t *testing.T) {
@@ -34,15 +30,15 @@ func TestSlipsWithViewsAreRefused(t *testing.T) {
 		"-status=a x":              "-status takes no command",
 		"-status=a -- x":           "-status takes no command",
 		"-output-of=a -":           "-output-of takes no command",
-		"-follow=a x":              "-follow takes an ID and no command…-live",
+		"-follow=a x":              "-follow takes no command…-live",
 		"-list-runs x":             "-list-runs takes no command",
 		"-status=a -follow=a":      "-follow does not go with -status",
 		"-list-runs -output-of=a":  "-output-of does not go with -list-runs",
 		"-status=a -status=b":      "-status is given twice",
 		"-status=":                 "-status: is empty",
 		"-follow":                  "needs an argument: -follow",
-		"-status -verbose":         "is a flag, not an ID",
-		"-id -status=a x":          "is a flag, not an ID",
+		"-status -verbose":         "-status is followed by the flag -verbose",
+		"-id -status=a x":          "-id is followed by the flag -status",
 		"-list-runs=0":             `"0" for flag -list-runs: want a number from 1 up, or all`,
 		"-list-runs=false":         `"false" for flag -list-runs`,
 		"-list-runs=":              `"" for flag -list-runs`,
@@ -62,34 +58,6 @@ func TestSlipsWithViewsAreRefused(t *testing.T) {
 
 		"-output-of=a -format=raw -nodes=a,b": "output of one node, and 2 are named",
 	})
-}
-
-func TestViewsRefuseTheFlagsOfRuns(t *testing.T) {
-	for _, view := range []string{"-status=a", "-follow=a", "-output-of=a", "-list-runs"} {
-		for _, flag := range []string{
-			"-node=a", "-exclude=a", "-id=a", "-stop=a", "-list", "-dry-run", "-batches=1", "-reason=a",
-			"-only-new", "-live", "-failed-file=a", "-env=A=1", "-stale", "-without-discovery",
-			"-min-healthy-time=6s", "-healthy-deadline=6s",
-		} {
-			_, err := Parse([]string{view, flag}, nil)
-			name, _, _ := strings.Cut(flag, "=")
-			fixture.CheckContains(t, view+" "+flag, err.Error(), name+" does not go with")
-		}
-	}
-}
-
-func TestFlagsOfViewsExist(t *testing.T) {
-	var documented []string
-	for _, group := range manual.Groups {
-		for _, flag := range group.Flags {
-			documented = append(documented, flag.Name)
-		}
-	}
-	for _, name := range slices.Concat(commonViewFlags, outputViewFlags) {
-		if !slices.Contains(documented, name) {
-			t.Errorf("views take -%s, which is no flag", name)
-		}
-	}
 }
 
 func TestCommandsKeepTheirOwnStatusAndFollow(t *testing.T) {

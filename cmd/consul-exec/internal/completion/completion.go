@@ -135,14 +135,11 @@ func splitArgs(args []string) (flags, rest []string) {
 
 // lookUpFlag returns the flag -name or --name. For other words it returns the zero Flag.
 func lookUpFlag(word string) manual.Flag {
-	for _, group := range manual.Groups {
-		for _, flag := range group.Flags {
-			if word == "-"+flag.Name || word == "--"+flag.Name {
-				return flag
-			}
-		}
+	name, isFlag := strings.CutPrefix(word, "-")
+	if !isFlag {
+		return manual.Flag{}
 	}
-	return manual.Flag{}
+	return manual.Lookup(strings.TrimPrefix(name, "-"))
 }
 
 // flagNames returns all flags with their descriptions, with as many dashes as word has.

@@ -1,0 +1,209 @@
+package cmdline
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/manual"
+)
+
+// sampleFlags returns each flag with a valid value, by name.
+func sampleFlags(t *testing.T) map[string]string {
+	values := map[string]string{ // by placeholder
+		"FILE": fixture.TempFile(t, "a=1\n"), "TIME": "2h", "N": "1", "SIZES": "1", "NAME=VALUE": "a=1",
+		"FORMAT": "text",
+	}
+
+	samples := make(map[string]string)
+	newParser(nil).flags.VisitAll(func(f *flag.Flag) {
+		placeholder := manual.Lookup(f.Name).Value
+		value, found := values[placeholder]
+		switch {
+		case placeholder == "":
+			samples[f.Name] = "-" + f.Name
+		case found:
+			samples[f.Name] = "-" + f.Name + "=" + value
+		default:
+			samples[f.Name] = "-" + f.Name + "=a"
+		}
+	})
+	return samples
+}
+
+func TestEachFlagHasOneScopeOrIsAMode(t *testing.T) {
+	var decided, defined string
+	for _, s := range scopes {
+		decided += strings.Join(s.flags, "\n") + "\n"
+	}
+	for _, m := range flagModes {
+		decided += flagName(m.name) + "\n"
+	}
+	for name := range sampleFlags(t) {
+		defined += name + "\n"
+	}
+	fixture.CheckSameLines(t, "the flags in mode.go", decided, defined)
+}
+
+func TestModesTakeOnlyTheFlagsThatHaveAnEffect(t *testing.T) {
+	const cluster = " format verbose prefix http-addr datacenter token token-file ca-file ca-path " +
+		"client-cert client-key tls-server-name"
+	taken := map[string]string{ // by the arguments that choose the mode
+		"-list": "list nodes nodes-file node service-name service tag filter exclude without-servers " +
+			"without-down without-discovery demo" + cluster,
+		"-stop=a":         "stop exclude reason" + cluster,
+		"-status=a":       "status" + cluster,
+		"-follow=a":       "follow" + cluster,
+		"-output-of=a":    "output-of nodes nodes-file output-dir lines wait recovery" + cluster,
+		"-list-runs":      "list-runs" + cluster,
+		"-version":        "version",
+		"version":         "",
+		"completion bash": "",
+	}
+
+	samples := sampleFlags(t)
+	for modeArgs, names := range taken {
+		modeName, _, _ := strings.Cut(strings.Fields(modeArgs)[0], "=")
+
+		for name, sample := range samples {
+			args := append([]string{sample}, strings.Fields(modeArgs)...)
+			cfg, err := Parse(args, nil)
+
+			switch isTaken := slices.Contains(strings.Fields(names), name); {
+			case isTaken && err != nil:
+				t.Errorf("%q: error %q, want none", args, err)
+			case isTaken:
+				checkLibraryTakesOptions(t, cfg)
+			case err == nil:
+				t.Errorf("%q is accepted, want an error", args)
+			default:
+				fixture.CheckContains(t, "the error", err.Error(), "does not go with", "-"+name, modeName)
+			}
+		}
+	}
+}
+
+// checkLibraryTakesOptions checks that -stop and the views pass on no option that the library would
+// refuse in its own words.
+func checkLibraryTakesOptions(t *testing.T, cfg *Config) {
+	t.Helper()
+
+	client, err := api.NewClient(&api.Config{Address: "127.0.0.1:1"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	options := append(slices.Clone(cfg.Options), consulexec.WithClient(client))
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+
+	switch {
+	case cfg.StopID != "":
+		_, err = consulexec.Stop(ctx, "a", options...)
+	case cfg.View == ViewOutput:
+		_, err = consulexec.OutputOf("a", options...)
+	case cfg.View != "":
+		_, err = consulexec.Status(ctx, "a", options...)
+	}
+	if errors.As(err, new(*consulexec.OptionError)) {
+		t.Errorf("the library says %q, want it to take the options", err)
+	}
+}
+
+func TestRunsAndDryRunsTakeAllFlagsThatTheFormatObeys(t *testing.T) {
+	ignored := map[Format]string{
+		FormatGroup: "live lines", FormatDiff: "live lines", FormatJSON: "only-new", FormatRaw: "only-new",
+	}
+	const notOfRuns = "format list stop status follow output-of list-runs version"
+
+	for name, sample := range sampleFlags(t) {
+		if slices.Contains(strings.Fields(notOfRuns), name) {
+			continue
+		}
+		for _, format := range Formats {
+			run := []string{sample, "-id=a", "-format=" + string(format), "x"}
+			wantError := slices.Contains(strings.Fields(ignored[format]), name)
+
+			for _, args := range [][]string{run, append([]string{"-dry-run"}, run...)} {
+				if _, err := Parse(args, nil); (err != nil) != wantError {
+					t.Errorf("%q: error %v; want one: %v", args, err, wantError)
+				}
+			}
+		}
+	}
+}
+
+func TestOnlyModesThatPrintOutputTakeAllFormats(t *testing.T) {
+	modes := []string{"-list", "-stop=a", "-status=a", "-follow=a", "-list-runs", "-output-of=a"}
+	for _, mode := range modes {
+		for _, format := range Formats {
+			isTaken := mode == "-output-of=a" || format == FormatText || format == FormatJSON
+			_, err := Parse([]string{mode, "-format=" + string(format)}, nil)
+			if (err == nil) != isTaken {
+				t.Errorf("%s -format=%s: error %v; want one: %v", mode, format, err, !isTaken)
+			}
+		}
+	}
+}
+
+func TestIgnoredFlagsAndCommandsAreExplained(t *testing.T) {
+	checkRefusals(t, map[string]string{
+		"-id=x -list":           "-id does not go with -list, which only prints the selected nodes…-dry-run",
+		"-list uptime":          "-list takes no command…-dry-run",
+		"-list -":               "-list takes no command",
+		"-version uptime":       "-version takes no command",
+		"-stop=x -output-dir=d": "-output-dir does not go with -stop, which only stops a run",
+		"-node=a version":       "-node does not go with version…put --",
+		"-live -format=group x": "-live does not go with -format=group, which prints the output only when",
+		"-id=x -status=y":       "write only -status=x",
+		"-status -id=x":         "write -status=ID",
+		"-id=x -status":         "write -status=ID",
+
+		"-output-of=a -format=diff -lines": "-lines does not go with -format=diff",
+	})
+}
+
+func TestFlagsThatAreTurnedOffGoWithEverything(t *testing.T) {
+	for _, args := range []string{
+		"-list=false x", "-live=false -format=group x", "-dry-run=false -list", "-demo=false -token=t x",
+		"-only-new=0 x",
+	} {
+		if got := refusal(strings.Fields(args)...); got != "" {
+			t.Errorf("%s: error %q, want none", args, got)
+		}
+	}
+}
+
+func TestNoValueIsLost(t *testing.T) {
+	files := "-stdin-file=" + fixture.TempFile(t, "a") + " -stdin-file=" + fixture.TempFile(t, "b")
+
+	checkRefusals(t, map[string]string{
+		"-id=a -id b x":                   `-id is given twice, as "a" and as "b"`,
+		"-stop=a --stop=b":                "-stop is given twice",
+		"-format=json -format=raw x":      "-format is given twice",
+		"-shell=false -shell=/bin/sh x":   "-shell is given twice",
+		"-dry-run -dry-run=false x":       "-dry-run is given twice",
+		"-token=secret1 -token=secret2 x": "-token is given twice",
+		files + " x":                      "-stdin-file is given twice",
+
+		"-id -service-name=web x": "-id is followed by the flag -service-name…is a variable unset?",
+		"-stop -reason=oops":      "-stop is followed by the flag -reason",
+		"-token -nodes=a x":       "-token is followed by the flag -nodes",
+		"-reason -dry-run x":      "-reason is followed by the flag -dry-run",
+	})
+
+	for _, args := range []string{
+		"-id=a -id=a x", "-nodes=a -nodes=b -exclude=a -exclude=c -env=A=1 -env=B=2 x",
+		"-token= -token=t x", "-node=-live x",
+	} {
+		if got := refusal(strings.Fields(args)...); got != "" {
+			t.Errorf("%s: error %q, want none", args, got)
+		}
+	}
+}
