@@ -302,6 +302,7 @@ var provokers = map[string]provoker{
 
 	// The command line of consul-exec.
 	"flags go before the command":               provokeByShell("consul-exec uptime -nodes=web-1"),
+	"looks like a flag without its dash":        provokeByShell("consul-exec nodes=web-1 uptime"),
 	"the shell on the nodes would not take":     provokeByShell("consul-exec grep 'disk full' app.log"),
 	"Must specify a command to execute":         provokeByShell("echo uptime | consul-exec -nodes=web-1"),
 	"names a node":                              provokeByShell("consul-exec web-1 uptime"),

@@ -28,10 +28,6 @@ var specialWordPattern = regexp.MustCompile(strings.Join([]string{
 // also plausible arguments: `grep '>' app.conf` would empty that file.
 var passedOperators = []string{"|", "&&", "||", "(", ")"}
 
-// commandOptions have the names of flags of this program, but belong to the command if they follow
-// it. Too many commands have them, as in `journalctl --follow` and `dpkg --status nginx`.
-var commandOptions = []string{"--follow", "--status"}
-
 // ShellQuote returns a word in a form that a shell reads as this one word.
 func ShellQuote(word string) string {
 	if !specialWordPattern.MatchString(word) {
@@ -56,28 +52,10 @@ func (p *parser) setShell(value string) error {
 	return nil
 }
 
-// checkMisplacedFlags refuses flags of this program after the first word of the command.
-// They would become part of the command, which would then run on too many nodes.
-func (p *parser) checkMisplacedFlags(words []string) error {
-	for _, word := range words[1:] {
-		if word == "--" {
-			break
-		}
-		if option, _, _ := strings.Cut(word, "="); slices.Contains(commandOptions, option) {
-			continue
-		}
-		if name := flagName(word); p.flags.Lookup(name) != nil {
-			return fmt.Errorf("-%s after the command: flags go before the command; "+
-				"if it is part of the command, put -- before the command", name)
-		}
-	}
-	return nil
-}
-
 // flagName returns the name in -name, --name or -name=value, and "" for other words.
 func flagName(word string) string {
-	name, isFlag := strings.CutPrefix(word, "-")
-	if !isFlag {
+	name, hasDash := strings.CutPrefix(word, "-")
+	if !hasDash {
 		return ""
 	}
 	name = strings.TrimPrefix(name, "-")

@@ -3,7 +3,7 @@
 // values of the library's options are checked later, by the library.
 //
 // Start with [Parse]. flags.go defines the flags, and command.go handles the words that
-// follow them. mode.go says which flags go together.
+// follow them. mode.go says which flags go together, and slips.go finds flags in the command.
 package cmdline
 
 import (
@@ -187,10 +187,7 @@ func (p *parser) parse(args []string) error {
 		if slices.Contains(Subcommands, words[0]) {
 			return p.parseSubcommand(words[0], words[1:])
 		}
-		if err := checkCommandIsNotView(words); err != nil {
-			return err
-		}
-		if err := p.checkMisplacedFlags(words); err != nil {
+		if err := checkSlips(words); err != nil {
 			return err
 		}
 	}

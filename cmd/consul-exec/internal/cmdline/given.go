@@ -77,7 +77,7 @@ func (p *parser) needsValue(name string) bool {
 func (p *parser) checkMissingValues() error {
 	for _, given := range p.given {
 		next := flagName(given.value)
-		if given.isTwoWords && p.flags.Lookup(next) != nil {
+		if given.isTwoWords && isFlag(next) {
 			return fmt.Errorf("-%s is followed by the flag -%s, not by its value: write %s; "+
 				"is a variable unset?", given.name, next, usage(given.name))
 		}

@@ -3,7 +3,6 @@ package cmdline
 import (
 	"fmt"
 	"math"
-	"slices"
 	"strconv"
 )
 
@@ -18,8 +17,6 @@ const (
 	ViewOutput View = "output-of"
 	ViewRuns   View = "list-runs"
 )
-
-var views = []View{ViewStatus, ViewFollow, ViewOutput, ViewRuns}
 
 // defaultMaxRuns lets the list of -list-runs fit on a terminal.
 const defaultMaxRuns = 20
@@ -64,21 +61,4 @@ func (p *parser) setMaxRuns(count string) error {
 		return fmt.Errorf("invalid value %q for flag -list-runs: want a number from 1 up, or all", count)
 	}
 	return nil
-}
-
-// checkCommandIsNotView refuses a view or -stop that is written as a subcommand, as in "status
-// deploy-57".
-func checkCommandIsNotView(words []string) error {
-	if len(words) == 0 {
-		return nil
-	}
-	if !slices.Contains(views, View(words[0])) && words[0] != "stop" {
-		return nil
-	}
-
-	usage := "-" + words[0]
-	if View(words[0]) != ViewRuns {
-		usage += "=ID"
-	}
-	return fmt.Errorf("%s is not a subcommand: write %s; %s", words[0], usage, literalAdvice)
 }

@@ -59,27 +59,3 @@ func TestSlipsWithViewsAreRefused(t *testing.T) {
 		"-output-of=a -format=raw -nodes=a,b": "output of one node, and 2 are named",
 	})
 }
-
-func TestCommandsKeepTheirOwnStatusAndFollow(t *testing.T) {
-	commands := map[string]string{
-		"journalctl --follow":    "journalctl --follow",
-		"tail --follow=name log": "tail --follow=name log",
-		"dpkg --status nginx":    "dpkg --status nginx",
-		"systemctl status nginx": "systemctl status nginx",
-		"-- status nginx":        "status nginx",
-	}
-	for args, want := range commands {
-		cfg, err := Parse(strings.Fields(args), nil)
-		if err != nil || cfg.Command != want || cfg.View != "" {
-			t.Errorf("%s: command %q, view %q, error %v; want %q", args, cfg.Command, cfg.View, err, want)
-		}
-	}
-}
-
-func TestStopIsRefusedAsASubcommand(t *testing.T) {
-	_, err := Parse([]string{"stop", "deploy-57"}, nil)
-
-	if err == nil || !strings.Contains(err.Error(), "write -stop=ID") {
-		t.Errorf("got the error %v, want one that names the flag", err)
-	}
-}

@@ -1,0 +1,120 @@
+package cmdline
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/manual"
+)
+
+// A flag that ends up in the command does not restrict the run, which then reaches too many nodes.
+// The checks in this file do not apply after "--".
+
+// commandOptions have the names of flags of this program, but belong to the command if they follow
+// it. Too many commands have them, as in `git --version`, `java -version` and `journalctl --follow`.
+var commandOptions = []string{
+	"--version", "-version", "--verbose", "--lines", "--format", "--status", "--follow",
+}
+
+// commonCommands have the names of flags of this program.
+var commonCommands = []string{"env", "id", "node", "service", "wait"}
+
+// typographicDashPattern matches what word processors and web pages make of "-" and "--".
+var typographicDashPattern = regexp.MustCompile(`[\x{2010}-\x{2015}\x{2212}\x{FE58}\x{FE63}\x{FF0D}]`)
+
+// checkSlips refuses flags of this program among the words of the command, of which there must be
+// at least one.
+func checkSlips(words []string) error {
+	if err := checkLostDash(words); err != nil {
+		return err
+	}
+
+	for _, word := range words[1:] {
+		if word == "--" {
+			break
+		}
+		if option, _, _ := strings.Cut(word, "="); slices.Contains(commandOptions, option) {
+			continue
+		}
+		if name := flagName(withPlainDashes(word)); isFlag(name) {
+			return fmt.Errorf("-%s after the command: flags go before the command; %s", name, commandAdvice)
+		}
+	}
+	return nil
+}
+
+// commandAdvice ends the errors about a word that was taken for a flag.
+const commandAdvice = "if it is part of the command, put -- before the command"
+
+// checkLostDash refuses a command that begins with a flag whose dash is missing or is another character.
+// The shell on the nodes would take nodes=web-1 for a variable, and run the rest of the command.
+func checkLostDash(words []string) error {
+	isScript := words[0] == "-"
+	if isScript {
+		words = words[1:] // as in "- nodes=web-1"
+	} else if len(words) == 1 {
+		words = leadingWords(words[0])
+	}
+
+	for _, word := range words {
+		plain := withPlainDashes(strings.TrimSpace(word))
+		name, value, hasValue := strings.Cut(strings.TrimLeft(plain, "-"), "=")
+		hasDash := strings.HasPrefix(plain, "-")
+
+		switch {
+		case isScript && strings.HasPrefix(word, "-"):
+			return nil // an option of the script, or a flag after the command
+		case hasDash && typographicDashPattern.MatchString(word):
+			return fmt.Errorf("%q begins with a typographic dash: type - in its place; %s",
+				strings.SplitN(word, "=", 2)[0], commandAdvice)
+		case hasValue && isFlag(name):
+			return explainLostDash(name, value)
+		case hasValue:
+			continue // a variable, which a flag may follow
+		case isFlag(name) && !isPlausibleWord(name, isScript):
+			return explainLostDash(name, "")
+		default:
+			return nil
+		}
+	}
+	return nil
+}
+
+// leadingWords splits a command that is one argument. It ends before the first sign of a shell program,
+// in which variables are common: id=$(id -u); echo $id.
+func leadingWords(command string) []string {
+	words := strings.Fields(command)
+	end := slices.IndexFunc(words, func(word string) bool { return strings.ContainsAny(word, ";&|$`") })
+	if end < 0 {
+		return words
+	}
+	return words[:end]
+}
+
+// isPlausibleWord reports whether the name of a flag may be meant as a command, or as the first
+// argument of a script, such as "stop".
+func isPlausibleWord(name string, isScript bool) bool {
+	if isScript {
+		return name != "nodes" && !strings.Contains(name, "-")
+	}
+	return slices.Contains(commonCommands, name)
+}
+
+// explainLostDash returns the error for a flag without its dash. value may be empty.
+func explainLostDash(name, value string) error {
+	corrected := usage(name)
+	if value != "" && !slices.Contains(secretFlags, name) {
+		corrected = "-" + name + "=" + ShellQuote(value)
+	}
+	return fmt.Errorf("%q looks like a flag without its dash: write %s; %s", name, corrected, commandAdvice)
+}
+
+func withPlainDashes(word string) string {
+	return typographicDashPattern.ReplaceAllString(word, "-")
+}
+
+func isFlag(name string) bool {
+	return manual.Lookup(name).Name != ""
+}

@@ -1,0 +1,87 @@
+package cmdline
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+)
+
+func TestLostDashesAreRefused(t *testing.T) {
+	checkRefusals(t, map[string]string{
+		"nodes=web-1 systemctl restart web": `"nodes" looks like a flag…write -nodes=web-1;…put --`,
+
+		"-verbose service-name=web x": "write -service-name=web;",
+		"A=1 B=2 nodes=web-[1-2] x":   "write -nodes='web-[1-2]';",
+		"batches=1 nodes=web-1 x":     "write -batches=1;",
+		"nodes=web-1 -dry-run x":      "write -nodes=web-1;",
+		"nodes= x":                    "write -nodes=NAMES;",
+		"service=web x":               "write -service=web;",
+		"-shell=false nodes=a x":      "write -nodes=a;",
+		"-list nodes=a":               "write -nodes=a;",
+		"token=secret x":              "write -token=TOKEN;",
+		"env=A=secret x":              "write -env=NAME=VALUE;",
+		"dry-run x":                   "write -dry-run;",
+		"A=1 without-down x":          "write -without-down;",
+		"nodes web-1 x":               "write -nodes=NAMES;",
+		"stop deploy-57":              "write -stop=ID;",
+		"list":                        "write -list;",
+		"- nodes=web-1 x":             "write -nodes=web-1;",
+		"- nodes web-1 x":             "write -nodes=NAMES;",
+		"- dry-run x":                 "write -dry-run;",
+
+		"\u2013nodes=web-1 x":  "\"\u2013nodes\" begins with a typographic dash…put --",
+		"\u2014token=secret x": "typographic dash",
+		"\u2212 <script":       "typographic dash",
+		"- \u2013nodes=web-1":  "typographic dash",
+		"dry\u2011run x":       "write -dry-run;",
+		"x \u2013nodes=web-1":  "-nodes after the command",
+	})
+
+	for _, args := range [][]string{{"nodes=web-1 a && b"}, {" -nodes=web-1", "x"}, {"nodes=web-1", "a; b"}} {
+		fixture.CheckContains(t, "the error", refusal(args...), "write -nodes=web-1;")
+	}
+}
+
+func TestEveryFlagWithoutItsDashIsRefusedUnlessItFollowsDoubleDash(t *testing.T) {
+	for name := range sampleFlags(t) {
+		fixture.CheckContains(t, "the error for "+name, refusal(name+"=1", "x"), "without its dash")
+		if got := refusal("--", name+"=1", "x"); got != "" {
+			t.Errorf("-- %s=1 x: error %q, want none", name, got)
+		}
+	}
+}
+
+func TestCommandsThatResembleFlagsRun(t *testing.T) {
+	commands := []string{
+		"service nginx restart", "env", "env node=1 x", "id", "id -u", "wait", "node app.js", "FOO=1 x",
+		"NODES=1 x", "make format=pdf", "systemctl status nginx", "echo \u2013 x",
+
+		"git --version", "java -version", "rsync --verbose", "tail --lines=5 log", "tail --lines 5 log",
+		"git log --format=%H", "dpkg --status nginx", "journalctl --follow", "tail --follow=name log",
+	}
+	for _, command := range commands {
+		for _, args := range [][]string{strings.Fields(command), {command}} {
+			cfg, err := Parse(args, nil)
+			if err != nil || cfg.Command != command {
+				t.Errorf("%q: command %q, error %v; want %q", args, cfg.Command, err, command)
+			}
+		}
+	}
+
+	for _, args := range [][]string{
+		{"id=$(id -u); echo $id"}, {"status=0; x"}, {"-", "stop"}, {"-", "--verbose"}, {"--", "status", "x"},
+	} {
+		if _, err := Parse(args, strings.NewReader("script")); err != nil {
+			t.Errorf("%q: error %q, want none", args, err)
+		}
+	}
+}
+
+func TestOtherSpellingsOfCommandOptionsAreRefused(t *testing.T) {
+	for _, option := range []string{
+		"-verbose", "-lines", "-format=json", "-status=a", "-follow", "--dry-run", "--nodes=a", "--list",
+	} {
+		fixture.CheckContains(t, "the error for "+option, refusal("x", "--version", option), "after the command")
+	}
+}
