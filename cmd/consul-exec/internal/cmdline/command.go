@@ -45,7 +45,7 @@ func (p *parser) setShell(value string) error {
 	}
 
 	if !strings.HasPrefix(value, "/") {
-		return errors.New("want true, false or the path of a shell")
+		return errors.New("want true, false or the absolute path of a shell on the nodes")
 	}
 	p.noShell = false
 	p.shellPath = value

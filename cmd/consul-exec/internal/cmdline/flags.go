@@ -104,22 +104,22 @@ func (p *parser) defineOutputFlags() {
 	p.flags.BoolVar(&p.cfg.Live, "live", false, "")
 	p.flags.BoolVar(&p.cfg.Lines, "lines", false, "")
 	p.flags.BoolVar(&p.cfg.OnlyNew, "only-new", false, "")
-	p.valueFlag("output-dir", store(&p.cfg.OutputDir))
-	p.valueFlag("failed-file", store(&p.cfg.FailedFile))
+	p.valueFlag("output-dir", withPath(store(&p.cfg.OutputDir)))
+	p.valueFlag("failed-file", withPath(store(&p.cfg.FailedFile)))
 	p.flags.BoolVar(&p.cfg.Verbose, "verbose", false, "")
 	p.flags.BoolVar(&p.cfg.Version, "version", false, "")
 }
 
 func (p *parser) defineConsulFlags() {
 	consul := p.cfg.Consul
-	p.consulFlag("http-addr", &consul.Address)
-	p.consulFlag("token", &consul.Token)
-	p.consulFlag("token-file", &consul.TokenFile)
-	p.consulFlag("ca-file", &consul.TLSConfig.CAFile)
-	p.consulFlag("ca-path", &consul.TLSConfig.CAPath)
-	p.consulFlag("client-cert", &consul.TLSConfig.CertFile)
-	p.consulFlag("client-key", &consul.TLSConfig.KeyFile)
-	p.consulFlag("tls-server-name", &consul.TLSConfig.Address)
+	p.consulFlag("http-addr", p.setAddress)
+	p.consulFlag("token", store(&consul.Token))
+	p.consulFlag("token-file", withPath(store(&consul.TokenFile)))
+	p.consulFlag("ca-file", withPath(store(&consul.TLSConfig.CAFile)))
+	p.consulFlag("ca-path", withPath(store(&consul.TLSConfig.CAPath)))
+	p.consulFlag("client-cert", withPath(store(&consul.TLSConfig.CertFile)))
+	p.consulFlag("client-key", withPath(store(&consul.TLSConfig.KeyFile)))
+	p.consulFlag("tls-server-name", store(&consul.TLSConfig.Address))
 
 	p.valueFlag("datacenter", func(name string) error {
 		p.cfg.Datacenter = name
@@ -158,13 +158,13 @@ func (p *parser) selectorFlag(name string, set setter) {
 
 // fileFlag defines a flag that names a file. set gets the content of the file.
 func (p *parser) fileFlag(name string, set setter) {
-	p.valueFlag(name, func(path string) error {
+	p.valueFlag(name, withPath(func(path string) error {
 		content, err := p.readFile(path)
 		if err != nil {
 			return err
 		}
 		return set(content)
-	})
+	}))
 }
 
 // switchFlag defines a boolean flag that adds an option.
@@ -180,12 +180,12 @@ func (p *parser) switchFlag(name string, option consulexec.Option) {
 
 // consulFlag defines a flag that overrides a setting of the client. As in `consul exec`,
 // an empty value has no effect.
-func (p *parser) consulFlag(name string, setting *string) {
+func (p *parser) consulFlag(name string, set setter) {
 	p.flags.Func(name, "", func(value string) error {
-		if value != "" {
-			*setting = value
+		if value == "" {
+			return nil
 		}
-		return nil
+		return set(value)
 	})
 }
 

@@ -1,0 +1,66 @@
+package cmdline
+
+import (
+	"fmt"
+	"os"
+	"os/user"
+	"path/filepath"
+	"strings"
+)
+
+// expandHome replaces ~ or ~user at the start of a path on this machine. Shells do that at the start of a
+// word, but not after the "=" of a flag.
+func expandHome(path string) (string, error) {
+	if !strings.HasPrefix(path, "~") {
+		return path, nil
+	}
+
+	name, _, _ := strings.Cut(filepath.ToSlash(path[1:]), "/")
+	home, err := homeOf(name)
+	if err != nil {
+		return "", fmt.Errorf("can't expand ~%s: %w; for a file of that name, write ./%s", name, err, path)
+	}
+	return home + path[1+len(name):], nil
+}
+
+// homeOf returns the home directory of a user, or of the current one if name is empty.
+func homeOf(name string) (string, error) {
+	if name == "" {
+		return os.UserHomeDir()
+	}
+
+	account, err := user.Lookup(name)
+	if err != nil {
+		return "", err
+	}
+	return account.HomeDir, nil
+}
+
+// withPath returns a setter that passes its value through expandHome.
+func withPath(set setter) setter {
+	return func(value string) error {
+		path, err := expandHome(value)
+		if err != nil {
+			return err
+		}
+		return set(path)
+	}
+}
+
+// setAddress applies -http-addr, whose value may have the path of a socket.
+func (p *parser) setAddress(address string) error {
+	const socketScheme = "unix://"
+
+	path, isSocket := strings.CutPrefix(address, socketScheme)
+	if !isSocket {
+		p.cfg.Consul.Address = address
+		return nil
+	}
+
+	path, err := expandHome(path)
+	if err != nil {
+		return err
+	}
+	p.cfg.Consul.Address = socketScheme + path
+	return nil
+}
