@@ -54,7 +54,7 @@ func (p *parser) defineSelectionFlags() {
 	p.valueFlag("exclude", p.excludeNodes)
 	p.switchFlag("without-servers", consulexec.WithoutServers())
 	p.switchFlag("without-down", consulexec.WithoutDown())
-	p.flags.BoolVar(&p.cfg.List, "list", false, "")
+	p.boolFlag("list", &p.cfg.List)
 }
 
 func (p *parser) defineCommandFlags() {
@@ -73,8 +73,8 @@ func (p *parser) defineCommandFlags() {
 
 func (p *parser) defineRunFlags() {
 	p.valueFlag("batches", p.setBatches)
-	p.flags.BoolVar(&p.cfg.DryRun, "dry-run", false, "")
-	p.flags.BoolVar(&p.cfg.Confirm, "confirm", false, "")
+	p.boolFlag("dry-run", &p.cfg.DryRun)
+	p.boolFlag("confirm", &p.cfg.Confirm)
 	p.valueFlag("concurrency", p.intOption(consulexec.WithConcurrency))
 	p.valueFlag("max-failures", p.intOption(consulexec.WithMaxFailures))
 	p.valueFlag("min-healthy-time", p.durationOption(func(d time.Duration) consulexec.Option {
@@ -87,7 +87,7 @@ func (p *parser) defineRunFlags() {
 	}))
 
 	p.valueFlag("command-timeout", p.durationOption(consulexec.WithCommandTimeout))
-	p.flags.BoolVar(&p.cfg.KillOnCancel, "kill-on-cancel", false, "")
+	p.boolFlag("kill-on-cancel", &p.cfg.KillOnCancel)
 	p.valueFlag("reason", p.stringOption(consulexec.WithReason))
 	p.valueFlag("recovery", p.durationOption(consulexec.WithRecovery))
 
@@ -101,13 +101,13 @@ func (p *parser) defineRunFlags() {
 
 func (p *parser) defineOutputFlags() {
 	p.valueFlag("format", p.setFormat)
-	p.flags.BoolVar(&p.cfg.Live, "live", false, "")
-	p.flags.BoolVar(&p.cfg.Lines, "lines", false, "")
-	p.flags.BoolVar(&p.cfg.OnlyNew, "only-new", false, "")
+	p.boolFlag("live", &p.cfg.Live)
+	p.boolFlag("lines", &p.cfg.Lines)
+	p.boolFlag("only-new", &p.cfg.OnlyNew)
 	p.valueFlag("output-dir", withPath(store(&p.cfg.OutputDir)))
 	p.valueFlag("failed-file", withPath(store(&p.cfg.FailedFile)))
-	p.flags.BoolVar(&p.cfg.Verbose, "verbose", false, "")
-	p.flags.BoolVar(&p.cfg.Version, "version", false, "")
+	p.boolFlag("verbose", &p.cfg.Verbose)
+	p.boolFlag("version", &p.cfg.Version)
 }
 
 func (p *parser) defineConsulFlags() {
@@ -133,8 +133,11 @@ func (p *parser) defineConsulFlags() {
 	p.flags.BoolFunc("demo", "", p.setDemo)
 
 	// `consul exec` has these flags. They have no effect here.
-	p.flags.Bool("stale", false, "")
-	p.flags.Duration("wait-repl", 0, "")
+	p.boolFlag("stale", new(bool))
+	p.valueFlag("wait-repl", func(value string) error {
+		_, err := parseDuration(value)
+		return err
+	})
 }
 
 // valueFlag defines a flag that refuses an empty value, which is usually the result of
@@ -167,10 +170,19 @@ func (p *parser) fileFlag(name string, set setter) {
 	}))
 }
 
+// boolFlag defines a boolean flag that sets a field.
+func (p *parser) boolFlag(name string, field *bool) {
+	p.flags.BoolFunc(name, "", func(value string) error {
+		on, err := parseBool(value)
+		*field = on
+		return err
+	})
+}
+
 // switchFlag defines a boolean flag that adds an option.
 func (p *parser) switchFlag(name string, option consulexec.Option) {
 	p.flags.BoolFunc(name, "", func(value string) error {
-		on, err := strconv.ParseBool(value)
+		on, err := parseBool(value)
 		if on {
 			p.addOption(option)
 		}
@@ -216,13 +228,21 @@ func (p *parser) intOption(newOption func(int) consulexec.Option) setter {
 
 func (p *parser) durationOption(newOption func(time.Duration) consulexec.Option) setter {
 	return func(value string) error {
-		d, err := time.ParseDuration(value)
+		d, err := parseDuration(value)
 		if err != nil {
 			return err
 		}
 		p.addOption(newOption(d))
 		return nil
 	}
+}
+
+func parseBool(value string) (bool, error) {
+	on, err := strconv.ParseBool(value)
+	if err != nil {
+		return false, errors.New("want true, false or no value")
+	}
+	return on, nil
 }
 
 func parseInt(value string) (int, error) {
@@ -284,7 +304,7 @@ func (p *parser) setBatches(list string) error {
 }
 
 func (p *parser) setIDTTL(value string) error {
-	ttl, err := time.ParseDuration(value)
+	ttl, err := parseDuration(value)
 	if err != nil {
 		return err
 	}
