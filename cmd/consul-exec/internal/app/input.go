@@ -17,14 +17,16 @@ const inputTimeout = time.Second
 const inputAdvice = "the command does not get it: " +
 	"add -stdin-file=- to pass it on, or </dev/null to ignore it"
 
-// checkIgnoredInput refuses input for -format=raw, which people use in place of ssh. The
-// other formats stand in for `consul exec`, so they only warn, and never wait.
+// checkIgnoredInput refuses input if a person is watching, and for -format=raw, which people use in
+// place of ssh. In scripts, the other formats stand in for `consul exec`, so they only warn, and never
+// wait.
 func (a *App) checkIgnoredInput() error {
 	if a.Config.HandlesInput {
 		return nil
 	}
 
-	if a.Config.Format != cmdline.FormatRaw {
+	isStrict := a.Screen.StderrIsTerminal || a.Config.Format == cmdline.FormatRaw
+	if !isStrict {
 		if stdin.Peek(a.Stdin, 0) == stdin.HasData {
 			a.Screen.Log("warning: standard input has data, but " + inputAdvice)
 		}

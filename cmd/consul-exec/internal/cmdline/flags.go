@@ -341,9 +341,9 @@ func (p *parser) setDemo(value string) error {
 	return nil
 }
 
-// readFile returns the content of a file, or of standard input if path is "-".
+// readFile returns the content of a file, or of standard input if path is "-" or /dev/stdin.
 func (p *parser) readFile(path string) (string, error) {
-	if path != "-" {
+	if path != "-" && path != "/dev/stdin" {
 		content, err := os.ReadFile(path)
 		return string(content), err
 	}

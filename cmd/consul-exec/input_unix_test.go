@@ -1,0 +1,51 @@
+//go:build unix
+
+package main
+
+import (
+	"testing"
+
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+)
+
+func TestIgnoredInputIsRefusedOnATerminal(t *testing.T) {
+	t.Parallel()
+
+	tests := []struct {
+		name      string
+		script    string // "$0" is the program
+		isRefused bool
+	}{
+		{name: "file", script: `"$0" bash -s <"$0"`, isRefused: true},
+		{name: "dry run", script: `"$0" -dry-run bash -s <"$0"`, isRefused: true},
+		{name: "open pipe", script: `mkfifo pipe; "$0" 'cat >app.conf' <>pipe >log`, isRefused: true},
+		{name: "passed on", script: `echo new | "$0" -stdin-file=- x`},
+		{name: "passed on by name", script: `echo new >file; "$0" -stdin-file=/dev/stdin x <file`},
+		{name: "no input", script: `"$0" x </dev/null`},
+		{name: "list", script: `"$0" -list <"$0"`},
+		{name: "log", script: `"$0" x <"$0" 2>log`},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+
+			cluster := fixture.NewCluster(t, fixture.AnsweringNode("a", "", 0))
+			cmd := newCommand(t, cluster.URL)
+			cmd.Dir = t.TempDir()
+			wrapInShell(cmd, test.script)
+			term := startInTerminal(t, cmd, 80)
+			status := term.wait()
+
+			if !test.isRefused {
+				if status != 0 {
+					t.Errorf("status %d, want 0; the terminal has %q", status, term.transcript)
+				}
+				return
+			}
+			if status != 1 || cluster.Executions("a") > 0 {
+				t.Errorf("status %d after %d commands, want 1 after none", status, cluster.Executions("a"))
+			}
+			fixture.CheckContains(t, "the terminal", term.transcript.String(), "-stdin-file=-", "</dev/null")
+		})
+	}
+}
