@@ -98,10 +98,11 @@ type config struct {
 	connection *consul.Connection // what the runs with this client share
 
 	// What the caller gets.
-	noOutput bool
-	noReplay bool
-	logger   *slog.Logger
-	handlers handlers
+	noOutput  bool
+	noReplay  bool
+	logger    *slog.Logger
+	handlers  handlers
+	onOutlook func(nodes.Outlook) // or nil; see package private
 
 	// options has the last valid call of each option, by the option's name.
 	options map[string]*optionCall

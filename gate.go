@@ -74,6 +74,8 @@ func (r *run) callGate(next []string) error {
 		soFar.Nodes[i].Stderr = bytes.Clone(n.Stderr)
 	}
 
+	r.reporter.reportOutlook()
+
 	var err error
 	r.watchdog.call(func() {
 		err = r.mode.untilStopped(r.ctx, func(ctx context.Context) error {

@@ -9,12 +9,14 @@ import (
 
 	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/nodes"
+	"github.com/consulexec/consulexec/internal/private"
 )
 
 // A reporter turns what has happened to the nodes into events, in the order that the callbacks
 // promise: the targets, then OnSubmit, then the nodes.
 type reporter struct {
 	listen         listener
+	onOutlook      func(nodes.Outlook) // or nil
 	log            *slog.Logger
 	nodes          *nodes.Set
 	commandTimeout time.Duration
@@ -59,7 +61,24 @@ func (p *reporter) flushTargets() {
 		return
 	}
 	p.targets = nil // first, because a callback may panic
+	p.reportOutlook()
 	p.emit(*event)
+}
+
+// reportOutlook tells the program what the run has before it. See [private.OnOutlook].
+func (p *reporter) reportOutlook() {
+	if p.onOutlook != nil {
+		p.onOutlook(p.nodes.Outlook())
+	}
+}
+
+func init() {
+	private.OnOutlook = func(fn func(nodes.Outlook)) any {
+		return Option(func(c *config) error {
+			c.onOutlook = fn
+			return nil
+		})
+	}
 }
 
 // flushNodes reports what has happened to nodes, even before submit.
@@ -119,6 +138,7 @@ func (p *reporter) emitBatch(names []string) {
 	}
 	p.numBatches++
 	p.log.Debug("batch", "number", p.numBatches, "nodes", len(names))
+	p.reportOutlook()
 	p.emit(Event{Type: EventBatch, Batch: p.numBatches, Nodes: names})
 }
 

@@ -103,6 +103,7 @@ func (e *Exec) newRun(ctx context.Context, client *consul.Client, listen listene
 
 	r.reporter = &reporter{
 		listen:         listen,
+		onOutlook:      cfg.onOutlook,
 		log:            client.Log,
 		nodes:          r.nodes,
 		commandTimeout: cfg.spec.Timeout,

@@ -53,16 +53,24 @@ func (s *Set) Forecast() [][]string {
 		}
 	}
 	s.skipAtLimit()
+	return s.laterBatches()
+}
 
+// laterBatches returns the batches of the nodes that are not admitted to one yet, if the command
+// succeeds wherever it has not ended.
+func (s *Set) laterBatches() [][]string {
 	successes := s.numSuccesses()
+	var waiting []string
 	for _, n := range s.nodes {
-		if n.isActive() && n.selected {
+		switch {
+		case n.Phase == Waiting && !n.admitted:
+			waiting = append(waiting, n.Name)
+		case n.selected && (n.isActive() || n.isCandidate()):
 			successes++
 		}
 	}
 
 	var batches [][]string
-	waiting := s.namesOf(func(n *Node) bool { return n.Phase == Waiting })
 	for len(waiting) > 0 {
 		size := min(batchSize(s.Config.Batches, s.numAlive, successes), len(waiting))
 		batches = append(batches, waiting[:size:size])

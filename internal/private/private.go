@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+
+	"github.com/consulexec/consulexec/internal/nodes"
 )
 
 // NarrowToNodes returns a consulexec.Option that is like WithNodes, but does not count as a selection
@@ -17,6 +19,11 @@ var NarrowToNodes func(names ...string) any
 // PlanSelection is like the method Plan of a *consulexec.Exec, and returns a *consulexec.Plan. But that
 // has all selected nodes, whatever earlier calls with the ID have done, and no batches.
 var PlanSelection func(ctx context.Context, exec any) (any, error)
+
+// OnOutlook returns a consulexec.Option that calls fn with what the run has before it. That happens on
+// the run's goroutine, just before EventTargets, each EventBatch and each call of the gate. fn must
+// not block.
+var OnOutlook func(fn func(nodes.Outlook)) any
 
 // Wording has the parts of the library's errors that depend on how its user gives the options. The
 // program replaces them when it is initialized, so that errors name its flags.
