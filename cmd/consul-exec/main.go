@@ -67,7 +67,7 @@ func runAndExit(cfg *cmdline.Config) {
 
 	// A signal or a failed write to standard output ends the run.
 	ctx, cancel := context.WithCancelCause(context.Background())
-	s := screen.New(cancel)
+	s := screen.New(func(err error) { cancel(app.WriteError{Err: err}) })
 	interrupted := cancelOnSignal(cancel, cfg, s)
 
 	status := run(ctx, cfg, s)

@@ -48,8 +48,8 @@ func cancelOnSignal(
 		cancel(interrupt)
 
 		s.DisableProgress()
-		if cfg.View == "" { // a view does not end the run that it shows
-			s.Log("ending the run; interrupt again to exit at once")
+		if cfg.View == "" { // a view has nothing to clean up
+			s.Log("cleaning up; interrupt again to exit at once")
 		}
 	}()
 	return interrupted

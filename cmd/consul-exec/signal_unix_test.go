@@ -21,7 +21,12 @@ import (
 func TestSignalEndsTheRunCleanly(t *testing.T) {
 	t.Parallel()
 
-	for _, sig := range []syscall.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP} {
+	reasons := map[syscall.Signal]string{
+		syscall.SIGINT:  "interrupted",
+		syscall.SIGTERM: "interrupted by a signal (terminated)",
+		syscall.SIGHUP:  "interrupted by a signal (hangup)",
+	}
+	for sig, reason := range reasons {
 		t.Run(sig.String(), func(t *testing.T) {
 			if sig == syscall.SIGHUP && signal.Ignored(sig) {
 				t.Skip("the tests run under nohup, and so would the program")
@@ -44,8 +49,8 @@ func TestSignalEndsTheRunCleanly(t *testing.T) {
 			checkEndedBy(t, cmd, sig)
 			fixture.CheckContains(t, "stdout", stdout.String(), "\n1 of 3 completed; running: web-[1-2]\n")
 			fixture.CheckSameLines(t, "stderr", stderr.String(),
-				"ending the run; interrupt again to exit at once\n"+
-					"consulexec: context canceled: "+sig.String()+
+				"cleaning up; interrupt again to exit at once\n"+
+					"consulexec: "+reason+
 					"; 2 of 3 nodes may still be running the command: web-1; web-2\n"+
 					"commands keep running when this program is interrupted; "+
 					"next time, -kill-on-cancel kills them\n")
@@ -70,7 +75,7 @@ func TestLostSessionIsNotCalledAnInterrupt(t *testing.T) {
 	fixture.CheckOmits(t, "stderr", stderr.String(), "interrupted")
 }
 
-func TestCtrlCSaysHowToStopAnIdempotentRun(t *testing.T) {
+func TestCtrlCPausesAnIdempotentRun(t *testing.T) {
 	t.Parallel()
 
 	cluster := exectest.NewServer(fixture.HangingNode("web-1")) // the ID's record remains
@@ -83,8 +88,15 @@ func TestCtrlCSaysHowToStopAnIdempotentRun(t *testing.T) {
 	checkEndedBy(t, term.cmd, syscall.SIGINT)
 
 	visible, _ := term.render(t)
-	fixture.CheckContains(t, "the terminal", visible,
-		`run consul-exec -stop='the web'\''s' with the same -prefix`, "\n==> web-1 (1): running\n")
+	fixture.CheckMatches(t, "the terminal", visible, `……
+==> web-1 (1): running
+consulexec: interrupted
+Paused: repeat the command to resume; it keeps running on web-1
+To give up instead, consul-exec -stop='the web'\''s' kills what is still running, and ends the run permanently
+0 ok, 1 running: web-1, in … s
+`)
+	fixture.CheckContains(t, "the colours", term.transcript.String(),
+		"\x1b[1;31mconsulexec: interrupted", "\x1b[1;33mPaused")
 }
 
 func TestCtrlCEndsOnlyTheFollowing(t *testing.T) {
@@ -104,7 +116,7 @@ func TestCtrlCEndsOnlyTheFollowing(t *testing.T) {
 
 	visible, _ := term.render(t)
 	fixture.CheckContains(t, "the terminal", visible, "this does not affect any run")
-	fixture.CheckOmits(t, "the terminal", visible, "ending the run", "canceled")
+	fixture.CheckOmits(t, "the terminal", visible, "cleaning up", "canceled")
 	checkOutcome(t, newCommand(t, cluster.URL, "-status=deploy"), outcome{status: 4, stdout: fixture.AnyText})
 
 	caller.Process.Signal(syscall.SIGTERM)
@@ -192,6 +204,7 @@ func TestClosedPipeEndsTheRun(t *testing.T) {
 	}
 	fixture.CheckContains(t, "stderr", stderr.String(),
 		"broken pipe", "may still be running the command: a")
+	fixture.CheckOmits(t, "stderr", stderr.String(), "context")
 }
 
 func TestRawPrintsStderrOfAKilledCommand(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 	"io"
 	"regexp"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
@@ -129,6 +130,8 @@ func TestConfirmAsksBeforeEachBatch(t *testing.T) {
 			if status := term.wait(); status != test.wantStatus {
 				t.Errorf("status %d, want %d", status, test.wantStatus)
 			}
+			fixture.CheckContains(t, "the colours", term.transcript.String(),
+				"\x1b[1;33mbatch 1 of 2: run it on web-1?", "\x1b[1mbatch 1 of 2: web-1")
 			visible := colorPattern.ReplaceAllString(term.transcript.String(), "")
 			fixture.CheckContains(t, "the terminal", visible, "selected all 3 nodes", test.wantLine)
 			fixture.CheckOmits(t, "the terminal", visible, "running on")
@@ -157,16 +160,16 @@ func TestConfirmFollowsTheWaitForHealth(t *testing.T) {
 
 	visible, _ := term.render(t)
 	fixture.CheckMatches(t, "the terminal", visible, `……
-batch 1: web-1
+batch 1 of 2: web-1
 waiting for web-1 to stay healthy
 ==> web-1 (1): finished with exit code 0
 so far: 1 ok
-run it on web-2? [y/N]
+batch 2 of 2: run it on web-2? [y/N]
 y
 ……==> web-1: unhealthy: check node is critical
 so far: 0 ok, 1 failed: web-1 (unhealthy)
 asking again, because …
-run it on web-2? [y/N]
+batch 2 of 2: run it on web-2? [y/N]
 n
 ……`)
 }
@@ -185,6 +188,81 @@ func TestConfirmAsksWhenTheScriptComesFromStandardInput(t *testing.T) {
 	if status := term.wait(); status != 0 {
 		t.Errorf("status %d, want 0; the terminal has %q", status, term.transcript)
 	}
+}
+
+func TestConfirmShowsTheSelectionAndPauses(t *testing.T) {
+	t.Parallel()
+
+	const (
+		selection = "selected all 3 nodes: web-[1-3]\n"
+		first     = "batch 1 of 3: run it on web-1? [y/N]\ny\n"
+		second    = "so far: 1 ok\nbatch 2 of 3: run it on web-2? [y/N]\nn\n"
+		preview   = "==> web-1 (1): finished with exit code 0\n    restarted\n"
+		paused    = "…you did not say yes…\nPaused: repeat the command to resume\nTo give up instead, …\n"
+	)
+	tests := []struct {
+		name   string
+		script string
+		want   string
+	}{
+		{
+			name:   "terminal",
+			script: `"$0" "$@"`,
+			want:   selection + first + "batch 1 of 3: web-1\n    web-1: restarted\n" + second + paused + "…\n",
+		},
+		{
+			name:   "piped through cat",
+			script: `"$0" "$@" 2>&1 | cat`,
+			want:   "……" + selection + "……batch 1 of 3: web-1\n……" + paused + "…\n",
+		},
+		{
+			name:   "redirected",
+			script: `"$0" "$@" </dev/null >/dev/null 2>&1`,
+			want:   selection + first + preview + second,
+		},
+		{
+			name:   "piped answers do not count",
+			script: `yes | "$0" "$@" >/dev/null 2>&1`,
+			want:   selection + first + preview + second,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+
+			cluster := exectest.NewServer( // the ID's record remains
+				fixture.AnsweringNode("web-1", "restarted\n", 0),
+				fixture.AnsweringNode("web-2", "", 0),
+				fixture.AnsweringNode("web-3", "", 0))
+			defer cluster.Close()
+			cmd := newCommand(t, cluster.URL, "-id=deploy", "-batches=1", "-confirm", "x")
+			wrapInShell(cmd, test.script)
+			term := startInTerminal(t, cmd, 80)
+
+			term.transcript.waitFor(t, `run it on web-1\?`)
+			term.typeKeys(t, "y\n")
+			term.transcript.waitFor(t, `run it on web-2\?`)
+			term.typeKeys(t, "n\n")
+			term.wait()
+
+			visible, _ := term.render(t)
+			fixture.CheckMatches(t, "the terminal", visible, test.want)
+			if first, second := cluster.Executions("web-1"), cluster.Executions("web-2"); first != 1 || second != 0 {
+				t.Errorf("web-1 and web-2 ran %d and %d commands, want 1 and 0", first, second)
+			}
+		})
+	}
+}
+
+func TestConfirmNeedsATerminal(t *testing.T) {
+	t.Parallel()
+
+	cluster := fixture.NewCluster(t, fixture.AnsweringNode("web-1", "", 0))
+	cmd := newCommand(t, cluster.URL, "-confirm", "x")
+	cmd.Stdin = strings.NewReader("y\n")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // without the terminal of the tests
+
+	checkOutcome(t, cmd, outcome{status: 1, stderr: "-confirm asks on a terminal, and this process has none…\n"})
 }
 
 func TestDemoRunsOnThisMachineOnly(t *testing.T) {

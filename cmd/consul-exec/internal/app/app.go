@@ -16,6 +16,8 @@ import (
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/format"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
+	"github.com/consulexec/consulexec/internal/nodes"
+	"github.com/consulexec/consulexec/internal/private"
 )
 
 // An App is one invocation of the program.
@@ -25,12 +27,13 @@ type App struct {
 	Screen *screen.Screen
 	Stdin  *os.File
 
-	log      *format.VerboseLog
-	lockWait *lockWait
-	warnings *healthWarnings
-	asking   chan struct{}       // nil without -confirm; see prompt.asking
-	preview  *format.Preview     // nil without -confirm
-	options  []consulexec.Option // those of Config, and those that Run adds
+	log       *format.VerboseLog
+	lockWait  *lockWait
+	warnings  *healthWarnings
+	announcer *announcer
+	old       format.OldNodes
+	prompt    *prompt             // nil without -confirm
+	options   []consulexec.Option // those of Config, and those that Run adds
 }
 
 // Run does what the command line asks for, and returns the exit status of the program.
@@ -88,14 +91,18 @@ func (a *App) prepareOptions() error {
 	}
 	a.options = append(a.options, consulexec.WithLogger(slog.New(handler)))
 
+	a.old = make(format.OldNodes)
+	a.announcer = newAnnouncer(a.Config, a.Screen)
+	setOutlook := func(outlook nodes.Outlook) { a.announcer.outlook = outlook }
+	onOutlook, _ := private.OnOutlook(setOutlook).(consulexec.Option)
+	a.options = append(a.options, onOutlook)
+
 	if a.Config.Confirm {
-		answers, err := a.openAnswers()
+		prompt, err := a.newPrompt()
 		if err != nil {
 			return err
 		}
-		a.preview = format.NewPreview(a.Config, a.Screen)
-		prompt := newPrompt(a.Screen, a.preview, answers)
-		a.asking = prompt.asking
+		a.prompt = prompt
 		a.options = append(a.options, consulexec.WithGate(prompt.ask))
 	}
 	return nil

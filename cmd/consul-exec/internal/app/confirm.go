@@ -10,54 +10,28 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"time"
 
 	"golang.org/x/term"
 
 	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/format"
-	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 )
 
-var errNoTerminal = errors.New(
-	"-confirm asks on a terminal, but standard input or standard error is not one")
-
-// openAnswers returns the input from which -confirm reads its answers. It stays open until
-// the program ends.
-func (a *App) openAnswers() (io.Reader, error) {
-	// A dry run asks nothing, and must not consume input.
-	if a.Config.DryRun {
-		return strings.NewReader(""), nil
-	}
-
-	if !a.Screen.StderrIsTerminal {
-		return nil, errNoTerminal
-	}
-	if term.IsTerminal(int(a.Stdin.Fd())) {
-		return a.Stdin, nil
-	}
-
-	// Input that nothing reads was probably meant as answers, as in `yes | consul-exec`.
-	if !a.Config.HandlesInput {
-		return nil, errNoTerminal
-	}
-
-	// Standard input had the script or a file, so read from the terminal itself, as ssh does.
-	path := "/dev/tty"
-	if runtime.GOOS == "windows" {
-		path = "CONIN$"
-	}
-	terminal, err := os.Open(path)
-	if err != nil {
-		return nil, fmt.Errorf("%w: %w", errNoTerminal, err)
-	}
-	return terminal, nil
-}
+// errDeclined ends a run whose user has not approved a batch.
+var errDeclined = errors.New("you did not say yes")
 
 // A prompt asks the questions of -confirm.
 type prompt struct {
-	screen  *screen.Screen
-	preview *format.Preview
+	announcer *announcer
+	preview   *format.Preview
+
+	// screen is the program's own if isRedirected is false. Otherwise it writes to the terminal
+	// directly, because the user may see nothing of standard error.
+	screen       *screen.Screen
+	isRedirected bool
 
 	// answers holds at most one line that the user has typed. It is closed at the end of
 	// the input.
@@ -72,10 +46,56 @@ type prompt struct {
 
 // newPrompt starts to read answers. Reading continues until the input or the program
 // ends, so that lines typed between two questions can be discarded.
-func newPrompt(s *screen.Screen, preview *format.Preview, input io.Reader) *prompt {
-	p := &prompt{screen: s, preview: preview, answers: make(chan string, 1), asking: make(chan struct{})}
+func (a *App) newPrompt() (*prompt, error) {
+	p := &prompt{
+		announcer:    a.announcer,
+		screen:       a.Screen,
+		isRedirected: !a.Screen.StderrIsTerminal,
+		answers:      make(chan string, 1),
+		asking:       make(chan struct{}),
+	}
+
+	// A dry run asks nothing, and must not consume input.
+	if a.Config.DryRun {
+		return p, nil
+	}
+
+	// The files stay open until the program ends.
+	input := a.Stdin
+	if !term.IsTerminal(int(input.Fd())) {
+		var err error
+		if input, err = openTerminal("CONIN$", os.O_RDONLY); err != nil {
+			return nil, err
+		}
+	}
+	if p.isRedirected {
+		output, err := openTerminal("CONOUT$", os.O_WRONLY)
+		if err != nil {
+			return nil, err
+		}
+		p.screen = &screen.Screen{Stderr: output, StderrIsTerminal: true}
+	}
+
+	showsOutput := a.Config.Format != cmdline.FormatText || !a.Screen.StdoutIsTerminal
+	p.preview = format.NewPreview(p.screen, showsOutput, a.old)
 	go p.readAnswers(input)
-	return p
+	return p, nil
+}
+
+// openTerminal opens the terminal of the process, as ssh and sudo do for a password. Windows has one
+// name for its input, and another for its output.
+func openTerminal(windowsName string, flag int) (*os.File, error) {
+	name := "/dev/tty"
+	if runtime.GOOS == "windows" {
+		name = windowsName
+	}
+
+	terminal, err := os.OpenFile(name, flag, 0)
+	if err != nil {
+		return nil, fmt.Errorf("-confirm asks on a terminal, and this process has none (%w): "+
+			"leave the flag out, or use ssh -t; -dry-run shows the batches", err)
+	}
+	return terminal, nil
 }
 
 func (p *prompt) readAnswers(input io.Reader) {
@@ -93,6 +113,9 @@ func (p *prompt) readAnswers(input io.Reader) {
 // ask is the gate of the run. It returns nil if the user approves the next batch.
 func (p *prompt) ask(ctx context.Context, next []string, soFar *consulexec.Result) error {
 	p.asking <- struct{}{}
+	if p.isRedirected {
+		p.catchUp()
+	}
 	p.preview.Show(soFar)
 	if slices.Equal(next, p.approved) {
 		p.screen.Log("asking again, because the state of the nodes changed before this batch could begin")
@@ -104,16 +127,28 @@ func (p *prompt) ask(ctx context.Context, next []string, soFar *consulexec.Resul
 	default:
 	}
 
-	p.screen.Log(fmt.Sprintf("run it on %s? [y/N]", nodeset.Brief(next)))
+	p.screen.Highlight(screen.Question, p.announcer.question(next))
 	select {
 	case <-ctx.Done():
 		return ctx.Err()
 	case answer := <-p.answers:
 		if !isYes(answer) {
-			return errors.New("you did not say yes")
+			return errDeclined
 		}
 		p.approved = next
 		return nil
+	}
+}
+
+// catchUp prepares the terminal for a question if standard error goes elsewhere.
+func (p *prompt) catchUp() {
+	// A program such as tee may be copying earlier lines to the terminal. The question has to be last.
+	time.Sleep(idleTime)
+
+	if isFirstQuestion := p.approved == nil; isFirstQuestion {
+		for _, line := range p.announcer.opening {
+			p.screen.Log(line)
+		}
 	}
 }
 

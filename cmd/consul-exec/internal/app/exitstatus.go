@@ -1,6 +1,7 @@
 package app
 
 import (
+	"context"
 	"slices"
 	"syscall"
 
@@ -27,10 +28,28 @@ type Interrupt struct {
 	Signal syscall.Signal
 }
 
-func (i Interrupt) Error() string { return i.Signal.String() }
+func (i Interrupt) Error() string {
+	if i.Signal == syscall.SIGINT {
+		return "interrupted"
+	}
+	return "interrupted by a signal (" + i.Signal.String() + ")"
+}
+
+// Is matches [context.Canceled], so that the library does not add the words "context canceled".
+func (Interrupt) Is(target error) bool { return target == context.Canceled }
 
 // Status returns the exit status that shells report for a process that the signal has ended.
 func (i Interrupt) Status() int { return 128 + int(i.Signal) }
+
+// A WriteError is the cause with which a failed write to standard output cancels the context of [App.Run].
+type WriteError struct {
+	Err error
+}
+
+func (e WriteError) Error() string { return e.Err.Error() }
+
+// Is matches [context.Canceled], as for an [Interrupt].
+func (WriteError) Is(target error) bool { return target == context.Canceled }
 
 // ErrorStatus returns the exit status for a failure of the program itself.
 func ErrorStatus(cfg *cmdline.Config) int {

@@ -6,11 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/format"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 )
 
 // finish writes the files and prints the messages that end a run. It returns the exit
@@ -27,9 +29,17 @@ func (r *run) finish(ctx context.Context, result *consulexec.Result) int {
 		status = interrupt.Status()
 	}
 
+	// A person reads the end of the screen, so the output of the nodes must not follow the reason for a
+	// stop. In a pipe, the last line is that of standard output.
+	isInteractive := format.IsInteractive(r.cfg, r.screen)
+	hasReport := r.filter.hasAnythingToReport(result)
+	allErrs := errors.Join(result.Err(), errors.Join(fileErrs...))
+	if hasReport && isInteractive {
+		r.printer.End(result, allErrs, status)
+	}
+
 	r.logReplay(result)
-	if r.filter.hasAnythingToReport(result) {
-		r.logWarnings()
+	if hasReport {
 		r.logMissingOutput(result)
 		r.logUnverified(result)
 		r.logRunError(result, status)
@@ -37,9 +47,12 @@ func (r *run) finish(ctx context.Context, result *consulexec.Result) int {
 	for _, err := range fileErrs {
 		r.screen.Log(err.Error())
 	}
-	r.logAdviceOnRunning(ctx, result)
-	if r.filter.hasAnythingToReport(result) {
-		r.printer.End(result, errors.Join(result.Err(), errors.Join(fileErrs...)), status)
+	r.logAdvice(ctx, result)
+
+	if hasReport && isInteractive {
+		format.PrintSummary(r.screen, result)
+	} else if hasReport {
+		r.printer.End(result, allErrs, status)
 	}
 
 	// The run's error does not have a write that failed after the last node had ended.
@@ -70,7 +83,8 @@ func (r *run) writeFiles(ctx context.Context, result *consulexec.Result, status 
 	return errs
 }
 
-// logReplay says which results are those of an earlier call with the same ID.
+// logReplay says which results are those of another call with the same ID, unless the run has said so at
+// its start.
 func (r *run) logReplay(result *consulexec.Result) {
 	if r.cfg.View == cmdline.ViewOutput {
 		return // all of them are
@@ -87,18 +101,19 @@ func (r *run) logReplay(result *consulexec.Result) {
 	})
 	ran := nodeNames(result, func(node consulexec.NodeResult) bool {
 		// Stop reports a killed command before the call that has started it can.
-		return node.Replayed && !format.HasRefused(node) && node.State != consulexec.StateKilled
+		hasRun := node.Replayed && !format.HasRefused(node) && node.State != consulexec.StateKilled
+		return hasRun && !r.announcer.named[node.Node]
 	})
 
 	if len(ran) > 0 {
 		r.screen.Log("replayed: " + nodeset.Brief(ran) +
-			" ran the command for an earlier call with this ID, and did not run it again")
+			" ran the command for another call with this ID, and did not run it again")
 	}
 	if len(refused) > 0 {
 		r.screen.Log("replayed: " + nodeset.Brief(refused) +
 			" refused the job of an earlier call with this ID; only a new ID runs the command there")
 	}
-	if len(ran)+len(refused) == 0 && result.Replayed {
+	if len(ran)+len(refused)+len(r.announcer.named) == 0 && result.Replayed {
 		r.screen.Log("replayed: an earlier call with this ID has reported the same outcome")
 	}
 }
@@ -113,8 +128,8 @@ func (r *run) logMissingOutput(result *consulexec.Result) {
 	if r.cfg.Format != cmdline.FormatRaw && !printsAllOutput {
 		return
 	}
-	if errors.Is(result.Err(), consulexec.ErrStopped) {
-		return // the nodes were not asked for it
+	if !result.Done {
+		return // the nodes may not have been asked for it
 	}
 	if names := nodeNames(result, format.IsReplayedWithoutOutput); len(names) > 0 {
 		r.screen.Log("output is missing: " + nodeset.Brief(names) +
@@ -160,7 +175,7 @@ func (r *run) logRunError(result *consulexec.Result, status int) {
 		message = format.RunErrorText(result)
 	}
 	if message != "" {
-		r.screen.Log(message)
+		r.screen.Highlight(screen.Alert, message)
 	}
 }
 
@@ -179,26 +194,57 @@ func statusSaysAll(result *consulexec.Result, status int) bool {
 	return true
 }
 
-// logAdviceOnRunning says what to do about commands that keep running after the program has exited.
-func (r *run) logAdviceOnRunning(ctx context.Context, result *consulexec.Result) {
-	isRunning := func(node consulexec.NodeResult) bool {
-		return node.State == consulexec.StateRunning
+// logAdvice says what to do about a run that has work left, or whose commands keep running.
+func (r *run) logAdvice(ctx context.Context, result *consulexec.Result) {
+	isRunning := slices.ContainsFunc(result.Nodes, hasState(consulexec.StateRunning))
+	isCanceled := !result.Done && ctx.Err() != nil
+
+	switch {
+	case r.cfg.View == cmdline.ViewOutput && isRunning && !result.Done:
+		r.screen.Log(stoppedLooking)
+	case r.cfg.View == cmdline.ViewOutput && isRunning:
+		r.screen.Log("a call is still at work, or has just crashed; -follow=" +
+			format.QuoteID(r.cfg.ViewedID) + " waits for the end of the run")
+	case r.cfg.ID != "" && r.cfg.Demo == "": // the cluster of -demo ends with the program
+		r.logAdviceOnID(result, isCanceled)
+	case isRunning && isCanceled && !r.cfg.KillOnCancel:
+		r.screen.Log("commands keep running when this program is interrupted; " +
+			"next time, -kill-on-cancel kills them")
 	}
-	if r.cfg.KillOnCancel || !slices.ContainsFunc(result.Nodes, isRunning) {
+}
+
+// logAdviceOnID says how to resume a run with an ID that was cut short, and how to end it.
+func (r *run) logAdviceOnID(result *consulexec.Result, isCanceled bool) {
+	err := result.Err()
+	if result.Done || errors.Is(err, consulexec.ErrStopped) {
+		return
+	}
+
+	// After other errors, the command line or the cluster has to change first.
+	isLeftToOutage := result.Retryable && result.Submitted
+	running := nodeNames(result, hasState(consulexec.StateRunning))
+	isPaused := isCanceled || errors.Is(err, errDeclined) || isLeftToOutage
+	if !isPaused && running == nil {
 		return
 	}
 
 	switch {
-	case r.cfg.View == cmdline.ViewOutput && !result.Done:
-		r.screen.Log(stoppedLooking)
-	case r.cfg.View == cmdline.ViewOutput:
-		r.screen.Log("a call is still at work, or has just crashed; -follow=" +
-			format.QuoteID(r.cfg.ViewedID) + " waits for the end of the run")
-	case r.cfg.ID != "":
-		r.screen.Log("to kill the commands, run consul-exec -stop=" + cmdline.ShellQuote(r.cfg.ID) +
-			" with the same -prefix and -datacenter, if any")
-	case ctx.Err() != nil:
-		r.screen.Log("commands keep running when this program is interrupted; " +
-			"next time, -kill-on-cancel kills them")
+	case r.lockWait.isWaiting():
+		r.screen.Highlight(screen.Question, "Not paused: another call with this ID is at work, and continues")
+	case isPaused && !errors.Is(err, consulexec.ErrFailureLimit): // that error says how to continue
+		message := "Paused: repeat the command to resume"
+		if running != nil {
+			message += "; it keeps running on " + nodeset.Brief(running)
+		}
+		r.screen.Highlight(screen.Question, message)
 	}
+
+	stop := append([]string{"consul-exec"}, r.cfg.LocationFlags...)
+	stop = append(stop, "-stop="+cmdline.ShellQuote(r.cfg.ID))
+	r.screen.Log("To give up instead, " + strings.Join(stop, " ") +
+		" kills what is still running, and ends the run permanently")
+}
+
+func hasState(state consulexec.State) func(consulexec.NodeResult) bool {
+	return func(node consulexec.NodeResult) bool { return node.State == state }
 }

@@ -29,6 +29,8 @@ const (
 
 	criticalCheck = "check service:web is critical"
 	web1Unhealthy = "==> web-1: unhealthy: " + criticalCheck + "\n"
+	web1Critical  = "waiting for web-1 to become healthy: " + criticalCheck + "\n"
+	web1Alone     = "selected 1 node: web-1\nbatch 1 of 1: web-1\n"
 )
 
 // withWebService runs a parallel test in a bubble, with the nodes web-[1-3]. Their service web has a
@@ -87,7 +89,7 @@ func TestTerminalShowsAnUnhealthyCanary(t *testing.T) {
 			status: 2,
 			stdout: "    web-1: released\n" +
 				"0 ok, 1 failed: web-1 (unhealthy), 2 skipped: web-[2-3], in 6.… s\n",
-			stderr: "running on 3 nodes: web-[1-3]\nbatch 1: web-1\n" +
+			stderr: "selected 3 nodes: web-[1-3]\nbatch 1 of 2: web-1\n" +
 				"waiting for web-1 to stay healthy\n" +
 				"waiting for web-1 to become healthy: " + criticalCheck + "\n" +
 				web1Unhealthy +
@@ -100,8 +102,8 @@ func TestTerminalShowsAnUnhealthyCanary(t *testing.T) {
 			name:   "after the recovery",
 			flags:  "-id=deploy " + healthRollout,
 			stdout: "……\n3 ok, in … s\n",
-			stderr: "waiting for web-1 to stay healthy\nrunning on 2 of 3 nodes…\nbatch 1: web-[2-3]\n" +
-				"waiting for web-[1-3] to stay healthy\nreplayed: web-1 …\n",
+			stderr: "replayed: web-1 …\nselected 2 more nodes: web-[2-3]\nwaiting for web-1 to stay healthy\n" +
+				"batch 1 of 1: web-[2-3]\nwaiting for web-[1-3] to stay healthy\n",
 		})
 	}, "web-1")
 }
@@ -110,6 +112,7 @@ func TestUnhealthyNodeIsUnhealthyInEveryFormat(t *testing.T) {
 	const (
 		all       = "-service-name=web -batches=3 -max-failures=2 -min-healthy-time=6s -healthy-deadline=6s "
 		runError  = "consulexec: 1 of 3 nodes failed: web-1: unhealthy (" + criticalCheck + ")\n"
+		log       = "selected 3 nodes: web-[1-3]\nbatch 1 of 1: web-[1-3]\n" + web1Critical
 		heading   = "==> web-1 (1): unhealthy: " + criticalCheck + "\n"
 		completed = "3 / 3 node(s) completed / acknowledged\n"
 		object    = `"unhealthy":{"node":"web-1","check_id":"service:web","status":"critical"}`
@@ -119,20 +122,21 @@ func TestUnhealthyNodeIsUnhealthyInEveryFormat(t *testing.T) {
 			flags:  all + "-nodes=web-1",
 			status: 2,
 			stdout: "    web-1: released\n    web-1:\n==> web-1: finished with exit code 0\n" + oneCompleted,
-			stderr: web1Unhealthy + "consulexec: 1 of 1 nodes failed: web-1: unhealthy …\n",
+			stderr: web1Alone + "waiting for web-1 to stay healthy\n" + web1Critical + web1Unhealthy +
+				"consulexec: 1 of 1 nodes failed: web-1: unhealthy …\n",
 		},
 		{
 			flags:  all + "-format=group",
 			status: 2,
 			stdout: "==> web-[2-3] (2): finished with exit code 0\n    released\n" +
 				heading + "    released\n" + completed,
-			stderr: runError,
+			stderr: log + runError,
 		},
 		{
 			flags:  all + "-format=diff",
 			status: 2,
 			stdout: "==> web-[2-3] (2): finished with exit code 0\n" + heading + completed,
-			stderr: runError,
+			stderr: log + runError,
 		},
 		{
 			flags:  all + "-format=json",
@@ -172,7 +176,12 @@ func TestOnlyNewDoesNotHideAnUnhealthyNode(t *testing.T) {
 	withWebService(t, func(t *testing.T, p program) {
 		p.check(t,
 			call{name: "first call", flags: flags, status: 2, stdout: anyText, stderr: anyText},
-			call{flags: flags, status: 2, stdout: "1 of 3 completed; …\n", stderr: web1Unhealthy + "…\n"},
+			call{
+				flags:  flags,
+				status: 2,
+				stdout: "1 of 3 completed; …\n",
+				stderr: "replayed: web-1 …\nselected 2 more nodes: …\n" + web1Critical + web1Unhealthy + "…\n",
+			},
 			call{flags: flags + "-format=group", status: 2, stdout: groups, stderr: anyText},
 			call{flags: flags + "-format=diff", status: 2, stdout: groups, stderr: anyText},
 		)
@@ -190,7 +199,8 @@ func TestUnhealthyNodeOfAnotherCallFailsTheRun(t *testing.T) {
 			flags:  flags + "-nodes=web-2 -output-dir=" + dir,
 			status: 2,
 			stdout: "0 ok, 1 skipped: web-2, in … s\n",
-			stderr: "waiting for web-1 …\n" + web1Unhealthy + "…(failed in other calls: web-1, …\n",
+			stderr: "selected 1 node: web-2\n" + web1Critical + web1Unhealthy +
+				"…(failed in other calls: web-1, …\n",
 		})
 		if files, err := os.ReadDir(dir); err != nil || len(files) > 0 {
 			t.Errorf("-output-dir has %v, with the error %v; want no file", files, err)
@@ -241,7 +251,8 @@ func TestCancelledWaitLeavesNodesUnverified(t *testing.T) {
 			flags:  healthRollout + "-id=deploy -nodes=web-1",
 			status: 1,
 			stdout: anyText,
-			stderr: unverified + "consulexec: context deadline exceeded; 1 of 1 nodes unverified\n",
+			stderr: web1Alone + "waiting for web-1 to stay healthy\n" + unverified +
+				"consulexec: context deadline exceeded; 1 of 1 nodes unverified\nPaused: …\nTo give up …\n",
 		})
 		p.checkView(t, "-status=deploy", outcome{
 			status: 3,
@@ -271,7 +282,8 @@ func TestStopShowsAnUnhealthyNode(t *testing.T) {
 
 		got := p.run(t, "-stop=deploy")
 
-		fixture.CheckMatches(t, "stdout", got.stdout, web1Unhealthy)
+		fixture.CheckMatches(t, "stdout", got.stdout,
+			"stopped deploy: …\nhad finished:   web-1 (unhealthy: "+criticalCheck+")\nwill never run: web-[2-3]\n")
 	}, "web-1")
 }
 
@@ -332,17 +344,19 @@ func TestWarningsAboutChecksNeedNoVerbose(t *testing.T) {
 		flags   = "-service-name=web -nodes=web-1 -batches=1 -min-healthy-time=6s "
 		noCheck = "warning: service web has no health check on web-1, so -min-healthy-time would not …\n"
 		tooSlow = "warning: check serfHealth on web-1 runs every 10s, so -min-healthy-time=6s may miss …\n"
+		waiting = "waiting for web-1 to stay healthy\n"
+		log     = web1Alone + noCheck + waiting
 	)
 	withFleet(t, func(t *testing.T, p program) {
 		p.check(t,
-			call{flags: flags, stdout: anyText, stderr: noCheck},
-			call{flags: flags + "-verbose", stdout: anyText, stderr: noCheck},
-			call{name: "first call", flags: flags + "-id=a -only-new", stdout: anyText, stderr: noCheck},
+			call{flags: flags, stdout: anyText, stderr: log},
+			call{flags: flags + "-verbose", stdout: anyText, stderr: log},
+			call{name: "first call", flags: flags + "-id=a -only-new", stdout: anyText, stderr: log},
 			call{name: "cron must send no mail", flags: flags + "-id=a -only-new"},
 		)
 
 		p.setCheckField(`"Interval":"10s"`)
-		p.check(t, call{flags: flags, stdout: anyText, stderr: noCheck + tooSlow})
+		p.check(t, call{flags: flags, stdout: anyText, stderr: web1Alone + noCheck + tooSlow + waiting})
 	})
 }
 

@@ -153,11 +153,12 @@ func TestStopEndsRunningAndLaterCalls(t *testing.T) {
 		time.Sleep(time.Second) // for the command to start
 
 		got := p.run(t, "-stop=deploy")
-		if want := (outcome{stdout: "==> hangs: killed\n"}); got != want {
+		if want := (outcome{stdout: stoppedDeploy + "killed:         hangs\n"}); got != want {
 			t.Errorf("-stop: got %+v, want %+v", got, want)
 		}
 		background.Wait()
 
+		stopped.stderr = "replayed: hangs …\n" + stopped.stderr
 		p.check(t, stopped)
 	}, fixture.HangingNode("hangs"))
 }
@@ -168,7 +169,8 @@ func TestStopFailsForAnUnusedID(t *testing.T) {
 		if got.status != 1 || got.stdout != "" {
 			t.Errorf("got %+v, want status 1 and no output", got)
 		}
-		fixture.CheckContains(t, "stderr", got.stderr, "it is now stopped")
+		fixture.CheckMatches(t, "stderr", got.stderr,
+			"nothing was stopped: no call has used the ID unused\n-list-runs …\n… is now blocked for 30 days\n")
 	})
 }
 
@@ -179,11 +181,18 @@ func TestRepeatedCallPrintsTheCompleteOutcome(t *testing.T) {
 		failed = "consulexec: 1 of 2 nodes failed: …\n"
 	)
 	withFleet(t, func(t *testing.T, p program) {
-		p.check(t, call{name: "first call", flags: flags, status: 2, stdout: stdout, stderr: failed})
+		p.check(t, call{
+			name:   "first call",
+			flags:  flags,
+			status: 2,
+			stdout: stdout,
+			stderr: "selected 2 nodes: fails,web-1\n" + failed,
+		})
 
 		got := p.run(t, strings.Fields(flags+" x")...)
 		fixture.CheckSameLines(t, "stdout of the repeated call", got.stdout, stdout)
-		fixture.CheckMatches(t, "its stderr", got.stderr, "replayed: fails,web-1 …\n"+failed)
+		fixture.CheckMatches(t, "its stderr", got.stderr,
+			"replayed: fails,web-1 …\n==> web-1: its output is old, from an earlier call\n"+failed)
 		if got.status != 2 {
 			t.Errorf("its status is %d, want 2", got.status)
 		}
@@ -265,8 +274,9 @@ func TestStopTakesExcludeAndReason(t *testing.T) {
 			t.Errorf("with nothing but a typo: got %+v, want status 1", got)
 		}
 
-		if got := p.run(t, "-stop=deploy", "-exclude=hangs"); got != (outcome{}) {
-			t.Errorf("got %+v, want success without output", got)
+		want := outcome{stdout: stoppedDeploy + "excluded:       hangs (the command may still be running)\n"}
+		if got := p.run(t, "-stop=deploy", "-exclude=hangs"); got != want {
+			t.Errorf("got %+v, want %+v", got, want)
 		}
 		fixture.CheckContains(t, "stderr", p.run(t, "-id=deploy", "-node=hangs", "x").stderr, "(retired)")
 	}, fixture.HangingNode("hangs"))

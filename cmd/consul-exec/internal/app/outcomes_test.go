@@ -11,7 +11,7 @@ import (
 func TestNodeThatRefusesHasNotRunTheCommand(t *testing.T) {
 	const (
 		flags    = "-id=x -nodes=full-[1-2],web-1 "
-		replayed = "replayed: web-1 ran the command …\nreplayed: full-[1-2] refused the job …\n"
+		replayed = "replayed: web-1 already ran the command …\nreplayed: full-[1-2] refused the job …\n"
 	)
 	refuses := exectest.RefuseJobs("the disk is full")
 
@@ -35,7 +35,8 @@ func TestNodeThatRefusesHasNotRunTheCommand(t *testing.T) {
 				name:   "no reference for a diff, although they are the most",
 				flags:  flags + "-format=diff",
 				status: 2,
-				stdout: "==> web-1 (1): finished with exit code 0\n==> full-[1-2] (2): refused the job\n…\n",
+				stdout: "==> web-1 (1): finished with exit code 0 (old output)\n" +
+					"==> full-[1-2] (2): refused the job\n…\n",
 				stderr: anyText,
 			},
 			call{
@@ -54,7 +55,7 @@ func TestNodeThatRefusesHasNotRunTheCommand(t *testing.T) {
 		)
 
 		stopped := p.run(t, "-stop=x")
-		fixture.CheckContains(t, "-stop", stopped.stdout, "==> full-1: refused the job\n")
+		fixture.CheckContains(t, "-stop", stopped.stdout, "will never run: full-[1-2] (refused the job)\n")
 	}, exectest.Node("full-1", refuses), exectest.Node("full-2", refuses))
 }
 

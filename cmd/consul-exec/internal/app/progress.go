@@ -27,7 +27,7 @@ type end struct {
 }
 
 // progress tracks the nodes of a run for the progress line, and for the messages that say
-// where the command runs and what the run is waiting for. It prints nothing itself.
+// what the run is waiting for. It prints nothing itself.
 type progress struct {
 	cfg       *cmdline.Config
 	startedAt time.Time
@@ -38,10 +38,6 @@ type progress struct {
 	numEnded  map[end]int
 
 	healthWait *healthWait // nil unless the run is waiting for health
-
-	replayed     map[string]bool // the nodes on which another call has started the command
-	hasNewAck    bool            // a node that is not replayed has acknowledged the job
-	hasAnnounced bool            // the start message has been taken
 
 	lastActivity     time.Time
 	waitingMessage   string // the last one that has been taken
@@ -56,7 +52,6 @@ func newProgress(cfg *cmdline.Config) *progress {
 		isRunning:    make(map[string]bool),
 		ended:        make(map[string]end),
 		numEnded:     make(map[end]int),
-		replayed:     make(map[string]bool),
 		lastActivity: now,
 	}
 }
@@ -89,10 +84,6 @@ func (p *progress) record(event consulexec.Event) {
 		p.forgetEnd(event.Node)
 		p.isRunning[event.Node] = true
 		p.running++
-		p.replayed[event.Node] = event.Replayed
-		if !event.Replayed {
-			p.hasNewAck = true
-		}
 
 	case consulexec.EventExit, consulexec.EventLost:
 		if p.isRunning[event.Node] {
@@ -161,50 +152,6 @@ func (p *progress) line() string {
 func minutesAndSeconds(d time.Duration) string {
 	seconds := int64(d / time.Second)
 	return fmt.Sprintf("%d:%02d", seconds/60, seconds%60)
-}
-
-// takeStartMessage returns the message that says where the command runs. It does so once,
-// as soon as that is known, and returns "" otherwise. next is the event that is about to
-// be recorded, or the zero Event.
-func (p *progress) takeStartMessage(next consulexec.Event, targets []string) string {
-	isKnown := next.Type == consulexec.EventTargets
-	if p.cfg.ID != "" {
-		// The acks of the nodes that have had the job before come first, in a row.
-		isKnown = (p.hasNewAck && next.Type != consulexec.EventAck) || next.Type == consulexec.EventBatch
-	}
-	if !isKnown || p.hasAnnounced {
-		return ""
-	}
-
-	p.hasAnnounced = true
-	if p.cfg.Confirm { // nothing runs until the user agrees
-		return "selected " + p.describeTargets(targets)
-	}
-	return "running on " + p.describeTargets(targets)
-}
-
-func (p *progress) describeTargets(targets []string) string {
-	total := len(targets)
-	remaining := slices.DeleteFunc(slices.Clone(targets), func(name string) bool {
-		return p.replayed[name]
-	})
-	names := nodeset.Brief(remaining)
-
-	switch {
-	case total == 0:
-		return "all nodes that match; Consul does not say which"
-	case len(remaining) < total:
-		return fmt.Sprintf("%d of %d nodes, as the others have had the job before: %s",
-			len(remaining), total, names)
-	case p.cfg.MaxNodes > 0 && p.cfg.MaxNodes < total:
-		return fmt.Sprintf("%d of %d nodes: %s", p.cfg.MaxNodes, total, names)
-	case total == 1:
-		return "1 node: " + names
-	case p.cfg.SelectsNodes || p.cfg.Excluded != nil:
-		return fmt.Sprintf("%d nodes: %s", total, names)
-	default:
-		return fmt.Sprintf("all %d nodes: %s", total, names)
-	}
 }
 
 // takeWaitingMessage returns what the run is waiting for, if it has been quiet for a

@@ -38,6 +38,16 @@ func (f *replayFilter) handle(event consulexec.Event) {
 	f.printer.Event(event)
 }
 
+// isNew reports whether an event shows that the call has something to report, even with -only-new.
+func isNew(event consulexec.Event) bool {
+	switch event.Type {
+	case consulexec.EventAck, consulexec.EventOutput, consulexec.EventExit:
+		return !event.Replayed
+	default:
+		return event.Type == consulexec.EventUnhealthy
+	}
+}
+
 // finish passes on the lost nodes that handle has withheld, unless the whole result has
 // been reported before.
 func (f *replayFilter) finish(result *consulexec.Result) {

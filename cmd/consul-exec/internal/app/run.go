@@ -26,6 +26,9 @@ type run struct {
 	lockWait *lockWait
 	warnings *healthWarnings
 
+	announcer *announcer
+	old       format.OldNodes
+
 	// Events pass through these in order.
 	assembler *format.Assembler
 	progress  *progress
@@ -42,19 +45,23 @@ type run struct {
 
 // runCommand runs the command, prints what happens, and returns the exit status.
 func (a *App) runCommand(ctx context.Context, exec *consulexec.Exec) int {
-	printer := format.New(a.Config, a.Screen, a.log)
+	printer := format.New(a.Config, a.Screen, a.log, a.old)
 	r := &run{
 		cfg:       a.Config,
 		screen:    a.Screen,
 		exec:      exec,
 		lockWait:  a.lockWait,
 		warnings:  a.warnings,
+		announcer: a.announcer,
+		old:       a.old,
 		assembler: format.NewAssembler(a.Config, a.Screen),
 		progress:  newProgress(a.Config),
 		filter:    newReplayFilter(a.Config, printer),
 		printer:   printer,
-		asking:    a.asking,
-		preview:   a.preview,
+	}
+	if a.prompt != nil {
+		r.asking = a.prompt.asking
+		r.preview = a.prompt.preview
 	}
 	if a.Config.OutputDir != "" {
 		dir, err := outputdir.Create(a.Config.OutputDir)
@@ -108,12 +115,13 @@ func (r *run) handleEvent(event consulexec.Event) {
 		r.targets = event.Nodes
 	case consulexec.EventSubmit:
 		r.submittedAt = event.Time
+	case consulexec.EventAck:
+		r.old[event.Node] = event.Replayed && r.cfg.View != cmdline.ViewOutput
 	}
 	r.announceWaiting()
 	r.lockWait.end() // only now, because the silence so far was no wait for Consul
-	r.announceStart(event)
 	r.announceWarnings()
-	r.announceStep(event)
+	r.announcer.handle(event)
 
 	if r.outputDir != nil {
 		r.outputDir.Record(event)
@@ -151,7 +159,6 @@ func (r *run) logStderr(event consulexec.Event) {
 func (r *run) handleIdle() {
 	r.announceLockHolder()
 	r.announceWaiting()
-	r.announceStart(consulexec.Event{})
 	r.announceWarnings()
 	r.screen.Flush()
 	r.countDown()
@@ -168,46 +175,10 @@ func (r *run) countDown() {
 	r.screen.ShowProgress(r.progress.line())
 }
 
-// announceStep says on a terminal that a batch begins, or whose health the run waits for.
-func (r *run) announceStep(event consulexec.Event) {
-	if !r.screen.StderrIsTerminal {
-		return
-	}
-
-	switch event.Type {
-	case consulexec.EventBatch:
-		r.screen.Log(fmt.Sprintf("batch %d: %s", event.Batch, nodeset.Brief(event.Nodes)))
-	case consulexec.EventHealthWait:
-		// The event recurs if only its time has changed.
-		message := newHealthWait(event).message()
-		if current := r.progress.healthWait; current == nil || current.message() != message {
-			r.screen.Log(message)
-		}
-	}
-}
-
-// announceWarnings prints the warnings about health checks. If that could make cron send mail although
-// nothing is new, it leaves them to the end of the run.
+// announceWarnings prints the warnings about health checks.
 func (r *run) announceWarnings() {
-	if !r.cfg.OnlyNew || r.screen.StderrIsTerminal {
-		r.logWarnings()
-	}
-}
-
-func (r *run) logWarnings() {
 	for _, message := range r.warnings.take() {
-		r.screen.Log(message)
-	}
-}
-
-// announceStart says on a terminal on which nodes the command runs, as soon as that is
-// known.
-func (r *run) announceStart(event consulexec.Event) {
-	if !r.screen.StderrIsTerminal || r.cfg.View == cmdline.ViewOutput {
-		return
-	}
-	if message := r.progress.takeStartMessage(event, r.targets); message != "" {
-		r.screen.Log(message)
+		r.announcer.say(nil, message)
 	}
 }
 
@@ -242,6 +213,9 @@ func (r *run) flushOutput(node string) {
 
 func (r *run) print(event consulexec.Event) {
 	r.progress.record(event)
+	if isNew(event) {
+		r.announcer.release() // first, because those lines lead up to it
+	}
 	r.filter.handle(event)
 	r.screen.ShowProgress(r.progress.line())
 }
@@ -255,6 +229,11 @@ func (r *run) collectResult() *consulexec.Result {
 		r.flushOutput(node.Node)
 	}
 	r.screen.ShowProgress("")
+
+	r.announceWarnings()
+	if r.filter.hasAnythingToReport(result) {
+		r.announcer.release()
+	}
 	r.filter.finish(result)
 	return result
 }

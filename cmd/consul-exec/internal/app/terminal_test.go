@@ -80,7 +80,8 @@ func TestTerminalSaysWhereTheCommandRuns(t *testing.T) {
 			name:   "some of the nodes",
 			flags:  "-node=web -max-nodes=1",
 			stdout: anyText,
-			stderr: "running on 1 of 2 nodes: web-[1-2]\n",
+			stderr: "selected 2 nodes, of which only 1 will run the command: web-[1-2]\n" +
+				"-max-nodes has picked web-1\n",
 		},
 		{
 			name:   "new ID",
@@ -92,8 +93,7 @@ func TestTerminalSaysWhereTheCommandRuns(t *testing.T) {
 			name:   "same ID, one more node",
 			flags:  "-id=x -node=web|cuts",
 			stdout: anyText,
-			stderr: "running on 1 of 3 nodes, as the others have had the job before: cuts\n" +
-				"replayed: web-[1-2] …\n",
+			stderr: "replayed: web-[1-2] …\nrunning on 1 more node: cuts\n",
 		},
 		{name: "same ID, no new node", flags: "-id=x -node=web -only-new", stderr: nothingNew},
 		{
@@ -104,12 +104,6 @@ func TestTerminalSaysWhereTheCommandRuns(t *testing.T) {
 		},
 	}
 	withFleet(t, func(t *testing.T, p program) { p.onTerminal().check(t, calls...) })
-}
-
-func TestConfirmNeedsATerminal(t *testing.T) {
-	withFleet(t, func(t *testing.T, p program) {
-		p.check(t, call{name: "pipe", flags: "-confirm", status: 1, stderr: "-confirm asks on a terminal…\n"})
-	})
 }
 
 // A timedLog keeps each line together with the second in which it was written.
@@ -203,7 +197,7 @@ func TestTerminalFoldsErrorsAndCountsOutcomes(t *testing.T) {
 			flags:  "-node=fails|web -concurrency=1 -max-failures=1",
 			status: 2,
 			stdout: "0 ok, 1 failed: fails (exit 7), 2 skipped: web-[1-2], in … s\n",
-			stderr: "running …\n" + failsText + "consulexec: stopped …\n",
+			stderr: "selected …\n" + failsText + "consulexec: stopped …\n",
 		},
 	}
 	withFleet(t, func(t *testing.T, p program) { p.onTerminal().check(t, calls...) },
@@ -216,7 +210,7 @@ func TestTerminalAnnouncesEachBatch(t *testing.T) {
 			name:   "canary first",
 			flags:  "-nodes=cuts,web-[1-2] -batches=1,2",
 			stdout: anyText,
-			stderr: "running …\nbatch 1: cuts\nbatch 2: web-[1-2]\n",
+			stderr: "selected …\nbatch 1 of 2: cuts\nbatch 2 of 2: web-[1-2]\n",
 		})
 	})
 }

@@ -131,11 +131,16 @@ func (a *App) showOutput(ctx context.Context) int {
 	return a.runCommand(ctx, exec)
 }
 
+// readStatus returns the status of a run, for a command line that has flags which Status would refuse.
+func (a *App) readStatus(ctx context.Context, id string) (*consulexec.RunStatus, error) {
+	options := append(slices.Clone(a.Config.Location), consulexec.WithClient(a.Client))
+	return consulexec.Status(ctx, id, options...)
+}
+
 // onlyStartedNode returns the node whose output -output-of prints with -format=raw and no
 // -nodes. It fails unless exactly one node has started the command.
 func (a *App) onlyStartedNode(ctx context.Context) (string, error) {
-	options := append(slices.Clone(a.Config.Location), consulexec.WithClient(a.Client))
-	status, err := consulexec.Status(ctx, a.Config.ViewedID, options...)
+	status, err := a.readStatus(ctx, a.Config.ViewedID)
 	if err != nil {
 		return "", err
 	}

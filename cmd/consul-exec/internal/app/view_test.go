@@ -304,7 +304,7 @@ func TestOutputOfLeavesARunningCommandToItsCall(t *testing.T) {
 		got := p.onTerminal().checkView(t, "-output-of=long", outcome{
 			status: 3,
 			stdout: "    web-1: up\n1 ok, 1 running: slow…\n",
-			stderr: "… -follow=long …\n==> slow: still running …\n",
+			stderr: "==> slow: still running …\n… -follow=long …\n",
 		})
 		fixture.CheckOmits(t, "stderr", got.stderr, "running on", "-stop", "replayed", "-live")
 

@@ -91,9 +91,11 @@ type Config struct {
 	MaxNodes       int
 
 	// How to run the command.
-	ID           string
-	Confirm      bool
-	KillOnCancel bool
+	ID             string
+	HasBatches     bool
+	HasConcurrency bool
+	Confirm        bool
+	KillOnCancel   bool
 
 	// How to wait for health.
 	MinHealthyTime  time.Duration
@@ -113,6 +115,15 @@ type Config struct {
 	Datacenter string
 	Demo       Demo
 	Location   []consulexec.Option // those of Options that say where the records of IDs are
+
+	// LocationFlags has the flags that another command line needs to find the same records, quoted for
+	// a shell. It has no credentials.
+	LocationFlags []string
+}
+
+// IsRollout reports whether the command line gives the command to a few nodes at a time, or asks first.
+func (c *Config) IsRollout() bool {
+	return c.HasBatches || c.HasConcurrency || c.Confirm
 }
 
 // Parse parses the arguments of the program. It reads the files that they name, and
@@ -241,6 +252,11 @@ func (p *parser) addOption(option consulexec.Option) {
 func (p *parser) addLocation(option consulexec.Option) {
 	p.cfg.Location = append(p.cfg.Location, option)
 	p.addOption(option)
+}
+
+// addLocationFlag notes a flag for [Config.LocationFlags].
+func (p *parser) addLocationFlag(name, value string) {
+	p.cfg.LocationFlags = append(p.cfg.LocationFlags, "-"+name+"="+ShellQuote(value))
 }
 
 // Subcommands lists the words that are not sent to the nodes, unless they follow "--".

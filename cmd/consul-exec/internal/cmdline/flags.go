@@ -75,7 +75,10 @@ func (p *parser) defineRunFlags() {
 	p.valueFlag("batches", p.setBatches)
 	p.boolFlag("dry-run", &p.cfg.DryRun)
 	p.boolFlag("confirm", &p.cfg.Confirm)
-	p.valueFlag("concurrency", p.intOption(consulexec.WithConcurrency))
+	p.valueFlag("concurrency", p.intOption(func(n int) consulexec.Option {
+		p.cfg.HasConcurrency = true
+		return consulexec.WithConcurrency(n)
+	}))
 	p.valueFlag("max-failures", p.intOption(consulexec.WithMaxFailures))
 	p.valueFlag("min-healthy-time", p.durationOption(func(d time.Duration) consulexec.Option {
 		p.cfg.MinHealthyTime = d
@@ -124,10 +127,12 @@ func (p *parser) defineConsulFlags() {
 	p.valueFlag("datacenter", func(name string) error {
 		p.cfg.Datacenter = name
 		p.addLocation(consulexec.WithDatacenter(name))
+		p.addLocationFlag("datacenter", name)
 		return nil
 	})
 	p.valueFlag("prefix", func(prefix string) error {
 		p.addLocation(consulexec.WithPrefix(prefix))
+		p.addLocationFlag("prefix", prefix)
 		return nil
 	})
 	p.flags.BoolFunc("demo", "", p.setDemo)
@@ -299,6 +304,7 @@ func (p *parser) setBatches(list string) error {
 	for i, size := range sizes {
 		sizes[i] = strings.TrimSpace(size)
 	}
+	p.cfg.HasBatches = true
 	p.addOption(consulexec.WithBatches(sizes...))
 	return nil
 }

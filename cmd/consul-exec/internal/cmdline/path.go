@@ -51,6 +51,7 @@ func withPath(set setter) setter {
 func (p *parser) setAddress(address string) error {
 	const socketScheme = "unix://"
 
+	p.addLocationFlag("http-addr", address)
 	path, isSocket := strings.CutPrefix(address, socketScheme)
 	if !isSocket {
 		p.cfg.Consul.Address = address

@@ -16,6 +16,7 @@ import (
 type diffPrinter struct {
 	screen  *screen.Screen
 	outputs *outputStore
+	old     OldNodes
 }
 
 // A reference is the group with which the others are compared.
@@ -78,7 +79,7 @@ func (p *diffPrinter) printGroup(result *consulexec.Result, group consulexec.Gro
 	w := bufio.NewWriter(p.screen)
 	defer w.Flush()
 
-	fmt.Fprintln(w, groupHeading(p.screen, result, group))
+	fmt.Fprintln(w, groupHeading(p.screen, result, group)+p.old.note(p.screen, group))
 	writeIndented(w, strings.NewReader(diff), p.prepareLine)
 	if group.Truncated {
 		fmt.Fprintln(w, screen.Warning.Sprint(missingOutputLine))

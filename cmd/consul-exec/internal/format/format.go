@@ -28,9 +28,9 @@ type Printer interface {
 }
 
 // New returns the Printer that the command line asks for. With -verbose, log has to be
-// the log handler of the run.
-func New(cfg *cmdline.Config, s *screen.Screen, log *VerboseLog) Printer {
-	printer := newPrinter(cfg, s, log)
+// the log handler of the run. The caller adds a node to old before it passes on the node's output.
+func New(cfg *cmdline.Config, s *screen.Screen, log *VerboseLog, old OldNodes) Printer {
+	printer := newPrinter(cfg, s, log, old)
 	if !IsInteractive(cfg, s) {
 		return printer
 	}
@@ -42,20 +42,23 @@ func New(cfg *cmdline.Config, s *screen.Screen, log *VerboseLog) Printer {
 	}
 }
 
-func newPrinter(cfg *cmdline.Config, s *screen.Screen, log *VerboseLog) Printer {
+func newPrinter(cfg *cmdline.Config, s *screen.Screen, log *VerboseLog, old OldNodes) Printer {
 	switch cfg.Format {
 	case cmdline.FormatJSON:
 		return &jsonPrinter{screen: s}
 	case cmdline.FormatGroup:
-		return &groupPrinter{screen: s, outputs: newOutputStore()}
+		return &groupPrinter{screen: s, old: old, outputs: newOutputStore()}
 	case cmdline.FormatDiff:
-		return &diffPrinter{screen: s, outputs: newOutputStore()}
+		return &diffPrinter{screen: s, old: old, outputs: newOutputStore()}
 	case cmdline.FormatRaw:
 		return &rawPrinter{screen: s}
 	default:
 		return &textPrinter{
 			screen:     s,
 			log:        log,
+			old:        old,
+			isRollout:  cfg.IsRollout(),
+			marked:     make(map[string]bool),
 			verbose:    cfg.Verbose,
 			wholeLines: wantsWholeLines(cfg, s),
 		}
@@ -86,14 +89,13 @@ func outcomeColor(state consulexec.State, exitCode int) *color.Color {
 	}
 }
 
-// printLastLine prints the line that ends the formats for people. It prints nothing if
+// printLastLine prints the line that ends the formats for people in a pipe. It prints nothing if
 // the run failed before any node had the job.
 func printLastLine(s *screen.Screen, result *consulexec.Result, err error) {
 	s.Flush()
 
 	if s.StdoutIsTerminal {
-		printSummary(s, result)
-		return
+		return // see PrintSummary
 	}
 
 	neverStarted := !result.Submitted || (!result.Done && len(result.Nodes) == 0)
@@ -103,7 +105,8 @@ func printLastLine(s *screen.Screen, result *consulexec.Result, err error) {
 	s.Print(completedLine(s, result) + "\n")
 }
 
-func printSummary(s *screen.Screen, result *consulexec.Result) {
+// PrintSummary prints the last line of an interactive format, which [Printer.End] leaves out.
+func PrintSummary(s *screen.Screen, result *consulexec.Result) {
 	if len(result.Nodes) == 0 {
 		return
 	}

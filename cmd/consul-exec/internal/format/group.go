@@ -24,6 +24,7 @@ const missingOutputLine = indent + "... and more, which is missing"
 type groupPrinter struct {
 	screen  *screen.Screen
 	outputs *outputStore
+	old     OldNodes
 }
 
 func (p *groupPrinter) Event(event consulexec.Event) {
@@ -41,7 +42,7 @@ func (p *groupPrinter) printGroup(result *consulexec.Result, group consulexec.Gr
 	w := bufio.NewWriter(p.screen)
 	defer w.Flush()
 
-	fmt.Fprintln(w, groupHeading(p.screen, result, group))
+	fmt.Fprintln(w, groupHeading(p.screen, result, group)+p.old.note(p.screen, group))
 	writeIndented(w, p.outputs.reader(group.Nodes[0]), p.screen.OutputLine)
 	if group.Truncated {
 		fmt.Fprintln(w, screen.Warning.Sprint(missingOutputLine))
@@ -109,12 +110,6 @@ func groupHeading(s *screen.Screen, result *consulexec.Result, group consulexec.
 		heading += ": " + outcome
 	}
 	return headingColor.Sprint(heading)
-}
-
-// NodeOutcome describes how a node has ended, in the words of a group's heading.
-func NodeOutcome(node consulexec.NodeResult) string {
-	outcome, _ := outcomeOf(node)
-	return outcome
 }
 
 // groupOutcome describes how the nodes of a group have ended. The colour is screen.Success only if

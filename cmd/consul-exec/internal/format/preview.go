@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"github.com/consulexec/consulexec"
-	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 )
@@ -20,16 +19,19 @@ const maxPreviewBytes = 16 << 10
 // It prints on standard error, because standard output may not be the terminal.
 type Preview struct {
 	screen      *screen.Screen
-	showsOutput bool              // false if the user has seen the output already
+	showsOutput bool // false if the user has seen the output already
+	old         OldNodes
 	tails       map[string][]byte // the end of the output of the nodes not shown yet
 	shown       map[string]bool
 }
 
-// NewPreview returns a Preview that adds to what the format of the run shows.
-func NewPreview(cfg *cmdline.Config, s *screen.Screen) *Preview {
+// NewPreview returns a Preview. showsOutput is false if the format of the run has shown the user all
+// output by the time of a question.
+func NewPreview(s *screen.Screen, showsOutput bool, old OldNodes) *Preview {
 	return &Preview{
 		screen:      s,
-		showsOutput: cfg.Format != cmdline.FormatText || !s.StdoutIsTerminal,
+		showsOutput: showsOutput,
+		old:         old,
 		tails:       make(map[string][]byte),
 		shown:       make(map[string]bool),
 	}
@@ -67,6 +69,7 @@ func (p *Preview) Show(soFar *consulexec.Result) {
 
 func (p *Preview) showGroup(soFar *consulexec.Result, group consulexec.Group) {
 	outcome, _ := groupOutcome(soFar, group)
+	outcome += p.old.note(p.screen, group)
 	p.screen.Log(fmt.Sprintf("==> %s (%d): %s", nodeset.Brief(group.Nodes), len(group.Nodes), outcome))
 
 	tail := p.tails[group.Nodes[0]]

@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	"github.com/consulexec/consulexec"
-	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 )
@@ -18,7 +17,7 @@ func TestPreviewShowsAnUnhealthyNode(t *testing.T) {
 	}}
 
 	var stderr strings.Builder
-	NewPreview(&cmdline.Config{}, &screen.Screen{Stderr: &stderr}).Show(soFar)
+	NewPreview(&screen.Screen{Stderr: &stderr}, true, nil).Show(soFar)
 
 	fixture.CheckMatches(t, "the preview", stderr.String(), `==> a (1): finished with exit code 0
 ==> b (1): unhealthy: check disk is warning

@@ -18,6 +18,10 @@ type textPrinter struct {
 	log        *VerboseLog
 	verbose    bool
 	wholeLines bool // output arrives in whole lines
+
+	old       OldNodes
+	isRollout bool
+	marked    map[string]bool // the old nodes that markOld has named
 }
 
 func (p *textPrinter) Event(event consulexec.Event) {
@@ -63,7 +67,8 @@ func (p *textPrinter) printVerbose(text string) {
 
 // printOutput prints a chunk of output with the node's name before each line.
 func (p *textPrinter) printOutput(node, chunk string) {
-	prefix := screen.NodeName.Sprintf("    %s:", nodeset.Escape(node)) + " "
+	p.markOld(node)
+	prefix := p.outputPrefix(node)
 
 	if !p.wholeLines {
 		// As in `consul exec`, a final newline leads to a line with only the name.
@@ -78,4 +83,21 @@ func (p *textPrinter) printOutput(node, chunk string) {
 		text.WriteString(prefix + p.screen.OutputLine(line) + "\n")
 	}
 	p.screen.Print(text.String())
+}
+
+// outputPrefix returns what stands before each line of a node's output.
+func (p *textPrinter) outputPrefix(node string) string {
+	if p.old[node] && p.screen.StdoutIsTerminal {
+		return screen.Faint.Sprintf("    %s (old):", nodeset.Escape(node)) + " "
+	}
+	return screen.NodeName.Sprintf("    %s:", nodeset.Escape(node)) + " "
+}
+
+// markOld says in the log of a rollout that old output follows. It uses standard error, because scripts
+// parse the prefix.
+func (p *textPrinter) markOld(node string) {
+	if p.old[node] && p.isRollout && !p.screen.StdoutIsTerminal && !p.marked[node] {
+		p.marked[node] = true
+		p.screen.Log("==> " + nodeset.Escape(node) + ": its output is old, from an earlier call")
+	}
 }

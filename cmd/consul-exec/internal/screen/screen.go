@@ -25,6 +25,11 @@ var (
 	Warning  = color.New(color.FgYellow)
 	Faint    = color.New(color.Faint)
 	NodeName = color.New(color.FgCyan)
+
+	// These are for the lines that have to stand out from the output of the nodes.
+	Heading  = color.New(color.Bold)
+	Question = color.New(color.Bold, color.FgYellow)
+	Alert    = color.New(color.Bold, color.FgRed)
 )
 
 // eraseLine moves the cursor to the start of its line, and erases the line.
@@ -109,6 +114,15 @@ func (s *Screen) Log(line string) {
 
 	s.flushLocked()
 	s.logLocked(Escape(line))
+}
+
+// Highlight is [Screen.Log] with a colour.
+func (s *Screen) Highlight(c *color.Color, line string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.flushLocked()
+	s.logLocked(c.Sprint(Escape(line)))
 }
 
 // Report prints a message about a node on standard error. Nodes with equal messages share

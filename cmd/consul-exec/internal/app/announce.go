@@ -1,0 +1,201 @@
+package app
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/fatih/color"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
+	"github.com/consulexec/consulexec/internal/nodes"
+)
+
+// An announcer says on standard error where the command runs, and how a rollout advances.
+//
+// The run's goroutine sets outlook, and reads the fields for a question of -confirm. That needs no
+// mutex, because it waits while an event is handled.
+type announcer struct {
+	cfg    *cmdline.Config
+	screen *screen.Screen
+
+	// isNarrating is true on a terminal, and for the log of a rollout. Other runs in a pipe say no more
+	// than `consul exec` does, and JSON has events for all of this.
+	isNarrating bool
+
+	// With -only-new, cron must send no mail unless something is new. Until that is known, lines are held.
+	isHolding bool
+	held      []announcement
+
+	outlook    nodes.Outlook
+	opening    []string // the lines that say where the command runs
+	numBatches int      // that have begun
+	healthWait string   // the line about the current wait for health, or empty
+
+	named  map[string]bool // the nodes that the opening has named as those of earlier calls
+	toPick int             // how many nodes -max-nodes picks; 0 if it leaves no choice
+	picked []string
+}
+
+// An announcement is a line and its colour, which may be nil.
+type announcement struct {
+	text  string
+	color *color.Color
+}
+
+func newAnnouncer(cfg *cmdline.Config, s *screen.Screen) *announcer {
+	return &announcer{
+		cfg:         cfg,
+		screen:      s,
+		isNarrating: s.StderrIsTerminal || (cfg.IsRollout() && cfg.Format.IsForPeople()),
+		isHolding:   cfg.OnlyNew && !s.StderrIsTerminal && !cfg.Confirm,
+		named:       make(map[string]bool),
+	}
+}
+
+// say prints a line, or holds it until release. c may be nil.
+func (a *announcer) say(c *color.Color, text string) {
+	switch {
+	case a.isHolding:
+		a.held = append(a.held, announcement{text: text, color: c})
+	case c == nil:
+		a.screen.Log(text)
+	default:
+		a.screen.Highlight(c, text)
+	}
+}
+
+// release prints the lines that are held. Later ones are printed at once.
+func (a *announcer) release() {
+	a.isHolding = false
+	for _, line := range a.held {
+		a.say(line.color, line.text)
+	}
+	a.held = nil
+}
+
+func (a *announcer) handle(event consulexec.Event) {
+	if a.cfg.View == cmdline.ViewOutput {
+		return // it starts nothing
+	}
+	if event.Type == consulexec.EventTargets {
+		a.open(event.Nodes)
+		return
+	}
+	if !a.isNarrating {
+		return
+	}
+
+	switch event.Type {
+	case consulexec.EventBatch:
+		a.numBatches = event.Batch
+		a.healthWait = ""
+		a.say(screen.Heading, a.batchLabel(event.Batch)+": "+nodeset.Brief(event.Nodes))
+
+	case consulexec.EventHealthWait:
+		// The event recurs if only its time has changed.
+		if message := newHealthWait(event).message(); message != a.healthWait {
+			a.healthWait = message
+			a.say(nil, message)
+		}
+
+	case consulexec.EventAck:
+		if !event.Replayed {
+			a.notePicked(event.Node)
+		}
+	}
+}
+
+// open says which nodes have run the command before, and which will. targets has both.
+func (a *announcer) open(targets []string) {
+	// -only-new leaves out what earlier calls have done, unless that explains what this one does.
+	hasWork := a.outlook.NumToStart > 0 || a.outlook.Resumed != nil
+	if !a.cfg.OnlyNew || (a.isNarrating && hasWork) {
+		a.addEarlierNodes("replayed: %s already ran the command", a.outlook.Replayed)
+		a.addEarlierNodes("resumed: %s already started the command", a.outlook.Resumed)
+	}
+
+	if a.isNarrating && (a.outlook.NumToStart > 0 || len(targets) == 0) {
+		a.opening = append(a.opening, a.describeSelection(len(targets)))
+	}
+	if a.outlook.NumToStart < len(a.outlook.Candidates) {
+		a.toPick = a.outlook.NumToStart
+	}
+
+	for _, line := range a.opening {
+		a.say(nil, line)
+	}
+}
+
+// addEarlierNodes adds a line about nodes of earlier calls to the opening, unless there are none.
+func (a *announcer) addEarlierNodes(format string, names []string) {
+	if names == nil {
+		return
+	}
+
+	line := fmt.Sprintf(format, nodeset.Brief(names))
+	a.opening = append(a.opening, line+" for an earlier call, and will not run it again")
+	for _, name := range names {
+		a.named[name] = true
+	}
+}
+
+// describeSelection says on which nodes this call starts the command, out of numTargets.
+func (a *announcer) describeSelection(numTargets int) string {
+	verb := "running on "
+	if a.cfg.IsRollout() { // it may end before it has reached them all
+		verb = "selected "
+	}
+	if numTargets == 0 {
+		return verb + "all nodes that match; Consul does not say which"
+	}
+
+	candidates := a.outlook.Candidates
+	names := nodeset.Brief(candidates)
+	noun := "nodes"
+	if len(candidates) == 1 {
+		noun = "node"
+	}
+
+	switch {
+	case a.outlook.NumToStart < len(candidates):
+		return fmt.Sprintf("selected %d nodes, of which only %d will run the command: %s",
+			len(candidates), a.outlook.NumToStart, names)
+	case len(candidates) < numTargets:
+		return fmt.Sprintf("%s%d more %s: %s", verb, len(candidates), noun, names)
+	case a.cfg.SelectsNodes || a.cfg.Excluded != nil || numTargets == 1:
+		return fmt.Sprintf("%s%d %s: %s", verb, len(candidates), noun, names)
+	default:
+		return fmt.Sprintf("%sall %d nodes: %s", verb, len(candidates), names)
+	}
+}
+
+// notePicked names the nodes that -max-nodes has picked, once all of them have started the command.
+func (a *announcer) notePicked(node string) {
+	if len(a.picked) == a.toPick {
+		return
+	}
+
+	a.picked = append(a.picked, node)
+	if len(a.picked) == a.toPick {
+		slices.Sort(a.picked)
+		a.say(nil, "-max-nodes has picked "+nodeset.Brief(a.picked))
+	}
+}
+
+// batchLabel returns a text such as "batch 1 of 3". The total grows if nodes fail or stay silent,
+// because the batches then stay small for longer.
+func (a *announcer) batchLabel(number int) string {
+	return fmt.Sprintf("batch %d of %d", number, max(number, a.numBatches+a.outlook.LaterBatches))
+}
+
+// question returns what -confirm asks about the next batch.
+func (a *announcer) question(next []string) string {
+	question := "run it on " + nodeset.Brief(next) + "? [y/N]"
+	if !a.cfg.HasBatches {
+		return question
+	}
+	return a.batchLabel(a.numBatches+1) + ": " + question
+}

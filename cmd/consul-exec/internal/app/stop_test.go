@@ -1,0 +1,66 @@
+package app
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+const stoppedDeploy = "stopped deploy: no call can start its command any more\n"
+
+// withHangingRollout runs a test after a rollout with the ID deploy has been interrupted. The command has
+// ended on web-1 and fails, is running on hangs, and has not started on web-2 and down-1.
+func withHangingRollout(t *testing.T, test func(*testing.T, program)) {
+	const line = "-id=deploy -nodes=web-1,fails,hangs,web-2,down-1 -batches=1 -max-failures=2 x"
+
+	withFleet(t, func(t *testing.T, p program) {
+		interrupted := p
+		interrupted.timeout = time.Minute
+		interrupted.run(t, strings.Fields(line)...)
+
+		test(t, p)
+	}, fixture.HangingNode("hangs"))
+}
+
+func TestStopAccountsForEveryNode(t *testing.T) {
+	const page = stoppedDeploy +
+		"killed:         hangs\n" +
+		"had finished:   fails (exit 7)\n" +
+		"had finished:   web-1 (ok)\n" +
+		"will never run: down-1,web-2\n"
+
+	withHangingRollout(t, func(t *testing.T, p program) {
+		p.checkView(t, "-stop=deploy", outcome{stdout: page})
+		p.checkView(t, "-stop=deploy", outcome{stdout: page})
+		p.checkView(t, "-stop=deploy -format=json", outcome{
+			stdout: `{…"nodes":[{"node":"down-1","state":"down"…{"node":"hangs","state":"killed"…` +
+				`{"node":"web-2","state":"skipped"…}` + "\n",
+		})
+	})
+}
+
+func TestStopSaysWhatToDoAboutALostNode(t *testing.T) {
+	withHangingRollout(t, func(t *testing.T, p program) {
+		p.cluster.Kill("hangs")
+
+		p.onTerminal().checkView(t, "-stop=deploy", outcome{
+			status: 3,
+			stdout: stoppedDeploy + "……may be running: hangs\n",
+			stderr: "still stopping: …\n… may still be running the command: hangs…\nrepeat -stop … -exclude …\n",
+		})
+	})
+}
+
+func TestStopDoesNotClaimWhatItHasNotDone(t *testing.T) {
+	withHangingRollout(t, func(t *testing.T, p program) {
+		p.cluster.Fault(exectest.Fault{Do: exectest.Refuse})
+
+		p.checkView(t, "-stop=deploy", outcome{
+			status: 1,
+			stderr: "… refused…\nthe run may be continuing: repeat -stop, which is safe\n",
+		})
+	})
+}

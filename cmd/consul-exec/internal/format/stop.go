@@ -1,0 +1,101 @@
+package format
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
+)
+
+// The labels of the page of -stop.
+const (
+	labelKilled    = "killed"
+	labelFinished  = "had finished"
+	labelLost      = "lost"
+	labelRunning   = "may be running"
+	labelExcluded  = "excluded"
+	labelUnstarted = "will never run"
+)
+
+var stopLabels = []string{
+	labelKilled, labelFinished, labelUnstarted, labelExcluded, labelLost, labelRunning,
+}
+
+// PrintStop prints the page of -stop: what has become of the nodes of a run that is now stopped. excluded
+// has the nodes that have started the command, and that -stop has left alone.
+func PrintStop(s *screen.Screen, id string, nodes, excluded []consulexec.NodeResult) {
+	byLabel := make(map[string][]consulexec.NodeResult)
+	for _, node := range nodes {
+		label := stopLabel(node)
+		byLabel[label] = append(byLabel[label], node)
+	}
+	for _, node := range excluded {
+		label := labelExcluded
+		if node.State == consulexec.StateExited || node.State == consulexec.StateKilled {
+			label = stopLabel(node)
+		}
+		byLabel[label] = append(byLabel[label], node)
+	}
+
+	headline := "stopped " + QuoteID(id) + ": no call can start its command any more"
+
+	var page strings.Builder
+	page.WriteString(screen.Heading.Sprint(headline) + "\n")
+	for _, label := range stopLabels {
+		causeOf := stopCause
+		if label == labelExcluded {
+			causeOf = func(consulexec.NodeResult) string { return " (the command may still be running)" }
+		}
+		for _, list := range listsByCause(s, byLabel[label], causeOf) {
+			fmt.Fprintf(&page, "%-*s %s\n", len(labelUnstarted)+1, label+":", list)
+		}
+	}
+	s.Print(page.String())
+}
+
+func stopLabel(node consulexec.NodeResult) string {
+	switch {
+	case errors.Is(node.Err, consulexec.ErrSurvivors) || node.State == consulexec.StateRunning:
+		return labelRunning
+	case node.State == consulexec.StateKilled:
+		return labelKilled
+	case node.State == consulexec.StateLost:
+		return labelLost
+	case node.State == consulexec.StateExited && !HasRefused(node):
+		return labelFinished
+	default:
+		return labelUnstarted
+	}
+}
+
+// stopCause returns a suffix such as " (exit 7)", or "" if the label says it all.
+func stopCause(node consulexec.NodeResult) string {
+	standing := standingOf(node)
+	if node.State == consulexec.StateExited && node.Err == nil {
+		return " (" + standing.label + ")" // ok or unverified
+	}
+	return standing.cause
+}
+
+// listsByCause returns a list such as "web-[1-2] (exit 7)" for each way in which the nodes have ended.
+func listsByCause(
+	s *screen.Screen, nodes []consulexec.NodeResult, causeOf func(consulexec.NodeResult) string,
+) []string {
+	var causes []string
+	names := make(map[string][]string)
+	for _, node := range nodes {
+		cause := causeOf(node)
+		if names[cause] == nil {
+			causes = append(causes, cause)
+		}
+		names[cause] = append(names[cause], node.Node)
+	}
+
+	var lists []string
+	for _, cause := range causes {
+		lists = append(lists, s.NodeList(names[cause])+cause)
+	}
+	return lists
+}
