@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"sync/atomic"
 	"time"
 
 	"github.com/consulexec/consulexec/examples/internal/demo"
@@ -17,20 +18,20 @@ func init() {
 }
 
 func startDemoCluster() *exectest.Server {
-	var cluster *exectest.Server
+	var cluster atomic.Pointer[exectest.Server] // the nodes use it from their own goroutines
 
 	// web-3 comes back between the first call and the first retry.
 	runAndStartWeb3 := func(ctx context.Context, job *exectest.Job) int {
 		status := exectest.RunCommand(ctx, job)
-		time.AfterFunc(minRetryDelay/2, func() { cluster.Start("web-3") })
+		time.AfterFunc(minRetryDelay/2, func() { cluster.Load().Start("web-3") })
 		return status
 	}
 
 	web := exectest.WithService("web")
-	cluster = exectest.NewServer(
+	cluster.Store(exectest.NewServer(
 		exectest.Node("web-1", web, exectest.Run(runAndStartWeb3)),
 		exectest.Node("web-2", web),
 		exectest.Node("web-3", web, exectest.Down()),
-	)
-	return cluster
+	))
+	return cluster.Load()
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"sync/atomic"
 	"time"
 
 	"github.com/consulexec/consulexec/examples/internal/demo"
@@ -18,25 +19,25 @@ func init() {
 }
 
 func startDemoCluster() *exectest.Server {
-	var cluster *exectest.Server
+	var cluster atomic.Pointer[exectest.Server] // the nodes use it from their own goroutines
 
 	// The agent crashes in the middle of the command, and restarts later.
 	crashes := func(ctx context.Context, job *exectest.Job) int {
 		printStatistics(ctx, job, 3)
 		job.Die()
-		time.AfterFunc(crashDuration, func() { cluster.Start(job.Node) })
+		time.AfterFunc(crashDuration, func() { cluster.Load().Start(job.Node) })
 		return 0
 	}
 
-	cluster = exectest.NewServer(
+	cluster.Store(exectest.NewServer(
 		exectest.Node("web-1", exectest.Run(succeeds)),
 		exectest.Node("web-2", exectest.Run(succeeds), exectest.AckAfter(time.Second)),
 		exectest.Node("web-3", exectest.Run(failsHalfway)),
 		exectest.Node("web-4", exectest.Run(exectest.Answer("sh: 1: vmstat: not found\n", 127))),
 		exectest.Node("web-5", exectest.Run(crashes)),
 		exectest.Node("web-6", exectest.Down()),
-	)
-	return cluster
+	))
+	return cluster.Load()
 }
 
 // crashDuration is longer than the 15 s of silence after which a node is lost.
