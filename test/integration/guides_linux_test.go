@@ -208,7 +208,19 @@ func (c *hardenedCluster) defineWebService(t *testing.T, healthURL, status strin
 }
 
 func checkRollingExample(t *testing.T, c *hardenedCluster, user guideShell) {
-	user.run(t, `yes | go -C "$REPOSITORY" run ./examples/rolling -min-healthy-time=1s web`, 0)
+	const command = `yes | go -C "$REPOSITORY" run ./examples/rolling ` +
+		`-min-healthy-time=1s -healthy-deadline=1s web`
+	healthyURL, unhealthyURL := startHealthEndpoints(t)
+
+	c.defineWebService(t, unhealthyURL, api.HealthCritical)
+	output := user.run(t, command, 1)
+	if !strings.Contains(output, "web-01: unhealthy (check service:web is critical") {
+		t.Errorf("want the canary's failing check, got:\n%s", output)
+	}
+	c.checkNewRestarts(t, "web-01")
+
+	c.defineWebService(t, healthyURL, api.HealthPassing)
+	user.run(t, command, 0)
 	c.checkNewRestarts(t, guideWebNodes...)
 }
 
