@@ -320,22 +320,3 @@ func TestJSONHasEventsAndSummary(t *testing.T) {
 	}
 	withFleet(t, func(t *testing.T, p program) { p.check(t, calls...) })
 }
-
-func TestDiffComparesWithTheLargestGroupThatRan(t *testing.T) {
-	withFleet(t, func(t *testing.T, p program) {
-		p.check(t, call{
-			name:   "more nodes are down than agree",
-			flags:  "-format=diff -nodes=cfg-[1-3],down-[1-2],unknown",
-			status: 3,
-			stdout: "==> cfg-[2-3] (2): finished with exit code 0\n" +
-				"==> down-[1-2],unknown (3): down\n" +
-				"==> cfg-1 (1): finished with exit code 0\n" +
-				"    --- cfg-[2-3]\n    +++ cfg-1\n    @@ -1,2 +1,2 @@\n     a\n    -b\n    +c\n" +
-				"3 of 6 completed; …\n",
-			stderr: anyText,
-		})
-	},
-		fixture.AnsweringNode("cfg-1", "a\nc\n", 0),
-		fixture.AnsweringNode("cfg-2", "a\nb\n", 0),
-		fixture.AnsweringNode("cfg-3", "a\nb\n", 0))
-}

@@ -135,7 +135,8 @@ func TestUnhealthyNodeIsUnhealthyInEveryFormat(t *testing.T) {
 		{
 			flags:  all + "-format=diff",
 			status: 2,
-			stdout: "==> web-[2-3] (2): finished with exit code 0\n" + heading + completed,
+			stdout: "==> web-[2-3] (2): finished with exit code 0\n    released\n" +
+				heading + "    (the same output as web-[2-3])\n" + completed,
 			stderr: log + runError,
 		},
 		{
@@ -270,7 +271,7 @@ func TestUnverifiedNodesHaveTheirOwnGroup(t *testing.T) {
 			flags:  healthRollout + "-format=diff",
 			status: 1,
 			stdout: "==> web-[2-3] (2): finished with exit code 0, but unverified\n" +
-				"==> web-1 (1): finished with exit code 0\n…\n",
+				"==> web-1 (1): finished with exit code 0\n    (the same output as web-[2-3])\n…\n",
 			stderr: anyText,
 		})
 	})

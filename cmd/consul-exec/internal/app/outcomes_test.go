@@ -35,7 +35,7 @@ func TestNodeThatRefusesHasNotRunTheCommand(t *testing.T) {
 				name:   "no reference for a diff, although they are the most",
 				flags:  flags + "-format=diff",
 				status: 2,
-				stdout: "==> web-1 (1): finished with exit code 0 (old output)\n" +
+				stdout: "==> web-1 (1): finished with exit code 0 (old output)\n    up\n" +
 					"==> full-[1-2] (2): refused the job\n…\n",
 				stderr: anyText,
 			},

@@ -103,13 +103,18 @@ func hasIncompleteOutput(node consulexec.NodeResult) bool {
 }
 
 func groupHeading(s *screen.Screen, result *consulexec.Result, group consulexec.Group) string {
-	heading := fmt.Sprintf("==> %s (%d)", s.NodeList(group.Nodes), len(group.Nodes))
+	heading := groupTitle(s, group)
 
 	outcome, headingColor := groupOutcome(result, group)
 	if headingColor != screen.Success || !s.StdoutIsTerminal {
 		heading += ": " + outcome
 	}
 	return headingColor.Sprint(heading)
+}
+
+// groupTitle returns the part of a heading that precedes the outcome.
+func groupTitle(s *screen.Screen, group consulexec.Group) string {
+	return fmt.Sprintf("==> %s (%d)", s.NodeList(group.Nodes), len(group.Nodes))
 }
 
 // groupOutcome describes how the nodes of a group have ended. The colour is screen.Success only if

@@ -1,0 +1,72 @@
+package format
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/fatih/color"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
+)
+
+// colorNames makes the colours of the program legible.
+var colorNames = strings.NewReplacer(
+	"\x1b[31m", "<red>", "\x1b[32m", "<green>", "\x1b[33m", "<yellow>",
+	"\x1b[2m", "<faint>", "\x1b[0m", "</>", "\x1b[22m", "</>")
+
+// newColorScreen returns a terminal with colours, and what is printed on it. The test must not be parallel.
+func newColorScreen(t *testing.T) (*screen.Screen, *strings.Builder) {
+	// Package color has read NO_COLOR when the colours were created.
+	for _, c := range []*color.Color{screen.Success, screen.Failure, screen.Warning, screen.Faint} {
+		before := *c
+		t.Cleanup(func() { *c = before })
+		c.EnableColor()
+	}
+
+	text := new(strings.Builder)
+	return &screen.Screen{
+		Stdout:           text,
+		Stderr:           text,
+		StdoutIsTerminal: true,
+		StderrIsTerminal: true,
+		ShowsColors:      true,
+	}, text
+}
+
+func TestOutlierIsNotGreen(t *testing.T) {
+	const green = "\x1b[32m"
+
+	tests := []struct {
+		name    string
+		outlier string
+		want    string
+	}{
+		{name: "other text", outlier: green + "down\n", want: "<red>-up</>\n    <yellow>+down</>"},
+		{name: "other colour", outlier: "up\n", want: `<red>-\x1b[32mup</>` + "\n    <yellow>+up</>"},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			s, text := newColorScreen(t)
+			printer := New(&cmdline.Config{Format: cmdline.FormatDiff}, s, nil, nil)
+
+			result := &consulexec.Result{Nodes: []consulexec.NodeResult{
+				{Node: "a", State: consulexec.StateExited, Output: []byte(green + "up\n")},
+				{Node: "b", State: consulexec.StateExited, Output: []byte(test.outlier)},
+			}}
+			for _, node := range result.Nodes {
+				printer.Event(consulexec.Event{Type: consulexec.EventOutput, Node: node.Node, Output: node.Output})
+			}
+			printer.End(result, nil, 0)
+
+			fixture.CheckMatches(t, "the terminal", colorNames.Replace(text.String()), `<green>==> a (1)</>
+<yellow>==> b (1): ok, but differs</>
+    <red>--- a</>
+    <yellow>+++ b</>
+    <faint>@@ -1,1 +1,1 @@</>
+    `+test.want+"\n")
+		})
+	}
+}
