@@ -50,7 +50,7 @@ func (tr *transcript) String() string {
 	return tr.text
 }
 
-// waitFor waits until the text matches a regular expression.
+// waitFor waits until the text, without its colours, matches a regular expression.
 func (tr *transcript) waitFor(t *testing.T, expression string) {
 	t.Helper()
 
@@ -60,7 +60,7 @@ func (tr *transcript) waitFor(t *testing.T, expression string) {
 		tr.mu.Lock()
 		text, changed := tr.text, tr.changed
 		tr.mu.Unlock()
-		if re.MatchString(text) {
+		if re.MatchString(colorPattern.ReplaceAllString(text, "")) {
 			return
 		}
 

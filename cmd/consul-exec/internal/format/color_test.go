@@ -1,6 +1,7 @@
 package format
 
 import (
+	"errors"
 	"strings"
 	"testing"
 
@@ -14,13 +15,14 @@ import (
 
 // colorNames makes the colours of the program legible.
 var colorNames = strings.NewReplacer(
-	"\x1b[31m", "<red>", "\x1b[32m", "<green>", "\x1b[33m", "<yellow>",
+	"\x1b[31m", "<red>", "\x1b[32m", "<green>", "\x1b[33m", "<yellow>", "\x1b[35m", "<magenta>",
 	"\x1b[2m", "<faint>", "\x1b[0m", "</>", "\x1b[22m", "</>")
 
 // newColorScreen returns a terminal with colours, and what is printed on it. The test must not be parallel.
 func newColorScreen(t *testing.T) (*screen.Screen, *strings.Builder) {
 	// Package color has read NO_COLOR when the colours were created.
-	for _, c := range []*color.Color{screen.Success, screen.Failure, screen.Warning, screen.Faint} {
+	colors := []*color.Color{screen.Success, screen.Failure, screen.Warning, screen.Skipped, screen.Faint}
+	for _, c := range colors {
 		before := *c
 		t.Cleanup(func() { *c = before })
 		c.EnableColor()
@@ -69,4 +71,23 @@ func TestOutlierIsNotGreen(t *testing.T) {
     `+test.want+"\n")
 		})
 	}
+}
+
+func TestEachCountHasTheColorOfItsOutcome(t *testing.T) {
+	const problems = "<red>1 failed: b (exit 1)</>, <yellow>1 down: c</>, <magenta>1 skipped: d</>"
+
+	err := errors.New("not ok")
+	nodes := []consulexec.NodeResult{
+		{Node: "a", State: consulexec.StateExited},
+		{Node: "b", State: consulexec.StateExited, ExitCode: 1, Err: err},
+		{Node: "c", State: consulexec.StateDown, Err: err},
+		{Node: "d", State: consulexec.StateSkipped, Err: err},
+	}
+
+	s, text := newColorScreen(t)
+	PrintSummary(s, &consulexec.Result{Nodes: nodes})
+	NewPreview(s, false, nil).Show(&consulexec.Result{Nodes: nodes[1:]})
+
+	fixture.CheckMatches(t, "the terminal", colorNames.Replace(text.String()),
+		"<green>1 ok</>, "+problems+", in 0.0 s\nso far: 0 ok, "+problems+"…\n")
 }

@@ -111,12 +111,8 @@ func PrintSummary(s *screen.Screen, result *consulexec.Result) {
 		return
 	}
 
-	lineColor := screen.Success
-	if result.Err() != nil {
-		lineColor = screen.Failure
-	}
 	elapsed := result.Ended.Sub(result.Started)
-	s.Print(lineColor.Sprintf("%s, in %.1f s", Summary(result.Nodes), elapsed.Seconds()) + "\n")
+	s.Print(fmt.Sprintf("%s, in %.1f s\n", summary(result.Nodes), elapsed.Seconds()))
 }
 
 // completedLine returns the last line of `consul exec`. If nodes did not complete, it

@@ -64,7 +64,7 @@ func (p *Preview) Show(soFar *consulexec.Result) {
 			}
 		}
 	}
-	p.screen.Log("so far: " + Summary(soFar.Nodes))
+	p.screen.LogOutput("so far: ", summary(soFar.Nodes))
 }
 
 func (p *Preview) showGroup(soFar *consulexec.Result, group consulexec.Group) {

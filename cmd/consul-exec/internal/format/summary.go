@@ -7,6 +7,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 )
 
 // maxSummaryNames keeps the summary short if nodes with dissimilar names have failed. The
@@ -27,8 +28,9 @@ var summaryOrder = []consulexec.State{
 	consulexec.StateSkipped,
 }
 
-// Summary counts the outcomes of nodes, as in "4 ok, 1 failed: web-3 (exit 7)".
-func Summary(nodes []consulexec.NodeResult) string {
+// summary counts the outcomes of nodes, as in "4 ok, 1 failed: web-3 (exit 7)". Each count has the
+// colour of its outcome.
+func summary(nodes []consulexec.NodeResult) string {
 	succeeded := 0
 	var unverified []string
 	byState := make(map[consulexec.State][]consulexec.NodeResult)
@@ -44,8 +46,12 @@ func Summary(nodes []consulexec.NodeResult) string {
 	}
 
 	parts := []string{fmt.Sprintf("%d ok", succeeded)}
+	if succeeded > 0 {
+		parts[0] = screen.Success.Sprint(parts[0])
+	}
 	if unverified != nil {
-		parts = append(parts, fmt.Sprintf("%d unverified: %s", len(unverified), shortList(unverified)))
+		part := screen.Warning.Sprintf("%d unverified: %s", len(unverified), shortList(unverified))
+		parts = append(parts, part)
 	}
 	for _, state := range summaryOrder {
 		members := byState[state]
@@ -54,10 +60,15 @@ func Summary(nodes []consulexec.NodeResult) string {
 		}
 
 		label := state.String()
-		if state == consulexec.StateExited {
+		partColor := screen.Warning
+		switch state {
+		case consulexec.StateExited:
 			label = "failed"
+			partColor = screen.Failure
+		case consulexec.StateSkipped:
+			partColor = screen.Skipped
 		}
-		parts = append(parts, fmt.Sprintf("%d %s: %s", len(members), label, listByCause(members)))
+		parts = append(parts, partColor.Sprintf("%d %s: %s", len(members), label, listByCause(members)))
 	}
 	return strings.Join(parts, ", ")
 }

@@ -23,6 +23,7 @@ var (
 	Success  = color.New(color.FgGreen)
 	Failure  = color.New(color.FgRed)
 	Warning  = color.New(color.FgYellow)
+	Skipped  = color.New(color.FgMagenta)
 	Faint    = color.New(color.Faint)
 	NodeName = color.New(color.FgCyan)
 
