@@ -73,7 +73,7 @@ func limitHeartbeat(c *config) error {
 // started. It reads the record once, without the lock, and uses sessions as a run without an ID
 // does. Its queries are those of [runner.ReadJob], because status queries would affect the run.
 type outputKind struct {
-	notStarted []error // one for each name of WithNodes that the record lacks
+	notStarted []error // for the first few names of WithNodes that the record lacks
 }
 
 func (*outputKind) takesLock() bool       { return false }
@@ -88,14 +88,19 @@ func (k *outputKind) expectWithRecord(r *run) error {
 	if err := idem.record.PeekForOutput(ctx); err != nil {
 		return r.cfg.explainUnknownID(err)
 	}
-	if !slices.ContainsFunc(idem.record.AckedNames(), idem.isMember) {
-		names := joinWithin(r.cfg.names, maxListBytes)
-		return fmt.Errorf("%w %s", ErrNoTargets, withDetail("has started the command", names))
+
+	started := idem.record.AckedNames()
+	if !slices.ContainsFunc(started, idem.isMember) {
+		problem := withDetail("has started the command", joinWithin(r.cfg.names, maxListBytes))
+		if len(r.cfg.names) == 1 {
+			problem = withSimilarName(problem, r.cfg.names[0], started)
+		}
+		return fmt.Errorf("%w %s", ErrNoTargets, problem)
 	}
 	for _, name := range r.cfg.names {
-		if !idem.record.HasAcked(name) {
-			err := callWithValue("WithNodes", name).errorf("this node has not started the command")
-			k.notStarted = append(k.notStarted, err)
+		if !idem.record.HasAcked(name) && len(k.notStarted) < maxListedNodes {
+			problem := withSimilarName("this node has not started the command", name, started)
+			k.notStarted = append(k.notStarted, callWithValue("WithNodes", name).errorf("%s", problem))
 		}
 	}
 
@@ -135,6 +140,6 @@ func (k *outputKind) conclude(r *run, result *Result, cause error) {
 	if cause != nil {
 		problems = append(problems, newTextError(cause.Error(), matchable(r.ctx, cause)...))
 	}
-	problems = append(problems, k.notStarted[:min(len(k.notStarted), maxListedNodes)]...)
+	problems = append(problems, k.notStarted...)
 	result.err = newNodesError(problems, result.Nodes)
 }

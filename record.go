@@ -57,7 +57,7 @@ func (r *run) expectFoundAndRecorded(found targets) error {
 	// before, the command may have removed what it selects by. A stopped run has commands to kill.
 	matchesNothing := len(found.alive)+len(found.down) == 0
 	if matchesNothing && !idem.record.SelectionHasStarted() && !idem.isStopped() {
-		return r.cfg.noTargetsError(found)
+		return r.cfg.noTargetsError(r.ctx, r.client, found)
 	}
 
 	// If a node that is down has acknowledged the command, restore gives it its outcome instead.
@@ -66,7 +66,7 @@ func (r *run) expectFoundAndRecorded(found targets) error {
 	// Even if no node is alive, the call goes ahead if it has outcomes to report.
 	if found.hasNoneAlive() && !slices.ContainsFunc(idem.record.AckedNames(), idem.isMember) {
 		idem.restore() // the record still decides whether a limit is reached
-		return r.cfg.noTargetsError(found)
+		return r.cfg.noTargetsError(r.ctx, r.client, found)
 	}
 	r.expectAlive(found)
 	idem.restore()

@@ -351,7 +351,7 @@ func (r *run) expect(found targets) error {
 	// This comes first: if all nodes are down, the Result has to name them.
 	r.markDown(found)
 	if found.hasNoneAlive() {
-		return r.cfg.noTargetsError(found)
+		return r.cfg.noTargetsError(r.ctx, r.client, found)
 	}
 	r.expectAlive(found)
 	return nil

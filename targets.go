@@ -54,7 +54,7 @@ func (e *Exec) Targets(ctx context.Context) ([]string, error) {
 	}
 
 	if found.hasNoneAlive() {
-		err = e.config.noTargetsError(found)
+		err = e.config.noTargetsError(ctx, client, found)
 	} else {
 		err = found.checkCertain()
 	}
@@ -101,8 +101,11 @@ type targets struct {
 	// not read all of it. A run can then still proceed, with the names of WithNodes or without any.
 	noCatalogErr error
 
-	agents    catalog.Agents  // all of them, or nil without the catalog
-	providers map[string]bool // all nodes with the service of WithService, or nil
+	agents    catalog.Agents    // all of them, or nil without the catalog
+	providers map[string]bool   // all nodes with the service of WithService, or nil
+	services  []catalog.Service // see catalog.Nodes
+
+	excludesAll bool // nodes match, but WithoutNodes names all of them
 
 	// These are set only with WithoutServers. See catalog.Nodes.
 	servers     []string
@@ -160,6 +163,7 @@ func (c *config) findTargets(
 		return targets{}, err
 	}
 
+	hasMatches := len(found.Names)+len(found.Down) > 0
 	alive, down := c.sortOut(c.applyWithoutNodes(found))
 	return targets{
 		isKnown:      true,
@@ -168,6 +172,8 @@ func (c *config) findTargets(
 		noCatalogErr: noCatalogErr,
 		agents:       found.Agents,
 		providers:    found.Providers,
+		services:     found.Services,
+		excludesAll:  hasMatches && len(alive)+len(down) == 0,
 		servers:      found.Servers,
 		onlyServers:  found.OnlyServers,
 		oneAgent:     found.OneAgent,
@@ -229,7 +235,9 @@ func (c *config) checkWithoutNodes(agents catalog.Agents, isRecorded func(string
 	for _, name := range c.without {
 		isKnown := agents.Has(name) || slices.Contains(c.names, name)
 		if !isKnown && (isRecorded == nil || !isRecorded(name)) {
-			return callWithValue("WithoutNodes", name).errorf("no node is known by this name")
+			known := slices.Concat(agents.Names(), c.names)
+			problem := withSimilarName("no node is known by this name", name, known)
+			return callWithValue("WithoutNodes", name).errorf("%s", problem)
 		}
 	}
 	return nil
@@ -283,32 +291,17 @@ func (c *config) whyDown(node catalog.DownNode) nodes.Reasons {
 
 // noTargetsError returns the error of a run for which no selected node is alive. It adds
 // a hint at the likely mistake.
-func (c *config) noTargetsError(found targets) error {
-	client := consul.Client{Datacenter: c.datacenter}
+func (c *config) noTargetsError(ctx context.Context, client *consul.Client, found targets) error {
 	err := fmt.Errorf("%w is alive%s (%s)", ErrNoTargets, client.InDatacenter(), c.describeSelection())
-
-	switch {
-	case len(found.down) > 0:
-		return err // the selection is right, and each node has its own reason
-	case found.onlyServers && found.oneAgent:
-		return fmt.Errorf("%w: the only node is a Consul server: drop %s, and %s",
-			err, spellOption("WithoutServers"), devAgentAdvice)
-	case found.onlyServers:
-		return fmt.Errorf("%w: all that match are Consul's own servers", err)
-	case c.service != "":
-		hint := namingOptions("%s takes an exact name: see %s", "WithService", "WithServiceIDRegexp")
+	if hint := c.hintAtMistake(ctx, client, found); hint != "" {
 		return fmt.Errorf("%w; %s", err, hint)
-	case c.filter.service != nil:
-		hint := namingOptions("%s matches IDs, not names: see %s", "WithServiceIDRegexp", "WithService")
-		return fmt.Errorf("%w; %s", err, hint)
-	default:
-		return err
 	}
+	return err
 }
 
 // describeSelection lists the options that select nodes, for error messages.
 func (c *config) describeSelection() string {
-	others := []string{"WithFilter", "WithService", "WithoutServers", "WithoutNodes"}
+	others := []string{"WithFilter", "WithService", "WithoutServers", "WithoutDown", "WithoutNodes"}
 	return cmp.Or(c.listGiven(slices.Concat(eventOptions, others)...), "any node")
 }
 

@@ -11,12 +11,12 @@ package catalog
 
 import (
 	"context"
-	"maps"
 	"slices"
-	"strings"
+	"sync"
 	"time"
 
 	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/suggest"
 )
 
 // A Selection says which nodes to expect. A node has to match all fields that are set.
@@ -54,6 +54,9 @@ type Nodes struct {
 	// Providers has all nodes with the service of Selection.ServiceName, whether they are selected or
 	// not. It is nil without that.
 	Providers map[string]bool
+
+	// Services has the services that Selection.Service has been asked about, in the order of their nodes.
+	Services []Service
 
 	// These are set only with Selection.NoServers.
 	Servers     []string // all of Consul's own servers, sorted
@@ -113,6 +116,7 @@ type selector struct {
 	agents Agents
 
 	providers map[string]bool // see Nodes.Providers; set by filterByEntry
+	services  []Service       // see Nodes.Services; set by filterByService
 }
 
 // selectNames returns the names that match all of the selection but NoServers. The
@@ -121,7 +125,7 @@ type selector struct {
 func (s *selector) selectNames(ctx context.Context) ([]string, error) {
 	names := slices.Clone(s.want.Names)
 	if names == nil { // an empty list selects no node
-		names = slices.Sorted(maps.Keys(s.agents))
+		names = s.agents.Names()
 	}
 
 	if s.want.Node != nil {
@@ -203,9 +207,13 @@ func (s *selector) filterByService(ctx context.Context, names []string) ([]strin
 		return names, err
 	}
 
-	isWanted := func(svc service) bool {
-		return svc.Name != consulService && s.want.Service(svc.ID, svc.Tags)
+	isConsul := func(svc Service) bool { return svc.Name == consulService }
+	for _, name := range withAgent {
+		services[name] = slices.DeleteFunc(services[name], isConsul)
+		s.services = append(s.services, services[name]...)
 	}
+
+	isWanted := func(svc Service) bool { return s.want.Service(svc.ID, svc.Tags) }
 	hasWantedService := func(name string) bool {
 		return slices.ContainsFunc(services[name], isWanted)
 	}
@@ -215,7 +223,7 @@ func (s *selector) filterByService(ctx context.Context, names []string) ([]strin
 // groupByHealth sorts names into those that are alive and those that are down, and
 // leaves out servers.
 func (s *selector) groupByHealth(names, servers []string) Nodes {
-	found := Nodes{Agents: s.agents, Providers: s.providers, Servers: servers}
+	found := Nodes{Agents: s.agents, Providers: s.providers, Services: s.services, Servers: servers}
 	skippedLiveServer := false
 
 	for _, name := range names {
@@ -230,33 +238,31 @@ func (s *selector) groupByHealth(names, servers []string) Nodes {
 		case s.agents.Has(name):
 			found.Down = append(found.Down, DownNode{Name: name, IsListed: true})
 		default:
-			found.Down = append(found.Down, DownNode{Name: name, Similar: s.similarName(name)})
+			found.Down = append(found.Down, DownNode{Name: name})
 		}
 	}
 
+	s.suggestNames(found.Down)
 	found.OneAgent = len(s.agents) == 1
 	found.OnlyServers = skippedLiveServer && len(found.Names) == 0
 	return found
 }
 
-// similarName returns the name of the only agent whose name differs from this one just in case
-// or domain. It returns "" if there is none, or several.
-func (s *selector) similarName(name string) string {
-	var similar []string
-	for agent := range s.agents {
-		if shortHostname(agent) == shortHostname(name) {
-			similar = append(similar, agent)
+// maxSuggestions is how many unknown names are compared with all agents. Messages name far fewer, and
+// a mistyped range may have thousands.
+const maxSuggestions = 100
+
+// suggestNames sets DownNode.Similar.
+func (s *selector) suggestNames(down []DownNode) {
+	dictionary := sync.OnceValue(func() suggest.Dictionary {
+		return suggest.NewDictionary(s.agents.Names())
+	})
+
+	numUnknown := 0
+	for i, node := range down {
+		if !node.IsListed && numUnknown < maxSuggestions {
+			down[i].Similar = dictionary().Closest(node.Name)
+			numUnknown++
 		}
 	}
-
-	if len(similar) != 1 {
-		return ""
-	}
-	return similar[0]
-}
-
-// shortHostname returns name without its domain, in lower case.
-func shortHostname(name string) string {
-	host, _, _ := strings.Cut(name, ".")
-	return strings.ToLower(host)
 }

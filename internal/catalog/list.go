@@ -62,6 +62,9 @@ type Agents map[string]string
 // Has reports whether the catalog has an agent with this name.
 func (a Agents) Has(name string) bool { return a[name] != "" }
 
+// Names returns the names of all agents, sorted.
+func (a Agents) Names() []string { return slices.Sorted(maps.Keys(a)) }
+
 // IsAlive reports whether gossip reaches the agent with this name.
 func (a Agents) IsAlive(name string) bool { return a[name] == api.HealthPassing }
 
@@ -185,8 +188,8 @@ func (l lister) nodes(
 	return names, err
 }
 
-// A service is an instance of a service, as registered with an agent.
-type service struct {
+// A Service is an instance of a service, as registered with an agent.
+type Service struct {
 	ID   string
 	Name string `json:"Service"`
 	Tags []string
@@ -194,7 +197,7 @@ type service struct {
 
 // services returns the services of these nodes, and perhaps of others. It does not use
 // the lists by service name, because agents match an event's filter against IDs.
-func (l lister) services(ctx context.Context, names []string) (map[string][]service, error) {
+func (l lister) services(ctx context.Context, names []string) (map[string][]Service, error) {
 	needsEscaping := func(name string) bool { return !isPathSafe(name) }
 	if len(names) > maxServiceLists || slices.ContainsFunc(names, needsEscaping) {
 		return l.allServices(ctx)
@@ -205,7 +208,7 @@ func (l lister) services(ctx context.Context, names []string) (map[string][]serv
 		return nil, err
 	}
 
-	responses := make([]struct{ Services []service }, len(names))
+	responses := make([]struct{ Services []Service }, len(names))
 	errs := make([]error, len(names))
 	var requests sync.WaitGroup
 	for i, name := range names {
@@ -216,7 +219,7 @@ func (l lister) services(ctx context.Context, names []string) (map[string][]serv
 	}
 	requests.Wait()
 
-	services := make(map[string][]service, len(names))
+	services := make(map[string][]Service, len(names))
 	for i, name := range names {
 		if errs[i] != nil {
 			return nil, errs[i]
@@ -228,18 +231,18 @@ func (l lister) services(ctx context.Context, names []string) (map[string][]serv
 
 // allServices returns the services of all nodes. The documented lists have no IDs, or
 // are for one node or service each. So it requests the list that Consul's web UI uses.
-func (l lister) allServices(ctx context.Context) (map[string][]service, error) {
+func (l lister) allServices(ctx context.Context) (map[string][]Service, error) {
 	var nodes []struct {
 		Node     string
 		PeerName string // set for a node of another cluster
-		Services []service
+		Services []Service
 	}
 	if err := l.listComplete(ctx, listServices, "/v1/internal/ui/nodes", "", &nodes); err != nil {
 		return nil, err
 	}
 
-	isConsul := func(svc service) bool { return svc.Name == consulService }
-	services := make(map[string][]service, len(nodes))
+	isConsul := func(svc Service) bool { return svc.Name == consulService }
+	services := make(map[string][]Service, len(nodes))
 	showsServer := false
 	for _, node := range nodes {
 		if node.PeerName == "" {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -17,8 +18,8 @@ const (
 	// agents is cheaper.
 	maxNodeLookUps = 8
 
-	// ExplainSilence only improves messages, so it may delay the end of a run by no
-	// more than explainTimeout. It retries the list of servers for explainRetryTime.
+	// ExplainSilence and ServiceNames only improve messages, so they may delay the end of a
+	// run by no more than explainTimeout. They retry a list for explainRetryTime.
 	explainTimeout   = 2 * time.Second
 	explainRetryTime = time.Second
 
@@ -161,6 +162,20 @@ func ExplainSilence(ctx context.Context, client *consul.Client, names []string) 
 		reasons[name] = IsDown
 	}
 	return reasons
+}
+
+// ServiceNames returns the names of all services that the token shows. It is for messages, and returns
+// nil if the catalog does not answer within two seconds.
+func ServiceNames(ctx context.Context, client *consul.Client) []string {
+	ctx, cancel := consul.WithTimeout(ctx, explainTimeout)
+	defer cancel()
+
+	var tagsByName map[string][]string
+	l := lister{client: client, retryFor: explainRetryTime}
+	if _, err := l.list(ctx, listServices, "/v1/catalog/services", "", &tagsByName); err != nil {
+		return nil
+	}
+	return slices.Collect(maps.Keys(tagsByName))
 }
 
 // hasOneAgent reports whether the cluster certainly has only one agent, alive or not.

@@ -1,6 +1,7 @@
 package consul
 
 import (
+	"context"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -8,9 +9,12 @@ import (
 	"net/http"
 	"net/url"
 	"os"
+	"slices"
 	"strings"
+	"time"
 
 	"github.com/consulexec/consulexec/internal/private"
+	"github.com/consulexec/consulexec/internal/suggest"
 )
 
 // setAddressTo begins the advice to change Consul's address.
@@ -59,6 +63,37 @@ func (t *requestTrace) advice(err error) string {
 			setAddressTo() + "an agent's address, without /ui/ or a slash at the end"
 	}
 	return ""
+}
+
+// withDatacenterAdvice adds to the error for a datacenter that Consul does not know which one may have
+// been meant. That takes a request. It returns other errors as they are.
+func (c *Client) withDatacenterAdvice(ctx context.Context, err error) error {
+	if c.Reached.Load() || !bodyContains(err, msgNoDatacenter) {
+		return err
+	}
+
+	var names []string
+	op := Operation{Action: "list datacenters", Timeout: time.Second}
+	listErr := c.Try(ctx, op, func(ctx context.Context) error {
+		query := c.Query(ctx)
+		query.Datacenter = ""
+		_, err := c.API.Raw().Query("/v1/catalog/datacenters", &names, query)
+		return err
+	})
+	if listErr != nil || len(names) == 0 || slices.Contains(names, c.Datacenter) {
+		return err
+	}
+
+	if similar := suggest.NewDictionary(names).Closest(c.Datacenter); similar != "" {
+		return fmt.Errorf("%w; did you mean %s?", err, private.Wording.Option("WithDatacenter", similar))
+	}
+
+	const maxNames = 10 // Consul lists the nearest first
+	known := strings.Join(names[:min(len(names), maxNames)], ", ")
+	if len(names) > maxNames {
+		known += " and others"
+	}
+	return fmt.Errorf("%w; Consul knows %s", err, known)
 }
 
 // tlsAdvice returns the advice for a wrong certificate or scheme, or "".

@@ -191,7 +191,7 @@ func (c *Client) Retry(
 
 		remaining := retryFor - time.Since(began)
 		if remaining <= 0 {
-			return err
+			return c.withDatacenterAdvice(ctx, err)
 		}
 
 		// The jitter keeps clients from retrying all at once.

@@ -58,6 +58,7 @@ const (
 	msgInvalidSession   = "invalid session"      // to a write whose session is gone
 	msgWritesRestricted = "Access is restricted" // allow_write_http_from
 	msgEndpointBlocked  = "Endpoint is blocked by agent configuration"
+	msgNoDatacenter     = "No path to datacenter"
 	msgInvalidFilter    = "Failed to create boolean expression evaluator: "
 
 	// A follower may not know a new token for a few seconds, so this is transient.

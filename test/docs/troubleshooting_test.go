@@ -207,7 +207,10 @@ var provokers = map[string]provoker{
 	}.provoke,
 
 	// Selecting nodes.
-	"no matching node is alive":     provokeByOption(consulexec.WithService("wbe")),
+	"no matching node is alive": failingRun{
+		nodes:   webNodesWith(2, exectest.WithService("web")),
+		options: []consulexec.Option{consulexec.WithService("wbe")},
+	}.provoke,
 	"the catalog has no such agent": provokeByOption(consulexec.WithNodes("web-1", "web-2.example.com")),
 	"no node is known by this name": provokeByOption(consulexec.WithoutNodes("web2")),
 	"is refused by Consul":          provokeByOption(consulexec.WithFilter("Meta.rack = b")),

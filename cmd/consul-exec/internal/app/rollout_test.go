@@ -66,7 +66,7 @@ func TestRolloutErrorsNameFlags(t *testing.T) {
 			name:   "a mistyped name",
 			flags:  "-exclude=wbe-1",
 			status: 1,
-			stderr: `…-exclude=wbe-1: no node is known by this name` + "\n",
+			stderr: `…-exclude=wbe-1: no node is known by this name: did you mean web-1?` + "\n",
 		},
 	}
 	withFleet(t, func(t *testing.T, p program) { p.check(t, calls...) })

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/manual"
+	"github.com/consulexec/consulexec/internal/suggest"
 )
 
 // foreignFlags maps flags of clush, pdsh, pssh, ssh and Ansible, and other natural guesses,
@@ -69,7 +70,7 @@ func (p *parser) similarFlag(name string) string {
 	var closest, containing string
 	closestDistance := min(maxTypos, len(name)/2) + 1
 	p.flags.VisitAll(func(f *flag.Flag) {
-		if distance := editDistance(name, f.Name); distance < closestDistance {
+		if distance := suggest.Distance(name, f.Name); distance < closestDistance {
 			closest = "-" + f.Name
 			closestDistance = distance
 		}
@@ -82,26 +83,4 @@ func (p *parser) similarFlag(name string) string {
 		return closest
 	}
 	return containing
-}
-
-// editDistance returns the Levenshtein distance between two words.
-func editDistance(a, b string) int {
-	// previous[j] is the distance between a[:i] and b[:j].
-	previous := make([]int, len(b)+1)
-	for j := range previous {
-		previous[j] = j
-	}
-
-	for i := range len(a) {
-		current := []int{i + 1}
-		for j := range len(b) {
-			substitution := previous[j]
-			if a[i] != b[j] {
-				substitution++
-			}
-			current = append(current, min(substitution, previous[j+1]+1, current[j]+1))
-		}
-		previous = current
-	}
-	return previous[len(b)]
 }

@@ -1,0 +1,102 @@
+package app
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+// hintedNodes are added to the fleet for the tests of suggestions.
+var hintedNodes = []exectest.Option{
+	exectest.Node("db-01", exectest.WithNamedService("pg-main", "postgres")),
+	exectest.Node("evil.\x1b[2J", exectest.WithService("trap.$(reboot)")),
+}
+
+func TestMistypedSelectionsGetSuggestions(t *testing.T) {
+	const noAgent = "(the catalog has no such agent"
+	const idsOnly = "; -service matches IDs, not names: "
+
+	// Each text is a part of what is printed. One that ends in a line break has no further hint.
+	tests := map[string]string{
+		"-service-name=wbe":      "is alive (-service-name=wbe); did you mean -service-name=web?",
+		"-service-name=WEB":      "; did you mean -service-name=web?",
+		"-service-name=web-1":    "; that is a node: did you mean -nodes=web-1?",
+		"-service-name=db1":      "; did you mean -nodes=db-01?",
+		"-service-name=mail":     "; no service has exactly this name: -service takes",
+		"-service-name=trap":     "; no service has exactly this name: -service takes",
+		"-nodes=web1":            noAgent + ": did you mean web-1?)",
+		"-nodes=db-1":            noAgent + ": did you mean db-01?)",
+		"-nodes=web-3":           noAgent + ")",
+		"-nodes=evil":            noAgent + ")",
+		"-exclude=WEB-2":         "-exclude=WEB-2: no node is known by this name: did you mean web-2?",
+		"-exclude=web-3":         "-exclude=web-3: no node is known by this name\n",
+		"-node=web1":             "; did you mean -nodes=web-1?",
+		"-node=^wbe-[12]":        "; did you mean -node='^web-[12]'?",
+		"-node=postgres":         "; did you mean -service-name=postgres?",
+		"-node=wbe|bd":           "(-node='wbe|bd')\n",
+		"-service=wbe":           "; did you mean -service=web?",
+		"-service=postgres":      idsOnly + "did you mean -service-name=postgres?",
+		"-service=db-01":         idsOnly + "did you mean -nodes=db-01?",
+		"-service=web -tag=bleu": "; did you mean -tag=blue?",
+		"-service=web -tag=red":  "; the service has no such tag",
+		"-datacenter=DC1":        "; did you mean -datacenter=dc1?",
+		"-datacenter=dc2":        "; Consul knows dc1",
+
+		"-service-name=web -exclude=web-[1-2]": "-exclude=web-[1-2]); -exclude leaves out all that match",
+		"-service-name=web -nodes=db-01":       "(-nodes=db-01, -service-name=web)\n",
+		"-node=down -without-down":             "(-node=down, -without-down)\n",
+	}
+	withFleet(t, func(t *testing.T, p program) {
+		for flags, want := range tests {
+			for _, mode := range []string{"x", "-list", "-dry-run x", "-format=raw x", "-id=a x"} {
+				for _, p := range []program{p, p.onTerminal()} {
+					got := p.run(t, strings.Fields(flags+" "+mode)...)
+
+					fixture.CheckContains(t, flags+" "+mode, got.stderr, want)
+					if got.status == statusOK {
+						t.Errorf("%s %s: got the status 0, want a failure", flags, mode)
+					}
+				}
+			}
+		}
+	}, hintedNodes...)
+}
+
+func TestTyposAmongRightNamesGetSuggestions(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		p.check(t, call{
+			name:   "a run",
+			flags:  "-id=a -nodes=web-1,wbe-2",
+			status: 3,
+			stdout: anyText,
+			stderr: "……==> wbe-2: down (the catalog has no such agent: did you mean web-2?)\n……",
+		}, call{
+			name:   "a service as a node",
+			flags:  "-nodes=web",
+			status: 1,
+			stdout: anyText,
+			stderr: "……(-nodes=web); that is a service: did you mean -service-name=web?……",
+		})
+
+		for _, names := range []string{"web1", "web-1,wbe-1"} {
+			got := p.run(t, "-output-of=a", "-nodes="+names)
+			fixture.CheckContains(t, "-output-of with "+names, got.stderr, ": did you mean web-1?")
+		}
+	})
+}
+
+func TestSuggestionsCostARightSelectionNoRequest(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		for _, flag := range []string{"-nodes=web-1", "-service-name=web", "-node=web", "-service=web"} {
+			p.run(t, "-datacenter=dc1", flag, "x")
+		}
+
+		for _, request := range p.cluster.Requests() {
+			if request.Path == "/v1/catalog/services" || request.Path == "/v1/catalog/datacenters" {
+				t.Errorf("got a request for %s, want none", request.Path)
+			}
+		}
+	})
+}

@@ -1,0 +1,215 @@
+package consulexec
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/consulexec/consulexec/internal/catalog"
+	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/private"
+	"github.com/consulexec/consulexec/internal/suggest"
+)
+
+// This file guesses why a selection matches no node. Only a call that fails anyway gets here, so a
+// hint may cost a request.
+
+// A hinter has what the catalog knows about a selection that has failed. Its methods return a hint,
+// or "" if they have none.
+type hinter struct {
+	cfg   *config
+	found targets
+
+	// serviceNames makes a request. It returns nil if that fails.
+	serviceNames func() []string
+}
+
+// hintAtMistake returns the likely reason why no selected node is alive, or "".
+func (c *config) hintAtMistake(ctx context.Context, client *consul.Client, found targets) string {
+	h := hinter{
+		cfg:          c,
+		found:        found,
+		serviceNames: func() []string { return catalog.ServiceNames(ctx, client) },
+	}
+
+	switch {
+	case len(found.down) > 0:
+		return h.forNames() // otherwise the selection is right, and each node has its own reason
+	case found.excludesAll:
+		return namingOptions("%s leaves out all that match", "WithoutNodes")
+	case found.onlyServers && found.oneAgent:
+		return namingOptions("the only node is a Consul server: drop %s, and ", "WithoutServers") +
+			devAgentAdvice
+	case found.onlyServers:
+		return "all that match are Consul's own servers"
+	case found.agents == nil:
+		return ""
+	case c.service != "" && len(found.providers) == 0:
+		return h.forServiceName()
+	case !slices.ContainsFunc(found.agents.Names(), c.filter.matchNode):
+		return h.forNodePattern()
+	case c.filter.service != nil && found.services != nil:
+		return h.forServicePattern()
+	default:
+		return ""
+	}
+}
+
+// forNames is for a single name of WithNodes that may be that of a service.
+func (h hinter) forNames() string {
+	names := h.cfg.names
+	if len(names) != 1 || h.found.agents == nil || h.found.agents.Has(names[0]) {
+		return ""
+	}
+	if !slices.Contains(h.serviceNames(), names[0]) {
+		return ""
+	}
+	return "that is a service: " + didYouMean("WithService", names[0])
+}
+
+// forServiceName is for a name of WithService that no service has.
+func (h hinter) forServiceName() string {
+	name := h.cfg.service
+	if h.found.agents.Has(name) {
+		return "that is a node: " + didYouMean("WithNodes", private.Names{name})
+	}
+
+	return cmp.Or(
+		suggestService(name, h.serviceNames()),
+		h.suggestNode(name),
+		namingOptions("no service has exactly this name: %s takes a regular expression for IDs",
+			"WithServiceIDRegexp"))
+}
+
+// forNodePattern is for an expression of WithNodeRegexp that matches no node.
+func (h hinter) forNodePattern() string {
+	re := h.cfg.filter.node
+
+	// A whole name is better given to WithNodes, where web-1 does not also select web-10.
+	if hint := h.suggestNode(literalOf(re)); hint != "" {
+		return hint
+	}
+	if pattern := correctPattern(re, h.found.agents.Names()); pattern != "" {
+		return didYouMean("WithNodeRegexp", pattern)
+	}
+	if literalOf(re) == "" {
+		return ""
+	}
+	return suggestService(literalOf(re), h.serviceNames())
+}
+
+// forServicePattern is for WithServiceIDRegexp and WithTagRegexp, which have left no node.
+func (h hinter) forServicePattern() string {
+	filter := h.cfg.filter
+
+	var ids, names, tags []string
+	for _, service := range h.found.services {
+		ids = append(ids, service.ID)
+		names = append(names, service.Name)
+		if filter.service.MatchString(service.ID) {
+			tags = append(tags, service.Tags...)
+		}
+	}
+
+	if slices.ContainsFunc(ids, filter.service.MatchString) {
+		return h.forTagPattern(tags)
+	}
+	if pattern := correctPattern(filter.service, ids); pattern != "" {
+		return didYouMean("WithServiceIDRegexp", pattern)
+	}
+
+	literal := literalOf(filter.service)
+	hint := cmp.Or(suggestService(literal, names), h.suggestNode(literal), "see "+spellOption("WithService"))
+	return namingOptions("%s matches IDs, not names: ", "WithServiceIDRegexp") + hint
+}
+
+// forTagPattern is for WithTagRegexp. tags are those of the services whose ID matches.
+func (h hinter) forTagPattern(tags []string) string {
+	re := h.cfg.filter.tag
+	if re == nil || slices.ContainsFunc(tags, re.MatchString) {
+		return ""
+	}
+	if pattern := correctPattern(re, tags); pattern != "" {
+		return didYouMean("WithTagRegexp", pattern)
+	}
+	return "the service has no such tag"
+}
+
+// suggestNode suggests the node whose name is like this one, which may be empty.
+func (h hinter) suggestNode(name string) string {
+	node := suggest.NewDictionary(h.found.agents.Names()).Closest(name)
+	if name == "" || node == "" {
+		return ""
+	}
+	return didYouMean("WithNodes", private.Names{node})
+}
+
+// suggestService suggests the service whose name is like this one, which may be empty.
+func suggestService(name string, services []string) string {
+	service := suggest.NewDictionary(services).Closest(name)
+	if name == "" || service == "" {
+		return ""
+	}
+	return didYouMean("WithService", service)
+}
+
+func didYouMean(option string, value any) string {
+	return "did you mean " + spellOption(option, value) + "?"
+}
+
+// withSimilarName appends to the problem with a name which of the known names may have been meant.
+func withSimilarName(problem, name string, known []string) string {
+	similar := suggest.NewDictionary(known).Closest(name)
+	if similar == "" {
+		return problem
+	}
+	return problem + ": did you mean " + similar + "?"
+}
+
+var (
+	// leadingName matches the name at the beginning of a regular expression: web in ^web-[12].
+	leadingName = regexp.MustCompile(`^(\^?)(\w(?:[\w.-]*\w)?)`)
+
+	// word matches a part of a name that an expression is likely to have.
+	word = regexp.MustCompile(`[A-Za-z]+`)
+)
+
+// literalOf returns the name that a regular expression consists of, apart from anchors, or "".
+func literalOf(re *regexp.Regexp) string {
+	literal := strings.TrimSuffix(strings.TrimPrefix(re.String(), "^"), "$")
+	if leadingName.FindString(literal) != literal {
+		return ""
+	}
+	return literal
+}
+
+// correctPattern returns an expression that matches one of the values, and differs from re only by a
+// typo in the name at its beginning. It returns "" if it finds none.
+func correctPattern(re *regexp.Regexp, values []string) string {
+	match := leadingName.FindStringSubmatch(re.String())
+	if match == nil || strings.Contains(re.String(), "|") { // other alternatives would stay wrong
+		return ""
+	}
+	anchor, typed := match[1], match[2]
+	rest := strings.TrimPrefix(re.String(), match[0])
+
+	// The expression may have a whole value, the part before its number, or one of its words.
+	parts := make(map[string]bool)
+	for _, value := range values {
+		parts[value] = true
+		parts[strings.TrimRight(value, "0123456789-_.")] = true
+		for _, w := range word.FindAllString(value, -1) {
+			parts[w] = true
+		}
+	}
+
+	meant := suggest.NewDictionary(slices.Collect(maps.Keys(parts))).Closest(typed)
+	corrected, err := regexp.Compile(anchor + meant + rest)
+	if meant == "" || err != nil || !slices.ContainsFunc(values, corrected.MatchString) {
+		return ""
+	}
+	return corrected.String()
+}
