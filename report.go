@@ -290,7 +290,7 @@ func (r *run) otherProblems(result *Result) []error {
 		headline := newTextError("no node has answered (" + selection() + ")")
 		return slices.Concat([]error{headline}, problems, []error{newTextError(r.whyNoNodeAnswered())})
 	case r.cfg.spec.ByAgentShell() && isNologin(r.nodes):
-		text := namingOptions("the agents' $SHELL is nologin: see %s", "WithShell")
+		text := "the agents' $SHELL is nologin: give " + spellOption("WithShell", "/bin/sh")
 		return append(problems, newTextError(text))
 	default:
 		return problems

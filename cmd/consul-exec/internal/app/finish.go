@@ -43,6 +43,7 @@ func (r *run) finish(ctx context.Context, result *consulexec.Result) int {
 		r.logMissingOutput(result)
 		r.logUnverified(result)
 		r.logRunError(result, status)
+		r.logShellHint(result)
 	}
 	for _, err := range fileErrs {
 		r.screen.Log(err.Error())
@@ -176,6 +177,16 @@ func (r *run) logRunError(result *consulexec.Result, status int) {
 	}
 	if message != "" {
 		r.screen.Highlight(screen.Alert, message)
+	}
+}
+
+// logShellHint says what to do if a failure may be that of the agent's shell.
+func (r *run) logShellHint(result *consulexec.Result) {
+	if r.cfg.Format == cmdline.FormatRaw && !r.screen.StderrIsTerminal {
+		return // standard error belongs to the command
+	}
+	if hint := format.ShellHint(r.cfg, result); hint != "" {
+		r.screen.Log(hint)
 	}
 }
 

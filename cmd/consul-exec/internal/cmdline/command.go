@@ -74,6 +74,7 @@ func (p *parser) setCommand(words []string) error {
 
 	text := strings.Join(words, " ")
 	if p.shellPath != "" {
+		p.cfg.NamesShell = true
 		p.addOption(consulexec.WithShell(p.shellPath))
 	}
 	if len(words) > 1 && !isScript && !p.cfg.SelectsNodes {

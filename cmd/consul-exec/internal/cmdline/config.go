@@ -64,6 +64,9 @@ type Config struct {
 	// Args has the arguments of a script, or all words with -shell=false.
 	Args []string
 
+	// NamesShell says that -shell has replaced the $SHELL of the agents.
+	NamesShell bool
+
 	// PossibleNode is the first word of the command if it could be meant as a node, as
 	// in "ssh web-1 uptime": other words follow, and no flag selects nodes.
 	PossibleNode string
