@@ -106,6 +106,9 @@ type config struct {
 
 	// options has the last valid call of each option, by the option's name.
 	options map[string]*optionCall
+
+	// invalid has the names of the options that were given with an invalid value.
+	invalid []string
 }
 
 // newConfig applies the options to the defaults. It returns every problem that it
@@ -157,14 +160,14 @@ func newRecordConfig(function string, allowed []string, options []Option) (*conf
 // does not count as that option.
 func withRecord(id string) Option {
 	return func(c *config) error {
-		// The TTL has no effect, because the record has its own.
-		checked := defaultConfig("")
-		if err := WithID(id, time.Hour)(checked); err != nil {
-			return err
+		if err := checkID(id); err != nil {
+			call := &optionCall{name: "WithID", text: "the ID"}
+			return call.wrap(err)
 		}
 
-		c.id = checked.id
-		c.retention = checked.retention
+		// The TTL has no effect, because the record has its own.
+		c.id = id
+		c.retention = time.Hour
 		return nil
 	}
 }
@@ -350,6 +353,12 @@ var (
 func (c *config) checkCombination() []error {
 	var errs []error
 
+	// lacks reports whether none of the named options was given. An invalid one has its own error.
+	lacks := func(names ...string) bool {
+		isInvalid := func(name string) bool { return slices.Contains(c.invalid, name) }
+		return c.firstGiven(names...) == nil && !slices.ContainsFunc(names, isInvalid)
+	}
+
 	// forbid adds an error if one of the named options was given.
 	forbid := func(problem string, names ...string) {
 		if call := c.firstGiven(names...); call != nil {
@@ -357,7 +366,7 @@ func (c *config) checkCombination() []error {
 		}
 	}
 
-	if c.filter.service == nil {
+	if lacks("WithServiceIDRegexp") {
 		forbid(namingOptions("needs %s", "WithServiceIDRegexp"), "WithTagRegexp")
 	}
 	if c.maxNodes > 0 {
@@ -368,33 +377,33 @@ func (c *config) checkCombination() []error {
 		forbid("can't be combined with "+maxNodes, "WithBatches", "WithGate")
 	}
 	bounds := []string{"WithBatches", "WithConcurrency", "WithMaxNodes", "WithID"}
-	if c.firstGiven(bounds...) == nil {
+	if lacks(bounds...) {
 		advice := namingOptions("give %s, %s, %s or %s too", bounds...)
 		forbid("would stop nothing, because all nodes start at once: "+advice, "WithMaxFailures")
 	}
-	if c.gate != nil && c.batches == nil {
+	if c.gate != nil && lacks("WithBatches") {
 		const problem = "can't be combined with %s alone, which is asked before a batch: give %s too"
 		forbid(namingOptions(problem, "WithGate", "WithBatches"), "WithConcurrency")
 	}
-	if c.minHealthyTime == 0 {
+	if lacks("WithMinHealthyTime") {
 		forbid(namingOptions("needs %s", "WithMinHealthyTime"), "WithHealthyDeadline")
 	}
-	if c.batches == nil {
+	if lacks("WithBatches") {
 		const problem = "needs %s, because it waits after each batch"
 		forbid(namingOptions(problem, "WithBatches"), "WithMinHealthyTime")
 	}
-	if c.filter.service != nil && c.service == "" {
+	if c.filter.service != nil && lacks("WithService") {
 		const problem = "would ignore the checks of the service that %s selects: give its name with %s"
 		forbid(namingOptions(problem, "WithServiceIDRegexp", "WithService"), "WithMinHealthyTime")
 	}
 	if c.spec.Killable {
-		const problem = "can't be combined with %s: the commands keep running when this caller stops"
+		const problem = "can't be combined with %s: the commands keep running when a call ends early"
 		forbid(namingOptions(problem, "WithKillOnCancel"), "WithID")
 	}
-	if c.id == "" {
+	if lacks("WithID") {
 		forbid(namingOptions("needs %s", "WithID"), "WithoutReplay")
 	}
-	if c.noDiscovery && c.names == nil {
+	if c.noDiscovery && lacks("WithNodes") {
 		const problem = "needs to know the nodes: give %s, or drop %s"
 		forbid(namingOptions(problem, "WithNodes", "WithoutDiscovery"), rollingOptions...)
 	}

@@ -92,7 +92,10 @@ func (call *optionCall) accept(set func(*config)) Option {
 
 // reject returns an Option that makes New fail with this problem.
 func (call *optionCall) reject(problem error) Option {
-	return func(*config) error { return call.wrap(problem) }
+	return func(c *config) error {
+		c.invalid = append(c.invalid, call.name)
+		return call.wrap(problem)
+	}
 }
 
 // wrap returns the *OptionError for a problem with the call.
@@ -300,7 +303,7 @@ func WithTagRegexp(re string) Option {
 // usually an unset variable, and must not select the whole fleet.
 func compileFilter(re string) (*regexp.Regexp, error) {
 	if re == "" {
-		return nil, errors.New("is empty, which would match everything: leave the option out")
+		return nil, errors.New("is empty, which would match everything: leave it out")
 	}
 	return regexp.Compile(re)
 }
@@ -477,7 +480,8 @@ func WithScript() Option {
 // interpreter. For other scripts, see [WithScript].
 func WithShell(path string) Option {
 	if len(path) > runner.MaxShellLen {
-		return callWithoutValue("WithShell").reject(fmt.Errorf("has %d bytes", len(path)))
+		tooLong := fmt.Errorf("has %d bytes: want at most %d", len(path), runner.MaxShellLen)
+		return callWithoutValue("WithShell").reject(tooLong)
 	}
 
 	call := callWithValue("WithShell", path)
@@ -815,12 +819,11 @@ func WithRecovery(d time.Duration) Option {
 // The option implies [WithRecovery], with a default of 2 minutes.
 func WithID(id string, ttl time.Duration) Option {
 	call := callWithValue("WithID", id)
-	if id == "" {
-		return call.reject(errEmpty)
-	}
 	if len(id) > maxLogged {
-		tooLong := fmt.Errorf("the ID has %d bytes: want at most %d", len(id), maxLogged)
-		return callWithoutValue("WithID").reject(tooLong)
+		call = callWithoutValue("WithID")
+	}
+	if err := checkID(id); err != nil {
+		return call.reject(err)
 	}
 	if ttl < time.Hour {
 		call.value = ttl.String()
@@ -832,6 +835,17 @@ func WithID(id string, ttl time.Duration) Option {
 		c.id = id
 		c.retention = ttl
 	})
+}
+
+// checkID checks the ID of an idempotent run.
+func checkID(id string) error {
+	if id == "" {
+		return errEmpty
+	}
+	if len(id) > maxLogged {
+		return fmt.Errorf("has %d bytes: want at most %d", len(id), maxLogged)
+	}
+	return nil
 }
 
 // WithoutReplay does not ask nodes for their output again if the record of [WithID] has their

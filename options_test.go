@@ -191,7 +191,7 @@ func TestNewRejectsInvalidLimits(t *testing.T) {
 		{
 			name:   "long ID",
 			option: WithID(strings.Repeat("x", 501), time.Hour),
-			want:   "WithID: the ID has 501 bytes: want at most 500",
+			want:   "WithID: has 501 bytes: want at most 500",
 		},
 		{name: "zero failures", option: WithMaxFailures(0), want: "WithMaxFailures(0): is not positive"},
 	})

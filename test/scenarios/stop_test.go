@@ -263,7 +263,7 @@ func TestStopRejectsInvalidArguments(t *testing.T) {
 		options options
 		wantErr string
 	}{
-		{name: "no ID", id: "", wantErr: "WithID"},
+		{name: "no ID", id: "", wantErr: "the ID: is empty"},
 		{name: "a selection", id: "x", options: options{consulexec.WithNodes("a")}, wantErr: "WithNodes"},
 		{name: "a callback", id: "x", options: options{consulexec.OnDone(func() {})}, wantErr: "OnDone"},
 	}

@@ -25,6 +25,7 @@ var irregularFlags = map[string]string{
 	"WithLiveOutput":      "-live",
 	"WithGate":            "-confirm",
 	"WithID":              "-id",
+	"WithArgs":            "the command",
 	"WithStdin":           "-stdin-file",
 }
 

@@ -1,6 +1,7 @@
 package cmdline
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -54,5 +55,25 @@ func TestErrorsOfTheLibraryShowListsAsTheyAreTyped(t *testing.T) {
 		if err == nil || err.Error() != "consulexec: "+want {
 			t.Errorf("got the error %v, want %s", err, want)
 		}
+	}
+}
+
+func TestInvalidFlagIsNotAlsoReportedAsMissing(t *testing.T) {
+	for _, args := range []string{
+		"-batches=1 -min-healthy-time=0s -healthy-deadline=1s x",
+		"-batches=0 -min-healthy-time=1s x",
+		"-concurrency=0 -max-failures=1 x",
+		"-service=( -tag=a x",
+	} {
+		if got := refusal(strings.Fields(args)...); got == "" || strings.Contains(got, "\n") {
+			t.Errorf("%s: got %q, want one error", args, got)
+		}
+	}
+}
+
+func TestIDOfAnotherFlagIsNotBlamedOnID(t *testing.T) {
+	_, err := consulexec.Status(t.Context(), strings.Repeat("x", 501))
+	if want := "consulexec: the ID: has 501 bytes: want at most 500"; err == nil || err.Error() != want {
+		t.Errorf("got the error %v, want %s", err, want)
 	}
 }
