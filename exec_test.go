@@ -91,7 +91,7 @@ func TestRunExplainsEveryNodeThatFails(t *testing.T) {
 		const silent = "no response (most likely disable_remote_exec is true there, " +
 			`its agent's token lacks key:write on "_rexec", or it has just gone down)`
 		checkErrorText(t, err, "consulexec: 2 of 4 nodes failed: web-2: exit status 1; "+
-			"web-4: "+silent+"; 1 is down (WithoutDown leaves it out)")
+			"web-4: "+silent+"; 1 is down: web-3 (WithoutDown leaves it out)")
 
 		var got []string
 		for _, n := range result.Nodes {

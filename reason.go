@@ -1,12 +1,14 @@
 package consulexec
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"time"
 
 	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/nodes"
+	"github.com/consulexec/consulexec/internal/private"
 )
 
 // This file turns what has happened to a node into its error. Nothing depends on the wording.
@@ -21,6 +23,16 @@ type nodeError struct {
 
 func (e *nodeError) Error() string { return e.text }
 func (e *nodeError) Unwrap() error { return e.details }
+
+// hasLeft reports whether err is that of a node that has left the catalog before its turn.
+func hasLeft(err error) bool {
+	var nodeErr *nodeError
+	return errors.As(err, &nodeErr) && nodeErr.hasLeft
+}
+
+func init() {
+	private.HasLeft = hasLeft
+}
 
 // newNodeError returns what went wrong on a node, or nil. timeout is that of WithCommandTimeout,
 // or 0.

@@ -19,7 +19,7 @@ import (
 const (
 	maxListedNodes = 10  // nodes in one list
 	maxListBytes   = 500 // bytes for all nodes
-	maxNodeBytes   = 150 // bytes for one node
+	maxNodeBytes   = 150 // bytes for one node, unless there are so few that more fit
 )
 
 // summary describes the nodes that have not succeeded, beginning with those on which the
@@ -33,8 +33,14 @@ func summary(results []NodeResult) []string {
 	if len(tally.failed) > 0 {
 		parts = append(parts, ofAll(len(tally.failed))+" failed: "+failedList)
 	}
+	remainingBytes := maxListBytes - len(failedList)
+	if len(tally.lackOutput) > 0 {
+		list := joinWithin(tally.lackOutput, remainingBytes)
+		remainingBytes -= len(list)
+		parts = append(parts, ofAll(len(tally.lackOutput))+" succeeded, but output is missing: "+list)
+	}
 	if len(tally.running) > 0 {
-		runningList := joinWithin(tally.running, maxListBytes-len(failedList))
+		runningList := joinWithin(tally.running, remainingBytes)
 		parts = append(parts,
 			ofAll(len(tally.running))+" may still be running the command: "+runningList)
 	}
@@ -64,6 +70,7 @@ func summary(results []NodeResult) []string {
 // A failureTally sorts the nodes that have not succeeded by what became of them.
 type failureTally struct {
 	failed     []string // "name: error"; first the nodes that have exited, then the silent ones
+	lackOutput []string // "name (reason)"; the command has succeeded there
 	running    []string // "name" or "name (reason)"
 	unverified int
 	killed     int
@@ -95,7 +102,11 @@ func tallyFailures(results []NodeResult) failureTally {
 		case StatePending:
 			tally.pending++
 		case StateExited:
-			tally.failed = append(tally.failed, n.Node+": "+n.Err.Error())
+			if lacksOnlyOutput(n) {
+				tally.lackOutput = append(tally.lackOutput, nameWithDetails(n))
+			} else {
+				tally.failed = append(tally.failed, n.Node+": "+n.Err.Error())
+			}
 		default:
 			silent = append(silent, n)
 		}
@@ -103,6 +114,13 @@ func tallyFailures(results []NodeResult) failureTally {
 
 	tally.failed = append(tally.failed, describeSilent(silent)...)
 	return tally
+}
+
+// lacksOnlyOutput reports whether nothing is wrong with a node that has exited, except that output is
+// missing.
+func lacksOnlyOutput(n NodeResult) bool {
+	hasFailed := n.ExitCode != 0 || unhealthyIn(n.Err) != nil || errors.Is(n.Err, ErrSurvivors)
+	return !hasFailed && errors.Is(n.Err, ErrOutputMissing)
 }
 
 // describeRunning returns the name of a node that is still running, and what else is known of it.
@@ -146,24 +164,19 @@ func describeDown(down []NodeResult, total int) string {
 		text, hint = " is down", namingOptions("%s leaves it out", "WithoutDown")
 	}
 
-	// The error names the nodes that are not in the catalog. One that never was may be a typo,
-	// and WithoutDown does not leave it out.
-	var notInCatalog []string
+	// Nodes that are not in the catalog come first. One that never was may be a typo, and WithoutDown
+	// does not leave it out.
+	var notInCatalog, others []string
 	mayHaveTypo := false
 	for _, n := range down {
-		var err *nodeError
-		hasLeft := errors.As(n.Err, &err) && err.hasLeft
-		if errors.Unwrap(n.Err) != nil {
-			notInCatalog = append(notInCatalog, nameWithDetails(n))
-			mayHaveTypo = mayHaveTypo || !hasLeft
+		if errors.Unwrap(n.Err) == nil {
+			others = append(others, n.Node)
+			continue
 		}
+		notInCatalog = append(notInCatalog, nameWithDetails(n))
+		mayHaveTypo = mayHaveTypo || !hasLeft(n.Err)
 	}
-
-	if len(notInCatalog) == len(down) {
-		text += ": " + joinWithin(notInCatalog, maxListBytes)
-	} else if len(notInCatalog) > 0 {
-		text += ", including " + joinWithin(notInCatalog, maxListBytes)
-	}
+	text += ": " + joinWithin(slices.Concat(notInCatalog, others), maxListBytes)
 
 	switch {
 	case mayHaveTypo || len(down) == total: // WithoutDown would not help, or leave no node
@@ -175,14 +188,26 @@ func describeDown(down []NodeResult, total int) string {
 	}
 }
 
+// shorten returns about maxBytes of a text about a node. If that ends with details, it keeps their
+// closing parenthesis.
+func shorten(text string, maxBytes int) string {
+	if len(text) <= maxBytes {
+		return text
+	}
+
+	short := nodes.Truncate(text, maxBytes) + "…"
+	if strings.HasSuffix(text, ")") && strings.Contains(short, "(") {
+		short += ")"
+	}
+	return short
+}
+
 // joinWithin joins texts about nodes. It lists the first one, and as many others as fit
 // into about maxBytes, and then says how many it has omitted.
 func joinWithin(texts []string, maxBytes int) string {
 	var list strings.Builder
 	for i, text := range texts {
-		if len(text) > maxNodeBytes {
-			text = strings.ToValidUTF8(text[:maxNodeBytes], "") + "…"
-		}
+		text = shorten(text, max(maxNodeBytes, maxBytes/len(texts)))
 		if i == 0 {
 			list.WriteString(text)
 			continue
@@ -263,9 +288,12 @@ func (r *run) haltProblem(limits nodes.Limits) error {
 	text += outsiders
 
 	if r.mode.hasRecord() {
-		text += ": to continue, repeat the call with " + spellOption("WithMaxFailures", limits.Failures+1)
+		higherLimit := spellOption("WithMaxFailures", limits.Failures+1)
 		if limits.Failures-len(r.nodes.Unhealthy()) < r.cfg.failureLimit() {
-			text += ", or as it is once the nodes are healthy"
+			text += ": repair the unhealthy nodes and repeat the call, or continue despite them with " +
+				higherLimit
+		} else {
+			text += ": to continue, repeat the call with " + higherLimit
 		}
 	}
 	return &textError{text: printable(text), wrapped: []error{ErrFailureLimit}, unhealthy: unhealthy}

@@ -21,3 +21,15 @@ func TestSummaryStaysShortForThousandsOfFailures(t *testing.T) {
 		t.Errorf("the summary has %d bytes, want at most 1000: %s", len(text), text)
 	}
 }
+
+func TestSummaryClosesTheParenthesisOfALongReason(t *testing.T) {
+	unhealthy := NodeResult{
+		Node:  "web-1",
+		State: StateExited,
+		Err:   errors.New("unhealthy (" + strings.Repeat("no database ", 99) + ")"),
+	}
+
+	text := strings.Join(summary([]NodeResult{unhealthy}), "; ")
+
+	checkBeginsAndEnds(t, text, "1 of 1 nodes failed: web-1: unhealthy (no database", "…)")
+}

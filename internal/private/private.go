@@ -25,6 +25,9 @@ var PlanSelection func(ctx context.Context, exec any) (any, error)
 // not block.
 var OnOutlook func(fn func(nodes.Outlook)) any
 
+// HasLeft reports whether err is that of a node that has left the catalog before its turn.
+var HasLeft func(err error) bool
+
 // Wording has the parts of the library's errors that depend on how its user gives the options. The
 // program replaces them when it is initialized, so that errors name its flags.
 var Wording = struct {

@@ -171,7 +171,7 @@ func TestRollingDeployGetsPastAnUnhealthyCanary(t *testing.T) {
 			checkDeployedTo(t, srv, []string{"web-01"})
 			for _, text := range []string{
 				"web-01: unhealthy: check service:web is critical",
-				"repeat the call with -max-failures=2, or as it is once the nodes are healthy",
+				"repeat the call, or continue despite them with -max-failures=2",
 			} {
 				rollingDeployBlock(t, text) // the page shows it
 				if !strings.Contains(result.stdout+result.stderr, text) {

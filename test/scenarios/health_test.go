@@ -257,7 +257,7 @@ func TestUnhealthyNodesCountAsFailures(t *testing.T) {
 				before:      afterStart("n02", time.Second, settingWeb(api.HealthCritical, "n01")),
 				wantStarted: "n01 n02 n03",
 				wantStates:  "n01: unhealthy, n02: exit 0, n03: exit 0, n04: skipped",
-				wantErr:     "with WithMaxFailures(2), or as it is once the nodes are healthy",
+				wantErr:     "repeat the call, or continue despite them with WithMaxFailures(2)",
 			}},
 		},
 		{

@@ -58,7 +58,8 @@ func TestTextReportsEachOutcome(t *testing.T) {
 			flags:  "-node=web-1|down",
 			status: 3,
 			stdout: web1Text + "1 of 3 completed; down: down-[1-2]\n",
-			stderr: downText + "consulexec: 2 of 3 nodes are down (-without-down leaves them out)\n",
+			stderr: downText +
+				"consulexec: 2 of 3 nodes are down: down-1; down-2 (-without-down leaves them out)\n",
 		},
 		{
 			name:   "down nodes skipped",

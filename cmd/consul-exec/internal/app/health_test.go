@@ -93,8 +93,8 @@ func TestTerminalShowsAnUnhealthyCanary(t *testing.T) {
 				"waiting for web-1 to stay healthy\n" +
 				"waiting for web-1 to become healthy: " + criticalCheck + "\n" +
 				web1Unhealthy +
-				"consulexec: stopped at the first failure: to continue, repeat the call with " +
-				"-max-failures=2, or as it is once the nodes are healthy\n",
+				"consulexec: stopped at the first failure: repair the unhealthy nodes and repeat the call, " +
+				"or continue despite them with -max-failures=2\n",
 		})
 
 		p.cluster.SetHealth("web-1", "web", api.HealthPassing)

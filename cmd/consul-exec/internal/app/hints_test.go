@@ -138,3 +138,14 @@ func TestSilentFailureHintsAtTheShell(t *testing.T) {
 		fixture.CheckContains(t, "raw on a terminal", got.stderr, hint)
 	}, fixture.AnsweringNode("mute", "", 1), fixture.AnsweringNode("loud", "no\n", 1))
 }
+
+func TestNodeThatHasLeftGetsTheHintForDownNodes(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		p.run(t, "-id=a", "-node=web-1|down-1", "x")
+		p.cluster.Leave("down-1")
+
+		got := p.onTerminal().run(t, "-id=a", "-node=web-1|down-1", "x")
+
+		fixture.CheckContains(t, "stderr", got.stderr, "(has left the catalog); -without-down skips")
+	})
+}

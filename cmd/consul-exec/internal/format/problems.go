@@ -7,6 +7,7 @@ import (
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
+	"github.com/consulexec/consulexec/internal/private"
 )
 
 // IsInteractive reports whether a person reads standard output as it is printed. The
@@ -63,8 +64,8 @@ func (p *problemPrinter) report(node string, state consulexec.State, exitCode in
 		return
 	case hasExitStatus:
 		message = Outcome(state, exitCode)
-	case state == consulexec.StateDown && details == nil:
-		// With details, the node is not in the catalog. If it never was, the flag would not skip it.
+	case state == consulexec.StateDown && (details == nil || private.HasLeft(err)):
+		// The flag would not skip a node that has never been in the catalog.
 		message += "; -without-down skips such nodes"
 	}
 
