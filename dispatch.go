@@ -244,7 +244,7 @@ func (d *dispatcher) writeJob(ctx context.Context, job runner.Job) error {
 		return err
 	})
 	if consul.HasStatus(err, http.StatusRequestEntityTooLarge) {
-		return fmt.Errorf("the command, with its arguments and input, is too large: %w", err)
+		return tooLargeError(len(pair.Value), err)
 	}
 	if err != nil {
 		return err
@@ -254,6 +254,20 @@ func (d *dispatcher) writeJob(ctx context.Context, job runner.Job) error {
 		"dispatch", dispatch, "key", pair.Key, "bytes", len(pair.Value))
 	d.numJobs++
 	return nil
+}
+
+// tooLargeError returns the error for a job of this size that Consul or a gateway has refused with err.
+func tooLargeError(size int, err error) error {
+	const (
+		problem      = "the command, with its arguments and input, is too large"
+		defaultLimit = 512 << 10 // Consul's kv_max_value_size
+	)
+	if size <= defaultLimit {
+		return fmt.Errorf("%s: %w", problem, err) // only err knows the limit
+	}
+
+	// The sizes in err are those of the encoded job, which would suggest that more fits.
+	return newTextError(problem+": about 360 KB fit; have the command download larger files", err)
 }
 
 // broadcastEvent returns the event of a dispatch that goes to all nodes that pass the run's

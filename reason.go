@@ -165,7 +165,8 @@ func describeReason(reason nodes.Reason) string {
 		return "its name has " + detail + " bytes, which no event can carry"
 
 	case nodes.IsServer:
-		return "it is a Consul server, where remote exec is usually off: see " + spellOption("WithoutServers")
+		return "it is a Consul server, where remote exec is usually off: " +
+			namingOptions("%s leaves it out", "WithoutServers")
 	case nodes.IsOnlyNode:
 		return "it is the only node, and remote exec is off by default: " + devAgentAdvice
 	case nodes.IgnoresJobs:

@@ -87,6 +87,25 @@ func newSafeguardError(record *idempotency.Record) error {
 	return &SafeguardError{Missing: record.MissingSafeguards(), Options: optionValues(record.Options())}
 }
 
+// withEarlierFailures adds to a *SafeguardError the nodes that have failed in earlier calls, because its
+// advice would carry the command past them.
+func withEarlierFailures(err error, record *idempotency.Record) error {
+	var failed []string
+	for _, n := range record.Acked {
+		hasFailed := !n.Outcome.IsRunning() && !n.Outcome.IsSuccess()
+		if hasFailed || n.FailedCheck() != nil {
+			failed = append(failed, n.Name)
+		}
+	}
+	if failed == nil {
+		return err
+	}
+
+	slices.Sort(failed)
+	return fmt.Errorf("%w; but first find out why earlier calls have failed on %s",
+		err, joinWithin(failed, maxNodeBytes))
+}
+
 // optionValues converts the options of a record.
 func optionValues(options []idempotency.Option) []OptionValue {
 	var values []OptionValue

@@ -66,6 +66,11 @@ func (s *sessionManager) open(ctx context.Context) (*consul.Session, error) {
 	}
 
 	session, err := consul.CreateSession(ctx, s.client, s.name, s.mode.hasRecord())
+	if consul.LacksPermission(err) {
+		// This is the first write. Without the list, the user would learn of one permission at a time.
+		return nil, fmt.Errorf("%w; reaching the nodes also takes key:write on %q and event:write on %q",
+			err, s.prefix+"/", eventName)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -58,6 +58,7 @@ const (
 	msgInvalidSession   = "invalid session"      // to a write whose session is gone
 	msgWritesRestricted = "Access is restricted" // allow_write_http_from
 	msgEndpointBlocked  = "Endpoint is blocked by agent configuration"
+	msgDenied           = "Permission denied"
 	msgNoDatacenter     = "No path to datacenter"
 	msgInvalidFilter    = "Failed to create boolean expression evaluator: "
 
@@ -98,6 +99,11 @@ func IsTransient(err error) bool {
 		return true
 	}
 	return code >= http.StatusInternalServerError
+}
+
+// LacksPermission reports whether Consul has refused a request because of the token's policy.
+func LacksPermission(err error) bool {
+	return bodyContains(err, msgDenied)
 }
 
 // IsPermanent reports whether Consul itself says that it has not done what a request
@@ -180,7 +186,7 @@ func CheckAnswer(meta *api.QueryMeta, empty bool) error {
 // or of the agent's configuration.
 func isDeniedByConsul(err error) bool {
 	return bodyContains(err,
-		"Permission denied",
+		msgDenied,
 		"support disabled",
 		msgUnknownToken,
 		msgWritesRestricted,

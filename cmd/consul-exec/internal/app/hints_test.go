@@ -149,3 +149,18 @@ func TestNodeThatHasLeftGetsTheHintForDownNodes(t *testing.T) {
 		fixture.CheckContains(t, "stderr", got.stderr, "(has left the catalog); -without-down skips")
 	})
 }
+
+func TestReadOnlyTokenLearnsAllThatItLacks(t *testing.T) {
+	const others = `also takes key:write on "_rexec/" and event:write on "_rexec"`
+
+	withFleet(t, func(t *testing.T, p program) {
+		p.run(t, "-id=a", "-nodes=web-1", "x")
+		p.cluster.Fault(exectest.Fault{Match: exectest.Path("PUT", "/v1/session/"), Do: exectest.Denied})
+
+		for _, args := range []string{"-output-of=a", "-stop=a", "x"} {
+			got := p.run(t, args)
+			fixture.CheckContains(t, args, got.stderr, "needs session:write")
+			fixture.CheckContains(t, args, got.stderr, others)
+		}
+	})
+}

@@ -207,10 +207,12 @@ func TestRefusedCallShowsTheEarlierFlags(t *testing.T) {
 			name:   "without flags",
 			flags:  "-id=deploy",
 			status: 1,
-			stderr: "consulexec: this call has no selection and no bound and no failure limit, but an " +
-				"earlier call with the ID had -nodes=fails,web-1 -node='^[fw]' -batches=1,50%: repeat " +
+			stderr: "consulexec: this call has no selection and no limit on nodes and no failure limit, " +
+				"but an earlier call with the ID had -nodes=fails,web-1 -node='^[fw]' " +
+				"-batches=1,50%: repeat " +
 				"or change these flags; -node=. selects all nodes; -batches=100% with a sufficient " +
-				"-max-failures starts all the rest at once\n",
+				"-max-failures starts all the rest at once; " +
+				"but first find out why earlier calls have failed on fails\n",
 		})
 		if runs := p.cluster.Executions("web-1"); runs != 0 {
 			t.Errorf("web-1 has run the command %d times, want the rollout to stay halted", runs)

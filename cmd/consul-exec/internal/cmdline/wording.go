@@ -90,8 +90,13 @@ func flagForOption(option string) string {
 
 // describeConflict says which safeguards a call has left out, and which flags earlier calls had.
 func describeConflict(conflict *consulexec.SafeguardError) string {
+	missing := slices.Clone(conflict.Missing)
+	if i := slices.Index(missing, "bound"); i >= 0 {
+		missing[i] = "limit on nodes"
+	}
+
 	text := fmt.Sprintf("this call has no %s, but an earlier call with the ID had %s: "+
-		"repeat or change these flags", strings.Join(conflict.Missing, " and no "), FlagsOf(conflict.Options))
+		"repeat or change these flags", strings.Join(missing, " and no "), FlagsOf(conflict.Options))
 
 	if slices.Contains(conflict.Missing, "selection") {
 		text += "; -node=. selects all nodes"
