@@ -104,10 +104,13 @@ func labelled(label, value string) string {
 	return fmt.Sprintf("%-*s %s\n", labelWidth, label+":", value)
 }
 
-// stateName returns the state of a run, or "succeeded".
+// stateName returns the state of a run in the words of the program.
 func stateName(status *consulexec.RunStatus) string {
 	if status.Err() == nil {
 		return "succeeded"
+	}
+	if status.State == consulexec.RunAtGate {
+		return "waiting" // the program has no gates
 	}
 	return status.State.String()
 }
