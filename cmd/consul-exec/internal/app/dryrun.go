@@ -23,7 +23,9 @@ type dryRunReport struct {
 	Down       []consulexec.NodeResult `json:"down,omitempty"`
 	Command    string                  `json:"command"`
 	Args       []string                `json:"args,omitempty"`
-	Job        *consulexec.Job         `json:"job,omitempty"` // only with -verbose
+	Job        *consulexec.Job         `json:"job,omitempty"`   // only with -verbose
+	Error      string                  `json:"error,omitempty"` // why the plan is empty or not certain
+	ErrorIs    []string                `json:"error_is,omitempty"`
 }
 
 // A plannedWait describes the wait for health that follows each batch.
@@ -45,6 +47,10 @@ func (a *App) dryRun(ctx context.Context, exec *consulexec.Exec) int {
 		Down:     plan.Down,
 		Command:  a.Config.Command,
 		Args:     a.Config.Args,
+	}
+	if problem != nil {
+		p.Error = problem.Error()
+		p.ErrorIs = format.ErrorNames(problem)
 	}
 	if a.Config.MinHealthyTime > 0 && len(plan.Started)+len(plan.Batches) > 0 {
 		p.HealthWait = &plannedWait{

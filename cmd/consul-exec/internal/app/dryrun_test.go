@@ -105,11 +105,23 @@ func TestDryRunPrintsTheRefusalOfTheRecord(t *testing.T) {
 		check(halted+"another", "… the ID is in use …\n")
 		check("-id=halted -nodes=web-1", "… had -nodes=fails,web-1 -batches=1: …\n")
 		check("-id=stopped -nodes=web-1", "… stopped by …\n")
+		p.check(t, call{
+			flags:  "-dry-run -format=json -id=stopped",
+			status: 1,
+			stdout: `{"type":"plan",…"error":"… stopped by …","error_is":["stopped"]}` + "\n",
+			stderr: "… stopped by …\n",
+		})
 
 		// Without the catalog the nodes are a guess, but the refusal is certain.
 		hideCatalog := exectest.Fault{Match: exectest.Path("GET", "/v1/health/"), Do: exectest.Denied}
 		removeFault := p.cluster.Fault(hideCatalog)
 		check("-id=stopped -nodes=web-1", "… stopped by …\n")
+		p.check(t, call{
+			flags:  "-dry-run -format=json -id=stopped",
+			status: 1,
+			stdout: `{"type":"plan",…"error":"… stopped by …","error_is":["stopped"]}` + "\n",
+			stderr: "… stopped by …\n",
+		})
 		removeFault()
 
 		hideRecord := exectest.Fault{Match: exectest.Path("GET", "/v1/kv/"), Do: exectest.Denied}

@@ -251,7 +251,6 @@ func TestOutputOfPrintsWhatTheNodesHavePrinted(t *testing.T) {
 			},
 			"-output-of=halted -nodes=web-2": {
 				status: 1,
-				stdout: "0 / 0 …\n",
 				stderr: "… has started the command: web-2\n",
 			},
 			"-output-of=typo": {status: 1, stderr: `…"typo"…` + "\n"},

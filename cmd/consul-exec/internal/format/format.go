@@ -31,6 +31,9 @@ type Printer interface {
 // the log handler of the run. The caller adds a node to old before it passes on the node's output.
 func New(cfg *cmdline.Config, s *screen.Screen, log *VerboseLog, old OldNodes) Printer {
 	printer := newPrinter(cfg, s, log, old)
+	if cfg.View == cmdline.ViewOutput && cfg.Format.IsForPeople() {
+		printer = outputOfPrinter{next: printer}
+	}
 	if !IsInteractive(cfg, s) {
 		return printer
 	}
@@ -39,6 +42,22 @@ func New(cfg *cmdline.Config, s *screen.Screen, log *VerboseLog, old OldNodes) P
 		screen:         s,
 		showsExitCodes: cfg.Format != cmdline.FormatText || cfg.Verbose,
 		reported:       make(map[string]string),
+	}
+}
+
+// An outputOfPrinter leaves out the end of a format if -output-of has found no node. Its count of
+// nodes would pose as that of the run.
+type outputOfPrinter struct {
+	next Printer
+}
+
+func (p outputOfPrinter) Event(event consulexec.Event) {
+	p.next.Event(event)
+}
+
+func (p outputOfPrinter) End(result *consulexec.Result, err error, status int) {
+	if len(result.Nodes) > 0 {
+		p.next.End(result, err, status)
 	}
 }
 

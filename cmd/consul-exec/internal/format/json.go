@@ -47,7 +47,7 @@ func (p *jsonPrinter) End(result *consulexec.Result, err error, status int) {
 		Replayed:  result.Replayed,
 		Retryable: result.Retryable,
 		Error:     errorText(err),
-		ErrorIs:   errorNames(err),
+		ErrorIs:   ErrorNames(err),
 		Unhealthy: UnhealthyIn(err),
 		Seconds:   result.Ended.Sub(result.Started).Seconds(),
 		Nodes:     []consulexec.NodeResult{},
@@ -73,8 +73,8 @@ func (p *jsonPrinter) End(result *consulexec.Result, err error, status int) {
 	}
 }
 
-// errorNames returns the names that the library's JSON has for what errors.Is finds in err.
-func errorNames(err error) []string {
+// ErrorNames returns the names that the library's JSON has for what errors.Is finds in err.
+func ErrorNames(err error) []string {
 	var object struct {
 		ErrorIs []string `json:"error_is"`
 	}
