@@ -289,9 +289,8 @@ func (r *run) otherProblems(result *Result) []error {
 	case len(result.Nodes) == 0:
 		headline := newTextError("no node has answered (" + selection() + ")")
 		return slices.Concat([]error{headline}, problems, []error{newTextError(r.whyNoNodeAnswered())})
-	case r.cfg.spec.ByAgentShell() && isNologin(r.nodes):
-		text := "the agents' $SHELL is nologin: give " + spellOption("WithShell", "/bin/sh")
-		return append(problems, newTextError(text))
+	case r.cfg.spec.ByAgentShell():
+		return append(problems, nologinProblems(r.nodes)...)
 	default:
 		return problems
 	}

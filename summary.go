@@ -339,18 +339,25 @@ func unstopped(set *nodes.Set) []string {
 		len(texts), len(set.All()), joinWithin(texts, maxListBytes))}
 }
 
-// isNologin reports whether the program nologin has answered in place of a shell, on
-// every node that has exited. It is the usual $SHELL of a service account.
-func isNologin(set *nodes.Set) bool {
+// nologinProblems returns a problem if the program nologin has answered in place of a shell, or nil. It
+// is the usual $SHELL of a service account.
+func nologinProblems(set *nodes.Set) []error {
 	const message = "This account is currently not available."
 
+	var names []string
 	for _, n := range set.All() {
-		if n.Phase != nodes.Exited {
-			continue
-		}
-		if n.ExitCode != 1 || strings.TrimSpace(string(n.Output.Head)) != message {
-			return false
+		if n.Phase == nodes.Exited && n.ExitCode == 1 && strings.TrimSpace(string(n.Output.Head)) == message {
+			names = append(names, n.Name)
 		}
 	}
-	return set.Count(nodes.Exited) > 0
+	if names == nil {
+		return nil
+	}
+
+	text := "the agents' $SHELL is nologin"
+	if len(names) < set.Count(nodes.Exited) {
+		// Agents are usually set up alike, so the command itself may have called su.
+		text = "the agent's $SHELL may be nologin on " + joinWithin(names, maxNodeBytes)
+	}
+	return []error{newTextError(text + ": give " + spellOption("WithShell", "/bin/sh"))}
 }

@@ -127,8 +127,9 @@ func TestErrorHintsAtTheCauseIfAllNodesFailAlike(t *testing.T) {
 			wantHint: shellHint,
 		},
 		{
-			name:  "nologin, and the other node succeeds",
-			nodes: []nodeSpec{node("a", nologin), node("b", succeeds)},
+			name:     "nologin, and the other node succeeds",
+			nodes:    []nodeSpec{node("a", nologin), node("b", succeeds)},
+			wantHint: shellHint,
 		},
 		{
 			name:    "nologin, but not from the agent's shell",
