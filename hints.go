@@ -58,11 +58,15 @@ func (c *config) hintAtMistake(ctx context.Context, client *consul.Client, found
 	}
 }
 
-// forNames is for a single name of WithNodes that may be that of a service.
+// forNames is for a single name of WithNodes that may be a glob, or the name of a service.
 func (h hinter) forNames() string {
 	names := h.cfg.names
 	if len(names) != 1 || h.found.agents == nil || h.found.agents.Has(names[0]) {
 		return ""
+	}
+	if strings.Contains(names[0], "*") {
+		const hint = "%s has no wildcards: %s takes a regular expression"
+		return namingOptions(hint, "WithNodes", "WithNodeRegexp")
 	}
 	if !slices.Contains(h.serviceNames(), names[0]) {
 		return ""

@@ -73,6 +73,12 @@ func TestTyposAmongRightNamesGetSuggestions(t *testing.T) {
 			stdout: anyText,
 			stderr: "……==> wbe-2: down (the catalog has no such agent: did you mean web-2?)\n……",
 		}, call{
+			name:   "a glob",
+			flags:  "-nodes=web-*",
+			status: 1,
+			stdout: anyText,
+			stderr: "……; -nodes has no wildcards: -node takes a regular expression……",
+		}, call{
 			name:   "a service as a node",
 			flags:  "-nodes=web",
 			status: 1,
