@@ -53,7 +53,7 @@ func main() {
 		fmt.Print(completion.Script(cfg.Completion))
 	case cfg.Version:
 		build, _ := debug.ReadBuildInfo()
-		fmt.Println("consul-exec", build.Main.Version)
+		fmt.Println("consul-exec", describeVersion(build))
 	default:
 		runAndExit(cfg)
 	}
