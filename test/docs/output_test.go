@@ -168,6 +168,19 @@ func TestOutputPageLiveCommandSucceeds(t *testing.T) {
 	}
 }
 
+func TestOutputPageTailIsAValidCommandLine(t *testing.T) {
+	t.Parallel()
+	srv := newOutputCluster(answerOutputPage)
+	defer srv.Close()
+
+	block := testutil.DocBlock(t, outputPage, "tail -F")
+	result := runShell(t, srv, strings.Replace(block, "consul-exec", "consul-exec -dry-run", 1))
+
+	if result.status != 0 || !strings.Contains(result.stdout, "web-[1-3]") {
+		t.Errorf("want a plan for web-[1-3], got %v", result)
+	}
+}
+
 // withOutputCluster calls example while the default client talks to the page's cluster.
 // Examples may change the environment, because they run one at a time after all tests.
 func withOutputCluster(handler exectest.Handler, example func(context.Context)) {

@@ -23,6 +23,14 @@ const helpHeader = `Usage: consul-exec [flags] command
        consul-exec help | version | completion bash|zsh|fish
 
 Without a flag that selects nodes, the command runs on ALL nodes.
+
+Examples:
+  consul-exec -nodes='web-[1-3]' uptime
+  consul-exec -service-name=web -format=group 'uname -r'      # merge the output
+  consul-exec -nodes=web-1 -live -kill-on-cancel 'tail -F /var/log/app.log'
+  consul-exec -nodes=db-1 -format=raw 'pg_dump app' >app.sql  # as with ssh
+  consul-exec -service-name=web -batches=1,25% - <deploy.sh   # a rollout
+  consul-exec -demo=failures uptime                           # needs no Consul
 `
 
 const helpFooter = `
@@ -33,12 +41,6 @@ Exit status (with -format=raw, that of the command, or 255 if it has none):
   3  the command failed nowhere, but a node is down or did not answer
   4  with -status: the run is still in progress
 
-Examples:
-  consul-exec -demo=failures -format=group uptime
-  consul-exec -node=^web -batches=1,10% 'sudo -n /usr/bin/systemctl restart web'
-  consul-exec -nodes=db-1 -format=raw 'pg_dump app' >app.sql
-  consul-exec -follow=deploy-57
-
 The full manual is docs/cli.md in the source, or the man page consul-exec(1).
 `
 
@@ -47,6 +49,11 @@ func Help() string {
 	var text strings.Builder
 	text.WriteString(helpHeader)
 	for _, group := range Groups {
+		if group.IsBrief {
+			fmt.Fprintf(&text, "\n%s: %s\n", group.Title, group.names())
+			continue
+		}
+
 		fmt.Fprintf(&text, "\n%s:\n", group.Title)
 		for _, flag := range group.Flags {
 			fmt.Fprintf(&text, "  %-22s %s\n", flag.usage(), flag.Summary)
@@ -69,6 +76,15 @@ func Markdown() string {
 
 	const header = "<!-- Generated from cmd/consul-exec/internal/manual. Do not edit. -->\n# consul-exec\n\n"
 	return header + strings.Replace(prose, "\n{{flags}}\n", flags.String(), 1)
+}
+
+// names lists the flags of a group.
+func (g Group) names() string {
+	var names []string
+	for _, flag := range g.Flags {
+		names = append(names, "-"+flag.Name)
+	}
+	return strings.Join(names, ", ")
 }
 
 func (f Flag) usage() string {
