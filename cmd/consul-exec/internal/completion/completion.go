@@ -35,12 +35,18 @@ const lookupTimeout = 2 * time.Second
 // maxIDs is how many of the newest runs are read for their IDs. Each Tab reads them again.
 const maxIDs = 200
 
+// redirection is the regular expression for operators such as <, >>, 2> and >&.
+const redirection = `[0-9&]?[<>]+[&|]?`
+
 //go:embed consul-exec.*
 var scripts embed.FS
 
 var (
-	// wordPattern matches a word of a shell. Its last quote may still be open.
-	wordPattern = regexp.MustCompile(`(?:\\.|'[^']*'?|"[^"]*"?|[^\s'"\\])+`)
+	// tokenPattern matches a redirection operator or a word of a shell. The last quote of a word may
+	// still be open.
+	tokenPattern = regexp.MustCompile(redirection + `|(?:\\.|'[^']*'?|"[^"]*"?|[^\s'"\\<>])+`)
+
+	redirectionPattern = regexp.MustCompile(`^` + redirection + `$`)
 
 	quoteRemover = strings.NewReplacer(`'`, "", `"`, "", `\`, "")
 
@@ -60,7 +66,10 @@ func Script(shell string) string {
 
 // Reply returns the reply for the text before the cursor.
 func Reply(ctx context.Context, line string) string {
-	args, word := splitLine(line)
+	args, word, isRedirected := splitLine(line)
+	if isRedirected {
+		return "files\n" + word + "\n"
+	}
 	flagArgs, command := splitArgs(args)
 
 	// A flag's value is either the next word, or follows "=" in the same word.
@@ -105,15 +114,22 @@ func Reply(ctx context.Context, line string) string {
 	return strings.Join(reply, "\n") + "\n"
 }
 
-// splitLine returns the complete arguments in a line, and the word at its end.
-func splitLine(line string) (args []string, word string) {
+// splitLine returns the complete arguments in a line, which do not include redirections, and the word
+// at its end. isRedirected says that this word is the file of a redirection.
+func splitLine(line string) (args []string, word string, isRedirected bool) {
 	const cursor = "\x00" // gives an empty last word a character
 
-	for _, quoted := range wordPattern.FindAllString(line+cursor, -1) {
-		args = append(args, quoteRemover.Replace(quoted))
+	tokens := tokenPattern.FindAllString(line+cursor, -1)
+	last := len(tokens) - 1
+
+	for _, token := range tokens[min(1, last):last] {
+		isOperator := redirectionPattern.MatchString(token)
+		if !isOperator && !isRedirected {
+			args = append(args, quoteRemover.Replace(token))
+		}
+		isRedirected = isOperator
 	}
-	last := len(args) - 1
-	return args[min(1, last):last], strings.TrimSuffix(args[last], cursor)
+	return args, strings.TrimSuffix(quoteRemover.Replace(tokens[last]), cursor), isRedirected
 }
 
 // splitArgs returns the complete flags, each as one word, and the remaining arguments.

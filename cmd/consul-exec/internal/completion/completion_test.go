@@ -17,16 +17,22 @@ func TestReplyCompletesTheLastWord(t *testing.T) {
 	connected := "-http-addr " + cluster.URL + " "
 
 	replies := map[string]string{ // by the arguments before the cursor
-		"":             "words\n\nhelp\nversion\ncompletion\n",
-		"completion z": "words\nz\nzsh\n",
-		"-conc":        "words\n-conc\n-concurrency\t…\n",
-		"--conc":       "words\n--conc\n--concurrency\t…\n",
-		"-format=g":    "words\n-format=g\n-format=group\n",
-		"-format j":    "words\nj\njson\n",
-		"-env-file=x":  "files\n-env-file=x\n",
-		"uptime -form": "words\n-form\n",
-		"-- -form":     "words\n-form\n",
-		"-nodes=w":     "words\n-nodes=w\n", // Consul is not reachable
+		"":                  "words\n\nhelp\nversion\ncompletion\n",
+		"completion z":      "words\nz\nzsh\n",
+		"-conc":             "words\n-conc\n-concurrency\t…\n",
+		"--conc":            "words\n--conc\n--concurrency\t…\n",
+		"-format=g":         "words\n-format=g\n-format=group\n",
+		"-format j":         "words\nj\njson\n",
+		"-env-file=x":       "files\n-env-file=x\n",
+		"uptime -form":      "words\n-form\n",
+		"-- -form":          "words\n-form\n",
+		"- <de":             "files\nde\n",
+		"- < ":              "files\n\n",
+		"-<de":              "files\nde\n",
+		"'a b' 2>>lo":       "files\nlo\n",
+		"grep '<' a":        "words\na\n",
+		"<a 2>&1 -format=g": "words\n-format=g\n-format=group\n",
+		"-nodes=w":          "words\n-nodes=w\n", // Consul is not reachable
 
 		connected + "-nodes=w":              "words\n-nodes=w\n-nodes=web-1\n-nodes=web-2\n",
 		connected + "-nodes 'db,web-2":      "words\ndb,web-2\ndb,web-2\n",

@@ -19,5 +19,10 @@ _consul-exec() {
 if [[ $funcstack[1] == _consul-exec ]]; then
 	_consul-exec "$@" # loaded from fpath
 else
+	# A new account has not turned completion on. -i skips insecure directories without a question.
+	if (( ! $+functions[compdef] )); then
+		autoload -Uz compinit
+		compinit -i
+	fi
 	compdef _consul-exec consul-exec
 fi
