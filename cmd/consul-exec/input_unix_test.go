@@ -12,13 +12,14 @@ func TestIgnoredInputIsRefusedOnATerminal(t *testing.T) {
 	t.Parallel()
 
 	tests := []struct {
-		name      string
-		script    string // "$0" is the program
-		isRefused bool
+		name    string
+		script  string // "$0" is the program
+		refusal string // a part of the error; empty if there is none
 	}{
-		{name: "file", script: `"$0" bash -s <"$0"`, isRefused: true},
-		{name: "dry run", script: `"$0" -dry-run bash -s <"$0"`, isRefused: true},
-		{name: "open pipe", script: `mkfifo pipe; "$0" 'cat >app.conf' <>pipe >log`, isRefused: true},
+		{name: "file", script: `"$0" bash -s <"$0"`, refusal: "has data"},
+		{name: "dry run", script: `"$0" -dry-run bash -s <"$0"`, refusal: "has data"},
+		{name: "open pipe", script: `mkfifo pipe; "$0" 'cat >app.conf' <>pipe >log`, refusal: "is an open pipe"},
+		{name: "answers", script: `yes | "$0" -confirm x`, refusal: "only from the terminal"},
 		{name: "passed on", script: `echo new | "$0" -stdin-file=- x`},
 		{name: "passed on by name", script: `echo new >file; "$0" -stdin-file=/dev/stdin x <file`},
 		{name: "no input", script: `"$0" x </dev/null`},
@@ -36,7 +37,7 @@ func TestIgnoredInputIsRefusedOnATerminal(t *testing.T) {
 			term := startInTerminal(t, cmd, 80)
 			status := term.wait()
 
-			if !test.isRefused {
+			if test.refusal == "" {
 				if status != 0 {
 					t.Errorf("status %d, want 0; the terminal has %q", status, term.transcript)
 				}
@@ -45,7 +46,8 @@ func TestIgnoredInputIsRefusedOnATerminal(t *testing.T) {
 			if status != 1 || cluster.Executions("a") > 0 {
 				t.Errorf("status %d after %d commands, want 1 after none", status, cluster.Executions("a"))
 			}
-			fixture.CheckContains(t, "the terminal", term.transcript.String(), "-stdin-file=-", "</dev/null")
+			fixture.CheckContains(t, "the terminal", term.transcript.String(),
+				test.refusal, "-stdin-file=-", "</dev/null")
 		})
 	}
 }

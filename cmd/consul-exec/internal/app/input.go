@@ -35,6 +35,10 @@ func (a *App) checkIgnoredInput() error {
 
 	switch stdin.Peek(a.Stdin, inputTimeout) {
 	case stdin.HasData:
+		if a.Config.Confirm { // as in `yes | consul-exec -confirm`
+			return errors.New("standard input has data, but -confirm takes answers only from the " +
+				"terminal, and " + inputAdvice)
+		}
 		return errors.New("standard input has data, but " + inputAdvice)
 	case stdin.Open:
 		return errors.New("standard input is an open pipe, but " + inputAdvice)

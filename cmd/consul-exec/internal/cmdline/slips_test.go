@@ -82,6 +82,7 @@ func TestOtherSpellingsOfCommandOptionsAreRefused(t *testing.T) {
 	for _, option := range []string{
 		"-verbose", "-lines", "-format=json", "-status=a", "-follow", "--dry-run", "--nodes=a", "--list",
 	} {
-		fixture.CheckContains(t, "the error for "+option, refusal("x", "--version", option), "after the command")
+		got := refusal("x", "--version", option)
+		fixture.CheckContains(t, "the error for "+option, got, "after the command")
 	}
 }
