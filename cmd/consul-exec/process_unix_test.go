@@ -138,6 +138,11 @@ func (term *terminal) wait() int {
 	return term.cmd.ProcessState.ExitCode()
 }
 
+const (
+	eraseLine      = "\r\x1b[K"
+	eraseLineAbove = "\x1b[A\x1b[K"
+)
+
 var colorPattern = regexp.MustCompile("\x1b\\[[0-9;]*m")
 
 // render interprets the transcript as a terminal would, except that it does not wrap
@@ -148,9 +153,16 @@ func (term *terminal) render(t *testing.T) (visible string, erased []string) {
 	text := colorPattern.ReplaceAllString(term.transcript.String(), "")
 	text = strings.ReplaceAll(text, "\r\n", "\n")
 
+	// Unfinished lines above the progress line are erased from the bottom up.
+	for strings.Contains(text, eraseLine+eraseLineAbove) {
+		before, after, _ := strings.Cut(text, eraseLine+eraseLineAbove)
+		newline := strings.LastIndexByte(before, '\n')
+		text = before[:newline] + eraseLine + before[newline+1:] + eraseLine + after
+	}
+
 	var lines []string
 	for line := range strings.SplitSeq(text, "\n") {
-		versions := strings.Split(line, "\r\x1b[K")
+		versions := strings.Split(line, eraseLine)
 		last := len(versions) - 1
 		erased = append(erased, versions[:last]...)
 		lines = append(lines, versions[last])

@@ -25,7 +25,7 @@ func TestProgressLineStaysBelowTheOutput(t *testing.T) {
 		return 0
 	}
 	cluster := fixture.NewCluster(t,
-		fixture.AnsweringNode("web-2", "\x1b[35mbad", 3),
+		fixture.AnsweringNode("web-2", "\x1b[35mbad\n", 3),
 		exectest.Node("web-1", exectest.Run(stepwise)))
 	defer close(proceed)
 
@@ -54,6 +54,40 @@ func TestProgressLineStaysBelowTheOutput(t *testing.T) {
 	}
 	fixture.CheckContains(t, "the colours", term.transcript.String(),
 		"\x1b[35mbad\x1b[0m", "\x1b[31m==> web-2: finished", "\x1b[33m==> web-3: down")
+}
+
+func TestUnfinishedLinesAreShownAndThenReplaced(t *testing.T) {
+	t.Parallel()
+
+	redraw, allowRedraw := context.WithCancel(t.Context())
+	finish, allowFinish := context.WithCancel(t.Context())
+	bar := exectest.Run(func(_ context.Context, job *exectest.Job) int {
+		io.WriteString(job.Output, "start\n\r10%")
+		<-redraw.Done()
+		io.WriteString(job.Output, "\r20%")
+		<-finish.Done()
+		io.WriteString(job.Output, " done\n")
+		return 0
+	})
+	cluster := fixture.NewCluster(t, exectest.Node("a", bar), exectest.Node("b", bar))
+
+	term := startInTerminal(t, newCommand(t, cluster.URL, "x"), 80)
+	term.transcript.waitFor(t, `[ab]: 10%\r\n    [ab]: 10%\r\n`)
+	allowRedraw()
+	term.transcript.waitFor(t, `[ab]: 20%\r\n    [ab]: 20%\r\n`)
+	allowFinish()
+	term.wait()
+
+	visible, _ := term.render(t)
+	visible = regexp.MustCompile(`waiting for .*\n`).ReplaceAllString(visible, "") // on a slow machine
+	fixture.CheckSameLines(t, "the terminal", durationPattern.ReplaceAllString(visible, "SOME s"),
+		`running on all 2 nodes: a,b
+    a: start
+    b: start
+    a: 20% done
+    b: 20% done
+2 ok, in SOME s
+`)
 }
 
 func TestNoControlSequencesOnAPlainTerminal(t *testing.T) {

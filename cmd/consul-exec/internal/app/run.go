@@ -100,11 +100,13 @@ func (r *run) watch(ctx context.Context) *consulexec.Result {
 				return r.collectResult()
 			}
 			r.handleEvent(event)
+			r.screen.ShowUnfinished()
 			handled <- struct{}{}
 		case <-r.asking:
 			r.progress.endHealthWait()
 		case <-time.After(idleTime):
 			r.handleIdle()
+			r.screen.ShowUnfinished()
 		}
 	}
 }
@@ -132,15 +134,29 @@ func (r *run) handleEvent(event consulexec.Event) {
 
 	switch event.Type {
 	case consulexec.EventOutput:
-		event.Output = r.assembler.Add(event.Node, event.Output)
-		if len(event.Output) == 0 {
-			return
-		}
+		r.handleOutput(event)
+		return
 	case consulexec.EventExit, consulexec.EventLost:
-		r.flushOutput(event.Node)
+		r.flushOutput(event.Node, event.Replayed)
 		r.logStderr(event)
 	}
 	r.print(event)
+}
+
+// handleOutput prints the output that an event completes, and tells the screen about the rest.
+func (r *run) handleOutput(event consulexec.Event) {
+	event.Output = r.assembler.Add(event.Node, event.Output)
+	if len(event.Output) > 0 {
+		r.screen.SetUnfinished(event.Node, "")
+		r.print(event)
+	}
+
+	isWithheld := event.Replayed && r.cfg.OnlyNew
+	if format.IsTextOnTerminal(r.cfg, r.screen) && !r.cfg.Lines && !isWithheld {
+		r.progress.record(event)
+		r.screen.SetUnfinished(event.Node, r.assembler.Held(event.Node))
+		r.screen.ShowProgress(r.progress.line())
+	}
 }
 
 // logStderr prints a node's standard error in the formats for people, which expect it in the output.
@@ -203,12 +219,20 @@ func (r *run) announceWaiting() {
 }
 
 // flushOutput prints the incomplete end of a node's output.
-func (r *run) flushOutput(node string) {
+func (r *run) flushOutput(node string, isReplayed bool) {
+	r.screen.SetUnfinished(node, "")
+
 	rest := r.assembler.Flush(node)
 	if len(rest) == 0 {
 		return
 	}
-	r.print(consulexec.Event{Type: consulexec.EventOutput, Time: time.Now(), Node: node, Output: rest})
+	r.print(consulexec.Event{
+		Type:     consulexec.EventOutput,
+		Time:     time.Now(),
+		Node:     node,
+		Output:   rest,
+		Replayed: isReplayed,
+	})
 }
 
 func (r *run) print(event consulexec.Event) {
@@ -226,7 +250,7 @@ func (r *run) collectResult() *consulexec.Result {
 
 	// Commands that are still running have had no last event.
 	for _, node := range result.Nodes {
-		r.flushOutput(node.Node)
+		r.flushOutput(node.Node, node.Replayed)
 	}
 	r.screen.ShowProgress("")
 

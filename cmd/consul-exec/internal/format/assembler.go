@@ -17,21 +17,38 @@ const maxHeldBytes = 64 << 10
 // last line, is complete. Agents cut output into chunks at any byte.
 type Assembler struct {
 	wholeLines bool
+	onTerminal bool              // the lines are printed as text on a terminal
 	held       map[string][]byte // by node
 }
 
 // NewAssembler returns the Assembler for the [Printer] that [New] returns.
 func NewAssembler(cfg *cmdline.Config, s *screen.Screen) *Assembler {
-	return &Assembler{wholeLines: wantsWholeLines(cfg, s), held: make(map[string][]byte)}
+	return &Assembler{
+		wholeLines: wantsWholeLines(cfg, s),
+		onTerminal: IsTextOnTerminal(cfg, s),
+		held:       make(map[string][]byte),
+	}
 }
 
 // Add adds a chunk of a node's output, and returns the output that is complete now. That
 // may be none.
 func (a *Assembler) Add(node string, chunk []byte) []byte {
 	output := slices.Concat(a.held[node], chunk)
+
+	// A progress bar may redraw itself for hours, and is still one line.
+	if a.onTerminal && len(output) >= maxHeldBytes && !bytes.Contains(output, []byte("\n")) {
+		output = []byte(screen.TrimOverwritten(string(output)))
+	}
+
 	end := a.completeLength(output)
 	a.held[node] = bytes.Clone(output[end:])
 	return output[:end]
+}
+
+// Held returns the complete characters that are held back for a node.
+func (a *Assembler) Held(node string) string {
+	held := a.held[node]
+	return string(held[:len(held)-partialRuneLength(held)])
 }
 
 // Flush returns what is held back for a node whose output has ended.
@@ -48,6 +65,9 @@ func (a *Assembler) completeLength(output []byte) int {
 		if endOfLines > 0 || len(output) < maxHeldBytes {
 			return endOfLines
 		}
+	}
+	if a.onTerminal {
+		output = output[:len(output)-screen.PartialSequenceLength(output)]
 	}
 	return len(output) - partialRuneLength(output)
 }

@@ -59,3 +59,19 @@ func assemble(t *testing.T, cfg *cmdline.Config, output string) []string {
 	}
 	return parts
 }
+
+func TestAssemblerForATerminalAtItsLimit(t *testing.T) {
+	assembler := NewAssembler(&cmdline.Config{Format: cmdline.FormatText}, &screen.Screen{StdoutIsTerminal: true})
+
+	if got := assembler.Add("bar", []byte(strings.Repeat("\r1%", maxHeldBytes)+"\r2%")); len(got) > 0 {
+		t.Errorf("Add returned %.20q of a progress bar, want nothing", got)
+	}
+	if got := assembler.Held("bar"); got != "2%" {
+		t.Errorf("Held returned %.20q of a progress bar, want its last version", got)
+	}
+
+	assembler.Add("long", []byte(strings.Repeat("x", maxHeldBytes)+"\x1b[3"))
+	if got := assembler.Held("long"); got != "\x1b[3" {
+		t.Errorf("Held returned %.20q of a long line, want the start of its colour", got)
+	}
+}

@@ -86,7 +86,12 @@ func newPrinter(cfg *cmdline.Config, s *screen.Screen, log *VerboseLog, old OldN
 
 // wantsWholeLines reports whether output is held back until its line is complete.
 func wantsWholeLines(cfg *cmdline.Config, s *screen.Screen) bool {
-	return cfg.Lines || (s.StdoutIsTerminal && cfg.Format == cmdline.FormatText)
+	return cfg.Lines || IsTextOnTerminal(cfg, s)
+}
+
+// IsTextOnTerminal reports whether a terminal shows output as it arrives, line by line.
+func IsTextOnTerminal(cfg *cmdline.Config, s *screen.Screen) bool {
+	return s.StdoutIsTerminal && cfg.Format == cmdline.FormatText
 }
 
 // Outcome describes how a node has ended, in the words of `consul exec`.

@@ -1,5 +1,5 @@
-// Package screen writes to standard output and standard error. It keeps a progress
-// line below the output, and keeps text from nodes from controlling the terminal.
+// Package screen writes to standard output and standard error. It keeps unfinished lines
+// and a progress line below the output, and keeps text from nodes from controlling the terminal.
 //
 // Start with [Screen].
 package screen
@@ -9,6 +9,7 @@ import (
 	"io"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -36,6 +37,15 @@ var (
 // eraseLine moves the cursor to the start of its line, and erases the line.
 const eraseLine = "\r\x1b[K"
 
+// eraseLineAbove follows eraseLine. It moves the cursor up, and erases that line too.
+const eraseLineAbove = "\x1b[A\x1b[K"
+
+// The size of a terminal that does not report one.
+const (
+	defaultWidth  = 80
+	defaultHeight = 24
+)
+
 // maxReportDelay is how long a report waits for equal ones while other text is printed.
 const maxReportDelay = time.Second
 
@@ -61,11 +71,15 @@ type Screen struct {
 	// OnWriteError is called if a write to Stdout fails. It must not call the Screen.
 	OnWriteError func(error)
 
-	mu              sync.Mutex // guards the fields below, and orders all writes
-	progressEnabled bool
-	progressLine    string   // the progress line that is on the terminal, or empty
-	reports         []report // those that have not been printed yet
-	oldestReportAt  time.Time
+	canErase bool // both outputs are a terminal that can erase a line
+
+	mu               sync.Mutex // guards the fields below, and orders all writes
+	progressDisabled bool
+	progressLine     string            // the progress line that is on the terminal, or empty
+	unfinishedRows   []string          // the rows above it
+	unfinished       []*unfinishedLine // the oldest first
+	reports          []report          // those that have not been printed yet
+	oldestReportAt   time.Time
 }
 
 // New returns the Screen of this process. It shows a progress line if both outputs are
@@ -86,7 +100,7 @@ func New(onWriteError func(error)) *Screen {
 	if !s.StderrIsTerminal {
 		color.NoColor = true
 	}
-	s.progressEnabled = s.StdoutIsTerminal && s.StderrIsTerminal && !isDumb
+	s.canErase = s.StdoutIsTerminal && s.StderrIsTerminal && !isDumb
 	return s
 }
 
@@ -95,11 +109,7 @@ func (s *Screen) Print(text string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	s.flushOverdueLocked()
-	s.eraseProgressLocked()
-	if _, err := io.WriteString(s.Stdout, text); err != nil {
-		s.OnWriteError(err)
-	}
+	s.printLocked(text)
 }
 
 // Write is [Screen.Print] as an [io.Writer]. It returns no error: see OnWriteError.
@@ -160,30 +170,18 @@ func (s *Screen) ShowProgress(line string) {
 	defer s.mu.Unlock()
 
 	s.flushOverdueLocked()
-	if !s.progressEnabled {
-		return
+	if s.canErase && !s.progressDisabled {
+		s.drawProgressLocked(line)
 	}
-
-	// A line that wraps can't be erased, and some terminals wrap after the last column.
-	if width, _, err := term.GetSize(int(os.Stderr.Fd())); err == nil {
-		line = line[:min(len(line), max(0, width-1))]
-	}
-	if line == s.progressLine {
-		return
-	}
-
-	s.eraseProgressLocked()
-	fmt.Fprint(s.Stderr, line)
-	s.progressLine = line
 }
 
-// DisableProgress removes the progress line permanently.
+// DisableProgress removes the progress line and the unfinished lines permanently.
 func (s *Screen) DisableProgress() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
 	s.eraseProgressLocked()
-	s.progressEnabled = false
+	s.progressDisabled = true
 }
 
 // NodeList folds names for standard output. A long list is shortened only on a terminal.
@@ -209,14 +207,47 @@ func (s *Screen) flushLocked() {
 	s.reports = nil
 }
 
+func (s *Screen) printLocked(text string) {
+	s.flushOverdueLocked()
+	s.eraseProgressLocked()
+	if _, err := io.WriteString(s.Stdout, text); err != nil {
+		s.OnWriteError(err)
+	}
+}
+
 func (s *Screen) logLocked(line string) {
 	s.eraseProgressLocked()
 	fmt.Fprintln(s.Stderr, line)
 }
 
-func (s *Screen) eraseProgressLocked() {
-	if s.progressLine != "" {
-		fmt.Fprint(s.Stderr, eraseLine)
-		s.progressLine = ""
+// drawProgressLocked draws a progress line, and the unfinished lines above it.
+func (s *Screen) drawProgressLocked(line string) {
+	width, height, err := term.GetSize(int(os.Stderr.Fd()))
+	if err != nil || width == 0 {
+		width = defaultWidth
+		height = defaultHeight
 	}
+
+	// A line that wraps can't be erased, and some terminals wrap after the last column. Nor
+	// can a line that has scrolled off the top, and the output needs room too.
+	line = line[:min(len(line), width-1)]
+	rows := unfinishedRows(s.overdueLinesLocked(), max(1, height/2), width-1)
+	if line == s.progressLine && slices.Equal(rows, s.unfinishedRows) {
+		return
+	}
+
+	s.eraseProgressLocked()
+	fmt.Fprint(s.Stderr, strings.Join(append(rows, line), "\n"))
+	s.progressLine = line
+	s.unfinishedRows = rows
+}
+
+func (s *Screen) eraseProgressLocked() {
+	if s.progressLine == "" && len(s.unfinishedRows) == 0 {
+		return
+	}
+
+	fmt.Fprint(s.Stderr, eraseLine+strings.Repeat(eraseLineAbove, len(s.unfinishedRows)))
+	s.progressLine = ""
+	s.unfinishedRows = nil
 }
