@@ -16,7 +16,11 @@ const (
 	// what the run is waiting for.
 	quietTime = 10 * time.Second
 
-	// maxAwaitedNames keeps the answer to that on one line.
+	// liveHintTime takes the place of quietTime while -live may be the remedy. It is longer than
+	// most commands that are typed by hand take.
+	liveHintTime = 3 * time.Second
+
+	// maxAwaitedNames keeps the message about a wait on one line.
 	maxAwaitedNames = 10
 )
 
@@ -37,6 +41,8 @@ type progress struct {
 	ended     map[string]end // has an entry for each node that has ended
 	numEnded  map[end]int
 
+	isStartedHere map[string]bool // this call has started the node's command, which is still running
+
 	healthWait *healthWait // nil unless the run is waiting for health
 
 	lastActivity     time.Time
@@ -47,12 +53,13 @@ type progress struct {
 func newProgress(cfg *cmdline.Config) *progress {
 	now := time.Now()
 	return &progress{
-		cfg:          cfg,
-		startedAt:    now,
-		isRunning:    make(map[string]bool),
-		ended:        make(map[string]end),
-		numEnded:     make(map[end]int),
-		lastActivity: now,
+		cfg:           cfg,
+		startedAt:     now,
+		isRunning:     make(map[string]bool),
+		ended:         make(map[string]end),
+		numEnded:      make(map[end]int),
+		isStartedHere: make(map[string]bool),
+		lastActivity:  now,
 	}
 }
 
@@ -84,12 +91,16 @@ func (p *progress) record(event consulexec.Event) {
 		p.forgetEnd(event.Node)
 		p.isRunning[event.Node] = true
 		p.running++
+		if !event.Replayed {
+			p.isStartedHere[event.Node] = true
+		}
 
 	case consulexec.EventExit, consulexec.EventLost:
 		if p.isRunning[event.Node] {
 			p.running--
 		}
 		p.isRunning[event.Node] = false
+		delete(p.isStartedHere, event.Node)
 		p.setEnd(event.Node, end{state: event.State, hasErr: event.Err != nil})
 	}
 }
@@ -157,7 +168,15 @@ func minutesAndSeconds(d time.Duration) string {
 // takeWaitingMessage returns what the run is waiting for, if it has been quiet for a
 // while and the answer has changed. Otherwise it returns "".
 func (p *progress) takeWaitingMessage() string {
-	if time.Since(p.lastActivity) < quietTime {
+	quiet := time.Since(p.lastActivity)
+
+	if quiet >= liveHintTime && !p.hasSuggestedLive && p.liveMayHelp() {
+		p.hasSuggestedLive = true
+		p.waitingMessage = p.describeWait()
+		return p.waitingMessage + " (agents may hold output back; -live shows it as it is written)"
+	}
+
+	if quiet < quietTime {
 		return ""
 	}
 	p.lastActivity = time.Now()
@@ -167,15 +186,14 @@ func (p *progress) takeWaitingMessage() string {
 		return ""
 	}
 	p.waitingMessage = message
-
-	// Only the text format would show the output that agents may be holding back.
-	mayAddLive := !p.cfg.Live && p.cfg.View != cmdline.ViewOutput
-	liveWouldHelp := p.running > 0 && mayAddLive && p.cfg.Format == cmdline.FormatText
-	if liveWouldHelp && !p.hasSuggestedLive {
-		p.hasSuggestedLive = true
-		message += " (agents may hold output back; -live shows it as it is written)"
-	}
 	return message
+}
+
+// liveMayHelp reports whether -live would show output that agents may be holding back. It has no
+// effect on a command that another call has started, and other formats print output at the end.
+func (p *progress) liveMayHelp() bool {
+	mayAddLive := !p.cfg.Live && p.cfg.View != cmdline.ViewOutput
+	return mayAddLive && p.cfg.Format == cmdline.FormatText && len(p.isStartedHere) > 0
 }
 
 func (p *progress) describeWait() string {

@@ -131,17 +131,19 @@ func sleepingNode(name string, seconds int, text string) exectest.Option {
 func TestTerminalSaysWhatAQuietRunWaitsFor(t *testing.T) {
 	const (
 		started  = "0 running on all 13 nodes: a,f-[01-12]\n"
-		withHint = "10 waiting for f-[01-10] and 2 more (…-live…)\n25 waiting for f-01\n"
+		withHint = "3 waiting for f-[01-10] and 2 more (…-live…)\n25 waiting for f-01\n"
 		waiting  = "10 waiting for f-[01-10] and 2 more\n25 waiting for f-01\n"
 	)
 	tests := []struct {
 		name       string
 		format     string
+		live       bool
 		piped      bool
 		slowOutput string // what the slowest node prints each second
 		want       string
 	}{
 		{name: "text", format: "text", want: started + withHint},
+		{name: "live", format: "text", live: true, want: started + waiting},
 		{name: "group", format: "group", want: started + waiting},
 		{
 			name:       "output that is not shown yet",
@@ -167,13 +169,26 @@ func TestTerminalSaysWhatAQuietRunWaitsFor(t *testing.T) {
 				p := program{cluster: fixture.NewCluster(t, nodes...), stderr: log,
 					stderrIsTerminal: !test.piped}
 
-				if status := p.run(t, "-format="+test.format, "true").status; status != 0 {
+				live := fmt.Sprintf("-live=%t", test.live)
+				if status := p.run(t, "-format="+test.format, live, "true").status; status != 0 {
 					t.Errorf("status %d, want 0", status)
 				}
 				fixture.CheckMatches(t, "stderr", log.text.String(), test.want)
 			})
 		})
 	}
+}
+
+func TestLiveIsNotSuggestedForTheCommandOfAnEarlierCall(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		interrupted := p
+		interrupted.timeout = time.Second
+		interrupted.run(t, "-id=x", "-node=slow", "x")
+
+		stderr := p.onTerminal().run(t, "-id=x", "-node=slow", "x").stderr
+		fixture.CheckContains(t, "stderr", stderr, "waiting for slow\n")
+		fixture.CheckOmits(t, "stderr", stderr, "-live")
+	}, sleepingNode("slow", 30, ""))
 }
 
 func TestTerminalFoldsErrorsAndCountsOutcomes(t *testing.T) {
