@@ -31,7 +31,7 @@ func TestProgressLineStaysBelowTheOutput(t *testing.T) {
 
 	// The terminal is so narrow that it cuts the line.
 	const progress = `\d:\d\d 2/3 done, 1 running, 1 fai`
-	term := startInTerminal(t, newCommand(t, cluster.URL, "-nodes=web-[1-3]", "true"), 32)
+	term := startInTerminal(t, newCommand(t, cluster.URL, "-nodes=web-[1-3]", "true"), 34)
 	term.transcript.waitFor(t, progress)
 	proceed <- struct{}{}
 	term.transcript.waitFor(t, "first\r\n"+progress) // it comes back after output has erased it

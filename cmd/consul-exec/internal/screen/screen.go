@@ -228,9 +228,11 @@ func (s *Screen) drawProgressLocked(line string) {
 		height = defaultHeight
 	}
 
-	// A line that wraps can't be erased, and some terminals wrap after the last column. Nor
-	// can a line that has scrolled off the top, and the output needs room too.
-	line = line[:min(len(line), width-1)]
+	// A line that wraps can't be erased. Some terminals wrap after the last column, and all echo
+	// an interrupt after the progress line.
+	line = line[:min(len(line), max(0, width-1-len("^C")))]
+
+	// Nor can a row that has scrolled off the top, and the output needs room too.
 	rows := unfinishedRows(s.overdueLinesLocked(), max(1, height/2), width-1)
 	if line == s.progressLine && slices.Equal(rows, s.unfinishedRows) {
 		return
