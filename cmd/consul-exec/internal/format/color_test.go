@@ -16,12 +16,14 @@ import (
 // colorNames makes the colours of the program legible.
 var colorNames = strings.NewReplacer(
 	"\x1b[31m", "<red>", "\x1b[32m", "<green>", "\x1b[33m", "<yellow>", "\x1b[35m", "<magenta>",
-	"\x1b[2m", "<faint>", "\x1b[0m", "</>", "\x1b[22m", "</>")
+	"\x1b[1m", "<bold>", "\x1b[2m", "<faint>", "\x1b[0m", "</>", "\x1b[22m", "</>")
 
 // newColorScreen returns a terminal with colours, and what is printed on it. The test must not be parallel.
 func newColorScreen(t *testing.T) (*screen.Screen, *strings.Builder) {
 	// Package color has read NO_COLOR when the colours were created.
-	colors := []*color.Color{screen.Success, screen.Failure, screen.Warning, screen.Skipped, screen.Faint}
+	colors := []*color.Color{
+		screen.Success, screen.Failure, screen.Warning, screen.Skipped, screen.Faint, screen.Heading,
+	}
 	for _, c := range colors {
 		before := *c
 		t.Cleanup(func() { *c = before })
@@ -63,8 +65,9 @@ func TestOutlierIsNotGreen(t *testing.T) {
 			}
 			printer.End(result, nil, 0)
 
-			fixture.CheckMatches(t, "the terminal", colorNames.Replace(text.String()), `<green>==> a (1)</>
-<yellow>==> b (1): ok, but differs</>
+			got := colorNames.Replace(text.String())
+			fixture.CheckMatches(t, "the terminal", got, `<bold><green>==> a (1)</></>
+<bold><yellow>==> b (1): ok, but differs</></>
     <red>--- a</>
     <yellow>+++ b</>
     <faint>@@ -1,1 +1,1 @@</>

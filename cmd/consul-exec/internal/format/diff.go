@@ -183,7 +183,9 @@ func (p *diffPrinter) outlierHeading(result *consulexec.Result, group diffGroup,
 			outcome = "ok, but differs"
 		}
 	}
-	return headingColor.Sprint(groupTitle(p.screen, group.Group) + ": " + outcome)
+
+	heading := groupTitle(p.screen, group.Group) + ": " + outcome
+	return screen.Heading.Sprint(headingColor.Sprint(heading))
 }
 
 // writeDiff writes a unified diff. On a terminal, its own colours replace those of the output. These

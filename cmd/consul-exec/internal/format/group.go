@@ -109,7 +109,7 @@ func groupHeading(s *screen.Screen, result *consulexec.Result, group consulexec.
 	if headingColor != screen.Success || !s.StdoutIsTerminal {
 		heading += ": " + outcome
 	}
-	return headingColor.Sprint(heading)
+	return screen.Heading.Sprint(headingColor.Sprint(heading))
 }
 
 // groupTitle returns the part of a heading that precedes the outcome.
