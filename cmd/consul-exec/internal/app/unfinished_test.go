@@ -32,7 +32,12 @@ func TestUnfinishedLineIsShownOnlyAsTextOnATerminal(t *testing.T) {
 			stderr: anyText,
 		},
 		{name: "whole lines", flags: "-node=asks -lines", stdout: whole + summary, stderr: anyText},
-		{name: "group", flags: "-node=asks -format=group", stdout: "==> asks (1)\n…\n" + summary, stderr: anyText},
+		{
+			name:   "group",
+			flags:  "-node=asks -format=group",
+			stdout: "==> asks (1)\n…\n" + summary,
+			stderr: anyText,
+		},
 		{name: "withheld", flags: "-node=asks -id=x -only-new -output-dir=" + t.TempDir(), stderr: anyText},
 	}
 	withFleet(t, func(t *testing.T, p program) { p.onTerminal().check(t, calls...) },
@@ -42,9 +47,10 @@ func TestUnfinishedLineIsShownOnlyAsTextOnATerminal(t *testing.T) {
 func TestUnfinishedLineDoesNotFloodATerminal(t *testing.T) {
 	withFleet(t, func(t *testing.T, p program) {
 		p.onTerminal().check(t, call{
-			name:   "25 seconds of dots",
-			flags:  "-node=dots",
-			stdout: strings.Repeat("    dots: … [unfinished]\n", 3) + "    dots: " + strings.Repeat(".", 25) + "\n…\n",
+			name:  "25 seconds of dots",
+			flags: "-node=dots",
+			stdout: strings.Repeat("    dots: … [unfinished]\n", 3) +
+				"    dots: " + strings.Repeat(".", 25) + "\n…\n",
 			stderr: "running on 1 node: dots\n", // and no hint, because output arrives
 		})
 	}, sleepingNode("dots", 25, "."))

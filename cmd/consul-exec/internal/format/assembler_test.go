@@ -61,7 +61,8 @@ func assemble(t *testing.T, cfg *cmdline.Config, output string) []string {
 }
 
 func TestAssemblerForATerminalAtItsLimit(t *testing.T) {
-	assembler := NewAssembler(&cmdline.Config{Format: cmdline.FormatText}, &screen.Screen{StdoutIsTerminal: true})
+	terminal := &screen.Screen{StdoutIsTerminal: true}
+	assembler := NewAssembler(&cmdline.Config{Format: cmdline.FormatText}, terminal)
 
 	if got := assembler.Add("bar", []byte(strings.Repeat("\r1%", maxHeldBytes)+"\r2%")); len(got) > 0 {
 		t.Errorf("Add returned %.20q of a progress bar, want nothing", got)

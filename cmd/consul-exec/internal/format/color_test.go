@@ -61,7 +61,8 @@ func TestOutlierIsNotGreen(t *testing.T) {
 				{Node: "b", State: consulexec.StateExited, Output: []byte(test.outlier)},
 			}}
 			for _, node := range result.Nodes {
-				printer.Event(consulexec.Event{Type: consulexec.EventOutput, Node: node.Node, Output: node.Output})
+				event := consulexec.Event{Type: consulexec.EventOutput, Node: node.Node, Output: node.Output}
+				printer.Event(event)
 			}
 			printer.End(result, nil, 0)
 

@@ -164,7 +164,8 @@ func (p *diffPrinter) printOutlier(result *consulexec.Result, ref, group diffGro
 	case output == refOutput:
 		fmt.Fprintf(w, "%s(the same output as %s)\n", indent, refNames)
 	case !group.isComplete && strings.HasPrefix(refOutput, output):
-		fmt.Fprintf(w, "%s(the same output as %s, but only its first %d bytes)\n", indent, refNames, len(output))
+		fmt.Fprintf(w, "%s(the same output as %s, but only its first %d bytes)\n",
+			indent, refNames, len(output))
 	default:
 		header := "--- " + refNames + "\n+++ " + p.screen.NodeList(group.Nodes) + "\n"
 		p.writeDiff(w, header+linediff.Hunks(refOutput, output))

@@ -21,7 +21,12 @@ func TestHunks(t *testing.T) {
 		{name: "equal", oldText: "a\n", newText: "a\n", want: ""},
 		{name: "from nothing", newText: "a\n", want: "@@ -0,0 +1,1 @@\n+a\n"},
 		{name: "to nothing", oldText: "a\n", want: "@@ -1,1 +0,0 @@\n-a\n"},
-		{name: "no final newline", oldText: "a\n", newText: "a", want: "@@ -1,1 +1,1 @@\n-a\n+a\n" + noNewline},
+		{
+			name:    "no final newline",
+			oldText: "a\n",
+			newText: "a",
+			want:    "@@ -1,1 +1,1 @@\n-a\n+a\n" + noNewline,
+		},
 		{
 			name:    "binary, and like a label",
 			oldText: "1:\x00\n\xff\r\n",
@@ -141,7 +146,8 @@ func countAdded(t *testing.T, oldLines, newLines []string) int {
 
 	patched = append(patched, oldLines[next:]...)
 	if !slices.Equal(patched, newLines) {
-		t.Fatalf("the patched text is %.200q, want %.200q", strings.Join(patched, ""), strings.Join(newLines, ""))
+		t.Fatalf("the patched text is %.200q, want %.200q",
+			strings.Join(patched, ""), strings.Join(newLines, ""))
 	}
 	return added
 }

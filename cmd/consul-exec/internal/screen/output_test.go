@@ -51,7 +51,11 @@ func TestOutputLineOnATerminal(t *testing.T) {
 		{name: "sgr0 of xterm", line: "a\x1b(B\x1b[m", want: "a\x1b[m\x1b[0m"},
 		{name: "sgr0 of tmux", line: "a\x1b[m\x0f", want: "a\x1b[m\x1b[0m"},
 		{name: "colour inside a sequence", line: "\x1b\x1b[1m[2J", want: `\x1b` + "\x1b[1m[2J\x1b[0m"},
-		{name: "colour inside a character", line: "\xc2\x1b[1m\x9b", want: `\xc2` + "\x1b[1m" + `\x9b` + "\x1b[0m"},
+		{
+			name: "colour inside a character",
+			line: "\xc2\x1b[1m\x9b",
+			want: `\xc2` + "\x1b[1m" + `\x9b` + "\x1b[0m",
+		},
 		{name: "redrawn", line: "1%\r2%\r\r", want: "2%"},
 		{name: "only a reset follows", line: "1%\r\x1b[1m2%\r\x1b[m", want: "\x1b[1m2%\x1b[0m"},
 	}

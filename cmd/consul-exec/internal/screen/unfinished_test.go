@@ -30,7 +30,11 @@ func TestUnfinishedRowsFitTheTerminal(t *testing.T) {
 			lines: []string{strings.Repeat("語", 22)},
 			want:  []string{"    a: " + strings.Repeat("語", 8) + "..." + strings.Repeat("語", 11)},
 		},
-		{name: "all rows", lines: []string{"1", "2", "3"}, want: []string{"    a: 1", "    a: 2", "    a: 3"}},
+		{
+			name:  "all rows",
+			lines: []string{"1", "2", "3"},
+			want:  []string{"    a: 1", "    a: 2", "    a: 3"},
+		},
 		{
 			name:  "too many",
 			lines: []string{"1", "2", "3", "4"},
