@@ -30,6 +30,7 @@ func TestTabCompletesInRealShells(t *testing.T) {
 		"-concu":              "-concurrency",
 		"-nodes-file=./scrip": "-nodes-file=./script",
 		"-env-file ./scrip":   "-env-file ./script",
+		"-env-file=~/scrip":   "-env-file=~/script",
 		"- <scrip":            "- <script",
 		"x > scrip":           "x > script",
 	}

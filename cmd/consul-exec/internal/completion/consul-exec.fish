@@ -7,7 +7,9 @@ function __consul_exec_complete
 
     if test "$reply[1]" = files
         set -l flag (string match -r -- '^-[^=]*=' $reply[2])
-        for path in (__fish_complete_path (string replace -r -- '^-[^=]*=' '' $reply[2]))
+        set -l typed (commandline -ct | string replace -r -- '^-[^=]*=' '')
+        # For an unknown command, fish completes files. Unlike __fish_complete_path, that knows ~.
+        for path in (complete -C "__consul_exec_unknown $typed")
             printf '%s\n' "$flag$path"
         end
     else
