@@ -348,6 +348,6 @@ func TestRunStatusIsEncodedWithItsErrorAndInUTC(t *testing.T) {
 	want := `{"id":"x","state":"at_gate","started":"2026-12-26T06:00:00Z",` +
 		`"updated":"2026-12-26T06:00:00Z","expires":"2026-12-26T06:00:00Z",` +
 		`"total":1,"succeeded":0,"failed":0,"running":0,"pending":1,` +
-		`"error":"consulexec: the run is waiting for approval; 0 of 1 nodes have succeeded"}`
+		`"error":"consulexec: the run is at a gate; 0 of 1 nodes have succeeded"}`
 	checkEqual(t, "encoded", mustMarshal(t, status), want)
 }

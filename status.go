@@ -163,7 +163,7 @@ func (s *RunStatus) Err() error {
 	case RunExpired:
 		problems = append(problems, ErrIDExpired)
 	case RunAtGate:
-		text := "the run is waiting for approval"
+		text := "the run is at a gate"
 		if s.WaitingFor == WaitingForHealth {
 			text = "the run is waiting for health"
 		}

@@ -420,7 +420,7 @@ func TestDryRunShowsTheWaits(t *testing.T) {
 func TestViewsShowAWaitAndItsVerdict(t *testing.T) {
 	const (
 		failed  = "failed:      web-1 (unhealthy: " + criticalCheck + ")\n"
-		changes = "…  unverified:  web-1\n…  pending:     web-[2-3]\n…  state:       waiting (health)\n"
+		changes = "…  unverified:  web-1\n…  pending:     web-[2-3]\n…  state:       at gate (health)\n"
 	)
 	withWebService(t, func(t *testing.T, p program) {
 		waitForCall := p.start(t, "-id=deploy "+healthRollout+"x")
@@ -428,10 +428,10 @@ func TestViewsShowAWaitAndItsVerdict(t *testing.T) {
 
 		p.checkView(t, "-status=deploy", outcome{
 			status: 4,
-			stdout: "……state:       waiting (a call waits for the health of its nodes)\n" +
+			stdout: "……state:       at gate (a call waits for the health of its nodes)\n" +
 				"……options:     … -min-healthy-time=6s\nunverified:  web-1\npending:     web-[2-3]\n",
 		})
-		p.checkView(t, "-list-runs", outcome{stdout: "…\n…  waiting (health)  1/3  deploy …\n"})
+		p.checkView(t, "-list-runs", outcome{stdout: "…\n…  at gate (health)  1/3  deploy …\n"})
 
 		var background sync.WaitGroup
 		background.Go(func() {

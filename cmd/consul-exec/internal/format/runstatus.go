@@ -104,13 +104,10 @@ func labelled(label, value string) string {
 	return fmt.Sprintf("%-*s %s\n", labelWidth, label+":", value)
 }
 
-// stateName returns the state of a run in the words of the program.
+// stateName returns the state of a run, or "succeeded".
 func stateName(status *consulexec.RunStatus) string {
 	if status.Err() == nil {
 		return "succeeded"
-	}
-	if status.State == consulexec.RunAtGate {
-		return "waiting" // the program has no gates
 	}
 	return status.State.String()
 }

@@ -109,5 +109,5 @@ func TestChangeSaysWhatTheGateWaitsFor(t *testing.T) {
 	after := &consulexec.RunStatus{State: consulexec.RunAtGate, WaitingFor: consulexec.WaitingForApproval}
 
 	fixture.CheckMatches(t, "the change", printed(NewChange(before, after, time.Now()).Print),
-		"…  state:       waiting (approval)\n")
+		"…  state:       at gate (approval)\n")
 }
