@@ -18,7 +18,11 @@ func TestIgnoredInputIsRefusedOnATerminal(t *testing.T) {
 	}{
 		{name: "file", script: `"$0" bash -s <"$0"`, refusal: "has data"},
 		{name: "dry run", script: `"$0" -dry-run bash -s <"$0"`, refusal: "has data"},
-		{name: "open pipe", script: `mkfifo pipe; "$0" 'cat >app.conf' <>pipe >log`, refusal: "is an open pipe"},
+		{
+			name:    "open pipe",
+			script:  `mkfifo pipe; "$0" 'cat >app.conf' <>pipe >log`,
+			refusal: "is an open pipe",
+		},
 		{name: "answers", script: `yes | "$0" -confirm x`, refusal: "only from the terminal"},
 		{name: "passed on", script: `echo new | "$0" -stdin-file=- x`},
 		{name: "passed on by name", script: `echo new >file; "$0" -stdin-file=/dev/stdin x <file`},

@@ -242,7 +242,8 @@ func TestConfirmShowsTheSelectionAndPauses(t *testing.T) {
 		{
 			name:   "terminal",
 			script: `"$0" "$@"`,
-			want:   selection + first + "batch 1 of 3: web-1\n    web-1: restarted\n" + second + paused + "…\n",
+			want: selection + first + "batch 1 of 3: web-1\n    web-1: restarted\n" +
+				second + paused + "…\n",
 		},
 		{
 			name:   "piped through cat",
@@ -281,8 +282,10 @@ func TestConfirmShowsTheSelectionAndPauses(t *testing.T) {
 
 			visible, _ := term.render(t)
 			fixture.CheckMatches(t, "the terminal", visible, test.want)
-			if first, second := cluster.Executions("web-1"), cluster.Executions("web-2"); first != 1 || second != 0 {
-				t.Errorf("web-1 and web-2 ran %d and %d commands, want 1 and 0", first, second)
+			for node, want := range map[string]int{"web-1": 1, "web-2": 0} {
+				if got := cluster.Executions(node); got != want {
+					t.Errorf("%s ran %d commands, want %d", node, got, want)
+				}
 			}
 		})
 	}
@@ -296,7 +299,10 @@ func TestConfirmNeedsATerminal(t *testing.T) {
 	cmd.Stdin = strings.NewReader("y\n")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // without the terminal of the tests
 
-	checkOutcome(t, cmd, outcome{status: 1, stderr: "-confirm asks on a terminal, and this process has none…\n"})
+	checkOutcome(t, cmd, outcome{
+		status: 1,
+		stderr: "-confirm asks on a terminal, and this process has none…\n",
+	})
 }
 
 func TestDemoRunsOnThisMachineOnly(t *testing.T) {

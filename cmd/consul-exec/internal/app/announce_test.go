@@ -78,7 +78,11 @@ func TestResumedCallSaysFirstWhatIsOld(t *testing.T) {
 	}{
 		{
 			isTerminal: true,
-			call:       call{name: "text", stdout: "    web-1 (old): up\n……    web-2: up\n……", stderr: opening + batch},
+			call: call{
+				name:   "text",
+				stdout: "    web-1 (old): up\n……    web-2: up\n……",
+				stderr: opening + batch,
+			},
 		},
 		{
 			call: call{
@@ -149,8 +153,8 @@ func TestInterruptedCallSaysHowToResumeAndHowToStop(t *testing.T) {
 		{
 			name:  "another place",
 			flags: "-prefix=_rexec/a$ -datacenter=dc1 -token=secret",
-			want: "Paused: …\nTo give up instead, consul-exec -prefix='_rexec/a$' -datacenter=dc1 -stop=deploy" +
-				giveUp,
+			want: "Paused: …\nTo give up instead, " +
+				"consul-exec -prefix='_rexec/a$' -datacenter=dc1 -stop=deploy" + giveUp,
 		},
 	}
 	for _, test := range tests {

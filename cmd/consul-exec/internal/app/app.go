@@ -62,8 +62,7 @@ func (a *App) Run(ctx context.Context) int {
 		return a.fail(err)
 	}
 	if err := a.checkCommandIsNotNode(ctx); err != nil {
-		a.Screen.Log(err.Error())
-		return ErrorStatus(a.Config)
+		return a.fail(err)
 	}
 	if a.Config.Format == cmdline.FormatRaw && a.Config.MaxNodes != 1 {
 		exec, err = a.pinToOneNode(ctx, exec)

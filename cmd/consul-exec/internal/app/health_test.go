@@ -102,7 +102,8 @@ func TestTerminalShowsAnUnhealthyCanary(t *testing.T) {
 			name:   "after the recovery",
 			flags:  "-id=deploy " + healthRollout,
 			stdout: "……\n3 ok, in … s\n",
-			stderr: "replayed: web-1 …\nselected 2 more nodes: web-[2-3]\nwaiting for web-1 to stay healthy\n" +
+			stderr: "replayed: web-1 …\nselected 2 more nodes: web-[2-3]\n" +
+				"waiting for web-1 to stay healthy\n" +
 				"batch 1 of 1: web-[2-3]\nwaiting for web-[1-3] to stay healthy\n",
 		})
 	}, "web-1")
@@ -181,7 +182,8 @@ func TestOnlyNewDoesNotHideAnUnhealthyNode(t *testing.T) {
 				flags:  flags,
 				status: 2,
 				stdout: "1 of 3 completed; …\n",
-				stderr: "replayed: web-1 …\nselected 2 more nodes: …\n" + web1Critical + web1Unhealthy + "…\n",
+				stderr: "replayed: web-1 …\nselected 2 more nodes: …\n" +
+					web1Critical + web1Unhealthy + "…\n",
 			},
 			call{flags: flags + "-format=group", status: 2, stdout: groups, stderr: anyText},
 			call{flags: flags + "-format=diff", status: 2, stdout: groups, stderr: anyText},
@@ -283,8 +285,8 @@ func TestStopShowsAnUnhealthyNode(t *testing.T) {
 
 		got := p.run(t, "-stop=deploy")
 
-		fixture.CheckMatches(t, "stdout", got.stdout,
-			"stopped deploy: …\nhad finished:   web-1 (unhealthy: "+criticalCheck+")\nwill never run: web-[2-3]\n")
+		fixture.CheckMatches(t, "stdout", got.stdout, stoppedDeploy+
+			"had finished:   web-1 (unhealthy: "+criticalCheck+")\nwill never run: web-[2-3]\n")
 	}, "web-1")
 }
 

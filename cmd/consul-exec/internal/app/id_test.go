@@ -170,7 +170,8 @@ func TestStopFailsForAnUnusedID(t *testing.T) {
 			t.Errorf("got %+v, want status 1 and no output", got)
 		}
 		fixture.CheckMatches(t, "stderr", got.stderr,
-			"nothing was stopped: no call has used the ID unused\n-list-runs …\n… is now blocked for 30 days\n")
+			"nothing was stopped: no call has used the ID unused\n"+
+				"-list-runs …\n… is now blocked for 30 days\n")
 	})
 }
 

@@ -49,7 +49,8 @@ func TestStopSaysWhatToDoAboutALostNode(t *testing.T) {
 		p.onTerminal().checkView(t, "-stop=deploy", outcome{
 			status: 3,
 			stdout: stoppedDeploy + "……may be running: hangs\n",
-			stderr: "still stopping: …\n… may still be running the command: hangs…\nrepeat -stop … -exclude …\n",
+			stderr: "still stopping: …\n… may still be running the command: hangs…\n" +
+				"repeat -stop … -exclude …\n",
 		})
 	})
 }
