@@ -147,7 +147,7 @@ var scopes = []scope{
 	},
 
 	// Reaching Consul.
-	{flags: []string{"prefix"}, modes: clusterModes},
+	{flags: []string{"prefix"}, modes: slices.Concat(idModes, []*mode{modeRun, modeRuns})},
 	{flags: []string{"demo"}, modes: []*mode{modeRun, modeList}},
 	{
 		flags: []string{

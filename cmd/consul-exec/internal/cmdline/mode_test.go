@@ -53,11 +53,12 @@ func TestEachFlagHasOneScopeOrIsAMode(t *testing.T) {
 }
 
 func TestModesTakeOnlyTheFlagsThatHaveAnEffect(t *testing.T) {
-	const cluster = " format verbose prefix http-addr datacenter token token-file ca-file ca-path " +
+	const connection = " format verbose http-addr datacenter token token-file ca-file ca-path " +
 		"client-cert client-key tls-server-name"
+	const cluster = " prefix" + connection
 	taken := map[string]string{ // by the arguments that choose the mode
 		"-list": "list nodes nodes-file node service-name service tag filter exclude without-servers " +
-			"without-down without-discovery demo" + cluster,
+			"without-down without-discovery demo" + connection,
 		"-stop=a":         "stop exclude reason" + cluster,
 		"-status=a":       "status" + cluster,
 		"-follow=a":       "follow" + cluster,

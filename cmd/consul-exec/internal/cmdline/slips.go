@@ -38,11 +38,33 @@ func checkSlips(words []string) error {
 		if option, _, _ := strings.Cut(word, "="); slices.Contains(commandOptions, option) {
 			continue
 		}
-		if name := flagName(withPlainDashes(word)); isFlag(name) {
+		if name := flagMeantBy(withPlainDashes(word)); name != "" {
 			return fmt.Errorf("-%s after the command: flags go before the command; %s", name, commandAdvice)
 		}
 	}
 	return nil
+}
+
+// flagMeantBy returns the name of the flag that a word after the command stands for, or "". With a single
+// dash, that includes a flag without its hyphens, such as -dryrun. Other programs have --dryrun.
+func flagMeantBy(word string) string {
+	name := flagName(word)
+	if isFlag(name) {
+		return name
+	}
+	if strings.HasPrefix(word, "--") {
+		return ""
+	}
+
+	withoutHyphens := strings.NewReplacer("-", "", "_", "").Replace
+	for _, group := range manual.Groups {
+		for _, flag := range group.Flags {
+			if withoutHyphens(flag.Name) == withoutHyphens(name) {
+				return flag.Name
+			}
+		}
+	}
+	return ""
 }
 
 // commandAdvice ends the errors about a word that was taken for a flag.
@@ -55,7 +77,7 @@ func checkLostDash(words []string) error {
 	if isScript {
 		words = words[1:] // as in "- nodes=web-1"
 	} else if len(words) == 1 {
-		words = leadingWords(words[0])
+		words = wordsOfProgram(words[0])
 	}
 
 	for _, word := range words {
@@ -82,15 +104,20 @@ func checkLostDash(words []string) error {
 	return nil
 }
 
-// leadingWords splits a command that is one argument. It ends before the first sign of a shell program,
-// in which variables are common: id=$(id -u); echo $id.
-func leadingWords(command string) []string {
-	words := strings.Fields(command)
-	end := slices.IndexFunc(words, func(word string) bool { return strings.ContainsAny(word, ";&|$`") })
-	if end < 0 {
-		return words
+// wordsOfProgram splits a command that is one argument. It ends before the assignment of a variable that
+// the command uses, which is no flag: id=$(id -u); echo $id.
+func wordsOfProgram(command string) []string {
+	isUsedVariable := func(word string) bool {
+		name, _, isAssignment := strings.Cut(word, "=")
+		isUsed := strings.Contains(command, "$"+name) || strings.Contains(command, "${"+name)
+		return isAssignment && isUsed
 	}
-	return words[:end]
+
+	words := strings.Fields(command)
+	if i := slices.IndexFunc(words, isUsedVariable); i >= 0 {
+		return words[:i]
+	}
+	return words
 }
 
 // isPlausibleWord reports whether the name of a flag may be meant as a command, or as the first

@@ -36,7 +36,14 @@ func TestLostDashesAreRefused(t *testing.T) {
 		"- \u2013nodes=web-1":  "typographic dash",
 		"dry\u2011run x":       "write -dry-run;",
 		"x \u2013nodes=web-1":  "-nodes after the command",
+
+		"- -dryrun":           "-dry-run after the command",
+		"x -service_name=web": "-service-name after the command",
 	})
+
+	for _, command := range []string{"node=^web-1$ echo $N", "node=a|b x", "node=a; x"} {
+		fixture.CheckContains(t, "the error for "+command, refusal(command), "write -node=")
+	}
 
 	for _, args := range [][]string{{"nodes=web-1 a && b"}, {" -nodes=web-1", "x"}, {"nodes=web-1", "a; b"}} {
 		fixture.CheckContains(t, "the error", refusal(args...), "write -nodes=web-1;")
@@ -57,6 +64,7 @@ func TestCommandsThatResembleFlagsRun(t *testing.T) {
 		"service nginx restart", "env", "env node=1 x", "id", "id -u", "wait", "node app.js", "FOO=1 x",
 		"NODES=1 x", "make format=pdf", "systemctl status nginx", "echo \u2013 x",
 
+		"aws s3 sync --dryrun",
 		"git --version", "java -version", "rsync --verbose", "tail --lines=5 log", "tail --lines 5 log",
 		"git log --format=%H", "dpkg --status nginx", "journalctl --follow", "tail --follow=name log",
 	}
@@ -70,7 +78,7 @@ func TestCommandsThatResembleFlagsRun(t *testing.T) {
 	}
 
 	for _, args := range [][]string{
-		{"id=$(id -u); echo $id"}, {"status=0; x"}, {"-", "stop"}, {"-", "--verbose"}, {"--", "status", "x"},
+		{"id=$(id -u); echo $id"}, {"status=0; exit ${status}"}, {"-", "stop"}, {"-", "--verbose"}, {"--", "status", "x"},
 	} {
 		if _, err := Parse(args, strings.NewReader("script")); err != nil {
 			t.Errorf("%q: error %q, want none", args, err)
