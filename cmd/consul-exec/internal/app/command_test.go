@@ -185,3 +185,26 @@ func TestLiveShowsOutputWhileMoreKeepsComing(t *testing.T) {
 		fixture.CheckContains(t, "stdout", p.run(t, "-live", "-node=chatty", "x").stdout, "chatty: line")
 	}, chatty)
 }
+
+func TestNodeIsNotTakenForTheCommand(t *testing.T) {
+	const inList = "names a node: separate the names in -nodes and -exclude with commas"
+
+	tests := []struct {
+		args []string
+		want string
+	}{
+		{args: []string{"web-1 cd /srv; make"}, want: "write -nodes=web-1"},
+		{args: []string{"-nodes", "web-1", "web-2", "x"}, want: inList},
+		{args: []string{"-node=web", "-exclude", "web-1", "web-2", "x"}, want: inList},
+	}
+	withFleet(t, func(t *testing.T, p program) {
+		for _, test := range tests {
+			fixture.CheckContains(t, strings.Join(test.args, " "), p.run(t, test.args...).stderr, test.want)
+		}
+		p.checkExecutions(t, "web-1", 0)
+		p.checkExecutions(t, "web-2", 0)
+
+		p.run(t, "-nodes=web-1", "--", "web-2", "x")
+		p.checkExecutions(t, "web-1", 1)
+	})
+}

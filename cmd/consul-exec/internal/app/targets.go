@@ -34,6 +34,11 @@ func (a *App) checkCommandIsNotNode(ctx context.Context) error {
 	if isNode := err == nil && len(checks) > 0; !isNode {
 		return nil
 	}
+
+	if a.Config.SelectsNodes {
+		return fmt.Errorf("%q names a node: separate the names in -nodes and -exclude with commas, "+
+			"not spaces; if %[1]q is a command, put -- before it", word)
+	}
 	return fmt.Errorf("%q names a node: to run the command only there, write -nodes=%[1]s before it; "+
 		"if %[1]q is a command, add -node=. to run it on all nodes", word)
 }

@@ -68,7 +68,7 @@ func (p *parser) setCommand(words []string) error {
 	isScript := len(words) > 0 && words[0] == "-"
 	if len(words) > 1 && !isScript && !p.noShell {
 		if err := checkJoinable(words); err != nil {
-			return err
+			return p.withSelectionAdvice(err)
 		}
 	}
 
@@ -77,9 +77,7 @@ func (p *parser) setCommand(words []string) error {
 		p.cfg.NamesShell = true
 		p.addOption(consulexec.WithShell(p.shellPath))
 	}
-	if len(words) > 1 && !isScript && !p.cfg.SelectsNodes {
-		p.cfg.PossibleNode = words[0]
-	}
+	p.cfg.PossibleNode = p.possibleNode(words)
 
 	switch {
 	case isScript:
@@ -94,6 +92,41 @@ func (p *parser) setCommand(words []string) error {
 		p.cfg.Command = text
 	}
 	return nil
+}
+
+// possibleNode returns [Config.PossibleNode].
+func (p *parser) possibleNode(words []string) string {
+	fields := strings.Fields(strings.Join(words, " "))
+	if len(fields) < 2 || fields[0] == "-" {
+		return ""
+	}
+	first := fields[0]
+
+	// Most commands have no number in their name, and need not wait for a request.
+	hasNumber := strings.ContainsAny(first, "0123456789")
+	isLikeSSH := !p.cfg.SelectsNodes && (len(words) > 1 || hasNumber)
+	if isLikeSSH || (hasNumber && p.endsWithNodeList()) {
+		return first
+	}
+	return ""
+}
+
+// endsWithNodeList reports whether a list of nodes comes right before the command.
+func (p *parser) endsWithNodeList() bool {
+	if len(p.given) == 0 || p.isLiteral {
+		return false
+	}
+	last := p.given[len(p.given)-1]
+	return last.name == "nodes" || last.name == "exclude"
+}
+
+// withSelectionAdvice adds to an error about the command that no flag selects nodes, if that is so. The
+// user may be naming a node as for ssh.
+func (p *parser) withSelectionAdvice(err error) error {
+	if p.cfg.SelectsNodes {
+		return err
+	}
+	return fmt.Errorf("%w; without a flag such as -nodes=NAMES, it runs on all nodes", err)
 }
 
 // checkJoinable refuses words that would change their meaning when they are joined with

@@ -68,7 +68,7 @@ type Config struct {
 	NamesShell bool
 
 	// PossibleNode is the first word of the command if it could be meant as a node, as
-	// in "ssh web-1 uptime": other words follow, and no flag selects nodes.
+	// in "ssh web-1 uptime" or "-exclude web-1 web-2 uptime".
 	PossibleNode string
 
 	// HandlesInput says that the command line reads standard input, or names other input
@@ -161,7 +161,8 @@ type parser struct {
 	cfg   *Config
 	stdin io.Reader // nil once it has been read
 
-	given []givenFlag // in the order of the command line
+	given     []givenFlag // in the order of the command line
+	isLiteral bool        // "--" has ended the flags
 
 	// Values that become options only when all flags are known.
 	noShell   bool   // -shell=false
@@ -188,8 +189,7 @@ func (p *parser) parse(args []string) error {
 	}
 
 	words := p.flags.Args()
-	given, isLiteral := p.listFlags(args[:len(args)-len(words)])
-	p.given = given
+	p.given, p.isLiteral = p.listFlags(args[:len(args)-len(words)])
 	if err := p.checkMissingValues(); err != nil {
 		return err
 	}
@@ -197,7 +197,7 @@ func (p *parser) parse(args []string) error {
 		return err
 	}
 
-	if !isLiteral && len(words) > 0 {
+	if !p.isLiteral && len(words) > 0 {
 		if slices.Contains(Subcommands, words[0]) {
 			return p.parseSubcommand(words[0], words[1:])
 		}
