@@ -1,7 +1,7 @@
 package format
 
 import (
-	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/consulexec/consulexec"
@@ -9,16 +9,24 @@ import (
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
 )
 
-// endsInTest matches a command whose last step usually says "no" with the status 1 and no output.
-var endsInTest = regexp.MustCompile(`(^|[;&|\n])\s*(sudo\s+)?(\S*/)?` +
-	`(false|exit\s+1|test|\[\[?|!|[efpz]?grep|pidof|pkill|cmp|which|command\s+-v)` +
-	`([ \t][^;&|\n]*)?[;\s]*$`)
+// quietWords are the parts of a command with which the status 1 and no output are nothing unusual.
+var quietWords = []string{
+	"false", "exit", "test", "[", "[[", "!", "grep", "egrep", "fgrep", "zgrep", "pgrep", "pidof", "pkill",
+	"cmp", "which", "command", "null", // as in 2>/dev/null
+}
+
+// mayFailQuietly reports whether a command has one of the quietWords.
+func mayFailQuietly(command string) bool {
+	isSeparator := func(r rune) bool { return strings.ContainsRune(" \t\n;&|()/", r) }
+	isQuiet := func(word string) bool { return slices.Contains(quietWords, word) }
+	return slices.ContainsFunc(strings.FieldsFunc(command, isSeparator), isQuiet)
+}
 
 // ShellHint returns advice for the nodes whose agent may have /bin/false as its $SHELL, or "". Every
 // command exits with 1 there and prints nothing. So do many that have run, so it is only a guess.
 func ShellHint(cfg *cmdline.Config, result *consulexec.Result) string {
 	usesAgentShell := cfg.Command != "" && !cfg.NamesShell && !strings.HasPrefix(cfg.Command, "#!")
-	if !usesAgentShell || endsInTest.MatchString(cfg.Command) {
+	if !usesAgentShell || mayFailQuietly(cfg.Command) {
 		return ""
 	}
 
