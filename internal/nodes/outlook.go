@@ -12,13 +12,16 @@ type Outlook struct {
 	Candidates []string
 	NumToStart int
 
+	// NumDown is how many selected nodes cannot get the job.
+	NumDown int
+
 	// LaterBatches is the number of batches that have not begun. It is 0 without Config.Batches.
 	LaterBatches int
 }
 
 // Outlook returns what the run has before it. It visits every node.
 func (s *Set) Outlook() Outlook {
-	outlook := Outlook{Candidates: s.namesOf((*Node).isCandidate)}
+	outlook := Outlook{Candidates: s.namesOf((*Node).isCandidate), NumDown: s.count[Down]}
 	for _, n := range s.Members() {
 		switch {
 		case n.ackReplayed && n.replayed == nil:

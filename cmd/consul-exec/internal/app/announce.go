@@ -165,8 +165,10 @@ func (a *announcer) describeSelection(numTargets int) string {
 			len(candidates), a.outlook.NumToStart, names)
 	case len(candidates) < numTargets:
 		return fmt.Sprintf("%s%d more %s: %s", verb, len(candidates), noun, names)
-	case a.cfg.SelectsNodes || a.cfg.Excluded != nil || numTargets == 1:
+	case a.cfg.SelectsNodes || a.cfg.SkipsNodes || numTargets == 1:
 		return fmt.Sprintf("%s%d %s: %s", verb, len(candidates), noun, names)
+	case a.outlook.NumDown > 0:
+		return fmt.Sprintf("%sall %d nodes that are up: %s", verb, len(candidates), names)
 	default:
 		return fmt.Sprintf("%sall %d nodes: %s", verb, len(candidates), names)
 	}

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
@@ -190,4 +191,17 @@ func TestOnlyNewPrintsNoLineForANodeThatWasNotNeeded(t *testing.T) {
 			call{name: "repeated", flags: flags},
 		)
 	}, exectest.Node("c1", exectest.Down()))
+}
+
+func TestAllNodesMeansAllNodes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := program{cluster: fixture.NewCluster(t,
+			fixture.AnsweringNode("a", "", 0), fixture.AnsweringNode("b", "", 0),
+			exectest.Node("c", exectest.Down()))}
+
+		p.onTerminal().check(t,
+			call{status: 3, stdout: anyText, stderr: "running on all 2 nodes that are up: a,b\n…\n"},
+			call{flags: "-without-down", stdout: anyText, stderr: "running on 2 nodes: a,b\n"},
+		)
+	})
 }

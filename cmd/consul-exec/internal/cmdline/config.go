@@ -87,6 +87,7 @@ type Config struct {
 
 	// Which nodes.
 	SelectsNodes   bool     // a flag selects nodes
+	SkipsNodes     bool     // a flag leaves nodes out
 	Nodes          []string // from -nodes and -nodes-file
 	Excluded       []string // from -exclude
 	NodePattern    string
@@ -229,6 +230,10 @@ func (p *parser) parse(args []string) error {
 
 // completeRun adds the command, and the options that depend on several flags.
 func (p *parser) completeRun(words []string) error {
+	p.cfg.SkipsNodes = slices.ContainsFunc([]string{"exclude", "without-servers", "without-down"}, p.isOn)
+	p.cfg.HasBatches = p.isOn("batches")
+	p.cfg.HasConcurrency = p.isOn("concurrency")
+
 	if p.cfg.Live {
 		p.addOption(consulexec.WithLiveOutput())
 	}

@@ -75,10 +75,7 @@ func (p *parser) defineRunFlags() {
 	p.valueFlag("batches", p.setBatches)
 	p.boolFlag("dry-run", &p.cfg.DryRun)
 	p.boolFlag("confirm", &p.cfg.Confirm)
-	p.valueFlag("concurrency", p.intOption(func(n int) consulexec.Option {
-		p.cfg.HasConcurrency = true
-		return consulexec.WithConcurrency(n)
-	}))
+	p.valueFlag("concurrency", p.intOption(consulexec.WithConcurrency))
 	p.valueFlag("max-failures", p.intOption(consulexec.WithMaxFailures))
 	p.valueFlag("min-healthy-time", p.durationOption(func(d time.Duration) consulexec.Option {
 		p.cfg.MinHealthyTime = d
@@ -304,7 +301,6 @@ func (p *parser) setBatches(list string) error {
 	for i, size := range sizes {
 		sizes[i] = strings.TrimSpace(size)
 	}
-	p.cfg.HasBatches = true
 	p.addOption(consulexec.WithBatches(sizes...))
 	return nil
 }
