@@ -72,9 +72,9 @@ func TestUnfinishedLinesAreShownAndThenReplaced(t *testing.T) {
 	cluster := fixture.NewCluster(t, exectest.Node("a", bar), exectest.Node("b", bar))
 
 	term := startInTerminal(t, newCommand(t, cluster.URL, "x"), 80)
-	term.transcript.waitFor(t, `[ab]: 10%\r\n    [ab]: 10%\r\n`)
+	term.transcript.waitFor(t, `(    [ab]: 10% \[unfinished]\r\n){2}`)
 	allowRedraw()
-	term.transcript.waitFor(t, `[ab]: 20%\r\n    [ab]: 20%\r\n`)
+	term.transcript.waitFor(t, `(    [ab]: 20% \[unfinished]\r\n){2}`)
 	allowFinish()
 	term.wait()
 

@@ -17,6 +17,10 @@ const (
 	// unfinishedInterval limits how often a line is printed on a terminal that can't erase it.
 	unfinishedInterval = 10 * time.Second
 
+	// unfinishedMark tells a copy of a line from the output itself. Even a row that is drawn to be erased
+	// stays on the screen if the user presses Enter.
+	unfinishedMark = " [unfinished]"
+
 	// ellipsis stands for the middle of a row that is too long.
 	ellipsis = "..."
 )
@@ -78,7 +82,7 @@ func (s *Screen) ShowUnfinished() {
 		if text := line.text(); text != line.printed {
 			line.printed = text
 			line.printedAt = time.Now()
-			s.printLocked(NodeName.Sprint(line.label()) + " " + text + " [unfinished]\n")
+			s.printLocked(NodeName.Sprint(line.label()) + " " + text + unfinishedMark + "\n")
 		}
 	}
 }
@@ -107,11 +111,13 @@ func unfinishedRows(lines []*unfinishedLine, maxRows, width int) []string {
 			continue
 		}
 
-		row := fit(line.label()+" "+line.text(), width)
+		row := fit(line.label()+" "+line.text(), width-len(unfinishedMark))
 		if rest, hasLabel := strings.CutPrefix(row, line.label()); hasLabel {
 			row = NodeName.Sprint(line.label()) + rest
 		}
-		rows = append(rows, row)
+		if width > len(unfinishedMark) {
+			rows = append(rows, row+Faint.Sprint(unfinishedMark))
+		}
 	}
 	return rows
 }

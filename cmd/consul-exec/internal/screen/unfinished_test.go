@@ -49,7 +49,8 @@ func TestUnfinishedRowsFitTheTerminal(t *testing.T) {
 			}
 
 			var got []string
-			for _, row := range unfinishedRows(lines, maxRows, width) {
+			for _, row := range unfinishedRows(lines, maxRows, width+len(unfinishedMark)) {
+				row = strings.Replace(row, Faint.Sprint(unfinishedMark), "", 1)
 				got = append(got, WithoutColors(strings.ReplaceAll(row, "\x1b[2m", "")))
 			}
 			if !slices.Equal(got, test.want) {
