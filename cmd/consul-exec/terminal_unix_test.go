@@ -232,7 +232,8 @@ func TestConfirmShowsTheSelectionAndPauses(t *testing.T) {
 		first     = "batch 1 of 3: run it on web-1? [y/N]\ny\n"
 		second    = "so far: 1 ok\nbatch 2 of 3: run it on web-2? [y/N]\nn\n"
 		preview   = "==> web-1 (1): finished with exit code 0\n    restarted\n"
-		paused    = "…you did not say yes…\nPaused: repeat the command to resume\nTo give up instead, …\n"
+		advice    = "Paused: repeat the command to resume\nTo give up instead, …\n"
+		paused    = "…you did not say yes…\n" + advice
 	)
 	tests := []struct {
 		name   string
@@ -248,17 +249,17 @@ func TestConfirmShowsTheSelectionAndPauses(t *testing.T) {
 		{
 			name:   "piped through cat",
 			script: `"$0" "$@" 2>&1 | cat`,
-			want:   "……" + selection + "……batch 1 of 3: web-1\n……" + paused + "…\n",
+			want:   "……batch 1 of 3: web-1\n……" + paused + "…\n",
 		},
 		{
 			name:   "redirected",
 			script: `"$0" "$@" </dev/null >/dev/null 2>&1`,
-			want:   selection + first + preview + second,
+			want:   selection + first + preview + second + advice,
 		},
 		{
 			name:   "piped answers do not count",
 			script: `yes | "$0" "$@" >/dev/null 2>&1`,
-			want:   selection + first + preview + second,
+			want:   selection + first + preview + second + advice,
 		},
 	}
 	for _, test := range tests {
@@ -282,6 +283,11 @@ func TestConfirmShowsTheSelectionAndPauses(t *testing.T) {
 
 			visible, _ := term.render(t)
 			fixture.CheckMatches(t, "the terminal", visible, test.want)
+			for _, text := range []string{selection, "restarted", "Paused"} {
+				if n := strings.Count(visible, text); n != 1 {
+					t.Errorf("the terminal has %q %d times, want once", text, n)
+				}
+			}
 			for node, want := range map[string]int{"web-1": 1, "web-2": 0} {
 				if got := cluster.Executions(node); got != want {
 					t.Errorf("%s ran %d commands, want %d", node, got, want)
@@ -289,6 +295,51 @@ func TestConfirmShowsTheSelectionAndPauses(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestDecliningTheFirstBatchLeavesNothingToStop(t *testing.T) {
+	t.Parallel()
+
+	cluster := fixture.NewCluster(t, fixture.AnsweringNode("web-1", "", 0))
+	term := startInTerminal(t, newCommand(t, cluster.URL, "-id=deploy", "-confirm", "x"), 80)
+	term.transcript.waitFor(t, `run it on web-1\?`)
+	term.typeKeys(t, "n\n")
+	term.wait()
+
+	visible, _ := term.render(t)
+	fixture.CheckMatches(t, "the terminal", visible, "……Paused: …\n…nothing for -stop to end\n…\n")
+}
+
+func TestDecliningPausesNothingWhileAnotherCallIsAtWork(t *testing.T) {
+	t.Parallel()
+
+	cluster := exectest.NewServer(fixture.HangingNode("web-1")) // the ID's record remains
+	defer cluster.Close()
+	term := startInTerminal(t, newCommand(t, cluster.URL, "-id=deploy", "-confirm", "x"), 80)
+	term.transcript.waitFor(t, `run it on web-1\?`)
+	other := startInTerminal(t, newCommand(t, cluster.URL, "-id=deploy", "x"), 80)
+	other.transcript.waitFor(t, "1 running")
+
+	term.typeKeys(t, "n\n")
+	term.wait()
+
+	visible, _ := term.render(t)
+	fixture.CheckContains(t, "the terminal", visible, "Not paused: another call")
+}
+
+func TestCtrlCSaysHowToResumeAlthoughItEndsTee(t *testing.T) {
+	t.Parallel()
+
+	cluster := exectest.NewServer(fixture.HangingNode("web-1")) // the ID's record remains
+	defer cluster.Close()
+	cmd := newCommand(t, cluster.URL, "-id=deploy", "-verbose", "x")
+	wrapInShell(cmd, `trap : INT; "$0" "$@" 2>&1 | tee /dev/null`)
+	term := startInTerminal(t, cmd, 80)
+	term.transcript.waitFor(t, "web-1: acknowledged")
+
+	term.typeKeys(t, ctrlC)
+
+	term.transcript.waitFor(t, "Paused: repeat the command to resume; it keeps running on web-1")
 }
 
 func TestConfirmNeedsATerminal(t *testing.T) {

@@ -45,6 +45,14 @@ type announcement struct {
 	color *color.Color
 }
 
+func (a announcement) print(s *screen.Screen) {
+	if a.color == nil {
+		s.Log(a.text)
+		return
+	}
+	s.Highlight(a.color, a.text)
+}
+
 func newAnnouncer(cfg *cmdline.Config, s *screen.Screen) *announcer {
 	return &announcer{
 		cfg:         cfg,
@@ -57,21 +65,19 @@ func newAnnouncer(cfg *cmdline.Config, s *screen.Screen) *announcer {
 
 // say prints a line, or holds it until release. c may be nil.
 func (a *announcer) say(c *color.Color, text string) {
-	switch {
-	case a.isHolding:
-		a.held = append(a.held, announcement{text: text, color: c})
-	case c == nil:
-		a.screen.Log(text)
-	default:
-		a.screen.Highlight(c, text)
+	line := announcement{text: text, color: c}
+	if a.isHolding {
+		a.held = append(a.held, line)
+		return
 	}
+	line.print(a.screen)
 }
 
 // release prints the lines that are held. Later ones are printed at once.
 func (a *announcer) release() {
 	a.isHolding = false
 	for _, line := range a.held {
-		a.say(line.color, line.text)
+		line.print(a.screen)
 	}
 	a.held = nil
 }

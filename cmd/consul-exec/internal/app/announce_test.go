@@ -177,7 +177,8 @@ func TestInterruptedWaitForTheLockPausesNothing(t *testing.T) {
 		got := p.interruptCanary(t, "")
 		holder.Wait()
 
-		fixture.CheckMatches(t, "stderr", got.stderr, "…\nNot paused: another call …\nTo give up …\n")
+		fixture.CheckMatches(t, "stderr", got.stderr,
+			"…\nNot paused: another call …\nTo give up …\n")
 		p.checkExecutions(t, "web-2", 1)
 	})
 }

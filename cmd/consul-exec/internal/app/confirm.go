@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"runtime"
 	"slices"
@@ -76,7 +77,9 @@ func (a *App) newPrompt() (*prompt, error) {
 		p.screen = &screen.Screen{Stderr: output, StderrIsTerminal: true}
 	}
 
-	showsOutput := a.Config.Format != cmdline.FormatText || !a.Screen.StdoutIsTerminal
+	// A second copy of the output would look as if the command had run twice.
+	isOutputInSight := a.Screen.StdoutIsTerminal || (isPipe(os.Stderr) && isSameFile(os.Stdout, os.Stderr))
+	showsOutput := a.Config.Format != cmdline.FormatText || !isOutputInSight
 	p.preview = format.NewPreview(p.screen, showsOutput, a.old)
 	go p.readAnswers(input)
 	return p, nil
@@ -142,14 +145,28 @@ func (p *prompt) ask(ctx context.Context, next []string, soFar *consulexec.Resul
 
 // catchUp prepares the terminal for a question if standard error goes elsewhere.
 func (p *prompt) catchUp() {
-	// A program such as tee may be copying earlier lines to the terminal. The question has to be last.
-	time.Sleep(idleTime)
+	// A program such as tee copies the lines to the terminal. The question has to come after them.
+	if isPipe(os.Stderr) && p.announcer.isNarrating {
+		time.Sleep(idleTime)
+		return
+	}
 
 	if isFirstQuestion := p.approved == nil; isFirstQuestion {
 		for _, line := range p.announcer.opening {
 			p.screen.Log(line)
 		}
 	}
+}
+
+func isPipe(file *os.File) bool {
+	info, err := file.Stat()
+	return err == nil && info.Mode()&fs.ModeNamedPipe != 0
+}
+
+func isSameFile(a, b *os.File) bool {
+	infoA, errA := a.Stat()
+	infoB, errB := b.Stat()
+	return errA == nil && errB == nil && os.SameFile(infoA, infoB)
 }
 
 func isYes(answer string) bool {

@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
-	"strings"
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
@@ -203,59 +201,4 @@ func statusSaysAll(result *consulexec.Result, status int) bool {
 		}
 	}
 	return true
-}
-
-// logAdvice says what to do about a run that has work left, or whose commands keep running.
-func (r *run) logAdvice(ctx context.Context, result *consulexec.Result) {
-	isRunning := slices.ContainsFunc(result.Nodes, hasState(consulexec.StateRunning))
-	isCanceled := !result.Done && ctx.Err() != nil
-
-	switch {
-	case r.cfg.View == cmdline.ViewOutput && isRunning && !result.Done:
-		r.screen.Log(stoppedLooking)
-	case r.cfg.View == cmdline.ViewOutput && isRunning:
-		r.screen.Log("a call is still at work, or has just crashed; -follow=" +
-			format.QuoteID(r.cfg.ViewedID) + " waits for the end of the run")
-	case r.cfg.ID != "" && r.cfg.Demo == "": // the cluster of -demo ends with the program
-		r.logAdviceOnID(result, isCanceled)
-	case isRunning && isCanceled && !r.cfg.KillOnCancel:
-		r.screen.Log("commands keep running when this program is interrupted; " +
-			"next time, -kill-on-cancel kills them")
-	}
-}
-
-// logAdviceOnID says how to resume a run with an ID that was cut short, and how to end it.
-func (r *run) logAdviceOnID(result *consulexec.Result, isCanceled bool) {
-	err := result.Err()
-	if result.Done || errors.Is(err, consulexec.ErrStopped) {
-		return
-	}
-
-	// After other errors, the command line or the cluster has to change first.
-	isLeftToOutage := result.Retryable && result.Submitted
-	running := nodeNames(result, hasState(consulexec.StateRunning))
-	isPaused := isCanceled || errors.Is(err, errDeclined) || isLeftToOutage
-	if !isPaused && running == nil {
-		return
-	}
-
-	switch {
-	case r.lockWait.isWaiting():
-		r.screen.Highlight(screen.Question, "Not paused: another call with this ID is at work, and continues")
-	case isPaused && !errors.Is(err, consulexec.ErrFailureLimit): // that error says how to continue
-		message := "Paused: repeat the command to resume"
-		if running != nil {
-			message += "; it keeps running on " + nodeset.Brief(running)
-		}
-		r.screen.Highlight(screen.Question, message)
-	}
-
-	stop := append([]string{"consul-exec"}, r.cfg.LocationFlags...)
-	stop = append(stop, "-stop="+cmdline.ShellQuote(r.cfg.ID))
-	r.screen.Log("To give up instead, " + strings.Join(stop, " ") +
-		" kills what is still running, and ends the run permanently")
-}
-
-func hasState(state consulexec.State) func(consulexec.NodeResult) bool {
-	return func(node consulexec.NodeResult) bool { return node.State == state }
 }

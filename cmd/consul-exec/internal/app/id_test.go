@@ -144,7 +144,8 @@ func TestStopEndsRunningAndLaterCalls(t *testing.T) {
 		flags:  "-id=deploy -node=hangs",
 		status: 1,
 		stdout: anyText,
-		stderr: "consulexec: stopped by … at …; the command was killed on 1 of 1 nodes\n",
+		stderr: "consulexec: stopped by … at …; the command was killed on 1 of 1 nodes\n" +
+			"…choose a new ID\n",
 	}
 
 	withFleet(t, func(t *testing.T, p program) {

@@ -26,6 +26,8 @@ type run struct {
 	lockWait *lockWait
 	warnings *healthWarnings
 
+	readStatus func(ctx context.Context, id string) (*consulexec.RunStatus, error)
+
 	announcer *announcer
 	old       format.OldNodes
 
@@ -47,17 +49,18 @@ type run struct {
 func (a *App) runCommand(ctx context.Context, exec *consulexec.Exec) int {
 	printer := format.New(a.Config, a.Screen, a.log, a.old)
 	r := &run{
-		cfg:       a.Config,
-		screen:    a.Screen,
-		exec:      exec,
-		lockWait:  a.lockWait,
-		warnings:  a.warnings,
-		announcer: a.announcer,
-		old:       a.old,
-		assembler: format.NewAssembler(a.Config, a.Screen),
-		progress:  newProgress(a.Config),
-		filter:    newReplayFilter(a.Config, printer),
-		printer:   printer,
+		cfg:        a.Config,
+		screen:     a.Screen,
+		exec:       exec,
+		lockWait:   a.lockWait,
+		warnings:   a.warnings,
+		readStatus: a.readStatus,
+		announcer:  a.announcer,
+		old:        a.old,
+		assembler:  format.NewAssembler(a.Config, a.Screen),
+		progress:   newProgress(a.Config),
+		filter:     newReplayFilter(a.Config, printer),
+		printer:    printer,
 	}
 	if a.prompt != nil {
 		r.asking = a.prompt.asking

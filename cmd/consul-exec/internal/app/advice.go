@@ -1,0 +1,144 @@
+package app
+
+import (
+	"context"
+	"errors"
+	"os"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/format"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
+)
+
+// pauseStatusTimeout is how long a program that has been interrupted waits for the status of its run.
+const pauseStatusTimeout = 2 * time.Second
+
+// logAdvice says what to do about a run that has work left, or whose commands keep running.
+func (r *run) logAdvice(ctx context.Context, result *consulexec.Result) {
+	lines := r.advice(ctx, result)
+	for _, line := range lines {
+		line.print(r.screen)
+	}
+	if len(lines) == 0 || !r.isAdviceOutOfSight(ctx, result) {
+		return
+	}
+
+	terminal, err := openTerminal("CONOUT$", os.O_WRONLY)
+	if err != nil {
+		return // nobody is watching
+	}
+	defer terminal.Close()
+
+	s := &screen.Screen{Stderr: terminal}
+	for _, line := range lines {
+		line.print(s)
+	}
+}
+
+// isAdviceOutOfSight reports whether a user has ended the run from the keyboard, and does not see standard
+// error. Ctrl-C also ends a program such as tee, which has shown it until then.
+func (r *run) isAdviceOutOfSight(ctx context.Context, result *consulexec.Result) bool {
+	if r.screen.StderrIsTerminal {
+		return false
+	}
+	if errors.Is(result.Err(), errDeclined) {
+		return !isPipe(os.Stderr)
+	}
+	return errors.Is(context.Cause(ctx), Interrupt{Signal: syscall.SIGINT})
+}
+
+// advice returns the lines of logAdvice.
+func (r *run) advice(ctx context.Context, result *consulexec.Result) []announcement {
+	isRunning := slices.ContainsFunc(result.Nodes, hasState(consulexec.StateRunning))
+
+	var text string
+	switch {
+	case r.cfg.View == cmdline.ViewOutput && isRunning && !result.Done:
+		text = stoppedLooking
+	case r.cfg.View == cmdline.ViewOutput && isRunning:
+		text = "a call is still at work, or has just crashed; -follow=" +
+			format.QuoteID(r.cfg.ViewedID) + " waits for the end of the run"
+	case r.cfg.ID != "" && r.cfg.Demo == "": // the cluster of -demo ends with the program
+		return r.adviceOnID(ctx, result)
+	case isRunning && ctx.Err() != nil && !r.cfg.KillOnCancel:
+		text = "commands keep running when this program is interrupted; next time, -kill-on-cancel kills them"
+	default:
+		return nil
+	}
+	return []announcement{{text: text}}
+}
+
+// adviceOnID says how to resume a run with an ID that was cut short, and how to end it.
+func (r *run) adviceOnID(ctx context.Context, result *consulexec.Result) []announcement {
+	err := result.Err()
+	running := nodeNames(result, hasState(consulexec.StateRunning))
+	isByUser := ctx.Err() != nil || errors.Is(err, errDeclined)
+	isByOutage := result.Retryable && result.Submitted
+
+	if errors.Is(err, consulexec.ErrStopped) {
+		return []announcement{{text: stoppedAdvice}}
+	}
+	if result.Done || (!isByUser && !isByOutage && running == nil) {
+		return nil // the error says what has to change first
+	}
+
+	paused := announcement{text: "Paused: repeat the command to resume", color: screen.Question}
+	if running != nil {
+		paused.text += "; it keeps running on " + nodeset.Brief(running)
+	}
+	giveUp := announcement{text: "To give up instead, " + r.stopCommand() +
+		" kills what is still running, and ends the run permanently"}
+
+	// This call may not have been the only one, and only the record knows.
+	var state consulexec.RunState
+	var statusErr error
+	if isByUser {
+		state, statusErr = r.readState(ctx)
+	}
+
+	switch {
+	case errors.Is(statusErr, consulexec.ErrUnknownID):
+		return []announcement{paused, {text: "No node has started it, so there is nothing for -stop to end"}}
+	case state == consulexec.RunStopped:
+		return []announcement{{text: stoppedAdvice}}
+	case state == consulexec.RunRunning || state == consulexec.RunAtGate:
+		paused.text = "Not paused: another call with this ID is at work, or has just crashed; " +
+			"repeat the command to see the run to its end"
+		return []announcement{paused, giveUp}
+	case errors.Is(err, consulexec.ErrFailureLimit): // that error says how to continue
+		return []announcement{giveUp}
+	default:
+		return []announcement{paused, giveUp}
+	}
+}
+
+const stoppedAdvice = "a stopped ID never runs the command again: to run it, choose a new ID"
+
+// readState returns the state of the run, even if ctx has ended.
+func (r *run) readState(ctx context.Context) (consulexec.RunState, error) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), pauseStatusTimeout)
+	defer cancel()
+
+	status, err := r.readStatus(ctx, r.cfg.ID)
+	if err != nil {
+		return 0, err
+	}
+	return status.State, nil
+}
+
+// stopCommand returns the command line that stops the run.
+func (r *run) stopCommand() string {
+	words := append([]string{"consul-exec"}, r.cfg.LocationFlags...)
+	words = append(words, "-stop="+cmdline.ShellQuote(r.cfg.ID))
+	return strings.Join(words, " ")
+}
+
+func hasState(state consulexec.State) func(consulexec.NodeResult) bool {
+	return func(node consulexec.NodeResult) bool { return node.State == state }
+}
