@@ -37,6 +37,7 @@ func TestSignalEndsTheRunCleanly(t *testing.T) {
 				fixture.AnsweringNode("db", "", 0))
 			cmd := newCommand(t, cluster.URL, "-verbose", "true")
 			cmd.Env = append(cmd.Env, slowSignals+"=1")
+			cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // no advice on the terminal of the tests
 
 			stdout, stderr := start(t, cmd)
 			stdout.waitFor(t, "web-1: acknowledged")
@@ -97,6 +98,26 @@ To give up instead, consul-exec -stop='the web'\''s' kills what is still running
 `)
 	fixture.CheckContains(t, "the colours", term.transcript.String(),
 		"\x1b[1;31mconsulexec: interrupted", "\x1b[1;33mPaused")
+}
+
+func TestCtrlCDuringARequestShowsNoURL(t *testing.T) {
+	t.Parallel()
+
+	cluster := fixture.NewCluster(t, fixture.AnsweringNode("a", "", 0))
+	requested := make(chan struct{}, 100)
+	cluster.Fault(exectest.Fault{Do: func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		requested <- struct{}{}
+		exectest.Hang(w, r, next)
+	}})
+	cmd := newCommand(t, cluster.URL, "-list")
+	_, stderr := start(t, cmd)
+	<-requested
+
+	cmd.Process.Signal(os.Interrupt)
+	cmd.Wait()
+
+	fixture.CheckContains(t, "stderr", stderr.String(), ": interrupted\n")
+	fixture.CheckOmits(t, "stderr", stderr.String(), "http://", "context")
 }
 
 func TestCtrlCEndsOnlyTheFollowing(t *testing.T) {

@@ -253,6 +253,8 @@ func (c *Client) Try(ctx context.Context, op Operation, send func(context.Contex
 	case hasPasswordInURL(err):
 		return fmt.Errorf("%s: the address of Consul has a password, which belongs in %s",
 			op.Action, api.HTTPAuthEnvName)
+	case errors.Is(ctx.Err(), context.Canceled):
+		err = ContextError(ctx) // the address is not to blame, as it may be for a deadline
 	case ctx.Err() != nil:
 		err = replaceCause(err, ContextError(ctx))
 	case context.Cause(attemptCtx) == errTimeout: //nolint:errorlint // only our own timeout
