@@ -104,20 +104,31 @@ func checkLostDash(words []string) error {
 	return nil
 }
 
-// wordsOfProgram splits a command that is one argument. It ends before the assignment of a variable that
-// the command uses, which is no flag: id=$(id -u); echo $id.
+// wordsOfProgram splits a command that is one argument. It ends where that turns out to be a shell
+// program, in which variables are common: id=$(id -u); echo $id.
 func wordsOfProgram(command string) []string {
-	isUsedVariable := func(word string) bool {
-		name, _, isAssignment := strings.Cut(word, "=")
-		isUsed := strings.Contains(command, "$"+name) || strings.Contains(command, "${"+name)
-		return isAssignment && isUsed
-	}
-
 	words := strings.Fields(command)
-	if i := slices.IndexFunc(words, isUsedVariable); i >= 0 {
-		return words[:i]
+	for i, word := range words {
+		name, _, _ := strings.Cut(word, "=")
+		isComputed := strings.Contains(word, "$(") || strings.Contains(word, "`")
+		if isComputed || usesVariable(command, name) {
+			return words[:i]
+		}
+
+		// The next word is in quotes, or belongs to another statement.
+		if strings.ContainsAny(word, `;"'`) {
+			return words[:i+1]
+		}
 	}
 	return words
+}
+
+// variablePattern matches the use of a variable, as in $a, ${a} and $((a+1)).
+var variablePattern = regexp.MustCompile(`\$(?:\{|\(\(\s*)?(\w+)`)
+
+func usesVariable(command, name string) bool {
+	isName := func(match []string) bool { return match[1] == name }
+	return isFlag(name) && slices.ContainsFunc(variablePattern.FindAllStringSubmatch(command, -1), isName)
 }
 
 // isPlausibleWord reports whether the name of a flag may be meant as a command, or as the first

@@ -41,7 +41,7 @@ func TestLostDashesAreRefused(t *testing.T) {
 		"x -service_name=web": "-service-name after the command",
 	})
 
-	for _, command := range []string{"node=^web-1$ echo $N", "node=a|b x", "node=a; x"} {
+	for _, command := range []string{"node=^web-1$ echo $nodename", "node=a|b x", "node=a; x"} {
 		fixture.CheckContains(t, "the error for "+command, refusal(command), "write -node=")
 	}
 
@@ -78,7 +78,9 @@ func TestCommandsThatResembleFlagsRun(t *testing.T) {
 	}
 
 	for _, args := range [][]string{
-		{"id=$(id -u); echo $id"}, {"status=0; exit ${status}"}, {"-", "stop"}, {"-", "--verbose"}, {"--", "status", "x"},
+		{"id=$(id -u); export id"}, {"status=0; exit ${status}"}, {"lines=1; echo $((lines-1))"},
+		{"out=$(git status 2>&1) || x"}, {`A="a list b" x`},
+		{"-", "stop"}, {"-", "--verbose"}, {"--", "status", "x"},
 	} {
 		if _, err := Parse(args, strings.NewReader("script")); err != nil {
 			t.Errorf("%q: error %q, want none", args, err)
