@@ -194,7 +194,9 @@ func TestNodeIsNotTakenForTheCommand(t *testing.T) {
 		want string
 	}{
 		{args: []string{"web-1 cd /srv; make"}, want: "write -nodes=web-1"},
+		{args: []string{"cuts cd /srv; make"}, want: "write -nodes=cuts"},
 		{args: []string{"-nodes", "web-1", "web-2", "x"}, want: inList},
+		{args: []string{"-exclude", "web-1", "web-2", "x"}, want: inList},
 		{args: []string{"-node=web", "-exclude", "web-1", "web-2", "x"}, want: inList},
 	}
 	withFleet(t, func(t *testing.T, p program) {

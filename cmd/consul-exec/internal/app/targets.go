@@ -35,9 +35,13 @@ func (a *App) checkCommandIsNotNode(ctx context.Context) error {
 		return nil
 	}
 
+	const inList = "%q names a node: separate the names in -nodes and -exclude with commas, not spaces; " +
+		"if %[1]q is a command, "
 	if a.Config.SelectsNodes {
-		return fmt.Errorf("%q names a node: separate the names in -nodes and -exclude with commas, "+
-			"not spaces; if %[1]q is a command, put -- before it", word)
+		return fmt.Errorf(inList+"put -- before it", word)
+	}
+	if a.Config.Excluded != nil {
+		return fmt.Errorf(inList+"put -node=. -- before it", word)
 	}
 	return fmt.Errorf("%q names a node: to run the command only there, write -nodes=%[1]s before it; "+
 		"if %[1]q is a command, add -node=. to run it on all nodes", word)

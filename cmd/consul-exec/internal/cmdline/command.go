@@ -28,6 +28,10 @@ var specialWordPattern = regexp.MustCompile(strings.Join([]string{
 // also plausible arguments: `grep '>' app.conf` would empty that file.
 var passedOperators = []string{"|", "&&", "||", "(", ")"}
 
+// nodeListPattern matches the names of nodes, separated by commas. It keeps other words, which may be
+// secret, out of requests.
+var nodeListPattern = regexp.MustCompile(`^[\pL\pN_.:,-]+$`)
+
 // ShellQuote returns a word in a form that a shell reads as this one word.
 func ShellQuote(word string) string {
 	if !specialWordPattern.MatchString(word) {
@@ -100,12 +104,15 @@ func (p *parser) possibleNode(words []string) string {
 	if len(fields) < 2 || fields[0] == "-" {
 		return ""
 	}
-	first := fields[0]
 
-	// Most commands have no number in their name, and need not wait for a request.
-	hasNumber := strings.ContainsAny(first, "0123456789")
-	isLikeSSH := !p.cfg.SelectsNodes && (len(words) > 1 || hasNumber)
-	if isLikeSSH || (hasNumber && p.endsWithNodeList()) {
+	first := fields[0]
+	if !nodeListPattern.MatchString(first) {
+		return ""
+	}
+
+	// Without a number, it is more likely a command, as in "-nodes=vault vault status".
+	continuesList := p.endsWithNodeList() && strings.ContainsAny(first, "0123456789")
+	if !p.cfg.SelectsNodes || continuesList {
 		return first
 	}
 	return ""
