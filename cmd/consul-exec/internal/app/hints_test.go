@@ -120,6 +120,7 @@ func TestSilentFailureHintsAtTheShell(t *testing.T) {
 		{args: []string{"-format=json", "-command-timeout=1m", "uptime"}, wantHint: true},
 		{args: []string{"-shell=false", "uptime"}, wantHint: true},
 		{args: []string{"testssl"}, wantHint: true},
+		{args: []string{"cd /opt/test && echo test >/dev/null"}, wantHint: true},
 		{args: []string{"-"}, script: "cd /srv\nmake\n", wantHint: true},
 
 		{args: []string{"-"}, script: "#!/bin/sh\nmake\n"},

@@ -1,6 +1,7 @@
 package format
 
 import (
+	"path"
 	"slices"
 	"strings"
 
@@ -9,17 +10,27 @@ import (
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
 )
 
-// quietWords are the parts of a command with which the status 1 and no output are nothing unusual.
-var quietWords = []string{
+// quietCommands usually say "no" with the status 1 and no output.
+var quietCommands = []string{
 	"false", "exit", "test", "[", "[[", "!", "grep", "egrep", "fgrep", "zgrep", "pgrep", "pidof", "pkill",
-	"cmp", "which", "command", "null", // as in 2>/dev/null
+	"cmp", "which", "command",
 }
 
-// mayFailQuietly reports whether a command has one of the quietWords.
+// mayFailQuietly reports whether a command discards its errors, or has one of the quietCommands.
 func mayFailQuietly(command string) bool {
-	isSeparator := func(r rune) bool { return strings.ContainsRune(" \t\n;&|()/", r) }
-	isQuiet := func(word string) bool { return slices.Contains(quietWords, word) }
-	return slices.ContainsFunc(strings.FieldsFunc(command, isSeparator), isQuiet)
+	if strings.Contains(command, "2>/dev/null") || strings.Contains(command, "/dev/null 2>&1") {
+		return true
+	}
+
+	isSeparator := func(r rune) bool { return strings.ContainsRune("\n;&|(", r) }
+	for _, step := range strings.FieldsFunc(command, isSeparator) {
+		step = strings.TrimPrefix(strings.TrimSpace(step), "sudo ")
+		name, _, _ := strings.Cut(step, " ")
+		if slices.Contains(quietCommands, path.Base(name)) {
+			return true
+		}
+	}
+	return false
 }
 
 // ShellHint returns advice for the nodes whose agent may have /bin/false as its $SHELL, or "". Every
