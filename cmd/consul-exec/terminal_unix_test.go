@@ -249,7 +249,7 @@ func TestConfirmShowsTheSelectionAndPauses(t *testing.T) {
 		{
 			name:   "piped through cat",
 			script: `"$0" "$@" 2>&1 | cat`,
-			want:   "……batch 1 of 3: web-1\n……" + paused + "…\n",
+			want:   "……" + selection + "……batch 1 of 3: web-1\n……" + paused + "…\n",
 		},
 		{
 			name:   "redirected",
@@ -283,7 +283,7 @@ func TestConfirmShowsTheSelectionAndPauses(t *testing.T) {
 
 			visible, _ := term.render(t)
 			fixture.CheckMatches(t, "the terminal", visible, test.want)
-			for _, text := range []string{selection, "restarted", "Paused"} {
+			for _, text := range []string{"restarted", "Paused"} {
 				if n := strings.Count(visible, text); n != 1 {
 					t.Errorf("the terminal has %q %d times, want once", text, n)
 				}

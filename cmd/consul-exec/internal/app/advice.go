@@ -82,7 +82,7 @@ func (r *run) adviceOnID(ctx context.Context, result *consulexec.Result) []annou
 	isByOutage := result.Retryable && result.Submitted
 
 	if errors.Is(err, consulexec.ErrStopped) {
-		return []announcement{{text: stoppedAdvice}}
+		return []announcement{{text: "a stopped ID never runs the command again: to run it, choose a new ID"}}
 	}
 	if result.Done || (!isByUser && !isByOutage && running == nil) {
 		return nil // the error says what has to change first
@@ -105,8 +105,6 @@ func (r *run) adviceOnID(ctx context.Context, result *consulexec.Result) []annou
 	switch {
 	case errors.Is(statusErr, consulexec.ErrUnknownID):
 		return []announcement{paused, {text: "No node has started it, so there is nothing for -stop to end"}}
-	case state == consulexec.RunStopped:
-		return []announcement{{text: stoppedAdvice}}
 	case state == consulexec.RunRunning || state == consulexec.RunAtGate:
 		paused.text = "Not paused: another call with this ID is at work, or has just crashed; " +
 			"repeat the command to see the run to its end"
@@ -117,8 +115,6 @@ func (r *run) adviceOnID(ctx context.Context, result *consulexec.Result) []annou
 		return []announcement{paused, giveUp}
 	}
 }
-
-const stoppedAdvice = "a stopped ID never runs the command again: to run it, choose a new ID"
 
 // readState returns the state of the run, even if ctx has ended.
 func (r *run) readState(ctx context.Context) (consulexec.RunState, error) {

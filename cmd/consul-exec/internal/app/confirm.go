@@ -77,7 +77,8 @@ func (a *App) newPrompt() (*prompt, error) {
 		p.screen = &screen.Screen{Stderr: output, StderrIsTerminal: true}
 	}
 
-	// A second copy of the output would look as if the command had run twice.
+	// A pipe that gets both outputs usually leads to tee. A second copy of the output would look as if
+	// the command had run twice.
 	isOutputInSight := a.Screen.StdoutIsTerminal || (isPipe(os.Stderr) && isSameFile(os.Stdout, os.Stderr))
 	showsOutput := a.Config.Format != cmdline.FormatText || !isOutputInSight
 	p.preview = format.NewPreview(p.screen, showsOutput, a.old)
@@ -145,12 +146,10 @@ func (p *prompt) ask(ctx context.Context, next []string, soFar *consulexec.Resul
 
 // catchUp prepares the terminal for a question if standard error goes elsewhere.
 func (p *prompt) catchUp() {
-	// A program such as tee copies the lines to the terminal. The question has to come after them.
-	if isPipe(os.Stderr) && p.announcer.isNarrating {
-		time.Sleep(idleTime)
-		return
-	}
+	// A program such as tee may be copying earlier lines to the terminal. The question has to be last.
+	time.Sleep(idleTime)
 
+	// Nobody should approve a selection unseen, so this repeats what tee may have shown.
 	if isFirstQuestion := p.approved == nil; isFirstQuestion {
 		for _, line := range p.announcer.opening {
 			p.screen.Log(line)
