@@ -297,6 +297,20 @@ func TestConfirmShowsTheSelectionAndPauses(t *testing.T) {
 	}
 }
 
+func TestConfirmMarksTheOutputOfAnEarlierCall(t *testing.T) {
+	t.Parallel()
+
+	cluster := exectest.NewServer( // the ID's record remains
+		fixture.AnsweringNode("web-1", "restarted\n", 0), fixture.AnsweringNode("web-2", "", 0))
+	defer cluster.Close()
+	runToEnd(t, newCommand(t, cluster.URL, "-id=deploy", "-nodes=web-1", "x"))
+
+	cmd := newCommand(t, cluster.URL, "-id=deploy", "-node=web", "-confirm", "-format=group", "x")
+	term := startInTerminal(t, cmd, 80)
+
+	term.transcript.waitFor(t, `(?s)replayed: web-1.*\(old output\)\s+restarted.*run it on web-2\?`)
+}
+
 func TestDecliningTheFirstBatchLeavesNothingToStop(t *testing.T) {
 	t.Parallel()
 

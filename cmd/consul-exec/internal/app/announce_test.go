@@ -206,3 +206,16 @@ func TestAllNodesMeansAllNodes(t *testing.T) {
 		)
 	})
 }
+
+func TestInterruptedReplayDoesNotCallOutputMissing(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		p.run(t, "-id=deploy", "-nodes=web-1", "x")
+		p.cluster.Fault(exectest.Fault{Match: exectest.Path("PUT", "/v1/event/fire/"), Do: exectest.Hang})
+
+		p.timeout = time.Second
+		got := p.run(t, "-id=deploy", "-nodes=web-1,web-2", "x")
+
+		fixture.CheckContains(t, "stderr", got.stderr, "replayed: web-1")
+		fixture.CheckOmits(t, "stderr", got.stderr, "output is missing")
+	})
+}

@@ -274,9 +274,11 @@ func TestStopTakesExcludeAndReason(t *testing.T) {
 		if got := p.run(t, "-stop=deploy", "-exclude=typo", "-reason=retired"); got.status != 3 {
 			t.Errorf("with a typo: got %+v, want status 3", got)
 		}
-		if got := p.run(t, "-stop=deploy", "-exclude=hangs,typo"); got.status != 1 {
-			t.Errorf("with nothing but a typo: got %+v, want status 1", got)
-		}
+		p.checkView(t, "-stop=deploy -exclude=hangs,typo", outcome{
+			status: 1,
+			stdout: stoppedDeploy + "excluded: …\n",
+			stderr: "…-exclude=typo: …\n",
+		})
 
 		want := outcome{stdout: stoppedDeploy + "excluded:       hangs (the command may still be running)\n"}
 		if got := p.run(t, "-stop=deploy", "-exclude=hangs"); got != want {
