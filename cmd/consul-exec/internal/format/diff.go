@@ -154,13 +154,24 @@ func (p *diffPrinter) printOutlier(result *consulexec.Result, ref, group diffGro
 	defer w.Flush()
 
 	refOutput := p.outputs.text(ref.Nodes[0])
-	refNames := p.screen.NodeList(ref.Nodes)
 	output := p.outputs.text(group.Nodes[0])
-
 	fmt.Fprintln(w, p.outlierHeading(result, group, output != refOutput)+p.old.note(p.screen, group.Group))
+
+	// That a node has printed nothing is news only if it has finished, and the reference has output.
+	isTellingSilence := group.isComplete && refOutput != ""
+	if output != "" || isTellingSilence {
+		p.writeDifference(w, ref, group, refOutput, output)
+	}
+	if group.Truncated {
+		fmt.Fprintln(w, screen.Warning.Sprint(missingOutputLine))
+	}
+}
+
+// writeDifference writes how the output of a group relates to that of the reference.
+func (p *diffPrinter) writeDifference(w *bufio.Writer, ref, group diffGroup, refOutput, output string) {
+	refNames := p.screen.NodeList(ref.Nodes)
+
 	switch {
-	case output == "" && (refOutput == "" || !group.isComplete):
-		// The heading says all.
 	case output == refOutput:
 		fmt.Fprintf(w, "%s(the same output as %s)\n", indent, refNames)
 	case !group.isComplete && strings.HasPrefix(refOutput, output):
@@ -169,9 +180,6 @@ func (p *diffPrinter) printOutlier(result *consulexec.Result, ref, group diffGro
 	default:
 		header := "--- " + refNames + "\n+++ " + p.screen.NodeList(group.Nodes) + "\n"
 		p.writeDiff(w, header+linediff.Hunks(refOutput, output))
-	}
-	if group.Truncated {
-		fmt.Fprintln(w, screen.Warning.Sprint(missingOutputLine))
 	}
 }
 

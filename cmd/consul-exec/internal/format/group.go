@@ -121,10 +121,6 @@ func groupTitle(s *screen.Screen, group consulexec.Group) string {
 // they are ok.
 func groupOutcome(result *consulexec.Result, group consulexec.Group) (string, *color.Color) {
 	node, _ := result.Node(group.Nodes[0])
-	return outcomeOf(node)
-}
-
-func outcomeOf(node consulexec.NodeResult) (string, *color.Color) {
 	unhealthy := UnhealthyIn(node.Err)
 
 	switch {

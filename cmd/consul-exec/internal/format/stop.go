@@ -19,6 +19,10 @@ const (
 	labelUnstarted = "will never run"
 )
 
+// stopLabelWidth fits the longest label and its colon.
+const stopLabelWidth = len(labelUnstarted) + 1
+
+// stopLabels lists the labels in the order in which they are printed.
 var stopLabels = []string{
 	labelKilled, labelFinished, labelUnstarted, labelExcluded, labelLost, labelRunning,
 }
@@ -48,8 +52,10 @@ func PrintStop(s *screen.Screen, id string, nodes, excluded []consulexec.NodeRes
 		if label == labelExcluded {
 			causeOf = func(consulexec.NodeResult) string { return " (the command may still be running)" }
 		}
-		for _, list := range listsByCause(s, byLabel[label], causeOf) {
-			fmt.Fprintf(&page, "%-*s %s\n", len(labelUnstarted)+1, label+":", list)
+
+		causes, names := groupByCause(byLabel[label], causeOf)
+		for _, cause := range causes {
+			fmt.Fprintf(&page, "%-*s %s\n", stopLabelWidth, label+":", s.NodeList(names[cause])+cause)
 		}
 	}
 	s.Print(page.String())
@@ -77,25 +83,4 @@ func stopCause(node consulexec.NodeResult) string {
 		return " (" + standing.label + ")" // ok or unverified
 	}
 	return standing.cause
-}
-
-// listsByCause returns a list such as "web-[1-2] (exit 7)" for each way in which the nodes have ended.
-func listsByCause(
-	s *screen.Screen, nodes []consulexec.NodeResult, causeOf func(consulexec.NodeResult) string,
-) []string {
-	var causes []string
-	names := make(map[string][]string)
-	for _, node := range nodes {
-		cause := causeOf(node)
-		if names[cause] == nil {
-			causes = append(causes, cause)
-		}
-		names[cause] = append(names[cause], node.Node)
-	}
-
-	var lists []string
-	for _, cause := range causes {
-		lists = append(lists, s.NodeList(names[cause])+cause)
-	}
-	return lists
 }

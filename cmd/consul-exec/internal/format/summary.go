@@ -83,15 +83,7 @@ func HasRefused(node consulexec.NodeResult) bool {
 func listByCause(nodes []consulexec.NodeResult) string {
 	const maxCauses = 5 // if each node has its own exit code, the list must still end
 
-	var causes []string
-	names := make(map[string][]string)
-	for _, node := range nodes {
-		cause := failureCause(node)
-		if names[cause] == nil {
-			causes = append(causes, cause)
-		}
-		names[cause] = append(names[cause], node.Node)
-	}
+	causes, names := groupByCause(nodes, failureCause)
 
 	var parts []string
 	for i, cause := range causes {
@@ -102,6 +94,21 @@ func listByCause(nodes []consulexec.NodeResult) string {
 		parts = append(parts, shortList(names[cause])+cause)
 	}
 	return strings.Join(parts, ", ")
+}
+
+// groupByCause returns the causes in the order of their first nodes, and the names of the nodes of each.
+func groupByCause(
+	nodes []consulexec.NodeResult, causeOf func(consulexec.NodeResult) string,
+) (causes []string, names map[string][]string) {
+	names = make(map[string][]string)
+	for _, node := range nodes {
+		cause := causeOf(node)
+		if names[cause] == nil {
+			causes = append(causes, cause)
+		}
+		names[cause] = append(names[cause], node.Node)
+	}
+	return causes, names
 }
 
 // shortList folds all names if that takes less than a line, and otherwise the first few.
