@@ -29,7 +29,7 @@ func (r *run) logAdvice(ctx context.Context, result *consulexec.Result) {
 		return
 	}
 
-	terminal, err := openTerminal("CONOUT$", os.O_WRONLY)
+	terminal, err := openTerminal(os.O_WRONLY)
 	if err != nil {
 		return // nobody is watching
 	}

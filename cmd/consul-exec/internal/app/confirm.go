@@ -64,15 +64,16 @@ func (a *App) newPrompt() (*prompt, error) {
 	// The files stay open until the program ends.
 	input := a.Stdin
 	if !term.IsTerminal(int(input.Fd())) {
-		var err error
-		if input, err = openTerminal("CONIN$", os.O_RDONLY); err != nil {
-			return nil, err
+		terminal, err := openTerminal(os.O_RDONLY)
+		if err != nil {
+			return nil, noTerminalError(err)
 		}
+		input = terminal
 	}
 	if p.isRedirected {
-		output, err := openTerminal("CONOUT$", os.O_WRONLY)
+		output, err := openTerminal(os.O_WRONLY)
 		if err != nil {
-			return nil, err
+			return nil, noTerminalError(err)
 		}
 		p.screen = &screen.Screen{Stderr: output, StderrIsTerminal: true}
 	}
@@ -86,20 +87,23 @@ func (a *App) newPrompt() (*prompt, error) {
 	return p, nil
 }
 
-// openTerminal opens the terminal of the process, as ssh and sudo do for a password. Windows has one
-// name for its input, and another for its output.
-func openTerminal(windowsName string, flag int) (*os.File, error) {
-	name := "/dev/tty"
-	if runtime.GOOS == "windows" {
-		name = windowsName
+// openTerminal opens the terminal of the process, as ssh and sudo do for a password. flag is os.O_RDONLY
+// or os.O_WRONLY.
+func openTerminal(flag int) (*os.File, error) {
+	switch {
+	case runtime.GOOS != "windows":
+		return os.OpenFile("/dev/tty", flag, 0)
+	case flag == os.O_RDONLY:
+		return os.OpenFile("CONIN$", flag, 0)
+	default:
+		return os.OpenFile("CONOUT$", flag, 0)
 	}
+}
 
-	terminal, err := os.OpenFile(name, flag, 0)
-	if err != nil {
-		return nil, fmt.Errorf("-confirm asks on a terminal, and this process has none (%w): "+
-			"leave the flag out, or use ssh -t; -dry-run shows the batches", err)
-	}
-	return terminal, nil
+// noTerminalError returns the error of -confirm if openTerminal has failed with err.
+func noTerminalError(err error) error {
+	return fmt.Errorf("-confirm asks on a terminal, and this process has none (%w): "+
+		"leave the flag out, or use ssh -t; -dry-run shows the batches", err)
 }
 
 func (p *prompt) readAnswers(input io.Reader) {
