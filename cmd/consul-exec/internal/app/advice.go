@@ -82,7 +82,7 @@ func (r *run) adviceOnID(ctx context.Context, result *consulexec.Result) []annou
 	isByOutage := result.Retryable && result.Submitted
 
 	if errors.Is(err, consulexec.ErrStopped) {
-		return []announcement{{text: "a stopped ID never runs the command again: to run it, choose a new ID"}}
+		return []announcement{{text: "this ID is stopped: to run the command, choose a new ID"}}
 	}
 	if result.Done || (!isByUser && !isByOutage && running == nil) {
 		return nil // the error says what has to change first
