@@ -152,6 +152,11 @@ func TestInterruptedCallSaysHowToResumeAndHowToStop(t *testing.T) {
 				"To give up instead, consul-exec -stop=deploy" + giveUp,
 		},
 		{
+			name:  "another agent",
+			flags: "-http-addr=agent:8500",
+			want:  "Paused: …\nTo give up instead, consul-exec -http-addr=agent:8500 -stop=deploy" + giveUp,
+		},
+		{
 			name:  "another place",
 			flags: "-prefix=_rexec/a$ -datacenter=dc1 -token=secret",
 			want: "Paused: …\nTo give up instead, " +

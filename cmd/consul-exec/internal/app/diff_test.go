@@ -74,6 +74,17 @@ func TestDiffSaysThatThereAreNoDifferences(t *testing.T) {
 	}, diffNodes...)
 }
 
+func TestDiffShowsThatANodeHasPrintedNothing(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		p.check(t, call{
+			name:  "an empty file",
+			flags: "-format=diff -nodes=cfg-[2-3],empty",
+			stdout: "==> cfg-[2-3] (2)" + exited0 + "==> empty (1)" + exited0 +
+				"    --- cfg-[2-3]\n    +++ empty\n    @@ -1,2 +0,0 @@\n    -a\n    -b\n3 / 3 …\n",
+		})
+	}, append(diffNodes, fixture.AnsweringNode("empty", "", 0))...)
+}
+
 func TestDiffPrintsAReferenceThatMatters(t *testing.T) {
 	calls := []call{
 		{
