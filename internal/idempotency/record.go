@@ -55,6 +55,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"path"
 	"regexp"
 	"strings"
 	"time"
@@ -66,7 +67,8 @@ import (
 	"github.com/consulexec/consulexec/internal/nodes"
 )
 
-// version is the version of the record's format. A program refuses a record of any other one.
+// version is the version of the record's format. A program refuses a record of any other one, so it
+// changes only if an older release would act unsafely. docs/maintaining.md has the rules.
 const version = 5
 
 // The keys of a record.
@@ -300,9 +302,11 @@ func (r *Record) parseKeys(pairs api.KVPairs) error {
 	return nil
 }
 
-// parseKey adds one key to the contents. It ignores a key that is not a part of the format.
+// parseKey adds one key to the contents. It ignores a key that it does not know, which a later release
+// may have written.
 func (r *Record) parseKey(pair *api.KVPair) error {
 	key := r.store.relative(pair.Key)
+	folder, name := path.Split(key)
 	isValid := true
 	maxSize := maxValueSize
 
@@ -330,20 +334,19 @@ func (r *Record) parseKey(pair *api.KVPair) error {
 		r.hasNewMark = true
 		r.isNewMarkOwn = string(pair.Value) == r.call.RunName
 
-	case strings.HasPrefix(key, nodesFolder):
+	case folder == nodesFolder:
 		var n Node
-		n, isValid = parseNode(strings.TrimPrefix(key, nodesFolder), pair.Value)
+		n, isValid = parseNode(name, pair.Value)
 		if n.Name != "" {
 			r.Acked[KeyOf(n.Name)] = n
 		}
 
-	case strings.HasPrefix(key, targetsFolder):
+	case folder == targetsFolder:
 		isValid = r.targets.parsePage(key, pair.Value)
 		maxSize = maxListSize
 
-	case strings.HasPrefix(key, callsFolder):
-		digest := strings.TrimPrefix(key, callsFolder)
-		r.calls[digest], isValid = parseAcceptedCall(pair.Value, pair.CreateIndex)
+	case folder == callsFolder:
+		r.calls[name], isValid = parseAcceptedCall(pair.Value, pair.CreateIndex)
 		maxSize = maxListSize
 
 	case strings.HasPrefix(key, gatesFolder):
@@ -358,7 +361,7 @@ func (r *Record) parseKey(pair *api.KVPair) error {
 	if !isValid || len(pair.Value) > maxSize {
 		r.damagedKey = pair.Key
 	}
-	if !isValid && (strings.HasPrefix(key, targetsFolder) || strings.HasPrefix(key, callsFolder)) {
+	if !isValid && (folder == targetsFolder || folder == callsFolder) {
 		r.blockingKey = pair.Key
 	}
 	return nil
