@@ -137,6 +137,12 @@ func checkAsRead(key string, pair *api.KVPair) *api.KVTxnOp {
 
 // expiryOps returns the operations that are due for a record with these keys. lock may be nil.
 func (s store) expiryOps(headPair, lock *api.KVPair) []*api.KVTxnOp {
+	// The release that has written a newer record needs the entry in the index. Moving it keeps this
+	// one from reading the record again in each sweep.
+	if versionOf(headPair.Value) > version {
+		return []*api.KVTxnOp{{Verb: api.KVSet, Key: s.expiryKey(time.Now())}}
+	}
+
 	head, isValid := parseHead(headPair.Value)
 	if isValid && head.Version != version {
 		return nil // only a program of that version knows when it may go

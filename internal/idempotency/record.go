@@ -73,8 +73,8 @@ const version = 5
 
 // The keys of a record.
 const (
-	// headKey must keep its name in all versions. A program that did not find it would take the
-	// ID for unused, and run the command again.
+	// headKey and its field Version must keep their names in all versions. A program that did not
+	// find them would take the ID for unused, and run the command again.
 	headKey = "head"
 
 	lockKey    = "lock"
@@ -367,6 +367,16 @@ func (r *Record) parseKey(pair *api.KVPair) error {
 	return nil
 }
 
+// versionOf returns the version in the value of the key "head", or 0 if it has none. It decodes no other
+// field, because another version may have changed their types.
+func versionOf(value []byte) int {
+	var head struct{ Version int }
+	if err := json.Unmarshal(value, &head); err != nil {
+		return 0
+	}
+	return head.Version
+}
+
 // parseHead parses the value of the key "head". It returns false if that is not JSON of this shape.
 // The head may be of another version.
 func parseHead(value []byte) (Head, bool) {
@@ -391,7 +401,7 @@ func (r *Record) readHead(pair *api.KVPair) error {
 	head, isValid := parseHead(pair.Value)
 	isComplete := head.ID != "" && uuidPattern.MatchString(head.RunName)
 	if !isValid || head.Version != version || !isComplete {
-		return r.unknownFormatError(head)
+		return r.unknownFormatError(head, versionOf(pair.Value))
 	}
 
 	r.foundHead = head
@@ -400,17 +410,18 @@ func (r *Record) readHead(pair *api.KVPair) error {
 }
 
 // unknownFormatError returns the error for a head that this version cannot use.
-func (r *Record) unknownFormatError(head Head) error {
-	isOtherVersion := head.Version != 0 && head.Version != version
-
+func (r *Record) unknownFormatError(head Head, itsVersion int) error {
 	switch {
+	case itsVersion > version:
+		return invalidf("%s has the version %d, and this program reads only %d: use a newer release",
+			r.describe(head), itsVersion, version)
 	case !r.store.isReadOnly:
 		return invalidf("the record of the ID has a format that this version does not know. "+
 			"To start over, which may run the command again, delete the folder %q in Consul's KV store",
 			r.store.folder())
-	case isOtherVersion:
+	case itsVersion != 0 && itsVersion != version:
 		return invalidf("%s has the version %d, and this program reads only %d",
-			r.describe(head), head.Version, version)
+			r.describe(head), itsVersion, version)
 	default:
 		return r.damaged(`its key "head" is not valid`)
 	}

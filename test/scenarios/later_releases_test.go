@@ -1,0 +1,55 @@
+package scenarios
+
+import (
+	"errors"
+	"path"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec"
+)
+
+// These tests are about records that a later release has written, and that this one must not simply
+// continue. released_records_test.go has those that it must.
+
+func TestRecordOfANewerVersionIsRefusedAndLeftAlone(t *testing.T) {
+	heads := map[string]string{
+		"the same types": `{"Version":6,"TTL":3600000000000}`,
+		"other types":    `{"Version":6,"TTL":"1h"}`,
+	}
+	for name, head := range heads {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, uniformFleet(2, fails), func(t *testing.T, c *cluster) {
+				c.rollOut(batchesOfOne)
+				c.Put(recordFolder()+"head", []byte(head))
+				keys := strings.Join(c.Keys(recordFolder()), " ")
+
+				runErr := c.rollOut(allTheRest...).Err()
+				_, stopErr := c.stop()
+				_, statusErr := c.status()
+				_, listErrs := c.listRuns()
+
+				for _, err := range []error{runErr, stopErr, statusErr, errors.Join(listErrs...)} {
+					checkErrorIs(t, err, consulexec.ErrInvalidRecord)
+					checkErrorText(t, err, "version 6, and this program reads only 5: use a newer release")
+				}
+				c.checkStartedOn("n01")
+
+				c.outliveNodes()
+				time.Sleep(time.Hour)
+				c.sweep()
+
+				checkText(t, "the list of keys", strings.Join(c.Keys(recordFolder()), " "), keys)
+				checkText(t, "the head", c.recordValue("head"), head)
+				index := strings.Join(c.Keys("_rexec/ids/expires/"), " ")
+				if entries := strings.Count(index, path.Base(recordFolder())); entries != 1 {
+					t.Errorf("the index has %d entries for the record, want one", entries)
+				}
+				if reads := c.countRequests("GET", "/v1/kv/"+recordFolder()+"lock"); reads != 1 {
+					t.Errorf("%d sweeps have read the record within an hour, want one", reads)
+				}
+			})
+		})
+	}
+}
