@@ -99,6 +99,9 @@ func (r *Record) Refusal() error {
 		return invalidf("the key %q in the record of the ID is damaged, so it is not known "+
 			"what earlier calls have selected or limited. To continue nevertheless, delete it",
 			r.blockingKey)
+	case r.isBoundByEarlierCalls() && r.unknownOption() != "":
+		return invalidf("an earlier call with the ID had the safeguard %s, which this program "+
+			"does not know: use a newer release", r.unknownOption())
 	case r.isBoundByEarlierCalls() && r.MissingSafeguards() != nil:
 		return ErrSafeguards
 	default:

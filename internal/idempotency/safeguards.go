@@ -55,6 +55,9 @@ type Option struct {
 	Omitted int      `json:",omitempty"` // how many further values did not fit into the record
 }
 
+// optionNamePattern matches the name of an option of any release.
+var optionNamePattern = regexp.MustCompile(`^With\w{1,60}$`)
+
 // maxValueBytes limits the values that the record keeps of one option. They are only for display,
 // and WithNodes may have thousands.
 const maxValueBytes = 16 << 10
@@ -97,7 +100,8 @@ type acceptedCall struct {
 	Service     string `json:",omitempty"`
 	MaxFailures int    `json:",omitempty"`
 
-	index uint64 // of the key when it was created
+	index         uint64 // of the key when it was created
+	unknownOption string // the name of an option of a later release, which Options omits; or empty
 }
 
 // newAcceptedCall returns what the record keeps of a call.
@@ -121,16 +125,22 @@ func parseAcceptedCall(value []byte, index uint64) (acceptedCall, bool) {
 		return acceptedCall{}, false
 	}
 
-	// Options are shown to users, who may paste them. So accept only what a call could have had.
+	// Options are shown to users, who may paste them. So keep only those that are known to be safeguards.
+	var known []Option
 	seen := make(map[string]bool)
-	for i, option := range call.Options {
-		isKnown := slices.ContainsFunc(safeguards, func(s safeguard) bool { return s.isProvidedBy(option) })
-		if !isKnown || seen[option.Name] || option.Omitted < 0 {
+	for _, option := range call.Options {
+		if !optionNamePattern.MatchString(option.Name) || seen[option.Name] || option.Omitted < 0 {
 			return acceptedCall{}, false
 		}
 		seen[option.Name] = true
-		call.Options[i] = option.truncated()
+
+		if slices.ContainsFunc(safeguards, func(s safeguard) bool { return s.isProvidedBy(option) }) {
+			known = append(known, option.truncated())
+		} else {
+			call.unknownOption = option.Name
+		}
 	}
+	call.Options = known
 	return call, digestPattern.MatchString(call.Selection)
 }
 
@@ -179,6 +189,22 @@ func (r *Record) MissingSafeguards() []string {
 		}
 	}
 	return missing
+}
+
+// unknownOption returns the name of an option that an earlier call had and this release lacks, or "". It
+// provides a safeguard, and nothing says which. Like [Record.MissingSafeguards], it does not bind a call
+// whose options have been accepted before.
+func (r *Record) unknownOption() string {
+	if r.wasAccepted() {
+		return ""
+	}
+
+	for _, digest := range slices.Sorted(maps.Keys(r.calls)) {
+		if name := r.calls[digest].unknownOption; name != "" {
+			return name
+		}
+	}
+	return ""
 }
 
 // wasAccepted reports whether the record has accepted a call with the same options.

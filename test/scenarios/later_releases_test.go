@@ -2,6 +2,7 @@ package scenarios
 
 import (
 	"errors"
+	"fmt"
 	"path"
 	"strings"
 	"testing"
@@ -52,4 +53,29 @@ func TestRecordOfANewerVersionIsRefusedAndLeftAlone(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestUnknownSafeguardRefusesOnlyNewCalls(t *testing.T) {
+	nodes := withAgents(fleet(succeeds, runsForever), down, 2)
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		c.rollOut()
+		c.Start("n02")
+		c.Put(recordFolder()+"calls/0123456789abcdef", []byte(`{"Selection":"0123456789abcdef","Options":[`+
+			`{"Name":"WithService","Values":["web"]},{"Name":"WithRack","Values":["b"]}]}`))
+
+		status := c.checkStatus("ended; n01: exit 0, n02: down")
+		checkText(t, "Options", fmt.Sprint(status.Options), `[WithService("web")]`)
+
+		err := c.rollOut(allTheRest...).Err()
+		checkErrorIs(t, err, consulexec.ErrInvalidRecord)
+		checkErrorText(t, err, "had the safeguard WithRack")
+		c.checkStartedOn("n01")
+
+		c.runWithTimeout(time.Minute, withID, onFleet) // the first call again
+		c.checkStartedOn("n01 n02")
+
+		result, err := c.stop()
+		checkNoError(t, err)
+		checkStates(t, result, "n01: exit 0, n02: killed")
+	})
 }
