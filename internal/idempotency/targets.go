@@ -20,6 +20,7 @@ const (
 	maxPageTargets   = 500
 	maxPageNameBytes = 16 << 10
 	maxDetailLength  = 100 // bytes
+	maxSelections    = 16  // of one target
 )
 
 // A TargetState says why a selected node has not started the command.
@@ -43,8 +44,8 @@ type Target struct {
 
 // A targetStatus is what the record says about a name.
 type targetStatus struct {
-	// Selections has the sorted digests of the selections that wait for the node. Without any, the
-	// node is dropped: it is no part of the run, and its name is only known not to be a typo.
+	// Selections has the digests of the selections that wait for the node, from the oldest. Without any,
+	// the node is dropped: it is no part of the run, and its name is only known not to be a typo.
 	//
 	// The targets of a group share the slice, so it is copied before each change.
 	Selections []string `json:",omitempty"`
@@ -106,9 +107,14 @@ func (t *target) selectBy(selection string, maxNodes int) {
 		t.MaxNodes = max(t.MaxNodes, maxNodes)
 	}
 
-	if i, found := slices.BinarySearch(t.Selections, selection); !found {
-		t.Selections = slices.Insert(slices.Clone(t.Selections), i, selection)
+	if slices.Contains(t.Selections, selection) {
+		return
 	}
+
+	// A loop that computes the names of WithNodes may have a new selection in each call, which never
+	// comes back. So at the limit, the newest gives way.
+	kept := t.Selections[:min(len(t.Selections), maxSelections-1)]
+	t.Selections = append(slices.Clone(kept), selection)
 }
 
 // deselectBy records that a selection no longer waits for the node.
@@ -182,7 +188,6 @@ func (l *targetList) parsePage(key string, value []byte) bool {
 			return false
 		}
 		status.Reason = truncateReason(status.Reason)
-		slices.Sort(status.Selections)
 		for _, name := range group.Names {
 			if len(p.targets) == maxPageTargets {
 				return false

@@ -786,3 +786,24 @@ func TestFiveCronCallersSendOneMail(t *testing.T) {
 		})
 	}
 }
+
+// A page that kept growing would no longer fit into a transaction, and no call could start a node.
+func TestPageDoesNotGrowWithEachSelection(t *testing.T) {
+	withCluster(t, withAgents(uniformFleet(2, succeeds), down, 2), func(t *testing.T, c *cluster) {
+		c.rollOut()
+
+		var sizes []int
+		for i := range 20 {
+			c.runUnchecked(withID, consulexec.WithNodeRegexp(fmt.Sprint("n02|x", i)))
+			sizes = append(sizes, len(c.recordValue("targets/0")))
+		}
+		if sizes[19] != sizes[15] {
+			t.Errorf("the page had the sizes %v, want it to stop growing", sizes)
+		}
+
+		// The first selection and the last still miss the node.
+		c.Leave("n02")
+		checkStates(t, c.rollOut(), "n01: exit 0, n02: down")
+		checkStates(t, c.rollOut(consulexec.WithNodeRegexp("n02|x19")), "n01: exit 0, n02: down")
+	})
+}

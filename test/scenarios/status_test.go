@@ -883,8 +883,6 @@ func TestWaitingCallLogsWhoHoldsTheLock(t *testing.T) {
 	})
 }
 
-// A page has the digest of each selection that waits for each of its nodes. So forty calls with
-// different names can make it about as large as this one.
 func TestPageThatFitsIntoATransactionIsNotTooLarge(t *testing.T) {
 	withCluster(t, uniformFleet(2, fails), func(_ *testing.T, c *cluster) {
 		c.rollOut(batchesOfOne)
