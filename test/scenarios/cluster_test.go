@@ -1,7 +1,7 @@
 // Package scenarios tests complete runs against the fake cluster of exectest.
 //
 // Nearly all tests run in a bubble of testing/synctest, where hours pass in no time
-// and time.Sleep is exact. Each file covers one subject. Six files hold the helpers:
+// and time.Sleep is exact. Each file covers one subject. Six files hold the common helpers:
 //
 //   - scenario_test.go: a scenario is one run, what happens to it, and what its caller
 //     must get. Start here: most new tests are one more row in a table of scenarios.

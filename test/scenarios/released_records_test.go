@@ -1,0 +1,386 @@
+package scenarios
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+// testdata/records/v5 has records as a release has written them. Every later release has to read, continue
+// and stop them, and to write what that release expects. If one of these tests fails, fix the code and
+// not the file: see "Compatibility" in docs/maintaining.md.
+
+// A releasedRecord describes one of those files.
+type releasedRecord struct {
+	name    string // of the file
+	nodes   []nodeSpec
+	options options // of all calls, besides withID and onFleet
+
+	// history makes the calls that have led to the record. The tests repeat them, so that the nodes and
+	// the clock fit the record, and then replace all that is in Consul.
+	history func(*cluster, options)
+
+	wantStatus     string
+	wantWaitingFor string
+
+	// After another call with the same options.
+	wantContinued   string // the status; empty if it stays the same
+	wantContinueErr error
+	wantStarted     string // the nodes that have run the command in all
+
+	// After Stop.
+	wantStopped string // the status
+	wantStopErr string // a part of the text; empty if Stop must succeed
+}
+
+// completedCall is the history of a call that runs to its end.
+func completedCall(c *cluster, opts options) {
+	c.runUnchecked(append(opts, withID, onFleet)...)
+}
+
+// cancelledCall is the history of a call that is cancelled after five minutes, and cleans up.
+func cancelledCall(c *cluster, opts options) {
+	c.runWithTimeout(5*time.Minute, append(opts, withID, onFleet)...)
+}
+
+// callThatDiesAfter returns the history of a caller that dies after d. Its sessions are still there, so
+// nobody can tell it from one that is alive.
+func callThatDiesAfter(d time.Duration, more ...consulexec.Option) func(*cluster, options) {
+	return func(c *cluster, opts options) {
+		const token = "token-of-the-call-that-dies"
+		ctx, cancel := context.WithCancel(c.t.Context())
+		defer cancel()
+		time.AfterFunc(d, func() {
+			c.Fault(exectest.Fault{Match: fromToken(token), Do: refuse})
+			cancel()
+		})
+
+		own := options{c.client(), consulexec.WithToken(token), withID, onFleet}
+		consulexec.Run(ctx, "x", slices.Concat(own, opts, more)...)
+	}
+}
+
+func releasedRecords() []releasedRecord {
+	const allSucceeded = "ended; n01: exit 0, n02: exit 0, n03: exit 0"
+	slow := sleeps(10 * time.Minute)
+	slowSecond := fleet(succeeds, slow, succeeds)
+	oneByOne := options{batchesOfOne}
+
+	return []releasedRecord{
+		{
+			name:          "running",
+			nodes:         slowSecond,
+			options:       oneByOne,
+			history:       callThatDiesAfter(time.Minute),
+			wantStatus:    "running; n01: exit 0, n02: running, n03: pending",
+			wantContinued: allSucceeded,
+			wantStarted:   "n01 n02 n03",
+			wantStopped:   "stopped; n01: exit 0, n02: killed, n03: skipped",
+		},
+		{
+			name:    "at-gate-for-approval",
+			nodes:   uniformFleet(3, succeeds),
+			options: oneByOne,
+			history: callThatDiesAfter(time.Minute, gateBefore("n02", func() {
+				time.Sleep(time.Minute)
+			})),
+			wantStatus:     "at gate; n01: exit 0, n02: pending, n03: pending",
+			wantWaitingFor: consulexec.WaitingForApproval,
+			wantContinued:  allSucceeded,
+			wantStarted:    "n01 n02 n03",
+			wantStopped:    "stopped; n01: exit 0, n02: skipped, n03: skipped",
+		},
+		{
+			name:           "at-gate-for-health",
+			nodes:          webFleet(3),
+			options:        checkedWeb(),
+			history:        callThatDiesAfter(minHealthyTime / 2),
+			wantStatus:     "at gate; n01: unverified, n02: pending, n03: pending",
+			wantWaitingFor: consulexec.WaitingForHealth,
+			wantContinued:  allSucceeded,
+			wantStarted:    "n01 n02 n03",
+			wantStopped:    "stopped; n01: unverified, n02: skipped, n03: skipped",
+		},
+		{
+			name:          "interrupted",
+			nodes:         slowSecond,
+			options:       oneByOne,
+			history:       cancelledCall,
+			wantStatus:    "interrupted; n01: exit 0, n02: lost, n03: pending",
+			wantContinued: allSucceeded,
+			wantStarted:   "n01 n02 n03",
+			wantStopped:   "stopped; n01: exit 0, n02: killed, n03: skipped",
+		},
+		{
+			name:          "interrupted-before-saving-an-ack",
+			nodes:         slowSecond,
+			options:       oneByOne,
+			history:       func(c *cluster, opts options) { c.crashAt(consulexec.EventAck, "n02", opts...) },
+			wantStatus:    "interrupted; n01: exit 0, n02: pending, n03: pending",
+			wantContinued: allSucceeded,
+			wantStarted:   "n01 n02 n03",
+			wantStopped:   "stopped; n01: exit 0, n02: killed, n03: skipped",
+		},
+		{
+			name:            "halted-by-a-failure",
+			nodes:           fleet(succeeds, fails, succeeds),
+			options:         oneByOne,
+			history:         completedCall,
+			wantStatus:      "halted; n01: exit 0, n02: exit 1, n03: skipped",
+			wantContinueErr: consulexec.ErrFailureLimit,
+			wantStarted:     "n01 n02",
+			wantStopped:     "stopped; n01: exit 0, n02: exit 1, n03: skipped",
+		},
+		{
+			name:    "halted-by-health",
+			nodes:   webFleet(3),
+			options: checkedWeb(),
+			history: func(c *cluster, opts options) {
+				c.SetHealth("n01", "web", api.HealthCritical)
+				completedCall(c, opts)
+				c.SetHealth("n01", "web", api.HealthPassing)
+			},
+			wantStatus:    "halted; n01: unhealthy, n02: skipped, n03: skipped",
+			wantContinued: allSucceeded,
+			wantStarted:   "n01 n02 n03",
+			wantStopped:   "stopped; n01: unhealthy, n02: skipped, n03: skipped",
+		},
+		{
+			// The checksum and the digests depend on how Go's packages escape these texts.
+			name:  "ended-with-all-options",
+			nodes: withAgents(uniformFleet(3, succeeds), exectest.WithService("web", "blue"), 1, 2, 3),
+			options: options{
+				consulexec.WithShell("/bin/bash"),
+				consulexec.WithArgs("a b", "\xff"),
+				consulexec.WithEnv(map[string]string{"B": "<&>\"\\\b\f\n\x7f\u2028ä", "A": ""}),
+				consulexec.WithStdin([]byte("\x00input")),
+				consulexec.WithReason("release 7"),
+				consulexec.WithNodes("n02", "n01", "n03"),
+				consulexec.WithoutNodes("n03"),
+				consulexec.WithService("web"),
+				consulexec.WithFilter(`Node != "ä"`),
+				consulexec.WithServiceIDRegexp(`^\w+$`),
+				consulexec.WithTagRegexp("blue"),
+				consulexec.WithConcurrency(1),
+				consulexec.WithMaxNodes(1),
+				consulexec.WithMaxFailures(2),
+			},
+			history:     completedCall,
+			wantStatus:  "ended; n02: exit 0",
+			wantStarted: "n02",
+			wantStopped: "stopped; n02: exit 0",
+		},
+		{
+			name: "ended-with-nodes-that-were-missed",
+			nodes: []nodeSpec{
+				node("server", succeeds),
+				node("n01", runsForever),
+				node("n02", succeeds, exectest.RefuseJobs("disk full")),
+				node("n03", succeeds, down),
+				node("n04", succeeds, execDisabled),
+			},
+			options: options{consulexec.WithCommandTimeout(time.Minute)},
+			history: func(c *cluster, opts options) {
+				completedCall(c, opts)
+				c.Start("n03")
+			},
+			wantStatus:    "ended; n01: exit 124, n02: exit 126, n03: down, n04: no response",
+			wantContinued: "ended; n01: exit 124, n02: exit 126, n03: exit 0, n04: no response",
+			wantStarted:   "n01 n03",
+			wantStopped:   "stopped; n01: exit 124, n02: exit 126, n03: down, n04: no response",
+		},
+		{
+			name:  "ended-with-lost-nodes",
+			nodes: uniformFleet(3, slow),
+			history: func(c *cluster, opts options) {
+				time.AfterFunc(time.Minute, func() {
+					c.Kill("n01")
+					c.Reboot("n02")
+					c.KillControlGroup("n03")
+					c.Start("n03")
+				})
+				completedCall(c, opts)
+				c.Start("n01")
+			},
+			wantStatus:    "ended; n01: lost, n02: lost, n03: lost",
+			wantContinued: "ended; n01: exit 0, n02: lost, n03: lost",
+			wantStarted:   "n01 n02 n03",
+			wantStopped:   "stopped; n01: killed, n02: lost, n03: lost",
+			wantStopErr:   "may still be running the command: n03", // its runner has died
+		},
+		{
+			name:    "expired",
+			nodes:   fleet(succeeds, runsForever, succeeds),
+			options: oneByOne,
+			history: func(c *cluster, opts options) {
+				cancelledCall(c, opts)
+				outliveTTL()
+			},
+			wantStatus:      "expired; n01: exit 0, n02: lost, n03: skipped",
+			wantContinueErr: consulexec.ErrIDExpired,
+			wantStarted:     "n01 n02",
+			wantStopped:     "stopped; n01: exit 0, n02: killed, n03: skipped",
+		},
+		{
+			name:  "expired-and-swept",
+			nodes: fleet(succeeds),
+			history: func(c *cluster, opts options) {
+				completedCall(c, opts)
+				c.outliveNodes()
+			},
+			wantStatus:      "expired; ",
+			wantContinueErr: consulexec.ErrIDExpired,
+			wantStarted:     "server n01", // the call that sweeps runs on the server
+			wantStopped:     "stopped; ",
+			wantStopErr:     idExpired,
+		},
+		{
+			name:    "stopped",
+			nodes:   slowSecond,
+			options: oneByOne,
+			history: func(c *cluster, opts options) {
+				cancelledCall(c, opts)
+				c.stop(consulexec.WithReason("wrong release"))
+			},
+			wantStatus:      "stopped; n01: exit 0, n02: killed, n03: skipped",
+			wantContinueErr: consulexec.ErrStopped,
+			wantStarted:     "n01 n02",
+			wantStopped:     "stopped; n01: exit 0, n02: killed, n03: skipped",
+		},
+		{
+			name:            "stopped-before-its-first-call",
+			nodes:           fleet(succeeds),
+			history:         func(c *cluster, _ options) { c.stop() },
+			wantStatus:      "stopped; ",
+			wantContinueErr: consulexec.ErrStopped,
+			wantStopped:     "stopped; ",
+			wantStopErr:     "no call has used this ID",
+		},
+	}
+}
+
+// forEachReleasedRecord runs test twice for each record, on a cluster that has it: as it is, and with
+// keys and fields that a later release might add.
+func forEachReleasedRecord(t *testing.T, test func(*testing.T, *cluster, releasedRecord)) {
+	variants := map[string]func(*testing.T, *dump){
+		"as it is":       func(*testing.T, *dump) {},
+		"with additions": addUnknownKeysAndFields,
+	}
+
+	for _, record := range releasedRecords() {
+		for variant, change := range variants {
+			t.Run(record.name+"/"+variant, func(t *testing.T) {
+				withCluster(t, record.nodes, func(t *testing.T, c *cluster) {
+					record.history(c, record.options)
+					released := readDump(t, record.name)
+					change(t, &released)
+					c.restoreDump(released)
+					useRealChecksums(t)
+
+					test(t, c, record)
+				})
+			})
+		}
+	}
+}
+
+// An older release has to find all that it knows in the records of this one.
+func TestRecordsAreStillWrittenAsReleased(t *testing.T) {
+	for _, record := range releasedRecords() {
+		t.Run(record.name, func(t *testing.T) {
+			withCluster(t, record.nodes, func(t *testing.T, c *cluster) {
+				useRealChecksums(t)
+				record.history(c, record.options)
+				written := c.takeDump()
+				if *addRecords {
+					addDump(t, record.name, written)
+				}
+
+				facts := written.facts(t)
+				for _, want := range readDump(t, record.name).facts(t) {
+					if !slices.Contains(facts, want) {
+						t.Errorf("the record lacks %s", want)
+					}
+				}
+				if t.Failed() {
+					t.Logf("it has:\n%s", strings.Join(facts, "\n"))
+				}
+			})
+		})
+	}
+}
+
+func TestThereIsAReleasedRecordInEveryState(t *testing.T) {
+	for state := consulexec.RunStopped; ; state++ {
+		if _, err := state.MarshalText(); err != nil {
+			return // that was the last one
+		}
+
+		hasState := func(r releasedRecord) bool { return strings.HasPrefix(r.wantStatus, state.String()+";") }
+		if !slices.ContainsFunc(releasedRecords(), hasState) {
+			t.Errorf("no released record is %v", state)
+		}
+	}
+}
+
+func TestReleasedRecordsCanBeRead(t *testing.T) {
+	forEachReleasedRecord(t, func(t *testing.T, c *cluster, record releasedRecord) {
+		status := c.checkStatus(record.wantStatus)
+
+		checkText(t, "WaitingFor", status.WaitingFor, record.wantWaitingFor)
+		if status.StartedBy != dumpUser && status.StoppedBy != dumpUser {
+			t.Errorf("the status is %+v, want it started or stopped by %s", status, dumpUser)
+		}
+	})
+}
+
+func TestReleasedRecordsCanBeContinued(t *testing.T) {
+	forEachReleasedRecord(t, func(t *testing.T, c *cluster, record releasedRecord) {
+		calls := strings.Join(c.Keys(recordFolder()+"calls/"), " ")
+
+		_, err := c.runUnchecked(append(record.options, withID, onFleet)...)
+
+		checkErrorIs(t, err, record.wantContinueErr)
+		c.checkStartedOn(record.wantStarted)
+		checkText(t, "the list of calls", strings.Join(c.Keys(recordFolder()+"calls/"), " "), calls)
+
+		time.Sleep(time.Minute) // for the session of a caller that has died at its gate
+		c.checkStatus(cmp.Or(record.wantContinued, record.wantStatus))
+		c.checkNoLeftovers("after the call")
+	})
+}
+
+func TestReleasedRecordsCanBeStopped(t *testing.T) {
+	forEachReleasedRecord(t, func(t *testing.T, c *cluster, record releasedRecord) {
+		starts := c.timesRun(c.names...)
+
+		_, err := c.stop()
+
+		checkErrorText(t, err, record.wantStopErr)
+		checkFlag(t, "whether a command is running", slices.ContainsFunc(c.names, c.isRunning), false)
+		c.checkStatus(record.wantStopped)
+
+		_, err = c.runUnchecked(append(record.options, withID, onFleet)...)
+		checkErrorIs(t, err, consulexec.ErrStopped)
+		c.checkTimesRun(starts, c.names...)
+	})
+}
+
+func TestReleasedRecordsAreDeletedInTheEnd(t *testing.T) {
+	forEachReleasedRecord(t, func(t *testing.T, c *cluster, _ releasedRecord) {
+		c.outliveNodes()
+		time.Sleep(33 * 24 * time.Hour)
+		c.sweep()
+
+		isOther := func(key string) bool { return !belongsToRecord(key) }
+		checkText(t, "the list of keys", strings.Join(slices.DeleteFunc(c.Keys(""), isOther), " "), "")
+	})
+}
