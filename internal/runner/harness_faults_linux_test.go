@@ -30,12 +30,7 @@ func (a *agent) insertBefore(text, insertion string) {
 // applyPatches returns a job of the runner with the agent's patches, and with its own
 // paths for /bin/sh and /dev/shm. The parameters stay as they are.
 func (a *agent) applyPatches(job Job) Job {
-	var pairs []string
-	for _, text := range slices.Sorted(maps.Keys(a.patches)) {
-		pairs = append(pairs, text, a.patches[text])
-	}
-	pairs = append(pairs, "/bin/sh", a.shell.path, "/dev/shm", a.shm)
-	replacer := strings.NewReplacer(pairs...)
+	replacer := a.patcher()
 
 	// The arguments are: /bin/sh -c launcher tag text
 	assignments := strings.TrimSuffix(strings.TrimSuffix(job.Args[4], program), readFunctions)
@@ -45,6 +40,16 @@ func (a *agent) applyPatches(job Job) Job {
 		job.Args[3], assignments + replacer.Replace(code),
 	}
 	return job
+}
+
+// patcher returns what applies the patches to shell text.
+func (a *agent) patcher() *strings.Replacer {
+	var pairs []string
+	for _, text := range slices.Sorted(maps.Keys(a.patches)) {
+		pairs = append(pairs, text, a.patches[text])
+	}
+	pairs = append(pairs, "/bin/sh", a.shell.path, "/dev/shm", a.shm)
+	return strings.NewReplacer(pairs...)
 }
 
 // shellWait returns shell text that waits until a shell command succeeds.

@@ -1,0 +1,109 @@
+package runner
+
+// Each job brings its own runner, so two releases that share a run also share its state directory.
+// testdata/released has the text of a job as the first release sends it. If these tests fail, fix the
+// runner and not that text: see "Compatibility" in docs/maintaining.md.
+
+import (
+	"os"
+	"strings"
+	"testing"
+)
+
+// releasedSpec is what the released job starts.
+var releasedSpec = Spec{
+	Command: "echo x >>ran; echo a; echo e >&2; : >ready; " +
+		"until [ -e continue ]; do sleep 0.1; done 2>/dev/null; echo b; exit 3",
+	RetainOutput: true,
+	Stderr:       true,
+}
+
+// A sender starts a job of one release. A start runs releasedSpec, and other actions ask for all output.
+type sender func(a *agent, runID string, action Action) *startedJob
+
+func sendCurrent(a *agent, runID string, action Action) *startedJob {
+	retention := withDefaults(releasedSpec).Retention
+	jobs := map[Action]Job{
+		ActionStart:  newStartJob(runID, releasedSpec),
+		ActionStatus: StatusJob(runID, newDispatch(), true, 0, retention),
+		ActionKill:   KillJob(runID, newDispatch(), true, 0, retention),
+		ActionRead:   ReadJob(runID, newDispatch(), true, 0, retention),
+	}
+	return a.start(jobs[action])
+}
+
+func sendReleased(a *agent, runID string, action Action) *startedJob {
+	values := strings.NewReplacer("@RUN@", runID, "@DISPATCH@", newDispatch(), "@ACTION@", string(action))
+	read := func(name string) string {
+		text, err := os.ReadFile("testdata/released/" + name)
+		must(a.t, err)
+		return a.patcher().Replace(values.Replace(string(text)))
+	}
+
+	// The text begins with a comment, so the harness does not recognize it, and leaves it as it is.
+	args := []string{a.shell.path, "-c", read("launcher.txt"), "consulexec-" + runID, read("job.txt")}
+	job := a.start(Job{Args: args})
+	job.name = "the released " + string(action) + " job"
+	job.runID = runID
+	return job
+}
+
+// inBothOrders calls test with either release as the first on a node. The sweeper is that of the first,
+// unless the second replaces it.
+func inBothOrders(t *testing.T, test func(a *agent, runID string, first, second sender)) {
+	orders := map[string][2]sender{
+		"upgrade":   {sendReleased, sendCurrent},
+		"downgrade": {sendCurrent, sendReleased},
+	}
+	forEachShell(t, func(t *testing.T, sh shell) {
+		for name, order := range orders {
+			t.Run(name, func(t *testing.T) {
+				a := newAgent(t, sh)
+				test(a, newRunID(), order[0], order[1])
+				a.checkNothingIsLeft()
+			})
+		}
+	})
+}
+
+func TestAnotherReleaseReportsTheCommandAndDoesNotRepeatIt(t *testing.T) {
+	inBothOrders(t, func(a *agent, runID string, first, second sender) {
+		start := first(a, runID, ActionStart)
+		a.awaitReady()
+
+		query := second(a, runID, ActionStatus)
+		query.awaitOutput("a\n")
+		a.letContinue()
+
+		start.checkExit(3, "a\nb\n")
+		query.checkExit(3, "a\nb\n")
+		query.checkStderr("e\n")
+		second(a, runID, ActionRead).checkExit(3, "a\nb\n")
+		second(a, runID, ActionStart).checkExit(3, "a\nb\n")
+		a.checkHasRunOnce()
+	})
+}
+
+func TestAnotherReleaseKillsTheCommand(t *testing.T) {
+	inBothOrders(t, func(a *agent, runID string, first, second sender) {
+		start := first(a, runID, ActionStart)
+		a.awaitReady()
+
+		kill := second(a, runID, ActionKill)
+
+		want := Trailer{Status: statusSIGTERM, Length: 2, Killed: true}
+		kill.check("a\n", want)
+		start.check("a\n", want)
+	})
+}
+
+func TestAnotherReleaseDoesNotStartAfterAKill(t *testing.T) {
+	inBothOrders(t, func(a *agent, runID string, first, second sender) {
+		a.letContinue()
+		first(a, runID, ActionKill).check("", neverStartedTrailer)
+
+		second(a, runID, ActionStart).check("", neverStartedTrailer)
+
+		a.checkHasNotRun()
+	})
+}
