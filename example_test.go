@@ -521,7 +521,7 @@ func ExampleSafeguardError() {
 
 	// Output:
 	// halted: true
-	// missing: ["bound" "failure limit"]
+	// missing: ["bound" "failure_limit"]
 	// earlier: [WithBatches("1", "50%")]
 }
 

@@ -11,15 +11,35 @@ import (
 	"github.com/consulexec/consulexec/internal/private"
 )
 
+// A Safeguard is a kind of option that keeps a command from spreading. [WithID] says which options
+// provide each.
+type Safeguard string
+
+// The safeguards.
+const (
+	SafeguardSelection      Safeguard = "selection"
+	SafeguardBound          Safeguard = "bound"
+	SafeguardFailureLimit   Safeguard = "failure_limit"
+	SafeguardMinHealthyTime Safeguard = "min_healthy_time"
+)
+
+// safeguardTexts has the words for each safeguard in errors.
+var safeguardTexts = map[Safeguard]string{
+	SafeguardSelection:      "selection",
+	SafeguardBound:          "bound",
+	SafeguardFailureLimit:   "failure limit",
+	SafeguardMinHealthyTime: "minimum healthy time",
+}
+
 // A SafeguardError is the error of a call that leaves out a safeguard which an earlier call with the
 // same ID had. See [WithID]. The call has run nothing. The error matches [ErrIDConflict], and
 // [errors.As] finds it in the error of the run.
 type SafeguardError struct {
-	// Missing has the safeguards that were left out: "selection", "bound", "failure limit" or
-	// "minimum healthy time".
-	Missing []string
+	// Missing has the safeguards that were left out, in the order of their constants.
+	Missing []Safeguard
 
 	// Options has the safeguards of the ID. They are those of the last call that has changed them.
+	// It lacks any option that only a later release has.
 	Options []OptionValue
 }
 
@@ -61,17 +81,20 @@ func (e *SafeguardError) Error() string {
 		return printable(private.Wording.Conflict(e))
 	}
 
-	var options []string
+	var missing, options []string
+	for _, safeguard := range e.Missing {
+		missing = append(missing, safeguardTexts[safeguard])
+	}
 	for _, option := range e.Options {
 		options = append(options, option.String())
 	}
 
 	text := fmt.Sprintf("this call has no %s, but an earlier call with the ID had %s: "+
-		"repeat or change these options", strings.Join(e.Missing, " and no "), strings.Join(options, ", "))
-	if slices.Contains(e.Missing, "selection") {
+		"repeat or change these options", strings.Join(missing, " and no "), strings.Join(options, ", "))
+	if slices.Contains(e.Missing, SafeguardSelection) {
 		text += `; WithNodeRegexp(".") selects all nodes`
 	}
-	if slices.Contains(e.Missing, "bound") || slices.Contains(e.Missing, "failure limit") {
+	if slices.Contains(e.Missing, SafeguardBound) || slices.Contains(e.Missing, SafeguardFailureLimit) {
 		text += `; WithBatches("100%") with a sufficient WithMaxFailures starts all the rest at once`
 	}
 	return text
@@ -84,7 +107,11 @@ func (e *SafeguardError) Is(target error) bool {
 
 // newSafeguardError returns the error of a call that a record has refused for its safeguards.
 func newSafeguardError(record *idempotency.Record) error {
-	return &SafeguardError{Missing: record.MissingSafeguards(), Options: optionValues(record.Options())}
+	err := &SafeguardError{Options: optionValues(record.Options())}
+	for _, name := range record.MissingSafeguards() {
+		err.Missing = append(err.Missing, Safeguard(name))
+	}
+	return err
 }
 
 // withEarlierFailures adds to a *SafeguardError the nodes that have failed in earlier calls, because its

@@ -15,7 +15,7 @@ import (
 // A safeguard keeps the command from spreading. Once a call with an ID has had one, later calls may
 // change it, but not leave it out.
 type safeguard struct {
-	name    string   // for the caller
+	name    string   // the value of its consulexec.Safeguard
 	options []string // any of them provides it
 }
 
@@ -28,12 +28,12 @@ var (
 		},
 	}
 
-	healthWait = safeguard{name: "minimum healthy time", options: []string{"WithMinHealthyTime"}}
+	healthWait = safeguard{name: "min_healthy_time", options: []string{"WithMinHealthyTime"}}
 
 	safeguards = []safeguard{
 		selection,
 		{name: "bound", options: []string{"WithBatches", "WithConcurrency", "WithMaxNodes"}},
-		{name: "failure limit", options: []string{"WithBatches", "WithMaxFailures"}},
+		{name: "failure_limit", options: []string{"WithBatches", "WithMaxFailures"}},
 		healthWait,
 	}
 )

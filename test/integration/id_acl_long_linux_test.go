@@ -318,7 +318,9 @@ func testFirstGateBindsOtherCalls(t *testing.T, cluster *devcluster.Cluster) {
 		_, err := call.run(ctx, operator...)
 
 		checkErrorIs(t, err, consulexec.ErrIDConflict)
-		want := []string{"selection", "bound", "failure limit"}
+		want := []consulexec.Safeguard{
+			consulexec.SafeguardSelection, consulexec.SafeguardBound, consulexec.SafeguardFailureLimit,
+		}
 		var refusal *consulexec.SafeguardError
 		if !errors.As(err, &refusal) || !slices.Equal(refusal.Missing, want) {
 			t.Errorf("the second call has the error %v, want a SafeguardError for %q", err, want)

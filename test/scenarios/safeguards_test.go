@@ -3,6 +3,7 @@ package scenarios
 import (
 	"context"
 	"errors"
+	"fmt"
 	"reflect"
 	"strings"
 	"sync"
@@ -40,13 +41,13 @@ func TestCallMayChangeASafeguardButNotLeaveItOut(t *testing.T) {
 		},
 		{name: "WithConcurrency", first: options{concurrency}, wantMissing: "bound"},
 		{name: "WithMaxNodes", first: options{maxNodes}, wantMissing: "bound"},
-		{name: "WithMaxFailures", first: options{maxFailures}, wantMissing: "failure limit"},
-		{name: "WithBatches", first: options{batchesOfOne}, wantMissing: "bound, failure limit"},
+		{name: "WithMaxFailures", first: options{maxFailures}, wantMissing: "failure_limit"},
+		{name: "WithBatches", first: options{batchesOfOne}, wantMissing: "bound failure_limit"},
 		{
 			name:        "a bound is no failure limit",
 			first:       options{batchesOfOne},
 			second:      options{concurrency},
-			wantMissing: "failure limit",
+			wantMissing: "failure_limit",
 		},
 		{
 			name:        "exclusions are no selection",
@@ -85,7 +86,7 @@ func TestCallMayChangeASafeguardButNotLeaveItOut(t *testing.T) {
 					checkFlag(t, "Done", result.Done, true)
 					return
 				}
-				checkText(t, "what is missing", strings.Join(conflict.Missing, ", "), test.wantMissing)
+				checkText(t, "what is missing", fmt.Sprint(conflict.Missing), "["+test.wantMissing+"]")
 				checkErrorIs(t, err, consulexec.ErrIDConflict)
 				checkFlag(t, "Submitted", result.Submitted, false)
 				checkFlag(t, "Retryable", result.Retryable, false)

@@ -88,20 +88,29 @@ func flagForOption(option string) string {
 	return strings.Replace(name, "-with-", "-", 1)
 }
 
+// safeguardTexts has the manual's words for each safeguard.
+var safeguardTexts = map[consulexec.Safeguard]string{
+	consulexec.SafeguardSelection:      "selection",
+	consulexec.SafeguardBound:          "limit on nodes",
+	consulexec.SafeguardFailureLimit:   "failure limit",
+	consulexec.SafeguardMinHealthyTime: "minimum healthy time",
+}
+
 // describeConflict says which safeguards a call has left out, and which flags earlier calls had.
 func describeConflict(conflict *consulexec.SafeguardError) string {
-	missing := slices.Clone(conflict.Missing)
-	if i := slices.Index(missing, "bound"); i >= 0 {
-		missing[i] = "limit on nodes"
+	var missing []string
+	for _, safeguard := range conflict.Missing {
+		missing = append(missing, safeguardTexts[safeguard])
 	}
 
 	text := fmt.Sprintf("this call has no %s, but an earlier call with the ID had %s: "+
 		"repeat or change these flags", strings.Join(missing, " and no "), FlagsOf(conflict.Options))
 
-	if slices.Contains(conflict.Missing, "selection") {
+	lacks := func(s consulexec.Safeguard) bool { return slices.Contains(conflict.Missing, s) }
+	if lacks(consulexec.SafeguardSelection) {
 		text += "; -node=. selects all nodes"
 	}
-	if slices.Contains(conflict.Missing, "bound") || slices.Contains(conflict.Missing, "failure limit") {
+	if lacks(consulexec.SafeguardBound) || lacks(consulexec.SafeguardFailureLimit) {
 		text += "; -batches=100% with a sufficient -max-failures starts all the rest at once"
 	}
 	return text
