@@ -26,10 +26,10 @@ type Plan struct {
 	// Consul's events, which has [StateNoResponse].
 	Down []NodeResult `json:"down,omitempty"`
 
-	// Started has the nodes on which other calls with the ID of [WithID] have started the command,
-	// sorted, whether this call selects them or not. All of them count for WithMaxNodes. [Status]
-	// has their outcomes.
-	Started []string `json:"started,omitempty"`
+	// AlreadyStarted has the nodes on which other calls with the ID of [WithID] have started the
+	// command, sorted, whether this call selects them or not. All of them count for WithMaxNodes.
+	// [Status] has their outcomes.
+	AlreadyStarted []string `json:"already_started,omitempty"`
 }
 
 // Plan returns what a run would do now, as a dry run. Like [Exec.Targets], it only reads
@@ -73,7 +73,7 @@ func (e *Exec) Plan(ctx context.Context) (*Plan, error) {
 
 	plan := &Plan{Nodes: slices.Concat(batches...), Batches: batches, Down: r.downResults()}
 	if r.mode.hasRecord() {
-		plan.Started = r.idempotent.record.AckedNames()
+		plan.AlreadyStarted = r.idempotent.record.AckedNames()
 	}
 	return plan, nil
 }

@@ -277,9 +277,9 @@ func (c *readingCluster) testCrash(t *testing.T) {
 	})
 	c.checkRun(t, call.ID, consulexec.RunInterrupted, secondIsLost)
 	c.checkPlan(t, call, consulexec.Plan{
-		Nodes:   []string{"web-3"},
-		Batches: [][]string{{"web-3"}},
-		Started: []string{"web-1", "web-2"},
+		Nodes:          []string{"web-3"},
+		Batches:        [][]string{{"web-3"}},
+		AlreadyStarted: []string{"web-1", "web-2"},
 	})
 	starts.checkStartedOnceOn(t, "web-1", "web-2")
 

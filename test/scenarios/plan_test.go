@@ -38,7 +38,7 @@ func describePlan(plan *consulexec.Plan) string {
 		return "none"
 	}
 
-	text := fmt.Sprint(plan.Batches, " started ", plan.Started)
+	text := fmt.Sprint(plan.Batches, " started ", plan.AlreadyStarted)
 	for _, n := range plan.Down {
 		text += " down " + n.Node
 	}

@@ -15,17 +15,17 @@ import (
 
 // A dryRunReport is what -dry-run prints. The tags are for -format=json.
 type dryRunReport struct {
-	Type       string                  `json:"type"`
-	Started    []string                `json:"started,omitempty"`
-	Batches    [][]string              `json:"batches"`
-	HealthWait *plannedWait            `json:"health_wait,omitempty"`
-	MaxNodes   int                     `json:"max_nodes,omitempty"` // what earlier calls have left
-	Down       []consulexec.NodeResult `json:"down,omitempty"`
-	Command    string                  `json:"command"`
-	Args       []string                `json:"args,omitempty"`
-	Job        *consulexec.Job         `json:"job,omitempty"`   // only with -verbose
-	Error      string                  `json:"error,omitempty"` // why the plan is empty or not certain
-	ErrorIs    []string                `json:"error_is,omitempty"`
+	Type           string                  `json:"type"`
+	AlreadyStarted []string                `json:"already_started,omitempty"`
+	Batches        [][]string              `json:"batches"`
+	HealthWait     *plannedWait            `json:"health_wait,omitempty"`
+	MaxNodes       int                     `json:"max_nodes,omitempty"` // what earlier calls have left
+	Down           []consulexec.NodeResult `json:"down,omitempty"`
+	Command        string                  `json:"command"`
+	Args           []string                `json:"args,omitempty"`
+	Job            *consulexec.Job         `json:"job,omitempty"`   // only with -verbose
+	Error          string                  `json:"error,omitempty"` // why the plan is empty or not certain
+	ErrorIs        []string                `json:"error_is,omitempty"`
 }
 
 // A plannedWait describes the wait for health that follows each batch.
@@ -40,23 +40,23 @@ func (a *App) dryRun(ctx context.Context, exec *consulexec.Exec) int {
 	plan, problem := a.planToShow(ctx, exec)
 
 	p := dryRunReport{
-		Type:     "plan",
-		Batches:  append([][]string{}, plan.Batches...), // never null in JSON
-		Started:  plan.Started,
-		MaxNodes: max(0, a.Config.MaxNodes-len(plan.Started)),
-		Down:     plan.Down,
-		Command:  a.Config.Command,
-		Args:     a.Config.Args,
+		Type:           "plan",
+		Batches:        append([][]string{}, plan.Batches...), // never null in JSON
+		AlreadyStarted: plan.AlreadyStarted,
+		MaxNodes:       max(0, a.Config.MaxNodes-len(plan.AlreadyStarted)),
+		Down:           plan.Down,
+		Command:        a.Config.Command,
+		Args:           a.Config.Args,
 	}
 	if problem != nil {
 		p.Error = problem.Error()
 		p.ErrorIs = format.ErrorNames(problem)
 	}
-	if a.Config.MinHealthyTime > 0 && len(plan.Started)+len(plan.Batches) > 0 {
+	if a.Config.MinHealthyTime > 0 && len(plan.AlreadyStarted)+len(plan.Batches) > 0 {
 		p.HealthWait = &plannedWait{
 			MinHealthySeconds: a.Config.MinHealthyTime.Seconds(),
 			DeadlineSeconds:   a.Config.HealthyDeadline.Seconds(),
-			BeforeFirstBatch:  len(plan.Started) > 0,
+			BeforeFirstBatch:  len(plan.AlreadyStarted) > 0,
 		}
 	}
 	if a.Config.Verbose {
@@ -73,14 +73,15 @@ func (a *App) dryRun(ctx context.Context, exec *consulexec.Exec) int {
 }
 
 func (a *App) printPlan(p dryRunReport) {
-	if len(p.Started) > 0 {
-		a.Screen.Print(fmt.Sprintf("already started (%d): %s\n", len(p.Started), nodeset.Fold(p.Started)))
+	if len(p.AlreadyStarted) > 0 {
+		a.Screen.Print(fmt.Sprintf("already started (%d): %s\n", len(p.AlreadyStarted),
+			nodeset.Fold(p.AlreadyStarted)))
 		a.printHealthWait()
 	}
 	if p.HealthWait != nil && p.HealthWait.BeforeFirstBatch && len(p.Batches) > 0 {
 		a.Screen.Print("the following batches assume that these nodes are healthy: see -status\n")
 	}
-	if len(p.Started) > 0 && len(p.Batches) == 0 {
+	if len(p.AlreadyStarted) > 0 && len(p.Batches) == 0 {
 		a.Screen.Print("this call would start the command on no further node\n")
 	}
 	for i, batch := range p.Batches {

@@ -66,7 +66,7 @@ func (a *App) finishListing(ctx context.Context, plan *consulexec.Plan, err erro
 	}
 
 	switch {
-	case len(plan.Nodes)+len(plan.Down)+len(plan.Started) == 0 || ctx.Err() != nil:
+	case len(plan.Nodes)+len(plan.Down)+len(plan.AlreadyStarted) == 0 || ctx.Err() != nil:
 		return statusError
 	case err != nil:
 		return statusIncomplete

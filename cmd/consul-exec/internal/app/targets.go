@@ -94,7 +94,7 @@ func selectedNodes(plan *consulexec.Plan) []string {
 // can run. That is nil if no node is down.
 func downError(plan *consulexec.Plan) error {
 	result := &consulexec.Result{Nodes: slices.Clone(plan.Down)}
-	for _, name := range slices.Concat(plan.Nodes, plan.Started) {
+	for _, name := range slices.Concat(plan.Nodes, plan.AlreadyStarted) {
 		result.Nodes = append(result.Nodes, consulexec.NodeResult{Node: name, State: consulexec.StateExited})
 	}
 	return result.Err()
