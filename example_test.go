@@ -180,9 +180,9 @@ func ExampleExec_Targets() {
 	rackA := exectest.WithMeta(map[string]string{"rack": "a"})
 	rackB := exectest.WithMeta(map[string]string{"rack": "b"})
 	cluster := exectest.NewServer(
-		exectest.Node("web-1", rackA, exectest.WithNamedService("web-17", "web")),
-		exectest.Node("web-2", rackB, exectest.WithNamedService("web-42", "web")),
-		exectest.Node("web-3", rackB, exectest.WithNamedService("web-99", "web"), exectest.Down()),
+		exectest.Node("web-1", rackA, exectest.WithServiceInstance("web-17", "web")),
+		exectest.Node("web-2", rackB, exectest.WithServiceInstance("web-42", "web")),
+		exectest.Node("web-3", rackB, exectest.WithServiceInstance("web-99", "web"), exectest.Down()),
 	)
 	defer cluster.Close()
 

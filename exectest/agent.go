@@ -70,7 +70,7 @@ func (a *agent) execute() {
 		status = command()
 	})
 
-	status := a.streamOutput(max(job.Wait, minHeartbeatInterval), exited)
+	status := a.streamOutput(max(job.Heartbeat, minHeartbeatInterval), exited)
 	a.report("exit", []byte(strconv.Itoa(status)))
 }
 
@@ -121,17 +121,17 @@ func (a *agent) readJob() (*Job, bool) {
 	}
 
 	job := &Job{
-		Node:    a.node.name,
-		Prefix:  a.payload.Prefix,
-		Session: a.payload.Session,
-		Command: document.Command,
-		Args:    document.Args,
-		Script:  document.Script,
-		Wait:    document.Wait,
-		Output:  a,
-		Stderr:  a,
-		agent:   a,
-		raw:     document.Job,
+		Node:      a.node.name,
+		Prefix:    a.payload.Prefix,
+		Session:   a.payload.Session,
+		Command:   document.Command,
+		Args:      document.Args,
+		Script:    document.Script,
+		Heartbeat: document.Wait,
+		Output:    a,
+		Stderr:    a,
+		agent:     a,
+		raw:       document.Job,
 	}
 	if command, args, ok := runner.DecodePlain(document.Job); ok {
 		job.Command = command

@@ -40,7 +40,7 @@ func putKey(key string) step {
 
 func keepRunning(ctx context.Context, _ *Job)  { <-ctx.Done() }
 func silenceAgent(_ context.Context, j *Job)   { j.Silence() }
-func killAgent(_ context.Context, j *Job)      { j.Die() }
+func killAgent(_ context.Context, j *Job)      { j.KillAgent() }
 func destroySession(_ context.Context, j *Job) { j.agent.srv.DestroySession(j.Session) }
 
 // formatKeys returns the keys of web-1 as name="value". It replaces a long value with

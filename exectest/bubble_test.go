@@ -126,9 +126,9 @@ func callMethods(srv *Server) map[string]any {
 		"RewindIndex":    recoverFrom(srv.RewindIndex),
 		"DestroySession": recoverFrom(func() { srv.DestroySession("x") }),
 		"ServeHTTP":      recoverFrom(func() { srv.ServeHTTP(httptest.NewRecorder(), request) }),
-		"Kill":           recoverFrom(func() { srv.Kill("a") }),
+		"KillAgent":      recoverFrom(func() { srv.KillAgent("a") }),
 		"Leave":          recoverFrom(func() { srv.Leave("a") }),
-		"Start":          recoverFrom(func() { srv.Start("a") }),
+		"StartAgent":     recoverFrom(func() { srv.StartAgent("a") }),
 		"Reboot":         recoverFrom(func() { srv.Reboot("a") }),
 		"SetHealth":      recoverFrom(func() { srv.SetHealth("a", "", "critical") }),
 	}

@@ -24,7 +24,7 @@ import (
 //     whose name begins with rexec.
 //   - On Unix, the command is in the process group of the node's agent, so "kill 0"
 //     also signals the agent and its other commands. If that kills the agent, the
-//     effect is that of [Server.Kill].
+//     effect is that of [Server.KillAgent].
 //   - When ctx is cancelled, RunCommand kills the command and the processes that it
 //     has started. [Server.Close] does so for all commands. On Linux this includes
 //     daemons that still have the variable EXECTEST_COMMAND in their environment.

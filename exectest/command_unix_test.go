@@ -378,8 +378,8 @@ func TestKillControlGroupKillsChildrenThatKillSpares(t *testing.T) {
 	onWeb1 := startDaemon("web-1")
 	onWeb2 := startDaemon("web-2")
 
-	srv.Kill("web-1")
-	onWeb1.expectRunning("the child after Kill")
+	srv.KillAgent("web-1")
+	onWeb1.expectRunning("the child after KillAgent")
 
 	srv.KillControlGroup("web-1")
 	onWeb1.expectExited("the child after KillControlGroup")
@@ -421,7 +421,7 @@ func TestSIGTERMToProcessGroupKillsAgentAndOtherCommands(t *testing.T) {
 	}
 
 	// The new agent has a new process group.
-	srv.Start("web-1")
+	srv.StartAgent("web-1")
 	submitJob(t, srv, "web-1", shellJob("exit 3")).expectExit("web-1", "3")
 	waitForHealth(t, srv, "web-1", api.HealthPassing)
 

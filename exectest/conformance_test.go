@@ -13,7 +13,7 @@ func TestConformance(t *testing.T) {
 	t.Run("exectest", func(t *testing.T) {
 		srv := startConformanceServer(t)
 		kill := func(node string) error {
-			srv.Kill(node)
+			srv.KillAgent(node)
 			return nil
 		}
 		runConformanceSuite(newAPITester(t, srv.URL), kill)
@@ -41,7 +41,7 @@ func TestConformance(t *testing.T) {
 // TestConformance.
 func startConformanceServer(t *testing.T) *Server {
 	return startServer(t,
-		Node("web-1", WithService("web", "v1"), WithNamedService("api-1", "api")),
+		Node("web-1", WithService("web", "v1"), WithServiceInstance("api-1", "api")),
 		Node("old", WithService("web")),
 		Node("db", External(), WithService("postgres")),
 	)

@@ -10,10 +10,10 @@ import (
 	"github.com/hashicorp/consul/api"
 )
 
-// Kill stops the node's agent at once, as a crash does. The agent writes nothing more,
+// KillAgent stops the node's agent at once, as a crash does. The agent writes nothing more,
 // and its check serfHealth becomes critical. Sessions that depend on this check are
 // destroyed. Commands that have started keep running.
-func (s *Server) Kill(name string) {
+func (s *Server) KillAgent(name string) {
 	s.mustMatchBubble()
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -21,7 +21,7 @@ func (s *Server) Kill(name string) {
 	s.mustFindNode(name).stopAgent()
 }
 
-// KillControlGroup stops the node's agent, as [Server.Kill] does, and kills all its
+// KillControlGroup stops the node's agent, as [Server.KillAgent] does, and kills all its
 // commands. The contexts of their Handlers are cancelled. That is what systemd does
 // with KillMode=control-group.
 func (s *Server) KillControlGroup(name string) {
@@ -53,12 +53,12 @@ func (s *Server) Reboot(name string) {
 	clear(s.mustFindNode(name).runs)
 	s.mu.Unlock()
 
-	s.Start(name)
+	s.StartAgent(name)
 }
 
 // Leave makes the node leave the cluster gracefully, as "consul leave" does, or
-// SIGTERM to a client agent. The agent stops as with [Server.Kill], and commands that
-// have started keep running. Until [Server.Start], the catalog has neither the node
+// SIGTERM to a client agent. The agent stops as with [Server.KillAgent], and commands that
+// have started keep running. Until [Server.StartAgent], the catalog has neither the node
 // nor its services and checks. All its sessions are destroyed, even those without
 // checks.
 //
@@ -72,9 +72,9 @@ func (s *Server) Leave(name string) {
 	s.mustFindNode(name).leave()
 }
 
-// Start starts the agent of a node that is down or has left. The agent knows nothing
-// of earlier jobs. Start does nothing if the agent is running.
-func (s *Server) Start(name string) {
+// StartAgent starts the agent of a node that is down or has left. The agent knows nothing
+// of earlier jobs. StartAgent does nothing if the agent is running.
+func (s *Server) StartAgent(name string) {
 	s.mustMatchBubble()
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -87,7 +87,7 @@ func (s *Server) Start(name string) {
 //
 // service is an ID or a name. If several services have that name, SetHealth sets the
 // health of each. If service is empty, it sets the health of the node itself, which
-// still runs jobs; to stop the agent, see [Server.Kill].
+// still runs jobs; to stop the agent, see [Server.KillAgent].
 //
 // SetHealth panics if there is no such node, service or status.
 func (s *Server) SetHealth(node, service, status string) {

@@ -14,7 +14,7 @@
 // Start with [NewServer] and [Node]. The examples show the usual cases:
 //
 //   - A command fails: [Run] and [Answer].
-//   - A node is down: [Down] and [Server.Kill].
+//   - A node is down: [Down] and [Server.KillAgent].
 //   - A node leaves the cluster: [Server.Leave].
 //   - Consul has an outage: [Server.Fault].
 //
@@ -35,7 +35,7 @@
 //     than requested.
 //   - Gossip is immediate and reaches every node. To change that, see [AckAfter],
 //     [MissEvents] and [RepeatEvents].
-//   - ACL tokens are ignored. To refuse requests, see [Denied].
+//   - ACL tokens are ignored. To refuse requests, see [Deny].
 //   - The commands of all nodes share this machine's files and processes. Only
 //     the temporary directory is different for each node.
 //   - The HTTP API keeps answering when nodes are killed or leave.

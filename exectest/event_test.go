@@ -133,7 +133,7 @@ func TestMissEventsCountsOnlyEventsThatWouldArrive(t *testing.T) {
 			if got := srv.Executions("b"); got != step.wantB {
 				t.Errorf("%s: executions on b: got %d, want %d", step.name, got, step.wantB)
 			}
-			srv.Start("b") // it is down only during the first step
+			srv.StartAgent("b") // it is down only during the first step
 		}
 
 		if got := srv.Executions("external"); got != 0 {

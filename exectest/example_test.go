@@ -38,7 +38,7 @@ func Example_nodeDown() {
 	succeeds := exectest.Run(exectest.Answer("ok\n", 0))
 	srv := exectest.NewServer(
 		exectest.Node("web-1", succeeds),
-		exectest.Node("web-2", succeeds, exectest.Down()), // or later: srv.Kill("web-2")
+		exectest.Node("web-2", succeeds, exectest.Down()), // or later: srv.KillAgent("web-2")
 	)
 	defer srv.Close()
 
@@ -73,7 +73,7 @@ func Example_nodeLeaves() {
 	srv.Leave("web-2")
 	check()
 
-	srv.Start("web-2")
+	srv.StartAgent("web-2")
 	check()
 	// Output:
 	// web-1: exited
@@ -111,7 +111,7 @@ func Example_longOutage() {
 	defer srv.Close()
 	withCluster := consulexec.WithClient(srv.Client())
 
-	endOutage := srv.Fault(exectest.Fault{Do: exectest.Refuse})
+	endOutage := srv.Fault(exectest.Fault{Do: exectest.RefuseConnection})
 
 	ctx, cancel := context.WithTimeout(context.Background(), 50*time.Millisecond)
 	defer cancel()
@@ -162,7 +162,7 @@ func ExampleServer_Fault() {
 	srv.Fault(exectest.Fault{
 		Match: exectest.Path("PUT", "/v1/event/fire/"),
 		Times: 1,
-		Do:    exectest.Drop,
+		Do:    exectest.DropResponse,
 	})
 
 	_, _, err := srv.Client().Event().Fire(&api.UserEvent{Name: "_rexec"}, nil)

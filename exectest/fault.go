@@ -27,8 +27,8 @@ type Fault struct {
 	Do Action
 }
 
-// An Action responds to a request in place of the cluster. It is [Refuse], [Drop],
-// [Hang], [Respond], [Denied], [FilteredByACLs], or a function of your own. Calling
+// An Action responds to a request in place of the cluster. It is [RefuseConnection], [DropResponse],
+// [Hang], [Respond], [Deny], [FilteredByACLs], or a function of your own. Calling
 // next passes the request on to the cluster. An Action runs on the goroutine of the
 // request.
 type Action func(w http.ResponseWriter, r *http.Request, next http.Handler)
@@ -103,16 +103,16 @@ func Path(method, prefix string) func(*http.Request) bool {
 // errRefused is the value of the panic with which a handler refuses the connection.
 var errRefused = errors.New("exectest: connection refused")
 
-// Refuse is an [Action] that keeps the request from reaching the cluster. For a client
+// RefuseConnection is an [Action] that keeps the request from reaching the cluster. For a client
 // of [Server.Client], the connection is refused. For a client that uses [Server.URL],
 // it is closed without a response.
-func Refuse(http.ResponseWriter, *http.Request, http.Handler) {
+func RefuseConnection(http.ResponseWriter, *http.Request, http.Handler) {
 	panic(errRefused)
 }
 
-// Drop is an [Action] that lets the cluster execute the request, but loses the
+// DropResponse is an [Action] that lets the cluster execute the request, but loses the
 // response: the client's connection is closed.
-func Drop(_ http.ResponseWriter, r *http.Request, next http.Handler) {
+func DropResponse(_ http.ResponseWriter, r *http.Request, next http.Handler) {
 	next.ServeHTTP(httptest.NewRecorder(), r)
 	panic(http.ErrAbortHandler)
 }
@@ -132,9 +132,9 @@ func Respond(status int, body string) Action {
 	}
 }
 
-// Denied is an [Action] that responds with status 403 and "Permission denied", as
+// Deny is an [Action] that responds with status 403 and "Permission denied", as
 // Consul does if the token lacks a permission.
-func Denied(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
+func Deny(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
 	writeText(w, http.StatusForbidden, "Permission denied")
 }
 

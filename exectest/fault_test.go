@@ -65,8 +65,8 @@ func TestFaultDecidesResponseAndEffectOfWrite(t *testing.T) {
 			wantErr: statusError(503, "busy"),
 		},
 		{
-			name:    "Denied",
-			fault:   Fault{Do: Denied},
+			name:    "Deny",
+			fault:   Fault{Do: Deny},
 			wantErr: statusError(403, "Permission denied"),
 		},
 		{
@@ -77,19 +77,19 @@ func TestFaultDecidesResponseAndEffectOfWrite(t *testing.T) {
 			wantElapsed: 3 * time.Second,
 		},
 		{
-			name:    "Refuse",
-			fault:   Fault{Do: Refuse},
+			name:    "RefuseConnection",
+			fault:   Fault{Do: RefuseConnection},
 			wantErr: errorMatcher{description: "a refused connection", matches: isConnectionRefused},
 		},
 		{
-			name:       "Drop",
-			fault:      Fault{Do: Drop},
+			name:       "DropResponse",
+			fault:      Fault{Do: DropResponse},
 			wantErr:    errorIs(io.EOF),
 			wantStored: true,
 		},
 		{
-			name:        "Delay and Drop",
-			fault:       Fault{Delay: time.Second, Do: Drop},
+			name:        "Delay and DropResponse",
+			fault:       Fault{Delay: time.Second, Do: DropResponse},
 			wantErr:     errorIs(io.EOF),
 			wantStored:  true,
 			wantElapsed: time.Second,
@@ -134,7 +134,7 @@ func TestRefuseAndDropCloseSocketWithoutResponse(t *testing.T) {
 	srv := startServer(t)
 	kv := newSocketClient(t, srv).KV()
 
-	for key, action := range map[string]Action{"refused": Refuse, "dropped": Drop} {
+	for key, action := range map[string]Action{"refused": RefuseConnection, "dropped": DropResponse} {
 		srv.Fault(Fault{Times: 1, Do: action})
 		if _, err := kv.Put(&api.KVPair{Key: key}, nil); !errors.Is(err, io.EOF) {
 			t.Errorf("%s: got error %v, want EOF", key, err)

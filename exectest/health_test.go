@@ -23,8 +23,8 @@ func conformHealth(c apiTester) {
 
 func TestSetHealthChangesWhichInstancesPass(t *testing.T) {
 	srv := startServer(t,
-		Node("a", WithNamedService("web-1", "web"), WithNamedService("web-2", "web"), WithService("api")),
-		Node("b", WithNamedService("web-3", "web")),
+		Node("a", WithServiceInstance("web-1", "web"), WithServiceInstance("web-2", "web"), WithService("api")),
+		Node("b", WithServiceInstance("web-3", "web")),
 	)
 
 	// Each step builds on those before it.

@@ -43,8 +43,8 @@ func newSocketClient(t *testing.T, srv *Server) *api.Client {
 
 // restartAgent kills the agent of a node and starts it again.
 func restartAgent(srv *Server, node string) {
-	srv.Kill(node)
-	srv.Start(node)
+	srv.KillAgent(node)
+	srv.StartAgent(node)
 }
 
 // createSession creates a session as "consul exec" does, with a TTL of 15 s.

@@ -113,13 +113,12 @@ func (s *Server) admit(r *http.Request, body []byte) (http.Handler, bool) {
 
 	query := r.URL.Query()
 	s.requests = append(s.requests, Request{
-		Time:       time.Now(),
-		Method:     r.Method,
-		Path:       r.URL.Path,
-		Query:      query,
-		Datacenter: query.Get("dc"),
-		Token:      r.Header.Get("X-Consul-Token"),
-		Body:       body,
+		Time:   time.Now(),
+		Method: r.Method,
+		Path:   r.URL.Path,
+		Query:  query,
+		Token:  r.Header.Get("X-Consul-Token"),
+		Body:   body,
 	})
 	return s.withFaults(r, s.mux), true
 }

@@ -70,8 +70,8 @@ type Job struct {
 	Stdin   []byte
 	Timeout time.Duration
 
-	// Wait is how long the command may be silent before the agent sends a heartbeat.
-	Wait time.Duration
+	// Heartbeat is how long the command may be silent before the agent sends a heartbeat.
+	Heartbeat time.Duration
 
 	// Output is the command's standard output. The agent sends a chunk when it has
 	// 4096 bytes, or 500 ms after the last write. Writes never fail, and are safe for
@@ -87,9 +87,9 @@ type Job struct {
 	runState *runState  // nil unless the node simulates the runner
 }
 
-// Die stops the node's agent at once, as [Server.Kill] does. The Handler keeps
+// KillAgent stops the node's agent at once, as [Server.KillAgent] does. The Handler keeps
 // running.
-func (j *Job) Die() {
+func (j *Job) KillAgent() {
 	j.agent.srv.mu.Lock()
 	defer j.agent.srv.mu.Unlock()
 	j.agent.node.stopAgent()

@@ -11,7 +11,7 @@ func TestNodeLeavesAndRejoinsAsInConsul(t *testing.T) {
 	t.Run("exectest", func(t *testing.T) {
 		srv := startServer(t, Node("stays"), Node("leaves", WithService("web", "v1")))
 		leave := func() { srv.Leave("leaves") }
-		rejoin := func() { srv.Start("leaves") }
+		rejoin := func() { srv.StartAgent("leaves") }
 		conformLeave(newAPITester(t, srv.URL), leave, rejoin)
 	})
 

@@ -52,12 +52,12 @@ type NodeOption func(*node)
 // WithService registers a service with the node's agent. id is both its ID and its
 // name.
 func WithService(id string, tags ...string) NodeOption {
-	return WithNamedService(id, id, tags...)
+	return WithServiceInstance(id, id, tags...)
 }
 
-// WithNamedService registers a service whose name differs from its ID, such as the
+// WithServiceInstance registers a service whose name differs from its ID, such as the
 // instance web-1 of the service web.
-func WithNamedService(id, name string, tags ...string) NodeOption {
+func WithServiceInstance(id, name string, tags ...string) NodeOption {
 	tags = append([]string{}, tags...) // a copy, and never null in JSON
 	return func(n *node) {
 		n.services = append(n.services, service{id: id, name: name, tags: tags})
@@ -130,7 +130,7 @@ func ExecDisabled() NodeOption {
 }
 
 // Down makes the node start with its agent down, so its check serfHealth is critical.
-// [Server.Start] starts the agent.
+// [Server.StartAgent] starts the agent.
 func Down() NodeOption {
 	return func(n *node) { n.alive = false }
 }

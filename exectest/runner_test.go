@@ -250,7 +250,7 @@ func TestSimulatedRunnerAnswersJobs(t *testing.T) {
 			},
 			fault: func(srv *Server) {
 				srv.KillControlGroup("web-1")
-				srv.Start("web-1")
+				srv.StartAgent("web-1")
 			},
 			wantExecutions: 1,
 		},

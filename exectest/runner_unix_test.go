@@ -60,8 +60,8 @@ func runnerScenarios() []runnerScenario {
 	withRecovery := consulexec.WithRecovery(time.Minute)
 
 	restartAgent := func(srv *exectest.Server) {
-		srv.Kill("a")
-		srv.Start("a")
+		srv.KillAgent("a")
+		srv.StartAgent("a")
 	}
 	destroySessions := func(srv *exectest.Server) {
 		for _, id := range srv.Sessions() {
@@ -183,7 +183,7 @@ func runnerScenarios() []runnerScenario {
 			options: []consulexec.Option{withRecovery},
 			fault: func(srv *exectest.Server) {
 				srv.KillControlGroup("a")
-				srv.Start("a")
+				srv.StartAgent("a")
 			},
 			want: `lost -1 "up\n": lost (the shell program that ran the command was killed)`,
 		},

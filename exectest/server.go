@@ -141,13 +141,12 @@ func (s *Server) Config() *api.Config {
 // A Request is a request that a client has sent, even if a [Fault] kept it from
 // reaching the cluster.
 type Request struct {
-	Time       time.Time // when it arrived
-	Method     string
-	Path       string // such as /v1/kv/a, without the secret of [Server.URL]
-	Query      url.Values
-	Datacenter string // the value of the dc parameter
-	Token      string // the ACL token in X-Consul-Token; the cluster accepts any
-	Body       []byte
+	Time   time.Time // when it arrived
+	Method string
+	Path   string // such as /v1/kv/a, without the secret of [Server.URL]
+	Query  url.Values
+	Token  string // the ACL token in X-Consul-Token; the cluster accepts any
+	Body   []byte
 }
 
 // Requests returns all requests so far, in the order of their arrival.

@@ -46,7 +46,7 @@ func TestWithoutURLOpensNoPort(t *testing.T) {
 
 func TestRequestsIncludeThoseThatFaultsRefuse(t *testing.T) {
 	srv := startServer(t)
-	srv.Fault(Fault{Match: Path("DELETE", ""), Do: Refuse})
+	srv.Fault(Fault{Match: Path("DELETE", ""), Do: RefuseConnection})
 	kv := srv.Client().KV()
 
 	if _, err := kv.Put(&api.KVPair{Key: "a", Value: []byte("b")}, nil); err != nil {
@@ -65,12 +65,11 @@ func TestRequestsIncludeThoseThatFaultsRefuse(t *testing.T) {
 	want := []Request{
 		{Method: "PUT", Path: "/v1/kv/a", Query: url.Values{}, Body: []byte("b")},
 		{
-			Method:     "DELETE",
-			Path:       "/v1/kv/a",
-			Query:      url.Values{"dc": {"north"}, "recurse": {""}},
-			Datacenter: "north",
-			Token:      "secret",
-			Body:       []byte{},
+			Method: "DELETE",
+			Path:   "/v1/kv/a",
+			Query:  url.Values{"dc": {"north"}, "recurse": {""}},
+			Token:  "secret",
+			Body:   []byte{},
 		},
 	}
 	if !reflect.DeepEqual(got, want) {

@@ -227,14 +227,14 @@ func TestErrorsHaveAMessageAndAStatus(t *testing.T) {
 		},
 		{
 			name:     "missing permission",
-			fault:    exectest.Denied,
+			fault:    exectest.Deny,
 			paths:    []string{"", "run?id=a"},
 			wantCode: http.StatusForbidden,
 			want:     "key:read on _rexec/ids/",
 		},
 		{
 			name:     "Consul is down",
-			fault:    exectest.Refuse,
+			fault:    exectest.RefuseConnection,
 			paths:    []string{"", "run?id=a"},
 			wantCode: http.StatusServiceUnavailable,
 			want:     "Consul is unavailable",

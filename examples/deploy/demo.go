@@ -23,7 +23,7 @@ func startDemoCluster() *exectest.Server {
 	// web-3 comes back between the first call and the first retry.
 	runAndStartWeb3 := func(ctx context.Context, job *exectest.Job) int {
 		status := exectest.RunCommand(ctx, job)
-		time.AfterFunc(minRetryDelay/2, func() { cluster.Load().Start("web-3") })
+		time.AfterFunc(minRetryDelay/2, func() { cluster.Load().StartAgent("web-3") })
 		return status
 	}
 

@@ -193,20 +193,20 @@ func TestOnlyOutcomesThatARetryCanChangeGet503(t *testing.T) {
 		},
 		{
 			name:       "the node is back",
-			before:     func(_ context.Context, cluster *exectest.Server) { cluster.Start("web-2") },
+			before:     func(_ context.Context, cluster *exectest.Server) { cluster.StartAgent("web-2") },
 			wantStatus: http.StatusOK,
 		},
 		{
 			name: "Consul is down",
 			before: func(_ context.Context, cluster *exectest.Server) {
-				cluster.Fault(exectest.Fault{Do: exectest.Refuse})
+				cluster.Fault(exectest.Fault{Do: exectest.RefuseConnection})
 			},
 			wantStatus: http.StatusServiceUnavailable,
 		},
 		{
 			name: "the token lacks a permission",
 			before: func(_ context.Context, cluster *exectest.Server) {
-				cluster.Fault(exectest.Fault{Do: exectest.Denied})
+				cluster.Fault(exectest.Fault{Do: exectest.Deny})
 			},
 			wantStatus: http.StatusInternalServerError,
 		},

@@ -24,8 +24,8 @@ func startDemoCluster() *exectest.Server {
 	// The agent crashes in the middle of the command, and restarts later.
 	crashes := func(ctx context.Context, job *exectest.Job) int {
 		printStatistics(ctx, job, 3)
-		job.Die()
-		time.AfterFunc(crashDuration, func() { cluster.Load().Start(job.Node) })
+		job.KillAgent()
+		time.AfterFunc(crashDuration, func() { cluster.Load().StartAgent(job.Node) })
 		return 0
 	}
 

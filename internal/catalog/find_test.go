@@ -214,7 +214,7 @@ func TestFindFailsIfTokenHidesCatalog(t *testing.T) {
 		{
 			name:      "agents denied",
 			path:      "/v1/health/",
-			action:    exectest.Denied,
+			action:    exectest.Deny,
 			wantError: "list nodes" + needs,
 		},
 		{
@@ -324,7 +324,7 @@ func TestFindGivesUpAfterRetryTime(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				srv, client := newCluster(t, 0)
-				srv.Fault(exectest.Fault{Do: exectest.Refuse})
+				srv.Fault(exectest.Fault{Do: exectest.RefuseConnection})
 
 				start := time.Now()
 				_, err := Find(t.Context(), client, test.retryFor, Selection{})

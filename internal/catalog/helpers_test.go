@@ -16,10 +16,10 @@ func newCluster(t *testing.T, numExtra int) (*exectest.Server, *consul.Client) {
 	nodes := []exectest.Option{
 		exectest.Node("server"),
 		exectest.Node("a",
-			exectest.WithNamedService("web-1", "web", "v1"),
+			exectest.WithServiceInstance("web-1", "web", "v1"),
 			exectest.WithMeta(map[string]string{"rack": "r1"})),
-		exectest.Node("b", exectest.WithNamedService("web-2", "web", "v2")),
-		exectest.Node("down", exectest.WithNamedService("web-3", "web", "v1"), exectest.Down()),
+		exectest.Node("b", exectest.WithServiceInstance("web-2", "web", "v2")),
+		exectest.Node("down", exectest.WithServiceInstance("web-3", "web", "v1"), exectest.Down()),
 		exectest.Node("no-agent", exectest.External()),
 	}
 	for i := range numExtra {

@@ -48,7 +48,7 @@ func TestLookUpReportsOnlyWhatIsCertain(t *testing.T) {
 func TestLookUpFailsWithoutPermission(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		srv, client := newCluster(t, 0)
-		interceptLists(srv, "/v1/health/", exectest.Denied)
+		interceptLists(srv, "/v1/health/", exectest.Deny)
 
 		_, _, err := LookUp(t.Context(), client, []string{"a", "down"})
 		if !errors.Is(err, consul.ErrPermissionDenied) {
@@ -70,13 +70,13 @@ func TestExplainSilenceGivesTheReasonForEachNode(t *testing.T) {
 		},
 		{
 			name:    "being down wins over being a server",
-			prepare: func(srv *exectest.Server) { srv.Kill("server") },
+			prepare: func(srv *exectest.Server) { srv.KillAgent("server") },
 			want:    map[string]Explanation{"down": IsDown, "gone": HasLeft, "server": IsDown},
 		},
 		{
 			name: "results that come with an error count",
 			prepare: func(srv *exectest.Server) {
-				interceptLists(srv, "/v1/health/node/", exectest.Denied)
+				interceptLists(srv, "/v1/health/node/", exectest.Deny)
 				interceptLists(srv, "/v1/catalog/service/", markAsFiltered)
 			},
 			want: map[string]Explanation{"down": IsDown, "server": IsServer},

@@ -88,7 +88,7 @@ func TestCreateSessionReportsDenialOnServerIfFallbackFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		srv, c := newCluster(t)
 		c.Datacenter = "dc1"
-		srv.Fault(exectest.Fault{Match: exectest.Path("PUT", "/v1/session/create"), Do: exectest.Denied})
+		srv.Fault(exectest.Fault{Match: exectest.Path("PUT", "/v1/session/create"), Do: exectest.Deny})
 
 		_, err := CreateSession(t.Context(), c, "test", false)
 
@@ -127,7 +127,7 @@ func TestDestroyWaitsForFunctionsEvenAfterError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		srv, c := newCluster(t)
 		session := newSession(t, c)
-		srv.Fault(exectest.Fault{Match: exectest.Path("GET", "/v1/session/info/"), Do: exectest.Denied})
+		srv.Fault(exectest.Fault{Match: exectest.Path("GET", "/v1/session/info/"), Do: exectest.Deny})
 
 		start := time.Now()
 		err := session.Destroy(t.Context(), func() { Sleep(t.Context(), time.Minute) })

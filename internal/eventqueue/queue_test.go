@@ -50,11 +50,11 @@ func TestRequestIsRepeatedOnlyIfNoEventHasGoneOut(t *testing.T) {
 		wantErr         bool
 	}{
 		{name: "the event is confirmed", nodes: known, wantRequests: 1},
-		{name: "the connection is refused", nodes: known, firstAnswer: exectest.Refuse, wantRequests: 2},
+		{name: "the connection is refused", nodes: known, firstAnswer: exectest.RefuseConnection, wantRequests: 2},
 		{
 			name:            "the answer is lost",
 			nodes:           known,
-			firstAnswer:     exectest.Drop,
+			firstAnswer:     exectest.DropResponse,
 			wantRequests:    1,
 			wantUnconfirmed: true,
 		},
@@ -76,7 +76,7 @@ func TestRequestIsRepeatedOnlyIfNoEventHasGoneOut(t *testing.T) {
 		{
 			name:         "the event is denied",
 			nodes:        known,
-			firstAnswer:  exectest.Denied,
+			firstAnswer:  exectest.Deny,
 			wantRequests: 1,
 			wantErr:      true,
 		},

@@ -70,11 +70,11 @@ func TestIdempotentRunReachesOnlyTheMissingNodeWhenRepeated(t *testing.T) {
 	t.Parallel()
 	srv := startIdempotentRunCluster(t, "web", migrates)
 
-	srv.Kill("web-03")
+	srv.KillAgent("web-03")
 	runIdempotentRunsBlock(t, srv, "-id=migrate-12", 3)
 	checkRunsPerNode(t, srv, "web", [3]int{1, 1, 0})
 
-	srv.Start("web-03")
+	srv.StartAgent("web-03")
 	runIdempotentRunsBlock(t, srv, "-id=migrate-12", 0)
 	checkRunsPerNode(t, srv, "web", [3]int{1, 1, 1})
 }
@@ -83,11 +83,11 @@ func TestIdempotentRunStartsNothingAfterStopFlag(t *testing.T) {
 	t.Parallel()
 	srv := startIdempotentRunCluster(t, "web", migrates)
 
-	srv.Kill("web-03")
+	srv.KillAgent("web-03")
 	runIdempotentRunsBlock(t, srv, "-id=migrate-12", 3)
 	runIdempotentRunsBlock(t, srv, "-stop=migrate-12", 0)
 
-	srv.Start("web-03")
+	srv.StartAgent("web-03")
 	result := runIdempotentRunsBlock(t, srv, "-id=migrate-12", 1)
 	if !matchesElided(asOneLine(result.stderr), "…stopped by …(wrong schema)…") {
 		t.Errorf("want the user and the reason on standard error, got %v", result)
@@ -99,9 +99,9 @@ func TestIdempotentRunRefusesACallWithoutItsSelection(t *testing.T) {
 	t.Parallel()
 	srv := startIdempotentRunCluster(t, "web", migrates)
 
-	srv.Kill("web-03")
+	srv.KillAgent("web-03")
 	runIdempotentRunsBlock(t, srv, "-id=migrate-12", 3)
-	srv.Start("web-03")
+	srv.StartAgent("web-03")
 	result := runIdempotentRunsBlock(t, srv, "-id=migrate-12 /opt/web/migrate", 1)
 
 	want := asOneLine(testutil.DocBlock(t, idempotentRunsPage, "this call has no selection"))
@@ -140,10 +140,10 @@ func TestIdempotentRunShellLoopRetriesUntilTheNodeIsBack(t *testing.T) {
 	// web-03 comes back during the first call, which is too late for that call.
 	var srv *exectest.Server
 	srv = startIdempotentRunCluster(t, "web", func(context.Context, *exectest.Job) int {
-		srv.Start("web-03")
+		srv.StartAgent("web-03")
 		return 0
 	})
-	srv.Kill("web-03")
+	srv.KillAgent("web-03")
 
 	const fakeSleep = `sleep() { echo "sleep $1"; }` + "\n"
 	result := runShell(t, srv, fakeSleep+testutil.DocBlock(t, idempotentRunsPage, "for attempt"))
@@ -209,7 +209,7 @@ func TestIdempotentRunCrontabLinesRunOnceANightAndSendOneMail(t *testing.T) {
 func TestIdempotentRunCrontabLineChoosesTheNextNodeIfTheFirstIsDown(t *testing.T) {
 	t.Parallel()
 	srv := startIdempotentRunCluster(t, "db", exectest.Answer("done\n", 0))
-	srv.Kill("db-01")
+	srv.KillAgent("db-01")
 
 	runCrontabLine(t, srv, "-id=report-", "2026-12-23")
 
@@ -237,11 +237,11 @@ func startUnfinishedMigration(t *testing.T) *exectest.Server {
 	srv := startIdempotentRunCluster(t, "web", migrates)
 	t.Setenv("CONSUL_HTTP_ADDR", srv.URL)
 
-	srv.Kill("web-03")
+	srv.KillAgent("web-03")
 	if result, err := migrateOnce(t.Context()); !result.Retryable {
 		t.Fatalf("the first call ended with the error %v, want a retryable one", err)
 	}
-	srv.Start("web-03")
+	srv.StartAgent("web-03")
 	return srv
 }
 
@@ -316,9 +316,9 @@ func TestIdempotentRunFlagsThatLookPrintWhatThePageShows(t *testing.T) {
 	t.Parallel()
 	srv := startIdempotentRunCluster(t, "web", migrates)
 
-	srv.Kill("web-03")
+	srv.KillAgent("web-03")
 	runIdempotentRunsBlock(t, srv, "-id=migrate-12", 3)
-	srv.Start("web-03")
+	srv.StartAgent("web-03")
 
 	statusPage := testutil.DocBlock(t, idempotentRunsPage, "expires:")
 	tests := []struct {
@@ -423,8 +423,8 @@ func TestIdempotentRunRetryLoopWaitsForANodeUntilTheDeadline(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			nodes := idempotentRunNodes("web", migrates)
 			testutil.Bubble(t, nodes, func(t *testing.T, srv *exectest.Server) {
-				srv.Kill("web-03")
-				comeback := time.AfterFunc(test.downFor, func() { srv.Start("web-03") })
+				srv.KillAgent("web-03")
+				comeback := time.AfterFunc(test.downFor, func() { srv.StartAgent("web-03") })
 				defer comeback.Stop()
 
 				// The loop's own hour would mean sixty calls, each with a slow checksum.

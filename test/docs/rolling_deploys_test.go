@@ -119,11 +119,11 @@ func TestRollingDeployResumesOnTheNodeThatWasDown(t *testing.T) {
 	srv := startRollingDeployCluster(t, restarts, restarts)
 	rollOut := rollingDeployBlock(t, "-id=deploy-57")
 
-	srv.Kill("web-20")
+	srv.KillAgent("web-20")
 	runWithDeployScript(t, srv, rollOut, 3)
 	checkDeployedTo(t, srv, webNodeNames(1, 19))
 
-	srv.Start("web-20")
+	srv.StartAgent("web-20")
 	dryRun := runWithDeployScript(t, srv, strings.Replace(rollOut, "-id=", "-dry-run -id=", 1), 0)
 	plan := dryRun.stdout
 	if !strings.Contains(plan, "batch 1 (1): web-20\n") || strings.Contains(plan, "batch 2") {
@@ -399,7 +399,7 @@ func TestRollingDeployGateDecidesOnEachBatch(t *testing.T) {
 			nodes := rollingDeployNodes(restarts, restarts)
 			testutil.Bubble(t, nodes, func(t *testing.T, srv *exectest.Server) {
 				if test.downNode != "" {
-					srv.Kill(test.downNode)
+					srv.KillAgent(test.downNode)
 				}
 
 				start := time.Now()

@@ -16,7 +16,7 @@ func TestSecurityTeamRunStaysWithinItsPrefixAndNodes(t *testing.T) {
 	ctx := t.Context()
 
 	// The team's token has no permission on the default prefix.
-	srv.Fault(exectest.Fault{Match: exectest.Path("", "/v1/kv/_rexec/"), Do: exectest.Denied})
+	srv.Fault(exectest.Fault{Match: exectest.Path("", "/v1/kv/_rexec/"), Do: exectest.Deny})
 
 	result, err := consulexec.Run(ctx, "uptime",
 		consulexec.WithPrefix("_rexec-team-a"),

@@ -97,7 +97,7 @@ func TestReloadGivesUpOnHangingCommand(t *testing.T) {
 
 func TestReloadWithFailingNode(t *testing.T) {
 	crashes := func(_ context.Context, job *exectest.Job) int {
-		job.Die() // the agent stops, so the exit status never arrives
+		job.KillAgent() // the agent stops, so the exit status never arrives
 		return 0
 	}
 
@@ -156,7 +156,7 @@ func TestReloadIgnoresNodeThatHasLeft(t *testing.T) {
 		t.Errorf("without web-1: %v", err)
 	}
 
-	srv.Start("web-1")
+	srv.StartAgent("web-1")
 	if _, err := reloadNginx(t.Context(), srv.Client()); err != nil {
 		t.Errorf("with web-1: %v", err)
 	}
@@ -171,7 +171,7 @@ func TestReloadIgnoresNodeThatHasLeft(t *testing.T) {
 func TestReloadDuringOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		srv := newNginxCluster(t)
-		endOutage := srv.Fault(exectest.Fault{Do: exectest.Refuse})
+		endOutage := srv.Fault(exectest.Fault{Do: exectest.RefuseConnection})
 
 		_, err := reloadNginx(t.Context(), srv.Client())
 		if !errors.Is(err, consulexec.ErrUnavailable) {
@@ -192,7 +192,7 @@ func TestReloadWithoutPermission(t *testing.T) {
 	srv := newNginxCluster(t)
 	srv.Fault(exectest.Fault{
 		Match: exectest.Path("PUT", "/v1/event/fire/"),
-		Do:    exectest.Denied,
+		Do:    exectest.Deny,
 	})
 
 	_, err := reloadNginx(t.Context(), srv.Client())

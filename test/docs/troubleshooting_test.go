@@ -187,9 +187,9 @@ var provokers = map[string]provoker{
 	"ACL not found": failingRun{
 		fault: exectest.Fault{Do: exectest.Respond(403, "ACL not found")},
 	}.provoke,
-	"no token is set": failingRun{fault: exectest.Fault{Do: exectest.Denied}}.provoke,
+	"no token is set": failingRun{fault: exectest.Fault{Do: exectest.Deny}}.provoke,
 	"permission denied: needs": failingRun{
-		fault:   exectest.Fault{Match: exectest.Path("PUT", "/v1/event/"), Do: exectest.Denied},
+		fault:   exectest.Fault{Match: exectest.Path("PUT", "/v1/event/"), Do: exectest.Deny},
 		options: []consulexec.Option{consulexec.WithToken("secret")},
 	}.provoke,
 	"can't tell which nodes may have run the command": failingRun{

@@ -67,12 +67,12 @@ func runConformanceSuite(t *testing.T, client *api.Client) {
 func startConformanceFake(t *testing.T) *api.Client {
 	srv := exectest.NewServer(
 		exectest.Node("web-1",
-			exectest.WithNamedService("web-a", "web", "blue", "v1"),
+			exectest.WithServiceInstance("web-a", "web", "blue", "v1"),
 			exectest.WithMeta(map[string]string{"rack": "a", "zone-id": "z1"})),
 		exectest.Node("web-2",
-			exectest.WithNamedService("web-b", "web", "green", "v1"),
+			exectest.WithServiceInstance("web-b", "web", "green", "v1"),
 			exectest.WithMeta(map[string]string{"rack": "b"})),
-		exectest.Node("db-1", exectest.WithNamedService("pg", "postgres", "primary")),
+		exectest.Node("db-1", exectest.WithServiceInstance("pg", "postgres", "primary")),
 		exectest.Node("off-1", exectest.ExecDisabled()),
 		exectest.Datacenter("dc2", exectest.Node("far-1"), exectest.Node("far-2")),
 	)

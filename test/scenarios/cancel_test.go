@@ -173,7 +173,7 @@ func TestKillOnCancelKillsTheCommands(t *testing.T) {
 			options: options{killOnCancel},
 			onCall:  "ack a",
 			do: func(c *cluster) {
-				c.Kill("a")
+				c.KillAgent("a")
 				c.cancel()
 			},
 			wantStates: "a: running",

@@ -33,10 +33,10 @@ func fromToken(token string) matcher {
 
 // What Consul, or a proxy in front of it, does with a request.
 var (
-	refuse exectest.Action = exectest.Refuse // the connection is refused
-	drop   exectest.Action = exectest.Drop   // the request takes effect, but its answer is lost
-	hang   exectest.Action = exectest.Hang   // the request has no effect and no answer
-	deny   exectest.Action = exectest.Denied // the token lacks a permission
+	refuse exectest.Action = exectest.RefuseConnection // the connection is refused
+	drop   exectest.Action = exectest.DropResponse     // the request takes effect, but its answer is lost
+	hang   exectest.Action = exectest.Hang             // the request has no effect and no answer
+	deny   exectest.Action = exectest.Deny             // the token lacks a permission
 
 	noLeader           = exectest.Respond(500, "No cluster leader")
 	rpcEOF             = exectest.Respond(500, "rpc error making call: EOF")
@@ -97,8 +97,8 @@ func (c *cluster) deleteKeys() {
 
 // killFor kills the agent of a node, and starts it again after d.
 func (c *cluster) killFor(d time.Duration, name string) {
-	c.Kill(name)
-	time.AfterFunc(d, func() { c.Start(name) })
+	c.KillAgent(name)
+	time.AfterFunc(d, func() { c.StartAgent(name) })
 }
 
 // The functions below are for the fields before and do of a scenario.

@@ -70,7 +70,7 @@ func failsAfter(d time.Duration) exectest.Handler {
 // outlivesAgent returns a command that kills its agent, and succeeds after d.
 func outlivesAgent(d time.Duration) exectest.Handler {
 	return func(ctx context.Context, j *exectest.Job) int {
-		j.Die()
+		j.KillAgent()
 		return sleeps(d)(ctx, j)
 	}
 }

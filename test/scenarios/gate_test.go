@@ -126,7 +126,7 @@ func TestGateDecidesHowTheRunEnds(t *testing.T) {
 			gate: func(c *cluster, next []string) error {
 				time.Sleep(2 * time.Minute)
 				if next[0] == "n2" {
-					c.Kill("n2")
+					c.KillAgent("n2")
 				}
 				return nil
 			},
@@ -195,7 +195,7 @@ func TestGateLearnsThatTheCanaryWentDown(t *testing.T) {
 		gate := func(_ context.Context, _ []string, soFar *consulexec.Result) error {
 			asked++
 			if asked == 1 {
-				c.Kill("a")
+				c.KillAgent("a")
 				time.Sleep(2 * time.Minute)
 			} else if soFar.Err() == nil {
 				t.Error("the gate's result has no error, want one that says that the canary is down")
@@ -289,7 +289,7 @@ func TestCallReportsWhatAnotherCallRanDuringItsGate(t *testing.T) {
 				gate := func(_ context.Context, _ []string, soFar *consulexec.Result) error {
 					if len(soFar.Nodes) > 0 {
 						c.runWithTimeout(test.otherTimeout, withID, batchesOfOne)
-						c.Kill("b")
+						c.KillAgent("b")
 						time.Sleep(test.gateWaits)
 					}
 					return nil

@@ -194,7 +194,7 @@ func TestHealthDecidesWhetherARolloutContinues(t *testing.T) {
 			name: "an agent that dies explains the rest", options: checkedWeb(), after: 3 * time.Second,
 			do: func(c *cluster) {
 				c.SetHealth("n01", "", api.HealthCritical)
-				c.Kill("n01")
+				c.KillAgent("n01")
 			},
 			wantErr: "unhealthy (check serfHealth is critical)",
 		},
@@ -206,7 +206,7 @@ func TestHealthDecidesWhetherARolloutContinues(t *testing.T) {
 			name: "a node that returns", options: checked(), after: 3 * time.Second,
 			do: func(c *cluster) {
 				c.Leave("n01")
-				time.AfterFunc(healthyDeadline-5*time.Second, func() { c.Start("n01") })
+				time.AfterFunc(healthyDeadline-5*time.Second, func() { c.StartAgent("n01") })
 			},
 		},
 	}
@@ -221,7 +221,7 @@ func TestHealthDecidesWhetherARolloutContinues(t *testing.T) {
 
 		s := sequence{
 			name:    test.name,
-			nodes:   withAgents(nodes, exectest.WithNamedService("web-2", "web"), 1),
+			nodes:   withAgents(nodes, exectest.WithServiceInstance("web-2", "web"), 1),
 			options: test.options,
 			calls:   []sequenceCall{call},
 		}
@@ -969,7 +969,7 @@ func TestLateSuccessTakesBackAnApprovedBatch(t *testing.T) {
 
 		var log healthLog
 		findCanary := log.gate("n02", func() {
-			c.Start("n01")
+			c.StartAgent("n01")
 			c.runUnchecked(append(opts, consulexec.WithNodes("n01"))...)
 		})
 		c.rollOut(slices.Concat(opts, options{log.onEvent(), findCanary})...)
@@ -1005,7 +1005,7 @@ func TestCallMustNotDropTheServiceOfANodeInDoubt(t *testing.T) {
 					_, err = c.plan(append(opts, withID, onFleet)...)
 					checkErrorText(t, err, refusal)
 				}
-				c.Kill("n01")
+				c.KillAgent("n01")
 				checkErrorText(t, c.rollOut(checked()...).Err(), refusal)
 				c.checkStartedOn("n01")
 

@@ -59,7 +59,7 @@ func TestUnknownSafeguardRefusesOnlyNewCalls(t *testing.T) {
 	nodes := withAgents(fleet(succeeds, runsForever), down, 2)
 	withCluster(t, nodes, func(t *testing.T, c *cluster) {
 		c.rollOut()
-		c.Start("n02")
+		c.StartAgent("n02")
 		c.Put(recordFolder()+"calls/0123456789abcdef", []byte(`{"Selection":"0123456789abcdef","Options":[`+
 			`{"Name":"WithService","Values":["web"]},{"Name":"WithRack","Values":["b"]}]}`))
 

@@ -280,10 +280,10 @@ func TestPlanHasDownNodesAsData(t *testing.T) {
 		{
 			name:      "the catalog is hidden",
 			options:   options{consulexec.WithNodes("a")},
-			fault:     exectest.Denied,
+			fault:     exectest.Deny,
 			wantErrIs: consulexec.ErrPermissionDenied,
 		},
-		{name: "Consul is down", fault: exectest.Refuse, wantErrIs: consulexec.ErrUnavailable},
+		{name: "Consul is down", fault: exectest.RefuseConnection, wantErrIs: consulexec.ErrUnavailable},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {

@@ -134,8 +134,8 @@ func TestWithStderrKeepsTheStreamsApart(t *testing.T) {
 
 	restartAgents := func(c *cluster) {
 		for _, name := range c.names {
-			c.Kill(name)
-			c.Start(name)
+			c.KillAgent(name)
+			c.StartAgent(name)
 		}
 	}
 	tests := []struct {

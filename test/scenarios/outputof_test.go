@@ -131,7 +131,7 @@ func TestOutputOfSaysWhenANodeNoLongerHasItsOutput(t *testing.T) {
 	changes := map[string]func(*cluster){
 		"it reboots": func(c *cluster) { c.Reboot("n01") },
 		"it leaves":  leavingCatalog("n01"),
-		"it is down": func(c *cluster) { c.Kill("n01"); time.Sleep(time.Minute) },
+		"it is down": func(c *cluster) { c.KillAgent("n01"); time.Sleep(time.Minute) },
 	}
 	for name, change := range changes {
 		t.Run(name, func(t *testing.T) {
@@ -219,7 +219,7 @@ func TestOutputOfLeavesRunningCommandsToTheLockHolder(t *testing.T) {
 func TestOutputOfKeepsALostNodeLostWhileACallHoldsTheLock(t *testing.T) {
 	withCluster(t, fleet(outlivesAgent(time.Hour)), func(t *testing.T, c *cluster) {
 		c.rollOut()
-		c.Start("n01")
+		c.StartAgent("n01")
 		time.AfterFunc(time.Minute, func() {
 			result, _ := c.outputOf(consulexec.WithNodes("n01"))
 			checkStates(t, result, "n01: lost")
@@ -324,7 +324,7 @@ func TestReadersFindTheAcksOfADeadCallerAndTellThemFromFences(t *testing.T) {
 func TestOutputOfGivesUpSoonOnARunningNodeThatIsDown(t *testing.T) {
 	withCluster(t, uniformFleet(1, runsForever), func(t *testing.T, c *cluster) {
 		c.runWithTimeout(time.Minute, withID, onFleet)
-		c.Kill("n01")
+		c.KillAgent("n01")
 
 		result, _ := c.outputOf()
 

@@ -394,20 +394,20 @@ func (g *generator) nodeFault(n rolloutNode) timedFault {
 	lasts := g.upTo(2 * time.Minute)
 	faults := []func(*cluster){
 		func(c *cluster) { c.Leave(n.name) },
-		func(c *cluster) { c.Kill(n.name) },
+		func(c *cluster) { c.KillAgent(n.name) },
 	}
 
 	// A node that came back could report a success, but its ending counts as a failure.
 	if n.ending != endsByLeaving {
 		leaveAndReturn := func(c *cluster) {
 			c.Leave(n.name)
-			time.AfterFunc(lasts, func() { c.Start(n.name) })
+			time.AfterFunc(lasts, func() { c.StartAgent(n.name) })
 		}
 		faults = append(faults,
 			leaveAndReturn,
 			leaveAndReturn,
 			func(c *cluster) { c.killFor(lasts, n.name) },
-			func(c *cluster) { c.Start(n.name) },
+			func(c *cluster) { c.StartAgent(n.name) },
 			func(c *cluster) { c.Reboot(n.name) },
 		)
 	}

@@ -135,7 +135,7 @@ func (g *generator) command() exectest.Handler {
 			sleeps(pause)(ctx, j)
 		}
 		if agentDies {
-			j.Die()
+			j.KillAgent()
 		}
 		return status
 	}
@@ -209,7 +209,7 @@ func (g *generator) fault() timedFault {
 	if !g.scenario.recoverable {
 		faults = append(faults,
 			func(c *cluster) { c.Reboot(victim) },
-			func(c *cluster) { c.Kill(victim) },
+			func(c *cluster) { c.KillAgent(victim) },
 			failingFor(3*time.Minute, allRequests, refuse),
 		)
 		// Without its record, an ID would rightly start a new run.

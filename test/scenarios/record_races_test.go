@@ -70,7 +70,7 @@ func TestStopMarkSurvivesTheEndOfACallThatReachedNoNode(t *testing.T) {
 		c.rollOut(asSlowCaller)
 		checkNoError(t, <-stopped)
 
-		c.Start("n01")
+		c.StartAgent("n01")
 		checkErrorIs(t, c.rollOut().Err(), consulexec.ErrStopped)
 		c.checkStartedOn("")
 	})
@@ -218,7 +218,7 @@ func TestLostSessionDoesNotStartANodeThatIsReportedAsDown(t *testing.T) {
 		config := c.Config()
 		pause := sync.OnceFunc(func() {
 			c.destroySessions()
-			c.Start("n01")
+			c.StartAgent("n01")
 			time.Sleep(9 * time.Second) // the next renewal notices the loss
 		})
 		config.HttpClient = &http.Client{
@@ -261,7 +261,7 @@ func TestNodeThatAnotherCallHasLostCountsAfterAnOutage(t *testing.T) {
 func TestDownNodeIsReportedAsExitedIfAnotherCallRanItDuringTheGate(t *testing.T) {
 	withCluster(t, withAgents(uniformFleet(2, succeeds), down, 1), func(t *testing.T, c *cluster) {
 		result := c.rollOut(gateBefore("n02", func() {
-			c.Start("n01")
+			c.StartAgent("n01")
 			c.rollOut(consulexec.WithNodes("n01"))
 		}))
 
@@ -273,7 +273,7 @@ func TestDownNodeIsReportedAsExitedIfAnotherCallRanItDuringTheGate(t *testing.T)
 func TestLostNodeIsReportedAsExitedIfAnotherCallHeardFromItDuringTheGate(t *testing.T) {
 	withCluster(t, fleet(outlivesAgent(time.Minute), succeeds), func(t *testing.T, c *cluster) {
 		gate := gateBefore("n02", func() {
-			c.Start("n01")
+			c.StartAgent("n01")
 			checkStates(t, c.rollOut(onlyOn("n01")...), "n01: exit 0")
 		})
 

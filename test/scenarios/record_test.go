@@ -233,7 +233,7 @@ func TestLostNodeIsRunningAgainOnceItIsHeardFrom(t *testing.T) {
 		c.checkSummary("Failed:1")
 		checkFlag(t, "Replayed while it stays away", c.rollOut().Replayed, true)
 
-		c.Start("n01")
+		c.StartAgent("n01")
 		c.runWithTimeout(time.Minute, withID, onFleet)
 		c.checkSummary("Running:1")
 	})
@@ -368,7 +368,7 @@ func TestCallDoesNotDropANodeThatHasJoinedDuringItsGate(t *testing.T) {
 		c.Leave("n03")
 
 		c.rollOut(batchesOfOne, gateBefore("n02", func() {
-			c.Start("n03")
+			c.StartAgent("n03")
 			c.rollOut(batchesOfOne, onlyCanary)
 		}))
 

@@ -59,7 +59,7 @@ func TestRecoveryGetsTheResultOnceTheAgentCanAnswer(t *testing.T) {
 			options: options{withRecovery},
 			onCall:  "ack a",
 			do: func(c *cluster) {
-				c.Kill("a")
+				c.KillAgent("a")
 				c.failFor(15*time.Second, healthReads, refuse)
 				time.AfterFunc(10*time.Second, c.destroySessions)
 			},

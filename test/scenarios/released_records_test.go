@@ -190,7 +190,7 @@ func releasedRecords() []releasedRecord {
 			options: options{consulexec.WithCommandTimeout(time.Minute)},
 			history: func(c *cluster, opts options) {
 				completedCall(c, opts)
-				c.Start("n03")
+				c.StartAgent("n03")
 			},
 			wantStatus:    "ended; n01: exit 124, n02: exit 126, n03: down, n04: no response",
 			wantContinued: "ended; n01: exit 124, n02: exit 126, n03: exit 0, n04: no response",
@@ -202,13 +202,13 @@ func releasedRecords() []releasedRecord {
 			nodes: uniformFleet(3, slow),
 			history: func(c *cluster, opts options) {
 				time.AfterFunc(time.Minute, func() {
-					c.Kill("n01")
+					c.KillAgent("n01")
 					c.Reboot("n02")
 					c.KillControlGroup("n03")
-					c.Start("n03")
+					c.StartAgent("n03")
 				})
 				completedCall(c, opts)
-				c.Start("n01")
+				c.StartAgent("n01")
 			},
 			wantStatus:    "ended; n01: lost, n02: lost, n03: lost",
 			wantContinued: "ended; n01: exit 0, n02: lost, n03: lost",

@@ -636,7 +636,7 @@ func TestFirstGateSeesTheNodesThatAreDown(t *testing.T) {
 func TestRecordedSuccessCountsEvenWithoutItsOutput(t *testing.T) {
 	tests := map[string]func(c *cluster, name string){
 		"after a reboot":    (*cluster).Reboot,
-		"while it is down":  (*cluster).Kill,
+		"while it is down":  (*cluster).KillAgent,
 		"after it has left": (*cluster).Leave,
 	}
 	for name, forget := range tests {

@@ -98,11 +98,11 @@ func (c *cluster) runCall(call sequenceCall, opts options) {
 // The functions below are for the field before of a sequenceCall.
 
 func killingAgent(name string) func(*cluster) {
-	return func(c *cluster) { c.Kill(name) }
+	return func(c *cluster) { c.KillAgent(name) }
 }
 
 func startingAgent(name string) func(*cluster) {
-	return func(c *cluster) { c.Start(name) }
+	return func(c *cluster) { c.StartAgent(name) }
 }
 
 func leavingCatalog(name string) func(*cluster) {

@@ -133,13 +133,13 @@ func TestStopNamesAnUnreachableNodeUntilItIsKilled(t *testing.T) {
 			t.Errorf("Result.ID is %q, want %q, which Stop takes", first.ID, runID)
 		}
 
-		c.Kill("b")
+		c.KillAgent("b")
 		_, err := c.stop()
 		checkErrorText(t, err, "1 of 2 nodes may still be running the command: b: ")
 		checkFlag(t, "\"the command runs on a\"", c.isRunning("a"), false)
 		checkFlag(t, "\"the command runs on b\"", c.isRunning("b"), true)
 
-		c.Start("b")
+		c.StartAgent("b")
 		result, err := c.stop()
 		checkNoError(t, err)
 		checkStates(t, result, "a: killed, b: killed")
@@ -164,7 +164,7 @@ func TestStopWinsOverNoTargets(t *testing.T) {
 
 func TestStopKillsALostNodeOnceItIsBack(t *testing.T) {
 	withCluster(t, []nodeSpec{node("a", runsForever), node("b", succeeds)}, func(t *testing.T, c *cluster) {
-		time.AfterFunc(5*time.Second, func() { c.Kill("a") })
+		time.AfterFunc(5*time.Second, func() { c.KillAgent("a") })
 		result, _ := c.run(withID)
 		checkStates(t, result, "a: lost, b: exit 0")
 
@@ -177,7 +177,7 @@ func TestStopKillsALostNodeOnceItIsBack(t *testing.T) {
 				t.Errorf("Stop returned %v, and \"the command runs\" is %v; want an error just if it runs",
 					err, running)
 			}
-			c.Start("a")
+			c.StartAgent("a")
 		}
 
 		result, _ = c.run(withID)
@@ -411,7 +411,7 @@ func TestLockHolderSavesItsOutcomesBeforeItYieldsToStop(t *testing.T) {
 		defer holder.Wait()
 		holder.Go(func() {
 			c.runUnchecked(withID, onFleet, asSlowCaller, consulexec.OnExit(func(string, int) {
-				c.Kill("n01")
+				c.KillAgent("n01")
 				time.Sleep(time.Minute)
 			}))
 		})
@@ -443,8 +443,8 @@ func TestStopContactsOnlyNodesThatMayBeRunning(t *testing.T) {
 		var holder sync.WaitGroup
 		holder.Go(func() { c.runUnchecked(withID, onFleet, asSlowCaller) })
 		time.Sleep(5 * time.Second)
-		c.Kill("n01")
-		c.Kill("n02")
+		c.KillAgent("n01")
+		c.KillAgent("n02")
 
 		result, err := c.stop()
 		holder.Wait()

@@ -40,10 +40,10 @@ func runSelectionTests(t *testing.T, tests []selectionTest) {
 	// The instances of the service web have IDs that differ from its name.
 	nodes := []nodeSpec{
 		node("server", succeeds),
-		node("web-1", succeeds, rack("a"), exectest.WithNamedService("_nomad-1", "web", "v1")),
-		node("web-2", succeeds, rack("b"), exectest.WithNamedService("_nomad-2", "web", "v2")),
-		node("web-3", succeeds, rack("b"), exectest.WithNamedService("_nomad-3", "web", "v1")),
-		node("down", succeeds, rack("b"), down, exectest.WithNamedService("_nomad-5", "web")),
+		node("web-1", succeeds, rack("a"), exectest.WithServiceInstance("_nomad-1", "web", "v1")),
+		node("web-2", succeeds, rack("b"), exectest.WithServiceInstance("_nomad-2", "web", "v2")),
+		node("web-3", succeeds, rack("b"), exectest.WithServiceInstance("_nomad-3", "web", "v1")),
+		node("down", succeeds, rack("b"), down, exectest.WithServiceInstance("_nomad-5", "web")),
 		node("no-agent", succeeds, exectest.External()),
 	}
 
@@ -385,8 +385,8 @@ func TestDownNodeThatComesBackDoesNotRunTheCommand(t *testing.T) {
 		c.Fault(exectest.Fault{
 			Match: eventFires,
 			Do: func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-				c.Start("a")
-				time.AfterFunc(time.Second, func() { c.Kill("a") })
+				c.StartAgent("a")
+				time.AfterFunc(time.Second, func() { c.KillAgent("a") })
 				next.ServeHTTP(w, r)
 			},
 		})
@@ -407,7 +407,7 @@ func TestDownNodeThatComesBackDoesNotRunTheCommand(t *testing.T) {
 
 func TestCatalogExplainsWhyANodeIsSilent(t *testing.T) {
 	nodes := []nodeSpec{node("a", succeeds), node("b", succeeds, exectest.AckAfter(time.Hour))}
-	bDies := func(c *cluster) { time.AfterFunc(2*time.Second, func() { c.Kill("b") }) }
+	bDies := func(c *cluster) { time.AfterFunc(2*time.Second, func() { c.KillAgent("b") }) }
 	bLeaves := failing(healthReads, showOnly(`Node != "b"`))
 
 	runScenarios(t, []scenario{

@@ -54,7 +54,7 @@ func Dies(d time.Duration) exectest.Handler {
 	return func(ctx context.Context, j *exectest.Job) int {
 		fmt.Fprintln(j.Output, "begun")
 		sleep(ctx, d)
-		j.Die()
+		j.KillAgent()
 		return 0
 	}
 }

@@ -80,8 +80,8 @@ func TestNodeGetsTheCommand(t *testing.T) {
 				t.Errorf("the node got %q %q, want %q %q", job.Command, job.Args, test.wantCommand,
 					test.wantArgs)
 			}
-			if job.Prefix != "other/place" || job.Wait != 3*time.Second {
-				t.Errorf("prefix %q and heartbeat %v, want other/place and 3s", job.Prefix, job.Wait)
+			if job.Prefix != "other/place" || job.Heartbeat != 3*time.Second {
+				t.Errorf("prefix %q and heartbeat %v, want other/place and 3s", job.Prefix, job.Heartbeat)
 			}
 		})
 	}

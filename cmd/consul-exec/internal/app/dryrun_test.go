@@ -113,7 +113,7 @@ func TestDryRunPrintsTheRefusalOfTheRecord(t *testing.T) {
 		})
 
 		// Without the catalog the nodes are a guess, but the refusal is certain.
-		hideCatalog := exectest.Fault{Match: exectest.Path("GET", "/v1/health/"), Do: exectest.Denied}
+		hideCatalog := exectest.Fault{Match: exectest.Path("GET", "/v1/health/"), Do: exectest.Deny}
 		removeFault := p.cluster.Fault(hideCatalog)
 		check("-id=stopped -nodes=web-1", "… stopped by …\n")
 		p.check(t, call{
@@ -124,7 +124,7 @@ func TestDryRunPrintsTheRefusalOfTheRecord(t *testing.T) {
 		})
 		removeFault()
 
-		hideRecord := exectest.Fault{Match: exectest.Path("GET", "/v1/kv/"), Do: exectest.Denied}
+		hideRecord := exectest.Fault{Match: exectest.Path("GET", "/v1/kv/"), Do: exectest.Deny}
 		removeFault = p.cluster.Fault(hideRecord)
 		check("-id=new -nodes=web-1", "… permission denied…\n")
 		removeFault()

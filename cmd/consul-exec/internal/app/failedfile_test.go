@@ -152,7 +152,7 @@ func TestNodesFileReadsFailedFile(t *testing.T) {
 
 func TestFailedFileHasNodeThatTheCommandTookDown(t *testing.T) {
 	dies := func(_ context.Context, job *exectest.Job) int {
-		job.Die()
+		job.KillAgent()
 		return 0
 	}
 	withFleet(t, func(t *testing.T, p program) {

@@ -113,7 +113,7 @@ func TestFollowSurvivesAnOutage(t *testing.T) {
 		viewer.token = "viewer"
 		outage := exectest.Fault{
 			Match: func(r *http.Request) bool { return r.Header.Get("X-Consul-Token") == viewer.token },
-			Do:    exectest.Refuse,
+			Do:    exectest.RefuseConnection,
 		}
 
 		for duration, want := range outages {

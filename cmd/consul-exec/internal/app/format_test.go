@@ -248,7 +248,7 @@ func TestRawReportsReplayWithoutOutput(t *testing.T) {
 			call{name: "first success", flags: succeeds, stdout: "up\n"},
 			call{name: "first failure", flags: fails, status: 7})
 
-		p.cluster.Kill("fails")
+		p.cluster.KillAgent("fails")
 		p.check(t, call{
 			name:   "node is down",
 			flags:  fails,

@@ -162,7 +162,7 @@ func withFleet(t *testing.T, test func(*testing.T, program), extraNodes ...exect
 	dies := func(_ context.Context, job *exectest.Job) int {
 		io.WriteString(job.Output, "half")
 		time.Sleep(time.Second)
-		job.Die()
+		job.KillAgent()
 		return 0
 	}
 

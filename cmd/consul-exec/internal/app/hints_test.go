@@ -10,7 +10,7 @@ import (
 
 // hintedNodes are added to the fleet for the tests of suggestions.
 var hintedNodes = []exectest.Option{
-	exectest.Node("db-01", exectest.WithNamedService("pg-main", "postgres")),
+	exectest.Node("db-01", exectest.WithServiceInstance("pg-main", "postgres")),
 	exectest.Node("evil.\x1b[2J", exectest.WithService("trap.$(reboot)")),
 }
 
@@ -163,7 +163,7 @@ func TestReadOnlyTokenLearnsAllThatItLacks(t *testing.T) {
 
 	withFleet(t, func(t *testing.T, p program) {
 		p.run(t, "-id=a", "-nodes=web-1", "x")
-		p.cluster.Fault(exectest.Fault{Match: exectest.Path("PUT", "/v1/session/"), Do: exectest.Denied})
+		p.cluster.Fault(exectest.Fault{Match: exectest.Path("PUT", "/v1/session/"), Do: exectest.Deny})
 
 		for _, args := range []string{"-output-of=a", "-stop=a", "x"} {
 			got := p.run(t, args)

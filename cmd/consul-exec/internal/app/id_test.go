@@ -62,7 +62,7 @@ func TestOnlyNewOmitsReportedResults(t *testing.T) {
 	withFleet(t, func(t *testing.T, p program) {
 		p.check(t, whileDown...)
 
-		p.cluster.Start("down-1")
+		p.cluster.StartAgent("down-1")
 		p.check(t, afterRestart...)
 
 		time.Sleep(25 * time.Hour)
@@ -73,7 +73,7 @@ func TestOnlyNewOmitsReportedResults(t *testing.T) {
 			stderr: "consulexec: the ID has expired: …\n",
 		})
 
-		p.cluster.Fault(exectest.Fault{Do: exectest.Refuse})
+		p.cluster.Fault(exectest.Fault{Do: exectest.RefuseConnection})
 		p.check(t, call{name: "no Consul", flags: flags, status: 1, stderr: "… refused…\n"})
 	})
 }
@@ -268,7 +268,7 @@ func TestStopTakesExcludeAndReason(t *testing.T) {
 		interrupted := p
 		interrupted.timeout = time.Minute
 		interrupted.run(t, "-id=deploy", "-node=hangs", "x")
-		p.cluster.Kill("hangs")
+		p.cluster.KillAgent("hangs")
 
 		// The node may still be running the command. That matters more than the typo.
 		if got := p.run(t, "-stop=deploy", "-exclude=typo", "-reason=retired"); got.status != 3 {

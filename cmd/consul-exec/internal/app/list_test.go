@@ -99,7 +99,7 @@ func TestProgramSaysIfTheTokenCannotListNodes(t *testing.T) {
 		},
 	}
 	withFleet(t, func(t *testing.T, p program) {
-		p.cluster.Fault(exectest.Fault{Match: exectest.Path("GET", "/v1/health/"), Do: exectest.Denied})
+		p.cluster.Fault(exectest.Fault{Match: exectest.Path("GET", "/v1/health/"), Do: exectest.Deny})
 		p.stderrIsTerminal = true
 		p.check(t, calls...)
 	})

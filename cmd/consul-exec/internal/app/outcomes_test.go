@@ -99,7 +99,7 @@ func TestListingWithoutTheCatalogShowsTheNamesAndIsIncomplete(t *testing.T) {
 	const denied = "… permission denied…\n"
 
 	withFleet(t, func(t *testing.T, p program) {
-		p.cluster.Fault(exectest.Fault{Do: exectest.Denied})
+		p.cluster.Fault(exectest.Fault{Do: exectest.Deny})
 		p.check(t,
 			call{name: "list", flags: "-list -nodes=a,b", status: 3, stdout: "a\nb\n", stderr: denied},
 			call{

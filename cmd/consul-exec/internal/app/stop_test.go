@@ -44,7 +44,7 @@ func TestStopAccountsForEveryNode(t *testing.T) {
 
 func TestStopSaysWhatToDoAboutALostNode(t *testing.T) {
 	withHangingRollout(t, func(t *testing.T, p program) {
-		p.cluster.Kill("hangs")
+		p.cluster.KillAgent("hangs")
 
 		p.onTerminal().checkView(t, "-stop=deploy", outcome{
 			status: 3,
@@ -57,7 +57,7 @@ func TestStopSaysWhatToDoAboutALostNode(t *testing.T) {
 
 func TestStopDoesNotClaimWhatItHasNotDone(t *testing.T) {
 	withHangingRollout(t, func(t *testing.T, p program) {
-		p.cluster.Fault(exectest.Fault{Do: exectest.Refuse})
+		p.cluster.Fault(exectest.Fault{Do: exectest.RefuseConnection})
 
 		p.checkView(t, "-stop=deploy", outcome{
 			status: 1,
