@@ -18,19 +18,13 @@ import (
 
 // This file is the code of docs/testing.md, which quotes it.
 
-func reloadNginx(ctx context.Context, client *api.Client) (reloaded []string, err error) {
-	result, err := consulexec.Run(ctx, "sudo -n systemctl reload nginx",
+func reloadNginx(ctx context.Context, client *api.Client) (*consulexec.Result, error) {
+	return consulexec.Run(ctx, "sudo -n systemctl reload nginx",
 		consulexec.WithClient(client),
 		consulexec.WithService("nginx"),
 		consulexec.WithBatches("1"),
 		consulexec.WithCommandTimeout(time.Minute),
 	)
-	for _, node := range result.Nodes {
-		if node.Err == nil {
-			reloaded = append(reloaded, node.Node)
-		}
-	}
-	return reloaded, err
 }
 
 func TestReloadsOnlyNodesWithNginx(t *testing.T) {
@@ -42,10 +36,14 @@ func TestReloadsOnlyNodesWithNginx(t *testing.T) {
 	)
 	defer srv.Close()
 
-	reloaded, err := reloadNginx(t.Context(), srv.Client())
+	result, err := reloadNginx(t.Context(), srv.Client())
 
 	if err != nil {
 		t.Fatal(err)
+	}
+	var reloaded []string
+	for _, node := range result.Nodes {
+		reloaded = append(reloaded, node.Node)
 	}
 	if want := []string{"web-1", "web-2"}; !slices.Equal(reloaded, want) {
 		t.Errorf("reloaded %q, want %q", reloaded, want)
@@ -86,11 +84,10 @@ func TestReloadGivesUpOnHangingCommand(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		srv := newNginxCluster(t, exectest.Run(exectest.NeverExit))
 
-		_, err := reloadNginx(t.Context(), srv.Client())
+		result, err := reloadNginx(t.Context(), srv.Client())
 
-		const want = "web-1: exit status 124 (timed out after 1m0s)"
-		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("got the error %v, want one with %q", err, want)
+		if web1, _ := result.Node("web-1"); err == nil || !web1.TimedOut {
+			t.Errorf("got the error %v, want web-1 to time out", err)
 		}
 	})
 }
@@ -102,32 +99,34 @@ func TestReloadWithFailingNode(t *testing.T) {
 	}
 
 	tests := []struct {
-		name         string
-		web1         exectest.NodeOption
-		wantReloaded []string
-		wantErr      string
+		name     string
+		web1     exectest.NodeOption
+		wantWeb1 consulexec.State
+		wantWeb2 consulexec.State
 	}{
 		{
-			name:    "the command fails",
-			web1:    exectest.Run(exectest.Answer("invalid configuration\n", 1)),
-			wantErr: "web-1: exit status 1",
+			name:     "the command fails",
+			web1:     exectest.Run(exectest.Answer("invalid configuration\n", 1)),
+			wantWeb1: consulexec.StateExited,
+			wantWeb2: consulexec.StateSkipped,
 		},
 		{
-			name:    "the agent crashes during the command",
-			web1:    exectest.Run(crashes),
-			wantErr: "web-1: lost",
+			name:     "the agent crashes during the command",
+			web1:     exectest.Run(crashes),
+			wantWeb1: consulexec.StateLost,
+			wantWeb2: consulexec.StateSkipped,
 		},
 		{
-			name:         "the node is down",
-			web1:         exectest.Down(),
-			wantReloaded: []string{"web-2"},
-			wantErr:      "1 of 2 nodes is down",
+			name:     "the node is down",
+			web1:     exectest.Down(),
+			wantWeb1: consulexec.StateDown,
+			wantWeb2: consulexec.StateExited,
 		},
 		{
-			name:         "the node is up but silent",
-			web1:         exectest.ExecDisabled(),
-			wantReloaded: []string{"web-2"},
-			wantErr:      "web-1: no response",
+			name:     "the node is up but silent",
+			web1:     exectest.ExecDisabled(),
+			wantWeb1: consulexec.StateNoResponse,
+			wantWeb2: consulexec.StateExited,
 		},
 	}
 	for _, test := range tests {
@@ -135,13 +134,16 @@ func TestReloadWithFailingNode(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				srv := newNginxCluster(t, test.web1)
 
-				reloaded, err := reloadNginx(t.Context(), srv.Client())
+				result, err := reloadNginx(t.Context(), srv.Client())
 
-				if !slices.Equal(reloaded, test.wantReloaded) {
-					t.Errorf("reloaded %q, want %q", reloaded, test.wantReloaded)
+				if err == nil {
+					t.Error("got no error")
 				}
-				if err == nil || !strings.Contains(err.Error(), test.wantErr) {
-					t.Errorf("got the error %v, want one with %q", err, test.wantErr)
+				if web1, _ := result.Node("web-1"); web1.State != test.wantWeb1 {
+					t.Errorf("web-1 is %v, want %v", web1.State, test.wantWeb1)
+				}
+				if web2, _ := result.Node("web-2"); web2.State != test.wantWeb2 {
+					t.Errorf("web-2 is %v, want %v", web2.State, test.wantWeb2)
 				}
 			})
 		})
