@@ -7,8 +7,10 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -78,6 +80,39 @@ func TestEventTypeIsEncodedAsOneWord(t *testing.T) {
 			checkEqual(t, "String", eventType.String(), word)
 		})
 	}
+}
+
+// wordsOf returns the words for the constants of a type, in the order of their values.
+func wordsOf[T ~int](names enumNames[T]) string {
+	var words []string
+	for value := T(1); ; value++ {
+		word, err := names.marshal(value)
+		if err != nil {
+			return strings.Join(words, " ")
+		}
+		words = append(words, string(word))
+	}
+}
+
+// These lists may only grow. Constants are added at the end, because package gob encodes their values.
+func TestReleasedWordsStay(t *testing.T) {
+	checkEqual(t, "State", wordsOf(stateNames), "no_response running exited lost skipped killed down pending")
+	checkEqual(t, "RunState", wordsOf(runStateNames),
+		"stopped running at_gate ended expired interrupted halted")
+	checkEqual(t, "EventType", wordsOf(eventTypeNames),
+		"targets submit ack output heartbeat exit lost batch health_wait unhealthy")
+	checkEqual(t, "error_is", strings.Join(slices.Sorted(maps.Keys(sentinels)), " "),
+		"canceled deadline_exceeded failure_limit id_conflict id_expired invalid_record no_targets "+
+			"output_missing permission_denied refused stopped survivors unavailable unknown_id")
+}
+
+func TestUnknownFieldsAreIgnored(t *testing.T) {
+	const node = `{"novelty":1,"node":"a"}`
+	const run = `{"novelty":1,"nodes":[` + node + `]}`
+
+	checkEqual(t, "Event", mustUnmarshal[Event](t, node).Node, "a")
+	checkEqual(t, "Result", mustUnmarshal[Result](t, run).Nodes[0].Node, "a")
+	checkEqual(t, "RunStatus", mustUnmarshal[RunStatus](t, run).Nodes[0].Node, "a")
 }
 
 func TestMarshalTextRejectsUnknownValues(t *testing.T) {
