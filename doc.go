@@ -100,12 +100,19 @@
 // Commands that have started keep running, unless you use [WithKillOnCancel].
 // [ErrFailureLimit] says that failures have halted a rollout, and [ErrStopped] that [Stop]
 // has ended it. Stop, [Status] and [OutputOf] fail with [ErrUnknownID] if no call has used
-// the ID. [ErrInvalidRecord] says that the record of an ID is damaged or of another version.
+// the ID. [ErrInvalidRecord] says that the record of an ID is damaged or needs a newer release.
 //
 // For one node, look at [NodeResult.State] and at the exit code. errors.Is finds
 // [ErrRefused], [ErrOutputMissing] and [ErrSurvivors] in the node's error, and [errors.As] an
 // [*UnhealthyError], which may come with the exit code 0. The texts of all errors are for people, and
 // may change.
+//
+// # Compatibility
+//
+// Programs that use different releases of this package can share a run with an ID. Later releases may
+// add fields to structs, and constants to types such as [State] and [EventType]. So name the fields in a
+// literal, and do not take an unknown state for a success. docs/maintaining.md in the repository says
+// what a release freezes.
 //
 // # The runner
 //

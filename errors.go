@@ -51,7 +51,7 @@ var ErrStopped = idempotency.ErrStopped
 // An ID is also unknown again if its calls have ended without starting the command on any node.
 var ErrUnknownID = idempotency.ErrUnknown
 
-// ErrInvalidRecord means that the record of an ID is damaged, or is of another version of this
+// ErrInvalidRecord means that the record of an ID is damaged, or needs a newer release of this
 // package. The text of the error names it in Consul's KV store. [Status] and [OutputOf] refuse any
 // damaged key, but a run does so only if it cannot safely continue.
 var ErrInvalidRecord = idempotency.ErrInvalid
