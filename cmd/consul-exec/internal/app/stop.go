@@ -19,6 +19,9 @@ const briefStop = 3 * time.Second
 // stop carries out -stop, and returns the exit status.
 func (a *App) stop(ctx context.Context) int {
 	result, err := a.stopPatiently(ctx)
+	if result.Started.IsZero() {
+		return a.fail(err) // a flag is invalid
+	}
 
 	// Only the record has the nodes that never started. It also says whether a failed call has got as
 	// far as stopping the ID.
@@ -33,20 +36,33 @@ func (a *App) stop(ctx context.Context) int {
 		isStopped = true
 	}
 
+	exitStatus := stopStatus(ctx, result, hasTypo)
 	excluded := addUnstarted(result, status)
 	if a.Config.Format == cmdline.FormatJSON {
-		format.PrintJSON(a.Screen, result)
+		format.PrintJSONSummary(a.Screen, result, exitStatus)
 	} else if isStopped {
 		format.PrintStop(a.Screen, a.Config.StopID, result.Nodes, excluded)
 	}
 	if isStopped && statusErr != nil && ctx.Err() == nil {
 		a.Screen.Log("the nodes that never started are not listed: " + statusErr.Error())
 	}
-	if err == nil {
+	if err != nil {
+		a.explainFailedStop(ctx, result, isStopped)
+	}
+	return exitStatus
+}
+
+// stopStatus returns the exit status for the result of Stop. hasTypo says that -exclude names an
+// unknown node.
+func stopStatus(ctx context.Context, result *consulexec.Result, hasTypo bool) int {
+	var interrupt Interrupt
+	if errors.As(context.Cause(ctx), &interrupt) {
+		return interrupt.Status()
+	}
+	if result.Err() == nil {
 		return statusOK
 	}
 
-	a.explainFailedStop(ctx, result, isStopped)
 	isOnlyTypo := hasTypo && !slices.ContainsFunc(result.Nodes, mayRun)
 	if ctx.Err() == nil && result.Submitted && !isOnlyTypo {
 		return statusIncomplete // the command may still be running somewhere

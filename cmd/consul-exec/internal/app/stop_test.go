@@ -36,9 +36,16 @@ func TestStopAccountsForEveryNode(t *testing.T) {
 		p.checkView(t, "-stop=deploy", outcome{stdout: page})
 		p.checkView(t, "-stop=deploy", outcome{stdout: page})
 		p.checkView(t, "-stop=deploy -format=json", outcome{
-			stdout: `{…"nodes":[{"node":"down-1","state":"down"…{"node":"hangs","state":"killed"…` +
+			stdout: `{"type":"summary","time":"…Z","status":0,"seconds":…` +
+				`"nodes":[{"node":"down-1","state":"down"…{"node":"hangs","state":"killed"…` +
 				`{"node":"web-2","state":"skipped"…}` + "\n",
 		})
+		p.checkView(t, "-stop=unused -format=json", outcome{
+			status: 1,
+			stdout: `{"type":"summary",…"status":1,…"error_is":["unknown_id"],…"nodes":[]}` + "\n",
+			stderr: "…nothing was stopped……",
+		})
+		p.checkView(t, "-stop=deploy -format=json -prefix=../x", outcome{status: 1, stderr: "…-prefix…\n"})
 	})
 }
 

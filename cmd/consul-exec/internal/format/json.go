@@ -73,6 +73,12 @@ func (p *jsonPrinter) End(result *consulexec.Result, err error, status int) {
 	}
 }
 
+// PrintJSONSummary prints the summary of a call that has no events. status is the program's exit status.
+func PrintJSONSummary(s *screen.Screen, result *consulexec.Result, status int) {
+	printer := jsonPrinter{screen: s}
+	printer.End(result, result.Err(), status)
+}
+
 // ErrorNames returns the names that the library's JSON has for what errors.Is finds in err.
 func ErrorNames(err error) []string {
 	var object struct {
