@@ -790,8 +790,10 @@ func WithRecovery(d time.Duration) Option {
 //
 // The calls share a record in Consul's KV store. Each ack and outcome is saved there within two
 // seconds, unless Consul fails or is slow, or thousands arrive at once. The record shows the ID,
-// the user, the reason and the options below, but never the command. If it is deleted, or an older
-// snapshot of Consul is restored, nodes may run the command again and [Stop] is undone.
+// the user, the reason and the options below, but never the command. If it is deleted, nodes may run
+// the command again. Restoring a snapshot of Consul undoes a later [Stop], and nodes that have started
+// the command since the snapshot may run it again. They do not if the snapshot has an ack for the ID
+// and they still have the run's files, which a reboot can remove.
 //
 // A call may change a safeguard of earlier calls, but not leave it out. There are four:
 //
