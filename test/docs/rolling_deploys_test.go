@@ -213,13 +213,34 @@ func TestRollingDeployCannotContinueAfterStop(t *testing.T) {
 	srv := startRollingDeployCluster(t, failsToRestart, restarts)
 
 	runWithDeployScript(t, srv, rollingDeployBlock(t, "-id=deploy-57"), 2)
-	runWithDeployScript(t, srv, rollingDeployBlock(t, "-stop=deploy-57"), 0)
+	runWithDeployScript(t, srv, rollingDeployBlock(t, "-stop=deploy-57\n"), 0)
 	result := runWithDeployScript(t, srv, rollingDeployBlock(t, "-max-failures=2 - <deploy.sh"), 1)
 
 	if !strings.Contains(result.stderr, "stopped by") {
 		t.Errorf("want the stop as the reason on standard error, got %v", result)
 	}
 	checkDeployedTo(t, srv, []string{"web-01"})
+}
+
+func TestRollingDeployStopInTheSecondBatchPrintsWhatThePageShows(t *testing.T) {
+	t.Parallel()
+	srv := startRollingDeployCluster(t, restarts, exectest.NeverExit)
+
+	const stopInSecondBatch = `
+		{ %s } >&2 &
+		until consul-exec -status=deploy-57 | grep -q '^running: *web-.02-03'; do
+			kill -0 $! || exit
+			sleep 0.2
+		done
+		%s`
+	script := fmt.Sprintf(stopInSecondBatch,
+		rollingDeployBlock(t, "-id=deploy-57"), rollingDeployBlock(t, "-stop=deploy-57\n"))
+	result := runWithDeployScript(t, srv, script, 0)
+
+	if want := rollingDeployBlock(t, "will never run"); result.stdout != want {
+		t.Errorf("-stop has ended with %vwant what the page shows:\n%s", result, want)
+	}
+	checkDeployedTo(t, srv, webNodeNames(1, 3))
 }
 
 func TestRollingDeployStartsAllTheRestIfAskedTo(t *testing.T) {

@@ -22,6 +22,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -60,7 +61,7 @@ func TestGuidesLeadToARollingDeploy(t *testing.T) {
 	reader := anonymous.withToken(t, createReaderToken(t, admin))
 	admin.run(t, productionBlock(t, "policy create -name=consulexec-agent"), 0)
 	c.updateAgentTokens(t, admin, "ops-1", "web-01")
-	c.createAgentToken(t, admin)
+	agentToken := c.createAgentToken(t, admin)
 
 	t.Run("the clients run commands", func(t *testing.T) {
 		t.Parallel()
@@ -114,6 +115,18 @@ func TestGuidesLeadToARollingDeploy(t *testing.T) {
 		checkEachNodePrinted(t, output, guideWebNodes, ": secret")
 	})
 
+	t.Run("an agent's token cannot touch the records", func(t *testing.T) {
+		t.Parallel()
+		call := user.start(t, "consul-exec -id=protected-1 -nodes=web-02 'echo started; sleep 4321'")
+		call.waitForOutput(t, "web-02: started")
+
+		checkRecordsAreDenied(t, c.agents.Client("web-02").KV(), agentToken)
+
+		reader.run(t, "consul-exec -status=protected-1", 4)
+		user.run(t, "consul-exec -stop=protected-1 | grep 'killed: *web-02'", 0)
+		call.checkEnd(t, 1, "stopped by")
+	})
+
 	t.Run("rollouts restart the service by sudo", func(t *testing.T) {
 		if c.packagingErr != nil {
 			t.Skip("this machine cannot start agents as HashiCorp's packages do: ", c.packagingErr)
@@ -124,6 +137,7 @@ func TestGuidesLeadToARollingDeploy(t *testing.T) {
 		checkSudoAllowsOnlyItsCommand(t, c, user)
 		checkRollingDeployGuide(t, c, user)
 		checkRollingExample(t, c, user)
+		checkFollowResumeAndStop(t, c, user, reader)
 	})
 }
 
@@ -142,6 +156,47 @@ func checkEachNodePrinted(t *testing.T, output string, nodes []string, pattern s
 		if !line.MatchString(output) {
 			t.Errorf("want a line that matches %q, got:\n%s", line, output)
 		}
+	}
+}
+
+// checkRecordsAreDenied checks that an agent's token works below _rexec/, but not on the records and
+// their indexes. kv has a token that may read them.
+func checkRecordsAreDenied(t *testing.T, kv *api.KV, agentToken string) {
+	write := &api.WriteOptions{Token: agentToken}
+	query := &api.QueryOptions{Token: agentToken}
+	transact := func(verb api.KVOp, key string) error {
+		applied, response, _, err := kv.Txn(api.KVTxnOps{{Verb: verb, Key: key}}, query)
+		if err == nil && !applied {
+			return errors.New(response.Errors[0].What)
+		}
+		return err
+	}
+	checkDenied := func(action, key string, err error) {
+		if !errorContains(err, "Permission denied") {
+			t.Errorf("%s %q: got the error %v, want it denied", action, key, err)
+		}
+	}
+	checkErrorText(t, transact(api.KVDeleteTree, "_rexec/other/"), "")
+
+	keys, _, err := kv.Keys("_rexec/ids/", "", nil)
+	if len(keys) == 0 {
+		t.Fatalf("found no record (error %v), want at least one", err)
+	}
+	for _, key := range append(keys, "_rexec/ids/forged/head") {
+		_, _, err := kv.Get(key, query)
+		checkDenied("read", key, err)
+		_, err = kv.Put(&api.KVPair{Key: key}, write)
+		checkDenied("write", key, err)
+		_, err = kv.Delete(key, write)
+		checkDenied("delete", key, err)
+		checkDenied("write in a transaction", key, transact(api.KVSet, key))
+		checkDenied("delete in a transaction", key, transact(api.KVDelete, key))
+	}
+
+	for _, prefix := range []string{"", "_rexec/", "_rexec/ids", "_rexec/ids/", "_rexec/ids/expires/"} {
+		_, err := kv.DeleteTree(prefix, write)
+		checkDenied("delete the tree", prefix, err)
+		checkDenied("delete the tree in a transaction", prefix, transact(api.KVDeleteTree, prefix))
 	}
 }
 
@@ -171,13 +226,62 @@ func checkRollingDeployGuide(t *testing.T, c *hardenedCluster, user guideShell) 
 	checkEachNodePrinted(t, output, []string{"web-01"}, ": unhealthy: check service:web is critical")
 	c.checkNewRestarts(t, "web-01")
 	user.run(t, block("-id=deploy-57"), 2)
-	user.run(t, block("-stop=deploy-57"), 0)
+	user.run(t, block("-stop=deploy-57\n"), 0)
 	c.checkNewRestarts(t)
 
 	// The fix reaches all nodes of the service, under a new ID.
 	c.defineWebService(t, healthyURL, api.HealthPassing)
 	user.run(t, strings.Replace(block("-id=deploy-57"), "deploy-57", "deploy-58", 1), 0)
 	c.checkNewRestarts(t, guideWebNodes...)
+}
+
+// checkFollowResumeAndStop takes one rollout through the guide's steps from "Roll out" to "Stop a
+// rollout", while reader follows it. It needs deploy.sh and a healthy service, and leaves that in
+// maintenance on web-02.
+func checkFollowResumeAndStop(t *testing.T, c *hardenedCluster, user, reader guideShell) {
+	block := func(text string) string {
+		return strings.Replace(testutil.DocBlock(t, rollingPage, text), "deploy-57", "deploy-59", 1)
+	}
+	rollOut := func(minHealthyTime string) *guideTerminal {
+		return user.start(t, strings.Replace(block("-id=deploy-57"), "30s", minHealthyTime, 1))
+	}
+
+	// Ctrl-C comes while the rollout waits for its canary.
+	rollout := rollOut("1h")
+	rollout.waitForOutput(t, "waiting for web-01 to stay healthy")
+	follower := reader.start(t, block("-follow=deploy-57"))
+	for line := range strings.Lines(block("at gate (health)")) {
+		_, change, _ := strings.Cut(line, "  ") // after the time
+		follower.waitForOutput(t, strings.Replace(change, "web-[02-20]", "web-02", 1))
+	}
+	if err := rollout.cmd.Process.Signal(syscall.SIGINT); err != nil {
+		t.Fatal(err)
+	}
+	rollout.checkEnd(t, 130, block("Paused:"))
+	follower.checkEnd(t, 3, "interrupted")
+	reader.run(t, block("-status=deploy-57"), 3)
+	c.checkNewRestarts(t, "web-01")
+
+	// The resumed rollout reaches web-02, whose maintenance holds it up until it is stopped.
+	if err := c.agents.Client("web-02").Agent().EnableServiceMaintenance("web", ""); err != nil {
+		t.Fatal(err)
+	}
+	waitUntil(t, "the catalog shows the maintenance", func() bool {
+		checks, _, _ := c.agents.Client("srv-1").Health().Checks("web", nil)
+		return checks.AggregatedStatus() == api.HealthMaint
+	})
+	rollout = rollOut("1ms")
+	rollout.waitForOutput(t, "waiting for web-02 to become healthy")
+	follower = reader.start(t, block("-follow=deploy-57"))
+	follower.waitForOutput(t, "at gate (health)")
+	c.checkNewRestarts(t, "web-02")
+
+	reader.run(t, block("-stop=deploy-57\n"), 1)
+	user.run(t, block("-stop=deploy-57\n"), 0)
+	rollout.checkEnd(t, 1, "stopped by")
+	follower.checkEnd(t, 3, "stopped")
+	rollOut("1ms").checkEnd(t, 1, "stopped by")
+	c.checkNewRestarts(t)
 }
 
 // defineWebService follows "Give the service a health check", with a token, another URL and a shorter
@@ -385,11 +489,12 @@ func (c *hardenedCluster) updateAgentTokens(t *testing.T, admin guideShell, node
 	}
 }
 
-// createAgentToken follows the guide for web-02, which has no token.
-func (c *hardenedCluster) createAgentToken(t *testing.T, admin guideShell) {
+// createAgentToken follows the guide for web-02, which has no token, and returns the new secret.
+func (c *hardenedCluster) createAgentToken(t *testing.T, admin guideShell) string {
 	secret := secretID(t, admin.run(t, productionBlock(t, "-node-identity=web-02"), 0))
 	config := strings.Replace(productionBlock(t, "AGENT_SECRET_ID"), "AGENT_SECRET_ID", secret, 1)
 	c.reconfigure(t, "agent-token.hcl", config, "web-02")
+	return secret
 }
 
 // secretID returns the token in the output of "consul acl token create".
@@ -478,14 +583,20 @@ func (s guideShell) withToken(t *testing.T, secret string) guideShell {
 	return s
 }
 
+// command returns a command that runs a script in the shell.
+func (s guideShell) command(t *testing.T, script string) *exec.Cmd {
+	cmd := exec.CommandContext(t.Context(), "sh", "-ec", s.profile+script)
+	cmd.Dir = s.dir
+	cmd.Env = s.env
+	return cmd
+}
+
 // run runs a script, and returns its standard output and standard error. It ends the test
 // unless the script exits with wantStatus.
 func (s guideShell) run(t *testing.T, script string, wantStatus int) string {
 	t.Helper()
 
-	cmd := exec.CommandContext(t.Context(), "sh", "-ec", s.profile+script)
-	cmd.Dir = s.dir
-	cmd.Env = s.env
+	cmd := s.command(t, script)
 	output, err := cmd.CombinedOutput()
 
 	if status := cmd.ProcessState.ExitCode(); status != wantStatus {
@@ -501,6 +612,74 @@ func (s guideShell) checkOutput(t *testing.T, script, want string) {
 
 	if got := s.run(t, script, 0); got != want {
 		t.Errorf("%s\nprinted %q, want %q", script, got, want)
+	}
+}
+
+// A guideTerminal is a program that keeps running while the user types in another terminal.
+type guideTerminal struct {
+	cmd   *exec.Cmd
+	log   string        // the file with its standard output and standard error
+	ended chan struct{} // closed once cmd has its ProcessState
+}
+
+// start starts a single command in the background. It is killed when the test ends.
+func (s guideShell) start(t *testing.T, command string) *guideTerminal {
+	t.Helper()
+
+	log, err := os.Create(filepath.Join(t.TempDir(), "log"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer log.Close()
+
+	cmd := s.command(t, "exec "+command)
+	cmd.Stdout = log
+	cmd.Stderr = log
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+
+	terminal := &guideTerminal{cmd: cmd, log: log.Name(), ended: make(chan struct{})}
+	go func() {
+		defer close(terminal.ended)
+		_ = cmd.Wait() // checkEnd looks at the status
+	}()
+	t.Cleanup(func() {
+		<-terminal.ended
+		if t.Failed() {
+			t.Logf("%s\nhas printed:\n%s", command, terminal.output(t))
+		}
+	})
+	return terminal
+}
+
+func (g *guideTerminal) output(t *testing.T) string {
+	t.Helper()
+
+	output, err := os.ReadFile(g.log)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(output)
+}
+
+func (g *guideTerminal) waitForOutput(t *testing.T, text string) {
+	t.Helper()
+	waitUntil(t, "the program prints "+text, func() bool { return strings.Contains(g.output(t), text) })
+}
+
+// checkEnd waits until the program has ended. It checks the status that a shell would report, and that
+// the output contains wantText.
+func (g *guideTerminal) checkEnd(t *testing.T, wantStatus int, wantText string) {
+	t.Helper()
+	waitUntilClosed(t, "the program has ended", g.ended)
+
+	status := g.cmd.ProcessState.ExitCode()
+	if end := g.cmd.ProcessState.Sys().(syscall.WaitStatus); end.Signaled() {
+		status = 128 + int(end.Signal())
+	}
+	if output := g.output(t); status != wantStatus || !strings.Contains(output, wantText) {
+		t.Errorf("got the status %d, want %d and %q in:\n%s", status, wantStatus, wantText, output)
 	}
 }
 
