@@ -39,7 +39,8 @@
 //     to, key:write on the prefix "_rexec/", event:write on "_rexec" and node:read
 //     on all nodes. [WithService], [WithServiceIDRegexp], [WithDatacenter] and
 //     [WithoutServers] also need service:read.
-//   - The token of each agent needs key:write on the prefix "_rexec/".
+//   - The token of each agent needs key:write on the prefix "_rexec/". Deny it the
+//     prefix "_rexec/ids/", which has the records of [WithID].
 //   - A token for [Status] and [ListRuns] needs only key:read on the prefix "_rexec/ids/".
 //
 // Whoever has the run's token can then run any command as the agents' user.

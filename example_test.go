@@ -587,7 +587,7 @@ func ExampleListRuns() {
 			continue // one damaged record should not hide the others
 		}
 
-		// Every agent can write to a record, so its texts are quoted.
+		// Others have written the texts of a record, so they are quoted.
 		fmt.Printf("%q: %v, %d of %d succeeded\n", run.ID, run.State, run.Succeeded, run.Total)
 		shown++
 		if shown == 2 {

@@ -43,8 +43,8 @@ type SafeguardError struct {
 	Options []OptionValue
 }
 
-// An OptionValue is an option with its arguments, as the record of an ID keeps it. Every agent can
-// write to that record, so escape the texts before you display them.
+// An OptionValue is an option with its arguments, as the record of an ID keeps it. Whoever may write
+// to that record controls the texts, so escape them before you display them.
 type OptionValue struct {
 	// Name is the name of the option, such as "WithBatches".
 	Name string `json:"name"`

@@ -79,8 +79,8 @@ const (
 // A RunStatus is what the record of an idempotent run says about it, for all of its calls together.
 // See [Status] and [ListRuns]. It can be encoded as JSON or by package gob.
 //
-// Every agent can write to the record, unless ACLs prevent it. So escape the texts, including the
-// names of nodes, before you display them. The texts of errors have no control characters.
+// Whoever may run commands can write to the record, and its errors quote the nodes. So escape the texts,
+// including the names of nodes, before you display them. The texts of errors have no control characters.
 type RunStatus struct {
 	// ID is the ID of [WithID].
 	ID string `json:"id"`

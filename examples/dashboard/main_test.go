@@ -416,7 +416,7 @@ func (s *site) headKey() string {
 	return ""
 }
 
-// forgeHead changes a text in the record of the cluster's only run, as any agent can.
+// forgeHead changes a text in the record of the cluster's only run, as any caller can.
 func (s *site) forgeHead(field, text string) {
 	s.t.Helper()
 

@@ -41,8 +41,8 @@
 //
 // [ReadStatus], [List] and [Record.Peek] look at records without the lock, and write nothing.
 //
-// Every agent can write to these keys. So nothing that is read from them is trusted to be part
-// of a key or of a shell program before it has been checked.
+// Every caller can write to these keys, and so can every agent unless ACLs deny it. So nothing that is
+// read from them is trusted to be part of a key or of a shell program before it has been checked.
 package idempotency
 
 import (

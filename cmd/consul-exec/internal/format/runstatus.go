@@ -16,7 +16,7 @@ import (
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 )
 
-// Every text in a RunStatus comes from keys that any agent can write.
+// Every text in a RunStatus comes from other callers or from the nodes.
 
 // labelWidth fits the longest label, "no response:".
 const labelWidth = 12
