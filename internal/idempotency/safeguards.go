@@ -144,6 +144,11 @@ func parseAcceptedCall(value []byte, index uint64) (acceptedCall, bool) {
 	return call, digestPattern.MatchString(call.Selection)
 }
 
+// namesItsNodes reports whether the call has WithNodes.
+func (c acceptedCall) namesItsNodes() bool {
+	return slices.ContainsFunc(c.Options, func(option Option) bool { return option.Name == "WithNodes" })
+}
+
 // numSafeguards returns how many safeguards the call has.
 func (c acceptedCall) numSafeguards() int {
 	count := 0

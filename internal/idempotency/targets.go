@@ -20,8 +20,12 @@ const (
 	maxPageTargets   = 500
 	maxPageNameBytes = 16 << 10
 	maxDetailLength  = 100 // bytes
-	maxSelections    = 16  // of one target
 )
+
+// maxSelections is the length up to which calls with WithNodes add to the selections of a target. A loop
+// that computes its names may have a new selection in each call, until a page no longer fits into a
+// transaction. Unlike others, such a call notices without the record that one of its nodes has left.
+const maxSelections = 16
 
 // A TargetState says why a selected node has not started the command.
 type TargetState string
@@ -44,8 +48,8 @@ type Target struct {
 
 // A targetStatus is what the record says about a name.
 type targetStatus struct {
-	// Selections has the digests of the selections that wait for the node, from the oldest. Without any,
-	// the node is dropped: it is no part of the run, and its name is only known not to be a typo.
+	// Selections has the sorted digests of the selections that wait for the node. Without any, the
+	// node is dropped: it is no part of the run, and its name is only known not to be a typo.
 	//
 	// The targets of a group share the slice, so it is copied before each change.
 	Selections []string `json:",omitempty"`
@@ -95,8 +99,8 @@ type target struct {
 	targetStatus
 }
 
-// selectBy records that a call with this selection and WithMaxNodes waits for the node.
-func (t *target) selectBy(selection string, maxNodes int) {
+// selectBy records that a call with this WithMaxNodes waits for the node.
+func (t *target) selectBy(call acceptedCall, maxNodes int) {
 	switch {
 	case len(t.Selections) == 0:
 		t.State = Pending
@@ -107,14 +111,12 @@ func (t *target) selectBy(selection string, maxNodes int) {
 		t.MaxNodes = max(t.MaxNodes, maxNodes)
 	}
 
-	if slices.Contains(t.Selections, selection) {
+	if len(t.Selections) >= maxSelections && call.namesItsNodes() {
 		return
 	}
-
-	// A loop that computes the names of WithNodes may have a new selection in each call, which never
-	// comes back. So at the limit, the newest gives way.
-	kept := t.Selections[:min(len(t.Selections), maxSelections-1)]
-	t.Selections = append(slices.Clone(kept), selection)
+	if i, found := slices.BinarySearch(t.Selections, call.Selection); !found {
+		t.Selections = slices.Insert(slices.Clone(t.Selections), i, call.Selection)
+	}
 }
 
 // deselectBy records that a selection no longer waits for the node.
@@ -188,6 +190,7 @@ func (l *targetList) parsePage(key string, value []byte) bool {
 			return false
 		}
 		status.Reason = truncateReason(status.Reason)
+		slices.Sort(status.Selections)
 		for _, name := range group.Names {
 			if len(p.targets) == maxPageTargets {
 				return false

@@ -134,7 +134,7 @@ func (w *Writer) SetTargets(targets []Target) {
 // updateTarget applies what this call knows about a node that it selects. w.mu must be held.
 func (w *Writer) updateTarget(t *target, update Target) {
 	r := w.record
-	t.selectBy(r.own.Selection, r.call.MaxNodes)
+	t.selectBy(r.own, r.call.MaxNodes)
 	t.WasListed = t.WasListed || update.IsListed
 	if !r.isAwaited(t) {
 		return // WithMaxNodes does not need the node, so it is not missed

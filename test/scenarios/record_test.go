@@ -788,22 +788,28 @@ func TestFiveCronCallersSendOneMail(t *testing.T) {
 }
 
 // A page that kept growing would no longer fit into a transaction, and no call could start a node.
-func TestPageDoesNotGrowWithEachSelection(t *testing.T) {
+func TestPageDoesNotGrowWithEachListOfNames(t *testing.T) {
 	withCluster(t, withAgents(uniformFleet(2, succeeds), down, 2), func(t *testing.T, c *cluster) {
-		c.rollOut()
+		byName := func(i int) options {
+			another := consulexec.WithNodeRegexp(fmt.Sprint("^n|x", i))
+			return options{consulexec.WithNodes("n01", "n02"), another}
+		}
 
 		var sizes []int
 		for i := range 20 {
-			c.runUnchecked(withID, consulexec.WithNodeRegexp(fmt.Sprint("n02|x", i)))
+			c.rollOut(byName(i)...)
 			sizes = append(sizes, len(c.recordValue("targets/0")))
 		}
 		if sizes[19] != sizes[15] {
 			t.Errorf("the page had the sizes %v, want it to stop growing", sizes)
 		}
 
-		// The first selection and the last still miss the node.
+		// Each selection still misses the node when it has left, also one that comes after all those.
+		c.rollOut()
 		c.Leave("n02")
 		checkStates(t, c.rollOut(), "n01: exit 0, n02: down")
-		checkStates(t, c.rollOut(consulexec.WithNodeRegexp("n02|x19")), "n01: exit 0, n02: down")
+		for i := range 20 {
+			checkStates(t, c.rollOut(byName(i)...), "n01: exit 0, n02: down")
+		}
 	})
 }
