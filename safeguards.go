@@ -39,7 +39,6 @@ type SafeguardError struct {
 	Missing []Safeguard
 
 	// Options has the safeguards of the ID. They are those of the last call that has changed them.
-	// It lacks any option that only a later release has.
 	Options []OptionValue
 }
 
@@ -52,7 +51,8 @@ type OptionValue struct {
 	// Values has its arguments as text, such as "1" and "50%".
 	Values []string `json:"values"`
 
-	// Omitted is how many further arguments it had. The record keeps about 16 KB of them.
+	// Omitted is how many further arguments it had. The record keeps about 16 KB of them. For an
+	// option that only a later release has, all are omitted.
 	Omitted int `json:"omitted,omitempty"`
 }
 

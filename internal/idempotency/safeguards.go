@@ -55,6 +55,11 @@ type Option struct {
 	Omitted int      `json:",omitempty"` // how many further values did not fit into the record
 }
 
+// isUnknown reports whether only a later release has the option.
+func (o Option) isUnknown() bool {
+	return !slices.ContainsFunc(safeguards, func(s safeguard) bool { return s.isProvidedBy(o) })
+}
+
 // optionNamePattern matches the name of an option of any release.
 var optionNamePattern = regexp.MustCompile(`^With\w{1,60}$`)
 
@@ -100,8 +105,7 @@ type acceptedCall struct {
 	Service     string `json:",omitempty"`
 	MaxFailures int    `json:",omitempty"`
 
-	index         uint64 // of the key when it was created
-	unknownOption string // the name of an option of a later release, which Options omits; or empty
+	index uint64 // of the key when it was created
 }
 
 // newAcceptedCall returns what the record keeps of a call.
@@ -125,22 +129,20 @@ func parseAcceptedCall(value []byte, index uint64) (acceptedCall, bool) {
 		return acceptedCall{}, false
 	}
 
-	// Options are shown to users, who may paste them. So keep only those that are known to be safeguards.
-	var known []Option
+	// Options are shown to users, who may paste them. So only known safeguards keep their values.
 	seen := make(map[string]bool)
-	for _, option := range call.Options {
+	for i, option := range call.Options {
 		if !optionNamePattern.MatchString(option.Name) || seen[option.Name] || option.Omitted < 0 {
 			return acceptedCall{}, false
 		}
 		seen[option.Name] = true
 
-		if slices.ContainsFunc(safeguards, func(s safeguard) bool { return s.isProvidedBy(option) }) {
-			known = append(known, option.truncated())
-		} else {
-			call.unknownOption = option.Name
+		if option.isUnknown() {
+			option.Omitted += len(option.Values)
+			option.Values = []string{}
 		}
+		call.Options[i] = option.truncated()
 	}
-	call.Options = known
 	return call, digestPattern.MatchString(call.Selection)
 }
 
@@ -149,8 +151,12 @@ func (c acceptedCall) namesItsNodes() bool {
 	return slices.ContainsFunc(c.Options, func(option Option) bool { return option.Name == "WithNodes" })
 }
 
-// numSafeguards returns how many safeguards the call has.
+// numSafeguards returns how many safeguards the call has. An unknown option counts for more than all.
 func (c acceptedCall) numSafeguards() int {
+	if slices.ContainsFunc(c.Options, Option.isUnknown) {
+		return len(safeguards) + 1
+	}
+
 	count := 0
 	for _, s := range safeguards {
 		if s.isIn(c.Options) {
@@ -196,17 +202,17 @@ func (r *Record) MissingSafeguards() []string {
 	return missing
 }
 
-// unknownOption returns the name of an option that an earlier call had and this release lacks, or "". It
-// provides a safeguard, and nothing says which. Like [Record.MissingSafeguards], it does not bind a call
-// whose options have been accepted before.
+// unknownOption returns the name of an option that an earlier call had and this release lacks, or "".
+// This release cannot tell whether a call keeps that safeguard. Like [Record.MissingSafeguards], it does
+// not bind a call whose options have been accepted before.
 func (r *Record) unknownOption() string {
 	if r.wasAccepted() {
 		return ""
 	}
 
-	for _, digest := range slices.Sorted(maps.Keys(r.calls)) {
-		if name := r.calls[digest].unknownOption; name != "" {
-			return name
+	for _, option := range r.Options() {
+		if option.isUnknown() {
+			return option.Name
 		}
 	}
 	return ""

@@ -61,10 +61,10 @@ func TestUnknownSafeguardRefusesOnlyNewCalls(t *testing.T) {
 		c.rollOut()
 		c.StartAgent("n02")
 		c.Put(recordFolder()+"calls/0123456789abcdef", []byte(`{"Selection":"0123456789abcdef","Options":[`+
-			`{"Name":"WithService","Values":["web"]},{"Name":"WithRack","Values":["b"]}]}`))
+			`{"Name":"WithRack","Values":["b"]}]}`))
 
 		status := c.checkStatus("ended; n01: exit 0, n02: down")
-		checkText(t, "Options", fmt.Sprint(status.Options), `[WithService("web")]`)
+		checkText(t, "Options", fmt.Sprint(status.Options), `[WithRack(and 1 more)]`)
 
 		err := c.rollOut(allTheRest...).Err()
 		checkErrorIs(t, err, consulexec.ErrInvalidRecord)
