@@ -90,7 +90,7 @@ func digestOf(options []Option) string {
 		if option.Name == "WithNodes" {
 			values = slices.Sorted(slices.Values(values))
 		}
-		fmt.Fprintf(hash, "%s%q", option.Name, values)
+		fmt.Fprintf(hash, "%s%+q", option.Name, values) // %q depends on Go's version of Unicode
 	}
 	return hex.EncodeToString(hash.Sum(nil)[:8])
 }
