@@ -6,6 +6,8 @@ package runner
 
 import (
 	"os"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -106,4 +108,25 @@ func TestAnotherReleaseDoesNotStartAfterAKill(t *testing.T) {
 
 		a.checkHasNotRun()
 	})
+}
+
+// The tests above do not cause every marker, such as those of a time limit or a script.
+func TestRunnerStillWritesAllReleasedMarkers(t *testing.T) {
+	released, err := os.ReadFile("testdata/released/job.txt")
+	must(t, err)
+
+	markersOf := func(text string) (names []string) {
+		writes := regexp.MustCompile(`state_(?:put|claim) "?(\w+)`)
+		for _, match := range writes.FindAllStringSubmatch(text, -1) {
+			names = append(names, match[1])
+		}
+		return names
+	}
+
+	current := markersOf(readFunctions + program)
+	for _, name := range markersOf(string(released)) {
+		if !slices.Contains(current, name) {
+			t.Errorf("the runner no longer writes the marker %s", name)
+		}
+	}
 }

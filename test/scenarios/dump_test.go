@@ -185,10 +185,14 @@ var variableFields = []string{
 	"Created", "Updated", "KeepUntil", "At", "Acked", "Ended",
 }
 
-// facts lists what is the same in each record with the same history: a line for each key, and for each
-// value in its JSON. Of variableFields it has only the type.
+// facts lists what is the same in each record with the same history: a line for each session, each key,
+// and each value in its JSON. Of variableFields it has only the type.
 func (d dump) facts(t *testing.T) []string {
 	var facts []string
+	for _, s := range d.Sessions {
+		facts = append(facts, fmt.Sprintf("the session %q with the behavior %s", s.Name, s.Behavior))
+	}
+
 	for _, key := range d.Keys {
 		facts = append(facts, fmt.Sprintf("%s = %q, held by %q", key.Key, key.Text, key.Session))
 		if key.JSON == nil {

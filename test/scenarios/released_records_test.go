@@ -132,7 +132,7 @@ func releasedRecords() []releasedRecord {
 		{
 			name:            "halted-by-a-failure",
 			nodes:           fleet(succeeds, fails, succeeds),
-			options:         oneByOne,
+			options:         options{consulexec.WithBatches("1", "25%")},
 			history:         completedCall,
 			wantStatus:      "halted; n01: exit 0, n02: exit 1, n03: skipped",
 			wantContinueErr: consulexec.ErrFailureLimit,
@@ -338,6 +338,13 @@ func TestReleasedRecordsCanBeRead(t *testing.T) {
 		checkText(t, "WaitingFor", status.WaitingFor, record.wantWaitingFor)
 		if status.StartedBy != dumpUser && status.StoppedBy != dumpUser {
 			t.Errorf("the status is %+v, want it started or stopped by %s", status, dumpUser)
+		}
+		for _, n := range status.Nodes {
+			for _, at := range []time.Time{n.Acked, n.Exited} {
+				if !at.IsZero() && (at.Before(status.Started) || at.After(time.Now())) {
+					t.Errorf("%s has the time %v, want one since %v", n.Node, at, status.Started)
+				}
+			}
 		}
 	})
 }
