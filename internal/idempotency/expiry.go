@@ -137,8 +137,8 @@ func checkAsRead(key string, pair *api.KVPair) *api.KVTxnOp {
 
 // expiryOps returns the operations that are due for a record with these keys. lock may be nil.
 func (s store) expiryOps(headPair, lock *api.KVPair) []*api.KVTxnOp {
-	// The release that has written a newer record needs the entry in the index. Moving it keeps this
-	// one from reading the record again in each sweep.
+	// A newer record keeps an entry in the index, so that its own release can expire it. The new entry is
+	// due in a day, or each sweep would read the record again.
 	if versionOf(headPair.Value) > version {
 		return []*api.KVTxnOp{{Verb: api.KVSet, Key: s.expiryKey(time.Now())}}
 	}
