@@ -166,8 +166,8 @@ func (c acceptedCall) numSafeguards() int {
 	return count
 }
 
-// Options returns the options of the newest call that has all safeguards of the record. Any agent
-// may have written them, so escape them for display.
+// Options returns the options of the newest call that has all safeguards of the record. They may
+// be forged, so escape them for display.
 func (r *Record) Options() []Option {
 	return r.strictestCall().Options
 }

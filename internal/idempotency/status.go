@@ -14,7 +14,7 @@ import (
 	"github.com/consulexec/consulexec/internal/nodes"
 )
 
-// A Status is what a reader finds in a record. Any agent may have written its texts, so escape them
+// A Status is what a reader finds in a record. Its texts may be forged, so escape them
 // for display.
 type Status struct {
 	ID      string

@@ -22,7 +22,7 @@ const (
 	killTime = 20 * time.Second
 )
 
-// A StopMark says who has stopped an ID, when and why. Any agent may have written it, so escape its
+// A StopMark says who has stopped an ID, when and why. It may be forged, so escape its
 // texts for display.
 type StopMark struct {
 	User   string // as "user@host"

@@ -39,9 +39,8 @@ const (
 	maxDetailLength = 500 // bytes
 )
 
-// Sanitized returns an outcome that was read from the record, within the limits. Any agent can
-// write to the keys that hold outcomes, so it is not trusted: if its state is not valid, only the
-// ack counts.
+// Sanitized returns an outcome that was read from the record, within the limits. It may be
+// forged, so if its state is not valid, only the ack counts.
 func (o Outcome) Sanitized() Outcome {
 	if !o.IsFinal() && o.State != stateUnreachable {
 		return Outcome{AckedAt: o.AckedAt}
