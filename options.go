@@ -812,8 +812,8 @@ func WithRecovery(d time.Duration) Option {
 // ones, and it never has those of [WithoutNodes]. A selection that matches nothing fails with
 // [ErrNoTargets], unless a call with the same selection has started the command somewhere.
 //
-// The call can be repeated for ttl, which is at least 1 h and counts from the first
-// call. After that the ID has expired: calls with it run nothing, and fail with
+// The call can be repeated for ttl, which is at least 1 h, is capped at ten years, and counts from the
+// first call. After that the ID has expired: calls with it run nothing, and fail with
 // [ErrIDExpired]. So choose a ttl that is longer than the command, its gates and your own
 // repairs may take. If an expired or stopped ID is not called for 30 days, it may be forgotten,
 // and a call with it then runs the command again.
