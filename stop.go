@@ -12,7 +12,8 @@ var stopOptions = []string{"WithoutNodes", "WithReason"}
 // affects the calls that are running or waiting at a gate, and all later ones: they start the
 // command on no further node, and fail with [ErrStopped]. Commands that are running get SIGTERM,
 // and SIGKILL 5 s later. If a command has already exited and closed its output, the processes
-// that it has left in the background keep running.
+// that it has left in the background keep running. So do commands that the record lacks because an
+// older snapshot of Consul was restored, and Stop cannot report those.
 //
 // The error is nil if the ID is stopped and no command is running any more. Otherwise it names
 // the nodes on which the command may be running, or says why Consul could not be used. It is safe
