@@ -37,7 +37,7 @@ func reconcile(ctx context.Context, client *api.Client, alert func(consulexec.No
 			errors.Is(err, consulexec.ErrIDExpired):
 			return err
 		case !result.Done:
-			log.Print(err) // for example, Consul is away, or the service has no node yet
+			log.Print(err) // for example, Consul is away, denies the token, or knows no such service
 		default:
 			for _, node := range result.Nodes {
 				if node.Err != nil && alerted[node.Node] != node.State {

@@ -128,7 +128,7 @@ func (a *App) explainFailedStop(ctx context.Context, result *consulexec.Result, 
 	isCutShort := ctx.Err() != nil || errors.Is(err, consulexec.ErrUnavailable)
 	switch {
 	case errors.Is(err, consulexec.ErrPermissionDenied) && !isStopped:
-		a.Screen.Log("the run may be continuing: repeat -stop with the token of a run")
+		a.Screen.Log("the run may be continuing: repeat -stop with a token that may run commands")
 	case isCutShort && !isStopped:
 		a.Screen.Log("the run may be continuing: repeat -stop, which is safe")
 	case isCutShort:

@@ -20,6 +20,7 @@ var prose string
 const helpHeader = `Usage: consul-exec [flags] command
        consul-exec [flags] - [arguments] <script
        consul-exec [flags] -status=ID | -follow=ID | -output-of=ID | -list-runs
+       consul-exec [flags] -stop=ID
        consul-exec help | version | completion bash|zsh|fish
 
 Without a flag that selects nodes, the command runs on ALL nodes.
