@@ -23,7 +23,8 @@ func conformHealth(c apiTester) {
 
 func TestSetHealthChangesWhichInstancesPass(t *testing.T) {
 	srv := startServer(t,
-		Node("a", WithServiceInstance("web-1", "web"), WithServiceInstance("web-2", "web"), WithService("api")),
+		Node("a",
+			WithServiceInstance("web-1", "web"), WithServiceInstance("web-2", "web"), WithService("api")),
 		Node("b", WithServiceInstance("web-3", "web")),
 	)
 

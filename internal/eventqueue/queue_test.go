@@ -50,7 +50,12 @@ func TestRequestIsRepeatedOnlyIfNoEventHasGoneOut(t *testing.T) {
 		wantErr         bool
 	}{
 		{name: "the event is confirmed", nodes: known, wantRequests: 1},
-		{name: "the connection is refused", nodes: known, firstAnswer: exectest.RefuseConnection, wantRequests: 2},
+		{
+			name:         "the connection is refused",
+			nodes:        known,
+			firstAnswer:  exectest.RefuseConnection,
+			wantRequests: 2,
+		},
 		{
 			name:            "the answer is lost",
 			nodes:           known,

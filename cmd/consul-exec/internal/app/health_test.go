@@ -293,7 +293,10 @@ func TestStopShowsAnUnhealthyNode(t *testing.T) {
 func TestOutageDuringAWaitBlamesNoNode(t *testing.T) {
 	withWebService(t, func(t *testing.T, p program) {
 		time.AfterFunc(3*time.Second, func() {
-			p.cluster.Fault(exectest.Fault{Match: exectest.Path("GET", "/v1/health/"), Do: exectest.RefuseConnection})
+			p.cluster.Fault(exectest.Fault{
+				Match: exectest.Path("GET", "/v1/health/"),
+				Do:    exectest.RefuseConnection,
+			})
 		})
 		got := p.run(t, strings.Fields("-id=deploy -format=json "+healthRollout+"x")...)
 

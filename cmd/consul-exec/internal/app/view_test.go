@@ -121,7 +121,10 @@ func TestViewsFailIfTheyCannotRead(t *testing.T) {
 	withFleet(t, func(t *testing.T, p program) {
 		p.run(t, "-id=ok", "-node=web", "x")
 
-		faults := map[string]exectest.Action{"permission denied": exectest.Deny, "refused": exectest.RefuseConnection}
+		faults := map[string]exectest.Action{
+			"permission denied": exectest.Deny,
+			"refused":           exectest.RefuseConnection,
+		}
 		for message, action := range faults {
 			removeFault := p.cluster.Fault(exectest.Fault{Do: action})
 			for _, view := range []string{"-status=ok", "-follow=ok", "-output-of=ok", "-list-runs"} {
