@@ -129,6 +129,16 @@ func startCaller(t *testing.T, call idempotentCall) *callerProcess {
 	return caller
 }
 
+// hasExited reports whether the process has exited.
+func (c *callerProcess) hasExited() bool {
+	select {
+	case <-c.exited:
+		return true
+	default:
+		return false
+	}
+}
+
 // wait waits for the process to exit. It returns what the process has printed, followed by
 // its exit status unless that is 0.
 func (c *callerProcess) wait(t *testing.T) string {

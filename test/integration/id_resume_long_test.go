@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hashicorp/consul/api"
+
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/test/devcluster"
 )
@@ -36,10 +38,14 @@ func TestSameIDResumesTheRunOfAKilledCaller(t *testing.T) {
 	var mu sync.Mutex                  // guards notStarted
 	notStarted := make(map[string]int) // by node, the runs that it acknowledged but did not start
 	var callers sync.WaitGroup
+	var starting sync.WaitGroup // the callers that have not reached Consul yet
 	for _, death := range append(kinds, kinds...) {
+		starting.Add(1)
+		onReached := sync.OnceFunc(starting.Done)
 		callers.Go(func() {
+			defer onReached() // the subtest may fail first
 			t.Run(death.name, func(t *testing.T) {
-				nodes := death.run(t, cluster)
+				nodes := death.run(t, cluster, onReached)
 
 				mu.Lock()
 				defer mu.Unlock()
@@ -49,6 +55,9 @@ func TestSameIDResumesTheRunOfAKilledCaller(t *testing.T) {
 			})
 		})
 	}
+
+	// An election could keep a caller from beginning its run at all.
+	starting.Wait()
 
 	const restarted = "server-2"
 	time.Sleep(maxCallerLifetime / 2)
@@ -72,8 +81,9 @@ func TestSameIDResumesTheRunOfAKilledCaller(t *testing.T) {
 	}
 }
 
-// maxCallerLifetime is the latest moment at which a caller gets its signal. The command
-// takes five seconds, so the signal may come before, during or after the run.
+// maxCallerLifetime is the latest moment at which a caller gets its signal, counted from
+// when its ID has a record. The command takes five seconds, so the signal may come before,
+// during or after it.
 const maxCallerLifetime = 10 * time.Second
 
 // A callerDeath is a way in which a caller dies during its run.
@@ -85,7 +95,10 @@ type callerDeath struct {
 
 // run kills a caller, and repeats its call twice: to resume the run, and to replay its
 // result. It returns the nodes that have acknowledged the job without starting the command.
-func (d callerDeath) run(t *testing.T, cluster *devcluster.Cluster) (notStarted []string) {
+// It calls onReached once the first caller has reached Consul.
+func (d callerDeath) run(
+	t *testing.T, cluster *devcluster.Cluster, onReached func(),
+) (notStarted []string) {
 	nodes := len(cluster.Nodes())
 	command := newCountingCommand(t, 50)
 	call := idempotentCall{
@@ -94,7 +107,10 @@ func (d callerDeath) run(t *testing.T, cluster *devcluster.Cluster) (notStarted 
 		Rolling:     d.rolling,
 		CallerAgent: cluster.Address("client-1"),
 	}
-	killCallerAtRandom(t, call, d.signal)
+	caller := startCaller(t, call)
+	waitUntilCallerHasRecord(t, caller, cluster.Client("client-2"), call.ID)
+	onReached()
+	killCallerAtRandom(t, caller, d.signal)
 
 	resumed, err := call.run(t.Context(), consulexec.WithClient(cluster.Client("client-2")))
 	t.Logf("the second call took %v, error %v", resumed.Ended.Sub(resumed.Started), err)
@@ -122,11 +138,23 @@ func (d callerDeath) run(t *testing.T, cluster *devcluster.Cluster) (notStarted 
 	return notStarted
 }
 
-// killCallerAtRandom makes the call in a new process. It sends the signal at a random
-// moment, and waits for the process to exit.
-func killCallerAtRandom(t *testing.T, call idempotentCall, sig os.Signal) {
-	caller := startCaller(t, call)
+// waitUntilCallerHasRecord waits until a caller has created the record of its ID. Without
+// one, the next call would have nothing to resume, and would succeed as a first call.
+func waitUntilCallerHasRecord(t *testing.T, caller *callerProcess, client *api.Client, id string) {
+	t.Helper()
+	waitUntil(t, "the first caller has created its record", func() bool {
+		hasExited := caller.hasExited() // first, because it may finish after the request
 
+		_, err := consulexec.Status(t.Context(), id, consulexec.WithClient(client))
+		if err != nil && hasExited {
+			t.Fatalf("the first caller has left no record (%v). It printed: %s", err, caller.wait(t))
+		}
+		return err == nil
+	})
+}
+
+// killCallerAtRandom sends the signal at a random moment, and waits for the process to exit.
+func killCallerAtRandom(t *testing.T, caller *callerProcess, sig os.Signal) {
 	lifetime := rand.N(maxCallerLifetime)
 	time.Sleep(lifetime)
 	_ = caller.process.Signal(sig) // the caller may have finished
