@@ -97,6 +97,32 @@ func TestReadingTakesFewRequests(t *testing.T) {
 	}
 }
 
+func TestIdleCallCostsLessWithoutReplay(t *testing.T) {
+	needsConsul(t)
+	cluster := devcluster.Start(t, devcluster.Config{Nodes: devcluster.Nodes(1, 0)})
+
+	const outputBytes = 200_000
+	with, err := idleWorkload{outputBytes: outputBytes, replays: true}.measure(t.Context(), cluster, 1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	without, err := idleWorkload{outputBytes: outputBytes}.measure(t.Context(), cluster, 1)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	if with.receivedBytes < outputBytes || without.receivedBytes >= outputBytes {
+		t.Errorf("received %v bytes with replay and %v without, want only the first to reach %d",
+			with.receivedBytes, without.receivedBytes, outputBytes)
+	}
+	if without.requests < 1 || without.requests >= with.requests {
+		t.Errorf("got %v requests without replay, want 1 to %v", without.requests, with.requests-1)
+	}
+	if without.raftWrites < 1 || without.raftWrites >= with.raftWrites {
+		t.Errorf("got %v Raft writes without replay, want 1 to %v", without.raftWrites, with.raftWrites-1)
+	}
+}
+
 func TestAllNodesAreCompleteIfFaultComesTooLate(t *testing.T) {
 	needsConsul(t)
 	cluster := devcluster.Start(t, devcluster.Config{Nodes: devcluster.Nodes(1, 1)})

@@ -5,6 +5,7 @@
 //	go run ./test/bench -runs 5 busy    # many nodes on a busy machine
 //	go run ./test/bench runs            # many runs at once
 //	go run ./test/bench -runs 21 read   # Status and ListRuns
+//	go run ./test/bench -runs 11 idle   # a repeated call that has nothing left to do
 //	go run ./test/bench live            # the age of output, with WithLiveOutput and without
 //	go run ./test/bench -runs 2 faults  # what faults do to runs
 //
@@ -42,6 +43,7 @@ var subcommands = map[string]func(ctx context.Context, repetitions int) error{
 	"busy":   busyMachine.print,
 	"runs":   manyRuns.print,
 	"read":   printReading,
+	"idle":   printIdle,
 	"live":   printLive,
 	"faults": printFaults,
 }
@@ -93,7 +95,7 @@ func main() {
 	flag.Parse()
 	printTable := subcommands[flag.Arg(0)]
 	if printTable == nil || *repetitions < 1 {
-		fmt.Fprintln(os.Stderr, "usage: bench [-runs n] one|nodes|busy|runs|read|live|faults")
+		fmt.Fprintln(os.Stderr, "usage: bench [-runs n] one|nodes|busy|runs|read|idle|live|faults")
 		os.Exit(2)
 	}
 
