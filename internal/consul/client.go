@@ -99,9 +99,11 @@ type Operation struct {
 	// Background marks a request that does not stop the Clock, however long it takes.
 	Background bool
 
-	// Renews marks the renewal of a session, which never waits for other kinds of
-	// requests.
+	// Renews marks the renewal of a session, which does not wait for other kinds of
+	// requests, unless it has failed while the pool is throttled.
 	Renews bool
+
+	hasFailed bool // whether an earlier attempt has failed
 }
 
 // Fork returns a client with the same settings, and a Clock of its own. The caller must release its
@@ -175,6 +177,7 @@ func (c *Client) Retry(
 	c.logRetriesBegin(err, began)
 	defer func() { c.logRetriesEnd(err) }()
 
+	op.hasFailed = true
 	retryFor := cmp.Or(op.RetryFor, SessionLifetime)
 	delay := minRetryDelay
 	for shouldRetry(err) {

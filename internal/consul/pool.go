@@ -180,6 +180,11 @@ func (p *Pool) acquire(
 			isRenewal:   op.Renews,
 			isThrottled: p.isThrottled(),
 		}
+		if class.isThrottled && op.hasFailed {
+			// There may be only one connection. If Consul is slow, polls keep that busy all
+			// the time, and a renewal gets it only by queueing with them.
+			class.isRenewal = false
+		}
 		semaphore := p.semaphoreOf(class)
 
 		select {

@@ -1,12 +1,14 @@
 package scenarios
 
 import (
+	"bufio"
 	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
+	"io"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -93,6 +95,45 @@ func runThroughFirewall(c *cluster, at int, https bool, opts options) int {
 	return int(requests.Load())
 }
 
+// The agent grants the run its first connections and no others, as if another program took
+// every connection that becomes free. It is so slow that polls keep a connection busy. The
+// command outlasts a session that is not renewed.
+func TestRunMakesDoWithTheConnectionsThatItHas(t *testing.T) {
+	const duration = 2 * time.Minute
+	tests := []struct {
+		name    string
+		granted int64
+		command exectest.Handler
+		options options
+	}{
+		{name: "plain", granted: 1, command: sleeps(duration)},
+		{name: "with recovery", granted: 1, command: sleeps(duration), options: options{withRecovery}},
+		{name: "with an ID", granted: 1, command: sleeps(duration), options: options{withID}},
+		{
+			name:    "a silent node makes the run cancel queries",
+			granted: 3,
+			command: sleepsUnreported(duration),
+			options: options{withRecovery},
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			withCluster(t, []nodeSpec{node("a", test.command)}, func(t *testing.T, c *cluster) {
+				c.Fault(exectest.Fault{Delay: 200 * time.Millisecond})
+				wall := newFirewall(c, false)
+				defer wall.shutDown()
+				wall.lastGranted = test.granted
+
+				opts := append(options{consulexec.WithClient(wall.client)}, test.options...)
+				_, err := c.runWithTimeout(2*duration, opts...)
+
+				checkNoError(t, err)
+			})
+		})
+	}
+}
+
 // idleConnections is how many connections a firewall's client keeps open.
 const idleConnections = 8
 
@@ -110,6 +151,7 @@ type firewall struct {
 	// Connections are numbered from 1.
 	lastOpened    atomic.Int64
 	lastForgotten atomic.Int64
+	lastGranted   int64 // later ones meet the agent's connection limit; 0 for no limit
 }
 
 func newFirewall(c *cluster, https bool) *firewall {
@@ -161,8 +203,26 @@ func startCheapTLS(t *testing.T, server *httptest.Server) {
 
 func (f *firewall) dial(context.Context, string, string) (net.Conn, error) {
 	clientEnd, serverEnd := net.Pipe()
-	f.incoming <- serverEnd
-	return &firewalledConn{Conn: clientEnd, wall: f, number: f.lastOpened.Add(1)}, nil
+	number := f.lastOpened.Add(1)
+	if f.lastGranted > 0 && number > f.lastGranted {
+		go refuseConnection(serverEnd)
+	} else {
+		f.incoming <- serverEnd
+	}
+	return &firewalledConn{Conn: clientEnd, wall: f, number: number}, nil
+}
+
+// refuseConnection answers one request as an agent with too many connections does.
+func refuseConnection(conn net.Conn) {
+	defer conn.Close()
+
+	request, err := http.ReadRequest(bufio.NewReader(conn))
+	if err != nil {
+		return
+	}
+	io.Copy(io.Discard, request.Body)
+	io.WriteString(conn, "HTTP/1.1 429 Too Many Requests\r\nConnection: close\r\n\r\n"+
+		"Your IP is issuing too many concurrent connections")
 }
 
 // openIdleConnections fills the client's pool of connections.
