@@ -64,9 +64,9 @@ type Reader struct {
 	pacer    pacer
 	waitTime time.Duration // of the next blocking query
 
-	mu          sync.Mutex         // guards the fields below
-	refreshedAt time.Time          // the argument of the last Refresh
-	interrupt   context.CancelFunc // ends the current blocking query; nil at first
+	mu          sync.Mutex    // guards refreshedAt, and sending on refreshed
+	refreshedAt time.Time     // the argument of the last Refresh
+	refreshed   chan struct{} // has an element while a Refresh waits for its listing
 }
 
 // A listing has the keys in the session's folder.
@@ -98,6 +98,7 @@ func New(session *consul.Session, folder string, hasRunner, keepsAcks bool) *Rea
 		pacer:       pacer{minPause: minPauseFor(hasRunner, keepsAcks)},
 		waitTime:    maxWaitTime,
 		refreshedAt: client.Clock.Now(),
+		refreshed:   make(chan struct{}, 1),
 	}
 }
 
@@ -108,8 +109,9 @@ func (r *Reader) Refresh(at time.Time) {
 	defer r.mu.Unlock()
 
 	r.refreshedAt = at
-	if r.interrupt != nil {
-		r.interrupt()
+	select {
+	case r.refreshed <- struct{}{}:
+	default: // an earlier call is still waiting
 	}
 }
 
@@ -146,8 +148,8 @@ func (r *Reader) Run(ctx context.Context) {
 	}
 }
 
-// list replaces l by the next listing. It waits for a change, unless Refresh was
-// called, the pool allows no blocking query, or the blocking query fails.
+// list replaces l by the next listing. It waits for a change, unless it is the first,
+// Refresh was called, the pool allows no blocking query, or the blocking query fails.
 func (r *Reader) list(ctx context.Context, l *listing) error {
 	mayBlock, err := r.client.Pool.MayBlock(ctx)
 	if err != nil {
@@ -158,45 +160,51 @@ func (r *Reader) list(ctx context.Context, l *listing) error {
 		Action:     "list keys under " + r.folder,
 		Permission: "key:list on " + r.folder,
 	}
-	if mayBlock {
-		succeeded := r.listBlocking(ctx, op, l)
-		if succeeded {
-			return nil
+	isFirst := l.index == 0
+	if mayBlock && !isFirst && len(r.refreshed) == 0 {
+		// Cancelling a query closes its connection, and an agent at its limit may grant no
+		// other. So the query stays open until the request below has been answered, which
+		// shows that there is a second connection.
+		queryCtx, cancel := context.WithCancel(ctx)
+		var query sync.WaitGroup
+		defer query.Wait()
+		defer cancel()
+
+		next := *l
+		outcome := make(chan error, 1)
+		query.Go(func() { outcome <- r.listBlocking(queryCtx, op, &next) })
+
+		select {
+		case <-r.refreshed:
+		case err := <-outcome:
+			if err == nil {
+				*l = next
+				return nil
+			}
 		}
 	}
 
 	// The time is read before the request: a Refresh during the request is not covered
 	// by its result, and needs another listing.
-	l.refreshedAt = r.lastRefresh()
+	l.refreshedAt = r.takeRefresh()
 	l.index = 0
 	return r.client.Do(ctx, op, func(ctx context.Context) error {
-		return r.requestListing(ctx, l)
+		return r.requestListing(ctx, l, 0)
 	})
 }
 
-// listBlocking tries once to replace l by a blocking query, and reports whether it has
-// done so. It gives up if Refresh is called, or has been since l was requested.
-func (r *Reader) listBlocking(ctx context.Context, op consul.Operation, l *listing) bool {
-	ctx, interrupt := context.WithCancel(ctx)
-	defer interrupt()
-
-	// The interrupt is installed before the check, or a Refresh between the two would
-	// go unnoticed until the query ends.
-	r.setInterrupt(interrupt)
-	if !r.lastRefresh().Equal(l.refreshedAt) {
-		return false
-	}
-
+// listBlocking tries once to replace l by a blocking query.
+func (r *Reader) listBlocking(ctx context.Context, op consul.Operation, l *listing) error {
 	maxJitter := r.waitTime / 16 // Consul adds it to the wait time
 	op.Timeout = r.waitTime + maxJitter + consul.RequestTimeout
 	op.Blocking = true
 
 	began := time.Now()
 	err := r.client.Try(ctx, op, func(ctx context.Context) error {
-		return r.requestListing(ctx, l)
+		return r.requestListing(ctx, l, r.waitTime)
 	})
 	if err == nil {
-		return true
+		return nil
 	}
 
 	// A query that fails in the middle of its wait has probably hit a proxy's timeout.
@@ -204,29 +212,28 @@ func (r *Reader) listBlocking(ctx context.Context, op consul.Operation, l *listi
 	if ctx.Err() == nil && waited >= minWaitTime && waited <= maxWaitTime {
 		r.waitTime = max(minWaitTime, r.waitTime/2)
 	}
-	return false
+	return err
 }
 
-func (r *Reader) setInterrupt(interrupt context.CancelFunc) {
+// takeRefresh returns the argument of the last Refresh, which then no longer waits for a
+// listing.
+func (r *Reader) takeRefresh() time.Time {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	r.interrupt = interrupt
-}
-
-func (r *Reader) lastRefresh() time.Time {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-
+	select {
+	case <-r.refreshed:
+	default:
+	}
 	return r.refreshedAt
 }
 
 // requestListing makes one request, and updates l if that succeeds. Consul answers when
-// the keys have changed since l.index, or at once if that is 0.
-func (r *Reader) requestListing(ctx context.Context, l *listing) error {
+// the keys have changed since l.index or waitTime has passed, or at once if l.index is 0.
+func (r *Reader) requestListing(ctx context.Context, l *listing, waitTime time.Duration) error {
 	query := r.client.Query(ctx)
 	query.WaitIndex = l.index
-	query.WaitTime = r.waitTime
+	query.WaitTime = waitTime
 
 	names, meta, err := r.client.API.KV().Keys(r.folder, "", query)
 	if err != nil {

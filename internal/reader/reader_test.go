@@ -4,7 +4,9 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"net/http"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -105,6 +107,39 @@ func TestRefreshInterruptsBlockingQuery(t *testing.T) {
 		}
 		if waited := time.Since(refreshedAt); waited > 0 {
 			t.Errorf("the listing came %v after Refresh, want it at once", waited)
+		}
+	})
+}
+
+// The agent grants one connection, and no new one if a cancelled request closes that. It
+// has refused nothing before the Refresh, so the pool is not throttled yet.
+func TestRefreshDoesNotCloseTheOnlyConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv, r := newTestReader(t, 1)
+		var isBusy atomic.Bool
+		srv.Fault(exectest.Fault{Do: func(w http.ResponseWriter, req *http.Request, next http.Handler) {
+			if isBusy.Swap(true) {
+				http.Error(w, "too many concurrent connections", http.StatusTooManyRequests)
+				return
+			}
+			defer isBusy.Store(false)
+
+			defer func() { // a cancelled request ends in a panic
+				if req.Context().Err() != nil && t.Context().Err() == nil {
+					t.Error("the reader cancelled the request on its only connection")
+				}
+			}()
+			next.ServeHTTP(w, req)
+		}})
+		startReader(t, r)
+		receiveListing(t, r)
+		time.Sleep(maxWaitTime / 2)
+
+		refreshedAt := time.Now()
+		r.Refresh(refreshedAt)
+
+		if _, listedAt := receiveListing(t, r); !listedAt.Equal(refreshedAt) {
+			t.Errorf("ListedAt = %v, want %v", listedAt, refreshedAt)
 		}
 	})
 }
