@@ -122,7 +122,7 @@ func tlsAdvice(err error, address string) string {
 // foundNoHTTPServer reports whether nothing listens at the address, or something that
 // does not speak HTTP.
 func (t *requestTrace) foundNoHTTPServer(err error) bool {
-	dialTimedOut := !t.connected.Load() && errors.Is(err, errTimeout)
+	dialTimedOut := t.conn.Load() == nil && errors.Is(err, errTimeout)
 	if dialTimedOut || netErrorOf(err).Op == "dial" {
 		return true
 	}

@@ -215,6 +215,11 @@ func (p *Pool) throttle() {
 	p.throttledUntil.Store(&until)
 }
 
+// hasBeenThrottled reports whether Consul has ever refused a connection.
+func (p *Pool) hasBeenThrottled() bool {
+	return p.throttledUntil.Load() != nil
+}
+
 // isThrottled reports whether Consul has refused a connection within throttleTime.
 func (p *Pool) isThrottled() bool {
 	until := p.throttledUntil.Load()

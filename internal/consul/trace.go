@@ -2,9 +2,12 @@ package consul
 
 import (
 	"context"
+	"crypto/tls"
+	"net"
 	"net/http/httptrace"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"time"
 )
 
@@ -16,8 +19,9 @@ type requestTrace struct {
 	firstAddr atomic.Pointer[string]
 	lastAddr  atomic.Pointer[string]
 
-	connected atomic.Bool
-	reusedAt  atomic.Pointer[time.Time] // when it got a used connection; nil for a new one
+	conn       atomic.Pointer[net.Conn]  // nil until it has a connection
+	reusedAt   atomic.Pointer[time.Time] // when it got a used connection; nil for a new one
+	isBuffered atomic.Bool               // whether net/http has at most its last buffer left to write
 }
 
 // withTrace returns a context whose requests are recorded in trace, and avoid
@@ -33,6 +37,14 @@ func (c *Client) withTrace(ctx context.Context, trace *requestTrace) context.Con
 			now := time.Now()
 			trace.recordConnection(info, now)
 			c.Pool.discardIfStale(info, now)
+		},
+		WroteRequest: func(httptrace.WroteRequestInfo) { trace.isBuffered.Store(true) },
+		GotFirstResponseByte: func() {
+			// An early answer to a large request must not wait for the rest of that.
+			conn := trace.conn.Load()
+			if conn != nil && trace.isBuffered.Load() && c.Pool.hasBeenThrottled() {
+				waitForWrite(*conn)
+			}
 		},
 		// The API client does not reveal whether it has a token.
 		WroteHeaderField: func(name string, _ []string) {
@@ -51,12 +63,35 @@ func (t *requestTrace) recordAddress(address string) {
 
 // recordConnection may be called several times for an attempt, and the last call counts.
 func (t *requestTrace) recordConnection(info httptrace.GotConnInfo, now time.Time) {
-	t.connected.Store(true)
+	t.conn.Store(&info.Conn)
+	t.isBuffered.Store(false)
 	if info.Reused {
 		t.reusedAt.Store(&now)
 	} else {
 		t.reusedAt.Store(nil)
 	}
+}
+
+// waitForWrite waits until a Write that is in progress on a socket has returned.
+//
+// net/http closes a connection unless the Write of the request returns within 50 ms of
+// the response. On a busy machine, the writing thread may wait longer than that for a
+// processor, and an agent at its limit may grant no other connection.
+func waitForWrite(conn net.Conn) {
+	if encrypted, ok := conn.(*tls.Conn); ok {
+		conn = encrypted.NetConn()
+	}
+	socket, ok := conn.(syscall.Conn)
+	if !ok {
+		return
+	}
+	raw, err := socket.SyscallConn()
+	if err != nil {
+		return
+	}
+
+	// This writes nothing, but takes the socket's lock for writing.
+	_ = raw.Write(func(uintptr) bool { return true })
 }
 
 // discardIfStale keeps a request from using a connection that has been idle since
