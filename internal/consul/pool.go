@@ -29,6 +29,10 @@ const (
 // connection. Meanwhile no run has a blocking query, and requests go one at a time.
 const throttleTime = 10 * time.Second
 
+// throttledPollDelay precedes each poll of a throttled pool. Any request may cost a
+// connection, for example if it is in flight when its run ends, so there should be few.
+const throttledPollDelay = 500 * time.Millisecond
+
 // Runs that may not have a blocking query poll instead: together no more than 250
 // times a second in the long run.
 const (
@@ -135,6 +139,10 @@ func (p *Pool) MayBlock(ctx context.Context) (bool, error) {
 		return true, nil
 	}
 
+	if p.isThrottled() && !Sleep(ctx, throttledPollDelay) {
+		return false, ContextError(ctx)
+	}
+
 	reservation := p.polls.Reserve(pollCost)
 	if !reservation.Wait(ctx) {
 		return false, ContextError(ctx)
@@ -181,8 +189,8 @@ func (p *Pool) acquire(
 			isThrottled: p.isThrottled(),
 		}
 		if class.isThrottled && op.hasFailed {
-			// There may be only one connection. If Consul is slow, polls keep that busy all
-			// the time, and a renewal gets it only by queueing with them.
+			// There may be only one connection. If other requests keep that busy, a
+			// renewal gets it only by queueing with them.
 			class.isRenewal = false
 		}
 		semaphore := p.semaphoreOf(class)

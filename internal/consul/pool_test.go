@@ -236,6 +236,50 @@ func TestThrottledPoolMakesOneRequestAtATime(t *testing.T) {
 	})
 }
 
+func TestRefusedRenewalGetsItsTurnOnTheOnlyConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newTestClient(t)
+		c.Pool.throttle()
+
+		var isBusy atomic.Bool
+		request := func(context.Context) error {
+			if isBusy.Swap(true) {
+				return errTooManyConns
+			}
+			defer isBusy.Store(false)
+			time.Sleep(time.Second)
+			return nil
+		}
+		var others sync.WaitGroup
+		defer others.Wait()
+		others.Go(func() {
+			for range 60 {
+				checkDo(t, c, Operation{}, request)
+			}
+		})
+		synctest.Wait()
+
+		start := time.Now()
+		checkDo(t, c, Operation{Renews: true}, request)
+		if took := time.Since(start); took > RenewInterval {
+			t.Errorf("the renewal took %v, want at most %v", took, RenewInterval)
+		}
+	})
+}
+
+func TestThrottledPoolDelaysPolls(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		pool := newTestClient(t).Pool
+		pool.throttle()
+
+		start := time.Now()
+		mayBlock(t, pool)
+		if waited := time.Since(start); waited != throttledPollDelay {
+			t.Errorf("a poll waited for %v, want %v", waited, throttledPollDelay)
+		}
+	})
+}
+
 func TestTooManyReadersPollAtLimitedRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		pool := newTestClient(t).Pool

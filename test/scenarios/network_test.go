@@ -96,7 +96,7 @@ func runThroughFirewall(c *cluster, at int, https bool, opts options) int {
 }
 
 // The agent grants the run its first connections and no others, as if another program took
-// every connection that becomes free. It is so slow that polls keep a connection busy. The
+// every connection that becomes free. It is slow, so that requests overlap. The
 // command outlasts a session that is not renewed.
 func TestRunMakesDoWithTheConnectionsThatItHas(t *testing.T) {
 	const duration = 2 * time.Minute
