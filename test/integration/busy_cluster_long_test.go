@@ -86,6 +86,36 @@ func testNoRunMissesANode(t *testing.T, cluster *devcluster.Cluster) {
 	}
 }
 
+// crowdedDialer connects from the client address whose connections are exhausted. An agent
+// counts each address separately, so the subtest that runs meanwhile is not refused.
+var crowdedDialer = net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}
+
+// dialSlowAgent returns a slowConn from the address of crowdedDialer.
+func dialSlowAgent(ctx context.Context, network, address string) (net.Conn, error) {
+	conn, err := crowdedDialer.DialContext(ctx, network, address)
+	if err != nil {
+		return nil, err
+	}
+	return &slowConn{TCPConn: conn.(*net.TCPConn)}, nil
+}
+
+// A slowConn delays all responses but the first, which may be a refusal. So requests compete
+// for it. The delay also gives the goroutine that writes a request time to finish on an
+// overloaded machine: net/http closes the connection if that is 50 ms behind the response.
+type slowConn struct {
+	*net.TCPConn
+	isGranted bool
+}
+
+func (c *slowConn) Read(b []byte) (int, error) {
+	n, err := c.TCPConn.Read(b)
+	if c.isGranted && err == nil {
+		time.Sleep(300 * time.Millisecond)
+	}
+	c.isGranted = true
+	return n, err
+}
+
 // testRunWaitsForConnections exhausts the connections of an agent twice: before a run
 // begins, and then for longer than the run's session lives without a renewal.
 func testRunWaitsForConnections(t *testing.T, cluster *devcluster.Cluster) {
@@ -95,7 +125,7 @@ func testRunWaitsForConnections(t *testing.T, cluster *devcluster.Cluster) {
 	// Unlike the cluster's clients, this one has no open connection yet.
 	client := newClient(t, &api.Config{
 		Address:    address,
-		HttpClient: &http.Client{Transport: &http.Transport{}},
+		HttpClient: &http.Client{Transport: &http.Transport{DialContext: dialSlowAgent}},
 	})
 	acked := make(chan struct{})
 	e, err := consulexec.New("sleep 35",
@@ -107,7 +137,7 @@ func testRunWaitsForConnections(t *testing.T, cluster *devcluster.Cluster) {
 		t.Fatal(err)
 	}
 
-	release := exhaustConnections(t, address, occupyRepeatedly)
+	release := exhaustConnections(t, address)
 	if err := e.Start(t.Context()); err != nil {
 		t.Error(err)
 	}
@@ -115,9 +145,7 @@ func testRunWaitsForConnections(t *testing.T, cluster *devcluster.Cluster) {
 	release()
 	waitUntilClosed(t, "the node has acknowledged the job", acked)
 
-	// The run closes a connection when it cancels a request, as it does if a node is slow.
-	// It has to get that connection back, or it may be left without any.
-	release = exhaustConnections(t, address, occupyOnce)
+	release = exhaustConnections(t, address)
 	defer release()
 	result, err := e.Wait()
 
@@ -126,12 +154,9 @@ func testRunWaitsForConnections(t *testing.T, cluster *devcluster.Cluster) {
 	}
 }
 
-// An occupier holds a connection to an agent until ctx ends. It calls onRefusal if the
-// agent closes the connection.
-type occupier func(ctx context.Context, address string, onRefusal func()) error
-
-// exhaustConnections occupies all connections that an agent grants, until release is called.
-func exhaustConnections(t *testing.T, address string, occupy occupier) (release func()) {
+// exhaustConnections occupies all connections that an agent grants, including those that
+// become free later, until release is called.
+func exhaustConnections(t *testing.T, address string) (release func()) {
 	ctx, cancel := context.WithCancel(t.Context())
 	exhausted := make(chan struct{})
 	onRefusal := sync.OnceFunc(func() { close(exhausted) })
@@ -139,7 +164,7 @@ func exhaustConnections(t *testing.T, address string, occupy occupier) (release 
 	var dialers sync.WaitGroup
 	for range agentConnectionLimit + 10 {
 		dialers.Go(func() {
-			if err := occupy(ctx, address, onRefusal); err != nil {
+			if err := occupyConnection(ctx, address, onRefusal); err != nil {
 				t.Error(err)
 			}
 		})
@@ -152,29 +177,21 @@ func exhaustConnections(t *testing.T, address string, occupy occupier) (release 
 	}
 }
 
-// occupyOnce is an occupier that gives up when it is refused.
-func occupyOnce(ctx context.Context, address string, onRefusal func()) error {
-	conn, err := net.Dial("tcp", address)
-	if err != nil {
-		return err
-	}
-	context.AfterFunc(ctx, func() { conn.Close() })
-
-	// Consul sends nothing on a connection that it grants, so this blocks.
-	io.Copy(io.Discard, conn)
-	conn.Close()
-
-	onRefusal()
-	return nil
-}
-
-// occupyRepeatedly is an occupier that dials again when it is refused, and so also takes
-// connections that become free later.
-func occupyRepeatedly(ctx context.Context, address string, onRefusal func()) error {
+// occupyConnection keeps a connection to an agent open until ctx ends. If the agent closes
+// the connection, it calls onRefusal and dials again.
+func occupyConnection(ctx context.Context, address string, onRefusal func()) error {
 	for ctx.Err() == nil {
-		if err := occupyOnce(ctx, address, onRefusal); err != nil {
+		conn, err := crowdedDialer.Dial("tcp", address)
+		if err != nil {
 			return err
 		}
+		context.AfterFunc(ctx, func() { conn.Close() })
+
+		// Consul sends nothing on a connection that it grants, so this blocks.
+		io.Copy(io.Discard, conn)
+		conn.Close()
+
+		onRefusal()
 		sleep(ctx, 50*time.Millisecond)
 	}
 	return nil
