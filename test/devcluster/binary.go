@@ -21,6 +21,9 @@ const (
 	consulPackage = "github.com/hashicorp/consul" // Consul's main package
 )
 
+// errNoClone says that this is a downloaded module, which lacks tools/consul.
+var errNoClone = errors.New("only a clone can build Consul: install it, or set CONSUL_BINARY")
+
 // Binary returns the absolute path of a Consul binary, from the first source that
 // applies:
 //
@@ -119,6 +122,9 @@ func buildConsul(ctx context.Context, version, output string) error {
 	}
 	source := filepath.Join(strings.TrimSpace(string(root)), "tools", "consul", version)
 	if _, err := os.Stat(source); err != nil {
+		if _, err := os.Stat(filepath.Dir(source)); err != nil {
+			return errNoClone
+		}
 		return fmt.Errorf("tools/consul has no module for this version; "+
 			"set CONSUL_BINARY to test another one: %w", err)
 	}

@@ -154,6 +154,9 @@ func Start(tb testing.TB, cfg Config) *Cluster {
 	tb.Helper()
 
 	c, err := New(tb.Context(), cfg)
+	if errors.Is(err, errNoClone) {
+		tb.Skip(err) // as in a user's "go test all"
+	}
 	if err != nil {
 		tb.Fatal(err)
 	}
