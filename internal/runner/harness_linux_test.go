@@ -129,8 +129,9 @@ func lookPath(t *testing.T, name string) string {
 	return path
 }
 
-// otherUser is the ID of a user who does not run the tests.
-const otherUser = 54321
+// otherUser is the ID of a user who does not run the tests, and of that user's group. A test lets it
+// become root, so it is in a range from which neither useradd nor systemd assigns IDs.
+const otherUser = 60999
 
 // requireRoot skips a test that only root can set up.
 func requireRoot(t *testing.T, purpose string) {

@@ -499,7 +499,9 @@ func TestProcessesOfAnotherUserAreReportedAsSurvivors(t *testing.T) {
 		a.uid = otherUser
 		a.expireTimeLimitWhen("[ -e continue ]")
 		sudo := writeFile(t, a.root, "sudo", string(setpriv))
-		must(t, os.Chmod(sudo, 0o755|os.ModeSetuid))
+		// Whoever may run it becomes root, and an interrupted test leaves it behind.
+		must(t, os.Chown(sudo, 0, otherUser))
+		must(t, os.Chmod(sudo, 0o710|os.ModeSetuid))
 		sleepAsRoot := sudo + " --reuid 0 --clear-groups sleep 4321"
 
 		withTimeLimit := a.startCommand(Spec{Command: "exec " + sleepAsRoot, Timeout: time.Second})

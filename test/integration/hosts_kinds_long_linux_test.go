@@ -31,9 +31,9 @@ const (
 	`
 
 	// withCapability gives the agent's program a capability, as for DNS on port 53. The other
-	// processes of its user then may not inspect the agent.
+	// processes of its user then may not inspect the agent. It has to follow asUser.
 	withCapability = `
-		cp "$agent" capable
+		install -o "$u" -m 700 "$agent" capable
 		setcap cap_net_bind_service=+ep capable
 		agent=$PWD/capable
 	`
