@@ -12,13 +12,14 @@ import (
 func TestOutputDirHasTheCompleteOutputOfEachNode(t *testing.T) {
 	long := strings.Repeat(longLine, 110)
 	want := map[string]string{
-		"long": long, "fails": "", "warns": binaryOutput, "warns.stderr": "no\r\n", "x%2Fy": "odd",
+		"long.stdout": long, "fails.stdout": "", "warns.stdout": binaryOutput,
+		"warns.stderr": "no\r\n", "x%2Fy.stdout": "odd",
 	}
 
 	// An old file is a link, through which nothing may be written.
 	dir := t.TempDir()
 	outside := fixture.TempFile(t, "outside")
-	if err := os.Link(outside, filepath.Join(dir, "long")); err != nil {
+	if err := os.Link(outside, filepath.Join(dir, "long.stdout")); err != nil {
 		t.Fatal(err)
 	}
 

@@ -284,7 +284,7 @@ func TestOutputOfPrintsWhatTheNodesHavePrinted(t *testing.T) {
 
 		dir := t.TempDir()
 		p.run(t, "-output-of=halted", "-output-dir="+dir)
-		fixture.CheckMatches(t, "the file", fixture.ReadFile(t, filepath.Join(dir, "web-1")), "up\n")
+		fixture.CheckMatches(t, "the file", fixture.ReadFile(t, filepath.Join(dir, "web-1.stdout")), "up\n")
 
 		p.cluster.Reboot("web-1")
 		p.checkView(t, "-output-of=halted -nodes=web-1", outcome{

@@ -15,7 +15,7 @@ func TestEachNodeGetsItsOwnFileInTheDirectory(t *testing.T) {
 
 	owners := make(map[string]string)
 	for _, node := range nodes {
-		for _, name := range []string{fileName(node), fileName(node) + stderrSuffix} {
+		for _, name := range []string{fileName(node) + stdoutSuffix, fileName(node) + stderrSuffix} {
 			isPlain := filepath.IsLocal(name) && !strings.ContainsAny(name, "/\\\x00")
 			if !isPlain || name[0] == '.' || len(name) > 255 {
 				t.Errorf("node %q has the file %q, want a plain name", node, name)
