@@ -282,7 +282,7 @@ func exportEnv(env map[string]string) string {
 	return text.String()
 }
 
-// canBeInline reports whether a command can be a parameter. Quoting may double its
+// canBeInline reports whether a command can be a parameter. Quoting may multiply its
 // size, and JSON would replace bytes that are not UTF-8.
 func canBeInline(command string) bool {
 	return len(quote(command)) <= maxInlineCommand && utf8.ValidString(command)

@@ -58,7 +58,7 @@ func TestJobIsSmallAndHasNoSecretInItsArguments(t *testing.T) {
 
 // The launcher passes the job's text on as an environment variable.
 func TestLargestJobsFitOneArgument(t *testing.T) {
-	longestWord := strings.Repeat(`'"`, MaxShellLen/2) // twice as long when quoted
+	longestWord := "ä" + strings.Repeat("'", MaxShellLen-2) // four times as long when quoted
 
 	tests := []struct {
 		name string
@@ -79,7 +79,7 @@ func TestLargestJobsFitOneArgument(t *testing.T) {
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			test.spec.Reason = longestWord // far more than WithReason allows
+			test.spec.Reason = longestWord[:2000] // more than WithReason allows
 
 			variable := "consulexec=" + test.spec.Job("id", "1").Args[4]
 			if len(variable) > MaxArgLen {
