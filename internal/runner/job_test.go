@@ -1,6 +1,7 @@
 package runner
 
 import (
+	"bytes"
 	"encoding/json"
 	"math"
 	"strings"
@@ -38,10 +39,13 @@ func TestJobIsSmallAndHasNoSecretInItsArguments(t *testing.T) {
 		Stdin:   []byte("secret"),
 		Env:     map[string]string{"A": "secret"},
 	}
-	document, err := json.Marshal(spec.Job("id", "name"))
-	if err != nil {
+	var encoded bytes.Buffer
+	encoder := json.NewEncoder(&encoded)
+	encoder.SetEscapeHTML(false) // as in a run
+	if err := encoder.Encode(spec.Job("id", "name")); err != nil {
 		t.Fatal(err)
 	}
+	document := encoded.Bytes()
 
 	// This is a budget, and no limit of Consul or Linux. Each node reads the job, and it takes
 	// room from the payload, for which the doc of New promises a size.

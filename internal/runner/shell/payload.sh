@@ -35,17 +35,22 @@ take_payload() {
 
 # move_first_payload: reads paths, and moves the first file with this run's header. It fails if
 # there is none. Agents that share a TMPDIR have equal files, and each of their jobs gets one.
+# It is the last stage of a pipeline.
 # Reads: cx_run_id, cx_tmp, cx_tmp_state
 move_first_payload() {
 	while read -r cx_candidate; do
 		# After a newline in a name, the rest would be a file in the working directory.
 		[ "${cx_candidate%/*}" = "$cx_tmp/." ] || continue
 
-		read -r cx_header <"$cx_candidate" || continue
+		command exec 6<"$cx_candidate" || continue
+		is_on_mount_of 6 "$cx_tmp" || continue
+		read -r cx_header <&6 || continue
 		[ "$cx_header" = "consulexec-$cx_run_id" ] || continue
 		mv "$cx_candidate" "$cx_tmp_state/payload" || continue
 
 		# Since find saw the file, it may have gone, and another user may have taken its name.
+		# If that is a mount point, some versions of mv make a copy, which belongs to us.
+		is_same_file /proc/self/fd/6 "$cx_tmp_state/payload" || return 1
 		[ -n "$(exec_find_private "$cx_tmp_state/payload" -prune -type f)" ]
 		return $?
 	done
