@@ -221,7 +221,7 @@ func TestIncompletePayloadIsRefused(t *testing.T) {
 		for _, test := range tests {
 			a.subtest(test.name, func(_ *testing.T, a *agent) {
 				if test.cannotWriteStdin {
-					a.patch(`"$cx_stdin_size" >"$cx_shm_state/stdin"`, `"$cx_stdin_size" >/dev/full`)
+					a.patch(`"$cx_stdin_size" >"$cx_payload_state/stdin"`, `"$cx_stdin_size" >/dev/full`)
 				}
 				damaged := newStartJob(newRunID(), spec)
 				damaged.Script = append(damaged.Script, '\n')[:test.writtenBytes]
@@ -343,5 +343,33 @@ func TestOnlyAPayloadNeedsTheStateDirectoryInTMPDIR(t *testing.T) {
 
 		startWithNameTaken(Spec{Command: "#!/bin/sh\n: >ran"}).checkRefused("no state directory in " + a.tmp)
 		a.checkHasNotRun()
+	})
+}
+
+// /dev/shm has room for markers, but not for a single byte.
+func TestPayloadStaysInAPrivateTMPDIR(t *testing.T) {
+	forEachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh)
+		a.trustDirectoriesAboveRoot()
+		must(t, os.Chmod(a.tmp, 0o700))
+		a.mountSmallDisk(a.shm, "size=1")
+		filler := writeFile(t, a.shm, "filler", "x")
+		spec := Spec{Stdin: []byte("input"), Env: map[string]string{"A": "variable"}}
+
+		for _, prefix := range []string{"", "#!/bin/sh\n"} {
+			spec.Command = prefix + "echo $A; cat"
+			job := a.startCommand(spec)
+			job.checkExit(0, "variable\ninput")
+			if exists(a.tmp, "*/stdin") || exists(a.tmp, "*/variables") {
+				t.Errorf("the input or the variables are left, want them removed\n%s", a.describe())
+			}
+		}
+
+		refused := a.withBrokenUtility("chmod").startCommand(spec)
+		refused.checkRefused("no room for its script in " + a.tmp)
+		a.checkPayloadIsRemoved(refused.runID)
+
+		must(t, os.Remove(filler))
+		a.checkNothingIsLeft()
 	})
 }

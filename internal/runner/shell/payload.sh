@@ -16,6 +16,7 @@ unpack_payload() {
 		refuse "no state directory in $cx_tmp: is the disk full, or has another user taken its name?"
 	fi
 
+	choose_payload_place
 	if ! take_payload || ! (split_payload); then
 		cx_problem="its script, input or environment is incomplete in $cx_tmp and $cx_shm"
 		refuse "$cx_problem: is a disk full, or are there too many processes?"
@@ -23,6 +24,42 @@ unpack_payload() {
 	rm "$cx_tmp_state/payload"
 
 	cx_problem=$( (try_variables) 2>&1) || refuse "its environment: $cx_problem"
+}
+
+# choose_payload_place: chooses TMPDIR if it is private, and otherwise /dev/shm if that is usable.
+# Only a private TMPDIR is out of the reach of other users: Node.js and other tools search all
+# directories above a script. Of the two shared places, commands are less likely to empty /dev/shm.
+# Reads: cx_shm, cx_shm_state, cx_tmp, cx_tmp_state
+# Sets: cx_payload_place, cx_payload_state
+choose_payload_place() {
+	# The script's path must have no links, because another user might be able to replace one.
+	cx_real_tmp=$(cd -P "$cx_tmp" && pwd) || refuse
+
+	if ! is_private_path "$cx_real_tmp" && is_same_file "$cx_shm_state/.." "$cx_shm"; then
+		cx_payload_place=$cx_shm
+		cx_payload_state=$cx_shm_state
+	else
+		cx_payload_place=$cx_real_tmp
+		cx_payload_state=$cx_tmp_state
+	fi
+}
+
+# is_private_path PATH: succeeds if only our user and root can write to a directory and to all
+# directories above it, and none of them is a link. If it cannot tell, it refuses the job.
+# Reads: cx_uid
+is_private_path() {
+	cx_ancestor=$1
+	set --
+	while [ -n "$cx_ancestor" ]; do
+		set -- "$cx_ancestor" "$@"
+		cx_ancestor=${cx_ancestor%/*}
+	done
+
+	# From the top down, so that nobody else can change what has passed.
+	read_uid
+	cx_unsafe=$(exec find / "$@" -prune \( \
+		! -type d -o -perm -020 -o -perm -002 -o ! -user 0 ! -user "$cx_uid" \) -print) || refuse
+	[ -z "$cx_unsafe" ]
 }
 
 # take_payload: moves the agent's file into the state directory, and fails if there is none. An
@@ -59,7 +96,7 @@ move_first_payload() {
 
 # split_payload: writes the three parts to their files, and fails if one is incomplete. Call it
 # in a subshell.
-# Reads: cx_run_id, cx_script_size, cx_shm_state, cx_stdin_size, cx_tmp_state
+# Reads: cx_payload_state, cx_run_id, cx_script_size, cx_stdin_size, cx_tmp_state
 split_payload() {
 	umask 077
 
@@ -68,12 +105,12 @@ split_payload() {
 	cx_stdin_at=$((cx_script_at + cx_script_size))
 	cx_variables_at=$((cx_stdin_at + cx_stdin_size))
 
-	print_payload_part "$cx_script_at" "$cx_script_size" >"$cx_shm_state/script" || return 1
-	print_payload_part "$cx_stdin_at" "$cx_stdin_size" >"$cx_shm_state/stdin" || return 1
-	tail "-c+$cx_variables_at" <"$cx_tmp_state/payload" >"$cx_shm_state/variables" || return 1
+	print_payload_part "$cx_script_at" "$cx_script_size" >"$cx_payload_state/script" || return 1
+	print_payload_part "$cx_stdin_at" "$cx_stdin_size" >"$cx_payload_state/stdin" || return 1
+	tail "-c+$cx_variables_at" <"$cx_tmp_state/payload" >"$cx_payload_state/variables" || return 1
 
 	# The status of a pipeline does not show that its tail has failed.
-	cx_written=$(cat "$cx_shm_state/script" "$cx_shm_state/stdin" | wc -c)
+	cx_written=$(cat "$cx_payload_state/script" "$cx_payload_state/stdin" | wc -c)
 	[ "$cx_written" = $((cx_script_size + cx_stdin_size)) ]
 }
 
@@ -86,10 +123,10 @@ print_payload_part() {
 
 # try_variables: sets the command's variables as child.sh will, and fails if the shell does not
 # allow one, such as UID in bash. Call it in a subshell.
-# Reads: cx_shm_state
+# Reads: cx_payload_state
 try_variables() {
 	# An error message then has the same path on each node.
-	exec 9<"$cx_shm_state/variables"
+	exec 9<"$cx_payload_state/variables"
 	set -e
 	# shellcheck source=/dev/null # ../job.go has written it
 	. /proc/self/fd/9
