@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net/http"
 	"slices"
+	"strings"
 
 	"github.com/hashicorp/consul/api"
 )
@@ -72,10 +73,11 @@ func parseRollback(body string, numOps int) (TxnErrors, error) {
 
 	txnErrors := make(TxnErrors)
 	for _, e := range response.Errors {
-		// Report a missing permission as it is reported for any other request.
-		denied := api.StatusError{Code: http.StatusForbidden, Body: e.What}
-		if isDeniedByConsul(denied) {
-			return nil, denied
+		// Report a missing permission as it is reported for any other request. Other reasons
+		// quote their key, which a node may have called "Permission denied".
+		beforeKey, _, _ := strings.Cut(e.What, `"`)
+		if isDeniedByConsul(api.StatusError{Body: beforeKey}) {
+			return nil, api.StatusError{Code: http.StatusForbidden, Body: e.What}
 		}
 		txnErrors[e.OpIndex] = e.What
 	}

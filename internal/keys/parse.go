@@ -2,6 +2,7 @@ package keys
 
 import (
 	"fmt"
+	"io/fs"
 	"strconv"
 	"strings"
 )
@@ -32,9 +33,19 @@ type Key struct {
 	Chunk    int // the number of a chunk of Output, from 0
 }
 
+// MaxLen is the length in bytes of the longest key that [Parse] accepts. That is twice what an event
+// can carry of a node's name. And 64 such keys fit into the 512 KB of a transaction, even if JSON takes
+// six bytes for each of theirs.
+const MaxLen = 1024
+
 // Parse parses a key that is relative to the [Layout.Folder] of a session. It returns
 // the zero Key, whose kind is Unknown, if the key is not one of the protocol.
 func Parse(key, session string) Key {
+	// Agents clean their keys. A forged "x/../web-1" must not take the place of web-1 in a record.
+	if len(key) > MaxLen || !fs.ValidPath(key) {
+		return Key{}
+	}
+
 	dispatch, key := cutDispatch(key, session)
 	if key == "job" {
 		return Key{Dispatch: dispatch, Kind: Job}

@@ -68,6 +68,10 @@ func TestParseRejectsOtherKeys(t *testing.T) {
 		{name: "chunk that is not hex", key: "web-1/out/0000g"},
 		{name: "chunk with a sign", key: "web-1/out/+0001"},
 		{name: "chunk beyond 1 TB of output", key: "web-1/out/10000000"},
+		{name: "name too long for a transaction", key: strings.Repeat("a", MaxLen) + "/ack"},
+		{name: "dispatch too long for a transaction", key: strings.Repeat("2", MaxLen) + "/session/a/ack"},
+		{name: "name with a parent folder", key: "x/../web-1/ack"},
+		{name: "name with a final slash", key: "web-1//ack"},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {

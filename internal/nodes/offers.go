@@ -135,6 +135,9 @@ func (s *Set) Ack(name, dispatch string, now time.Time) bool {
 	}
 
 	n := s.byName[name]
+	if n != nil && s.killing && s.known {
+		return false // all kills are queries then, so it is forged, and must not replace one
+	}
 	if n == nil {
 		n = s.add(name)
 	}

@@ -11,9 +11,10 @@ import (
 )
 
 const (
-	// maxForeignKeys bounds the memory and the log lines that another program can
-	// cause by writing into the session's folder.
-	maxForeignKeys = 1000
+	// These bound the memory and the log lines that another program can cause by writing
+	// into the session's folder. No key of the protocol is that long, even with its folder.
+	maxForeignKeys   = 1000
+	maxForeignKeyLen = 2 * keys.MaxLen
 
 	// foreignKeyRecheck is how long a foreign key is ignored before it is read again.
 	// An agent may have overwritten it by then.
@@ -247,6 +248,10 @@ func (l *ledger) appendRecords(records []Record, e *entry) []Record {
 // addForeign remembers a key that does not belong to the run. The first time, it logs
 // the key with the given message.
 func (l *ledger) addForeign(key, message string, now time.Time) {
+	if len(key) > maxForeignKeyLen {
+		key = key[:maxForeignKeyLen] + "…"
+	}
+
 	_, isKnown := l.foreign[key]
 	if !isKnown && len(l.foreign) == maxForeignKeys {
 		return
