@@ -167,8 +167,9 @@ func (p *page) value() []byte {
 
 // A targetList is all pages of a record.
 type targetList struct {
-	pages  []*page
-	byName map[string]*target
+	pages     []*page
+	byName    map[string]*target
+	isDamaged bool // a page could not be parsed
 }
 
 func newTargetList() targetList {
@@ -244,6 +245,52 @@ func (l *targetList) unusedKey() string {
 			return key
 		}
 	}
+}
+
+// spellings has names by their [KeyOf].
+type spellings map[string][]string
+
+// find returns the name that a node's ack stands for. Of several, the others are typos.
+func (s spellings) find(node string) (string, bool) {
+	names := s[KeyOf(node)]
+	switch {
+	case len(names) == 0:
+		return "", false
+	case slices.Contains(names, node):
+		return node, true
+	default:
+		return slices.Min(names), true
+	}
+}
+
+// selectedNames returns the names that are not dropped.
+func (l *targetList) selectedNames() spellings {
+	selected := make(spellings)
+	for _, t := range l.byName {
+		if len(t.Selections) > 0 {
+			selected[t.key] = append(selected[t.key], t.name)
+		}
+	}
+	return selected
+}
+
+// hasAllTargets reports whether no page is damaged or missing. A call writes its pages and the summary
+// before its first offer, so a missing page shows as nodes that only the summary counts.
+func (r *Record) hasAllTargets() bool {
+	hasSummary := !r.summary.Updated.IsZero()
+	if r.targets.isDamaged || len(r.targets.pages) == 0 || !hasSummary {
+		return false
+	}
+
+	// A checkpoint records acks before it updates the summary, so count what was needed back then.
+	numAckedThen := r.summary.Succeeded + r.summary.Failed + r.summary.Running
+	numNodes := len(r.Acked)
+	for _, t := range r.targets.byName {
+		if _, hasAcked := r.Acked[t.key]; !hasAcked && t.isNeeded(numAckedThen) {
+			numNodes++
+		}
+	}
+	return numNodes >= r.summary.Total()
 }
 
 // Knows reports whether any call has selected or excluded a node with exactly this name, or has

@@ -141,6 +141,9 @@ func (r *fakeRun) reconcile() (offered, queried []string) {
 	if work.Broadcast || len(work.Offer) > 0 {
 		dispatch := fmt.Sprint("offer-", r.elapsed())
 		r.Offer(dispatch, work.Offer)
+		if work.Broadcast {
+			r.OfferedToAll(func(string) bool { return true })
+		}
 		r.Fired(r.Pending(dispatch, work.Offer), r.now, nil, time.Time{})
 	}
 	return work.Offer, queried

@@ -108,7 +108,7 @@ func (s *Set) nextKillAction(n *Node) (action, time.Time) {
 		return actionNone, time.Time{}
 	case !q.ackedAt.IsZero():
 		return actionGiveUp, q.ackedAt.Add(killConfirmTimeout + n.herdDelay())
-	case q.attempts >= maxKillAttempts || !s.Config.CanQuery(n.Name):
+	case q.attempts >= maxKillAttempts || !s.canQuery(n):
 		return actionGiveUp, q.silentSince().Add(killRetryInterval)
 	case q.attempts == 0:
 		return actionQuery, time.Time{}

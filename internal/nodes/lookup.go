@@ -116,7 +116,7 @@ func (s *Set) LookedUp(result LookupResult) {
 
 	for _, n := range s.nodes {
 		inCatalog, lookedUp := result.Known[n.Name]
-		wasInCatalog := s.lookup.allListed && (n.selected || n.recorded)
+		wasInCatalog := s.lookup.allListed && !n.isUnexpected()
 
 		switch {
 		case failed[n.Name]:
@@ -142,7 +142,7 @@ func (n *Node) markUnreachable(reason Code) {
 // markReachable records that gossip reaches the node's agent. If it did not before, the
 // agent may have restarted and lost track of the command, so the node is queried at once.
 func (s *Set) markReachable(n *Node) {
-	if n.liveness.wasUnreachable && n.isActive() && s.Config.QueryFor > 0 {
+	if n.liveness.wasUnreachable && n.isActive() && s.answersQueries(n) {
 		n.suspect(errAgentIsBack)
 		n.query.nextAt = time.Time{}
 	}

@@ -19,7 +19,7 @@ type Node struct {
 
 	// A node is selected if it matches the options of this call. In an idempotent run, it may be
 	// only recorded: another call has started the command there. A node that is neither has
-	// acknowledged the job unexpectedly.
+	// acknowledged the job unexpectedly: see unexpected.go.
 	selected bool
 	recorded bool // the record says that it has acked
 

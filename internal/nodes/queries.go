@@ -44,6 +44,19 @@ func (q *query) markFired(at time.Time, h *herd) {
 	}
 }
 
+// answersQueries reports whether the run relies on status queries if it loses track of the node.
+func (s *Set) answersQueries(n *Node) bool {
+	return s.Config.QueryFor > 0 && s.mayGetEvents(n)
+}
+
+// canQuery reports whether the run can send the node the event of a query or a kill.
+func (s *Set) canQuery(n *Node) bool {
+	if n.isUnexpected() {
+		return s.mayGetEvents(n) && s.Config.CanName(n.Name) // the event has the offer's filters
+	}
+	return s.Config.CanQuery(n.Name)
+}
+
 // markAlive records a sign of life, which clears all suspicion of the node.
 func (s *Set) markAlive(n *Node, now time.Time) {
 	s.lastActivity = now

@@ -25,6 +25,10 @@ type Work struct {
 type Query struct {
 	From  int64 // the offset of the first byte that is missing from any of them
 	Nodes []*Node
+
+	// Unexpected says that the nodes may not belong to the run, so that the events need its filters
+	// for services and tags.
+	Unexpected bool
 }
 
 // Advance brings the set up to date after a listing of the keys that agents write: it gives up on
@@ -59,18 +63,27 @@ func (s *Set) Work(listedAt time.Time) Work {
 		work.Down = s.namesOf(func(n *Node) bool { return n.Phase == Down })
 	}
 
-	queries := make(queryGroups)
+	expected := make(queryGroups)
+	unexpected := make(queryGroups)
 	for _, n := range s.nodes {
 		switch s.dueAction(n, listedAt) {
 		case actionFence:
 			dispatch := n.launch.offer.dispatch
 			work.Fence[dispatch] = append(work.Fence[dispatch], n.Name)
 		case actionQuery:
-			queries.add(n)
+			if n.isUnexpected() {
+				unexpected.add(n)
+			} else {
+				expected.add(n)
+			}
 		}
 	}
-	for _, q := range queries {
-		work.Queries = append(work.Queries, *q)
+
+	// In this order, so that the kill of a real command does not queue behind invented nodes.
+	for _, queries := range []queryGroups{expected, unexpected} {
+		for _, q := range queries {
+			work.Queries = append(work.Queries, *q)
+		}
 	}
 	return work
 }
@@ -98,7 +111,7 @@ func (s *Set) nextAction(n *Node) (action, time.Time) {
 		return s.nextReplayAction(n)
 	case s.goal(n) == goalKill:
 		return s.nextKillAction(n)
-	case s.Config.QueryFor != 0:
+	case s.answersQueries(n):
 		return s.nextQueryAction(n)
 	}
 
@@ -149,7 +162,7 @@ func (s *Set) advanceNode(n *Node, listedAt time.Time) {
 			s.suspectSilent(n, listedAt)
 
 		case actionQuery:
-			if s.Config.CanQuery(n.Name) {
+			if s.canQuery(n) {
 				return
 			}
 
@@ -201,7 +214,7 @@ func (g queryGroups) add(n *Node) {
 
 	q := g[class]
 	if q == nil {
-		q = &Query{From: received}
+		q = &Query{From: received, Unexpected: n.isUnexpected()}
 		g[class] = q
 	}
 	q.From = min(q.From, received)
