@@ -12,6 +12,9 @@ import (
 // not fill the memory. The value is the default limit of bufio.Scanner.
 const MaxLen = 64 << 10
 
+// spareBytes is how much room a [Splitter] may keep for its next line.
+const spareBytes = 1 << 10
+
 // A Splitter cuts one stream into lines. A line ends with "\n" or "\r\n", which is
 // not part of it. A line that is longer than [MaxLen] is emitted in pieces of that
 // length. The result does not depend on how the stream was cut into chunks.
@@ -38,6 +41,11 @@ func (s *Splitter) Add(chunk []byte, emit func(line []byte)) {
 	// A final "\r" does not count: the next chunk may turn it into a line ending.
 	for len(trimCR(s.partial)) > MaxLen {
 		s.emitPiece(emit)
+	}
+
+	// There is a Splitter for each node, so none keeps the memory of a long line.
+	if cap(s.partial) > 2*len(s.partial)+spareBytes {
+		s.partial = bytes.Clone(s.partial)
 	}
 }
 

@@ -18,7 +18,10 @@ func (s *Set) resolveName(name string) string {
 	}
 
 	for _, n := range s.nodes {
-		if !n.launch.unfenceable && strings.EqualFold(keys.NodeName(n.Name), name) {
+		if n.isUnexpected() || n.launch.unfenceable {
+			continue
+		}
+		if strings.EqualFold(keys.NodeName(n.Name), name) {
 			s.aliases[name] = n.Name
 			return n.Name
 		}

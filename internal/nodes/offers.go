@@ -119,7 +119,7 @@ func (s *Set) Fired(names []string, at time.Time, err error, retryAt time.Time) 
 
 // Ack records that a node has acknowledged the job of a dispatch, which may be an offer
 // or a query. It adds the node if it is new. It returns false if the ack is ignored,
-// because it is a duplicate or comes too late.
+// because it is a duplicate, comes too late, or the set has no room for the node.
 func (s *Set) Ack(name, dispatch string, now time.Time) bool {
 	name = s.resolveName(name)
 
@@ -138,8 +138,12 @@ func (s *Set) Ack(name, dispatch string, now time.Time) bool {
 	if n != nil && s.killing && s.known {
 		return false // all kills are queries then, so it is forged, and must not replace one
 	}
+	if n == nil && s.isOverfull() {
+		return false
+	}
 	if n == nil {
 		n = s.add(name)
+		defer s.limitMemory(n, now)
 	}
 	if s.killing {
 		s.ackKillBroadcast(n, dispatch, now)

@@ -198,6 +198,7 @@ func (s *Set) SessionReplaced(reason error, now time.Time) {
 
 	s.openDispatches = nil
 	clear(s.queryDispatches)
+	clear(s.aliases)          // any agent can add spellings
 	s.lookup.inFlight = false // it ended with the session
 }
 

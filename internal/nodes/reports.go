@@ -30,6 +30,7 @@ func (s *Set) Reports(yield func(Report) bool) {
 		// Dequeue first: the loop's body runs callbacks, and a report must not be
 		// repeated if one of them panics, or blocks until the watchdog takes over.
 		next := s.reports[0]
+		s.reports[0] = Report{} // or the array would keep its output in memory
 		s.reports = s.reports[1:]
 
 		if !yield(next) {
@@ -51,6 +52,11 @@ func (s *Set) reportEnded(n *Node) {
 	if n.endReported {
 		return
 	}
+
+	// Receivers release the last line with this report.
+	n.Output.unfinishedLine = 0
+	s.countMemory(n)
+
 	n.endReported = true
 	s.report(Report{Kind: Ended, Node: n})
 }

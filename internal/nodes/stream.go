@@ -9,6 +9,10 @@ import (
 // runner.Trailer.Length.
 const unknownLength = -1
 
+// maxPreamble is how many bytes a stream keeps of the end of its preamble. That is enough for the
+// frame with the outcome, and the begin marker after it.
+const maxPreamble = 256
+
 // A stream is what the job of one dispatch prints on one node. The stream of an offer has
 // all of the command's output, and that of a query has the output from some offset on. A
 // node's streams may overlap.
@@ -60,16 +64,13 @@ func (st *stream) skipPreamble(chunk []byte) []byte {
 	}
 
 	// The marker may span chunks, so it is searched for in the preamble's end too.
-	st.preamble = append(st.preamble, chunk...)
-	text := st.preamble
-	preamble, rest, found := bytes.Cut(text, st.beginMarker)
-	if !found {
-		st.preamble = text[max(0, len(text)-len(st.beginMarker)):]
-		return nil
+	preamble, rest, found := bytes.Cut(slices.Concat(st.preamble, chunk), st.beginMarker)
+	if found {
+		st.beginMarker = nil
 	}
 
-	st.beginMarker = nil
-	st.preamble = slices.Clone(preamble) // do not keep the whole chunk in memory
+	// Without the copy, the whole chunk would stay in memory.
+	st.preamble = bytes.Clone(preamble[max(0, len(preamble)-maxPreamble):])
 	return rest
 }
 
@@ -112,4 +113,5 @@ func (s *Set) closeStreams(n *Node, length int64) {
 		s.deliver(n, st, held)
 	}
 	n.Output.streams = nil
+	s.countMemory(n)
 }

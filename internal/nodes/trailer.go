@@ -38,7 +38,7 @@ func (f *trailerFilter) add(chunk []byte) (released, output []byte) {
 	}
 
 	start := f.possibleSuffixStart()
-	f.held = f.held[start:]
+	f.held = bytes.Clone(f.held[start:]) // do not keep the whole chunk in memory
 	if start <= len(previous) {
 		return previous[:start], nil
 	}

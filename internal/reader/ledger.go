@@ -16,6 +16,11 @@ const (
 	maxForeignKeys   = 1000
 	maxForeignKeyLen = 2 * keys.MaxLen
 
+	// maxStreamBytes bounds the memory for streams, which any agent can invent. Each takes about
+	// streamOverhead bytes besides its key. That is enough for 50 dispatches to each of 5,000 nodes.
+	maxStreamBytes = 64 << 20
+	streamOverhead = 128
+
 	// foreignKeyRecheck is how long a foreign key is ignored before it is read again.
 	// An agent may have overwritten it by then.
 	foreignKeyRecheck = 10 * time.Second
@@ -33,6 +38,8 @@ type ledger struct {
 	streams map[streamID]*progress
 	fences  map[string]bool      // the acks that are the run's own fences, by full key
 	foreign map[string]time.Time // when each foreign key was last seen, by full key
+
+	streamBytes int // about how much memory streams takes
 }
 
 // A streamID identifies a stream: the keys that one node writes for one dispatch.
@@ -214,6 +221,7 @@ func (l *ledger) appendRecords(records []Record, e *entry) []Record {
 		// The first key of a stream is its ack, or implies it.
 		p = new(progress)
 		l.streams[e.stream()] = p
+		l.streamBytes += streamOverhead + len(e.name)
 		ack := keys.Key{Dispatch: e.key.Dispatch, Node: e.key.Node, Kind: keys.Ack}
 		records = append(records, Record{Key: ack})
 	}

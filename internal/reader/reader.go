@@ -8,6 +8,7 @@ package reader
 
 import (
 	"context"
+	"fmt"
 	"strings"
 	"sync"
 	"time"
@@ -276,6 +277,10 @@ func (r *Reader) deliver(ctx context.Context, l listing) error {
 		records := r.ledger.record(group, l.index, time.Now())
 		if len(records) > 0 {
 			r.send(ctx, Update{Records: records, ReceivedAt: receivedAt})
+		}
+		if r.ledger.streamBytes > maxStreamBytes {
+			// A run with recovery continues under a new session, whose folder is empty.
+			return fmt.Errorf("%w: too many acks were written under %s", consul.ErrSessionLost, r.folder)
 		}
 
 		for _, e := range group {

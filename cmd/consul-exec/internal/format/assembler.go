@@ -62,7 +62,7 @@ func (a *Assembler) Flush(node string) []byte {
 func (a *Assembler) completeLength(output []byte) int {
 	if a.wholeLines {
 		endOfLines := bytes.LastIndexByte(output, '\n') + 1
-		if endOfLines > 0 || len(output) < maxHeldBytes {
+		if len(output)-endOfLines < maxHeldBytes {
 			return endOfLines
 		}
 	}
