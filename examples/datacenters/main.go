@@ -86,6 +86,10 @@ func runInDatacenter(ctx context.Context, name string) error {
 		// Servers should have remote exec disabled, and their silence would be a failure.
 		consulexec.WithoutServers(),
 
+		// The same goes for the agents that callers connect to, here that of ops-1. Unlike
+		// WithoutNodes, a filter may name a node that this datacenter does not have.
+		consulexec.WithFilter(`Node != "ops-1"`),
+
 		consulexec.OnLine(func(node, line string) { fmt.Printf("%s: %s: %s\n", name, node, line) }),
 	)
 	return err
