@@ -29,6 +29,9 @@ const (
 	// allWrites lets a run go through any agent, but shows it nothing of the catalog.
 	allWrites = writeSessions + writeKeys + writeEvent
 	allReads  = readNodes + readServices
+
+	// agentRules are those that the production guide gives to agents.
+	agentRules = writeKeys + `key_prefix "_rexec/ids/" { policy = "deny" }` + "\n"
 )
 
 // Outcomes that several cases share.
@@ -61,7 +64,7 @@ type aclCase struct {
 // of them, the error says which.
 //
 // The cluster has three nodes: server-1; client-1, with the service "web"; and client-2,
-// whose agent may not write to the KV store and so never acknowledges a job.
+// whose agent has a prefix of its own and so acknowledges no job under the default prefix.
 func TestRunNeedsOnlyDocumentedPermissions(t *testing.T) {
 	needsConsul(t)
 	cluster := startCluster(t, devcluster.Config{
@@ -69,10 +72,11 @@ func TestRunNeedsOnlyDocumentedPermissions(t *testing.T) {
 		Nodes: []devcluster.Node{
 			{Name: "server-1", Server: true},
 			{
-				Name:     "client-1",
-				Services: []devcluster.Service{{ID: "web-1", Name: "web", Tags: []string{"v1"}}},
+				Name:        "client-1",
+				AgentPolicy: agentRules,
+				Services:    []devcluster.Service{{ID: "web-1", Name: "web", Tags: []string{"v1"}}},
 			},
-			{Name: "client-2", AgentPolicy: `key_prefix "_rexec/" { policy = "deny" }`},
+			{Name: "client-2", AgentPolicy: testutil.DocBlock(t, "SECURITY.md", ownPrefix)},
 		},
 	})
 
@@ -106,6 +110,14 @@ func TestRunNeedsOnlyDocumentedPermissions(t *testing.T) {
 	t.Run("Stop is denied without key:write", func(t *testing.T) {
 		t.Parallel()
 		testStopNeedsKeyWrite(t, cluster)
+	})
+	t.Run("only a prefix of its own hides a node's job", func(t *testing.T) {
+		t.Parallel()
+		testOwnPrefixHidesJob(t, cluster)
+	})
+	t.Run("the deny rule does not hide the names of keys", func(t *testing.T) {
+		t.Parallel()
+		testDenyRuleRevealsKeyNames(t, cluster)
 	})
 }
 
