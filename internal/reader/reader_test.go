@@ -2,6 +2,7 @@ package reader
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net/http"
@@ -182,4 +183,17 @@ func TestNoUpdateIsSentAfterContextHasEnded(t *testing.T) {
 	if len(r.Updates) > 0 {
 		t.Error("an update was sent, want none")
 	}
+}
+
+func TestReaderGivesUpASessionWithTooManyStreams(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, r := newTestReader(t, 1)
+		r.ledger.streamBytes = maxStreamBytes
+		startReader(t, r)
+
+		<-r.Updates // the ack
+		if err := (<-r.Updates).Err; !errors.Is(err, consul.ErrSessionLost) {
+			t.Errorf("got the error %v, want ErrSessionLost", err)
+		}
+	})
 }

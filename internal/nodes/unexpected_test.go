@@ -1,0 +1,86 @@
+package nodes
+
+import (
+	"runtime"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec/internal/runner"
+)
+
+// liveHeap returns the bytes on the heap after a garbage collection.
+func liveHeap() int {
+	runtime.GC()
+	var stats runtime.MemStats
+	runtime.ReadMemStats(&stats)
+	return int(stats.HeapAlloc)
+}
+
+// Other invented nodes have left room for 1 MiB. The test measures the heap, so it is not parallel.
+func TestInventedNodesHoldLimitedMemory(t *testing.T) {
+	const room = 1 << 20
+	large := strings.Repeat("x", 200<<10)
+	chunks := map[string]string{
+		"nothing":        "",
+		"preamble":       large,
+		"ended preamble": large + beginMarker,
+		"output":         beginMarker + large + "\n\x00",
+		"standard error": beginMarker + string(runner.StderrFrame(runID, []byte(large))),
+		"refusal":        beginMarker + large + trailerText(runner.Trailer{StartFailed: true}),
+	}
+	for name, chunk := range chunks {
+		t.Run(name, func(t *testing.T) {
+			r := newRun(t, Config{QueryFor: time.Minute, Keep: KeepAll, Stderr: true}, "a")
+			r.unexpectedBytes = maxUnexpectedBytes - room
+			before := liveHeap()
+
+			for _, name := range nodeNames(400) {
+				r.Ack(name, "", r.now)
+				r.write(name, chunk)
+				r.reportedOutput()
+			}
+
+			if grown := liveHeap() - before; grown > 2*room {
+				t.Errorf("the heap has grown by %d bytes, want about %d", grown, room)
+			}
+			wantEqual(t, "the last node is ignored", r.Node("n-399") == nil, true)
+			wantReasons(t, r.nodes[len(r.nodes)-1], TooManyNodes)
+
+			r.ack("a")
+			r.endJob("a", "up", runner.Trailer{Length: 2})
+			wantOutput(t, r.wantPhase("a", Exited), "up", false)
+		})
+	}
+}
+
+func TestUnexpectedNodeKeepsOnlyABeginningBeyondTheLimit(t *testing.T) {
+	text := strings.Repeat("x", 2*minKeptPerNode)
+	r := newRun(t, Config{QueryFor: time.Minute, Keep: KeepAll, Stderr: true})
+	r.unexpectedBytes = maxKeptTotal
+
+	r.ack("a")
+	r.endJob("a", text+string(runner.StderrFrame(runID, []byte(text))), runner.Trailer{})
+
+	n := r.wantPhase("a", Exited)
+	wantOutput(t, n, text[:minKeptPerNode], true)
+	wantEqual(t, "length of Stderr", len(n.Output.Stderr), minKeptPerNode)
+	wantEqual(t, "reported bytes", len(r.reportedOutput()), len(text))
+
+	// The room that other nodes release must not lead to a gap.
+	r.ack("b")
+	r.write("b", text)
+	r.unexpectedBytes -= maxKeptTotal
+	r.write("b", "end")
+	wantOutput(t, r.Node("b"), text[:minKeptPerNode], true)
+}
+
+func TestAckOfNoDispatchDoesNotReplaceAKill(t *testing.T) {
+	r := newAckedRun(t, Config{QueryFor: time.Minute}, "a")
+	r.StartKilling(r.now)
+
+	r.Ack("a", "forged", r.now)
+
+	_, killed := r.reconcile()
+	wantNames(t, "killed", killed, "a")
+}

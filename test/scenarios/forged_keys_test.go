@@ -1,0 +1,196 @@
+package scenarios
+
+// In these tests, a malicious node writes into the folder of a session.
+
+import (
+	"context"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+// forgesFailures returns a command that runs forever, and makes it seem that the agents of these
+// nodes have given up on the job.
+func forgesFailures(names ...string) exectest.Handler {
+	return func(ctx context.Context, j *exectest.Job) int {
+		for _, name := range names {
+			j.Put(name+"/ack", nil)
+			j.Put(name+"/exit", []byte("255"))
+		}
+		return runsForever(ctx, j)
+	}
+}
+
+// checkNoEventReaches checks that a node without services passes the filters of no event, apart from
+// the first offer.
+func (c *cluster) checkNoEventReaches(name string) {
+	c.t.Helper()
+	events := slices.DeleteFunc(c.Requests(), func(r exectest.Request) bool {
+		return !strings.HasPrefix(r.Path, "/v1/event/fire/")
+	})
+	for _, event := range events[1:] {
+		if event.Query.Get("service") == "" && regexp.MustCompile(event.Query.Get("node")).MatchString(name) {
+			c.t.Errorf("the event %v reaches %s, want none to", event.Query, name)
+		}
+	}
+}
+
+// sessionFolder returns the folder of the only session under which a node has acknowledged a job.
+func (c *cluster) sessionFolder(name string) string {
+	c.t.Helper()
+	for _, key := range c.Keys("_rexec/") {
+		if folder, isAck := strings.CutSuffix(key, name+"/ack"); isAck {
+			return folder
+		}
+	}
+	c.t.Fatalf("found no ack of %s", name)
+	return ""
+}
+
+func TestForgedAckBringsNoEventToAnUnselectedNode(t *testing.T) {
+	byService := consulexec.WithServiceIDRegexp("web")
+	selections := map[string]options{
+		"names":                     {consulexec.WithNodes("n01")},
+		"pattern":                   {onFleet},
+		"service ID":                {byService},
+		"service name":              {consulexec.WithService("web")},
+		"no servers":                {consulexec.WithoutServers()},
+		"ID":                        {withID, onFleet},
+		"ID with an exclusion":      {withID, consulexec.WithoutNodes("server")},
+		"pattern without discovery": {onFleet, consulexec.WithoutDiscovery()},
+		"service without discovery": {byService, consulexec.WithoutDiscovery()},
+	}
+	nodes := withAgents(fleet(forgesFailures("server")), exectest.WithService("web"), 1)
+
+	for name, selection := range selections {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, nodes, func(t *testing.T, c *cluster) {
+				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				defer cancel()
+				time.AfterFunc(20*time.Second, c.destroySessions)
+				opts := options{c.client(), consulexec.WithRecovery(time.Hour)}
+				hasID := newExec(t, selection...).ID() == runID
+				if !hasID {
+					opts = append(opts, consulexec.WithKillOnCancel())
+				}
+
+				result, err := consulexec.Run(ctx, "x", append(opts, selection...)...)
+
+				if _, isReported := result.Node("server"); !isReported {
+					t.Fatalf("the run has ended with %v, want it to report the forged node", err)
+				}
+				if hasID {
+					stopped, _ := c.stop()
+					checkStates(t, stopped, "n01: killed")
+				}
+				checkFlag(t, "the command is running", c.isRunning("n01"), false)
+				c.checkNoEventReaches("server")
+			})
+		})
+	}
+}
+
+func TestNodeThatJoinsIsQueriedAndKilled(t *testing.T) {
+	nodes := withAgents(uniformFleet(2, runsForever), exectest.WithService("web"), 1, 2)
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		c.Leave("n02")
+		c.overtake(eventFires, "", func() { c.StartAgent("n02") })
+		time.AfterFunc(10*time.Second, c.destroySessions)
+
+		result, _ := c.runWithTimeout(3*time.Minute,
+			consulexec.WithToken(slowToken),
+			onFleet,
+			consulexec.WithServiceIDRegexp("web"),
+			consulexec.WithRecovery(time.Minute),
+			consulexec.WithKillOnCancel(),
+			consulexec.OnLost(func(name string, err error) { t.Errorf("%s is lost: %v", name, err) }))
+
+		checkStates(t, result, "n01: killed, n02: killed")
+	})
+}
+
+// The call has crashed before it could record its node.
+func TestStopKillsWhateverIsInTheSessionsFolder(t *testing.T) {
+	var escaped []string // JSON takes six bytes for each "<"
+	for i := range 200 {
+		escaped = append(escaped, fmt.Sprint(i, strings.Repeat("<", 1000)))
+	}
+	forged := map[string][]string{
+		"a long name":        {strings.Repeat("a", 300_000)},
+		"many escaped names": escaped,
+		"other spellings":    {"N01", "x/../n01", "n01/"},
+		"an unselected node": {"server"},
+	}
+	for name, names := range forged {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, fleet(runsForever), func(t *testing.T, c *cluster) {
+				c.crashAfterAck("n01")
+				folder := c.sessionFolder("n01")
+				for _, name := range names {
+					c.Put(folder+name+"/ack", nil)
+				}
+
+				stopped, err := c.stop()
+
+				checkNoError(t, err)
+				checkStates(t, stopped, "n01: killed")
+				checkFlag(t, "the command is running", c.isRunning("n01"), false)
+			})
+		})
+	}
+}
+
+// Consul quotes the key when it says why it has rolled back a transaction.
+func TestKeyCannotImitateAMissingPermission(t *testing.T) {
+	withCluster(t, fleet(runsForever), func(t *testing.T, c *cluster) {
+		c.crashAfterAck("n01")
+		folder := c.sessionFolder("n01")
+		key := folder + "Permission denied/" + strings.TrimPrefix(folder, "_rexec/") + "n01/ack"
+		session, _, err := c.Client().Session().Create(nil, nil)
+		checkNoError(t, err)
+		_, _, err = c.Client().KV().Acquire(&api.KVPair{Key: key, Session: session}, nil)
+		checkNoError(t, err)
+
+		stopped, err := c.stop()
+
+		checkNoError(t, err)
+		checkStates(t, stopped, "n01: killed")
+	})
+}
+
+func TestCheckpointRecordsEveryAckIfNamesMayBeMissing(t *testing.T) {
+	page := recordFolder() + "targets/0"
+	leaveAnotherPage := func(c *cluster) {
+		c.Delete(page)
+		c.Put(recordFolder()+"targets/1", []byte(`[{"Names":["excluded"]}]`))
+	}
+	damages := map[string]func(*cluster){
+		"a damaged page":      func(c *cluster) { c.Put(page, []byte("{")) },
+		"no page":             func(c *cluster) { c.Delete(page) },
+		"one page is missing": leaveAnotherPage,
+		"the summary is missing too": func(c *cluster) {
+			leaveAnotherPage(c)
+			c.Delete(recordFolder() + "summary")
+		},
+	}
+	for name, damage := range damages {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, fleet(runsForever), func(t *testing.T, c *cluster) {
+				c.crashAfterAck("n01")
+				damage(c)
+
+				stopped, _ := c.stop()
+
+				checkStates(t, stopped, "n01: killed")
+			})
+		})
+	}
+}
