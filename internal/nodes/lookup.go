@@ -116,7 +116,7 @@ func (s *Set) LookedUp(result LookupResult) {
 
 	for _, n := range s.nodes {
 		inCatalog, lookedUp := result.Known[n.Name]
-		wasInCatalog := s.lookup.allListed && !n.isUnexpected()
+		wasInCatalog := s.lookup.allListed && !n.IsUnexpected()
 
 		switch {
 		case failed[n.Name]:

@@ -18,7 +18,7 @@ func (s *Set) resolveName(name string) string {
 	}
 
 	for _, n := range s.nodes {
-		if n.isUnexpected() || n.launch.unfenceable {
+		if n.IsUnexpected() || n.launch.unfenceable {
 			continue
 		}
 		if strings.EqualFold(keys.NodeName(n.Name), name) {

@@ -51,7 +51,7 @@ func (s *Set) answersQueries(n *Node) bool {
 
 // canQuery reports whether the run can send the node the event of a query or a kill.
 func (s *Set) canQuery(n *Node) bool {
-	if n.isUnexpected() {
+	if n.IsUnexpected() {
 		return s.mayGetEvents(n) && s.Config.CanName(n.Name) // the event has the offer's filters
 	}
 	return s.Config.CanQuery(n.Name)

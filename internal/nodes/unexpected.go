@@ -27,8 +27,8 @@ const (
 	maxUnexpectedBytes = maxKeptTotal + 64<<20
 )
 
-// isUnexpected reports whether neither this call has selected the node, nor the record has it.
-func (n *Node) isUnexpected() bool {
+// IsUnexpected reports whether neither this call has selected the node, nor the record has it.
+func (n *Node) IsUnexpected() bool {
 	return !n.selected && !n.recorded
 }
 
@@ -40,7 +40,7 @@ func (s *Set) OfferedToAll(reaches func(name string) bool) {
 
 // mayGetEvents reports whether the run may send an event to the node.
 func (s *Set) mayGetEvents(n *Node) bool {
-	if !n.isUnexpected() {
+	if !n.IsUnexpected() {
 		return true
 	}
 	return s.broadcastReaches != nil && s.broadcastReaches(n.Name)
@@ -55,14 +55,14 @@ func (s *Set) isOverfull() bool {
 // limitMemory gives up on an unexpected node if what it has just written is too much.
 func (s *Set) limitMemory(n *Node, now time.Time) {
 	s.countMemory(n)
-	if n.isUnexpected() && n.isActive() && s.isOverfull() {
+	if n.IsUnexpected() && n.isActive() && s.isOverfull() {
 		s.giveUp(n, Because(TooManyNodes), now)
 	}
 }
 
 // countMemory updates the share of a node in Set.unexpectedBytes.
 func (s *Set) countMemory(n *Node) {
-	if !n.isUnexpected() {
+	if !n.IsUnexpected() {
 		return
 	}
 

@@ -71,7 +71,7 @@ func (s *Set) Work(listedAt time.Time) Work {
 			dispatch := n.launch.offer.dispatch
 			work.Fence[dispatch] = append(work.Fence[dispatch], n.Name)
 		case actionQuery:
-			if n.isUnexpected() {
+			if n.IsUnexpected() {
 				unexpected.add(n)
 			} else {
 				expected.add(n)
@@ -214,7 +214,7 @@ func (g queryGroups) add(n *Node) {
 
 	q := g[class]
 	if q == nil {
-		q = &Query{From: received, Unexpected: n.isUnexpected()}
+		q = &Query{From: received, Unexpected: n.IsUnexpected()}
 		g[class] = q
 	}
 	q.From = min(q.From, received)
