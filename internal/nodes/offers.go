@@ -133,11 +133,11 @@ func (s *Set) Ack(name, dispatch string, now time.Time) bool {
 	if s.queryDispatches[dispatch] {
 		return false // the query was meant for others, but its event went to all nodes
 	}
+	if s.killing && s.known {
+		return false // all kills are queries then, so it is forged, and must not cancel or prolong one
+	}
 
 	n := s.byName[name]
-	if n != nil && s.killing && s.known {
-		return false // all kills are queries then, so it is forged, and must not replace one
-	}
 	if n == nil && s.isOverfull() {
 		return false
 	}

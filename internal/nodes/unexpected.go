@@ -38,12 +38,17 @@ func (s *Set) OfferedToAll(reaches func(name string) bool) {
 	s.broadcastReaches = reaches
 }
 
+// WasOfferedToAll reports whether [Set.OfferedToAll] was called.
+func (s *Set) WasOfferedToAll() bool {
+	return s.broadcastReaches != nil
+}
+
 // mayGetEvents reports whether the run may send an event to the node.
 func (s *Set) mayGetEvents(n *Node) bool {
 	if !n.IsUnexpected() {
 		return true
 	}
-	return s.broadcastReaches != nil && s.broadcastReaches(n.Name)
+	return s.WasOfferedToAll() && s.broadcastReaches(n.Name)
 }
 
 // isOverfull reports whether unexpected nodes hold more memory than they may. No further one is added

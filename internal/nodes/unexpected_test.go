@@ -80,7 +80,9 @@ func TestAckOfNoDispatchDoesNotReplaceAKill(t *testing.T) {
 	r.StartKilling(r.now)
 
 	r.Ack("a", "forged", r.now)
+	r.Ack("invented", "forged", r.now)
 
 	_, killed := r.reconcile()
 	wantNames(t, "killed", killed, "a")
+	wantEqual(t, "number of nodes", len(r.All()), 1)
 }

@@ -98,6 +98,39 @@ func TestForgedAckBringsNoEventToAnUnselectedNode(t *testing.T) {
 	}
 }
 
+func TestForgedAckDoesNotBringBackAnExcludedNode(t *testing.T) {
+	forgesAck := func(ctx context.Context, j *exectest.Job) int {
+		j.Put("server/ack", nil)
+		return runsForever(ctx, j)
+	}
+	withCluster(t, fleet(forgesAck), func(t *testing.T, c *cluster) {
+		c.crashAfterAck("server")
+		time.AfterFunc(5*time.Second, c.destroySessions)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		opts := options{c.client(), withID, onAllNodes, consulexec.WithoutNodes("server")}
+
+		consulexec.Run(ctx, "x", append(opts, allTheRest...)...)
+
+		c.checkTimesRun(1, "n01")
+		c.checkNoEventReaches("server")
+	})
+}
+
+// The names are too long to share an event, so one event for all nodes would be cheaper.
+func TestRunByNameKillsByName(t *testing.T) {
+	var nodes []nodeSpec
+	for i := range 40 {
+		nodes = append(nodes, node(strings.Repeat(fmt.Sprint(10+i), 60), runsForever))
+	}
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		c.runWithTimeout(time.Minute, consulexec.WithConcurrency(40), consulexec.WithKillOnCancel())
+
+		checkFlag(t, "a command is running", slices.ContainsFunc(c.names, c.isRunning), false)
+		c.checkNoEventReaches("newcomer")
+	})
+}
+
 func TestNodeThatJoinsIsQueriedAndKilled(t *testing.T) {
 	nodes := withAgents(uniformFleet(2, runsForever), exectest.WithService("web"), 1, 2)
 	withCluster(t, nodes, func(t *testing.T, c *cluster) {
