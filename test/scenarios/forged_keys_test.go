@@ -121,7 +121,7 @@ func TestForgedAckDoesNotBringBackAnExcludedNode(t *testing.T) {
 func TestRunByNameKillsByName(t *testing.T) {
 	var nodes []nodeSpec
 	for i := range 40 {
-		nodes = append(nodes, node(strings.Repeat(fmt.Sprint(10+i), 60), runsForever))
+		nodes = append(nodes, node(strings.Repeat(fmt.Sprint(10+i), 90), runsForever))
 	}
 	withCluster(t, nodes, func(t *testing.T, c *cluster) {
 		c.runWithTimeout(time.Minute, consulexec.WithConcurrency(40), consulexec.WithKillOnCancel())
