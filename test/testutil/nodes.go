@@ -3,6 +3,7 @@ package testutil
 import (
 	"context"
 	"fmt"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -23,7 +24,7 @@ func Bubble(t *testing.T, nodes []exectest.Option, test func(t *testing.T, srv *
 
 // Node returns a node of exectest that runs command in place of any job.
 func Node(name string, command exectest.Handler, options ...exectest.NodeOption) exectest.Option {
-	return exectest.Node(name, append(options, exectest.Run(command))...)
+	return exectest.Node(name, append(slices.Clip(options), exectest.Run(command))...)
 }
 
 // Up is a command that prints "up" and exits with 0.
