@@ -133,6 +133,10 @@ func TestRunByNameKillsByName(t *testing.T) {
 
 func TestNodeThatJoinsIsQueriedAndKilled(t *testing.T) {
 	nodes := withAgents(uniformFleet(2, runsForever), exectest.WithService("web"), 1, 2)
+
+	// The run deletes the job once n01 has acknowledged it, so n02 has to be quicker.
+	nodes = withAgents(nodes, exectest.AckAfter(200*time.Millisecond), 1)
+
 	withCluster(t, nodes, func(t *testing.T, c *cluster) {
 		c.Leave("n02")
 		c.overtake(eventFires, "", func() { c.StartAgent("n02") })
