@@ -14,8 +14,8 @@ var nonASCIIPattern = regexp.MustCompile(`[^[:ascii:]]+[0-9]?`)
 // emptyExpansion expands to nothing within double quotes.
 const emptyExpansion = "${0+}"
 
-// quote quotes a word for the shell, whatever the locale of that is. ASCII may become twice as
-// long, and other UTF-8 four times.
+// quote quotes a word for the shell, in any locale that glibc lists as supported. ASCII may become
+// twice as long, and other UTF-8 four times.
 func quote(word string) string {
 	// Bash parses text in the agent's locale. In GBK, Big5 and Shift JIS, a backslash can be the
 	// second byte of a character, and then escapes nothing. A quote never can.
@@ -49,12 +49,13 @@ func endPartialCharacter(match string) string {
 	digit := match[len(text):]
 
 	// In EUC-TW, that half is 0x8E and a byte from 0xA1 on. Quotes between the two would make UTF-8
-	// invalid, so they get a third byte that the parser may overlook.
+	// invalid. So the text goes into double quotes, before an expansion to nothing whose "$" may be
+	// taken for the third byte: "TEXT${0+}".
 	if n := len(text); n >= 2 && text[n-2] == 0x8e && text[n-1] >= 0xa1 {
 		return `'"` + text + emptyExpansion + `"'` + digit
 	}
 
-	// In GB18030, it ends with a digit.
+	// In GB18030, it ends with a digit. Two quotes separate that from the byte before it.
 	if digit != "" {
 		return text + "''" + digit
 	}
