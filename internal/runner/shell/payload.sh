@@ -13,7 +13,7 @@
 unpack_payload() {
 	# Into /dev/shm, mv would copy the file. Even another user's would then belong to us.
 	if ! is_same_file "$cx_tmp_state/.." "$cx_tmp"; then
-		refuse "no state directory in $cx_tmp: is the disk full, or has another user taken its name?"
+		refuse "no state directory in $cx_tmp: is that full or unreadable, or is the name taken?"
 	fi
 
 	choose_payload_place
