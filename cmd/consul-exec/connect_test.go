@@ -8,6 +8,7 @@ import (
 	"log"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"path/filepath"
 	"strings"
 	"sync/atomic"
@@ -53,6 +54,9 @@ func TestTLSAndTokenComeFromFlagsAndEnvironment(t *testing.T) {
 	tokenFile := fixture.TempFile(t, "from-file\n")
 	trust := "-ca-file=" + certFile
 
+	// On a busy machine, reading all of the system's certificates can outlast the request's timeout.
+	noSystemRoots := []string{"SSL_CERT_FILE=" + os.DevNull, "SSL_CERT_DIR=" + t.TempDir()}
+
 	tests := []struct {
 		name    string
 		args    []string
@@ -60,7 +64,7 @@ func TestTLSAndTokenComeFromFlagsAndEnvironment(t *testing.T) {
 		want    credentials
 		wantErr string
 	}{
-		{name: "unknown authority", wantErr: "certificate"},
+		{name: "unknown authority", env: noSystemRoots, wantErr: "certificate"},
 		{name: "CA file", args: []string{trust}},
 		{name: "CA path", args: []string{"-ca-path=" + filepath.Dir(certFile)}},
 		{name: "CA variable", env: []string{"CONSUL_CACERT=" + certFile}},
