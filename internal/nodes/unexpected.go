@@ -72,7 +72,7 @@ func (s *Set) countMemory(n *Node) {
 	}
 
 	o := &n.Output
-	size := nodeOverhead + len(o.Head) + len(o.Stderr) + o.unfinishedLine
+	size := nodeOverhead + len(o.Head) + len(o.Stderr) + o.unfinishedLine + o.queuedBytes
 	for _, st := range o.streams {
 		size += len(st.filter.held)
 	}

@@ -86,3 +86,20 @@ func TestAckOfNoDispatchDoesNotReplaceAKill(t *testing.T) {
 	wantNames(t, "killed", killed, "a")
 	wantEqual(t, "number of nodes", len(r.All()), 1)
 }
+
+// Nobody takes the reports during a kill, so they hold all output, even if the run keeps none.
+func TestOutputDuringAKillCountsAgainstTheLimit(t *testing.T) {
+	const room = 1 << 20
+	r := newRun(t, Config{QueryFor: time.Minute, Keep: KeepNone})
+	r.StartKilling(r.now)
+	r.unexpectedBytes = maxUnexpectedBytes - room
+
+	for _, name := range nodeNames(40) {
+		r.Ack(name, "", r.now)
+		r.write(name, beginMarker+strings.Repeat("a line\n", 30_000))
+	}
+
+	if got := len(r.reportedOutput()); got < room/2 || got > 2*room {
+		t.Errorf("the reports hold %d bytes, want about %d", got, room)
+	}
+}
