@@ -12,6 +12,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/consul/api"
@@ -25,6 +26,10 @@ type Event struct {
 	Dispatch string
 	Nodes    []string // the nodes that it is for; nil if the run does not know them
 	Size     int      // in gossip, in bytes
+
+	// Unexpected says that the nodes may be invented. There can be any number of such events, so
+	// all others overtake them.
+	Unexpected bool
 
 	// Build returns the event for those of Nodes that still need it.
 	Build func(pending []string) *api.UserEvent
@@ -46,9 +51,15 @@ func New(client *consul.Client, set *nodes.Set) *Queue {
 	return &Queue{client: client, nodes: set}
 }
 
-// Add appends events to the queue.
+// Add appends events to the queue, but keeps those for unexpected nodes at its end.
 func (q *Queue) Add(events ...Event) {
-	q.events = append(q.events, events...)
+	for _, e := range events {
+		i := len(q.events)
+		for !e.Unexpected && i > 0 && q.events[i-1].Unexpected {
+			i--
+		}
+		q.events = slices.Insert(q.events, i, e)
+	}
 }
 
 // Reset drops the events of the previous session. A reservation stays: the run's first

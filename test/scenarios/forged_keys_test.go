@@ -5,6 +5,7 @@ package scenarios
 import (
 	"context"
 	"fmt"
+	"net/http"
 	"regexp"
 	"slices"
 	"strings"
@@ -230,4 +231,35 @@ func TestCheckpointRecordsEveryAckIfNamesMayBeMissing(t *testing.T) {
 			})
 		})
 	}
+}
+
+// nameForOneEvent returns a name that is too long to share an event with another one.
+func nameForOneEvent(i int) string {
+	return fmt.Sprint("n", i, strings.Repeat(string(rune('a'+i%26)), 200), i)
+}
+
+func TestRepeatedKillOvertakesTheKillsOfInventedNodes(t *testing.T) {
+	killed := make(chan time.Time, 1)
+	forges := func(ctx context.Context, j *exectest.Job) int {
+		for i := range 200 {
+			j.Put(nameForOneEvent(i)+"/ack", nil)
+		}
+		for i := range 201 { // so many bystanders rule out one event for all nodes
+			j.Put(fmt.Sprint("x", i, "/ack"), nil)
+		}
+		defer func() { killed <- time.Now() }()
+		return runsForever(ctx, j)
+	}
+	withCluster(t, fleet(forges), func(t *testing.T, c *cluster) {
+		const timeout = 3 * time.Second
+		cancelledAt := time.Now().Add(timeout)
+		losesEvent := func(w http.ResponseWriter, _ *http.Request, _ http.Handler) { fmt.Fprint(w, "{}") }
+		time.AfterFunc(timeout-time.Second, func() { c.failTimes(1, eventFires, losesEvent) })
+
+		c.runWithTimeout(timeout, onFleet, consulexec.WithKillOnCancel())
+
+		if took := (<-killed).Sub(cancelledAt); took > 5*time.Second {
+			t.Errorf("the command was killed after %v, want at most 5s", took)
+		}
+	})
 }
