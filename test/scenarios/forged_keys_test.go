@@ -263,3 +263,29 @@ func TestRepeatedKillOvertakesTheKillsOfInventedNodes(t *testing.T) {
 		}
 	})
 }
+
+// The names fit into one event as a range of characters, but every other one of them does not.
+func TestInventedNamesCannotMakeAQueryTooLarge(t *testing.T) {
+	nameInRange := func(i int) string { return "n" + string(rune(0x4e00+i)) }
+	forges := func(ctx context.Context, j *exectest.Job) int {
+		for i := range 28 { // their events delay that of the range
+			j.Put(nameForOneEvent(i)+"/exit", []byte("255"))
+		}
+		for i := range 400 {
+			j.Put(nameInRange(i)+"/exit", []byte("255"))
+		}
+
+		time.Sleep(400 * time.Millisecond)
+		for i := 0; i < 400; i += 2 {
+			j.Put("2/"+j.Session+"/"+nameInRange(i)+"/ack", nil)
+		}
+		return sleeps(time.Minute)(ctx, j)
+	}
+	withCluster(t, fleet(forges), func(t *testing.T, c *cluster) {
+		result, err := c.runUnchecked(onFleet, consulexec.WithRecovery(10*time.Second))
+
+		if n, _ := result.Node("n01"); n.State != consulexec.StateExited {
+			t.Errorf("n01 is %v (%.200v), want it to have exited", n.State, err)
+		}
+	})
+}
