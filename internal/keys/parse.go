@@ -38,6 +38,9 @@ type Key struct {
 // six bytes for each of theirs.
 const MaxLen = 1024
 
+// MaxNodeLen is the length in bytes up to which a node's name fits into all of its keys.
+const MaxNodeLen = MaxLen - 64
+
 // Parse parses a key that is relative to the [Layout.Folder] of a session. It returns
 // the zero Key, whose kind is Unknown, if the key is not one of the protocol.
 func Parse(key, session string) Key {

@@ -289,3 +289,15 @@ func TestInventedNamesCannotMakeAQueryTooLarge(t *testing.T) {
 		}
 	})
 }
+
+// The run ignores the node's ack as it would a forged one, and must not keep looking for it.
+func TestNodeWhoseNameFitsNoKeyIsLost(t *testing.T) {
+	name := strings.Repeat("n", 1100)
+	withCluster(t, []nodeSpec{node(name, succeeds)}, func(t *testing.T, c *cluster) {
+		result, _ := c.runUnchecked()
+
+		if n, _ := result.Node(name); n.State != consulexec.StateLost || !result.Done {
+			t.Errorf("the node is %v and Done is %v, want lost and true", n.State, result.Done)
+		}
+	})
+}
