@@ -263,11 +263,20 @@ func (s spellings) find(node string) (string, bool) {
 	}
 }
 
-// selectedNames returns the names that are not dropped.
+// selectedNames returns the names that are not dropped. If the catalog has had a name, its other
+// spellings are typos, and are left out.
 func (l *targetList) selectedNames() spellings {
+	hasListedSpelling := make(map[string]bool)
+	for _, t := range l.byName {
+		if len(t.Selections) > 0 && t.WasListed {
+			hasListedSpelling[t.key] = true
+		}
+	}
+
 	selected := make(spellings)
 	for _, t := range l.byName {
-		if len(t.Selections) > 0 {
+		isTypo := hasListedSpelling[t.key] && !t.WasListed
+		if len(t.Selections) > 0 && !isTypo {
 			selected[t.key] = append(selected[t.key], t.name)
 		}
 	}

@@ -301,3 +301,17 @@ func TestNodeWhoseNameFitsNoKeyIsLost(t *testing.T) {
 		}
 	})
 }
+
+func TestForgedAckUnderATypoDoesNotKeepStopFromKilling(t *testing.T) {
+	nodes := []nodeSpec{node("server", succeeds), node("WEB1", runsForever), node("n02", succeeds)}
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		c.runUnchecked(withID, consulexec.WithNodes("web1", "n02"))
+		c.crashAfterAck("WEB1", allTheRest...)
+		c.Put(c.sessionFolder("WEB1")+"web1/ack", nil)
+
+		_, err := c.stop()
+
+		checkNoError(t, err)
+		checkFlag(t, "the command is running", c.isRunning("WEB1"), false)
+	})
+}
