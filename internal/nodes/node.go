@@ -45,7 +45,7 @@ type launch struct {
 	offer offer // the latest one
 
 	// unfenceable says that the node has no ack key of its own that a fence could lock:
-	// its name leads out of the dispatch's folder, or to the keys of another node.
+	// its name is too long, or leads out of the dispatch's folder or to the keys of another node.
 	unfenceable bool
 
 	started     bool // the runner's output has begun, so the job did start
