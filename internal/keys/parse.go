@@ -38,7 +38,8 @@ type Key struct {
 // six bytes for each of theirs.
 const MaxLen = 1024
 
-// MaxNodeLen is the length in bytes up to which a node's name fits into all of its keys.
+// MaxNodeLen is the length in bytes up to which a node's name fits into all of its keys. The rest
+// is for the dispatch, the session and the number of a chunk.
 const MaxNodeLen = MaxLen - 64
 
 // Parse parses a key that is relative to the [Layout.Folder] of a session. It returns
