@@ -18,7 +18,8 @@ const (
 	// Consul ends a blocking query for it whenever any other key changes.
 	stopWatchDelay = 250 * time.Millisecond
 
-	// killTime is how long a call waits at most for a few nodes to confirm a kill.
+	// killTime is how long a call may kill its own nodes before Stop takes over. It is twice what
+	// the runner needs to report processes that cannot be killed.
 	killTime = 20 * time.Second
 )
 

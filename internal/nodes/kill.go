@@ -13,8 +13,9 @@ const (
 	maxKillAttempts   = 5
 
 	// killConfirmTimeout is how long a node may take to confirm a kill that it has acknowledged.
-	// It leaves ample time after the runner's SIGKILL, which follows SIGTERM by 5 s.
-	killConfirmTimeout = 15 * time.Second
+	// If processes survive SIGKILL, the runner pauses for 10 s in all before it says so. The rest
+	// is for a busy node, on which the programs that it starts between the pauses take as long.
+	killConfirmTimeout = 25 * time.Second
 )
 
 // StartKilling switches the set to killing every command that is running, or may be. From now on:

@@ -55,6 +55,24 @@ func TestKillEndsEachNodeAccordingToItsAnswer(t *testing.T) {
 	wantEqual(t, "Done", r.Done(r.now), true)
 }
 
+// The runner pauses for 10 s in all before it reports survivors, and a busy node takes longer.
+func TestKillWaitsForABusyNodeToReportSurvivors(t *testing.T) {
+	r := newAckedRun(t, Config{QueryFor: time.Minute}, "busy", "hangs")
+	r.StartKilling(r.now)
+	r.reconcile()
+	r.ack("busy")
+	r.ack("hangs")
+
+	r.at(20).reconcile()
+	r.answer("busy", "", runner.Trailer{Status: 143, Killed: true, Survivors: true})
+	wantReasons(t, r.Node("busy"), KillUnconfirmed, Survivors)
+	wantEqual(t, "Done while a node may still answer", r.Done(r.now), false)
+
+	r.at(25).reconcile()
+	wantReasons(t, r.wantPhase("hangs", Running), KillUnconfirmed, Silent)
+	wantEqual(t, "Done", r.Done(r.now), true)
+}
+
 func TestLostNodeIsKilledUnlessItHasNoTrace(t *testing.T) {
 	r := newAckedRun(t, Config{QueryFor: time.Minute}, "silent", "forgets")
 	r.endJob("forgets", "", runner.Trailer{NeverStarted: true})
