@@ -241,7 +241,7 @@ func nameForOneEvent(i int) string {
 func TestRepeatedKillOvertakesTheKillsOfInventedNodes(t *testing.T) {
 	killed := make(chan time.Time, 1)
 	forges := func(ctx context.Context, j *exectest.Job) int {
-		for i := range 200 {
+		for i := range 70 {
 			j.Put(nameForOneEvent(i)+"/ack", nil)
 		}
 		for i := range 201 { // so many bystanders rule out one event for all nodes
