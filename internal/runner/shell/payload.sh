@@ -110,7 +110,6 @@ split_payload() {
 	tail "-c+$cx_variables_at" <"$cx_tmp_state/payload" >"$cx_payload_state/variables" || return 1
 
 	# The status of a pipeline does not show that its tail has failed.
-	[ $((cx_script_size + cx_stdin_size)) != 0 ] || return 0
 	cx_written=$(cat "$cx_payload_state/script" "$cx_payload_state/stdin" | wc -c)
 	[ "$cx_written" = $((cx_script_size + cx_stdin_size)) ]
 }
