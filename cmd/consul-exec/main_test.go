@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+	"github.com/consulexec/consulexec/internal/idempotency"
 	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/test/testenv"
 )
@@ -26,6 +27,7 @@ const (
 
 func TestMain(m *testing.M) {
 	nodes.Strict = true
+	idempotency.Iterations = 1 // with the race detector, a checksum takes seconds
 	if os.Getenv(asProgram) != "" {
 		if os.Getenv(slowSignals) != "" {
 			duplicateSignalWindow = time.Minute

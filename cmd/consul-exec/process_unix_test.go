@@ -145,8 +145,14 @@ const (
 
 var colorPattern = regexp.MustCompile("\x1b\\[[0-9;]*m")
 
+// waitingPattern matches the lines that the program prints after a silence, but not those
+// about health or a lock. Whether they appear here depends on the speed of the machine, so
+// package app tests them with a fake clock.
+var waitingPattern = regexp.MustCompile(`(?m)^waiting for \S+( \(agents may .*\))?\n`)
+
 // render interprets the transcript as a terminal would, except that it does not wrap
-// lines. It returns the text that is visible at the end, and the lines that were erased.
+// lines. It returns the text that is visible at the end, without the lines of
+// waitingPattern, and the lines that were erased.
 func (term *terminal) render(t *testing.T) (visible string, erased []string) {
 	t.Helper()
 
@@ -172,5 +178,5 @@ func (term *terminal) render(t *testing.T) (visible string, erased []string) {
 	if strings.ContainsAny(visible+strings.Join(erased, ""), "\r\x1b") {
 		t.Fatalf("unknown control sequence in %q", text)
 	}
-	return visible, erased
+	return waitingPattern.ReplaceAllString(visible, ""), erased
 }
