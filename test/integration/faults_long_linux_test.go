@@ -170,6 +170,9 @@ func (r faultRun) waitUntilStarted(t *testing.T) {
 	defer func() {
 		if starts < r.nodes { // waitUntil has failed the test
 			t.Logf("the command has started %d times, want %d", starts, r.nodes)
+			for _, n := range r.waitAndLog(t, "the run").Nodes {
+				t.Logf("%s: %s", n.Node, describeNode(n))
+			}
 		}
 	}()
 
