@@ -10,7 +10,7 @@ import (
 
 	"github.com/consulexec/consulexec/internal/catalog"
 	"github.com/consulexec/consulexec/internal/consul"
-	"github.com/consulexec/consulexec/internal/private"
+	"github.com/consulexec/consulexec/internal/spell"
 	"github.com/consulexec/consulexec/internal/suggest"
 )
 
@@ -39,9 +39,9 @@ func (c *config) hintAtMistake(ctx context.Context, client *consul.Client, found
 	case len(found.down) > 0:
 		return h.forNames() // otherwise the selection is right, and each node has its own reason
 	case found.excludesAll:
-		return namingOptions("%s leaves out all that match", "WithoutNodes")
+		return h.cfg.style.Text("%s leaves out all that match", "WithoutNodes")
 	case found.onlyServers && found.oneAgent:
-		return namingOptions("the only node is a Consul server: drop %s, and ", "WithoutServers") +
+		return h.cfg.style.Text("the only node is a Consul server: drop %s, and ", "WithoutServers") +
 			devAgentAdvice
 	case found.onlyServers:
 		return "all that match are Consul's own servers"
@@ -66,25 +66,25 @@ func (h hinter) forNames() string {
 	}
 	if strings.Contains(names[0], "*") {
 		const hint = "%s has no wildcards: %s takes a regular expression"
-		return namingOptions(hint, "WithNodes", "WithNodeRegexp")
+		return h.cfg.style.Text(hint, "WithNodes", "WithNodeRegexp")
 	}
 	if !slices.Contains(h.serviceNames(), names[0]) {
 		return ""
 	}
-	return "that is a service: " + didYouMean("WithService", names[0])
+	return "that is a service: " + h.didYouMean("WithService", names[0])
 }
 
 // forServiceName is for a name of WithService that no service has.
 func (h hinter) forServiceName() string {
 	name := h.cfg.service
 	if h.found.agents.Has(name) {
-		return "that is a node: " + didYouMean("WithNodes", private.Names{name})
+		return "that is a node: " + h.didYouMean("WithNodes", spell.Names{name})
 	}
 
 	return cmp.Or(
-		suggestService(name, h.serviceNames()),
+		h.suggestService(name, h.serviceNames()),
 		h.suggestNode(name),
-		namingOptions("no service has exactly this name: %s takes a regular expression for IDs",
+		h.cfg.style.Text("no service has exactly this name: %s takes a regular expression for IDs",
 			"WithServiceIDRegexp"))
 }
 
@@ -97,12 +97,12 @@ func (h hinter) forNodePattern() string {
 		return hint
 	}
 	if pattern := correctPattern(re, h.found.agents.Names()); pattern != "" {
-		return didYouMean("WithNodeRegexp", pattern)
+		return h.didYouMean("WithNodeRegexp", pattern)
 	}
 	if literalOf(re) == "" {
 		return ""
 	}
-	return suggestService(literalOf(re), h.serviceNames())
+	return h.suggestService(literalOf(re), h.serviceNames())
 }
 
 // forServicePattern is for WithServiceIDRegexp and WithTagRegexp, which have left no node.
@@ -122,12 +122,12 @@ func (h hinter) forServicePattern() string {
 		return h.forTagPattern(tags)
 	}
 	if pattern := correctPattern(filter.service, ids); pattern != "" {
-		return didYouMean("WithServiceIDRegexp", pattern)
+		return h.didYouMean("WithServiceIDRegexp", pattern)
 	}
 
 	literal := literalOf(filter.service)
-	hint := cmp.Or(suggestService(literal, names), h.suggestNode(literal), "see "+spellOption("WithService"))
-	return namingOptions("%s matches IDs, not names: ", "WithServiceIDRegexp") + hint
+	hint := cmp.Or(h.suggestService(literal, names), h.suggestNode(literal), "see "+h.cfg.style.Option("WithService"))
+	return h.cfg.style.Text("%s matches IDs, not names: ", "WithServiceIDRegexp") + hint
 }
 
 // forTagPattern is for WithTagRegexp. tags are those of the services whose ID matches.
@@ -137,7 +137,7 @@ func (h hinter) forTagPattern(tags []string) string {
 		return ""
 	}
 	if pattern := correctPattern(re, tags); pattern != "" {
-		return didYouMean("WithTagRegexp", pattern)
+		return h.didYouMean("WithTagRegexp", pattern)
 	}
 	return "the service has no such tag"
 }
@@ -148,20 +148,20 @@ func (h hinter) suggestNode(name string) string {
 	if name == "" || node == "" {
 		return ""
 	}
-	return didYouMean("WithNodes", private.Names{node})
+	return h.didYouMean("WithNodes", spell.Names{node})
 }
 
 // suggestService suggests the service whose name is like this one, which may be empty.
-func suggestService(name string, services []string) string {
+func (h hinter) suggestService(name string, services []string) string {
 	service := suggest.NewDictionary(services).Closest(name)
 	if name == "" || service == "" {
 		return ""
 	}
-	return didYouMean("WithService", service)
+	return h.didYouMean("WithService", service)
 }
 
-func didYouMean(option string, value any) string {
-	return "did you mean " + spellOption(option, value) + "?"
+func (h hinter) didYouMean(option string, value any) string {
+	return "did you mean " + h.cfg.style.Option(option, value) + "?"
 }
 
 // withSimilarName appends to the problem with a name which of the known names may have been meant.

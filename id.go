@@ -295,7 +295,7 @@ func (idem *idempotentRun) explain(err error) error {
 	case errors.Is(err, ErrStopped):
 		return idem.stoppedError()
 	case errors.Is(err, idempotency.ErrSafeguards):
-		return withEarlierFailures(newSafeguardError(idem.record), idem.record)
+		return newConflictError(idem.cfg.style, idem.record)
 	case errors.Is(err, ErrIDConflict):
 		return fmt.Errorf("%w: repeat the first command exactly, or choose a new ID", err)
 	default:

@@ -8,6 +8,7 @@ import (
 	"github.com/consulexec/consulexec/internal/catalog"
 	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/runner"
+	"github.com/consulexec/consulexec/internal/spell"
 )
 
 // outputOptions are the options that OutputOf takes, besides the connectionOptions.
@@ -64,9 +65,8 @@ func OutputOf(id string, options ...Option) (*Exec, error) {
 
 // limitHeartbeat is an Option that has several heartbeats fit into each query of OutputOf. Without any,
 // the node of a silent command would count as lost.
-func limitHeartbeat(c *config) error {
+func limitHeartbeat(c *config) {
 	c.heartbeat = min(c.heartbeat, runner.ReadLimit/4)
-	return nil
 }
 
 // An outputKind is [OutputOf]. It has no command, and only queries the nodes that the record has as
@@ -100,7 +100,8 @@ func (k *outputKind) expectWithRecord(r *run) error {
 	for _, name := range r.cfg.names {
 		if !idem.record.HasAcked(name) && len(k.notStarted) < maxListedNodes {
 			problem := withSimilarName("this node has not started the command", name, started)
-			k.notStarted = append(k.notStarted, callWithValue("WithNodes", name).errorf("%s", problem))
+			err := r.cfg.style.Errorf(spell.CallOf("WithNodes", name), "%s", problem)
+			k.notStarted = append(k.notStarted, err)
 		}
 	}
 

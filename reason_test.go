@@ -22,7 +22,7 @@ func TestEveryReasonHasItsOwnText(t *testing.T) {
 
 	for _, match := range declarations {
 		code := match[1]
-		text := describeReason(nodes.Reason{Code: nodes.Code(code), Detail: "x"})
+		text := describeReason(nil, nodes.Reason{Code: nodes.Code(code), Detail: "x"})
 		if strings.HasPrefix(text, code+":") {
 			t.Errorf("the code %s is shown as %q, like an unknown one", code, text)
 		}
@@ -31,7 +31,7 @@ func TestEveryReasonHasItsOwnText(t *testing.T) {
 
 func TestReasonOfAnotherVersionIsShownAndEscaped(t *testing.T) {
 	n := &nodes.Node{Phase: nodes.Exited, Reasons: nodes.Reasons{{Code: "new", Detail: "a\nb"}}}
-	checkEqual(t, "text", newNodeError(n, 0).Error(), `exit status 0 (new: a\nb)`)
+	checkEqual(t, "text", newNodeError(n, testConfig(t)).Error(), `exit status 0 (new: a\nb)`)
 }
 
 func TestNodeErrorMatchesOnlyTheSentinelOfItsReason(t *testing.T) {
@@ -44,7 +44,7 @@ func TestNodeErrorMatchesOnlyTheSentinelOfItsReason(t *testing.T) {
 		nodes.Survivors:          ErrSurvivors,
 	}
 	for code, wantErr := range want {
-		err := newNodeError(&nodes.Node{Phase: nodes.Exited, Reasons: nodes.Because(code)}, 0)
+		err := newNodeError(&nodes.Node{Phase: nodes.Exited, Reasons: nodes.Because(code)}, testConfig(t))
 
 		for name, sentinel := range sentinels {
 			what := string(code) + " matches " + name

@@ -15,12 +15,12 @@ import (
 // A reporter turns what has happened to the nodes into events, in the order that the callbacks
 // promise: the targets, then OnSubmit, then the nodes.
 type reporter struct {
-	listen         listener
-	onOutlook      func(nodes.Outlook) // or nil
-	log            *slog.Logger
-	nodes          *nodes.Set
-	commandTimeout time.Duration
-	watchdog       watchdog
+	listen    listener
+	onOutlook func(nodes.Outlook) // or nil
+	log       *slog.Logger
+	nodes     *nodes.Set
+	cfg       *config
+	watchdog  watchdog
 
 	targets     *Event    // the EventTargets that is not reported yet, or nil
 	numBatches  int       // that were reported
@@ -74,9 +74,8 @@ func (p *reporter) reportOutlook() {
 
 func init() {
 	private.OnOutlook = func(fn func(nodes.Outlook)) any {
-		return Option(func(c *config) error {
+		return Option(func(c *config) {
 			c.onOutlook = fn
-			return nil
 		})
 	}
 }
@@ -158,7 +157,7 @@ func (p *reporter) eventOf(report nodes.Report) (Event, bool) {
 	case n.Phase == nodes.Exited:
 		event.Type = EventExit
 		event.State = StateExited
-		event.Err = newNodeError(n, p.commandTimeout)
+		event.Err = newNodeError(n, p.cfg)
 		event.ExitCode = n.ExitCode
 		event.TimedOut = n.TimedOut
 		event.Stderr = n.Output.Stderr
@@ -167,7 +166,7 @@ func (p *reporter) eventOf(report nodes.Report) (Event, bool) {
 	default:
 		event.Type = EventLost
 		event.State = stateOf(n)
-		event.Err = newNodeError(n, p.commandTimeout)
+		event.Err = newNodeError(n, p.cfg)
 	}
 	return event, true
 }
@@ -208,7 +207,7 @@ func (r *run) partialResult(of []*nodes.Node) *Result {
 		ID:         r.id,
 		Datacenter: r.cfg.datacenter,
 		Started:    r.startedAt,
-		Nodes:      nodeResults(r.nodes, of, r.cfg.spec.Timeout),
+		Nodes:      nodeResults(r.nodes, of, r.cfg),
 		ran:        true,
 	}
 }
@@ -290,7 +289,7 @@ func (r *run) otherProblems(result *Result) []error {
 		headline := newTextError("no node has answered (" + selection() + ")")
 		return slices.Concat([]error{headline}, problems, []error{newTextError(r.whyNoNodeAnswered())})
 	case r.cfg.spec.ByAgentShell():
-		return append(problems, nologinProblems(r.nodes)...)
+		return append(problems, nologinProblems(r.cfg.style, r.nodes)...)
 	default:
 		return problems
 	}

@@ -12,12 +12,12 @@ import (
 )
 
 // A message that had an option in its own text would show that to the users of the program.
-func TestMessagesNameOptionsThroughSpellOption(t *testing.T) {
+func TestMessagesNameOptionsThroughTheirStyle(t *testing.T) {
 	mentionsOption := regexp.MustCompile(`\bWith(out)?[A-Z]`)
 	isOnlyAName := regexp.MustCompile(`^"\w+"$`)
 
-	// These have the library's own wording, which the program replaces.
-	exempt := []string{"safeguards.go", filepath.Join("internal", "private", "private.go")}
+	// This has the wording for Go code.
+	exempt := []string{filepath.Join("internal", "spell", "spell.go")}
 
 	inRoot, _ := filepath.Glob("*.go")
 	inInternal, _ := filepath.Glob("internal/*/*.go")
@@ -33,7 +33,7 @@ func TestMessagesNameOptionsThroughSpellOption(t *testing.T) {
 		for node := range ast.Preorder(file) {
 			literal, ok := node.(*ast.BasicLit)
 			if ok && mentionsOption.MatchString(literal.Value) && !isOnlyAName.MatchString(literal.Value) {
-				t.Errorf("%s has the text %s, want it to use spellOption", name, literal.Value)
+				t.Errorf("%s has the text %s, want it to use a spell.Style", name, literal.Value)
 			}
 		}
 	}

@@ -13,18 +13,18 @@ import (
 	"strings"
 	"time"
 
-	"github.com/consulexec/consulexec/internal/private"
+	"github.com/consulexec/consulexec/internal/spell"
 	"github.com/consulexec/consulexec/internal/suggest"
 )
 
 // setAddressTo begins the advice to change Consul's address.
-func setAddressTo() string {
-	return "set CONSUL_HTTP_ADDR, or " + private.Wording.Address + ", to "
+func setAddressTo(style spell.Style) string {
+	return "set CONSUL_HTTP_ADDR, or " + style.Address() + ", to "
 }
 
 // advice says which setting to change, if a setting is why the attempt failed with err.
 // Otherwise it returns "".
-func (t *requestTrace) advice(err error) string {
+func (t *requestTrace) advice(err error, style spell.Style) string {
 	if t.firstAddr.Load() == nil {
 		return ""
 	}
@@ -39,11 +39,11 @@ func (t *requestTrace) advice(err error) string {
 		if isHTTPS(err) {
 			target = "https://" + target
 		}
-		return address + " redirects to " + target + ": " + setAddressTo() + "that address"
+		return address + " redirects to " + target + ": " + setAddressTo(style) + "that address"
 	}
 
 	// TLS comes next, because a failed handshake can also look like a broken connection.
-	if advice := tlsAdvice(err, address); advice != "" {
+	if advice := tlsAdvice(err, address, style); advice != "" {
 		return advice
 	}
 
@@ -53,14 +53,14 @@ func (t *requestTrace) advice(err error) string {
 			address = fmt.Sprint(netErr.Addr)
 		}
 		return "no Consul agent answers at " + address + ": " +
-			setAddressTo() + "an agent's host and HTTP port (often 8500 or 8501)"
+			setAddressTo(style) + "an agent's host and HTTP port (often 8500 or 8501)"
 
 	case wantsPassword(err):
 		return "a gateway in front of Consul wants a user and a password: set CONSUL_HTTP_AUTH"
 
 	case isWebPage(err), HasStatus(err, http.StatusNotFound):
 		return "what answers at " + address + " is not Consul's API: " +
-			setAddressTo() + "an agent's address, without /ui/ or a slash at the end"
+			setAddressTo(style) + "an agent's address, without /ui/ or a slash at the end"
 	}
 	return ""
 }
@@ -85,7 +85,7 @@ func (c *Client) withDatacenterAdvice(ctx context.Context, err error) error {
 	}
 
 	if similar := suggest.NewDictionary(names).Closest(c.Datacenter); similar != "" {
-		return fmt.Errorf("%w; did you mean %s?", err, private.Wording.Option("WithDatacenter", similar))
+		return fmt.Errorf("%w; did you mean %s?", err, c.Style.Option("WithDatacenter", similar))
 	}
 
 	const maxNames = 10 // Consul lists the nearest first
@@ -97,7 +97,7 @@ func (c *Client) withDatacenterAdvice(ctx context.Context, err error) error {
 }
 
 // tlsAdvice returns the advice for a wrong certificate or scheme, or "".
-func tlsAdvice(err error, address string) string {
+func tlsAdvice(err error, address string, style spell.Style) string {
 	const (
 		goWantsHTTPS    = "HTTP request to an HTTPS server"
 		nginxWantsHTTPS = "HTTP request was sent to HTTPS port"
@@ -112,9 +112,9 @@ func tlsAdvice(err error, address string) string {
 	case errors.As(err, new(x509.HostnameError)):
 		return "set CONSUL_TLS_SERVER_NAME to a name that Consul's certificate has"
 	case containsAny(err.Error(), goWantsHTTPS, nginxWantsHTTPS):
-		return "the agent expects HTTPS: " + setAddressTo() + "https://" + address
+		return "the agent expects HTTPS: " + setAddressTo(style) + "https://" + address
 	case strings.Contains(err.Error(), "HTTP response to HTTPS client"):
-		return "the agent expects plain HTTP: " + setAddressTo() + "http://" + address
+		return "the agent expects plain HTTP: " + setAddressTo(style) + "http://" + address
 	}
 	return ""
 }

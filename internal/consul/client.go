@@ -22,6 +22,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec/internal/spell"
 )
 
 const (
@@ -60,7 +62,8 @@ type Client struct {
 	Token      string // API's own if empty
 	Pool       *Pool
 	Log        *slog.Logger
-	Clock      Clock // stops while Do and Retry wait for Consul
+	Style      spell.Style // for the advice in errors
+	Clock      Clock       // stops while Do and Retry wait for Consul
 
 	// Reached is set once Consul has answered the run, which proves that address and
 	// certificates are right. From then on only Consul's own refusal is permanent.
@@ -115,6 +118,7 @@ func (c *Client) Fork() *Client {
 		Token:      c.Token,
 		Pool:       c.Pool.connection.Open(),
 		Log:        c.Log,
+		Style:      c.Style,
 	}
 	fork.Reached.Store(c.Reached.Load())
 	return fork
@@ -267,7 +271,7 @@ func (c *Client) Try(ctx context.Context, op Operation, send func(context.Contex
 	}
 
 	// Once Consul has been reached, the settings are known to be right.
-	if advice := trace.advice(err); advice != "" && !c.Reached.Load() {
+	if advice := trace.advice(err, c.Style); advice != "" && !c.Reached.Load() {
 		err = fmt.Errorf("%w; %s", err, advice)
 	}
 	return c.operationError(op, err)

@@ -4,9 +4,6 @@ package private
 
 import (
 	"context"
-	"fmt"
-	"strconv"
-	"strings"
 
 	"github.com/consulexec/consulexec/internal/nodes"
 )
@@ -27,67 +24,3 @@ var OnOutlook func(fn func(nodes.Outlook)) any
 
 // HasLeft reports whether err is that of a node that has left the catalog before its turn.
 var HasLeft func(err error) bool
-
-// Wording has the parts of the library's errors that depend on how its user gives the options. The
-// program replaces them when it is initialized, so that errors name its flags.
-var Wording = struct {
-	// Option names an option, such as "WithMaxNodes", with its arguments if there are any. An argument
-	// is a string, a []string, [Names], or a value that package fmt prints as it should appear.
-	Option func(name string, args ...any) string
-
-	// Address names the option that sets the address of Consul.
-	Address string
-
-	// TinyDuration says what is wrong with a duration of less than a millisecond.
-	TinyDuration string
-
-	// Conflict returns the text of a *consulexec.SafeguardError. It is nil for the library's own.
-	Conflict func(conflict any) string
-}{
-	Option:       goCall,
-	Address:      "the address of WithClient's client",
-	TinyDuration: "want a unit, as in 5*time.Second",
-}
-
-// Names are the names of nodes as the argument of an option. There may be thousands.
-type Names []string
-
-// maxListLength is how many bytes a list of names may have in a Go call. A longer one is only counted.
-const maxListLength = 60
-
-// goCall returns a text such as "WithMaxNodes(3)", or only the name if there are no arguments.
-func goCall(name string, args ...any) string {
-	if len(args) == 0 {
-		return name
-	}
-
-	var texts []string
-	for _, arg := range args {
-		texts = append(texts, goArgument(arg))
-	}
-	return name + "(" + strings.Join(texts, ", ") + ")"
-}
-
-// goArgument returns an argument of Wording.Option as Go code would spell it.
-func goArgument(arg any) string {
-	switch arg := arg.(type) {
-	case nil:
-		return "nil"
-	case string:
-		return strconv.Quote(arg)
-	case Names:
-		list := goArgument([]string(arg))
-		if len(arg) > 1 && len(list) > maxListLength {
-			return fmt.Sprintf("%d names", len(arg))
-		}
-		return list
-	case []string:
-		var quoted []string
-		for _, text := range arg {
-			quoted = append(quoted, strconv.Quote(text))
-		}
-		return strings.Join(quoted, ", ")
-	default:
-		return fmt.Sprint(arg)
-	}
-}

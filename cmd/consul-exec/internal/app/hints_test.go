@@ -44,7 +44,7 @@ func TestMistypedSelectionsGetSuggestions(t *testing.T) {
 		"-datacenter=DC1":        "; did you mean -datacenter=dc1?",
 		"-datacenter=dc2":        "; Consul knows dc1",
 
-		"-service-name=web -exclude=web-[1-2]": "-exclude=web-[1-2]); -exclude leaves out all that match",
+		"-service-name=web -exclude=web-[1-2]": "-exclude='web-[1-2]'); -exclude leaves out all that match",
 		"-service-name=web -nodes=db-01":       "(-nodes=db-01, -service-name=web)\n",
 		"-node=down -without-down":             "(-node=down, -without-down)\n",
 	}

@@ -18,7 +18,7 @@ import (
 func refusal(args ...string) string {
 	cfg, err := Parse(args, strings.NewReader(""))
 	if err == nil {
-		cfg.Options = append(cfg.Options, consulexec.WithClient(&api.Client{}))
+		cfg.Options = append(cfg.Options, consulexec.WithClient(&api.Client{}), WithFlagNames())
 		_, err = consulexec.New(cfg.Command, cfg.Options...)
 	}
 	if err == nil {

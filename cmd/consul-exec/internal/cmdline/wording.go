@@ -3,7 +3,6 @@ package cmdline
 import (
 	"fmt"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"unicode"
@@ -11,7 +10,6 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
-	"github.com/consulexec/consulexec/internal/private"
 )
 
 // irregularFlags has the flags whose names do not follow from those of their options.
@@ -23,6 +21,7 @@ var irregularFlags = map[string]string{
 	"WithHeartbeat":       "-wait",
 	"WithoutNodes":        "-exclude",
 	"WithLiveOutput":      "-live",
+	"WithClient":          "-http-addr",
 	"WithGate":            "-confirm",
 	"WithID":              "-id",
 	"WithArgs":            "the command",
@@ -31,55 +30,30 @@ var irregularFlags = map[string]string{
 
 var capitalPattern = regexp.MustCompile(`[A-Z]`)
 
-// The errors of the library name flags in place of options, everywhere in this process.
-func init() {
-	private.Wording.Option = spellFlag
-	private.Wording.Address = "-http-addr"
-	private.Wording.TinyDuration = "is less than a millisecond: want a duration such as 30s or 5m"
-	private.Wording.Conflict = func(conflict any) string {
-		safeguards, _ := conflict.(*consulexec.SafeguardError)
-		return describeConflict(safeguards)
-	}
+// WithFlagNames returns the option with which the errors of the library name flags.
+func WithFlagNames() consulexec.Option {
+	return consulexec.WithFlagNames(spellFlag)
 }
-
-// maxSpelledNames is how many nodes a flag shows in a message. Folded, they usually fit into a line.
-const maxSpelledNames = 100
 
 // spellFlag returns -node=a for the option WithNodeRegexp and the argument "a", or just the flag if
 // there is no value.
-func spellFlag(option string, args ...any) string {
-	var values []string
-	for _, arg := range args {
-		values = append(values, spellValue(arg))
+func spellFlag(option consulexec.OptionValue) string {
+	if len(option.Values)+option.Omitted == 0 {
+		return flagForOption(option.Name)
 	}
 
-	value := strings.Join(values, ",")
-	if value == "" {
-		return flagForOption(option)
+	value := strings.Join(option.Values, ",")
+	isUnprintable := func(r rune) bool { return r == utf8.RuneError || !unicode.IsPrint(r) }
+	if !strings.ContainsFunc(value, isUnprintable) {
+		return FlagsOf([]consulexec.OptionValue{option})
 	}
-	return flagForOption(option) + "=" + value
+
+	// The value may come from a record, and a shell would expand these between double quotes.
+	escaper := strings.NewReplacer("$", `\$`, "`", "\\`", "!", `\x21`)
+	return flagForOption(option.Name) + "=" + escaper.Replace(strconv.Quote(value))
 }
 
-// spellValue returns the argument of an option as a user would type it.
-func spellValue(arg any) string {
-	switch arg := arg.(type) {
-	case private.Names:
-		return nodeset.BriefN(arg, maxSpelledNames)
-	case []string:
-		return spellValue(strings.Join(arg, ","))
-	case string:
-		isUnprintable := func(r rune) bool { return r == utf8.RuneError || !unicode.IsPrint(r) }
-		if strings.ContainsFunc(arg, isUnprintable) {
-			return strconv.Quote(arg)
-		}
-		return ShellQuote(arg)
-	default:
-		return fmt.Sprint(arg)
-	}
-}
-
-// flagForOption returns -max-nodes for WithMaxNodes, and -without-down for WithoutDown. Other
-// names, such as "command", stay as they are.
+// flagForOption returns -max-nodes for WithMaxNodes, and -without-down for WithoutDown.
 func flagForOption(option string) string {
 	if name, found := irregularFlags[option]; found {
 		return name
@@ -88,41 +62,13 @@ func flagForOption(option string) string {
 	return strings.Replace(name, "-with-", "-", 1)
 }
 
-// safeguardTexts has the manual's words for each safeguard.
-var safeguardTexts = map[consulexec.Safeguard]string{
-	consulexec.SafeguardSelection:      "selection",
-	consulexec.SafeguardBound:          "limit on nodes",
-	consulexec.SafeguardFailureLimit:   "failure limit",
-	consulexec.SafeguardMinHealthyTime: "minimum healthy time",
-}
-
-// describeConflict says which safeguards a call has left out, and which flags earlier calls had.
-func describeConflict(conflict *consulexec.SafeguardError) string {
-	var missing []string
-	for _, safeguard := range conflict.Missing {
-		missing = append(missing, safeguardTexts[safeguard])
-	}
-
-	text := fmt.Sprintf("this call has no %s, but an earlier call with the ID had %s: "+
-		"repeat or change these flags", strings.Join(missing, " and no "), FlagsOf(conflict.Options))
-
-	lacks := func(s consulexec.Safeguard) bool { return slices.Contains(conflict.Missing, s) }
-	if lacks(consulexec.SafeguardSelection) {
-		text += "; -node=. selects all nodes"
-	}
-	if lacks(consulexec.SafeguardBound) || lacks(consulexec.SafeguardFailureLimit) {
-		text += "; -batches=100% with a sufficient -max-failures starts all the rest at once"
-	}
-	return text
-}
-
 // FlagsOf returns options from the record of an ID as flags, quoted for a shell. They may have
 // control characters.
 func FlagsOf(options []consulexec.OptionValue) string {
 	var flags []string
 	for _, option := range options {
 		value := strings.Join(option.Values, ",")
-		if option.Name == "WithNodes" {
+		if option.Name == "WithNodes" || option.Name == "WithoutNodes" {
 			value = nodeset.Fold(option.Values)
 		}
 

@@ -26,7 +26,7 @@ func TestErrorsOfTheLibraryNameFlags(t *testing.T) {
 		`-prefix='/WithID(x)': begins with a slash`: consulexec.WithPrefix("/WithID(x)"),
 	}
 	for want, option := range tests {
-		_, err := consulexec.New("true", option)
+		_, err := consulexec.New("true", option, WithFlagNames())
 		if err == nil || err.Error() != "consulexec: "+want {
 			t.Errorf("got the error %v, want %s", err, want)
 		}
@@ -34,7 +34,7 @@ func TestErrorsOfTheLibraryNameFlags(t *testing.T) {
 }
 
 func TestCommandIsNoFlag(t *testing.T) {
-	_, err := consulexec.New("")
+	_, err := consulexec.New("", WithFlagNames())
 	if want := "consulexec: command: is empty"; err == nil || err.Error() != want {
 		t.Errorf("got the error %v, want %s", err, want)
 	}
@@ -45,13 +45,13 @@ func TestErrorsOfTheLibraryShowListsAsTheyAreTyped(t *testing.T) {
 		"-batches=1,50%: can't be combined with -max-nodes=2": {
 			consulexec.WithBatches("1", "50%"), consulexec.WithMaxNodes(2),
 		},
-		"-exclude=web-[1-2],db: needs to know the nodes: give -nodes, or drop -without-discovery": {
+		"-exclude='web-[1-2],db': needs to know the nodes: give -nodes, or drop -without-discovery": {
 			consulexec.WithoutNodes("web-1", "web-2"), consulexec.WithoutNodes("db"),
 			consulexec.WithoutDiscovery(),
 		},
 	}
 	for want, options := range tests {
-		_, err := consulexec.New("true", options...)
+		_, err := consulexec.New("true", append(options, WithFlagNames())...)
 		if err == nil || err.Error() != "consulexec: "+want {
 			t.Errorf("got the error %v, want %s", err, want)
 		}
@@ -72,7 +72,7 @@ func TestInvalidFlagIsNotAlsoReportedAsMissing(t *testing.T) {
 }
 
 func TestIDOfAnotherFlagIsNotBlamedOnID(t *testing.T) {
-	_, err := consulexec.Status(t.Context(), strings.Repeat("x", 501))
+	_, err := consulexec.Status(t.Context(), strings.Repeat("x", 501), WithFlagNames())
 	if want := "consulexec: the ID: has 501 bytes: want at most 500"; err == nil || err.Error() != want {
 		t.Errorf("got the error %v, want %s", err, want)
 	}
