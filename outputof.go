@@ -47,7 +47,7 @@ var errNoCommand = errors.New("consulexec: the Exec of OutputOf starts no comman
 //
 //   - [WithNodes]. A name that has not started the command is an [*OptionError] of the run, and the
 //     other nodes are reported nevertheless.
-//   - All callbacks but [OnBatch].
+//   - All callbacks but [OnBatch] and [OnOutlook].
 //   - [WithoutOutput] and [WithAckTimeout].
 //   - [WithHeartbeat], which counts as at most 15 s, and [WithRecovery], with a default of 15 s.
 //   - WithStderr, which has no effect.

@@ -9,18 +9,16 @@ import (
 
 	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/nodes"
-	"github.com/consulexec/consulexec/internal/private"
 )
 
 // A reporter turns what has happened to the nodes into events, in the order that the callbacks
 // promise: the targets, then OnSubmit, then the nodes.
 type reporter struct {
-	listen    listener
-	onOutlook func(nodes.Outlook) // or nil
-	log       *slog.Logger
-	nodes     *nodes.Set
-	cfg       *config
-	watchdog  watchdog
+	listen   listener
+	log      *slog.Logger
+	nodes    *nodes.Set
+	cfg      *config
+	watchdog watchdog
 
 	targets     *Event    // the EventTargets that is not reported yet, or nil
 	numBatches  int       // that were reported
@@ -65,18 +63,11 @@ func (p *reporter) flushTargets() {
 	p.emit(*event)
 }
 
-// reportOutlook tells the program what the run has before it. See [private.OnOutlook].
+// reportOutlook calls the callbacks of OnOutlook.
 func (p *reporter) reportOutlook() {
-	if p.onOutlook != nil {
-		p.onOutlook(p.nodes.Outlook())
-	}
-}
-
-func init() {
-	private.OnOutlook = func(fn func(nodes.Outlook)) any {
-		return Option(func(c *config) {
-			c.onOutlook = fn
-		})
+	for _, callback := range p.cfg.onOutlook {
+		outlook := Outlook(p.nodes.Outlook())
+		p.watchdog.call(func() { callback(outlook) })
 	}
 }
 

@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/manual"
-	"github.com/consulexec/consulexec/internal/suggest"
 )
 
 // foreignFlags maps flags of clush, pdsh, pssh, ssh and Ansible, and other natural guesses,
@@ -70,7 +69,7 @@ func (p *parser) similarFlag(name string) string {
 	var closest, containing string
 	closestDistance := min(maxTypos, len(name)/2) + 1
 	p.flags.VisitAll(func(f *flag.Flag) {
-		if distance := suggest.Distance(name, f.Name); distance < closestDistance {
+		if distance := typos(name, f.Name); distance < closestDistance {
 			closest = "-" + f.Name
 			closestDistance = distance
 		}
@@ -83,4 +82,34 @@ func (p *parser) similarFlag(name string) string {
 		return closest
 	}
 	return containing
+}
+
+// typos returns how many typos lie between two words. A typo is a byte that is missing, added,
+// wrong, or swapped with the next one.
+func typos(a, b string) int {
+	// rows[i][j] is the distance between a[:i] and b[:j].
+	rows := make([][]int, len(a)+1)
+	for i := range rows {
+		rows[i] = make([]int, len(b)+1)
+		rows[i][0] = i
+	}
+	for j := range rows[0] {
+		rows[0][j] = j
+	}
+
+	for i := 1; i <= len(a); i++ {
+		for j := 1; j <= len(b); j++ {
+			substitution := rows[i-1][j-1]
+			if a[i-1] != b[j-1] {
+				substitution++
+			}
+			rows[i][j] = min(substitution, rows[i-1][j]+1, rows[i][j-1]+1)
+
+			isSwap := i > 1 && j > 1 && a[i-1] == b[j-2] && a[i-2] == b[j-1]
+			if isSwap {
+				rows[i][j] = min(rows[i][j], rows[i-2][j-2]+1)
+			}
+		}
+	}
+	return rows[len(a)][len(b)]
 }
