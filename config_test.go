@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/consulexec/consulexec/internal/runner"
+	"github.com/consulexec/consulexec/internal/wire"
 )
 
 // testConfig returns the config of a simple command with valid options.
@@ -323,7 +324,7 @@ func TestNewAcceptsValidOptions(t *testing.T) {
 		},
 		{
 			name:    "shortest durations",
-			options: []Option{WithHeartbeat(minHeartbeat), WithAckTimeout(time.Millisecond)},
+			options: []Option{WithHeartbeat(wire.MinHeartbeat), WithAckTimeout(time.Millisecond)},
 		},
 		{name: "long heartbeat", options: []Option{WithHeartbeat(time.Hour)}},
 		{

@@ -49,9 +49,9 @@ func (c *config) hintAtMistake(ctx context.Context, client *consul.Client, found
 		return ""
 	case c.service != "" && len(found.providers) == 0:
 		return h.forServiceName()
-	case !slices.ContainsFunc(found.agents.Names(), c.filter.matchNode):
+	case !slices.ContainsFunc(found.agents.Names(), c.filter.MatchNode):
 		return h.forNodePattern()
-	case c.filter.service != nil && found.services != nil:
+	case c.filter.Service != nil && found.services != nil:
 		return h.forServicePattern()
 	default:
 		return ""
@@ -90,7 +90,7 @@ func (h hinter) forServiceName() string {
 
 // forNodePattern is for an expression of WithNodeRegexp that matches no node.
 func (h hinter) forNodePattern() string {
-	re := h.cfg.filter.node
+	re := h.cfg.filter.Node
 
 	// A whole name is better given to WithNodes, where web-1 does not also select web-10.
 	if hint := h.suggestNode(literalOf(re)); hint != "" {
@@ -113,26 +113,26 @@ func (h hinter) forServicePattern() string {
 	for _, service := range h.found.services {
 		ids = append(ids, service.ID)
 		names = append(names, service.Name)
-		if filter.service.MatchString(service.ID) {
+		if filter.Service.MatchString(service.ID) {
 			tags = append(tags, service.Tags...)
 		}
 	}
 
-	if slices.ContainsFunc(ids, filter.service.MatchString) {
+	if slices.ContainsFunc(ids, filter.Service.MatchString) {
 		return h.forTagPattern(tags)
 	}
-	if pattern := correctPattern(filter.service, ids); pattern != "" {
+	if pattern := correctPattern(filter.Service, ids); pattern != "" {
 		return h.didYouMean("WithServiceIDRegexp", pattern)
 	}
 
-	literal := literalOf(filter.service)
+	literal := literalOf(filter.Service)
 	hint := cmp.Or(h.suggestService(literal, names), h.suggestNode(literal), "see "+h.cfg.style.Option("WithService"))
 	return h.cfg.style.Text("%s matches IDs, not names: ", "WithServiceIDRegexp") + hint
 }
 
 // forTagPattern is for WithTagRegexp. tags are those of the services whose ID matches.
 func (h hinter) forTagPattern(tags []string) string {
-	re := h.cfg.filter.tag
+	re := h.cfg.filter.Tag
 	if re == nil || slices.ContainsFunc(tags, re.MatchString) {
 		return ""
 	}

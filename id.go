@@ -16,6 +16,7 @@ import (
 	"github.com/consulexec/consulexec/internal/keys"
 	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/internal/runner"
+	"github.com/consulexec/consulexec/internal/wire"
 )
 
 // A mode is what WithID changes about sessions, jobs and gates. [singleCallRun] is the mode without
@@ -183,7 +184,7 @@ func payloadOf(spec runner.Spec) []byte {
 	for _, arg := range spec.Args {
 		payload.Args = append(payload.Args, []byte(arg))
 	}
-	return marshal(payload)
+	return wire.Marshal(payload)
 }
 
 // lock is the work of stateLock. It takes the lock of the ID, finds the call's nodes unless they

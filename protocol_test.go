@@ -1,196 +1,103 @@
-package consulexec
+package consulexec_test
 
 import (
+	"context"
 	"fmt"
-	"math/rand/v2"
-	"regexp"
-	"slices"
+	"os"
+	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
-	"unicode/utf8"
 
-	"github.com/consulexec/consulexec/internal/runner"
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
 )
 
-func TestMarshalProducesWhatAgentsAccept(t *testing.T) {
-	const session = "dae8fbde-f4e1-a035-4b48-464820c50899"
+func newJob(t *testing.T, command string, options ...consulexec.Option) consulexec.Job {
+	t.Helper()
 
-	tests := []struct {
-		name     string
-		document any
-		want     string
-	}{
-		{
-			name:     "command",
-			document: jobSpec{Job: runner.Job{Command: "uptime"}, Wait: 2 * time.Second},
-			want:     `{"Command":"uptime","Wait":2000000000}`,
-		},
-		{
-			name:     "arguments",
-			document: jobSpec{Job: runner.Job{Args: []string{"ls", "-l", ""}}, Wait: time.Second},
-			want:     `{"Args":["ls","-l",""],"Wait":1000000000}`,
-		},
-		{
-			name:     "script in base64",
-			document: jobSpec{Job: runner.Job{Script: []byte("#!/bin/sh\n\xff")}, Wait: time.Second},
-			want:     `{"Script":"IyEvYmluL3NoCv8=","Wait":1000000000}`,
-		},
-		{
-			name:     "no escapes for HTML",
-			document: jobSpec{Job: runner.Job{Command: `<&> "q" \`}, Wait: time.Second},
-			want:     `{"Command":"<&> \"q\" \\","Wait":1000000000}`,
-		},
-		{
-			name:     "event payload",
-			document: eventPayload{Prefix: "_rexec", Session: session},
-			want:     `{"Prefix":"_rexec","Session":"` + session + `"}`,
-		},
+	e, err := consulexec.New(command, options...)
+	if err != nil {
+		t.Fatal(err)
 	}
-	for _, test := range tests {
-		t.Run(test.name, func(t *testing.T) {
-			checkEqual(t, "JSON", string(marshal(test.document)), test.want)
-		})
-	}
-
-	payload := marshal(eventPayload{Prefix: defaultPrefix, Session: session})
-	checkEqual(t, "size of the default payload", len(payload), 68)
+	return e.Job()
 }
 
-func TestNameFilterIsShort(t *testing.T) {
-	tests := []struct {
-		name  string
-		names []string
-		want  string
-	}{
-		{name: "one name", names: []string{"web-1"}, want: `^web-1$`},
-		{name: "special characters", names: []string{"web.1+"}, want: `^web\.1\+$`},
-		{name: "common prefix", names: []string{"web-2", "web-1", "web-3"}, want: `^web-[1-3]$`},
-		{
-			name:  "common suffix",
-			names: []string{"web-1.example.com", "db-2.example.com"},
-			want:  `^(db-2|web-1)\.example\.com$`,
-		},
-		{
-			name:  "nested prefixes",
-			names: []string{"node-01", "node-02", "node-11", "node-12"},
-			want:  `^node-(0[12]|1[12])$`,
-		},
-		{name: "names that look like groups", names: []string{"(?:a)", "(?:b)"}, want: `^\(\?:[ab]\)$`},
-	}
-	for _, test := range tests {
-		t.Run(test.name, func(t *testing.T) {
-			if got := nameFilter(test.names); got != test.want {
-				t.Errorf("nameFilter(%q) = %s, want %s", test.names, got, test.want)
-			}
-		})
+func TestJobOfAPlainCommandHasNoRunner(t *testing.T) {
+	job := newJob(t, "uptime")
+	if job.Command != "uptime" || job.Args != nil || job.Script != nil || job.Wait != 2*time.Second {
+		t.Errorf("got %+v, want only the command and the default heartbeat", job)
 	}
 }
 
-// FuzzNameFilter checks that a filter matches its names, and no similar ones. The input
-// has one name to a line.
-func FuzzNameFilter(f *testing.F) {
-	seeds := [][]string{
-		{"web-1"},
-		{"web-1", "web-10"},
-		{"Web", "web"},
-		{"a", "ba", "cba"},
-		{"é", "è", "ê"},
-		{"(?:a)", "(?:b)"},
-		{"a|b", "a", "b"},
-		{`\Q`, `\E`},
-		{"a.b", "a-b", "ab"},
-		{"x[0-9]", "x]", "x^"},
+func TestJobHasTheRunnerButNoSecrets(t *testing.T) {
+	job := newJob(t, "deploy",
+		consulexec.WithEnv(map[string]string{"TOKEN": "hunter2"}), consulexec.WithStdin([]byte("hunter2")))
+
+	text := fmt.Sprintf("%s %s %s", job.Command, job.Args, job.Script)
+	for part, want := range map[string]bool{"deploy": true, "setsid": true, "TOKEN": true, "hunter2": false} {
+		if got := strings.Contains(text, part); got != want {
+			t.Errorf("the job contains %q: %v, want %v", part, got, want)
+		}
 	}
-	for _, names := range seeds {
-		f.Add(strings.Join(names, "\n"))
-	}
-
-	f.Fuzz(func(t *testing.T, input string) {
-		names := slices.Compact(slices.Sorted(strings.SplitSeq(input, "\n")))
-		if !utf8.ValidString(input) || slices.Contains(names, "") {
-			return // New rejects such names
-		}
-
-		filter := nameFilter(names)
-		re, err := regexp.Compile(filter)
-		if err != nil {
-			t.Fatalf("nameFilter(%q) = %s, which does not compile: %v", names, filter, err)
-		}
-
-		for _, name := range names {
-			_, firstRune := utf8.DecodeRuneInString(name)
-			candidates := []string{
-				name, name + "0", "0" + name, name + "\n", name + name, name + names[0],
-				name[firstRune:], strings.ToUpper(name),
-			}
-			for _, candidate := range candidates {
-				want := slices.Contains(names, candidate)
-				if got := re.MatchString(candidate); got != want {
-					t.Errorf("nameFilter(%q) = %s matches %q: got %t, want %t",
-						names, filter, candidate, got, want)
-				}
-			}
-		}
-	})
 }
 
-func TestGroupNamesPacksEveryNameIntoFewEvents(t *testing.T) {
-	fits := func(filter string) bool {
-		event := newEvent(defaultPrefix, nodeFilter{}, anySession)
-		event.NodeFilter = filter
-		return eventSize(event) <= maxEventSize
+func TestScriptIsInNeitherCommandNorArguments(t *testing.T) {
+	job := newJob(t, "echo hunter2", consulexec.WithScript(), consulexec.WithReason("test"))
+
+	if visible := fmt.Sprint(job.Command, job.Args); strings.Contains(visible, "hunter2") {
+		t.Errorf("got the command and arguments %.300q, want them without the script, "+
+			"because the agent's log and ps show them", visible)
+	}
+	if !strings.Contains(string(job.Script), "echo hunter2") {
+		t.Errorf("Script = %q, want it to contain the script", job.Script)
+	}
+}
+
+func TestScriptedNodeGetsAScriptAsItsCommand(t *testing.T) {
+	echoJob := func(_ context.Context, job *exectest.Job) int {
+		fmt.Fprint(job.Output, job.Command, job.Args)
+		return 0
+	}
+	srv := exectest.NewServer(exectest.Node("a", exectest.Run(echoJob)))
+	defer srv.Close()
+
+	result, err := consulexec.Run(t.Context(), "echo $1",
+		consulexec.WithClient(srv.Client()), consulexec.WithScript(), consulexec.WithArgs("x"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got, want := string(result.Nodes[0].Output), "echo $1[x]"; got != want {
+		t.Errorf("the node got %q, want %q", got, want)
+	}
+}
+
+func TestScriptRunsInTheShellThatConsulExecUses(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("the runner needs Linux")
 	}
 
-	tests := []struct {
-		name      string
-		names     []string
-		maxGroups int
-	}{
-		{name: "none", names: nil, maxGroups: 0},
-		{name: "one", names: []string{"a"}, maxGroups: 1},
-		{name: "numbered", names: numberedNames(2000, "node-%04d"), maxGroups: 5},
-		{name: "with a domain", names: numberedNames(500, "web-%03d.eu-west-1.example.com"), maxGroups: 2},
-		{name: "nothing in common", names: randomNames(60, 30), maxGroups: 7},
-	}
-	for _, test := range tests {
-		t.Run(test.name, func(t *testing.T) {
-			groups := groupNames(test.names, fits)
-
-			if len(groups) > test.maxGroups {
-				t.Errorf("got %d groups, want at most %d", len(groups), test.maxGroups)
+	// Each of these shells only prints its name. Otherwise /bin/sh prints "sh".
+	outputs := map[string]string{"bash": "bash\n", "zsh": "sh\n", "fish": "sh\n"}
+	for name, want := range outputs {
+		t.Run(name, func(t *testing.T) {
+			shell := filepath.Join(t.TempDir(), name)
+			if err := os.WriteFile(shell, []byte("#!/bin/sh\necho "+name), 0o700); err != nil {
+				t.Fatal(err)
 			}
-			for _, group := range groups {
-				if filter := nameFilter(group); !fits(filter) {
-					t.Errorf("got a group with the filter %s, want one that fits into an event", filter)
-				}
-			}
+			t.Setenv("SHELL", shell)
+			srv := exectest.NewServer()
+			defer srv.Close()
 
-			got := slices.Concat(groups...)
-			want := slices.Sorted(slices.Values(test.names))
-			if !slices.Equal(got, want) {
-				t.Errorf("the groups have the names %q, want %q", got, want)
+			result, err := consulexec.Run(t.Context(), "echo sh",
+				consulexec.WithClient(srv.Client()), consulexec.WithScript())
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got := string(result.Nodes[0].Output); got != want {
+				t.Errorf("output %q, want %q", got, want)
 			}
 		})
 	}
-}
-
-// numberedNames formats the numbers below count, and returns them in random order.
-func numberedNames(count int, format string) []string {
-	var names []string
-	for _, i := range rand.Perm(count) {
-		names = append(names, fmt.Sprintf(format, i))
-	}
-	return names
-}
-
-// randomNames returns names that consist of random letters.
-func randomNames(count, length int) []string {
-	names := make([]string, count)
-	for i := range names {
-		for range length {
-			names[i] += string(rune('a' + rand.IntN(26)))
-		}
-	}
-	return names
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/consulexec/consulexec/internal/keys"
 	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/internal/reader"
+	"github.com/consulexec/consulexec/internal/wire"
 )
 
 const (
@@ -69,7 +70,7 @@ func (s *sessionManager) open(ctx context.Context) (*consul.Session, error) {
 	if consul.LacksPermission(err) {
 		// This is the first write. Without the list, the user would learn of one permission at a time.
 		return nil, fmt.Errorf("%w; reaching the nodes also takes key:write on %q and event:write on %q",
-			err, s.prefix+"/", eventName)
+			err, s.prefix+"/", wire.EventName)
 	}
 	if err != nil {
 		return nil, err
