@@ -15,6 +15,7 @@ import (
 	"github.com/consulexec/consulexec/internal/idempotency"
 	"github.com/consulexec/consulexec/internal/keys"
 	"github.com/consulexec/consulexec/internal/nodes"
+	"github.com/consulexec/consulexec/internal/process"
 	"github.com/consulexec/consulexec/internal/runner"
 	"github.com/consulexec/consulexec/internal/wire"
 )
@@ -141,7 +142,7 @@ func newIdempotentRun(
 		Service:     cfg.service,
 		MaxNodes:    cfg.maxNodes,
 		MaxFailures: cfg.failureLimit(),
-		User:        currentUser() + "@" + consul.Hostname(),
+		User:        process.User() + "@" + process.Hostname(),
 		Reason:      cfg.spec.Reason,
 		RunName:     uuid,
 		TTL:         cfg.retention,

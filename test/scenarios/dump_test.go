@@ -16,8 +16,8 @@ import (
 
 	"github.com/hashicorp/consul/api"
 
-	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/idempotency"
+	"github.com/consulexec/consulexec/internal/process"
 )
 
 // This file moves records between a cluster and the files of released_records_test.go.
@@ -52,7 +52,7 @@ const (
 )
 
 var (
-	userPattern = regexp.MustCompile(`"[^"@]*@` + regexp.QuoteMeta(consul.Hostname()))
+	userPattern = regexp.MustCompile(`"[^"@]*@` + regexp.QuoteMeta(process.Hostname()))
 	uuidPattern = regexp.MustCompile(`[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}`)
 )
 
@@ -86,7 +86,7 @@ func (c *cluster) takeDump() dump {
 	sessions, _, err := c.Client().Session().List(nil)
 	must(c.t, err)
 	for _, s := range sessions {
-		name := strings.Replace(s.Name, consul.ProcessName(), dumpProcess, 1)
+		name := strings.Replace(s.Name, process.Name(), dumpProcess, 1)
 		d.Sessions = append(d.Sessions, dumpedSession{ID: s.ID, Name: name, Behavior: s.Behavior, TTL: s.TTL})
 	}
 

@@ -1,4 +1,6 @@
-package consul
+// Package logging adapts the caller's logger: its handler gets the context of the call, and cannot block
+// a run.
+package logging
 
 import (
 	"context"
@@ -17,10 +19,10 @@ const (
 	maxQueuedRecords = 1000
 )
 
-// LogWithContext returns a logger that writes to log, and passes ctx to its handler with every
+// WithContext returns a logger that writes to log, and passes ctx to its handler with every
 // record, as DebugContext would. Handlers find the caller's trace in it. A run logs from many
 // goroutines, and this way none of them can forget the context.
-func LogWithContext(ctx context.Context, log *slog.Logger) *slog.Logger {
+func WithContext(ctx context.Context, log *slog.Logger) *slog.Logger {
 	return slog.New(contextHandler{next: log.Handler(), ctx: ctx})
 }
 

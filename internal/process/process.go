@@ -1,4 +1,5 @@
-package consul
+// Package process says who makes a call, and whether the process that a session is named after has crashed.
+package process
 
 import (
 	"cmp"
@@ -6,23 +7,24 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/user"
 	"regexp"
 	"strconv"
 	"strings"
 	"syscall"
 )
 
-// sessionNamePrefix begins the names of all sessions of this library.
-const sessionNamePrefix = "consulexec "
+// SessionPrefix begins the names of all sessions of this library.
+const SessionPrefix = "consulexec "
 
-// processSuffix matches the end of a ProcessName. Its groups are the PID and the ID of
+// processSuffix matches the end of a Name. Its groups are the PID and the ID of
 // the PID namespace.
 var processSuffix = regexp.MustCompile(`\[(\d{1,9})\] ([0-9a-f]{16})$`)
 
-// ProcessName returns the name of this process, with which the names of its sessions
+// Name returns the name of this process, with which the names of its sessions
 // end: "<host>[<PID>] <ID of the PID namespace>". Host and PID are for operators, and
 // the ID is for [HasCrashed].
-func ProcessName() string {
+func Name() string {
 	return fmt.Sprintf("%s[%d] %s", Hostname(), os.Getpid(), pidNamespaceID())
 }
 
@@ -51,7 +53,7 @@ func pidNamespaceID() string {
 
 // IsOurs reports whether a session with this name was created by this library.
 func IsOurs(session string) bool {
-	return strings.HasPrefix(session, sessionNamePrefix)
+	return strings.HasPrefix(session, SessionPrefix)
 }
 
 // IsLocal reports whether a session with this name belongs to a process in the same
@@ -86,4 +88,13 @@ func localPID(session string) (pid int, ok bool) {
 
 	pid, _ = strconv.Atoi(match[1]) // nine digits always fit
 	return pid, true
+}
+
+// User returns the name of the user who runs this program, or else the user's ID.
+func User() string {
+	current, err := user.Current()
+	if err != nil {
+		return strconv.Itoa(os.Getuid())
+	}
+	return current.Username
 }

@@ -1,4 +1,4 @@
-package consul
+package process
 
 import (
 	"fmt"
@@ -11,12 +11,12 @@ import (
 	"github.com/consulexec/consulexec/test/testenv"
 )
 
-// If this variable is set, the test binary prints its ProcessName and exits.
+// If this variable is set, the test binary prints its Name and exits.
 const printNameVariable = "CONSUL_TEST_PRINT_NAME"
 
 func TestMain(m *testing.M) {
 	if os.Getenv(printNameVariable) != "" {
-		fmt.Print(ProcessName())
+		fmt.Print(Name())
 		return
 	}
 
@@ -24,7 +24,7 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// nameOfEndedProcess returns the ProcessName of a local process that has exited.
+// nameOfEndedProcess returns the Name of a local process that has exited.
 func nameOfEndedProcess(t *testing.T) string {
 	t.Helper()
 
@@ -49,7 +49,7 @@ func TestHasCrashedOnlyIfCertain(t *testing.T) {
 	}{
 		// Only Linux identifies the PID namespace.
 		{name: "ended process", session: prefix + ended, want: runtime.GOOS == "linux"},
-		{name: "this process", session: prefix + ProcessName()},
+		{name: "this process", session: prefix + Name()},
 		{name: "another PID namespace", session: prefix + hostAndPID + " 0123456789abcdef"},
 		{name: "malformed PID namespace", session: prefix + ended[:len(ended)-1] + "x"},
 		{name: "no PID namespace", session: prefix + hostAndPID},
