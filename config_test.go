@@ -40,17 +40,17 @@ func checkEqual[T comparable](t *testing.T, what string, got, want T) {
 func TestDefaultsAreAsDocumented(t *testing.T) {
 	c := testConfig(t)
 
-	checkEqual(t, "heartbeat", c.heartbeat, 2*time.Second)
-	checkEqual(t, "ack timeout", c.ackTimeout, 5*time.Second)
-	checkEqual(t, "lost timeout", c.lostTimeout, 15*time.Second)
-	checkEqual(t, "prefix", c.prefix, "_rexec")
-	checkEqual(t, "minimum number of nodes", c.minNodes, 0)
-	checkEqual(t, "recovery time with an ID", testConfig(t, WithID("a", time.Hour)).recovery, 2*time.Minute)
+	checkEqual(t, "heartbeat", c.Heartbeat, 2*time.Second)
+	checkEqual(t, "ack timeout", c.AckTimeout, 5*time.Second)
+	checkEqual(t, "lost timeout", c.LostTimeout, 15*time.Second)
+	checkEqual(t, "prefix", c.Prefix, "_rexec")
+	checkEqual(t, "minimum number of nodes", c.MinNodes, 0)
+	checkEqual(t, "recovery time with an ID", testConfig(t, WithID("a", time.Hour)).Recovery, 2*time.Minute)
 }
 
 func TestNodeIsLostAfterFiveHeartbeats(t *testing.T) {
 	c := testConfig(t, WithHeartbeat(time.Minute))
-	checkEqual(t, "lost timeout", c.lostTimeout, 5*time.Minute)
+	checkEqual(t, "lost timeout", c.LostTimeout, 5*time.Minute)
 }
 
 func TestLongestDurationsDoNotOverflow(t *testing.T) {
@@ -68,14 +68,14 @@ func TestLongestDurationsDoNotOverflow(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			c := testConfig(t, test.option)
 
-			if c.spec.Retention < year {
-				t.Errorf("nodes remember the run for %v, want at least a year", c.spec.Retention)
+			if c.Spec.Retention < year {
+				t.Errorf("nodes remember the run for %v, want at least a year", c.Spec.Retention)
 			}
-			if end := time.Now().Add(c.spec.Retention); end.Before(time.Now()) {
+			if end := time.Now().Add(c.Spec.Retention); end.Before(time.Now()) {
 				t.Errorf("nodes remember the run until %v, want a time in the future", end)
 			}
-			if c.lostTimeout <= 0 {
-				t.Errorf("the lost timeout is %v, want a positive one", c.lostTimeout)
+			if c.LostTimeout <= 0 {
+				t.Errorf("the lost timeout is %v, want a positive one", c.LostTimeout)
 			}
 		})
 	}
@@ -404,11 +404,11 @@ func TestPlainCommandBecomesJobWithoutRunner(t *testing.T) {
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			c := configForCommand(t, test.command, test.options...)
-			if c.spec.NeedsRunner() {
+			if c.Spec.NeedsRunner() {
 				t.Fatal("the command needs the runner, want a plain job")
 			}
 
-			if got := c.spec.Job("id", "1"); !reflect.DeepEqual(got, test.want) {
+			if got := c.Spec.Job("id", "1"); !reflect.DeepEqual(got, test.want) {
 				t.Errorf("got the job %.300q, want %.300q", got, test.want)
 			}
 		})
@@ -442,7 +442,7 @@ func TestRunnerIsUsedIfAgentAloneIsNotEnough(t *testing.T) {
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			c := configForCommand(t, test.command, test.options...)
-			if !c.spec.NeedsRunner() {
+			if !c.Spec.NeedsRunner() {
 				t.Error("got a plain job, want the runner")
 			}
 		})
@@ -451,6 +451,6 @@ func TestRunnerIsUsedIfAgentAloneIsNotEnough(t *testing.T) {
 
 // The checksum in a record covers the command as New has prepared it, so all releases must do that alike.
 func TestPayloadOfACommandWithADashIsAsReleased(t *testing.T) {
-	payload := payloadOf(configForCommand(t, "-x").spec)
+	payload := payloadOf(configForCommand(t, "-x").Spec)
 	checkEqual(t, "payload", string(payload), `{"Command":"IC14","Shell":""}`)
 }

@@ -61,7 +61,7 @@ func (r *run) cleanUp(cause error) {
 // kill kills the commands of a run that was cut short and has cleaned up, if WithKillOnCancel says
 // so. It tries only once.
 func (r *run) kill() {
-	if r.stage != stageCutShort || !r.cfg.spec.Killable || !r.nodes.MayRun() {
+	if r.stage != stageCutShort || !r.cfg.Spec.Killable || !r.nodes.MayRun() {
 		return
 	}
 	r.stage = stageKilling

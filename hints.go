@@ -39,19 +39,19 @@ func (c *config) hintAtMistake(ctx context.Context, client *consul.Client, found
 	case len(found.down) > 0:
 		return h.forNames() // otherwise the selection is right, and each node has its own reason
 	case found.excludesAll:
-		return h.cfg.style.Text("%s leaves out all that match", "WithoutNodes")
+		return h.cfg.Style.Text("%s leaves out all that match", "WithoutNodes")
 	case found.onlyServers && found.oneAgent:
-		return h.cfg.style.Text("the only node is a Consul server: drop %s, and ", "WithoutServers") +
+		return h.cfg.Style.Text("the only node is a Consul server: drop %s, and ", "WithoutServers") +
 			devAgentAdvice
 	case found.onlyServers:
 		return "all that match are Consul's own servers"
 	case found.agents == nil:
 		return ""
-	case c.service != "" && len(found.providers) == 0:
+	case c.Service != "" && len(found.providers) == 0:
 		return h.forServiceName()
-	case !slices.ContainsFunc(found.agents.Names(), c.filter.MatchNode):
+	case !slices.ContainsFunc(found.agents.Names(), c.Filter.MatchNode):
 		return h.forNodePattern()
-	case c.filter.Service != nil && found.services != nil:
+	case c.Filter.Service != nil && found.services != nil:
 		return h.forServicePattern()
 	default:
 		return ""
@@ -60,13 +60,13 @@ func (c *config) hintAtMistake(ctx context.Context, client *consul.Client, found
 
 // forNames is for a single name of WithNodes that may be a glob, or the name of a service.
 func (h hinter) forNames() string {
-	names := h.cfg.names
+	names := h.cfg.Names
 	if len(names) != 1 || h.found.agents == nil || h.found.agents.Has(names[0]) {
 		return ""
 	}
 	if strings.Contains(names[0], "*") {
 		const hint = "%s has no wildcards: %s takes a regular expression"
-		return h.cfg.style.Text(hint, "WithNodes", "WithNodeRegexp")
+		return h.cfg.Style.Text(hint, "WithNodes", "WithNodeRegexp")
 	}
 	if !slices.Contains(h.serviceNames(), names[0]) {
 		return ""
@@ -76,7 +76,7 @@ func (h hinter) forNames() string {
 
 // forServiceName is for a name of WithService that no service has.
 func (h hinter) forServiceName() string {
-	name := h.cfg.service
+	name := h.cfg.Service
 	if h.found.agents.Has(name) {
 		return "that is a node: " + h.didYouMean("WithNodes", spell.Names{name})
 	}
@@ -84,13 +84,13 @@ func (h hinter) forServiceName() string {
 	return cmp.Or(
 		h.suggestService(name, h.serviceNames()),
 		h.suggestNode(name),
-		h.cfg.style.Text("no service has exactly this name: %s takes a regular expression for IDs",
+		h.cfg.Style.Text("no service has exactly this name: %s takes a regular expression for IDs",
 			"WithServiceIDRegexp"))
 }
 
 // forNodePattern is for an expression of WithNodeRegexp that matches no node.
 func (h hinter) forNodePattern() string {
-	re := h.cfg.filter.Node
+	re := h.cfg.Filter.Node
 
 	// A whole name is better given to WithNodes, where web-1 does not also select web-10.
 	if hint := h.suggestNode(literalOf(re)); hint != "" {
@@ -107,7 +107,7 @@ func (h hinter) forNodePattern() string {
 
 // forServicePattern is for WithServiceIDRegexp and WithTagRegexp, which have left no node.
 func (h hinter) forServicePattern() string {
-	filter := h.cfg.filter
+	filter := h.cfg.Filter
 
 	var ids, names, tags []string
 	for _, service := range h.found.services {
@@ -126,13 +126,13 @@ func (h hinter) forServicePattern() string {
 	}
 
 	literal := literalOf(filter.Service)
-	hint := cmp.Or(h.suggestService(literal, names), h.suggestNode(literal), "see "+h.cfg.style.Option("WithService"))
-	return h.cfg.style.Text("%s matches IDs, not names: ", "WithServiceIDRegexp") + hint
+	hint := cmp.Or(h.suggestService(literal, names), h.suggestNode(literal), "see "+h.cfg.Style.Option("WithService"))
+	return h.cfg.Style.Text("%s matches IDs, not names: ", "WithServiceIDRegexp") + hint
 }
 
 // forTagPattern is for WithTagRegexp. tags are those of the services whose ID matches.
 func (h hinter) forTagPattern(tags []string) string {
-	re := h.cfg.filter.Tag
+	re := h.cfg.Filter.Tag
 	if re == nil || slices.ContainsFunc(tags, re.MatchString) {
 		return ""
 	}
@@ -161,7 +161,7 @@ func (h hinter) suggestService(name string, services []string) string {
 }
 
 func (h hinter) didYouMean(option string, value any) string {
-	return "did you mean " + h.cfg.style.Option(option, value) + "?"
+	return "did you mean " + h.cfg.Style.Option(option, value) + "?"
 }
 
 // withSimilarName appends to the problem with a name which of the known names may have been meant.

@@ -17,6 +17,7 @@ import (
 	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/internal/process"
 	"github.com/consulexec/consulexec/internal/runner"
+	"github.com/consulexec/consulexec/internal/settings"
 	"github.com/consulexec/consulexec/internal/wire"
 )
 
@@ -135,17 +136,17 @@ func newIdempotentRun(
 	cfg *config, client *consul.Client, set *nodes.Set, uuid string, outageLimit time.Duration,
 ) *idempotentRun {
 	record := idempotency.New(client, idempotency.Call{
-		Prefix:      cfg.prefix,
-		ID:          cfg.id,
-		Payload:     payloadOf(cfg.spec),
+		Prefix:      cfg.Prefix,
+		ID:          cfg.ID,
+		Payload:     payloadOf(cfg.Spec),
 		Options:     cfg.safeguardOptions(),
-		Service:     cfg.service,
-		MaxNodes:    cfg.maxNodes,
-		MaxFailures: cfg.failureLimit(),
+		Service:     cfg.Service,
+		MaxNodes:    cfg.MaxNodes,
+		MaxFailures: cfg.FailureLimit(),
 		User:        process.User() + "@" + process.Hostname(),
-		Reason:      cfg.spec.Reason,
+		Reason:      cfg.Spec.Reason,
 		RunName:     uuid,
-		TTL:         cfg.retention,
+		TTL:         cfg.Retention,
 		RetryFor:    outageLimit,
 	})
 
@@ -157,10 +158,10 @@ func newIdempotentRun(
 		named:    make(map[string]bool),
 		excluded: make(map[string]bool),
 	}
-	for _, name := range cfg.names {
+	for _, name := range cfg.Names {
 		idem.named[idempotency.KeyOf(name)] = true
 	}
-	for _, name := range cfg.without {
+	for _, name := range cfg.Without {
 		idem.excluded[name] = true
 	}
 	return idem
@@ -210,7 +211,7 @@ func (r *run) lock() error {
 	// All calls use the first call's name on the nodes. So the runner is a second defence
 	// against running the command twice.
 	r.jobs.runName = idem.record.Head.RunName
-	r.jobs.spec.Retention = nodeRetention(idem.record.Head.TTL)
+	r.jobs.spec.Retention = settings.NodeRetention(idem.record.Head.TTL)
 
 	r.jobs.queue.ExpireReservation() // the call may have waited for the lock for hours
 
@@ -297,7 +298,7 @@ func (idem *idempotentRun) explain(err error) error {
 	case errors.Is(err, ErrStopped):
 		return idem.stoppedError()
 	case errors.Is(err, idempotency.ErrSafeguards):
-		return newConflictError(idem.cfg.style, idem.record)
+		return newConflictError(idem.cfg.Style, idem.record)
 	case errors.Is(err, ErrIDConflict):
 		return fmt.Errorf("%w: repeat the first command exactly, or choose a new ID", err)
 	default:
@@ -474,7 +475,7 @@ func (idem *idempotentRun) cleanUp(
 		idem.nodes.Fenced(neverAcked, nil, idem.client.Clock.Now())
 	}
 
-	if err := idempotency.Sweep(ctx, idem.client, idem.cfg.prefix); err != nil {
+	if err := idempotency.Sweep(ctx, idem.client, idem.cfg.Prefix); err != nil {
 		idem.client.Log.Debug("old IDs are left to the next run", "error", err)
 	}
 	return nil

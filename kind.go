@@ -107,5 +107,5 @@ func (k *stopKind) conclude(r *run, result *Result, cause error) {
 	if k.typo != nil {
 		problems = append(problems, k.typo)
 	}
-	result.err = newRunError(problems, unstopped(r.cfg.style, r.nodes), nil)
+	result.err = newRunError(problems, unstopped(r.cfg.Style, r.nodes), nil)
 }

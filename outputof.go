@@ -8,6 +8,7 @@ import (
 	"github.com/consulexec/consulexec/internal/catalog"
 	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/runner"
+	"github.com/consulexec/consulexec/internal/settings"
 	"github.com/consulexec/consulexec/internal/spell"
 )
 
@@ -53,7 +54,7 @@ var errNoCommand = errors.New("consulexec: the Exec of OutputOf starts no comman
 //   - WithStderr, which has no effect.
 func OutputOf(id string, options ...Option) (*Exec, error) {
 	// A node that is down is not worth the two minutes for which a call would wait.
-	shortRecovery := WithRecovery(minLostTimeout)
+	shortRecovery := WithRecovery(settings.MinLostTimeout)
 
 	options = slices.Concat([]Option{shortRecovery}, options, []Option{withRecord(id), limitHeartbeat})
 	cfg, errs := newRecordConfig("OutputOf", outputOptions, options)
@@ -66,7 +67,7 @@ func OutputOf(id string, options ...Option) (*Exec, error) {
 // limitHeartbeat is an Option that has several heartbeats fit into each query of OutputOf. Without any,
 // the node of a silent command would count as lost.
 func limitHeartbeat(c *config) {
-	c.heartbeat = min(c.heartbeat, runner.ReadLimit/4)
+	c.Heartbeat = min(c.Heartbeat, runner.ReadLimit/4)
 }
 
 // An outputKind is [OutputOf]. It has no command, and only queries the nodes that the record has as
@@ -91,16 +92,16 @@ func (k *outputKind) expectWithRecord(r *run) error {
 
 	started := idem.record.AckedNames()
 	if !slices.ContainsFunc(started, idem.isMember) {
-		problem := withDetail("has started the command", joinWithin(r.cfg.names, maxListBytes))
-		if len(r.cfg.names) == 1 {
-			problem = withSimilarName(problem, r.cfg.names[0], started)
+		problem := withDetail("has started the command", joinWithin(r.cfg.Names, maxListBytes))
+		if len(r.cfg.Names) == 1 {
+			problem = withSimilarName(problem, r.cfg.Names[0], started)
 		}
 		return fmt.Errorf("%w %s", ErrNoTargets, problem)
 	}
-	for _, name := range r.cfg.names {
+	for _, name := range r.cfg.Names {
 		if !idem.record.HasAcked(name) && len(k.notStarted) < maxListedNodes {
 			problem := withSimilarName("this node has not started the command", name, started)
-			err := r.cfg.style.Errorf(spell.CallOf("WithNodes", name), "%s", problem)
+			err := r.cfg.Style.Errorf(spell.CallOf("WithNodes", name), "%s", problem)
 			k.notStarted = append(k.notStarted, err)
 		}
 	}
@@ -115,7 +116,7 @@ func (k *outputKind) expectWithRecord(r *run) error {
 
 	head := idem.record.Head
 	r.jobs.runName = head.RunName
-	r.jobs.spec.Retention = nodeRetention(head.TTL)
+	r.jobs.spec.Retention = settings.NodeRetention(head.TTL)
 	r.nodes.Config.Mark = runner.Mark(head.RunName)
 	r.nodes.Config.OnlyReads = true
 

@@ -196,7 +196,7 @@ func (r *run) reportEnd(err error) *Result {
 func (r *run) partialResult(of []*nodes.Node) *Result {
 	return &Result{
 		ID:         r.id,
-		Datacenter: r.cfg.datacenter,
+		Datacenter: r.cfg.Datacenter,
 		Started:    r.startedAt,
 		Nodes:      nodeResults(r.nodes, of, r.cfg),
 		ran:        true,
@@ -272,15 +272,15 @@ func (r *run) otherProblems(result *Result) []error {
 		return problems
 	}
 
-	selection := r.cfg.describeSelection
+	selection := r.cfg.DescribeSelection
 	switch {
 	case len(result.Nodes) == 0 && r.nodes.Known():
 		return append(problems, newTextError("no matching node is alive any more ("+selection()+")"))
 	case len(result.Nodes) == 0:
 		headline := newTextError("no node has answered (" + selection() + ")")
 		return slices.Concat([]error{headline}, problems, []error{newTextError(r.whyNoNodeAnswered())})
-	case r.cfg.spec.ByAgentShell():
-		return append(problems, nologinProblems(r.cfg.style, r.nodes)...)
+	case r.cfg.Spec.ByAgentShell():
+		return append(problems, nologinProblems(r.cfg.Style, r.nodes)...)
 	default:
 		return problems
 	}
@@ -293,5 +293,5 @@ func (r *run) whyNoNodeAnswered() string {
 		return err.Error()
 	}
 	return fmt.Sprintf("most likely disable_remote_exec is true on all agents, "+
-		"or their tokens lack key:write on %q", r.cfg.prefix)
+		"or their tokens lack key:write on %q", r.cfg.Prefix)
 }
