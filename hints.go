@@ -10,6 +10,7 @@ import (
 
 	"github.com/consulexec/consulexec/internal/catalog"
 	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/explain"
 	"github.com/consulexec/consulexec/internal/spell"
 	"github.com/consulexec/consulexec/internal/suggest"
 )
@@ -42,7 +43,7 @@ func (c *config) hintAtMistake(ctx context.Context, client *consul.Client, found
 		return h.cfg.Style.Text("%s leaves out all that match", "WithoutNodes")
 	case found.onlyServers && found.oneAgent:
 		return h.cfg.Style.Text("the only node is a Consul server: drop %s, and ", "WithoutServers") +
-			devAgentAdvice
+			explain.DevAgentAdvice
 	case found.onlyServers:
 		return "all that match are Consul's own servers"
 	case found.agents == nil:
@@ -162,15 +163,6 @@ func (h hinter) suggestService(name string, services []string) string {
 
 func (h hinter) didYouMean(option string, value any) string {
 	return "did you mean " + h.cfg.Style.Option(option, value) + "?"
-}
-
-// withSimilarName appends to the problem with a name which of the known names may have been meant.
-func withSimilarName(problem, name string, known []string) string {
-	similar := suggest.NewDictionary(known).Closest(name)
-	if similar == "" {
-		return problem
-	}
-	return problem + ": did you mean " + similar + "?"
 }
 
 var (

@@ -6,6 +6,7 @@ import (
 
 	"github.com/consulexec/consulexec/internal/catalog"
 	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/explain"
 )
 
 // A kind is what a call is for. All kinds go through the same state machine, which asks this
@@ -45,7 +46,7 @@ func (commandKind) expectWithRecord(r *run) error {
 func (commandKind) conclude(r *run, result *Result, cause error) {
 	result.Retryable = r.isRetryable(cause)
 
-	problems := append(r.problemsOf(cause), r.otherProblems(result)...)
+	problems := append(r.problemsOf(cause), r.facts().Problems(result.Done)...)
 	result.err = newNodesError(problems, result.Nodes)
 }
 
@@ -107,5 +108,5 @@ func (k *stopKind) conclude(r *run, result *Result, cause error) {
 	if k.typo != nil {
 		problems = append(problems, k.typo)
 	}
-	result.err = newRunError(problems, unstopped(r.cfg.Style, r.nodes), nil)
+	result.err = newRunError(problems, explain.Unstopped(r.cfg.Style, r.nodes.All()), nil)
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/consulexec/consulexec/internal/catalog"
 	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/explain"
 	"github.com/consulexec/consulexec/internal/runner"
 	"github.com/consulexec/consulexec/internal/settings"
 	"github.com/consulexec/consulexec/internal/spell"
@@ -92,15 +93,15 @@ func (k *outputKind) expectWithRecord(r *run) error {
 
 	started := idem.record.AckedNames()
 	if !slices.ContainsFunc(started, idem.isMember) {
-		problem := withDetail("has started the command", joinWithin(r.cfg.Names, maxListBytes))
+		problem := explain.WithDetail("has started the command", explain.JoinWithin(r.cfg.Names, explain.MaxListBytes))
 		if len(r.cfg.Names) == 1 {
-			problem = withSimilarName(problem, r.cfg.Names[0], started)
+			problem = explain.WithSimilarName(problem, r.cfg.Names[0], started)
 		}
 		return fmt.Errorf("%w %s", ErrNoTargets, problem)
 	}
 	for _, name := range r.cfg.Names {
-		if !idem.record.HasAcked(name) && len(k.notStarted) < maxListedNodes {
-			problem := withSimilarName("this node has not started the command", name, started)
+		if !idem.record.HasAcked(name) && len(k.notStarted) < explain.MaxListedNodes {
+			problem := explain.WithSimilarName("this node has not started the command", name, started)
 			err := r.cfg.Style.Errorf(spell.CallOf("WithNodes", name), "%s", problem)
 			k.notStarted = append(k.notStarted, err)
 		}

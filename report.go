@@ -2,12 +2,12 @@ package consulexec
 
 import (
 	"errors"
-	"fmt"
 	"log/slog"
 	"slices"
 	"time"
 
 	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/explain"
 	"github.com/consulexec/consulexec/internal/nodes"
 )
 
@@ -148,7 +148,7 @@ func (p *reporter) eventOf(report nodes.Report) (Event, bool) {
 	case n.Phase == nodes.Exited:
 		event.Type = EventExit
 		event.State = StateExited
-		event.Err = newNodeError(n, p.cfg)
+		event.Err = newNodeError(n, p.cfg.Settings)
 		event.ExitCode = n.ExitCode
 		event.TimedOut = n.TimedOut
 		event.Stderr = n.Output.Stderr
@@ -157,7 +157,7 @@ func (p *reporter) eventOf(report nodes.Report) (Event, bool) {
 	default:
 		event.Type = EventLost
 		event.State = stateOf(n)
-		event.Err = newNodeError(n, p.cfg)
+		event.Err = newNodeError(n, p.cfg.Settings)
 	}
 	return event, true
 }
@@ -198,7 +198,7 @@ func (r *run) partialResult(of []*nodes.Node) *Result {
 		ID:         r.id,
 		Datacenter: r.cfg.Datacenter,
 		Started:    r.startedAt,
-		Nodes:      nodeResults(r.nodes, of, r.cfg),
+		Nodes:      nodeResults(r.nodes, of, r.cfg.Settings),
 		ran:        true,
 	}
 }
@@ -260,38 +260,13 @@ func (r *run) wrappedErrors(cause error) []error {
 	}
 }
 
-// otherProblems returns the problems of a run that have not cut it short, and that no single
-// node's error tells: a limit, or nodes that it may have missed or did not find.
-func (r *run) otherProblems(result *Result) []error {
-	problems := r.limitProblems()
-	mayHaveMissedNodes := !r.nodes.Known() || r.nodes.Unexpected() != nil
-	if r.discoveryErr != nil && r.nodes.Submitted() && mayHaveMissedNodes {
-		problems = append(problems, newTextError(r.discoveryErr.Error()))
+// facts returns what the problems of the run follow from.
+func (r *run) facts() explain.Run {
+	return explain.Run{
+		Settings:     r.cfg.Settings,
+		Nodes:        r.nodes,
+		Vetoed:       r.veto != nil,
+		DiscoveryErr: r.discoveryErr,
+		EventErr:     r.jobs.queue.Unconfirmed(),
 	}
-	if !result.Done {
-		return problems
-	}
-
-	selection := r.cfg.DescribeSelection
-	switch {
-	case len(result.Nodes) == 0 && r.nodes.Known():
-		return append(problems, newTextError("no matching node is alive any more ("+selection()+")"))
-	case len(result.Nodes) == 0:
-		headline := newTextError("no node has answered (" + selection() + ")")
-		return slices.Concat([]error{headline}, problems, []error{newTextError(r.whyNoNodeAnswered())})
-	case r.cfg.Spec.ByAgentShell():
-		return append(problems, nologinProblems(r.cfg.Style, r.nodes)...)
-	default:
-		return problems
-	}
-}
-
-// whyNoNodeAnswered returns the likely reason why a run that does not know its nodes heard from
-// none.
-func (r *run) whyNoNodeAnswered() string {
-	if err := r.jobs.queue.Unconfirmed(); err != nil {
-		return err.Error()
-	}
-	return fmt.Sprintf("most likely disable_remote_exec is true on all agents, "+
-		"or their tokens lack key:write on %q", r.cfg.Prefix)
 }

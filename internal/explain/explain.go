@@ -1,0 +1,97 @@
+// Package explain words what has happened to nodes and to runs. It does no I/O, and nothing depends on
+// its wording.
+package explain
+
+import (
+	"fmt"
+	"regexp"
+	"strconv"
+	"strings"
+
+	"github.com/consulexec/consulexec/internal/nodes"
+	"github.com/consulexec/consulexec/internal/suggest"
+)
+
+// These limits keep the error of a run short enough for a line of a log, even if
+// thousands of nodes have failed. The Result has the rest.
+const (
+	MaxListedNodes = 10  // nodes in one list
+	MaxListBytes   = 500 // bytes for all nodes
+	MaxNodeBytes   = 150 // bytes for one node, unless there are so few that more fit
+)
+
+// unprintable matches control characters, and the separators of lines and paragraphs.
+var unprintable = regexp.MustCompile(`[\p{Cc}\p{Zl}\p{Zp}]`)
+
+// Printable escapes whatever could begin a new line or control a terminal. Errors quote
+// text from nodes and servers, which cannot be trusted.
+func Printable(text string) string {
+	text = strings.ToValidUTF8(text, "\ufffd")
+	return unprintable.ReplaceAllStringFunc(text, func(char string) string {
+		return strings.Trim(strconv.Quote(char), `"`)
+	})
+}
+
+// WithDetail appends a detail to a text, unless it is empty.
+func WithDetail(text, detail string) string {
+	if detail == "" {
+		return text
+	}
+	return text + ": " + detail
+}
+
+// WithSimilarName appends to the problem with a name which of the known names may have been meant.
+func WithSimilarName(problem, name string, known []string) string {
+	similar := suggest.NewDictionary(known).Closest(name)
+	if similar == "" {
+		return problem
+	}
+	return problem + ": did you mean " + similar + "?"
+}
+
+// JoinWithin joins texts about nodes. It lists the first one, and as many others as fit
+// into about maxBytes, and then says how many it has omitted.
+func JoinWithin(texts []string, maxBytes int) string {
+	var list strings.Builder
+	for i, text := range texts {
+		text = shorten(text, max(MaxNodeBytes, maxBytes/len(texts)))
+		if i == 0 {
+			list.WriteString(text)
+			continue
+		}
+
+		if i == MaxListedNodes || list.Len()+len(text) > maxBytes {
+			fmt.Fprintf(&list, "; and %d more", len(texts)-i)
+			break
+		}
+		list.WriteString("; " + text)
+	}
+	return list.String()
+}
+
+// shorten returns about maxBytes of a text about a node. If that ends with details, it keeps their
+// closing parenthesis.
+func shorten(text string, maxBytes int) string {
+	if len(text) <= maxBytes {
+		return text
+	}
+
+	short := nodes.Truncate(text, maxBytes) + "…"
+	if strings.HasSuffix(text, ")") && strings.Contains(short, "(") {
+		short += ")"
+	}
+	return short
+}
+
+// Reword returns an error with a printable form of text, in which errors.Is and errors.As find err.
+func Reword(text string, err error) error {
+	return &rewordedError{text: Printable(text), err: err}
+}
+
+type rewordedError struct {
+	text string
+	err  error
+}
+
+func (e *rewordedError) Error() string { return e.text }
+func (e *rewordedError) Unwrap() error { return e.err }
