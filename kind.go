@@ -4,8 +4,6 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/consulexec/consulexec/internal/catalog"
-	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/explain"
 )
 
@@ -88,14 +86,8 @@ func (k *stopKind) expectWithRecord(r *run) error {
 	r.nodes.Expect(slices.DeleteFunc(idem.record.AckedNames(), idem.isExcluded), false)
 	idem.restore()
 
-	// A typo is reported, but must not keep the commands running. Only names that the record lacks
-	// are worth a request.
-	if r.cfg.checkWithoutNodes(nil, idem.record.Knows) != nil {
-		found, err := catalog.Find(r.sessions.ctx, r.client, consul.StartRetryTime, catalog.Selection{})
-		if err == nil {
-			k.typo = r.cfg.checkWithoutNodes(found.Agents, idem.record.Knows)
-		}
-	}
+	// A typo is reported, but must not keep the commands running.
+	k.typo = r.finder.FindTypo(r.sessions.ctx, idem.record.Knows)
 	return nil
 }
 

@@ -1,16 +1,17 @@
-package consulexec
+package targets
 
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"maps"
 	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/consulexec/consulexec/internal/catalog"
-	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/explain"
+	"github.com/consulexec/consulexec/internal/settings"
 	"github.com/consulexec/consulexec/internal/spell"
 	"github.com/consulexec/consulexec/internal/suggest"
 )
@@ -18,26 +19,36 @@ import (
 // This file guesses why a selection matches no node. Only a call that fails anyway gets here, so a
 // hint may cost a request.
 
+// NoneError returns the error of a run for which no selected node is alive. It adds
+// a hint at the likely mistake.
+func (f Finder) NoneError(ctx context.Context, found Found) error {
+	err := fmt.Errorf("%w is alive%s (%s)", ErrNone, f.client.InDatacenter(), f.cfg.DescribeSelection())
+	if hint := f.hintAtMistake(ctx, found); hint != "" {
+		return fmt.Errorf("%w; %s", err, hint)
+	}
+	return err
+}
+
 // A hinter has what the catalog knows about a selection that has failed. Its methods return a hint,
 // or "" if they have none.
 type hinter struct {
-	cfg   *config
-	found targets
+	cfg   *settings.Settings
+	found Found
 
 	// serviceNames makes a request. It returns nil if that fails.
 	serviceNames func() []string
 }
 
 // hintAtMistake returns the likely reason why no selected node is alive, or "".
-func (c *config) hintAtMistake(ctx context.Context, client *consul.Client, found targets) string {
+func (f Finder) hintAtMistake(ctx context.Context, found Found) string {
 	h := hinter{
-		cfg:          c,
+		cfg:          f.cfg,
 		found:        found,
-		serviceNames: func() []string { return catalog.ServiceNames(ctx, client) },
+		serviceNames: func() []string { return catalog.ServiceNames(ctx, f.client) },
 	}
 
 	switch {
-	case len(found.down) > 0:
+	case len(found.Down) > 0:
 		return h.forNames() // otherwise the selection is right, and each node has its own reason
 	case found.excludesAll:
 		return h.cfg.Style.Text("%s leaves out all that match", "WithoutNodes")
@@ -46,13 +57,13 @@ func (c *config) hintAtMistake(ctx context.Context, client *consul.Client, found
 			explain.DevAgentAdvice
 	case found.onlyServers:
 		return "all that match are Consul's own servers"
-	case found.agents == nil:
+	case found.Agents == nil:
 		return ""
-	case c.Service != "" && len(found.providers) == 0:
+	case f.cfg.Service != "" && len(found.Providers) == 0:
 		return h.forServiceName()
-	case !slices.ContainsFunc(found.agents.Names(), c.Filter.MatchNode):
+	case !slices.ContainsFunc(found.Agents.Names(), f.cfg.Filter.MatchNode):
 		return h.forNodePattern()
-	case c.Filter.Service != nil && found.services != nil:
+	case f.cfg.Filter.Service != nil && found.services != nil:
 		return h.forServicePattern()
 	default:
 		return ""
@@ -62,7 +73,7 @@ func (c *config) hintAtMistake(ctx context.Context, client *consul.Client, found
 // forNames is for a single name of WithNodes that may be a glob, or the name of a service.
 func (h hinter) forNames() string {
 	names := h.cfg.Names
-	if len(names) != 1 || h.found.agents == nil || h.found.agents.Has(names[0]) {
+	if len(names) != 1 || h.found.Agents == nil || h.found.Agents.Has(names[0]) {
 		return ""
 	}
 	if strings.Contains(names[0], "*") {
@@ -78,7 +89,7 @@ func (h hinter) forNames() string {
 // forServiceName is for a name of WithService that no service has.
 func (h hinter) forServiceName() string {
 	name := h.cfg.Service
-	if h.found.agents.Has(name) {
+	if h.found.Agents.Has(name) {
 		return "that is a node: " + h.didYouMean("WithNodes", spell.Names{name})
 	}
 
@@ -97,7 +108,7 @@ func (h hinter) forNodePattern() string {
 	if hint := h.suggestNode(literalOf(re)); hint != "" {
 		return hint
 	}
-	if pattern := correctPattern(re, h.found.agents.Names()); pattern != "" {
+	if pattern := correctPattern(re, h.found.Agents.Names()); pattern != "" {
 		return h.didYouMean("WithNodeRegexp", pattern)
 	}
 	if literalOf(re) == "" {
@@ -145,7 +156,7 @@ func (h hinter) forTagPattern(tags []string) string {
 
 // suggestNode suggests the node whose name is like this one, which may be empty.
 func (h hinter) suggestNode(name string) string {
-	node := suggest.NewDictionary(h.found.agents.Names()).Closest(name)
+	node := suggest.NewDictionary(h.found.Agents.Names()).Closest(name)
 	if name == "" || node == "" {
 		return ""
 	}
