@@ -87,10 +87,13 @@ func (r *run) runKillJob(ctx context.Context) error {
 	}
 
 	r.nodes.StartKilling(r.client.Clock.Now())
-	if err := r.submit(); err != nil {
+
+	// No wait becomes due any more, because no further node gets the job.
+	if _, err := r.submit(); err != nil {
 		return err
 	}
-	return r.watch()
+	_, err := r.watch()
+	return err
 }
 
 // isKilling reports whether the run kills its commands, for WithKillOnCancel or because its ID is
