@@ -25,7 +25,7 @@ import (
 // an ID, and [idempotentRun] the one with it.
 //
 // Where an ID only changes a decision, the code asks hasRecord. The work of stateLock, which only a
-// run with an ID enters, uses idempotentRun directly: see [run.lock] and [kind].
+// run with an ID enters, uses idempotentRun directly: see [run.lock].
 type mode interface {
 	// hasRecord reports whether the run has a record, from which later calls can continue it. It
 	// then takes the record's lock under each session, and the acks of nodes outlive that session.
@@ -192,10 +192,6 @@ func payloadOf(spec runner.Spec) []byte {
 // lock is the work of stateLock. It takes the lock of the ID, finds the call's nodes unless they
 // are known from an earlier session, and restores what the record says about them.
 func (r *run) lock() error {
-	if err := r.kind.beforeLock(r); err != nil {
-		return err
-	}
-
 	idem := r.idempotent
 	err := idem.explain(idem.acquire(r.sessions.ctx, r.sessions.open))
 	if errors.Is(err, ErrStopped) {
@@ -247,7 +243,12 @@ func (r *run) startWriter() {
 // expectWithRecord finds the nodes of a call that holds the lock for the first time.
 func (r *run) expectWithRecord() error {
 	idem := r.idempotent
-	err := r.kind.expectWithRecord(r)
+	var err error
+	if r.task == taskStop {
+		r.expectAcked()
+	} else {
+		err = r.discoverWithRecord()
+	}
 	if errors.Is(err, ErrNoTargets) && idem.isStopped() {
 		return idem.stoppedError() // this matters more to the caller than that no node matches
 	}
@@ -509,3 +510,28 @@ func (idem *idempotentRun) close(ctx context.Context, session *consul.Session) e
 func (idem *idempotentRun) isStopped() bool { return idem.record.StoppedBy != nil }
 
 func (idem *idempotentRun) isReplayed() bool { return idem.replayed }
+
+// mark is the work of stateMark.
+func (r *run) mark() error {
+	// The session comes first, so that a token which may not create one leaves no mark.
+	if _, err := r.sessions.open(r.sessions.ctx); err != nil {
+		return err
+	}
+	if err := r.idempotent.record.RequestStop(r.sessions.ctx); err != nil {
+		return err
+	}
+	r.hasMarked = true
+	return nil
+}
+
+// expectAcked expects the nodes that have acknowledged the command, whatever the catalog says.
+func (r *run) expectAcked() {
+	idem := r.idempotent
+	r.nodes.Expect(slices.DeleteFunc(idem.record.AckedNames(), idem.isExcluded), false)
+	idem.restore()
+
+	// A typo is reported, but must not keep the commands running.
+	if err := r.finder.FindTypo(r.sessions.ctx, idem.record.Knows); err != nil {
+		r.typos = append(r.typos, err)
+	}
+}

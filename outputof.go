@@ -62,7 +62,7 @@ func OutputOf(id string, options ...Option) (*Exec, error) {
 	if len(errs) > 0 {
 		return nil, joinPrefixed(errs)
 	}
-	return newExec(cfg, new(outputKind))
+	return newExec(cfg, taskRead)
 }
 
 // limitHeartbeat is an Option that has several heartbeats fit into each query of OutputOf. Without any,
@@ -71,19 +71,8 @@ func limitHeartbeat(c *config) {
 	c.Heartbeat = min(c.Heartbeat, runner.ReadLimit/4)
 }
 
-// An outputKind is [OutputOf]. It has no command, and only queries the nodes that the record has as
-// started. It reads the record once, without the lock, and uses sessions as a run without an ID
-// does. Its queries are those of [runner.ReadJob], because status queries would affect the run.
-type outputKind struct {
-	notStarted []error // for the first few names of WithNodes that the record lacks
-}
-
-func (*outputKind) takesLock() bool       { return false }
-func (*outputKind) waitsForGossip() bool  { return false }
-func (*outputKind) beforeLock(*run) error { return nil }
-
-// expectWithRecord reads the record, opens the session, and expects the nodes that have started.
-func (k *outputKind) expectWithRecord(r *run) error {
+// read reads the record, opens the session, and expects the nodes that have started.
+func (r *run) read() error {
 	ctx := r.sessions.ctx
 	idem := newIdempotentRun(r.cfg, r.client, r.nodes, r.jobs.runName, r.sessions.outageLimit)
 
@@ -100,10 +89,10 @@ func (k *outputKind) expectWithRecord(r *run) error {
 		return fmt.Errorf("%w %s", ErrNoTargets, problem)
 	}
 	for _, name := range r.cfg.Names {
-		if !idem.record.HasAcked(name) && len(k.notStarted) < explain.MaxListedNodes {
+		if !idem.record.HasAcked(name) && len(r.typos) < explain.MaxListedNodes {
 			problem := explain.WithSimilarName("this node has not started the command", name, started)
 			err := r.cfg.Style.Errorf(spell.CallOf("WithNodes", name), "%s", problem)
-			k.notStarted = append(k.notStarted, err)
+			r.typos = append(r.typos, err)
 		}
 	}
 
@@ -133,16 +122,4 @@ func (k *outputKind) expectWithRecord(r *run) error {
 	}
 	r.reporter.setTargets(idem.targets())
 	return nil
-}
-
-func (k *outputKind) conclude(r *run, result *Result, cause error) {
-	result.Submitted = false
-
-	// Nothing has been started, so no error has to be hidden.
-	var problems []error
-	if cause != nil {
-		problems = append(problems, newTextError(cause.Error(), matchable(r.ctx, cause)...))
-	}
-	problems = append(problems, k.notStarted...)
-	result.err = newNodesError(problems, result.Nodes)
 }

@@ -211,7 +211,21 @@ func (r *run) result(cause error) *Result {
 	result.Ended = time.Now()
 	result.Submitted = r.nodes.Submitted()
 
-	r.kind.conclude(r, result, cause)
+	switch r.task {
+	case taskCommand:
+		result.Retryable = r.isRetryable(cause)
+		problems := append(r.problemsOf(cause), r.facts().Problems(result.Done)...)
+		result.err = newNodesError(problems, result.Nodes)
+	case taskStop:
+		if errors.Is(cause, ErrStopped) {
+			cause = nil // the stop cuts every call short, but this one has asked for it
+		}
+		problems := append(r.problemsOf(cause), r.typos...)
+		result.err = newRunError(problems, explain.Unstopped(r.cfg.Style, r.nodes.All()), nil)
+	case taskRead:
+		result.Submitted = false
+		result.err = newNodesError(append(r.problemsOf(cause), r.typos...), result.Nodes)
+	}
 	return result
 }
 
@@ -251,7 +265,7 @@ func (r *run) wrappedErrors(cause error) []error {
 		return matchable(r.ctx, cause, hidden...)
 	case r.isVeto(cause):
 		return matchable(r.ctx, cause, hiddenInGateErrors...)
-	case !r.nodes.Submitted():
+	case !r.nodes.Submitted(), r.task == taskRead:
 		return matchable(r.ctx, cause)
 	case errors.Is(cause, r.ctx.Err()):
 		return matchable(r.ctx, consul.ContextError(r.ctx), notStartedErrors...)
