@@ -448,9 +448,3 @@ func TestRunnerIsUsedIfAgentAloneIsNotEnough(t *testing.T) {
 		})
 	}
 }
-
-// The checksum in a record covers the command as New has prepared it, so all releases must do that alike.
-func TestPayloadOfACommandWithADashIsAsReleased(t *testing.T) {
-	payload := payloadOf(configForCommand(t, "-x").Spec)
-	checkEqual(t, "payload", string(payload), `{"Command":"IC14","Shell":""}`)
-}

@@ -30,6 +30,11 @@ const (
 )
 
 const (
+	// cleanUpTimeout limits how long the run takes to remove its session and keys if the
+	// context has ended or the run has failed. It keeps Run's promise to return within 5 s.
+	// If Consul does not answer in time, the session ends by its TTL, and its keys go with it.
+	cleanUpTimeout = 4500 * time.Millisecond
+
 	// killOutageLimit is how long Consul may be unavailable while the run kills its commands. It
 	// outlasts an election.
 	killOutageLimit = 15 * time.Second
@@ -51,11 +56,11 @@ func (r *run) cleanUp(cause error) {
 
 	if cause != nil {
 		r.stage = stageCutShort
-		r.sessions.cleanUp(r.ctx, cleanUpTimeout)
+		r.leaveConsul(r.ctx, cleanUpTimeout)
 		return
 	}
 	r.stage = stageComplete
-	r.sessions.cleanUp(r.ctx, consul.SessionLifetime) // long enough to outlast an election
+	r.leaveConsul(r.ctx, consul.SessionLifetime) // long enough to outlast an election
 }
 
 // kill kills the commands of a run that was cut short and has cleaned up, if WithKillOnCancel says
@@ -72,7 +77,7 @@ func (r *run) kill() {
 	defer cancel()
 
 	err := r.runKillJob(ctx)
-	r.sessions.cleanUp(ctx, cleanUpTimeout)
+	r.leaveConsul(ctx, cleanUpTimeout)
 	if err != nil && r.nodes.MayRun() {
 		r.killErr = err
 		r.client.Log.Warn("commands may still be running", "error", err)
@@ -82,7 +87,7 @@ func (r *run) kill() {
 // runKillJob sends the kill job to the nodes, and waits for their answers. It uses a new session:
 // under the old one, agents could still start the command.
 func (r *run) runKillJob(ctx context.Context) error {
-	if err := r.sessions.reopen(ctx, nil); err != nil {
+	if err := r.reopen(ctx, nil); err != nil {
 		return err
 	}
 
@@ -99,7 +104,7 @@ func (r *run) runKillJob(ctx context.Context) error {
 // isKilling reports whether the run kills its commands, for WithKillOnCancel or because its ID is
 // stopped.
 func (r *run) isKilling() bool {
-	return r.stage == stageKilling || r.mode.isStopped()
+	return r.stage == stageKilling || r.isStopped()
 }
 
 // takeOver is what the watchdog does with a run whose callback does not return.
@@ -166,5 +171,39 @@ func (w watchdog) start(ctx context.Context, takeOver func()) (stop func()) {
 		close(stopped)
 		cancelGrace()
 		goroutine.Wait()
+	}
+}
+
+// leaveConsul ends the run's use of Consul within timeout: it decides what became of silent nodes,
+// and removes the sessions and keys. If the caller's context has ended, or ends meanwhile, it
+// has at most cleanUpTimeout from then on.
+func (r *run) leaveConsul(caller context.Context, timeout time.Duration) {
+	r.cancelTasks()
+
+	grace, cancelGrace := consul.WithGrace(caller, cleanUpTimeout)
+	defer cancelGrace()
+	ctx, cancel := context.WithTimeout(grace, timeout)
+	defer cancel()
+
+	silent := r.nodes.BeginCleanUp(r.client.Clock.Now())
+	var err error
+	if r.recorder != nil {
+		// The checkpoint shows which nodes have acked, so no fence is needed.
+		err = r.recorder.Close(ctx, silent)
+		r.nodes.EndCleanUp(err, r.client.Clock.Now())
+	} else {
+		// The acks go with the session, so the fences have to come first. They get only half of
+		// the time, because destroying the session matters more.
+		fenceCtx, cancelFence := consul.WithTimeout(ctx, timeout/2)
+		fenceErr := r.jobs.fence(fenceCtx, silent)
+		cancelFence()
+		r.nodes.EndCleanUp(fenceErr, r.client.Clock.Now())
+
+		err = r.sessions.Destroy(ctx)
+	}
+
+	if err != nil {
+		r.client.Log.Warn("clean-up failed; Consul removes the rest when the session's TTL ends",
+			"error", err)
 	}
 }

@@ -2,15 +2,10 @@ package consulexec
 
 import (
 	"errors"
-	"fmt"
 	"slices"
 
-	"github.com/consulexec/consulexec/internal/catalog"
-	"github.com/consulexec/consulexec/internal/consul"
-	"github.com/consulexec/consulexec/internal/explain"
 	"github.com/consulexec/consulexec/internal/runner"
 	"github.com/consulexec/consulexec/internal/settings"
-	"github.com/consulexec/consulexec/internal/spell"
 )
 
 // outputOptions are the options that OutputOf takes, besides the connectionOptions.
@@ -69,57 +64,4 @@ func OutputOf(id string, options ...Option) (*Exec, error) {
 // the node of a silent command would count as lost.
 func limitHeartbeat(c *config) {
 	c.Heartbeat = min(c.Heartbeat, runner.ReadLimit/4)
-}
-
-// read reads the record, opens the session, and expects the nodes that have started.
-func (r *run) read() error {
-	ctx := r.sessions.ctx
-	idem := newIdempotentRun(r.cfg, r.client, r.nodes, r.jobs.runName, r.sessions.outageLimit)
-
-	if err := idem.record.PeekForOutput(ctx); err != nil {
-		return r.cfg.explainUnknownID(err)
-	}
-
-	started := idem.record.AckedNames()
-	if !slices.ContainsFunc(started, idem.isMember) {
-		problem := explain.WithDetail("has started the command", explain.JoinWithin(r.cfg.Names, explain.MaxListBytes))
-		if len(r.cfg.Names) == 1 {
-			problem = explain.WithSimilarName(problem, r.cfg.Names[0], started)
-		}
-		return fmt.Errorf("%w %s", ErrNoTargets, problem)
-	}
-	for _, name := range r.cfg.Names {
-		if !idem.record.HasAcked(name) && len(r.typos) < explain.MaxListedNodes {
-			problem := explain.WithSimilarName("this node has not started the command", name, started)
-			err := r.cfg.Style.Errorf(spell.CallOf("WithNodes", name), "%s", problem)
-			r.typos = append(r.typos, err)
-		}
-	}
-
-	// Without the catalog, nodes that are down only take longer.
-	if found, err := catalog.Find(ctx, r.client, consul.StartRetryTime, catalog.Selection{}); err == nil {
-		idem.agents = found.Agents
-	}
-	if _, err := r.sessions.open(ctx); err != nil {
-		return err
-	}
-
-	head := idem.record.Head
-	r.jobs.runName = head.RunName
-	r.jobs.spec.Retention = settings.NodeRetention(head.TTL)
-	r.nodes.Config.Mark = runner.Mark(head.RunName)
-	r.nodes.Config.OnlyReads = true
-
-	history := idem.history()
-	history.Stopped = false // this call kills nothing, and wants the output nevertheless
-	for name, outcome := range history.Members {
-		history.Members[name] = outcome.WithoutOutputReasons()
-	}
-	r.nodes.Expect(nil, false)
-	r.nodes.Restore(history, r.client.Clock.Now())
-	if idem.record.IsLocked() {
-		r.nodes.LeaveToOtherCall()
-	}
-	r.reporter.setTargets(idem.targets())
-	return nil
 }

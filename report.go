@@ -207,7 +207,7 @@ func (r *run) partialResult(of []*nodes.Node) *Result {
 func (r *run) result(cause error) *Result {
 	result := r.partialResult(r.nodes.Members())
 	result.Done = cause == nil
-	result.Replayed = result.Done && r.mode.isReplayed() && len(r.nodes.Unhealthy()) == 0
+	result.Replayed = result.Done && r.recorder != nil && r.recorder.IsReplayed() && len(r.nodes.Unhealthy()) == 0
 	result.Ended = time.Now()
 	result.Submitted = r.nodes.Submitted()
 
@@ -244,7 +244,7 @@ func (r *run) problemsOf(cause error) []error {
 
 // isRetryable returns Result.Retryable for a run that has ended because of cause.
 func (r *run) isRetryable(cause error) bool {
-	if !r.mode.hasRecord() || r.veto != nil {
+	if r.recorder == nil || r.veto != nil {
 		return false
 	}
 	if cause == nil || errors.Is(cause, ErrNoTargets) {
@@ -258,7 +258,7 @@ func (r *run) isRetryable(cause error) bool {
 // has run the command.
 func (r *run) wrappedErrors(cause error) []error {
 	switch {
-	case r.isVeto(cause) && r.mode.isStopped():
+	case r.isVeto(cause) && r.isStopped():
 		return []error{ErrStopped}
 	case r.isVeto(cause) && r.nodes.Submitted():
 		hidden := slices.Concat(hiddenInGateErrors, notStartedErrors)

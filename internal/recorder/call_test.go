@@ -1,0 +1,20 @@
+package recorder
+
+import (
+	"testing"
+
+	"github.com/consulexec/consulexec/internal/settings"
+)
+
+// The checksum in a record covers the command as New has prepared it, so all releases must do that alike.
+func TestPayloadOfACommandWithADashIsAsReleased(t *testing.T) {
+	cfg := settings.Default("-x")
+	if errs := cfg.Complete(); errs != nil {
+		t.Fatal(errs)
+	}
+
+	const want = `{"Command":"IC14","Shell":""}`
+	if got := string(payloadOf(cfg.Spec)); got != want {
+		t.Errorf("got the payload %s, want %s", got, want)
+	}
+}

@@ -1,0 +1,156 @@
+package recorder
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"github.com/consulexec/consulexec/internal/catalog"
+	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/idempotency"
+	"github.com/consulexec/consulexec/internal/nodes"
+	"github.com/consulexec/consulexec/internal/session"
+	"github.com/consulexec/consulexec/internal/settings"
+)
+
+// A view is the record as one call sees it. It changes nothing.
+type view struct {
+	cfg    *settings.Settings
+	client *consul.Client
+	nodes  *nodes.Set
+	record *idempotency.Record
+
+	named    map[string]bool // the idempotency.KeyOf each name of WithNodes
+	excluded map[string]bool // the names of WithoutNodes
+
+	// As the call has found them at its start, or nil. See catalog.Nodes.
+	agents    catalog.Agents
+	providers map[string]bool
+
+	hasRestored bool // the nodes have the record's results
+}
+
+func newView(cfg *settings.Settings, sessions *session.Manager, set *nodes.Set, uuid string) view {
+	v := view{
+		cfg:      cfg,
+		client:   sessions.Client,
+		nodes:    set,
+		record:   idempotency.New(sessions.Client, callOf(cfg, uuid, sessions.OutageLimit)),
+		named:    make(map[string]bool),
+		excluded: make(map[string]bool),
+	}
+	for _, name := range cfg.Names {
+		v.named[idempotency.KeyOf(name)] = true
+	}
+	for _, name := range cfg.Without {
+		v.excluded[name] = true
+	}
+	return v
+}
+
+// Head returns what the first call has set for all later ones.
+func (v *view) Head() idempotency.Head { return v.record.Head }
+
+// Knows reports whether any call has selected, excluded or started the node with this name.
+func (v *view) Knows(name string) bool { return v.record.Knows(name) }
+
+// Started returns the sorted names of the nodes that have acknowledged the command in any call.
+func (v *view) Started() []string { return v.record.AckedNames() }
+
+// IsStopped reports whether the call has seen that Stop was called for the ID.
+func (v *view) IsStopped() bool { return v.record.StoppedBy != nil }
+
+// StoppedError returns the error of a call whose ID is stopped. It says by whom, and why.
+func (v *view) StoppedError() error {
+	mark := v.record.StoppedBy
+	err := fmt.Errorf("%w by %s at %s", idempotency.ErrStopped, mark.User, mark.At.Local().Format(time.DateTime))
+	if mark.Reason != "" {
+		return fmt.Errorf("%w (%s)", err, mark.Reason)
+	}
+	return err
+}
+
+// isExcluded reports whether the call writes off the node with exactly this name.
+func (v *view) isExcluded(name string) bool {
+	return v.excluded[name]
+}
+
+// isMember reports whether the recorded node with this name belongs in the call's Result.
+func (v *view) isMember(name string) bool {
+	isNamed := v.cfg.Names == nil || v.named[idempotency.KeyOf(name)]
+	return isNamed && !v.isExcluded(name)
+}
+
+// history returns what the record says about the nodes that have acknowledged the command.
+func (v *view) history() nodes.History {
+	// The record may spell a name as its agent does, and not as the catalog or the caller does.
+	spelling := make(map[string]string)
+	for name := range v.agents {
+		spelling[idempotency.KeyOf(name)] = name
+	}
+	for _, n := range v.nodes.All() {
+		if !n.IsUnexpected() {
+			spelling[idempotency.KeyOf(n.Name)] = n.Name
+		}
+	}
+
+	history := nodes.History{
+		Members:     make(map[string]nodes.Outcome),
+		Outsiders:   make(map[string]nodes.Outcome),
+		WrittenOff:  make(map[string]nodes.Outcome),
+		Unreachable: make(map[string]bool),
+		Judged:      make(map[string]bool),
+		Own:         make(map[string]bool),
+		Stopped:     v.IsStopped(),
+	}
+
+	// After a gate or an outage, what the catalog said at the start is out of date.
+	knowsHealth := v.agents != nil && !v.hasRestored
+
+	for key, n := range v.record.Acked {
+		name := cmp.Or(spelling[key], n.Name)
+		history.Unreachable[name] = knowsHealth && !v.agents.IsAlive(name)
+		history.Judged[name] = v.judges(name, n)
+		history.Own[name] = v.record.HasStarted(n)
+		switch {
+		case v.isMember(name):
+			history.Members[name] = n.Outcome
+		case v.isExcluded(name):
+			history.WrittenOff[name] = n.Outcome
+		default:
+			history.Outsiders[name] = n.Outcome
+		}
+	}
+
+	// Two nodes whose names differ only in spelling share one entry, and neither may run twice.
+	for _, n := range v.nodes.Members() {
+		recorded, hasAcked := v.record.Acked[idempotency.KeyOf(n.Name)]
+		if hasAcked && !n.IsUnexpected() {
+			history.Members[n.Name] = recorded.Outcome
+		}
+	}
+	return history
+}
+
+// judges reports whether the call waits for the health of a recorded node even if it does not select it.
+// That is so if the node's call was for the same service. A call without one, such as that for a canary
+// by name, counts as being for the services that the node has.
+func (v *view) judges(name string, n idempotency.Node) bool {
+	if v.cfg.MinHealthyTime == 0 {
+		return false
+	}
+	service := v.record.ServiceOf(n)
+	return service == v.cfg.Service || (service == "" && v.providers[name])
+}
+
+// Targets returns the nodes of EventTargets: all members but those that are down and have not run
+// the command.
+func (v *view) Targets() []string {
+	var names []string
+	for _, n := range v.nodes.Members() {
+		if n.Phase != nodes.Down {
+			names = append(names, n.Name)
+		}
+	}
+	return names
+}
