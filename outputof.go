@@ -4,6 +4,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/consulexec/consulexec/internal/engine"
 	"github.com/consulexec/consulexec/internal/runner"
 	"github.com/consulexec/consulexec/internal/settings"
 )
@@ -57,7 +58,7 @@ func OutputOf(id string, options ...Option) (*Exec, error) {
 	if len(errs) > 0 {
 		return nil, joinPrefixed(errs)
 	}
-	return newExec(cfg, taskRead)
+	return newExec(cfg, engine.Read)
 }
 
 // limitHeartbeat is an Option that has several heartbeats fit into each query of OutputOf. Without any,

@@ -1,9 +1,8 @@
-package consulexec
+package engine
 
 import (
 	"context"
 	"errors"
-	"sync"
 	"time"
 
 	"github.com/consulexec/consulexec/internal/consul"
@@ -18,17 +17,6 @@ import (
 //   - A rollout is halted by a limit, and an ID is stopped by Stop. Both happen inside the state
 //     machine: it skips the remaining nodes, and after Stop it also kills the commands.
 
-// A stage says how far a run has got with ending. It is separate from the machineState because the
-// watchdog advances it from another goroutine, while a callback blocks the state machine.
-type stage int
-
-const (
-	stageRunning  stage = iota // the state machine is running
-	stageComplete              // it came to its own end, and the run has cleaned up
-	stageCutShort              // it ended with an error, and the run has cleaned up
-	stageKilling               // after stageCutShort, the run kills its commands or has tried to
-)
-
 const (
 	// cleanUpTimeout limits how long the run takes to remove its session and keys if the
 	// context has ended or the run has failed. It keeps Run's promise to return within 5 s.
@@ -38,18 +26,24 @@ const (
 	// killOutageLimit is how long Consul may be unavailable while the run kills its commands. It
 	// outlasts an election.
 	killOutageLimit = 15 * time.Second
-
-	// callbackGrace is how long a callback may keep the run from killing its commands after
-	// the context has ended. WithKillOnCancel documents it.
-	callbackGrace = 5 * time.Second
 )
 
 // errCallbackPanicked cuts a run short if a callback did not return.
 var errCallbackPanicked = errors.New("a callback panicked or ended its goroutine")
 
+// abandon ends a run whose callback did not return.
+func (r *Run) abandon() {
+	if r.recorder != nil {
+		r.recorder.Abandon()
+	}
+	r.cause = errCallbackPanicked
+	r.cleanUp(r.cause)
+	r.kill()
+}
+
 // cleanUp ends the run's use of Consul. cause is what has cut the run short, or nil if it is
 // complete. Only the first call has an effect.
-func (r *run) cleanUp(cause error) {
+func (r *Run) cleanUp(cause error) {
 	if r.stage != stageRunning {
 		return
 	}
@@ -65,7 +59,7 @@ func (r *run) cleanUp(cause error) {
 
 // kill kills the commands of a run that was cut short and has cleaned up, if WithKillOnCancel says
 // so. It tries only once.
-func (r *run) kill() {
+func (r *Run) kill() {
 	if r.stage != stageCutShort || !r.cfg.Spec.Killable || !r.nodes.MayRun() {
 		return
 	}
@@ -86,7 +80,7 @@ func (r *run) kill() {
 
 // runKillJob sends the kill job to the nodes, and waits for their answers. It uses a new session:
 // under the old one, agents could still start the command.
-func (r *run) runKillJob(ctx context.Context) error {
+func (r *Run) runKillJob(ctx context.Context) error {
 	if err := r.reopen(ctx, nil); err != nil {
 		return err
 	}
@@ -101,14 +95,8 @@ func (r *run) runKillJob(ctx context.Context) error {
 	return err
 }
 
-// isKilling reports whether the run kills its commands, for WithKillOnCancel or because its ID is
-// stopped.
-func (r *run) isKilling() bool {
-	return r.stage == stageKilling || r.isStopped()
-}
-
 // takeOver is what the watchdog does with a run whose callback does not return.
-func (r *run) takeOver() {
+func (r *Run) takeOver() {
 	// If all nodes have ended, the run can still complete once the callback returns.
 	if !r.haveAllNodesEnded() {
 		r.cleanUp(r.ctx.Err())
@@ -116,68 +104,10 @@ func (r *run) takeOver() {
 	r.kill()
 }
 
-// watchdogTookOver reports to the state machine whether the watchdog has ended the run while a
-// callback was blocked.
-func (r *run) watchdogTookOver() bool {
-	return r.stage != stageRunning
-}
-
-// haveAllNodesEnded reports whether the run is complete without another listing of the keys.
-func (r *run) haveAllNodesEnded() bool {
-	var noListing time.Time
-	return r.nodes.Done(noListing)
-}
-
-// A watchdog kills the commands of a run if a callback is still blocked callbackGrace after the
-// context has ended. For that, another goroutine has to use the run, which has no mutex. So the
-// run's goroutine hands it over for the duration of each callback.
-type watchdog struct {
-	// available holds a token while the run's goroutine is in a callback. Whoever takes the
-	// token owns the run.
-	available chan struct{}
-}
-
-func newWatchdog() watchdog {
-	return watchdog{available: make(chan struct{}, 1)}
-}
-
-// call calls a function of the caller's. If the watchdog takes over meanwhile, call waits until
-// it has finished. The run's context has ended then, so check it afterwards.
-func (w watchdog) call(callback func()) {
-	w.available <- struct{}{}
-	defer func() { <-w.available }()
-	callback()
-}
-
-// start starts the watchdog's goroutine. From callbackGrace after the end of ctx on, it waits
-// for a callback to be running, and then calls takeOver once. stop ends the goroutine and waits
-// for it.
-func (w watchdog) start(ctx context.Context, takeOver func()) (stop func()) {
-	grace, cancelGrace := consul.WithGrace(ctx, callbackGrace)
-	stopped := make(chan struct{})
-
-	var goroutine sync.WaitGroup
-	goroutine.Go(func() {
-		<-grace.Done()
-		select {
-		case <-w.available:
-			takeOver()
-			w.available <- struct{}{}
-		case <-stopped:
-		}
-	})
-
-	return func() {
-		close(stopped)
-		cancelGrace()
-		goroutine.Wait()
-	}
-}
-
 // leaveConsul ends the run's use of Consul within timeout: it decides what became of silent nodes,
 // and removes the sessions and keys. If the caller's context has ended, or ends meanwhile, it
 // has at most cleanUpTimeout from then on.
-func (r *run) leaveConsul(caller context.Context, timeout time.Duration) {
+func (r *Run) leaveConsul(caller context.Context, timeout time.Duration) {
 	r.cancelTasks()
 
 	grace, cancelGrace := consul.WithGrace(caller, cleanUpTimeout)

@@ -1,0 +1,125 @@
+package engine
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/nodes"
+)
+
+// This file has the two states in which the run waits without a session.
+
+// askGate asks the gate about the next batch, and opens a new session if it approves.
+//
+// The run needs no session while the gate decides. So the gate may take any time, Consul may
+// fail meanwhile, lost nodes can't write anything, and other calls with the run's ID can
+// take its lock.
+func (r *Run) askGate() error {
+	r.destroySessionForWait()
+
+	// Whoever decides has to know which nodes are down, even before the first batch.
+	r.reporter.flushAll()
+
+	next := r.nodes.BatchAtGate()
+	var gateErr error
+	if next != nil && r.ctx.Err() == nil {
+		gateErr = r.callGate(next)
+	}
+
+	// The end of the context is the better explanation, even if the gate has failed.
+	if r.ctx.Err() != nil {
+		return consul.ContextError(r.ctx)
+	}
+	if gateErr != nil {
+		if r.recorder != nil {
+			r.recorder.AfterRefusal(r.ctx)
+		}
+		r.veto = fmt.Errorf("%s: %w", r.cfg.Style.Option("WithGate"), gateErr)
+		return r.veto
+	}
+	if next != nil {
+		r.nodes.AdmitBatch(next)
+	}
+
+	r.sessions.RefreshConnection()
+	return r.reopen(r.ctx, nil)
+}
+
+// destroySessionForWait destroys the session, if the run has one. If that fails, the run tries
+// again when it opens the next session or cleans up.
+func (r *Run) destroySessionForWait() {
+	r.cancelTasks()
+
+	ctx, cancel := context.WithTimeout(r.ctx, cleanUpTimeout)
+	defer cancel()
+	if err := r.sessions.Destroy(ctx); err != nil {
+		r.client.Log.Debug("the session is left until the wait has ended", "error", err)
+	}
+}
+
+// callGate calls the caller's gate with the nodes whose turn has come.
+func (r *Run) callGate(next []string) error {
+	isWaiting := func(n *nodes.Node) bool { return n.Phase == nodes.Waiting }
+	soFar := r.outcomeOf(slices.DeleteFunc(r.nodes.Members(), isWaiting))
+
+	return r.untilStopped(func(ctx context.Context) error {
+		return r.reporter.observer.Gate(ctx, slices.Clone(next), soFar)
+	})
+}
+
+// untilStopped calls wait, with a context that also ends if the ID of the run is stopped.
+func (r *Run) untilStopped(wait func(context.Context) error) error {
+	if r.recorder == nil {
+		return wait(r.ctx)
+	}
+	return r.recorder.UntilStopped(r.ctx, wait)
+}
+
+// waitForHealth is the work of stateHealth. Like the gate, it needs no session, and opens a new one
+// at its end.
+func (r *Run) waitForHealth() error {
+	r.destroySessionForWait()
+	r.reporter.flushAll()
+
+	err := r.untilStopped(r.pollUntilJudged)
+	if r.ctx.Err() != nil {
+		return consul.ContextError(r.ctx)
+	}
+	if err != nil {
+		return err
+	}
+
+	r.sessions.RefreshConnection()
+	return r.reopen(r.ctx, nil)
+}
+
+// pollUntilJudged makes the polls of a wait, and calls the callbacks for what they show.
+//
+// A run with an ID needs the lock to save a verdict. So it leaves even a wait that is not over as soon as
+// a node has failed, and returns to it afterwards. The callbacks hear of that node after
+// [recorder.Recorder.SaveVerdicts].
+func (r *Run) pollUntilJudged(ctx context.Context) error {
+	r.nodes.BeginHealthWait(time.Now())
+
+	for {
+		poll, err := r.health.poll(ctx)
+		if err != nil && !isWorthAnotherPoll(ctx, err) {
+			return err
+		}
+
+		outages := r.nodes.Polled(poll)
+		hasUnsavedVerdicts := r.recorder != nil && len(r.nodes.Verdicts()) > 0
+		if !r.nodes.IsWaitingForHealth() || hasUnsavedVerdicts {
+			return nil
+		}
+
+		r.reporter.flushNodes()
+		if err != nil && outages > r.sessions.OutageLimit {
+			return fmt.Errorf("wait for health: Consul has failed for more than %v in total: %w",
+				r.sessions.OutageLimit, err)
+		}
+	}
+}
