@@ -2,12 +2,83 @@ package consulexec
 
 import (
 	"context"
+	"errors"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/logging"
 	"github.com/consulexec/consulexec/internal/process"
 	"github.com/consulexec/consulexec/internal/session"
 )
+
+// This file has the Consul session of a call: through which agent and with which token it is created,
+// what it is named, and for how long a lost one is replaced. Package session carries that out.
+
+// connectionOptions say how to reach Consul. Every function takes them.
+var connectionOptions = []string{"WithClient", "WithToken", "WithDatacenter", "WithPrefix", "WithLogger"}
+
+// WithClient sets the Consul client. The default client is configured by
+// CONSUL_HTTP_ADDR, CONSUL_HTTP_TOKEN and the other environment variables of Consul's
+// own tools.
+//
+// Use one client for all runs of a program, so that together they stay within Consul's
+// limits on connections and events. A new client for each run also leaves idle
+// connections behind for 90 s.
+//
+// The client must use the default namespace and partition. Its HTTP client must not
+// retry requests by itself, or nodes could run a plain command twice.
+func WithClient(client *api.Client) Option {
+	if client == nil {
+		return callWithNil("WithClient").reject(errors.New("no client"))
+	}
+	return callWithoutValue("WithClient").accept(func(c *config) { c.client = client })
+}
+
+// WithToken sets the ACL token of this run. The default is the client's token. The token
+// never appears in a log or an error.
+func WithToken(token string) Option {
+	if token == "" {
+		return callWithValue("WithToken", "").reject(errEmpty)
+	}
+
+	call := callWithoutValue("WithToken")
+	isNotVisibleASCII := func(r rune) bool { return r <= ' ' || r > '~' }
+	if strings.ContainsFunc(token, isNotVisibleASCII) {
+		return call.reject(errors.New("has a character that can't be in an HTTP header"))
+	}
+	return call.accept(func(c *config) { c.token = token })
+}
+
+// WithDatacenter runs the command in the datacenter dc. The default is the datacenter
+// of the agent that the client talks to. All requests still go through that agent.
+//
+// With Consul 1.12 or later, the agent has to be a server to reach another datacenter.
+// The token then needs service:read on "consul" and session:write on the servers of dc.
+func WithDatacenter(dc string) Option {
+	call := callWithValue("WithDatacenter", dc)
+	if dc == "" {
+		return call.reject(errEmpty)
+	}
+	return call.accept(func(c *config) { c.Datacenter = dc })
+}
+
+// WithRecovery lets the run continue while agents, or Consul itself, are unreachable for
+// up to d. By default, a node may be lost if its agent restarts, or if a Consul server
+// fails at the wrong moment. With this option, each node retains the output and the exit
+// code for a while, and the run queries it for them. Callbacks still get every byte
+// exactly once.
+//
+// A run that cannot reach Consul at its start still fails after 5 s, with [ErrUnavailable].
+func WithRecovery(d time.Duration) Option {
+	call := callWithValue("WithRecovery", d)
+	if err := checkDuration(d); err != nil {
+		return call.reject(err)
+	}
+	return call.accept(func(c *config) { c.Recovery = d })
+}
 
 // openSessions connects to Consul, and returns what creates, renews and replaces the sessions of the call
 // with this UUID. It makes no request. The caller must call the function when it has finished.
@@ -64,6 +135,3 @@ func (c *config) resolveClient() error {
 	c.client = connection.Client
 	return nil
 }
-
-// connectionOptions say how to reach Consul. Every function takes them.
-var connectionOptions = []string{"WithClient", "WithToken", "WithDatacenter", "WithPrefix", "WithLogger"}
