@@ -63,7 +63,8 @@ func (v *view) IsStopped() bool { return v.record.StoppedBy != nil }
 // StoppedError returns the error of a call whose ID is stopped. It says by whom, and why.
 func (v *view) StoppedError() error {
 	mark := v.record.StoppedBy
-	err := fmt.Errorf("%w by %s at %s", idempotency.ErrStopped, mark.User, mark.At.Local().Format(time.DateTime))
+	at := mark.At.Local().Format(time.DateTime)
+	err := fmt.Errorf("%w by %s at %s", idempotency.ErrStopped, mark.User, at)
 	if mark.Reason != "" {
 		return fmt.Errorf("%w (%s)", err, mark.Reason)
 	}

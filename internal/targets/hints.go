@@ -138,7 +138,8 @@ func (h hinter) forServicePattern() string {
 	}
 
 	literal := literalOf(filter.Service)
-	hint := cmp.Or(h.suggestService(literal, names), h.suggestNode(literal), "see "+h.cfg.Style.Option("WithService"))
+	fallback := "see " + h.cfg.Style.Option("WithService")
+	hint := cmp.Or(h.suggestService(literal, names), h.suggestNode(literal), fallback)
 	return h.cfg.Style.Text("%s matches IDs, not names: ", "WithServiceIDRegexp") + hint
 }
 

@@ -65,7 +65,8 @@ type eventPayload struct {
 }
 
 // Marshal encodes a document such as a Job. It does not escape the characters that
-// are special in HTML, of which a shell program has hundreds.
+// are special in HTML, of which a shell program has hundreds. The checksum in the record of an ID
+// depends on these bytes, so they must not change.
 func Marshal(document any) []byte {
 	var out bytes.Buffer
 	encoder := json.NewEncoder(&out)
