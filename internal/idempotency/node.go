@@ -165,13 +165,16 @@ func fromUnixNano(nanoseconds int64) time.Time {
 	return time.Unix(0, nanoseconds)
 }
 
-// KeyOf returns a node's key in [Record.Acked]. It is the same for all spellings of the name,
-// because an agent may spell it differently from the catalog.
-func KeyOf(node string) string {
+// A NodeKey identifies a node in [Record.Acked]. It is the same for all spellings of the name, because
+// an agent may spell it differently from the catalog. A plain string is always an exact name.
+type NodeKey string
+
+// KeyOf returns the key of the node with this name.
+func KeyOf(node string) NodeKey {
 	if name := keys.NodeName(node); name != "" {
 		node = name
 	}
-	return strings.ToLower(node)
+	return NodeKey(strings.ToLower(node))
 }
 
 // HasAcked reports whether a node has acknowledged the command.

@@ -95,7 +95,7 @@ func (s targetStatus) isNeeded(numAcked int) bool {
 // case is another target, because it may be a typo.
 type target struct {
 	name string
-	key  string // in Record.Acked, once it has acknowledged the command
+	key  NodeKey // in Record.Acked, once it has acknowledged the command
 	targetStatus
 }
 
@@ -248,7 +248,7 @@ func (l *targetList) unusedKey() string {
 }
 
 // spellings has names by their [KeyOf].
-type spellings map[string][]string
+type spellings map[NodeKey][]string
 
 // find returns the name that a node's ack stands for. Of several, the others are typos.
 func (s spellings) find(node string) (string, bool) {
@@ -266,7 +266,7 @@ func (s spellings) find(node string) (string, bool) {
 // selectedNames returns the names that are not dropped. If the catalog has had a name, its other
 // spellings are typos, and are left out.
 func (l *targetList) selectedNames() spellings {
-	hasListedSpelling := make(map[string]bool)
+	hasListedSpelling := make(map[NodeKey]bool)
 	for _, t := range l.byName {
 		if len(t.Selections) > 0 && t.WasListed {
 			hasListedSpelling[t.key] = true

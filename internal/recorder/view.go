@@ -20,8 +20,8 @@ type view struct {
 	nodes  *nodes.Set
 	record *idempotency.Record
 
-	named    map[string]bool // the idempotency.KeyOf each name of WithNodes
-	excluded map[string]bool // the names of WithoutNodes
+	named    map[idempotency.NodeKey]bool // the names of WithNodes
+	excluded map[string]bool              // the names of WithoutNodes
 
 	// As the call has found them at its start, or nil. See catalog.Nodes.
 	agents    catalog.Agents
@@ -36,7 +36,7 @@ func newView(cfg *settings.Settings, sessions *session.Manager, set *nodes.Set, 
 		client:   sessions.Client,
 		nodes:    set,
 		record:   idempotency.New(sessions.Client, callOf(cfg, uuid, sessions.OutageLimit)),
-		named:    make(map[string]bool),
+		named:    make(map[idempotency.NodeKey]bool),
 		excluded: make(map[string]bool),
 	}
 	for _, name := range cfg.Names {
@@ -85,7 +85,7 @@ func (v *view) isMember(name string) bool {
 // history returns what the record says about the nodes that have acknowledged the command.
 func (v *view) history() nodes.History {
 	// The record may spell a name as its agent does, and not as the catalog or the caller does.
-	spelling := make(map[string]string)
+	spelling := make(map[idempotency.NodeKey]string)
 	for name := range v.agents {
 		spelling[idempotency.KeyOf(name)] = name
 	}
