@@ -11,11 +11,14 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/consulexec/consulexec/test/testenv"
 )
 
 const library = "github.com/consulexec/consulexec"
 
 func TestEachMainFileCompilesAloneInAnotherModule(t *testing.T) {
+	testenv.SkipIfShort(t)
 	module := newUserModule(t)
 	for _, name := range exampleNames(t) {
 		writeFile(t, filepath.Join(module, name, "main.go"), readFile(t, filepath.Join(name, "main.go")))

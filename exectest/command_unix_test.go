@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec/test/testenv"
 )
 
 // fillChunk is a shell command that prints a whole chunk, which the agent sends at
@@ -305,6 +307,7 @@ func TestRunCommandStartsNothingAfterClose(t *testing.T) {
 // A script fails with "text file busy" if another process has inherited its open file.
 // This script also fails if two nodes share a TMPDIR.
 func TestManyNodesRunScriptAtOnce(t *testing.T) {
+	testenv.SkipIfShort(t)
 	const numNodes = 50
 	var nodes []Option
 	for i := range numNodes {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/test/testenv"
 )
 
 // script returns a Handler that takes steps in order. It prints a string, sleeps for a
@@ -191,6 +192,7 @@ func runnerScenarios() []runnerScenario {
 }
 
 func TestSimulatedRunnerBehavesLikeRealOne(t *testing.T) {
+	testenv.SkipIfShort(t)
 	handOver := func(ctx context.Context, j *exectest.Job) int {
 		// Meanwhile the copy of the event makes the run send a status query.
 		time.Sleep(300 * time.Millisecond)

@@ -10,6 +10,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/consulexec/consulexec/test/testenv"
 )
 
 // Exit statuses of a command that has died of a signal.
@@ -112,6 +114,7 @@ var killTests = []killTest{
 }
 
 func TestKillAndTimeLimitLeaveNoProcessInTheSession(t *testing.T) {
+	testenv.RequireLong(t)
 	forEachShell(t, func(t *testing.T, sh shell) {
 		// The rows wait for seconds. With t.Parallel, only a few would do so at once.
 		var rows sync.WaitGroup
@@ -218,6 +221,7 @@ func TestCommandsOwnGroupIsSignaledFirst(t *testing.T) {
 
 // The kill races with the start. Either the command is killed, or it never starts.
 func TestKillInTheFirstMomentsOfARun(t *testing.T) {
+	testenv.RequireLong(t)
 	const command = ": >ran; sleep 4321"
 	forEachShell(t, func(t *testing.T, sh shell) {
 		for i := range 12 {

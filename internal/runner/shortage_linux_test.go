@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/consulexec/consulexec/test/testenv"
 )
 
 // checkReportsAreTrue waits for jobs whose command creates the file "ran", prints, and
@@ -52,6 +54,7 @@ func checkReportsAreTrue(
 // Each utility fails once, at its first start or at a later one, as when the system has no
 // more open files.
 func TestReportIsTrueIfAUtilityFails(t *testing.T) {
+	testenv.RequireLong(t)
 	// This spec uses each feature that takes processes or files.
 	spec := Spec{
 		Command: `
@@ -85,6 +88,7 @@ func TestReportIsTrueIfAUtilityFails(t *testing.T) {
 }
 
 func TestReportIsTrueWithFewProcessesOrDescriptors(t *testing.T) {
+	testenv.RequireLong(t)
 	requireRoot(t, "run jobs as users without other processes")
 
 	limits := []struct {
@@ -126,6 +130,7 @@ func TestReportIsTrueWithFewProcessesOrDescriptors(t *testing.T) {
 // Only if both places are full may the outcome be unknown. Even then there is a trailer,
 // and the command has run.
 func TestReportIsTrueWithFewInodes(t *testing.T) {
+	testenv.RequireLong(t)
 	tests := []struct {
 		name      string
 		limitsShm bool

@@ -30,6 +30,7 @@ func TestMain(m *testing.M) {
 // needsConsul skips a test under -short. Otherwise the test runs in parallel.
 func needsConsul(t *testing.T) {
 	t.Helper()
+	testenv.RequireLong(t)
 	if testing.Short() {
 		t.Skip("needs a real Consul, which -short leaves out")
 	}

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/consulexec/consulexec/test/testenv"
 	"github.com/consulexec/consulexec/test/testutil"
 )
 
@@ -50,6 +51,7 @@ func withoutLayout(code string) string {
 // internal packages. It returns the path of the binary.
 func buildProgram(t *testing.T, source string) string {
 	t.Helper()
+	testenv.SkipIfShort(t)
 
 	dir := t.TempDir()
 	file := filepath.Join(dir, "main.go")

@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/test/testenv"
 	"github.com/consulexec/consulexec/test/testutil"
 )
 
@@ -50,11 +51,11 @@ var installConsulExec = sync.OnceValue(func() error {
 	return nil
 })
 
-// goBuild returns a command that builds source into output. Its flags save time: -trimpath
-// lets clones share Go's cache, and -s leaves out the debugging information.
+// goBuild returns a command that builds source into output. -s saves time. With a -trimpath
+// that go test does not have, everything would be compiled a second time.
 func goBuild(ctx context.Context, output, source string) *exec.Cmd {
 	return exec.CommandContext(ctx,
-		"go", "build", "-trimpath", "-buildvcs=false", "-ldflags=-s", "-o", output, source)
+		"go", "build", "-buildvcs=false", "-ldflags=-s", "-o", output, source)
 }
 
 // A shellResult is what a shell script has printed, and how it has ended.
@@ -80,6 +81,7 @@ func runShell(t *testing.T, srv *exectest.Server, script string) shellResult {
 func runShellIn(t *testing.T, srv *exectest.Server, dir, script string) shellResult {
 	t.Helper()
 
+	testenv.SkipIfShort(t)
 	if runtime.GOOS == "windows" {
 		t.Skip("the commands in the docs need a POSIX shell")
 	}

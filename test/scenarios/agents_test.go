@@ -17,6 +17,7 @@ import (
 
 // Gossip may miss a node, or deliver an event late or several times.
 func TestUnreliableGossipRunsTheCommandAtMostOnce(t *testing.T) {
+	t.Parallel()
 	// This node keeps the run alive until all events and their copies have arrived.
 	slow := node("slow", sleeps(20*time.Second), exectest.AckAfter(500*time.Millisecond))
 	late := exectest.AckAfter(400 * time.Millisecond)
@@ -85,6 +86,7 @@ func TestUnreliableGossipRunsTheCommandAtMostOnce(t *testing.T) {
 }
 
 func TestAckTimeoutEndsTheWaitForASilentNode(t *testing.T) {
+	t.Parallel()
 	silent := []nodeSpec{node("a", succeeds, execDisabled)}
 
 	runScenarios(t, []scenario{
@@ -113,6 +115,7 @@ func TestAckTimeoutEndsTheWaitForASilentNode(t *testing.T) {
 }
 
 func TestNodeIsLostOnlyWhenItsHeartbeatsStop(t *testing.T) {
+	t.Parallel()
 	runScenarios(t, []scenario{
 		{
 			name:        "the command prints nothing",
@@ -158,6 +161,7 @@ func TestNodeIsLostOnlyWhenItsHeartbeatsStop(t *testing.T) {
 
 // The options in these scenarios make the node start its command under the runner.
 func TestRunnerReportsTheExitStatus(t *testing.T) {
+	t.Parallel()
 	hideExits := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 		listing := httptest.NewRecorder()
 		next.ServeHTTP(listing, r)
@@ -222,6 +226,7 @@ func TestRunnerReportsTheExitStatus(t *testing.T) {
 
 // Other programs may write keys in the run's folder that no agent would write.
 func TestForeignKeysDoNotMisleadTheRun(t *testing.T) {
+	t.Parallel()
 	// writes returns a command that writes keys under the job's session. Each is given
 	// as "key" or "key=value".
 	writes := func(pairs ...string) exectest.Handler {

@@ -22,6 +22,7 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -39,6 +40,7 @@ import (
 
 func TestMain(m *testing.M) {
 	idempotency.Iterations = 1 // otherwise checksums take half of the tests' time
+	debug.SetGCPercent(400)
 	os.Exit(testutil.Main(m))
 }
 

@@ -106,6 +106,7 @@ func gatewayTimeout(w http.ResponseWriter, r *http.Request, next http.Handler) {
 }
 
 func TestErrorHintsAtTheCauseIfAllNodesFailAlike(t *testing.T) {
+	t.Parallel()
 	const shellHint, disabledHint = `give WithShell("/bin/sh")`, "disable_remote_exec"
 	nologin := exectest.Answer("This account is currently not available.\n", 1)
 

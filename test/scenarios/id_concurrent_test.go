@@ -13,6 +13,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/test/testenv"
 )
 
 // Ten callers use one ID at once, half of them with another command. Meanwhile Consul
@@ -66,6 +67,8 @@ func TestConcurrentCallsShareOneOutcome(t *testing.T) {
 
 // Four callers use one ID, and the first one, which holds the lock, has a failure.
 func TestExactlyOneSuccessfulCallIsNotReplayed(t *testing.T) {
+	testenv.SkipIfShort(t)
+	t.Parallel()
 	firstCaller := fromToken("0")
 	failures := []struct {
 		name string
@@ -116,6 +119,7 @@ func TestExactlyOneSuccessfulCallIsNotReplayed(t *testing.T) {
 // The node acknowledges the job while the first call cleans up. A second call is
 // quicker, and checkpoints that ack. The first call must still report it.
 func TestLateAckIsReportedIfAnotherCallCheckpointsIt(t *testing.T) {
+	t.Parallel()
 	nodes := []nodeSpec{node("a", succeeds, exectest.AckAfter(500*time.Millisecond))}
 	withCluster(t, nodes, func(t *testing.T, c *cluster) {
 		time.AfterFunc(100*time.Millisecond, func() {
@@ -136,6 +140,8 @@ func TestLateAckIsReportedIfAnotherCallCheckpointsIt(t *testing.T) {
 // Caller A is interrupted at one request after the other, each time on a new cluster.
 // To save time, each subtest takes every fourth request.
 func TestSecondCallFinishesARunInterruptedAtAnyRequest(t *testing.T) {
+	testenv.SkipIfShort(t)
+	t.Parallel()
 	tests := []struct {
 		name         string
 		firstRequest int

@@ -11,12 +11,14 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/test/testenv"
 )
 
 // idExpired is a part of the error of a call that comes after the TTL of its ID.
 const idExpired = "the ID has expired"
 
 func TestExpiredIDIsRefusedUntilAMonthLater(t *testing.T) {
+	t.Parallel()
 	withCluster(t, []nodeSpec{node("a", succeeds), node("b", succeeds)}, func(t *testing.T, c *cluster) {
 		runOn := func(name, id string) (*consulexec.Result, error) {
 			return c.runUnchecked(consulexec.WithID(id, time.Hour), consulexec.WithNodes(name))
@@ -57,6 +59,7 @@ func TestExpiredIDIsRefusedUntilAMonthLater(t *testing.T) {
 // The first caller dies before any node has acknowledged its job. So the next call
 // counts as the first one, even after the TTL and with another command.
 func TestIDThatReachedNoNodeDoesNotExpire(t *testing.T) {
+	t.Parallel()
 	withCluster(t, []nodeSpec{node("a", succeeds, exectest.MissEvents(1))}, func(t *testing.T, c *cluster) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
@@ -74,6 +77,7 @@ func TestIDThatReachedNoNodeDoesNotExpire(t *testing.T) {
 }
 
 func TestConcurrentSweepsKeepAnIDExpired(t *testing.T) {
+	t.Parallel()
 	withCluster(t, []nodeSpec{node("a", succeeds), node("b", succeeds)}, func(t *testing.T, c *cluster) {
 		c.run(withID, consulexec.WithNodes("a"))
 		time.Sleep(30 * time.Hour)
@@ -97,6 +101,8 @@ func TestConcurrentSweepsKeepAnIDExpired(t *testing.T) {
 }
 
 func TestIDThatExpiresDuringTheGateEndsTheCall(t *testing.T) {
+	testenv.SkipIfShort(t)
+	t.Parallel()
 	nodes := []nodeSpec{node("a", succeeds), node("b", succeeds), node("c", succeeds)}
 	withCluster(t, nodes, func(t *testing.T, c *cluster) {
 		c.run(withID, consulexec.WithNodes("a"))
@@ -114,6 +120,7 @@ func TestIDThatExpiresDuringTheGateEndsTheCall(t *testing.T) {
 }
 
 func TestIDThatIsStillCalledIsNeverForgotten(t *testing.T) {
+	t.Parallel()
 	const day = 24 * time.Hour
 	tests := []struct {
 		name  string
@@ -159,6 +166,7 @@ func TestIDThatIsStillCalledIsNeverForgotten(t *testing.T) {
 
 // To a sweep whose clock is a month fast, the record looks as it does to this test after a month.
 func TestNoSweepTakesARecordThroughBothSteps(t *testing.T) {
+	t.Parallel()
 	withCluster(t, fleet(succeeds), func(t *testing.T, c *cluster) {
 		c.rollOut()
 		time.Sleep(40 * 24 * time.Hour)
@@ -176,6 +184,7 @@ func TestNoSweepTakesARecordThroughBothSteps(t *testing.T) {
 }
 
 func TestTombstoneHasNoNames(t *testing.T) {
+	t.Parallel()
 	withCluster(t, withAgents(uniformFleet(2, succeeds), down, 2), func(t *testing.T, c *cluster) {
 		c.rollOut(consulexec.WithNodes("n01", "n02"))
 		time.Sleep(27 * time.Hour)
@@ -189,6 +198,7 @@ func TestTombstoneHasNoNames(t *testing.T) {
 
 // JSON decodes this time zone, but refuses to encode it.
 func TestSweepSurvivesAHeadThatCannotBeWrittenAgain(t *testing.T) {
+	t.Parallel()
 	withCluster(t, fleet(succeeds), func(t *testing.T, c *cluster) {
 		c.rollOut()
 		c.Put(recordFolder()+"head", []byte(`{"Version":5,"Created":"1999-01-01T00:00:00+24:00"}`))

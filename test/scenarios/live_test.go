@@ -34,6 +34,7 @@ func allTicks() string {
 }
 
 func TestWithLiveOutputDeliversATrickleAsItIsWritten(t *testing.T) {
+	t.Parallel()
 	tests := []struct {
 		name                 string
 		options              options
@@ -72,6 +73,7 @@ func TestWithLiveOutputDeliversATrickleAsItIsWritten(t *testing.T) {
 }
 
 func TestLiveOutputIsExactAfterTheSessionIsLost(t *testing.T) {
+	t.Parallel()
 	for name, option := range map[string]consulexec.Option{"recovery": withRecovery, "ID": withID} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -21,10 +21,12 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/test/testenv"
 )
 
 // Each request takes 100 ms, so the duration of the run counts its round trips.
 func TestShortRunNeedsFewRoundTrips(t *testing.T) {
+	t.Parallel()
 	nodes := []nodeSpec{node("a", exectest.Answer("", 0)), node("b", exectest.Answer("", 0))}
 	withCluster(t, nodes, func(t *testing.T, c *cluster) {
 		c.Fault(exectest.Fault{Delay: 100 * time.Millisecond})
@@ -42,6 +44,8 @@ func TestShortRunNeedsFewRoundTrips(t *testing.T) {
 // A firewall forgets all connections: before the run, and then at one request after the
 // other, each time on a new cluster. Neither side is told. New connections work.
 func TestRunSurvivesAFirewallThatForgetsConnections(t *testing.T) {
+	testenv.RequireLong(t)
+	t.Parallel()
 	nodes := []nodeSpec{node("a", prints("1", "2", "3")), node("b", sleeps(12*time.Second))}
 	tests := []struct {
 		name    string
@@ -99,6 +103,8 @@ func runThroughFirewall(c *cluster, at int, https bool, opts options) int {
 // every connection that becomes free. It is slow, so that requests overlap. The
 // command outlasts a session that is not renewed.
 func TestRunMakesDoWithTheConnectionsThatItHas(t *testing.T) {
+	testenv.SkipIfShort(t)
+	t.Parallel()
 	const duration = 2 * time.Minute
 	tests := []struct {
 		name    string

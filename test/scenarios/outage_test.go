@@ -10,6 +10,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/test/testenv"
 	"github.com/consulexec/consulexec/test/testutil"
 )
 
@@ -29,6 +30,7 @@ func runWithBrokenConsul(t *testing.T, scenarios []scenario) {
 }
 
 func TestFailureBeforeTheFirstEventSaysThatNothingRan(t *testing.T) {
+	t.Parallel()
 	unavailable := []error{consulexec.ErrUnavailable}
 	denyOneOperation := exectest.Respond(409,
 		`{"Errors": [{"OpIndex": 1, "What": "Permission denied: lacks key:write"}]}`)
@@ -111,6 +113,7 @@ func TestFailureBeforeTheFirstEventSaysThatNothingRan(t *testing.T) {
 
 // An event may have gone out, so errors.Is must not find ErrUnavailable.
 func TestFailureAfterTheFirstEventEndsTheRunWithItsCause(t *testing.T) {
+	t.Parallel()
 	runWithBrokenConsul(t, []scenario{
 		{
 			name:       "events are rate limited",
@@ -192,6 +195,8 @@ func TestFailureAfterTheFirstEventEndsTheRunWithItsCause(t *testing.T) {
 }
 
 func TestRunSurvivesAnOutageIfItsSessionDoes(t *testing.T) {
+	testenv.SkipIfShort(t)
+	t.Parallel()
 	outages := []struct {
 		name   string
 		action exectest.Action
@@ -232,6 +237,7 @@ func TestRunSurvivesAnOutageIfItsSessionDoes(t *testing.T) {
 }
 
 func TestRunWaitsOutAFailureAtItsStart(t *testing.T) {
+	t.Parallel()
 	emptyWithoutLeader := func(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
 		w.Header().Set("X-Consul-Index", "7")
 		w.Header().Set("X-Consul-KnownLeader", "false")
@@ -269,6 +275,7 @@ func TestRunWaitsOutAFailureAtItsStart(t *testing.T) {
 // While Consul takes more than a second for each write, agents are late too. If it
 // stays that slow, the run still ends.
 func TestSlowWritesDoNotCountAsSilence(t *testing.T) {
+	t.Parallel()
 	slowWritesFor := func(d time.Duration) func(*cluster) {
 		return func(c *cluster) {
 			remove := c.Fault(exectest.Fault{Match: transactions, Delay: 1200 * time.Millisecond})

@@ -13,6 +13,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/test/testenv"
 )
 
 // chunkSize is the most that an agent writes in one key.
@@ -21,6 +22,8 @@ const chunkSize = 4096
 // The Result keeps 1 MiB of each node's output. It says which outputs are truncated,
 // and still knows which of them are equal.
 func TestResultTruncatesLongOutput(t *testing.T) {
+	testenv.SkipIfShort(t)
+	t.Parallel()
 	kept := strings.Repeat("0123456789abcde\n", 1<<16)
 	nodes := []nodeSpec{
 		node("a", exectest.Answer(kept, 0)),
@@ -51,6 +54,7 @@ func TestResultTruncatesLongOutput(t *testing.T) {
 
 // Consul lists the key "exit" before the keys of the output.
 func TestAllOutputIsDeliveredBeforeTheExit(t *testing.T) {
+	t.Parallel()
 	command := exectest.Answer(strings.Repeat("x", 2*chunkSize), 0)
 	withCluster(t, []nodeSpec{node("a", command)}, func(t *testing.T, c *cluster) {
 		// After this pause, one listing has all keys of the node.
@@ -67,6 +71,7 @@ func TestAllOutputIsDeliveredBeforeTheExit(t *testing.T) {
 }
 
 func TestDeletedChunkIsReportedAsMissingOutput(t *testing.T) {
+	t.Parallel()
 	for _, missing := range []int{1, 20} {
 		t.Run(fmt.Sprint("chunk ", missing), func(t *testing.T) {
 			t.Parallel()
@@ -103,6 +108,7 @@ func printsDocument(stderr string) exectest.Handler {
 }
 
 func TestStderrIsPartOfTheOutputByDefault(t *testing.T) {
+	t.Parallel()
 	withCluster(t, []nodeSpec{node("a", printsDocument("warning"))}, func(t *testing.T, c *cluster) {
 		result, _ := c.run()
 
@@ -116,6 +122,7 @@ func TestStderrIsPartOfTheOutputByDefault(t *testing.T) {
 // Both streams are complete, whatever happens a second into the run. Callbacks get only
 // stdout.
 func TestWithStderrKeepsTheStreamsApart(t *testing.T) {
+	t.Parallel()
 	long := strings.Repeat("this is not the trailer: \x00consulexec-x 3-99\x00\n", 5000)
 	short := "warning\x00" + long[:100]
 	nodes := []nodeSpec{
@@ -183,6 +190,8 @@ func TestWithStderrKeepsTheStreamsApart(t *testing.T) {
 // The run deletes the chunks that it has read, so that listings stay short. If that
 // fails it does not keep trying, and no output is lost or delivered twice.
 func TestChunksAreDeletedAfterReading(t *testing.T) {
+	testenv.RequireLong(t)
+	t.Parallel()
 	const chunks = 400
 	var output strings.Builder
 	for i := range chunks {

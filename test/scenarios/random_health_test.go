@@ -14,6 +14,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/test/testenv"
 )
 
 // Callers share a rollout in batches of one, while they die and requests fail. In half of the rollouts,
@@ -23,7 +24,8 @@ import (
 //   - No node starts after the one that breaks, and neither a call nor Status reports a success.
 //   - Without such a node, the rollout can be finished.
 func TestRandomRolloutsWaitForHealth(t *testing.T) {
-	for seed := range uint64(32) {
+	t.Parallel()
+	for seed := range testenv.Seeds(32) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			t.Parallel()
 			runRandomHealthRollout(t, seed)

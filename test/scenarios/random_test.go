@@ -14,12 +14,14 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/test/testenv"
 )
 
 // Nodes, options, callers and faults are random. Whatever happens, what the callers
 // are told must agree with what the nodes did. TestSoak does the same with new seeds.
 func TestRandomRunsReportTheTruth(t *testing.T) {
-	for seed := range uint64(16) {
+	t.Parallel()
+	for seed := range testenv.Seeds(16) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			t.Parallel()
 			runRandomScenario(t, seed)

@@ -11,10 +11,12 @@ import (
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/test/testenv"
 )
 
 // The head is valid apart from the name, so no other check can refuse it.
 func TestForgedRunNameReachesNoNode(t *testing.T) {
+	t.Parallel()
 	withCluster(t, uniformFleet(2, succeeds), func(t *testing.T, c *cluster) {
 		c.rollOut(consulexec.WithNodes("n01"))
 		head := strings.Replace(c.recordValue("head"), `"RunName":"`, `"RunName":"/../../`, 1)
@@ -27,6 +29,7 @@ func TestForgedRunNameReachesNoNode(t *testing.T) {
 
 // A checkpoint deletes the folder of the last holder's session. "ids" is the folder of all records.
 func TestForgedLockDeletesNoRecord(t *testing.T) {
+	t.Parallel()
 	withCluster(t, fleet(succeeds), func(_ *testing.T, c *cluster) {
 		c.rollOut()
 		c.Put(recordFolder()+"lock", []byte(`{"Session":"ids"}`))
@@ -38,6 +41,7 @@ func TestForgedLockDeletesNoRecord(t *testing.T) {
 }
 
 func TestCheckpointRecordsAllAcksAroundAFence(t *testing.T) {
+	t.Parallel()
 	nodes := withAgents(uniformFleet(consul.MaxTxnOps/2+1, succeeds), exectest.MissEvents(3), 2)
 	withCluster(t, nodes, func(_ *testing.T, c *cluster) {
 		crashWithAckAndFence(c)
@@ -54,6 +58,7 @@ func TestCheckpointRecordsAllAcksAroundAFence(t *testing.T) {
 
 // A server that is behind has the record as it was before the first call.
 func TestStatusDoesNotBelieveAStaleServer(t *testing.T) {
+	t.Parallel()
 	withCluster(t, fleet(succeeds), func(_ *testing.T, c *cluster) {
 		c.rollOut()
 		mayBeStale := func(r *http.Request) bool {
@@ -69,6 +74,7 @@ func TestStatusDoesNotBelieveAStaleServer(t *testing.T) {
 }
 
 func TestPartlyHiddenRecordStartsNothing(t *testing.T) {
+	t.Parallel()
 	withCluster(t, uniformFleet(2, succeeds), func(t *testing.T, c *cluster) {
 		c.rollOut(consulexec.WithNodes("n01"))
 		recordReads := exectest.Path("GET", "/v1/kv/"+recordFolder())
@@ -84,6 +90,7 @@ func TestPartlyHiddenRecordStartsNothing(t *testing.T) {
 
 // An earlier use of the ID leaves such an entry if somebody deletes its record.
 func TestStaleIndexEntryDoesNotExpireALiveRecord(t *testing.T) {
+	t.Parallel()
 	withCluster(t, fleet(succeeds), func(_ *testing.T, c *cluster) {
 		c.rollOut()
 		c.Put("_rexec/ids/expires/1/"+path.Base(recordFolder()), nil)
@@ -95,6 +102,8 @@ func TestStaleIndexEntryDoesNotExpireALiveRecord(t *testing.T) {
 }
 
 func TestSweepSparesALockedRecord(t *testing.T) {
+	testenv.SkipIfShort(t)
+	t.Parallel()
 	withCluster(t, fleet(succeeds, sleeps(time.Minute)), func(_ *testing.T, c *cluster) {
 		gate := gateBefore("n02", func() {
 			time.Sleep(27 * time.Hour)
@@ -111,6 +120,7 @@ func TestSweepSparesALockedRecord(t *testing.T) {
 
 // The command exits while its ack is being written.
 func TestOutcomeThatArrivesDuringAWriteIsSaved(t *testing.T) {
+	t.Parallel()
 	withCluster(t, fleet(sleeps(2*time.Second), sleeps(time.Minute)), func(t *testing.T, c *cluster) {
 		c.overtake(transactions, "/nodes/", func() { time.Sleep(3 * time.Second) })
 
@@ -121,6 +131,7 @@ func TestOutcomeThatArrivesDuringAWriteIsSaved(t *testing.T) {
 }
 
 func TestSafeguardErrorHasTheTagAndTheUnhealthyCanary(t *testing.T) {
+	t.Parallel()
 	var breakService func()
 	release := func(context.Context, *exectest.Job) int {
 		breakService()

@@ -23,6 +23,7 @@ var (
 )
 
 func TestRecoveryGetsTheResultOnceTheAgentCanAnswer(t *testing.T) {
+	t.Parallel()
 	runScenarios(t, []scenario{
 		{
 			name:       "the agent gives up",
@@ -71,6 +72,7 @@ func TestRecoveryGetsTheResultOnceTheAgentCanAnswer(t *testing.T) {
 }
 
 func TestRecoveryContinuesUnderANewSession(t *testing.T) {
+	t.Parallel()
 	longAndShort := []nodeSpec{node("a", printsForTwoMinutes), node("b", succeeds)}
 
 	runScenarios(t, []scenario{
@@ -177,6 +179,7 @@ func TestRecoveryContinuesUnderANewSession(t *testing.T) {
 }
 
 func TestRecoveryIgnoresCopiesOfEvents(t *testing.T) {
+	t.Parallel()
 	printsMuch := prints(slices.Repeat([]string{strings.Repeat("x", 4096)}, 30)...)
 
 	runScenarios(t, []scenario{
@@ -204,6 +207,7 @@ func TestRecoveryIgnoresCopiesOfEvents(t *testing.T) {
 }
 
 func TestRecoveryWaitsForConsulUpToItsLimit(t *testing.T) {
+	t.Parallel()
 	silent := []nodeSpec{node("a", succeeds, execDisabled)}
 	loseSessionPermanently := func(c *cluster) {
 		c.fail(sessionCreates, noLeader)
@@ -266,6 +270,7 @@ func TestRecoveryWaitsForConsulUpToItsLimit(t *testing.T) {
 // The node's shell can't start a process for the status query. Its complaint is not an
 // answer, and must not become part of the output.
 func TestFailedStatusQueryIsRepeated(t *testing.T) {
+	t.Parallel()
 	command := func(ctx context.Context, j *exectest.Job) int {
 		if j.Command == "broken query" {
 			io.WriteString(j.Output, "sh: 1: Cannot fork\n")

@@ -17,11 +17,13 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/test/testenv"
 	"github.com/consulexec/consulexec/test/testutil"
 )
 
 // Consul, or a proxy in front of it, gives answers that suggest something untrue.
 func TestRunDoesNotTrustMisleadingAnswers(t *testing.T) {
+	t.Parallel()
 	refuseFourOfFiveListings := func(c *cluster) {
 		listings := 0
 		c.fail(func(r *http.Request) bool {
@@ -81,6 +83,7 @@ func TestRunDoesNotTrustMisleadingAnswers(t *testing.T) {
 }
 
 func TestMalformedAnswerIsRetried(t *testing.T) {
+	t.Parallel()
 	tests := []struct {
 		name   string
 		match  matcher
@@ -126,6 +129,7 @@ func TestMalformedAnswerIsRetried(t *testing.T) {
 }
 
 func TestPermanentErrorIsNotRetried(t *testing.T) {
+	t.Parallel()
 	const session, job, event = "/v1/session/create", "/v1/kv/", "/v1/event/fire/"
 	denied := []error{consulexec.ErrPermissionDenied}
 
@@ -229,6 +233,7 @@ func TestPermanentErrorIsNotRetried(t *testing.T) {
 }
 
 func TestUntrustedCertificateIsNotRetried(t *testing.T) {
+	t.Parallel()
 	var connections atomic.Int32
 	srv := httptest.NewUnstartedServer(http.NotFoundHandler())
 	srv.Config.ErrorLog = log.New(io.Discard, "", 0)
@@ -259,6 +264,8 @@ func TestUntrustedCertificateIsNotRetried(t *testing.T) {
 // Four requests in a row fail. This window moves over all requests of the run, each
 // time on a new cluster.
 func TestRunSurvivesAShortFailureAtAnyRequest(t *testing.T) {
+	testenv.RequireLong(t)
+	t.Parallel()
 	nodes := []nodeSpec{
 		node("a", prints("1\n", "2\n", "3\n")),
 		node("much", exectest.Answer(strings.Repeat("x", 20_000), 0)),

@@ -55,6 +55,7 @@ func TestSessionIsNamedAndHasNoChecks(t *testing.T) {
 }
 
 func TestRunLeavesNoSessionOrKey(t *testing.T) {
+	t.Parallel()
 	// The silent node makes the run open a second session, for its fences.
 	nodes := []nodeSpec{node("a", succeeds), node("off", succeeds, execDisabled)}
 	for _, variant := range idVariants {
@@ -71,6 +72,7 @@ func TestRunLeavesNoSessionOrKey(t *testing.T) {
 // The run gives up its session because listings fail, while the session is still alive.
 // Until it is destroyed, a late event could start the command under it.
 func TestOldSessionIsDestroyedBeforeTheNextIsCreated(t *testing.T) {
+	t.Parallel()
 	withCluster(t, []nodeSpec{node("a", sleeps(time.Minute))}, func(t *testing.T, c *cluster) {
 		time.AfterFunc(time.Second, func() { c.failFor(40*time.Second, kvReads, rpcEOF) })
 		c.fail(sessionCreates, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
@@ -91,6 +93,7 @@ func TestOldSessionIsDestroyedBeforeTheNextIsCreated(t *testing.T) {
 
 // The event reaches the node after the ack timeout, while another node keeps the run alive.
 func TestSilentNodeIsFencedBeforeTheRunGivesUpOnIt(t *testing.T) {
+	t.Parallel()
 	nodes := []nodeSpec{
 		node("a", sleeps(time.Minute)),
 		node("late", succeeds, exectest.AckAfter(10*time.Second)),
@@ -114,6 +117,7 @@ func TestSilentNodeIsFencedBeforeTheRunGivesUpOnIt(t *testing.T) {
 
 // Without its fence, a node could still acknowledge the job while the job's session exists.
 func TestFencesOutliveTheSessionOfTheJob(t *testing.T) {
+	t.Parallel()
 	nodes := []nodeSpec{node("a", succeeds), node("off", succeeds, execDisabled)}
 	for _, variant := range idVariants {
 		t.Run("a run"+variant.suffix, func(t *testing.T) {
@@ -144,6 +148,7 @@ func TestFencesOutliveTheSessionOfTheJob(t *testing.T) {
 // A fence holds only while both sessions and the job exist. Without them, the run must
 // not claim that a silent node can never run the command.
 func TestRunFailsIfFencesCannotHold(t *testing.T) {
+	t.Parallel()
 	silent := node("off", succeeds, execDisabled)
 	destroyFenceSession := func(c *cluster) {
 		job := c.Keys("_rexec/")[0] // has the ID of the run's own session

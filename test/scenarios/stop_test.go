@@ -22,6 +22,7 @@ import (
 // reports the nodes that got the command. The stopped call, and any later one, reports
 // all of its own nodes.
 func TestStopEndsARunInEachPhase(t *testing.T) {
+	t.Parallel()
 	const allExited = "a: exit 0, b: exit 0, c: exit 0, d: exit 0"
 	tests := []struct {
 		name           string
@@ -126,6 +127,7 @@ func TestStopEndsARunInEachPhase(t *testing.T) {
 }
 
 func TestStopNamesAnUnreachableNodeUntilItIsKilled(t *testing.T) {
+	t.Parallel()
 	nodes := []nodeSpec{node("a", runsForever), node("b", runsForever)}
 	withCluster(t, nodes, func(t *testing.T, c *cluster) {
 		first, _ := c.runWithTimeout(3*time.Second, withID)
@@ -150,6 +152,7 @@ func TestStopNamesAnUnreachableNodeUntilItIsKilled(t *testing.T) {
 // A caller that repeats its call until a node is back must learn that the run is
 // stopped, or it would loop forever.
 func TestStopWinsOverNoTargets(t *testing.T) {
+	t.Parallel()
 	nodes := []nodeSpec{node("a", succeeds), node("b", succeeds, down)}
 	withCluster(t, nodes, func(t *testing.T, c *cluster) {
 		c.stop()
@@ -163,6 +166,7 @@ func TestStopWinsOverNoTargets(t *testing.T) {
 }
 
 func TestStopKillsALostNodeOnceItIsBack(t *testing.T) {
+	t.Parallel()
 	withCluster(t, []nodeSpec{node("a", runsForever), node("b", succeeds)}, func(t *testing.T, c *cluster) {
 		time.AfterFunc(5*time.Second, func() { c.KillAgent("a") })
 		result, _ := c.run(withID)
@@ -187,6 +191,7 @@ func TestStopKillsALostNodeOnceItIsBack(t *testing.T) {
 }
 
 func TestStopThatTimesOutNamesTheRunningNodes(t *testing.T) {
+	t.Parallel()
 	slowToDie := func(ctx context.Context, j *exectest.Job) int {
 		runsForever(ctx, j)
 		return sleeps(4*time.Second)(context.WithoutCancel(ctx), j)
@@ -208,6 +213,7 @@ func TestStopThatTimesOutNamesTheRunningNodes(t *testing.T) {
 
 // Stop writes its mark and dies. The next batch is due before the lock holder looks for the mark.
 func TestStopThatFailsHalfwayStillPreventsTheNextBatch(t *testing.T) {
+	t.Parallel()
 	nodes := []nodeSpec{node("a", sleeps(time.Minute)), node("b", succeeds)}
 	withCluster(t, nodes, func(t *testing.T, c *cluster) {
 		writeMark := consulexec.OnExit(func(string, int) { c.Put(recordFolder()+"stop", []byte("{}")) })
@@ -221,6 +227,7 @@ func TestStopThatFailsHalfwayStillPreventsTheNextBatch(t *testing.T) {
 
 // Anybody who may write to the record can lock it, with any session.
 func TestStopDoesNotDestroyTheSessionOfAnotherProgram(t *testing.T) {
+	t.Parallel()
 	withCluster(t, fleet(succeeds), func(t *testing.T, c *cluster) {
 		c.rollOut()
 		session, _, err := c.Client().Session().Create(&api.SessionEntry{Name: "backup"}, nil)
@@ -238,6 +245,7 @@ func TestStopDoesNotDestroyTheSessionOfAnotherProgram(t *testing.T) {
 }
 
 func TestStopSurvivesTheLossOfItsSession(t *testing.T) {
+	t.Parallel()
 	withCluster(t, []nodeSpec{node("a", sleeps(10*time.Minute))}, func(t *testing.T, c *cluster) {
 		c.runScenario(scenario{
 			options:    options{withID},
@@ -257,6 +265,7 @@ func TestStopSurvivesTheLossOfItsSession(t *testing.T) {
 }
 
 func TestStopRejectsInvalidArguments(t *testing.T) {
+	t.Parallel()
 	tests := []struct {
 		name    string
 		id      string
@@ -285,6 +294,7 @@ func TestStopRejectsInvalidArguments(t *testing.T) {
 }
 
 func TestStopOfAnUnusedIDBlocksLaterCalls(t *testing.T) {
+	t.Parallel()
 	withCluster(t, []nodeSpec{node("a", succeeds)}, func(t *testing.T, c *cluster) {
 		// A second Stop must not hide that the ID may be mistyped.
 		for range 2 {
@@ -309,6 +319,7 @@ func TestStopOfAnUnusedIDBlocksLaterCalls(t *testing.T) {
 // A call whose first gate refuses deletes the record of its ID. It must not delete a
 // request to stop that came in the meantime.
 func TestStopOutlastsARefusalOfTheFirstGate(t *testing.T) {
+	t.Parallel()
 	withCluster(t, []nodeSpec{node("a", succeeds)}, func(t *testing.T, c *cluster) {
 		gate := func(context.Context, []string, *consulexec.Result) error {
 			_, err := c.stop()
@@ -341,6 +352,7 @@ func (c *cluster) hideSessionsFromStop(mayRead bool) {
 }
 
 func TestStopWorksWithoutPermissionForTheLockHoldersSession(t *testing.T) {
+	t.Parallel()
 	tests := []struct {
 		name    string
 		mayRead bool
@@ -384,6 +396,7 @@ func TestStopWorksWithoutPermissionForTheLockHoldersSession(t *testing.T) {
 }
 
 func TestCallWithAStoppedIDDoesNotKeepStopWaiting(t *testing.T) {
+	t.Parallel()
 	withCluster(t, uniformFleet(2, runsForever), func(t *testing.T, c *cluster) {
 		c.runWithTimeout(time.Minute, withID, onFleet)
 		c.Put(recordFolder()+"stop", []byte("{}"))
@@ -406,6 +419,7 @@ func TestCallWithAStoppedIDDoesNotKeepStopWaiting(t *testing.T) {
 
 // The command exits just before the lock holder finds the stop mark, and its agent dies then.
 func TestLockHolderSavesItsOutcomesBeforeItYieldsToStop(t *testing.T) {
+	t.Parallel()
 	withCluster(t, fleet(sleeps(4500*time.Millisecond)), func(t *testing.T, c *cluster) {
 		var holder sync.WaitGroup
 		defer holder.Wait()
@@ -426,6 +440,7 @@ func TestLockHolderSavesItsOutcomesBeforeItYieldsToStop(t *testing.T) {
 }
 
 func TestCallWithAStoppedIDAddsNoNodesToTheRecord(t *testing.T) {
+	t.Parallel()
 	withCluster(t, uniformFleet(2, succeeds), func(t *testing.T, c *cluster) {
 		c.rollOut(consulexec.WithNodes("n01"))
 		c.stop()
@@ -437,6 +452,7 @@ func TestCallWithAStoppedIDAddsNoNodesToTheRecord(t *testing.T) {
 }
 
 func TestStopContactsOnlyNodesThatMayBeRunning(t *testing.T) {
+	t.Parallel()
 	refusing := node("n02", succeeds, exectest.RefuseJobs("no setsid"))
 	nodes := append(fleet(succeeds), refusing, node("n03", runsForever))
 	withCluster(t, nodes, func(t *testing.T, c *cluster) {
@@ -460,6 +476,7 @@ func TestStopContactsOnlyNodesThatMayBeRunning(t *testing.T) {
 }
 
 func TestStopKillsAgainWhereTheCommandHasTimedOut(t *testing.T) {
+	t.Parallel()
 	nodes := withAgents(fleet(runsForever), exectest.Unkillable(), 1)
 	withCluster(t, nodes, func(t *testing.T, c *cluster) {
 		c.runUnchecked(withID, onFleet, consulexec.WithCommandTimeout(time.Minute))
@@ -473,6 +490,7 @@ func TestStopKillsAgainWhereTheCommandHasTimedOut(t *testing.T) {
 }
 
 func TestStopWritesOffNodes(t *testing.T) {
+	t.Parallel()
 	withCluster(t, uniformFleet(3, runsForever), func(t *testing.T, c *cluster) {
 		c.runWithTimeout(time.Minute, withID, consulexec.WithNodes("n01", "n02"))
 		c.Leave("n01")
@@ -490,6 +508,7 @@ func TestStopWritesOffNodes(t *testing.T) {
 }
 
 func TestStoppedCallSaysWhoHasStoppedItAndWhy(t *testing.T) {
+	t.Parallel()
 	withCluster(t, fleet(succeeds), func(t *testing.T, c *cluster) {
 		c.rollOut()
 		c.stop(consulexec.WithReason("bad\nbuild"))
@@ -505,6 +524,7 @@ func TestStoppedCallSaysWhoHasStoppedItAndWhy(t *testing.T) {
 }
 
 func TestStopOfASweptIDCannotKnowWhatIsRunning(t *testing.T) {
+	t.Parallel()
 	withCluster(t, fleet(sleeps(100*time.Hour), succeeds), func(t *testing.T, c *cluster) {
 		c.crashAfterAck("n01")
 		time.Sleep(27 * time.Hour)

@@ -36,3 +36,36 @@ func RequireProgram(t *testing.T, name string) {
 		t.Skipf("this test needs the program %s: %v", name, err)
 	}
 }
+
+// isLong is set by the build tag long.
+var isLong bool
+
+// RequireLong skips an exhaustive test unless the build tag long is set, as it is in CI.
+func RequireLong(t *testing.T) {
+	t.Helper()
+
+	if !isLong {
+		t.Skip("this test needs -tags long")
+	}
+}
+
+// SkipIfShort skips a test that starts programs or is slow under -short.
+func SkipIfShort(tb testing.TB) {
+	tb.Helper()
+
+	if testing.Short() {
+		tb.Skip("too slow for -short")
+	}
+}
+
+// Seeds returns how many of a random test's seeds to run: all with the build tag long.
+func Seeds(all uint64) uint64 {
+	switch {
+	case isLong:
+		return all
+	case testing.Short():
+		return 2
+	default:
+		return min(all, 16)
+	}
+}

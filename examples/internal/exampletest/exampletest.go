@@ -73,6 +73,7 @@ type Process struct {
 // Start starts the example. If it is still running when the test ends, it is terminated.
 func Start(t *testing.T, config Config) *Process {
 	t.Helper()
+	testenv.SkipIfShort(t)
 
 	reader, writer, err := os.Pipe()
 	if err != nil {

@@ -1,0 +1,7 @@
+//go:build long
+
+package testenv
+
+func init() {
+	isLong = true
+}
