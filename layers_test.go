@@ -21,9 +21,9 @@ var layers = [][]string{
 	{"settings"},
 	{"explain"},
 	{"consul"}, // no earlier package can make a request
-	{"catalog", "eventqueue", "fence", "idempotency", "reader"},
+	{"catalog", "eventqueue", "fence", "recordstore", "reader"},
 	{"session", "targets"},
-	{"recorder"},
+	{"recordsync"},
 	{"engine"},
 }
 

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
-	"github.com/consulexec/consulexec/internal/idempotency"
 	"github.com/consulexec/consulexec/internal/nodes"
+	"github.com/consulexec/consulexec/internal/recordstore"
 	"github.com/consulexec/consulexec/test/testenv"
 )
 
@@ -27,7 +27,7 @@ const (
 
 func TestMain(m *testing.M) {
 	nodes.Strict = true
-	idempotency.Iterations = 1 // with the race detector, a checksum takes seconds
+	recordstore.Iterations = 1 // with the race detector, a checksum takes seconds
 	if os.Getenv(asProgram) != "" {
 		if os.Getenv(slowSignals) != "" {
 			duplicateSignalWindow = time.Minute

@@ -100,7 +100,7 @@ func (r *Run) waitForHealth() error {
 //
 // A run with an ID needs the lock to save a verdict. So it leaves even a wait that is not over as soon as
 // a node has failed, and returns to it afterwards. The callbacks hear of that node after
-// [recorder.Recorder.SaveVerdicts].
+// [recordsync.Recorder.SaveVerdicts].
 func (r *Run) pollUntilJudged(ctx context.Context) error {
 	r.nodes.BeginHealthWait(time.Now())
 

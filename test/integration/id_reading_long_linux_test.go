@@ -22,7 +22,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/internal/consul"
-	"github.com/consulexec/consulexec/internal/idempotency"
+	"github.com/consulexec/consulexec/internal/recordstore"
 	"github.com/consulexec/consulexec/test/devcluster"
 	"github.com/consulexec/consulexec/test/testutil"
 )
@@ -357,7 +357,7 @@ func (c *readingCluster) backdate(t *testing.T, id string, by time.Duration) {
 		t.Fatalf("got the head %v with the error %v, want one", pair, err)
 	}
 
-	var head idempotency.Head
+	var head recordstore.Head
 	if err := json.Unmarshal(pair.Value, &head); err != nil {
 		t.Fatal(err)
 	}

@@ -2,12 +2,12 @@
 
 package integration
 
-import "github.com/consulexec/consulexec/internal/idempotency"
+import "github.com/consulexec/consulexec/internal/recordstore"
 
 func init() {
 	// Most of the long tests have a cluster of their own, with up to twelve agents.
 	maxParallelTests = 8
 
 	// With the race detector, the checksum of a command would take half a second.
-	idempotency.Iterations = 1
+	recordstore.Iterations = 1
 }

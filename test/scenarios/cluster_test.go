@@ -34,12 +34,12 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
-	"github.com/consulexec/consulexec/internal/idempotency"
+	"github.com/consulexec/consulexec/internal/recordstore"
 	"github.com/consulexec/consulexec/test/testutil"
 )
 
 func TestMain(m *testing.M) {
-	idempotency.Iterations = 1 // otherwise checksums take half of the tests' time
+	recordstore.Iterations = 1 // otherwise checksums take half of the tests' time
 	debug.SetGCPercent(400)
 	os.Exit(testutil.Main(m))
 }

@@ -16,8 +16,8 @@ import (
 
 	"github.com/hashicorp/consul/api"
 
-	"github.com/consulexec/consulexec/internal/idempotency"
 	"github.com/consulexec/consulexec/internal/process"
+	"github.com/consulexec/consulexec/internal/recordstore"
 )
 
 // This file moves records between a cluster and the files of released_records_test.go.
@@ -57,13 +57,13 @@ var (
 )
 
 // realIterations is the cost of a checksum before TestMain lowers it.
-var realIterations = idempotency.Iterations
+var realIterations = recordstore.Iterations
 
 // useRealChecksums restores that cost for a test, which must not be parallel.
 func useRealChecksums(t *testing.T) {
-	lowered := idempotency.Iterations
-	idempotency.Iterations = realIterations
-	t.Cleanup(func() { idempotency.Iterations = lowered })
+	lowered := recordstore.Iterations
+	recordstore.Iterations = realIterations
+	t.Cleanup(func() { recordstore.Iterations = lowered })
 }
 
 // must stops a test that cannot be set up.

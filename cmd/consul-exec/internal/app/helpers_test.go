@@ -17,8 +17,8 @@ import (
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 	"github.com/consulexec/consulexec/exectest"
-	"github.com/consulexec/consulexec/internal/idempotency"
 	"github.com/consulexec/consulexec/internal/nodes"
+	"github.com/consulexec/consulexec/internal/recordstore"
 	"github.com/consulexec/consulexec/test/testenv"
 )
 
@@ -40,7 +40,7 @@ const (
 func TestMain(m *testing.M) {
 	color.NoColor = true // even if the tests run on a terminal
 	nodes.Strict = true
-	idempotency.Iterations = 1 // otherwise checksums take most of the tests' time
+	recordstore.Iterations = 1 // otherwise checksums take most of the tests' time
 	testenv.UnsetConsulVariables()
 	os.Exit(m.Run())
 }

@@ -1,4 +1,4 @@
-package recorder
+package recordsync
 
 import (
 	"context"
@@ -9,8 +9,8 @@ import (
 	"github.com/consulexec/consulexec/internal/catalog"
 	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/explain"
-	"github.com/consulexec/consulexec/internal/idempotency"
 	"github.com/consulexec/consulexec/internal/nodes"
+	"github.com/consulexec/consulexec/internal/recordstore"
 	"github.com/consulexec/consulexec/internal/runner"
 	"github.com/consulexec/consulexec/internal/session"
 	"github.com/consulexec/consulexec/internal/settings"
@@ -79,10 +79,10 @@ func (r *Reader) Expect() {
 	}
 }
 
-// ExplainUnknownID adds to idempotency.ErrUnknown where the ID was looked for. It returns other
+// ExplainUnknownID adds to recordstore.ErrUnknown where the ID was looked for. It returns other
 // errors as they are.
 func ExplainUnknownID(cfg *settings.Settings, err error) error {
-	if !errors.Is(err, idempotency.ErrUnknown) {
+	if !errors.Is(err, recordstore.ErrUnknown) {
 		return err
 	}
 	client := consul.Client{Datacenter: cfg.Datacenter}

@@ -1,4 +1,4 @@
-package recorder
+package recordsync
 
 import (
 	"cmp"
@@ -7,8 +7,8 @@ import (
 
 	"github.com/consulexec/consulexec/internal/catalog"
 	"github.com/consulexec/consulexec/internal/consul"
-	"github.com/consulexec/consulexec/internal/idempotency"
 	"github.com/consulexec/consulexec/internal/nodes"
+	"github.com/consulexec/consulexec/internal/recordstore"
 	"github.com/consulexec/consulexec/internal/session"
 	"github.com/consulexec/consulexec/internal/settings"
 )
@@ -18,9 +18,9 @@ type view struct {
 	cfg    *settings.Settings
 	client *consul.Client
 	nodes  *nodes.Set
-	record *idempotency.Record
+	record *recordstore.Record
 
-	named    map[idempotency.NodeKey]bool // the names of WithNodes
+	named    map[recordstore.NodeKey]bool // the names of WithNodes
 	excluded map[string]bool              // the names of WithoutNodes
 
 	// As the call has found them at its start, or nil. See catalog.Nodes.
@@ -35,12 +35,12 @@ func newView(cfg *settings.Settings, sessions *session.Manager, set *nodes.Set, 
 		cfg:      cfg,
 		client:   sessions.Client,
 		nodes:    set,
-		record:   idempotency.New(sessions.Client, callOf(cfg, uuid, sessions.OutageLimit)),
-		named:    make(map[idempotency.NodeKey]bool),
+		record:   recordstore.New(sessions.Client, callOf(cfg, uuid, sessions.OutageLimit)),
+		named:    make(map[recordstore.NodeKey]bool),
 		excluded: make(map[string]bool),
 	}
 	for _, name := range cfg.Names {
-		v.named[idempotency.KeyOf(name)] = true
+		v.named[recordstore.KeyOf(name)] = true
 	}
 	for _, name := range cfg.Without {
 		v.excluded[name] = true
@@ -49,7 +49,7 @@ func newView(cfg *settings.Settings, sessions *session.Manager, set *nodes.Set, 
 }
 
 // Head returns what the first call has set for all later ones.
-func (v *view) Head() idempotency.Head { return v.record.Head }
+func (v *view) Head() recordstore.Head { return v.record.Head }
 
 // Knows reports whether any call has selected, excluded or started the node with this name.
 func (v *view) Knows(name string) bool { return v.record.Knows(name) }
@@ -64,7 +64,7 @@ func (v *view) IsStopped() bool { return v.record.StoppedBy != nil }
 func (v *view) StoppedError() error {
 	mark := v.record.StoppedBy
 	at := mark.At.Local().Format(time.DateTime)
-	err := fmt.Errorf("%w by %s at %s", idempotency.ErrStopped, mark.User, at)
+	err := fmt.Errorf("%w by %s at %s", recordstore.ErrStopped, mark.User, at)
 	if mark.Reason != "" {
 		return fmt.Errorf("%w (%s)", err, mark.Reason)
 	}
@@ -78,20 +78,20 @@ func (v *view) isExcluded(name string) bool {
 
 // isMember reports whether the recorded node with this name belongs in the call's Result.
 func (v *view) isMember(name string) bool {
-	isNamed := v.cfg.Names == nil || v.named[idempotency.KeyOf(name)]
+	isNamed := v.cfg.Names == nil || v.named[recordstore.KeyOf(name)]
 	return isNamed && !v.isExcluded(name)
 }
 
 // history returns what the record says about the nodes that have acknowledged the command.
 func (v *view) history() nodes.History {
 	// The record may spell a name as its agent does, and not as the catalog or the caller does.
-	spelling := make(map[idempotency.NodeKey]string)
+	spelling := make(map[recordstore.NodeKey]string)
 	for name := range v.agents {
-		spelling[idempotency.KeyOf(name)] = name
+		spelling[recordstore.KeyOf(name)] = name
 	}
 	for _, n := range v.nodes.All() {
 		if !n.IsUnexpected() {
-			spelling[idempotency.KeyOf(n.Name)] = n.Name
+			spelling[recordstore.KeyOf(n.Name)] = n.Name
 		}
 	}
 
@@ -125,7 +125,7 @@ func (v *view) history() nodes.History {
 
 	// Two nodes whose names differ only in spelling share one entry, and neither may run twice.
 	for _, n := range v.nodes.Members() {
-		recorded, hasAcked := v.record.Acked[idempotency.KeyOf(n.Name)]
+		recorded, hasAcked := v.record.Acked[recordstore.KeyOf(n.Name)]
 		if hasAcked && !n.IsUnexpected() {
 			history.Members[n.Name] = recorded.Outcome
 		}
@@ -136,7 +136,7 @@ func (v *view) history() nodes.History {
 // judges reports whether the call waits for the health of a recorded node even if it does not select it.
 // That is so if the node's call was for the same service. A call without one, such as that for a canary
 // by name, counts as being for the services that the node has.
-func (v *view) judges(name string, n idempotency.Node) bool {
+func (v *view) judges(name string, n recordstore.Node) bool {
 	if v.cfg.MinHealthyTime == 0 {
 		return false
 	}
