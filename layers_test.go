@@ -22,7 +22,7 @@ var layers = [][]string{
 	{"explain"},
 	{"consul"}, // no earlier package can make a request
 	{"catalog", "eventqueue", "fence", "recordstore", "reader"},
-	{"session", "targets"},
+	{"runsession", "targets"},
 	{"recordsync"},
 	{"engine"},
 }

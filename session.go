@@ -11,11 +11,11 @@ import (
 	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/logging"
 	"github.com/consulexec/consulexec/internal/process"
-	"github.com/consulexec/consulexec/internal/session"
+	"github.com/consulexec/consulexec/internal/runsession"
 )
 
 // This file has the Consul session of a call: through which agent and with which token it is created,
-// what it is named, and for how long a lost one is replaced. Package session carries that out.
+// what it is named, and for how long a lost one is replaced. Package runsession carries that out.
 
 // connectionOptions say how to reach Consul. Every function takes them.
 var connectionOptions = []string{"WithClient", "WithToken", "WithDatacenter", "WithPrefix", "WithLogger"}
@@ -82,9 +82,9 @@ func WithRecovery(d time.Duration) Option {
 
 // openSessions connects to Consul, and returns what creates, renews and replaces the sessions of the call
 // with this UUID. It makes no request. The caller must call the function when it has finished.
-func (c *config) openSessions(ctx context.Context, uuid string) (*session.Manager, func()) {
+func (c *config) openSessions(ctx context.Context, uuid string) (*runsession.Manager, func()) {
 	client, disconnect := c.connect(ctx, "run", uuid)
-	sessions := session.NewManager(ctx, session.Config{
+	sessions := runsession.NewManager(ctx, runsession.Config{
 		Client:     client,
 		Connection: c.connection,
 		Prefix:     c.Prefix,

@@ -11,13 +11,13 @@ import (
 	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/internal/reader"
-	"github.com/consulexec/consulexec/internal/session"
+	"github.com/consulexec/consulexec/internal/runsession"
 )
 
 // A prober asks Consul in the background why nodes are silent.
 type prober struct {
 	client   *consul.Client
-	sessions *session.Manager
+	sessions *runsession.Manager
 
 	lookups chan nodes.LookupResult // delivers the results of lookUp
 	slowFor time.Duration           // for how long probes have been slow; only probes use it

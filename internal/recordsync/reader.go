@@ -12,7 +12,7 @@ import (
 	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/internal/recordstore"
 	"github.com/consulexec/consulexec/internal/runner"
-	"github.com/consulexec/consulexec/internal/session"
+	"github.com/consulexec/consulexec/internal/runsession"
 	"github.com/consulexec/consulexec/internal/settings"
 	"github.com/consulexec/consulexec/internal/spell"
 	"github.com/consulexec/consulexec/internal/targets"
@@ -27,7 +27,7 @@ type Reader struct {
 }
 
 // NewReader returns the Reader of the call with this UUID.
-func NewReader(cfg *settings.Settings, sessions *session.Manager, set *nodes.Set, uuid string) *Reader {
+func NewReader(cfg *settings.Settings, sessions *runsession.Manager, set *nodes.Set, uuid string) *Reader {
 	return &Reader{view: newView(cfg, sessions, set, uuid)}
 }
 

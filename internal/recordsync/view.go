@@ -9,7 +9,7 @@ import (
 	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/internal/recordstore"
-	"github.com/consulexec/consulexec/internal/session"
+	"github.com/consulexec/consulexec/internal/runsession"
 	"github.com/consulexec/consulexec/internal/settings"
 )
 
@@ -30,7 +30,7 @@ type view struct {
 	hasRestored bool // the nodes have the record's results
 }
 
-func newView(cfg *settings.Settings, sessions *session.Manager, set *nodes.Set, uuid string) view {
+func newView(cfg *settings.Settings, sessions *runsession.Manager, set *nodes.Set, uuid string) view {
 	v := view{
 		cfg:      cfg,
 		client:   sessions.Client,

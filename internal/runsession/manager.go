@@ -1,6 +1,6 @@
-// Package session keeps a run in a Consul session: it creates one, renews it, replaces it after an outage,
+// Package runsession keeps a run in a Consul session: it creates one, renews it, replaces it after an outage,
 // and leaves nothing of it behind. It knows nothing of the state of nodes.
-package session
+package runsession
 
 import (
 	"cmp"
