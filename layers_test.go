@@ -16,7 +16,7 @@ import (
 
 // layers has the internal packages, from the ground up. Each may import only those of earlier layers.
 var layers = [][]string{
-	{"keys", "lines", "logging", "process", "runner", "spell", "suggest"},
+	{"keys", "lines", "logging", "process", "runner", "optionname", "typo"},
 	{"nodes", "wire"},
 	{"settings"},
 	{"explain"},

@@ -17,7 +17,7 @@ func TestMessagesNameOptionsThroughTheirStyle(t *testing.T) {
 	isOnlyAName := regexp.MustCompile(`^"\w+"$`)
 
 	// This has the wording for Go code.
-	exempt := []string{filepath.Join("internal", "spell", "spell.go")}
+	exempt := []string{filepath.Join("internal", "optionname", "style.go")}
 
 	inRoot, _ := filepath.Glob("*.go")
 	inInternal, _ := filepath.Glob("internal/*/*.go")
@@ -33,7 +33,7 @@ func TestMessagesNameOptionsThroughTheirStyle(t *testing.T) {
 		for node := range ast.Preorder(file) {
 			literal, ok := node.(*ast.BasicLit)
 			if ok && mentionsOption.MatchString(literal.Value) && !isOnlyAName.MatchString(literal.Value) {
-				t.Errorf("%s has the text %s, want it to use a spell.Style", name, literal.Value)
+				t.Errorf("%s has the text %s, want it to use a optionname.Style", name, literal.Value)
 			}
 		}
 	}

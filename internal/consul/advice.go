@@ -13,18 +13,18 @@ import (
 	"strings"
 	"time"
 
-	"github.com/consulexec/consulexec/internal/spell"
-	"github.com/consulexec/consulexec/internal/suggest"
+	"github.com/consulexec/consulexec/internal/optionname"
+	"github.com/consulexec/consulexec/internal/typo"
 )
 
 // setAddressTo begins the advice to change Consul's address.
-func setAddressTo(style spell.Style) string {
+func setAddressTo(style optionname.Style) string {
 	return "set CONSUL_HTTP_ADDR, or " + style.Address() + ", to "
 }
 
 // advice says which setting to change, if a setting is why the attempt failed with err.
 // Otherwise it returns "".
-func (t *requestTrace) advice(err error, style spell.Style) string {
+func (t *requestTrace) advice(err error, style optionname.Style) string {
 	if t.firstAddr.Load() == nil {
 		return ""
 	}
@@ -84,7 +84,7 @@ func (c *Client) withDatacenterAdvice(ctx context.Context, err error) error {
 		return err
 	}
 
-	if similar := suggest.NewDictionary(names).Closest(c.Datacenter); similar != "" {
+	if similar := typo.NewDictionary(names).Closest(c.Datacenter); similar != "" {
 		return fmt.Errorf("%w; did you mean %s?", err, c.Style.Option("WithDatacenter", similar))
 	}
 
@@ -97,7 +97,7 @@ func (c *Client) withDatacenterAdvice(ctx context.Context, err error) error {
 }
 
 // tlsAdvice returns the advice for a wrong certificate or scheme, or "".
-func tlsAdvice(err error, address string, style spell.Style) string {
+func tlsAdvice(err error, address string, style optionname.Style) string {
 	const (
 		goWantsHTTPS    = "HTTP request to an HTTPS server"
 		nginxWantsHTTPS = "HTTP request was sent to HTTPS port"

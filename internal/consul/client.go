@@ -23,7 +23,7 @@ import (
 
 	"github.com/hashicorp/consul/api"
 
-	"github.com/consulexec/consulexec/internal/spell"
+	"github.com/consulexec/consulexec/internal/optionname"
 )
 
 const (
@@ -62,8 +62,8 @@ type Client struct {
 	Token      string // API's own if empty
 	Pool       *Pool
 	Log        *slog.Logger
-	Style      spell.Style // for the advice in errors
-	Clock      Clock       // stops while Do and Retry wait for Consul
+	Style      optionname.Style // for the advice in errors
+	Clock      Clock            // stops while Do and Retry wait for Consul
 
 	// Reached is set once Consul has answered the run, which proves that address and
 	// certificates are right. From then on only Consul's own refusal is permanent.

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/consulexec/consulexec/internal/nodes"
-	"github.com/consulexec/consulexec/internal/suggest"
+	"github.com/consulexec/consulexec/internal/typo"
 )
 
 // These limits keep the error of a run short enough for a line of a log, even if
@@ -42,7 +42,7 @@ func WithDetail(text, detail string) string {
 
 // WithSimilarName appends to the problem with a name which of the known names may have been meant.
 func WithSimilarName(problem, name string, known []string) string {
-	similar := suggest.NewDictionary(known).Closest(name)
+	similar := typo.NewDictionary(known).Closest(name)
 	if similar == "" {
 		return problem
 	}

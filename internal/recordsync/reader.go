@@ -10,11 +10,11 @@ import (
 	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/explain"
 	"github.com/consulexec/consulexec/internal/nodes"
+	"github.com/consulexec/consulexec/internal/optionname"
 	"github.com/consulexec/consulexec/internal/recordstore"
 	"github.com/consulexec/consulexec/internal/runner"
 	"github.com/consulexec/consulexec/internal/runsession"
 	"github.com/consulexec/consulexec/internal/settings"
-	"github.com/consulexec/consulexec/internal/spell"
 	"github.com/consulexec/consulexec/internal/targets"
 )
 
@@ -49,7 +49,7 @@ func (r *Reader) Read(ctx context.Context) error {
 	for _, name := range r.cfg.Names {
 		if !r.record.HasAcked(name) && len(r.NotStarted) < explain.MaxListedNodes {
 			problem := explain.WithSimilarName("this node has not started the command", name, started)
-			err := r.cfg.Style.Errorf(spell.CallOf("WithNodes", name), "%s", problem)
+			err := r.cfg.Style.Errorf(optionname.CallOf("WithNodes", name), "%s", problem)
 			r.NotStarted = append(r.NotStarted, err)
 		}
 	}

@@ -11,9 +11,9 @@ import (
 
 	"github.com/consulexec/consulexec/internal/catalog"
 	"github.com/consulexec/consulexec/internal/explain"
+	"github.com/consulexec/consulexec/internal/optionname"
 	"github.com/consulexec/consulexec/internal/settings"
-	"github.com/consulexec/consulexec/internal/spell"
-	"github.com/consulexec/consulexec/internal/suggest"
+	"github.com/consulexec/consulexec/internal/typo"
 )
 
 // This file guesses why a selection matches no node. Only a call that fails anyway gets here, so a
@@ -90,7 +90,7 @@ func (h hinter) forNames() string {
 func (h hinter) forServiceName() string {
 	name := h.cfg.Service
 	if h.found.Agents.Has(name) {
-		return "that is a node: " + h.didYouMean("WithNodes", spell.Names{name})
+		return "that is a node: " + h.didYouMean("WithNodes", optionname.Names{name})
 	}
 
 	return cmp.Or(
@@ -157,16 +157,16 @@ func (h hinter) forTagPattern(tags []string) string {
 
 // suggestNode suggests the node whose name is like this one, which may be empty.
 func (h hinter) suggestNode(name string) string {
-	node := suggest.NewDictionary(h.found.Agents.Names()).Closest(name)
+	node := typo.NewDictionary(h.found.Agents.Names()).Closest(name)
 	if name == "" || node == "" {
 		return ""
 	}
-	return h.didYouMean("WithNodes", spell.Names{node})
+	return h.didYouMean("WithNodes", optionname.Names{node})
 }
 
 // suggestService suggests the service whose name is like this one, which may be empty.
 func (h hinter) suggestService(name string, services []string) string {
-	service := suggest.NewDictionary(services).Closest(name)
+	service := typo.NewDictionary(services).Closest(name)
 	if name == "" || service == "" {
 		return ""
 	}
@@ -214,7 +214,7 @@ func correctPattern(re *regexp.Regexp, values []string) string {
 		}
 	}
 
-	meant := suggest.NewDictionary(slices.Collect(maps.Keys(parts))).Closest(typed)
+	meant := typo.NewDictionary(slices.Collect(maps.Keys(parts))).Closest(typed)
 	corrected, err := regexp.Compile(anchor + meant + rest)
 	if meant == "" || err != nil || !slices.ContainsFunc(values, corrected.MatchString) {
 		return ""

@@ -1,8 +1,8 @@
-// Package suggest finds the name that a mistyped one was most likely meant to be.
+// Package typo finds the name that a mistyped one was most likely meant to be.
 //
 // A wrong suggestion sends a command to the wrong machine, so there is none in case of doubt. In
 // particular, a name with another number is another name: web-4 is no typo of web-3.
-package suggest
+package typo
 
 import (
 	"regexp"
