@@ -157,8 +157,8 @@ func TestPublicPackagesDoNotImportTestHelpers(t *testing.T) {
 	if !strings.Contains(dependencies, "/internal/nodes") {
 		t.Fatalf("got these dependencies, want internal/nodes among them:\n%s", dependencies)
 	}
-	if strings.Contains(dependencies, "consulexec/test") {
-		t.Errorf("got these dependencies, want none below test:\n%s", dependencies)
+	if strings.Contains(dependencies, "/internal/testsupport/") {
+		t.Errorf("got these dependencies, want none below testsupport:\n%s", dependencies)
 	}
 }
 

@@ -66,6 +66,9 @@ func internalImports(t *testing.T, dir string) map[string][]string {
 		if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
 			return err
 		}
+		if strings.Contains(path, "testsupport") || strings.Contains(path, "exampletest") {
+			return nil
+		}
 		file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.ImportsOnly)
 		if err != nil {
 			return err

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/consulexec/consulexec/test/testenv"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
 const library = "github.com/consulexec/consulexec"

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/consulexec/consulexec/test/devcluster"
+	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
 )
 
 // TestConformance sends the same requests to exectest and to a real agent. If only the

@@ -3,7 +3,7 @@ package exectest
 import (
 	"testing"
 
-	"github.com/consulexec/consulexec/test/devcluster"
+	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
 )
 
 // TestNodeLeavesAndRejoinsAsInConsul lets a node leave and rejoin, in exectest and among real agents.

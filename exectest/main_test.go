@@ -3,7 +3,7 @@ package exectest
 import (
 	"testing"
 
-	"github.com/consulexec/consulexec/test/testenv"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
 func TestMain(m *testing.M) {

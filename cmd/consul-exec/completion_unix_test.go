@@ -15,7 +15,7 @@ import (
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/manual"
 	"github.com/consulexec/consulexec/exectest"
-	"github.com/consulexec/consulexec/test/testutil"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 func TestTabCompletesInRealShells(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/consulexec/consulexec/test/devcluster"
+	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
 )
 
 // A comparison is a command line for both consul-exec and `consul exec`.

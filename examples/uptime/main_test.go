@@ -5,7 +5,7 @@ import (
 
 	"github.com/consulexec/consulexec/examples/internal/exampletest"
 	"github.com/consulexec/consulexec/exectest"
-	"github.com/consulexec/consulexec/test/testenv"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
 func TestMain(m *testing.M) {

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/consulexec/consulexec/test/testenv"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
 // If this variable is set, the test binary prints its Name and exits.

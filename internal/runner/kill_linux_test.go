@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/consulexec/consulexec/test/testenv"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
 // Exit statuses of a command that has died of a signal.

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/consulexec/consulexec/test/testenv"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
 // checkReportsAreTrue waits for jobs whose command creates the file "ran", prints, and

@@ -13,8 +13,8 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec"
-	"github.com/consulexec/consulexec/test/devcluster"
-	"github.com/consulexec/consulexec/test/faults"
+	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
+	"github.com/consulexec/consulexec/internal/testsupport/faults"
 )
 
 // faultRunTimeout ends a run with a fault, since `consul exec` may wait forever.

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/consulexec/consulexec"
-	"github.com/consulexec/consulexec/test/devcluster"
+	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
 )
 
 // A liveWorkload is a command that prints timestamps: Unix nanoseconds, each followed by

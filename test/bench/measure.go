@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/consulexec/consulexec/test/devcluster"
+	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
 )
 
 const (

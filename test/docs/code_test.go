@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/consulexec/consulexec/test/testenv"
-	"github.com/consulexec/consulexec/test/testutil"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 func TestGoCodeInMarkdownCompiles(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
-	"github.com/consulexec/consulexec/test/testutil"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // TestCronJobCostsWhatThePageSays follows the keys of one run through the rows of the page's table.

@@ -14,8 +14,8 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
-	"github.com/consulexec/consulexec/test/testenv"
-	"github.com/consulexec/consulexec/test/testutil"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 const idempotentRunsPage = "docs/idempotent-runs.md"

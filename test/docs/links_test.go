@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/consulexec/consulexec/test/testutil"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 func TestMarkdownLinksResolve(t *testing.T) {

@@ -15,8 +15,8 @@ import (
 	"testing"
 
 	"github.com/consulexec/consulexec/exectest"
-	"github.com/consulexec/consulexec/test/testenv"
-	"github.com/consulexec/consulexec/test/testutil"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // binDir is the directory into which the tests install consul-exec.

@@ -9,7 +9,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
-	"github.com/consulexec/consulexec/test/testutil"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // clientLike has the production guide's code for users of consul/api/v2. This module does not depend

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/consulexec/consulexec/exectest"
-	"github.com/consulexec/consulexec/test/testutil"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 func TestReadmeProgramPrintsWhatReadmeSays(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
-	"github.com/consulexec/consulexec/test/testutil"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 func reconcile(ctx context.Context, client *api.Client, alert func(consulexec.NodeResult)) error {

@@ -17,8 +17,8 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec"
-	"github.com/consulexec/consulexec/test/devcluster"
-	"github.com/consulexec/consulexec/test/testutil"
+	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // agentConnectionLimit is how many connections an agent grants one client address: the

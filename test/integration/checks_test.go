@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/consulexec/consulexec"
-	"github.com/consulexec/consulexec/test/testutil"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // exitAgentGaveUp is the exit status that an agent reports when it can't write a

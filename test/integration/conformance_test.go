@@ -7,7 +7,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
-	"github.com/consulexec/consulexec/test/devcluster"
+	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
 )
 
 // The conformance suite runs on exectest and on real agents. If a test passes on only one

@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"github.com/consulexec/consulexec"
-	"github.com/consulexec/consulexec/test/devcluster"
-	"github.com/consulexec/consulexec/test/faults"
-	"github.com/consulexec/consulexec/test/testutil"
+	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
+	"github.com/consulexec/consulexec/internal/testsupport/faults"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // faultRounds repeats each fault at random moments:

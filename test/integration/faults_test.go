@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"github.com/consulexec/consulexec"
-	"github.com/consulexec/consulexec/test/devcluster"
-	"github.com/consulexec/consulexec/test/faults"
-	"github.com/consulexec/consulexec/test/testutil"
+	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
+	"github.com/consulexec/consulexec/internal/testsupport/faults"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // In each subtest the agent of client-2 is killed or paused. They share a cluster of three

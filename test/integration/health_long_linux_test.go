@@ -18,7 +18,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec"
-	"github.com/consulexec/consulexec/test/devcluster"
+	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
 )
 
 // Parts of the warnings of a run that cannot protect its service.

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/consulexec/consulexec/test/devcluster"
+	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
 )
 
 // A host is a kind of machine, which this one imitates by the way it starts an agent.

@@ -15,7 +15,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/consulexec/consulexec/test/devcluster"
+	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
 )
 
 // testLeftovers checks that after all jobs each host has at most a sweeper, no zombie, and

@@ -16,8 +16,8 @@ import (
 	"time"
 
 	"github.com/consulexec/consulexec"
-	"github.com/consulexec/consulexec/test/devcluster"
-	"github.com/consulexec/consulexec/test/testutil"
+	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // hostPattern chooses hosts by name:

@@ -14,7 +14,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec"
-	"github.com/consulexec/consulexec/test/devcluster"
+	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
 )
 
 // Eight programs get SIGTERM or SIGKILL at random moments of their runs, while a server

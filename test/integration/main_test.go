@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"testing"
 
-	"github.com/consulexec/consulexec/test/testutil"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // maxParallelTests is the default of -parallel. It exceeds the number of processors,

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/consulexec/consulexec"
-	"github.com/consulexec/consulexec/test/devcluster"
+	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
 )
 
 // Each host has a /dev/shm of its own, as separate machines have, and a planted file in it.

@@ -35,7 +35,7 @@ import (
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/internal/recordstore"
-	"github.com/consulexec/consulexec/test/testutil"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 func TestMain(m *testing.M) {

@@ -15,7 +15,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
-	"github.com/consulexec/consulexec/test/testutil"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // printCosts makes TestCosts a measurement. That is no Benchmark, because testing/synctest needs a test.

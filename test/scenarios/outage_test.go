@@ -10,8 +10,8 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
-	"github.com/consulexec/consulexec/test/testenv"
-	"github.com/consulexec/consulexec/test/testutil"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // runWithBrokenConsul runs scenarios in which Consul fails permanently. Node a prints

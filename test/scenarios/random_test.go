@@ -14,7 +14,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
-	"github.com/consulexec/consulexec/test/testenv"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
 // Nodes, options, callers and faults are random. Whatever happens, what the callers

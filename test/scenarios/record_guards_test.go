@@ -11,7 +11,7 @@ import (
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/internal/consul"
-	"github.com/consulexec/consulexec/test/testenv"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
 // The head is valid apart from the name, so no other check can refuse it.

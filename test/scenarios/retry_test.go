@@ -17,8 +17,8 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
-	"github.com/consulexec/consulexec/test/testenv"
-	"github.com/consulexec/consulexec/test/testutil"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // Consul, or a proxy in front of it, gives answers that suggest something untrue.

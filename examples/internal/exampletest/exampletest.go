@@ -20,7 +20,7 @@ import (
 	"time"
 
 	"github.com/consulexec/consulexec/exectest"
-	"github.com/consulexec/consulexec/test/testenv"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
 // runMainVariable makes the test binary run the example in place of the tests.

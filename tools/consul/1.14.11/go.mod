@@ -1,4 +1,4 @@
-// This module builds Consul 1.14.11 for tests and examples; see test/devcluster.
+// This module builds Consul 1.14.11 for tests and examples; see internal/testsupport/devcluster.
 // It adds nothing to the library's own go.mod.
 //
 // Keep the version of Consul pinned. Releases from 1.15 on require modules that

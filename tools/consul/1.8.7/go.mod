@@ -1,4 +1,4 @@
-// This module builds Consul 1.8.7 for tests and examples; see test/devcluster.
+// This module builds Consul 1.8.7 for tests and examples; see internal/testsupport/devcluster.
 // It adds nothing to the library's own go.mod.
 // Consul 1.8.7 is the oldest version that the library supports.
 module github.com/consulexec/consulexec/tools/consul/1.8.7

@@ -19,7 +19,7 @@ import (
 	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/internal/recordstore"
-	"github.com/consulexec/consulexec/test/testenv"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
 // The tests of this package call App.Run directly, mostly in a synctest bubble, where

@@ -2,8 +2,6 @@
 // real agents. Start with [Recorder], which runs a command and checks what every run
 // promises. The package also has commands for the nodes of exectest, and [Main], which
 // finds leaked goroutines.
-//
-// This package is not part of the public API, and may change at any time.
 package testutil
 
 import (
@@ -17,7 +15,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/internal/nodes"
-	"github.com/consulexec/consulexec/test/testenv"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
 // leakTimeout is how long goroutines may take to end after the last test. It is long

@@ -12,7 +12,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/consulexec/consulexec/test/devcluster"
+	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
 )
 
 // RecoveryTimeout is an argument for WithRecovery that outlasts the restart of an agent

@@ -1,7 +1,5 @@
 // Package testenv makes tests independent of the machine on which they run. It imports
 // nothing of this module, so that the tests of every package can use it.
-//
-// This package is not part of the public API, and may change at any time.
 package testenv
 
 import (
