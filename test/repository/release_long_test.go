@@ -1,13 +1,15 @@
 //go:build long
 
-package consulexec_test
+package repository
 
 import (
-	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // releaseSetup is a shell script that commits the working tree in $1 to a new repository,
@@ -47,7 +49,7 @@ const releaseCheck = `
 func TestRelease(t *testing.T) {
 	t.Parallel()
 
-	repository, err := os.Getwd()
+	repository, err := filepath.Abs(testutil.RepositoryRoot)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -73,7 +75,7 @@ func TestRelease(t *testing.T) {
 func documentedReleaseSteps(t *testing.T, version string) string {
 	t.Helper()
 
-	_, section, _ := strings.Cut(readFile(t, "docs/maintaining.md"), "\n## Release\n")
+	_, section, _ := strings.Cut(testutil.ReadDoc(t, "docs/maintaining.md"), "\n## Release\n")
 	shellBlock := regexp.MustCompile("(?ms)^ *```sh$(.*?)^ *```$")
 
 	var steps strings.Builder

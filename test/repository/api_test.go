@@ -1,4 +1,4 @@
-package consulexec_test
+package repository
 
 import (
 	"flag"
@@ -8,11 +8,12 @@ import (
 	"go/printer"
 	"go/token"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // apiFile lists the declarations that other programs compile against.
@@ -23,23 +24,34 @@ var update = flag.Bool("update", false, "write the public declarations to "+apiF
 func TestAPIMatchesListing(t *testing.T) {
 	got := listAPI(t, ".") + listAPI(t, "exectest")
 	if *update {
-		if err := os.WriteFile(apiFile, []byte(got), 0o600); err != nil {
+		path := filepath.Join(testutil.RepositoryRoot, apiFile)
+		if err := os.WriteFile(path, []byte(got), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
 
-	want := readFile(t, apiFile)
+	want := testutil.ReadDoc(t, apiFile)
 	if got == want {
 		return
 	}
 
 	t.Errorf("The public declarations differ from %s. "+
-		"If that is intended, run go test -run TestAPI -update . and commit the file.", apiFile)
+		"If that is intended, run go test ./test/repository -update and commit the file.", apiFile)
 	for _, line := range linesOnlyIn(want, got) {
 		t.Log("removed:", line)
 	}
 	for _, line := range linesOnlyIn(got, want) {
 		t.Log("added:  ", line)
+	}
+}
+
+// The documentation of an alias shows neither its fields nor its methods.
+func TestPublicTypesAreNotAliases(t *testing.T) {
+	for _, typ := range parsePackage(t, ".").Types {
+		spec := typ.Decl.Specs[0].(*ast.TypeSpec)
+		if spec.Assign.IsValid() {
+			t.Errorf("%s is an alias, want a type that the root declares", typ.Name)
+		}
 	}
 }
 
@@ -76,7 +88,7 @@ func listAPI(t *testing.T, dir string) string {
 func parsePackage(t *testing.T, dir string) *doc.Package {
 	t.Helper()
 
-	paths, err := filepath.Glob(filepath.Join(dir, "*.go"))
+	paths, err := filepath.Glob(filepath.Join(testutil.RepositoryRoot, dir, "*.go"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -144,30 +156,4 @@ func stripDetails(decl ast.Decl) {
 		}
 		return true
 	})
-}
-
-func TestPublicPackagesDoNotImportTestHelpers(t *testing.T) {
-	out, err := exec.CommandContext(t.Context(), "go", "list", "-deps", ".", "./exectest").Output()
-	if err != nil {
-		t.Fatalf("go list: %v", err)
-	}
-	dependencies := string(out)
-
-	// Without this, an empty list would pass.
-	if !strings.Contains(dependencies, "/internal/nodes") {
-		t.Fatalf("got these dependencies, want internal/nodes among them:\n%s", dependencies)
-	}
-	if strings.Contains(dependencies, "/internal/testsupport/") {
-		t.Errorf("got these dependencies, want none below testsupport:\n%s", dependencies)
-	}
-}
-
-func readFile(t *testing.T, path string) string {
-	t.Helper()
-
-	content, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return string(content)
 }

@@ -1,0 +1,185 @@
+package repository
+
+import (
+	"go/ast"
+	"go/importer"
+	"go/types"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// The compiler refuses only cycles of packages. It even lets the program import internal packages,
+// because the path of its module begins with that of the library.
+
+// layers are rows of names, from the top down. Each name may use only those of lower rows.
+// docs/design.md shows the same rows.
+type layers [][]string
+
+// rootFiles has the source files of the root package.
+var rootFiles = layers{
+	{"doc.go", "json.go"},
+	{"status.go", "plan.go"},
+	{"protocol.go"},
+	{"exec.go"},
+	{"session.go"},
+	{"callbacks.go"},
+	{"options.go"},
+	{"events.go"},
+	{"result.go"},
+	{"errors.go"},
+}
+
+// internalPackages has the packages below internal, except for testsupport.
+var internalPackages = layers{
+	{"engine"},
+	{"recordsync"},
+	{"runsession", "targets"},
+	{"catalog", "eventqueue", "fence", "reader", "recordstore"},
+	{"consul"},
+	{"explain"},
+	{"settings"},
+	{"nodes", "wire"},
+	{"keys", "lines", "logging", "optionname", "process", "runner", "typo"},
+}
+
+// rowOf returns the row of a name, or -1.
+func (l layers) rowOf(name string) int {
+	return slices.IndexFunc(l, func(row []string) bool { return slices.Contains(row, name) })
+}
+
+// isBelow reports whether name is in a lower row than other. A name without a row is below none.
+func (l layers) isBelow(name, other string) bool {
+	return l.rowOf(name) > l.rowOf(other)
+}
+
+// checkNames checks that the layers have exactly the names that were found.
+func (l layers) checkNames(t *testing.T, found []string) {
+	t.Helper()
+
+	for _, name := range found {
+		if l.rowOf(name) < 0 {
+			t.Errorf("%s is in no layer, want it in one", name)
+		}
+	}
+	for _, name := range slices.Concat(l...) {
+		if !slices.Contains(found, name) {
+			t.Errorf("%s is in a layer, but does not exist", name)
+		}
+	}
+}
+
+func TestRootFilesUseOnlyLowerLayers(t *testing.T) {
+	var names []string
+	var files []*ast.File
+	for _, file := range shippedFiles(t) {
+		if file.dir == "." {
+			names = append(names, file.path)
+			files = append(files, file.syntax)
+		}
+	}
+	rootFiles.checkNames(t, names)
+
+	config := types.Config{Importer: importer.ForCompiler(positions, "gc", compiledDependencies(t))}
+	info := types.Info{Uses: make(map[*ast.Ident]types.Object)}
+	root, err := config.Check(module, positions, files, &info)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for ident, object := range info.Uses {
+		if object.Pkg() != root {
+			continue
+		}
+		user := filepath.Base(positions.File(ident.Pos()).Name())
+		owner := filepath.Base(positions.File(object.Pos()).Name())
+		if owner != user && !rootFiles.isBelow(owner, user) {
+			t.Errorf("%s uses %s of %s, want only files of lower layers", user, ident.Name, owner)
+		}
+	}
+}
+
+// compiledDependencies finds the export data of the packages that the root depends on.
+func compiledDependencies(t *testing.T) importer.Lookup {
+	t.Helper()
+
+	const format = "{{.ImportPath}} {{.Export}}"
+	list := exec.CommandContext(t.Context(), "go", "list", "-deps", "-export", "-f", format, module)
+	list.Stderr = t.Output()
+	out, err := list.Output()
+	if err != nil {
+		t.Fatalf("go list: %v", err)
+	}
+
+	files := make(map[string]string)
+	for line := range strings.Lines(string(out)) {
+		path, file, _ := strings.Cut(strings.TrimSpace(line), " ")
+		files[path] = file
+	}
+	return func(path string) (io.ReadCloser, error) { return os.Open(files[path]) }
+}
+
+// The root is in no layer, so this also keeps the public types out of the internal packages.
+func TestInternalPackagesImportOnlyLowerLayers(t *testing.T) {
+	var names []string
+	for _, file := range shippedFiles(t) {
+		if !isWithin(file.dir, "internal") {
+			continue
+		}
+		name := strings.TrimPrefix(file.dir, "internal/")
+		names = append(names, name)
+
+		for _, dir := range file.importedDirs() {
+			if !internalPackages.isBelow(strings.TrimPrefix(dir, "internal/"), name) {
+				t.Errorf("%s imports %q, want only internal packages of lower layers", file.path, dir)
+			}
+		}
+	}
+	internalPackages.checkNames(t, slices.Compact(names))
+}
+
+func TestPackagesBelowConsulImportNoClient(t *testing.T) {
+	const consulAPI = "github.com/hashicorp/consul/api"
+	clients := []string{"net", "net/http", consulAPI}
+
+	for _, file := range shippedFiles(t) {
+		name := strings.TrimPrefix(file.dir, "internal/")
+		if !internalPackages.isBelow(name, "consul") {
+			continue
+		}
+
+		for _, imported := range file.imports() {
+			isForUserEvent := name == "wire" && imported == consulAPI
+			if slices.Contains(clients, imported) && !isForUserEvent {
+				t.Errorf("%s imports %q, want no requests below package consul", file.path, imported)
+			}
+		}
+	}
+}
+
+func TestProgramsUseOnlyThePublicAPI(t *testing.T) {
+	for _, file := range shippedFiles(t) {
+		if !isWithin(file.dir, "cmd", "examples") {
+			continue
+		}
+		for _, dir := range file.importedDirs() {
+			if isWithin(dir, "internal") {
+				t.Errorf("%s imports %q, want no internal package of the library", file.path, dir)
+			}
+		}
+	}
+}
+
+func TestOnlyTestsImportTheirHelpers(t *testing.T) {
+	for _, file := range shippedFiles(t) {
+		for _, dir := range file.importedDirs() {
+			if isWithin(dir, testDirs...) {
+				t.Errorf("%s imports %q, which is only for tests and benchmarks", file.path, dir)
+			}
+		}
+	}
+}
