@@ -1,4 +1,4 @@
-package consulexec_test
+package consulexec
 
 import (
 	"context"
@@ -10,14 +10,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
 )
 
-func newJob(t *testing.T, command string, options ...consulexec.Option) consulexec.Job {
+func newJob(t *testing.T, command string, options ...Option) Job {
 	t.Helper()
 
-	e, err := consulexec.New(command, options...)
+	e, err := New(command, options...)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -33,7 +32,7 @@ func TestJobOfAPlainCommandHasNoRunner(t *testing.T) {
 
 func TestJobHasTheRunnerButNoSecrets(t *testing.T) {
 	job := newJob(t, "deploy",
-		consulexec.WithEnv(map[string]string{"TOKEN": "hunter2"}), consulexec.WithStdin([]byte("hunter2")))
+		WithEnv(map[string]string{"TOKEN": "hunter2"}), WithStdin([]byte("hunter2")))
 
 	text := fmt.Sprintf("%s %s %s", job.Command, job.Args, job.Script)
 	for part, want := range map[string]bool{"deploy": true, "setsid": true, "TOKEN": true, "hunter2": false} {
@@ -44,7 +43,7 @@ func TestJobHasTheRunnerButNoSecrets(t *testing.T) {
 }
 
 func TestScriptIsInNeitherCommandNorArguments(t *testing.T) {
-	job := newJob(t, "echo hunter2", consulexec.WithScript(), consulexec.WithReason("test"))
+	job := newJob(t, "echo hunter2", WithScript(), WithReason("test"))
 
 	if visible := fmt.Sprint(job.Command, job.Args); strings.Contains(visible, "hunter2") {
 		t.Errorf("got the command and arguments %.300q, want them without the script, "+
@@ -63,8 +62,8 @@ func TestScriptedNodeGetsAScriptAsItsCommand(t *testing.T) {
 	srv := exectest.NewServer(exectest.Node("a", exectest.Run(echoJob)))
 	defer srv.Close()
 
-	result, err := consulexec.Run(t.Context(), "echo $1",
-		consulexec.WithClient(srv.Client()), consulexec.WithScript(), consulexec.WithArgs("x"))
+	result, err := Run(t.Context(), "echo $1",
+		WithClient(srv.Client()), WithScript(), WithArgs("x"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -90,13 +89,56 @@ func TestScriptRunsInTheShellThatConsulExecUses(t *testing.T) {
 			srv := exectest.NewServer()
 			defer srv.Close()
 
-			result, err := consulexec.Run(t.Context(), "echo sh",
-				consulexec.WithClient(srv.Client()), consulexec.WithScript())
+			result, err := Run(t.Context(), "echo sh",
+				WithClient(srv.Client()), WithScript())
 			if err != nil {
 				t.Fatal(err)
 			}
 			if got := string(result.Nodes[0].Output); got != want {
 				t.Errorf("output %q, want %q", got, want)
+			}
+		})
+	}
+}
+
+func TestNewRejectsInvalidPrefix(t *testing.T) {
+	checkInvalidOptions(t, []invalidOption{
+		{name: "empty prefix", option: WithPrefix(""), want: `WithPrefix(""): is empty`},
+		{
+			name:   "prefix is not clean",
+			option: WithPrefix("a/../../b"),
+			want:   `WithPrefix("a/../../b"): is not a clean path`,
+		},
+	})
+}
+
+func TestCheckPrefixAcceptsOnlyUsablePaths(t *testing.T) {
+	const maxLen = 197 // what is left of the event's payload
+
+	tests := []struct {
+		name     string
+		prefixes []string
+		wantErr  bool
+	}{
+		{name: "ordinary", prefixes: []string{"_rexec", "ops/exec"}},
+		{name: "unusual characters", prefixes: []string{"a b", "é", "..a"}},
+		{name: "harmless escapes", prefixes: []string{"a%2Fb", "%2e"}},
+		{name: "longest", prefixes: []string{strings.Repeat("p", maxLen)}},
+
+		{name: "empty", prefixes: []string{""}, wantErr: true},
+		{name: "absolute", prefixes: []string{"/", "/a"}, wantErr: true},
+		{name: "not clean", prefixes: []string{"a/", "a//b", "a/../b", "a/./b"}, wantErr: true},
+		{name: "no folder of its own", prefixes: []string{".", "..", "../a", "a/../../b"}, wantErr: true},
+		{name: "forbidden characters", prefixes: []string{"\xff", "a\x00b", "a\nb", " a"}, wantErr: true},
+		{name: "forbidden escapes", prefixes: []string{"a%20b", "%2e%2e/a"}, wantErr: true},
+		{name: "too long", prefixes: []string{strings.Repeat("p", maxLen+1)}, wantErr: true},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			for _, prefix := range test.prefixes {
+				if err := checkPrefix(prefix); (err != nil) != test.wantErr {
+					t.Errorf("checkPrefix(%q) = %v, want an error: %t", prefix, err, test.wantErr)
+				}
 			}
 		})
 	}
