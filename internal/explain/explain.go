@@ -49,6 +49,15 @@ func WithSimilarName(problem, name string, known []string) string {
 	return problem + ": did you mean " + similar + "?"
 }
 
+// listed returns a text for each item.
+func listed[T any](items []T, describe func(T) string) []string {
+	var texts []string
+	for _, item := range items {
+		texts = append(texts, describe(item))
+	}
+	return texts
+}
+
 // JoinWithin joins texts about nodes. It lists the first one, and as many others as fit
 // into about maxBytes, and then says how many it has omitted.
 func JoinWithin(texts []string, maxBytes int) string {
