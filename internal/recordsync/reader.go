@@ -2,7 +2,6 @@ package recordsync
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 
@@ -11,7 +10,6 @@ import (
 	"github.com/consulexec/consulexec/internal/explain"
 	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/internal/optionname"
-	"github.com/consulexec/consulexec/internal/recordstore"
 	"github.com/consulexec/consulexec/internal/runner"
 	"github.com/consulexec/consulexec/internal/runsession"
 	"github.com/consulexec/consulexec/internal/settings"
@@ -77,14 +75,4 @@ func (r *Reader) Expect() {
 	if r.record.IsLocked() {
 		r.nodes.LeaveToOtherCall()
 	}
-}
-
-// ExplainUnknownID adds to recordstore.ErrUnknown where the ID was looked for. It returns other
-// errors as they are.
-func ExplainUnknownID(cfg *settings.Settings, err error) error {
-	if !errors.Is(err, recordstore.ErrUnknown) {
-		return err
-	}
-	client := consul.Client{Datacenter: cfg.Datacenter}
-	return fmt.Errorf("%w: %q, under the prefix %q%s", err, cfg.ID, cfg.Prefix, client.InDatacenter())
 }

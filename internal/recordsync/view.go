@@ -2,8 +2,6 @@ package recordsync
 
 import (
 	"cmp"
-	"fmt"
-	"time"
 
 	"github.com/consulexec/consulexec/internal/catalog"
 	"github.com/consulexec/consulexec/internal/consul"
@@ -59,17 +57,6 @@ func (v *view) Started() []string { return v.record.AckedNames() }
 
 // IsStopped reports whether the call has seen that Stop was called for the ID.
 func (v *view) IsStopped() bool { return v.record.StoppedBy != nil }
-
-// StoppedError returns the error of a call whose ID is stopped. It says by whom, and why.
-func (v *view) StoppedError() error {
-	mark := v.record.StoppedBy
-	at := mark.At.Local().Format(time.DateTime)
-	err := fmt.Errorf("%w by %s at %s", recordstore.ErrStopped, mark.User, at)
-	if mark.Reason != "" {
-		return fmt.Errorf("%w (%s)", err, mark.Reason)
-	}
-	return err
-}
 
 // isExcluded reports whether the call writes off the node with exactly this name.
 func (v *view) isExcluded(name string) bool {
