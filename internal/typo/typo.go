@@ -65,7 +65,7 @@ func (d Dictionary) Closest(name string) string {
 	candidates = slices.DeleteFunc(slices.Clone(candidates), func(e entry) bool {
 		return !isTypo(typed.letters, e.letters)
 	})
-	candidates = closest(candidates, func(e entry) int { return Distance(typed.letters, e.letters) })
+	candidates = closest(candidates, func(e entry) int { return countTypos(typed.letters, e.letters) })
 
 	// Among equal hosts, the domain and the punctuation decide.
 	isOtherHost := func(e entry) bool { return e.letters != candidates[0].letters }
@@ -74,7 +74,7 @@ func (d Dictionary) Closest(name string) string {
 	}
 	if len(candidates) > 1 {
 		candidates = slices.DeleteFunc(candidates, func(e entry) bool {
-			return Distance(strings.ToLower(name), strings.ToLower(e.name)) > 1
+			return countTypos(strings.ToLower(name), strings.ToLower(e.name)) > 1
 		})
 	}
 
@@ -110,18 +110,18 @@ func isTypo(typed, meant string) bool {
 	case length-min(len(typed), len(meant)) > 2:
 		return false // this only saves time
 	case length >= twoTypos:
-		return Distance(typed, meant) <= 2
+		return countTypos(typed, meant) <= 2
 	case length >= oneTypo:
-		return Distance(typed, meant) <= 1
+		return countTypos(typed, meant) <= 1
 	default:
 		isSwapped := len(typed) == 2 && meant == typed[1:]+typed[:1]
 		return typed == meant || isSwapped
 	}
 }
 
-// Distance returns how many typos lie between two words. A typo is a byte that is missing, added,
+// countTypos returns how many typos lie between two words. A typo is a byte that is missing, added,
 // wrong, or swapped with the next one.
-func Distance(a, b string) int {
+func countTypos(a, b string) int {
 	// rows[i][j] is the distance between a[:i] and b[:j].
 	rows := make([][]int, len(a)+1)
 	for i := range rows {

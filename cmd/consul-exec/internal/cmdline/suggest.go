@@ -69,7 +69,7 @@ func (p *parser) similarFlag(name string) string {
 	var closest, containing string
 	closestDistance := min(maxTypos, len(name)/2) + 1
 	p.flags.VisitAll(func(f *flag.Flag) {
-		if distance := typos(name, f.Name); distance < closestDistance {
+		if distance := countTypos(name, f.Name); distance < closestDistance {
 			closest = "-" + f.Name
 			closestDistance = distance
 		}
@@ -84,9 +84,9 @@ func (p *parser) similarFlag(name string) string {
 	return containing
 }
 
-// typos returns how many typos lie between two words. A typo is a byte that is missing, added,
+// countTypos returns how many typos lie between two words. A typo is a byte that is missing, added,
 // wrong, or swapped with the next one.
-func typos(a, b string) int {
+func countTypos(a, b string) int {
 	// rows[i][j] is the distance between a[:i] and b[:j].
 	rows := make([][]int, len(a)+1)
 	for i := range rows {
