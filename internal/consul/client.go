@@ -5,7 +5,7 @@
 // Start with [Client.Do], which every request goes through. The other files are:
 //
 //   - errors.go classifies failures, and advice.go says which setting to change.
-//   - session.go creates, renews and destroys sessions.
+//   - session.go creates, renews and destroys one session. Package runsession keeps that of a run.
 //   - txn.go makes transactions.
 //   - clock.go has the clock that stops while Consul is slow or unreachable.
 //   - connect.go, pool.go and limiter.go have what the runs of a process share.

@@ -1,5 +1,15 @@
-// Package explain words what has happened to nodes and to runs. It does no I/O, and nothing depends on
-// its wording.
+// Package explain has the words for what has happened to nodes and to runs. It does no I/O, and no
+// decision depends on its texts.
+//
+//   - node.go words what went wrong on one node: its reasons, or a failing health check.
+//   - summary.go sums up the nodes for the error of a run, as in "2 of 8 nodes failed".
+//   - run.go words the problems of a run as a whole, such as a limit that has halted it.
+//   - safeguards.go says why the record of an ID refuses a call that leaves out a safeguard.
+//
+// The root makes public errors of these texts. Its result.go puts a node's state or exit status in front.
+//
+// Other errors get their words where they arise: an invalid option in the root or in package settings, a
+// failed request in consul, an empty selection in targets, and an unusable ID in recordstore and recordsync.
 package explain
 
 import (

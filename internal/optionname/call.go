@@ -24,7 +24,8 @@ func (s Style) Call(call Call) string {
 	return s.Option(call.Name, call.Args...)
 }
 
-// An Error is a problem with an option. Callers get it as a consulexec.OptionError.
+// An Error is a problem with an option. Callers get it as a consulexec.OptionError, but only if it
+// reaches the root without being wrapped.
 type Error struct {
 	Call Call // with its Text
 	Err  error

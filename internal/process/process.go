@@ -1,4 +1,5 @@
-// Package process says who makes a call, and whether the process that a session is named after has crashed.
+// Package process identifies the calling process by its user, host and PID, for records, logs and the names
+// of sessions. From such a name it can also tell that an earlier caller on this machine has crashed.
 package process
 
 import (

@@ -1,5 +1,8 @@
-// Package runsession keeps a run in a Consul session: it creates one, renews it, replaces it after an outage,
-// and leaves nothing of it behind. It knows nothing of the state of nodes.
+// Package runsession owns the current Consul session of a run, and the goroutines that work under it. Its
+// [Manager] opens the session, keeps it alive, replaces it after a wait or an outage, and leaves nothing
+// of it behind. It knows nothing of the state of nodes.
+//
+// The requests that create, renew and destroy a single session are in package consul.
 package runsession
 
 import (

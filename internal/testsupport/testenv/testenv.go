@@ -1,5 +1,6 @@
-// Package testenv makes tests independent of the machine on which they run. It imports
-// nothing of this module, so that the tests of every package can use it.
+// Package testenv makes tests independent of the machine on which they run, and says which tests
+// are left out of a quick run. It imports nothing of this module, so that the tests of every package can
+// use it.
 package testenv
 
 import (
