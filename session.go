@@ -8,9 +8,9 @@ import (
 
 	"github.com/hashicorp/consul/api"
 
+	"github.com/consulexec/consulexec/internal/caller"
 	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/logging"
-	"github.com/consulexec/consulexec/internal/process"
 	"github.com/consulexec/consulexec/internal/runsession"
 )
 
@@ -90,7 +90,7 @@ func (c *config) openSessions(ctx context.Context, uuid string) (*runsession.Man
 		Prefix:     c.Prefix,
 
 		// By the name, a later call on this machine can tell that this one has crashed.
-		Name: uuid + " by " + process.Name(),
+		Name: uuid + " by " + caller.Name(),
 
 		// Even without WithRecovery, a session outlives an outage of this length.
 		OutageLimit: max(c.Recovery, consul.SessionLifetime),

@@ -12,7 +12,7 @@ import (
 
 	"github.com/hashicorp/consul/api"
 
-	"github.com/consulexec/consulexec/internal/process"
+	"github.com/consulexec/consulexec/internal/caller"
 )
 
 const (
@@ -66,7 +66,7 @@ type Session struct {
 // session is bound to a server.
 func CreateSession(ctx context.Context, c *Client, name string, keepKeys bool) (*Session, error) {
 	spec := sessionSpec{
-		name:     process.SessionPrefix + name,
+		name:     caller.SessionPrefix + name,
 		behavior: api.SessionBehaviorDelete,
 		ttl:      SessionTTL,
 		// Locks need no delay: once the session is gone, no agent can start the job.
@@ -84,7 +84,7 @@ func CreateSession(ctx context.Context, c *Client, name string, keepKeys bool) (
 // has this TTL, and deletes its keys.
 func CreateMarkSession(ctx context.Context, c *Client, name string, ttl time.Duration) (*Session, error) {
 	return createBound(ctx, c, sessionSpec{
-		name:      process.SessionPrefix + name,
+		name:      caller.SessionPrefix + name,
 		behavior:  api.SessionBehaviorDelete,
 		ttl:       ttl,
 		lockDelay: time.Millisecond,

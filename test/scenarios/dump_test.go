@@ -16,7 +16,7 @@ import (
 
 	"github.com/hashicorp/consul/api"
 
-	"github.com/consulexec/consulexec/internal/process"
+	"github.com/consulexec/consulexec/internal/caller"
 	"github.com/consulexec/consulexec/internal/recordstore"
 )
 
@@ -52,7 +52,7 @@ const (
 )
 
 var (
-	userPattern = regexp.MustCompile(`"[^"@]*@` + regexp.QuoteMeta(process.Hostname()))
+	userPattern = regexp.MustCompile(`"[^"@]*@` + regexp.QuoteMeta(caller.Hostname()))
 	uuidPattern = regexp.MustCompile(`[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}`)
 )
 
@@ -86,7 +86,7 @@ func (c *cluster) takeDump() dump {
 	sessions, _, err := c.Client().Session().List(nil)
 	must(c.t, err)
 	for _, s := range sessions {
-		name := strings.Replace(s.Name, process.Name(), dumpProcess, 1)
+		name := strings.Replace(s.Name, caller.Name(), dumpProcess, 1)
 		d.Sessions = append(d.Sessions, dumpedSession{ID: s.ID, Name: name, Behavior: s.Behavior, TTL: s.TTL})
 	}
 

@@ -1,6 +1,6 @@
-// Package process identifies the calling process by its user, host and PID, for records, logs and the names
+// Package caller identifies the calling process by its user, host and PID, for records, logs and the names
 // of sessions. From such a name it can also tell that an earlier caller on this machine has crashed.
-package process
+package caller
 
 import (
 	"cmp"
