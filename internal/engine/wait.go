@@ -35,7 +35,7 @@ func (r *Run) askGate() error {
 	}
 	if gateErr != nil {
 		if r.recorder != nil {
-			r.recorder.AfterRefusal(r.ctx)
+			r.recorder.AfterGateError(r.ctx)
 		}
 		r.veto = fmt.Errorf("%s: %w", r.cfg.Style.Option("WithGate"), gateErr)
 		return r.veto

@@ -61,9 +61,9 @@ func (s *Set) reportEnded(n *Node) {
 	s.report(Report{Kind: Ended, Node: n})
 }
 
-// Changed returns the nodes whose phase or outcome has changed since its last call, and those that
+// TakeChanged returns the nodes whose phase or outcome has changed since its last call, and those that
 // were removed, which are no longer selected. An idempotent run saves them in its record.
-func (s *Set) Changed() []*Node {
+func (s *Set) TakeChanged() []*Node {
 	changed := s.changed
 	s.changed = nil
 	for _, n := range changed {

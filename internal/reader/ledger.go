@@ -181,10 +181,10 @@ func (l *ledger) deletable(entries []*entry) []*entry {
 	return deletable
 }
 
-// record marks entries as read, and returns the records to deliver. The entries have
+// markRead marks entries as read, and returns the messages to deliver. The entries have
 // their values, and come in order from a listing with the given index.
-func (l *ledger) record(entries []*entry, listingIndex uint64, now time.Time) []Record {
-	var records []Record
+func (l *ledger) markRead(entries []*entry, listingIndex uint64, now time.Time) []Message {
+	var messages []Message
 	for _, e := range entries {
 		// A value can be newer than the listing of its key. The listing may then lack
 		// what the node wrote before the value: output, if a second copy of the job
@@ -203,9 +203,9 @@ func (l *ledger) record(entries []*entry, listingIndex uint64, now time.Time) []
 			continue
 		}
 
-		records = l.appendRecords(records, e)
+		messages = l.appendMessages(messages, e)
 	}
-	return records
+	return messages
 }
 
 // isFence reports whether e, which has its value, is an ack that the run has locked.
@@ -213,9 +213,9 @@ func (l *ledger) isFence(e *entry) bool {
 	return e.key.Kind == keys.Ack && l.fenceSession != "" && e.pair.Session == l.fenceSession
 }
 
-// appendRecords advances the stream of e, which an agent has written, and appends what
-// is new to records.
-func (l *ledger) appendRecords(records []Record, e *entry) []Record {
+// appendMessages advances the stream of e, which an agent has written, and appends what
+// is new to messages.
+func (l *ledger) appendMessages(messages []Message, e *entry) []Message {
 	p := l.streams[e.stream()]
 	if p == nil {
 		// The first key of a stream is its ack, or implies it.
@@ -223,12 +223,12 @@ func (l *ledger) appendRecords(records []Record, e *entry) []Record {
 		l.streams[e.stream()] = p
 		l.streamBytes += streamOverhead + len(e.name)
 		ack := keys.Key{Dispatch: e.key.Dispatch, Node: e.key.Node, Kind: keys.Ack}
-		records = append(records, Record{Key: ack})
+		messages = append(messages, Message{Key: ack})
 	}
 
 	switch e.key.Kind {
 	case keys.Ack:
-		return records
+		return messages
 
 	case keys.Output:
 		if e.key.Chunk > p.nextChunk {
@@ -243,14 +243,14 @@ func (l *ledger) appendRecords(records []Record, e *entry) []Record {
 		// first copy will overwrite. So the key is read again with every listing, but
 		// delivered only when it has changed.
 		if p.exitIndex != 0 && e.pair.ModifyIndex == p.exitIndex {
-			return records
+			return messages
 		}
 		mayBeOverwritten := l.hasRunner && string(e.pair.Value) == "-1"
 		p.exited = !mayBeOverwritten
 		p.exitIndex = e.pair.ModifyIndex
 	}
 
-	return append(records, Record{Key: e.key, Value: e.pair.Value, Incomplete: p.hasGap})
+	return append(messages, Message{Key: e.key, Value: e.pair.Value, Incomplete: p.hasGap})
 }
 
 // addForeign remembers a key that does not belong to the run. The first time, it logs

@@ -75,11 +75,11 @@ func checkLog(t *testing.T, log *bytes.Buffer, messages ...string) {
 
 // A ledgerStep is a listing with one key, and what the ledger should make of it.
 type ledgerStep struct {
-	name        string
-	key         string
-	pair        *api.KVPair
-	wantSkipped bool        // whether the value is not even read
-	wantRecords []keys.Kind // if it is read
+	name         string
+	key          string
+	pair         *api.KVPair
+	wantSkipped  bool        // whether the value is not even read
+	wantMessages []keys.Kind // if it is read
 }
 
 // runSteps gives the ledger one listing after another. They are so far apart that
@@ -101,11 +101,11 @@ func runSteps(t *testing.T, l *ledger, steps []ledgerStep) {
 		}
 
 		var got []keys.Kind
-		for _, record := range l.record([]*entry{e}, testIndex, now) {
-			got = append(got, record.Key.Kind)
+		for _, message := range l.markRead([]*entry{e}, testIndex, now) {
+			got = append(got, message.Key.Kind)
 		}
-		if !slices.Equal(got, step.wantRecords) {
-			t.Errorf("%s: got the records %v, want %v", step.name, got, step.wantRecords)
+		if !slices.Equal(got, step.wantMessages) {
+			t.Errorf("%s: got the messages %v, want %v", step.name, got, step.wantMessages)
 		}
 	}
 }
@@ -118,12 +118,12 @@ func TestLedgerDeliversEachKeyOfAgentOnce(t *testing.T) {
 
 	runSteps(t, l, []ledgerStep{
 		{name: "ack under another session", key: "a/ack", pair: &api.KVPair{Session: "another"}},
-		{name: "ack", key: "a/ack", pair: byAgent(""), wantRecords: ack},
+		{name: "ack", key: "a/ack", pair: byAgent(""), wantMessages: ack},
 		{name: "ack again", key: "a/ack", pair: byAgent(""), wantSkipped: true},
 
-		{name: "chunk", key: "a/out/00000", pair: byAgent("x"), wantRecords: output},
+		{name: "chunk", key: "a/out/00000", pair: byAgent("x"), wantMessages: output},
 		{name: "chunk again", key: "a/out/00000", pair: byAgent("x"), wantSkipped: true},
-		{name: "chunk after a gap", key: "a/out/00002", pair: byAgent("x"), wantRecords: output},
+		{name: "chunk after a gap", key: "a/out/00002", pair: byAgent("x"), wantMessages: output},
 		{name: "chunk that is too late", key: "a/out/00001", pair: byAgent("x"), wantSkipped: true},
 
 		{name: "exit without a session", key: "a/exit", pair: new(api.KVPair)},
@@ -132,15 +132,15 @@ func TestLedgerDeliversEachKeyOfAgentOnce(t *testing.T) {
 			key:  "a/exit",
 			pair: &api.KVPair{Session: testSession, ModifyIndex: testIndex + 1},
 		},
-		{name: "exit", key: "a/exit", pair: byAgent("0"), wantRecords: exit},
+		{name: "exit", key: "a/exit", pair: byAgent("0"), wantMessages: exit},
 		{name: "exit again", key: "a/exit", pair: byAgent("0"), wantSkipped: true},
 		{name: "chunk after the exit", key: "a/out/00003", pair: byAgent("x"), wantSkipped: true},
 
 		{
-			name:        "exit that implies the ack",
-			key:         "b/exit",
-			pair:        byAgent("0"),
-			wantRecords: []keys.Kind{keys.Ack, keys.Exit},
+			name:         "exit that implies the ack",
+			key:          "b/exit",
+			pair:         byAgent("0"),
+			wantMessages: []keys.Kind{keys.Ack, keys.Exit},
 		},
 	})
 
@@ -156,12 +156,12 @@ func TestLedgerRereadsExitOfSecondCopyUnderRunner(t *testing.T) {
 	l.hasRunner = true
 
 	runSteps(t, l, []ledgerStep{
-		{name: "ack", key: "a/ack", pair: byAgent(""), wantRecords: []keys.Kind{keys.Ack}},
-		{name: "exit of the second copy", key: "a/exit", pair: exitAt(5, "-1"), wantRecords: exit},
+		{name: "ack", key: "a/ack", pair: byAgent(""), wantMessages: []keys.Kind{keys.Ack}},
+		{name: "exit of the second copy", key: "a/exit", pair: exitAt(5, "-1"), wantMessages: exit},
 		{name: "the same exit", key: "a/exit", pair: exitAt(5, "-1")},
-		{name: "exit of the first copy", key: "a/exit", pair: exitAt(6, "0"), wantRecords: exit},
+		{name: "exit of the first copy", key: "a/exit", pair: exitAt(6, "0"), wantMessages: exit},
 		{name: "the final exit again", key: "a/exit", pair: exitAt(6, "0"), wantSkipped: true},
-		{name: "late chunk", key: "a/out/00000", pair: byAgent("x"), wantRecords: []keys.Kind{keys.Output}},
+		{name: "late chunk", key: "a/out/00000", pair: byAgent("x"), wantMessages: []keys.Kind{keys.Output}},
 	})
 
 	checkLog(t, log)
@@ -190,13 +190,13 @@ func TestUnreadKeysComeInWriteOrder(t *testing.T) {
 	checkEntries(t, "unread keys", unread, "a/out/fffff", "a/out/100000", "a/exit", "b/ack")
 	checkLog(t, log, "unknown key")
 
-	l.record(unread, testIndex, now)
-	checkEntries(t, "unread keys after they were recorded", l.unread(entries, now))
+	l.markRead(unread, testIndex, now)
+	checkEntries(t, "unread keys after they were read", l.unread(entries, now))
 }
 
 func TestOnlyDeliveredKeysAreDeletable(t *testing.T) {
 	l, _ := newTestLedger()
-	l.record(agentEntries("a/ack", "a/out/00000"), testIndex, time.Now())
+	l.markRead(agentEntries("a/ack", "a/out/00000"), testIndex, time.Now())
 	entries := agentEntries("a/ack", "a/exit", "a/out/00000", "a/out/00001", "b/ack", "job")
 
 	checkEntries(t, "deletable keys", l.deletable(entries), "a/ack", "a/out/00000")
@@ -209,7 +209,7 @@ func TestForeignKeyIsReadAgainOnlyAfterAWhile(t *testing.T) {
 	l, _ := newTestLedger()
 	now := time.Now()
 	foreign := newEntry("a/exit", new(api.KVPair))
-	l.record([]*entry{foreign}, testIndex, now)
+	l.markRead([]*entry{foreign}, testIndex, now)
 
 	if isUnread(l, foreign, now) {
 		t.Error("the key is read again at once, want it skipped")

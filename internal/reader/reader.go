@@ -26,19 +26,19 @@ const (
 	minWaitTime = time.Second
 )
 
-// A Record is one thing that a node has reported. Its kind is Ack, Output or Exit.
-type Record struct {
+// A Message is one thing that a node has reported. Its kind is Ack, Output or Exit.
+type Message struct {
 	Key        keys.Key
 	Value      []byte // of an Exit, or of Output, where it is empty for a heartbeat
 	Incomplete bool   // whether output that the node wrote before is missing
 }
 
-// An Update is a message from a Reader. It has either records, or the end of a listing,
+// An Update is what a Reader sends. It has either messages, or the end of a listing,
 // or an error.
 type Update struct {
-	// Records are in the order in which each node wrote them. ReceivedAt is when
+	// Messages are in the order in which each node wrote them. ReceivedAt is when
 	// their listing arrived, by the run's clock.
-	Records    []Record
+	Messages   []Message
 	ReceivedAt time.Time
 
 	// ListedAt marks the end of a listing. It is the time given to the last Refresh
@@ -253,7 +253,7 @@ func (r *Reader) requestListing(ctx context.Context, l *listing, waitTime time.D
 	return nil
 }
 
-// deliver reads and sends the new records of a listing, and then marks its end.
+// deliver reads and sends the new messages of a listing, and then marks its end.
 func (r *Reader) deliver(ctx context.Context, l listing) error {
 	receivedAt := r.client.Clock.Now()
 
@@ -274,9 +274,9 @@ func (r *Reader) deliver(ctx context.Context, l listing) error {
 			return err
 		}
 
-		records := r.ledger.record(group, l.index, time.Now())
-		if len(records) > 0 {
-			r.send(ctx, Update{Records: records, ReceivedAt: receivedAt})
+		messages := r.ledger.markRead(group, l.index, time.Now())
+		if len(messages) > 0 {
+			r.send(ctx, Update{Messages: messages, ReceivedAt: receivedAt})
 		}
 		if r.ledger.streamBytes > maxStreamBytes {
 			// A run with recovery continues under a new session, whose folder is empty.
@@ -290,7 +290,7 @@ func (r *Reader) deliver(ctx context.Context, l listing) error {
 	}
 	r.send(ctx, Update{ListedAt: l.refreshedAt})
 
-	// If ctx has ended, send may have dropped records, whose keys must not be deleted.
+	// If ctx has ended, send may have dropped messages, whose keys must not be deleted.
 	return ctx.Err()
 }
 

@@ -54,8 +54,8 @@ func startReader(t *testing.T, r *Reader) {
 }
 
 // receiveListing receives the updates of one listing. It returns the number of their
-// records, and the listing's ListedAt.
-func receiveListing(t *testing.T, r *Reader) (numRecords int, listedAt time.Time) {
+// messages, and the listing's ListedAt.
+func receiveListing(t *testing.T, r *Reader) (numMessages int, listedAt time.Time) {
 	t.Helper()
 
 	for {
@@ -63,10 +63,10 @@ func receiveListing(t *testing.T, r *Reader) (numRecords int, listedAt time.Time
 		if update.Err != nil {
 			t.Fatalf("the reader failed: %v", update.Err)
 		}
-		if len(update.Records) == 0 {
-			return numRecords, update.ListedAt
+		if len(update.Messages) == 0 {
+			return numMessages, update.ListedAt
 		}
-		numRecords += len(update.Records)
+		numMessages += len(update.Messages)
 	}
 }
 
@@ -83,7 +83,7 @@ func TestKeysAreDeletedOnlyAfterDelivery(t *testing.T) {
 		}
 
 		if got, _ := receiveListing(t, r); got != numAcks {
-			t.Errorf("got %d records, want %d", got, numAcks)
+			t.Errorf("got %d messages, want %d", got, numAcks)
 		}
 
 		synctest.Wait()

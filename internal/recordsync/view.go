@@ -21,7 +21,7 @@ type view struct {
 	named    map[recordstore.NodeKey]bool // the names of WithNodes
 	excluded map[string]bool              // the names of WithoutNodes
 
-	// As the call has found them at its start, or nil. See catalog.Nodes.
+	// What the catalog said at the start of the call, or nil. See catalog.Nodes.
 	agents    catalog.Agents
 	providers map[string]bool
 

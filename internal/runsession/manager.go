@@ -103,7 +103,7 @@ func (m *Manager) Open(ctx context.Context) (*consul.Session, error) {
 
 	session, err := consul.CreateSession(ctx, m.Client, m.Name, m.lock != nil)
 	if consul.LacksPermission(err) {
-		// This is the first write. Without the list, the user would learn of one permission at a time.
+		// This is the first write. Name all permissions, or the user would learn of them one at a time.
 		return nil, fmt.Errorf("%w; reaching the nodes also takes key:write on %q and event:write on %q",
 			err, m.Prefix+"/", wire.EventName)
 	}
@@ -187,7 +187,8 @@ func (m *Manager) replace(ctx context.Context) error {
 	return err
 }
 
-// Destroy destroys the current session, if there is one. Its tasks must have been cancelled.
+// Destroy destroys the current session, if there is one. Its tasks must have been cancelled. With a
+// [Lock], this also brings the record up to date.
 func (m *Manager) Destroy(ctx context.Context) error {
 	if m.current == nil {
 		return nil
