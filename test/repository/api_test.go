@@ -9,6 +9,7 @@ import (
 	"go/token"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -19,10 +20,17 @@ import (
 // apiFile lists the declarations that other programs compile against.
 const apiFile = "api.txt"
 
+// publicDirs has the packages of that file.
+var publicDirs = []string{".", "exectest"}
+
 var update = flag.Bool("update", false, "write the public declarations to "+apiFile)
 
 func TestAPIMatchesListing(t *testing.T) {
-	got := listAPI(t, ".") + listAPI(t, "exectest")
+	got := ""
+	for _, dir := range publicDirs {
+		got += listAPI(t, dir)
+	}
+
 	if *update {
 		path := filepath.Join(testutil.RepositoryRoot, apiFile)
 		if err := os.WriteFile(path, []byte(got), 0o600); err != nil {
@@ -51,6 +59,25 @@ func TestPublicTypesAreNotAliases(t *testing.T) {
 		spec := typ.Decl.Specs[0].(*ast.TypeSpec)
 		if spec.Assign.IsValid() {
 			t.Errorf("%s is an alias, want a type that the root declares", typ.Name)
+		}
+	}
+}
+
+func TestAPIHasNoInternalType(t *testing.T) {
+	names := strings.Join(slices.Concat(internalPackages...), "|")
+	usesInternal := regexp.MustCompile(`.*\b(` + names + `)\.[A-Z].*`)
+
+	for _, line := range usesInternal.FindAllString(testutil.ReadDoc(t, apiFile), -1) {
+		t.Errorf("%s has %q, want no name of an internal package", apiFile, line)
+	}
+}
+
+func TestOnlyListedPackagesCanBeImported(t *testing.T) {
+	for _, file := range sourceFiles(t) {
+		isInternal := slices.Contains(strings.Split(file.dir, "/"), "internal")
+		isImportable := !isInternal && file.syntax.Name.Name != "main"
+		if isImportable && len(file.syntax.Decls) > 0 && !slices.Contains(publicDirs, file.dir) {
+			t.Errorf("anybody can import %s, want it below a directory named internal", file.path)
 		}
 	}
 }

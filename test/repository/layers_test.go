@@ -123,6 +123,16 @@ func compiledDependencies(t *testing.T) importer.Lookup {
 	return func(path string) (io.ReadCloser, error) { return os.Open(files[path]) }
 }
 
+func TestRootImportsOnlyInternalPackages(t *testing.T) {
+	for _, file := range shippedFiles(t) {
+		for _, dir := range file.importedDirs() {
+			if file.dir == "." && !isWithin(dir, "internal") {
+				t.Errorf("%s imports %q, want only internal packages", file.path, dir)
+			}
+		}
+	}
+}
+
 // The root is in no layer, so this also keeps the public types out of the internal packages.
 func TestInternalPackagesImportOnlyLowerLayers(t *testing.T) {
 	var names []string
@@ -153,12 +163,24 @@ func TestPackagesBelowConsulImportNoClient(t *testing.T) {
 		}
 
 		for _, imported := range file.imports() {
-			isForUserEvent := name == "wire" && imported == consulAPI
+			isForUserEvent := imported == consulAPI && usesOnly(file, "api", "UserEvent")
 			if slices.Contains(clients, imported) && !isForUserEvent {
 				t.Errorf("%s imports %q, want no requests below package consul", file.path, imported)
 			}
 		}
 	}
+}
+
+// usesOnly reports whether the file uses this name of a package, and no other.
+func usesOnly(file sourceFile, pkg, name string) bool {
+	used := make(map[string]bool)
+	for node := range ast.Preorder(file.syntax) {
+		selector, ok := node.(*ast.SelectorExpr)
+		if ok && types.ExprString(selector.X) == pkg {
+			used[selector.Sel.Name] = true
+		}
+	}
+	return used[name] && len(used) == 1
 }
 
 func TestProgramsUseOnlyThePublicAPI(t *testing.T) {

@@ -66,8 +66,14 @@ func isWithin(dir string, parents ...string) bool {
 	})
 }
 
-// shippedFiles returns the Go files of all modules and for all systems, except for tests and testDirs.
+// shippedFiles returns the sourceFiles that are not in testDirs.
 func shippedFiles(t *testing.T) []sourceFile {
+	t.Helper()
+	return slices.DeleteFunc(sourceFiles(t), func(f sourceFile) bool { return isWithin(f.dir, testDirs...) })
+}
+
+// sourceFiles returns the Go files of all modules and for all systems, except for tests.
+func sourceFiles(t *testing.T) []sourceFile {
 	t.Helper()
 
 	var files []sourceFile
@@ -76,7 +82,7 @@ func shippedFiles(t *testing.T) []sourceFile {
 			return err
 		}
 		isHidden := name != "." && strings.HasPrefix(entry.Name(), ".")
-		if entry.IsDir() && (isHidden || isWithin(name, testDirs...)) {
+		if entry.IsDir() && isHidden {
 			return fs.SkipDir
 		}
 		if isHidden || !strings.HasSuffix(name, ".go") || strings.HasSuffix(name, "_test.go") {
