@@ -10,6 +10,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 )
 
 // irregularFlags has the flags whose names do not follow from those of their options.
@@ -41,16 +42,19 @@ func spellFlag(option consulexec.OptionValue) string {
 	if len(option.Values)+option.Omitted == 0 {
 		return flagForOption(option.Name)
 	}
+	return flagWithValue(option, quoteForMessage)
+}
 
-	value := strings.Join(option.Values, ",")
+// quoteForMessage quotes a value so that it is safe to print, and to paste into a shell.
+func quoteForMessage(value string) string {
 	isUnprintable := func(r rune) bool { return r == utf8.RuneError || !unicode.IsPrint(r) }
-	if !strings.ContainsFunc(value, isUnprintable) {
-		return FlagsOf([]consulexec.OptionValue{option})
-	}
 
 	// The value may come from a record, and a shell would expand these between double quotes.
-	escaper := strings.NewReplacer("$", `\$`, "`", "\\`", "!", `\x21`)
-	return flagForOption(option.Name) + "=" + escaper.Replace(strconv.Quote(value))
+	mayExpand := strings.ContainsAny(value, "$`!")
+	if strings.ContainsFunc(value, isUnprintable) && !mayExpand {
+		return strconv.Quote(value)
+	}
+	return screen.Escape(ShellQuote(value))
 }
 
 // flagForOption returns -max-nodes for WithMaxNodes, and -without-down for WithoutDown.
@@ -67,16 +71,21 @@ func flagForOption(option string) string {
 func FlagsOf(options []consulexec.OptionValue) string {
 	var flags []string
 	for _, option := range options {
-		value := strings.Join(option.Values, ",")
-		if option.Name == "WithNodes" || option.Name == "WithoutNodes" {
-			value = nodeset.Fold(option.Values)
-		}
-
-		flag := ShellQuote(flagForOption(option.Name)) + "=" + ShellQuote(value)
-		if option.Omitted > 0 {
-			flag += fmt.Sprintf(" (and %d more)", option.Omitted)
-		}
-		flags = append(flags, flag)
+		flags = append(flags, flagWithValue(option, ShellQuote))
 	}
 	return strings.Join(flags, " ")
+}
+
+// flagWithValue returns an option as a flag whose value has been passed through quote.
+func flagWithValue(option consulexec.OptionValue, quote func(string) string) string {
+	value := strings.Join(option.Values, ",")
+	if option.Name == "WithNodes" || option.Name == "WithoutNodes" {
+		value = nodeset.Fold(option.Values)
+	}
+
+	flag := ShellQuote(flagForOption(option.Name)) + "=" + quote(value)
+	if option.Omitted > 0 {
+		flag += fmt.Sprintf(" (and %d more)", option.Omitted)
+	}
+	return flag
 }

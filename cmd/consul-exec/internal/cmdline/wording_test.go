@@ -33,6 +33,20 @@ func TestErrorsOfTheLibraryNameFlags(t *testing.T) {
 	}
 }
 
+func TestUnprintableValueIsNeitherExpandedNorCutSilently(t *testing.T) {
+	tests := map[string]consulexec.OptionValue{
+		`-filter='a != b\n$(id)'`: {Name: "WithFilter", Values: []string{"a != b\n$(id)"}},
+		`-nodes='z\x200b,q[1-2]' (and 51 more)`: {
+			Name: "WithNodes", Values: []string{"z\u200b", "q1", "q2"}, Omitted: 51,
+		},
+	}
+	for want, option := range tests {
+		if got := spellFlag(option); got != want {
+			t.Errorf("got %s, want %s", got, want)
+		}
+	}
+}
+
 func TestCommandIsNoFlag(t *testing.T) {
 	_, err := consulexec.New("", WithFlagNames())
 	if want := "consulexec: command: is empty"; err == nil || err.Error() != want {
