@@ -27,7 +27,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// needsConsul skips a test under -short. Otherwise the test runs in parallel.
+// needsConsul skips a test under -short, and without the tag long.
+// Otherwise the test runs in parallel.
 func needsConsul(t *testing.T) {
 	t.Helper()
 	testenv.RequireLong(t)
