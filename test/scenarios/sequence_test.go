@@ -28,7 +28,8 @@ type sequenceCall struct {
 	wantStarted   string // all nodes on which the command has started so far, as in "a b"
 	wantStates    string // such as "a: exit 0, b: skipped"; not checked if empty
 	wantBatches   string // such as "n01 | n02 n03"; not checked if empty
-	wantErr       string // a part of the error's text; empty if the call must succeed
+	wantErrIs     error  // the only sentinel that errors.Is must find, or nil
+	wantErr       string // a part of the error's text; without this and wantErrIs, the call must succeed
 	wantRetryable bool
 	wantReplayed  bool
 }
@@ -84,7 +85,10 @@ func (c *cluster) runCall(call sequenceCall, opts options) {
 
 	c.checkTruthful(result)
 	c.checkStartedOn(call.wantStarted)
-	checkErrorText(c.t, result.Err(), call.wantErr)
+	checkErrorIs(c.t, result.Err(), call.wantErrIs)
+	if call.wantErrIs == nil || call.wantErr != "" {
+		checkErrorText(c.t, result.Err(), call.wantErr)
+	}
 	checkFlag(c.t, "Retryable", result.Retryable, call.wantRetryable)
 	checkFlag(c.t, "Replayed", result.Replayed, call.wantReplayed)
 	if call.wantStates != "" {
