@@ -119,7 +119,8 @@ func TestDecodeReturnsStatusQueriesAndKills(t *testing.T) {
 }
 
 func TestDecodeRejectsOtherJobs(t *testing.T) {
-	script := Spec{Command: "#!/bin/sh\necho", MaxOutput: NoLimit}
+	// The arguments come last, and have no size of their own that would reveal the cut.
+	script := Spec{Command: "#!/bin/sh\necho", Args: []string{"x"}, MaxOutput: NoLimit}
 	truncated := script.Job("id", "1")
 	truncated.Script = truncated.Script[:len(truncated.Script)-1]
 

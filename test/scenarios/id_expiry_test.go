@@ -201,7 +201,7 @@ func TestSweepSurvivesAHeadThatCannotBeWrittenAgain(t *testing.T) {
 	t.Parallel()
 	withCluster(t, fleet(succeeds), func(t *testing.T, c *cluster) {
 		c.rollOut()
-		c.Put(recordFolder()+"head", []byte(`{"Version":5,"Created":"1999-01-01T00:00:00+24:00"}`))
+		c.forgeField("head", "Created", "1999-01-01T00:00:00+24:00")
 		time.Sleep(27 * time.Hour)
 
 		c.sweep()

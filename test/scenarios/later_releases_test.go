@@ -15,15 +15,15 @@ import (
 // continue. released_records_test.go has those that it must.
 
 func TestRecordOfANewerVersionIsRefusedAndLeftAlone(t *testing.T) {
-	heads := map[string]string{
-		"the same types": `{"Version":6,"TTL":3600000000000}`,
-		"other types":    `{"Version":6,"TTL":"1h"}`,
-	}
-	for name, head := range heads {
+	ttls := map[string]any{"the same types": time.Hour, "other types": "1h"}
+	for name, ttl := range ttls {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, uniformFleet(2, fails), func(t *testing.T, c *cluster) {
 				c.rollOut(batchesOfOne)
-				c.Put(recordFolder()+"head", []byte(head))
+				version := c.recordVersion()
+				c.forgeField("head", "Version", version+1)
+				c.forgeField("head", "TTL", ttl)
+				head := c.recordValue("head")
 				keys := strings.Join(c.Keys(recordFolder()), " ")
 
 				runErr := c.rollOut(allTheRest...).Err()
@@ -31,9 +31,11 @@ func TestRecordOfANewerVersionIsRefusedAndLeftAlone(t *testing.T) {
 				_, statusErr := c.status()
 				_, listErrs := c.listRuns()
 
+				want := fmt.Sprintf("version %d, and this program reads only %d: use a newer release",
+					version+1, version)
 				for _, err := range []error{runErr, stopErr, statusErr, errors.Join(listErrs...)} {
 					checkErrorIs(t, err, consulexec.ErrInvalidRecord)
-					checkErrorText(t, err, "version 6, and this program reads only 5: use a newer release")
+					checkErrorText(t, err, want)
 				}
 				c.checkStartedOn("n01")
 
