@@ -28,10 +28,7 @@ func TestResultAccountsForNodesThatComeAndGo(t *testing.T) {
 	if err := cluster.Kill("client-4"); err != nil {
 		t.Fatal(err)
 	}
-	waitUntil(t, "the catalog says that client-4 is down", func() bool {
-		checks, _, _ := client.Health().Node("client-4", nil)
-		return checks.AggregatedStatus() == api.HealthCritical
-	})
+	waitUntilDown(t, client, "client-4")
 
 	t.Run("a node that is down is reported", func(t *testing.T) {
 		result, _ := runRecorded(t, client, "true")
@@ -73,27 +70,39 @@ func TestResultAccountsForNodesThatComeAndGo(t *testing.T) {
 	})
 }
 
-// testNodeDiesAfterEvent kills client-3 when the event has gone out. Consul detects the
-// failure only later.
+// testNodeDiesAfterEvent kills client-3 when the event has gone out. The run has found it alive, so
+// it has to look at the catalog again to tell it from a node that ignores jobs.
 func testNodeDiesAfterEvent(t *testing.T, cluster *devcluster.Cluster) {
-	rec := testutil.NewRecorder(t, cluster.Client("server-1"))
-	rec.Hook = func(call string) {
-		if call != "submit" {
-			return
-		}
-		if err := cluster.Kill("client-3"); err != nil {
-			t.Error(err)
-		}
-	}
+	client := cluster.Client("server-1")
 
-	result, err := rec.Run(t.Context(), "true", consulexec.WithoutDown())
+	// A paused agent can't acknowledge the job before it dies.
+	pause := consulexec.OnEvent(func(event consulexec.Event) {
+		if event.Type == consulexec.EventTargets {
+			checkErrorText(t, cluster.Pause("client-3"), "")
+		}
+	})
+	// The run waits for this callback, so it can't give up before Consul has detected the failure.
+	kill := consulexec.OnSubmit(func() {
+		checkErrorText(t, cluster.Kill("client-3"), "")
+		waitUntilDown(t, client, "client-3")
+	})
 
-	checkFinished(t, err)
-	// The agent may have been quick enough to acknowledge the job.
-	n, found := result.Node("client-3")
-	if found && n.State == consulexec.StateNoResponse {
-		checkErrorText(t, n.Err, "down")
+	result, err := consulexec.Run(t.Context(), "true",
+		consulexec.WithClient(client), consulexec.WithNodes("client-3"), pause, kill)
+
+	checkStates(t, result, "client-3: down")
+	if !result.Submitted || !result.Done {
+		t.Errorf("Submitted is %t and Done is %t (error %v), want both", result.Submitted, result.Done, err)
 	}
+}
+
+// waitUntilDown waits until Consul has detected that a node's agent has failed.
+func waitUntilDown(t *testing.T, client *api.Client, name string) {
+	t.Helper()
+	waitUntil(t, "the catalog says that "+name+" is down", func() bool {
+		checks, _, _ := client.Health().Node(name, nil)
+		return checks.AggregatedStatus() == api.HealthCritical
+	})
 }
 
 // testNodeLeavesAndJoins makes one short run after another, while client-4 leaves the
