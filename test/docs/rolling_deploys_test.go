@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log"
 	"log/slog"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -216,7 +217,8 @@ func TestRollingDeployCannotContinueAfterStop(t *testing.T) {
 	runWithDeployScript(t, srv, rollingDeployBlock(t, "-stop=deploy-57\n"), 0)
 	result := runWithDeployScript(t, srv, rollingDeployBlock(t, "-max-failures=2 - <deploy.sh"), 1)
 
-	if !strings.Contains(result.stderr, "stopped by") {
+	// The failure limit says "stopped by" too, but names no user.
+	if !regexp.MustCompile(`stopped by \S+@`).MatchString(result.stderr) {
 		t.Errorf("want the stop as the reason on standard error, got %v", result)
 	}
 	checkDeployedTo(t, srv, []string{"web-01"})

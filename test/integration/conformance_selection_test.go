@@ -23,11 +23,9 @@ type selectionCase struct {
 	name       string
 	options    options
 	wantStates string
-	wantErr    string // a part of the run's error; empty for no error
+	wantErrIs  error  // the sentinel of the run's error
+	wantErr    string // or else a part of its text; empty for no error
 }
-
-// noMatchingNode is a part of the error of a run that has selected no node.
-const noMatchingNode = "no matching node"
 
 // waitForSilentNode is the ack timeout of the cases that have to wait until it is over.
 var waitForSilentNode = consulexec.WithAckTimeout(15 * time.Second)
@@ -44,7 +42,11 @@ func conformSelections(t *testing.T, client *api.Client) {
 			result, _ := runRecorded(t, client, "true", test.options...)
 
 			checkStates(t, result, test.wantStates)
-			checkErrorText(t, result.Err(), test.wantErr)
+			if test.wantErrIs != nil {
+				checkErrorIs(t, result.Err(), test.wantErrIs)
+			} else {
+				checkErrorText(t, result.Err(), test.wantErr)
+			}
 		})
 	}
 }
@@ -72,14 +74,14 @@ var regexpCases = []selectionCase{
 		wantStates: "web-2: exit 0",
 	},
 	{
-		name:    "a tag that no node has",
-		options: options{consulexec.WithServiceIDRegexp("pg"), consulexec.WithTagRegexp("^prim$")},
-		wantErr: noMatchingNode,
+		name:      "a tag that no node has",
+		options:   options{consulexec.WithServiceIDRegexp("pg"), consulexec.WithTagRegexp("^prim$")},
+		wantErrIs: consulexec.ErrNoTargets,
 	},
 	{
-		name:    "a service ID that only the catalog has",
-		options: options{consulexec.WithServiceIDRegexp("^consul$")},
-		wantErr: noMatchingNode,
+		name:      "a service ID that only the catalog has",
+		options:   options{consulexec.WithServiceIDRegexp("^consul$")},
+		wantErrIs: consulexec.ErrNoTargets,
 	},
 	{
 		name:    "a service name in place of an ID gets a hint",
@@ -87,9 +89,9 @@ var regexpCases = []selectionCase{
 		wantErr: "IDs, not names",
 	},
 	{
-		name:    "a node pattern that matches nothing",
-		options: options{consulexec.WithNodeRegexp("^nobody$"), consulexec.WithMinNodes(1)},
-		wantErr: noMatchingNode,
+		name:      "a node pattern that matches nothing",
+		options:   options{consulexec.WithNodeRegexp("^nobody$"), consulexec.WithMinNodes(1)},
+		wantErrIs: consulexec.ErrNoTargets,
 	},
 }
 
@@ -137,19 +139,19 @@ var serviceCases = []selectionCase{
 		wantStates: "web-1: exit 0",
 	},
 	{
-		name:    "a service ID is not a service name",
-		options: options{consulexec.WithService("pg")},
-		wantErr: noMatchingNode,
+		name:      "a service ID is not a service name",
+		options:   options{consulexec.WithService("pg")},
+		wantErrIs: consulexec.ErrNoTargets,
 	},
 	{
-		name:    "service names are case-sensitive",
-		options: options{consulexec.WithService("WEB")},
-		wantErr: noMatchingNode,
+		name:      "service names are case-sensitive",
+		options:   options{consulexec.WithService("WEB")},
+		wantErrIs: consulexec.ErrNoTargets,
 	},
 	{
-		name:    "a service name may need escaping",
-		options: options{consulexec.WithService("no/such name?")},
-		wantErr: noMatchingNode,
+		name:      "a service name may need escaping",
+		options:   options{consulexec.WithService("no/such name?")},
+		wantErrIs: consulexec.ErrNoTargets,
 	},
 }
 

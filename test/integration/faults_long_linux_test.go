@@ -222,7 +222,7 @@ func (r faultRun) checkGapsAreReported(t *testing.T) {
 		reportsGap := n.State == consulexec.StateLost ||
 			n.State == consulexec.StateRunning ||
 			n.ExitCode == exitAgentGaveUp ||
-			errorContains(n.Err, "output is missing")
+			errors.Is(n.Err, consulexec.ErrOutputMissing)
 		if !isComplete(r.command, n) && !reportsGap {
 			t.Errorf("%s: %s\nwant a result that is complete, or says that it is not",
 				n.Node, describeNode(n))

@@ -167,7 +167,7 @@ func testCancellationFencesSilentNode(t *testing.T, cluster *devcluster.Cluster)
 	result, _ := rec.Run(ctx, command.text+"; sleep 300", longAckTimeout)
 
 	checkStates(t, result, "client-1: running, client-2: no response, server-1: running")
-	checkErrorText(t, result.Err(), "context canceled")
+	checkErrorIs(t, result.Err(), context.Canceled)
 
 	resumeAgent(t, cluster, "client-2")
 	command.checkTruthful(t, result, 2)

@@ -236,7 +236,7 @@ func testHiddenService(t *testing.T, r *rollout) {
 	if reportsACLFiltering(t, r.cluster) {
 		checkErrorIs(t, result.Err(), consulexec.ErrPermissionDenied)
 	} else {
-		checkErrorText(t, result.Err(), noMatchingNode)
+		checkErrorIs(t, result.Err(), consulexec.ErrNoTargets)
 	}
 	r.starts.checkStartedOnceOn(t)
 }

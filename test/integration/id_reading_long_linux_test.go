@@ -580,23 +580,25 @@ func TestConsulSettingsRestrictReaders(t *testing.T) {
 		name          string
 		rules         string
 		source        string // the reader's IP address
-		wantStatusErr string
-		wantListErr   string
+		wantStatusErr error
+		wantListErr   error
+		wantListHint  string // the setting that the error must name, if any
 	}{
 		{
 			name:          "read is not enough",
 			rules:         readerRules(t),
 			source:        "127.0.0.1",
-			wantStatusErr: "permission denied",
-			wantListErr:   "permission denied",
+			wantStatusErr: consulexec.ErrPermissionDenied,
+			wantListErr:   consulexec.ErrPermissionDenied,
 		},
 		{name: "list is enough", rules: listerRules, source: "127.0.0.1"},
 		{name: "write is enough", rules: writeKeys, source: "127.0.0.1"},
 		{
-			name:        "from an address that may not write",
-			rules:       listerRules,
-			source:      "127.0.0.2",
-			wantListErr: "allow_write_http_from",
+			name:         "from an address that may not write",
+			rules:        listerRules,
+			source:       "127.0.0.2",
+			wantListErr:  consulexec.ErrPermissionDenied,
+			wantListHint: "allow_write_http_from",
 		},
 	}
 	for _, test := range tests {
@@ -609,10 +611,13 @@ func TestConsulSettingsRestrictReaders(t *testing.T) {
 			reader := options{consulexec.WithClient(client), withNewToken(t, cluster, test.rules)}
 
 			_, err := consulexec.Status(t.Context(), call.ID, reader...)
-			checkErrorText(t, err, test.wantStatusErr)
+			checkErrorIs(t, err, test.wantStatusErr)
 
 			runs, err := listRuns(t, reader)
-			checkErrorText(t, err, test.wantListErr)
+			checkErrorIs(t, err, test.wantListErr)
+			if test.wantListHint != "" {
+				checkErrorText(t, err, test.wantListHint)
+			}
 			if err == nil && len(runs) != 1 {
 				t.Errorf("the list has %d runs, want 1", len(runs))
 			}

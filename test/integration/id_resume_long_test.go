@@ -115,7 +115,7 @@ func (d callerDeath) run(
 	resumed, err := call.run(t.Context(), consulexec.WithClient(cluster.Client("client-2")))
 	t.Logf("the second call took %v, error %v", resumed.Ended.Sub(resumed.Started), err)
 	for _, n := range resumed.Nodes {
-		if errorContains(n.Err, "no trace") {
+		if n.State == consulexec.StateLost && errorContains(n.Err, "no trace") {
 			notStarted = append(notStarted, n.Node)
 		} else if n.Err != nil {
 			t.Errorf("%s has the error %q after the second call, want none", n.Node, n.Err)

@@ -312,9 +312,9 @@ func (c runnerCluster) testTimeoutWithDaemon(t *testing.T) {
 		consulexec.WithCommandTimeout(2*time.Second))
 
 	checkFinished(t, err)
-	want := `a timeout, and an error that says that processes "keep running"`
+	want := "a timeout, and ErrSurvivors"
 	c.checkEachNode(t, result, want, func(n consulexec.NodeResult) bool {
-		return n.TimedOut && errorContains(n.Err, "keep running")
+		return n.TimedOut && errors.Is(n.Err, consulexec.ErrSurvivors)
 	})
 }
 

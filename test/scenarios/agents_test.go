@@ -210,7 +210,7 @@ func TestRunnerReportsTheExitStatus(t *testing.T) {
 			nodes:       []nodeSpec{node("a", sleeps(time.Hour))},
 			options:     options{consulexec.WithCommandTimeout(5 * time.Second)},
 			wantStates:  "a: exit 124",
-			wantErr:     "a: ",
+			wantErr:     "timed out after 5s",
 			maxDuration: 6 * time.Second,
 		},
 		{

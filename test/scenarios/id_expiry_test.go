@@ -30,7 +30,6 @@ func TestExpiredIDIsRefusedUntilAMonthLater(t *testing.T) {
 			runOn("a", fmt.Sprint(time.Now())) // a call with any other ID sweeps old records
 
 			result, err := runOn("b", "x")
-			checkErrorText(t, err, idExpired)
 			checkErrorIs(t, err, consulexec.ErrIDExpired)
 			checkFlag(t, "Submitted", result.Submitted, false)
 			checkFlag(t, "Retryable", result.Retryable, false)
@@ -95,7 +94,7 @@ func TestConcurrentSweepsKeepAnIDExpired(t *testing.T) {
 		calls.Wait()
 
 		_, err := c.runUnchecked(withID, consulexec.WithNodes("a"))
-		checkErrorText(t, err, idExpired)
+		checkErrorIs(t, err, consulexec.ErrIDExpired)
 		c.checkTimesRun(1, "a")
 	})
 }

@@ -82,8 +82,9 @@ func TestDeletedChunkIsReportedAsMissingOutput(t *testing.T) {
 					c.Delete(fmt.Sprintf("_rexec/%s/a/out/%05x", c.Sessions()[0], missing))
 				})
 
-				_, err := c.run(deleteChunk)
+				result, err := c.run(deleteChunk)
 
+				checkErrorIs(t, result.Nodes[0].Err, consulexec.ErrOutputMissing)
 				checkErrorText(t, err, "output is missing")
 			})
 		})

@@ -221,7 +221,7 @@ func TestStopThatFailsHalfwayStillPreventsTheNextBatch(t *testing.T) {
 		result, err := c.run(withID, batchesOfOne, writeMark)
 
 		checkStates(t, result, "a: exit 0, b: skipped")
-		checkErrorText(t, err, "stopped by ")
+		checkErrorIs(t, err, consulexec.ErrStopped)
 	})
 }
 
@@ -281,6 +281,8 @@ func TestStopRejectsInvalidArguments(t *testing.T) {
 			withCluster(t, []nodeSpec{node("a", succeeds)}, func(t *testing.T, c *cluster) {
 				result, err := consulexec.Stop(t.Context(), test.id, append(test.options, c.client())...)
 
+				checkFlag(t, "whether it is an OptionError",
+					errors.As(err, new(*consulexec.OptionError)), true)
 				checkErrorText(t, err, test.wantErr)
 				if result == nil {
 					t.Error("Stop returned no result, want one even with an error")
@@ -330,7 +332,7 @@ func TestStopOutlastsARefusalOfTheFirstGate(t *testing.T) {
 
 		_, err := c.run(withID)
 
-		checkErrorText(t, err, "stopped by ")
+		checkErrorIs(t, err, consulexec.ErrStopped)
 		c.checkTimesRun(0, "a")
 	})
 }
@@ -482,9 +484,10 @@ func TestStopKillsAgainWhereTheCommandHasTimedOut(t *testing.T) {
 		c.runUnchecked(withID, onFleet, consulexec.WithCommandTimeout(time.Minute))
 		events := c.countEvents()
 
-		_, err := c.stop()
+		result, err := c.stop()
 
 		checkFlag(t, "whether Stop has fired an event", c.countEvents() > events, true)
+		checkErrorIs(t, result.Nodes[0].Err, consulexec.ErrSurvivors)
 		checkErrorText(t, err, "n01: processes of the command could not be killed")
 	})
 }
