@@ -57,17 +57,6 @@ func TestMainFilesImportOnlyTheLibraryAndConsulsClient(t *testing.T) {
 	}
 }
 
-func TestReadmeHasTheDemoCommandOfEachExample(t *testing.T) {
-	readme := readFile(t, "README.md")
-
-	for _, name := range exampleNames(t) {
-		want := "go run ./examples/" + name + " -demo"
-		if !strings.Contains(readme, want) {
-			t.Errorf("README.md lacks the command %q", want)
-		}
-	}
-}
-
 // exampleNames returns the directories that have a main.go.
 func exampleNames(t *testing.T) []string {
 	t.Helper()

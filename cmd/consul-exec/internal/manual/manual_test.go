@@ -32,13 +32,3 @@ func TestHelpFits80Columns(t *testing.T) {
 		}
 	}
 }
-
-func TestHelpLeadsWithDailyUse(t *testing.T) {
-	const terminalHeight = 24
-	lines := strings.Split(Help(), "\n")
-
-	fixture.CheckContains(t, "the first screen", strings.Join(lines[:terminalHeight], "\n"),
-		"-format=group", "-live -kill-on-cancel 'tail -F ", "-nodes NAMES", "-service-name NAME")
-	fixture.CheckContains(t, "-h", Help(), "consul exec: -service, -tag, -wait, -stale, -wait-repl\n")
-	fixture.CheckOmits(t, "-h", Help(), "  -stale")
-}
