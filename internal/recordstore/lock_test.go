@@ -1,0 +1,310 @@
+package recordstore
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/consul"
+)
+
+func TestFirstLockCreatesTheRecord(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		call := c.newCall().lock()
+
+		head := c.head()
+		checkEqual(t, "RunName", head.RunName, call.call.RunName)
+		checkEqual(t, "RunName in the call", call.Head.RunName, head.RunName)
+		checkEqual(t, "TTL", head.TTL, testTTL)
+		checkTime(t, "Created", head.Created, time.Now())
+		c.checkIndexes(time.Now(), time.Now().Add(testTTL))
+
+		found := c.read()
+		process := fmt.Sprintf("%s[%d]", testUser, os.Getpid())
+		want := holder{Session: call.session, Call: call.digest, Process: process}
+		checkEqual(t, "the value of the lock", found.lastHolder, want)
+		checkEqual(t, "the session of the lock", found.lockHolder, call.session)
+	})
+}
+
+func TestLaterLockKeepsTheRecord(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		first := c.newCall().succeedOn("a")
+		c.edit(headKey, "{", `{"FieldOfALaterRelease":1,`)
+		head := c.get(headKey)
+		keys := c.server.Keys("")
+
+		later := c.newCall(func(call *Call) { call.TTL = day }).lock()
+
+		checkEqual(t, "the head", c.get(headKey), head)
+		checkNames(t, "the keys", c.server.Keys(""), keys...)
+		checkEqual(t, "RunName", later.Head.RunName, first.Head.RunName)
+		checkNames(t, "Acked", later.AckedNames(), "a")
+	})
+}
+
+func TestTryLockFailsIfTheRecordHasChanged(t *testing.T) {
+	tests := []struct {
+		name    string
+		isFirst bool
+		change  func(*cluster)
+	}{
+		{name: "another call holds the lock", change: func(c *cluster) { c.newCall().lock() }},
+		{name: "another call has finished", change: func(c *cluster) { c.newCall().succeedOn("b") }},
+		{name: "another call has crashed", change: func(c *cluster) { c.newCall().leaveAcks("b") }},
+		{name: "stopped", change: (*cluster).stop},
+		{name: "swept", change: (*cluster).expire},
+		{name: "deleted", change: func(c *cluster) { c.delete("") }},
+		{name: "created", isFirst: true, change: func(c *cluster) { c.newCall().succeedOn("b") }},
+		{name: "created, with only a lock left", isFirst: true, change: func(c *cluster) {
+			c.newCall().leaveAcks("b")
+			c.delete(headKey)
+		}},
+		{name: "created, with no lock left", isFirst: true, change: func(c *cluster) {
+			c.newCall().succeedOn("b")
+			c.delete(lockKey)
+		}},
+	}
+	for _, tt := range tests {
+		runWithCluster(t, tt.name, func(t *testing.T, c *cluster) {
+			if !tt.isFirst {
+				c.newCall().succeedOn("a")
+			}
+			call := c.newCall()
+			must(t, call.WaitUnlocked(t.Context()))
+			tt.change(c)
+			start := time.Now()
+
+			locked, err := call.tryLock()
+
+			must(t, err)
+			checkEqual(t, "TryLock", locked, false)
+			checkEqual(t, "the pause before the next attempt", time.Since(start), contentionDelay)
+
+			closeCall := func() { must(t, call.Close(t.Context(), true)) }
+			checkEqual(t, "the requests of Close", c.countRequests(closeCall), 0)
+		})
+	}
+}
+
+func TestTryLockTakesOneRequest(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		c.always(startingWith(2, transactions), exectest.Deny)
+
+		call := c.newCall().lock()
+
+		checkEqual(t, "the session of the lock", c.read().lockHolder, call.session)
+	})
+}
+
+func TestTryLockSucceedsIfOnlyItsAnswerIsLost(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		c.once(transactions, exectest.DropResponse)
+
+		call := c.newCall().lock()
+
+		checkEqual(t, "the session of the lock", c.read().lockHolder, call.session)
+	})
+}
+
+func TestCloseDeletesTheRecordOfALockWithoutAnyAnswer(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		call := c.read()
+		repair := c.always(transactions, exectest.DropResponse)
+		locked, err := call.tryLock()
+		checkEqual(t, "TryLock", locked, false)
+		checkError(t, err, consul.ErrUnavailable)
+		checkEqual(t, "the salt in the call", call.Head.Salt, c.head().Salt)
+		repair()
+
+		call.endSession()
+		must(t, call.Close(t.Context(), false))
+
+		checkNames(t, "the keys", c.server.Keys(""))
+	})
+}
+
+func TestUnusedRecordBindsNobody(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		first := c.newCall(withBatches).begin("a")
+		first.writer.SetTargets(targetsIn(Down, "a"))
+		first.flush()
+		first.endSession()
+		time.Sleep(2 * testTTL)
+
+		next := c.newCall(withOtherCommand).lock()
+
+		checkNames(t, "the keys", c.keys(""), headKey, lockKey)
+		checkEqual(t, "RunName", c.head().RunName, next.call.RunName)
+		checkEqual(t, "Knows", next.Knows("a"), false)
+		c.checkIndexes(time.Now(), time.Now().Add(testTTL))
+		if bytes.Equal(next.Head.Salt, first.Head.Salt) {
+			t.Errorf("both uses of the ID have the salt %x", next.Head.Salt)
+		}
+	})
+}
+
+func TestWaitingCallStartsOverIfTheHolderStartsNothing(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		first := c.newCall().begin("a")
+		next := c.read()
+		first.finish()
+
+		next.lock()
+
+		checkEqual(t, "RunName", c.head().RunName, next.call.RunName)
+	})
+}
+
+func TestSecondSessionKeepsTheUnusedRecordOfItsCall(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		call := c.newCall().begin("a")
+		call.endSession()
+		must(t, call.Checkpoint(t.Context()))
+
+		call.lock()
+
+		checkNames(t, "Awaited", c.read().Awaited(), "a")
+	})
+}
+
+// The nodes know the run by the name in the head.
+func TestSecondSessionWritesADeletedHeadAgain(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		c.newCall().succeedOn("a")
+		call := c.newCall().begin("b")
+		head := c.get(headKey)
+		call.endSession()
+		c.delete(headKey)
+
+		call.lock()
+
+		checkEqual(t, "the head", c.get(headKey), head)
+		checkNames(t, "Acked", call.AckedNames(), "a")
+		checkNames(t, "Awaited", c.read().Awaited(), "b")
+	})
+}
+
+// startWaiting has a call wait for the lock in the background.
+func (call *testCall) startWaiting() (hasReturned func() bool) {
+	return call.c.start(func(ctx context.Context) { checkError(call.c.t, call.WaitUnlocked(ctx), nil) })
+}
+
+func TestWaitUnlockedBlocksUntilTheSessionEnds(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		first := c.newCall().begin("a", "b")
+		next := c.newCall()
+		hasReturned := next.startWaiting()
+
+		checkAtMost(t, "the requests in a minute", c.countRequests(func() { time.Sleep(time.Minute) }), 2)
+		checkEqual(t, "has returned under the lock", hasReturned(), false)
+
+		first.ack("a")
+		first.endSession()
+
+		checkEqual(t, "has returned", hasReturned(), true)
+		checkNames(t, "Acked", next.AckedNames(), "a")
+	})
+}
+
+func TestWaitUnlockedNamesAHolderWhoseSessionIsHidden(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		first := c.newCall().lock()
+		c.once(sessionReads, exectest.FilteredByACLs)
+		var log strings.Builder
+		next := c.newCall()
+		next.store.client.Log = slog.New(slog.NewTextHandler(&log, nil))
+
+		hasReturned := next.startWaiting()
+
+		checkEqual(t, "has returned under the lock", hasReturned(), false)
+		checkEqual(t, "the log has the holder", strings.Contains(log.String(), testUser), true)
+		first.endSession()
+	})
+}
+
+func TestWaitUnlockedEndsIfTheRecordIsDeleted(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		c.newCall().lock()
+		hasReturned := c.newCall().startWaiting()
+
+		c.delete("")
+
+		checkEqual(t, "has returned", hasReturned(), true)
+	})
+}
+
+func TestWaitUnlockedOutlastsAnOutageForItsRetryTime(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		c.newCall().lock()
+		c.always(c.readsOf(lockKey), exectest.Respond(http.StatusInternalServerError, "No cluster leader"))
+		call := c.newCall()
+
+		waited := elapsed(func() { checkError(t, call.WaitUnlocked(t.Context()), consul.ErrUnavailable) })
+
+		checkEqual(t, "the wait", waited.Round(time.Minute), call.call.RetryFor)
+	})
+}
+
+func TestRefusedCallDoesNotWaitForTheLock(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		c.newCall(withBatches).begin("a")
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+
+		checkError(t, c.newCall().WaitUnlocked(ctx), ErrSafeguards)
+		checkError(t, c.newCall(withBatches, withOtherCommand).WaitUnlocked(ctx), ErrConflict)
+	})
+}
+
+func TestCheckLockFailsUnlessTheCallMayOffer(t *testing.T) {
+	changes := map[string]func(*testCall){
+		"the session has ended": (*testCall).endSession,
+		"stopped":               func(call *testCall) { call.c.markStopped() },
+		"deleted":               func(call *testCall) { call.c.delete("") },
+		"another call has the lock": func(call *testCall) {
+			call.endSession()
+			call.c.newCall().lock()
+		},
+	}
+	for name, change := range changes {
+		runWithCluster(t, name, func(t *testing.T, c *cluster) {
+			call := c.newCall().lock()
+			must(t, call.CheckLock(t.Context(), call.session))
+
+			change(call)
+
+			checkError(t, call.CheckLock(t.Context(), call.session), consul.ErrSessionLost)
+		})
+	}
+}
+
+func TestParseHolderTrustsNoField(t *testing.T) {
+	const session = "01234567-89ab-cdef-0123-456789abcdef"
+	const digest = "0123456789abcdef"
+	tests := []struct{ value, want holder }{
+		{value: holder{Session: session, Call: digest}, want: holder{Session: session, Call: digest}},
+		{value: holder{Session: "ids", Call: digest}},
+		{value: holder{Session: session + "/.."}},
+		{value: holder{Session: "../" + session}},
+		{value: holder{Session: session, Call: digest + "/"}, want: holder{Session: session}},
+		{value: holder{Session: session, Call: "/" + digest}, want: holder{Session: session}},
+		{
+			value: holder{Session: session, Process: longText},
+			want:  holder{Session: session, Process: longText[:maxTextLength]},
+		},
+	}
+	for _, tt := range tests {
+		value := marshal(tt.value)
+		checkEqual(t, string(value), parseHolder(value), tt.want)
+	}
+
+	checkEqual(t, "a wrong type", parseHolder([]byte(`{"Session":"`+session+`","Call":1}`)), holder{})
+}

@@ -1,0 +1,106 @@
+package recordstore
+
+import (
+	"maps"
+	"slices"
+	"testing"
+
+	"github.com/consulexec/consulexec/internal/nodes"
+)
+
+func TestParseNodeRefusesANameThatNoAgentHas(t *testing.T) {
+	for _, key := range []string{"", "616", "61zz", "ff"} {
+		node, isValid := parseNode(key, []byte("{}"))
+		if isValid || node.Name != "" {
+			t.Errorf("parseNode(%q) = %+v, %v, want no node", key, node, isValid)
+		}
+	}
+}
+
+func TestParseNodeKeepsTheAckWhateverTheValue(t *testing.T) {
+	acked := Node{Name: "a"}
+	tests := []struct {
+		value     string
+		want      Node
+		wantValid bool
+	}{
+		{value: ``, want: acked},
+		{value: `null`, want: acked},
+		{value: `{"State":"exited","ExitCode":"3"}`, want: acked},
+		{value: `{"State":"unknown","ExitCode":3}`, want: acked},
+		{value: `{"Call":"../head"}`, want: acked, wantValid: true},
+		{value: `{"Unverified":true}`, want: acked, wantValid: true},
+		{value: `{"Session":"0123456789"}`, want: Node{Name: "a", session: "01234567"}, wantValid: true},
+		{
+			value:     `{"State":"exited","ExitCode":3,"Unverified":true}`,
+			want:      Node{Name: "a", Outcome: failed},
+			wantValid: true,
+		},
+	}
+	for _, tt := range tests {
+		node, isValid := parseNode("61", []byte(tt.value))
+
+		checkEqual(t, tt.value, node, tt.want)
+		checkEqual(t, tt.value+" is valid", isValid, tt.wantValid)
+	}
+}
+
+func TestKeyOfFoldsTheSpellingsOfAName(t *testing.T) {
+	for name, want := range map[string]NodeKey{"Web": "web", "a//B/": "a/b", "..": "..", "../A": "../a"} {
+		checkEqual(t, name, KeyOf(name), want)
+	}
+}
+
+func TestCallKnowsTheNodesOfAllItsSessions(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		call := c.newCall().leaveAcks("a")
+		c.newCall().leaveAcks("b")
+		call.leaveAcks("C")
+
+		must(t, call.Checkpoint(t.Context()))
+
+		for key, want := range map[NodeKey]bool{"a": true, "b": false, "c": true} {
+			checkEqual(t, "HasStarted "+string(key), call.HasStarted(call.Acked[key]), want)
+		}
+	})
+}
+
+func TestOnlyAWaitForItsOwnServiceVerifiesANode(t *testing.T) {
+	tests := []struct {
+		service, startedFor string
+		wantUnverified      bool
+	}{
+		{service: "web", startedFor: "web"},
+		{service: "web", startedFor: ""},
+		{service: "db", startedFor: "web", wantUnverified: true},
+		{service: "", startedFor: "web", wantUnverified: true},
+	}
+	for _, tt := range tests {
+		note := Note{Unverified: true}.after(healthy, tt.service, tt.startedFor)
+		if note.Unverified != tt.wantUnverified {
+			t.Errorf("%+v: got Unverified = %v", tt, note.Unverified)
+		}
+	}
+}
+
+func TestHealthyVerdictClearsItsServiceAndTheChecksOfTheNode(t *testing.T) {
+	before := Note{Unhealthy: map[string]nodes.Check{"": {}, "db": {}, "web": {}}}
+
+	for service, want := range map[string][]string{"web": {"db"}, "": {"db", "web"}} {
+		note := before.after(healthy, service, "web")
+		checkNames(t, "the unhealthy services", slices.Sorted(maps.Keys(note.Unhealthy)), want...)
+	}
+	checkEqual(t, "the services in the old note", len(before.Unhealthy), 3)
+}
+
+func TestChecksAreBoundedWhenTheyAreSavedAndRead(t *testing.T) {
+	long := nodes.Check{Output: longText}
+	cut := long.Truncated()
+
+	saved := Note{}.after(nodes.Verdict{Unhealthy: &long}, "web", "web")
+	checkEqual(t, "the saved check", saved.Unhealthy["web"], cut)
+
+	forged := Note{Unhealthy: map[string]nodes.Check{"db": long, "web": criticalCheck}}
+	checkEqual(t, "FailedCheck", forged.FailedCheck(), &cut)
+	checkEqual(t, "FailedCheck of a healthy node", Note{}.FailedCheck(), nil)
+}

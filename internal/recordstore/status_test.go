@@ -1,0 +1,154 @@
+package recordstore
+
+import (
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/nodes"
+)
+
+// checkReadersFail checks the errors of ReadStatus, PeekForOutput and List.
+func (c *cluster) checkReadersFail(want error) {
+	c.t.Helper()
+
+	_, err := c.readStatus()
+	checkError(c.t, err, want)
+	checkError(c.t, c.newCall().PeekForOutput(c.t.Context()), want)
+	_, err = c.readList()
+	checkError(c.t, err, want)
+}
+
+func TestStatusHasWhatCallsHaveSaved(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		created := time.Now()
+		down := Target{Name: "b", State: Down, Reason: nodes.Reason{Code: nodes.AgentDown, Detail: "why"}}
+		call := c.newCall(withBatches, func(call *Call) { call.MaxFailures = 2 }).begin("a", "b", "c")
+		time.Sleep(time.Minute)
+		call.writer.SetTargets([]Target{down})
+		call.writer.SetExcluded([]string{"c"})
+		call.save(failed, "a")
+
+		status := c.status()
+
+		checkEqual(t, "ID", status.ID, testID)
+		checkEqual(t, "User", status.User, testUser)
+		checkEqual(t, "Reason", status.Reason, "release 57")
+		checkEqual(t, "Options", status.Options, call.call.Options)
+		checkEqual(t, "MaxFailures", status.MaxFailures, 2)
+		checkTime(t, "Created", status.Created, created)
+		checkTime(t, "Updated", status.Updated, time.Now())
+		checkTime(t, "Expires", status.Expires, created.Add(testTTL))
+		checkEqual(t, "Acked", status.Acked, []Node{call.Acked["a"]})
+		checkEqual(t, "Waiting", status.Waiting, []Target{down})
+		checkCounts(t, status.Counts, Counts{Failed: 1, Waiting: map[TargetState]int{Down: 1}})
+	})
+}
+
+func TestStatusMayLackAcksBetweenACrashAndItsCheckpoint(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		call := c.newCall().lock()
+		checkEqual(t, "IsLocked", c.status().IsLocked, true)
+		checkEqual(t, "MayLackAcks under the lock", c.status().MayLackAcks, false)
+
+		call.endSession()
+		checkEqual(t, "IsLocked after the crash", c.status().IsLocked, false)
+		checkEqual(t, "MayLackAcks after the crash", c.status().MayLackAcks, true)
+
+		c.takeOver()
+		checkEqual(t, "MayLackAcks after the checkpoint", c.status().MayLackAcks, false)
+	})
+}
+
+func TestTombstoneHasCountsButNoOutput(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		c.newCall(withOtherCommand).succeedOn("a", "b")
+		checkError(t, c.newCall().PeekForOutput(t.Context()), nil)
+
+		c.expire()
+
+		checkCounts(t, c.status().Counts, Counts{Succeeded: 2})
+		checkError(t, c.newCall().PeekForOutput(t.Context()), ErrExpired)
+	})
+}
+
+func TestReadersDoNotKnowAnUnusedID(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		_, err := c.readStatus()
+
+		checkError(t, err, ErrUnknown)
+		checkError(t, c.newCall().PeekForOutput(t.Context()), ErrUnknown)
+	})
+}
+
+func TestMissingKeysMakeNoSuccess(t *testing.T) {
+	tests := []struct {
+		name    string
+		outcome *nodes.Outcome // of b; nil if it is pending
+		missing []string
+	}{
+		{name: "a pending node", missing: []string{targetsFolder}},
+		{name: "a running node", outcome: &running, missing: []string{targetsFolder, nodeKey("b")}},
+		{name: "a failed node", outcome: &failed, missing: []string{targetsFolder, nodeKey("b")}},
+		{name: "a succeeded node", outcome: &succeeded, missing: []string{targetsFolder, nodeKey("b")}},
+		{name: "the head and the summary", missing: []string{headKey, summaryKey}},
+		{name: "the head and the nodes", missing: []string{headKey, nodesFolder}},
+	}
+	for _, tt := range tests {
+		runWithCluster(t, tt.name, func(t *testing.T, c *cluster) {
+			call := c.newCall().begin("a", "b")
+			call.save(succeeded, "a")
+			if tt.outcome != nil {
+				call.save(*tt.outcome, "b")
+			}
+			call.finish()
+
+			for _, prefix := range tt.missing {
+				c.delete(prefix)
+			}
+
+			_, err := c.readStatus()
+			checkError(t, err, ErrInvalid)
+		})
+	}
+}
+
+func TestPeekFindsTheAcksOfADeadCallAndWritesNothing(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		first := c.newCall(withService("web")).leaveAcks("A")
+		keys := c.server.Keys("")
+		reader := c.newCall()
+
+		must(t, reader.Peek(t.Context()))
+
+		checkNames(t, "Acked", reader.AckedNames(), "A")
+		checkEqual(t, "ServiceOf", reader.ServiceOf(reader.Acked["a"]), "web")
+		checkEqual(t, "RunName", reader.Head.RunName, first.Head.RunName)
+		checkNames(t, "the keys", c.server.Keys(""), keys...)
+	})
+}
+
+func TestPeekLeavesAcksToALiveHolder(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		holder := c.newCall().begin("a")
+		c.server.Put(holder.layout().Ack("", "a"), nil)
+		reader := c.newCall()
+
+		must(t, reader.Peek(t.Context()))
+
+		checkNames(t, "Acked", reader.AckedNames())
+	})
+}
+
+func TestPeekNeedsNoAccessToTheFoldersOfSessions(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		c.newCall().succeedOn("a")
+		c.newCall().leaveAcks("b")
+		c.once(isListing, exectest.Deny)
+		reader := c.newCall()
+
+		must(t, reader.Peek(t.Context()))
+
+		checkNames(t, "Acked", reader.AckedNames(), "a")
+	})
+}
