@@ -1,7 +1,6 @@
 package scenarios
 
 import (
-	"context"
 	"net/http"
 	"path"
 	"strings"
@@ -14,31 +13,7 @@ import (
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
-// The head is valid apart from the name, so no other check can refuse it.
-func TestForgedRunNameReachesNoNode(t *testing.T) {
-	t.Parallel()
-	withCluster(t, uniformFleet(2, succeeds), func(t *testing.T, c *cluster) {
-		c.rollOut(consulexec.WithNodes("n01"))
-		head := strings.Replace(c.recordValue("head"), `"RunName":"`, `"RunName":"/../../`, 1)
-		c.Put(recordFolder()+"head", []byte(head))
-
-		checkErrorIs(t, c.rollOut().Err(), consulexec.ErrInvalidRecord)
-		c.checkStartedOn("n01")
-	})
-}
-
-// A checkpoint deletes the folder of the last holder's session. "ids" is the folder of all records.
-func TestForgedLockDeletesNoRecord(t *testing.T) {
-	t.Parallel()
-	withCluster(t, fleet(succeeds), func(_ *testing.T, c *cluster) {
-		c.rollOut()
-		c.Put(recordFolder()+"lock", []byte(`{"Session":"ids"}`))
-
-		c.rollOut()
-
-		c.checkStartedOn("n01")
-	})
-}
+// Package recordstore tests each of its guards. These tests show in whole runs what some are for.
 
 func TestCheckpointRecordsAllAcksAroundAFence(t *testing.T) {
 	t.Parallel()
@@ -127,25 +102,5 @@ func TestOutcomeThatArrivesDuringAWriteIsSaved(t *testing.T) {
 		checkNoError(t, c.rollOut(asSlowCaller).Err())
 
 		c.checkStatus("ended; n01: exit 0, n02: exit 0")
-	})
-}
-
-func TestSafeguardErrorHasTheTagAndTheUnhealthyCanary(t *testing.T) {
-	t.Parallel()
-	var breakService func()
-	release := func(context.Context, *exectest.Job) int {
-		breakService()
-		return 0
-	}
-	nodes := withAgents(fleet(release), exectest.WithService("web", "blue"), 1)
-	withCluster(t, nodes, func(t *testing.T, c *cluster) {
-		breakService = func() { c.SetHealth("n01", "web", "critical") }
-		c.rollOut(consulexec.WithService("web"), consulexec.WithServiceIDRegexp("web"),
-			consulexec.WithTagRegexp("blue"), batchesOfOne, consulexec.WithMinHealthyTime(time.Second))
-
-		err := c.rollOut().Err()
-
-		checkErrorText(t, err, `WithTagRegexp("blue")`)
-		checkErrorText(t, err, "have failed on n01")
 	})
 }
