@@ -116,6 +116,35 @@ func TestStopCreatesARecordThatIsDeletedAfterItsRead(t *testing.T) {
 	})
 }
 
+// The head has the name by which the nodes know the run, so only a call that is alive can kill them.
+func TestStopMarksARecordWithoutAHeadAndFails(t *testing.T) {
+	for name, isLate := range map[string]bool{"before its read": false, "after its read": true} {
+		runWithCluster(t, name, func(t *testing.T, c *cluster) {
+			call := c.newCall()
+			loseHead := func() {
+				call.begin("a").ack("a")
+				c.delete(headKey)
+			}
+			if isLate {
+				c.before(transactions, loseHead)
+			} else {
+				loseHead()
+			}
+
+			for range 2 {
+				checkError(t, c.newCall().RequestStop(t.Context()), ErrInvalid)
+			}
+
+			checkError(t, call.CheckLock(t.Context(), call.session), consul.ErrSessionLost)
+			call.endSession()
+			call.lock()
+			checkEqual(t, "RunName", c.head().RunName, call.call.RunName)
+			checkNames(t, "Acked", call.AckedNames(), "a")
+			checkEqual(t, "the mark exists", c.has(stopKey), true)
+		})
+	}
+}
+
 func TestStopNoticesThatTheNodesAreGoneBeforeItHasTheLock(t *testing.T) {
 	tests := []struct {
 		name   string
