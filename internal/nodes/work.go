@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"cmp"
 	"fmt"
 	"math/bits"
 	"slices"
@@ -192,7 +193,8 @@ func (s *Set) suspectSilent(n *Node, listedAt time.Time) {
 
 // giveUpOnSilent stops waiting for a silent node.
 func (s *Set) giveUpOnSilent(n *Node, listedAt time.Time) {
-	silence := listedAt.Sub(n.liveness.lastSeen)
+	// A node that may have missed the job has never been seen.
+	silence := listedAt.Sub(cmp.Or(n.liveness.lastSeen, n.launch.offer.firedAt))
 	reasons := Reasons{{Code: Silent, Detail: silence.Round(100 * time.Millisecond).String()}}
 	if n.liveness.unreachable != "" {
 		reasons = append(reasons, Reason{Code: n.liveness.unreachable})

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -185,4 +186,20 @@ func TestErrorHintsAtTheCauseIfAllNodesFailAlike(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestNodeThatWasNeverHeardFromIsSilentSinceItsOffer(t *testing.T) {
+	t.Parallel()
+	nodes := []nodeSpec{node("a", runsForever), node("off", succeeds, execDisabled)}
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		time.AfterFunc(500*time.Millisecond, c.destroySessions)
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+
+		_, err := c.runContext(ctx, killOnCancel, consulexec.OnLost(func(string, error) { cancel() }))
+
+		if !regexp.MustCompile(`off: lost .*silent for [\d.]+s`).MatchString(fmt.Sprint(err)) {
+			t.Errorf("got the error %v, want a silence of some seconds", err)
+		}
+	})
 }
