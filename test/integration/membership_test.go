@@ -2,8 +2,10 @@ package integration
 
 import (
 	"errors"
+	"net/http"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 
@@ -43,7 +45,7 @@ func TestResultAccountsForNodesThatComeAndGo(t *testing.T) {
 		checkErrorText(t, result.Err(), "")
 	})
 	t.Run("a node that dies after the event is called down", func(t *testing.T) {
-		testNodeDiesAfterEvent(t, cluster)
+		testNodeDiesBeforeItsAck(t, cluster)
 	})
 
 	if err := cluster.Restart("client-3", "client-4"); err != nil {
@@ -70,30 +72,41 @@ func TestResultAccountsForNodesThatComeAndGo(t *testing.T) {
 	})
 }
 
-// testNodeDiesAfterEvent kills client-3 when the event has gone out. The run has found it alive, so
+// testNodeDiesBeforeItsAck kills client-3 as the event goes out. The run has found it alive, so
 // it has to look at the catalog again to tell it from a node that ignores jobs.
-func testNodeDiesAfterEvent(t *testing.T, cluster *devcluster.Cluster) {
+func testNodeDiesBeforeItsAck(t *testing.T, cluster *devcluster.Cluster) {
 	client := cluster.Client("server-1")
 
-	// A paused agent can't acknowledge the job before it dies.
-	pause := consulexec.OnEvent(func(event consulexec.Event) {
-		if event.Type == consulexec.EventTargets {
-			checkErrorText(t, cluster.Pause("client-3"), "")
-		}
+	// Any callback would come after the event, and so race with the agent's ack.
+	kill := sync.OnceFunc(func() { checkErrorText(t, cluster.Kill("client-3"), "") })
+	killingClient, err := api.NewClient(&api.Config{
+		Address:    cluster.Address("server-1"),
+		HttpClient: &http.Client{Transport: beforeEvents(kill)},
 	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
 	// The run waits for this callback, so it can't give up before Consul has detected the failure.
-	kill := consulexec.OnSubmit(func() {
-		checkErrorText(t, cluster.Kill("client-3"), "")
-		waitUntilDown(t, client, "client-3")
-	})
+	wait := consulexec.OnSubmit(func() { waitUntilDown(t, client, "client-3") })
 
 	result, err := consulexec.Run(t.Context(), "true",
-		consulexec.WithClient(client), consulexec.WithNodes("client-3"), pause, kill)
+		consulexec.WithClient(killingClient), consulexec.WithNodes("client-3"), wait)
 
 	checkStates(t, result, "client-3: down")
 	if !result.Submitted || !result.Done {
 		t.Errorf("Submitted is %t and Done is %t (error %v), want both", result.Submitted, result.Done, err)
 	}
+}
+
+// beforeEvents is an http.RoundTripper that calls the function before it passes an event on.
+type beforeEvents func()
+
+func (f beforeEvents) RoundTrip(request *http.Request) (*http.Response, error) {
+	if strings.HasPrefix(request.URL.Path, "/v1/event/fire/") {
+		f()
+	}
+	return http.DefaultTransport.RoundTrip(request)
 }
 
 // waitUntilDown waits until Consul has detected that a node's agent has failed.
