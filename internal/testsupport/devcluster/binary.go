@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 )
 
@@ -129,8 +130,8 @@ func buildConsul(ctx context.Context, version, output string) error {
 			"set CONSUL_BINARY to test another one: %w", err)
 	}
 
-	cmd := exec.CommandContext(ctx,
-		"go", "build", "-trimpath", "-ldflags=-s -w", "-o", output, consulPackage)
+	args := slices.Concat([]string{"build", "-o", output}, buildFlags(), []string{consulPackage})
+	cmd := exec.CommandContext(ctx, "go", args...)
 	cmd.Dir = source
 	cmd.Env = append(os.Environ(), buildEnv()...)
 	log, err := cmd.CombinedOutput()
@@ -144,6 +145,32 @@ func buildConsul(ctx context.Context, version, output string) error {
 	return fmt.Errorf("go build in %s: %w\n%s", source, err, log)
 }
 
+// unusedDependencies are the largest parts of Consul that no test runs: the clients of cloud providers,
+// by which agents can find each other, and the configuration of Envoy.
+var unusedDependencies = []string{
+	"github.com/Azure",
+	"github.com/aws",
+	"github.com/envoyproxy",
+	"github.com/softlayer",
+	"github.com/vmware",
+	"google.golang.org/api",
+	"k8s.io",
+}
+
+// buildFlags returns flags that make the build quicker, and the agents no slower. For each package, the
+// last -gcflags that matches it counts.
+func buildFlags() []string {
+	flags := []string{
+		"-ldflags=-s -w",
+		"-gcflags=all=-dwarf=false",
+		"-gcflags=std=", // as "go test" has just compiled it, which is also why there is no -trimpath
+	}
+	for _, dependency := range unusedDependencies {
+		flags = append(flags, "-gcflags="+dependency+"/...=-dwarf=false -N -l") // not optimized
+	}
+	return flags
+}
+
 // buildEnv returns variables that keep the settings of the current build, such as a
 // test's, out of Consul's.
 func buildEnv() []string {
@@ -153,6 +180,7 @@ func buildEnv() []string {
 		"GOARCH=" + runtime.GOARCH,
 		"GOFLAGS=-mod=readonly",
 		"GOWORK=off",
+		"GOGC=400", // the compiler spends less time collecting garbage
 	}
 
 	// GOTOOLCHAIN may name a Go release for this library's tests that is too old for
