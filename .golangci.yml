@@ -8,6 +8,7 @@ linters:
   default: none
   enable:
     - errorlint
+    - forbidigo
     - gocritic
     - govet
     - ineffassign
@@ -16,6 +17,10 @@ linters:
     - staticcheck
     - unused
   settings:
+    forbidigo:
+      forbid:
+        - pattern: \.Skip(f|Now)?$
+          msg: use package testenv, so that CI skips nothing silently
     gocritic:
       enabled-checks: [initClause] # no side effect in the header of an if or a switch
     lll:
@@ -23,6 +28,8 @@ linters:
       tab-width: 4
   exclusions:
     rules:
+      - path: internal/testsupport/testenv/
+        linters: [forbidigo]
       # exectest repeats Consul's error texts, which begin with a capital letter.
       - path: exectest/
         text: ST1005

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
 func newJob(t *testing.T, command string, options ...Option) Job {
@@ -74,7 +75,7 @@ func TestScriptedNodeGetsAScriptAsItsCommand(t *testing.T) {
 
 func TestScriptRunsInTheShellThatConsulExecUses(t *testing.T) {
 	if runtime.GOOS != "linux" {
-		t.Skip("the runner needs Linux")
+		testenv.Unavailable(t, "the runner needs Linux")
 	}
 
 	// Each of these shells only prints its name. Otherwise /bin/sh prints "sh".

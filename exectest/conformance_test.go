@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
 // TestConformance sends the same requests to exectest and to a real agent. If only the
@@ -50,9 +51,7 @@ func startConformanceServer(t *testing.T) *Server {
 // startRealAgents starts a real cluster, or skips the test under -short.
 func startRealAgents(t *testing.T, nodes ...devcluster.Node) *devcluster.Cluster {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("needs a real Consul, which -short leaves out")
-	}
+	testenv.SkipIfShort(t)
 	return devcluster.Start(t, devcluster.Config{Nodes: nodes})
 }
 

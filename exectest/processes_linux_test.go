@@ -3,9 +3,10 @@ package exectest
 import (
 	"context"
 	"fmt"
-	"os/exec"
 	"strings"
 	"testing"
+
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
 // sleepDetached is a shell program that lets go of the job's output, so that the job
@@ -19,23 +20,16 @@ func inNewSession(w processWatcher, program string) string {
 	return "setsid sh -c '" + w.watch(fillChunk+"; "+program+"; true") + "'"
 }
 
-func requireSetsid(t *testing.T) {
-	t.Helper()
-	if _, err := exec.LookPath("setsid"); err != nil {
-		t.Skip(err)
-	}
-}
-
 // If a command led its process group, setsid would fork and exit with 0 at once.
 func TestCommandIsNotProcessGroupLeader(t *testing.T) {
-	requireSetsid(t)
+	testenv.RequireProgram(t, "setsid")
 	srv := startServer(t, Node("web-1"))
 
 	submitJob(t, srv, allNodes, shellJob("exec setsid sh -c 'exit 7'")).expectExit("web-1", "7")
 }
 
 func TestCloseKillsProcessesInOtherSessions(t *testing.T) {
-	requireSetsid(t)
+	testenv.RequireProgram(t, "setsid")
 
 	tests := []struct {
 		name         string
@@ -103,7 +97,7 @@ func TestCloseKillsProcessesInOtherSessions(t *testing.T) {
 }
 
 func TestCloseSparesProcessesOfOtherServers(t *testing.T) {
-	requireSetsid(t)
+	testenv.RequireProgram(t, "setsid")
 	startWithDaemon := func() (*Server, processWatcher) {
 		w := newProcessWatcher(t)
 		srv := startServer(t, Node("web-1"))
@@ -130,7 +124,7 @@ func (w cancelWriter) Write(p []byte) (int, error) {
 }
 
 func TestCancellingOneCommandSparesOthers(t *testing.T) {
-	requireSetsid(t)
+	testenv.RequireProgram(t, "setsid")
 	const program = "exec 3>$FIFO; " + fillChunk + "; sleep 300; true"
 
 	tests := []struct{ name, command string }{

@@ -15,6 +15,7 @@ import (
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/manual"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
@@ -38,9 +39,7 @@ func TestTabCompletesInRealShells(t *testing.T) {
 	for _, shell := range cmdline.Shells {
 		t.Run(shell, func(t *testing.T) {
 			t.Parallel()
-			if _, err := exec.LookPath(shell); err != nil {
-				t.Skipf("this machine has no %s", shell)
-			}
+			testenv.RequireProgram(t, shell)
 
 			cluster := exectest.NewServer(fixture.AnsweringNode("web-1", "", 0))
 			defer cluster.Close()

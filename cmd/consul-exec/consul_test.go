@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
 // A comparison is a command line for both consul-exec and `consul exec`.
@@ -59,9 +60,7 @@ var comparisons = []comparison{
 }
 
 func TestOutputMatchesConsulExecOnARealCluster(t *testing.T) {
-	if testing.Short() {
-		t.Skip("-short: starts a real Consul")
-	}
+	testenv.SkipIfShort(t)
 	t.Parallel()
 
 	consul, err := devcluster.Binary(t.Context())

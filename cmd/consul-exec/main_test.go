@@ -5,7 +5,9 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"os/signal"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -34,6 +36,12 @@ func TestMain(m *testing.M) {
 		}
 		main()
 		return
+	}
+
+	// Under nohup, the program would inherit an ignored SIGHUP. A signal that is caught has its default
+	// action in a child.
+	if signal.Ignored(syscall.SIGHUP) {
+		signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP)
 	}
 
 	flag.Set("test.parallel", "12") // the tests mostly wait
@@ -144,7 +152,7 @@ func TestFullDiskFailsTheProgram(t *testing.T) {
 
 	full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
 	if err != nil {
-		t.Skip("this system has no /dev/full")
+		testenv.Unavailable(t, "this system has no /dev/full")
 	}
 	defer full.Close()
 	cluster := fixture.NewCluster(t, fixture.AnsweringNode("a", "up\n", 0))

@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
-	"os/signal"
 	"strings"
 	"syscall"
 	"testing"
@@ -28,9 +27,6 @@ func TestSignalEndsTheRunCleanly(t *testing.T) {
 	}
 	for sig, reason := range reasons {
 		t.Run(sig.String(), func(t *testing.T) {
-			if sig == syscall.SIGHUP && signal.Ignored(sig) {
-				t.Skip("the tests run under nohup, and so would the program")
-			}
 			cluster := fixture.NewCluster(t,
 				fixture.HangingNode("web-1"),
 				fixture.HangingNode("web-2"),
@@ -181,11 +177,7 @@ func TestSecondInterruptButNoSecondHangupSkipsTheCleanup(t *testing.T) {
 	}
 	cluster.Fault(exectest.Fault{Match: exectest.Path("PUT", "/v1/session/destroy/"), Do: hang})
 
-	first := syscall.SIGHUP
-	if signal.Ignored(first) {
-		first = syscall.SIGTERM
-	}
-	term.cmd.Process.Signal(first)
+	term.cmd.Process.Signal(syscall.SIGHUP)
 	term.transcript.waitFor(t, "again to exit at once\r\n")
 	term.cmd.Process.Signal(syscall.SIGHUP)
 	<-cleaningUp

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
 // patch replaces each occurrence of a text in the program, for the following jobs. It
@@ -121,7 +123,7 @@ func (a *agent) mountSmallDisk(dir, limit string) {
 func (a *agent) mountTmpfs(dir string, flags uintptr, options string) {
 	a.t.Helper()
 	if err := syscall.Mount("none", dir, "tmpfs", flags, options); err != nil {
-		a.t.Skipf("only root can mount a disk: %v", err)
+		testenv.Unavailable(a.t, "only root can mount a disk: %v", err)
 	}
 	a.t.Cleanup(func() { syscall.Unmount(dir, syscall.MNT_DETACH) })
 }

@@ -38,6 +38,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
 func TestMain(m *testing.M) {
@@ -78,7 +80,7 @@ var systemShell = shell{name: "sh", path: "/bin/sh"}
 var testsAllShells bool
 
 // forEachShell makes t a parallel test, and calls test with the system's shell. With the
-// build tag long, it calls test in a subtest for each supported shell that is installed.
+// build tag long, it calls test in a subtest for each supported shell.
 func forEachShell(t *testing.T, test func(t *testing.T, sh shell)) {
 	t.Parallel()
 	if !testsAllShells {
@@ -87,33 +89,26 @@ func forEachShell(t *testing.T, test func(t *testing.T, sh shell)) {
 	}
 
 	for _, name := range []string{"dash", "bash", "busybox"} {
-		sh, isInstalled := findShell(t, name)
-		if !isInstalled {
-			continue
-		}
-		if name == "busybox" { // with all its utilities, as on Alpine Linux
-			sh.busyboxDir = tempDir(t)
-			must(t, exec.Command("busybox", "--install", "-s", sh.busyboxDir).Run())
-		}
-
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
+			sh := requireShell(t, name)
+			if name == "busybox" { // with all its utilities, as on Alpine Linux
+				sh.busyboxDir = tempDir(t)
+				must(t, exec.Command("busybox", "--install", "-s", sh.busyboxDir).Run())
+			}
 			test(t, sh)
 		})
 	}
 }
 
-// findShell returns an installed shell under the name sh, which changes how some behave.
-func findShell(t *testing.T, name string) (sh shell, isInstalled bool) {
+// requireShell returns an installed shell under the name sh, which changes how some behave.
+func requireShell(t *testing.T, name string) shell {
 	t.Helper()
-	path, err := exec.LookPath(name)
-	if err != nil {
-		return shell{}, false
-	}
+	testenv.RequireProgram(t, name)
 
 	link := filepath.Join(tempDir(t), "sh")
-	must(t, os.Symlink(path, link))
-	return shell{name: name, path: link}, true
+	must(t, os.Symlink(lookPath(t, name), link))
+	return shell{name: name, path: link}
 }
 
 // hasBusyboxUtilities reports whether dd, tee and the others are those of busybox.
@@ -137,7 +132,7 @@ const otherUser = 60999
 func requireRoot(t *testing.T, purpose string) {
 	t.Helper()
 	if os.Getuid() != 0 {
-		t.Skip("only root can " + purpose)
+		testenv.Unavailable(t, "only root can %s", purpose)
 	}
 }
 

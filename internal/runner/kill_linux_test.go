@@ -488,12 +488,12 @@ func TestProcessesOfAnotherUserAreReportedAsSurvivors(t *testing.T) {
 	var tempFS syscall.Statfs_t
 	must(t, syscall.Statfs(os.TempDir(), &tempFS))
 	if tempFS.Flags&syscall.MS_NOSUID != 0 {
-		t.Skipf("%s is mounted with nosuid", os.TempDir())
+		testenv.Unavailable(t, "%s is mounted with nosuid", os.TempDir())
 	}
 
 	setprivPath, err := exec.LookPath("setpriv")
 	if err != nil {
-		t.Skipf("setpriv has to stand in for sudo: %v", err)
+		testenv.Unavailable(t, "setpriv has to stand in for sudo: %v", err)
 	}
 	setpriv, err := os.ReadFile(setprivPath)
 	must(t, err)

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"unicode/utf8"
+
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
 // wordsWithPartialCharacters returns all short combinations of the bytes that begin a character in
@@ -34,7 +36,7 @@ func (a *agent) useEncoding(encoding string) {
 	// A warning makes localedef fail too.
 	output, err := exec.Command("localedef", "-f", encoding, "-i", "C", locale).CombinedOutput()
 	if !exists(locale, "LC_CTYPE") {
-		a.t.Skipf("localedef cannot build the locale: %v: %s", err, output)
+		testenv.Unavailable(a.t, "localedef cannot build the locale: %v: %s", err, output)
 	}
 	a.setenv("LOCPATH", a.root)
 	a.setenv("LANG", filepath.Base(locale))
@@ -49,10 +51,7 @@ func TestValuesAreDataInEveryLocale(t *testing.T) {
 	for _, encoding := range []string{"GBK", "GB18030", "BIG5", "SHIFT_JIS", "EUC-TW"} {
 		t.Run(encoding, func(t *testing.T) {
 			t.Parallel()
-			bash, isInstalled := findShell(t, "bash")
-			if !isInstalled {
-				t.Skip("only bash parses text by the locale")
-			}
+			bash := requireShell(t, "bash")
 			a := newAgent(t, bash)
 			a.useEncoding(encoding)
 			a.wrapUtility("logger", `printf %s "$6" >logging; mv logging logged; exit`)

@@ -36,11 +36,7 @@ func TestCommandIsRefusedIfTheShellIsNotSupported(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"zsh", "mksh", "ksh93"} {
 		t.Run(name, func(t *testing.T) {
-			sh, isInstalled := findShell(t, name)
-			if !isInstalled {
-				t.Skipf("%s is not installed", name)
-			}
-
+			sh := requireShell(t, name)
 			a := newAgent(t, sh)
 
 			job := a.startCommand(Spec{Command: ": >ran"})

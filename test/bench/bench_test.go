@@ -32,9 +32,7 @@ func TestMain(m *testing.M) {
 func needsConsul(t *testing.T) {
 	t.Helper()
 	testenv.RequireLong(t)
-	if testing.Short() {
-		t.Skip("needs a real Consul, which -short leaves out")
-	}
+	testenv.SkipIfShort(t)
 	t.Parallel()
 }
 

@@ -83,7 +83,7 @@ func runShellIn(t *testing.T, srv *exectest.Server, dir, script string) shellRes
 
 	testenv.SkipIfShort(t)
 	if runtime.GOOS == "windows" {
-		t.Skip("the commands in the docs need a POSIX shell")
+		testenv.Unavailable(t, "the commands in the docs need a POSIX shell")
 	}
 	if err := installConsulExec(); err != nil {
 		t.Fatal(err)

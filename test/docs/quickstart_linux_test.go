@@ -23,9 +23,7 @@ import (
 const agentStartTimeout = time.Minute
 
 func TestQuickstartWorksOnDevelopmentAgent(t *testing.T) {
-	if testing.Short() {
-		t.Skip("needs a real Consul")
-	}
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	testenv.RequireProgram(t, "uptime")
 

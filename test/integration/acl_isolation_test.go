@@ -13,6 +13,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
 // This file checks what SECURITY.md says that one node can learn about the runs of another. It
@@ -24,7 +25,7 @@ const ownPrefix = "_rexec-db-1"
 // testOwnPrefixHidesJob reads jobs as an agent of the default prefix that is not selected.
 func testOwnPrefixHidesJob(t *testing.T, cluster *devcluster.Cluster) {
 	if runtime.GOOS != "linux" {
-		t.Skip("scripts, input and variables need Linux")
+		testenv.Unavailable(t, "scripts, input and variables need Linux")
 	}
 	client := cluster.Client("client-1")
 	asAgent := queryAsAgent(t, cluster)

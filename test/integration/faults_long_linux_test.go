@@ -15,6 +15,7 @@ import (
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
 	"github.com/consulexec/consulexec/internal/testsupport/faults"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
@@ -60,7 +61,7 @@ func faultDelay(round int) time.Duration {
 func TestRunsSurviveANetworkPartition(t *testing.T) {
 	needsConsul(t)
 	if err := devcluster.CheckNetwork(); err != nil {
-		t.Skip(err)
+		testenv.Unavailable(t, "this machine cannot imitate a network: %v", err)
 	}
 	nodes := append(faults.Nodes(t.TempDir()),
 		devcluster.Node{Name: "client-3"},

@@ -17,6 +17,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
@@ -29,7 +30,7 @@ var hostPattern = flag.String("hosts", "",
 // On each kind of host, each job either has the right result, or fails with an error that
 // names what an operator can repair.
 func TestJobsWorkOrSayWhyNotOnEveryHost(t *testing.T) {
-	skipIfShort(t)
+	testenv.SkipIfShort(t)
 
 	// The forty hosts of the long tests need the machine to themselves. Other clusters
 	// beside them would miss their timeouts.
@@ -76,7 +77,9 @@ func startHostFleet(t *testing.T) *hostFleet {
 		marker := newSleepMarker()
 		node := h.node(fleet.dir, marker)
 		if err := trySetup(t, node); err != nil {
-			t.Logf("%s is left out: %v", h.name, err)
+			t.Run("the host "+h.name, func(t *testing.T) {
+				testenv.Unavailable(t, "this machine cannot imitate it: %v", err)
+			})
 			continue
 		}
 

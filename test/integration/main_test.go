@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"testing"
 
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
@@ -27,14 +28,6 @@ func TestMain(m *testing.M) {
 // others.
 func needsConsul(t *testing.T) {
 	t.Helper()
-	skipIfShort(t)
+	testenv.SkipIfShort(t)
 	t.Parallel()
-}
-
-// skipIfShort skips the test under -short, which leaves out real agents.
-func skipIfShort(t *testing.T) {
-	t.Helper()
-	if testing.Short() {
-		t.Skip("needs a real Consul, which -short leaves out")
-	}
 }

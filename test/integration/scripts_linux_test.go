@@ -6,6 +6,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
 // Each host has a /dev/shm of its own, as separate machines have, and a planted file in it.
@@ -31,7 +32,7 @@ func TestScriptBecomesRootBySudoAndFailsAlikeOnAllMachines(t *testing.T) {
 	} {
 		node := h.node(t.TempDir(), "")
 		if err := trySetup(t, node); err != nil {
-			t.Skipf("this machine cannot imitate the host %s: %v", h.name, err)
+			testenv.Unavailable(t, "this machine cannot imitate the host %s: %v", h.name, err)
 		}
 		nodes = append(nodes, node)
 	}

@@ -148,7 +148,7 @@ func (p *Process) Interrupt() Result {
 	p.t.Helper()
 
 	if runtime.GOOS == "windows" {
-		p.t.Skip("a process cannot interrupt another one on Windows")
+		testenv.Unavailable(p.t, "a process cannot interrupt another one on Windows")
 	}
 	if err := p.cmd.Process.Signal(os.Interrupt); err != nil {
 		p.t.Fatal(err)

@@ -5,14 +5,14 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
+
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
 // needsConsul skips a test under -short. Otherwise the test runs in parallel.
 func needsConsul(t *testing.T) {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("starts real Consul agents")
-	}
+	testenv.SkipIfShort(t)
 	t.Parallel()
 }
 

@@ -24,6 +24,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
 const (
@@ -155,7 +157,7 @@ func Start(tb testing.TB, cfg Config) *Cluster {
 
 	c, err := New(tb.Context(), cfg)
 	if errors.Is(err, errNoClone) {
-		tb.Skip(err) // as in a user's "go test all"
+		testenv.Unavailable(tb, "%v", err) // as in a user's "go test all"
 	}
 	if err != nil {
 		tb.Fatal(err)

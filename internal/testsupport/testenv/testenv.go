@@ -4,6 +4,7 @@
 package testenv
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"strings"
@@ -26,13 +27,29 @@ func UnsetConsulVariables() {
 	}
 }
 
-// RequireProgram skips the test unless a program is on the PATH. It is for programs that
+// noSkipVariable is 1 on a machine that should be able to run every test. .ci/run sets it for root.
+const noSkipVariable = "CONSULEXEC_TEST_NO_SKIP"
+
+// Unavailable ends a test that this machine cannot run, for lack of a program, a privilege or a feature of
+// the system. The test is skipped, or fails if CONSULEXEC_TEST_NO_SKIP is 1. Use a subtest to leave out
+// only a part.
+func Unavailable(tb testing.TB, format string, args ...any) {
+	tb.Helper()
+
+	reason := fmt.Sprintf(format, args...)
+	if os.Getenv(noSkipVariable) == "1" {
+		tb.Fatalf("%s (%s=0 would skip this test)", reason, noSkipVariable)
+	}
+	tb.Skip(reason)
+}
+
+// RequireProgram calls [Unavailable] unless a program is on the PATH. It is for programs that
 // a minimal system lacks, such as jq or uptime.
 func RequireProgram(t *testing.T, name string) {
 	t.Helper()
 
 	if _, err := exec.LookPath(name); err != nil {
-		t.Skipf("this test needs the program %s: %v", name, err)
+		Unavailable(t, "this test needs the program %s: %v", name, err)
 	}
 }
 
@@ -48,7 +65,7 @@ func RequireLong(t *testing.T) {
 	}
 }
 
-// SkipIfShort skips a test that starts programs or is slow under -short.
+// SkipIfShort skips a test under -short. It is for tests that need Consul, build programs, or are slow.
 func SkipIfShort(tb testing.TB) {
 	tb.Helper()
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
 func TestNodeGetsTheCommand(t *testing.T) {
@@ -90,7 +91,7 @@ func TestNodeGetsTheCommand(t *testing.T) {
 func TestRealCommandGetsVariablesInputAndShell(t *testing.T) {
 	t.Parallel()
 	if runtime.GOOS == "windows" {
-		t.Skip("the commands need /bin/sh")
+		testenv.Unavailable(t, "the commands need /bin/sh")
 	}
 
 	envFile := fixture.TempFile(t, "\ufeff# secrets\r\n\r\nA=from file\r\nB=x=#y \nC=\n")
