@@ -24,10 +24,37 @@ jobs:
           # go.mod names the oldest release that builds the library, not the one to test.
           go-version: stable
           cache-dependency-path: "**/go.sum"
-      - run: bash .ci/run
-        env:
-          # .ci/run and the builds of Consul choose other releases themselves.
-          GOTOOLCHAIN: auto
+      - uses: actions/cache@v5
+        with:
+          path: ~/.cache/consulexec
+          key: consul-${{ runner.os }}-${{ runner.arch }}-${{ hashFiles('tools/consul/**', 'internal/testsupport/devcluster/binary.go') }}
+      # Only root can imitate most kinds of host, and test the runner against other users. HOME stays,
+      # because the caches are there. .ci/run and the builds of Consul choose other releases of Go.
+      - name: Run .ci/run as root
+        run: |
+          sudo git config --system --add safe.directory "$PWD"
+          sudo env "PATH=$PATH" "HOME=$HOME" GOTOOLCHAIN=auto bash .ci/run
+      - name: Take back what root has cached
+        run: sudo chown -R "$(id -u):$(id -g)" ~/.cache "$(go env GOMODCACHE)"
+
+  # As an ordinary user, and without Consul.
+  oldest-go:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    env:
+      GOTOOLCHAIN: local
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version-file: go.mod
+          cache-dependency-path: "**/go.sum"
+      - run: go build ./...
+      - run: go test -short ./...
+      - run: go -C cmd/consul-exec build ./...
+      - run: go -C cmd/consul-exec test -short ./...
 
   # A job of its own, as it needs a network, and may fail without a change here.
   vulnerabilities:
@@ -40,6 +67,6 @@ jobs:
       - uses: actions/setup-go@v6
         with:
           go-version: stable
-          cache-dependency-path: "**/go.sum"
+          cache: false # it would have the key of the job ci, and be saved first
       - run: go run golang.org/x/vuln/cmd/govulncheck@v1.10.0 ./...
       - run: go run golang.org/x/vuln/cmd/govulncheck@v1.10.0 -C cmd/consul-exec ./...
