@@ -44,7 +44,7 @@ func TestResultAccountsForNodesThatComeAndGo(t *testing.T) {
 		checkStates(t, result, firstClientsSucceeded+", server-1: exit 0")
 		checkErrorText(t, result.Err(), "")
 	})
-	t.Run("a node that dies after the event is called down", func(t *testing.T) {
+	t.Run("a node that dies as the event goes out is called down", func(t *testing.T) {
 		testNodeDiesBeforeItsAck(t, cluster)
 	})
 
