@@ -13,8 +13,11 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
 func TestSignalEndsTheRunCleanly(t *testing.T) {
@@ -203,6 +206,40 @@ func TestSecondInterruptWorksWhileOutputIsBlocked(t *testing.T) {
 	interruptUntilItEnds(t, cmd)
 }
 
+// As with consul-exec -kill-on-cancel 'tail -F log' | less, and then Ctrl-C. The run is blocked in a
+// callback, so its watchdog has to kill the command. With -verbose, logs must not block that in turn.
+func TestInterruptKillsWhileOutputIsBlocked(t *testing.T) {
+	testenv.SkipIfShort(t)
+	t.Parallel()
+
+	for _, flag := range []string{"-verbose=false", "-verbose"} {
+		t.Run(flag, func(t *testing.T) {
+			t.Parallel()
+
+			killed := make(chan struct{})
+			flood := func(ctx context.Context, job *exectest.Job) int {
+				defer close(killed)
+				io.WriteString(job.Output, strings.Repeat("x", 1<<20))
+				return exectest.NeverExit(ctx, job)
+			}
+			cluster := exectest.NewServer(exectest.Node("a", exectest.Run(flood)))
+			defer cluster.Close()
+
+			cmd := newCommand(t, cluster.URL, flag, "-kill-on-cancel", "true")
+			stdout := startUntilPipeIsFull(t, cmd)
+			cmd.Process.Signal(os.Interrupt)
+
+			select {
+			case <-killed:
+			case <-time.After(waitLimit):
+				t.Errorf("the command is still running %v after the interrupt", waitLimit)
+			}
+			stdout.Close()
+			cmd.Wait()
+		})
+	}
+}
+
 func TestClosedPipeEndsTheRun(t *testing.T) {
 	t.Parallel()
 
@@ -255,6 +292,30 @@ func startWithBlockedOutput(t *testing.T, cmd *exec.Cmd) (stdout io.Closer, stde
 		t.Fatal(err)
 	}
 	return pipe, stderr
+}
+
+// startUntilPipeIsFull starts a process whose output nobody reads, and waits until it can write no more.
+func startUntilPipeIsFull(t *testing.T, cmd *exec.Cmd) (stdout io.Closer) {
+	t.Helper()
+
+	readEnd, writeEnd, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer writeEnd.Close()
+	cmd.Stdout = writeEnd
+	start(t, cmd)
+
+	deadline := time.Now().Add(waitLimit)
+	for time.Now().Before(deadline) {
+		numWritable, err := unix.Poll([]unix.PollFd{{Fd: int32(writeEnd.Fd()), Events: unix.POLLOUT}}, 0)
+		if err == nil && numWritable == 0 {
+			return readEnd
+		}
+		time.Sleep(10 * time.Millisecond)
+	}
+	t.Fatalf("the pipe is not full after %v", waitLimit)
+	return nil
 }
 
 // interruptUntilItEnds sends SIGINT repeatedly, and checks that this ends the process.
