@@ -282,6 +282,7 @@ func TestForgedTextsOfTheHeadAreBounded(t *testing.T) {
 
 	for id, want := range map[string]bool{cut: true, longText: false} {
 		head := Head{RawID: []byte(id), Created: midYear(1970)}
-		checkEqual(t, fmt.Sprintf("a RawID of %d bytes is valid", len(id)), head.belongsIn(recordName(id)), want)
+		isValid := head.belongsIn(recordName(id))
+		checkEqual(t, fmt.Sprintf("a RawID of %d bytes is valid", len(id)), isValid, want)
 	}
 }

@@ -123,7 +123,7 @@ func (a *agent) mountSmallDisk(dir, limit string) {
 func (a *agent) mountTmpfs(dir string, flags uintptr, options string) {
 	a.t.Helper()
 	if err := syscall.Mount("none", dir, "tmpfs", flags, options); err != nil {
-		testenv.Unavailable(a.t, "only root can mount a disk: %v", err)
+		testenv.Unavailable(a.t, "mounting a disk needs root with CAP_SYS_ADMIN: %v", err)
 	}
 	a.t.Cleanup(func() { syscall.Unmount(dir, syscall.MNT_DETACH) })
 }

@@ -31,13 +31,13 @@ func UnsetConsulVariables() {
 const noSkipVariable = "CONSULEXEC_TEST_NO_SKIP"
 
 // Unavailable ends a test that this machine cannot run, for lack of a program, a privilege or a feature of
-// the system. The test is skipped, or fails if CONSULEXEC_TEST_NO_SKIP is 1. Use a subtest to leave out
-// only a part.
+// the system. The test is skipped, or fails if CONSULEXEC_TEST_NO_SKIP is set to anything but 0. Use a
+// subtest to leave out only a part.
 func Unavailable(tb testing.TB, format string, args ...any) {
 	tb.Helper()
 
-	reason := fmt.Sprintf(format, args...)
-	if os.Getenv(noSkipVariable) == "1" {
+	reason := "cannot run here: " + fmt.Sprintf(format, args...)
+	if value := os.Getenv(noSkipVariable); value != "" && value != "0" {
 		tb.Fatalf("%s (%s=0 would skip this test)", reason, noSkipVariable)
 	}
 	tb.Skip(reason)
@@ -70,7 +70,7 @@ func SkipIfShort(tb testing.TB) {
 	tb.Helper()
 
 	if testing.Short() {
-		tb.Skip("too slow for -short")
+		tb.Skip("-short leaves out tests that are slow or need Consul")
 	}
 }
 

@@ -14,7 +14,8 @@ func TestMissingProgramSkipsOrFails(t *testing.T) {
 		return
 	}
 
-	for value, want := range map[string]string{"": "--- SKIP", "0": "--- SKIP", "1": "--- FAIL"} {
+	verdicts := map[string]string{"": "--- SKIP", "0": "--- SKIP", "1": "--- FAIL", "true": "--- FAIL"}
+	for value, want := range verdicts {
 		child := exec.CommandContext(t.Context(), os.Args[0], "-test.v", "-test.run", t.Name())
 		child.Env = append(os.Environ(), childVariable+"=1", noSkipVariable+"="+value)
 
