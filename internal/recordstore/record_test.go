@@ -134,6 +134,27 @@ func TestUnusableHeadIsRefusedByAll(t *testing.T) {
 	}
 }
 
+func TestNoCallInventsAHeadForAUsedRecord(t *testing.T) {
+	uses := map[string]func(*cluster){
+		"a node is recorded":  func(c *cluster) { c.newCall().succeedOn("a") },
+		"only an ack is left": func(c *cluster) { c.newCall().leaveAcks("a") },
+		"stopped": func(c *cluster) {
+			c.newCall().begin("a")
+			c.stop()
+		},
+	}
+	for name, use := range uses {
+		runWithCluster(t, name, func(t *testing.T, c *cluster) {
+			use(c)
+
+			c.delete(headKey)
+
+			checkError(t, c.newCall().WaitUnlocked(t.Context()), ErrInvalid)
+			c.checkReadersFail(ErrInvalid)
+		})
+	}
+}
+
 // Deleting a record may run the command again, so only a call with no other way is told to.
 func TestWordingOfAnUnusableHead(t *testing.T) {
 	tests := []struct {
@@ -196,7 +217,6 @@ func TestDamagedKeyFailsReadersAndLosesNoNode(t *testing.T) {
 			wantRefusal: ErrExpired,
 		},
 		{name: "a negative TTL", damage: editHead(func(h *Head) { h.TTL = -1 }), wantRefusal: ErrExpired},
-		{name: "no head", damage: func(c *cluster) { c.delete(headKey) }},
 		{name: "the lock", damage: put(lockKey, `{"Session":"ids"}`)},
 		{name: "the summary", damage: put(summaryKey, "?")},
 		{name: "the stop mark", damage: put(stopKey, "?")},

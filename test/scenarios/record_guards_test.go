@@ -104,3 +104,21 @@ func TestOutcomeThatArrivesDuringAWriteIsSaved(t *testing.T) {
 		c.checkStatus("ended; n01: exit 0, n02: exit 0")
 	})
 }
+
+// With a new head, the node would be asked for another run, and have no trace of that.
+func TestCommandDoesNotSeemKilledAfterTheLossOfTheHead(t *testing.T) {
+	t.Parallel()
+	withCluster(t, []nodeSpec{node("a", runsForever)}, func(t *testing.T, c *cluster) {
+		c.runWithTimeout(10*time.Second, withID)
+		c.Delete(recordFolder() + "head")
+
+		for range 2 {
+			_, err := c.run(withID)
+			checkErrorIs(t, err, consulexec.ErrInvalidRecord)
+			_, err = c.stop()
+			checkErrorIs(t, err, consulexec.ErrInvalidRecord)
+		}
+
+		checkFlag(t, "a is running", c.isRunning("a"), true)
+	})
+}
