@@ -80,12 +80,14 @@ const (
 		chmod 440 sudoers
 		mount --bind sudoers /etc/sudoers
 
-		# The user may be unable to reach the program where it is.
+		become="setpriv --reuid=$u --regid=$u --clear-groups --pdeathsig KILL"
+	` + withReachableAgent
+
+	// withReachableAgent is for a user who may be unable to reach the agent's program where it is.
+	withReachableAgent = `
 		: >consul
 		mount --bind "$agent" consul
 		agent=$PWD/consul
-
-		become="setpriv --reuid=$u --regid=$u --clear-groups --pdeathsig KILL"
 	`
 )
 

@@ -302,7 +302,7 @@ var hostsWithOddSettings = []host{
 		name:  "shell-options",
 		setup: withBashAsSh + `become="env SHELLOPTS=errexit:nounset:noclobber:noglob:pipefail"`,
 	},
-	{name: "user-namespace", setup: `become="unshare --user --map-root-user"`},
+	{name: "user-namespace", setup: withReachableAgent + `become="unshare --user --map-root-user"`},
 }
 
 // On noisyHosts, shells and other programs print the startupWarnings.
