@@ -189,6 +189,20 @@ func TestCheckpointIgnoresAcksOfNodesWithoutAnOffer(t *testing.T) {
 	})
 }
 
+func TestCheckpointRecordsAnAckThatTheCallNoLongerExpected(t *testing.T) {
+	for _, state := range []TargetState{Pending, Down, Silent, Skipped} {
+		runWithCluster(t, string(state), func(t *testing.T, c *cluster) {
+			first := c.newCall(withMaxNodes(1)).begin("a")
+			first.writer.SetTargets(targetsIn(state, "late"))
+			first.save(succeeded, "a")
+			first.ack("late")
+			first.endSession()
+
+			checkNames(t, "Acked", c.takeOver().AckedNames(), "a", "late")
+		})
+	}
+}
+
 func TestCheckpointRecordsEveryAckIfNamesMayBeMissing(t *testing.T) {
 	const secondPage = targetsFolder + "1"
 	damages := map[string]func(*cluster){
@@ -288,6 +302,7 @@ func TestCloseKeepsARecordThatOthersNeed(t *testing.T) {
 		"stopped":                 (*cluster).stop,
 		"swept":                   (*cluster).expire,
 		"a call is at its gate":   func(c *cluster) { c.newCall().showAtGate(ForApproval) },
+		"a call waits for health": func(c *cluster) { c.newCall().showAtGate(ForHealth) },
 		"stopped during Close":    func(c *cluster) { c.before(transactions, c.stop) },
 		"taken over during Close": func(c *cluster) { c.before(transactions, func() { c.newCall().lock() }) },
 	}

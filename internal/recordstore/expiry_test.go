@@ -158,10 +158,11 @@ func TestLateCallsKeepATombstone(t *testing.T) {
 			c.newCall().succeedOn("a")
 			c.expire()
 
-			for range 3 {
-				time.Sleep(29 * day)
+			for _, pause := range []time.Duration{day + time.Second, 30 * day, 30 * day} {
+				time.Sleep(pause)
 				c.sweep()
 				checkError(t, lateCall(c.newCall()), ErrExpired)
+				checkTime(t, "KeepUntil", c.head().KeepUntil, time.Now().Add(31*day))
 			}
 
 			head := c.get(headKey)

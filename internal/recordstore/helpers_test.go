@@ -29,7 +29,7 @@ import (
 // agents themselves. So no node remembers a run and covers up for a record that has lost it.
 
 const (
-	testPrefix = "_rexec"
+	testPrefix = "teams/web"
 	testID     = "deploy-57"
 	testUser   = "alice@host"
 	testTTL    = time.Hour
@@ -71,6 +71,8 @@ type cluster struct {
 // withCluster runs a test on an empty cluster, in a bubble of synctest.
 func withCluster(t *testing.T, test func(t *testing.T, c *cluster)) {
 	synctest.Test(t, func(t *testing.T) {
+		time.Sleep(20*time.Minute + 1234*time.Millisecond) // the bubble's midnight would hide any rounding
+
 		c := &cluster{t: t, server: exectest.NewServer()}
 		t.Cleanup(c.server.Close)
 		c.store = store{client: c.newClient(), prefix: testPrefix, name: recordName(testID)}
@@ -80,8 +82,20 @@ func withCluster(t *testing.T, test func(t *testing.T, c *cluster)) {
 		c.always(startingWith(maxRequests, nil), func(http.ResponseWriter, *http.Request, http.Handler) {
 			panic(t.Name() + " makes requests without end")
 		})
+
 		test(t, c)
+		c.checkListsWereConsistent()
 	})
+}
+
+// checkListsWereConsistent checks that no stale server could have left keys out of an answer.
+func (c *cluster) checkListsWereConsistent() {
+	for _, r := range c.server.Requests() {
+		isList := r.Query.Has("recurse") || r.Query.Has("keys")
+		if isList && !r.Query.Has("consistent") {
+			c.t.Fatalf("%s was read with %v, want a consistent read", r.Path, r.Query)
+		}
+	}
 }
 
 // runWithCluster is withCluster in a subtest.
@@ -271,9 +285,27 @@ func (c *cluster) once(match matcher, action exectest.Action) {
 
 // before calls overtake while the next matching request is on its way to Consul.
 func (c *cluster) before(match matcher, overtake func()) {
-	c.once(match, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		overtake()
+	c.once(match, after(overtake))
+}
+
+// after passes a request on to Consul once f has returned.
+func after(f func()) exectest.Action {
+	return func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		f()
 		next.ServeHTTP(w, r)
+	}
+}
+
+// outageAt makes the nth request fail, and its retries too. Other requests succeed.
+func (c *cluster) outageAt(n int) {
+	noLeader := exectest.Respond(http.StatusInternalServerError, "No cluster leader")
+	c.once(startingWith(n, nil), func(w http.ResponseWriter, first *http.Request, next http.Handler) {
+		end := time.Now().Add(consul.SessionLifetime + time.Second)
+		isRetry := func(r *http.Request) bool {
+			return r.URL.Path == first.URL.Path && time.Now().Before(end)
+		}
+		c.always(isRetry, noLeader)
+		noLeader(w, first, next)
 	})
 }
 

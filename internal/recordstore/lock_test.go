@@ -17,7 +17,7 @@ import (
 
 func TestFirstLockCreatesTheRecord(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
-		call := c.newCall().lock()
+		call := c.newCall(withBatches).lock()
 
 		head := c.head()
 		checkEqual(t, "RunName", head.RunName, call.call.RunName)
@@ -94,6 +94,19 @@ func TestTryLockFailsIfTheRecordHasChanged(t *testing.T) {
 	}
 }
 
+func TestSecondSessionDoesNotLockARecordThatWasJustSwept(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		call := c.newCall().leaveAcks("a")
+		must(t, call.WaitUnlocked(t.Context()))
+		c.expire()
+
+		locked, err := call.tryLock()
+
+		must(t, err)
+		checkEqual(t, "TryLock", locked, false)
+	})
+}
+
 func TestTryLockTakesOneRequest(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
 		c.always(startingWith(2, transactions), exectest.Deny)
@@ -148,6 +161,16 @@ func TestUnusedRecordBindsNobody(t *testing.T) {
 		if bytes.Equal(next.Head.Salt, first.Head.Salt) {
 			t.Errorf("both uses of the ID have the salt %x", next.Head.Salt)
 		}
+	})
+}
+
+func TestStartingOverWithinTheHourKeepsTheEntryForExpiry(t *testing.T) {
+	withCluster(t, func(_ *testing.T, c *cluster) {
+		c.newCall().lock().endSession()
+
+		c.newCall().lock()
+
+		c.checkIndexes(time.Now(), time.Now().Add(testTTL))
 	})
 }
 

@@ -98,9 +98,25 @@ func TestChecksumIsSaltedAndSlow(t *testing.T) {
 	checkEqual(t, "Iterations", defaultIterations, 100_000)
 }
 
+func TestChecksumCoversEveryByteOfTheCommand(t *testing.T) {
+	script := strings.Repeat("x", 512<<10)
+	salt := make([]byte, saltSize)
+
+	seen := make(map[string]bool)
+	for _, end := range []string{"", " ", "\n", "a", "A", "\xfe", "\xff"} {
+		sum := string(checksum([]byte(script+end), salt))
+		if seen[sum] {
+			t.Errorf("the script that ends with %q has the checksum of another", end)
+		}
+		seen[sum] = true
+	}
+}
+
 func TestSimilarIDsHaveRecordsOfTheirOwn(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
-		for _, id := range []string{"a", "A", "a ", "a/", "../a", "\xfe", "\xff", "\ufffd"} {
+		long := longText[:200]
+		ids := []string{"a", "A", "a ", "a/", "../a", "\xfe", "\xff", "\ufffd", long + "1", long + "2"}
+		for _, id := range ids {
 			call := c.read(withID(id))
 			checkNames(t, "Acked", call.AckedNames())
 			call.succeedOn("a")
@@ -218,12 +234,7 @@ func TestDamagedKeyFailsReadersAndLosesNoNode(t *testing.T) {
 		},
 		{name: "a negative TTL", damage: editHead(func(h *Head) { h.TTL = -1 }), wantRefusal: ErrExpired},
 		{name: "the lock", damage: put(lockKey, `{"Session":"ids"}`)},
-		{name: "the summary", damage: put(summaryKey, "?")},
-		{name: "the stop mark", damage: put(stopKey, "?")},
-		{name: "the value of a node", damage: put(nodeKey("a"), "?")},
 		{name: "the name of a node", damage: put(nodesFolder+"not hex", "{}")},
-		{name: "a page", damage: put(targetsFolder+"0", "?"), wantRefusal: ErrInvalid},
-		{name: "a call", damage: put(callsFolder+"0", "?"), wantRefusal: ErrInvalid},
 	}
 	for _, tt := range tests {
 		runWithCluster(t, tt.name, func(t *testing.T, c *cluster) {
@@ -239,6 +250,44 @@ func TestDamagedKeyFailsReadersAndLosesNoNode(t *testing.T) {
 			c.markStopped()
 			checkError(t, call.WaitUnlocked(t.Context()), nil)
 		})
+	}
+}
+
+func TestUnreadableValueDoesNotCountAsAMissingKey(t *testing.T) {
+	values := map[string]string{
+		"empty":     "",
+		"no JSON":   "?",
+		"null":      "null",
+		"oversized": strings.Repeat("?", maxListSize+1),
+	}
+	refusals := map[string]error{
+		nodeKey("a"):        nil,
+		summaryKey:          nil,
+		stopKey:             nil,
+		headKey:             ErrInvalid,
+		targetsFolder + "0": ErrInvalid,
+		callsFolder + "0":   ErrInvalid,
+	}
+	for key, wantRefusal := range refusals {
+		for name, value := range values {
+			runWithCluster(t, key+"/"+name, func(t *testing.T, c *cluster) {
+				c.newCall().succeedOn("a")
+
+				c.put(key, value)
+
+				c.checkReadersFail(ErrInvalid)
+				call := c.newCall()
+				checkError(t, call.WaitUnlocked(t.Context()), wantRefusal)
+				if key == headKey {
+					return
+				}
+				checkNames(t, "Acked", call.AckedNames(), "a")
+				checkEqual(t, "is stopped", call.StoppedBy != nil, key == stopKey)
+
+				c.stop()
+				checkError(t, call.WaitUnlocked(t.Context()), nil)
+			})
+		}
 	}
 }
 

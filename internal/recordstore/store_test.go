@@ -200,6 +200,13 @@ func TestNoStepSwallowsAnError(t *testing.T) {
 					t.Errorf("got the error %v, want that of the request", err)
 				}
 			})
+
+			runWithCluster(t, fmt.Sprintf("%s/outage %d", name, n), func(t *testing.T, c *cluster) {
+				run := setUp(c)
+				c.outageAt(n)
+
+				checkError(t, run(t.Context()), consul.ErrUnavailable)
+			})
 		}
 	}
 }

@@ -28,8 +28,8 @@ func TestParseSummaryRefusesImpossibleTimes(t *testing.T) {
 }
 
 func TestTotalCountsEachNodeOnce(t *testing.T) {
-	waiting := map[TargetState]int{Pending: 8, Down: 16}
+	waiting := map[TargetState]int{Pending: 8, Down: 16, Silent: 32, Skipped: 64}
 	counts := Counts{Succeeded: 1, Unverified: 1, Failed: 2, Running: 4, Waiting: waiting}
 
-	checkEqual(t, "Total", counts.Total(), 31)
+	checkEqual(t, "Total", counts.Total(), 127)
 }

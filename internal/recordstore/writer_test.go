@@ -10,6 +10,7 @@ import (
 	"net/http/httptest"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -173,6 +174,19 @@ func TestOutcomeThatArrivesDuringAWriteIsSaved(t *testing.T) {
 		call.flush()
 
 		checkEqual(t, "the outcome", c.read().Acked["a"].Outcome, failed)
+	})
+}
+
+func TestChangeOfTheSameSizeDuringAWriteIsSaved(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		call := c.newCall().lock()
+		call.writer.SetTargets(targetsIn(Skipped, "a"))
+		c.before(transactions, func() { call.writer.SetTargets(targetsIn(Pending, "a")) })
+
+		call.flush()
+		call.flush()
+
+		checkEqual(t, "Waiting", c.status().Waiting, []Target{{Name: "a", State: Pending}})
 	})
 }
 
@@ -416,4 +430,28 @@ func TestIndexOfSkipsResultsWithoutAKey(t *testing.T) {
 
 	checkEqual(t, "the index of a", indexOf("a", results), 7)
 	checkEqual(t, "the index of b", indexOf("b", results), 0)
+}
+
+// The race detector is what checks the mutex here.
+func TestWriterTakesChangesWhileItWrites(t *testing.T) {
+	changes := map[string]func(*Writer){
+		"SetAccepted": (*Writer).SetAccepted,
+		"SetOutcome":  func(w *Writer) { w.SetOutcome("b", failed) },
+		"SetVerdict":  func(w *Writer) { w.SetVerdict("a", unhealthy) },
+		"SetTargets":  func(w *Writer) { w.SetTargets(targetsIn(Down, "b")) },
+	}
+	for name, change := range changes {
+		runWithCluster(t, name, func(t *testing.T, c *cluster) {
+			call := c.newCall().lock()
+			call.writer.SetOutcome("a", succeeded)
+
+			var writes sync.WaitGroup
+			writes.Go(func() { checkError(t, call.writer.Flush(t.Context()), nil) })
+			change(call.writer)
+			writes.Wait()
+			call.flush()
+
+			checkCounts(t, c.status().Counts, call.count())
+		})
+	}
 }
