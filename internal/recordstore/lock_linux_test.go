@@ -16,6 +16,7 @@ import (
 // lockAsLocalProcess takes the lock in the name of another process on this machine, which crash ends.
 func (c *cluster) lockAsLocalProcess() (session string, crash func()) {
 	c.t.Helper()
+	c.newCall().succeedOn("a")
 
 	process := exec.Command("sleep", "600")
 	must(c.t, process.Start())

@@ -150,23 +150,20 @@ func TestUnusableHeadIsRefusedByAll(t *testing.T) {
 	}
 }
 
-func TestNoCallInventsAHeadForAUsedRecord(t *testing.T) {
-	uses := map[string]func(*cluster){
-		"a node is recorded":  func(c *cluster) { c.newCall().succeedOn("a") },
-		"only an ack is left": func(c *cluster) { c.newCall().leaveAcks("a") },
-		"stopped": func(c *cluster) {
-			c.newCall().begin("a")
+func TestRestOfARecordIsNotTakenForAnUnusedID(t *testing.T) {
+	for _, rest := range []string{lockKey, summaryKey, stopKey, nodeKey("a")} {
+		runWithCluster(t, rest, func(t *testing.T, c *cluster) {
+			c.newCall().succeedOn("a")
 			c.stop()
-		},
-	}
-	for name, use := range uses {
-		runWithCluster(t, name, func(t *testing.T, c *cluster) {
-			use(c)
+			value := c.get(rest)
 
-			c.delete(headKey)
+			c.delete("")
+			c.put(rest, value)
 
-			checkError(t, c.newCall().WaitUnlocked(t.Context()), ErrInvalid)
 			c.checkReadersFail(ErrInvalid)
+			checkError(t, c.newCall().WaitUnlocked(t.Context()), ErrInvalid)
+			checkError(t, c.newCall().RequestStop(t.Context()), ErrInvalid)
+			checkEqual(t, "the stop mark exists", c.has(stopKey), true)
 		})
 	}
 }

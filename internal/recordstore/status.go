@@ -125,7 +125,7 @@ func (r *Record) checkIntact() error {
 	case r.damagedKey != "":
 		key := nodes.Truncate(r.store.relative(r.damagedKey), maxTextLength)
 		return r.damaged(fmt.Sprintf("its key %q is not valid, or too large", key))
-	case r.headIndex == 0 && (len(r.Acked) > 0 || r.summaryIndex > 0):
+	case r.hasLostHead():
 		return r.damaged("it has no head")
 	case r.headIndex == 0:
 		return ErrUnknown

@@ -145,24 +145,6 @@ func TestStopMarksARecordWithoutAHeadAndFails(t *testing.T) {
 	}
 }
 
-func TestStopDoesNotTakeTheRestOfARecordForAnUnusedID(t *testing.T) {
-	for _, rest := range []string{headKey, lockKey, summaryKey, nodeKey("a")} {
-		runWithCluster(t, rest, func(t *testing.T, c *cluster) {
-			c.newCall().succeedOn("a")
-			value := c.get(rest)
-			c.delete("")
-			c.put(rest, value)
-
-			want := ErrInvalid
-			if rest == headKey {
-				want = nil
-			}
-			checkError(t, c.newCall().RequestStop(t.Context()), want)
-			checkEqual(t, "the mark exists", c.has(stopKey), true)
-		})
-	}
-}
-
 func TestStopNoticesThatTheNodesAreGoneBeforeItHasTheLock(t *testing.T) {
 	tests := []struct {
 		name   string
