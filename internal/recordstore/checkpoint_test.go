@@ -335,6 +335,18 @@ func TestAcksAreNewUnlessTheirOwnCallReturnsThem(t *testing.T) {
 	})
 }
 
+func TestAcksStayNewForACallThatHasOnlyRecordedThem(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		call := c.newCall().succeedOn("a")
+		c.newCall().leaveAcks("b")
+
+		must(t, call.WaitUnlocked(t.Context()))
+		must(t, call.Close(t.Context(), true))
+
+		checkEqual(t, "the results are new", c.has(newKey), true)
+	})
+}
+
 func TestCloseReturnsSavedAndUnsavedResultsTogether(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
 		call := c.newCall().begin("a", "b")

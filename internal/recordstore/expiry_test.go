@@ -81,9 +81,9 @@ func TestSweepLeavesATombstoneAndDeletesItLater(t *testing.T) {
 		c.checkIndexes(created, time.Now().Add(31*day))
 		checkError(t, c.newCall().WaitUnlocked(t.Context()), ErrExpired)
 
-		time.Sleep(30 * day)
+		time.Sleep(31 * day)
 		c.sweepEarly()
-		checkEqual(t, "the head exists after 30 days", c.has(headKey), true)
+		checkEqual(t, "the head exists after 31 days", c.has(headKey), true)
 
 		time.Sleep(3 * day)
 		c.sweep()

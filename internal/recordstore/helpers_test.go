@@ -2,6 +2,7 @@ package recordstore
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -29,10 +30,12 @@ import (
 // agents themselves. So no node remembers a run and covers up for a record that has lost it.
 
 const (
-	testPrefix = "teams/web"
-	testID     = "deploy-57"
-	testUser   = "alice@host"
-	testTTL    = time.Hour
+	// testPrefix is not the default, and makes the keys of other records look like marks under gates/.
+	testPrefix = "gates/web"
+
+	testID   = "deploy-57"
+	testUser = "alice@host"
+	testTTL  = time.Hour
 
 	day = 24 * time.Hour
 )
@@ -85,6 +88,7 @@ func withCluster(t *testing.T, test func(t *testing.T, c *cluster)) {
 
 		test(t, c)
 		c.checkListsWereConsistent()
+		c.checkTransactionsKeptToThePrefix()
 	})
 }
 
@@ -94,6 +98,23 @@ func (c *cluster) checkListsWereConsistent() {
 		isList := r.Query.Has("recurse") || r.Query.Has("keys")
 		if isList && !r.Query.Has("consistent") {
 			c.t.Fatalf("%s was read with %v, want a consistent read", r.Path, r.Query)
+		}
+	}
+}
+
+// checkTransactionsKeptToThePrefix checks that a token for the prefix would have been enough.
+func (c *cluster) checkTransactionsKeptToThePrefix() {
+	for _, r := range c.server.Requests() {
+		if r.Path != "/v1/txn" {
+			continue
+		}
+
+		var ops []struct{ KV struct{ Key string } }
+		must(c.t, json.Unmarshal(r.Body, &ops))
+		for _, op := range ops {
+			if !strings.HasPrefix(op.KV.Key, testPrefix+"/") {
+				c.t.Fatalf("a transaction has the key %q, want only keys under %s/", op.KV.Key, testPrefix)
+			}
 		}
 	}
 }

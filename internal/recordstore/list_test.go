@@ -110,12 +110,12 @@ func TestListReadsNodesOnlyIfTheSummaryIsNotEnough(t *testing.T) {
 	}{
 		{
 			name:        "a small success",
-			setUp:       func(c *cluster) { c.newCall().succeedOn(fleet(maxVerifiedNodes)...) },
+			setUp:       func(c *cluster) { c.newCall().succeedOn(fleet(100)...) },
 			wantAllKeys: true,
 		},
 		{
 			name:  "a large success",
-			setUp: func(c *cluster) { c.newCall().succeedOn(fleet(maxVerifiedNodes + 1)...) },
+			setUp: func(c *cluster) { c.newCall().succeedOn(fleet(101)...) },
 		},
 		{name: "locked", setUp: func(c *cluster) { c.newCall().begin("a").save(succeeded, "a") }},
 		{name: "stopped at a gate", setUp: func(c *cluster) {
@@ -132,6 +132,7 @@ func TestListReadsNodesOnlyIfTheSummaryIsNotEnough(t *testing.T) {
 		}},
 		{name: "the summary is ahead", wantAllKeys: true, setUp: func(c *cluster) {
 			c.newCall().succeedOn("a")
+			c.newCall().leaveAcks("b")
 			c.edit(summaryKey, "{", `{"IsAhead":true,"Failed":1,`)
 		}},
 	}
@@ -189,17 +190,14 @@ func TestListSurvivesOddAnswers(t *testing.T) {
 	}
 }
 
-// With this prefix, the lock of another record looks like a mark under gates/.
 func TestListKeepsTheKeysOfRecordsApart(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
-		withPrefix := func(call *Call) { call.Prefix = "gates" }
-		c.newCall(withPrefix, withID("finished")).succeedOn("a")
-		c.newCall(withPrefix, withID("waiting")).succeedOn("a").showAtGate(ForHealth)
-		c.newCall(withPrefix, withID("locked")).lock()
+		c.newCall(withID("finished")).succeedOn("a")
+		c.newCall(withID("waiting")).succeedOn("a").showAtGate(ForHealth)
+		c.newCall(withID("locked")).lock()
 
 		waits := make(map[string]Wait)
-		for status, err := range List(t.Context(), c.newClient(), "gates") {
-			must(t, err)
+		for _, status := range c.list() {
 			waits[status.ID] = status.Wait
 		}
 

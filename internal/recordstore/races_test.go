@@ -154,6 +154,21 @@ func TestNoNodeStartsTwiceWhereverACallFails(t *testing.T) {
 	}
 }
 
+func TestCallOutlastsAShortOutageWhereverItComes(t *testing.T) {
+	forEachRequest(t, "outage", func(t *testing.T, c *cluster, interrupt interrupter) {
+		r := &rollout{c: c, starts: make(map[string]int)}
+		call := c.newCall()
+		interrupt(call, func(w http.ResponseWriter, request *http.Request, next http.Handler) {
+			time.Sleep(3 * time.Second)
+			exectest.RefuseConnection(w, request, next)
+		})
+
+		must(t, r.run(call))
+
+		r.check()
+	})
+}
+
 func TestNoNodeStartsTwiceWhereverACallIsOvertaken(t *testing.T) {
 	others := map[string]func(*rollout){
 		"by nobody":                     func(*rollout) {},

@@ -64,3 +64,10 @@ func TestCodesKeepTheirValues(t *testing.T) {
 		}
 	}
 }
+
+// A release with other limits would cut, or take for damaged, what this one writes.
+func TestLimitsKeepTheirValues(t *testing.T) {
+	checkEqual(t, "maxTextLength", maxTextLength, 500)
+	checkEqual(t, "maxValueBytes", maxValueBytes, 16<<10)
+	checkEqual(t, "maxCount", maxCount, 1<<24)
+}

@@ -57,6 +57,10 @@ func TestStatusMayLackAcksBetweenACrashAndItsCheckpoint(t *testing.T) {
 
 		c.takeOver()
 		checkEqual(t, "MayLackAcks after the checkpoint", c.status().MayLackAcks, false)
+
+		c.newCall().succeedOn("a")
+		c.newCall().leaveAcks("b")
+		checkEqual(t, "MayLackAcks after a later crash", c.status().MayLackAcks, true)
 	})
 }
 

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hashicorp/consul/api"
+
 	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/internal/consul"
 )
@@ -184,6 +186,23 @@ func TestStopDestroysNoSessionOfAnotherProgram(t *testing.T) {
 	})
 }
 
+func TestForgedValueOfTheLockDoesNotChangeItsHolder(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		other := c.newCall(withID("other")).lock()
+		call := c.newCall().lock()
+		forged := &api.KVPair{Key: call.LockKey(), Value: marshal(holder{Session: other.session})}
+		_, err := c.store.client.API.KV().Put(forged, nil) // this keeps the key locked
+		must(t, err)
+		hasReturned := c.newCall().startWaiting()
+		checkEqual(t, "a wait has ended under the lock", hasReturned(), false)
+
+		c.stop()
+
+		checkNames(t, "the sessions", c.server.Sessions(), other.session)
+		checkEqual(t, "the wait has ended", hasReturned(), true)
+	})
+}
+
 func TestStopLeavesASessionThatIsOutOfReachToItsHolder(t *testing.T) {
 	faults := map[string]func(*cluster){
 		"hidden":       func(c *cluster) { c.once(sessionReads, exectest.FilteredByACLs) },
@@ -239,6 +258,18 @@ func TestHolderSavesItsOutcomesAndYieldsToStop(t *testing.T) {
 		checkEqual(t, "the session exists", c.hasSession(call.session), false)
 		checkEqual(t, "the outcome", c.read().Acked["a"].Outcome, failed)
 		checkEqual(t, "the results are new", c.has(newKey), true)
+	})
+}
+
+func TestFailedPollIsNoStop(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		call := c.newCall().begin("a")
+		c.once(c.readsOf(stopKey), exectest.RefuseConnection)
+
+		call.startYielding()
+		time.Sleep(time.Minute)
+
+		checkEqual(t, "the session exists", c.hasSession(call.session), true)
 	})
 }
 

@@ -102,6 +102,20 @@ func TestVerdictsApplyOnlyToSuccesses(t *testing.T) {
 	})
 }
 
+func TestLaterVerdictReplacesAnEarlierOne(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		call := c.newCall().begin()
+		call.save(succeeded, "a")
+
+		for _, check := range []*nodes.Check{&criticalCheck, {ID: "disk"}, nil, &criticalCheck} {
+			call.writer.SetVerdict("a", nodes.Verdict{Unhealthy: check})
+			call.flush()
+
+			checkEqual(t, "FailedCheck", c.read().Acked["a"].FailedCheck(), check)
+		}
+	})
+}
+
 func TestVerdictForAnotherServiceVerifiesNothing(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
 		c.newCall(withService("web"), withHealthWait).succeedOn("a")
