@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -28,19 +29,33 @@ func (f *hostFleet) testLeftovers(t *testing.T) {
 	// The server may have the secret, because it has stored the job.
 	processes = slices.DeleteFunc(processes, func(p devcluster.Process) bool { return p.Node == hostServer })
 
-	checkNoZombies(t, processes)
+	f.checkNoZombies(t, processes)
 	checkNoFileHasSecret(t, processes)
 	checkOnlySweepersRun(t, processes)
 }
 
-func checkNoZombies(t *testing.T, processes []devcluster.Process) {
+// checkNoZombies waits until the processes have reaped their dead children.
+//
+// An agent that is a container's first process reaps no orphans. The status queries after its
+// restart may each start a sweeper, of which all but one exit. Later jobs must leave it nothing.
+func (f *hostFleet) checkNoZombies(t *testing.T, processes []devcluster.Process) {
 	t.Helper()
-	parents := zombieParents(t)
+	zombies := zombiesByParent(t)
 	for _, p := range processes {
-		if slices.Contains(parents, p.PID) {
-			t.Errorf("%s: a child of %.100q is a zombie, want it reaped", p.Node, p.Args)
+		for _, pid := range zombies[p.PID] {
+			if isFirstProcess(p.PID) && slices.Contains(f.pidsAfterRestart, pid) {
+				continue
+			}
+			what := fmt.Sprintf("%.100q on %s has reaped the zombie %d", p.Args, p.Node, pid)
+			waitUntil(t, what, func() bool { return !slices.Contains(zombiesByParent(t)[p.PID], pid) })
 		}
 	}
+}
+
+// isFirstProcess reports whether a process has the ID 1 in its own PID namespace.
+func isFirstProcess(pid int) bool {
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid)) // it may have exited
+	return regexp.MustCompile(`(?m)^NSpid:.*\t1$`).Match(status)
 }
 
 // checkNoFileHasSecret searches the files that the processes have open, and those in their
@@ -140,18 +155,18 @@ func fileContains(path, text string) bool {
 	return bytes.Contains(content, []byte(text))
 }
 
-// zombieParents returns the process IDs of the parents of this machine's zombies.
-func zombieParents(t *testing.T) []int {
-	var parents []int
-	for _, stat := range readProcFiles(t, "stat") {
+// zombiesByParent returns the process IDs of this machine's zombies, by that of their parent.
+func zombiesByParent(t *testing.T) map[int][]int {
+	zombies := make(map[int][]int)
+	for pid, stat := range readProcFiles(t, "stat") {
 		// The file begins with "pid (name) state parent".
 		_, afterState, _ := strings.Cut(stat, ") Z ")
 		var parent int
 		if _, err := fmt.Sscan(afterState, &parent); err == nil {
-			parents = append(parents, parent)
+			zombies[parent] = append(zombies[parent], pid)
 		}
 	}
-	return parents
+	return zombies
 }
 
 // newSleepMarker returns a number of seconds that no other process of this machine has as

@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"flag"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -41,6 +42,9 @@ func TestJobsWorkOrSayWhyNotOnEveryHost(t *testing.T) {
 
 	for _, job := range hostJobs {
 		t.Run(job.name, func(t *testing.T) { fleet.testJob(t, job) })
+		if job.kind == recoveryJob {
+			fleet.pidsAfterRestart = slices.Collect(maps.Keys(readProcFiles(t, "stat")))
+		}
 	}
 	t.Run("only the sweeper stays behind", fleet.testLeftovers)
 }
@@ -59,6 +63,9 @@ type hostFleet struct {
 
 	// dir has the files by which the commands and the test signal to each other.
 	dir string
+
+	// pidsAfterRestart are this machine's processes at the end of the job that restarts the agents.
+	pidsAfterRestart []int
 }
 
 // startHostFleet starts an agent on each chosen host that this machine can imitate.

@@ -11,7 +11,7 @@ answer_reader() {
 	# sweeper removes it under a start that is still to come.
 	record_retention
 	trap - EXIT
-	(become_sweeper) 3>&- &
+	start_sweeper
 
 	forget_old_readers
 	state_claim "reader-$cx_dispatch" || exit_silently
