@@ -98,6 +98,7 @@ func TestQueryReadsRemovedOutputWhileTheCommandRuns(t *testing.T) {
 		a := newAgent(t, sh, shellIsSh)
 		job := a.startCommand(Spec{Command: pausingCommand, RetainOutput: true})
 		a.awaitRetainedOutput(job.runID, "a\n")
+		a.awaitSuspendedSweeper() // its round would create a marker during the removal
 		must(t, os.RemoveAll(filepath.Dir(a.retainedOutputPath(job.runID))))
 
 		query := a.startQuery(job.runID, 0)
