@@ -2,13 +2,16 @@ package recordstore
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/nodes"
 )
 
 // A Wait says what a call without the lock is waiting for. It is the value of a key under gates/.
@@ -20,12 +23,39 @@ const (
 	ForHealth   Wait = "health"
 )
 
-// parseWait parses the value of a key under gates/.
-func parseWait(value []byte) Wait {
-	if Wait(value) == ForHealth {
-		return ForHealth
+// A HealthWait says how a wait for health stands. It is only for display.
+type HealthWait struct {
+	Node  string       `json:",omitempty"`
+	Check *nodes.Check `json:",omitempty"` // why Node is not passing; nil if all nodes are
+	Until time.Time    `json:",omitzero"`
+}
+
+func (h HealthWait) truncated() HealthWait {
+	h.Node = nodes.Truncate(h.Node, maxTextLength)
+	if h.Check != nil {
+		check := h.Check.Truncated()
+		h.Check = &check
 	}
-	return ForApproval
+	return h
+}
+
+// A markValue is the value of a key under gates/.
+type markValue struct {
+	For Wait
+	HealthWait
+}
+
+// parseMark parses the value of a key under gates/. Whatever that is, a call is waiting.
+func parseMark(value []byte) markValue {
+	var mark markValue
+	if json.Unmarshal(value, &mark) != nil || mark.For != ForHealth {
+		return markValue{For: ForApproval}
+	}
+	if !isPlausible(mark.Until) {
+		mark.Until = time.Time{}
+	}
+	mark.HealthWait = mark.truncated()
+	return mark
 }
 
 // with returns what a run is waiting for if another of its calls waits too. An approval matters more,
@@ -42,7 +72,7 @@ const (
 	// session that is lost is simply replaced.
 	gateRenewInterval = 10 * time.Second
 
-	// gateTTL makes the mark of a dead call go well within the 30 s that RunAtGate promises. Consul ends
+	// gateTTL makes the mark of a dead call go well within the 30 s that RunState promises. Consul ends
 	// a session after twice its TTL.
 	gateTTL = 12 * time.Second
 )
@@ -53,7 +83,8 @@ const (
 // The mark is the key gates/<name of the call>/<session>. That session does nothing else, and deletes
 // the key if the call dies.
 type GateMark struct {
-	wait    Wait
+	value   atomic.Pointer[markValue]
+	changed chan struct{}   // has a value if the key is out of date
 	client  *consul.Client  // the call's own
 	session *consul.Session // nil if there is none; only the goroutine uses it until that has ended
 
@@ -66,7 +97,8 @@ type GateMark struct {
 // even after an error.
 func (r *Record) ShowAtGate(ctx context.Context, sessionName string, wait Wait) (*GateMark, error) {
 	background, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	mark := &GateMark{wait: wait, client: r.store.client, cancel: cancel}
+	mark := &GateMark{changed: make(chan struct{}, 1), client: r.store.client, cancel: cancel}
+	mark.value.Store(&markValue{For: wait})
 
 	// The call's clock must not count the outages that only this session sees.
 	store := r.store
@@ -84,7 +116,7 @@ func (r *Record) ShowAtGate(ctx context.Context, sessionName string, wait Wait) 
 			}
 
 			if err == nil {
-				err = mark.session.KeepAlive(background, gateRenewInterval)
+				err = mark.keep(background, store, folder)
 			}
 			if errors.Is(err, consul.ErrSessionLost) {
 				mark.session = nil
@@ -122,7 +154,7 @@ func (m *GateMark) show(ctx context.Context, store store, sessionName, folder st
 	id := m.session.ID
 	_, err := store.transact(ctx, "show that the call is at its gate",
 		&api.KVTxnOp{Verb: api.KVGet, Key: store.key(headKey)},
-		&api.KVTxnOp{Verb: api.KVLock, Key: folder + id, Session: id, Value: []byte(m.wait)},
+		&api.KVTxnOp{Verb: api.KVLock, Key: folder + id, Session: id, Value: marshal(m.value.Load())},
 	)
 	return err
 }
@@ -139,4 +171,34 @@ func (m *GateMark) Remove(ctx context.Context) error {
 	// This uses the call's own client, which may have a newer token by now.
 	session := &consul.Session{Client: m.client, ID: m.session.ID}
 	return session.Destroy(ctx)
+}
+
+// Update has the mark rewritten in the background.
+func (m *GateMark) Update(health HealthWait) {
+	m.value.Store(&markValue{For: ForHealth, HealthWait: health.truncated()})
+	select {
+	case m.changed <- struct{}{}:
+	default:
+	}
+}
+
+// keep renews the session until that fails. Updates have their own goroutine, so that they delay no renewal.
+func (m *GateMark) keep(ctx context.Context, store store, folder string) error {
+	ctx, cancel := context.WithCancel(ctx)
+	var updater sync.WaitGroup
+	defer updater.Wait()
+	defer cancel()
+
+	updater.Go(func() {
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case <-m.changed:
+			}
+			for m.show(ctx, store, "", folder) != nil && consul.Sleep(ctx, consul.RenewInterval) {
+			}
+		}
+	})
+	return m.session.KeepAlive(ctx, gateRenewInterval)
 }

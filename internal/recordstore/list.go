@@ -208,7 +208,7 @@ func (r *Record) needsAllKeys() bool {
 	case r.summaryIndex == 0 || r.summary.IsAhead:
 		return true // a call has died before or between its transactions
 	default:
-		return r.summary.haveAllSucceeded() && r.summary.Total() <= maxVerifiedNodes
+		return r.summary.Counts.haveAllSucceeded() && r.summary.Counts.Total() <= maxVerifiedNodes
 	}
 }
 

@@ -196,7 +196,7 @@ func TestNodeThatWasNeverHeardFromIsSilentSinceItsOffer(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 
-		_, err := c.runContext(ctx, killOnCancel, consulexec.OnLost(func(string, error) { cancel() }))
+		_, err := c.runContext(ctx, killOnCancel, consulexec.OnGiveUp(func(string, error) { cancel() }))
 
 		if !regexp.MustCompile(`off: lost .*silent for [\d.]+s`).MatchString(fmt.Sprint(err)) {
 			t.Errorf("got the error %v, want a silence of some seconds", err)

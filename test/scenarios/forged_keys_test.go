@@ -149,7 +149,7 @@ func TestNodeThatJoinsIsQueriedAndKilled(t *testing.T) {
 			consulexec.WithServiceIDRegexp("web"),
 			consulexec.WithRecovery(time.Minute),
 			consulexec.WithKillOnCancel(),
-			consulexec.OnLost(func(name string, err error) { t.Errorf("%s is lost: %v", name, err) }))
+			consulexec.OnGiveUp(func(name string, err error) { t.Errorf("%s is lost: %v", name, err) }))
 
 		checkStates(t, result, "n01: killed, n02: killed")
 	})

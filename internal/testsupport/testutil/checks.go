@@ -145,7 +145,7 @@ func (r *Recorder) checkNodeTimes(result *consulexec.Result, n consulexec.NodeRe
 	}
 
 	hasTime := !n.Exited.IsZero()
-	hasEnded := n.State == consulexec.StateExited ||
+	hasEnded := n.State.Exited() ||
 		n.State == consulexec.StateLost ||
 		n.State == consulexec.StateKilled
 	if hasTime != hasEnded {
@@ -189,7 +189,7 @@ func (r *Recorder) checkNodeCalls(n consulexec.NodeResult) {
 
 	var want string
 	switch n.State {
-	case consulexec.StateExited:
+	case consulexec.StateSucceeded, consulexec.StateUnverified, consulexec.StateFailed:
 		want = exitCall(n.Node, n.ExitCode)
 	case consulexec.StateLost:
 		want = "lost " + n.Node

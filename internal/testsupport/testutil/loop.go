@@ -5,6 +5,7 @@ import (
 	"context"
 	"reflect"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/consulexec/consulexec"
@@ -45,6 +46,10 @@ type loopRecord struct {
 // recordEvent checks an event and adds it to seen.
 func (r *Recorder) recordEvent(seen *loopRecord, event consulexec.Event) {
 	r.tb.Helper()
+	switch event.Type {
+	case consulexec.EventLockWait, consulexec.EventApprovalWait, consulexec.EventWarning:
+		return
+	}
 	call := EventCall(event)
 
 	// A run without targets reports only the nodes that are down.
@@ -104,11 +109,13 @@ func (r *Recorder) checkEventFields(event consulexec.Event) {
 		r.tb.Errorf("event %q has the output %q, want output just in EventOutput", call, event.Output)
 	}
 
-	wantStates := []consulexec.State{0}
+	wantStates := []consulexec.State{""}
 	switch event.Type {
 	case consulexec.EventExit:
-		wantStates = []consulexec.State{consulexec.StateExited}
-	case consulexec.EventLost:
+		wantStates = []consulexec.State{consulexec.StateSucceeded, consulexec.StateUnverified, consulexec.StateFailed}
+	case consulexec.EventUnhealthy:
+		wantStates = []consulexec.State{consulexec.StateFailed}
+	case consulexec.EventGiveUp:
 		wantStates = []consulexec.State{
 			consulexec.StateDown, consulexec.StateNoResponse, consulexec.StateLost,
 		}
@@ -117,7 +124,7 @@ func (r *Recorder) checkEventFields(event consulexec.Event) {
 		r.tb.Errorf("event %q has the state %v, want one of %v", call, event.State, wantStates)
 	}
 
-	failed := event.Type == consulexec.EventLost || event.ExitCode != 0
+	failed := event.Type == consulexec.EventGiveUp || event.ExitCode != 0
 	failed = failed || (isAboutHealth(event) && event.Node != "")
 	if failed != (event.Err != nil) {
 		r.tb.Errorf("event %q has the error %v, want one just if the node has failed", call, event.Err)
@@ -161,8 +168,8 @@ func EventCall(event consulexec.Event) string {
 	case event.State == consulexec.StateNoResponse:
 		return "no-response " + event.Node
 	case event.Node == "":
-		return event.Type.String()
+		return strings.NewReplacer("give_up", "lost", "_", " ").Replace(string(event.Type))
 	default:
-		return event.Type.String() + " " + event.Node
+		return strings.NewReplacer("give_up", "lost", "_", " ").Replace(string(event.Type)) + " " + event.Node
 	}
 }

@@ -101,11 +101,15 @@ func (r *Recorder) New(command string, options ...consulexec.Option) *consulexec
 		consulexec.WithLogger(slog.New(&r.sessions)),
 		consulexec.OnEvent(r.onEvent),
 		consulexec.OnSubmit(func() { r.record("submit") }),
-		consulexec.OnBatch(func(int, []string) { r.record("batch") }),
+		consulexec.OnEvent(func(e consulexec.Event) {
+			if e.Type == consulexec.EventBatch {
+				r.record("batch")
+			}
+		}),
 		consulexec.OnAck(func(node string) { r.record("ack " + node) }),
 		consulexec.OnOutput(r.onOutput),
 		consulexec.OnExit(func(node string, code int) { r.record(exitCall(node, code)) }),
-		consulexec.OnLost(r.onLost),
+		consulexec.OnGiveUp(r.onLost),
 		consulexec.OnDone(func() { r.record("done") }),
 		consulexec.OnError(r.onError),
 	}
@@ -134,12 +138,12 @@ func (r *Recorder) onEvent(event consulexec.Event) {
 	r.lastEvent = event
 }
 
-// onLost takes the node's state from the event, because OnLost does not get it.
+// onLost takes the node's state from the event, because OnGiveUp does not get it.
 func (r *Recorder) onLost(node string, err error) {
 	event := r.lastEvent
 	//nolint:errorlint // it must be the same error, not a wrapped one
-	if event.Type != consulexec.EventLost || event.Node != node || event.Err != err {
-		r.tb.Errorf("OnLost got %s and %q, want the same as OnEvent: %+v", node, err, event)
+	if event.Type != consulexec.EventGiveUp || event.Node != node || event.Err != err {
+		r.tb.Errorf("OnGiveUp got %s and %q, want the same as OnEvent: %+v", node, err, event)
 	}
 	r.record(EventCall(event))
 }

@@ -63,17 +63,26 @@ func moduleGoroutines() []string {
 func States(result *consulexec.Result) string {
 	var states []string
 	for _, n := range result.Nodes {
-		state := n.State.String()
-		if n.State == consulexec.StateExited {
+		state := strings.ReplaceAll(string(n.State), "_", " ")
+		if n.State.Exited() {
 			state = fmt.Sprint("exit ", n.ExitCode)
 		}
 		if state == "exit 0" && errors.As(n.Err, new(*consulexec.UnhealthyError)) {
 			state = "unhealthy"
 		}
-		if state == "exit 0" && n.Unverified {
+		if state == "exit 0" && n.State == consulexec.StateUnverified {
 			state = "unverified"
 		}
 		states = append(states, n.Node+": "+state)
 	}
 	return strings.Join(states, ", ")
+}
+
+// OnBatch calls fn for each EventBatch.
+func OnBatch(fn func(number int, nodes []string)) consulexec.Option {
+	return consulexec.OnEvent(func(e consulexec.Event) {
+		if e.Type == consulexec.EventBatch {
+			fn(e.Batch, e.Nodes)
+		}
+	})
 }
