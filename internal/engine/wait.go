@@ -65,8 +65,15 @@ func (r *Run) callGate(next []string) error {
 	isWaiting := func(n *nodes.Node) bool { return n.Phase == nodes.Waiting }
 	soFar := r.outcomeOf(slices.DeleteFunc(r.nodes.Members(), isWaiting))
 
+	var progress nodes.Progress
+	if r.cfg.Batches != nil {
+		r.nodes.UpdateProgress()
+		progress = r.nodes.Progress()
+		progress.Batch++
+	}
+
 	return r.untilStopped(func(ctx context.Context) error {
-		return r.reporter.observer.Gate(ctx, slices.Clone(next), soFar)
+		return r.reporter.observer.Gate(ctx, slices.Clone(next), progress, soFar)
 	})
 }
 
@@ -116,7 +123,12 @@ func (r *Run) pollUntilJudged(ctx context.Context) error {
 			return nil
 		}
 
+		if r.recorder != nil {
+			r.recorder.ShowHealthWait() // first, because a callback may block
+		}
+		r.reporter.flushWarnings()
 		r.reporter.flushNodes()
+
 		if err != nil && outages > r.sessions.OutageLimit {
 			return fmt.Errorf("wait for health: Consul has failed for more than %v in total: %w",
 				r.sessions.OutageLimit, err)

@@ -1,5 +1,5 @@
 // Package explain has the words for what has happened to nodes and to runs. It does no I/O, and no
-// decision depends on its texts.
+// decision depends on its texts. An error says what has happened, and at most one next step, a safe one.
 //
 //   - node.go words what went wrong on one node: its reasons, or a failing health check.
 //   - summary.go sums up the nodes for the error of a run, as in "2 of 8 nodes failed".

@@ -43,6 +43,34 @@ func batchSize(sizes []Size, total, successes int) int {
 	return size
 }
 
+// Progress says how many batches all calls have begun, and how many are expected in all. The record of an
+// idempotent run stores it.
+type Progress struct {
+	Batch   int `json:",omitempty"`
+	Batches int `json:",omitempty"`
+}
+
+// Progress returns the progress as of the last [Set.UpdateProgress], or else that of the record.
+func (s *Set) Progress() Progress {
+	return s.progress
+}
+
+// UpdateProgress counts the batches that are still expected. They become more if nodes fail or stay
+// silent. The set does this itself when a batch begins.
+func (s *Set) UpdateProgress() {
+	if s.Config.Batches != nil {
+		s.progress.Batches = s.progress.Batch + len(s.laterBatches())
+	}
+}
+
+// ExpectedBatches is like [Set.Forecast], but changes nothing. So it does not give up on unreachable nodes.
+func (s *Set) ExpectedBatches() [][]string {
+	if s.haltReason() != NotHalted || s.reachedMaxNodes() {
+		return nil
+	}
+	return s.laterBatches()
+}
+
 // Forecast returns the batches in which the waiting nodes would get the job if the command succeeded
 // wherever it has not ended yet, except on nodes that are unreachable. If a limit is reached, it skips
 // the waiting nodes instead, and returns nil.
@@ -65,7 +93,7 @@ func (s *Set) laterBatches() [][]string {
 		switch {
 		case n.Phase == Waiting && !n.admitted:
 			waiting = append(waiting, n.Name)
-		case n.selected && (n.isActive() || n.isCandidate()):
+		case n.selected && n.mayStillSucceed():
 			successes++
 		}
 	}
@@ -78,6 +106,14 @@ func (s *Set) laterBatches() [][]string {
 		successes += size
 	}
 	return batches
+}
+
+// mayStillSucceed reports whether the node has not ended, and the record does not know that it has failed.
+func (n *Node) mayStillSucceed() bool {
+	if n.replayed != nil && !n.replayed.IsSuccess() {
+		return false
+	}
+	return n.Phase == Waiting || n.Phase == Offered || n.isActive()
 }
 
 // numSuccesses returns how many nodes make batches grow. Success on a node that is only recorded,

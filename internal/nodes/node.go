@@ -33,6 +33,8 @@ type Node struct {
 	endReported bool     // an Ended report has been queued
 	replayed    *Outcome // the final outcome that the record had, or nil
 
+	recordedHealth *RecordedHealth // nil unless RestoreHealth was called
+
 	// These parts change independently of each other, and of the phase.
 	launch   launch
 	liveness liveness

@@ -2,11 +2,12 @@ package nodes
 
 // A Report is something that has happened to a node, or to the rollout.
 type Report struct {
-	Kind   ReportKind
-	Node   *Node      // in its current state, which may be newer than the report
-	Output []byte     // set for Printed
-	Batch  []string   // the nodes of BatchStarted, which has no Node
-	Wait   WaitReport // set for WaitsForHealth, which has no Node
+	Kind     ReportKind
+	Node     *Node      // in its current state, which may be newer than the report
+	Output   []byte     // set for Printed
+	Batch    []string   // the nodes of BatchStarted, which has no Node
+	Progress Progress   // set for BatchStarted
+	Wait     WaitReport // set for WaitsForHealth, which has no Node
 }
 
 // A ReportKind says what has happened to a node.

@@ -245,7 +245,9 @@ func (s *Set) advanceRollout() {
 	if s.batchIsPending && s.nextOffers() != nil {
 		s.batchIsPending = false
 		s.health.invalidate()
-		s.report(Report{Kind: BatchStarted, Batch: s.namesOf(s.mayGetOffer)})
+		s.progress.Batch++
+		s.UpdateProgress()
+		s.report(Report{Kind: BatchStarted, Batch: s.namesOf(s.mayGetOffer), Progress: s.progress})
 	}
 }
 

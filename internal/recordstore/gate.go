@@ -1,6 +1,7 @@
 package recordstore
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -15,53 +16,51 @@ import (
 )
 
 // A Wait says what a call without the lock is waiting for. It is the value of a key under gates/.
-type Wait string
+type Wait struct {
+	For Condition
 
-// What a call may wait for.
-const (
-	ForApproval Wait = "approval"
-	ForHealth   Wait = "health"
-)
-
-// A HealthWait says how a wait for health stands. It is only for display.
-type HealthWait struct {
+	// These are as in [nodes.WaitReport], and only for display. Node is the one that fails Check.
 	Node  string       `json:",omitempty"`
-	Check *nodes.Check `json:",omitempty"` // why Node is not passing; nil if all nodes are
+	Check *nodes.Check `json:",omitempty"`
 	Until time.Time    `json:",omitzero"`
 }
 
-func (h HealthWait) truncated() HealthWait {
-	h.Node = nodes.Truncate(h.Node, maxTextLength)
-	if h.Check != nil {
-		check := h.Check.Truncated()
-		h.Check = &check
+// A Condition is what a call may wait for.
+type Condition string
+
+// The conditions. They are stored in Consul.
+const (
+	Approval Condition = "approval"
+	Health   Condition = "health"
+)
+
+// parseWait parses the value of a key under gates/. Whatever that is, a call is waiting.
+func parseWait(value []byte) Wait {
+	var wait Wait
+	if err := json.Unmarshal(value, &wait); err != nil || wait.For != Health {
+		return Wait{For: Approval}
 	}
-	return h
+
+	if !isPlausible(wait.Until) {
+		wait.Until = time.Time{}
+	}
+	return wait.truncated()
 }
 
-// A markValue is the value of a key under gates/.
-type markValue struct {
-	For Wait
-	HealthWait
+// truncated returns the wait within the limits of the record.
+func (w Wait) truncated() Wait {
+	w.Node = nodes.Truncate(w.Node, maxTextLength)
+	if w.Check != nil {
+		check := w.Check.Truncated()
+		w.Check = &check
+	}
+	return w
 }
 
-// parseMark parses the value of a key under gates/. Whatever that is, a call is waiting.
-func parseMark(value []byte) markValue {
-	var mark markValue
-	if json.Unmarshal(value, &mark) != nil || mark.For != ForHealth {
-		return markValue{For: ForApproval}
-	}
-	if !isPlausible(mark.Until) {
-		mark.Until = time.Time{}
-	}
-	mark.HealthWait = mark.truncated()
-	return mark
-}
-
-// with returns what a run is waiting for if another of its calls waits too. An approval matters more,
-// because somebody has to give it.
+// with returns what a run is waiting for if another of its calls waits too. An approval matters most,
+// because somebody has to give it, and then a failing check.
 func (w Wait) with(other Wait) Wait {
-	if w == ForApproval {
+	if w.For == Approval || (w.Check != nil && other.For == Health) {
 		return w
 	}
 	return other
@@ -83,10 +82,11 @@ const (
 // The mark is the key gates/<name of the call>/<session>. That session does nothing else, and deletes
 // the key if the call dies.
 type GateMark struct {
-	value   atomic.Pointer[markValue]
-	changed chan struct{}   // has a value if the key is out of date
 	client  *consul.Client  // the call's own
 	session *consul.Session // nil if there is none; only the goroutine uses it until that has ended
+
+	value   atomic.Pointer[[]byte] // that the key should have
+	changed chan struct{}          // has a value if the key is out of date
 
 	cancel    context.CancelFunc
 	goroutine sync.WaitGroup
@@ -98,7 +98,8 @@ type GateMark struct {
 func (r *Record) ShowAtGate(ctx context.Context, sessionName string, wait Wait) (*GateMark, error) {
 	background, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	mark := &GateMark{changed: make(chan struct{}, 1), client: r.store.client, cancel: cancel}
-	mark.value.Store(&markValue{For: wait})
+	value := marshal(wait.truncated())
+	mark.value.Store(&value)
 
 	// The call's clock must not count the outages that only this session sees.
 	store := r.store
@@ -149,14 +150,61 @@ func (m *GateMark) show(ctx context.Context, store store, sessionName, folder st
 		}
 		m.session = session
 	}
+	return m.write(ctx, store, folder)
+}
 
+// write has the session lock its key in the folder, with the latest value.
+func (m *GateMark) write(ctx context.Context, store store, folder string) error {
 	// If the record has been deleted, there is nothing to show the mark in.
 	id := m.session.ID
 	_, err := store.transact(ctx, "show that the call is at its gate",
 		&api.KVTxnOp{Verb: api.KVGet, Key: store.key(headKey)},
-		&api.KVTxnOp{Verb: api.KVLock, Key: folder + id, Session: id, Value: marshal(m.value.Load())},
+		&api.KVTxnOp{Verb: api.KVLock, Key: folder + id, Session: id, Value: *m.value.Load()},
 	)
 	return err
+}
+
+// keep renews the session until that fails. Updates have their own goroutine, so that they delay no renewal.
+func (m *GateMark) keep(ctx context.Context, store store, folder string) error {
+	ctx, cancel := context.WithCancel(ctx)
+	var updater sync.WaitGroup
+	defer updater.Wait()
+	defer cancel()
+
+	updater.Go(func() { m.writeUpdates(ctx, store, folder) })
+	return m.session.KeepAlive(ctx, gateRenewInterval)
+}
+
+// writeUpdates writes the key whenever it is out of date, until ctx ends.
+func (m *GateMark) writeUpdates(ctx context.Context, store store, folder string) {
+	for ctx.Err() == nil {
+		select {
+		case <-ctx.Done():
+			return
+		case <-m.changed:
+		}
+
+		if err := m.write(ctx, store, folder); err != nil {
+			m.markChanged()
+			consul.Sleep(ctx, consul.RenewInterval)
+		}
+	}
+}
+
+// Update has the mark rewritten in the background, if the wait differs from the last one.
+func (m *GateMark) Update(wait Wait) {
+	value := marshal(wait.truncated())
+	previous := m.value.Swap(&value)
+	if !bytes.Equal(value, *previous) {
+		m.markChanged()
+	}
+}
+
+func (m *GateMark) markChanged() {
+	select {
+	case m.changed <- struct{}{}:
+	default: // a write is already due
+	}
 }
 
 // Remove removes the mark. After a failure it may be called again. Even without that, the mark goes
@@ -171,34 +219,4 @@ func (m *GateMark) Remove(ctx context.Context) error {
 	// This uses the call's own client, which may have a newer token by now.
 	session := &consul.Session{Client: m.client, ID: m.session.ID}
 	return session.Destroy(ctx)
-}
-
-// Update has the mark rewritten in the background.
-func (m *GateMark) Update(health HealthWait) {
-	m.value.Store(&markValue{For: ForHealth, HealthWait: health.truncated()})
-	select {
-	case m.changed <- struct{}{}:
-	default:
-	}
-}
-
-// keep renews the session until that fails. Updates have their own goroutine, so that they delay no renewal.
-func (m *GateMark) keep(ctx context.Context, store store, folder string) error {
-	ctx, cancel := context.WithCancel(ctx)
-	var updater sync.WaitGroup
-	defer updater.Wait()
-	defer cancel()
-
-	updater.Go(func() {
-		for {
-			select {
-			case <-ctx.Done():
-				return
-			case <-m.changed:
-			}
-			for m.show(ctx, store, "", folder) != nil && consul.Sleep(ctx, consul.RenewInterval) {
-			}
-		}
-	})
-	return m.session.KeepAlive(ctx, gateRenewInterval)
 }

@@ -10,7 +10,6 @@ import (
 	"github.com/consulexec/consulexec/internal/explain"
 	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/internal/optionname"
-	"github.com/consulexec/consulexec/internal/recordstore"
 	"github.com/consulexec/consulexec/internal/runner"
 	"github.com/consulexec/consulexec/internal/runsession"
 	"github.com/consulexec/consulexec/internal/settings"
@@ -73,13 +72,8 @@ func (r *Reader) Expect() {
 	}
 	r.nodes.Expect(nil, false)
 	r.nodes.Restore(history, r.client.Clock.Now())
+	r.RestoreHealth()
 	if r.record.IsLocked() {
 		r.nodes.LeaveToOtherCall()
 	}
-}
-
-// RestoreNote tells a node that has exited what the record says about its health.
-func (r *Reader) RestoreNote(n *nodes.Node) {
-	recorded := r.record.Acked[recordstore.KeyOf(n.Name)]
-	n.RestoreHealth(recorded.Unverified, recorded.FailedCheck())
 }

@@ -2,6 +2,7 @@ package recordsync
 
 import (
 	"cmp"
+	"slices"
 
 	"github.com/consulexec/consulexec/internal/catalog"
 	"github.com/consulexec/consulexec/internal/consul"
@@ -23,7 +24,7 @@ type view struct {
 
 	// What the catalog said at the start of the call, or nil. See catalog.Nodes.
 	agents    catalog.Agents
-	providers map[string]bool
+	providers catalog.Entries
 
 	hasRestored bool // the nodes have the record's results
 }
@@ -52,8 +53,8 @@ func (v *view) Head() recordstore.Head { return v.record.Head }
 // Knows reports whether any call has selected, excluded or started the node with this name.
 func (v *view) Knows(name string) bool { return v.record.Knows(name) }
 
-// Started returns the sorted names of the nodes that have acknowledged the command in any call.
-func (v *view) Started() []string { return v.record.AckedNames() }
+// Started returns the nodes that have acknowledged the command in any call, as Status has them.
+func (v *view) Started() []*nodes.Node { return v.record.AckedNodes() }
 
 // IsStopped reports whether the call has seen that Stop was called for the ID.
 func (v *view) IsStopped() bool { return v.record.StoppedBy != nil }
@@ -90,6 +91,7 @@ func (v *view) history() nodes.History {
 		Judged:      make(map[string]bool),
 		Own:         make(map[string]bool),
 		Stopped:     v.IsStopped(),
+		Progress:    v.record.Progress(),
 	}
 
 	// After a gate or an outage, what the catalog said at the start is out of date.
@@ -120,6 +122,15 @@ func (v *view) history() nodes.History {
 	return history
 }
 
+// RestoreHealth tells the nodes what the record says about their health. It is for the calls that do not
+// judge that themselves: those of OutputOf, and those with a stopped ID.
+func (v *view) RestoreHealth() {
+	for _, n := range v.nodes.Members() {
+		recorded := v.record.Acked[recordstore.KeyOf(n.Name)]
+		n.RestoreHealth(v.record.HealthOf(recorded))
+	}
+}
+
 // judges reports whether the call waits for the health of a recorded node even if it does not select it.
 // That is so if the node's call was for the same service. A call without one, such as that for a canary
 // by name, counts as being for the services that the node has.
@@ -128,7 +139,7 @@ func (v *view) judges(name string, n recordstore.Node) bool {
 		return false
 	}
 	service := v.record.ServiceOf(n)
-	return service == v.cfg.Service || (service == "" && v.providers[name])
+	return service == v.cfg.Service || (service == "" && v.providers.Has(name))
 }
 
 // Targets returns the nodes of EventTargets: all members but those that are down and have not run
@@ -141,4 +152,21 @@ func (v *view) Targets() []string {
 		}
 	}
 	return names
+}
+
+// Uncontacted returns the nodes of a stopped run that Status has and the call has not: those that have
+// never started, and those that it has written off. It returns nil unless the call has had the lock.
+func (v *view) Uncontacted() []*nodes.Node {
+	if !v.hasRestored {
+		return nil
+	}
+
+	isMember := make(map[string]bool)
+	for _, n := range v.nodes.Members() {
+		isMember[n.Name] = true
+	}
+
+	status := recordstore.Status{Nodes: v.record.Nodes()}
+	status.Conclude()
+	return slices.DeleteFunc(status.Nodes, func(n *nodes.Node) bool { return isMember[n.Name] })
 }

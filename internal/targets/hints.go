@@ -65,6 +65,8 @@ func (f Finder) hintAtMistake(ctx context.Context, found Found) string {
 		return h.forNodePattern()
 	case f.cfg.Filter.Service != nil && found.services != nil:
 		return h.forServicePattern()
+	case f.cfg.ServiceTag != nil:
+		return h.forTagPattern(f.cfg.ServiceTag, found.Providers.Tags())
 	default:
 		return ""
 	}
@@ -131,7 +133,7 @@ func (h hinter) forServicePattern() string {
 	}
 
 	if slices.ContainsFunc(ids, filter.Service.MatchString) {
-		return h.forTagPattern(tags)
+		return h.forTagPattern(filter.Tag, tags)
 	}
 	if pattern := correctPattern(filter.Service, ids); pattern != "" {
 		return h.didYouMean("WithServiceIDRegexp", pattern)
@@ -143,9 +145,8 @@ func (h hinter) forServicePattern() string {
 	return h.cfg.Style.Text("%s matches IDs, not names: ", "WithServiceIDRegexp") + hint
 }
 
-// forTagPattern is for WithTagRegexp. tags are those of the services whose ID matches.
-func (h hinter) forTagPattern(tags []string) string {
-	re := h.cfg.Filter.Tag
+// forTagPattern is for the expression of WithTagRegexp, which may be nil. It was tried on tags.
+func (h hinter) forTagPattern(re *regexp.Regexp, tags []string) string {
 	if re == nil || slices.ContainsFunc(tags, re.MatchString) {
 		return ""
 	}

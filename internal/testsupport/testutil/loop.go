@@ -5,7 +5,6 @@ import (
 	"context"
 	"reflect"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/consulexec/consulexec"
@@ -37,25 +36,22 @@ func (r *Recorder) Loop(
 
 // A loopRecord is what a loop over the events of a run has seen.
 type loopRecord struct {
-	calls     []string          // the events that have a callback, spelled as in Recorder.Calls
-	output    map[string][]byte // by node
-	lastTime  time.Time         // of the latest event; zero before the first
-	leftEarly bool
+	calls      []string          // the events that have a callback, spelled as in Recorder.Calls
+	output     map[string][]byte // by node
+	lastTime   time.Time         // of the latest event; zero before the first
+	hasTargets bool
+	leftEarly  bool
 }
 
 // recordEvent checks an event and adds it to seen.
 func (r *Recorder) recordEvent(seen *loopRecord, event consulexec.Event) {
 	r.tb.Helper()
-	switch event.Type {
-	case consulexec.EventLockWait, consulexec.EventApprovalWait, consulexec.EventWarning:
-		return
-	}
 	call := EventCall(event)
 
 	// A run without targets reports only the nodes that are down.
-	isFirst := seen.lastTime.IsZero()
 	downWithoutTargets := event.State == consulexec.StateDown && r.Targets == nil
-	if isFirst != (event.Type == consulexec.EventTargets) && !downWithoutTargets {
+	needsNoTargets := downWithoutTargets || event.Type == consulexec.EventLockWait
+	if seen.hasTargets == (event.Type == consulexec.EventTargets) && !needsNoTargets {
 		r.tb.Errorf("event %q comes after %q, want EventTargets first and only once", call, seen.calls)
 	}
 	now := time.Now()
@@ -70,6 +66,7 @@ func (r *Recorder) recordEvent(seen *loopRecord, event consulexec.Event) {
 	seen.lastTime = event.Time
 	seen.output[event.Node] = append(seen.output[event.Node], event.Output...)
 	if event.Type == consulexec.EventTargets {
+		seen.hasTargets = true
 		r.Targets = event.Nodes
 	}
 	if hasCallback(event) {
@@ -84,8 +81,10 @@ func (r *Recorder) recordEvent(seen *loopRecord, event consulexec.Event) {
 
 // hasCallback reports whether a Recorder has a callback for this type of event.
 func hasCallback(event consulexec.Event) bool {
-	return event.Type != consulexec.EventTargets && event.Type != consulexec.EventHeartbeat &&
-		!isAboutHealth(event)
+	return slices.Contains([]consulexec.EventType{
+		consulexec.EventSubmit, consulexec.EventBatch, consulexec.EventAck, consulexec.EventOutput,
+		consulexec.EventExit, consulexec.EventGiveUp,
+	}, event.Type)
 }
 
 func isAboutHealth(event consulexec.Event) bool {
@@ -101,7 +100,14 @@ func (r *Recorder) checkEventFields(event consulexec.Event) {
 	if isWait == event.Until.IsZero() {
 		r.tb.Errorf("event %q has Until %v, want a time just in EventHealthWait", call, event.Until)
 	}
-	mayHaveNodes := event.Type == consulexec.EventTargets || event.Type == consulexec.EventBatch || isWait
+	isAboutBatch := event.Type == consulexec.EventBatch || event.Type == consulexec.EventApprovalWait
+	if event.Batch > event.Batches || (event.Batches != 0 && !isAboutBatch) {
+		r.tb.Errorf("event %q has batch %d of %d", call, event.Batch, event.Batches)
+	}
+	if event.Plan != nil && event.Type != consulexec.EventTargets {
+		r.tb.Errorf("event %q has the plan %+v, want nil", call, event.Plan)
+	}
+	mayHaveNodes := event.Type == consulexec.EventTargets || isAboutBatch || isWait
 	if !mayHaveNodes && event.Nodes != nil {
 		r.tb.Errorf("event %q has the nodes %q, want nil", call, event.Nodes)
 	}
@@ -112,7 +118,10 @@ func (r *Recorder) checkEventFields(event consulexec.Event) {
 	wantStates := []consulexec.State{""}
 	switch event.Type {
 	case consulexec.EventExit:
-		wantStates = []consulexec.State{consulexec.StateSucceeded, consulexec.StateUnverified, consulexec.StateFailed}
+		wantStates = []consulexec.State{consulexec.StateSucceeded, consulexec.StateUnverified}
+		if event.ExitCode != 0 {
+			wantStates = []consulexec.State{consulexec.StateFailed}
+		}
 	case consulexec.EventUnhealthy:
 		wantStates = []consulexec.State{consulexec.StateFailed}
 	case consulexec.EventGiveUp:
@@ -124,10 +133,10 @@ func (r *Recorder) checkEventFields(event consulexec.Event) {
 		r.tb.Errorf("event %q has the state %v, want one of %v", call, event.State, wantStates)
 	}
 
-	failed := event.Type == consulexec.EventGiveUp || event.ExitCode != 0
-	failed = failed || (isAboutHealth(event) && event.Node != "")
-	if failed != (event.Err != nil) {
-		r.tb.Errorf("event %q has the error %v, want one just if the node has failed", call, event.Err)
+	wantErr := event.Type == consulexec.EventGiveUp || event.ExitCode != 0
+	wantErr = wantErr || event.Type == consulexec.EventWarning || (isAboutHealth(event) && event.Node != "")
+	if wantErr != (event.Err != nil) {
+		r.tb.Errorf("event %q has the error %v, want one: %t", call, event.Err, wantErr)
 	}
 }
 
@@ -167,9 +176,11 @@ func EventCall(event consulexec.Event) string {
 		return "down " + event.Node
 	case event.State == consulexec.StateNoResponse:
 		return "no-response " + event.Node
+	case event.State == consulexec.StateLost:
+		return "lost " + event.Node
 	case event.Node == "":
-		return strings.NewReplacer("give_up", "lost", "_", " ").Replace(string(event.Type))
+		return Words(event.Type)
 	default:
-		return strings.NewReplacer("give_up", "lost", "_", " ").Replace(string(event.Type)) + " " + event.Node
+		return Words(event.Type) + " " + event.Node
 	}
 }

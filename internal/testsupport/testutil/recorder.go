@@ -101,15 +101,11 @@ func (r *Recorder) New(command string, options ...consulexec.Option) *consulexec
 		consulexec.WithLogger(slog.New(&r.sessions)),
 		consulexec.OnEvent(r.onEvent),
 		consulexec.OnSubmit(func() { r.record("submit") }),
-		consulexec.OnEvent(func(e consulexec.Event) {
-			if e.Type == consulexec.EventBatch {
-				r.record("batch")
-			}
-		}),
+		OnBatch(func(int, []string) { r.record("batch") }),
 		consulexec.OnAck(func(node string) { r.record("ack " + node) }),
 		consulexec.OnOutput(r.onOutput),
 		consulexec.OnExit(func(node string, code int) { r.record(exitCall(node, code)) }),
-		consulexec.OnGiveUp(r.onLost),
+		consulexec.OnGiveUp(r.onGiveUp),
 		consulexec.OnDone(func() { r.record("done") }),
 		consulexec.OnError(r.onError),
 	}
@@ -138,8 +134,8 @@ func (r *Recorder) onEvent(event consulexec.Event) {
 	r.lastEvent = event
 }
 
-// onLost takes the node's state from the event, because OnGiveUp does not get it.
-func (r *Recorder) onLost(node string, err error) {
+// onGiveUp takes the node's state from the event, because OnGiveUp does not get it.
+func (r *Recorder) onGiveUp(node string, err error) {
 	event := r.lastEvent
 	//nolint:errorlint // it must be the same error, not a wrapped one
 	if event.Type != consulexec.EventGiveUp || event.Node != node || event.Err != err {

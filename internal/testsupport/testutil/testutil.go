@@ -63,19 +63,28 @@ func moduleGoroutines() []string {
 func States(result *consulexec.Result) string {
 	var states []string
 	for _, n := range result.Nodes {
-		state := strings.ReplaceAll(string(n.State), "_", " ")
-		if n.State.Exited() {
-			state = fmt.Sprint("exit ", n.ExitCode)
-		}
-		if state == "exit 0" && errors.As(n.Err, new(*consulexec.UnhealthyError)) {
-			state = "unhealthy"
-		}
-		if state == "exit 0" && n.State == consulexec.StateUnverified {
-			state = "unverified"
-		}
-		states = append(states, n.Node+": "+state)
+		states = append(states, n.Node+": "+describeState(n))
 	}
 	return strings.Join(states, ", ")
+}
+
+// describeState says "exit 0" just of a node that has succeeded. Of one that has failed, it says why.
+func describeState(n consulexec.NodeResult) string {
+	hasFailed := n.State == consulexec.StateFailed
+
+	switch {
+	case n.State == consulexec.StateSucceeded && n.ExitCode == 0, hasFailed && n.ExitCode != 0:
+		return fmt.Sprint("exit ", n.ExitCode)
+	case hasFailed && errors.As(n.Err, new(*consulexec.UnhealthyError)):
+		return "unhealthy"
+	default:
+		return Words(n.State)
+	}
+}
+
+// Words returns a state or the type of an event with spaces, such as "no response".
+func Words[T ~string](value T) string {
+	return strings.ReplaceAll(string(value), "_", " ")
 }
 
 // OnBatch calls fn for each EventBatch.
