@@ -8,13 +8,14 @@ import (
 
 	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/nodes"
 )
 
 // takeOver returns a new call that has made the checkpoint of the last holder.
 func (c *cluster) takeOver(options ...callOption) *testCall {
 	c.t.Helper()
 	call := c.newCall(options...)
-	must(c.t, call.WaitUnlocked(c.t.Context()))
+	must(c.t, call.waitUnlocked(c.t.Context()))
 	return call
 }
 
@@ -38,7 +39,7 @@ func TestCheckpointTurnsAcksIntoNodes(t *testing.T) {
 		checkEqual(t, "the outcome of a", found.Acked["a"].Outcome, failed)
 		checkTime(t, "the ack of b", found.Acked["b"].Outcome.AckedAt, time.Now())
 		checkCounts(t, found.summary.Counts,
-			Counts{Failed: 1, Running: 2, Waiting: map[TargetState]int{Pending: 1}})
+			Counts{nodes.StateFailed: 1, nodes.StateRunning: 2, nodes.StatePending: 1})
 	})
 }
 
@@ -112,7 +113,7 @@ func TestInterruptedCheckpointLosesNoAck(t *testing.T) {
 			next := c.takeOver()
 
 			checkNames(t, "Acked", next.AckedNames(), names...)
-			checkCounts(t, next.summary.Counts, Counts{Running: len(names)})
+			checkCounts(t, next.summary.Counts, Counts{nodes.StateRunning: len(names)})
 		})
 
 		runWithCluster(t, fmt.Sprint("no answer to transaction ", n), func(t *testing.T, c *cluster) {
@@ -122,7 +123,7 @@ func TestInterruptedCheckpointLosesNoAck(t *testing.T) {
 			must(t, first.Checkpoint(t.Context()))
 
 			checkNames(t, "Acked", first.AckedNames(), names...)
-			checkCounts(t, c.read().summary.Counts, Counts{Running: len(names)})
+			checkCounts(t, c.read().summary.Counts, Counts{nodes.StateRunning: len(names)})
 		})
 	}
 }
@@ -301,8 +302,8 @@ func TestCloseKeepsARecordThatOthersNeed(t *testing.T) {
 	needs := map[string]func(*cluster){
 		"stopped":                 (*cluster).stop,
 		"swept":                   (*cluster).expire,
-		"a call is at its gate":   func(c *cluster) { c.newCall().showAtGate(ForApproval) },
-		"a call waits for health": func(c *cluster) { c.newCall().showAtGate(ForHealth) },
+		"a call is at its gate":   func(c *cluster) { c.newCall().showAtGate(Approval) },
+		"a call waits for health": func(c *cluster) { c.newCall().showAtGate(Health) },
 		"stopped during Close":    func(c *cluster) { c.before(transactions, c.stop) },
 		"taken over during Close": func(c *cluster) { c.before(transactions, func() { c.newCall().lock() }) },
 	}
@@ -340,7 +341,7 @@ func TestAcksStayNewForACallThatHasOnlyRecordedThem(t *testing.T) {
 		call := c.newCall().succeedOn("a")
 		c.newCall().leaveAcks("b")
 
-		must(t, call.WaitUnlocked(t.Context()))
+		must(t, call.waitUnlocked(t.Context()))
 		must(t, call.Close(t.Context(), true))
 
 		checkEqual(t, "the results are new", c.has(newKey), true)

@@ -23,10 +23,10 @@ func TestIDExpiresWithTheTTLOfItsFirstCall(t *testing.T) {
 		withLongerTTL := func(call *Call) { call.TTL = day }
 
 		time.Sleep(time.Until(end))
-		checkError(t, c.newCall().WaitUnlocked(t.Context()), nil)
+		checkError(t, c.newCall().waitUnlocked(t.Context()), nil)
 
 		time.Sleep(time.Nanosecond)
-		checkError(t, c.newCall(withLongerTTL).WaitUnlocked(t.Context()), ErrExpired)
+		checkError(t, c.newCall(withLongerTTL).waitUnlocked(t.Context()), ErrExpired)
 	})
 }
 
@@ -47,7 +47,7 @@ func TestCallThatStartedInTimeMayFinishWhileItHasItsNodes(t *testing.T) {
 
 			tt.change(c)
 
-			checkError(t, call.WaitUnlocked(t.Context()), tt.want)
+			checkError(t, call.waitUnlocked(t.Context()), tt.want)
 		})
 	}
 }
@@ -61,7 +61,7 @@ func TestStoppedIDCanBeLockedUntilItIsSwept(t *testing.T) {
 		c.newCall().lock().finish()
 		c.sweep()
 
-		checkError(t, c.newCall().WaitUnlocked(t.Context()), ErrStopped)
+		checkError(t, c.newCall().waitUnlocked(t.Context()), ErrStopped)
 	})
 }
 
@@ -79,7 +79,7 @@ func TestSweepLeavesATombstoneAndDeletesItLater(t *testing.T) {
 		checkNames(t, "the keys of the session", c.server.Keys(call.layout().Folder()))
 		checkEqual(t, "the lock", c.get(lockKey), "")
 		c.checkIndexes(created, time.Now().Add(31*day))
-		checkError(t, c.newCall().WaitUnlocked(t.Context()), ErrExpired)
+		checkError(t, c.newCall().waitUnlocked(t.Context()), ErrExpired)
 
 		time.Sleep(31 * day)
 		c.sweepEarly()
@@ -140,7 +140,7 @@ func TestSweepSparesATombstoneThatIsUsedAfterItsReads(t *testing.T) {
 		c.newCall().succeedOn("a")
 		c.expire()
 		time.Sleep(40 * day)
-		c.before(transactions, func() { checkError(t, c.newCall().WaitUnlocked(t.Context()), ErrExpired) })
+		c.before(transactions, func() { checkError(t, c.newCall().waitUnlocked(t.Context()), ErrExpired) })
 
 		c.sweep()
 
@@ -150,7 +150,7 @@ func TestSweepSparesATombstoneThatIsUsedAfterItsReads(t *testing.T) {
 
 func TestLateCallsKeepATombstone(t *testing.T) {
 	lateCalls := map[string]func(*testCall) error{
-		"a run": func(call *testCall) error { return call.WaitUnlocked(call.c.t.Context()) },
+		"a run": func(call *testCall) error { return call.waitUnlocked(call.c.t.Context()) },
 		"Stop":  func(call *testCall) error { return call.RequestStop(call.c.t.Context()) },
 	}
 	for name, lateCall := range lateCalls {
@@ -187,7 +187,7 @@ func TestLateCallDoesNotReplaceTheNextUseOfItsID(t *testing.T) {
 			c.newCall(withOtherCommand).succeedOn("b")
 		})
 
-		checkError(t, c.newCall().WaitUnlocked(t.Context()), ErrConflict)
+		checkError(t, c.newCall().waitUnlocked(t.Context()), ErrConflict)
 
 		checkEqual(t, "IsSwept", c.status().IsSwept, false)
 	})

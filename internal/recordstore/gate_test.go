@@ -3,23 +3,25 @@ package recordstore
 import (
 	"context"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/nodes"
 )
 
 func TestGateMarkStaysUntilItIsRemoved(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
 		ctx, cancel := context.WithCancel(t.Context())
-		mark, err := c.newCall().succeedOn("a").ShowAtGate(ctx, "gate", ForHealth)
+		mark, err := c.newCall().succeedOn("a").ShowAtGate(ctx, "gate", Wait{For: Health})
 		checkError(t, err, nil)
 		sessions := c.server.Sessions()
 
 		cancel()
 		time.Sleep(2 * time.Minute)
-		checkEqual(t, "Wait", c.status().Wait, ForHealth)
+		checkEqual(t, "Wait", c.status().Wait.For, Health)
 		checkNames(t, "the sessions", c.server.Sessions(), sessions...)
 
 		must(t, mark.Remove(t.Context()))
@@ -30,7 +32,7 @@ func TestGateMarkStaysUntilItIsRemoved(t *testing.T) {
 }
 
 func TestApprovalMattersMoreThanHealth(t *testing.T) {
-	for _, waits := range [][]Wait{{ForApproval, ForHealth}, {ForHealth, ForApproval}, {"unknown"}} {
+	for _, waits := range [][]Condition{{Approval, Health}, {Health, Approval}, {"unknown"}} {
 		runWithCluster(t, fmt.Sprint(waits), func(t *testing.T, c *cluster) {
 			c.newCall().succeedOn("a")
 
@@ -38,14 +40,14 @@ func TestApprovalMattersMoreThanHealth(t *testing.T) {
 				c.newCall().showAtGate(wait)
 			}
 
-			checkEqual(t, "Wait", c.status().Wait, ForApproval)
+			checkEqual(t, "Wait", c.status().Wait.For, Approval)
 		})
 	}
 }
 
 func TestOnlyTheLiveMarkOfAnotherCallKeepsARecord(t *testing.T) {
 	marks := map[string]func(*testCall){
-		"its own":           func(call *testCall) { call.showAtGate(ForApproval) },
+		"its own":           func(call *testCall) { call.showAtGate(Approval) },
 		"without a session": func(call *testCall) { call.c.put(gatesFolder+"forged/mark", "approval") },
 	}
 	for name, setMark := range marks {
@@ -63,7 +65,7 @@ func TestOnlyTheLiveMarkOfAnotherCallKeepsARecord(t *testing.T) {
 func TestGateMarkGoesInAnOutageAndReturns(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
 		call := c.newCall().succeedOn("a")
-		call.showAtGate(ForApproval)
+		call.showAtGate(Approval)
 
 		repair := c.always(nil, exectest.RefuseConnection)
 		time.Sleep(29 * time.Second)
@@ -72,7 +74,7 @@ func TestGateMarkGoesInAnOutageAndReturns(t *testing.T) {
 		time.Sleep(time.Minute)
 		repair()
 		time.Sleep(10 * time.Second)
-		checkEqual(t, "Wait", c.status().Wait, ForApproval)
+		checkEqual(t, "Wait", c.status().Wait.For, Approval)
 		checkAtMost(t, "the lag of the call's clock", time.Since(call.store.client.Clock.Now()), 0)
 	})
 }
@@ -83,11 +85,11 @@ func TestGateMarkIsSetAfterAFailedAttempt(t *testing.T) {
 			call := c.newCall().succeedOn("a")
 			c.once(startingWith(n+1, nil), exectest.Deny)
 
-			mark, err := call.ShowAtGate(t.Context(), "gate", ForApproval)
+			mark, err := call.ShowAtGate(t.Context(), "gate", Wait{For: Approval})
 			checkError(t, err, consul.ErrPermissionDenied)
 			time.Sleep(10 * time.Second)
 
-			checkEqual(t, "Wait", c.status().Wait, ForApproval)
+			checkEqual(t, "Wait", c.status().Wait.For, Approval)
 			must(t, mark.Remove(t.Context()))
 			checkNames(t, "the sessions", c.server.Sessions())
 		})
@@ -103,7 +105,7 @@ func TestCancelledGateMarkLeavesNoSession(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 			defer cancel()
 
-			mark, err := call.ShowAtGate(ctx, "gate", ForApproval)
+			mark, err := call.ShowAtGate(ctx, "gate", Wait{For: Approval})
 			checkError(t, err, context.DeadlineExceeded)
 			must(t, mark.Remove(t.Context()))
 
@@ -116,7 +118,7 @@ func TestCancelledGateMarkLeavesNoSession(t *testing.T) {
 func TestGateMarkIsRemovedWithTheNewestToken(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
 		call := c.newCall().succeedOn("a")
-		mark := call.showAtGate(ForApproval)
+		mark := call.showAtGate(Approval)
 		call.store.client.Token = "rotated"
 
 		must(t, mark.Remove(t.Context()))
@@ -128,7 +130,7 @@ func TestGateMarkIsRemovedWithTheNewestToken(t *testing.T) {
 
 func TestGateMarkCreatesNoRecord(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
-		c.newCall().showAtGate(ForApproval)
+		c.newCall().showAtGate(Approval)
 
 		checkNames(t, "the keys", c.keys(""))
 	})
@@ -141,11 +143,53 @@ func TestRemovedGateMarkKeepsNoConnections(t *testing.T) {
 		pool := connection.Open()
 		call.store.client.Pool = pool
 
-		must(t, call.showAtGate(ForApproval).Remove(t.Context()))
+		must(t, call.showAtGate(Approval).Remove(t.Context()))
 		pool.Release()
 
 		next := connection.Open()
 		defer next.Release()
 		checkEqual(t, "the old pool is still in use", next == pool, false)
 	})
+}
+
+func TestGateMarkOutlivesAStreamOfUpdatesAndAFailedOne(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		mark := c.newCall().succeedOn("a").showAtGate(Health)
+		sessions := c.server.Sessions()
+
+		for i := range 60 {
+			mark.Update(Wait{For: Health, Node: fmt.Sprint(i)})
+			time.Sleep(time.Second)
+		}
+		c.once(transactions, exectest.Deny)
+		mark.Update(Wait{For: Health, Node: "last"})
+		time.Sleep(time.Minute)
+
+		checkEqual(t, "Wait", c.status().Wait, Wait{For: Health, Node: "last"})
+		checkNames(t, "the sessions", c.server.Sessions(), sessions...)
+	})
+}
+
+func TestFailingCheckMattersMoreThanAPassingOne(t *testing.T) {
+	passing := Wait{For: Health}
+	failing := Wait{For: Health, Check: &nodes.Check{ID: "web"}}
+	approval := Wait{For: Approval}
+
+	checkEqual(t, "failing first", failing.with(passing), failing)
+	checkEqual(t, "failing last", passing.with(failing), failing)
+	checkEqual(t, "with an approval", failing.with(approval), approval)
+}
+
+func TestForgedGateMarkStaysWithinLimits(t *testing.T) {
+	long := strings.Repeat("x", 2*maxTextLength)
+	forged := Wait{
+		For:   Health,
+		Node:  long,
+		Check: &nodes.Check{Output: long},
+		Until: time.Date(9999, 12, 31, 23, 0, 0, 0, time.UTC),
+	}
+
+	short := long[:maxTextLength]
+	want := Wait{For: Health, Node: short, Check: &nodes.Check{Output: short}}
+	checkEqual(t, "the wait", parseWait(marshal(forged)), want)
 }

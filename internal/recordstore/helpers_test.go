@@ -429,7 +429,7 @@ func (call *testCall) lock() *testCall {
 	t := call.c.t
 	t.Helper()
 
-	must(t, call.WaitUnlocked(t.Context()))
+	must(t, call.waitUnlocked(t.Context()))
 	locked, err := call.tryLock()
 	if err != nil || !locked {
 		t.Fatalf("TryLock = %v, %v, want the lock", locked, err)
@@ -516,14 +516,19 @@ func (call *testCall) leaveAcks(names ...string) *testCall {
 }
 
 // showAtGate sets a mark, which is removed at the end of the test at the latest.
-func (call *testCall) showAtGate(wait Wait) *GateMark {
+func (call *testCall) showAtGate(condition Condition) *GateMark {
 	t := call.c.t
 	t.Helper()
 
-	mark, err := call.ShowAtGate(t.Context(), "gate", wait)
+	mark, err := call.ShowAtGate(t.Context(), "gate", Wait{For: condition})
 	t.Cleanup(func() { must(t, mark.Remove(context.Background())) })
 	must(t, err)
 	return mark
+}
+
+// waitUnlocked is WaitUnlocked for a call that does not care whom it waits for.
+func (call *testCall) waitUnlocked(ctx context.Context) error {
+	return call.WaitUnlocked(ctx, func(string) {})
 }
 
 // targetsIn returns targets that the catalog lists.

@@ -119,7 +119,7 @@ func TestListReadsNodesOnlyIfTheSummaryIsNotEnough(t *testing.T) {
 		},
 		{name: "locked", setUp: func(c *cluster) { c.newCall().begin("a").save(succeeded, "a") }},
 		{name: "stopped at a gate", setUp: func(c *cluster) {
-			c.newCall(withBatches).begin("a").showAtGate(ForHealth)
+			c.newCall(withBatches).begin("a").showAtGate(Health)
 			c.stop()
 		}},
 		{name: "swept", setUp: func(c *cluster) {
@@ -146,8 +146,7 @@ func TestListReadsNodesOnlyIfTheSummaryIsNotEnough(t *testing.T) {
 
 			checkEqual(t, "has read all keys", numRequests > 3, tt.wantAllKeys)
 			for _, status := range []*Status{got, want} {
-				status.Acked = nil
-				status.Waiting = nil
+				status.Nodes = nil
 			}
 			checkEqual(t, "the status", string(marshal(got)), string(marshal(want)))
 		})
@@ -193,14 +192,15 @@ func TestListSurvivesOddAnswers(t *testing.T) {
 func TestListKeepsTheKeysOfRecordsApart(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
 		c.newCall(withID("finished")).succeedOn("a")
-		c.newCall(withID("waiting")).succeedOn("a").showAtGate(ForHealth)
+		c.newCall(withID("waiting")).succeedOn("a").showAtGate(Health)
 		c.newCall(withID("locked")).lock()
 
-		waits := make(map[string]Wait)
+		waits := make(map[string]Condition)
 		for _, status := range c.list() {
-			waits[status.ID] = status.Wait
+			waits[status.ID] = status.Wait.For
 		}
 
-		checkEqual(t, "the waits", waits, map[string]Wait{"finished": "", "waiting": ForHealth, "locked": ""})
+		checkEqual(t, "the waits", waits,
+			map[string]Condition{"finished": "", "waiting": Health, "locked": ""})
 	})
 }

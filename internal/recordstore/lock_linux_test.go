@@ -69,6 +69,6 @@ func TestWaitUnlockedFailsIfItCannotReachACrashedSession(t *testing.T) {
 		crash()
 		c.always(sessionDestructions, exectest.RefuseConnection)
 
-		checkError(t, c.newCall().WaitUnlocked(t.Context()), consul.ErrUnavailable)
+		checkError(t, c.newCall().waitUnlocked(t.Context()), consul.ErrUnavailable)
 	})
 }

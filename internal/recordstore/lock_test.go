@@ -78,7 +78,7 @@ func TestTryLockFailsIfTheRecordHasChanged(t *testing.T) {
 				c.newCall().succeedOn("a")
 			}
 			call := c.newCall()
-			must(t, call.WaitUnlocked(t.Context()))
+			must(t, call.waitUnlocked(t.Context()))
 			tt.change(c)
 			start := time.Now()
 
@@ -97,7 +97,7 @@ func TestTryLockFailsIfTheRecordHasChanged(t *testing.T) {
 func TestSecondSessionDoesNotLockARecordThatWasJustSwept(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
 		call := c.newCall().leaveAcks("a")
-		must(t, call.WaitUnlocked(t.Context()))
+		must(t, call.waitUnlocked(t.Context()))
 		c.expire()
 
 		locked, err := call.tryLock()
@@ -217,7 +217,7 @@ func TestSecondSessionWritesADeletedHeadAgain(t *testing.T) {
 
 // startWaiting has a call wait for the lock in the background.
 func (call *testCall) startWaiting() (hasReturned func() bool) {
-	return call.c.start(func(ctx context.Context) { checkError(call.c.t, call.WaitUnlocked(ctx), nil) })
+	return call.c.start(func(ctx context.Context) { checkError(call.c.t, call.waitUnlocked(ctx), nil) })
 }
 
 func TestWaitUnlockedBlocksUntilTheSessionEnds(t *testing.T) {
@@ -270,7 +270,7 @@ func TestWaitUnlockedOutlastsAnOutageForItsRetryTime(t *testing.T) {
 		c.always(c.readsOf(lockKey), exectest.Respond(http.StatusInternalServerError, "No cluster leader"))
 		call := c.newCall()
 
-		waited := elapsed(func() { checkError(t, call.WaitUnlocked(t.Context()), consul.ErrUnavailable) })
+		waited := elapsed(func() { checkError(t, call.waitUnlocked(t.Context()), consul.ErrUnavailable) })
 
 		checkEqual(t, "the wait", waited.Round(time.Minute), call.call.RetryFor)
 	})
@@ -282,8 +282,8 @@ func TestRefusedCallDoesNotWaitForTheLock(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 
-		checkError(t, c.newCall().WaitUnlocked(ctx), ErrSafeguards)
-		checkError(t, c.newCall(withBatches, withOtherCommand).WaitUnlocked(ctx), ErrConflict)
+		checkError(t, c.newCall().waitUnlocked(ctx), ErrSafeguards)
+		checkError(t, c.newCall(withBatches, withOtherCommand).waitUnlocked(ctx), ErrConflict)
 	})
 }
 

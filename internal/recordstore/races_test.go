@@ -53,7 +53,7 @@ func (r *rollout) offer(call *testCall, names ...string) error {
 	defer call.endSession()
 
 	for {
-		if err := call.WaitUnlocked(ctx); err != nil {
+		if err := call.waitUnlocked(ctx); err != nil {
 			return err
 		}
 		locked, err := call.tryLock()

@@ -14,7 +14,7 @@ func TestUsedIDRefusesAnotherCommand(t *testing.T) {
 		"only an ack is left":   func(first *testCall) { first.leaveAcks("a") },
 		"a call holds the lock": func(first *testCall) { first.lock() },
 		"a call is at its gate": func(first *testCall) {
-			first.begin("a").showAtGate(ForApproval)
+			first.begin("a").showAtGate(Approval)
 			first.endSession()
 		},
 		"stopped": func(first *testCall) {
@@ -32,7 +32,7 @@ func TestUsedIDRefusesAnotherCommand(t *testing.T) {
 			other := c.newCall(withOtherCommand)
 
 			checkError(t, other.Peek(t.Context()), ErrConflict)
-			checkError(t, other.WaitUnlocked(t.Context()), ErrConflict)
+			checkError(t, other.waitUnlocked(t.Context()), ErrConflict)
 			checkNames(t, "Acked", other.AckedNames())
 		})
 	}
@@ -44,7 +44,7 @@ func TestCallNoticesThatItsIDWasReusedForAnotherCommand(t *testing.T) {
 		c.delete("")
 		c.newCall(withOtherCommand).succeedOn("b")
 
-		checkError(t, call.WaitUnlocked(t.Context()), ErrConflict)
+		checkError(t, call.waitUnlocked(t.Context()), ErrConflict)
 
 		// Otherwise the call could kill the other command.
 		checkEqual(t, "Head", call.Head, Head{})
@@ -142,7 +142,7 @@ func TestUnusableHeadIsRefusedByAll(t *testing.T) {
 
 			c.editHead(forge)
 
-			checkError(t, c.newCall().WaitUnlocked(t.Context()), ErrInvalid)
+			checkError(t, c.newCall().waitUnlocked(t.Context()), ErrInvalid)
 			checkError(t, c.newCall().Peek(t.Context()), ErrInvalid)
 			checkError(t, c.newCall().RequestStop(t.Context()), ErrInvalid)
 			c.checkReadersFail(ErrInvalid)
@@ -161,14 +161,14 @@ func TestRestOfARecordIsNotTakenForAnUnusedID(t *testing.T) {
 			c.put(rest, value)
 
 			c.checkReadersFail(ErrInvalid)
-			checkError(t, c.newCall().WaitUnlocked(t.Context()), ErrInvalid)
+			checkError(t, c.newCall().waitUnlocked(t.Context()), ErrInvalid)
 			checkError(t, c.newCall().RequestStop(t.Context()), ErrInvalid)
 			checkEqual(t, "the stop mark exists", c.has(stopKey), true)
 		})
 	}
 }
 
-// Deleting a record may run the command again, so only a call with no other way is told to.
+// Deleting a record may run the command again, so no error advises that.
 func TestWordingOfAnUnusableHead(t *testing.T) {
 	tests := []struct {
 		name       string
@@ -177,7 +177,7 @@ func TestWordingOfAnUnusableHead(t *testing.T) {
 		wantEnd    string
 	}{
 		{name: "newer", version: version + 1, wantEnd: "use a newer release"},
-		{name: "older", version: version - 1, wantEnd: "in Consul's KV store"},
+		{name: "older", version: version - 1, wantEnd: fmt.Sprint("only ", version)},
 		{name: "older, read", version: version - 1, isReadOnly: true, wantEnd: fmt.Sprint("only ", version)},
 		{name: "damaged, read", version: version, isReadOnly: true, wantEnd: `"head" is not valid`},
 		{name: "no version, read", isReadOnly: true, wantEnd: `"head" is not valid`},
@@ -241,11 +241,11 @@ func TestDamagedKeyFailsReadersAndLosesNoNode(t *testing.T) {
 
 			c.checkReadersFail(ErrInvalid)
 			call := c.newCall()
-			checkError(t, call.WaitUnlocked(t.Context()), tt.wantRefusal)
+			checkError(t, call.waitUnlocked(t.Context()), tt.wantRefusal)
 			checkNames(t, "Acked", call.AckedNames(), "a")
 
 			c.markStopped()
-			checkError(t, call.WaitUnlocked(t.Context()), nil)
+			checkError(t, call.waitUnlocked(t.Context()), nil)
 		})
 	}
 }
@@ -274,7 +274,7 @@ func TestUnreadableValueDoesNotCountAsAMissingKey(t *testing.T) {
 
 				c.checkReadersFail(ErrInvalid)
 				call := c.newCall()
-				checkError(t, call.WaitUnlocked(t.Context()), wantRefusal)
+				checkError(t, call.waitUnlocked(t.Context()), wantRefusal)
 				if key == headKey {
 					return
 				}
@@ -282,7 +282,7 @@ func TestUnreadableValueDoesNotCountAsAMissingKey(t *testing.T) {
 				checkEqual(t, "is stopped", call.StoppedBy != nil, key == stopKey)
 
 				c.stop()
-				checkError(t, call.WaitUnlocked(t.Context()), nil)
+				checkError(t, call.waitUnlocked(t.Context()), nil)
 			})
 		}
 	}
@@ -336,7 +336,7 @@ func TestKeysOfLaterReleasesAreIgnored(t *testing.T) {
 		}
 
 		checkEqual(t, "the status", c.status(), want)
-		checkError(t, c.newCall().WaitUnlocked(t.Context()), nil)
+		checkError(t, c.newCall().waitUnlocked(t.Context()), nil)
 	})
 }
 

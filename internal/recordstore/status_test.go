@@ -39,9 +39,11 @@ func TestStatusHasWhatCallsHaveSaved(t *testing.T) {
 		checkTime(t, "Created", status.Created, created)
 		checkTime(t, "Updated", status.Updated, time.Now())
 		checkTime(t, "Expires", status.Expires, created.Add(testTTL))
-		checkEqual(t, "Acked", status.Acked, []Node{call.Acked["a"]})
-		checkEqual(t, "Waiting", status.Waiting, []Target{down})
-		checkCounts(t, status.Counts, Counts{Failed: 1, Waiting: map[TargetState]int{Down: 1}})
+		checkEqual(t, "Nodes", string(marshal(status.Nodes)), string(marshal([]*nodes.Node{
+			failed.Node("a"),
+			{Name: "b", Phase: nodes.Down, ExitCode: -1, Reasons: nodes.Reasons{down.Reason}},
+		})))
+		checkCounts(t, status.Counts, Counts{nodes.StateFailed: 1, nodes.StateDown: 1})
 	})
 }
 
@@ -71,7 +73,7 @@ func TestTombstoneHasCountsButNoOutput(t *testing.T) {
 
 		c.expire()
 
-		checkCounts(t, c.status().Counts, Counts{Succeeded: 2})
+		checkCounts(t, c.status().Counts, Counts{nodes.StateSucceeded: 2})
 		checkError(t, c.newCall().PeekForOutput(t.Context()), ErrExpired)
 	})
 }

@@ -165,7 +165,7 @@ func TestStopNoticesThatTheNodesAreGoneBeforeItHasTheLock(t *testing.T) {
 
 			tt.change(c)
 
-			checkError(t, stop.WaitUnlocked(t.Context()), tt.want)
+			checkError(t, stop.waitUnlocked(t.Context()), tt.want)
 			checkEqual(t, "the mark exists", c.has(stopKey), true)
 		})
 	}

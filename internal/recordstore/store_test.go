@@ -77,7 +77,7 @@ func TestMisleadingAnswerHidesNoNode(t *testing.T) {
 				c.once(match, tt.answer)
 				call := c.newCall()
 
-				checkError(t, call.WaitUnlocked(t.Context()), tt.wantErr)
+				checkError(t, call.waitUnlocked(t.Context()), tt.wantErr)
 
 				if tt.wantErr != nil {
 					call = c.takeOver()
@@ -131,13 +131,13 @@ func TestNoStepSwallowsAnError(t *testing.T) {
 	setUps := map[string]func(*cluster) step{
 		"WaitUnlocked": func(c *cluster) step {
 			c.newCall().leaveAcks("a")
-			return c.newCall().WaitUnlocked
+			return c.newCall().waitUnlocked
 		},
 		"WaitUnlocked on a tombstone": func(c *cluster) step {
 			c.newCall().succeedOn("a")
 			c.expire()
 			time.Sleep(2 * day)
-			return c.newCall().WaitUnlocked
+			return c.newCall().waitUnlocked
 		},
 		"TryLock": func(c *cluster) step {
 			call := c.read()

@@ -169,7 +169,7 @@ func TestNodeIsAwaitedWhileAnySelectionHasIt(t *testing.T) {
 
 		checkNames(t, "Awaited by web", c.read(withService("web")).Awaited(), "both", "only-web")
 		checkNames(t, "Awaited by db", c.read(withService("db")).Awaited(), "only-db")
-		checkCounts(t, c.status().Counts, Counts{Succeeded: 1, Waiting: map[TargetState]int{Pending: 3}})
+		checkCounts(t, c.status().Counts, Counts{nodes.StateSucceeded: 1, nodes.StatePending: 3})
 	})
 }
 
@@ -191,7 +191,7 @@ func TestHighestMaxNodesDecidesWhetherANodeIsAwaited(t *testing.T) {
 			c.newCall(withMaxNodes(tt.first)).begin("b").finish()
 			c.newCall(withMaxNodes(tt.second)).begin("b").finish()
 
-			checkEqual(t, "the waiting nodes", len(c.status().Waiting), tt.wantWaiting)
+			checkEqual(t, "the waiting nodes", c.status().Counts[nodes.StatePending], tt.wantWaiting)
 		})
 	}
 }

@@ -98,7 +98,9 @@ func TestVerdictsApplyOnlyToSuccesses(t *testing.T) {
 		checkEqual(t, "the healthy node", found.Acked["good"].Note, Note{})
 		checkEqual(t, "the unhealthy node", found.Acked["bad"].Note, bad)
 		checkEqual(t, "the unjudged node", found.Acked["unjudged"].Note, Note{Unverified: true})
-		checkCounts(t, found.summary.Counts, Counts{Succeeded: 2, Unverified: 1, Failed: 2, Running: 1})
+		checkCounts(t, found.summary.Counts, Counts{
+			nodes.StateSucceeded: 1, nodes.StateUnverified: 1, nodes.StateFailed: 2, nodes.StateRunning: 1,
+		})
 	})
 }
 
@@ -127,7 +129,7 @@ func TestVerdictForAnotherServiceVerifiesNothing(t *testing.T) {
 		found := c.read()
 		want := Note{Unverified: true, Unhealthy: map[string]nodes.Check{"db": criticalCheck}}
 		checkEqual(t, "the note", found.Acked["a"].Note, want)
-		checkCounts(t, found.summary.Counts, Counts{Failed: 1})
+		checkCounts(t, found.summary.Counts, Counts{nodes.StateFailed: 1})
 	})
 }
 
@@ -200,7 +202,8 @@ func TestChangeOfTheSameSizeDuringAWriteIsSaved(t *testing.T) {
 		call.flush()
 		call.flush()
 
-		checkEqual(t, "Waiting", c.status().Waiting, []Target{{Name: "a", State: Pending}})
+		want := []*nodes.Node{{Name: "a", Phase: nodes.Waiting, ExitCode: -1}}
+		checkEqual(t, "Nodes", c.status().Nodes, want)
 	})
 }
 
@@ -243,7 +246,7 @@ func TestWriteSucceedsAfterTheSummaryHasChanged(t *testing.T) {
 
 			call.save(failed, "a")
 
-			checkCounts(t, c.read().summary.Counts, Counts{Failed: 1})
+			checkCounts(t, c.read().summary.Counts, Counts{nodes.StateFailed: 1})
 		})
 	}
 }
@@ -277,7 +280,7 @@ func TestLargeWritesFitIntoTransactions(t *testing.T) {
 		call.save(running, names...)
 		call.save(large, names[:20]...)
 
-		checkCounts(t, c.status().Counts, Counts{Running: 130, Failed: 20})
+		checkCounts(t, c.status().Counts, Counts{nodes.StateRunning: 130, nodes.StateFailed: 20})
 		for _, request := range c.server.Requests() {
 			checkAtMost(t, "the bytes of a request", len(request.Body), 512<<10)
 		}
@@ -306,7 +309,7 @@ func TestHalfOfAWriteShowsInTheRecord(t *testing.T) {
 
 		checkEqual(t, "IsAhead", c.read().summary.IsAhead, true)
 		checkEqual(t, "the results are new", c.has(newKey), true)
-		checkCounts(t, c.status().Counts, Counts{Succeeded: len(c.keys(nodesFolder))})
+		checkCounts(t, c.status().Counts, Counts{nodes.StateSucceeded: len(c.keys(nodesFolder))})
 
 		checkEqual(t, "the requests for the rest", c.countRequests(call.flush), 1)
 		checkEqual(t, "IsAhead after the rest", c.read().summary.IsAhead, false)
@@ -434,7 +437,7 @@ func TestStoppedRecordTakesOnlyOutcomes(t *testing.T) {
 		c.newCall(withBatches).begin("b").save(failed, "a")
 
 		status := c.status()
-		checkCounts(t, status.Counts, Counts{Failed: 1})
+		checkCounts(t, status.Counts, Counts{nodes.StateFailed: 1})
 		checkEqual(t, "Options", status.Options, nil)
 	})
 }

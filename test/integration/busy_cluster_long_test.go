@@ -336,7 +336,7 @@ func testThousandNodeNames(t *testing.T, cluster *devcluster.Cluster) {
 	for _, node := range agents {
 		n, _ := result.Node(node)
 		switch n.State {
-		case consulexec.StateExited:
+		case consulexec.StateSucceeded, consulexec.StateFailed:
 		case consulexec.StateNoResponse:
 			missed++
 		default:

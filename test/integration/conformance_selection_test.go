@@ -134,6 +134,16 @@ var serviceCases = []selectionCase{
 		wantStates: "web-1: exit 0, web-2: exit 0",
 	},
 	{
+		name:       "a tag applies to the instances of a service",
+		options:    options{consulexec.WithService("web"), consulexec.WithTagRegexp("^gre")},
+		wantStates: "web-2: exit 0",
+	},
+	{
+		name:    "a mistyped tag of a service gets a hint",
+		options: options{consulexec.WithService("web"), consulexec.WithTagRegexp("grene")},
+		wantErr: `did you mean WithTagRegexp("green")`,
+	},
+	{
 		name:       "the service consul selects the servers",
 		options:    options{consulexec.WithService("consul")},
 		wantStates: "web-1: exit 0",
@@ -161,7 +171,7 @@ var participationCases = []selectionCase{
 		name:       "a node with remote exec disabled does not respond",
 		options:    options{consulexec.WithNodeRegexp("^(web|off)-1$"), waitForSilentNode},
 		wantStates: "off-1: no response, web-1: exit 0",
-		wantErr:    "1 of 2 nodes failed: off-1: no response",
+		wantErr:    "no response from 1 of 2 nodes: off-1",
 	},
 	{
 		name:       "WithoutServers leaves out the server",
@@ -169,10 +179,9 @@ var participationCases = []selectionCase{
 		wantStates: "db-1: exit 0, web-2: exit 0",
 	},
 	{
-		name:       "fewer nodes than WithMinNodes are an error",
-		options:    options{respondingNodes, consulexec.WithMinNodes(5), waitForSilentNode},
-		wantStates: respondingNodesSucceeded,
-		wantErr:    "3 exited, fewer than WithMinNodes(5)",
+		name:      "fewer nodes than WithMinNodes are an error",
+		options:   options{respondingNodes, consulexec.WithMinNodes(5)},
+		wantErrIs: consulexec.ErrNoTargets,
 	},
 	{
 		name: "batches with a gate reach all nodes",
@@ -224,6 +233,14 @@ var withoutDiscoveryCases = []selectionCase{
 		name:       "without discovery the nodes that answer count",
 		options:    options{consulexec.WithoutDiscovery(), respondingNodes, consulexec.WithMinNodes(3)},
 		wantStates: respondingNodesSucceeded,
+	},
+	{
+		name: "without discovery fewer answers than WithMinNodes are an error",
+		options: options{
+			consulexec.WithoutDiscovery(), respondingNodes, consulexec.WithMinNodes(5), waitForSilentNode,
+		},
+		wantStates: respondingNodesSucceeded,
+		wantErr:    "3 exited, fewer than WithMinNodes(5)",
 	},
 	{
 		name: "without discovery named nodes are still expected",
@@ -328,7 +345,11 @@ func targetsOfFilter(t *testing.T, client *api.Client, filter string) ([]string,
 	if err != nil {
 		t.Fatal(err)
 	}
-	return e.Targets(t.Context())
+	alive, down, err := e.Targets(t.Context())
+	if down != nil {
+		t.Errorf("%s selects nodes that are down: %v", filter, down)
+	}
+	return alive, err
 }
 
 // isFilterRefused reports whether err blames the argument of WithFilter.

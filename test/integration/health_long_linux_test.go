@@ -150,7 +150,7 @@ func testCrashAfterStart(t *testing.T, r *rollout) {
 
 	result := r.run(t, longHealthyTime, failsAtOnce, onFirstHealthWait(func() { isWaiting.Store(true) }))
 
-	r.checkStoppedAtCanary(t, result, r.checkID(), api.HealthCritical, canaryProblem)
+	r.checkHaltedAtCanary(t, result, r.checkID(), api.HealthCritical, canaryProblem)
 }
 
 // The canary is passing in every other answer. That adds up to more than the minimum time.
@@ -166,7 +166,7 @@ func testCrashLoop(t *testing.T, r *rollout) {
 
 	result := r.run(t, shortHealthyTime, consulexec.WithHealthyDeadline(3*shortHealthyTime), flip)
 
-	r.checkStoppedAtCanary(t, result, r.checkID(), api.HealthCritical, canaryProblem)
+	r.checkHaltedAtCanary(t, result, r.checkID(), api.HealthCritical, canaryProblem)
 }
 
 func testServiceMaintenance(t *testing.T, r *rollout) {
@@ -179,7 +179,7 @@ func testServiceMaintenance(t *testing.T, r *rollout) {
 
 	result := r.run(t, shortHealthyTime, failsAtOnce)
 
-	r.checkStoppedAtCanary(t, result, checkID, api.HealthCritical, "new index")
+	r.checkHaltedAtCanary(t, result, checkID, api.HealthCritical, "new index")
 }
 
 func testServiceWithoutCheck(t *testing.T, r *rollout) {
@@ -262,7 +262,7 @@ func testServiceHiddenDuringWait(t *testing.T, r *rollout) {
 
 	result := r.run(t, longHealthyTime, failsAtOnce, consulexec.WithToken(secret), hide)
 
-	r.checkStoppedAtCanary(t, result, "", "", "")
+	r.checkHaltedAtCanary(t, result, "", "", "")
 }
 
 // Both calls are waiting for the canary when it fails.
@@ -273,8 +273,8 @@ func testTwoCallersOfBadRelease(t *testing.T, r *rollout) {
 
 	r.setCanary(t, api.HealthCritical)
 
-	r.checkStoppedAtCanary(t, first(), r.checkID(), api.HealthCritical, canaryProblem)
-	r.checkStoppedAtCanary(t, second(), r.checkID(), api.HealthCritical, canaryProblem)
+	r.checkHaltedAtCanary(t, first(), r.checkID(), api.HealthCritical, canaryProblem)
+	r.checkHaltedAtCanary(t, second(), r.checkID(), api.HealthCritical, canaryProblem)
 }
 
 // Both calls are waiting for the canary when it becomes healthy.
@@ -296,10 +296,16 @@ func testStopDuringHealthWait(t *testing.T, r *rollout) {
 	r.setCanary(t, api.HealthCritical)
 	call := r.startAndAwaitWait(t, shortHealthyTime, r.withID())
 
+	r.checkStatus(t, consulexec.RunWaitingForHealth, 0)
+	waitUntil(t, "the status has the failing check", func() bool { return r.status(t).FailingCheck != nil })
 	status := r.status(t)
-	if status.State != consulexec.RunAtGate || status.WaitingFor != consulexec.WaitingForHealth {
-		t.Errorf("the run is %v and waits for %q, want a wait for health", status.State, status.WaitingFor)
+	if check := status.FailingCheck; check.Node != r.canary() || check.CheckID != r.checkID() {
+		t.Errorf("the failing check is %#v, want %s on the canary", check, r.checkID())
 	}
+	if status.Batch != 1 || status.Until.Before(time.Now()) {
+		t.Errorf("got batch %d and the deadline %v, want 1 and a later one", status.Batch, status.Until)
+	}
+
 	_, err := consulexec.Stop(t.Context(), r.name, consulexec.WithClient(r.cluster.Client("web-2")))
 
 	checkErrorText(t, err, "")
@@ -313,7 +319,7 @@ func testRepeatAfterUnhealthyCanary(t *testing.T, r *rollout) {
 
 	for range 2 {
 		result := r.run(t, shortHealthyTime, r.withID(), failsAtOnce)
-		r.checkStoppedAtCanary(t, result, r.checkID(), api.HealthWarning, canaryProblem)
+		r.checkHaltedAtCanary(t, result, r.checkID(), api.HealthWarning, canaryProblem)
 		r.checkStatus(t, consulexec.RunHalted, 1)
 	}
 
@@ -327,7 +333,7 @@ func testRepeatAfterUnhealthyCanary(t *testing.T, r *rollout) {
 
 	r.setCanary(t, api.HealthPassing)
 	r.checkReachedAll(t, r.run(t, shortHealthyTime, r.withID(), failsAtOnce))
-	r.checkStatus(t, consulexec.RunEnded, 0)
+	r.checkStatus(t, consulexec.RunSucceeded, 0)
 }
 
 // Two rollouts are waiting when the server freezes, for longer than the minimum time of one and the
@@ -366,7 +372,7 @@ func testFrozenServer(t *testing.T, crashing, recovering *rollout) {
 		t.Fatal(err)
 	}
 
-	crashing.checkStoppedAtCanary(t, crashingCall(), crashing.checkID(), api.HealthCritical, canaryProblem)
+	crashing.checkHaltedAtCanary(t, crashingCall(), crashing.checkID(), api.HealthCritical, canaryProblem)
 	recovering.checkReachedAll(t, recoveringCall())
 }
 

@@ -77,7 +77,11 @@ func testRebootRecipe(t *testing.T, cluster *devcluster.Cluster) {
 		checkWaitedAfterBoot()
 		waitUntil(t, "the rollout waits for "+node, func() bool {
 			status, err := consulexec.Status(t.Context(), "reboot-12", consulexec.WithClient(client))
-			return err == nil && status.WaitingFor == consulexec.WaitingForHealth && status.Succeeded == i+1
+			if err != nil || status.State != consulexec.RunWaitingForHealth {
+				return false
+			}
+			counts := status.Counts
+			return counts[consulexec.StateSucceeded] == i && counts[consulexec.StateUnverified] == 1
 		})
 
 		if err := cluster.Stop(node); err != nil {
@@ -146,7 +150,7 @@ func testNodeMaintenance(t *testing.T, r *rollout) {
 
 	result := r.run(t, shortHealthyTime, failsAtOnce)
 
-	r.checkStoppedAtCanary(t, result, api.NodeMaint, api.HealthCritical, "new disk")
+	r.checkHaltedAtCanary(t, result, api.NodeMaint, api.HealthCritical, "new disk")
 
 	if err := agent.DisableNodeMaintenance(); err != nil {
 		t.Fatal(err)
@@ -188,5 +192,5 @@ func testCanaryNeverReturns(t *testing.T, r *rollout) {
 		t.Fatal(err)
 	}
 
-	r.checkStoppedAtCanary(t, call(), serfHealth, api.HealthCritical, "")
+	r.checkHaltedAtCanary(t, call(), serfHealth, api.HealthCritical, "")
 }

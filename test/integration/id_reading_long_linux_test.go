@@ -32,9 +32,9 @@ const recordsFolder = "_rexec/ids/"
 
 // States of the nodes that several checks expect.
 const (
-	restIsPending = "web-1: exit 0, web-2: pending, web-3: pending"
-	restIsSkipped = "web-1: exit 0, web-2: skipped, web-3: skipped"
-	secondIsLost  = "web-1: exit 0, web-2: lost, web-3: pending"
+	restIsPending   = "web-1: exit 0, web-2: pending, web-3: pending"
+	restIsSkipped   = "web-1: exit 0, web-2: skipped, web-3: skipped"
+	secondIsRunning = "web-1: exit 0, web-2: running, web-3: pending"
 )
 
 // A reader with the read-only token of docs/production.md sees each state of a rollout that runs
@@ -191,7 +191,7 @@ func (c *readingCluster) testGateAndStop(t *testing.T) {
 	call := rolloutOf(t, starts.command("true"))
 
 	c.pauseAfterCanary(t, call, func() {
-		c.checkRun(t, call.ID, consulexec.RunAtGate, restIsPending)
+		c.checkRun(t, call.ID, consulexec.RunWaitingForApproval, restIsPending)
 	})
 	c.checkRun(t, call.ID, consulexec.RunInterrupted, restIsPending)
 	c.checkReaderCannotAct(t, call)
@@ -250,7 +250,7 @@ func (c *readingCluster) testCrash(t *testing.T) {
 	killed := time.Now()
 	caller.wait(t)
 	c.checkReaderSeesOnlyRecords(t)
-	c.waitForRun(t, call.ID, consulexec.RunInterrupted, secondIsLost)
+	c.waitForRun(t, call.ID, consulexec.RunInterrupted, secondIsRunning)
 
 	const limit = consul.SessionLifetime + 3*time.Second // for a busy server, and for the reads
 	took := time.Since(killed)
@@ -275,18 +275,21 @@ func (c *readingCluster) testCrash(t *testing.T) {
 		sessions, _ := findTraces(t, c.agents, "ops-1", "_rexec")
 		return len(sessions) == 0
 	})
-	c.checkRun(t, call.ID, consulexec.RunInterrupted, secondIsLost)
+	c.checkRun(t, call.ID, consulexec.RunInterrupted, secondIsRunning)
 	c.checkPlan(t, call, consulexec.Plan{
-		Nodes:          []string{"web-3"},
-		Batches:        [][]string{{"web-3"}},
-		AlreadyStarted: []string{"web-1", "web-2"},
+		Nodes:   []string{"web-3"},
+		Batches: [][]string{{"web-3"}},
+		AlreadyStarted: []consulexec.NodeResult{
+			{Node: "web-1", State: consulexec.StateSucceeded, Replayed: true},
+			{Node: "web-2", State: consulexec.StateRunning},
+		},
 	})
 	starts.checkStartedOnceOn(t, "web-1", "web-2")
 
 	// A query would have kept web-3 from ever starting.
 	_, err := call.run(t.Context(), c.caller...)
 	checkErrorText(t, err, "")
-	c.checkRun(t, call.ID, consulexec.RunEnded, "web-1: exit 0, web-2: exit 0, web-3: exit 0")
+	c.checkRun(t, call.ID, consulexec.RunSucceeded, "web-1: exit 0, web-2: exit 0, web-3: exit 0")
 	starts.checkStartedOnceOn(t, "web-1", "web-2", "web-3")
 }
 
@@ -342,8 +345,8 @@ func (c *readingCluster) testExpiry(t *testing.T) {
 	checkErrorText(t, err, "")
 
 	status := c.checkRun(t, call.ID, consulexec.RunExpired, "")
-	if status.Succeeded != 1 || status.Total != 3 {
-		t.Errorf("the tombstone has %d successes of %d, want 1 of 3", status.Succeeded, status.Total)
+	if status.Counts[consulexec.StateSucceeded] != 1 || status.Total != 3 {
+		t.Errorf("the tombstone has %v of %d nodes, want 1 success of 3", status.Counts, status.Total)
 	}
 	checkErrorIs(t, c.fetchOutputOnly(t, call.ID).Err(), consulexec.ErrIDExpired)
 }
@@ -432,7 +435,7 @@ func (c *readingCluster) checkRun(
 		if state, nodes := describeRun(status); state != want || nodes != wantNodes {
 			t.Errorf("the run is %v with %q, want %v with %q", state, nodes, want, wantNodes)
 		}
-		if wantSuccess := want == consulexec.RunEnded; (status.Err() == nil) != wantSuccess {
+		if wantSuccess := want == consulexec.RunSucceeded; (status.Err() == nil) != wantSuccess {
 			t.Errorf("the run is %v with the error %v, want nil only at its end", want, status.Err())
 		}
 		checkListed(t, status, connection)
@@ -481,8 +484,15 @@ func (c *readingCluster) checkPlan(t *testing.T, call idempotentCall, want consu
 
 	for _, connection := range []options{c.operator, planner} {
 		plan, err := planCall(t, call, connection)
-		if err != nil || !reflect.DeepEqual(*plan, want) {
-			t.Errorf("got the plan %+v with the error %v, want %+v", plan, err, want)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		for i, n := range plan.AlreadyStarted { // without the times and the error
+			plan.AlreadyStarted[i] = consulexec.NodeResult{Node: n.Node, State: n.State, Replayed: n.Replayed}
+		}
+		if !reflect.DeepEqual(*plan, want) {
+			t.Errorf("got the plan %+v, want %+v", plan, want)
 		}
 	}
 	c.checkIndexes(t, before)
@@ -497,18 +507,14 @@ func planCall(t *testing.T, call idempotentCall, connection options) (*consulexe
 	return e.Plan(t.Context())
 }
 
-// fetchOutput runs the Exec of OutputOf. It waits for nodes that are slow on a busy machine.
+// fetchOutput calls OutputOf. It waits for nodes that are slow on a busy machine.
 func fetchOutput(t *testing.T, id string, extra options) (*consulexec.Result, error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 
 	patient := options{longAckTimeout, consulexec.WithRecovery(time.Minute)}
-	e, err := consulexec.OutputOf(id, slices.Concat(patient, extra)...)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return e.Run(ctx)
+	return consulexec.OutputOf(ctx, id, slices.Concat(patient, extra)...)
 }
 
 // fetchOutputOnly fetches the output as the operator, and checks that no record changes.
