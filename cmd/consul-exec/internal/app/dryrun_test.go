@@ -101,9 +101,9 @@ func TestDryRunPrintsTheRefusalOfTheRecord(t *testing.T) {
 		p.run(t, strings.Fields(halted+"x")...)
 		p.run(t, "-stop=stopped")
 
-		check(halted, "…-max-failures…\n")
+		check(halted, "…halted at the first failure\n")
 		check(halted+"another", "… the ID is in use …\n")
-		check("-id=halted -nodes=web-1", "… had -nodes=fails,web-1 -batches=1: …\n")
+		check("-id=halted -nodes=web-1", "… was called with -batches=1, …\n")
 		check("-id=stopped -nodes=web-1", "… stopped by …\n")
 		p.check(t, call{
 			flags:  "-dry-run -format=json -id=stopped",

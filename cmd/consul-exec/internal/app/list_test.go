@@ -45,7 +45,7 @@ func TestListPrintsTheSelectedNodes(t *testing.T) {
 			flags:  "-list -format=json -node=web|down-1",
 			status: 3,
 			stdout: `{"type":"targets","nodes":["web-1","web-2"],…}` + "\n" +
-				`{"type":"lost","node":"down-1","state":"down",…,` +
+				`{"type":"give_up","node":"down-1","state":"down",…,` +
 				`"error":"down"}` + "\n",
 			stderr: "…\n",
 		},
@@ -79,16 +79,15 @@ func TestProgramSaysIfTheTokenCannotListNodes(t *testing.T) {
 		{
 			name:   "run",
 			flags:  "-node=web-1",
-			status: 3,
-			stdout: anyText + oneCompleted,
-			stderr: "running on all nodes that match; Consul does not say which\n" +
-				"… can't tell which nodes …\n",
+			status: 1,
+			stderr: "… permission denied: needs node:read …\n",
 		},
+		{name: "named", flags: "-nodes=web-1", stdout: web1Text + oneCompleted, stderr: "running …\n"},
 		{
 			name:   "run without discovery",
 			flags:  "-node=web-1 -without-discovery",
 			stdout: anyText + oneCompleted,
-			stderr: "running …\n",
+			stderr: "running on all nodes that match; Consul does not say which\n",
 		},
 		{
 			name:   "no answer without discovery",
@@ -120,17 +119,16 @@ func TestExcludeSkipsNodesAndRefusesTypos(t *testing.T) {
 func TestRawSelectsWhateverEarlierCallsHaveDone(t *testing.T) {
 	const raw = "-format=raw -id=deploy -max-failures=5 "
 	selections := []call{
-		{name: "two replays", flags: raw + "-node=web", status: 255, stderr: "… 2 match…\n"},
 		{
-			name:   "down, and excluded but only in the record",
-			flags:  raw + "-node=web|down-1|retired -exclude=retired",
+			name:   "excluded but only in the record",
+			flags:  raw + "-nodes=web-1 -node=z -exclude=retired",
 			status: 255,
-			stderr: "… 3 match…\n",
+			stderr: "… no matching node …\n",
 		},
-		{name: "typo", flags: raw + "-node=web -exclude=typo", status: 255, stderr: "…typo…\n"},
+		{name: "typo", flags: raw + "-nodes=web-1 -exclude=typo", status: 255, stderr: "…typo…\n"},
 		{
 			name:   "all excluded",
-			flags:  raw + "-node=down-1 -exclude=down-1",
+			flags:  raw + "-nodes=down-1 -exclude=down-1",
 			status: 255,
 			stderr: "… no matching node …\n",
 		},
@@ -140,13 +138,24 @@ func TestRawSelectsWhateverEarlierCallsHaveDone(t *testing.T) {
 		p.run(t, "-id=deploy", "-node=web|down-1|retired", "-max-failures=5", "x")
 		p.cluster.Leave("retired")
 		p.check(t, selections...)
-		p.check(t, call{name: "replay", flags: raw + "-node=web-1", stdout: "up\n", stderr: "replayed: …\n"})
+		p.check(t, call{name: "replay", flags: raw + "-nodes=web-1", stdout: "up\n", stderr: "replayed: …\n"})
 
 		time.Sleep(25 * time.Hour)
 		p.check(t, selections...)
-		p.check(t, call{name: "expired", flags: raw + "-node=web-1", status: 255, stderr: "… expired: …\n"})
+		p.check(t, call{name: "expired", flags: raw + "-nodes=web-1", status: 255, stderr: "… expired: …\n"})
 
 		p.run(t, "-stop=deploy")
 		p.check(t, selections...)
 	}, exectest.Node("local-agent"), fixture.AnsweringNode("retired", "", 0))
+}
+
+func TestTagAppliesToTheServiceOfServiceName(t *testing.T) {
+	const flags = "-service-name=web -tag=blue "
+
+	withFleet(t, func(t *testing.T, p program) {
+		p.check(t,
+			call{flags: flags + "-list", stdout: "web-1\n"},
+			call{flags: flags, stdout: web1Text + oneCompleted},
+		)
+	})
 }

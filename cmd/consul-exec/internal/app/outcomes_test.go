@@ -66,7 +66,7 @@ func TestMissingOutputIsMarked(t *testing.T) {
 			flags:  "-nodes=loses -command-timeout=1m -format=group",
 			status: 3,
 			stdout: "==> loses (1)\n    up\n    ... and more, which is missing\n" +
-				"0 ok, 1 failed: loses (exit 0, but output is missing), in … s\n",
+				"1 ok (output is missing: loses), in … s\n",
 			stderr: "running …\n==> loses: finished with exit code 0 (…)\n",
 		})
 	}, exectest.Node("loses", printsSlowly("up\n"), exectest.LoseOutput()))
@@ -80,7 +80,7 @@ func TestJSONSummaryNamesTheErrorsOfTheRun(t *testing.T) {
 			name:   "failure limit",
 			flags:  flags,
 			status: 2,
-			stdout: `……{"type":"summary",…"error_is":["failure_limit"],"seconds"……`,
+			stdout: `……{"type":"summary",…"error_is":["halted"],"seconds"……`,
 			stderr: anyText,
 		})
 

@@ -57,7 +57,7 @@ func TestStopSaysWhatToDoAboutALostNode(t *testing.T) {
 			status: 3,
 			stdout: stoppedDeploy + "……may be running: hangs\n",
 			stderr: "still stopping: …\n… may still be running the command: hangs…\n" +
-				"repeat -stop … -exclude …\n",
+				"repeat -stop when those nodes are back\n",
 		})
 	})
 }
@@ -69,6 +69,14 @@ func TestStopDoesNotClaimWhatItHasNotDone(t *testing.T) {
 		p.checkView(t, "-stop=deploy", outcome{
 			status: 1,
 			stderr: "… refused…\nthe run may be continuing: repeat -stop, which is safe\n",
+		})
+	})
+}
+
+func TestStopLeavesAnExcludedNodeAlone(t *testing.T) {
+	withHangingRollout(t, func(t *testing.T, p program) {
+		p.checkView(t, "-stop=deploy -exclude=hangs", outcome{
+			stdout: stoppedDeploy + "……excluded:       hangs (the command may still be running)\n",
 		})
 	})
 }

@@ -98,7 +98,7 @@ func TestTerminalSaysWhereTheCommandRuns(t *testing.T) {
 		{name: "same ID, no new node", flags: "-id=x -node=web -only-new", stderr: nothingNew},
 		{
 			name:   "same ID, raw",
-			flags:  "-id=x -node=web-1 -format=raw",
+			flags:  "-id=x -nodes=web-1 -format=raw",
 			stdout: "up\n",
 			stderr: "replayed: …\n",
 		},
@@ -208,11 +208,11 @@ func TestTerminalFoldsErrorsAndCountsOutcomes(t *testing.T) {
 			stderr: "running …\n==> hangs-[1-2]: finished with exit code 124 (timed out after 1s)\n",
 		},
 		{
-			name:   "the reason for a stop remains",
+			name:   "the reason for a halt remains",
 			flags:  "-node=fails|web -concurrency=1 -max-failures=1",
 			status: 2,
 			stdout: "0 ok, 1 failed: fails (exit 7), 2 skipped: web-[1-2], in … s\n",
-			stderr: "selected …\n" + failsText + "consulexec: stopped …\n",
+			stderr: "selected …\n" + failsText + "consulexec: halted …\n",
 		},
 	}
 	withFleet(t, func(t *testing.T, p program) { p.onTerminal().check(t, calls...) },

@@ -54,6 +54,7 @@ func (p program) recordKey(t *testing.T, name string) string {
 func TestStatusPrintsThePageAndOnlyReads(t *testing.T) {
 	const page = `id:          halted
 state:       halted (a limit keeps the remaining nodes from starting)
+batch:       2 of 4
 reason:      release 57
 started:     …-…-… …:…:… … by …@…
 expires:     …-…-… …:…:… …
@@ -62,8 +63,9 @@ ok:          web-1
 failed:      fails (exit 7)
 skipped:     cuts,web-2
 `
-	const object = `{"type":"run","id":"halted","state":"halted","reason":"release 57",…` +
-		`"total":4,"succeeded":1,"failed":1,"running":0,"pending":0,"nodes":[…],"error":"…"}` + "\n"
+	const object = `{"type":"run","id":"halted","state":"halted","batch":2,"batches":4,` +
+		`"reason":"release 57",…"total":4,"counts":{"failed":1,"skipped":2,"succeeded":1},` +
+		`"nodes":[…],"error":"…","error_is":["halted"],"error_problems":[…]}` + "\n"
 
 	withFleet(t, func(t *testing.T, p program) {
 		p.run(t, append([]string{"-reason=release 57"}, strings.Fields(haltedRollout)...)...)
@@ -93,7 +95,7 @@ func TestStatusExitsByTheStateOfTheRun(t *testing.T) {
 		p.checkView(t, "-status=ok -prefix=other", outcome{status: 1, stderr: `…prefix "other"` + "\n"})
 
 		p.run(t, "-id=partly", "-nodes=web-1,off,down-1", "x")
-		check("partly", 3, "ended (…)\n……ok:          web-1\nno response: off\ndown:        down-1\n")
+		check("partly", 3, "incomplete (…)\n……ok:          web-1\nno response: off\ndown:        down-1\n")
 
 		cancelled := p
 		cancelled.timeout = time.Minute
@@ -101,7 +103,7 @@ func TestStatusExitsByTheStateOfTheRun(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		check("long", 4, "running\n……running:     hangs\npending:     web-1\n")
 		wait()
-		check("long", 3, "interrupted (…)\n……lost:        hangs (…)\npending:     web-1\n")
+		check("long", 3, "interrupted (…)\n……running:     hangs (…)\npending:     web-1\n")
 
 		p.run(t, "-stop=long", "-reason=bad build")
 		check("long", 3, "stopped (…)\n……stopped:     by …@… (bad build)\n……"+
@@ -113,7 +115,8 @@ func TestStatusExitsByTheStateOfTheRun(t *testing.T) {
 		// A later call sweeps the nodes from the old records.
 		time.Sleep(72 * time.Hour)
 		p.run(t, "-id=later", "-node=web", "x")
-		check("ok", 3, "expired (…)\n……nodes:       2 of 2 ok, 0 failed; …\n")
+		check("ok", 0, "succeeded\n……nodes:       2 of 2 ok; …\n")
+		check("partly", 3, "incomplete (…)\n……nodes:       1 of 3 ok, 1 no response, 1 down; …\n")
 	}, fixture.HangingNode("hangs"))
 }
 
@@ -157,8 +160,8 @@ func TestListRunsPrintsTheNewestFirst(t *testing.T) {
 		p.checkView(t, "-list-runs=2", outcome{stdout: heading + ok + halted})
 		p.checkView(t, "-list-runs=1", outcome{stdout: "STARTED …\n… ok  …\n", stderr: more})
 		p.checkView(t, "-list-runs -format=json", outcome{
-			stdout: `{"type":"run","id":"ok","state":"ended",…"pending":0}` + "\n" +
-				`{"type":"run","id":"halted",…"error":"…"}` + "\n",
+			stdout: `{"type":"run","id":"ok","state":"succeeded",…"counts":{"succeeded":2}}` + "\n" +
+				`{"type":"run","id":"halted",…"error":"…","error_is":["halted"],…}` + "\n",
 		})
 
 		for i := range 20 {
@@ -313,4 +316,12 @@ func TestOutputOfLeavesARunningCommandToItsCall(t *testing.T) {
 		wait()
 		p.checkView(t, "-status=long", outcome{stdout: anyText})
 	}, sleepingNode("slow", 60, ""))
+}
+
+func TestBlankReasonIsNoReason(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		p.run(t, "-id=a", "-node=web", "-reason= ", "x")
+
+		p.checkView(t, "-status=a", outcome{stdout: "id: …\nstate:       succeeded\nstarted: ……"})
+	})
 }

@@ -19,6 +19,9 @@ func refusal(args ...string) string {
 	cfg, err := Parse(args, strings.NewReader(""))
 	if err == nil {
 		cfg.Options = append(cfg.Options, consulexec.WithClient(&api.Client{}), WithFlagNames())
+		if cfg.Nodes != nil {
+			cfg.Options = append(cfg.Options, consulexec.WithNodes(cfg.Nodes...))
+		}
 		_, err = consulexec.New(cfg.Command, cfg.Options...)
 	}
 	if err == nil {

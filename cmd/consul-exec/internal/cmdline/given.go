@@ -10,6 +10,9 @@ import (
 // repeatableFlags add to their earlier values. In any other flag, the last value would win.
 var repeatableFlags = []string{"nodes", "nodes-file", "exclude", "env", "env-file"}
 
+// singleFlags are refused a second time even with the same value, as their options are.
+var singleFlags = []string{"node", "service", "service-name", "tag", "filter"}
+
 // secretFlags have values that errors must not quote.
 var secretFlags = []string{"token", "env"}
 
@@ -85,7 +88,7 @@ func (p *parser) checkMissingValues() error {
 	return nil
 }
 
-// checkRepetitions refuses a flag whose second value would replace its first.
+// checkRepetitions refuses a flag whose second value would replace its first, and any second selector.
 func (p *parser) checkRepetitions() error {
 	values := make(map[string]string)
 	for _, given := range p.given {
@@ -95,11 +98,13 @@ func (p *parser) checkRepetitions() error {
 
 		earlier, isRepeated := values[given.name]
 		values[given.name] = given.value
-		if !isRepeated || earlier == given.value {
+		isSame := earlier == given.value
+		isHarmless := isSame && !slices.Contains(singleFlags, given.name)
+		if !isRepeated || isHarmless {
 			continue
 		}
 
-		if slices.Contains(secretFlags, given.name) {
+		if isSame || slices.Contains(secretFlags, given.name) {
 			return fmt.Errorf("-%s is given twice: leave out one of them", given.name)
 		}
 		return fmt.Errorf("-%s is given twice, as %q and as %q: leave out one of them",

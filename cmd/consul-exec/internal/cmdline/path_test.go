@@ -31,7 +31,7 @@ func TestEveryPathMayBeginWithTheHomeDirectory(t *testing.T) {
 			cfg.OutputDir, cfg.FailedFile, cfg.Consul.TokenFile, tls.CAFile, tls.CAPath, tls.CertFile,
 			tls.KeyFile,
 		}
-		isRead := len(cfg.Options) > 0
+		isRead := len(cfg.Options)+len(cfg.Nodes) > 0
 		if err != nil || (!isRead && !slices.Contains(paths, home+"/"+file)) {
 			t.Errorf("-%s: paths %q, error %v; want the file in %s", name, paths, err, home)
 		}

@@ -10,14 +10,14 @@ import (
 
 func TestErrorsOfTheLibraryNameFlags(t *testing.T) {
 	tests := map[string]consulexec.Option{
-		`-max-nodes=0: is not positive`: consulexec.WithMaxNodes(0),
-		`-exclude='': is empty`:         consulexec.WithoutNodes(""),
-		`-tag=a: needs -service`:        consulexec.WithTagRegexp("a"),
-		`-without-replay: needs -id`:    consulexec.WithoutReplay(),
-		`-nodes: has no name`:           consulexec.WithNodes(),
+		`-max-nodes=0: is not positive`:           consulexec.WithMaxNodes(0),
+		`-exclude='': is empty`:                   consulexec.WithoutNodes(""),
+		`-tag=a: needs -service-name or -service`: consulexec.WithTagRegexp("a"),
+		`-without-replay: needs -id`:              consulexec.WithoutReplay(),
+		`-nodes: has no name`:                     consulexec.WithNodes(),
 
-		`-tag='\d': needs -service`:   consulexec.WithTagRegexp(`\d`),
-		`-tag="a\nb": needs -service`: consulexec.WithTagRegexp("a\nb"),
+		`-tag='\d': needs -service-name or -service`:   consulexec.WithTagRegexp(`\d`),
+		`-tag="a\nb": needs -service-name or -service`: consulexec.WithTagRegexp("a\nb"),
 
 		`-wait=5ns: is less than a millisecond: want a duration such as 30s or 5m`: consulexec.WithHeartbeat(
 			5 * time.Nanosecond),

@@ -59,7 +59,7 @@ func (p *Preview) Show(soFar *consulexec.Result) {
 	if p.showsOutput {
 		for _, group := range soFar.Groups() {
 			group.Nodes = slices.DeleteFunc(group.Nodes, func(name string) bool { return p.shown[name] })
-			if len(group.Nodes) > 0 && hasHadJob(group) {
+			if len(group.Nodes) > 0 && !isUnstarted(group.State) {
 				p.showGroup(soFar, group)
 			}
 		}
@@ -68,8 +68,7 @@ func (p *Preview) Show(soFar *consulexec.Result) {
 }
 
 func (p *Preview) showGroup(soFar *consulexec.Result, group consulexec.Group) {
-	outcome, _ := groupOutcome(soFar, group)
-	outcome += p.old.note(p.screen, group)
+	outcome := groupOutcome(soFar, group) + p.old.note(p.screen, group)
 	p.screen.Log(fmt.Sprintf("==> %s (%d): %s", nodeset.Brief(group.Nodes), len(group.Nodes), outcome))
 
 	tail := p.tails[group.Nodes[0]]

@@ -52,7 +52,14 @@ func (l *VerboseLog) Handle(_ context.Context, record slog.Record) error {
 	})
 
 	if record.Level >= slog.LevelInfo {
-		l.screen.Log(record.Message + ":" + attributes)
+		line := record.Message
+		if record.Level == slog.LevelWarn {
+			line = "warning: " + line
+		}
+		if attributes != "" {
+			line += ":" + attributes
+		}
+		l.screen.Log(line)
 		return nil
 	}
 
