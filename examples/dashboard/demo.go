@@ -22,13 +22,14 @@ func init() {
 // demoPause is long enough for the page to show each step of a rollout.
 const demoPause = 5 * time.Second
 
-// startDemoCluster starts a cluster with four earlier runs, and keeps a rollout going on it.
-// The page shows how each run has ended, so their errors are not needed here.
+// startDemoCluster starts a cluster with four earlier runs and one that waits for a critical node, and
+// keeps a rollout going on it. The page shows how each run has ended, so their errors are not needed here.
 func startDemoCluster() *exectest.Server {
 	var nodes []exectest.Option
 	for i := range 12 {
 		name := fmt.Sprintf("web-%02d", i+1)
-		nodes = append(nodes, exectest.Node(name, exectest.WithService("web"), exectest.Run(pretend)))
+		nodes = append(nodes, exectest.Node(name,
+			exectest.WithService("web"), exectest.WithService("api"), exectest.Run(pretend)))
 	}
 	cluster := exectest.NewServer(nodes...)
 	client := consulexec.WithClient(cluster.Client())
@@ -62,6 +63,18 @@ func startDemoCluster() *exectest.Server {
 	rollOut("config-31", "reload", "reload the configuration",
 		waitsForHealth, consulexec.WithHealthyDeadline(time.Millisecond))
 	cluster.SetHealth("web-01", "web", api.HealthPassing)
+
+	// This rollout exits with 0 everywhere, but waits in its second batch, because web-03 is critical.
+	cluster.SetHealth("web-03", "api", api.HealthCritical)
+	go consulexec.Run(ctx, "install",
+		client,
+		consulexec.WithID("api-2.4", 24*time.Hour),
+		consulexec.WithReason("release 2.4 of the API"),
+		consulexec.WithService("api"),
+		consulexec.WithBatches("1", "25%", "33%"),
+		consulexec.WithMinHealthyTime(time.Second),
+		consulexec.WithHealthyDeadline(15*time.Minute),
+	)
 
 	go func() {
 		for release := 57; ; release++ {

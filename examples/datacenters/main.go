@@ -1,5 +1,5 @@
 // Datacenters runs `uptime` in one datacenter after another, starting with the nearest.
-// It stops at the first datacenter in which a node fails, so a bad command reaches no
+// It halts at the first datacenter in which a node fails, so a bad command reaches no
 // further than that.
 //
 // It talks to the agent at CONSUL_HTTP_ADDR. With Consul 1.12 or later, that agent has to
@@ -52,7 +52,7 @@ func run() error {
 
 	for i, name := range datacenters {
 		if err := runInDatacenter(ctx, name); err != nil {
-			return fmt.Errorf("stopped at datacenter %d of %d, %s: %w", i+1, len(datacenters), name, err)
+			return fmt.Errorf("halted at datacenter %d of %d, %s: %w", i+1, len(datacenters), name, err)
 		}
 	}
 	return nil

@@ -48,7 +48,7 @@ func TestFailureKeepsTheCommandFromLaterDatacenters(t *testing.T) {
 
 	result.CheckExact(t, 1, `dc1: web-1: up 3 days
 dc2: web-2: broken
-stopped at datacenter 2 of 3, dc2: consulexec: 1 of 1 nodes failed: web-2: exit status 1
+halted at datacenter 2 of 3, dc2: consulexec: 1 of 1 nodes failed: web-2: exit status 1
 `)
 	if got := cluster.Executions("web-3"); got != 0 {
 		t.Errorf("web-3 in dc3 ran the command %d times, want 0", got)

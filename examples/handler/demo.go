@@ -10,18 +10,20 @@ import (
 // This file adds the flag -demo. Leave it out when you copy the example.
 
 func init() {
-	demo.Register(`two embedded nodes pretend to restart the service web; the token is "demo"`,
+	demo.Register(`four embedded nodes pretend to deploy the service web; the token is "demo"`,
 		startDemoCluster)
 }
 
 func startDemoCluster() *exectest.Server {
 	// A token that everybody knows does no harm here, because the nodes run nothing.
-	os.Setenv("RESTART_TOKEN", "demo")
+	os.Setenv("DEPLOY_TOKEN", "demo")
 
 	web := exectest.WithService("web")
-	succeeds := exectest.Run(exectest.Answer("restarted\n", 0))
+	succeeds := exectest.Run(exectest.Answer("deployed\n", 0))
 	return exectest.NewServer(
 		exectest.Node("web-1", web, succeeds),
 		exectest.Node("web-2", web, succeeds),
+		exectest.Node("web-3", web, succeeds),
+		exectest.Node("web-4", web, succeeds),
 	)
 }

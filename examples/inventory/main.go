@@ -72,7 +72,7 @@ func printTable(result *consulexec.Result) error {
 		if len(node.Stderr) > 0 {
 			log.Printf("%s: %s", node.Node, node.Stderr)
 		}
-		if node.Err != nil {
+		if node.State != consulexec.StateSucceeded {
 			continue // the error of the run reports it
 		}
 

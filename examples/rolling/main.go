@@ -1,5 +1,5 @@
 // Rolling restarts a service on one node, the canary, then on a tenth of its nodes, and
-// then on up to half of them at a time. It asks you before each batch, and stops if a
+// then on up to half of them at a time. It asks you before each batch, and halts if a
 // restart fails, or if Consul's health checks show that the service has not survived it.
 //
 // It talks to the agent at CONSUL_HTTP_ADDR. In a clone of consulexec, you can try it

@@ -1,6 +1,7 @@
 // Synopsis runs `uptime` on every node of a Consul cluster, and reports each step of the
 // run from a callback. It has the shape of the synopsis of the Perl module
-// AnyEvent::Consul::Exec: create a run with six callbacks, start it, and wait.
+// AnyEvent::Consul::Exec: create a run with six callbacks, start it, and wait. A seventh
+// callback, OnGiveUp, reports the nodes that never answer.
 //
 // It talks to the agent at CONSUL_HTTP_ADDR. In a clone of consulexec, you can try it
 // without Consul:
@@ -61,6 +62,11 @@ func run() error {
 		// The command has ended on a node, and all of its output has been delivered.
 		consulexec.OnExit(func(node string, code int) {
 			fmt.Printf("%s: exit %d\n", node, code)
+		}),
+
+		// A node is down, has not responded, or was lost while it ran the command.
+		consulexec.OnGiveUp(func(node string, err error) {
+			fmt.Printf("%s: gave up: %v\n", node, err)
 		}),
 
 		// Every node has an outcome, which need not be a success.

@@ -43,6 +43,20 @@ consulexec: 1 of 1 nodes failed: db-1: exit status 3
 `)
 }
 
+func TestNodesThatNeverAnswerAreReported(t *testing.T) {
+	t.Parallel()
+
+	cluster := exampletest.NewCluster(t,
+		exectest.Node("db-1", exectest.Run(exectest.Answer("up\n", 0))),
+		exectest.Node("db-2", exectest.ExecDisabled()),
+		exectest.Node("db-3", exectest.Down()),
+	)
+
+	result := exampletest.Run(t, exampletest.Config{Cluster: cluster})
+
+	result.Check(t, 1, "db-3: gave up: down\n", "db-1: exit 0\n", "db-2: gave up: no response", "done\n")
+}
+
 func TestInterruptCleansUpAndCallsOnError(t *testing.T) {
 	t.Parallel()
 
