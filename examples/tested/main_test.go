@@ -37,7 +37,7 @@ func TestListsNodesThatNeedARebootAndReportsThoseThatCannotTell(t *testing.T) {
 		if want := []string{"web-1"}; !slices.Equal(got, want) {
 			t.Errorf("got the nodes %q, want %q", got, want)
 		}
-		for _, want := range []string{"web-3: no response", "web-4: exit status 2"} {
+		for _, want := range []string{"no response from 1 of 4 nodes: web-3", "web-4: exit status 2"} {
 			if err == nil || !strings.Contains(err.Error(), want) {
 				t.Errorf("got the error %v, want one that says %q", err, want)
 			}
