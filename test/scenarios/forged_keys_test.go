@@ -284,8 +284,8 @@ func TestInventedNamesCannotMakeAQueryTooLarge(t *testing.T) {
 	withCluster(t, fleet(forges), func(t *testing.T, c *cluster) {
 		result, err := c.runUnchecked(onFleet, consulexec.WithRecovery(10*time.Second))
 
-		if n, _ := result.Node("n01"); n.State != consulexec.StateExited {
-			t.Errorf("n01 is %v (%.200v), want it to have exited", n.State, err)
+		if n, _ := result.Node("n01"); n.State != consulexec.StateSucceeded {
+			t.Errorf("n01 is %v (%.200v), want it to have succeeded", n.State, err)
 		}
 	})
 }
