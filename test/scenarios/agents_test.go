@@ -44,7 +44,7 @@ func TestUnreliableGossipRunsTheCommandAtMostOnce(t *testing.T) {
 			name:       "a node misses every event",
 			nodes:      []nodeSpec{node("a", succeeds, exectest.MissEvents(3)), slow},
 			wantStates: "a: no response, slow: exit 0",
-			wantErr:    "a: no response",
+			wantErr:    "no response from 1 of 2 nodes: a",
 		},
 		{
 			name:       "copies arrive later",
@@ -80,7 +80,7 @@ func TestUnreliableGossipRunsTheCommandAtMostOnce(t *testing.T) {
 			name:       "the event arrives after the ack timeout",
 			nodes:      []nodeSpec{node("a", succeeds, exectest.AckAfter(7*time.Second)), slow},
 			wantStates: "a: no response, slow: exit 0",
-			wantErr:    "a: no response",
+			wantErr:    "no response from 1 of 2 nodes: a",
 		},
 	})
 }
@@ -91,11 +91,12 @@ func TestAckTimeoutEndsTheWaitForASilentNode(t *testing.T) {
 
 	runScenarios(t, []scenario{
 		{
-			name:        "on time",
-			nodes:       silent,
-			options:     options{consulexec.WithAckTimeout(3 * time.Second)},
-			wantStates:  "a: no response",
-			wantErr:     "a: no response (it is the only node, and remote exec is off by default",
+			name:       "on time",
+			nodes:      silent,
+			options:    options{consulexec.WithAckTimeout(3 * time.Second)},
+			wantStates: "a: no response",
+			wantErr: "no response from 1 of 1 nodes: a " +
+				"(it is the only node, and remote exec is off by default",
 			minDuration: 3 * time.Second,
 			maxDuration: 4 * time.Second,
 		},
@@ -107,7 +108,7 @@ func TestAckTimeoutEndsTheWaitForASilentNode(t *testing.T) {
 				time.AfterFunc(21*time.Second, func() { c.failFor(25*time.Second, kvReads, refuse) })
 			},
 			wantStates:  "a: no response",
-			wantErr:     "a: no response",
+			wantErr:     "no response from 1 of 1 nodes: a",
 			minDuration: time.Minute,
 			maxDuration: 80 * time.Second,
 		},
@@ -128,7 +129,7 @@ func TestNodeIsLostOnlyWhenItsHeartbeatsStop(t *testing.T) {
 			nodes:       []nodeSpec{node("a", sleepsUnreported(time.Hour))},
 			options:     options{consulexec.WithHeartbeat(4 * time.Second)},
 			wantStates:  "a: lost",
-			wantErr:     "a: lost (silent for 20s",
+			wantErr:     "nodes lost: a (silent for 20s",
 			minDuration: 20 * time.Second,
 			maxDuration: 25 * time.Second,
 		},
@@ -146,7 +147,7 @@ func TestNodeIsLostOnlyWhenItsHeartbeatsStop(t *testing.T) {
 			onCall:      "ack a",
 			do:          failingFor(50*time.Second, healthReads, noLeader),
 			wantStates:  "a: lost, b: exit 0",
-			wantErr:     "a: lost",
+			wantErr:     "nodes lost: a",
 			maxDuration: 2 * time.Minute,
 		},
 		{
@@ -269,7 +270,7 @@ func TestForeignKeysDoNotMisleadTheRun(t *testing.T) {
 			onCall:     "ack a",
 			do:         writeWithoutSession,
 			wantStates: "a: exit 0, off: no response",
-			wantErr:    "off: no response",
+			wantErr:    "no response from 1 of 2 nodes: off",
 		},
 	})
 }

@@ -198,7 +198,7 @@ func TestNodeThatWasNeverHeardFromIsSilentSinceItsOffer(t *testing.T) {
 
 		_, err := c.runContext(ctx, killOnCancel, consulexec.OnGiveUp(func(string, error) { cancel() }))
 
-		if !regexp.MustCompile(`off: lost .*silent for [\d.]+s`).MatchString(fmt.Sprint(err)) {
+		if !regexp.MustCompile(`lost: off .*silent for [\d.]+s`).MatchString(fmt.Sprint(err)) {
 			t.Errorf("got the error %v, want a silence of some seconds", err)
 		}
 	})

@@ -156,7 +156,7 @@ func (d dump) runName(t *testing.T) string {
 }
 
 func dumpPath(name string) string {
-	return filepath.Join("testdata", "records", "v5", name+".json")
+	return filepath.Join("testdata", "records", "v6", name+".json")
 }
 
 func readDump(t *testing.T, name string) dump {
@@ -182,7 +182,7 @@ func addDump(t *testing.T, name string, d dump) {
 // variableFields are random, or depend on the timing of requests.
 var variableFields = []string{
 	"Salt", "Checksum", "Session", "Process", "Write", "Detail",
-	"Created", "Updated", "KeepUntil", "At", "Acked", "Ended",
+	"Created", "Updated", "KeepUntil", "At", "Acked", "Ended", "Until",
 }
 
 // facts lists what is the same in each record with the same history: a line for each session, each key,
@@ -239,7 +239,7 @@ func walkJSON(place string, value any, visit func(place string, value any)) {
 func addUnknownKeysAndFields(t *testing.T, d *dump) {
 	addField := func(place string, value any) {
 		object, isObject := value.(map[string]any)
-		isMap := path.Base(place) == "Waiting" || path.Base(place) == "Unhealthy" // its names are data
+		isMap := path.Base(place) == "Counts" || path.Base(place) == "Unhealthy" // its names are data
 		if isObject && !isMap {
 			object["Novelty"] = map[string]any{"Of": []any{"a later release", 1}}
 		}

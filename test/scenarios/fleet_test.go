@@ -93,7 +93,13 @@ func (c *cluster) checkStartedOn(want string) {
 // rollOut makes a call with withID on the fleet.
 func (c *cluster) rollOut(opts ...consulexec.Option) *consulexec.Result {
 	c.t.Helper()
-	result, _ := c.runWithTimeout(callTimeout, append(options{withID, onFleet}, opts...)...)
+	return c.rollOutOn(onFleet, opts...)
+}
+
+// rollOutOn is rollOut with another selection in place of onFleet.
+func (c *cluster) rollOutOn(selection consulexec.Option, opts ...consulexec.Option) *consulexec.Result {
+	c.t.Helper()
+	result, _ := c.runWithTimeout(callTimeout, append(options{withID, selection}, opts...)...)
 	return result
 }
 
@@ -101,18 +107,24 @@ func (c *cluster) rollOut(opts ...consulexec.Option) *consulexec.Result {
 // acknowledged the job, so no outcome is recorded. Its sessions have ended on return.
 func (c *cluster) crashAfterAck(name string, opts ...consulexec.Option) {
 	c.t.Helper()
+	c.crashAfterFirstAck([]string{name}, opts...)
+}
+
+// crashAfterFirstAck is crashAfterAck for a call on several nodes.
+func (c *cluster) crashAfterFirstAck(names []string, opts ...consulexec.Option) {
+	c.t.Helper()
 	ctx, cancel := context.WithCancel(c.t.Context())
 	defer cancel()
 
-	token := "token-of-the-crashed-call-on-" + name
+	token := "token-of-the-crashed-call-on-" + names[0]
 	crash := consulexec.OnAck(func(string) {
 		c.Fault(exectest.Fault{Match: fromToken(token), Do: refuse})
 		cancel()
 	})
-	all := options{c.client(), consulexec.WithToken(token), withID, consulexec.WithNodes(name), crash}
+	all := options{c.client(), consulexec.WithToken(token), withID, consulexec.WithNodes(names...), crash}
 	_, err := consulexec.Run(ctx, "x", append(all, opts...)...)
 	if ctx.Err() == nil {
-		c.t.Errorf("the call on %s has ended with %v, want it to crash after an ack", name, err)
+		c.t.Errorf("the call on %s has ended with %v, want it to crash after an ack", names, err)
 	}
 	c.destroySessions()
 }

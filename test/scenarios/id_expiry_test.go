@@ -191,7 +191,7 @@ func TestTombstoneHasNoNames(t *testing.T) {
 
 		keys := strings.ReplaceAll(strings.Join(c.Keys(recordFolder()), " "), recordFolder(), "")
 		checkText(t, "the list of keys", keys, "head lock summary")
-		c.checkSummary("Succeeded:1 down:1")
+		c.checkSummary("down:1 succeeded:1")
 	})
 }
 

@@ -109,15 +109,13 @@ func runRandomHealthRollout(t *testing.T, seed uint64) {
 		callers.Wait()
 		time.Sleep(5 * time.Minute) // the faults end, and sessions that were left expire
 
-		if status, err := c.status(); err == nil {
-			c.checkListAgrees(status)
-			if status.Err() == nil && r.breaks != "" {
-				t.Errorf("Status shows a success, although %s breaks", r.breaks)
-			}
+		status := c.checkStatusAtRest()
+		if status != nil && status.Err() == nil && r.breaks != "" {
+			t.Errorf("Status shows a success, although %s breaks", r.breaks)
 		}
 
 		result := c.rollOut(checkedWeb(batchesOfOne, consulexec.WithHealthyDeadline(time.Second))...)
-		status, _ := c.status()
+		status = c.checkStatusAtRest()
 		checkFlag(t, "whether the last call has succeeded", result.Err() == nil, r.breaks == "")
 		checkFlag(t, "whether Status shows a success", status.Err() == nil, r.breaks == "")
 	})

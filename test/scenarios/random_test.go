@@ -249,7 +249,9 @@ func runRandomScenario(t *testing.T, seed uint64) {
 		results := r.runCallers()
 		time.Sleep(5 * time.Minute) // the faults end, and sessions that were left expire
 		if s.hasID {
+			c.checkStatusAtRest()
 			results = append(results, r.finishIdempotentRun())
+			c.checkStatusAtRest()
 		}
 
 		c.checkNoLeftovers("after all calls")

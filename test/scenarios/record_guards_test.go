@@ -44,7 +44,7 @@ func TestStatusDoesNotBelieveAStaleServer(t *testing.T) {
 			next.ServeHTTP(w, r)
 		})
 
-		c.checkStatus("ended; n01: exit 0")
+		c.checkStatus("succeeded; n01: exit 0")
 	})
 }
 
@@ -72,7 +72,7 @@ func TestStaleIndexEntryDoesNotExpireALiveRecord(t *testing.T) {
 
 		c.sweep()
 
-		c.checkStatus("ended; n01: exit 0")
+		c.checkStatus("succeeded; n01: exit 0")
 	})
 }
 
@@ -101,7 +101,7 @@ func TestOutcomeThatArrivesDuringAWriteIsSaved(t *testing.T) {
 
 		checkNoError(t, c.rollOut(asSlowCaller).Err())
 
-		c.checkStatus("ended; n01: exit 0, n02: exit 0")
+		c.checkStatus("succeeded; n01: exit 0, n02: exit 0")
 	})
 }
 

@@ -191,7 +191,7 @@ func TestRecoveryIgnoresCopiesOfEvents(t *testing.T) {
 			},
 			options:    options{withRecovery, consulexec.WithAckTimeout(20 * time.Second)},
 			wantStates: "a: exit 0, off: no response",
-			wantErr:    "off: no response",
+			wantErr:    "no response from 1 of 2 nodes: off",
 		},
 		{
 			name: "a copy of each event arrives while the command prints",

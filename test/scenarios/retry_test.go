@@ -55,7 +55,7 @@ func TestRunDoesNotTrustMisleadingAnswers(t *testing.T) {
 			nodes:       []nodeSpec{node("a", succeeds), node("off", succeeds, execDisabled)},
 			before:      refuseFourOfFiveListings,
 			wantStates:  "a: exit 0, off: no response",
-			wantErr:     "off: no response",
+			wantErr:     "no response from 1 of 2 nodes: off",
 			maxDuration: 2 * time.Minute,
 		},
 		{

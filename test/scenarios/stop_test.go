@@ -23,22 +23,19 @@ import (
 // all of its own nodes.
 func TestStopEndsARunInEachPhase(t *testing.T) {
 	t.Parallel()
-	const allExited = "a: exit 0, b: exit 0, c: exit 0, d: exit 0"
 	tests := []struct {
-		name           string
-		stopAfter      time.Duration
-		gateTakes      time.Duration
-		alreadyDone    bool // the first call ends before Stop
-		wantStates     string
-		wantStopStates string
-		wantTimesRun   int
+		name         string
+		stopAfter    time.Duration
+		gateTakes    time.Duration
+		alreadyDone  bool   // the first call ends before Stop
+		wantStates   string // of the calls and of Stop
+		wantTimesRun int
 	}{
 		{
-			name:           "during a batch",
-			stopAfter:      3 * time.Second,
-			wantStates:     "a: exit 0, b: killed, c: exit 0, d: skipped",
-			wantStopStates: "a: exit 0, b: killed, c: exit 0",
-			wantTimesRun:   3,
+			name:         "during a batch",
+			stopAfter:    3 * time.Second,
+			wantStates:   "a: exit 0, b: killed, c: exit 0, d: skipped",
+			wantTimesRun: 3,
 		},
 		{
 			name:       "during the first gate",
@@ -47,20 +44,18 @@ func TestStopEndsARunInEachPhase(t *testing.T) {
 			wantStates: "a: skipped, b: skipped, c: skipped, d: skipped",
 		},
 		{
-			name:           "during the second gate",
-			stopAfter:      90 * time.Second,
-			gateTakes:      time.Minute,
-			wantStates:     "a: exit 0, b: skipped, c: skipped, d: skipped",
-			wantStopStates: "a: exit 0",
-			wantTimesRun:   1,
+			name:         "during the second gate",
+			stopAfter:    90 * time.Second,
+			gateTakes:    time.Minute,
+			wantStates:   "a: exit 0, b: skipped, c: skipped, d: skipped",
+			wantTimesRun: 1,
 		},
 		{
-			name:           "after the end",
-			stopAfter:      10 * time.Minute,
-			alreadyDone:    true,
-			wantStates:     allExited,
-			wantStopStates: allExited,
-			wantTimesRun:   4,
+			name:         "after the end",
+			stopAfter:    10 * time.Minute,
+			alreadyDone:  true,
+			wantStates:   "a: exit 0, b: exit 0, c: exit 0, d: exit 0",
+			wantTimesRun: 4,
 		},
 	}
 	nodes := []nodeSpec{
@@ -99,7 +94,7 @@ func TestStopEndsARunInEachPhase(t *testing.T) {
 				for range 2 { // Stop may be repeated
 					stopped, err := c.stop()
 					checkNoError(t, err)
-					checkStates(t, stopped, test.wantStopStates)
+					checkStates(t, stopped, test.wantStates)
 				}
 
 				checkCall := func(call string, result *consulexec.Result, wantDone bool) {
@@ -385,7 +380,7 @@ func TestStopWorksWithoutPermissionForTheLockHoldersSession(t *testing.T) {
 				result, err := c.stop()
 
 				checkNoError(t, err)
-				checkStates(t, result, "n01: killed")
+				checkStates(t, result, "n01: killed, n02: skipped")
 				checkFlag(t, "whether the command is running", c.isRunning("n01"), false)
 				if took := result.Ended.Sub(result.Started); took > test.within {
 					t.Errorf("Stop took %v, want at most %v", took, test.within)
@@ -449,7 +444,7 @@ func TestCallWithAStoppedIDAddsNoNodesToTheRecord(t *testing.T) {
 
 		checkStates(t, c.rollOut(), "n01: exit 0, n02: skipped")
 
-		c.checkSummary("Succeeded:1")
+		c.checkSummary("succeeded:1")
 	})
 }
 
@@ -500,7 +495,7 @@ func TestStopWritesOffNodes(t *testing.T) {
 
 		result, err := c.stop(consulexec.WithoutNodes("n01", "typo"))
 		checkFlag(t, "whether the typo is reported", errors.As(err, new(*consulexec.OptionError)), true)
-		checkStates(t, result, "n02: killed")
+		checkStates(t, result, "n01: lost, n02: killed")
 
 		_, err = c.stop(consulexec.WithoutNodes("n01", "n03")) // the catalog has n03
 		checkNoError(t, err)
