@@ -149,7 +149,7 @@ func sufficientTokenCases() []aclCase {
 			name:       "the minimal token is enough",
 			rules:      writeClient1Sessions + writeKeys + writeEvent + readNodes,
 			wantStates: "client-1: exit 0, client-2: no response, server-1: exit 0",
-			wantErr:    "client-2: no response",
+			wantErr:    "no response from 1 of 3 nodes: client-2",
 		},
 		{
 			name:       "a service ID and a tag work with all permissions",
@@ -179,27 +179,39 @@ func sufficientTokenCases() []aclCase {
 }
 
 // hiddenNodeCases have tokens that hide nodes, and selections that agents match
-// themselves. The command runs, but the run can't know whether it has heard from all nodes.
+// themselves. The command runs only if the call names its nodes, or does without discovery.
 func hiddenNodeCases() []aclCase {
 	return []aclCase{
 		{
 			name:       "nodes are unknown without the catalog",
 			rules:      allWrites,
+			wantErr:    "node:read",
+			wantDenied: true,
+		},
+		{
+			name:       "named nodes need no catalog",
+			rules:      allWrites,
+			options:    options{client1ByName},
+			wantStates: client1Succeeded,
+		},
+		{
+			name:       "a minimum of nodes without discovery needs no catalog",
+			rules:      allWrites,
+			options:    options{consulexec.WithoutDiscovery(), consulexec.WithMinNodes(2)},
 			wantStates: client1AndServerSucceeded,
-			wantErr:    nodesAreUnknown,
 		},
 		{
 			name:       "nodes are unknown without node:read",
 			rules:      allWrites + readServices,
-			wantStates: client1AndServerSucceeded,
-			wantErr:    nodesAreUnknown,
+			wantErr:    "node:read",
+			wantDenied: true,
 		},
 		{
 			name:       "nodes of a service ID are unknown if other nodes are hidden",
 			rules:      allWrites + readClient1 + readWebService,
 			options:    options{webByID},
-			wantStates: client1Succeeded,
-			wantErr:    nodesAreUnknown,
+			wantErr:    "node:read",
+			wantDenied: true,
 		},
 	}
 }
@@ -312,8 +324,8 @@ func reportedFilteringCases() []aclCase {
 		{
 			name:       "nodes are unknown if some are hidden",
 			rules:      allWrites + readClient1 + readServices,
-			wantStates: client1AndServerSucceeded,
-			wantErr:    nodesAreUnknown,
+			wantErr:    "node:read",
+			wantDenied: true,
 		},
 		{
 			name:       "a filter is denied if only a client is hidden",

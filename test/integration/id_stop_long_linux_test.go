@@ -49,7 +49,7 @@ func TestStopEndsARolloutFromAnotherMachine(t *testing.T) {
 	stopped, err := consulexec.Stop(t.Context(), id, consulexec.WithClient(cluster.Client("client-2")))
 
 	checkErrorText(t, err, "")
-	checkNodeCount(t, stopped, 3)
+	checkNodeCount(t, stopped, 4)
 	states := testutil.States(stopped)
 	if strings.Count(states, "exit 0") != 1 || strings.Count(states, "killed") != 2 {
 		t.Errorf("Stop reports %q, want one node with exit 0 and two that are killed", states)
