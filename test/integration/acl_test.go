@@ -38,7 +38,6 @@ const (
 const (
 	client1Succeeded          = "client-1: exit 0"
 	client1AndServerSucceeded = "client-1: exit 0, server-1: exit 0"
-	nodesAreUnknown           = "can't tell which nodes may have run the command"
 )
 
 // Selections that several cases share.

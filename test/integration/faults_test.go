@@ -144,7 +144,7 @@ func testNoResponseIsFinal(t *testing.T, cluster *devcluster.Cluster) {
 	result, _ := rec.Check(e)
 
 	checkStates(t, result, "client-1: exit 0, client-2: no response, server-1: exit 0")
-	checkErrorText(t, result.Err(), "consulexec: 1 of 3 nodes failed")
+	checkErrorText(t, result.Err(), "consulexec: no response from 1 of 3 nodes")
 	command.checkTruthful(t, result, 2)
 }
 

@@ -23,8 +23,8 @@ import (
 
 // Parts of the warnings of a run that cannot protect its service.
 const (
-	noCheckWarning  = "the service has no health check"
-	intervalWarning = "less than twice the interval of a check"
+	noCheckWarning  = "has no health check"
+	intervalWarning = "give at least twice the interval"
 )
 
 // A release exits with status 0, and Consul's checks decide whether it gets past its canary. Each
@@ -389,7 +389,7 @@ func testKilledServer(t *testing.T, r *rollout) {
 		warnings.option())
 
 	waitUntil(t, "a request of the wait has failed", func() bool {
-		return warnings.count("can't read the health of nodes") > 0
+		return warnings.count("the wait for health is paused") > 0
 	})
 	r.starts.checkStartedOnceOn(t, r.canary())
 	if err := r.cluster.Restart("server-1"); err != nil {

@@ -80,7 +80,8 @@ func TestJSONSummaryNamesTheErrorsOfTheRun(t *testing.T) {
 			name:   "failure limit",
 			flags:  flags,
 			status: 2,
-			stdout: `……{"type":"summary",…"error_is":["halted"],"seconds"……`,
+			stdout: `……{"type":"summary",…"error_is":["halted"],` +
+				`"error_problems":[{"error":"halted …","error_is":["halted"]}],"seconds"……`,
 			stderr: anyText,
 		})
 
@@ -89,7 +90,7 @@ func TestJSONSummaryNamesTheErrorsOfTheRun(t *testing.T) {
 			name:   "expired",
 			flags:  flags,
 			status: 1,
-			stdout: `{"type":"summary",…"error_is":["id_expired"],"seconds"……`,
+			stdout: `{"type":"summary",…"error_is":["id_expired"],"error_problems"……`,
 			stderr: anyText,
 		})
 	})
