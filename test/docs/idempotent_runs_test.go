@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hashicorp/consul/api"
+
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
@@ -104,7 +106,7 @@ func TestIdempotentRunRefusesACallWithoutItsSelection(t *testing.T) {
 	srv.StartAgent("web-03")
 	result := runIdempotentRunsBlock(t, srv, "-id=migrate-12 /opt/web/migrate", 1)
 
-	want := asOneLine(testutil.DocBlock(t, idempotentRunsPage, "this call has no selection"))
+	want := asOneLine(testutil.DocBlock(t, idempotentRunsPage, "which this call leaves out"))
 	if asOneLine(result.stderr) != want {
 		t.Errorf("want what the page shows:\n%s\ngot %v", want, result)
 	}
@@ -250,7 +252,8 @@ func printMigrationStatus(ctx context.Context, w io.Writer) error {
 	if err != nil {
 		return err // for example, ErrUnknownID
 	}
-	fmt.Fprintf(w, "%v, %d of %d nodes have succeeded\n", status.State, status.Succeeded, status.Total)
+	succeeded := status.Counts[consulexec.StateSucceeded]
+	fmt.Fprintf(w, "%v, %d of %d nodes have succeeded\n", status.State, succeeded, status.Total)
 	return status.Err()
 }
 
@@ -268,13 +271,9 @@ func printRecentRuns(ctx context.Context, w io.Writer) {
 }
 
 func printMigrationOutput(ctx context.Context, w io.Writer) error {
-	e, err := consulexec.OutputOf("migrate-12",
+	_, err := consulexec.OutputOf(ctx, "migrate-12",
 		consulexec.OnLine(func(node, line string) { fmt.Fprintln(w, node, line) }),
 	)
-	if err != nil {
-		return err
-	}
-	_, err = e.Run(ctx)
 	return err
 }
 
@@ -290,8 +289,8 @@ func TestIdempotentRunCanBeLookedAtAndThenContinued(t *testing.T) {
 		t.Errorf("fetching the output failed: %v", err)
 	}
 
-	want := comparableLines(`ended, 2 of 3 nodes have succeeded
-"migrate-12": ended
+	want := comparableLines(`incomplete, 2 of 3 nodes have succeeded
+"migrate-12": incomplete
 web-01 migrated
 web-02 migrated
 `)
@@ -307,6 +306,41 @@ web-02 migrated
 	if err := printMigrationStatus(t.Context(), io.Discard); err != nil {
 		t.Errorf("the status has the error %v, want none at the end", err)
 	}
+}
+
+func followDeploy(ctx context.Context, client *api.Client, w io.Writer) error {
+	for status, err := range consulexec.Follow(ctx, "deploy-57", consulexec.WithClient(client)) {
+		if status == nil {
+			return err // with a status, the error is an outage that Follow waits out
+		}
+		fmt.Fprintf(w, "%v, batch %d of %d\n", status.State, status.Batch, status.Batches)
+		if status.FailingCheck != nil {
+			fmt.Fprintf(w, "%v; deadline %v\n", status.FailingCheck, status.Until)
+		}
+	}
+	return nil
+}
+
+func TestIdempotentRunFollowerSeesTheFailingCheckAndTheHalt(t *testing.T) {
+	testutil.Bubble(t, rollingDeployNodes(restarts, restarts), func(t *testing.T, srv *exectest.Server) {
+		srv.SetHealth("web-01", "web", api.HealthCritical)
+		deployed := make(chan error, 1)
+		go func() { deployed <- deployWeb(t.Context(), srv.Client(), "deploy-57", "deploy") }()
+
+		var printed strings.Builder
+		if err := followDeploy(t.Context(), srv.Client(), &printed); err != nil {
+			t.Errorf("following the run failed: %v", err)
+		}
+
+		if err := <-deployed; !errors.Is(err, consulexec.ErrHalted) {
+			t.Errorf("the deploy has ended with the error %v, want ErrHalted", err)
+		}
+		const want = "…waiting_for_health, batch 1 of 4 …service:web is critical…; " +
+			"deadline … halted, batch 1 of …"
+		if !matchesElided(asOneLine(printed.String()), want) {
+			t.Errorf("the follower has printed:\n%swant %q", &printed, want)
+		}
+	})
 }
 
 // varyingWords matches the times and users of the page's screens.

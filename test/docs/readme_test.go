@@ -15,7 +15,7 @@ func TestReadmeProgramPrintsWhatReadmeSays(t *testing.T) {
 	t.Parallel() // the program waits for a silent node
 
 	binary := buildProgram(t, testutil.DocBlock(t, "README.md", "package main"))
-	wantOutput := testutil.DocBlock(t, "README.md", "1 of 3 nodes failed")
+	wantOutput := testutil.DocBlock(t, "README.md", "no response from 1 of 3 nodes")
 
 	// Each node prints its line of README's output, except for web-3, which is silent.
 	web := exectest.WithService("web")

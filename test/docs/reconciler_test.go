@@ -72,7 +72,7 @@ func startReconciler(t *testing.T, srv *exectest.Server) *runningReconciler {
 	alert := func(node consulexec.NodeResult) {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		r.alerts = append(r.alerts, node.Node+": "+node.State.String())
+		r.alerts = append(r.alerts, node.Node+": "+string(node.State))
 	}
 
 	var task sync.WaitGroup
@@ -150,12 +150,12 @@ func TestReconcilerReportsAProblemOnceAndContinues(t *testing.T) {
 		takes     time.Duration    // until the first call has ended
 		wantAlert string
 	}{
-		{name: "a command fails", command: exectest.Answer("", 1), wantAlert: "web-01: exited"},
+		{name: "a command fails", command: exectest.Answer("", 1), wantAlert: "web-01: failed"},
 		{
 			name:      "a command hangs",
 			command:   exectest.NeverExit,
 			takes:     5 * time.Minute,
-			wantAlert: "web-01: exited",
+			wantAlert: "web-01: failed",
 		},
 		{
 			name:      "a node is retired in the middle of the command",

@@ -107,7 +107,7 @@ func TestReloadWithFailingNode(t *testing.T) {
 		{
 			name:     "the command fails",
 			web1:     exectest.Run(exectest.Answer("invalid configuration\n", 1)),
-			wantWeb1: consulexec.StateExited,
+			wantWeb1: consulexec.StateFailed,
 			wantWeb2: consulexec.StateSkipped,
 		},
 		{
@@ -120,13 +120,13 @@ func TestReloadWithFailingNode(t *testing.T) {
 			name:     "the node is down",
 			web1:     exectest.Down(),
 			wantWeb1: consulexec.StateDown,
-			wantWeb2: consulexec.StateExited,
+			wantWeb2: consulexec.StateSucceeded,
 		},
 		{
 			name:     "the node is up but silent",
 			web1:     exectest.ExecDisabled(),
 			wantWeb1: consulexec.StateNoResponse,
-			wantWeb2: consulexec.StateExited,
+			wantWeb2: consulexec.StateSucceeded,
 		},
 	}
 	for _, test := range tests {
