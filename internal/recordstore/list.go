@@ -207,6 +207,8 @@ func (r *Record) needsAllKeys() bool {
 		return false
 	case r.summaryIndex == 0 || r.summary.IsAhead:
 		return true // a call has died before or between its transactions
+	case r.lastHolder.Session != "":
+		return true // a checkpoint that was cut short may have recorded acks, and not counted them
 	default:
 		return r.summary.Counts.haveAllSucceeded() && r.summary.Counts.Total() <= maxVerifiedNodes
 	}

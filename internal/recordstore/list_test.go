@@ -121,6 +121,12 @@ func TestListReadsNodesOnlyIfTheSummaryIsNotEnough(t *testing.T) {
 		{name: "stopped at a gate", setUp: func(c *cluster) {
 			c.newCall(withBatches).begin("a").showAtGate(Health)
 			c.stop()
+			c.takeOver()
+		}},
+		{name: "a checkpoint was cut short", wantAllKeys: true, setUp: func(c *cluster) {
+			call := c.newCall().leaveAcks("a")
+			c.once(startingWith(2, transactions), exectest.Deny)
+			checkError(c.t, call.Checkpoint(c.t.Context()), consul.ErrPermissionDenied)
 		}},
 		{name: "swept", setUp: func(c *cluster) {
 			c.newCall().succeedOn("a")
@@ -133,7 +139,8 @@ func TestListReadsNodesOnlyIfTheSummaryIsNotEnough(t *testing.T) {
 		{name: "the summary is ahead", wantAllKeys: true, setUp: func(c *cluster) {
 			c.newCall().succeedOn("a")
 			c.newCall().leaveAcks("b")
-			c.edit(summaryKey, "{", `{"IsAhead":true,"Failed":1,`)
+			c.takeOver()
+			c.edit(summaryKey, `"Counts":{`, `"IsAhead":true,"Counts":{"failed":1,`)
 		}},
 	}
 	for _, tt := range tests {
