@@ -25,5 +25,6 @@ func MissingSafeguards(style optionname.Style, id string, leftOut []optionname.V
 	if len(leftOut) > 1 {
 		advice = "repeat those " + noun + "s"
 	}
-	return Printable(fmt.Sprintf("%s was called with %s, which this call leaves out: %s", run, options, advice))
+	text := fmt.Sprintf("%s was called with %s, which this call leaves out: %s", run, options, advice)
+	return Printable(text)
 }
