@@ -58,12 +58,21 @@ func (w Wait) truncated() Wait {
 }
 
 // with returns what a run is waiting for if another of its calls waits too. An approval matters most,
-// because somebody has to give it, and then a failing check.
+// because somebody has to give it, and then a failing check. Otherwise the wait that ends later counts:
+// the other may be that of a call which has just crashed.
 func (w Wait) with(other Wait) Wait {
-	if w.For == Approval || (w.Check != nil && other.For == Health) {
+	switch {
+	case w.For == Approval || other.For == Approval:
+		return Wait{For: Approval}
+	case w.Check != nil && other.Check == nil:
 		return w
+	case w.Check == nil && other.Check != nil:
+		return other
+	case w.Until.After(other.Until):
+		return w
+	default:
+		return other
 	}
-	return other
 }
 
 const (

@@ -170,13 +170,16 @@ func TestGateMarkOutlivesAStreamOfUpdatesAndAFailedOne(t *testing.T) {
 	})
 }
 
-func TestFailingCheckMattersMoreThanAPassingOne(t *testing.T) {
-	passing := Wait{For: Health}
+func TestFailingCheckMattersMoreThanALaterEnd(t *testing.T) {
+	passing := Wait{For: Health, Until: time.Unix(1, 0)}
+	later := Wait{For: Health, Until: time.Unix(2, 0)}
 	failing := Wait{For: Health, Check: &nodes.Check{ID: "web"}}
 	approval := Wait{For: Approval}
 
 	checkEqual(t, "failing first", failing.with(passing), failing)
 	checkEqual(t, "failing last", passing.with(failing), failing)
+	checkEqual(t, "later first", later.with(passing), later)
+	checkEqual(t, "later last", passing.with(later), later)
 	checkEqual(t, "with an approval", failing.with(approval), approval)
 }
 
