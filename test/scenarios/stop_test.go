@@ -168,7 +168,7 @@ func TestStopKillsALostNodeOnceItIsBack(t *testing.T) {
 		checkStates(t, result, "a: lost, b: exit 0")
 
 		// The agent is down during the first Stop only.
-		wantStates := []string{"a: running, b: exit 0", "a: killed, b: exit 0", "a: killed, b: exit 0"}
+		wantStates := []string{"a: lost, b: exit 0", "a: killed, b: exit 0", "a: killed, b: exit 0"}
 		for _, want := range wantStates {
 			result, err := c.stop()
 			checkStates(t, result, want)

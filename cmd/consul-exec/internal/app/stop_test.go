@@ -59,6 +59,9 @@ func TestStopSaysWhatToDoAboutALostNode(t *testing.T) {
 			stderr: "still stopping: …\n… may still be running the command: hangs…\n" +
 				"repeat -stop when those nodes are back\n",
 		})
+
+		later := p.onTerminal().run(t, "-id=deploy", "x")
+		fixture.CheckContains(t, "a later call", later.stderr, "-stop=deploy tries again\n")
 	})
 }
 
