@@ -9,6 +9,10 @@ import (
 
 // MissingSafeguards says that a call has left out these options of an earlier one. id may be empty.
 func MissingSafeguards(style optionname.Style, id string, leftOut []optionname.Value) string {
+	if len(leftOut) == 0 {
+		return "this call leaves out a safeguard of an earlier one"
+	}
+
 	run := "the run"
 	if id != "" {
 		run = fmt.Sprintf("run %q", id)

@@ -314,8 +314,8 @@ func followDeploy(ctx context.Context, client *api.Client, w io.Writer) error {
 			return err // with a status, the error is an outage that Follow waits out
 		}
 		fmt.Fprintf(w, "%v, batch %d of %d\n", status.State, status.Batch, status.Batches)
-		if status.FailingCheck != nil {
-			fmt.Fprintf(w, "%v; deadline %v\n", status.FailingCheck, status.Until)
+		if check := status.FailingCheck; check != nil {
+			fmt.Fprintf(w, "%q: %v; deadline %v\n", check.Node, check, status.Until)
 		}
 	}
 	return nil

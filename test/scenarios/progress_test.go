@@ -349,3 +349,17 @@ func TestFollowSeesTheKillsOfAStopThatIsSlowToTakeOver(t *testing.T) {
 		checkText(t, "the nodes", verdicts(t, last.Nodes), "n01: killed")
 	})
 }
+
+func TestFollowOutlastsALostSessionAfterTheTTL(t *testing.T) {
+	t.Parallel()
+	withCluster(t, fleet(sleeps(62*time.Minute)), func(t *testing.T, c *cluster) {
+		defer c.inBackground(consulexec.WithHeartbeat(time.Minute))()
+		time.Sleep(61 * time.Minute)
+		time.AfterFunc(5*time.Second/2, c.destroySessions) // the call notices at its next renewal
+
+		got, err := c.follow(t.Context())
+
+		checkNoError(t, err)
+		checkText(t, "the sequence", got, "running 0/0, expired 0/0, running 0/0, succeeded 0/0")
+	})
+}

@@ -294,3 +294,49 @@ func TestTagAppliesToTheInstancesOfTheService(t *testing.T) {
 		}
 	})
 }
+
+func TestHaltOfSomeNodesHaltsThoseThatArePending(t *testing.T) {
+	t.Parallel()
+	withCluster(t, fleet(failsAfter(time.Minute), succeeds, succeeds), func(_ *testing.T, c *cluster) {
+		c.runWithTimeout(time.Second, withID, onFleet, batchesOfOne)
+		c.rollOut(batchesOfOne, consulexec.WithNodes("n01", "n02"))
+
+		c.checkStatus("halted; n01: exit 1, n02: skipped, n03: pending")
+	})
+}
+
+func TestLostNodeStaysLostIfStopCannotReachIt(t *testing.T) {
+	t.Parallel()
+	withCluster(t, fleet(outlivesAgent(time.Hour)), func(t *testing.T, c *cluster) {
+		checkStates(t, c.rollOut(), "n01: lost")
+
+		result, err := c.stop()
+
+		checkStates(t, result, "n01: lost")
+		checkErrorText(t, err, "may still be running the command: n01")
+		c.checkStatus("stopped; n01: lost")
+	})
+}
+
+func TestErrorOfAStatusSaysThatASkippedNodeMayHaveStarted(t *testing.T) {
+	t.Parallel()
+	withCluster(t, fleet(succeeds), func(t *testing.T, c *cluster) {
+		c.crashAfterAck("n01")
+		time.Sleep(2 * time.Hour)
+
+		status := c.checkStatus("expired; n01: skipped")
+		checkErrorText(t, status.Err(), "may have started nodes that it has not recorded")
+	})
+}
+
+func TestHaltAdvisesToWaitForLostNodesOnlyIfThatHelps(t *testing.T) {
+	t.Parallel()
+	for want, second := range map[bool]exectest.Handler{true: succeeds, false: fails} {
+		withCluster(t, fleet(outlivesAgent(time.Hour), second, succeeds), func(t *testing.T, c *cluster) {
+			err := c.rollOut(consulexec.WithBatches("2")).Err()
+
+			checkErrorIs(t, err, consulexec.ErrHalted)
+			checkFlag(t, "whether it advises to repeat", strings.Contains(err.Error(), "repeat"), want)
+		})
+	}
+}
