@@ -149,7 +149,7 @@ func (g *generator) options() options {
 	ackTimeout := 40 * time.Second
 	maxFailures := 9
 	if !g.scenario.recoverable {
-		recovery = g.upTo(2 * time.Minute)
+		recovery = max(time.Millisecond, g.upTo(2*time.Minute)) // New refuses less
 		ackTimeout = time.Second + g.upTo(10*time.Second)
 		maxFailures = 1 + g.rand.IntN(4)
 	}
