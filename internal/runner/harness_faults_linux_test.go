@@ -3,6 +3,8 @@ package runner
 import (
 	"fmt"
 	"maps"
+	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -93,6 +95,34 @@ func (a *agent) wrapUtility(name, text string) {
 	dir := a.makeDir("bin")
 	writeFile(a.t, dir, name, wrapper)
 	a.path = dir + ":" + a.path
+}
+
+// loseRaceInMkdir imitates the mkdir of uutils, which succeeds if a directory appears between its
+// look at the path and its system call. If the last path matches a pattern of the shell, mkdir gets
+// ready, waits to continue, and then accepts directories that exist. It does not set their mode.
+func (a *agent) loseRaceInMkdir(pattern string) {
+	a.t.Helper()
+	a.wrapUtility("mkdir", `
+		for path; do :; done
+		case $path in
+		`+pattern+`)
+			printf %s "$path" >`+racedPathFile+`
+			: >ready
+			`+shellWait("[ -e continue ]")+`
+			set -- -p "$@"
+		esac`)
+}
+
+// racedPathFile is where the mkdir of loseRaceInMkdir leaves its path.
+const racedPathFile = "raced-path"
+
+// awaitRacedPath returns the path for which the mkdir of loseRaceInMkdir is waiting.
+func (a *agent) awaitRacedPath() string {
+	a.t.Helper()
+	a.awaitReady()
+	path, err := os.ReadFile(filepath.Join(a.dir, racedPathFile))
+	must(a.t, err)
+	return string(path)
 }
 
 // withBrokenUtility returns a clone of the agent in whose jobs a utility cannot start.
