@@ -112,7 +112,7 @@ func uiNodes(c *call) (any, error) {
 			Node:     n.name,
 			Address:  n.address,
 			Services: n.apiAgentServices(),
-			Checks:   n.apiChecks(n.services...),
+			Checks:   n.apiChecks(),
 		}}
 	})
 }

@@ -82,18 +82,23 @@ func (s *Server) StartAgent(name string) {
 	s.mustFindNode(name).startAgent()
 }
 
-// SetHealth sets the health of a service on a node. The status is passing, warning or
-// critical, as in [api.HealthPassing]. Initially, everything is passing.
+// SetHealth sets the health of a service on a node. The status is passing, warning,
+// critical or maintenance, as in [api.HealthPassing]. Initially, everything is passing.
 //
-// service is an ID or a name. If several services have that name, SetHealth sets the
-// health of each. If service is empty, it sets the health of the node itself, which
-// still runs jobs; to stop the agent, see [Server.KillAgent].
+// service is an ID or a name. If several instances have that name, SetHealth sets the
+// health of each. To set only one, give it an ID that differs from the name, with
+// [WithServiceInstance]. If service is empty, SetHealth sets the health of the node itself,
+// which still runs jobs; to stop the agent, see [Server.KillAgent].
+//
+// Maintenance adds the critical check _node_maintenance or _service_maintenance:<ID>, as
+// "consul maint" does, and changes no other check. It lasts until the same node or instance
+// is given another status, even if the agent restarts.
 //
 // SetHealth panics if there is no such node, service or status.
 func (s *Server) SetHealth(node, service, status string) {
-	statuses := []string{api.HealthPassing, api.HealthWarning, api.HealthCritical}
+	statuses := []string{api.HealthPassing, api.HealthWarning, api.HealthCritical, api.HealthMaint}
 	if !slices.Contains(statuses, status) {
-		panic(fmt.Sprintf("exectest: no health %q: want passing, warning or critical", status))
+		panic(fmt.Sprintf("exectest: no health %q: want passing, warning, critical or maintenance", status))
 	}
 
 	s.mustMatchBubble()
@@ -103,12 +108,12 @@ func (s *Server) SetHealth(node, service, status string) {
 	n := s.mustFindNode(node)
 	found := false
 	if service == "" {
-		n.health = status
+		n.health.set(status)
 		found = true
 	}
 	for i, svc := range n.services {
 		if svc.id == service || svc.name == service {
-			n.services[i].health = status
+			n.services[i].health.set(status)
 			found = true
 		}
 	}
@@ -116,6 +121,38 @@ func (s *Server) SetHealth(node, service, status string) {
 		panic(fmt.Sprintf("exectest: no service %q on node %q", service, node))
 	}
 	n.updateCatalog()
+}
+
+// SetServices replaces all services of a node by those of the options, which are
+// [WithService] and [WithServiceInstance]. Without options, it deregisters all of them. A
+// [Handler] may call it, to play a release that changes its node's services.
+//
+// The new services are passing: they have no checks and are not in maintenance, even if
+// their IDs were registered before. The health of the node itself does not change, and a
+// Consul server keeps its service consul. The catalog changes even if the agent is down.
+//
+// SetServices panics if there is no such node, or if an option is not a service.
+func (s *Server) SetServices(node string, services ...NodeOption) {
+	s.mustMatchBubble()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	n := s.mustFindNode(node)
+	n.services = mustBeServices(services)
+	n.updateCatalog()
+}
+
+// mustBeServices returns the services that the options register. It panics if there is
+// any other option.
+func mustBeServices(opts []NodeOption) []service {
+	scratch := &node{meta: make(map[string]string)}
+	for _, opt := range opts {
+		opt(scratch)
+	}
+	if len(scratch.services) != len(opts) {
+		panic("exectest: SetServices takes only WithService and WithServiceInstance")
+	}
+	return scratch.services
 }
 
 // Executions returns how many times the node has started a command. The status

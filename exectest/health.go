@@ -12,11 +12,30 @@ import (
 // alive.
 const serfHealth = "serfHealth"
 
+// maintenanceNotes is the format of the notes of a maintenance check without a reason. Its
+// argument is "node" or "service".
+const maintenanceNotes = "Maintenance mode is enabled for this %s, but no reason was provided. " +
+	"This is a default message."
+
+// A health is what Server.SetHealth has set for a node or for an instance of a service.
+type health struct {
+	status        string // of its check; empty if it has none
+	inMaintenance bool
+}
+
+// set applies a status. Maintenance is a separate check, so the other one keeps its status.
+func (h *health) set(status string) {
+	h.inMaintenance = status == api.HealthMaint
+	if !h.inMaintenance {
+		h.status = status
+	}
+}
+
 // healthState serves GET /v1/health/state/<status>. The status may be "any".
 func healthState(c *call) (any, error) {
 	return listCatalog(c, func(n *node) []*api.HealthCheck {
 		var checks []*api.HealthCheck
-		for _, check := range n.apiChecks(n.services...) {
+		for _, check := range n.apiChecks() {
 			if c.arg == api.HealthAny || c.arg == check.Status {
 				checks = append(checks, check)
 			}
@@ -31,7 +50,7 @@ func healthNode(c *call) (any, error) {
 		if n.name != c.arg {
 			return nil
 		}
-		return n.apiChecks(n.services...)
+		return n.apiChecks()
 	})
 }
 
@@ -42,7 +61,8 @@ func healthService(c *call) (any, error) {
 	return listCatalog(c, func(n *node) []*api.ServiceEntry {
 		var instances []*api.ServiceEntry
 		for _, s := range n.instancesOf(c.arg, c.params["tag"]) {
-			checks := n.apiChecks(s)
+			// This endpoint lists the node's checks first, whatever their IDs.
+			checks := append(n.apiNodeChecks(), n.apiServiceChecks(s)...)
 			if onlyPassing && checks.AggregatedStatus() != api.HealthPassing {
 				continue
 			}
@@ -56,41 +76,71 @@ func healthService(c *call) (any, error) {
 	})
 }
 
-// apiChecks returns the health checks of the node and of the given services, sorted
-// by ID. Apart from serfHealth, a check exists only once Server.SetHealth has set it.
-func (n *node) apiChecks(services ...service) api.HealthChecks {
-	checks := api.HealthChecks{} // never null in JSON
-	add := func(check api.HealthCheck) {
-		check.Node = n.name
-		check.CreateIndex = n.createIndex
-		check.ModifyIndex = n.modifyIndex
-		checks = append(checks, &check)
-	}
-
-	if n.health != "" {
-		add(api.HealthCheck{CheckID: "node", Name: "Node", Status: n.health})
-	}
-	if !n.external {
-		add(api.HealthCheck{CheckID: serfHealth, Name: "Serf Health Status", Status: n.serfStatus()})
-	}
-	for _, s := range services {
-		if s.health == "" {
-			continue
-		}
-		add(api.HealthCheck{
-			CheckID:     "service:" + s.id,
-			Name:        fmt.Sprintf("Service '%s' check", s.name),
-			Status:      s.health,
-			ServiceID:   s.id,
-			ServiceName: s.name,
-			ServiceTags: s.tags,
-		})
+// apiChecks returns the health checks of the node and of its services, sorted by ID.
+// Apart from serfHealth, a check exists only once Server.SetHealth has set it.
+func (n *node) apiChecks() api.HealthChecks {
+	checks := n.apiNodeChecks()
+	for _, s := range n.services {
+		checks = append(checks, n.apiServiceChecks(s)...)
 	}
 
 	slices.SortFunc(checks, func(a, b *api.HealthCheck) int {
 		return strings.Compare(a.CheckID, b.CheckID)
 	})
 	return checks
+}
+
+// apiNodeChecks returns the checks of the node itself, sorted by ID.
+func (n *node) apiNodeChecks() api.HealthChecks {
+	checks := api.HealthChecks{} // never null in JSON
+	if n.health.inMaintenance {
+		check := n.apiCheck(api.NodeMaint, "Node Maintenance Mode", api.HealthCritical)
+		check.Type = api.HealthMaint
+		check.Notes = fmt.Sprintf(maintenanceNotes, "node")
+		checks = append(checks, check)
+	}
+	if n.health.status != "" {
+		checks = append(checks, n.apiCheck("node", "Node", n.health.status))
+	}
+	if !n.external {
+		checks = append(checks, n.apiCheck(serfHealth, "Serf Health Status", n.serfStatus()))
+	}
+	return checks
+}
+
+// apiServiceChecks returns the checks of one of the node's services, sorted by ID.
+func (n *node) apiServiceChecks(s service) api.HealthChecks {
+	var checks api.HealthChecks
+	if s.health.inMaintenance {
+		check := n.apiCheck(api.ServiceMaintPrefix+s.id, "Service Maintenance Mode", api.HealthCritical)
+		check.Type = api.HealthMaint
+		check.Notes = fmt.Sprintf(maintenanceNotes, "service")
+		checks = append(checks, check)
+	}
+	if s.health.status != "" {
+		name := fmt.Sprintf("Service '%s' check", s.name)
+		checks = append(checks, n.apiCheck("service:"+s.id, name, s.health.status))
+	}
+
+	for _, check := range checks {
+		check.ServiceID = s.id
+		check.ServiceName = s.name
+		check.ServiceTags = s.tags
+	}
+	return checks
+}
+
+// apiCheck returns a check with the fields that all checks on the node have.
+func (n *node) apiCheck(id, name, status string) *api.HealthCheck {
+	return &api.HealthCheck{
+		Node:        n.name,
+		CheckID:     id,
+		Name:        name,
+		Status:      status,
+		ServiceTags: []string{}, // never null in JSON
+		CreateIndex: n.createIndex,
+		ModifyIndex: n.modifyIndex,
+	}
 }
 
 // serfStatus returns the status of the node's check serfHealth.

@@ -32,7 +32,7 @@ type node struct {
 	// The node's entry in the catalog.
 	left        bool // there is no entry; see Server.Leave
 	services    []service
-	health      string // the status of the node's own check; empty if it has none
+	health      health // of the node itself
 	createIndex uint64
 	modifyIndex uint64
 
@@ -52,7 +52,7 @@ type service struct {
 	name   string
 	tags   []string
 	port   int
-	health string // the status of its check; empty if it has none
+	health health
 }
 
 // newNode returns the next node for dc, with a running agent. Cancelling ctx cancels

@@ -56,7 +56,7 @@ func WithService(id string, tags ...string) NodeOption {
 }
 
 // WithServiceInstance registers a service whose name differs from its ID, such as the
-// instance web-1 of the service web.
+// instance web-1 of the service web. A node may have several instances of one service.
 func WithServiceInstance(id, name string, tags ...string) NodeOption {
 	tags = append([]string{}, tags...) // a copy, and never null in JSON
 	return func(n *node) {
