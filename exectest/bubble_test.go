@@ -131,5 +131,6 @@ func callMethods(srv *Server) map[string]any {
 		"StartAgent":     recoverFrom(func() { srv.StartAgent("a") }),
 		"Reboot":         recoverFrom(func() { srv.Reboot("a") }),
 		"SetHealth":      recoverFrom(func() { srv.SetHealth("a", "", "critical") }),
+		"SetServices":    recoverFrom(func() { srv.SetServices("a") }),
 	}
 }

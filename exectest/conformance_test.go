@@ -1,8 +1,11 @@
 package exectest
 
 import (
+	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
@@ -13,11 +16,7 @@ import (
 func TestConformance(t *testing.T) {
 	t.Run("exectest", func(t *testing.T) {
 		srv := startConformanceServer(t)
-		kill := func(node string) error {
-			srv.KillAgent(node)
-			return nil
-		}
-		runConformanceSuite(newAPITester(t, srv.URL), kill)
+		runConformanceSuite(newAPITester(t, srv.URL), fakeControls(srv))
 	})
 
 	t.Run("consul", func(t *testing.T) {
@@ -34,8 +33,71 @@ func TestConformance(t *testing.T) {
 		const externalNode = `{"Node":"db","Address":"127.0.0.9","Service":{"Service":"postgres"}}`
 		c.expect("PUT catalog/register "+externalNode, "true")
 
-		runConformanceSuite(c, agents.Kill)
+		runConformanceSuite(c, realControls(agents))
 	})
+}
+
+// controls make the changes for which exectest has methods instead of endpoints.
+type controls struct {
+	// kill kills the agent of a node.
+	kill func(node string) error
+
+	// setMaintenance starts or ends the maintenance of an instance on the node web-1, or of
+	// that node if id is empty.
+	setMaintenance func(c apiTester, id string, enable bool)
+
+	// setInstances replaces the services of the node web-1 by instances of the service cache,
+	// with the tag v2.
+	setInstances func(c apiTester, ids ...string)
+}
+
+func fakeControls(srv *Server) controls {
+	return controls{
+		kill: func(node string) error {
+			srv.KillAgent(node)
+			return nil
+		},
+		setMaintenance: func(_ apiTester, id string, enable bool) {
+			status := api.HealthPassing
+			if enable {
+				status = api.HealthMaint
+			}
+			srv.SetHealth("web-1", id, status)
+		},
+		setInstances: func(_ apiTester, ids ...string) {
+			var services []NodeOption
+			for _, id := range ids {
+				services = append(services, WithServiceInstance(id, "cache", "v2"))
+			}
+			srv.SetServices("web-1", services...)
+		},
+	}
+}
+
+// realControls uses endpoints of the agent, which updates the catalog before it responds.
+func realControls(agents *devcluster.Cluster) controls {
+	return controls{
+		kill: agents.Kill,
+		setMaintenance: func(c apiTester, id string, enable bool) {
+			path := "agent/maintenance"
+			if id != "" {
+				path = "agent/service/maintenance/" + id
+			}
+			c.expect(fmt.Sprintf("PUT %s?enable=%t", path, enable), "")
+		},
+		setInstances: func(c apiTester, ids ...string) {
+			old, err := agents.Client("web-1").Agent().Services()
+			if err != nil {
+				c.t.Fatalf("list the services of the agent: %v", err)
+			}
+			for id := range old {
+				c.expect("PUT agent/service/deregister/"+id, "")
+			}
+			for _, id := range ids {
+				c.expect(`PUT agent/service/register {"Name":"cache","Tags":["v2"],"ID":"`+id+`"}`, "")
+			}
+		},
+	}
 }
 
 // startConformanceServer starts a cluster with the same nodes as the real cluster of
@@ -56,8 +118,8 @@ func startRealAgents(t *testing.T, nodes ...devcluster.Node) *devcluster.Cluster
 }
 
 // runConformanceSuite runs each part of the suite as a subtest. Each one starts with an
-// empty KV store and no sessions. kill kills the agent of a node.
-func runConformanceSuite(c apiTester, kill func(node string) error) {
+// empty KV store and no sessions.
+func runConformanceSuite(c apiTester, control controls) {
 	run := func(name string, part func(apiTester)) {
 		c.run(name, func(c apiTester) {
 			part(c)
@@ -79,12 +141,15 @@ func runConformanceSuite(c apiTester, kill func(node string) error) {
 	run("invalid transactions are refused", conformInvalidTxns)
 	run("invalid events are refused", conformInvalidEvents)
 	run("events are limited by their size in gossip", conformEventSize)
-	run("a killed agent loses sessions with checks", func(c apiTester) { conformKill(c, kill) })
+	run("a killed agent loses sessions with checks", func(c apiTester) { conformKill(c, control.kill) })
 
 	// From here on, the agent of the node "old" is down.
 	run("the catalog lists nodes and services", conformCatalog)
 	run("health checks are listed", conformHealth)
 	run("the status names the leader", conformStatus)
+	run("maintenance of a node is a check", func(c apiTester) { conformNodeMaintenance(c, control) })
+	run("services are replaced", func(c apiTester) { conformReplacedServices(c, control) })
+	run("maintenance of an instance is a check", func(c apiTester) { conformServiceMaintenance(c, control) })
 }
 
 // deleteKeysAndSessions removes what a part of the suite has created.

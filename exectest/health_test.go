@@ -21,6 +21,59 @@ func conformHealth(c apiTester) {
 	c.expect("GET health/service/consul#Node.Node", "web-1")
 }
 
+// maintenanceChecks is a request for the checks of the type maintenance.
+const maintenanceChecks = "GET health/state/any?filter=Type==maintenance"
+
+func conformNodeMaintenance(c apiTester, control controls) {
+	control.setMaintenance(c, "", true)
+	c.expect(maintenanceChecks+"#Node,CheckID,Status,Name,ServiceTags,ServiceID,Output",
+		"web-1 _node_maintenance critical Node Maintenance Mode []")
+	c.expect(maintenanceChecks+"#Notes",
+		"Maintenance mode is enabled for this node, but no reason was provided. This is a default message.")
+	c.expect("GET health/state/maintenance", "[]")
+	c.expect("GET health/service/api#Checks.CheckID", "_node_maintenance; serfHealth")
+	c.expect("GET health/service/api?passing", "[]")
+
+	control.setMaintenance(c, "", false)
+	c.expect(maintenanceChecks, "[]")
+	c.expect("GET health/service/api?passing#Service.ID", "api-1")
+}
+
+func conformServiceMaintenance(c apiTester, control controls) {
+	control.setInstances(c, "cache-1", "cache-2")
+
+	control.setMaintenance(c, "cache-2", true)
+	c.expect(maintenanceChecks+"#CheckID,Status,Name,ServiceID,ServiceName,ServiceTags,Output",
+		"_service_maintenance:cache-2 critical Service Maintenance Mode cache-2 cache [v2]")
+	c.expect(maintenanceChecks+"#Notes", "Maintenance mode is enabled for this service, "+
+		"but no reason was provided. This is a default message.")
+	c.expect("GET health/node/web-1#CheckID", "_service_maintenance:cache-2; …serfHealth")
+	c.expect("GET health/service/cache#Checks.CheckID", "…serfHealth; _service_maintenance:cache-2")
+	c.expect("GET health/service/cache?passing#Service.ID", "cache-1")
+
+	control.setMaintenance(c, "cache-2", false)
+	c.expect(maintenanceChecks, "[]")
+	c.expect("GET health/service/cache?passing#Service.ID", "cache-1; cache-2")
+}
+
+func TestMaintenanceLastsUntilAnotherStatusIsSet(t *testing.T) {
+	srv := startServer(t, Node("a", WithService("web")))
+	c := newAPITester(t, srv.URL)
+	const checks = "GET health/node/a?filter=CheckID!=serfHealth#CheckID,Status"
+
+	srv.SetHealth("a", "web", api.HealthWarning)
+	srv.SetHealth("a", "web", api.HealthMaint)
+	srv.SetHealth("a", "", api.HealthMaint)
+	srv.Reboot("a")
+	c.expect(checks, "_node_maintenance critical; _service_maintenance:web critical; service:web warning")
+
+	srv.SetHealth("a", "web", api.HealthCritical)
+	c.expect(checks, "_node_maintenance critical; service:web critical")
+
+	srv.SetHealth("a", "", api.HealthWarning)
+	c.expect(checks, "node warning; service:web critical")
+}
+
 func TestSetHealthChangesWhichInstancesPass(t *testing.T) {
 	srv := startServer(t,
 		Node("a",
