@@ -22,7 +22,8 @@ var connectionOptions = []string{"WithClient", "WithToken", "WithDatacenter", "W
 
 // WithClient sets the Consul client. The default client is configured by
 // CONSUL_HTTP_ADDR, CONSUL_HTTP_TOKEN and the other environment variables of Consul's
-// own tools.
+// own tools. It reads CONSUL_HTTP_TOKEN_FILE for each request, so the token can be rotated
+// during a run; a client from [api.NewClient] reads that file only once.
 //
 // Use one client for all runs of a program, so that together they stay within Consul's
 // limits on connections and events. A new client for each run also leaves idle

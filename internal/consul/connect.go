@@ -25,6 +25,7 @@ var cached struct {
 	mu          sync.Mutex // guards the fields below
 	fingerprint string     // of the environment from which it was made
 	connection  *Connection
+	tokenFile   *tokenFile // the one that the environment has last named, or nil
 }
 
 // Connect returns a connection for the given client. If that is nil, the connection is
@@ -45,7 +46,13 @@ func Connect(given *api.Client) (*Connection, error) {
 		return cached.connection, nil
 	}
 
-	connection, err := connectFromEnvironment()
+	file, err := tokenFileFromEnvironment(cached.tokenFile)
+	if err != nil {
+		return nil, err
+	}
+	cached.tokenFile = file
+
+	connection, err := connectFromEnvironment(file)
 	if err != nil {
 		return nil, err
 	}
@@ -55,7 +62,7 @@ func Connect(given *api.Client) (*Connection, error) {
 }
 
 // Refresh returns a new connection if c was made from the environment and that has
-// changed, as it does when a token file is rotated. Otherwise, or if the new settings
+// changed, as it does when a certificate is renewed. Otherwise, or if the new settings
 // are invalid, it returns c.
 func (c *Connection) Refresh() *Connection {
 	if c.httpClient == nil {
@@ -69,14 +76,31 @@ func (c *Connection) Refresh() *Connection {
 	return current
 }
 
-// connectFromEnvironment makes a new API client from the environment.
-func connectFromEnvironment() (*Connection, error) {
+// tokenFileFromEnvironment returns the token file that the environment names, or nil. It
+// keeps the previous one if the path is the same, because that may be a pipe, or empty by now.
+func tokenFileFromEnvironment(previous *tokenFile) (*tokenFile, error) {
+	path := os.Getenv(api.HTTPTokenFileEnvName)
+	if path == "" {
+		return nil, nil
+	}
+	if previous != nil && previous.path == path {
+		return previous, nil
+	}
+	return loadTokenFile(path)
+}
+
+// connectFromEnvironment makes a new API client from the environment. Unless file is nil,
+// each request has its current token.
+func connectFromEnvironment(file *tokenFile) (*Connection, error) {
 	config := api.DefaultConfig()
 	if err := checkEnvironment(config.Address); err != nil {
 		return nil, err
 	}
 	config.Address = strings.TrimRight(config.Address, "/")
 	configureTransport(config.Transport)
+	if file != nil {
+		config.Token = tokenPlaceholder // this also keeps NewClient from reading the file
+	}
 
 	client, err := api.NewClient(config)
 	if err != nil {
@@ -85,6 +109,13 @@ func connectFromEnvironment() (*Connection, error) {
 
 	// NewClient has only now set config.HttpClient, which it shares with the client.
 	config.HttpClient.CheckRedirect = refuseRedirect
+	if file != nil {
+		config.HttpClient.Transport = &tokenTransport{
+			base:     config.HttpClient.Transport,
+			file:     file,
+			fallback: os.Getenv(api.HTTPTokenEnvName),
+		}
+	}
 	return &Connection{Client: client, httpClient: config.HttpClient}, nil
 }
 
@@ -134,7 +165,8 @@ func refuseRedirect(next *http.Request, _ []*http.Request) error {
 }
 
 // environmentFingerprint returns a text that changes with the environment variables of
-// Consul's tools, and with the files that they name.
+// Consul's tools, and with the files that they name. A new token in the token file does
+// not count, because it needs no new connection.
 func environmentFingerprint() string {
 	var settings []string
 	for _, variable := range os.Environ() {
@@ -143,7 +175,7 @@ func environmentFingerprint() string {
 			continue
 		}
 
-		if file, err := os.Stat(value); err == nil {
+		if file, err := os.Stat(value); err == nil && name != api.HTTPTokenFileEnvName {
 			variable += fmt.Sprint(" ", file.ModTime(), file.Size())
 		}
 		settings = append(settings, variable)

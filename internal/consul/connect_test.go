@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"path/filepath"
 	"testing"
 
@@ -24,12 +23,7 @@ func mustConnect(t *testing.T) *Connection {
 
 func TestConnectionIsSharedUntilEnvironmentChanges(t *testing.T) {
 	tokenFile := filepath.Join(t.TempDir(), "token")
-	writeToken := func(token string) {
-		if err := os.WriteFile(tokenFile, []byte(token), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	writeToken("one")
+	writeFile(t, tokenFile, "one")
 	t.Setenv(api.HTTPAddrEnvName, "127.0.0.9:99")
 
 	// Each step builds on the one before.
@@ -43,7 +37,7 @@ func TestConnectionIsSharedUntilEnvironmentChanges(t *testing.T) {
 		{name: "another address", change: func() { t.Setenv(api.HTTPAddrEnvName, "127.0.0.9:98") }},
 		{name: "a token file", change: func() { t.Setenv(api.HTTPTokenFileEnvName, tokenFile) }},
 		{name: "the same token file", change: func() {}, wantShared: true},
-		{name: "a new token in the file", change: func() { writeToken("another") }},
+		{name: "a rotated token", change: func() { writeFile(t, tokenFile, "another") }, wantShared: true},
 	}
 	previous := mustConnect(t)
 	for _, step := range steps {
@@ -97,6 +91,7 @@ func TestConnectionFollowsNoRedirect(t *testing.T) {
 	srv := httptest.NewServer(http.RedirectHandler(target.URL, http.StatusTemporaryRedirect))
 	defer srv.Close()
 	t.Setenv(api.HTTPAddrEnvName, srv.URL)
+	setTokenFile(t, "secret")
 
 	_, err := mustConnect(t).Client.Status().Leader()
 

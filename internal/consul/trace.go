@@ -48,7 +48,7 @@ func (c *Client) withTrace(ctx context.Context, trace *requestTrace) context.Con
 		},
 		// The API client does not reveal whether it has a token.
 		WroteHeaderField: func(name string, _ []string) {
-			if strings.EqualFold(name, "X-Consul-Token") {
+			if strings.EqualFold(name, tokenHeader) {
 				c.hasToken.Store(true)
 			}
 		},

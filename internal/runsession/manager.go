@@ -243,7 +243,7 @@ func destroyWithFences(ctx context.Context, session *consul.Session, folder stri
 }
 
 // RefreshConnection switches to a new client if the settings in the environment have changed
-// while the run waited, such as a token in a file.
+// while the run waited, such as a certificate in a file.
 func (m *Manager) RefreshConnection() {
 	connection := m.Connection.Refresh()
 	if connection.Client == m.Client.API {

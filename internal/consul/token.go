@@ -1,0 +1,86 @@
+package consul
+
+import (
+	"cmp"
+	"fmt"
+	"net/http"
+	"os"
+	"strings"
+	"sync"
+)
+
+const (
+	tokenHeader = "X-Consul-Token"
+
+	// tokenPlaceholder is the token of an API client that has a tokenTransport. It tells the
+	// requests that need the file's token from those with their own, which cannot contain a space.
+	tokenPlaceholder = "from the file"
+)
+
+// A tokenFile is a file with an ACL token, which may be rotated at any time. It is safe for
+// concurrent use.
+type tokenFile struct {
+	path string
+
+	mu   sync.Mutex // held during a read too, so that an older token cannot replace a newer one
+	last string     // empty if the file has never had a token
+}
+
+// loadTokenFile reads a token file for the first time. It may be a pipe.
+func loadTokenFile(path string) (*tokenFile, error) {
+	content, err := os.ReadFile(path)
+	if err != nil {
+		return nil, fmt.Errorf("read the token file: %w", err)
+	}
+	return &tokenFile{path: path, last: strings.TrimSpace(string(content))}, nil
+}
+
+// token returns the file's current token, or the last one while the file is empty or unreadable.
+func (f *tokenFile) token() string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+
+	// Reading a pipe again could block forever.
+	info, err := os.Stat(f.path)
+	if err != nil || !info.Mode().IsRegular() {
+		return f.last
+	}
+
+	content, err := os.ReadFile(f.path)
+	if err != nil {
+		return f.last
+	}
+	f.last = cmp.Or(strings.TrimSpace(string(content)), f.last)
+	return f.last
+}
+
+// A tokenTransport replaces tokenPlaceholder in each request by the current token of a file.
+//
+// It does not repeat a request whose token was deleted on the way. That error is transient, so
+// [Client.Do] does.
+type tokenTransport struct {
+	base     http.RoundTripper
+	file     *tokenFile
+	fallback string // used until the file has had a token; may be empty
+}
+
+// RoundTrip implements [http.RoundTripper].
+func (t *tokenTransport) RoundTrip(request *http.Request) (*http.Response, error) {
+	if request.Header.Get(tokenHeader) != tokenPlaceholder {
+		return t.base.RoundTrip(request)
+	}
+
+	request = request.Clone(request.Context())
+	request.Header.Del(tokenHeader)
+	if token := cmp.Or(t.file.token(), t.fallback); token != "" {
+		request.Header.Set(tokenHeader, token)
+	}
+	return t.base.RoundTrip(request)
+}
+
+// CloseIdleConnections lets [http.Client.CloseIdleConnections] reach the base transport.
+func (t *tokenTransport) CloseIdleConnections() {
+	if base, ok := t.base.(*http.Transport); ok {
+		base.CloseIdleConnections()
+	}
+}

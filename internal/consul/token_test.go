@@ -1,0 +1,126 @@
+package consul
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httptrace"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/hashicorp/consul/api"
+)
+
+// echoToken answers with the request's token in place of the leader's address.
+var echoToken = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	token := "no header"
+	if values := r.Header.Values(tokenHeader); len(values) > 0 {
+		token = values[0]
+	}
+	fmt.Fprintf(w, "%q", token)
+})
+
+// startEchoServer starts a server with echoToken, and names it in the environment.
+func startEchoServer(t *testing.T) {
+	srv := httptest.NewServer(echoToken)
+	t.Cleanup(srv.Close)
+	t.Setenv(api.HTTPAddrEnvName, srv.URL)
+}
+
+// checkToken checks which token a request to echoToken has.
+func checkToken(t *testing.T, connection *Connection, want string) {
+	t.Helper()
+
+	got, err := connection.Client.Status().Leader()
+	if err != nil || got != want {
+		t.Errorf("got the token %q and error %v, want %q", got, err, want)
+	}
+}
+
+func writeFile(t *testing.T, path, content string) {
+	t.Helper()
+
+	if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
+		t.Error(err)
+	}
+}
+
+// setTokenFile writes a token file, and names it in the environment.
+func setTokenFile(t *testing.T, content string) (path string) {
+	path = filepath.Join(t.TempDir(), "token")
+	writeFile(t, path, content)
+	t.Setenv(api.HTTPTokenFileEnvName, path)
+	return path
+}
+
+func TestRequestHasTheLastTokenOfTheFile(t *testing.T) {
+	startEchoServer(t)
+	t.Setenv(api.HTTPTokenEnvName, "variable")
+	path := setTokenFile(t, "one\n")
+	connection := mustConnect(t)
+	checkToken(t, connection, "one")
+
+	writeFile(t, path, "two\n")
+	checkToken(t, connection, "two")
+
+	writeFile(t, path, "\n")
+	checkToken(t, connection, "two")
+
+	if err := os.Remove(path); err != nil {
+		t.Fatal(err)
+	}
+	checkToken(t, connection, "two")
+
+	// Another address takes a new connection.
+	startEchoServer(t)
+	connection = mustConnect(t)
+	checkToken(t, connection, "two")
+
+	writeFile(t, path, "three")
+	checkToken(t, connection, "three")
+}
+
+func TestVariableAppliesUntilTheFileHasAToken(t *testing.T) {
+	startEchoServer(t)
+	path := setTokenFile(t, "")
+	t.Setenv(api.HTTPTokenEnvName, "")
+	checkToken(t, mustConnect(t), "no header")
+
+	t.Setenv(api.HTTPTokenEnvName, "variable")
+	connection := mustConnect(t)
+	checkToken(t, connection, "variable")
+
+	writeFile(t, path, "one")
+	checkToken(t, connection, "one")
+}
+
+func TestTokenFileMustExistAtFirst(t *testing.T) {
+	t.Setenv(api.HTTPTokenFileEnvName, filepath.Join(t.TempDir(), "missing"))
+
+	_, err := Connect(nil)
+
+	checkErrorIs(t, err, os.ErrNotExist)
+}
+
+func TestIdleConnectionsAreClosedWithATokenFile(t *testing.T) {
+	startEchoServer(t)
+	setTokenFile(t, "one")
+	connection := mustConnect(t)
+	pool := connection.Open()
+	checkToken(t, connection, "one")
+
+	pool.Release()
+
+	ctx := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{
+		GotConn: func(info httptrace.GotConnInfo) {
+			if info.Reused {
+				t.Error("the connection has outlived its pool, want it closed")
+			}
+		},
+	})
+	query := new(api.QueryOptions).WithContext(ctx)
+	if _, err := connection.Client.Status().LeaderWithQueryOptions(query); err != nil {
+		t.Error(err)
+	}
+}

@@ -1,0 +1,47 @@
+//go:build unix
+
+package consul
+
+import (
+	"net"
+	"net/http"
+	"os/exec"
+	"path/filepath"
+	"testing"
+
+	"github.com/hashicorp/consul/api"
+)
+
+// A second read would block, because the pipe gets no second writer.
+func TestTokenPipeIsReadOnce(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "pipe")
+	if err := exec.Command("mkfifo", path).Run(); err != nil {
+		t.Fatal(err)
+	}
+	go writeFile(t, path, "piped\n")
+	t.Setenv(api.HTTPTokenFileEnvName, path)
+
+	startEchoServer(t)
+	checkToken(t, mustConnect(t), "piped")
+
+	// Another address takes a new connection.
+	startEchoServer(t)
+	checkToken(t, mustConnect(t), "piped")
+}
+
+func TestTokenIsRotatedOverASocket(t *testing.T) {
+	t.Chdir(t.TempDir()) // the absolute path may be too long for a socket
+	listener, err := net.Listen("unix", "socket")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer listener.Close()
+	go http.Serve(listener, echoToken)
+
+	t.Setenv(api.HTTPAddrEnvName, "unix://socket")
+	path := setTokenFile(t, "one")
+	connection := mustConnect(t)
+
+	writeFile(t, path, "two")
+	checkToken(t, connection, "two")
+}
