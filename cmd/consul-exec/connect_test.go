@@ -177,21 +177,24 @@ func TestTokenAndJobFollowRedirectsOnlyWithinTheOrigin(t *testing.T) {
 		{name: "other scheme", target: strings.Replace(gateway.URL, "http:", "https:", 1)},
 		{name: "other name", target: strings.Replace(gateway.URL, "127.0.0.1", "localhost", 1)},
 	}
+	tokenFlags := map[string]string{"-token": "mine", "-token-file": fixture.TempFile(t, "mine")}
 	for _, test := range tests {
-		t.Run(test.name, func(t *testing.T) {
-			target.Store(test.target)
-			redirects.Store(0)
-			cmd := newCommand(t, gateway.URL+"/old", "-token=mine", "true")
+		for flag, value := range tokenFlags {
+			t.Run(test.name+" with "+flag, func(t *testing.T) {
+				target.Store(test.target)
+				redirects.Store(0)
+				cmd := newCommand(t, gateway.URL+"/old", flag, value, "true")
 
-			if test.followed {
-				checkOutcome(t, cmd, outcome{stdout: fixture.AnyText})
-				return
-			}
-			checkOutcome(t, cmd, outcome{status: 1, stderr: "…it redirects to " + test.target + ": ……"})
-			if n := redirects.Load(); n > 4 {
-				t.Errorf("%d requests, want at most 4: a refused redirect must not be retried", n)
-			}
-		})
+				if test.followed {
+					checkOutcome(t, cmd, outcome{stdout: fixture.AnyText})
+					return
+				}
+				checkOutcome(t, cmd, outcome{status: 1, stderr: "…it redirects to " + test.target + ": ……"})
+				if n := redirects.Load(); n > 4 {
+					t.Errorf("%d requests, want at most 4: a refused redirect must not be retried", n)
+				}
+			})
+		}
 	}
 }
 

@@ -33,6 +33,9 @@ func NewClient(settings *api.Config) (*api.Client, error) {
 	// A firewall may silently drop a connection, and HTTP/2 sends all requests on one.
 	settings.Transport.ForceAttemptHTTP2 = false
 
+	// This comes first, because api.NewClient stores the file's token in settings.Token.
+	isTokenFromFile := usesTokenFile(settings)
+
 	client, err := api.NewClient(settings)
 	if err != nil {
 		return nil, fmt.Errorf("invalid connection flags or CONSUL_* variables: %w", err)
@@ -40,6 +43,13 @@ func NewClient(settings *api.Config) (*api.Client, error) {
 
 	// api.NewClient has set HttpClient, and the client shares it.
 	settings.HttpClient.CheckRedirect = checkRedirect
+	if isTokenFromFile {
+		settings.HttpClient.Transport = &tokenTransport{
+			base: settings.HttpClient.Transport,
+			path: settings.TokenFile,
+			last: settings.Token,
+		}
+	}
 	return client, nil
 }
 
