@@ -44,7 +44,7 @@ var internalPackages = layers{
 	{"explain"},
 	{"settings"},
 	{"nodes", "wire"},
-	{"caller", "keys", "lines", "logging", "optionname", "runner", "typo"},
+	{"caller", "checks", "keys", "lines", "logging", "optionname", "runner", "typo"},
 }
 
 // rowOf returns the row of a name, or -1.

@@ -1,0 +1,100 @@
+package checks
+
+import (
+	"regexp"
+	"slices"
+	"testing"
+	"time"
+)
+
+func TestLagOfACheck(t *testing.T) {
+	ofCatalog := Check{Interval: "0s"}
+	ofCatalog.Definition.Interval = "3s"
+	ofCatalog.Definition.Timeout = "1s"
+
+	tests := []struct {
+		check Check
+		want  time.Duration
+	}{
+		{check: Check{Interval: "5s", Timeout: "1s"}, want: 11 * time.Second},
+		{check: Check{Interval: "5s"}, want: 20 * time.Second},
+		{check: Check{Interval: "5s", Timeout: "0s", Type: "script"}, want: 40 * time.Second},
+		{check: ofCatalog, want: 7 * time.Second},
+		{check: Check{Interval: "0s", Timeout: "3s", Type: "ttl"}},
+		{check: Check{Interval: "-1s"}},
+		{check: Check{Interval: "2000000h", Timeout: "2000000h"}, want: 30 * 365 * 24 * time.Hour},
+	}
+	for _, test := range tests {
+		if got := test.check.Timing().Lag(); got != test.want {
+			t.Errorf("%+v lags by %v, want %v", test.check, got, test.want)
+		}
+	}
+}
+
+func TestHealthOfANode(t *testing.T) {
+	agent := Check{CheckID: serfHealth, Status: passing}
+	with := func(id, status string) []Check { return []Check{agent, {CheckID: id, Status: status}} }
+
+	tests := []struct {
+		name   string
+		ofNode []Check // the default is the agent's
+		a, b   string  // the statuses of two instances
+		ids    string
+
+		want        Level
+		wantPassing int
+		wantWorst   string
+	}{
+		{name: "all passing", a: passing, b: passing, want: Healthy, wantPassing: 2},
+		{name: "one critical", a: passing, b: critical, want: Serving, wantPassing: 1, wantWorst: "b"},
+		{name: "a warning serves", a: warning, b: critical, want: Serving, wantWorst: "b"},
+		{name: "so may an unknown status", a: "unknown", b: critical, want: Serving, wantWorst: "a"},
+		{name: "all critical", a: critical, b: critical, want: Critical, wantWorst: "a"},
+		{name: "only some count", a: passing, b: critical, ids: "a", want: Healthy, wantPassing: 1},
+		{name: "none counts", a: passing, b: critical, ids: "c", want: Missing},
+		{name: "no agent", ofNode: []Check{}, a: passing, b: passing, want: Missing},
+		{
+			name: "the node is critical", ofNode: with("disk", critical), a: passing, b: passing,
+			want: Critical, wantWorst: "disk",
+		},
+		{
+			name: "the node has a warning", ofNode: with("disk", warning), a: passing, b: passing,
+			want: Serving, wantWorst: "disk",
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			if test.ofNode == nil {
+				test.ofNode = []Check{agent}
+			}
+			var s Snapshot
+			for _, own := range []Check{{CheckID: "a", Status: test.a}, {CheckID: "b", Status: test.b}} {
+				own.ServiceID = own.CheckID
+				s.AddInstance("Web", own.ServiceID, append(slices.Clone(test.ofNode), own))
+			}
+
+			got := s.Of("wEB", regexp.MustCompile(test.ids))
+
+			worst := got.Worst().CheckID
+			if got.Level != test.want || got.Passing != test.wantPassing || worst != test.wantWorst {
+				t.Errorf("got level %d, %d passing and the worst check %q, want %d, %d and %q",
+					got.Level, got.Passing, worst, test.want, test.wantPassing, test.wantWorst)
+			}
+		})
+	}
+}
+
+func TestMaintenanceOfTheInstancesThatCount(t *testing.T) {
+	agent := Check{CheckID: serfHealth, Status: passing}
+	drained := Check{CheckID: "_service_maintenance:b", ServiceID: "b", Status: critical}
+
+	var s Snapshot
+	s.AddInstance("n", "a", []Check{agent})
+	s.AddInstance("n", "b", []Check{agent, drained})
+
+	for ids, want := range map[string]bool{".": true, "a": false} {
+		if got := s.Of("n", regexp.MustCompile(ids)).IsInMaintenance(); got != want {
+			t.Errorf("IsInMaintenance for the instances %q is %v, want %v", ids, got, want)
+		}
+	}
+}

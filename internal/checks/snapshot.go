@@ -1,0 +1,156 @@
+package checks
+
+import (
+	"cmp"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// A Level says how well a node provides its service. Without a service, only the node's own checks count,
+// as if it had one instance.
+type Level int
+
+// The levels, from the worst to the best. At the first two, a node is out of service.
+const (
+	Missing  Level = iota // the catalog has no instance on the node, or lacks its agent
+	Critical              // each instance has a critical check, its own or the node's
+	Serving               // a check is not passing, but an instance still gets requests
+	Healthy               // all checks are passing
+)
+
+// IsOutOfService reports whether a node at this level gets no requests.
+func (l Level) IsOutOfService() bool { return l < Serving }
+
+// Health is what a snapshot says about one node.
+type Health struct {
+	Level   Level
+	Passing int     // how many instances have only passing checks
+	Checks  []Check // of the node, and of the instances that count
+}
+
+// HasAgent reports whether the catalog has the node's agent. The node alone proves nothing: an agent that
+// is leaving registers it again if one of its checks changes, and those checks then stay as they are.
+func (h Health) HasAgent() bool {
+	return slices.ContainsFunc(h.Checks, Check.isOfAgent)
+}
+
+// IsAgentDown reports whether gossip cannot reach the node's agent.
+func (h Health) IsAgentDown() bool {
+	return slices.ContainsFunc(h.Checks, func(c Check) bool { return c.isOfAgent() && c.isFailing() })
+}
+
+// IsInMaintenance reports whether the node, or one of the instances that count, is in maintenance.
+func (h Health) IsInMaintenance() bool {
+	return slices.ContainsFunc(h.Checks, Check.isMaintenance)
+}
+
+// Worst returns the check that explains best why the node is not healthy. It returns the zero value at the
+// levels Missing and Healthy.
+func (h Health) Worst() Check {
+	if h.Level == Missing || h.Level == Healthy {
+		return Check{}
+	}
+	return slices.MaxFunc(h.Checks, func(a, b Check) int { return cmp.Compare(a.severity(), b.severity()) })
+}
+
+// A Snapshot has the checks of nodes at one time. The zero value has no node.
+type Snapshot struct {
+	byKey map[Key]entry
+}
+
+// A Key identifies a node. Consul ignores the case of its name.
+type Key string
+
+// KeyOf returns the key of the node with this name.
+func KeyOf(name string) Key { return Key(strings.ToLower(name)) }
+
+// An entry is one node of a snapshot.
+type entry struct {
+	name      string
+	checks    []Check // its own
+	instances []instance
+}
+
+type instance struct {
+	id     string
+	checks []Check // including those of its node
+}
+
+// SetNode sets the checks of a node itself. There are none if the catalog lacks the node.
+func (s *Snapshot) SetNode(name string, checks []Check) {
+	if s.byKey == nil {
+		s.byKey = make(map[Key]entry)
+	}
+	key := KeyOf(name)
+	s.byKey[key] = entry{name: name, checks: checks, instances: s.byKey[key].instances}
+}
+
+// AddInstance adds an instance to a node. As in Consul's answer, checks has those of the node too.
+func (s *Snapshot) AddInstance(node, id string, checks []Check) {
+	s.SetNode(node, slices.DeleteFunc(slices.Clone(checks), Check.IsOfService))
+
+	e := s.byKey[KeyOf(node)]
+	e.instances = append(e.instances, instance{id: id, checks: checks})
+	s.byKey[KeyOf(node)] = e
+}
+
+// Lacks reports whether the snapshot says nothing about a node, not even whether it is in the catalog.
+func (s Snapshot) Lacks(name string) bool {
+	_, hasNode := s.byKey[KeyOf(name)]
+	return !hasNode
+}
+
+// Names returns the names of the nodes, in no particular order.
+func (s Snapshot) Names() []string {
+	names := make([]string, 0, len(s.byKey))
+	for _, e := range s.byKey {
+		names = append(names, e.name)
+	}
+	return names
+}
+
+// Len returns the number of nodes.
+func (s Snapshot) Len() int { return len(s.byKey) }
+
+// Of returns the health of a node. Only the instances whose ID matches ids count, or all if that is nil.
+// What the token hides is missing.
+func (s Snapshot) Of(name string, ids *regexp.Regexp) Health {
+	e := s.byKey[KeyOf(name)]
+	health := Health{Checks: slices.Clone(e.checks)}
+	if !health.HasAgent() {
+		return Health{}
+	}
+
+	var total, serving int
+	for _, instance := range e.instances {
+		if ids != nil && !ids.MatchString(instance.id) {
+			continue
+		}
+
+		total++
+		if !slices.ContainsFunc(instance.checks, Check.isCritical) {
+			serving++
+		}
+		if !slices.ContainsFunc(instance.checks, Check.isFailing) {
+			health.Passing++
+		}
+		for _, check := range instance.checks {
+			if check.IsOfService() {
+				health.Checks = append(health.Checks, check)
+			}
+		}
+	}
+
+	switch {
+	case total == 0:
+		health.Level = Missing
+	case serving == 0:
+		health.Level = Critical
+	case health.Passing < total:
+		health.Level = Serving
+	default:
+		health.Level = Healthy
+	}
+	return health
+}
