@@ -66,6 +66,11 @@ func catalogService(c *call) (any, error) {
 	})
 }
 
+// catalogGatewayServices serves GET /v1/catalog/gateway-services/<name>. No service is a gateway.
+func catalogGatewayServices(c *call) (any, error) {
+	return listCatalog(c, func(*node) []*api.GatewayService { return nil })
+}
+
 // catalogNodeServices serves GET /v1/catalog/node-services/<name>. For an unknown
 // node, both fields of the response are null.
 func catalogNodeServices(c *call) (any, error) {
