@@ -2,6 +2,7 @@ package catalog
 
 import (
 	"errors"
+	"net/http"
 	"slices"
 	"strings"
 	"testing"
@@ -13,9 +14,7 @@ import (
 )
 
 // Filters for a Selection.
-func isWeb(id string, _ []string) bool      { return strings.HasPrefix(id, "web") }
-func isWebV1(id string, tags []string) bool { return isWeb(id, tags) && slices.Contains(tags, "v1") }
-func isConsul(id string, _ []string) bool   { return id == "consul" }
+func isWeb(id string) bool { return strings.HasPrefix(id, "web") }
 
 func isOneOf(names ...string) func(string) bool {
 	return func(name string) bool { return slices.Contains(names, name) }
@@ -145,26 +144,26 @@ func TestFindSelectsNodes(t *testing.T) {
 		},
 		{
 			name:         "service ID",
-			selection:    Selection{Service: isWeb},
+			selection:    Selection{ServiceID: isWeb},
 			wantAlive:    []string{"a", "b"},
 			wantDown:     []string{"down: is down"},
 			wantRequests: requestsByService,
 		},
 		{
 			name:         "service ID and tag",
-			selection:    Selection{Service: isWebV1},
+			selection:    Selection{ServiceID: isWeb, ServiceTag: isOneOf("v1")},
 			wantAlive:    []string{"a"},
 			wantDown:     []string{"down: is down"},
 			wantRequests: requestsByService,
 		},
 		{
 			name:         "the service consul matches no agent",
-			selection:    Selection{Service: isConsul},
+			selection:    Selection{ServiceID: isOneOf("consul")},
 			wantRequests: requestsByService,
 		},
 		{
 			name:          "the services of many nodes take one request",
-			selection:     Selection{Service: isWebV1},
+			selection:     Selection{ServiceID: isWeb, ServiceTag: isOneOf("v1")},
 			numExtraNodes: maxServiceLists,
 			wantAlive:     []string{"a"},
 			wantDown:      []string{"down: is down"},
@@ -172,7 +171,7 @@ func TestFindSelectsNodes(t *testing.T) {
 		},
 		{
 			name:         "no services are listed if no node remains",
-			selection:    Selection{Node: isOneOf(), Service: isWeb},
+			selection:    Selection{Node: isOneOf(), ServiceID: isWeb},
 			wantRequests: 1,
 		},
 	}
@@ -200,7 +199,7 @@ func TestFindFailsIfTokenHidesCatalog(t *testing.T) {
 		needs         = ": permission denied: needs node:read on every node"
 		needsServices = "list services" + needs + " and service:read on every service"
 	)
-	byService := Selection{Names: []string{"a", "gone"}, Service: isWeb}
+	byService := Selection{Names: []string{"a", "gone"}, ServiceID: isWeb}
 
 	tests := []struct {
 		name          string
@@ -248,7 +247,7 @@ func TestFindFailsIfTokenHidesCatalog(t *testing.T) {
 		},
 		{
 			name:          "services of many nodes filtered",
-			selection:     Selection{Service: isWeb},
+			selection:     Selection{ServiceID: isWeb},
 			numExtraNodes: maxServiceLists,
 			path:          "/v1/internal/ui/nodes",
 			action:        exectest.FilteredByACLs,
@@ -303,11 +302,31 @@ func TestFindIgnoresHiddenServicesIfNoNodeIsAlive(t *testing.T) {
 		srv, client := newCluster(t, 0)
 		interceptLists(srv, "/v1/catalog/node-services/", exectest.FilteredByACLs)
 
-		found, err := Find(t.Context(), client, 0, Selection{Names: []string{"down"}, Service: isWeb})
+		found, err := Find(t.Context(), client, 0, Selection{Names: []string{"down"}, ServiceID: isWeb})
 		if err != nil {
 			t.Fatalf("Find: %v", err)
 		}
 		checkNodes(t, found, nil, []string{"down: is down"})
+	})
+}
+
+func TestFindTellsAnEmptyServiceFromAHiddenOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv, client := newCluster(t, 0)
+		interceptLists(srv, "/v1/catalog/service/consul", exectest.FilteredByACLs)
+		want := Selection{ServiceName: "gone", NeedsNoService: map[string]bool{"a": true}}
+
+		found, err := Find(t.Context(), client, 0, want)
+		if err != nil {
+			t.Fatalf("Find: %v", err)
+		}
+		checkNodes(t, found, []string{"a"}, nil)
+
+		deny := exectest.Respond(http.StatusForbidden, "Permission denied")
+		interceptLists(srv, "/v1/catalog/gateway-services/gone", deny)
+		if _, err := Find(t.Context(), client, 0, want); !errors.Is(err, consul.ErrPermissionDenied) {
+			t.Errorf("got the error %v for a token that may not read the service, want it denied", err)
+		}
 	})
 }
 

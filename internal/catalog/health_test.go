@@ -6,6 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/consulexec/consulexec/internal/checks"
 )
 
 // serviceHealth has the fields that matter of an answer of Consul 1.14.11. It ignores the case of a
@@ -33,22 +35,23 @@ func TestReadHealthOfAService(t *testing.T) {
 			io.WriteString(w, serviceHealth)
 		})
 
-		health, err := ReadHealth(t.Context(), client, "web")
+		health, err := ReadHealth(t.Context(), client, "web", nil)
 		if err != nil {
 			t.Fatalf("ReadHealth: %v", err)
 		}
 
-		if _, isListed := health.Of("web-2"); isListed {
+		if health.Of("web-2", nil).Level != checks.Missing {
 			t.Error("web-2 is listed, although it has another service")
 		}
-		if _, isListed := health.Of("left"); isListed {
+		if health.Of("left", nil).Level != checks.Missing {
 			t.Error("a node is listed, although it has no agent")
 		}
-		checks, _ := health.Of("web-1")
-		if len(checks) != 3 || checks[0].Period() != 2*time.Second || checks[1].Period() != 0 {
-			t.Fatalf("web-1 has the checks %+v, want three, the first of them every 2s", checks)
+		web1 := health.Of("web-1", nil)
+		all := web1.Checks
+		if len(all) != 3 || all[1].Timing().Interval != 2*time.Second || all[2].Timing().Interval != 0 {
+			t.Fatalf("web-1 has the checks %+v, want three, the first of its service every 2s", all)
 		}
-		if worst, _ := checks.Worst(); worst.CheckID != "ttl" {
+		if worst := web1.Worst(); worst.CheckID != "ttl" {
 			t.Errorf("the worst check is %q, want the one that is critical", worst.CheckID)
 		}
 	})

@@ -110,6 +110,7 @@ func (r *Run) waitForHealth() error {
 // [recordsync.Recorder.SaveVerdicts].
 func (r *Run) pollUntilJudged(ctx context.Context) error {
 	r.nodes.BeginHealthWait(time.Now())
+	r.showHealthWait()
 
 	for {
 		poll, err := r.health.poll(ctx)
@@ -118,20 +119,25 @@ func (r *Run) pollUntilJudged(ctx context.Context) error {
 		}
 
 		outages := r.nodes.Polled(poll)
+		r.health.warnIfUnprotected()
 		hasUnsavedVerdicts := r.recorder != nil && len(r.nodes.Verdicts()) > 0
 		if !r.nodes.IsWaitingForHealth() || hasUnsavedVerdicts {
 			return nil
 		}
 
-		if r.recorder != nil {
-			r.recorder.ShowHealthWait() // first, because a callback may block
-		}
-		r.reporter.flushWarnings()
-		r.reporter.flushNodes()
-
+		r.showHealthWait()
 		if err != nil && outages > r.sessions.OutageLimit {
 			return fmt.Errorf("wait for health: Consul has failed for more than %v in total: %w",
 				r.sessions.OutageLimit, err)
 		}
 	}
+}
+
+// showHealthWait tells readers and callbacks how the wait stands.
+func (r *Run) showHealthWait() {
+	if r.recorder != nil {
+		r.recorder.ShowHealthWait() // first, because a callback may block
+	}
+	r.reporter.flushWarnings()
+	r.reporter.flushNodes()
 }

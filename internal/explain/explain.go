@@ -4,6 +4,7 @@
 //   - node.go words what went wrong on one node: its reasons, or a failing health check.
 //   - summary.go sums up the nodes for the error of a run, as in "2 of 8 nodes failed".
 //   - run.go words the problems of a run as a whole, such as a limit that has halted it.
+//   - health.go has the warnings about checks, and the halt at the floor.
 //   - safeguards.go says why the record of an ID refuses a call that leaves out a safeguard.
 //
 // The root makes public errors of these texts. Its result.go puts a node's state or exit status in front.
@@ -71,6 +72,15 @@ func listed[T any](items []T, describe func(T) string) []string {
 // JoinWithin joins texts about nodes. It lists the first one, and as many others as fit
 // into about maxBytes, and then says how many it has omitted.
 func JoinWithin(texts []string, maxBytes int) string {
+	return join(texts, "; ", maxBytes)
+}
+
+// JoinNames is like JoinWithin, for a few names of nodes in the middle of a sentence.
+func JoinNames(names []string) string {
+	return join(names, ", ", MaxNodeBytes)
+}
+
+func join(texts []string, separator string, maxBytes int) string {
 	var list strings.Builder
 	for i, text := range texts {
 		text = shorten(text, max(MaxNodeBytes, maxBytes/len(texts)))
@@ -80,10 +90,10 @@ func JoinWithin(texts []string, maxBytes int) string {
 		}
 
 		if i == MaxListedNodes || list.Len()+len(text) > maxBytes {
-			fmt.Fprintf(&list, "; and %d more", len(texts)-i)
+			fmt.Fprintf(&list, "%sand %d more", separator, len(texts)-i)
 			break
 		}
-		list.WriteString("; " + text)
+		list.WriteString(separator + text)
 	}
 	return list.String()
 }

@@ -3,9 +3,10 @@ package nodes
 import (
 	"fmt"
 	"slices"
+	"time"
 )
 
-// A Size is the size of a batch: a number of nodes, or a percentage of all nodes.
+// A Size is the size of a batch or of the floor: a number of nodes, or a percentage of all nodes.
 type Size struct {
 	N       int
 	Percent bool
@@ -63,17 +64,18 @@ func (s *Set) UpdateProgress() {
 	}
 }
 
-// ExpectedBatches is like [Set.Forecast], but changes nothing. So it does not give up on unreachable nodes.
+// ExpectedBatches is like [Set.Forecast], but changes nothing. So it does not give up on unreachable nodes,
+// and the floor halts nothing but the first batch.
 func (s *Set) ExpectedBatches() [][]string {
-	if s.haltReason() != NotHalted || s.reachedMaxNodes() {
+	if s.haltReason() != NotHalted || s.reachedMaxNodes() || s.isHeldByFloor() {
 		return nil
 	}
 	return s.laterBatches()
 }
 
 // Forecast returns the batches in which the waiting nodes would get the job if the command succeeded
-// wherever it has not ended yet, except on nodes that are unreachable. If a limit is reached, it skips
-// the waiting nodes instead, and returns nil.
+// wherever it has not ended yet, except on nodes that are unreachable. If a limit is reached, or the floor
+// would hold up any batch, it skips the waiting nodes instead, and returns nil.
 func (s *Set) Forecast() [][]string {
 	for _, n := range s.nodes {
 		if n.isActive() && n.liveness.unreachable != "" {
@@ -81,31 +83,66 @@ func (s *Set) Forecast() [][]string {
 		}
 	}
 	s.skipAtLimit()
-	return s.laterBatches()
+
+	p := s.newPlanner((*Node).awaitsBatch)
+	batches := p.forecast()
+	if len(p.queue) == 0 {
+		return batches
+	}
+
+	earlier := slices.Concat(batches...)
+	s.haltAtFloor(func(n *Node) bool { return n.isOnCourse() || slices.Contains(earlier, n.Name) })
+	return nil
 }
 
 // laterBatches returns the batches of the nodes that are not admitted to one yet, if the command
 // succeeds wherever it has not ended.
 func (s *Set) laterBatches() [][]string {
-	successes := s.numSuccesses()
-	var waiting []string
-	for _, n := range s.nodes {
-		switch {
-		case n.Phase == Waiting && !n.admitted:
-			waiting = append(waiting, n.Name)
-		case n.selected && n.mayStillSucceed():
-			successes++
-		}
-	}
+	p := s.newPlanner((*Node).awaitsBatch)
+	batches := p.forecast()
 
-	var batches [][]string
-	for len(waiting) > 0 {
-		size := min(batchSize(s.Config.Batches, s.numAlive, successes), len(waiting))
-		batches = append(batches, waiting[:size:size])
-		waiting = waiting[size:]
-		successes += size
+	// The floor holds up the rest, until just enough nodes have recovered for one at a time.
+	for _, c := range p.queue {
+		batches = append(batches, []string{c.name})
 	}
 	return batches
+}
+
+// newPlanner returns a planner for some of the waiting nodes. It takes the commands that have not ended
+// for successes. There are none when a batch is about to begin.
+func (s *Set) newPlanner(isCandidate func(*Node) bool) *planner {
+	p := &planner{sizes: s.Config.Batches, total: s.numAlive, floor: s.floor.size}
+	willSucceed := func(n *Node) bool { return n.isOnCourse() && !isCandidate(n) }
+
+	var candidates []candidate
+	for _, n := range s.nodes {
+		if isCandidate(n) {
+			candidates = append(candidates, s.candidateOf(n))
+		}
+
+		// Success on a node that is only recorded, such as one for staging, does not replace a canary.
+		if n.selected && willSucceed(n) {
+			p.countSuccess(!n.Baseline.OutOfService)
+		}
+	}
+	p.enqueue(candidates)
+
+	for _, provider := range s.providers(willSucceed) {
+		if !provider.hasFailed {
+			p.capacity.add(provider.level, 1)
+		}
+	}
+	return p
+}
+
+// awaitsBatch reports whether the node is still to start, and belongs to no batch yet.
+func (n *Node) awaitsBatch() bool {
+	return n.Phase == Waiting && !n.admitted
+}
+
+// isOnCourse reports whether the node's turn has come, and it has succeeded or still may.
+func (n *Node) isOnCourse() bool {
+	return n.hasSucceeded() || (n.mayStillSucceed() && !n.awaitsBatch())
 }
 
 // mayStillSucceed reports whether the node has not ended, and the record does not know that it has failed.
@@ -114,18 +151,6 @@ func (n *Node) mayStillSucceed() bool {
 		return false
 	}
 	return n.Phase == Waiting || n.Phase == Offered || n.isActive()
-}
-
-// numSuccesses returns how many nodes make batches grow. Success on a node that is only recorded,
-// such as one for staging, does not replace a canary.
-func (s *Set) numSuccesses() int {
-	successes := 0
-	for _, n := range s.nodes {
-		if n.hasSucceeded() && n.selected {
-			successes++
-		}
-	}
-	return successes
 }
 
 // isBatched reports whether nodes have to be admitted to a batch before they get the job.
@@ -143,6 +168,26 @@ func (s *Set) mayGetOffer(n *Node) bool {
 	return n.Phase == Waiting && (n.admitted || !s.isBatched())
 }
 
+// dueNames returns the nodes that may get an offer, in that order, or nil.
+func (s *Set) dueNames() []string {
+	if !s.isBatched() {
+		return s.Waiting()
+	}
+
+	var names []string
+	for _, name := range s.batch {
+		if n := s.byName[name]; n != nil && s.mayGetOffer(n) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// Waiting returns the names of the nodes that are still to get the job.
+func (s *Set) Waiting() []string {
+	return s.namesOf((*Node).isWaiting)
+}
+
 // isBatchDue reports whether nodes wait for a batch, and the last one has ended.
 func (s *Set) isBatchDue() bool {
 	if !s.isBatched() || s.count[Waiting] == 0 || s.numInFlight() > 0 {
@@ -151,35 +196,99 @@ func (s *Set) isBatchDue() bool {
 	return !slices.ContainsFunc(s.nodes, s.mayGetOffer)
 }
 
-// nextBatch returns the names of the batch that is due. It returns nil if there is none, or if a wait
-// for health comes first.
-func (s *Set) nextBatch() []string {
-	if !s.isBatchDue() || s.needsHealthWait() {
-		return nil
+// mayChooseBatch reports whether a batch is due, and neither a wait for health nor a poll comes first.
+func (s *Set) mayChooseBatch() bool {
+	return s.isBatchDue() && !s.needsHealthWait() && !s.NeedsRecheck()
+}
+
+// chooseBatch admits the next batch if it is due and needs no approval. It also gives up on the nodes that
+// are down at their turn, and halts the run at the floor.
+func (s *Set) chooseBatch() {
+	if !s.mayChooseBatch() {
+		return
 	}
 
-	waiting := s.namesOf(func(n *Node) bool { return n.Phase == Waiting })
-	size := batchSize(s.Config.Batches, s.numAlive, s.numSuccesses())
-	return waiting[:min(size, len(waiting))]
+	batch, down := s.newPlanner((*Node).awaitsBatch).next()
+	s.passOver(down)
+
+	if batch != nil && !s.Config.Gated {
+		s.AdmitBatch(candidateNames(batch))
+	}
+	if batch == nil && s.count[Waiting] > 0 && !s.mayWaitForFloor() {
+		s.haltAtFloor((*Node).isOnCourse)
+	}
+}
+
+// reviewBatch applies the latest answer about health to a batch that is admitted and has not begun. The
+// batch loses the nodes that are down, and is withdrawn unless all others still fit.
+func (s *Set) reviewBatch() {
+	if !s.batchIsPending || !s.health.isAnswerFresh || s.numInFlight() > 0 {
+		return
+	}
+
+	p := s.newPlanner(s.mayGetOffer)
+	isUp := func(c candidate) bool { return c.down == "" }
+	s.passOver(slices.DeleteFunc(slices.Clone(p.queue), isUp))
+
+	batch, _ := p.next()
+	if batch == nil || slices.ContainsFunc(p.queue, isUp) {
+		s.withdrawBatch()
+	}
+}
+
+// passOver gives up on nodes that are down at their turn.
+func (s *Set) passOver(down []candidate) {
+	for _, c := range down {
+		s.MarkDown(c.name, Because(c.down))
+		if s.Config.NoDown {
+			s.Remove(c.name)
+		}
+	}
+}
+
+// withdrawBatch has the admitted nodes wait for another batch, unless they have the job.
+func (s *Set) withdrawBatch() {
+	s.batchIsPending = false
+	for _, n := range s.nodes {
+		n.admitted = false
+	}
+}
+
+// beginBatch records that the first nodes of the admitted batch are about to get the job.
+func (s *Set) beginBatch() {
+	s.batchIsPending = false
+
+	s.health.invalidate()
+	s.health.isAnswerFresh = false
+	s.floor.mayWait = true
+	s.floor.deadline = time.Time{}
+
+	s.progress.Batch++
+	s.UpdateProgress()
+	s.report(Report{Kind: BatchStarted, Batch: s.dueNames(), Progress: s.progress})
 }
 
 // BatchAtGate returns the names of the next batch's nodes if that batch is waiting for
 // the gate, and nil otherwise.
 func (s *Set) BatchAtGate() []string {
-	if !s.Config.Gated || s.killing || s.haltReason() != NotHalted {
+	if !s.Config.Gated || s.killing || s.haltReason() != NotHalted || !s.mayChooseBatch() {
 		return nil
 	}
-	return s.nextBatch()
+	batch, _ := s.newPlanner((*Node).awaitsBatch).next()
+	return candidateNames(batch)
 }
 
 // AdmitBatch lets the named nodes get the job, as far as the limits allow. The run calls it when
 // the gate has approved the batch that BatchAtGate returned.
 func (s *Set) AdmitBatch(names []string) {
 	for _, name := range names {
-		s.byName[name].admitted = true
+		n := s.byName[name]
+		n.admitted = true
+		n.approved = s.Config.Gated
 	}
+	s.batch = slices.Clone(names)
 	s.batchIsPending = s.Config.Batches != nil
 	if s.Config.Gated {
-		s.health.hasAnswer = false // however quickly the gate has answered
+		s.health.isAnswerFresh = false // however quickly the gate has answered
 	}
 }

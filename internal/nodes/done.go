@@ -104,6 +104,7 @@ func (s *Set) NextDeadline() time.Time {
 // [Set.EndCleanUp].
 func (s *Set) BeginCleanUp(now time.Time) map[string][]string {
 	s.cleanedUp = true
+	s.adoptRecordedFailures()
 
 	fences := make(map[string][]string)
 	for _, n := range s.nodes {

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/consulexec/consulexec/internal/checks"
 )
 
 var critical = Check{ID: "service:web", Status: "critical"}
@@ -19,6 +21,8 @@ func newWaitingRun(t *testing.T, c Config) *fakeRun {
 
 	r := newRun(t, c, "a", "b", "c")
 	r.AdmitBatch([]string{"a", "b"})
+	earlier := r.now.Add(-minPollInterval)
+	r.SetFirstPoll(Poll{SentAt: earlier, EndedAt: earlier, Answer: r.snapshot("")})
 	r.reconcile()
 	for _, name := range []string{"a", "b"} {
 		wantEqual(t, "whether a wait is due during the batch", r.IsHealthWaitDue(), false)
@@ -47,11 +51,23 @@ func (r *fakeRun) poll(step string) Poll {
 	r.now = sentAt.Add(time.Duration(strings.Count(step, "~")) * time.Second)
 
 	poll := Poll{SentAt: sentAt, EndedAt: r.now, Failed: strings.HasSuffix(step, "!")}
-	poll.NotPassing = make(map[string]Check)
-	for _, name := range strings.Trim(step, ".!~_") {
-		poll.NotPassing[string(name)] = critical
+	if !poll.Failed {
+		poll.Answer = r.snapshot(step)
 	}
 	return poll
+}
+
+// snapshot returns the health of all nodes. Those whose names are in failing are critical.
+func (r *fakeRun) snapshot(failing string) checks.Snapshot {
+	var answer checks.Snapshot
+	for _, n := range r.nodes {
+		own := []checks.Check{{CheckID: "serfHealth", Status: "passing"}}
+		if strings.Contains(failing, n.Name) {
+			own = append(own, checks.Check{CheckID: critical.ID, ServiceID: "web", Status: critical.Status})
+		}
+		answer.AddInstance(n.Name, "web", own)
+	}
+	return answer
 }
 
 // wait makes polls until the wait ends, which has to be with the last one. It returns the total of the
@@ -208,7 +224,9 @@ func TestPollsAreSpacedByTheSizeOfTheAnswer(t *testing.T) {
 	for numListed, want := range intervals {
 		r := newWaitingRun(t, Config{MaxFailures: 1})
 		poll := r.poll("~.")
-		poll.NumListed = numListed
+		for i := poll.Answer.Len(); i < numListed; i++ {
+			poll.Answer.SetNode(fmt.Sprint(i), nil)
+		}
 		r.Polled(poll)
 
 		pause := r.NextPoll().Sub(poll.EndedAt)

@@ -2,9 +2,9 @@ package nodes
 
 import "slices"
 
-// This file has the limits that keep further nodes from getting the job. They depend only on
-// counts of nodes, which an idempotent run restores from its record. So a repeated call halts
-// where the first one has, whichever nodes are in the catalog by then.
+// This file has the limits that keep further nodes from getting the job. Except for the floor, they
+// depend only on counts of nodes, which an idempotent run restores from its record. So a repeated call
+// halts where the first one has, whichever nodes are in the catalog by then.
 
 // minSilentToHalt is how many nodes may be silent, while none has ever responded, before a run
 // with a failure limit halts. Without this, a rollout in batches of one would wait for the ack
@@ -20,12 +20,16 @@ const (
 	HaltedByFailures      // MaxFailures is reached
 	HaltedBySilence       // no node has ever responded, and many were tried
 	HaltedByLost          // lost nodes hold all slots of Concurrency
+	HaltedByFloor         // no node can start without going below MinAvailable
 )
 
 // Limits says what the limits of a run have come to.
 type Limits struct {
 	// Halt says why nodes were skipped, if that is an error.
 	Halt Halt
+
+	// Shortage has the details of HaltedByFloor.
+	Shortage *Shortage
 
 	// ReachedMaxNodes says that as many nodes have acknowledged the job as MaxNodes allows.
 	ReachedMaxNodes bool
@@ -49,6 +53,7 @@ type Limits struct {
 // Limits returns what the limits have come to so far. It visits every node.
 func (s *Set) Limits() Limits {
 	limits := Limits{
+		Shortage:           s.floor.shortage,
 		ReachedMaxNodes:    s.reachedMaxNodes(),
 		ReachedMaxFailures: s.reachedMaxFailures(),
 		YieldsToOthers:     s.yieldsToOthers(),
@@ -71,6 +76,8 @@ func (s *Set) haltReason() Halt {
 		return HaltedBySilence
 	case s.Config.Concurrency > 0 && s.slotsOfLostNodes() >= s.Config.Concurrency:
 		return HaltedByLost
+	case s.floor.shortage != nil:
+		return HaltedByFloor
 	default:
 		return NotHalted
 	}
@@ -115,6 +122,11 @@ func (s *Set) nobodyResponds() bool {
 // numStarted returns how many nodes have started the command in any call, or may have.
 func (s *Set) numStarted() int {
 	return s.NumAcked() + s.untracked.acked
+}
+
+// IsUntouched reports whether this call has sent no event, and no call has started the command.
+func (s *Set) IsUntouched() bool {
+	return !s.Submitted() && s.numStarted() == 0
 }
 
 // reachedMaxNodes reports whether as many nodes have acknowledged the job as MaxNodes
@@ -185,6 +197,6 @@ func (s *Set) isRetryable() bool {
 		return true
 	}
 
-	hasAbsent := s.count[Down]+s.count[NoResponse] > 0
-	return hasAbsent && !s.reachedMaxFailures() && !s.reachedMaxNodes()
+	mayRecover := s.count[Down]+s.count[NoResponse] > 0 || s.halted == HaltedByFloor
+	return mayRecover && !s.reachedMaxFailures() && !s.reachedMaxNodes()
 }

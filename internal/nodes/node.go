@@ -1,6 +1,9 @@
 package nodes
 
-import "time"
+import (
+	"regexp"
+	"time"
+)
 
 // A Node is the state of one node. Other packages only read its fields.
 type Node struct {
@@ -16,6 +19,12 @@ type Node struct {
 	// These are set only if the command has exited with 0, and the run waits for the node's health.
 	Unverified bool   // no wait has found it healthy or unhealthy yet
 	Unhealthy  *Check // why a wait has failed it, or nil
+
+	// Baseline follows each answer about health until the node gets the job. See baseline.go.
+	Baseline       Baseline
+	instanceIDs    *regexp.Regexp // the instances that count for its health, or nil for all
+	needsNoService bool           // see Set.WaiveService
+	approved       bool           // a gate of this call has approved it, even if that batch was withdrawn
 
 	// A node is selected if it matches the options of this call. In an idempotent run, it may be
 	// only recorded: another call has started the command there. A node that is neither has
@@ -33,7 +42,8 @@ type Node struct {
 	endReported bool     // an Ended report has been queued
 	replayed    *Outcome // the final outcome that the record had, or nil
 
-	recordedHealth *RecordedHealth // nil unless RestoreHealth was called
+	recordedHealth  *RecordedHealth // nil unless RestoreHealth was called
+	recordedVerdict *Verdict        // see HealthHistory
 
 	// These parts change independently of each other, and of the phase.
 	launch   launch

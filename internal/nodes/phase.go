@@ -66,6 +66,10 @@ func (s *Set) setPhase(n *Node, to Phase) {
 	s.markChanged(n)
 }
 
+func (n *Node) isWaiting() bool {
+	return n.Phase == Waiting
+}
+
 // isActive reports whether the node has the job, or may have it, and has not ended.
 func (n *Node) isActive() bool {
 	return n.Phase == InDoubt || n.Phase == Running

@@ -292,8 +292,8 @@ func (r *randomRun) checkLimits() {
 			r.t.Errorf("%s is %s, but its batch has not begun", n.Name, phaseNames[n.Phase])
 		}
 	}
-	if batch := r.nextBatch(); len(batch) > 0 && r.numInFlight() > 0 {
-		r.t.Errorf("the batch %q is due while %d nodes have the job", batch, r.numInFlight())
+	if r.mayChooseBatch() && r.numInFlight() > 0 {
+		r.t.Errorf("a batch is due while %d nodes have the job", r.numInFlight())
 	}
 
 	inFlight := r.Count(Offered) + r.Count(InDoubt) + r.Count(Running)

@@ -234,20 +234,14 @@ func (s *Set) advanceRollout() {
 		return
 	}
 
-	if !s.Config.Gated {
-		if batch := s.nextBatch(); batch != nil {
-			s.AdmitBatch(batch)
-		}
-	}
+	// An approved batch comes first: if it no longer fits, another one is due.
+	s.reviewBatch()
+	s.chooseBatch()
 
 	// A batch is reported only when its first nodes get the job, because a limit may halt the run
 	// between the gate and the offer.
 	if s.batchIsPending && s.nextOffers() != nil {
-		s.batchIsPending = false
-		s.health.invalidate()
-		s.progress.Batch++
-		s.UpdateProgress()
-		s.report(Report{Kind: BatchStarted, Batch: s.namesOf(s.mayGetOffer), Progress: s.progress})
+		s.beginBatch()
 	}
 }
 
@@ -274,14 +268,12 @@ func (s *Set) nextOffers() []string {
 		return nil
 	}
 
-	var names []string
 	slots := s.freeSlots()
-	for _, n := range s.nodes {
-		if s.mayGetOffer(n) && len(names) < slots {
-			names = append(names, n.Name)
-		}
+	if slots == 0 {
+		return nil
 	}
-	return names
+	names := s.dueNames()
+	return names[:min(slots, len(names))]
 }
 
 // unusedDispatches returns the open dispatches from which no node has an open offer or query.

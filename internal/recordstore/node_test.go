@@ -76,7 +76,7 @@ func TestOnlyAWaitForItsOwnServiceVerifiesANode(t *testing.T) {
 		{service: "", startedFor: "web", wantUnverified: true},
 	}
 	for _, tt := range tests {
-		note := Note{Unverified: true}.after(healthy, tt.service, tt.startedFor)
+		note := Note{Unverified: true}.after(healthy, tt.service, acceptedCall{Service: tt.startedFor})
 		if note.Unverified != tt.wantUnverified {
 			t.Errorf("%+v: got Unverified = %v", tt, note.Unverified)
 		}
@@ -87,7 +87,7 @@ func TestHealthyVerdictClearsItsServiceAndTheChecksOfTheNode(t *testing.T) {
 	before := Note{Unhealthy: map[string]nodes.Check{"": {}, "db": {}, "web": {}}}
 
 	for service, want := range map[string][]string{"web": {"db"}, "": {"db", "web"}} {
-		note := before.after(healthy, service, "web")
+		note := before.after(healthy, service, acceptedCall{Service: "web"})
 		checkNames(t, "the unhealthy services", slices.Sorted(maps.Keys(note.Unhealthy)), want...)
 	}
 	checkEqual(t, "the services in the old note", len(before.Unhealthy), 3)
@@ -97,7 +97,7 @@ func TestChecksAreBoundedWhenTheyAreSavedAndRead(t *testing.T) {
 	long := nodes.Check{Output: longText}
 	cut := long.Truncated()
 
-	saved := Note{}.after(nodes.Verdict{Unhealthy: &long}, "web", "web")
+	saved := Note{}.after(nodes.Verdict{Unhealthy: &long}, "web", acceptedCall{Service: "web"})
 	checkEqual(t, "the saved check", saved.Unhealthy["web"], cut)
 
 	forged := Note{Unhealthy: map[string]nodes.Check{"db": long, "web": criticalCheck}}

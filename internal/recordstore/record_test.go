@@ -187,7 +187,7 @@ func TestWordingOfAnUnusableHead(t *testing.T) {
 			c.put(headKey, fmt.Sprintf(`{"Version":%d,"ID":{}}`, tt.version))
 			read := c.newCall().Read
 			if tt.isReadOnly {
-				read = c.newCall().PeekForOutput
+				read = c.newCall().PeekAtNodes
 			}
 
 			err := read(t.Context())

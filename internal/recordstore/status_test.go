@@ -8,13 +8,13 @@ import (
 	"github.com/consulexec/consulexec/internal/nodes"
 )
 
-// checkReadersFail checks the errors of ReadStatus, PeekForOutput and List.
+// checkReadersFail checks the errors of ReadStatus, PeekAtNodes and List.
 func (c *cluster) checkReadersFail(want error) {
 	c.t.Helper()
 
 	_, err := c.readStatus()
 	checkError(c.t, err, want)
-	checkError(c.t, c.newCall().PeekForOutput(c.t.Context()), want)
+	checkError(c.t, c.newCall().PeekAtNodes(c.t.Context()), want)
 	_, err = c.readList()
 	checkError(c.t, err, want)
 }
@@ -69,12 +69,12 @@ func TestStatusMayLackAcksBetweenACrashAndItsCheckpoint(t *testing.T) {
 func TestTombstoneHasCountsButNoOutput(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
 		c.newCall(withOtherCommand).succeedOn("a", "b")
-		checkError(t, c.newCall().PeekForOutput(t.Context()), nil)
+		checkError(t, c.newCall().PeekAtNodes(t.Context()), nil)
 
 		c.expire()
 
 		checkCounts(t, c.status().Counts, Counts{nodes.StateSucceeded: 2})
-		checkError(t, c.newCall().PeekForOutput(t.Context()), ErrExpired)
+		checkError(t, c.newCall().PeekAtNodes(t.Context()), ErrExpired)
 	})
 }
 
@@ -83,7 +83,7 @@ func TestReadersDoNotKnowAnUnusedID(t *testing.T) {
 		_, err := c.readStatus()
 
 		checkError(t, err, ErrUnknown)
-		checkError(t, c.newCall().PeekForOutput(t.Context()), ErrUnknown)
+		checkError(t, c.newCall().PeekAtNodes(t.Context()), ErrUnknown)
 	})
 }
 

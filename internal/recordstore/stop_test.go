@@ -52,7 +52,7 @@ func TestStopOfAnUnusedIDBindsEveryCommand(t *testing.T) {
 		c.checkIndexes(time.Now(), time.Now().Add(31*day))
 		checkNames(t, "the keys", c.keys(""), headKey, lockKey, stopKey)
 		checkTime(t, "Expires", c.status().Expires, time.Time{})
-		checkError(t, c.newCall().PeekForOutput(t.Context()), ErrUnknown)
+		checkError(t, c.newCall().PeekAtNodes(t.Context()), ErrUnknown)
 
 		locked, err := early.tryLock()
 		must(t, err)

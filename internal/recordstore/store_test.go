@@ -164,9 +164,9 @@ func TestNoStepSwallowsAnError(t *testing.T) {
 			return c.newCall().RequestStop
 		},
 		"RequestStop for a new ID": func(c *cluster) step { return c.newCall().RequestStop },
-		"PeekForOutput": func(c *cluster) step {
+		"PeekAtNodes": func(c *cluster) step {
 			c.newCall().leaveAcks("a")
-			return c.newCall().PeekForOutput
+			return c.newCall().PeekAtNodes
 		},
 		"ReadStatus": func(c *cluster) step {
 			return func(context.Context) error {

@@ -31,7 +31,7 @@ func NewReader(cfg *settings.Settings, sessions *runsession.Manager, set *nodes.
 
 // Read reads the record. It fails if none of the call's nodes has started the command.
 func (r *Reader) Read(ctx context.Context) error {
-	if err := r.record.PeekForOutput(ctx); err != nil {
+	if err := r.record.PeekAtNodes(ctx); err != nil {
 		return ExplainUnknownID(r.cfg, err)
 	}
 

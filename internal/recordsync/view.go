@@ -89,6 +89,7 @@ func (v *view) history() nodes.History {
 		WrittenOff:  make(map[string]nodes.Outcome),
 		Unreachable: make(map[string]bool),
 		Judged:      make(map[string]bool),
+		Health:      make(map[string]nodes.HealthHistory),
 		Own:         make(map[string]bool),
 		Stopped:     v.IsStopped(),
 		Progress:    v.record.Progress(),
@@ -101,6 +102,7 @@ func (v *view) history() nodes.History {
 		name := cmp.Or(spelling[key], n.Name)
 		history.Unreachable[name] = knowsHealth && !v.agents.IsAlive(name)
 		history.Judged[name] = v.judges(name, n)
+		history.Health[name] = v.record.HealthHistoryOf(n)
 		history.Own[name] = v.record.HasStarted(n)
 		switch {
 		case v.isMember(name):

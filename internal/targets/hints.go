@@ -11,6 +11,7 @@ import (
 
 	"github.com/consulexec/consulexec/internal/catalog"
 	"github.com/consulexec/consulexec/internal/explain"
+	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/internal/optionname"
 	"github.com/consulexec/consulexec/internal/settings"
 	"github.com/consulexec/consulexec/internal/typo"
@@ -47,8 +48,11 @@ func (f Finder) hintAtMistake(ctx context.Context, found Found) string {
 		serviceNames: func() []string { return catalog.ServiceNames(ctx, f.client) },
 	}
 
+	// If the nodes only lack the service, that may be mistyped.
+	hasOtherReason := func(n *nodes.Node) bool { return !n.Reasons.Has(nodes.NoService) }
+
 	switch {
-	case len(found.Down) > 0:
+	case slices.ContainsFunc(found.Down, hasOtherReason):
 		return h.forNames() // otherwise the selection is right, and each node has its own reason
 	case found.excludesAll:
 		return h.cfg.Style.Text("%s leaves out all that match", "WithoutNodes")

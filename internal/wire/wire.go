@@ -182,15 +182,6 @@ func (f Filter) MatchNode(name string) bool {
 	return f.Node == nil || f.Node.MatchString(name)
 }
 
-// MatchService reports whether a service passes the filters for its ID and its tags.
-func (f Filter) MatchService(id string, tags []string) bool {
-	idMatches := f.Service == nil || f.Service.MatchString(id)
-	if !idMatches {
-		return false
-	}
-	return f.Tag == nil || slices.ContainsFunc(tags, f.Tag.MatchString)
-}
-
 // regexpText returns re as an event carries it, which is "" for nil.
 func regexpText(re *regexp.Regexp) string {
 	if re == nil {

@@ -1,0 +1,58 @@
+package explain
+
+import (
+	"fmt"
+
+	"github.com/consulexec/consulexec/internal/checks"
+	"github.com/consulexec/consulexec/internal/nodes"
+	"github.com/consulexec/consulexec/internal/settings"
+)
+
+// NoCheck warns that the service has no check on a node.
+func NoCheck(cfg *settings.Settings, node string) string {
+	return Printable(fmt.Sprintf(
+		"service %s has no health check on %s, so %s would not notice that it has failed",
+		cfg.Service, node, cfg.Style.Option("WithMinHealthyTime")))
+}
+
+// SlowCheck warns that a check may take longer to show a failure than the run waits.
+func SlowCheck(cfg *settings.Settings, node string, check checks.Check) string {
+	timing := check.Timing()
+	return Printable(fmt.Sprintf(
+		"check %s on %s runs every %v with a timeout of %v, so %s may miss a failure; give at least %v",
+		check.CheckID, node, timing.Interval, timing.Timeout,
+		cfg.Style.Option("WithMinHealthyTime", cfg.MinHealthyTime), timing.Lag()))
+}
+
+// describeShortage says why the floor has halted a run, and what would help.
+func describeShortage(cfg *settings.Settings, shortage *nodes.Shortage) string {
+	total := shortage.Healthy + len(shortage.Unhealthy) + len(shortage.Failed)
+	text := fmt.Sprintf("halted: %d of %d nodes of %s healthy", shortage.Healthy, total, cfg.Service)
+	if shortage.Failed != nil {
+		text += " (failed or lost in this run: " + JoinNames(shortage.Failed) + ")"
+	}
+
+	text += ", and " + cfg.Style.Option("WithMinAvailable", cfg.Floor().String())
+	if shortage.Floor == 1 && shortage.Healthy == 1 {
+		text += " keeps that one"
+	} else {
+		text += fmt.Sprintf(" keeps %d", shortage.Floor)
+	}
+
+	// The last survivor of a service that deregisters looks just like a service with one node.
+	unhealthy := JoinNames(shortage.Unhealthy)
+	if total <= shortage.Floor && unhealthy != "" {
+		text += " (unhealthy: " + unhealthy + ")"
+	}
+	switch {
+	case total == 1:
+		noFloor := cfg.Style.Option("WithMinAvailable", "0")
+		return text + ": if the service is meant to have one node, give " + noFloor
+	case total <= shortage.Floor:
+		return text + fmt.Sprintf(": if the service is meant to have %d nodes, give a lower value", total)
+	case unhealthy != "":
+		return text + ": repair " + unhealthy
+	default:
+		return text
+	}
+}

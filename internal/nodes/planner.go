@@ -1,0 +1,168 @@
+package nodes
+
+import (
+	"slices"
+
+	"github.com/consulexec/consulexec/internal/checks"
+)
+
+// A candidate is a node that waits for its batch.
+type candidate struct {
+	name  string
+	level checks.Level // Healthy in a run that does not read the health
+	down  Code         // why it cannot get the job if its turn comes now, or empty
+
+	// hasServed says that the node is in service, or was until its gate drained it. Only the success of
+	// such a node shows that the command does no harm to others like it.
+	hasServed bool
+}
+
+// goesFirst reports whether the node gets the job before its turn, because that costs nothing.
+func (c candidate) goesFirst() bool {
+	return c.down == "" && c.level.IsOutOfService()
+}
+
+// A capacity counts the nodes that keep a service available.
+type capacity struct {
+	healthy int
+	serving int // including the healthy ones
+}
+
+// add counts n further nodes at a level. n may be negative.
+func (c *capacity) add(level checks.Level, n int) {
+	if level == checks.Healthy {
+		c.healthy += n
+	}
+	if !level.IsOutOfService() {
+		c.serving += n
+	}
+}
+
+// lowestLevel returns Serving unless all nodes that serve are healthy.
+func (c capacity) lowestLevel() checks.Level {
+	if c.serving > c.healthy {
+		return checks.Serving
+	}
+	return checks.Healthy
+}
+
+// canSpare reports whether floor nodes at a level or above are left without one of that level.
+func (c capacity) canSpare(level checks.Level, floor int) bool {
+	switch {
+	case floor == 0 || level.IsOutOfService():
+		return true
+	case level == checks.Healthy:
+		return c.healthy > floor
+	default:
+		return c.serving > floor
+	}
+}
+
+// A planner chooses batches. The run and its dry run both use one, so they cannot disagree.
+type planner struct {
+	sizes []Size
+	total int // the base of percentages
+	floor int // how many nodes of the capacity no batch may touch
+
+	capacity  capacity
+	successes int // they make batches grow
+	canaries  int // those successes whose nodes had served
+
+	queue  []candidate // see enqueue
+	queued capacity    // of the nodes in the queue that are not down
+}
+
+// enqueue sets the candidates, which are given in the order of the selection.
+func (p *planner) enqueue(candidates []candidate) {
+	var first, others []candidate
+	for _, c := range candidates {
+		if c.down == "" {
+			p.queued.add(c.level, 1)
+		}
+		if c.goesFirst() {
+			first = append(first, c)
+		} else {
+			others = append(others, c)
+		}
+	}
+	p.queue = slices.Concat(first, others)
+}
+
+// next takes the next batch from the queue, and the nodes that turn out to be down on the way. If the batch
+// is empty and the queue is not, the floor lets no node start.
+func (p *planner) next() (batch, down []candidate) {
+	size := batchSize(p.sizes, p.total, p.successes)
+	roomForServing := batchSize(p.sizes, p.total, p.canaries)
+	untouched := p.capacity
+
+	var deferred []candidate
+	for len(p.queue) > 0 && len(batch) < size {
+		c := p.queue[0]
+		p.queue = p.queue[1:]
+
+		// Behind a node that has to wait, another still has time to come back.
+		if c.down != "" && deferred == nil {
+			down = append(down, c)
+			continue
+		}
+
+		lacksCanary := c.hasServed && roomForServing == 0
+		if c.down != "" || lacksCanary || !untouched.canSpare(c.level, p.floor) {
+			deferred = append(deferred, c)
+			continue
+		}
+
+		batch = append(batch, c)
+		p.queued.add(c.level, -1)
+		untouched.add(c.level, -1)
+		if c.hasServed {
+			roomForServing--
+		}
+
+		// Only nodes that serve follow this one, and there may be thousands.
+		if !c.goesFirst() && !untouched.canSpare(p.queued.lowestLevel(), p.floor) {
+			break
+		}
+	}
+
+	if deferred != nil {
+		p.queue = slices.Concat(deferred, p.queue)
+	}
+	return batch, down
+}
+
+// countSuccess counts a selected node on which the command has succeeded.
+func (p *planner) countSuccess(hasServed bool) {
+	p.successes++
+	if hasServed {
+		p.canaries++
+	}
+}
+
+// forecast takes all batches from the queue, as they are if each node succeeds and is healthy afterwards.
+// It leaves the nodes there that the floor would not let start.
+func (p *planner) forecast() [][]string {
+	var batches [][]string
+	for {
+		batch, _ := p.next()
+		if batch == nil {
+			return batches
+		}
+
+		batches = append(batches, candidateNames(batch))
+		for _, c := range batch {
+			p.countSuccess(c.hasServed)
+			p.capacity.add(c.level, -1)
+			p.capacity.add(checks.Healthy, 1)
+		}
+	}
+}
+
+// candidateNames returns the names of the candidates, or nil if there are none.
+func candidateNames(candidates []candidate) []string {
+	var names []string
+	for _, c := range candidates {
+		names = append(names, c.name)
+	}
+	return names
+}

@@ -1,0 +1,77 @@
+package targets
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/consulexec/consulexec/internal/catalog"
+	"github.com/consulexec/consulexec/internal/checks"
+	"github.com/consulexec/consulexec/internal/nodes"
+)
+
+// applyHealth makes the call's first read of the health checks, if it needs one. The nodes that must not
+// start are down afterwards.
+func (f Finder) applyHealth(ctx context.Context, retryFor time.Duration, found Found) (Found, error) {
+	waits := f.cfg.MinHealthyTime > 0
+	picksNodes := f.cfg.MaxNodes > 0 && found.Agents != nil
+	if len(found.Alive) == 0 || (!waits && !picksNodes) {
+		return found, nil
+	}
+
+	sentAt := time.Now()
+	answer, err := catalog.FindHealth(ctx, f.client, retryFor, f.cfg.Service, found.Alive)
+	if err != nil {
+		return Found{}, err
+	}
+
+	var alive []string
+	for _, name := range found.Alive {
+		reason := f.whyUnfit(answer.Of(name, f.cfg.InstanceIDs))
+		if reason == "" {
+			alive = append(alive, name)
+		} else if !f.cfg.NoDown {
+			found.Down = append(found.Down, DownNode(name, nodes.Because(reason)))
+		}
+	}
+	found.Alive = alive
+
+	if waits {
+		found.firstPoll = &nodes.Poll{SentAt: sentAt, EndedAt: time.Now(), Answer: answer}
+	}
+	return found, nil
+}
+
+// whyUnfit returns why a selected node with this health must not start, or "".
+func (f Finder) whyUnfit(health checks.Health) nodes.Code {
+	if f.cfg.MinHealthyTime > 0 {
+		// In a rollback or retry, the catalog has decided which nodes lack the service.
+		needsService := f.cfg.OldRun() == nil
+		return nodes.WhyDown(health, needsService)
+	}
+	if health.IsInMaintenance() {
+		return nodes.InMaintenance
+	}
+	return ""
+}
+
+// isOutOfService reports whether the call waits for health, and has found a node out of service.
+func (f Finder) isOutOfService(found Found, name string) bool {
+	if found.firstPoll == nil {
+		return false
+	}
+	return found.firstPoll.Answer.Of(name, f.cfg.InstanceIDs).Level.IsOutOfService()
+}
+
+// InOrder returns the nodes that are alive, beginning with those that a rollout would take first.
+func (f Finder) InOrder(found Found) []string {
+	var first, others []string
+	for _, name := range found.Alive {
+		if f.isOutOfService(found, name) {
+			first = append(first, name)
+		} else {
+			others = append(others, name)
+		}
+	}
+	return slices.Concat(first, others)
+}
