@@ -148,6 +148,9 @@ func (q *Queue) Fire(ctx context.Context) error {
 	// A run that does not know its nodes can't fence them and try again. So it also
 	// repeats the request if Consul says that it did nothing, which is less than certain.
 	canRepeat := func(err error) bool {
+		if q.nodes.IsBatchStale(time.Now()) {
+			return false // the run has to look at the health again first
+		}
 		return consul.NotSent(err) || (pending == nil && consul.HadNoEffect(err))
 	}
 

@@ -268,6 +268,51 @@ func (s *Set) beginBatch() {
 	s.report(Report{Kind: BatchStarted, Batch: s.dueNames(), Progress: s.progress})
 }
 
+// IsBatchStale reports whether the first event of a batch is still queued, and the answer on which the batch
+// has begun has expired. An outage, a callback or the events of other runs can hold it up for any time.
+func (s *Set) IsBatchStale(now time.Time) bool {
+	if !s.readsHealth() || s.count[Offered] == 0 || now.Sub(s.health.polledAt) <= maxAnswerAge {
+		return false
+	}
+
+	hasStarted := slices.ContainsFunc(s.batch, func(name string) bool {
+		n := s.byName[name]
+		return n != nil && n.hasAcked()
+	})
+	return !hasStarted && len(s.namesOf((*Node).hasQueuedOffer)) == s.numInFlight()
+}
+
+// SuspendBatch makes a stale batch pending again, so that it [Set.NeedsRecheck]. It returns the nodes whose
+// offers were queued, for [Set.ResumeBatch].
+func (s *Set) SuspendBatch() []*Node {
+	var suspended []*Node
+	for _, n := range s.nodes {
+		if n.hasQueuedOffer() {
+			s.move(n, Waiting)
+			suspended = append(suspended, n)
+		}
+	}
+	s.batchIsPending = true
+	return suspended
+}
+
+// ResumeBatch follows the recheck of a suspended batch. If that still fits, its nodes get their queued offers
+// back. New ones would take further requests, during which the answer could expire again.
+func (s *Set) ResumeBatch(suspended []*Node) {
+	s.reviewBatch()
+	if !s.batchIsPending {
+		return
+	}
+
+	s.batchIsPending = false
+	s.health.isAnswerFresh = false
+	for _, n := range suspended {
+		if n.Phase == Waiting {
+			s.move(n, Offered)
+		}
+	}
+}
+
 // BatchAtGate returns the names of the next batch's nodes if that batch is waiting for
 // the gate, and nil otherwise.
 func (s *Set) BatchAtGate() []string {

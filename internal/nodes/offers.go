@@ -78,6 +78,10 @@ func (s *Set) Pending(dispatch string, names []string) []string {
 	var pending []string
 	for _, name := range names {
 		n := s.byName[name]
+		if n == nil {
+			continue // it was removed
+		}
+
 		awaitsOffer := n.hasQueuedOffer() && n.launch.offer.dispatch == dispatch
 		awaitsQuery := n.isActive() && n.query.isQueued() && n.query.dispatch == dispatch
 		if awaitsOffer || awaitsQuery {
