@@ -43,6 +43,11 @@ func (s *Set) NeedsService(name string) bool {
 	return !s.byName[name].needsNoService
 }
 
+// RequireInstances sets the least Baseline.Passing of a selected node, whatever it has before its batch.
+func (s *Set) RequireInstances(name string, count int) {
+	s.byName[name].minPassing = count
+}
+
 // HealthOf returns what the last answer says about a node, and about those of its instances that count.
 func (s *Set) HealthOf(n *Node) checks.Health {
 	return s.health.answer.Of(n.Name, n.instanceIDs)
@@ -71,7 +76,7 @@ func (n *Node) updateBaseline(health checks.Health) {
 	if n.approved && n.Baseline.OutOfService {
 		return // a gate may also drain by failing a check, and the instances have to come back
 	}
-	n.Baseline.Passing = health.Passing
+	n.Baseline.Passing = max(health.Passing, n.minPassing)
 }
 
 // candidateOf returns what the choice of a batch needs to know about a node that waits for one.

@@ -24,6 +24,7 @@ type Node struct {
 	Baseline       Baseline
 	instanceIDs    *regexp.Regexp // the instances that count for its health, or nil for all
 	needsNoService bool           // see Set.WaiveService
+	minPassing     int            // see Set.RequireInstances
 	approved       bool           // a gate of this call has approved it, even if that batch was withdrawn
 
 	// A node is selected if it matches the options of this call. In an idempotent run, it may be

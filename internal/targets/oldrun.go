@@ -64,13 +64,23 @@ func (f Finder) findOfOldRun(
 		}
 	}
 	found.Down = down
+
+	// Otherwise a release that has cost its canary an instance would pass the second time.
+	if f.cfg.RetryOf != "" {
+		found.minPassing = old.PassingBefore()
+	}
 	return found, nil
 }
 
 // readOldRun returns the record of the old run, which must be stopped. It waits for the calls that are still
 // ending, and for the session of one that has crashed.
 func (f Finder) readOldRun(ctx context.Context) (*recordstore.Record, error) {
-	old := recordstore.New(f.client, recordstore.Call{Prefix: f.cfg.Prefix, ID: f.cfg.OldRun().Value})
+	old := recordstore.New(f.client, recordstore.Call{
+		Prefix:      f.cfg.Prefix,
+		ID:          f.cfg.OldRun().Value,
+		Service:     f.cfg.Service,
+		InstanceIDs: f.cfg.InstanceIDs,
+	})
 	deadline := time.Now().Add(consul.SessionLifetime)
 
 	for {
