@@ -116,7 +116,8 @@ func (f Finder) readOldRun(ctx context.Context) (*recordstore.Record, error) {
 func (f Finder) checkEnded(old *recordstore.Record) error {
 	var running []string
 	for _, n := range old.AckedNodes() {
-		if n.MayRun() && !slices.Contains(f.cfg.Without, n.Name) {
+		mayRun := n.MayRun() || n.Reasons.Has(nodes.Survivors)
+		if mayRun && !slices.Contains(f.cfg.Without, n.Name) {
 			running = append(running, n.Name)
 		}
 	}
