@@ -24,6 +24,14 @@ func SlowCheck(cfg *settings.Settings, node string, check checks.Check) string {
 		cfg.Style.Option("WithMinHealthyTime", cfg.MinHealthyTime), timing.Lag()))
 }
 
+// Uncounted warns that a node serves only with instances that do not count.
+func Uncounted(cfg *settings.Settings, node string) string {
+	return Printable(fmt.Sprintf("%s serves %s, but no instance there matches %s, so %s does not protect it",
+		node, cfg.Service,
+		cfg.Style.Option("WithServiceIDRegexp", cfg.InstanceIDs.String()),
+		cfg.Style.Option("WithMinAvailable")))
+}
+
 // describeShortage says why the floor has halted a run, and what would help.
 func describeShortage(cfg *settings.Settings, shortage *nodes.Shortage) string {
 	total := shortage.Healthy + len(shortage.Unhealthy) + len(shortage.Failed)

@@ -53,6 +53,15 @@ func (s *Set) HealthOf(n *Node) checks.Health {
 	return s.health.answer.Of(n.Name, n.instanceIDs)
 }
 
+// ServesUncounted reports whether a node that is still to start serves, but has no instance that counts. The
+// floor does not protect such a node.
+func (s *Set) ServesUncounted(n *Node) bool {
+	if n.Phase != Waiting || !n.needsNoService || s.floor.size == 0 {
+		return false
+	}
+	return s.HealthOf(n).Level == checks.Missing && !s.health.answer.Of(n.Name, nil).Level.IsOutOfService()
+}
+
 // isDrained reports whether the gate may have put a node into maintenance, in preparation for its batch.
 func (n *Node) isDrained(health checks.Health) bool {
 	return n.approved && health.IsInMaintenance() && !health.IsAgentDown()
