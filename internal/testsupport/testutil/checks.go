@@ -81,11 +81,23 @@ func (r *Recorder) CheckCalls(result *consulexec.Result) {
 			r.tb.Errorf("callback %q is out of order in %q", call, r.Calls)
 		}
 
-		// Before any event goes out, a run may fail, and report nodes that are down.
-		needsSubmit := kind != "error" && kind != "down" && kind != "no-response"
-		if needsSubmit && !hasSubmitted {
+		if needsSubmit(kind, result) && !hasSubmitted {
 			r.tb.Errorf("callback %q comes before \"submit\" in %q", call, r.Calls)
 		}
+	}
+}
+
+// needsSubmit reports whether "submit" has to precede a call of this kind. Before any event goes out, a run
+// may fail, report nodes that are down, or be done because their health lets none start.
+func needsSubmit(kind string, result *consulexec.Result) bool {
+	switch kind {
+	case "error", "down", "no-response":
+		return false
+	case "done":
+		hasStarted := func(n consulexec.NodeResult) bool { return !n.Acked.IsZero() }
+		return result.Submitted || slices.ContainsFunc(result.Nodes, hasStarted)
+	default:
+		return true
 	}
 }
 
