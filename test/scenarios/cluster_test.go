@@ -291,9 +291,18 @@ func (c *cluster) isRunning(name string) bool {
 	return c.history[name].snapshot().running
 }
 
+// atStartOn makes do the first thing that the command does on a node.
+func (c *cluster) atStartOn(name string, do func()) {
+	log := c.history[name]
+	log.mu.Lock()
+	defer log.mu.Unlock()
+	log.atStart = do
+}
+
 // A commandLog records what the command on one node really does.
 type commandLog struct {
 	mu      sync.Mutex // guards the fields below
+	atStart func()     // called before the command; may be nil
 	starts  int
 	running bool
 	status  int
@@ -314,7 +323,12 @@ func (l *commandLog) wrap(command exectest.Handler) exectest.Handler {
 		l.mu.Lock()
 		l.starts++
 		l.running = true
+		atStart := l.atStart
 		l.mu.Unlock()
+
+		if atStart != nil {
+			atStart()
+		}
 
 		output := io.MultiWriter(l, j.Output)
 		if j.Stderr == j.Output {
@@ -329,6 +343,14 @@ func (l *commandLog) wrap(command exectest.Handler) exectest.Handler {
 		l.status = status
 		return status
 	}
+}
+
+// forgetStarts lets the log begin anew. The command must have ended.
+func (l *commandLog) forgetStarts() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.starts = 0
+	l.output.Reset()
 }
 
 // Write records output of the command.

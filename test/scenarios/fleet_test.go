@@ -28,6 +28,11 @@ func onlyOn(names ...string) options {
 	return append(options{consulexec.WithNodes(names...)}, allTheRest...)
 }
 
+// approvedOn is onlyOn for an ID that has had a gate.
+func approvedOn(names ...string) options {
+	return append(onlyOn(names...), approvingGate)
+}
+
 // callTimeout ends a call that waits for too long. The longest commands that calls have
 // to wait for take ten minutes.
 const callTimeout = 30 * time.Minute
@@ -136,6 +141,9 @@ func gateThat(do func(next []string)) consulexec.Option {
 		return nil
 	})
 }
+
+// approvingGate approves at once. It is for calls that share their ID with one that has a gate.
+var approvingGate = gateThat(func([]string) {})
 
 // gateBefore returns a gate that calls do before the batch that begins with this node.
 func gateBefore(name string, do func()) consulexec.Option {

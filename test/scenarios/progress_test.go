@@ -151,6 +151,7 @@ func TestStatusKeepsTheEndOfAWaitThatWasLeftForAVerdict(t *testing.T) {
 	withCluster(t, webFleet(2), func(t *testing.T, c *cluster) {
 		afterStart("n01", 0, settingWeb(api.HealthCritical, "n01"))(c)
 		defer c.inBackground(checkedWeb(
+			withoutFloor,
 			consulexec.WithBatches("2"),
 			consulexec.WithMaxFailures(2),
 			consulexec.WithMinHealthyTime(3*healthyDeadline),

@@ -10,8 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hashicorp/consul/api"
-
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
@@ -96,7 +94,7 @@ func TestNodeHasOneVerdictInEveryView(t *testing.T) {
 		},
 		{
 			name: "unhealthy", node: node("n01", succeeds, exectest.WithService("web")),
-			options: checkedWeb(), setUp: afterStart("n01", 0, settingWeb(api.HealthCritical, "n01")),
+			options: checkedWeb(withoutFloor), setUp: breakingWebAtStart("n01"),
 			want: consulexec.StateFailed, wantRun: consulexec.RunFailed, wantEvent: true,
 		},
 		{
