@@ -2,6 +2,7 @@ package scenarios
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net/http"
@@ -87,11 +88,13 @@ func runRandomHealthRollout(t *testing.T, seed uint64) {
 			time.AfterFunc(fault.after, func() { fault.do(c) })
 		}
 
+		hasGates := false
 		var callers sync.WaitGroup
 		for i := range 1 + g.rand.IntN(3) {
 			deadline := time.Second + g.upTo(9*time.Second)
 			opts := checkedWeb(withID, batchesOfOne, consulexec.WithHealthyDeadline(deadline))
 			if g.oneIn(3) {
+				hasGates = true
 				gateTakes := g.upTo(15 * time.Second)
 				opts = append(opts, gateThat(func([]string) { time.Sleep(gateTakes) }))
 			}
@@ -101,6 +104,11 @@ func runRandomHealthRollout(t *testing.T, seed uint64) {
 			callers.Go(func() {
 				time.Sleep(startAfter)
 				result := c.runUntilRequest(diesAt, fmt.Sprint("caller-", i), opts)
+				if errors.Is(result.Err(), consulexec.ErrIDConflict) {
+					checkErrorText(t, result.Err(), "WithGate")
+					result = c.runUntilRequest(diesAt, fmt.Sprint("gated-", i), append(opts, approvingGate))
+				}
+				checkWasLetIn(t, result)
 				if result.Err() == nil && r.breaks != "" {
 					t.Errorf("caller %d has succeeded, although %s breaks", i, r.breaks)
 				}
@@ -114,11 +122,26 @@ func runRandomHealthRollout(t *testing.T, seed uint64) {
 			t.Errorf("Status shows a success, although %s breaks", r.breaks)
 		}
 
-		result := c.rollOut(checkedWeb(batchesOfOne, consulexec.WithHealthyDeadline(time.Second))...)
+		opts := checkedWeb(batchesOfOne, consulexec.WithHealthyDeadline(time.Second))
+		if hasGates {
+			opts = append(opts, approvingGate)
+		}
+		result := c.rollOut(opts...)
+		checkWasLetIn(t, result)
 		status = c.checkStatusAtRest()
 		checkFlag(t, "whether the last call has succeeded", result.Err() == nil, r.breaks == "")
 		checkFlag(t, "whether Status shows a success", status.Err() == nil, r.breaks == "")
 	})
+}
+
+// checkWasLetIn checks that neither a safeguard nor the floor has ended a call. It would prove nothing about
+// the waits then.
+func checkWasLetIn(t *testing.T, result *consulexec.Result) {
+	t.Helper()
+	err := result.Err()
+	if errors.Is(err, consulexec.ErrIDConflict) || errors.Is(err, consulexec.ErrMinAvailable) {
+		t.Errorf("got the error %q, want a call that only its waits hold back", err)
+	}
 }
 
 // runUntilRequest makes a call that dies at the request with this number.
