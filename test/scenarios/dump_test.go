@@ -25,7 +25,7 @@ import (
 var addRecords = flag.Bool("add-records", false, "write the released records that have no file yet")
 
 // A dump is what Consul has of runID: its record, the entries in the indexes, the acks that are not in
-// the record yet, and the sessions of its callers.
+// the record yet, and the sessions of its callers. That of a rollback or retry has earlierID too.
 type dump struct {
 	Sessions []dumpedSession `json:",omitempty"`
 	Keys     []dumpedKey     // in the order of their creation
@@ -76,7 +76,8 @@ func must(t *testing.T, err error) {
 
 // belongsToRecord reports whether a dump has this key.
 func belongsToRecord(key string) bool {
-	return strings.Contains(key, path.Base(recordFolder())) || strings.HasSuffix(key, "/ack")
+	isOf := func(id string) bool { return strings.Contains(key, path.Base(recordFolderOf(id))) }
+	return isOf(runID) || isOf(earlierID) || strings.HasSuffix(key, "/ack")
 }
 
 // takeDump returns what the cluster has of runID.
