@@ -11,7 +11,7 @@ import (
 var repeatableFlags = []string{"nodes", "nodes-file", "exclude", "env", "env-file"}
 
 // singleFlags are refused a second time even with the same value, as their options are.
-var singleFlags = []string{"node", "service", "service-name", "tag", "filter"}
+var singleFlags = []string{"node", "service", "service-name", "tag", "filter", "rollback-of", "retry-of"}
 
 // secretFlags have values that errors must not quote.
 var secretFlags = []string{"token", "env"}

@@ -112,8 +112,8 @@ var scopes = []scope{
 	{
 		flags: []string{
 			"shell", "env", "env-file", "stdin-file", "command-timeout", "kill-on-cancel", "max-nodes",
-			"batches", "min-healthy-time", "healthy-deadline", "dry-run", "confirm", "concurrency",
-			"max-failures", "id", "failed-file",
+			"batches", "min-healthy-time", "healthy-deadline", "min-available", "dry-run", "confirm",
+			"concurrency", "max-failures", "id", "rollback-of", "retry-of", "failed-file",
 		},
 		modes: []*mode{modeRun},
 	},

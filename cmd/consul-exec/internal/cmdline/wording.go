@@ -39,10 +39,14 @@ func WithFlagNames() consulexec.Option {
 // spellFlag returns -node=a for the option WithNodeRegexp and the argument "a", or just the flag if
 // there is no value.
 func spellFlag(option consulexec.OptionValue) string {
-	if len(option.Values)+option.Omitted == 0 {
+	if !hasValue(option) {
 		return flagForOption(option.Name)
 	}
 	return flagWithValue(option, quoteForMessage)
+}
+
+func hasValue(option consulexec.OptionValue) bool {
+	return len(option.Values)+option.Omitted > 0
 }
 
 // quoteForMessage quotes a value so that it is safe to print, and to paste into a shell.
@@ -57,7 +61,7 @@ func quoteForMessage(value string) string {
 	return screen.Escape(ShellQuote(value))
 }
 
-// flagForOption returns -max-nodes for WithMaxNodes, and -without-down for WithoutDown.
+// flagForOption returns -max-nodes for WithMaxNodes, -without-down for WithoutDown, and -stop for Stop.
 func flagForOption(option string) string {
 	if name, found := irregularFlags[option]; found {
 		return name
@@ -76,14 +80,19 @@ func FlagsOf(options []consulexec.OptionValue) string {
 	return strings.Join(flags, " ")
 }
 
-// flagWithValue returns an option as a flag whose value has been passed through quote.
+// flagWithValue returns an option as a flag whose value, if it has one, has been passed through quote.
 func flagWithValue(option consulexec.OptionValue, quote func(string) string) string {
+	flag := ShellQuote(flagForOption(option.Name))
+	if !hasValue(option) {
+		return flag
+	}
+
 	value := strings.Join(option.Values, ",")
 	if option.Name == "WithNodes" || option.Name == "WithoutNodes" {
 		value = nodeset.Fold(option.Values)
 	}
 
-	flag := ShellQuote(flagForOption(option.Name)) + "=" + quote(value)
+	flag += "=" + quote(value)
 	if option.Omitted > 0 {
 		flag += fmt.Sprintf(" (and %d more)", option.Omitted)
 	}
