@@ -189,7 +189,7 @@ func flagValues(ctx context.Context, name string, flagArgs []string) []string {
 		return lookUpNames(ctx, flagArgs, listNodes)
 	case "service", "service-name":
 		return lookUpNames(ctx, flagArgs, listServices)
-	case "status", "follow", "output-of", "stop":
+	case "status", "follow", "output-of", "stop", "rollback-of", "retry-of":
 		return lookUpNames(ctx, flagArgs, listIDs)
 	case "list-runs":
 		return []string{"all"}

@@ -60,14 +60,16 @@ func TestReplyCompletesIDs(t *testing.T) {
 	earlierRequests := len(cluster.Requests())
 
 	replies := map[string]string{ // by the arguments before the cursor
-		"-status=d":                "words\n-status=d\n-status=deploy-1\n-status=deploy:2\n",
-		"-follow ":                 "words\n\ndeploy-1\ndeploy:2\n",
-		"-output-of deploy-":       "words\ndeploy-\ndeploy-1\n",
-		"-prefix ops -stop d":      "words\nd\ndb-1\n",
-		"-prefix=../x -stop d":     "words\nd\n",
-		"-datacenter=none -stop d": "words\nd\n",
-		"-list-runs=":              "words\n-list-runs=\n-list-runs=all\n",
-		"journalctl --follow ":     "words\n\n",
+		"-status=d":                  "words\n-status=d\n-status=deploy-1\n-status=deploy:2\n",
+		"-follow ":                   "words\n\ndeploy-1\ndeploy:2\n",
+		"-output-of deploy-":         "words\ndeploy-\ndeploy-1\n",
+		"-prefix ops -stop d":        "words\nd\ndb-1\n",
+		"-prefix ops -rollback-of d": "words\nd\ndb-1\n",
+		"-prefix ops -retry-of d":    "words\nd\ndb-1\n",
+		"-prefix=../x -stop d":       "words\nd\n",
+		"-datacenter=none -stop d":   "words\nd\n",
+		"-list-runs=":                "words\n-list-runs=\n-list-runs=all\n",
+		"journalctl --follow ":       "words\n\n",
 	}
 	for args, want := range replies {
 		fixture.CheckMatches(t, "the reply for "+args, Reply(t.Context(), "consul-exec "+args), want)
