@@ -39,7 +39,7 @@ Exit status (with -format=raw, that of the command, or 255 if it has none):
   0  the command succeeded on every node
   1  the run failed: a bad flag, no Consul, no permission or no matching node
   2  the command failed on a node, or left it unhealthy
-  3  the command failed nowhere, but a node is down or did not answer
+  3  the command failed nowhere, but a node is down, skipped or did not answer
   4  with -status: the run is still in progress
 
 The full manual is docs/cli.md in the source, or the man page consul-exec(1).
