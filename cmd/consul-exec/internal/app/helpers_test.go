@@ -101,6 +101,17 @@ func (p program) run(t *testing.T, args ...string) outcome {
 	return outcome{status: status, stdout: stdout.String(), stderr: stderr.String()}
 }
 
+// mustEndWith runs a command line, and ends the test unless it has this exit status.
+func (p program) mustEndWith(t *testing.T, status int, line string) outcome {
+	t.Helper()
+
+	got := p.run(t, strings.Fields(line)...)
+	if got.status != status {
+		t.Fatalf("%s: got %+v, want the status %d", line, got, status)
+	}
+	return got
+}
+
 // A call is a command line and its expected outcome. stdout and stderr are patterns: see
 // [fixture.Matches].
 type call struct {

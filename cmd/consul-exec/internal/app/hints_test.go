@@ -45,7 +45,8 @@ func TestMistypedSelectionsGetSuggestions(t *testing.T) {
 		"-datacenter=dc2":        "; Consul knows dc1",
 
 		"-service-name=web -exclude=web-[1-2]": "-exclude='web-[1-2]'); -exclude leaves out all that match",
-		"-service-name=web -nodes=db-01":       "(-nodes=db-01, -service-name=web)\n",
+		"-service-name=web -nodes=db-01":       "(does not have the service)",
+		"-service-name=web -node=db-01":        "(-node=db-01, -service-name=web)\n",
 		"-node=down -without-down":             "(-node=down, -without-down)\n",
 	}
 	withFleet(t, func(t *testing.T, p program) {

@@ -95,7 +95,8 @@ func TestStatusExitsByTheStateOfTheRun(t *testing.T) {
 		p.checkView(t, "-status=ok -prefix=other", outcome{status: 1, stderr: `…prefix "other"` + "\n"})
 
 		p.run(t, "-id=partly", "-nodes=web-1,off,down-1", "x")
-		check("partly", 3, "incomplete (…)\n……ok:          web-1\nno response: off\ndown:        down-1\n")
+		check("partly", 3, "incomplete (…)\n……ok:          web-1\nno response: off\ndown:        down-1"+
+			excludeHint+"\n")
 
 		cancelled := p
 		cancelled.timeout = time.Minute
