@@ -1,0 +1,175 @@
+package app
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+const (
+	continueAtFloor     = "To continue, … when more nodes are healthy than -min-available keeps\n"
+	continueWhenHealthy = "To continue, … when the unhealthy nodes have recovered\n"
+	continueWhenBack    = "To continue, … when the missing nodes are back\n"
+	retryOrRollBack     = "To retry or roll back, …\nThen keep …\n  to retry …\n  to roll back, …\n"
+)
+
+func TestOnlyTheWaysForwardThatApplyAreListed(t *testing.T) {
+	tests := []struct {
+		name  string
+		flags string
+		want  string // what follows the error
+	}{
+		{name: "failed script", flags: "-id=a -nodes=fails,web-1 -batches=1", want: retryOrRollBack},
+		{name: "failure of another call", flags: "-id=a -nodes=web-2 -batches=1", want: retryOrRollBack},
+		{name: "last batch", flags: "-id=b -nodes=web-1,fails -batches=1", want: retryOrRollBack},
+		{name: "lost", flags: "-id=c -nodes=dies,web-1 -batches=1", want: continueWhenBack + retryOrRollBack},
+		{name: "lost and failed", flags: "-id=d -nodes=dies-too,fails,off -batches=2", want: retryOrRollBack},
+		{name: "no ID", flags: "-nodes=fails,web-1 -batches=1"},
+		{name: "only down", flags: "-id=e -nodes=down-1,web-1 -batches=1"},
+		{name: "cron", flags: "-id=f -nodes=fails,web-1"},
+		{name: "cron on one node", flags: "-id=g -nodes=fails,web-1 -max-nodes=1"},
+		{name: "cron in turns", flags: "-id=h -nodes=fails,web-1 -concurrency=1"},
+	}
+	dies := func(_ context.Context, job *exectest.Job) int {
+		job.KillAgent()
+		return 0
+	}
+	withFleet(t, func(t *testing.T, p program) {
+		for _, test := range tests {
+			got := p.run(t, strings.Fields(test.flags+" x")...)
+			fixture.CheckMatches(t, test.name, got.stderr, "……consulexec: …\n"+test.want)
+		}
+		p.check(t,
+			call{name: "nothing new", flags: "-id=a -nodes=fails,web-1 -batches=1 -only-new", status: 2},
+			call{name: "raw", flags: "-id=i -nodes=fails -batches=1 -format=raw", status: 7},
+		)
+	}, exectest.Node("dies-too", exectest.Run(dies)))
+}
+
+func TestWaysForwardCanBeFollowed(t *testing.T) {
+	const kept = "-datacenter=dc1 -prefix=ops -batches=1 "
+	const afterRelease = `……
+To retry or roll back, first end this run: consul-exec -datacenter=dc1 -prefix=ops -stop=a
+Then keep all other flags, and in place of -id, -nodes give
+  to retry where it has not succeeded: -id=a-retry -retry-of=a
+  to roll back, with a command that undoes it: -id=a-undo -rollback-of=a
+`
+	const afterRetry = `……in place of -id, -retry-of give
+…
+  to roll back, …: -id=a-retry-undo -rollback-of=a-retry
+    and after that, for the run that it has retried: -id=a-retry-undo -rollback-of=a
+`
+	onlyUndoes := func(_ context.Context, job *exectest.Job) int {
+		if job.Command == "undo" {
+			return 0
+		}
+		return 7
+	}
+	withFleet(t, func(t *testing.T, p program) {
+		got := p.mustEndWith(t, statusCommandFailed, kept+"-id=a -nodes=web-1,picky,web-2 x")
+		fixture.CheckMatches(t, "the release", got.stderr, afterRelease)
+
+		p.mustEndWith(t, statusOK, "-datacenter=dc1 -prefix=ops -stop=a")
+		got = p.mustEndWith(t, statusCommandFailed, kept+"-id=a-retry -retry-of=a x")
+		fixture.CheckMatches(t, "the retry", got.stderr, afterRetry)
+
+		p.mustEndWith(t, statusOK, "-datacenter=dc1 -prefix=ops -stop=a-retry")
+		p.mustEndWith(t, statusOK, kept+"-id=a-retry-undo -rollback-of=a-retry undo")
+		p.mustEndWith(t, statusOK, kept+"-id=a-retry-undo -rollback-of=a undo")
+		p.checkExecutions(t, "web-1", 2)
+		p.checkExecutions(t, "picky", 3)
+		p.checkExecutions(t, "web-2", 0)
+	}, exectest.Node("picky", exectest.Run(onlyUndoes)))
+}
+
+func TestRollbackKeepsTheSafeguardsAndReachesANodeWithoutTheService(t *testing.T) {
+	const (
+		kept     = healthRollout + "-service=web "
+		rollback = kept + "-id=a-undo -rollback-of=a "
+		missing  = "unhealthy already: web-1: the node or its service is not in the catalog\n"
+	)
+	withWebService(t, func(t *testing.T, p program) {
+		got := p.mustEndWith(t, statusCommandFailed, kept+"-id=a -node=web x")
+		fixture.CheckContains(t, "stderr", got.stderr, "in place of -id, -node give\n")
+		p.cluster.SetServices("web-1")
+		p.mustEndWith(t, statusOK, "-stop=a")
+
+		p.check(t, call{flags: rollback + "-dry-run", stdout: missing + "batch 1 (1): web-1\n…\n…\n"})
+
+		time.AfterFunc(time.Second, func() { p.cluster.SetServices("web-1", exectest.WithService("web")) })
+		got = p.runWithFailedFile(t, "web-1\n", strings.Fields(rollback)...)
+		fixture.CheckMatches(t, "a rollback that fails too", got.stderr, "selected 1 node: web-1\n"+missing+
+			"……To retry, …\n…in place of -id, -rollback-of give\n…: -id=a-undo-retry -retry-of=a-undo\n")
+		p.checkView(t, "-status=a-undo", outcome{status: 2, stdout: "……options: …-rollback-of=a ……"})
+	}, "web-1")
+}
+
+func TestAdviceQuotesIDs(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		got := p.run(t, "-id=a $(b)", "-nodes=fails", "-batches=1", "x")
+		fixture.CheckContains(t, "stderr", got.stderr,
+			"-stop='a $(b)'\n", "-id='a $(b)-undo' -rollback-of='a $(b)'\n")
+
+		got = p.run(t, "-id=c", "-rollback-of=a $(b)", "x")
+		fixture.CheckContains(t, "stderr", got.stderr, "use -stop='a $(b)' first")
+
+		got = p.run(t, "-id=a\x1b", "-nodes=fails", "-batches=1", "x")
+		fixture.CheckContains(t, "stderr", got.stderr, `-stop=$'a\x1b'`, `-retry-of=$'a\x1b'`)
+	})
+}
+
+func TestRollbackOfARunElsewhereRunsNothing(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		p.mustEndWith(t, statusOK, "-id=a -nodes=web-1 x")
+		p.mustEndWith(t, statusOK, "-stop=a")
+
+		for _, place := range []string{"-prefix=ops", "-datacenter=dc2"} {
+			p.check(t, call{
+				flags:  place + " -id=b -rollback-of=a",
+				status: 1,
+				stderr: "consulexec: -rollback-of=a: no call has used this ID…\n",
+			})
+		}
+		p.checkExecutions(t, "web-1", 1)
+		p.checkExecutions(t, "far", 0)
+	}, exectest.Datacenter("dc2", exectest.Node("far")))
+}
+
+func TestStatusSaysHowToDropAMistypedName(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		for _, id := range []string{"a", "expires"} {
+			p.mustEndWith(t, statusIncomplete, "-id="+id+" -nodes=web-1,wbe-2 x")
+		}
+		p.mustEndWith(t, statusOK, "-id=a -nodes=web-1,web-2 x")
+		p.checkView(t, "-status=a", outcome{status: 3, stdout: "……hint: … the call with -exclude=wbe-2\n"})
+
+		p.mustEndWith(t, statusOK, "-id=a -nodes=web-1,web-2 -exclude=wbe-2 x")
+		p.checkView(t, "-status=a", outcome{stdout: "……ok:          web-[1-2]\n"})
+		p.checkExecutions(t, "web-2", 1)
+
+		time.Sleep(25 * time.Hour)
+		p.checkView(t, "-status=expires", outcome{status: 3, stdout: "……down:        wbe-2\n"})
+	})
+}
+
+func TestConfirmIsASafeguard(t *testing.T) {
+	const refusal = `consulexec: run "a" was called with -confirm, which this call leaves out: …` + "\n"
+	approve := func(context.Context, []string, *consulexec.Result) error { return nil }
+
+	withFleet(t, func(t *testing.T, p program) {
+		fixture.RunWithID(t, p.cluster, "a", consulexec.WithNodes("web-1"), consulexec.WithGate(approve))
+
+		p.checkView(t, "-status=a", outcome{stdout: "……options:     -nodes=web-1 -confirm\n……"})
+		p.check(t,
+			call{flags: "-id=a -nodes=web-2", status: 1, stderr: refusal},
+			call{flags: "-id=a -nodes=web-2 -dry-run", status: 1, stdout: "command: x\n", stderr: refusal},
+			call{flags: "-id=a -nodes=web-2 -dry-run -confirm", stdout: "……batch 1 (1): web-2\n…\n"},
+			call{flags: "-id=a -nodes=web-2 -dry-run -confirm -format=raw", stdout: "……: web-2\n…\n"},
+		)
+	})
+}
