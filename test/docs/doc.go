@@ -1,5 +1,6 @@
 // Package docs holds the tests of the documentation. They check the links of all Markdown
-// files, and run the code of the README and the guides on exectest.
+// files, and run the code of the README and the guides on exectest, or on real agents if it needs
+// Consul's own commands or ACLs.
 //
 // Each block of Go in a Markdown file is either a complete program, or an excerpt of a Go
 // file of this repository. Most excerpts come from the test file here that is named after

@@ -322,8 +322,9 @@ func followDeploy(ctx context.Context, client *api.Client, w io.Writer) error {
 }
 
 func TestIdempotentRunFollowerSeesTheFailingCheckAndTheHalt(t *testing.T) {
-	testutil.Bubble(t, rollingDeployNodes(restarts, restarts), func(t *testing.T, srv *exectest.Server) {
-		srv.SetHealth("web-01", "web", api.HealthCritical)
+	canary := &release{health: api.HealthCritical}
+	testutil.Bubble(t, rollingDeployNodes(canary.run, restarts), func(t *testing.T, srv *exectest.Server) {
+		canary.srv.Store(srv)
 		deployed := make(chan error, 1)
 		go func() { deployed <- deployWeb(t.Context(), srv.Client(), "deploy-57", "deploy") }()
 

@@ -27,17 +27,7 @@ func TestQuickstartWorksOnDevelopmentAgent(t *testing.T) {
 	t.Parallel()
 	testenv.RequireProgram(t, "uptime")
 
-	consul, err := devcluster.Binary(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := installConsulExec(); err != nil {
-		t.Fatal(err)
-	}
-	err = os.Symlink(consul, filepath.Join(binDir, "consul"))
-	if err != nil && !errors.Is(err, os.ErrExist) { // it exists with -count=2
-		t.Fatal(err)
-	}
+	installPrograms(t)
 	address := startDevelopmentAgent(t, testutil.DocBlock(t, "README.md", "consul agent -dev"))
 
 	dryRun := testutil.DocBlock(t, "README.md", "-dry-run")
@@ -61,6 +51,11 @@ func TestQuickstartWorksOnDevelopmentAgent(t *testing.T) {
 			script:     strings.Replace(dryRun, "-dry-run", "", 1),
 			wantOutput: "web-1: deploying",
 		},
+		{
+			name:       "rollout that waits for health",
+			script:     strings.Replace(dryRun, "-dry-run", "-min-healthy-time=1ms -min-available=0", 1),
+			wantOutput: "web-1: deploying",
+		},
 	}
 	for _, step := range steps {
 		shell := exec.CommandContext(t.Context(), "sh", "-ec", step.script)
@@ -70,6 +65,23 @@ func TestQuickstartWorksOnDevelopmentAgent(t *testing.T) {
 			t.Fatalf("%s: got the error %v and the output %q, want success and %q in the output",
 				step.name, err, output, step.wantOutput)
 		}
+	}
+}
+
+// installPrograms puts consul and consul-exec into binDir.
+func installPrograms(t *testing.T) {
+	t.Helper()
+
+	consul, err := devcluster.Binary(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := installConsulExec(); err != nil {
+		t.Fatal(err)
+	}
+	err = os.Symlink(consul, filepath.Join(binDir, "consul"))
+	if err != nil && !errors.Is(err, os.ErrExist) { // another test may have been first
+		t.Fatal(err)
 	}
 }
 
