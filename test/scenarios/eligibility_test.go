@@ -1,0 +1,317 @@
+package scenarios
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec"
+)
+
+// This file tests nodes that are in maintenance or lack the service.
+
+func TestIneligibleNodeIsDown(t *testing.T) {
+	t.Parallel()
+	causes := []struct {
+		name     string
+		change   change
+		wantWord string
+	}{
+		{name: "maintenance of the node", change: nodeDrains, wantWord: "maintenance"},
+		{name: "maintenance of the service", change: webDrains, wantWord: "maintenance"},
+		{name: "broken and drained", change: inTurn(webBreaks, nodeDrains), wantWord: "maintenance"},
+		{name: "no service", change: webDeregisters, wantWord: "service"},
+	}
+	named := consulexec.WithNodes("n01", "n02", "n03")
+
+	for _, cause := range causes {
+		ofSecond := changes{"n02": cause.change}
+		calls := map[string]deployCall{
+			"at the start": {given: ofSecond, options: webInBatches("1", named)},
+			"at its turn":  {later: timeline{afterCanary: ofSecond}, options: webInBatches("1")},
+		}
+
+		for when, call := range calls {
+			call.wantBatches = "n01 | n03"
+			name := cause.name + " " + when
+
+			leftOut := call
+			leftOut.options = append(options{consulexec.WithoutDown()}, call.options...)
+			leftOut.wantStates = "n01: exit 0, n03: exit 0"
+			leftOut.wantStatus = "succeeded; " + leftOut.wantStates
+			t.Run(name+", left out", func(t *testing.T) {
+				t.Parallel()
+				withWeb(t, 3, func(_ *testing.T, c *webCluster) { c.deploy(leftOut) })
+			})
+
+			call.wantErr = "n02"
+			call.wantStates = "n01: exit 0, n02: down, n03: exit 0"
+			t.Run(name, func(t *testing.T) {
+				t.Parallel()
+				withWeb(t, 3, func(t *testing.T, c *webCluster) {
+					result := c.deploy(call)
+					checkFlag(t, "Retryable", result.Retryable, true)
+					checkIneligible(t, result.Nodes[1], cause.wantWord)
+					checkIneligible(t, c.mustStatus().Nodes[1], cause.wantWord)
+
+					repairNode(c.cluster, "n02")
+					c.deploy(deployCall{options: call.options, wantBatches: "n02"})
+				})
+			})
+		}
+	}
+}
+
+func TestMaxNodesPassesOverNodesInMaintenance(t *testing.T) {
+	t.Parallel()
+	withCluster(t, webFleet(3), func(t *testing.T, c *cluster) {
+		changes{"n01": nodeDrains, "n02": webDrains}.apply(c)
+		opts := options{consulexec.WithService("web"), consulexec.WithMaxNodes(2)}
+
+		plan, err := c.plan(opts...)
+		must(t, err)
+		checkText(t, "the plan", describePlan(plan), "[[n03]] started [] down n01 down n02")
+
+		result, _ := c.run(opts...)
+		checkStates(t, result, "n01: down, n02: down, n03: exit 0")
+		checkIneligible(t, result.Nodes[0], "maintenance")
+	})
+}
+
+func checkIneligible(t *testing.T, n consulexec.NodeResult, wantWord string) {
+	t.Helper()
+	for how, decoded := range encodings(t, n) {
+		checkErrorText(t, decoded.Err, wantWord)
+		checkFlag(t, "ErrIneligible "+how, errors.Is(decoded.Err, consulexec.ErrIneligible), true)
+	}
+}
+
+func TestWhichRunsPassOverIneligibleNodes(t *testing.T) {
+	t.Parallel()
+	web := consulexec.WithService("web")
+
+	runDeployments(t, []deployment{
+		{
+			name: "maintenance, in a rollout without a service", size: 2, options: checked(onFleet),
+			calls: []deployCall{{
+				given:       changes{"n01": nodeDrains, "n02": webDrains},
+				wantBatches: "n02",
+				wantErr:     "maintenance",
+			}},
+		},
+		{
+			name: "maintenance of another service", size: 2, options: webInBatches("1"),
+			calls: []deployCall{{
+				given:       changes{"n01": inTurn(providesBoth, becomes("cache", api.HealthMaint))},
+				wantBatches: "n01 | n02",
+			}},
+		},
+		{
+			name: "maintenance, without a wait for health", size: 2, options: options{web, batchesOfOne},
+			calls: []deployCall{{
+				given:       changes{"n01": nodeDrains, "n02": webDrains},
+				wantBatches: "n01 | n02",
+			}},
+		},
+		{
+			name: "a named node without the service, in any run", size: 2,
+			options: options{web, batchesOfOne, consulexec.WithNodes("n01", "n02")},
+			calls: []deployCall{{
+				given:       changes{"n01": webDeregisters},
+				wantBatches: "n02",
+				wantStates:  "n01: down, n02: exit 0",
+				wantErr:     "service",
+			}},
+		},
+		{
+			name: "a named node without a matching instance", size: 2,
+			options: options{instancesLike("^web$"), batchesOfOne, consulexec.WithNodes("n01", "n02")},
+			calls: []deployCall{{
+				given:       changes{"n01": registers("other")},
+				wantBatches: "n02",
+				wantStates:  "n01: down, n02: exit 0",
+				wantErr:     "service",
+			}},
+		},
+		{
+			name: "maintenance that ends before the turn", size: 3, options: webInBatches("1"),
+			calls: []deployCall{{
+				later:       timeline{afterCanary: {"n03": webDrains}, 15 * time.Second: {"n03": webPasses}},
+				wantBatches: "n01 | n02 | n03",
+			}},
+		},
+		{
+			name: "a pending node of a caller that has died", size: 3,
+			options: options{web, batchesOfOne, onFleet},
+			calls: []deployCall{{
+				before: func(c *cluster) {
+					c.crashAt(consulexec.EventAck, "n01", web, batchesOfOne)
+					webDeregisters(c, "n02")
+				},
+				wantBatches: "n03",
+				wantStates:  "n01: exit 0, n02: down, n03: exit 0",
+				wantErr:     "service",
+			}},
+		},
+		{
+			name: "a node that a halt has skipped", size: 3, options: webInBatches("1"),
+			calls: []deployCall{
+				breakingCanary(webBreaks),
+				{
+					given:       changes{"n01": webPasses, "n02": webDeregisters},
+					wantBatches: "n03",
+					wantStates:  "n01: exit 0, n02: down, n03: exit 0",
+					wantErr:     "service",
+				},
+			},
+		},
+		{
+			name: "Consul reaps a service that was critical at the start", size: 3,
+			options: webInBatches("1"),
+			calls: []deployCall{{
+				given:       changes{"n02 n03": webBreaks},
+				later:       timeline{afterCanary: {"n03": webDeregisters}},
+				wantBatches: "n02 | n03 | n01",
+			}},
+		},
+		{
+			name: "a service that became critical after the start", size: 3, options: webInBatches("1"),
+			calls: []deployCall{{
+				later: timeline{
+					afterCanary:     {"n03": webBreaks},
+					7 * time.Second: {"n03": webDeregisters},
+				},
+				wantBatches: "n01 | n02",
+				wantStates:  "n01: exit 0, n02: exit 0, n03: down",
+				wantErr:     "service",
+			}},
+		},
+		{
+			name: "a service that had a passing instance at the start", size: 3, options: webInBatches("1"),
+			calls: []deployCall{{
+				given:       changes{"n03": halfBroken},
+				later:       timeline{afterCanary: {"n03": webDeregisters}},
+				wantBatches: "n01 | n02",
+				wantErr:     "service",
+			}},
+		},
+	})
+}
+
+func TestGateMayDrainTheNodesThatItApproves(t *testing.T) {
+	t.Parallel()
+	runDeployments(t, []deployment{
+		{
+			name: "each batch is approved once", size: 2, options: webInBatches("1"),
+			calls: []deployCall{{
+				atGate:      []changes{{"n01": webDrains}, {"n02": nodeDrains}},
+				wantBatches: "n01 | n02",
+				wantSteps:   "gate n01; batch n01; stay n01; gate n02; batch n02; stay n01 n02",
+			}},
+		},
+		{
+			name: "a drained node is still a canary", size: 3, options: webInBatches("1,100%"),
+			calls: []deployCall{{
+				atGate:      []changes{{"n01": webDrains}, {"n02 n03": webDrains}},
+				wantBatches: "n01 | n02 n03",
+			}},
+		},
+		{
+			name: "a drained node must keep its instances", size: 2, options: webInBatches("1"),
+			calls: []deployCall{{
+				given:       changes{"n01": registers("a", "b")},
+				atGate:      []changes{{"n01": webDrains}},
+				release:     changes{"n01": registers("a")},
+				wantBatches: "n01",
+				wantStates:  "n01: unhealthy, n02: skipped",
+				wantErrIs:   haltedByFailures,
+			}},
+		},
+		{
+			name: "a node that stays drained is unhealthy", size: 2, options: webInBatches("1"),
+			calls: []deployCall{{
+				atGate:      []changes{{"n01": webDrains}},
+				release:     changes{"n01": nothingChanges},
+				wantBatches: "n01",
+				wantStates:  "n01: unhealthy, n02: skipped",
+				wantErrIs:   haltedByFailures,
+			}},
+		},
+		{
+			name: "another node breaks meanwhile", size: 3, options: webInBatches("1"),
+			calls: []deployCall{{
+				atGate:      []changes{{"n01": webDrains, "n03": webBreaks}},
+				wantBatches: "n01 | n03 | n02",
+			}},
+		},
+		{
+			name: "the wait and the gate are repeated", size: 3, options: webInBatches("1"),
+			calls: []deployCall{{
+				later:       timeline{15 * time.Second: {"n01": webPasses}},
+				atGate:      []changes{nil, {"n01": webBreaks, "n02": webDrains}},
+				wantBatches: "n01 | n02 | n03",
+			}},
+		},
+		{
+			name: "a node that was not approved is down", size: 3, options: webInBatches("1"),
+			calls: []deployCall{{
+				atGate:      []changes{{"n01 n02": webDrains}},
+				wantBatches: "n01 | n03",
+				wantErr:     "maintenance",
+			}},
+		},
+		{
+			name: "an approved node still needs the service", size: 3, options: webInBatches("1"),
+			calls: []deployCall{{
+				atGate:      []changes{{"n01": webDeregisters}},
+				wantBatches: "n02 | n03",
+				wantErr:     "service",
+			}},
+		},
+	})
+}
+
+// A node restarts before its turn. Consul lists its agent again before its service.
+func TestPendingNodeWithoutTheServiceStaysDown(t *testing.T) {
+	t.Parallel()
+	const (
+		withDown    = "n01: exit 0, n02: down, n03: exit 0"
+		withoutDown = "succeeded; n01: exit 0, n03: exit 0"
+	)
+	selections := map[string]options{
+		"a service":         {consulexec.WithService("web"), batchesOfOne},
+		"an instance":       {instancesLike("^web$"), batchesOfOne},
+		"a wait for health": webInBatches("1"),
+	}
+	stillDown := deployCall{wantStates: withDown, wantErr: "service", wantStatus: "incomplete; " + withDown}
+
+	for name, opts := range selections {
+		restarted := stillDown
+		restarted.before = func(c *cluster) {
+			leave := consulexec.OnExit(func(string, int) { c.Leave("n02") })
+			result, _ := c.run(append(options{withID, leave}, opts...)...)
+			checkStates(c.t, result, withDown)
+
+			webDeregisters(c, "n02")
+			c.StartAgent("n02")
+		}
+
+		endings := map[string]deployCall{
+			"the service returns": {given: changes{"n02": webRegisters}, wantBatches: "n02"},
+			"WithoutDown": {
+				options: append(options{consulexec.WithoutDown()}, opts...), wantStatus: withoutDown,
+			},
+			"WithoutNodes": {
+				options: append(options{consulexec.WithoutNodes("n02")}, opts...), wantStatus: withoutDown,
+			},
+		}
+		for until, last := range endings {
+			runDeployments(t, []deployment{{
+				name: name + ", until " + until, size: 3, options: opts,
+				calls: []deployCall{restarted, stillDown, last},
+			}})
+		}
+	}
+}

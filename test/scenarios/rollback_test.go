@@ -1,0 +1,562 @@
+package scenarios
+
+import (
+	"errors"
+	"maps"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec"
+)
+
+// This file tests WithRollbackOf and WithRetryOf. The old run has runID.
+
+var (
+	withUndoID    = consulexec.WithID("undo", time.Hour)
+	withRetryID   = consulexec.WithID("retry", time.Hour)
+	rollbackOfRun = consulexec.WithRollbackOf(runID)
+	retryOfRun    = consulexec.WithRetryOf(runID)
+)
+
+// rollingBack returns the options of a rollback of web, one node at a time.
+func rollingBack(more ...consulexec.Option) options {
+	return append(webInBatches("1", withUndoID, rollbackOfRun), more...)
+}
+
+// retrying is rollingBack for a retry.
+func retrying(more ...consulexec.Option) options {
+	return append(webInBatches("1", withRetryID, retryOfRun), more...)
+}
+
+// stopRelease stops the old run.
+func stopRelease(c *cluster) {
+	_, err := c.stop()
+	checkNoError(c.t, err)
+}
+
+// breakingCanary returns a call that halts after n01.
+func breakingCanary(how change) deployCall {
+	return deployCall{
+		options:     webInBatches("1"),
+		release:     changes{"n01": how},
+		wantBatches: "n01",
+		wantErrIs:   haltedByFailures,
+	}
+}
+
+func TestRollbackReachesTheNodesOfTheRelease(t *testing.T) {
+	t.Parallel()
+	runDeployments(t, []deployment{
+		{
+			name: "a node that has lost the service goes first", size: 4,
+			calls: []deployCall{
+				{
+					options:     webInBatches("1,2"),
+					release:     changes{"n03": webDeregisters},
+					wantBatches: "n01 | n02 n03",
+					wantErrIs:   haltedByFailures,
+				},
+				{
+					before:      stopRelease,
+					options:     rollingBack(),
+					wantBatches: "n03 | n01 | n02",
+					wantStatus:  "stopped; n01: exit 0, n02: exit 0, n03: unhealthy, n04: skipped",
+				},
+				{
+					options:    rollingBack(),
+					wantStates: "n01: exit 0, n02: exit 0, n03: exit 0",
+				},
+			},
+		},
+		{
+			name: "out of service, then failed and unverified, then the rest", size: 5,
+			calls: []deployCall{
+				{
+					options:     webInBatches("2"),
+					failsOn:     "n03",
+					wantBatches: "n01 n02 | n03 n04",
+					wantErrIs:   haltedByFailures,
+				},
+				{
+					given:       changes{"n02": webBreaks},
+					before:      stopRelease,
+					options:     rollingBack(),
+					wantBatches: "n02 | n03 | n04 | n01",
+				},
+			},
+		},
+		{
+			name: "a run that has succeeded, within the floor", size: 3,
+			calls: []deployCall{
+				{options: webInBatches("2"), wantBatches: "n01 n02 | n03"},
+				{
+					before:      stopRelease,
+					options:     rollingBack(consulexec.WithBatches("100%")),
+					wantBatches: "n01 n02 | n03",
+				},
+			},
+		},
+		{
+			name: "no node has the service any more", size: 2,
+			calls: []deployCall{
+				{
+					options:     webInBatches("2", floorOf("0")),
+					release:     changes{"n01 n02": webDeregisters},
+					wantBatches: "n01 n02",
+					wantErr:     "unhealthy",
+				},
+				{before: stopRelease, options: rollingBack(), wantBatches: "n01 | n02"},
+			},
+		},
+		{
+			name: "without a wait for health", size: 2,
+			calls: []deployCall{
+				breakingCanary(webDeregisters),
+				{
+					before: stopRelease,
+					options: options{
+						withUndoID, rollbackOfRun, consulexec.WithService("web"), batchesOfOne,
+					},
+					wantBatches: "n01",
+				},
+			},
+		},
+		{
+			name: "the agent would fail a filter for the instance", size: 2,
+			calls: []deployCall{
+				breakingCanary(webDeregisters),
+				{
+					before:      stopRelease,
+					options:     rollingBack(instancesLike("^web$")),
+					wantBatches: "n01",
+				},
+			},
+		},
+		{
+			name: "the instances that count still judge", size: 2,
+			calls: []deployCall{
+				breakingCanary(webDeregisters),
+				{
+					before:      stopRelease,
+					options:     rollingBack(instancesLike("^web$")),
+					release:     changes{"n01": registers("other")},
+					wantBatches: "n01",
+					wantErr:     "n01: unhealthy",
+				},
+			},
+		},
+		{
+			name: "a rollback removes an instance that does not count", size: 2,
+			calls: []deployCall{
+				{
+					options:     webInBatches("1"),
+					release:     changes{"n01 n02": registers("web", "new")},
+					wantBatches: "n01 | n02",
+				},
+				{
+					before:      stopRelease,
+					options:     rollingBack(instancesLike("^web$")),
+					release:     changes{"n01 n02": webRegisters},
+					wantBatches: "n01 | n02",
+				},
+			},
+		},
+		{
+			name: "the old run was not for this service", size: 3,
+			calls: []deployCall{
+				{
+					options:     options{batchesOfOne, consulexec.WithNodes("n01", "n02")},
+					wantBatches: "n01 | n02",
+				},
+				{
+					given:       changes{"n01": webDeregisters},
+					before:      stopRelease,
+					options:     rollingBack(),
+					wantBatches: "n02",
+					wantStates:  "n01: down, n02: exit 0",
+					wantErr:     "service",
+				},
+			},
+		},
+		{
+			name: "a script has left its node drained", size: 3,
+			calls: []deployCall{
+				{
+					options:     webInBatches("1"),
+					release:     changes{"n02": webDrains},
+					failsOn:     "n02",
+					wantBatches: "n01 | n02",
+					wantErrIs:   haltedByFailures,
+				},
+				{
+					before:      stopRelease,
+					options:     rollingBack(),
+					wantBatches: "n01",
+					wantStates:  "n01: exit 0, n02: down",
+					wantErr:     "maintenance",
+				},
+				{options: rollingBack(consulexec.WithoutDown()), wantStates: "n01: exit 0"},
+				{
+					given:       changes{"n02": webPasses},
+					options:     rollingBack(),
+					wantBatches: "n02",
+				},
+			},
+		},
+		{
+			name: "a node has left", size: 3,
+			calls: []deployCall{
+				{options: webInBatches("2"), wantBatches: "n01 n02 | n03"},
+				{
+					given:       changes{"n02": nodeLeaves},
+					before:      stopRelease,
+					options:     rollingBack(),
+					wantBatches: "n01 | n03",
+					wantStates:  "n01: exit 0, n02: down, n03: exit 0",
+					wantErr:     "n02",
+				},
+			},
+		},
+		{
+			name: "other options narrow it", size: 3,
+			calls: []deployCall{
+				{options: webInBatches("2"), wantBatches: "n01 n02 | n03"},
+				{
+					before: stopRelease,
+					options: rollingBack(
+						consulexec.WithNodeRegexp("n0[12]"), consulexec.WithoutNodes("n01"),
+					),
+					wantBatches: "n02",
+				},
+			},
+		},
+		{
+			name: "the ack was never recorded", size: 2,
+			calls: []deployCall{{
+				before: func(c *cluster) {
+					c.crashBeforeAckIsRecorded("n01", checkedWeb())
+					webDeregisters(c, "n01")
+					stopRelease(c)
+				},
+				options:     rollingBack(),
+				wantBatches: "n01",
+			}},
+		},
+		{
+			name: "the TTL has passed, but the record is not swept", size: 2,
+			calls: []deployCall{
+				breakingCanary(webBreaks),
+				{
+					before: func(c *cluster) {
+						outliveTTL()
+						stopRelease(c)
+					},
+					options:     rollingBack(),
+					wantBatches: "n01",
+				},
+			},
+		},
+		{
+			name: "a fix for all nodes", size: 3,
+			calls: []deployCall{
+				breakingCanary(webDeregisters),
+				{before: stopRelease, options: rollingBack(), wantBatches: "n01"},
+				{options: webInBatches("1", withUndoID), wantBatches: "n02 | n03"},
+			},
+		},
+		{
+			name: "a run and its retry are undone with one ID", size: 4,
+			calls: []deployCall{
+				{
+					options:     webInBatches("1"),
+					failsOn:     "n02",
+					wantBatches: "n01 | n02",
+					wantErrIs:   haltedByFailures,
+				},
+				{
+					before:      stopRelease,
+					options:     retrying(),
+					failsOn:     "n03",
+					wantBatches: "n02 | n03",
+					wantErrIs:   haltedByFailures,
+				},
+				{options: rollingBack(), wantBatches: "n02 | n01"},
+				{
+					before: func(c *cluster) {
+						_, err := consulexec.Stop(c.t.Context(), "retry", withRunToken(c.client())...)
+						checkNoError(c.t, err)
+					},
+					options:     webInBatches("1", withUndoID, consulexec.WithRollbackOf("retry")),
+					wantBatches: "n03",
+				},
+			},
+		},
+		{
+			name: "the run was stopped at its first gate", size: 2,
+			calls: []deployCall{{
+				before: func(c *cluster) {
+					c.rollOut(checkedWeb(gateThat(func([]string) { c.stop() }))...)
+				},
+				options:   rollingBack(),
+				wantErrIs: []error{consulexec.ErrNoTargets},
+			}},
+		},
+	})
+}
+
+func TestRetryReachesTheNodesThatHaveNotSucceeded(t *testing.T) {
+	t.Parallel()
+	runDeployments(t, []deployment{
+		{
+			name: "failed and unverified nodes go before those that never started", size: 5,
+			calls: []deployCall{
+				{
+					given:       changes{"n01": agentDies},
+					options:     webInBatches("1,2"),
+					failsOn:     "n03",
+					wantBatches: "n02 | n03 n04",
+					wantStates:  "n01: down, n02: exit 0, n03: exit 1, n04: unverified, n05: skipped",
+					wantErrIs:   haltedByFailures,
+				},
+				{
+					given:       changes{"n01": agentStarts},
+					before:      stopRelease,
+					options:     retrying(),
+					wantBatches: "n03 | n04 | n01 | n05",
+				},
+				{options: retrying()},
+			},
+		},
+		{
+			name: "a node that is out of service goes before them", size: 3,
+			calls: []deployCall{
+				{
+					options:     webInBatches("1"),
+					failsOn:     "n01",
+					wantBatches: "n01",
+					wantErrIs:   haltedByFailures,
+				},
+				{
+					given:       changes{"n03": webBreaks},
+					before:      stopRelease,
+					options:     retrying(),
+					wantBatches: "n03 | n01 | n02",
+				},
+			},
+		},
+		{
+			name: "a lost node", size: 2,
+			calls: []deployCall{
+				{
+					options:     webInBatches("1"),
+					release:     changes{"n02": (*cluster).Reboot},
+					wantBatches: "n01 | n02",
+					wantErr:     "lost",
+				},
+				{before: stopRelease, options: retrying(), wantBatches: "n02"},
+			},
+		},
+		{
+			name: "only a node that has started needs no service", size: 3,
+			calls: []deployCall{
+				breakingCanary(webDeregisters),
+				{
+					given:       changes{"n02": webDeregisters},
+					before:      stopRelease,
+					options:     retrying(),
+					wantBatches: "n01 | n03",
+					wantStates:  "n01: exit 0, n02: down, n03: exit 0",
+					wantErr:     "service",
+				},
+			},
+		},
+		{
+			name: "all nodes of the run have succeeded", size: 2,
+			calls: []deployCall{
+				{options: webInBatches("1", consulexec.WithNodes("n01")), wantBatches: "n01"},
+				{
+					before:    stopRelease,
+					options:   retrying(),
+					wantErrIs: []error{consulexec.ErrNoTargets},
+				},
+			},
+		},
+	})
+}
+
+func TestNewRefusesAnAmbiguousRollbackOrFloor(t *testing.T) {
+	t.Parallel()
+	web := consulexec.WithService("web")
+	tests := map[string]options{
+		"a floor without a service": checked(floorOf("1")),
+		"a floor without a wait":    {web, batchesOfOne, floorOf("1")},
+		"a floor of all nodes":      checkedWeb(floorOf("100%")),
+		"a rollback and a retry":    rollingBack(retryOfRun),
+	}
+	for name, old := range map[string]consulexec.Option{"a rollback": rollbackOfRun, "a retry": retryOfRun} {
+		maps.Copy(tests, map[string]options{
+			name + " without an ID":               {old},
+			name + " with the old ID":             {old, withID},
+			name + " twice":                       {old, old, withUndoID},
+			name + " with names":                  {old, withUndoID, consulexec.WithNodes("n01")},
+			name + " with instances, but no wait": {old, withUndoID, web, instancesLike("a")},
+			name + " with a tag": checkedWeb(
+				old, withUndoID, instancesLike("a"), consulexec.WithTagRegexp("v1"),
+			),
+		})
+	}
+
+	for name, opts := range tests {
+		if _, err := consulexec.New("x", opts...); !errors.As(err, new(*consulexec.OptionError)) {
+			t.Errorf("%s: New has returned %v, want an OptionError", name, err)
+		}
+	}
+}
+
+// lockRecord has a session hold the lock of runID, as a call does that has not noticed Stop.
+func (c *cluster) lockRecord() {
+	time.Sleep(time.Minute) // the lock delay of earlier sessions
+	client := c.Client()
+	session, _, err := client.Session().Create(nil, nil)
+	must(c.t, err)
+
+	isLocked, _, err := client.KV().Acquire(&api.KVPair{Key: recordFolder() + "lock", Session: session}, nil)
+	must(c.t, err)
+	checkFlag(c.t, "whether the record is locked", isLocked, true)
+}
+
+func TestOldRunMustBeStoppedAndReadable(t *testing.T) {
+	t.Parallel()
+	type steps = []func(*cluster)
+	succeed := func(c *cluster) { c.rollOutOn(consulexec.WithNodes("n01")) }
+	halt := func(c *cluster) { c.rollOut(batchesOfOne) }
+	forge := func(key string) func(*cluster) {
+		return func(c *cluster) {
+			checkFlag(c.t, "whether the record has "+key, c.recordValue(key) != "", true)
+			c.Put(recordFolder()+key, []byte("forged"))
+		}
+	}
+
+	tests := []struct {
+		name      string
+		steps     steps
+		wantErr   string
+		wantErrIs error
+		wantTook  time.Duration
+	}{
+		{name: "unknown", wantErr: "no call has used"},
+		{name: "only stopped", steps: steps{func(c *cluster) { c.stop() }}, wantErr: "no call has used"},
+		{name: "halted", steps: steps{halt}, wantErr: "not stopped"},
+		{name: "succeeded", steps: steps{succeed}, wantErr: "not stopped"},
+		{name: "interrupted", steps: steps{crashingAfterAck("n01")}, wantErr: "not stopped"},
+		{name: "swept", steps: steps{halt, stopRelease, (*cluster).outliveNodes}, wantErr: "expired"},
+		{
+			name: "locked", steps: steps{halt, stopRelease, (*cluster).lockRecord},
+			wantErr: "locked", wantTook: 30 * time.Second,
+		},
+		{
+			name: "a forged node", steps: steps{halt, stopRelease, forge(recordKeyOf("n01"))},
+			wantErr: "record", wantErrIs: consulexec.ErrInvalidRecord,
+		},
+		{
+			name: "forged names", steps: steps{halt, stopRelease, forge("targets/0")},
+			wantErr: "record", wantErrIs: consulexec.ErrInvalidRecord,
+		},
+	}
+
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			withCluster(t, fleet(succeeds, fails, succeeds), func(t *testing.T, c *cluster) {
+				for _, step := range test.steps {
+					step(c)
+				}
+				for _, result := range c.checkOldRunIsRefused(test.wantErr) {
+					checkErrorIs(t, result.Err(), test.wantErrIs)
+					checkTookAbout(t, result, test.wantTook)
+				}
+			})
+		})
+	}
+}
+
+// checkOldRunIsRefused checks that a rollback, a retry and their plans fail with an OptionError, and leave no
+// trace. It returns the two results.
+func (c *cluster) checkOldRunIsRefused(wantText string) []*consulexec.Result {
+	c.t.Helper()
+	events := c.countEvents()
+	keys := c.Keys("")
+
+	var results []*consulexec.Result
+	selections := map[string]consulexec.Option{"WithRollbackOf": rollbackOfRun, "WithRetryOf": retryOfRun}
+	for name, selection := range selections {
+		_, planErr := c.plan(withUndoID, selection)
+		result, _ := c.runUnchecked(withUndoID, selection)
+		results = append(results, result)
+
+		for how, err := range map[string]error{"of Plan": planErr, "of the run": result.Err()} {
+			var refusal *consulexec.OptionError
+			if !errors.As(err, &refusal) || refusal.Option != name {
+				c.t.Errorf("the error %s is %v, want an OptionError of %s", how, err, name)
+			}
+			checkErrorText(c.t, err, wantText)
+		}
+	}
+
+	if c.countEvents() != events || !slices.Equal(c.Keys(""), keys) {
+		c.t.Error("the calls have fired events or left keys, want neither")
+	}
+	return results
+}
+
+func TestReleaseDoesNotContinueAfterTheRollbackHasHealedItsCanary(t *testing.T) {
+	t.Parallel()
+	withWeb(t, 2, func(t *testing.T, c *webCluster) {
+		bad := breakingCanary(webBreaks)
+		c.deploy(bad)
+		c.deploy(deployCall{before: stopRelease, options: rollingBack(), wantBatches: "n01"})
+
+		_, err := c.runUnchecked(append(bad.options, withID)...)
+		checkErrorIs(t, err, consulexec.ErrStopped)
+		c.checkTimesRun(0, "n02")
+	})
+}
+
+func TestRollbackWaitsForTheLockOfTheOldRun(t *testing.T) {
+	t.Parallel()
+	withWeb(t, 2, func(t *testing.T, c *webCluster) {
+		c.deploy(breakingCanary(webBreaks))
+		stopRelease(c.cluster)
+		c.lockRecord()
+		c.prepare(deployCall{})
+		const lockedFor = 25 * time.Second
+		time.AfterFunc(lockedFor, c.destroySessions)
+
+		result, _ := c.runUnchecked(rollingBack()...)
+		checkStates(t, result, "n01: exit 0")
+		checkTookAbout(t, result, lockedFor+minHealthyTime)
+	})
+}
+
+func TestRollbackDoesNotOverlapTheOldCommand(t *testing.T) {
+	t.Parallel()
+	withCluster(t, fleet(succeeds, sleeps(10*time.Minute)), func(t *testing.T, c *cluster) {
+		c.crashAt(consulexec.EventAck, "n02", batchesOfOne)
+		c.KillAgent("n02")
+		c.stop()
+		c.StartAgent("n02")
+		checkFlag(t, "whether the command is running", c.isRunning("n02"), true)
+		c.checkOldRunIsRefused("running on n02")
+
+		result, _ := c.runUnchecked(withUndoID, rollbackOfRun, consulexec.WithoutNodes("n02"))
+		checkStates(t, result, "n01: exit 0")
+
+		stopRelease(c)
+		result, _ = c.runUnchecked(withUndoID, rollbackOfRun)
+		checkStates(t, result, "n01: exit 0, n02: exit 0")
+		c.checkStartedOn("n01 n01 n02 n02")
+	})
+}

@@ -1,0 +1,155 @@
+package scenarios
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec"
+)
+
+// This file tests the safeguards that keep a later call from spreading a bad release.
+
+func TestLaterCallCannotLeaveOutWhatProtectsTheService(t *testing.T) {
+	t.Parallel()
+	byName := consulexec.WithNodes("n01", "n02", "n03")
+	tests := []struct {
+		missing       consulexec.Safeguard
+		wantJSON      string
+		first, second options
+	}{
+		{
+			missing: consulexec.SafeguardMinAvailable, wantJSON: `"min_available"`,
+			first: checkedWeb(floorOf("2")), second: checkedWeb(tolerant),
+		},
+		{
+			missing: consulexec.SafeguardService, wantJSON: `"service"`,
+			first: checkedWeb(), second: checked(byName, consulexec.WithoutNodes("n01")),
+		},
+		{
+			missing: consulexec.SafeguardGate, wantJSON: `"gate"`,
+			first: checkedWeb(onlyCanary), second: checkedWeb(tolerant),
+		},
+	}
+
+	for _, test := range tests {
+		t.Run(string(test.missing), func(t *testing.T) {
+			t.Parallel()
+			withWeb(t, 3, func(t *testing.T, c *webCluster) {
+				first := breakingCanary(webBreaks)
+				first.options = test.first
+				c.deploy(first)
+
+				result := c.deploy(deployCall{options: test.second, wantErrIs: conflictOfIDs})
+				checkOnlyMissing(t, result, test.missing)
+				checkJSONHas(t, test.missing, test.wantJSON)
+				checkStatusSurvivesEncoding(t, c.mustStatus())
+			})
+		})
+	}
+}
+
+var conflictOfIDs = []error{consulexec.ErrIDConflict}
+
+func checkOnlyMissing(t *testing.T, result *consulexec.Result, want consulexec.Safeguard) {
+	t.Helper()
+	var refusal *consulexec.SafeguardError
+	if !errors.As(result.Err(), &refusal) || !slices.Equal(refusal.Missing, []consulexec.Safeguard{want}) {
+		t.Errorf("got the error %v, want a SafeguardError for %s alone", result.Err(), want)
+	}
+}
+
+func TestWhatCountsAsASafeguardOfARollout(t *testing.T) {
+	t.Parallel()
+	runDeployments(t, []deployment{
+		{
+			name: "a service without a wait is only a selection", size: 2,
+			calls: []deployCall{
+				{
+					options: options{
+						batchesOfOne, consulexec.WithService("web"), consulexec.WithNodes("n01"),
+					},
+					wantBatches: "n01",
+				},
+				{options: options{batchesOfOne, onFleet}, wantBatches: "n02"},
+			},
+		},
+		{
+			name: "a call without a gate that was accepted before", size: 3, options: webInBatches("1"),
+			calls: []deployCall{
+				breakingCanary(webBreaks),
+				{
+					given:       changes{"n01": webPasses},
+					options:     webInBatches("1", consulexec.WithNodes("n02"), gateThat(func([]string) {})),
+					wantBatches: "n02",
+				},
+				{options: webInBatches("2"), wantErrIs: conflictOfIDs},
+				{wantBatches: "n03"},
+			},
+		},
+		{
+			name: "a rollback is a selection", size: 2,
+			calls: []deployCall{
+				breakingCanary(webBreaks),
+				{
+					before:      stopRelease,
+					options:     options{withUndoID, batchesOfOne, rollbackOfRun},
+					wantBatches: "n01",
+				},
+				{options: options{withUndoID, batchesOfOne}, wantErrIs: conflictOfIDs},
+			},
+		},
+	})
+}
+
+func TestRefusalOfAnotherServiceDoesNotAdviseToExcludeTheCanary(t *testing.T) {
+	t.Parallel()
+	withWeb(t, 3, func(t *testing.T, c *webCluster) {
+		changes{"n01 n02 n03": providesBoth}.apply(c.cluster)
+		c.deploy(breakingCanary(webBreaks))
+
+		result := c.deploy(deployCall{
+			options:   checked(consulexec.WithService("cache")),
+			wantErrIs: conflictOfIDs,
+			wantErr:   `WithService("web")`,
+		})
+		if text := fmt.Sprint(result.Err()); strings.Contains(text, "WithoutNodes") {
+			t.Errorf("got the error %q, want no advice to exclude a node", text)
+		}
+	})
+}
+
+func TestOnlyACallWithAGateTakesOverFromOne(t *testing.T) {
+	t.Parallel()
+	const gateTakes = 20 * time.Second
+	tests := []struct {
+		name       string
+		after      time.Duration
+		wantStatus string
+	}{
+		{name: "at the first gate", after: time.Second, wantStatus: "waiting_for_approval"},
+		{name: "in a wait for health", after: gateTakes + time.Second, wantStatus: "waiting_for_health"},
+		{name: "at the second gate", after: 2 * gateTakes, wantStatus: "waiting_for_approval"},
+	}
+
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			withCluster(t, webFleet(2), func(t *testing.T, c *cluster) {
+				wait := c.inBackground(checkedWeb(gateThat(func([]string) { time.Sleep(gateTakes) }))...)
+				time.Sleep(test.after)
+				checkText(t, "the state", string(c.mustStatus().State), test.wantStatus)
+
+				checkOnlyMissing(t, c.rollOut(checkedWeb()...), consulexec.SafeguardGate)
+				c.checkTimesRun(0, "n02")
+
+				checkNoError(t, c.rollOut(checkedWeb(gateThat(func([]string) {}))...).Err())
+				wait()
+				c.checkStartedOn("n01 n02")
+			})
+		})
+	}
+}
