@@ -137,3 +137,19 @@ func TestRecordedRefusalIsReplayedWithoutAQuery(t *testing.T) {
 	wantEqual(t, "Truncated", n.Output.Truncated, false)
 	wantEqual(t, "failures", r.Limits().Failures, 1)
 }
+
+func TestKillThatReachesSurvivorsChangesTheRecord(t *testing.T) {
+	for _, haveSurvived := range []bool{true, false} {
+		recorded := Outcome{State: stateExited, ExitCode: 124, TimedOut: true, Reasons: Because(Survivors)}
+		r := newRun(t, Config{QueryFor: time.Minute}, "a")
+		r.restore(map[string]Outcome{"a": recorded})
+		r.StartKilling(r.now)
+		r.reconcile()
+		r.ack("a")
+		r.answer("a", "", runner.Trailer{TimedOut: true, Survivors: haveSurvived})
+
+		outcome, _ := r.wantPhase("a", Exited).Outcome()
+		wantEqual(t, "whether the outcome has survivors", outcome.Reasons.Has(Survivors), haveSurvived)
+		wantEqual(t, "whether it replaces the recorded one", outcome.Replaces(recorded), !haveSurvived)
+	}
+}

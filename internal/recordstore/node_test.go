@@ -3,6 +3,7 @@ package recordstore
 import (
 	"maps"
 	"slices"
+	"strconv"
 	"testing"
 
 	"github.com/consulexec/consulexec/internal/nodes"
@@ -103,4 +104,15 @@ func TestChecksAreBoundedWhenTheyAreSavedAndRead(t *testing.T) {
 	forged := Note{Unhealthy: map[string]nodes.Check{"db": long, "web": criticalCheck}}
 	checkEqual(t, "FailedCheck", forged.FailedCheck(), &cut)
 	checkEqual(t, "FailedCheck of a healthy node", Note{}.FailedCheck(), nil)
+}
+
+func TestForgedExpressionsAreBounded(t *testing.T) {
+	r := New(nil, Call{})
+	for _, text := range []string{"(", longText} {
+		checkEqual(t, "all instances count", r.instanceIDsOf(acceptedCall{InstanceIDs: text}) == nil, true)
+	}
+	for i := range 2 * maxExpressions {
+		r.instanceIDsOf(acceptedCall{InstanceIDs: strconv.Itoa(i)})
+	}
+	checkEqual(t, "the number of compiled expressions", len(r.expressions), maxExpressions)
 }

@@ -1,11 +1,12 @@
 // Package scenarios tests complete runs against the fake cluster of exectest.
 //
 // Nearly all tests run in a bubble of testing/synctest, where hours pass in no time
-// and time.Sleep is exact. Each file covers one subject. Six files hold the common helpers:
+// and time.Sleep is exact. Each file covers one subject. These files hold the common helpers:
 //
 //   - scenario_test.go: a scenario is one run, what happens to it, and what its caller
 //     must get. Start here: most new tests are one more row in a table of scenarios.
 //   - sequence_test.go: a sequence is several calls on one cluster, usually with one ID.
+//   - deployment_test.go: a deployment is a sequence whose command changes the health of a service.
 //   - cluster_test.go: withCluster, for tests that fit into neither kind of table.
 //   - fleet_test.go: a cluster of numbered nodes, for tests of rollouts.
 //   - faults_test.go: what can go wrong with requests, sessions and keys.

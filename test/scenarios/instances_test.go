@@ -283,3 +283,34 @@ func (c *cluster) crashBeforeAckIsRecorded(name string, opts options) {
 func recordKeyOf(name string) string {
 	return fmt.Sprintf("nodes/%x", name)
 }
+
+func TestLostInstanceIsNotForgotten(t *testing.T) {
+	t.Parallel()
+	losesOne := breakingCanary(registers("a"))
+	losesOne.given = changes{"n01": registers("a", "b")}
+
+	afterDraining := losesOne
+	afterDraining.atGate = []changes{{"n01": webBreaks}}
+
+	runDeployments(t, []deployment{
+		{name: "after a gate has failed the checks", size: 2, calls: []deployCall{afterDraining}},
+		{
+			name: "by a retry", size: 2,
+			calls: []deployCall{
+				losesOne,
+				{before: stopRelease, options: retrying(), wantBatches: "n01", wantErrIs: haltedByFailures},
+			},
+		},
+		{
+			name: "unless that names the instances that stay", size: 2,
+			calls: []deployCall{
+				losesOne,
+				{
+					before:      stopRelease,
+					options:     retrying(consulexec.WithServiceIDRegexp("^(a|web)$")),
+					wantBatches: "n01 | n02",
+				},
+			},
+		},
+	})
+}

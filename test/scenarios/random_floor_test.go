@@ -52,7 +52,7 @@ func TestRandomReleasesKeepTheFloorAndAreRolledBack(t *testing.T) {
 
 	t.Cleanup(func() {
 		t.Logf("of %d releases, so many had: %v", releases, seen)
-		if testing.Short() || releases < testenv.Seeds(numSeeds) {
+		if releases < numSeeds {
 			return // too few seeds have run
 		}
 		for _, s := range allSituations {

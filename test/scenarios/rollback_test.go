@@ -4,12 +4,15 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
 )
 
 // This file tests WithRollbackOf and WithRetryOf. The old run has runID.
@@ -558,5 +561,38 @@ func TestRollbackDoesNotOverlapTheOldCommand(t *testing.T) {
 		result, _ = c.runUnchecked(withUndoID, rollbackOfRun)
 		checkStates(t, result, "n01: exit 0, n02: exit 0")
 		c.checkStartedOn("n01 n01 n02 n02")
+	})
+}
+
+func TestRollbackWarnsOfInstancesThatDoNotCount(t *testing.T) {
+	t.Parallel()
+	withWeb(t, 2, func(t *testing.T, c *webCluster) {
+		c.deploy(deployCall{options: webInBatches("1"), wantBatches: "n01 | n02"})
+		stopRelease(c.cluster)
+
+		plan, err := c.plan(rollingBack(consulexec.WithServiceIDRegexp("wbe"))...)
+		if err != nil {
+			t.Fatalf("Plan: %v", err)
+		}
+		checkText(t, "the warnings", strings.Join(plan.Warnings, "\n"), "n01 serves web, but no instance "+
+			`there matches WithServiceIDRegexp("wbe"), so WithMinAvailable does not protect it`)
+	})
+}
+
+func TestRollbackIsRefusedWhileProcessesSurviveATimeout(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		srv := exectest.NewServer(exectest.Node("a", exectest.Run(exectest.NeverExit), exectest.Unkillable()))
+		defer srv.Close()
+		client := consulexec.WithClient(srv.Client())
+		timeout := consulexec.WithCommandTimeout(time.Second)
+
+		_, err := consulexec.Run(t.Context(), "x", client, timeout, withID)
+		checkErrorText(t, err, "could not be killed")
+		_, err = consulexec.Stop(t.Context(), runID, client)
+		checkErrorText(t, err, "could not be killed")
+
+		_, err = consulexec.Run(t.Context(), "undo", client, timeout, withUndoID, rollbackOfRun)
+		checkErrorText(t, err, "its command may still be running on a")
 	})
 }
