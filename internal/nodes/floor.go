@@ -58,6 +58,26 @@ func (s *Set) noteProviders() {
 	}
 }
 
+// restoreProviders adds the nodes whose service the command has removed before this call could see it.
+// Otherwise a percentage would shrink with each repetition of a bad release.
+func (s *Set) restoreProviders() {
+	if s.floor.size == 0 {
+		return
+	}
+	for _, n := range s.nodes {
+		key := checks.KeyOf(n.Name)
+		if n.recorded && s.isJudgedAsForFloor(n) && s.floor.providers[key] == "" {
+			s.floor.providers[key] = n.Name
+			s.floor.size = s.Config.MinAvailable.of(len(s.floor.providers))
+		}
+	}
+}
+
+// isJudgedAsForFloor reports whether waits judge the node by the same instances as the floor does.
+func (s *Set) isJudgedAsForFloor(n *Node) bool {
+	return n.judged && isSameRegexp(n.instanceIDs, s.Config.InstanceIDs)
+}
+
 // healthForFloor returns the health of any node by the instances that count in this call.
 func (s *Set) healthForFloor(name string) checks.Health {
 	return s.health.answer.Of(name, s.Config.InstanceIDs)
@@ -82,7 +102,7 @@ func (s *Set) providers(willSucceed func(*Node) bool) map[checks.Key]provider {
 		all[key] = provider{name: name, level: s.healthForFloor(name).Level}
 	}
 	for _, n := range s.nodes {
-		if n.judged && willSucceed(n) && isSameRegexp(n.instanceIDs, s.Config.InstanceIDs) {
+		if willSucceed(n) && s.isJudgedAsForFloor(n) {
 			all[checks.KeyOf(n.Name)] = provider{name: n.Name, level: checks.Healthy}
 		}
 	}
@@ -93,11 +113,6 @@ func (s *Set) providers(willSucceed func(*Node) bool) map[checks.Key]provider {
 			p.hasFailed = true
 			all[checks.KeyOf(name)] = p
 		}
-	}
-
-	// A release may have removed the service before this call could see it.
-	for _, n := range s.Unhealthy() {
-		all[checks.KeyOf(n.Name)] = provider{name: n.Name, hasFailed: true}
 	}
 	return all
 }

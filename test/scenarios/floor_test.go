@@ -645,3 +645,14 @@ func TestNodesThatAreOutOfServiceGoFirst(t *testing.T) {
 		},
 	})
 }
+
+func TestRepeatedBadReleaseDoesNotWearAPercentageDown(t *testing.T) {
+	t.Parallel()
+	bad := changes{"n01 n02 n03 n04": webDeregisters}
+	opts := webInBatches("1", floorOf("50%"), consulexec.WithMaxFailures(4))
+
+	withWeb(t, 4, func(_ *testing.T, c *webCluster) {
+		c.deploy(deployCall{options: opts, release: bad, wantBatches: "n01 | n02", wantErrIs: haltedAtFloor})
+		c.deploy(deployCall{options: opts, release: bad, wantErrIs: haltedAtFloor})
+	})
+}
