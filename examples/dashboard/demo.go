@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/consul/api"
@@ -25,14 +26,19 @@ const demoPause = 5 * time.Second
 // startDemoCluster starts a cluster with four earlier runs and one that waits for a critical node, and
 // keeps a rollout going on it. The page shows how each run has ended, so their errors are not needed here.
 func startDemoCluster() *exectest.Server {
+	var cluster atomic.Pointer[exectest.Server] // the nodes use it from their own goroutines
+	pretends := exectest.Run(func(ctx context.Context, job *exectest.Job) int {
+		return pretend(ctx, cluster.Load(), job)
+	})
+
 	var nodes []exectest.Option
 	for i := range 12 {
 		name := fmt.Sprintf("web-%02d", i+1)
 		nodes = append(nodes, exectest.Node(name,
-			exectest.WithService("web"), exectest.WithService("api"), exectest.Run(pretend)))
+			exectest.WithService("web"), exectest.WithService("api"), pretends))
 	}
-	cluster := exectest.NewServer(nodes...)
-	client := consulexec.WithClient(cluster.Client())
+	cluster.Store(exectest.NewServer(nodes...))
+	client := consulexec.WithClient(cluster.Load().Client())
 
 	ctx := context.Background()
 	rollOut := func(id, command, reason string, options ...consulexec.Option) {
@@ -57,15 +63,13 @@ func startDemoCluster() *exectest.Server {
 	}
 	rollOut("cache-flush-7", "flush", "flush the page cache", consulexec.WithGate(stopsAfterTheCanary))
 
-	// This canary is unhealthy. Its deadline is short, so that the demo starts soon.
+	// This rollout breaks its canary. Its deadline is short, so that the demo starts soon.
 	waitsForHealth := consulexec.WithMinHealthyTime(demoPause)
-	cluster.SetHealth("web-01", "web", api.HealthCritical)
 	rollOut("config-31", "reload", "reload the configuration",
 		waitsForHealth, consulexec.WithHealthyDeadline(time.Millisecond))
-	cluster.SetHealth("web-01", "web", api.HealthPassing)
+	cluster.Load().SetHealth("web-01", "web", api.HealthPassing)
 
-	// This rollout exits with 0 everywhere, but waits in its second batch, because web-03 is critical.
-	cluster.SetHealth("web-03", "api", api.HealthCritical)
+	// This rollout exits with 0 everywhere, but waits in its second batch, because it breaks web-03.
 	go consulexec.Run(ctx, "install",
 		client,
 		consulexec.WithID("api-2.4", 24*time.Hour),
@@ -84,7 +88,7 @@ func startDemoCluster() *exectest.Server {
 			time.Sleep(demoPause)
 		}
 	}()
-	return cluster
+	return cluster.Load()
 }
 
 // waitBetweenBatches stands in for a person who approves each batch after the canary.
@@ -95,13 +99,16 @@ func waitBetweenBatches(_ context.Context, _ []string, soFar *consulexec.Result)
 	return nil
 }
 
-// pretend runs the commands of the demo. Only "deploy" takes time, and only "upgrade" fails.
-func pretend(ctx context.Context, job *exectest.Job) int {
-	if job.Command == "upgrade" && job.Node == "web-03" {
+// pretend runs the commands of the demo. Only "deploy" takes time, and only "upgrade" exits with an error.
+func pretend(ctx context.Context, cluster *exectest.Server, job *exectest.Job) int {
+	switch {
+	case job.Command == "upgrade" && job.Node == "web-03":
 		return 100
-	}
-
-	if job.Command == "deploy" {
+	case job.Command == "reload":
+		cluster.SetHealth(job.Node, "web", api.HealthCritical)
+	case job.Command == "install" && job.Node == "web-03":
+		cluster.SetHealth(job.Node, "api", api.HealthCritical)
+	case job.Command == "deploy":
 		select {
 		case <-time.After(demoPause + rand.N(demoPause)):
 		case <-ctx.Done():
