@@ -1,6 +1,7 @@
 // Rolling restarts a service on one node, the canary, then on a tenth of its nodes, and
 // then on up to half of them at a time. It asks you before each batch, and halts if a
 // restart fails, or if Consul's health checks show that the service has not survived it.
+// It also halts rather than restart the last healthy node.
 //
 // It talks to the agent at CONSUL_HTTP_ADDR. In a clone of consulexec, you can try it
 // without Consul, on nodes that pretend that a restart breaks api, but not web:
@@ -31,9 +32,11 @@ const commandTimeout = 5 * time.Minute
 
 func main() {
 	minHealthyTime := flag.Duration("min-healthy-time", 30*time.Second,
-		"how long the nodes must stay healthy; at least twice the interval of their checks")
+		"how long the nodes must stay healthy; at least twice the interval of their checks, plus the timeout")
 	healthyDeadline := flag.Duration("healthy-deadline", time.Minute,
 		"how long they may take to become healthy")
+	minAvailable := flag.String("min-available", "1",
+		"the `number` or percentage of healthy nodes that each batch leaves alone; 0 for a single node")
 	flag.Parse()
 	if flag.NArg() != 1 || os.Getenv("CONSUL_HTTP_ADDR") == "" {
 		fmt.Fprintln(os.Stderr, "usage: CONSUL_HTTP_ADDR=127.0.0.1:8500 rolling [flags] SERVICE")
@@ -41,12 +44,12 @@ func main() {
 		os.Exit(2)
 	}
 
-	if err := run(flag.Arg(0), *minHealthyTime, *healthyDeadline); err != nil {
+	if err := run(flag.Arg(0), *minAvailable, *minHealthyTime, *healthyDeadline); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func run(service string, minHealthyTime, healthyDeadline time.Duration) error {
+func run(service, minAvailable string, minHealthyTime, healthyDeadline time.Duration) error {
 	// After Ctrl-C no further node begins a restart. Those that have begun one finish it.
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
@@ -62,6 +65,7 @@ func run(service string, minHealthyTime, healthyDeadline time.Duration) error {
 		consulexec.WithBatches("1", "10%", "50%"),
 		consulexec.WithMinHealthyTime(minHealthyTime),
 		consulexec.WithHealthyDeadline(healthyDeadline),
+		consulexec.WithMinAvailable(minAvailable),
 		consulexec.WithGate(gate),
 		consulexec.OnEvent(showWait),
 
@@ -85,9 +89,12 @@ func showWait(event consulexec.Event) {
 		return
 	}
 
-	if event.Err != nil {
+	switch {
+	case event.Err != nil:
 		fmt.Printf("waiting for %q to become healthy: %v\n", event.Node, event.Err)
-	} else {
+	case len(event.Nodes) == 0:
+		fmt.Println("waiting for the service to have more healthy nodes")
+	default:
 		fmt.Printf("waiting for %q to stay healthy\n", event.Nodes)
 	}
 }
