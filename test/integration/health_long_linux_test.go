@@ -24,7 +24,7 @@ import (
 // Parts of the warnings of a run that cannot protect its service.
 const (
 	noCheckWarning  = "has no health check"
-	intervalWarning = "give at least twice the interval"
+	intervalWarning = "may miss a failure"
 )
 
 // A release exits with status 0, and Consul's checks decide whether it gets past its canary. Each
@@ -50,7 +50,7 @@ func TestRolloutsWaitForTheHealthOfTheirService(t *testing.T) {
 	start("a good release needs one request a second", testGoodRelease)
 	start("the service crashes after its start", testCrashAfterStart)
 	start("the service is in a crash loop", testCrashLoop)
-	start("the service is in maintenance", testServiceMaintenance)
+	start("the service stays in maintenance", testServiceMaintenance)
 	start("the service has no check", testServiceWithoutCheck)
 	start("the check is too slow", testSlowCheck)
 	start("the token cannot read the service", testHiddenService)
@@ -72,6 +72,7 @@ func TestRolloutsWaitForTheHealthOfTheirService(t *testing.T) {
 }
 
 func testGoodRelease(t *testing.T, r *rollout) {
+	const healthyTime = shortHealthyTime + checkTimeout // the shortest that gets no warning
 	r.addService(t, httpCheck(t, time.Second, func(string) bool { return true }))
 	token, err := r.cluster.Token(operatorRules(r.agent))
 	if err != nil {
@@ -85,7 +86,7 @@ func testGoodRelease(t *testing.T, r *rollout) {
 	})
 	var warnings warningLog
 
-	result := r.run(t, shortHealthyTime,
+	result := r.run(t, healthyTime,
 		consulexec.WithClient(client), consulexec.OnEvent(requests.onEvent), warnings.option())
 
 	r.checkReachedAll(t, result)
@@ -95,9 +96,9 @@ func testGoodRelease(t *testing.T, r *rollout) {
 
 	canary, second := result.Nodes[0], result.Nodes[1]
 	afterCanary, afterLast := second.Acked.Sub(canary.Exited), result.Ended.Sub(second.Exited)
-	if min(afterCanary, afterLast) < shortHealthyTime {
+	if min(afterCanary, afterLast) < healthyTime {
 		t.Errorf("the run has waited %v after the canary and %v after the last batch, want at least %v",
-			afterCanary, afterLast, shortHealthyTime)
+			afterCanary, afterLast, healthyTime)
 	}
 }
 
@@ -171,13 +172,16 @@ func testCrashLoop(t *testing.T, r *rollout) {
 
 func testServiceMaintenance(t *testing.T, r *rollout) {
 	r.addService(t, ttlCheck)
-	if err := r.cluster.Client(r.canary()).Agent().EnableServiceMaintenance(r.name, "new index"); err != nil {
-		t.Fatal(err)
-	}
 	checkID := api.ServiceMaintPrefix + r.name
-	r.waitForCanary(t, checkID, api.HealthCritical)
+	drain := r.onCanaryStart(func() {
+		agent := r.cluster.Client(r.canary()).Agent()
+		if err := agent.EnableServiceMaintenance(r.name, "new index"); err != nil {
+			t.Error(err)
+		}
+		r.waitForCanary(t, checkID, api.HealthCritical)
+	})
 
-	result := r.run(t, shortHealthyTime, failsAtOnce)
+	result := r.run(t, shortHealthyTime, failsAtOnce, drain)
 
 	r.checkHaltedAtCanary(t, result, checkID, api.HealthCritical, "new index")
 }
@@ -280,8 +284,7 @@ func testTwoCallersOfBadRelease(t *testing.T, r *rollout) {
 // Both calls are waiting for the canary when it becomes healthy.
 func testTwoCallersOfGoodRelease(t *testing.T, r *rollout) {
 	r.addService(t, ttlCheck)
-	r.setCanary(t, api.HealthCritical)
-	first := r.startAndAwaitWait(t, shortHealthyTime, r.withID())
+	first := r.startAndAwaitWait(t, shortHealthyTime, r.withID(), r.breaksCanary(t, api.HealthCritical))
 	second := r.startAndAwaitWait(t, shortHealthyTime, r.withID())
 	r.starts.checkStartedOnceOn(t, r.canary())
 
@@ -293,8 +296,7 @@ func testTwoCallersOfGoodRelease(t *testing.T, r *rollout) {
 
 func testStopDuringHealthWait(t *testing.T, r *rollout) {
 	r.addService(t, ttlCheck)
-	r.setCanary(t, api.HealthCritical)
-	call := r.startAndAwaitWait(t, shortHealthyTime, r.withID())
+	call := r.startAndAwaitWait(t, shortHealthyTime, r.withID(), r.breaksCanary(t, api.HealthCritical))
 
 	r.checkStatus(t, consulexec.RunWaitingForHealth, 0)
 	waitUntil(t, "the status has the failing check", func() bool { return r.status(t).FailingCheck != nil })
@@ -315,10 +317,9 @@ func testStopDuringHealthWait(t *testing.T, r *rollout) {
 
 func testRepeatAfterUnhealthyCanary(t *testing.T, r *rollout) {
 	r.addService(t, ttlCheck)
-	r.setCanary(t, api.HealthWarning)
 
 	for range 2 {
-		result := r.run(t, shortHealthyTime, r.withID(), failsAtOnce)
+		result := r.run(t, shortHealthyTime, r.withID(), failsAtOnce, r.breaksCanary(t, api.HealthWarning))
 		r.checkHaltedAtCanary(t, result, r.checkID(), api.HealthWarning, canaryProblem)
 		r.checkStatus(t, consulexec.RunHalted, 1)
 	}
@@ -345,7 +346,6 @@ func testFrozenServer(t *testing.T, crashing, recovering *rollout) {
 	)
 	crashing.addService(t, ttlCheck)
 	recovering.addService(t, ttlCheck)
-	recovering.setCanary(t, api.HealthCritical)
 
 	// The first event of a wait precedes the outage. The second says that it has postponed the end.
 	frozen, announce := context.WithCancel(t.Context())
@@ -363,6 +363,7 @@ func testFrozenServer(t *testing.T, crashing, recovering *rollout) {
 	crashingCall := crashing.startAndAwaitWait(t, shortHealthyTime,
 		failsAtOnce, setAfterOutage(crashing, api.HealthCritical))
 	recoveringCall := recovering.startAndAwaitWait(t, time.Millisecond,
+		recovering.breaksCanary(t, api.HealthCritical),
 		consulexec.WithHealthyDeadline(deadline), setAfterOutage(recovering, api.HealthPassing))
 
 	pauseAgent(t, crashing.cluster, "server-1")

@@ -49,7 +49,7 @@ func TestRolloutsWaitForTheHealthOfTheirMachines(t *testing.T) {
 	run := func(name string, test func(*testing.T, *rollout)) {
 		t.Run(name, func(t *testing.T) { test(t, newRollout(t, cluster, "ops-1", "db-1", "ops-1")) })
 	}
-	run("the canary is in maintenance", testNodeMaintenance)
+	run("the canary stays in maintenance", testNodeMaintenance)
 	run("the canary reboots and returns", testCanaryReturns)
 	run("the canary never returns", testCanaryNeverReturns)
 }
@@ -143,14 +143,21 @@ func startRebootRecipe(t *testing.T, address, command string) (wait func()) {
 
 func testNodeMaintenance(t *testing.T, r *rollout) {
 	agent := r.cluster.Client(r.canary()).Agent()
-	if err := agent.EnableNodeMaintenance("new disk"); err != nil {
-		t.Fatal(err)
-	}
-	r.waitForCanary(t, api.NodeMaint, api.HealthCritical)
+	drain := r.onCanaryStart(func() {
+		if err := agent.EnableNodeMaintenance("new disk"); err != nil {
+			t.Error(err)
+		}
+		r.waitForCanary(t, api.NodeMaint, api.HealthCritical)
+	})
 
-	result := r.run(t, shortHealthyTime, failsAtOnce)
+	result := r.run(t, shortHealthyTime, failsAtOnce, drain)
 
 	r.checkHaltedAtCanary(t, result, api.NodeMaint, api.HealthCritical, "new disk")
+
+	// Another run leaves that node alone.
+	next := newRollout(t, r.cluster, r.agent, r.nodes...)
+	checkStates(t, next.run(t, time.Millisecond), "db-1: down, ops-1: exit 0")
+	next.starts.checkStartedOnceOn(t, "ops-1")
 
 	if err := agent.DisableNodeMaintenance(); err != nil {
 		t.Fatal(err)

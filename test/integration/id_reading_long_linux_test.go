@@ -216,7 +216,9 @@ func (c *readingCluster) checkReaderCannotAct(t *testing.T, call idempotentCall)
 	t.Helper()
 	before := c.indexes(t)
 
-	_, err := call.run(t.Context(), c.reader...)
+	// Without a gate, the call would be refused before it needs a permission.
+	approves := consulexec.WithGate(func(context.Context, []string, *consulexec.Result) error { return nil })
+	_, err := call.run(t.Context(), slices.Concat(c.reader, options{approves})...)
 	checkOnlyDenied(t, err)
 	_, err = consulexec.Stop(t.Context(), call.ID, c.reader...)
 	checkOnlyDenied(t, err)
