@@ -26,10 +26,8 @@ func SlowCheck(cfg *settings.Settings, node string, check checks.Check) string {
 
 // Uncounted warns that a node serves only with instances that do not count.
 func Uncounted(cfg *settings.Settings, node string) string {
-	return Printable(fmt.Sprintf("%s serves %s, but no instance there matches %s, so %s does not protect it",
-		node, cfg.Service,
-		cfg.Style.Option("WithServiceIDRegexp", cfg.InstanceIDs.String()),
-		cfg.Style.Option("WithMinAvailable")))
+	return Printable(fmt.Sprintf("%s serves %s, but counts as missing, because no instance there matches %s",
+		node, cfg.Service, cfg.Style.Option("WithServiceIDRegexp", cfg.InstanceIDs.String())))
 }
 
 // describeShortage says why the floor has halted a run, and what would help.

@@ -53,10 +53,9 @@ func (s *Set) HealthOf(n *Node) checks.Health {
 	return s.health.answer.Of(n.Name, n.instanceIDs)
 }
 
-// ServesUncounted reports whether a node that is still to start serves, but has no instance that counts. The
-// floor does not protect such a node.
+// ServesUncounted reports whether a node that is still to start serves, but has no instance that counts.
 func (s *Set) ServesUncounted(n *Node) bool {
-	if n.Phase != Waiting || !n.needsNoService || s.floor.size == 0 {
+	if n.Phase != Waiting || !n.needsNoService {
 		return false
 	}
 	return s.HealthOf(n).Level == checks.Missing && !s.health.answer.Of(n.Name, nil).Level.IsOutOfService()
@@ -96,7 +95,7 @@ func (s *Set) candidateOf(n *Node) candidate {
 	}
 
 	health := s.HealthOf(n)
-	c.level = health.Level
+	c.level = s.healthForFloor(n.Name).Level
 	switch {
 	case !n.isDrained(health):
 		c.down = WhyDown(health, !n.needsNoService)

@@ -2,6 +2,7 @@ package nodes
 
 import (
 	"maps"
+	"regexp"
 	"slices"
 	"time"
 
@@ -18,6 +19,10 @@ const floorPollInterval = 10 * time.Second
 // floor is the state of Config.MinAvailable.
 type floor struct {
 	size int // in nodes; 0 if the run has no floor
+
+	// countsAll says that Config.InstanceIDs has matched nothing at first, although nodes were serving.
+	// It may be mistyped, and must not make all of them free.
+	countsAll bool
 
 	// providers has the names of all nodes on which this call has seen the service, whether it selects them
 	// or not. One that is missing later is unhealthy.
@@ -46,6 +51,8 @@ func (s *Set) noteProviders() {
 	isFirst := s.floor.providers == nil
 	if isFirst {
 		s.floor.providers = make(map[checks.Key]string)
+		hasMatch := s.hasNodeAt(checks.Critical, s.Config.InstanceIDs)
+		s.floor.countsAll = !hasMatch && s.hasNodeAt(checks.Serving, nil)
 	}
 	for _, name := range s.health.answer.Names() {
 		key := checks.KeyOf(name)
@@ -56,6 +63,13 @@ func (s *Set) noteProviders() {
 	if isFirst {
 		s.floor.size = s.Config.MinAvailable.of(len(s.floor.providers))
 	}
+}
+
+// hasNodeAt reports whether the last answer has a node at this level or above, by the matching instances.
+func (s *Set) hasNodeAt(level checks.Level, ids *regexp.Regexp) bool {
+	return slices.ContainsFunc(s.health.answer.Names(), func(name string) bool {
+		return s.health.answer.Of(name, ids).Level >= level
+	})
 }
 
 // restoreProviders adds the nodes whose service the command has removed before this call could see it.
@@ -80,6 +94,9 @@ func (s *Set) isJudgedAsForFloor(n *Node) bool {
 
 // healthForFloor returns the health of any node by the instances that count in this call.
 func (s *Set) healthForFloor(name string) checks.Health {
+	if s.floor.countsAll {
+		return s.health.answer.Of(name, nil)
+	}
 	return s.health.answer.Of(name, s.Config.InstanceIDs)
 }
 

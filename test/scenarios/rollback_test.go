@@ -564,18 +564,20 @@ func TestRollbackDoesNotOverlapTheOldCommand(t *testing.T) {
 	})
 }
 
-func TestRollbackWarnsOfInstancesThatDoNotCount(t *testing.T) {
+func TestMistypedInstancesDoNotTakeTheFloorFromARollback(t *testing.T) {
 	t.Parallel()
 	withWeb(t, 2, func(t *testing.T, c *webCluster) {
 		c.deploy(deployCall{options: webInBatches("1"), wantBatches: "n01 | n02"})
 		stopRelease(c.cluster)
 
-		plan, err := c.plan(rollingBack(consulexec.WithServiceIDRegexp("wbe"))...)
+		mistyped := consulexec.WithServiceIDRegexp("wbe")
+		plan, err := c.plan(rollingBack(mistyped, consulexec.WithBatches("100%"))...)
 		if err != nil {
 			t.Fatalf("Plan: %v", err)
 		}
-		checkText(t, "the warnings", strings.Join(plan.Warnings, "\n"), "n01 serves web, but no instance "+
-			`there matches WithServiceIDRegexp("wbe"), so WithMinAvailable does not protect it`)
+		checkText(t, "the warnings", strings.Join(plan.Warnings, "\n"), "n01 serves web, but counts as "+
+			`missing, because no instance there matches WithServiceIDRegexp("wbe")`)
+		checkText(t, "Plan.Batches", spellBatches(plan.Batches), "n01 | n02")
 	})
 }
 
