@@ -33,7 +33,11 @@ func Uncounted(cfg *settings.Settings, node string) string {
 // describeShortage says why the floor has halted a run, and what would help.
 func describeShortage(cfg *settings.Settings, shortage *nodes.Shortage) string {
 	total := shortage.Healthy + len(shortage.Unhealthy) + len(shortage.Failed)
-	text := fmt.Sprintf("halted: %d of %d nodes of %s healthy", shortage.Healthy, total, cfg.Service)
+	text := "halted"
+	if shortage.After != nil {
+		text = "would be halted after " + JoinNames(shortage.After)
+	}
+	text += fmt.Sprintf(": %d of %d nodes of %s healthy", shortage.Healthy, total, cfg.Service)
 	if shortage.Failed != nil {
 		text += " (failed or lost in this run: " + JoinNames(shortage.Failed) + ")"
 	}

@@ -90,8 +90,7 @@ func (s *Set) Forecast() [][]string {
 		return batches
 	}
 
-	earlier := slices.Concat(batches...)
-	s.haltAtFloor(func(n *Node) bool { return n.isOnCourse() || slices.Contains(earlier, n.Name) })
+	s.haltAtFloor(slices.Concat(batches...))
 	return nil
 }
 
@@ -215,7 +214,7 @@ func (s *Set) chooseBatch() {
 		s.AdmitBatch(candidateNames(batch))
 	}
 	if batch == nil && s.count[Waiting] > 0 && !s.mayWaitForFloor() {
-		s.haltAtFloor((*Node).isOnCourse)
+		s.haltAtFloor(nil)
 	}
 }
 

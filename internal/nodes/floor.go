@@ -39,6 +39,9 @@ type Shortage struct {
 	Healthy   int
 	Unhealthy []string
 	Failed    []string // these have failed or are lost in this run, so their checks do not count
+
+	// After has the nodes that would still start before that, in a forecast. They count as healthy.
+	After []string
 }
 
 // noteProviders adds the nodes that have the service in the last answer. The first one also fixes the size of
@@ -139,10 +142,10 @@ func (n *Node) hasFailed() bool {
 	return !n.IsPassedOver() && !n.hasSucceeded() && !n.mayStillSucceed()
 }
 
-// haltAtFloor skips the remaining nodes. willSucceed is as for providers.
-func (s *Set) haltAtFloor(willSucceed func(*Node) bool) {
-	shortage := &Shortage{Floor: s.floor.size}
-	providers := s.providers(willSucceed)
+// haltAtFloor skips the remaining nodes. after is for Shortage.After.
+func (s *Set) haltAtFloor(after []string) {
+	shortage := &Shortage{Floor: s.floor.size, After: slices.Sorted(slices.Values(after))}
+	providers := s.providers(func(n *Node) bool { return n.isOnCourse() || slices.Contains(after, n.Name) })
 	for _, p := range providers {
 		switch {
 		case p.hasFailed:

@@ -170,3 +170,14 @@ func checkWarningTexts(t *testing.T, which string, got, want []string) {
 		t.Errorf("the warnings %s are %q, want one for each of %q", which, got, want)
 	}
 }
+
+func TestPlanSaysWhatWouldStartBeforeTheFloorHalts(t *testing.T) {
+	t.Parallel()
+	withWeb(t, 3, func(t *testing.T, c *webCluster) {
+		changes{"n02": webBreaks, "n03": webDrains}.apply(c.cluster)
+
+		_, err := c.plan(webInBatches("1", floorOf("2"))...)
+
+		checkErrorText(t, err, "would be halted after n02: 2 of 3 nodes of web healthy")
+	})
+}
