@@ -94,8 +94,7 @@ func mayHaveStarted(node consulexec.NodeResult) bool {
 func (r *run) howToRetryOrRollBack() []string {
 	id := r.cfg.ID
 	stop := "first end this run: " + r.stopCommand()
-	replace := "Then keep all other flags, and in place of " + strings.Join(r.cfg.FlagsToReplace, ", ") +
-		" give"
+	replace := "Then keep all other flags, but replace " + strings.Join(r.cfg.FlagsToReplace, ", ") + ":"
 	retry := "  to retry where it has not succeeded: " +
 		idFlag("-id", id+"-retry") + " " + idFlag("-retry-of", id)
 	if r.cfg.RollbackOf != "" {

@@ -55,11 +55,11 @@ func TestWaysForwardCanBeFollowed(t *testing.T) {
 	const kept = "-datacenter=dc1 -prefix=ops -batches=1 "
 	const afterRelease = `……
 To retry or roll back, first end this run: consul-exec -datacenter=dc1 -prefix=ops -stop=a
-Then keep all other flags, and in place of -id, -nodes give
+Then keep all other flags, but replace -id, -nodes:
   to retry where it has not succeeded: -id=a-retry -retry-of=a
   to roll back, with a command that undoes it: -id=a-undo -rollback-of=a
 `
-	const afterRetry = `……in place of -id, -retry-of give
+	const afterRetry = `……replace -id, -retry-of:
 …
   to roll back, …: -id=a-retry-undo -rollback-of=a-retry
     and after that, for the run that it has retried: -id=a-retry-undo -rollback-of=a
@@ -95,7 +95,7 @@ func TestRollbackKeepsTheSafeguardsAndReachesANodeWithoutTheService(t *testing.T
 	)
 	withWebService(t, func(t *testing.T, p program) {
 		got := p.mustEndWith(t, statusCommandFailed, kept+"-id=a -node=web x")
-		fixture.CheckContains(t, "stderr", got.stderr, "in place of -id, -node give\n")
+		fixture.CheckContains(t, "stderr", got.stderr, "replace -id, -node:\n")
 		p.cluster.SetServices("web-1")
 		p.mustEndWith(t, statusOK, "-stop=a")
 
@@ -104,7 +104,7 @@ func TestRollbackKeepsTheSafeguardsAndReachesANodeWithoutTheService(t *testing.T
 		time.AfterFunc(time.Second, func() { p.cluster.SetServices("web-1", exectest.WithService("web")) })
 		got = p.runWithFailedFile(t, "web-1\n", strings.Fields(rollback)...)
 		fixture.CheckMatches(t, "a rollback that fails too", got.stderr, "selected 1 node: web-1\n"+missing+
-			"……To retry, …\n…in place of -id, -rollback-of give\n…: -id=a-undo-retry -retry-of=a-undo\n")
+			"……To retry, …\n…replace -id, -rollback-of:\n…: -id=a-undo-retry -retry-of=a-undo\n")
 		p.checkView(t, "-status=a-undo", outcome{status: 2, stdout: "……options: …-rollback-of=a ……"})
 	}, "web-1")
 }
