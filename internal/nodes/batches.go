@@ -2,6 +2,7 @@ package nodes
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 )
@@ -281,35 +282,52 @@ func (s *Set) IsBatchStale(now time.Time) bool {
 	return !hasStarted && len(s.namesOf((*Node).hasQueuedOffer)) == s.numInFlight()
 }
 
-// SuspendBatch makes a stale batch pending again, so that it [Set.NeedsRecheck]. It returns the nodes whose
-// offers were queued, for [Set.ResumeBatch].
-func (s *Set) SuspendBatch() []*Node {
-	var suspended []*Node
+// A Suspension is what a batch was like before [Set.SuspendBatch].
+type Suspension struct {
+	queued    []*Node // their offers were queued
+	baselines map[string]Baseline
+}
+
+// SuspendBatch makes a stale batch pending again, so that it [Set.NeedsRecheck].
+func (s *Set) SuspendBatch() Suspension {
+	var queued []*Node
 	for _, n := range s.nodes {
 		if n.hasQueuedOffer() {
 			s.move(n, Waiting)
-			suspended = append(suspended, n)
+			queued = append(queued, n)
 		}
 	}
 	s.batchIsPending = true
-	return suspended
+	return Suspension{queued: queued, baselines: s.dueBaselines()}
 }
 
-// ResumeBatch follows the recheck of a suspended batch. If that still fits, its nodes get their queued offers
-// back. New ones would take further requests, during which the answer could expire again.
-func (s *Set) ResumeBatch(suspended []*Node) {
+// ResumeBatch follows the recheck of a suspended batch, which continues if it still fits.
+func (s *Set) ResumeBatch(before Suspension) {
 	s.reviewBatch()
 	if !s.batchIsPending {
 		return
 	}
-
 	s.batchIsPending = false
 	s.health.isAnswerFresh = false
-	for _, n := range suspended {
-		if n.Phase == Waiting {
-			s.move(n, Offered)
-		}
+
+	// Other nodes need other events, and other baselines have to be saved first. A new offer does both.
+	if !maps.Equal(s.dueBaselines(), before.baselines) {
+		return
 	}
+
+	// Otherwise keep the old offer. During the requests for a new one, the answer could expire again.
+	for _, n := range before.queued {
+		s.move(n, Offered)
+	}
+}
+
+// dueBaselines returns the baselines of the nodes that may get an offer, by name.
+func (s *Set) dueBaselines() map[string]Baseline {
+	baselines := make(map[string]Baseline)
+	for _, name := range s.dueNames() {
+		baselines[name] = s.byName[name].Baseline
+	}
+	return baselines
 }
 
 // BatchAtGate returns the names of the next batch's nodes if that batch is waiting for

@@ -145,3 +145,16 @@ func TestRunEndsIfOnlyTheChecksOfNodesCannotBeRead(t *testing.T) {
 		})
 	})
 }
+
+func TestBatchThatIsHeldUpSavesItsNewBaselines(t *testing.T) {
+	t.Parallel()
+	withWeb(t, 2, func(_ *testing.T, c *webCluster) {
+		call := breakingCanary(registers("a"))
+		call.later = timeline{time.Second: {"n01": registers("a", "b")}}
+		refusal := exectest.Fault{Match: exectest.Path("PUT", "/v1/kv/"), Do: exectest.RefuseConnection}
+		time.AfterFunc(10*time.Second, c.Fault(refusal))
+		c.deploy(call)
+
+		c.deploy(deployCall{options: call.options, wantErr: "only 1 of the 2", wantErrIs: haltedByFailures})
+	})
+}
