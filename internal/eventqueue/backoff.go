@@ -25,6 +25,8 @@ type backoff struct {
 	delay       time.Duration // after the last failure; it doubles each time
 	until       time.Time     // when the next event may go out
 	rateLimited bool          // a rate limit refused the last event
+
+	numRequeued int // see maxRequeued
 }
 
 // fail records that an event may not have gone out.

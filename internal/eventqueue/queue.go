@@ -135,6 +135,10 @@ func (q *Queue) isNeeded(e Event) bool {
 	return e.Nodes == nil || q.nodes.Pending(e.Dispatch, e.Nodes) != nil
 }
 
+// maxRequeued is how often an event that could not be sent waits for another look at the health. That adds up
+// to about the 30 s for which other requests are repeated.
+const maxRequeued = 5
+
 // Fire sends the next event. It returns an error only if the session's work has to end.
 // An event that may not have gone out is usually no such error: its nodes get another one.
 func (q *Queue) Fire(ctx context.Context) error {
@@ -148,18 +152,23 @@ func (q *Queue) Fire(ctx context.Context) error {
 	// A run that does not know its nodes can't fence them and try again. So it also
 	// repeats the request if Consul says that it did nothing, which is less than certain.
 	canRepeat := func(err error) bool {
-		if q.nodes.IsBatchStale(time.Now()) {
-			return false // the run has to look at the health again first
-		}
 		return consul.NotSent(err) || (pending == nil && consul.HadNoEffect(err))
 	}
 
-	id, err := q.send(ctx, event, canRepeat)
+	// The first event of a batch is not repeated for long without another look at the health.
+	isStale := func() bool { return q.nodes.IsBatchStale(time.Now()) }
+
+	id, err := q.send(ctx, event, func(err error) bool { return canRepeat(err) && !isStale() })
 	if err == nil {
 		q.client.Log.Debug("event fired", "step", "event",
 			"dispatch", next.Dispatch, "event", id, "node", event.NodeFilter)
 		q.backoff = backoff{}
 		q.nodes.Fired(pending, q.client.Clock.Now(), nil, time.Time{})
+		return nil
+	}
+	if canRepeat(err) && isStale() && ctx.Err() == nil && q.backoff.numRequeued < maxRequeued {
+		q.backoff.numRequeued++
+		q.events = slices.Insert(q.events, 0, next)
 		return nil
 	}
 	if canRepeat(err) || consul.IsPermanent(err) {

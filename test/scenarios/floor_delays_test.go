@@ -158,3 +158,15 @@ func TestBatchThatIsHeldUpSavesItsNewBaselines(t *testing.T) {
 		c.deploy(deployCall{options: call.options, wantErr: "only 1 of the 2", wantErrIs: haltedByFailures})
 	})
 }
+
+func TestBatchWhoseEventIsNeverSentIsSkipped(t *testing.T) {
+	t.Parallel()
+	withWeb(t, 2, func(t *testing.T, c *webCluster) {
+		c.Fault(exectest.Fault{Match: exectest.Path("PUT", "/v1/event/"), Do: exectest.RefuseConnection})
+
+		result, err := c.runUnchecked(webInBatches("1")...)
+
+		checkErrorIs(t, err, consulexec.ErrUnavailable)
+		checkStates(t, result, "n01: skipped, n02: skipped")
+	})
+}
