@@ -596,5 +596,11 @@ func TestRollbackIsRefusedWhileProcessesSurviveATimeout(t *testing.T) {
 
 		_, err = consulexec.Run(t.Context(), "undo", client, timeout, withUndoID, rollbackOfRun)
 		checkErrorText(t, err, "its command may still be running on a")
+
+		srv.Reboot("a")
+		_, err = consulexec.Stop(t.Context(), runID, client)
+		checkNoError(t, err)
+		result, _ := consulexec.Run(t.Context(), "undo", client, timeout, withUndoID, rollbackOfRun)
+		checkFlag(t, "whether the rollback has started", result.Submitted, true)
 	})
 }
