@@ -351,3 +351,20 @@ func TestSuccessOfALostNodeNeedsAnotherWait(t *testing.T) {
 	r.wantPhase("b", Exited)
 	wantEqual(t, "whether a wait is due", r.IsHealthWaitDue(), true)
 }
+
+func TestSlowLockRepeatsTheWaitButNotForever(t *testing.T) {
+	r := newWaitingRun(t, Config{MaxFailures: 1})
+	r.Config.Date = func() time.Time { return r.now }
+	a := r.byName["a"]
+	unhealthy := &Verdict{Unhealthy: &critical}
+	a.recordedVerdict = unhealthy
+
+	for _, wantsAnother := range []bool{true, false} {
+		r.BeginHealthWait(r.now)
+		r.wait(". . . .")
+		r.now = r.now.Add(maxVerdictAge + time.Second)
+		r.restoreVerdict(a, unhealthy)
+
+		wantEqual(t, "whether another wait is due", r.IsHealthWaitDue(), wantsAnother)
+	}
+}

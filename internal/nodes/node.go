@@ -45,6 +45,7 @@ type Node struct {
 
 	recordedHealth  *RecordedHealth // nil unless RestoreHealth was called
 	recordedVerdict *Verdict        // see HealthHistory
+	numRetracted    int             // how often Set.restoreVerdict has discarded its verdict
 
 	// These parts change independently of each other, and of the phase.
 	launch   launch

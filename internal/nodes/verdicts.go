@@ -61,8 +61,8 @@ func (s *Set) ReturnVerdicts(unsaved map[string]Verdict) {
 	maps.Copy(s.verdicts, unsaved)
 }
 
-// maxVerdictAge is for how long after its wait a verdict may clear an unhealthy node. Even a slow Consul lets
-// the call take the lock by then.
+// maxVerdictAge is for how long after its wait a verdict may clear an unhealthy node. Taking the lock usually
+// takes far less.
 const maxVerdictAge = 30 * time.Second
 
 // restoreVerdict sets what the record says about the health of a node. If this call is about to clear the
@@ -71,12 +71,16 @@ func (s *Set) restoreVerdict(n *Node, recorded *Verdict) {
 	_, isUnsaved := s.verdicts[n.Name]
 	wouldClear := isUnsaved && n.isWatched() && recorded.isUnhealthy()
 
-	// The record does not change if a node is found unhealthy a second time.
-	mayBeNewer := !n.recordedVerdict.isUnhealthy() || s.Config.Date().Sub(s.health.polledAt) > maxVerdictAge
+	// The record does not change if a node is found unhealthy a second time, so the age counts too. Each
+	// repetition allows more, or a Consul that is always slow would keep the run waiting forever.
+	age := s.Config.Date().Sub(s.health.polledAt)
+	isTooOld := age > maxVerdictAge*time.Duration(1+n.numRetracted)
+	mayBeNewer := !n.recordedVerdict.isUnhealthy() || isTooOld
 
 	n.recordedVerdict = recorded
 	if wouldClear && mayBeNewer {
 		delete(s.verdicts, n.Name)
+		n.numRetracted++
 		n.Unverified = true
 		s.repeatWaitAndGate()
 	}
