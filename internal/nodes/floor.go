@@ -2,7 +2,6 @@ package nodes
 
 import (
 	"maps"
-	"regexp"
 	"slices"
 	"time"
 
@@ -18,11 +17,9 @@ const floorPollInterval = 10 * time.Second
 
 // floor is the state of Config.MinAvailable.
 type floor struct {
-	size int // in nodes; 0 if the run has no floor
-
-	// countsAll says that Config.InstanceIDs has matched nothing at first, although nodes were serving.
-	// It may be mistyped, and must not make all of them free.
-	countsAll bool
+	size       int  // in nodes; 0 if the run has no floor
+	isRestored bool // see restoreProviders; the size is final then
+	countsAll  bool // see CountAllInstances
 
 	// providers has the names of all nodes on which this call has seen the service, whether it selects them
 	// or not. One that is missing later is unhealthy.
@@ -54,8 +51,6 @@ func (s *Set) noteProviders() {
 	isFirst := s.floor.providers == nil
 	if isFirst {
 		s.floor.providers = make(map[checks.Key]string)
-		hasMatch := s.hasNodeAt(checks.Critical, s.Config.InstanceIDs)
-		s.floor.countsAll = !hasMatch && s.hasNodeAt(checks.Serving, nil)
 	}
 	for _, name := range s.health.answer.Names() {
 		key := checks.KeyOf(name)
@@ -68,26 +63,26 @@ func (s *Set) noteProviders() {
 	}
 }
 
-// hasNodeAt reports whether the last answer has a node at this level or above, by the matching instances.
-func (s *Set) hasNodeAt(level checks.Level, ids *regexp.Regexp) bool {
-	return slices.ContainsFunc(s.health.answer.Names(), func(name string) bool {
-		return s.health.answer.Of(name, ids).Level >= level
-	})
+// CountAllInstances has the floor ignore Config.InstanceIDs. It precedes [Set.SetFirstPoll].
+func (s *Set) CountAllInstances() {
+	s.floor.countsAll = true
 }
 
 // restoreProviders adds the nodes whose service the command has removed before this call could see it.
 // Otherwise a percentage would shrink with each repetition of a bad release.
 func (s *Set) restoreProviders() {
-	if s.floor.size == 0 {
+	if s.floor.size == 0 || s.floor.isRestored {
 		return
 	}
+	s.floor.isRestored = true
+
 	for _, n := range s.nodes {
 		key := checks.KeyOf(n.Name)
 		if n.recorded && s.isJudgedAsForFloor(n) && s.floor.providers[key] == "" {
 			s.floor.providers[key] = n.Name
-			s.floor.size = s.Config.MinAvailable.of(len(s.floor.providers))
 		}
 	}
+	s.floor.size = s.Config.MinAvailable.of(len(s.floor.providers))
 }
 
 // isJudgedAsForFloor reports whether waits judge the node by the same instances as the floor does.

@@ -63,6 +63,19 @@ func (f Finder) isOutOfService(found Found, name string) bool {
 	return found.firstPoll.Answer.Of(name, f.cfg.InstanceIDs).Level.IsOutOfService()
 }
 
+// mayHaveMistypedInstanceIDs reports whether a rollback or retry has a new expression that matches no
+// instance, although nodes are serving. By that expression, all of them could start at once.
+func (f Finder) mayHaveMistypedInstanceIDs(found Found) bool {
+	if !found.hasNewInstanceIDs || found.firstPoll == nil {
+		return false
+	}
+
+	answer := found.firstPoll.Answer
+	matches := func(name string) bool { return answer.Of(name, f.cfg.InstanceIDs).Level != checks.Missing }
+	serves := func(name string) bool { return !answer.Of(name, nil).Level.IsOutOfService() }
+	return !slices.ContainsFunc(answer.Names(), matches) && slices.ContainsFunc(answer.Names(), serves)
+}
+
 // InOrder returns the nodes that are alive, beginning with those that a rollout would take first.
 func (f Finder) InOrder(found Found) []string {
 	var first, others []string

@@ -65,9 +65,12 @@ func (f Finder) findOfOldRun(
 	}
 	found.Down = down
 
+	passingBefore := old.PassingBefore()
+	found.hasNewInstanceIDs = len(passingBefore) == 0
+
 	// Otherwise a release that has cost its canary an instance would pass the second time.
 	if f.cfg.RetryOf != "" {
-		found.minPassing = old.PassingBefore()
+		found.minPassing = passingBefore
 	}
 	return found, nil
 }

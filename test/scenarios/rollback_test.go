@@ -604,3 +604,44 @@ func TestRollbackIsRefusedWhileProcessesSurviveATimeout(t *testing.T) {
 		checkFlag(t, "whether the rollback has started", result.Submitted, true)
 	})
 }
+
+func TestFloorDoesNotHoldUpARollbackWithoutReason(t *testing.T) {
+	t.Parallel()
+	onlyMain := consulexec.WithServiceIDRegexp("^main$")
+	tolerant := consulexec.WithMaxFailures(2)
+
+	runDeployments(t, []deployment{
+		{
+			name: "only an instance that never counted is left", size: 1,
+			calls: []deployCall{
+				{
+					given:       changes{"n01": registers("main", "admin")},
+					options:     webInBatches("1", onlyMain, floorOf("0")),
+					release:     changes{"n01": registers("admin")},
+					wantBatches: "n01",
+					wantErr:     "unhealthy",
+				},
+				{
+					before:      stopRelease,
+					options:     rollingBack(onlyMain),
+					release:     changes{"n01": registers("main")},
+					wantBatches: "n01",
+				},
+			},
+		},
+		{
+			name: "a percentage does not grow during the call", size: 4,
+			calls: []deployCall{
+				{options: webInBatches("2"), wantBatches: "n01 n02 | n03 n04"},
+				{
+					given:       changes{"n01": webDeregisters},
+					before:      stopRelease,
+					options:     rollingBack(floorOf("60%"), tolerant),
+					release:     changes{"n01": nothingChanges},
+					wantBatches: "n01 | n02 | n03 | n04",
+					wantErr:     "n01: unhealthy",
+				},
+			},
+		},
+	})
+}
