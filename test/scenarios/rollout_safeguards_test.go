@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/consulexec/consulexec"
@@ -141,6 +142,7 @@ func TestOnlyACallWithAGateTakesOverFromOne(t *testing.T) {
 			withCluster(t, webFleet(2), func(t *testing.T, c *cluster) {
 				wait := c.inBackground(checkedWeb(gateThat(func([]string) { time.Sleep(gateTakes) }))...)
 				time.Sleep(test.after)
+				synctest.Wait() // a poll may be due at this very instant, and changes the status
 				checkText(t, "the state", string(c.mustStatus().State), test.wantStatus)
 
 				checkOnlyMissing(t, c.rollOut(checkedWeb()...), consulexec.SafeguardGate)
