@@ -32,19 +32,34 @@ func catalogNodes(c *call) (any, error) {
 }
 
 // catalogServices serves GET /v1/catalog/services. The response maps the name of each
-// service to the tags of all its instances.
+// service to the tags of all its instances on the nodes that match node-meta. Its index
+// does not depend on which nodes match, and health checks do not change it.
 func catalogServices(c *call) (any, error) {
 	var tagsByName map[string][]string
 	c.read(&c.dc.catalogChanged, func() uint64 {
 		tagsByName = make(map[string][]string)
 		for _, n := range c.dc.registeredNodes() {
+			if !n.hasMeta(c.params["node-meta"]) {
+				continue
+			}
 			for _, s := range n.registeredServices() {
 				tagsByName[s.name] = sortedUnion(tagsByName[s.name], s.tags)
 			}
 		}
-		return c.dc.catalogIndex
+		return c.dc.registrationIndex
 	})
 	return tagsByName, nil
+}
+
+// hasMeta reports whether the node has all this metadata, which is given as "key:value".
+func (n *node) hasMeta(pairs []string) bool {
+	for _, pair := range pairs {
+		key, want, _ := strings.Cut(pair, ":")
+		if got, exists := n.meta[key]; !exists || got != want {
+			return false
+		}
+	}
+	return true
 }
 
 // sortedUnion returns each string of a and b once, in a new slice that is never nil.

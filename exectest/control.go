@@ -139,7 +139,7 @@ func (s *Server) SetServices(node string, services ...NodeOption) {
 
 	n := s.mustFindNode(node)
 	n.services = mustBeServices(services)
-	n.updateCatalog()
+	n.updateRegistration()
 }
 
 // mustBeServices returns the services that the options register. It panics if there is

@@ -17,9 +17,10 @@ type datacenter struct {
 	nodes []*node // sorted by name, including those that have left
 
 	// These are the Raft indexes of the last write of each kind.
-	index        uint64 // of any kind
-	catalogIndex uint64
-	sessionIndex uint64
+	index             uint64 // of any kind
+	catalogIndex      uint64 // to a node, a service or a check
+	registrationIndex uint64 // to a node or a service
+	sessionIndex      uint64
 
 	kv             store
 	sessions       map[string]*session  // by ID
@@ -104,6 +105,7 @@ func (dc *datacenter) nextIndex() uint64 {
 func (dc *datacenter) rewind() {
 	dc.index = max(dc.kv.rewind(), 1)
 	dc.catalogIndex = dc.index
+	dc.registrationIndex = dc.index
 	dc.sessionIndex = dc.index
 	for _, n := range dc.nodes {
 		n.createIndex = 1

@@ -130,14 +130,21 @@ func (n *node) leave() {
 	for _, sess := range n.dc.sessionsOf(n.name) {
 		n.dc.destroySession(sess.ID)
 	}
-	n.updateCatalog()
+	n.updateRegistration()
 }
 
 // register creates the node's entry in the catalog.
 func (n *node) register() {
 	n.left = false
-	n.updateCatalog()
+	n.updateRegistration()
 	n.createIndex = n.modifyIndex
+}
+
+// updateRegistration is updateCatalog for a change of the node itself or of its services,
+// as opposed to one of their checks.
+func (n *node) updateRegistration() {
+	n.updateCatalog()
+	n.dc.registrationIndex = n.dc.catalogIndex
 }
 
 // updateCatalog records that the node's entry in the catalog has changed, and wakes
