@@ -32,7 +32,7 @@ type ledger struct {
 	session      string // the ID of the session under which agents write
 	fenceSession string // the ID of the fence session, or empty
 	hasRunner    bool
-	keepsAcks    bool
+	needsAck     func(node string) bool // see New
 	log          *slog.Logger
 
 	streams map[streamID]*progress
@@ -61,11 +61,11 @@ type progress struct {
 	nextChunk int    // the number of the first chunk that has not been read
 }
 
-func newLedger(session string, hasRunner, keepsAcks bool, log *slog.Logger) *ledger {
+func newLedger(session string, hasRunner bool, needsAck func(string) bool, log *slog.Logger) *ledger {
 	return &ledger{
 		session:   session,
 		hasRunner: hasRunner,
-		keepsAcks: keepsAcks,
+		needsAck:  needsAck,
 		log:       log,
 		streams:   make(map[streamID]*progress),
 		fences:    make(map[string]bool),
@@ -169,11 +169,12 @@ func (l *ledger) isRead(e *entry) bool {
 	}
 }
 
-// deletable returns the entries that are no longer needed in Consul.
+// deletable returns the entries that are no longer needed in Consul. Fences stay, because they are never
+// delivered.
 func (l *ledger) deletable(entries []*entry) []*entry {
 	var deletable []*entry
 	for _, e := range entries {
-		mustStay := l.keepsAcks && e.key.Kind == keys.Ack
+		mustStay := e.key.Kind == keys.Ack && l.needsAck != nil && l.needsAck(e.key.Node)
 		if l.isRead(e) && !mustStay {
 			deletable = append(deletable, e)
 		}

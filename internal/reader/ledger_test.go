@@ -23,7 +23,7 @@ const (
 // newTestLedger returns a ledger for a job without the runner, and the ledger's log.
 func newTestLedger() (*ledger, *bytes.Buffer) {
 	log := new(bytes.Buffer)
-	return newLedger(testSession, false, false, slog.New(slog.NewTextHandler(log, nil))), log
+	return newLedger(testSession, false, nil, slog.New(slog.NewTextHandler(log, nil))), log
 }
 
 // newEntry returns an entry for a key that is relative to testFolder.
@@ -201,7 +201,7 @@ func TestOnlyDeliveredKeysAreDeletable(t *testing.T) {
 
 	checkEntries(t, "deletable keys", l.deletable(entries), "a/ack", "a/out/00000")
 
-	l.keepsAcks = true
+	l.needsAck = func(node string) bool { return node == "a" }
 	checkEntries(t, "deletable keys if acks are kept", l.deletable(entries), "a/out/00000")
 }
 

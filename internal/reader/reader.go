@@ -85,18 +85,20 @@ type entry struct {
 }
 
 // New returns a reader for the keys in folder, which is "<prefix>/<session>/".
-// hasRunner says whether the job runs under the runner. keepsAcks says that acks must
-// not be deleted once they are read, as an idempotent run needs.
-func New(session *consul.Session, folder string, hasRunner, keepsAcks bool) *Reader {
+// hasRunner says whether the job runs under the runner.
+//
+// needsAck is nil unless the run is idempotent. It reports whether the acks of a node must
+// stay although they have been read, and is called on the goroutine of [Reader.Run].
+func New(session *consul.Session, folder string, hasRunner bool, needsAck func(node string) bool) *Reader {
 	client := session.Client
 	return &Reader{
 		Updates:     make(chan Update),
 		client:      client,
 		session:     session,
 		folder:      folder,
-		ledger:      newLedger(session.ID, hasRunner, keepsAcks, client.Log),
+		ledger:      newLedger(session.ID, hasRunner, needsAck, client.Log),
 		values:      valueStore{client: client, folder: folder, maxOps: largeTxnOps},
-		pacer:       pacer{minPause: minPauseFor(hasRunner, keepsAcks)},
+		pacer:       pacer{minPause: minPauseFor(hasRunner, needsAck != nil)},
 		waitTime:    maxWaitTime,
 		refreshedAt: client.Clock.Now(),
 		refreshed:   make(chan struct{}, 1),

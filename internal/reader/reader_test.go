@@ -43,7 +43,7 @@ func newTestReader(t *testing.T, numAcks int) (*exectest.Server, *Reader) {
 			t.Fatalf("Acquire(%s) = %v, %v, want true", ack.Key, acquired, err)
 		}
 	}
-	return srv, New(session, folder, false, false)
+	return srv, New(session, folder, false, nil)
 }
 
 // startReader runs r until the test ends.
