@@ -4,7 +4,10 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strconv"
 	"time"
+
+	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec/internal/checks"
 	"github.com/consulexec/consulexec/internal/consul"
@@ -33,7 +36,51 @@ func FindHealth(
 	return r.read(ctx, needed)
 }
 
-// A healthReader makes the requests for one snapshot.
+// ReadRegistrationIndex returns an index that changes whenever a node or an instance is registered or
+// deregistered anywhere in the datacenter, but not with the status or output of a check. It is never 0 without
+// an error. The request is not retried.
+func ReadRegistrationIndex(ctx context.Context, client *consul.Client) (uint64, error) {
+	r := healthReader{client: client, send: client.Try}
+
+	// No node has this metadata, and Consul finds that out without visiting any.
+	noNode := healthQuery{
+		endpoint: "/v1/catalog/services",
+		nodeMeta: map[string]string{"consulexec": "no-node"},
+	}
+	var services map[string][]string
+	return r.get(ctx, noNode, &services)
+}
+
+// ReadFailing returns the checks that are warning or critical: at least those of all nodes, and of the
+// service if that is not empty. A check that has changed meanwhile may appear more than once. That takes two
+// or three requests, which are not retried.
+//
+// Consul finds the checks with one status without visiting the others, as it would for a filter. But the
+// answer is also empty for a token that may see nothing.
+func ReadFailing(ctx context.Context, client *consul.Client, service string) ([]checks.Check, error) {
+	r := healthReader{client: client, service: service, send: client.Try}
+
+	warnings, warningsIndex, err := r.checksWithStatus(ctx, api.HealthWarning)
+	if err != nil {
+		return nil, err
+	}
+	critical, criticalIndex, err := r.checksWithStatus(ctx, api.HealthCritical)
+	if err != nil {
+		return nil, err
+	}
+	if warningsIndex == criticalIndex {
+		return slices.Concat(warnings, critical), nil
+	}
+
+	// Some check has changed in between. If it has turned from critical to warning, neither answer has it.
+	laterWarnings, _, err := r.checksWithStatus(ctx, api.HealthWarning)
+	if err != nil {
+		return nil, err
+	}
+	return slices.Concat(warnings, critical, laterWarnings), nil
+}
+
+// A healthReader makes the requests of one poll.
 type healthReader struct {
 	client   *consul.Client
 	service  string // or empty
@@ -74,7 +121,8 @@ func (r healthReader) addInstances(ctx context.Context, snapshot *checks.Snapsho
 		Service Service
 		Checks  []checks.Check
 	}
-	if err := r.get(ctx, "/v1/health/service/"+r.service, "", &instances); err != nil {
+	query := healthQuery{endpoint: "/v1/health/service/" + r.service}
+	if _, err := r.get(ctx, query, &instances); err != nil {
 		return err
 	}
 
@@ -89,23 +137,47 @@ func (r healthReader) addInstances(ctx context.Context, snapshot *checks.Snapsho
 // nodeChecks returns the checks of all nodes, without those of their services.
 func (r healthReader) nodeChecks(ctx context.Context) (map[checks.Key][]checks.Check, error) {
 	var all []checks.Check
-	if err := r.get(ctx, "/v1/health/state/any", nodeCheckFilter, &all); err != nil {
+	query := healthQuery{endpoint: "/v1/health/state/any", filter: nodeCheckFilter}
+	if _, err := r.get(ctx, query, &all); err != nil {
 		return nil, err
 	}
-
-	byNode := make(map[checks.Key][]checks.Check)
-	for _, check := range all {
-		key := checks.KeyOf(check.Node)
-		byNode[key] = append(byNode[key], check)
-	}
-	return byNode, nil
+	return checks.ByNode(all), nil
 }
 
-// get requests a list that is up to date, and decodes it into out.
+// checksWithStatus returns the checks with a status, and an index that changes with any check.
+func (r healthReader) checksWithStatus(ctx context.Context, status string) ([]checks.Check, uint64, error) {
+	query := healthQuery{endpoint: "/v1/health/state/" + status, filter: checkFilter(r.service)}
+
+	var found []checks.Check
+	index, err := r.get(ctx, query, &found)
+	return found, index, err
+}
+
+// checkFilter returns a filter for the checks of nodes, and of the service if that is not empty. If its name
+// cannot be quoted, there is no filter.
+func checkFilter(service string) string {
+	switch {
+	case service == "":
+		return nodeCheckFilter
+	case strconv.CanBackquote(service):
+		return nodeCheckFilter + " or ServiceName == `" + service + "`"
+	default:
+		return ""
+	}
+}
+
+// A healthQuery says which list a healthReader requests.
+type healthQuery struct {
+	endpoint string
+	filter   string            // or empty
+	nodeMeta map[string]string // or nil
+}
+
+// get requests a list that is up to date, decodes it into out, and returns its index.
 //
 // It is no blocking query, because a client agent has answered one with the status 200 while its only
 // server was frozen. It is consistent, because discovery_max_stale makes stale answers the default.
-func (r healthReader) get(ctx context.Context, endpoint, filter string, out any) error {
+func (r healthReader) get(ctx context.Context, query healthQuery, out any) (uint64, error) {
 	op := consul.Operation{
 		Action:     "read the health of nodes",
 		Permission: listNodes.Permission,
@@ -115,15 +187,19 @@ func (r healthReader) get(ctx context.Context, endpoint, filter string, out any)
 		op.Permission += fmt.Sprintf(" and service:read on %q", r.service)
 	}
 
-	return r.send(ctx, op, func(ctx context.Context) error {
-		query := r.client.Query(ctx)
-		query.Filter = filter
-		query.RequireConsistent = true
+	var index uint64
+	err := r.send(ctx, op, func(ctx context.Context) error {
+		options := r.client.Query(ctx)
+		options.Filter = query.filter
+		options.NodeMeta = query.nodeMeta
+		options.RequireConsistent = true
 
-		meta, err := r.client.API.Raw().Query(endpoint, out, query)
+		meta, err := r.client.API.Raw().Query(query.endpoint, out, options)
 		if err != nil {
 			return err
 		}
+		index = meta.LastIndex
 		return consul.CheckAnswer(meta, isEmpty(out))
 	})
+	return index, err
 }

@@ -84,6 +84,11 @@ func (c Check) isOfAgent() bool  { return c.CheckID == serfHealth }
 func (c Check) isFailing() bool  { return c.Status != passing }
 func (c Check) isCritical() bool { return c.Status == critical }
 
+// hasUsualStatus reports whether an agent could have set the status. The catalog accepts any text.
+func (c Check) hasUsualStatus() bool {
+	return c.Status == passing || c.Status == warning || c.Status == critical
+}
+
 // isMaintenance reports whether `consul maint` has registered the check.
 func (c Check) isMaintenance() bool {
 	hasItsID := c.CheckID == nodeMaintenance || strings.HasPrefix(c.CheckID, serviceMaintenancePrefix)

@@ -2,6 +2,7 @@ package checks
 
 import (
 	"cmp"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -45,6 +46,11 @@ func (h Health) IsInMaintenance() bool {
 	return slices.ContainsFunc(h.Checks, Check.isMaintenance)
 }
 
+// HasUnusualStatus reports whether a check is neither passing, warning nor critical.
+func (h Health) HasUnusualStatus() bool {
+	return slices.ContainsFunc(h.Checks, func(c Check) bool { return !c.hasUsualStatus() })
+}
+
 // Worst returns the check that explains best why the node is not healthy. It returns the zero value at the
 // levels Missing and Healthy.
 func (h Health) Worst() Check {
@@ -64,6 +70,16 @@ type Key string
 
 // KeyOf returns the key of the node with this name.
 func KeyOf(name string) Key { return Key(strings.ToLower(name)) }
+
+// ByNode groups checks by their nodes.
+func ByNode(all []Check) map[Key][]Check {
+	byNode := make(map[Key][]Check)
+	for _, check := range all {
+		key := KeyOf(check.Node)
+		byNode[key] = append(byNode[key], check)
+	}
+	return byNode
+}
 
 // An entry is one node of a snapshot.
 type entry struct {
@@ -93,6 +109,50 @@ func (s *Snapshot) AddInstance(node, id string, checks []Check) {
 	e := s.byKey[KeyOf(node)]
 	e.instances = append(e.instances, instance{id: id, checks: checks})
 	s.byKey[KeyOf(node)] = e
+}
+
+// WithOnlyFailing returns a snapshot of the same nodes and instances, in which all checks but the given ones
+// are passing. It ignores the checks of other nodes and instances.
+func (s Snapshot) WithOnlyFailing(failing []Check) Snapshot {
+	failingByNode := ByNode(failing)
+
+	updated := Snapshot{byKey: maps.Clone(s.byKey)}
+	for key, e := range s.byKey {
+		if failingByNode[key] != nil || e.hasFailingCheck() {
+			updated.byKey[key] = e.withOnlyFailing(failingByNode[key])
+		}
+	}
+	return updated
+}
+
+func (e entry) hasFailingCheck() bool {
+	isFailing := func(i instance) bool { return slices.ContainsFunc(i.checks, Check.isFailing) }
+	return slices.ContainsFunc(e.checks, Check.isFailing) || slices.ContainsFunc(e.instances, isFailing)
+}
+
+func (e entry) withOnlyFailing(failing []Check) entry {
+	updated := entry{name: e.name, checks: replaceFailing(e.checks, failing, "")}
+	for _, i := range e.instances {
+		i.checks = replaceFailing(i.checks, failing, i.id)
+		updated.instances = append(updated.instances, i)
+	}
+	return updated
+}
+
+// replaceFailing returns the checks of an instance, or of the node if instanceID is empty: the old ones as
+// passing, and then the failing ones that apply. A check may so appear twice, and its worst status counts.
+func replaceFailing(old, failing []Check, instanceID string) []Check {
+	updated := slices.Clone(old)
+	for i := range updated {
+		updated[i].Status = passing
+	}
+
+	for _, check := range failing {
+		if !check.IsOfService() || strings.EqualFold(check.ServiceID, instanceID) {
+			updated = append(updated, check)
+		}
+	}
+	return updated
 }
 
 // Lacks reports whether the snapshot says nothing about a node, not even whether it is in the catalog.

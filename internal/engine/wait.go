@@ -119,7 +119,9 @@ func (r *Run) pollUntilJudged(ctx context.Context) error {
 		}
 
 		outages := r.nodes.Polled(poll)
-		r.health.warnIfUnprotected()
+		if !poll.IsBrief {
+			r.health.warnIfUnprotected()
+		}
 		hasUnsavedVerdicts := r.recorder != nil && len(r.nodes.Verdicts()) > 0
 		if !r.nodes.IsWaitingForHealth() || hasUnsavedVerdicts {
 			return nil

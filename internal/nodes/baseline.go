@@ -111,15 +111,15 @@ func failingCheck(health checks.Health) Check {
 	return Check{ID: worst.CheckID, Status: worst.Status, Output: cmp.Or(worst.Output, worst.Notes)}
 }
 
-// notPassing returns those of the matching nodes that are not healthy in the last answer, by name.
-func (s *Set) notPassing(matches func(*Node) bool) map[string]Check {
+// notPassing returns those of the matching nodes that are not healthy in an answer, by name.
+func (s *Set) notPassing(answer checks.Snapshot, matches func(*Node) bool) map[string]Check {
 	found := make(map[string]Check)
 	for _, n := range s.nodes {
 		if !matches(n) {
 			continue
 		}
 
-		health := s.HealthOf(n)
+		health := answer.Of(n.Name, n.instanceIDs)
 		if health.Level != checks.Healthy {
 			found[n.Name] = failingCheck(health)
 		} else if health.Passing < n.Baseline.Passing {
@@ -135,7 +135,7 @@ func (s *Set) AlreadyUnhealthy() map[string]Check {
 	if !s.readsHealth() {
 		return nil
 	}
-	return s.notPassing((*Node).isWaiting)
+	return s.notPassing(s.health.answer, (*Node).isWaiting)
 }
 
 // isSameRegexp reports whether two expressions, which may be nil, have the same text.

@@ -12,7 +12,7 @@ import (
 // start. planner.go applies the floor to a batch.
 
 // floorPollInterval is the pause between the polls of a wait for the floor. Unlike other waits, it need not
-// notice brief changes.
+// notice short changes. Each of them may end the wait, so all are full.
 const floorPollInterval = 10 * time.Second
 
 // floor is the state of Config.MinAvailable.
@@ -196,7 +196,7 @@ func (s *Set) beginFloorWait(w *healthWait) {
 // follows.
 func (s *Set) continueFloorWait(poll Poll) {
 	switch {
-	case len(s.notPassing((*Node).isWatched)) > 0:
+	case len(s.notPassing(s.health.answer, (*Node).isWatched)) > 0:
 		s.health.invalidate() // it may be the release, so this needs a wait that can fail the node
 	case !s.isHeldByFloor() || !s.mayWaitForFloor():
 		s.health.wait = nil
