@@ -1,0 +1,200 @@
+// Package cost measures what large rollouts cost, on exectest. Its tests check the limits, and with the
+// flag -costs they print the tables of "Large rollouts" in docs/measurements.md. They are no Benchmarks,
+// because testing/synctest needs a test.
+package cost
+
+import (
+	"bytes"
+	"context"
+	"flag"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
+)
+
+var printCosts = flag.Bool("costs", false, "print the tables for docs/measurements.md")
+
+func TestMain(m *testing.M) {
+	os.Exit(testutil.Main(m))
+}
+
+const (
+	service     = "web"
+	commandTime = 2 * time.Second
+	waitTime    = 10 * time.Second
+)
+
+var (
+	inTwenties    = consulexec.WithBatches("20")
+	inPercentages = consulexec.WithBatches("1", "10%", "50%")
+	withID        = consulexec.WithID("deploy-57", 24*time.Hour)
+	withGate      = consulexec.WithGate(approveAfterWait)
+	withHealth    = consulexec.WithMinHealthyTime(waitTime) // which implies a floor
+)
+
+func approveAfterWait(context.Context, []string, *consulexec.Result) error {
+	time.Sleep(waitTime)
+	return nil
+}
+
+// A rollout is one call on all nodes of a service. They succeed and stay healthy.
+type rollout struct {
+	name    string
+	options []consulexec.Option
+
+	maxMegabytes float64 // that the caller may receive for 1,000 nodes; 0 is no limit
+	isLinear     bool    // the bytes must grow about as the number of nodes does
+}
+
+var rollouts = []rollout{
+	{
+		name:    "batches of 20",
+		options: []consulexec.Option{inTwenties},
+	},
+	{
+		name:         "batches of 20, ID",
+		options:      []consulexec.Option{inTwenties, withID},
+		maxMegabytes: 6,
+		isLinear:     true,
+	},
+	{
+		name:    "batches of 20, ID, gate",
+		options: []consulexec.Option{inTwenties, withID, withGate},
+	},
+	{
+		name:         "batches of 20, ID, health",
+		options:      []consulexec.Option{inTwenties, withID, withHealth},
+		maxMegabytes: 100,
+	},
+	{
+		name:     "batches of `1,10%,50%`, ID, health",
+		options:  []consulexec.Option{inPercentages, withID, withHealth},
+		isLinear: true,
+	},
+}
+
+func TestRolloutsReceiveFewBytes(t *testing.T) {
+	testenv.SkipIfShort(t)
+
+	for _, r := range rollouts {
+		if r.maxMegabytes > 0 || r.isLinear {
+			t.Run(r.name, r.checkLimits)
+		}
+	}
+
+	if *printCosts {
+		printRolloutTable(t)
+	}
+}
+
+func (r rollout) checkLimits(t *testing.T) {
+	large := r.measure(t, 1000)
+	if r.maxMegabytes > 0 && large > r.maxMegabytes {
+		t.Errorf("received %.1f MB for 1,000 nodes, want at most %v MB", large, r.maxMegabytes)
+	}
+	if !r.isLinear {
+		return
+	}
+
+	small := r.measure(t, 250)
+	if large > 5*small {
+		t.Errorf("received %.1f MB for 250 nodes and %.1f MB for 1,000, want at most five times as much",
+			small, large)
+	}
+}
+
+// printRolloutTable measures all rollouts, and prints them as Markdown.
+func printRolloutTable(t *testing.T) {
+	fmt.Println("| rollout | 250 nodes | 1,000 nodes | 4,000 nodes |")
+	fmt.Println("|---|---:|---:|---:|")
+	for _, r := range rollouts {
+		fmt.Printf("| %s |", r.name)
+		for _, numNodes := range []int{250, 1000, 4000} {
+			fmt.Printf(" %.1f MB |", r.measure(t, numNodes))
+		}
+		fmt.Println()
+	}
+}
+
+// measure makes the call on a new cluster, and returns the megabytes that it has received.
+func (r rollout) measure(t *testing.T, numNodes int) float64 {
+	var received atomic.Int64
+	testutil.Bubble(t, fleet(numNodes), func(t *testing.T, srv *exectest.Server) {
+		addChecks(srv, numNodes)
+
+		config := srv.Config()
+		config.HttpClient.Transport = countingTransport{next: config.HttpClient.Transport, total: &received}
+		client, err := api.NewClient(config)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		options := []consulexec.Option{consulexec.WithClient(client), consulexec.WithService(service)}
+		options = append(options, r.options...)
+		result, err := consulexec.Run(t.Context(), "deploy", options...)
+		if err != nil || len(result.Nodes) != numNodes {
+			t.Fatalf("got %d nodes and the error %v, want %d successes", len(result.Nodes), err, numNodes)
+		}
+	})
+	return float64(received.Load()) / 1e6
+}
+
+// fleet returns so many nodes with the service.
+func fleet(numNodes int) []exectest.Option {
+	var nodes []exectest.Option
+	for i := range numNodes {
+		nodes = append(nodes, exectest.Node(nodeName(i), exectest.Run(deploy), exectest.WithService(service)))
+	}
+	return nodes
+}
+
+// addChecks gives the service a passing check on each node of a fleet.
+func addChecks(srv *exectest.Server, numNodes int) {
+	for i := range numNodes {
+		srv.SetHealth(nodeName(i), service, api.HealthPassing)
+	}
+}
+
+func nodeName(i int) string {
+	return fmt.Sprintf("web-%05d", i+1)
+}
+
+func deploy(_ context.Context, j *exectest.Job) int {
+	time.Sleep(commandTime)
+	fmt.Fprintln(j.Output, "deployed")
+	return 0
+}
+
+// A countingTransport counts the bytes in the bodies of responses, which exectest does not compress.
+type countingTransport struct {
+	next  http.RoundTripper
+	total *atomic.Int64
+}
+
+func (c countingTransport) RoundTrip(req *http.Request) (*http.Response, error) {
+	resp, err := c.next.RoundTrip(req)
+	if err != nil {
+		return nil, err
+	}
+
+	body, err := io.ReadAll(resp.Body)
+	resp.Body.Close()
+	if err != nil {
+		return nil, err
+	}
+	c.total.Add(int64(len(body)))
+
+	resp.Body = io.NopCloser(bytes.NewReader(body))
+	return resp, nil
+}
