@@ -87,7 +87,7 @@ func (s *Set) Forecast() [][]string {
 
 	p := s.newPlanner((*Node).awaitsBatch)
 	batches := p.forecast()
-	if len(p.queue) == 0 {
+	if len(p.queue.remaining()) == 0 {
 		return batches
 	}
 
@@ -102,7 +102,7 @@ func (s *Set) laterBatches() [][]string {
 	batches := p.forecast()
 
 	// The floor holds up the rest, until just enough nodes have recovered for one at a time.
-	for _, c := range p.queue {
+	for _, c := range p.queue.remaining() {
 		batches = append(batches, []string{c.name})
 	}
 	return batches
@@ -227,11 +227,10 @@ func (s *Set) reviewBatch() {
 	}
 
 	p := s.newPlanner(s.mayGetOffer)
-	isUp := func(c candidate) bool { return c.down == "" }
-	s.passOver(slices.DeleteFunc(slices.Clone(p.queue), isUp))
+	s.passOver(slices.DeleteFunc(p.queue.remaining(), candidate.isUp))
 
 	batch, _ := p.next()
-	if batch == nil || slices.ContainsFunc(p.queue, isUp) {
+	if batch == nil || slices.ContainsFunc(p.queue.remaining(), candidate.isUp) {
 		s.withdrawBatch()
 	}
 }

@@ -140,7 +140,10 @@ func (n *Node) hasFailed() bool {
 // haltAtFloor skips the remaining nodes. after is for Shortage.After.
 func (s *Set) haltAtFloor(after []string) {
 	shortage := &Shortage{Floor: s.floor.size, After: slices.Sorted(slices.Values(after))}
-	providers := s.providers(func(n *Node) bool { return n.isOnCourse() || slices.Contains(after, n.Name) })
+	providers := s.providers(func(n *Node) bool {
+		_, startsBefore := slices.BinarySearch(shortage.After, n.Name)
+		return n.isOnCourse() || startsBefore
+	})
 	for _, p := range providers {
 		switch {
 		case p.hasFailed:

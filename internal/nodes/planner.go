@@ -17,9 +17,11 @@ type candidate struct {
 	hasServed bool
 }
 
+func (c candidate) isUp() bool { return c.down == "" }
+
 // goesFirst reports whether the node gets the job before its turn, because that costs nothing.
 func (c candidate) goesFirst() bool {
-	return c.down == "" && c.level.IsOutOfService()
+	return c.isUp() && c.level.IsOutOfService()
 }
 
 // A capacity counts the nodes that keep a service available.
@@ -68,15 +70,15 @@ type planner struct {
 	successes int // they make batches grow
 	canaries  int // those successes whose nodes had served
 
-	queue  []candidate // see enqueue
-	queued capacity    // of the nodes in the queue that are not down
+	queue  queue    // see enqueue
+	queued capacity // of the nodes in the queue that are not down
 }
 
 // enqueue sets the candidates, which are given in the order of the selection.
 func (p *planner) enqueue(candidates []candidate) {
 	var first, others []candidate
 	for _, c := range candidates {
-		if c.down == "" {
+		if c.isUp() {
 			p.queued.add(c.level, 1)
 		}
 		if c.goesFirst() {
@@ -85,7 +87,7 @@ func (p *planner) enqueue(candidates []candidate) {
 			others = append(others, c)
 		}
 	}
-	p.queue = slices.Concat(first, others)
+	p.queue = newQueue(slices.Concat(first, others))
 }
 
 // next takes the next batch from the queue, and the nodes that turn out to be down on the way. If the batch
@@ -95,23 +97,19 @@ func (p *planner) next() (batch, down []candidate) {
 	roomForServing := batchSize(p.sizes, p.total, p.canaries)
 	untouched := p.capacity
 
-	var deferred []candidate
-	for len(p.queue) > 0 && len(batch) < size {
-		c := p.queue[0]
-		p.queue = p.queue[1:]
-
-		// Behind a node that has to wait, another still has time to come back.
-		if c.down != "" && deferred == nil {
-			down = append(down, c)
-			continue
-		}
-
+	fits := func(c candidate) bool {
 		lacksCanary := c.hasServed && roomForServing == 0
-		if c.down != "" || lacksCanary || !untouched.canSpare(c.level, p.floor) {
-			deferred = append(deferred, c)
-			continue
-		}
+		return c.isUp() && !lacksCanary && untouched.canSpare(c.level, p.floor)
+	}
 
+	for len(batch) < size {
+		// Behind a node that has to wait, another still has time to come back.
+		down = append(down, p.queue.takeLeadingDown()...)
+
+		c, isFound := p.queue.takeFirst(fits)
+		if !isFound {
+			break
+		}
 		batch = append(batch, c)
 		p.queued.add(c.level, -1)
 		untouched.add(c.level, -1)
@@ -119,14 +117,10 @@ func (p *planner) next() (batch, down []candidate) {
 			roomForServing--
 		}
 
-		// Only nodes that serve follow this one, and there may be thousands.
+		// If the floor has filled the batch, it is not yet the turn of the next node, which may be down.
 		if !c.goesFirst() && !untouched.canSpare(p.queued.lowestLevel(), p.floor) {
 			break
 		}
-	}
-
-	if deferred != nil {
-		p.queue = slices.Concat(deferred, p.queue)
 	}
 	return batch, down
 }

@@ -82,7 +82,8 @@ func TestPlannerChoosesBatches(t *testing.T) {
 			}
 
 			wantNames(t, "the batches", batches, test.want)
-			wantNames(t, "the nodes that the floor holds up", candidateNames(p.queue), test.wantLeft)
+			left := candidateNames(p.queue.remaining())
+			wantNames(t, "the nodes that the floor holds up", left, test.wantLeft)
 		})
 	}
 }
