@@ -107,6 +107,76 @@ func TestSecondSessionDoesNotLockARecordThatWasJustSwept(t *testing.T) {
 	})
 }
 
+// beginWait saves the successes of so many nodes, and gives up the lock as a call does before a wait. The
+// unsaved nodes have only acknowledged the command.
+func (call *testCall) beginWait(numSaved int, unsaved ...string) *testCall {
+	call.c.t.Helper()
+	call.begin(append(fleet(numSaved), unsaved...)...)
+	call.save(succeeded, fleet(numSaved)...)
+	call.ack(unsaved...)
+	call.endSession()
+	must(call.c.t, call.Checkpoint(call.c.t.Context()))
+	return call
+}
+
+func TestLargeRecordIsNotReadAgainAfterAWait(t *testing.T) {
+	tests := []struct {
+		name      string
+		numSaved  int
+		unsaved   []string
+		before    func(*cluster)
+		wantReads int
+	}{
+		{name: "large", numSaved: minNodesToSkipRead},
+		{name: "small", numSaved: minNodesToSkipRead - 1, wantReads: 1},
+		{name: "with a new ack", numSaved: minNodesToSkipRead, unsaved: []string{"a"}, wantReads: 1},
+		{
+			name: "with the results of another call", wantReads: 1,
+			before: func(c *cluster) { c.newCall().beginWait(minNodesToSkipRead) },
+		},
+	}
+	for _, tt := range tests {
+		runWithCluster(t, tt.name, func(t *testing.T, c *cluster) {
+			if tt.before != nil {
+				tt.before(c)
+			}
+			call := c.newCall().beginWait(tt.numSaved, tt.unsaved...)
+
+			reads := c.countRequests(func() { must(t, call.waitUnlocked(t.Context())) })
+			locked, err := call.tryLock()
+
+			must(t, err)
+			checkEqual(t, "the reads", reads, tt.wantReads)
+			checkEqual(t, "TryLock", locked, true)
+		})
+	}
+}
+
+func TestLargeRecordIsReadAgainIfItHasChangedDuringAWait(t *testing.T) {
+	changes := map[string]func(*cluster){
+		"another call has finished": func(c *cluster) { c.newCall().succeedOn("b") },
+		"another call has crashed":  func(c *cluster) { c.newCall().leaveAcks("b") },
+		"stopped":                   (*cluster).stop,
+		"deleted":                   func(c *cluster) { c.delete("") },
+	}
+	for name, change := range changes {
+		runWithCluster(t, name, func(t *testing.T, c *cluster) {
+			call := c.newCall().beginWait(minNodesToSkipRead)
+			change(c)
+			must(t, call.waitUnlocked(t.Context()))
+
+			locked, err := call.tryLock()
+			must(t, err)
+			checkEqual(t, "the first TryLock", locked, false)
+
+			call.lock()
+			found := c.read()
+			checkNames(t, "the nodes", call.AckedNames(), found.AckedNames()...)
+			checkEqual(t, "the stop mark", call.StoppedBy, found.StoppedBy)
+		})
+	}
+}
+
 func TestTryLockTakesOneRequest(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
 		c.always(startingWith(2, transactions), exectest.Deny)

@@ -86,6 +86,17 @@ func (s store) transact(ctx context.Context, action string, ops ...*api.KVTxnOp)
 	return s.client.Apply(ctx, s.operation(action), ops...)
 }
 
+// transactWithResults is transact for a caller that needs the new index of a key.
+func (s store) transactWithResults(
+	ctx context.Context, action string, ops ...*api.KVTxnOp,
+) (results api.TxnResults, failed consul.TxnErrors, err error) {
+	err = s.client.Do(ctx, s.operation(action), func(ctx context.Context) (err error) {
+		results, failed, err = s.client.Transact(ctx, ops)
+		return err
+	})
+	return results, failed, err
+}
+
 // readAll returns all keys of the record with their values, by a consistent read.
 func (s store) readAll(ctx context.Context) (api.KVPairs, error) {
 	op := s.operation("read the record of the ID")
