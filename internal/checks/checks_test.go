@@ -98,3 +98,50 @@ func TestMaintenanceOfTheInstancesThatCount(t *testing.T) {
 		}
 	}
 }
+
+func TestSnapshotWithOnlyFailing(t *testing.T) {
+	agent := Check{CheckID: serfHealth, Status: passing}
+	var full Snapshot
+	full.AddInstance("Web", "a", []Check{agent, {CheckID: "a", ServiceID: "a", Status: critical}})
+	full.AddInstance("Web", "b", []Check{agent})
+
+	tests := []struct {
+		name    string
+		failing Check // it is critical
+
+		want        Level
+		wantPassing int
+		wantWorst   string
+	}{
+		{name: "another node", failing: Check{Node: "db"}, want: Healthy, wantPassing: 2},
+		{name: "another service", failing: Check{Node: "web", ServiceID: "c"}, want: Healthy, wantPassing: 2},
+		{
+			name: "a new check of an instance", failing: Check{Node: "WEB", CheckID: "new", ServiceID: "B"},
+			want: Serving, wantPassing: 1, wantWorst: "new",
+		},
+		{
+			name: "the agent", failing: Check{Node: "Web", CheckID: serfHealth},
+			want: Critical, wantWorst: serfHealth,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			test.failing.Status = critical
+
+			updated := full.WithOnlyFailing([]Check{test.failing})
+
+			got := updated.Of("web", nil)
+			worst := got.Worst().CheckID
+			if got.Level != test.want || got.Passing != test.wantPassing || worst != test.wantWorst {
+				t.Errorf("got %+v, want the level %v, %d passing instances and the worst check %q",
+					got, test.want, test.wantPassing, test.wantWorst)
+			}
+			if updated.Len() != 1 {
+				t.Errorf("the snapshot has the nodes %q, want only Web", updated.Names())
+			}
+			if worst := full.Of("web", nil).Worst(); worst.CheckID != "a" {
+				t.Errorf("the old snapshot has changed: its worst check is %+v", worst)
+			}
+		})
+	}
+}

@@ -161,6 +161,75 @@ func TestHealthWaitEnds(t *testing.T) {
 	}
 }
 
+// pollOfLargeFleet is poll for a fleet with enough nodes for brief polls. It is brief if it may be. With a
+// question mark in step, node a has a check with an unusual status.
+func (r *fakeRun) pollOfLargeFleet(step string) Poll {
+	poll := r.poll(step)
+	poll.IsBrief = r.MayPollBriefly(poll.SentAt)
+	if poll.Failed {
+		return poll
+	}
+
+	if poll.IsBrief {
+		poll.Answer = checks.Snapshot{}
+		for _, name := range strings.Trim(step, "~.?") {
+			poll.Failing = append(poll.Failing, checks.Check{Node: string(name), Status: "critical"})
+		}
+		return poll
+	}
+
+	if strings.Contains(step, "?") {
+		poll.Answer.AddInstance("a", "other", []checks.Check{{CheckID: "serfHealth", Status: "unknown"}})
+	}
+	for i := poll.Answer.Len(); i < minNodesForBrief; i++ {
+		poll.Answer.SetNode(fmt.Sprint(i), nil)
+	}
+	return poll
+}
+
+func TestOnlyAFullPollDecides(t *testing.T) {
+	manyOthers := strings.Repeat("x", minNodesForBrief+1)
+
+	tests := []struct {
+		name  string
+		polls string // the wait ends with the last
+		want  string // F for each full poll, and b for each brief one
+	}{
+		{name: "it ends the wait", polls: ". . . .", want: "FbbF"},
+		{name: "a brief one starts the time again", polls: ". a . . . .", want: "FbbbbF"},
+		{name: "and sees a recovery", polls: "a . . . .", want: "FbbbF"},
+		{name: "but does not end the wait", polls: ". . ~. .", want: "FbbF"},
+		{name: "nor fail a node", polls: "a a a a ~a a", want: "FbbbbF"},
+		{name: "from the deadline on", polls: "a a a a . . . .", want: "FbbbbFFF"},
+		{name: "after a failure", polls: "a ! ! . . . .", want: "FbFFbbF"},
+		{name: "while a status is unusual", polls: "? ? . . . .", want: "FFFbbF"},
+		{name: "until its latency is known", polls: "~~a ~~. . . ~~.", want: "FFbFF"},
+		{name: "if it is shorter", polls: ". " + manyOthers + " . .", want: "FbFF"},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			r := newWaitingRun(t, Config{MaxFailures: 1})
+
+			var got strings.Builder
+			for step := range strings.FieldsSeq(test.polls) {
+				if !r.IsWaitingForHealth() {
+					t.Fatalf("the wait has ended after the polls %s, want %s", &got, test.want)
+				}
+				poll := r.pollOfLargeFleet(step)
+				r.Polled(poll)
+				if poll.IsBrief {
+					got.WriteString("b")
+				} else {
+					got.WriteString("F")
+				}
+			}
+
+			wantEqual(t, "the polls", got.String(), test.want)
+			wantEqual(t, "whether the wait continues", r.IsWaitingForHealth(), false)
+		})
+	}
+}
+
 func TestHealthWaitCountsAnOutageThatHasNotEnded(t *testing.T) {
 	r := newWaitingRun(t, Config{MaxFailures: 1})
 

@@ -202,7 +202,10 @@ func TestOnlyDeliveredKeysAreDeletable(t *testing.T) {
 	checkEntries(t, "deletable keys", l.deletable(entries), "a/ack", "a/out/00000")
 
 	l.needsAck = func(node string) bool { return node == "a" }
-	checkEntries(t, "deletable keys if acks are kept", l.deletable(entries), "a/out/00000")
+	checkEntries(t, "deletable keys if the ack is needed", l.deletable(entries), "a/out/00000")
+
+	l.needsAck = func(string) bool { return false }
+	checkEntries(t, "deletable keys once it is not", l.deletable(entries), "a/ack", "a/out/00000")
 }
 
 func TestForeignKeyIsReadAgainOnlyAfterAWhile(t *testing.T) {

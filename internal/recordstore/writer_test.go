@@ -181,6 +181,23 @@ func TestWriterWithoutTheLockWritesNothing(t *testing.T) {
 	})
 }
 
+func TestAckIsNeededUntilItsWriteIsConfirmed(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		c.newCall().succeedOn("earlier")
+		call := c.newCall().begin("Web")
+		checkEqual(t, "NeedsAck for a node of an earlier call", call.writer.NeedsAck("earlier"), false)
+		checkEqual(t, "NeedsAck for an unrecorded node", call.writer.NeedsAck("web"), true)
+
+		call.writer.SetOutcome("Web", running)
+		c.before(nil, func() {
+			checkEqual(t, "NeedsAck during the write", call.writer.NeedsAck("web"), true)
+		})
+		call.flush()
+
+		checkEqual(t, "NeedsAck after the write", call.writer.NeedsAck("web"), false)
+	})
+}
+
 func TestOutcomeThatArrivesDuringAWriteIsSaved(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
 		call := c.newCall().begin("a")
