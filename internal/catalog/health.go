@@ -37,8 +37,8 @@ func FindHealth(
 }
 
 // ReadRegistrationIndex returns an index that changes whenever a node or an instance is registered or
-// deregistered anywhere in the datacenter, but not with the status or output of a check. It is never 0 without
-// an error. The request is not retried.
+// deregistered anywhere in the datacenter, but not with the status or output of a check. It is never 0
+// without an error. The request is not retried.
 func ReadRegistrationIndex(ctx context.Context, client *consul.Client) (uint64, error) {
 	r := healthReader{client: client, send: client.Try}
 
