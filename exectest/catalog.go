@@ -33,7 +33,7 @@ func catalogNodes(c *call) (any, error) {
 
 // catalogServices serves GET /v1/catalog/services. The response maps the name of each
 // service to the tags of all its instances on the nodes that match node-meta. Its index
-// does not depend on which nodes match, and health checks do not change it.
+// does not depend on which nodes match, or on the status of any check.
 func catalogServices(c *call) (any, error) {
 	var tagsByName map[string][]string
 	c.read(&c.dc.catalogChanged, func() uint64 {
@@ -141,6 +141,11 @@ func uiNodes(c *call) (any, error) {
 // each node in the catalog, and returns those that match the request's filter
 // expression. It calls itemsOf with Server.mu held.
 func listCatalog[T any](c *call, itemsOf func(*node) []T) (any, error) {
+	return listCatalogWithIndex(c, &c.dc.catalogIndex, itemsOf)
+}
+
+// listCatalogWithIndex is listCatalog for a list that reports another of the datacenter's indexes.
+func listCatalogWithIndex[T any](c *call, index *uint64, itemsOf func(*node) []T) (any, error) {
 	filter, err := newFilter[T](c)
 	if err != nil {
 		return nil, err
@@ -152,7 +157,7 @@ func listCatalog[T any](c *call, itemsOf func(*node) []T) (any, error) {
 		for _, n := range c.dc.registeredNodes() {
 			items = append(items, itemsOf(n)...)
 		}
-		return c.dc.catalogIndex
+		return *index
 	})
 	return filter.Execute(items)
 }

@@ -8,10 +8,12 @@ func conformKill(c apiTester, kill func(node string) error) {
 	c.expect(`PUT session/create {"Name":"checked","Node":"old"}`, `{"ID":…`)
 	c.expect(`PUT session/create {"Name":"unchecked","Node":"old","Checks":[]}`, `{"ID":…`)
 
+	indexes := watchIndexes(c)
 	if err := kill("old"); err != nil {
 		c.t.Fatalf("kill the agent: %v", err)
 	}
 	c.waitFor("GET health/node/old#Status", "critical")
+	indexes.expect("an agent has failed", moved{checks: true})
 
 	c.expect("GET session/node/old#Name", "unchecked")
 	c.expect(`PUT session/create {"Node":"old"}`, "500 …Check 'serfHealth' is in critical state")
@@ -21,6 +23,9 @@ func conformCatalog(c apiTester) {
 	c.expect("GET catalog/datacenters", `["dc1"]`)
 	c.expect("GET catalog/nodes#Node,Datacenter", "db dc1; old dc1; web-1 dc1")
 	c.expect("GET catalog/services", `{"api":[],"consul":[],"postgres":[],"web":["v1"]}`)
+	c.expect("GET catalog/services?node-meta=rack:a", `{"web":[]}`)
+	c.expect("GET catalog/services?node-meta=rack:b", "{}")
+	c.expect("GET catalog/services?node-meta=rack:a&node-meta=row:", "{}")
 
 	c.expect("GET catalog/service/api#Node,ServiceID", "web-1 api-1")
 	c.expect("GET catalog/service/WEB#Node", "old; web-1")

@@ -25,7 +25,11 @@ func TestConformance(t *testing.T) {
 				{Name: "web", Tags: []string{"v1"}},
 				{ID: "api-1", Name: "api"},
 			}},
-			devcluster.Node{Name: "old", Services: []devcluster.Service{{Name: "web"}}},
+			devcluster.Node{
+				Name:     "old",
+				Services: []devcluster.Service{{Name: "web"}},
+				Config:   `node_meta { rack = "a" }`,
+			},
 		)
 		c := newAPITester(t, "http://"+agents.Address("web-1"))
 		c.isOtherVersion = c.send("GET agent/self#Config.Version") != version
@@ -34,6 +38,8 @@ func TestConformance(t *testing.T) {
 		c.expect("PUT catalog/register "+externalNode, "true")
 
 		runConformanceSuite(c, realControls(agents))
+		c.run("indexes after writes that exectest lacks", checkIndexesOfCatalogWrites)
+		c.run("checks that exectest lacks", checkListsOfUnusualChecks)
 	})
 }
 
@@ -49,6 +55,13 @@ type controls struct {
 	// setInstances replaces the services of the node web-1 by instances of the service cache,
 	// with the tag v2.
 	setInstances func(c apiTester, ids ...string)
+
+	// addService registers a service with a critical check on the node web-1, which has to be
+	// without services.
+	addService func(c apiTester, id, name string)
+
+	// setStatus sets the status of a check that addService has registered.
+	setStatus func(c apiTester, id, status string)
 }
 
 func fakeControls(srv *Server) controls {
@@ -71,6 +84,11 @@ func fakeControls(srv *Server) controls {
 			}
 			srv.SetServices("web-1", services...)
 		},
+		addService: func(_ apiTester, id, name string) {
+			srv.SetServices("web-1", WithServiceInstance(id, name))
+			srv.SetHealth("web-1", id, api.HealthCritical)
+		},
+		setStatus: func(_ apiTester, id, status string) { srv.SetHealth("web-1", id, status) },
 	}
 }
 
@@ -97,6 +115,13 @@ func realControls(agents *devcluster.Cluster) controls {
 				c.expect(`PUT agent/service/register {"Name":"cache","Tags":["v2"],"ID":"`+id+`"}`, "")
 			}
 		},
+		addService: func(c apiTester, id, name string) {
+			service := fmt.Sprintf(`{"ID":%q,"Name":%q,"Check":{"TTL":"1h"}}`, id, name)
+			c.expect("PUT agent/service/register "+service, "")
+		},
+		setStatus: func(c apiTester, id, status string) {
+			c.expect(fmt.Sprintf(`PUT agent/check/update/service:%s {"Status":%q}`, id, status), "")
+		},
 	}
 }
 
@@ -105,7 +130,7 @@ func realControls(agents *devcluster.Cluster) controls {
 func startConformanceServer(t *testing.T) *Server {
 	return startServer(t,
 		Node("web-1", WithService("web", "v1"), WithServiceInstance("api-1", "api")),
-		Node("old", WithService("web")),
+		Node("old", WithService("web"), WithMeta(map[string]string{"rack": "a"})),
 		Node("db", External(), WithService("postgres")),
 	)
 }
@@ -150,6 +175,9 @@ func runConformanceSuite(c apiTester, control controls) {
 	run("maintenance of a node is a check", func(c apiTester) { conformNodeMaintenance(c, control) })
 	run("services are replaced", func(c apiTester) { conformReplacedServices(c, control) })
 	run("maintenance of an instance is a check", func(c apiTester) { conformServiceMaintenance(c, control) })
+	run("registrations and checks have their own indexes", func(c apiTester) { conformIndexes(c, control) })
+	run("failing checks are filtered by service", func(c apiTester) { conformFailingChecks(c, control) })
+	run("names are quoted in filters", func(c apiTester) { conformQuotedNames(c, control) })
 }
 
 // deleteKeysAndSessions removes what a part of the suite has created.

@@ -106,6 +106,7 @@ func (s *Server) SetHealth(node, service, status string) {
 	defer s.mu.Unlock()
 
 	n := s.mustFindNode(node)
+	wasInMaintenance := n.health.inMaintenance
 	found := false
 	if service == "" {
 		n.health.set(status)
@@ -120,7 +121,12 @@ func (s *Server) SetHealth(node, service, status string) {
 	if !found {
 		panic(fmt.Sprintf("exectest: no service %q on node %q", service, node))
 	}
-	n.updateCatalog()
+	n.updateChecks()
+
+	// When Consul deletes a check of a node, it counts that as a change of the node's services.
+	if wasInMaintenance && !n.health.inMaintenance {
+		n.updateRegistration()
+	}
 }
 
 // SetServices replaces all services of a node by those of the options, which are
@@ -138,8 +144,12 @@ func (s *Server) SetServices(node string, services ...NodeOption) {
 	defer s.mu.Unlock()
 
 	n := s.mustFindNode(node)
+	hadServices := len(n.services) > 0
 	n.services = mustBeServices(services)
 	n.updateRegistration()
+	if hadServices {
+		n.updateChecks() // as in Consul, even if they had no checks
+	}
 }
 
 // mustBeServices returns the services that the options register. It panics if there is

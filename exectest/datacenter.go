@@ -20,6 +20,7 @@ type datacenter struct {
 	index             uint64 // of any kind
 	catalogIndex      uint64 // to a node, a service or a check
 	registrationIndex uint64 // to a node or a service
+	checkIndex        uint64
 	sessionIndex      uint64
 
 	kv             store
@@ -106,6 +107,7 @@ func (dc *datacenter) rewind() {
 	dc.index = max(dc.kv.rewind(), 1)
 	dc.catalogIndex = dc.index
 	dc.registrationIndex = dc.index
+	dc.checkIndex = dc.index
 	dc.sessionIndex = dc.index
 	for _, n := range dc.nodes {
 		n.createIndex = 1

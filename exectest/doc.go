@@ -40,5 +40,6 @@
 //     the temporary directory is different for each node.
 //   - The HTTP API keeps answering when nodes are killed or leave.
 //   - A transaction may have 64 operations, as in Consul before 1.14.
+//   - The index of a list in the catalog may move although that list has not changed.
 //   - Responses are not compressed.
 package exectest

@@ -31,9 +31,10 @@ func (h *health) set(status string) {
 	}
 }
 
-// healthState serves GET /v1/health/state/<status>. The status may be "any".
+// healthState serves GET /v1/health/state/<status>. The status may be "any". The index is
+// that of all checks, whatever the status and the filter.
 func healthState(c *call) (any, error) {
-	return listCatalog(c, func(n *node) []*api.HealthCheck {
+	return listCatalogWithIndex(c, &c.dc.checkIndex, func(n *node) []*api.HealthCheck {
 		var checks []*api.HealthCheck
 		for _, check := range n.apiChecks() {
 			if c.arg == api.HealthAny || c.arg == check.Status {

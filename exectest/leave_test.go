@@ -42,8 +42,10 @@ func conformLeave(c apiTester, leave, rejoin func()) {
 	c.expect("PUT kv/released?acquire=$checked", "true")
 	c.expect("PUT kv/deleted?acquire=$unchecked", "true")
 	c.save("index", "GET catalog/nodes#X-Consul-Index")
+	indexes := watchIndexes(c)
 
 	leave()
+	indexes.expect("a node has left", moved{registrations: true, checks: true})
 	c.expect("GET catalog/nodes?index=$index#Node", "stays")
 	c.expect("GET catalog/services", `{"consul":[]}`)
 	c.expect("GET catalog/service/web", "[]")
@@ -61,6 +63,7 @@ func conformLeave(c apiTester, leave, rejoin func()) {
 	c.expect("GET kv/_rexec/$job/leaves/?keys", "404")
 
 	rejoin()
+	indexes.expect("a node has rejoined", moved{registrations: true, checks: true})
 	c.expect("GET catalog/nodes#Node", "leaves; stays")
 	c.expect("GET catalog/service/web?tag=v1#Node", "leaves")
 	c.expect("GET health/node/leaves#CheckID,Status", "serfHealth passing")

@@ -97,7 +97,7 @@ func (n *node) startAgent() {
 	if n.left {
 		n.register()
 	} else {
-		n.updateCatalog()
+		n.updateChecks()
 	}
 }
 
@@ -115,7 +115,7 @@ func (n *node) stopAgent() {
 			n.dc.destroySession(sess.ID)
 		}
 	}
-	n.updateCatalog()
+	n.updateChecks()
 }
 
 // leave stops the node's agent and removes the node from the catalog. That destroys
@@ -131,12 +131,14 @@ func (n *node) leave() {
 		n.dc.destroySession(sess.ID)
 	}
 	n.updateRegistration()
+	n.dc.checkIndex = n.modifyIndex
 }
 
 // register creates the node's entry in the catalog.
 func (n *node) register() {
 	n.left = false
 	n.updateRegistration()
+	n.dc.checkIndex = n.modifyIndex
 	n.createIndex = n.modifyIndex
 }
 
@@ -145,6 +147,12 @@ func (n *node) register() {
 func (n *node) updateRegistration() {
 	n.updateCatalog()
 	n.dc.registrationIndex = n.dc.catalogIndex
+}
+
+// updateChecks is updateCatalog for a change of the checks of the node or of its services.
+func (n *node) updateChecks() {
+	n.updateCatalog()
+	n.dc.checkIndex = n.dc.catalogIndex
 }
 
 // updateCatalog records that the node's entry in the catalog has changed, and wakes
