@@ -1,11 +1,14 @@
 package integration
 
 import (
+	"encoding/json"
 	"errors"
 	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
@@ -105,6 +108,10 @@ func TestRunNeedsOnlyDocumentedPermissions(t *testing.T) {
 
 		checkStates(t, result, client1Succeeded)
 		checkErrorText(t, result.Err(), "")
+	})
+	t.Run("a token that sees nothing gets current indexes", func(t *testing.T) {
+		t.Parallel()
+		testIndexesIgnoreACLs(t, cluster)
 	})
 	t.Run("Stop is denied without key:write", func(t *testing.T) {
 		t.Parallel()
@@ -370,6 +377,44 @@ func testStopNeedsKeyWrite(t *testing.T, cluster *devcluster.Cluster) {
 		withNewToken(t, cluster, writeSessions+writeEvent+allReads))
 
 	checkErrorIs(t, err, consulexec.ErrPermissionDenied)
+}
+
+// To a brief poll, a token that sees nothing looks like a healthy datacenter: it gets no error, and the
+// same indexes as any other.
+func testIndexesIgnoreACLs(t *testing.T, cluster *devcluster.Cluster) {
+	blindToken, err := cluster.Token(allWrites)
+	if err != nil {
+		t.Fatal(err)
+	}
+	client := cluster.Client("client-1")
+
+	queries := map[string]api.QueryOptions{
+		"/v1/catalog/services":     {NodeMeta: map[string]string{"unused": "unused"}},
+		"/v1/health/state/passing": {Filter: `ServiceID == ""`},
+	}
+	for path, query := range queries {
+		read := func(token string) (body string, index uint64) {
+			query.Token = token
+			var raw json.RawMessage
+			meta, err := client.Raw().Query(path, &raw, &query)
+			if err != nil {
+				t.Fatalf("read %s: %v", path, err)
+			}
+			return string(raw), meta.LastIndex
+		}
+
+		// The client's own token sees everything. An agent's first sync may come between the requests.
+		_, before := read("")
+		body, index := read(blindToken)
+		_, after := read("")
+
+		if body != "{}" && body != "[]" {
+			t.Errorf("%s: got %s, want an empty answer", path, body)
+		}
+		if index < before || index > after {
+			t.Errorf("%s: got the index %d, want one from %d to %d", path, index, before, after)
+		}
+	}
 }
 
 // withNewToken creates a token with the rules, and returns the option that uses it.
