@@ -251,18 +251,7 @@ func testServiceHiddenDuringWait(t *testing.T, r *rollout) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	acl := r.client().ACL()
-	token, _, err := acl.TokenReadSelf(&api.QueryOptions{Token: secret})
-	if err != nil {
-		t.Fatal(err)
-	}
-	hide := onFirstHealthWait(func() {
-		link := token.Policies[0]
-		policy := &api.ACLPolicy{ID: link.ID, Name: link.Name, Rules: rulesWithoutService(r)}
-		if _, _, err := acl.PolicyUpdate(policy, nil); err != nil {
-			t.Error(err)
-		}
-	})
+	hide := onFirstHealthWait(func() { r.replaceRules(t, secret, rulesWithoutService(r)) })
 
 	result := r.run(t, longHealthyTime, failsAtOnce, consulexec.WithToken(secret), hide)
 
