@@ -36,6 +36,12 @@ func FindHealth(
 	return r.read(ctx, needed)
 }
 
+// ReadNodeChecks makes only the second request of [ReadHealth].
+func ReadNodeChecks(ctx context.Context, client *consul.Client) (map[checks.Key][]checks.Check, error) {
+	r := healthReader{client: client, send: client.Try}
+	return r.nodeChecks(ctx)
+}
+
 // ReadRegistrationIndex returns an index that changes whenever a node or an instance is registered or
 // deregistered anywhere in the datacenter, but not with the status or output of a check. It is never 0
 // without an error. The request is not retried.
@@ -106,11 +112,7 @@ func (r healthReader) read(ctx context.Context, needed []string) (checks.Snapsho
 			snapshot.AddInstance(own[0].Node, "", own) // see checks.Level
 		}
 	}
-	for _, name := range needed {
-		if snapshot.Lacks(name) {
-			snapshot.SetNode(name, ofNodes[checks.KeyOf(name)])
-		}
-	}
+	snapshot.AddLacking(needed, ofNodes)
 	return snapshot, nil
 }
 

@@ -102,6 +102,16 @@ func (s *Snapshot) SetNode(name string, checks []Check) {
 	s.byKey[key] = entry{name: name, checks: checks, instances: s.byKey[key].instances}
 }
 
+// AddLacking adds those of the named nodes that the snapshot lacks, without instances. ofNodes has the checks
+// of all nodes in the catalog.
+func (s *Snapshot) AddLacking(names []string, ofNodes map[Key][]Check) {
+	for _, name := range names {
+		if s.Lacks(name) {
+			s.SetNode(name, ofNodes[KeyOf(name)])
+		}
+	}
+}
+
 // AddInstance adds an instance to a node. As in Consul's answer, checks has those of the node too.
 func (s *Snapshot) AddInstance(node, id string, checks []Check) {
 	s.SetNode(node, slices.DeleteFunc(slices.Clone(checks), Check.IsOfService))

@@ -122,8 +122,12 @@ func (r *Run) pollUntilJudged(ctx context.Context) error {
 		if !poll.IsBrief {
 			r.health.warnIfUnprotected()
 		}
+		if !r.nodes.IsWaitingForHealth() {
+			r.health.completeAnswer(ctx)
+			return nil
+		}
 		hasUnsavedVerdicts := r.recorder != nil && len(r.nodes.Verdicts()) > 0
-		if !r.nodes.IsWaitingForHealth() || hasUnsavedVerdicts {
+		if hasUnsavedVerdicts {
 			return nil
 		}
 
