@@ -43,8 +43,8 @@ func ReadNodeChecks(ctx context.Context, client *consul.Client) (map[checks.Key]
 }
 
 // ReadRegistrationIndex returns an index that changes whenever a node or an instance is registered or
-// deregistered anywhere in the datacenter, but not with the status or output of a check. It is never 0
-// without an error. The request is not retried.
+// deregistered anywhere in the datacenter, or a check of a node is deleted. It does not change with the
+// status or output of a check, and is never 0 without an error. The request is not retried.
 func ReadRegistrationIndex(ctx context.Context, client *consul.Client) (uint64, error) {
 	r := healthReader{client: client, send: client.Try}
 
@@ -61,8 +61,8 @@ func ReadRegistrationIndex(ctx context.Context, client *consul.Client) (uint64, 
 // service if that is not empty. A check that has changed meanwhile may appear more than once. That takes two
 // or three requests, which are not retried.
 //
-// Consul finds the checks with one status without visiting the others, as it would for a filter. But the
-// answer is also empty for a token that may see nothing.
+// They are cheap, because Consul indexes checks by their status. But the answer is also empty for a token
+// that may see nothing.
 func ReadFailing(ctx context.Context, client *consul.Client, service string) ([]checks.Check, error) {
 	r := healthReader{client: client, service: service, send: client.Try}
 

@@ -99,7 +99,7 @@ func TestMaintenanceOfTheInstancesThatCount(t *testing.T) {
 	}
 }
 
-func TestSnapshotWithOnlyFailing(t *testing.T) {
+func TestSnapshotUpdatedBy(t *testing.T) {
 	agent := Check{CheckID: serfHealth, Status: passing}
 	var full Snapshot
 	full.AddInstance("Web", "a", []Check{agent, {CheckID: "a", ServiceID: "a", Status: critical}})
@@ -128,7 +128,7 @@ func TestSnapshotWithOnlyFailing(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			test.failing.Status = critical
 
-			updated := full.WithOnlyFailing([]Check{test.failing})
+			updated := full.UpdatedBy([]Check{test.failing})
 
 			got := updated.Of("web", nil)
 			worst := got.Worst().CheckID

@@ -121,15 +121,15 @@ func (s *Snapshot) AddInstance(node, id string, checks []Check) {
 	s.byKey[KeyOf(node)] = e
 }
 
-// WithOnlyFailing returns a snapshot of the same nodes and instances, in which all checks but the given ones
+// UpdatedBy returns a snapshot of the same nodes and instances, in which all checks but the given ones
 // are passing. It ignores the checks of other nodes and instances.
-func (s Snapshot) WithOnlyFailing(failing []Check) Snapshot {
+func (s Snapshot) UpdatedBy(failing []Check) Snapshot {
 	failingByNode := ByNode(failing)
 
 	updated := Snapshot{byKey: maps.Clone(s.byKey)}
 	for key, e := range s.byKey {
 		if failingByNode[key] != nil || e.hasFailingCheck() {
-			updated.byKey[key] = e.withOnlyFailing(failingByNode[key])
+			updated.byKey[key] = e.updatedBy(failingByNode[key])
 		}
 	}
 	return updated
@@ -140,7 +140,7 @@ func (e entry) hasFailingCheck() bool {
 	return slices.ContainsFunc(e.checks, Check.isFailing) || slices.ContainsFunc(e.instances, isFailing)
 }
 
-func (e entry) withOnlyFailing(failing []Check) entry {
+func (e entry) updatedBy(failing []Check) entry {
 	updated := entry{name: e.name, checks: replaceFailing(e.checks, failing, "")}
 	for _, i := range e.instances {
 		i.checks = replaceFailing(i.checks, failing, i.id)

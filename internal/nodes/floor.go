@@ -12,7 +12,7 @@ import (
 // start. planner.go applies the floor to a batch.
 
 // floorPollInterval is the pause between the polls of a wait for the floor. Unlike other waits, it need not
-// notice short changes. Each of them may end the wait, so all are full.
+// notice short changes. Each poll may end the wait, so all are full.
 const floorPollInterval = 10 * time.Second
 
 // floor is the state of Config.MinAvailable.

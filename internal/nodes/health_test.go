@@ -173,7 +173,8 @@ func (r *fakeRun) pollOfLargeFleet(step string) Poll {
 	if poll.IsBrief {
 		poll.Answer = checks.Snapshot{}
 		for _, name := range strings.Trim(step, "~.?") {
-			poll.Failing = append(poll.Failing, checks.Check{Node: string(name), Status: "critical"})
+			check := checks.Check{Node: string(name), Status: "critical"}
+			poll.BriefAnswer = append(poll.BriefAnswer, check)
 		}
 		return poll
 	}
@@ -188,7 +189,7 @@ func (r *fakeRun) pollOfLargeFleet(step string) Poll {
 }
 
 func TestOnlyAFullPollDecides(t *testing.T) {
-	manyOthers := strings.Repeat("x", minNodesForBrief+1)
+	many := strings.Repeat("a", minNodesForBrief+1) + " " // a step with more failing checks than nodes
 
 	tests := []struct {
 		name  string
@@ -204,7 +205,9 @@ func TestOnlyAFullPollDecides(t *testing.T) {
 		{name: "after a failure", polls: "a ! ! . . . .", want: "FbFFbbF"},
 		{name: "while a status is unusual", polls: "? ? . . . .", want: "FFFbbF"},
 		{name: "until its latency is known", polls: "~~a ~~. . . ~~.", want: "FFbFF"},
-		{name: "if it is shorter", polls: ". " + manyOthers + " . .", want: "FbFF"},
+		{name: "if brief ones are larger", polls: "a " + many + many + ". . . .", want: "FbbFFFF"},
+		{name: "but not twice in a row", polls: "a " + many + "a " + many + ". . . .", want: "FbbbbFFF"},
+		{name: "if they are slower", polls: "a ~~a ~~. . . .", want: "FbbFFF"},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
