@@ -39,7 +39,7 @@ func TestRandomReleasesKeepTheFloorAndAreRolledBack(t *testing.T) {
 	for seed := range testenv.Seeds(numSeeds) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			t.Parallel()
-			situations := runRandomRelease(t, seed)
+			situations := runRandomRelease(t, seed, 0)
 
 			mu.Lock()
 			defer mu.Unlock()
@@ -61,6 +61,16 @@ func TestRandomReleasesKeepTheFloorAndAreRolledBack(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestRandomReleasesKeepTheFloorWithBriefPolls(t *testing.T) {
+	t.Parallel()
+	for seed := range testenv.Seeds(2) {
+		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
+			t.Parallel()
+			runRandomRelease(t, seed, minNodesForBrief)
+		})
+	}
 }
 
 // A situation must occur in some release, or the test would prove too little.
@@ -107,8 +117,9 @@ func (r *replica) isServing() bool { return r.isHealthy() || r.condition == api.
 
 // A randomService is the service web as its nodes know it.
 type randomService struct {
-	cluster *cluster
-	callers int
+	cluster       *cluster
+	callers       int
+	numBystanders int // they stay healthy, and are no replicas
 
 	mu         sync.Mutex // guards the fields below, and the replicas
 	replicas   []*replica
@@ -118,12 +129,16 @@ type randomService struct {
 }
 
 // runRandomRelease returns the situations that have occurred.
-func runRandomRelease(t *testing.T, seed uint64) map[situation]bool {
+func runRandomRelease(t *testing.T, seed uint64, numBystanders int) map[situation]bool {
 	g := &generator{rand: rand.New(rand.NewPCG(seed, 3))}
 	size := 3 + g.rand.IntN(4)
-	s := &randomService{floor: 1 + g.rand.IntN(size-1), seen: make(map[situation]bool)}
+	s := &randomService{
+		numBystanders: numBystanders,
+		floor:         1 + g.rand.IntN(size-1),
+		seen:          make(map[situation]bool),
+	}
 
-	nodes := webFleet(size)
+	nodes := append(webFleet(size), bystanders(numBystanders)...)
 	isBad := !g.oneIn(4)
 	for i := 1; i <= size; i++ {
 		r := g.replica(nodes[i].name, isBad)
@@ -139,7 +154,7 @@ func runRandomRelease(t *testing.T, seed uint64) map[situation]bool {
 
 		limit := consulexec.WithMaxFailures(pick(g, []int{1, size, size}))
 		lastDiesAt := pick(g, []int{g.fatalRequest(), maxRequests, maxRequests})
-		result := s.callRepeatedly(g, lastDiesAt, withID, limit)
+		result := s.callRepeatedly(g, lastDiesAt, withID, onFleet, limit)
 		s.note(completeRelease, result.Err() == nil)
 
 		if c.timesRun(c.names...) > 0 {
@@ -282,7 +297,7 @@ func (s *randomService) callRepeatedly(
 	g *generator, lastDiesAt int, more ...consulexec.Option,
 ) *consulexec.Result {
 	opts := append(webInBatches(pick(g, []string{"1", "2", "1,100%", "50%", "100%"}), more...),
-		floorOf(fmt.Sprint(s.floor)),
+		s.floorOption(),
 		consulexec.WithMinHealthyTime(2*time.Second),
 		consulexec.WithHealthyDeadline(3*time.Second))
 	if g.oneIn(2) {
@@ -293,6 +308,11 @@ func (s *randomService) callRepeatedly(
 		s.call(g.fatalRequest(), opts)
 	}
 	return s.call(lastDiesAt, opts)
+}
+
+// floorOption returns the floor that leaves s.floor replicas, besides the bystanders.
+func (s *randomService) floorOption() consulexec.Option {
+	return floorOf(fmt.Sprint(s.floor + s.numBystanders))
 }
 
 // fatalRequest returns the number of a request in the first few batches of a call.
@@ -370,7 +390,7 @@ func (s *randomService) rollBack(g *generator) {
 				s.publish(r)
 			}
 		})
-		result = s.call(maxRequests, rollingBack(floorOf(fmt.Sprint(s.floor)), gateThat(s.drain)))
+		result = s.call(maxRequests, rollingBack(s.floorOption(), gateThat(s.drain)))
 	}
 	checkNoError(t, result.Err())
 

@@ -29,7 +29,17 @@ func TestRandomRolloutsWaitForHealth(t *testing.T) {
 	for seed := range testenv.Seeds(32) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			t.Parallel()
-			runRandomHealthRollout(t, seed)
+			runRandomHealthRollout(t, seed, 0)
+		})
+	}
+}
+
+func TestRandomRolloutsWaitForHealthWithBriefPolls(t *testing.T) {
+	t.Parallel()
+	for seed := range testenv.Seeds(2) {
+		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
+			t.Parallel()
+			runRandomHealthRollout(t, seed, minNodesForBrief)
 		})
 	}
 }
@@ -66,7 +76,7 @@ func (r *release) command(name string, takes time.Duration) exectest.Handler {
 	}
 }
 
-func runRandomHealthRollout(t *testing.T, seed uint64) {
+func runRandomHealthRollout(t *testing.T, seed uint64, numBystanders int) {
 	g := &generator{rand: rand.New(rand.NewPCG(seed, 2))}
 	r := &release{breaksAfter: g.upTo(minHealthyTime - time.Second)}
 
@@ -77,6 +87,7 @@ func runRandomHealthRollout(t *testing.T, seed uint64) {
 	if g.oneIn(2) {
 		r.breaks = pick(g, nodes[1:]).name
 	}
+	nodes = append(nodes, bystanders(numBystanders)...)
 
 	withCluster(t, nodes, func(t *testing.T, c *cluster) {
 		c.concurrentCallers = true
@@ -92,7 +103,7 @@ func runRandomHealthRollout(t *testing.T, seed uint64) {
 		var callers sync.WaitGroup
 		for i := range 1 + g.rand.IntN(3) {
 			deadline := time.Second + g.upTo(9*time.Second)
-			opts := checkedWeb(withID, batchesOfOne, consulexec.WithHealthyDeadline(deadline))
+			opts := checkedWeb(withID, onFleet, batchesOfOne, consulexec.WithHealthyDeadline(deadline))
 			if g.oneIn(3) {
 				hasGates = true
 				gateTakes := g.upTo(15 * time.Second)

@@ -22,7 +22,9 @@ func TestSoak(t *testing.T) {
 		return t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			t.Run("scenario", func(t *testing.T) { runRandomScenario(t, seed) })
 			t.Run("rollout", func(t *testing.T) { runRandomRollout(t, seed) })
-			t.Run("health", func(t *testing.T) { runRandomHealthRollout(t, seed) })
+			t.Run("health", func(t *testing.T) { runRandomHealthRollout(t, seed, 0) })
+			t.Run("brief polls", func(t *testing.T) { runRandomHealthRollout(t, seed, minNodesForBrief) })
+			t.Run("large rollout", func(t *testing.T) { runRandomLargeRollout(t, seed) })
 		})
 	}
 	if *soakSeed != 0 {
