@@ -181,6 +181,7 @@ func TestBriefPollsMissNothing(t *testing.T) {
 	breaksBriefly := func(id string) func(*cluster) {
 		return forThreePolls(becomes(id, api.HealthCritical), becomes(id, api.HealthPassing))
 	}
+	takesTwoSeconds := answersAfter(2 * time.Second)
 	twoInstances := onCanary(registers("web-2", "admin"))
 	withoutAdmin := checkedWeb(instancesLike("^web"))
 	renameService := func(c *cluster) {
@@ -269,9 +270,8 @@ func TestBriefPollsMissNothing(t *testing.T) {
 			wantSeconds: 24, wantFull: 1, wantErr: "n01: unhealthy (check service:web is critical)",
 		},
 		{
-			// The two polls that may decide also look for the pending node.
 			name: "a token that sees nothing", do: failing(healthReads, exectest.FilteredByACLs),
-			wantSeconds: 24, wantFull: 17, wantErr: "not in the catalog",
+			wantSeconds: 24, wantFull: 15, wantErr: "not in the catalog",
 		},
 		{
 			name: "a check that only brief polls show as critical",
@@ -282,7 +282,7 @@ func TestBriefPollsMissNothing(t *testing.T) {
 			wantSeconds: 34, wantFull: 11,
 		},
 
-		// A full read takes the place of a brief one that fails.
+		// A full read takes the place of a brief one that fails. After two in a row, the wait stays full.
 		{name: "the index is denied", do: failing(indexReads, deny), wantSeconds: 10, wantFull: 7},
 		{name: "the warnings fail", do: failing(warningReads, noLeader), wantSeconds: 10, wantFull: 7},
 		{
@@ -291,8 +291,18 @@ func TestBriefPollsMissNothing(t *testing.T) {
 				c.failFor(3*time.Second, criticalReads, refuse)
 				breaksBriefly("web")(c)
 			},
-			wantSeconds: 17, wantFull: 4,
+			wantSeconds: 17, wantFull: 14,
 		},
+		{
+			name: "the index fails once", do: func(c *cluster) { c.failTimes(1, indexReads, noLeader) },
+			wantSeconds: 10, wantFull: 2,
+		},
+		{
+			name:        "it has failed in the first wait",
+			before:      func(c *cluster) { c.failTimes(2, indexReads, noLeader) },
+			wantSeconds: 10, wantFull: 1,
+		},
+		{name: "the index hangs", do: failing(indexReads, hang), wantSeconds: 24, wantFull: 11},
 
 		{
 			name: "the full list keeps failing", options: checkedWeb(consulexec.WithRecovery(time.Minute)),
@@ -311,8 +321,22 @@ func TestBriefPollsMissNothing(t *testing.T) {
 			wantSeconds: 28, wantFull: 3,
 		},
 		{
-			name: "the full list is always slow", before: failing(healthPolls, answersAfter(2*time.Second)),
+			name: "the full list is always slow", before: failing(healthPolls, takesTwoSeconds),
 			wantSeconds: 12, wantFull: 1,
+		},
+		{
+			name:        "it is slow now and then",
+			before:      afterStart("n01", 0, failingFor(6*time.Second, healthPolls, takesTwoSeconds)),
+			do:          failing(healthPolls, takesTwoSeconds),
+			wantSeconds: 12, wantFull: 1,
+		},
+		{
+			name: "it takes long to learn that a pending node has left",
+			do: func(c *cluster) {
+				c.Leave("n04")
+				c.fail(exectest.Path("GET", nodeChecksPath), answersAfter(3*time.Second))
+			},
+			wantSeconds: 13, wantFull: 3, wantErr: "n04 (has left the catalog)",
 		},
 	}
 	for _, test := range tests {
@@ -366,14 +390,14 @@ func TestRequestsBetweenTwoBatches(t *testing.T) {
 			want: briefPolls(3) + "index service " + briefPolls(5) + "service nodes",
 		},
 		{
-			name: "polls stay full once a brief answer was longer",
+			name: "polls stay full once two brief answers were larger",
 			do: func(c *cluster) {
 				for _, name := range c.names[minNodesForBrief/2:] {
 					nodeWarns(c, name)
 					webWarns(c, name)
 				}
 			},
-			want: briefPolls(4) + strings.Repeat("service ", 5) + "service",
+			want: briefPolls(5) + strings.Repeat("service ", 4) + "service",
 		},
 	}
 	for _, test := range tests {
@@ -392,6 +416,16 @@ func TestRequestsBetweenTwoBatches(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestWaitWithoutAServiceKnowsThatAPendingNodeHasLeft(t *testing.T) {
+	t.Parallel()
+	withCluster(t, largeWebFleet(4), func(t *testing.T, c *cluster) {
+		wait := c.disturbSecondWait(leavingCatalog("n04"), checked())
+
+		checkErrorText(t, wait.err, "n04 (has left the catalog)")
+		checkPolls(t, wait.requests, briefPolls(3)+"index nodes "+briefPolls(5)+"nodes")
+	})
 }
 
 func checkPollsAreConsistent(t *testing.T, requests []exectest.Request) {
