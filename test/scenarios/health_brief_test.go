@@ -331,12 +331,13 @@ func TestBriefPollsMissNothing(t *testing.T) {
 			wantSeconds: 12, wantFull: 1,
 		},
 		{
+			// After a second, a recheck reads both lists.
 			name: "it takes long to learn that a pending node has left",
 			do: func(c *cluster) {
 				c.Leave("n04")
-				c.fail(exectest.Path("GET", nodeChecksPath), answersAfter(3*time.Second))
+				c.failTimes(1, exectest.Path("GET", nodeChecksPath), hang)
 			},
-			wantSeconds: 13, wantFull: 3, wantErr: "n04 (has left the catalog)",
+			wantSeconds: 11, wantFull: 5, wantErr: "n04 (has left the catalog)",
 		},
 	}
 	for _, test := range tests {
