@@ -108,10 +108,10 @@ func TestSecondSessionDoesNotLockARecordThatWasJustSwept(t *testing.T) {
 }
 
 // beginWait saves the successes of so many nodes, and gives up the lock as a call does before a wait. The
-// unsaved nodes have only acknowledged the command.
+// unsaved nodes have only acknowledged the command, and one more is pending.
 func (call *testCall) beginWait(numSaved int, unsaved ...string) *testCall {
 	call.c.t.Helper()
-	call.begin(append(fleet(numSaved), unsaved...)...)
+	call.begin(append(fleet(numSaved+1), unsaved...)...)
 	call.save(succeeded, fleet(numSaved)...)
 	call.ack(unsaved...)
 	call.endSession()
@@ -130,6 +130,10 @@ func TestLargeRecordIsNotReadAgainAfterAWait(t *testing.T) {
 		{name: "large", numSaved: minNodesToSkipRead},
 		{name: "small", numSaved: minNodesToSkipRead - 1, wantReads: 1},
 		{name: "with a new ack", numSaved: minNodesToSkipRead, unsaved: []string{"a"}, wantReads: 1},
+		{
+			name: "without a pending node", numSaved: minNodesToSkipRead, wantReads: 1,
+			before: func(c *cluster) { c.newCall().succeedOn(fleet(minNodesToSkipRead + 1)[1:]...) },
+		},
 		{
 			name: "with the results of another call", wantReads: 1,
 			before: func(c *cluster) { c.newCall().beginWait(minNodesToSkipRead) },
