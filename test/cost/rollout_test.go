@@ -39,12 +39,11 @@ var (
 	inTwenties    = consulexec.WithBatches("20")
 	inPercentages = consulexec.WithBatches("1", "10%", "50%")
 	withID        = consulexec.WithID("deploy-57", 24*time.Hour)
-	withGate      = consulexec.WithGate(approveAfterWait)
+	withGate      = consulexec.WithGate(approve)
 	withHealth    = consulexec.WithMinHealthyTime(waitTime) // which implies a floor
 )
 
-func approveAfterWait(context.Context, []string, *consulexec.Result) error {
-	time.Sleep(waitTime)
+func approve(context.Context, []string, *consulexec.Result) error {
 	return nil
 }
 
