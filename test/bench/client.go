@@ -120,6 +120,14 @@ func runProcess(cmd *exec.Cmd) ([]byte, usage, error) {
 	}
 }
 
+// clientConfig configures a client in this process for the agent at address.
+func clientConfig(address string) *api.Config {
+	config := api.DefaultConfig()
+	config.Address = address
+	config.Transport.DisableCompression = true // as in the library's own client
+	return config
+}
+
 // isClientProcess reports whether runClient has started this process.
 func isClientProcess() bool {
 	return len(os.Args) == 7 && os.Args[1] == "exec"

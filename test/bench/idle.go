@@ -124,9 +124,7 @@ func (w idleWorkload) measureCall(
 
 // call makes one call through the agent at address.
 func (w idleWorkload) call(ctx context.Context, address, id string) (*consulexec.Result, error) {
-	config := api.DefaultConfig()
-	config.Address = address
-	config.Transport.DisableCompression = true // as in the library's own client
+	config := clientConfig(address)
 	defer config.Transport.CloseIdleConnections()
 
 	client, err := api.NewClient(config)
