@@ -123,6 +123,39 @@ func TestIdleCallCostsLessWithoutReplay(t *testing.T) {
 	}
 }
 
+func TestWaitReceivesLessWithBriefPolls(t *testing.T) {
+	needsConsul(t)
+
+	wait := healthWait{nodes: 200, duration: 5 * time.Second}
+	full, err := wait.measure(t.Context(), pollsFull)
+	if err != nil {
+		t.Fatal(err)
+	}
+	brief, err := wait.measure(t.Context(), pollsBrief)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	if brief.receivedBytes < 1 || brief.receivedBytes >= full.receivedBytes {
+		t.Errorf("received %v bytes with brief polls, want 1 to %v",
+			brief.receivedBytes, full.receivedBytes-1)
+	}
+}
+
+func TestAgentsReportTheirGossipInterval(t *testing.T) {
+	needsConsul(t)
+
+	for config, want := range map[string]string{defaultGossip: "200ms", fastGossip: "20ms"} {
+		times, err := measureGossip(t.Context(), devcluster.Nodes(1, 0), config, 1)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if times.interval != want {
+			t.Errorf("the interval with the configuration %q is %q, want %q", config, times.interval, want)
+		}
+	}
+}
+
 func TestAllNodesAreCompleteIfFaultComesTooLate(t *testing.T) {
 	needsConsul(t)
 	cluster := devcluster.Start(t, devcluster.Config{Nodes: devcluster.Nodes(1, 1)})

@@ -108,30 +108,54 @@ func (f *virtualFleet) close() {
 
 // register puts the nodes into the catalog, as if gossip had reported them alive.
 func (f *virtualFleet) register() error {
-	type object map[string]any // old versions of Consul reject fields of the types in api
-	const opsPerNode = 2
-
-	for names := range slices.Chunk(f.names, consul.MaxTxnOps/opsPerNode) {
-		var ops []object
-		for _, name := range names {
-			node := object{"Node": name, "Address": "127.0.0.1"}
-			check := object{
-				"Node":    name,
-				"CheckID": "serfHealth",
-				"Name":    "Serf Health Status",
-				"Status":  api.HealthPassing,
-			}
-			ops = append(ops,
-				object{"Node": object{"Verb": "set", "Node": node}},
-				object{"Check": object{"Verb": "set", "Check": check}},
-			)
+	var ops []object
+	for _, name := range f.names {
+		ops = append(ops, nodeOps(name)...)
+		if f.workload.service != "" {
+			ops = append(ops, serviceOps(name, f.workload.service)...)
 		}
+	}
 
-		if _, err := f.client.Raw().Write("/v1/txn", ops, nil, nil); err != nil {
+	for group := range slices.Chunk(ops, consul.MaxTxnOps) {
+		if _, err := f.client.Raw().Write("/v1/txn", group, nil, nil); err != nil {
 			return fmt.Errorf("register nodes: %w", err)
 		}
 	}
 	return nil
+}
+
+// An object is a part of a transaction. Old versions of Consul reject fields of the types in api.
+type object map[string]any
+
+// nodeOps returns the operations that register a node whose agent is alive.
+func nodeOps(name string) []object {
+	node := object{"Node": name, "Address": "127.0.0.1"}
+	check := object{
+		"Node":    name,
+		"CheckID": "serfHealth",
+		"Name":    "Serf Health Status",
+		"Status":  api.HealthPassing,
+	}
+	return []object{
+		{"Node": object{"Verb": "set", "Node": node}},
+		{"Check": object{"Verb": "set", "Check": check}},
+	}
+}
+
+// serviceOps returns the operations that give a node a service with a passing check.
+func serviceOps(node, service string) []object {
+	instance := object{"ID": service, "Service": service}
+	check := object{
+		"Node":      node,
+		"CheckID":   "service:" + service,
+		"Name":      "Service '" + service + "' check",
+		"ServiceID": service,
+		"Status":    api.HealthPassing,
+	}
+	return []object{
+		{"Service": object{"Verb": "set", "Node": node, "Service": instance}},
+		{"Check": object{"Verb": "set", "Check": check}},
+	}
 }
 
 // handleEvent starts an event's job on the nodes whose names match its filter. Like a

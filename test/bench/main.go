@@ -6,6 +6,8 @@
 //	go run ./test/bench runs            # many runs at once
 //	go run ./test/bench -runs 21 read   # Status and ListRuns
 //	go run ./test/bench -runs 11 idle   # a repeated call that has nothing left to do
+//	go run ./test/bench -runs 3 health  # a wait for the health of a large service
+//	go run ./test/bench -runs 21 gossip # small runs, with two intervals of gossip
 //	go run ./test/bench live            # the age of output, with WithLiveOutput and without
 //	go run ./test/bench -runs 2 faults  # what faults do to runs
 //
@@ -44,6 +46,8 @@ var subcommands = map[string]func(ctx context.Context, repetitions int) error{
 	"runs":   manyRuns.print,
 	"read":   printReading,
 	"idle":   printIdle,
+	"health": printHealth,
+	"gossip": printGossip,
 	"live":   printLive,
 	"faults": printFaults,
 }
@@ -95,7 +99,7 @@ func main() {
 	flag.Parse()
 	printTable := subcommands[flag.Arg(0)]
 	if printTable == nil || *repetitions < 1 {
-		fmt.Fprintln(os.Stderr, "usage: bench [-runs n] one|nodes|busy|runs|read|idle|live|faults")
+		fmt.Fprintln(os.Stderr, "usage: bench [-runs n] one|nodes|busy|runs|read|idle|health|gossip|live|faults")
 		os.Exit(2)
 	}
 

@@ -35,6 +35,8 @@ type workload struct {
 	chunkSize int  // in bytes
 	silent    int  // nodes that ignore events
 	busy      bool // other work occupies a core, and the nodes read the job
+
+	service string // that each node has, with a passing check; it may be empty
 }
 
 func (w workload) isVirtual() bool {

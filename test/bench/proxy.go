@@ -21,6 +21,9 @@ type countingProxy struct {
 	transport *http.Transport // to Consul
 	onEvent   func(nodeFilter string, payload []byte)
 
+	// blockedPath is refused as by an agent's block_endpoints. Set it before the first request.
+	blockedPath string
+
 	requests          atomic.Int64
 	receivedBytes     atomic.Int64 // of all responses, with their headers
 	uncompressedBytes atomic.Int64 // the same before compression
@@ -69,6 +72,11 @@ func (p *countingProxy) countConnection(_ net.Conn, state http.ConnState) {
 // RoundTrip sends a request to Consul.
 func (p *countingProxy) RoundTrip(req *http.Request) (*http.Response, error) {
 	p.requests.Add(1)
+	if req.URL.Path == p.blockedPath {
+		refusal := httptest.NewRecorder()
+		http.Error(refusal, "Endpoint is blocked by agent configuration", http.StatusForbidden)
+		return refusal.Result(), nil
+	}
 
 	var requestBody bytes.Buffer
 	if req.Body != nil {
