@@ -1,6 +1,7 @@
-// Package cost measures what large rollouts cost, on exectest. Its tests check the limits, and with the
-// flag -costs they print the tables of "Large rollouts" in docs/measurements.md. They are no Benchmarks,
-// because testing/synctest needs a test.
+// The race detector makes these rollouts eight times as slow, and they receive the same bytes.
+
+//go:build !race
+
 package cost
 
 import (
@@ -10,7 +11,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"os"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -23,17 +23,8 @@ import (
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
-var printCosts = flag.Bool("costs", false, "print the tables for docs/measurements.md")
-
-func TestMain(m *testing.M) {
-	os.Exit(testutil.Main(m))
-}
-
-const (
-	service     = "web"
-	commandTime = 2 * time.Second
-	waitTime    = 10 * time.Second
-)
+// printCosts makes the test a measurement. That is no Benchmark, because testing/synctest needs a test.
+var printCosts = flag.Bool("costs", false, "print the table for docs/measurements.md")
 
 var (
 	inTwenties    = consulexec.WithBatches("20")
@@ -147,32 +138,6 @@ func (r rollout) measure(t *testing.T, numNodes int) float64 {
 		}
 	})
 	return float64(received.Load()) / 1e6
-}
-
-// fleet returns so many nodes with the service.
-func fleet(numNodes int) []exectest.Option {
-	var nodes []exectest.Option
-	for i := range numNodes {
-		nodes = append(nodes, exectest.Node(nodeName(i), exectest.Run(deploy), exectest.WithService(service)))
-	}
-	return nodes
-}
-
-// addChecks gives the service a passing check on each node of a fleet.
-func addChecks(srv *exectest.Server, numNodes int) {
-	for i := range numNodes {
-		srv.SetHealth(nodeName(i), service, api.HealthPassing)
-	}
-}
-
-func nodeName(i int) string {
-	return fmt.Sprintf("web-%05d", i+1)
-}
-
-func deploy(_ context.Context, j *exectest.Job) int {
-	time.Sleep(commandTime)
-	fmt.Fprintln(j.Output, "deployed")
-	return 0
 }
 
 // A countingTransport counts the bytes in the bodies of responses, which exectest does not compress.
