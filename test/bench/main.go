@@ -99,7 +99,8 @@ func main() {
 	flag.Parse()
 	printTable := subcommands[flag.Arg(0)]
 	if printTable == nil || *repetitions < 1 {
-		fmt.Fprintln(os.Stderr, "usage: bench [-runs n] one|nodes|busy|runs|read|idle|health|gossip|live|faults")
+		fmt.Fprintln(os.Stderr,
+			"usage: bench [-runs n] one|nodes|busy|runs|read|idle|health|gossip|live|faults")
 		os.Exit(2)
 	}
 
