@@ -14,8 +14,8 @@ import (
 // one that the token hides. So it can start a node's minimum time again, but decides nothing else.
 
 const (
-	// minNodesForBrief is from how many listed nodes on the requests of a brief poll cost a server less
-	// than the one of a full poll.
+	// With at least minNodesForBrief listed nodes, a brief poll costs a server less than a full one,
+	// although it takes more requests.
 	minNodesForBrief = 100
 
 	// maxSetbacks is after how many setbacks in a row a wait gives up on brief polls. One may be an outage.

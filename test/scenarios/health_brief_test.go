@@ -171,7 +171,7 @@ func improveWithinAPoll(c *cluster) {
 
 // Something happens 3.5 s into a wait. That takes 10 s if the canary stays healthy, 17 s if it is
 // unhealthy for three polls, and 24 s until the deadline.
-func TestBriefPollsMissNothing(t *testing.T) {
+func TestWaitWithBriefPollsReactsToChanges(t *testing.T) {
 	t.Parallel()
 	const (
 		isMissing = "n01: unhealthy (the node or its service is not in the catalog)"
