@@ -21,6 +21,7 @@ import (
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // writeFileOf writes the file that an environment variable names.
@@ -80,7 +81,7 @@ func TestTokenIsRotatedDuringAWait(t *testing.T) {
 
 	_, err := consulexec.Run(t.Context(), "x", withID, batchesOfOne,
 		consulexec.WithMinHealthyTime(time.Second),
-		atFirstWait(func() { rotationDuring(t, srv, healthReads) }))
+		testutil.AtFirstWait(func() { rotationDuring(t, srv, healthReads) }))
 
 	checkNoError(t, err)
 	checkLastToken(t, srv, "new")
@@ -187,7 +188,8 @@ func TestCertificateIsReadAgainAfterAWait(t *testing.T) {
 			return options{withID, consulexec.WithGate(gate)}
 		},
 		"for health": func(renew func()) options {
-			return options{batchesOfOne, consulexec.WithMinHealthyTime(time.Millisecond), atFirstWait(renew)}
+			shortWait := consulexec.WithMinHealthyTime(time.Millisecond)
+			return options{batchesOfOne, shortWait, testutil.AtFirstWait(renew)}
 		},
 	}
 	for name, wait := range waits {

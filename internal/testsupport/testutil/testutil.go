@@ -10,6 +10,7 @@ import (
 	"os"
 	"runtime"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -92,6 +93,16 @@ func OnBatch(fn func(number int, nodes []string)) consulexec.Option {
 	return consulexec.OnEvent(func(e consulexec.Event) {
 		if e.Type == consulexec.EventBatch {
 			fn(e.Batch, e.Nodes)
+		}
+	})
+}
+
+// AtFirstWait returns a callback that calls do when the first wait for health begins.
+func AtFirstWait(do func()) consulexec.Option {
+	once := sync.OnceFunc(do)
+	return consulexec.OnEvent(func(event consulexec.Event) {
+		if event.Type == consulexec.EventHealthWait {
+			once()
 		}
 	})
 }
