@@ -1,7 +1,9 @@
 // Package scenarios tests complete runs against the fake cluster of exectest.
 //
-// Nearly all tests run in a bubble of testing/synctest, where hours pass in no time
-// and time.Sleep is exact. Each file covers one subject. These files hold the common helpers:
+// All runs take place in a bubble of testing/synctest, where hours pass in no time and
+// time.Sleep is exact. A test that needs sockets or processes belongs in package realtime.
+//
+// Each file covers one subject. These files hold the common helpers:
 //
 //   - scenario_test.go: a scenario is one run, what happens to it, and what its caller
 //     must get. Start here: most new tests are one more row in a table of scenarios.

@@ -1,19 +1,11 @@
 package scenarios
 
 import (
-	"crypto/tls"
-	"errors"
-	"io"
-	"log"
-	"net"
 	"net/http"
-	"net/http/httptest"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
-
-	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
@@ -229,35 +221,6 @@ func TestPermanentErrorIsNotRetried(t *testing.T) {
 				}
 			})
 		})
-	}
-}
-
-func TestUntrustedCertificateIsNotRetried(t *testing.T) {
-	t.Parallel()
-	var connections atomic.Int32
-	srv := httptest.NewUnstartedServer(http.NotFoundHandler())
-	srv.Config.ErrorLog = log.New(io.Discard, "", 0)
-	srv.Config.ConnState = func(_ net.Conn, state http.ConnState) {
-		if state == http.StateNew {
-			connections.Add(1)
-		}
-	}
-	srv.StartTLS()
-	client, err := api.NewClient(&api.Config{Address: srv.URL})
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	_, err = consulexec.Run(t.Context(), "x", consulexec.WithClient(client), consulexec.WithoutDiscovery())
-	srv.Close()
-
-	var verification *tls.CertificateVerificationError
-	if !errors.As(err, &verification) {
-		t.Errorf("got the error %v, want one that wraps a %T", err, verification)
-	}
-	checkErrorIs(t, err, consulexec.ErrUnavailable)
-	if n := connections.Load(); n != 1 {
-		t.Errorf("the run opened %d connections, want 1", n)
 	}
 }
 

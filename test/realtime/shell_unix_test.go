@@ -1,6 +1,6 @@
 //go:build unix
 
-package scenarios
+package realtime
 
 import (
 	"fmt"
@@ -41,5 +41,7 @@ func TestRecordedSuccessCountsEvenIfTMPDIRIsEmptied(t *testing.T) {
 	repeated := call()
 
 	checkText(t, "the output", string(repeated.Output), "")
-	checkFlag(t, "Truncated", repeated.Truncated, true)
+	if !repeated.Truncated {
+		t.Error("Truncated is false, want true")
+	}
 }

@@ -1,4 +1,4 @@
-package scenarios
+package realtime
 
 import (
 	"context"
@@ -8,6 +8,10 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/pem"
+	"errors"
+	"io"
+	"log"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -73,6 +77,55 @@ func checkLastToken(t *testing.T, srv *exectest.Server, want string) {
 	t.Helper()
 	requests := srv.Requests()
 	checkText(t, "the token of the last request", requests[len(requests)-1].Token, want)
+}
+
+func TestTokenFileIsReadAgainAfterTheGate(t *testing.T) {
+	srv := exectest.NewServer(exectest.Node("a", exectest.Run(exectest.Answer("", 0))))
+	defer srv.Close()
+
+	tokenFile := filepath.Join(t.TempDir(), "token")
+	writeToken := func(token string) {
+		if err := os.WriteFile(tokenFile, []byte(token), 0o600); err != nil {
+			t.Error(err)
+		}
+	}
+	writeToken("old")
+	t.Setenv(api.HTTPAddrEnvName, srv.URL)
+	t.Setenv(api.HTTPTokenFileEnvName, tokenFile)
+
+	gate := func(context.Context, []string, *consulexec.Result) error {
+		writeToken("the new one")
+		return nil
+	}
+	_, err := consulexec.Run(t.Context(), "x", withID, consulexec.WithGate(gate))
+	checkNoError(t, err)
+
+	requests := srv.Requests()
+	if got := requests[0].Token; got != "old" {
+		t.Errorf("the first request has the token %q, want %q", got, "old")
+	}
+	if got := requests[len(requests)-1].Token; got != "the new one" {
+		t.Errorf("the last request has the token %q, want %q", got, "the new one")
+	}
+}
+
+func TestTokenFileIsReadAgainAfterAWait(t *testing.T) {
+	testenv.SkipIfShort(t)
+	srv := exectest.NewServer(exectest.Node("a", exectest.Run(succeeds)))
+	defer srv.Close()
+
+	tokenFile := filepath.Join(t.TempDir(), "token")
+	writeToken := func(token string) { checkNoError(t, os.WriteFile(tokenFile, []byte(token), 0o600)) }
+	writeToken("old")
+	t.Setenv(api.HTTPAddrEnvName, srv.URL)
+	t.Setenv(api.HTTPTokenFileEnvName, tokenFile)
+
+	_, err := consulexec.Run(t.Context(), "x", batchesOfOne, consulexec.WithMinHealthyTime(time.Millisecond),
+		testutil.AtFirstWait(func() { writeToken("new") }))
+	checkNoError(t, err)
+
+	requests := srv.Requests()
+	checkText(t, "the token of the last request", requests[len(requests)-1].Token, "new")
 }
 
 func TestTokenIsRotatedDuringAWait(t *testing.T) {
@@ -221,5 +274,34 @@ func TestCertificateIsReadAgainAfterAWait(t *testing.T) {
 			checkNoError(t, err)
 			checkText(t, "the certificate of the last request", lastName.Load().(string), "renewed")
 		})
+	}
+}
+
+func TestUntrustedCertificateIsNotRetried(t *testing.T) {
+	t.Parallel()
+	var connections atomic.Int32
+	srv := httptest.NewUnstartedServer(http.NotFoundHandler())
+	srv.Config.ErrorLog = log.New(io.Discard, "", 0)
+	srv.Config.ConnState = func(_ net.Conn, state http.ConnState) {
+		if state == http.StateNew {
+			connections.Add(1)
+		}
+	}
+	srv.StartTLS()
+	client, err := api.NewClient(&api.Config{Address: srv.URL})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	_, err = consulexec.Run(t.Context(), "x", consulexec.WithClient(client), consulexec.WithoutDiscovery())
+	srv.Close()
+
+	var verification *tls.CertificateVerificationError
+	if !errors.As(err, &verification) {
+		t.Errorf("got the error %v, want one that wraps a %T", err, verification)
+	}
+	testutil.CheckErrorIs(t, err, consulexec.ErrUnavailable)
+	if n := connections.Load(); n != 1 {
+		t.Errorf("the run opened %d connections, want 1", n)
 	}
 }
