@@ -21,6 +21,8 @@ linters:
       forbid:
         - pattern: \.Skip(f|Now)?$
           msg: use package testenv, so that CI skips nothing silently
+        - pattern: ^(exectest|httptest)\.New\w*Server$
+          msg: scenarios need the fake clock, so use withCluster, or move the test to test/realtime
     gocritic:
       enabled-checks: [initClause] # no side effect in the header of an if or a switch
     lll:
@@ -30,6 +32,8 @@ linters:
     rules:
       - path: internal/testsupport/testenv/
         linters: [forbidigo]
+      - path-except: test/scenarios/
+        text: scenarios need the fake clock
       # exectest repeats Consul's error texts, which begin with a capital letter.
       - path: exectest/
         text: ST1005

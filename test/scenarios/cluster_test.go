@@ -151,7 +151,7 @@ func withCluster(t *testing.T, nodes []nodeSpec, test func(*testing.T, *cluster)
 			serverOptions = append(serverOptions, testutil.Node(n.name, log.wrap(n.command), n.agent...))
 		}
 
-		c.Server = exectest.NewServer(serverOptions...)
+		c.Server = exectest.NewServer(serverOptions...) //nolint:forbidigo // this is in a bubble
 		defer c.Close()
 		c.endEndlessRuns()
 		test(t, c)

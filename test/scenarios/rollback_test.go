@@ -6,13 +6,13 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // This file tests WithRollbackOf and WithRetryOf. The old run has runID.
@@ -583,9 +583,8 @@ func TestMistypedInstancesDoNotTakeTheFloorFromARollback(t *testing.T) {
 
 func TestRollbackIsRefusedWhileProcessesSurviveATimeout(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		srv := exectest.NewServer(exectest.Node("a", exectest.Run(exectest.NeverExit), exectest.Unkillable()))
-		defer srv.Close()
+	nodes := []exectest.Option{testutil.Node("a", exectest.NeverExit, exectest.Unkillable())}
+	testutil.Bubble(t, nodes, func(t *testing.T, srv *exectest.Server) {
 		client := consulexec.WithClient(srv.Client())
 		timeout := consulexec.WithCommandTimeout(time.Second)
 
