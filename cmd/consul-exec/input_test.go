@@ -1,11 +1,14 @@
 package main
 
 import (
+	"context"
 	"io"
 	"os"
+	"strings"
 	"testing"
 
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+	"github.com/consulexec/consulexec/exectest"
 )
 
 func TestIgnoredInputIsReportedAndNotConsumed(t *testing.T) {
@@ -54,6 +57,7 @@ func TestIgnoredInputIsReportedAndNotConsumed(t *testing.T) {
 			cluster := fixture.NewCluster(t, fixture.AnsweringNode("a", "", 0))
 			cmd := newCommand(t, cluster.URL, "-format="+test.format, "cat >app.conf")
 			cmd.Stdin = input
+			detachFromTerminal(cmd)
 			checkOutcome(t, cmd, test.want)
 
 			wantRun := test.want.status == 0
@@ -65,5 +69,30 @@ func TestIgnoredInputIsReportedAndNotConsumed(t *testing.T) {
 				t.Errorf("unread input: %q, %v; want %q", rest, err, test.input)
 			}
 		})
+	}
+}
+
+func TestLateInputIsReportedWithoutATerminal(t *testing.T) {
+	t.Parallel()
+
+	for _, flags := range []string{"-format=text", "-format=json", "-id=a -only-new"} {
+		input, writer, err := os.Pipe()
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer input.Close()
+		defer writer.Close()
+
+		writeInput := func(context.Context, *exectest.Job) int {
+			writer.WriteString("new\n")
+			return 0
+		}
+		cluster := exectest.NewServer(exectest.Node("a", exectest.Run(writeInput)))
+		defer cluster.Close()
+
+		cmd := newCommand(t, cluster.URL, append(strings.Fields(flags), "cat >app.conf")...)
+		cmd.Stdin = input
+		detachFromTerminal(cmd)
+		checkOutcome(t, cmd, outcome{stdout: fixture.AnyText, stderr: "warning: standard input has data…\n"})
 	}
 }

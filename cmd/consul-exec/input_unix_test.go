@@ -11,6 +11,8 @@ import (
 func TestIgnoredInputIsRefusedOnATerminal(t *testing.T) {
 	t.Parallel()
 
+	const showLog = `; status=$?; cat log; exit $status`
+
 	tests := []struct {
 		name    string
 		script  string // "$0" is the program
@@ -28,7 +30,13 @@ func TestIgnoredInputIsRefusedOnATerminal(t *testing.T) {
 		{name: "passed on by name", script: `echo new >file; "$0" -stdin-file=/dev/stdin x <file`},
 		{name: "no input", script: `"$0" x </dev/null`},
 		{name: "list", script: `"$0" -list <"$0"`},
-		{name: "log", script: `"$0" x <"$0" 2>log`},
+		{name: "log", script: `"$0" x <"$0" 2>log` + showLog, refusal: "has data"},
+		{
+			name:    "late input and a log",
+			script:  `(sleep .3; echo new) | "$0" 'cat >app.conf' >log 2>&1` + showLog,
+			refusal: "the command does not get it",
+		},
+		{name: "closed pipe and a log", script: `true | "$0" x >log 2>&1`},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -92,6 +93,11 @@ func start(t *testing.T, cmd *exec.Cmd) (stdout, stderr *transcript) {
 func wrapInShell(cmd *exec.Cmd, script string) {
 	cmd.Args = append([]string{"sh", "-c", script}, cmd.Args...)
 	cmd.Path = "/bin/sh"
+}
+
+// detachFromTerminal starts cmd as cron would, even if the tests have a terminal.
+func detachFromTerminal(cmd *exec.Cmd) {
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 }
 
 // A terminal is a process in a pseudo-terminal.

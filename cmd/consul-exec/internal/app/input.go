@@ -2,6 +2,7 @@ package app
 
 import (
 	"errors"
+	"os"
 	"time"
 
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
@@ -17,18 +18,22 @@ const inputTimeout = time.Second
 const inputAdvice = "the command does not get it: " +
 	"add -stdin-file=- to pass it on, or </dev/null to ignore it"
 
-// checkIgnoredInput refuses input if a person is watching, and for -format=raw, which people use in
-// place of ssh. In scripts, the other formats stand in for `consul exec`, so they only warn, and never
-// wait.
+const inputWarning = "warning: standard input has data, but " + inputAdvice
+
+// checkIgnoredInput refuses input if a person may be watching, and for -format=raw, which people use in
+// place of ssh. Elsewhere the program stands in for `consul exec`, so it only warns, and starts at once.
 func (a *App) checkIgnoredInput() error {
 	if a.Config.HandlesInput {
 		return nil
 	}
 
-	isStrict := a.Screen.StderrIsTerminal || a.Config.Format == cmdline.FormatRaw
+	isStrict := a.Config.Format == cmdline.FormatRaw || a.Screen.StderrIsTerminal || hasTerminal()
 	if !isStrict {
-		if stdin.Peek(a.Stdin, 0) == stdin.HasData {
-			a.Screen.Log("warning: standard input has data, but " + inputAdvice)
+		switch stdin.Peek(a.Stdin, 0) {
+		case stdin.HasData:
+			a.Screen.Log(inputWarning)
+		case stdin.Open:
+			a.inputDeadline = time.Now().Add(inputTimeout)
 		}
 		return nil
 	}
@@ -45,4 +50,23 @@ func (a *App) checkIgnoredInput() error {
 	default:
 		return nil
 	}
+}
+
+// hasLateInput reports whether data has arrived in a pipe that checkIgnoredInput has found open. A run can
+// be faster than the writer, so it waits for what is left of inputTimeout.
+func (a *App) hasLateInput() bool {
+	if a.inputDeadline.IsZero() {
+		return false
+	}
+	return stdin.Peek(a.Stdin, time.Until(a.inputDeadline)) == stdin.HasData
+}
+
+// hasTerminal reports whether the process has a controlling terminal, wherever its outputs go.
+func hasTerminal() bool {
+	terminal, err := openTerminal(os.O_WRONLY)
+	if err != nil {
+		return false
+	}
+	terminal.Close()
+	return true
 }
