@@ -65,12 +65,17 @@ func TestHaltAtTheFloorBeforeTheFirstBatch(t *testing.T) {
 		p.cluster.SetHealth("web-3", "web", api.HealthCritical)
 
 		p.check(t,
-			call{flags: flags, status: 3, stderr: halt},
+			call{flags: flags, status: 3, stderr: halt + badEnd},
 			call{flags: flags + "-format=raw", status: 255, stderr: halt},
 			call{flags: flags + "-format=json", status: 3, stdout: "……" + names + "…\n", stderr: halt},
 			call{flags: flags + "-dry-run", status: 3, stdout: "command: x\n", stderr: halt},
 			call{flags: flags + "-dry-run -format=json", status: 3, stdout: "…" + names + "……", stderr: halt},
-			call{name: "nothing to stop", flags: flags + "-id=a", status: 3, stderr: halt + continueAtFloor},
+			call{
+				name:   "nothing to stop",
+				flags:  flags + "-id=a",
+				status: 3,
+				stderr: halt + continueAtFloor + badEnd,
+			},
 		)
 		p.checkExecutions(t, "web-1", 0)
 
@@ -92,7 +97,7 @@ func TestWaitForTheFloorNamesTheUnhealthyNode(t *testing.T) {
 			status: 3,
 			stdout: anyText,
 			stderr: "……to stay healthy\nwaiting for web-3 to become healthy: " + criticalCheck + "\n" +
-				"consulexec: halted: …\n" + continueAtFloor + retryOrRollBack,
+				"consulexec: halted: …\n" + continueAtFloor + retryOrRollBack + badEnd,
 		})
 		p.checkView(t, "-status=a", outcome{status: 3, stdout: "……halted (……-min-available=2……"})
 	})

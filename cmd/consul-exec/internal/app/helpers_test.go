@@ -30,6 +30,10 @@ const (
 
 	oneCompleted = "1 / 1 node(s) completed / acknowledged\n"
 
+	// One of these ends the log of a rollout.
+	goodEnd = "… ok, in … s\n"
+	badEnd  = "… ok, … s; consul-exec exits with …\n"
+
 	// binaryOutput is not UTF-8, and would clear a terminal.
 	binaryOutput = "\x00\xff\r\n\x1b[2Jä"
 
@@ -53,6 +57,7 @@ type program struct {
 	stdin            string
 	stdoutIsTerminal bool
 	stderrIsTerminal bool
+	isMerged         bool          // as with 2>&1
 	stderr           io.Writer     // if not nil, it gets standard error
 	timeout          time.Duration // if not 0, the run is cancelled after this time
 }
@@ -87,6 +92,9 @@ func (p program) run(t *testing.T, args ...string) outcome {
 		StdoutIsTerminal: p.stdoutIsTerminal,
 		StderrIsTerminal: p.stderrIsTerminal,
 		ShowsColors:      true,
+	}
+	if p.isMerged {
+		s.Stderr = &stdout
 	}
 	if p.stderr != nil {
 		s.Stderr = p.stderr

@@ -42,7 +42,11 @@ func TestOnlyTheWaysForwardThatApplyAreListed(t *testing.T) {
 	withFleet(t, func(t *testing.T, p program) {
 		for _, test := range tests {
 			got := p.run(t, strings.Fields(test.flags+" x")...)
-			fixture.CheckMatches(t, test.name, got.stderr, "……consulexec: …\n"+test.want)
+			want := "……consulexec: …\n" + test.want
+			if strings.Contains(test.flags, "-batches") || strings.Contains(test.flags, "-concurrency") {
+				want += badEnd
+			}
+			fixture.CheckMatches(t, test.name, got.stderr, want)
 		}
 		p.check(t,
 			call{name: "nothing new", flags: "-id=a -nodes=fails,web-1 -batches=1 -only-new", status: 2},
@@ -72,11 +76,11 @@ Then keep all other flags, but replace -id, -nodes:
 	}
 	withFleet(t, func(t *testing.T, p program) {
 		got := p.mustEndWith(t, statusCommandFailed, kept+"-id=a -nodes=web-1,picky,web-2 x")
-		fixture.CheckMatches(t, "the release", got.stderr, afterRelease)
+		fixture.CheckMatches(t, "the release", got.stderr, afterRelease+badEnd)
 
 		p.mustEndWith(t, statusOK, "-datacenter=dc1 -prefix=ops -stop=a")
 		got = p.mustEndWith(t, statusCommandFailed, kept+"-id=a-retry -retry-of=a x")
-		fixture.CheckMatches(t, "the retry", got.stderr, afterRetry)
+		fixture.CheckMatches(t, "the retry", got.stderr, afterRetry+badEnd)
 
 		p.mustEndWith(t, statusOK, "-datacenter=dc1 -prefix=ops -stop=a-retry")
 		p.mustEndWith(t, statusOK, kept+"-id=a-retry-undo -rollback-of=a-retry undo")
@@ -104,7 +108,7 @@ func TestRollbackKeepsTheSafeguardsAndReachesANodeWithoutTheService(t *testing.T
 		time.AfterFunc(time.Second, func() { p.cluster.SetServices("web-1", exectest.WithService("web")) })
 		got = p.runWithFailedFile(t, "web-1\n", strings.Fields(rollback)...)
 		fixture.CheckMatches(t, "a rollback that fails too", got.stderr, "selected 1 node: web-1\n"+missing+
-			"……To retry, …\n…replace -id, -rollback-of:\n…: -id=a-undo-retry -retry-of=a-undo\n")
+			"……To retry, …\n…replace -id, -rollback-of:\n…: -id=a-undo-retry -retry-of=a-undo\n"+badEnd)
 		p.checkView(t, "-status=a-undo", outcome{status: 2, stdout: "……options: …-rollback-of=a ……"})
 	}, "web-1")
 }

@@ -1,0 +1,37 @@
+package app
+
+import (
+	"testing"
+
+	"github.com/hashicorp/consul/api"
+)
+
+func TestLogOfARolloutEndsWithItsOutcome(t *testing.T) {
+	const last = "……\n2 ok, 1 failed: web-3 (unhealthy), in … s; consul-exec exits with 2\n"
+
+	withWebService(t, func(t *testing.T, p program) {
+		p.isMerged = true
+		for _, flag := range []string{"", "-id=a", "-lines", "-verbose", "-format=group", "-format=diff"} {
+			p.check(t, call{flags: oneByOne + flag, status: 2, stdout: last})
+			p.cluster.SetHealth("web-3", "web", api.HealthPassing)
+		}
+
+		p.isMerged = false
+		p.stdoutIsTerminal = true
+		p.check(t, call{name: "2>log", flags: oneByOne, status: 2, stdout: anyText, stderr: last})
+	}, "web-3")
+}
+
+func TestLogOfAFailedCallDoesNotEndAsASuccess(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		p.isMerged = true
+		p.check(t,
+			call{flags: "-nodes=fails", status: 2, stdout: "……" + oneCompleted + "consulexec: … failed: …\n"},
+			call{
+				flags:  "-nodes=web-1 -batches=1 -failed-file=/nowhere/at/all",
+				status: 1,
+				stdout: "……\n1 ok, in … s; consul-exec exits with 1\n",
+			},
+		)
+	})
+}
