@@ -4,6 +4,8 @@ import (
 	"testing"
 
 	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
 )
 
 func TestLogOfARolloutEndsWithItsOutcome(t *testing.T) {
@@ -34,4 +36,33 @@ func TestLogOfAFailedCallDoesNotEndAsASuccess(t *testing.T) {
 			},
 		)
 	})
+}
+
+func TestLinesLeavesStandardOutputToTheNodes(t *testing.T) {
+	const (
+		flags = "-lines -nodes=web-1,mute "
+		line  = "web-1: up\n"
+	)
+	withFleet(t, func(t *testing.T, p program) {
+		p.check(t,
+			call{flags: flags, stdout: line},
+			call{flags: flags + "-id=a", stdout: line},
+			call{flags: flags + "-id=a", stdout: line, stderr: "replayed: …\n"},
+			call{flags: flags + "-batches=1", stdout: line, stderr: anyText + goodEnd},
+			call{flags: flags + "-verbose", stdout: line, stderr: "Created ……exit code 0\nCompleted in …\n"},
+			call{flags: flags + "-node=nothing", status: 1, stderr: "consulexec: …\n"},
+			call{
+				flags:  "-lines -nodes=dies,fails",
+				status: 2,
+				stdout: "dies: half\n",
+				stderr: "==> fails: finished with exit code 7\n==> dies: lost (…)\nconsulexec: …\n",
+			},
+		)
+		p.checkView(t, flags+"-output-of=a", outcome{stdout: line})
+		p.onTerminal().check(t, call{
+			flags:  flags + "-id=a",
+			stdout: line,
+			stderr: "replayed: …\n==> web-1: its output is old, …\n" + goodEnd,
+		})
+	}, fixture.AnsweringNode("mute", "", 0))
 }

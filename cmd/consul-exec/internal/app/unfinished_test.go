@@ -31,7 +31,12 @@ func TestUnfinishedLineIsShownOnlyAsTextOnATerminal(t *testing.T) {
 			stdout: "    asks: sure?  [unfinished]\n" + whole + summary,
 			stderr: anyText,
 		},
-		{name: "whole lines", flags: "-node=asks -lines", stdout: whole + summary, stderr: anyText},
+		{
+			name:   "whole lines",
+			flags:  "-node=asks -lines",
+			stdout: strings.TrimLeft(whole, " "),
+			stderr: anyText + summary,
+		},
 		{
 			name:   "group",
 			flags:  "-node=asks -format=group",

@@ -48,12 +48,7 @@ func (s *Screen) LogOutput(prefix, line string) {
 	} else {
 		line = Escape(lastVersion(line))
 	}
-
-	s.mu.Lock()
-	defer s.mu.Unlock()
-
-	s.flushLocked()
-	s.logLocked(Escape(prefix) + line)
+	s.LogEscaped(Escape(prefix) + line)
 }
 
 func (s *Screen) terminalLine(line string) string {

@@ -120,20 +120,21 @@ func (s *Screen) Write(text []byte) (int, error) {
 
 // Log writes one line to standard error. It escapes control characters.
 func (s *Screen) Log(line string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-
-	s.flushLocked()
-	s.logLocked(Escape(line))
+	s.LogEscaped(Escape(line))
 }
 
 // Highlight is [Screen.Log] with a colour.
 func (s *Screen) Highlight(c *color.Color, line string) {
+	s.LogEscaped(c.Sprint(Escape(line)))
+}
+
+// LogEscaped is [Screen.Log] for text that the caller has escaped, and may have coloured.
+func (s *Screen) LogEscaped(text string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
 	s.flushLocked()
-	s.logLocked(c.Sprint(Escape(line)))
+	s.logLocked(text)
 }
 
 // Report prints a message about a node on standard error. Nodes with equal messages share
