@@ -48,6 +48,7 @@ func cancelOnSignal(
 		cancel(interrupt)
 
 		s.DisableProgress()
+		s.Release()         // a second signal would lose what is held
 		if cfg.View == "" { // a view has nothing to clean up
 			s.Log("cleaning up; interrupt again to exit at once")
 		}

@@ -1,11 +1,13 @@
 package app
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+	"github.com/consulexec/consulexec/exectest"
 )
 
 func TestLogOfARolloutEndsWithItsOutcome(t *testing.T) {
@@ -65,4 +67,34 @@ func TestLinesLeavesStandardOutputToTheNodes(t *testing.T) {
 			stderr: "replayed: …\n==> web-1: its output is old, …\n" + goodEnd,
 		})
 	}, fixture.AnsweringNode("mute", "", 0))
+}
+
+func TestCronSendsNoMailAboutASilentSuccess(t *testing.T) {
+	variants := []string{
+		"", "-lines", "-live", "-format=group", "-format=diff", "-concurrency=1", "-batches=1",
+		"-batches=1 -service-name=web -min-healthy-time=6s", "-max-nodes=1 -nodes=down-1,off",
+		"-max-nodes=1 -format=group", "-without-down -nodes=down-1 -failed-file=" + fixture.TempFile(t, ""),
+	}
+	mute := exectest.Run(exectest.Answer("", 0))
+	web := exectest.WithService("web")
+
+	withFleet(t, func(t *testing.T, p program) {
+		for i, variant := range variants {
+			flags := fmt.Sprintf("-only-new -id=%d %s -nodes=mute-[1-2]", i, variant)
+			p.check(t, call{name: "first", flags: flags}, call{name: "repeated", flags: flags})
+		}
+
+		const flags = "-only-new -nodes=mute-1 "
+		p.check(t,
+			call{flags: flags + "-id=a -nodes=web-1", stdout: anyText + web1Text + twoCompleted},
+			call{flags: flags + "-id=b -nodes=fails", status: 2, stdout: anyText, stderr: "…fails…\n"},
+			call{flags: flags + "-id=c -nodes=off", status: 3, stdout: anyText, stderr: "==> off: ……"},
+			call{flags: flags + "-id=d -verbose", stdout: anyText + oneCompleted + anyText},
+			call{flags: flags + "-id=d -failed-file=/no/where", status: 1, stderr: "-failed-file: …\n"},
+		)
+		p.onTerminal().check(t, call{flags: flags + "-id=e", stdout: goodEnd, stderr: "running on …\n"})
+
+		p.stderrIsTerminal = true
+		p.check(t, call{flags: flags + "-id=f", stderr: "running on …\n"})
+	}, exectest.Node("mute-1", mute, web), exectest.Node("mute-2", mute, web))
 }

@@ -80,6 +80,8 @@ type Screen struct {
 	unfinished       []*unfinishedLine // the oldest first
 	reports          []report          // those that have not been printed yet
 	oldestReportAt   time.Time
+	isHolding        bool // see Hold
+	held             []heldText
 }
 
 // New returns the Screen of this process. It shows a progress line if both outputs are
@@ -210,6 +212,11 @@ func (s *Screen) flushLocked() {
 
 func (s *Screen) printLocked(text string) {
 	s.flushOverdueLocked()
+	if s.isHolding && !s.StdoutIsTerminal {
+		s.held = append(s.held, heldText{text: text})
+		return
+	}
+
 	s.eraseProgressLocked()
 	if _, err := io.WriteString(s.Stdout, text); err != nil {
 		s.OnWriteError(err)
@@ -217,6 +224,11 @@ func (s *Screen) printLocked(text string) {
 }
 
 func (s *Screen) logLocked(line string) {
+	if s.isHolding && !s.StderrIsTerminal {
+		s.held = append(s.held, heldText{text: line, isStderr: true})
+		return
+	}
+
 	s.eraseProgressLocked()
 	fmt.Fprintln(s.Stderr, line)
 }
