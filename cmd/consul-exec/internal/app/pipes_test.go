@@ -2,7 +2,9 @@ package app
 
 import (
 	"fmt"
+	"sync"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/consul/api"
 
@@ -97,4 +99,33 @@ func TestCronSendsNoMailAboutASilentSuccess(t *testing.T) {
 		p.stderrIsTerminal = true
 		p.check(t, call{flags: flags + "-id=f", stderr: "running on …\n"})
 	}, exectest.Node("mute-1", mute, web), exectest.Node("mute-2", mute, web))
+}
+
+func TestRawNeverJoinsTheOutputOfTwoNodes(t *testing.T) {
+	const (
+		flags   = "-id=a -format=raw -max-nodes=1 -service-name=web "
+		refusal = "-format=raw prints the output of one node, and 2 have started the command: web-[1-2]; …\n"
+	)
+	withFleet(t, func(t *testing.T, p program) {
+		var other sync.WaitGroup
+		other.Go(func() { p.run(t, "-id=a", "-nodes=web-2,web-1", "-concurrency=1", "x") })
+		time.Sleep(time.Second)
+		p.check(t, call{name: "concurrent", flags: flags, status: 255, stdout: "up\n", stderr: "……" + refusal})
+		other.Wait()
+
+		numEarlier := len(p.cluster.Requests())
+		p.check(t,
+			call{flags: flags, status: 255, stderr: refusal},
+			call{flags: flags + "-nodes=web-[1-2]", status: 255, stderr: refusal},
+			call{flags: flags + "-node=web-1", status: 255, stderr: refusal},
+			call{flags: flags + "-dry-run", status: 255, stderr: refusal},
+		)
+		fixture.CheckOnlyReads(t, p.cluster.Requests()[numEarlier:])
+
+		p.check(t,
+			call{flags: flags + "-nodes=web-1", stdout: "up\n", stderr: "replayed: web-1 …\n"},
+			call{flags: flags + "-nodes=web-1,cuts", stdout: "up\n", stderr: "replayed: web-1 …\n"},
+			call{flags: flags + "-exclude=web-1", stdout: "up\n", stderr: "replayed: web-2 …\n"},
+		)
+	})
 }
