@@ -2,6 +2,7 @@ package app
 
 import (
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -57,7 +58,7 @@ func TestStopSaysWhatToDoAboutALostNode(t *testing.T) {
 			status: 3,
 			stdout: stoppedDeploy + "……may be running: hangs\n",
 			stderr: "still stopping: …\n… may still be running the command: hangs…\n" +
-				"repeat -stop when those nodes are back\n",
+				"no answer from hangs: repeat -stop when those nodes are back\n",
 		})
 
 		later := p.onTerminal().run(t, "-id=deploy", "x")
@@ -82,4 +83,34 @@ func TestStopLeavesAnExcludedNodeAlone(t *testing.T) {
 			stdout: stoppedDeploy + "……excluded:       hangs (the command may still be running)\n",
 		})
 	})
+}
+
+func TestStopTellsSurvivorsFromANodeThatIsAway(t *testing.T) {
+	const survived = "consulexec: …\nprocesses have survived on tough: …\n"
+
+	withFleet(t, func(t *testing.T, p program) {
+		interrupted := p
+		interrupted.timeout = time.Minute
+		interrupted.run(t, "-id=a", "-nodes=tough", "x")
+		interrupted.run(t, "-id=b", "-nodes=tough", "-command-timeout=1s", "x")
+		interrupted.run(t, "-id=c", "-nodes=tough,hangs", "x")
+
+		var active sync.WaitGroup
+		active.Go(func() { p.run(t, "-id=d", "-nodes=tough", "x") })
+		defer active.Wait()
+		time.Sleep(time.Minute)
+
+		for _, id := range []string{"a", "a", "b", "d"} {
+			p.checkView(t, "-stop="+id, outcome{status: 3, stdout: anyText, stderr: survived})
+		}
+
+		p.cluster.KillAgent("hangs")
+		p.checkView(t, "-stop=c", outcome{
+			status: 3,
+			stdout: anyText,
+			stderr: survived + "no answer from hangs: …\n",
+		})
+	},
+		exectest.Node("tough", exectest.Run(exectest.NeverExit), exectest.Unkillable()),
+		fixture.HangingNode("hangs"))
 }
