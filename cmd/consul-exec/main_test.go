@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/internal/recordstore"
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
@@ -157,9 +158,33 @@ func TestFullDiskFailsTheProgram(t *testing.T) {
 	defer full.Close()
 	cluster := fixture.NewCluster(t, fixture.AnsweringNode("a", "up\n", 0))
 
-	for _, format := range []string{"text", "group", "json"} {
-		cmd := newCommand(t, cluster.URL, "-format="+format, "true")
+	for _, flag := range []string{"-format=text", "-format=group", "-format=json", "-dry-run"} {
+		cmd := newCommand(t, cluster.URL, flag, "true")
 		cmd.Stdout = full
 		checkOutcome(t, cmd, outcome{status: 1, stderr: "……no space left……"})
+	}
+}
+
+func TestClosedPipeAloneIsNoMessage(t *testing.T) {
+	t.Parallel()
+
+	reader, closed, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer closed.Close()
+	reader.Close()
+
+	cluster := exectest.NewServer(fixture.AnsweringNode("a", "up\n", 0), fixture.AnsweringNode("mute", "", 0))
+	defer cluster.Close()
+	fixture.RunWithID(t, cluster, "a")
+
+	for _, line := range []string{
+		"-nodes=mute x", "-nodes=mute -id=b x", "-format=group x", "-dry-run x", "-list", "-list-runs",
+		"-status=a", "-follow=a", "-output-of=a", "-output-of=a -format=json",
+	} {
+		cmd := newCommand(t, cluster.URL, strings.Fields(line)...)
+		cmd.Stdout = closed
+		checkOutcome(t, cmd, outcome{status: 1})
 	}
 }

@@ -252,9 +252,19 @@ func TestClosedPipeEndsTheRun(t *testing.T) {
 	if status := cmd.ProcessState.ExitCode(); status != 1 {
 		t.Errorf("status %d, want 1", status)
 	}
-	fixture.CheckContains(t, "stderr", stderr.String(),
-		"broken pipe", "may still be running the command: a")
-	fixture.CheckOmits(t, "stderr", stderr.String(), "context")
+	fixture.CheckContains(t, "stderr", stderr.String(), "may still be running the command: a")
+	fixture.CheckOmits(t, "stderr", stderr.String(), "context", "broken pipe")
+}
+
+func TestTerminalLearnsThatCommandsOutliveAPipeWithBothOutputs(t *testing.T) {
+	t.Parallel()
+
+	cmd := newCommand(t, fixture.NewCluster(t, floodingNode).URL)
+	wrapInShell(cmd, `"$0" true 2>&1 | head -c1`)
+	term := startInTerminal(t, cmd, 80)
+	term.wait()
+
+	fixture.CheckContains(t, "the terminal", term.transcript.String(), "commands keep running")
 }
 
 func TestRawPrintsStderrOfAKilledCommand(t *testing.T) {
