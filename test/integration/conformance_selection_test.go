@@ -139,9 +139,9 @@ var serviceCases = []selectionCase{
 		wantStates: "web-2: exit 0",
 	},
 	{
-		name:    "a mistyped tag of a service gets a hint",
-		options: options{consulexec.WithService("web"), consulexec.WithTagRegexp("grene")},
-		wantErr: `did you mean WithTagRegexp("green")`,
+		name:      "a tag that no instance has selects no node",
+		options:   options{consulexec.WithService("web"), consulexec.WithTagRegexp("grene")},
+		wantErrIs: consulexec.ErrNoTargets,
 	},
 	{
 		name:       "the service consul selects the servers",

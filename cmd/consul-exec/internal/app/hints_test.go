@@ -16,33 +16,37 @@ var hintedNodes = []exectest.Option{
 
 func TestMistypedSelectionsGetSuggestions(t *testing.T) {
 	const noAgent = "(the catalog has no such agent"
-	const idsOnly = "; -service matches IDs, not names: "
+	const idsOnly = "; -service matches IDs, not names: see -service-name"
 
 	// Each text is a part of what is printed. One that ends in a line break has no further hint.
 	tests := map[string]string{
-		"-service-name=wbe":      "is alive (-service-name=wbe); did you mean -service-name=web?",
-		"-service-name=WEB":      "; did you mean -service-name=web?",
-		"-service-name=web-1":    "; that is a node: did you mean -nodes=web-1?",
-		"-service-name=db1":      "; did you mean -nodes=db-01?",
-		"-service-name=mail":     "; no service has exactly this name: -service takes",
-		"-service-name=trap":     "; no service has exactly this name: -service takes",
-		"-nodes=web1":            noAgent + ": did you mean web-1?)",
-		"-nodes=db-1":            noAgent + ": did you mean db-01?)",
-		"-nodes=web-3":           noAgent + ")",
-		"-nodes=evil":            noAgent + ")",
-		"-exclude=WEB-2":         "-exclude=WEB-2: no node is known by this name: did you mean web-2?",
-		"-exclude=web-3":         "-exclude=web-3: no node is known by this name\n",
-		"-node=web1":             "; did you mean -nodes=web-1?",
-		"-node=^wbe-[12]":        "; did you mean -node='^web-[12]'?",
-		"-node=postgres":         "; did you mean -service-name=postgres?",
-		"-node=wbe|bd":           "(-node='wbe|bd')\n",
-		"-service=wbe":           "; did you mean -service=web?",
-		"-service=postgres":      idsOnly + "did you mean -service-name=postgres?",
-		"-service=db-01":         idsOnly + "did you mean -nodes=db-01?",
-		"-service=web -tag=bleu": "; did you mean -tag=blue?",
-		"-service=web -tag=red":  "; the service has no such tag",
-		"-datacenter=DC1":        "; did you mean -datacenter=dc1?",
-		"-datacenter=dc2":        "; Consul knows dc1",
+		"-service-name=wbe":   "is alive (-service-name=wbe); did you mean -service-name=web?",
+		"-service-name=WEB":   "; did you mean -service-name=web?",
+		"-service-name=web-1": "; that is a node: did you mean -nodes=web-1?",
+		"-service-name=db1":   "; did you mean -nodes=db-01?",
+		"-service-name=mail":  "; no service has exactly this name: -service takes",
+		"-service-name=trap":  "; no service has exactly this name: -service takes",
+		"-nodes=web1":         noAgent + ": did you mean web-1?)",
+		"-nodes=db-1":         noAgent + ": did you mean db-01?)",
+		"-nodes=web-3":        noAgent + ")",
+		"-nodes=evil":         noAgent + ")",
+		"-exclude=WEB-2":      "-exclude=WEB-2: no node is known by this name: did you mean web-2?",
+		"-exclude=web-3":      "-exclude=web-3: no node is known by this name\n",
+
+		// Regular expressions are not corrected.
+		"-node=web1":             "(-node=web1)\n",
+		"-node=^wbe-[12]":        "(-node='^wbe-[12]')\n",
+		"-node=postgres":         "(-node=postgres)\n",
+		"-service=wbe":           "(-service=wbe)\n",
+		"-service=web -tag=bleu": "-tag=bleu)\n",
+
+		// The hint at IDs is only for an expression that would have matched a name.
+		"-service=postgres":          idsOnly,
+		"-service=postgres -tag=red": idsOnly,
+		"-service=web -node=db-01":   "(-node=db-01, -service=web)\n",
+
+		"-datacenter=DC1": "; did you mean -datacenter=dc1?",
+		"-datacenter=dc2": "; Consul knows dc1",
 
 		"-service-name=web -exclude=web-[1-2]": "-exclude='web-[1-2]'); -exclude leaves out all that match",
 		"-service-name=web -nodes=db-01":       "(does not have the service)",
