@@ -1,7 +1,6 @@
 package consul
 
 import (
-	"context"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -9,12 +8,9 @@ import (
 	"net/http"
 	"net/url"
 	"os"
-	"slices"
 	"strings"
-	"time"
 
 	"github.com/consulexec/consulexec/internal/optionname"
-	"github.com/consulexec/consulexec/internal/typo"
 )
 
 // setAddressTo begins the advice to change Consul's address.
@@ -63,37 +59,6 @@ func (t *requestTrace) advice(err error, style optionname.Style) string {
 			setAddressTo(style) + "an agent's address, without /ui/ or a slash at the end"
 	}
 	return ""
-}
-
-// withDatacenterAdvice adds to the error for a datacenter that Consul does not know which one may have
-// been meant. That takes a request. It returns other errors as they are.
-func (c *Client) withDatacenterAdvice(ctx context.Context, err error) error {
-	if c.Reached.Load() || !bodyContains(err, msgNoDatacenter) {
-		return err
-	}
-
-	var names []string
-	op := Operation{Action: "list datacenters", Timeout: time.Second}
-	listErr := c.Try(ctx, op, func(ctx context.Context) error {
-		query := c.Query(ctx)
-		query.Datacenter = ""
-		_, err := c.API.Raw().Query("/v1/catalog/datacenters", &names, query)
-		return err
-	})
-	if listErr != nil || len(names) == 0 || slices.Contains(names, c.Datacenter) {
-		return err
-	}
-
-	if similar := typo.NewDictionary(names).Closest(c.Datacenter); similar != "" {
-		return fmt.Errorf("%w; did you mean %s?", err, c.Style.Option("WithDatacenter", similar))
-	}
-
-	const maxNames = 10 // Consul lists the nearest first
-	known := strings.Join(names[:min(len(names), maxNames)], ", ")
-	if len(names) > maxNames {
-		known += " and others"
-	}
-	return fmt.Errorf("%w; Consul knows %s", err, known)
 }
 
 // tlsAdvice returns the advice for a wrong certificate or scheme, or "".

@@ -199,7 +199,7 @@ func (c *Client) Retry(
 
 		remaining := retryFor - time.Since(began)
 		if remaining <= 0 {
-			return c.withDatacenterAdvice(ctx, err)
+			return err
 		}
 
 		// The jitter keeps clients from retrying all at once.

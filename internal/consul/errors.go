@@ -59,7 +59,6 @@ const (
 	msgWritesRestricted = "Access is restricted" // allow_write_http_from
 	msgEndpointBlocked  = "Endpoint is blocked by agent configuration"
 	msgDenied           = "Permission denied"
-	msgNoDatacenter     = "No path to datacenter"
 	msgInvalidFilter    = "Failed to create boolean expression evaluator: "
 
 	// A follower may not know a new token for a few seconds, so this is transient.

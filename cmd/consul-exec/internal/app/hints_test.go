@@ -45,9 +45,6 @@ func TestMistypedSelectionsGetSuggestions(t *testing.T) {
 		"-service=postgres -tag=red": idsOnly,
 		"-service=web -node=db-01":   "(-node=db-01, -service=web)\n",
 
-		"-datacenter=DC1": "; did you mean -datacenter=dc1?",
-		"-datacenter=dc2": "; Consul knows dc1",
-
 		"-service-name=web -exclude=web-[1-2]": "-exclude='web-[1-2]'); -exclude leaves out all that match",
 		"-service-name=web -nodes=db-01":       "(does not have the service)",
 		"-service-name=web -node=db-01":        "(-node=db-01, -service-name=web)\n",
@@ -101,11 +98,24 @@ func TestTyposAmongRightNamesGetSuggestions(t *testing.T) {
 func TestSuggestionsCostARightSelectionNoRequest(t *testing.T) {
 	withFleet(t, func(t *testing.T, p program) {
 		for _, flag := range []string{"-nodes=web-1", "-service-name=web", "-node=web", "-service=web"} {
-			p.run(t, "-datacenter=dc1", flag, "x")
+			p.run(t, flag, "x")
 		}
 
 		for _, request := range p.cluster.Requests() {
-			if request.Path == "/v1/catalog/services" || request.Path == "/v1/catalog/datacenters" {
+			if request.Path == "/v1/catalog/services" {
+				t.Errorf("got a request for %s, want none", request.Path)
+			}
+		}
+	})
+}
+
+func TestUnknownDatacenterIsNotLookedUp(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		got := p.run(t, "-datacenter=DC1", "x")
+
+		fixture.CheckContains(t, "stderr", got.stderr, "(No path to datacenter)\n")
+		for _, request := range p.cluster.Requests() {
+			if request.Path == "/v1/catalog/datacenters" {
 				t.Errorf("got a request for %s, want none", request.Path)
 			}
 		}
