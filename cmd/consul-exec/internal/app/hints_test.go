@@ -122,44 +122,19 @@ func TestUnknownDatacenterIsNotLookedUp(t *testing.T) {
 	})
 }
 
-func TestSilentFailureHintsAtTheShell(t *testing.T) {
-	const hint = "exit code 1 and no output from mute: if even `true` fails like this, " +
-		"the agent's $SHELL is /bin/false; add -shell=/bin/sh\n"
-
-	tests := []struct {
-		args     []string
-		script   string
-		wantHint bool
-	}{
-		{args: []string{"uptime"}, wantHint: true},
-		{args: []string{"-format=json", "-command-timeout=1m", "uptime"}, wantHint: true},
-		{args: []string{"-shell=false", "uptime"}, wantHint: true},
-		{args: []string{"testssl"}, wantHint: true},
-		{args: []string{"cd /opt/test && echo test >/dev/null"}, wantHint: true},
-		{args: []string{"-"}, script: "cd /srv\nmake\n", wantHint: true},
-
-		{args: []string{"-"}, script: "#!/bin/sh\nmake\n"},
-		{args: []string{"-shell=/bin/sh", "uptime"}},
-		{args: []string{"false"}},
-		{args: []string{"grep -qE 'a|b' f 2>&1 && reboot"}},
-		{args: []string{"cat /etc/motd 2>/dev/null"}},
-		{args: []string{"sleep 1; exit 1"}},
-		{args: []string{"ps ax | /bin/grep -q nginx"}},
-		{args: []string{"[ -e /run/reboot-required ]"}},
-	}
+func TestSilentFailureGetsNoHintAtTheShell(t *testing.T) {
 	withFleet(t, func(t *testing.T, p program) {
-		for _, test := range tests {
-			p.stdin = test.script
-			got := p.run(t, append([]string{"-nodes=mute,loud,fails,web-1"}, test.args...)...)
-			if strings.Contains(got.stderr, hint) != test.wantHint {
-				t.Errorf("%q: got the message %q, want the hint: %t", test.args, got.stderr, test.wantHint)
+		for _, p := range []program{p, p.onTerminal()} {
+			got := p.run(t, "-nodes=mute", "git diff --quiet")
+
+			fixture.CheckOmits(t, "stderr", strings.ToLower(got.stderr), "shell")
+			if got.status != 2 {
+				t.Errorf("got %+v, want the status 2", got)
 			}
 		}
 
 		p.check(t, call{name: "raw", flags: "-format=raw -nodes=mute", status: 1})
-		got := p.onTerminal().run(t, "-format=raw", "-nodes=mute", "x")
-		fixture.CheckContains(t, "raw on a terminal", got.stderr, hint)
-	}, fixture.AnsweringNode("mute", "", 1), fixture.AnsweringNode("loud", "no\n", 1))
+	}, fixture.AnsweringNode("mute", "", 1))
 }
 
 func TestNodeThatHasLeftGetsTheHintForDownNodes(t *testing.T) {

@@ -78,7 +78,6 @@ func (p *parser) setCommand(words []string) error {
 
 	text := strings.Join(words, " ")
 	if p.shellPath != "" {
-		p.cfg.NamesShell = true
 		p.addOption(consulexec.WithShell(p.shellPath))
 	}
 	p.cfg.PossibleNode = p.possibleNode(words)
