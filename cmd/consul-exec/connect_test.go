@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/completion"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
 )
 
@@ -228,4 +229,45 @@ func TestPasswordInTheAddressIsRefusedAndNotPrinted(t *testing.T) {
 	cmd := newCommand(t, gateway.URL, "true")
 	cmd.Env = append(cmd.Env, "CONSUL_HTTP_AUTH=me:secret")
 	checkOutcome(t, cmd, outcome{stdout: fixture.AnyText})
+}
+
+func TestOnlyTheDefaultNamespaceAndPartitionAreAccepted(t *testing.T) {
+	t.Parallel()
+
+	for _, name := range []string{"CONSUL_NAMESPACE", "CONSUL_PARTITION"} {
+		t.Run(name, func(t *testing.T) {
+			cluster := fixture.NewCluster(t, fixture.AnsweringNode("a", "", 0))
+			check := func(value string, want outcome, args ...string) {
+				t.Helper()
+
+				cmd := newCommand(t, cluster.URL, args...)
+				cmd.Env = append(cmd.Env, name+"="+value)
+				checkOutcome(t, cmd, want)
+			}
+
+			refusal := name + "=team: …: unset the variable\n"
+			commandLines := []string{
+				"true", "-list", "-dry-run true", "-stop=x",
+				"-status=x", "-follow=x", "-output-of=x", "-list-runs=all",
+			}
+			for _, args := range commandLines {
+				check("team", outcome{status: 1, stderr: refusal}, strings.Fields(args)...)
+			}
+			check("team", outcome{status: 255, stderr: refusal}, "-format=raw", "-nodes=a", "true")
+			check("team", outcome{stdout: "words\n\n"}, completion.Flag, "consul-exec -nodes ")
+
+			success := outcome{stdout: fixture.AnyText, stderr: fixture.AnyText}
+			for _, args := range []string{"-h", "version", "-demo -list"} {
+				check("team", success, strings.Fields(args)...)
+			}
+			if requests := cluster.Requests(); len(requests) > 0 {
+				t.Errorf("got %d requests, want none", len(requests))
+			}
+
+			for _, value := range []string{"", "default"} {
+				check(value, outcome{stdout: "a\n"}, "-list")
+				check(value, outcome{stdout: "words\n\na\n"}, completion.Flag, "consul-exec -nodes ")
+			}
+		})
+	}
 }

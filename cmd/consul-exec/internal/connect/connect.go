@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"os"
 	"strings"
 
 	"github.com/hashicorp/consul/api"
@@ -22,6 +23,10 @@ var defaultPorts = map[string]string{"http": "80", "https": "443"}
 // NewClient returns a client with these settings, which it modifies. It does not use
 // the network.
 func NewClient(settings *api.Config) (*api.Client, error) {
+	if err := checkEnvironment(); err != nil {
+		return nil, err
+	}
+
 	isSocket := strings.HasPrefix(settings.Address, "unix://")
 	if strings.Contains(settings.Address, "@") && !isSocket {
 		return nil, fmt.Errorf(
@@ -51,6 +56,19 @@ func NewClient(settings *api.Config) (*api.Client, error) {
 		}
 	}
 	return client, nil
+}
+
+// checkEnvironment refuses a namespace or partition in which no agent would find the job. The library
+// does the same, but only for its default client.
+func checkEnvironment() error {
+	for _, name := range []string{api.HTTPNamespaceEnvName, api.HTTPPartitionEnvName} {
+		value := os.Getenv(name)
+		if value != "" && value != "default" {
+			return fmt.Errorf("%s=%s: agents look for jobs in the default one only: unset the variable",
+				name, value)
+		}
+	}
+	return nil
 }
 
 // checkRedirect allows only redirects within the origin of the first request.
