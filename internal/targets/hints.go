@@ -93,11 +93,12 @@ func (h hinter) forServiceName() string {
 		return "that is a node: " + h.didYouMean("WithNodes", optionname.Names{name})
 	}
 
+	// The service may exist, and be hidden from the token.
+	const notShown = "Consul shows no service with exactly this name: %s takes a regular expression for IDs"
 	return cmp.Or(
 		h.suggestService(name),
 		h.suggestNode(name),
-		h.cfg.Style.Text("no service has exactly this name: %s takes a regular expression for IDs",
-			"WithServiceIDRegexp"))
+		h.cfg.Style.Text(notShown, "WithServiceIDRegexp"))
 }
 
 // suggestNode suggests the node whose name is like this one.
