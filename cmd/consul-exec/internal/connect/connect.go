@@ -11,12 +11,17 @@ import (
 	"net/url"
 	"os"
 	"strings"
+	"time"
 
 	"github.com/hashicorp/consul/api"
 )
 
 // maxRedirects is the limit of net/http, which a custom redirect policy has to repeat.
 const maxRedirects = 10
+
+// dialTimeout is how long the library tries to reach Consul at the start of a run. The addresses of a
+// name share it, so that the next one gets its turn in time if the first is dead.
+const dialTimeout = 5 * time.Second
 
 var defaultPorts = map[string]string{"http": "80", "https": "443"}
 
@@ -37,6 +42,9 @@ func NewClient(settings *api.Config) (*api.Client, error) {
 
 	// A firewall may silently drop a connection, and HTTP/2 sends all requests on one.
 	settings.Transport.ForceAttemptHTTP2 = false
+
+	dialer := &net.Dialer{Timeout: dialTimeout}
+	settings.Transport.DialContext = dialer.DialContext
 
 	// This comes first, because api.NewClient stores the file's token in settings.Token.
 	isTokenFromFile := usesTokenFile(settings)
