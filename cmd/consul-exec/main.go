@@ -13,7 +13,8 @@
 //
 // This package handles the process: arguments, signals and the exit. Below internal,
 // cmdline parses the command line, app carries it out, and format prints a run on a
-// screen. manual has the documentation, and completion serves the shells.
+// screen. cmdline also has the table of flags, from which manual generates the
+// documentation and completion serves the shells.
 package main
 
 import (

@@ -76,7 +76,7 @@ func (p *parser) setCommand(words []string) error {
 		}
 	}
 
-	text := strings.Join(words, " ")
+	command := strings.Join(words, " ")
 	if p.shellPath != "" {
 		p.addOption(consulexec.WithShell(p.shellPath))
 	}
@@ -85,14 +85,14 @@ func (p *parser) setCommand(words []string) error {
 	switch {
 	case isScript:
 		return p.readScript(words[1:])
-	case text == "":
+	case command == "":
 		return errNoCommand
 	case p.noShell:
 		p.cfg.Command = `exec "$@"`
 		p.cfg.Args = words
 		p.addOption(consulexec.WithArgs(words...))
 	default:
-		p.cfg.Command = text
+		p.cfg.Command = command
 	}
 	return nil
 }
@@ -123,7 +123,7 @@ func (p *parser) endsWithNodeList() bool {
 		return false
 	}
 	last := p.given[len(p.given)-1]
-	return last.name == "nodes" || last.name == "exclude"
+	return last.flag.Value == "NAMES"
 }
 
 // withSelectionAdvice adds to an error about the command that no flag selects nodes, if that is so. The

@@ -2,7 +2,6 @@ package cmdline
 
 import (
 	"flag"
-	"fmt"
 	"strings"
 	"testing"
 
@@ -10,7 +9,6 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
-	"github.com/consulexec/consulexec/cmd/consul-exec/internal/manual"
 )
 
 // refusal returns what the parser or the library says about a command line, or "" if both
@@ -173,18 +171,15 @@ func TestEmptyConnectionFlagsHaveNoEffect(t *testing.T) {
 	}
 }
 
-func TestManualDescribesExactlyTheDefinedFlags(t *testing.T) {
-	p := newParser(nil)
-	var defined, documented string
-	p.flags.VisitAll(func(f *flag.Flag) {
-		defined += fmt.Sprintln(f.Name, "needs a value:", p.needsValue(f.Name))
-	})
-	for _, group := range manual.Groups {
-		for _, f := range group.Flags {
-			documented += fmt.Sprintln(f.Name, "needs a value:", f.Value != "")
+func TestEveryEntryOfTheTableIsComplete(t *testing.T) {
+	for _, f := range Flags() {
+		if f.Summary == "" || f.set == nil {
+			t.Errorf("-%s lacks its summary or its setter", f.Name)
+		}
+		if (f.chooses == nil) == (f.modes == nil) {
+			t.Errorf("-%s: want either modes or chooses", f.Name)
 		}
 	}
-	fixture.CheckSameLines(t, "documented flags", documented, defined)
 }
 
 func TestSubcommandsAreCommandsOnlyAfterDoubleDash(t *testing.T) {

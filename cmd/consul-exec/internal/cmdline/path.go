@@ -36,17 +36,6 @@ func homeOf(name string) (string, error) {
 	return account.HomeDir, nil
 }
 
-// withPath returns a setter that passes its value through expandHome.
-func withPath(set setter) setter {
-	return func(value string) error {
-		path, err := expandHome(value)
-		if err != nil {
-			return err
-		}
-		return set(path)
-	}
-}
-
 // setAddress applies -http-addr, whose value may have the path of a socket.
 func (p *parser) setAddress(address string) error {
 	const socketScheme = "unix://"

@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
-	"github.com/consulexec/consulexec/cmd/consul-exec/internal/manual"
 )
 
 func setHome(t *testing.T, dir string) {
@@ -21,7 +20,7 @@ func TestEveryPathMayBeginWithTheHomeDirectory(t *testing.T) {
 	setHome(t, home)
 
 	for name := range sampleFlags(t) {
-		if placeholder := manual.Lookup(name).Value; placeholder != "FILE" && placeholder != "DIR" {
+		if placeholder := FlagNamed(name).Value; placeholder != "FILE" && placeholder != "DIR" {
 			continue
 		}
 

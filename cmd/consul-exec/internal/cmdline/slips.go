@@ -5,8 +5,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-
-	"github.com/consulexec/consulexec/cmd/consul-exec/internal/manual"
 )
 
 // A flag that ends up in the command does not restrict the run, which then reaches too many nodes.
@@ -57,11 +55,9 @@ func flagMeantBy(word string) string {
 	}
 
 	withoutHyphens := strings.NewReplacer("-", "", "_", "").Replace
-	for _, group := range manual.Groups {
-		for _, flag := range group.Flags {
-			if withoutHyphens(flag.Name) == withoutHyphens(name) {
-				return flag.Name
-			}
+	for _, f := range Flags() {
+		if withoutHyphens(f.Name) == withoutHyphens(name) {
+			return f.Name
 		}
 	}
 	return ""
@@ -143,7 +139,7 @@ func isPlausibleWord(name string, isScript bool) bool {
 // explainLostDash returns the error for a flag without its dash. value may be empty.
 func explainLostDash(name, value string) error {
 	corrected := usage(name)
-	if value != "" && !slices.Contains(secretFlags, name) {
+	if value != "" && !FlagNamed(name).isSecret {
 		corrected = "-" + name + "=" + ShellQuote(value)
 	}
 	return fmt.Errorf("%q looks like a flag without its dash: write %s; %s", name, corrected, commandAdvice)
@@ -154,5 +150,5 @@ func withPlainDashes(word string) string {
 }
 
 func isFlag(name string) bool {
-	return manual.Lookup(name).Name != ""
+	return FlagNamed(name).Name != ""
 }

@@ -4,8 +4,6 @@ import (
 	"flag"
 	"fmt"
 	"strings"
-
-	"github.com/consulexec/consulexec/cmd/consul-exec/internal/manual"
 )
 
 // foreignFlags maps flags of clush, pdsh, pssh, ssh and Ansible, and other natural guesses,
@@ -32,7 +30,7 @@ var foreignFlags = map[string]string{
 
 // usage returns a flag with a placeholder for its value, if it needs one: -nodes=NAMES.
 func usage(name string) string {
-	if placeholder := manual.Lookup(name).Value; placeholder != "" {
+	if placeholder := FlagNamed(name).Value; placeholder != "" {
 		return "-" + name + "=" + placeholder
 	}
 	return "-" + name

@@ -21,20 +21,11 @@ const (
 // defaultMaxRuns lets the list of -list-runs fit on a terminal.
 const defaultMaxRuns = 20
 
-func (p *parser) defineViewFlags() {
-	for _, view := range []View{ViewStatus, ViewFollow, ViewOutput} {
-		p.valueFlag(string(view), func(id string) error {
-			p.cfg.View = view
-			p.cfg.ViewedID = id
-			return nil
-		})
-	}
-
-	// The value is checked later, because package flag would call it an invalid boolean.
-	p.flags.BoolFunc(string(ViewRuns), "", func(count string) error {
-		p.cfg.View = ViewRuns
-		p.runCount = count
-		return nil
+// viewOfID returns the setter of a view whose value is the ID of a run.
+func viewOfID(view View) setter {
+	return text(func(p *parser, id string) {
+		p.cfg.View = view
+		p.cfg.ViewedID = id
 	})
 }
 

@@ -13,22 +13,6 @@ import (
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 )
 
-// irregularFlags has the flags whose names do not follow from those of their options.
-var irregularFlags = map[string]string{
-	"WithNodeRegexp":      "-node",
-	"WithServiceIDRegexp": "-service",
-	"WithService":         "-service-name",
-	"WithTagRegexp":       "-tag",
-	"WithHeartbeat":       "-wait",
-	"WithoutNodes":        "-exclude",
-	"WithLiveOutput":      "-live",
-	"WithClient":          "-http-addr",
-	"WithGate":            "-confirm",
-	"WithID":              "-id",
-	"WithArgs":            "the command",
-	"WithStdin":           "-stdin-file",
-}
-
 var capitalPattern = regexp.MustCompile(`[A-Z]`)
 
 // WithFlagNames returns the option with which the errors of the library name flags.
@@ -63,9 +47,15 @@ func quoteForMessage(value string) string {
 
 // flagForOption returns -max-nodes for WithMaxNodes, -without-down for WithoutDown, and -stop for Stop.
 func flagForOption(option string) string {
-	if name, found := irregularFlags[option]; found {
-		return name
+	if option == "WithArgs" {
+		return "the command"
 	}
+	for _, f := range Flags() {
+		if f.option != "" && f.option == option {
+			return "-" + f.Name
+		}
+	}
+
 	name := strings.ToLower(capitalPattern.ReplaceAllString(option, "-$0"))
 	return strings.Replace(name, "-with-", "-", 1)
 }

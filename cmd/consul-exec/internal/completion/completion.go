@@ -23,7 +23,6 @@ import (
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/connect"
-	"github.com/consulexec/consulexec/cmd/consul-exec/internal/manual"
 )
 
 // Flag is the first argument with which the scripts call the program.
@@ -73,12 +72,12 @@ func Reply(ctx context.Context, line string) string {
 	flagArgs, command := splitArgs(args)
 
 	// A flag's value is either the next word, or follows "=" in the same word.
-	var flag manual.Flag
+	var flag cmdline.Flag
 	var flagPrefix string
 	if name, _, hasValue := strings.Cut(word, "="); hasValue {
 		flag = lookUpFlag(name)
 		flagPrefix = name + "="
-	} else if len(command) == 1 && lookUpFlag(command[0]).Value != "" {
+	} else if len(command) == 1 && lookUpFlag(command[0]).NeedsValue() {
 		flag = lookUpFlag(command[0])
 		command = nil
 	}
@@ -89,14 +88,14 @@ func Reply(ctx context.Context, line string) string {
 		candidates = cmdline.Shells
 	case len(command) > 0:
 		candidates = nil // the command is for other machines
-	case flag.Value == "FILE" || flag.Value == "DIR":
+	case flag.IsPath():
 		return "files\n" + word + "\n"
 	case flag.Name != "":
 		prefix := flagPrefix
 		if flag.Value == "NAMES" { // only the last name of a list is completed
 			prefix = word[:max(len(flagPrefix), strings.LastIndex(word, ",")+1)]
 		}
-		for _, value := range flagValues(ctx, flag.Name, flagArgs) {
+		for _, value := range flagValues(ctx, flag, flagArgs) {
 			candidates = append(candidates, prefix+value)
 		}
 	case strings.HasPrefix(word, "-"):
@@ -136,7 +135,7 @@ func splitLine(line string) (args []string, word string, isRedirected bool) {
 func splitArgs(args []string) (flags, rest []string) {
 	for len(args) > 0 && strings.HasPrefix(args[0], "-") && strings.Trim(args[0], "-") != "" {
 		switch {
-		case lookUpFlag(args[0]).Value == "":
+		case !lookUpFlag(args[0]).NeedsValue():
 			flags = append(flags, args[0])
 			args = args[1:]
 		case len(args) == 1:
@@ -150,12 +149,12 @@ func splitArgs(args []string) (flags, rest []string) {
 }
 
 // lookUpFlag returns the flag -name or --name. For other words it returns the zero Flag.
-func lookUpFlag(word string) manual.Flag {
+func lookUpFlag(word string) cmdline.Flag {
 	name, isFlag := strings.CutPrefix(word, "-")
 	if !isFlag {
-		return manual.Flag{}
+		return cmdline.Flag{}
 	}
-	return manual.Lookup(strings.TrimPrefix(name, "-"))
+	return cmdline.FlagNamed(strings.TrimPrefix(name, "-"))
 }
 
 // flagNames returns all flags with their descriptions, with as many dashes as word has.
@@ -166,35 +165,23 @@ func flagNames(word string) []string {
 	}
 
 	var names []string
-	for _, group := range manual.Groups {
-		for _, flag := range group.Flags {
-			names = append(names, dashes+flag.Name+"\t"+flag.Summary)
-		}
+	for _, flag := range cmdline.Flags() {
+		names = append(names, dashes+flag.Name+"\t"+flag.Summary)
 	}
 	return names
 }
 
 // flagValues returns the possible values of a flag. flagArgs say which Consul to ask.
-func flagValues(ctx context.Context, name string, flagArgs []string) []string {
-	switch name {
-	case "format":
-		var formats []string
-		for _, format := range cmdline.Formats {
-			formats = append(formats, string(format))
-		}
-		return formats
-	case "demo":
-		return []string{string(cmdline.DemoFailures)}
-	case "node", "nodes", "exclude":
+func flagValues(ctx context.Context, flag cmdline.Flag, flagArgs []string) []string {
+	switch flag.Lookup {
+	case cmdline.LookupNodes:
 		return lookUpNames(ctx, flagArgs, listNodes)
-	case "service", "service-name":
+	case cmdline.LookupServices:
 		return lookUpNames(ctx, flagArgs, listServices)
-	case "status", "follow", "output-of", "stop", "rollback-of", "retry-of":
+	case cmdline.LookupIDs:
 		return lookUpNames(ctx, flagArgs, listIDs)
-	case "list-runs":
-		return []string{"all"}
 	default:
-		return nil
+		return flag.Choices
 	}
 }
 

@@ -1,5 +1,5 @@
-// Package manual is the one source of the program's documentation: the text of -h,
-// docs/cli.md and the man page. flags.go describes the flags, and manual.md.tmpl has the
+// Package manual generates the program's documentation: the text of -h,
+// docs/cli.md and the man page. [cmdline.Groups] describes the flags, and manual.md.tmpl has the
 // prose. After a change, update the files in docs:
 //
 //	go -C cmd/consul-exec test ./internal/manual -update
@@ -10,6 +10,8 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
+
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
 )
 
 // prose is Markdown with only headings, paragraphs, "- " lists, code blocks and `code`.
@@ -49,15 +51,15 @@ The full manual is docs/cli.md in the source, or the man page consul-exec(1).
 func Help() string {
 	var text strings.Builder
 	text.WriteString(helpHeader)
-	for _, group := range Groups {
+	for _, group := range cmdline.Groups {
 		if group.IsBrief {
-			fmt.Fprintf(&text, "\n%s: %s\n", group.Title, group.names())
+			fmt.Fprintf(&text, "\n%s: %s\n", group.Title, flagNames(group))
 			continue
 		}
 
 		fmt.Fprintf(&text, "\n%s:\n", group.Title)
 		for _, flag := range group.Flags {
-			fmt.Fprintf(&text, "  %-22s %s\n", flag.usage(), flag.Summary)
+			fmt.Fprintf(&text, "  %-22s %s\n", usage(flag), flag.Summary)
 		}
 	}
 	text.WriteString(helpFooter)
@@ -67,11 +69,11 @@ func Help() string {
 // Markdown returns docs/cli.md.
 func Markdown() string {
 	var flags strings.Builder
-	for _, group := range Groups {
+	for _, group := range cmdline.Groups {
 		fmt.Fprintf(&flags, "\n### %s\n\n", group.Title)
 		for _, flag := range group.Flags {
 			description := strings.ToUpper(flag.Summary[:1]) + flag.Summary[1:] + ". " + flag.Details
-			fmt.Fprintf(&flags, "- `%s`: %s\n", flag.usage(), strings.TrimSpace(description))
+			fmt.Fprintf(&flags, "- `%s`: %s\n", usage(flag), strings.TrimSpace(description))
 		}
 	}
 
@@ -79,16 +81,16 @@ func Markdown() string {
 	return header + strings.Replace(prose, "\n{{flags}}\n", flags.String(), 1)
 }
 
-// names lists the flags of a group.
-func (g Group) names() string {
+// flagNames lists the flags of a group.
+func flagNames(group cmdline.Group) string {
 	var names []string
-	for _, flag := range g.Flags {
+	for _, flag := range group.Flags {
 		names = append(names, "-"+flag.Name)
 	}
 	return strings.Join(names, ", ")
 }
 
-func (f Flag) usage() string {
+func usage(f cmdline.Flag) string {
 	return strings.TrimSpace("-" + f.Name + " " + f.Value)
 }
 

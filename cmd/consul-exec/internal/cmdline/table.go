@@ -1,0 +1,654 @@
+package cmdline
+
+import (
+	"slices"
+	"time"
+
+	"github.com/consulexec/consulexec"
+)
+
+// Groups is the table of all flags. Parsing, the checks of which flags go together, -h, the manual and
+// completion all follow from it. It has the order of the documentation: what people use daily comes first.
+var Groups = []Group{
+	{Title: "Selecting nodes (a node must match every flag)", Flags: selectionFlags},
+	{Title: "Output", Flags: outputFlags},
+	{Title: "The command", Flags: commandFlags},
+	{Title: "Rollouts", Flags: rolloutFlags},
+	{Title: "Idempotent runs", Flags: idempotencyFlags},
+	{Title: "Looking at idempotent runs (these take no command)", Flags: viewFlags},
+	{Title: "Consul (defaults come from CONSUL_HTTP_ADDR and related variables)", Flags: consulFlags},
+	{Title: "For scripts that use consul exec", Flags: compatibilityFlags, IsBrief: true},
+}
+
+var selectionFlags = []Flag{
+	{
+		Name:    "nodes",
+		Value:   "NAMES",
+		Summary: "select these nodes, such as web-[01-20],db-1",
+		Details: "A rollout takes the nodes in this order, but with `-min-healthy-time` it begins " +
+			"with those that are out of service. The flag may be repeated.",
+		Lookup:  LookupNodes,
+		modes:   []*mode{modeRun, modeList, modeOutput},
+		repeats: repeatAdds,
+		selects: true,
+		set:     (*parser).addNodes,
+	},
+	{
+		Name:    "service-name",
+		Value:   "NAME",
+		Summary: "select nodes with this service, healthy or not",
+		Lookup:  LookupServices,
+		modes:   []*mode{modeRun, modeList},
+		repeats: repeatNever,
+		selects: true,
+		option:  "WithService",
+		set:     text(toOption(consulexec.WithService)),
+	},
+	{
+		Name:    "exclude",
+		Value:   "NAMES",
+		Summary: "skip these nodes, such as web-[3-4],db-1",
+		Details: "An unknown name is an error, because a typo would otherwise run the command on " +
+			"the node that you meant to skip. The flag may be repeated. With `-id` or `-stop`, it " +
+			"also writes off a node that has started the command and will never answer: the node " +
+			"is not waited for, and only `-stop` reports it. It counts as a failure unless it has " +
+			"exited with 0.",
+		Lookup:  LookupNodes,
+		modes:   []*mode{modeRun, modeList, modeStop},
+		repeats: repeatAdds,
+		option:  "WithoutNodes",
+		set:     (*parser).excludeNodes,
+	},
+	{
+		Name:    "list",
+		Summary: "print the selected nodes and run nothing",
+		Details: "It takes no command, and no flag that is about the run, such as `-id`, `-batches`, " +
+			"`-max-nodes`, `-rollback-of` or `-retry-of`. `-dry-run` takes all of them.",
+		chooses: modeList,
+		set:     whenOn(func(p *parser) { p.cfg.List = true }),
+	},
+	{
+		Name:      "nodes-file",
+		Value:     "FILE",
+		Summary:   "select the nodes in a file (- is standard input)",
+		Details:   "Commas or white space separate names, and `#` begins a comment.",
+		modes:     []*mode{modeRun, modeList, modeOutput},
+		repeats:   repeatAdds,
+		selects:   true,
+		readsFile: true,
+		set:       (*parser).addNodes,
+	},
+	{
+		Name:    "node",
+		Value:   "REGEXP",
+		Summary: "select nodes whose name matches, such as ^web-",
+		Details: "The expression is not anchored: `web-1` also matches web-10.",
+		Lookup:  LookupNodes,
+		modes:   []*mode{modeRun, modeList},
+		repeats: repeatNever,
+		selects: true,
+		option:  "WithNodeRegexp",
+		set:     (*parser).setNodePattern,
+	},
+	{
+		Name:    "filter",
+		Value:   "EXPR",
+		Summary: "select by a Consul filter, such as 'Meta.rack == b'",
+		modes:   []*mode{modeRun, modeList},
+		repeats: repeatNever,
+		selects: true,
+		set:     text(toOption(consulexec.WithFilter)),
+	},
+	{
+		Name:    "without-servers",
+		Summary: "skip Consul servers",
+		modes:   []*mode{modeRun, modeList},
+		set: whenOn(func(p *parser) {
+			p.cfg.SkipsNodes = true
+			p.addOption(consulexec.WithoutServers())
+		}),
+	},
+	{
+		Name:    "without-down",
+		Summary: "skip nodes that are down",
+		Details: "That includes nodes that leave the cluster before their turn, so an autoscaled " +
+			"fleet needs this flag. It also includes those that are down because they are in " +
+			"maintenance or lack the service.",
+		modes: []*mode{modeRun, modeList},
+		set: whenOn(func(p *parser) {
+			p.cfg.SkipsNodes = true
+			p.cfg.WithoutDown = true
+			p.addOption(consulexec.WithoutDown())
+		}),
+	},
+	{
+		Name:    "max-nodes",
+		Value:   "N",
+		Summary: "run on only N nodes (with -id: in all calls together)",
+		Details: "A node that is down or does not respond is replaced by another one. A node that " +
+			"fails or is lost is not. `-id` with `-max-nodes=1` runs the command once, on any " +
+			"one node. A node in maintenance counts as down.",
+		modes:   []*mode{modeRun},
+		selects: true,
+		set: number(func(p *parser, n int) {
+			p.cfg.MaxNodes = n
+			p.addOption(consulexec.WithMaxNodes(n))
+		}),
+	},
+}
+
+var outputFlags = []Flag{
+	{
+		Name:    "format",
+		Value:   "FORMAT",
+		Summary: "print as text (default), group, diff, json or raw",
+		Choices: formatNames(),
+		modes:   clusterModes,
+		set:     (*parser).setFormat,
+	},
+	{
+		Name:    "live",
+		Summary: "show output about a second after it is written",
+		Details: "Without this flag, an agent holds output back for as long as more keeps coming, " +
+			"up to 4 KiB. The flag can triple a node's writes to Consul, so combine it with " +
+			"`-concurrency` on large fleets. A command that prints large bursts can take more than " +
+			"twice as long, which counts against `-command-timeout`. The flag does not go with the " +
+			"formats group and diff.",
+		modes:      []*mode{modeRun},
+		ignoredBy:  []Format{FormatGroup, FormatDiff},
+		whyIgnored: "prints the output only when the run has ended",
+		option:     "WithLiveOutput",
+		set:        whenOn(func(p *parser) { p.cfg.Live = true }),
+	},
+	{
+		Name:       "lines",
+		Summary:    "print only whole lines, also in a pipe",
+		Details:    "It does not go with the formats group and diff, which always do that.",
+		modes:      []*mode{modeRun, modeOutput},
+		ignoredBy:  []Format{FormatGroup, FormatDiff},
+		whyIgnored: "always prints whole lines",
+		set:        whenOn(func(p *parser) { p.cfg.Lines = true }),
+	},
+	{
+		Name:    "output-dir",
+		Value:   "DIR",
+		Summary: "also save each node's output in DIR/NODE.stdout",
+		Details: "The formats json and raw save standard error in `NODE.stderr`. Unsafe characters " +
+			"in a name are escaped as in a URL. Use a new directory for each run, because the " +
+			"old file of a node that does not run the command is left in place.",
+		modes: []*mode{modeRun, modeOutput},
+		set:   text(func(p *parser, path string) { p.cfg.OutputDir = path }),
+	},
+	{
+		Name:    "failed-file",
+		Value:   "FILE",
+		Summary: "save the nodes that did not succeed, for -nodes-file",
+		Details: "That includes nodes that are unhealthy or unverified, but not those that only lack " +
+			"output, or that `-max-nodes` did not need. Nor does it include those that are down " +
+			"because they are in maintenance or lack the service.",
+		modes: []*mode{modeRun},
+		set:   text(func(p *parser, path string) { p.cfg.FailedFile = path }),
+	},
+	{
+		Name:    "verbose",
+		Summary: "also print protocol steps, heartbeats and successes",
+		modes:   clusterModes,
+		set:     whenOn(func(p *parser) { p.cfg.Verbose = true }),
+	},
+	{
+		Name:    "version",
+		Summary: "print the version and run nothing",
+		chooses: modeVersionFlag,
+		set:     whenOn(func(p *parser) { p.cfg.Version = true }),
+	},
+}
+
+var commandFlags = []Flag{
+	{
+		Name:        "shell",
+		Summary:     "choose the shell: -shell=PATH, or -shell=false for none",
+		Details:     "The default is the agent's `$SHELL`. Without a shell, each word is one argument.",
+		modes:       []*mode{modeRun},
+		falseCounts: true,
+		set:         (*parser).setShell,
+	},
+	{
+		Name:     "env",
+		Value:    "NAME=VALUE",
+		Summary:  "set an environment variable (visible in local ps)",
+		modes:    []*mode{modeRun},
+		repeats:  repeatAdds,
+		isSecret: true,
+		set:      text(func(p *parser, variable string) { p.variables = append(p.variables, variable) }),
+	},
+	{
+		Name:    "env-file",
+		Value:   "FILE",
+		Summary: "set variables from a file, which keeps them out of ps",
+		Details: "Each line is `NAME=VALUE`. Values are taken literally, so do not put them in " +
+			"quotes.",
+		modes:     []*mode{modeRun},
+		repeats:   repeatAdds,
+		readsFile: true,
+		set:       (*parser).addVariables,
+	},
+	{
+		Name:      "stdin-file",
+		Value:     "FILE",
+		Summary:   "send a file as input (- is standard input)",
+		Details:   "The command, its variables and its input may total about 360 KB.",
+		modes:     []*mode{modeRun},
+		readsFile: true,
+		option:    "WithStdin",
+		set: text(func(p *parser, input string) {
+			p.cfg.HandlesInput = true
+			p.addOption(consulexec.WithStdin([]byte(input)))
+		}),
+	},
+	{
+		Name:    "command-timeout",
+		Value:   "TIME",
+		Summary: "kill the command after this time, such as 90s or 5m",
+		modes:   []*mode{modeRun},
+		set:     duration(toOption(consulexec.WithCommandTimeout)),
+	},
+	{
+		Name:    "kill-on-cancel",
+		Summary: "kill the commands if this program is interrupted",
+		modes:   []*mode{modeRun},
+		set:     whenOn(func(p *parser) { p.cfg.KillOnCancel = true }),
+	},
+	{
+		Name:    "reason",
+		Value:   "TEXT",
+		Summary: "record a reason in the system log of each node",
+		Details: "With `-id` or `-stop`, the reason is also kept in Consul. Later calls print " +
+			"that of `-stop` in their error. A text of only white space is no reason.",
+		modes: []*mode{modeRun, modeStop},
+		set:   text(toOption(consulexec.WithReason)),
+	},
+	{
+		Name:    "recovery",
+		Value:   "TIME",
+		Summary: "survive outages of agents or Consul up to this long",
+		Details: "With `-id`, the default is 2m. It does not cover an outage at the start of the call.",
+		modes:   []*mode{modeRun, modeOutput},
+		set:     duration(toOption(consulexec.WithRecovery)),
+	},
+}
+
+var rolloutFlags = []Flag{
+	{
+		Name:    "batches",
+		Value:   "SIZES",
+		Summary: "run in growing batches, such as 1,10%,50%",
+		Details: "Each size is used until that many nodes have succeeded, and the last one repeats. " +
+			"Percentages round up. The rollout halts after the first failure, unless " +
+			"`-max-failures` allows more. Prefer percentages in a large fleet: each wait for health reads " +
+			"the health of all nodes.",
+		modes: []*mode{modeRun},
+		set:   (*parser).setBatches,
+	},
+	{
+		Name:    "min-healthy-time",
+		Value:   "TIME",
+		Summary: "after each batch, nodes must stay healthy this long",
+		Details: "It needs `-batches`. With `-service-name`, the checks of that service count too. " +
+			"Choose at least twice the interval of the checks plus their timeout. " +
+			"See \"Waiting for health\" below.",
+		modes: []*mode{modeRun},
+		set: duration(func(p *parser, d time.Duration) {
+			p.cfg.MinHealthyTime = d
+			p.addOption(consulexec.WithMinHealthyTime(d))
+		}),
+	},
+	{
+		Name:    "healthy-deadline",
+		Value:   "TIME",
+		Summary: "fail nodes that are not healthy by then (default 5m)",
+		Details: "It counts from the start of each wait of `-min-healthy-time`. A node that is healthy by " +
+			"then may still complete its minimum time.",
+		modes: []*mode{modeRun},
+		set: duration(func(p *parser, d time.Duration) {
+			p.cfg.HealthyDeadline = d
+			p.addOption(consulexec.WithHealthyDeadline(d))
+		}),
+	},
+	{
+		Name:    "min-available",
+		Value:   "N",
+		Summary: "with a wait: keep N or N% healthy (default 1)",
+		Details: "It needs `-service-name` and `-min-healthy-time`, and without those there is no such " +
+			"floor. 0 turns it off, which a service with one node needs. See \"Keeping a service " +
+			"available\" below.",
+		modes: []*mode{modeRun},
+		set:   text(toOption(consulexec.WithMinAvailable)),
+	},
+	{
+		Name:    "dry-run",
+		Summary: "print the batches and the command, and run nothing",
+		Details: "Nothing is written to Consul. With `-id`, it names the nodes on which earlier " +
+			"calls have started the command, and the batches have only those that this call would " +
+			"start if those succeed that have no outcome yet. They are numbered from 1. " +
+			"With `-min-healthy-time`, it shows the waits, the nodes that are unhealthy already, " +
+			"and the warnings about checks. " +
+			"If the record would refuse the call, it says why and exits with 1. `-verbose` " +
+			"also prints the exact job, except for its input and the values of its variables.",
+		modes: []*mode{modeRun},
+		set:   whenOn(func(p *parser) { p.cfg.DryRun = true }),
+	},
+	{
+		Name:    "confirm",
+		Summary: "show the results so far, and ask before each batch",
+		Details: "The question is asked on the terminal (`/dev/tty`), in every format, even if " +
+			"standard input and standard error are redirected. Before it, the program " +
+			"shows the nodes that are down, the outcomes so far, and the last 16 KiB of any " +
+			"output that it has not printed yet. It takes a pipe that gets both outputs, as with " +
+			"`2>&1 | tee`, to show them. With `-min-healthy-time`, the question follows the " +
+			"wait. If a node is not healthy after your answer, or another call has run nodes, both " +
+			"are repeated. With `-id`, later calls need the flag too.",
+		modes:  []*mode{modeRun},
+		option: "WithGate",
+		set:    whenOn(func(p *parser) { p.cfg.Confirm = true }),
+	},
+	{
+		Name:    "concurrency",
+		Value:   "N",
+		Summary: "run on at most N nodes at a time",
+		Details: "A lost node keeps its slot while it is unreachable, unless the run has a failure " +
+			"limit from `-batches` or `-max-failures`.",
+		modes: []*mode{modeRun},
+		set: number(func(p *parser, n int) {
+			p.cfg.HasConcurrency = true
+			p.addOption(consulexec.WithConcurrency(n))
+		}),
+	},
+	{
+		Name:    "max-failures",
+		Value:   "N",
+		Summary: "halt after N failures (default with -batches: 1)",
+		Details: "A node counts if it has failed, which includes an unhealthy one, or is lost, but not " +
+			"if it is down or silent. Commands that have started keep running, so more than N may fail. " +
+			"With `-id`, the failures of all calls count. Without `-batches` there is no limit by default. " +
+			"The flag needs `-batches`, `-concurrency`, `-max-nodes` or `-id`.",
+		modes: []*mode{modeRun},
+		set: number(func(p *parser, n int) {
+			p.cfg.FailureLimit = n
+			p.addOption(consulexec.WithMaxFailures(n))
+		}),
+	},
+}
+
+var idempotencyFlags = []Flag{
+	{
+		Name:    "id",
+		Value:   "ID",
+		Summary: "run once per node, however often this is repeated",
+		modes:   []*mode{modeRun},
+		option:  "WithID",
+		set:     text(func(p *parser, id string) { p.cfg.ID = id }),
+	},
+	{
+		Name:    "id-ttl",
+		Value:   "TIME",
+		Summary: "let the ID expire after this time (default 24h)",
+		Details: "It is at least 1h, and counts from the first call.",
+		modes:   []*mode{modeRun},
+		needs:   "id",
+		set:     (*parser).setIDTTL,
+	},
+	{
+		Name:    "only-new",
+		Summary: "omit results that earlier calls have reported",
+		Details: "Nodes that have finished do not send their output again, unless `-output-dir` " +
+			"needs it. After a crash, the next call names the nodes that had already failed, " +
+			"without their output, which `-output-of` prints. The flag does not go with the " +
+			"formats json and raw.",
+		modes:      []*mode{modeRun},
+		needs:      "id",
+		ignoredBy:  []Format{FormatJSON, FormatRaw},
+		whyIgnored: "always prints the complete result",
+		set:        whenOn(func(p *parser) { p.cfg.OnlyNew = true }),
+	},
+	{
+		Name:    "stop",
+		Value:   "ID",
+		Summary: "kill the commands of this ID, and block later calls",
+		Details: "It works from any machine, and takes `-reason` and `-exclude`. If the call that " +
+			"started the commands has crashed, it may have to wait 30 seconds.",
+		Lookup:  LookupIDs,
+		chooses: modeStop,
+		set:     text(func(p *parser, id string) { p.cfg.StopID = id }),
+	},
+	{
+		Name:    "rollback-of",
+		Value:   "ID",
+		Summary: "select the nodes on which this stopped run has started",
+		Details: "It needs a new `-id`, and a command that undoes that run. See \"Retrying and rolling " +
+			"back\" below.",
+		Lookup:  LookupIDs,
+		modes:   []*mode{modeRun},
+		repeats: repeatNever,
+		selects: true,
+		set: text(func(p *parser, id string) {
+			p.cfg.RollbackOf = id
+			p.addOption(consulexec.WithRollbackOf(id))
+		}),
+	},
+	{
+		Name:    "retry-of",
+		Value:   "ID",
+		Summary: "select this stopped run's nodes that did not succeed",
+		Details: "It needs a new `-id`. The nodes include those that the run never reached, and lost and " +
+			"unverified ones, where its command may have succeeded.",
+		Lookup:  LookupIDs,
+		modes:   []*mode{modeRun},
+		repeats: repeatNever,
+		selects: true,
+		set: text(func(p *parser, id string) {
+			p.cfg.RetryOf = id
+			p.addOption(consulexec.WithRetryOf(id))
+		}),
+	},
+}
+
+var viewFlags = []Flag{
+	{
+		Name:    "status",
+		Value:   "ID",
+		Summary: "show how far the run with this ID is, node by node",
+		Lookup:  LookupIDs,
+		chooses: modeStatus,
+		set:     viewOfID(ViewStatus),
+	},
+	{
+		Name:    "follow",
+		Value:   "ID",
+		Summary: "print each change of the run, and then its status",
+		Lookup:  LookupIDs,
+		chooses: modeFollow,
+		set:     viewOfID(ViewFollow),
+	},
+	{
+		Name:    "output-of",
+		Value:   "ID",
+		Summary: "print what the command of the run has printed",
+		Lookup:  LookupIDs,
+		chooses: modeOutput,
+		set:     viewOfID(ViewOutput),
+	},
+	{
+		Name:        "list-runs",
+		Summary:     "list the newest 20 runs; -list-runs=N or =all for more",
+		Choices:     []string{"all"},
+		chooses:     modeRuns,
+		falseCounts: true,
+		set: text(func(p *parser, count string) {
+			p.cfg.View = ViewRuns
+			p.runCount = count // checked later, because package flag would call it an invalid boolean
+		}),
+	},
+}
+
+// consulFlags are also what [ParseConnection] applies for completion, so none of them may read a file.
+var consulFlags = []Flag{
+	{
+		Name:         "http-addr",
+		Value:        "ADDRESS",
+		Summary:      "use the Consul agent at this address",
+		modes:        clusterModes,
+		overriddenBy: "demo",
+		mayBeEmpty:   true,
+		option:       "WithClient",
+		set:          (*parser).setAddress,
+	},
+	{
+		Name:         "datacenter",
+		Value:        "NAME",
+		Summary:      "run in another datacenter",
+		modes:        clusterModes,
+		overriddenBy: "demo",
+		set: text(func(p *parser, name string) {
+			p.cfg.Datacenter = name
+			p.addLocation(consulexec.WithDatacenter(name))
+			p.addLocationFlag("datacenter", name)
+		}),
+	},
+	{
+		Name:         "token",
+		Value:        "TOKEN",
+		Summary:      "use this ACL token (visible in local ps)",
+		modes:        clusterModes,
+		overriddenBy: "demo",
+		mayBeEmpty:   true,
+		isSecret:     true,
+		set:          text(func(p *parser, token string) { p.cfg.Consul.Token = token }),
+	},
+	{
+		Name:    "token-file",
+		Value:   "FILE",
+		Summary: "read the ACL token from a file",
+		Details: "As in Consul's own commands, it takes precedence over `-token`. " +
+			"The file is read for each request, so the token can be rotated during a run.",
+		modes:        clusterModes,
+		overriddenBy: "demo",
+		mayBeEmpty:   true,
+		set:          text(func(p *parser, path string) { p.cfg.Consul.TokenFile = path }),
+	},
+	{
+		Name:         "ca-file",
+		Value:        "FILE",
+		Summary:      "verify the agent with this CA certificate",
+		Details:      "As in Consul's own commands, it takes precedence over `-ca-path`.",
+		modes:        clusterModes,
+		overriddenBy: "demo",
+		mayBeEmpty:   true,
+		set:          text(func(p *parser, path string) { p.cfg.Consul.TLSConfig.CAFile = path }),
+	},
+	{
+		Name:         "ca-path",
+		Value:        "DIR",
+		Summary:      "verify the agent with the CA certificates in DIR",
+		modes:        clusterModes,
+		overriddenBy: "demo",
+		mayBeEmpty:   true,
+		set:          text(func(p *parser, path string) { p.cfg.Consul.TLSConfig.CAPath = path }),
+	},
+	{
+		Name:         "client-cert",
+		Value:        "FILE",
+		Summary:      "present this TLS client certificate",
+		modes:        clusterModes,
+		overriddenBy: "demo",
+		mayBeEmpty:   true,
+		set:          text(func(p *parser, path string) { p.cfg.Consul.TLSConfig.CertFile = path }),
+	},
+	{
+		Name:         "client-key",
+		Value:        "FILE",
+		Summary:      "use this key for the client certificate",
+		modes:        clusterModes,
+		overriddenBy: "demo",
+		mayBeEmpty:   true,
+		set:          text(func(p *parser, path string) { p.cfg.Consul.TLSConfig.KeyFile = path }),
+	},
+	{
+		Name:         "tls-server-name",
+		Value:        "NAME",
+		Summary:      "expect this name in the agent's certificate",
+		modes:        clusterModes,
+		overriddenBy: "demo",
+		mayBeEmpty:   true,
+		set:          text(func(p *parser, name string) { p.cfg.Consul.TLSConfig.Address = name }),
+	},
+	{
+		Name:    "prefix",
+		Value:   "PREFIX",
+		Summary: "store the job under this KV prefix (default _rexec)",
+		modes:   slices.Concat(idModes, []*mode{modeRun, modeRuns}),
+		set: text(func(p *parser, prefix string) {
+			p.addLocation(consulexec.WithPrefix(prefix))
+			p.addLocationFlag("prefix", prefix)
+		}),
+	},
+	{
+		Name:    "without-discovery",
+		Summary: "do not ask the catalog which nodes should answer",
+		modes:   []*mode{modeRun, modeList},
+		set:     whenOn(func(p *parser) { p.addOption(consulexec.WithoutDiscovery()) }),
+	},
+	{
+		Name:    "demo",
+		Summary: "use three embedded nodes that run on this machine",
+		Details: "`-demo=failures` adds a node that fails and one that is down.",
+		Choices: []string{string(DemoFailures)},
+		modes:   []*mode{modeRun, modeList},
+		set:     (*parser).setDemo,
+	},
+}
+
+var compatibilityFlags = []Flag{
+	{
+		Name:    "service",
+		Value:   "REGEXP",
+		Summary: "select nodes with a service whose ID matches",
+		Lookup:  LookupServices,
+		modes:   []*mode{modeRun, modeList},
+		repeats: repeatNever,
+		selects: true,
+		option:  "WithServiceIDRegexp",
+		set:     (*parser).setServicePattern,
+	},
+	{
+		Name:    "tag",
+		Value:   "REGEXP",
+		Summary: "require a matching tag on the selected service",
+		Details: "That is the service of `-service`, or else that of `-service-name`.",
+		modes:   []*mode{modeRun, modeList},
+		repeats: repeatNever,
+		selects: true,
+		option:  "WithTagRegexp",
+		set:     (*parser).setTagPattern,
+	},
+	{
+		Name:    "wait",
+		Value:   "TIME",
+		Summary: "set a silent command's heartbeat interval (default 2s)",
+		modes:   []*mode{modeRun, modeOutput},
+		option:  "WithHeartbeat",
+		set:     duration(toOption(consulexec.WithHeartbeat)),
+	},
+	{
+		Name:    "stale",
+		Summary: "do nothing",
+		modes:   []*mode{modeRun},
+		set:     whenOn(func(*parser) {}),
+	},
+	{
+		Name:    "wait-repl",
+		Value:   "TIME",
+		Summary: "do nothing",
+		modes:   []*mode{modeRun},
+		set:     duration(func(*parser, time.Duration) {}),
+	},
+}
