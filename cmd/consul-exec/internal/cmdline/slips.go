@@ -22,6 +22,11 @@ var commonCommands = []string{"env", "id", "node", "service", "wait"}
 // typographicDashPattern matches what word processors and web pages make of "-" and "--".
 var typographicDashPattern = regexp.MustCompile(`[\x{2010}-\x{2015}\x{2212}\x{FE58}\x{FE63}\x{FF0D}]`)
 
+// variableNamePattern matches the names that are variables by convention, such as NODES and _nodes.
+var variableNamePattern = regexp.MustCompile(`^[A-Z_]+$|^_`)
+
+var separatorRemover = strings.NewReplacer("-", "", "_", "")
+
 // checkSlips refuses flags of this program among the words of the command, of which there must be
 // at least one.
 func checkSlips(words []string) error {
@@ -33,7 +38,7 @@ func checkSlips(words []string) error {
 		if word == "--" {
 			break
 		}
-		if option, _, _ := strings.Cut(word, "="); slices.Contains(commandOptions, option) {
+		if isCommandOption(word) {
 			continue
 		}
 		if name := flagMeantBy(withPlainDashes(word)); name != "" {
@@ -43,20 +48,39 @@ func checkSlips(words []string) error {
 	return nil
 }
 
-// flagMeantBy returns the name of the flag that a word after the command stands for, or "". With a single
-// dash, that includes a flag without its hyphens, such as -dryrun. Other programs have --dryrun.
+// isCommandOption reports whether a word after the command belongs to it, although it looks like a flag.
+func isCommandOption(word string) bool {
+	if word == "-Id" { // as in `date -Id`
+		return true
+	}
+	option, _, _ := strings.Cut(word, "=")
+	return slices.Contains(commandOptions, strings.ToLower(option))
+}
+
+// flagMeantBy returns the name of the flag that a word after the command stands for, or "". With two
+// dashes, the hyphens have to be right, because other programs have --dryrun.
 func flagMeantBy(word string) string {
 	name := flagName(word)
-	if isFlag(name) {
-		return name
-	}
 	if strings.HasPrefix(word, "--") {
+		return FlagNamed(strings.ToLower(name)).Name
+	}
+	return flagSpelledAs(name)
+}
+
+// flagWithoutDash returns the name of the flag that a name at the start of the command stands for, or "".
+func flagWithoutDash(name string) string {
+	if variableNamePattern.MatchString(name) {
 		return ""
 	}
+	return flagSpelledAs(strings.TrimLeft(name, "-"))
+}
 
-	withoutHyphens := strings.NewReplacer("-", "", "_", "").Replace
+// flagSpelledAs returns the name of the flag that differs from a spelling only in case and in what
+// separates its words, or "".
+func flagSpelledAs(spelling string) string {
+	letters := separatorRemover.Replace(spelling)
 	for _, f := range Flags() {
-		if withoutHyphens(f.Name) == withoutHyphens(name) {
+		if strings.EqualFold(separatorRemover.Replace(f.Name), letters) {
 			return f.Name
 		}
 	}
@@ -78,7 +102,8 @@ func checkLostDash(words []string) error {
 
 	for _, word := range words {
 		plain := withPlainDashes(strings.TrimSpace(word))
-		name, value, hasValue := strings.Cut(strings.TrimLeft(plain, "-"), "=")
+		spelling, value, hasValue := strings.Cut(plain, "=")
+		name := flagWithoutDash(spelling)
 		hasDash := strings.HasPrefix(plain, "-")
 
 		switch {
@@ -87,12 +112,12 @@ func checkLostDash(words []string) error {
 		case hasDash && typographicDashPattern.MatchString(word):
 			return fmt.Errorf("%q begins with a typographic dash: type - in its place; %s",
 				strings.SplitN(word, "=", 2)[0], commandAdvice)
-		case hasValue && isFlag(name):
-			return explainLostDash(name, value)
+		case hasValue && name != "":
+			return explainLostDash(spelling, name, value)
 		case hasValue:
 			continue // a variable, which a flag may follow
-		case isFlag(name) && !isPlausibleWord(name, isScript):
-			return explainLostDash(name, "")
+		case name != "" && !isPlausibleWord(spelling, name, isScript):
+			return explainLostDash(spelling, name, "")
 		default:
 			return nil
 		}
@@ -123,26 +148,30 @@ func wordsOfProgram(command string) []string {
 var variablePattern = regexp.MustCompile(`\$(?:\{|\(\(\s*)?(\w+)`)
 
 func usesVariable(command, name string) bool {
+	if flagWithoutDash(name) == "" {
+		return false
+	}
 	isName := func(match []string) bool { return match[1] == name }
-	return isFlag(name) && slices.ContainsFunc(variablePattern.FindAllStringSubmatch(command, -1), isName)
+	return slices.ContainsFunc(variablePattern.FindAllStringSubmatch(command, -1), isName)
 }
 
-// isPlausibleWord reports whether the name of a flag may be meant as a command, or as the first
+// isPlausibleWord reports whether a spelling of a flag's name may be meant as a command, or as the first
 // argument of a script, such as "stop".
-func isPlausibleWord(name string, isScript bool) bool {
+func isPlausibleWord(spelling, name string, isScript bool) bool {
 	if isScript {
 		return name != "nodes" && !strings.Contains(name, "-")
 	}
-	return slices.Contains(commonCommands, name)
+	return slices.Contains(commonCommands, spelling)
 }
 
 // explainLostDash returns the error for a flag without its dash. value may be empty.
-func explainLostDash(name, value string) error {
+func explainLostDash(spelling, name, value string) error {
 	corrected := usage(name)
 	if value != "" && !FlagNamed(name).isSecret {
 		corrected = "-" + name + "=" + ShellQuote(value)
 	}
-	return fmt.Errorf("%q looks like a flag without its dash: write %s; %s", name, corrected, commandAdvice)
+	return fmt.Errorf("%q looks like a flag without its dash: write %s; %s",
+		strings.TrimLeft(spelling, "-"), corrected, commandAdvice)
 }
 
 func withPlainDashes(word string) string {

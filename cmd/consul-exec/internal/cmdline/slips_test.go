@@ -50,6 +50,43 @@ func TestLostDashesAreRefused(t *testing.T) {
 	}
 }
 
+func TestOtherSpellingsOfALostDashAreRefused(t *testing.T) {
+	corrections := map[string]string{
+		"Nodes=web-1":     "-nodes=web-1",
+		"Nodes web-1":     "-nodes=NAMES",
+		"service_name=db": "-service-name=db",
+		"Service-Name=db": "-service-name=db",
+		"SERVICE-NAME=db": "-service-name=db",
+		"serviceName=db":  "-service-name=db",
+		"servicename=db":  "-service-name=db",
+		"Max_Nodes=1":     "-max-nodes=1",
+		"dry_run":         "-dry-run",
+		"Token=secret":    "-token=TOKEN",
+		"Env=A=secret":    "-env=NAME=VALUE",
+	}
+	for slip, correction := range corrections {
+		want := "without its dash: write " + correction + ";"
+		command := slip + " uptime"
+
+		for _, before := range []string{"", "A=1 NODES=3 ", "- ", "-shell=false "} {
+			checkRefusals(t, map[string]string{before + command: want})
+		}
+		fixture.CheckContains(t, "the error for the one word "+command, refusal(command), want)
+		checkRefusals(t, map[string]string{"uptime -" + slip: "after the command"})
+
+		if got := refusal("--", command); got != "" {
+			t.Errorf("-- %s: error %q, want none", command, got)
+		}
+	}
+
+	checkRefusals(t, map[string]string{
+		"Service web x": `"Service" looks like a flag`,
+		"x -NODES=a":    "-nodes after the command",
+		"x --Nodes=a":   "-nodes after the command",
+		"x -Id=a":       "-id after the command",
+	})
+}
+
 func TestEveryFlagWithoutItsDashIsRefusedUnlessItFollowsDoubleDash(t *testing.T) {
 	for name := range sampleFlags(t) {
 		fixture.CheckContains(t, "the error for "+name, refusal(name+"=1", "x"), "without its dash")
@@ -63,6 +100,8 @@ func TestCommandsThatResembleFlagsRun(t *testing.T) {
 	commands := []string{
 		"service nginx restart", "env", "env node=1 x", "id", "id -u", "wait", "node app.js", "FOO=1 x",
 		"NODES=1 x", "make format=pdf", "systemctl status nginx", "echo \u2013 x",
+
+		"NODES=3 make", "SERVICE_NAME=db make", "_id=1 x", "date -Id", "pwsh -Version",
 
 		"aws s3 sync --dryrun",
 		"git --version", "java -version", "rsync --verbose", "tail --lines=5 log", "tail --lines 5 log",
@@ -80,6 +119,8 @@ func TestCommandsThatResembleFlagsRun(t *testing.T) {
 	for _, args := range [][]string{
 		{"id=$(id -u); export id"}, {"status=0; exit ${status}"}, {"lines=1; echo $((lines-1))"},
 		{"out=$(git status 2>&1) || x"}, {`A="a list b" x`},
+		{"Nodes=3; echo $Nodes"}, {"service_name=db; restart ${service_name}"}, {"Id=$(id -u) x"},
+		{"-", "Stop"}, {"-", "NODES=3"},
 		{"-", "stop"}, {"-", "--verbose"}, {"--", "status", "x"},
 	} {
 		if _, err := Parse(args, strings.NewReader("script")); err != nil {
