@@ -150,8 +150,6 @@ func TestBadVariablesAndInputAreRefused(t *testing.T) {
 		withEnvFile("A='secret'\n"):               "-env-file: line 1: the value of A is in quotation marks",
 
 		"-stdin-file=/nowhere/at/all x": "-stdin-file: …/nowhere/at/all",
-		"-stdin-file=- -env-file=- x":   "-env-file…twice",
-		"-stdin-file=- -":               "twice",
 	})
 }
 

@@ -153,6 +153,9 @@ func (p *parser) apply(f Flag, value string) error {
 	if value == "" && f.NeedsValue() {
 		return errors.New("is empty: is a variable unset?")
 	}
+	if f.readsFile && p.skipsFiles {
+		return nil
+	}
 
 	var err error
 	if f.IsPath() {

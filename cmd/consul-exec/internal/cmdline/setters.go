@@ -2,8 +2,6 @@ package cmdline
 
 import (
 	"errors"
-	"io"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -165,20 +163,4 @@ func (p *parser) setDemo(value string) error {
 		p.cfg.Demo = ""
 	}
 	return nil
-}
-
-// readFile returns the content of a file, or of standard input if path is "-" or /dev/stdin.
-func (p *parser) readFile(path string) (string, error) {
-	if path != "-" && path != "/dev/stdin" {
-		content, err := os.ReadFile(path)
-		return string(content), err
-	}
-
-	if p.stdin == nil {
-		return "", errors.New("standard input can't be read twice")
-	}
-	content, err := io.ReadAll(p.stdin)
-	p.stdin = nil
-	p.cfg.HandlesInput = true
-	return string(content), err
 }
