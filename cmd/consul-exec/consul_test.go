@@ -3,13 +3,16 @@ package main
 import (
 	"fmt"
 	"maps"
+	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
 
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
 	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
@@ -27,7 +30,7 @@ const enabledNodes = "-node=client|server"
 
 var comparisons = []comparison{
 	{name: "heartbeats", args: []string{enabledNodes, "-verbose", "-wait=1s", "echo hi; sleep 3; echo ho"}},
-	{name: "silent node", args: []string{"-verbose", "echo to all"}, ourStatus: 3},
+	{name: "silent node", args: []string{enabledNodes + "|off", "-verbose", "echo hi"}, ourStatus: 3},
 	{
 		name: "odd bytes",
 		args: []string{enabledNodes, `printf 'a\n\n  b\r\n\n \t\n\303\244 \377\nno end'; exit 3`},
@@ -38,6 +41,8 @@ var comparisons = []comparison{
 	{name: "words", args: []string{enabledNodes, "echo", "a", "b"}},
 	{name: "operators", args: []string{enabledNodes, "echo", "a", "|", "tr", "a", "b", "&&", "echo", "c"}},
 	{name: "no shell", args: []string{enabledNodes, "-shell=false", "echo", "a", "b  c", ";"}},
+	{name: "all nodes, without a shell", args: []string{"-shell=false", "echo", "hi"}, ourStatus: 3},
+	{name: "nologin", args: []string{"-node=nologin", "echo", "hi"}},
 	{name: "script", args: []string{enabledNodes, "-"}, stdin: "echo one\necho two\nexit 5\n"},
 	{
 		name:  "script is hidden, in the same shell",
@@ -70,6 +75,7 @@ func TestOutputMatchesConsulExecOnARealCluster(t *testing.T) {
 	nodes := append(devcluster.Nodes(1, 2), devcluster.Node{Name: "off-1", ExecDisabled: true})
 	nodes[1].Services = []devcluster.Service{{ID: "web-1", Name: "web", Tags: []string{"blue"}}}
 	nodes[2].Services = []devcluster.Service{{ID: "web-2", Name: "web", Tags: []string{"green"}}}
+	nodes = append(nodes, devcluster.Node{Name: "nologin-1", Env: []string{"SHELL=" + writeNologin(t)}})
 	cluster := devcluster.Start(t, devcluster.Config{Nodes: nodes})
 
 	// Unlike parallel subtests, these all run at once, and end before the last check.
@@ -92,6 +98,43 @@ func TestOutputMatchesConsulExecOnARealCluster(t *testing.T) {
 	}
 	if len(keys)+len(sessions) > 0 {
 		t.Errorf("left in Consul: keys %q and sessions %v, want none", keys, sessions)
+	}
+
+	// This comes last, because -id leaves its record.
+	t.Run("flags without a shell", func(t *testing.T) { checkWithoutShell(t, cluster.Address("client-1")) })
+}
+
+// writeNologin returns the path of a program that acts as nologin, which not every system has.
+func writeNologin(t *testing.T) string {
+	const script = "#!/bin/sh\necho This account is currently not available.\nexit 1\n"
+
+	path := filepath.Join(t.TempDir(), "nologin")
+	if err := os.WriteFile(path, []byte(script), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+// checkWithoutShell checks that -shell=false needs no $SHELL, whichever flags shape the job.
+func checkWithoutShell(t *testing.T, address string) {
+	const text = "……nologin-1: hi\n……"
+
+	outputs := map[string]string{ // by arguments
+		"echo hi":                     text,
+		"-format=raw echo hi":         "hi\n",
+		"-format=json echo hi":        `……"hi\n"……`,
+		"-id=a echo hi":               text,
+		"-command-timeout=1m echo hi": text,
+		"-env=A=hi printenv A":        text,
+		"-stdin-file=- cat":           text,
+		"-live echo hi":               text,
+	}
+	for args, want := range outputs {
+		cmd := newCommand(t, address, strings.Fields("-nodes=nologin-1 -shell=false "+args)...)
+		if slices.Contains(cmd.Args, "-stdin-file=-") {
+			cmd.Stdin = strings.NewReader("hi\n")
+		}
+		checkOutcome(t, cmd, outcome{stdout: want, stderr: fixture.AnyText})
 	}
 }
 

@@ -44,14 +44,12 @@ func ShellQuote(word string) string {
 func (p *parser) setShell(value string) error {
 	if useShell, err := strconv.ParseBool(value); err == nil {
 		p.noShell = !useShell
-		p.shellPath = ""
 		return nil
 	}
 
 	if !strings.HasPrefix(value, "/") {
 		return errors.New("want true, false or the absolute path of a shell on the nodes")
 	}
-	p.noShell = false
 	p.shellPath = value
 	return nil
 }
@@ -90,6 +88,7 @@ func (p *parser) setCommand(words []string) error {
 	case p.noShell:
 		p.cfg.Command = `exec "$@"`
 		p.cfg.Args = words
+		p.addOption(consulexec.WithShell("/bin/sh")) // the agent's $SHELL may be nologin
 		p.addOption(consulexec.WithArgs(words...))
 	default:
 		p.cfg.Command = command
