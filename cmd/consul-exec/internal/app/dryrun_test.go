@@ -41,6 +41,40 @@ func TestDryRunPrintsThePlanAndOnlyReads(t *testing.T) {
 	})
 }
 
+func TestDryRunShowsInputVariablesAndLimits(t *testing.T) {
+	const (
+		dryRun = "-dry-run -nodes=web-1 "
+		text   = "batch 1 (1): web-1\ncommand: x\n"
+		object = `{"type":"plan","batches":[["web-1"]],`
+	)
+	withInput := func(input string) string { return dryRun + "-stdin-file=" + fixture.TempFile(t, input) }
+	all := withInput("secret ü") + " -env=B=secret -env-file=" + fixture.TempFile(t, "A=secret\nB=\n") +
+		" -command-timeout=90s -shell=/bin/bash -concurrency=3 -max-failures=2"
+
+	calls := []call{
+		{
+			name:  "text",
+			flags: all,
+			stdout: text + "shell: /bin/bash\nvariables: A, B\ninput: 9 bytes\n" +
+				"time limit: 1m30s\nconcurrency: 3\nfailure limit: 2\n",
+		},
+		{
+			name:  "JSON",
+			flags: all + " -format=json",
+			stdout: object + `"concurrency":3,"max_failures":2,"command":"x","shell":"/bin/bash",` +
+				`"env_names":["A","B"],"stdin_bytes":9,"command_timeout_seconds":90}` + "\n",
+		},
+		{name: "one byte", flags: withInput("\n"), stdout: text + "input: 1 byte\n"},
+		{name: "empty input", flags: withInput(""), stdout: text + "input: 0 bytes\n"},
+		{
+			name:   "empty input in JSON",
+			flags:  withInput("") + " -format=json",
+			stdout: object + `"command":"x","stdin_bytes":0}` + "\n",
+		},
+	}
+	withFleet(t, func(t *testing.T, p program) { p.check(t, calls...) })
+}
+
 func TestDryRunShowsWhatThisCallWouldStart(t *testing.T) {
 	const (
 		command     = "command: x\n"

@@ -50,7 +50,7 @@ func (p *parser) setShell(value string) error {
 	if !strings.HasPrefix(value, "/") {
 		return errors.New("want true, false or the absolute path of a shell on the nodes")
 	}
-	p.shellPath = value
+	p.cfg.Shell = value
 	return nil
 }
 
@@ -75,8 +75,8 @@ func (p *parser) setCommand(words []string) error {
 	}
 
 	command := strings.Join(words, " ")
-	if p.shellPath != "" {
-		p.addOption(consulexec.WithShell(p.shellPath))
+	if p.cfg.Shell != "" {
+		p.addOption(consulexec.WithShell(p.cfg.Shell))
 	}
 	p.cfg.PossibleNode = p.possibleNode(words)
 

@@ -3,7 +3,9 @@ package cmdline
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/consulexec/consulexec"
@@ -62,6 +64,7 @@ func (p *parser) addEnvironment() error {
 		name, value, _ := strings.Cut(variable, "=")
 		environment[name] = value
 	}
+	p.cfg.EnvNames = slices.Sorted(maps.Keys(environment))
 	p.addOption(consulexec.WithEnv(environment))
 	return nil
 }

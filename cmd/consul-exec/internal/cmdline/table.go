@@ -242,6 +242,8 @@ var commandFlags = []Flag{
 		readsFile: true,
 		option:    "WithStdin",
 		set: text(func(p *parser, input string) {
+			size := len(input)
+			p.cfg.StdinBytes = &size
 			p.cfg.HandlesInput = true
 			p.addOption(consulexec.WithStdin([]byte(input)))
 		}),
@@ -251,7 +253,10 @@ var commandFlags = []Flag{
 		Value:   "TIME",
 		Summary: "kill the command after this time, such as 90s or 5m",
 		modes:   []*mode{modeRun},
-		set:     duration(toOption(consulexec.WithCommandTimeout)),
+		set: duration(func(p *parser, d time.Duration) {
+			p.cfg.CommandTimeout = d
+			p.addOption(consulexec.WithCommandTimeout(d))
+		}),
 	},
 	{
 		Name:    "kill-on-cancel",
@@ -328,7 +333,9 @@ var rolloutFlags = []Flag{
 	{
 		Name:    "dry-run",
 		Summary: "print the batches and the command, and run nothing",
-		Details: "Nothing is written to Consul. With `-id`, it names the nodes on which earlier " +
+		Details: "Nothing is written to Consul. It shows the size of the input, the names of the " +
+			"variables but never their values, and `-command-timeout`, `-shell=PATH`, `-concurrency` and " +
+			"`-max-failures` if they are given. With `-id`, it names the nodes on which earlier " +
 			"calls have started the command, and the batches have only those that this call would " +
 			"start if those succeed that have no outcome yet. They are numbered from 1. " +
 			"With `-min-healthy-time`, it shows the waits, the nodes that are unhealthy already, " +
@@ -360,7 +367,7 @@ var rolloutFlags = []Flag{
 			"limit from `-batches` or `-max-failures`.",
 		modes: []*mode{modeRun},
 		set: number(func(p *parser, n int) {
-			p.cfg.HasConcurrency = true
+			p.cfg.Concurrency = n
 			p.addOption(consulexec.WithConcurrency(n))
 		}),
 	},
@@ -374,7 +381,7 @@ var rolloutFlags = []Flag{
 			"The flag needs `-batches`, `-concurrency`, `-max-nodes` or `-id`.",
 		modes: []*mode{modeRun},
 		set: number(func(p *parser, n int) {
-			p.cfg.FailureLimit = n
+			p.cfg.MaxFailures = n
 			p.addOption(consulexec.WithMaxFailures(n))
 		}),
 	},
