@@ -211,3 +211,20 @@ func TestNodeIsNotTakenForTheCommand(t *testing.T) {
 		p.checkExecutions(t, "web-1", 1)
 	})
 }
+
+func TestWaitIsAlsoForAcks(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		p.mustEndWith(t, statusIncomplete, "-nodes=slow x")
+		p.mustEndWith(t, statusOK, "-nodes=slow -wait=30s -id=a x")
+		p.mustEndWith(t, statusOK, "-output-of=a -wait=30s")
+		p.checkExecutions(t, "slow", 1)
+
+		for wait, want := range map[string]time.Duration{"100ms": 5 * time.Second, "30s": 30 * time.Second} {
+			began := time.Now()
+			p.mustEndWith(t, statusIncomplete, "-nodes=off -wait="+wait+" x")
+			if got := time.Since(began).Round(time.Second); got != want {
+				t.Errorf("-wait=%s gave up on a silent node after %v, want %v", wait, got, want)
+			}
+		}
+	}, exectest.Node("slow", printsSlowly("up\n"), exectest.AckAfter(8*time.Second)))
+}

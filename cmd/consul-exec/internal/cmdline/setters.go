@@ -164,3 +164,11 @@ func (p *parser) setDemo(value string) error {
 	}
 	return nil
 }
+
+// setWait applies -wait. For `consul exec`, that is also how long it waits for acks.
+func (p *parser) setWait(d time.Duration) {
+	const defaultAckTimeout = 5 * time.Second // the library's
+
+	p.addOption(consulexec.WithHeartbeat(d))
+	p.addOption(consulexec.WithAckTimeout(max(d, defaultAckTimeout)))
+}

@@ -641,10 +641,13 @@ var compatibilityFlags = []Flag{
 	{
 		Name:    "wait",
 		Value:   "TIME",
-		Summary: "set a silent command's heartbeat interval (default 2s)",
-		modes:   []*mode{modeRun, modeOutput},
-		option:  "WithHeartbeat",
-		set:     duration(toOption(consulexec.WithHeartbeat)),
+		Summary: "set the heartbeat interval, and how long a node may take to answer",
+		Details: "The default is 2s. A node has this long to acknowledge the job, and at least 5s. A " +
+			"silent node gets the job anew after one and two fifths of that time, so it has three fifths " +
+			"to acknowledge the last copy.",
+		modes:  []*mode{modeRun, modeOutput},
+		option: "WithHeartbeat",
+		set:    duration((*parser).setWait),
 	},
 	{
 		Name:    "stale",
