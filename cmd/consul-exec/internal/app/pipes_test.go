@@ -110,7 +110,7 @@ func TestRawNeverJoinsTheOutputOfTwoNodes(t *testing.T) {
 		var other sync.WaitGroup
 		other.Go(func() { p.run(t, "-id=a", "-nodes=web-2,web-1", "-concurrency=1", "x") })
 		time.Sleep(time.Second)
-		p.check(t, call{name: "concurrent", flags: flags, status: 255, stdout: "up\n", stderr: "……" + refusal})
+		p.check(t, call{name: "waiting", flags: flags, status: 255, stdout: "up\n", stderr: "……" + refusal})
 		other.Wait()
 
 		numEarlier := len(p.cluster.Requests())

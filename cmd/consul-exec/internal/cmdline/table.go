@@ -161,9 +161,11 @@ var outputFlags = []Flag{
 		set:        whenOn(func(p *parser) { p.cfg.Live = true }),
 	},
 	{
-		Name:       "lines",
-		Summary:    "print only whole lines, also in a pipe",
-		Details:    "It does not go with the formats group and diff, which always do that.",
+		Name:    "lines",
+		Summary: `print nothing but whole "node: line" lines, for pipes`,
+		Details: "Failures and all other messages go to standard error. A line is split after about " +
+			"64 KiB. In the formats json and raw, the flag only holds output back until its line is " +
+			"complete. It does not go with group and diff.",
 		modes:      []*mode{modeRun, modeOutput},
 		ignoredBy:  []Format{FormatGroup, FormatDiff},
 		whyIgnored: "always prints whole lines",
@@ -185,7 +187,8 @@ var outputFlags = []Flag{
 		Summary: "save the nodes that did not succeed, for -nodes-file",
 		Details: "That includes nodes that are unhealthy or unverified, but not those that only lack " +
 			"output, or that `-max-nodes` did not need. Nor does it include those that are down " +
-			"because they are in maintenance or lack the service.",
+			"because they are in maintenance or lack the service, which are named on standard error. " +
+			"After the exit status 0, the file is empty.",
 		modes: []*mode{modeRun},
 		set:   text(func(p *parser, path string) { p.cfg.FailedFile = path }),
 	},
@@ -407,7 +410,7 @@ var idempotencyFlags = []Flag{
 	},
 	{
 		Name:    "only-new",
-		Summary: "omit results that earlier calls have reported",
+		Summary: "for cron: omit old results and a silent success",
 		Details: "Nodes that have finished do not send their output again, unless `-output-dir` " +
 			"needs it. After a crash, the next call names the nodes that had already failed, " +
 			"without their output, which `-output-of` prints. The flag does not go with the " +
