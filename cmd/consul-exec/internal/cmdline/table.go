@@ -646,7 +646,7 @@ var compatibilityFlags = []Flag{
 		Value:   "TIME",
 		Summary: "set the heartbeat interval, and how long a node may take to answer",
 		Details: "The default is 2s. A node has this long to acknowledge the job, and at least 5s. A " +
-			"silent node gets the job anew after one and two fifths of that time, so it has three fifths " +
+			"silent node gets the job anew after 20% and after 40% of that time, so it has 60% " +
 			"to acknowledge the last copy.",
 		modes:  []*mode{modeRun, modeOutput},
 		option: "WithHeartbeat",
