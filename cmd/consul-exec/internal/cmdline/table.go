@@ -117,7 +117,6 @@ var selectionFlags = []Flag{
 		modes: []*mode{modeRun, modeList},
 		set: whenOn(func(p *parser) {
 			p.cfg.SkipsNodes = true
-			p.cfg.WithoutDown = true
 			p.addOption(consulexec.WithoutDown())
 		}),
 	},
