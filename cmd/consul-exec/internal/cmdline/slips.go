@@ -50,21 +50,23 @@ func checkSlips(words []string) error {
 
 // isCommandOption reports whether a word after the command belongs to it, although it looks like a flag.
 func isCommandOption(word string) bool {
-	if word == "-Id" { // as in `date -Id`
-		return true
-	}
 	option, _, _ := strings.Cut(word, "=")
 	return slices.Contains(commandOptions, strings.ToLower(option))
 }
 
-// flagMeantBy returns the name of the flag that a word after the command stands for, or "". With two
-// dashes, the hyphens have to be right, because other programs have --dryrun.
+// flagMeantBy returns the name of the flag that a word after the command stands for, or "". Other programs
+// have -Id, -Wait and --dryrun. So another spelling of a single word without a value counts only if it has
+// one dash, and the flag would have kept the command away from nodes.
 func flagMeantBy(word string) string {
-	name := flagName(word)
-	if strings.HasPrefix(word, "--") {
-		return FlagNamed(strings.ToLower(name)).Name
+	spelling := flagName(word)
+	name := flagSpelledAs(spelling)
+
+	isUnmistakable := spelling == name || strings.Contains(word, "=") || strings.ContainsAny(spelling, "-_")
+	restricts := FlagNamed(name).selects || name == "dry-run"
+	if isUnmistakable || (restricts && !strings.HasPrefix(word, "--")) {
+		return name
 	}
-	return flagSpelledAs(name)
+	return ""
 }
 
 // flagWithoutDash returns the name of the flag that a name at the start of the command stands for, or "".

@@ -80,10 +80,12 @@ func TestOtherSpellingsOfALostDashAreRefused(t *testing.T) {
 	}
 
 	checkRefusals(t, map[string]string{
-		"Service web x": `"Service" looks like a flag`,
-		"x -NODES=a":    "-nodes after the command",
-		"x --Nodes=a":   "-nodes after the command",
-		"x -Id=a":       "-id after the command",
+		"Service web x":       `"Service" looks like a flag`,
+		"x -NODES=a":          "-nodes after the command",
+		"x --Nodes=a":         "-nodes after the command",
+		"x --service_name=db": "-service-name after the command",
+		"x -DryRun":           "-dry-run after the command",
+		"x -Id=a":             "-id after the command",
 	})
 }
 
@@ -102,6 +104,7 @@ func TestCommandsThatResembleFlagsRun(t *testing.T) {
 		"NODES=1 x", "make format=pdf", "systemctl status nginx", "echo \u2013 x",
 
 		"NODES=3 make", "SERVICE_NAME=db make", "_id=1 x", "date -Id", "pwsh -Version",
+		"ls -iD", "Start-Process x -Wait -Verbose",
 
 		"aws s3 sync --dryrun",
 		"git --version", "java -version", "rsync --verbose", "tail --lines=5 log", "tail --lines 5 log",
