@@ -129,3 +129,12 @@ func TestRawNeverJoinsTheOutputOfTwoNodes(t *testing.T) {
 		)
 	})
 }
+
+func TestRawCallWithoutConsulStillAccountsForItsFailedFile(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		p.cluster.Fault(exectest.Fault{Do: exectest.Hang})
+
+		got := p.runWithFailedFile(t, unchanged, "-id=a", "-format=raw", "-max-nodes=1", "-node=web")
+		fixture.CheckContains(t, "stderr", got.stderr, "-failed-file was not written")
+	})
+}
