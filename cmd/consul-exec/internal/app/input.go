@@ -29,12 +29,8 @@ func (a *App) checkIgnoredInput() error {
 
 	isStrict := a.Config.Format == cmdline.FormatRaw || a.Screen.StderrIsTerminal || hasTerminal()
 	if !isStrict {
-		switch stdin.Peek(a.Stdin, 0) {
-		case stdin.HasData:
-			a.Screen.Log(inputWarning)
-		case stdin.Open:
-			a.inputDeadline = time.Now().Add(inputTimeout)
-		}
+		a.inputDeadline = time.Now().Add(inputTimeout)
+		a.warnOfInput(0)
 		return nil
 	}
 
@@ -52,13 +48,22 @@ func (a *App) checkIgnoredInput() error {
 	}
 }
 
-// hasLateInput reports whether data has arrived in a pipe that checkIgnoredInput has found open. A run can
-// be faster than the writer, so it waits for what is left of inputTimeout.
-func (a *App) hasLateInput() bool {
-	if a.inputDeadline.IsZero() {
-		return false
+// warnOfInput prints the warning, once, if data arrives within the timeout in the input that
+// checkIgnoredInput has let pass.
+func (a *App) warnOfInput(timeout time.Duration) {
+	if a.inputDeadline.IsZero() || stdin.Peek(a.Stdin, timeout) != stdin.HasData {
+		return
 	}
-	return stdin.Peek(a.Stdin, time.Until(a.inputDeadline)) == stdin.HasData
+
+	a.inputDeadline = time.Time{}
+	a.Screen.Release()
+	a.Screen.Log(inputWarning)
+}
+
+// awaitLateInput gives an open pipe what is left of inputTimeout, because a run can be faster than the
+// writer.
+func (a *App) awaitLateInput() {
+	a.warnOfInput(time.Until(a.inputDeadline))
 }
 
 // hasTerminal reports whether the process has a controlling terminal, wherever its outputs go.

@@ -2,9 +2,13 @@ package app
 
 import (
 	"os"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 )
 
 func TestInputIsNoticedAfterAFastRun(t *testing.T) {
@@ -16,10 +20,15 @@ func TestInputIsNoticedAfterAFastRun(t *testing.T) {
 		defer input.Close()
 		defer writer.Close()
 
-		app := &App{Stdin: input, inputDeadline: time.Now().Add(inputTimeout)}
-		time.AfterFunc(300*time.Millisecond, func() { writer.WriteString("new\n") })
-		if !app.hasLateInput() {
-			t.Error("input that arrives 0.3 s after the end of the run is not noticed")
+		var stderr strings.Builder
+		app := &App{
+			Screen:        &screen.Screen{Stderr: &stderr},
+			Stdin:         input,
+			inputDeadline: time.Now().Add(inputTimeout),
 		}
+		time.AfterFunc(300*time.Millisecond, func() { writer.WriteString("new\n") })
+		app.awaitLateInput()
+		app.awaitLateInput()
+		fixture.CheckMatches(t, "stderr", stderr.String(), inputWarning+"\n")
 	})
 }
