@@ -24,6 +24,8 @@ import (
 	"fmt"
 	"os"
 	"runtime/debug"
+	"sync/atomic"
+	"time"
 
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/app"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
@@ -36,6 +38,10 @@ import (
 // gcPercent replaces Go's default of 100, with which garbage would double the memory that
 // the output of a large fleet needs.
 const gcPercent = 40
+
+// closedPipeGrace is how long a run continues after a reader such as head has had enough. Most commands
+// end within it, and then there is nothing to say about them.
+const closedPipeGrace = time.Second
 
 func main() {
 	if len(os.Args) == 3 && os.Args[1] == completion.Flag {
@@ -68,11 +74,19 @@ func runAndExit(cfg *cmdline.Config) {
 
 	// A signal or a failed write to standard output ends the run.
 	ctx, cancel := context.WithCancelCause(context.Background())
-	s := screen.New(func(err error) { cancel(app.WriteError{Err: err}) })
+	var hasLostOutput atomic.Bool
+	s := screen.New(func(err error) {
+		if !hasLostOutput.Swap(true) {
+			cancelAfterWrite(cancel, cfg, app.WriteError{Err: err})
+		}
+	})
 	interrupted := cancelOnSignal(cancel, cfg, s)
 
 	status := run(ctx, cfg, s)
 	s.DisableProgress()
+	if hasLostOutput.Load() {
+		status = app.ErrorStatus(cfg)
+	}
 
 	select {
 	case interrupt := <-interrupted:
@@ -80,6 +94,16 @@ func runAndExit(cfg *cmdline.Config) {
 	default:
 		os.Exit(status)
 	}
+}
+
+// cancelAfterWrite ends the run because of a failed write. A rollout gets no grace, in which it would
+// start further nodes.
+func cancelAfterWrite(cancel context.CancelCauseFunc, cfg *cmdline.Config, err app.WriteError) {
+	if err.IsClosedPipe() && !cfg.IsRollout() && cfg.View == "" {
+		time.AfterFunc(closedPipeGrace, func() { cancel(err) })
+		return
+	}
+	cancel(err)
 }
 
 // run connects to the cluster, runs the program, and returns its exit status.

@@ -11,10 +11,13 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/app"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
 	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
@@ -357,4 +360,32 @@ func checkEndedBy(t *testing.T, cmd *exec.Cmd, want syscall.Signal) {
 	if cmd.ProcessState.Sys().(syscall.WaitStatus).Signal() != want {
 		t.Errorf("the process ended with %q, want the signal %q", cmd.ProcessState, want)
 	}
+}
+
+func TestOnlyAPlainRunOutlivesAClosedPipe(t *testing.T) {
+	tests := []struct {
+		flag string
+		err  error
+		want time.Duration
+	}{
+		{flag: "-lines", err: syscall.EPIPE, want: closedPipeGrace},
+		{flag: "-batches=1", err: syscall.EPIPE},
+		{flag: "-lines", err: syscall.ENOSPC},
+	}
+	synctest.Test(t, func(t *testing.T) {
+		for _, test := range tests {
+			cfg, err := cmdline.Parse([]string{test.flag, "x"}, nil)
+			if err != nil {
+				t.Fatal(err)
+			}
+
+			start := time.Now()
+			ctx, cancel := context.WithCancelCause(t.Context())
+			cancelAfterWrite(cancel, cfg, app.WriteError{Err: test.err})
+			<-ctx.Done()
+			if got := time.Since(start); got != test.want {
+				t.Errorf("%s, %v: cancelled after %v, want %v", test.flag, test.err, got, test.want)
+			}
+		}
+	})
 }
