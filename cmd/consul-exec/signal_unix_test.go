@@ -270,6 +270,17 @@ func TestTerminalLearnsThatCommandsOutliveAPipeWithBothOutputs(t *testing.T) {
 	fixture.CheckContains(t, "the terminal", term.transcript.String(), "commands keep running")
 }
 
+func TestTerminalLearnsThatAClosedPipeHasEndedARollout(t *testing.T) {
+	t.Parallel()
+
+	cmd := newCommand(t, fixture.NewCluster(t, floodingNode, fixture.AnsweringNode("b", "", 0)).URL)
+	wrapInShell(cmd, `"$0" -batches=1 true 2>&1 | head -c1`)
+	term := startInTerminal(t, cmd, 80)
+	term.wait()
+
+	fixture.CheckContains(t, "the terminal", term.transcript.String(), "standard output was closed")
+}
+
 func TestRawPrintsStderrOfAKilledCommand(t *testing.T) {
 	t.Parallel()
 
