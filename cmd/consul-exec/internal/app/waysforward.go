@@ -51,7 +51,7 @@ func (r *run) needsWaysForward(result *consulexec.Result) bool {
 
 // nodesOfAllCalls returns the nodes in the record. If there is none to read, it returns those of this call.
 func (r *run) nodesOfAllCalls(ctx context.Context, result *consulexec.Result) []consulexec.NodeResult {
-	ctx, cancel := context.WithTimeout(ctx, adviceStatusTimeout)
+	ctx, cancel := context.WithTimeout(ctx, lastReadTimeout)
 	defer cancel()
 
 	status, err := r.readStatus(ctx, r.cfg.ID)
