@@ -124,7 +124,7 @@ func checkEnvironment(address string) error {
 	for _, name := range []string{api.HTTPNamespaceEnvName, api.HTTPPartitionEnvName} {
 		value := os.Getenv(name)
 		if value != "" && value != "default" {
-			return fmt.Errorf("%s=%s: agents look for jobs in the default one only", name, value)
+			return fmt.Errorf("%s=%s: agents look for jobs only in \"default\"", name, value)
 		}
 	}
 

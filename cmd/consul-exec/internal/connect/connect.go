@@ -72,7 +72,7 @@ func checkEnvironment() error {
 	for _, name := range []string{api.HTTPNamespaceEnvName, api.HTTPPartitionEnvName} {
 		value := os.Getenv(name)
 		if value != "" && value != "default" {
-			return fmt.Errorf("%s=%s: agents look for jobs in the default one only: unset the variable",
+			return fmt.Errorf("%s=%s: agents look for jobs only in \"default\": unset the variable",
 				name, value)
 		}
 	}
