@@ -1,7 +1,7 @@
 // Package fence keeps nodes from starting a job that was offered to them.
 //
 // An agent locks its key "ack" before it starts a command, and gives up if that fails
-// (see docs/protocol.md, "Locking acks"). So a run can take that lock first, with a
+// (see docs/internals/protocol.md, "Locking acks"). So a run can take that lock first, with a
 // second session. Exactly one of the two wins: either the node has acknowledged the
 // job, or it never will. Only then is it safe to offer the job again, or to report
 // that the node did not run the command.

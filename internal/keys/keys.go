@@ -1,6 +1,6 @@
 // Package keys spells and parses the keys of a run in Consul's KV store. It is the
 // only package that knows their layout, which Consul's agents dictate (see
-// agent/remote_exec.go in Consul, and docs/protocol.md).
+// agent/remote_exec.go in Consul, and docs/internals/protocol.md).
 //
 // An event names a prefix and a session. An agent that receives it uses these keys:
 //

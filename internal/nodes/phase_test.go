@@ -23,12 +23,12 @@ func TestDesignPageHasExactlyTheTransitions(t *testing.T) {
 
 	for _, transition := range want {
 		if !slices.Contains(got, transition) {
-			t.Errorf("docs/design.md lacks the transition %s", transition)
+			t.Errorf("docs/internals/design.md lacks the transition %s", transition)
 		}
 	}
 	for _, transition := range got {
 		if !slices.Contains(want, transition) {
-			t.Errorf("docs/design.md has the transition %s, which the code does not", transition)
+			t.Errorf("docs/internals/design.md has the transition %s, which the code does not", transition)
 		}
 	}
 }
@@ -41,11 +41,11 @@ var (
 )
 
 // documentedTransitions returns the transitions in the diagram and the table of
-// docs/design.md, in the form "Waiting -> Offered".
+// docs/internals/design.md, in the form "Waiting -> Offered".
 func documentedTransitions(t *testing.T) []string {
 	t.Helper()
 
-	page, err := os.ReadFile("../../docs/design.md")
+	page, err := os.ReadFile("../../docs/internals/design.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -2,7 +2,7 @@ package runner
 
 // Each job brings its own runner, so two releases that share a run also share its state directory.
 // testdata/released has the text of a job as the first release sends it. If these tests fail, fix the
-// runner and not that text: see "Compatibility" in docs/maintaining.md.
+// runner and not that text: see "Compatibility" in docs/internals/maintaining.md.
 
 import (
 	"os"

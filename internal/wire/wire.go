@@ -1,5 +1,5 @@
 // Package wire has what a run sends to the agents: the job, the user event that announces it, and the
-// event's filters. It does no I/O. docs/protocol.md describes the protocol, and package keys spells
+// event's filters. It does no I/O. docs/internals/protocol.md describes the protocol, and package keys spells
 // the keys.
 package wire
 

@@ -30,7 +30,7 @@ const (
 )
 
 // A virtualFleet simulates the agents of many nodes. They react to each event that names
-// them as docs/protocol.md says, and write to the server what real agents would. They
+// them as docs/internals/protocol.md says, and write to the server what real agents would. They
 // read the job only if the workload is busy. They need no heartbeats, because the command
 // prints often enough.
 type virtualFleet struct {

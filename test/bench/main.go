@@ -1,4 +1,4 @@
-// Bench measures the tables of docs/measurements.md. It prints them in Markdown:
+// Bench measures the tables of docs/internals/measurements.md. It prints them in Markdown:
 //
 //	go run ./test/bench one             # one run, compared with `consul exec`
 //	go run ./test/bench nodes           # many nodes

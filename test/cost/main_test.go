@@ -1,5 +1,5 @@
 // Package cost measures and limits what large rollouts cost, on exectest. See "Large rollouts" in
-// docs/measurements.md.
+// docs/internals/measurements.md.
 package cost
 
 import (

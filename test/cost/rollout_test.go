@@ -24,7 +24,7 @@ import (
 )
 
 // printCosts makes the test a measurement. That is no Benchmark, because testing/synctest needs a test.
-var printCosts = flag.Bool("costs", false, "print the table for docs/measurements.md")
+var printCosts = flag.Bool("costs", false, "print the table for docs/internals/measurements.md")
 
 var (
 	inTwenties    = consulexec.WithBatches("20")

@@ -163,7 +163,7 @@ func killCallerAtRandom(t *testing.T, caller *callerProcess, sig os.Signal) {
 
 // acksInDoubt returns the log lines about acks that failed for a node's agent, but that
 // Consul may have committed. The agent does not start the command then (see "An ack does
-// not prove a start" in docs/protocol.md).
+// not prove a start" in docs/internals/protocol.md).
 func acksInDoubt(t *testing.T, cluster *devcluster.Cluster, node string) []string {
 	t.Helper()
 	log, err := cluster.Log(node)

@@ -17,7 +17,7 @@ import (
 // because the path of its module begins with that of the library.
 
 // layers are rows of names, from the top down. Each name may use only those of lower rows.
-// docs/design.md shows the same rows.
+// docs/internals/design.md shows the same rows.
 type layers [][]string
 
 // rootFiles has the source files of the root package.

@@ -45,7 +45,7 @@ const releaseCheck = `
 `
 
 // TestRelease releases the library and the program from a clone, with the commands in
-// docs/maintaining.md. It then installs the released program, and runs it.
+// docs/internals/maintaining.md. It then installs the released program, and runs it.
 func TestRelease(t *testing.T) {
 	t.Parallel()
 
@@ -70,12 +70,12 @@ func TestRelease(t *testing.T) {
 	}
 }
 
-// documentedReleaseSteps returns the shell commands with which docs/maintaining.md
+// documentedReleaseSteps returns the shell commands with which docs/internals/maintaining.md
 // releases this version.
 func documentedReleaseSteps(t *testing.T, version string) string {
 	t.Helper()
 
-	_, section, _ := strings.Cut(testutil.ReadDoc(t, "docs/maintaining.md"), "\n## Release\n")
+	_, section, _ := strings.Cut(testutil.ReadDoc(t, "docs/internals/maintaining.md"), "\n## Release\n")
 	shellBlock := regexp.MustCompile("(?ms)^ *```sh$(.*?)^ *```$")
 
 	var steps strings.Builder

@@ -19,7 +19,7 @@ import (
 )
 
 // printCosts makes TestCosts a measurement. That is no Benchmark, because testing/synctest needs a test.
-var printCosts = flag.Bool("costs", false, "print what a call costs, for docs/measurements.md")
+var printCosts = flag.Bool("costs", false, "print what a call costs, for docs/internals/measurements.md")
 
 // A workload is one call on nodes that all succeed.
 type workload struct {
@@ -67,7 +67,7 @@ var workloads = []workload{
 }
 
 // TestCosts checks the Raft writes of the quick workloads. With a flag, it also prints the table "The
-// cost of an ID" of docs/measurements.md:
+// cost of an ID" of docs/internals/measurements.md:
 //
 //	go test ./test/scenarios -run TestCosts -costs -v
 func TestCosts(t *testing.T) {

@@ -28,7 +28,7 @@ type Group struct {
 
 // A Fault is something that goes wrong during a run.
 type Fault struct {
-	// Name describes the fault in the table of docs/measurements.md.
+	// Name describes the fault in the table of docs/internals/measurements.md.
 	Name string
 
 	// RecoveryTimeout is an argument for WithRecovery that outlasts the fault.
