@@ -14,21 +14,17 @@ import (
 	"github.com/consulexec/consulexec/internal/runner"
 )
 
-// RunCommand is the [Handler] that runs the job on this machine, as an agent does. It
-// waits until no process holds the command's output open, and returns the exit
-// status: 255 if the command cannot start, and -1 if a signal killed it.
+// RunCommand is the [Handler] that runs the job on this machine, as an agent does. It waits until
+// no process holds the command's output open, and returns the exit status: 255 if the command
+// cannot start, and -1 if a signal killed it. The shell is $SHELL, or else /bin/sh, and cmd on
+// Windows. TMPDIR is a temporary directory of the node's own.
 //
-//   - Args run without a shell. If there are none, a shell runs Script, or else
-//     Command. The shell is $SHELL, or else /bin/sh, and cmd on Windows.
-//   - TMPDIR is a temporary directory of the node's own. A script is a file there
-//     whose name begins with rexec.
-//   - On Unix, the command is in the process group of the node's agent, so "kill 0"
-//     also signals the agent and its other commands. If that kills the agent, the
-//     effect is that of [Server.KillAgent].
-//   - When ctx is cancelled, RunCommand kills the command and the processes that it
-//     has started. [Server.Close] does so for all commands. On Linux this includes
-//     daemons that still have the variable EXECTEST_COMMAND in their environment.
-//     Elsewhere, a process whose parent has exited may survive.
+// On Unix, the command is in the process group of the node's agent, so "kill 0" also signals the
+// agent and its other commands.
+//
+// When ctx is cancelled, as by [Server.Close], RunCommand kills the command and the processes that
+// it has started. On Linux this includes daemons that still have the variable EXECTEST_COMMAND in
+// their environment. Elsewhere, a process whose parent has exited may survive.
 func RunCommand(ctx context.Context, j *Job) int {
 	if j.runState != nil {
 		j.runState.handOver()

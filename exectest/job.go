@@ -8,25 +8,15 @@ import (
 	"github.com/consulexec/consulexec/internal/runner"
 )
 
-// A Handler runs a job on a node and returns the exit status. Each job has a
-// goroutine of its own. Like a real command, a Handler keeps running when its agent
-// stops or the run's session is destroyed. ctx is cancelled by
-// [Server.KillControlGroup], and by [Server.Close], which waits for all Handlers.
+// A Handler runs a job on a node and returns the exit status. Each job has a goroutine of its own.
+// Like a real command, a Handler keeps running when its agent stops or the run's session is
+// destroyed. ctx is cancelled by [Server.KillControlGroup], and by [Server.Close], which waits for
+// all Handlers.
 //
-// Some options of package consulexec wrap the command in a shell program, the runner.
-// The Handler still gets the command itself, once for each run, and the node
-// simulates the runner:
-//
-//   - WithCommandTimeout and WithKillOnCancel cancel ctx. The exit status is then
-//     124 or 143, whatever the Handler returns. A Handler that does not return
-//     within 5 s counts as killed by SIGKILL: its output is ignored from then on,
-//     and the status is 137 instead of 143.
-//   - WithMaxOutput limits the output, and WithStderr keeps [Job.Stderr] separate.
-//   - WithLiveOutput delivers output within 1.1 s. Without it, the node holds output
-//     back as an agent does: until it has 4096 bytes, or none has come for 500 ms.
-//   - WithRecovery and WithID retain output and status for as long as a real node
-//     does.
-//   - Any other status is truncated to its lowest 8 bits, as in a shell.
+// Some options of package consulexec wrap the command in a shell program, the runner. The Handler
+// still gets the command itself, once for each run, and the node simulates those options.
+// WithCommandTimeout and WithKillOnCancel cancel ctx. The exit status is then 124 or 143, whatever
+// the Handler returns. A Handler that does not return within 5 s counts as killed by SIGKILL.
 //
 // If the Handler calls [RunCommand], the real runner does all this instead.
 type Handler func(ctx context.Context, j *Job) int
