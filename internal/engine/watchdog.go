@@ -9,7 +9,7 @@ import (
 )
 
 // callbackGrace is how long a callback may keep the run from killing its commands after
-// the context has ended. WithKillOnCancel documents it.
+// the context has ended.
 const callbackGrace = 5 * time.Second
 
 // A watchdog kills the commands of a run if a callback is still blocked callbackGrace after the

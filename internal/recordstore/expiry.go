@@ -26,7 +26,7 @@ const (
 	// caller whose clock is fast, and lets a call that started in time finish.
 	sweepDelay = 24 * time.Hour
 
-	// tombstoneTTL is how long an expired ID keeps failing after its last use. WithID documents it.
+	// tombstoneTTL is how long an expired ID keeps failing after its last use.
 	tombstoneTTL = 30 * 24 * time.Hour
 
 	// postponeInterval is how often late calls postpone the deletion of a tombstone.

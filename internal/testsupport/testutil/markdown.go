@@ -21,7 +21,7 @@ type CodeBlock struct {
 var codeBlockPattern = regexp.MustCompile("(?ms)^( *)```(\\w*)\n(.*?)^ *```$")
 
 // ReadDoc returns the content of a file. path is relative to the repository's root, such
-// as "docs/output.md".
+// as "docs/everyday.md".
 func ReadDoc(t *testing.T, path string) string {
 	t.Helper()
 
