@@ -1,6 +1,6 @@
 //go:build unix
 
-package docs
+package main
 
 import (
 	"os"
@@ -11,7 +11,8 @@ import (
 	"github.com/consulexec/consulexec/exectest"
 )
 
-// docs/testing.md quotes this test, whose command needs a POSIX shell.
+// A handler cannot tell whether your quoting is right. A node without one runs the command on this machine,
+// without a sandbox.
 func TestScriptHandlesSpacesInPath(t *testing.T) {
 	srv := exectest.NewServer(exectest.Node("web-1"))
 	defer srv.Close()

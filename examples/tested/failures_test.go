@@ -1,4 +1,4 @@
-package docs
+package main
 
 import (
 	"context"
@@ -16,8 +16,10 @@ import (
 	"github.com/consulexec/consulexec/exectest"
 )
 
-// This file is the code of docs/testing.md, which quotes it.
+// This file tests one small function against each kind of failure.
 
+// reloadNginx reloads one node after another, and halts at the first failure. It is testable because its
+// caller passes in the client.
 func reloadNginx(ctx context.Context, client *api.Client) (*consulexec.Result, error) {
 	return consulexec.Run(ctx, "sudo -n systemctl reload nginx",
 		consulexec.WithClient(client),
@@ -27,6 +29,7 @@ func reloadNginx(ctx context.Context, client *api.Client) (*consulexec.Result, e
 	)
 }
 
+// Even db-1 has an answer, because a node without one would really run the command.
 func TestReloadsOnlyNodesWithNginx(t *testing.T) {
 	succeeds := exectest.Run(exectest.Answer("", 0))
 	srv := exectest.NewServer(
@@ -64,6 +67,8 @@ func newNginxCluster(t *testing.T, options ...exectest.NodeOption) *exectest.Ser
 	return srv
 }
 
+// A handler gets the job as your code has passed it, so it is the place to check that. Each job has a
+// goroutine of its own: protect shared state with a mutex, and do not call t.Fatal.
 func TestReloadUsesSudoWithoutPassword(t *testing.T) {
 	sudo := func(_ context.Context, job *exectest.Job) int {
 		if !strings.HasPrefix(job.Command, "sudo -n ") {
@@ -80,6 +85,8 @@ func TestReloadUsesSudoWithoutPassword(t *testing.T) {
 	}
 }
 
+// The clock of synctest jumps ahead whenever all goroutines wait, so the minute takes no time. The server
+// has to be created inside the function.
 func TestReloadGivesUpOnHangingCommand(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		srv := newNginxCluster(t, exectest.Run(exectest.NeverExit))
@@ -92,6 +99,7 @@ func TestReloadGivesUpOnHangingCommand(t *testing.T) {
 	})
 }
 
+// The rollout halts if web-1 fails or crashes during the command, but continues if it never starts it.
 func TestReloadWithFailingNode(t *testing.T) {
 	crashes := func(_ context.Context, job *exectest.Job) int {
 		job.KillAgent() // the agent stops, so the exit status never arrives
@@ -150,6 +158,7 @@ func TestReloadWithFailingNode(t *testing.T) {
 	}
 }
 
+// A result says what your program believes, and Executions what has happened on a node.
 func TestReloadIgnoresNodeThatHasLeft(t *testing.T) {
 	srv := newNginxCluster(t)
 
@@ -170,6 +179,7 @@ func TestReloadIgnoresNodeThatHasLeft(t *testing.T) {
 	}
 }
 
+// The second call succeeds, because the outage ends while the library is still retrying.
 func TestReloadDuringOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		srv := newNginxCluster(t)

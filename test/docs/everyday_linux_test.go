@@ -1,0 +1,44 @@
+package docs
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
+)
+
+// These examples really run their commands, under the runner, which needs Linux.
+
+func TestEverydayPageShowsWhatItsScriptsPrint(t *testing.T) {
+	t.Parallel()
+
+	examples := []shellExample{
+		{name: "script", substring: "#!/bin/sh"},
+		{name: "arguments", substring: "-shell=false"},
+	}
+	for _, example := range examples {
+		t.Run(example.name, func(t *testing.T) {
+			t.Parallel()
+			example.check(t, exectest.RunCommand)
+		})
+	}
+}
+
+func TestEverydayPageShipsAFileAndADirectoryUnchanged(t *testing.T) {
+	t.Parallel()
+
+	// There is one node, because all nodes would share the destination.
+	srv := exectest.NewServer(exectest.Node("web-1", exectest.WithService("web")))
+	defer srv.Close()
+
+	script := "set -e; mkdir conf.d; head -c 300000 /dev/urandom | tee conf.d/a >app.conf\n" +
+		testutil.DocBlock(t, everydayPage, "app.conf.new") +
+		testutil.DocBlock(t, everydayPage, "tar -czf") +
+		"diff -r . /opt/web"
+	result := runShell(t, srv, strings.ReplaceAll(script, "/opt/web", t.TempDir()))
+
+	if result.status != 0 {
+		t.Errorf("want the same files on the node, got %v", result)
+	}
+}

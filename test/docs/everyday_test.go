@@ -1,0 +1,157 @@
+package docs
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
+)
+
+const everydayPage = "docs/everyday.md"
+
+// databaseDump is what pg_dump prints on db-1. It is not valid UTF-8.
+const databaseDump = "PGDMP\x00\xff\r\n"
+
+// newOutputCluster returns the cluster that the page describes. Its nodes run their jobs
+// with handler.
+func newOutputCluster(handler exectest.Handler) *exectest.Server {
+	web := exectest.WithService("web")
+	return exectest.NewServer(
+		testutil.Node("db-1", handler),
+		testutil.Node("web-1", handler, web),
+		testutil.Node("web-2", handler, web),
+		testutil.Node("web-3", handler, web),
+	)
+}
+
+// answerEverydayPage answers the commands of the page. web-3 differs from the other nodes.
+func answerEverydayPage(_ context.Context, job *exectest.Job) int {
+	answers := map[string]string{
+		"uname -r":             "6.1.0-28-amd64\n",
+		"cat /etc/resolv.conf": "search example.com\nnameserver 10.0.0.2\n",
+		"pg_dump app":          databaseDump,
+		"/opt/check":           "checking /var\n",
+		"/opt/cleanup":         "freed 12 GB\n",
+	}
+	if job.Node == "web-3" {
+		answers["uname -r"] = "6.1.0-25-amd64\n"
+		answers["cat /etc/resolv.conf"] = "search example.com\nnameserver 8.8.8.8\n"
+	}
+
+	answer, known := answers[job.Command]
+	if !known {
+		fmt.Fprintln(job.Stderr, "command not found")
+		return 127
+	}
+	io.WriteString(job.Output, answer)
+
+	if job.Node == "web-3" && job.Command == "/opt/check" {
+		fmt.Fprintln(job.Stderr, "disk full")
+		return 1
+	}
+	return 0
+}
+
+// A shellExample is a block of shell on the page, whose output is in the next block.
+type shellExample struct {
+	name      string
+	substring string // finds the block
+	anyOrder  bool   // the lines are in the order in which the nodes answer
+}
+
+// check runs the example, and compares what it prints with what the page shows.
+func (e shellExample) check(t *testing.T, handler exectest.Handler) {
+	t.Helper()
+
+	blocks := testutil.CodeBlocks(testutil.ReadDoc(t, everydayPage))
+	i := slices.IndexFunc(blocks, func(block testutil.CodeBlock) bool {
+		return block.Language == "sh" && strings.Contains(block.Text, e.substring)
+	})
+	if i < 0 || i+1 == len(blocks) {
+		t.Fatalf("the page has no block of shell with %q that is followed by its output", e.substring)
+	}
+	script := blocks[i].Text
+	want := blocks[i+1].Text
+
+	if strings.Contains(script, " jq ") {
+		testenv.RequireProgram(t, "jq")
+	}
+
+	srv := newOutputCluster(handler)
+	defer srv.Close()
+	got := runShell(t, srv, "exec 2>&1\n"+script).stdout
+
+	if e.anyOrder {
+		got = strings.Join(slices.Sorted(strings.Lines(got)), "")
+		want = strings.Join(slices.Sorted(strings.Lines(want)), "")
+	}
+	if !matchesElided(got, want) {
+		t.Errorf("%sprinted:\n%swant what the page shows:\n%s", script, got, want)
+	}
+}
+
+// matchesElided reports whether text equals quotation, in which "…" stands for any part
+// of a line.
+func matchesElided(text, quotation string) bool {
+	pattern := strings.ReplaceAll(regexp.QuoteMeta(quotation), "…", ".*")
+	return regexp.MustCompile("^" + pattern + "$").MatchString(text)
+}
+
+func TestEverydayPageShowsWhatItsCommandsPrint(t *testing.T) {
+	t.Parallel()
+
+	examples := []shellExample{
+		{name: "text", substring: "-lines", anyOrder: true},
+		{name: "group", substring: "-format=group 'uname -r'"},
+		{name: "diff", substring: "-format=diff"},
+		{name: "output directory", substring: "-output-dir"},
+		{name: "failed file", substring: "-failed-file"},
+		{name: "jq table", substring: "@tsv"},
+		{name: "jq failures", substring: "{node, error, stderr}"},
+	}
+	for _, example := range examples {
+		t.Run(example.name, func(t *testing.T) {
+			t.Parallel()
+			example.check(t, answerEverydayPage)
+		})
+	}
+}
+
+func TestEverydayPageSavesBinaryOutputUnchanged(t *testing.T) {
+	t.Parallel()
+	srv := newOutputCluster(answerEverydayPage)
+	defer srv.Close()
+
+	dir := t.TempDir()
+	result := runShellIn(t, srv, dir, testutil.DocBlock(t, everydayPage, "pg_dump"))
+
+	saved, err := os.ReadFile(filepath.Join(dir, "app.sql"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if result.status != 0 || string(saved) != databaseDump {
+		t.Errorf("app.sql has %q, want %q and a success; got %v", saved, databaseDump, result)
+	}
+}
+
+func TestEverydayPageTailIsAValidCommandLine(t *testing.T) {
+	t.Parallel()
+	srv := newOutputCluster(answerEverydayPage)
+	defer srv.Close()
+
+	block := testutil.DocBlock(t, everydayPage, "tail -F")
+	result := runShell(t, srv, strings.Replace(block, "consul-exec", "consul-exec -dry-run", 1))
+
+	if result.status != 0 || !strings.Contains(result.stdout, "web-[1-3]") {
+		t.Errorf("want a plan for web-[1-3], got %v", result)
+	}
+}

@@ -1,0 +1,231 @@
+package docs
+
+import (
+	"context"
+	"errors"
+	"log"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
+)
+
+func deployWeb(ctx context.Context, client *api.Client, id, script string, more ...consulexec.Option) error {
+	options := []consulexec.Option{
+		consulexec.WithClient(client),
+		consulexec.WithID(id, 7*24*time.Hour),
+		consulexec.WithService("web"),
+		consulexec.WithBatches("1", "10%", "50%"),
+		consulexec.WithMinHealthyTime(30 * time.Second),
+		consulexec.WithCommandTimeout(5 * time.Minute),
+		consulexec.OnEvent(func(event consulexec.Event) {
+			switch event.Type {
+			case consulexec.EventBatch:
+				log.Printf("batch %d of %d: %v", event.Batch, event.Batches, event.Nodes)
+			case consulexec.EventWarning:
+				log.Printf("warning: %v", event.Err)
+			}
+		}),
+	}
+	_, err := consulexec.Run(ctx, script, append(options, more...)...)
+	return err
+}
+
+func TestRollingDeployFromGo(t *testing.T) {
+	tests := []struct {
+		name         string
+		canaryHealth string
+		wantNodes    []string
+	}{
+		{name: "a healthy canary", canaryHealth: api.HealthPassing, wantNodes: webNodeNames(1, numWebNodes)},
+		{name: "an unhealthy canary", canaryHealth: api.HealthCritical, wantNodes: []string{"web-01"}},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			canary := &release{health: test.canaryHealth}
+			nodes := rollingDeployNodes(canary.run, restarts)
+			testutil.Bubble(t, nodes, func(t *testing.T, srv *exectest.Server) {
+				canary.srv.Store(srv)
+
+				err := deployWeb(t.Context(), srv.Client(), "deploy-57", "#!/bin/sh\necho restarted\n")
+
+				var unhealthy *consulexec.UnhealthyError
+				if test.canaryHealth == api.HealthPassing && err != nil {
+					t.Errorf("got the error %v, want none", err)
+				}
+				if test.canaryHealth != api.HealthPassing && !errors.As(err, &unhealthy) {
+					t.Errorf("got the error %v, want an UnhealthyError", err)
+				}
+				checkDeployedTo(t, srv, test.wantNodes)
+			})
+		})
+	}
+}
+
+func TestBadReleaseHaltsAtItsCanary(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var srv *exectest.Server
+		breaksWeb := exectest.Run(func(_ context.Context, job *exectest.Job) int {
+			srv.SetHealth(job.Node, "web", api.HealthCritical)
+			return 0
+		})
+		srv = exectest.NewServer(
+			exectest.Node("server-1", exectest.ExecDisabled()),
+			exectest.Node("web-1", breaksWeb, exectest.WithService("web")),
+			exectest.Node("web-2", breaksWeb, exectest.WithService("web")),
+		)
+		defer srv.Close()
+
+		err := deployWeb(t.Context(), srv.Client(), "deploy-57", "/opt/deploy")
+
+		if !errors.Is(err, consulexec.ErrHalted) {
+			t.Errorf("got the error %v, want ErrHalted", err)
+		}
+		if n := srv.Executions("web-2"); n != 0 {
+			t.Errorf("web-2 ran the command %d times, want never", n)
+		}
+	})
+}
+
+func rollBackWeb(ctx context.Context, client *api.Client, id, script string) error {
+	if _, err := consulexec.Stop(ctx, id, consulexec.WithClient(client)); err != nil {
+		return err // the deploy may still be running on a node
+	}
+	return deployWeb(ctx, client, "undo-"+id, script, consulexec.WithRollbackOf(id))
+}
+
+func TestRollbackFromGoReachesOnlyTheCanaryAndOnlyOnce(t *testing.T) {
+	failsUnlessRollback := func(ctx context.Context, job *exectest.Job) int {
+		if job.Command == "previous" {
+			return 0
+		}
+		return failsToRestart(ctx, job)
+	}
+	nodes := rollingDeployNodes(failsUnlessRollback, restarts)
+	testutil.Bubble(t, nodes, func(t *testing.T, srv *exectest.Server) {
+		err := deployWeb(t.Context(), srv.Client(), "deploy-57", "deploy")
+		if !errors.Is(err, consulexec.ErrHalted) {
+			t.Fatalf("the deploy has ended with the error %v, want ErrHalted", err)
+		}
+
+		for range 2 {
+			if err := rollBackWeb(t.Context(), srv.Client(), "deploy-57", "previous"); err != nil {
+				t.Errorf("the rollback failed: %v", err)
+			}
+		}
+		checkDeployedTo(t, srv, []string{"web-01", "web-01"})
+	})
+}
+
+func startDeploy(ctx context.Context, wg *sync.WaitGroup, client *api.Client, id, script string) error {
+	accepted := make(chan struct{})
+	accept := sync.OnceFunc(func() { close(accepted) })
+	onEvent := consulexec.OnEvent(func(event consulexec.Event) {
+		switch event.Type {
+		case consulexec.EventSubmit, consulexec.EventLockWait,
+			consulexec.EventHealthWait, consulexec.EventApprovalWait:
+			accept()
+		}
+	})
+
+	ended := make(chan error, 1)
+	wg.Go(func() { ended <- deployWeb(ctx, client, id, script, onEvent) })
+
+	select {
+	case <-accepted:
+		return nil
+	case err := <-ended:
+		return err // for example, ErrIDConflict or ErrMinAvailable
+	}
+}
+
+func TestDeployInTheBackgroundHasAStatusOnceItIsAccepted(t *testing.T) {
+	testutil.Bubble(t, rollingDeployNodes(restarts, restarts), func(t *testing.T, srv *exectest.Server) {
+		var wg sync.WaitGroup
+		for range 2 {
+			if err := startDeploy(t.Context(), &wg, srv.Client(), "deploy-57", "deploy"); err != nil {
+				t.Errorf("the deploy was not accepted: %v", err)
+			}
+
+			status, err := consulexec.Status(t.Context(), "deploy-57", consulexec.WithClient(srv.Client()))
+			if err != nil || status.State == consulexec.RunSucceeded {
+				t.Errorf("got the status %+v and the error %v, want a run in progress", status, err)
+			}
+		}
+
+		err := startDeploy(t.Context(), &wg, srv.Client(), "deploy-57", "another")
+		if !errors.Is(err, consulexec.ErrIDConflict) {
+			t.Errorf("another script got the error %v, want ErrIDConflict", err)
+		}
+
+		wg.Wait()
+		checkDeployedTo(t, srv, webNodeNames(1, numWebNodes))
+	})
+}
+
+// withMonitoringGate returns the option for the page's gate.
+func withMonitoringGate(checkErrorRate func(context.Context) error) consulexec.Option {
+	gate := func(ctx context.Context, _ []string, soFar *consulexec.Result) error {
+		if err := soFar.Err(); err != nil {
+			return err // for example, a node is down
+		}
+		if len(soFar.Nodes) == 0 {
+			return nil // the canary is next, so there is nothing to observe yet
+		}
+		return checkErrorRate(ctx)
+	}
+	return consulexec.WithGate(gate)
+}
+
+func TestRollingDeployGateDecidesOnEachBatch(t *testing.T) {
+	tests := []struct {
+		name       string
+		downNode   string
+		monitoring error
+		wantNodes  []string
+		wantWait   time.Duration
+	}{
+		{name: "all is well", wantNodes: webNodeNames(1, numWebNodes), wantWait: 4 * time.Minute},
+		{
+			name:       "the canary raises the error rate",
+			monitoring: errors.New("too many errors"),
+			wantNodes:  []string{"web-01"},
+			wantWait:   time.Minute,
+		},
+		{name: "a node is down", downNode: "web-20"},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			nodes := rollingDeployNodes(restarts, restarts)
+			testutil.Bubble(t, nodes, func(t *testing.T, srv *exectest.Server) {
+				if test.downNode != "" {
+					srv.KillAgent(test.downNode)
+				}
+
+				start := time.Now()
+				_, err := consulexec.Run(t.Context(), "deploy",
+					consulexec.WithClient(srv.Client()),
+					consulexec.WithService("web"),
+					consulexec.WithBatches("1", "10%", "50%"),
+					consulexec.WithMinHealthyTime(time.Minute),
+					withMonitoringGate(func(context.Context) error { return test.monitoring }),
+				)
+
+				wantErr := len(test.wantNodes) < numWebNodes
+				if (err != nil) != wantErr {
+					t.Errorf("got the error %v, want an error: %v", err, wantErr)
+				}
+				if got := time.Since(start).Truncate(time.Minute); got != test.wantWait {
+					t.Errorf("the run took %v, want %v", got, test.wantWait)
+				}
+				checkDeployedTo(t, srv, test.wantNodes)
+			})
+		})
+	}
+}

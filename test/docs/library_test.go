@@ -1,0 +1,124 @@
+package docs
+
+import (
+	"context"
+	"encoding/pem"
+	"fmt"
+	"log"
+	"net/http/httptest"
+	"os"
+	"testing"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
+)
+
+// The files library*_test.go have the code of docs/library.md. The page quotes the "Output:" comments of the
+// examples too, so go test checks the output that it shows.
+
+// clientLike has the page's code for users of consul/api/v2. This module does not depend
+// on that version, so the Config of version 1, which has the same fields, stands in for it.
+func clientLike(v2Config *api.Config) (*api.Client, error) {
+	client, err := api.NewClient(&api.Config{
+		Address:    v2Config.Address,
+		Scheme:     v2Config.Scheme,
+		PathPrefix: v2Config.PathPrefix,
+		Datacenter: v2Config.Datacenter,
+		Token:      v2Config.Token,
+		HttpAuth:   (*api.HttpBasicAuth)(v2Config.HttpAuth),
+		HttpClient: v2Config.HttpClient, // it has the TLS settings
+	})
+	return client, err
+}
+
+func TestSecondClientHasTheTokenAndTLSOfTheFirst(t *testing.T) {
+	srv := exectest.NewServer(testutil.Node("web-01", testutil.Up))
+	defer srv.Close()
+	agent := httptest.NewTLSServer(srv)
+	defer agent.Close()
+
+	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: agent.Certificate().Raw})
+	config := &api.Config{Address: agent.URL, Token: "secret", TLSConfig: api.TLSConfig{CAPem: ca}}
+	if _, err := api.NewClient(config); err != nil {
+		t.Fatal(err)
+	}
+	client, err := clientLike(config)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	if _, err := consulexec.Run(t.Context(), "uptime", consulexec.WithClient(client)); err != nil {
+		t.Fatalf("the run failed: %v", err)
+	}
+	for _, request := range srv.Requests() {
+		if request.Token != "secret" {
+			t.Errorf("%s has the token %q, want that of the first client", request.Path, request.Token)
+		}
+	}
+}
+
+// withOutputCluster calls example while the default client talks to the page's cluster.
+// Examples may change the environment, because they run one at a time after all tests.
+func withOutputCluster(handler exectest.Handler, example func(context.Context)) {
+	const variable = "CONSUL_HTTP_ADDR"
+
+	srv := newOutputCluster(handler)
+	defer srv.Close()
+
+	previous := os.Getenv(variable)
+	os.Setenv(variable, srv.URL)
+	defer os.Setenv(variable, previous)
+
+	example(context.Background())
+}
+
+func Example_result() {
+	withOutputCluster(answerEverydayPage, func(ctx context.Context) {
+		result, err := consulexec.Run(ctx, "/opt/check",
+			consulexec.WithService("web"),
+			consulexec.WithStderr(),
+		)
+		for _, node := range result.Nodes {
+			if node.Err != nil {
+				fmt.Printf("%s: %v, stderr %q\n", node.Node, node.Err, node.Stderr)
+				continue
+			}
+			fmt.Printf("%s: %q\n", node.Node, node.Output)
+		}
+		fmt.Println(err)
+		// Output:
+		// web-1: "checking /var\n"
+		// web-2: "checking /var\n"
+		// web-3: exit status 1, stderr "disk full\n"
+		// consulexec: 1 of 3 nodes failed: web-3: exit status 1
+	})
+}
+
+func Example_events() {
+	withOutputCluster(answerEverydayPage, func(ctx context.Context) {
+		run, err := consulexec.New("uname -r", consulexec.WithNodes("web-1"))
+		if err != nil {
+			log.Fatal(err)
+		}
+		for event := range run.Events(ctx) {
+			switch event.Type {
+			case consulexec.EventTargets:
+				fmt.Println("waiting for", event.Nodes)
+			case consulexec.EventOutput:
+				fmt.Printf("%s printed %q\n", event.Node, event.Output)
+			case consulexec.EventExit, consulexec.EventGiveUp:
+				fmt.Printf("%s: %v\n", event.Node, event.State)
+			}
+		}
+		if _, err := run.Wait(); err != nil {
+			log.Fatal(err)
+		}
+		// Output:
+		// waiting for [web-1]
+		// web-1 printed "6.1.0-28-amd64\n"
+		// web-1: succeeded
+	})
+}
