@@ -150,7 +150,7 @@ kill_session() {
 # Linux does not reuse a PID while a process, a group or a session has it. Until the command has
 # an exit status, a live supervisor means that the command still has the number. Afterwards, a
 # process with that number is unrelated. If there is none, the session is assumed to be the
-# command's. That is wrong in one case, which SECURITY.md describes: the session has emptied, and
+# command's. That is wrong in one case (see docs/internals/runner.md): the session has emptied, and
 # an unrelated process has got the number, started a session, and exited before its children.
 # Reads: cx_session
 session_is_still_ours() {
