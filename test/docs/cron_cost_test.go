@@ -24,9 +24,14 @@ func TestCronJobCostsWhatThePageSays(t *testing.T) {
 		{name: "record", keys: 8, bytes: 1200, days: 2},
 		{name: "tombstone", keys: 5, bytes: 700, days: 32},
 	}
-	page := testutil.ReadDoc(t, idempotentRunsPage)
+	page := testutil.ReadDoc(t, "docs/internals/measurements.md")
+	nodes := []exectest.Option{
+		testutil.Node("db-01", exectest.Answer("done\n", 0), exectest.WithService("db")),
+		testutil.Node("db-02", exectest.Answer("done\n", 0), exectest.WithService("db")),
+		testutil.Node("db-03", exectest.Answer("done\n", 0), exectest.WithService("db")),
+	}
 
-	testutil.Bubble(t, idempotentRunNodes("db", migrates), func(t *testing.T, srv *exectest.Server) {
+	testutil.Bubble(t, nodes, func(t *testing.T, srv *exectest.Server) {
 		// Each call has a new ID, and sweeps the older ones.
 		call := func() {
 			_, err := consulexec.Run(t.Context(), "/opt/db/report",
