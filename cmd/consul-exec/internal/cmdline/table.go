@@ -48,11 +48,8 @@ var selectionFlags = []Flag{
 		Name:    "exclude",
 		Value:   "NAMES",
 		Summary: "skip these nodes, such as web-[3-4],db-1",
-		Details: "An unknown name is an error, because a typo would otherwise run the command on " +
-			"the node that you meant to skip. The flag may be repeated. With `-id` or `-stop`, it " +
-			"also writes off a node that has started the command and will never answer: the node " +
-			"is not waited for, and only `-stop` reports it. It counts as a failure unless it has " +
-			"exited with 0.",
+		Details: "An unknown name is an error. The flag may be repeated. With `-id` or `-stop`, it also " +
+			"writes off a node that has started the command and will never answer.",
 		Lookup:  LookupNodes,
 		modes:   []*mode{modeRun, modeList, modeStop},
 		repeats: repeatAdds,
@@ -62,8 +59,7 @@ var selectionFlags = []Flag{
 	{
 		Name:    "list",
 		Summary: "print the selected nodes and run nothing",
-		Details: "It takes no command, and no flag that is about the run, such as `-id`, `-batches`, " +
-			"`-max-nodes`, `-rollback-of` or `-retry-of`. `-dry-run` takes all of them.",
+		Details: "It takes no command. To preview a run with all its flags, use `-dry-run`.",
 		chooses: modeList,
 		set:     whenOn(func(p *parser) { p.cfg.List = true }),
 	},
@@ -111,9 +107,8 @@ var selectionFlags = []Flag{
 	{
 		Name:    "without-down",
 		Summary: "skip nodes that are down",
-		Details: "That includes nodes that leave the cluster before their turn, so an autoscaled " +
-			"fleet needs this flag. It also includes those that are down because they are in " +
-			"maintenance or lack the service.",
+		Details: "That includes nodes that leave the cluster before their turn, and those that are down " +
+			"because they are in maintenance or lack the service.",
 		modes: []*mode{modeRun, modeList},
 		set: whenOn(func(p *parser) {
 			p.cfg.SkipsNodes = true
@@ -124,9 +119,8 @@ var selectionFlags = []Flag{
 		Name:    "max-nodes",
 		Value:   "N",
 		Summary: "run on only N nodes (with -id: in all calls together)",
-		Details: "A node that is down or does not respond is replaced by another one. A node that " +
-			"fails or is lost is not. `-id` with `-max-nodes=1` runs the command once, on any " +
-			"one node. A node in maintenance counts as down.",
+		Details: "A node that is down, is in maintenance or does not respond is replaced by another one. " +
+			"A node that fails or is lost is not.",
 		modes:   []*mode{modeRun},
 		selects: true,
 		set: number(func(p *parser, n int) {
@@ -148,11 +142,8 @@ var outputFlags = []Flag{
 	{
 		Name:    "live",
 		Summary: "show output about a second after it is written",
-		Details: "Without this flag, an agent holds output back for as long as more keeps coming, " +
-			"up to 4 KiB. The flag can triple a node's writes to Consul, so combine it with " +
-			"`-concurrency` on large fleets. A command that prints large bursts can take more than " +
-			"twice as long, which counts against `-command-timeout`. The flag does not go with the " +
-			"formats group and diff.",
+		Details: "The flag can triple a node's writes to Consul, so combine it with `-concurrency` on " +
+			"large fleets. A command that prints large bursts can take more than twice as long.",
 		modes:      []*mode{modeRun},
 		ignoredBy:  []Format{FormatGroup, FormatDiff},
 		whyIgnored: "prints the output only when the run has ended",
@@ -162,9 +153,9 @@ var outputFlags = []Flag{
 	{
 		Name:    "lines",
 		Summary: `print nothing but whole "node: line" lines, for pipes`,
-		Details: "Failures and all other messages go to standard error. A line is split after about " +
-			"64 KiB. In the formats json and raw, the flag only holds output back until its line is " +
-			"complete. It does not go with group and diff.",
+		Details: "Failures and all other messages go to standard error. A line is split after about 64 " +
+			"KiB. In the formats json and raw, the flag only holds output back until its line is " +
+			"complete.",
 		modes:      []*mode{modeRun, modeOutput},
 		ignoredBy:  []Format{FormatGroup, FormatDiff},
 		whyIgnored: "always prints whole lines",
@@ -184,10 +175,8 @@ var outputFlags = []Flag{
 		Name:    "failed-file",
 		Value:   "FILE",
 		Summary: "save the nodes that did not succeed, for -nodes-file",
-		Details: "That includes nodes that are unhealthy or unverified, but not those that only lack " +
-			"output, or that `-max-nodes` did not need. Nor does it include those that are down " +
-			"because they are in maintenance or lack the service, which are named on standard error. " +
-			"After the exit status 0, the file is empty.",
+		Details: "It leaves out nodes that only lack output, that `-max-nodes` did not need, that are " +
+			"down because they are in maintenance or lack the service, or whose names need escapes.",
 		modes: []*mode{modeRun},
 		set:   text(func(p *parser, path string) { p.cfg.FailedFile = path }),
 	},
@@ -270,10 +259,9 @@ var commandFlags = []Flag{
 		Name:    "reason",
 		Value:   "TEXT",
 		Summary: "record a reason in the system log of each node",
-		Details: "With `-id` or `-stop`, the reason is also kept in Consul. Later calls print " +
-			"that of `-stop` in their error. A text of only white space is no reason.",
-		modes: []*mode{modeRun, modeStop},
-		set:   text(toOption(consulexec.WithReason)),
+		Details: "With `-id` or `-stop`, the reason is also kept in Consul.",
+		modes:   []*mode{modeRun, modeStop},
+		set:     text(toOption(consulexec.WithReason)),
 	},
 	{
 		Name:    "recovery",
@@ -291,9 +279,7 @@ var rolloutFlags = []Flag{
 		Value:   "SIZES",
 		Summary: "run in growing batches, such as 1,10%,50%",
 		Details: "Each size is used until that many nodes have succeeded, and the last one repeats. " +
-			"Percentages round up. The rollout halts after the first failure, unless " +
-			"`-max-failures` allows more. Prefer percentages in a large fleet: each wait for health reads " +
-			"the health of all nodes.",
+			"Percentages round up.",
 		modes: []*mode{modeRun},
 		set:   (*parser).setBatches,
 	},
@@ -301,9 +287,9 @@ var rolloutFlags = []Flag{
 		Name:    "min-healthy-time",
 		Value:   "TIME",
 		Summary: "after each batch, nodes must stay healthy this long",
-		Details: "It needs `-batches`. With `-service-name`, the checks of that service count too. " +
-			"Choose at least twice the interval of the checks plus their timeout. " +
-			"See \"Waiting for health\" below.",
+		Details: "It needs `-batches`. All checks of the node and of the service in `-service-name` must " +
+			"be passing. Without that flag, a service that has crashed goes unnoticed. Choose at least " +
+			"twice the interval of the checks plus their timeout.",
 		modes: []*mode{modeRun},
 		set: duration(func(p *parser, d time.Duration) {
 			p.cfg.MinHealthyTime = d
@@ -314,9 +300,8 @@ var rolloutFlags = []Flag{
 		Name:    "healthy-deadline",
 		Value:   "TIME",
 		Summary: "fail nodes that are not healthy by then (default 5m)",
-		Details: "It counts from the start of each wait of `-min-healthy-time`. A node that is healthy by " +
-			"then may still complete its minimum time.",
-		modes: []*mode{modeRun},
+		Details: "It counts from the start of each wait.",
+		modes:   []*mode{modeRun},
 		set: duration(func(p *parser, d time.Duration) {
 			p.cfg.HealthyDeadline = d
 			p.addOption(consulexec.WithHealthyDeadline(d))
@@ -327,22 +312,14 @@ var rolloutFlags = []Flag{
 		Value:   "N",
 		Summary: "with a wait: keep N or N% healthy (default 1)",
 		Details: "It needs `-service-name` and `-min-healthy-time`, and without those there is no such " +
-			"floor. 0 turns it off, which a service with one node needs. See \"Keeping a service " +
-			"available\" below.",
+			"floor. 0 turns it off, which a service with one node needs.",
 		modes: []*mode{modeRun},
 		set:   text(toOption(consulexec.WithMinAvailable)),
 	},
 	{
 		Name:    "dry-run",
 		Summary: "print the batches and the command, and run nothing",
-		Details: "Nothing is written to Consul. It shows the size of the input, the names of the " +
-			"variables but never their values, and `-command-timeout`, `-shell=PATH`, `-concurrency` and " +
-			"`-max-failures` if they are given. With `-id`, it names the nodes on which earlier " +
-			"calls have started the command, and the batches have only those that this call would " +
-			"start if those succeed that have no outcome yet. They are numbered from 1. " +
-			"With `-min-healthy-time`, it shows the waits, the nodes that are unhealthy already, " +
-			"and the warnings about checks. " +
-			"If the record would refuse the call, it says why and exits with 1. `-verbose` " +
+		Details: "With `-id`, it shows what is left to do, or why the call would be refused. `-verbose` " +
 			"also prints the exact job, except for its input and the values of its variables.",
 		modes: []*mode{modeRun},
 		set:   whenOn(func(p *parser) { p.cfg.DryRun = true }),
@@ -350,13 +327,8 @@ var rolloutFlags = []Flag{
 	{
 		Name:    "confirm",
 		Summary: "show the results so far, and ask before each batch",
-		Details: "The question is asked on the terminal (`/dev/tty`), in every format, even if " +
-			"standard input and standard error are redirected. Before it, the program " +
-			"shows the nodes that are down, the outcomes so far, and the last 16 KiB of any " +
-			"output that it has not printed yet. It takes a pipe that gets both outputs, as with " +
-			"`2>&1 | tee`, to show them. With `-min-healthy-time`, the question follows the " +
-			"wait. If a node is not healthy after your answer, or another call has run nodes, both " +
-			"are repeated. With `-id`, later calls need the flag too.",
+		Details: "The question is asked on the terminal (`/dev/tty`), even if standard input and standard " +
+			"error are redirected.",
 		modes:  []*mode{modeRun},
 		option: "WithGate",
 		set:    whenOn(func(p *parser) { p.cfg.Confirm = true }),
@@ -365,9 +337,7 @@ var rolloutFlags = []Flag{
 		Name:    "concurrency",
 		Value:   "N",
 		Summary: "run on at most N nodes at a time",
-		Details: "A lost node keeps its slot while it is unreachable, unless the run has a failure " +
-			"limit from `-batches` or `-max-failures`.",
-		modes: []*mode{modeRun},
+		modes:   []*mode{modeRun},
 		set: number(func(p *parser, n int) {
 			p.cfg.Concurrency = n
 			p.addOption(consulexec.WithConcurrency(n))
@@ -377,10 +347,8 @@ var rolloutFlags = []Flag{
 		Name:    "max-failures",
 		Value:   "N",
 		Summary: "halt after N failures (default with -batches: 1)",
-		Details: "A node counts if it has failed, which includes an unhealthy one, or is lost, but not " +
-			"if it is down or silent. Commands that have started keep running, so more than N may fail. " +
-			"With `-id`, the failures of all calls count. Without `-batches` there is no limit by default. " +
-			"The flag needs `-batches`, `-concurrency`, `-max-nodes` or `-id`.",
+		Details: "A node counts if it has failed, is unhealthy or is lost. Commands that have started " +
+			"keep running, so more than N may fail. Without `-batches` there is no limit by default.",
 		modes: []*mode{modeRun},
 		set: number(func(p *parser, n int) {
 			p.cfg.MaxFailures = n
@@ -394,9 +362,12 @@ var idempotencyFlags = []Flag{
 		Name:    "id",
 		Value:   "ID",
 		Summary: "run once per node, however often this is repeated",
-		modes:   []*mode{modeRun},
-		option:  "WithID",
-		set:     text(func(p *parser, id string) { p.cfg.ID = id }),
+		Details: "Use a new ID for each operation: deploy-57, not deploy. A repeated call continues with " +
+			"the nodes that have not run the command, and prints the other results again. It inherits no " +
+			"flags.",
+		modes:  []*mode{modeRun},
+		option: "WithID",
+		set:    text(func(p *parser, id string) { p.cfg.ID = id }),
 	},
 	{
 		Name:    "id-ttl",
@@ -410,10 +381,9 @@ var idempotencyFlags = []Flag{
 	{
 		Name:    "only-new",
 		Summary: "for cron: omit old results and a silent success",
-		Details: "Nodes that have finished do not send their output again, unless `-output-dir` " +
-			"needs it. After a crash, the next call names the nodes that had already failed, " +
-			"without their output, which `-output-of` prints. The flag does not go with the " +
-			"formats json and raw.",
+		Details: "Unless there is new output, a new failure, an unhealthy node or an error of the call " +
+			"itself, nothing is written to a pipe or a file. The exit status still covers all nodes. " +
+			"`-verbose` and `-confirm` turn that silence off.",
 		modes:      []*mode{modeRun},
 		needs:      "id",
 		ignoredBy:  []Format{FormatJSON, FormatRaw},
@@ -434,8 +404,8 @@ var idempotencyFlags = []Flag{
 		Name:    "rollback-of",
 		Value:   "ID",
 		Summary: "select the nodes on which this stopped run has started",
-		Details: "It needs a new `-id`, and a command that undoes that run. See \"Retrying and rolling " +
-			"back\" below.",
+		Details: "It needs a new `-id`, and a command that undoes that run. No flag is inherited, not " +
+			"even `-datacenter` or `-prefix`. `-node` and `-filter` narrow the selection.",
 		Lookup:  LookupIDs,
 		modes:   []*mode{modeRun},
 		repeats: repeatNever,
@@ -449,8 +419,8 @@ var idempotencyFlags = []Flag{
 		Name:    "retry-of",
 		Value:   "ID",
 		Summary: "select this stopped run's nodes that did not succeed",
-		Details: "It needs a new `-id`. The nodes include those that the run never reached, and lost and " +
-			"unverified ones, where its command may have succeeded.",
+		Details: "It is used like `-rollback-of`. The nodes include those that the run never reached, and " +
+			"lost and unverified ones, where its command may have succeeded.",
 		Lookup:  LookupIDs,
 		modes:   []*mode{modeRun},
 		repeats: repeatNever,
@@ -467,6 +437,7 @@ var viewFlags = []Flag{
 		Name:    "status",
 		Value:   "ID",
 		Summary: "show how far the run with this ID is, node by node",
+		Details: "Like `-follow` and `-list-runs`, it needs only `key:read` on `_rexec/ids/`.",
 		Lookup:  LookupIDs,
 		chooses: modeStatus,
 		set:     viewOfID(ViewStatus),
@@ -475,6 +446,8 @@ var viewFlags = []Flag{
 		Name:    "follow",
 		Value:   "ID",
 		Summary: "print each change of the run, and then its status",
+		Details: "It waits 5 seconds for a run that is unknown or interrupted, and once it has seen the " +
+			"run, survives an outage of Consul of up to 5 minutes. Ctrl-C ends only the watching.",
 		Lookup:  LookupIDs,
 		chooses: modeFollow,
 		set:     viewOfID(ViewFollow),
@@ -483,6 +456,9 @@ var viewFlags = []Flag{
 		Name:    "output-of",
 		Value:   "ID",
 		Summary: "print what the command of the run has printed",
+		Details: "It asks the nodes, so it needs a token that may run commands, and a node that has " +
+			"rebooted may have no output. It waits for a running command only if no call is at work. " +
+			"Standard error is separate only if the run was started in the format json or raw.",
 		Lookup:  LookupIDs,
 		chooses: modeOutput,
 		set:     viewOfID(ViewOutput),
@@ -490,6 +466,7 @@ var viewFlags = []Flag{
 	{
 		Name:        "list-runs",
 		Summary:     "list the newest 20 runs; -list-runs=N or =all for more",
+		Details:     "If it cannot read a record, it lists the others and exits with 1.",
 		Choices:     []string{"all"},
 		chooses:     modeRuns,
 		falseCounts: true,
@@ -604,6 +581,7 @@ var consulFlags = []Flag{
 	{
 		Name:    "without-discovery",
 		Summary: "do not ask the catalog which nodes should answer",
+		Details: "A token that cannot read the catalog needs this flag or `-nodes`.",
 		modes:   []*mode{modeRun, modeList},
 		set:     whenOn(func(p *parser) { p.addOption(consulexec.WithoutDiscovery()) }),
 	},
@@ -644,12 +622,10 @@ var compatibilityFlags = []Flag{
 		Name:    "wait",
 		Value:   "TIME",
 		Summary: "set the heartbeat interval, and how long a node may take to answer",
-		Details: "The default is 2s. A node has this long to acknowledge the job, and at least 5s. A " +
-			"silent node gets the job anew after 20% and after 40% of that time, so it has 60% " +
-			"to acknowledge the last copy.",
-		modes:  []*mode{modeRun, modeOutput},
-		option: "WithHeartbeat",
-		set:    duration((*parser).setWait),
+		Details: "The default is 2s. A node has this long to acknowledge the job, and at least 5s.",
+		modes:   []*mode{modeRun, modeOutput},
+		option:  "WithHeartbeat",
+		set:     duration((*parser).setWait),
 	},
 	{
 		Name:    "stale",
