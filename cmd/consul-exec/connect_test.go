@@ -67,6 +67,7 @@ func TestTLSAndTokenComeFromFlagsAndEnvironment(t *testing.T) {
 	}{
 		{name: "unknown authority", env: noSystemRoots, wantErr: "certificate"},
 		{name: "CA file", args: []string{trust}},
+		{name: "missing CA file", args: []string{"-ca-file=missing.pem"}, wantErr: "Error loading CA File"},
 		{name: "CA path", args: []string{"-ca-path=" + filepath.Dir(certFile)}},
 		{name: "CA variable", env: []string{"CONSUL_CACERT=" + certFile}},
 		{name: "server name", args: []string{trust, "-tls-server-name=example.com"}},
@@ -229,6 +230,13 @@ func TestPasswordInTheAddressIsRefusedAndNotPrinted(t *testing.T) {
 	cmd := newCommand(t, gateway.URL, "true")
 	cmd.Env = append(cmd.Env, "CONSUL_HTTP_AUTH=me:secret")
 	checkOutcome(t, cmd, outcome{stdout: fixture.AnyText})
+}
+
+func TestAddressWithUnknownSchemeIsRefused(t *testing.T) {
+	t.Parallel()
+
+	cmd := newCommand(t, "tcp://127.0.0.1:1", "true")
+	checkOutcome(t, cmd, outcome{status: 1, stderr: "…Unknown protocol scheme: tcp\n"})
 }
 
 func TestOnlyTheDefaultNamespaceAndPartitionAreAccepted(t *testing.T) {

@@ -147,7 +147,7 @@ func TestErrorNamesSettingToChangeUntilConsulIsReached(t *testing.T) {
 		{
 			name:   "address of the web UI",
 			config: api.Config{Address: "http://" + plain + "/ui/"},
-			want:   "to an agent's address, without /ui/",
+			want:   "is not Consul's API: " + setAddress + "an agent's address, without /ui/",
 		},
 		{
 			name:   "unknown CA",
@@ -160,7 +160,7 @@ func TestErrorNamesSettingToChangeUntilConsulIsReached(t *testing.T) {
 				Address:   "https://" + mutualTLS,
 				TLSConfig: api.TLSConfig{InsecureSkipVerify: true},
 			},
-			want: "set CONSUL_CLIENT_CERT and CONSUL_CLIENT_KEY",
+			want: "a client certificate that it trusts: set CONSUL_CLIENT_CERT and CONSUL_CLIENT_KEY",
 		},
 		{
 			name: "proxy refuses",

@@ -85,6 +85,38 @@ func TestUnreliableGossipRunsTheCommandAtMostOnce(t *testing.T) {
 	})
 }
 
+func TestErrorSaysWhyNodesCannotRunTheCommand(t *testing.T) {
+	t.Parallel()
+
+	runScenarios(t, []scenario{
+		{
+			name:       "a server is silent",
+			nodes:      []nodeSpec{node("a", succeeds, execDisabled), node("b", succeeds)},
+			wantStates: "a: no response, b: exit 0",
+			wantErr:    "it is a Consul server, where remote exec is usually off: WithoutServers leaves it",
+		},
+		{
+			name:       "a node is down",
+			nodes:      []nodeSpec{node("a", succeeds), node("b", succeeds, down)},
+			wantStates: "a: exit 0, b: down",
+			wantErr:    "1 of 2 nodes is down: b (WithoutDown leaves it out)",
+		},
+		{
+			name:      "too few nodes match",
+			nodes:     []nodeSpec{node("a", succeeds), node("b", succeeds)},
+			options:   options{consulexec.WithMinNodes(3)},
+			wantErr:   "too few nodes for WithMinNodes(3): only 2 can run the command",
+			wantErrIs: []error{consulexec.ErrNoTargets},
+		},
+		{
+			name:    "the input is too large",
+			nodes:   []nodeSpec{node("a", succeeds)},
+			options: options{consulexec.WithStdin(make([]byte, 400_000))},
+			wantErr: "is too large: about 360 KB fit; have the command download larger files",
+		},
+	})
+}
+
 func TestAckTimeoutEndsTheWaitForASilentNode(t *testing.T) {
 	t.Parallel()
 	silent := []nodeSpec{node("a", succeeds, execDisabled)}

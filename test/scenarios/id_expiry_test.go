@@ -31,6 +31,7 @@ func TestExpiredIDIsRefusedUntilAMonthLater(t *testing.T) {
 
 			result, err := runOn("b", "x")
 			checkErrorIs(t, err, consulexec.ErrIDExpired)
+			checkErrorText(t, err, "the ID has expired: it was first used at")
 			checkFlag(t, "Submitted", result.Submitted, false)
 			checkFlag(t, "Retryable", result.Retryable, false)
 			checkFlag(t, "Replayed", result.Replayed, false)

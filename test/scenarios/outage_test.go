@@ -64,7 +64,7 @@ func TestFailureBeforeTheFirstEventSaysThatNothingRan(t *testing.T) {
 		{
 			name:      "Consul does not answer",
 			before:    failing(sessionCreates, hang),
-			wantErr:   "no answer",
+			wantErr:   "no answer in time",
 			wantErrIs: unavailable,
 		},
 		{

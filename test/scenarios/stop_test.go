@@ -531,7 +531,7 @@ func TestStopOfASweptIDCannotKnowWhatIsRunning(t *testing.T) {
 		for range 2 {
 			_, err := c.stop()
 			checkErrorIs(t, err, consulexec.ErrIDExpired)
-			checkErrorText(t, err, "commands may still be running")
+			checkErrorText(t, err, "commands may still be running: its record no longer says on which nodes")
 		}
 
 		// n01 must not be reported as skipped.
