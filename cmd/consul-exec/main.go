@@ -60,7 +60,7 @@ func main() {
 		fmt.Print(completion.Script(cfg.Completion))
 	case cfg.Version:
 		build, _ := debug.ReadBuildInfo()
-		fmt.Println("consul-exec", describeVersion(build))
+		fmt.Println("consul-exec", describeVersion(build, releaseVersion))
 	default:
 		runAndExit(cfg)
 	}

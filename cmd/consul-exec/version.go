@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"runtime/debug"
 	"strings"
 )
@@ -8,9 +9,14 @@ import (
 // shortCommitLength is how much of a commit's hash Go puts into a pseudo-version.
 const shortCommitLength = 12
 
+// releaseVersion is set by the linker in released binaries. They are built at the library's tag,
+// which Go does not take for a version of this module.
+var releaseVersion string
+
 // describeVersion returns the version of a build, which names the commit if Go has recorded it.
-func describeVersion(build *debug.BuildInfo) string {
-	version := build.Main.Version
+// Unless release is empty, it replaces the version that Go has recorded.
+func describeVersion(build *debug.BuildInfo, release string) string {
+	version := cmp.Or(release, build.Main.Version)
 
 	var commit string
 	for _, setting := range build.Settings {

@@ -14,10 +14,12 @@ func TestVersionNamesTheCommit(t *testing.T) {
 	)
 	tests := []struct {
 		version string
+		release string
 		commit  string
 		want    string
 	}{
 		{version: pseudoVersion, commit: commit, want: pseudoVersion},
+		{version: pseudoVersion, release: "v1.2.3", commit: commit, want: "v1.2.3, commit 0123456789ab"},
 		{version: "v1.0.0", commit: commit, want: "v1.0.0, commit 0123456789ab"},
 		{version: "(devel)", commit: commit, want: "(devel), commit 0123456789ab"},
 		{version: "v1.0.0", want: "v1.0.0"},
@@ -28,6 +30,6 @@ func TestVersionNamesTheCommit(t *testing.T) {
 		if test.commit != "" {
 			build.Settings = []debug.BuildSetting{{Key: "vcs.revision", Value: test.commit}}
 		}
-		fixture.CheckMatches(t, "the version", describeVersion(build), test.want)
+		fixture.CheckMatches(t, "the version", describeVersion(build, test.release), test.want)
 	}
 }
