@@ -570,7 +570,7 @@ func (c *readingCluster) checkIndexes(t *testing.T, before raftIndexes) {
 	}
 }
 
-// Two settings of Consul restrict readers, as docs/production.md says.
+// Two settings of Consul restrict readers, as docs/troubleshooting.md says.
 func TestConsulSettingsRestrictReaders(t *testing.T) {
 	needsConsul(t)
 	const settings = `
