@@ -18,8 +18,8 @@ import (
 
 const everydayPage = "docs/everyday.md"
 
-// databaseDump is what pg_dump prints on db-1. It is not valid UTF-8.
-const databaseDump = "PGDMP\x00\xff\r\n"
+// compressed is what gzip prints. It is not valid UTF-8.
+const compressed = "\x1f\x8b\x00\xff\r\n"
 
 // newOutputCluster returns the cluster that the page describes. Its nodes run their jobs
 // with handler.
@@ -38,7 +38,7 @@ func answerEverydayPage(_ context.Context, job *exectest.Job) int {
 	answers := map[string]string{
 		"uname -r":             "6.1.0-28-amd64\n",
 		"cat /etc/resolv.conf": "search example.com\nnameserver 10.0.0.2\n",
-		"pg_dump app":          databaseDump,
+		"gzip </etc/hosts":     compressed,
 		"/opt/check":           "checking /var\n",
 		"/opt/cleanup":         "freed 12 GB\n",
 	}
@@ -132,14 +132,14 @@ func TestEverydayPageSavesBinaryOutputUnchanged(t *testing.T) {
 	defer srv.Close()
 
 	dir := t.TempDir()
-	result := runShellIn(t, srv, dir, testutil.DocBlock(t, everydayPage, "pg_dump"))
+	result := runShellIn(t, srv, dir, testutil.DocBlock(t, everydayPage, "gzip"))
 
-	saved, err := os.ReadFile(filepath.Join(dir, "app.sql"))
+	saved, err := os.ReadFile(filepath.Join(dir, "hosts.gz"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if result.status != 0 || string(saved) != databaseDump {
-		t.Errorf("app.sql has %q, want %q and a success; got %v", saved, databaseDump, result)
+	if result.status != 0 || string(saved) != compressed {
+		t.Errorf("hosts.gz has %q, want %q and a success; got %v", saved, compressed, result)
 	}
 }
 

@@ -42,8 +42,8 @@ func startUnfinishedMigration(t *testing.T) *exectest.Server {
 	return srv
 }
 
-func printMigrationStatus(ctx context.Context, w io.Writer) error {
-	status, err := consulexec.Status(ctx, "migrate-12")
+func printStatus(ctx context.Context, client *api.Client, id string, w io.Writer) error {
+	status, err := consulexec.Status(ctx, id, consulexec.WithClient(client))
 	if err != nil {
 		return err // for example, ErrUnknownID
 	}
@@ -56,7 +56,7 @@ func TestIdempotentRunCanBeLookedAtAndThenContinued(t *testing.T) {
 	srv := startUnfinishedMigration(t)
 
 	var printed strings.Builder
-	if err := printMigrationStatus(t.Context(), &printed); err == nil {
+	if err := printStatus(t.Context(), srv.Client(), "migrate-12", &printed); err == nil {
 		t.Error("the status has no error, want one for web-03")
 	}
 	if got, want := printed.String(), "incomplete, 2 of 3 nodes have succeeded\n"; got != want {
@@ -68,7 +68,7 @@ func TestIdempotentRunCanBeLookedAtAndThenContinued(t *testing.T) {
 		t.Errorf("the next call failed: %v", err)
 	}
 	checkRunsPerNode(t, srv, "web", [3]int{1, 1, 1})
-	if err := printMigrationStatus(t.Context(), io.Discard); err != nil {
+	if err := printStatus(t.Context(), srv.Client(), "migrate-12", io.Discard); err != nil {
 		t.Errorf("the status has the error %v, want none at the end", err)
 	}
 }
