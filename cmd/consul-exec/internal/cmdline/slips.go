@@ -13,7 +13,12 @@ import (
 // commandOptions have the names of flags of this program, but belong to the command if they follow
 // it. Too many commands have them, as in `git --version`, `java -version` and `journalctl --follow`.
 var commandOptions = []string{
-	"--version", "-version", "--verbose", "--lines", "--format", "--status", "--follow",
+	"--version", "-version", "--verbose", "--lines", "--format", "--status", "--follow", "--dryrun",
+}
+
+// restrictingFlags select no nodes, but keep the command from running on all of them at once.
+var restrictingFlags = []string{
+	"exclude", "without-servers", "without-down", "dry-run", "batches", "concurrency",
 }
 
 // commonCommands have the names of flags of this program.
@@ -55,15 +60,15 @@ func isCommandOption(word string) bool {
 }
 
 // flagMeantBy returns the name of the flag that a word after the command stands for, or "". Other programs
-// have -Id, -Wait and --dryrun. So another spelling of a single word without a value counts only if it has
-// one dash, and the flag would have kept the command away from nodes.
+// have -Id and -Wait. So another spelling of a single word without a value counts only if the flag
+// would have kept the command away from nodes.
 func flagMeantBy(word string) string {
 	spelling := flagName(word)
 	name := flagSpelledAs(spelling)
 
 	isUnmistakable := spelling == name || strings.Contains(word, "=") || strings.ContainsAny(spelling, "-_")
-	restricts := FlagNamed(name).selects || name == "dry-run"
-	if isUnmistakable || (restricts && !strings.HasPrefix(word, "--")) {
+	restricts := FlagNamed(name).selects || slices.Contains(restrictingFlags, name)
+	if isUnmistakable || restricts {
 		return name
 	}
 	return ""
