@@ -516,7 +516,8 @@ var consulFlags = []Flag{
 		Value:   "FILE",
 		Summary: "read the ACL token from a file",
 		Details: "As in Consul's own commands, it takes precedence over `-token`. " +
-			"The file is read for each request, so the token can be rotated during a run.",
+			"The file is read for each request, so the token can be rotated during a run. " +
+			"A pipe is read only once.",
 		modes:        clusterModes,
 		overriddenBy: "demo",
 		mayBeEmpty:   true,
