@@ -97,6 +97,8 @@ func TestIdempotentRunSucceedsOnceALostNodeIsWrittenOff(t *testing.T) {
 	checkRunsPerNode(t, srv, "web", [3]int{1, 1, 1})
 }
 
+const fakeSleep = `sleep() { echo "sleep $1"; }` + "\n"
+
 func TestIdempotentRunShellLoopRetriesUntilTheNodeIsBack(t *testing.T) {
 	t.Parallel()
 	testenv.RequireProgram(t, "jq")
@@ -109,13 +111,27 @@ func TestIdempotentRunShellLoopRetriesUntilTheNodeIsBack(t *testing.T) {
 	})
 	srv.KillAgent("web-03")
 
-	const fakeSleep = `sleep() { echo "sleep $1"; }` + "\n"
 	result := runShell(t, srv, fakeSleep+testutil.DocBlock(t, everydayPage, "for attempt"))
 
 	if want := "sleep 60\nall nodes have succeeded\n"; result.stdout != want {
 		t.Errorf("want the output %q, got %v", want, result)
 	}
 	checkRunsPerNode(t, srv, "web", [3]int{1, 1, 1})
+}
+
+func TestIdempotentRunShellLoopFailsAtOnceIfRetryingCannotHelp(t *testing.T) {
+	t.Parallel()
+	testenv.RequireProgram(t, "jq")
+	srv := startIdempotentRunCluster(t, "web", exectest.Answer("", 1))
+
+	loop := fakeSleep + testutil.DocBlock(t, everydayPage, "for attempt")
+	mistyped := strings.Replace(loop, "-id=", "-idd=", 1)
+	for _, script := range []string{loop, mistyped} {
+		result := runShell(t, srv, script)
+		if result.status == 0 || result.stdout != "" || result.stderr == "" {
+			t.Errorf("%swant an error without a sleep, got %v", script, result)
+		}
+	}
 }
 
 // runCrontabLine runs the command of the page's crontab line that contains text, as cron

@@ -25,6 +25,23 @@ func TestEverydayPageShowsWhatItsScriptsPrint(t *testing.T) {
 	}
 }
 
+func TestEverydayPageShipsAFileWithInstall(t *testing.T) {
+	t.Parallel()
+
+	srv := exectest.NewServer(exectest.Node("web-1", exectest.WithService("web")))
+	defer srv.Close()
+
+	script := "set -e; echo content >app.conf\n" +
+		testutil.DocBlock(t, everydayPage, "/dev/stdin") +
+		"diff -r . /etc"
+	withoutRoot := strings.NewReplacer("sudo -n /usr/bin/", "", "/etc", t.TempDir())
+	result := runShell(t, srv, withoutRoot.Replace(script))
+
+	if result.status != 0 {
+		t.Errorf("want the same file on the node, got %v", result)
+	}
+}
+
 func TestEverydayPageShipsAFileAndADirectoryUnchanged(t *testing.T) {
 	t.Parallel()
 

@@ -81,6 +81,8 @@ func TestBadReleaseHaltsAtItsCanary(t *testing.T) {
 			exectest.Node("web-2", breaksWeb, exectest.WithService("web")),
 		)
 		defer srv.Close()
+		srv.SetHealth("web-1", "web", api.HealthPassing) // gives the service a check
+		srv.SetHealth("web-2", "web", api.HealthPassing)
 
 		err := deployWeb(t.Context(), srv.Client(), "deploy-57", "/opt/deploy")
 
@@ -135,7 +137,13 @@ func startDeploy(ctx context.Context, wg *sync.WaitGroup, client *api.Client, id
 	})
 
 	ended := make(chan error, 1)
-	wg.Go(func() { ended <- deployWeb(ctx, client, id, script, onEvent) })
+	wg.Go(func() {
+		err := deployWeb(ctx, client, id, script, onEvent)
+		if err != nil {
+			log.Printf("%s: %v", id, err)
+		}
+		ended <- err
+	})
 
 	select {
 	case <-accepted:

@@ -320,7 +320,8 @@ var rolloutFlags = []Flag{
 		Name:    "dry-run",
 		Summary: "print the batches and the command, and run nothing",
 		Details: "With `-id`, it shows what is left to do, or why the call would be refused. `-verbose` " +
-			"also prints the exact job, except for its input and the values of its variables.",
+			"also prints the exact job, except for its input and the values of its variables. " +
+			"It cannot tell whether Consul accepts a job of that size.",
 		modes: []*mode{modeRun},
 		set:   whenOn(func(p *parser) { p.cfg.DryRun = true }),
 	},
