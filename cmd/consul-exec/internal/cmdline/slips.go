@@ -13,7 +13,7 @@ import (
 // commandOptions have the names of flags of this program, but belong to the command if they follow
 // it. Too many commands have them, as in `git --version`, `java -version` and `journalctl --follow`.
 var commandOptions = []string{
-	"--version", "-version", "--verbose", "--lines", "--format", "--status", "--follow", "--dryrun",
+	"--version", "-version", "--verbose", "--lines", "--format", "--status", "--follow",
 }
 
 // restrictingFlags select no nodes, but keep the command from running on all of them at once.
@@ -55,6 +55,11 @@ func checkSlips(words []string) error {
 
 // isCommandOption reports whether a word after the command belongs to it, although it looks like a flag.
 func isCommandOption(word string) bool {
+	// In `aws s3 sync --dryrun`, it has no value. With one, it more likely stands for -dry-run.
+	if word == "--dryrun" {
+		return true
+	}
+
 	option, _, _ := strings.Cut(word, "=")
 	return slices.Contains(commandOptions, strings.ToLower(option))
 }

@@ -85,6 +85,7 @@ func TestOtherSpellingsOfALostDashAreRefused(t *testing.T) {
 		"x --Nodes=a":         "-nodes after the command",
 		"x --service_name=db": "-service-name after the command",
 		"x -DryRun":           "-dry-run after the command",
+		"x --dryrun=true":     "-dry-run after the command",
 		"x --Nodes a":         "-nodes after the command",
 		"x --servicename db":  "-service-name after the command",
 		"x -Exclude a":        "-exclude after the command",
