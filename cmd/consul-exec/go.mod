@@ -8,7 +8,7 @@ require (
 	github.com/fatih/color v1.19.0
 	github.com/hashicorp/consul/api v1.33.7
 	github.com/rogpeppe/go-internal v1.16.0
-	golang.org/x/sys v0.42.0
+	golang.org/x/sys v0.47.0
 	golang.org/x/term v0.40.0
 )
 
