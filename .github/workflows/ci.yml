@@ -4,6 +4,7 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_call: # from release.yml
   schedule:
     - cron: "17 4 * * 1" # Mondays: new releases of Go, and new vulnerabilities
 

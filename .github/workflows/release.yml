@@ -9,7 +9,11 @@ permissions:
   contents: read
 
 jobs:
+  tests:
+    uses: ./.github/workflows/ci.yml
+
   binaries:
+    needs: tests
     runs-on: ubuntu-latest
     timeout-minutes: 30
     permissions:
