@@ -43,7 +43,6 @@ func TestHandlerGetsTheCallersCommand(t *testing.T) {
 		"script and arguments": {Command: script, Args: []string{"", "-x", "\xff"}},
 		"long command":         {Command: "echo " + long},
 		"longest argument":     {Command: "echo", Args: []string{long, "it's"}, Env: env},
-		"too long an argument": {Command: "echo", Args: []string{long + "x", "it's"}, Env: env},
 		"input and environment": {
 			Command: script,
 			Args:    []string{"'"},

@@ -209,6 +209,47 @@ func TestShellIsChosenBySpecThenByAgent(t *testing.T) {
 	})
 }
 
+// plain.sh and the runner each have a list of shells, and must agree.
+func TestArgumentsGoOnlyToAKnownShell(t *testing.T) {
+	known := []string{"sh", "ash", "bash", "ksh", "ksh93", "mksh", "nologin", "false"}
+	others := []string{"zsh", "fish", "fish-3.6", "tcsh", "pwsh", "nu", "xonsh", "not-bash"}
+	spec := Spec{Command: `echo "$0 $1"`, Args: []string{"a"}, MaxOutput: NoLimit}
+
+	forEachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh)
+		bin := a.makeDir("bin")
+
+		plain := spec.Job(newRunID(), newDispatch())
+		for i, arg := range plain.Args {
+			plain.Args[i] = a.patcher().Replace(arg)
+		}
+
+		checkChosen := func(wantShell string) {
+			t.Helper()
+			want := wantShell + " a\n"
+			if got := a.start(plain).wait().output; got != want {
+				t.Errorf("with the variables %q, a plain command printed %q, want %q", a.env, got, want)
+			}
+			a.startCommand(spec).checkExit(0, want)
+		}
+		installShell := func(name string) string {
+			path := writeFile(t, bin, name, "#!/bin/sh\necho \"$0 $4\"")
+			a.env = []string{"SHELL=" + path}
+			return path
+		}
+
+		checkChosen(sh.path) // without a SHELL, for which bash would take that of /etc/passwd
+		for _, name := range known {
+			path := installShell(name)
+			checkChosen(path)
+		}
+		for _, name := range others {
+			installShell(name)
+			checkChosen(sh.path)
+		}
+	})
+}
+
 func TestShellIsFoundInAgentsPATH(t *testing.T) {
 	forEachShell(t, func(t *testing.T, sh shell) {
 		a := newAgent(t, sh)

@@ -2,7 +2,6 @@ package runner
 
 import (
 	"bytes"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -53,9 +52,9 @@ func Decode(job Job) (Request, bool) {
 		request.Spec.MaxOutput = params.number(paramMaxOutput)
 	}
 
-	if request.Spec.Shell == scriptShell {
+	if request.Spec.Shell == posixShell {
 		request.Spec.Shell = ""
-		request.Spec.AsScript = true
+		request.Spec.AsScript = params[paramCommand] == ""
 	}
 	if params[paramPayloadSize] != "" && !request.Spec.decodePayload(job.Script, params) {
 		return Request{}, false
@@ -71,12 +70,16 @@ func DecodePlain(job Job) (command string, args []string, ok bool) {
 	if hasShell {
 		return job.Args[2], job.Args[4:], true
 	}
+
+	// With only Spec.Args, they are: /bin/sh -c plainLauncher sh command argument…
+	if len(job.Args) >= 5 && job.Args[2] == plainLauncher {
+		return job.Args[4], job.Args[5:], true
+	}
+
 	if len(job.Args) > 0 || len(job.Script) > 0 {
 		return "", nil, false
 	}
-
-	command, args = cutSetArgs(job.Command)
-	return command, args, true
+	return job.Command, nil, true
 }
 
 // decodeParameters reads the assignments in front of the program.
@@ -131,25 +134,12 @@ func (s *Spec) decodePayload(payload []byte, params parameters) bool {
 	s.Args, _ = unquoteAll(strings.TrimPrefix(rest, appendArgsPrefix))
 
 	if len(script) > 0 {
-		s.decodeScript(string(script))
+		s.Command = string(script)
 	}
-	return true
-}
-
-// decodeScript sets the command from the script in the payload. s.Args has to be set.
-func (s *Spec) decodeScript(script string) {
-	s.Command = script
 	if s.IsScript() {
 		s.Shell = "" // the parameter has the interpreter
-		return
 	}
-
-	// Arguments are in the script only if one of them is too long for a process.
-	command, args := cutSetArgs(script)
-	if s.Args == nil && slices.ContainsFunc(args, isTooLongForProcess) {
-		s.Command = command
-		s.Args = args
-	}
+	return true
 }
 
 // cutBytes cuts data after n bytes. It reports false if data has no such position.
@@ -158,22 +148,6 @@ func cutBytes(data []byte, n int64) (before, after []byte, ok bool) {
 		return nil, nil, false
 	}
 	return data[:n], data[n:], true
-}
-
-// cutSetArgs splits text into the arguments that [setArgs] has put in front of it, if
-// any, and the command.
-func cutSetArgs(text string) (command string, args []string) {
-	rest, hasPrefix := strings.CutPrefix(text, setArgsPrefix)
-	if !hasPrefix {
-		return text, nil
-	}
-
-	args, rest = unquoteAll(rest)
-	command, hasSuffix := strings.CutPrefix(rest, setArgsSuffix)
-	if !hasSuffix || len(args) == 0 {
-		return text, nil
-	}
-	return command, args
 }
 
 // cutExports reverses [exportEnv] at the beginning of text, and returns the text that

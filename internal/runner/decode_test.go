@@ -95,6 +95,9 @@ func FuzzDecodeReturnsWhatWasEncoded(f *testing.F) {
 		}
 
 		want := Request{RunID: "id", Dispatch: "7", Action: ActionStart, Spec: spec}
+		if spec.Args != nil && spec.ByAgentShell() && !canBeInline(spec.Command) {
+			want.Spec.AsScript = true // that gives the same job
+		}
 		spec.Killable = true // forces the runner, and is not encoded
 		checkDecodes(t, spec.Job("id", "7"), want)
 	})

@@ -91,7 +91,10 @@ func (s *Spec) Job(id, dispatch string) Job {
 	if s.Shell != "" {
 		return Job{Args: append([]string{s.Shell, "-c", s.Command, s.Shell}, s.Args...)}
 	}
-	return Job{Command: setArgs(s.Args) + s.Command}
+	if len(s.Args) > 0 {
+		return Job{Args: append([]string{"/bin/sh", "-c", plainLauncher, "sh", s.Command}, s.Args...)}
+	}
+	return Job{Command: s.Command}
 }
 
 // StatusJob returns the job that waits for the end of a run's command and reports its
@@ -130,31 +133,27 @@ func ReadJob(id, dispatch string, withOutput bool, from int64, retention time.Du
 	return params.job(nil)
 }
 
-// scriptShell is the value of paramShell that lets the node choose the shell that the
-// agent's $SHELL would use for a file without #!.
-const scriptShell = "-"
+// posixShell is the value of paramShell that lets the node choose: the agent's $SHELL if
+// that is known to be a POSIX shell, and otherwise /bin/sh.
+const posixShell = "-"
 
 // startJob returns the job that starts the command under the runner.
 func (s *Spec) startJob(id, dispatch string) Job {
 	params := s.startParameters(id, dispatch)
 
-	script, args := "", s.Args
+	script := ""
 	switch {
 	case s.IsScript():
 		// The caller has checked the #! line.
 		params[paramShell], params[paramShellArgument], _ = Interpreter(s.Command)
 		script = s.Command
-	case slices.ContainsFunc(s.Args, isTooLongForProcess):
-		// A shell can still hold such an argument, if it reads it from a file.
-		script = setArgs(s.Args) + s.Command
-		args = nil
 	case s.AsScript || !canBeInline(s.Command):
 		script = s.Command
 	default:
 		params[paramCommand] = s.Command
 	}
 
-	variables := exportEnv(s.Env) + appendArgs(args)
+	variables := exportEnv(s.Env) + appendArgs(s.Args)
 	if script == "" && len(s.Stdin) == 0 && variables == "" {
 		return params.job(nil)
 	}
@@ -173,8 +172,10 @@ func (s *Spec) startParameters(id, dispatch string) parameters {
 	params[paramTimeLimit] = seconds(s.Timeout)
 	params[paramReason] = s.Reason
 	params[paramShell] = s.Shell
-	if s.AsScript && s.ByAgentShell() {
-		params[paramShell] = scriptShell
+
+	needsPOSIXShell := s.AsScript || len(s.Args) > 0
+	if needsPOSIXShell && s.ByAgentShell() {
+		params[paramShell] = posixShell
 	}
 
 	if s.RetainOutput {
@@ -246,21 +247,10 @@ func payloadHeader(id string) string {
 
 // The fixed parts of the shell text that sets arguments and variables.
 const (
-	setArgsPrefix    = "set --"
-	setArgsSuffix    = "; "
 	appendArgsPrefix = `set -- "$@"`
 	unsetPrefix      = "unset "
 	exportPrefix     = "export "
 )
-
-// setArgs returns shell text that sets $1, $2, …, to be put in front of a command. It
-// is empty if there are no arguments.
-func setArgs(args []string) string {
-	if len(args) == 0 {
-		return ""
-	}
-	return setArgsPrefix + quoteAll(args) + setArgsSuffix
-}
 
 // appendArgs returns shell text that appends to $1, $2, …. It is empty if there are no
 // arguments.
@@ -286,10 +276,6 @@ func exportEnv(env map[string]string) string {
 // size, and JSON would replace bytes that are not UTF-8.
 func canBeInline(command string) bool {
 	return len(quote(command)) <= maxInlineCommand && utf8.ValidString(command)
-}
-
-func isTooLongForProcess(arg string) bool {
-	return len(arg) > MaxArgLen
 }
 
 // seconds formats d as whole seconds, rounded up, and limited to what every sleep

@@ -125,14 +125,6 @@ func TestScriptInputAndArgumentsOfAnySizeArrive(t *testing.T) {
 			wantOutput: strings.Join(longestArgs, ""),
 		},
 		{
-			name: "argument too long for a process",
-			spec: Spec{
-				Command: `printf %s "$2"`,
-				Args:    []string{strings.Repeat("x", MaxArgLen+1), "b"},
-			},
-			wantOutput: "b",
-		},
-		{
 			name: "command that is hard to quote",
 			spec: Spec{
 				Command: ": " + strings.Repeat(`\$\$\$\'`, maxInlineCommand/8-10) + "; echo a",

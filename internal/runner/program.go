@@ -12,6 +12,9 @@ var (
 	// launcher is the shell text that an agent runs.
 	launcher = joinFiles("launch.sh")
 
+	// plainLauncher takes its place for a command that has arguments, and needs no runner.
+	plainLauncher = joinFiles("plain.sh")
+
 	// program is the runner without its parameters. main.sh is last, as it calls main.
 	program = "cx_child_program=" + quote(joinFiles("child.sh")) + "\n" +
 		"cx_sweeper_program=" + quote(joinFiles("common.sh", "sweeper.sh")) + "\n" +

@@ -56,9 +56,9 @@ func TestValuesAreDataInEveryLocale(t *testing.T) {
 			a.useEncoding(encoding)
 			a.wrapUtility("logger", `printf %s "$6" >logging; mv logging logged; exit`)
 
-			plain := a.start(Job{Args: []string{bash.path, "-c", setArgs(args) + `printf '%s|' "$@"`}})
-			if got := plain.wait().output; got != printedArgs {
-				t.Errorf("a plain command has got %s, want %s", abbreviate(got), abbreviate(printedArgs))
+			quoted := a.start(Job{Args: []string{bash.path, "-c", `printf '%s|'` + quoteAll(args)}})
+			if got := quoted.wait().output; got != printedArgs {
+				t.Errorf("bash reads the quoted words as %s, want %s", abbreviate(got), abbreviate(printedArgs))
 			}
 
 			job := a.startCommand(Spec{

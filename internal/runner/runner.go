@@ -42,7 +42,7 @@ const (
 // A Spec says what a node runs, and how.
 type Spec struct {
 	Command string   // a script if it begins with #!
-	Args    []string // its $1, $2, …
+	Args    []string // its $1, $2, …; each has at most MaxArgLen bytes
 
 	// AsScript makes a command without #! travel as a script does, in a file.
 	AsScript bool
@@ -77,14 +77,14 @@ func (s *Spec) IsScript() bool {
 	return strings.HasPrefix(s.Command, "#!")
 }
 
-// ByAgentShell reports whether the command is run by the agent's $SHELL.
+// ByAgentShell reports whether the agent's $SHELL decides what runs the command.
 func (s *Spec) ByAgentShell() bool {
 	return !s.IsScript() && s.Shell == ""
 }
 
 // NeedsRunner reports whether s needs more than an agent can do by itself.
 func (s *Spec) NeedsRunner() bool {
-	tooLong := len(s.Command)+len(setArgs(s.Args)) > MaxArgLen
+	tooLong := len(s.Command)+len(strings.Join(s.Args, " ")) > MaxArgLen
 	isFile := s.IsScript() || s.AsScript
 	needsPayload := isFile || tooLong || !s.isUTF8() || len(s.Env) > 0 || s.Stdin != nil
 	needsSupervisor := s.Timeout > 0 || s.Killable || s.Reason != ""

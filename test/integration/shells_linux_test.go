@@ -1,0 +1,92 @@
+package integration
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
+)
+
+// hostileArguments try to create the file $INJECTED, each in another way.
+var hostileArguments = []string{
+	`bob; touch $INJECTED $(touch $INJECTED) (touch $INJECTED)`,
+	`ü\'; touch $INJECTED; #`,
+	`'''"; touch $INJECTED; #`,
+	"'''`touch $INJECTED`",
+	"a\ntouch $INJECTED\n",
+	`--command=touch $INJECTED`,
+	`!! {a,b} ~ * \`,
+}
+
+func TestArgumentsAreDataWhateverTheAgentsShell(t *testing.T) {
+	needsConsul(t)
+
+	injected := filepath.Join(t.TempDir(), "injected")
+	var nodes []devcluster.Node
+	for name, path := range agentShells(t) {
+		env := []string{"SHELL=" + path, "INJECTED=" + injected, "HOME=" + t.TempDir()}
+		nodes = append(nodes, devcluster.Node{Name: name, Server: name == "bash", Env: env})
+	}
+	client := startCluster(t, devcluster.Config{Nodes: nodes}).Client("bash")
+
+	checkAllPrint := func(t *testing.T, want, command string, extra ...consulexec.Option) {
+		t.Helper()
+		result, _ := runRecorded(t, client, command, extra...)
+
+		checkNodeCount(t, result, len(nodes))
+		for _, n := range result.Nodes {
+			if n.Err != nil || string(n.Output) != want {
+				t.Errorf("wrong result of %s\n got: %s\nwant: the output %q", n.Node, describeNode(n), want)
+			}
+		}
+		if err := os.Remove(injected); err == nil {
+			t.Errorf("a node has executed a part of %q", want)
+		}
+	}
+
+	t.Run("no arguments", func(t *testing.T) {
+		checkAllPrint(t, "hello\n", "echo hello")
+	})
+
+	t.Run("plain command", func(t *testing.T) {
+		// One at a time, because a syntax error in one would keep a shell from executing the others.
+		for _, arg := range hostileArguments {
+			checkAllPrint(t, "hello, "+arg+"\n", `printf 'hello, %s\n' "$1"`, consulexec.WithArgs(arg))
+		}
+	})
+
+	withRunner := map[string]consulexec.Option{
+		"command under the runner": consulexec.WithCommandTimeout(time.Hour),
+		"script without #!":        consulexec.WithScript(),
+	}
+	for name, option := range withRunner {
+		t.Run(name, func(t *testing.T) {
+			want := strings.Join(hostileArguments, "|") + "|"
+			checkAllPrint(t, want, `printf '%s|' "$@"`, consulexec.WithArgs(hostileArguments...), option)
+		})
+	}
+}
+
+// agentShells returns the paths of real shells, by names that suit a node.
+func agentShells(t *testing.T) map[string]string {
+	shells := make(map[string]string)
+	for _, name := range []string{"bash", "fish", "ksh", "mksh", "tcsh", "zsh"} {
+		path, err := exec.LookPath(name)
+		if err != nil {
+			testenv.Unavailable(t, "this test needs the shell %s: %v", name, err)
+		}
+		shells[name] = path
+	}
+
+	shells["renamed-fish"] = filepath.Join(t.TempDir(), "friendly")
+	if err := os.Symlink(shells["fish"], shells["renamed-fish"]); err != nil {
+		t.Fatal(err)
+	}
+	return shells
+}
