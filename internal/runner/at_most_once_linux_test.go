@@ -56,10 +56,9 @@ func TestLaterJobsDoNotStartTheCommandAgain(t *testing.T) {
 	})
 }
 
-// The two agents share TMPDIR and /dev/shm. Each may take the other's payload, and an agent
-// removes its own when the job ends. So neither command ends before both have started.
+// The two agents share TMPDIR and /dev/shm.
 func TestSimultaneousCopiesRunOnceOnEachAgent(t *testing.T) {
-	command := "echo x >>ran; " + shellWait("[ -e continue ]") + "; echo a; exit 3"
+	const command = "echo x >>ran; echo a; exit 3"
 	tests := []struct {
 		name    string
 		command string
@@ -79,10 +78,6 @@ func TestSimultaneousCopiesRunOnceOnEachAgent(t *testing.T) {
 					for range 3 {
 						copies = append(copies, a.start(job), neighbor.start(job))
 					}
-					a.awaitFile("ran")
-					neighbor.awaitFile("ran")
-					a.letContinue()
-					neighbor.letContinue()
 
 					answers := slices.DeleteFunc(copies, (*startedJob).exitsSilently)
 					if len(answers) != 2 {

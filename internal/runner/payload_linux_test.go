@@ -266,6 +266,51 @@ func (a *agent) checkPayloadIsRemoved(runID string) {
 	}
 }
 
+// Agents that share a TMPDIR write equal files. Here the test writes and removes them in their place.
+func TestJobMovesAPayloadOnlyIfThatMustBeItsOwn(t *testing.T) {
+	tests := []struct {
+		name        string
+		files       int
+		beforeLn    string // shell text
+		hasOtherRun bool
+		wantLeft    int
+	}{
+		{name: "one file", files: 1, wantLeft: 0},
+		{name: "one file beside that of another run", files: 1, hasOtherRun: true, wantLeft: 0},
+		{name: "two files", files: 2, wantLeft: 2},
+		{name: "the other jobs end meanwhile", files: 3, beforeLn: `rm "$1"`, wantLeft: 0},
+		{name: "no hard links", files: 2, beforeLn: "exit 1", wantLeft: 1},
+	}
+	spec := Spec{Command: "#!/bin/sh\necho a"}
+
+	forEachShell(t, func(t *testing.T, sh shell) {
+		for _, test := range tests {
+			t.Run(test.name, func(t *testing.T) {
+				a := newAgent(t, sh)
+				a.patch("| take_first_payload", "| sort | take_first_payload")
+				a.insertBefore("initialize() {", "ln() (\n"+test.beforeLn+"\nexec ln \"$@\"\n)")
+
+				start := newStartJob(newRunID(), spec)
+				for i := range test.files {
+					writeFile(t, a.tmp, fmt.Sprint("rexec-equal-", i), string(start.Script))
+				}
+				if test.hasOtherRun {
+					writeFile(t, a.tmp, "rexec-other", string(newStartJob(newRunID(), spec).Script))
+				}
+				start.Script = nil
+
+				job := a.start(start)
+
+				job.checkExit(0, "a\n")
+				a.checkPayloadIsRemoved(job.runID)
+				if left := glob(a.tmp, "rexec-equal-*"); len(left) != test.wantLeft {
+					t.Errorf("the job has left %q, want %d files", left, test.wantLeft)
+				}
+			})
+		}
+	})
+}
+
 // An agent removes its file when a second copy of the job ends, which may be just after the first
 // copy has found that file. Another user then takes its name.
 func TestPayloadThatIsReplacedAfterTheSearchIsRefused(t *testing.T) {

@@ -1,6 +1,10 @@
 package integration
 
 import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
 	"regexp"
 	"testing"
 
@@ -52,5 +56,67 @@ func TestScriptBecomesRootBySudoAndFailsAlikeOnAllMachines(t *testing.T) {
 	}
 	if groups := result.Groups(); len(groups) != 1 {
 		t.Errorf("got %d groups, want one, as the script's path is the same", len(groups))
+	}
+}
+
+// The agents take turns: each looks for its script only when the one before has removed its own file.
+func TestAgentsShareATMPDIR(t *testing.T) {
+	const (
+		agents = 5
+		runs   = 3 // a job that takes any file has a small chance to get its own
+
+		// The runner calls cksum before it looks for the script.
+		waitingCksum = `#!/bin/sh
+			until grep -qx "$NODE" "$DIR/turn"; do sleep 0.05; done
+			PATH=${PATH#*:} exec cksum`
+	)
+	needsConsul(t)
+
+	dir := t.TempDir()
+	tmp := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, "cksum"), []byte(waitingCksum), 0o700); err != nil {
+		t.Fatal(err)
+	}
+
+	path := dir + ":" + os.Getenv("PATH")
+	var nodes []devcluster.Node
+	for i := range agents {
+		name := fmt.Sprint("web-", i)
+		env := []string{"TMPDIR=" + tmp, "DIR=" + dir, "NODE=" + name, "PATH=" + path}
+		nodes = append(nodes, devcluster.Node{Name: name, Server: i == 0, Env: env})
+	}
+	cluster := startCluster(t, devcluster.Config{Nodes: nodes})
+
+	for range runs {
+		turnFile := filepath.Join(dir, "turn")
+		writeWorldReadable(t, turnFile, "")
+
+		// The last ack gives the first node its turn, and each exit the next.
+		var acks, turn int
+		nextTurn := func() {
+			writeWorldReadable(t, turnFile, fmt.Sprint("web-", turn))
+			turn++
+		}
+		onAck := func(string) {
+			acks++
+			if acks == agents {
+				nextTurn()
+			}
+		}
+
+		ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
+		result, err := consulexec.Run(ctx, "#!/bin/sh\ntrue", longAckTimeout,
+			consulexec.WithClient(cluster.Client("web-0")),
+			consulexec.OnAck(onAck),
+			consulexec.OnExit(func(string, int) { nextTurn() }))
+		cancel()
+
+		if err != nil {
+			t.Fatal(err)
+		}
+		checkNodeCount(t, result, agents)
+		if left, _ := filepath.Glob(filepath.Join(tmp, "rexec*")); left != nil {
+			t.Errorf("the run has left %q, want no copy of its script", left)
+		}
 	}
 }

@@ -62,28 +62,38 @@ is_private_path() {
 	[ -z "$cx_unsafe" ]
 }
 
-# take_payload: moves the agent's file into the state directory, and fails if there is none. An
+# take_payload: puts the agent's file into the state directory, and fails if there is none. An
 # agent whose disk is full runs the job all the same, so the size has to be exact.
 # Reads: cx_payload_size, cx_tmp
 take_payload() {
 	exec_find_private "$cx_tmp/." ! -name . -prune -name 'rexec*' -type f \
-		-size "${cx_payload_size}c" | move_first_payload
+		-size "${cx_payload_size}c" | take_first_payload
 }
 
-# move_first_payload: reads paths, and moves the first file with this run's header. It fails if
-# there is none. Agents that share a TMPDIR have equal files, and each of their jobs gets one.
-# It is the last stage of a pipeline.
-# Reads: cx_run_id, cx_tmp, cx_tmp_state
-move_first_payload() {
+# take_first_payload: reads paths, and takes the first file with this run's header. It fails if
+# there is none. It is the last stage of a pipeline.
+#
+# Agents that share a TMPDIR have equal files, and each removes its own when its job ends. So a job
+# can rely only on its own file, which no other job may move. It cannot tell which that is, unless
+# all others have gone. It therefore moves only the last candidate, and links to any other.
+# Reads: cx_tmp, cx_tmp_state
+take_first_payload() {
+	set --
 	while read -r cx_candidate; do
 		# After a newline in a name, the rest would be a file in the working directory.
 		[ "${cx_candidate%/*}" = "$cx_tmp/." ] || continue
+		open_payload "$cx_candidate" || continue
+		set -- "$@" "$cx_candidate"
+	done
 
-		command exec 6<"$cx_candidate" || continue
-		is_on_mount_of 6 "$cx_tmp" || continue
-		read -r cx_header <&6 || continue
-		[ "$cx_header" = "consulexec-$cx_run_id" ] || continue
-		mv "$cx_candidate" "$cx_tmp_state/payload" || continue
+	for cx_candidate in "$@"; do
+		shift # $# counts the candidates that follow
+		open_payload "$cx_candidate" || continue
+
+		# Without hard links, moving is better than refusing. If the file has gone, both fail.
+		if [ $# = 0 ] || ! ln "$cx_candidate" "$cx_tmp_state/payload"; then
+			mv "$cx_candidate" "$cx_tmp_state/payload" || continue
+		fi
 
 		# Since find saw the file, it may have gone, and another user may have taken its name.
 		# If that is a mount point, some versions of mv make a copy, which belongs to us.
@@ -92,6 +102,15 @@ move_first_payload() {
 		return $?
 	done
 	return 1
+}
+
+# open_payload PATH: opens a file as fd 6, and succeeds if it has this run's header.
+# Reads: cx_run_id, cx_tmp
+open_payload() {
+	command exec 6<"$1" || return 1
+	is_on_mount_of 6 "$cx_tmp" || return 1
+	read -r cx_header <&6 || return 1
+	[ "$cx_header" = "consulexec-$cx_run_id" ]
 }
 
 # split_payload: writes the three parts to their files, and fails if one is incomplete. Call it
