@@ -2,7 +2,7 @@
 // then on up to half of them at a time. It asks you before each batch, and halts if a
 // restart fails, or if Consul's health checks show that the service has not survived it.
 // It also halts rather than restart the last healthy node. The service needs a health check,
-// and the restart a rule in sudoers: see docs/production.md.
+// and the restart a rule in sudoers that names it, without a wildcard: see docs/production.md.
 //
 // It talks to the agent at CONSUL_HTTP_ADDR. In a clone of consulexec, you can try it
 // without Consul, on nodes that pretend that a restart breaks api, but not web:

@@ -25,14 +25,14 @@ func TestEverydayPageShowsWhatItsScriptsPrint(t *testing.T) {
 	}
 }
 
-func TestEverydayPageShipsAFileWithInstall(t *testing.T) {
+func TestEverydayPageShipsAFileWithSudo(t *testing.T) {
 	t.Parallel()
 
 	srv := exectest.NewServer(exectest.Node("web-1", exectest.WithService("web")))
 	defer srv.Close()
 
 	script := "set -e; echo content >app.conf\n" +
-		testutil.DocBlock(t, everydayPage, "/dev/stdin") +
+		testutil.DocBlock(t, everydayPage, "sudo -n") +
 		"diff -r . /etc"
 	withoutRoot := strings.NewReplacer("sudo -n /usr/bin/", "", "/etc", t.TempDir())
 	result := runShell(t, srv, withoutRoot.Replace(script))
