@@ -32,14 +32,6 @@ var passedOperators = []string{"|", "&&", "||", "(", ")"}
 // secret, out of requests.
 var nodeListPattern = regexp.MustCompile(`^[\pL\pN_.:,-]+$`)
 
-// ShellQuote returns a word in a form that a shell reads as this one word.
-func ShellQuote(word string) string {
-	if !specialWordPattern.MatchString(word) {
-		return word
-	}
-	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
-}
-
 // setShell applies -shell, whose value is a boolean or a path.
 func (p *parser) setShell(value string) error {
 	if useShell, err := strconv.ParseBool(value); err == nil {

@@ -40,10 +40,10 @@ func checkPattern(pattern, rangeAdvice string) error {
 
 	alternatives := strings.Split(pattern, "|")
 	if slices.ContainsFunc(alternatives, isGlob) {
-		message := fmt.Sprintf("is a regular expression, not a glob: you may mean '%s'",
-			globsToRegexp(alternatives))
+		message := "is a regular expression, not a glob: you may mean " +
+			singleQuote(globsToRegexp(alternatives))
 		if syntaxErr == nil {
-			message += fmt.Sprintf("; if not, write '(%s)'", pattern)
+			message += "; if not, write " + singleQuote("("+pattern+")")
 		}
 		return errors.New(message)
 	}

@@ -16,6 +16,7 @@ func TestPatternsThatSelectTooMuchAreRefused(t *testing.T) {
 		"web-*.example.com": `'^web-.*\.example\.com$'; if not`,
 		"*":                 "'.'",
 		"db-[12]*":          "'^db-[12]'; if not",
+		"a*|';id":           `'^a|'\'';id'; if not, write '(a*|'\'';id)'`,
 		"db-1?":             "'^db-1.$'; if not",
 		"db-*|web-1":        "'^db-|web-1'; if not",
 		"web-[1-20]":        "-nodes",

@@ -38,7 +38,8 @@ func quoteForMessage(value string) string {
 	isUnprintable := func(r rune) bool { return r == utf8.RuneError || !unicode.IsPrint(r) }
 
 	// The value may come from a record, and a shell would expand these between double quotes.
-	mayExpand := strings.ContainsAny(value, "$`!")
+	// In csh, no backslash keeps a double quote from ending them.
+	mayExpand := strings.ContainsAny(value, "$`!\"")
 	if strings.ContainsFunc(value, isUnprintable) && !mayExpand {
 		return strconv.Quote(value)
 	}
