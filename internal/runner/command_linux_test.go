@@ -142,6 +142,7 @@ func TestCommandDoesNotInheritTheAgentsOOMScore(t *testing.T) {
 func TestShellIsChosenBySpecThenByAgent(t *testing.T) {
 	forEachShell(t, func(t *testing.T, sh shell) {
 		a := newAgent(t, sh)
+		powerShell := writeFile(t, a.root, "pwsh", "#!/bin/sh\necho \"$*\"\n")
 		customShell := writeFile(t, a.root, "custom", "#!/bin/sh\necho \"custom: $*\"\nexit 3\n")
 
 		tests := []struct {
@@ -174,6 +175,12 @@ func TestShellIsChosenBySpecThenByAgent(t *testing.T) {
 				spec:       Spec{Command: "echo $0"},
 				wantOutput: "custom: -c echo $0 " + customShell + "\n",
 				wantStatus: 3,
+			},
+			{
+				name:       "PowerShell gets nothing after the command",
+				agentEnv:   []string{"SHELL=" + powerShell},
+				spec:       Spec{Command: "hostname"},
+				wantOutput: "-c hostname\n",
 			},
 			{
 				name:       "SHELL is only a line in another variable",

@@ -70,6 +70,9 @@ func DecodePlain(job Job) (command string, args []string, ok bool) {
 	if hasShell {
 		return job.Args[2], job.Args[4:], true
 	}
+	if len(job.Args) == 3 && job.Args[1] == "-c" && ExecutesArguments(job.Args[0]) {
+		return job.Args[2], nil, true
+	}
 
 	// With only Spec.Args, they are: /bin/sh -c plainLauncher sh command argument…
 	if len(job.Args) >= 5 && job.Args[2] == plainLauncher {

@@ -152,6 +152,7 @@ func TestDecodePlainReturnsCommandAndArguments(t *testing.T) {
 		{name: "command", spec: Spec{Command: "uptime"}},
 		{name: "command that sets its own arguments", spec: Spec{Command: "set -- 'a' b; x"}},
 		{name: "arguments", spec: Spec{Command: "echo", Args: []string{"", "it's", `"$`}}},
+		{name: "PowerShell", spec: Spec{Command: "uptime", Shell: "pwsh"}},
 		{name: "shell", spec: Spec{Command: "uptime", Shell: "bash"}},
 		{
 			name: "shell and arguments",

@@ -88,6 +88,9 @@ func (s *Spec) Job(id, dispatch string) Job {
 	if s.NeedsRunner() {
 		return s.startJob(id, dispatch)
 	}
+	if ExecutesArguments(s.Shell) {
+		return Job{Args: []string{s.Shell, "-c", s.Command}} // even $0 would become a part of the command
+	}
 	if s.Shell != "" {
 		return Job{Args: append([]string{s.Shell, "-c", s.Command, s.Shell}, s.Args...)}
 	}

@@ -100,6 +100,21 @@ func (s *Spec) isUTF8() bool {
 	return !isInvalid(s.Command) && !slices.ContainsFunc(s.Args, isInvalid)
 }
 
+// ExecutesArguments reports whether a shell is PowerShell or cmd, which append their arguments
+// to the command's text. The path is for the nodes, whose system may differ from ours.
+func ExecutesArguments(shell string) bool {
+	name := shell[strings.LastIndexAny(shell, `/\:`)+1:]
+
+	// Windows ignores case, and dots and spaces at the end.
+	name = strings.ToLower(strings.TrimRight(name, ". "))
+
+	// A prefix also covers names such as pwsh-preview. Windows hands batch files to cmd.
+	isPowerShell := strings.HasPrefix(name, "powershell") || strings.HasPrefix(name, "pwsh")
+	isCmd := name == "cmd" || name == "cmd.exe"
+	isBatchFile := strings.HasSuffix(name, ".bat") || strings.HasSuffix(name, ".cmd")
+	return isPowerShell || isCmd || isBatchFile
+}
+
 // Interpreter parses the #! line of a script as Linux does: the first word is the
 // interpreter, and the rest of the line is a single argument. Either may be empty.
 func Interpreter(script string) (interpreter, argument string, err error) {
