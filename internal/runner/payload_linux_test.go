@@ -349,6 +349,21 @@ func TestPayloadThatIsReplacedAfterTheSearchIsRefused(t *testing.T) {
 	})
 }
 
+func TestFIFOInPlaceOfANeighborsPayloadIsNotOpened(t *testing.T) {
+	requireRoot(t, "give a file to another user")
+	forEachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh)
+		fifo := a.tmp + "/./rexec-replaced"
+		must(t, syscall.Mkfifo(fifo, 0o666))
+		must(t, os.Chown(fifo, otherUser, -1))
+
+		// As if find had still seen the neighbor's file.
+		a.patch("| take_first_payload", "| { echo "+fifo+"; cat; } | take_first_payload")
+
+		a.startCommand(Spec{Command: "#!/bin/sh\necho a"}).checkExit(0, "a\n")
+	})
+}
+
 // Without fs.protected_hardlinks, another user can give the agent's file a further name.
 func TestNewlineInAFileNameDoesNotLeadToAnotherPayload(t *testing.T) {
 	forEachShell(t, func(t *testing.T, sh shell) {

@@ -75,7 +75,7 @@ take_payload() {
 #
 # Agents that share a TMPDIR have equal files, and each removes its own when its job ends. So a job
 # can rely only on its own file, which no other job may move. It cannot tell which that is, unless
-# all others have gone. It therefore moves only the last candidate, and links to any other.
+# all others have gone. So it makes a hard link, unless it has come to the last candidate.
 # Reads: cx_tmp, cx_tmp_state
 take_first_payload() {
 	set --
@@ -84,14 +84,14 @@ take_first_payload() {
 		[ "${cx_candidate%/*}" = "$cx_tmp/." ] || continue
 		open_payload "$cx_candidate" || continue
 		set -- "$@" "$cx_candidate"
+		cx_last=$cx_candidate
 	done
 
 	for cx_candidate in "$@"; do
-		shift # $# counts the candidates that follow
 		open_payload "$cx_candidate" || continue
 
 		# Without hard links, moving is better than refusing. If the file has gone, both fail.
-		if [ $# = 0 ] || ! ln "$cx_candidate" "$cx_tmp_state/payload"; then
+		if [ "$cx_candidate" = "$cx_last" ] || ! ln "$cx_candidate" "$cx_tmp_state/payload"; then
 			mv "$cx_candidate" "$cx_tmp_state/payload" || continue
 		fi
 
@@ -107,6 +107,9 @@ take_first_payload() {
 # open_payload PATH: opens a file as fd 6, and succeeds if it has this run's header.
 # Reads: cx_run_id, cx_tmp
 open_payload() {
+	# If the file has gone since find saw it, another user's FIFO may have its name, and would block.
+	is_ours "$1" || return 1
+
 	command exec 6<"$1" || return 1
 	is_on_mount_of 6 "$cx_tmp" || return 1
 	read -r cx_header <&6 || return 1
