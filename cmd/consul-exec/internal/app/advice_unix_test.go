@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
+	"unicode"
 
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
@@ -50,12 +51,15 @@ func TestPastedAdviceHasTheSameIDInEveryShell(t *testing.T) {
 
 // Not every shell can read such an ID, but none may execute it.
 func TestPastedAdviceWithAControlCharacterRunsNothing(t *testing.T) {
-	ids := []string{"\x1b\\';touch ran;#", "\n(:>ran)", "\x1b!#;:>ran;#", "\\\x7f';touch ran;#"}
+	ids := []string{"\x1b\\';touch ran;#", "\n(:>ran)", "\x1b!#;:>ran;#", "\\\x7f';touch ran;#", "\t"}
 
 	forEachUserShell(t, func(t *testing.T, shell []string) {
 		for _, id := range ids {
-			onScreen := strings.ReplaceAll(idFlag("-stop", id), "\x7f", "") // terminals ignore DEL
-			paste(t, shell, onScreen)
+			word := idFlag("-stop", id)
+			if strings.ContainsFunc(word, unicode.IsControl) {
+				t.Errorf("got %q, want nothing that a terminal takes for a key", word)
+			}
+			paste(t, shell, word)
 		}
 	})
 }

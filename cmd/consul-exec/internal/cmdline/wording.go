@@ -15,6 +15,10 @@ import (
 
 var capitalPattern = regexp.MustCompile(`[A-Z]`)
 
+// editingKeyEscaper escapes the control characters that [screen.Escape] leaves. Pasted into a terminal, they
+// act as keys: Tab can complete a quote, and DEL can erase one.
+var editingKeyEscaper = strings.NewReplacer("\t", `\t`, "\x7f", `\x7f`)
+
 // WithFlagNames returns the option with which the errors of the library name flags.
 func WithFlagNames() consulexec.Option {
 	return consulexec.WithFlagNames(spellFlag)
@@ -83,7 +87,7 @@ func flagWithValue(option consulexec.OptionValue, quote func(string) string) str
 		value = nodeset.Fold(option.Values)
 	}
 
-	flag += "=" + quote(value)
+	flag += "=" + editingKeyEscaper.Replace(quote(value))
 	if option.Omitted > 0 {
 		flag += fmt.Sprintf(" (and %d more)", option.Omitted)
 	}
