@@ -47,6 +47,10 @@ func TestRecipeWithSudoReadsOnlyItsInput(t *testing.T) {
 	recipe := strings.ReplaceAll(everydayCommand(t, "sudo -n"), "/etc", etc)
 	client := startHost(t, host{name: "web-1", setup: "sudoers='" + rules + "'\n" + asPackaged}, dir)
 
+	// The file must not inherit the mode of what an earlier attempt has left.
+	if err := os.WriteFile(filepath.Join(etc, "app.conf.new"), nil, 0o755); err != nil {
+		t.Fatal(err)
+	}
 	if _, err := runRecorded(t, client, recipe, consulexec.WithStdin([]byte("content"))); err != nil {
 		t.Fatal(err)
 	}
