@@ -198,8 +198,8 @@ var commandFlags = []Flag{
 	{
 		Name:    "shell",
 		Summary: "choose the shell: -shell=PATH, or -shell=false for none",
-		Details: "The default is the agent's `$SHELL`. With `-shell=false`, each word is one argument, " +
-			"and `/bin/sh` only starts the program.",
+		Details: "For a command, the default is the agent's `$SHELL`. " +
+			"With `-shell=false`, each word is one argument, and `/bin/sh` only starts the program.",
 		modes:       []*mode{modeRun},
 		falseCounts: true,
 		set:         (*parser).setShell,
