@@ -64,6 +64,15 @@ func TestPastedAdviceWithAControlCharacterRunsNothing(t *testing.T) {
 	})
 }
 
+func TestPastedAdviceRunsNothingIfAnInvisibleCharacterIsNotCopied(t *testing.T) {
+	const zeroWidthSpace = "\u200b"
+	word := idFlag("-stop", `\`+zeroWidthSpace+`';touch ran;#`)
+
+	forEachUserShell(t, func(t *testing.T, shell []string) {
+		paste(t, shell, strings.ReplaceAll(word, zeroWidthSpace, ""))
+	})
+}
+
 func forEachUserShell(t *testing.T, test func(t *testing.T, shell []string)) {
 	for _, shell := range userShells {
 		t.Run(shell[0], func(t *testing.T) {
