@@ -142,7 +142,7 @@ func TestCommandDoesNotInheritTheAgentsOOMScore(t *testing.T) {
 func TestShellIsChosenBySpecThenByAgent(t *testing.T) {
 	forEachShell(t, func(t *testing.T, sh shell) {
 		a := newAgent(t, sh)
-		powerShell := writeFile(t, a.root, "pwsh", "#!/bin/sh\necho \"$*\"\n")
+		powerShell := writeFile(t, a.root, "PowerShell", "#!/bin/sh\necho \"$*\"\n")
 		customShell := writeFile(t, a.root, "custom", "#!/bin/sh\necho \"custom: $*\"\nexit 3\n")
 
 		tests := []struct {

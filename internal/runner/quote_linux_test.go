@@ -58,7 +58,7 @@ func TestValuesAreDataInEveryLocale(t *testing.T) {
 
 			quoted := a.start(Job{Args: []string{bash.path, "-c", `printf '%s|'` + quoteAll(args)}})
 			if got := quoted.wait().output; got != printedArgs {
-				t.Errorf("bash reads the quoted words as %s, want %s", abbreviate(got), abbreviate(printedArgs))
+				t.Errorf("bash reads them as %s, want %s", abbreviate(got), abbreviate(printedArgs))
 			}
 
 			job := a.startCommand(Spec{
