@@ -60,7 +60,7 @@ func (s *Set) Progress() Progress {
 // UpdateProgress counts the batches that are still expected. They become more if nodes fail or stay
 // silent. The set does this itself when a batch begins.
 func (s *Set) UpdateProgress() {
-	if s.Config.Batches != nil {
+	if s.config.Batches != nil {
 		s.progress.Batches = s.progress.Batch + len(s.laterBatches())
 	}
 }
@@ -111,7 +111,7 @@ func (s *Set) laterBatches() [][]string {
 // newPlanner returns a planner for some of the waiting nodes. It takes the commands that have not ended
 // for successes. There are none when a batch is about to begin.
 func (s *Set) newPlanner(isCandidate func(*Node) bool) *planner {
-	p := &planner{sizes: s.Config.Batches, total: s.numAlive, floor: s.floor.size}
+	p := &planner{sizes: s.config.Batches, total: s.numAlive, floor: s.floor.size}
 	willSucceed := func(n *Node) bool { return n.isOnCourse() && !isCandidate(n) }
 
 	var candidates []candidate
@@ -155,12 +155,12 @@ func (n *Node) mayStillSucceed() bool {
 
 // isBatched reports whether nodes have to be admitted to a batch before they get the job.
 func (s *Set) isBatched() bool {
-	return s.Config.Batches != nil || s.Config.Gated
+	return s.config.Batches != nil || s.config.Gated
 }
 
 // IsBetweenBatches reports whether the run has batches, and no node has the job now.
 func (s *Set) IsBetweenBatches() bool {
-	return s.Config.Batches != nil && s.numInFlight() == 0
+	return s.config.Batches != nil && s.numInFlight() == 0
 }
 
 // mayGetOffer reports whether a node waits for the job, and not for a later batch.
@@ -211,7 +211,7 @@ func (s *Set) chooseBatch() {
 	batch, down := s.newPlanner((*Node).awaitsBatch).next()
 	s.passOver(down)
 
-	if batch != nil && !s.Config.Gated {
+	if batch != nil && !s.config.Gated {
 		s.AdmitBatch(candidateNames(batch))
 	}
 	if batch == nil && s.count[Waiting] > 0 && !s.mayWaitForFloor() {
@@ -239,7 +239,7 @@ func (s *Set) reviewBatch() {
 func (s *Set) passOver(down []candidate) {
 	for _, c := range down {
 		s.MarkDown(c.name, Because(c.down))
-		if s.Config.NoDown {
+		if s.config.NoDown {
 			s.Remove(c.name)
 		}
 	}
@@ -332,7 +332,7 @@ func (s *Set) dueBaselines() map[string]Baseline {
 // BatchAtGate returns the names of the next batch's nodes if that batch is waiting for
 // the gate, and nil otherwise.
 func (s *Set) BatchAtGate() []string {
-	if !s.Config.Gated || s.killing || s.haltReason() != NotHalted || !s.mayChooseBatch() {
+	if !s.config.Gated || s.killing || s.haltReason() != NotHalted || !s.mayChooseBatch() {
 		return nil
 	}
 	batch, _ := s.newPlanner((*Node).awaitsBatch).next()
@@ -345,11 +345,11 @@ func (s *Set) AdmitBatch(names []string) {
 	for _, name := range names {
 		n := s.byName[name]
 		n.admitted = true
-		n.approved = s.Config.Gated
+		n.approved = s.config.Gated
 	}
 	s.batch = slices.Clone(names)
-	s.batchIsPending = s.Config.Batches != nil
-	if s.Config.Gated {
+	s.batchIsPending = s.config.Batches != nil
+	if s.config.Gated {
 		s.health.isAnswerFresh = false // however quickly the gate has answered
 	}
 }

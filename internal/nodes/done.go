@@ -15,8 +15,8 @@ func (s *Set) Done(listedAt time.Time) bool {
 		return s.known || !listedAt.Before(s.idleDeadline())
 	}
 
-	knowsWhenToStop := s.known || s.Config.MinNodes > 0
-	needsNoMoreNodes := s.count[Exited] >= s.Config.MinNodes || s.halted != NotHalted
+	knowsWhenToStop := s.known || s.config.MinNodes > 0
+	needsNoMoreNodes := s.count[Exited] >= s.config.MinNodes || s.halted != NotHalted
 	if knowsWhenToStop && needsNoMoreNodes {
 		return true
 	}
@@ -60,12 +60,12 @@ func (s *Set) idleDeadline() time.Time {
 	switch {
 	case s.killing:
 		// Unknown nodes get as much time to acknowledge the kill as known ones.
-		return s.lastActivity.Add(max(s.Config.Heartbeat, maxKillAttempts*killRetryInterval))
-	case !s.known && s.Config.MinNodes == 0:
-		return s.lastActivity.Add(s.Config.Heartbeat) // as consul exec does
+		return s.lastActivity.Add(max(s.config.Heartbeat, maxKillAttempts*killRetryInterval))
+	case !s.known && s.config.MinNodes == 0:
+		return s.lastActivity.Add(s.config.Heartbeat) // as consul exec does
 	default:
 		// Too few nodes have exited for MinNodes, and others may still acknowledge.
-		return s.lastActivity.Add(s.Config.AckTimeout)
+		return s.lastActivity.Add(s.config.AckTimeout)
 	}
 }
 

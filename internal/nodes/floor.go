@@ -44,7 +44,7 @@ type Shortage struct {
 // noteProviders adds the nodes that have the service in the last answer. The first one also fixes the size of
 // the floor, which must not shrink with the service.
 func (s *Set) noteProviders() {
-	if s.Config.MinAvailable.N == 0 {
+	if s.config.MinAvailable.N == 0 {
 		return
 	}
 
@@ -59,7 +59,7 @@ func (s *Set) noteProviders() {
 		}
 	}
 	if isFirst {
-		s.floor.size = s.Config.MinAvailable.of(len(s.floor.providers))
+		s.floor.size = s.config.MinAvailable.of(len(s.floor.providers))
 	}
 }
 
@@ -82,12 +82,12 @@ func (s *Set) restoreProviders() {
 			s.floor.providers[key] = n.Name
 		}
 	}
-	s.floor.size = s.Config.MinAvailable.of(len(s.floor.providers))
+	s.floor.size = s.config.MinAvailable.of(len(s.floor.providers))
 }
 
 // isJudgedAsForFloor reports whether waits judge the node by the same instances as the floor does.
 func (s *Set) isJudgedAsForFloor(n *Node) bool {
-	return n.judged && isSameRegexp(n.instanceIDs, s.Config.InstanceIDs)
+	return n.judged && isSameRegexp(n.instanceIDs, s.config.InstanceIDs)
 }
 
 // healthForFloor returns the health of any node by the instances that count in this call.
@@ -95,7 +95,7 @@ func (s *Set) healthForFloor(name string) checks.Health {
 	if s.floor.countsAll {
 		return s.health.answer.Of(name, nil)
 	}
-	return s.health.answer.Of(name, s.Config.InstanceIDs)
+	return s.health.answer.Of(name, s.config.InstanceIDs)
 }
 
 // A provider is a node of the service, as the floor counts it.

@@ -151,7 +151,7 @@ func TestHealthWaitEnds(t *testing.T) {
 			wantEqual(t, "verdicts", len(r.Verdicts()), 2-len(unverified))
 
 			wantNext := "c"
-			if len(unhealthy) >= r.Config.MaxFailures {
+			if len(unhealthy) >= r.config.MaxFailures {
 				wantNext = ""
 			}
 			offered, _ := r.reconcile()
@@ -426,7 +426,7 @@ func TestSuccessOfALostNodeNeedsAnotherWait(t *testing.T) {
 
 func TestSlowLockRepeatsTheWaitButNotForever(t *testing.T) {
 	r := newWaitingRun(t, Config{MaxFailures: 1})
-	r.Config.Date = func() time.Time { return r.now }
+	r.config.Date = func() time.Time { return r.now }
 	a := r.byName["a"]
 	unhealthy := &Verdict{Unhealthy: &critical}
 	a.recordedVerdict = unhealthy

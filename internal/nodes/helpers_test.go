@@ -193,7 +193,7 @@ func (r *fakeRun) ack(name string) bool {
 	}
 
 	streams := r.Node(name).Output.streams
-	if r.Config.Mark != nil && !streams[len(streams)-1].isQuery {
+	if r.config.Mark != nil && !streams[len(streams)-1].isQuery {
 		r.Output(name, dispatch, []byte(beginMarker), false, r.now)
 	}
 	return true

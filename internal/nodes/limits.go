@@ -74,7 +74,7 @@ func (s *Set) haltReason() Halt {
 		return HaltedByFailures
 	case s.nobodyResponds():
 		return HaltedBySilence
-	case s.Config.Concurrency > 0 && s.slotsOfLostNodes() >= s.Config.Concurrency:
+	case s.config.Concurrency > 0 && s.slotsOfLostNodes() >= s.config.Concurrency:
 		return HaltedByLost
 	case s.floor.shortage != nil:
 		return HaltedByFloor
@@ -91,13 +91,13 @@ func (s *Set) numFailures() int {
 }
 
 func (s *Set) reachedMaxFailures() bool {
-	return s.Config.MaxFailures > 0 && s.numFailures() >= s.Config.MaxFailures
+	return s.config.MaxFailures > 0 && s.numFailures() >= s.config.MaxFailures
 }
 
 // awaitsOutcomes reports whether MaxFailures would be reached if the nodes of earlier calls whose
 // outcomes are not known yet had all failed. No node may get the job until they have answered.
 func (s *Set) awaitsOutcomes() bool {
-	if s.Config.MaxFailures == 0 {
+	if s.config.MaxFailures == 0 {
 		return false
 	}
 
@@ -107,16 +107,16 @@ func (s *Set) awaitsOutcomes() bool {
 			unknown++
 		}
 	}
-	return s.numFailures()+unknown >= s.Config.MaxFailures
+	return s.numFailures()+unknown >= s.config.MaxFailures
 }
 
 // nobodyResponds reports whether a run with a failure limit has tried enough nodes in vain. It
 // does not count silent nodes in a row: in a repeated call, all that are always silent are next.
 func (s *Set) nobodyResponds() bool {
-	if s.Config.MaxFailures == 0 || s.numStarted() > 0 {
+	if s.config.MaxFailures == 0 || s.numStarted() > 0 {
 		return false
 	}
-	return s.count[NoResponse] >= max(minSilentToHalt, s.Config.MaxFailures)
+	return s.count[NoResponse] >= max(minSilentToHalt, s.config.MaxFailures)
 }
 
 // numStarted returns how many nodes have started the command in any call, or may have.
@@ -132,7 +132,7 @@ func (s *Set) IsUntouched() bool {
 // reachedMaxNodes reports whether as many nodes have acknowledged the job as MaxNodes
 // allows. Nodes in doubt do not count yet.
 func (s *Set) reachedMaxNodes() bool {
-	return s.Config.MaxNodes > 0 && s.numStarted()-s.count[InDoubt] >= s.Config.MaxNodes
+	return s.config.MaxNodes > 0 && s.numStarted()-s.count[InDoubt] >= s.config.MaxNodes
 }
 
 // yieldsToOthers returns Limits.YieldsToOthers.
@@ -148,7 +148,7 @@ func (s *Set) numPassedOver() int {
 // slotsOfLostNodes returns how many slots of Concurrency are held by lost nodes, on which the
 // command may still be running. With a failure limit, they count towards that instead.
 func (s *Set) slotsOfLostNodes() int {
-	if s.Config.MaxFailures > 0 || s.count[Lost] == 0 {
+	if s.config.MaxFailures > 0 || s.count[Lost] == 0 {
 		return 0
 	}
 
@@ -179,11 +179,11 @@ func (s *Set) freeSlots() int {
 	}
 
 	slots := s.count[Waiting]
-	if s.Config.Concurrency > 0 {
-		slots = min(slots, s.Config.Concurrency-s.numInFlight()-s.slotsOfLostNodes())
+	if s.config.Concurrency > 0 {
+		slots = min(slots, s.config.Concurrency-s.numInFlight()-s.slotsOfLostNodes())
 	}
-	if s.Config.MaxNodes > 0 {
-		slots = min(slots, s.Config.MaxNodes-s.count[Offered]-s.numStarted())
+	if s.config.MaxNodes > 0 {
+		slots = min(slots, s.config.MaxNodes-s.count[Offered]-s.numStarted())
 	}
 	return max(slots, 0)
 }

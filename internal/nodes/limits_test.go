@@ -11,7 +11,7 @@ import (
 // offered the job when the run gives up on it.
 func (r *fakeRun) waitOutAckTimeout(name string) []string {
 	var offered []string
-	for range r.Config.AckTimeout / time.Second {
+	for range r.config.AckTimeout / time.Second {
 		r.now = r.now.Add(time.Second)
 		offered, _ = r.reconcile()
 	}

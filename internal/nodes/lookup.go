@@ -39,7 +39,7 @@ func (l *lookup) mayStart() bool {
 
 // lookupInterval returns the minimum time between two lookups.
 func (s *Set) lookupInterval() time.Duration {
-	return min(s.Config.Heartbeat, maxLookupInterval)
+	return min(s.config.Heartbeat, maxLookupInterval)
 }
 
 // unreachableTimeout returns how long a node may be silent if gossip does not reach its

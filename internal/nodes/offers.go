@@ -49,7 +49,7 @@ func (n *Node) hasQueuedOffer() bool {
 
 // ackInterval returns how long a node may be silent before it gets a re-offer.
 func (s *Set) ackInterval() time.Duration {
-	return s.Config.AckTimeout / ackIntervals
+	return s.config.AckTimeout / ackIntervals
 }
 
 // Offer records that a dispatch offers the job to the named nodes, and that its event
@@ -115,7 +115,7 @@ func (s *Set) Fired(names []string, at time.Time, err error, retryAt time.Time) 
 		}
 		n.launch.offer.firedAt = at
 		n.launch.offer.herd = h
-		if !retryAt.IsZero() && !n.launch.unfenceable && s.Config.CanName(name) {
+		if !retryAt.IsZero() && !n.launch.unfenceable && s.config.CanName(name) {
 			n.launch.offer.retryAt = retryAt
 		}
 	}
@@ -175,7 +175,7 @@ func (s *Set) markRunning(n *Node, now time.Time) {
 	// A lost node returns to Running when its command is killed. Its ack is not
 	// reported a second time.
 	if !n.hasAcked() {
-		n.AckedAt = s.Config.Date()
+		n.AckedAt = s.config.Date()
 		s.report(Report{Kind: Acked, Node: n})
 	}
 
@@ -193,7 +193,7 @@ func (s *Set) nextOfferAction(n *Node) (action, time.Time) {
 	case s.willReoffer(n):
 		return actionFence, o.silentSince().Add(s.ackInterval())
 	default:
-		remaining := s.Config.AckTimeout - s.ackInterval()*time.Duration(o.intervalsUsed)
+		remaining := s.config.AckTimeout - s.ackInterval()*time.Duration(o.intervalsUsed)
 		return actionFence, o.silentSince().Add(remaining)
 	}
 }
@@ -211,7 +211,7 @@ func (s *Set) willReoffer(n *Node) bool {
 	if o.intervalsUsed >= maxReoffers || o.isFinal || n.launch.unfenceable {
 		return false
 	}
-	if s.numOverdue > maxOverdue || s.Config.AckTimeout < minTimeoutForReoffers {
+	if s.numOverdue > maxOverdue || s.config.AckTimeout < minTimeoutForReoffers {
 		return false
 	}
 	return s.mayOfferAgain()

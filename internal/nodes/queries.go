@@ -46,15 +46,15 @@ func (q *query) markFired(at time.Time, h *herd) {
 
 // answersQueries reports whether the run relies on status queries if it loses track of the node.
 func (s *Set) answersQueries(n *Node) bool {
-	return s.Config.QueryFor > 0 && s.mayGetEvents(n)
+	return s.config.QueryFor > 0 && s.mayGetEvents(n)
 }
 
 // canQuery reports whether the run can send the node the event of a query or a kill.
 func (s *Set) canQuery(n *Node) bool {
 	if n.IsUnexpected() {
-		return s.mayGetEvents(n) && s.Config.CanName(n.Name) // the event has the offer's filters
+		return s.mayGetEvents(n) && s.config.CanName(n.Name) // the event has the offer's filters
 	}
-	return s.Config.CanQuery(n.Name)
+	return s.config.CanQuery(n.Name)
 }
 
 // markAlive records a sign of life, which clears all suspicion of the node.
@@ -147,7 +147,7 @@ func (s *Set) nextQueryAction(n *Node) (action, time.Time) {
 	q := &n.query
 	lastSeen := n.liveness.lastSeen
 	lostTimeout := s.lostTimeout(n)
-	giveUpAt := lastSeen.Add(max(s.Config.QueryFor, lostTimeout))
+	giveUpAt := lastSeen.Add(max(s.config.QueryFor, lostTimeout))
 
 	switch {
 	case n.liveness.unreachable != "":
@@ -156,11 +156,11 @@ func (s *Set) nextQueryAction(n *Node) (action, time.Time) {
 		return actionSuspect, n.lastHeard().Add(lostTimeout)
 	case q.isQueued():
 		return actionNone, time.Time{}
-	case q.attempts == 0 || q.nextAt.Before(lastSeen.Add(s.Config.QueryFor)):
+	case q.attempts == 0 || q.nextAt.Before(lastSeen.Add(s.config.QueryFor)):
 		return actionQuery, later(q.nextAt, q.herd.busyUntil().Add(queryBackoff))
 	case q.open:
 		// The node gets a full ack timeout for its last query.
-		return actionGiveUp, later(giveUpAt, q.silentSince().Add(s.Config.AckTimeout))
+		return actionGiveUp, later(giveUpAt, q.silentSince().Add(s.config.AckTimeout))
 	default:
 		return actionGiveUp, giveUpAt
 	}

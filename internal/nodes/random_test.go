@@ -131,7 +131,7 @@ func (r *randomRun) step() {
 			r.Exit(name, agent.dispatch, r.rng.IntN(2), nil, r.now)
 		}
 	case 7:
-		if r.Config.QueryFor > 0 && r.oneIn(5) {
+		if r.config.QueryFor > 0 && r.oneIn(5) {
 			r.loseSession()
 		}
 	case 8:
@@ -297,12 +297,12 @@ func (r *randomRun) checkLimits() {
 	}
 
 	inFlight := r.Count(Offered) + r.Count(InDoubt) + r.Count(Running)
-	if limit := r.Config.Concurrency; limit > 0 && inFlight > limit {
+	if limit := r.config.Concurrency; limit > 0 && inFlight > limit {
 		r.t.Errorf("%d nodes have the job at once, want at most %d", inFlight, limit)
 	}
 
 	reached := r.NumAcked() + r.Count(Offered)
-	if limit := r.Config.MaxNodes; limit > 0 && reached > limit {
+	if limit := r.config.MaxNodes; limit > 0 && reached > limit {
 		r.t.Errorf("%d nodes have the job or an offer, want at most %d", reached, limit)
 	}
 }

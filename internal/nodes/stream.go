@@ -35,7 +35,7 @@ type stream struct {
 
 // newOfferStream returns the stream of a dispatch that starts the command.
 func (s *Set) newOfferStream(dispatch string) *stream {
-	mark := s.Config.Mark
+	mark := s.config.Mark
 	st := &stream{dispatch: dispatch, filter: trailerFilter{mark: mark}}
 	if mark != nil {
 		st.beginMarker = append(slices.Clone(mark), 0) // see runner.Begin
@@ -105,7 +105,7 @@ func (n *Node) dropStream(st *stream) {
 // beyond it is the beginning of a trailer, and is dropped.
 func (s *Set) closeStreams(n *Node, length int64) {
 	for _, st := range n.Output.streams {
-		held, _ := st.filter.flush(s.Config.Stderr)
+		held, _ := st.filter.flush(s.config.Stderr)
 		if length >= 0 {
 			remaining := max(0, length-st.offset)
 			held = held[:min(int64(len(held)), remaining)]

@@ -73,7 +73,7 @@ func (s *Set) restoreVerdict(n *Node, recorded *Verdict) {
 
 	// The record does not change if a node is found unhealthy a second time, so the age counts too. Each
 	// repetition allows more, or a Consul that is always slow would keep the run waiting forever.
-	age := s.Config.Date().Sub(s.health.polledAt)
+	age := s.config.Date().Sub(s.health.polledAt)
 	isTooOld := age > maxVerdictAge*time.Duration(1+n.numRetracted)
 	mayBeNewer := !n.recordedVerdict.isUnhealthy() || isTooOld
 

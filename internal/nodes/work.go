@@ -16,6 +16,7 @@ type Work struct {
 	Fence     map[string][]string // fence these nodes, keyed by the dispatch of their offer
 	Queries   []Query             // send these queries
 	Kill      bool                // the broadcast and the queries kill the command
+	Read      bool                // the queries affect nothing; see Config.OnlyReads
 	LookUp    bool                // look up which agents have failed
 	Silent    []string            // in that lookup, check that these are still in the catalog
 	Close     []string            // close these dispatches
@@ -57,6 +58,7 @@ func (s *Set) Work(listedAt time.Time) Work {
 		Offer:     s.nextOffers(),
 		Fence:     make(map[string][]string),
 		Kill:      s.killing,
+		Read:      s.config.OnlyReads,
 		Close:     s.unusedDispatches(),
 	}
 	work.LookUp, work.Silent = s.nextLookup(listedAt)
@@ -118,7 +120,7 @@ func (s *Set) nextAction(n *Node) (action, time.Time) {
 
 	// The node cannot answer queries, so the run can only wait for it.
 	if n.liveness.unreachable != "" {
-		timeout := min(s.Config.LostTimeout, s.unreachableTimeout())
+		timeout := min(s.config.LostTimeout, s.unreachableTimeout())
 		return actionGiveUp, n.liveness.lastSeen.Add(timeout)
 	}
 	return actionGiveUp, n.liveness.lastSeen.Add(s.lostTimeout(n))
@@ -126,7 +128,7 @@ func (s *Set) nextAction(n *Node) (action, time.Time) {
 
 // lostTimeout returns how long an active node may be silent.
 func (s *Set) lostTimeout(n *Node) time.Duration {
-	return s.Config.LostTimeout + n.herdDelay()
+	return s.config.LostTimeout + n.herdDelay()
 }
 
 // dueAction returns the node's next action if that was due at the time of a listing.
@@ -152,7 +154,7 @@ func (s *Set) advanceNode(n *Node, listedAt time.Time) {
 				return
 			}
 			isForReoffer := !s.willRetry(n) && s.willReoffer(n)
-			if !isForReoffer || s.Config.CanName(n.Name) {
+			if !isForReoffer || s.config.CanName(n.Name) {
 				return
 			}
 
@@ -170,7 +172,7 @@ func (s *Set) advanceNode(n *Node, listedAt time.Time) {
 			// No query could reach it. Act as if the last one had gone out, so that the node
 			// is lost no earlier than any other.
 			n.query.attempts = 1
-			n.query.nextAt = n.liveness.lastSeen.Add(s.Config.QueryFor)
+			n.query.nextAt = n.liveness.lastSeen.Add(s.config.QueryFor)
 
 		case actionGiveUp:
 			s.giveUpOnSilent(n, listedAt)

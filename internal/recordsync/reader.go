@@ -62,8 +62,7 @@ func (r *Reader) Read(ctx context.Context) error {
 // Expect expects the nodes that have started. They get the queries of [runner.ReadJob], because status
 // queries would affect the run.
 func (r *Reader) Expect() {
-	r.nodes.Config.Mark = runner.Mark(r.record.Head.RunName)
-	r.nodes.Config.OnlyReads = true
+	r.nodes.AdoptMark(runner.Mark(r.record.Head.RunName)) // the set is still empty
 
 	history := r.history()
 	history.Stopped = false // this call kills nothing, and wants the output nevertheless
