@@ -16,9 +16,8 @@ type Node struct {
 	EndedAt  time.Time // when the command ended or the node was lost, or zero
 	Output   Output
 
-	// These are set only if the command has exited with 0, and the run waits for the node's health.
-	Unverified bool   // no wait has found it healthy or unhealthy yet
-	Unhealthy  *Check // why a wait has failed it, or nil
+	// Verdict is set only if the command has exited with 0, and the run waits for the node's health.
+	Verdict
 
 	// Baseline follows each answer about health until the node gets the job. See baseline.go.
 	Baseline       Baseline
@@ -43,9 +42,9 @@ type Node struct {
 	endReported bool     // an Ended report has been queued
 	replayed    *Outcome // the final outcome that the record had, or nil
 
-	recordedHealth  *RecordedHealth // nil unless RestoreHealth was called
-	recordedVerdict *Verdict        // see HealthHistory
-	numRetracted    int             // how often Set.restoreVerdict has discarded its verdict
+	recordedHealth  *Verdict // nil unless RestoreHealth was called
+	recordedVerdict *Verdict // see HealthHistory
+	numRetracted    int      // how often Set.restoreVerdict has discarded its verdict
 
 	// These parts change independently of each other, and of the phase.
 	launch   launch

@@ -8,16 +8,16 @@ import (
 
 // This file has the results of the waits for health, on their way into the record and back.
 
-// RecordedHealth is what the record says about the health of a node if its command exits with 0. Its
-// fields are as in [Node].
-type RecordedHealth struct {
-	Unverified bool
-	Unhealthy  *Check
+// A Verdict is what waits have found out about the health of a node. The zero value says that it is
+// healthy, or that nobody waits for that.
+type Verdict struct {
+	Unverified bool   // no wait has found it healthy or unhealthy yet
+	Unhealthy  *Check // why a wait has failed it, or nil
 }
 
 // RestoreHealth sets what other calls have found out about the node, for a reader, or for a run that
 // starts nothing. It takes effect once the command has exited with 0.
-func (n *Node) RestoreHealth(recorded RecordedHealth) {
+func (n *Node) RestoreHealth(recorded Verdict) {
 	n.recordedHealth = &recorded
 	n.applyRecordedHealth()
 }
@@ -30,13 +30,8 @@ func (n *Node) applyRecordedHealth() {
 	n.Unverified = n.recordedHealth.Unverified && n.Unhealthy == nil
 }
 
-// A Verdict is what a wait has found out about a node. The zero value says that it is healthy.
-type Verdict struct {
-	Unhealthy *Check
-}
-
 // Both of these are false for nil, which stands for no verdict.
-func (v *Verdict) isHealthy() bool   { return v != nil && v.Unhealthy == nil }
+func (v *Verdict) isHealthy() bool   { return v != nil && *v == Verdict{} }
 func (v *Verdict) isUnhealthy() bool { return v != nil && v.Unhealthy != nil }
 
 // Verdicts returns what waits have found out and the record still lacks, by the name of the node. The
