@@ -1,5 +1,5 @@
 // Package checks says what Consul's health checks mean for a node. It does no I/O: package catalog reads
-// a [Snapshot], and package nodes decides by it. Start with [Snapshot.Of].
+// a [Snapshot], and package rollout decides by it. Start with [Snapshot.Of].
 package checks
 
 import (

@@ -115,7 +115,7 @@ func (r *Run) leaveConsul(caller context.Context, timeout time.Duration) {
 	ctx, cancel := context.WithTimeout(grace, timeout)
 	defer cancel()
 
-	silent := r.nodes.BeginCleanUp(r.client.Clock.Now())
+	silent := r.rollout.BeginCleanUp(r.client.Clock.Now())
 	var err error
 	if r.recorder != nil {
 		// The checkpoint shows which nodes have acked, so no fence is needed.

@@ -23,7 +23,7 @@ func (r *Run) askGate() error {
 	// Whoever decides has to know which nodes are down, even before the first batch.
 	r.reporter.flushAll()
 
-	next := r.nodes.BatchAtGate()
+	next := r.rollout.BatchAtGate()
 	var gateErr error
 	if next != nil && r.ctx.Err() == nil {
 		gateErr = r.callGate(next)
@@ -41,7 +41,7 @@ func (r *Run) askGate() error {
 		return r.veto
 	}
 	if next != nil {
-		r.nodes.AdmitBatch(next)
+		r.rollout.AdmitBatch(next)
 	}
 
 	r.sessions.RefreshConnection()
@@ -67,8 +67,8 @@ func (r *Run) callGate(next []string) error {
 
 	var progress nodes.Progress
 	if r.cfg.Batches != nil {
-		r.nodes.UpdateProgress()
-		progress = r.nodes.Progress()
+		r.rollout.UpdateProgress()
+		progress = r.rollout.Progress()
 		progress.Batch++
 	}
 
@@ -109,7 +109,7 @@ func (r *Run) waitForHealth() error {
 // a node has failed, and returns to it afterwards. The callbacks hear of that node after
 // [recordsync.Recorder.SaveVerdicts].
 func (r *Run) pollUntilJudged(ctx context.Context) error {
-	r.nodes.BeginHealthWait(time.Now())
+	r.rollout.BeginWait(time.Now())
 	r.showHealthWait()
 
 	for {
@@ -118,15 +118,15 @@ func (r *Run) pollUntilJudged(ctx context.Context) error {
 			return err
 		}
 
-		outages := r.nodes.Polled(poll)
+		outages := r.rollout.Polled(poll)
 		if !poll.IsBrief {
 			r.health.warnIfUnprotected()
 		}
-		if !r.nodes.IsWaitingForHealth() {
+		if !r.rollout.Health.IsWaiting() {
 			r.health.completeAnswer(ctx)
 			return nil
 		}
-		hasUnsavedVerdicts := r.recorder != nil && len(r.nodes.Verdicts()) > 0
+		hasUnsavedVerdicts := r.recorder != nil && len(r.rollout.Health.Verdicts()) > 0
 		if hasUnsavedVerdicts {
 			return nil
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/nodes"
+	"github.com/consulexec/consulexec/internal/rollout"
 )
 
 // newQueue returns a fake cluster, and a queue with one event that offers a job to the
@@ -31,7 +32,7 @@ func newQueue(t *testing.T, names []string) (*exectest.Server, *Queue) {
 	}
 	set.Offer("", names)
 
-	q := New(client, set)
+	q := New(client, rollout.New(rollout.Config{}, set))
 	q.Add(Event{Nodes: names, Build: func([]string) *api.UserEvent { return &api.UserEvent{Name: "test"} }})
 	return srv, q
 }

@@ -4,7 +4,7 @@ import (
 	"fmt"
 
 	"github.com/consulexec/consulexec/internal/checks"
-	"github.com/consulexec/consulexec/internal/nodes"
+	"github.com/consulexec/consulexec/internal/rollout"
 	"github.com/consulexec/consulexec/internal/settings"
 )
 
@@ -31,7 +31,7 @@ func Uncounted(cfg *settings.Settings, node string) string {
 }
 
 // describeShortage says why the floor has halted a run, and what would help.
-func describeShortage(cfg *settings.Settings, shortage *nodes.Shortage) string {
+func describeShortage(cfg *settings.Settings, shortage *rollout.Shortage) string {
 	total := shortage.Healthy + len(shortage.Unhealthy) + len(shortage.Failed)
 	text := "halted"
 	if shortage.After != nil {

@@ -8,7 +8,7 @@ import (
 // Done reports whether the run was complete at the time of a listing. With the zero
 // time, it reports whether the run is complete without another listing.
 func (s *Set) Done(listedAt time.Time) bool {
-	if s.hasUnfinishedNodes() || s.needsHealthWait() {
+	if s.HasUnfinishedNodes() {
 		return false
 	}
 	if s.killing {
@@ -26,9 +26,9 @@ func (s *Set) Done(listedAt time.Time) bool {
 	return !listedAt.Before(s.idleDeadline())
 }
 
-// hasUnfinishedNodes reports whether the run still waits for a particular node, or has
+// HasUnfinishedNodes reports whether the run still waits for a particular node, or has
 // yet to send its event for all nodes.
-func (s *Set) hasUnfinishedNodes() bool {
+func (s *Set) HasUnfinishedNodes() bool {
 	if !s.known && s.broadcast != broadcastFired {
 		return true
 	}
@@ -72,7 +72,7 @@ func (s *Set) idleDeadline() time.Time {
 // NextDeadline returns when the run needs a new listing and [Set.Advance] if no node writes
 // anything. It returns the zero time if that depends on an event that is still queued.
 func (s *Set) NextDeadline() time.Time {
-	if !s.hasUnfinishedNodes() {
+	if !s.HasUnfinishedNodes() {
 		if !s.Submitted() {
 			return time.Time{}
 		}
@@ -104,7 +104,6 @@ func (s *Set) NextDeadline() time.Time {
 // [Set.EndCleanUp].
 func (s *Set) BeginCleanUp(now time.Time) map[string][]string {
 	s.cleanedUp = true
-	s.adoptRecordedFailures()
 
 	fences := make(map[string][]string)
 	for _, n := range s.nodes {

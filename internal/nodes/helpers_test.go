@@ -91,11 +91,6 @@ func newInDoubtRun(t *testing.T) *fakeRun {
 	return r
 }
 
-// Node returns the node with the given name, or nil.
-func (r *fakeRun) Node(name string) *Node {
-	return r.byName[name]
-}
-
 // at sets the clock to a number of seconds after the start.
 func (r *fakeRun) at(seconds float64) *fakeRun {
 	r.now = r.start.Add(time.Duration(seconds * float64(time.Second)))
@@ -107,8 +102,14 @@ func (r *fakeRun) elapsed() time.Duration {
 	return r.now.Sub(r.start)
 }
 
+// fakeWork offers the job to as many nodes as the limits allow, as a rollout without batches does.
+type fakeWork struct {
+	Work
+	Offer []string
+}
+
 // advance advances the set and returns its work. It records the lookup and the closing.
-func (r *fakeRun) advance(listedAt time.Time) Work {
+func (r *fakeRun) advance(listedAt time.Time) fakeWork {
 	r.Advance(listedAt)
 
 	work := r.Work(listedAt)
@@ -116,7 +117,7 @@ func (r *fakeRun) advance(listedAt time.Time) Work {
 	if work.LookUp {
 		r.LookingUp(listedAt)
 	}
-	return work
+	return fakeWork{Work: work, Offer: r.Waiting()[:r.FreeSlots()]}
 }
 
 // reconcile advances the set and does its work. All fences succeed and all events go out. It
@@ -179,7 +180,6 @@ var (
 	acks            agentWrite = (*fakeRun).ack
 	heartbeats      agentWrite = func(r *fakeRun, name string) bool { return r.write(name, "") }
 	succeeds        agentWrite = func(r *fakeRun, name string) bool { return r.exit(name, 0) }
-	fails           agentWrite = func(r *fakeRun, name string) bool { return r.exit(name, 1) }
 	exitsUnreadably agentWrite = func(r *fakeRun, name string) bool {
 		return r.Exit(name, r.latestDispatch(name), 0, errors.New("not a number"), r.now)
 	}

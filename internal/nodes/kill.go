@@ -52,6 +52,11 @@ func (s *Set) StartKilling(now time.Time) {
 	s.retractLostReports()
 }
 
+// IsKilling reports whether [Set.StartKilling] was called.
+func (s *Set) IsKilling() bool {
+	return s.killing
+}
+
 // retractLostReports drops the pending Ended reports of nodes that are no longer Lost. The
 // caller has not seen these reports, so it only needs to hear how the nodes finally end.
 func (s *Set) retractLostReports() {

@@ -28,9 +28,6 @@ type Limits struct {
 	// Halt says why nodes were skipped, if that is an error.
 	Halt Halt
 
-	// Shortage has the details of HaltedByFloor.
-	Shortage *Shortage
-
 	// ReachedMaxNodes says that as many nodes have acknowledged the job as MaxNodes allows.
 	ReachedMaxNodes bool
 
@@ -53,9 +50,8 @@ type Limits struct {
 // Limits returns what the limits have come to so far. It visits every node.
 func (s *Set) Limits() Limits {
 	limits := Limits{
-		Shortage:           s.floor.shortage,
 		ReachedMaxNodes:    s.reachedMaxNodes(),
-		ReachedMaxFailures: s.reachedMaxFailures(),
+		ReachedMaxFailures: s.ReachedMaxFailures(),
 		YieldsToOthers:     s.yieldsToOthers(),
 		Retryable:          s.isRetryable(),
 		Failures:           s.numFailures(),
@@ -70,16 +66,42 @@ func (s *Set) Limits() Limits {
 // haltReason returns why no further node may get the job, apart from MaxNodes.
 func (s *Set) haltReason() Halt {
 	switch {
-	case s.reachedMaxFailures():
+	case s.ReachedMaxFailures():
 		return HaltedByFailures
 	case s.nobodyResponds():
 		return HaltedBySilence
 	case s.config.Concurrency > 0 && s.slotsOfLostNodes() >= s.config.Concurrency:
 		return HaltedByLost
-	case s.floor.shortage != nil:
+	case s.isAtFloor:
 		return HaltedByFloor
 	default:
 		return NotHalted
+	}
+}
+
+// MayStartMore reports whether any further node may get the job.
+func (s *Set) MayStartMore() bool {
+	return s.haltReason() == NotHalted && !s.killing && !s.reachedMaxNodes()
+}
+
+// HaltAtFloor skips the remaining nodes, with [HaltedByFloor].
+func (s *Set) HaltAtFloor() {
+	s.isAtFloor = true
+	s.skipAtLimit()
+}
+
+// skipAtLimit skips the nodes that no event has gone out to, if no further one may get the job.
+func (s *Set) skipAtLimit() {
+	if s.count[Waiting]+s.count[Offered] == 0 || s.MayStartMore() {
+		return
+	}
+
+	halt := s.haltReason()
+	for _, n := range s.nodes {
+		if n.Phase == Waiting || n.hasQueuedOffer() {
+			s.move(n, Skipped)
+			s.halted = halt
+		}
 	}
 }
 
@@ -90,7 +112,13 @@ func (s *Set) numFailures() int {
 	return s.numFailed + s.count[Lost] + len(s.untracked.failed)
 }
 
-func (s *Set) reachedMaxFailures() bool {
+// Failed returns the names of all nodes that [Node.HasFailed], including those that only the record has.
+func (s *Set) Failed() []string {
+	return append(s.namesOf((*Node).HasFailed), s.untracked.failed...)
+}
+
+// ReachedMaxFailures is Limits.ReachedMaxFailures, without a visit to every node.
+func (s *Set) ReachedMaxFailures() bool {
 	return s.config.MaxFailures > 0 && s.numFailures() >= s.config.MaxFailures
 }
 
@@ -166,21 +194,15 @@ func (n *Node) mayReportLater() bool {
 	return n.Phase == Lost && n.lostState() == stateUnreachable
 }
 
-// freeSlots returns how many more nodes the limits allow an offer now.
-func (s *Set) freeSlots() int {
-	if s.awaitsOutcomes() {
-		return 0
-	}
-	if s.batchIsPending && s.numInFlight() > 0 {
-		return 0 // another call has started the command somewhere while the gate decided
-	}
-	if s.NeedsRecheck() {
+// FreeSlots returns how many more nodes the limits allow an offer now.
+func (s *Set) FreeSlots() int {
+	if s.count[Waiting] == 0 || s.awaitsOutcomes() {
 		return 0
 	}
 
 	slots := s.count[Waiting]
 	if s.config.Concurrency > 0 {
-		slots = min(slots, s.config.Concurrency-s.numInFlight()-s.slotsOfLostNodes())
+		slots = min(slots, s.config.Concurrency-s.NumInFlight()-s.slotsOfLostNodes())
 	}
 	if s.config.MaxNodes > 0 {
 		slots = min(slots, s.config.MaxNodes-s.count[Offered]-s.numStarted())
@@ -198,5 +220,5 @@ func (s *Set) isRetryable() bool {
 	}
 
 	mayRecover := s.count[Down]+s.count[NoResponse] > 0 || s.halted == HaltedByFloor
-	return mayRecover && !s.reachedMaxFailures() && !s.reachedMaxNodes()
+	return mayRecover && !s.ReachedMaxFailures() && !s.reachedMaxNodes()
 }

@@ -1,9 +1,6 @@
 package nodes
 
-import (
-	"regexp"
-	"time"
-)
+import "time"
 
 // A Node is the state of one node. Other packages only read its fields.
 type Node struct {
@@ -19,22 +16,13 @@ type Node struct {
 	// Verdict is set only if the command has exited with 0, and the run waits for the node's health.
 	Verdict
 
-	// Baseline follows each answer about health until the node gets the job. See baseline.go.
-	Baseline       Baseline
-	instanceIDs    *regexp.Regexp // the instances that count for its health, or nil for all
-	needsNoService bool           // see Set.WaiveService
-	minPassing     int            // see Set.RequireInstances
-	approved       bool           // a gate of this call has approved it, even if that batch was withdrawn
-
 	// A node is selected if it matches the options of this call. In an idempotent run, it may be
 	// only recorded: another call has started the command there. A node that is neither has
 	// acknowledged the job unexpectedly: see unexpected.go.
 	selected bool
 	recorded bool // the record says that it has acked
 
-	judged      bool     // if it succeeds, the run waits for its health
 	changed     bool     // it is in Set.changed
-	admitted    bool     // its batch has begun, or the gate has approved it
 	restored    bool     // this call has learned of its ack or its loss from the record
 	ackReplayed bool     // another call has started the command there
 	wasLost     bool     // a call has lost it, and this one has not heard from it since
@@ -42,9 +30,7 @@ type Node struct {
 	endReported bool     // an Ended report has been queued
 	replayed    *Outcome // the final outcome that the record had, or nil
 
-	recordedHealth  *Verdict // nil unless RestoreHealth was called
-	recordedVerdict *Verdict // see HealthHistory
-	numRetracted    int      // how often Set.restoreVerdict has discarded its verdict
+	recordedHealth *Verdict // nil unless RestoreHealth was called
 
 	// These parts change independently of each other, and of the phase.
 	launch   launch
@@ -120,6 +106,11 @@ func (s *Set) goal(n *Node) goal {
 // IsSelected reports whether the node matches the options of this call.
 func (n *Node) IsSelected() bool {
 	return n.selected
+}
+
+// IsRecorded reports whether the record says that the node has acknowledged the job.
+func (n *Node) IsRecorded() bool {
+	return n.recorded
 }
 
 // hasAcked reports whether the node is known to have acknowledged the job.

@@ -72,6 +72,25 @@ func (s *Set) Offer(dispatch string, names []string) {
 	}
 }
 
+// HasOnlyQueuedOffers reports whether nodes are in flight, and no event has gone out to any of them.
+func (s *Set) HasOnlyQueuedOffers() bool {
+	return s.count[Offered] > 0 && len(s.namesOf((*Node).hasQueuedOffer)) == s.NumInFlight()
+}
+
+// SuspendOffers has the nodes wait again whose offers are still queued. resume gives them the same offers
+// back, and may be called only if all of them are still waiting.
+func (s *Set) SuspendOffers() (resume func()) {
+	queued := s.namesOf((*Node).hasQueuedOffer)
+	moveAll := func(to Phase) {
+		for _, name := range queued {
+			s.move(s.byName[name], to)
+		}
+	}
+
+	moveAll(Waiting)
+	return func() { moveAll(Offered) }
+}
+
 // Pending returns those of the named nodes that still wait for the event of a dispatch,
 // which may be an offer or a query. It returns nil if none does.
 func (s *Set) Pending(dispatch string, names []string) []string {

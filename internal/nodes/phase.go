@@ -90,7 +90,12 @@ func (s *Set) NumAcked() int {
 	return s.count[InDoubt] + s.count[Running] + s.count[Exited] + s.count[Lost] + s.count[Killed]
 }
 
-// numInFlight returns the number of nodes that have an offer or are active.
-func (s *Set) numInFlight() int {
+// NumInFlight returns the number of nodes that have an offer or are active.
+func (s *Set) NumInFlight() int {
 	return s.count[Offered] + s.count[InDoubt] + s.count[Running]
+}
+
+// Waiting returns the names of the nodes that are still to get the job.
+func (s *Set) Waiting() []string {
+	return s.namesOf((*Node).isWaiting)
 }

@@ -194,8 +194,6 @@ func (s *Set) SessionReplaced(reason error, now time.Time) {
 		}
 	}
 
-	s.interruptBatch()
-
 	s.openDispatches = nil
 	clear(s.queryDispatches)
 	clear(s.aliases)          // any agent can add spellings

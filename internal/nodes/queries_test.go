@@ -104,7 +104,7 @@ func TestSilentNodeIsQueriedUntilItIsLost(t *testing.T) {
 				if queried != nil {
 					queriesAt = append(queriesAt, second)
 				}
-				if !r.hasUnfinishedNodes() {
+				if !r.HasUnfinishedNodes() {
 					break
 				}
 

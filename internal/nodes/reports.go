@@ -1,5 +1,7 @@
 package nodes
 
+import "time"
+
 // A Report is something that has happened to a node, or to the rollout.
 type Report struct {
 	Kind     ReportKind
@@ -24,6 +26,24 @@ const (
 	FoundUnhealthy                   // a wait has failed the node
 )
 
+// Progress says how many batches all calls have begun, and how many are expected in all. The record of an
+// idempotent run stores it.
+type Progress struct {
+	Batch   int `json:",omitempty"`
+	Batches int `json:",omitempty"`
+}
+
+// A WaitReport says what a wait for health is waiting for.
+type WaitReport struct {
+	// Nodes has the nodes that are not passing, and Check is the reason of the first. If all are
+	// passing, it has all watched nodes, or none in a wait for the floor, and Check is nil.
+	Nodes []string
+	Check *Check
+
+	// Until is the end of the minimum time if Nodes are passing, and otherwise the deadline.
+	Until time.Time
+}
+
 // Reports is an iterator over the reports that have not been yielded yet, oldest
 // first. The loop's body may use the set, and may call Reports again.
 func (s *Set) Reports(yield func(Report) bool) {
@@ -40,9 +60,14 @@ func (s *Set) Reports(yield func(Report) bool) {
 	}
 }
 
-// report queues a report. For the kind Ended, use reportEnded.
+// AddReport queues a report of the rollout, in order with those of the set. It may be about an outsider.
+func (s *Set) AddReport(r Report) {
+	s.reports = append(s.reports, r)
+}
+
+// report queues a report about a node. For the kind Ended, use reportEnded.
 func (s *Set) report(r Report) {
-	if r.Node != nil && r.Node.outsider {
+	if r.Node.outsider {
 		return
 	}
 	s.reports = append(s.reports, r)

@@ -14,7 +14,7 @@ func (r *fakeRun) restore(record map[string]Outcome, down ...string) {
 		isDown[name] = true
 	}
 
-	r.Restore(History{Members: record, Unreachable: isDown}, r.now)
+	r.Restore(History{Members: record, Unreachable: isDown}, r.now, func(*Node, bool) {})
 }
 
 func TestRecordedOutcomeCountsIfNodeCannotBeQueried(t *testing.T) {

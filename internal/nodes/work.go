@@ -8,10 +8,10 @@ import (
 	"time"
 )
 
-// Work is what a run has to do now. Nodes are given by name, except in Queries.
+// Work is what a run has to do now, apart from offers to known nodes: package rollout adds those.
+// Nodes are given by name, except in Queries.
 type Work struct {
 	Broadcast bool                // offer the job to all nodes, as they are not known
-	Offer     []string            // offer the job to these nodes
 	Down      []string            // fence these first if the run's first offer goes to all nodes
 	Fence     map[string][]string // fence these nodes, keyed by the dispatch of their offer
 	Queries   []Query             // send these queries
@@ -34,7 +34,7 @@ type Query struct {
 }
 
 // Advance brings the set up to date after a listing of the keys that agents write: it gives up on
-// silent nodes, skips nodes if a limit is reached, and starts the next batch.
+// silent nodes, and skips nodes if a limit is reached.
 //
 // The caller must have recorded everything that agents wrote before listedAt, which may be long
 // ago. Timeouts are measured against listedAt, because only a listing proves silence.
@@ -47,7 +47,17 @@ func (s *Set) Advance(listedAt time.Time) {
 	}
 
 	// This comes last: a node that was just lost frees a slot, and counts as a failure.
-	s.advanceRollout()
+	s.skipAtLimit()
+}
+
+// GiveUpOnUnreachable is Advance for a dry run, which waits for no timeout.
+func (s *Set) GiveUpOnUnreachable() {
+	for _, n := range s.nodes {
+		if n.isActive() && n.liveness.unreachable != "" {
+			s.markLost(n, Because(n.liveness.unreachable))
+		}
+	}
+	s.skipAtLimit()
 }
 
 // Work returns what the run has to do after [Set.Advance] with the same time. It does not change
@@ -55,7 +65,6 @@ func (s *Set) Advance(listedAt time.Time) {
 func (s *Set) Work(listedAt time.Time) Work {
 	work := Work{
 		Broadcast: !s.known && s.broadcast == broadcastDue,
-		Offer:     s.nextOffers(),
 		Fence:     make(map[string][]string),
 		Kill:      s.killing,
 		Read:      s.config.OnlyReads,
@@ -223,59 +232,6 @@ func (g queryGroups) add(n *Node) {
 	}
 	q.From = min(q.From, received)
 	q.Nodes = append(q.Nodes, n)
-}
-
-// advanceRollout starts the next batch if it is due. If no further node may get the job, it skips
-// those that no event has gone out to.
-func (s *Set) advanceRollout() {
-	if s.count[Waiting]+s.count[Offered] == 0 {
-		return
-	}
-
-	if s.skipAtLimit() {
-		return
-	}
-
-	// An approved batch comes first: if it no longer fits, another one is due.
-	s.reviewBatch()
-	s.chooseBatch()
-
-	// A batch is reported only when its first nodes get the job, because a limit may halt the run
-	// between the gate and the offer.
-	if s.batchIsPending && s.nextOffers() != nil {
-		s.beginBatch()
-	}
-}
-
-// skipAtLimit reports whether no further node may get the job. If so, it skips those that no event
-// has gone out to.
-func (s *Set) skipAtLimit() bool {
-	halt := s.haltReason()
-	if halt == NotHalted && !s.killing && !s.reachedMaxNodes() {
-		return false
-	}
-
-	for _, n := range s.nodes {
-		if n.Phase == Waiting || n.hasQueuedOffer() {
-			s.move(n, Skipped)
-			s.halted = halt
-		}
-	}
-	return true
-}
-
-// nextOffers returns the names of the nodes that get the job now, or nil.
-func (s *Set) nextOffers() []string {
-	if s.count[Waiting] == 0 {
-		return nil
-	}
-
-	slots := s.freeSlots()
-	if slots == 0 {
-		return nil
-	}
-	names := s.dueNames()
-	return names[:min(slots, len(names))]
 }
 
 // unusedDispatches returns the open dispatches from which no node has an open offer or query.

@@ -39,8 +39,8 @@ func forEachRequest(t *testing.T, name string, test func(t *testing.T, c *cluste
 // An interrupter lets an action answer one request of a call.
 type interrupter func(*testCall, exectest.Action)
 
-// A rollout counts from the side of the nodes how often they start the command.
-type rollout struct {
+// A release counts from the side of the nodes how often they start the command.
+type release struct {
 	c      *cluster
 	starts map[string]int
 	saved  []string // the nodes for which a write of the outcome has succeeded
@@ -48,7 +48,7 @@ type rollout struct {
 
 // offer takes the steps of a session up to its end, and returns at the first error. It saves the outcome
 // of the first node, and leaves only acks of the others.
-func (r *rollout) offer(call *testCall, names ...string) error {
+func (r *release) offer(call *testCall, names ...string) error {
 	ctx := r.c.t.Context()
 	defer call.endSession()
 
@@ -95,7 +95,7 @@ func (r *rollout) offer(call *testCall, names ...string) error {
 }
 
 // run makes a call with two sessions. It returns at the first error, as if the call had crashed.
-func (r *rollout) run(call *testCall) error {
+func (r *release) run(call *testCall) error {
 	ctx := r.c.t.Context()
 	if err := r.offer(call, "a", "b"); err != nil {
 		return err
@@ -110,7 +110,7 @@ func (r *rollout) run(call *testCall) error {
 }
 
 // check compares the record with the nodes.
-func (r *rollout) check() {
+func (r *release) check() {
 	t := r.c.t
 	t.Helper()
 
@@ -126,10 +126,10 @@ func (r *rollout) check() {
 }
 
 // forEachRequestOfARollout interrupts a first call, and one that follows a crash.
-func forEachRequestOfARollout(t *testing.T, name string, fault func(*rollout, *testCall) exectest.Action) {
+func forEachRequestOfARollout(t *testing.T, name string, fault func(*release, *testCall) exectest.Action) {
 	for history, hasCrashed := range map[string]bool{"first call": false, "after a crash": true} {
 		forEachRequest(t, name+"/"+history, func(t *testing.T, c *cluster, interrupt interrupter) {
-			r := &rollout{c: c, starts: make(map[string]int)}
+			r := &release{c: c, starts: make(map[string]int)}
 			if hasCrashed {
 				must(t, r.offer(c.newCall(), "x", "a"))
 			}
@@ -150,13 +150,13 @@ func forEachRequestOfARollout(t *testing.T, name string, fault func(*rollout, *t
 func TestNoNodeStartsTwiceWhereverACallFails(t *testing.T) {
 	faults := map[string]exectest.Action{"it dies": exectest.Deny, "an answer is lost": exectest.DropResponse}
 	for name, fault := range faults {
-		forEachRequestOfARollout(t, name, func(*rollout, *testCall) exectest.Action { return fault })
+		forEachRequestOfARollout(t, name, func(*release, *testCall) exectest.Action { return fault })
 	}
 }
 
 func TestCallOutlastsAShortOutageWhereverItComes(t *testing.T) {
 	forEachRequest(t, "outage", func(t *testing.T, c *cluster, interrupt interrupter) {
-		r := &rollout{c: c, starts: make(map[string]int)}
+		r := &release{c: c, starts: make(map[string]int)}
 		call := c.newCall()
 		interrupt(call, func(w http.ResponseWriter, request *http.Request, next http.Handler) {
 			time.Sleep(3 * time.Second)
@@ -170,16 +170,16 @@ func TestCallOutlastsAShortOutageWhereverItComes(t *testing.T) {
 }
 
 func TestNoNodeStartsTwiceWhereverACallIsOvertaken(t *testing.T) {
-	others := map[string]func(*rollout){
-		"by nobody":                     func(*rollout) {},
-		"by a call that finishes":       func(r *rollout) { must(r.c.t, r.run(r.c.newCall())) },
-		"by a call that starts nothing": func(r *rollout) { r.c.newCall().begin("a").finish() },
-		"by a call that crashes": func(r *rollout) {
+	others := map[string]func(*release){
+		"by nobody":                     func(*release) {},
+		"by a call that finishes":       func(r *release) { must(r.c.t, r.run(r.c.newCall())) },
+		"by a call that starts nothing": func(r *release) { r.c.newCall().begin("a").finish() },
+		"by a call that crashes": func(r *release) {
 			must(r.c.t, r.offer(r.c.newCall(), "b", "a", "d", "e"))
 		},
 	}
 	for name, other := range others {
-		forEachRequestOfARollout(t, name, func(r *rollout, paused *testCall) exectest.Action {
+		forEachRequestOfARollout(t, name, func(r *release, paused *testCall) exectest.Action {
 			return after(func() {
 				paused.endSession()
 				other(r)
@@ -189,7 +189,7 @@ func TestNoNodeStartsTwiceWhereverACallIsOvertaken(t *testing.T) {
 }
 
 func TestNoNodeStartsAfterStopWhereverItComes(t *testing.T) {
-	forEachRequestOfARollout(t, "stop", func(r *rollout, _ *testCall) exectest.Action {
+	forEachRequestOfARollout(t, "stop", func(r *release, _ *testCall) exectest.Action {
 		t := r.c.t
 		return after(func() {
 			t.Log("RequestStop:", r.c.newCall().RequestStop(t.Context()))

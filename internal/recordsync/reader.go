@@ -8,8 +8,8 @@ import (
 	"github.com/consulexec/consulexec/internal/catalog"
 	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/explain"
-	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/internal/optionname"
+	"github.com/consulexec/consulexec/internal/rollout"
 	"github.com/consulexec/consulexec/internal/runner"
 	"github.com/consulexec/consulexec/internal/runsession"
 	"github.com/consulexec/consulexec/internal/settings"
@@ -25,8 +25,10 @@ type Reader struct {
 }
 
 // NewReader returns the Reader of the call with this UUID.
-func NewReader(cfg *settings.Settings, sessions *runsession.Manager, set *nodes.Set, uuid string) *Reader {
-	return &Reader{view: newView(cfg, sessions, set, uuid)}
+func NewReader(
+	cfg *settings.Settings, sessions *runsession.Manager, run *rollout.Rollout, uuid string,
+) *Reader {
+	return &Reader{view: newView(cfg, sessions, run, uuid)}
 }
 
 // Read reads the record. It fails if none of the call's nodes has started the command.
@@ -70,7 +72,7 @@ func (r *Reader) Expect() {
 		history.Members[name] = outcome.WithoutOutputReasons()
 	}
 	r.nodes.Expect(nil, false)
-	r.nodes.Restore(history, r.client.Clock.Now())
+	r.rollout.Restore(history, r.client.Clock.Now())
 	r.RestoreHealth()
 	if r.record.IsLocked() {
 		r.nodes.LeaveToOtherCall()

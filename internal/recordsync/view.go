@@ -8,16 +8,18 @@ import (
 	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/internal/recordstore"
+	"github.com/consulexec/consulexec/internal/rollout"
 	"github.com/consulexec/consulexec/internal/runsession"
 	"github.com/consulexec/consulexec/internal/settings"
 )
 
 // A view is the record as one call sees it. It changes nothing.
 type view struct {
-	cfg    *settings.Settings
-	client *consul.Client
-	nodes  *nodes.Set
-	record *recordstore.Record
+	cfg     *settings.Settings
+	client  *consul.Client
+	nodes   *nodes.Set
+	rollout *rollout.Rollout
+	record  *recordstore.Record
 
 	named    map[recordstore.NodeKey]bool // the names of WithNodes
 	excluded map[string]bool              // the names of WithoutNodes
@@ -29,11 +31,12 @@ type view struct {
 	hasRestored bool // the nodes have the record's results
 }
 
-func newView(cfg *settings.Settings, sessions *runsession.Manager, set *nodes.Set, uuid string) view {
+func newView(cfg *settings.Settings, sessions *runsession.Manager, run *rollout.Rollout, uuid string) view {
 	v := view{
 		cfg:      cfg,
 		client:   sessions.Client,
-		nodes:    set,
+		nodes:    run.Nodes(),
+		rollout:  run,
 		record:   recordstore.New(sessions.Client, callOf(cfg, uuid, sessions.OutageLimit)),
 		named:    make(map[recordstore.NodeKey]bool),
 		excluded: make(map[string]bool),
@@ -71,7 +74,7 @@ func (v *view) isMember(name string) bool {
 }
 
 // history returns what the record says about the nodes that have acknowledged the command.
-func (v *view) history() nodes.History {
+func (v *view) history() rollout.History {
 	// The record may spell a name as its agent does, and not as the catalog or the caller does.
 	spelling := make(map[recordstore.NodeKey]string)
 	for name := range v.agents {
@@ -89,11 +92,10 @@ func (v *view) history() nodes.History {
 		WrittenOff:  make(map[string]nodes.Outcome),
 		Unreachable: make(map[string]bool),
 		Judged:      make(map[string]bool),
-		Health:      make(map[string]nodes.HealthHistory),
 		Own:         make(map[string]bool),
 		Stopped:     v.IsStopped(),
-		Progress:    v.record.Progress(),
 	}
+	health := make(map[string]rollout.HealthHistory)
 
 	// After a gate or an outage, what the catalog said at the start is out of date.
 	knowsHealth := v.agents != nil && !v.hasRestored
@@ -102,7 +104,7 @@ func (v *view) history() nodes.History {
 		name := cmp.Or(spelling[key], n.Name)
 		history.Unreachable[name] = knowsHealth && !v.agents.IsAlive(name)
 		history.Judged[name] = v.judges(name, n)
-		history.Health[name] = v.record.HealthHistoryOf(n)
+		health[name] = v.record.HealthHistoryOf(n)
 		history.Own[name] = v.record.HasStarted(n)
 		switch {
 		case v.isMember(name):
@@ -121,7 +123,7 @@ func (v *view) history() nodes.History {
 			history.Members[n.Name] = recorded.Outcome
 		}
 	}
-	return history
+	return rollout.History{History: history, Health: health, Progress: v.record.Progress()}
 }
 
 // RestoreHealth tells the nodes what the record says about their health. It is for the calls that do not

@@ -8,6 +8,7 @@ import (
 	"github.com/consulexec/consulexec/internal/catalog"
 	"github.com/consulexec/consulexec/internal/checks"
 	"github.com/consulexec/consulexec/internal/nodes"
+	"github.com/consulexec/consulexec/internal/rollout"
 )
 
 // applyHealth makes the call's first read of the health checks, if it needs one. The nodes that must not
@@ -37,7 +38,7 @@ func (f Finder) applyHealth(ctx context.Context, retryFor time.Duration, found F
 	found.Alive = alive
 
 	if waits {
-		found.firstPoll = &nodes.Poll{SentAt: sentAt, EndedAt: time.Now(), Answer: answer}
+		found.firstPoll = &rollout.Poll{SentAt: sentAt, EndedAt: time.Now(), Answer: answer}
 	}
 	return found, nil
 }
@@ -47,7 +48,7 @@ func (f Finder) whyUnfit(health checks.Health) nodes.Code {
 	if f.cfg.MinHealthyTime > 0 {
 		// In a rollback or retry, the catalog has decided which nodes lack the service.
 		needsService := f.cfg.OldRun() == nil
-		return nodes.WhyDown(health, needsService)
+		return rollout.WhyDown(health, needsService)
 	}
 	if health.IsInMaintenance() {
 		return nodes.InMaintenance

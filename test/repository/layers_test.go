@@ -43,6 +43,7 @@ var internalPackages = layers{
 	{"consul"},
 	{"explain"},
 	{"settings"},
+	{"rollout"},
 	{"nodes", "wire"},
 	{"caller", "checks", "keys", "lines", "logging", "optionname", "runner", "typo"},
 }

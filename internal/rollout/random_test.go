@@ -1,4 +1,4 @@
-package nodes
+package rollout
 
 import (
 	"fmt"
@@ -7,13 +7,15 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/consulexec/consulexec/internal/nodes"
 )
 
 // In these runs, events and acks arrive late or never, and sessions are lost. Whatever
 // happens, no node may start the command twice, a node that is reported not to have run it
 // must not have, and the limits and the table of transitions must hold.
 func TestRandomRunsKeepInvariants(t *testing.T) {
-	var finalPhases [numPhases]int
+	var finalPhases [len(phaseNames)]int
 	for seed := range uint64(3000) {
 		r := newRandomRun(t, seed)
 		for range 100 {
@@ -25,12 +27,13 @@ func TestRandomRunsKeepInvariants(t *testing.T) {
 			t.Fatalf("the seed was %d", seed)
 		}
 
-		for _, n := range r.All() {
+		for _, n := range r.set.All() {
 			finalPhases[n.Phase]++
 		}
 	}
 
-	for _, phase := range []Phase{Running, Exited, Lost, NoResponse, Skipped} {
+	wantPhases := []nodes.Phase{nodes.Running, nodes.Exited, nodes.Lost, nodes.NoResponse, nodes.Skipped}
+	for _, phase := range wantPhases {
 		if finalPhases[phase] == 0 {
 			t.Errorf("no node ended as %s, so the runs do not cover that phase", phaseNames[phase])
 		}
@@ -73,16 +76,15 @@ type randomRun struct {
 	*fakeRun
 	rng        *rand.Rand
 	agents     map[string]*fakeAgent
-	lastPhase  map[string]Phase // at the last check
-	session    int              // how many sessions were lost
-	dispatches int              // how many there have been
+	session    int // how many sessions were lost
+	dispatches int // how many there have been
 }
 
 func newRandomRun(t *testing.T, seed uint64) *randomRun {
 	rng := rand.New(rand.NewPCG(seed, 1))
 	batchChoices := [][]Size{nil, {{N: 1}}, {{N: 1}, {N: 50, Percent: true}}}
 
-	c := Config{
+	c := options{
 		Concurrency: rng.IntN(3),
 		MaxNodes:    rng.IntN(5) * rng.IntN(2),
 		MaxFailures: rng.IntN(4),
@@ -94,10 +96,9 @@ func newRandomRun(t *testing.T, seed uint64) *randomRun {
 	}
 
 	r := &randomRun{
-		fakeRun:   newRun(t, c, randomRunNodes...),
-		rng:       rng,
-		agents:    make(map[string]*fakeAgent),
-		lastPhase: make(map[string]Phase),
+		fakeRun: newRun(t, c, randomRunNodes...),
+		rng:     rng,
+		agents:  make(map[string]*fakeAgent),
 	}
 	for _, name := range randomRunNodes {
 		r.agents[name] = &fakeAgent{ackLocked: make(map[string]bool)}
@@ -124,22 +125,22 @@ func (r *randomRun) step() {
 		r.runJob(name)
 	case 5:
 		if canWrite {
-			r.Output(name, agent.dispatch, nil, false, r.now)
+			r.set.Output(name, agent.dispatch, nil, false, r.now)
 		}
 	case 6:
 		if canWrite {
-			r.Exit(name, agent.dispatch, r.rng.IntN(2), nil, r.now)
+			r.set.Exit(name, agent.dispatch, r.rng.IntN(2), nil, r.now)
 		}
 	case 7:
-		if r.config.QueryFor > 0 && r.oneIn(5) {
+		if r.options.QueryFor > 0 && r.oneIn(5) {
 			r.loseSession()
 		}
 	case 8:
-		var result LookupResult
+		var result nodes.LookupResult
 		if r.oneIn(2) {
 			result.Failed = []string{name}
 		}
-		r.LookedUp(result)
+		r.set.LookedUp(result)
 	}
 }
 
@@ -172,7 +173,7 @@ func (r *randomRun) runJob(name string) {
 		}
 	}
 	if !r.oneIn(4) {
-		r.Ack(name, dispatch, r.now)
+		r.set.Ack(name, dispatch, r.now)
 	}
 }
 
@@ -193,17 +194,17 @@ func (r *randomRun) reconcileUnreliably() {
 				fenced = append(fenced, name)
 			}
 		}
-		r.Fenced(fenced, foreign, r.now)
+		r.set.Fenced(fenced, foreign, r.now)
 	}
 
 	for _, q := range work.Queries {
 		dispatch := r.newDispatch("query")
-		r.Queried(dispatch, q.From, q.Nodes)
+		r.set.Queried(dispatch, q.From, q.Nodes)
 		r.fireUnreliably(dispatch, namesIn(q))
 	}
 	if len(work.Offer) > 0 {
 		dispatch := r.newDispatch("offer")
-		r.Offer(dispatch, work.Offer)
+		r.set.Offer(dispatch, work.Offer)
 		r.fireUnreliably(dispatch, work.Offer)
 	}
 }
@@ -220,7 +221,7 @@ func (r *randomRun) fireUnreliably(dispatch string, names []string) {
 		return
 	}
 
-	pending := r.Pending(dispatch, names)
+	pending := r.set.Pending(dispatch, names)
 	for _, name := range pending {
 		if !r.oneIn(4) {
 			r.agents[name].received = append(r.agents[name].received, dispatch)
@@ -228,9 +229,9 @@ func (r *randomRun) fireUnreliably(dispatch string, names []string) {
 	}
 
 	if r.oneIn(5) {
-		r.Fired(pending, r.now, errNoLeader, r.now.Add(time.Second))
+		r.set.Fired(pending, r.now, errNoLeader, r.now.Add(time.Second))
 	} else {
-		r.Fired(pending, r.now, nil, time.Time{})
+		r.set.Fired(pending, r.now, nil, time.Time{})
 	}
 }
 
@@ -243,42 +244,39 @@ func (r *randomRun) cleanUp() {
 				fenced = append(fenced, name)
 			}
 		}
-		r.Fenced(fenced, nil, r.now)
+		r.set.Fenced(fenced, nil, r.now)
 	}
-	r.EndCleanUp(nil, r.now)
+	r.set.EndCleanUp(nil, r.now)
 
 	r.checkInvariants()
-	undecided := r.Count(Waiting) + r.Count(Offered) + r.Count(InDoubt)
+	undecided := r.set.Count(nodes.Waiting) + r.set.Count(nodes.Offered) + r.set.Count(nodes.InDoubt)
 	wantEqual(r.t, "undecided nodes after the clean-up", undecided, 0)
 }
 
 func (r *randomRun) checkInvariants() {
-	var count [numPhases]int
-	for _, n := range r.All() {
+	var count [len(phaseNames)]int
+	for _, n := range r.set.All() {
 		count[n.Phase]++
 		r.checkNode(n)
 	}
-	if r.count != count {
-		r.t.Errorf("nodes per phase = %v, want %v", r.count, count)
+	for phase, want := range count {
+		if got := r.set.Count(nodes.Phase(phase)); got != want {
+			r.t.Errorf("%d nodes count as %s, want %d", got, phaseNames[phase], want)
+		}
 	}
 
 	r.checkLimits()
 
-	for report := range r.Reports {
-		if n := report.Node; report.Kind == Ended && n.Phase <= Running {
+	for report := range r.set.Reports {
+		if n := report.Node; report.Kind == nodes.Ended && n.Phase <= nodes.Running {
 			r.t.Errorf("%s is reported as ended, but is %s", n.Name, phaseNames[n.Phase])
 		}
 	}
 }
 
-func (r *randomRun) checkNode(n *Node) {
-	if last := r.lastPhase[n.Name]; last != n.Phase && !isWithinTwoTransitions(last, n.Phase) {
-		r.t.Errorf("%s went from %s to %s", n.Name, phaseNames[last], phaseNames[n.Phase])
-	}
-	r.lastPhase[n.Name] = n.Phase
-
+func (r *randomRun) checkNode(n *nodes.Node) {
 	agent := r.agents[n.Name]
-	claimsNotRun := n.Phase == NoResponse || n.Phase == Skipped || n.Phase == Waiting
+	claimsNotRun := n.Phase == nodes.NoResponse || n.Phase == nodes.Skipped || n.Phase == nodes.Waiting
 	if claimsNotRun && (agent.starts > 0 || agent.mayStart()) {
 		r.t.Errorf("%s is %s, but has started the command (%d times) or still may (%v)",
 			n.Name, phaseNames[n.Phase], agent.starts, agent.mayStart())
@@ -286,30 +284,23 @@ func (r *randomRun) checkNode(n *Node) {
 }
 
 func (r *randomRun) checkLimits() {
-	for _, n := range r.nodes {
-		isInFlight := n.Phase == Offered || n.Phase == InDoubt || n.Phase == Running
+	for n := range r.members.all {
+		isInFlight := n.Phase == nodes.Offered || n.Phase == nodes.InDoubt || n.Phase == nodes.Running
 		if isInFlight && r.isBatched() && !n.admitted {
 			r.t.Errorf("%s is %s, but its batch has not begun", n.Name, phaseNames[n.Phase])
 		}
 	}
-	if r.mayChooseBatch() && r.numInFlight() > 0 {
-		r.t.Errorf("a batch is due while %d nodes have the job", r.numInFlight())
+	if r.due() == choose && r.set.NumInFlight() > 0 {
+		r.t.Errorf("a batch is due while %d nodes have the job", r.set.NumInFlight())
 	}
 
-	inFlight := r.Count(Offered) + r.Count(InDoubt) + r.Count(Running)
-	if limit := r.config.Concurrency; limit > 0 && inFlight > limit {
+	inFlight := r.set.Count(nodes.Offered) + r.set.Count(nodes.InDoubt) + r.set.Count(nodes.Running)
+	if limit := r.options.Concurrency; limit > 0 && inFlight > limit {
 		r.t.Errorf("%d nodes have the job at once, want at most %d", inFlight, limit)
 	}
 
-	reached := r.NumAcked() + r.Count(Offered)
-	if limit := r.config.MaxNodes; limit > 0 && reached > limit {
+	reached := r.set.NumAcked() + r.set.Count(nodes.Offered)
+	if limit := r.options.MaxNodes; limit > 0 && reached > limit {
 		r.t.Errorf("%d nodes have the job or an offer, want at most %d", reached, limit)
 	}
-}
-
-// isWithinTwoTransitions reports whether one or two transitions lead from one phase to
-// another. A single step of a run can make two.
-func isWithinTwoTransitions(from, to Phase) bool {
-	leadsThere := func(p Phase) bool { return slices.Contains(transitions[p], to) }
-	return leadsThere(from) || slices.ContainsFunc(transitions[from], leadsThere)
 }

@@ -1,4 +1,4 @@
-package nodes
+package rollout
 
 import (
 	"slices"
@@ -28,13 +28,12 @@ func TestForecastUsesEachSizeAndRepeatsTheLast(t *testing.T) {
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			var got []int
-			set := New(Config{Batches: test.sizes})
 			var names []string
 			for i := range test.nodes {
 				names = append(names, strconv.Itoa(i))
 			}
-			set.Expect(names, true)
-			for _, batch := range set.Forecast() {
+			r := newRun(t, options{Batches: test.sizes}, names...)
+			for _, batch := range r.Forecast() {
 				got = append(got, len(batch))
 			}
 			if !slices.Equal(got, test.want) {

@@ -1,7 +1,6 @@
-package nodes
+package rollout
 
 import (
-	"slices"
 	"time"
 
 	"github.com/consulexec/consulexec/internal/checks"
@@ -22,7 +21,7 @@ const (
 	maxSetbacks = 2
 )
 
-// briefPolls is what a set has learned about the two kinds of polls, in all of its waits.
+// briefPolls is what a run has learned about the two kinds of polls, in all of its waits.
 type briefPolls struct {
 	// numSetbacks counts the latest brief polls that were worse than a full one: they have failed, or were
 	// slower or larger.
@@ -37,58 +36,37 @@ func (b *briefPolls) allowAnotherTry() {
 	b.numSetbacks = min(b.numSetbacks, maxSetbacks-1)
 }
 
-// isFleetLarge reports whether the last full answer had enough nodes for brief polls.
-func (s *Set) isFleetLarge() bool {
-	return s.health.answer.Len() >= minNodesForBrief
-}
-
-// MayPollBriefly reports whether a poll that is sent now may be brief.
-func (s *Set) MayPollBriefly(now time.Time) bool {
-	b := s.health.brief
-	if !s.isFleetLarge() || b.numSetbacks >= maxSetbacks || s.mayPollDecide(now) {
+// areWorthwhile reports whether the costs so far allow a brief poll in a wait. full is the last full answer.
+func (b *briefPolls) areWorthwhile(w *wait, full checks.Snapshot) bool {
+	if full.Len() < minNodesForBrief || b.numSetbacks >= maxSetbacks {
 		return false
 	}
 
 	// Brief polls in between would hide for how long full ones fail, or that they are always slow.
-	if !s.health.wait.failingSince.IsZero() || b.wasFullSlow {
-		return false
-	}
-	return !slices.ContainsFunc(s.nodes, s.needsFullPoll)
+	return w.failingSince.IsZero() && !b.wasFullSlow
 }
 
-// mayPollDecide reports whether a poll that is sent now could end a wait, fail a node or let a batch begin.
-func (s *Set) mayPollDecide(now time.Time) bool {
-	w := s.health.wait
-	return w == nil || w.isForFloor || !now.Before(w.deadline) || s.haveAllStayedHealthy(now)
-}
-
-// needsFullPoll reports whether a node is watched, and a brief poll could not show when it recovers.
-func (s *Set) needsFullPoll(n *Node) bool {
-	if !n.isWatched() {
-		return false
-	}
-	health := s.HealthOf(n)
+// needsFullPoll reports whether a brief poll could not show when a node with this health recovers.
+func needsFullPoll(health checks.Health) bool {
 	return health.Level == checks.Missing || health.HasUnusualStatus()
 }
 
 // noteCost notes how slow and how large an answer in a wait was.
-func (s *Set) noteCost(poll Poll) {
-	b := &s.health.brief
+func (b *briefPolls) noteCost(poll Poll, w *wait, full checks.Snapshot) {
 	switch {
 	case poll.IsFallback && poll.isSlow():
 		b.numSetbacks = maxSetbacks // with further timeouts, the wait would take their latency for usual
-	case poll.IsFallback || s.isWorseThanFull(poll):
+	case poll.IsFallback || b.isWorseThanFull(poll, full):
 		b.numSetbacks++
 	case poll.IsBrief:
 		b.numSetbacks = 0
 	}
-	if poll.IsBrief || !s.isFleetLarge() {
+	if poll.IsBrief || full.Len() < minNodesForBrief {
 		return
 	}
 
 	// This may be the only full answer of the wait. Compared with brief ones, it would look like that of a
 	// frozen server, and so double each wait.
-	w := s.health.wait
 	w.usualLatency = max(w.usualLatency, b.fullLatency)
 
 	b.wasFullSlow = w.isSuddenlySlow(poll)
@@ -97,16 +75,8 @@ func (s *Set) noteCost(poll Poll) {
 
 // isWorseThanFull reports whether a poll is brief, and a full one would have been quicker or smaller. A brief
 // one makes several requests, and also gets the checks of nodes without the service.
-func (s *Set) isWorseThanFull(poll Poll) bool {
-	isSlower := poll.latency() > s.health.brief.fullLatency+maxBlindTime
-	isLarger := len(poll.BriefAnswer) > s.health.answer.Len()
+func (b *briefPolls) isWorseThanFull(poll Poll, full checks.Snapshot) bool {
+	isSlower := poll.latency() > b.fullLatency+maxBlindTime
+	isLarger := len(poll.BriefAnswer) > full.Len()
 	return poll.IsBrief && (isSlower || isLarger)
-}
-
-// applyBrief applies a brief answer to the watched nodes.
-func (s *Set) applyBrief(poll Poll) {
-	answer := s.health.answer.UpdatedBy(poll.BriefAnswer)
-	notPassing := s.notPassing(answer, (*Node).isWatched)
-	s.observe(notPassing, poll.EndedAt)
-	s.reportWait(notPassing, poll.EndedAt)
 }

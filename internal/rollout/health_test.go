@@ -1,4 +1,4 @@
-package nodes
+package rollout
 
 import (
 	"fmt"
@@ -8,13 +8,14 @@ import (
 	"time"
 
 	"github.com/consulexec/consulexec/internal/checks"
+	"github.com/consulexec/consulexec/internal/nodes"
 )
 
-var critical = Check{ID: "service:web", Status: "critical"}
+var critical = nodes.Check{ID: "service:web", Status: "critical"}
 
 // newWaitingRun returns a run whose first batch has succeeded on a and b, and whose wait has begun at
 // second 0. c is still to come. The minimum time is 3 s, and the deadline 5 s.
-func newWaitingRun(t *testing.T, c Config) *fakeRun {
+func newWaitingRun(t *testing.T, c options) *fakeRun {
 	c.Batches = []Size{{N: 2}}
 	c.MinHealthyTime = 3 * time.Second
 	c.HealthyDeadline = 5 * time.Second
@@ -22,20 +23,20 @@ func newWaitingRun(t *testing.T, c Config) *fakeRun {
 	r := newRun(t, c, "a", "b", "c")
 	r.AdmitBatch([]string{"a", "b"})
 	earlier := r.now.Add(-minPollInterval)
-	r.SetFirstPoll(Poll{SentAt: earlier, EndedAt: earlier, Answer: r.snapshot("")})
+	r.Health.record(Poll{SentAt: earlier, EndedAt: earlier, Answer: r.snapshot("")})
 	r.reconcile()
 	for _, name := range []string{"a", "b"} {
-		wantEqual(t, "whether a wait is due during the batch", r.IsHealthWaitDue(), false)
+		wantEqual(t, "whether a wait is due during the batch", r.Next() == WaitForHealth, false)
 		r.ack(name)
 		r.exit(name, 0)
 	}
 
-	offered, _ := r.reconcile()
+	offered := r.reconcile()
 	wantNames(t, "nodes offered before the wait", offered, "")
 	wantNames(t, "the batch at the gate before the wait", r.BatchAtGate(), "")
-	wantEqual(t, "whether a wait is due after the batch", r.IsHealthWaitDue(), true)
-	r.reportedOutput()
-	r.BeginHealthWait(r.now)
+	wantEqual(t, "whether a wait is due after the batch", r.Next() == WaitForHealth, true)
+	_ = slices.Collect(r.set.Reports)
+	r.BeginWait(r.now)
 	return r
 }
 
@@ -47,7 +48,8 @@ func newWaitingRun(t *testing.T, c Config) *fakeRun {
 //	~   a prefix: the request takes a second longer
 //	_   a prefix: it is sent a second later
 func (r *fakeRun) poll(step string) Poll {
-	sentAt := later(r.now, r.NextPoll()).Add(time.Duration(strings.Count(step, "_")) * time.Second)
+	dueAt := r.now.Add(max(0, r.Health.NextPoll().Sub(r.now)))
+	sentAt := dueAt.Add(time.Duration(strings.Count(step, "_")) * time.Second)
 	r.now = sentAt.Add(time.Duration(strings.Count(step, "~")) * time.Second)
 
 	poll := Poll{SentAt: sentAt, EndedAt: r.now, Failed: strings.HasSuffix(step, "!")}
@@ -60,7 +62,7 @@ func (r *fakeRun) poll(step string) Poll {
 // snapshot returns the health of all nodes. Those whose names are in failing are critical.
 func (r *fakeRun) snapshot(failing string) checks.Snapshot {
 	var answer checks.Snapshot
-	for _, n := range r.nodes {
+	for _, n := range r.set.All() {
 		own := []checks.Check{{CheckID: "serfHealth", Status: "passing"}}
 		if strings.Contains(failing, n.Name) {
 			own = append(own, checks.Check{CheckID: critical.ID, ServiceID: "web", Status: critical.Status})
@@ -75,12 +77,12 @@ func (r *fakeRun) snapshot(failing string) checks.Snapshot {
 func (r *fakeRun) wait(steps string) (outages time.Duration) {
 	r.t.Helper()
 	for i, step := range strings.Fields(steps) {
-		if !r.IsWaitingForHealth() {
+		if !r.Health.IsWaiting() {
 			r.t.Fatalf("the wait has ended after %d polls of %q, want it to need all", i, steps)
 		}
 		outages = r.Polled(r.poll(step))
 	}
-	if r.IsWaitingForHealth() {
+	if r.Health.IsWaiting() {
 		r.t.Fatalf("the wait has not ended after the polls %q", steps)
 	}
 	return outages
@@ -139,22 +141,22 @@ func TestHealthWaitEnds(t *testing.T) {
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			r := newWaitingRun(t, Config{MaxFailures: max(1, test.maxFailures)})
+			r := newWaitingRun(t, options{MaxFailures: max(1, test.maxFailures)})
 
 			wantEqual(t, "outages", r.wait(test.polls), test.wantOutages)
 
-			unhealthy := r.namesOf(func(n *Node) bool { return n.Unhealthy != nil })
+			unhealthy := r.namesOf(func(n *member) bool { return n.Unhealthy != nil })
 			wantNames(t, "unhealthy nodes", unhealthy, test.wantUnhealthy)
-			unverified := r.namesOf(func(n *Node) bool { return n.Unverified })
+			unverified := r.namesOf(func(n *member) bool { return n.Unverified })
 			wantNames(t, "unverified nodes", unverified, test.wantUnverified)
-			wantEqual(t, "failures", r.Limits().Failures, len(unhealthy))
-			wantEqual(t, "verdicts", len(r.Verdicts()), 2-len(unverified))
+			wantEqual(t, "failures", r.set.Limits().Failures, len(unhealthy))
+			wantEqual(t, "verdicts", len(r.Health.Verdicts()), 2-len(unverified))
 
 			wantNext := "c"
-			if len(unhealthy) >= r.config.MaxFailures {
+			if len(unhealthy) >= r.options.MaxFailures {
 				wantNext = ""
 			}
-			offered, _ := r.reconcile()
+			offered := r.reconcile()
 			wantNames(t, "nodes offered after the wait", offered, wantNext)
 			wantEqual(t, "Done", r.Done(r.now), wantNext == "")
 		})
@@ -165,7 +167,7 @@ func TestHealthWaitEnds(t *testing.T) {
 // question mark in step, node a has a check with an unusual status.
 func (r *fakeRun) pollOfLargeFleet(step string) Poll {
 	poll := r.poll(step)
-	poll.IsBrief = r.MayPollBriefly(poll.SentAt)
+	poll.IsBrief = r.Health.MayPollBriefly(poll.SentAt)
 	if poll.Failed {
 		return poll
 	}
@@ -211,11 +213,11 @@ func TestOnlyAFullPollDecides(t *testing.T) {
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			r := newWaitingRun(t, Config{MaxFailures: 1})
+			r := newWaitingRun(t, options{MaxFailures: 1})
 
 			var got strings.Builder
 			for step := range strings.FieldsSeq(test.polls) {
-				if !r.IsWaitingForHealth() {
+				if !r.Health.IsWaiting() {
 					t.Fatalf("the wait has ended after the polls %s, want %s", &got, test.want)
 				}
 				poll := r.pollOfLargeFleet(step)
@@ -228,13 +230,13 @@ func TestOnlyAFullPollDecides(t *testing.T) {
 			}
 
 			wantEqual(t, "the polls", got.String(), test.want)
-			wantEqual(t, "whether the wait continues", r.IsWaitingForHealth(), false)
+			wantEqual(t, "whether the wait continues", r.Health.IsWaiting(), false)
 		})
 	}
 }
 
 func TestHealthWaitCountsAnOutageThatHasNotEnded(t *testing.T) {
-	r := newWaitingRun(t, Config{MaxFailures: 1})
+	r := newWaitingRun(t, options{MaxFailures: 1})
 
 	var outages time.Duration
 	for step := range strings.FieldsSeq("! . ! ! ~!") {
@@ -269,14 +271,14 @@ func TestHealthWaitReportsChanges(t *testing.T) {
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			r := newWaitingRun(t, Config{MaxFailures: 1})
+			r := newWaitingRun(t, options{MaxFailures: 1})
 			r.wait(test.polls)
 
 			var got []string
-			for report := range r.Reports {
+			for report := range r.set.Reports {
 				wait := report.Wait
 				switch {
-				case report.Kind == FoundUnhealthy:
+				case report.Kind == nodes.FoundUnhealthy:
 					got = append(got, "unhealthy "+report.Node.Name)
 				case wait.Check != nil:
 					got = append(got, fmt.Sprint("become ", wait.Nodes, wait.Until.Sub(r.start).Seconds()))
@@ -294,30 +296,30 @@ func TestHealthWaitReportsChanges(t *testing.T) {
 func TestPollsAreSpacedByTheSizeOfTheAnswer(t *testing.T) {
 	intervals := map[int]time.Duration{0: time.Second, 1000: time.Second, 5000: 5 * time.Second}
 	for numListed, want := range intervals {
-		r := newWaitingRun(t, Config{MaxFailures: 1})
+		r := newWaitingRun(t, options{MaxFailures: 1})
 		poll := r.poll("~.")
 		for i := poll.Answer.Len(); i < numListed; i++ {
 			poll.Answer.SetNode(fmt.Sprint(i), nil)
 		}
 		r.Polled(poll)
 
-		pause := r.NextPoll().Sub(poll.EndedAt)
+		pause := r.Health.NextPoll().Sub(poll.EndedAt)
 		wantEqual(t, fmt.Sprint("the pause after ", numListed, " nodes"), pause, want)
 	}
 }
 
 func TestLastBatchIsFollowedByAWaitForAllNodes(t *testing.T) {
-	r := newWaitingRun(t, Config{MaxFailures: 1})
+	r := newWaitingRun(t, options{MaxFailures: 1})
 	r.wait(". . . .")
 	r.reconcile()
 	r.ack("c")
 	r.exit("c", 0)
 
 	wantEqual(t, "Done before the wait", r.Done(r.now), false)
-	wantEqual(t, "whether a wait is due", r.IsHealthWaitDue(), true)
-	wantNames(t, "watched nodes", r.Watched(), "a b c")
+	wantEqual(t, "whether a wait is due", r.Next() == WaitForHealth, true)
+	wantNames(t, "watched nodes", r.namesOf((*member).isWatched), "a b c")
 
-	r.BeginHealthWait(r.now)
+	r.BeginWait(r.now)
 	r.wait(". . . .")
 	wantEqual(t, "Done after the wait", r.Done(r.now), true)
 }
@@ -343,100 +345,106 @@ func TestHealthIsRechecked(t *testing.T) {
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			r := newWaitingRun(t, Config{MaxFailures: 1, Gated: test.gated})
+			r := newWaitingRun(t, options{MaxFailures: 1, Gated: test.gated})
 			r.wait(". . . .")
 			if test.gated {
 				wantNames(t, "the batch at the gate", r.BatchAtGate(), "c")
 				r.AdmitBatch([]string{"c"})
 			}
 			r.now = r.now.Add(test.delay)
-			r.ExpireAnswer(r.now)
+			r.Health.ExpireAnswer(r.now)
 
 			began := r.now
 			for step := range strings.FieldsSeq(test.polls) {
-				offered, _ := r.reconcile()
+				offered := r.reconcile()
 				wantNames(t, "nodes offered before the recheck", offered, "")
-				wantEqual(t, "NeedsRecheck before "+step, r.NeedsRecheck(), true)
+				wantEqual(t, "Recheck before "+step, r.Next() == Recheck, true)
 				r.Rechecked(r.poll(step), began)
 			}
 
-			offered, _ := r.reconcile()
+			offered := r.reconcile()
 			wantNames(t, "offered nodes", offered, test.wantNext)
-			wantEqual(t, "NeedsRecheck in the end", r.NeedsRecheck(), false)
-			wantEqual(t, "whether a wait is due", r.IsHealthWaitDue(), test.wantNext == "")
+			wantEqual(t, "Recheck in the end", r.Next() == Recheck, false)
+			wantEqual(t, "whether a wait is due", r.Next() == WaitForHealth, test.wantNext == "")
 		})
 	}
 }
 
 func TestBatchThatNoNodeAcknowledgesIsFollowedByAWait(t *testing.T) {
-	r := newWaitingRun(t, Config{MaxFailures: 1})
+	r := newWaitingRun(t, options{MaxFailures: 1})
 	r.wait(". . . .")
 	for range 10 {
 		r.reconcile()
 		r.now = r.now.Add(time.Second)
 	}
 
-	r.wantPhase("c", NoResponse)
-	wantEqual(t, "whether a wait is due", r.IsHealthWaitDue(), true)
+	r.wantPhase("c", nodes.NoResponse)
+	wantEqual(t, "whether a wait is due", r.Next() == WaitForHealth, true)
 }
 
 func TestWaitThatTheRunHasLeftContinuesUnlessOthersHaveRunNodes(t *testing.T) {
-	otherNode := map[string]Outcome{"d": {State: stateExited}}
+	otherNode := map[string]nodes.Outcome{"d": {State: "exited"}}
 	tests := []struct {
 		name    string
-		history History
+		history nodes.History
 		polls   string
 	}{
 		{name: "nothing has happened", polls: ". ."},
-		{name: "a member", history: History{Members: otherNode}, polls: ". . . ."},
-		{name: "an outsider", history: History{Outsiders: otherNode}, polls: ". . . ."},
+		{name: "a member", history: nodes.History{Members: otherNode}, polls: ". . . ."},
+		{name: "an outsider", history: nodes.History{Outsiders: otherNode}, polls: ". . . ."},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			r := newWaitingRun(t, Config{MaxFailures: 1, NoReplay: true})
+			r := newWaitingRun(t, options{MaxFailures: 1, NoReplay: true})
 			r.Polled(r.poll("."))
 			r.Polled(r.poll("."))
 
-			r.Restore(test.history, r.now)
-			wantEqual(t, "whether a wait is due", r.IsHealthWaitDue(), true)
-			r.BeginHealthWait(r.now)
+			r.Restore(History{History: test.history}, r.now)
+			wantEqual(t, "whether a wait is due", r.Next() == WaitForHealth, true)
+			r.BeginWait(r.now)
 			r.wait(test.polls)
 		})
 	}
 }
 
 func TestSuccessOfALostNodeNeedsAnotherWait(t *testing.T) {
-	config := Config{MaxFailures: 2, Batches: []Size{{N: 2}}, MinHealthyTime: time.Second}
-	r := newAckedRun(t, config, "a", "b")
+	config := options{MaxFailures: 2, Batches: []Size{{N: 2}}, MinHealthyTime: time.Second}
+	r := newRun(t, config, "a", "b")
+	r.Health.record(r.poll("."))
+	r.reconcile()
+	r.ack("a")
+	r.ack("b")
 	r.exit("a", 0)
 	r.at(20).reconcile()
-	r.wantPhase("b", Lost)
-	r.BeginHealthWait(r.now)
+	r.wantPhase("b", nodes.Lost)
+	r.BeginWait(r.now)
 	r.wait(". .")
 
-	r.Restore(History{
-		Members:     map[string]Outcome{"b": {State: stateExited}},
+	history := nodes.History{
+		Members:     map[string]nodes.Outcome{"b": {State: "exited"}},
 		Own:         map[string]bool{"b": true},
 		Unreachable: map[string]bool{"b": true},
-	}, r.now)
+	}
+	r.Restore(History{History: history}, r.now)
 
-	r.wantPhase("b", Exited)
-	wantEqual(t, "whether a wait is due", r.IsHealthWaitDue(), true)
+	r.wantPhase("b", nodes.Exited)
+	wantEqual(t, "whether a wait is due", r.Next() == WaitForHealth, true)
 }
 
 func TestSlowLockRepeatsTheWaitButNotForever(t *testing.T) {
-	r := newWaitingRun(t, Config{MaxFailures: 1})
-	r.config.Date = func() time.Time { return r.now }
-	a := r.byName["a"]
-	unhealthy := &Verdict{Unhealthy: &critical}
-	a.recordedVerdict = unhealthy
+	r := newWaitingRun(t, options{MaxFailures: 1})
+	history := History{
+		History: nodes.History{Members: map[string]nodes.Outcome{"a": {State: "exited"}}},
+		Health:  map[string]HealthHistory{"a": {Verdict: &nodes.Verdict{Unhealthy: &critical}}},
+	}
+	r.Restore(history, r.now)
 
 	for _, wantsAnother := range []bool{true, false} {
-		r.BeginHealthWait(r.now)
+		r.BeginWait(r.now)
 		r.wait(". . . .")
 		r.now = r.now.Add(maxVerdictAge + time.Second)
-		r.restoreVerdict(a, unhealthy)
+		r.Restore(history, r.now)
 
-		wantEqual(t, "whether another wait is due", r.IsHealthWaitDue(), wantsAnother)
+		wantEqual(t, "whether another wait is due", r.Next() == WaitForHealth, wantsAnother)
 	}
 }

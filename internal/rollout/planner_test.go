@@ -1,10 +1,11 @@
-package nodes
+package rollout
 
 import (
 	"strings"
 	"testing"
 
 	"github.com/consulexec/consulexec/internal/checks"
+	"github.com/consulexec/consulexec/internal/nodes"
 )
 
 // candidateKinds has a letter for each kind of node.
@@ -12,9 +13,9 @@ var candidateKinds = map[rune]candidate{
 	'H': {level: checks.Healthy, hasServed: true},
 	'W': {level: checks.Serving, hasServed: true},
 	'C': {level: checks.Critical},
-	'R': {level: checks.Missing},                       // reaped
-	'D': {level: checks.Critical, hasServed: true},     // drained by its gate
-	'M': {level: checks.Critical, down: InMaintenance}, // by somebody else
+	'R': {level: checks.Missing},                             // reaped
+	'D': {level: checks.Critical, hasServed: true},           // drained by its gate
+	'M': {level: checks.Critical, down: nodes.InMaintenance}, // by somebody else
 }
 
 // plannerOf returns a planner for the nodes a, b, c and so on, which are given by their kinds. unselected has

@@ -1,28 +1,30 @@
-package nodes
+package rollout
 
 import (
 	"fmt"
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/consulexec/consulexec/internal/nodes"
 )
 
 // waitOutAckTimeout lets a node miss all its offers. It returns the other nodes that are
 // offered the job when the run gives up on it.
 func (r *fakeRun) waitOutAckTimeout(name string) []string {
 	var offered []string
-	for range r.config.AckTimeout / time.Second {
+	for range ackTimeout / time.Second {
 		r.now = r.now.Add(time.Second)
-		offered, _ = r.reconcile()
+		offered = r.reconcile()
 	}
 	return slices.DeleteFunc(offered, func(other string) bool { return other == name })
 }
 
-var haltNames = map[Halt]string{
-	NotHalted:        "NotHalted",
-	HaltedByFailures: "HaltedByFailures",
-	HaltedBySilence:  "HaltedBySilence",
-	HaltedByLost:     "HaltedByLost",
+var haltNames = map[nodes.Halt]string{
+	nodes.NotHalted:        "NotHalted",
+	nodes.HaltedByFailures: "HaltedByFailures",
+	nodes.HaltedBySilence:  "HaltedBySilence",
+	nodes.HaltedByLost:     "HaltedByLost",
 }
 
 // Each run expects the nodes c, a, d and b, in that order.
@@ -37,12 +39,12 @@ func TestLimitsDecideWhichNodesGetTheJob(t *testing.T) {
 
 	tests := []struct {
 		name        string
-		config      Config
+		config      options
 		hasDownNode bool
 		wantFirst   string // the nodes that get the job at the start
 		steps       []step
 		wantSkipped int
-		wantHalted  Halt
+		wantHalted  nodes.Halt
 	}{
 		{
 			name:      "no limit",
@@ -51,7 +53,7 @@ func TestLimitsDecideWhichNodesGetTheJob(t *testing.T) {
 		},
 		{
 			name:      "one at a time",
-			config:    Config{Concurrency: 1},
+			config:    options{Concurrency: 1},
 			wantFirst: "c",
 			steps: []step{
 				{node: "c", does: succeeds, wantOffered: "a"},
@@ -62,7 +64,7 @@ func TestLimitsDecideWhichNodesGetTheJob(t *testing.T) {
 		},
 		{
 			name:      "two at a time, and one is slow",
-			config:    Config{Concurrency: 2},
+			config:    options{Concurrency: 2},
 			wantFirst: "c a",
 			steps: []step{
 				{node: "a", does: succeeds, wantOffered: "d"},
@@ -73,7 +75,7 @@ func TestLimitsDecideWhichNodesGetTheJob(t *testing.T) {
 		},
 		{
 			name:      "silence and failure free a slot",
-			config:    Config{Concurrency: 1},
+			config:    options{Concurrency: 1},
 			wantFirst: "c",
 			steps: []step{
 				{node: "c", staysSilent: true, wantOffered: "a"},
@@ -82,7 +84,7 @@ func TestLimitsDecideWhichNodesGetTheJob(t *testing.T) {
 		},
 		{
 			name:      "a lost node keeps its slot",
-			config:    Config{Concurrency: 2},
+			config:    options{Concurrency: 2},
 			wantFirst: "c a",
 			steps: []step{
 				{node: "c", does: exitsUnreadably},
@@ -90,22 +92,22 @@ func TestLimitsDecideWhichNodesGetTheJob(t *testing.T) {
 				{node: "d", does: exitsUnreadably},
 			},
 			wantSkipped: 1,
-			wantHalted:  HaltedByLost,
+			wantHalted:  nodes.HaltedByLost,
 		},
 		{
 			name:      "the first failure halts the run",
-			config:    Config{Concurrency: 1, MaxFailures: 1},
+			config:    options{Concurrency: 1, MaxFailures: 1},
 			wantFirst: "c",
 			steps: []step{
 				{node: "c", does: succeeds, wantOffered: "a"},
 				{node: "a", does: fails},
 			},
 			wantSkipped: 2,
-			wantHalted:  HaltedByFailures,
+			wantHalted:  nodes.HaltedByFailures,
 		},
 		{
 			name:      "lost and failed nodes count, silent ones do not",
-			config:    Config{Concurrency: 1, MaxFailures: 2},
+			config:    options{Concurrency: 1, MaxFailures: 2},
 			wantFirst: "c",
 			steps: []step{
 				{node: "c", does: exitsUnreadably, wantOffered: "a"},
@@ -113,27 +115,27 @@ func TestLimitsDecideWhichNodesGetTheJob(t *testing.T) {
 				{node: "d", does: fails},
 			},
 			wantSkipped: 1,
-			wantHalted:  HaltedByFailures,
+			wantHalted:  nodes.HaltedByFailures,
 		},
 		{
 			name:        "a node that is down is not a failure",
-			config:      Config{Concurrency: 1, MaxFailures: 1},
+			config:      options{Concurrency: 1, MaxFailures: 1},
 			hasDownNode: true,
 			wantFirst:   "c",
 			steps:       []step{{node: "c", does: fails}},
 			wantSkipped: 3,
-			wantHalted:  HaltedByFailures,
+			wantHalted:  nodes.HaltedByFailures,
 		},
 		{
 			name:        "MaxNodes skips the other nodes",
-			config:      Config{MaxNodes: 2},
+			config:      options{MaxNodes: 2},
 			wantFirst:   "c a",
 			steps:       []step{{node: "a", does: succeeds}, {node: "c", does: succeeds}},
 			wantSkipped: 2,
 		},
 		{
 			name:        "MaxNodes replaces silent nodes",
-			config:      Config{MaxNodes: 1, MaxFailures: 1},
+			config:      options{MaxNodes: 1, MaxFailures: 1},
 			hasDownNode: true,
 			wantFirst:   "c",
 			steps: []step{
@@ -145,7 +147,7 @@ func TestLimitsDecideWhichNodesGetTheJob(t *testing.T) {
 		},
 		{
 			name:      "MaxNodes counts nodes that fail",
-			config:    Config{MaxNodes: 2, Concurrency: 1},
+			config:    options{MaxNodes: 2, Concurrency: 1},
 			wantFirst: "c",
 			steps: []step{
 				{node: "c", does: fails, wantOffered: "a"},
@@ -155,7 +157,7 @@ func TestLimitsDecideWhichNodesGetTheJob(t *testing.T) {
 		},
 		{
 			name:        "one batch after the other",
-			config:      Config{Batches: ramp},
+			config:      options{Batches: ramp},
 			hasDownNode: true,
 			wantFirst:   "c",
 			steps: []step{
@@ -167,7 +169,7 @@ func TestLimitsDecideWhichNodesGetTheJob(t *testing.T) {
 		},
 		{
 			name:      "only a success makes batches grow",
-			config:    Config{Batches: ramp, MaxFailures: 2},
+			config:    options{Batches: ramp, MaxFailures: 2},
 			wantFirst: "c",
 			steps: []step{
 				{node: "c", staysSilent: true, wantOffered: "a"},
@@ -177,7 +179,7 @@ func TestLimitsDecideWhichNodesGetTheJob(t *testing.T) {
 		},
 		{
 			name:      "MaxFailures halts a run within a batch",
-			config:    Config{Batches: ramp, MaxFailures: 2, Concurrency: 1},
+			config:    options{Batches: ramp, MaxFailures: 2, Concurrency: 1},
 			wantFirst: "c",
 			steps: []step{
 				{node: "c", does: fails, wantOffered: "a"},
@@ -185,18 +187,18 @@ func TestLimitsDecideWhichNodesGetTheJob(t *testing.T) {
 				{node: "d", does: fails},
 			},
 			wantSkipped: 1,
-			wantHalted:  HaltedByFailures,
+			wantHalted:  nodes.HaltedByFailures,
 		},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			r := newRun(t, test.config)
 			if test.hasDownNode {
-				r.MarkDown("z", Because(AgentDown))
+				r.set.MarkDown("z", nodes.Because(nodes.AgentDown))
 			}
-			r.Expect([]string{"c", "a", "d", "b"}, true)
+			r.Expect(Selection{Alive: []string{"c", "a", "d", "b"}, AreListed: true})
 
-			offered, _ := r.reconcile()
+			offered := r.reconcile()
 			wantNames(t, "first offer", offered, test.wantFirst)
 
 			for _, step := range test.steps {
@@ -205,13 +207,13 @@ func TestLimitsDecideWhichNodesGetTheJob(t *testing.T) {
 				} else {
 					r.ack(step.node)
 					step.does(r, step.node)
-					offered, _ = r.reconcile()
+					offered = r.reconcile()
 				}
 				wantNames(t, fmt.Sprintf("offer after %s has ended", step.node), offered, step.wantOffered)
 			}
 
-			wantEqual(t, "skipped nodes", r.Count(Skipped), test.wantSkipped)
-			wantEqual(t, "Halted", haltNames[r.Limits().Halt], haltNames[test.wantHalted])
+			wantEqual(t, "skipped nodes", r.set.Count(nodes.Skipped), test.wantSkipped)
+			wantEqual(t, "Halted", haltNames[r.set.Limits().Halt], haltNames[test.wantHalted])
 		})
 	}
 }

@@ -1,28 +1,10 @@
-package nodes
+package rollout
 
 import (
 	"slices"
 
 	"github.com/consulexec/consulexec/internal/checks"
 )
-
-// A candidate is a node that waits for its batch.
-type candidate struct {
-	name  string
-	level checks.Level // Healthy in a run that does not read the health
-	down  Code         // why it cannot get the job if its turn comes now, or empty
-
-	// hasServed says that the node is in service, or was until its gate drained it. Only the success of
-	// such a node shows that the command does no harm to others like it.
-	hasServed bool
-}
-
-func (c candidate) isUp() bool { return c.down == "" }
-
-// goesFirst reports whether the node gets the job before its turn, because that costs nothing.
-func (c candidate) goesFirst() bool {
-	return c.isUp() && c.level.IsOutOfService()
-}
 
 // A capacity counts the nodes that keep a service available.
 type capacity struct {

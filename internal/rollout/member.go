@@ -1,0 +1,199 @@
+package rollout
+
+import (
+	"cmp"
+	"fmt"
+	"regexp"
+
+	"github.com/consulexec/consulexec/internal/checks"
+	"github.com/consulexec/consulexec/internal/nodes"
+)
+
+// A Baseline is the health of a node just before its batch. The record of an idempotent run stores it.
+type Baseline struct {
+	Passing      int  `json:",omitempty"` // so many instances must be passing afterwards too
+	OutOfService bool `json:",omitempty"` // so its success is no canary for nodes that serve
+}
+
+// A member is a node, with what the rollout knows about it.
+type member struct {
+	*nodes.Node
+
+	admitted bool // its batch has begun, or the gate has approved it
+	approved bool // a gate of this call has approved it, even if that batch was withdrawn
+
+	judged         bool // if it succeeds, the run waits for its health
+	needsNoService bool // see Selection
+	minPassing     int  // see Selection
+	baseline       Baseline
+	instanceIDs    *regexp.Regexp // the instances that count for its health, or nil for all
+
+	recordedVerdict *nodes.Verdict // see HealthHistory
+	numRetracted    int            // how often Monitor.restoreVerdict has discarded its verdict
+}
+
+func (m *member) isWaiting() bool {
+	return m.Phase == nodes.Waiting
+}
+
+// awaitsBatch reports whether the node is still to start, and belongs to no batch yet.
+func (m *member) awaitsBatch() bool {
+	return m.isWaiting() && !m.admitted
+}
+
+// isOnCourse reports whether the node's turn has come, and it has succeeded or still may.
+func (m *member) isOnCourse() bool {
+	return !m.awaitsBatch() && !m.IsPassedOver() && !m.HasFailed()
+}
+
+// isWatched reports whether the next wait is for this node.
+func (m *member) isWatched() bool {
+	return m.judged && m.HasSucceeded()
+}
+
+// healthIn returns what an answer says about the node, and about those of its instances that count.
+func (m *member) healthIn(answer checks.Snapshot) checks.Health {
+	return answer.Of(m.Name, m.instanceIDs)
+}
+
+// isDrained reports whether the gate may have put a node into maintenance, in preparation for its batch.
+func (m *member) isDrained(health checks.Health) bool {
+	return m.approved && health.IsInMaintenance() && !health.IsAgentDown()
+}
+
+// whyDown returns why the node must not start if its turn comes now, or "".
+func (m *member) whyDown(answer checks.Snapshot) nodes.Code {
+	health := m.healthIn(answer)
+	switch {
+	case !m.isDrained(health):
+		return WhyDown(health, !m.needsNoService)
+	case health.Level == checks.Missing && !m.needsNoService:
+		return nodes.NoService
+	default:
+		return ""
+	}
+}
+
+// WhyDown returns why a rollout must not start a node with this health, or "".
+func WhyDown(health checks.Health, needsService bool) nodes.Code {
+	switch {
+	case !health.HasAgent():
+		return nodes.LeftCatalog
+	case health.IsAgentDown():
+		return nodes.AgentDown
+	case health.IsInMaintenance():
+		return nodes.InMaintenance
+	case health.Level == checks.Missing && needsService:
+		return nodes.NoService
+	default:
+		return ""
+	}
+}
+
+func (m *member) updateBaseline(health checks.Health) {
+	if m.isDrained(health) {
+		return
+	}
+
+	m.baseline.OutOfService = health.Level.IsOutOfService()
+	if m.approved && m.baseline.OutOfService {
+		return // a gate may also drain by failing a check, and the instances have to come back
+	}
+	m.baseline.Passing = max(health.Passing, m.minPassing)
+}
+
+// members has a member for each node of a set. It adds them when they are first needed, so the set remains
+// the only list of the nodes.
+type members struct {
+	set    *nodes.Set
+	byNode map[*nodes.Node]*member
+
+	areJudged   bool           // the run waits for the health of the nodes that it selects
+	instanceIDs *regexp.Regexp // see Config
+}
+
+func (ms *members) of(n *nodes.Node) *member {
+	m := ms.byNode[n]
+	if m == nil {
+		m = &member{Node: n, judged: ms.areJudged && n.IsSelected(), instanceIDs: ms.instanceIDs}
+		ms.byNode[n] = m
+	}
+	return m
+}
+
+// named returns nil if the set has no node with this name.
+func (ms *members) named(name string) *member {
+	n := ms.set.Node(name)
+	if n == nil {
+		return nil
+	}
+	return ms.of(n)
+}
+
+// all is an iterator over the members, in the order of the set.
+func (ms *members) all(yield func(*member) bool) {
+	for _, n := range ms.set.All() {
+		if !yield(ms.of(n)) {
+			return
+		}
+	}
+}
+
+// has reports whether a member matches.
+func (ms *members) has(matches func(*member) bool) bool {
+	for m := range ms.all {
+		if matches(m) {
+			return true
+		}
+	}
+	return false
+}
+
+// watched returns the nodes that a wait is for, in the order of the set.
+func (ms *members) watched() []*member {
+	var watched []*member
+	for m := range ms.all {
+		if m.isWatched() {
+			watched = append(watched, m)
+		}
+	}
+	return watched
+}
+
+// updateBaselines applies a new answer to the nodes that are still to start.
+func (ms *members) updateBaselines(answer checks.Snapshot) {
+	for m := range ms.all {
+		if m.isWaiting() {
+			m.updateBaseline(m.healthIn(answer))
+		}
+	}
+}
+
+// notPassing returns those of the matching nodes that are not healthy in an answer, by name.
+func (ms *members) notPassing(answer checks.Snapshot, matches func(*member) bool) map[string]nodes.Check {
+	found := make(map[string]nodes.Check)
+	for m := range ms.all {
+		if !matches(m) {
+			continue
+		}
+
+		health := m.healthIn(answer)
+		if health.Level != checks.Healthy {
+			found[m.Name] = failingCheck(health)
+		} else if health.Passing < m.baseline.Passing {
+			const format = "the catalog has only %d of the %d instances that were passing before the command"
+			found[m.Name] = nodes.Check{Output: fmt.Sprintf(format, health.Passing, m.baseline.Passing)}
+		}
+	}
+	return found
+}
+
+// failingCheck returns why a node with this health is not healthy.
+func failingCheck(health checks.Health) nodes.Check {
+	worst := health.Worst()
+	return nodes.Check{ID: worst.CheckID, Status: worst.Status, Output: cmp.Or(worst.Output, worst.Notes)}
+}
+
+// Both of these are false for nil, which stands for no verdict.
+func isHealthy(v *nodes.Verdict) bool   { return v != nil && *v == nodes.Verdict{} }
+func isUnhealthy(v *nodes.Verdict) bool { return v != nil && v.Unhealthy != nil }

@@ -1,0 +1,392 @@
+package rollout
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/consulexec/consulexec/internal/checks"
+	"github.com/consulexec/consulexec/internal/nodes"
+)
+
+const (
+	// floorPollInterval is the pause between the polls of a wait for the floor. Unlike other waits, it need
+	// not notice short changes.
+	floorPollInterval = 10 * time.Second
+
+	// maxAnswerAge is how old the last answer may be when a batch begins. Opening a session takes far
+	// less, unless Consul fails or another call has the lock of the ID.
+	maxAnswerAge = 5 * time.Second
+
+	// maxVerdictAge is for how long after its wait a verdict may clear an unhealthy node. Taking the lock
+	// usually takes far less.
+	maxVerdictAge = 30 * time.Second
+)
+
+// A Monitor has the last answer about health, and judges the nodes on which the command has succeeded. It
+// knows nothing of batches or the gate. Only this file changes its fields.
+type Monitor struct {
+	set     *nodes.Set
+	members *members
+	minTime time.Duration // Config.MinHealthyTime
+
+	answer       checks.Snapshot // of the last full poll that has not failed
+	isFresh      bool            // a batch may begin on it
+	polledAt     time.Time       // when the last poll has ended, or zero
+	pollInterval time.Duration   // from then until the next one
+	brief        briefPolls
+
+	wait             *wait // nil unless one is under way
+	isCurrent        bool  // a wait has ended, and nothing has happened since which needs another
+	isFinal          bool  // the run had succeeded before this call, so no wait is due; see KeepSuccess
+	hasRecheckFailed bool  // so a wait has to take its place, even if no node is watched
+
+	verdicts map[string]nodes.Verdict // see Verdicts
+}
+
+// isOn reports whether the run looks at the health of its nodes, before and after each batch.
+func (h *Monitor) isOn() bool {
+	return h.minTime > 0
+}
+
+// The last answer.
+
+// record keeps the answer of a full poll, and notes when the next one is due.
+func (h *Monitor) record(poll Poll) {
+	h.polledAt = poll.EndedAt
+	h.pollInterval = max(minPollInterval, time.Duration(poll.Answer.Len())*pollIntervalPerNode)
+	if poll.Failed || poll.IsBrief {
+		h.expire()
+		return
+	}
+
+	h.answer = poll.Answer
+	h.isFresh = !slices.ContainsFunc(h.set.Waiting(), poll.Answer.Lacks)
+	h.members.updateBaselines(h.answer)
+}
+
+// IsAnswerIncomplete reports whether the next batch cannot begin on the poll that has just ended a wait,
+// because that lacks nodes which are still to start.
+func (h *Monitor) IsAnswerIncomplete() bool {
+	return !h.set.ReachedMaxFailures() && slices.ContainsFunc(h.set.Waiting(), h.answer.Lacks)
+}
+
+// CompleteAnswer adds those nodes to the answer, from the checks of all nodes. That saves a recheck.
+func (h *Monitor) CompleteAnswer(ofNodes map[checks.Key][]checks.Check) {
+	h.answer.AddLacking(h.set.Waiting(), ofNodes)
+	h.isFresh = true
+	h.members.updateBaselines(h.answer)
+}
+
+// ExpireAnswer keeps batches from beginning on the last answer if that is too old.
+func (h *Monitor) ExpireAnswer(now time.Time) {
+	if h.isTooOld(now) {
+		h.expire()
+	}
+}
+
+func (h *Monitor) isTooOld(now time.Time) bool { return now.Sub(h.polledAt) > maxAnswerAge }
+func (h *Monitor) expire()                     { h.isFresh = false }
+func (h *Monitor) needsPoll() bool             { return h.isOn() && !h.isFresh }
+
+// Of returns what the last answer says about a node, and about those of its instances that count.
+func (h *Monitor) Of(n *nodes.Node) checks.Health {
+	return h.members.of(n).healthIn(h.answer)
+}
+
+// ServesUncounted reports whether a node that is still to start serves, but has no instance that counts.
+func (h *Monitor) ServesUncounted(n *nodes.Node) bool {
+	if n.Phase != nodes.Waiting || !h.members.of(n).needsNoService {
+		return false
+	}
+	return h.Of(n).Level == checks.Missing && !h.answer.Of(n.Name, nil).Level.IsOutOfService()
+}
+
+// AlreadyUnhealthy returns the nodes that are still to start and are not healthy, by name.
+func (h *Monitor) AlreadyUnhealthy() map[string]nodes.Check {
+	if !h.isOn() {
+		return nil
+	}
+	return h.members.notPassing(h.answer, (*member).isWaiting)
+}
+
+// hasRelapse reports whether a watched node is not passing in the last answer.
+func (h *Monitor) hasRelapse() bool {
+	return len(h.members.notPassing(h.answer, (*member).isWatched)) > 0
+}
+
+// The next poll.
+
+// NextPoll returns the earliest time for the next poll, even if that belongs to another wait.
+func (h *Monitor) NextPoll() time.Time {
+	interval := h.pollInterval
+	if w := h.wait; w != nil && w.isForFloor && w.failingSince.IsZero() {
+		untilDeadline := w.deadline.Sub(h.polledAt)
+		interval = max(interval, min(floorPollInterval, untilDeadline))
+	}
+	return h.polledAt.Add(interval)
+}
+
+// NeededInPoll returns the nodes that the next answer must have even if they lack the service. That costs a
+// request, so it is not for the frequent polls of a wait: [Monitor.CompleteAnswer] follows the last of those.
+func (h *Monitor) NeededInPoll() []string {
+	if w := h.wait; w != nil && !w.isForFloor && !h.hasRecheckFailed {
+		return nil
+	}
+	return h.set.Waiting()
+}
+
+// MayPollBriefly reports whether a poll that is sent now may be brief. One that could end a wait, fail a node
+// or let a batch begin may not.
+func (h *Monitor) MayPollBriefly(now time.Time) bool {
+	w := h.wait
+	if w == nil || w.isForFloor || !h.brief.areWorthwhile(w, h.answer) {
+		return false
+	}
+	if !now.Before(w.deadline) || h.haveAllStayedHealthy(now) {
+		return false
+	}
+	return !h.members.has(func(m *member) bool {
+		return m.isWatched() && needsFullPoll(m.healthIn(h.answer))
+	})
+}
+
+// When a wait is due.
+
+// mayWait reports whether the run makes any further wait.
+func (h *Monitor) mayWait() bool {
+	return h.isOn() && !h.isFinal && !h.set.IsKilling() && !h.set.ReachedMaxFailures()
+}
+
+// needsWait reports whether a wait has to precede the next batch, and the end of the run.
+func (h *Monitor) needsWait() bool {
+	if !h.mayWait() || h.isCurrent {
+		return false
+	}
+	if h.hasRecheckFailed && h.set.Count(nodes.Waiting) > 0 {
+		return true
+	}
+	return h.members.has((*member).isWatched)
+}
+
+// ToBeJudged returns the nodes that waits of this call are about, or will be if all goes well.
+func (h *Monitor) ToBeJudged() []*nodes.Node {
+	if !h.mayWait() {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(h.set.All()), func(n *nodes.Node) bool {
+		return !h.members.of(n).judged || n.IsPassedOver() || n.HasFailed()
+	})
+}
+
+// KeepSuccess follows the first [Rollout.Restore] if the run had succeeded before this call. The call then
+// makes no wait, unless it has nodes to start, or nodes that no wait for its service has verified. Otherwise
+// a node that is retired later would turn the success into a failure.
+func (h *Monitor) KeepSuccess() {
+	lacksVerdict := func(n *nodes.Node) bool { return !isHealthy(h.members.of(n).recordedVerdict) }
+	h.isFinal = !slices.ContainsFunc(h.ToBeJudged(), lacksVerdict)
+}
+
+// watch makes a wait necessary for a node on which the command has just succeeded.
+func (h *Monitor) watch(m *member) {
+	h.set.Judge(m.Node, nodes.Verdict{Unverified: !isHealthy(m.recordedVerdict)})
+	h.invalidate()
+}
+
+// invalidate makes a new wait necessary.
+func (h *Monitor) invalidate() {
+	h.isCurrent = false
+	h.wait = nil
+}
+
+// repeatWait is like invalidate, but also undoes KeepSuccess.
+func (h *Monitor) repeatWait() {
+	h.invalidate()
+	h.isFinal = false
+}
+
+// abandonRecheck leaves an outage to the next wait.
+func (h *Monitor) abandonRecheck() {
+	h.hasRecheckFailed = true
+}
+
+// During a wait.
+
+func (h *Monitor) begin(w *wait) {
+	h.wait = w
+	h.brief.allowAnotherTry()
+}
+
+// IsWaiting reports whether the wait needs another poll.
+func (h *Monitor) IsWaiting() bool {
+	return h.wait != nil
+}
+
+// recordInWait is like record, but also discounts the time in which the wait could not see the nodes.
+func (h *Monitor) recordInWait(poll Poll) {
+	h.wait.discountDelay(poll, h.pollInterval)
+	h.record(poll)
+
+	if poll.Failed {
+		h.wait.discountFailure(poll)
+		h.reportBeginning(nil, poll.EndedAt)
+		return
+	}
+	h.brief.noteCost(poll, h.wait, h.answer) // first, because it may raise the bar for an outage
+	h.wait.discountOutage(poll)
+}
+
+// applyBrief applies a brief answer to the watched nodes.
+func (h *Monitor) applyBrief(poll Poll) {
+	notPassing := h.members.notPassing(h.answer.UpdatedBy(poll.BriefAnswer), (*member).isWatched)
+	h.wait.observe(h.members.watched(), notPassing, poll.EndedAt)
+	h.reportWait(notPassing, poll.EndedAt)
+}
+
+// judge applies a new full answer to the watched nodes.
+func (h *Monitor) judge(now time.Time) {
+	watched := h.members.watched()
+	notPassing := h.members.notPassing(h.answer, (*member).isWatched)
+	h.wait.observe(watched, notPassing, now)
+	h.reportBeginning(notPassing, now)
+
+	// From the deadline on, a node fails as soon as it is not passing. It stays Exited.
+	for _, m := range watched {
+		if check, isNotPassing := notPassing[m.Name]; isNotPassing && !now.Before(h.wait.deadline) {
+			h.pronounce(m, nodes.Verdict{Unhealthy: &check})
+			h.set.AddReport(nodes.Report{Kind: nodes.FoundUnhealthy, Node: m.Node})
+		}
+	}
+	if !h.set.ReachedMaxFailures() && !h.haveAllStayedHealthy(now) {
+		h.reportWait(notPassing, now)
+		return
+	}
+
+	// The wait ends. At the failure limit, some nodes may stay unverified.
+	for _, m := range watched {
+		if h.wait.hasPassedFor(m, h.minTime, now) {
+			h.pronounce(m, nodes.Verdict{})
+		}
+	}
+	h.wait = nil
+	h.isCurrent = true
+	h.hasRecheckFailed = false
+}
+
+func (h *Monitor) haveAllStayedHealthy(now time.Time) bool {
+	return !h.members.has(func(m *member) bool {
+		return m.isWatched() && !h.wait.hasPassedFor(m, h.minTime, now)
+	})
+}
+
+// endFloorWait ends a wait for the floor with this poll.
+func (h *Monitor) endFloorWait(poll Poll) {
+	h.wait = nil
+	h.isFresh = !poll.isSlow()
+}
+
+// reportBeginning reports a wait after its first poll, even if that fails or ends it.
+func (h *Monitor) reportBeginning(notPassing map[string]nodes.Check, now time.Time) {
+	if h.wait.reported.Until.IsZero() {
+		h.reportWait(notPassing, now)
+	}
+}
+
+// reportWait reports what the wait is waiting for after a poll, if that is news.
+func (h *Monitor) reportWait(notPassing map[string]nodes.Check, now time.Time) {
+	var passing, others []string
+	for _, m := range h.members.watched() {
+		if _, isNotPassing := notPassing[m.Name]; isNotPassing {
+			others = append(others, m.Name)
+		} else {
+			passing = append(passing, m.Name)
+		}
+	}
+
+	if others == nil {
+		h.reportIfNews(nodes.WaitReport{Nodes: passing, Until: h.wait.lastRecovery(now).Add(h.minTime)})
+		return
+	}
+	check := notPassing[others[0]]
+	h.reportIfNews(nodes.WaitReport{Nodes: others, Check: &check, Until: h.wait.deadline})
+}
+
+// reportIfNews reports the state of the wait, unless the caller knows it.
+func (h *Monitor) reportIfNews(report nodes.WaitReport) {
+	if h.wait.isNews(report) {
+		h.report(report)
+	}
+}
+
+func (h *Monitor) report(report nodes.WaitReport) {
+	h.wait.reported = report
+	h.wait.reportedOutages = h.wait.outages
+	h.set.AddReport(nodes.Report{Kind: nodes.WaitsForHealth, Wait: report})
+}
+
+// LastReport returns the last report of the wait that is under way, or else the zero value.
+func (h *Monitor) LastReport() nodes.WaitReport {
+	if !h.IsWaiting() {
+		return nodes.WaitReport{}
+	}
+	return h.wait.reported
+}
+
+// Verdicts, on their way into the record and back.
+
+func (h *Monitor) pronounce(m *member, verdict nodes.Verdict) {
+	h.set.Judge(m.Node, verdict)
+	h.verdicts[m.Name] = verdict
+}
+
+// Verdicts returns what waits have found out and the record still lacks, by the name of the node. The
+// caller must not modify the map.
+func (h *Monitor) Verdicts() map[string]nodes.Verdict {
+	return h.verdicts
+}
+
+// TakeVerdicts returns the verdicts, and forgets them. If one were saved twice, it could replace what
+// another call has found out in between.
+func (h *Monitor) TakeVerdicts() map[string]nodes.Verdict {
+	taken := h.verdicts
+	h.verdicts = make(map[string]nodes.Verdict)
+	for name, verdict := range taken {
+		h.members.named(name).recordedVerdict = &verdict
+	}
+	return taken
+}
+
+// ReturnVerdicts takes back verdicts that could not be saved. No wait must have come in between.
+func (h *Monitor) ReturnVerdicts(unsaved map[string]nodes.Verdict) {
+	maps.Copy(h.verdicts, unsaved)
+}
+
+// restoreVerdict sets what the record says about the health of a node. If this call is about to clear the
+// node, and another may have found it unhealthy since, it retracts its own verdict.
+func (h *Monitor) restoreVerdict(m *member, recorded *nodes.Verdict, now time.Time) (isRetracted bool) {
+	_, isUnsaved := h.verdicts[m.Name]
+	wouldClear := isUnsaved && m.isWatched() && isUnhealthy(recorded)
+
+	// The record does not change if a node is found unhealthy a second time, so the age counts too. Each
+	// repetition allows more, or a Consul that is always slow would keep the run waiting forever.
+	isTooOld := now.Sub(h.polledAt) > maxVerdictAge*time.Duration(1+m.numRetracted)
+	mayBeNewer := !isUnhealthy(m.recordedVerdict) || isTooOld
+
+	m.recordedVerdict = recorded
+	if !wouldClear || !mayBeNewer {
+		return false
+	}
+	delete(h.verdicts, m.Name)
+	m.numRetracted++
+	h.set.Judge(m.Node, nodes.Verdict{Unverified: true})
+	return true
+}
+
+// adoptRecordedFailures fails the unverified nodes that the record has as unhealthy.
+func (h *Monitor) adoptRecordedFailures() {
+	for m := range h.members.all {
+		if m.Unverified && isUnhealthy(m.recordedVerdict) {
+			h.set.Judge(m.Node, *m.recordedVerdict)
+		}
+	}
+}

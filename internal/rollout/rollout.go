@@ -1,0 +1,85 @@
+// Package rollout decides which nodes may start the command, and when: in which batches, after which
+// approvals, and only while the service is healthy. Package nodes takes each of them from there to its
+// outcome. Like that package, this one does no I/O. A run without batches has a [Rollout] too, which lets all
+// nodes start.
+//
+// After each listing, a run calls [Rollout.Advance], and does what [Rollout.Next] says. Start there, in
+// next.go. Each file uses only those below it:
+//
+//   - start.go, restore.go and polled.go apply the selection, the record and the polls.
+//   - batch.go admits, begins and withdraws batches. forecast.go predicts them.
+//   - next.go says what is due. It changes nothing.
+//   - floor.go counts the nodes that keep the service available.
+//   - monitor.go has the last answer about health, and judges the nodes by it.
+//   - wait.go has the times of one wait, and member.go what is known of one node.
+//   - planner.go and queue.go pick the nodes of a batch.
+package rollout
+
+import (
+	"regexp"
+	"time"
+
+	"github.com/consulexec/consulexec/internal/nodes"
+)
+
+// Config holds the options of a run that concern its batches.
+type Config struct {
+	Batches []Size // a batch gets the job once all nodes of the previous one have ended
+	Gated   bool   // each batch also waits for the gate
+
+	// After each batch, the run waits until its nodes have been healthy for MinHealthyTime, unless
+	// that is 0. After HealthyDeadline, a node that is not healthy fails.
+	MinHealthyTime  time.Duration
+	HealthyDeadline time.Duration
+
+	// These apply only with MinHealthyTime.
+	MinAvailable Size           // the floor: no batch touches so many healthy nodes
+	InstanceIDs  *regexp.Regexp // the instances of the service that count, or nil for all
+	NoDown       bool           // a node that is down at its turn is removed
+
+	// Date returns the wall-clock time, for the age of a verdict.
+	Date func() time.Time
+}
+
+// A Rollout lets the nodes of a set start. It is not safe for concurrent use.
+//
+// Where the set has a method with the same name, that of the Rollout calls it, and a run must not.
+type Rollout struct {
+	Health *Monitor
+
+	config  Config
+	set     *nodes.Set
+	members *members
+	floor   *floor
+
+	numAlive int // selected nodes that were alive at the start; the base of percentages
+
+	batch     []string       // the last one that was admitted, in the order of its offers
+	isPending bool           // none of its nodes has got the job yet
+	progress  nodes.Progress // as of the beginning of the last batch
+}
+
+// Nodes returns the set.
+func (r *Rollout) Nodes() *nodes.Set {
+	return r.set
+}
+
+// Progress returns the progress as of the last [Rollout.UpdateProgress], or else that of the record.
+func (r *Rollout) Progress() nodes.Progress {
+	return r.progress
+}
+
+// Shortage returns why the floor has halted the run, or nil.
+func (r *Rollout) Shortage() *Shortage {
+	return r.floor.shortage
+}
+
+// BaselineOf returns the baseline of a node. It follows each answer about health until the node gets the job.
+func (r *Rollout) BaselineOf(n *nodes.Node) Baseline {
+	return r.members.of(n).baseline
+}
+
+// NeedsService reports whether a selected node may only start if it has the service.
+func (r *Rollout) NeedsService(name string) bool {
+	return !r.members.named(name).needsNoService
+}
