@@ -17,7 +17,7 @@ import (
 // because the path of its module begins with that of the library.
 
 // layers are rows of names, from the top down. Each name may use only those of lower rows.
-// docs/internals/design.md shows the same rows.
+// docs/internals/design.md shows those of the root and of the packages.
 type layers [][]string
 
 // rootFiles has the source files of the root package.
@@ -32,6 +32,31 @@ var rootFiles = layers{
 	{"events.go"},
 	{"result.go"},
 	{"errors.go"},
+}
+
+// engineFiles has the source files of package engine.
+var engineFiles = layers{
+	{"engine.go", "plan.go"},
+	{"start.go", "wait.go"},
+	{"end.go"},
+	{"watch.go", "outcome.go"},
+	{"run.go"},
+	{"dispatch.go", "health.go", "probe.go", "watchdog.go"},
+	{"observer.go", "state.go"},
+}
+
+// rolloutFiles has the source files of package rollout.
+var rolloutFiles = layers{
+	{"start.go", "restore.go", "polled.go"},
+	{"batch.go"},
+	{"forecast.go"},
+	{"next.go"},
+	{"rollout.go"},
+	{"floor.go"},
+	{"monitor.go"},
+	{"brief.go"},
+	{"wait.go", "planner.go"},
+	{"member.go", "queue.go", "size.go"},
 }
 
 // internalPackages has the packages below internal, except for testsupport.
@@ -74,32 +99,43 @@ func (l layers) checkNames(t *testing.T, found []string) {
 	}
 }
 
-func TestRootFilesUseOnlyLowerLayers(t *testing.T) {
+func TestFilesUseOnlyLowerLayers(t *testing.T) {
+	imports := importer.ForCompiler(positions, "gc", compiledDependencies(t))
+
+	rootFiles.checkFiles(t, imports, ".")
+	engineFiles.checkFiles(t, imports, "internal/engine")
+	rolloutFiles.checkFiles(t, imports, "internal/rollout")
+}
+
+// checkFiles checks the source files of the package in dir against the layers.
+func (l layers) checkFiles(t *testing.T, imports types.Importer, dir string) {
+	t.Helper()
+
 	var names []string
 	var files []*ast.File
 	for _, file := range shippedFiles(t) {
-		if file.dir == "." {
-			names = append(names, file.path)
+		if file.dir == dir {
+			names = append(names, filepath.Base(file.path))
 			files = append(files, file.syntax)
 		}
 	}
-	rootFiles.checkNames(t, names)
+	l.checkNames(t, names)
 
-	config := types.Config{Importer: importer.ForCompiler(positions, "gc", compiledDependencies(t))}
+	config := types.Config{Importer: imports}
 	info := types.Info{Uses: make(map[*ast.Ident]types.Object)}
-	root, err := config.Check(module, positions, files, &info)
+	pkg, err := config.Check(dir, positions, files, &info)
 	if err != nil {
 		t.Fatal(err)
 	}
 
 	for ident, object := range info.Uses {
-		if object.Pkg() != root {
+		if object.Pkg() != pkg {
 			continue
 		}
 		user := filepath.Base(positions.File(ident.Pos()).Name())
 		owner := filepath.Base(positions.File(object.Pos()).Name())
-		if owner != user && !rootFiles.isBelow(owner, user) {
-			t.Errorf("%s uses %s of %s, want only files of lower layers", user, ident.Name, owner)
+		if owner != user && !l.isBelow(owner, user) {
+			t.Errorf("%s/%s uses %s of %s, want only files of lower layers", dir, user, ident.Name, owner)
 		}
 	}
 }
