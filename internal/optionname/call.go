@@ -24,8 +24,7 @@ func (s Style) Call(call Call) string {
 	return s.Option(call.Name, call.Args...)
 }
 
-// An Error is a problem with an option. Callers get it as a consulexec.OptionError, but only if it
-// reaches the root without being wrapped.
+// An Error is a problem with an option. Callers get it as a consulexec.OptionError.
 type Error struct {
 	Call Call // with its Text
 	Err  error
