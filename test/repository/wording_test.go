@@ -28,3 +28,28 @@ func TestMessagesNameOptionsThroughTheirStyle(t *testing.T) {
 		}
 	}
 }
+
+// The checks of combinations and the safeguards know options only by such names, so a wrong one would turn
+// a check off.
+func TestNamesOfOptionsExist(t *testing.T) {
+	isNameOfOption := regexp.MustCompile(`^"With(out)?[A-Z]\w*"$`)
+	files := shippedFiles(t)
+
+	exists := make(map[string]bool)
+	for _, file := range files {
+		for _, declaration := range file.syntax.Decls {
+			if function, ok := declaration.(*ast.FuncDecl); ok && file.dir == "." {
+				exists[`"`+function.Name.Name+`"`] = true
+			}
+		}
+	}
+
+	for _, file := range files {
+		for node := range ast.Preorder(file.syntax) {
+			literal, ok := node.(*ast.BasicLit)
+			if ok && isNameOfOption.MatchString(literal.Value) && !exists[literal.Value] {
+				t.Errorf("%s has the name %s, want that of an option", file.path, literal.Value)
+			}
+		}
+	}
+}
