@@ -19,7 +19,6 @@ import (
 
 	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/nodes"
-	"github.com/consulexec/consulexec/internal/rollout"
 )
 
 // An Event is an event of a dispatch that has not gone out yet.
@@ -38,9 +37,9 @@ type Event struct {
 
 // A Queue holds the events of one run. One goroutine uses it.
 type Queue struct {
-	client  *consul.Client
-	nodes   *nodes.Set
-	rollout *rollout.Rollout
+	client       *consul.Client
+	nodes        *nodes.Set
+	isBatchStale func(now time.Time) bool
 
 	events      []Event
 	reservation *consul.Reservation // for the next event, or nil
@@ -48,9 +47,10 @@ type Queue struct {
 	unconfirmed error
 }
 
-// New returns an empty queue that reports the events it fires to the nodes of run.
-func New(client *consul.Client, run *rollout.Rollout) *Queue {
-	return &Queue{client: client, nodes: run.Nodes(), rollout: run}
+// New returns an empty queue that reports the events it fires to set. isBatchStale reports whether the run
+// has to look at the health again before the first event of a batch.
+func New(client *consul.Client, set *nodes.Set, isBatchStale func(now time.Time) bool) *Queue {
+	return &Queue{client: client, nodes: set, isBatchStale: isBatchStale}
 }
 
 // Add appends events to the queue, but keeps those for unexpected nodes at its end.
@@ -158,7 +158,7 @@ func (q *Queue) Fire(ctx context.Context) error {
 	}
 
 	// The first event of a batch is not repeated for long without another look at the health.
-	isStale := func() bool { return q.rollout.IsBatchStale(time.Now()) }
+	isStale := func() bool { return q.isBatchStale(time.Now()) }
 
 	id, err := q.send(ctx, event, func(err error) bool { return canRepeat(err) && !isStale() })
 	if err == nil {

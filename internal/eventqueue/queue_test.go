@@ -13,7 +13,6 @@ import (
 	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/nodes"
-	"github.com/consulexec/consulexec/internal/rollout"
 )
 
 // newQueue returns a fake cluster, and a queue with one event that offers a job to the
@@ -26,13 +25,13 @@ func newQueue(t *testing.T, names []string) (*exectest.Server, *Queue) {
 	t.Cleanup(pool.Release)
 	client := &consul.Client{API: connection.Client, Pool: pool, Log: slog.New(slog.DiscardHandler)}
 
-	set := nodes.New(nodes.Config{CanName: func(string) bool { return true }})
+	set, controller := nodes.New(nodes.Config{CanName: func(string) bool { return true }}, nil)
 	if names != nil {
-		set.Expect(names, true)
+		controller.Expect(names, true)
 	}
 	set.Offer("", names)
 
-	q := New(client, rollout.New(rollout.Config{}, set))
+	q := New(client, set, func(time.Time) bool { return false })
 	q.Add(Event{Nodes: names, Build: func([]string) *api.UserEvent { return &api.UserEvent{Name: "test"} }})
 	return srv, q
 }

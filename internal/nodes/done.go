@@ -7,7 +7,8 @@ import (
 
 // Done reports whether the run was complete at the time of a listing. With the zero
 // time, it reports whether the run is complete without another listing.
-func (s *Set) Done(listedAt time.Time) bool {
+func (c *Controller) Done(listedAt time.Time) bool {
+	s := c.set
 	if s.HasUnfinishedNodes() {
 		return false
 	}
@@ -69,7 +70,7 @@ func (s *Set) idleDeadline() time.Time {
 	}
 }
 
-// NextDeadline returns when the run needs a new listing and [Set.Advance] if no node writes
+// NextDeadline returns when the run needs a new listing and [Controller.Advance] if no node writes
 // anything. It returns the zero time if that depends on an event that is still queued.
 func (s *Set) NextDeadline() time.Time {
 	if !s.HasUnfinishedNodes() {
@@ -102,7 +103,8 @@ func (s *Set) NextDeadline() time.Time {
 // It returns the nodes that could still acknowledge the job, keyed by the dispatch of
 // their offer. The caller fences them, and then calls [Set.Fenced] and
 // [Set.EndCleanUp].
-func (s *Set) BeginCleanUp(now time.Time) map[string][]string {
+func (c *Controller) BeginCleanUp(now time.Time) map[string][]string {
+	s := c.set
 	s.cleanedUp = true
 
 	fences := make(map[string][]string)
@@ -126,7 +128,7 @@ func (s *Set) BeginCleanUp(now time.Time) map[string][]string {
 	return fences
 }
 
-// EndCleanUp decides the phase of the nodes that [Set.BeginCleanUp] returned and that were not
+// EndCleanUp decides the phase of the nodes that [Controller.BeginCleanUp] returned and that were not
 // fenced. If fenceErr is nil, their own acks were in the way, so they are Running.
 // Otherwise it is unknown whether they have the job, and they are Lost.
 func (s *Set) EndCleanUp(fenceErr error, now time.Time) {

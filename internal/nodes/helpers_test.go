@@ -39,6 +39,7 @@ func nodeNames(count int) []string {
 // A fakeRun drives a Set as a run does. The test plays the clock and the agents.
 type fakeRun struct {
 	*Set
+	*Controller
 	t            *testing.T
 	start        time.Time
 	now          time.Time
@@ -64,7 +65,8 @@ func newRun(t *testing.T, c Config, names ...string) *fakeRun {
 	c.Date = time.Now
 
 	now := time.Now()
-	r := &fakeRun{Set: New(c), t: t, start: now, now: now}
+	set, controller := New(c, func(*Node) {})
+	r := &fakeRun{Set: set, Controller: controller, t: t, start: now, now: now}
 	if names != nil {
 		r.Expect(names, true)
 	}

@@ -24,7 +24,7 @@ const (
 //   - The goal for an active node is goalKill, unless its outcome is replayed.
 //   - The queries and the broadcast of [Work] are kills, and their dispatches stay open.
 //   - A node that acknowledges the broadcast is in doubt until it answers.
-//   - [Set.Done] waits for kills to be confirmed, and no longer for MinNodes.
+//   - [Controller.Done] waits for kills to be confirmed, and no longer for MinNodes.
 func (s *Set) StartKilling(now time.Time) {
 	s.killing = true
 	s.broadcast = broadcastDue

@@ -85,9 +85,9 @@ func (s *Set) MayStartMore() bool {
 }
 
 // HaltAtFloor skips the remaining nodes, with [HaltedByFloor].
-func (s *Set) HaltAtFloor() {
-	s.isAtFloor = true
-	s.skipAtLimit()
+func (c *Controller) HaltAtFloor() {
+	c.set.isAtFloor = true
+	c.set.skipAtLimit()
 }
 
 // skipAtLimit skips the nodes that no event has gone out to, if no further one may get the job.

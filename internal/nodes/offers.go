@@ -79,11 +79,11 @@ func (s *Set) HasOnlyQueuedOffers() bool {
 
 // SuspendOffers has the nodes wait again whose offers are still queued. resume gives them the same offers
 // back, and may be called only if all of them are still waiting.
-func (s *Set) SuspendOffers() (resume func()) {
-	queued := s.namesOf((*Node).hasQueuedOffer)
+func (c *Controller) SuspendOffers() (resume func()) {
+	queued := c.set.namesOf((*Node).hasQueuedOffer)
 	moveAll := func(to Phase) {
 		for _, name := range queued {
-			s.move(s.byName[name], to)
+			c.set.move(c.set.byName[name], to)
 		}
 	}
 

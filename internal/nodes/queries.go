@@ -172,7 +172,8 @@ func (s *Set) nextQueryAction(n *Node) (action, time.Time) {
 //
 // reason says why the old session was lost. It is nil if the run has destroyed it itself: for a
 // gate, where no node is active, or to kill the commands, which needs no suspicion.
-func (s *Set) SessionReplaced(reason error, now time.Time) {
+func (c *Controller) SessionReplaced(reason error, now time.Time) {
+	s := c.set
 	for _, n := range s.nodes {
 		switch {
 		case n.hasQueuedOffer():

@@ -61,8 +61,8 @@ func (s *Set) Reports(yield func(Report) bool) {
 }
 
 // AddReport queues a report of the rollout, in order with those of the set. It may be about an outsider.
-func (s *Set) AddReport(r Report) {
-	s.reports = append(s.reports, r)
+func (c *Controller) AddReport(r Report) {
+	c.set.reports = append(c.set.reports, r)
 }
 
 // report queues a report about a node. For the kind Ended, use reportEnded.

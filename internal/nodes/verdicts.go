@@ -20,17 +20,11 @@ type Verdict struct {
 	Unhealthy  *Check // why a wait has failed it, or nil
 }
 
-// OnSuccess has the set call succeeded whenever the command has exited with 0 on a node, before that is
-// reported. Without it, the node would count as healthy until somebody noticed it.
-func (s *Set) OnSuccess(succeeded func(*Node)) {
-	s.succeeded = succeeded
-}
-
 // Judge sets the verdict on a node that [Node.HasSucceeded]. An unhealthy one counts as a failure.
-func (s *Set) Judge(n *Node, verdict Verdict) {
+func (c *Controller) Judge(n *Node, verdict Verdict) {
 	n.Verdict = verdict
 	if verdict.Unhealthy != nil {
-		s.numFailed++
+		c.set.numFailed++
 	}
 }
 

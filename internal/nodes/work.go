@@ -38,7 +38,9 @@ type Query struct {
 //
 // The caller must have recorded everything that agents wrote before listedAt, which may be long
 // ago. Timeouts are measured against listedAt, because only a listing proves silence.
-func (s *Set) Advance(listedAt time.Time) {
+func (c *Controller) Advance(listedAt time.Time) {
+	s := c.set
+
 	// The count decides whether silent nodes get a re-offer, and so when they are due.
 	s.numOverdue = s.countOverdue(listedAt)
 
@@ -51,18 +53,19 @@ func (s *Set) Advance(listedAt time.Time) {
 }
 
 // GiveUpOnUnreachable is Advance for a dry run, which waits for no timeout.
-func (s *Set) GiveUpOnUnreachable() {
-	for _, n := range s.nodes {
+func (c *Controller) GiveUpOnUnreachable() {
+	for _, n := range c.set.nodes {
 		if n.isActive() && n.liveness.unreachable != "" {
-			s.markLost(n, Because(n.liveness.unreachable))
+			c.set.markLost(n, Because(n.liveness.unreachable))
 		}
 	}
-	s.skipAtLimit()
+	c.set.skipAtLimit()
 }
 
-// Work returns what the run has to do after [Set.Advance] with the same time. It does not change
+// Work returns what the run has to do after [Controller.Advance] with the same time. It does not change
 // the set, so it asks for the same work until the caller has recorded it.
-func (s *Set) Work(listedAt time.Time) Work {
+func (c *Controller) Work(listedAt time.Time) Work {
+	s := c.set
 	work := Work{
 		Broadcast: !s.known && s.broadcast == broadcastDue,
 		Fence:     make(map[string][]string),

@@ -26,9 +26,9 @@ type Reader struct {
 
 // NewReader returns the Reader of the call with this UUID.
 func NewReader(
-	cfg *settings.Settings, sessions *runsession.Manager, run *rollout.Rollout, uuid string,
+	cfg *settings.Settings, sessions *runsession.Manager, rollout *rollout.Rollout, uuid string,
 ) *Reader {
-	return &Reader{view: newView(cfg, sessions, run, uuid)}
+	return &Reader{view: newView(cfg, sessions, rollout, uuid)}
 }
 
 // Read reads the record. It fails if none of the call's nodes has started the command.
@@ -71,7 +71,7 @@ func (r *Reader) Expect() {
 	for name, outcome := range history.Members {
 		history.Members[name] = outcome.WithoutOutputReasons()
 	}
-	r.nodes.Expect(nil, false)
+	r.rollout.Expect(rollout.Selection{}) // Restore adds the nodes
 	r.rollout.Restore(history, r.client.Clock.Now())
 	r.RestoreHealth()
 	if r.record.IsLocked() {

@@ -31,12 +31,14 @@ type view struct {
 	hasRestored bool // the nodes have the record's results
 }
 
-func newView(cfg *settings.Settings, sessions *runsession.Manager, run *rollout.Rollout, uuid string) view {
+func newView(
+	cfg *settings.Settings, sessions *runsession.Manager, rollout *rollout.Rollout, uuid string,
+) view {
 	v := view{
 		cfg:      cfg,
 		client:   sessions.Client,
-		nodes:    run.Nodes(),
-		rollout:  run,
+		nodes:    rollout.Nodes(),
+		rollout:  rollout,
 		record:   recordstore.New(sessions.Client, callOf(cfg, uuid, sessions.OutageLimit)),
 		named:    make(map[recordstore.NodeKey]bool),
 		excluded: make(map[string]bool),

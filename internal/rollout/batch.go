@@ -15,10 +15,10 @@ import (
 //	  ▲                  │   ▲─────── SuspendBatch ─────────┤
 //	  └─ withdrawBatch ──┴──────────────────────────────────┘
 
-// Advance is [nodes.Set.Advance], and then begins the next batch if that is due. Call [Monitor.ExpireAnswer]
-// first, unless the run has just polled.
+// Advance is [nodes.Controller.Advance], and then begins the next batch if that is due. Call
+// [Monitor.ExpireAnswer] first, unless the run has just polled.
 func (r *Rollout) Advance(listedAt time.Time) {
-	r.set.Advance(listedAt)
+	r.controller.Advance(listedAt)
 	if r.set.Count(nodes.Waiting) == 0 {
 		return
 	}
@@ -100,7 +100,7 @@ func (r *Rollout) beginBatch() {
 
 	r.progress.Batch++
 	r.UpdateProgress()
-	r.set.AddReport(nodes.Report{Kind: nodes.BatchStarted, Batch: r.dueNames(), Progress: r.progress})
+	r.controller.AddReport(nodes.Report{Kind: nodes.BatchStarted, Batch: r.dueNames(), Progress: r.progress})
 }
 
 // withdrawBatch has the admitted nodes wait for another batch, unless they have the job.
@@ -130,10 +130,10 @@ func (r *Rollout) succeeded(n *nodes.Node) {
 	}
 }
 
-// SessionReplaced is [nodes.Set.SessionReplaced]. If an outage has held up the rest of a batch, those nodes
-// get the job only after another look at health.
+// SessionReplaced is [nodes.Controller.SessionReplaced]. If an outage has held up the rest of a batch, those
+// nodes get the job only after another look at health.
 func (r *Rollout) SessionReplaced(reason error, now time.Time) {
-	r.set.SessionReplaced(reason, now)
+	r.controller.SessionReplaced(reason, now)
 
 	isHeldUp := func(m *member) bool { return m.admitted && (m.isWaiting() || m.Phase == nodes.InDoubt) }
 	if r.Health.isOn() && !r.isPending && r.members.has(isHeldUp) {
@@ -162,7 +162,7 @@ type Suspension struct {
 
 // SuspendBatch makes a stale batch pending again, so that it needs a [Recheck].
 func (r *Rollout) SuspendBatch() Suspension {
-	resumeOffers := r.set.SuspendOffers()
+	resumeOffers := r.controller.SuspendOffers()
 	r.isPending = true
 	return Suspension{resumeOffers: resumeOffers, baselines: r.dueBaselines()}
 }

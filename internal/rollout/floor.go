@@ -13,9 +13,10 @@ import (
 // A floor counts the nodes of the service for Config.MinAvailable, and decides what happens if that lets no
 // node start. The planner applies it to a batch.
 type floor struct {
-	set     *nodes.Set
-	members *members
-	health  *Monitor
+	set        *nodes.Set
+	controller *nodes.Controller
+	members    *members
+	health     *Monitor
 
 	wanted     Size
 	size       int  // in nodes; 0 if the run has no floor
@@ -166,7 +167,7 @@ func (f *floor) halt(after []string) {
 	slices.Sort(shortage.Unhealthy)
 
 	f.shortage = shortage
-	f.set.HaltAtFloor()
+	f.controller.HaltAtFloor()
 }
 
 // batchBegins allows a new wait for the floor.

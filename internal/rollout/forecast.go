@@ -23,7 +23,7 @@ func (r *Rollout) ExpectedBatches() [][]string {
 // wherever it has not ended yet, except on nodes that are unreachable. If a limit is reached, or the floor
 // would hold up any batch, it skips the waiting nodes instead, and returns nil.
 func (r *Rollout) Forecast() [][]string {
-	r.set.GiveUpOnUnreachable()
+	r.controller.GiveUpOnUnreachable()
 
 	p := r.newPlanner((*member).awaitsBatch)
 	batches := p.forecast()

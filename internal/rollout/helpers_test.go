@@ -72,7 +72,7 @@ func newRun(t *testing.T, o options, names ...string) *fakeRun {
 		MinHealthyTime:  o.MinHealthyTime,
 		HealthyDeadline: o.HealthyDeadline,
 		Date:            date,
-	}, nodes.New(c))
+	}, c)
 
 	if names != nil {
 		r.Expect(Selection{Alive: names, AreListed: true})

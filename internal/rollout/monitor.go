@@ -26,9 +26,10 @@ const (
 // A Monitor has the last answer about health, and judges the nodes on which the command has succeeded. It
 // knows nothing of batches or the gate. Only this file changes its fields.
 type Monitor struct {
-	set     *nodes.Set
-	members *members
-	minTime time.Duration // Config.MinHealthyTime
+	set        *nodes.Set
+	controller *nodes.Controller
+	members    *members
+	minTime    time.Duration // Config.MinHealthyTime
 
 	answer       checks.Snapshot // of the last full poll that has not failed
 	isFresh      bool            // a batch may begin on it
@@ -189,7 +190,7 @@ func (h *Monitor) KeepSuccess() {
 
 // watch makes a wait necessary for a node on which the command has just succeeded.
 func (h *Monitor) watch(m *member) {
-	h.set.Judge(m.Node, nodes.Verdict{Unverified: !isHealthy(m.recordedVerdict)})
+	h.controller.Judge(m.Node, nodes.Verdict{Unverified: !isHealthy(m.recordedVerdict)})
 	h.invalidate()
 }
 
@@ -254,7 +255,7 @@ func (h *Monitor) judge(now time.Time) {
 	for _, m := range watched {
 		if check, isNotPassing := notPassing[m.Name]; isNotPassing && !now.Before(h.wait.deadline) {
 			h.pronounce(m, nodes.Verdict{Unhealthy: &check})
-			h.set.AddReport(nodes.Report{Kind: nodes.FoundUnhealthy, Node: m.Node})
+			h.controller.AddReport(nodes.Report{Kind: nodes.FoundUnhealthy, Node: m.Node})
 		}
 	}
 	if !h.set.ReachedMaxFailures() && !h.haveAllStayedHealthy(now) {
@@ -321,7 +322,7 @@ func (h *Monitor) reportIfNews(report nodes.WaitReport) {
 func (h *Monitor) report(report nodes.WaitReport) {
 	h.wait.reported = report
 	h.wait.reportedOutages = h.wait.outages
-	h.set.AddReport(nodes.Report{Kind: nodes.WaitsForHealth, Wait: report})
+	h.controller.AddReport(nodes.Report{Kind: nodes.WaitsForHealth, Wait: report})
 }
 
 // LastReport returns the last report of the wait that is under way, or else the zero value.
@@ -335,7 +336,7 @@ func (h *Monitor) LastReport() nodes.WaitReport {
 // Verdicts, on their way into the record and back.
 
 func (h *Monitor) pronounce(m *member, verdict nodes.Verdict) {
-	h.set.Judge(m.Node, verdict)
+	h.controller.Judge(m.Node, verdict)
 	h.verdicts[m.Name] = verdict
 }
 
@@ -378,7 +379,7 @@ func (h *Monitor) restoreVerdict(m *member, recorded *nodes.Verdict, now time.Ti
 	}
 	delete(h.verdicts, m.Name)
 	m.numRetracted++
-	h.set.Judge(m.Node, nodes.Verdict{Unverified: true})
+	h.controller.Judge(m.Node, nodes.Verdict{Unverified: true})
 	return true
 }
 
@@ -386,7 +387,7 @@ func (h *Monitor) restoreVerdict(m *member, recorded *nodes.Verdict, now time.Ti
 func (h *Monitor) adoptRecordedFailures() {
 	for m := range h.members.all {
 		if m.Unverified && isUnhealthy(m.recordedVerdict) {
-			h.set.Judge(m.Node, *m.recordedVerdict)
+			h.controller.Judge(m.Node, *m.recordedVerdict)
 		}
 	}
 }

@@ -78,9 +78,9 @@ func (r *Rollout) BatchAtGate() []string {
 	return candidateNames(batch)
 }
 
-// Done is [nodes.Set.Done], but also needs the wait after the last batch.
+// Done is [nodes.Controller.Done], but also needs the wait after the last batch.
 func (r *Rollout) Done(listedAt time.Time) bool {
-	return r.set.Done(listedAt) && !r.Health.needsWait()
+	return r.controller.Done(listedAt) && !r.Health.needsWait()
 }
 
 // Work is what a run has to send now.
@@ -89,9 +89,9 @@ type Work struct {
 	Offer []string // offer the job to these nodes
 }
 
-// Work adds the offers to [nodes.Set.Work].
+// Work adds the offers to [nodes.Controller.Work].
 func (r *Rollout) Work(listedAt time.Time) Work {
-	return Work{Work: r.set.Work(listedAt), Offer: r.nextOffers()}
+	return Work{Work: r.controller.Work(listedAt), Offer: r.nextOffers()}
 }
 
 // nextOffers returns the names of the nodes that get the job now, or nil.

@@ -25,14 +25,14 @@ type HealthHistory struct {
 	Verdict     *nodes.Verdict // of the last wait, or nil
 }
 
-// Restore is [nodes.Set.Restore]. If other calls have run nodes or judged them, the wait and the gate are due
-// again.
+// Restore is [nodes.Controller.Restore]. If other calls have run nodes or judged them, the wait and the gate
+// are due again.
 func (r *Rollout) Restore(history History, now time.Time) {
 	if history.Progress.Batch >= r.progress.Batch {
 		r.progress = history.Progress
 	}
 
-	haveOthersRunNodes := r.set.Restore(history.History, now, func(n *nodes.Node, isAckNew bool) {
+	haveOthersRunNodes := r.controller.Restore(history.History, now, func(n *nodes.Node, isAckNew bool) {
 		m := r.members.of(n)
 		recorded := history.Health[n.Name]
 
@@ -61,11 +61,11 @@ func (r *Rollout) Restore(history History, now time.Time) {
 	}
 }
 
-// BeginCleanUp is [nodes.Set.BeginCleanUp]. If the failure limit has kept this call from judging nodes anew,
-// it first fails those that the record has as unhealthy.
+// BeginCleanUp is [nodes.Controller.BeginCleanUp]. If the failure limit has kept this call from judging
+// nodes anew, it first fails those that the record has as unhealthy.
 func (r *Rollout) BeginCleanUp(now time.Time) map[string][]string {
 	if r.set.ReachedMaxFailures() {
 		r.Health.adoptRecordedFailures()
 	}
-	return r.set.BeginCleanUp(now)
+	return r.controller.BeginCleanUp(now)
 }

@@ -42,15 +42,14 @@ type Config struct {
 }
 
 // A Rollout lets the nodes of a set start. It is not safe for concurrent use.
-//
-// Where the set has a method with the same name, that of the Rollout calls it, and a run must not.
 type Rollout struct {
 	Health *Monitor
 
-	config  Config
-	set     *nodes.Set
-	members *members
-	floor   *floor
+	config     Config
+	set        *nodes.Set
+	controller *nodes.Controller // it never leaves this package
+	members    *members
+	floor      *floor
 
 	numAlive int // selected nodes that were alive at the start; the base of percentages
 
@@ -59,7 +58,7 @@ type Rollout struct {
 	progress  nodes.Progress // as of the beginning of the last batch
 }
 
-// Nodes returns the set.
+// Nodes returns the set, in which the run records what it sends and what agents write.
 func (r *Rollout) Nodes() *nodes.Set {
 	return r.set
 }

@@ -2,35 +2,38 @@ package rollout
 
 import "github.com/consulexec/consulexec/internal/nodes"
 
-// New returns the Rollout of an empty set.
-func New(c Config, set *nodes.Set) *Rollout {
-	members := &members{
-		set:         set,
+// New returns a Rollout with an empty set of nodes.
+func New(c Config, nodesConfig nodes.Config) *Rollout {
+	r := &Rollout{config: c}
+	r.set, r.controller = nodes.New(nodesConfig, r.succeeded)
+
+	r.members = &members{
+		set:         r.set,
 		byNode:      make(map[*nodes.Node]*member),
 		areJudged:   c.MinHealthyTime > 0,
 		instanceIDs: c.InstanceIDs,
 	}
-	health := &Monitor{
-		set:      set,
-		members:  members,
-		minTime:  c.MinHealthyTime,
-		verdicts: make(map[string]nodes.Verdict),
+	r.Health = &Monitor{
+		set:        r.set,
+		controller: r.controller,
+		members:    r.members,
+		minTime:    c.MinHealthyTime,
+		verdicts:   make(map[string]nodes.Verdict),
 	}
-	r := &Rollout{
-		Health:  health,
-		config:  c,
-		set:     set,
-		members: members,
-		floor:   &floor{set: set, members: members, health: health, wanted: c.MinAvailable},
+	r.floor = &floor{
+		set:        r.set,
+		controller: r.controller,
+		members:    r.members,
+		health:     r.Health,
+		wanted:     c.MinAvailable,
 	}
-	set.OnSuccess(r.succeeded)
 	return r
 }
 
 // A Selection is what a call has found out about its nodes before the first batch.
 type Selection struct {
 	Alive     []string // in the order in which they get the job
-	AreListed bool     // see nodes.Set.Expect
+	AreListed bool     // see nodes.Controller.Expect
 
 	FirstPoll      *Poll           // nil unless the call waits for health
 	NeedsNoService map[string]bool // these nodes start even if they lack the service at their turn
@@ -41,7 +44,7 @@ type Selection struct {
 
 // Expect sets the selected nodes that should answer.
 func (r *Rollout) Expect(selection Selection) {
-	r.set.Expect(selection.Alive, selection.AreListed)
+	r.controller.Expect(selection.Alive, selection.AreListed)
 	r.numAlive = len(selection.Alive)
 	r.floor.countsAll = selection.CountsAllInstances
 
