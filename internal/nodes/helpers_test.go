@@ -65,7 +65,7 @@ func newRun(t *testing.T, c Config, names ...string) *fakeRun {
 	c.Date = time.Now
 
 	now := time.Now()
-	set, controller := New(c, func(*Node) {})
+	set, controller := New(c, func(*Node) Verdict { return Verdict{Kind: Exempt} })
 	r := &fakeRun{Set: set, Controller: controller, t: t, start: now, now: now}
 	if names != nil {
 		r.Expect(names, true)

@@ -12,9 +12,7 @@ type Node struct {
 	AckedAt  time.Time // when the run learned that the node had the job, or zero
 	EndedAt  time.Time // when the command ended or the node was lost, or zero
 	Output   Output
-
-	// Verdict is set only if the command has exited with 0, and the run waits for the node's health.
-	Verdict
+	Verdict  Verdict // on its health; it counts only once the command has exited with 0
 
 	// A node is selected if it matches the options of this call. In an idempotent run, it may be
 	// only recorded: another call has started the command there. A node that is neither has

@@ -13,24 +13,35 @@ type Check struct {
 	Output string `json:",omitempty"`
 }
 
-// A Verdict is what waits have found out about the health of a node. The zero value says that it is
-// healthy, or that nobody waits for that.
+// A Verdict is what waits have found out about the health of a node. The zero value is Unverified, so a node
+// never counts as healthy for lack of a verdict.
 type Verdict struct {
-	Unverified bool   // no wait has found it healthy or unhealthy yet
-	Unhealthy  *Check // why a wait has failed it, or nil
+	Kind  VerdictKind
+	Check *Check // why the node is Unhealthy; otherwise nil
 }
+
+// A VerdictKind says whether a node is healthy.
+type VerdictKind int
+
+// The kinds of verdicts.
+const (
+	Unverified VerdictKind = iota // no wait has found the node healthy or unhealthy yet
+	Healthy                       // it has been passing for the minimum time
+	Unhealthy                     // a wait has failed it
+	Exempt                        // nobody waits for its health
+)
 
 // Judge sets the verdict on a node that [Node.HasSucceeded]. An unhealthy one counts as a failure.
 func (c *Controller) Judge(n *Node, verdict Verdict) {
 	n.Verdict = verdict
-	if verdict.Unhealthy != nil {
+	if verdict.Kind == Unhealthy {
 		c.set.numFailed++
 	}
 }
 
 // Unhealthy returns the nodes that a wait has failed, including outsiders.
 func (s *Set) Unhealthy() []*Node {
-	return slices.DeleteFunc(slices.Clone(s.nodes), func(n *Node) bool { return n.Unhealthy == nil })
+	return slices.DeleteFunc(slices.Clone(s.nodes), func(n *Node) bool { return n.Verdict.Kind != Unhealthy })
 }
 
 // RestoreHealth sets what other calls have found out about the node, for a reader, or for a run that
@@ -44,6 +55,5 @@ func (n *Node) applyRecordedHealth() {
 	if n.recordedHealth == nil || n.Phase != Exited || n.ExitCode != 0 {
 		return
 	}
-	n.Unhealthy = n.recordedHealth.Unhealthy
-	n.Unverified = n.recordedHealth.Unverified && n.Unhealthy == nil
+	n.Verdict = *n.recordedHealth
 }

@@ -47,8 +47,8 @@ var (
 	unreachable = nodes.Outcome{State: "unreachable"}
 
 	criticalCheck = nodes.Check{ID: "service:web", Status: "critical"}
-	healthy       = nodes.Verdict{}
-	unhealthy     = nodes.Verdict{Unhealthy: &criticalCheck}
+	healthy       = nodes.Verdict{Kind: nodes.Healthy}
+	unhealthy     = nodes.Verdict{Kind: nodes.Unhealthy, Check: &criticalCheck}
 
 	// longText is longer than any text that the record keeps.
 	longText = strings.Repeat("x", 1000)

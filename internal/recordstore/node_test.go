@@ -94,11 +94,20 @@ func TestHealthyVerdictClearsItsServiceAndTheChecksOfTheNode(t *testing.T) {
 	checkEqual(t, "the services in the old note", len(before.Unhealthy), 3)
 }
 
+func TestZeroVerdictClearsNothing(t *testing.T) {
+	before := Note{Unverified: true, Unhealthy: map[string]nodes.Check{"web": criticalCheck}}
+
+	note := before.after(nodes.Verdict{}, "web", acceptedCall{Service: "web"})
+
+	checkEqual(t, "the note", note, before)
+}
+
 func TestChecksAreBoundedWhenTheyAreSavedAndRead(t *testing.T) {
 	long := nodes.Check{Output: longText}
 	cut := long.Truncated()
 
-	saved := Note{}.after(nodes.Verdict{Unhealthy: &long}, "web", acceptedCall{Service: "web"})
+	verdict := nodes.Verdict{Kind: nodes.Unhealthy, Check: &long}
+	saved := Note{}.after(verdict, "web", acceptedCall{Service: "web"})
 	checkEqual(t, "the saved check", saved.Unhealthy["web"], cut)
 
 	forged := Note{Unhealthy: map[string]nodes.Check{"db": long, "web": criticalCheck}}

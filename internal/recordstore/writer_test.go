@@ -109,11 +109,12 @@ func TestLaterVerdictReplacesAnEarlierOne(t *testing.T) {
 		call := c.newCall().begin()
 		call.save(succeeded, "a")
 
-		for _, check := range []*nodes.Check{&criticalCheck, {ID: "disk"}, nil, &criticalCheck} {
-			call.writer.SetVerdict("a", nodes.Verdict{Unhealthy: check})
+		fullDisk := nodes.Verdict{Kind: nodes.Unhealthy, Check: &nodes.Check{ID: "disk"}}
+		for _, verdict := range []nodes.Verdict{unhealthy, fullDisk, healthy, unhealthy} {
+			call.writer.SetVerdict("a", verdict)
 			call.flush()
 
-			checkEqual(t, "FailedCheck", c.read().Acked["a"].FailedCheck(), check)
+			checkEqual(t, "FailedCheck", c.read().Acked["a"].FailedCheck(), verdict.Check)
 		}
 	})
 }

@@ -117,17 +117,23 @@ func (r *Rollout) repeatWaitAndGate() {
 	r.withdrawBatch()
 }
 
-// succeeded is called by the set when the command has exited with 0 on a node.
-func (r *Rollout) succeeded(n *nodes.Node) {
+// succeeded is called by the set when the command has exited with 0 on a node. It returns the verdict that
+// the node has until a wait has judged it.
+func (r *Rollout) succeeded(n *nodes.Node) nodes.Verdict {
 	m := r.members.of(n)
 	if !m.judged {
-		return
+		return nodes.Verdict{Kind: nodes.Exempt}
 	}
 
-	r.Health.watch(m)
+	r.Health.invalidate()
 	if r.isPending {
 		r.repeatWaitAndGate() // the node was lost when that batch was admitted
 	}
+
+	if m.recordedVerdict.Kind == nodes.Healthy {
+		return m.recordedVerdict
+	}
+	return nodes.Verdict{Kind: nodes.Unverified} // even if it was unhealthy, because it may have recovered
 }
 
 // SessionReplaced is [nodes.Controller.SessionReplaced]. If an outage has held up the rest of a batch, those

@@ -145,9 +145,9 @@ func TestHealthWaitEnds(t *testing.T) {
 
 			wantEqual(t, "outages", r.wait(test.polls), test.wantOutages)
 
-			unhealthy := r.namesOf(func(n *member) bool { return n.Unhealthy != nil })
+			unhealthy := r.namesOf(func(n *member) bool { return n.Verdict.Kind == nodes.Unhealthy })
 			wantNames(t, "unhealthy nodes", unhealthy, test.wantUnhealthy)
-			unverified := r.namesOf(func(n *member) bool { return n.Unverified })
+			unverified := r.namesOf(func(n *member) bool { return n.State() == nodes.StateUnverified })
 			wantNames(t, "unverified nodes", unverified, test.wantUnverified)
 			wantEqual(t, "failures", r.set.Limits().Failures, len(unhealthy))
 			wantEqual(t, "verdicts", len(r.Health.Verdicts()), 2-len(unverified))
@@ -433,9 +433,10 @@ func TestSuccessOfALostNodeNeedsAnotherWait(t *testing.T) {
 
 func TestSlowLockRepeatsTheWaitButNotForever(t *testing.T) {
 	r := newWaitingRun(t, options{MaxFailures: 1})
+	unhealthy := nodes.Verdict{Kind: nodes.Unhealthy, Check: &critical}
 	history := History{
 		History: nodes.History{Members: map[string]nodes.Outcome{"a": {State: "exited"}}},
-		Health:  map[string]HealthHistory{"a": {Verdict: &nodes.Verdict{Unhealthy: &critical}}},
+		Health:  map[string]HealthHistory{"a": {Verdict: unhealthy}},
 	}
 	r.Restore(history, r.now)
 

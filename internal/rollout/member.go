@@ -28,8 +28,8 @@ type member struct {
 	baseline       Baseline
 	instanceIDs    *regexp.Regexp // the instances that count for its health, or nil for all
 
-	recordedVerdict *nodes.Verdict // see HealthHistory
-	numRetracted    int            // how often Monitor.restoreVerdict has discarded its verdict
+	recordedVerdict nodes.Verdict // see HealthHistory
+	numRetracted    int           // how often Monitor.restoreVerdict has discarded its verdict
 }
 
 func (m *member) isWaiting() bool {
@@ -193,7 +193,3 @@ func failingCheck(health checks.Health) nodes.Check {
 	worst := health.Worst()
 	return nodes.Check{ID: worst.CheckID, Status: worst.Status, Output: cmp.Or(worst.Output, worst.Notes)}
 }
-
-// Both of these are false for nil, which stands for no verdict.
-func isHealthy(v *nodes.Verdict) bool   { return v != nil && *v == nodes.Verdict{} }
-func isUnhealthy(v *nodes.Verdict) bool { return v != nil && v.Unhealthy != nil }

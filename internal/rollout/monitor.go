@@ -184,14 +184,8 @@ func (h *Monitor) ToBeJudged() []*nodes.Node {
 // makes no wait, unless it has nodes to start, or nodes that no wait for its service has verified. Otherwise
 // a node that is retired later would turn the success into a failure.
 func (h *Monitor) KeepSuccess() {
-	lacksVerdict := func(n *nodes.Node) bool { return !isHealthy(h.members.of(n).recordedVerdict) }
+	lacksVerdict := func(n *nodes.Node) bool { return h.members.of(n).recordedVerdict.Kind != nodes.Healthy }
 	h.isFinal = !slices.ContainsFunc(h.ToBeJudged(), lacksVerdict)
-}
-
-// watch makes a wait necessary for a node on which the command has just succeeded.
-func (h *Monitor) watch(m *member) {
-	h.controller.Judge(m.Node, nodes.Verdict{Unverified: !isHealthy(m.recordedVerdict)})
-	h.invalidate()
 }
 
 // invalidate makes a new wait necessary.
@@ -254,7 +248,7 @@ func (h *Monitor) judge(now time.Time) {
 	// From the deadline on, a node fails as soon as it is not passing. It stays Exited.
 	for _, m := range watched {
 		if check, isNotPassing := notPassing[m.Name]; isNotPassing && !now.Before(h.wait.deadline) {
-			h.pronounce(m, nodes.Verdict{Unhealthy: &check})
+			h.pronounce(m, nodes.Verdict{Kind: nodes.Unhealthy, Check: &check})
 			h.controller.AddReport(nodes.Report{Kind: nodes.FoundUnhealthy, Node: m.Node})
 		}
 	}
@@ -266,7 +260,7 @@ func (h *Monitor) judge(now time.Time) {
 	// The wait ends. At the failure limit, some nodes may stay unverified.
 	for _, m := range watched {
 		if h.wait.hasPassedFor(m, h.minTime, now) {
-			h.pronounce(m, nodes.Verdict{})
+			h.pronounce(m, nodes.Verdict{Kind: nodes.Healthy})
 		}
 	}
 	h.wait = nil
@@ -352,7 +346,7 @@ func (h *Monitor) TakeVerdicts() map[string]nodes.Verdict {
 	taken := h.verdicts
 	h.verdicts = make(map[string]nodes.Verdict)
 	for name, verdict := range taken {
-		h.members.named(name).recordedVerdict = &verdict
+		h.members.named(name).recordedVerdict = verdict
 	}
 	return taken
 }
@@ -364,14 +358,14 @@ func (h *Monitor) ReturnVerdicts(unsaved map[string]nodes.Verdict) {
 
 // restoreVerdict sets what the record says about the health of a node. If this call is about to clear the
 // node, and another may have found it unhealthy since, it retracts its own verdict.
-func (h *Monitor) restoreVerdict(m *member, recorded *nodes.Verdict, now time.Time) (isRetracted bool) {
+func (h *Monitor) restoreVerdict(m *member, recorded nodes.Verdict, now time.Time) (isRetracted bool) {
 	_, isUnsaved := h.verdicts[m.Name]
-	wouldClear := isUnsaved && m.isWatched() && isUnhealthy(recorded)
+	wouldClear := isUnsaved && m.isWatched() && recorded.Kind == nodes.Unhealthy
 
 	// The record does not change if a node is found unhealthy a second time, so the age counts too. Each
 	// repetition allows more, or a Consul that is always slow would keep the run waiting forever.
 	isTooOld := now.Sub(h.polledAt) > maxVerdictAge*time.Duration(1+m.numRetracted)
-	mayBeNewer := !isUnhealthy(m.recordedVerdict) || isTooOld
+	mayBeNewer := m.recordedVerdict.Kind != nodes.Unhealthy || isTooOld
 
 	m.recordedVerdict = recorded
 	if !wouldClear || !mayBeNewer {
@@ -379,15 +373,15 @@ func (h *Monitor) restoreVerdict(m *member, recorded *nodes.Verdict, now time.Ti
 	}
 	delete(h.verdicts, m.Name)
 	m.numRetracted++
-	h.controller.Judge(m.Node, nodes.Verdict{Unverified: true})
+	h.controller.Judge(m.Node, nodes.Verdict{Kind: nodes.Unverified})
 	return true
 }
 
 // adoptRecordedFailures fails the unverified nodes that the record has as unhealthy.
 func (h *Monitor) adoptRecordedFailures() {
 	for m := range h.members.all {
-		if m.Unverified && isUnhealthy(m.recordedVerdict) {
-			h.controller.Judge(m.Node, *m.recordedVerdict)
+		if m.State() == nodes.StateUnverified && m.recordedVerdict.Kind == nodes.Unhealthy {
+			h.controller.Judge(m.Node, m.recordedVerdict)
 		}
 	}
 }

@@ -22,7 +22,7 @@ type History struct {
 type HealthHistory struct {
 	Baseline    Baseline
 	InstanceIDs *regexp.Regexp // the instances that count, or nil for all
-	Verdict     *nodes.Verdict // of the last wait, or nil
+	Verdict     nodes.Verdict  // of the last wait; Unverified if there was none
 }
 
 // Restore is [nodes.Controller.Restore]. If other calls have run nodes or judged them, the wait and the gate
@@ -50,7 +50,7 @@ func (r *Rollout) Restore(history History, now time.Time) {
 
 	var writtenOff []string
 	for name := range history.WrittenOff {
-		if isUnhealthy(history.Health[name].Verdict) {
+		if history.Health[name].Verdict.Kind == nodes.Unhealthy {
 			writtenOff = append(writtenOff, name)
 		}
 	}
