@@ -25,9 +25,7 @@ func (r *Rollout) Advance(listedAt time.Time) {
 
 	// An approved batch comes first: if it no longer fits, another one is due.
 	r.reviewBatch()
-	if r.due() == choose {
-		r.chooseBatch()
-	}
+	r.chooseBatch()
 
 	// A batch is reported only when its first nodes get the job, because a limit may halt the run
 	// between the gate and the offer.
@@ -36,16 +34,19 @@ func (r *Rollout) Advance(listedAt time.Time) {
 	}
 }
 
-// chooseBatch admits the next batch if it needs no approval. It also gives up on the nodes that are down at
-// their turn, and halts the run at the floor.
+// chooseBatch admits the next batch if it is due, and nothing holds it up. It also gives up on the nodes that
+// are down at their turn, and halts the run at the floor.
 func (r *Rollout) chooseBatch() {
-	batch, down := r.newPlanner((*member).awaitsBatch).next()
-	r.passOver(down)
-
-	if batch != nil && !r.config.Gated {
-		r.AdmitBatch(candidateNames(batch))
+	step, next := r.decide()
+	r.passOver(next.down)
+	if next.batch == nil && next.down != nil {
+		step = r.Next() // the floor may hold up the nodes behind those
 	}
-	if batch == nil && r.set.Count(nodes.Waiting) > 0 && !r.floor.mayWait() {
+
+	switch {
+	case step == Watch && next.batch != nil:
+		r.AdmitBatch(candidateNames(next.batch))
+	case step == WaitForFloor && !r.floor.mayWait():
 		r.floor.halt(nil)
 	}
 }
@@ -75,7 +76,7 @@ func (r *Rollout) reviewBatch() {
 	p := r.newPlanner(r.mayGetOffer)
 	r.passOver(slices.DeleteFunc(p.queue.remaining(), candidate.isUp))
 
-	batch, _ := p.next()
+	batch := p.next().batch
 	if batch == nil || slices.ContainsFunc(p.queue.remaining(), candidate.isUp) {
 		r.withdrawBatch()
 	}

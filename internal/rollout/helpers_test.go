@@ -25,6 +25,7 @@ type options struct {
 	Gated           bool
 	MinHealthyTime  time.Duration
 	HealthyDeadline time.Duration
+	MinAvailable    Size
 
 	Concurrency int
 	MaxNodes    int
@@ -71,6 +72,7 @@ func newRun(t *testing.T, o options, names ...string) *fakeRun {
 		Gated:           o.Gated,
 		MinHealthyTime:  o.MinHealthyTime,
 		HealthyDeadline: o.HealthyDeadline,
+		MinAvailable:    o.MinAvailable,
 		Date:            date,
 	}, c)
 

@@ -7,7 +7,7 @@ import (
 	"github.com/consulexec/consulexec/internal/nodes"
 )
 
-// A Step is what the run has to do next for its rollout.
+// A Step is what the run has to do next for its rollout. Each but Watch holds up the batch.
 type Step int
 
 const (
@@ -26,56 +26,58 @@ const (
 
 	// AskGate needs the approval of [Rollout.BatchAtGate], for [Rollout.AdmitBatch].
 	AskGate
-
-	// choose leaves the decision to the planner. Next never returns it.
-	choose
 )
 
-// Next returns what the run has to do after [Rollout.Advance].
+// Next returns what the run has to do after [Rollout.Advance]. It changes nothing, but may visit every node.
 func (r *Rollout) Next() Step {
-	if step := r.due(); step != choose {
-		return step
-	}
-
-	batch, down := r.newPlanner((*member).awaitsBatch).next()
-	switch {
-	case batch == nil && down == nil && r.floor.size > 0:
-		return WaitForFloor
-	case batch != nil && r.config.Gated && r.set.MayStartMore():
-		return AskGate
-	default:
-		return Watch
-	}
+	step, _ := r.decide()
+	return step
 }
 
-// due returns what has to precede the choice of a batch, or else choose. The order of the cases is their
-// precedence.
-func (r *Rollout) due() Step {
+// decide returns the next step, and the planner's choice if it is time for one. The order of the cases is
+// their precedence.
+//
+// Unless the step is Watch, Advance admits no batch and Work has no offer. So a new reason to hold up a batch
+// is a new Step with a case here. The engine's Run.prepareWait turns it into a state of the run.
+func (r *Rollout) decide() (Step, choice) {
 	isIdle := r.set.Count(nodes.Waiting) > 0 && r.set.NumInFlight() == 0
+	isAboutToBegin := isIdle && r.isPending
 	needsBatch := isIdle && r.isBatched() && !r.members.has(r.mayGetOffer)
 	hasBatchEnded := needsBatch || !r.set.HasUnfinishedNodes()
 
+	// These reasons do not depend on which nodes are next.
 	switch {
-	case isIdle && r.isPending && r.Health.needsPoll():
-		return Recheck
+	case isAboutToBegin && r.Health.needsPoll():
+		return Recheck, choice{}
 	case hasBatchEnded && r.Health.needsWait():
-		return WaitForHealth
+		return WaitForHealth, choice{}
 	case !needsBatch:
-		return Watch
+		return Watch, choice{}
 	case r.Health.needsPoll():
-		return Recheck
+		return Recheck, choice{}
+	}
+
+	// These do.
+	next := r.newPlanner((*member).awaitsBatch).next()
+	switch {
+	case next.batch == nil && next.down == nil && r.floor.size > 0:
+		return WaitForFloor, next
+	case !r.set.MayStartMore():
+		return Watch, choice{} // the set skips the remaining nodes
+	case next.batch != nil && r.config.Gated:
+		return AskGate, next
 	default:
-		return choose
+		return Watch, next
 	}
 }
 
 // BatchAtGate returns the names of the next batch's nodes if that is waiting for the gate, and nil otherwise.
 func (r *Rollout) BatchAtGate() []string {
-	if r.Next() != AskGate {
+	step, next := r.decide()
+	if step != AskGate {
 		return nil
 	}
-	batch, _ := r.newPlanner((*member).awaitsBatch).next()
-	return candidateNames(batch)
+	return candidateNames(next.batch)
 }
 
 // Done is [nodes.Controller.Done], but also needs the wait after the last batch.
@@ -101,10 +103,15 @@ func (r *Rollout) nextOffers() []string {
 	}
 
 	slots := r.set.FreeSlots()
-	if slots == 0 || r.due() != Watch {
+	if slots == 0 {
 		return nil
 	}
+
+	// In this order, Next does not need the planner.
 	names := r.dueNames()
+	if names == nil || r.Next() != Watch {
+		return nil
+	}
 	return names[:min(slots, len(names))]
 }
 

@@ -72,9 +72,15 @@ func (p *planner) enqueue(candidates []candidate) {
 	p.queue = newQueue(slices.Concat(first, others))
 }
 
-// next takes the next batch from the queue, and the nodes that turn out to be down on the way. If the batch
-// is empty and the queue is not, the floor lets no node start.
-func (p *planner) next() (batch, down []candidate) {
+// A choice is what the planner takes from its queue for one batch.
+type choice struct {
+	batch []candidate
+	down  []candidate // these have turned out to be down on the way
+}
+
+// next takes the next batch from the queue. If that is empty and the queue is not, the floor lets no node
+// start.
+func (p *planner) next() choice {
 	size := batchSize(p.sizes, p.total, p.successes)
 	roomForServing := batchSize(p.sizes, p.total, p.canaries)
 	untouched := p.capacity
@@ -84,6 +90,7 @@ func (p *planner) next() (batch, down []candidate) {
 		return c.isUp() && !lacksCanary && untouched.canSpare(c.level, p.floor)
 	}
 
+	var batch, down []candidate
 	for len(batch) < size {
 		// Behind a node that has to wait, another still has time to come back.
 		down = append(down, p.queue.takeLeadingDown()...)
@@ -104,7 +111,7 @@ func (p *planner) next() (batch, down []candidate) {
 			break
 		}
 	}
-	return batch, down
+	return choice{batch: batch, down: down}
 }
 
 // countSuccess counts a selected node on which the command has succeeded.
@@ -120,7 +127,7 @@ func (p *planner) countSuccess(hasServed bool) {
 func (p *planner) forecast() [][]string {
 	var batches [][]string
 	for {
-		batch, _ := p.next()
+		batch := p.next().batch
 		if batch == nil {
 			return batches
 		}

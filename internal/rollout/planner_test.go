@@ -102,10 +102,10 @@ func TestNodeIsDownOnlyAtItsTurn(t *testing.T) {
 	}
 	for _, test := range tests {
 		t.Run(test.nodes, func(t *testing.T) {
-			batch, down := plannerOf(test.nodes, "", 1, Size{N: 1}).next()
+			next := plannerOf(test.nodes, "", 1, Size{N: 1}).next()
 
-			wantNames(t, "the batch", candidateNames(batch), test.wantBatch)
-			wantNames(t, "the nodes that are down", candidateNames(down), test.wantDown)
+			wantNames(t, "the batch", candidateNames(next.batch), test.wantBatch)
+			wantNames(t, "the nodes that are down", candidateNames(next.down), test.wantDown)
 		})
 	}
 }

@@ -290,7 +290,8 @@ func (r *randomRun) checkLimits() {
 			r.t.Errorf("%s is %s, but its batch has not begun", n.Name, phaseNames[n.Phase])
 		}
 	}
-	if r.due() == choose && r.set.NumInFlight() > 0 {
+	_, next := r.decide()
+	if next.batch != nil && r.set.NumInFlight() > 0 {
 		r.t.Errorf("a batch is due while %d nodes have the job", r.set.NumInFlight())
 	}
 
