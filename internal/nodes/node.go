@@ -14,6 +14,8 @@ type Node struct {
 	Output   Output
 	Verdict  Verdict // on its health; it counts only once the command has exited with 0
 
+	serial int // see Serial
+
 	// A node is selected if it matches the options of this call. In an idempotent run, it may be
 	// only recorded: another call has started the command there. A node that is neither has
 	// acknowledged the job unexpectedly: see unexpected.go.
@@ -99,6 +101,11 @@ func (s *Set) goal(n *Node) goal {
 	default:
 		return goalOutcome
 	}
+}
+
+// Serial returns how many nodes were added to its set before this one, including those that were removed.
+func (n *Node) Serial() int {
+	return n.serial
 }
 
 // IsSelected reports whether the node matches the options of this call.

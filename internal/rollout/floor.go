@@ -120,7 +120,7 @@ func (f *floor) providers(willSucceed func(*member) bool) map[checks.Key]provide
 		return nil
 	}
 
-	all := make(map[checks.Key]provider)
+	all := make(map[checks.Key]provider, len(f.seen))
 	for key, name := range f.seen {
 		all[key] = provider{name: name, level: f.healthOf(name).Level}
 	}

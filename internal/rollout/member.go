@@ -105,20 +105,24 @@ func (m *member) updateBaseline(health checks.Health) {
 // members has a member for each node of a set. It adds them when they are first needed, so the set remains
 // the only list of the nodes.
 type members struct {
-	set    *nodes.Set
-	byNode map[*nodes.Node]*member
+	set      *nodes.Set
+	bySerial []*member // not a map, because each decision looks up all nodes
 
 	areJudged   bool           // the run waits for the health of the nodes that it selects
 	instanceIDs *regexp.Regexp // see Config
 }
 
+// of returns the member for a node of the set.
 func (ms *members) of(n *nodes.Node) *member {
-	m := ms.byNode[n]
-	if m == nil {
-		m = &member{Node: n, judged: ms.areJudged && n.IsSelected(), instanceIDs: ms.instanceIDs}
-		ms.byNode[n] = m
+	i := n.Serial()
+	for len(ms.bySerial) <= i {
+		ms.bySerial = append(ms.bySerial, nil)
 	}
-	return m
+
+	if ms.bySerial[i] == nil {
+		ms.bySerial[i] = &member{Node: n, judged: ms.areJudged && n.IsSelected(), instanceIDs: ms.instanceIDs}
+	}
+	return ms.bySerial[i]
 }
 
 // named returns nil if the set has no node with this name.

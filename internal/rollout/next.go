@@ -151,7 +151,7 @@ func (r *Rollout) newPlanner(isCandidate func(*member) bool) *planner {
 	p := &planner{sizes: r.config.Batches, total: r.numAlive, floor: r.floor.size}
 	willSucceed := func(m *member) bool { return m.isOnCourse() && !isCandidate(m) }
 
-	var candidates []candidate
+	candidates := make([]candidate, 0, r.set.Count(nodes.Waiting))
 	for m := range r.members.all {
 		if isCandidate(m) {
 			candidates = append(candidates, r.candidateOf(m))

@@ -1,10 +1,6 @@
 package rollout
 
-import (
-	"slices"
-
-	"github.com/consulexec/consulexec/internal/checks"
-)
+import "github.com/consulexec/consulexec/internal/checks"
 
 // A capacity counts the nodes that keep a service available.
 type capacity struct {
@@ -58,18 +54,21 @@ type planner struct {
 
 // enqueue sets the candidates, which are given in the order of the selection.
 func (p *planner) enqueue(candidates []candidate) {
-	var first, others []candidate
+	ordered := make([]candidate, 0, len(candidates))
 	for _, c := range candidates {
 		if c.isUp() {
 			p.queued.add(c.level, 1)
 		}
 		if c.goesFirst() {
-			first = append(first, c)
-		} else {
-			others = append(others, c)
+			ordered = append(ordered, c)
 		}
 	}
-	p.queue = newQueue(slices.Concat(first, others))
+	for _, c := range candidates {
+		if !c.goesFirst() {
+			ordered = append(ordered, c)
+		}
+	}
+	p.queue = newQueue(ordered)
 }
 
 // A choice is what the planner takes from its queue for one batch.

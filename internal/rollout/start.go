@@ -9,7 +9,6 @@ func New(c Config, nodesConfig nodes.Config) *Rollout {
 
 	r.members = &members{
 		set:         r.set,
-		byNode:      make(map[*nodes.Node]*member),
 		areJudged:   c.MinHealthyTime > 0,
 		instanceIDs: c.InstanceIDs,
 	}
