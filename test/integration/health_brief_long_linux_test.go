@@ -3,18 +3,20 @@
 package integration
 
 import (
+	"context"
 	"fmt"
 	"net/http"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 const (
@@ -25,34 +27,32 @@ const (
 	briefHealthyTime = 4 * time.Second
 )
 
-// Any registration in the datacenter makes the next poll a full one. So this test has its own cluster, and
-// registers all services before the first rollout starts.
+// Two things would add full polls by chance:
+//
+//   - A slow answer. So the agents are real, but the calls have a fake clock, by which no request takes any
+//     time. The scenarios test slow answers.
+//   - Any registration in the datacenter. So this test has its own cluster, and makes one call at a time.
 func TestRolloutsPollLargeServicesBriefly(t *testing.T) {
 	needsConsul(t)
 
-	const blocksIndex = `http_config { block_endpoints = ["/v1/catalog/services"] }`
+	const (
+		// With metadata, the cluster is ready only once each agent has registered its node. Otherwise that
+		// may happen a minute later.
+		hasMetadata = `node_meta { rack = "a" }` + "\n"
+		blocksIndex = `http_config { block_endpoints = ["/v1/catalog/services"] }`
+	)
 	cluster := startCluster(t, devcluster.Config{ACL: true, Nodes: []devcluster.Node{
-		{Name: "server-1", Server: true, ExecDisabled: true},
-		{Name: "web-1", Env: []string{"NODE=web-1"}},
-		{Name: "web-2", Env: []string{"NODE=web-2"}, Config: blocksIndex},
+		{Name: "server-1", Server: true, ExecDisabled: true, Config: hasMetadata},
+		{Name: "web-1", Env: []string{"NODE=web-1"}, Config: hasMetadata},
+		{Name: "web-2", Env: []string{"NODE=web-2"}, Config: hasMetadata + blocksIndex},
 	}})
-	good := newLargeRollout(t, cluster, "server-1")
-	failing := newLargeRollout(t, cluster, "server-1")
-	hidden := newLargeRollout(t, cluster, "server-1")
-	blocked := newLargeRollout(t, cluster, "web-2")
-	deregistered := newLargeRollout(t, cluster, "server-1")
+	through := func(agent string) *largeRollout { return newLargeRollout(t, cluster, agent) }
 
-	var subtests sync.WaitGroup
-	start := func(name string, test func(*testing.T)) {
-		subtests.Go(func() { t.Run(name, test) })
-	}
-	start("a good release needs few full polls", good.testFewFullPolls)
-	start("a short failure restarts the minimum time", failing.testShortFailure)
-	start("a token that loses its permissions passes no node", hidden.testLostPermissions)
-	start("polls are full if the agent blocks the index", blocked.testBlockedIndex)
-	subtests.Wait()
-
-	t.Run("a short deregistration restarts the minimum time", deregistered.testShortDeregistration)
+	t.Run("a good release needs few full polls", through("server-1").testFewFullPolls)
+	t.Run("a short failure restarts the minimum time", through("server-1").testShortFailure)
+	t.Run("a token that loses its permissions passes no node", through("server-1").testLostPermissions)
+	t.Run("polls are full if the agent blocks the index", through("web-2").testBlockedIndex)
+	t.Run("a short deregistration restarts the minimum time", through("server-1").testShortDeregistration)
 }
 
 func (r *largeRollout) testFewFullPolls(t *testing.T) {
@@ -60,14 +60,8 @@ func (r *largeRollout) testFewFullPolls(t *testing.T) {
 
 	r.checkReachedAll(t, result)
 
-	// One comes with the selection, one with the first index, and one ends each wait. A busy machine may
-	// need two more. Without brief polls there would be eleven.
-	if got := r.polls.numFull.Load(); got < 4 || got > 6 {
-		t.Errorf("got %d full polls, want 4 to 6", got)
-	}
-	if got := r.polls.numBrief.Load(); got < 4 {
-		t.Errorf("got %d brief polls, want at least 4", got)
-	}
+	// One full poll comes with the selection, one with the first index, and one ends each wait.
+	r.polls.check(t, 4, 7)
 }
 
 // The check fails during one brief poll, so no full poll sees it.
@@ -98,7 +92,7 @@ func (r *largeRollout) testShortDeregistration(t *testing.T) {
 
 // Brief polls find no failing check for the whole minimum time.
 func (r *largeRollout) testLostPermissions(t *testing.T) {
-	r.polls.inFirstBrief = func() { r.replaceRules(t, r.token, allWrites) }
+	r.polls.inFirstBrief = outsideBubble(t, func() { r.replaceRules(t, r.token, allWrites) })
 
 	result := r.runCounted(t, consulexec.WithHealthyDeadline(2*briefHealthyTime))
 
@@ -109,9 +103,7 @@ func (r *largeRollout) testBlockedIndex(t *testing.T) {
 	result := r.runCounted(t)
 
 	r.checkReachedAll(t, result)
-	if got := r.polls.numBrief.Load(); got != 0 {
-		t.Errorf("got %d brief polls, want none", got)
-	}
+	r.polls.check(t, 11, 0)
 }
 
 // A largeRollout is a rollout to web-1 and web-2, whose service is on many more nodes.
@@ -144,23 +136,42 @@ func newLargeRollout(t *testing.T, cluster *devcluster.Cluster, agent string) *l
 	return r
 }
 
-// runCounted makes a call with the rollout's token, and counts its polls.
+// runCounted makes a call with the rollout's token, in a bubble of package synctest, and counts its polls.
 func (r *largeRollout) runCounted(t *testing.T, extra ...consulexec.Option) *consulexec.Result {
 	t.Helper()
-	client := newClient(t, &api.Config{
-		Address:    r.cluster.Address(r.agent),
-		Token:      r.token,
-		HttpClient: &http.Client{Transport: &r.polls},
+	management, _, err := r.client().ACL().TokenReadSelf(nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	connect := func(token string, transport http.RoundTripper) *api.Client {
+		return newClient(t, &api.Config{
+			Address:    r.cluster.Address(r.agent),
+			Token:      token,
+			HttpClient: &http.Client{Transport: transport},
+		})
+	}
+	caller := connect(r.token, &r.polls)
+	inspector := connect(management.SecretID, bubbleTransport{})
+
+	opts := r.callOptions(briefHealthyTime, extra...)
+	opts = append(opts, consulexec.WithClient(caller), consulexec.WithNodes(r.nodes...), r.withID())
+
+	var result *consulexec.Result
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
+		defer cancel()
+		result, _ = testutil.NewRecorder(t, inspector).Run(ctx, r.starts.command("true"), opts...)
 	})
-	common := options{consulexec.WithClient(client), consulexec.WithNodes(r.nodes...), r.withID()}
-	return r.run(t, briefHealthyTime, append(common, extra...)...)
+	return result
 }
 
 // checkRestartsMinimumTime makes a call. It calls disturb during the first brief poll, and repair as soon as
 // the call has noticed. That has to be before the minimum time is over, when a full poll would notice anyway.
 func (r *largeRollout) checkRestartsMinimumTime(t *testing.T, disturb, repair func()) {
 	t.Helper()
-	r.polls.inFirstBrief = disturb
+	r.polls.inFirstBrief = outsideBubble(t, disturb)
+	repair = outsideBubble(t, repair)
+
 	var repairedAt time.Time
 	repairOnce := onHealthWait(func(isPassing bool) {
 		if isPassing || !repairedAt.IsZero() {
@@ -184,7 +195,7 @@ func (r *largeRollout) checkRestartsMinimumTime(t *testing.T, disturb, repair fu
 	}
 }
 
-// A pollCounter is an http.RoundTripper that counts the polls for the health of a service.
+// A pollCounter is a bubbleTransport that counts the polls for the health of a service.
 type pollCounter struct {
 	numFull  atomic.Int32
 	numBrief atomic.Int32
@@ -206,5 +217,53 @@ func (p *pollCounter) RoundTrip(request *http.Request) (*http.Response, error) {
 			p.inFirstBrief()
 		}
 	}
-	return http.DefaultTransport.RoundTrip(request)
+	return bubbleTransport{}.RoundTrip(request)
+}
+
+func (p *pollCounter) check(t *testing.T, wantFull, wantBrief int32) {
+	t.Helper()
+	full := p.numFull.Load()
+	brief := p.numBrief.Load()
+	if full != wantFull || brief != wantBrief {
+		t.Errorf("got %d full and %d brief polls, want %d and %d", full, brief, wantFull, wantBrief)
+	}
+}
+
+// A bubbleTransport reaches real agents from a bubble, whose clock stands still for as long as any goroutine
+// reads from a socket. So it keeps no idle connection, and cuts blocking queries short.
+type bubbleTransport struct{}
+
+func (bubbleTransport) RoundTrip(request *http.Request) (*http.Response, error) {
+	// While a call waits for the nodes, about as much real time passes as fake time.
+	const maxWait = 250 * time.Millisecond
+
+	if query := request.URL.Query(); query.Has("index") {
+		sleep(request.Context(), maxWait)
+		query.Set("wait", maxWait.String())
+		request = request.Clone(request.Context())
+		request.URL.RawQuery = query.Encode()
+	}
+
+	transport := &http.Transport{DisableKeepAlives: true}
+	return transport.RoundTrip(request)
+}
+
+// outsideBubble returns a function by which a bubble can call fn, once. fn has the real clock and may use the
+// cluster's own clients. The bubble's clock stands still meanwhile.
+func outsideBubble(t *testing.T, fn func()) func() {
+	called := make(chan struct{})
+	returned := make(chan struct{})
+	go func() {
+		defer close(returned)
+		select {
+		case <-called:
+			fn()
+		case <-t.Context().Done():
+		}
+	}()
+
+	return func() {
+		close(called)
+		<-returned
+	}
 }
