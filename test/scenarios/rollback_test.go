@@ -2,6 +2,7 @@ package scenarios
 
 import (
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -307,6 +308,21 @@ func TestRollbackReachesTheNodesOfTheRelease(t *testing.T) {
 				wantErrIs: []error{consulexec.ErrNoTargets},
 			}},
 		},
+	})
+}
+
+func TestRollbackBeginsWithAKilledNode(t *testing.T) {
+	t.Parallel()
+	withCluster(t, fleet(succeeds, runsForever), func(t *testing.T, c *cluster) {
+		c.runWithTimeout(10*time.Second, withID, onFleet, batchesOfOne)
+		stopRelease(c)
+
+		undo, err := consulexec.New("undo", c.client(), withUndoID, rollbackOfRun, batchesOfOne)
+		must(t, err)
+		plan, err := undo.Plan(t.Context())
+		must(t, err)
+
+		checkText(t, "the batches", fmt.Sprint(plan.Batches), "[[n02] [n01]]")
 	})
 }
 
