@@ -15,7 +15,8 @@ type Baseline struct {
 	OutOfService bool `json:",omitempty"` // so its success is no canary for nodes that serve
 }
 
-// A member is a node, with what the rollout knows about it.
+// A member is a node, with what the rollout knows about it. Unlike in [nodes.Set.Members], it may be an
+// outsider.
 type member struct {
 	*nodes.Node
 

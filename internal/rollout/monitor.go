@@ -11,7 +11,7 @@ import (
 
 const (
 	// floorPollInterval is the pause between the polls of a wait for the floor. Unlike other waits, it need
-	// not notice short changes.
+	// not notice short changes. Each poll may end the wait, so all are full.
 	floorPollInterval = 10 * time.Second
 
 	// maxAnswerAge is how old the last answer may be when a batch begins. Opening a session takes far

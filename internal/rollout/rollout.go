@@ -4,15 +4,16 @@
 // nodes start.
 //
 // After each listing, a run calls [Rollout.Advance], and does what [Rollout.Next] says. Start there, in
-// next.go. Each file uses only those below it:
+// next.go. No file uses one that is further up in this list:
 //
 //   - start.go, restore.go and polled.go apply the selection, the record and the polls.
 //   - batch.go admits, begins and withdraws batches. forecast.go predicts them.
-//   - next.go says what is due. It changes nothing.
+//   - next.go says what is due, and has every reason that holds up a batch. It changes nothing.
+//   - rollout.go has the state that those files share.
 //   - floor.go counts the nodes that keep the service available.
-//   - monitor.go has the last answer about health, and judges the nodes by it.
+//   - monitor.go has the last answer about health, and judges the nodes by it. brief.go makes polls cheaper.
 //   - wait.go has the times of one wait, and member.go what is known of one node.
-//   - planner.go and queue.go pick the nodes of a batch.
+//   - planner.go picks the nodes of a batch, with queue.go and size.go.
 package rollout
 
 import (
@@ -43,7 +44,7 @@ type Config struct {
 
 // A Rollout lets the nodes of a set start. It is not safe for concurrent use.
 type Rollout struct {
-	Health *Monitor
+	Health *Monitor // says when and how to poll, and has the verdicts
 
 	config     Config
 	set        *nodes.Set
@@ -53,9 +54,11 @@ type Rollout struct {
 
 	numAlive int // selected nodes that were alive at the start; the base of percentages
 
-	batch     []string       // the last one that was admitted, in the order of its offers
-	isPending bool           // none of its nodes has got the job yet
-	progress  nodes.Progress // as of the beginning of the last batch
+	// Only batch.go changes these.
+	batch     []string // the last one that was admitted, in the order of its offers
+	isPending bool     // none of its nodes has got the job yet
+
+	progress nodes.Progress // as of the beginning of the last batch
 }
 
 // Nodes returns the set, in which the run records what it sends and what agents write.
