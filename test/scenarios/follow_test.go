@@ -174,6 +174,11 @@ func TestFollowEndsWithItsContextOrItsLoop(t *testing.T) {
 	})
 }
 
+// isLocking matches the transaction that takes the lock of an ID.
+func isLocking(r *http.Request) bool {
+	return transactions(r) && bytes.Contains(peekBody(r), []byte(`"Verb":"lock"`))
+}
+
 // followAndStop calls Stop once Follow has yielded a status. It returns the last status.
 func (c *cluster) followAndStop() *consulexec.RunStatus {
 	var stop sync.WaitGroup
@@ -194,14 +199,40 @@ func TestFollowSeesTheKillsOfAStopThatIsSlowToTakeOver(t *testing.T) {
 	t.Parallel()
 	withCluster(t, fleet(runsForever), func(t *testing.T, c *cluster) {
 		c.runWithTimeout(time.Second, withID, onFleet)
-		isLocking := func(r *http.Request) bool {
-			return transactions(r) && bytes.Contains(peekBody(r), []byte(`"Verb":"lock"`))
-		}
 		c.Fault(exectest.Fault{Match: isLocking, Times: 1, Delay: 2 * time.Second})
 
 		last := c.followAndStop()
 
 		checkText(t, "the nodes", verdicts(t, last.Nodes), "n01: killed")
+	})
+}
+
+// Stop holds the lock for longer than Follow would wait for a call.
+func TestFollowSeesTheKillsOfAStopThatIsSlowToSendThem(t *testing.T) {
+	t.Parallel()
+	withCluster(t, fleet(runsForever), func(t *testing.T, c *cluster) {
+		c.runWithTimeout(time.Second, withID, onFleet)
+		c.failFor(10*time.Second, kvWrites, noLeader)
+
+		last := c.followAndStop()
+
+		checkText(t, "the nodes", verdicts(t, last.Nodes), "n01: killed")
+	})
+}
+
+func TestFollowDoesNotWaitForAStopThatHasFailedEarlier(t *testing.T) {
+	t.Parallel()
+	withCluster(t, fleet(runsForever), func(t *testing.T, c *cluster) {
+		c.runWithTimeout(time.Second, withID, onFleet)
+		c.fail(isLocking, deny)
+		_, err := c.stop()
+		checkErrorIs(t, err, consulexec.ErrPermissionDenied)
+
+		got, err := c.follow(t.Context())
+
+		checkNoError(t, err)
+		checkText(t, "the sequence", got, "stopped 0/0")
+		checkText(t, "the number of reads", fmt.Sprint(c.countRequestsOf(readerToken)), "1")
 	})
 }
 

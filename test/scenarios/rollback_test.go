@@ -317,13 +317,30 @@ func TestRollbackBeginsWithAKilledNode(t *testing.T) {
 		c.runWithTimeout(10*time.Second, withID, onFleet, batchesOfOne)
 		stopRelease(c)
 
-		undo, err := consulexec.New("undo", c.client(), withUndoID, rollbackOfRun, batchesOfOne)
-		must(t, err)
-		plan, err := undo.Plan(t.Context())
-		must(t, err)
-
-		checkText(t, "the batches", fmt.Sprint(plan.Batches), "[[n02] [n01]]")
+		checkText(t, "the nodes", verdicts(t, c.mustStatus().Nodes), "n01: succeeded, n02: killed")
+		checkText(t, "the batches", c.batchesOfRollback(), "[[n02] [n01]]")
 	})
+}
+
+func TestRollbackBeginsWithALostNode(t *testing.T) {
+	t.Parallel()
+	withCluster(t, fleet(succeeds, runsForever), func(t *testing.T, c *cluster) {
+		c.runWithTimeout(10*time.Second, withID, onFleet, batchesOfOne)
+		c.Reboot("n02")
+		c.runUnchecked(withID, onFleet, batchesOfOne)
+		stopRelease(c)
+
+		checkText(t, "the nodes", verdicts(t, c.mustStatus().Nodes), "n01: succeeded, n02: lost")
+		checkText(t, "the batches", c.batchesOfRollback(), "[[n02] [n01]]")
+	})
+}
+
+// batchesOfRollback returns the plan of a rollback in batches of one, as text.
+func (c *cluster) batchesOfRollback() string {
+	c.t.Helper()
+	plan, err := newExec(c.t, c.client(), withUndoID, rollbackOfRun, batchesOfOne).Plan(c.t.Context())
+	must(c.t, err)
+	return fmt.Sprint(plan.Batches)
 }
 
 func TestRetryReachesTheNodesThatHaveNotSucceeded(t *testing.T) {
