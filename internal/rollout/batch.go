@@ -14,6 +14,8 @@ import (
 //	none ─────────────▶ pending ─────────────────────────▶ begun
 //	  ▲                  │   ▲─────── SuspendBatch ─────────┤
 //	  └─ withdrawBatch ──┴──────────────────────────────────┘
+//
+// A run with a gate and without Config.Batches has no batch to report, so AdmitBatch leads straight to begun.
 
 // Advance is [nodes.Controller.Advance], and then begins the next batch if that is due. Call
 // [Monitor.ExpireAnswer] first, unless the run has just polled.
@@ -62,7 +64,7 @@ func (r *Rollout) AdmitBatch(names []string) {
 	r.batch = slices.Clone(names)
 	r.isPending = r.config.Batches != nil
 	if r.config.Gated {
-		r.Health.expire() // however quickly the gate has answered
+		r.Health.requirePoll() // however quickly the gate has answered
 	}
 }
 
@@ -95,8 +97,8 @@ func (r *Rollout) passOver(down []candidate) {
 // beginBatch records that the first nodes of the admitted batch are about to get the job.
 func (r *Rollout) beginBatch() {
 	r.isPending = false
-	r.Health.invalidate()
-	r.Health.expire()
+	r.Health.requireWait()
+	r.Health.requirePoll()
 	r.floor.batchBegins()
 
 	r.progress.Batch++
@@ -126,7 +128,7 @@ func (r *Rollout) succeeded(n *nodes.Node) nodes.Verdict {
 		return nodes.Verdict{Kind: nodes.Exempt}
 	}
 
-	r.Health.invalidate()
+	r.Health.requireWait()
 	if r.isPending {
 		r.repeatWaitAndGate() // the node was lost when that batch was admitted
 	}
@@ -181,7 +183,7 @@ func (r *Rollout) ResumeBatch(before Suspension) {
 		return
 	}
 	r.isPending = false
-	r.Health.expire()
+	r.Health.requirePoll()
 
 	// Other nodes need other events, and other baselines have to be saved first. A new offer does both.
 	if !maps.Equal(r.dueBaselines(), before.baselines) {

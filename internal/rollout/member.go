@@ -20,7 +20,7 @@ type Baseline struct {
 type member struct {
 	*nodes.Node
 
-	admitted bool // its batch has begun, or the gate has approved it
+	admitted bool // it is in a batch, which may not have begun
 	approved bool // a gate of this call has approved it, even if that batch was withdrawn
 
 	judged         bool // if it succeeds, the run waits for its health

@@ -57,7 +57,7 @@ func (h *Monitor) record(poll Poll) {
 	h.polledAt = poll.EndedAt
 	h.pollInterval = max(minPollInterval, time.Duration(poll.Answer.Len())*pollIntervalPerNode)
 	if poll.Failed || poll.IsBrief {
-		h.expire()
+		h.requirePoll()
 		return
 	}
 
@@ -82,13 +82,23 @@ func (h *Monitor) CompleteAnswer(ofNodes map[checks.Key][]checks.Check) {
 // ExpireAnswer keeps batches from beginning on the last answer if that is too old.
 func (h *Monitor) ExpireAnswer(now time.Time) {
 	if h.isTooOld(now) {
-		h.expire()
+		h.requirePoll()
 	}
 }
 
-func (h *Monitor) isTooOld(now time.Time) bool { return now.Sub(h.polledAt) > maxAnswerAge }
-func (h *Monitor) expire()                     { h.isFresh = false }
-func (h *Monitor) needsPoll() bool             { return h.isOn() && !h.isFresh }
+func (h *Monitor) isTooOld(now time.Time) bool {
+	return now.Sub(h.polledAt) > maxAnswerAge
+}
+
+// requirePoll keeps batches from beginning on the last answer.
+func (h *Monitor) requirePoll() {
+	h.isFresh = false
+}
+
+// needsPoll reports whether a poll has to precede the next batch.
+func (h *Monitor) needsPoll() bool {
+	return h.isOn() && !h.isFresh
+}
 
 // Of returns what the last answer says about a node, and about those of its instances that count.
 func (h *Monitor) Of(n *nodes.Node) checks.Health {
@@ -188,15 +198,15 @@ func (h *Monitor) KeepSuccess() {
 	h.isFinal = !slices.ContainsFunc(h.ToBeJudged(), lacksVerdict)
 }
 
-// invalidate makes a new wait necessary.
-func (h *Monitor) invalidate() {
+// requireWait makes a new wait necessary.
+func (h *Monitor) requireWait() {
 	h.isCurrent = false
 	h.wait = nil
 }
 
-// repeatWait is like invalidate, but also undoes KeepSuccess.
+// repeatWait is like requireWait, but also undoes KeepSuccess.
 func (h *Monitor) repeatWait() {
-	h.invalidate()
+	h.requireWait()
 	h.isFinal = false
 }
 

@@ -21,7 +21,7 @@ const (
 	// WaitForHealth needs [Rollout.BeginWait], and then [Rollout.Polled] while [Monitor.IsWaiting].
 	WaitForHealth
 
-	// WaitForFloor needs the same. That wait judges no node, and ends as soon as a batch fits.
+	// WaitForFloor needs the same calls as WaitForHealth. It judges no node, and ends once a batch fits.
 	WaitForFloor
 
 	// AskGate needs the approval of [Rollout.BatchAtGate], for [Rollout.AdmitBatch].
@@ -38,23 +38,27 @@ func (r *Rollout) Next() Step {
 // their precedence.
 //
 // Unless the step is Watch, Advance admits no batch and Work has no offer. So a new reason to hold up a batch
-// is a new Step with a case here. The engine's Run.prepareWait turns it into a state of the run.
+// is a new Step with a case here. CONTRIBUTING.md lists what the engine needs for it.
 func (r *Rollout) decide() (Step, choice) {
+	// A run may also be idle within a batch, between two nodes.
 	isIdle := r.set.Count(nodes.Waiting) > 0 && r.set.NumInFlight() == 0
+
+	// A batch can be held up before it is chosen, and again before it begins. The gate comes in between.
+	needsBatch := isIdle && r.needsAdmission() && !r.members.has(r.mayGetOffer)
 	isAboutToBegin := isIdle && r.isPending
-	needsBatch := isIdle && r.isBatched() && !r.members.has(r.mayGetOffer)
-	hasBatchEnded := needsBatch || !r.set.HasUnfinishedNodes()
+
+	isBeforeBatchOrEnd := needsBatch || !r.set.HasUnfinishedNodes()
 
 	// These reasons do not depend on which nodes are next.
 	switch {
 	case isAboutToBegin && r.Health.needsPoll():
 		return Recheck, choice{}
-	case hasBatchEnded && r.Health.needsWait():
+	case isBeforeBatchOrEnd && r.Health.needsWait():
 		return WaitForHealth, choice{}
+	case needsBatch && r.Health.needsPoll():
+		return Recheck, choice{}
 	case !needsBatch:
 		return Watch, choice{}
-	case r.Health.needsPoll():
-		return Recheck, choice{}
 	}
 
 	// These do.
@@ -67,7 +71,7 @@ func (r *Rollout) decide() (Step, choice) {
 	case next.batch != nil && r.config.Gated:
 		return AskGate, next
 	default:
-		return Watch, next
+		return Watch, next // Advance admits it
 	}
 }
 
@@ -107,7 +111,7 @@ func (r *Rollout) nextOffers() []string {
 		return nil
 	}
 
-	// In this order, Next does not need the planner.
+	// The names come first: if any are due, Next does not run the planner.
 	names := r.dueNames()
 	if names == nil || r.Next() != Watch {
 		return nil
@@ -117,7 +121,7 @@ func (r *Rollout) nextOffers() []string {
 
 // dueNames returns the nodes that may get an offer, in that order, or nil.
 func (r *Rollout) dueNames() []string {
-	if !r.isBatched() {
+	if !r.needsAdmission() {
 		return r.set.Waiting()
 	}
 
@@ -130,8 +134,8 @@ func (r *Rollout) dueNames() []string {
 	return names
 }
 
-// isBatched reports whether nodes have to be admitted to a batch before they get the job.
-func (r *Rollout) isBatched() bool {
+// needsAdmission reports whether nodes have to be admitted to a batch before they get the job.
+func (r *Rollout) needsAdmission() bool {
 	return r.config.Batches != nil || r.config.Gated
 }
 
@@ -142,7 +146,7 @@ func (r *Rollout) IsBetweenBatches() bool {
 
 // mayGetOffer reports whether a node waits for the job, and not for a later batch.
 func (r *Rollout) mayGetOffer(m *member) bool {
-	return m.isWaiting() && (m.admitted || !r.isBatched())
+	return m.isWaiting() && (m.admitted || !r.needsAdmission())
 }
 
 // newPlanner returns a planner for some of the waiting nodes. It takes the commands that have not ended

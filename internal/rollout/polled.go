@@ -47,7 +47,7 @@ func (r *Rollout) Polled(poll Poll) (outages time.Duration) {
 	case !w.isForFloor:
 		r.Health.judge(poll.EndedAt)
 	case r.Health.hasRelapse():
-		r.Health.invalidate() // it may be the release, so this needs a wait that can fail the node
+		r.Health.requireWait() // it may be the release, so this needs a wait that can fail the node
 	case r.Next() == WaitForFloor && r.floor.mayWait():
 		r.Health.reportIfNews(r.floor.report())
 	default:
@@ -74,6 +74,6 @@ func (r *Rollout) Rechecked(poll Poll, began time.Time) {
 	if r.Health.hasRelapse() {
 		r.repeatWaitAndGate()
 	} else if poll.isSlow() && !isTimeUp {
-		r.Health.expire() // poll again
+		r.Health.requirePoll() // poll again
 	}
 }

@@ -286,7 +286,7 @@ func (r *randomRun) checkNode(n *nodes.Node) {
 func (r *randomRun) checkLimits() {
 	for n := range r.members.all {
 		isInFlight := n.Phase == nodes.Offered || n.Phase == nodes.InDoubt || n.Phase == nodes.Running
-		if isInFlight && r.isBatched() && !n.admitted {
+		if isInFlight && r.needsAdmission() && !n.admitted {
 			r.t.Errorf("%s is %s, but its batch has not begun", n.Name, phaseNames[n.Phase])
 		}
 	}

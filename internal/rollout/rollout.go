@@ -8,7 +8,7 @@
 //
 //   - start.go, restore.go and polled.go apply the selection, the record and the polls.
 //   - batch.go admits, begins and withdraws batches. forecast.go predicts them.
-//   - next.go says what is due, and has every reason that holds up a batch. It changes nothing.
+//   - next.go says what is due, and what keeps a batch from beginning. It changes nothing.
 //   - rollout.go has the state that those files share.
 //   - floor.go counts the nodes that keep the service available.
 //   - monitor.go has the last answer about health, and judges the nodes by it. brief.go makes polls cheaper.
@@ -34,11 +34,11 @@ type Config struct {
 	HealthyDeadline time.Duration
 
 	// These apply only with MinHealthyTime.
-	MinAvailable Size           // the floor: no batch touches so many healthy nodes
+	MinAvailable Size           // the floor: each batch leaves so many healthy nodes untouched
 	InstanceIDs  *regexp.Regexp // the instances of the service that count, or nil for all
 	NoDown       bool           // a node that is down at its turn is removed
 
-	// Date returns the wall-clock time, for the age of a verdict.
+	// Date returns the wall-clock time. Unlike the run's clock, that does not stand still in an outage.
 	Date func() time.Time
 }
 
@@ -56,7 +56,7 @@ type Rollout struct {
 
 	// Only batch.go changes these.
 	batch     []string // the last one that was admitted, in the order of its offers
-	isPending bool     // none of its nodes has got the job yet
+	isPending bool     // it has not begun; always false without Config.Batches
 
 	progress nodes.Progress // as of the beginning of the last batch
 }

@@ -57,7 +57,7 @@ func (r *Rollout) Expect(selection Selection) {
 		r.Health.record(*poll)
 		r.floor.noteProviders()
 		if poll.isSlow() {
-			r.Health.expire()
+			r.Health.requirePoll()
 		}
 	}
 }
