@@ -104,14 +104,8 @@ func (r *fakeRun) elapsed() time.Duration {
 	return r.now.Sub(r.start)
 }
 
-// fakeWork offers the job to as many nodes as the limits allow, as a rollout without batches does.
-type fakeWork struct {
-	Work
-	Offer []string
-}
-
 // advance advances the set and returns its work. It records the lookup and the closing.
-func (r *fakeRun) advance(listedAt time.Time) fakeWork {
+func (r *fakeRun) advance(listedAt time.Time) Work {
 	r.Advance(listedAt)
 
 	work := r.Work(listedAt)
@@ -119,7 +113,8 @@ func (r *fakeRun) advance(listedAt time.Time) fakeWork {
 	if work.LookUp {
 		r.LookingUp(listedAt)
 	}
-	return fakeWork{Work: work, Offer: r.Waiting()[:r.FreeSlots()]}
+	work.Offer = r.Waiting()[:r.FreeSlots()] // as a rollout without batches does
+	return work
 }
 
 // reconcile advances the set and does its work. All fences succeed and all events go out. It

@@ -87,7 +87,7 @@ func TestOfManySilentNodesOnlyThoseThatLeftAreLookedUp(t *testing.T) {
 
 	var work Work
 	for _, second := range []float64{2.9, 3} {
-		work = r.advance(r.at(second).now).Work
+		work = r.advance(r.at(second).now)
 		wantEqual(t, fmt.Sprintf("LookUp after %v s", second), work.LookUp, second == 3)
 	}
 	wantNames(t, "looked up", work.Silent, "n-3 n-11")

@@ -8,10 +8,10 @@ import (
 	"time"
 )
 
-// Work is what a run has to do now, apart from offers to known nodes: package rollout adds those.
-// Nodes are given by name, except in Queries.
+// Work is what a run has to do now. Nodes are given by name, except in Queries.
 type Work struct {
 	Broadcast bool                // offer the job to all nodes, as they are not known
+	Offer     []string            // offer the job to these nodes; only package rollout sets this
 	Down      []string            // fence these first if the run's first offer goes to all nodes
 	Fence     map[string][]string // fence these nodes, keyed by the dispatch of their offer
 	Queries   []Query             // send these queries

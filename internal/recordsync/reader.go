@@ -67,9 +67,9 @@ func (r *Reader) Expect() {
 	r.nodes.AdoptMark(runner.Mark(r.record.Head.RunName)) // the set is still empty
 
 	history := r.history()
-	history.Stopped = false // this call kills nothing, and wants the output nevertheless
-	for name, outcome := range history.Members {
-		history.Members[name] = outcome.WithoutOutputReasons()
+	history.Nodes.Stopped = false // this call kills nothing, and wants the output nevertheless
+	for name, outcome := range history.Nodes.Members {
+		history.Nodes.Members[name] = outcome.WithoutOutputReasons()
 	}
 	r.rollout.Expect(rollout.Selection{}) // Restore adds the nodes
 	r.rollout.Restore(history, r.client.Clock.Now())

@@ -125,7 +125,7 @@ func (v *view) history() rollout.History {
 			history.Members[n.Name] = recorded.Outcome
 		}
 	}
-	return rollout.History{History: history, Health: health, Progress: v.record.Progress()}
+	return rollout.History{Nodes: history, Health: health, Progress: v.record.Progress()}
 }
 
 // RestoreHealth tells the nodes what the record says about their health. It is for the calls that do not

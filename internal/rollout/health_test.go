@@ -399,7 +399,7 @@ func TestWaitThatTheRunHasLeftContinuesUnlessOthersHaveRunNodes(t *testing.T) {
 			r.Polled(r.poll("."))
 			r.Polled(r.poll("."))
 
-			r.Restore(History{History: test.history}, r.now)
+			r.Restore(History{Nodes: test.history}, r.now)
 			wantEqual(t, "whether a wait is due", r.Next() == WaitForHealth, true)
 			r.BeginWait(r.now)
 			r.wait(test.polls)
@@ -425,7 +425,7 @@ func TestSuccessOfALostNodeNeedsAnotherWait(t *testing.T) {
 		Own:         map[string]bool{"b": true},
 		Unreachable: map[string]bool{"b": true},
 	}
-	r.Restore(History{History: history}, r.now)
+	r.Restore(History{Nodes: history}, r.now)
 
 	r.wantPhase("b", nodes.Exited)
 	wantEqual(t, "whether a wait is due", r.Next() == WaitForHealth, true)
@@ -435,8 +435,8 @@ func TestSlowLockRepeatsTheWaitButNotForever(t *testing.T) {
 	r := newWaitingRun(t, options{MaxFailures: 1})
 	unhealthy := nodes.Verdict{Kind: nodes.Unhealthy, Check: &critical}
 	history := History{
-		History: nodes.History{Members: map[string]nodes.Outcome{"a": {State: "exited"}}},
-		Health:  map[string]HealthHistory{"a": {Verdict: unhealthy}},
+		Nodes:  nodes.History{Members: map[string]nodes.Outcome{"a": {State: "exited"}}},
+		Health: map[string]HealthHistory{"a": {Verdict: unhealthy}},
 	}
 	r.Restore(history, r.now)
 

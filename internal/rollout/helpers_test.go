@@ -91,7 +91,7 @@ func (r *fakeRun) at(seconds float64) *fakeRun {
 }
 
 // advance advances the set and returns its work. It records the lookup and the closing.
-func (r *fakeRun) advance(listedAt time.Time) Work {
+func (r *fakeRun) advance(listedAt time.Time) nodes.Work {
 	r.Advance(listedAt)
 
 	work := r.Work(listedAt)

@@ -89,15 +89,11 @@ func (r *Rollout) Done(listedAt time.Time) bool {
 	return r.controller.Done(listedAt) && !r.Health.needsWait()
 }
 
-// Work is what a run has to send now.
-type Work struct {
-	nodes.Work
-	Offer []string // offer the job to these nodes
-}
-
 // Work adds the offers to [nodes.Controller.Work].
-func (r *Rollout) Work(listedAt time.Time) Work {
-	return Work{Work: r.controller.Work(listedAt), Offer: r.nextOffers()}
+func (r *Rollout) Work(listedAt time.Time) nodes.Work {
+	work := r.controller.Work(listedAt)
+	work.Offer = r.nextOffers()
+	return work
 }
 
 // nextOffers returns the names of the nodes that get the job now, or nil.

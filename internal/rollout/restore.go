@@ -9,7 +9,7 @@ import (
 
 // A History is what the record of an idempotent run says about earlier batches.
 type History struct {
-	nodes.History
+	Nodes nodes.History
 
 	// Health has an entry for each node.
 	Health map[string]HealthHistory
@@ -32,11 +32,11 @@ func (r *Rollout) Restore(history History, now time.Time) {
 		r.progress = history.Progress
 	}
 
-	haveOthersRunNodes := r.controller.Restore(history.History, now, func(n *nodes.Node, isAckNew bool) {
+	haveOthersRunNodes := r.controller.Restore(history.Nodes, now, func(n *nodes.Node, isAckNew bool) {
 		m := r.members.of(n)
 		recorded := history.Health[n.Name]
 
-		m.judged = m.judged || history.Judged[n.Name]
+		m.judged = m.judged || history.Nodes.Judged[n.Name]
 		if isAckNew {
 			m.baseline = recorded.Baseline
 			m.instanceIDs = recorded.InstanceIDs
@@ -49,7 +49,7 @@ func (r *Rollout) Restore(history History, now time.Time) {
 	})
 
 	var writtenOff []string
-	for name := range history.WrittenOff {
+	for name := range history.Nodes.WrittenOff {
 		if history.Health[name].Verdict.Kind == nodes.Unhealthy {
 			writtenOff = append(writtenOff, name)
 		}
