@@ -449,3 +449,22 @@ func TestSlowLockRepeatsTheWaitButNotForever(t *testing.T) {
 		wantEqual(t, "whether another wait is due", r.Next() == WaitForHealth, wantsAnother)
 	}
 }
+
+func TestRecordedFailureStandsOnlyIfTheLimitPreventsAWait(t *testing.T) {
+	outcomes := map[string]nodes.Outcome{"a": {State: "exited"}, "b": {State: "exited", ExitCode: 1}}
+	unhealthy := nodes.Verdict{Kind: nodes.Unhealthy, Check: &critical}
+	history := History{
+		Nodes:  nodes.History{Members: outcomes},
+		Health: map[string]HealthHistory{"a": {Verdict: unhealthy}},
+	}
+
+	for limit, want := range map[int]nodes.State{1: nodes.StateFailed, 2: nodes.StateUnverified} {
+		o := options{Batches: []Size{{N: 2}}, MinHealthyTime: time.Second, MaxFailures: limit, NoReplay: true}
+		r := newRun(t, o, "a", "b")
+		r.Restore(history, r.now)
+
+		r.BeginCleanUp(r.now)
+
+		wantEqual(t, fmt.Sprint("the state of a with the limit ", limit), r.set.Node("a").State(), want)
+	}
+}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/consulexec/consulexec/internal/checks"
+	"github.com/consulexec/consulexec/internal/nodes"
 )
 
 var stepNames = [...]string{
@@ -66,4 +67,28 @@ func TestStepsOfARollout(t *testing.T) {
 	r.wait(". .")
 	r.wantStep(Watch, "")
 	wantEqual(t, "Done", r.Done(r.now), true)
+}
+
+// Before the first batch, a run does not wait for the floor.
+func TestFloorHaltsAtOnceBehindANodeThatIsDown(t *testing.T) {
+	o := options{Batches: []Size{{N: 1}}, MinHealthyTime: time.Second, MinAvailable: Size{N: 1}}
+	r := newRun(t, o, "a", "b")
+	poll := r.poll(".")
+	poll.Answer.SetNode("a", nil) // it has left the catalog
+	r.Rechecked(poll, r.now)
+
+	r.wantStep(Watch, "")
+
+	r.wantPhase("a", nodes.Down)
+	r.wantPhase("b", nodes.Skipped)
+	wantEqual(t, "the halt", r.set.Limits().Halt, nodes.HaltedByFloor)
+}
+
+func TestNoBatchIsAtTheGateOnceTheRunKills(t *testing.T) {
+	r := newRun(t, options{Gated: true}, "a")
+	r.wantStep(AskGate, "")
+
+	r.set.StartKilling(r.now)
+
+	wantNames(t, "the batch at the gate", r.BatchAtGate(), "")
 }
