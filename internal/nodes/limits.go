@@ -20,7 +20,7 @@ const (
 	HaltedByFailures      // MaxFailures is reached
 	HaltedBySilence       // no node has ever responded, and many were tried
 	HaltedByLost          // lost nodes hold all slots of Concurrency
-	HaltedByFloor         // no node can start without going below MinAvailable
+	HaltedByFloor         // no node can start without going below the rollout's floor
 )
 
 // Limits says what the limits of a run have come to.

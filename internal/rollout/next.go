@@ -37,7 +37,7 @@ func (r *Rollout) Next() Step {
 // decide returns the next step, and the planner's choice if it is time for one. The order of the cases is
 // their precedence.
 //
-// Unless the step is Watch, Advance admits no batch and Work has no offer. So a new reason to hold up a batch
+// Unless the step is Watch, Advance admits no batch and Work.Offer is nil. So a new reason to hold up a batch
 // is a new Step with a case here. CONTRIBUTING.md lists what the engine needs for it.
 func (r *Rollout) decide() (Step, choice) {
 	// A run may also be idle within a batch, between two nodes.
@@ -61,7 +61,7 @@ func (r *Rollout) decide() (Step, choice) {
 		return Watch, choice{}
 	}
 
-	// These do.
+	// These do. They no longer apply once those nodes are admitted.
 	next := r.newPlanner((*member).awaitsBatch).next()
 	switch {
 	case next.batch == nil && next.down == nil && r.floor.size > 0:
