@@ -322,7 +322,7 @@ func TestFollowEndsWithItsContextOrItsLoopInAnOutage(t *testing.T) {
 	withCluster(t, fleet(sleeps(time.Minute)), func(t *testing.T, c *cluster) {
 		defer c.inBackground()()
 		time.Sleep(time.Second / 2)
-		outage := failing(fromToken(readerToken), refuse)
+		outage := failingFor(10*time.Second, fromToken(readerToken), refuse)
 
 		// The context ends while the first read that fails is still being retried.
 		ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second)
@@ -332,7 +332,7 @@ func TestFollowEndsWithItsContextOrItsLoopInAnOutage(t *testing.T) {
 		checkText(t, "the sequence", got, "running 0/0, error")
 		checkErrorIs(t, err, context.DeadlineExceeded, consulexec.ErrUnavailable)
 
-		c.endFaults()
+		time.Sleep(10 * time.Second) // until that outage is over
 		aSecondLater(outage)(c)
 		for _, err := range consulexec.Follow(t.Context(), runID, c.asReader()...) {
 			if err != nil {
