@@ -26,7 +26,7 @@ func TestOnlyValuesThatTheRunnerWritesAreValid(t *testing.T) {
 	}{
 		{keys: []string{"agent"}, valid: []string{"1", "4194304"}, invalid: []string{"", "0"}},
 		{
-			keys:    []string{"supervisor", "session", "recorder", "survivors"},
+			keys:    []string{"supervisor", "session", "recorder", "discarder", "survivors", "group"},
 			valid:   []string{"2", "4194304"},
 			invalid: []string{"", "0", "1", "4294967297"},
 		},
