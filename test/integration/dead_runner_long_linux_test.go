@@ -1,0 +1,135 @@
+//go:build long
+
+package integration
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
+)
+
+// The test plays systemd, which signals all processes of the agent's unit.
+func TestRunsRecoverFromARestartOfTheAgentsUnit(t *testing.T) {
+	needsConsul(t)
+	u := unit{cluster: startCluster(t, devcluster.Config{Nodes: devcluster.Nodes(1, 1)}), node: "client-1"}
+
+	signals := map[string]syscall.Signal{"SIGINT": syscall.SIGINT, "SIGKILL": syscall.SIGKILL}
+	for name, signal := range signals {
+		t.Run(name+" ends all processes", func(t *testing.T) { u.testRestart(t, signal) })
+	}
+	t.Run("a command outlives its runner", u.testOrphan)
+}
+
+// A unit is an agent with all processes that it has started. Each test has a run, whose ID is its name.
+type unit struct {
+	cluster *devcluster.Cluster
+	node    string
+}
+
+func (u unit) testRestart(t *testing.T, signal syscall.Signal) {
+	u.startDeploy(t)
+
+	// The sweeper must not hold this up. It would stay for as long as the ID.
+	u.end(t, signal, func(devcluster.Process) bool { return true })
+	if err := u.cluster.Restart(u.node); err != nil {
+		t.Fatal(err)
+	}
+
+	u.checkCanBeUndone(t)
+}
+
+func (u unit) testOrphan(t *testing.T) {
+	u.startDeploy(t)
+	u.end(t, syscall.SIGKILL, func(p devcluster.Process) bool { return !p.Agent && !isDeploy(p) })
+
+	result, _ := u.deploy(t.Context(), t.Name())
+	checkStates(t, result, u.node+": lost")
+
+	for range 2 {
+		_, err := consulexec.Stop(t.Context(), t.Name(), u.client())
+		checkErrorIs(t, err, consulexec.ErrSurvivors)
+	}
+	_, err := u.rollBack(t)
+	checkErrorText(t, err, "may still be running")
+
+	u.end(t, syscall.SIGKILL, isDeploy)
+	u.checkCanBeUndone(t)
+}
+
+// endlessDeploy is the command line of the process that startDeploy leaves running.
+const endlessDeploy = "sleep 4321"
+
+func isDeploy(p devcluster.Process) bool {
+	return strings.Join(p.Args, " ") == endlessDeploy
+}
+
+func isSweepersPause(p devcluster.Process) bool {
+	return strings.Join(p.Args, " ") == "sleep 60"
+}
+
+func (u unit) client() consulexec.Option {
+	return consulexec.WithClient(u.cluster.Client("server-1"))
+}
+
+func (u unit) deploy(ctx context.Context, id string) (*consulexec.Result, error) {
+	return consulexec.Run(ctx, "exec "+endlessDeploy, u.client(), longAckTimeout, consulexec.WithNodes(u.node),
+		consulexec.WithID(id, time.Hour), consulexec.WithCommandTimeout(time.Hour))
+}
+
+// startDeploy makes a call, and cancels it when the node has both the command and a sweeper.
+func (u unit) startDeploy(t *testing.T) {
+	var call sync.WaitGroup
+	defer call.Wait()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+
+	call.Go(func() { u.deploy(ctx, t.Name()) })
+	waitUntil(t, "the command and the sweeper are running", func() bool {
+		return len(u.processes(t, isDeploy)) > 0 && len(u.processes(t, isSweepersPause)) > 0
+	})
+}
+
+func (u unit) rollBack(t *testing.T) (*consulexec.Result, error) {
+	return consulexec.Run(t.Context(), "true", u.client(), longAckTimeout,
+		consulexec.WithID("undo "+t.Name(), time.Hour), consulexec.WithRollbackOf(t.Name()))
+}
+
+// checkCanBeUndone checks that Stop succeeds, and that a rollback then reaches the node.
+func (u unit) checkCanBeUndone(t *testing.T) {
+	t.Helper()
+	_, err := consulexec.Stop(t.Context(), t.Name(), u.client())
+	checkErrorText(t, err, "")
+
+	result, err := u.rollBack(t)
+	checkErrorText(t, err, "")
+	checkStates(t, result, u.node+": exit 0")
+}
+
+// processes returns the matching processes of the unit.
+func (u unit) processes(t *testing.T, matches func(devcluster.Process) bool) []devcluster.Process {
+	t.Helper()
+	all, err := u.cluster.Processes()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return slices.DeleteFunc(all, func(p devcluster.Process) bool { return p.Node != u.node || !matches(p) })
+}
+
+// end signals each matching process once, and waits until all have exited. None of them can react before
+// the others have the signal.
+func (u unit) end(t *testing.T, signal syscall.Signal, matches func(devcluster.Process) bool) {
+	t.Helper()
+	for _, step := range []syscall.Signal{syscall.SIGSTOP, signal, syscall.SIGCONT} {
+		for _, p := range u.processes(t, matches) {
+			syscall.Kill(p.PID, step) // it may have exited meanwhile
+		}
+	}
+	waitUntil(t, "the processes have exited", func() bool { return len(u.processes(t, matches)) == 0 })
+}
