@@ -134,7 +134,7 @@ func TestReconcilerReachesEachNodeOnceAsTheFleetChanges(t *testing.T) {
 		// Three new machines join. One has the name of a node that has run the command.
 		for _, name := range webNodeNames(1, 3) {
 			srv.StartAgent(name)
-			srv.Reboot(name)
+			srv.RebootWithoutState(name)
 		}
 		time.Sleep(reconcilerRound)
 		checkRunsPerNode(t, srv, "web", [3]int{1, 1, 1})
