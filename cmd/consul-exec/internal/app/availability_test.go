@@ -39,6 +39,23 @@ func TestFirstLinesNameUnhealthyNodes(t *testing.T) {
 	})
 }
 
+func TestNodeInMaintenanceIsNamed(t *testing.T) {
+	const (
+		flags   = oneByOne + "-without-down "
+		opening = "selected 2 nodes: web-[2-3]\nlast, unless still in maintenance: web-1\n"
+		warning = "warning: web-1 is in maintenance, so -without-down leaves it out\n"
+	)
+	withWebService(t, func(t *testing.T, p program) {
+		p.cluster.SetHealth("web-1", "web", api.HealthMaint)
+
+		p.check(t,
+			call{flags: flags + "-dry-run", stdout: anyText, stderr: warning},
+			call{flags: flags, stdout: anyText, stderr: opening + "……" + warning + "……"},
+			call{flags: flags + "-id=a", stdout: anyText, stderr: opening + "……" + warning + "……"},
+		)
+	})
+}
+
 func TestDryRunWarnsOnce(t *testing.T) {
 	const warning = "service web has no health check on web-1, …"
 
