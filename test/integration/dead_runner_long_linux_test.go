@@ -79,7 +79,8 @@ func (u unit) client() consulexec.Option {
 }
 
 func (u unit) deploy(ctx context.Context, id string) (*consulexec.Result, error) {
-	return consulexec.Run(ctx, "exec "+endlessDeploy, u.client(), longAckTimeout, consulexec.WithNodes(u.node),
+	return consulexec.Run(ctx, "exec "+endlessDeploy, u.client(), longAckTimeout,
+		consulexec.WithNodes(u.node),
 		consulexec.WithID(id, time.Hour), consulexec.WithCommandTimeout(time.Hour))
 }
 
