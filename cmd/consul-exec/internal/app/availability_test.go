@@ -158,9 +158,7 @@ func TestIneligibleNodesHaveAReasonAndAreNotRetried(t *testing.T) {
 			for _, p := range []program{p, p.onTerminal()} {
 				got := p.runWithFailedFile(t, "", strings.Fields(named+flag)...)
 				fixture.CheckContains(t, flag, got.stdout+got.stderr, maintenance, noService)
-				if flag != "-id=a" {
-					fixture.CheckContains(t, flag, got.stderr, "-without-down")
-				}
+				fixture.CheckOmits(t, flag, got.stdout+got.stderr, "-without-down")
 			}
 		}
 		for _, line := range []string{named + "-dry-run x", "-status=a"} {
