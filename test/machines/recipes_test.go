@@ -1,0 +1,133 @@
+//go:build machines && linux
+
+package machines
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
+)
+
+const allSucceeded = "web-01 succeeded, web-02 succeeded"
+
+// checkSetup follows "Check the setup" and "Commands that need root".
+func checkSetup(t *testing.T, c *cluster) {
+	block := func(text string) string { return testutil.DocBlock(t, productionPage, text) }
+
+	nodes := c.user.run(t, block(" -list"), 0)
+	if want := block("web-01\nweb-02\n"); nodes != want {
+		t.Errorf("got the nodes %q, want %q", nodes, want)
+	}
+
+	users := c.user.call(t, block("-exclude=ops-1 'id -un'"), 0)
+	users.checkStates(t, allSucceeded)
+	users.checkOutputs(t, "^consul\n$")
+	checkScriptsUsePrivateTMPDIR(t, c)
+
+	c.user.call(t, block("-service-name=consul"), 3).checkStates(t, "srv-1 no_response")
+	c.user.call(t, block("-nodes=ops-1"), 3).checkStates(t, "ops-1 no_response")
+
+	allowed := block("sudo -n -l")
+	c.user.call(t, allowed, 0).checkStates(t, allSucceeded)
+	forbidden := replace(t, allowed, "restart web", "restart consul")
+	c.user.call(t, forbidden, 2).checkStates(t, "web-01 failed, web-02 failed")
+}
+
+// checkScriptsUsePrivateTMPDIR makes the guide's check of the TMPDIR, and looks at that directory.
+func checkScriptsUsePrivateTMPDIR(t *testing.T, c *cluster) {
+	paths := c.user.call(t, testutil.DocBlock(t, productionPage, `echo "$0"`), 0)
+	paths.checkStates(t, allSucceeded)
+	paths.checkOutputs(t, "^/var/cache/consul/")
+
+	for _, g := range c.guests {
+		g.checkOutput(t, "stat -c '%U %a' /var/cache/consul", "consul 700")
+	}
+}
+
+// checkDeployAndRollback checks that a release which crashes gets no further than the canary, that the
+// rollback repairs that node, and that a good release then reaches all nodes, one at a time.
+func checkDeployAndRollback(t *testing.T, c *cluster) {
+	deploy := testutil.DocBlock(t, rollingPage, "-id=deploy-57")
+
+	writeDeployScript(t, c, "deploy.sh", "bad")
+	halted := c.user.call(t, withFlags(t, deploy, "-healthy-deadline=40s"), 2)
+	halted.checkStates(t, "web-01 failed, web-02 skipped")
+	c.guests[0].run(t, "systemctl is-failed web")
+
+	writeDeployScript(t, c, "rollback.sh", "previous")
+	c.user.run(t, testutil.DocBlock(t, rollingPage, "-rollback-of="), 0)
+	c.ledger.check(t, "*/install-*", "web-01/install-bad", "web-01/install-previous")
+	c.guests[0].run(t, "systemctl is-active web")
+
+	c.ledger.clear()
+	writeDeployScript(t, c, "deploy.sh", "fixed")
+	c.user.run(t, replace(t, deploy, "deploy-57", "deploy-58"), 0)
+	c.ledger.check(t, "*/install-*", "web-01/install-fixed", "web-02/install-fixed")
+	checkRestartedInTurn(t, c)
+}
+
+// writeDeployScript writes the guide's script to a file, with steps that install a release.
+func writeDeployScript(t *testing.T, c *cluster, file, release string) {
+	steps := fmt.Sprintf("ledger install-%s\necho %s >/opt/web/release\n", release, release)
+
+	script := testutil.DocBlock(t, rollingPage, "cat >deploy.sh")
+	script = replace(t, script, "deploy.sh", file)
+	script = replace(t, script, "sudo -n", steps+"sudo -n")
+	c.user.run(t, script, 0)
+}
+
+// checkRestartedInTurn checks that the service has been down once on each guest, but never on both.
+func checkRestartedInTurn(t *testing.T, c *cluster) {
+	t.Helper()
+	c.ledger.check(t, "*/web-*", "web-01/web-down", "web-01/web-up", "web-02/web-down", "web-02/web-up")
+}
+
+// checkUpgradeRecipe follows "Upgrade the agents" under HashiCorp's unit.
+func checkUpgradeRecipe(t *testing.T, c *cluster) {
+	const path = "/usr/local/sbin/upgrade-consul"
+	script := testutil.DocBlock(t, rollingPage, "apt-get install") + "ledger upgraded\necho last line"
+
+	before := make(map[*guest]string)
+	for _, g := range c.guests {
+		g.writeFile(t, path, script)
+		g.run(t, "chmod 755 "+path)
+		g.writeFile(t, "/etc/sudoers.d/upgrade", testutil.DocBlock(t, rollingPage, "NOPASSWD: "+path))
+		before[g] = g.agentInvocation(t)
+	}
+
+	withArgument := c.user.call(t, "consul-exec -service-name=web 'sudo -n -l "+path+" argument'", 2)
+	withArgument.checkStates(t, "web-01 failed, web-02 failed")
+
+	upgrade := c.user.call(t, testutil.DocBlock(t, rollingPage, "-id=upgrade-"), 0)
+
+	upgrade.checkOutputs(t, "last line\n$")
+	c.ledger.check(t, "*/upgraded", "web-01/upgraded", "web-02/upgraded")
+	for _, g := range c.guests {
+		g.checkOutput(t, "dpkg-query -W -f '${Version} ${db:Status-Status}' consul", "2 installed")
+		if g.agentInvocation(t) == before[g] {
+			t.Errorf("%s still has its old agent, want a restart", g.name)
+		}
+	}
+}
+
+// checkRebootRecipe follows "Reboot the machines". It also checks that a reboot keeps the output of a run.
+func checkRebootRecipe(t *testing.T, c *cluster) {
+	rule := testutil.DocBlock(t, rollingPage, "NOPASSWD: /usr/sbin/shutdown")
+	before := make(map[*guest]string)
+	for _, g := range c.guests {
+		g.writeFile(t, "/etc/sudoers.d/reboot", rule)
+		before[g] = g.bootID(t)
+	}
+	c.user.run(t, "consul-exec -id=before-reboot -service-name=web 'echo kept'", 0)
+
+	c.user.run(t, testutil.DocBlock(t, rollingPage, "-id=reboot-"), 0)
+
+	checkRestartedInTurn(t, c)
+	for _, g := range c.guests {
+		if g.bootID(t) == before[g] {
+			t.Errorf("%s still has its old boot ID, want a reboot", g.name)
+		}
+	}
+	c.user.call(t, "consul-exec -output-of=before-reboot", 0).checkOutputs(t, "^kept\n$")
+}
