@@ -206,7 +206,7 @@ func (f *hostFleet) checkHost(t *testing.T, job hostJob, h host, n consulexec.No
 	case starts > 1:
 		t.Errorf("%s has started the command %d times, want at most once\n got: %s",
 			h.name, starts, describeNode(n))
-	case starts > 0 && errors.Is(n.Err, consulexec.ErrRefused):
+	case starts > 0 && errors.Is(n.Err, consulexec.ErrNodeRefused):
 		t.Errorf("%s has started the command, but is said to have refused it\n got: %s",
 			h.name, describeNode(n))
 	case starts == 0 && n.State == consulexec.StateLost:
