@@ -314,7 +314,8 @@ func TestFindTellsAnEmptyServiceFromAHiddenOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		srv, client := newCluster(t, 0)
 		interceptLists(srv, "/v1/catalog/service/consul", exectest.FilteredByACLs)
-		want := Selection{ServiceName: "gone", NeedsNoService: map[string]bool{"a": true}}
+		waive := func(name string) Waiver { return Waiver{ServiceName: name == "a"} }
+		want := Selection{ServiceName: "gone", Waive: waive}
 
 		found, err := Find(t.Context(), client, 0, want)
 		if err != nil {

@@ -128,6 +128,28 @@ func (s store) readAll(ctx context.Context) (api.KVPairs, error) {
 	return slices.DeleteFunc(pairs, func(pair *api.KVPair) bool { return pair == nil }), nil
 }
 
+// readKey returns any key by a consistent read, or nil if it does not exist.
+func (s store) readKey(ctx context.Context, action, key string) (*api.KVPair, error) {
+	op := s.operation(action)
+	if !s.client.Reached.Load() {
+		op.RetryFor = consul.StartRetryTime
+	}
+
+	var pair *api.KVPair
+	err := s.client.Do(ctx, op, func(ctx context.Context) error {
+		query := s.client.Query(ctx)
+		query.RequireConsistent = true
+
+		found, meta, err := s.client.API.KV().Get(key, query)
+		if err != nil {
+			return err
+		}
+		pair = found
+		return consul.CheckAnswer(meta, found == nil)
+	})
+	return pair, err
+}
+
 // checkReadable fails if the token may not read the record's nodes. Consul leaves such keys out of
 // lists. It says so only since version 1.11, and never to a request without a token. But it refuses
 // a request for a single key.

@@ -61,7 +61,12 @@ func (v *view) Knows(name string) bool { return v.record.Knows(name) }
 // Started returns the nodes that have acknowledged the command in any call, as Status has them.
 func (v *view) Started() []*nodes.Node { return v.record.AckedNodes() }
 
-// IsStopped reports whether the call has seen that Stop was called for the ID.
+// IsOutcomeOpen reports whether a node that has started may still report how its command has ended.
+func (v *view) IsOutcomeOpen(name string) bool {
+	return !v.record.Acked[recordstore.KeyOf(name)].Outcome.IsFinal()
+}
+
+// IsStopped reports whether the call has seen that the run is stopped or superseded.
 func (v *view) IsStopped() bool { return v.record.StoppedBy != nil }
 
 // isExcluded reports whether the call writes off the node with exactly this name.

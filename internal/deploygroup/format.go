@@ -1,0 +1,131 @@
+package deploygroup
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+)
+
+const (
+	// version changes only if an older release would act unsafely. See docs/internals/maintaining.md.
+	version = 1
+
+	// MaxSize limits a stored group, in bytes. In base64, and with the other operations of its
+	// transaction, more would not fit into the 512 KB that Consul accepts by default.
+	MaxSize = 370 << 10
+
+	maxIDLength = 500    // in bytes, as for WithID
+	maxPassing  = 10_000 // far more instances than a node can have
+)
+
+// ErrNewerVersion is the error of Parse for a group that only a later release can use.
+var ErrNewerVersion = errors.New("a newer release has written it")
+
+// A storedGroup is a Group in JSON. The IDs are bytes, because they need not be UTF-8.
+type storedGroup struct {
+	Version int
+	Runs    [][]byte
+	Unended [][]byte       `json:",omitempty"`
+	Changed []storedChange `json:",omitempty"`
+}
+
+// A storedChange has all nodes with the same Change.
+type storedChange struct {
+	Change
+	Nodes []byte // their hashes, sorted and concatenated
+}
+
+// Marshal returns the value of the group's key. Equal groups have equal values.
+func (g Group) Marshal() []byte {
+	stored := storedGroup{Version: version, Runs: storeIDs(g.Runs), Unended: storeIDs(g.Unended)}
+
+	compare := func(a, b nameHash) int { return bytes.Compare(a[:], b[:]) }
+	indexes := make(map[Change]int)
+	for _, hash := range slices.SortedFunc(maps.Keys(g.Changed), compare) {
+		change := g.Changed[hash]
+		if _, exists := indexes[change]; !exists {
+			indexes[change] = len(stored.Changed)
+			stored.Changed = append(stored.Changed, storedChange{Change: change})
+		}
+
+		entry := &stored.Changed[indexes[change]]
+		entry.Nodes = append(entry.Nodes, hash[:]...)
+	}
+
+	value, _ := json.Marshal(stored) // it has no field that could fail
+	return value
+}
+
+func storeIDs(ids []string) [][]byte {
+	var stored [][]byte
+	for _, id := range ids {
+		stored = append(stored, []byte(id))
+	}
+	return stored
+}
+
+// Parse parses the value of a group's key, which may be forged. It ignores fields that it does not know. Its
+// errors do not quote the value.
+func Parse(value []byte) (Group, error) {
+	// The version comes first, because another one may have other types and limits.
+	var header struct{ Version int }
+	if err := json.Unmarshal(value, &header); err == nil && header.Version > version {
+		return Group{}, ErrNewerVersion
+	}
+	if len(value) > MaxSize {
+		return Group{}, fmt.Errorf("it has more than %d bytes", MaxSize)
+	}
+
+	var stored storedGroup
+	err := json.Unmarshal(value, &stored)
+	if err != nil || stored.Version != version || len(stored.Runs) == 0 {
+		return Group{}, errors.New("it does not have the format of a group")
+	}
+
+	runs, err := parseIDs(stored.Runs, maxRuns)
+	if err != nil {
+		return Group{}, err
+	}
+	unended, err := parseIDs(stored.Unended, maxUnended)
+	if err != nil {
+		return Group{}, err
+	}
+	changed, err := parseChanges(stored.Changed)
+	if err != nil {
+		return Group{}, err
+	}
+	return Group{Runs: runs, Unended: unended, Changed: changed}, nil
+}
+
+func parseIDs(stored [][]byte, limit int) ([]string, error) {
+	if len(stored) > limit {
+		return nil, errors.New("it names too many runs")
+	}
+
+	var ids []string
+	for _, id := range stored {
+		if len(id) == 0 || len(id) > maxIDLength {
+			return nil, errors.New("the ID of a run is not valid")
+		}
+		ids = append(ids, string(id))
+	}
+	return ids, nil
+}
+
+func parseChanges(stored []storedChange) (Changes, error) {
+	const hashSize = len(nameHash{})
+
+	changed := make(Changes)
+	for _, entry := range stored {
+		if len(entry.Nodes)%hashSize != 0 || entry.Passing < 0 || entry.Passing > maxPassing {
+			return nil, errors.New("its list of nodes is not valid")
+		}
+		for hash := range slices.Chunk(entry.Nodes, hashSize) {
+			changed[nameHash(hash)] = entry.Change
+		}
+	}
+	return changed, nil
+}

@@ -1,0 +1,81 @@
+package explain
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/consulexec/consulexec/internal/settings"
+)
+
+// This file has what a call says about the earlier runs of its deploy group. Their IDs may be forged.
+
+// DeployAnew is the advice for a call whose run, or the one that it would roll back, is superseded.
+const DeployAnew = "deploy the release that you want under a new ID"
+
+// AwaitsCall says that the call waits for the caller of another run.
+func AwaitsCall(id string, limit time.Duration) string {
+	return fmt.Sprintf("run %q is at work, or has just crashed: waiting up to %v for its call to end",
+		id, limit)
+}
+
+// WouldAwaitCall is AwaitsCall for a dry run.
+func WouldAwaitCall(id string, limit time.Duration) string {
+	return fmt.Sprintf("run %q is at work, so this call would be refused unless that ends within %v",
+		id, limit)
+}
+
+// AwaitsCommand says that the call waits for the command of another run.
+func AwaitsCommand(cfg *settings.Settings, id string, names []string) string {
+	return Printable(fmt.Sprintf("waiting for the command of run %q to end on %s (%s would kill it)",
+		id, JoinNames(names), cfg.Style.Stop(id)))
+}
+
+// WouldAwaitCommand is AwaitsCommand for a dry run.
+func WouldAwaitCommand(id string, names []string) string {
+	return Printable(fmt.Sprintf("this call would first wait for the command of run %q to end on %s",
+		id, JoinNames(names)))
+}
+
+// Busy says that another run has kept the call from starting. problem is what that does, as in "is at work".
+func Busy(cfg *settings.Settings, id, problem string) string {
+	run := fmt.Sprintf("run %q", id)
+	if id != cfg.RollbackOf {
+		run += " of " + cfg.Style.Option("WithDeployGroup", cfg.Group())
+	}
+	return Printable(fmt.Sprintf("%s %s: wait for it, or end it with %s", run, problem, cfg.Style.Stop(id)))
+}
+
+// OtherGroup says that a run is in another group than that of the call's service.
+func OtherGroup(cfg *settings.Settings, id, group string) string {
+	advice := "give each service its own ID"
+	if id == cfg.RollbackOf {
+		advice = "give the service of that run"
+	}
+	return Printable(fmt.Sprintf(
+		"run %q is in the deploy group %q, and %s would put this call into another: %s",
+		id, group, cfg.Style.Option("WithService", cfg.Service), advice))
+}
+
+// SupersedesUnfinished warns that the call ends another run before its success.
+func SupersedesUnfinished(cfg *settings.Settings, id string) string {
+	return Printable(fmt.Sprintf(
+		"run %q has not succeeded, and can't be resumed once this one supersedes it: both are in %s",
+		id, cfg.Style.Option("WithDeployGroup", cfg.Group())))
+}
+
+// ChangedLeftOut warns of changed nodes that the call does not select. Of some, it knows only the number.
+func ChangedLeftOut(names []string, numUnknown int) string {
+	var parts []string
+	if len(names) > 0 {
+		parts = append(parts, JoinNames(names))
+	}
+	if numUnknown == 1 {
+		parts = append(parts, "a node that the catalog does not show")
+	} else if numUnknown > 1 {
+		parts = append(parts, fmt.Sprintf("%d nodes that the catalog does not show", numUnknown))
+	}
+
+	const format = "this call leaves out %s, where an unsuccessful run may have left its release"
+	return Printable(fmt.Sprintf(format, strings.Join(parts, " and ")))
+}

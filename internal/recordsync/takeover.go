@@ -1,0 +1,332 @@
+package recordsync
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/consulexec/consulexec/internal/catalog"
+	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/deploygroup"
+	"github.com/consulexec/consulexec/internal/explain"
+	"github.com/consulexec/consulexec/internal/recordstore"
+	"github.com/consulexec/consulexec/internal/runsession"
+	"github.com/consulexec/consulexec/internal/settings"
+	"github.com/consulexec/consulexec/internal/targets"
+)
+
+const (
+	// busyGrace outlasts the session of a caller that was killed just before this call, or just after.
+	busyGrace = consul.SessionLifetime + consul.SessionTTL
+
+	busyPollInterval = time.Second
+
+	// maxCommits is how often calls that change nothing may come between the read and the transaction.
+	maxCommits = 5
+)
+
+// A Takeover is how a call takes over from its predecessors: the earlier runs of its deploy group, and the
+// run that it rolls back. It has three steps, for which the call holds its own lock:
+//
+//  1. [Takeover.Await] waits for their calls and their commands.
+//  2. The call finds its nodes. Only now does their health show what those commands have done.
+//  3. [Takeover.Commit] supersedes the predecessors, once nothing else can refuse the call.
+type Takeover struct {
+	cfg      *settings.Settings
+	sessions *runsession.Manager
+	record   *recordstore.Record // the call's own
+
+	succession  *recordstore.Succession // the last read; nil before the first
+	group       deploygroup.Group       // what Commit stores
+	isCommitted bool
+
+	// The changed nodes that the call neither selects nor excludes. See deploygroup.Changes.LeftOut.
+	leftOut           []string
+	numUnknownLeftOut int
+}
+
+// A Collector waits until the command of another run has ended on nodes or they are lost, and saves that in
+// the run's record.
+type Collector func(ctx context.Context, id string, names []string) error
+
+// Await returns once no call is at work on a predecessor, and all of their commands have ended or are out of
+// reach. It announces each wait with warn.
+func (t *Takeover) Await(ctx context.Context, collect Collector, warn func(text string)) error {
+	asked := make(map[query]bool)
+	for {
+		if err := t.awaitCalls(ctx, warn); err != nil {
+			return err
+		}
+
+		// After a crash or a cancellation, a record has commands as running that may have ended long ago.
+		id, names := t.nextToCollect(ctx, asked)
+		if names == nil {
+			return nil
+		}
+		warn(explain.AwaitsCommand(t.cfg, id, names))
+		if err := collect(ctx, id, names); err != nil {
+			return fmt.Errorf("wait for the command of run %q: %w", id, err)
+		}
+	}
+}
+
+// awaitCalls reads the predecessors once no call is at work on them. It fails if that takes long.
+func (t *Takeover) awaitCalls(ctx context.Context, warn func(text string)) error {
+	deadline := time.Now().Add(busyGrace)
+	var announced string
+
+	for {
+		if err := t.Read(ctx); err != nil {
+			return err
+		}
+		i := slices.IndexFunc(t.succession.Predecessors, (*recordstore.Predecessor).IsAtWork)
+		if i < 0 {
+			return nil
+		}
+
+		busy := t.succession.Predecessors[i]
+		if !time.Now().Before(deadline) {
+			return newBusyError(t.cfg, busy.ID, "is at work")
+		}
+		if busy.ID != announced {
+			announced = busy.ID
+			warn(explain.AwaitsCall(busy.ID, busyGrace))
+		}
+		if err := pollUntilIdle(ctx, busy, deadline); err != nil {
+			return err
+		}
+	}
+}
+
+// pollUntilIdle returns when no call seems to be at work on a run, or at the deadline.
+func pollUntilIdle(ctx context.Context, run *recordstore.Predecessor, deadline time.Time) error {
+	for time.Now().Before(deadline) {
+		if !consul.Sleep(ctx, busyPollInterval) {
+			return consul.ContextError(ctx)
+		}
+		if isAtWork, err := run.IsStillAtWork(ctx); !isAtWork {
+			return err
+		}
+	}
+	return nil
+}
+
+// A query asks a node how the command of a run has ended. If that is known or never will be, the outcome is
+// final, and the query asks whether processes are left. So a node whose runner has died gets two.
+type query struct {
+	id      string
+	node    string
+	isFinal bool
+}
+
+// nextToCollect returns a predecessor, and sorted nodes for which the same kind of query is due. It adds
+// those queries to asked. It leaves out the nodes that are excluded or down, because the call starts nothing
+// there.
+func (t *Takeover) nextToCollect(ctx context.Context, asked map[query]bool) (id string, names []string) {
+	var due []query
+	for _, p := range t.succession.Predecessors {
+		for _, n := range p.Unended() {
+			q := query{id: p.ID, node: n.Name, isFinal: n.Outcome.IsFinal()}
+			if !asked[q] && !slices.Contains(t.cfg.Without, n.Name) {
+				due = append(due, q)
+			}
+		}
+	}
+	if due == nil {
+		return "", nil
+	}
+
+	// Without the catalog, nodes that are down only take longer.
+	found, err := catalog.Find(ctx, t.sessions.Client, consul.StartRetryTime, catalog.Selection{})
+	if err == nil {
+		due = slices.DeleteFunc(due, func(q query) bool { return !found.Agents.IsAlive(q.node) })
+	}
+
+	for _, q := range due {
+		if q.id == due[0].id && q.isFinal == due[0].isFinal {
+			asked[q] = true
+			id = q.id
+			names = append(names, q.node)
+		}
+	}
+	slices.Sort(names)
+	return id, names
+}
+
+// Read reads the predecessors once, and fails if no wait could help the call. A dry run calls it in place of
+// Await.
+func (t *Takeover) Read(ctx context.Context) error {
+	if err := t.checkSameGroup(t.cfg.ID, t.record.Groups()); err != nil {
+		return err
+	}
+
+	s, err := recordstore.ReadSuccession(ctx, t.record)
+	if err != nil {
+		return err
+	}
+
+	// Without its record, the group's newest run could get no stop mark, and would count as swept.
+	t.record.KeepForGroup(s.IsOwnRunNewest())
+
+	newest := s.History.Group.Newest()
+	if s.IsOwnRunOvertaken() {
+		return supersededError(t.cfg.ID, newest, "resumed")
+	}
+	if err := t.checkRollback(s); err != nil {
+		return err
+	}
+
+	// Calls do not queue: they would take their turns in any order, and an older release could come last.
+	hasChanged := t.succession != nil && newest != t.succession.History.Group.Newest()
+	if hasChanged && s.History.Newest != nil {
+		return newBusyError(t.cfg, newest, "has just begun")
+	}
+	t.succession = s
+	return nil
+}
+
+// checkSameGroup fails if the call would take a run into another group merely by naming another service. The
+// deploys of each service would then supersede those of the other. groups are those of the run.
+func (t *Takeover) checkSameGroup(id string, groups []string) error {
+	isDefault := t.cfg.DeployGroup == "" && t.cfg.Group() != ""
+	if !isDefault || groups == nil || slices.Contains(groups, t.cfg.Group()) {
+		return nil
+	}
+	return explain.Reword(explain.OtherGroup(t.cfg, id, groups[0]), recordstore.ErrConflict)
+}
+
+// checkRollback fails if the call is a rollback that lacks a safeguard, or comes too late.
+func (t *Takeover) checkRollback(s *recordstore.Succession) error {
+	old := s.RolledBack
+	if old == nil {
+		return nil
+	}
+
+	// The options come first, because they decide in which group the call has looked.
+	if missing := old.MissingInRollback(safeguardOptions(t.cfg)); missing != nil {
+		return &ConflictError{Missing: missing, id: old.ID, style: t.cfg.Style}
+	}
+	if err := t.checkSameGroup(old.ID, old.Groups()); err != nil {
+		return err
+	}
+	if newer := s.NewerThanRolledBack(); newer != "" {
+		return supersededError(old.ID, newer, "rolled back")
+	}
+	return nil
+}
+
+// Succession returns what Await or Read has found last.
+func (t *Takeover) Succession() *recordstore.Succession { return t.succession }
+
+// isActive reports whether the call takes over at all. It does not if it only kills or collects commands.
+func (t *Takeover) isActive() bool {
+	return t.succession != nil && t.record.StoppedBy == nil
+}
+
+// noteSelection compares the call's nodes with those that earlier runs have changed.
+func (t *Takeover) noteSelection(found targets.Found) {
+	if !t.isActive() || t.cfg.Group() == "" {
+		return
+	}
+
+	selected := found.Selected()
+	listed := found.Agents.Names()
+	t.group = t.succession.History.After(t.cfg.ID, deploygroup.Catalog{Selected: selected, Listed: listed})
+
+	known := slices.Clone(listed)
+	for _, p := range t.succession.Predecessors {
+		for _, n := range p.Nodes() {
+			known = append(known, n.Name)
+		}
+	}
+	covered := slices.Concat(selected, found.LeftOut(), t.record.AckedNames(), t.cfg.Without)
+	t.leftOut, t.numUnknownLeftOut = t.group.Changed.LeftOut(covered, known)
+}
+
+// Supersedes returns the IDs of the runs that Commit would supersede, or nil.
+func (t *Takeover) Supersedes() []string {
+	if !t.isActive() {
+		return nil
+	}
+
+	var ids []string
+	for _, p := range t.succession.ToSupersede() {
+		ids = append(ids, p.ID)
+	}
+	return ids
+}
+
+// Warnings names the run that the call cuts short, and the changed nodes that it leaves out.
+func (t *Takeover) Warnings() []string {
+	if !t.isActive() {
+		return nil
+	}
+
+	var texts []string
+	for _, p := range t.succession.ToSupersede() {
+		if p.IsUnfinished() && p != t.succession.RolledBack {
+			texts = append(texts, explain.SupersedesUnfinished(t.cfg, p.ID))
+		}
+	}
+	if len(t.leftOut)+t.numUnknownLeftOut > 0 {
+		texts = append(texts, explain.ChangedLeftOut(t.leftOut, t.numUnknownLeftOut))
+	}
+	return texts
+}
+
+// ExpectedWaits says for a dry run what Await would wait for.
+func (t *Takeover) ExpectedWaits(ctx context.Context) []string {
+	for _, p := range t.succession.Predecessors {
+		if p.IsAtWork() {
+			return []string{explain.WouldAwaitCall(p.ID, busyGrace)}
+		}
+	}
+
+	if id, names := t.nextToCollect(ctx, make(map[query]bool)); names != nil {
+		return []string{explain.WouldAwaitCommand(id, names)}
+	}
+	return nil
+}
+
+// Commit supersedes the predecessors, unless that has happened. It follows each job, which Consul may refuse,
+// and precedes its event and each wait.
+func (t *Takeover) Commit(ctx context.Context) error {
+	if !t.isActive() || t.isCommitted {
+		return nil
+	}
+
+	for range maxCommits {
+		// Even without an answer, the group may name this run from now on. The next read tells.
+		t.record.KeepForGroup(t.cfg.Group() != "")
+
+		var err error
+		t.isCommitted, err = t.succession.Commit(ctx, t.sessions.Current().ID, t.group)
+		if t.isCommitted || err != nil {
+			return err
+		}
+		if err := t.readAgain(ctx); err != nil {
+			return err
+		}
+	}
+	return errors.New("something else keeps writing to the record of the previous run")
+}
+
+// readAgain follows a transaction that has failed. It fails if a predecessor has made progress, because what
+// the call knows about nodes and their health is then out of date.
+func (t *Takeover) readAgain(ctx context.Context) error {
+	before := t.succession
+	quietly := func(string) {} // no callback may come between the last look at health and the offer
+
+	if err := t.awaitCalls(ctx, quietly); err != nil {
+		t.succession = before // the call may try again under another session
+		return err
+	}
+	for _, p := range t.succession.ToSupersede() {
+		if !slices.ContainsFunc(before.Predecessors, p.IsUnchangedFrom) {
+			return newBusyError(t.cfg, p.ID, "has just been resumed")
+		}
+	}
+	return nil
+}
