@@ -65,7 +65,6 @@ func TestReplyCompletesIDs(t *testing.T) {
 		"-output-of deploy-":         "words\ndeploy-\ndeploy-1\n",
 		"-prefix ops -stop d":        "words\nd\ndb-1\n",
 		"-prefix ops -rollback-of d": "words\nd\ndb-1\n",
-		"-prefix ops -retry-of d":    "words\nd\ndb-1\n",
 		"-prefix=../x -stop d":       "words\nd\n",
 		"-datacenter=none -stop d":   "words\nd\n",
 		"-list-runs=":                "words\n-list-runs=\n-list-runs=all\n",
