@@ -65,7 +65,7 @@ func startDemoCluster() *exectest.Server {
 
 	// This rollout breaks its canary. Its deadline is short, so that the demo starts soon.
 	waitsForHealth := consulexec.WithMinHealthyTime(demoPause)
-	rollOut("config-31", "reload", "reload the configuration",
+	rollOut("config-31", "reload", "reload the configuration", consulexec.WithDeployGroup("config"),
 		waitsForHealth, consulexec.WithHealthyDeadline(time.Millisecond))
 	cluster.Load().SetHealth("web-01", "web", api.HealthPassing)
 
