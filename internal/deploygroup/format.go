@@ -13,9 +13,9 @@ const (
 	// version changes only if an older release would act unsafely. See docs/internals/maintaining.md.
 	version = 1
 
-	// MaxSize limits a stored group, in bytes. In base64, and with the other operations of its
+	// maxSize limits a stored group, in bytes. In base64, and with the other operations of its
 	// transaction, more would not fit into the 512 KB that Consul accepts by default.
-	MaxSize = 370 << 10
+	maxSize = 370 << 10
 
 	maxIDLength = 500    // in bytes, as for WithID
 	maxPassing  = 10_000 // far more instances than a node can have
@@ -75,8 +75,8 @@ func Parse(value []byte) (Group, error) {
 	if err := json.Unmarshal(value, &header); err == nil && header.Version > version {
 		return Group{}, ErrNewerVersion
 	}
-	if len(value) > MaxSize {
-		return Group{}, fmt.Errorf("it has more than %d bytes", MaxSize)
+	if len(value) > maxSize {
+		return Group{}, fmt.Errorf("it has more than %d bytes", maxSize)
 	}
 
 	var stored storedGroup

@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// With these limits a group fits into [MaxSize], even if all IDs have their greatest length.
+// With these limits a group fits into maxSize, even if all IDs have their greatest length.
 const (
 	// Beyond maxRuns, a group forgets the oldest rollback. Beyond maxUnended, it forgets the oldest run
 	// whose command may be running. Each call reads the records of those runs.
