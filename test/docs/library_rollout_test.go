@@ -16,8 +16,8 @@ import (
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
-func deployWeb(ctx context.Context, client *api.Client, id, script string, more ...consulexec.Option) error {
-	options := []consulexec.Option{
+func deployOptions(client *api.Client, id string) []consulexec.Option {
+	return []consulexec.Option{
 		consulexec.WithClient(client),
 		consulexec.WithID(id, 7*24*time.Hour),
 		consulexec.WithService("web"),
@@ -33,7 +33,10 @@ func deployWeb(ctx context.Context, client *api.Client, id, script string, more 
 			}
 		}),
 	}
-	_, err := consulexec.Run(ctx, script, append(options, more...)...)
+}
+
+func deployWeb(ctx context.Context, client *api.Client, id, script string, more ...consulexec.Option) error {
+	_, err := consulexec.Run(ctx, script, append(deployOptions(client, id), more...)...)
 	return err
 }
 
@@ -96,9 +99,6 @@ func TestBadReleaseHaltsAtItsCanary(t *testing.T) {
 }
 
 func rollBackWeb(ctx context.Context, client *api.Client, id, script string) error {
-	if _, err := consulexec.Stop(ctx, id, consulexec.WithClient(client)); err != nil {
-		return err // the deploy may still be running on a node
-	}
 	return deployWeb(ctx, client, "undo-"+id, script, consulexec.WithRollbackOf(id))
 }
 
@@ -126,31 +126,20 @@ func TestRollbackFromGoReachesOnlyTheCanaryAndOnlyOnce(t *testing.T) {
 }
 
 func startDeploy(ctx context.Context, wg *sync.WaitGroup, client *api.Client, id, script string) error {
-	accepted := make(chan struct{})
-	accept := sync.OnceFunc(func() { close(accepted) })
-	onEvent := consulexec.OnEvent(func(event consulexec.Event) {
-		switch event.Type {
-		case consulexec.EventSubmit, consulexec.EventLockWait,
-			consulexec.EventHealthWait, consulexec.EventApprovalWait:
-			accept()
-		}
-	})
+	run, err := consulexec.New(script, deployOptions(client, id)...)
+	if err != nil {
+		return err
+	}
+	if err := run.Start(ctx); err != nil {
+		return err
+	}
 
-	ended := make(chan error, 1)
 	wg.Go(func() {
-		err := deployWeb(ctx, client, id, script, onEvent)
-		if err != nil {
+		if _, err := run.Wait(); err != nil {
 			log.Printf("%s: %v", id, err)
 		}
-		ended <- err
 	})
-
-	select {
-	case <-accepted:
-		return nil
-	case err := <-ended:
-		return err // for example, ErrIDConflict or ErrMinAvailable
-	}
+	return run.WaitAccepted(ctx) // for example, ErrBusy, ErrSuperseded or ErrIDConflict
 }
 
 func TestDeployInTheBackgroundHasAStatusOnceItIsAccepted(t *testing.T) {
@@ -170,6 +159,11 @@ func TestDeployInTheBackgroundHasAStatusOnceItIsAccepted(t *testing.T) {
 		err := startDeploy(t.Context(), &wg, srv.Client(), "deploy-57", "another")
 		if !errors.Is(err, consulexec.ErrIDConflict) {
 			t.Errorf("another script got the error %v, want ErrIDConflict", err)
+		}
+
+		err = startDeploy(t.Context(), &wg, srv.Client(), "deploy-58", "another")
+		if !errors.Is(err, consulexec.ErrBusy) {
+			t.Errorf("another deploy got the error %v, want ErrBusy", err)
 		}
 
 		wg.Wait()

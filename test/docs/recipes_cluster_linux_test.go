@@ -178,20 +178,6 @@ func (c *recipeCluster) waitForPassing(t *testing.T, want int) {
 	})
 }
 
-// breakLock takes the page's lock from its holder.
-func (c *recipeCluster) breakLock(t *testing.T) {
-	admin := c.agents.Client("ops-1")
-	lock, _, err := admin.KV().Get("deploy/web/.lock", nil)
-	if lock == nil || lock.Session == "" {
-		t.Fatalf("nobody holds the lock (error %v)", err)
-	}
-
-	// Destroying the session instead would keep everybody from the lock for 15 s.
-	if _, _, err := admin.KV().Release(lock, nil); err != nil {
-		t.Fatal(err)
-	}
-}
-
 func waitUntil(t *testing.T, what string, isTrue func() bool) {
 	t.Helper()
 
