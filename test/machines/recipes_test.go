@@ -56,7 +56,7 @@ func checkDeployAndRollback(t *testing.T, c *cluster) {
 	c.guests[0].run(t, "systemctl is-failed web")
 
 	writeDeployScript(t, c, "rollback.sh", "previous")
-	c.user.run(t, testutil.DocBlock(t, rollingPage, "-rollback-of="), 0)
+	c.user.run(t, testutil.DocBlock(t, rollingPage, "-id=undo-57"), 0)
 	c.ledger.check(t, "*/install-*", "web-01/install-bad", "web-01/install-previous")
 	c.guests[0].run(t, "systemctl is-active web")
 

@@ -46,12 +46,14 @@ func checkRestartInMidCommand(t *testing.T, c *cluster) {
 	g.useUnit(t, debianUnit)
 	c.waitUntilHealthy(t)
 
-	checkRollbackAfterFault(t, c, "restart", func() { g.run(t, "systemctl restart consul") })
+	loseCommand(t, c, "restart", func() { g.run(t, "systemctl restart consul") })
+	c.user.run(t, "consul-exec -stop=restart", 0)
+	checkRollbackOfLostCommand(t, c, "restart")
 }
 
-// checkRollbackAfterFault starts a command on web-01, which fault has to kill together with its runner. Once
-// the agent is back, a repeated call must run nothing, and -stop and a rollback must succeed at once.
-func checkRollbackAfterFault(t *testing.T, c *cluster, id string, fault func()) {
+// loseCommand starts a command on web-01, which fault has to kill together with its runner. Once the agent
+// is back, a repeated call must report the node as lost.
+func loseCommand(t *testing.T, c *cluster, id string, fault func()) {
 	deploy := "consul-exec -id=" + id + " -nodes=web-01 'ledger run-deploy; sleep 3600'"
 	first := c.user.start(t, deploy)
 	c.ledger.waitFor(t, "web-01/run-deploy")
@@ -62,8 +64,11 @@ func checkRollbackAfterFault(t *testing.T, c *cluster, id string, fault func()) 
 	c.guests[0].run(t, "! pgrep -x -f 'sleep 3600'")
 	first.wait(t, 3)
 	c.user.call(t, deploy, 3).checkStates(t, "web-01 lost")
+}
 
-	c.user.run(t, "consul-exec -stop="+id, 0)
+// checkRollbackOfLostCommand follows loseCommand. The rollback must succeed at its first call, and the
+// command must not have run again.
+func checkRollbackOfLostCommand(t *testing.T, c *cluster, id string) {
 	c.user.run(t, "consul-exec -id=undo-"+id+" -rollback-of="+id+" 'ledger run-rollback'", 0)
 	c.ledger.check(t, "*/run-*", "web-01/run-deploy", "web-01/run-rollback")
 }
