@@ -167,9 +167,6 @@ func (t *Takeover) Read(ctx context.Context) error {
 		return err
 	}
 
-	// Without its record, the group's newest run could get no stop mark, and would count as swept.
-	t.record.KeepForGroup(s.IsOwnRunNewest())
-
 	newest := s.History.Group.Newest()
 	if s.IsOwnRunOvertaken() {
 		return supersededError(t.cfg.ID, newest, "resumed")
@@ -298,9 +295,6 @@ func (t *Takeover) Commit(ctx context.Context) error {
 	}
 
 	for range maxCommits {
-		// Even without an answer, the group may name this run from now on. The next read tells.
-		t.record.KeepForGroup(t.cfg.Group() != "")
-
 		var err error
 		t.isCommitted, err = t.succession.Commit(ctx, t.sessions.Current().ID, t.group)
 		if t.isCommitted || err != nil {
