@@ -46,15 +46,20 @@ func Busy(cfg *settings.Settings, id, problem string) string {
 	return Printable(fmt.Sprintf("%s %s: wait for it, or end it with %s", run, problem, cfg.Style.Stop(id)))
 }
 
-// OtherGroup says that a run is in another group than that of the call's service.
+// OtherGroup says that a run is in another group than the call.
 func OtherGroup(cfg *settings.Settings, id, group string) string {
+	option := cfg.Style.Option("WithService", cfg.Service)
+	if cfg.DeployGroup != "" {
+		option = cfg.Style.Option("WithDeployGroup", cfg.DeployGroup)
+	}
+
 	advice := "give each service its own ID"
 	if id == cfg.RollbackOf {
-		advice = "give the service of that run"
+		advice = "give the service and the group of that run"
 	}
-	return Printable(fmt.Sprintf(
-		"run %q is in the deploy group %q, and %s would put this call into another: %s",
-		id, group, cfg.Style.Option("WithService", cfg.Service), advice))
+
+	const format = "run %q is in the deploy group %q, and %s would put this call into another: %s"
+	return Printable(fmt.Sprintf(format, id, group, option, advice))
 }
 
 // SupersedesUnfinished warns that the call ends another run before its success.

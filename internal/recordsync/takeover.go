@@ -158,8 +158,12 @@ func (t *Takeover) nextToCollect(ctx context.Context, asked map[query]bool) (id 
 // Read reads the predecessors once, and fails if no wait could help the call. A dry run calls it in place of
 // Await.
 func (t *Takeover) Read(ctx context.Context) error {
-	if err := t.checkSameGroup(t.cfg.ID, t.record.Groups()); err != nil {
-		return err
+	// A run must not enter a second group merely by naming another service. The deploys of each service would
+	// then supersede those of the other.
+	if t.cfg.DeployGroup == "" {
+		if err := t.checkSameGroup(t.cfg.ID, t.record.Groups()); err != nil {
+			return err
+		}
 	}
 
 	s, err := recordstore.ReadSuccession(ctx, t.record)
@@ -184,11 +188,9 @@ func (t *Takeover) Read(ctx context.Context) error {
 	return nil
 }
 
-// checkSameGroup fails if the call would take a run into another group merely by naming another service. The
-// deploys of each service would then supersede those of the other. groups are those of the run.
+// checkSameGroup fails if the call is in another group than the run with this ID, which has these groups.
 func (t *Takeover) checkSameGroup(id string, groups []string) error {
-	isDefault := t.cfg.DeployGroup == "" && t.cfg.Group() != ""
-	if !isDefault || groups == nil || slices.Contains(groups, t.cfg.Group()) {
+	if t.cfg.Group() == "" || groups == nil || slices.Contains(groups, t.cfg.Group()) {
 		return nil
 	}
 	return explain.Reword(explain.OtherGroup(t.cfg, id, groups[0]), recordstore.ErrConflict)
