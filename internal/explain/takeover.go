@@ -31,9 +31,20 @@ func AwaitsCommand(cfg *settings.Settings, id string, names []string) string {
 		id, JoinNames(names), cfg.Style.Stop(id)))
 }
 
+// KillsCommand says that the call kills the command of a run that is stopped, or what has survived it.
+func KillsCommand(id string, names []string) string {
+	return Printable(fmt.Sprintf("killing what is left of the command of run %q on %s", id, JoinNames(names)))
+}
+
 // WouldAwaitCommand is AwaitsCommand for a dry run.
 func WouldAwaitCommand(id string, names []string) string {
 	return Printable(fmt.Sprintf("this call would first wait for the command of run %q to end on %s",
+		id, JoinNames(names)))
+}
+
+// WouldKillCommand is KillsCommand for a dry run.
+func WouldKillCommand(id string, names []string) string {
+	return Printable(fmt.Sprintf("this call would first kill what is left of the command of run %q on %s",
 		id, JoinNames(names)))
 }
 

@@ -57,6 +57,9 @@ func (p *Predecessor) IsStillAtWork(ctx context.Context) (bool, error) {
 	return now.IsAtWork(), nil
 }
 
+// IsStopped reports whether the run is stopped or superseded.
+func (p *Predecessor) IsStopped() bool { return p.record.StoppedBy != nil }
+
 // IsUnfinished reports whether the run has neither succeeded nor been stopped.
 func (p *Predecessor) IsUnfinished() bool {
 	counts := p.record.count()

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/consulexec/consulexec/internal/catalog"
@@ -48,27 +49,45 @@ type Takeover struct {
 }
 
 // A Collector waits until the command of another run has ended on nodes or they are lost, and saves that in
-// the run's record.
+// the run's record. It fails with recordstore.ErrBusy if another call holds that run's lock.
 type Collector func(ctx context.Context, id string, names []string) error
 
 // Await returns once no call is at work on a predecessor, and all of their commands have ended or are out of
 // reach. It announces each wait with warn.
 func (t *Takeover) Await(ctx context.Context, collect Collector, warn func(text string)) error {
-	asked := make(map[query]bool)
+	var asked []query
 	for {
 		if err := t.awaitCalls(ctx, warn); err != nil {
 			return err
 		}
 
 		// After a crash or a cancellation, a record has commands as running that may have ended long ago.
-		id, names := t.nextToCollect(ctx, asked)
-		if names == nil {
+		due := t.dueQueries(ctx, asked)
+		if len(due) == 0 {
 			return nil
 		}
-		warn(explain.AwaitsCommand(t.cfg, id, names))
-		if err := collect(ctx, id, names); err != nil {
-			return fmt.Errorf("wait for the command of run %q: %w", id, err)
+
+		// After a typo, the call could kill the very command that it is meant to spare.
+		finder := targets.NewFinder(t.cfg, t.sessions.Client).After(t.succession)
+		if err := finder.FindTypo(ctx, t.record.Knows); err != nil {
+			return err
 		}
+
+		next := due[0]
+		if next.kills {
+			warn(explain.KillsCommand(next.id, next.names))
+		} else {
+			warn(explain.AwaitsCommand(t.cfg, next.id, next.names))
+		}
+
+		err := collect(ctx, next.id, next.names)
+		if errors.Is(err, recordstore.ErrBusy) {
+			continue
+		}
+		if err != nil {
+			return fmt.Errorf("wait for the command of run %q: %w", next.id, err)
+		}
+		asked = append(asked, next)
 	}
 }
 
@@ -113,46 +132,70 @@ func pollUntilIdle(ctx context.Context, run *recordstore.Predecessor, deadline t
 	return nil
 }
 
-// A query asks a node how the command of a run has ended. If that is known or never will be, the outcome is
-// final, and the query asks whether processes are left. So a node whose runner has died gets two.
+// A query asks nodes how the command of a run has ended.
 type query struct {
-	id      string
-	node    string
-	isFinal bool
+	id    string
+	names []string // sorted
+
+	// kills says that the run is stopped, or that the outcomes are final and only processes may be left. So a
+	// node whose runner has died gets two queries.
+	kills bool
 }
 
-// nextToCollect returns a predecessor, and sorted nodes for which the same kind of query is due. It adds
-// those queries to asked. It leaves out the nodes that are excluded or down, because the call starts nothing
-// there.
-func (t *Takeover) nextToCollect(ctx context.Context, asked map[query]bool) (id string, names []string) {
+// dueQueries returns the queries for all commands that may be running, except for those that were asked. It
+// leaves out the nodes that are excluded or down, because the call starts nothing there.
+func (t *Takeover) dueQueries(ctx context.Context, asked []query) []query {
+	agents := sync.OnceValue(func() catalog.Agents {
+		found, _ := catalog.Find(ctx, t.sessions.Client, consul.StartRetryTime, catalog.Selection{})
+		return found.Agents // without the catalog, nodes that are down only take longer
+	})
+	isSpared := func(name string) bool {
+		return t.isExcluded(name) || (agents() != nil && !agents().IsAlive(name))
+	}
+
 	var due []query
 	for _, p := range t.succession.Predecessors {
-		for _, n := range p.Unended() {
-			q := query{id: p.ID, node: n.Name, isFinal: n.Outcome.IsFinal()}
-			if !asked[q] && !slices.Contains(t.cfg.Without, n.Name) {
+		for _, q := range queriesFor(p) {
+			q.names = slices.DeleteFunc(q.notIn(asked), isSpared)
+			if len(q.names) > 0 {
 				due = append(due, q)
 			}
 		}
 	}
-	if due == nil {
-		return "", nil
-	}
+	return due
+}
 
-	// Without the catalog, nodes that are down only take longer.
-	found, err := catalog.Find(ctx, t.sessions.Client, consul.StartRetryTime, catalog.Selection{})
-	if err == nil {
-		due = slices.DeleteFunc(due, func(q query) bool { return !found.Agents.IsAlive(q.node) })
-	}
+// isExcluded reports whether the call excludes a node, or will be refused unless it leaves that alone.
+func (t *Takeover) isExcluded(name string) bool {
+	staysExcluded := t.record.WasExcluded(name) && !catchesUp(t.cfg, t.record)
+	return staysExcluded || slices.Contains(t.cfg.Without, name)
+}
 
-	for _, q := range due {
-		if q.id == due[0].id && q.isFinal == due[0].isFinal {
-			asked[q] = true
-			id = q.id
-			names = append(names, q.node)
+// queriesFor returns both kinds of query for a run. They may have no names.
+func queriesFor(p *recordstore.Predecessor) []query {
+	wait := query{id: p.ID}
+	kill := query{id: p.ID, kills: true}
+	for _, n := range p.Unended() {
+		if p.IsStopped() || n.Outcome.IsFinal() {
+			kill.names = append(kill.names, n.Name)
+		} else {
+			wait.names = append(wait.names, n.Name)
 		}
 	}
-	slices.Sort(names)
-	return id, names
+
+	slices.Sort(wait.names)
+	slices.Sort(kill.names)
+	return []query{wait, kill}
+}
+
+// notIn returns the names that have had no query of this kind among the earlier ones.
+func (q query) notIn(earlier []query) []string {
+	return slices.DeleteFunc(slices.Clone(q.names), func(name string) bool {
+		return slices.ContainsFunc(earlier, func(other query) bool {
+			_, hasName := slices.BinarySearch(other.names, name)
+			return hasName && other.id == q.id && other.kills == q.kills
+		})
+	})
 }
 
 // Read reads the predecessors once, and fails if no wait could help the call. A dry run calls it in place of
@@ -283,10 +326,15 @@ func (t *Takeover) ExpectedWaits(ctx context.Context) []string {
 		}
 	}
 
-	if id, names := t.nextToCollect(ctx, make(map[query]bool)); names != nil {
-		return []string{explain.WouldAwaitCommand(id, names)}
+	var texts []string
+	for _, q := range t.dueQueries(ctx, nil) {
+		if q.kills {
+			texts = append(texts, explain.WouldKillCommand(q.id, q.names))
+		} else {
+			texts = append(texts, explain.WouldAwaitCommand(q.id, q.names))
+		}
 	}
-	return nil
+	return texts
 }
 
 // Commit supersedes the predecessors, unless that has happened. It follows each job, which Consul may refuse,
