@@ -51,7 +51,7 @@ func WouldKillCommand(id string, names []string) string {
 // Busy says that another run has kept the call from starting. problem is what that does, as in "is at work".
 func Busy(cfg *settings.Settings, id, problem string) string {
 	run := fmt.Sprintf("run %q", id)
-	if id != cfg.RollbackOf {
+	if id != cfg.RollbackOf && cfg.Group() != "" {
 		run += " of " + cfg.Style.Option("WithDeployGroup", cfg.Group())
 	}
 	return Printable(fmt.Sprintf("%s %s: wait for it, or end it with %s", run, problem, cfg.Style.Stop(id)))

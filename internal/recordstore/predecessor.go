@@ -1,6 +1,7 @@
 package recordstore
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -39,6 +40,9 @@ func (p *Predecessor) IsAtWork() bool {
 	isWaiting := p.record.othersWait.For != "" && p.record.StoppedBy == nil
 	return p.record.IsLocked() || isWaiting
 }
+
+// RunAtWork returns whose call that is: the ID of this run, or of another that waits for its commands.
+func (p *Predecessor) RunAtWork() string { return cmp.Or(p.record.awaitedBy(), p.ID) }
 
 // IsStillAtWork is IsAtWork by a new read, whose size does not depend on the number of nodes. It may be
 // stale.

@@ -107,11 +107,11 @@ func (t *Takeover) awaitCalls(ctx context.Context, warn func(text string)) error
 
 		busy := t.succession.Predecessors[i]
 		if !time.Now().Before(deadline) {
-			return newBusyError(t.cfg, busy.ID, "is at work")
+			return newBusyError(t.cfg, busy.RunAtWork(), "is at work")
 		}
-		if busy.ID != announced {
-			announced = busy.ID
-			warn(explain.AwaitsCall(busy.ID, busyGrace))
+		if busy.RunAtWork() != announced {
+			announced = busy.RunAtWork()
+			warn(explain.AwaitsCall(busy.RunAtWork(), busyGrace))
 		}
 		if err := pollUntilIdle(ctx, busy, deadline); err != nil {
 			return err
@@ -322,7 +322,7 @@ func (t *Takeover) Warnings() []string {
 func (t *Takeover) ExpectedWaits(ctx context.Context) []string {
 	for _, p := range t.succession.Predecessors {
 		if p.IsAtWork() {
-			return []string{explain.WouldAwaitCall(p.ID, busyGrace)}
+			return []string{explain.WouldAwaitCall(p.RunAtWork(), busyGrace)}
 		}
 	}
 
