@@ -109,6 +109,18 @@ func (p *Predecessor) CheckHasNodes() error { return p.record.checkHasNodes() }
 // Nodes is [Record.Nodes].
 func (p *Predecessor) Nodes() []*nodes.Node { return p.record.Nodes() }
 
+// Dropped returns the nodes that a call has selected, and that the run has then done without, as WithoutDown
+// does. They have not started, and no call has excluded them.
+func (p *Predecessor) Dropped() []string {
+	var names []string
+	for name, t := range p.record.targets.byName {
+		if t.WasListed && len(t.Selections) == 0 && !t.WasExcluded && !p.HasAcked(name) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
 // HasAcked is [Record.HasAcked].
 func (p *Predecessor) HasAcked(name string) bool { return p.record.HasAcked(name) }
 
