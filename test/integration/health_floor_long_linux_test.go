@@ -5,7 +5,6 @@ package integration
 import (
 	"context"
 	"crypto/rand"
-	"errors"
 	"fmt"
 	"os/exec"
 	"path/filepath"
@@ -101,19 +100,20 @@ func testRollbackOfBrokenNode(t *testing.T, s *countedService) {
 	floor := consulexec.WithMinAvailable("3")
 	script := `if [ "$NODE" = web-3 ]; then ` + deregisterScript + "fi"
 	release := s.newRelease(t, script, floor, failsAtOnce)
-	rollback := s.newRelease(t, restartScript, floor, consulexec.WithRollbackOf(release.id))
+	attempt := s.newRelease(t, `[ "$NODE" = web-3 ] || `+deregisterScript, floor, failsAtOnce)
+	rollback := s.newRelease(t, restartScript, floor, consulexec.WithRollbackOf(attempt.id))
 
 	result := release.call(t, "[[web-1] [web-2] [web-3]]")
 	checkStates(t, result, "web-1: exit 0, web-2: exit 0, web-3: unhealthy, web-4: skipped")
 
-	// Another attempt does not see web-3, but must not break a second node.
-	attempt := s.newRelease(t, deregisterScript, floor)
-	checkErrorIs(t, attempt.call(t, "[]").Err(), consulexec.ErrMinAvailable)
+	// Another attempt begins with web-3, although that has lost the service, and breaks no second node.
+	result = attempt.call(t, "[[web-3]]")
+	checkStates(t, result, "web-1: skipped, web-2: skipped, web-3: unhealthy, web-4: skipped")
 
-	if err := rollback.call(t, "[]").Err(); !errors.As(err, new(*consulexec.OptionError)) {
-		t.Errorf("a rollback before Stop has the error %v, want an OptionError", err)
-	}
-	release.stop(t)
+	late := s.newRelease(t, restartScript, floor, consulexec.WithRollbackOf(release.id))
+	checkErrorIs(t, late.call(t, "[]").Err(), consulexec.ErrSuperseded)
+
+	// The rollback of the attempt also takes the nodes that only the first release has changed.
 	checkErrorText(t, rollback.call(t, "[[web-3] [web-1] [web-2]]").Err(), "")
 	checkErrorText(t, rollback.call(t, "[]").Err(), "")
 
@@ -125,13 +125,13 @@ func testRollbackOfBrokenNode(t *testing.T, s *countedService) {
 // A service without nodes looks like one that the token cannot see, and no agent passes a filter for it.
 func testRollbackOfEmptyService(t *testing.T, s *countedService, selection ...consulexec.Option) {
 	const allAtOnce = "[[web-1 web-2 web-3 web-4]]"
-	release := s.newRelease(t, deregisterScript, consulexec.WithMinAvailable("0"), failsAtOnce)
-	rollback := s.newRelease(t, restartScript, consulexec.WithRollbackOf(release.id))
+	noFloor := consulexec.WithMinAvailable("0")
+	release := s.newRelease(t, deregisterScript, noFloor, failsAtOnce)
+	rollback := s.newRelease(t, restartScript, noFloor, consulexec.WithRollbackOf(release.id))
 
 	result := release.call(t, allAtOnce, selection...)
 	checkStates(t, result, "web-1: unhealthy, web-2: unhealthy, web-3: unhealthy, web-4: unhealthy")
 	s.waitForCount(t, 0)
-	release.stop(t)
 
 	checkErrorText(t, rollback.call(t, allAtOnce, selection...).Err(), "")
 	rollback.starts.checkStartedOnceOn(t, countedNodes...)
@@ -293,10 +293,4 @@ func (r *serviceRelease) call(
 		t.Fatalf("got the batches %s and the error %v, want %s", got, err, wantBatches)
 	}
 	return result
-}
-
-func (r *serviceRelease) stop(t *testing.T) {
-	t.Helper()
-	_, err := consulexec.Stop(t.Context(), r.id, r.service.operator...)
-	checkErrorText(t, err, "")
 }
