@@ -4,6 +4,7 @@ package integration
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 	"sync"
@@ -18,19 +19,37 @@ import (
 // The test plays systemd, which signals all processes of the agent's unit.
 func TestRunsRecoverFromARestartOfTheAgentsUnit(t *testing.T) {
 	needsConsul(t)
-	u := unit{cluster: startCluster(t, devcluster.Config{Nodes: devcluster.Nodes(1, 1)}), node: "client-1"}
+	cluster := startCluster(t, devcluster.Config{Nodes: devcluster.Nodes(1, 1)})
 
 	signals := map[string]syscall.Signal{"SIGINT": syscall.SIGINT, "SIGKILL": syscall.SIGKILL}
-	for name, signal := range signals {
-		t.Run(name+" ends all processes", func(t *testing.T) { u.testRestart(t, signal) })
+	repairs := []repair{
+		{name: "Stop and a rollback", stopsFirst: true},
+		{name: "a rollback"},
+		{name: "the next deploy", isDeploy: true},
 	}
-	t.Run("a command outlives its runner", u.testOrphan)
+	for _, r := range repairs {
+		u := unit{cluster: cluster, node: "client-1", repair: r}
+		t.Run(r.name, func(t *testing.T) {
+			for name, signal := range signals {
+				t.Run(name+" ends all processes", func(t *testing.T) { u.testRestart(t, signal) })
+			}
+			t.Run("a command outlives its runner", u.testOrphan)
+		})
+	}
+}
+
+// A repair is what follows a deploy whose runner has died.
+type repair struct {
+	name       string
+	stopsFirst bool
+	isDeploy   bool // in the same deploy group; otherwise it is a rollback, and there is no group
 }
 
 // A unit is an agent with all processes that it has started. Each test has a run, whose ID is its name.
 type unit struct {
 	cluster *devcluster.Cluster
 	node    string
+	repair  repair
 }
 
 func (u unit) testRestart(t *testing.T, signal syscall.Signal) {
@@ -42,25 +61,33 @@ func (u unit) testRestart(t *testing.T, signal syscall.Signal) {
 		t.Fatal(err)
 	}
 
-	u.checkCanBeUndone(t)
+	u.checkCanBeRepaired(t)
 }
 
 func (u unit) testOrphan(t *testing.T) {
 	u.startDeploy(t)
 	u.end(t, syscall.SIGKILL, func(p devcluster.Process) bool { return !p.Agent && !isDeploy(p) })
 
-	result, _ := u.deploy(t.Context(), t.Name())
-	checkStates(t, result, u.node+": lost")
+	// Without Stop, the repair is the first call to learn of the runner's death.
+	if u.repair.stopsFirst {
+		result, _ := u.deploy(t.Context(), t.Name())
+		checkStates(t, result, u.node+": lost")
+
+		for range 2 {
+			_, err := consulexec.Stop(t.Context(), t.Name(), u.client())
+			checkErrorIs(t, err, consulexec.ErrSurvivors)
+		}
+	}
 
 	for range 2 {
-		_, err := consulexec.Stop(t.Context(), t.Name(), u.client())
-		checkErrorIs(t, err, consulexec.ErrSurvivors)
+		result, _ := u.runRepair(t)
+		checkStates(t, result, u.node+": down")
+		node, _ := result.Node(u.node)
+		checkErrorText(t, node.Err, fmt.Sprintf("may still be running the command of run %q", t.Name()))
 	}
-	_, err := u.rollBack(t)
-	checkErrorText(t, err, "may still be running")
 
 	u.end(t, syscall.SIGKILL, isDeploy)
-	u.checkCanBeUndone(t)
+	u.checkCanBeRepaired(t)
 }
 
 // endlessDeploy is the command line of the process that startDeploy leaves running.
@@ -78,10 +105,18 @@ func (u unit) client() consulexec.Option {
 	return consulexec.WithClient(u.cluster.Client("server-1"))
 }
 
+// options returns those that the deploy of a test shares with its repair.
+func (u unit) options(test string, extra ...consulexec.Option) options {
+	all := options{u.client(), longAckTimeout, consulexec.WithCommandTimeout(time.Hour)}
+	if u.repair.isDeploy {
+		all = append(all, consulexec.WithDeployGroup(test))
+	}
+	return append(all, extra...)
+}
+
 func (u unit) deploy(ctx context.Context, id string) (*consulexec.Result, error) {
-	return consulexec.Run(ctx, "exec "+endlessDeploy, u.client(), longAckTimeout,
-		consulexec.WithNodes(u.node),
-		consulexec.WithID(id, time.Hour), consulexec.WithCommandTimeout(time.Hour))
+	all := u.options(id, consulexec.WithID(id, time.Hour), consulexec.WithNodes(u.node))
+	return consulexec.Run(ctx, "exec "+endlessDeploy, all...)
 }
 
 // startDeploy makes a call, and cancels it when the node has both the command and a sweeper.
@@ -97,18 +132,27 @@ func (u unit) startDeploy(t *testing.T) {
 	})
 }
 
-func (u unit) rollBack(t *testing.T) (*consulexec.Result, error) {
-	return consulexec.Run(t.Context(), "true", u.client(), longAckTimeout,
-		consulexec.WithID("undo "+t.Name(), time.Hour), consulexec.WithRollbackOf(t.Name()))
+func (u unit) runRepair(t *testing.T) (*consulexec.Result, error) {
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
+	defer cancel()
+
+	selection := consulexec.WithRollbackOf(t.Name())
+	if u.repair.isDeploy {
+		selection = consulexec.WithNodes(u.node)
+	}
+	all := u.options(t.Name(), consulexec.WithID("repair "+t.Name(), time.Hour), selection)
+	return consulexec.Run(ctx, "true", all...)
 }
 
-// checkCanBeUndone checks that Stop succeeds, and that a rollback then reaches the node.
-func (u unit) checkCanBeUndone(t *testing.T) {
+// checkCanBeRepaired checks that the repair reaches the node.
+func (u unit) checkCanBeRepaired(t *testing.T) {
 	t.Helper()
-	_, err := consulexec.Stop(t.Context(), t.Name(), u.client())
-	checkErrorText(t, err, "")
+	if u.repair.stopsFirst {
+		_, err := consulexec.Stop(t.Context(), t.Name(), u.client())
+		checkErrorText(t, err, "")
+	}
 
-	result, err := u.rollBack(t)
+	result, err := u.runRepair(t)
 	checkErrorText(t, err, "")
 	checkStates(t, result, u.node+": exit 0")
 }
