@@ -41,6 +41,9 @@ type idempotentCall struct {
 	OneByOne    string
 	MaxFailures int
 
+	// Service, if not empty, makes the call a deploy of that service, with the shortest wait for health.
+	Service string
+
 	// These are the address of the agent and the token that a caller process uses.
 	CallerAgent string
 	CallerToken string
@@ -64,6 +67,9 @@ func (c idempotentCall) options(extra ...consulexec.Option) options {
 			consulexec.WithNodeRegexp(c.OneByOne),
 			consulexec.WithBatches("1"),
 			consulexec.WithMaxFailures(c.MaxFailures))
+	}
+	if c.Service != "" {
+		all = append(all, consulexec.WithService(c.Service), consulexec.WithMinHealthyTime(time.Millisecond))
 	}
 	return all
 }
