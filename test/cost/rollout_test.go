@@ -31,7 +31,7 @@ var (
 	inPercentages = consulexec.WithBatches("1", "10%", "50%")
 	withID        = consulexec.WithID("deploy-57", 24*time.Hour)
 	withGate      = consulexec.WithGate(approve)
-	withHealth    = consulexec.WithMinHealthyTime(waitTime) // which implies a floor
+	withHealth    = consulexec.WithMinHealthyTime(waitTime) // which implies a floor, and with an ID a group
 )
 
 func approve(context.Context, []string, *consulexec.Result) error {
@@ -42,6 +42,8 @@ func approve(context.Context, []string, *consulexec.Result) error {
 type rollout struct {
 	name    string
 	options []consulexec.Option
+
+	isSuccessor bool // the deploy group has an earlier run on all nodes, whose cost does not count
 
 	maxMegabytes float64 // that the caller may receive for 1,000 nodes; 0 is no limit
 	isLinear     bool    // the bytes must grow about as the number of nodes does
@@ -71,6 +73,13 @@ var rollouts = []rollout{
 		name:     "batches of `1,10%,50%`, ID, health",
 		options:  []consulexec.Option{inPercentages, withID, withHealth},
 		isLinear: true,
+	},
+	{
+		name:         "the same after an earlier deploy",
+		options:      []consulexec.Option{inPercentages, withID, withHealth},
+		isSuccessor:  true,
+		maxMegabytes: 16,
+		isLinear:     true,
 	},
 }
 
@@ -122,6 +131,11 @@ func (r rollout) measure(t *testing.T, numNodes int) float64 {
 	var received atomic.Int64
 	testutil.Bubble(t, fleet(numNodes), func(t *testing.T, srv *exectest.Server) {
 		addChecks(srv, numNodes)
+		if r.isSuccessor {
+			if _, err := consulexec.Run(t.Context(), "deploy", allAtOnce(srv, "deploy-56")...); err != nil {
+				t.Fatal(err)
+			}
+		}
 
 		config := srv.Config()
 		config.HttpClient.Transport = countingTransport{next: config.HttpClient.Transport, total: &received}
@@ -138,6 +152,19 @@ func (r rollout) measure(t *testing.T, numNodes int) float64 {
 		}
 	})
 	return float64(received.Load()) / 1e6
+}
+
+// allAtOnce returns the options of the cheapest deploy in the service's group.
+func allAtOnce(srv *exectest.Server, id string) []consulexec.Option {
+	return []consulexec.Option{
+		consulexec.WithClient(srv.Client()),
+		consulexec.WithID(id, 24*time.Hour),
+		consulexec.WithService(service),
+		consulexec.WithBatches("100%"),
+		consulexec.WithMaxFailures(1_000_000),
+		consulexec.WithMinHealthyTime(time.Millisecond),
+		consulexec.WithMinAvailable("0"),
+	}
 }
 
 // A countingTransport counts the bytes in the bodies of responses, which exectest does not compress.
