@@ -50,7 +50,8 @@ func (r *Recorder) recordEvent(seen *loopRecord, event consulexec.Event) {
 
 	// A run without targets reports only the nodes that are down.
 	downWithoutTargets := event.State == consulexec.StateDown && r.Targets == nil
-	needsNoTargets := downWithoutTargets || event.Type == consulexec.EventLockWait
+	isAboutRun := event.Type == consulexec.EventWarning && event.Node == ""
+	needsNoTargets := downWithoutTargets || event.Type == consulexec.EventLockWait || isAboutRun
 	if seen.hasTargets == (event.Type == consulexec.EventTargets) && !needsNoTargets {
 		r.tb.Errorf("event %q comes after %q, want EventTargets first and only once", call, seen.calls)
 	}
