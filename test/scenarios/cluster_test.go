@@ -348,7 +348,7 @@ func (l *commandLog) wrap(command exectest.Handler) exectest.Handler {
 	}
 }
 
-// forgetStarts lets the log begin anew. The command must have ended.
+// forgetStarts lets the log begin anew.
 func (l *commandLog) forgetStarts() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -50,7 +50,7 @@ func TestNodeWhoseRunnerHasDiedCanBeRolledBack(t *testing.T) {
 
 					stopRelease(c)
 					stopRelease(c)
-					result, err := c.runUnchecked(withUndoID, rollbackOfRun)
+					result, err := c.runUnchecked(withUndoID, rollbackOfRun, batchesOfOne)
 
 					checkNoError(t, err)
 					checkStates(t, result, "n01: exit 0, n02: exit 0")
@@ -70,20 +70,23 @@ func TestSurvivorsHoldUpARollbackUntilTheyDieWithTheirRunner(t *testing.T) {
 		for cause, timeout := range timeouts {
 			t.Run(how+" after "+cause, func(t *testing.T) {
 				withCluster(t, nodes, func(t *testing.T, c *cluster) {
-					c.runWithTimeout(10*time.Second, withID, onFleet, consulexec.WithCommandTimeout(timeout))
+					limit := consulexec.WithCommandTimeout(timeout)
+					c.runWithTimeout(10*time.Second, withID, onFleet, limit)
 
 					result, err := c.stop()
 					checkErrorIs(t, err, consulexec.ErrSurvivors)
 					for _, decoded := range encodings(t, result) {
 						checkErrorIs(t, decoded.Err(), consulexec.ErrSurvivors)
 					}
-					_, err = c.runUnchecked(withUndoID, rollbackOfRun)
+					_, err = c.runUnchecked(withUndoID, rollbackOfRun, limit)
 					checkErrorText(t, err, "may still be running")
 
 					die(c, "n01")
 
 					stopRelease(c)
-					checkText(t, "the batches", c.batchesOfRollback(), "[[n01]]")
+					c.checkTimesRun(1, "n01")
+					c.runUnchecked(withUndoID, rollbackOfRun, consulexec.WithCommandTimeout(time.Second))
+					c.checkTimesRun(2, "n01")
 				})
 			})
 		}

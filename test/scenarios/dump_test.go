@@ -25,7 +25,7 @@ import (
 var addRecords = flag.Bool("add-records", false, "write the released records that have no file yet")
 
 // A dump is what Consul has of runID: its record, the entries in the indexes, the acks that are not in
-// the record yet, and the sessions of its callers. That of a rollback or retry has earlierID too.
+// the record yet, and the sessions of its callers. It also has the deploy group, and its other runs.
 type dump struct {
 	Sessions []dumpedSession `json:",omitempty"`
 	Keys     []dumpedKey     // in the order of their creation
@@ -74,10 +74,10 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// belongsToRecord reports whether a dump has this key.
+// belongsToRecord reports whether a key is of a run in a dump.
 func belongsToRecord(key string) bool {
 	isOf := func(id string) bool { return strings.Contains(key, path.Base(recordFolderOf(id))) }
-	return isOf(runID) || isOf(earlierID) || strings.HasSuffix(key, "/ack")
+	return isOf(runID) || isOf(earlierID) || isOf(undoID) || strings.HasSuffix(key, "/ack")
 }
 
 // takeDump returns what the cluster has of runID.
@@ -97,7 +97,7 @@ func (c *cluster) takeDump() dump {
 		return cmp.Compare(a.CreateIndex, b.CreateIndex)
 	})
 	for _, pair := range pairs {
-		if !belongsToRecord(pair.Key) {
+		if !belongsToRecord(pair.Key) && !strings.HasPrefix(pair.Key, "_rexec/ids/groups/") {
 			continue
 		}
 
@@ -113,9 +113,14 @@ func (c *cluster) takeDump() dump {
 }
 
 // restoreDump replaces all sessions and keys of the cluster. It has to change two kinds of UUID: Consul
-// chooses those of sessions, and the nodes know the run by the name in the cluster's own record.
+// chooses those of sessions, and the nodes know each run by the name in the cluster's own record.
 func (c *cluster) restoreDump(d dump) {
-	oldAndNew := []string{d.runName(c.t), c.takeDump().runName(c.t)}
+	var oldAndNew []string
+	ownNames := c.takeDump().runNames(c.t)
+	for head, name := range d.runNames(c.t) {
+		oldAndNew = append(oldAndNew, name, ownNames[head])
+	}
+
 	c.destroySessions()
 	c.deleteKeys()
 	time.Sleep(time.Second) // for the lock delay of those sessions
@@ -144,16 +149,19 @@ func (c *cluster) restoreDump(d dump) {
 	}
 }
 
-// runName returns the name by which the nodes know the run.
-func (d dump) runName(t *testing.T) string {
-	i := slices.IndexFunc(d.Keys, func(key dumpedKey) bool { return key.Key == recordFolder()+"head" })
-	if i < 0 {
-		t.Fatal("the record has no head")
-	}
+// runNames returns the names by which the nodes know the runs, by the keys of their heads.
+func (d dump) runNames(t *testing.T) map[string]string {
+	names := make(map[string]string)
+	for _, key := range d.Keys {
+		if path.Base(key.Key) != "head" {
+			continue
+		}
 
-	var head struct{ RunName string }
-	must(t, json.Unmarshal(d.Keys[i].JSON, &head))
-	return head.RunName
+		var head struct{ RunName string }
+		must(t, json.Unmarshal(key.JSON, &head))
+		names[key.Key] = head.RunName
+	}
+	return names
 }
 
 func dumpPath(name string) string {

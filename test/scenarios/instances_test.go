@@ -166,7 +166,7 @@ func TestNodeMustKeepItsPassingInstances(t *testing.T) {
 					release:     changes{"n01": nothingChanges},
 					wantBatches: "n01",
 				},
-				{options: webInBatches("1", floorOf("0")), wantBatches: "n02 | n03"},
+				{options: webInBatches("1", onAllNodes, floorOf("0")), wantBatches: "n02 | n03"},
 			},
 		},
 		{
@@ -298,7 +298,7 @@ func TestLostInstanceIsNotForgotten(t *testing.T) {
 			name: "by a retry", size: 2,
 			calls: []deployCall{
 				losesOne,
-				{before: stopRelease, options: retrying(), wantBatches: "n01", wantErrIs: haltedByFailures},
+				{options: retrying(), wantBatches: "n01", wantErrIs: haltedByFailures},
 			},
 		},
 		{
@@ -306,7 +306,6 @@ func TestLostInstanceIsNotForgotten(t *testing.T) {
 			calls: []deployCall{
 				losesOne,
 				{
-					before:      stopRelease,
 					options:     retrying(consulexec.WithServiceIDRegexp("^(a|web)$")),
 					wantBatches: "n01 | n02",
 				},

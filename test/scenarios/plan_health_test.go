@@ -28,7 +28,7 @@ func TestPlanNamesTheUnhealthyNodesThatAreStillToStart(t *testing.T) {
 			{Node: "n03", CheckID: "service:web", Status: api.HealthCritical},
 		}
 
-		plan, err := c.plan(opts...)
+		plan, err := c.plan(append(opts, onFleet)...)
 		must(t, err)
 		checkJSONHas(t, plan, `"unhealthy":[{"node":"n02"`)
 		plans := encodings(t, plan)

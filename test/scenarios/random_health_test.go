@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/http"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -145,12 +146,15 @@ func runRandomHealthRollout(t *testing.T, seed uint64, numBystanders int) {
 	})
 }
 
-// checkWasLetIn checks that neither a safeguard nor the floor has ended a call. It would prove nothing about
+// checkWasLetIn checks that neither a refusal nor the floor has ended a call. It would prove nothing about
 // the waits then.
 func checkWasLetIn(t *testing.T, result *consulexec.Result) {
 	t.Helper()
 	err := result.Err()
-	if errors.Is(err, consulexec.ErrIDConflict) || errors.Is(err, consulexec.ErrMinAvailable) {
+	obstacles := []error{
+		consulexec.ErrIDConflict, consulexec.ErrBusy, consulexec.ErrSuperseded, consulexec.ErrMinAvailable,
+	}
+	if slices.ContainsFunc(obstacles, func(obstacle error) bool { return errors.Is(err, obstacle) }) {
 		t.Errorf("got the error %q, want a call that only its waits hold back", err)
 	}
 }

@@ -44,6 +44,9 @@ type scenario struct {
 	// cleanUpMayFail allows the run to leave its session and keys behind. They must be
 	// gone once the session's TTL has passed.
 	cleanUpMayFail bool
+
+	// keepsRecord allows the record of an ID to stay although no node got the job, as after a gate.
+	keepsRecord bool
 }
 
 // errCancelCause is the cause with which cluster.cancel cancels a scenario's context.
@@ -130,7 +133,7 @@ func (c *cluster) runScenario(s scenario) *testutil.Recorder {
 func (c *cluster) checkOutcome(s scenario, result *consulexec.Result) {
 	c.checkTruthful(result)
 	c.checkSafeToRepeat(result)
-	if keys := c.Keys("_rexec/"); !result.Submitted && len(keys) > 0 {
+	if keys := c.Keys("_rexec/"); !result.Submitted && !s.keepsRecord && len(keys) > 0 {
 		c.t.Errorf("no node got the job, but Consul has %q; want not even the record of an ID", keys)
 	}
 
