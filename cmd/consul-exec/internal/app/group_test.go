@@ -51,6 +51,18 @@ func TestRepeatedJobRepeatsItsRollback(t *testing.T) {
 	}, "web-1")
 }
 
+func TestStoppedJobRepeatsOnlyARollbackThatHasBegun(t *testing.T) {
+	withWebService(t, func(t *testing.T, p program) {
+		p.mustEndWith(t, statusCommandFailed, healthRollout+"-id=a x")
+		p.mustEndWith(t, statusOK, "-stop=a")
+		p.mustEndWith(t, statusError, healthRollout+"-id=a x")
+
+		p.mustEndWith(t, statusCommandFailed, healthRollout+"-id=undo -rollback-of=a undo")
+		p.mustEndWith(t, statusCommandFailed, healthRollout+"-id=a x")
+		p.checkExecutions(t, "web-1", 2)
+	}, "web-1")
+}
+
 func TestLiveCallerKeepsTheNextDeployOut(t *testing.T) {
 	const flags = "-deploy-group=shop -nodes=hangs "
 
