@@ -13,7 +13,6 @@ type node struct {
 	id           string
 	address      string
 	dc           *datacenter
-	meta         map[string]string
 	consulServer bool
 	external     bool
 	execDisabled bool
@@ -30,7 +29,8 @@ type node struct {
 	eventsToMiss int
 
 	// The node's entry in the catalog.
-	left        bool // there is no entry; see Server.Leave
+	left        bool              // there is no entry; see Server.Leave
+	meta        map[string]string // replaced and never modified, because responses share it
 	services    []service
 	health      health // of the node itself
 	createIndex uint64
@@ -63,7 +63,7 @@ func newNode(ctx context.Context, dc *datacenter, name string) *node {
 		id:            newID(),
 		address:       loopbackAddress(len(dc.nodes)),
 		dc:            dc,
-		meta:          map[string]string{"consul-network-segment": "", "consul-version": version},
+		meta:          builtInMeta(),
 		alive:         true,
 		runs:          make(map[string]*runState),
 		processGroups: make(map[int]*processGroup),
@@ -71,6 +71,11 @@ func newNode(ctx context.Context, dc *datacenter, name string) *node {
 	}
 	n.ctx, n.cancelCommands = context.WithCancel(ctx)
 	return n
+}
+
+// builtInMeta returns the metadata that Consul gives every node.
+func builtInMeta() map[string]string {
+	return map[string]string{"consul-network-segment": "", "consul-version": version}
 }
 
 // loopbackAddress returns the address of a datacenter's ith node. The addresses start
