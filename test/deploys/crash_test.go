@@ -1,0 +1,84 @@
+// The race detector makes this test eight times as slow. races_test.go has concurrent calls for it.
+
+//go:build !race
+
+package deploys
+
+import (
+	"net/http"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
+)
+
+// Each crash has a new cluster. In it, v1 has succeeded on n1, and is still running on n2 without a caller.
+func TestSuccessorMayCrashAtAnyRequest(t *testing.T) {
+	testenv.RequireLong(t)
+	t.Parallel()
+	sequels := map[string]func(*fleet){
+		"it is resumed": func(f *fleet) {
+			f.deploy("v2").mustSucceed()
+			f.checkReleases("v2 v2")
+			f.checkSupersededBy("deploy-v1", "deploy-v2")
+		},
+		"a bad release is rolled back": func(f *fleet) {
+			status, err := consulexec.Status(f.t.Context(), "deploy-v2", consulexec.WithClient(f.Client()))
+			if err == nil && status.Counts[consulexec.StateSucceeded] == len(f.names) {
+				f.checkReleases("v2 v2") // so v0 is no longer the release to return to
+				return
+			}
+
+			f.on("v3", fails)
+			f.deploy("v3").mustFail(consulexec.ErrHalted)
+			f.rollBack("v3").mustSucceed()
+			f.checkReleases("v0 v0")
+		},
+		"its predecessor is resumed": func(f *fleet) {
+			resumed := f.deploy("v1")
+			if resumed.wait().Err() == nil {
+				f.checkReleases("v1 v1")
+				return
+			}
+			resumed.mustBeRefused(consulexec.ErrStopped, consulexec.ErrSuperseded)
+		},
+	}
+	for name, sequel := range sequels {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			hasCrashed := true
+			for request := int32(1); hasCrashed; request++ {
+				withFleet(t, 2, func(t *testing.T, f *fleet) {
+					f.cancelDeployAt("n2", "v1")
+					t.Logf("crash at request %d", request)
+					hasCrashed = f.killDeployAtRequest(request, "v2")
+					sequel(f)
+				})
+			}
+		})
+	}
+}
+
+// killDeployAtRequest makes a deploy whose caller dies in place of the request with this number. Requests
+// with GET do not count, because a crash there leaves what one at the next request does. It returns false if
+// the deploy has ended first.
+func (f *fleet) killDeployAtRequest(number int32, release string) bool {
+	c := f.newCaller()
+	var count atomic.Int32
+	isFatal := func(r *http.Request) bool {
+		return c.hasSent(r) && r.Method != http.MethodGet && count.Add(1) >= number
+	}
+	die := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		c.kill()
+		exectest.Deny(w, r, next)
+	}
+	f.Fault(exectest.Fault{Match: isFatal, Do: die})
+
+	c.deploy(release).wait()
+	time.Sleep(2 * ackTime) // a job that is on its way still starts
+	f.destroySessions()
+	return c.ctx.Err() != nil
+}

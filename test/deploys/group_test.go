@@ -1,0 +1,306 @@
+package deploys
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
+)
+
+// This file tests which runs are in a group, and how one supersedes another.
+
+const deployAnew = "deploy the release that you want under a new ID"
+
+// addAPI gives all nodes a second service, and returns the options of its rollout.
+func (f *fleet) addAPI() options {
+	for _, name := range f.names {
+		f.SetServices(name, exectest.WithService(service), exectest.WithService("api"))
+	}
+	return with(waitsForHealth, consulexec.WithService("api"))
+}
+
+func TestOnlyARunOfTheSameGroupSupersedes(t *testing.T) {
+	t.Parallel()
+	tests := map[string]struct {
+		options       options
+		wantSuccessor string
+	}{
+		"the service and a wait": {options: rollout, wantSuccessor: "next"},
+		"the group by its name": {
+			options:       options{consulexec.WithNodes("n1"), consulexec.WithDeployGroup(service)},
+			wantSuccessor: "next",
+		},
+		"no wait":         {options: options{consulexec.WithService(service), oneByOne}},
+		"no service":      {options: with(waitsForHealth, consulexec.WithoutServers())},
+		"another service": {options: with(waitsForHealth, consulexec.WithService("api"))},
+		"another group":   {options: with(rollout, consulexec.WithDeployGroup("restarts"))},
+		"another prefix":  {options: with(rollout, consulexec.WithPrefix("other"))},
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, 2, func(_ *testing.T, f *fleet) {
+			f.addAPI()
+			f.deploy("v1").mustSucceed()
+
+			f.start("next", "v2", test.options...).mustSucceed()
+
+			f.checkSupersededBy("deploy-v1", test.wantSuccessor)
+		})
+	}
+}
+
+func TestRunWithoutAGroupNeverTouchesTheGroups(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(t *testing.T, f *fleet) {
+		touchesGroups := func(r exectest.Request) bool {
+			return strings.Contains(r.Path+string(r.Body), groupsFolder)
+		}
+
+		_, err := consulexec.Run(t.Context(), "v1", with(rollout, consulexec.WithClient(f.Client()))...)
+		must(t, err)
+		f.start("no-service", "v2", with(waitsForHealth, consulexec.WithoutServers())...).mustSucceed()
+		f.start("no-wait", "v3", consulexec.WithService(service)).mustSucceed()
+		f.start("undo", "v2", consulexec.WithRollbackOf("no-wait")).mustSucceed()
+		if slices.ContainsFunc(f.Requests(), touchesGroups) {
+			t.Errorf("runs without a group have made a request for %s", groupsFolder)
+		}
+
+		f.deploy("v4").mustSucceed()
+		if !slices.ContainsFunc(f.Requests(), touchesGroups) {
+			t.Errorf("a run in a group has made no request for %s", groupsFolder)
+		}
+	})
+}
+
+func TestWaitWithoutAServiceWarns(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		deploy := f.start("deploy", "v1", with(waitsForHealth, consulexec.WithoutServers())...)
+		deploy.mustSucceed().checkWarnings("without WithService")
+	})
+}
+
+func TestOneIDCannotMoveToTheGroupOfAnotherService(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		ofAPI := f.addAPI()
+		f.start("api", "v0", ofAPI...).mustSucceed()
+		f.deploy("v1", consulexec.WithNodes("n1")).mustSucceed()
+
+		stage := f.start("deploy-v1", "v1", with(ofAPI, consulexec.WithNodes("n2"))...)
+		stage.mustBeRefused(consulexec.ErrIDConflict).checkErrorSays("give each service its own ID")
+
+		undo := f.start("undo", "v0", with(ofAPI, consulexec.WithRollbackOf("deploy-v1"))...)
+		undo.mustBeRefused(consulexec.ErrIDConflict).checkErrorSays("give the service")
+
+		f.checkReleases("v1 v0 v0")
+		f.checkSupersededBy("api", "")
+		f.checkSupersededBy("deploy-v1", "")
+	})
+}
+
+func TestOneIDMayHaveTwoServicesInANamedGroup(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		ofAPI := f.addAPI()
+		group := consulexec.WithDeployGroup("shop")
+
+		f.deploy("v1", group, consulexec.WithNodes("n1")).mustSucceed()
+		f.start("deploy-v1", "v1", with(ofAPI, group, consulexec.WithNodes("n2"))...).mustSucceed()
+
+		f.checkReleases("v1 v1 v0")
+	})
+}
+
+func TestRunCannotJoinTheGroupAfterANewerDeploy(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		f.start("deploy-v1", "v1", consulexec.WithService(service), consulexec.WithNodes("n1")).mustSucceed()
+		f.deploy("v2").mustSucceed()
+
+		f.deploy("v1", consulexec.WithNodes("n1", "n2", "n3")).mustBeRefused(consulexec.ErrSuperseded)
+
+		f.checkReleases("v2 v2 v2")
+	})
+}
+
+func TestResumedDeployMustNotDropItsFilter(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		f.SetMeta("n1", map[string]string{"env": "staging"})
+		f.deploy("v1", consulexec.WithFilter("Meta.env == staging")).mustSucceed()
+
+		resumed := f.deploy("v1")
+		resumed.checkMissing("WithFilter")
+		resumed.checkErrorSays(`WithNodeRegexp(".")`)
+		f.checkReleases("v1 v0 v0")
+
+		f.deploy("v1", consulexec.WithNodeRegexp(".")).mustSucceed()
+		f.checkReleases("v1 v1 v1")
+	})
+}
+
+func TestDeploySupersedesThePreviousRunPermanently(t *testing.T) {
+	t.Parallel()
+	superseded := []error{consulexec.ErrStopped, consulexec.ErrSuperseded}
+	tests := map[string]struct {
+		history      func(*fleet)
+		wantWarnings []string
+		wantState    consulexec.RunState
+		wantOfStatus []error
+		wantOfRepeat []error
+	}{
+		"succeeded": {
+			history:      func(f *fleet) { f.deploy("v1").mustSucceed() },
+			wantState:    consulexec.RunSucceeded,
+			wantOfRepeat: superseded,
+		},
+		"failed on the last node": {
+			history: func(f *fleet) {
+				f.on("v1", fails, "n2")
+				f.deploy("v1").mustFail()
+			},
+			wantWarnings: []string{cutsShort},
+			wantState:    consulexec.RunFailed,
+			wantOfRepeat: superseded,
+		},
+		"cancelled": {
+			history:      func(f *fleet) { f.cancelDeployAt("n1", "v1") },
+			wantWarnings: []string{awaitsCommand, cutsShort},
+			wantState:    consulexec.RunStopped,
+			wantOfStatus: superseded,
+			wantOfRepeat: superseded,
+		},
+		"stopped": {
+			history: func(f *fleet) {
+				f.cancelDeployAt("n1", "v1")
+				f.stop("deploy-v1")
+			},
+			wantState:    consulexec.RunStopped,
+			wantOfStatus: []error{consulexec.ErrStopped},
+			wantOfRepeat: []error{consulexec.ErrStopped},
+		},
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, 2, func(t *testing.T, f *fleet) {
+			test.history(f)
+
+			f.deploy("v2").mustSucceed().checkWarnings(test.wantWarnings...)
+
+			for source, status := range f.statuses("deploy-v1") {
+				if status.State != test.wantState || status.SupersededBy != "deploy-v2" {
+					t.Errorf("%s has the run as %s and superseded by %q, want %s and deploy-v2",
+						source, status.State, status.SupersededBy, test.wantState)
+				}
+				checkErrorIs(t, status.Err(), test.wantOfStatus...)
+			}
+			f.deploy("v1").mustBeRefused(test.wantOfRepeat...)
+			f.rollBack("v1").mustBeRefused(consulexec.ErrSuperseded)
+			f.checkReleases("v2 v2")
+			f.checkSupersededBy("deploy-v2", "")
+		})
+	}
+}
+
+func TestSupersededDeployAdvisesANewID(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.deploy("v1").mustSucceed()
+		f.deploy("v2").mustSucceed()
+
+		// Neither of these brings the run back, or changes its error.
+		f.rollBack("v2").mustSucceed()
+		f.stop("deploy-v1")
+
+		repeat := f.deploy("v1").mustBeRefused(consulexec.ErrStopped, consulexec.ErrSuperseded)
+		repeat.checkErrorSays(`"deploy-v2"`, deployAnew)
+
+		f.deploy("v1", withID("again")).mustSucceed()
+		f.checkReleases("v1 v1")
+	})
+}
+
+func TestSupersededDeployStillReportsItsFailure(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.on("v1", fails)
+		f.deploy("v1").mustFail(consulexec.ErrHalted)
+		f.rollBack("v1").mustSucceed()
+
+		repeat := f.deploy("v1").mustBeRefused(consulexec.ErrStopped, consulexec.ErrSuperseded)
+
+		repeat.checkState("n1", consulexec.StateFailed)
+		f.checkReleases("v0 v0")
+	})
+}
+
+func TestNewestDeployCanBeRepeated(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.deploy("v1").mustSucceed()
+		f.cancelDeployAt("n1", "v2")
+
+		f.deploy("v2").mustSucceed().checkBatches("n2")
+		f.deploy("v2").mustSucceed().checkBatches("")
+
+		f.checkReleases("v2 v2")
+	})
+}
+
+func TestRefusedCallSupersedesNothing(t *testing.T) {
+	t.Parallel()
+	tests := map[string]func(*fleet){
+		"no node matches": func(f *fleet) {
+			f.deploy("v2", consulexec.WithNodeRegexp("typo")).mustFail(consulexec.ErrNoTargets)
+		},
+		"too few nodes": func(f *fleet) {
+			f.deploy("v2", consulexec.WithMinNodes(3)).mustFail(consulexec.ErrNoTargets)
+		},
+		"a mistyped exclusion": func(f *fleet) {
+			f.deploy("v2", consulexec.WithoutNodes("typo")).mustBeRefused()
+		},
+		"no node fits the floor": func(f *fleet) {
+			keepsAll := consulexec.WithMinAvailable("2")
+			f.deploy("v2", keepsAll).mustFail(consulexec.ErrHalted, consulexec.ErrMinAvailable)
+		},
+		"a rollback without limits": func(f *fleet) {
+			f.start("undo", "v0", consulexec.WithRollbackOf("deploy-v1")).checkMissing("WithBatches")
+		},
+		"Consul refuses the job": func(f *fleet) {
+			c := f.newCaller()
+			c.intercept(writesJob, exectest.Deny)
+			c.deploy("v2").mustFail(consulexec.ErrPermissionDenied)
+		},
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, 2, func(_ *testing.T, f *fleet) {
+			c := f.newCaller()
+			c.deploy("v1", testutil.AtFirstWait(c.cancel)).mustFail(context.Canceled)
+
+			test(f)
+
+			f.checkReleases("v1 v0")
+			f.deploy("v1").mustSucceed()
+			f.checkReleases("v1 v1")
+		})
+	}
+}
+
+func TestDeclinedFirstGateHasSuperseded(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.deploy("v1").mustSucceed()
+
+		f.deploy("v2", gate(0, errors.New("declined"))).mustFail()
+		f.checkSupersededBy("deploy-v1", "deploy-v2")
+
+		// Although it has started nothing, that run is superseded like any other.
+		f.deploy("v3").mustSucceed()
+		f.deploy("v2", gate(0, nil)).mustBeRefused(consulexec.ErrStopped, consulexec.ErrSuperseded)
+		f.checkReleases("v3 v3")
+	})
+}

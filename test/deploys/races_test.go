@@ -1,0 +1,201 @@
+package deploys
+
+import (
+	"net/http"
+	"path"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+// This file overtakes and fails single requests of a call that takes over.
+
+func writesJob(r *http.Request, body string) bool {
+	return r.Method == http.MethodPut && strings.Contains(r.URL.Path+`"`+body, `/job"`)
+}
+
+// replacesGroup matches the transaction that supersedes the previous run.
+func replacesGroup(r *http.Request, body string) bool {
+	return r.URL.Path == "/v1/txn" && strings.Contains(body, groupKey)
+}
+
+func TestCallThatLosesTheRaceIsBusy(t *testing.T) {
+	t.Parallel()
+	tests := map[string]func(*fleet){
+		"for a new group":   func(*fleet) {},
+		"for a predecessor": func(f *fleet) { f.deploy("v1").mustSucceed() },
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, 2, func(_ *testing.T, f *fleet) {
+			test(f)
+			loser := f.newCaller()
+			loser.before(replacesGroup, func() { f.deploy("v3").mustBeAccepted() })
+
+			loser.deploy("v2").mustBeBusyWith("deploy-v3")
+
+			f.background.Wait()
+			f.checkReleases("v3 v3")
+			f.checkSupersededBy("deploy-v3", "")
+		})
+	}
+}
+
+func TestRollbackThatLosesTheRaceIsLate(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		f.failOnSecondNode()
+		loser := f.newCaller()
+		loser.before(replacesGroup, func() { f.deploy("v2").mustBeAccepted() })
+
+		loser.rollBack("v1").mustFail(consulexec.ErrSuperseded)
+
+		f.background.Wait()
+		f.checkReleases("v2 v2 v2")
+	})
+}
+
+func TestOnlyOneOfTwoWaitingSuccessorsIsAccepted(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.deploy("v1").mustBeAccepted()
+
+		winner := f.deploy("v2")
+		loser := f.deploy("v3")
+		want := "v2 v2"
+		if winner.wait().Err() != nil {
+			winner, loser = loser, winner
+			want = "v3 v3"
+		}
+
+		winner.mustSucceed()
+		loser.mustBeBusyWith(winner.ID())
+		f.checkReleases(want)
+	})
+}
+
+func TestPredecessorThatIsResumedBeforeTheTransactionWins(t *testing.T) {
+	t.Parallel()
+	secondStage := consulexec.WithNodes("n2")
+	tests := map[string]func(*fleet){
+		"still at work": func(f *fleet) { f.deploy("v1", secondStage).mustBeAccepted() },
+		"at a gate": func(f *fleet) {
+			f.deploy("v1", secondStage, gate(slowTime, nil)).mustBeAccepted()
+			synctest.Wait()
+		},
+		"cancelled again": func(f *fleet) { f.cancelDeployAt("n2", "v1", secondStage) },
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, 2, func(_ *testing.T, f *fleet) {
+			f.deploy("v1", consulexec.WithNodes("n1")).mustSucceed()
+			c := f.newCaller()
+			c.before(replacesGroup, func() { test(f) })
+
+			c.deploy("v2").mustBeBusyWith("deploy-v1")
+
+			f.background.Wait()
+			f.checkReleases("v1 v1")
+			f.checkSupersededBy("deploy-v1", "")
+		})
+	}
+}
+
+func TestCallThatChangesNoNodeDoesNotRefuseTheSuccessor(t *testing.T) {
+	t.Parallel()
+	tests := map[string]struct {
+		overtake     func(*fleet)
+		wantOfRepeat []error
+	}{
+		"a replay": {
+			overtake:     func(f *fleet) { f.deploy("v1").wait() },
+			wantOfRepeat: []error{consulexec.ErrStopped, consulexec.ErrSuperseded},
+		},
+		"Stop": {
+			overtake:     func(f *fleet) { f.stop("deploy-v1") },
+			wantOfRepeat: []error{consulexec.ErrStopped},
+		},
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, 2, func(_ *testing.T, f *fleet) {
+			f.deploy("v1").mustSucceed()
+			c := f.newCaller()
+			c.before(replacesGroup, func() { test.overtake(f) })
+
+			c.deploy("v2").mustSucceed()
+
+			f.deploy("v1").mustBeRefused(test.wantOfRepeat...)
+			f.checkReleases("v2 v2")
+		})
+	}
+}
+
+func TestTakeoverSurvivesAFaultOfItsTransaction(t *testing.T) {
+	t.Parallel()
+	tests := map[string]func(*caller){
+		"the answer is lost":  func(c *caller) { c.intercept(replacesGroup, exectest.DropResponse) },
+		"the request is lost": func(c *caller) { c.intercept(replacesGroup, exectest.Hang) },
+		"the session is lost": func(c *caller) { c.before(replacesGroup, c.fleet.destroySessions) },
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, 3, func(_ *testing.T, f *fleet) {
+			f.failOnSecondNode()
+			f.on("v2", fails)
+			c := f.newCaller()
+			test(c)
+
+			c.deploy("v2").mustFail(consulexec.ErrHalted)
+			f.checkReleases("v1 v2 v0")
+			f.checkSupersededBy("deploy-v1", "deploy-v2")
+
+			// Only the group knows that n1 is changed.
+			f.rollBack("v2").mustSucceed()
+			f.checkReleases("v0 v0 v0")
+		})
+	}
+}
+
+func (f *fleet) destroySessions() {
+	for _, id := range f.Sessions() {
+		f.DestroySession(id)
+	}
+}
+
+func TestCallerThatWasCutOffStartsNothingAfterItsSuccessor(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		c := f.newCaller()
+		first := c.deploy("v1").mustBeAccepted()
+		time.Sleep(installTime)
+		reconnect := f.Fault(exectest.Fault{Match: c.hasSent, Do: exectest.RefuseConnection})
+
+		f.deploy("v2").mustSucceed()
+		reconnect()
+
+		first.mustFail(consulexec.ErrStopped, consulexec.ErrSuperseded)
+		f.checkReleases("v2 v2")
+	})
+}
+
+// Stop moves the ack from the dead caller's folder to the record, which the rollback has just read.
+func TestRollbackSeesAnAckThatACheckpointMovesBetweenItsReads(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.killDeployAt("n2", "v1", hangs)
+		sessions := f.Sessions()
+		f.destroySessions()
+
+		listsAcks := func(r *http.Request, _ string) bool {
+			return slices.Contains(sessions, path.Base(r.URL.Path))
+		}
+		c := f.newCaller()
+		c.before(listsAcks, func() { f.stop("deploy-v1") })
+
+		c.rollBack("v1").mustSucceed()
+
+		f.checkReleases("v0 v0")
+	})
+}

@@ -1,0 +1,306 @@
+package deploys
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+func TestRollbackTakesWhatItsDeployStartedWithoutStop(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		f.failOnSecondNode()
+
+		undo := f.rollBack("v1").mustSucceed()
+
+		undo.checkBatches("n2 | n1")
+		undo.checkWarnings()
+		f.checkReleases("v0 v0 v0")
+		f.checkSupersededBy("deploy-v1", "undo-v1")
+	})
+}
+
+func TestLateRollbackNamesTheNewestRun(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		f.failOnSecondNode()
+		f.deploy("v2").mustSucceed()
+		f.deploy("v3").mustSucceed()
+
+		f.rollBack("v1").mustBeRefused(consulexec.ErrSuperseded).checkErrorSays(`"deploy-v3"`, deployAnew)
+
+		f.checkReleases("v3 v3 v3")
+	})
+}
+
+func TestInterruptedRollbackCannotBeResumedAfterANewerDeploy(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		f.failOnSecondNode()
+		c := f.newCaller()
+		c.rollBack("v1", atAck("n2", c.cancel)).mustFail(context.Canceled)
+		f.deploy("v2").mustSucceed()
+
+		f.rollBack("v1").mustBeRefused(consulexec.ErrStopped, consulexec.ErrSuperseded)
+
+		f.checkReleases("v2 v2 v2")
+	})
+}
+
+func TestRollbackAfterTwoBadReleasesLeavesNeither(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 4, func(_ *testing.T, f *fleet) {
+		f.failOnSecondNode()
+		f.on("v2", fails)
+		f.deploy("v2").mustFail(consulexec.ErrHalted)
+		f.checkReleases("v1 v2 v0 v0")
+
+		// Each attempt has the same nodes, whatever came of the one before.
+		f.on("v0", fails)
+		f.rollBack("v2").mustFail(consulexec.ErrHalted).checkBatches("n2")
+		f.on("v0", succeeds)
+		f.rollBack("v2", withID("second")).mustSucceed().checkBatches("n2 | n1")
+		f.rollBack("v2", withID("third")).mustSucceed().checkBatches("n2 | n1")
+
+		f.checkReleases("v0 v0 v0 v0")
+		f.checkSupersededBy("undo-v2", "second")
+	})
+}
+
+func TestRollbackSparesChangedNodesThatItsDeployDidNotSelect(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		f.failOnSecondNode()
+		f.on("v2", fails)
+		f.deploy("v2", consulexec.WithNodeRegexp("n[23]")).mustFail(consulexec.ErrHalted)
+
+		f.rollBack("v2").mustSucceed().checkWarnings(leavesOutN1)
+
+		f.checkReleases("v1 v0 v0")
+	})
+}
+
+func TestRollbackWithoutSelectorsTakesAllStages(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		f.deploy("v1", consulexec.WithNodes("n1")).mustSucceed()
+		f.deploy("v1", consulexec.WithNodes("n3")).mustSucceed()
+
+		f.rollBack("v1").mustSucceed().checkBatches("n1 | n3")
+
+		f.checkReleases("v0 v0 v0")
+	})
+}
+
+func TestRollbackDemandsTheInstancesOfANodeThatHadSucceeded(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		f.register("n1", "web-a", "web-b")
+		f.failOnSecondNode()
+		f.register("n1", "web-a")
+
+		f.rollBack("v1").mustFail().checkState("n1", consulexec.StateFailed)
+
+		f.on("v0", registers("web-a", "web-b"), "n1")
+		f.rollBack("v1", withID("retry")).mustSucceed()
+	})
+}
+
+func TestRollbackAcceptsAllOptionsOfItsDeploy(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 5, func(_ *testing.T, f *fleet) {
+		opts := options{
+			consulexec.WithNodes("n1", "n2", "n3", "n4", "n5"),
+			consulexec.WithNodeRegexp("^n"),
+			consulexec.WithServiceIDRegexp("web"),
+			consulexec.WithTagRegexp("live"),
+			consulexec.WithFilter("Node != server"),
+			consulexec.WithoutNodes("n5"),
+			consulexec.WithoutServers(),
+			consulexec.WithoutDown(),
+			consulexec.WithMinNodes(4), // more than the rollback has
+			consulexec.WithMaxFailures(1),
+			consulexec.WithConcurrency(2),
+			consulexec.WithCommandTimeout(time.Minute),
+			consulexec.WithDeployGroup("shop"),
+			keepsHalf,
+			gate(0, nil),
+		}
+		f.failOnSecondNode(opts...)
+
+		f.rollBack("v1", opts...).mustSucceed()
+
+		f.checkReleases("v0 v0 v0 v0 v0")
+	})
+}
+
+func TestSelectorsNarrowARollback(t *testing.T) {
+	t.Parallel()
+	tests := map[string]consulexec.Option{
+		"names":      consulexec.WithNodes("n2", "n3"),
+		"expression": consulexec.WithNodeRegexp("n[23]"),
+		"filter":     consulexec.WithFilter("Node != n1"),
+		"tag":        consulexec.WithTagRegexp("live"),
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, 3, func(_ *testing.T, f *fleet) {
+			f.SetServices("n1", exectest.WithService(service, "spare"))
+			f.failOnSecondNode()
+
+			undo := f.rollBack("v1", test).mustSucceed()
+
+			undo.checkBatches("n2")
+			undo.checkWarnings(leavesOutN1)
+			f.checkReleases("v1 v0 v0")
+		})
+	}
+}
+
+// The deploy succeeds, so the node is no suspect.
+func TestRollbackTakesANodeThatNoLongerMatches(t *testing.T) {
+	t.Parallel()
+	tests := map[string]struct {
+		options options
+		change  func(*fleet)
+	}{
+		"service": {change: func(f *fleet) { f.SetServices("n1") }},
+		"instance": {
+			options: options{consulexec.WithServiceIDRegexp("^web$")},
+			change:  func(f *fleet) { f.register("n1", "renamed") },
+		},
+		"tag": {
+			options: options{consulexec.WithTagRegexp("live")},
+			change:  func(f *fleet) { f.SetServices("n1", exectest.WithService(service, "spare")) },
+		},
+		"metadata": {
+			options: options{consulexec.WithFilter("Meta.release != v1")},
+			change:  func(f *fleet) { f.SetMeta("n1", map[string]string{"release": "v1"}) },
+		},
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, 2, func(_ *testing.T, f *fleet) {
+			f.deploy("v1", test.options...).mustSucceed()
+			test.change(f)
+
+			f.on("v0", registers(service))
+			f.rollBack("v1", test.options...).mustSucceed()
+
+			f.checkReleases("v0 v0")
+		})
+	}
+}
+
+func TestInstanceIDsOnlySayWhatCountsInARollback(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		f.on("v1", registers("new"))
+		f.deploy("v1").mustSucceed()
+		f.register("n3", "old")
+
+		f.on("v0", registers("old"))
+		f.rollBack("v1", consulexec.WithServiceIDRegexp("^old$")).mustSucceed()
+
+		f.checkReleases("v0 v0 v0")
+	})
+}
+
+func TestRollbackTakesANodeThatTheDeployLeftDrained(t *testing.T) {
+	t.Parallel()
+	tests := map[string]options{"plain": nil, "WithoutDown": {consulexec.WithoutDown()}}
+	for name, test := range tests {
+		runOnFleet(t, name, 2, func(_ *testing.T, f *fleet) {
+			f.on("v1", failsDrained, "n2")
+			f.deploy("v1").mustFail()
+
+			f.on("v0", registers(service))
+			f.rollBack("v1", test...).mustSucceed()
+
+			f.checkReleases("v0 v0")
+		})
+	}
+}
+
+// outages make n1 unreachable for a rollback that begins now, and takes it second.
+var outages = map[string]func(*fleet){
+	"down":                   func(f *fleet) { f.KillAgent("n1") },
+	"gone":                   func(f *fleet) { f.Leave("n1") },
+	"dies before its turn":   func(f *fleet) { f.after(installTime, func() { f.KillAgent("n1") }) },
+	"leaves before its turn": func(f *fleet) { f.after(installTime, func() { f.Leave("n1") }) },
+	"dies instead of answering": func(f *fleet) {
+		f.freeze("n1")
+		f.after(2*minHealthyTime, func() { f.KillAgent("n1") })
+	},
+}
+
+func TestRollbackWithoutDownWarnsOfAnUnreachableNode(t *testing.T) {
+	t.Parallel()
+	for name, test := range outages {
+		runOnFleet(t, name, 3, func(_ *testing.T, f *fleet) {
+			f.failOnSecondNode()
+			test(f)
+
+			f.rollBack("v1", consulexec.WithoutDown()).mustSucceed().checkWarnings("n1")
+			f.checkReleases("v1 v0 v0")
+		})
+	}
+}
+
+func TestRollbackNeverAdvisesWithoutDown(t *testing.T) {
+	t.Parallel()
+	for name, test := range outages {
+		runOnFleet(t, name, 3, func(t *testing.T, f *fleet) {
+			f.failOnSecondNode()
+			test(f)
+
+			undo := f.rollBack("v1").mustFail()
+
+			undo.checkState("n1", consulexec.StateDown)
+			if text := undo.wait().Err().Error(); strings.Contains(text, "WithoutDown") {
+				t.Errorf("got the error %q, want no mention of WithoutDown", text)
+			}
+		})
+	}
+}
+
+func TestRollbackWithoutDownFailsForADrainedNodeThatIsNoSuspect(t *testing.T) {
+	t.Parallel()
+	tests := map[string]time.Duration{"before the call": 0, "during the call": installTime}
+	for name, test := range tests {
+		runOnFleet(t, name, 3, func(_ *testing.T, f *fleet) {
+			f.failOnSecondNode()
+			f.after(test, func() { f.SetHealth("n1", service, api.HealthMaint) })
+			synctest.Wait()
+
+			undo := f.rollBack("v1", consulexec.WithoutDown())
+
+			undo.mustFail().checkState("n1", consulexec.StateDown)
+			f.checkReleases("v1 v0 v0")
+		})
+	}
+}
+
+func TestRollbackWithoutAGroupTakesItsTurn(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		plain := options{consulexec.WithService(service), oneByOne}
+		undo := with(plain, consulexec.WithRollbackOf("deploy-v1"))
+		f.on("v1", succeedsSlowly)
+		c := f.newCaller()
+		first := c.start("deploy-v1", "v1", plain...).mustBeAccepted()
+
+		f.start("undo", "v0", undo...).mustBeBusyWith("deploy-v1")
+		c.cancel()
+		first.mustFail(context.Canceled)
+		f.start("undo", "v0", undo...).mustSucceed().checkWarnings(awaitsCommand)
+
+		f.start("deploy-v1", "v1", plain...).mustBeRefused(consulexec.ErrStopped, consulexec.ErrSuperseded)
+		f.checkReleases("v0 v0")
+	})
+}

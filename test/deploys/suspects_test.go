@@ -1,0 +1,268 @@
+package deploys
+
+import (
+	"context"
+	"testing"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+// This file tests the nodes on which the last run to start them has not succeeded.
+
+func TestSuspectGoesFirst(t *testing.T) {
+	t.Parallel()
+	tests := map[string]script{
+		"healthy":             fails,
+		"in maintenance":      failsDrained,
+		"without the service": failsDeregistered,
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, 3, func(_ *testing.T, f *fleet) {
+			f.on("v1", test, "n3")
+			f.deploy("v1", oneByOne).mustFail()
+
+			f.on("v2", registers(service))
+			f.deploy("v2").mustSucceed().checkFirstBatch("n3")
+			f.checkReleases("v2 v2 v2")
+
+			f.deploy("v3").mustSucceed().checkFirstBatch("n1")
+		})
+	}
+}
+
+func (c *call) checkFirstBatch(want string) {
+	c.t.Helper()
+	c.wait()
+	if len(c.batches) == 0 || c.batches[0] != want {
+		c.t.Errorf("%s has the batches %q, want %q first", c.ID(), c.batches, want)
+	}
+}
+
+func TestUnverifiedNodeIsSuspect(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.cancelDeployAt("n2", "v1")
+
+		f.deploy("v2").mustSucceed().checkBatches("n2 | n1")
+	})
+}
+
+func TestNodeStaysSuspectUntilARunStartsIt(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		f.on("v1", fails, "n3")
+		f.deploy("v1", oneByOne).mustFail()
+		f.deploy("v2", consulexec.WithNodes("n1")).mustSucceed()
+
+		f.deploy("v3").mustSucceed().checkFirstBatch("n3")
+	})
+}
+
+func TestSuspectOfAnotherServiceHasNoPrecedence(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		ofAPI := f.addAPI()
+		f.on("v1", fails, "n2")
+		f.deploy("v1", oneByOne).mustFail()
+
+		next := f.start("api", "v2", with(ofAPI, consulexec.WithDeployGroup(service))...)
+
+		next.mustSucceed().checkBatches("n1 | n2")
+	})
+}
+
+func TestRefusingTheJobIsNoStart(t *testing.T) {
+	t.Parallel()
+	custom := nodeOptions{"n3": exectest.RefuseJobs("the disk is full")}
+	withCustomFleet(t, 3, custom, func(_ *testing.T, f *fleet) {
+		f.deploy("v1", oneByOne).mustFail()
+
+		f.deploy("v2").mustFail().checkFirstBatch("n1")
+
+		f.rollBack("v2").mustSucceed().checkWarnings()
+		f.checkReleases("v0 v0 v0")
+	})
+}
+
+func TestNextDeploySparesTheLastWorkingNode(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		// The service does not come back on n2, and its check has yet to notice that.
+		f.on("v1", fails, "n2")
+		f.deploy("v1").mustFail()
+		f.after(minHealthyTime/2, func() { f.SetHealth("n2", service, api.HealthCritical) })
+
+		f.deploy("v2").mustFail(consulexec.ErrHalted)
+
+		f.checkReleases("v1 v2")
+	})
+}
+
+func TestSuspectThatDoesNotRespondDoesNotCountForTheFloor(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.on("v1", fails, "n2")
+		f.deploy("v1").mustFail()
+		f.freeze("n2")
+
+		f.deploy("v2").mustFail(consulexec.ErrHalted, consulexec.ErrMinAvailable)
+
+		f.checkReleases("v1 v1")
+	})
+}
+
+func TestFloorProtectsASuspectThatIsTheLastNodeServing(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.on("v1", fails)
+		f.deploy("v1").mustFail(consulexec.ErrHalted)
+		f.SetHealth("n2", service, api.HealthCritical)
+
+		f.rollBack("v1").mustFail(consulexec.ErrHalted, consulexec.ErrMinAvailable)
+		f.checkReleases("v1 v0")
+
+		f.on("v2", registers(service))
+		f.deploy("v2").mustSucceed().checkBatches("n2 | n1")
+	})
+}
+
+func TestRetryBeginsWithTheCanaryThatDiedLate(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 4, func(_ *testing.T, f *fleet) {
+		f.on("v1", func(_ context.Context, f *fleet, node string) int {
+			f.SetHealth(node, service, api.HealthPassing)
+			f.after(minHealthyTime/2, func() { f.SetHealth(node, service, api.HealthCritical) })
+			return 0
+		})
+		f.deploy("v1").mustFail(consulexec.ErrHalted)
+
+		f.deploy("v1", withID("retry")).mustFail(consulexec.ErrHalted).checkBatches("n1")
+
+		f.checkReleases("v1 v0 v0 v0")
+	})
+}
+
+func TestRetryAlsoRestartsTheNodesThatHadSucceeded(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 4, func(_ *testing.T, f *fleet) {
+		f.on("v1", fails, "n2")
+		f.deploy("v1", oneByOne).mustFail(consulexec.ErrHalted)
+		f.on("v1", succeeds)
+
+		f.deploy("v1", withID("retry")).mustSucceed().checkBatches("n2 | n1 n3 | n4")
+
+		f.checkReleases("v1 v1 v1 v1")
+	})
+}
+
+func TestSuspectWithoutTheServiceIsSelectedByTheSameExpressions(t *testing.T) {
+	t.Parallel()
+	tag := consulexec.WithTagRegexp
+	instances := consulexec.WithServiceIDRegexp
+	tests := map[string]struct {
+		first, next options
+		want        string
+	}{
+		"the same tag": {first: options{tag("live")}, next: options{tag("live")}, want: "v2 v2 v2"},
+		"no tag":       {first: options{tag("live")}, want: "v2 v2 v2"},
+		"another tag":  {first: options{tag("live")}, next: options{tag("^live")}, want: "v1 v2 v2"},
+		"the same IDs": {first: options{instances("w")}, next: options{instances("w")}, want: "v2 v2 v2"},
+		"no IDs":       {first: options{instances("w")}, want: "v2 v2 v2"},
+		"other IDs":    {first: options{instances("w")}, next: options{instances("^w")}, want: "v1 v2 v2"},
+		"excluded":     {next: options{consulexec.WithoutNodes("n1")}, want: "v1 v2 v2"},
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, 3, func(_ *testing.T, f *fleet) {
+			f.on("v1", failsDeregistered)
+			f.deploy("v1", test.first...).mustFail(consulexec.ErrHalted)
+
+			f.on("v2", registers(service))
+			f.deploy("v2", test.next...).mustSucceed()
+
+			f.checkReleases(test.want)
+		})
+	}
+}
+
+func TestRepeatedBadReleasesDoNotLowerAPercentageFloor(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 6, func(_ *testing.T, f *fleet) {
+		for _, release := range []string{"v1", "v2", "v3"} {
+			f.on(release, failsDeregistered)
+			f.deploy(release, allAtOnce, keepsHalf).mustFail(consulexec.ErrHalted)
+		}
+
+		f.checkReleases("v3 v3 v3 v0 v0 v0")
+	})
+}
+
+// Half of five nodes is three, so only one of the four healthy ones can start. Half of four lets two start.
+func TestSuspectStaysInTheBaseOfTheFloor(t *testing.T) {
+	t.Parallel()
+	tests := map[string]struct {
+		options options
+		hasLeft bool
+		want    string
+	}{
+		"not selected":     {want: "n2 | n3"},
+		"excluded":         {options: options{consulexec.WithoutNodes("n1")}, want: "n2 n3"},
+		"left the catalog": {hasLeft: true, want: "n2 n3"},
+		"other instances":  {options: options{consulexec.WithServiceIDRegexp("web")}, want: "n2 n3"},
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, 5, func(_ *testing.T, f *fleet) {
+			f.on("v1", failsDeregistered)
+			f.deploy("v1").mustFail(consulexec.ErrHalted)
+			if test.hasLeft {
+				f.Leave("n1")
+			}
+
+			opts := with(test.options, allAtOnce, keepsHalf, consulexec.WithNodeRegexp("n[23]"))
+			f.deploy("v2", opts...).mustSucceed().checkBatches(test.want)
+		})
+	}
+}
+
+func TestSuspectMustGetItsInstancesBack(t *testing.T) {
+	t.Parallel()
+	tests := map[string]struct {
+		script  script
+		options options
+	}{
+		"the fix restores the instance":    {script: registers("web-a", "web-b")},
+		"the deploy names those that stay": {options: options{consulexec.WithServiceIDRegexp("^web(-a)?$")}},
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, 2, func(_ *testing.T, f *fleet) {
+			f.register("n1", "web-a", "web-b")
+			for _, release := range []string{"v1", "v2", "v3"} {
+				f.on(release, registers("web-a"))
+				f.deploy(release).mustFail(consulexec.ErrHalted).checkErrorSays("WithServiceIDRegexp")
+			}
+			f.checkReleases("v3 v0")
+
+			f.on("v4", test.script)
+			f.deploy("v4", test.options...).mustSucceed()
+			f.checkReleases("v4 v4")
+		})
+	}
+}
+
+func TestRetryDoesNotDemandInstancesThatABadReleaseAdded(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.on("v1", func(_ context.Context, f *fleet, node string) int {
+			f.register(node, "web-a", "web-b")
+			return 1
+		})
+		f.deploy("v1").mustFail(consulexec.ErrHalted)
+
+		// Any run demands the instances that it has found itself, but it does not pass their number on.
+		f.on("v0", registers(service))
+		f.rollBack("v1").mustFail().checkState("n1", consulexec.StateFailed)
+		f.rollBack("v1", withID("retry")).mustSucceed()
+	})
+}
