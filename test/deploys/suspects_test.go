@@ -251,7 +251,7 @@ func TestSuspectMustGetItsInstancesBack(t *testing.T) {
 	}
 }
 
-func TestRetryDoesNotDemandInstancesThatABadReleaseAdded(t *testing.T) {
+func TestRollbackDoesNotDemandInstancesThatABadReleaseAdded(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 2, func(_ *testing.T, f *fleet) {
 		f.on("v1", func(_ context.Context, f *fleet, node string) int {
@@ -260,9 +260,7 @@ func TestRetryDoesNotDemandInstancesThatABadReleaseAdded(t *testing.T) {
 		})
 		f.deploy("v1").mustFail(consulexec.ErrHalted)
 
-		// Any run demands the instances that it has found itself, but it does not pass their number on.
 		f.on("v0", registers(service))
-		f.rollBack("v1").mustFail().checkState("n1", consulexec.StateFailed)
-		f.rollBack("v1", withID("retry")).mustSucceed()
+		f.rollBack("v1").mustSucceed()
 	})
 }
