@@ -138,7 +138,7 @@ type query struct {
 	names []string // sorted
 
 	// kills says that the run is stopped, or that the outcomes are final and only processes may be left. So a
-	// node whose runner has died gets two queries.
+	// node whose runner has died gets two queries, unless its run is stopped.
 	kills bool
 }
 
@@ -167,8 +167,15 @@ func (t *Takeover) dueQueries(ctx context.Context, asked []query) []query {
 
 // isExcluded reports whether the call excludes a node, or will be refused unless it leaves that alone.
 func (t *Takeover) isExcluded(name string) bool {
-	staysExcluded := t.record.WasExcluded(name) && !catchesUp(t.cfg, t.record)
-	return staysExcluded || slices.Contains(t.cfg.Without, name)
+	if slices.Contains(t.cfg.Without, name) {
+		return true
+	}
+	if !t.record.WasExcluded(name) {
+		return false
+	}
+
+	isCaughtUp := slices.Contains(t.cfg.Names, name) && catchesUp(t.cfg, t.record)
+	return !isCaughtUp
 }
 
 // queriesFor returns both kinds of query for a run. They may have no names.
