@@ -1,7 +1,3 @@
-// The race detector makes this test eight times as slow. races_test.go has concurrent calls for it.
-
-//go:build !race
-
 package deploys
 
 import (
@@ -17,8 +13,14 @@ import (
 
 // Each crash has a new cluster. In it, v1 has succeeded on n1, and is still running on n2 without a caller.
 func TestSuccessorMayCrashAtAnyRequest(t *testing.T) {
-	testenv.RequireLong(t)
+	stride := int32(1)
+	if hasRaceDetector {
+		stride = 11 // a few crashes for each sequel, before and after the takeover
+	} else {
+		testenv.RequireLong(t)
+	}
 	t.Parallel()
+
 	sequels := map[string]func(*fleet){
 		"it is resumed": func(f *fleet) {
 			f.deploy("v2").mustSucceed()
@@ -50,7 +52,7 @@ func TestSuccessorMayCrashAtAnyRequest(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			hasCrashed := true
-			for request := int32(1); hasCrashed; request++ {
+			for request := stride; hasCrashed; request += stride {
 				withFleet(t, 2, func(t *testing.T, f *fleet) {
 					f.cancelDeployAt("n2", "v1")
 					t.Logf("crash at request %d", request)

@@ -1,7 +1,3 @@
-// The race detector makes this test eight times as slow. races_test.go has concurrent calls for it.
-
-//go:build !race
-
 package deploys
 
 import (
@@ -21,9 +17,10 @@ import (
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
-var numHistories = flag.Uint64("histories", 40, "how many random histories to run with -tags long")
+var numHistories = flag.Uint64("histories", 40, "how many histories to run with -tags long, without -race")
 
 const (
+	sampleSize      = 3 // histories with the race detector
 	stepsPerHistory = 8
 	commandTimeout  = 90 * time.Second
 )
@@ -41,8 +38,13 @@ func TestRandomHistoriesOfCI(t *testing.T) {
 	t.Parallel()
 	seen := &tally{counts: make(map[string]int)}
 
+	numSeeds := testenv.Seeds(*numHistories)
+	if hasRaceDetector {
+		numSeeds = min(numSeeds, sampleSize)
+	}
+
 	t.Run("seeds", func(t *testing.T) {
-		for seed := range testenv.Seeds(*numHistories) {
+		for seed := range numSeeds {
 			t.Run(fmt.Sprint(seed), func(t *testing.T) {
 				t.Parallel()
 				random := rand.New(rand.NewPCG(seed, 0))
@@ -55,11 +57,17 @@ func TestRandomHistoriesOfCI(t *testing.T) {
 
 	// The checks would also hold if most calls were refused, or no fault met a command.
 	t.Run("each outcome occurs", func(t *testing.T) {
-		testenv.RequireLong(t)
+		wanted := wantedOutcomes
+		if hasRaceDetector {
+			wanted = wantedOfSample
+		} else {
+			testenv.RequireLong(t)
+		}
+
 		for _, outcome := range slices.Sorted(maps.Keys(seen.counts)) {
 			t.Logf("%4d %s", seen.counts[outcome], outcome)
 		}
-		for _, outcome := range wantedOutcomes {
+		for _, outcome := range wanted {
 			if seen.counts[outcome] == 0 {
 				t.Errorf("no history has the outcome %q", outcome)
 			}
@@ -75,6 +83,8 @@ var wantedOutcomes = []string{
 	"rollback: status 0", "rollback: status 3", "rollback: interrupted", "rollback: superseded",
 	"late rollback: superseded",
 }
+
+var wantedOfSample = []string{"deploy: status 0", "deploy: status 2"}
 
 // A tally counts the outcomes of the calls in all histories.
 type tally struct {

@@ -1,0 +1,5 @@
+//go:build race
+
+package deploys
+
+const hasRaceDetector = true
