@@ -217,7 +217,7 @@ func TestSupersededDeployAdvisesANewID(t *testing.T) {
 		f.stop("deploy-v1")
 
 		repeat := f.deploy("v1").mustBeRefused(consulexec.ErrStopped, consulexec.ErrSuperseded)
-		repeat.checkErrorSays(`"deploy-v2"`, deployAnew)
+		repeat.checkErrorSays(`run "deploy-v1" is superseded by "deploy-v2"`, deployAnew)
 
 		f.deploy("v1", withID("again")).mustSucceed()
 		f.checkReleases("v1 v1")
@@ -302,5 +302,40 @@ func TestDeclinedFirstGateHasSuperseded(t *testing.T) {
 		f.deploy("v3").mustSucceed()
 		f.deploy("v2", gate(0, nil)).mustBeRefused(consulexec.ErrStopped, consulexec.ErrSuperseded)
 		f.checkReleases("v3 v3")
+	})
+}
+
+func TestRunThatHasTakenOverIsBoundWithoutAnAck(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.deploy("v1", consulexec.WithNodeRegexp("n1"), gate(0, errors.New("declined"))).mustFail()
+
+		f.deploy("v1", gate(0, nil)).checkMissing("WithNodeRegexp")
+
+		f.checkReleases("v0 v0")
+	})
+}
+
+func TestAddedSelectorDoesNotReplaceAForgottenOne(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		f.SetMeta("n1", map[string]string{"env": "staging"})
+		f.deploy("v1", consulexec.WithFilter("Meta.env == staging")).mustSucceed()
+
+		f.deploy("v1", consulexec.WithNodeRegexp("n[^2]")).checkMissing("WithFilter")
+
+		f.checkReleases("v1 v0 v0")
+	})
+}
+
+func TestCatchingUpDoesNotLiftASelector(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		f.deploy("v1", consulexec.WithNodeRegexp("n[12]"), consulexec.WithoutNodes("n2")).mustSucceed()
+		f.deploy("v1", consulexec.WithNodes("n2")).mustSucceed()
+
+		f.deploy("v1", consulexec.WithTagRegexp("live")).checkMissing("WithNodeRegexp")
+
+		f.checkReleases("v1 v1 v0")
 	})
 }

@@ -246,7 +246,10 @@ func TestRollbackWithoutDownWarnsOfAnUnreachableNode(t *testing.T) {
 			f.failOnSecondNode()
 			test(f)
 
-			f.rollBack("v1", consulexec.WithoutDown()).mustSucceed().checkWarnings("n1")
+			undo := f.rollBack("v1", consulexec.WithoutDown()).mustSucceed()
+
+			undo.checkWarnings("n1")
+			undo.checkWarnings("keeps the release")
 			f.checkReleases("v1 v0 v0")
 		})
 	}
@@ -303,4 +306,57 @@ func TestRollbackWithoutAGroupTakesItsTurn(t *testing.T) {
 		f.start("deploy-v1", "v1", plain...).mustBeRefused(consulexec.ErrStopped, consulexec.ErrSuperseded)
 		f.checkReleases("v0 v0")
 	})
+}
+
+func TestRunFromOutsideTheGroupCanBeRolledBackOnlyUntilANewerDeploy(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.start("deploy-v1", "v1", consulexec.WithService(service)).mustSucceed()
+		f.deploy("v2").mustSucceed()
+
+		f.rollBack("v1").mustBeRefused(consulexec.ErrSuperseded).checkErrorSays(`"deploy-v2"`)
+		f.checkReleases("v2 v2")
+
+		f.start("deploy-v3", "v3", consulexec.WithService(service)).mustSucceed()
+		f.rollBack("v3").mustSucceed()
+		f.rollBack("v3", withID("again")).mustSucceed()
+		f.checkReleases("v0 v0")
+	})
+}
+
+func TestRollbackCannotChangeTheGroup(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.deploy("v1").mustSucceed()
+
+		undo := f.rollBack("v1", consulexec.WithDeployGroup("other"))
+
+		undo.mustBeRefused(consulexec.ErrIDConflict).checkErrorSays(`WithDeployGroup("other")`)
+		f.checkReleases("v1 v1")
+	})
+}
+
+func TestRollbackTakesAChangedNodeThatItsDeployHasDropped(t *testing.T) {
+	t.Parallel()
+	tests := map[string]struct {
+		drops consulexec.Option
+		want  string
+	}{
+		"as down":      {drops: consulexec.WithoutDown(), want: "v0 v0 v0"},
+		"by exclusion": {drops: consulexec.WithoutNodes("n1"), want: "v1 v0 v0"},
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, 3, func(_ *testing.T, f *fleet) {
+			f.failOnSecondNode()
+			f.on("v2", fails)
+			f.deploy("v2").mustFail(consulexec.ErrHalted)
+			f.KillAgent("n1")
+			f.deploy("v2", test.drops).mustFail(consulexec.ErrHalted)
+			f.StartAgent("n1")
+
+			f.rollBack("v2").mustSucceed()
+
+			f.checkReleases(test.want)
+		})
+	}
 }

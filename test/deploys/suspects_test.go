@@ -264,3 +264,22 @@ func TestRollbackDoesNotDemandInstancesThatABadReleaseAdded(t *testing.T) {
 		f.rollBack("v1").mustSucceed()
 	})
 }
+
+func TestFloorWaitsForTheChecksOfASuspectThatIsNotSelected(t *testing.T) {
+	t.Parallel()
+	tests := map[string]consulexec.Option{
+		"excluded":  consulexec.WithoutNodes("n2"),
+		"not named": consulexec.WithNodes("n1"),
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, 2, func(_ *testing.T, f *fleet) {
+			f.on("v1", fails, "n2")
+			f.deploy("v1").mustFail()
+			f.after(minHealthyTime/2, func() { f.SetHealth("n2", service, api.HealthCritical) })
+
+			f.deploy("v2", test).mustFail(consulexec.ErrHalted, consulexec.ErrMinAvailable)
+
+			f.checkReleases("v1 v1")
+		})
+	}
+}

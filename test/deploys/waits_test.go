@@ -1,0 +1,191 @@
+package deploys
+
+import (
+	"context"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec"
+)
+
+// This file tests a call while it waits for the commands of an earlier run, or kills them.
+
+// supersedeHangingCommands leaves v1 running on n1 and n2 of four nodes. v2 has excluded both.
+func (f *fleet) supersedeHangingCommands() {
+	f.t.Helper()
+	f.on("v1", hangs)
+	f.cancelDeployAt("n2", "v1", consulexec.WithBatches("2"))
+	f.deploy("v2", consulexec.WithoutNodes("n1", "n2")).mustSucceed()
+	f.checkRunning("n1 n2")
+}
+
+// checkRunning checks on which nodes a command is running, as in "n1 n2".
+func (f *fleet) checkRunning(want string) {
+	f.t.Helper()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+
+	running := slices.DeleteFunc(slices.Clone(f.names), func(name string) bool {
+		command := f.machines[name].command
+		return command == nil || command.Err() != nil
+	})
+	if got := strings.Join(running, " "); got != want {
+		f.t.Errorf("commands are running on %q, want %q", got, want)
+	}
+}
+
+// atFirstWarning holds up a call until do returns. The warning of a wait comes before that begins.
+func atFirstWarning(do func()) consulexec.Option {
+	var once sync.Once
+	return consulexec.OnEvent(func(event consulexec.Event) {
+		if event.Type == consulexec.EventWarning {
+			once.Do(do)
+		}
+	})
+}
+
+func TestCallAndPlanAnnounceAKill(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 4, func(t *testing.T, f *fleet) {
+		f.supersedeHangingCommands()
+
+		plan, err := f.plan("v3")
+		must(t, err)
+		want := []string{"would first kill"}
+		if !slices.EqualFunc(plan.Warnings, want, strings.Contains) {
+			t.Errorf("the plan has the warnings %q, want them to contain %q", plan.Warnings, want)
+		}
+
+		f.deploy("v3").mustSucceed().checkWarnings(`killing what is left of the command of run "deploy-v1"`)
+	})
+}
+
+func TestMistypedExclusionKillsNothing(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 4, func(_ *testing.T, f *fleet) {
+		f.supersedeHangingCommands()
+
+		f.deploy("v3", consulexec.WithoutNodes("n1", "m2")).mustBeRefused().checkErrorSays("m2")
+
+		f.checkRunning("n1 n2")
+	})
+}
+
+func TestOmittedExclusionKillsNothing(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 4, func(_ *testing.T, f *fleet) {
+		f.supersedeHangingCommands()
+
+		f.deploy("v2").checkMissing("WithoutNodes")
+
+		f.checkRunning("n1 n2")
+	})
+}
+
+func TestCatchingUpKillsOnlyOnTheNamedNodes(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 4, func(_ *testing.T, f *fleet) {
+		f.supersedeHangingCommands()
+
+		f.deploy("v2", consulexec.WithNodes("n1")).mustSucceed()
+
+		f.checkReleases("v2 v1 v2 v2")
+		f.checkRunning("n2")
+	})
+}
+
+func TestCallDoesNotQueueBehindARunThatIsResumedBeforeTheWait(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.on("v1", succeedsSlowly, "n1")
+		f.cancelDeployAt("n1", "v1")
+		resume := atFirstWarning(func() { f.deploy("v1").mustBeAccepted() })
+
+		f.deploy("v2", resume).mustBeBusyWith("deploy-v1")
+
+		f.background.Wait()
+		f.checkReleases("v1 v1")
+	})
+}
+
+// startWaitingSuccessor returns a deploy of v2 that holds the lock of v1, to wait for its command on n1.
+func (f *fleet) startWaitingSuccessor(c *caller) *call {
+	f.t.Helper()
+	f.on("v1", succeedsSlowly, "n1")
+	f.cancelDeployAt("n1", "v1")
+
+	successor := c.deploy("v2")
+	for f.status("deploy-v1").State != consulexec.RunRunning {
+		time.Sleep(time.Second)
+	}
+	return successor
+}
+
+func TestBusyErrorNamesTheSuccessorThatIsWaiting(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		successor := f.startWaitingSuccessor(f.newCaller())
+
+		f.deploy("v3").mustBeBusyWith("deploy-v2").checkWarnings(`"deploy-v2"`)
+
+		successor.mustSucceed()
+	})
+}
+
+func TestWaitingSuccessorIsNoAcceptanceOfItsPredecessor(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(t *testing.T, f *fleet) {
+		f.startWaitingSuccessor(f.newCaller())
+		c := f.newCaller()
+		f.after(slowTime/2, c.cancel)
+
+		err := c.deploy("v1").WaitAccepted(t.Context())
+
+		checkErrorIs(t, err, context.Canceled)
+	})
+}
+
+// loseAwaitedOutcome ends all sessions just before a waiting successor saves the outcome of the command.
+func (c *caller) loseAwaitedOutcome() {
+	time.Sleep(slowTime / 2) // so that the next write for a node has its outcome
+
+	writesNode := func(r *http.Request, body string) bool {
+		return r.URL.Path == "/v1/txn" && strings.Contains(body, "/nodes/")
+	}
+	c.before(writesNode, func() {
+		time.Sleep(time.Second) // until the wait has nothing else left to do
+		c.fleet.destroySessions()
+	})
+}
+
+func TestAwaitedOutcomeSurvivesTheLossOfTheSession(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		c := f.newCaller()
+		successor := f.startWaitingSuccessor(c)
+
+		c.loseAwaitedOutcome()
+
+		successor.mustSucceed()
+		f.checkReleases("v2 v2")
+	})
+}
+
+func TestWaitMayBeCancelledBetweenTwoSessions(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		c := f.newCaller()
+		successor := f.startWaitingSuccessor(c)
+		c.loseAwaitedOutcome()
+
+		createsSession := func(r *http.Request, _ string) bool { return r.URL.Path == "/v1/session/create" }
+		c.before(createsSession, c.cancel)
+
+		successor.mustFail(context.Canceled)
+		f.checkSupersededBy("deploy-v1", "")
+	})
+}
