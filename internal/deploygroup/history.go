@@ -7,7 +7,7 @@ import (
 
 // With these limits a group fits into maxSize, even if all IDs have their greatest length.
 const (
-	// Beyond maxRuns, a group forgets the oldest rollback. Beyond maxUnended, it forgets the oldest run
+	// Beyond maxRuns, a group forgets an early rollback. Beyond maxUnended, it forgets the oldest run
 	// whose command may be running. Each call reads the records of those runs.
 	maxRuns    = 16
 	maxUnended = 64
@@ -68,7 +68,7 @@ func (h History) After(id string, catalog Catalog) Group {
 	}
 
 	if len(runs) == maxRuns {
-		runs = slices.Delete(runs, 1, 2) // the first one is the deploy
+		runs = slices.Delete(runs, 2, 3) // the deploy stays, and the rollback that has superseded it
 	}
 	numForgotten := max(0, len(h.Unended)-maxUnended)
 	return Group{Runs: append(runs, id), Unended: h.Unended[numForgotten:], Changed: changed}

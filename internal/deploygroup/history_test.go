@@ -164,7 +164,7 @@ func TestWhichRunsAreCurrent(t *testing.T) {
 			name:       "too many rollbacks",
 			runs:       full,
 			rolledBack: &Run{ID: full[0]},
-			want:       slices.Concat(full[:1], full[2:], []string{"new"}),
+			want:       slices.Concat(full[:2], full[3:], []string{"new"}),
 		},
 	}
 
