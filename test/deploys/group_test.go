@@ -339,3 +339,13 @@ func TestCatchingUpDoesNotLiftASelector(t *testing.T) {
 		f.checkReleases("v1 v1 v0")
 	})
 }
+
+func TestHabitOfSelectingAllNamesWidensNothing(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		anyName := consulexec.WithNodeRegexp(".")
+		f.deploy("v1", anyName, consulexec.WithNodes("n1")).mustSucceed()
+
+		f.deploy("v1", anyName).mustFail(consulexec.ErrIDConflict)
+	})
+}
