@@ -104,7 +104,7 @@ func TestChecksumCoversEveryByteOfTheCommand(t *testing.T) {
 
 	seen := make(map[string]bool)
 	for _, end := range []string{"", " ", "\n", "a", "A", "\xfe", "\xff"} {
-		sum := string(checksum([]byte(script+end), salt))
+		sum := string(ChecksumOf([]byte(script+end), salt))
 		if seen[sum] {
 			t.Errorf("the script that ends with %q has the checksum of another", end)
 		}

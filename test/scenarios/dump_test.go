@@ -11,6 +11,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -59,11 +60,29 @@ var (
 // realIterations is the cost of a checksum before TestMain lowers it.
 var realIterations = recordstore.Iterations
 
-// useRealChecksums restores that cost for a test, which must not be parallel.
+// realChecksums caches checksums by their payload and salt. Several tests load each stored record.
+var realChecksums sync.Map
+
+// useRealChecksums restores realIterations for a test, which must not be parallel.
 func useRealChecksums(t *testing.T) {
 	lowered := recordstore.Iterations
+	compute := recordstore.ChecksumOf
+	t.Cleanup(func() {
+		recordstore.Iterations = lowered
+		recordstore.ChecksumOf = compute
+	})
+
 	recordstore.Iterations = realIterations
-	t.Cleanup(func() { recordstore.Iterations = lowered })
+	recordstore.ChecksumOf = func(payload, salt []byte) []byte {
+		key := [2]string{string(payload), string(salt)}
+		if sum, isCached := realChecksums.Load(key); isCached {
+			return sum.([]byte)
+		}
+
+		sum := compute(payload, salt)
+		realChecksums.Store(key, sum)
+		return sum
+	}
 }
 
 // must stops a test that cannot be set up.
