@@ -2,7 +2,6 @@ package recordstore
 
 import (
 	"context"
-	"fmt"
 	"path"
 	"strconv"
 	"time"
@@ -33,16 +32,6 @@ const (
 	postponeInterval = 24 * time.Hour
 )
 
-// expiryIndex returns the folder of the index.
-func (s store) expiryIndex() string { return s.root() + "expires/" }
-
-// expiryKey returns the key in the index that has the record swept after a time.
-func (s store) expiryKey(at time.Time) string {
-	return fmt.Sprintf("%s%d/%s", s.expiryIndex(), hourOf(at), s.name)
-}
-
-func hourOf(t time.Time) int64 { return t.Unix() / 3600 }
-
 // newKeepUntil returns Head.KeepUntil for a tombstone that is used now. It also covers the calls
 // within the next postponeInterval, which write nothing.
 func newKeepUntil() time.Time { return time.Now().Add(tombstoneTTL + postponeInterval) }
@@ -68,7 +57,7 @@ func (r *Record) postponeDeletion(ctx context.Context) error {
 // Sweep expires the records under a prefix whose time is over. It stops at the first failure and
 // repeats no request, because the next call sweeps again.
 func Sweep(ctx context.Context, client *consul.Client, prefix string) error {
-	index := store{client: client, prefix: prefix}
+	index := store{layout: layout{prefix: prefix}, client: client}
 	hourFolders, err := index.list(ctx, index.expiryIndex(), "/", noRetry)
 	if err != nil {
 		return err
@@ -85,7 +74,7 @@ func Sweep(ctx context.Context, client *consul.Client, prefix string) error {
 			return err
 		}
 		for _, entry := range entries {
-			record := store{client: client, prefix: prefix, name: path.Base(entry)}
+			record := store{layout: layout{prefix: prefix, name: path.Base(entry)}, client: client}
 			err := client.Try(ctx, record.operation("expire an old ID"), func(ctx context.Context) error {
 				return record.expire(ctx, entry)
 			})

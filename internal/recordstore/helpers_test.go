@@ -78,7 +78,7 @@ func withCluster(t *testing.T, test func(t *testing.T, c *cluster)) {
 
 		c := &cluster{t: t, server: exectest.NewServer()}
 		t.Cleanup(c.server.Close)
-		c.store = store{client: c.newClient(), prefix: testPrefix, name: recordName(testID)}
+		c.store = newStore(c.newClient(), testPrefix, testID)
 
 		// A loop of requests takes no time on the fake clock, so no timeout would end it.
 		const maxRequests = 5000

@@ -46,7 +46,7 @@ type lister struct {
 func List(ctx context.Context, client *consul.Client, prefix string) iter.Seq2[*Status, error] {
 	return func(yield func(*Status, error) bool) {
 		l := lister{
-			index: store{client: client, prefix: prefix, isReadOnly: true},
+			index: store{layout: layout{prefix: prefix}, client: client, isReadOnly: true},
 			seen:  make(map[string]bool),
 		}
 		err := l.list(ctx, yield)

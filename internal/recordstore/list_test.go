@@ -68,7 +68,7 @@ func TestListIgnoresStaleAndForeignEntriesOfTheIndex(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
 		c.newCall(withID("older")).succeedOn("a")
 		c.newCall().succeedOn("a")
-		deleted := store{prefix: testPrefix, name: recordName("deleted")}
+		deleted := layout{prefix: testPrefix, name: recordName("deleted")}
 		for _, key := range []string{
 			c.store.startedKey(time.Unix(8*3600, 0)), // as texts, these hours sort after the current one
 			c.store.startedKey(time.Unix(9*3600, 0)),

@@ -2,61 +2,29 @@ package recordstore
 
 import (
 	"context"
-	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec/internal/consul"
-	"github.com/consulexec/consulexec/internal/keys"
 )
 
 // noRetry is a retry time that allows a single attempt.
 const noRetry = time.Nanosecond
 
-// A store spells the keys of one record and makes the requests for them. It has no state, so
-// several goroutines may use it.
+// A store makes the requests for the keys of one record. It has no state, so several goroutines may use it.
 type store struct {
+	layout
 	client *consul.Client
-	prefix string // of all keys, without a trailing slash
-	name   string // of the record's folder
 
 	// isReadOnly says that the caller only looks. It needs fewer permissions, and does not wait long.
 	isReadOnly bool
 }
 
-// root returns the folder of all records.
-func (s store) root() string { return s.prefix + "/ids/" }
-
-// folder returns the folder of this record.
-func (s store) folder() string { return s.root() + s.name + "/" }
-
-// key returns a key of this record.
-func (s store) key(name string) string { return s.folder() + name }
-
-// relative is the inverse of key.
-func (s store) relative(key string) string { return strings.TrimPrefix(key, s.folder()) }
-
-// ownKeys returns those of the keys that belong to this record.
-func (s store) ownKeys(pairs api.KVPairs) api.KVPairs {
-	isForeign := func(pair *api.KVPair) bool { return !strings.HasPrefix(pair.Key, s.folder()) }
-	return slices.DeleteFunc(slices.Clone(pairs), isForeign)
-}
-
-// startedKey returns the record's key in the index that lists records by when they were created.
-// The hour lets a reader find the newest without listing all.
-func (s store) startedKey(at time.Time) string {
-	return fmt.Sprintf("%s%d/%d-%s", s.startedIndex(), hourOf(at), at.UnixNano(), s.name)
-}
-
-// startedIndex returns the folder of that index.
-func (s store) startedIndex() string { return s.root() + "started/" }
-
-// sessionFolder returns the folder in which agents have written under a session.
-func (s store) sessionFolder(session string) string {
-	return keys.Layout{Prefix: s.prefix, Session: session}.Folder()
+// newStore returns the store for the record of an ID.
+func newStore(client *consul.Client, prefix, id string) store {
+	return store{layout: layout{prefix: prefix, name: recordName(id)}, client: client}
 }
 
 // deleteCalls returns the operations that delete what calls have written besides nodes/.
@@ -95,6 +63,17 @@ func (s store) transactWithResults(
 		return err
 	})
 	return results, failed, err
+}
+
+// indexOf returns the index that a transaction has given to a key, or 0.
+func indexOf(key string, results api.TxnResults) uint64 {
+	// A check that precedes the write has a result too, with the old index.
+	for _, result := range slices.Backward(results) {
+		if result != nil && result.KV != nil && result.KV.Key == key {
+			return result.KV.ModifyIndex
+		}
+	}
+	return 0
 }
 
 // readAll returns all keys of the record with their values, by a consistent read.
