@@ -167,7 +167,7 @@ func (p *Predecessor) Groups() []string { return p.record.Groups() }
 
 // MissingInRollback is [Record.MissingSafeguards] for the options of a rollback of this run.
 func (p *Predecessor) MissingInRollback(options []Option) []Option {
-	return p.record.missingIn(options, limits)
+	return p.record.calls.missingIn(options, limits)
 }
 
 // Superseding it.
