@@ -51,8 +51,8 @@ func TestCheckpointCreditsAcksToTheCallThatHasDied(t *testing.T) {
 
 		node := next.Acked["a"]
 		checkEqual(t, "ServiceOf", next.ServiceOf(node), "web")
-		checkEqual(t, "the first call has started it", first.HasStarted(node), true)
-		checkEqual(t, "the next call has started it", next.HasStarted(node), false)
+		checkEqual(t, "the first call has started it", first.view.HasStarted(node), true)
+		checkEqual(t, "the next call has started it", next.view.HasStarted(node), false)
 	})
 }
 
@@ -76,8 +76,7 @@ func TestCheckpointAndPeekTellAcksFromFences(t *testing.T) {
 			first.fence(fenced...)
 			first.endSession()
 
-			reader := c.newCall()
-			must(t, reader.Peek(t.Context()))
+			reader := c.peek()
 			must(t, first.Checkpoint(t.Context()))
 
 			checkNames(t, "Acked after Peek", reader.AckedNames(), acked...)
@@ -277,7 +276,7 @@ func TestCheckpointRecordsTheSpellingOfTheOffer(t *testing.T) {
 
 			checkNames(t, "Acked", next.AckedNames(), tt.want)
 			checkEqual(t, "HasAcked", next.HasAcked(tt.ack), true)
-			checkNames(t, "Awaited", next.Awaited())
+			checkNames(t, "Awaited", next.view.Awaited())
 		})
 	}
 }

@@ -10,7 +10,7 @@ var (
 	ErrConflict = errors.New("the ID is in use for another command")
 
 	// ErrSafeguards is the error of a call that leaves out a safeguard. See
-	// [Record.MissingSafeguards].
+	// [View.MissingSafeguards].
 	ErrSafeguards = errors.New("a safeguard is missing")
 
 	// ErrExpired is the error of a call that comes after the ID's TTL.

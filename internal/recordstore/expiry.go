@@ -38,19 +38,18 @@ func newKeepUntil() time.Time { return time.Now().Add(tombstoneTTL + postponeInt
 
 // needsPostponing reports whether the record may be deleted within tombstoneTTL. That is only so
 // for a tombstone. Any other record gets that much time when it is swept.
-func (r *Record) needsPostponing() bool {
-	return r.Head.isTombstone() && time.Until(r.Head.KeepUntil) < tombstoneTTL
+func needsPostponing(head Head) bool {
+	return head.isTombstone() && time.Until(head.KeepUntil) < tombstoneTTL
 }
 
-// postponeDeletion keeps a tombstone for tombstoneTTL from now, unless it has changed since it was
-// read. Its entry in the index stays where it is, and the sweep that finds it moves it.
-func (r *Record) postponeDeletion(ctx context.Context) error {
-	head := r.Head
+// postponeDeletion keeps a tombstone for tombstoneTTL from now, unless its head no longer has this
+// index. Its entry in the index stays where it is, and the sweep that finds it moves it.
+func postponeDeletion(ctx context.Context, s store, head Head, index uint64) error {
 	head.KeepUntil = newKeepUntil()
 
-	key := r.store.key(headKey)
-	write := &api.KVTxnOp{Verb: api.KVCAS, Key: key, Value: marshal(head), Index: r.headIndex}
-	_, err := r.store.transact(ctx, "keep the expired or stopped ID", write)
+	key := s.key(headKey)
+	write := &api.KVTxnOp{Verb: api.KVCAS, Key: key, Value: marshal(head), Index: index}
+	_, err := s.transact(ctx, "keep the expired or stopped ID", write)
 	return err
 }
 

@@ -42,16 +42,16 @@ type GateMark struct {
 // ShowAtGate sets a GateMark, and keeps it until it is removed. If its session is lost, it is set
 // again in the background. The error is that of the first attempt. The caller must call Remove
 // even after an error.
-func (r *Record) ShowAtGate(ctx context.Context, sessionName string, wait Wait) (*GateMark, error) {
+func (l *Lock) ShowAtGate(ctx context.Context, sessionName string, wait Wait) (*GateMark, error) {
 	background, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	mark := &GateMark{changed: make(chan struct{}, 1), client: r.store.client, cancel: cancel}
+	mark := &GateMark{changed: make(chan struct{}, 1), client: l.store.client, cancel: cancel}
 	value := marshal(wait.truncated())
 	mark.value.Store(&value)
 
 	// The call's clock must not count the outages that only this session sees.
-	store := r.store
+	store := l.store
 	store.client = store.client.Fork()
-	folder := store.key(r.ownGateFolder())
+	folder := store.key(gateFolderOf(l.view.call.RunName))
 
 	attempts := make(chan error, 1) // only the first is received
 	mark.goroutine.Go(func() {
@@ -81,11 +81,6 @@ func (r *Record) ShowAtGate(ctx context.Context, sessionName string, wait Wait) 
 	case <-ctx.Done():
 		return mark, consul.ContextError(ctx)
 	}
-}
-
-// ownGateFolder returns the folder in the record that has the marks of this call.
-func (r *Record) ownGateFolder() string {
-	return gatesFolder + r.call.RunName + "/"
 }
 
 // show creates the session unless there is one, and has it lock a key in the folder.
@@ -166,4 +161,24 @@ func (m *GateMark) Remove(ctx context.Context) error {
 	// This uses the call's own client, which may have a newer token by now.
 	session := &consul.Session{Client: m.client, ID: m.session.ID}
 	return session.Destroy(ctx)
+}
+
+// stopWatchDelay is the pause between requests for the stop mark. While a key does not exist,
+// Consul ends a blocking query for it whenever any other key changes.
+const stopWatchDelay = 250 * time.Millisecond
+
+// WaitStopped returns when the ID has been stopped, or ctx ends. It outlasts any outage. It
+// may be called on another goroutine.
+func (l *Lock) WaitStopped(ctx context.Context) {
+	watch := keyWatch{store: l.store, name: stopKey, wait: longPollWait, retryFor: l.view.call.RetryFor}
+	for ctx.Err() == nil {
+		mark, err := watch.next(ctx)
+		if mark != nil {
+			return
+		}
+		if err != nil {
+			watch.index = 0
+		}
+		consul.Sleep(ctx, stopWatchDelay)
+	}
 }

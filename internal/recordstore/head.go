@@ -5,6 +5,7 @@ import (
 	"crypto/pbkdf2"
 	"crypto/sha256"
 	"encoding/json"
+	"fmt"
 	"time"
 	"unicode/utf8"
 
@@ -37,6 +38,12 @@ func (h Head) isTombstone() bool { return !h.KeepUntil.IsZero() }
 
 // expiresAt returns the end of the TTL.
 func (h Head) expiresAt() time.Time { return h.Created.Add(h.TTL) }
+
+// expiredError returns an error that wraps ErrExpired.
+func (h Head) expiredError() error {
+	return fmt.Errorf("%w: it was first used at %s, with a TTL of %v",
+		ErrExpired, h.Created.Local().Format(time.DateTime), h.TTL)
+}
 
 // rawID returns Head.RawID for an ID.
 func rawID(id string) []byte {

@@ -215,6 +215,18 @@ func (c *cluster) read(options ...callOption) *testCall {
 	return call
 }
 
+func (c *cluster) peek() *Contents {
+	c.t.Helper()
+	contents, err := Peek(c.t.Context(), c.newClient(), testPrefix, testID)
+	must(c.t, err)
+	return contents
+}
+
+func (c *cluster) peekAtNodes(ctx context.Context) error {
+	_, err := PeekAtNodes(ctx, c.newClient(), testPrefix, testID)
+	return err
+}
+
 func (c *cluster) readStatus() (*Status, error) {
 	return ReadStatus(c.t.Context(), c.newClient(), testPrefix, testID)
 }
@@ -361,7 +373,8 @@ func (c *cluster) start(f func(context.Context)) (hasReturned func() bool) {
 
 // A testCall takes the steps that the package comment lists. A step that fails ends the test.
 type testCall struct {
-	*Record
+	*Lock
+	*Contents
 	c *cluster
 
 	// These are set by lock.
@@ -412,7 +425,9 @@ func (c *cluster) newCall(options ...callOption) *testCall {
 	for _, option := range options {
 		option(&call)
 	}
-	return &testCall{Record: New(c.newClient(), call), c: c}
+
+	view := NewView(call)
+	return &testCall{Lock: NewLock(c.newClient(), view), Contents: &view.Contents, c: c}
 }
 
 // remoteSessionName is the name of a session of this library on another machine.
@@ -529,6 +544,15 @@ func (call *testCall) showAtGate(condition Condition) *GateMark {
 // waitUnlocked is WaitUnlocked for a call that does not care whom it waits for.
 func (call *testCall) waitUnlocked(ctx context.Context) error {
 	return call.WaitUnlocked(ctx, func(string) {})
+}
+
+// preview reads the record as a dry run does.
+func (call *testCall) preview(ctx context.Context) error {
+	contents, err := peek(ctx, call.store)
+	if err != nil {
+		return err
+	}
+	return call.view.Preview(contents)
 }
 
 // targetsIn returns targets that the catalog lists.

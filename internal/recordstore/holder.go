@@ -6,6 +6,29 @@ import (
 	"github.com/consulexec/consulexec/internal/nodes"
 )
 
+// A lockState is the key "lock". That stays when it is not held, and is in one of three states:
+//
+//	session   holder.Session
+//	set       set              a call holds the lock
+//	empty     set              that session has ended, and may have left acks that the record lacks
+//	empty     empty            a checkpoint has recorded those, and the lock may be taken
+type lockState struct {
+	session string // that holds the key according to Consul, or empty
+	holder  holder // the key's value, which outlives the session
+	index   uint64 // the version of the lock, which each of those changes raises; 0 without the key
+}
+
+// needsCheckpoint reports whether the last holder's session has ended, and is not checkpointed yet.
+func (l lockState) needsCheckpoint() bool { return l.session == "" && l.holder.Session != "" }
+
+// awaitedBy returns the ID of the successor that holds the lock to wait for the run's commands, or "".
+func (l lockState) awaitedBy() string {
+	if l.session == "" {
+		return ""
+	}
+	return string(l.holder.Successor)
+}
+
 // A holder is the value of the key "lock". It tells a checkpoint where to look for acks, and which
 // call they belong to.
 type holder struct {

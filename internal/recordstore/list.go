@@ -11,8 +11,6 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/hashicorp/consul/api"
-
 	"github.com/consulexec/consulexec/internal/consul"
 )
 
@@ -90,20 +88,15 @@ func (l lister) list(ctx context.Context, yield func(*Status, error) bool) error
 	return nil
 }
 
-// operation describes any request of a list.
-func (l lister) operation() consul.Operation {
-	return l.index.operation("list the records of IDs")
-}
-
 // readHours returns the hours that the index has, from the newest to the oldest.
 func (l lister) readHours(ctx context.Context) ([]int64, error) {
 	index := l.index.startedIndex()
-	folders, err := l.index.listFor(ctx, l.operation(), index, "/")
+	folders, err := l.index.listFor(ctx, l.index.listOperation(), index, "/")
 	if err != nil {
 		return nil, err
 	}
 	if len(folders) == 0 {
-		return nil, l.index.checkKeyReadable(ctx, l.operation(), index+"any") // see checkReadable
+		return nil, l.index.checkKeyReadable(ctx, l.index.listOperation(), index+"any") // see checkReadable
 	}
 
 	var hours []int64
@@ -123,7 +116,7 @@ func (l lister) readNames(ctx context.Context, hours []int64) ([]string, error) 
 	for _, hour := range hours {
 		folders = append(folders, fmt.Sprintf("%s%d/", l.index.startedIndex(), hour))
 	}
-	pairs, err := l.readTrees(ctx, folders)
+	pairs, err := l.index.readTrees(ctx, folders)
 	if err != nil {
 		return nil, err
 	}
@@ -154,36 +147,41 @@ func (l lister) readNames(ctx context.Context, hours []int64) ([]string, error) 
 
 // yieldRecords reads the named records in one or two requests, and yields those that exist.
 func (l lister) yieldRecords(ctx context.Context, names []string, yield func(*Status, error) bool) error {
-	var records []*Record
+	var records []store
 	var trees []string
 	for _, name := range names {
-		r := newReader(l.index.client, l.index.prefix, name)
-		records = append(records, r)
+		s := l.index
+		s.name = name
+		records = append(records, s)
 		for _, key := range listedKeys {
-			trees = append(trees, r.store.key(key))
+			trees = append(trees, s.key(key))
 		}
 	}
-	someKeys, err := l.readTrees(ctx, trees)
+	someKeys, err := l.index.readTrees(ctx, trees)
 	if err != nil {
 		return err
 	}
 
+	statuses := make([]*Status, len(records)) // nil where all keys are needed
 	var folders []string
-	for _, r := range records {
-		if r.parseKeys(r.store.ownKeys(someKeys)) != nil || r.needsAllKeys() {
-			folders = append(folders, r.store.folder())
+	for i, s := range records {
+		c, err := parseContents(s.layout, s.ownKeys(someKeys))
+		if err != nil || needsAllKeys(&c) {
+			folders = append(folders, s.folder())
+		} else {
+			statuses[i] = summaryStatus(&c)
 		}
 	}
-	allKeys, err := l.readTrees(ctx, folders)
+	allKeys, err := l.index.readTrees(ctx, folders)
 	if err != nil {
 		return err
 	}
 
-	for _, r := range records {
-		status := r.summaryStatus()
+	for i, s := range records {
+		status := statuses[i]
 		var err error
-		if slices.Contains(folders, r.store.folder()) {
-			status, err = r.statusOf(ctx, r.store.ownKeys(allKeys))
+		if status == nil {
+			status, err = statusOf(ctx, s, s.ownKeys(allKeys))
 		}
 
 		switch {
@@ -198,53 +196,18 @@ func (l lister) yieldRecords(ctx context.Context, names []string, yield func(*St
 	return nil
 }
 
-// needsAllKeys reports whether the listedKeys of a record, which it has parsed, are not enough.
-func (r *Record) needsAllKeys() bool {
+// needsAllKeys reports whether the listedKeys of a record are not enough.
+func needsAllKeys(c *Contents) bool {
 	switch {
-	case r.headIndex == 0 || r.damagedKey != "":
+	case c.headIndex == 0 || c.damagedKey != "":
 		return true // for the error; a transaction also leaves out what the token may not read
-	case r.IsLocked() || r.foundHead.isTombstone():
+	case c.IsLocked() || c.Head.isTombstone():
 		return false
-	case r.summaryIndex == 0 || r.summary.IsAhead:
+	case c.summaryIndex == 0 || c.summary.IsAhead:
 		return true // a call has died before or between its transactions
-	case r.lastHolder.Session != "":
+	case c.lock.needsCheckpoint():
 		return true // a checkpoint that was cut short may have recorded acks, and not counted them
 	default:
-		return r.summary.Counts.haveAllSucceeded() && r.summary.Counts.Total() <= maxVerifiedNodes
+		return c.summary.Counts.haveAllSucceeded() && c.summary.Counts.Total() <= maxVerifiedNodes
 	}
-}
-
-// readTrees returns all keys that begin with one of these texts. Only a transaction can read several
-// trees in one request. It has no writes, so it does not enter Raft's log.
-func (l lister) readTrees(ctx context.Context, trees []string) (api.KVPairs, error) {
-	if len(trees) == 0 {
-		return nil, nil
-	}
-
-	var ops []*api.KVTxnOp
-	for _, tree := range trees {
-		ops = append(ops, &api.KVTxnOp{Verb: api.KVGetTree, Key: tree})
-	}
-
-	client := l.index.client
-	var results api.TxnResults
-	err := client.Do(ctx, l.operation(), func(ctx context.Context) (err error) {
-		var failed consul.TxnErrors
-		results, failed, err = client.Transact(ctx, ops)
-		if err == nil && len(failed) > 0 {
-			return fmt.Errorf("the transaction was rolled back: %v", failed)
-		}
-		return err
-	})
-	if err != nil {
-		return nil, err
-	}
-
-	var pairs api.KVPairs
-	for _, result := range results {
-		if result != nil && result.KV != nil {
-			pairs = append(pairs, result.KV)
-		}
-	}
-	return pairs, nil
 }

@@ -20,17 +20,17 @@ func TestFirstLockCreatesTheRecord(t *testing.T) {
 		call := c.newCall(withBatches).lock()
 
 		head := c.head()
-		checkEqual(t, "RunName", head.RunName, call.call.RunName)
-		checkEqual(t, "RunName in the call", call.Head.RunName, head.RunName)
+		checkEqual(t, "RunName", head.RunName, call.view.call.RunName)
+		checkEqual(t, "RunName in the call", call.view.Head.RunName, head.RunName)
 		checkEqual(t, "TTL", head.TTL, testTTL)
 		checkTime(t, "Created", head.Created, time.Now())
 		c.checkIndexes(time.Now(), time.Now().Add(testTTL))
 
 		found := c.read()
 		process := fmt.Sprintf("%s[%d]", testUser, os.Getpid())
-		want := holder{Session: call.session, Call: call.digest, Process: process}
-		checkEqual(t, "the value of the lock", found.lastHolder, want)
-		checkEqual(t, "the session of the lock", found.lockHolder, call.session)
+		want := holder{Session: call.session, Call: call.view.digest, Process: process}
+		checkEqual(t, "the value of the lock", found.contents.lock.holder, want)
+		checkEqual(t, "the session of the lock", found.contents.lock.session, call.session)
 	})
 }
 
@@ -45,7 +45,7 @@ func TestLaterLockKeepsTheRecord(t *testing.T) {
 
 		checkEqual(t, "the head", c.get(headKey), head)
 		checkNames(t, "the keys", c.server.Keys(""), keys...)
-		checkEqual(t, "RunName", later.Head.RunName, first.Head.RunName)
+		checkEqual(t, "RunName", later.view.Head.RunName, first.view.Head.RunName)
 		checkNames(t, "Acked", later.AckedNames(), "a")
 	})
 }
@@ -187,7 +187,7 @@ func TestTryLockTakesOneRequest(t *testing.T) {
 
 		call := c.newCall().lock()
 
-		checkEqual(t, "the session of the lock", c.read().lockHolder, call.session)
+		checkEqual(t, "the session of the lock", c.read().contents.lock.session, call.session)
 	})
 }
 
@@ -197,7 +197,7 @@ func TestTryLockSucceedsIfOnlyItsAnswerIsLost(t *testing.T) {
 
 		call := c.newCall().lock()
 
-		checkEqual(t, "the session of the lock", c.read().lockHolder, call.session)
+		checkEqual(t, "the session of the lock", c.read().contents.lock.session, call.session)
 	})
 }
 
@@ -208,7 +208,7 @@ func TestCloseDeletesTheRecordOfALockWithoutAnyAnswer(t *testing.T) {
 		locked, err := call.tryLock()
 		checkEqual(t, "TryLock", locked, false)
 		checkError(t, err, consul.ErrUnavailable)
-		checkEqual(t, "the salt in the call", call.Head.Salt, c.head().Salt)
+		checkEqual(t, "the salt in the call", call.view.Head.Salt, c.head().Salt)
 		repair()
 
 		call.endSession()
@@ -229,11 +229,11 @@ func TestUnusedRecordBindsNobody(t *testing.T) {
 		next := c.newCall(withOtherCommand).lock()
 
 		checkNames(t, "the keys", c.keys(""), headKey, lockKey)
-		checkEqual(t, "RunName", c.head().RunName, next.call.RunName)
+		checkEqual(t, "RunName", c.head().RunName, next.view.call.RunName)
 		checkEqual(t, "Knows", next.Knows("a"), false)
 		c.checkIndexes(time.Now(), time.Now().Add(testTTL))
-		if bytes.Equal(next.Head.Salt, first.Head.Salt) {
-			t.Errorf("both uses of the ID have the salt %x", next.Head.Salt)
+		if bytes.Equal(next.view.Head.Salt, first.view.Head.Salt) {
+			t.Errorf("both uses of the ID have the salt %x", next.view.Head.Salt)
 		}
 	})
 }
@@ -256,7 +256,7 @@ func TestWaitingCallStartsOverIfTheHolderStartsNothing(t *testing.T) {
 
 		next.lock()
 
-		checkEqual(t, "RunName", c.head().RunName, next.call.RunName)
+		checkEqual(t, "RunName", c.head().RunName, next.view.call.RunName)
 	})
 }
 
@@ -268,7 +268,7 @@ func TestSecondSessionKeepsTheUnusedRecordOfItsCall(t *testing.T) {
 
 		call.lock()
 
-		checkNames(t, "Awaited", c.read().Awaited(), "a")
+		checkNames(t, "Awaited", c.read().view.Awaited(), "a")
 	})
 }
 
@@ -285,7 +285,7 @@ func TestSecondSessionWritesADeletedHeadAgain(t *testing.T) {
 
 		checkEqual(t, "the head", c.get(headKey), head)
 		checkNames(t, "Acked", call.AckedNames(), "a")
-		checkNames(t, "Awaited", c.read().Awaited(), "b")
+		checkNames(t, "Awaited", c.read().view.Awaited(), "b")
 	})
 }
 
@@ -346,7 +346,7 @@ func TestWaitUnlockedOutlastsAnOutageForItsRetryTime(t *testing.T) {
 
 		waited := elapsed(func() { checkError(t, call.waitUnlocked(t.Context()), consul.ErrUnavailable) })
 
-		checkEqual(t, "the wait", waited.Round(time.Minute), call.call.RetryFor)
+		checkEqual(t, "the wait", waited.Round(time.Minute), call.view.call.RetryFor)
 	})
 }
 
@@ -361,7 +361,7 @@ func TestRefusedCallDoesNotWaitForTheLock(t *testing.T) {
 	})
 }
 
-func TestCheckLockFailsUnlessTheCallMayOffer(t *testing.T) {
+func TestCheckFailsUnlessTheCallMayOffer(t *testing.T) {
 	changes := map[string]func(*testCall){
 		"the session has ended": (*testCall).endSession,
 		"stopped":               func(call *testCall) { call.c.markStopped() },
@@ -374,11 +374,11 @@ func TestCheckLockFailsUnlessTheCallMayOffer(t *testing.T) {
 	for name, change := range changes {
 		runWithCluster(t, name, func(t *testing.T, c *cluster) {
 			call := c.newCall().lock()
-			must(t, call.CheckLock(t.Context(), call.session))
+			must(t, call.Check(t.Context(), call.session))
 
 			change(call)
 
-			checkError(t, call.CheckLock(t.Context(), call.session), consul.ErrSessionLost)
+			checkError(t, call.Check(t.Context(), call.session), consul.ErrSessionLost)
 		})
 	}
 }

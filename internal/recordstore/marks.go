@@ -2,6 +2,7 @@ package recordstore
 
 import (
 	"encoding/json"
+	"strings"
 	"time"
 
 	"github.com/consulexec/consulexec/internal/nodes"
@@ -90,4 +91,43 @@ func (w Wait) with(other Wait) Wait {
 	default:
 		return other
 	}
+}
+
+// gateFolderOf returns the folder in a record that has the marks of the call with this Call.RunName.
+func gateFolderOf(runName string) string { return gatesFolder + runName + "/" }
+
+// A waiter is a key under gates/ that a session holds.
+type waiter struct {
+	key  string // in the record
+	wait Wait
+}
+
+// waiters has the calls that are waiting without the lock.
+type waiters []waiter
+
+// besides returns what calls other than the one with this Call.RunName are waiting for, or the zero value.
+func (ws waiters) besides(runName string) Wait {
+	var wait Wait
+	for _, w := range ws {
+		if !strings.HasPrefix(w.key, gateFolderOf(runName)) {
+			wait = wait.with(w.wait)
+		}
+	}
+	return wait
+}
+
+// all returns what the calls are waiting for, or the zero value.
+func (ws waiters) all() Wait {
+	const noCall = ""
+	return ws.besides(noCall)
+}
+
+// A newMark is the key "new", which decides which of several calls reports a result.
+//
+// It is set together with each new result, and a call that is about to return deletes it while it still holds
+// the lock. So it stays if a call dies before that. A call that ends at its gate has no lock, and does not
+// know what others have added. It deletes the key only if it was the last to set it.
+type newMark struct {
+	exists bool
+	setBy  string // the value: the Call.RunName of that call, or empty after a checkpoint
 }

@@ -61,7 +61,7 @@ func TestCallKnowsTheNodesOfAllItsSessions(t *testing.T) {
 		must(t, call.Checkpoint(t.Context()))
 
 		for key, want := range map[NodeKey]bool{"a": true, "b": false, "c": true} {
-			checkEqual(t, "HasStarted "+string(key), call.HasStarted(call.Acked[key]), want)
+			checkEqual(t, "HasStarted "+string(key), call.view.HasStarted(call.Acked[key]), want)
 		}
 	})
 }
@@ -116,7 +116,7 @@ func TestChecksAreBoundedWhenTheyAreSavedAndRead(t *testing.T) {
 }
 
 func TestForgedExpressionsAreBounded(t *testing.T) {
-	r := New(nil, Call{})
+	r := NewView(Call{})
 	for _, text := range []string{"(", longText} {
 		checkEqual(t, "all instances count", r.instanceIDsOf(acceptedCall{InstanceIDs: text}) == nil, true)
 	}

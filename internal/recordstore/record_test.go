@@ -31,7 +31,7 @@ func TestUsedIDRefusesAnotherCommand(t *testing.T) {
 			use(c.newCall())
 			other := c.newCall(withOtherCommand)
 
-			checkError(t, other.Peek(t.Context()), ErrConflict)
+			checkError(t, other.preview(t.Context()), ErrConflict)
 			checkError(t, other.waitUnlocked(t.Context()), ErrConflict)
 			checkNames(t, "Acked", other.AckedNames())
 		})
@@ -47,7 +47,7 @@ func TestCallNoticesThatItsIDWasReusedForAnotherCommand(t *testing.T) {
 		checkError(t, call.waitUnlocked(t.Context()), ErrConflict)
 
 		// Otherwise the call could kill the other command.
-		checkEqual(t, "Head", call.Head, Head{})
+		checkEqual(t, "Head", call.view.Head, Head{})
 		checkNames(t, "Acked", call.AckedNames())
 	})
 }
@@ -80,16 +80,16 @@ func TestChecksumIsComputedOnceForAHead(t *testing.T) {
 		c.newCall().succeedOn("a")
 		call := c.read()
 
-		withOtherCommand(&call.call) // only another computation would notice
+		withOtherCommand(&call.view.call) // only another computation would notice
 
 		checkError(t, call.Read(t.Context()), nil)
 	})
 }
 
 func TestChecksumIsSaltedAndSlow(t *testing.T) {
-	record := New(nil, Call{Payload: []byte("secret")})
-	first := record.newHead()
-	second := record.newHead()
+	call := Call{Payload: []byte("secret")}
+	first := newHead(call)
+	second := newHead(call)
 
 	if bytes.Equal(first.Checksum, second.Checksum) {
 		t.Errorf("two records of a command have the checksum %x", first.Checksum)
@@ -143,7 +143,7 @@ func TestUnusableHeadIsRefusedByAll(t *testing.T) {
 			c.editHead(forge)
 
 			checkError(t, c.newCall().waitUnlocked(t.Context()), ErrInvalid)
-			checkError(t, c.newCall().Peek(t.Context()), ErrInvalid)
+			checkError(t, c.newCall().preview(t.Context()), ErrInvalid)
 			checkError(t, c.newCall().RequestStop(t.Context()), ErrInvalid)
 			c.checkReadersFail(ErrInvalid)
 		})
@@ -187,7 +187,7 @@ func TestWordingOfAnUnusableHead(t *testing.T) {
 			c.put(headKey, fmt.Sprintf(`{"Version":%d,"ID":{}}`, tt.version))
 			read := c.newCall().Read
 			if tt.isReadOnly {
-				read = c.newCall().PeekAtNodes
+				read = c.peekAtNodes
 			}
 
 			err := read(t.Context())
@@ -200,7 +200,7 @@ func TestWordingOfAnUnusableHead(t *testing.T) {
 }
 
 func TestWordingNamesOnlyAnIDThatBelongsToTheRecord(t *testing.T) {
-	record := New(nil, Call{ID: testID})
+	record := newContents(layout{name: recordName(testID)})
 
 	for id, want := range map[string]bool{testID: true, "forged": false} {
 		text := record.describe(Head{ID: id, Created: time.Now()})

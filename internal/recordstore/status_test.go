@@ -14,7 +14,7 @@ func (c *cluster) checkReadersFail(want error) {
 
 	_, err := c.readStatus()
 	checkError(c.t, err, want)
-	checkError(c.t, c.newCall().PeekAtNodes(c.t.Context()), want)
+	checkError(c.t, c.peekAtNodes(c.t.Context()), want)
 	_, err = c.readList()
 	checkError(c.t, err, want)
 }
@@ -34,7 +34,7 @@ func TestStatusHasWhatCallsHaveSaved(t *testing.T) {
 		checkEqual(t, "ID", status.ID, testID)
 		checkEqual(t, "User", status.User, testUser)
 		checkEqual(t, "Reason", status.Reason, "release 57")
-		checkEqual(t, "Options", status.Options, call.call.Options)
+		checkEqual(t, "Options", status.Options, call.view.call.Options)
 		checkEqual(t, "MaxFailures", status.MaxFailures, 2)
 		checkTime(t, "Created", status.Created, created)
 		checkTime(t, "Updated", status.Updated, time.Now())
@@ -69,12 +69,12 @@ func TestStatusMayLackAcksBetweenACrashAndItsCheckpoint(t *testing.T) {
 func TestTombstoneHasCountsButNoOutput(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
 		c.newCall(withOtherCommand).succeedOn("a", "b")
-		checkError(t, c.newCall().PeekAtNodes(t.Context()), nil)
+		checkError(t, c.peekAtNodes(t.Context()), nil)
 
 		c.expire()
 
 		checkCounts(t, c.status().Counts, Counts{nodes.StateSucceeded: 2})
-		checkError(t, c.newCall().PeekAtNodes(t.Context()), ErrExpired)
+		checkError(t, c.peekAtNodes(t.Context()), ErrExpired)
 	})
 }
 
@@ -83,7 +83,7 @@ func TestReadersDoNotKnowAnUnusedID(t *testing.T) {
 		_, err := c.readStatus()
 
 		checkError(t, err, ErrUnknown)
-		checkError(t, c.newCall().PeekAtNodes(t.Context()), ErrUnknown)
+		checkError(t, c.peekAtNodes(t.Context()), ErrUnknown)
 	})
 }
 
@@ -123,13 +123,12 @@ func TestPeekFindsTheAcksOfADeadCallAndWritesNothing(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
 		first := c.newCall(withService("web")).leaveAcks("A")
 		keys := c.server.Keys("")
-		reader := c.newCall()
 
-		must(t, reader.Peek(t.Context()))
+		reader := c.peek()
 
 		checkNames(t, "Acked", reader.AckedNames(), "A")
 		checkEqual(t, "ServiceOf", reader.ServiceOf(reader.Acked["a"]), "web")
-		checkEqual(t, "RunName", reader.Head.RunName, first.Head.RunName)
+		checkEqual(t, "RunName", reader.Head.RunName, first.view.Head.RunName)
 		checkNames(t, "the keys", c.server.Keys(""), keys...)
 	})
 }
@@ -138,9 +137,8 @@ func TestPeekLeavesAcksToALiveHolder(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
 		holder := c.newCall().begin("a")
 		c.server.Put(holder.layout().Ack("", "a"), nil)
-		reader := c.newCall()
 
-		must(t, reader.Peek(t.Context()))
+		reader := c.peek()
 
 		checkNames(t, "Acked", reader.AckedNames())
 	})
@@ -151,9 +149,8 @@ func TestPeekNeedsNoAccessToTheFoldersOfSessions(t *testing.T) {
 		c.newCall().succeedOn("a")
 		c.newCall().leaveAcks("b")
 		c.once(isListing, exectest.Deny)
-		reader := c.newCall()
 
-		must(t, reader.Peek(t.Context()))
+		reader := c.peek()
 
 		checkNames(t, "Acked", reader.AckedNames(), "a")
 	})

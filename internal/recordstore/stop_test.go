@@ -52,15 +52,15 @@ func TestStopOfAnUnusedIDBindsEveryCommand(t *testing.T) {
 		c.checkIndexes(time.Now(), time.Now().Add(31*day))
 		checkNames(t, "the keys", c.keys(""), headKey, lockKey, stopKey)
 		checkTime(t, "Expires", c.status().Expires, time.Time{})
-		checkError(t, c.newCall().PeekAtNodes(t.Context()), ErrUnknown)
+		checkError(t, c.peekAtNodes(t.Context()), ErrUnknown)
 
 		locked, err := early.tryLock()
 		must(t, err)
 		checkEqual(t, "TryLock of a call that has read before", locked, false)
 
 		late := c.newCall(withOtherCommand).lock()
-		checkError(t, late.CheckLock(t.Context(), late.session), consul.ErrSessionLost)
-		checkEqual(t, "RunName", late.Head.RunName, c.head().RunName)
+		checkError(t, late.Check(t.Context(), late.session), consul.ErrSessionLost)
+		checkEqual(t, "RunName", late.view.Head.RunName, c.head().RunName)
 		late.finish()
 		checkEqual(t, "the mark exists", c.has(stopKey), true)
 	})
@@ -85,7 +85,7 @@ func TestStopFindsACallThatOvertakesIt(t *testing.T) {
 
 			c.stop()
 
-			checkEqual(t, "RunName", c.head().RunName, call.Head.RunName)
+			checkEqual(t, "RunName", c.head().RunName, call.view.Head.RunName)
 			checkEqual(t, "the mark exists", c.has(stopKey), true)
 			checkEqual(t, "the session exists", c.hasSession(call.session), false)
 		})
@@ -102,7 +102,7 @@ func TestStopReplacesNoHeadThatAppearsAfterItsRead(t *testing.T) {
 
 		c.stop()
 
-		checkEqual(t, "RunName", c.head().RunName, call.Head.RunName)
+		checkEqual(t, "RunName", c.head().RunName, call.view.Head.RunName)
 	})
 }
 
@@ -137,10 +137,10 @@ func TestStopMarksARecordWithoutAHeadAndFails(t *testing.T) {
 				checkError(t, c.newCall().RequestStop(t.Context()), ErrInvalid)
 			}
 
-			checkError(t, call.CheckLock(t.Context(), call.session), consul.ErrSessionLost)
+			checkError(t, call.Check(t.Context(), call.session), consul.ErrSessionLost)
 			call.endSession()
 			call.lock()
-			checkEqual(t, "RunName", c.head().RunName, call.call.RunName)
+			checkEqual(t, "RunName", c.head().RunName, call.view.call.RunName)
 			checkNames(t, "Acked", call.AckedNames(), "a")
 			checkEqual(t, "the mark exists", c.has(stopKey), true)
 		})
@@ -190,7 +190,7 @@ func TestForgedValueOfTheLockDoesNotChangeItsHolder(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
 		other := c.newCall(withID("other")).lock()
 		call := c.newCall().lock()
-		forged := &api.KVPair{Key: call.LockKey(), Value: marshal(holder{Session: other.session})}
+		forged := &api.KVPair{Key: call.Key(), Value: marshal(holder{Session: other.session})}
 		_, err := c.store.client.API.KV().Put(forged, nil) // this keeps the key locked
 		must(t, err)
 		hasReturned := c.newCall().startWaiting()

@@ -2,6 +2,7 @@ package recordstore
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"time"
 
@@ -46,6 +47,11 @@ func (s store) operation(action string) consul.Operation {
 		}
 	}
 	return consul.Operation{Action: action, Permission: "key:read and key:write on " + s.root()}
+}
+
+// listOperation describes a request that may be for several records.
+func (s store) listOperation() consul.Operation {
+	return s.operation("list the records of IDs")
 }
 
 // transact applies operations, all or none, and returns why some have failed. It repeats the
@@ -129,6 +135,40 @@ func (s store) readKey(ctx context.Context, action, key string) (*api.KVPair, er
 	return pair, err
 }
 
+// readTrees returns all keys that begin with one of these texts. Only a transaction can read several
+// trees in one request. It has no writes, so it does not enter Raft's log.
+func (s store) readTrees(ctx context.Context, trees []string) (api.KVPairs, error) {
+	if len(trees) == 0 {
+		return nil, nil
+	}
+
+	var ops []*api.KVTxnOp
+	for _, tree := range trees {
+		ops = append(ops, &api.KVTxnOp{Verb: api.KVGetTree, Key: tree})
+	}
+
+	var results api.TxnResults
+	err := s.client.Do(ctx, s.listOperation(), func(ctx context.Context) (err error) {
+		var failed consul.TxnErrors
+		results, failed, err = s.client.Transact(ctx, ops)
+		if err == nil && len(failed) > 0 {
+			return fmt.Errorf("the transaction was rolled back: %v", failed)
+		}
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+
+	var pairs api.KVPairs
+	for _, result := range results {
+		if result != nil && result.KV != nil {
+			pairs = append(pairs, result.KV)
+		}
+	}
+	return pairs, nil
+}
+
 // checkReadable fails if the token may not read the record's nodes. Consul leaves such keys out of
 // lists. It says so only since version 1.11, and never to a request without a token. But it refuses
 // a request for a single key.
@@ -181,69 +221,4 @@ func (s store) listFor(ctx context.Context, op consul.Operation, folder, separat
 		return consul.CheckAnswer(meta, len(found) == 0)
 	})
 	return names, err
-}
-
-// A keyWatch long-polls one key of a record.
-type keyWatch struct {
-	store    store
-	name     string        // of the key
-	index    uint64        // of the last answer; 0 asks for an answer at once
-	wait     time.Duration // the longest that one request blocks
-	retryFor time.Duration // how long an outage may last
-}
-
-// next returns the key once its index has changed or the wait is over. It returns nil if the key
-// does not exist.
-func (w *keyWatch) next(ctx context.Context) (*api.KVPair, error) {
-	client := w.store.client
-	mayBlock, err := client.Pool.MayBlock(ctx)
-	if err != nil {
-		return nil, err
-	}
-	if !mayBlock {
-		// Connections are scarce, so poll.
-		if !consul.Sleep(ctx, min(w.wait, pollInterval)) {
-			return nil, consul.ContextError(ctx)
-		}
-		w.index = 0
-	}
-
-	op := w.store.operation("watch the record of the ID")
-	op.RetryFor = w.retryFor
-	op.Timeout = w.wait + consul.RequestTimeout
-	op.Blocking = mayBlock
-	op.Background = true
-
-	var pair *api.KVPair
-	err = client.Do(ctx, op, func(ctx context.Context) (err error) {
-		pair, err = w.request(ctx)
-		return err
-	})
-	return pair, err
-}
-
-// request makes one blocking query, and sets the index for the next.
-func (w *keyWatch) request(ctx context.Context) (*api.KVPair, error) {
-	client := w.store.client
-	query := client.Query(ctx)
-	query.WaitIndex = w.index
-	query.WaitTime = w.wait
-
-	pair, meta, err := client.API.KV().Get(w.store.key(w.name), query)
-	if err == nil {
-		err = consul.CheckAnswer(meta, pair == nil)
-	}
-
-	// The index may go backwards, as after a restore or with a new leader. Consul's manual says
-	// to start from 0 then.
-	if err != nil {
-		w.index = 0
-		return nil, err
-	}
-	if meta.LastIndex < w.index {
-		w.index = 0
-	} else {
-		w.index = meta.LastIndex
-	}
-	return pair, nil
 }

@@ -105,7 +105,7 @@ func TestSilentlyHiddenNodesAreAnError(t *testing.T) {
 		c.always(c.readsOf(nodesFolder), exectest.Deny)
 
 		checkError(t, first.Read(t.Context()), consul.ErrPermissionDenied)
-		checkError(t, c.newCall().Peek(t.Context()), consul.ErrPermissionDenied)
+		checkError(t, c.newCall().preview(t.Context()), consul.ErrPermissionDenied)
 		checkError(t, c.newCall().RequestStop(t.Context()), consul.ErrPermissionDenied)
 		c.checkReadersFail(consul.ErrPermissionDenied)
 	})
@@ -119,7 +119,7 @@ func TestUsualReadsTakeOneRequest(t *testing.T) {
 
 		checkEqual(t, "Read", c.countRequests(func() { c.read() }), 1)
 		checkEqual(t, "ReadStatus", c.countRequests(func() { c.status() }), 1)
-		checkEqual(t, "Peek", c.countRequests(func() { must(t, c.newCall().Peek(t.Context())) }), 1)
+		checkEqual(t, "Peek", c.countRequests(func() { c.peek() }), 1)
 	})
 }
 
@@ -148,9 +148,9 @@ func TestNoStepSwallowsAnError(t *testing.T) {
 				return err
 			}
 		},
-		"CheckLock": func(c *cluster) step {
+		"Check": func(c *cluster) step {
 			call := c.newCall().lock()
-			return func(ctx context.Context) error { return call.CheckLock(ctx, call.session) }
+			return func(ctx context.Context) error { return call.Check(ctx, call.session) }
 		},
 		"Flush": func(c *cluster) step {
 			call := c.newCall().begin("a")
@@ -166,7 +166,7 @@ func TestNoStepSwallowsAnError(t *testing.T) {
 		"RequestStop for a new ID": func(c *cluster) step { return c.newCall().RequestStop },
 		"PeekAtNodes": func(c *cluster) step {
 			c.newCall().leaveAcks("a")
-			return c.newCall().PeekAtNodes
+			return c.peekAtNodes
 		},
 		"ReadStatus": func(c *cluster) step {
 			return func(context.Context) error {

@@ -67,7 +67,7 @@ func TestPagesHaveALimitOfNamesAndOfBytes(t *testing.T) {
 			call.begin(names[last])
 
 			checkEqual(t, "the number of pages", len(c.keys(targetsFolder)), tt.wantPages)
-			checkNames(t, "Awaited", c.read().Awaited(), names...)
+			checkNames(t, "Awaited", c.read().view.Awaited(), names...)
 		})
 	}
 }
@@ -167,8 +167,8 @@ func TestNodeIsAwaitedWhileAnySelectionHasIt(t *testing.T) {
 		db.writer.SetExcluded([]string{"excluded"})
 		db.finish()
 
-		checkNames(t, "Awaited by web", c.read(withService("web")).Awaited(), "both", "only-web")
-		checkNames(t, "Awaited by db", c.read(withService("db")).Awaited(), "only-db")
+		checkNames(t, "Awaited by web", c.read(withService("web")).view.Awaited(), "both", "only-web")
+		checkNames(t, "Awaited by db", c.read(withService("db")).view.Awaited(), "only-db")
 		checkCounts(t, c.status().Counts, Counts{nodes.StateSucceeded: 1, nodes.StatePending: 3})
 	})
 }

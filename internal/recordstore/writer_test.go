@@ -39,7 +39,7 @@ func TestOutcomeIsReadAsItWasSaved(t *testing.T) {
 		checkEqual(t, "Name", node.Name, name)
 		checkEqual(t, "Outcome", node.Outcome, outcome)
 		checkEqual(t, "ServiceOf", found.ServiceOf(node), "web")
-		checkEqual(t, "HasStarted", call.HasStarted(node), true)
+		checkEqual(t, "HasStarted", call.view.HasStarted(node), true)
 	})
 }
 
@@ -75,7 +75,7 @@ func TestNodeKeepsItsNameAndTheCallThatHasStartedIt(t *testing.T) {
 
 		checkNames(t, "the nodes", c.keys(nodesFolder), nodeKey("Web"))
 		node := c.read().Acked["web"]
-		checkEqual(t, "the first call has started it", first.HasStarted(node), true)
+		checkEqual(t, "the first call has started it", first.view.HasStarted(node), true)
 		checkEqual(t, "Unverified", node.Unverified, false)
 	})
 }

@@ -9,33 +9,36 @@ import (
 	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/explain"
 	"github.com/consulexec/consulexec/internal/optionname"
+	"github.com/consulexec/consulexec/internal/recordstore"
 	"github.com/consulexec/consulexec/internal/rollout"
 	"github.com/consulexec/consulexec/internal/runner"
-	"github.com/consulexec/consulexec/internal/runsession"
 	"github.com/consulexec/consulexec/internal/settings"
 	"github.com/consulexec/consulexec/internal/targets"
 )
 
 // A Reader reads the record once, without its lock, for a call that only fetches the output of others.
 type Reader struct {
-	view
+	restorer
 
 	// NotStarted has an error for the first few names of WithNodes that the record lacks.
 	NotStarted []error
 }
 
-// NewReader returns the Reader of the call with this UUID.
-func NewReader(
-	cfg *settings.Settings, sessions *runsession.Manager, rollout *rollout.Rollout, uuid string,
-) *Reader {
-	return &Reader{view: newView(cfg, sessions, rollout, uuid)}
+// NewReader returns the Reader of a call. [Reader.Read] must succeed before any other method is called.
+func NewReader(cfg *settings.Settings, client *consul.Client, rollout *rollout.Rollout) *Reader {
+	return &Reader{restorer: newRestorer(cfg, client, rollout)}
 }
+
+// Head returns what the first call has set for all later ones.
+func (r *Reader) Head() recordstore.Head { return r.record.Head }
 
 // Read reads the record. It fails if none of the call's nodes has started the command.
 func (r *Reader) Read(ctx context.Context) error {
-	if err := r.record.PeekAtNodes(ctx); err != nil {
+	record, err := recordstore.PeekAtNodes(ctx, r.client, r.cfg.Prefix, r.cfg.ID)
+	if err != nil {
 		return ExplainUnknownID(r.cfg, err)
 	}
+	r.record = record
 
 	started := r.record.AckedNames()
 	if !slices.ContainsFunc(started, r.isMember) {
@@ -66,7 +69,7 @@ func (r *Reader) Read(ctx context.Context) error {
 func (r *Reader) Expect() {
 	r.nodes.AdoptMark(runner.Mark(r.record.Head.RunName)) // the set is still empty
 
-	history := r.history()
+	history := r.outcomesOf(r.recordedNodes())
 	history.Nodes.Stopped = false // this call kills nothing, and wants the output nevertheless
 	for name, outcome := range history.Nodes.Members {
 		history.Nodes.Members[name] = outcome.WithoutOutputReasons()

@@ -37,7 +37,8 @@ const (
 type Takeover struct {
 	cfg      *settings.Settings
 	sessions *runsession.Manager
-	record   *recordstore.Record // the call's own
+	lock     *recordstore.Lock // the call's own, as is record
+	record   *recordstore.Contents
 
 	succession  *recordstore.Succession // the last read; nil before the first
 	group       deploygroup.Group       // what Commit stores
@@ -113,19 +114,19 @@ func (t *Takeover) awaitCalls(ctx context.Context, warn func(text string)) error
 			announced = busy.RunAtWork()
 			warn(explain.AwaitsCall(busy.RunAtWork(), busyGrace))
 		}
-		if err := pollUntilIdle(ctx, busy, deadline); err != nil {
+		if err := t.pollUntilIdle(ctx, busy.ID, deadline); err != nil {
 			return err
 		}
 	}
 }
 
 // pollUntilIdle returns when no call seems to be at work on a run, or at the deadline.
-func pollUntilIdle(ctx context.Context, run *recordstore.Predecessor, deadline time.Time) error {
+func (t *Takeover) pollUntilIdle(ctx context.Context, id string, deadline time.Time) error {
 	for time.Now().Before(deadline) {
 		if !consul.Sleep(ctx, busyPollInterval) {
 			return consul.ContextError(ctx)
 		}
-		if isAtWork, err := run.IsStillAtWork(ctx); !isAtWork {
+		if isAtWork, err := recordstore.IsAtWork(ctx, t.sessions.Client, t.cfg.Prefix, id); !isAtWork {
 			return err
 		}
 	}
@@ -216,13 +217,14 @@ func (t *Takeover) Read(ctx context.Context) error {
 		}
 	}
 
-	s, err := recordstore.ReadSuccession(ctx, t.record)
+	own := recordstore.Successor{ID: t.cfg.ID, Group: t.cfg.Group(), RollbackOf: t.cfg.RollbackOf}
+	s, err := recordstore.ReadSuccession(ctx, t.sessions.Client, t.cfg.Prefix, own)
 	if err != nil {
 		return err
 	}
 
 	newest := s.History.Group.Newest()
-	if s.IsOwnRunOvertaken() {
+	if s.IsOwnRunOvertaken(t.record) {
 		return supersededError(t.cfg.ID, newest, "resumed")
 	}
 	if err := t.checkRollback(s); err != nil {
@@ -353,7 +355,7 @@ func (t *Takeover) Commit(ctx context.Context) error {
 
 	for range maxCommits {
 		var err error
-		t.isCommitted, err = t.succession.Commit(ctx, t.sessions.Current().ID, t.group)
+		t.isCommitted, err = t.lock.Supersede(ctx, t.sessions.Current().ID, t.succession, t.group)
 		if t.isCommitted || err != nil {
 			return err
 		}

@@ -1,0 +1,186 @@
+package recordstore
+
+import (
+	"slices"
+	"time"
+
+	"github.com/consulexec/consulexec/internal/nodes"
+)
+
+// Contents is what one read has found in the keys of a record, which need not exist. It is the same for all
+// callers, and has no client and no clock. A [View] says what it means for one call.
+//
+// Other packages must not change it.
+type Contents struct {
+	Head      Head             // as stored; a call uses [View.Head]
+	Acked     map[NodeKey]Node // the nodes that must not get the command again
+	StoppedBy *StopMark        // nil unless the ID is stopped
+
+	lock         lockState
+	targets      targetList
+	calls        acceptedCalls
+	waiters      waiters
+	summary      summary // the zero value if there is none
+	newMark      newMark
+	hasTakenOver bool // the key "takeover" exists
+
+	layout      layout
+	damagedKey  string // a key whose value no call would have written, or empty
+	blockingKey string // a damaged key that a call cannot do without, or empty
+
+	// The indexes of keys, or 0 if they do not exist.
+	headIndex    uint64
+	stopIndex    uint64
+	summaryIndex uint64
+}
+
+// newContents returns the contents of a record without any key.
+func newContents(l layout) Contents {
+	return Contents{
+		Acked:   make(map[NodeKey]Node),
+		targets: newTargetList(),
+		calls:   make(acceptedCalls),
+		layout:  l,
+	}
+}
+
+// The run.
+
+// IsLocked reports whether any call holds the lock.
+func (c *Contents) IsLocked() bool { return c.lock.session != "" }
+
+// Progress returns the batches of all calls.
+func (c *Contents) Progress() nodes.Progress { return c.summary.Progress }
+
+// HasSucceeded reports whether the record has nodes, and all of them have succeeded.
+func (c *Contents) HasSucceeded() bool {
+	return len(c.Acked) > 0 && c.count().haveAllSucceeded()
+}
+
+// Groups returns the sorted deploy groups of the run's calls, or nil. They may be forged.
+func (c *Contents) Groups() []string {
+	var groups []string
+	for _, call := range c.calls {
+		if call.Group != "" {
+			groups = append(groups, nodes.Truncate(call.Group, maxTextLength))
+		}
+	}
+	slices.Sort(groups)
+	return slices.Compact(groups)
+}
+
+// The nodes that have started.
+
+// HasAcked reports whether a node has acknowledged the command.
+func (c *Contents) HasAcked(node string) bool {
+	_, hasAcked := c.Acked[KeyOf(node)]
+	return hasAcked
+}
+
+// AckedNames returns the names of the nodes that have acknowledged the command, sorted.
+func (c *Contents) AckedNames() []string {
+	var names []string
+	for _, n := range c.Acked {
+		names = append(names, n.Name)
+	}
+	slices.Sort(names)
+	return names
+}
+
+// AckedNodes returns the nodes that have acknowledged the command, as readers see them. They belong to no
+// set, and are in no particular order.
+func (c *Contents) AckedNodes() []*nodes.Node {
+	var acked []*nodes.Node
+	for _, recorded := range c.Acked {
+		n := recorded.Outcome.WithoutOutputReasons().Node(recorded.Name)
+		n.RestoreHealth(c.HealthOf(recorded))
+		acked = append(acked, n)
+	}
+	return acked
+}
+
+// ServiceOf returns the service by which the call that has started a node has selected it, or "".
+func (c *Contents) ServiceOf(n Node) string {
+	return c.calls[n.call].Service
+}
+
+// waitsForHealth reports whether the call that has started a node waits for its health.
+func (c *Contents) waitsForHealth(n Node) bool {
+	return healthWait.isIn(c.calls[n.call].Options)
+}
+
+// HealthOf returns what the record says about the health of a node. If the node has no outcome yet, that is
+// what the record will say after an exit with 0.
+func (c *Contents) HealthOf(n Node) nodes.Verdict {
+	const anyService = ""
+
+	switch {
+	case !n.Outcome.IsSuccess() && c.waitsForHealth(n):
+		return nodes.Verdict{Kind: nodes.Unverified}
+	case len(n.Unhealthy) > 0:
+		return nodes.Verdict{Kind: nodes.Unhealthy, Check: n.FailedCheck()}
+	case n.Unverified:
+		return nodes.Verdict{Kind: nodes.Unverified}
+	case n.wasJudged(anyService, c.calls[n.call]):
+		return nodes.Verdict{Kind: nodes.Healthy}
+	default:
+		return nodes.Verdict{Kind: nodes.Exempt}
+	}
+}
+
+// All nodes.
+
+// Nodes is like [Contents.AckedNodes], but adds the nodes that should start the command and have not.
+func (c *Contents) Nodes() []*nodes.Node {
+	all := c.AckedNodes()
+	for _, t := range c.targets.byName {
+		if c.isAwaited(t) {
+			all = append(all, t.node())
+		}
+	}
+	return all
+}
+
+// isAwaited reports whether a target has not started the command, and should.
+func (c *Contents) isAwaited(t *target) bool {
+	_, hasAcked := c.Acked[t.key]
+	return !hasAcked && t.isNeeded(len(c.Acked))
+}
+
+// Knows reports whether any call has selected or excluded a node with exactly this name, or has
+// started the command there.
+func (c *Contents) Knows(name string) bool {
+	return c.targets.byName[name] != nil || c.Acked[KeyOf(name)].Name == name
+}
+
+// WasListed reports whether an earlier call has selected the node, and found it in the catalog.
+func (c *Contents) WasListed(name string) bool {
+	t := c.targets.byName[name]
+	return t != nil && t.WasListed
+}
+
+// WasExcluded reports whether a call has excluded the node.
+func (c *Contents) WasExcluded(name string) bool {
+	t := c.targets.byName[name]
+	return t != nil && t.WasExcluded
+}
+
+// count counts the nodes that the record has now.
+func (c *Contents) count() Counts {
+	counts := make(Counts)
+	for _, n := range c.Nodes() {
+		counts[n.State()]++
+	}
+	return counts
+}
+
+// summarize returns the summary of what the record has now.
+func (c *Contents) summarize(now time.Time) summary {
+	return summary{
+		Updated:     now,
+		MaxFailures: c.calls.strictest().MaxFailures,
+		IsAtFloor:   c.summary.IsAtFloor,
+		Counts:      c.count(),
+		Progress:    c.summary.Progress,
+	}
+}

@@ -1,0 +1,100 @@
+package recordstore
+
+import (
+	"path"
+	"strings"
+
+	"github.com/hashicorp/consul/api"
+)
+
+// parseContents parses keys of a record. A damaged key is only noted, because calls can do without most. But
+// if this version cannot use the head, it returns ErrInvalid and empty contents.
+func parseContents(l layout, pairs api.KVPairs) (Contents, error) {
+	c := newContents(l)
+	for _, pair := range pairs {
+		if err := c.addKey(pair); err != nil {
+			return newContents(l), err
+		}
+	}
+	return c, nil
+}
+
+// addKey adds one key to the contents. It ignores a key that it does not know, which a later release
+// may have written.
+func (c *Contents) addKey(pair *api.KVPair) error {
+	key := c.layout.relative(pair.Key)
+	folder, name := path.Split(key)
+	isValid := true
+	maxSize := maxValueSize
+
+	switch {
+	case key == headKey:
+		if err := c.addHead(pair); err != nil {
+			return err
+		}
+		isValid = c.Head.belongsIn(c.layout.name)
+
+	case key == lockKey:
+		c.lock = lockState{session: pair.Session, holder: parseHolder(pair.Value), index: pair.ModifyIndex}
+		isValid = len(pair.Value) == 0 || c.lock.holder.Session != ""
+
+	case key == stopKey:
+		c.stopIndex = pair.ModifyIndex
+		c.StoppedBy, isValid = parseStopMark(pair.Value)
+
+	case key == summaryKey:
+		c.summaryIndex = pair.ModifyIndex
+		c.summary, isValid = parseSummary(pair.Value)
+
+	case key == takeoverKey:
+		c.hasTakenOver = true
+
+	case key == newKey:
+		c.newMark = newMark{exists: true, setBy: string(pair.Value)}
+
+	case folder == nodesFolder:
+		var n Node
+		n, isValid = parseNode(name, pair.Value)
+		if n.Name != "" {
+			c.Acked[KeyOf(n.Name)] = n
+		}
+
+	case folder == targetsFolder:
+		isValid = c.targets.parsePage(key, pair.Value)
+		c.targets.isDamaged = c.targets.isDamaged || !isValid
+		maxSize = maxListSize
+
+	case folder == callsFolder:
+		c.calls[name], isValid = parseAcceptedCall(pair.Value, pair.CreateIndex)
+		maxSize = maxListSize
+
+	case strings.HasPrefix(key, gatesFolder):
+		if pair.Session != "" {
+			c.waiters = append(c.waiters, waiter{key: key, wait: parseWait(pair.Value)})
+		}
+
+	default:
+		return nil
+	}
+
+	if !isValid || len(pair.Value) > maxSize {
+		c.damagedKey = pair.Key
+	}
+	if !isValid && (folder == targetsFolder || folder == callsFolder) {
+		c.blockingKey = pair.Key
+	}
+	return nil
+}
+
+// addHead adds the key "head" to the contents. It fails unless this version can use the record.
+func (c *Contents) addHead(pair *api.KVPair) error {
+	head, isValid := parseHead(pair.Value)
+	isComplete := head.ID != "" && uuidPattern.MatchString(head.RunName)
+	if !isValid || head.Version != version || !isComplete {
+		return c.unknownFormatError(head, versionOf(pair.Value))
+	}
+
+	c.Head = head
+	c.headIndex = pair.ModifyIndex
+	return nil
+}

@@ -1,0 +1,184 @@
+package recordsync
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/consulexec/consulexec/internal/catalog"
+	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/explain"
+	"github.com/consulexec/consulexec/internal/nodes"
+	"github.com/consulexec/consulexec/internal/recordstore"
+	"github.com/consulexec/consulexec/internal/rollout"
+	"github.com/consulexec/consulexec/internal/settings"
+)
+
+// A restorer applies the contents of a record to the nodes of one call. It never changes the record.
+type restorer struct {
+	cfg     *settings.Settings
+	client  *consul.Client
+	nodes   *nodes.Set
+	rollout *rollout.Rollout
+	record  *recordstore.Contents
+
+	named    map[recordstore.NodeKey]bool // the names of WithNodes
+	excluded map[string]bool              // the names of WithoutNodes
+
+	agents      catalog.Agents // what the catalog said at the start of the call, or nil
+	hasRestored bool           // the nodes have the record's results
+}
+
+func newRestorer(cfg *settings.Settings, client *consul.Client, rollout *rollout.Rollout) restorer {
+	r := restorer{
+		cfg:      cfg,
+		client:   client,
+		nodes:    rollout.Nodes(),
+		rollout:  rollout,
+		named:    make(map[recordstore.NodeKey]bool),
+		excluded: make(map[string]bool),
+	}
+	for _, name := range cfg.Names {
+		r.named[recordstore.KeyOf(name)] = true
+	}
+	for _, name := range cfg.Without {
+		r.excluded[name] = true
+	}
+	return r
+}
+
+// Knows reports whether any call has selected, excluded or started the node with this name.
+func (r *restorer) Knows(name string) bool { return r.record.Knows(name) }
+
+// Started returns the nodes that have acknowledged the command in any call, as Status has them.
+func (r *restorer) Started() []*nodes.Node { return r.record.AckedNodes() }
+
+// IsOutcomeOpen reports whether a node that has started may still report how its command has ended.
+func (r *restorer) IsOutcomeOpen(name string) bool {
+	return !r.record.Acked[recordstore.KeyOf(name)].Outcome.IsFinal()
+}
+
+// IsStopped reports whether the call has seen that the run is stopped or superseded.
+func (r *restorer) IsStopped() bool { return r.record.StoppedBy != nil }
+
+// StoppedError returns the error of a call whose ID is stopped. It says by whom, and why.
+func (r *restorer) StoppedError() error {
+	mark := r.record.StoppedBy
+	if mark.IsImplicit {
+		err := supersededError(r.cfg.ID, string(mark.Successor), "repeated")
+		return explain.Reword(err.Error(), errors.Join(recordstore.ErrStopped, err))
+	}
+
+	at := mark.At.Local().Format(time.DateTime)
+	err := fmt.Errorf("%w by %s at %s", recordstore.ErrStopped, mark.User, at)
+	if mark.Reason != "" {
+		return fmt.Errorf("%w (%s)", err, mark.Reason)
+	}
+	return err
+}
+
+// isExcluded reports whether the call writes off the node with exactly this name.
+func (r *restorer) isExcluded(name string) bool {
+	return r.excluded[name]
+}
+
+// isMember reports whether the recorded node with this name belongs in the call's Result.
+func (r *restorer) isMember(name string) bool {
+	isNamed := r.cfg.Names == nil || r.named[recordstore.KeyOf(name)]
+	return isNamed && !r.isExcluded(name)
+}
+
+// recordedNodes returns the nodes that have acknowledged the command, by the names that the call uses.
+func (r *restorer) recordedNodes() map[string]recordstore.Node {
+	// The record may spell a name as its agent does, and not as the catalog or the caller does.
+	spelling := make(map[recordstore.NodeKey]string)
+	for name := range r.agents {
+		spelling[recordstore.KeyOf(name)] = name
+	}
+	for _, n := range r.nodes.All() {
+		if !n.IsUnexpected() {
+			spelling[recordstore.KeyOf(n.Name)] = n.Name
+		}
+	}
+
+	recorded := make(map[string]recordstore.Node)
+	for key, n := range r.record.Acked {
+		recorded[cmp.Or(spelling[key], n.Name)] = n
+	}
+	return recorded
+}
+
+// outcomesOf returns the history of the recordedNodes, without their health and who has started them.
+func (r *restorer) outcomesOf(recorded map[string]recordstore.Node) rollout.History {
+	history := nodes.History{
+		Members:     make(map[string]nodes.Outcome),
+		Outsiders:   make(map[string]nodes.Outcome),
+		WrittenOff:  make(map[string]nodes.Outcome),
+		Unreachable: make(map[string]bool),
+		Stopped:     r.IsStopped(),
+	}
+
+	// After a gate or an outage, what the catalog said at the start is out of date.
+	knowsHealth := r.agents != nil && !r.hasRestored
+
+	for name, n := range recorded {
+		history.Unreachable[name] = knowsHealth && !r.agents.IsAlive(name)
+		switch {
+		case r.isMember(name):
+			history.Members[name] = n.Outcome
+		case r.isExcluded(name):
+			history.WrittenOff[name] = n.Outcome
+		default:
+			history.Outsiders[name] = n.Outcome
+		}
+	}
+
+	// Two nodes whose names differ only in spelling share one entry, and neither may run twice.
+	for _, n := range r.nodes.Members() {
+		entry, hasAcked := r.record.Acked[recordstore.KeyOf(n.Name)]
+		if hasAcked && !n.IsUnexpected() {
+			history.Members[n.Name] = entry.Outcome
+		}
+	}
+	return rollout.History{Nodes: history, Progress: r.record.Progress()}
+}
+
+// RestoreHealth tells the nodes what the record says about their health. It is for the calls that do not
+// judge that themselves: those of OutputOf, and those with a stopped ID.
+func (r *restorer) RestoreHealth() {
+	for _, n := range r.nodes.Members() {
+		recorded := r.record.Acked[recordstore.KeyOf(n.Name)]
+		n.RestoreHealth(r.record.HealthOf(recorded))
+	}
+}
+
+// Targets returns the nodes of EventTargets: all members but those that are down and have not run
+// the command.
+func (r *restorer) Targets() []string {
+	var names []string
+	for _, n := range r.nodes.Members() {
+		if n.Phase != nodes.Down {
+			names = append(names, n.Name)
+		}
+	}
+	return names
+}
+
+// Uncontacted returns the nodes of a stopped run that Status has and the call has not: those that have
+// never started, and those that it has written off. It returns nil unless the call has had the lock.
+func (r *restorer) Uncontacted() []*nodes.Node {
+	if !r.hasRestored {
+		return nil
+	}
+
+	isMember := make(map[string]bool)
+	for _, n := range r.nodes.Members() {
+		isMember[n.Name] = true
+	}
+
+	status := recordstore.Status{Nodes: r.record.Nodes()}
+	status.Conclude()
+	return slices.DeleteFunc(status.Nodes, func(n *nodes.Node) bool { return isMember[n.Name] })
+}
