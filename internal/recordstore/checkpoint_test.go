@@ -28,7 +28,7 @@ func TestCheckpointTurnsAcksIntoNodes(t *testing.T) {
 		c.acquire(call.layout().Folder()+"d/exit", call.session)
 		call.endSession()
 
-		must(t, call.Checkpoint(t.Context()))
+		must(t, call.checkpoint(t.Context()))
 
 		checkNames(t, "Acked in the call", call.AckedNames(), "a", "b", "c")
 		checkNames(t, "the keys of the session", c.server.Keys(call.layout().Folder()))
@@ -77,7 +77,7 @@ func TestCheckpointAndPeekTellAcksFromFences(t *testing.T) {
 			first.endSession()
 
 			reader := c.peek()
-			must(t, first.Checkpoint(t.Context()))
+			must(t, first.checkpoint(t.Context()))
 
 			checkNames(t, "Acked after Peek", reader.AckedNames(), acked...)
 			checkNames(t, "Acked after Checkpoint", first.AckedNames(), acked...)
@@ -107,7 +107,7 @@ func TestInterruptedCheckpointLosesNoAck(t *testing.T) {
 		runWithCluster(t, fmt.Sprint("death before transaction ", n), func(t *testing.T, c *cluster) {
 			first := c.newCall().leaveAcks(names...)
 			c.once(startingWith(n, transactions), exectest.Deny)
-			checkError(t, first.Checkpoint(t.Context()), consul.ErrPermissionDenied)
+			checkError(t, first.checkpoint(t.Context()), consul.ErrPermissionDenied)
 
 			next := c.takeOver()
 
@@ -119,7 +119,7 @@ func TestInterruptedCheckpointLosesNoAck(t *testing.T) {
 			first := c.newCall().leaveAcks(names...)
 			c.once(startingWith(n, transactions), exectest.DropResponse)
 
-			must(t, first.Checkpoint(t.Context()))
+			must(t, first.checkpoint(t.Context()))
 
 			checkNames(t, "Acked", first.AckedNames(), names...)
 			checkCounts(t, c.read().summary.Counts, Counts{nodes.StateRunning: len(names)})
@@ -143,7 +143,7 @@ func TestSlowCheckpointUndoesNothingOfTheNextCall(t *testing.T) {
 				c.server.Put(slow.layout().Ack("", "a"), nil)
 			})
 
-			must(t, slow.Close(t.Context(), true))
+			must(t, slow.close(t.Context(), true))
 
 			checkNames(t, "Acked in the slow call", slow.AckedNames(), "a", "b")
 			checkEqual(t, "the outcome of a", c.read().Acked["a"].Outcome, failed)
@@ -158,7 +158,7 @@ func TestCheckpointLeavesTheSessionOfTheNextHolderAlone(t *testing.T) {
 		next := c.newCall().begin("b")
 		next.ack("b")
 
-		must(t, first.Checkpoint(t.Context()))
+		must(t, first.checkpoint(t.Context()))
 		next.endSession()
 
 		checkNames(t, "Acked in the first call", first.AckedNames(), "a")
@@ -171,7 +171,7 @@ func TestCheckpointWritesNothingWithoutAHead(t *testing.T) {
 		call := c.newCall().leaveAcks("a")
 		c.delete(headKey)
 
-		must(t, call.Checkpoint(t.Context()))
+		must(t, call.checkpoint(t.Context()))
 
 		checkNames(t, "the nodes", c.keys(nodesFolder))
 	})
@@ -228,7 +228,7 @@ func TestCheckpointRecordsEveryAckIfNamesMayBeMissing(t *testing.T) {
 			call.endSession()
 			damage(c)
 
-			must(t, call.Checkpoint(t.Context()))
+			must(t, call.checkpoint(t.Context()))
 
 			checkNames(t, "Acked", c.read().AckedNames(), "n0000", "unknown")
 		})
@@ -242,7 +242,7 @@ func TestSecondHalfOfACheckpointStillIgnoresForgedAcks(t *testing.T) {
 		first.ack("a", "forged")
 		first.endSession()
 		c.once(startingWith(2, transactions), exectest.Deny)
-		checkError(t, first.Checkpoint(t.Context()), consul.ErrPermissionDenied)
+		checkError(t, first.checkpoint(t.Context()), consul.ErrPermissionDenied)
 
 		checkNames(t, "Acked", c.takeOver().AckedNames(), "a")
 	})
@@ -290,7 +290,7 @@ func TestCloseDeletesAnUnusedRecord(t *testing.T) {
 			call.fence("a")
 			call.endSession()
 
-			must(t, call.Close(t.Context(), returnsResults))
+			must(t, call.close(t.Context(), returnsResults))
 
 			checkNames(t, "the keys", c.server.Keys(""), otherKeys...)
 		})
@@ -312,7 +312,7 @@ func TestCloseKeepsARecordThatOthersNeed(t *testing.T) {
 			call.endSession()
 			need(c)
 
-			must(t, call.Close(t.Context(), true))
+			must(t, call.close(t.Context(), true))
 
 			checkEqual(t, "the head exists", c.has(headKey), true)
 		})
@@ -322,14 +322,14 @@ func TestCloseKeepsARecordThatOthersNeed(t *testing.T) {
 func TestAcksAreNewUnlessTheirOwnCallReturnsThem(t *testing.T) {
 	for _, returnsResults := range []bool{false, true} {
 		runWithCluster(t, fmt.Sprint("returnsResults=", returnsResults), func(t *testing.T, c *cluster) {
-			must(t, c.newCall().leaveAcks("a").Close(t.Context(), returnsResults))
+			must(t, c.newCall().leaveAcks("a").close(t.Context(), returnsResults))
 
 			checkEqual(t, "the results are new", c.has(newKey), !returnsResults)
 		})
 	}
 
 	runWithCluster(t, "the call continues", func(t *testing.T, c *cluster) {
-		must(t, c.newCall().leaveAcks("a").Checkpoint(t.Context()))
+		must(t, c.newCall().leaveAcks("a").checkpoint(t.Context()))
 
 		checkEqual(t, "the results are new", c.has(newKey), true)
 	})
@@ -341,7 +341,7 @@ func TestAcksStayNewForACallThatHasOnlyRecordedThem(t *testing.T) {
 		c.newCall().leaveAcks("b")
 
 		must(t, call.waitUnlocked(t.Context()))
-		must(t, call.Close(t.Context(), true))
+		must(t, call.close(t.Context(), true))
 
 		checkEqual(t, "the results are new", c.has(newKey), true)
 	})
@@ -354,7 +354,7 @@ func TestCloseReturnsSavedAndUnsavedResultsTogether(t *testing.T) {
 		call.ack("b")
 		call.endSession()
 
-		must(t, call.Close(t.Context(), true))
+		must(t, call.close(t.Context(), true))
 
 		checkEqual(t, "the results are new", c.has(newKey), false)
 	})
@@ -390,12 +390,12 @@ func TestCallThatEndsAtItsGateClearsOnlyItsOwnMark(t *testing.T) {
 			call := c.newCall().begin("a")
 			call.save(succeeded, "a")
 			call.endSession()
-			must(t, call.Checkpoint(t.Context()))
+			must(t, call.checkpoint(t.Context()))
 			if tt.meanwhile != nil {
 				tt.meanwhile(c.newCall())
 			}
 
-			must(t, call.Close(t.Context(), tt.returnsResults))
+			must(t, call.close(t.Context(), tt.returnsResults))
 
 			checkEqual(t, "the results are new", c.has(newKey), tt.wantNew)
 		})
@@ -411,8 +411,8 @@ func TestCheckpointWithoutNewCountsKeepsTheSummary(t *testing.T) {
 		before := c.get(summaryKey)
 		call.endSession()
 
-		must(t, call.Checkpoint(t.Context()))
-		must(t, call.Close(t.Context(), true))
+		must(t, call.checkpoint(t.Context()))
+		must(t, call.close(t.Context(), true))
 
 		checkEqual(t, "the summary", c.get(summaryKey), before)
 	})
@@ -438,7 +438,7 @@ func TestForgedLockDeletesNothing(t *testing.T) {
 			c.server.Put(victim, nil)
 			c.put(lockKey, string(marshal(holder{Session: session})))
 
-			must(t, call.Checkpoint(t.Context()))
+			must(t, call.checkpoint(t.Context()))
 			checkNames(t, "Acked", c.takeOver().AckedNames(), "a")
 			c.expire()
 

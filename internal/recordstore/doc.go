@@ -3,47 +3,53 @@
 // what outcome, so that no node gets it twice, and which are still to come. This package owns its
 // format and its transactions. Package recordsync decides what a call saves in it.
 //
+// # The keys
+//
 // The record is the folder <prefix>/ids/<hash of the ID>/, with these keys:
 //
-//	head            what all calls have in common; see [Head]
-//	lock            held by the session of the one call that may offer the command
+//	head            what all calls have in common; see head.go
+//	lock            held by the session of the one call that may offer the command; see holder.go
 //	nodes/<name>    a node that has acknowledged the command, and its outcome; see node.go
 //	targets/<page>  the other nodes that calls have selected or excluded; see targets.go
-//	calls/<digest>  the options of an accepted call; see safeguards.go
-//	gates/…         a call waits for approval or for health; see [GateMark]
+//	calls/<digest>  the options of an accepted call; see accepted.go and safeguards.go
 //	summary         how many nodes are in each state, and the batch; see summary.go
-//	new             there are results that no call has returned; see below
-//	takeover        the run has entered its deploy group, or superseded the run that it rolls back
+//	gates/…         a call waits for approval or for health; see marks.go, as for the next two
+//	new             there are results that no call has returned
 //	stop            who has stopped or superseded the run, when and why
+//	takeover        the run has entered its deploy group, or superseded the run that it rolls back
 //
 // Beside the records are two indexes, ids/expires/ and ids/started/, and the deploy groups: see
 // [Succession].
 //
-// The proof that a node has started the command is its agent's own ack. The session of a call
-// with an ID leaves its keys behind when it ends, and from then on no agent can add another.
-// A checkpoint then turns those acks into keys under nodes/, if their nodes are selected. The
-// call does that itself, or the next one does if it has died. So a call goes through these steps,
-// once for each of its sessions:
-//
-//  1. [Record.WaitUnlocked] reads the record, and checkpoints the previous lock holder's session.
-//  2. [Record.TryLock] takes the lock.
-//  3. A [Writer] records the call's options and nodes. That must succeed before the first offer,
-//     and before each gate.
-//  4. The call offers the command to the nodes that are not in [Record.Acked], and the Writer saves
-//     what becomes of them. These writes may fail, because an ack stays until its node is saved.
-//  5. The call destroys its session, and [Record.Checkpoint] or [Record.Close] records its acks.
-//
-// The key "lock" stays when it is not held. Its value names the last holder until that is
-// checkpointed, and its index is the version of the record, which transactions check.
-//
-// The key "new" decides which of several calls reports a result. It is set together with each new
-// result, and a call that is about to return deletes it while it still holds the lock. So it stays
-// if a call dies before that. A call that ends at its gate has no lock, and does not know what others
-// have added. It deletes the key only if its value, the name of the last call to set it, is its own.
-// A checkpoint leaves that value empty.
-//
-// [ReadStatus], [List] and [Record.Peek] look at records without the lock, and write nothing.
-//
 // Every caller can write to these keys, and so can every agent unless ACLs deny it. So nothing that is
 // read from them is trusted to be part of a key or of a shell program before it has been checked.
+//
+// # The parts
+//
+// Each of the three parts uses only those before it.
+//
+// The [Contents] are a value that is parsed from those keys, and answers questions. They have no client and
+// no clock. Start with contents.go.
+//
+// Readers return contents, or a [Status] made of them: read.go for one record, list.go for all, and
+// succession.go for the runs before a deploy. They need no [Call], and write nothing. The contents show who
+// holds the lock, and can check its version in a transaction, but can neither take nor release it.
+//
+// The [Lock] lets one call at a time offer the command. It keeps the call's [View] of the contents up to
+// date. lock.go has its protocol, and says why no node gets the command twice.
+//
+// # The steps of a call
+//
+// The proof that a node has started the command is its agent's own ack, in the folder of the call's session.
+// Once that session has ended, a checkpoint turns its acks into keys under nodes/. The call makes that
+// itself, or the next one does if it has died. So a call takes these steps, once for each of its sessions:
+//
+//  1. Wait until the lock is free, and its last holder is checkpointed ([Lock.Acquire]).
+//  2. Take the lock, unless another call has had it since step 1 (also Acquire).
+//  3. Save the call's options and nodes ([Lock.SaveSelection]).
+//  4. Offer the command to the nodes that are not in [Contents.Acked]. A [Writer] saves what becomes of them.
+//  5. Release the lock, and checkpoint the session ([Lock.Release]).
+//
+// Between two sessions, a call may wait without the lock (gate.go). Only Stop (stop.go), a successor
+// (supersede.go) and expiry (expiry.go) change a record without taking these steps.
 package recordstore

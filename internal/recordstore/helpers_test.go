@@ -433,10 +433,10 @@ func (c *cluster) newCall(options ...callOption) *testCall {
 // remoteSessionName is the name of a session of this library on another machine.
 const remoteSessionName = caller.SessionPrefix + "elsewhere[1]"
 
-// tryLock calls TryLock with a new session.
+// tryLock takes step 2 with a new session.
 func (call *testCall) tryLock() (bool, error) {
 	call.session = call.c.newSession(remoteSessionName)
-	return call.TryLock(call.c.t.Context(), call.session)
+	return call.Lock.tryLock(call.c.t.Context(), call.session)
 }
 
 // lock waits for the lock and takes it.
@@ -447,7 +447,7 @@ func (call *testCall) lock() *testCall {
 	must(t, call.waitUnlocked(t.Context()))
 	locked, err := call.tryLock()
 	if err != nil || !locked {
-		t.Fatalf("TryLock = %v, %v, want the lock", locked, err)
+		t.Fatalf("tryLock = %v, %v, want the lock", locked, err)
 	}
 	call.writer = call.NewWriter(call.session)
 	return call
@@ -509,7 +509,7 @@ func (call *testCall) finish() {
 
 	must(t, call.writer.Close(t.Context()))
 	call.endSession()
-	must(t, call.Close(t.Context(), true))
+	must(t, call.close(t.Context(), true))
 }
 
 // succeedOn makes the whole call.
@@ -541,9 +541,20 @@ func (call *testCall) showAtGate(condition Condition) *GateMark {
 	return mark
 }
 
-// waitUnlocked is WaitUnlocked for a call that does not care whom it waits for.
+// waitUnlocked is step 1 for a call that does not care whom it waits for.
 func (call *testCall) waitUnlocked(ctx context.Context) error {
-	return call.WaitUnlocked(ctx, func(string) {})
+	return call.Lock.waitUnlocked(ctx, func(string) {})
+}
+
+// checkpoint ends step 5 for a call that continues.
+func (call *testCall) checkpoint(ctx context.Context) error { return call.Checkpoint(ctx, MidCall) }
+
+// close ends step 5 for a call that is over.
+func (call *testCall) close(ctx context.Context, returnsResults bool) error {
+	if returnsResults {
+		return call.Checkpoint(ctx, EndWithResults)
+	}
+	return call.Checkpoint(ctx, EndWithoutResults)
 }
 
 // preview reads the record as a dry run does.

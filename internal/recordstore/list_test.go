@@ -126,7 +126,7 @@ func TestListReadsNodesOnlyIfTheSummaryIsNotEnough(t *testing.T) {
 		{name: "a checkpoint was cut short", wantAllKeys: true, setUp: func(c *cluster) {
 			call := c.newCall().leaveAcks("a")
 			c.once(startingWith(2, transactions), exectest.Deny)
-			checkError(c.t, call.Checkpoint(c.t.Context()), consul.ErrPermissionDenied)
+			checkError(c.t, call.checkpoint(c.t.Context()), consul.ErrPermissionDenied)
 		}},
 		{name: "swept", setUp: func(c *cluster) {
 			c.newCall().succeedOn("a")

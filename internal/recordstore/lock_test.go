@@ -85,10 +85,10 @@ func TestTryLockFailsIfTheRecordHasChanged(t *testing.T) {
 			locked, err := call.tryLock()
 
 			must(t, err)
-			checkEqual(t, "TryLock", locked, false)
+			checkEqual(t, "tryLock", locked, false)
 			checkEqual(t, "the pause before the next attempt", time.Since(start), contentionDelay)
 
-			closeCall := func() { must(t, call.Close(t.Context(), true)) }
+			closeCall := func() { must(t, call.close(t.Context(), true)) }
 			checkEqual(t, "the requests of Close", c.countRequests(closeCall), 0)
 		})
 	}
@@ -103,7 +103,7 @@ func TestSecondSessionDoesNotLockARecordThatWasJustSwept(t *testing.T) {
 		locked, err := call.tryLock()
 
 		must(t, err)
-		checkEqual(t, "TryLock", locked, false)
+		checkEqual(t, "tryLock", locked, false)
 	})
 }
 
@@ -115,7 +115,7 @@ func (call *testCall) beginWait(numSaved int, unsaved ...string) *testCall {
 	call.save(succeeded, fleet(numSaved)...)
 	call.ack(unsaved...)
 	call.endSession()
-	must(call.c.t, call.Checkpoint(call.c.t.Context()))
+	must(call.c.t, call.checkpoint(call.c.t.Context()))
 	return call
 }
 
@@ -151,7 +151,7 @@ func TestLargeRecordIsNotReadAgainAfterAWait(t *testing.T) {
 
 			must(t, err)
 			checkEqual(t, "the reads", reads, tt.wantReads)
-			checkEqual(t, "TryLock", locked, true)
+			checkEqual(t, "tryLock", locked, true)
 		})
 	}
 }
@@ -171,7 +171,7 @@ func TestLargeRecordIsReadAgainIfItHasChangedDuringAWait(t *testing.T) {
 
 			locked, err := call.tryLock()
 			must(t, err)
-			checkEqual(t, "the first TryLock", locked, false)
+			checkEqual(t, "the first tryLock", locked, false)
 
 			call.lock()
 			found := c.read()
@@ -206,13 +206,13 @@ func TestCloseDeletesTheRecordOfALockWithoutAnyAnswer(t *testing.T) {
 		call := c.read()
 		repair := c.always(transactions, exectest.DropResponse)
 		locked, err := call.tryLock()
-		checkEqual(t, "TryLock", locked, false)
+		checkEqual(t, "tryLock", locked, false)
 		checkError(t, err, consul.ErrUnavailable)
 		checkEqual(t, "the salt in the call", call.view.Head.Salt, c.head().Salt)
 		repair()
 
 		call.endSession()
-		must(t, call.Close(t.Context(), false))
+		must(t, call.close(t.Context(), false))
 
 		checkNames(t, "the keys", c.server.Keys(""))
 	})
@@ -264,7 +264,7 @@ func TestSecondSessionKeepsTheUnusedRecordOfItsCall(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
 		call := c.newCall().begin("a")
 		call.endSession()
-		must(t, call.Checkpoint(t.Context()))
+		must(t, call.checkpoint(t.Context()))
 
 		call.lock()
 

@@ -58,7 +58,7 @@ func TestCallKnowsTheNodesOfAllItsSessions(t *testing.T) {
 		c.newCall().leaveAcks("b")
 		call.leaveAcks("C")
 
-		must(t, call.Checkpoint(t.Context()))
+		must(t, call.checkpoint(t.Context()))
 
 		for key, want := range map[NodeKey]bool{"a": true, "b": false, "c": true} {
 			checkEqual(t, "HasStarted "+string(key), call.view.HasStarted(call.Acked[key]), want)

@@ -100,13 +100,13 @@ func (r *release) run(call *testCall) error {
 	if err := r.offer(call, "a", "b"); err != nil {
 		return err
 	}
-	if err := call.Checkpoint(ctx); err != nil {
+	if err := call.checkpoint(ctx); err != nil {
 		return err
 	}
 	if err := r.offer(call, "c", "a", "b", "d"); err != nil {
 		return err
 	}
-	return call.Close(ctx, true)
+	return call.close(ctx, true)
 }
 
 // check compares the record with the nodes.

@@ -56,7 +56,7 @@ func TestStopOfAnUnusedIDBindsEveryCommand(t *testing.T) {
 
 		locked, err := early.tryLock()
 		must(t, err)
-		checkEqual(t, "TryLock of a call that has read before", locked, false)
+		checkEqual(t, "tryLock of a call that has read before", locked, false)
 
 		late := c.newCall(withOtherCommand).lock()
 		checkError(t, late.Check(t.Context(), late.session), consul.ErrSessionLost)

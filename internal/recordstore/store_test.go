@@ -129,22 +129,22 @@ func TestNoStepSwallowsAnError(t *testing.T) {
 
 	type step = func(context.Context) error
 	setUps := map[string]func(*cluster) step{
-		"WaitUnlocked": func(c *cluster) step {
+		"waitUnlocked": func(c *cluster) step {
 			c.newCall().leaveAcks("a")
 			return c.newCall().waitUnlocked
 		},
-		"WaitUnlocked on a tombstone": func(c *cluster) step {
+		"waitUnlocked on a tombstone": func(c *cluster) step {
 			c.newCall().succeedOn("a")
 			c.expire()
 			time.Sleep(2 * day)
 			return c.newCall().waitUnlocked
 		},
-		"TryLock": func(c *cluster) step {
+		"tryLock": func(c *cluster) step {
 			call := c.read()
 			session := c.newSession(remoteSessionName)
 			c.newCall().lock()
 			return func(ctx context.Context) error {
-				_, err := call.TryLock(ctx, session)
+				_, err := call.Lock.tryLock(ctx, session)
 				return err
 			}
 		},
@@ -158,7 +158,7 @@ func TestNoStepSwallowsAnError(t *testing.T) {
 			call.writer.SetOutcome("a", failed)
 			return call.writer.Flush
 		},
-		"Checkpoint": func(c *cluster) step { return c.newCall().leaveAcks("a").Checkpoint },
+		"Checkpoint": func(c *cluster) step { return c.newCall().leaveAcks("a").checkpoint },
 		"RequestStop": func(c *cluster) step {
 			c.newCall().lock()
 			return c.newCall().RequestStop

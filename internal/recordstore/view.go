@@ -2,7 +2,9 @@ package recordstore
 
 import (
 	"bytes"
+	"fmt"
 	"maps"
+	"os"
 	"regexp"
 	"slices"
 	"time"
@@ -22,7 +24,7 @@ type View struct {
 	// Head is the head that applies to this call, or the zero value if the call is going to be the first. The
 	// stored one may be missing, or be left from an earlier use of the ID: see adoptHead.
 	Head       Head
-	headStored bool // Consul has Head, so TryLock need not write it
+	headStored bool // Consul has Head, so tryLock need not write it
 	isRepeat   bool // this call has found the record unused, and continues it; see repeatsUnansweredCall
 
 	call   Call
@@ -76,7 +78,7 @@ func (v *View) adoptHead() error {
 	isOwn := v.hasLocked && bytes.Equal(head.Salt, v.Head.Salt)
 
 	// As long as the record is unused, the next call is the first one, whatever its command, unless it is a
-	// repeat. If a dead holder has left acks, WaitUnlocked checkpoints them and reads again.
+	// repeat. If a dead holder has left acks, waitUnlocked checkpoints them and reads again.
 	if !isOwn {
 		v.isRepeat = v.isUnused() && v.repeatsUnansweredCall()
 	}
@@ -245,6 +247,16 @@ func (v *View) MissingService(node string) string {
 }
 
 // What in it is the call's own.
+
+// asHolder returns the value with which a session of this call takes the lock.
+func (v *View) asHolder(session string) holder {
+	return holder{
+		Session:   session,
+		Call:      v.digest,
+		Process:   fmt.Sprintf("%s[%d]", v.call.User, os.Getpid()),
+		Successor: []byte(v.call.Successor),
+	}
+}
 
 // isOwnSession reports whether this call has taken the lock with a session, given by its sessionTag.
 func (v *View) isOwnSession(tag string) bool {

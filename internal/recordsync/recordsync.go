@@ -4,7 +4,7 @@
 //
 // Start with [Recorder.Restore] and [Recorder.Save], in recorder.go. The other files are:
 //
-//   - lock.go takes the lock of the ID and gives it up, and wait.go covers the time without it.
+//   - lock.go says when the call takes the steps of [recordstore.Lock], and wait.go covers the time between.
 //   - expect.go joins the call's selection with those of earlier calls.
 //   - takeover.go waits for the earlier runs of a deploy group, and supersedes them.
 //   - call.go says which of the call's options the record keeps, and errors.go why it refuses a call.

@@ -74,7 +74,8 @@ func (c acceptedCall) numSafeguards() int {
 	return count
 }
 
-// acceptedCalls has all keys under calls/, by their digests. It decides which safeguards a further call needs.
+// acceptedCalls has all keys under calls/, by their digests. It decides which safeguards a further call
+// needs.
 type acceptedCalls map[string]acceptedCall
 
 // strictest returns the newest call that has all safeguards of the record.
