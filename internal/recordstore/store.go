@@ -28,35 +28,6 @@ func newStore(client *consul.Client, prefix, id string) store {
 	return store{layout: layout{prefix: prefix, name: recordName(id)}, client: client}
 }
 
-// deleteCalls returns the operations that delete what calls have written besides nodes/.
-func (s store) deleteCalls() []*api.KVTxnOp {
-	return []*api.KVTxnOp{
-		{Verb: api.KVDeleteTree, Key: s.key(targetsFolder)},
-		{Verb: api.KVDeleteTree, Key: s.key(callsFolder)},
-		{Verb: api.KVDelete, Key: s.key(newKey)},
-	}
-}
-
-// replaceHead returns the operations that write a head in place of the one that was read, if any.
-func replaceHead(c *Contents, head Head) []*api.KVTxnOp {
-	return append(deleteIndexEntries(c),
-		&api.KVTxnOp{Verb: api.KVCAS, Key: c.layout.key(headKey), Value: marshal(head), Index: c.headIndex},
-		&api.KVTxnOp{Verb: api.KVSet, Key: c.layout.expiryKey(head.expiresAt())},
-		&api.KVTxnOp{Verb: api.KVSet, Key: c.layout.startedKey(head.Created)},
-	)
-}
-
-// deleteIndexEntries returns the operations that remove the head that was read from the indexes.
-func deleteIndexEntries(c *Contents) []*api.KVTxnOp {
-	if c.headIndex == 0 {
-		return nil
-	}
-	return []*api.KVTxnOp{
-		{Verb: api.KVDelete, Key: c.layout.expiryKey(c.Head.expiresAt())},
-		{Verb: api.KVDelete, Key: c.layout.startedKey(c.Head.Created)},
-	}
-}
-
 // operation describes a request for the record.
 func (s store) operation(action string) consul.Operation {
 	if s.isReadOnly {
