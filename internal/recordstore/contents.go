@@ -7,10 +7,11 @@ import (
 	"github.com/consulexec/consulexec/internal/nodes"
 )
 
-// Contents is what one read has found in the keys of a record, which need not exist. It is the same for all
-// callers, and has no client and no clock. A [View] says what it means for one call.
+// Contents is what a read has found in the keys of a record, which need not exist. It has no client and no
+// clock, and knows no caller. A [View] says what it means for one call.
 //
-// Other packages must not change it.
+// [Peek] and a checkpoint add acks to it, and a [Writer] adds what it is going to save. Other packages must
+// not change it.
 type Contents struct {
 	Head      Head             // as stored; a call uses [View.Head]
 	Acked     map[NodeKey]Node // the nodes that must not get the command again

@@ -41,8 +41,9 @@
 // # The steps of a call
 //
 // The proof that a node has started the command is its agent's own ack, in the folder of the call's session.
-// Once that session has ended, a checkpoint turns its acks into keys under nodes/. The call makes that
-// itself, or the next one does if it has died. So a call takes these steps, once for each of its sessions:
+// The call soon saves it as a key under nodes/. Once the session has ended, a checkpoint saves the rest. The
+// call makes that itself, or the next one does if it has died. So a call takes these steps, once for each of
+// its sessions:
 //
 //  1. Wait until the lock is free, and its last holder is checkpointed ([Lock.Acquire]).
 //  2. Take the lock, unless another call has had it since step 1 (also Acquire).
@@ -50,6 +51,7 @@
 //  4. Offer the command to the nodes that are not in [Contents.Acked]. A [Writer] saves what becomes of them.
 //  5. Release the lock, and checkpoint the session ([Lock.Release]).
 //
-// Between two sessions, a call may wait without the lock (gate.go). Only Stop (stop.go), a successor
-// (supersede.go) and expiry (expiry.go) change a record without taking these steps.
+// Between two sessions, a call may wait without the lock (gate.go). Only [Lock.RequestStop], [Lock.Supersede]
+// and expiry (expiry.go) change a record without taking these steps. A successor that has to collect the
+// outcomes of a run does so as a call of that run, with its lock.
 package recordstore

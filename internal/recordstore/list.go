@@ -29,7 +29,7 @@ const (
 	laterHours = 32
 )
 
-// startedEntryPattern matches the last part of what store.startedKey returns.
+// startedEntryPattern matches the last part of what layout.startedKey returns.
 var startedEntryPattern = regexp.MustCompile(`^(\d{1,19})-([0-9a-f]{32})$`)
 
 // A lister reads the records under a prefix.
