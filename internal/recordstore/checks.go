@@ -7,9 +7,9 @@ import (
 // This file has the checks with which a transaction fails if the record is not as expected. None of them
 // changes a key.
 
-// checkUnchanged returns a check that nobody has taken the lock, released it or ended a checkpoint since the
-// contents were read.
-func (c *Contents) checkUnchanged() *api.KVTxnOp {
+// checkLockUnchanged returns a check that nobody has taken the lock, released it or ended a checkpoint since
+// the contents were read.
+func (c *Contents) checkLockUnchanged() *api.KVTxnOp {
 	return checkIndex(c.layout.key(lockKey), c.lock.index)
 }
 

@@ -147,7 +147,7 @@ func peek(ctx context.Context, s store) (*Contents, error) {
 		}
 
 		// A checkpoint may have moved acks to keys that were read before.
-		failed, err := s.transact(ctx, "read the record of the ID", c.checkUnchanged())
+		failed, err := s.transact(ctx, "read the record of the ID", c.checkLockUnchanged())
 		if err != nil {
 			return nil, err
 		}

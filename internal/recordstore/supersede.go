@@ -45,7 +45,7 @@ func (l *Lock) Supersede(
 // supersedeOps returns the operations that stop a run for a successor, provided that no call has taken its
 // lock since it was read.
 func supersedeOps(p *Predecessor, successor Call) []*api.KVTxnOp {
-	ops := []*api.KVTxnOp{p.checkHead(), p.checkUnchanged()}
+	ops := []*api.KVTxnOp{p.checkHead(), p.checkLockUnchanged()}
 	if p.headIndex == 0 {
 		return ops
 	}
