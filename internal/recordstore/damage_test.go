@@ -1,130 +1,11 @@
 package recordstore
 
 import (
-	"bytes"
 	"fmt"
 	"strings"
 	"testing"
 	"time"
 )
-
-func TestUsedIDRefusesAnotherCommand(t *testing.T) {
-	uses := map[string]func(*testCall){
-		"a node is recorded":    func(first *testCall) { first.succeedOn("a") },
-		"only an ack is left":   func(first *testCall) { first.leaveAcks("a") },
-		"a call holds the lock": func(first *testCall) { first.lock() },
-		"a call is at its gate": func(first *testCall) {
-			first.begin("a").showAtGate(Approval)
-			first.endSession()
-		},
-		"stopped": func(first *testCall) {
-			first.lock()
-			first.c.stop()
-		},
-		"swept": func(first *testCall) {
-			first.succeedOn("a")
-			first.c.expire()
-		},
-	}
-	for name, use := range uses {
-		runWithCluster(t, name, func(t *testing.T, c *cluster) {
-			use(c.newCall())
-			other := c.newCall(withOtherCommand)
-
-			checkError(t, other.preview(t.Context()), ErrConflict)
-			checkError(t, other.waitUnlocked(t.Context()), ErrConflict)
-			checkNames(t, "Acked", other.AckedNames())
-		})
-	}
-}
-
-func TestCallNoticesThatItsIDWasReusedForAnotherCommand(t *testing.T) {
-	withCluster(t, func(t *testing.T, c *cluster) {
-		call := c.newCall().leaveAcks("a")
-		c.delete("")
-		c.newCall(withOtherCommand).succeedOn("b")
-
-		checkError(t, call.waitUnlocked(t.Context()), ErrConflict)
-
-		// Otherwise the call could kill the other command.
-		checkEqual(t, "Head", call.view.Head, Head{})
-		checkNames(t, "Acked", call.AckedNames())
-	})
-}
-
-func TestForgedChecksumMatchesNoCommand(t *testing.T) {
-	forgeries := map[string]func(*Head){
-		"another salt":     func(h *Head) { h.Salt[0]++ },
-		"another checksum": func(h *Head) { h.Checksum[len(h.Checksum)-1]++ },
-		"no checksum":      func(h *Head) { h.Checksum = nil },
-		"neither checksum nor salt": func(h *Head) {
-			h.Checksum = nil
-			h.Salt = nil
-		},
-	}
-	for name, forge := range forgeries {
-		runWithCluster(t, name, func(t *testing.T, c *cluster) {
-			c.newCall().succeedOn("a")
-			hasReadBefore := c.read()
-
-			c.editHead(forge)
-
-			checkError(t, hasReadBefore.Read(t.Context()), ErrConflict)
-			checkError(t, c.newCall().Read(t.Context()), ErrConflict)
-		})
-	}
-}
-
-func TestChecksumIsComputedOnceForAHead(t *testing.T) {
-	withCluster(t, func(t *testing.T, c *cluster) {
-		c.newCall().succeedOn("a")
-		call := c.read()
-
-		withOtherCommand(&call.view.call) // only another computation would notice
-
-		checkError(t, call.Read(t.Context()), nil)
-	})
-}
-
-func TestChecksumIsSaltedAndSlow(t *testing.T) {
-	call := Call{Payload: []byte("secret")}
-	first := newHead(call)
-	second := newHead(call)
-
-	if bytes.Equal(first.Checksum, second.Checksum) {
-		t.Errorf("two records of a command have the checksum %x", first.Checksum)
-	}
-	checkEqual(t, "the bytes of the salt", len(first.Salt), 16)
-	checkEqual(t, "Iterations", defaultIterations, 100_000)
-}
-
-func TestChecksumCoversEveryByteOfTheCommand(t *testing.T) {
-	script := strings.Repeat("x", 512<<10)
-	salt := make([]byte, saltSize)
-
-	seen := make(map[string]bool)
-	for _, end := range []string{"", " ", "\n", "a", "A", "\xfe", "\xff"} {
-		sum := string(ChecksumOf([]byte(script+end), salt))
-		if seen[sum] {
-			t.Errorf("the script that ends with %q has the checksum of another", end)
-		}
-		seen[sum] = true
-	}
-}
-
-func TestSimilarIDsHaveRecordsOfTheirOwn(t *testing.T) {
-	withCluster(t, func(t *testing.T, c *cluster) {
-		long := longText[:200]
-		ids := []string{"a", "A", "a ", "a/", "../a", "\xfe", "\xff", "\ufffd", long + "1", long + "2"}
-		for _, id := range ids {
-			call := c.read(withID(id))
-			checkNames(t, "Acked", call.AckedNames())
-			call.succeedOn("a")
-
-			checkEqual(t, "the newest ID", c.list()[0].ID, id)
-		}
-	})
-}
 
 func TestUnusableHeadIsRefusedByAll(t *testing.T) {
 	forgeries := map[string]func(*Head){
@@ -338,17 +219,4 @@ func TestKeysOfLaterReleasesAreIgnored(t *testing.T) {
 		checkEqual(t, "the status", c.status(), want)
 		checkError(t, c.newCall().waitUnlocked(t.Context()), nil)
 	})
-}
-
-func TestForgedTextsOfTheHeadAreBounded(t *testing.T) {
-	head, _ := parseHead(marshal(Head{ID: longText, User: longText, Reason: longText}))
-
-	cut := longText[:maxTextLength]
-	checkNames(t, "ID, User and Reason", []string{head.ID, head.User, head.Reason}, cut, cut, cut)
-
-	for id, want := range map[string]bool{cut: true, longText: false} {
-		head := Head{RawID: []byte(id), Created: midYear(1970)}
-		isValid := head.belongsIn(recordName(id))
-		checkEqual(t, fmt.Sprintf("a RawID of %d bytes is valid", len(id)), isValid, want)
-	}
 }

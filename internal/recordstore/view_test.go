@@ -1,0 +1,83 @@
+package recordstore
+
+import (
+	"testing"
+)
+
+func TestUsedIDRefusesAnotherCommand(t *testing.T) {
+	uses := map[string]func(*testCall){
+		"a node is recorded":    func(first *testCall) { first.succeedOn("a") },
+		"only an ack is left":   func(first *testCall) { first.leaveAcks("a") },
+		"a call holds the lock": func(first *testCall) { first.lock() },
+		"a call is at its gate": func(first *testCall) {
+			first.begin("a").showAtGate(Approval)
+			first.endSession()
+		},
+		"stopped": func(first *testCall) {
+			first.lock()
+			first.c.stop()
+		},
+		"swept": func(first *testCall) {
+			first.succeedOn("a")
+			first.c.expire()
+		},
+	}
+	for name, use := range uses {
+		runWithCluster(t, name, func(t *testing.T, c *cluster) {
+			use(c.newCall())
+			other := c.newCall(withOtherCommand)
+
+			checkError(t, other.preview(t.Context()), ErrConflict)
+			checkError(t, other.waitUnlocked(t.Context()), ErrConflict)
+			checkNames(t, "Acked", other.AckedNames())
+		})
+	}
+}
+
+func TestCallNoticesThatItsIDWasReusedForAnotherCommand(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		call := c.newCall().leaveAcks("a")
+		c.delete("")
+		c.newCall(withOtherCommand).succeedOn("b")
+
+		checkError(t, call.waitUnlocked(t.Context()), ErrConflict)
+
+		// Otherwise the call could kill the other command.
+		checkEqual(t, "Head", call.view.Head, Head{})
+		checkNames(t, "Acked", call.AckedNames())
+	})
+}
+
+func TestForgedChecksumMatchesNoCommand(t *testing.T) {
+	forgeries := map[string]func(*Head){
+		"another salt":     func(h *Head) { h.Salt[0]++ },
+		"another checksum": func(h *Head) { h.Checksum[len(h.Checksum)-1]++ },
+		"no checksum":      func(h *Head) { h.Checksum = nil },
+		"neither checksum nor salt": func(h *Head) {
+			h.Checksum = nil
+			h.Salt = nil
+		},
+	}
+	for name, forge := range forgeries {
+		runWithCluster(t, name, func(t *testing.T, c *cluster) {
+			c.newCall().succeedOn("a")
+			hasReadBefore := c.read()
+
+			c.editHead(forge)
+
+			checkError(t, hasReadBefore.Read(t.Context()), ErrConflict)
+			checkError(t, c.newCall().Read(t.Context()), ErrConflict)
+		})
+	}
+}
+
+func TestChecksumIsComputedOnceForAHead(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		c.newCall().succeedOn("a")
+		call := c.read()
+
+		withOtherCommand(&call.view.call) // only another computation would notice
+
+		checkError(t, call.Read(t.Context()), nil)
+	})
+}
