@@ -2,6 +2,8 @@ package recordstore
 
 import (
 	"testing"
+
+	"github.com/consulexec/consulexec/internal/rollout"
 )
 
 func TestUsedIDRefusesAnotherCommand(t *testing.T) {
@@ -79,5 +81,35 @@ func TestChecksumIsComputedOnceForAHead(t *testing.T) {
 		withOtherCommand(&call.view.call) // only another computation would notice
 
 		checkError(t, call.Read(t.Context()), nil)
+	})
+}
+
+func TestPreviewIsRefusedAsTheCallWouldBe(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		c.newCall(withBatches).succeedOn("a")
+		checkError(t, c.newCall(withBatches).preview(t.Context()), nil)
+		checkError(t, c.newCall(withBatches, withOtherCommand).preview(t.Context()), ErrConflict)
+		checkError(t, c.newCall().preview(t.Context()), ErrSafeguards)
+	})
+}
+
+func TestHealthHistoryIsThatOfTheCallsService(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		call := c.newCall(withService("web"), withHealthWait).begin("bad")
+		baseline := rollout.Baseline{Passing: 2}
+		call.writer.SetTargets([]Target{{Name: "good", State: Pending, Baseline: baseline}})
+		call.save(succeeded, "good", "bad")
+		call.writer.SetVerdict("good", healthy)
+		call.writer.SetVerdict("bad", unhealthy)
+		call.flush()
+
+		historyOf := func(name, service string) rollout.HealthHistory {
+			next := c.read(withService(service), withHealthWait)
+			return next.view.HealthHistoryOf(next.Acked[KeyOf(name)])
+		}
+		checkEqual(t, "the verdict on bad", historyOf("bad", "web").Verdict, unhealthy)
+		checkEqual(t, "the verdict on good", historyOf("good", "web").Verdict, healthy)
+		checkEqual(t, "the baseline", historyOf("good", "web").Baseline, baseline)
+		checkEqual(t, "the history for db", historyOf("good", "db"), rollout.HealthHistory{})
 	})
 }
