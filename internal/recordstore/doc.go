@@ -47,8 +47,9 @@
 //
 //  1. Wait until the lock is free, and its last holder is checkpointed ([Lock.Acquire]).
 //  2. Take the lock, unless another call has had it since step 1 (also Acquire).
-//  3. Save the call's options and nodes ([Lock.SaveSelection]).
+//  3. Save the call's options and nodes ([Lock.NewWriter] and [Lock.SaveSelection]).
 //  4. Offer the command to the nodes that are not in [Contents.Acked]. A [Writer] saves what becomes of them.
+//     [Lock.Check] precedes each offer but the call's first.
 //  5. Release the lock, and checkpoint the session ([Lock.Release]).
 //
 // Between two sessions, a call may wait without the lock (gate.go). Only [Lock.RequestStop], [Lock.Supersede]
