@@ -269,7 +269,10 @@ func (v *View) HasStarted(n Node) bool {
 }
 
 // ownsNewMark reports whether this call was the last to set the key "new".
-func (v *View) ownsNewMark() bool { return v.Contents.newMark.setBy == v.call.RunName }
+func (v *View) ownsNewMark() bool {
+	mark := v.Contents.newMark
+	return mark.exists && mark.setBy == v.call.RunName
+}
 
 // SelectionHasStarted reports whether a call with the same selection as this one has started the
 // command on a node.
