@@ -110,6 +110,19 @@ func TestAnotherReleaseDoesNotStartAfterAKill(t *testing.T) {
 	})
 }
 
+// Without read.sh, a read acts as a status query. Both report a command that has run, but a query also
+// prevents a later start.
+func TestAnotherReleaseStartsAfterARead(t *testing.T) {
+	inBothOrders(t, func(a *agent, runID string, first, second sender) {
+		a.letContinue()
+		first(a, runID, ActionRead).check("", Trailer{NeverStarted: true, Length: -1})
+
+		second(a, runID, ActionStart).checkExit(3, "a\nb\n")
+
+		a.checkHasRunOnce()
+	})
+}
+
 // The tests above do not cause every marker, such as those of a time limit or a script.
 func TestRunnerStillWritesAllReleasedMarkers(t *testing.T) {
 	released, err := os.ReadFile("testdata/released/job.txt")
