@@ -117,6 +117,7 @@ func setUpGuest(t *testing.T, admin shell, g *guest) {
 	g.writeFile(t, "/etc/consul.d/remote-exec.hcl", block("disable_remote_exec"))
 	g.writeFile(t, "/etc/consul.d/agent-token.hcl", tokenConfig)
 	g.writeFile(t, "/etc/consul.d/web.hcl", service)
+	g.writeFile(t, "/etc/consul.d/web.token", webToken)
 	g.writeFile(t, "/etc/sudoers.d/consul", block("NOPASSWD"))
 	g.writeFile(t, "/etc/systemd/system/consul.service.d/override.conf", block("[Service]"))
 
@@ -130,7 +131,9 @@ func (c *cluster) reset(t *testing.T) {
 	for _, g := range c.guests {
 		g.waitFor(t, "systemctl is-active multi-user.target")
 		g.useUnit(t, hashicorpUnit)
-		g.run(t, "echo good >/opt/web/release; systemctl start web consul; sync")
+		g.run(t, "ln -sfn releases/v1 /opt/web/current; systemctl start web consul")
+		g.waitFor(t, "consul maint -disable -service=web -token="+adminToken)
+		g.run(t, "sync")
 	}
 	c.waitUntilHealthy(t)
 	c.ledger.clear()

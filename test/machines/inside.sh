@@ -23,7 +23,7 @@ base_options=(
 	--variant=apt
 	'--dpkgopt=path-exclude=/usr/share/doc/*'
 	'--dpkgopt=path-exclude=/usr/share/locale/*'
-	'--include=busybox,dbus,kmod,passwd,procps,socat,sudo,systemd-sysv'
+	'--include=busybox,curl,dbus,kmod,passwd,procps,socat,sudo,systemd-sysv'
 	'--include=tiny-initramfs,linux-image-cloud-amd64'
 	bookworm
 )

@@ -41,6 +41,7 @@ var cases = []struct {
 	{name: "hardened", check: checkHardenedUnit},
 	{name: "oom", check: checkOOMKillSparesAgent},
 	{name: "power-command", check: checkPowerLossInMidCommand},
+	{name: "power-deploy", check: checkPowerLossOfDrainedNode},
 	{name: "power-file", check: checkFilesSurvivePowerLoss},
 	{name: "reboot", check: checkRebootRecipe},
 }

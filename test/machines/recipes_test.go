@@ -3,7 +3,6 @@
 package machines
 
 import (
-	"fmt"
 	"testing"
 
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
@@ -46,35 +45,24 @@ func checkScriptsUsePrivateTMPDIR(t *testing.T, c *cluster) {
 }
 
 // checkDeployAndRollback checks that a release which crashes gets no further than the canary, that the
-// rollback repairs that node, and that a good release then reaches all nodes, one at a time.
+// CI step repairs that node, and that a good release then reaches all nodes, one at a time.
 func checkDeployAndRollback(t *testing.T, c *cluster) {
-	deploy := testutil.DocBlock(t, rollingPage, "-id=deploy-57")
-
-	writeDeployScript(t, c, "deploy.sh", "bad")
-	halted := c.user.call(t, withFlags(t, deploy, "-healthy-deadline=40s"), 2)
-	halted.checkStates(t, "web-01 failed, web-02 skipped")
-	c.guests[0].run(t, "systemctl is-failed web")
-
-	writeDeployScript(t, c, "rollback.sh", "previous")
-	c.user.run(t, testutil.DocBlock(t, rollingPage, "-id=undo-57"), 0)
-	c.ledger.check(t, "*/install-*", "web-01/install-bad", "web-01/install-previous")
-	c.guests[0].run(t, "systemctl is-active web")
+	c.user.run(t, ciJob(t, "RUN=1 NEW=bad"), 1)
+	c.ledger.check(t, "*/start-*", "web-01/start-bad", "web-01/start-v1")
+	c.waitUntilHealthy(t)
 
 	c.ledger.clear()
-	writeDeployScript(t, c, "deploy.sh", "fixed")
-	c.user.run(t, replace(t, deploy, "deploy-57", "deploy-58"), 0)
-	c.ledger.check(t, "*/install-*", "web-01/install-fixed", "web-02/install-fixed")
+	c.user.run(t, ciJob(t, "RUN=2 NEW=v2"), 0)
+	c.ledger.check(t, "*/start-*", "web-01/start-v2", "web-02/start-v2")
 	checkRestartedInTurn(t, c)
 }
 
-// writeDeployScript writes the guide's script to a file, with steps that install a release.
-func writeDeployScript(t *testing.T, c *cluster, file, release string) {
-	steps := fmt.Sprintf("ledger install-%s\necho %s >/opt/web/release\n", release, release)
-
+// ciJob returns commands that write the guide's script and run its CI step, both as they stand. variables
+// sets RUN and NEW.
+func ciJob(t *testing.T, variables string) string {
 	script := testutil.DocBlock(t, rollingPage, "cat >deploy.sh")
-	script = replace(t, script, "deploy.sh", file)
-	script = replace(t, script, "sudo -n", steps+"sudo -n")
-	c.user.run(t, script, 0)
+	step := testutil.DocBlock(t, rollingPage, "$ATTEMPT")
+	return script + variables + " ATTEMPT=1 OLD=v1\n" + step
 }
 
 // checkRestartedInTurn checks that the service has been down once on each guest, but never on both.

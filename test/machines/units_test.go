@@ -78,7 +78,7 @@ func checkRollbackOfLostCommand(t *testing.T, c *cluster, id string) {
 func checkHardenedUnit(t *testing.T, c *cluster) {
 	c.guests[0].useUnit(t, hardenedUnit)
 	c.waitUntilHealthy(t)
-	writers := c.user.call(t, "consul-exec -service-name=web 'touch /opt/web/release'", 2)
+	writers := c.user.call(t, "consul-exec -service-name=web 'touch /opt/web/file'", 2)
 	writers.checkStates(t, "web-01 failed, web-02 succeeded")
 
 	checkScriptsUsePrivateTMPDIR(t, c)

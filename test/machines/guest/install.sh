@@ -35,8 +35,11 @@ echo '127.0.0.1 localhost web-01 web-02' >/etc/hosts
 useradd --system --user-group --shell /bin/false consul
 install -d -o consul -g consul /etc/consul.d /opt/consul /opt/web
 echo ok >/opt/web/health
-echo good >/opt/web/release
-chown consul: /opt/web/release
+for release in v1 v2 bad; do
+	mkdir -p "/opt/web/releases/$release"
+	echo "$release" >"/opt/web/releases/$release/name"
+done
+ln -s releases/v1 /opt/web/current
 
 install ledger.sh /usr/local/bin/ledger
 install -m 644 ./*.service /usr/lib/systemd/system
