@@ -25,8 +25,9 @@ type recipeCluster struct {
 	token  string // the user's
 }
 
-// The nodes have these two programs in their PATH. sudo notes the restart, and runs the file release.
+// The nodes have these programs in their PATH. sudo notes the restart, and runs the file release.
 const (
+	nodeCurl   = "#!/bin/sh\n"
 	nodeConsul = "#!/bin/sh\nCONSUL_HTTP_ADDR=%s exec %s/consul \"$@\"\n"
 	nodeSudo   = `#!/bin/sh -e
 		cd "$DIR"
@@ -66,6 +67,7 @@ func (c *recipeCluster) setUpWebNode(t *testing.T, name, serviceToken string) {
 		t.Fatal(err)
 	}
 	c.write(t, name+"/consul", fmt.Sprintf(nodeConsul, c.agents.Address(name), binDir))
+	c.write(t, name+"/curl", nodeCurl)
 	c.write(t, name+"/sudo", nodeSudo)
 
 	const nodeIdentity = `
@@ -118,6 +120,8 @@ func (c *recipeCluster) start(t *testing.T, script string) func(wantStatus int) 
 	localize := strings.NewReplacer(
 		"-min-healthy-time=30s", "-min-healthy-time=1ms",
 		"sleep 10", "sleep 0",
+		"\nsync ", "\n", // it would wait for the files of all other tests
+		"/opt/web", c.dir,
 		"/etc/consul.d", c.dir)
 
 	var output strings.Builder

@@ -15,6 +15,7 @@ func TestRollingDeployRecipesOnRealAgents(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
 	c := startRecipeCluster(t)
+	c.run(t, "mkdir -p releases/v1 releases/v2", 0)
 
 	t.Run("roll back", c.checkRollback)
 	t.Run("drain, stop and retry", c.checkDrainAndRetry)
@@ -22,8 +23,10 @@ func TestRollingDeployRecipesOnRealAgents(t *testing.T) {
 	t.Run("zone by zone", c.checkZones)
 }
 
+// checkRollback changes the script as the page advises for a service that registers itself.
 func (c *recipeCluster) checkRollback(t *testing.T) {
-	c.run(t, rollingDeployBlock(t, "cat >deploy.sh")+"cp deploy.sh rollback.sh", 0)
+	script := rollingDeployBlock(t, "cat >deploy.sh")
+	c.run(t, strings.Replace(script, "-reason=deploy", "-reason=deploy || true", 1), 0)
 	c.write(t, "release", `[ "$NODE" != web-03 ] || { consul services deregister -id=web; exit 1; }`)
 	c.run(t, rollingDeployBlock(t, "-id=deploy-57"), 2)
 	c.checkRestarts(t, "web-01", "web-02", "web-03")
@@ -44,7 +47,7 @@ func (c *recipeCluster) checkDrainAndRetry(t *testing.T) {
 	block := func(text string) string {
 		return strings.ReplaceAll(rollingDeployBlock(t, text), "deploy-57", "deploy-58")
 	}
-	c.run(t, block("consul maint"), 0)
+	c.run(t, block("cat >deploy.sh"), 0)
 
 	c.write(t, "release", releaseThatHangs)
 	waitForDeploy := c.start(t, block("-id=deploy-57"))
@@ -72,18 +75,16 @@ func (c *recipeCluster) checkRollbackOfDrainedNode(t *testing.T) {
 	c.waitForPassing(t, 2)
 
 	c.write(t, "release", "")
-	c.run(t, "cp deploy.sh rollback.sh\n"+block("-id=undo-57"), 0)
+	c.run(t, block("-id=undo-57"), 0)
 	c.checkRestarts(t, "web-02", "web-01")
 	c.waitForPassing(t, 3)
 }
 
 func (c *recipeCluster) checkZones(t *testing.T) {
-	c.run(t, rollingDeployBlock(t, "cat >deploy.sh")+"cp deploy.sh rollback.sh", 0)
 	c.write(t, "release", "")
 	c.run(t, rollingDeployBlock(t, "for zone in"), 0)
 	c.checkRestarts(t, "web-02", "web-03", "web-01")
 
-	forZones := strings.NewReplacer("-57", "-61", "-batches", "-min-available=50% -batches")
-	c.run(t, forZones.Replace(rollingDeployBlock(t, "-id=undo-57")), 0)
+	c.run(t, strings.ReplaceAll(rollingDeployBlock(t, "-id=undo-57"), "-57", "-61"), 0)
 	c.checkRestarts(t, "web-01", "web-02", "web-03")
 }

@@ -95,8 +95,7 @@ func TestRollingDeployCanBeRolledBackAfterARebootAndAnUpgrade(t *testing.T) {
 	srv := startIdempotentRunCluster(t, "web", restarts) // no command really runs
 	onCanary := strings.NewReplacer(
 		"consul-exec ", "consul-exec -nodes=web-01 ",
-		"-min-healthy-time=2m", "-min-healthy-time=1ms",
-		"rollback.sh", "deploy.sh")
+		"-min-healthy-time=2m", "-min-healthy-time=1ms")
 
 	for _, id := range []string{"deploy-57", "reboot-12", "upgrade-13", "undo-57"} {
 		runWithDeployScript(t, srv, onCanary.Replace(rollingDeployBlock(t, "-id="+id)), 0)
