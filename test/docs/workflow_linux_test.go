@@ -18,6 +18,21 @@ import (
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
+// consulKV is the start of a script, and gives it a "consul kv" that keeps each key in a file. The program of
+// Consul 1.8.7 cannot use exectest, whose address has a path.
+const consulKV = `PATH=$PWD:$PATH
+mkdir -p releases
+cat >consul <<'EOF'
+#!/bin/sh
+case "$1 $2" in
+"kv get") cat "$3" ;;
+"kv put") echo "$4" >"$3" ;;
+*) exit 1 ;;
+esac
+EOF
+chmod +x consul
+`
+
 // A workflow is a cluster, and a runner that has checked out deploy.sh.
 type workflow struct {
 	shell string
@@ -27,13 +42,11 @@ type workflow struct {
 
 // newWorkflow returns a workflow whose last good release is v1. Its nodes run install in place of the script.
 func newWorkflow(t *testing.T, shell string, install exectest.Handler) *workflow {
-	testenv.SkipIfShort(t)
 	testenv.RequireProgram(t, shell)
-	installPrograms(t)
 
 	w := &workflow{shell: shell, dir: t.TempDir(), srv: startIdempotentRunCluster(t, "web", install)}
 	setup := rollingDeployBlock(t, "cat >deploy.sh") + rollingDeployBlock(t, "releases/web v1")
-	if result := runShellIn(t, w.srv, w.dir, setup); result.status != 0 {
+	if result := runShellIn(t, w.srv, w.dir, consulKV+setup); result.status != 0 {
 		t.Fatalf("the setup has ended with %v", result)
 	}
 	return w
@@ -43,7 +56,7 @@ func newWorkflow(t *testing.T, shell string, install exectest.Handler) *workflow
 func (w *workflow) step(ctx context.Context, t *testing.T, variables string) *exec.Cmd {
 	_, script, _ := strings.Cut(rollingDeployBlock(t, "runs-on:"), "run: |\n")
 
-	cmd := exec.CommandContext(ctx, w.shell, "-ec", shortenWaits.Replace(script))
+	cmd := exec.CommandContext(ctx, w.shell, "-ec", consulKV+shortenWaits.Replace(script))
 	cmd.Dir = w.dir
 	cmd.Env = append(shellEnv(w.srv.URL), strings.Fields(variables)...)
 	cmd.WaitDelay = time.Minute
@@ -58,7 +71,7 @@ func (w *workflow) check(t *testing.T, step *exec.Cmd, wantStatus int, wantStore
 	if step.ProcessState.ExitCode() != wantStatus {
 		t.Fatalf("got the error %v, want status %d:\n%s", err, wantStatus, output)
 	}
-	if stored := runShell(t, w.srv, "consul kv get releases/web"); stored.stdout != wantStored+"\n" {
+	if stored := runShellIn(t, w.srv, w.dir, "cat releases/web"); stored.stdout != wantStored+"\n" {
 		t.Errorf("want %s as the stored release, got %v", wantStored, stored)
 	}
 	return string(output)
