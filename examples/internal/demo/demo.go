@@ -1,5 +1,5 @@
 // Package demo gives an example the flag -demo, which runs it on an embedded cluster.
-// The file demo.go of each example calls [Register], so that main.go needs no code for
+// The file demo.go of an example calls [Register], so that main.go needs no code for
 // the demo and can be copied alone.
 //
 // A demo has two processes. The first one hosts the cluster, and starts the program
@@ -69,7 +69,7 @@ func host(startCluster func() *exectest.Server) (status int, err error) {
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT)
 
 	// The child and the nodes' commands both inherit the environment.
-	if err := unsetConsulVariables(); err != nil {
+	if err := UnsetConsulVariables(); err != nil {
 		return 1, err
 	}
 
@@ -99,9 +99,9 @@ func host(startCluster func() *exectest.Server) (status int, err error) {
 	return 0, nil
 }
 
-// unsetConsulVariables removes the address, the token and all other settings of the
+// UnsetConsulVariables removes the address, the token and all other settings of the
 // user's real cluster from the environment.
-func unsetConsulVariables() error {
+func UnsetConsulVariables() error {
 	for _, variable := range os.Environ() {
 		name, _, _ := strings.Cut(variable, "=")
 		if !strings.HasPrefix(strings.ToUpper(name), "CONSUL_") { // Windows ignores case

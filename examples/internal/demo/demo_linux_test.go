@@ -1,33 +1,58 @@
-package main
+package demo_test
 
 import (
+	"context"
+	"flag"
 	"fmt"
+	"log"
 	"os"
+	"os/signal"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/examples/internal/demo"
 	"github.com/consulexec/consulexec/examples/internal/exampletest"
+	"github.com/consulexec/consulexec/exectest"
 )
 
-// This demo really runs a command of the user's choice, so its tests also hold the promises
-// of package demo. The command runs under the runner, which needs Linux.
+func TestMain(m *testing.M) {
+	exampletest.Main(m, runArgument)
+}
+
+// runArgument is an example whose demo really runs its argument on two nodes. With an ID, the
+// command outlives its caller. It runs under the runner, which needs Linux.
+func runArgument() {
+	demo.Register("two nodes", func() *exectest.Server {
+		return exectest.NewServer(exectest.Node("web-1"), exectest.Node("web-2"))
+	})
+	flag.Parse()
+
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
+	_, err := consulexec.Run(ctx, flag.Arg(0),
+		consulexec.WithID("demo", time.Hour),
+		consulexec.OnLine(func(node, line string) { fmt.Printf("%s: %s\n", node, line) }),
+	)
+	stop()
+	if err != nil {
+		log.Fatal(err)
+	}
+}
 
 func startDemo(t *testing.T, command string) *exampletest.Process {
 	t.Helper()
-	return exampletest.StartDemo(t, exampletest.Config{Args: []string{"deploy-57", "web", command}})
+	return exampletest.StartDemo(t, exampletest.Config{Args: []string{command}})
 }
 
-func TestDemoReachesTheNodeThatComesBackAndHidesConsulsVariables(t *testing.T) {
-	t.Parallel() // it waits for a retry
+func TestDemoHidesConsulsVariablesFromItsCommands(t *testing.T) {
+	t.Parallel()
 
 	result := startDemo(t, `echo "$(env | grep -c ^CONSUL_) variables"`).Wait()
 
-	result.Check(t, 0, "web-1: 0 variables", "web-2: 0 variables", "is down", "web-3: 0 variables")
-	if got := strings.Count(result.Output, "exit status 0"); got != 3 {
-		t.Errorf("got %d exit statuses, want one for each of 3 nodes:\n%s", got, result.Output)
-	}
+	result.Check(t, 0, "web-1: 0 variables")
+	result.Check(t, 0, "web-2: 0 variables")
 }
 
 func TestInterruptedDemoKillsItsCommands(t *testing.T) {
