@@ -4,6 +4,9 @@
 // It also halts rather than restart the last healthy node. The service needs a health check,
 // and the restart a rule in sudoers that names it, without a wildcard: see docs/production.md.
 //
+// It does not drain the nodes, so a restart may lose requests. It has no ID, so it neither resumes
+// nor takes turns with deploys. For a release, see examples/deploy.
+//
 // It talks to the agent at CONSUL_HTTP_ADDR. In a clone of consulexec, you can try it
 // without Consul, on nodes that pretend that a restart breaks api, but not web:
 //
@@ -33,7 +36,7 @@ const commandTimeout = 5 * time.Minute
 
 func main() {
 	minHealthyTime := flag.Duration("min-healthy-time", 30*time.Second,
-		"how long the nodes must stay healthy; at least twice the interval of their checks, plus the timeout")
+		"how long the nodes must stay healthy; at least 2 x their check's interval + its timeout")
 	healthyDeadline := flag.Duration("healthy-deadline", time.Minute,
 		"how long they may take to become healthy")
 	minAvailable := flag.String("min-available", "1",
