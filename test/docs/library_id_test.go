@@ -101,7 +101,7 @@ func TestIdempotentRunFollowerSeesTheFailingCheckAndTheHalt(t *testing.T) {
 		if err := <-deployed; !errors.Is(err, consulexec.ErrHalted) {
 			t.Errorf("the deploy has ended with the error %v, want ErrHalted", err)
 		}
-		const want = "…waiting_for_health, batch 1 of 4 …service:web is critical…; " +
+		const want = "…waiting_for_health, batch 1 of 3 …service:web is critical…; " +
 			"deadline … halted, batch 1 of …"
 		if !matchesElided(asOneLine(printed.String()), want) {
 			t.Errorf("the follower has printed:\n%swant %q", &printed, want)

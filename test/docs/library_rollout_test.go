@@ -16,27 +16,30 @@ import (
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
-func deployOptions(client *api.Client, id string) []consulexec.Option {
+// webScript stands for the guide's deploy.sh. The nodes of these tests only pretend to run it.
+const webScript = "#!/bin/sh\necho \"$1\"\n"
+
+func deployOptions(client *api.Client, id, release string) []consulexec.Option {
 	return []consulexec.Option{
 		consulexec.WithClient(client),
 		consulexec.WithID(id, 7*24*time.Hour),
+		consulexec.WithArgs(release),
 		consulexec.WithService("web"),
-		consulexec.WithBatches("1", "10%", "50%"),
+		consulexec.WithBatches("1", "50%"),
+		consulexec.WithMinAvailable("50%"),
 		consulexec.WithMinHealthyTime(30 * time.Second),
+		consulexec.WithHealthyDeadline(30 * time.Second),
 		consulexec.WithCommandTimeout(5 * time.Minute),
 		consulexec.OnEvent(func(event consulexec.Event) {
-			switch event.Type {
-			case consulexec.EventBatch:
-				log.Printf("batch %d of %d: %v", event.Batch, event.Batches, event.Nodes)
-			case consulexec.EventWarning:
+			if event.Type == consulexec.EventWarning {
 				log.Printf("warning: %v", event.Err)
 			}
 		}),
 	}
 }
 
-func deployWeb(ctx context.Context, client *api.Client, id, script string, more ...consulexec.Option) error {
-	_, err := consulexec.Run(ctx, script, append(deployOptions(client, id), more...)...)
+func deployWeb(ctx context.Context, client *api.Client, id, release string, more ...consulexec.Option) error {
+	_, err := consulexec.Run(ctx, webScript, append(deployOptions(client, id, release), more...)...)
 	return err
 }
 
@@ -56,7 +59,7 @@ func TestRollingDeployFromGo(t *testing.T) {
 			testutil.Bubble(t, nodes, func(t *testing.T, srv *exectest.Server) {
 				canary.srv.Store(srv)
 
-				err := deployWeb(t.Context(), srv.Client(), "deploy-57", "#!/bin/sh\necho restarted\n")
+				err := deployWeb(t.Context(), srv.Client(), "deploy-57", "v2")
 
 				var unhealthy *consulexec.UnhealthyError
 				if test.canaryHealth == api.HealthPassing && err != nil {
@@ -87,7 +90,7 @@ func TestBadReleaseHaltsAtItsCanary(t *testing.T) {
 		srv.SetHealth("web-1", "web", api.HealthPassing) // gives the service a check
 		srv.SetHealth("web-2", "web", api.HealthPassing)
 
-		err := deployWeb(t.Context(), srv.Client(), "deploy-57", "/opt/deploy")
+		err := deployWeb(t.Context(), srv.Client(), "deploy-57", "v2")
 
 		if !errors.Is(err, consulexec.ErrHalted) {
 			t.Errorf("got the error %v, want ErrHalted", err)
@@ -98,26 +101,29 @@ func TestBadReleaseHaltsAtItsCanary(t *testing.T) {
 	})
 }
 
-func rollBackWeb(ctx context.Context, client *api.Client, id, script string) error {
-	return deployWeb(ctx, client, "undo-"+id, script, consulexec.WithRollbackOf(id))
+func rollBackWeb(ctx context.Context, client *api.Client, id, oldRelease string) error {
+	return deployWeb(ctx, client, "undo-"+id, oldRelease,
+		consulexec.WithRollbackOf(id),
+		consulexec.WithBatches("100%"), // replaces the deploy's batches, to repair all dead nodes together
+	)
 }
 
 func TestRollbackFromGoReachesOnlyTheCanaryAndOnlyOnce(t *testing.T) {
 	failsUnlessRollback := func(ctx context.Context, job *exectest.Job) int {
-		if job.Command == "previous" {
+		if job.Args[0] == "v1" {
 			return 0
 		}
 		return failsToRestart(ctx, job)
 	}
 	nodes := rollingDeployNodes(failsUnlessRollback, restarts)
 	testutil.Bubble(t, nodes, func(t *testing.T, srv *exectest.Server) {
-		err := deployWeb(t.Context(), srv.Client(), "deploy-57", "deploy")
+		err := deployWeb(t.Context(), srv.Client(), "deploy-57", "v2")
 		if !errors.Is(err, consulexec.ErrHalted) {
 			t.Fatalf("the deploy has ended with the error %v, want ErrHalted", err)
 		}
 
 		for range 2 {
-			if err := rollBackWeb(t.Context(), srv.Client(), "deploy-57", "previous"); err != nil {
+			if err := rollBackWeb(t.Context(), srv.Client(), "deploy-57", "v1"); err != nil {
 				t.Errorf("the rollback failed: %v", err)
 			}
 		}
@@ -125,8 +131,24 @@ func TestRollbackFromGoReachesOnlyTheCanaryAndOnlyOnce(t *testing.T) {
 	})
 }
 
-func startDeploy(ctx context.Context, wg *sync.WaitGroup, client *api.Client, id, script string) error {
-	run, err := consulexec.New(script, deployOptions(client, id)...)
+func TestRollbackFromGoHasNoCanary(t *testing.T) {
+	testutil.Bubble(t, rollingDeployNodes(restarts, restarts), func(t *testing.T, srv *exectest.Server) {
+		if err := deployWeb(t.Context(), srv.Client(), "deploy-57", "v2"); err != nil {
+			t.Fatalf("the deploy failed: %v", err)
+		}
+
+		start := time.Now()
+		if err := rollBackWeb(t.Context(), srv.Client(), "deploy-57", "v1"); err != nil {
+			t.Fatalf("the rollback failed: %v", err)
+		}
+		if waits := int(time.Since(start) / (30 * time.Second)); waits != 2 {
+			t.Errorf("the rollback has waited for health %d times, want twice", waits)
+		}
+	})
+}
+
+func startDeploy(ctx context.Context, wg *sync.WaitGroup, client *api.Client, id, release string) error {
+	run, err := consulexec.New(webScript, deployOptions(client, id, release)...)
 	if err != nil {
 		return err
 	}
@@ -146,7 +168,7 @@ func TestDeployInTheBackgroundHasAStatusOnceItIsAccepted(t *testing.T) {
 	testutil.Bubble(t, rollingDeployNodes(restarts, restarts), func(t *testing.T, srv *exectest.Server) {
 		var wg sync.WaitGroup
 		for range 2 {
-			if err := startDeploy(t.Context(), &wg, srv.Client(), "deploy-57", "deploy"); err != nil {
+			if err := startDeploy(t.Context(), &wg, srv.Client(), "deploy-57", "v2"); err != nil {
 				t.Errorf("the deploy was not accepted: %v", err)
 			}
 
@@ -156,12 +178,12 @@ func TestDeployInTheBackgroundHasAStatusOnceItIsAccepted(t *testing.T) {
 			}
 		}
 
-		err := startDeploy(t.Context(), &wg, srv.Client(), "deploy-57", "another")
+		err := startDeploy(t.Context(), &wg, srv.Client(), "deploy-57", "v3")
 		if !errors.Is(err, consulexec.ErrIDConflict) {
-			t.Errorf("another script got the error %v, want ErrIDConflict", err)
+			t.Errorf("another release got the error %v, want ErrIDConflict", err)
 		}
 
-		err = startDeploy(t.Context(), &wg, srv.Client(), "deploy-58", "another")
+		err = startDeploy(t.Context(), &wg, srv.Client(), "deploy-58", "v3")
 		if !errors.Is(err, consulexec.ErrBusy) {
 			t.Errorf("another deploy got the error %v, want ErrBusy", err)
 		}
