@@ -154,7 +154,7 @@ func (s store) expiryOps(headPair, lock *api.KVPair) []*api.KVTxnOp {
 		{Verb: api.KVDeleteTree, Key: s.key(nodesFolder)},
 		{Verb: api.KVSet, Key: s.expiryKey(head.KeepUntil)},
 	}
-	ops = append(ops, s.deleteCalls()...)
+	ops = append(ops, s.deleteCallsOps()...)
 	if lock == nil {
 		return ops
 	}

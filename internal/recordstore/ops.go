@@ -6,17 +6,17 @@ import (
 
 // This file has the writes that several transactions share.
 
-// replaceHead returns the operations that write a head in place of the one that was read, if any.
-func replaceHead(c *Contents, head Head) []*api.KVTxnOp {
-	return append(deleteIndexEntries(c),
+// replaceHeadOps returns the operations that write a head in place of the one that was read, if any.
+func replaceHeadOps(c *Contents, head Head) []*api.KVTxnOp {
+	return append(deleteIndexEntriesOps(c),
 		&api.KVTxnOp{Verb: api.KVCAS, Key: c.layout.key(headKey), Value: marshal(head), Index: c.headIndex},
 		&api.KVTxnOp{Verb: api.KVSet, Key: c.layout.expiryKey(head.expiresAt())},
 		&api.KVTxnOp{Verb: api.KVSet, Key: c.layout.startedKey(head.Created)},
 	)
 }
 
-// deleteIndexEntries returns the operations that remove the head that was read from the indexes.
-func deleteIndexEntries(c *Contents) []*api.KVTxnOp {
+// deleteIndexEntriesOps returns the operations that remove the head that was read from the indexes.
+func deleteIndexEntriesOps(c *Contents) []*api.KVTxnOp {
 	if c.headIndex == 0 {
 		return nil
 	}
@@ -26,8 +26,8 @@ func deleteIndexEntries(c *Contents) []*api.KVTxnOp {
 	}
 }
 
-// deleteCalls returns the operations that delete what calls have written besides nodes/.
-func (s store) deleteCalls() []*api.KVTxnOp {
+// deleteCallsOps returns the operations that delete what calls have written besides nodes/.
+func (s store) deleteCallsOps() []*api.KVTxnOp {
 	return []*api.KVTxnOp{
 		{Verb: api.KVDeleteTree, Key: s.key(targetsFolder)},
 		{Verb: api.KVDeleteTree, Key: s.key(callsFolder)},
