@@ -50,6 +50,16 @@ func newContents(l layout) Contents {
 // IsLocked reports whether any call holds the lock.
 func (c *Contents) IsLocked() bool { return c.lock.session != "" }
 
+// IsAtWork reports whether a call holds the lock, or waits without it and may continue. A call sets its
+// gate mark before it gives up the lock and removes it after it has the lock again, so one read is enough.
+func (c *Contents) IsAtWork() bool {
+	isWaiting := c.waiters.all().For != "" && !c.IsStopped()
+	return c.IsLocked() || isWaiting
+}
+
+// IsStopped reports whether the run is stopped or superseded.
+func (c *Contents) IsStopped() bool { return c.StoppedBy != nil }
+
 // Progress returns the batches of all calls.
 func (c *Contents) Progress() nodes.Progress { return c.summary.Progress }
 

@@ -10,7 +10,7 @@ import (
 
 // hasLostHead reports whether the head is missing, but not the keys that are written with or after it.
 func (c *Contents) hasLostHead() bool {
-	hasOtherKeys := c.lock.index > 0 || c.summaryIndex > 0 || c.StoppedBy != nil || len(c.Acked) > 0
+	hasOtherKeys := c.lock.index > 0 || c.summaryIndex > 0 || c.IsStopped() || len(c.Acked) > 0
 	return c.headIndex == 0 && hasOtherKeys
 }
 

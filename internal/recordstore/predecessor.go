@@ -17,18 +17,8 @@ type Predecessor struct {
 
 // How far the run has got.
 
-// IsAtWork reports whether a call holds the lock, or waits without it and may continue. A call sets its
-// gate mark before it gives up the lock and removes it after it has the lock again, so one read is enough.
-func (p *Predecessor) IsAtWork() bool {
-	isWaiting := p.waiters.all().For != "" && p.StoppedBy == nil
-	return p.IsLocked() || isWaiting
-}
-
-// RunAtWork returns whose call that is: the ID of this run, or of another that waits for its commands.
+// RunAtWork returns whose call is at work: the ID of this run, or of another that waits for its commands.
 func (p *Predecessor) RunAtWork() string { return cmp.Or(p.lock.awaitedBy(), p.ID) }
-
-// IsStopped reports whether the run is stopped or superseded.
-func (p *Predecessor) IsStopped() bool { return p.StoppedBy != nil }
 
 // IsUnfinished reports whether the run has neither succeeded nor been stopped.
 func (p *Predecessor) IsUnfinished() bool {
@@ -36,7 +26,7 @@ func (p *Predecessor) IsUnfinished() bool {
 	if p.isSwept() {
 		counts = p.summary.Counts
 	}
-	return p.StoppedBy == nil && !counts.haveAllSucceeded()
+	return !p.IsStopped() && !counts.haveAllSucceeded()
 }
 
 func (p *Predecessor) isSwept() bool {

@@ -67,7 +67,7 @@ func statusOf(ctx context.Context, s store, pairs api.KVPairs) (*Status, error) 
 	return fullStatus(&c), nil
 }
 
-// IsAtWork is [Predecessor.IsAtWork] by a new read, whose size does not depend on the number of nodes. It may
+// IsAtWork is [Contents.IsAtWork] by a new read, whose size does not depend on the number of nodes. It may
 // be stale.
 func IsAtWork(ctx context.Context, client *consul.Client, prefix, id string) (bool, error) {
 	s := newStore(client, prefix, id)
@@ -79,9 +79,7 @@ func IsAtWork(ctx context.Context, client *consul.Client, prefix, id string) (bo
 	if err != nil {
 		return false, err
 	}
-
-	run := Predecessor{ID: id, Contents: &c}
-	return run.IsAtWork(), nil
+	return c.IsAtWork(), nil
 }
 
 // Peek is like [Read]. But if the last holder of the lock has died, it adds the nodes to Acked that the next

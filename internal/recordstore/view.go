@@ -106,7 +106,7 @@ func (v *View) isUnused() bool {
 	c := &v.Contents
 	areOthersWaiting := c.waiters.besides(v.call.RunName).For != ""
 	isInUse := len(c.Acked) > 0 || c.hasTakenOver || c.IsLocked() || areOthersWaiting
-	return !isInUse && c.StoppedBy == nil && !c.Head.isTombstone()
+	return !isInUse && !c.IsStopped() && !c.Head.isTombstone()
 }
 
 // repeatsUnansweredCall reports whether an equal call has left the unused record, with nodes that it has not
@@ -125,7 +125,7 @@ func (v *View) matchesPayload(head Head) bool {
 	if v.call.Payload == nil || v.call.onlyCollects() {
 		return true // the call has no command
 	}
-	if !head.wasUsed() && v.Contents.StoppedBy != nil {
+	if !head.wasUsed() && v.Contents.IsStopped() {
 		return true // the ID was stopped before its first call, for every command
 	}
 
@@ -166,14 +166,14 @@ func (v *View) Refusal() error {
 
 // isBoundByEarlierCalls reports whether this call may start the command, and is not the first.
 func (v *View) isBoundByEarlierCalls() bool {
-	return v.Contents.StoppedBy == nil && !v.isUnused() && !v.call.onlyCollects()
+	return !v.Contents.IsStopped() && !v.isUnused() && !v.call.onlyCollects()
 }
 
 // hasExpired reports whether this call comes too late.
 func (v *View) hasExpired() bool {
 	// The TTL does not apply to a stopped ID: the call starts nothing, and may have commands to kill.
 	isFirstCall := v.Head.Salt == nil
-	if v.Contents.StoppedBy != nil || isFirstCall {
+	if v.Contents.IsStopped() || isFirstCall {
 		return false
 	}
 
@@ -229,7 +229,7 @@ func (v *View) unknownOption() string {
 // of this call. If the call selected the node and waited for its health, it would take a broken canary
 // for a good one. It returns "" if there is none, and for the same calls as [View.MissingSafeguards].
 func (v *View) MissingService(node string) string {
-	if v.wasAccepted() || v.Contents.StoppedBy != nil {
+	if v.wasAccepted() || v.Contents.IsStopped() {
 		return ""
 	}
 

@@ -61,7 +61,7 @@ func (r *restorer) IsOutcomeOpen(name string) bool {
 }
 
 // IsStopped reports whether the call has seen that the run is stopped or superseded.
-func (r *restorer) IsStopped() bool { return r.record.StoppedBy != nil }
+func (r *restorer) IsStopped() bool { return r.record.IsStopped() }
 
 // StoppedError returns the error of a call whose ID is stopped. It says by whom, and why.
 func (r *restorer) StoppedError() error {

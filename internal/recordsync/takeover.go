@@ -273,7 +273,7 @@ func (t *Takeover) Succession() *recordstore.Succession { return t.succession }
 
 // isActive reports whether the call takes over at all. It does not if it only kills or collects commands.
 func (t *Takeover) isActive() bool {
-	return t.succession != nil && t.record.StoppedBy == nil
+	return t.succession != nil && !t.record.IsStopped()
 }
 
 // noteSelection compares the call's nodes with those that earlier runs have changed.
