@@ -69,6 +69,26 @@ func (v *View) Preview(c *Contents) error {
 
 func (v *View) clearContents() { v.Contents = newContents(v.Contents.layout) }
 
+// What the call has done.
+
+// markLocked notes that a session of the call has taken the lock of the record with this head.
+func (v *View) markLocked(head Head, session string) {
+	v.markMaybeLocked(head)
+	v.ownSessions = append(v.ownSessions, sessionTag(session))
+}
+
+// markMaybeLocked notes that the call may have taken the lock, and so may have written this head.
+func (v *View) markMaybeLocked(head Head) {
+	v.Head = head
+	v.hasLocked = true
+}
+
+// beginStop notes that the call stops the ID, whatever command that has.
+func (v *View) beginStop() {
+	v.wantsStop = true
+	v.call.Payload = nil
+}
+
 // Whether the record is that of the call's command.
 
 // adoptHead decides whether the head that was just read applies to this call. It fails with ErrConflict if
