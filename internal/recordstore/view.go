@@ -121,6 +121,10 @@ func (v *View) adoptHead() error {
 	return nil
 }
 
+// startsOver reports whether the contents are left from an earlier use of the ID, which must not bind this
+// one. That has started no node, or the view would have adopted its head.
+func (v *View) startsOver() bool { return !v.headStored && v.Contents.headIndex > 0 }
+
 // isUnused reports whether the record holds nothing that another call needs.
 func (v *View) isUnused() bool {
 	c := &v.Contents
