@@ -195,3 +195,14 @@ func (c *Contents) summarize(now time.Time) summary {
 		Progress:    c.summary.Progress,
 	}
 }
+
+// Changes. Besides these, a Writer changes the calls, the targets and the summary.
+
+// setNode adds a node to Acked, or updates it. Nothing else changes that map, so no node leaves it.
+func (c *Contents) setNode(n Node) { c.Acked[KeyOf(n.Name)] = n }
+
+// markCheckpointed notes that a checkpoint has left the lock free, without a value, and with this index.
+func (c *Contents) markCheckpointed(lockIndex uint64) { c.lock = lockState{index: lockIndex} }
+
+// disownNewMark notes that a checkpoint has overwritten the key "new", which then belongs to no call.
+func (c *Contents) disownNewMark() { c.newMark.setBy = "" }

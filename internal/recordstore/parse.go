@@ -56,7 +56,7 @@ func (c *Contents) addKey(pair *api.KVPair) error {
 		var n Node
 		n, isValid = parseNode(name, pair.Value)
 		if n.Name != "" {
-			c.Acked[KeyOf(n.Name)] = n
+			c.setNode(n)
 		}
 
 	case folder == targetsFolder:

@@ -175,7 +175,7 @@ func peekAtLastHolder(ctx context.Context, s store, c *Contents) error {
 
 		for i, a := range group {
 			if _, isFence := failed[i]; !isFence {
-				c.Acked[KeyOf(a.node)] = Node{Name: a.node, call: c.lock.holder.Call}
+				c.setNode(Node{Name: a.node, call: c.lock.holder.Call})
 			}
 		}
 	}
