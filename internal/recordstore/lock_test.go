@@ -29,8 +29,8 @@ func TestFirstLockCreatesTheRecord(t *testing.T) {
 		found := c.read()
 		process := fmt.Sprintf("%s[%d]", testUser, os.Getpid())
 		want := holder{Session: call.session, Call: call.view.digest, Process: process}
-		checkEqual(t, "the value of the lock", found.contents.lock.holder, want)
-		checkEqual(t, "the session of the lock", found.contents.lock.session, call.session)
+		checkEqual(t, "the value of the lock", found.view.Contents.lock.holder, want)
+		checkEqual(t, "the session of the lock", found.view.Contents.lock.session, call.session)
 	})
 }
 
@@ -187,7 +187,7 @@ func TestTryLockTakesOneRequest(t *testing.T) {
 
 		call := c.newCall().lock()
 
-		checkEqual(t, "the session of the lock", c.read().contents.lock.session, call.session)
+		checkEqual(t, "the session of the lock", c.read().view.Contents.lock.session, call.session)
 	})
 }
 
@@ -197,7 +197,7 @@ func TestTryLockSucceedsIfOnlyItsAnswerIsLost(t *testing.T) {
 
 		call := c.newCall().lock()
 
-		checkEqual(t, "the session of the lock", c.read().contents.lock.session, call.session)
+		checkEqual(t, "the session of the lock", c.read().view.Contents.lock.session, call.session)
 	})
 }
 
