@@ -35,6 +35,29 @@ type Contents struct {
 	summaryIndex uint64
 }
 
+// A StopMark says who has stopped an ID, when and why. It may be forged, so escape its
+// texts for display.
+type StopMark struct {
+	User   string // as "user@host"
+	Reason string `json:",omitempty"`
+	At     time.Time
+
+	// Successor is the ID of the run that has superseded this one, which need not be UTF-8. IsImplicit says
+	// that the successor has written the whole mark, because Stop had not been called.
+	Successor  []byte `json:",omitempty"`
+	IsImplicit bool   `json:",omitempty"`
+}
+
+// A newMark is the key "new", which decides which of several calls reports a result.
+//
+// It is set together with each new result, and a call that is about to return deletes it while it still holds
+// the lock. So it stays if a call dies before that. A call that ends at its gate has no lock, and does not
+// know what others have added. It deletes the key only if it was the last to set it.
+type newMark struct {
+	exists bool
+	setBy  string // the value: the Call.RunName of that call, or empty after a checkpoint
+}
+
 // newContents returns the contents of a record without any key.
 func newContents(l layout) Contents {
 	return Contents{

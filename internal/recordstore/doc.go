@@ -13,8 +13,8 @@
 //	targets/<page>  the other nodes that calls have selected or excluded; see targets.go
 //	calls/<digest>  the options of an accepted call; see accepted.go and safeguards.go
 //	summary         how many nodes are in each state, and the batch; see summary.go
-//	gates/…         a call waits for approval or for health; see marks.go, as for the next two
-//	new             there are results that no call has returned
+//	gates/…         a call waits for approval or for health; see waits.go
+//	new             there are results that no call has returned; see contents.go, as for the next
 //	stop            who has stopped or superseded the run, when and why
 //	takeover        the run has entered its deploy group, or superseded the run that it rolls back
 //

@@ -1,10 +1,13 @@
 package recordstore
 
 import (
+	"encoding/json"
 	"path"
 	"strings"
 
 	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec/internal/nodes"
 )
 
 // parseContents parses keys of a record. A damaged key is only noted, because calls can do without most. But
@@ -97,4 +100,16 @@ func (c *Contents) addHead(pair *api.KVPair) error {
 	c.Head = head
 	c.headIndex = pair.ModifyIndex
 	return nil
+}
+
+// parseStopMark parses the value of the key "stop". It returns false if that is damaged. The ID is
+// stopped nevertheless, so the mark is never nil.
+func parseStopMark(value []byte) (*StopMark, bool) {
+	var mark StopMark
+	err := json.Unmarshal(value, &mark)
+
+	mark.User = nodes.Truncate(mark.User, maxTextLength)
+	mark.Reason = nodes.Truncate(mark.Reason, maxTextLength)
+	mark.Successor = mark.Successor[:min(len(mark.Successor), maxTextLength)]
+	return &mark, err == nil && isPlausible(mark.At)
 }

@@ -8,31 +8,6 @@ import (
 	"github.com/consulexec/consulexec/internal/nodes"
 )
 
-// A StopMark says who has stopped an ID, when and why. It may be forged, so escape its
-// texts for display.
-type StopMark struct {
-	User   string // as "user@host"
-	Reason string `json:",omitempty"`
-	At     time.Time
-
-	// Successor is the ID of the run that has superseded this one, which need not be UTF-8. IsImplicit says
-	// that the successor has written the whole mark, because Stop had not been called.
-	Successor  []byte `json:",omitempty"`
-	IsImplicit bool   `json:",omitempty"`
-}
-
-// parseStopMark parses the value of the key "stop". It returns false if that is damaged. The ID is
-// stopped nevertheless, so the mark is never nil.
-func parseStopMark(value []byte) (*StopMark, bool) {
-	var mark StopMark
-	err := json.Unmarshal(value, &mark)
-
-	mark.User = nodes.Truncate(mark.User, maxTextLength)
-	mark.Reason = nodes.Truncate(mark.Reason, maxTextLength)
-	mark.Successor = mark.Successor[:min(len(mark.Successor), maxTextLength)]
-	return &mark, err == nil && isPlausible(mark.At)
-}
-
 // A Wait says what a call without the lock is waiting for. It is the value of a key under gates/.
 type Wait struct {
 	For Condition
@@ -120,14 +95,4 @@ func (ws waiters) besides(runName string) Wait {
 func (ws waiters) all() Wait {
 	const noCall = ""
 	return ws.besides(noCall)
-}
-
-// A newMark is the key "new", which decides which of several calls reports a result.
-//
-// It is set together with each new result, and a call that is about to return deletes it while it still holds
-// the lock. So it stays if a call dies before that. A call that ends at its gate has no lock, and does not
-// know what others have added. It deletes the key only if it was the last to set it.
-type newMark struct {
-	exists bool
-	setBy  string // the value: the Call.RunName of that call, or empty after a checkpoint
 }
