@@ -107,7 +107,7 @@ func TestListingWithoutTheCatalogShowsTheNamesAndIsIncomplete(t *testing.T) {
 				name:   "dry run",
 				flags:  "-dry-run -nodes=a,b -batches=1",
 				status: 3,
-				stdout: "batch 1 (1): a\nbatch 2 (1): b\ncommand: x\n",
+				stdout: noWait + "batch 1 (1): a\nbatch 2 (1): b\ncommand: x\n",
 				stderr: denied,
 			},
 			call{name: "without names", flags: "-list", status: 1, stderr: denied},

@@ -212,7 +212,7 @@ func TestTerminalFoldsErrorsAndCountsOutcomes(t *testing.T) {
 			flags:  "-node=fails|web -concurrency=1 -max-failures=1",
 			status: 2,
 			stdout: "0 ok, 1 failed: fails (exit 7), 2 skipped: web-[1-2], in … s\n",
-			stderr: "selected …\n" + failsText + "consulexec: halted …\n",
+			stderr: noWaitOrBatches + "selected …\n" + failsText + "consulexec: halted …\n",
 		},
 	}
 	withFleet(t, func(t *testing.T, p program) { p.onTerminal().check(t, calls...) },
@@ -225,7 +225,7 @@ func TestTerminalAnnouncesEachBatch(t *testing.T) {
 			name:   "canary first",
 			flags:  "-nodes=cuts,web-[1-2] -batches=1,2",
 			stdout: anyText,
-			stderr: "selected …\nbatch 1 of 2: cuts\nbatch 2 of 2: web-[1-2]\n",
+			stderr: noWait + "selected …\nbatch 1 of 2: cuts\nbatch 2 of 2: web-[1-2]\n",
 		})
 	})
 }
