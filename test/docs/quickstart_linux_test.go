@@ -44,7 +44,7 @@ func TestQuickstartWorksOnDevelopmentAgent(t *testing.T) {
 		{
 			name:       "dry run",
 			script:     dryRun,
-			wantOutput: "web-1",
+			wantOutput: "batch 1 (1): web-1\nwait until",
 		},
 		{
 			name:       "rollout",
@@ -52,9 +52,14 @@ func TestQuickstartWorksOnDevelopmentAgent(t *testing.T) {
 			wantOutput: "web-1: deploying",
 		},
 		{
-			name:       "rollout that waits for health",
-			script:     strings.Replace(dryRun, "-dry-run", "-min-healthy-time=1ms -min-available=0", 1),
-			wantOutput: "web-1: deploying",
+			name:       "same ID",
+			script:     strings.Replace(dryRun, "-dry-run", "", 1),
+			wantOutput: "web-1 already ran the command",
+		},
+		{
+			name:       "new ID",
+			script:     strings.Replace(dryRun, "-dry-run -id=", "-id=next-", 1),
+			wantOutput: "service web has no health check",
 		},
 	}
 	for _, step := range steps {

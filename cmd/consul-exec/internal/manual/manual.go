@@ -32,7 +32,8 @@ Examples:
   consul-exec -service-name=web -format=group 'uname -r'      # merge the output
   consul-exec -nodes=web-1 -live -kill-on-cancel 'tail -F /var/log/app.log'
   consul-exec -nodes=db-1 -format=raw 'pg_dump app' >app.sql  # as with ssh
-  consul-exec -service-name=web -batches=1,25% - <deploy.sh   # a rollout
+  consul-exec -id=deploy-57 -service-name=web -batches=1,25% \
+    -min-healthy-time=30s - v2 <deploy.sh                     # a rolling deploy
   consul-exec -demo=failures uptime                           # needs no Consul
 `
 

@@ -25,6 +25,19 @@ func TestGeneratedFilesAreCurrent(t *testing.T) {
 	}
 }
 
+func TestDeployInHelpHasAnIDAndWaitsForHealth(t *testing.T) {
+	numDeploys := 0
+	for line := range strings.Lines(strings.ReplaceAll(Help(), "\\\n", "")) {
+		if strings.Contains(line, "-batches=") {
+			numDeploys++
+			fixture.CheckContains(t, "the example", line, "-id=", "-service-name=", "-min-healthy-time=")
+		}
+	}
+	if numDeploys == 0 {
+		t.Error("-h has no example with -batches, want one")
+	}
+}
+
 func TestHelpFits80Columns(t *testing.T) {
 	for line := range strings.SplitSeq(Help(), "\n") {
 		if len(line) > 80 {
