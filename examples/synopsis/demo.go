@@ -13,6 +13,7 @@ func init() {
 
 func startDemoCluster() *exectest.Server {
 	return exectest.NewServer(
+		exectest.Node("srv-1", exectest.ConsulServer(), exectest.ExecDisabled()),
 		exectest.Node("web-1"),
 		exectest.Node("web-2"),
 		exectest.Node("web-3"),

@@ -1,5 +1,5 @@
-// Synopsis runs `uptime` on every node of a Consul cluster, and reports each step of the
-// run from a callback. It has the shape of the synopsis of the Perl module
+// Synopsis runs `uptime` on every client agent of a Consul cluster, and reports each step
+// of the run from a callback. It has the shape of the synopsis of the Perl module
 // AnyEvent::Consul::Exec: create a run with six callbacks, start it, and wait. A seventh
 // callback, OnGiveUp, reports the nodes that never answer.
 //
@@ -43,6 +43,10 @@ func run() error {
 
 	// The callbacks are called one at a time, so they need no locks between them.
 	e, err := consulexec.New("uptime",
+		// A node that does not answer fails the run, and servers should not accept commands. Add
+		// WithoutNodes for other such agents. Remove this for `consul agent -dev`, which is a server.
+		consulexec.WithoutServers(),
+
 		// Consul has the job, and is telling the nodes about it.
 		consulexec.OnSubmit(func() {
 			fmt.Println("submitted")

@@ -8,6 +8,9 @@ import (
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
+// server ignores commands, as those of a real cluster should.
+var server = exectest.Node("srv-1", exectest.ConsulServer(), exectest.ExecDisabled())
+
 func TestMain(m *testing.M) {
 	exampletest.Main(m, main)
 }
@@ -27,10 +30,26 @@ func TestDemoCallsTheCallbacksInOrder(t *testing.T) {
 		"on this machine", "submitted", "web-3: ack", "web-3: output: ", "web-3: exit 0", "done")
 }
 
+func TestServersThatIgnoreCommandsDoNotFailTheRun(t *testing.T) {
+	t.Parallel()
+
+	cluster := exampletest.NewCluster(t,
+		exectest.Node("db-1", exectest.Run(exectest.Answer("up\n", 0))),
+		server,
+	)
+
+	result := exampletest.Run(t, exampletest.Config{Cluster: cluster})
+
+	result.Check(t, 0, "db-1: exit 0\n", "done\n")
+}
+
 func TestRunWithAFailingNodeIsDoneButAnError(t *testing.T) {
 	t.Parallel()
 
-	cluster := exampletest.NewCluster(t, exectest.Node("db-1", exectest.Run(exectest.Answer("up\n", 3))))
+	cluster := exampletest.NewCluster(t,
+		exectest.Node("db-1", exectest.Run(exectest.Answer("up\n", 3))),
+		server,
+	)
 
 	result := exampletest.Run(t, exampletest.Config{Cluster: cluster})
 
@@ -50,6 +69,7 @@ func TestNodesThatNeverAnswerAreReported(t *testing.T) {
 		exectest.Node("db-1", exectest.Run(exectest.Answer("up\n", 0))),
 		exectest.Node("db-2", exectest.ExecDisabled()),
 		exectest.Node("db-3", exectest.Down()),
+		server,
 	)
 
 	result := exampletest.Run(t, exampletest.Config{Cluster: cluster})
