@@ -3,6 +3,7 @@ package manual
 import (
 	"flag"
 	"os"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -36,6 +37,15 @@ func TestDeployInHelpHasAnIDAndWaitsForHealth(t *testing.T) {
 	if numDeploys == 0 {
 		t.Error("-h has no example with -batches, want one")
 	}
+}
+
+func TestCallIsNotUsedBeforeItIsDefined(t *testing.T) {
+	lineWithCall := regexp.MustCompile(`(?i).*\bcalls?\b.*`)
+
+	if line := lineWithCall.FindString(Help()); line != "" {
+		t.Errorf("-h has the line %q, but no room to define a call", line)
+	}
+	fixture.CheckContains(t, "the manual's first use", lineWithCall.FindString(Markdown()), "A call is ")
 }
 
 func TestHelpFits80Columns(t *testing.T) {
