@@ -221,7 +221,7 @@ func (c *Contents) summarize(now time.Time) summary {
 
 // Changes. Besides these, a Writer changes the calls, the targets and the summary.
 
-// setNode adds a node to Acked, or updates it. Nothing else changes that map, so no node leaves it.
+// setNode adds a node to Acked, or updates it. Nothing else changes that map until it is replaced.
 func (c *Contents) setNode(n Node) { c.Acked[KeyOf(n.Name)] = n }
 
 // markCheckpointed notes that a checkpoint has left the lock free, without a value, and with this index.

@@ -10,13 +10,13 @@
 //	head            what all calls have in common; see head.go
 //	lock            held by the session of the one call that may offer the command; see holder.go
 //	nodes/<name>    a node that has acknowledged the command, and its outcome; see node.go
-//	targets/<page>  the other nodes that calls have selected or excluded; see targets.go
+//	targets/<page>  the nodes that calls have selected or excluded; see targets.go
 //	calls/<digest>  the options of an accepted call; see accepted.go and safeguards.go
 //	summary         how many nodes are in each state, and the batch; see summary.go
 //	gates/…         a call waits for approval or for health; see waits.go
-//	new             there are results that no call has returned; see contents.go, as for the next
-//	stop            who has stopped or superseded the run, when and why
-//	takeover        the run has entered its deploy group, or superseded the run that it rolls back
+//	new             there are results that no call has returned; see contents.go
+//	stop            who has stopped or superseded the run, when and why; see stop.go
+//	takeover        the run has entered its deploy group, or superseded another; see supersede.go
 //
 // Beside the records are two indexes, ids/expires/ and ids/started/, and the deploy groups: see
 // [Succession].

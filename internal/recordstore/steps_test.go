@@ -50,7 +50,7 @@ func TestCrashBetweenAckAndCheckpointLosesNoNode(t *testing.T) {
 	})
 }
 
-func TestAcquireStartsOverIfItIsOvertaken(t *testing.T) {
+func TestAcquireRetriesIfItIsOvertaken(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
 		c.before(transactions, func() { c.newCall().leaveAcks("a") })
 		call := c.newCall()

@@ -32,9 +32,9 @@ func (l *Lock) Supersede(
 
 	// From now on the run must not start over, even if no node acknowledges the command. It has to get its
 	// own stop mark one day, and its rollback needs the nodes that it has selected.
-	keepRecord := &api.KVTxnOp{Verb: api.KVSet, Key: l.store.key(takeoverKey)}
+	markTakeover := &api.KVTxnOp{Verb: api.KVSet, Key: l.store.key(takeoverKey)}
 
-	ops = append(ops, keepRecord, l.store.checkHolder(session), l.store.checkNotStopped())
+	ops = append(ops, markTakeover, l.store.checkHolder(session), l.store.checkNotStopped())
 	failed, err := l.store.transact(ctx, "supersede the previous run", ops...)
 	if len(failed) > 0 {
 		return false, l.Check(ctx, session)

@@ -24,7 +24,7 @@ type View struct {
 	// Head is the head that applies to this call, or the zero value if the call is going to be the first. The
 	// stored one may be missing, or be left from an earlier use of the ID: see adoptHead.
 	Head       Head
-	headStored bool // Consul has Head, so tryLock need not write it
+	headStored bool // the last read has found Head, so tryLock need not write it
 	isRepeat   bool // this call has found the record unused, and continues it; see repeatsUnansweredCall
 
 	call   Call
@@ -122,10 +122,11 @@ func (v *View) adoptHead() error {
 }
 
 // startsOver reports whether the contents are left from an earlier use of the ID, which must not bind this
-// one. That has started no node, or the view would have adopted its head.
+// one. The earlier use has started no node, or the view would have adopted its head.
 func (v *View) startsOver() bool { return !v.headStored && v.Contents.headIndex > 0 }
 
-// isUnused reports whether the record holds nothing that another call needs.
+// isUnused reports whether the record holds nothing that another call needs. It does not see the acks of a
+// holder that has crashed, so delete nothing on its word before a checkpoint has recorded those.
 func (v *View) isUnused() bool {
 	c := &v.Contents
 	areOthersWaiting := c.waiters.besides(v.call.RunName).For != ""

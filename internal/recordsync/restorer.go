@@ -22,7 +22,7 @@ type restorer struct {
 	client  *consul.Client
 	nodes   *nodes.Set
 	rollout *rollout.Rollout
-	record  *recordstore.Contents
+	record  *recordstore.Contents // those of a call are replaced in place by each read
 
 	named    map[recordstore.NodeKey]bool // the names of WithNodes
 	excluded map[string]bool              // the names of WithoutNodes
