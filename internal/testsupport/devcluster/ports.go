@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"strconv"
+	"testing"
 )
 
 // loopback is the address of all agents, which differ by port. Other addresses
@@ -63,4 +64,17 @@ func (b portBlock) port(offset int) int {
 
 func (b portBlock) release() {
 	b.reservation.Close()
+}
+
+// ReservePort returns a port of 127.0.0.1 for a server that a test runs beside its cluster. Until the test
+// ends, no agent, other test or outgoing connection takes the port, even while that server is down.
+func ReservePort(tb testing.TB) int {
+	tb.Helper()
+
+	block, err := reservePorts()
+	if err != nil {
+		tb.Fatal(err)
+	}
+	tb.Cleanup(block.release)
+	return block.port(portHTTP)
 }
