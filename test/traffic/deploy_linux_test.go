@@ -5,6 +5,7 @@ package traffic
 import (
 	"flag"
 	"os"
+	"strings"
 	"testing"
 	"time"
 
@@ -99,6 +100,9 @@ func cancelAndDeployNext(tr *trial) {
 	first.cancel()
 
 	next := tr.startJob("v4")
+	mustWait(tr.t, "the next job waits for that batch", func() bool {
+		return strings.Contains(next.outputSoFar(), "waiting for the command")
+	})
 	tr.holdAfterCanary.Store(false)
 	next.wait(0)
 

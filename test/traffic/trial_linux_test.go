@@ -61,6 +61,21 @@ type job struct {
 	t         *testing.T
 	shell     *exec.Cmd
 	terminate context.CancelFunc
+
+	mu     sync.Mutex
+	output strings.Builder
+}
+
+func (j *job) Write(p []byte) (int, error) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return j.output.Write(p)
+}
+
+func (j *job) outputSoFar() string {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return j.output.String()
 }
 
 // startJob starts a new pipeline, which deploys release.
@@ -79,17 +94,16 @@ func (tr *trial) startJob(release string) *job {
 		"RUN=1", fmt.Sprint("RUN=", c.pipeline),
 		"NEW=v2", "NEW="+release)
 
-	var output strings.Builder
 	ctx, terminate := context.WithCancel(t.Context())
 	j := &job{t: t, shell: c.shell(ctx, c.token, script), terminate: terminate}
-	j.shell.Stdout = &output
-	j.shell.Stderr = &output
+	j.shell.Stdout = j
+	j.shell.Stderr = j
 	must(t, j.shell.Start())
 
 	t.Cleanup(func() {
 		j.cancel()
 		if t.Failed() {
-			t.Logf("the job for %s:\n%s", release, &output)
+			t.Logf("the job for %s:\n%s", release, j.outputSoFar())
 		}
 	})
 	return j
