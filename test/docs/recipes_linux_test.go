@@ -21,6 +21,7 @@ func TestRollingDeployRecipesOnRealAgents(t *testing.T) {
 	t.Run("drain, stop and retry", c.checkDrainAndRetry)
 	t.Run("roll back a drained node", c.checkRollbackOfDrainedNode)
 	t.Run("zone by zone", c.checkZones)
+	t.Run("invalid releases", c.checkInvalidReleases)
 }
 
 // checkRollback changes the script as the page advises for a service that registers itself.
@@ -87,4 +88,13 @@ func (c *recipeCluster) checkZones(t *testing.T) {
 
 	c.run(t, strings.ReplaceAll(rollingDeployBlock(t, "-id=undo-57"), "-57", "-61"), 0)
 	c.checkRestarts(t, "web-01", "web-02", "web-03")
+}
+
+func (c *recipeCluster) checkInvalidReleases(t *testing.T) {
+	for _, release := range []string{"", "..", "v1/../..", "missing"} {
+		c.run(t, "consul-exec -nodes=web-01 - '"+release+"' <deploy.sh", 2)
+	}
+
+	c.checkRestarts(t)
+	c.run(t, `[ "$(readlink current)" = releases/v1 ]`, 0) // as checkZones has left it
 }

@@ -90,6 +90,21 @@ func TestRollingDeployFromCI(t *testing.T) {
 	}
 }
 
+func TestCIStepRunsNothingIfAVariableIsEmpty(t *testing.T) {
+	t.Parallel()
+	srv := startIdempotentRunCluster(t, "web", restarts)
+	job := rollingDeployBlock(t, "cat >deploy.sh") + shortenWaits.Replace(rollingDeployBlock(t, "$ATTEMPT"))
+
+	for _, name := range []string{"RUN", "ATTEMPT", "NEW", "OLD"} {
+		result := runShell(t, srv, "RUN=1 ATTEMPT=1 NEW=v2 OLD=v1 "+name+"=\n"+job)
+		if result.status == 0 || !strings.Contains(result.stderr, name) {
+			t.Errorf("want an error about %s, got %v", name, result)
+		}
+	}
+
+	checkRunsPerNode(t, srv, "web", [3]int{})
+}
+
 func TestRollingDeployCanBeRolledBackAfterARebootAndAnUpgrade(t *testing.T) {
 	t.Parallel()
 	srv := startIdempotentRunCluster(t, "web", restarts) // no command really runs

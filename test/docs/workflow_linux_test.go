@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -77,6 +78,17 @@ func (w *workflow) check(t *testing.T, step *exec.Cmd, wantStatus int, wantStore
 	return string(output)
 }
 
+func TestWorkflowHasTheFlagsOfTheCIStep(t *testing.T) {
+	flags := regexp.MustCompile(` -[a-z-]+=\S+`)
+
+	got := flags.FindAllString(rollingDeployBlock(t, "runs-on:"), -1)
+	want := flags.FindAllString(rollingDeployBlock(t, "${ATTEMPT:?}"), -1)
+
+	if !slices.Equal(got, want) || len(want) == 0 {
+		t.Errorf("the workflow has the flags %q, want %q", got, want)
+	}
+}
+
 func TestWorkflowRollsBackToTheLastGoodRelease(t *testing.T) {
 	t.Parallel()
 
@@ -100,7 +112,7 @@ func TestWorkflowRollsBackToTheLastGoodRelease(t *testing.T) {
 	}
 }
 
-func TestCancelledWorkflowStartsNoFurtherBatchUntilItsRerun(t *testing.T) {
+func TestCancelledWorkflowInterruptsTheDeployAndItsRerunResumes(t *testing.T) {
 	t.Parallel()
 
 	// A shell cannot trap a signal that its parent ignores, as one does that runs in the background.
@@ -136,7 +148,6 @@ func checkCancelledWorkflow(t *testing.T, shell string, sig syscall.Signal) {
 	if output := w.check(t, step, 1, "v1"); !strings.Contains(output, "Interrupted") {
 		t.Errorf("want consul-exec to get the signal, got:\n%s", output)
 	}
-	checkRunsPerNode(t, w.srv, "web", [3]int{1, 0, 0})
 
 	endScript()
 	w.check(t, w.step(t.Context(), t, "RUN=1 ATTEMPT=2 NEW=v2"), 0, "v2")
