@@ -118,7 +118,7 @@ func (s *Server) Close() {
 	}
 }
 
-// Client returns a new client for the cluster. It needs no socket.
+// Client returns a new client for the cluster. It needs no socket, and has no token.
 func (s *Server) Client() *api.Client {
 	client, err := api.NewClient(s.Config())
 	if err != nil {
@@ -128,13 +128,16 @@ func (s *Server) Client() *api.Client {
 }
 
 // Config returns a new configuration for [api.NewClient]. Its clients reach the
-// cluster without a socket.
+// cluster without a socket, and take no token from the environment. To send one, set Token.
 func (s *Server) Config() *api.Config {
 	s.mustMatchBubble()
 	return &api.Config{
 		Address:    "exectest",
 		Scheme:     "http",
 		HttpClient: &http.Client{Transport: transport{srv: s}},
+
+		// An empty file has precedence over CONSUL_HTTP_TOKEN and CONSUL_HTTP_TOKEN_FILE, but not over Token.
+		TokenFile: os.DevNull,
 	}
 }
 

@@ -3,8 +3,10 @@ package exectest
 import (
 	"net/http"
 	"net/url"
+	"path/filepath"
 	"reflect"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -41,6 +43,39 @@ func TestWithoutURLOpensNoPort(t *testing.T) {
 	}
 	if _, err := srv.Client().Status().Leader(); err != nil {
 		t.Errorf("request without a socket: %v", err)
+	}
+}
+
+func TestClientsTakeNoTokenFromTheEnvironment(t *testing.T) {
+	environment := map[string]string{
+		api.HTTPTokenEnvName:     "production",
+		api.HTTPTokenFileEnvName: filepath.Join(t.TempDir(), "missing"),
+	}
+	for name, value := range environment {
+		t.Run(name, func(t *testing.T) {
+			t.Setenv(name, value)
+			srv := startServer(t)
+
+			config := srv.Config()
+			config.Token = "own"
+			withToken, err := api.NewClient(config)
+			if err != nil {
+				t.Fatalf("new client: %v", err)
+			}
+			for _, client := range []*api.Client{srv.Client(), withToken} {
+				if _, err := client.Status().Leader(); err != nil {
+					t.Fatalf("read the leader: %v", err)
+				}
+			}
+
+			var got []string
+			for _, request := range srv.Requests() {
+				got = append(got, request.Token)
+			}
+			if want := []string{"", "own"}; !slices.Equal(got, want) {
+				t.Errorf("tokens: got %q, want %q", got, want)
+			}
+		})
 	}
 }
 
