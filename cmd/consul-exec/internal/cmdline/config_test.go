@@ -16,7 +16,7 @@ import (
 func refusal(args ...string) string {
 	cfg, err := Parse(args, strings.NewReader(""))
 	if err == nil {
-		cfg.Options = append(cfg.Options, consulexec.WithClient(&api.Client{}), WithFlagNames())
+		cfg.Options = append(cfg.Options, consulexec.WithClient(&api.Client{}), cfg.WithFlagNames())
 		if cfg.Nodes != nil {
 			cfg.Options = append(cfg.Options, consulexec.WithNodes(cfg.Nodes...))
 		}

@@ -106,7 +106,7 @@ func (p *parser) checkEffect(f Flag, m *mode) error {
 
 	switch {
 	case name == "id" && slices.Contains(idModes, m):
-		return fmt.Errorf("-id does not go with %s, which takes the ID itself: write only %[1]s=%s",
+		return fmt.Errorf("-id does not go with %s, which takes the ID itself: replace both with %[1]s=%s",
 			m.name, ShellQuote(p.cfg.ID))
 	case name == "demo" && slices.Contains(clusterModes, m) && !slices.Contains(f.modes, m):
 		return fmt.Errorf("-demo does not go with %s: its cluster is new, and has no runs", m.name)

@@ -20,8 +20,14 @@ var capitalPattern = regexp.MustCompile(`[A-Z]`)
 var editingKeyEscaper = strings.NewReplacer("\t", `\t`, "\x7f", `\x7f`)
 
 // WithFlagNames returns the option with which the errors of the library name flags.
-func WithFlagNames() consulexec.Option {
-	return consulexec.WithFlagNames(spellFlag)
+func (c *Config) WithFlagNames() consulexec.Option {
+	return consulexec.WithFlagNames(func(option consulexec.OptionValue) string {
+		// Other flags change this call, but -stop is a new one.
+		if option.Name == "Stop" {
+			return c.CommandLine(spellFlag(option))
+		}
+		return spellFlag(option)
+	})
 }
 
 // spellFlag returns -node=a for the option WithNodeRegexp and the argument "a", or just the flag if

@@ -26,7 +26,7 @@ func TestErrorsOfTheLibraryNameFlags(t *testing.T) {
 		`-prefix='/WithID(x)': begins with a slash`: consulexec.WithPrefix("/WithID(x)"),
 	}
 	for want, option := range tests {
-		_, err := consulexec.New("true", option, WithFlagNames())
+		_, err := consulexec.New("true", option, new(Config).WithFlagNames())
 		if err == nil || err.Error() != "consulexec: "+want {
 			t.Errorf("got the error %v, want %s", err, want)
 		}
@@ -50,7 +50,7 @@ func TestUnprintableValueIsNeitherExpandedNorCutSilently(t *testing.T) {
 }
 
 func TestCommandIsNoFlag(t *testing.T) {
-	_, err := consulexec.New("", WithFlagNames())
+	_, err := consulexec.New("", new(Config).WithFlagNames())
 	if want := "consulexec: command: is empty"; err == nil || err.Error() != want {
 		t.Errorf("got the error %v, want %s", err, want)
 	}
@@ -67,7 +67,7 @@ func TestErrorsOfTheLibraryShowListsAsTheyAreTyped(t *testing.T) {
 		},
 	}
 	for want, options := range tests {
-		_, err := consulexec.New("true", append(options, WithFlagNames())...)
+		_, err := consulexec.New("true", append(options, new(Config).WithFlagNames())...)
 		if err == nil || err.Error() != "consulexec: "+want {
 			t.Errorf("got the error %v, want %s", err, want)
 		}
@@ -88,7 +88,7 @@ func TestInvalidFlagIsNotAlsoReportedAsMissing(t *testing.T) {
 }
 
 func TestIDOfAnotherFlagIsNotBlamedOnID(t *testing.T) {
-	_, err := consulexec.Status(t.Context(), strings.Repeat("x", 501), WithFlagNames())
+	_, err := consulexec.Status(t.Context(), strings.Repeat("x", 501), new(Config).WithFlagNames())
 	if want := "consulexec: the ID: has 501 bytes: want at most 500"; err == nil || err.Error() != want {
 		t.Errorf("got the error %v, want %s", err, want)
 	}
