@@ -57,7 +57,9 @@ func WithToken(token string) Option {
 // of the agent that the client talks to. All requests still go through that agent.
 //
 // With Consul 1.12 or later, the agent has to be a server to reach another datacenter.
-// The token then needs service:read on "consul" and session:write on the servers of dc.
+// The token then needs service:read on "consul" and session:write on the servers of dc. If it
+// is local to another datacenter, or its policies are not valid in dc, the error wraps
+// [ErrPermissionDenied].
 func WithDatacenter(dc string) Option {
 	call := callWithValue("WithDatacenter", dc)
 	if dc == "" {

@@ -128,18 +128,26 @@ func findServer(ctx context.Context, c *Client) (string, error) {
 	var servers []*api.ServiceEntry
 	var meta *api.QueryMeta
 	err := c.Do(ctx, op, func(ctx context.Context) (err error) {
-		const passingOnly = true
+		const passingOnly = false // or hidden servers would look like unhealthy ones
 		servers, meta, err = c.API.Health().Service("consul", "", passingOnly, c.Query(ctx))
-		return err
+		if err != nil {
+			return err
+		}
+		return CheckAnswer(meta, len(servers) == 0)
 	})
 	if err != nil {
 		return "", err
 	}
 
-	if len(servers) > 0 && servers[0] != nil && servers[0].Node != nil {
-		return servers[0].Node.Node, nil
+	for _, server := range servers {
+		if server != nil && server.Node != nil && server.Checks.AggregatedStatus() == api.HealthPassing {
+			return server.Node.Node, nil
+		}
 	}
-	if meta.ResultsFilteredByACLs {
+
+	// Every datacenter has a server. Consul does not tell the anonymous token that it has hidden any, and
+	// that token takes the place of one that is local to another datacenter.
+	if len(servers) == 0 || meta.ResultsFilteredByACLs {
 		return "", c.operationError(op, c.Denied(op))
 	}
 	return "", c.operationError(op, fmt.Errorf("%w: no server is healthy", ErrUnavailable))

@@ -99,6 +99,41 @@ func TestCreateSessionReportsDenialOnServerIfFallbackFails(t *testing.T) {
 	})
 }
 
+func TestCreateSessionBlamesTheTokenIfItShowsNoServer(t *testing.T) {
+	hideSilently := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		r.URL.Path = "/v1/health/service/none"
+		next.ServeHTTP(w, r)
+	}
+
+	synctest.Test(t, func(t *testing.T) {
+		srv, c := newCluster(t)
+		c.Datacenter = "dc1"
+		c.hasToken.Store(true)
+		srv.Fault(exectest.Fault{Match: exectest.Path("GET", "/v1/health/service/consul"), Do: hideSilently})
+
+		_, err := CreateSession(t.Context(), c, "test", false)
+
+		checkErrorIs(t, err, ErrPermissionDenied)
+		checkErrorHas(t, err, "a token that is not local")
+	})
+}
+
+func TestCreateSessionPassesOverAnUnhealthyServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv := exectest.NewServer(exectest.Node("near"), exectest.Datacenter("dc2",
+			exectest.Node("a", exectest.ConsulServer(), exectest.Down()),
+			exectest.Node("b", exectest.ConsulServer())))
+		defer srv.Close()
+		c := newTestClient(t)
+		c.API = srv.Client()
+		c.Datacenter = "dc2"
+
+		if session := newSession(t, c); session.node != "b" {
+			t.Errorf("the session is bound to %q, want b", session.node)
+		}
+	})
+}
+
 func TestDestroyRepeatsUntilSessionIsGone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		srv, c := newCluster(t)
