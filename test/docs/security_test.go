@@ -1,12 +1,26 @@
 package docs
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
+
+func TestEveryPolicyInTheDocsNamesItsDatacenters(t *testing.T) {
+	for _, file := range repositoryFiles(t, ".md") {
+		for _, block := range testutil.CodeBlocks(testutil.ReadDoc(t, file)) {
+			for command := range strings.SplitSeq(block.Text, "consul acl ") {
+				createsPolicy := strings.HasPrefix(command, "policy create")
+				if createsPolicy && !strings.Contains(command, "-valid-datacenter=") {
+					t.Errorf("%s has a policy that is valid in every datacenter:\n%s", file, command)
+				}
+			}
+		}
+	}
+}
 
 func TestSecurityTeamRunStaysWithinItsPrefixAndNodes(t *testing.T) {
 	answer := exectest.Answer("up 3 days\n", 0)

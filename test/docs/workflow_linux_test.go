@@ -112,6 +112,35 @@ func TestWorkflowRollsBackToTheLastGoodRelease(t *testing.T) {
 	}
 }
 
+func TestWorkflowTurnsOffWorkflowCommandsBeforeANodePrints(t *testing.T) {
+	t.Parallel()
+	const attack = "##[add-mask]failed"
+	stopCommands := regexp.MustCompile(`^::stop-commands::[0-9a-f]{32}$`)
+
+	w := newWorkflow(t, "bash", exectest.Answer(attack+"\n", 0))
+	var firstLines []string
+	for _, variables := range []string{"RUN=1 ATTEMPT=1 NEW=v2", "RUN=1 ATTEMPT=2 NEW=v2"} {
+		// GitHub reads the two streams independently, so text on standard error could come first.
+		var stderr strings.Builder
+		step := w.step(t.Context(), t, variables)
+		step.Stderr = &stderr
+		stdout, err := step.Output()
+		if err != nil || stderr.Len() > 0 {
+			t.Fatalf("got the error %v and the standard error %q, want neither:\n%s", err, &stderr, stdout)
+		}
+
+		first, rest, _ := strings.Cut(string(stdout), "\n")
+		if !stopCommands.MatchString(first) || !strings.Contains(rest, attack) {
+			t.Errorf("want a match of %q, and then the nodes' output, got:\n%s", stopCommands, stdout)
+		}
+		firstLines = append(firstLines, first)
+	}
+
+	if firstLines[0] == firstLines[1] {
+		t.Errorf("both attempts begin with %q, with which a node could turn commands on again", firstLines[0])
+	}
+}
+
 func TestCancelledWorkflowInterruptsTheDeployAndItsRerunResumes(t *testing.T) {
 	t.Parallel()
 

@@ -77,8 +77,10 @@ func startCluster(t *testing.T, bin string, webNodes int) *cluster {
 	}
 	c.agents = devcluster.Start(t, devcluster.Config{Nodes: agents, ACL: true})
 
-	c.setUpTokens(t)
-	c.registerService(t)
+	admin, _, err := c.agents.Client(ops).ACL().TokenReadSelf(nil)
+	must(t, err)
+	c.setUpTokens(t, admin.SecretID)
+	c.registerService(t, admin.SecretID)
 	c.run(t, c.token, guideBlock(t, "consul kv put releases/web v1"))
 	c.balancer = startBalancer(t, dnsPort)
 	return c
@@ -90,16 +92,13 @@ func withConfigDir(dir string) []string {
 }
 
 // setUpTokens creates the user's token, and the default token for DNS.
-func (c *cluster) setUpTokens(t *testing.T) {
-	admin, _, err := c.agents.Client(ops).ACL().TokenReadSelf(nil)
-	must(t, err)
-
-	user := c.run(t, admin.SecretID, testutil.DocBlock(t, "docs/production.md", "create -name=consulexec "))
+func (c *cluster) setUpTokens(t *testing.T, adminToken string) {
+	user := c.run(t, adminToken, testutil.DocBlock(t, "docs/production.md", "create -name=consulexec "))
 	c.token = field(t, user, "SecretID")
-	c.run(t, admin.SecretID,
+	c.run(t, adminToken,
 		replace(t, guideBlock(t, "-name=web-release"), "-id=ID", "-id="+field(t, user, "AccessorID")))
 
-	dns := c.run(t, admin.SecretID, guideBlock(t, "-name=web-dns"))
+	dns := c.run(t, adminToken, guideBlock(t, "-name=web-dns"))
 	write(t, c.dir, "dns-token.hcl",
 		replace(t, guideBlock(t, "DNS_SECRET_ID"), "DNS_SECRET_ID", field(t, dns, "SecretID")))
 	must(t, c.agents.Restart(ops))
@@ -114,9 +113,8 @@ func field(t *testing.T, output, name string) string {
 	return match[1]
 }
 
-func (c *cluster) registerService(t *testing.T) {
-	token, err := c.agents.Token(`service "web" { policy = "write" }`)
-	must(t, err)
+func (c *cluster) registerService(t *testing.T, adminToken string) {
+	token := field(t, c.run(t, adminToken, guideBlock(t, "-name=web-service")), "SecretID")
 
 	const consul = "#!/bin/sh\nCONSUL_HTTP_ADDR=%s exec %s/consul \"$@\"\n"
 	for _, n := range c.nodes {
