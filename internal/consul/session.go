@@ -148,7 +148,7 @@ func findServer(ctx context.Context, c *Client) (string, error) {
 	// Every datacenter has a server. Consul does not tell the anonymous token that it has hidden any, and
 	// that token takes the place of one that is local to another datacenter.
 	if len(servers) == 0 || meta.ResultsFilteredByACLs {
-		return "", c.operationError(op, c.Denied(op))
+		return "", c.operationError(op, fmt.Errorf("none is visible: %w", c.Denied(op)))
 	}
 	return "", c.operationError(op, fmt.Errorf("%w: no server is healthy", ErrUnavailable))
 }

@@ -2,6 +2,7 @@ package consul
 
 import (
 	"context"
+	"io"
 	"net/http"
 	"slices"
 	"strings"
@@ -99,22 +100,50 @@ func TestCreateSessionReportsDenialOnServerIfFallbackFails(t *testing.T) {
 	})
 }
 
-func TestCreateSessionBlamesTheTokenIfItShowsNoServer(t *testing.T) {
-	hideSilently := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		r.URL.Path = "/v1/health/service/none"
-		next.ServeHTTP(w, r)
-	}
+func TestCreateSessionSaysWhyItFindsNoServer(t *testing.T) {
+	const unhealthy = `[{"Node": {"Node": "server"}, "Checks": [{"Status": "critical"}]}]`
 
+	tests := []struct {
+		servers     string
+		knownLeader string
+		wantErrIs   error
+		wantErr     string
+	}{
+		{servers: "[]", knownLeader: "true", wantErrIs: ErrPermissionDenied, wantErr: "local to another"},
+		{servers: "[]", knownLeader: "false", wantErrIs: ErrUnavailable, wantErr: "no leader"},
+		{servers: unhealthy, knownLeader: "true", wantErrIs: ErrUnavailable, wantErr: "no server is healthy"},
+	}
+	for _, test := range tests {
+		list := func(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
+			w.Header().Set("X-Consul-Index", "1")
+			w.Header().Set("X-Consul-LastContact", "0")
+			w.Header().Set("X-Consul-KnownLeader", test.knownLeader)
+			io.WriteString(w, test.servers)
+		}
+
+		synctest.Test(t, func(t *testing.T) {
+			srv, c := newCluster(t)
+			c.Datacenter = "dc1"
+			c.hasToken.Store(true)
+			srv.Fault(exectest.Fault{Match: exectest.Path("GET", "/v1/health/service/consul"), Do: list})
+
+			_, err := CreateSession(t.Context(), c, "test", false)
+
+			checkErrorIs(t, err, test.wantErrIs)
+			checkErrorHas(t, err, test.wantErr)
+		})
+	}
+}
+
+func TestCreateSessionSaysWhichAgentsReachAnotherDatacenter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		srv, c := newCluster(t)
-		c.Datacenter = "dc1"
-		c.hasToken.Store(true)
-		srv.Fault(exectest.Fault{Match: exectest.Path("GET", "/v1/health/service/consul"), Do: hideSilently})
+		c.Reached.Store(true) // as in Stop, which reads the record first
+		srv.Fault(exectest.Fault{Do: exectest.Respond(http.StatusInternalServerError, msgNeedsServer)})
 
 		_, err := CreateSession(t.Context(), c, "test", false)
 
-		checkErrorIs(t, err, ErrPermissionDenied)
-		checkErrorHas(t, err, "a token that is not local")
+		checkErrorHas(t, err, "to a server, or to an agent in that datacenter")
 	})
 }
 
