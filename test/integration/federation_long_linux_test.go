@@ -34,6 +34,7 @@ func TestGuidesKeepDatacentersApart(t *testing.T) {
 	t.Run("one token can call both", f.checkCalls)
 	t.Run("a token that is not valid there gets the blame", f.checkRefusedCalls)
 	t.Run("pasted advice stops the run of its own datacenter", f.checkAdvice)
+	t.Run("an existing service identity can be limited", f.checkLimitingAServiceIdentity)
 
 	// This comes last, because it replaces the agents' policies.
 	t.Run("an existing policy can be limited", f.checkLimitingAnExistingPolicy)
@@ -230,16 +231,15 @@ func (f *federation) checkAgentTokens(t *testing.T) {
 	f.checkLimitAsInGuide(t, "403")
 }
 
-// checkLimitAsInGuide runs the guide's check in both directions. Its output has to contain want.
+// checkLimitAsInGuide runs the guide's check with both tokens. The other datacenter has to answer with want.
 func (f *federation) checkLimitAsInGuide(t *testing.T, want string) {
 	t.Helper()
 
 	for dc, token := range f.agentTokens {
-		localize := strings.NewReplacer("AGENT_SECRET_ID", token, "dc1", otherDatacenter[dc])
-		output := f.admin.run(t, localize.Replace(productionBlock(t, "_rexec/check")), 1)
-		if !strings.Contains(output, want) {
-			t.Errorf("the check with an agent's token of %s has printed %q, want %q in it", dc, output, want)
-		}
+		check := strings.Replace(productionBlock(t, "_rexec/check"), "AGENT_SECRET_ID", token, 1)
+		output := f.admin.run(t, check, 0)
+		checkEachNodePrinted(t, output, []string{dc}, ": .*No key exists")
+		checkEachNodePrinted(t, output, []string{otherDatacenter[dc]}, ": .*"+want)
 	}
 }
 
@@ -292,7 +292,7 @@ func (f *federation) checkRefusedCalls(t *testing.T) {
 	for kind, token := range tokens {
 		for _, call := range calls {
 			output := f.throughServer(t, token).run(t, "consul-exec -datacenter=dc2 "+call, 1)
-			if !strings.Contains(output, "a token that is not local or limited to another datacenter") {
+			if !strings.Contains(output, "a token that is valid there and not local to another") {
 				t.Errorf("%s with a %s token: want the token as a cause, got:\n%s", call, kind, output)
 			}
 		}
@@ -330,6 +330,15 @@ func (f *federation) checkAdvice(t *testing.T) {
 	if !slices.Equal(sleeping, []string{"web-01"}) {
 		t.Errorf("after %q, the command is running on %q, want only web-01", advice, sleeping)
 	}
+}
+
+func (f *federation) checkLimitingAServiceIdentity(t *testing.T) {
+	token := secretID(t, f.administer(t, "consul acl token create -service-identity=web"))
+	id := f.readToken(t, token).AccessorID
+
+	f.administer(t, strings.Replace(productionBlock(t, "-service-identity=web:dc2"), "-id=ID", "-id="+id, 1))
+
+	f.checkOnlyIn(t, "dc2", token, "the service invents an instance", inventInstance)
 }
 
 func (f *federation) checkLimitingAnExistingPolicy(t *testing.T) {
