@@ -143,7 +143,7 @@ func TestCreateSessionSaysWhichAgentsReachAnotherDatacenter(t *testing.T) {
 
 		_, err := CreateSession(t.Context(), c, "test", false)
 
-		checkErrorHas(t, err, "to a server, or to an agent in that datacenter")
+		checkErrorHas(t, err, "to an agent in that datacenter, or to a server")
 	})
 }
 

@@ -1,6 +1,7 @@
 package app
 
 import (
+	"net/http"
 	"strings"
 	"sync"
 	"testing"
@@ -73,6 +74,22 @@ func TestStopDoesNotClaimWhatItHasNotDone(t *testing.T) {
 		p.checkView(t, "-stop=deploy", outcome{
 			status: 1,
 			stderr: "… refused…\nthe run may be continuing: repeat -stop, which is safe\n",
+		})
+	})
+}
+
+func TestStopThroughTheWrongAgentSaysThatTheRunMayContinue(t *testing.T) {
+	const refusal = "cross datacenter lock must be created at server agent"
+
+	withHangingRollout(t, func(t *testing.T, p program) {
+		p.cluster.Fault(exectest.Fault{
+			Match: exectest.Path("PUT", "/v1/session/create"),
+			Do:    exectest.Respond(http.StatusInternalServerError, refusal),
+		})
+
+		p.checkView(t, "-stop=deploy", outcome{
+			status: 1,
+			stderr: "… -http-addr, to an agent in that datacenter…\nthe run may be continuing\n",
 		})
 	})
 }
