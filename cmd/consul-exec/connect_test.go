@@ -253,7 +253,7 @@ func TestOnlyTheDefaultNamespaceAndPartitionAreAccepted(t *testing.T) {
 				checkOutcome(t, cmd, want)
 			}
 
-			refusal := name + "=team: …: unset the variable\n"
+			refusal := "consulexec: " + name + "=team: …: unset the variable\n"
 			commandLines := []string{
 				"true", "-list", "-dry-run true", "-stop=x",
 				"-status=x", "-follow=x", "-output-of=x", "-list-runs=all",

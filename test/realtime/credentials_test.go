@@ -2,11 +2,7 @@ package realtime
 
 import (
 	"context"
-	"crypto/ed25519"
-	"crypto/rand"
 	"crypto/tls"
-	"crypto/x509"
-	"crypto/x509/pkix"
 	"encoding/pem"
 	"errors"
 	"io"
@@ -24,6 +20,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/credentials"
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
@@ -214,16 +211,9 @@ func TestOptionsWinOverARotatedTokenFile(t *testing.T) {
 // writeClientCertificate writes a self-signed certificate and its key to the files that the
 // environment names.
 func writeClientCertificate(t *testing.T, name string) {
-	public, private, err := ed25519.GenerateKey(rand.Reader)
-	checkNoError(t, err)
-	template := &x509.Certificate{Subject: pkix.Name{CommonName: name}}
-	certificate, err := x509.CreateCertificate(rand.Reader, template, template, public, private)
-	checkNoError(t, err)
-	key, err := x509.MarshalPKCS8PrivateKey(private)
-	checkNoError(t, err)
-
-	writeFileOf(t, api.HTTPClientCert, encodePEM("CERTIFICATE", certificate))
-	writeFileOf(t, api.HTTPClientKey, encodePEM("PRIVATE KEY", key))
+	certificate := credentials.NewCertificate(t, name)
+	writeFileOf(t, api.HTTPClientCert, []byte(certificate.CertPEM))
+	writeFileOf(t, api.HTTPClientKey, []byte(certificate.KeyPEM))
 }
 
 func encodePEM(blockType string, content []byte) []byte {

@@ -1,0 +1,78 @@
+// Package credentials creates certificates for tests, and renews their files.
+package credentials
+
+import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"net"
+	"os"
+	"testing"
+	"time"
+)
+
+// A Certificate is self-signed, so it is its own CA. It suits a client, an agent at 127.0.0.1, and a server
+// of dc1 or dc2.
+type Certificate struct {
+	CertPEM string
+	KeyPEM  string
+	TLS     tls.Certificate
+}
+
+// NewCertificate returns a certificate with this common name, which is valid for an hour.
+func NewCertificate(tb testing.TB, name string) Certificate {
+	tb.Helper()
+
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		tb.Fatal(err)
+	}
+	keyDER, err := x509.MarshalPKCS8PrivateKey(key)
+	if err != nil {
+		tb.Fatal(err)
+	}
+
+	template := &x509.Certificate{
+		Subject:               pkix.Name{CommonName: name},
+		NotAfter:              time.Now().Add(time.Hour),
+		DNSNames:              []string{"server.dc1.consul", "server.dc2.consul"},
+		IPAddresses:           []net.IP{net.IPv4(127, 0, 0, 1)},
+		IsCA:                  true,
+		BasicConstraintsValid: true,
+	}
+	certDER, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
+	if err != nil {
+		tb.Fatal(err)
+	}
+
+	return Certificate{
+		CertPEM: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certDER})),
+		KeyPEM:  string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER})),
+		TLS:     tls.Certificate{Certificate: [][]byte{certDER}, PrivateKey: key},
+	}
+}
+
+// Pool returns a pool that trusts these certificates.
+func Pool(certificates ...Certificate) *x509.CertPool {
+	pool := x509.NewCertPool()
+	for _, certificate := range certificates {
+		pool.AppendCertsFromPEM([]byte(certificate.CertPEM))
+	}
+	return pool
+}
+
+// WriteFile creates or replaces a file in one step, as tools that renew credentials do.
+func WriteFile(tb testing.TB, path, content string) {
+	tb.Helper()
+
+	if err := os.WriteFile(path+".new", []byte(content), 0o600); err != nil {
+		tb.Error(err)
+	}
+	if err := os.Rename(path+".new", path); err != nil {
+		tb.Error(err)
+	}
+}
