@@ -1,9 +1,12 @@
 package integration
 
 import (
+	"bytes"
 	"crypto/tls"
 	"fmt"
+	"log/slog"
 	"path/filepath"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -14,6 +17,7 @@ import (
 	"github.com/consulexec/consulexec/internal/testsupport/credentials"
 	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
 	"github.com/consulexec/consulexec/internal/testsupport/faults"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
@@ -121,6 +125,15 @@ func (c *mutualTLSCluster) newClient(t *testing.T) *api.Client {
 	return client
 }
 
+// newHTTP2Client returns a client from api.NewClient.
+func (c *mutualTLSCluster) newHTTP2Client(t *testing.T) *api.Client {
+	return newClient(t, &api.Config{
+		Address:   "https://" + c.proxy.Address(),
+		TokenFile: c.path("token"),
+		TLSConfig: api.TLSConfig{CAFile: c.path("ca.pem"), CertFile: c.path("cert.pem"), KeyFile: c.path("key.pem")},
+	})
+}
+
 // heldCommand returns a command that prints "done" once release has been called. It fails if it runs twice.
 func heldCommand(t *testing.T) (command string, release func()) {
 	dir := t.TempDir()
@@ -203,4 +216,63 @@ func TestClientSurvivesRotatedCredentials(t *testing.T) {
 			t.Errorf("got the error %v, want one that blames the renewed files", err)
 		}
 	})
+}
+
+func TestClientLeavesAForgottenConnection(t *testing.T) {
+	testenv.RequireLong(t)
+	needsConsul(t)
+
+	constructors := map[string]func(*mutualTLSCluster, *testing.T) *api.Client{
+		"consulexec.NewClient": (*mutualTLSCluster).newClient,
+		"api.NewClient":        (*mutualTLSCluster).newHTTP2Client,
+	}
+	for name, construct := range constructors {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := startMutualTLSCluster(t)
+			client := construct(c, t)
+
+			checkRunSurvives(t, client, c.proxy.ForgetConnections)
+			checkRunSurvives(t, client, func() {})
+		})
+	}
+}
+
+func TestStalledServerDoesNotCostAServiceItsOwnLock(t *testing.T) {
+	testenv.RequireLong(t)
+	needsConsul(t)
+	c := startMutualTLSCluster(t)
+	client := c.newHTTP2Client(t)
+
+	lock, err := client.LockKey("service/leader")
+	if err != nil {
+		t.Fatal(err)
+	}
+	lost, err := lock.Lock(nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer lock.Unlock()
+
+	// The stall meets the clean-up, whose requests have the shortest timeout.
+	stall := consulexec.OnExit(func(string, int) {
+		pauseAgent(t, c.agents, "srv-1")
+		time.AfterFunc(3*time.Second, func() { checkErrorText(t, c.agents.Resume("srv-1"), "") })
+	})
+	var log bytes.Buffer
+	_, err = consulexec.Run(t.Context(), "true", consulexec.WithClient(client), consulexec.WithNodes("web-1"),
+		longAckTimeout, stall, consulexec.WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
+
+	checkErrorText(t, err, "")
+	if !strings.Contains(log.String(), "no answer in time") {
+		t.Errorf("want that a request has timed out, got the log:\n%s", &log)
+	}
+	if n := c.proxy.PeakConnections(); n != 1 {
+		t.Errorf("the client had %d connections, want that the lock and the run share one", n)
+	}
+	select {
+	case <-lost:
+		t.Error("the service has lost its lock")
+	default:
+	}
 }

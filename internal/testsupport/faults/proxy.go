@@ -5,7 +5,7 @@ import (
 	"sync"
 )
 
-// A Proxy is a TCP proxy between a client and an agent that can drop or stall its
+// A Proxy is a TCP proxy between a client and an agent that can drop, forget or stall its
 // connections. Its methods are safe for concurrent use.
 type Proxy struct {
 	agentAddr  string
@@ -14,6 +14,7 @@ type Proxy struct {
 
 	mu        sync.Mutex            // guards the fields below
 	conns     map[net.Conn]net.Conn // for each connection of a client, that to the agent
+	forgotten map[net.Conn]bool     // the keys of conns whose data is discarded
 	peakConns int
 	resumed   chan struct{} // closed unless the proxy is paused
 	closed    bool
@@ -30,6 +31,7 @@ func NewProxy(agentAddr string) (*Proxy, error) {
 		agentAddr: agentAddr,
 		listener:  listener,
 		conns:     make(map[net.Conn]net.Conn),
+		forgotten: make(map[net.Conn]bool),
 		resumed:   make(chan struct{}),
 	}
 	close(p.resumed)
@@ -58,6 +60,23 @@ func (p *Proxy) DropConnections() {
 		client.Close()
 		agent.Close()
 	}
+}
+
+// ForgetConnections discards all further data of the open connections, as a firewall does that has lost its
+// state. New ones work.
+func (p *Proxy) ForgetConnections() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	for client := range p.conns {
+		p.forgotten[client] = true
+	}
+}
+
+func (p *Proxy) isForgotten(a, b net.Conn) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.forgotten[a] || p.forgotten[b]
 }
 
 // Close stops the proxy, closes its connections and waits for its goroutines.
@@ -150,6 +169,7 @@ func (p *Proxy) untrack(client net.Conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	delete(p.conns, client)
+	delete(p.forgotten, client)
 }
 
 // copy copies from src to dst until either fails, and then closes dst.
@@ -161,7 +181,7 @@ func (p *Proxy) copy(dst, src net.Conn) {
 		n, readErr := src.Read(buf)
 		p.waitWhilePaused() // a pause also hides that src was closed
 
-		if n > 0 {
+		if n > 0 && !p.isForgotten(dst, src) {
 			if _, err := dst.Write(buf[:n]); err != nil {
 				return
 			}
