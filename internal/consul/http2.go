@@ -9,7 +9,8 @@ import (
 	"github.com/hashicorp/consul/api"
 )
 
-// pingTimeout is how long an agent may take to answer by itself. It leaves time to renew a session afterwards.
+// pingTimeout is how long an agent may take to answer by itself. It leaves time to renew a session
+// afterwards.
 const pingTimeout = 5 * time.Second
 
 // pinged has a key for each *tls.Conn on which a ping is in flight.

@@ -34,8 +34,8 @@ func newConsulClient(address, secretsDir string) (*api.Client, error) {
 	})
 }
 
-// A mutualTLSCluster has a server and the node web-1, with ACLs and HTTPS. A service reaches the agent of web-1
-// through a proxy, with the files that newConsulClient reads.
+// A mutualTLSCluster has a server and the node web-1, with ACLs and HTTPS. A service reaches the agent of
+// web-1 through a proxy, with the files that newConsulClient reads.
 type mutualTLSCluster struct {
 	agents *devcluster.Cluster
 	proxy  *faults.Proxy
@@ -60,9 +60,15 @@ func startMutualTLSCluster(t *testing.T) *mutualTLSCluster {
 		verify_incoming_https = true
 	`, c.path("agent-ca.pem"), c.path("agent-cert.pem"), c.path("agent-key.pem"))
 	c.agents = startCluster(t, devcluster.Config{
-		Nodes: []devcluster.Node{{Name: "srv-1", Server: true, Config: config}, {Name: "web-1", Config: config}},
-		ACL:   true,
-		TLS:   &tls.Config{RootCAs: credentials.Pool(c.ofAgents...), Certificates: []tls.Certificate{c.admin.TLS}},
+		Nodes: []devcluster.Node{
+			{Name: "srv-1", Server: true, Config: config},
+			{Name: "web-1", Config: config},
+		},
+		ACL: true,
+		TLS: &tls.Config{
+			RootCAs:      credentials.Pool(c.ofAgents...),
+			Certificates: []tls.Certificate{c.admin.TLS},
+		},
 	})
 	c.proxy, _ = startProxy(t, c.agents.Address("web-1"))
 
@@ -102,7 +108,8 @@ func (c *mutualTLSCluster) rotate(t *testing.T) {
 
 func (c *mutualTLSCluster) rotateToken(t *testing.T) {
 	acl := c.agents.Client("srv-1").ACL()
-	token, _, err := acl.TokenCreate(&api.ACLToken{Policies: []*api.ACLLink{{Name: "global-management"}}}, nil)
+	policies := []*api.ACLLink{{Name: "global-management"}}
+	token, _, err := acl.TokenCreate(&api.ACLToken{Policies: policies}, nil)
 	if err != nil {
 		t.Error(err)
 		return
@@ -130,14 +137,18 @@ func (c *mutualTLSCluster) newHTTP2Client(t *testing.T) *api.Client {
 	return newClient(t, &api.Config{
 		Address:   "https://" + c.proxy.Address(),
 		TokenFile: c.path("token"),
-		TLSConfig: api.TLSConfig{CAFile: c.path("ca.pem"), CertFile: c.path("cert.pem"), KeyFile: c.path("key.pem")},
+		TLSConfig: api.TLSConfig{
+			CAFile:   c.path("ca.pem"),
+			CertFile: c.path("cert.pem"),
+			KeyFile:  c.path("key.pem"),
+		},
 	})
 }
 
 // heldCommand returns a command that prints "done" once release has been called. It fails if it runs twice.
 func heldCommand(t *testing.T) (command string, release func()) {
 	dir := t.TempDir()
-	command = fmt.Sprintf("cd '%s' && mkdir started && until [ -e released ]; do sleep 0.1; done && echo done", dir)
+	command = "cd '" + dir + "' && mkdir started && until [ -e released ]; do sleep 0.1; done && echo done"
 	return command, func() { credentials.WriteFile(t, filepath.Join(dir, "released"), "") }
 }
 
