@@ -45,10 +45,21 @@ func (c *Client) isSilent(ctx context.Context, conn *tls.Conn) bool {
 	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
 	defer cancel()
 
-	var ping requestTrace
-	query := new(api.QueryOptions).WithContext(c.withTrace(ctx, &ping))
-	_, _ = c.API.Raw().Query("/v1/", new(any), query) // any answer will do
-	return ctx.Err() != nil && ping.http2Conn() == conn
+	// It takes several pings if the caller's client has a shorter timeout.
+	for {
+		var ping requestTrace
+		query := new(api.QueryOptions).WithContext(c.withTrace(ctx, &ping))
+		_, err := c.API.Raw().Query("/v1/", new(any), query)
+		if ping.http2Conn() != conn {
+			return false
+		}
+		if ctx.Err() == nil && !isTimeout(err) {
+			return false // any answer will do
+		}
+		if !Sleep(ctx, minRetryDelay) {
+			return true
+		}
+	}
 }
 
 // http2Conn returns the attempt's connection if that uses HTTP/2, or else nil.
