@@ -57,7 +57,7 @@ func (c *Client) isSilent(ctx context.Context, conn *tls.Conn) bool {
 			return false // any answer will do
 		}
 		if !Sleep(ctx, minRetryDelay) {
-			return true
+			return true // pingTimeout has passed
 		}
 	}
 }
