@@ -66,15 +66,18 @@ func (r *restorer) IsStopped() bool { return r.record.IsStopped() }
 // StoppedError returns the error of a call whose ID is stopped. It says by whom, and why.
 func (r *restorer) StoppedError() error {
 	mark := r.record.StoppedBy
+	superseded := supersededError(r.cfg.ID, string(mark.Successor), "repeated")
 	if mark.IsImplicit {
-		err := supersededError(r.cfg.ID, string(mark.Successor), "repeated")
-		return explain.Reword(err.Error(), errors.Join(recordstore.ErrStopped, err))
+		return explain.Reword(superseded.Error(), errors.Join(recordstore.ErrStopped, superseded))
 	}
 
 	at := mark.At.Local().Format(time.DateTime)
 	err := fmt.Errorf("%w by %s at %s", recordstore.ErrStopped, mark.User, at)
 	if mark.Reason != "" {
-		return fmt.Errorf("%w (%s)", err, mark.Reason)
+		err = fmt.Errorf("%w (%s)", err, mark.Reason)
+	}
+	if len(mark.Successor) > 0 {
+		err = fmt.Errorf("%w; %w", err, superseded)
 	}
 	return err
 }

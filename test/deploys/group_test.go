@@ -181,8 +181,8 @@ func TestDeploySupersedesThePreviousRunPermanently(t *testing.T) {
 				f.stop("deploy-v1")
 			},
 			wantState:    consulexec.RunStopped,
-			wantOfStatus: []error{consulexec.ErrStopped},
-			wantOfRepeat: []error{consulexec.ErrStopped},
+			wantOfStatus: superseded,
+			wantOfRepeat: superseded,
 		},
 	}
 	for name, test := range tests {

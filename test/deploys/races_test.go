@@ -116,7 +116,7 @@ func TestCallThatChangesNoNodeDoesNotRefuseTheSuccessor(t *testing.T) {
 		},
 		"Stop": {
 			overtake:     func(f *fleet) { f.stop("deploy-v1") },
-			wantOfRepeat: []error{consulexec.ErrStopped},
+			wantOfRepeat: []error{consulexec.ErrStopped, consulexec.ErrSuperseded},
 		},
 	}
 	for name, test := range tests {

@@ -72,6 +72,7 @@ func releasedGroups() []releasedRecord {
 			wantStatus:       "stopped; n01: exit 0",
 			wantSupersededBy: undoID,
 			wantContinueErr:  consulexec.ErrStopped,
+			wantStoppedErr:   consulexec.ErrSuperseded,
 			wantStopped:      "stopped; n01: exit 0",
 			successors: []successor{
 				{options: options{inOneGroup, rollbackOfRun}, wantErr: "superseded"},
