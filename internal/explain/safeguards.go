@@ -30,5 +30,21 @@ func MissingSafeguards(style optionname.Style, id string, leftOut []optionname.V
 		advice = "repeat those " + noun + "s"
 	}
 	text := fmt.Sprintf("%s was called with %s, which this call leaves out: %s", run, options, advice)
+	for _, option := range leftOut {
+		text += wayOn(style, option.Name)
+	}
 	return Printable(text)
+}
+
+// wayOn has advice for whoever has left out an option on purpose, after a canary. With its old value, the
+// call would succeed and start no node. It suggests neither a value nor a new ID, which could do harm.
+func wayOn(style optionname.Style, name string) string {
+	switch name {
+	case "WithNodes":
+		return style.Text("; to go on to other nodes, name them in %s", name)
+	case "WithMaxNodes":
+		return style.Text("; to go on to more nodes, raise %s", name)
+	default:
+		return ""
+	}
 }

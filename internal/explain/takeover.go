@@ -57,18 +57,25 @@ func Busy(cfg *settings.Settings, id, problem string) string {
 	return Printable(fmt.Sprintf("%s %s: wait for it, or end it with %s", run, problem, cfg.Style.Stop(id)))
 }
 
-// OtherGroup says that a run is in another group than the call.
+// OtherService says that earlier calls have waited for another service than this one, or for none.
+func OtherService(cfg *settings.Settings, earlier string) string {
+	if earlier == "" { // nobody should be led to drop the service again
+		return Printable(fmt.Sprintf("run %q has waited for health without a service: keep %s, "+
+			"and take a new ID, under which all nodes run the command again",
+			cfg.ID, cfg.Style.Option("WithService", cfg.Service)))
+	}
+	return Printable(fmt.Sprintf("run %q waits for the health of %s: give each service its own ID",
+		cfg.ID, cfg.Style.Option("WithService", earlier)))
+}
+
+// OtherGroup says that a run is in another group than its rollback.
 func OtherGroup(cfg *settings.Settings, id, group string) string {
 	option := cfg.Style.Option("WithService", cfg.Service)
 	if cfg.DeployGroup != "" {
 		option = cfg.Style.Option("WithDeployGroup", cfg.DeployGroup)
 	}
 
-	advice := "give each service its own ID"
-	if id == cfg.RollbackOf {
-		advice = "give the service and the group of that run"
-	}
-
+	const advice = "give the service and the group of that run"
 	const format = "run %q is in the deploy group %q, and %s would put this call into another: %s"
 	return Printable(fmt.Sprintf(format, id, group, option, advice))
 }

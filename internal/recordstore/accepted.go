@@ -1,7 +1,9 @@
 package recordstore
 
 import (
+	"cmp"
 	"encoding/json"
+	"maps"
 	"slices"
 )
 
@@ -59,121 +61,53 @@ func (c acceptedCall) namesItsNodes() bool {
 	return hasOption(c.Options, "WithNodes")
 }
 
-// numSafeguards returns how many safeguards the call has. An unknown option counts for more than all.
-func (c acceptedCall) numSafeguards() int {
-	if slices.ContainsFunc(c.Options, Option.isUnknown) {
-		return len(safeguards) + 1
-	}
-
-	count := 0
-	for _, s := range safeguards {
-		if s.isSetBy(c.Options) {
-			count++
-		}
-	}
-	return count
+// waitsForHealth reports whether the call has WithMinHealthyTime.
+func (c acceptedCall) waitsForHealth() bool {
+	return hasOption(c.Options, "WithMinHealthyTime")
 }
 
 // acceptedCalls has all keys under calls/, by their digests. It decides which safeguards a further call
 // needs.
 type acceptedCalls map[string]acceptedCall
 
-// strictest returns the newest call that has all safeguards of the record.
-func (calls acceptedCalls) strictest() acceptedCall {
-	var newest acceptedCall
-	for _, call := range calls {
-		more := call.numSafeguards() - newest.numSafeguards()
-		if more > 0 || (more == 0 && call.index > newest.index) {
-			newest = call
-		}
-	}
-	return newest
+// newestFirst returns the calls in the reverse order of their acceptance.
+func (calls acceptedCalls) newestFirst() []acceptedCall {
+	return slices.SortedFunc(maps.Values(calls), func(a, b acceptedCall) int {
+		return cmp.Compare(b.index, a.index)
+	})
 }
 
-// missingIn returns what the options lack to keep these safeguards of the record, or nil.
-func (calls acceptedCalls) missingIn(options []Option, needed []safeguard) []Option {
-	var missing []Option
-	earlier := calls.strictest().Options
-	for _, s := range needed {
-		var lacking []Option
-		switch {
-		case s.isSetBy(earlier) && !s.isIn(options):
-			lacking = s.providers(earlier)
-		case s.addsUp:
-			lacking = calls.droppedBy(s.providers(options), s)
+// newest returns the call that was accepted last, which had to give the safeguards of all others.
+func (calls acceptedCalls) newest() acceptedCall {
+	if len(calls) == 0 {
+		return acceptedCall{}
+	}
+	return calls.newestFirst()[0]
+}
+
+// options returns each option that binds further calls, with its newest value.
+func (calls acceptedCalls) options() []Option {
+	var all []Option
+	for _, call := range calls.newestFirst() {
+		if !calls.onlyAddsNames(call) {
+			all = append(all, without(call.Options, all)...)
 		}
-		missing = append(missing, without(lacking, missing)...) // an option may provide two safeguards
+	}
+	return all
+}
+
+// onlyAddsNames reports whether a call is another one plus WithNodes, as for catching up on a node. Its names
+// need not bind anybody: whoever forgets them repeats that other call, which is always allowed.
+func (calls acceptedCalls) onlyAddsNames(call acceptedCall) bool {
+	_, exists := calls[digestOf(except(call.Options, "WithNodes"))]
+	return exists && call.namesItsNodes()
+}
+
+// missingIn returns the safeguards that a call with these options leaves out.
+func (calls acceptedCalls) missingIn(given []Option) []Option {
+	missing := without(calls.options(), given)
+	if hasOption(given, "WithBatches") {
+		return except(missing, "WithMaxFailures") // its default is then 1, and no value is stricter
 	}
 	return missing
-}
-
-// droppedBy returns the options for a safeguard that earlier calls had besides those given. It returns nil if
-// one of those calls has done with the given ones, or if these replace the others.
-func (calls acceptedCalls) droppedBy(given []Option, s safeguard) []Option {
-	if slices.ContainsFunc(given, Option.isAllNodes) && !calls.haveAlwaysHadAllNodes() {
-		return nil
-	}
-
-	var dropped []Option
-	var latest uint64
-	for _, call := range calls {
-		earlier := s.providers(call.Options)
-		if len(without(given, earlier)) > 0 {
-			continue
-		}
-
-		others := slices.DeleteFunc(without(earlier, given), Option.isAllNodes)
-		if len(others) == 0 {
-			return nil
-		}
-		if call.index >= latest {
-			dropped = others
-			latest = call.index
-		}
-	}
-
-	if dropped != nil || !selection.isIn(given) {
-		return dropped
-	}
-	forgotten := forgottenSelectors(selection.providers(calls.strictest().Options), given)
-	if len(forgotten) > 0 {
-		return forgotten
-	}
-
-	// A call by names, as for catching up on a node, must not lift the selectors of the call before it.
-	return forgottenSelectors(selection.providers(calls.latestWithoutNames().Options), given)
-}
-
-// haveAlwaysHadAllNodes reports whether each call has had allNodes, which then shows no intent to widen the
-// run.
-func (calls acceptedCalls) haveAlwaysHadAllNodes() bool {
-	for _, call := range calls {
-		if !slices.ContainsFunc(call.Options, Option.isAllNodes) {
-			return false
-		}
-	}
-	return true
-}
-
-// latestWithoutNames returns the zero value if all calls had WithNodes.
-func (calls acceptedCalls) latestWithoutNames() acceptedCall {
-	var latest acceptedCall
-	for _, call := range calls {
-		if !call.namesItsNodes() && call.index >= latest.index {
-			latest = call
-		}
-	}
-	return latest
-}
-
-// forgottenSelectors is droppedBy for a call with a selector that is new to the run. Names may take the place
-// of any selector and the other way round, and so may a wholly different selection. But whoever keeps a part
-// of the selection and adds to it means to narrow it.
-func forgottenSelectors(earlier, given []Option) []Option {
-	omitted := without(earlier, given)
-	isWhollyDifferent := len(omitted) == len(earlier) && !hasOption(earlier, "WithRollbackOf")
-	if isWhollyDifferent || hasOption(given, "WithNodes") {
-		return nil
-	}
-	return slices.DeleteFunc(omitted, func(o Option) bool { return o.Name == "WithNodes" || o.isAllNodes() })
 }

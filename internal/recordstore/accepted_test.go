@@ -12,28 +12,9 @@ func TestOptionsAreThoseOfTheNewestCall(t *testing.T) {
 		for size := range 8 {
 			call := c.newCall(withOption("WithBatches", fmt.Sprint(size+1))).succeedOn("a")
 
-			checkEqual(t, "Options", c.read().calls.strictest().Options, call.view.call.Options)
+			checkEqual(t, "Options", c.read().calls.newest().Options, call.view.call.Options)
 		}
 	})
-}
-
-func TestStrictestCallCountsForMoreThanANewerOne(t *testing.T) {
-	unknown := []Option{{Name: "WithLaterOption"}}
-	all := []Option{{Name: "WithNodes"}, {Name: "WithBatches"}, {Name: "WithMinHealthyTime"}}
-	fromStrictest := [][]Option{unknown, all, all[:2], all[:1], nil}
-
-	for i, want := range fromStrictest {
-		calls := make(acceptedCalls)
-		for age, options := range fromStrictest[i:] {
-			calls[fmt.Sprint(age)] = acceptedCall{Options: options, index: uint64(age + 1)}
-		}
-
-		for range 50 { // the order of a map is random
-			if got := calls.strictest().Options; digestOf(got) != digestOf(want) {
-				t.Fatalf("got the options %v, want %v", got, want)
-			}
-		}
-	}
 }
 
 func TestDigestTellsOptionsApart(t *testing.T) {

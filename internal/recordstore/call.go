@@ -63,13 +63,9 @@ func newAcceptedCall(c Call) acceptedCall {
 		call.InstanceIDs = c.InstanceIDs.String()
 	}
 
-	var selecting []Option
 	for _, option := range c.Options {
 		call.Options = append(call.Options, option.truncated())
-		if selection.isProvidedBy(option) {
-			selecting = append(selecting, option)
-		}
 	}
-	call.Selection = digestOf(selecting)
+	call.Selection = digestOf(only(c.Options, selectors))
 	return call
 }

@@ -103,6 +103,11 @@ func (c *Contents) Groups() []string {
 	return slices.Compact(groups)
 }
 
+// Service returns the service of the newest call, or "". It may be forged.
+func (c *Contents) Service() string {
+	return nodes.Truncate(c.calls.newest().Service, maxTextLength)
+}
+
 // The nodes that have started.
 
 // HasAcked reports whether a node has acknowledged the command.
@@ -140,22 +145,20 @@ func (c *Contents) ServiceOf(n Node) string {
 
 // waitsForHealth reports whether the call that has started a node waits for its health.
 func (c *Contents) waitsForHealth(n Node) bool {
-	return healthWait.isIn(c.calls[n.call].Options)
+	return c.calls[n.call].waitsForHealth()
 }
 
 // HealthOf returns what the record says about the health of a node. If the node has no outcome yet, that is
 // what the record will say after an exit with 0.
 func (c *Contents) HealthOf(n Node) nodes.Verdict {
-	const anyService = ""
-
 	switch {
 	case !n.Outcome.IsSuccess() && c.waitsForHealth(n):
 		return nodes.Verdict{Kind: nodes.Unverified}
-	case len(n.Unhealthy) > 0:
+	case n.Unhealthy != nil:
 		return nodes.Verdict{Kind: nodes.Unhealthy, Check: n.FailedCheck()}
 	case n.Unverified:
 		return nodes.Verdict{Kind: nodes.Unverified}
-	case n.wasJudged(anyService, c.calls[n.call]):
+	case n.wasJudged(c.calls[n.call]):
 		return nodes.Verdict{Kind: nodes.Healthy}
 	default:
 		return nodes.Verdict{Kind: nodes.Exempt}
@@ -212,7 +215,7 @@ func (c *Contents) count() Counts {
 func (c *Contents) summarize(now time.Time) summary {
 	return summary{
 		Updated:     now,
-		MaxFailures: c.calls.strictest().MaxFailures,
+		MaxFailures: c.calls.newest().MaxFailures,
 		IsAtFloor:   c.summary.IsAtFloor,
 		Counts:      c.count(),
 		Progress:    c.summary.Progress,

@@ -28,6 +28,9 @@ var (
 	// ErrBusy is the error of a call whose predecessor is still at work.
 	ErrBusy = errors.New("another run is at work")
 
+	// ErrOtherService is the error of a call whose wait for health is not for the service of earlier ones.
+	ErrOtherService = errors.New("an earlier call has waited for another service")
+
 	// ErrSuperseded is the error of a call that would resume or roll back a run after a newer one.
 	ErrSuperseded = errors.New("superseded")
 )

@@ -1,8 +1,6 @@
 package recordstore
 
 import (
-	"maps"
-	"slices"
 	"strconv"
 	"testing"
 
@@ -66,38 +64,10 @@ func TestCallKnowsTheNodesOfAllItsSessions(t *testing.T) {
 	})
 }
 
-func TestOnlyAWaitForItsOwnServiceVerifiesANode(t *testing.T) {
-	tests := []struct {
-		service, startedFor string
-		wantUnverified      bool
-	}{
-		{service: "web", startedFor: "web"},
-		{service: "web", startedFor: ""},
-		{service: "db", startedFor: "web", wantUnverified: true},
-		{service: "", startedFor: "web", wantUnverified: true},
-	}
-	for _, tt := range tests {
-		note := Note{Unverified: true}.after(healthy, tt.service, acceptedCall{Service: tt.startedFor})
-		if note.Unverified != tt.wantUnverified {
-			t.Errorf("%+v: got Unverified = %v", tt, note.Unverified)
-		}
-	}
-}
-
-func TestHealthyVerdictClearsItsServiceAndTheChecksOfTheNode(t *testing.T) {
-	before := Note{Unhealthy: map[string]nodes.Check{"": {}, "db": {}, "web": {}}}
-
-	for service, want := range map[string][]string{"web": {"db"}, "": {"db", "web"}} {
-		note := before.after(healthy, service, acceptedCall{Service: "web"})
-		checkNames(t, "the unhealthy services", slices.Sorted(maps.Keys(note.Unhealthy)), want...)
-	}
-	checkEqual(t, "the services in the old note", len(before.Unhealthy), 3)
-}
-
 func TestZeroVerdictClearsNothing(t *testing.T) {
-	before := Note{Unverified: true, Unhealthy: map[string]nodes.Check{"web": criticalCheck}}
+	before := Note{Unverified: true, Unhealthy: &criticalCheck}
 
-	note := before.after(nodes.Verdict{}, "web", acceptedCall{Service: "web"})
+	note := before.after(nodes.Verdict{}, acceptedCall{Service: "web"})
 
 	checkEqual(t, "the note", note, before)
 }
@@ -107,10 +77,10 @@ func TestChecksAreBoundedWhenTheyAreSavedAndRead(t *testing.T) {
 	cut := long.Truncated()
 
 	verdict := nodes.Verdict{Kind: nodes.Unhealthy, Check: &long}
-	saved := Note{}.after(verdict, "web", acceptedCall{Service: "web"})
-	checkEqual(t, "the saved check", saved.Unhealthy["web"], cut)
+	saved := Note{}.after(verdict, acceptedCall{Service: "web"})
+	checkEqual(t, "the saved check", saved.Unhealthy, &cut)
 
-	forged := Note{Unhealthy: map[string]nodes.Check{"db": long, "web": criticalCheck}}
+	forged := Note{Unhealthy: &long}
 	checkEqual(t, "FailedCheck", forged.FailedCheck(), &cut)
 	checkEqual(t, "FailedCheck of a healthy node", Note{}.FailedCheck(), nil)
 }

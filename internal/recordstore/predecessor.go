@@ -106,7 +106,11 @@ func (p *Predecessor) HasStartedWith(instanceIDs string) bool {
 
 // MissingInRollback is [View.MissingSafeguards] for the options of a rollback of this run.
 func (p *Predecessor) MissingInRollback(options []Option) []Option {
-	return p.calls.missingIn(options, limits)
+	needed := limits
+	if p.calls.newest().waitsForHealth() {
+		needed = append([]string{"WithService"}, limits...) // it says which checks count
+	}
+	return only(p.calls.missingIn(options), needed)
 }
 
 // What it means for its deploy group.

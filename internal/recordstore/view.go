@@ -3,7 +3,6 @@ package recordstore
 import (
 	"bytes"
 	"fmt"
-	"maps"
 	"os"
 	"regexp"
 	"slices"
@@ -182,8 +181,10 @@ func (v *View) Refusal() error {
 	case v.isBoundByEarlierCalls() && v.unknownOption() != "":
 		return invalidf("an earlier call with the ID had the safeguard %s, which this program "+
 			"does not know: use a newer release", v.unknownOption())
-	case v.isBoundByEarlierCalls() && v.MissingSafeguards() != nil:
+	case v.isBoundByEarlierCalls() && len(v.MissingSafeguards()) > 0:
 		return ErrSafeguards
+	case v.isBoundByEarlierCalls() && v.waitsForOtherService():
+		return ErrOtherService
 	default:
 		return nil
 	}
@@ -220,18 +221,7 @@ func (v *View) MissingSafeguards() []Option {
 	if v.wasAccepted() {
 		return nil
 	}
-	return v.Contents.calls.missingIn(v.call.Options, safeguards)
-}
-
-// LacksSelector reports whether one of the MissingSafeguards is a selector that WithNodeRegexp(".") replaces.
-func (v *View) LacksSelector() bool {
-	missing := v.MissingSafeguards()
-	if hasOption(missing, "WithRollbackOf") {
-		return false // nobody should be advised to undo a run where it has not been
-	}
-
-	widened := append(slices.Clip(v.call.Options), allNodes)
-	return len(v.Contents.calls.missingIn(widened, safeguards)) < len(missing)
+	return v.Contents.calls.missingIn(v.call.Options)
 }
 
 // unknownOption returns the name of an option that an earlier call had and this release lacks, or "".
@@ -242,7 +232,7 @@ func (v *View) unknownOption() string {
 		return ""
 	}
 
-	for _, option := range v.Contents.calls.strictest().Options {
+	for _, option := range v.Contents.calls.options() {
 		if option.isUnknown() {
 			return option.Name
 		}
@@ -250,25 +240,11 @@ func (v *View) unknownOption() string {
 	return ""
 }
 
-// MissingService returns a service for which the node is unhealthy or unverified, and which is not that
-// of this call. If the call selected the node and waited for its health, it would take a broken canary
-// for a good one. It returns "" if there is none, and for the same calls as [View.MissingSafeguards].
-func (v *View) MissingService(node string) string {
-	if v.wasAccepted() || v.Contents.IsStopped() {
-		return ""
-	}
-
-	n := v.Contents.Acked[KeyOf(node)]
-	services := slices.Sorted(maps.Keys(n.Unhealthy))
-	if n.Unverified {
-		services = append(services, v.Contents.ServiceOf(n))
-	}
-	for _, service := range services {
-		if service != "" && service != v.call.Service {
-			return nodes.Truncate(service, maxTextLength)
-		}
-	}
-	return ""
+// waitsForOtherService reports whether the call waits for health, and an earlier one has done so with
+// another WithService, or without one.
+func (v *View) waitsForOtherService() bool {
+	newest := v.Contents.calls.newest()
+	return v.own.waitsForHealth() && newest.waitsForHealth() && newest.Service != v.own.Service
 }
 
 // What in it is the call's own.
@@ -339,7 +315,7 @@ func (v *View) HealthHistoryOf(n Node) rollout.HealthHistory {
 
 	if check := n.FailedCheck(); check != nil {
 		history.Verdict = nodes.Verdict{Kind: nodes.Unhealthy, Check: check}
-	} else if n.Outcome.IsSuccess() && n.wasJudged(v.call.Service, startedBy) {
+	} else if n.Outcome.IsSuccess() && n.wasJudged(startedBy) {
 		history.Verdict = nodes.Verdict{Kind: nodes.Healthy}
 	}
 	return history

@@ -110,6 +110,6 @@ func TestHealthHistoryIsThatOfTheCallsService(t *testing.T) {
 		checkEqual(t, "the verdict on bad", historyOf("bad", "web").Verdict, unhealthy)
 		checkEqual(t, "the verdict on good", historyOf("good", "web").Verdict, healthy)
 		checkEqual(t, "the baseline", historyOf("good", "web").Baseline, baseline)
-		checkEqual(t, "the history for db", historyOf("good", "db"), rollout.HealthHistory{})
+		checkEqual(t, "the baseline for db", historyOf("good", "db").Baseline, rollout.Baseline{})
 	})
 }

@@ -94,7 +94,7 @@ func TestVerdictsApplyOnlyToSuccesses(t *testing.T) {
 		call.flush()
 
 		found := c.read()
-		bad := Note{Unhealthy: map[string]nodes.Check{"web": criticalCheck}}
+		bad := Note{Unhealthy: &criticalCheck}
 		checkEqual(t, "the healthy node", found.Acked["good"].Note, Note{})
 		checkEqual(t, "the unhealthy node", found.Acked["bad"].Note, bad)
 		checkEqual(t, "the unjudged node", found.Acked["unjudged"].Note, Note{Unverified: true})
@@ -116,21 +116,6 @@ func TestLaterVerdictReplacesAnEarlierOne(t *testing.T) {
 
 			checkEqual(t, "FailedCheck", c.read().Acked["a"].FailedCheck(), verdict.Check)
 		}
-	})
-}
-
-func TestVerdictForAnotherServiceVerifiesNothing(t *testing.T) {
-	withCluster(t, func(t *testing.T, c *cluster) {
-		c.newCall(withService("web"), withHealthWait).succeedOn("a")
-		next := c.newCall(withService("db"), withHealthWait).begin()
-
-		next.writer.SetVerdict("a", unhealthy)
-		next.flush()
-
-		found := c.read()
-		want := Note{Unverified: true, Unhealthy: map[string]nodes.Check{"db": criticalCheck}}
-		checkEqual(t, "the note", found.Acked["a"].Note, want)
-		checkCounts(t, found.summary.Counts, Counts{nodes.StateFailed: 1})
 	})
 }
 

@@ -209,14 +209,6 @@ func (q query) notIn(earlier []query) []string {
 // Read reads the predecessors once, and fails if no wait could help the call. A dry run calls it in place of
 // Await.
 func (t *Takeover) Read(ctx context.Context) error {
-	// A run must not enter a second group merely by naming another service. The deploys of each service would
-	// then supersede those of the other.
-	if t.cfg.DeployGroup == "" {
-		if err := t.checkSameGroup(t.cfg.ID, t.record.Groups()); err != nil {
-			return err
-		}
-	}
-
 	own := recordstore.Successor{ID: t.cfg.ID, Group: t.cfg.Group(), RollbackOf: t.cfg.RollbackOf}
 	s, err := recordstore.ReadSuccession(ctx, t.sessions.Client, t.cfg.Prefix, own)
 	if err != nil {
@@ -256,7 +248,7 @@ func (t *Takeover) checkRollback(s *recordstore.Succession) error {
 	}
 
 	// The options come first, because they decide in which group the call has looked.
-	if missing := old.MissingInRollback(safeguardOptions(t.cfg)); missing != nil {
+	if missing := old.MissingInRollback(safeguardOptions(t.cfg)); len(missing) > 0 {
 		return &ConflictError{Missing: missing, id: old.ID, style: t.cfg.Style}
 	}
 	if err := t.checkSameGroup(old.ID, old.Groups()); err != nil {

@@ -103,16 +103,17 @@ func TestOneIDCannotMoveToTheGroupOfAnotherService(t *testing.T) {
 	})
 }
 
-func TestOneIDMayHaveTwoServicesInANamedGroup(t *testing.T) {
+func TestOneIDWaitsForOneServiceEvenInANamedGroup(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 3, func(_ *testing.T, f *fleet) {
 		ofAPI := f.addAPI()
 		group := consulexec.WithDeployGroup("shop")
 
 		f.deploy("v1", group, consulexec.WithNodes("n1")).mustSucceed()
-		f.start("deploy-v1", "v1", with(ofAPI, group, consulexec.WithNodes("n2"))...).mustSucceed()
+		f.start("deploy-v1", "v1", with(ofAPI, group, consulexec.WithNodes("n2"))...).
+			mustBeRefused(consulexec.ErrIDConflict)
 
-		f.checkReleases("v1 v1 v0")
+		f.checkReleases("v1 v0 v0")
 	})
 }
 
@@ -136,10 +137,10 @@ func TestResumedDeployMustNotDropItsFilter(t *testing.T) {
 
 		resumed := f.deploy("v1")
 		resumed.checkMissing("WithFilter")
-		resumed.checkErrorSays(`WithNodeRegexp(".")`)
+		f.deploy("v1", consulexec.WithNodeRegexp(".")).checkMissing("WithFilter")
 		f.checkReleases("v1 v0 v0")
 
-		f.deploy("v1", consulexec.WithNodeRegexp(".")).mustSucceed()
+		f.deploy("v1", consulexec.WithFilter("Node != n1")).mustSucceed()
 		f.checkReleases("v1 v1 v1")
 	})
 }
@@ -332,7 +333,7 @@ func TestCatchingUpDoesNotLiftASelector(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 3, func(_ *testing.T, f *fleet) {
 		f.deploy("v1", consulexec.WithNodeRegexp("n[12]"), consulexec.WithoutNodes("n2")).mustSucceed()
-		f.deploy("v1", consulexec.WithNodes("n2")).mustSucceed()
+		f.deploy("v1", consulexec.WithNodeRegexp("n[12]"), consulexec.WithNodes("n2")).mustSucceed()
 
 		f.deploy("v1", consulexec.WithTagRegexp("live")).checkMissing("WithNodeRegexp")
 

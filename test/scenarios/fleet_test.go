@@ -17,11 +17,16 @@ import (
 // onFleet selects the nodes of a fleet, without its server.
 var onFleet = consulexec.WithNodeRegexp("^n")
 
-// With these options, a call goes without a safeguard that earlier calls with its ID had.
+// With these options, a call lifts what earlier calls with its ID have set by the same options.
 var (
 	onAllNodes = consulexec.WithNodeRegexp(".")
 	allTheRest = options{consulexec.WithBatches("100%"), consulexec.WithMaxFailures(1000)}
 )
+
+// matching selects some nodes. Unlike after WithNodes, a later call with the ID can go on with onFleet.
+func matching(names ...string) consulexec.Option {
+	return consulexec.WithNodeRegexp("^(" + strings.Join(names, "|") + ")$")
+}
 
 // onlyOn returns the options of a call on some nodes by name, whatever earlier calls have limited.
 func onlyOn(names ...string) options {
@@ -112,11 +117,17 @@ func (c *cluster) rollOutOn(selection consulexec.Option, opts ...consulexec.Opti
 // acknowledged the job, so no outcome is recorded. Its sessions have ended on return.
 func (c *cluster) crashAfterAck(name string, opts ...consulexec.Option) {
 	c.t.Helper()
-	c.crashAfterFirstAck([]string{name}, opts...)
+	c.crashOnSelection(consulexec.WithNodes(name), []string{name}, opts...)
 }
 
-// crashAfterFirstAck is crashAfterAck for a call on several nodes.
-func (c *cluster) crashAfterFirstAck(names []string, opts ...consulexec.Option) {
+// crashOnMatching is crashAfterAck for a run that goes on without WithNodes.
+func (c *cluster) crashOnMatching(name string, opts ...consulexec.Option) {
+	c.t.Helper()
+	c.crashOnSelection(matching(name), []string{name}, opts...)
+}
+
+// crashOnSelection is crashAfterAck for a call whose selection has these nodes.
+func (c *cluster) crashOnSelection(selection consulexec.Option, names []string, opts ...consulexec.Option) {
 	c.t.Helper()
 	ctx, cancel := context.WithCancel(c.t.Context())
 	defer cancel()
@@ -126,7 +137,7 @@ func (c *cluster) crashAfterFirstAck(names []string, opts ...consulexec.Option) 
 		c.Fault(exectest.Fault{Match: fromToken(token), Do: refuse})
 		cancel()
 	})
-	all := options{c.client(), consulexec.WithToken(token), withID, consulexec.WithNodes(names...), crash}
+	all := options{c.client(), consulexec.WithToken(token), withID, selection, crash}
 	_, err := consulexec.Run(ctx, "x", append(all, opts...)...)
 	if ctx.Err() == nil {
 		c.t.Errorf("the call on %s has ended with %v, want it to crash after an ack", names, err)

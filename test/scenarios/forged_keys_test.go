@@ -105,7 +105,7 @@ func TestForgedAckDoesNotBringBackAnExcludedNode(t *testing.T) {
 		return runsForever(ctx, j)
 	}
 	withCluster(t, fleet(forgesAck), func(t *testing.T, c *cluster) {
-		c.crashAfterAck("server")
+		c.crashOnMatching("server")
 		time.AfterFunc(5*time.Second, c.destroySessions)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()

@@ -166,7 +166,7 @@ func TestNodeMustKeepItsPassingInstances(t *testing.T) {
 					release:     changes{"n01": nothingChanges},
 					wantBatches: "n01",
 				},
-				{options: webInBatches("1", onAllNodes, floorOf("0")), wantBatches: "n02 | n03"},
+				{options: webInBatches("1", instancesLike("."), floorOf("0")), wantBatches: "n02 | n03"},
 			},
 		},
 		{

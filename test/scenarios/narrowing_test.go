@@ -15,60 +15,34 @@ import (
 // This file tests how selectors and exclusions bind the later calls of a run, and how its limits bind a
 // rollback. safeguards_test.go has a case for each single option.
 
-// adviceToWiden is a part of the error for an omitted selector.
-const adviceToWiden = `give WithNodeRegexp(".")`
-
 func TestRunIsWidenedOnlyOnPurpose(t *testing.T) {
 	t.Parallel()
-	selectors := map[string]consulexec.Option{
-		"WithNodes":           consulexec.WithNodes("n01"),
-		"WithNodeRegexp":      consulexec.WithNodeRegexp("n01"),
-		"WithFilter":          consulexec.WithFilter(`Node == "n01"`),
-		"WithServiceIDRegexp": instancesLike("staging"),
-		"WithTagRegexp":       onBlue,
+	selectors := map[string]struct{ narrow, wide consulexec.Option }{
+		"WithNodes":           {consulexec.WithNodes("n01"), consulexec.WithNodes("n01", "n02")},
+		"WithNodeRegexp":      {matching("n01"), onAllNodes},
+		"WithFilter":          {consulexec.WithFilter(`Node == "n01"`), consulexec.WithFilter(`Node != "x"`)},
+		"WithServiceIDRegexp": {instancesLike("staging"), instancesLike(".")},
+		"WithTagRegexp":       {onBlue, consulexec.WithTagRegexp("blue|green")},
 	}
 	for name, selector := range selectors {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, webFleet(2), func(t *testing.T, c *cluster) {
 				c.SetServices("n01", exectest.WithServiceInstance("staging", "web", "blue"))
-				checkNoError(t, c.rollOutOn(onWeb, selector).Err())
+				c.SetServices("n02", exectest.WithService("web", "green"))
+				checkNoError(t, c.rollOutOn(onWeb, selector.narrow).Err())
 
 				_, err := c.plan(onWeb)
 				checkText(t, "what Plan misses", missingIn(err), name)
 				result := c.rollOutOn(onWeb)
 				checkOnlyMissing(t, result, name)
-				checkErrorText(t, result.Err(), adviceToWiden)
+				advises := strings.Contains(result.Err().Error(), "name them in WithNodes")
+				checkFlag(t, "whether it advises names", advises, name == "WithNodes")
 				c.checkStartedOn("n01")
 
-				checkNoError(t, c.rollOutOn(onWeb, onAllNodes).Err())
+				checkNoError(t, c.rollOutOn(onWeb, selector.wide).Err())
 				c.checkStartedOn("n01 n02")
 
-				checkNoError(t, c.rollOutOn(onWeb, selector).Err())
-			})
-		})
-	}
-}
-
-func TestRefusalAdvisesToWidenOnlyIfThatIsSafeAndHelps(t *testing.T) {
-	t.Parallel()
-	tests := map[string]struct{ first, second options }{
-		"WithCommandTimeout": {first: options{onA, withinAnHour}, second: options{onA}},
-		"WithService":        {first: checkedWeb(onA), second: checked(onA)},
-		"WithoutNodes":       {first: options{consulexec.WithoutNodes("b")}},
-		"WithRollbackOf":     {first: options{consulexec.WithRollbackOf(earlierID)}},
-	}
-	for missing, test := range tests {
-		t.Run(missing, func(t *testing.T) {
-			withCluster(t, safeguardNodes(), func(t *testing.T, c *cluster) {
-				c.pastRun(earlierID, onA)
-				c.run(append(test.first, withID)...)
-
-				result, err := c.run(append(test.second, withID)...)
-
-				checkOnlyMissing(t, result, missing)
-				if strings.Contains(fmt.Sprint(err), adviceToWiden) {
-					t.Errorf("got the error %q, want no advice to widen the run", err)
-				}
+				checkNoError(t, c.rollOutOn(onWeb, selector.narrow).Err())
 			})
 		})
 	}
@@ -95,16 +69,20 @@ func TestSelectorsOfAllEarlierCallsCount(t *testing.T) {
 			nodes: uniformFleet(3, succeeds),
 			calls: []sequenceCall{
 				{options: stage("n01"), wantStarted: "n01"},
-				{selection: consulexec.WithNodes("n02"), wantStarted: "n01 n02"},
+				{options: append(stage("n02"), consulexec.WithNodes("n02")), wantStarted: "n01 n02"},
 				{wantStarted: "n01 n02", wantErrIs: consulexec.ErrIDConflict, wantErr: "WithFilter"},
 			},
 		},
 		{
-			name:  "a narrower call does not bind the selectors that came before it",
+			name:  "names that are only added to an earlier call bind nobody",
 			nodes: withAgents(uniformFleet(3, succeeds), down, 2, 3),
 			calls: []sequenceCall{
 				{options: options{withoutDown}, wantStarted: "n01"},
-				{before: startingAgent("n02"), options: stage("n02"), wantStarted: "n01 n02"},
+				{
+					before:      startingAgent("n02"),
+					options:     options{consulexec.WithNodes("n02")},
+					wantStarted: "n01 n02",
+				},
 				{before: startingAgent("n03"), options: options{batchesOfOne}, wantStarted: "n01 n02 n03"},
 			},
 		},
@@ -269,6 +247,7 @@ func TestExclusionMayNameAVanishedNodeOfThePreviousRun(t *testing.T) {
 func TestRollbackMustRepeatTheLimitsOfItsDeploy(t *testing.T) {
 	t.Parallel()
 	tests := append(limitCases(), []safeguardCase{
+		{name: "a service without a wait only selects", first: options{onWeb}, second: checked(onA)},
 		{name: "no gate", first: options{approvingGate}},
 		{name: "no selectors", first: options{onA, onWeb, onFilter, onBlue, instancesLike("web")}},
 		{name: "no exclusions", first: options{consulexec.WithoutNodes("b"), consulexec.WithoutServers()}},

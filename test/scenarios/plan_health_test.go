@@ -20,7 +20,7 @@ import (
 func TestPlanNamesTheUnhealthyNodesThatAreStillToStart(t *testing.T) {
 	t.Parallel()
 	withWeb(t, 6, func(t *testing.T, c *webCluster) {
-		c.deploy(deployCall{options: checkedWeb(consulexec.WithNodes("n01")), wantBatches: "n01"})
+		c.deploy(deployCall{options: checkedWeb(matching("n01")), wantBatches: "n01"})
 		changes{"n01 n03 n05": webBreaks, "n02": nodeWarns, "n04": webDrains}.apply(c.cluster)
 		opts := checkedWeb(consulexec.WithoutNodes("n05"))
 		want := []consulexec.UnhealthyError{

@@ -59,20 +59,9 @@ func TestRepeatedCallKeepsWhatWasVerified(t *testing.T) {
 			},
 		},
 		{
-			name: "the success was not verified for this service", size: 2,
-			calls: []deployCall{
-				{options: checked(onFleet), wantBatches: "n01 | n02"},
-				{
-					given:   changes{"n01": webBreaks},
-					options: webInBatches("1"),
-					wantErr: "n01: unhealthy",
-				},
-			},
-		},
-		{
 			name: "a later call has verified it for this service", size: 2, options: webInBatches("1"),
 			calls: []deployCall{
-				{options: checked(onFleet), wantBatches: "n01 | n02"},
+				{options: options{batchesOfOne, onWeb}, wantBatches: "n01 | n02"},
 				{wantSteps: "stay n01 n02"},
 				{
 					given:      changes{"n01": webBreaks},

@@ -138,7 +138,8 @@ func TestRawSelectsWhateverEarlierCallsHaveDone(t *testing.T) {
 		p.run(t, "-id=deploy", "-node=web|down-1|retired", "-max-failures=5", "x")
 		p.cluster.Leave("retired")
 		p.check(t, selections...)
-		p.check(t, call{name: "replay", flags: raw + "-nodes=web-1", stdout: "up\n", stderr: "replayed: …\n"})
+		replay := raw + "-node=web -nodes=web-1"
+		p.check(t, call{name: "replay", flags: replay, stdout: "up\n", stderr: "replayed: …\n"})
 
 		time.Sleep(25 * time.Hour)
 		p.check(t, selections...)

@@ -103,14 +103,15 @@ func TestCronSendsNoMailAboutASilentSuccess(t *testing.T) {
 
 func TestRawNeverJoinsTheOutputOfTwoNodes(t *testing.T) {
 	const (
-		flags   = "-id=a -format=raw -max-nodes=1 -service-name=web "
+		flags   = "-id=a -format=raw -max-nodes=1 -concurrency=1 -service-name=web "
 		refusal = "-format=raw prints the output of one node, and 2 have started the command: web-[1-2]; …\n"
 	)
 	withFleet(t, func(t *testing.T, p program) {
 		var other sync.WaitGroup
 		other.Go(func() { p.run(t, "-id=a", "-nodes=web-2,web-1", "-concurrency=1", "x") })
 		time.Sleep(time.Second)
-		p.check(t, call{name: "waiting", flags: flags, status: 255, stdout: "up\n", stderr: "……" + refusal})
+		both := flags + "-nodes=web-[1-2] "
+		p.check(t, call{name: "waiting", flags: both, status: 255, stdout: "up\n", stderr: "……" + refusal})
 		other.Wait()
 
 		numEarlier := len(p.cluster.Requests())
@@ -125,7 +126,7 @@ func TestRawNeverJoinsTheOutputOfTwoNodes(t *testing.T) {
 		p.check(t,
 			call{flags: flags + "-nodes=web-1", stdout: "up\n", stderr: "replayed: web-1 …\n"},
 			call{flags: flags + "-nodes=web-1,cuts", stdout: "up\n", stderr: "replayed: web-1 …\n"},
-			call{flags: flags + "-exclude=web-1", stdout: "up\n", stderr: "replayed: web-2 …\n"},
+			call{flags: both + "-exclude=web-1", stdout: "up\n", stderr: "replayed: web-2 …\n"},
 		)
 	})
 }

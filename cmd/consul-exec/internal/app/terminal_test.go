@@ -98,7 +98,7 @@ func TestTerminalSaysWhereTheCommandRuns(t *testing.T) {
 		{name: "same ID, no new node", flags: "-id=x -node=web -only-new", stderr: nothingNew},
 		{
 			name:   "same ID, raw",
-			flags:  "-id=x -nodes=web-1 -format=raw",
+			flags:  "-id=x -node=web -nodes=web-1 -format=raw",
 			stdout: "up\n",
 			stderr: "replayed: …\n",
 		},
