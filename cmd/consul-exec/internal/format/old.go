@@ -12,7 +12,7 @@ import (
 type OldNodes map[string]bool
 
 // note returns what the heading of a group says about old output, or "" if it has none.
-func (o OldNodes) note(s *screen.Screen, group consulexec.Group) string {
+func (o OldNodes) note(s *screen.Screen, group consulexec.OutcomeGroup) string {
 	old := slices.DeleteFunc(slices.Clone(group.Nodes), func(name string) bool { return !o[name] })
 
 	switch {

@@ -67,7 +67,7 @@ func (p *Preview) Show(soFar *consulexec.Result) {
 	p.screen.LogOutput("so far: ", summary(soFar.Nodes))
 }
 
-func (p *Preview) showGroup(soFar *consulexec.Result, group consulexec.Group) {
+func (p *Preview) showGroup(soFar *consulexec.Result, group consulexec.OutcomeGroup) {
 	outcome := groupOutcome(soFar, group) + p.old.note(p.screen, group)
 	p.screen.Log(fmt.Sprintf("==> %s (%d): %s", nodeset.Brief(group.Nodes), len(group.Nodes), outcome))
 
