@@ -195,7 +195,7 @@ func TestTerminalFoldsErrorsAndCountsOutcomes(t *testing.T) {
 	calls := []call{
 		{
 			name:   "mixed outcomes",
-			flags:  "-nodes=web-1,fails,down-[1-2]",
+			flags:  "-node=web-1|fails|down",
 			status: 2,
 			stdout: "    web-1: up\n1 ok, 1 failed: fails (exit 7), 2 down: down-[1-2], in 1.… s\n",
 			stderr: "running …\n==> down-[1-2]: down; -without-down …\n" + failsText,
