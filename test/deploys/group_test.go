@@ -3,6 +3,7 @@ package deploys
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -152,6 +153,7 @@ func TestDeploySupersedesThePreviousRunPermanently(t *testing.T) {
 		history      func(*fleet)
 		wantWarnings []string
 		wantState    consulexec.RunState
+		wantText     string // a part of the status's error
 		wantOfStatus []error
 		wantOfRepeat []error
 	}{
@@ -167,6 +169,8 @@ func TestDeploySupersedesThePreviousRunPermanently(t *testing.T) {
 			},
 			wantWarnings: []string{cutsShort},
 			wantState:    consulexec.RunFailed,
+			wantText:     "failed",
+			wantOfStatus: []error{consulexec.ErrSuperseded},
 			wantOfRepeat: superseded,
 		},
 		"cancelled": {
@@ -182,6 +186,7 @@ func TestDeploySupersedesThePreviousRunPermanently(t *testing.T) {
 				f.stop("deploy-v1")
 			},
 			wantState:    consulexec.RunStopped,
+			wantText:     "stopped by",
 			wantOfStatus: superseded,
 			wantOfRepeat: superseded,
 		},
@@ -198,6 +203,9 @@ func TestDeploySupersedesThePreviousRunPermanently(t *testing.T) {
 						source, status.State, status.SupersededBy, test.wantState)
 				}
 				checkErrorIs(t, status.Err(), test.wantOfStatus...)
+				if text := fmt.Sprint(status.Err()); !strings.Contains(text, test.wantText) {
+					t.Errorf("%s has the error %q, want it to say %q", source, text, test.wantText)
+				}
 			}
 			f.deploy("v1").mustBeRefused(test.wantOfRepeat...)
 			f.rollBack("v1").mustBeRefused(consulexec.ErrSuperseded)
