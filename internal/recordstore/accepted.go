@@ -70,37 +70,40 @@ func (c acceptedCall) waitsForHealth() bool {
 // needs.
 type acceptedCalls map[string]acceptedCall
 
-// newestFirst returns the calls in the reverse order of their acceptance.
-func (calls acceptedCalls) newestFirst() []acceptedCall {
-	return slices.SortedFunc(maps.Values(calls), func(a, b acceptedCall) int {
+// binding returns the calls whose safeguards a further call needs, the newest first.
+func (calls acceptedCalls) binding() []acceptedCall {
+	newestFirst := slices.SortedFunc(maps.Values(calls), func(a, b acceptedCall) int {
 		return cmp.Compare(b.index, a.index)
 	})
-}
-
-// newest returns the call that was accepted last, which had to give the safeguards of all others.
-func (calls acceptedCalls) newest() acceptedCall {
-	if len(calls) == 0 {
-		return acceptedCall{}
-	}
-	return calls.newestFirst()[0]
-}
-
-// options returns each option that binds further calls, with its newest value.
-func (calls acceptedCalls) options() []Option {
-	var all []Option
-	for _, call := range calls.newestFirst() {
-		if !calls.onlyAddsNames(call) {
-			all = append(all, without(call.Options, all)...)
-		}
-	}
-	return all
+	return slices.DeleteFunc(newestFirst, calls.onlyAddsNames)
 }
 
 // onlyAddsNames reports whether a call is another one plus WithNodes, as for catching up on a node. Its names
-// need not bind anybody: whoever forgets them repeats that other call, which is always allowed.
+// need not bind anybody: whoever forgets them repeats that other call, which is allowed anyway.
 func (calls acceptedCalls) onlyAddsNames(call acceptedCall) bool {
+	if !call.namesItsNodes() {
+		return false
+	}
 	_, exists := calls[digestOf(except(call.Options, "WithNodes"))]
-	return exists && call.namesItsNodes()
+	return exists
+}
+
+// newest returns the newest binding call, or the zero value. It had to give the safeguards of all others.
+func (calls acceptedCalls) newest() acceptedCall {
+	binding := calls.binding()
+	if len(binding) == 0 {
+		return acceptedCall{}
+	}
+	return binding[0]
+}
+
+// options returns each option of the binding calls, with its newest value.
+func (calls acceptedCalls) options() []Option {
+	var all []Option
+	for _, call := range calls.binding() {
+		all = append(all, without(call.Options, all)...)
+	}
+	return all
 }
 
 // missingIn returns the safeguards that a call with these options leaves out.

@@ -12,7 +12,7 @@ type Call struct {
 	Prefix      string         // of all keys, without a trailing slash
 	ID          string         // as the caller gave it
 	Payload     []byte         // what all calls with the ID must agree on; nil without a command
-	Options     []Option       // those that provide safeguards, in an order that all calls share
+	Options     []Option       // the safeguards, in an order that all calls share
 	Service     string         // of WithService, or empty
 	InstanceIDs *regexp.Regexp // the instances of Service that count, or nil for all
 	Group       string         // the deploy group, or empty

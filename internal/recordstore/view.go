@@ -164,7 +164,7 @@ func (v *View) matchesPayload(head Head) bool {
 // Whether it refuses the call.
 
 // Refusal returns why this call may not use the record as it was last read, or nil. That is
-// ErrExpired, ErrSafeguards, ErrInvalid, or ErrStopped if the nodes have been swept too.
+// ErrExpired, ErrSafeguards, ErrOtherService, ErrInvalid, or ErrStopped if the nodes have been swept too.
 func (v *View) Refusal() error {
 	switch {
 	case v.Contents.hasLostHead() && !v.hasLocked:
