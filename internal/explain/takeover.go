@@ -60,8 +60,8 @@ func Busy(cfg *settings.Settings, id, problem string) string {
 // OtherService says that earlier calls have waited for another service than this one, or for none.
 func OtherService(cfg *settings.Settings, earlier string) string {
 	if earlier == "" { // nobody should be led to drop the service again
-		return Printable(fmt.Sprintf("run %q has waited for health without a service: keep %s, "+
-			"and take a new ID, under which all nodes run the command again",
+		return Printable(fmt.Sprintf("run %q waits for health without a service: to add %s, let its "+
+			"commands end, and take a new ID, under which all nodes run the command again",
 			cfg.ID, cfg.Style.Option("WithService", cfg.Service)))
 	}
 	return Printable(fmt.Sprintf("run %q waits for the health of %s: give each service its own ID",

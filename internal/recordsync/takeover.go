@@ -249,7 +249,7 @@ func (t *Takeover) checkRollback(s *recordstore.Succession) error {
 
 	// The options come first, because they decide in which group the call has looked.
 	if missing := old.MissingInRollback(safeguardOptions(t.cfg)); len(missing) > 0 {
-		return &ConflictError{Missing: missing, id: old.ID, style: t.cfg.Style}
+		return &ConflictError{Missing: missing, id: old.ID, cfg: t.cfg}
 	}
 	if err := t.checkSameGroup(old.ID, old.Groups()); err != nil {
 		return err
