@@ -39,31 +39,42 @@ func MissingSafeguards(cfg *settings.Settings, id string, leftOut []optionname.V
 	return Printable(text)
 }
 
-// wayOn has advice for whoever has left out these safeguards on purpose, as after a canary. It returns ""
-// unless repeating them would be invalid, or would start no further node.
+// wayOn has further advice if repeating these safeguards would be unsafe or invalid, or would reach no other
+// node. Otherwise it returns "". It never advises a new ID, which knows no earlier selector, exclusion or
+// failure.
 func wayOn(cfg *settings.Settings, leftOut []optionname.Value) string {
-	lacks := func(name string) bool {
-		return slices.ContainsFunc(leftOut, func(option optionname.Value) bool { return option.Name == name })
+	lacks := make(map[string]bool)
+	for _, option := range leftOut {
+		lacks[option.Name] = true
 	}
 
 	// WithMaxNodes goes with neither batches nor a gate, and nobody should be led to simply drop one of them.
-	rollsOut := cfg.Batches != nil || cfg.Gated
-	lacksRollout := lacks("WithBatches") || lacks("WithGate")
+	rulesOutRollout := lacks["WithMaxNodes"] && (cfg.Batches != nil || cfg.Gated)
+	rulesOutMaxNodes := (lacks["WithBatches"] || lacks["WithGate"]) && cfg.MaxNodes > 0
 
 	switch {
-	case lacks("WithMaxNodes") && rollsOut && cfg.RollbackOf != "": // a new ID would need the option too
-		return cfg.Style.Text("in place of %s or %s, give %s", "WithBatches", "WithGate", "WithConcurrency")
-	case lacks("WithMaxNodes") && rollsOut:
-		return cfg.Style.Text("to go on with %s or %s in place of %s, take a new ID, "+
-			"and name the nodes that have run the command in %s",
-			"WithBatches", "WithGate", "WithMaxNodes", "WithoutNodes")
-	case lacksRollout && cfg.MaxNodes > 0:
+	case slices.ContainsFunc(leftOut, liftsFloor):
+		return cfg.Style.Text("but give %s the number of nodes that must keep serving", "WithMinAvailable")
+	case rulesOutRollout:
+		text := cfg.Style.Text("in place of %s or %s, raise %s step by step",
+			"WithBatches", "WithGate", "WithMaxNodes")
+		return text + ", with " + cfg.Style.Option("WithMaxFailures", 1)
+	case rulesOutMaxNodes:
 		return cfg.Style.Text("in place of %s, name the nodes in %s", "WithMaxNodes", "WithNodes")
-	case lacks("WithNodes"):
+	case lacks["WithNodes"]:
 		return cfg.Style.Text("to go on to other nodes, name them in %s", "WithNodes")
-	case lacks("WithMaxNodes"):
+	case lacks["WithMaxNodes"]:
 		return cfg.Style.Text("to go on to more nodes, raise %s", "WithMaxNodes")
+	case lacks["WithoutNodes"]:
+		return cfg.Style.Text("to catch up on excluded nodes instead, name only those in %s", "WithNodes")
 	default:
 		return ""
 	}
+}
+
+// liftsFloor reports whether an option sets a floor of zero, as a call for a single node may do. Repeating
+// that is less safe than leaving it out.
+func liftsFloor(option optionname.Value) bool {
+	isZero := slices.Contains(option.Values, "0") || slices.Contains(option.Values, "0%")
+	return option.Name == "WithMinAvailable" && isZero
 }

@@ -61,7 +61,8 @@ func Busy(cfg *settings.Settings, id, problem string) string {
 func OtherService(cfg *settings.Settings, earlier string) string {
 	if earlier == "" { // nobody should be led to drop the service again
 		return Printable(fmt.Sprintf("run %q waits for health without a service: to add %s, let its "+
-			"commands end, and take a new ID, under which all nodes run the command again",
+			"commands end, and repeat its selectors, exclusions and limits under a new ID, "+
+			"which runs the command again on all its nodes",
 			cfg.ID, cfg.Style.Option("WithService", cfg.Service)))
 	}
 	return Printable(fmt.Sprintf("run %q waits for the health of %s: give each service its own ID",

@@ -138,7 +138,7 @@ func (h history) check(t *testing.T, f *fleet) {
 }
 
 func TestEachRefusalNamesAWayOn(t *testing.T) {
-	const takeNewID = "take a new ID, and name the nodes that have run the command in WithoutNodes"
+	const stepByStep = "raise WithMaxNodes step by step, with WithMaxFailures(1)"
 	const nameNodes = "in place of WithMaxNodes, name the nodes in WithNodes"
 
 	tests := map[string]struct {
@@ -153,8 +153,8 @@ func TestEachRefusalNamesAWayOn(t *testing.T) {
 		},
 		"an exclusion": {
 			first: "node=s exclude=s2", refused: "node=s|p1",
-			wantEnd: `WithoutNodes("s2"), which this call leaves out: repeat that option`,
-			wayOn:   "node=s|p1 exclude=s2 => p1",
+			wantEnd: "to catch up on excluded nodes instead, name only those in WithNodes",
+			wayOn:   "node=s|p1 nodes=s2 => s2",
 		},
 		"names": {
 			first: "service=web tag=stage nodes=s1", refused: "service=web tag=stage",
@@ -168,15 +168,24 @@ func TestEachRefusalNamesAWayOn(t *testing.T) {
 		},
 		"batches after a maximum": {
 			first: "service=web max-nodes=1", refused: deploy,
-			wantEnd: takeNewID, wayOn: deploy + "id=new exclude=p1 => p2 s1 s2",
+			wantEnd: stepByStep, wayOn: "service=web max-nodes=2 max-failures=1 => p2",
+		},
+		"batches after a maximum and a failure": {
+			first: "service=web max-nodes=1 fails=p1", refused: deploy,
+			wantEnd: stepByStep, wayOn: "service=web max-nodes=2 max-failures=1 =>",
+		},
+		"a floor of zero": {
+			first: deploy + "nodes=p1 floor=0", refused: "undo service=web batches=100% wait=1s timeout=5m",
+			wantEnd: "but give WithMinAvailable the number of nodes that must keep serving",
+			wayOn:   deploy + "undo batches=100% floor=2 => p1",
 		},
 		"a gate after a maximum": {
 			first: "node=p max-nodes=1", refused: "node=p confirm",
-			wantEnd: takeNewID, wayOn: "node=p confirm id=new exclude=p1 => p2",
+			wantEnd: stepByStep, wayOn: "node=p max-nodes=2 max-failures=1 => p2",
 		},
 		"a rollback in batches after a maximum": {
 			first: "service=web max-nodes=2", refused: "undo batches=1",
-			wantEnd: "give WithConcurrency", wayOn: "undo max-nodes=2 concurrency=1 => p1 p2",
+			wantEnd: stepByStep, wayOn: "undo max-nodes=2 max-failures=1 => p1 p2",
 		},
 		"a maximum after batches": {
 			first: "node=s batches=1", refused: "node=p max-nodes=3",
@@ -193,7 +202,7 @@ func TestEachRefusalNamesAWayOn(t *testing.T) {
 		},
 		"a service after a wait without one": {
 			first: "node=s batches=1 wait=1s", refused: deploy + "node=s",
-			wantEnd: "take a new ID, under which all nodes run the command again",
+			wantEnd: "exclusions and limits under a new ID, which runs the command again on all its nodes",
 			wayOn:   deploy + "node=s id=new => s1 s2",
 		},
 	}
