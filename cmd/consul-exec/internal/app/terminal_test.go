@@ -201,6 +201,13 @@ func TestTerminalFoldsErrorsAndCountsOutcomes(t *testing.T) {
 			stderr: "running …\n==> down-[1-2]: down; -without-down …\n" + failsText,
 		},
 		{
+			name:   "no advice to skip a name, which may be mistyped",
+			flags:  "-nodes=web-1,typo",
+			status: 3,
+			stdout: anyText,
+			stderr: "running …\n==> typo: down (…)\n",
+		},
+		{
 			name:   "all time out",
 			flags:  "-node=hangs -command-timeout=1s",
 			status: 2,
