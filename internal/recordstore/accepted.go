@@ -88,7 +88,7 @@ func (calls acceptedCalls) onlyAddsNames(call acceptedCall) bool {
 	return exists
 }
 
-// newest returns the newest binding call, or the zero value. It had to give the safeguards of all others.
+// newest returns the newest binding call, or the zero value. It has all that a further call needs.
 func (calls acceptedCalls) newest() acceptedCall {
 	binding := calls.binding()
 	if len(binding) == 0 {
