@@ -56,9 +56,7 @@ func wayOn(cfg *settings.Settings, leftOut []optionname.Value) string {
 	case slices.ContainsFunc(leftOut, liftsFloor):
 		return cfg.Style.Text("but give %s the number of nodes that must keep serving", "WithMinAvailable")
 	case rulesOutRollout:
-		text := cfg.Style.Text("in place of %s or %s, raise %s step by step",
-			"WithBatches", "WithGate", "WithMaxNodes")
-		return text + ", with " + cfg.Style.Option("WithMaxFailures", 1)
+		return inPlaceOfBatches(cfg)
 	case rulesOutMaxNodes:
 		return cfg.Style.Text("in place of %s, name the nodes in %s", "WithMaxNodes", "WithNodes")
 	case lacks["WithNodes"]:
@@ -70,6 +68,19 @@ func wayOn(cfg *settings.Settings, leftOut []optionname.Value) string {
 	default:
 		return ""
 	}
+}
+
+// inPlaceOfBatches says how a call with WithMaxNodes can be as careful as one with batches or a gate.
+func inPlaceOfBatches(cfg *settings.Settings) string {
+	text := fmt.Sprintf("in place of %s or %s, give %s and %s",
+		cfg.Style.Option("WithBatches"), cfg.Style.Option("WithGate"),
+		cfg.Style.Option("WithConcurrency", 1), cfg.Style.Option("WithMaxFailures", 1))
+
+	if cfg.MinHealthyTime > 0 {
+		return text + cfg.Style.Text("; in place of %s and its options, raise %s step by step, "+
+			"and check health yourself", "WithMinHealthyTime", "WithMaxNodes")
+	}
+	return text + cfg.Style.Text(", and raise %s for more nodes", "WithMaxNodes")
 }
 
 // liftsFloor reports whether an option sets a floor of zero, as a call for a single node may do. Repeating

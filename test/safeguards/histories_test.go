@@ -138,7 +138,7 @@ func (h history) check(t *testing.T, f *fleet) {
 }
 
 func TestEachRefusalNamesAWayOn(t *testing.T) {
-	const stepByStep = "raise WithMaxNodes step by step, with WithMaxFailures(1)"
+	const oneByOne = "give WithConcurrency(1) and WithMaxFailures(1), and raise WithMaxNodes for more nodes"
 	const nameNodes = "in place of WithMaxNodes, name the nodes in WithNodes"
 
 	tests := map[string]struct {
@@ -166,13 +166,14 @@ func TestEachRefusalNamesAWayOn(t *testing.T) {
 			wantEnd: "to go on to more nodes, raise WithMaxNodes",
 			wayOn:   "service=web concurrency=2 max-nodes=2 => p2",
 		},
-		"batches after a maximum": {
+		"a wait after a maximum": {
 			first: "service=web max-nodes=1", refused: deploy,
-			wantEnd: stepByStep, wayOn: "service=web max-nodes=2 max-failures=1 => p2",
+			wantEnd: "raise WithMaxNodes step by step, and check health yourself",
+			wayOn:   "service=web timeout=5m max-nodes=2 concurrency=1 max-failures=1 => p2",
 		},
 		"batches after a maximum and a failure": {
-			first: "service=web max-nodes=1 fails=p1", refused: deploy,
-			wantEnd: stepByStep, wayOn: "service=web max-nodes=2 max-failures=1 =>",
+			first: "service=web max-nodes=1 fails=p1", refused: "service=web batches=1",
+			wantEnd: oneByOne, wayOn: "service=web max-nodes=9 concurrency=1 max-failures=1 =>",
 		},
 		"a floor of zero": {
 			first: deploy + "nodes=p1 floor=0", refused: "undo service=web batches=100% wait=1s timeout=5m",
@@ -181,11 +182,11 @@ func TestEachRefusalNamesAWayOn(t *testing.T) {
 		},
 		"a gate after a maximum": {
 			first: "node=p max-nodes=1", refused: "node=p confirm",
-			wantEnd: stepByStep, wayOn: "node=p max-nodes=2 max-failures=1 => p2",
+			wantEnd: oneByOne, wayOn: "node=p max-nodes=2 concurrency=1 max-failures=1 => p2",
 		},
 		"a rollback in batches after a maximum": {
 			first: "service=web max-nodes=2", refused: "undo batches=1",
-			wantEnd: stepByStep, wayOn: "undo max-nodes=2 max-failures=1 => p1 p2",
+			wantEnd: oneByOne, wayOn: "undo max-nodes=2 concurrency=1 max-failures=1 fails=p1 => p1",
 		},
 		"a maximum after batches": {
 			first: "node=s batches=1", refused: "node=p max-nodes=3",
