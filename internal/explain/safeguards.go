@@ -39,9 +39,9 @@ func MissingSafeguards(cfg *settings.Settings, id string, leftOut []optionname.V
 	return Printable(text)
 }
 
-// wayOn has further advice if repeating these safeguards would be unsafe or invalid, or would reach no other
-// node. Otherwise it returns "". It never advises a new ID, which knows no earlier selector, exclusion or
-// failure.
+// wayOn has further advice if repeating these safeguards would be unsafe or invalid, and for the usual steps
+// after a canary or an exclusion. Otherwise it returns "". It never advises a new ID, which knows no earlier
+// selector, exclusion or failure.
 func wayOn(cfg *settings.Settings, leftOut []optionname.Value) string {
 	lacks := make(map[string]bool)
 	for _, option := range leftOut {
@@ -60,9 +60,9 @@ func wayOn(cfg *settings.Settings, leftOut []optionname.Value) string {
 	case rulesOutMaxNodes:
 		return cfg.Style.Text("in place of %s, name the nodes in %s", "WithMaxNodes", "WithNodes")
 	case lacks["WithNodes"]:
-		return cfg.Style.Text("to go on to other nodes, name them in %s", "WithNodes")
+		return cfg.Style.Text("to reach other nodes, name them in %s", "WithNodes")
 	case lacks["WithMaxNodes"]:
-		return cfg.Style.Text("to go on to more nodes, raise %s", "WithMaxNodes")
+		return cfg.Style.Text("to reach more nodes, raise %s", "WithMaxNodes")
 	case lacks["WithoutNodes"]:
 		return cfg.Style.Text("to catch up on excluded nodes instead, name only those in %s", "WithNodes")
 	default:

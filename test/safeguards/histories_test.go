@@ -158,12 +158,12 @@ func TestEachRefusalNamesAWayOn(t *testing.T) {
 		},
 		"names": {
 			first: "service=web tag=stage nodes=s1", refused: "service=web tag=stage",
-			wantEnd: "to go on to other nodes, name them in WithNodes",
+			wantEnd: "to reach other nodes, name them in WithNodes",
 			wayOn:   "service=web tag=stage nodes=s2,p1 => s2",
 		},
 		"a maximum": {
 			first: "service=web max-nodes=1", refused: "service=web concurrency=2",
-			wantEnd: "to go on to more nodes, raise WithMaxNodes",
+			wantEnd: "to reach more nodes, raise WithMaxNodes",
 			wayOn:   "service=web concurrency=2 max-nodes=2 => p2",
 		},
 		"a wait after a maximum": {

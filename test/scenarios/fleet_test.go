@@ -23,7 +23,7 @@ var (
 	allTheRest = options{consulexec.WithBatches("100%"), consulexec.WithMaxFailures(1000)}
 )
 
-// matching selects some nodes. Unlike after WithNodes, a later call with the ID can go on with onFleet.
+// matching selects some nodes. Unlike after WithNodes, a later call with the ID can widen it to onFleet.
 func matching(names ...string) consulexec.Option {
 	return consulexec.WithNodeRegexp("^(" + strings.Join(names, "|") + ")$")
 }
@@ -120,7 +120,7 @@ func (c *cluster) crashAfterAck(name string, opts ...consulexec.Option) {
 	c.crashOnSelection(consulexec.WithNodes(name), []string{name}, opts...)
 }
 
-// crashOnMatching is crashAfterAck for a run that goes on without WithNodes.
+// crashOnMatching is crashAfterAck for a run that continues without WithNodes.
 func (c *cluster) crashOnMatching(name string, opts ...consulexec.Option) {
 	c.t.Helper()
 	c.crashOnSelection(matching(name), []string{name}, opts...)
