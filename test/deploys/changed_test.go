@@ -74,7 +74,11 @@ func TestDeployNamesAChangedNodeThatDropsOut(t *testing.T) {
 			f.failOnSecondNode()
 			test(f)
 
-			f.deploy("v2", consulexec.WithoutDown()).mustSucceed().checkWarnings(cutsShort, "n1")
+			want := []string{cutsShort, "n1"}
+			if name == "down" { // the selection names it, and that precedes the takeover
+				want = []string{"n1", cutsShort}
+			}
+			f.deploy("v2", consulexec.WithoutDown()).mustSucceed().checkWarnings(want...)
 
 			f.checkReleases("v1 v2 v2")
 		})
