@@ -46,6 +46,11 @@ func (h Health) IsInMaintenance() bool {
 	return slices.ContainsFunc(h.Checks, Check.isMaintenance)
 }
 
+// IsNodeInMaintenance reports whether the whole node is in maintenance.
+func (h Health) IsNodeInMaintenance() bool {
+	return slices.ContainsFunc(h.Checks, func(c Check) bool { return c.isMaintenance() && !c.IsOfService() })
+}
+
 // HasUnusualStatus reports whether a check is neither passing, warning nor critical.
 func (h Health) HasUnusualStatus() bool {
 	return slices.ContainsFunc(h.Checks, func(c Check) bool { return !c.hasUsualStatus() })

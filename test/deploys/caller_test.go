@@ -42,6 +42,8 @@ var (
 	allAtOnce = consulexec.WithBatches("100%")
 	oneByOne  = consulexec.WithBatches("1")
 	keepsHalf = consulexec.WithMinAvailable("50%")
+
+	withoutDown = consulexec.WithoutDown()
 )
 
 func with(opts options, more ...consulexec.Option) options {

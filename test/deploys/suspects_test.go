@@ -33,6 +33,46 @@ func TestSuspectGoesFirst(t *testing.T) {
 	}
 }
 
+func TestMaintenanceOfTheWholeNodeProtectsASuspect(t *testing.T) {
+	t.Parallel()
+	const leavesOut = "n3 is in maintenance"
+	tests := map[string]script{
+		"healthy":             fails,
+		"drained":             failsDrained,
+		"without the service": failsDeregistered,
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, 3, func(_ *testing.T, f *fleet) {
+			f.on("v1", test, "n3")
+			f.deploy("v1", oneByOne).mustFail()
+			f.SetHealth("n3", "", api.HealthMaint)
+
+			f.rollBack("v1").mustFail().checkState("n3", consulexec.StateDown)
+			f.checkReleases("v0 v0 v1")
+			f.deploy("v2", withoutDown).mustSucceed().checkWarnings("has not succeeded", leavesOut)
+			f.deploy("v3", withoutDown).mustSucceed().checkWarnings(leavesOut)
+			f.checkReleases("v3 v3 v1")
+
+			f.SetHealth("n3", "", api.HealthPassing)
+			f.on("v4", registers(service))
+			f.deploy("v4", withoutDown).mustSucceed().checkFirstBatch("n3")
+		})
+	}
+}
+
+func TestSuspectThatEntersMaintenanceBeforeItsTurnIsLeftAlone(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 4, func(_ *testing.T, f *fleet) {
+		f.on("v1", fails, "n2", "n3")
+		f.deploy("v1").mustFail(consulexec.ErrHalted)
+		takeOut := atAck("n2", func() { f.SetHealth("n3", "", api.HealthMaint) })
+
+		f.deploy("v2", withoutDown, takeOut).mustSucceed().checkWarnings(cutsShort, "n3 is in maintenance")
+
+		f.checkReleases("v2 v2 v1 v2")
+	})
+}
+
 func (c *call) checkFirstBatch(want string) {
 	c.t.Helper()
 	c.wait()
