@@ -1,0 +1,108 @@
+package deploys
+
+import (
+	"context"
+	"testing"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec"
+)
+
+// This file tests what a deploy with WithoutDown says and does about nodes that are away, or come late.
+
+const tooFewUp = "too few nodes of web are up"
+
+// absences are the ways in which a node can drop out of a deploy.
+var absences = map[string]func(f *fleet, node string){
+	"crashed":      func(f *fleet, node string) { f.KillAgent(node) },
+	"gone":         func(f *fleet, node string) { f.Leave(node) },
+	"maintenance":  func(f *fleet, node string) { f.SetHealth(node, "", api.HealthMaint) },
+	"drained":      func(f *fleet, node string) { f.SetHealth(node, service, api.HealthMaint) },
+	"deregistered": func(f *fleet, node string) { f.SetServices(node) },
+}
+
+// takesOut returns a script that succeeds, and makes other nodes drop out, as a migration can.
+func takesOut(absence func(*fleet, string), others ...string) script {
+	return func(_ context.Context, f *fleet, _ string) int {
+		for _, name := range others {
+			absence(f, name)
+		}
+		return 0
+	}
+}
+
+func TestDeploySucceedsWhileEnoughNodesAreUpForTheFloor(t *testing.T) {
+	t.Parallel()
+	for name, absence := range absences {
+		runOnFleet(t, name, 4, func(_ *testing.T, f *fleet) {
+			f.on("v1", takesOut(absence, "n3", "n4"), "n2")
+
+			f.deploy("v1", oneByOne, keepsHalf, withoutDown).mustSucceed().checkWarnings("n3", "n4")
+
+			f.checkReleases("v1 v1 v0 v0")
+		})
+	}
+}
+
+func TestCanaryAloneIsNoSuccess(t *testing.T) {
+	t.Parallel()
+	for name, absence := range absences {
+		runOnFleet(t, name, 4, func(t *testing.T, f *fleet) {
+			f.on("v1", takesOut(absence, "n2", "n3", "n4"))
+
+			for range 3 { // a rerun must not forget the others
+				deploy := f.deploy("v1", keepsHalf, withoutDown).mustFail()
+
+				deploy.checkWarnings(tooFewUp)
+				deploy.checkState("n4", consulexec.StateDown)
+				if got := f.status("deploy-v1").State; got != consulexec.RunIncomplete {
+					t.Errorf("the run is %q, want it to be incomplete", got)
+				}
+			}
+			f.checkReleases("v1 v0 v0 v0")
+		})
+	}
+}
+
+func TestDefaultFloorAcceptsACanaryAlone(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		f.on("v1", takesOut(absences["crashed"], "n2", "n3"))
+
+		f.deploy("v1", withoutDown).mustSucceed().checkWarnings("n2", "n3")
+	})
+}
+
+func TestRepairOfADeadFleetCountsTheNodesThatAreUp(t *testing.T) {
+	t.Parallel()
+	breakAll := func(f *fleet) {
+		for _, name := range f.names {
+			f.SetHealth(name, service, api.HealthCritical)
+		}
+		f.on("v1", registers(service))
+	}
+
+	runOnFleet(t, "enough", 4, func(_ *testing.T, f *fleet) {
+		breakAll(f)
+		f.KillAgent("n4")
+
+		f.deploy("v1", keepsHalf, withoutDown).mustSucceed().checkWarnings("n4")
+	})
+
+	runOnFleet(t, "too few", 4, func(t *testing.T, f *fleet) {
+		breakAll(f)
+		for _, name := range f.names[1:] {
+			f.KillAgent(name)
+		}
+
+		plan, err := f.plan("v1", keepsHalf, withoutDown)
+		must(t, err)
+		if len(plan.Down) != 3 {
+			t.Errorf("the plan has %d nodes as down, want 3", len(plan.Down))
+		}
+
+		f.deploy("v1", keepsHalf, withoutDown).mustFail().checkWarnings(tooFewUp)
+		f.checkReleases("v1 v0 v0 v0")
+	})
+}
