@@ -2,11 +2,13 @@ package deploys
 
 import (
 	"context"
+	"net/http"
 	"testing"
 
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
 )
 
 // This file tests what a deploy with WithoutDown says and does about nodes that are away, or come late.
@@ -104,5 +106,48 @@ func TestRepairOfADeadFleetCountsTheNodesThatAreUp(t *testing.T) {
 
 		f.deploy("v1", keepsHalf, withoutDown).mustFail().checkWarnings(tooFewUp)
 		f.checkReleases("v1 v0 v0 v0")
+	})
+}
+
+func TestDeployNamesANodeThatComesTooLate(t *testing.T) {
+	t.Parallel()
+	const isLate = "has not run on n3, where web has appeared"
+	tests := map[string]struct {
+		absence      string
+		options      options
+		wantWarnings []string
+	}{
+		"it joins":            {absence: "gone", wantWarnings: []string{isLate}},
+		"it gets the service": {absence: "deregistered", wantWarnings: []string{isLate}},
+		"it is named already": {absence: "crashed", wantWarnings: []string{"n3 is down"}},
+		"it does not match":   {absence: "gone", options: options{consulexec.WithNodeRegexp("n[12]")}},
+		"it is excluded":      {absence: "deregistered", options: options{consulexec.WithoutNodes("n3")}},
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, 3, func(_ *testing.T, f *fleet) {
+			absences[test.absence](f, "n3")
+			comesInLastBatch := atAck("n2", func() {
+				f.StartAgent("n3")
+				f.register("n3", service)
+			})
+
+			deploy := f.deploy("v1", with(test.options, withoutDown, comesInLastBatch)...)
+
+			deploy.mustSucceed().checkWarnings(test.wantWarnings...)
+			f.checkReleases("v1 v1 v0")
+		})
+	}
+}
+
+func TestLateNodeIsNamedEvenIfTheCatalogFails(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		f.SetServices("n3")
+		comesInLastBatch := atAck("n2", func() {
+			f.register("n3", service)
+			f.Fault(exectest.Fault{Match: exectest.Path(http.MethodGet, "/v1/catalog/"), Do: exectest.Deny})
+		})
+
+		f.deploy("v1", comesInLastBatch).mustSucceed().checkWarnings("n3, where web has appeared")
 	})
 }
