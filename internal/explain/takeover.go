@@ -13,10 +13,15 @@ import (
 // DeployAnew is the advice for a call whose run, or the one that it would roll back, is superseded.
 const DeployAnew = "deploy the release that you want under a new ID"
 
-// AwaitsCall says that the call waits for the caller of another run.
-func AwaitsCall(id string, limit time.Duration) string {
-	return fmt.Sprintf("run %q is at work, or has just crashed: waiting up to %v for its call to end",
+// AwaitsCall says that the call waits for the caller of another run. A rollback must not let its deploy
+// continue in that time without a word.
+func AwaitsCall(cfg *settings.Settings, id string, limit time.Duration) string {
+	text := fmt.Sprintf("run %q is at work, or has just crashed: waiting up to %v for its call to end",
 		id, limit)
+	if id == cfg.RollbackOf {
+		text += fmt.Sprintf(" (%s would keep its release from spreading)", cfg.Style.Stop(id))
+	}
+	return Printable(text)
 }
 
 // WouldAwaitCall is AwaitsCall for a dry run.

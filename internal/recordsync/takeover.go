@@ -112,7 +112,7 @@ func (t *Takeover) awaitCalls(ctx context.Context, warn func(text string)) error
 		}
 		if busy.RunAtWork() != announced {
 			announced = busy.RunAtWork()
-			warn(explain.AwaitsCall(busy.RunAtWork(), busyGrace))
+			warn(explain.AwaitsCall(t.cfg, busy.RunAtWork(), busyGrace))
 		}
 		if err := t.pollUntilIdle(ctx, busy.ID, deadline); err != nil {
 			return err

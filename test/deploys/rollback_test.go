@@ -28,6 +28,21 @@ func TestRollbackTakesWhatItsDeployStartedWithoutStop(t *testing.T) {
 	})
 }
 
+func TestRollbackOfADeployAtWorkNamesStopAtOnce(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		deploy := f.deploy("v1").mustBeAccepted()
+		time.Sleep(minHealthyTime / 2)
+
+		undo := f.rollBack("v1", atFirstWarning(func() { f.stop("deploy-v1") }))
+
+		undo.mustSucceed().checkWarnings("Stop would keep its release from spreading")
+		deploy.wait()
+		undo.checkBatches("n1")
+		f.checkReleases("v0 v0 v0")
+	})
+}
+
 func TestLateRollbackNamesTheNewestRun(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 3, func(_ *testing.T, f *fleet) {
