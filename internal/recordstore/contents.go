@@ -16,6 +16,7 @@ type Contents struct {
 	Head      Head             // as stored; a call uses [View.Head]
 	Acked     map[NodeKey]Node // the nodes that must not get the command again
 	StoppedBy *StopMark        // nil unless the ID is stopped
+	AcksErr   error            // why Peek could not add the acks of the last holder, or nil
 
 	lock         lockState
 	targets      targetList

@@ -88,7 +88,8 @@ func Peek(ctx context.Context, client *consul.Client, prefix, id string) (*Conte
 	return peek(ctx, newStore(client, prefix, id))
 }
 
-// PeekAtNodes is [Peek] for a caller that only looks at a run. It fails as [Contents.CheckHasNodes] does.
+// PeekAtNodes is [Peek] for a caller that only looks at a run, and needs all of its nodes. It fails with
+// Contents.AcksErr, or as [Contents.CheckHasNodes] does.
 func PeekAtNodes(ctx context.Context, client *consul.Client, prefix, id string) (*Contents, error) {
 	s := newStore(client, prefix, id)
 	s.isReadOnly = true
@@ -96,6 +97,9 @@ func PeekAtNodes(ctx context.Context, client *consul.Client, prefix, id string) 
 	c, err := peek(ctx, s)
 	if err != nil {
 		return nil, err
+	}
+	if c.AcksErr != nil {
+		return nil, c.AcksErr
 	}
 	if err := c.CheckHasNodes(); err != nil {
 		return nil, err
@@ -138,6 +142,7 @@ func peek(ctx context.Context, s store) (*Contents, error) {
 		// A token that may only read records cannot see the folders of sessions.
 		err = peekAtLastHolder(ctx, s, c)
 		if errors.Is(err, consul.ErrPermissionDenied) {
+			c.AcksErr = err
 			return c, nil
 		}
 		if err != nil {

@@ -101,6 +101,12 @@ func (t *Takeover) awaitCalls(ctx context.Context, warn func(text string)) error
 		if err := t.Read(ctx); err != nil {
 			return err
 		}
+		for _, p := range t.succession.Predecessors {
+			if p.AcksErr != nil {
+				return p.AcksErr // its command may be running anywhere
+			}
+		}
+
 		i := slices.IndexFunc(t.succession.Predecessors, (*recordstore.Predecessor).IsAtWork)
 		if i < 0 {
 			return nil

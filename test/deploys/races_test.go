@@ -24,6 +24,11 @@ func replacesGroup(r *http.Request, body string) bool {
 	return r.URL.Path == "/v1/txn" && strings.Contains(body, groupKey)
 }
 
+// listsFolderOf matches a request for the acks under one of the sessions.
+func listsFolderOf(sessions []string) matcher {
+	return func(r *http.Request, _ string) bool { return slices.Contains(sessions, path.Base(r.URL.Path)) }
+}
+
 func TestCallThatLosesTheRaceIsBusy(t *testing.T) {
 	t.Parallel()
 	tests := map[string]func(*fleet){
@@ -185,17 +190,56 @@ func TestRollbackSeesAnAckThatACheckpointMovesBetweenItsReads(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 2, func(_ *testing.T, f *fleet) {
 		f.killDeployAt("n2", "v1", hangs)
-		sessions := f.Sessions()
+		listsAcks := listsFolderOf(f.Sessions())
 		f.destroySessions()
 
-		listsAcks := func(r *http.Request, _ string) bool {
-			return slices.Contains(sessions, path.Base(r.URL.Path))
-		}
 		c := f.newCaller()
 		c.before(listsAcks, func() { f.stop("deploy-v1") })
 
 		c.rollBack("v1").mustSucceed()
 
 		f.checkReleases("v0 v0")
+	})
+}
+
+// hideAckOf kills a deploy of v1, which has the ack of a node only in the folder of its session. It returns a
+// caller whose request for that folder is denied.
+func (f *fleet) hideAckOf(node string) *caller {
+	f.killDeployAt(node, "v1", succeedsSlowly)
+	listsAcks := listsFolderOf(f.Sessions())
+	f.destroySessions()
+
+	c := f.newCaller()
+	c.intercept(listsAcks, exectest.Deny)
+	return c
+}
+
+func TestDeniedRequestHidesNoRunningCommand(t *testing.T) {
+	t.Parallel()
+	tests := map[string]func(*caller) *call{
+		"deploy":   func(c *caller) *call { return c.deploy("v2") },
+		"rollback": func(c *caller) *call { return c.rollBack("v1") },
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, 2, func(_ *testing.T, f *fleet) {
+			c := f.hideAckOf("n2")
+
+			test(c).mustBeRefused(consulexec.ErrPermissionDenied)
+			f.checkReleases("v1 v1")
+
+			test(f.newCaller()).mustSucceed()
+		})
+	}
+}
+
+func TestDeniedRequestHidesNoNodeFromOutputOf(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(t *testing.T, f *fleet) {
+		c := f.hideAckOf("n2")
+
+		_, err := consulexec.OutputOf(c.ctx, "deploy-v1",
+			consulexec.WithClient(f.Client()), consulexec.WithToken(c.token))
+
+		checkErrorIs(t, err, consulexec.ErrPermissionDenied)
 	})
 }
