@@ -374,7 +374,9 @@ func (t *Takeover) readAgain(ctx context.Context) error {
 		t.succession = before // the call may try again under another session
 		return err
 	}
-	for _, p := range t.succession.ToSupersede() {
+
+	// Those that are superseded count too, because another call with this ID may just have done that.
+	for _, p := range t.succession.Predecessors {
 		if !slices.ContainsFunc(before.Predecessors, p.IsUnchangedFrom) {
 			return newBusyError(t.cfg, p.ID, "has just been resumed")
 		}

@@ -71,6 +71,17 @@ func (c *caller) kill() {
 	c.cancel()
 }
 
+// suspend holds up the further requests of the caller, as if its process were stopped.
+func (c *caller) suspend() (resume func()) {
+	resumed := make(chan struct{})
+	hold := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		<-resumed
+		next.ServeHTTP(w, r)
+	}
+	c.fleet.Fault(exectest.Fault{Match: c.hasSent, Do: hold})
+	return func() { close(resumed) }
+}
+
 func (c *caller) hasSent(r *http.Request) bool {
 	return r.Header.Get("X-Consul-Token") == c.token
 }

@@ -243,3 +243,30 @@ func TestDeniedRequestHidesNoNodeFromOutputOf(t *testing.T) {
 		checkErrorIs(t, err, consulexec.ErrPermissionDenied)
 	})
 }
+
+// A call of v2 hangs just before it takes over. Meanwhile v1 is resumed and loses a node, and another call of
+// v2 takes over. The first must not start that node when it wakes up.
+func TestCallThatWakesUpRespectsWhatItsTwinHasFound(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		f.deploy("v1", consulexec.WithNodes("n1")).mustSucceed()
+		f.on("v1", succeedsSlowly, "n2")
+
+		c := f.newCaller()
+		c.before(replacesGroup, func() {
+			resume := c.suspend()
+			defer resume()
+
+			f.destroySessions()
+			f.cancelDeployAt("n2", "v1", consulexec.WithNodes("n2"))
+			f.KillAgent("n2")
+			f.deploy("v2").mustFail()
+			f.StartAgent("n2")
+		})
+
+		// The error is not ErrBusy, because the result has the nodes of the twin.
+		c.deploy("v2").mustFail().checkErrorSays(`"deploy-v1"`, "has just been resumed")
+
+		f.checkReleases("v2 v1 v2")
+	})
+}
