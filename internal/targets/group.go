@@ -7,6 +7,7 @@ import (
 
 	"github.com/consulexec/consulexec/internal/catalog"
 	"github.com/consulexec/consulexec/internal/deploygroup"
+	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/internal/recordstore"
 	"github.com/consulexec/consulexec/internal/settings"
 )
@@ -17,6 +18,7 @@ type earlierRuns struct {
 	changed      deploygroup.Changes
 	predecessors []*recordstore.Predecessor
 	rolledBack   *recordstore.Predecessor // or nil
+	failed       map[string]bool          // the nodes on which a predecessor has failed
 
 	// unended has the ID of the run whose command may still be running on a node, by the node's name.
 	unended map[string]string
@@ -29,6 +31,14 @@ func (f Finder) After(s *recordstore.Succession) Finder {
 		changed:      s.History.After(f.cfg.ID, deploygroup.Catalog{}).Changed,
 		predecessors: s.Predecessors,
 		rolledBack:   s.RolledBack,
+		failed:       make(map[string]bool),
+	}
+	for _, p := range s.Predecessors {
+		for _, n := range p.AckedNodes() {
+			if n.State() == nodes.StateFailed {
+				f.earlier.failed[n.Name] = true
+			}
+		}
 	}
 	return f
 }
@@ -56,6 +66,11 @@ func (e earlierRuns) vouchFor(name string) bool {
 func (e earlierRuns) isSuspect(name string) bool {
 	change := e.changed.Of(name)
 	return change.IsSuspect && change.Service == e.cfg.Service
+}
+
+// hasFailed reports whether a node is a suspect on which a predecessor has failed.
+func (e earlierRuns) hasFailed(name string) bool {
+	return e.failed[name] && e.isSuspect(name)
 }
 
 // countsAlike reports whether the call counts the same instances as the one that has changed a node.

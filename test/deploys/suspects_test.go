@@ -141,6 +141,23 @@ func TestNextDeploySparesTheLastWorkingNode(t *testing.T) {
 	})
 }
 
+// The script fails on n3, whose check has yet to notice that. n2 has succeeded in the same batch, and serves.
+func TestFailedNodeGoesBeforeAnUnverifiedOne(t *testing.T) {
+	t.Parallel()
+	tests := map[string]func(*fleet) *call{
+		"rollback":    func(f *fleet) *call { return f.rollBack("v1") },
+		"next deploy": func(f *fleet) *call { return f.deploy("v2") },
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, 4, func(_ *testing.T, f *fleet) {
+			f.on("v1", fails, "n3")
+			f.deploy("v1").mustFail(consulexec.ErrHalted).checkState("n2", consulexec.StateUnverified)
+
+			test(f).mustSucceed().checkFirstBatch("n3")
+		})
+	}
+}
+
 func TestSuspectThatDoesNotRespondDoesNotCountForTheFloor(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 2, func(_ *testing.T, f *fleet) {
