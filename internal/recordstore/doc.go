@@ -16,7 +16,7 @@
 //	gates/…         a call waits for approval or for health; see waits.go
 //	new             there are results that no call has returned; see contents.go
 //	stop            who has stopped or superseded the run, when and why; see stop.go
-//	takeover        the run has entered its deploy group, or superseded another; see supersede.go
+//	takeover        the run has entered the group that this names, or superseded another; see supersede.go
 //
 // Beside the records are two indexes, ids/expires/ and ids/started/, and the deploy groups: see
 // [Succession].

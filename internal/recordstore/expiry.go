@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/deploygroup"
 )
 
 // Consul's keys do not expire. So each record has an empty key in an index, under the hour in
@@ -20,6 +21,8 @@ import (
 // has no names of nodes, so that a late call fails instead of running the command again. Much later
 // they delete the tombstone. That time is in the head, so a second sweep cannot bring it forward,
 // and a late call can postpone it.
+//
+// The newest run of a deploy group keeps its nodes, because its successor has to learn what it has changed.
 const (
 	// sweepDelay is how long a record keeps its nodes after its TTL. That protects it from a
 	// caller whose clock is fast, and lets a call that started in time finish.
@@ -100,19 +103,49 @@ func (s store) expire(ctx context.Context, entry string) error {
 		return nil
 	}
 
+	isNewest, err := s.isNewestOfGroup(ctx)
+	if err != nil {
+		return err
+	}
+
 	// The reads may be stale, and a call or another sweep may act before the transaction.
 	ops := []*api.KVTxnOp{
 		checkAsRead(s.key(headKey), head),
 		checkAsRead(s.key(lockKey), lock),
 		{Verb: api.KVDelete, Key: entry},
 	}
-	if head != nil {
+	if isNewest {
+		ops = append(ops, s.sweepAgainOp())
+	} else if head != nil {
 		ops = append(ops, s.expiryOps(head, lock)...)
 	}
 
 	// If a check fails, a later sweep tries again.
 	_, _, err = s.client.Transact(ctx, ops)
 	return err
+}
+
+// isNewestOfGroup reports whether the record is that of the newest run of a deploy group. Once that is false
+// for an expired run, it stays so.
+func (s store) isNewestOfGroup(ctx context.Context) (bool, error) {
+	takeover, err := s.get(ctx, takeoverKey)
+	if err != nil || takeover == nil || len(takeover.Value) == 0 {
+		return false, err
+	}
+
+	key := s.groupKey(string(takeover.Value))
+	pair, _, err := s.client.API.KV().Get(key, s.client.Query(ctx))
+	if err != nil || pair == nil {
+		return false, err
+	}
+	group, err := deploygroup.Parse(pair.Value)
+	return err == nil && recordName(group.Newest()) == s.name, nil
+}
+
+// sweepAgainOp gives the record a new entry in the index. That is due in a day, or each sweep would read the
+// record again.
+func (s store) sweepAgainOp() *api.KVTxnOp {
+	return &api.KVTxnOp{Verb: api.KVSet, Key: s.expiryKey(time.Now())}
 }
 
 // checkAsRead returns a check that a key still is what was read, which is nil if it did not exist.
@@ -125,10 +158,9 @@ func checkAsRead(key string, pair *api.KVPair) *api.KVTxnOp {
 
 // expiryOps returns the operations that are due for a record with these keys. lock may be nil.
 func (s store) expiryOps(headPair, lock *api.KVPair) []*api.KVTxnOp {
-	// A newer record keeps an entry in the index, so that its own release can expire it. The new entry is
-	// due in a day, or each sweep would read the record again.
+	// A newer record keeps an entry in the index, so that its own release can expire it.
 	if versionOf(headPair.Value) > version {
-		return []*api.KVTxnOp{{Verb: api.KVSet, Key: s.expiryKey(time.Now())}}
+		return []*api.KVTxnOp{s.sweepAgainOp()}
 	}
 
 	head, isValid := parseHead(headPair.Value)

@@ -49,6 +49,9 @@ func (l layout) sessionFolder(session string) string {
 	return keys.Layout{Prefix: l.prefix, Session: session}.Folder()
 }
 
+// groupKey returns the key of the deploy group with this name. See [Succession].
+func (l layout) groupKey(group string) string { return l.root() + "groups/" + recordName(group) }
+
 // startedIndex returns the folder of the index that lists records by when they were created.
 func (l layout) startedIndex() string { return l.root() + "started/" }
 

@@ -22,11 +22,7 @@ func (p *Predecessor) RunAtWork() string { return cmp.Or(p.lock.awaitedBy(), p.I
 
 // IsUnfinished reports whether the run has neither succeeded nor been stopped.
 func (p *Predecessor) IsUnfinished() bool {
-	counts := p.count()
-	if p.isSwept() {
-		counts = p.summary.Counts
-	}
-	return !p.IsStopped() && !counts.haveAllSucceeded()
+	return !p.IsStopped() && !p.count().haveAllSucceeded()
 }
 
 func (p *Predecessor) isSwept() bool {

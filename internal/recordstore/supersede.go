@@ -31,8 +31,8 @@ func (l *Lock) Supersede(
 	}
 
 	// From now on the run must not start over, even if no node acknowledges the command. It has to get its
-	// own stop mark one day, and its rollback needs the nodes that it has selected.
-	markTakeover := &api.KVTxnOp{Verb: api.KVSet, Key: l.store.key(takeoverKey)}
+	// own stop mark one day, and its rollback needs the nodes that it has selected. The value is for sweeps.
+	markTakeover := &api.KVTxnOp{Verb: api.KVSet, Key: l.store.key(takeoverKey), Value: []byte(s.own.Group)}
 
 	ops = append(ops, markTakeover, l.store.checkHolder(session), l.store.checkNotStopped())
 	failed, err := l.store.transact(ctx, "supersede the previous run", ops...)

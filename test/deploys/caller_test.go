@@ -23,7 +23,8 @@ const (
 	minHealthyTime  = 4 * time.Second
 	healthyDeadline = 8 * time.Second
 
-	idTTL     = 7 * 24 * time.Hour
+	day       = 24 * time.Hour
+	idTTL     = 7 * day
 	busyGrace = 45 * time.Second // how long a call waits for the caller of another run
 )
 

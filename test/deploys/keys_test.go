@@ -190,22 +190,102 @@ func TestNewestDeployOutlivesTheDeletionOfItsGroup(t *testing.T) {
 	})
 }
 
-func TestAllNodesAreChangedAndNoneIsSuspectAfterASweptRun(t *testing.T) {
+func TestAllNodesAreChangedAndNoneIsSuspectWithoutTheNewestRecord(t *testing.T) {
 	t.Parallel()
-	tests := map[string]int{"tombstone": 1, "deleted": 2} // the number of sweeps
+	withFleet(t, 3, func(t *testing.T, f *fleet) {
+		f.failOnSecondNode()
+		_, err := f.Client().KV().DeleteTree(recordFolder("deploy-v1"), nil)
+		must(t, err)
+
+		f.on("v2", fails)
+		f.deploy("v2").mustFail(consulexec.ErrHalted).checkBatches("n1")
+		f.rollBack("v2").mustSucceed().checkBatches("n1 | n2 n3")
+
+		f.checkReleases("v0 v0 v0")
+	})
+}
+
+// idle lets time pass without a deploy. Then a call outside the group sweeps the records.
+func (f *fleet) idle(duration time.Duration) {
+	f.t.Helper()
+	time.Sleep(duration)
+
+	// Even a call that finds no node sweeps, and this one leaves the releases alone.
+	f.start("sweep", "none", consulexec.WithNodeRegexp("^none$")).mustFail(consulexec.ErrNoTargets)
+}
+
+func TestRollbackAfterQuietWeeksTakesOnlyTheChangedNodes(t *testing.T) {
+	t.Parallel()
+	tests := map[string]struct {
+		history func(*fleet)
+		want    string // the batches of the rollback
+	}{
+		"a success": {
+			history: func(f *fleet) { f.deploy("v1").mustSucceed() },
+			want:    "n1",
+		},
+		"a rollback": {
+			history: func(f *fleet) {
+				f.failOnSecondNode()
+				f.rollBack("v1").mustSucceed()
+			},
+			want: "n1",
+		},
+		"a cancelled deploy": {
+			history: func(f *fleet) { f.cancelDeployAt("n2", "v1", oneByOne) },
+			want:    "n2 | n1",
+		},
+		"a success without a changed node": {
+			history: func(f *fleet) {
+				f.on("v1", fails, "n3")
+				f.deploy("v1", oneByOne).mustFail(consulexec.ErrHalted)
+				f.KillAgent("n3")
+				f.deploy("fix", withoutDown).mustSucceed()
+				f.StartAgent("n3")
+			},
+			want: "n3",
+		},
+	}
 	for name, test := range tests {
-		runOnFleet(t, name, 3, func(_ *testing.T, f *fleet) {
-			f.failOnSecondNode()
-			for i := range test {
-				time.Sleep(40 * 24 * time.Hour)
-				f.start(fmt.Sprint("sweep-", i), "v0", consulexec.WithNodes("n3")).mustSucceed()
+		for _, days := range []time.Duration{9, 60} {
+			runOnFleet(t, fmt.Sprintf("%s, %d days", name, 2*days), 4, func(_ *testing.T, f *fleet) {
+				test.history(f)
+				f.idle(days * day)
+				f.idle(days * day) // this sweep could delete what the first has left
+
+				f.on("v2", fails)
+				f.deploy("v2").mustFail(consulexec.ErrHalted)
+
+				f.rollBack("v2").mustSucceed().checkBatches(test.want)
+			})
+		}
+	}
+}
+
+func TestExpiredRecordIsSweptOnceItIsNotTheNewest(t *testing.T) {
+	t.Parallel()
+	tests := map[string]func(*fleet){
+		"it has a successor": func(f *fleet) { f.deploy("v2").mustSucceed() },
+		"its group is deleted": func(f *fleet) {
+			_, err := f.Client().KV().Delete(groupKey, nil)
+			must(f.t, err)
+		},
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, 2, func(t *testing.T, f *fleet) {
+			f.deploy("v1").mustSucceed()
+			f.idle(9 * day)
+			f.deploy("v1").mustBeRefused(consulexec.ErrIDExpired)
+			if nodes := f.status("deploy-v1").Nodes; len(nodes) != 2 {
+				t.Errorf("the newest record has the nodes %v, want both", nodes)
 			}
 
-			f.on("v2", fails)
-			f.deploy("v2").mustFail(consulexec.ErrHalted).checkBatches("n1")
-			f.rollBack("v2").mustSucceed().checkBatches("n1 | n2 n3")
+			test(f)
+			f.idle(2 * day)
 
-			f.checkReleases("v0 v0 v0")
+			if nodes := f.status("deploy-v1").Nodes; len(nodes) != 0 {
+				t.Errorf("the record has the nodes %v, want none", nodes)
+			}
 		})
 	}
 }
