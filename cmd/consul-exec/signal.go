@@ -17,6 +17,32 @@ import (
 // tests change the value.
 var duplicateSignalWindow = 500 * time.Millisecond
 
+// endingSignals returns the signals that end the program.
+func endingSignals() []os.Signal {
+	signals := []os.Signal{os.Interrupt, syscall.SIGTERM}
+	if !signal.Ignored(syscall.SIGHUP) { // nohup ignores it
+		signals = append(signals, syscall.SIGHUP)
+	}
+	return signals
+}
+
+// exitOnSignal makes the signals end the program at once, until stop is called. Go does that by default,
+// but not with the right status: see exitBySignal.
+func exitOnSignal(signals ...os.Signal) (stop func()) {
+	received := make(chan os.Signal, 1)
+	signal.Notify(received, signals...)
+
+	go func() {
+		for sig := range received {
+			exitBySignal(app.Interrupt{Signal: sig.(syscall.Signal)})
+		}
+	}()
+	return func() {
+		signal.Stop(received)
+		close(received)
+	}
+}
+
 // cancelOnSignal makes the first SIGINT, SIGTERM or SIGHUP cancel the run. A second SIGINT
 // or SIGTERM ends the program at once. A second SIGHUP does not, because a terminal that
 // goes away may send two.
@@ -26,10 +52,7 @@ func cancelOnSignal(
 	cancel context.CancelCauseFunc, cfg *cmdline.Config, s *screen.Screen,
 ) <-chan app.Interrupt {
 	signals := make(chan os.Signal, 1)
-	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
-	if !signal.Ignored(syscall.SIGHUP) { // nohup ignores it
-		signal.Notify(signals, syscall.SIGHUP)
-	}
+	signal.Notify(signals, endingSignals()...)
 
 	// Nothing reads this channel. It turns SIGPIPE into a failed write, after which the
 	// run can still clean up.
@@ -43,7 +66,7 @@ func cancelOnSignal(
 
 		// This comes before any use of the screen, which blocks if nobody reads the output.
 		time.AfterFunc(duplicateSignalWindow, func() {
-			signal.Reset(os.Interrupt, syscall.SIGTERM)
+			exitOnSignal(os.Interrupt, syscall.SIGTERM)
 		})
 		cancel(interrupt)
 
@@ -61,6 +84,12 @@ func cancelOnSignal(
 func exitBySignal(interrupt app.Interrupt) {
 	// deliveryTime is ample for the signal to reach another thread.
 	const deliveryTime = time.Second
+
+	// No signal of its own can end the first process of a container. Go would then exit with 2, which says
+	// that a node has failed.
+	if os.Getpid() == 1 {
+		os.Exit(interrupt.Status())
+	}
 
 	signal.Reset(interrupt.Signal)
 	self, err := os.FindProcess(os.Getpid())
