@@ -36,9 +36,16 @@ func AwaitsCommand(cfg *settings.Settings, id string, names []string) string {
 		id, JoinNames(names), cfg.Style.Stop(id)))
 }
 
-// KillsCommand says that the call kills the command of a run that is stopped, or what has survived it.
+// KillsCommand says that the call kills the command of a run that is stopped.
 func KillsCommand(id string, names []string) string {
-	return Printable(fmt.Sprintf("killing what is left of the command of run %q on %s", id, JoinNames(names)))
+	return Printable(fmt.Sprintf("killing the command of run %q on %s, if it is still running",
+		id, JoinNames(names)))
+}
+
+// ChecksCommand says that the call looks for processes that have outlived their runner or a kill.
+func ChecksCommand(id string, names []string) string {
+	return Printable(fmt.Sprintf("checking whether the command of run %q has left processes on %s",
+		id, JoinNames(names)))
 }
 
 // WouldAwaitCommand is AwaitsCommand for a dry run.
@@ -49,17 +56,26 @@ func WouldAwaitCommand(id string, names []string) string {
 
 // WouldKillCommand is KillsCommand for a dry run.
 func WouldKillCommand(id string, names []string) string {
-	return Printable(fmt.Sprintf("this call would first kill what is left of the command of run %q on %s",
-		id, JoinNames(names)))
+	const format = "this call would first kill the command of run %q on %s, if it is still running"
+	return Printable(fmt.Sprintf(format, id, JoinNames(names)))
+}
+
+// WouldCheckCommand is ChecksCommand for a dry run.
+func WouldCheckCommand(id string, names []string) string {
+	const format = "this call would first check whether the command of run %q has left processes on %s"
+	return Printable(fmt.Sprintf(format, id, JoinNames(names)))
 }
 
 // Busy says that another run has kept the call from starting. problem is what that does, as in "is at work".
 func Busy(cfg *settings.Settings, id, problem string) string {
-	run := fmt.Sprintf("run %q", id)
-	if id != cfg.RollbackOf && cfg.Group() != "" {
-		run += " of " + cfg.Style.Option("WithDeployGroup", cfg.Group())
+	advice := "wait for it, or end it with " + cfg.Style.Stop(id)
+	if id == cfg.RollbackOf || cfg.Group() == "" {
+		return Printable(fmt.Sprintf("run %q %s: %s", id, problem, advice))
 	}
-	return Printable(fmt.Sprintf("%s %s: wait for it, or end it with %s", run, problem, cfg.Style.Stop(id)))
+
+	// Otherwise a deploy to staging would be led to stop one to production.
+	const format = "run %q of %s %s: %s (runs for other nodes, such as staging, need a separate group)"
+	return Printable(fmt.Sprintf(format, id, cfg.Style.Option("WithDeployGroup", cfg.Group()), problem, advice))
 }
 
 // OtherService says that earlier calls have waited for another service than this one, or for none.

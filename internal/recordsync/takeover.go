@@ -75,9 +75,12 @@ func (t *Takeover) Await(ctx context.Context, collect Collector, warn func(text 
 		}
 
 		next := due[0]
-		if next.kills {
+		switch {
+		case next.areOutcomesFinal:
+			warn(explain.ChecksCommand(next.id, next.names))
+		case next.kills:
 			warn(explain.KillsCommand(next.id, next.names))
-		} else {
+		default:
 			warn(explain.AwaitsCommand(t.cfg, next.id, next.names))
 		}
 
@@ -147,6 +150,9 @@ type query struct {
 	// kills says that the run is stopped, or that the outcomes are final and only processes may be left. So a
 	// node whose runner has died gets two queries, unless its run is stopped.
 	kills bool
+
+	// areOutcomesFinal says that the kill only shows whether processes are left. No runner is there to end them.
+	areOutcomesFinal bool
 }
 
 // dueQueries returns the queries for all commands that may be running, except for those that were asked. It
@@ -185,21 +191,26 @@ func (t *Takeover) isExcluded(name string) bool {
 	return !isCaughtUp
 }
 
-// queriesFor returns both kinds of query for a run. They may have no names.
+// queriesFor returns each kind of query for a run. They may have no names.
 func queriesFor(p *recordstore.Predecessor) []query {
 	wait := query{id: p.ID}
 	kill := query{id: p.ID, kills: true}
+	check := query{id: p.ID, kills: true, areOutcomesFinal: true}
 	for _, n := range p.Unended() {
-		if p.IsStopped() || n.Outcome.IsFinal() {
+		switch {
+		case n.Outcome.IsFinal():
+			check.names = append(check.names, n.Name)
+		case p.IsStopped():
 			kill.names = append(kill.names, n.Name)
-		} else {
+		default:
 			wait.names = append(wait.names, n.Name)
 		}
 	}
 
 	slices.Sort(wait.names)
 	slices.Sort(kill.names)
-	return []query{wait, kill}
+	slices.Sort(check.names)
+	return []query{wait, kill, check}
 }
 
 // notIn returns the names that have had no query of this kind among the earlier ones.
@@ -335,9 +346,12 @@ func (t *Takeover) ExpectedWaits(ctx context.Context) []string {
 
 	var texts []string
 	for _, q := range t.dueQueries(ctx, nil) {
-		if q.kills {
+		switch {
+		case q.areOutcomesFinal:
+			texts = append(texts, explain.WouldCheckCommand(q.id, q.names))
+		case q.kills:
 			texts = append(texts, explain.WouldKillCommand(q.id, q.names))
-		} else {
+		default:
 			texts = append(texts, explain.WouldAwaitCommand(q.id, q.names))
 		}
 	}

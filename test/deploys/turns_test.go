@@ -40,6 +40,7 @@ func TestLiveCallerMakesTheNextOneBusy(t *testing.T) {
 			undo := f.rollBack("v1")
 
 			next.mustBeBusyWith("deploy-v1").checkWarnings(awaitsCaller)
+			next.checkErrorSays("need a separate group")
 			undo.mustBeBusyWith("deploy-v1")
 			if took := time.Since(began); took < busyGrace || took > busyGrace+2*time.Second {
 				t.Errorf("the calls were refused after %v, want %v", took, busyGrace)

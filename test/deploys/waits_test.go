@@ -60,7 +60,25 @@ func TestCallAndPlanAnnounceAKill(t *testing.T) {
 			t.Errorf("the plan has the warnings %q, want them to contain %q", plan.Warnings, want)
 		}
 
-		f.deploy("v3").mustSucceed().checkWarnings(`killing what is left of the command of run "deploy-v1"`)
+		f.deploy("v3").mustSucceed().checkWarnings(`killing the command of run "deploy-v1"`)
+	})
+}
+
+func TestCallAndPlanAnnounceNoKillAfterTheDeathOfARunner(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(t *testing.T, f *fleet) {
+		f.on("v1", hangs)
+		f.after(5*time.Second, func() { f.Reboot("n1") })
+		f.deploy("v1").mustFail(consulexec.ErrHalted)
+
+		plan, err := f.plan("v2")
+		must(t, err)
+		want := []string{"would first check whether", cutsShort}
+		if !slices.EqualFunc(plan.Warnings, want, strings.Contains) {
+			t.Errorf("the plan has the warnings %q, want them to contain %q", plan.Warnings, want)
+		}
+
+		f.deploy("v2").mustSucceed().checkWarnings("has left processes on n1", cutsShort)
 	})
 }
 
