@@ -77,7 +77,8 @@ func TestLiveCallerKeepsTheNextDeployOut(t *testing.T) {
 			call{
 				flags:  flags + "-id=b",
 				status: statusError,
-				stderr: "warning: run \"a\" is at work, … up to 45s …\n… -deploy-group=shop … -stop=a\n",
+				stderr: "warning: run \"a\" is at work, … up to 45s …\n" +
+					"… -deploy-group=shop … -stop=a (… a separate group)\n",
 			},
 			call{
 				flags:  flags + "-id=b -format=json",
