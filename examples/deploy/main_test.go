@@ -20,22 +20,11 @@ import (
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
-const guide = "docs/rolling-deploys.md"
-
 func TestMain(m *testing.M) {
 	exampletest.Main(m, main)
 }
 
-func TestScriptIsThatOfTheGuide(t *testing.T) {
-	const firstLine = "cat >deploy.sh <<'EOF'\n"
-
-	got := firstLine + script + "EOF\n"
-	if want := testutil.DocBlock(t, guide, firstLine); got != want {
-		t.Errorf("got the script:\n%s\nwant:\n%s", got, want)
-	}
-}
-
-func TestOptionsAreThoseOfTheGuide(t *testing.T) {
+func TestOptionsAreThoseOfTheStep(t *testing.T) {
 	counterparts := map[string]string{
 		`-service-name=web`:            `WithService("web")`,
 		`-min-available=50%`:           `WithMinAvailable("50%")`,
@@ -43,6 +32,7 @@ func TestOptionsAreThoseOfTheGuide(t *testing.T) {
 		`-healthy-deadline=30s`:        `WithHealthyDeadline(p.healthTime)`,
 		`-command-timeout=5m`:          `WithCommandTimeout(5 * time.Minute)`,
 		`-id="web-$RUN"`:               `id := "web-" + p.run`,
+		`-without-down`:                `WithoutDown()`,
 		`-batches=1,50%`:               `WithBatches("1", "50%")`,
 		`-id="undo-web-$RUN-$ATTEMPT"`: `"undo-"+id+"-"+p.attempt`,
 		`-rollback-of="web-$RUN"`:      `WithRollbackOf(id)`,
@@ -50,14 +40,16 @@ func TestOptionsAreThoseOfTheGuide(t *testing.T) {
 	}
 	source := testutil.ReadDoc(t, "examples/deploy/main.go")
 
-	flags := regexp.MustCompile(`\B-\w\S*`).FindAllString(testutil.DocBlock(t, guide, "deploy() {"), -1)
+	// The step's flag for the datacenter follows no space.
+	step := testutil.ReadDoc(t, "examples/deploy/step.sh")
+	flags := regexp.MustCompile(`\s-[a-z]{2}\S*`).FindAllString(step, -1)
 	if len(flags) != len(counterparts) {
-		t.Errorf("the guide's step has the flags %q, want %d", flags, len(counterparts))
+		t.Errorf("the step has the flags %q, want %d", flags, len(counterparts))
 	}
 	for _, flag := range flags {
-		code, isKnown := counterparts[flag]
+		code, isKnown := counterparts[strings.TrimSpace(flag)]
 		if !isKnown || !strings.Contains(source, code) {
-			t.Errorf("main.go has no counterpart of the guide's %s", flag)
+			t.Errorf("main.go has no counterpart of the step's %s", flag)
 		}
 	}
 }
@@ -151,7 +143,7 @@ func TestRollsBackOnlyIfANodeFails(t *testing.T) {
 			name:    "a node is down",
 			down:    []string{"web-4"},
 			want:    []string{"v2", "v2", "v2", ""},
-			wantErr: "is down",
+			wantErr: "<nil>",
 		},
 	}
 	for _, test := range tests {
@@ -167,6 +159,18 @@ func TestRollsBackOnlyIfANodeFails(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestLastGoodReleaseIsNotRolledBackToItself(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFleet(t, map[string]effect{"web-2 v2": fails})
+		again := f.attempt("1")
+		again.oldRelease = again.newRelease
+
+		checkError(t, again.deploy(t.Context()), "no rollback")
+
+		f.checkInstalled("v2", "v2", "v2", "")
+	})
 }
 
 func TestHaltAtTheFloorIsNotRolledBack(t *testing.T) {

@@ -39,7 +39,8 @@ func deployOptions(client *api.Client, id, release string) []consulexec.Option {
 }
 
 func deployWeb(ctx context.Context, client *api.Client, id, release string, more ...consulexec.Option) error {
-	_, err := consulexec.Run(ctx, webScript, append(deployOptions(client, id, release), more...)...)
+	options := append(deployOptions(client, id, release), consulexec.WithoutDown())
+	_, err := consulexec.Run(ctx, webScript, append(options, more...)...)
 	return err
 }
 
@@ -102,10 +103,12 @@ func TestBadReleaseHaltsAtItsCanary(t *testing.T) {
 }
 
 func rollBackWeb(ctx context.Context, client *api.Client, id, oldRelease string) error {
-	return deployWeb(ctx, client, "undo-"+id, oldRelease,
+	options := append(deployOptions(client, "undo-"+id, oldRelease),
 		consulexec.WithRollbackOf(id),
 		consulexec.WithBatches("100%"), // replaces the deploy's batches, to repair all dead nodes together
 	)
+	_, err := consulexec.Run(ctx, webScript, options...)
+	return err
 }
 
 func TestRollbackFromGoReachesOnlyTheCanaryAndOnlyOnce(t *testing.T) {

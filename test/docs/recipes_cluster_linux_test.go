@@ -23,13 +23,18 @@ type recipeCluster struct {
 	agents *devcluster.Cluster
 	dir    string // the user's working directory, and that of the nodes' sudo
 	token  string // the user's
+
+	serviceToken string
 }
 
-// The nodes have these programs in their PATH. sudo notes the restart, and runs the file release.
+// The nodes have these programs in their PATH. curl reaches only the node's agent. sudo notes the restart,
+// and runs the file release.
 const (
-	nodeCurl   = "#!/bin/sh\n"
+	nodeCurl = `#!/bin/sh
+		case $* in *:8500/*) PATH=${PATH#*:} && exec curl --connect-to localhost:8500:%s "$@" ;; esac`
 	nodeConsul = "#!/bin/sh\nCONSUL_HTTP_ADDR=%s exec %s/consul \"$@\"\n"
 	nodeSudo   = `#!/bin/sh -e
+		[ "$3" = restart ] || exit 0
 		cd "$DIR"
 		echo "$NODE" >>restarts
 		export CONSUL_HTTP_TOKEN_FILE=web.token
@@ -52,22 +57,22 @@ func startRecipeCluster(t *testing.T) *recipeCluster {
 	c.agents = devcluster.Start(t, devcluster.Config{Nodes: nodes, ACL: true})
 
 	c.token = c.newToken(t, productionRules(t, "consulexec"))
-	serviceToken := c.newToken(t, `service "web" { policy = "write" }`)
-	c.write(t, "web.token", serviceToken)
+	c.serviceToken = c.newToken(t, `service "web" { policy = "write" }`)
+	c.write(t, "web.token", c.serviceToken)
 	c.write(t, "restarts", "")
 	for _, name := range webNodeNames(1, 3) {
-		c.setUpWebNode(t, name, serviceToken)
+		c.setUpWebNode(t, name)
 	}
 	c.waitForPassing(t, 3)
 	return c
 }
 
-func (c *recipeCluster) setUpWebNode(t *testing.T, name, serviceToken string) {
+func (c *recipeCluster) setUpWebNode(t *testing.T, name string) {
 	if err := os.Mkdir(filepath.Join(c.dir, name), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	c.write(t, name+"/consul", fmt.Sprintf(nodeConsul, c.agents.Address(name), binDir))
-	c.write(t, name+"/curl", nodeCurl)
+	c.write(t, name+"/curl", fmt.Sprintf(nodeCurl, strings.TrimPrefix(c.agents.Address(name), "http://")))
 	c.write(t, name+"/sudo", nodeSudo)
 
 	const nodeIdentity = `
@@ -77,9 +82,12 @@ func (c *recipeCluster) setUpWebNode(t *testing.T, name, serviceToken string) {
 	if _, err := c.agents.Client(name).Agent().UpdateAgentACLToken(agentToken, nil); err != nil {
 		t.Fatal(err)
 	}
+	c.registerWeb(t, name)
+}
 
+func (c *recipeCluster) registerWeb(t *testing.T, node string) {
 	web := &api.AgentServiceRegistration{Name: "web"}
-	if err := c.client(t, name, serviceToken).Agent().ServiceRegister(web); err != nil {
+	if err := c.client(t, node, c.serviceToken).Agent().ServiceRegister(web); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -119,7 +127,7 @@ func (c *recipeCluster) write(t *testing.T, file, content string) {
 func (c *recipeCluster) start(t *testing.T, script string) func(wantStatus int) string {
 	localize := strings.NewReplacer(
 		"-min-healthy-time=30s", "-min-healthy-time=1ms",
-		"sleep 10", "sleep 0",
+		"sleep 20", "sleep 0",
 		"\nsync ", "\n", // it would wait for the files of all other tests
 		"/opt/web", c.dir,
 		"/etc/consul.d", c.dir)

@@ -1,9 +1,12 @@
 package docs
 
 import (
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
+	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
@@ -22,11 +25,13 @@ func TestRollingDeployRecipesOnRealAgents(t *testing.T) {
 	t.Run("roll back a drained node", c.checkRollbackOfDrainedNode)
 	t.Run("zone by zone", c.checkZones)
 	t.Run("invalid releases", c.checkInvalidReleases)
+	t.Run("late registration", c.checkLateRegistration)
+	t.Run("new service IDs", c.checkNewServiceIDs)
 }
 
 // checkRollback changes the script as the page advises for a service that registers itself.
 func (c *recipeCluster) checkRollback(t *testing.T) {
-	script := rollingDeployBlock(t, "cat >deploy.sh")
+	script := writeDeployScript(t)
 	c.run(t, strings.Replace(script, "-reason=deploy", "-reason=deploy || true", 1), 0)
 	c.write(t, "release", `[ "$NODE" != web-03 ] || { consul services deregister -id=web; exit 1; }`)
 	c.run(t, rollingDeployBlock(t, "-id=deploy-57"), 2)
@@ -48,7 +53,7 @@ func (c *recipeCluster) checkDrainAndRetry(t *testing.T) {
 	block := func(text string) string {
 		return strings.ReplaceAll(rollingDeployBlock(t, text), "deploy-57", "deploy-58")
 	}
-	c.run(t, block("cat >deploy.sh"), 0)
+	c.run(t, writeDeployScript(t), 0)
 
 	c.write(t, "release", releaseThatHangs)
 	waitForDeploy := c.start(t, block("-id=deploy-57"))
@@ -97,4 +102,56 @@ func (c *recipeCluster) checkInvalidReleases(t *testing.T) {
 
 	c.checkRestarts(t)
 	c.run(t, `[ "$(readlink current)" = releases/v1 ]`, 0) // as checkZones has left it
+}
+
+// checkLateRegistration deploys a service that deregisters when it stops, and registers after the script.
+func (c *recipeCluster) checkLateRegistration(t *testing.T) {
+	c.run(t, writeDeployScript(t), 0)
+	c.write(t, "release", "consul services deregister -id=web")
+	client := consulexec.WithClient(c.agents.Client("ops-1"))
+
+	waitForDeploy := c.start(t, strings.ReplaceAll(rollingDeployBlock(t, "-id=deploy-57"), "-57", "-62"))
+	for _, node := range webNodeNames(1, 3) {
+		waitUntil(t, "the script has succeeded on "+node, func() bool {
+			status, err := consulexec.Status(t.Context(), "deploy-62", client)
+			return err == nil && slices.ContainsFunc(status.Nodes, func(n consulexec.NodeResult) bool {
+				return n.Node == node && n.State == consulexec.StateUnverified
+			})
+		})
+		c.registerWeb(t, node)
+	}
+
+	waitForDeploy(0)
+	c.checkRestarts(t, "web-01", "web-02", "web-03")
+}
+
+// checkNewServiceIDs changes the script as the page advises for a service that takes a new ID at each start.
+func (c *recipeCluster) checkNewServiceIDs(t *testing.T) {
+	testenv.RequireProgram(t, "curl")
+	testenv.RequireProgram(t, "jq")
+	draining := regexp.MustCompile(`(?m)^trap .* EXIT.*\nconsul maint -enable .*\n`)
+	c.run(t, draining.ReplaceAllLiteralString(writeDeployScript(t), rollingDeployBlock(t, "ids=")), 0)
+	block := func(text, number string) string {
+		return strings.ReplaceAll(rollingDeployBlock(t, text), "-57", number)
+	}
+
+	// The service stops only if the script has drained it.
+	const stop = `id=$(curl -fs "http://localhost:8500/v1/agent/checks?token=$(cat web.token)" |
+		jq -r '.[].ServiceID')
+		consul services deregister -id="${id:?}"
+		`
+	const start = `consul services register -name=web -id="web-$$"`
+	c.write(t, "release", stop+start)
+	for _, number := range []string{"-63", "-64"} {
+		c.run(t, block("-id=deploy-57", number), 0)
+		c.checkRestarts(t, "web-01", "web-02", "web-03")
+	}
+
+	c.write(t, "release", stop+"exit 1")
+	c.run(t, block("-id=deploy-57", "-65"), 2)
+	c.waitForPassing(t, 2)
+	c.write(t, "release", start)
+	c.run(t, block("-id=undo-57", "-65"), 0)
+	c.checkRestarts(t, "web-01", "web-01")
+	c.waitForPassing(t, 3)
 }

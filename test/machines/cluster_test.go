@@ -40,12 +40,23 @@ func startCluster(t *testing.T) *cluster {
 
 	userToken := admin.createToken(t, testutil.DocBlock(t, productionPage, "-name=consulexec -rules"))
 	c.user = shell{dir: t.TempDir(), token: userToken}
+	c.allowStoringReleases(t, admin)
 
 	admin.run(t, testutil.DocBlock(t, productionPage, "-name=consulexec-agent -rules"), 0)
 	for _, g := range c.guests {
 		setUpGuest(t, admin, g)
 	}
 	return c
+}
+
+// allowStoringReleases follows "Remember the last good release".
+func (c *cluster) allowStoringReleases(t *testing.T, admin shell) {
+	token, _, err := c.client.ACL().TokenReadSelf(&api.QueryOptions{Token: c.user.token})
+	if err != nil {
+		t.Fatal(err)
+	}
+	block := testutil.DocBlock(t, rollingPage, "-name=web-release")
+	admin.run(t, replace(t, block, "-id=ID", "-id="+token.AccessorID), 0)
 }
 
 // createNetwork creates the bridge that connects all nodes. It refuses a network namespace that is in use,

@@ -35,6 +35,7 @@ var cases = []struct {
 }{
 	{name: "setup", check: checkSetup},
 	{name: "deploy", check: checkDeployAndRollback},
+	{name: "crash-loop", check: checkRollbackAfterCrashLoop},
 	{name: "hashicorp-upgrade", check: checkUpgradeRecipe},
 	{name: "debian-sweeper", check: checkSweeperEndsWithAgent},
 	{name: "debian-restart", check: checkRestartInMidCommand},

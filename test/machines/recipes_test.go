@@ -3,6 +3,7 @@
 package machines
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
@@ -57,12 +58,31 @@ func checkDeployAndRollback(t *testing.T, c *cluster) {
 	checkRestartedInTurn(t, c)
 }
 
-// ciJob returns commands that write the guide's script and run its CI step, both as they stand. variables
-// sets RUN and NEW.
+// checkRollbackAfterCrashLoop deploys a release whose crashes use up the starts that systemd allows. The
+// rollback has to start the canary anyway.
+func checkRollbackAfterCrashLoop(t *testing.T, c *cluster) {
+	const dropIn = "/etc/systemd/system/web.service.d/start-limit.conf"
+	const reload = "systemctl daemon-reload; systemctl reset-failed web"
+	canary := c.guests[0]
+	canary.writeFile(t, dropIn, "[Unit]\nStartLimitIntervalSec=500\n[Service]\nRestart=always")
+	defer canary.run(t, "rm "+dropIn+"; "+reload)
+	canary.run(t, reload)
+
+	log := c.user.run(t, ciJob(t, "RUN=5 NEW=crashes"), 1)
+
+	if !strings.HasSuffix(log, "was rolled back to v1\n") {
+		t.Fatalf("want a rollback that succeeds, got:\n%s", log)
+	}
+	canary.run(t, "journalctl -u web | grep 'Start request repeated too quickly'")
+	c.ledger.check(t, "*/start-v*", "web-01/start-v1")
+	c.waitUntilHealthy(t)
+}
+
+// ciJob returns commands that store v1 as the last good release, and run the guide's script and step as they
+// stand. variables sets RUN and NEW.
 func ciJob(t *testing.T, variables string) string {
-	script := testutil.DocBlock(t, rollingPage, "cat >deploy.sh")
-	step := testutil.DocBlock(t, rollingPage, "$ATTEMPT")
-	return script + variables + " ATTEMPT=1 OLD=v1\n" + step
+	files := testutil.WriteDeployFile(t, "deploy.sh") + testutil.WriteDeployFile(t, "step.sh")
+	return files + testutil.DocBlock(t, rollingPage, "releases/web v1") + variables + " ATTEMPT=1 sh step.sh"
 }
 
 // checkRestartedInTurn checks that the service has been down once on each guest, but never on both.

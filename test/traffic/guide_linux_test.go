@@ -62,23 +62,24 @@ func serviceDefinition(t *testing.T, port int, token string) string {
 	return replaceTimes(t, block, `interval = "10s"`, "interval = \"1s\"\ntimeout = \"2m\"")
 }
 
-// scriptBlock returns the block that writes deploy.sh. Its command hook calls [trial.ServeHTTP].
+// scriptBlock returns commands that write deploy.sh. Its command hook calls [trial.ServeHTTP].
 func scriptBlock(t *testing.T) string {
-	block := replace(t, guideBlock(t, "cat >deploy.sh"),
+	block := replace(t, testutil.WriteDeployFile(t, "deploy.sh"),
 		"/etc/consul.d", "$NODE_DIR",
 		"/opt/web", "$NODE_DIR",
 		"8080", "$WEB_PORT",
 		"\nsync ", "\n", // it would wait for the files of all other tests
+		"sudo -n /usr/bin/systemctl reset-failed web", "true",
 		"sudo -n /usr/bin/systemctl restart web", "hook restart")
 	return replaceTimes(t, block,
-		"sleep 10", "hook drain",
+		"sleep 20", "hook drain",
 		"--retry 30", "--retry 120",
 		"--max-time 5 --retry-max-time 30", "$(hook start)",
 		"' EXIT", "; hook rejoin' EXIT")
 }
 
 func ciStep(t *testing.T) string {
-	return replaceTimes(t, guideBlock(t, "deploy() {"),
+	return replaceTimes(t, testutil.ReadDoc(t, "examples/deploy/step.sh"),
 		"-min-healthy-time=30s", "-min-healthy-time=1ms",
 		"-healthy-deadline=30s", "-healthy-deadline=2m")
 }

@@ -22,7 +22,7 @@ type trial struct {
 	t       *testing.T
 	cluster *cluster
 	load    *load
-	script  string // the block that writes deploy.sh
+	script  string // the commands that write deploy.sh
 
 	holdAfterCanary atomic.Bool    // makes each restart but the first wait
 	held            atomic.Int32   // counts the restarts that had to wait
@@ -90,7 +90,7 @@ func (tr *trial) startJob(release string) *job {
 	write(t, c.dir, "step.sh", ciStep(t))
 
 	c.pipeline++
-	script := replace(t, guideBlock(t, "sh -e step.sh"),
+	script := replace(t, guideBlock(t, "NEW=v2 sh step.sh"),
 		"RUN=1", fmt.Sprint("RUN=", c.pipeline),
 		"NEW=v2", "NEW="+release)
 
@@ -124,7 +124,7 @@ func (j *job) cancel() {
 	_ = j.shell.Wait()
 }
 
-// checkRelease checks that every node serves a release through HAProxy, and that it is the next job's OLD.
+// checkRelease checks that every node serves a release through HAProxy, and that it is stored as good.
 func (tr *trial) checkRelease(want string) {
 	t := tr.t
 	t.Helper()

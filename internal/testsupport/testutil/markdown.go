@@ -65,3 +65,10 @@ func DocBlock(t *testing.T, path, substring string) string {
 	t.Fatalf("%s has no block of code that contains %q", path, substring)
 	return ""
 }
+
+// WriteDeployFile returns shell commands that copy a file of examples/deploy, such as "deploy.sh", into the
+// working directory. They have the file's text, so a test can replace its paths and times.
+func WriteDeployFile(t *testing.T, name string) string {
+	t.Helper()
+	return "cat >" + name + " <<'EOF'\n" + ReadDoc(t, "examples/deploy/"+name) + "EOF\n"
+}

@@ -35,7 +35,7 @@ echo '127.0.0.1 localhost web-01 web-02' >/etc/hosts
 useradd --system --user-group --shell /bin/false consul
 install -d -o consul -g consul /etc/consul.d /opt/consul /opt/web
 echo ok >/opt/web/health
-for release in v1 v2 bad; do
+for release in v1 v2 bad crashes; do
 	mkdir -p "/opt/web/releases/$release"
 	echo "$release" >"/opt/web/releases/$release/name"
 done

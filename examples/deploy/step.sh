@@ -1,0 +1,61 @@
+#!/bin/sh
+# Deploys the release $NEW of the service web, and rolls back to the last good release if a node fails.
+# It also needs $RUN and $ATTEMPT, and takes $DATACENTER. Its last line says how the job has ended.
+exec 2>&1 # a single stream keeps the log in order
+: "${RUN:?}" "${ATTEMPT:?}" "${NEW:?}"
+script=$(dirname "$0")/deploy.sh
+datacenter=${DATACENTER:+-datacenter=$DATACENTER}
+
+fail() {
+	echo "job failed: $1"
+	exit 1
+}
+
+# consul-exec runs in the background, because a shell handles signals at once only in "wait".
+deploy() {
+	consul-exec ${datacenter:+"$datacenter"} -service-name=web -min-available=50% \
+		-min-healthy-time=30s -healthy-deadline=30s -command-timeout=5m "$@" <"$script" &
+	wait $!
+}
+
+# A signal ends consul-exec, if that is running, and then this step. So no rollback follows it.
+cancel() {
+	kill $! 2>/dev/null || true
+	wait || true
+	fail "cancelled during $stage; a rerun continues it"
+}
+stage="the deploy of $NEW"
+trap cancel HUP INT TERM
+
+if [ ! -r "$script" ]; then
+	fail "cannot read $script, so nothing was deployed"
+fi
+if ! old=$(consul kv get ${datacenter:+"$datacenter"} releases/web) || [ -z "$old" ]; then
+	fail "cannot read the last good release from the key releases/web, so nothing was deployed"
+fi
+
+echo "deploying $NEW; the last good release is $old"
+status=0
+deploy -id="web-$RUN" -without-down -batches=1,50% - "$NEW" || status=$?
+
+# Only status 2 means that a node has failed. The others say nothing about the release.
+if [ "$status" = 2 ]; then
+	if [ "$NEW" = "$old" ]; then
+		fail "$NEW has failed, and was not rolled back, because it is the last good release"
+	fi
+
+	echo "$NEW has failed: rolling back to $old"
+	stage="the rollback to $old"
+	if ! deploy -id="undo-web-$RUN-$ATTEMPT" -rollback-of="web-$RUN" -batches=100% - "$old"; then
+		fail "$NEW has failed, and the rollback to $old is incomplete"
+	fi
+	fail "$NEW has failed, and was rolled back to $old"
+fi
+if [ "$status" != 0 ]; then
+	fail "the deploy of $NEW is incomplete, and was not rolled back"
+fi
+
+if ! consul kv put ${datacenter:+"$datacenter"} releases/web "$NEW"; then
+	fail "$NEW is deployed, but not stored as the last good release; a rerun stores it"
+fi
+echo "job succeeded: $NEW is deployed"

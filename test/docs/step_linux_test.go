@@ -1,0 +1,493 @@
+package docs
+
+// These tests run examples/deploy/step.sh, also by way of the guide's workflow for GitHub Actions. .ci/run
+// lints both.
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"os"
+	"os/exec"
+	"os/signal"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
+)
+
+// writeConsulKV writes a "consul kv" that keeps each key in a file, below a directory for the datacenter if
+// it is given one. The program of Consul 1.8.7 cannot use exectest, whose address has a path.
+const writeConsulKV = `mkdir releases
+cat >consul <<'EOF'
+#!/bin/sh -e
+cd "$(dirname "$0")"
+action="$1 $2"
+shift 2
+case $1 in -datacenter=*) cd "${1#*=}" && shift ;; esac
+case $action in
+"kv get") cat "$1" ;;
+"kv put") [ ! -e read-only ] && echo "$2" >"$1" ;;
+*) exit 1 ;;
+esac
+EOF
+chmod +x consul
+PATH=$PWD:$PATH
+`
+
+// An installLog stands in for a script that installs the release in its argument. The release "bad" fails
+// on web-02, after it has passed the canary.
+type installLog struct {
+	mu      sync.Mutex
+	entries []string // such as "web-01:v1"
+}
+
+func (l *installLog) install(_ context.Context, job *exectest.Job) int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	entry := job.Node + ":" + strings.Join(job.Args, " ")
+	l.entries = append(l.entries, entry)
+	if entry == "web-02:bad" {
+		return 1
+	}
+	return 0
+}
+
+// take returns the entries since its last call, in their order.
+func (l *installLog) take() []string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	entries := l.entries
+	l.entries = nil
+	return entries
+}
+
+// A pipeline is a cluster, and a runner that has checked out deploy.sh and step.sh.
+type pipeline struct {
+	t     *testing.T
+	shell string // runs step.sh
+	dir   string
+	srv   *exectest.Server
+}
+
+// newPipeline returns a pipeline whose last good release is v1. Its nodes run install in place of the script.
+func newPipeline(t *testing.T, shell string, install exectest.Handler) *pipeline {
+	testenv.RequireProgram(t, shell)
+
+	p := &pipeline{t: t, shell: shell, dir: t.TempDir(), srv: startIdempotentRunCluster(t, "web", install)}
+	writeStep := shortenWaits.Replace(testutil.WriteDeployFile(t, "step.sh"))
+	p.run(writeConsulKV + writeDeployScript(t) + writeStep + rollingDeployBlock(t, "releases/web v1"))
+	return p
+}
+
+// run runs commands that have to succeed in the runner's directory, and returns their output.
+func (p *pipeline) run(commands string) string {
+	p.t.Helper()
+
+	result := runShellIn(p.t, p.srv, p.dir, commands)
+	if result.status != 0 {
+		p.t.Fatalf("%s\nhas ended with %v", commands, result)
+	}
+	return result.stdout
+}
+
+// step returns the command for a job. variables are such as "RUN=1 ATTEMPT=1 NEW=v2". It runs in another
+// directory than its own, and with -e, as in most CI systems.
+func (p *pipeline) step(variables string) *exec.Cmd {
+	cmd := p.command(variables, p.shell, "-e", filepath.Join(p.dir, "step.sh"))
+	cmd.Dir = "/"
+	return cmd
+}
+
+// workflow is step by way of the guide's workflow, which GitHub runs with Bash.
+func (p *pipeline) workflow(variables string) *exec.Cmd {
+	testenv.RequireProgram(p.t, "bash")
+	_, script, _ := strings.Cut(rollingDeployBlock(p.t, "runs-on:"), "run: |\n")
+	return p.command(variables, "bash", "-ec", script)
+}
+
+func (p *pipeline) command(variables, program string, args ...string) *exec.Cmd {
+	path := strings.Join([]string{p.dir, binDir, os.Getenv("PATH")}, ":")
+	defaults := []string{"PATH=" + path, "DATACENTER="}
+
+	cmd := exec.CommandContext(p.t.Context(), program, args...)
+	cmd.Dir = p.dir
+	cmd.Env = slices.Concat(shellEnv(p.srv.URL), defaults, strings.Fields(variables))
+	cmd.WaitDelay = time.Minute
+	return cmd
+}
+
+// A job is a step that has started.
+type job struct {
+	pipeline *pipeline
+	cmd      *exec.Cmd
+	log      strings.Builder
+	stderr   strings.Builder
+}
+
+func (p *pipeline) start(step *exec.Cmd) *job {
+	j := &job{pipeline: p, cmd: step}
+	step.Stdout = &j.log
+	step.Stderr = &j.stderr
+	if err := step.Start(); err != nil {
+		p.t.Fatal(err)
+	}
+	return j
+}
+
+// check waits for the job, and returns its log. It checks the last line, the status that goes with that, and
+// the release that is stored afterwards.
+func (j *job) check(wantLastLine, wantStored string) string {
+	t := j.pipeline.t
+	t.Helper()
+
+	wantStatus := 1
+	if strings.HasPrefix(wantLastLine, "job succeeded") {
+		wantStatus = 0
+	}
+
+	err := j.cmd.Wait()
+	log := j.log.String()
+	if j.cmd.ProcessState.ExitCode() != wantStatus || !strings.HasSuffix("\n"+log, "\n"+wantLastLine+"\n") {
+		t.Fatalf("got the error %v, want status %d after %q:\n%s", err, wantStatus, wantLastLine, log)
+	}
+
+	// A CI system may read the two streams independently, and mix up their lines.
+	if j.stderr.Len() > 0 {
+		t.Errorf("got the standard error %q, want none", &j.stderr)
+	}
+	if got := strings.TrimSpace(j.pipeline.run("cat releases/web || true")); got != wantStored {
+		t.Errorf("the stored release is %q, want %q", got, wantStored)
+	}
+	return log
+}
+
+func TestGuideShowsTheFilesOfTheDeploy(t *testing.T) {
+	for name, text := range map[string]string{"deploy.sh": "ln -sfT", "step.sh": "deploy() {"} {
+		got := rollingDeployBlock(t, text)
+		if want := testutil.ReadDoc(t, "examples/deploy/"+name); got != want {
+			t.Errorf("the guide has this for %s:\n%s\nwant:\n%s", name, got, want)
+		}
+	}
+}
+
+func TestStepRollsBackToTheLastGoodRelease(t *testing.T) {
+	t.Parallel()
+	jobs := []struct {
+		variables    string
+		wantLastLine string
+		wantStored   string
+		wantInstalls string
+	}{
+		{
+			variables:    "RUN=1 ATTEMPT=1 NEW=v2",
+			wantLastLine: "job succeeded: v2 is deployed",
+			wantStored:   "v2",
+			wantInstalls: "web-01:v2 web-02:v2 web-03:v2",
+		},
+		{
+			variables:    "RUN=2 ATTEMPT=1 NEW=bad",
+			wantLastLine: "job failed: bad has failed, and was rolled back to v2",
+			wantStored:   "v2",
+			wantInstalls: "web-01:bad web-02:bad web-02:v2 web-01:v2",
+		},
+		{
+			variables:    "RUN=2 ATTEMPT=2 NEW=bad", // it repeats only the rollback
+			wantLastLine: "job failed: bad has failed, and was rolled back to v2",
+			wantStored:   "v2",
+			wantInstalls: "web-02:v2 web-01:v2",
+		},
+		{
+			variables:    "RUN=3 ATTEMPT=1 NEW=v3",
+			wantLastLine: "job succeeded: v3 is deployed",
+			wantStored:   "v3",
+			wantInstalls: "web-01:v3 web-02:v3 web-03:v3",
+		},
+		{
+			variables:    "RUN=2 ATTEMPT=3 NEW=bad", // late reruns change nothing
+			wantLastLine: "job failed: bad has failed, and the rollback to v3 is incomplete",
+			wantStored:   "v3",
+		},
+		{
+			variables:    "RUN=1 ATTEMPT=2 NEW=v2",
+			wantLastLine: "job failed: the deploy of v2 is incomplete, and was not rolled back",
+			wantStored:   "v3",
+		},
+	}
+	for _, shell := range []string{"sh", "bash"} {
+		t.Run(shell, func(t *testing.T) {
+			t.Parallel()
+			var installs installLog
+			p := newPipeline(t, shell, installs.install)
+
+			for _, job := range jobs {
+				log := p.start(p.step(job.variables)).check(job.wantLastLine, job.wantStored)
+				if got := strings.Join(installs.take(), " "); got != job.wantInstalls {
+					t.Fatalf("got the installs %q, want %q:\n%s", got, job.wantInstalls, log)
+				}
+			}
+		})
+	}
+}
+
+func TestLogOfAFailedJobSaysEachThingOnce(t *testing.T) {
+	t.Parallel()
+	var installs installLog
+	p := newPipeline(t, "sh", installs.install)
+
+	const lastLine = "job failed: bad has failed, and was rolled back to v1"
+	log := p.start(p.step("RUN=1 ATTEMPT=1 NEW=bad")).check(lastLine, "v1")
+
+	story := regexp.MustCompile(`
+==> web-02: finished with exit code 1
+2 of 3 completed; skipped: web-03
+consulexec: halted at the first failure
+Unless a script or CI job handles this for you:
+(  To .*\n)+.* 1 failed: web-02 \(exit 1\), .*
+bad has failed: rolling back to v1
+`)
+	if !story.MatchString(log) {
+		t.Errorf("want a match of %s, got:\n%s", story, log)
+	}
+}
+
+func TestGreenJobNamesTheNodeThatIsAway(t *testing.T) {
+	t.Parallel()
+	p := newPipeline(t, "sh", restarts)
+	p.run("sed -i s/-min-available=50%/-min-available=1/ step.sh") // as the guide advises for three nodes
+	p.srv.KillAgent("web-03")
+
+	log := p.start(p.step("RUN=1 ATTEMPT=1 NEW=v2")).check("job succeeded: v2 is deployed", "v2")
+
+	if !strings.Contains(log, "warning: web-03 is down") {
+		t.Errorf("want a warning of web-03, got:\n%s", log)
+	}
+}
+
+func TestStepDoesNotRollBackToTheReleaseThatHasFailed(t *testing.T) {
+	t.Parallel()
+	p := newPipeline(t, "sh", failsToRestart)
+
+	p.start(p.step("RUN=1 ATTEMPT=1 NEW=v1")).
+		check("job failed: v1 has failed, and was not rolled back, because it is the last good release", "v1")
+
+	checkRunsPerNode(t, p.srv, "web", [3]int{1, 0, 0})
+}
+
+func TestStepReportsARollbackThatFails(t *testing.T) {
+	t.Parallel()
+	p := newPipeline(t, "sh", failsToRestart)
+
+	p.start(p.step("RUN=1 ATTEMPT=1 NEW=v2")).
+		check("job failed: v2 has failed, and the rollback to v1 is incomplete", "v1")
+}
+
+func TestStepRunsNothingWithoutItsInputs(t *testing.T) {
+	t.Parallel()
+	const variables = "RUN=1 ATTEMPT=1 NEW=v2"
+	cannotRead := func(what string) string {
+		return "job failed: cannot read " + what + ", so nothing was deployed"
+	}
+	p := newPipeline(t, "sh", restarts)
+
+	for _, name := range []string{"RUN", "ATTEMPT", "NEW"} {
+		output, err := p.step(variables + " " + name + "=").Output()
+		if err == nil || !strings.Contains(string(output), name) {
+			t.Errorf("got the error %v after %q, want one about %s", err, output, name)
+		}
+	}
+
+	for _, damage := range []string{"echo >releases/web", "rm releases/web"} {
+		p.run(damage)
+		p.start(p.step(variables)).check(cannotRead("the last good release from the key releases/web"), "")
+	}
+
+	p.run("echo v1 >releases/web; rm deploy.sh")
+	p.start(p.step(variables)).check(cannotRead(p.dir+"/deploy.sh"), "v1")
+
+	checkRunsPerNode(t, p.srv, "web", [3]int{})
+}
+
+func TestStepFailsUntilItHasStoredTheRelease(t *testing.T) {
+	t.Parallel()
+	p := newPipeline(t, "sh", restarts)
+
+	p.run("touch read-only")
+	p.start(p.step("RUN=1 ATTEMPT=1 NEW=v2")).
+		check("job failed: v2 is deployed, but not stored as the last good release; a rerun stores it", "v1")
+	p.run("rm read-only")
+	p.start(p.step("RUN=1 ATTEMPT=2 NEW=v2")).check("job succeeded: v2 is deployed", "v2")
+
+	checkRunsPerNode(t, p.srv, "web", [3]int{1, 1, 1})
+}
+
+func TestStepGivesItsDatacenterToEachCommand(t *testing.T) {
+	t.Parallel()
+	var installs installLog
+	p := newPipeline(t, "sh", installs.install)
+	p.run("mkdir -p dc1/releases dc2/releases; echo v5 | tee dc1/releases/web dc2/releases/web")
+
+	p.start(p.step("RUN=1 ATTEMPT=1 NEW=v6 DATACENTER=dc1")).check("job succeeded: v6 is deployed", "v1")
+	p.start(p.step("RUN=2 ATTEMPT=1 NEW=bad DATACENTER=dc1")).
+		check("job failed: bad has failed, and was rolled back to v6", "v1")
+
+	// The cluster has no such datacenter.
+	p.start(p.step("RUN=3 ATTEMPT=1 NEW=v7 DATACENTER=dc2")).
+		check("job failed: the deploy of v7 is incomplete, and was not rolled back", "v1")
+}
+
+func TestWorkflowTurnsOffWorkflowCommandsBeforeANodePrints(t *testing.T) {
+	t.Parallel()
+	const attack = "##[add-mask]failed"
+	stopCommands := regexp.MustCompile(`^::stop-commands::[0-9a-f]{32}$`)
+
+	p := newPipeline(t, "sh", exectest.Answer(attack+"\n", 0))
+	var firstLines []string
+	for _, variables := range []string{"RUN=1 ATTEMPT=1 NEW=v2", "RUN=1 ATTEMPT=2 NEW=v2"} {
+		log := p.start(p.workflow(variables)).check("job succeeded: v2 is deployed", "v2")
+
+		first, rest, _ := strings.Cut(log, "\n")
+		if !stopCommands.MatchString(first) || !strings.Contains(rest, attack) {
+			t.Errorf("want a match of %q, and then the nodes' output, got:\n%s", stopCommands, log)
+		}
+		firstLines = append(firstLines, first)
+	}
+
+	if firstLines[0] == firstLines[1] {
+		t.Errorf("both attempts begin with %q, with which a node could turn commands on again", firstLines[0])
+	}
+}
+
+// allowTraps lets the shells of the tests trap signals. They could not trap one that their parent ignores, as
+// it does if it runs in the background.
+func allowTraps() {
+	for _, sig := range []os.Signal{syscall.SIGINT, syscall.SIGHUP} {
+		if signal.Ignored(sig) {
+			signal.Notify(make(chan os.Signal, 1), sig)
+		}
+	}
+}
+
+// A heldScript stands in for a script that succeeds, except for the release "bad". For one release, it runs
+// until mayEnd is closed.
+type heldScript struct {
+	release string
+	started chan struct{}
+	mayEnd  chan struct{}
+	once    sync.Once // closes started
+}
+
+func newHeldScript(release string) *heldScript {
+	return &heldScript{release: release, started: make(chan struct{}), mayEnd: make(chan struct{})}
+}
+
+func (s *heldScript) run(ctx context.Context, job *exectest.Job) int {
+	if job.Args[0] == "bad" {
+		return 1
+	}
+	if job.Args[0] != s.release {
+		return 0
+	}
+
+	s.once.Do(func() { close(s.started) })
+	select {
+	case <-s.mayEnd:
+	case <-ctx.Done():
+	}
+	return 0
+}
+
+func TestCancelledJobInterruptsTheDeployAndItsRerunResumes(t *testing.T) {
+	t.Parallel()
+	allowTraps()
+
+	for _, sig := range []syscall.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP} {
+		for _, shell := range []string{"sh", "bash"} {
+			t.Run(fmt.Sprint(shell, " ", sig), func(t *testing.T) {
+				t.Parallel()
+				checkCancelledJob(t, shell, (*pipeline).step, sig)
+			})
+		}
+	}
+	t.Run("workflow", func(t *testing.T) {
+		t.Parallel()
+		checkCancelledJob(t, "sh", (*pipeline).workflow, syscall.SIGINT)
+	})
+}
+
+// checkCancelledJob sends a signal to the step's shell alone, as GitHub does, while the canary is at work.
+func checkCancelledJob(t *testing.T, shell string, step func(*pipeline, string) *exec.Cmd, sig os.Signal) {
+	script := newHeldScript("v2")
+	p := newPipeline(t, shell, script.run)
+
+	j := p.start(step(p, "RUN=1 ATTEMPT=1 NEW=v2"))
+	<-script.started
+	j.cmd.Process.Signal(sig)
+
+	log := j.check("job failed: cancelled during the deploy of v2; a rerun continues it", "v1")
+	if !strings.Contains(log, "Interrupted") {
+		t.Errorf("want consul-exec to get the signal, got:\n%s", log)
+	}
+
+	close(script.mayEnd)
+	p.start(step(p, "RUN=1 ATTEMPT=2 NEW=v2")).check("job succeeded: v2 is deployed", "v2")
+	checkRunsPerNode(t, p.srv, "web", [3]int{1, 1, 1})
+}
+
+func TestJobThatIsCancelledInItsRollbackSaysSo(t *testing.T) {
+	t.Parallel()
+	script := newHeldScript("v1")
+	p := newPipeline(t, "sh", script.run)
+
+	j := p.start(p.step("RUN=1 ATTEMPT=1 NEW=bad"))
+	<-script.started
+	j.cmd.Process.Signal(syscall.SIGTERM)
+	j.check("job failed: cancelled during the rollback to v1; a rerun continues it", "v1")
+
+	close(script.mayEnd)
+	p.start(p.step("RUN=1 ATTEMPT=2 NEW=bad")).
+		check("job failed: bad has failed, and was rolled back to v1", "v1")
+}
+
+// The deploy has failed, and cannot finish its cleanup. It takes two signals to end it.
+func TestStepPassesOnASecondSignalAndDoesNotRollBack(t *testing.T) {
+	t.Parallel()
+	allowTraps()
+
+	for _, shell := range []string{"sh", "bash"} {
+		t.Run(shell, func(t *testing.T) {
+			t.Parallel()
+			p := newPipeline(t, shell, failsToRestart)
+			cleaningUp := make(chan struct{}, 100)
+			hang := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+				cleaningUp <- struct{}{}
+				exectest.Hang(w, r, next)
+			}
+			p.srv.Fault(exectest.Fault{Match: exectest.Path("PUT", "/v1/session/destroy/"), Do: hang})
+
+			j := p.start(p.step("RUN=1 ATTEMPT=1 NEW=v2"))
+			<-cleaningUp
+			j.cmd.Process.Signal(syscall.SIGINT)
+			time.Sleep(2 * time.Second) // consul-exec takes an earlier signal for a copy of the first
+			j.cmd.Process.Signal(syscall.SIGTERM)
+
+			log := j.check("job failed: cancelled during the deploy of v2; a rerun continues it", "v1")
+			if strings.Contains(log, "consul-exec exits with") {
+				t.Errorf("want consul-exec to end at once, got:\n%s", log)
+			}
+			_, err := consulexec.Status(t.Context(), "undo-web-1-1", consulexec.WithClient(p.srv.Client()))
+			testutil.CheckErrorIs(t, err, consulexec.ErrUnknownID)
+		})
+	}
+}
