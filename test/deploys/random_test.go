@@ -25,8 +25,8 @@ const (
 	commandTimeout  = 90 * time.Second
 )
 
-// TestRandomHistoriesOfCI runs the guide's step of a CI job, while jobs are cancelled, killed and run again,
-// and machines fail. It checks that:
+// TestRandomHistoriesOfCI runs the guide's step of a CI job without WithoutDown, while jobs are cancelled,
+// killed and run again, and machines fail in the middle of them. It checks that:
 //
 //   - after status 0, all nodes have the release of that call, and serve;
 //   - no command takes a node that the floor needs;
@@ -63,15 +63,7 @@ func TestRandomHistoriesOfCI(t *testing.T) {
 		} else {
 			testenv.RequireLong(t)
 		}
-
-		for _, outcome := range slices.Sorted(maps.Keys(seen.counts)) {
-			t.Logf("%4d %s", seen.counts[outcome], outcome)
-		}
-		for _, outcome := range wanted {
-			if seen.counts[outcome] == 0 {
-				t.Errorf("no history has the outcome %q", outcome)
-			}
-		}
+		seen.check(t, wanted)
 	})
 }
 
@@ -97,6 +89,18 @@ func (t *tally) add(kind string, outcomes []string) {
 	defer t.mu.Unlock()
 	for _, outcome := range outcomes {
 		t.counts[kind+": "+outcome]++
+	}
+}
+
+// check logs the counts, and fails the test for each wanted outcome that has not occurred.
+func (t *tally) check(test *testing.T, wanted []string) {
+	for _, outcome := range slices.Sorted(maps.Keys(t.counts)) {
+		test.Logf("%4d %s", t.counts[outcome], outcome)
+	}
+	for _, outcome := range wanted {
+		if t.counts[outcome] == 0 {
+			test.Errorf("no history has the outcome %q", outcome)
+		}
 	}
 }
 
