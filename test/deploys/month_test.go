@@ -7,7 +7,6 @@ import (
 	"math/rand/v2"
 	"regexp"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -31,8 +30,8 @@ const (
 //   - after a green job, all nodes that are up have its release and serve, they reach the floor, and the job
 //     has named the others;
 //   - no release that breaks its node is green;
-//   - a rollback leaves the release of the last green job in place of all later ones, and restarts no node
-//     that does not need it.
+//   - a rollback leaves the release of the last green job in place of all later ones, unless it fails or
+//     names a node that is away. It restarts no node that does not need it.
 //
 // Repeat a seed with -run 'MonthsOfCI/seeds/^7$'.
 func TestRandomMonthsOfCI(t *testing.T) {
@@ -302,7 +301,8 @@ func (m *month) rollBack(c *caller, r release, attempt int) {
 		return
 	}
 	for _, name := range f.names {
-		if got := f.releaseOf(name); !slices.Contains(m.green, got) {
+		isAwayAndNamed := m.conditions[name] != running && rollback.warnsOf(name)
+		if got := f.releaseOf(name); !slices.Contains(m.green, got) && !isAwayAndNamed {
 			f.t.Errorf("%s has succeeded, and %s has %s, want one of %v", id, name, got, m.green)
 		}
 	}
@@ -368,10 +368,9 @@ func (m *month) checkGreenJob(deploy *call, r release, attempt int) {
 		}
 	}
 
-	warnings := strings.Join(deploy.warnings, "\n")
 	for _, name := range away {
-		if !regexp.MustCompile(`\b` + name + `\b`).MatchString(warnings) {
-			f.t.Errorf("%s is green without a word about %s: %q", r.name, name, warnings)
+		if !deploy.warnsOf(name) {
+			f.t.Errorf("%s is green without a word about %s: %q", r.name, name, deploy.warnings)
 		}
 	}
 
@@ -386,6 +385,11 @@ func (m *month) checkGreenJob(deploy *call, r release, attempt int) {
 		outcomes = append(outcomes, "green rerun")
 	}
 	m.seen.add("job", outcomes)
+}
+
+// warnsOf reports whether a warning of the call has the name of a node.
+func (c *call) warnsOf(node string) bool {
+	return slices.ContainsFunc(c.warnings, regexp.MustCompile(`\b`+node+`\b`).MatchString)
 }
 
 // floor returns half of the machines in the cluster, rounded up.
