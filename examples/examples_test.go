@@ -23,7 +23,8 @@ func TestEachMainFileCompilesAloneInAnotherModule(t *testing.T) {
 	for _, name := range exampleNames(t) {
 		writeFile(t, filepath.Join(module, name, "main.go"), readFile(t, filepath.Join(name, "main.go")))
 	}
-	writeFile(t, filepath.Join(module, "deploy", "deploy.sh"), readFile(t, "deploy/deploy.sh")) // it is embedded
+	const embedded = "deploy/deploy.sh"
+	writeFile(t, filepath.Join(module, embedded), readFile(t, embedded))
 
 	// Unlike "go build", this compiles the programs without linking them, which is slow.
 	compile := exec.CommandContext(t.Context(), "go", "list", "-export", "./...")

@@ -75,7 +75,8 @@ func Busy(cfg *settings.Settings, id, problem string) string {
 
 	// Otherwise a deploy to staging would be led to stop one to production.
 	const format = "run %q of %s %s: %s (runs for other nodes, such as staging, need a separate group)"
-	return Printable(fmt.Sprintf(format, id, cfg.Style.Option("WithDeployGroup", cfg.Group()), problem, advice))
+	group := cfg.Style.Option("WithDeployGroup", cfg.Group())
+	return Printable(fmt.Sprintf(format, id, group, problem, advice))
 }
 
 // OtherService says that earlier calls have waited for another service than this one, or for none.

@@ -151,7 +151,7 @@ type query struct {
 	// node whose runner has died gets two queries, unless its run is stopped.
 	kills bool
 
-	// areOutcomesFinal says that the kill only shows whether processes are left. No runner is there to end them.
+	// areOutcomesFinal says that the kill only shows whether processes have outlived the runner.
 	areOutcomesFinal bool
 }
 

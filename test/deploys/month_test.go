@@ -21,9 +21,9 @@ const (
 	numSpares    = 2 // machines that join later
 )
 
-// TestRandomMonthsOfCI runs the guide's step through ordinary months. Between the jobs, machines crash, break,
-// enter maintenance, join and return, and weeks pass without a deploy. Some jobs are cancelled, and some
-// releases are bad. It reads the releases from the nodes, and checks that:
+// TestRandomMonthsOfCI runs the guide's step through ordinary months. Between the jobs, machines crash,
+// break, enter maintenance, join and return, and weeks pass without a deploy. Some jobs are cancelled, and
+// some releases are bad. It reads the releases from the nodes, and checks that:
 //
 //   - while more nodes are healthy than the floor, the first attempt of a good job is green, unless it is
 //     cancelled;
