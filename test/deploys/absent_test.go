@@ -9,6 +9,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // This file tests what a deploy with WithoutDown says and does about nodes that are away, or come late.
@@ -62,6 +63,29 @@ func TestCanaryAloneIsNoSuccess(t *testing.T) {
 					t.Errorf("the run is %q, want it to be incomplete", got)
 				}
 			}
+			f.checkReleases("v1 v0 v0 v0")
+		})
+	}
+}
+
+// The floor lets a batch take all nodes that are out of service, and no poll follows their offer.
+func TestCanaryAloneIsNoSuccessIfTheOthersDieAsTheirBatchBegins(t *testing.T) {
+	t.Parallel()
+	for _, name := range []string{"crashed", "gone"} {
+		runOnFleet(t, name, 4, func(_ *testing.T, f *fleet) {
+			breakService := func(f *fleet, node string) { f.SetHealth(node, service, api.HealthCritical) }
+			f.on("v1", takesOut(breakService, "n2", "n3", "n4"))
+			othersDie := testutil.OnBatch(func(number int, nodes []string) {
+				for _, node := range nodes {
+					if number > 1 {
+						absences[name](f, node)
+					}
+				}
+			})
+
+			deploy := f.deploy("v1", keepsHalf, withoutDown, othersDie)
+
+			deploy.mustFail().checkState("n4", consulexec.StateDown)
 			f.checkReleases("v1 v0 v0 v0")
 		})
 	}
