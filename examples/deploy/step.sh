@@ -20,11 +20,11 @@ deploy() {
 
 # A signal ends consul-exec, if that is running, and then this step. So no rollback follows it.
 cancel() {
-	kill $! 2>/dev/null || true
+	kill "${!:-}" 2>/dev/null || true
 	wait || true
-	fail "cancelled during $stage; a rerun continues it"
+	fail "cancelled $stage"
 }
-stage="the deploy of $NEW"
+stage="before the deploy of $NEW"
 trap cancel HUP INT TERM
 
 if [ ! -r "$script" ]; then
@@ -35,6 +35,7 @@ if ! old=$(consul kv get ${datacenter:+"$datacenter"} releases/web) || [ -z "$ol
 fi
 
 echo "deploying $NEW; the last good release is $old"
+stage="during the deploy of $NEW"
 status=0
 deploy -id="web-$RUN" -without-down -batches=1,50% - "$NEW" || status=$?
 
@@ -45,16 +46,17 @@ if [ "$status" = 2 ]; then
 	fi
 
 	echo "$NEW has failed: rolling back to $old"
-	stage="the rollback to $old"
+	stage="during the rollback to $old"
 	if ! deploy -id="undo-web-$RUN-$ATTEMPT" -rollback-of="web-$RUN" -batches=100% - "$old"; then
-		fail "$NEW has failed, and the rollback to $old is incomplete"
+		fail "$NEW has failed, and the rollback to $old has not succeeded"
 	fi
 	fail "$NEW has failed, and was rolled back to $old"
 fi
 if [ "$status" != 0 ]; then
-	fail "the deploy of $NEW is incomplete, and was not rolled back"
+	fail "the deploy of $NEW has not succeeded, and was not rolled back"
 fi
 
+stage="after the deploy of $NEW, which may not be stored as the last good release"
 if ! consul kv put ${datacenter:+"$datacenter"} releases/web "$NEW"; then
 	fail "$NEW is deployed, but not stored as the last good release; a rerun stores it"
 fi

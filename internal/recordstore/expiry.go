@@ -138,8 +138,12 @@ func (s store) isNewestOfGroup(ctx context.Context) (bool, error) {
 	if err != nil || pair == nil {
 		return false, err
 	}
+
 	group, err := deploygroup.Parse(pair.Value)
-	return err == nil && recordName(group.Newest()) == s.name, nil
+	if err != nil {
+		return false, nil // no deploy can use that group, and the sweep must not stop here
+	}
+	return recordName(group.Newest()) == s.name, nil
 }
 
 // sweepAgainOp gives the record a new entry in the index. That is due in a day, or each sweep would read the

@@ -96,10 +96,10 @@ type month struct {
 	// changed has the nodes that an unsuccessful call has started, until a successful one does.
 	changed map[string]bool
 
-	numPipelines int
-	lastGood     string   // what the step has stored
-	green        []string // the releases of all green jobs
-	wasQuiet     bool     // weeks have passed since the last job
+	numPipelines   int
+	lastGood       string            // what the step has stored
+	afterLastGreen map[string]string // the release of each node at that time
+	wasQuiet       bool              // weeks have passed since the last job
 }
 
 // A release is what a pipeline deploys.
@@ -115,9 +115,8 @@ func newMonth(f *fleet, random *rand.Rand, seen *tally) *month {
 		seen:       seen,
 		conditions: make(map[string]condition),
 		changed:    make(map[string]bool),
-		lastGood:   "v0",
-		green:      []string{"v0"},
 	}
+	m.storeRelease("v0")
 	for _, name := range f.names {
 		m.conditions[name] = running
 	}
@@ -262,8 +261,7 @@ func (m *month) runJob(r release, attempt int, cancelAfter time.Duration) (isGre
 	switch {
 	case status == 0:
 		m.checkGreenJob(deploy, r, attempt)
-		m.lastGood = r.name
-		m.green = append(m.green, r.name)
+		m.storeRelease(r.name)
 	case c.ctx.Err() != nil:
 		m.seen.add("job", []string{"cancelled"})
 	case mustBeGreen:
@@ -274,6 +272,14 @@ func (m *month) runJob(r release, attempt int, cancelAfter time.Duration) (isGre
 		m.seen.add("job", outcomesOf(deploy))
 	}
 	return status == 0
+}
+
+func (m *month) storeRelease(name string) {
+	m.lastGood = name
+	m.afterLastGreen = make(map[string]string)
+	for _, node := range m.fleet.names {
+		m.afterLastGreen[node] = m.fleet.releaseOf(node)
+	}
 }
 
 func (m *month) rollBack(c *caller, r release, attempt int) {
@@ -293,17 +299,16 @@ func (m *month) rollBack(c *caller, r release, attempt int) {
 		if !wasChanged[name] && attempt == 1 { // a rerun repeats the rollback
 			f.t.Errorf("%s has restarted %s, which no unsuccessful call had changed", id, name)
 		}
-		if got := f.releaseOf(name); got != m.green[len(m.green)-1] {
-			f.t.Errorf("%s has installed %s on %s, want the last of %v", id, got, name, m.green)
-		}
 	}
 	if status != 0 {
 		return
 	}
 	for _, name := range f.names {
+		got := f.releaseOf(name)
 		isAwayAndNamed := m.conditions[name] != running && rollback.warnsOf(name)
-		if got := f.releaseOf(name); !slices.Contains(m.green, got) && !isAwayAndNamed {
-			f.t.Errorf("%s has succeeded, and %s has %s, want one of %v", id, name, got, m.green)
+		isUntouched := got == m.afterLastGreen[name] && !wasChanged[name]
+		if got != m.lastGood && !isUntouched && !isAwayAndNamed {
+			f.t.Errorf("%s has succeeded, and %s has %s, want %s", id, name, got, m.lastGood)
 		}
 	}
 }

@@ -216,12 +216,12 @@ func TestStepRollsBackToTheLastGoodRelease(t *testing.T) {
 		},
 		{
 			variables:    "RUN=2 ATTEMPT=3 NEW=bad", // late reruns change nothing
-			wantLastLine: "job failed: bad has failed, and the rollback to v3 is incomplete",
+			wantLastLine: "job failed: bad has failed, and the rollback to v3 has not succeeded",
 			wantStored:   "v3",
 		},
 		{
 			variables:    "RUN=1 ATTEMPT=2 NEW=v2",
-			wantLastLine: "job failed: the deploy of v2 is incomplete, and was not rolled back",
+			wantLastLine: "job failed: the deploy of v2 has not succeeded, and was not rolled back",
 			wantStored:   "v3",
 		},
 	}
@@ -290,7 +290,7 @@ func TestStepReportsARollbackThatFails(t *testing.T) {
 	p := newPipeline(t, "sh", failsToRestart)
 
 	p.start(p.step("RUN=1 ATTEMPT=1 NEW=v2")).
-		check("job failed: v2 has failed, and the rollback to v1 is incomplete", "v1")
+		check("job failed: v2 has failed, and the rollback to v1 has not succeeded", "v1")
 }
 
 func TestStepRunsNothingWithoutItsInputs(t *testing.T) {
@@ -344,7 +344,7 @@ func TestStepGivesItsDatacenterToEachCommand(t *testing.T) {
 
 	// The cluster has no such datacenter.
 	p.start(p.step("RUN=3 ATTEMPT=1 NEW=v7 DATACENTER=dc2")).
-		check("job failed: the deploy of v7 is incomplete, and was not rolled back", "v1")
+		check("job failed: the deploy of v7 has not succeeded, and was not rolled back", "v1")
 }
 
 func TestWorkflowTurnsOffWorkflowCommandsBeforeANodePrints(t *testing.T) {
@@ -435,7 +435,7 @@ func checkCancelledJob(t *testing.T, shell string, step func(*pipeline, string) 
 	<-script.started
 	j.cmd.Process.Signal(sig)
 
-	log := j.check("job failed: cancelled during the deploy of v2; a rerun continues it", "v1")
+	log := j.check("job failed: cancelled during the deploy of v2", "v1")
 	if !strings.Contains(log, "Interrupted") {
 		t.Errorf("want consul-exec to get the signal, got:\n%s", log)
 	}
@@ -453,7 +453,7 @@ func TestJobThatIsCancelledInItsRollbackSaysSo(t *testing.T) {
 	j := p.start(p.step("RUN=1 ATTEMPT=1 NEW=bad"))
 	<-script.started
 	j.cmd.Process.Signal(syscall.SIGTERM)
-	j.check("job failed: cancelled during the rollback to v1; a rerun continues it", "v1")
+	j.check("job failed: cancelled during the rollback to v1", "v1")
 
 	close(script.mayEnd)
 	p.start(p.step("RUN=1 ATTEMPT=2 NEW=bad")).
@@ -482,7 +482,7 @@ func TestStepPassesOnASecondSignalAndDoesNotRollBack(t *testing.T) {
 			time.Sleep(2 * time.Second) // consul-exec takes an earlier signal for a copy of the first
 			j.cmd.Process.Signal(syscall.SIGTERM)
 
-			log := j.check("job failed: cancelled during the deploy of v2; a rerun continues it", "v1")
+			log := j.check("job failed: cancelled during the deploy of v2", "v1")
 			if strings.Contains(log, "consul-exec exits with") {
 				t.Errorf("want consul-exec to end at once, got:\n%s", log)
 			}
