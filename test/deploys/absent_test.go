@@ -91,6 +91,30 @@ func TestCanaryAloneIsNoSuccessIfTheOthersDieAsTheirBatchBegins(t *testing.T) {
 	}
 }
 
+// A node that was left out still has the old release when it returns.
+func TestCanaryAloneIsNoSuccessIfANodeReturnsWhileTheOthersDie(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 4, func(_ *testing.T, f *fleet) {
+		f.KillAgent("n2")
+		othersDie := testutil.OnBatch(func(number int, nodes []string) {
+			if number == 2 {
+				f.StartAgent("n2")
+				f.register("n2", service)
+			}
+			for _, node := range nodes {
+				if number > 1 {
+					f.KillAgent(node)
+				}
+			}
+		})
+
+		deploy := f.deploy("v1", keepsHalf, withoutDown, othersDie)
+
+		deploy.mustFail().checkState("n4", consulexec.StateDown)
+		f.checkReleases("v1 v0 v0 v0")
+	})
+}
+
 func TestDefaultFloorAcceptsACanaryAlone(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 3, func(_ *testing.T, f *fleet) {
