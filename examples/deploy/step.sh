@@ -53,10 +53,10 @@ if [ "$status" = 2 ]; then
 	fail "$NEW has failed, and was rolled back to $old"
 fi
 if [ "$status" != 0 ]; then
-	fail "the deploy of $NEW has not succeeded, and was not rolled back"
+	fail "this attempt to deploy $NEW has not succeeded, and was not rolled back"
 fi
 
-stage="after the deploy of $NEW, which may not be stored as the last good release"
+stage="after the deploy of $NEW, which might not have been stored as the last good release"
 if ! consul kv put ${datacenter:+"$datacenter"} releases/web "$NEW"; then
 	fail "$NEW is deployed, but not stored as the last good release; a rerun stores it"
 fi

@@ -221,7 +221,7 @@ func TestStepRollsBackToTheLastGoodRelease(t *testing.T) {
 		},
 		{
 			variables:    "RUN=1 ATTEMPT=2 NEW=v2",
-			wantLastLine: "job failed: the deploy of v2 has not succeeded, and was not rolled back",
+			wantLastLine: "job failed: this attempt to deploy v2 has not succeeded, and was not rolled back",
 			wantStored:   "v3",
 		},
 	}
@@ -344,7 +344,7 @@ func TestStepGivesItsDatacenterToEachCommand(t *testing.T) {
 
 	// The cluster has no such datacenter.
 	p.start(p.step("RUN=3 ATTEMPT=1 NEW=v7 DATACENTER=dc2")).
-		check("job failed: the deploy of v7 has not succeeded, and was not rolled back", "v1")
+		check("job failed: this attempt to deploy v7 has not succeeded, and was not rolled back", "v1")
 }
 
 func TestWorkflowTurnsOffWorkflowCommandsBeforeANodePrints(t *testing.T) {
