@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/consul/api"
 
@@ -112,6 +113,25 @@ func TestCanaryAloneIsNoSuccessIfANodeReturnsWhileTheOthersDie(t *testing.T) {
 
 		deploy.mustFail().checkState("n4", consulexec.StateDown)
 		f.checkReleases("v1 v0 v0 v0")
+	})
+}
+
+func TestNodesThatACancelledCallWasDrainingCountAsUp(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 6, func(_ *testing.T, f *fleet) {
+		f.on("v1", func(ctx context.Context, f *fleet, node string) int {
+			f.SetHealth(node, service, api.HealthMaint)
+			sleep(ctx, 20*time.Second)
+			f.SetHealth(node, service, api.HealthPassing)
+			return 0
+		})
+		f.cancelDeployAt("n2", "v1", keepsHalf, withoutDown)
+		time.Sleep(2 * time.Second)
+		f.after(5*time.Second, func() { f.KillAgent("n6") })
+
+		f.deploy("v1", keepsHalf, withoutDown).mustSucceed()
+
+		f.checkReleases("v1 v1 v1 v1 v1 v0")
 	})
 }
 
