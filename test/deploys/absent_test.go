@@ -126,7 +126,7 @@ func TestNodesThatACancelledCallWasDrainingCountAsUp(t *testing.T) {
 			return 0
 		})
 		f.cancelDeployAt("n2", "v1", keepsHalf, withoutDown)
-		time.Sleep(2 * time.Second)
+		time.Sleep(2 * time.Second) // the scripts have begun to drain
 		f.after(5*time.Second, func() { f.KillAgent("n6") })
 
 		f.deploy("v1", keepsHalf, withoutDown).mustSucceed()
