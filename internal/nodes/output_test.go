@@ -57,6 +57,34 @@ func TestMissingEndOfOutputIsRefetchedOnce(t *testing.T) {
 	wantReasons(t, n, OutputIncomplete)
 }
 
+// The second copies of events cause two queries. Both answers overtake the output of the offer's job.
+func TestEarlyAnswersDoNotEndTheWaitForMissingOutput(t *testing.T) {
+	trailer := runner.Trailer{Length: 3}
+	r := newAckedRun(t, Config{QueryFor: time.Minute}, "a")
+	offer := r.latestDispatch("a")
+	r.exit("a", exitSignaled)
+	r.reconcile()
+
+	firstQuery := r.latestDispatch("a")
+	r.ack("a")
+	r.write("a", beginMarker+trailerText(trailer))
+	r.exit("a", exitSignaled)
+	_, queried := r.at(0.1).reconcile()
+	wantNames(t, "queried a second time", queried, "a")
+
+	r.Exit("a", firstQuery, 0, nil, r.now)
+	r.ack("a")
+	r.answer("a", "", trailer)
+	r.wantPhase("a", Running)
+
+	r.at(0.6).Output("a", offer, []byte("up\n"+trailerText(trailer)), false, r.now)
+	r.Exit("a", offer, 0, nil, r.now)
+
+	n := r.wantPhase("a", Exited)
+	wantOutput(t, n, "up\n", false)
+	wantReasons(t, n)
+}
+
 func TestGapInOutputOfPlainJobIsReported(t *testing.T) {
 	r := newAckedRun(t, Config{}, "a")
 	r.write("a", "01")
