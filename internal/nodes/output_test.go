@@ -57,7 +57,24 @@ func TestMissingEndOfOutputIsRefetchedOnce(t *testing.T) {
 	wantReasons(t, n, OutputIncomplete)
 }
 
-// The second copies of events cause two queries. Both answers overtake the output of the offer's job.
+func TestEarlyAnswerDoesNotPostponeTheRefetch(t *testing.T) {
+	trailer := runner.Trailer{Length: 3}
+	r := newAckedRun(t, Config{QueryFor: time.Minute}, "a")
+	offer := r.latestDispatch("a")
+	r.exit("a", exitSignaled)
+	r.reconcile()
+
+	r.Output("a", offer, []byte(trailerText(trailer)), false, r.now)
+	r.Exit("a", offer, 0, nil, r.now)
+	r.at(0.9).ack("a")
+	r.answer("a", "", trailer)
+
+	_, queried := r.at(1).reconcile()
+	wantNames(t, "queried a second after the first trailer", queried, "a")
+}
+
+// Each event is delivered twice, and the exit code of each second copy causes a query. Both answers
+// overtake the output of the offer's job.
 func TestEarlyAnswersDoNotEndTheWaitForMissingOutput(t *testing.T) {
 	trailer := runner.Trailer{Length: 3}
 	r := newAckedRun(t, Config{QueryFor: time.Minute}, "a")
