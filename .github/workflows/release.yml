@@ -14,7 +14,7 @@ jobs:
 
   binaries:
     needs: tests
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:
       contents: write # to create the release, and upload its files
