@@ -100,19 +100,26 @@ func (s *Spec) isUTF8() bool {
 	return !isInvalid(s.Command) && !slices.ContainsFunc(s.Args, isInvalid)
 }
 
-// ExecutesArguments reports whether a shell is PowerShell or cmd, which append their arguments
+// ExecutesArguments reports whether a shell is PowerShell or a batch file, which append their arguments
 // to the command's text. The path is for the nodes, whose system may differ from ours.
 func ExecutesArguments(shell string) bool {
-	name := shell[strings.LastIndexAny(shell, `/\:`)+1:]
-
-	// Windows ignores case, and dots and spaces at the end.
-	name = strings.ToLower(strings.TrimRight(name, ". "))
+	name := programName(shell)
 
 	// A prefix also covers names such as pwsh-preview. Windows hands batch files to cmd.
 	isPowerShell := strings.HasPrefix(name, "powershell") || strings.HasPrefix(name, "pwsh")
-	isCmd := name == "cmd" || name == "cmd.exe"
 	isBatchFile := strings.HasSuffix(name, ".bat") || strings.HasSuffix(name, ".cmd")
-	return isPowerShell || isCmd || isBatchFile
+	return isPowerShell || isBatchFile
+}
+
+// IsCmd reports whether a shell is cmd, which ignores "-c" and the command, and exits with 0.
+func IsCmd(shell string) bool {
+	return strings.TrimSuffix(programName(shell), ".exe") == "cmd"
+}
+
+// programName returns the last part of a path. Windows ignores case, and dots and spaces at the end.
+func programName(path string) string {
+	name := path[strings.LastIndexAny(path, `/\:`)+1:]
+	return strings.ToLower(strings.TrimRight(name, ". "))
 }
 
 // Interpreter parses the #! line of a script as Linux does: the first word is the
