@@ -268,8 +268,8 @@ var (
 func (j *startedJob) check(wantOutput string, want Trailer) {
 	j.t.Helper()
 	got := j.wait()
-	if j.agent.shell.hasBusyboxUtilities() && got.trailer.Length < 0 {
-		want.Length = -1 // the dd of busybox does not report how much it has copied
+	if got.trailer.Length < 0 && j.agent.shell.ddMayOmitLength() {
+		want.Length = -1
 	}
 
 	if got.output != wantOutput {

@@ -35,6 +35,8 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -115,6 +117,18 @@ func requireShell(t *testing.T, name string) shell {
 func (sh shell) hasBusyboxUtilities() bool {
 	return sh.busyboxDir != ""
 }
+
+// ddMayOmitLength reports whether dd may end without saying how much it has copied. That of busybox never
+// says so, and that of uutils does not after SIGINT.
+func (sh shell) ddMayOmitLength() bool {
+	return sh.hasBusyboxUtilities() || systemHasUutils()
+}
+
+// systemHasUutils reports whether the dd of this machine is that of uutils, as on Ubuntu 26.04.
+var systemHasUutils = sync.OnceValue(func() bool {
+	version, _ := exec.Command("dd", "--version").Output() // others may not know the flag
+	return strings.Contains(string(version), "uutils")
+})
 
 // lookPath returns the path of a program that the test needs.
 func lookPath(t *testing.T, name string) string {
