@@ -100,6 +100,41 @@ func TestNodeWhoseShellRunsNothingIsLost(t *testing.T) {
 	wantReasons(t, r.wantPhase("a", Lost), NoShell)
 }
 
+// An agent without /bin/sh, as on Windows, acknowledges each job and reports 255.
+func TestNodeWhoseAgentStartsNoJobLacksAShell(t *testing.T) {
+	tests := []struct {
+		name         string
+		firstOutput  string
+		answersUntil float64 // in seconds
+		want         Code
+	}{
+		{name: "all jobs fail", answersUntil: 99, want: NoShell},
+		{name: "the agent then stops answering", answersUntil: 10, want: Silent},
+		{name: "the first job has started", firstOutput: beginMarker, answersUntil: 99, want: Silent},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			r := newRun(t, Config{QueryFor: time.Minute}, "a")
+			r.reconcile()
+			r.Ack("a", r.latestDispatch("a"), r.now)
+			if test.firstOutput != "" {
+				r.write("a", test.firstOutput)
+			}
+			r.exit("a", exitAgentFailed)
+
+			for second := 1.0; second < 99; second++ {
+				_, queried := r.at(second).reconcile()
+				if len(queried) > 0 && second < test.answersUntil {
+					r.ack("a")
+					r.exit("a", exitAgentFailed)
+				}
+			}
+
+			wantReasons(t, r.wantPhase("a", Lost), test.want)
+		})
+	}
+}
+
 func TestDeadRunnerProvesThatTheCommandStarted(t *testing.T) {
 	r := newInDoubtRun(t)
 	r.answer("a", "", runner.Trailer{RunnerDied: true})

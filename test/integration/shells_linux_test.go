@@ -73,6 +73,38 @@ func TestArgumentsAreDataWhateverTheAgentsShell(t *testing.T) {
 	}
 }
 
+// An agent on Windows behaves like this one.
+func TestNodeWithoutAShellSaysSo(t *testing.T) {
+	testenv.RequireLong(t)
+	needsConsul(t)
+	if os.Getuid() != 0 {
+		testenv.Unavailable(t, "only root can hide /bin/sh")
+	}
+
+	node := host{name: "no-shell", setup: "mount --bind /dev/null /bin/sh"}.node("", "")
+	node.Server = true
+	if err := trySetup(t, node); err != nil {
+		testenv.Unavailable(t, "hide /bin/sh: %v", err)
+	}
+	client := startCluster(t, devcluster.Config{Nodes: []devcluster.Node{node}}).Client(node.Name)
+
+	checkSaysSo := func(name string, options ...consulexec.Option) {
+		options = append(options, consulexec.WithClient(client), longAckTimeout)
+		result, err := consulexec.Run(t.Context(), "#!/bin/sh\ntrue", options...)
+
+		checkNodeCount(t, result, 1)
+		isLost := result.Nodes[0].State == consulexec.StateLost
+		if !isLost || !strings.Contains(err.Error(), "it has no working /bin/sh, as on Windows") {
+			t.Errorf("%s: got the error %v, want a lost node that has no /bin/sh", name, err)
+		}
+	}
+	withID := []consulexec.Option{consulexec.WithID("a", time.Hour), consulexec.WithRecovery(15 * time.Second)}
+
+	checkSaysSo("without an ID")
+	checkSaysSo("with an ID", withID...)
+	checkSaysSo("repeated", withID...)
+}
+
 // agentShells returns the paths of real shells, by names that suit a node.
 func agentShells(t *testing.T) map[string]string {
 	shells := make(map[string]string)
