@@ -34,15 +34,15 @@ func (c *recipeCluster) checkRollback(t *testing.T) {
 	script := writeDeployScript(t)
 	c.run(t, strings.Replace(script, "-reason=deploy", "-reason=deploy || true", 1), 0)
 	c.write(t, "release", `[ "$NODE" != web-03 ] || { consul services deregister -id=web; exit 1; }`)
-	c.run(t, rollingDeployBlock(t, "-id=deploy-57"), 2)
+	c.run(t, rolloutBlock(t, "-id=deploy-57"), 2)
 	c.checkRestarts(t, "web-01", "web-02", "web-03")
 	c.waitForPassing(t, 2)
 
 	c.write(t, "release", "consul services register -name=web")
-	output := c.run(t, rollingDeployBlock(t, "-id=undo-57"), 0)
+	output := c.run(t, rolloutBlock(t, "-id=undo-57"), 0)
 	c.checkRestarts(t, "web-03", "web-01", "web-02")
 
-	for line := range strings.Lines(rollingDeployBlock(t, "unhealthy already")) {
+	for line := range strings.Lines(rolloutBlock(t, "unhealthy already")) {
 		if !strings.Contains(output, line) {
 			t.Errorf("want the page's line %q, got:\n%s", line, output)
 		}
@@ -51,7 +51,7 @@ func (c *recipeCluster) checkRollback(t *testing.T) {
 
 func (c *recipeCluster) checkDrainAndRetry(t *testing.T) {
 	block := func(text string) string {
-		return strings.ReplaceAll(rollingDeployBlock(t, text), "deploy-57", "deploy-58")
+		return strings.ReplaceAll(rolloutBlock(t, text), "deploy-57", "deploy-58")
 	}
 	c.run(t, writeDeployScript(t), 0)
 
@@ -73,7 +73,7 @@ func (c *recipeCluster) checkDrainAndRetry(t *testing.T) {
 
 // checkRollbackOfDrainedNode follows checkDrainAndRetry, which has changed web-01 and failed on web-02.
 func (c *recipeCluster) checkRollbackOfDrainedNode(t *testing.T) {
-	block := func(text string) string { return strings.ReplaceAll(rollingDeployBlock(t, text), "-57", "-59") }
+	block := func(text string) string { return strings.ReplaceAll(rolloutBlock(t, text), "-57", "-59") }
 
 	c.write(t, "release", "kill -KILL $PPID") // so that the script's traps cannot run
 	c.run(t, block("-id=deploy-57"), 2)
@@ -88,10 +88,10 @@ func (c *recipeCluster) checkRollbackOfDrainedNode(t *testing.T) {
 
 func (c *recipeCluster) checkZones(t *testing.T) {
 	c.write(t, "release", "")
-	c.run(t, rollingDeployBlock(t, "for zone in"), 0)
+	c.run(t, rolloutBlock(t, "for zone in"), 0)
 	c.checkRestarts(t, "web-02", "web-03", "web-01")
 
-	c.run(t, strings.ReplaceAll(rollingDeployBlock(t, "-id=undo-57"), "-57", "-61"), 0)
+	c.run(t, strings.ReplaceAll(rolloutBlock(t, "-id=undo-57"), "-57", "-61"), 0)
 	c.checkRestarts(t, "web-01", "web-02", "web-03")
 }
 
@@ -110,7 +110,7 @@ func (c *recipeCluster) checkLateRegistration(t *testing.T) {
 	c.write(t, "release", "consul services deregister -id=web")
 	client := consulexec.WithClient(c.agents.Client("ops-1"))
 
-	waitForDeploy := c.start(t, strings.ReplaceAll(rollingDeployBlock(t, "-id=deploy-57"), "-57", "-62"))
+	waitForDeploy := c.start(t, strings.ReplaceAll(rolloutBlock(t, "-id=deploy-57"), "-57", "-62"))
 	for _, node := range webNodeNames(1, 3) {
 		waitUntil(t, "the script has succeeded on "+node, func() bool {
 			status, err := consulexec.Status(t.Context(), "deploy-62", client)
@@ -130,9 +130,9 @@ func (c *recipeCluster) checkNewServiceIDs(t *testing.T) {
 	testenv.RequireProgram(t, "curl")
 	testenv.RequireProgram(t, "jq")
 	draining := regexp.MustCompile(`(?m)^trap .* EXIT.*\nconsul maint -enable .*\n`)
-	c.run(t, draining.ReplaceAllLiteralString(writeDeployScript(t), rollingDeployBlock(t, "ids=")), 0)
+	c.run(t, draining.ReplaceAllLiteralString(writeDeployScript(t), rolloutBlock(t, "ids=")), 0)
 	block := func(text, number string) string {
-		return strings.ReplaceAll(rollingDeployBlock(t, text), "-57", number)
+		return strings.ReplaceAll(rolloutBlock(t, text), "-57", number)
 	}
 
 	// The service stops only if the script has drained it.

@@ -13,7 +13,7 @@ func TestRollingDeployCanBeRolledBackAfterARebootAndAnUpgrade(t *testing.T) {
 		"-min-healthy-time=2m", "-min-healthy-time=1ms")
 
 	for _, id := range []string{"deploy-57", "reboot-12", "upgrade-13", "undo-57"} {
-		runWithDeployScript(t, srv, onCanary.Replace(rollingDeployBlock(t, "-id="+id)), 0)
+		runWithDeployScript(t, srv, onCanary.Replace(rolloutBlock(t, "-id="+id)), 0)
 	}
 
 	checkRunsPerNode(t, srv, "web", [3]int{4, 0, 0})

@@ -87,7 +87,8 @@ func newPipeline(t *testing.T, shell string, install exectest.Handler) *pipeline
 
 	p := &pipeline{t: t, shell: shell, dir: t.TempDir(), srv: startIdempotentRunCluster(t, "web", install)}
 	writeStep := shortenWaits.Replace(testutil.WriteDeployFile(t, "step.sh"))
-	p.run(writeConsulKV + writeDeployScript(t) + writeStep + rollingDeployBlock(t, "releases/web v1"))
+	storeRelease := testutil.DocBlock(t, rollingDeploysPage, "releases/web v1")
+	p.run(writeConsulKV + writeDeployScript(t) + writeStep + storeRelease)
 	return p
 }
 
@@ -113,7 +114,7 @@ func (p *pipeline) step(variables string) *exec.Cmd {
 // workflow is step by way of the guide's workflow, which GitHub runs with Bash.
 func (p *pipeline) workflow(variables string) *exec.Cmd {
 	testenv.RequireProgram(p.t, "bash")
-	_, script, _ := strings.Cut(rollingDeployBlock(p.t, "runs-on:"), "run: |\n")
+	_, script, _ := strings.Cut(testutil.DocBlock(p.t, rollingDeploysPage, "runs-on:"), "run: |\n")
 	return p.command(variables, "bash", "-ec", script)
 }
 
@@ -175,7 +176,7 @@ func (j *job) check(wantLastLine, wantStored string) string {
 
 func TestGuideShowsTheFilesOfTheDeploy(t *testing.T) {
 	for name, text := range map[string]string{"deploy.sh": "ln -sfT", "step.sh": "deploy() {"} {
-		got := rollingDeployBlock(t, text)
+		got := testutil.DocBlock(t, rollingDeploysPage, text)
 		if want := testutil.ReadDoc(t, "examples/deploy/"+name); got != want {
 			t.Errorf("the guide has this for %s:\n%s\nwant:\n%s", name, got, want)
 		}
