@@ -161,7 +161,7 @@ var unusedDependencies = []string{
 // last -gcflags that matches it counts.
 func buildFlags() []string {
 	flags := []string{
-		"-ldflags=-s -w",
+		"-ldflags=-s -w -checklinkname=0", // on macOS, the x/net of 1.8.7 reaches into package syscall
 		"-gcflags=all=-dwarf=false",
 		"-gcflags=std=", // as "go test" has just compiled it, which is also why there is no -trimpath
 	}
