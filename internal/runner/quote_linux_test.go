@@ -43,6 +43,8 @@ func (a *agent) useEncoding(encoding string) {
 }
 
 func TestValuesAreDataInEveryLocale(t *testing.T) {
+	t.Parallel()
+
 	attacks := []string{"it's 中$(: >ran)", "it's 中`: >ran`", "中1';: >ran;'", "a玡';: >ran;'"}
 	attack := strings.Join(attacks, " ")
 	args := slices.Concat(attacks, wordsWithPartialCharacters())
@@ -50,6 +52,9 @@ func TestValuesAreDataInEveryLocale(t *testing.T) {
 
 	for _, encoding := range []string{"GBK", "GB18030", "BIG5", "SHIFT_JIS", "EUC-TW"} {
 		t.Run(encoding, func(t *testing.T) {
+			if encoding != "GBK" {
+				testenv.RequireLong(t) // a locale takes seconds to build
+			}
 			t.Parallel()
 			bash := requireShell(t, "bash")
 			a := newAgent(t, bash)

@@ -84,7 +84,7 @@ var rollouts = []rollout{
 }
 
 func TestRolloutsReceiveFewBytes(t *testing.T) {
-	testenv.SkipIfShort(t)
+	testenv.RequireLong(t)
 
 	for _, r := range rollouts {
 		if r.maxMegabytes > 0 || r.isLinear {
