@@ -14,6 +14,8 @@ import (
 // TestConformance sends the same requests to exectest and to a real agent. If only the
 // agent passes a check, exectest is wrong.
 func TestConformance(t *testing.T) {
+	t.Parallel()
+
 	t.Run("exectest", func(t *testing.T) {
 		srv := startConformanceServer(t)
 		runConformanceSuite(newAPITester(t, srv.URL), fakeControls(srv))

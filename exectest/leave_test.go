@@ -8,6 +8,8 @@ import (
 
 // TestNodeLeavesAndRejoinsAsInConsul lets a node leave and rejoin, in exectest and among real agents.
 func TestNodeLeavesAndRejoinsAsInConsul(t *testing.T) {
+	t.Parallel()
+
 	t.Run("exectest", func(t *testing.T) {
 		srv := startServer(t, Node("stays"), Node("leaves", WithService("web", "v1")))
 		leave := func() { srv.Leave("leaves") }

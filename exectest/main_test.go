@@ -8,5 +8,6 @@ import (
 
 func TestMain(m *testing.M) {
 	testenv.UnsetConsulVariables()
+	testenv.SetParallel(8)
 	m.Run()
 }

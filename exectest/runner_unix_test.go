@@ -193,6 +193,8 @@ func runnerScenarios() []runnerScenario {
 
 func TestSimulatedRunnerBehavesLikeRealOne(t *testing.T) {
 	testenv.SkipIfShort(t)
+	t.Parallel()
+
 	handOver := func(ctx context.Context, j *exectest.Job) int {
 		// Meanwhile the copy of the event makes the run send a status query.
 		time.Sleep(300 * time.Millisecond)

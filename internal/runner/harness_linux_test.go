@@ -30,7 +30,6 @@ package runner
 //	harness_sweeper_linux_test.go   the sweeper's clock
 
 import (
-	"flag"
 	"os"
 	"os/exec"
 	"os/signal"
@@ -56,12 +55,7 @@ func TestMain(m *testing.M) {
 		syscall.CloseOnExec(fd)
 	}
 
-	// Run more tests at once than there are cores, as they mostly wait for commands. The
-	// command line is parsed later, so it can still override this value.
-	if err := flag.Set("test.parallel", "8"); err != nil {
-		panic(err)
-	}
-
+	testenv.SetParallel(8)
 	os.Exit(m.Run())
 }
 

@@ -92,6 +92,8 @@ func TestLiveOutputStopsPausingWhenTheCommandExits(t *testing.T) {
 // The second line is still in the pacer's pipe when the command is killed. A process that has
 // left the session holds the output, so the runner also has to abandon it.
 func TestLiveOutputIsCompleteAfterKillAndTimeLimit(t *testing.T) {
+	t.Parallel()
+
 	const command = `
 		echo 1
 		until [ -e continue ]; do sleep 0.1; done

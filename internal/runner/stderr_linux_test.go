@@ -20,6 +20,8 @@ func paddedLines(first, last int) string {
 }
 
 func TestStartAndQueryReportStderrSeparately(t *testing.T) {
+	t.Parallel()
+
 	printPaddedLines := lookPath(t, "seq") + " -f %07.0f "
 
 	// In commands and in wantStderr, RUN_ID stands for the ID of the run.

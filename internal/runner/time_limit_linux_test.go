@@ -12,6 +12,8 @@ import (
 )
 
 func TestTimeLimitSurvivesFaults(t *testing.T) {
+	t.Parallel()
+
 	const limit = 2 * time.Second
 
 	// The timer sleeps for at most three seconds at a time, which sets its sleeps apart.

@@ -3,7 +3,6 @@ package docs
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"io/fs"
 	"os"
@@ -23,11 +22,7 @@ import (
 var binDir string
 
 func TestMain(m *testing.M) {
-	// The rollouts mostly wait for health. The command line is parsed later, so it can override this.
-	if err := flag.Set("test.parallel", "12"); err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		os.Exit(1)
-	}
+	testenv.SetParallel(12) // the rollouts mostly wait for health
 
 	var err error
 	binDir, err = os.MkdirTemp("", "consulexec-docs")

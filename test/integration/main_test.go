@@ -1,10 +1,7 @@
 package integration
 
 import (
-	"flag"
-	"fmt"
 	"os"
-	"strconv"
 	"testing"
 
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
@@ -16,11 +13,7 @@ import (
 var maxParallelTests = 12
 
 func TestMain(m *testing.M) {
-	// The command line is parsed later, so it can still override this value.
-	if err := flag.Set("test.parallel", strconv.Itoa(maxParallelTests)); err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		os.Exit(2)
-	}
+	testenv.SetParallel(maxParallelTests)
 	os.Exit(testutil.Main(m))
 }
 

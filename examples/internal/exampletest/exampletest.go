@@ -33,6 +33,7 @@ const timeout = time.Minute
 func Main(m *testing.M, main func()) {
 	if os.Getenv(runMainVariable) == "" {
 		testenv.UnsetConsulVariables()
+		testenv.SetParallel(8)
 		m.Run()
 		return
 	}

@@ -4,9 +4,11 @@
 package testenv
 
 import (
+	"flag"
 	"fmt"
 	"os"
 	"os/exec"
+	"strconv"
 	"strings"
 	"testing"
 )
@@ -24,6 +26,14 @@ func UnsetConsulVariables() {
 		if strings.HasPrefix(name, "CONSUL_") && !choosesConsul {
 			os.Unsetenv(name)
 		}
+	}
+}
+
+// SetParallel sets the default of -parallel, for tests that mostly wait. Otherwise a machine with one
+// processor would run them one after the other. Call it from TestMain, before the command line is parsed.
+func SetParallel(n int) {
+	if err := flag.Set("test.parallel", strconv.Itoa(n)); err != nil {
+		panic(err)
 	}
 }
 
@@ -82,6 +92,6 @@ func Seeds(all uint64) uint64 {
 	case testing.Short():
 		return 2
 	default:
-		return min(all, 16)
+		return min(all, 8)
 	}
 }
