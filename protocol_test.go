@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -74,9 +73,7 @@ func TestScriptedNodeGetsAScriptAsItsCommand(t *testing.T) {
 }
 
 func TestScriptRunsInTheShellThatConsulExecUses(t *testing.T) {
-	if runtime.GOOS != "linux" {
-		testenv.Unavailable(t, "the runner needs Linux")
-	}
+	testenv.RequireLinux(t)
 
 	// Each of these shells only prints its name. Otherwise /bin/sh prints "sh".
 	outputs := map[string]string{"bash": "bash\n", "zsh": "sh\n", "fish": "sh\n"}

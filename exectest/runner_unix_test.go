@@ -207,7 +207,10 @@ func TestSimulatedRunnerBehavesLikeRealOne(t *testing.T) {
 	defer realRuns.Wait()
 	runReal := func(name string, scenario runnerScenario, opts ...exectest.NodeOption) {
 		realRuns.Go(func() {
-			t.Run(name, func(t *testing.T) { scenario.run(t, opts...) })
+			t.Run(name, func(t *testing.T) {
+				testenv.RequireLinux(t)
+				scenario.run(t, opts...)
+			})
 		})
 	}
 

@@ -117,6 +117,7 @@ func writeNologin(t *testing.T) string {
 
 // checkWithoutShell checks that -shell=false needs no $SHELL, whichever flags shape the job.
 func checkWithoutShell(t *testing.T, address string) {
+	testenv.RequireLinux(t)
 	const text = "……nologin-1: hi\n……"
 
 	outputs := map[string]string{ // by arguments
@@ -141,6 +142,9 @@ func checkWithoutShell(t *testing.T, address string) {
 // check compares the programs. It tries again if they differ, because on a busy machine
 // `consul exec` gives up on nodes that are merely slow.
 func (c comparison) check(t *testing.T, consul, address string) {
+	if c.stdin != "" { // a script
+		testenv.RequireLinux(t)
+	}
 	const attempts = 3
 
 	var difference string

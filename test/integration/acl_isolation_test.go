@@ -4,7 +4,6 @@ import (
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
-	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -24,9 +23,7 @@ const ownPrefix = "_rexec-db-1"
 
 // testOwnPrefixHidesJob reads jobs as an agent of the default prefix that is not selected.
 func testOwnPrefixHidesJob(t *testing.T, cluster *devcluster.Cluster) {
-	if runtime.GOOS != "linux" {
-		testenv.Unavailable(t, "scripts, input and variables need Linux")
-	}
+	testenv.RequireLinux(t)
 	client := cluster.Client("client-1")
 	asAgent := queryAsAgent(t, cluster)
 	writeOwnKeys := fmt.Sprintf(`key_prefix "%s/" { policy = "write" }`, ownPrefix)
@@ -80,6 +77,7 @@ func readJobScripts(t *testing.T, kv *api.KV, prefix string, query *api.QueryOpt
 
 // testDenyRuleRevealsKeyNames finds out, as an agent, which node has acknowledged the command of an ID.
 func testDenyRuleRevealsKeyNames(t *testing.T, cluster *devcluster.Cluster) {
+	testenv.RequireLinux(t)
 	const id = "guessable"
 	call := aclCase{
 		rules:      allWrites + allReads,

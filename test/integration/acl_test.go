@@ -12,6 +12,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
@@ -364,6 +365,7 @@ func unreportedFilteringCases() []aclCase {
 
 // testStopNeedsKeyWrite tries to stop an ID that was used with a more powerful token.
 func testStopNeedsKeyWrite(t *testing.T, cluster *devcluster.Cluster) {
+	testenv.RequireLinux(t)
 	const id = "protected"
 	firstCall := aclCase{
 		rules:      allWrites + allReads,

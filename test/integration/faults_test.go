@@ -9,6 +9,7 @@ import (
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
 	"github.com/consulexec/consulexec/internal/testsupport/faults"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
@@ -52,6 +53,7 @@ func keptStderr() string {
 // destroys the run's session, and starts the agent again. Every node's result is complete,
 // including its standard error.
 func testRecoveryAfterAgentAndSessionLoss(t *testing.T, cluster *devcluster.Cluster) {
+	testenv.RequireLinux(t)
 	const nodes = 3
 	command := faults.NewCommand(t.TempDir())
 

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"runtime"
 	"strconv"
 	"strings"
 	"testing"
@@ -60,6 +61,16 @@ func RequireProgram(t *testing.T, name string) {
 
 	if _, err := exec.LookPath(name); err != nil {
 		Unavailable(t, "this test needs the program %s: %v", name, err)
+	}
+}
+
+// RequireLinux calls [Unavailable] on other systems. It is for tests in which a node really starts the
+// runner, and which share a file with tests that run everywhere.
+func RequireLinux(t *testing.T) {
+	t.Helper()
+
+	if runtime.GOOS != "linux" {
+		Unavailable(t, "the runner needs Linux")
 	}
 }
 

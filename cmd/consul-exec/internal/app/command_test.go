@@ -2,7 +2,6 @@ package app
 
 import (
 	"context"
-	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -90,9 +89,7 @@ func TestNodeGetsTheCommand(t *testing.T) {
 
 func TestRealCommandGetsVariablesInputAndShell(t *testing.T) {
 	t.Parallel()
-	if runtime.GOOS == "windows" {
-		testenv.Unavailable(t, "the commands need /bin/sh")
-	}
+	testenv.RequireLinux(t)
 
 	envFile := fixture.TempFile(t, "\ufeff# secrets\r\n\r\nA=from file\r\nB=x=#y \nC=\n")
 	inputFile := fixture.TempFile(t, "in\nput")
