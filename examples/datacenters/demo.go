@@ -12,11 +12,12 @@ func init() {
 }
 
 func startDemoCluster() *exectest.Server {
+	uptime := exectest.Run(demo.Uptime)
 	server := exectest.Node("server", exectest.ConsulServer(), exectest.ExecDisabled())
 	return exectest.NewServer(
 		server,
-		exectest.Node("web-1"),
-		exectest.Datacenter("dc2", server, exectest.Node("web-2")),
-		exectest.Datacenter("dc3", server, exectest.Node("web-3")),
+		exectest.Node("web-1", uptime),
+		exectest.Datacenter("dc2", server, exectest.Node("web-2", uptime)),
+		exectest.Datacenter("dc3", server, exectest.Node("web-3", uptime)),
 	)
 }

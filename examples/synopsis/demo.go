@@ -12,10 +12,11 @@ func init() {
 }
 
 func startDemoCluster() *exectest.Server {
+	uptime := exectest.Run(demo.Uptime)
 	return exectest.NewServer(
 		exectest.Node("srv-1", exectest.ConsulServer(), exectest.ExecDisabled()),
-		exectest.Node("web-1"),
-		exectest.Node("web-2"),
-		exectest.Node("web-3"),
+		exectest.Node("web-1", uptime),
+		exectest.Node("web-2", uptime),
+		exectest.Node("web-3", uptime),
 	)
 }

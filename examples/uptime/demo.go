@@ -12,9 +12,10 @@ func init() {
 }
 
 func startDemoCluster() *exectest.Server {
+	uptime := exectest.Run(demo.Uptime)
 	return exectest.NewServer(
-		exectest.Node("web-1"),
-		exectest.Node("web-2"),
-		exectest.Node("web-3"),
+		exectest.Node("web-1", uptime),
+		exectest.Node("web-2", uptime),
+		exectest.Node("web-3", uptime),
 	)
 }

@@ -34,6 +34,14 @@ func TestDemoPrintsALineForEachNode(t *testing.T) {
 	}
 }
 
+func TestDemoWorksOnAMachineWithoutUptime(t *testing.T) {
+	t.Parallel()
+
+	result := exampletest.StartDemo(t, exampletest.Config{Env: []string{"PATH=" + t.TempDir()}}).Wait()
+
+	result.Check(t, 0, "\nweb-2 up ", "simulated")
+}
+
 func TestFailingNodeIsReportedAfterItsOutput(t *testing.T) {
 	t.Parallel()
 

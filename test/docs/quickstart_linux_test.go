@@ -14,6 +14,7 @@ import (
 
 	"github.com/hashicorp/consul/api"
 
+	"github.com/consulexec/consulexec/internal/caller"
 	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
@@ -25,7 +26,6 @@ const agentStartTimeout = time.Minute
 func TestQuickstartWorksOnDevelopmentAgent(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	testenv.RequireProgram(t, "uptime")
 
 	installPrograms(t)
 	address := startDevelopmentAgent(t, testutil.DocBlock(t, "README.md", "consul agent -dev"))
@@ -39,7 +39,7 @@ func TestQuickstartWorksOnDevelopmentAgent(t *testing.T) {
 		{
 			name:       "first command",
 			script:     testutil.DocBlock(t, "README.md", "consul services register"),
-			wantOutput: "load average",
+			wantOutput: "web-1: " + caller.User() + "\n",
 		},
 		{
 			name:       "dry run",
