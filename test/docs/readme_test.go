@@ -1,12 +1,16 @@
 package docs
 
 import (
+	"context"
 	"os/exec"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
 
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
@@ -49,4 +53,34 @@ var logTimestamp = regexp.MustCompile(`(?m)^\d{4}/\d\d/\d\d \d\d:\d\d:\d\d `)
 // package log. It sorts them, because nodes may answer in any order.
 func comparableLines(output string) []string {
 	return slices.Sorted(strings.Lines(logTimestamp.ReplaceAllString(output, "")))
+}
+
+func kernels(ctx context.Context, client *api.Client) (map[string]string, error) {
+	result, err := consulexec.Run(ctx, "uname -r",
+		consulexec.WithClient(client), // from consulexec.NewClient
+		consulexec.WithService("web"),
+	)
+
+	found := make(map[string]string)
+	for _, node := range result.Nodes {
+		if node.State == consulexec.StateSucceeded {
+			found[node.Node] = strings.TrimSpace(string(node.Output))
+		}
+	}
+	return found, err // the error names the other nodes
+}
+
+func TestKernelsSurvivesANodeThatIsDown(t *testing.T) {
+	web := exectest.WithService("web")
+	cluster := exectest.NewServer(
+		exectest.Node("web-1", web, exectest.Run(exectest.Answer("6.1.0\n", 0))),
+		exectest.Node("web-2", web, exectest.Down()),
+	)
+	defer cluster.Close()
+
+	found, err := kernels(t.Context(), cluster.Client())
+
+	if len(found) != 1 || found["web-1"] != "6.1.0" || err == nil {
+		t.Errorf("got %v and the error %v, want only web-1, and an error", found, err)
+	}
 }
