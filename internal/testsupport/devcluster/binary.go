@@ -130,11 +130,23 @@ func buildConsul(ctx context.Context, version, output string) error {
 			"set CONSUL_BINARY to test another one: %w", err)
 	}
 
+	// The build would download the modules too, but only one at a time for each processor.
+	if err := runGo(ctx, source, []string{"GOMAXPROCS=16"}, "list", "-deps", consulPackage); err != nil {
+		return err
+	}
+
 	args := slices.Concat([]string{"build", "-o", output}, buildFlags(), []string{consulPackage})
+	return runGo(ctx, source, nil, args...)
+}
+
+// runGo runs the go command in a module of Consul, with additional environment variables.
+func runGo(ctx context.Context, source string, env []string, args ...string) error {
+	var log strings.Builder
 	cmd := exec.CommandContext(ctx, "go", args...)
 	cmd.Dir = source
-	cmd.Env = append(os.Environ(), buildEnv()...)
-	log, err := cmd.CombinedOutput()
+	cmd.Env = slices.Concat(os.Environ(), buildEnv(), env)
+	cmd.Stderr = &log
+	err := cmd.Run()
 	if err == nil {
 		return nil
 	}
@@ -142,7 +154,7 @@ func buildConsul(ctx context.Context, version, output string) error {
 	if ctx.Err() != nil {
 		err = context.Cause(ctx) // says more than "signal: killed"
 	}
-	return fmt.Errorf("go build in %s: %w\n%s", source, err, log)
+	return fmt.Errorf("go %s in %s: %w\n%s", args[0], source, err, &log)
 }
 
 // unusedDependencies are the largest parts of Consul that no test runs: the clients of cloud providers,
