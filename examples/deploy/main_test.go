@@ -17,6 +17,7 @@ import (
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/examples/internal/exampletest"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
@@ -77,6 +78,7 @@ func TestEmptyArgumentRunsNothing(t *testing.T) {
 }
 
 func TestDemoShowsAGoodReleaseAndTheRollbackOfABadOne(t *testing.T) {
+	testenv.RequireLong(t) // a demo waits for health by the real clock
 	t.Parallel()
 
 	// Without a PATH, the real script would fail at its first step.

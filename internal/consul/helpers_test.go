@@ -9,8 +9,14 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 	"github.com/hashicorp/consul/api"
 )
+
+func TestMain(m *testing.M) {
+	testenv.SetParallel(8)
+	m.Run()
+}
 
 // Refusals by Consul's limits, in its words.
 var (

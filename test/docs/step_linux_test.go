@@ -226,20 +226,26 @@ func TestStepRollsBackToTheLastGoodRelease(t *testing.T) {
 			wantStored:   "v3",
 		},
 	}
-	for _, shell := range []string{"sh", "bash"} {
-		t.Run(shell, func(t *testing.T) {
-			t.Parallel()
-			var installs installLog
-			p := newPipeline(t, shell, installs.install)
+	runJobs := func(t *testing.T, shell string) {
+		var installs installLog
+		p := newPipeline(t, shell, installs.install)
 
-			for _, job := range jobs {
-				log := p.start(p.step(job.variables)).check(job.wantLastLine, job.wantStored)
-				if got := strings.Join(installs.take(), " "); got != job.wantInstalls {
-					t.Fatalf("got the installs %q, want %q:\n%s", got, job.wantInstalls, log)
-				}
+		for _, job := range jobs {
+			log := p.start(p.step(job.variables)).check(job.wantLastLine, job.wantStored)
+			if got := strings.Join(installs.take(), " "); got != job.wantInstalls {
+				t.Fatalf("got the installs %q, want %q:\n%s", got, job.wantInstalls, log)
 			}
+		}
+	}
+
+	// These are the longest tests of the package. With t.Parallel, they would begin last.
+	var shells sync.WaitGroup
+	for _, shell := range []string{"sh", "bash"} {
+		shells.Go(func() {
+			t.Run(shell, func(t *testing.T) { runJobs(t, shell) })
 		})
 	}
+	shells.Wait()
 }
 
 func TestLogOfAFailedJobSaysEachThingOnce(t *testing.T) {
