@@ -72,7 +72,8 @@ func shippedFiles(t *testing.T) []sourceFile {
 	return slices.DeleteFunc(sourceFiles(t), func(f sourceFile) bool { return isWithin(f.dir, testDirs...) })
 }
 
-// sourceFiles returns the Go files of all modules and for all systems, except for tests.
+// sourceFiles returns the Go files of all modules and for all systems, except for tests and for what is
+// built into Consul.
 func sourceFiles(t *testing.T) []sourceFile {
 	t.Helper()
 
@@ -82,7 +83,7 @@ func sourceFiles(t *testing.T) []sourceFile {
 			return err
 		}
 		isHidden := name != "." && strings.HasPrefix(entry.Name(), ".")
-		if entry.IsDir() && isHidden {
+		if entry.IsDir() && (isHidden || name == "tools/consul") {
 			return fs.SkipDir
 		}
 		if isHidden || !strings.HasSuffix(name, ".go") || strings.HasSuffix(name, "_test.go") {
