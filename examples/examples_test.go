@@ -18,7 +18,7 @@ import (
 const library = "github.com/consulexec/consulexec"
 
 func TestEachMainFileCompilesAloneInAnotherModule(t *testing.T) {
-	testenv.SkipIfShort(t)
+	testenv.RequireLong(t)
 	module := newUserModule(t)
 	for _, name := range exampleNames(t) {
 		writeFile(t, filepath.Join(module, name, "main.go"), readFile(t, filepath.Join(name, "main.go")))

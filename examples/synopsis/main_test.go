@@ -63,6 +63,7 @@ consulexec: 1 of 1 nodes failed: db-1: exit status 3
 }
 
 func TestNodesThatNeverAnswerAreReported(t *testing.T) {
+	testenv.RequireLong(t) // it waits for the ack timeout by the real clock
 	t.Parallel()
 
 	cluster := exampletest.NewCluster(t,

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
 // A safeguard is a flag with two values, where it can have two.
@@ -84,6 +85,7 @@ func (s flagSet) String() string {
 // The second call of each pair adds a safeguard to the first, or widens one. Whichever flag is then forgotten
 // in either call, it must not run. So no option can stand in for another one.
 func TestNoSlipIsAcceptedAfterAnyPairOfCalls(t *testing.T) {
+	testenv.RequireLong(t)
 	firstCalls := []string{"", "service=web tag=stage nodes=s1", deploy + "tag=stage max-failures=2"}
 	for _, s := range safeguards {
 		firstCalls = append(firstCalls, s.needs+" "+s.narrow)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
 // follow returns the elements of Follow as text, without repetitions, and its last error.
@@ -381,6 +382,7 @@ func TestEachLoopOverFollowBeginsAnew(t *testing.T) {
 }
 
 func TestFollowReadsALargeRecordLessOften(t *testing.T) {
+	testenv.RequireLong(t)
 	t.Parallel()
 
 	// The run is interrupted, so Follow reads it until 5 s have passed.

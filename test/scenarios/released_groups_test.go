@@ -172,7 +172,7 @@ func releasedGroups() []releasedRecord {
 }
 
 func TestReleasedRecordsCanBeSuperseded(t *testing.T) {
-	testenv.SkipIfShort(t)
+	testenv.RequireLong(t)
 	for _, record := range releasedRecords() {
 		for _, next := range record.successors {
 			withReleasedRecord(t, record, func(t *testing.T, c *cluster) {
