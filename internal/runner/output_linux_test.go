@@ -343,7 +343,7 @@ func TestStagesThatOutliveTheRelayPrintNothingAfterTheTrailer(t *testing.T) {
 			(copy_to_stdout <&4) | (tee_output) >/dev/null &
 			`+shellWait("[ -e ready ]")+`
 			exit 2`)
-		a.insertBefore("tee -p", ": >ready; "+shellWait("! supervisor_is_alive"))
+		a.insertBefore("tee -p /proc", ": >ready; "+shellWait("! supervisor_is_alive"))
 
 		got := a.startCommand(Spec{Command: "echo a", RetainOutput: true}).wait()
 

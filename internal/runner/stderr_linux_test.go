@@ -146,16 +146,22 @@ func TestLongStderrKeepsItsLastLinesWhateverUtilitiesPrint(t *testing.T) {
 func TestStderrCountsAsLostIfTheDiskIsFull(t *testing.T) {
 	const diskSize = 16 << 10
 	forEachShell(t, func(t *testing.T, sh shell) {
-		a := newAgent(t, sh, shellIsSh)
-		a.mountSmallDisk(a.tmp, fmt.Sprint("size=", diskSize))
+		// Only the second is so long that the runner needs a file for its end.
+		for _, lines := range []string{"5000", "20000"} {
+			t.Run(lines, func(t *testing.T) {
+				a := newAgent(t, sh, shellIsSh)
+				a.mountSmallDisk(a.tmp, fmt.Sprint("size=", diskSize))
+				command := lookPath(t, "seq") + " " + lines + " >&2; echo $?"
 
-		got := a.startCommand(Spec{Command: lookPath(t, "seq") + " 20000 >&2; echo $?", Stderr: true}).wait()
+				got := a.startCommand(Spec{Command: command, Stderr: true}).wait()
 
-		if got.output != "0\n" || got.trailer.Status != 0 {
-			t.Errorf("got %v, want a command that succeeds and prints 0", got)
-		}
-		if len(got.stderr) > diskSize || !got.trailer.OutputLost {
-			t.Errorf("got %v, want at most %d bytes of stderr, and OutputLost", got, diskSize)
+				if got.output != "0\n" || got.trailer.Status != 0 {
+					t.Errorf("got %v, want a command that succeeds and prints 0", got)
+				}
+				if len(got.stderr) > diskSize || !got.trailer.OutputLost {
+					t.Errorf("got %v, want at most %d bytes of stderr, and OutputLost", got, diskSize)
+				}
+			})
 		}
 	})
 }
