@@ -94,7 +94,7 @@ func TestNodeWithoutAShellSaysSo(t *testing.T) {
 
 		checkNodeCount(t, result, 1)
 		isLost := result.Nodes[0].State == consulexec.StateLost
-		if !isLost || !strings.Contains(err.Error(), "it has no working /bin/sh, as on Windows") {
+		if !isLost || !strings.Contains(err.Error(), "it may be a Windows node") {
 			t.Errorf("%s: got the error %v, want a lost node that has no /bin/sh", name, err)
 		}
 	}
