@@ -1,7 +1,9 @@
 #!/bin/sh
 # Installs the release $1 of the service web on this node, and restarts it without dropping a request.
 set -e
-export CONSUL_HTTP_TOKEN_FILE=/etc/consul.d/web.token # remove this line if you have no ACLs
+if [ -e /etc/consul.d/web.token ]; then # only ACLs need it
+	export CONSUL_HTTP_TOKEN_FILE=/etc/consul.d/web.token
+fi
 case $1 in
 "" | .* | */*)
 	echo "invalid release: $1"
