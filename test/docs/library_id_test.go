@@ -49,6 +49,9 @@ func printStatus(ctx context.Context, client *api.Client, id string, w io.Writer
 	}
 	succeeded := status.Counts[consulexec.StateSucceeded]
 	fmt.Fprintf(w, "%v, %d of %d nodes have succeeded\n", status.State, succeeded, status.Total)
+	if status.State.Active() {
+		return nil
+	}
 	return status.Err()
 }
 

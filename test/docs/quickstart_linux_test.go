@@ -14,7 +14,6 @@ import (
 
 	"github.com/hashicorp/consul/api"
 
-	"github.com/consulexec/consulexec/internal/caller"
 	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
@@ -39,7 +38,7 @@ func TestQuickstartWorksOnDevelopmentAgent(t *testing.T) {
 		{
 			name:       "first command",
 			script:     testutil.DocBlock(t, "README.md", "consul services register"),
-			wantOutput: "web-1: " + caller.User() + "\n",
+			wantOutput: "web-1: hello\n",
 		},
 		{
 			name:       "dry run",

@@ -34,7 +34,7 @@ Examples:
   consul-exec -nodes=db-1 -format=raw 'pg_dump app' >app.sql  # as with ssh
   consul-exec -id=deploy-57 -service-name=web -batches=1,25% \
     -min-healthy-time=30s - v2 <deploy.sh                     # a rolling deploy
-  consul-exec -demo=failures whoami                           # needs no Consul
+  consul-exec -demo=failures echo hello                       # needs no Consul
 `
 
 const helpFooter = `
