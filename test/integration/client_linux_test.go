@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -191,14 +190,24 @@ func TestClientSurvivesRotatedCredentials(t *testing.T) {
 
 	t.Run("during Follow", func(t *testing.T) {
 		command, release := heldCommand(t)
-		var run sync.WaitGroup
-		defer run.Wait()
-		defer release()
-		run.Go(func() {
-			_, err := consulexec.Run(t.Context(), command, withClient, onWeb, longAckTimeout,
-				consulexec.WithID("follow", time.Hour))
+		run, err := consulexec.New(command, withClient, onWeb, longAckTimeout,
+			consulexec.WithID("follow", time.Hour))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := run.Start(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		defer func() {
+			release()
+			_, err := run.Wait()
 			checkErrorText(t, err, "")
-		})
+		}()
+
+		// Follow waits only seconds for an unknown ID, and a busy machine can take longer.
+		if err := run.WaitAccepted(t.Context()); err != nil {
+			t.Fatal(err)
+		}
 
 		var last consulexec.RunState
 		for status, err := range consulexec.Follow(t.Context(), "follow", withClient) {
