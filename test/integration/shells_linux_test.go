@@ -88,9 +88,9 @@ func TestNodeWithoutAShellSaysSo(t *testing.T) {
 	}
 	client := startCluster(t, devcluster.Config{Nodes: []devcluster.Node{node}}).Client(node.Name)
 
-	checkSaysSo := func(name string, options ...consulexec.Option) {
-		options = append(options, consulexec.WithClient(client), longAckTimeout)
-		result, err := consulexec.Run(t.Context(), "#!/bin/sh\ntrue", options...)
+	checkSaysSo := func(name string, extra ...consulexec.Option) {
+		all := append(options{consulexec.WithClient(client), longAckTimeout}, extra...)
+		result, err := consulexec.Run(t.Context(), "#!/bin/sh\ntrue", all...)
 
 		checkNodeCount(t, result, 1)
 		isLost := result.Nodes[0].State == consulexec.StateLost
@@ -98,7 +98,7 @@ func TestNodeWithoutAShellSaysSo(t *testing.T) {
 			t.Errorf("%s: got the error %v, want a lost node that has no /bin/sh", name, err)
 		}
 	}
-	withID := []consulexec.Option{consulexec.WithID("a", time.Hour), consulexec.WithRecovery(15 * time.Second)}
+	withID := options{consulexec.WithID("a", time.Hour), consulexec.WithRecovery(15 * time.Second)}
 
 	checkSaysSo("without an ID")
 	checkSaysSo("with an ID", withID...)

@@ -111,7 +111,8 @@ func cancelAndDeployNext(tr *trial) {
 }
 
 func deployWithoutDraining(tr *trial) {
-	tr.script = removeLines(tr.t, tr.script, "trap ", "consul maint ", "# until the load balancer has noticed")
+	tr.script = removeLines(tr.t, tr.script, "trap ", "consul maint ",
+		"# until the load balancer has noticed")
 
 	tr.startJob("v5").wait(0)
 	tr.checkRelease("v5")
