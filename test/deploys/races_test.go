@@ -103,6 +103,7 @@ func TestPredecessorThatIsResumedBeforeTheTransactionWins(t *testing.T) {
 			c.deploy("v2").mustBeBusyWith("deploy-v1")
 
 			f.background.Wait()
+			synctest.Wait() // a node starts the command only after its ack
 			f.checkReleases("v1 v1")
 			f.checkSupersededBy("deploy-v1", "")
 		})
