@@ -8,6 +8,8 @@ import (
 	"net/http"
 	"os"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -294,13 +296,22 @@ func (call *testCall) startWaiting() (hasReturned func() bool) {
 	return call.c.start(func(ctx context.Context) { checkError(call.c.t, call.waitUnlocked(ctx), nil) })
 }
 
+// checkWaitIsCheap lets two minutes pass, and counts the requests of a wait that has just begun.
+func (c *cluster) checkWaitIsCheap() {
+	c.t.Helper()
+	aMinute := func() { time.Sleep(time.Minute) }
+
+	checkAtMost(c.t, "the requests in the first minute", c.countRequests(aMinute), 7)
+	checkAtMost(c.t, "the requests in the second minute", c.countRequests(aMinute), 3)
+}
+
 func TestWaitUnlockedBlocksUntilTheSessionEnds(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
 		first := c.newCall().begin("a", "b")
 		next := c.newCall()
 		hasReturned := next.startWaiting()
 
-		checkAtMost(t, "the requests in a minute", c.countRequests(func() { time.Sleep(time.Minute) }), 2)
+		c.checkWaitIsCheap()
 		checkEqual(t, "has returned under the lock", hasReturned(), false)
 
 		first.ack("a")
@@ -348,6 +359,58 @@ func TestWaitUnlockedOutlastsAnOutageForItsRetryTime(t *testing.T) {
 
 		checkEqual(t, "the wait", waited.Round(time.Minute), call.view.call.RetryFor)
 	})
+}
+
+// An agent counts a query as a connection until its wait is over, even if the client has hung up.
+func TestCallsThatGiveUpWaitingLeaveFewQueriesBehind(t *testing.T) {
+	const callInterval = 50 * time.Millisecond // the rate at which a pool admits calls
+	for _, givesUpAfter := range []time.Duration{100 * time.Millisecond, 2400 * time.Millisecond} {
+		withCluster(t, func(t *testing.T, c *cluster) {
+			c.newCall().lock()
+			var numCounted, peak atomic.Int32
+			c.always(c.readsOf(lockKey), func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+				wait, _ := time.ParseDuration(r.URL.Query().Get("wait"))
+				peak.Store(max(peak.Load(), numCounted.Add(1)))
+				time.AfterFunc(wait, func() { numCounted.Add(-1) })
+				next.ServeHTTP(w, r)
+			})
+
+			var calls sync.WaitGroup
+			for range 30 * time.Second / callInterval {
+				call := c.newCall()
+				ctx, cancel := context.WithCancel(t.Context())
+				time.AfterFunc(givesUpAfter, cancel)
+				calls.Go(func() { checkError(t, call.waitUnlocked(ctx), context.Canceled) })
+				time.Sleep(callInterval)
+			}
+			calls.Wait()
+
+			checkAtMost(t, "the connections of the agent's 200", int(peak.Load()), 100)
+		})
+	}
+}
+
+func TestWaitUnlockedOutlastsAProxyThatDropsSlowAnswers(t *testing.T) {
+	for _, limit := range []time.Duration{5 * time.Second, 30 * time.Second} {
+		withCluster(t, func(t *testing.T, c *cluster) {
+			first := c.newCall().lock()
+			c.always(c.readsOf(lockKey), func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+				if wait, _ := time.ParseDuration(r.URL.Query().Get("wait")); wait >= limit {
+					<-r.Context().Done()
+				}
+				next.ServeHTTP(w, r)
+			})
+			withShortRetries := func(call *Call) { call.RetryFor = time.Second }
+			hasReturned := c.newCall(withShortRetries).startWaiting()
+
+			time.Sleep(10 * time.Minute)
+			checkEqual(t, "has returned under the lock", hasReturned(), false)
+
+			first.endSession()
+			time.Sleep(time.Minute)
+			checkEqual(t, "has returned", hasReturned(), true)
+		})
+	}
 }
 
 func TestRefusedCallDoesNotWaitForTheLock(t *testing.T) {

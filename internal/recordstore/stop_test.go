@@ -340,7 +340,7 @@ func TestWaitStoppedOutlastsFailures(t *testing.T) {
 		call := c.newCall().succeedOn("a")
 		c.once(nil, exectest.Deny)
 		hasReturned := c.start(call.WaitStopped)
-		checkAtMost(t, "the requests in a minute", c.countRequests(func() { time.Sleep(time.Minute) }), 3)
+		c.checkWaitIsCheap()
 		checkEqual(t, "has returned before the stop", hasReturned(), false)
 
 		c.stop()

@@ -250,6 +250,7 @@ func (c *cluster) timeNext(watch *keyWatch) time.Duration {
 func TestWatchBlocksWithoutStoppingTheClockOfTheCall(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
 		watch := c.newWatch()
+		time.Sleep(longPollWait) // a new watch blocks for less
 
 		for range 2 {
 			checkEqual(t, "the wait", c.timeNext(watch).Truncate(10*time.Second), longPollWait)
