@@ -3,6 +3,7 @@
 package consul
 
 import (
+	"crypto/tls"
 	"os/exec"
 	"testing"
 
@@ -27,4 +28,19 @@ func TestTLSFilesAreReadOnceIfOneIsAPipe(t *testing.T) {
 	credentials.WriteFile(t, files.KeyFile, renewed.KeyPEM)
 
 	checkCertificate(t, client, "old")
+}
+
+func TestCertificateIsRenewedOverASocket(t *testing.T) {
+	agent := startTLSAgent(t)
+	listener := tls.NewListener(listenOnSocket(t, "socket"), agent.config.Load())
+	go agent.server.Serve(listener)
+	files := tlsFiles
+	files.Address = "127.0.0.1" // the name in the agent's certificate
+	client := mustNewAPIClient(t, &api.Config{Address: "unix://socket", Scheme: "https", TLSConfig: files})
+
+	renewed := credentials.NewCertificate(t, "renewed")
+	credentials.WriteFile(t, "cert.pem", renewed.CertPEM)
+	credentials.WriteFile(t, "key.pem", renewed.KeyPEM)
+
+	checkCertificate(t, client, "renewed")
 }
