@@ -190,3 +190,14 @@ func TestErrorNamesSettingToChangeUntilConsulIsReached(t *testing.T) {
 		})
 	}
 }
+
+// The variable wins over an address that begins with http://.
+func TestErrorNamesTheVariableThatForcesHTTPS(t *testing.T) {
+	t.Setenv(api.HTTPSSLEnvName, "true")
+	address := "http://" + serveHTTP(t, echoToken)
+	c := newTestClient(t)
+
+	err := c.Try(t.Context(), Operation{}, sessionRequest(c, newAPIClient(t, api.Config{Address: address})))
+
+	checkErrorHas(t, err, "the agent expects plain HTTP: unset CONSUL_HTTP_SSL")
+}

@@ -4,13 +4,23 @@ package consul
 
 import (
 	"net"
+	"os"
 	"testing"
 
 	"github.com/hashicorp/consul/api"
 )
 
-// listenOnSocket listens until the test ends. The path should be relative, because the absolute path of a
-// test's directory may be too long for a socket.
+// shortTempDir returns a directory for sockets, with a slash at the end. The path of t.TempDir may be too long.
+func shortTempDir(t *testing.T) string {
+	dir, err := os.MkdirTemp("", "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	return dir + "/"
+}
+
+// listenOnSocket listens until the test ends.
 func listenOnSocket(t *testing.T, path string) net.Listener {
 	listener, err := net.Listen("unix", path)
 	if err != nil {
