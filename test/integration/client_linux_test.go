@@ -174,6 +174,12 @@ func TestClientSurvivesRotatedCredentials(t *testing.T) {
 	withClient := consulexec.WithClient(client)
 	onWeb := consulexec.WithNodes("web-1")
 
+	t.Run("without lending the token", func(t *testing.T) {
+		_, _, err := client.KV().Get("secret", &api.QueryOptions{Token: "from the file"})
+
+		checkErrorText(t, err, "403")
+	})
+
 	t.Run("during a command", func(t *testing.T) {
 		checkRunSurvives(t, client, func() { c.rotate(t) })
 	})
