@@ -30,6 +30,7 @@ func listenOnSocket(t *testing.T, path string) net.Listener {
 	return listener
 }
 
+// No connection to a socket is kept today, but this has to hold if that changes.
 func TestDefaultClientLeavesForgottenConnectionsToASocket(t *testing.T) {
 	t.Chdir(t.TempDir())
 	t.Setenv(api.HTTPAddrEnvName, "unix://socket")

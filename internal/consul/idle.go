@@ -7,53 +7,74 @@ import (
 	"time"
 )
 
-// An idleTransport closes the idle connections when a request has waited in vain on one of them. A firewall
+const (
+	// usualAnswerTime is how long a healthy Consul takes at most. A request that is cancelled earlier says
+	// nothing about its connection.
+	usualAnswerTime = 50 * time.Millisecond
+
+	// defaultWaitTime is how long Consul blocks a query that has no parameter "wait".
+	defaultWaitTime = 5 * time.Minute
+)
+
+// An idleTransport replaces its idle connections when a request has waited in vain on one of them. A firewall
 // may have forgotten them all, and each would cost another request its deadline.
 //
 // [Pool.discardIfStale] does as much for any client, but only for the requests of a call that is in progress.
 type idleTransport struct {
-	base http.RoundTripper
+	transport *http.Transport
+	isInDoubt atomic.Bool // whether the idle connections may be dead
 }
 
 // RoundTrip implements [http.RoundTripper].
 func (t *idleTransport) RoundTrip(request *http.Request) (*http.Response, error) {
+	if t.isInDoubt.Load() {
+		return t.tryNewConnection(request)
+	}
+
 	var isReused atomic.Bool
 	ctx := httptrace.WithClientTrace(request.Context(), &httptrace.ClientTrace{
 		GotConn: func(info httptrace.GotConnInfo) { isReused.Store(info.Reused) },
 	})
 
 	began := time.Now()
-	response, err := t.base.RoundTrip(request.WithContext(ctx))
-	if err != nil && isReused.Load() && wasOverdue(request, began) {
-		t.CloseIdleConnections()
+	response, err := t.transport.RoundTrip(request.WithContext(ctx))
+	if err != nil && isReused.Load() && time.Since(began) > answerTime(request) {
+		t.isInDoubt.Store(true)
 	}
 	return response, err
 }
 
-// CloseIdleConnections lets [http.Client.CloseIdleConnections] reach the base transport.
+// tryNewConnection sends a request on a connection of its own, and ends the doubt. The idle connections are
+// closed only if the agent has granted that one: they may be alive, and an agent at its limit grants no others.
+func (t *idleTransport) tryNewConnection(request *http.Request) (*http.Response, error) {
+	single := t.transport.Clone()
+	single.DisableKeepAlives = true
+	response, err := single.RoundTrip(request)
+
+	isGranted := err == nil && response.StatusCode != http.StatusTooManyRequests
+	isFirstToEnd := t.isInDoubt.Swap(false)
+	if isGranted && isFirstToEnd {
+		t.transport.CloseIdleConnections()
+	}
+	return response, err
+}
+
+// CloseIdleConnections lets [http.Client.CloseIdleConnections] reach the transport.
 func (t *idleTransport) CloseIdleConnections() {
-	closeIdleConnections(t.base)
+	t.transport.CloseIdleConnections()
 }
 
-// wasOverdue reports whether a request that has just failed should have had its answer by now. It is normal
-// for a blocking query to have none, and for a request that is cancelled early.
-func wasOverdue(request *http.Request, began time.Time) bool {
+// answerTime returns how long a healthy Consul may take to answer a request, which may be a blocking query.
+func answerTime(request *http.Request) time.Duration {
 	query := request.URL.Query()
-	if query.Has("index") || query.Has("hash") {
-		return false
+	if !query.Has("index") && !query.Has("hash") {
+		return usualAnswerTime
 	}
 
-	// The clock decides, because the Timeout of an http.Client may end a request just before its context.
-	deadline, hasDeadline := request.Context().Deadline()
-	if hasDeadline && !time.Now().Before(deadline) {
-		return true
+	wait, err := time.ParseDuration(query.Get("wait"))
+	if err != nil {
+		wait = defaultWaitTime
 	}
-	return time.Since(began) >= SlowRequest
-}
-
-// closeIdleConnections closes the idle connections of a transport, if it can.
-func closeIdleConnections(transport http.RoundTripper) {
-	if closer, ok := transport.(interface{ CloseIdleConnections() }); ok {
-		closer.CloseIdleConnections()
-	}
+	maxJitter := wait / 16 // Consul adds it to the wait time
+	return wait + maxJitter + usualAnswerTime
 }

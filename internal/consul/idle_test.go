@@ -46,7 +46,7 @@ func checkLeavesForgottenConnections(t *testing.T, listener net.Listener) {
 				arrived.Done()
 				arrived.Wait() // so that each request takes a connection
 			case r.Context().Value(openedEarlyKey{}) == true && numLost.Add(1) == 1:
-				time.AfterFunc(SlowRequest, giveUp)
+				time.AfterFunc(2*usualAnswerTime, giveUp)
 				<-r.Context().Done()
 			}
 			io.WriteString(w, `"leader"`)
