@@ -27,7 +27,7 @@ func TestAdviceForASocketNamesNoPort(t *testing.T) {
 	secure.Listener = listenOnSocket(t, dir+"secure")
 	secure.StartTLS()
 
-	const setSocket = "set CONSUL_HTTP_ADDR, or the address of WithClient's client, to unix:// and the path"
+	const setSocket = "set CONSUL_HTTP_ADDR, or the address of WithClient's client, to an agent's socket"
 	tests := []struct {
 		socket   string
 		useHTTPS string
