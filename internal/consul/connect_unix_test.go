@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/consul/api"
 )
 
-// shortTempDir returns a directory for sockets, with a slash at the end. The path of t.TempDir may be too long.
+// shortTempDir returns a directory, with a slash at the end. That of t.TempDir may be too long for a socket.
 func shortTempDir(t *testing.T) string {
 	dir, err := os.MkdirTemp("", "")
 	if err != nil {

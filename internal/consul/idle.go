@@ -45,7 +45,7 @@ func (t *idleTransport) RoundTrip(request *http.Request) (*http.Response, error)
 }
 
 // tryNewConnection sends a request on a connection of its own, and ends the doubt. The idle connections are
-// closed only if the agent has granted that one: they may be alive, and an agent at its limit grants no others.
+// closed only if the agent has granted that one: they may be alive, and irreplaceable at the agent's limit.
 func (t *idleTransport) tryNewConnection(request *http.Request) (*http.Response, error) {
 	single := t.transport.Clone()
 	single.DisableKeepAlives = true
