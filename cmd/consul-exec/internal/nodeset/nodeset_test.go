@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"unicode"
+	"unicode/utf8"
 )
 
 func TestParseExpandsLists(t *testing.T) {
@@ -177,4 +179,89 @@ func TestEscapedNameIsReadAsOneName(t *testing.T) {
 			t.Errorf("a list with %q is read as %q, %v; want %q", name, got, err, want)
 		}
 	}
+}
+
+// Whatever names nodes choose, their folded list has only visible characters, and Parse reads it as their
+// escaped names: no name can add, hide or change another one.
+func FuzzParseReversesFold(f *testing.F) {
+	const separator = "|"
+
+	seeds := []string{
+		"web-1|web-2|db",
+		"a9|a10|a09|a099|a100|a9",
+		"r1-n1|r1-n2|r2-n1",
+		"999999999|1000000000|1000000001",
+		"#a|x, db-1|1#|2#",
+		"a[1-2]|a]|[",
+		"\ufeffa|\x1b[2J|\x1c[2J|a\u2028b|a\nb",
+	}
+	for _, seed := range seeds {
+		f.Add(seed)
+	}
+
+	f.Fuzz(func(t *testing.T, input string) {
+		names := strings.Split(input, separator)
+		if !utf8.ValidString(input) || slices.Contains(names, "") {
+			return // no node has such a name
+		}
+
+		folded := Fold(names)
+		isHidden := func(r rune) bool { return r == ' ' || !unicode.IsPrint(r) }
+		if strings.ContainsFunc(folded, isHidden) {
+			t.Errorf("Fold(%q) = %q, want only visible characters", names, folded)
+		}
+
+		var want []string
+		for _, name := range names {
+			want = append(want, Escape(name))
+		}
+		slices.Sort(want)
+
+		got, err := Parse(folded)
+		slices.Sort(got)
+		if err != nil || !slices.Equal(got, want) {
+			t.Errorf("Parse(%q) = %q, %v; want %q", folded, got, err, want)
+		}
+	})
+}
+
+// Parse either refuses a list, or returns a bounded number of names in which nothing is left to expand
+// or to split.
+func FuzzParseReturnsPlainNames(f *testing.F) {
+	seeds := []string{
+		"\ufeffa b\tc,d # e\r\nf#g",
+		"web-[08-10,12].x r[1-2]-n[3-4]",
+		"a[1, 2]",
+		"a[[1]]",
+		"a[1-2-3]",
+		"[0-9223372036854775807]",
+		"[1-999][1-999]",
+	}
+	for _, seed := range seeds {
+		f.Add(seed)
+	}
+
+	f.Fuzz(func(t *testing.T, list string) {
+		if len(list) > 50 {
+			return // a longer list can stand for millions of names
+		}
+
+		names, err := Parse(list)
+		if err != nil {
+			if names != nil {
+				t.Errorf("Parse(%q) returns %d names with the error %v, want none", list, len(names), err)
+			}
+			return
+		}
+
+		maxEntries := 1 + strings.Count(list, ",") + len(strings.Fields(list))
+		if len(names) > maxEntries*maxNames {
+			t.Errorf("Parse(%q) returns %d names, want at most %d for each entry", list, len(names), maxNames)
+		}
+		for _, name := range names {
+			if name == "" || strings.ContainsAny(name, "[], \t\r\n") {
+				t.Fatalf("Parse(%q) returns %q, want a name without brackets and separators", list, name)
+			}
+		}
+	})
 }
