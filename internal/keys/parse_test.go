@@ -1,8 +1,13 @@
 package keys
 
 import (
+	"fmt"
+	"math/big"
+	"path"
 	"strings"
 	"testing"
+	"unicode"
+	"unicode/utf8"
 )
 
 const testSession = "session"
@@ -114,4 +119,91 @@ func TestParseExitRejectsOtherValuesWithShortError(t *testing.T) {
 			}
 		})
 	}
+}
+
+// Parse accepts a key only in the spelling that an agent would give it. Otherwise a forged key could pass
+// for that of another node, or a chunk could count twice. It also accepts the ack of every node.
+func FuzzParseAcceptsOnlyTheAgentsSpelling(f *testing.F) {
+	seeds := []string{
+		"job",
+		"2/session/job",
+		"web-1/ack",
+		"a00/session/rack/web-1/exit",
+		"out/out/0000a",
+		"web-1/out/100000",
+		"web-1/out/00000A",
+		"web-1/out/0000A",
+		"x/../web-1/ack",
+		"/web-1//ack",
+		"\xff/ack",
+	}
+	for _, seed := range seeds {
+		f.Add(seed)
+	}
+
+	f.Fuzz(func(t *testing.T, text string) {
+		key := Parse(text, testSession)
+		if key.Kind != Unknown && spellAsAgent(key) != testLayout.Folder()+text {
+			t.Errorf("Parse(%q) = %+v, which an agent spells %q", text, key, spellAsAgent(key))
+		}
+		if key.Kind != Unknown && (len(text) > MaxLen || !utf8.ValidString(text)) {
+			t.Errorf("Parse(%q) = %+v, but no transaction can have that key", text, key)
+		}
+
+		// From here on, the text is the name of a node.
+		isPossibleName := utf8.ValidString(text) && !strings.Contains(text, testSession)
+		if !isPossibleName || len(text) > MaxNodeLen || NodeName(text) == "" {
+			return
+		}
+		for _, dispatch := range []string{"", LongestDispatch} {
+			ack := spellAsAgent(Key{Dispatch: dispatch, Node: text, Kind: Ack})
+			if fenced := testLayout.Ack(dispatch, text); fenced != ack {
+				t.Errorf("Ack(%q, %q) = %q, want %q", dispatch, text, fenced, ack)
+			}
+
+			got := Parse(strings.TrimPrefix(ack, testLayout.Folder()), testSession)
+			want := Key{Dispatch: dispatch, Node: NodeName(text), Kind: Ack}
+			if got != want {
+				t.Errorf("Parse of %q = %+v, want %+v", ack, got, want)
+			}
+		}
+	})
+}
+
+// spellAsAgent returns a key in testLayout as Consul's agents build it.
+func spellAsAgent(key Key) string {
+	last := key.Kind.String()
+	if key.Kind == Output {
+		last += fmt.Sprintf("/%05x", key.Chunk)
+	}
+	return path.Join(testLayout.EventPrefix(key.Dispatch), testSession, key.Node, last)
+}
+
+// An exit status is the decimal number that the value has. Any other value gives an error that is short
+// and safe to print, because it ends up in a node's result.
+func FuzzParseExitReadsANumberOrFailsSafely(f *testing.F) {
+	seeds := []string{"0", "-1", "255", "010", "", "0x1", "0\n", "\x1b[2J\xff", strings.Repeat("9", 1000)}
+	for _, seed := range seeds {
+		f.Add([]byte(seed))
+	}
+
+	const maxErrorBytes = 400 // each of the 32 characters that it quotes can take ten bytes
+
+	f.Fuzz(func(t *testing.T, value []byte) {
+		want, isNumber := new(big.Int).SetString(string(value), 10)
+
+		code, err := ParseExit(value)
+		if err == nil {
+			if !isNumber || want.Cmp(big.NewInt(int64(code))) != 0 {
+				t.Errorf("ParseExit(%q) = %d, want that number or an error", value, code)
+			}
+			return
+		}
+
+		text := err.Error()
+		isPrintable := utf8.ValidString(text) && !strings.ContainsFunc(text, unicode.IsControl)
+		if !isPrintable || len(text) > maxErrorBytes {
+			t.Errorf("got the error %q, want at most %d printable bytes", text, maxErrorBytes)
+		}
+	})
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -231,5 +232,102 @@ func TestForeignKeysAreBounded(t *testing.T) {
 
 	if len(l.foreign) != maxForeignKeys {
 		t.Errorf("%d foreign keys are remembered, want %d", len(l.foreign), maxForeignKeys)
+	}
+}
+
+// Whatever keys appear in the folder, and in whatever order, each stream is delivered as an agent writes it:
+// one ack, then rising chunks with every gap marked, and one exit. Nothing comes from another session.
+func FuzzLedgerDeliversEachStreamInOrder(f *testing.F) {
+	// Each line has the keys that are written before a listing. "!" marks those of another session.
+	seeds := []string{
+		"job a/ack\na/out/00000=up a/exit=0\na/out/00001=late",
+		"a/exit=0 a/out/fffff a/out/100000 b/out/00000",
+		"a/out/00001\na/out/00000\na/out/00002\na/ack",
+		"a/exit=-1\n\na/out/00000\na/exit=3\na/exit=4",
+		"!a/ack !b/exit=0 c/ack\n!c/out/00000\nb/exit=0",
+		"2/" + testSession + "/a/ack a/ack a/../b/ack a/out/1",
+	}
+	for _, seed := range seeds {
+		f.Add(seed, true)
+		f.Add(seed, false)
+	}
+
+	f.Fuzz(func(t *testing.T, script string, hasRunner bool) {
+		l := newLedger(testSession, hasRunner, nil, slog.New(slog.DiscardHandler))
+		folder := make(map[string]*api.KVPair)
+		streams := make(deliveredStreams)
+		now := time.Now()
+
+		var index uint64
+		for line := range strings.Lines(script) {
+			index++
+			now = now.Add(foreignKeyRecheck / 2)
+			for _, word := range strings.Fields(line) {
+				word, isForeign := strings.CutPrefix(word, "!")
+				key, value, _ := strings.Cut(word, "=")
+				folder[key] = &api.KVPair{Value: []byte(value), Session: testSession, ModifyIndex: index}
+				if isForeign {
+					folder[key] = &api.KVPair{Value: []byte(foreignValue), ModifyIndex: index}
+				}
+			}
+
+			var listing []*entry
+			for _, key := range slices.Sorted(maps.Keys(folder)) {
+				listing = append(listing, newEntry(key, folder[key]))
+			}
+			for _, message := range l.markRead(l.unread(listing, now), index, now) {
+				streams.check(t, message, hasRunner)
+			}
+		}
+	})
+}
+
+// foreignValue is the value of keys under another session. No word of a script can have its space.
+const foreignValue = "not by an agent"
+
+// deliveredStreams has what a ledger has delivered of each stream.
+type deliveredStreams map[streamID]*deliveredStream
+
+type deliveredStream struct {
+	nextChunk int
+	hasGap    bool
+	hasExited bool
+}
+
+// check adds a message, and checks that it may follow the earlier ones.
+func (d deliveredStreams) check(t *testing.T, message Message, hasRunner bool) {
+	t.Helper()
+
+	key := message.Key
+	id := streamID{node: key.Node, dispatch: key.Dispatch}
+	isFirst := d[id] == nil
+	if isFirst {
+		d[id] = new(deliveredStream)
+	}
+	stream := d[id]
+
+	// Under the runner, the exit may be that of a second copy of the job, while the first still prints.
+	mayFollowExit := hasRunner && key.Kind == keys.Output
+
+	switch {
+	case key.Node == "" || string(message.Value) == foreignValue:
+		t.Fatalf("got %+v, which no agent has written", message)
+	case isFirst != (key.Kind == keys.Ack):
+		t.Fatalf("got %+v, want an ack at the beginning of a stream and only there", message)
+	case stream.hasExited && !mayFollowExit:
+		t.Fatalf("got %+v after the exit", message)
+	case key.Kind == keys.Output && key.Chunk < stream.nextChunk:
+		t.Fatalf("got %+v, want chunk %d or a later one", message, stream.nextChunk)
+	}
+
+	if key.Kind == keys.Output {
+		stream.hasGap = stream.hasGap || key.Chunk > stream.nextChunk
+		stream.nextChunk = key.Chunk + 1
+	}
+	if key.Kind == keys.Exit {
+		stream.hasExited = !hasRunner || string(message.Value) != "-1"
+	}
+	if message.Incomplete != stream.hasGap {
+		t.Fatalf("got %+v, want Incomplete to be %v", message, stream.hasGap)
 	}
 }
