@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/consulexec/consulexec/internal/keys"
 	"github.com/consulexec/consulexec/internal/runner"
 )
 
@@ -184,5 +185,104 @@ func TestKeepLimitsTheOutputInMemory(t *testing.T) {
 				wantEqual(t, name+": Sum", output.Sum(), test.wantSum)
 			}
 		})
+	}
+}
+
+// Whatever is written under the name of a node, and in whatever order, its reports stay in order: one ack
+// before all else, then exactly the output that the set keeps, and nothing after the command's exit.
+func FuzzReportsStayInOrderWhateverANodeWrites(f *testing.F) {
+	// A script has steps that are separated by "|". See play.
+	trailer := trailerText(runner.Trailer{Status: 3, Length: 2})
+	stderr := string(runner.StderrFrame(runID, []byte("no")))
+	scripts := []string{
+		"a|wup|w|w" + stderr + trailer + "|x3|wlate|x0",
+		"a|wu|gp|t|a|w" + beginMarker + "p" + trailer + "|x0",
+		"a|wu|x255|t|a|w" + beginMarker + "p|oplease|w" + trailer + "|x0",
+		"a|wu" + trailer + "|x-1|t|t|a|w" + trailer + beginMarker + "p" + trailer + "|t|t",
+		"a|wno" + trailerText(runner.Trailer{StartFailed: true, Status: 126}) + "|x126",
+		"a|xnan|t|a|w" + beginMarker + trailerText(runner.Trailer{RunnerDied: true}) + "|x0",
+		"s|t|a|w" + beginMarker + trailerText(runner.Trailer{NeverStarted: true}) + "|x0",
+		"s|t|a|w" + beginMarker + "up" + trailer + "|x0",
+		"a|wup|t|t|t|t|t|t|wlate|x0",
+	}
+	for _, script := range scripts {
+		f.Add(script, true)
+		f.Add(script, false)
+	}
+
+	f.Fuzz(func(t *testing.T, script string, hasRunner bool) {
+		config := Config{Keep: KeepAll}
+		if hasRunner {
+			config.QueryFor = time.Minute
+		}
+		r := newRun(t, config, "a")
+		r.reconcile()
+		n := r.Node("a")
+		offer := r.latestDispatch("a")
+
+		var hasAcked, hasExited bool
+		var output []byte
+		for step := range strings.SplitSeq(script, "|") {
+			r.play(step, "a", offer)
+
+			for report := range r.Reports {
+				kind := reportNames[report.Kind]
+				needsAck := report.Kind == Printed || report.Kind == Heartbeat
+				switch {
+				case hasExited:
+					t.Fatalf("step %q: got the report %s after the exit", step, kind)
+				case needsAck && !hasAcked:
+					t.Fatalf("step %q: got the report %s before the ack", step, kind)
+				case report.Kind == Acked && hasAcked:
+					t.Fatalf("step %q: got a second ack", step)
+				}
+
+				hasAcked = hasAcked || report.Kind == Acked
+				hasExited = report.Kind == Ended && n.Phase == Exited
+				output = append(output, report.Output...)
+			}
+		}
+
+		wantEqual(t, "the exit was reported", hasExited, n.Phase == Exited)
+		wantEqual(t, "kept output", string(n.Output.Kept), string(output))
+		wantEqual(t, "bytes", n.Output.Bytes, int64(len(output)))
+	})
+}
+
+// play takes one step of a script for a node. Its first byte says what happens, and the rest is the value
+// of the key. offer is the node's first dispatch.
+func (r *fakeRun) play(step, name, offer string) {
+	if step == "" {
+		return
+	}
+	action := step[0]
+	value := step[1:]
+
+	// The reader delivers an ack before any other key of a dispatch.
+	dispatch := r.latestDispatch(name)
+	if action == 'w' || action == 'g' || action == 'x' {
+		r.Ack(name, dispatch, r.now)
+	}
+
+	switch action {
+	case 'a':
+		r.ack(name)
+	case 'w':
+		r.write(name, value)
+	case 'g':
+		r.writeAfterGap(name, value)
+	case 'o': // the first job still prints, whether or not the node has been queried since
+		r.Ack(name, offer, r.now)
+		r.Output(name, offer, []byte(value), false, r.now)
+	case 'x':
+		code, err := keys.ParseExit([]byte(value))
+		r.Exit(name, dispatch, code, err, r.now)
+	case 's':
+		if r.config.Mark != nil { // only such a run outlives its session
+			r.SessionReplaced(errSessionGone, r.now)
+		}
+	case 't':
+		r.now = r.now.Add(3 * time.Second)
+		r.reconcile()
 	}
 }

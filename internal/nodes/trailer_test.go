@@ -117,3 +117,73 @@ func TestTrailerFilterDoesNotDependOnChunking(t *testing.T) {
 		})
 	}
 }
+
+// Whatever a command prints, and wherever its agent cuts that into chunks, the filter returns the
+// command's output, its standard error and the runner's trailer.
+func FuzzTrailerFilterReturnsWhatTheCommandPrinted(f *testing.F) {
+	status := runner.Trailer{Status: 3, Length: 9}
+	mark := string(runner.Mark(runID))
+
+	texts := []string{
+		"",
+		"up\n",
+		"\x00" + mark[:5],
+		mark + mark,
+		trailerText(runner.Trailer{}),
+		"no" + trailerText(runner.Trailer{StartFailed: true}),
+		string(runner.StderrFrame(runID, []byte("a"))),
+		mark + "stderr 99\x00",
+	}
+	for _, output := range texts {
+		for _, stderr := range texts {
+			f.Add(output, stderr, []byte{0})
+			f.Add(output, stderr, []byte{byte(len(output) - 1), 6})
+		}
+	}
+
+	f.Fuzz(func(t *testing.T, output, stderr string, sizes []byte) {
+		if len(stderr) > 2*runner.StderrLimit {
+			return // the runner would shorten it
+		}
+
+		text := output
+		if stderr != "" {
+			text += string(runner.StderrFrame(runID, []byte(stderr)))
+		}
+
+		// A command can pass off the end of its own output as standard error, with a frame whose length
+		// reaches exactly to the trailer. The runner would print the same bytes for that.
+		for i := range len(output) {
+			frame, hasMark := strings.CutPrefix(text[i:], mark)
+			if !hasMark {
+				continue
+			}
+			if body, length := runner.ParseStderr([]byte(frame)); length == len(body) {
+				return
+			}
+		}
+		text += trailerText(status)
+
+		gotOutput, gotStderr, got := filterInChunks(text, cycleThrough(sizes))
+		if gotOutput != output || gotStderr != stderr {
+			t.Errorf("got the output %q and stderr %q, want %q and %q", gotOutput, gotStderr, output, stderr)
+		}
+		if got == nil || *got != status {
+			t.Errorf("trailer = %+v, want %+v", got, status)
+		}
+	})
+}
+
+// cycleThrough returns a chunkSize for filterInChunks. Each chunk has one byte more than the next of the
+// sizes. Without sizes, there is a single chunk.
+func cycleThrough(sizes []byte) func(left int) int {
+	numChunks := 0
+	return func(left int) int {
+		if len(sizes) == 0 {
+			return left
+		}
+		size := 1 + int(sizes[numChunks%len(sizes)])
+		numChunks++
+		return min(size, left)
+	}
+}

@@ -1,6 +1,9 @@
 package runner
 
-import "testing"
+import (
+	"bytes"
+	"testing"
+)
 
 func TestTrailerIsFormattedAndParsed(t *testing.T) {
 	tests := []struct {
@@ -83,5 +86,64 @@ func TestMalformedTrailerIsRejected(t *testing.T) {
 				t.Errorf("ParseTrailer(%q) = %+v, want it rejected", test.text, got)
 			}
 		})
+	}
+}
+
+// Whatever follows a mark, ParseTrailer and ParseStderr never both accept it, and what they return
+// survives being printed again. MayEnd is true for each beginning of the printed form, so that no part of it
+// is taken for output.
+func FuzzFramesSurviveBeingPrintedAgain(f *testing.F) {
+	seeds := []string{
+		"3-99\x00",
+		"0-\x00",
+		"never_started\x00",
+		"runner_died,survivors\x00",
+		"9223372036854775807-9223372036854775807," +
+			"killed,timed_out,output_held,survivors,over_limit,output_lost,start_failed\x00",
+		"stderr 4\x00a\x00b\n",
+		"stderr -1\x00",
+		"stderr 99999999\x00",
+	}
+	for _, seed := range seeds {
+		f.Add([]byte(seed))
+	}
+
+	const id = "b0366596-e2a0-171c-ef02-4ae5490f6a53" // a real one, because the length of the mark counts
+
+	f.Fuzz(func(t *testing.T, text []byte) {
+		trailer, isTrailer := ParseTrailer(text)
+		stderr, length := ParseStderr(text)
+		if isTrailer && length >= 0 {
+			t.Errorf("%q is both a trailer and the frame of standard error", text)
+		}
+		if length > 2*StderrLimit+maxFrameLen {
+			t.Errorf("ParseStderr(%q) has the length %d, which the runner never prints", text, length)
+		}
+
+		trailer.Length = max(trailer.Length, -1) // every negative length means that it is unknown
+		printed := bytes.TrimPrefix(trailer.Text(id), Mark(id))
+		if got, ok := ParseTrailer(printed); !ok || got != trailer {
+			t.Errorf("ParseTrailer(%q) = %+v, %v; want %+v, true", printed, got, ok, trailer)
+		}
+		checkMayEnd(t, printed)
+
+		if len(stderr) > 2*StderrLimit {
+			return // the runner would shorten it
+		}
+		printed = bytes.TrimPrefix(StderrFrame(id, stderr), Mark(id))
+		if got, length := ParseStderr(printed); !bytes.Equal(got, stderr) || length != len(stderr) {
+			t.Errorf("ParseStderr(%q) = %q, %d; want %q and its length", printed, got, length, stderr)
+		}
+		checkMayEnd(t, append(printed, trailer.Text(id)...))
+	})
+}
+
+// checkMayEnd checks that MayEnd is true for text, and for each of its beginnings.
+func checkMayEnd(t *testing.T, text []byte) {
+	t.Helper()
+	for i := range len(text) + 1 {
+		if !MayEnd(text[:i]) {
+			t.Fatalf("MayEnd(%q) = false, want true for the beginning of %q", text[:i], text)
+		}
 	}
 }
