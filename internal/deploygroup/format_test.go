@@ -3,6 +3,7 @@ package deploygroup
 import (
 	"errors"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -80,5 +81,55 @@ func TestForgedGroupIsRefused(t *testing.T) {
 func TestNewerVersionIsNoDamage(t *testing.T) {
 	if _, err := Parse([]byte(`{"Version":2,"Runs":7}`)); !errors.Is(err, ErrNewerVersion) {
 		t.Errorf("got the error %v, want %v", err, ErrNewerVersion)
+	}
+}
+
+// Parse either refuses a value with an error that does not quote it, or returns a group that can be stored
+// again unchanged. So can the groups that follow from it, or one value would block all later runs.
+func FuzzAcceptedGroupCanBeStoredAgain(f *testing.F) {
+	seeds := []string{
+		released,
+		strings.Replace(released, `"YQ==",`, strings.Repeat(`"YQ==",`, maxRuns-1), 1),
+		`{"Version":1,"Runs":["YQ=="],"Changed":[null,{"Nodes":"xHGa+nb6RIvEcZr6dvpEiw=="}]}`,
+		`{"Version":1,"Runs":[null]}`,
+		`{"Version":1,"Runs":"\u001b[2J"}`,
+		`{"Version":2,"Runs":7}`,
+	}
+	for _, seed := range seeds {
+		f.Add([]byte(seed))
+	}
+
+	plainWords := regexp.MustCompile(`^[a-zA-Z0-9 ]{1,60}$`)
+
+	f.Fuzz(func(t *testing.T, value []byte) {
+		group, err := Parse(value)
+		if err != nil {
+			if !plainWords.MatchString(err.Error()) {
+				t.Errorf("got the error %q, want a few words that do not quote the value", err)
+			}
+			return
+		}
+		if group.Newest() == "" {
+			t.Fatalf("got the group %+v, want one with a run", group)
+		}
+		if len(value) > maxSize/8 {
+			return // it may outgrow maxSize, because JSON takes six bytes for a character such as "<"
+		}
+		checkCanBeStored(t, "the group", group)
+
+		newest := &Run{ID: group.Newest(), Started: map[string]Change{"web-1": {Instances: web}}}
+		history := History{Group: group, Newest: newest, Unended: append(group.Unended, newest.ID)}
+		checkCanBeStored(t, "the group after a deploy", history.After("deploy", Catalog{}))
+
+		history.RolledBack = newest
+		checkCanBeStored(t, "the group after a rollback", history.After("rollback", Catalog{}))
+	})
+}
+
+// checkCanBeStored checks that Parse reverses Marshal for a group.
+func checkCanBeStored(t *testing.T, what string, group Group) {
+	t.Helper()
+	if got, err := Parse(group.Marshal()); err != nil || !reflect.DeepEqual(got, group) {
+		t.Errorf("%s is read back as %+v, %v, want %+v", what, got, err, group)
 	}
 }
