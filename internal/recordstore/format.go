@@ -50,6 +50,10 @@ var digestPattern = regexp.MustCompile(`^[0-9a-f]{16}$`)
 // isPlausible reports whether a clock could have shown a time. Such a time can be encoded as JSON in
 // any time zone, even with a duration added.
 func isPlausible(t time.Time) bool {
+	// JSON decodes a zone such as +24:00, but does not encode it.
+	if _, err := t.MarshalJSON(); err != nil {
+		return false
+	}
 	return t.Year() >= 1970 && t.Year() < 9000
 }
 

@@ -81,6 +81,8 @@ func FuzzForgedKeyLosesNoNodeAndHidesNoFailure(f *testing.F) {
 	f.Add(headKey, strings.Replace(seeds[headKey], `"TTL"`, `"KeepUntil":"`+sampleTime+`","TTL"`, 1))
 	f.Add(headKey, strings.Replace(seeds[headKey], "alice", longText, 1))
 	f.Add(stopKey, strings.Replace(seeds[stopKey], "why", longText, 1))
+	f.Add(stopKey, `{"At":"2000-01-01T00:00:00+24:00"}`) // JSON decodes these zones, but does not encode them
+	f.Add(stopKey, `{"At":"2000-01-01T00:00:00-23:60"}`)
 	f.Add(summaryKey, strings.Replace(seeds[summaryKey], `"failed":1`, `"failed":-1,"later":1`, 1))
 	f.Add(targetsFolder+"1", strings.Replace(seeds[targetsFolder+"0"], `"MaxNodes":2`, `"Names":["d"]`, 1))
 

@@ -50,6 +50,17 @@ func TestSuccessorStopsTheNewestRunAndInheritsItsNodes(t *testing.T) {
 	})
 }
 
+func TestSuccessorReplacesAStopMarkWithAnImpossibleTime(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		c.deploy(testID)
+		c.put(stopKey, `{"At":"2000-01-01T00:00:00+24:00"}`)
+
+		c.deploy("second")
+
+		checkEqual(t, "the successor", c.predecessor().successor(), "second")
+	})
+}
+
 func TestSupersedeFailsIfAnythingHasChanged(t *testing.T) {
 	tests := []struct {
 		name   string
