@@ -55,6 +55,14 @@ func Fold(names []string) string {
 
 	var entries []string
 	for _, f := range families {
+		// A name that is given twice may have no number to put in brackets.
+		if f.isSingle {
+			for range numbers[f] {
+				entries = append(entries, f.prefix)
+			}
+			continue
+		}
+
 		middle := numbers[f][0]
 		if len(numbers[f]) > 1 {
 			middle = "[" + foldNumbers(numbers[f]) + "]"

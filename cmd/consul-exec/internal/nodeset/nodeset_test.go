@@ -79,6 +79,7 @@ func TestFoldAbbreviatesNames(t *testing.T) {
 		"web-1 web-2":      "web-[1-2]",
 		"web-2 web-1":      "web-[1-2]",
 		"db web-1 web-2":   "db,web-[1-2]",
+		"db db":            "db,db",
 		"1 2 3":            "[1-3]",
 		"web- web-1":       "web-,web-1",
 		"web- web-1 web-2": "web-,web-[1-2]",
