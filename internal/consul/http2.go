@@ -13,6 +13,9 @@ import (
 // afterwards.
 const pingTimeout = 5 * time.Second
 
+// pingPath is where Consul's API has nothing, so the agent answers by itself, and needs no token for that.
+const pingPath = "/v1/"
+
 // pinged has a key for each *tls.Conn on which a ping is in flight.
 var pinged sync.Map
 
@@ -49,7 +52,7 @@ func (c *Client) isSilent(ctx context.Context, conn *tls.Conn) bool {
 	for {
 		var ping requestTrace
 		query := new(api.QueryOptions).WithContext(c.withTrace(ctx, &ping))
-		_, err := c.API.Raw().Query("/v1/", new(any), query)
+		_, err := c.API.Raw().Query(pingPath, new(any), query)
 		if ping.http2Conn() != conn {
 			return false
 		}

@@ -1,34 +1,44 @@
 package consul
 
 import (
+	"context"
+	"io"
 	"net/http"
 	"net/http/httptrace"
+	"net/url"
+	"sync"
 	"sync/atomic"
 	"time"
 )
 
 const (
-	// usualAnswerTime is how long a healthy Consul takes at most. A request that is cancelled earlier says
-	// nothing about its connection.
+	// usualAnswerTime is how long a healthy Consul nearby takes. If an answer takes longer for a good reason,
+	// and its request is given up, that costs only a ping.
 	usualAnswerTime = 50 * time.Millisecond
 
 	// defaultWaitTime is how long Consul blocks a query that has no parameter "wait".
 	defaultWaitTime = 5 * time.Minute
 )
 
-// An idleTransport replaces its idle connections when a request has waited in vain on one of them. A firewall
+// An idleTransport checks its idle connections after a request has waited in vain on one of them. A firewall
 // may have forgotten them all, and each would cost another request its deadline.
 //
-// [Pool.discardIfStale] does as much for any client, but only for the requests of a call that is in progress.
+// [Pool.discardIfStale] does as much for any client, but only after a timeout, and within one call.
 type idleTransport struct {
 	transport *http.Transport
-	isInDoubt atomic.Bool // whether the idle connections may be dead
+
+	mu        sync.Mutex    // guards the fields below
+	needsPing bool          // whether the idle connections may be dead
+	pingEnded chan struct{} // nil unless a ping is in flight
 }
 
 // RoundTrip implements [http.RoundTripper].
 func (t *idleTransport) RoundTrip(request *http.Request) (*http.Response, error) {
-	if t.isInDoubt.Load() {
-		return t.tryNewConnection(request)
+	if pingEnded := t.pingIfNeeded(request.URL); pingEnded != nil {
+		select {
+		case <-pingEnded:
+		case <-request.Context().Done(): // the transport returns the error
+		}
 	}
 
 	var isReused atomic.Bool
@@ -39,24 +49,60 @@ func (t *idleTransport) RoundTrip(request *http.Request) (*http.Response, error)
 	began := time.Now()
 	response, err := t.transport.RoundTrip(request.WithContext(ctx))
 	if err != nil && isReused.Load() && time.Since(began) > answerTime(request) {
-		t.isInDoubt.Store(true)
+		t.mu.Lock()
+		t.needsPing = true
+		t.mu.Unlock()
 	}
 	return response, err
 }
 
-// tryNewConnection sends a request on a connection of its own, and ends the doubt. The idle connections are
-// closed only if the agent has granted that one: they may be alive, and irreplaceable at the agent's limit.
-func (t *idleTransport) tryNewConnection(request *http.Request) (*http.Response, error) {
-	single := t.transport.Clone()
-	single.DisableKeepAlives = true
-	response, err := single.RoundTrip(request)
+// pingIfNeeded starts a ping of the agent at this address if one is due. It returns a channel that is closed
+// when the ping in flight has ended, or nil if there is none.
+func (t *idleTransport) pingIfNeeded(agent *url.URL) <-chan struct{} {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 
-	isGranted := err == nil && response.StatusCode != http.StatusTooManyRequests
-	isFirstToEnd := t.isInDoubt.Swap(false)
-	if isGranted && isFirstToEnd {
+	if !t.needsPing || t.pingEnded != nil {
+		return t.pingEnded
+	}
+	t.needsPing = false
+	t.pingEnded = make(chan struct{})
+
+	// The ping may outlast the request, or a client whose deadlines are all short would never recover.
+	go func() {
+		t.closeIfSilent(agent)
+
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		close(t.pingEnded)
+		t.pingEnded = nil
+	}()
+	return t.pingEnded
+}
+
+// closeIfSilent sends a request that the agent refuses without asking a server, and closes the idle
+// connections if that gets no answer. Slow servers are no reason to close them, because an agent at its limit
+// would grant no others.
+func (t *idleTransport) closeIfSilent(agent *url.URL) {
+	ctx, cancel := context.WithTimeout(context.Background(), SlowRequest)
+	defer cancel()
+
+	ping := &http.Request{
+		Method: http.MethodGet,
+		URL:    &url.URL{Scheme: agent.Scheme, Host: agent.Host, Path: pingPath},
+		Header: make(http.Header),
+	}
+	response, err := t.transport.RoundTrip(ping.WithContext(ctx))
+	if ctx.Err() != nil {
 		t.transport.CloseIdleConnections()
 	}
-	return response, err
+	if err != nil {
+		return
+	}
+
+	// The connection stays open only if the answer is read to its end.
+	_, _ = io.Copy(io.Discard, response.Body)
+	response.Body.Close()
 }
 
 // CloseIdleConnections lets [http.Client.CloseIdleConnections] reach the transport.
@@ -64,7 +110,7 @@ func (t *idleTransport) CloseIdleConnections() {
 	t.transport.CloseIdleConnections()
 }
 
-// answerTime returns how long a healthy Consul may take to answer a request, which may be a blocking query.
+// answerTime returns how long Consul usually takes at most for a request, which may be a blocking query.
 func answerTime(request *http.Request) time.Duration {
 	query := request.URL.Query()
 	if !query.Has("index") && !query.Has("hash") {

@@ -41,11 +41,14 @@ func checkLeavesForgottenConnections(t *testing.T, listener net.Listener) {
 			return context.WithValue(ctx, openedEarlyKey{}, !hasForgotten.Load())
 		},
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			isForgotten := r.Context().Value(openedEarlyKey{}) == true
 			switch {
 			case !hasForgotten.Load():
 				arrived.Done()
 				arrived.Wait() // so that each request takes a connection
-			case r.Context().Value(openedEarlyKey{}) == true && numLost.Add(1) == 1:
+			case isForgotten && r.URL.Path == pingPath:
+				<-r.Context().Done()
+			case isForgotten && numLost.Add(1) == 1:
 				time.AfterFunc(2*usualAnswerTime, giveUp)
 				<-r.Context().Done()
 			}
