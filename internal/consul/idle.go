@@ -49,11 +49,15 @@ func (t *idleTransport) RoundTrip(request *http.Request) (*http.Response, error)
 	began := time.Now()
 	response, err := t.transport.RoundTrip(request.WithContext(ctx))
 	if err != nil && isReused.Load() && time.Since(began) > answerTime(request) {
-		t.mu.Lock()
-		t.needsPing = true
-		t.mu.Unlock()
+		t.setNeedsPing(true)
 	}
 	return response, err
+}
+
+func (t *idleTransport) setNeedsPing(needsPing bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.needsPing = needsPing
 }
 
 // pingIfNeeded starts a ping of the agent at this address if one is due. It returns a channel that is closed
@@ -107,6 +111,7 @@ func (t *idleTransport) closeIfSilent(agent *url.URL) {
 
 // CloseIdleConnections lets [http.Client.CloseIdleConnections] reach the transport.
 func (t *idleTransport) CloseIdleConnections() {
+	t.setNeedsPing(false) // nothing is left to check, and a ping would open a connection
 	t.transport.CloseIdleConnections()
 }
 
