@@ -358,7 +358,7 @@ func (f *federation) checkLimitingAnExistingPolicy(t *testing.T) {
 
 	steps := []string{
 		productionBlock(t, "create -name=consulexec-agent-dc2 "),
-		f.tlsVariables(t, "srv-2") + strings.Replace(productionBlock(t, "| jq "), "ID1 ID2", idInDC2, 1),
+		f.tlsVariables(t, "srv-2") + strings.Replace(productionBlock(t, "others="), "ID1 ID2", idInDC2, 1),
 		productionBlock(t, "policy update"),
 	}
 	for _, step := range steps {
