@@ -84,7 +84,11 @@ func (r *Run) runKillJob(ctx context.Context) error {
 	if err := r.reopen(ctx, nil); err != nil {
 		return err
 	}
+	return r.sendKills()
+}
 
+// sendKills sends the kill job under the current session, and waits for the answers.
+func (r *Run) sendKills() error {
 	r.nodes.StartKilling(r.client.Clock.Now())
 
 	// No wait becomes due any more, because no further node gets the job.
@@ -120,14 +124,14 @@ func (r *Run) leaveConsul(caller context.Context, timeout time.Duration) {
 	if r.recorder != nil {
 		// The checkpoint shows which nodes have acked, so no fence is needed.
 		err = r.recorder.Close(ctx, silent)
-		r.nodes.EndCleanUp(err, r.client.Clock.Now())
+		r.nodes.ResolveOffers(err, r.client.Clock.Now())
 	} else {
 		// The acks go with the session, so the fences have to come first. They get only half of
 		// the time, because destroying the session matters more.
 		fenceCtx, cancelFence := consul.WithTimeout(ctx, timeout/2)
 		fenceErr := r.jobs.fence(fenceCtx, silent)
 		cancelFence()
-		r.nodes.EndCleanUp(fenceErr, r.client.Clock.Now())
+		r.nodes.ResolveOffers(fenceErr, r.client.Clock.Now())
 
 		err = r.sessions.Destroy(ctx)
 	}

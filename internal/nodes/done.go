@@ -97,13 +97,13 @@ func (s *Set) NextDeadline() time.Time {
 	return deadline
 }
 
-// BeginCleanUp records that the run ends. If it was cut short, nodes that no event has gone out
+// EndOffers records that the run ends. If it was cut short, nodes that no event has gone out
 // to are skipped, nodes in doubt are lost, and running nodes stay Running.
 //
 // It returns the nodes that could still acknowledge the job, keyed by the dispatch of
 // their offer. The caller fences them, and then calls [Set.Fenced] and
-// [Set.EndCleanUp].
-func (c *Controller) BeginCleanUp(now time.Time) map[string][]string {
+// [Set.ResolveOffers].
+func (c *Controller) EndOffers() map[string][]string {
 	s := c.set
 	s.cleanedUp = true
 
@@ -119,19 +119,35 @@ func (c *Controller) BeginCleanUp(now time.Time) map[string][]string {
 			fences[dispatch] = append(fences[dispatch], n.Name)
 		case n.Phase == InDoubt:
 			s.markLost(n, Because(StillInDoubt))
-		case n.Phase == Running && s.goal(n) == goalReplay:
-			s.abandonReplay(n, now)
-		case n.Phase == Running:
-			s.closeStreams(n, unknownLength)
 		}
 	}
 	return fences
 }
 
-// EndCleanUp decides the phase of the nodes that [Controller.BeginCleanUp] returned and that were not
+// BeginCleanUp is [Controller.EndOffers] for a run that reads nothing more under its session.
+func (c *Controller) BeginCleanUp(now time.Time) map[string][]string {
+	s := c.set
+	for _, n := range s.nodes {
+		if n.Phase == Running {
+			s.stopReading(n, now)
+		}
+	}
+	return c.EndOffers()
+}
+
+// stopReading makes do with what has arrived from a running node.
+func (s *Set) stopReading(n *Node, now time.Time) {
+	if s.goal(n) == goalReplay {
+		s.abandonReplay(n, now)
+		return
+	}
+	s.closeStreams(n, unknownLength)
+}
+
+// ResolveOffers decides the phase of the nodes that [Controller.EndOffers] returned and that were not
 // fenced. If fenceErr is nil, their own acks were in the way, so they are Running.
 // Otherwise it is unknown whether they have the job, and they are Lost.
-func (s *Set) EndCleanUp(fenceErr error, now time.Time) {
+func (s *Set) ResolveOffers(fenceErr error, now time.Time) {
 	for _, n := range s.nodes {
 		if n.Phase != Offered {
 			continue

@@ -246,7 +246,7 @@ func (r *randomRun) cleanUp() {
 		}
 		r.set.Fenced(fenced, nil, r.now)
 	}
-	r.set.EndCleanUp(nil, r.now)
+	r.set.ResolveOffers(nil, r.now)
 
 	r.checkInvariants()
 	undecided := r.set.Count(nodes.Waiting) + r.set.Count(nodes.Offered) + r.set.Count(nodes.InDoubt)
