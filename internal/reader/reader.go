@@ -64,6 +64,7 @@ type Reader struct {
 	values   valueStore
 	pacer    pacer
 	waitTime time.Duration // of the next blocking query
+	unsent   []Message     // these had been read when the context of Run ended
 
 	mu          sync.Mutex    // guards refreshedAt, and sending on refreshed
 	refreshedAt time.Time     // the argument of the last Refresh
@@ -118,10 +119,16 @@ func (r *Reader) Refresh(at time.Time) {
 	}
 }
 
-// Run sends updates until ctx ends or reading fails permanently.
+// Run sends updates until ctx ends or reading fails permanently. Once it has returned, another call
+// continues with the next message.
 func (r *Reader) Run(ctx context.Context) {
 	removeReader := r.client.Pool.AddReader()
 	defer removeReader()
+
+	if unsent := r.unsent; unsent != nil {
+		r.unsent = nil
+		r.send(ctx, Update{Messages: unsent, ReceivedAt: r.client.Clock.Now()})
+	}
 
 	var current listing
 	for {
@@ -292,20 +299,20 @@ func (r *Reader) deliver(ctx context.Context, l listing) error {
 	}
 	r.send(ctx, Update{ListedAt: l.refreshedAt})
 
-	// If ctx has ended, send may have dropped messages, whose keys must not be deleted.
+	// If ctx has ended, send may have kept messages, whose keys must not be deleted.
 	return ctx.Err()
 }
 
-// send hands an update over, unless ctx ends first.
+// send hands an update over. If ctx ends first, it keeps the messages for the next call of Run.
 func (r *Reader) send(ctx context.Context, update Update) {
-	// Without this check select could choose at random, and an update could follow one
-	// that was dropped.
-	if ctx.Err() != nil {
-		return
+	// Without this check select could choose at random, and an update could overtake one
+	// that was kept.
+	if ctx.Err() == nil {
+		select {
+		case r.Updates <- update:
+			return
+		case <-ctx.Done():
+		}
 	}
-
-	select {
-	case r.Updates <- update:
-	case <-ctx.Done():
-	}
+	r.unsent = append(r.unsent, update.Messages...)
 }
