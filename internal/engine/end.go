@@ -13,7 +13,7 @@ import (
 //   - A run is cut short by an error, such as the end of its context. Otherwise it is complete.
 //   - Either way it cleans up: it decides what became of silent nodes, and leaves nothing in Consul.
 //   - A session is destroyed, after its tasks have been cancelled.
-//   - A command is killed.
+//   - A command is killed: in place, which is under its own session, or else under a new one.
 //   - A rollout is halted by a limit, and an ID is stopped by Stop. Both happen inside the state
 //     machine: it skips the remaining nodes, and after Stop it also kills the commands.
 
@@ -26,10 +26,17 @@ const (
 	// killOutageLimit is how long Consul may be unavailable while the run kills its commands. It
 	// outlasts an election.
 	killOutageLimit = 15 * time.Second
+
+	// inPlaceOutageLimit is the same for a kill in place. It is short, because the kill under a new session
+	// is still to come, and agents stop reporting a command once a write has failed.
+	inPlaceOutageLimit = cleanUpTimeout / 2
 )
 
 // errCallbackPanicked cuts a run short if a callback did not return.
 var errCallbackPanicked = errors.New("a callback panicked or ended its goroutine")
+
+// errCannotFence ends a kill in place if only the end of the session keeps a node from starting.
+var errCannotFence = errors.New("a node cannot be fenced")
 
 // abandon ends a run whose callback did not return.
 func (r *Run) abandon() {
@@ -48,17 +55,76 @@ func (r *Run) cleanUp(cause error) {
 		return
 	}
 
-	if cause != nil {
-		r.stage = stageCutShort
-		r.leaveConsul(r.ctx, cleanUpTimeout)
+	if cause == nil {
+		r.stage = stageComplete
+		r.leaveConsul(r.ctx, consul.SessionLifetime) // long enough to outlast an election
 		return
 	}
-	r.stage = stageComplete
-	r.leaveConsul(r.ctx, consul.SessionLifetime) // long enough to outlast an election
+
+	r.stage = stageCutShort
+	if r.canKillInPlace(cause) {
+		r.killInPlace()
+	}
+	r.leaveConsul(r.ctx, cleanUpTimeout)
+}
+
+// canKillInPlace reports whether WithKillOnCancel applies to a run that cause has cut short, and the kill
+// needs no new session.
+func (r *Run) canKillInPlace(cause error) bool {
+	hasPanicked := cause == errCallbackPanicked //nolint:errorlint // unwrapping a gate's error may panic
+	isDue := r.cfg.Spec.Killable && (r.ctx.Err() != nil || hasPanicked)
+	if !isDue || !r.nodes.Submitted() {
+		return false
+	}
+
+	// Only the end of the session keeps nodes from starting that the run does not know.
+	return r.nodes.Known() && r.sessions.Current() != nil
+}
+
+// killInPlace kills the commands under their own session, so that their agents can still write the output
+// that they have held back. If that fails, it leaves the kill to [Run.kill].
+func (r *Run) killInPlace() {
+	r.stage = stageKilling
+
+	uncancelled := context.WithoutCancel(r.ctx)
+	ctx, cancel := r.client.Clock.WithOutageLimit(uncancelled, inPlaceOutageLimit, inPlaceOutageLimit)
+	defer cancel()
+
+	if err := r.runKillJobInPlace(ctx); err != nil {
+		r.client.Log.Info("the kill needs a new session", "error", err)
+		r.stage = stageCutShort
+	}
+}
+
+// runKillJobInPlace makes sure that no further node starts the command, sends the kill job to the nodes,
+// and waits for their answers and their output.
+func (r *Run) runKillJobInPlace(ctx context.Context) error {
+	r.cancelTasks()
+	r.sessions.Resume(ctx)
+	ctx = r.sessions.Context()
+
+	silent := r.rollout.EndOffers()
+	err := r.jobs.fence(ctx, silent)
+	r.nodes.ResolveOffers(err, r.client.Clock.Now())
+	if err != nil {
+		return err
+	}
+	if r.nodes.HasUnfenceableOffer() {
+		return errCannotFence
+	}
+	if !r.nodes.MayRun() {
+		return nil
+	}
+
+	// Only after the fences, which need the jobs.
+	if err := r.jobs.withdraw(ctx); err != nil {
+		return err
+	}
+	return r.sendKills()
 }
 
 // kill kills the commands of a run that was cut short and has cleaned up, if WithKillOnCancel says
-// so. It tries only once.
+// so and killInPlace has not done it. It tries only once.
 func (r *Run) kill() {
 	if r.stage != stageCutShort || !r.cfg.Spec.Killable || !r.nodes.MayRun() {
 		return
@@ -84,6 +150,9 @@ func (r *Run) runKillJob(ctx context.Context) error {
 	if err := r.reopen(ctx, nil); err != nil {
 		return err
 	}
+
+	// Nothing has slowed the commands down since the old session ended, and there is no third attempt.
+	r.jobs.killsOmitOutput = true
 	return r.sendKills()
 }
 

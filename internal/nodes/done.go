@@ -61,7 +61,7 @@ func (s *Set) idleDeadline() time.Time {
 	switch {
 	case s.killing:
 		// Unknown nodes get as much time to acknowledge the kill as known ones.
-		return s.lastActivity.Add(max(s.config.Heartbeat, maxKillAttempts*killRetryInterval))
+		return s.lastActivity.Add(max(s.config.Heartbeat, killAckTimeout))
 	case !s.known && s.config.MinNodes == 0:
 		return s.lastActivity.Add(s.config.Heartbeat) // as consul exec does
 	default:
@@ -137,11 +137,20 @@ func (c *Controller) BeginCleanUp(now time.Time) map[string][]string {
 
 // stopReading makes do with what has arrived from a running node.
 func (s *Set) stopReading(n *Node, now time.Time) {
-	if s.goal(n) == goalReplay {
+	switch {
+	case s.goal(n) == goalReplay:
 		s.abandonReplay(n, now)
-		return
+	case n.kill.trailer != nil:
+		s.applyKillTrailer(n, now)
+	default:
+		s.closeStreams(n, unknownLength)
 	}
-	s.closeStreams(n, unknownLength)
+}
+
+// HasUnfenceableOffer reports whether a node was lost because it could not be fenced. It may start the
+// command for as long as the session lasts.
+func (s *Set) HasUnfenceableOffer() bool {
+	return slices.ContainsFunc(s.nodes, func(n *Node) bool { return n.Reasons.Has(CannotFence) })
 }
 
 // ResolveOffers decides the phase of the nodes that [Controller.EndOffers] returned and that were not
@@ -155,8 +164,11 @@ func (s *Set) ResolveOffers(fenceErr error, now time.Time) {
 
 		if fenceErr != nil {
 			s.markLost(n, Reasons{{Code: FenceFailed, Detail: fenceErr.Error()}})
-		} else {
-			s.markRunning(n, now)
+			continue
 		}
+
+		// A kill in place still reads the node's output.
+		s.markRunning(n, now)
+		n.Output.streams = []*stream{s.newOfferStream(n.launch.offer.dispatch)}
 	}
 }

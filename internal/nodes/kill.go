@@ -3,6 +3,8 @@ package nodes
 import (
 	"slices"
 	"time"
+
+	"github.com/consulexec/consulexec/internal/runner"
 )
 
 const (
@@ -11,11 +13,16 @@ const (
 	// and a duplicate kill is harmless.
 	killRetryInterval = time.Second
 	maxKillAttempts   = 5
+	killAckTimeout    = maxKillAttempts * killRetryInterval
 
 	// killConfirmTimeout is how long a node may take to confirm a kill that it has acknowledged.
 	// If processes survive SIGKILL, the runner pauses for 10 s in all before it says so. The rest
 	// is for a busy node, on which the programs that it starts between the pauses take as long.
 	killConfirmTimeout = 25 * time.Second
+
+	// killOutputTimeout is how long the run then waits for the last output. It normally follows within
+	// a second, and never does if the agent has given up on the command's job.
+	killOutputTimeout = 3 * time.Second
 )
 
 // StartKilling switches the set to killing every command that is running, or may be. From now on:
@@ -23,6 +30,7 @@ const (
 //   - Nodes that have not had the job are skipped, and no batch begins.
 //   - The goal for an active node is goalKill, unless its outcome is replayed.
 //   - The queries and the broadcast of [Work] are kills, and their dispatches stay open.
+//   - The streams of earlier dispatches still bring output, but are no answer to a kill.
 //   - A node that acknowledges the broadcast is in doubt until it answers.
 //   - [Controller.Done] waits for kills to be confirmed, and no longer for MinNodes.
 func (s *Set) StartKilling(now time.Time) {
@@ -41,7 +49,13 @@ func (s *Set) StartKilling(now time.Time) {
 			continue
 		}
 
-		n.kill.gaveUp = false
+		for _, st := range n.Output.streams {
+			st.predatesKill = true
+		}
+		if n.kill.gaveUp {
+			n.Reasons = nil // they say why the kill under an earlier session has failed
+		}
+		n.kill = kill{hasSurvivors: n.kill.hasSurvivors}
 		n.query = query{}
 		if !s.known {
 			// The broadcast is the first attempt.
@@ -110,6 +124,8 @@ func (s *Set) ackKillBroadcast(n *Node, dispatch string, now time.Time) {
 func (s *Set) nextKillAction(n *Node) (action, time.Time) {
 	q := &n.query
 	switch {
+	case n.kill.isAnswered():
+		return actionGiveUp, n.kill.answeredAt.Add(killOutputTimeout + n.herdDelay())
 	case n.kill.gaveUp || q.isQueued():
 		return actionNone, time.Time{}
 	case !q.ackedAt.IsZero():
@@ -121,6 +137,34 @@ func (s *Set) nextKillAction(n *Node) (action, time.Time) {
 	default:
 		return actionQuery, q.silentSince().Add(killRetryInterval)
 	}
+}
+
+// acceptKillTrailer is the part of acceptTrailer for a node whose command is being killed. Under the
+// command's own session, the node ends when two jobs have, in either order. The command's job has the
+// output, and only the kill shows that no process is left.
+func (s *Set) acceptKillTrailer(n *Node, st *stream, trailer runner.Trailer, now time.Time) {
+	n.dropStream(st)
+	if !n.kill.isAnswered() {
+		n.kill.trailer = &trailer
+		if st.predatesKill {
+			return
+		}
+		n.kill.answeredAt = now
+	}
+
+	hasAllOutput := n.Output.Bytes == n.kill.trailer.Length
+	mayBringOutput := func(other *stream) bool { return other.predatesKill }
+	if hasAllOutput || !slices.ContainsFunc(n.Output.streams, mayBringOutput) {
+		s.applyKillTrailer(n, now)
+	}
+}
+
+// applyKillTrailer acts on the trailer that acceptKillTrailer has kept.
+func (s *Set) applyKillTrailer(n *Node, now time.Time) {
+	trailer := *n.kill.trailer
+	n.kill.trailer = nil
+	n.kill.answeredAt = time.Time{}
+	s.applyStatus(n, trailer, now)
 }
 
 // abandonKill stops waiting for a running node to confirm the kill. The node stays Running.

@@ -150,6 +150,9 @@ func (s *Set) Ack(name, dispatch string, now time.Time) bool {
 		if !st.isQuery {
 			return false // a duplicate
 		}
+		if st.predatesKill {
+			return false // it would pass for the ack of a kill that the node has not got
+		}
 		s.ackQuery(n, dispatch, now)
 		return true
 	}

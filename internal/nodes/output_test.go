@@ -144,6 +144,7 @@ func TestHeldOutputIsDeliveredBeforeTheNodeEnds(t *testing.T) {
 		r.StartKilling(r.now)
 		r.reconcile()
 		r.answer("a", "", runner.Trailer{Killed: true, Length: 1})
+		r.at(killOutputTimeout.Seconds()).reconcile()
 
 		wantOutput(t, r.wantPhase("a", Killed), "\x00", false)
 	})

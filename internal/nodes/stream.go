@@ -28,6 +28,9 @@ type stream struct {
 	isQuery  bool
 	offset   int64 // of the stream's next byte in the node's output
 
+	// predatesKill says that the dispatch is older than the kill. It cannot show that the node has got that.
+	predatesKill bool
+
 	beginMarker []byte // nil once it has arrived, and for a plain job
 	preamble    []byte // the end of the preamble
 	filter      trailerFilter

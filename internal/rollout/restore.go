@@ -61,6 +61,11 @@ func (r *Rollout) Restore(history History, now time.Time) {
 	}
 }
 
+// EndOffers is [nodes.Controller.EndOffers].
+func (r *Rollout) EndOffers() map[string][]string {
+	return r.controller.EndOffers()
+}
+
 // BeginCleanUp is [nodes.Controller.BeginCleanUp]. If the failure limit has kept this call from judging
 // nodes anew, it first fails those that the record has as unhealthy.
 func (r *Rollout) BeginCleanUp(now time.Time) map[string][]string {

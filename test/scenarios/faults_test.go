@@ -2,6 +2,7 @@ package scenarios
 
 import (
 	"bytes"
+	"context"
 	"io"
 	"net/http"
 	"net/http/httptest"
@@ -40,6 +41,7 @@ var (
 
 	noLeader           = exectest.Respond(500, "No cluster leader")
 	rpcEOF             = exectest.Respond(500, "rpc error making call: EOF")
+	lostInGossip       = exectest.Respond(200, "{}") // Consul confirms an event that no node gets
 	rateLimited        = exectest.Respond(429, "slow down")
 	tooManyConnections = exectest.Respond(429, "Your IP is issuing too many concurrent connections")
 )
@@ -47,6 +49,15 @@ var (
 // executeUnanswered has the cluster execute a request, and discards the answer.
 func executeUnanswered(r *http.Request, next http.Handler) {
 	next.ServeHTTP(httptest.NewRecorder(), r)
+}
+
+// postpone returns a function that has the cluster execute a request, whatever its client has done by
+// then. Only an exectest.Action may call postpone.
+func postpone(r *http.Request, next http.Handler) (execute func()) {
+	body := peekBody(r)
+	late := r.Clone(context.WithoutCancel(r.Context()))
+	late.Body = io.NopCloser(bytes.NewReader(body))
+	return func() { executeUnanswered(late, next) }
 }
 
 // peekBody returns the body of a request, and leaves it to be read again. Only an

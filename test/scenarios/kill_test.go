@@ -1,0 +1,354 @@
+package scenarios
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+// chatters prints so often that its agent holds the output back, and prints more when it is killed.
+func chatters(ctx context.Context, j *exectest.Job) int {
+	for ctx.Err() == nil {
+		io.WriteString(j.Output, "waiting\n")
+		sleeps(170*time.Millisecond)(ctx, j)
+	}
+	io.WriteString(j.Output, "undone\n")
+	return 1
+}
+
+// floodSize is more than a run reads while it kills its commands.
+const floodSize = 4 << 20
+
+// floods prints floodSize bytes after a second, and keeps running.
+func floods(ctx context.Context, j *exectest.Job) int {
+	time.Sleep(time.Second)
+	j.Output.Write(bytes.Repeat([]byte("x\n"), floodSize/2))
+	return runsForever(ctx, j)
+}
+
+// floodsUnreported is like floods, but its agent has given up, so that only the node has the output.
+func floodsUnreported(ctx context.Context, j *exectest.Job) int {
+	j.Silence()
+	return floods(ctx, j)
+}
+
+// checkAllOutput checks that each node of a result has all that its command has printed.
+func (c *cluster) checkAllOutput(result *consulexec.Result) {
+	c.t.Helper()
+	for _, n := range result.Nodes {
+		checkText(c.t, "the output of "+n.Node, string(n.Output), c.history[n.Node].snapshot().output)
+		checkFlag(c.t, "OutputMissing of "+n.Node, n.OutputMissing, false)
+	}
+}
+
+func TestKilledCommandKeepsItsOutput(t *testing.T) {
+	t.Parallel()
+	printsMuchFirst := func(ctx context.Context, j *exectest.Job) int {
+		io.WriteString(j.Output, strings.Repeat("waiting\n", 80_000))
+		return chatters(ctx, j)
+	}
+	isUnreported := func(ctx context.Context, j *exectest.Job) int {
+		j.Silence()
+		return chatters(ctx, j)
+	}
+
+	tests := []struct {
+		name    string
+		command exectest.Handler
+		options options
+		onCall  string        // the callback that blocks
+		blocks  time.Duration // the deadline is after 6 s
+	}{
+		{name: "by default", command: chatters},
+		{name: "with live output", command: chatters, options: options{consulexec.WithLiveOutput()}},
+		{name: "with recovery", command: chatters, options: options{withRecovery}},
+		{name: "with recovery, after its agent gave up", command: isUnreported, options: options{withRecovery}},
+		{name: "if its ack was never read", command: chatters, onCall: "submit", blocks: 7 * time.Second},
+		{name: "if the watchdog kills it", command: chatters, onCall: "ack a", blocks: time.Hour},
+		{
+			name:    "if output was read and waits for a callback",
+			command: printsMuchFirst,
+			onCall:  "output a",
+			blocks:  7 * time.Second,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			withCluster(t, []nodeSpec{node("a", test.command)}, func(t *testing.T, c *cluster) {
+				rec := c.runScenario(scenario{
+					options:     slices.Concat(test.options, options{killOnCancel}),
+					timeout:     6 * time.Second,
+					onCall:      test.onCall,
+					do:          func(*cluster) { time.Sleep(test.blocks) },
+					wantStates:  "a: killed",
+					wantErr:     "killed on 1",
+					wantErrIs:   []error{context.DeadlineExceeded},
+					maxDuration: max(8*time.Second, test.blocks+2*time.Second),
+				})
+
+				checkText(t, "the output", string(rec.Output["a"]), c.history["a"].snapshot().output)
+			})
+		})
+	}
+}
+
+func TestCommandThatExitsDuringASlowCallbackKeepsItsOutput(t *testing.T) {
+	t.Parallel()
+	withCluster(t, []nodeSpec{node("a", prints("one\n", "two\n"))}, func(t *testing.T, c *cluster) {
+		isSlow := consulexec.OnAck(func(string) { time.Sleep(4 * time.Second) })
+
+		result, _ := c.runWithTimeout(3*time.Second, killOnCancel, isSlow)
+
+		checkStates(t, result, "a: exit 0")
+		checkNoError(t, result.Nodes[0].Err)
+		c.checkAllOutput(result)
+	})
+}
+
+func TestKillUnderANewSessionReportsMissingOutput(t *testing.T) {
+	t.Parallel()
+	const timeout = 3 * time.Second
+	blocksUntilTimeout := consulexec.OnAck(func(string) { time.Sleep(timeout + time.Second) })
+	loseSessionAtKill := func(c *cluster) {
+		c.failTimes(1, kvWrites, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			c.destroySessions()
+			next.ServeHTTP(w, r)
+		})
+	}
+
+	tests := []struct {
+		name    string
+		command exectest.Handler
+		options options
+		fault   func(*cluster) // just before the timeout
+	}{
+		{
+			name:    "the run does not know its nodes",
+			command: chatters,
+			options: options{consulexec.WithoutDiscovery()},
+		},
+		{name: "the session is lost", command: chatters, fault: loseSessionAtKill},
+		{name: "Consul hangs", command: chatters, fault: failingFor(4*time.Second, allRequests, hang)},
+		{name: "a flood waits in Consul", command: floods, options: options{blocksUntilTimeout}},
+		{name: "a flood waits on the node", command: floodsUnreported, options: options{withRecovery}},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			withCluster(t, []nodeSpec{node("a", test.command)}, func(t *testing.T, c *cluster) {
+				if test.fault != nil {
+					time.AfterFunc(timeout-time.Millisecond, func() { test.fault(c) })
+				}
+
+				result, _ := c.runWithTimeout(timeout, append(test.options, killOnCancel)...)
+
+				checkStates(t, result, "a: killed")
+				n := result.Nodes[0]
+				checkFlag(t, "OutputMissing", n.OutputMissing, true)
+				if n.OutputBytes > floodSize/2 {
+					t.Errorf("the run has read %d bytes, want at most half of a flood", n.OutputBytes)
+				}
+				checkTookAtMost(t, result, timeout+10*time.Second)
+				c.checkNoLeftovers("after the run")
+			})
+		})
+	}
+}
+
+func checkTookAtMost(t *testing.T, result *consulexec.Result, limit time.Duration) {
+	t.Helper()
+	if took := result.Ended.Sub(result.Started); took > limit {
+		t.Errorf("the call took %v, want at most %v", took, limit)
+	}
+}
+
+func TestKillInPlaceSurvivesLostAndLateRequests(t *testing.T) {
+	t.Parallel()
+	diesSlowly := func(ctx context.Context, j *exectest.Job) int {
+		sleepsUnreported(time.Hour)(ctx, j)
+		time.Sleep(3 * time.Second)
+		return 1
+	}
+
+	// These cancel the run during a request.
+	cancelAtOffer := func(c *cluster) {
+		c.failTimes(1, kvWrites, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			lateWrite := postpone(r, next)
+			c.failTimes(1, eventFires, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+				lateWrite()
+				next.ServeHTTP(w, r)
+			})
+			c.cancel()
+			hang(w, r, next)
+		})
+	}
+	cancelAfterQuery := func(c *cluster) {
+		c.failTimes(1, eventFires, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			executeUnanswered(r, next)
+			time.Sleep(time.Millisecond) // for the ack
+			c.failTimes(1, eventFires, lostInGossip)
+			c.cancel()
+			hang(w, r, next)
+		})
+	}
+	cancelBeforeQuery := func(c *cluster) {
+		c.failTimes(1, eventFires, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			time.AfterFunc(10*time.Millisecond, postpone(r, next))
+			c.failTimes(2, transactions, noLeader) // the deletion of its job
+			c.cancel()
+			hang(w, r, next)
+		})
+	}
+
+	runScenarios(t, []scenario{
+		{
+			name:        "the write of an offer lands after that of the kill",
+			nodes:       []nodeSpec{node("a", runsForever), node("b", sleeps(time.Second)), node("c", succeeds)},
+			options:     options{killOnCancel, consulexec.WithConcurrency(2)},
+			onCall:      "exit b 0",
+			do:          cancelAtOffer,
+			wantStates:  "a: killed, b: exit 0, c: skipped",
+			wantErr:     "killed on 1",
+			wantErrIs:   []error{context.Canceled},
+			maxDuration: 1900 * time.Millisecond, // before a second kill
+		},
+		{
+			name:       "the ack of a status query is read after the kill, which gossip loses",
+			nodes:      []nodeSpec{node("a", sleepsUnreported(time.Hour))},
+			options:    options{killOnCancel},
+			onCall:     "ack a",
+			do:         cancelAfterQuery,
+			wantStates: "a: killed",
+			wantErr:    "killed on 1",
+			wantErrIs:  []error{context.Canceled},
+		},
+		{
+			name:        "a status query arrives after the kill, and its job could not be deleted",
+			nodes:       []nodeSpec{node("a", diesSlowly)},
+			options:     options{killOnCancel},
+			onCall:      "ack a",
+			do:          cancelBeforeQuery,
+			wantStates:  "a: killed",
+			wantErr:     "killed on 1",
+			wantErrIs:   []error{context.Canceled},
+			maxDuration: 25 * time.Second, // the query is due after 15 s
+		},
+		{
+			name:        "gossip loses all kills, while the command keeps printing",
+			nodes:       []nodeSpec{node("a", prints(slices.Repeat([]string{"waiting\n"}, 60)...))},
+			options:     options{killOnCancel},
+			timeout:     2500 * time.Millisecond,
+			onCall:      "ack a",
+			do:          failing(eventFires, lostInGossip),
+			wantStates:  "a: running",
+			wantErr:     "a (does not confirm that the command has ended)",
+			wantErrIs:   []error{context.DeadlineExceeded},
+			maxDuration: 10 * time.Second,
+			maxEvents:   6,
+		},
+		{
+			name:       "gossip loses all kills, and the command exits by itself",
+			nodes:      []nodeSpec{node("a", prints("one\n", "two\n", "three\n"))},
+			options:    options{killOnCancel},
+			timeout:    1500 * time.Millisecond,
+			onCall:     "ack a",
+			do:         failing(eventFires, lostInGossip),
+			wantStates: "a: exit 0",
+			wantErr:    "deadline",
+			wantErrIs:  []error{context.DeadlineExceeded},
+		},
+	})
+}
+
+func TestFailedKillSaysThatCommandsMayBeRunning(t *testing.T) {
+	t.Parallel()
+	runScenarios(t, []scenario{
+		{
+			name:       "Consul refuses the kill's job",
+			nodes:      []nodeSpec{node("a", runsForever)},
+			options:    options{killOnCancel},
+			timeout:    3 * time.Second,
+			onCall:     "ack a",
+			do:         failing(kvWrites, deny),
+			wantStates: "a: running",
+			wantErr:    "commands may still be running: write job",
+			wantErrIs:  []error{context.DeadlineExceeded},
+		},
+		{
+			name:           "Consul stays away",
+			nodes:          []nodeSpec{node("a", runsForever)},
+			options:        options{killOnCancel},
+			timeout:        3 * time.Second,
+			onCall:         "ack a",
+			do:             failing(allRequests, hang),
+			wantStates:     "a: running",
+			wantErr:        "commands may still be running: ",
+			wantErrIs:      []error{context.DeadlineExceeded},
+			maxDuration:    35 * time.Second,
+			cleanUpMayFail: true,
+		},
+	})
+}
+
+func TestStopLeavesTheOutputToOutputOf(t *testing.T) {
+	t.Parallel()
+	nodes := []nodeSpec{node("a", floodsUnreported), node("b", prints("one\n", "two\n"))}
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		c.runWithTimeout(500*time.Millisecond, withID)
+		time.Sleep(5 * time.Second)
+		c.Fault(exectest.Fault{Match: transactions, Delay: 300 * time.Millisecond}) // reading takes time
+
+		result, err := c.stop()
+
+		checkNoError(t, err)
+		checkStates(t, result, "a: killed, b: exit 0")
+		checkNoError(t, result.Nodes[1].Err)
+		checkTookAtMost(t, result, 5*time.Second)
+
+		result, _ = consulexec.OutputOf(t.Context(), runID, c.client())
+
+		if n := result.Nodes[0]; n.OutputBytes != floodSize || n.OutputMissing {
+			t.Errorf("OutputOf got %d bytes and OutputMissing %t, want all", n.OutputBytes, n.OutputMissing)
+		}
+	})
+}
+
+// Stop marks the ID, but never gets its lock. So the stopped call kills the command itself.
+func TestStoppedCallGetsTheLastOutputButNoFlood(t *testing.T) {
+	t.Parallel()
+	runAndStop := func(c *cluster) *consulexec.Result {
+		const stopToken = "token-of-stop"
+		var calls sync.WaitGroup
+		defer calls.Wait()
+		calls.Go(func() {
+			time.Sleep(3 * time.Second)
+			c.Fault(exectest.Fault{Match: fromToken(stopToken), Delay: 2 * time.Second})
+			c.stop(consulexec.WithToken(stopToken))
+		})
+
+		result, _ := c.run(withID, consulexec.WithHeartbeat(time.Minute))
+		checkStates(c.t, result, "a: killed")
+		return result
+	}
+
+	withCluster(t, []nodeSpec{node("a", chatters)}, func(_ *testing.T, c *cluster) {
+		c.checkAllOutput(runAndStop(c))
+	})
+	withCluster(t, []nodeSpec{node("a", floodsUnreported)}, func(t *testing.T, c *cluster) {
+		n := runAndStop(c).Nodes[0]
+		if n.OutputBytes == 0 || n.OutputBytes > floodSize/2 || !n.OutputMissing {
+			t.Errorf("got %d bytes and OutputMissing %t, want only the beginning of the flood",
+				n.OutputBytes, n.OutputMissing)
+		}
+	})
+}
