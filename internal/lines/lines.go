@@ -4,7 +4,8 @@ package lines
 
 import (
 	"bytes"
-	"slices"
+
+	"github.com/consulexec/consulexec/internal/utf8cut"
 )
 
 // MaxLen is the length in bytes of the longest line that a [Splitter] emits in one
@@ -17,7 +18,8 @@ const spareBytes = 1 << 10
 
 // A Splitter cuts one stream into lines. A line ends with "\n" or "\r\n", which is
 // not part of it. A line that is longer than [MaxLen] is emitted in pieces of that
-// length. The result does not depend on how the stream was cut into chunks.
+// length, or up to three bytes less so that no character is split. The result does not
+// depend on how the stream was cut into chunks.
 //
 // The zero Splitter is ready for use.
 type Splitter struct {
@@ -51,8 +53,11 @@ func (s *Splitter) Add(chunk []byte, emit func(line []byte)) {
 
 // Flush calls emit with the last line, if the stream has ended without a newline.
 func (s *Splitter) Flush(emit func(line []byte)) {
-	for piece := range slices.Chunk(s.partial, MaxLen) {
-		emit(piece)
+	for len(s.partial) > MaxLen {
+		s.emitPiece(emit)
+	}
+	if len(s.partial) > 0 {
+		emit(s.partial)
 	}
 	s.partial = nil
 }
@@ -68,10 +73,11 @@ func (s *Splitter) emitLine(emit func(line []byte)) {
 	s.partial = s.partial[:0]
 }
 
-// emitPiece emits the first MaxLen bytes of the current line.
+// emitPiece emits as many characters of the current line as fit into MaxLen bytes.
 func (s *Splitter) emitPiece(emit func(line []byte)) {
-	emit(s.partial[:MaxLen])
-	s.partial = append(s.partial[:0], s.partial[MaxLen:]...)
+	piece := utf8cut.TrimEnd(s.partial[:MaxLen])
+	emit(piece)
+	s.partial = append(s.partial[:0], s.partial[len(piece):]...)
 }
 
 func trimCR(line []byte) []byte {

@@ -43,6 +43,11 @@ func TestSplitterFindsSameLinesForAnyChunkSize(t *testing.T) {
 		{name: "two full pieces", stream: full + full + "\n", want: []string{full, full}},
 		{name: "two full pieces and CRLF", stream: full + full + "\r\n", want: []string{full, full}},
 		{name: "overlong line at the end", stream: full + full + "a", want: []string{full, full, "a"}},
+
+		{name: "a character fills the piece", stream: full[2:] + "äb\n", want: []string{full[2:] + "ä", "b"}},
+		{name: "a character crosses the limit", stream: full[3:] + "😀\n", want: []string{full[3:], "😀"}},
+		{name: "such a character at the end", stream: full[1:] + "€", want: []string{full[1:], "€"}},
+		{name: "half a character", stream: full[1:] + "\xe2b\n", want: []string{full[1:], "\xe2b"}},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {

@@ -41,6 +41,21 @@ func TestOverlappingStreamsDeliverEachByteOnce(t *testing.T) {
 	wantReasons(t, n)
 }
 
+// The limit is at the end of a chunk, so only the next one shows that a character is split.
+func TestKeptOutputEndsBetweenCharactersAndIsHashedCompletely(t *testing.T) {
+	r := newAckedRun(t, Config{}, "a")
+	kept := strings.Repeat("x", maxKeptPerNode-2)
+
+	r.write("a", kept+"€"[:2])
+	r.write("a", "€"[2:])
+	r.write("a", "y")
+
+	n := r.Node("a")
+	wantEqual(t, "bytes kept", len(n.Output.Kept), len(kept))
+	wantEqual(t, "Truncated", n.Output.Truncated, true)
+	wantEqual(t, "sum", n.Output.Sum(), fmt.Sprintf("%x", sha256.Sum256([]byte(kept+"€y"))))
+}
+
 func TestMissingEndOfOutputIsRefetchedOnce(t *testing.T) {
 	trailer := runner.Trailer{Length: 5}
 	r := newAckedRun(t, Config{QueryFor: time.Minute}, "a")

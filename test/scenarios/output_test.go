@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 	"time"
+	"unicode/utf8"
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
@@ -50,6 +51,40 @@ func TestResultTruncatesLongOutput(t *testing.T) {
 			t.Errorf("the groups of equal output are %q, want %q", groups, want)
 		}
 	})
+}
+
+// The text has characters of four bytes, which each prefix shifts against the limits.
+func TestLimitsSplitNoCharacter(t *testing.T) {
+	t.Parallel()
+	const maxOutput, maxStderrEnd = 1 << 20, 32 << 10
+	for shift, prefix := range []string{"", "a", "ab", "abc"} {
+		text := prefix + strings.Repeat("😀", maxOutput/4+1) + prefix
+		command := func(_ context.Context, j *exectest.Job) int {
+			io.WriteString(j.Output, text)
+			io.WriteString(j.Stderr, text)
+			return 0
+		}
+
+		withCluster(t, []nodeSpec{node("a", command)}, func(t *testing.T, c *cluster) {
+			var pieces []string
+			onLine := consulexec.OnLine(func(_, piece string) { pieces = append(pieces, piece) })
+
+			result, err := c.runUnchecked(consulexec.WithStderr(), onLine)
+
+			checkNoError(t, err)
+			checkText(t, "the line", strings.Join(pieces, ""), text)
+			for i, piece := range pieces {
+				checkFlag(t, fmt.Sprint("the validity of piece ", i), utf8.ValidString(piece), true)
+			}
+
+			partial := (4 - shift) % 4 // bytes of a character that are within a limit
+			checkText(t, "Output", string(result.Nodes[0].Output), text[:maxOutput-partial])
+
+			kept := maxStderrEnd - partial
+			omission := fmt.Sprintf("\n... omitting %d bytes ...\n", len(text)-2*kept)
+			checkText(t, "Stderr", string(result.Nodes[0].Stderr), text[:kept]+omission+text[len(text)-kept:])
+		})
+	}
 }
 
 // Consul lists the key "exit" before the keys of the output.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
@@ -44,9 +45,18 @@ func (p *Preview) Record(event consulexec.Event) {
 	}
 	tail := slices.Concat(p.tails[event.Node], event.Output)
 	if excess := len(tail) - maxPreviewBytes; excess > 0 {
-		tail = bytes.Clone(tail[excess:])
+		tail = bytes.Clone(withoutPartialRune(tail[excess:]))
 	}
 	p.tails[event.Node] = tail
+}
+
+// withoutPartialRune returns tail without the rest of a UTF-8 character at its start.
+func withoutPartialRune(tail []byte) []byte {
+	start := 0
+	for start < min(len(tail), utf8.UTFMax-1) && !utf8.RuneStart(tail[start]) {
+		start++
+	}
+	return tail[start:]
 }
 
 // Show prints the output of the nodes that it has not shown before, and then a summary of
