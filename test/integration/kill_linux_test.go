@@ -1,0 +1,149 @@
+package integration
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
+)
+
+func TestKillsUnderRealAgents(t *testing.T) {
+	needsConsul(t)
+	nodes := devcluster.Nodes(1, 1)
+	for i := range nodes {
+		nodes[i].Env = []string{"NODE=" + nodes[i].Name}
+	}
+	cluster := startCluster(t, devcluster.Config{Nodes: nodes, ACL: true})
+	c := killCluster{client: consulexec.WithClient(cluster.Client("client-1")), numNodes: len(nodes)}
+
+	t.Run("the output is kept", func(t *testing.T) { c.testOutputIsKept(t) })
+	t.Run("live output is kept", func(t *testing.T) { c.testOutputIsKept(t, consulexec.WithLiveOutput()) })
+	t.Run("a flood does not delay a kill with recovery", c.testFloodWithRecovery)
+	t.Run("a flood does not delay Stop", c.testFloodWithStop)
+}
+
+// A killCluster is a cluster whose commands have the name of their node in $NODE.
+type killCluster struct {
+	client   consulexec.Option
+	numNodes int
+}
+
+// chattyCommand prints ten lines a second, so that its agent sends none, and another one in its trap. It
+// also appends them to the file $1/$NODE.
+const chattyCommand = `
+	log=$1/$NODE
+	say() { echo "$1"; echo "$1" >>"$log"; }
+	trap 'is_killed=yes' TERM
+	while [ -z "$is_killed" ]; do
+		say "waiting for the database"
+		sleep 0.1 & wait
+	done
+	say "undone"
+`
+
+func (c killCluster) testOutputIsKept(t *testing.T, extra ...consulexec.Option) {
+	dir := t.TempDir()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	e := c.start(ctx, t, chattyCommand, append(extra, consulexec.WithArgs(dir), consulexec.WithKillOnCancel())...)
+	waitUntil(t, "each node has printed ten lines", func() bool {
+		return min(countStarts(t, dir+"/server-1"), countStarts(t, dir+"/client-1")) >= 10
+	})
+
+	cancel()
+	result, err := e.Wait()
+
+	checkErrorIs(t, err, context.Canceled)
+	checkNodeCount(t, result, c.numNodes)
+	for _, n := range result.Nodes {
+		printed, err := os.ReadFile(filepath.Join(dir, n.Node))
+		if err != nil || !strings.HasSuffix(string(printed), "undone\n") {
+			t.Errorf("%s has logged %q with the error %v, want the trap's line at the end", n.Node, printed, err)
+		}
+		if n.State != consulexec.StateKilled || n.OutputMissing || string(n.Output) != string(printed) {
+			t.Errorf("wrong result of %s\n got: %s\nwant: killed, with the output %s",
+				n.Node, describeNode(n), abbreviate(string(printed)))
+		}
+	}
+}
+
+// floodingCommand prints more than an agent can send within the time for a kill, and then creates the
+// file $1. It ignores SIGTERM until then. Once the session has ended, it takes a moment.
+const floodingCommand = `
+	trap '' TERM
+	yes | head -c 100000000
+	trap - TERM
+	touch "$1"
+	exec sleep 4321
+`
+
+// maxFloodRead is far less than floodingCommand prints.
+const maxFloodRead = 10 << 20
+
+func (c killCluster) testFloodWithRecovery(t *testing.T) {
+	result := c.floodAndCancel(t, filepath.Join(t.TempDir(), "done"),
+		consulexec.WithKillOnCancel(), consulexec.WithRecovery(time.Minute))
+
+	checkKilledWithoutFlood(t, result)
+}
+
+func (c killCluster) testFloodWithStop(t *testing.T) {
+	const id = "flood"
+	doneFile := filepath.Join(t.TempDir(), "done")
+	c.floodAndCancel(t, doneFile, consulexec.WithID(id, time.Hour))
+	waitUntil(t, "the node has retained the flood", func() bool {
+		_, err := os.Stat(doneFile)
+		return err == nil
+	})
+
+	result, err := consulexec.Stop(t.Context(), id, c.client)
+
+	checkErrorText(t, err, "")
+	checkKilledWithoutFlood(t, result)
+}
+
+// floodAndCancel runs floodingCommand on one node, and cancels the run at its first output.
+func (c killCluster) floodAndCancel(t *testing.T, doneFile string, extra ...consulexec.Option) *consulexec.Result {
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	extra = append(extra,
+		consulexec.WithNodes("client-1"),
+		consulexec.WithArgs(doneFile),
+		consulexec.OnOutput(func(string, []byte) { cancel() }))
+
+	result, err := c.start(ctx, t, floodingCommand, extra...).Wait()
+
+	checkErrorIs(t, err, context.Canceled)
+	return result
+}
+
+func checkKilledWithoutFlood(t *testing.T, result *consulexec.Result) {
+	t.Helper()
+	checkStates(t, result, "client-1: killed")
+	for _, n := range result.Nodes {
+		if !n.OutputMissing || n.OutputBytes > maxFloodRead {
+			t.Errorf("got %d bytes and OutputMissing %t, want at most the beginning of the flood",
+				n.OutputBytes, n.OutputMissing)
+		}
+	}
+}
+
+// start starts a run in the background.
+func (c killCluster) start(
+	ctx context.Context, t *testing.T, command string, extra ...consulexec.Option,
+) *consulexec.Exec {
+	t.Helper()
+	e, err := consulexec.New(command, append(extra, c.client, longAckTimeout, consulexec.WithShell("/bin/sh"))...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := e.Start(ctx); err != nil {
+		t.Fatal(err)
+	}
+	return e
+}
