@@ -220,6 +220,33 @@ func TestCommandsOwnGroupIsSignaledFirst(t *testing.T) {
 }
 
 // The kill races with the start. Either the command is killed, or it never starts.
+// A kill is repeated if its ack is late, or if the run needs a new session.
+func TestRepeatedKillDoesNotInterruptTheCommandsTrap(t *testing.T) {
+	const command = `
+		trap 'echo undoing; : >trapped; until [ -e continue ]; do sleep 0.1; done; echo undone; exit 0' TERM
+		sleep 4321 &
+		: >ready
+		wait`
+	const output = "undoing\nundone\n"
+
+	forEachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh, shellIsSh)
+		job := a.startCommand(Spec{Command: command})
+		a.awaitReady()
+		a.startKill(job.runID)
+		a.awaitFile("trapped")
+
+		second := a.clone()
+		second.patch("CONT 0.2 0.3 0.5 0.5 0.5 1 1 1 KILL", "CONT 0.2 continue 1 1 1 1 1 KILL")
+		second.patch(`*) sleep_briefly "$cx_step" ;;`, `continue) : >continue ;; *) sleep_briefly "$cx_step" ;;`)
+		second.startKill(job.runID)
+
+		want := exitTrailer(0, output)
+		want.Killed = true
+		job.check(output, want)
+	})
+}
+
 func TestKillInTheFirstMomentsOfARun(t *testing.T) {
 	testenv.RequireLong(t)
 	const command = ": >ran; sleep 4321"
