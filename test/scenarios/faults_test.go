@@ -55,9 +55,21 @@ func executeUnanswered(r *http.Request, next http.Handler) {
 // then. Only an exectest.Action may call postpone.
 func postpone(r *http.Request, next http.Handler) (execute func()) {
 	body := peekBody(r)
-	late := r.Clone(context.WithoutCancel(r.Context()))
-	late.Body = io.NopCloser(bytes.NewReader(body))
-	return func() { executeUnanswered(late, next) }
+
+	return func() {
+		// Another fault may let the request hang, or abort it with a panic.
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), 10*time.Second)
+		defer cancel()
+		defer func() {
+			if value := recover(); value != nil && value != any(http.ErrAbortHandler) {
+				panic(value)
+			}
+		}()
+
+		late := r.Clone(ctx)
+		late.Body = io.NopCloser(bytes.NewReader(body))
+		executeUnanswered(late, next)
+	}
 }
 
 // peekBody returns the body of a request, and leaves it to be read again. Only an

@@ -25,6 +25,7 @@ func TestSoak(t *testing.T) {
 			t.Run("health", func(t *testing.T) { runRandomHealthRollout(t, seed, 0) })
 			t.Run("brief polls", func(t *testing.T) { runRandomHealthRollout(t, seed, minNodesForBrief) })
 			t.Run("large rollout", func(t *testing.T) { runRandomLargeRollout(t, seed) })
+			t.Run("kill", func(t *testing.T) { runRandomKill(t, seed) })
 		})
 	}
 	if *soakSeed != 0 {
