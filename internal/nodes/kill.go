@@ -20,8 +20,8 @@ const (
 	// is for a busy node, on which the programs that it starts between the pauses take as long.
 	killConfirmTimeout = 25 * time.Second
 
-	// killOutputTimeout is how long the run then waits for the last output. It normally follows within
-	// a second, and never does if the agent has given up on the command's job.
+	// killOutputTimeout is how long the run then waits for each further piece of output. That normally
+	// follows within a second, and never does if the agent has given up on the command's job.
 	killOutputTimeout = 3 * time.Second
 )
 
@@ -125,7 +125,7 @@ func (s *Set) nextKillAction(n *Node) (action, time.Time) {
 	q := &n.query
 	switch {
 	case n.kill.isAnswered():
-		return actionGiveUp, n.kill.answeredAt.Add(killOutputTimeout + n.herdDelay())
+		return actionGiveUp, n.kill.outputDueAt.Add(n.herdDelay())
 	case n.kill.gaveUp || q.isQueued():
 		return actionNone, time.Time{}
 	case !q.ackedAt.IsZero():
@@ -144,12 +144,19 @@ func (s *Set) nextKillAction(n *Node) (action, time.Time) {
 // output, and only the kill shows that no process is left.
 func (s *Set) acceptKillTrailer(n *Node, st *stream, trailer runner.Trailer, now time.Time) {
 	n.dropStream(st)
-	if !n.kill.isAnswered() {
+	isAnswer := !st.predatesKill && !n.kill.isAnswered()
+
+	// The answer is the newer report, but a node that has forgotten the run knows less than before.
+	knowsNothing := n.kill.trailer == nil || n.kill.trailer.NeverStarted
+	if knowsNothing || (isAnswer && !trailer.NeverStarted) {
 		n.kill.trailer = &trailer
-		if st.predatesKill {
-			return
-		}
-		n.kill.answeredAt = now
+	}
+
+	if isAnswer {
+		n.kill.outputDueAt = now.Add(killOutputTimeout)
+	}
+	if !n.kill.isAnswered() {
+		return
 	}
 
 	hasAllOutput := n.Output.Bytes == n.kill.trailer.Length
@@ -159,11 +166,19 @@ func (s *Set) acceptKillTrailer(n *Node, st *stream, trailer runner.Trailer, now
 	}
 }
 
+// noteLastOutput records that the command's job has brought new output during the kill.
+func (n *Node) noteLastOutput(now time.Time) {
+	n.launch.started = true
+	if n.kill.isAnswered() {
+		n.kill.outputDueAt = now.Add(killOutputTimeout)
+	}
+}
+
 // applyKillTrailer acts on the trailer that acceptKillTrailer has kept.
 func (s *Set) applyKillTrailer(n *Node, now time.Time) {
 	trailer := *n.kill.trailer
 	n.kill.trailer = nil
-	n.kill.answeredAt = time.Time{}
+	n.kill.outputDueAt = time.Time{}
 	s.applyStatus(n, trailer, now)
 }
 
