@@ -124,7 +124,7 @@ func (r *Run) runKillJobInPlace(ctx context.Context) error {
 }
 
 // kill kills the commands of a run that was cut short and has cleaned up, if WithKillOnCancel says
-// so and killInPlace has not done it. It tries only once.
+// so and killInPlace has not done it. Only the first call has an effect.
 func (r *Run) kill() {
 	if r.stage != stageCutShort || !r.cfg.Spec.Killable || !r.nodes.MayRun() {
 		return
@@ -137,6 +137,9 @@ func (r *Run) kill() {
 	defer cancel()
 
 	err := r.runKillJob(ctx)
+	if errors.Is(err, errTooMuchOutput) {
+		err = r.runKillJob(ctx) // this one asks for no output
+	}
 	r.leaveConsul(ctx, cleanUpTimeout)
 	if err != nil && r.nodes.MayRun() {
 		r.killErr = err
@@ -144,15 +147,12 @@ func (r *Run) kill() {
 	}
 }
 
-// runKillJob sends the kill job to the nodes, and waits for their answers. It uses a new session:
-// under the old one, agents could still start the command.
+// runKillJob replaces the session, so that no further node starts the command. It then sends the kill job
+// to the nodes, and waits for their answers.
 func (r *Run) runKillJob(ctx context.Context) error {
 	if err := r.reopen(ctx, nil); err != nil {
 		return err
 	}
-
-	// Nothing has slowed the commands down since the old session ended, and there is no third attempt.
-	r.jobs.killsOmitOutput = true
 	return r.sendKills()
 }
 

@@ -25,6 +25,14 @@ const (
 	killOutputTimeout = 3 * time.Second
 )
 
+// While a run kills its commands, it accepts maxLastOutput bytes of output, and maxLastOutputPerNode for each
+// node, which is what a pipe holds. The answer to the kill waits behind them, and the caller waits for the
+// callbacks that get them.
+const (
+	maxLastOutput        = 1 << 20
+	maxLastOutputPerNode = 64 << 10
+)
+
 // StartKilling switches the set to killing every command that is running, or may be. From now on:
 //
 //   - Nodes that have not had the job are skipped, and no batch begins.
@@ -69,6 +77,11 @@ func (s *Set) StartKilling(now time.Time) {
 // IsKilling reports whether [Set.StartKilling] was called.
 func (s *Set) IsKilling() bool {
 	return s.killing
+}
+
+// HasTooMuchLastOutput reports whether the output that has arrived during the kill is beyond its limit.
+func (s *Set) HasTooMuchLastOutput() bool {
+	return s.lastOutput > maxLastOutput+maxLastOutputPerNode*int64(s.NumAcked())
 }
 
 // retractLostReports drops the pending Ended reports of nodes that are no longer Lost. The

@@ -102,6 +102,44 @@ func TestKilledCommandKeepsItsOutput(t *testing.T) {
 	}
 }
 
+// The nodes send output twice, for the command's job and for the kill. That must not count against the limit.
+func TestKillWithRecoveryKeepsTheOutputOfNodesThatHavePrintedMuch(t *testing.T) {
+	t.Parallel()
+	printsAround := func(before, after int) exectest.Handler {
+		return func(ctx context.Context, j *exectest.Job) int {
+			j.Output.Write(bytes.Repeat([]byte("x"), before))
+			<-ctx.Done()
+			j.Output.Write(bytes.Repeat([]byte("x"), after))
+			time.Sleep(time.Second)
+			return chatters(ctx, j)
+		}
+	}
+	nodes := []nodeSpec{node("a", printsAround(530_000, 0)), node("b", printsAround(1_000_000, 0))}
+	nodes = append(nodes, node("c", printsAround(0, 700_000)))
+
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		result, _ := c.runWithTimeout(10*time.Second, killOnCancel, withRecovery)
+
+		checkStates(t, result, "a: killed, b: killed, c: killed")
+		c.checkAllOutput(result)
+		if jobs := c.countRequests("PUT", "/v1/kv/"); jobs != 4 {
+			t.Errorf("the run has written %d jobs, want the offer, and a kill for each size of output", jobs)
+		}
+	})
+}
+
+func TestKillWithRecoveryFetchesTheOutputAfterAnOutage(t *testing.T) {
+	t.Parallel()
+	withCluster(t, []nodeSpec{node("a", chatters)}, func(t *testing.T, c *cluster) {
+		time.AfterFunc(2900*time.Millisecond, func() { c.failFor(5*time.Second, allRequests, noLeader) })
+
+		result, _ := c.runWithTimeout(3*time.Second, killOnCancel, withRecovery)
+
+		checkStates(t, result, "a: killed")
+		c.checkAllOutput(result)
+	})
+}
+
 func TestCommandThatExitsDuringASlowCallbackKeepsItsOutput(t *testing.T) {
 	t.Parallel()
 	withCluster(t, []nodeSpec{node("a", prints("one\n", "two\n"))}, func(t *testing.T, c *cluster) {
@@ -141,6 +179,12 @@ func TestKillUnderANewSessionReportsMissingOutput(t *testing.T) {
 		{name: "Consul hangs", command: chatters, fault: failingFor(4*time.Second, allRequests, hang)},
 		{name: "a flood waits in Consul", command: floods, options: options{blocksUntilTimeout}},
 		{name: "a flood waits on the node", command: floodsUnreported, options: options{withRecovery}},
+		{
+			name:    "the session is lost, and a flood waits on the node",
+			command: floodsUnreported,
+			options: options{withRecovery},
+			fault:   loseSessionAtKill,
+		},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
