@@ -153,6 +153,27 @@ func TestCommandThatExitsDuringASlowCallbackKeepsItsOutput(t *testing.T) {
 	})
 }
 
+func TestQueuedCallbacksDoNotDelayTheKill(t *testing.T) {
+	t.Parallel()
+	killedAt := make(chan time.Time, 1)
+	printsMuch := func(ctx context.Context, j *exectest.Job) int {
+		j.Output.Write(make([]byte, 50*chunkSize))
+		<-ctx.Done()
+		killedAt <- time.Now()
+		return 1
+	}
+	withCluster(t, []nodeSpec{node("a", printsMuch)}, func(t *testing.T, c *cluster) {
+		result, _ := c.runWithTimeout(2*time.Second, killOnCancel,
+			consulexec.OnSubmit(func() { time.Sleep(time.Second) }), // so that one listing has all chunks
+			consulexec.OnOutput(func(string, []byte) { time.Sleep(300 * time.Millisecond) }))
+
+		c.checkAllOutput(result)
+		if after := (<-killedAt).Sub(result.Started); after > 2500*time.Millisecond {
+			t.Errorf("the command got SIGTERM after %v, want it at most one callback after the deadline", after)
+		}
+	})
+}
+
 func TestKillUnderANewSessionReportsMissingOutput(t *testing.T) {
 	t.Parallel()
 	const timeout = 3 * time.Second
