@@ -87,6 +87,22 @@ func TestLimitsSplitNoCharacter(t *testing.T) {
 	}
 }
 
+// The agent has sent one full chunk, and holds the rest back.
+func TestOutputThatBreaksOffEndsBetweenCharacters(t *testing.T) {
+	t.Parallel()
+	command := func(ctx context.Context, j *exectest.Job) int {
+		io.WriteString(j.Output, strings.Repeat("€", 2000))
+		return runsForever(ctx, j)
+	}
+	withCluster(t, []nodeSpec{node("a", command)}, func(t *testing.T, c *cluster) {
+		result, _ := c.runWithTimeout(400 * time.Millisecond)
+
+		checkStates(t, result, "a: running")
+		checkText(t, "Output", string(result.Nodes[0].Output), strings.Repeat("€", chunkSize/3))
+		checkFlag(t, "Truncated", result.Nodes[0].Truncated, true)
+	})
+}
+
 // Consul lists the key "exit" before the keys of the output.
 func TestAllOutputIsDeliveredBeforeTheExit(t *testing.T) {
 	t.Parallel()
