@@ -236,9 +236,10 @@ func TestRepeatedKillDoesNotInterruptTheCommandsTrap(t *testing.T) {
 		a.startKill(job.runID)
 		a.awaitFile("trapped")
 
+		// The trap continues when the second kill is past the step that sends SIGTERM.
 		second := a.clone()
 		second.patch("CONT 0.2 0.3 0.5 0.5 0.5 1 1 1 KILL", "CONT 0.2 continue 1 1 1 1 1 KILL")
-		second.patch(`*) sleep_briefly "$cx_step" ;;`, `continue) : >continue ;; *) sleep_briefly "$cx_step" ;;`)
+		second.patch(`TERM) terminate_once ;;`, `TERM) terminate_once ;; continue) : >continue ;;`)
 		second.startKill(job.runID)
 
 		want := exitTrailer(0, output)

@@ -50,7 +50,8 @@ func (c killCluster) testOutputIsKept(t *testing.T, extra ...consulexec.Option) 
 	dir := t.TempDir()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	e := c.start(ctx, t, chattyCommand, append(extra, consulexec.WithArgs(dir), consulexec.WithKillOnCancel())...)
+	extra = append(extra, consulexec.WithArgs(dir), consulexec.WithKillOnCancel())
+	e := c.start(ctx, t, chattyCommand, extra...)
 	waitUntil(t, "each node has printed ten lines", func() bool {
 		return min(countStarts(t, dir+"/server-1"), countStarts(t, dir+"/client-1")) >= 10
 	})
@@ -63,7 +64,7 @@ func (c killCluster) testOutputIsKept(t *testing.T, extra ...consulexec.Option) 
 	for _, n := range result.Nodes {
 		printed, err := os.ReadFile(filepath.Join(dir, n.Node))
 		if err != nil || !strings.HasSuffix(string(printed), "undone\n") {
-			t.Errorf("%s has logged %q with the error %v, want the trap's line at the end", n.Node, printed, err)
+			t.Errorf("%s has logged %q (error %v), want the trap's line last", n.Node, printed, err)
 		}
 		if n.State != consulexec.StateKilled || n.OutputMissing || string(n.Output) != string(printed) {
 			t.Errorf("wrong result of %s\n got: %s\nwant: killed, with the output %s",
@@ -108,7 +109,9 @@ func (c killCluster) testFloodWithStop(t *testing.T) {
 }
 
 // floodAndCancel runs floodingCommand on one node, and cancels the run at its first output.
-func (c killCluster) floodAndCancel(t *testing.T, doneFile string, extra ...consulexec.Option) *consulexec.Result {
+func (c killCluster) floodAndCancel(
+	t *testing.T, doneFile string, extra ...consulexec.Option,
+) *consulexec.Result {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	extra = append(extra,
@@ -138,7 +141,8 @@ func (c killCluster) start(
 	ctx context.Context, t *testing.T, command string, extra ...consulexec.Option,
 ) *consulexec.Exec {
 	t.Helper()
-	e, err := consulexec.New(command, append(extra, c.client, longAckTimeout, consulexec.WithShell("/bin/sh"))...)
+	extra = append(extra, c.client, longAckTimeout, consulexec.WithShell("/bin/sh"))
+	e, err := consulexec.New(command, extra...)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -197,7 +197,11 @@ func (c execCase) runWithOsExec(t *testing.T) execOutcome {
 	// os/exec leaves the rest of the session running. pkill fails if there is none.
 	_ = exec.CommandContext(t.Context(), "pkill", "-KILL", "-s", strconv.Itoa(cmd.Process.Pid)).Run()
 
-	return execOutcome{output: string(output), exitCode: cmd.ProcessState.ExitCode(), isKilled: ctx.Err() != nil}
+	return execOutcome{
+		output:   string(output),
+		exitCode: cmd.ProcessState.ExitCode(),
+		isKilled: ctx.Err() != nil,
+	}
 }
 
 func (c execCase) runWithLibrary(t *testing.T, client consulexec.Option) execOutcome {
@@ -218,5 +222,9 @@ func (c execCase) runWithLibrary(t *testing.T, client consulexec.Option) execOut
 	if ctx.Err() != nil {
 		checkErrorIs(t, err, context.Canceled)
 	}
-	return execOutcome{output: string(n.Output), exitCode: n.ExitCode, isKilled: n.State == consulexec.StateKilled}
+	return execOutcome{
+		output:   string(n.Output),
+		exitCode: n.ExitCode,
+		isKilled: n.State == consulexec.StateKilled,
+	}
 }

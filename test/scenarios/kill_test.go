@@ -71,7 +71,7 @@ func TestKilledCommandKeepsItsOutput(t *testing.T) {
 		{name: "by default", command: chatters},
 		{name: "with live output", command: chatters, options: options{consulexec.WithLiveOutput()}},
 		{name: "with recovery", command: chatters, options: options{withRecovery}},
-		{name: "with recovery, after its agent gave up", command: isUnreported, options: options{withRecovery}},
+		{name: "with recovery, if its agent gave up", command: isUnreported, options: options{withRecovery}},
 		{name: "if its ack was never read", command: chatters, onCall: "submit", blocks: 7 * time.Second},
 		{name: "if the watchdog kills it", command: chatters, onCall: "ack a", blocks: time.Hour},
 		{
@@ -114,8 +114,11 @@ func TestKillWithRecoveryKeepsTheOutputOfNodesThatHavePrintedMuch(t *testing.T) 
 			return chatters(ctx, j)
 		}
 	}
-	nodes := []nodeSpec{node("a", printsAround(530_000, 0)), node("b", printsAround(1_000_000, 0))}
-	nodes = append(nodes, node("c", printsAround(0, 700_000)))
+	nodes := []nodeSpec{
+		node("a", printsAround(530_000, 0)),
+		node("b", printsAround(1_000_000, 0)),
+		node("c", printsAround(0, 700_000)),
+	}
 
 	withCluster(t, nodes, func(t *testing.T, c *cluster) {
 		result, _ := c.runWithTimeout(10*time.Second, killOnCancel, withRecovery)
@@ -169,7 +172,7 @@ func TestQueuedCallbacksDoNotDelayTheKill(t *testing.T) {
 
 		c.checkAllOutput(result)
 		if after := (<-killedAt).Sub(result.Started); after > 2500*time.Millisecond {
-			t.Errorf("the command got SIGTERM after %v, want it at most one callback after the deadline", after)
+			t.Errorf("SIGTERM came after %v, want it at most one callback after the deadline", after)
 		}
 	})
 }
@@ -245,6 +248,8 @@ func TestKillInPlaceSurvivesLostAndLateRequests(t *testing.T) {
 		return 1
 	}
 
+	threeNodes := []nodeSpec{node("a", runsForever), node("b", sleeps(time.Second)), node("c", succeeds)}
+
 	// These cancel the run during a request.
 	cancelAtOffer := func(c *cluster) {
 		c.failTimes(1, kvWrites, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
@@ -278,7 +283,7 @@ func TestKillInPlaceSurvivesLostAndLateRequests(t *testing.T) {
 	runScenarios(t, []scenario{
 		{
 			name:        "the write of an offer lands after that of the kill",
-			nodes:       []nodeSpec{node("a", runsForever), node("b", sleeps(time.Second)), node("c", succeeds)},
+			nodes:       threeNodes,
 			options:     options{killOnCancel, consulexec.WithConcurrency(2)},
 			onCall:      "exit b 0",
 			do:          cancelAtOffer,

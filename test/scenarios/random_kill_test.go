@@ -268,7 +268,8 @@ var errPlannedPanic = errors.New("a planned panic")
 // effect, has it later, or never has. Events after the first seconds are mostly status queries.
 func (g *killGenerator) requestTrigger() func(*killRun) {
 	kind := pick(g.generator, requestKinds)
-	after := pick(g.generator, []time.Duration{0, g.upTo(3 * time.Second), 10 * time.Second, 10 * time.Second})
+	starts := []time.Duration{0, g.upTo(3 * time.Second), 10 * time.Second, 10 * time.Second}
+	after := pick(g.generator, starts)
 	fate := pick(g.generator, []string{"executed", "executed", "late", "late", "lost"})
 	delay := g.upToOneOf(10*time.Millisecond, 300*time.Millisecond, time.Second, 8*time.Second)
 	g.note("cancelled at the first %s after %v, which is %s (delay %v)", kind.name, after, fate, delay)
