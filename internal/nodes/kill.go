@@ -25,13 +25,23 @@ const (
 	killOutputTimeout = 3 * time.Second
 )
 
-// While a run kills its commands, it accepts maxLastOutput bytes of output, and maxLastOutputPerNode for each
-// node, which is what a pipe holds. The answer to the kill waits behind them, and the caller waits for the
-// callbacks that get them.
+// These limit the output that a run accepts while it kills its commands. The answer to the kill waits behind
+// that output, and the caller waits for the callbacks that get it.
 const (
+	// The nodes share maxLastOutput bytes, and maxLastOutputPerNode for each, which is what a pipe holds.
 	maxLastOutput        = 1 << 20
 	maxLastOutputPerNode = 64 << 10
+
+	// lastOutputTime is for how long after its kill a node may send output. By then SIGKILL has long ended
+	// the command, and there is still time for another kill.
+	lastOutputTime = 2 * runner.KillDelay
 )
+
+// lastOutput tracks those limits, from the last call of StartKilling on.
+type lastOutput struct {
+	bytesLeft int64 // bytes that nodes send a second time do not count
+	isLate    bool  // a node has sent output after lastOutputTime
+}
 
 // StartKilling switches the set to killing every command that is running, or may be. From now on:
 //
@@ -71,6 +81,7 @@ func (s *Set) StartKilling(now time.Time) {
 		}
 	}
 
+	s.lastOutput = lastOutput{bytesLeft: maxLastOutput + maxLastOutputPerNode*int64(s.NumInFlight())}
 	s.retractLostReports()
 }
 
@@ -79,9 +90,9 @@ func (s *Set) IsKilling() bool {
 	return s.killing
 }
 
-// HasTooMuchLastOutput reports whether the output that has arrived during the kill is beyond its limit.
+// HasTooMuchLastOutput reports whether the output that has arrived during the kill is beyond a limit.
 func (s *Set) HasTooMuchLastOutput() bool {
-	return s.lastOutput > maxLastOutput+maxLastOutputPerNode*int64(s.NumAcked())
+	return s.lastOutput.bytesLeft < 0 || s.lastOutput.isLate
 }
 
 // retractLostReports drops the pending Ended reports of nodes that are no longer Lost. The
@@ -179,8 +190,16 @@ func (s *Set) acceptKillTrailer(n *Node, st *stream, trailer runner.Trailer, now
 	}
 }
 
-// noteLastOutput records that the command's job has brought new output during the kill.
-func (n *Node) noteLastOutput(now time.Time) {
+// noteLastOutput records that a stream has brought output of the command during the kill.
+func (s *Set) noteLastOutput(n *Node, st *stream, now time.Time) {
+	killedAt := later(n.query.firedAt, n.query.ackedAt)
+	if !killedAt.IsZero() && now.Sub(killedAt) > lastOutputTime+n.herdDelay() {
+		s.lastOutput.isLate = true
+	}
+
+	if !st.predatesKill {
+		return
+	}
 	n.launch.started = true
 	if n.kill.isAnswered() {
 		n.kill.outputDueAt = now.Add(killOutputTimeout)

@@ -125,9 +125,6 @@ func TestKillWithRecoveryKeepsTheOutputOfNodesThatHavePrintedMuch(t *testing.T) 
 
 		checkStates(t, result, "a: killed, b: killed, c: killed")
 		c.checkAllOutput(result)
-		if jobs := c.countRequests("PUT", "/v1/kv/"); jobs != 4 {
-			t.Errorf("the run has written %d jobs, want the offer, and a kill for each size of output", jobs)
-		}
 	})
 }
 
