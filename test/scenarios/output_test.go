@@ -90,16 +90,25 @@ func TestLimitsSplitNoCharacter(t *testing.T) {
 // The agent has sent one full chunk, and holds the rest back.
 func TestOutputThatBreaksOffEndsBetweenCharacters(t *testing.T) {
 	t.Parallel()
-	command := func(ctx context.Context, j *exectest.Job) int {
-		io.WriteString(j.Output, strings.Repeat("€", 2000))
-		return runsForever(ctx, j)
+	kept := strings.Repeat("€", chunkSize/3)
+	printsAfterKept := func(text string) exectest.Handler {
+		return func(ctx context.Context, j *exectest.Job) int {
+			io.WriteString(j.Output, kept+text)
+			return runsForever(ctx, j)
+		}
 	}
-	withCluster(t, []nodeSpec{node("a", command)}, func(t *testing.T, c *cluster) {
+	nodes := []nodeSpec{node("a", printsAfterKept("€")), node("b", printsAfterKept("ä"))}
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
 		result, _ := c.runWithTimeout(400 * time.Millisecond)
 
-		checkStates(t, result, "a: running")
-		checkText(t, "Output", string(result.Nodes[0].Output), strings.Repeat("€", chunkSize/3))
-		checkFlag(t, "Truncated", result.Nodes[0].Truncated, true)
+		checkStates(t, result, "a: running, b: running")
+		for _, n := range result.Nodes {
+			checkText(t, "the output of "+n.Node, string(n.Output), kept)
+			checkFlag(t, "Truncated of "+n.Node, n.Truncated, true)
+		}
+		if groups := result.Groups(); len(groups) != 2 {
+			t.Errorf("got %d groups, want two, because different bytes were received", len(groups))
+		}
 	})
 }
 
