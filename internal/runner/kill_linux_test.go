@@ -219,7 +219,6 @@ func TestCommandsOwnGroupIsSignaledFirst(t *testing.T) {
 	})
 }
 
-// The kill races with the start. Either the command is killed, or it never starts.
 // A kill is repeated if its ack is late, or if the run needs a new session.
 func TestRepeatedKillDoesNotInterruptTheCommandsTrap(t *testing.T) {
 	const command = `
@@ -248,6 +247,7 @@ func TestRepeatedKillDoesNotInterruptTheCommandsTrap(t *testing.T) {
 	})
 }
 
+// The kill races with the start. Either the command is killed, or it never starts.
 func TestKillInTheFirstMomentsOfARun(t *testing.T) {
 	testenv.RequireLong(t)
 	const command = ": >ran; sleep 4321"

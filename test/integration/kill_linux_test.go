@@ -74,7 +74,7 @@ func (c killCluster) testOutputIsKept(t *testing.T, extra ...consulexec.Option) 
 }
 
 // floodingCommand prints more than an agent can send within the time for a kill, and then creates the
-// file $1. It ignores SIGTERM until then. Once the session has ended, it takes a moment.
+// file $1. It ignores SIGTERM while it prints, so that a kill cannot end the flood early.
 const floodingCommand = `
 	trap '' TERM
 	yes | head -c 100000000
