@@ -32,15 +32,15 @@ const (
 	maxLastOutput        = 1 << 20
 	maxLastOutputPerNode = 64 << 10
 
-	// lastOutputTime is for how long after its kill a node may send output. By then SIGKILL has long ended
-	// the command, and there is still time for another kill.
+	// lastOutputTime is for how long after its kill a node's output may arrive. By then SIGKILL has long
+	// ended the command, and there is still time for another kill.
 	lastOutputTime = 2 * runner.KillDelay
 )
 
 // lastOutput tracks those limits, from the last call of StartKilling on.
 type lastOutput struct {
 	bytesLeft int64 // bytes that nodes send a second time do not count
-	isLate    bool  // a node has sent output after lastOutputTime
+	isLate    bool  // output of a node has arrived after lastOutputTime
 }
 
 // StartKilling switches the set to killing every command that is running, or may be. From now on:
@@ -184,10 +184,28 @@ func (s *Set) acceptKillTrailer(n *Node, st *stream, trailer runner.Trailer, now
 	}
 
 	hasAllOutput := n.Output.Bytes == n.kill.trailer.Length
-	mayBringOutput := func(other *stream) bool { return other.predatesKill }
-	if hasAllOutput || !slices.ContainsFunc(n.Output.streams, mayBringOutput) {
+	if hasAllOutput || !n.hasStreamFromBeforeKill() {
 		s.applyKillTrailer(n, now)
 	}
+}
+
+// isStillReporting reports whether the command's own job can be expected to bring the node's last output
+// during a kill. An agent that has given up on that job sends no heartbeats for it.
+func (s *Set) isStillReporting(n *Node, listedAt time.Time) bool {
+	const heartbeatSlack = time.Second
+
+	// The signs of life may be those of a status query, which the kill supersedes.
+	isEarlierQuery := func(st *stream) bool { return st.predatesKill && st.isQuery }
+	if !n.hasStreamFromBeforeKill() || slices.ContainsFunc(n.Output.streams, isEarlierQuery) {
+		return false
+	}
+
+	isRecent := listedAt.Sub(n.liveness.lastSeen) <= s.config.Heartbeat+heartbeatSlack
+	return isRecent && n.liveness.suspicion == nil
+}
+
+func (n *Node) hasStreamFromBeforeKill() bool {
+	return slices.ContainsFunc(n.Output.streams, func(st *stream) bool { return st.predatesKill })
 }
 
 // noteLastOutput records that a stream has brought output of the command during the kill.

@@ -94,7 +94,7 @@ var execCases = []execCase{
 	{name: "is killed after an error", command: "echo out; echo err >&2; " + waitsForSignal},
 	{
 		name:    "is killed in a pipeline",
-		command: `{ echo up; exec sleep 4321; } | (trap '' TERM; read -r line; cancel; cat; echo "got $line")`,
+		command: `{ echo up; exec sleep 4321; } | (trap '' TERM; read -r x; cancel; cat; echo "got $x")`,
 	},
 	{name: "is killed while it is stopped", command: "echo up; (sleep 0.5; cancel) & kill -STOP $$"},
 	{name: "ignores SIGTERM", command: "trap '' TERM; echo up; cancel; sleep 2; echo alive; exec sleep 4321"},

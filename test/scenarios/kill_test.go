@@ -102,7 +102,7 @@ func TestKilledCommandKeepsItsOutput(t *testing.T) {
 	}
 }
 
-// The nodes send output twice, for the command's job and for the kill. That must not count against the limit.
+// The commands' own jobs bring the output. If the kill asked for it too, nodes would send much of it again.
 func TestKillWithRecoveryKeepsTheOutputOfNodesThatHavePrintedMuch(t *testing.T) {
 	t.Parallel()
 	printsAround := func(before, after int) exectest.Handler {
@@ -125,6 +125,9 @@ func TestKillWithRecoveryKeepsTheOutputOfNodesThatHavePrintedMuch(t *testing.T) 
 
 		checkStates(t, result, "a: killed, b: killed, c: killed")
 		c.checkAllOutput(result)
+		if events := c.countEvents(); events != 2 {
+			t.Errorf("the run has fired %d events, want the offer and one kill for all nodes", events)
+		}
 	})
 }
 
@@ -134,6 +137,26 @@ func TestKillWithRecoveryFetchesTheOutputAfterAnOutage(t *testing.T) {
 		time.AfterFunc(2900*time.Millisecond, func() { c.failFor(5*time.Second, allRequests, noLeader) })
 
 		result, _ := c.runWithTimeout(3*time.Second, killOnCancel, withRecovery)
+
+		checkStates(t, result, "a: killed")
+		c.checkAllOutput(result)
+	})
+}
+
+// The kill supersedes the status query that has brought the output since the session was replaced.
+func TestKillKeepsTheOutputOfARunThatHasRecovered(t *testing.T) {
+	t.Parallel()
+	diesSlowly := func(ctx context.Context, j *exectest.Job) int {
+		io.WriteString(j.Output, "up\n")
+		<-ctx.Done()
+		time.Sleep(time.Second)
+		io.WriteString(j.Output, "undone\n")
+		return 1
+	}
+	withCluster(t, []nodeSpec{node("a", diesSlowly)}, func(t *testing.T, c *cluster) {
+		time.AfterFunc(time.Second, c.destroySessions)
+
+		result, _ := c.runWithTimeout(20*time.Second, killOnCancel, withRecovery)
 
 		checkStates(t, result, "a: killed")
 		c.checkAllOutput(result)

@@ -32,12 +32,12 @@ func TestRandomKillsReportTheTruth(t *testing.T) {
 }
 
 // A severity says how much goes wrong in a randomKill, and so what its caller can expect.
-type severity int
+type severity string
 
 const (
-	noFaults     severity = iota // each command is killed, and its output is complete
-	mildFaults                   // each command is killed, but output may be missing
-	severeFaults                 // commands may keep running, which the result says
+	noFaults     severity = "no faults"     // each command is killed, and its output is complete
+	mildFaults   severity = "mild faults"   // each command is killed, but output may be missing
+	severeFaults severity = "severe faults" // commands may keep running, which the result says
 )
 
 // maxKillTime is how long a kill may take unless the faults are severe. It is less than a run waits for an
@@ -73,7 +73,7 @@ func generateKill(seed uint64) randomKill {
 	// A choice that is listed several times is that much more likely.
 	severities := []severity{noFaults, mildFaults, mildFaults, mildFaults, severeFaults, severeFaults}
 	k.severity = pick(g.generator, severities)
-	g.note("severity %d", k.severity)
+	g.note("%s", k.severity)
 	for i := range 1 + g.rand.IntN(4) {
 		k.nodes = append(k.nodes, g.node(fmt.Sprint("n", i)))
 	}
