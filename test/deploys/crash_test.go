@@ -14,7 +14,7 @@ import (
 // Each crash has a new cluster. In it, v1 has succeeded on n1, and is still running on n2 without a caller.
 func TestSuccessorMayCrashAtAnyRequest(t *testing.T) {
 	stride := int32(1)
-	if hasRaceDetector {
+	if testenv.HasRaceDetector() {
 		stride = 11 // a few crashes for each sequel, before and after the takeover
 	} else {
 		testenv.RequireLong(t)

@@ -39,7 +39,7 @@ func TestRandomMonthsOfCI(t *testing.T) {
 	seen := &tally{counts: make(map[string]int)}
 
 	numSeeds := testenv.Seeds(*numHistories)
-	if hasRaceDetector {
+	if testenv.HasRaceDetector() {
 		numSeeds = min(numSeeds, sampleSize)
 	}
 
@@ -58,7 +58,7 @@ func TestRandomMonthsOfCI(t *testing.T) {
 	// The checks would also hold if no job met the situations that they are for.
 	t.Run("each outcome occurs", func(t *testing.T) {
 		wanted := wantedOfMonths
-		if hasRaceDetector {
+		if testenv.HasRaceDetector() {
 			wanted = wanted[:1]
 		} else {
 			testenv.RequireLong(t)

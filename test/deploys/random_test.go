@@ -39,7 +39,7 @@ func TestRandomHistoriesOfCI(t *testing.T) {
 	seen := &tally{counts: make(map[string]int)}
 
 	numSeeds := testenv.Seeds(*numHistories)
-	if hasRaceDetector {
+	if testenv.HasRaceDetector() {
 		numSeeds = min(numSeeds, sampleSize)
 	}
 
@@ -58,7 +58,7 @@ func TestRandomHistoriesOfCI(t *testing.T) {
 	// The checks would also hold if most calls were refused, or no fault met a command.
 	t.Run("each outcome occurs", func(t *testing.T) {
 		wanted := wantedOutcomes
-		if hasRaceDetector {
+		if testenv.HasRaceDetector() {
 			wanted = wantedOfSample
 		} else {
 			testenv.RequireLong(t)

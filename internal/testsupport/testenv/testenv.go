@@ -86,6 +86,15 @@ func RequireLong(t *testing.T) {
 	}
 }
 
+// hasRaceDetector is set by the build tag race.
+var hasRaceDetector bool
+
+// HasRaceDetector reports whether the tests run with -race. The longest ones then run only a sample,
+// because the detector makes them about ten times as slow.
+func HasRaceDetector() bool {
+	return hasRaceDetector
+}
+
 // SkipIfShort skips a test under -short. It is for tests that need Consul, build programs, or are slow.
 func SkipIfShort(tb testing.TB) {
 	tb.Helper()

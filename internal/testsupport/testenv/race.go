@@ -1,0 +1,7 @@
+//go:build race
+
+package testenv
+
+func init() {
+	hasRaceDetector = true
+}

@@ -1,5 +1,0 @@
-//go:build race
-
-package deploys
-
-const hasRaceDetector = true
