@@ -4,6 +4,7 @@ import (
 	"context"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -47,7 +48,28 @@ const chattyCommand = `
 `
 
 func (c killCluster) testOutputIsKept(t *testing.T, extra ...consulexec.Option) {
-	dir := t.TempDir()
+	var dir string
+	result := repeatIfOutputIsMissing(t, func() *consulexec.Result {
+		dir = t.TempDir()
+		return c.chatAndCancel(t, dir, extra...)
+	})
+
+	checkErrorIs(t, result.Err(), context.Canceled)
+	checkNodeCount(t, result, c.numNodes)
+	for _, n := range result.Nodes {
+		printed, err := os.ReadFile(filepath.Join(dir, n.Node))
+		if err != nil || !strings.HasSuffix(string(printed), "undone\n") {
+			t.Errorf("%s has logged %q (error %v), want the trap's line last", n.Node, printed, err)
+		}
+		if n.State != consulexec.StateKilled || string(n.Output) != string(printed) {
+			t.Errorf("wrong result of %s\n got: %s\nwant: killed, with the output %s",
+				n.Node, describeNode(n), abbreviate(string(printed)))
+		}
+	}
+}
+
+// chatAndCancel runs chattyCommand, and cancels the run once each node has printed ten lines.
+func (c killCluster) chatAndCancel(t *testing.T, dir string, extra ...consulexec.Option) *consulexec.Result {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	extra = append(extra, consulexec.WithArgs(dir), consulexec.WithKillOnCancel())
@@ -57,20 +79,26 @@ func (c killCluster) testOutputIsKept(t *testing.T, extra ...consulexec.Option) 
 	})
 
 	cancel()
-	result, err := e.Wait()
+	result, _ := e.Wait()
+	return result
+}
 
-	checkErrorIs(t, err, context.Canceled)
-	checkNodeCount(t, result, c.numNodes)
-	for _, n := range result.Nodes {
-		printed, err := os.ReadFile(filepath.Join(dir, n.Node))
-		if err != nil || !strings.HasSuffix(string(printed), "undone\n") {
-			t.Errorf("%s has logged %q (error %v), want the trap's line last", n.Node, printed, err)
+// repeatIfOutputIsMissing returns the first result of run that has no node with OutputMissing. A kill rightly
+// gives up on the output if a request takes seconds, as one may on a busy machine.
+func repeatIfOutputIsMissing(t *testing.T, run func() *consulexec.Result) *consulexec.Result {
+	t.Helper()
+	const attempts = 3
+	lacksOutput := func(n consulexec.NodeResult) bool { return n.OutputMissing }
+
+	for range attempts {
+		result := run()
+		if !slices.ContainsFunc(result.Nodes, lacksOutput) {
+			return result
 		}
-		if n.State != consulexec.StateKilled || n.OutputMissing || string(n.Output) != string(printed) {
-			t.Errorf("wrong result of %s\n got: %s\nwant: killed, with the output %s",
-				n.Node, describeNode(n), abbreviate(string(printed)))
-		}
+		t.Log("output is missing")
 	}
+	t.Fatalf("output was missing in each of %d runs, want all of it", attempts)
+	return nil
 }
 
 // floodingCommand prints more than an agent can send within the time for a kill, and then creates the

@@ -208,23 +208,23 @@ func (c execCase) runWithOsExec(t *testing.T) execOutcome {
 }
 
 func (c execCase) runWithLibrary(t *testing.T, client consulexec.Option) execOutcome {
-	ctx, cancelFile := cancelledByFile(t)
-	result, err := consulexec.Run(ctx, c.script(), client, longAckTimeout,
-		consulexec.WithShell("/bin/sh"),
-		consulexec.WithArgs(cancelFile),
-		consulexec.WithStdin([]byte(c.stdin)),
-		consulexec.WithKillOnCancel())
+	result := repeatIfOutputIsMissing(t, func() *consulexec.Result {
+		ctx, cancelFile := cancelledByFile(t)
+		result, err := consulexec.Run(ctx, c.script(), client, longAckTimeout,
+			consulexec.WithShell("/bin/sh"),
+			consulexec.WithArgs(cancelFile),
+			consulexec.WithStdin([]byte(c.stdin)),
+			consulexec.WithKillOnCancel())
+		if ctx.Err() != nil {
+			checkErrorIs(t, err, context.Canceled)
+		}
+		return result
+	})
 	if len(result.Nodes) != 1 {
-		t.Fatal(err)
+		t.Fatal(result.Err())
 	}
 
 	n := result.Nodes[0]
-	if n.OutputMissing {
-		t.Errorf("OutputMissing is true, want all output: %s", describeNode(n))
-	}
-	if ctx.Err() != nil {
-		checkErrorIs(t, err, context.Canceled)
-	}
 	return execOutcome{
 		output:   string(n.Output),
 		exitCode: n.ExitCode,

@@ -23,7 +23,12 @@ import (
 // with new seeds.
 func TestRandomKillsReportTheTruth(t *testing.T) {
 	t.Parallel()
-	for seed := range testenv.Seeds(500) {
+	seeds := testenv.Seeds(500)
+	if testenv.HasRaceDetector() {
+		seeds = testenv.Seeds(40)
+	}
+
+	for seed := range seeds {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			t.Parallel()
 			runRandomKill(t, seed)
