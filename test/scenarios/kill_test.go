@@ -253,6 +253,21 @@ func TestKillUnderANewSessionReportsMissingOutput(t *testing.T) {
 	}
 }
 
+// The name of the slow node leads out of the job's folder, so that its ack cannot be locked. If its agent
+// has already read the job, only the end of the session keeps it from starting the command.
+func TestKillTakesANewSessionIfANodeCannotBeFenced(t *testing.T) {
+	t.Parallel()
+	nodes := []nodeSpec{node("a", runsForever), node("../b", runsForever, exectest.AckAfter(2*time.Second))}
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		result, _ := c.runWithTimeout(time.Second, killOnCancel, consulexec.WithAckTimeout(time.Minute))
+
+		checkStates(t, result, "../b: lost, a: killed")
+		if sessions := c.countRequests("PUT", "/v1/session/create"); sessions != 2 {
+			t.Errorf("the run has created %d sessions, want a second one for the kill", sessions)
+		}
+	})
+}
+
 func checkTookAtMost(t *testing.T, result *consulexec.Result, limit time.Duration) {
 	t.Helper()
 	if took := result.Ended.Sub(result.Started); took > limit {
