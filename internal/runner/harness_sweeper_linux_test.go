@@ -24,6 +24,7 @@ const (
 	expiredFile = "expired" // if it exists, each round is 11 days after the last
 	clockFile   = "clock"   // by how many seconds the clock is ahead
 	roundsFile  = "rounds"  // gets a byte after each round
+	pauseDir    = "pause"   // while it exists, no round begins; gets a file once the sweeper waits
 )
 
 // suspendSweeper makes the sweeper wait for resumeSweeper after its first round.
@@ -64,7 +65,14 @@ func (a *agent) resumeSweeper() (suspend func()) {
 func (a *agent) useSweeperClock() {
 	a.t.Helper()
 	a.setSweeperClock(0)
-	a.patch(sweeperSleep, "(echo >>"+filepath.Join(a.root, roundsFile)+"; exec sleep 0.1)")
+	a.patch(sweeperSleep, fmt.Sprintf(`(
+		echo >>%[1]s
+		while [ -d %[2]s ]; do
+			echo >>%[2]s/waits
+			sleep 0.1
+		done
+		exec sleep 0.1
+	)`, filepath.Join(a.root, roundsFile), filepath.Join(a.root, pauseDir)))
 
 	a.insertBefore(sweeperAfterUptime, fmt.Sprintf(`
 		read -r ahead <%s
@@ -92,4 +100,16 @@ func (a *agent) sweepAt(ahead time.Duration) {
 		rounds, _ := os.ReadFile(path)
 		return len(rounds) >= 3 || !exists(a.shm, "*")
 	})
+}
+
+// signalBetweenRounds sends a signal to the sweeper of useSweeperClock while that sleeps, as a real one does
+// nearly all the time. During a round, bash misses about one SIGINT in a hundred.
+func (a *agent) signalBetweenRounds(signal syscall.Signal) {
+	a.t.Helper()
+	dir := filepath.Join(a.root, pauseDir)
+	must(a.t, os.Mkdir(dir, 0o755))
+	a.await("the sweeper to end its round", func() bool { return exists(dir, "waits") })
+
+	a.signalProcesses(signal, sweeperProcess)
+	a.await("the sweeper's pause to end", func() bool { return os.RemoveAll(dir) == nil })
 }
