@@ -96,10 +96,10 @@ func (l lister) lookUpTogether(ctx context.Context, names []string) (map[string]
 		return known, err
 	}
 
-	for _, name := range names {
-		status, isListed := agents[name]
+	for i, agent := range agents.Respell(names) {
+		status, isListed := agents[agent]
 		if status != api.HealthCritical {
-			known[name] = isListed
+			known[names[i]] = isListed
 		}
 	}
 	return known, nil

@@ -103,7 +103,14 @@ func (s *Snapshot) SetNode(name string, checks []Check) {
 	if s.byKey == nil {
 		s.byKey = make(map[Key]entry)
 	}
+
 	key := KeyOf(name)
+
+	// After a rename, the node's entry may keep the old case. A run knows the node as its agent is spelled.
+	if i := slices.IndexFunc(checks, Check.isOfAgent); i >= 0 {
+		name = cmp.Or(checks[i].Node, name)
+	}
+
 	s.byKey[key] = entry{name: name, checks: checks, instances: s.byKey[key].instances}
 }
 

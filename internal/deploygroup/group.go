@@ -9,6 +9,7 @@ import (
 	"crypto/sha256"
 	"maps"
 	"slices"
+	"strings"
 )
 
 // A Group is what the newest run of a deploy group has taken over from all earlier ones. It is written once
@@ -59,11 +60,12 @@ type Change struct {
 	IsResolved bool `json:",omitempty"`
 }
 
-// A nameHash stands for the name of a node. The names of a large fleet would not fit into one key.
+// A nameHash stands for the name of a node. The names of a large fleet would not fit into one key. Like
+// Consul, it ignores case.
 type nameHash [8]byte
 
 func hashOf(name string) nameHash {
-	sum := sha256.Sum256([]byte(name))
+	sum := sha256.Sum256([]byte(strings.ToLower(name)))
 	return nameHash(sum[:])
 }
 

@@ -1,0 +1,75 @@
+package catalog
+
+import (
+	"net/http"
+	"slices"
+	"testing"
+	"testing/synctest"
+
+	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/catalogfault"
+)
+
+// selectionsOfA has a selection for each list that names nodes. With many nodes, each reads that list, and
+// finds only "a" alive.
+var selectionsOfA = map[string]Selection{
+	"expression":       {Expression: "Meta.rack == r1"},
+	"service name":     {ServiceName: "web", ServiceTag: isOneOf("v1"), NoDown: true},
+	"name and service": {Names: []string{"a"}, ServiceName: "web"},
+	"service ID":       {ServiceID: isWeb, ServiceTag: isOneOf("v1"), NoDown: true},
+	"all of them":      {Expression: "Meta.rack == r1", ServiceName: "web", ServiceID: isWeb},
+}
+
+func TestFindSelectsANodeThatAListHasUnderItsOldName(t *testing.T) {
+	for name, selection := range selectionsOfA {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				srv, client := newCluster(t, maxServiceLists)
+				srv.Fault(catalogfault.OldEntry("a", "A"))
+
+				found, err := Find(t.Context(), client, 0, selection)
+				if err != nil {
+					t.Fatalf("Find: %v", err)
+				}
+
+				checkNodes(t, found, []string{"a"}, nil)
+				if slices.Contains(requestPaths(srv), "/v1/agent/members") {
+					t.Error("Find has asked gossip, want it to know the agent from the catalog")
+				}
+			})
+		})
+	}
+}
+
+func TestFindLeavesOutAServerThatIsListedUnderItsOldName(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv, client := newCluster(t, 0)
+		srv.Fault(catalogfault.OldEntry("server", "SERVER"))
+		const coordinates = `[{"Datacenter":"dc1","Coordinates":[{"Node":"SERVER"}]}]`
+		interceptLists(srv, "/v1/coordinate/", exectest.Respond(http.StatusOK, coordinates))
+
+		// The expression makes Find check that the token shows a server.
+		selection := Selection{NoServers: true, NoDown: true, Expression: "Node != b"}
+		found, err := Find(t.Context(), client, 0, selection)
+		if err != nil {
+			t.Fatalf("Find: %v", err)
+		}
+
+		checkNodes(t, found, []string{"a"}, nil)
+		if want := []string{"server"}; !slices.Equal(found.Servers, want) {
+			t.Errorf("got the servers %q, want %q", found.Servers, want)
+		}
+	})
+}
+
+func TestLookUpKnowsManyNodesUnderTheirOldNames(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, client := newCluster(t, 0)
+		names := slices.Repeat([]string{"A"}, maxNodeLookUps+1)
+
+		_, known, err := LookUp(t.Context(), client, names)
+		if err != nil || !known["A"] {
+			t.Errorf("got %v and the error %v, want A to be known", known, err)
+		}
+	})
+}

@@ -1,0 +1,51 @@
+// Package catalogfault makes the lists of exectest's catalog disagree about a node, as those of a real one
+// do at times. Each function returns a fault for [exectest.Server.Fault].
+package catalogfault
+
+import (
+	"bytes"
+	"fmt"
+	"maps"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+
+	"github.com/consulexec/consulexec/exectest"
+)
+
+// OldEntry leaves an old name in a node's entry, while its checks have the new one.
+func OldEntry(name, old string) exectest.Fault {
+	const format = `"Node":%q,"Address"`
+	return replace(fmt.Sprintf(format, name), fmt.Sprintf(format, old))
+}
+
+// OldName gives a node an old name in all lists.
+func OldName(name, old string) exectest.Fault {
+	const format = `"Node":%q`
+	return replace(fmt.Sprintf(format, name), fmt.Sprintf(format, old))
+}
+
+func replace(old, replacement string) exectest.Fault {
+	return rewrite(func(body []byte) []byte {
+		return bytes.ReplaceAll(body, []byte(old), []byte(replacement))
+	})
+}
+
+// rewrite returns a fault that edits the body of each list.
+func rewrite(edit func(body []byte) []byte) exectest.Fault {
+	do := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		answer := httptest.NewRecorder()
+		next.ServeHTTP(answer, r)
+
+		maps.Copy(w.Header(), answer.Header())
+		w.Header().Del("Content-Length")
+		w.WriteHeader(answer.Code)
+		w.Write(edit(answer.Body.Bytes()))
+	}
+	return exectest.Fault{Match: isList, Do: do}
+}
+
+func isList(r *http.Request) bool {
+	section, _, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/v1/"), "/")
+	return section == "catalog" || section == "health" || section == "internal"
+}

@@ -1,0 +1,133 @@
+package deploys
+
+// This file tests a node that has come back with its name in another case: n2 was called N2.
+
+import (
+	"errors"
+	"net/http"
+	"strings"
+	"testing"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/catalogfault"
+)
+
+// beforeRename calls do while n2 still has its old name.
+func (f *fleet) beforeRename(do func()) {
+	reachByOldName := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		r.URL.RawQuery = strings.ReplaceAll(r.URL.RawQuery, "N2", "n2")
+		next.ServeHTTP(w, r)
+	}
+	defer f.Fault(exectest.Fault{Match: exectest.Path(http.MethodPut, "/v1/event/"), Do: reachByOldName})()
+	defer f.Fault(catalogfault.OldName("n2", "N2"))()
+
+	do()
+}
+
+func TestDeployWhileTheCatalogHasBothNames(t *testing.T) {
+	t.Parallel()
+
+	runOnFleet(t, "it and its rollback take the node", 3, func(_ *testing.T, f *fleet) {
+		f.Fault(catalogfault.OldEntry("n2", "N2"))
+
+		f.deploy("v1").mustSucceed().checkWarnings()
+		f.checkReleases("v1 v1 v1")
+
+		f.rollBack("v1").mustSucceed().checkWarnings()
+		f.checkReleases("v0 v0 v0")
+	})
+
+	runOnFleet(t, "the floor counts it as up while it is a drained suspect", 4, func(_ *testing.T, f *fleet) {
+		f.Fault(catalogfault.OldEntry("n2", "N2"))
+		f.on("v1", failsDrained, "n2")
+		f.deploy("v1", oneByOne).mustFail(consulexec.ErrHalted)
+		f.SetHealth("n1", service, api.HealthCritical)
+		f.KillAgent("n3")
+		f.KillAgent("n4")
+		f.on("v2", registers(service))
+
+		f.deploy("v2", keepsHalf, withoutDown).mustSucceed()
+		f.checkReleases("v2 v2 v0 v0")
+	})
+
+	runOnFleet(t, "the node is named if it comes too late", 3, func(_ *testing.T, f *fleet) {
+		f.Fault(catalogfault.OldEntry("n2", "N2"))
+		f.SetServices("n2")
+		comesInLastBatch := atAck("n3", func() { f.register("n2", service) })
+
+		f.deploy("v1", comesInLastBatch).mustSucceed().checkWarnings("has not run on n2")
+	})
+}
+
+func TestLaterCallsKnowARenamedNode(t *testing.T) {
+	t.Parallel()
+	errNotYet := errors.New("not yet")
+
+	runOnFleet(t, "a rollback", 3, func(_ *testing.T, f *fleet) {
+		f.beforeRename(func() { f.deploy("v1").mustSucceed() })
+
+		f.rollBack("v1").mustSucceed().checkWarnings()
+		f.checkReleases("v0 v0 v0")
+	})
+
+	for _, name := range []string{"n2", "N2"} {
+		runOnFleet(t, "a rollback of "+name, 3, func(_ *testing.T, f *fleet) {
+			f.beforeRename(func() { f.deploy("v1").mustSucceed() })
+
+			f.rollBack("v1", consulexec.WithNodes("n1", name)).mustSucceed()
+			f.checkReleases("v0 v0 v1")
+		})
+	}
+
+	runOnFleet(t, "the rollback of a later deploy", 3, func(_ *testing.T, f *fleet) {
+		f.on("v1", fails, "n3")
+		f.beforeRename(func() { f.deploy("v1", oneByOne).mustFail() })
+		f.on("v2", fails)
+		f.deploy("v2", oneByOne).mustFail(consulexec.ErrHalted)
+		f.checkReleases("v1 v1 v2")
+
+		f.rollBack("v2").mustSucceed().checkWarnings()
+		f.checkReleases("v0 v0 v0")
+	})
+
+	runOnFleet(t, "a resumed deploy", 3, func(_ *testing.T, f *fleet) {
+		f.beforeRename(func() { f.deploy("v1", gate(0, errNotYet)).mustFail(errNotYet) })
+
+		f.deploy("v1", gate(0, nil)).mustSucceed().checkWarnings()
+		f.checkReleases("v1 v1 v1")
+	})
+
+	runOnFleet(t, "a resumed deploy while it lacks the service", 4, func(_ *testing.T, f *fleet) {
+		f.beforeRename(func() { f.deploy("v1", gate(0, errNotYet)).mustFail(errNotYet) })
+		f.SetServices("n2")
+
+		f.deploy("v1", gate(0, nil)).mustFail().checkState("n2", consulexec.StateDown)
+	})
+}
+
+func TestExclusionByTheOldNameIsRefused(t *testing.T) {
+	t.Parallel()
+	const wantErr = `WithoutNodes("N2"): the catalog now has this node as "n2": give that name`
+	oldName := consulexec.WithoutNodes("N2")
+	newName := consulexec.WithoutNodes("n2")
+
+	runOnFleet(t, "in the next deploy", 3, func(_ *testing.T, f *fleet) {
+		f.beforeRename(func() { f.deploy("v1", oldName).mustSucceed() })
+
+		f.deploy("v2", oldName).mustBeRefused().checkErrorSays(wantErr)
+		f.deploy("v2", newName).mustSucceed()
+		f.checkReleases("v2 v0 v2")
+	})
+
+	runOnFleet(t, "in a rollback", 3, func(_ *testing.T, f *fleet) {
+		f.beforeRename(func() { f.deploy("v1").mustSucceed() })
+		both := consulexec.WithNodes("n1", "N2")
+
+		f.rollBack("v1", both, oldName).mustBeRefused().checkErrorSays(wantErr)
+		f.rollBack("v1", both, newName).mustSucceed()
+		f.checkReleases("v0 v1 v1")
+	})
+}
