@@ -1,6 +1,10 @@
 package exectest
 
-import "testing"
+import (
+	"slices"
+	"strings"
+	"testing"
+)
 
 // conformKill kills the agent of the node "old". The node stays in the catalog, and
 // only its sessions that depend on the check serfHealth are destroyed.
@@ -44,6 +48,16 @@ func conformCatalog(c apiTester) {
 func conformStatus(c apiTester) {
 	c.expect("GET status/leader", `"127.0.0.…`)
 	c.expect("GET status/peers", "["+c.send("GET status/leader")+"]")
+
+	// The members are in no order, and the external node is none.
+	c.save("id", "GET catalog/nodes?filter=Node==old#ID")
+	members := strings.Split(c.send("GET agent/members#Name,Status"), "; ")
+	slices.Sort(members)
+	if want := []string{"old 4", "web-1 1"}; !slices.Equal(members, want) {
+		c.t.Errorf("got the members %q, want %q", members, want)
+	}
+	c.expect("GET agent/members#Tags.id", "…$id…")
+	c.expect("GET agent/members#Tags.dc", "dc1; dc1")
 }
 
 func TestDatacentersHaveTheirOwnNodesAndServers(t *testing.T) {

@@ -43,6 +43,7 @@ func (s *Server) routes() *http.ServeMux {
 		"GET /v1/health/service/{service_name...}":      healthService,
 		"GET /v1/health/node/{node_name...}":            healthNode,
 		"GET /v1/internal/ui/nodes":                     uiNodes,
+		"GET /v1/agent/members":                         agentMembers,
 		"GET /v1/agent/self":                            agentSelf,
 		"GET /v1/status/leader":                         statusLeader,
 		"GET /v1/status/peers":                          statusPeers,

@@ -48,6 +48,7 @@ func conformLeave(c apiTester, leave, rejoin func()) {
 
 	leave()
 	indexes.expect("a node has left", moved{registrations: true, checks: true})
+	c.expect("GET agent/members#Name,Status", "…leaves 3…")
 	c.expect("GET catalog/nodes?index=$index#Node", "stays")
 	c.expect("GET catalog/services", `{"consul":[]}`)
 	c.expect("GET catalog/service/web", "[]")

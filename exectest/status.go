@@ -33,6 +33,32 @@ func agentSelf(c *call) (any, error) {
 	}, nil
 }
 
+// agentMembers serves GET /v1/agent/members, which has the agents of the local datacenter as gossip sees
+// them.
+func agentMembers(c *call) (any, error) {
+	const alive, left, failed = 1, 3, 4 // see serf.MemberStatus
+
+	c.srv.mu.Lock()
+	defer c.srv.mu.Unlock()
+
+	members := []api.AgentMember{} // never null in JSON
+	for _, n := range c.srv.self.dc.nodes {
+		if n.external {
+			continue
+		}
+
+		status := failed
+		if n.alive {
+			status = alive
+		} else if n.left {
+			status = left
+		}
+		tags := map[string]string{"dc": n.dc.name, "id": n.id}
+		members = append(members, api.AgentMember{Name: n.name, Addr: n.address, Tags: tags, Status: status})
+	}
+	return members, nil
+}
+
 // statusLeader serves GET /v1/status/leader.
 func statusLeader(c *call) (any, error) {
 	c.srv.mu.Lock()
