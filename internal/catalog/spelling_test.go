@@ -33,9 +33,7 @@ func TestFindSelectsANodeThatAListHasUnderItsOldName(t *testing.T) {
 				}
 
 				checkNodes(t, found, []string{"a"}, nil)
-				if slices.Contains(requestPaths(srv), "/v1/agent/members") {
-					t.Error("Find has asked gossip, want it to know the agent from the catalog")
-				}
+				checkMemberRequests(t, srv, 0)
 			})
 		})
 	}

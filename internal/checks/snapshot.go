@@ -183,6 +183,11 @@ func (s Snapshot) Lacks(name string) bool {
 	return !hasNode
 }
 
+// HasInstance reports whether a node has the service, even if the catalog lacks its agent.
+func (s Snapshot) HasInstance(name string) bool {
+	return len(s.byKey[KeyOf(name)].instances) > 0
+}
+
 // Names returns the names of the nodes, in no particular order.
 func (s Snapshot) Names() []string {
 	names := make([]string, 0, len(s.byKey))

@@ -4,10 +4,12 @@ package catalogfault
 
 import (
 	"bytes"
+	"encoding/json"
 	"fmt"
 	"maps"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 
 	"github.com/consulexec/consulexec/exectest"
@@ -23,6 +25,31 @@ func OldEntry(name, old string) exectest.Fault {
 func OldName(name, old string) exectest.Fault {
 	const format = `"Node":%q`
 	return replace(fmt.Sprintf(format, name), fmt.Sprintf(format, old))
+}
+
+// NoAgentCheck removes the check serfHealth of these nodes from all lists.
+func NoAgentCheck(names ...string) exectest.Fault {
+	isRemoved := func(item any) bool {
+		fields, _ := item.(map[string]any)
+		node, _ := fields["Node"].(string)
+		return fields["CheckID"] == "serfHealth" && slices.Contains(names, node)
+	}
+
+	return rewrite(func(body []byte) []byte {
+		var list []any
+		if json.Unmarshal(body, &list) != nil {
+			return body // it is no list
+		}
+
+		for _, item := range list {
+			fields, _ := item.(map[string]any)
+			if checks, hasChecks := fields["Checks"].([]any); hasChecks {
+				fields["Checks"] = slices.DeleteFunc(checks, isRemoved)
+			}
+		}
+		body, _ = json.Marshal(slices.DeleteFunc(list, isRemoved)) // it has just been parsed
+		return body
+	})
 }
 
 func replace(old, replacement string) exectest.Fault {

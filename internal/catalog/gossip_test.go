@@ -1,0 +1,116 @@
+package catalog
+
+import (
+	"net/http"
+	"slices"
+	"testing"
+	"testing/synctest"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/catalogfault"
+)
+
+const membersPath = "/v1/agent/members"
+
+func checkMemberRequests(t *testing.T, srv *exectest.Server, want int) {
+	t.Helper()
+
+	isOther := func(path string) bool { return path != membersPath }
+	if got := len(slices.DeleteFunc(requestPaths(srv), isOther)); got != want {
+		t.Errorf("got %d requests for the members, want %d", got, want)
+	}
+}
+
+func TestFindSelectsALiveAgentThatLacksItsCheck(t *testing.T) {
+	for name, selection := range selectionsOfA {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				srv, client := newCluster(t, maxServiceLists+1)
+				srv.Fault(catalogfault.NoAgentCheck("a", "down"))
+				srv.Fault(catalogfault.OldEntry("a", "A"))
+
+				found, err := Find(t.Context(), client, 0, selection)
+				if err != nil {
+					t.Fatalf("Find: %v", err)
+				}
+
+				checkNodes(t, found, []string{"a"}, nil)
+				checkMemberRequests(t, srv, 1)
+			})
+		})
+	}
+}
+
+// The cluster has an external node without services, and "b" lacks its check.
+func TestFindAsksGossipOnlyAboutNodesThatMatch(t *testing.T) {
+	isWeb1 := isOneOf("web-1")
+	selections := map[string]Selection{
+		"no second list":              {Node: isOneOf("a")},
+		"the servers":                 {Node: isOneOf("a"), NoServers: true},
+		"expression":                  {Expression: "Meta.rack == r1"},
+		"expression and service name": {Expression: "Node != b", ServiceName: "web", NoDown: true},
+		"service ID":                  {ServiceID: isWeb1},
+		"expression and service ID":   {Expression: "Node != none", ServiceID: isWeb1},
+	}
+	for name, selection := range selections {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				srv, client := newCluster(t, maxServiceLists)
+				srv.Fault(catalogfault.NoAgentCheck("b"))
+
+				found, err := Find(t.Context(), client, 0, selection)
+				if err != nil {
+					t.Fatalf("Find: %v", err)
+				}
+
+				checkNodes(t, found, []string{"a"}, nil)
+				checkMemberRequests(t, srv, 0)
+			})
+		})
+	}
+}
+
+func TestFindDoesWithoutGossip(t *testing.T) {
+	answers := map[string]exectest.Action{
+		"denied":       exectest.Deny,
+		"unknown path": exectest.Respond(http.StatusNotFound, "not found"),
+		"bad gateway":  exectest.Respond(http.StatusBadGateway, "bad gateway"),
+		"no JSON":      exectest.Respond(http.StatusOK, "<html>"),
+	}
+	for name, answer := range answers {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				srv, client := newCluster(t, 0)
+				interceptLists(srv, membersPath, answer)
+
+				found, err := Find(t.Context(), client, 0, Selection{Expression: "Node != down"})
+				if err != nil {
+					t.Fatalf("Find: %v", err)
+				}
+
+				checkNodes(t, found, []string{"a", "b", "server"}, nil)
+			})
+		})
+	}
+}
+
+func TestFindIgnoresALocalAgentWithTheNameOfARemoteNode(t *testing.T) {
+	const members = `[{"Name":"a","Status":1,"Tags":{"dc":"dc2","id":"another"}}]`
+	for name, selection := range selectionsOfA {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				srv, client := newCluster(t, maxServiceLists+1)
+				srv.Fault(catalogfault.NoAgentCheck("a"))
+				interceptLists(srv, membersPath, exectest.Respond(http.StatusOK, members))
+
+				found, err := Find(t.Context(), client, 0, selection)
+				if err != nil || found.Agents["a"] == api.HealthPassing {
+					t.Errorf("got the live nodes %q and the error %v, want neither", found.Names, err)
+				}
+				checkMemberRequests(t, srv, 1)
+			})
+		})
+	}
+}

@@ -1,0 +1,74 @@
+package deploys
+
+// This file tests a live node that was deregistered. Its service is back, but not its check serfHealth.
+
+import (
+	"testing"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/catalogfault"
+)
+
+func TestLiveNodeWithoutItsCheckRunsTheCommandOrIsReported(t *testing.T) {
+	t.Parallel()
+	const lacksCheck = "n3 lacks its check serfHealth"
+	noCheck := catalogfault.NoAgentCheck("n3")
+
+	runOnFleet(t, "a run that does not wait for health starts it", 3, func(_ *testing.T, f *fleet) {
+		f.Fault(noCheck)
+
+		f.start("plain", "v1", consulexec.WithService(service)).mustSucceed()
+		f.checkReleases("v1 v1 v1")
+	})
+
+	runOnFleet(t, "a deploy fails until it is repeated", 3, func(_ *testing.T, f *fleet) {
+		restoreCheck := f.Fault(noCheck)
+		f.deploy("v1").mustFail().checkState("n3", consulexec.StateDown)
+		f.checkReleases("v1 v1 v0")
+
+		restoreCheck()
+		f.deploy("v1").mustSucceed()
+		f.checkReleases("v1 v1 v1")
+	})
+
+	runOnFleet(t, "WithoutDown warns of it", 3, func(_ *testing.T, f *fleet) {
+		f.Fault(noCheck)
+
+		f.deploy("v1", withoutDown).mustSucceed().checkWarnings(lacksCheck)
+	})
+
+	runOnFleet(t, "a rollback fails even with WithoutDown", 3, func(_ *testing.T, f *fleet) {
+		f.deploy("v1").mustSucceed()
+		f.Fault(noCheck)
+
+		f.rollBack("v1", withoutDown).mustFail().checkState("n3", consulexec.StateDown)
+		f.checkReleases("v0 v0 v1")
+	})
+
+	runOnFleet(t, "a deploy names it if its service comes too late", 3, func(_ *testing.T, f *fleet) {
+		f.Fault(noCheck)
+		f.SetServices("n3")
+		comesInLastBatch := atAck("n2", func() { f.register("n3", service) })
+
+		f.deploy("v1", comesInLastBatch).mustSucceed().checkWarnings("has not run on n3")
+	})
+}
+
+func TestExternalNodeOfTheServiceCostsADeployOneRequest(t *testing.T) {
+	t.Parallel()
+	withCustomFleet(t, 3, nodeOptions{"n3": exectest.External()}, func(t *testing.T, f *fleet) {
+		f.deploy("v1").mustSucceed().checkWarnings()
+		f.checkReleases("v1 v1 v0")
+
+		count := 0
+		for _, request := range f.Requests() {
+			if request.Path == "/v1/agent/members" {
+				count++
+			}
+		}
+		if count != 1 {
+			t.Errorf("got %d requests for the members, want 1", count)
+		}
+	})
+}

@@ -1,0 +1,68 @@
+package integration
+
+import (
+	"testing"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
+)
+
+// The test makes the catalog's lists disagree by writing to it. Consul repairs that within a minute, which at
+// worst makes a run an ordinary one.
+func TestNoLiveNodeIsMissedWhileTheListsOfTheCatalogDisagree(t *testing.T) {
+	needsConsul(t)
+	nodes := devcluster.Nodes(1, 2)
+	for i := range nodes {
+		if !nodes[i].Server {
+			nodes[i].Services = []devcluster.Service{{Name: "web"}}
+		}
+	}
+	client := startCluster(t, devcluster.Config{Nodes: nodes}).Client("server-1")
+	catalog := client.Catalog()
+
+	// This node has an ID, as has one whose agent has left. No run may expect it.
+	_, err := catalog.Register(&api.CatalogRegistration{
+		ID:      "6b1a5bd0-6f1c-4e0e-9b53-0d2f6c1e7a44",
+		Node:    "external",
+		Address: "192.0.2.1",
+		Service: &api.AgentService{Service: "web"},
+	}, nil)
+	checkErrorText(t, err, "")
+
+	checkBothRun := func(t *testing.T) {
+		selections := []options{
+			{consulexec.WithService("web")},
+			{consulexec.WithFilter(`Node != "nobody"`), consulexec.WithoutServers()},
+		}
+		for _, selection := range selections {
+			result, err := runRecorded(t, client, "true", selection...)
+
+			checkStates(t, result, "client-1: exit 0, client-2: exit 0")
+			checkErrorText(t, err, "")
+		}
+	}
+
+	t.Run("entries have their names in another case", func(t *testing.T) {
+		respellEntry(t, catalog, "CLIENT-1")
+		respellEntry(t, catalog, "SERVER-1")
+
+		checkBothRun(t)
+	})
+	t.Run("a node lacks serfHealth", func(t *testing.T) {
+		_, err := catalog.Deregister(&api.CatalogDeregistration{Node: "client-2", CheckID: "serfHealth"}, nil)
+		checkErrorText(t, err, "")
+
+		checkBothRun(t)
+	})
+}
+
+// respellEntry changes the case of the name in a node's entry, but not in its checks.
+func respellEntry(t *testing.T, catalog *api.Catalog, name string) {
+	t.Helper()
+
+	// With the node's ID, Consul 1.8 would take this for a rename, and delete its services and checks.
+	_, err := catalog.Register(&api.CatalogRegistration{Node: name, Address: "127.0.0.1"}, nil)
+	checkErrorText(t, err, "")
+}
