@@ -34,6 +34,9 @@ func MissingSafeguards(cfg *settings.Settings, id string, leftOut []optionname.V
 	if more := wayOn(cfg, leftOut); more != "" {
 		advice += "; " + more
 	}
+	if id == cfg.ID && leavesGroup(cfg, leftOut) {
+		advice += fmt.Sprintf("; but if it is meant for the group %q, give each group its own ID", cfg.Group())
+	}
 
 	text := fmt.Sprintf("%s was called with %s, which this call leaves out: %s", run, options, advice)
 	return Printable(text)
@@ -81,6 +84,13 @@ func inPlaceOfBatches(cfg *settings.Settings) string {
 			"and check health yourself", "WithMinHealthyTime", "WithMaxNodes")
 	}
 	return text + cfg.Style.Text(", and raise %s for more nodes", "WithMaxNodes")
+}
+
+// leavesGroup reports whether the call is in the default group of its service, and the run in another.
+func leavesGroup(cfg *settings.Settings, leftOut []optionname.Value) bool {
+	return cfg.Group() != "" && slices.ContainsFunc(leftOut, func(option optionname.Value) bool {
+		return option.Name == "WithDeployGroup" && !slices.Contains(option.Values, cfg.Group())
+	})
 }
 
 // liftsFloor reports whether an option sets a floor of zero, as a call for a single node may do. Repeating

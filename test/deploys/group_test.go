@@ -358,3 +358,61 @@ func TestHabitOfSelectingAllNamesWidensNothing(t *testing.T) {
 		f.deploy("v1", anyName).mustFail(consulexec.ErrIDConflict)
 	})
 }
+
+// One pipeline has one ID for staging, which is n1 and n2, and for production.
+func TestSecondGroupOfAnIDIsRefused(t *testing.T) {
+	t.Parallel()
+	const advice = "give each group its own ID"
+	staging := options{consulexec.WithNodes("n1", "n2"), consulexec.WithDeployGroup("staging")}
+	others := consulexec.WithNodes("n3", "n4")
+	inProduction := consulexec.WithDeployGroup("production")
+
+	earlier := map[string]func(*fleet){
+		"succeeded": func(f *fleet) { f.deploy("v1", staging...).mustSucceed() },
+		"at work":   func(f *fleet) { f.deploy("v1", staging...).mustBeAccepted() },
+		"rolled back": func(f *fleet) {
+			f.on("v1", fails, "n2")
+			f.deploy("v1", staging...).mustFail()
+			f.rollBack("v1", staging...).mustSucceed()
+		},
+	}
+	productions := map[string]options{
+		"a group of its own":    {others, inProduction},
+		"another selector":      {consulexec.WithNodeRegexp("n[34]"), inProduction},
+		"the service's default": {others},
+	}
+	for earlierName, deployToStaging := range earlier {
+		for name, production := range productions {
+			runOnFleet(t, earlierName+"/"+name, 4, func(t *testing.T, f *fleet) {
+				deployToStaging(f)
+
+				f.deploy("v1", production...).mustBeRefused(consulexec.ErrIDConflict).checkErrorSays(advice)
+				if got := f.Executions("n3") + f.Executions("n4"); got != 0 {
+					t.Errorf("production has run %d commands, want none", got)
+				}
+
+				f.deploy("v1", with(production, withID("production-v1"))...).mustSucceed()
+			})
+		}
+	}
+}
+
+func TestLaterCallMayNameTheGroupThatItsRunIsIn(t *testing.T) {
+	t.Parallel()
+	tests := map[string]struct{ first, second options }{
+		"the default": {second: options{consulexec.WithDeployGroup(service)}},
+		"no UTF-8": {
+			first:  options{consulexec.WithDeployGroup("caf\xe9")},
+			second: options{consulexec.WithDeployGroup("caf\xe9")},
+		},
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, 3, func(_ *testing.T, f *fleet) {
+			f.deploy("v1", with(test.first, consulexec.WithNodes("n1"))...).mustSucceed()
+			f.deploy("v1", with(test.second, consulexec.WithNodes("n2"))...).mustSucceed()
+
+			f.rollBack("v1", test.second...).mustSucceed()
+			f.checkReleases("v0 v0 v0")
+		})
+	}
+}
