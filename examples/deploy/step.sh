@@ -39,21 +39,21 @@ stage="during the deploy of $NEW"
 status=0
 deploy -id="web-$RUN" -without-down -batches=1,50% - "$NEW" || status=$?
 
-# Only status 2 means that a node has failed. The others say nothing about the release.
+# Only status 2 means that a node has failed. That need not be the release's fault: the summary has the cause.
 if [ "$status" = 2 ]; then
 	if [ "$NEW" = "$old" ]; then
-		fail "$NEW has failed, and was not rolled back, because it is the last good release"
+		fail "a node failed with $NEW, the last good release, so there is no rollback: see the summary above"
 	fi
 
-	echo "$NEW has failed: rolling back to $old"
+	echo "a node failed during the deploy of $NEW: rolling back to $old"
 	stage="during the rollback to $old"
 	if ! deploy -id="undo-web-$RUN-$ATTEMPT" -rollback-of="web-$RUN" -batches=100% - "$old"; then
-		fail "$NEW has failed, and the rollback to $old has not succeeded"
+		fail "the deploy of $NEW and the rollback to $old both reported errors: see their summaries above"
 	fi
-	fail "$NEW has failed, and was rolled back to $old"
+	fail "a node failed (see the summary above), so $NEW was rolled back to $old"
 fi
 if [ "$status" != 0 ]; then
-	fail "this attempt to deploy $NEW has not succeeded, and was not rolled back"
+	fail "this attempt to deploy $NEW has not succeeded: the summary above says which nodes, if any, have it"
 fi
 
 stage="after the deploy of $NEW, which might not have been stored as the last good release"

@@ -174,6 +174,23 @@ func (j *job) check(wantLastLine, wantStored string) string {
 	return log
 }
 
+// The last lines of a job that has failed.
+
+func rolledBack(release, old string) string {
+	return fmt.Sprintf("job failed: a node failed (see the summary above), so %s was rolled back to %s",
+		release, old)
+}
+
+func bothReportErrors(release, old string) string {
+	return fmt.Sprintf("job failed: the deploy of %s and the rollback to %s both reported errors: "+
+		"see their summaries above", release, old)
+}
+
+func notSucceeded(release string) string {
+	return fmt.Sprintf("job failed: this attempt to deploy %s has not succeeded: "+
+		"the summary above says which nodes, if any, have it", release)
+}
+
 func TestGuideShowsTheFilesOfTheDeploy(t *testing.T) {
 	for name, text := range map[string]string{"deploy.sh": "ln -sfT", "step.sh": "deploy() {"} {
 		got := testutil.DocBlock(t, rollingDeploysPage, text)
@@ -199,13 +216,13 @@ func TestStepRollsBackToTheLastGoodRelease(t *testing.T) {
 		},
 		{
 			variables:    "RUN=2 ATTEMPT=1 NEW=bad",
-			wantLastLine: "job failed: bad has failed, and was rolled back to v2",
+			wantLastLine: rolledBack("bad", "v2"),
 			wantStored:   "v2",
 			wantInstalls: "web-01:bad web-02:bad web-02:v2 web-01:v2",
 		},
 		{
 			variables:    "RUN=2 ATTEMPT=2 NEW=bad", // it repeats only the rollback
-			wantLastLine: "job failed: bad has failed, and was rolled back to v2",
+			wantLastLine: rolledBack("bad", "v2"),
 			wantStored:   "v2",
 			wantInstalls: "web-02:v2 web-01:v2",
 		},
@@ -217,12 +234,12 @@ func TestStepRollsBackToTheLastGoodRelease(t *testing.T) {
 		},
 		{
 			variables:    "RUN=2 ATTEMPT=3 NEW=bad", // late reruns change nothing
-			wantLastLine: "job failed: bad has failed, and the rollback to v3 has not succeeded",
+			wantLastLine: bothReportErrors("bad", "v3"),
 			wantStored:   "v3",
 		},
 		{
 			variables:    "RUN=1 ATTEMPT=2 NEW=v2",
-			wantLastLine: "job failed: this attempt to deploy v2 has not succeeded, and was not rolled back",
+			wantLastLine: notSucceeded("v2"),
 			wantStored:   "v3",
 		},
 	}
@@ -253,7 +270,7 @@ func TestLogOfAFailedJobSaysEachThingOnce(t *testing.T) {
 	var installs installLog
 	p := newPipeline(t, "sh", installs.install)
 
-	const lastLine = "job failed: bad has failed, and was rolled back to v1"
+	lastLine := rolledBack("bad", "v1")
 	log := p.start(p.step("RUN=1 ATTEMPT=1 NEW=bad")).check(lastLine, "v1")
 
 	story := regexp.MustCompile(`
@@ -262,7 +279,7 @@ func TestLogOfAFailedJobSaysEachThingOnce(t *testing.T) {
 consulexec: halted at the first failure
 Unless a script or CI job handles this for you:
 (  To .*\n)+.* 1 failed: web-02 \(exit 1\), .*
-bad has failed: rolling back to v1
+a node failed during the deploy of bad: rolling back to v1
 `)
 	if !story.MatchString(log) {
 		t.Errorf("want a match of %s, got:\n%s", story, log)
@@ -286,8 +303,9 @@ func TestStepDoesNotRollBackToTheReleaseThatHasFailed(t *testing.T) {
 	t.Parallel()
 	p := newPipeline(t, "sh", failsToRestart)
 
-	p.start(p.step("RUN=1 ATTEMPT=1 NEW=v1")).
-		check("job failed: v1 has failed, and was not rolled back, because it is the last good release", "v1")
+	const lastLine = "job failed: a node failed with v1, the last good release, so there is no rollback: " +
+		"see the summary above"
+	p.start(p.step("RUN=1 ATTEMPT=1 NEW=v1")).check(lastLine, "v1")
 
 	checkRunsPerNode(t, p.srv, "web", [3]int{1, 0, 0})
 }
@@ -297,7 +315,55 @@ func TestStepReportsARollbackThatFails(t *testing.T) {
 	p := newPipeline(t, "sh", failsToRestart)
 
 	p.start(p.step("RUN=1 ATTEMPT=1 NEW=v2")).
-		check("job failed: v2 has failed, and the rollback to v1 has not succeeded", "v1")
+		check(bothReportErrors("v2", "v1"), "v1")
+}
+
+// The release is good, and each node that still serves gets the old one back.
+func TestStepDoesNotBlameTheReleaseIfANodeLeavesAfterItsTurn(t *testing.T) {
+	t.Parallel()
+	var installs installLog
+	var p *pipeline
+	p = newPipeline(t, "sh", func(ctx context.Context, job *exectest.Job) int {
+		if job.Node == "web-03" {
+			p.srv.Leave("web-02")
+		}
+		return installs.install(ctx, job)
+	})
+	p.run("sed -i s/-min-available=50%/-min-available=0/ step.sh")
+
+	log := p.start(p.step("RUN=1 ATTEMPT=1 NEW=v2")).check(bothReportErrors("v2", "v1"), "v1")
+
+	if !regexp.MustCompile(`2 ok, 1 down: web-02.*\njob failed`).MatchString(log) {
+		t.Errorf("want the rollback's summary above the last line, got:\n%s", log)
+	}
+}
+
+func TestStepClaimsNoChangeIfTheFloorHaltsItAtOnce(t *testing.T) {
+	t.Parallel()
+	p := newPipeline(t, "sh", restarts)
+	p.srv.KillAgent("web-03")
+
+	log := p.start(p.step("RUN=1 ATTEMPT=1 NEW=v2")).check(notSucceeded("v2"), "v1")
+
+	if !regexp.MustCompile(`2 skipped.*\njob failed`).MatchString(log) {
+		t.Errorf("want the summary above the last line, got:\n%s", log)
+	}
+	checkRunsPerNode(t, p.srv, "web", [3]int{})
+}
+
+func TestNewPipelineTakesBackAGreenJob(t *testing.T) {
+	t.Parallel()
+	var installs installLog
+	p := newPipeline(t, "sh", installs.install)
+	p.start(p.step("RUN=1 ATTEMPT=1 NEW=v2")).check("job succeeded: v2 is deployed", "v2")
+	installs.take()
+
+	variables := strings.TrimSuffix(testutil.DocBlock(t, rollingDeploysPage, "NEW=v1"), " sh step.sh\n")
+	log := p.start(p.step(variables)).check("job succeeded: v1 is deployed", "v1")
+
+	if got, want := strings.Join(installs.take(), " "), "web-01:v1 web-02:v1 web-03:v1"; got != want {
+		t.Errorf("got the installs %q, want %q:\n%s", got, want, log)
+	}
 }
 
 func TestStepRunsNothingWithoutItsInputs(t *testing.T) {
@@ -347,11 +413,11 @@ func TestStepGivesItsDatacenterToEachCommand(t *testing.T) {
 
 	p.start(p.step("RUN=1 ATTEMPT=1 NEW=v6 DATACENTER=dc1")).check("job succeeded: v6 is deployed", "v1")
 	p.start(p.step("RUN=2 ATTEMPT=1 NEW=bad DATACENTER=dc1")).
-		check("job failed: bad has failed, and was rolled back to v6", "v1")
+		check(rolledBack("bad", "v6"), "v1")
 
 	// The cluster has no such datacenter.
 	p.start(p.step("RUN=3 ATTEMPT=1 NEW=v7 DATACENTER=dc2")).
-		check("job failed: this attempt to deploy v7 has not succeeded, and was not rolled back", "v1")
+		check(notSucceeded("v7"), "v1")
 }
 
 func TestWorkflowTurnsOffWorkflowCommandsBeforeANodePrints(t *testing.T) {
@@ -464,7 +530,7 @@ func TestJobThatIsCancelledInItsRollbackSaysSo(t *testing.T) {
 
 	close(script.mayEnd)
 	p.start(p.step("RUN=1 ATTEMPT=2 NEW=bad")).
-		check("job failed: bad has failed, and was rolled back to v1", "v1")
+		check(rolledBack("bad", "v1"), "v1")
 }
 
 // The deploy has failed, and cannot finish its cleanup. It takes two signals to end it.
