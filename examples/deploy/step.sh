@@ -48,12 +48,12 @@ if [ "$status" = 2 ]; then
 	echo "a node failed during the deploy of $NEW: rolling back to $old"
 	stage="during the rollback to $old"
 	if ! deploy -id="undo-web-$RUN-$ATTEMPT" -rollback-of="web-$RUN" -batches=100% - "$old"; then
-		fail "the deploy of $NEW and the rollback to $old both reported errors: see their summaries above"
+		fail "the deploy of $NEW and the rollback to $old both reported errors: see the summary or error of each above"
 	fi
 	fail "a node failed (see the summary above), so $NEW was rolled back to $old"
 fi
 if [ "$status" != 0 ]; then
-	fail "this attempt to deploy $NEW has not succeeded: the summary above says which nodes, if any, have it"
+	fail "this attempt to deploy $NEW has not succeeded: see the summary or error above"
 fi
 
 stage="after the deploy of $NEW, which might not have been stored as the last good release"

@@ -183,12 +183,12 @@ func rolledBack(release, old string) string {
 
 func bothReportErrors(release, old string) string {
 	return fmt.Sprintf("job failed: the deploy of %s and the rollback to %s both reported errors: "+
-		"see their summaries above", release, old)
+		"see the summary or error of each above", release, old)
 }
 
 func notSucceeded(release string) string {
 	return fmt.Sprintf("job failed: this attempt to deploy %s has not succeeded: "+
-		"the summary above says which nodes, if any, have it", release)
+		"see the summary or error above", release)
 }
 
 func TestGuideShowsTheFilesOfTheDeploy(t *testing.T) {
