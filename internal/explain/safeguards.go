@@ -35,7 +35,7 @@ func MissingSafeguards(cfg *settings.Settings, id string, leftOut []optionname.V
 		advice += "; " + more
 	}
 	if id == cfg.ID && leavesGroup(cfg, leftOut) {
-		advice += fmt.Sprintf("; if you meant the group %q, give each group its own ID", cfg.Group())
+		advice = "give each group its own ID, or to continue in that group, " + advice
 	}
 
 	text := fmt.Sprintf("%s was called with %s, which this call leaves out: %s", run, options, advice)
