@@ -38,6 +38,15 @@ func TestLiveNodeWithoutItsCheckRunsTheCommandOrIsReported(t *testing.T) {
 		f.deploy("v1", withoutDown).mustSucceed().checkWarnings(lacksCheck)
 	})
 
+	runOnFleet(t, "the floor counts it as a node of the service", 3, func(_ *testing.T, f *fleet) {
+		f.Fault(noCheck)
+
+		deploy := f.deploy("v1", keepsHalf, withoutDown)
+
+		deploy.mustFail(consulexec.ErrHalted, consulexec.ErrMinAvailable).checkErrorSays("2 of 3 nodes of web healthy")
+		f.checkReleases("v0 v0 v0")
+	})
+
 	runOnFleet(t, "a rollback fails even with WithoutDown", 3, func(_ *testing.T, f *fleet) {
 		f.deploy("v1").mustSucceed()
 		f.Fault(noCheck)
