@@ -56,10 +56,11 @@ func (f Finder) AfterAwaiting(s *recordstore.Succession) Finder {
 	return f
 }
 
-// vouchFor reports whether a name is no typo. A retry can so keep excluding a machine that is gone.
+// vouchFor reports whether exactly this name is no typo. A retry can so keep excluding a machine that is
+// gone.
 func (e earlierRuns) vouchFor(name string) bool {
 	vouches := func(p *recordstore.Predecessor) bool { return p.VouchesFor(name) }
-	return e.changed.Has(name) || slices.ContainsFunc(e.predecessors, vouches)
+	return slices.ContainsFunc(e.predecessors, vouches)
 }
 
 // isSuspect reports whether an earlier run may have broken, drained or deregistered the service on a node.

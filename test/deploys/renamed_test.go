@@ -3,10 +3,13 @@ package deploys
 // This file tests a node that has come back with its name in another case: n2 was called N2.
 
 import (
+	"context"
 	"errors"
 	"net/http"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/consul/api"
 
@@ -110,7 +113,7 @@ func TestLaterCallsKnowARenamedNode(t *testing.T) {
 
 func TestExclusionByTheOldNameIsRefused(t *testing.T) {
 	t.Parallel()
-	const wantErr = `WithoutNodes("N2"): the catalog now has this node as "n2": give that name`
+	const wantErr = `WithoutNodes("N2"): this node is called "n2": give that name`
 	oldName := consulexec.WithoutNodes("N2")
 	newName := consulexec.WithoutNodes("n2")
 
@@ -120,6 +123,36 @@ func TestExclusionByTheOldNameIsRefused(t *testing.T) {
 		f.deploy("v2", oldName).mustBeRefused().checkErrorSays(wantErr)
 		f.deploy("v2", newName).mustSucceed()
 		f.checkReleases("v2 v0 v2")
+	})
+
+	runOnFleet(t, "a typo for a changed node that WithNodes names", 3, func(_ *testing.T, f *fleet) {
+		f.on("v1", fails, "n2")
+		f.deploy("v1", oneByOne).mustFail(consulexec.ErrHalted)
+
+		f.deploy("v2", consulexec.WithNodes("n1", "n2"), oldName).mustBeRefused().checkErrorSays(wantErr)
+	})
+
+	runOnFleet(t, "a typo for a node whose command is to be spared", 3, func(t *testing.T, f *fleet) {
+		var wasKilled atomic.Bool
+		f.killDeployAt("n2", "v1", func(ctx context.Context, _ *fleet, _ string) int {
+			wasKilled.Store(!sleep(ctx, 10*time.Minute))
+			return 0
+		})
+		time.Sleep(time.Minute)
+		_, err := consulexec.Stop(t.Context(), "deploy-v1", consulexec.WithClient(f.Client()), newName)
+		must(t, err)
+
+		f.deploy("v2", oldName).mustBeRefused().checkErrorSays(wantErr)
+		if wasKilled.Load() {
+			t.Error("the refused call has killed the command on n2")
+		}
+	})
+
+	runOnFleet(t, "but not if it drops a typo of WithNodes", 3, func(_ *testing.T, f *fleet) {
+		f.deploy("v1", consulexec.WithNodes("n1", "N2")).mustFail()
+
+		f.deploy("v1", consulexec.WithNodes("n1", "n2"), oldName).mustSucceed()
+		f.checkReleases("v1 v1 v0")
 	})
 
 	runOnFleet(t, "in a rollback", 3, func(_ *testing.T, f *fleet) {
