@@ -122,15 +122,11 @@ func (p *Predecessor) run() *deploygroup.Run {
 		IsSwept:      p.isSwept(),
 		HasSucceeded: p.HasSucceeded(),
 		Started:      make(map[string]deploygroup.Change),
+		Excluded:     p.Excluded(),
 	}
 	for _, n := range p.AckedNodes() {
 		if !n.HasRefused() {
 			run.Started[n.Name] = p.changeOf(n)
-		}
-	}
-	for name, t := range p.targets.byName {
-		if t.WasExcluded {
-			run.Excluded = append(run.Excluded, name)
 		}
 	}
 	return run

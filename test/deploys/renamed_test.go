@@ -103,6 +103,38 @@ func TestLaterCallsKnowARenamedNode(t *testing.T) {
 		f.checkReleases("v1 v1 v1")
 	})
 
+	runOnFleet(t, "a rollback whose deploy has selected it by both names", 3, func(t *testing.T, f *fleet) {
+		f.on("v1", fails, "n3")
+		f.beforeRename(func() {
+			f.deploy("v1", oneByOne).mustFail()
+			f.deploy("v2", gate(0, errNotYet)).mustFail(errNotYet)
+		})
+		f.deploy("v2", gate(0, errNotYet)).mustFail(errNotYet)
+
+		if got := f.rollBack("v2").mustSucceed().wait().Nodes; len(got) != 3 {
+			t.Errorf("the rollback has %d nodes, want 3", len(got))
+		}
+	})
+
+	byOldName := consulexec.WithNodeRegexp("n1|N2")
+	runOnFleet(t, "a rollback that matches only the old name", 3, func(_ *testing.T, f *fleet) {
+		f.beforeRename(func() { f.deploy("v1", byOldName).mustSucceed() })
+
+		f.rollBack("v1", byOldName).mustFail().checkState("N2", consulexec.StateDown)
+	})
+
+	runOnFleet(t, "a resumed deploy that matches only the old name", 3, func(_ *testing.T, f *fleet) {
+		f.beforeRename(func() { f.deploy("v1", byOldName, gate(0, errNotYet)).mustFail(errNotYet) })
+
+		f.deploy("v1", byOldName, gate(0, nil)).mustFail().checkState("N2", consulexec.StateDown)
+	})
+
+	runOnFleet(t, "a resumed deploy that forgets to exclude it", 3, func(_ *testing.T, f *fleet) {
+		f.beforeRename(func() { f.deploy("v1", consulexec.WithoutNodes("N2")).mustSucceed() })
+
+		f.deploy("v1").checkMissing("WithoutNodes")
+	})
+
 	runOnFleet(t, "a resumed deploy while it lacks the service", 4, func(_ *testing.T, f *fleet) {
 		f.beforeRename(func() { f.deploy("v1", gate(0, errNotYet)).mustFail(errNotYet) })
 		f.SetServices("n2")
