@@ -7,6 +7,7 @@ package catalog
 import (
 	"context"
 	"maps"
+	"slices"
 	"time"
 
 	"github.com/consulexec/consulexec/internal/checks"
@@ -37,20 +38,41 @@ func (m member) isAgentOf(node entry) bool {
 	return node.id == m.Tags.ID
 }
 
-// uncheckedAgents returns the names of those nodes that are not among the agents, although gossip has them as
-// alive. It makes no request if all are among them, because the answer has the whole datacenter.
+// askGossip is for the listed nodes that are not among the agents. It returns those whose agent is alive, and
+// the sorted ones for which gossip cannot say. It makes no request if there are none, because the answer has
+// the whole datacenter.
 //
-// If the request fails, as behind a proxy that allows only some, the nodes count as having no agent. A
-// service must not fail for its external nodes.
-func (l lister) uncheckedAgents(ctx context.Context, listed Entries, agents Agents) []string {
+// It does not fail if the request does, as behind a proxy that allows only some. A service must not fail for
+// its external nodes.
+func (l lister) askGossip(ctx context.Context, listed Entries, agents Agents) (alive, undecided []string) {
 	unchecked := maps.Clone(listed)
 	for name := range agents {
 		delete(unchecked, checks.KeyOf(name))
 	}
 	if len(unchecked) == 0 {
-		return nil
+		return nil, nil
 	}
 
+	members := l.members(ctx)
+	for _, m := range members {
+		node, isUnchecked := unchecked[checks.KeyOf(m.Name)]
+		if isUnchecked && m.Status == memberAlive && m.isAgentOf(node) {
+			alive = append(alive, m.Name)
+		}
+	}
+
+	for _, node := range unchecked {
+		isCovered := len(members) > 0 && (node.datacenter == "" || node.datacenter == members[0].Tags.DC)
+		if !isCovered && node.id != "" { // an agent registers its node with an ID
+			undecided = append(undecided, node.name)
+		}
+	}
+	slices.Sort(undecided)
+	return alive, undecided
+}
+
+// members returns the agents of the local datacenter, or nil if the request fails.
+func (l lister) members(ctx context.Context) []member {
 	var members []member
 	op := consul.Operation{Action: "list members", RetryFor: membersRetryTime, Background: true}
 	err := l.client.Do(ctx, op, func(ctx context.Context) error {
@@ -58,16 +80,8 @@ func (l lister) uncheckedAgents(ctx context.Context, listed Entries, agents Agen
 		return err
 	})
 	if err != nil {
-		l.client.Log.Warn("nodes without the check serfHealth count as having no agent", "error", err)
+		l.client.Log.Warn("gossip does not say which agents are alive", "error", err)
 		return nil
 	}
-
-	var names []string
-	for _, m := range members {
-		node, isUnchecked := unchecked[checks.KeyOf(m.Name)]
-		if isUnchecked && m.Status == memberAlive && m.isAgentOf(node) {
-			names = append(names, m.Name)
-		}
-	}
-	return names
+	return members
 }

@@ -114,3 +114,36 @@ func TestFindIgnoresALocalAgentWithTheNameOfARemoteNode(t *testing.T) {
 		})
 	}
 }
+
+func TestFindNamesTheNodesOfAnotherDatacenterThatLackTheirCheck(t *testing.T) {
+	const members = `[{"Name":"far","Status":1,"Tags":{"dc":"dc2","id":"another"}}]`
+	tests := map[string]struct {
+		selection Selection
+		hasNoID   bool
+		want      []string
+	}{
+		"service name":      {selection: Selection{ServiceName: "web"}, want: []string{"a"}},
+		"service ID":        {selection: Selection{ServiceID: isWeb}, want: []string{"a"}},
+		"another node":      {selection: Selection{ServiceName: "web", Node: isOneOf("b")}},
+		"it is down anyway": {selection: Selection{ServiceName: "web", Names: []string{"a"}}},
+		"it has no ID":      {selection: Selection{ServiceName: "web"}, hasNoID: true},
+	}
+	for name, test := range tests {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				srv, client := newCluster(t, maxServiceLists)
+				client.Datacenter = "dc1"
+				srv.Fault(catalogfault.NoAgentCheck("a"))
+				interceptLists(srv, membersPath, exectest.Respond(http.StatusOK, members))
+				if test.hasNoID {
+					srv.Fault(catalogfault.NoIDs())
+				}
+
+				found, err := Find(t.Context(), client, 0, test.selection)
+				if err != nil || !slices.Equal(found.Undecided, test.want) {
+					t.Errorf("got Undecided %q and the error %v, want %q", found.Undecided, err, test.want)
+				}
+			})
+		})
+	}
+}

@@ -3,6 +3,8 @@ package deploys
 // This file tests a live node that was deregistered. Its service is back, but not its check serfHealth.
 
 import (
+	"errors"
+	"net/http"
 	"testing"
 
 	"github.com/consulexec/consulexec"
@@ -24,12 +26,53 @@ func TestLiveNodeWithoutItsCheckRunsTheCommandOrIsReported(t *testing.T) {
 
 	runOnFleet(t, "a deploy fails until it is repeated", 3, func(_ *testing.T, f *fleet) {
 		restoreCheck := f.Fault(noCheck)
-		f.deploy("v1").mustFail().checkState("n3", consulexec.StateDown)
+		node, _ := f.deploy("v1").mustFail().wait().Node("n3")
+		if !errors.Is(node.Err, consulexec.ErrIneligible) {
+			f.t.Errorf("n3 has the error %v, want ErrIneligible", node.Err)
+		}
 		f.checkReleases("v1 v1 v0")
 
 		restoreCheck()
 		f.deploy("v1").mustSucceed()
 		f.checkReleases("v1 v1 v1")
+	})
+
+	runOnFleet(t, "WithMaxNodes spares it, as in maintenance", 3, func(_ *testing.T, f *fleet) {
+		f.Fault(noCheck)
+
+		pick := f.start("pick", "v1", consulexec.WithService(service), consulexec.WithMaxNodes(3))
+
+		pick.mustFail().checkState("n3", consulexec.StateDown)
+	})
+
+	runOnFleet(t, "WithoutDown does not drop it if it is silent", 3, func(_ *testing.T, f *fleet) {
+		f.Fault(noCheck)
+		f.freeze("n3")
+
+		plain := f.start("plain", "v1", consulexec.WithService(service), withoutDown)
+
+		plain.mustFail().checkState("n3", consulexec.StateNoResponse)
+	})
+
+	runOnFleet(t, "a warning names it if gossip cannot be asked", 3, func(_ *testing.T, f *fleet) {
+		f.Fault(noCheck)
+		f.Fault(exectest.Fault{Match: exectest.Path(http.MethodGet, "/v1/agent/members"), Do: exectest.Deny})
+
+		const leavesOut = "the selection leaves out n3"
+		f.start("plain", "v1", consulexec.WithService(service)).mustSucceed().checkWarnings(leavesOut)
+		f.deploy("v2").mustSucceed().checkWarnings(leavesOut)
+	})
+
+	runOnFleet(t, "a deploy names it if its agent comes too late", 3, func(_ *testing.T, f *fleet) {
+		restoreCheck := f.Fault(noCheck)
+		f.KillAgent("n3")
+		returns := atAck("n1", func() {
+			restoreCheck()
+			f.StartAgent("n3")
+			f.register("n3", service)
+		})
+
+		f.deploy("v1", returns).mustSucceed().checkWarnings("has not run on n3")
 	})
 
 	runOnFleet(t, "WithoutDown warns of it", 3, func(_ *testing.T, f *fleet) {

@@ -27,6 +27,11 @@ func OldName(name, old string) exectest.Fault {
 	return replace(fmt.Sprintf(format, name), fmt.Sprintf(format, old))
 }
 
+// NoIDs removes the IDs of all nodes, which external ones need not have.
+func NoIDs() exectest.Fault {
+	return replace(`{"ID":`, `{"Unknown":`)
+}
+
 // NoAgentCheck removes the check serfHealth of these nodes from all lists.
 func NoAgentCheck(names ...string) exectest.Fault {
 	isRemoved := func(item any) bool {
