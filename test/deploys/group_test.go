@@ -416,3 +416,31 @@ func TestLaterCallMayNameTheGroupThatItsRunIsIn(t *testing.T) {
 		})
 	}
 }
+
+func TestFreeIDMayBeUsedInAnotherGroup(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		atFloor := f.deploy("v1", consulexec.WithDeployGroup("staging"), consulexec.WithMinAvailable("3"))
+		atFloor.mustFail(consulexec.ErrHalted, consulexec.ErrMinAvailable)
+
+		f.deploy("v1", consulexec.WithDeployGroup("production")).mustSucceed()
+	})
+}
+
+func TestOwnIDIsAdvisedOnlyForAnotherGroup(t *testing.T) {
+	t.Parallel()
+	tests := map[string]struct {
+		group string
+		call  func(*fleet) *call
+	}{
+		"the default group": {group: service, call: func(f *fleet) *call { return f.deploy("v1") }},
+		"a rollback":        {group: "staging", call: func(f *fleet) *call { return f.rollBack("v1") }},
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, 3, func(_ *testing.T, f *fleet) {
+			f.deploy("v1", consulexec.WithDeployGroup(test.group)).mustSucceed()
+
+			test.call(f).mustBeRefused(consulexec.ErrIDConflict).checkErrorSays("leaves out: repeat that option")
+		})
+	}
+}
