@@ -86,7 +86,8 @@ func TestLiveNodeWithoutItsCheckRunsTheCommandOrIsReported(t *testing.T) {
 
 		deploy := f.deploy("v1", keepsHalf, withoutDown)
 
-		deploy.mustFail(consulexec.ErrHalted, consulexec.ErrMinAvailable).checkErrorSays("2 of 3 nodes of web healthy")
+		deploy.mustFail(consulexec.ErrHalted, consulexec.ErrMinAvailable)
+		deploy.checkErrorSays("2 of 3 nodes of web healthy")
 		f.checkReleases("v0 v0 v0")
 	})
 

@@ -440,7 +440,8 @@ func TestOwnIDIsAdvisedOnlyForAnotherGroup(t *testing.T) {
 		runOnFleet(t, name, 3, func(_ *testing.T, f *fleet) {
 			f.deploy("v1", consulexec.WithDeployGroup(test.group)).mustSucceed()
 
-			test.call(f).mustBeRefused(consulexec.ErrIDConflict).checkErrorSays("leaves out: repeat that option")
+			refused := test.call(f).mustBeRefused(consulexec.ErrIDConflict)
+			refused.checkErrorSays("leaves out: repeat that option")
 		})
 	}
 }
