@@ -58,6 +58,7 @@ func conformStatus(c apiTester) {
 	}
 	c.expect("GET agent/members#Tags.id", "…$id…")
 	c.expect("GET agent/members#Tags.dc", "dc1; dc1")
+	c.expect("GET agent/members#Tags.role", "…consul…")
 }
 
 func TestDatacentersHaveTheirOwnNodesAndServers(t *testing.T) {

@@ -53,7 +53,11 @@ func agentMembers(c *call) (any, error) {
 		} else if n.left {
 			status = left
 		}
-		tags := map[string]string{"dc": n.dc.name, "id": n.id}
+
+		tags := map[string]string{"dc": n.dc.name, "id": n.id, "role": "node"}
+		if n.consulServer {
+			tags["role"] = "consul"
+		}
 		members = append(members, api.AgentMember{Name: n.name, Addr: n.address, Tags: tags, Status: status})
 	}
 	return members, nil

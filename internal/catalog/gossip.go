@@ -26,8 +26,10 @@ const (
 type member struct {
 	Name   string
 	Status int
-	Tags   struct{ ID, DC string }
+	Tags   struct{ ID, DC, Role string }
 }
+
+func (m member) isServer() bool { return m.Tags.Role == "consul" }
 
 // isAgentOf reports whether the member is the agent of a node with its name. Gossip knows only the local
 // datacenter, while the catalog may be that of another. Some lists have no datacenter, and some nodes no ID.
@@ -38,13 +40,13 @@ func (m member) isAgentOf(node entry) bool {
 	return node.id == m.Tags.ID
 }
 
-// askGossip is for the listed nodes that are not among the agents. It returns those whose agent is alive, and
-// the sorted ones for which gossip cannot say. It makes no request if there are none, because the answer has
-// the whole datacenter.
+// askGossip is for the listed nodes that are not among the agents. It returns the live agents that they have,
+// and the sorted names of those for which gossip cannot say. It makes no request if all are among the agents,
+// because the answer has the whole datacenter.
 //
 // It does not fail if the request does, as behind a proxy that allows only some. A service must not fail for
 // its external nodes.
-func (l lister) askGossip(ctx context.Context, listed Entries, agents Agents) (alive, undecided []string) {
+func (l lister) askGossip(ctx context.Context, listed Entries, agents Agents) ([]member, []string) {
 	unchecked := maps.Clone(listed)
 	for name := range agents {
 		delete(unchecked, checks.KeyOf(name))
@@ -54,13 +56,16 @@ func (l lister) askGossip(ctx context.Context, listed Entries, agents Agents) (a
 	}
 
 	members := l.members(ctx)
+
+	var alive []member
 	for _, m := range members {
 		node, isUnchecked := unchecked[checks.KeyOf(m.Name)]
 		if isUnchecked && m.Status == memberAlive && m.isAgentOf(node) {
-			alive = append(alive, m.Name)
+			alive = append(alive, m)
 		}
 	}
 
+	var undecided []string
 	for _, node := range unchecked {
 		isCovered := len(members) > 0 && (node.datacenter == "" || node.datacenter == members[0].Tags.DC)
 		if !isCovered && node.id != "" { // an agent registers its node with an ID

@@ -147,3 +147,19 @@ func TestFindNamesTheNodesOfAnotherDatacenterThatLackTheirCheck(t *testing.T) {
 		})
 	}
 }
+
+func TestFindLeavesOutAServerThatOnlyGossipKnows(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv, client := newCluster(t, 0)
+		srv.Fault(catalogfault.NoAgentCheck("a"))
+		const members = `[{"Name":"a","Status":1,"Tags":{"dc":"dc1","role":"consul"}}]`
+		interceptLists(srv, membersPath, exectest.Respond(http.StatusOK, members))
+
+		found, err := Find(t.Context(), client, 0, Selection{Expression: "Node != down", NoServers: true})
+		if err != nil {
+			t.Fatalf("Find: %v", err)
+		}
+
+		checkNodes(t, found, []string{"b"}, nil)
+	})
+}
