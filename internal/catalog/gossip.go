@@ -68,7 +68,8 @@ func (l lister) askGossip(ctx context.Context, listed Entries, agents Agents) ([
 	var undecided []string
 	for _, node := range unchecked {
 		isCovered := len(members) > 0 && (node.datacenter == "" || node.datacenter == members[0].Tags.DC)
-		if !isCovered && node.id != "" { // an agent registers its node with an ID
+		mayHaveAgent := node.id != "" && !node.isExternal // an agent registers its node with an ID
+		if !isCovered && mayHaveAgent {
 			undecided = append(undecided, node.name)
 		}
 	}

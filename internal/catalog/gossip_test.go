@@ -117,16 +117,27 @@ func TestFindIgnoresALocalAgentWithTheNameOfARemoteNode(t *testing.T) {
 
 func TestFindNamesTheNodesOfAnotherDatacenterThatLackTheirCheck(t *testing.T) {
 	const members = `[{"Name":"far","Status":1,"Tags":{"dc":"dc2","id":"another"}}]`
+	byName := Selection{ServiceName: "web"}
+	byID := Selection{ServiceID: isWeb}
+	byExpression := Selection{Expression: "Node == a"}
+	marked := catalogfault.MarkedExternal("rack", "r1")
+
 	tests := map[string]struct {
 		selection Selection
-		hasNoID   bool
+		fault     exectest.Fault // the zero value changes nothing
 		want      []string
 	}{
-		"service name":      {selection: Selection{ServiceName: "web"}, want: []string{"a"}},
-		"service ID":        {selection: Selection{ServiceID: isWeb}, want: []string{"a"}},
-		"another node":      {selection: Selection{ServiceName: "web", Node: isOneOf("b")}},
-		"it is down anyway": {selection: Selection{ServiceName: "web", Names: []string{"a"}}},
-		"it has no ID":      {selection: Selection{ServiceName: "web"}, hasNoID: true},
+		"service name":         {selection: byName, want: []string{"a"}},
+		"service ID":           {selection: byID, want: []string{"a"}},
+		"expression":           {selection: byExpression, want: []string{"a"}},
+		"another node":         {selection: Selection{ServiceName: "web", Node: isOneOf("b")}},
+		"another tag":          {selection: Selection{ServiceName: "web", ServiceTag: isOneOf("v2")}},
+		"another tag of an ID": {selection: Selection{ServiceID: isWeb, ServiceTag: isOneOf("v2")}},
+		"it is down anyway":    {selection: Selection{ServiceName: "web", Names: []string{"a"}}},
+		"it has no ID":         {selection: byName, fault: catalogfault.NoIDs()},
+		"marked, by name":      {selection: byName, fault: marked},
+		"marked, by ID":        {selection: byID, fault: marked},
+		"marked, expression":   {selection: byExpression, fault: marked},
 	}
 	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -135,9 +146,7 @@ func TestFindNamesTheNodesOfAnotherDatacenterThatLackTheirCheck(t *testing.T) {
 				client.Datacenter = "dc1"
 				srv.Fault(catalogfault.NoAgentCheck("a"))
 				interceptLists(srv, membersPath, exectest.Respond(http.StatusOK, members))
-				if test.hasNoID {
-					srv.Fault(catalogfault.NoIDs())
-				}
+				srv.Fault(test.fault)
 
 				found, err := Find(t.Context(), client, 0, test.selection)
 				if err != nil || !slices.Equal(found.Undecided, test.want) {

@@ -32,6 +32,11 @@ func NoIDs() exectest.Fault {
 	return replace(`{"ID":`, `{"Unknown":`)
 }
 
+// MarkedExternal replaces a pair of the metadata of nodes by the one that marks them as external.
+func MarkedExternal(key, value string) exectest.Fault {
+	return replace(fmt.Sprintf("%q:%q", key, value), `"external-node":"true"`)
+}
+
 // NoAgentCheck removes the check serfHealth of these nodes from all lists.
 func NoAgentCheck(names ...string) exectest.Fault {
 	isRemoved := func(item any) bool {
