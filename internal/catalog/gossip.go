@@ -18,8 +18,9 @@ const (
 	// memberAlive is the status of a member that gossip reaches. See serf.MemberStatus.
 	memberAlive = 1
 
-	// membersRetryTime is short, because a selection can do without the members.
+	// These are short, because a selection can do without the members.
 	membersRetryTime = time.Second
+	membersTimeout   = 5 * time.Second
 )
 
 // A member is an agent, as gossip knows it.
@@ -79,6 +80,9 @@ func (l lister) askGossip(ctx context.Context, listed Entries, agents Agents) ([
 
 // members returns the agents of the local datacenter, or nil if the request fails.
 func (l lister) members(ctx context.Context) []member {
+	ctx, cancel := consul.WithTimeout(ctx, membersTimeout)
+	defer cancel()
+
 	var members []member
 	op := consul.Operation{Action: "list members", RetryFor: membersRetryTime, Background: true}
 	err := l.client.Do(ctx, op, func(ctx context.Context) error {

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/hashicorp/consul/api"
 
@@ -77,6 +78,7 @@ func TestFindDoesWithoutGossip(t *testing.T) {
 		"denied":       exectest.Deny,
 		"unknown path": exectest.Respond(http.StatusNotFound, "not found"),
 		"bad gateway":  exectest.Respond(http.StatusBadGateway, "bad gateway"),
+		"no answer":    exectest.Hang,
 		"no JSON":      exectest.Respond(http.StatusOK, "<html>"),
 	}
 	for name, answer := range answers {
@@ -85,9 +87,10 @@ func TestFindDoesWithoutGossip(t *testing.T) {
 				srv, client := newCluster(t, 0)
 				interceptLists(srv, membersPath, answer)
 
+				began := time.Now()
 				found, err := Find(t.Context(), client, 0, Selection{Expression: "Node != down"})
-				if err != nil {
-					t.Fatalf("Find: %v", err)
+				if took := time.Since(began); err != nil || took > membersTimeout {
+					t.Fatalf("got the error %v after %v, want none within %v", err, took, membersTimeout)
 				}
 
 				checkNodes(t, found, []string{"a", "b", "server"}, nil)
