@@ -91,6 +91,13 @@ func TestLiveNodeWithoutItsCheckRunsTheCommandOrIsReported(t *testing.T) {
 		f.checkReleases("v0 v0 v0")
 	})
 
+	runOnFleet(t, "but not if it has only instances that do not count", 3, func(_ *testing.T, f *fleet) {
+		f.Fault(noCheck)
+		f.register("n3", "admin")
+
+		f.deploy("v1", keepsHalf, consulexec.WithServiceIDRegexp("^web$")).mustSucceed()
+	})
+
 	runOnFleet(t, "a rollback fails even with WithoutDown", 3, func(_ *testing.T, f *fleet) {
 		f.deploy("v1").mustSucceed()
 		f.Fault(noCheck)
