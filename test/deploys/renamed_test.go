@@ -135,6 +135,16 @@ func TestLaterCallsKnowARenamedNode(t *testing.T) {
 		f.deploy("v1").checkMissing("WithoutNodes")
 	})
 
+	runOnFleet(t, "a resumed rollback that forgets to exclude it", 3, func(_ *testing.T, f *fleet) {
+		both := consulexec.WithNodes("n1", "N2")
+		f.beforeRename(func() {
+			f.deploy("v1").mustSucceed()
+			f.rollBack("v1", both, consulexec.WithoutNodes("N2")).mustSucceed()
+		})
+
+		f.rollBack("v1", both).checkMissing("WithoutNodes")
+	})
+
 	runOnFleet(t, "a resumed deploy while it lacks the service", 4, func(_ *testing.T, f *fleet) {
 		f.beforeRename(func() { f.deploy("v1", gate(0, errNotYet)).mustFail(errNotYet) })
 		f.SetServices("n2")
