@@ -48,7 +48,7 @@ if [ "$status" = 2 ]; then
 	echo "a node failed during the deploy of $NEW: rolling back to $old"
 	stage="during the rollback to $old"
 	if ! deploy -id="undo-web-$RUN-$ATTEMPT" -rollback-of="web-$RUN" -batches=100% - "$old"; then
-		fail "the deploy of $NEW and the rollback to $old both reported errors: see the summary or error of each above"
+		fail "the deploy of $NEW and the rollback to $old both reported errors: see each summary or error above"
 	fi
 	fail "a node failed (see the summary above), so $NEW was rolled back to $old"
 fi

@@ -183,7 +183,7 @@ func rolledBack(release, old string) string {
 
 func bothReportErrors(release, old string) string {
 	return fmt.Sprintf("job failed: the deploy of %s and the rollback to %s both reported errors: "+
-		"see the summary or error of each above", release, old)
+		"see each summary or error above", release, old)
 }
 
 func notSucceeded(release string) string {
