@@ -42,8 +42,8 @@ func (m member) isAgentOf(node entry) bool {
 }
 
 // askGossip is for the listed nodes that are not among the agents. It returns the live agents that they have,
-// and the sorted names of those for which gossip cannot say. It makes no request if all are among the agents,
-// because the answer has the whole datacenter.
+// and the sorted names of those that may have one that gossip cannot tell of. It makes no request if all are
+// among the agents, because the answer has the whole datacenter.
 //
 // It does not fail if the request does, as behind a proxy that allows only some. A service must not fail for
 // its external nodes.

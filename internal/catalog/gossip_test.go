@@ -122,6 +122,7 @@ func TestFindNamesTheNodesOfAnotherDatacenterThatLackTheirCheck(t *testing.T) {
 	const members = `[{"Name":"far","Status":1,"Tags":{"dc":"dc2","id":"another"}}]`
 	byName := Selection{ServiceName: "web"}
 	byID := Selection{ServiceID: isWeb}
+	byNameAndID := Selection{ServiceName: "web", ServiceID: isOneOf("sidecar"), Node: isOneOf("a")}
 	byExpression := Selection{Expression: "Node == a"}
 	marked := catalogfault.MarkedExternal("rack", "r1")
 
@@ -133,6 +134,7 @@ func TestFindNamesTheNodesOfAnotherDatacenterThatLackTheirCheck(t *testing.T) {
 		"service name":         {selection: byName, want: []string{"a"}},
 		"service ID":           {selection: byID, want: []string{"a"}},
 		"expression":           {selection: byExpression, want: []string{"a"}},
+		"name and ID":          {selection: byNameAndID, want: []string{"a"}},
 		"another node":         {selection: Selection{ServiceName: "web", Node: isOneOf("b")}},
 		"another tag":          {selection: Selection{ServiceName: "web", ServiceTag: isOneOf("v2")}},
 		"another tag of an ID": {selection: Selection{ServiceID: isWeb, ServiceTag: isOneOf("v2")}},

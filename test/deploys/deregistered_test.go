@@ -61,6 +61,7 @@ func TestLiveNodeWithoutItsCheckRunsTheCommandOrIsReported(t *testing.T) {
 		const leavesOut = "the selection leaves out n3"
 		f.start("plain", "v1", consulexec.WithService(service)).mustSucceed().checkWarnings(leavesOut)
 		f.deploy("v2").mustSucceed().checkWarnings(leavesOut)
+		f.deploy("v3", consulexec.WithoutNodes("n3")).mustSucceed().checkWarnings()
 	})
 
 	runOnFleet(t, "a deploy names it if its agent comes too late", 3, func(_ *testing.T, f *fleet) {

@@ -143,6 +143,9 @@ func TestLaterCallsKnowARenamedNode(t *testing.T) {
 		})
 
 		f.rollBack("v1", both).checkMissing("WithoutNodes")
+
+		f.rollBack("v1", consulexec.WithNodes("n2")).mustSucceed() // this catches up
+		f.checkReleases("v0 v0 v1")
 	})
 
 	runOnFleet(t, "a resumed deploy while it lacks the service", 4, func(_ *testing.T, f *fleet) {
@@ -195,6 +198,19 @@ func TestExclusionByTheOldNameIsRefused(t *testing.T) {
 
 		f.deploy("v1", consulexec.WithNodes("n1", "n2"), oldName).mustSucceed()
 		f.checkReleases("v1 v1 v0")
+	})
+
+	runOnFleet(t, "a typo in a rollback without the catalog", 3, func(_ *testing.T, f *fleet) {
+		f.start("deploy-v1", "v1", consulexec.WithNodes("n1", "n2")).mustSucceed()
+		undo := options{
+			consulexec.WithRollbackOf("deploy-v1"),
+			consulexec.WithoutDiscovery(),
+			consulexec.WithNodes("n1", "N2"),
+		}
+
+		f.start("undo-v1", "v0", with(undo, oldName)...).mustBeRefused().checkErrorSays(wantErr)
+		f.start("undo-v1", "v0", with(undo, newName)...).mustSucceed()
+		f.checkReleases("v0 v1 v0")
 	})
 
 	runOnFleet(t, "in a rollback", 3, func(_ *testing.T, f *fleet) {
