@@ -4,6 +4,7 @@ package exectest
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"fmt"
 	"path"
@@ -58,20 +59,43 @@ func (a *agent) execute() {
 	if !ok {
 		return
 	}
-	if !a.report("ack", nil) {
+	wait, ok := a.acknowledge(job)
+	if !ok {
 		return
 	}
 
-	command := a.prepare(job)
 	exited := make(chan int, 1) // buffered, because the command may outlive execute
-	a.srv.start(func() {
-		status := 1 // if the Handler calls runtime.Goexit, as t.Fatal does
-		defer func() { exited <- status }()
-		status = command()
-	})
+	a.srv.start(func() { exited <- wait() })
 
 	status := a.streamOutput(max(job.Heartbeat, minHeartbeatInterval), exited)
 	a.report("exit", []byte(strconv.Itoa(status)))
+}
+
+// acknowledge writes the ack and starts the job. That is one step, so a test that has seen the ack
+// cannot stop the agent before the command has started. See startJob for wait.
+func (a *agent) acknowledge(job *Job) (wait func() int, ok bool) {
+	a.stopIfSignalled()
+
+	a.srv.mu.Lock()
+	defer a.srv.mu.Unlock()
+	if !a.putLocked(path.Join(a.node.name, "ack"), nil) {
+		return nil, false
+	}
+	return a.startJob(job), true
+}
+
+// startHandler calls the node's Handler on a goroutine of its own, and then exited with its status. It
+// returns when that goroutine is running. The caller holds Server.mu.
+func (a *agent) startHandler(ctx context.Context, job *Job, exited func(status int)) {
+	running := make(chan struct{})
+	a.srv.wg.Go(func() {
+		status := 1 // if the Handler calls runtime.Goexit, as t.Fatal does
+		defer func() { exited(status) }()
+
+		close(running)
+		status = a.node.handler(ctx, job)
+	})
+	<-running
 }
 
 // A jobDocument is the value of the key "job".
@@ -236,6 +260,11 @@ func (a *agent) put(key string, value []byte) bool {
 
 	a.srv.mu.Lock()
 	defer a.srv.mu.Unlock()
+	return a.putLocked(key, value)
+}
+
+// putLocked is put for a caller that holds Server.mu.
+func (a *agent) putLocked(key string, value []byte) bool {
 	if a.srv.closed || a.silenced || a.hasStopped() {
 		return false
 	}

@@ -24,7 +24,8 @@ import (
 //
 // When ctx is cancelled, as by [Server.Close], RunCommand kills the command and the processes that
 // it has started. On Linux this includes daemons that still have the variable EXECTEST_COMMAND in
-// their environment. Elsewhere, a process whose parent has exited may survive.
+// their environment. Elsewhere, a process whose parent has exited may survive. If ctx is done
+// already, the command does not start.
 func RunCommand(ctx context.Context, j *Job) int {
 	if j.runState != nil {
 		j.runState.handOver()
@@ -38,7 +39,7 @@ func RunCommand(ctx context.Context, j *Job) int {
 	defer output.Close()
 
 	id := newID()
-	cmd, err := a.startCommand(id, j.raw, outputWriter)
+	cmd, err := a.startCommand(ctx, id, j.raw, outputWriter)
 	outputWriter.Close() // the command has its own copy
 	if err != nil {
 		return exitAgentFailed
@@ -74,13 +75,18 @@ func RunCommand(ctx context.Context, j *Job) int {
 // startCommand starts a job's command in the agent's process group. id is unique to
 // this execution. If startCommand succeeds, the caller must call Server.wg.Done after
 // the command has exited.
-func (a *agent) startCommand(id string, job runner.Job, output *os.File) (*exec.Cmd, error) {
-	// The lock is held throughout, so that Close cannot miss a process.
+func (a *agent) startCommand(
+	ctx context.Context, id string, job runner.Job, output *os.File,
+) (*exec.Cmd, error) {
+	// The lock is held throughout, so that Close and KillControlGroup cannot miss a process.
 	a.srv.mu.Lock()
 	defer a.srv.mu.Unlock()
 
 	if a.srv.closed {
 		return nil, http.ErrServerClosed
+	}
+	if err := ctx.Err(); err != nil {
+		return nil, err
 	}
 	if err := a.ensureTempDir(); err != nil {
 		return nil, err

@@ -432,3 +432,23 @@ func TestSIGTERMToProcessGroupKillsAgentAndOtherCommands(t *testing.T) {
 	submitJob(t, srv, "web-1", shellJob("kill 0"))
 	waitForHealth(t, srv, "web-1", api.HealthCritical)
 }
+
+func TestRunCommandStartsNothingAfterAReboot(t *testing.T) {
+	t.Parallel()
+	acked := make(chan struct{})
+	status := make(chan int)
+	srv := startServer(t, Node("a", Run(func(ctx context.Context, j *Job) int {
+		close(acked)
+		<-ctx.Done()
+		status <- RunCommand(ctx, j)
+		return 0
+	})))
+	submitJob(t, srv, "", shellJob("true"))
+
+	<-acked
+	srv.Reboot("a")
+
+	if got := <-status; got != exitAgentFailed {
+		t.Errorf("got the status %d, want %d for a command that has not started", got, exitAgentFailed)
+	}
+}

@@ -9,9 +9,9 @@ import (
 )
 
 // A Handler runs a job on a node and returns the exit status. Each job has a goroutine of its own.
-// Like a real command, a Handler keeps running when its agent stops or the run's session is
-// destroyed. ctx is cancelled by [Server.KillControlGroup], and by [Server.Close], which waits for
-// all Handlers.
+// The Handler is called at the moment at which the node acknowledges the job. Like a real command, it
+// keeps running when its agent stops or the run's session is destroyed. ctx is cancelled by
+// [Server.KillControlGroup] and [Server.Reboot], and by [Server.Close], which waits for all Handlers.
 //
 // Some options of package consulexec wrap the command in a shell program, the runner. The Handler
 // still gets the command itself, once for each run, and the node simulates those options.
