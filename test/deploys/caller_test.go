@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/consulexec/consulexec"
@@ -182,7 +183,11 @@ func (f *fleet) rollBack(release string, more ...consulexec.Option) *call {
 func (f *fleet) cancelDeployAt(node, release string, more ...consulexec.Option) {
 	f.t.Helper()
 	c := f.newCaller()
-	c.deploy(release, with(more, atAck(node, c.cancel))...).mustFail(context.Canceled)
+	cancel := func() {
+		synctest.Wait() // the other nodes of the batch acknowledge at the same instant
+		c.cancel()
+	}
+	c.deploy(release, with(more, atAck(node, cancel))...).mustFail(context.Canceled)
 }
 
 // killDeployAt makes a deploy whose caller is killed between a node's ack and its recording. The command
