@@ -1,0 +1,134 @@
+package scenarios
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+// A node that gets a status query before the command never starts it. So one event for all nodes may
+// replace the many that name the nodes of a query only if the other nodes are fenced.
+func TestQueryToAllNodesNeedsAFenceOnTheOthers(t *testing.T) {
+	t.Parallel()
+	tests := []struct {
+		name          string
+		isLocked      bool // by another program, which has the ack of the late node
+		isDenied      bool
+		wantBroadcast bool
+		wantLateRuns  int
+	}{
+		{name: "the fence holds", wantBroadcast: true, wantLateRuns: 1},
+		{name: "another program has locked an ack", isLocked: true, wantLateRuns: 1},
+		{name: "Consul refuses the fence", isDenied: true},
+	}
+
+	// All numbered nodes are queried, because their agents give up. Their names do not share an event.
+	nodes := []nodeSpec{node("done", succeeds), node("late", succeeds, exectest.MissEvents(1))}
+	for i := range 40 {
+		nodes = append(nodes, node(strings.Repeat(fmt.Sprint(10+i), 90), sleepsUnreported(time.Second)))
+	}
+
+	for _, tt := range tests {
+		t.Run(tt.name, func(t *testing.T) {
+			t.Parallel()
+			withCluster(t, nodes, func(t *testing.T, c *cluster) {
+				// The late node gets no offer until the query has gone out.
+				isForLate := func(r *http.Request) bool {
+					return eventFires(r) && strings.Contains(r.URL.Query().Get("node"), "late")
+				}
+				stopLosing := c.Fault(exectest.Fault{Match: isForLate, Do: lostInGossip})
+
+				c.fail(transactions, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+					// Only a query has a reason to fence a node that is done.
+					dispatch, isFenceOfQuery := strings.CutSuffix(lockedKey(r, "/done/ack"), "/done/ack")
+					if isFenceOfQuery {
+						time.AfterFunc(5*time.Second, stopLosing)
+					}
+					if isFenceOfQuery && tt.isLocked {
+						c.lockAsAnotherProgram(dispatch + "/late/ack")
+					}
+					if isFenceOfQuery && tt.isDenied {
+						deny(w, r, next)
+						return
+					}
+					next.ServeHTTP(w, r)
+				})
+
+				_, err := c.run(withRecovery, consulexec.WithAckTimeout(2*time.Minute))
+
+				checkFlag(t, "whether the run has failed", err != nil, tt.isDenied)
+				checkFlag(t, "whether a query went to all nodes", c.countBroadcasts() > 1, tt.wantBroadcast)
+				c.checkTimesRun(tt.wantLateRuns, "late")
+				for _, name := range c.names {
+					if name != "late" {
+						c.checkTimesRun(1, name)
+					}
+				}
+			})
+		})
+	}
+}
+
+// countBroadcasts returns how many events have named no node.
+func (c *cluster) countBroadcasts() int {
+	count := 0
+	for _, r := range c.Requests() {
+		if strings.HasPrefix(r.Path, "/v1/event/fire/") && r.Query.Get("node") == "" {
+			count++
+		}
+	}
+	return count
+}
+
+// lockedKey returns the key with this suffix that a transaction locks, or "".
+func lockedKey(r *http.Request, suffix string) string {
+	var ops api.TxnOps
+	if err := json.Unmarshal(peekBody(r), &ops); err != nil {
+		return ""
+	}
+	for _, op := range ops {
+		if op.KV != nil && op.KV.Verb == api.KVLock && strings.HasSuffix(op.KV.Key, suffix) {
+			return op.KV.Key
+		}
+	}
+	return ""
+}
+
+// The caller has seen no ack when its session is lost. Only the record can say which node has the command.
+func TestNodeInDoubtGetsTheJobAgainOnlyIfItHasNotAcked(t *testing.T) {
+	t.Parallel()
+	nodes := []nodeSpec{
+		node("server", succeeds),
+		node("acks", runsForever),
+		node("misses", succeeds, exectest.MissEvents(1)),
+	}
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		loseSession := consulexec.OnSubmit(func() {
+			time.Sleep(time.Second)
+			c.destroySessions()
+			c.RebootWithoutState("acks") // so the runner would not prevent a second execution
+		})
+
+		result, _ := c.run(withID, consulexec.WithNodes("acks", "misses"), loseSession)
+
+		checkStates(t, result, "acks: lost, misses: exit 0")
+		c.checkTimesRun(1, "acks")
+		c.checkTimesRun(1, "misses")
+	})
+}
+
+// lockAsAnotherProgram locks a key with a session that no run knows.
+func (c *cluster) lockAsAnotherProgram(key string) {
+	session, _, err := c.Client().Session().Create(nil, nil)
+	checkNoError(c.t, err)
+	_, _, err = c.Client().KV().Acquire(&api.KVPair{Key: key, Session: session}, nil)
+	checkNoError(c.t, err)
+}
