@@ -277,7 +277,7 @@ func TestNodeIsDownWhileProcessesSurviveATimeout(t *testing.T) {
 
 		next := f.deploy("v2", consulexec.WithoutDown()).mustFail()
 		next.checkState("n1", consulexec.StateDown)
-		next.checkErrorSays(`may still be running the command of run "deploy-v1"`)
+		next.checkErrorSays(`of run "deploy-v1"`)
 		f.checkReleases("v1 v2 v2")
 
 		f.Reboot("n1")

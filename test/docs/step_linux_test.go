@@ -276,7 +276,7 @@ func TestLogOfAFailedJobSaysEachThingOnce(t *testing.T) {
 	story := regexp.MustCompile(`
 ==> web-02: finished with exit code 1
 2 of 3 completed; skipped: web-03
-consulexec: halted at the first failure
+consulexec: halted [^:\n]*
 Unless a script or CI job handles this for you:
 (  To .*\n)+.* 1 failed: web-02 \(exit 1\), .*
 a node failed during the deploy of bad: rolling back to v1

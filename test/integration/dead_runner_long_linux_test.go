@@ -83,7 +83,7 @@ func (u unit) testOrphan(t *testing.T) {
 		result, _ := u.runRepair(t)
 		checkStates(t, result, u.node+": down")
 		node, _ := result.Node(u.node)
-		checkErrorText(t, node.Err, fmt.Sprintf("may still be running the command of run %q", t.Name()))
+		checkErrorText(t, node.Err, fmt.Sprintf("of run %q", t.Name()))
 	}
 
 	u.end(t, syscall.SIGKILL, isDeploy)

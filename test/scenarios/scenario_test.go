@@ -34,7 +34,7 @@ type scenario struct {
 	do     func(*cluster)
 
 	wantStates string  // such as "a: exit 0, b: skipped"
-	wantErr    string  // a part of the error's text; empty if the run must succeed
+	wantErr    string  // a part of the error's text; without this and wantErrIs, the run must succeed
 	wantErrIs  []error // all sentinels that errors.Is must find
 
 	minDuration time.Duration // until OnDone or OnError
@@ -139,7 +139,9 @@ func (c *cluster) checkOutcome(s scenario, result *consulexec.Result) {
 
 	err := result.Err()
 	checkStates(c.t, result, s.wantStates)
-	checkErrorText(c.t, err, s.wantErr)
+	if s.wantErrIs == nil || s.wantErr != "" {
+		checkErrorText(c.t, err, s.wantErr)
+	}
 	checkErrorIs(c.t, err, s.wantErrIs...)
 	if slices.Contains(s.wantErrIs, context.Canceled) && !errors.Is(err, errCancelCause) {
 		c.t.Errorf("got the error %q, want one that wraps the context's cause %q", err, errCancelCause)

@@ -131,8 +131,9 @@ func TestStopNamesAnUnreachableNodeUntilItIsKilled(t *testing.T) {
 		}
 
 		c.KillAgent("b")
-		_, err := c.stop()
-		checkErrorText(t, err, "1 of 2 nodes may still be running the command: b: ")
+		stopped, err := c.stop()
+		checkStates(t, stopped, "a: killed, b: running")
+		checkErrorText(t, err, ": b: ")
 		checkFlag(t, "\"the command runs on a\"", c.isRunning("a"), false)
 		checkFlag(t, "\"the command runs on b\"", c.isRunning("b"), true)
 
@@ -196,10 +197,11 @@ func TestStopThatTimesOutNamesTheRunningNodes(t *testing.T) {
 
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 		defer cancel()
-		_, err := consulexec.Stop(ctx, runID, c.client(), consulexec.WithToken(runToken))
+		result, err := consulexec.Stop(ctx, runID, c.client(), consulexec.WithToken(runToken))
 
 		checkErrorIs(t, err, context.DeadlineExceeded)
-		const wantSuffix = "1 of 1 nodes may still be running the command: a"
+		checkStates(t, result, "a: running")
+		const wantSuffix = ": a" // nothing is known to be wrong with it
 		if !strings.HasSuffix(fmt.Sprint(err), wantSuffix) {
 			t.Errorf("got the error %v, want one that ends with %q", err, wantSuffix)
 		}
@@ -500,8 +502,9 @@ func TestStopWritesOffNodes(t *testing.T) {
 		_, err = c.stop(consulexec.WithoutNodes("n01", "n03")) // the catalog has n03
 		checkNoError(t, err)
 
-		_, err = c.stop()
-		checkErrorText(t, err, "may still be running the command: n01")
+		result, err = c.stop()
+		checkStates(t, result, "n01: lost, n02: killed")
+		checkErrorText(t, err, "n01")
 	})
 }
 

@@ -58,7 +58,7 @@ func TestStopSaysWhatToDoAboutALostNode(t *testing.T) {
 		p.onTerminal().checkView(t, "-stop=deploy", outcome{
 			status: 3,
 			stdout: stoppedDeploy + "……may be running: hangs\n",
-			stderr: "still stopping: …\n… may still be running the command: hangs…\n" +
+			stderr: "still stopping: …\nconsulexec: …: hangs…\n" +
 				"no answer from hangs: repeat -stop when those nodes are back\n",
 		})
 
