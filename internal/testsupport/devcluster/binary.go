@@ -12,9 +12,9 @@ import (
 	"strings"
 )
 
-// DefaultVersion is the Consul version that Binary builds if none is requested or
-// installed. It is the oldest supported one and the quickest to build, so a first
-// `go test` finishes before its timeout even on a busy machine.
+// DefaultVersion is the Consul version that Binary builds if none is requested.
+// It is the oldest supported one and the quickest to build, so a first `go test`
+// finishes before its timeout even on a busy machine.
 const DefaultVersion = "1.8.7"
 
 const (
@@ -23,15 +23,16 @@ const (
 )
 
 // errNoClone says that this is a downloaded module, which lacks tools/consul.
-var errNoClone = errors.New("only a clone can build Consul: install it, or set CONSUL_BINARY")
+var errNoClone = errors.New("only a clone can build Consul: set CONSUL_BINARY to one")
 
 // Binary returns the absolute path of a Consul binary, from the first source that
 // applies:
 //
 //   - $CONSUL_BINARY, a path or a name on the PATH
 //   - $CONSUL_VERSION, such as "1.8.7", built from its module below tools/consul
-//   - "consul" on the PATH
 //   - [DefaultVersion], built
+//
+// It ignores a "consul" that happens to be on the PATH, because nobody may have tested that version.
 //
 // A built binary is cached in os.UserCacheDir, below consulexec. A build takes a few
 // minutes, and a line on standard error says so. Processes that need the same binary
@@ -48,9 +49,6 @@ func Binary(ctx context.Context) (string, error) {
 
 	version := strings.TrimPrefix(os.Getenv("CONSUL_VERSION"), "v")
 	if version == "" {
-		if path, err := exec.LookPath("consul"); err == nil {
-			return filepath.Abs(path)
-		}
 		version = DefaultVersion
 	}
 
@@ -118,8 +116,7 @@ func waitForLock(ctx context.Context, name string) (*os.File, error) {
 func buildConsul(ctx context.Context, version, output string) error {
 	root, err := exec.CommandContext(ctx, "go", "list", "-m", "-f", "{{.Dir}}", thisModule).Output()
 	if err != nil {
-		return fmt.Errorf("look for the source of %s: %w; install Consul, or set CONSUL_BINARY to one",
-			thisModule, err)
+		return fmt.Errorf("look for the source of %s: %w; set CONSUL_BINARY to a Consul", thisModule, err)
 	}
 	source := filepath.Join(strings.TrimSpace(string(root)), "tools", "consul", version)
 	if _, err := os.Stat(source); err != nil {

@@ -3,6 +3,7 @@ package devcluster
 import (
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -32,5 +33,31 @@ func TestBinaryHasRequestedVersion(t *testing.T) {
 	want := "Consul v" + os.Getenv("CONSUL_VERSION")
 	if !strings.HasPrefix(string(out), want) {
 		t.Errorf("%s version printed %q, want the prefix %q", path, out, want)
+	}
+}
+
+func TestBinaryOnThePathIsUsedOnlyOnRequest(t *testing.T) {
+	testenv.RequireLinux(t) // where XDG_CACHE_HOME names the cache
+
+	dir := t.TempDir()
+	installed := filepath.Join(dir, "consul")
+	cached := filepath.Join(dir, "consulexec", "consul-"+DefaultVersion)
+	if err := os.Mkdir(filepath.Dir(cached), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	for _, path := range []string{installed, cached} {
+		if err := os.WriteFile(path, nil, 0o755); err != nil {
+			t.Fatal(err)
+		}
+	}
+	t.Setenv("PATH", dir)
+	t.Setenv("XDG_CACHE_HOME", dir)
+	t.Setenv("CONSUL_VERSION", "")
+
+	for requested, want := range map[string]string{"": cached, "consul": installed} {
+		t.Setenv("CONSUL_BINARY", requested)
+		if got, err := Binary(t.Context()); got != want {
+			t.Errorf("with CONSUL_BINARY=%s, got %q and the error %v, want %q", requested, got, err, want)
+		}
 	}
 }
