@@ -108,7 +108,7 @@ func startDevelopmentAgent(t *testing.T, commandLine string) string {
 
 	var log strings.Builder
 	agent := exec.Command("sh", "-c", script)
-	agent.Env = shellEnv(address)
+	agent.Env = append(shellEnv(address), devcluster.AgentEnv(t)...)
 	agent.Stdout = &log
 	agent.Stderr = &log
 	agent.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}

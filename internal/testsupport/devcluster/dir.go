@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"testing"
 	"time"
 )
 
@@ -69,4 +70,18 @@ func removeAbandoned(parent string) {
 		_ = killProcesses(dir)
 		_ = removeDir(dir, lock)
 	}
+}
+
+// AgentEnv returns variables for an agent that a test starts without a Cluster. When the test ends, the
+// processes and the files that its jobs have left are removed.
+func AgentEnv(tb testing.TB) []string {
+	tb.Helper()
+
+	dir := tb.TempDir()
+	tb.Cleanup(func() {
+		if err := killProcesses(dir); err != nil {
+			tb.Error(err)
+		}
+	})
+	return []string{"TMPDIR=" + dir, processEnv + "=" + dir + "/agent"}
 }
