@@ -200,9 +200,10 @@ var hardenedHosts = []host{
 	{name: "no-new-privileges", setup: asUser + `become="$become --no-new-privs"`},
 	{
 		// The limit on processes counts all threads of a user, so this host has a user of
-		// its own. Its /bin/sh allows a job three more than the agent has.
+		// its own. Its /bin/sh allows a job three more than the agent has. No sweeper can start,
+		// so the files of refused jobs would stay in the machine's /dev/shm.
 		name: "few-processes",
-		setup: `u=61234` + asUser + `
+		setup: withOwnShm + `u=61234` + asUser + `
 			[ -e dash ] || cp /bin/dash .
 			cat >limited-sh <<-END
 				#!$PWD/dash
