@@ -12,20 +12,31 @@ permissions:
   contents: read
 
 jobs:
+  # One job for each part of .ci/run.
   ci:
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [lint, readme, race, program, scenarios, long, hosts, clusters]
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v6
         with:
           fetch-depth: 0
           persist-credentials: false
       - uses: actions/setup-go@v6
+        id: go
         with:
           # go.mod names the oldest release that builds the library, not the one to test.
           go-version: stable
-          cache-dependency-path: "**/go.sum"
+          cache: false # it has one key for all parts, which compile different things
       - uses: actions/cache@v5
+        with:
+          path: ~/.cache/go-build
+          key: go-${{ matrix.part }}-${{ steps.go.outputs.go-version }}-${{ hashFiles('**/go.sum', '.ci/run') }}
+      - uses: actions/cache@v5
+        if: matrix.part != 'lint' && matrix.part != 'scenarios' # they build no Consul
         with:
           path: ~/.cache/consulexec
           key: consul-${{ runner.os }}-${{ runner.arch }}-${{ hashFiles('tools/consul/**', 'internal/testsupport/devcluster/binary.go') }}
@@ -34,9 +45,9 @@ jobs:
       - name: Run .ci/run as root
         run: |
           sudo git config --system --add safe.directory "$PWD"
-          sudo env "PATH=$PATH" "HOME=$HOME" GOTOOLCHAIN=auto bash .ci/run
+          sudo env "PATH=$PATH" "HOME=$HOME" GOTOOLCHAIN=auto bash .ci/run ${{ matrix.part }}
       - name: Take back what root has cached
-        run: sudo chown -R "$(id -u):$(id -g)" ~/.cache "$(go env GOMODCACHE)"
+        run: sudo chown -R "$(id -u):$(id -g)" ~/.cache
 
   # As an ordinary user, and without Consul.
   oldest-go:
@@ -68,6 +79,6 @@ jobs:
       - uses: actions/setup-go@v6
         with:
           go-version: stable
-          cache: false # it would have the key of the job ci, and be saved first
+          cache: false
       - run: go run golang.org/x/vuln/cmd/govulncheck@v1.10.0 ./...
       - run: go run golang.org/x/vuln/cmd/govulncheck@v1.10.0 -C cmd/consul-exec ./...
