@@ -67,7 +67,12 @@ func TestTabCompletesInRealShells(t *testing.T) {
 func startShellWithCompletion(t *testing.T, shell, address string) *terminal {
 	t.Helper()
 
+	// Unless only its user may enter XDG_RUNTIME_DIR, fish creates a directory in /tmp, which stays.
 	home := t.TempDir()
+	if err := os.Chmod(home, 0o700); err != nil {
+		t.Fatal(err)
+	}
+
 	program := newCommand(t, address)
 	if err := os.Symlink(program.Path, filepath.Join(home, "consul-exec")); err != nil {
 		t.Fatal(err)
@@ -81,7 +86,8 @@ func startShellWithCompletion(t *testing.T, shell, address string) *terminal {
 		cmd.Dir = home
 		cmd.Env = append(slices.Clone(program.Env),
 			"PATH="+home+":"+os.Getenv("PATH"), "HOME="+home, "ZDOTDIR="+home, "EDITOR=", "VISUAL=",
-			"XDG_CONFIG_HOME="+home+"/.config", "XDG_DATA_HOME="+home, "XDG_CACHE_HOME="+home)
+			"XDG_CONFIG_HOME="+home+"/.config", "XDG_DATA_HOME="+home, "XDG_CACHE_HOME="+home,
+			"XDG_RUNTIME_DIR="+home)
 		return cmd
 	}
 

@@ -169,8 +169,15 @@ var unusedDependencies = []string{
 // buildFlags returns flags that make the build quicker, and the agents no slower. For each package, the
 // last -gcflags that matches it counts.
 func buildFlags() []string {
+	linkerFlags := []string{
+		"-s -w",
+		"-checklinkname=0", // on macOS, the x/net of 1.8.7 reaches into package syscall
+
+		// Otherwise each start of 1.8.7 creates /tmp/consul-test, which only Consul's own tests use.
+		"-X github.com/hashicorp/consul/sdk/testutil.tmpdir=.",
+	}
 	flags := []string{
-		"-ldflags=-s -w -checklinkname=0", // on macOS, the x/net of 1.8.7 reaches into package syscall
+		"-ldflags=" + strings.Join(linkerFlags, " "),
 		"-gcflags=all=-dwarf=false",
 		"-gcflags=std=", // as "go test" has just compiled it, which is also why there is no -trimpath
 	}
