@@ -59,29 +59,30 @@ func (a *agent) execute() {
 	if !ok {
 		return
 	}
-	wait, ok := a.acknowledge(job)
-	if !ok {
+	exited := make(chan int, 1) // buffered, because the command may outlive execute
+	if !a.acknowledge(job, exited) {
 		return
 	}
-
-	exited := make(chan int, 1) // buffered, because the command may outlive execute
-	a.srv.start(func() { exited <- wait() })
 
 	status := a.streamOutput(max(job.Heartbeat, minHeartbeatInterval), exited)
 	a.report("exit", []byte(strconv.Itoa(status)))
 }
 
-// acknowledge writes the ack and starts the job. That is one step, so a test that has seen the ack
-// cannot stop the agent before the command has started. See startJob for wait.
-func (a *agent) acknowledge(job *Job) (wait func() int, ok bool) {
+// acknowledge writes the ack and starts the job, whose status will be sent to exited. That is one step, so
+// a test that has seen the ack cannot stop the agent before the command has started. acknowledge reports
+// whether the write succeeded.
+func (a *agent) acknowledge(job *Job, exited chan<- int) bool {
 	a.stopIfSignalled()
 
 	a.srv.mu.Lock()
 	defer a.srv.mu.Unlock()
 	if !a.putLocked(path.Join(a.node.name, "ack"), nil) {
-		return nil, false
+		return false
 	}
-	return a.startJob(job), true
+
+	wait := a.startJob(job)
+	a.srv.wg.Go(func() { exited <- wait() })
+	return true
 }
 
 // startHandler calls the node's Handler on a goroutine of its own, and then exited with its status. It

@@ -4,7 +4,6 @@ import (
 	"context"
 	"io"
 	"maps"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -30,23 +29,51 @@ func RunCommand(ctx context.Context, j *Job) int {
 	if j.runState != nil {
 		j.runState.handOver()
 	}
+
 	a := j.agent
+	a.srv.mu.Lock()
+	wait := a.startProcess(ctx, j)
+	a.srv.mu.Unlock()
+
+	return wait()
+}
+
+// startProcess starts a job on this machine. It returns a function that passes on the output and returns
+// the exit status, which must be called. The caller holds Server.mu, so that neither Close nor
+// KillControlGroup can miss the process.
+func (a *agent) startProcess(ctx context.Context, j *Job) (wait func() int) {
+	failed := func() int { return exitAgentFailed }
+	if a.srv.closed || ctx.Err() != nil {
+		return failed
+	}
 
 	output, outputWriter, err := os.Pipe()
 	if err != nil {
-		return exitAgentFailed
+		return failed
 	}
-	defer output.Close()
+	defer outputWriter.Close() // the command has its own copy
 
 	id := newID()
-	cmd, err := a.startCommand(ctx, id, j.raw, outputWriter)
-	outputWriter.Close() // the command has its own copy
+	cmd, err := a.startCommand(id, j.raw, outputWriter)
 	if err != nil {
-		return exitAgentFailed
+		output.Close()
+		return failed
 	}
-	defer a.srv.wg.Done()
-	defer os.Remove(a.node.scriptPath(id))
 
+	a.srv.wg.Add(1)
+	return func() int {
+		defer a.srv.wg.Done()
+		defer os.Remove(a.node.scriptPath(id))
+		defer output.Close()
+		return a.waitForCommand(ctx, id, cmd, j.Output, output)
+	}
+}
+
+// waitForCommand copies a command's output to w, and returns its exit status. It kills the command
+// when ctx is cancelled.
+func (a *agent) waitForCommand(
+	ctx context.Context, id string, cmd *exec.Cmd, w io.Writer, output *os.File,
+) int {
 	killDone := make(chan struct{})
 	preventKill := context.AfterFunc(ctx, func() {
 		defer close(killDone)
@@ -56,8 +83,8 @@ func RunCommand(ctx context.Context, j *Job) int {
 
 	// Wait only after the output has ended. Until Wait, the process ID cannot be
 	// reused, so killCommand cannot hit an unrelated process.
-	io.Copy(j.Output, output)
-	err = cmd.Wait()
+	io.Copy(w, output)
+	err := cmd.Wait()
 	if !preventKill() {
 		<-killDone
 	}
@@ -73,21 +100,8 @@ func RunCommand(ctx context.Context, j *Job) int {
 }
 
 // startCommand starts a job's command in the agent's process group. id is unique to
-// this execution. If startCommand succeeds, the caller must call Server.wg.Done after
-// the command has exited.
-func (a *agent) startCommand(
-	ctx context.Context, id string, job runner.Job, output *os.File,
-) (*exec.Cmd, error) {
-	// The lock is held throughout, so that Close and KillControlGroup cannot miss a process.
-	a.srv.mu.Lock()
-	defer a.srv.mu.Unlock()
-
-	if a.srv.closed {
-		return nil, http.ErrServerClosed
-	}
-	if err := ctx.Err(); err != nil {
-		return nil, err
-	}
+// this execution. The caller holds Server.mu.
+func (a *agent) startCommand(id string, job runner.Job, output *os.File) (*exec.Cmd, error) {
 	if err := a.ensureTempDir(); err != nil {
 		return nil, err
 	}
@@ -117,7 +131,6 @@ func (a *agent) startCommand(
 	}
 
 	a.node.commandPIDs[cmd.Process.Pid] = true
-	a.srv.wg.Add(1)
 	return cmd, nil
 }
 

@@ -3,6 +3,8 @@ package exectest
 import (
 	"context"
 	"fmt"
+	"runtime"
+	"slices"
 	"strings"
 	"testing"
 
@@ -162,5 +164,22 @@ func TestCancellingOneCommandSparesOthers(t *testing.T) {
 			onSameNode.expectRunning("the other command on its node")
 			onOtherNode.expectRunning("the command on another node")
 		})
+	}
+}
+
+func TestProcessExistsAsSoonAsTheNodeHasAcknowledged(t *testing.T) {
+	srv := startServer(t, Node("web-1"))
+	submitJob(t, srv, allNodes, shellJob("sleep 300"))
+
+	// A blocking query would be too slow to see the moment after the ack.
+	isAck := func(key string) bool { return strings.HasSuffix(key, "/ack") }
+	for !slices.ContainsFunc(srv.Keys(""), isAck) {
+		runtime.Gosched()
+	}
+
+	srv.mu.Lock()
+	defer srv.mu.Unlock()
+	if got := len(srv.mustFindNode("web-1").commandPIDs); got != 1 {
+		t.Errorf("the node has %d processes at its ack, want 1", got)
 	}
 }
