@@ -20,7 +20,7 @@ func TestQueryToAllNodesNeedsAFenceOnTheOthers(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
 		name          string
-		isLocked      bool // by another program, which has the ack of the late node
+		isLocked      bool // another program holds the ack of the late node until the next event
 		isDenied      bool
 		wantBroadcast bool
 		wantLateRuns  int
@@ -53,7 +53,7 @@ func TestQueryToAllNodesNeedsAFenceOnTheOthers(t *testing.T) {
 						time.AfterFunc(5*time.Second, stopLosing)
 					}
 					if isFenceOfQuery && tt.isLocked {
-						c.lockAsAnotherProgram(dispatch + "/late/ack")
+						c.lockUntilNextEvent(dispatch + "/late/ack")
 					}
 					if isFenceOfQuery && tt.isDenied {
 						deny(w, r, next)
@@ -125,10 +125,17 @@ func TestNodeInDoubtGetsTheJobAgainOnlyIfItHasNotAcked(t *testing.T) {
 	})
 }
 
-// lockAsAnotherProgram locks a key with a session that no run knows.
-func (c *cluster) lockAsAnotherProgram(key string) {
+// lockUntilNextEvent locks a key with a session that no run knows, and deletes it before the next event
+// is fired.
+func (c *cluster) lockUntilNextEvent(key string) {
 	session, _, err := c.Client().Session().Create(nil, nil)
 	checkNoError(c.t, err)
 	_, _, err = c.Client().KV().Acquire(&api.KVPair{Key: key, Session: session}, nil)
 	checkNoError(c.t, err)
+
+	c.failTimes(1, eventFires, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		_, err := c.Client().KV().Delete(key, nil)
+		checkNoError(c.t, err)
+		next.ServeHTTP(w, r)
+	})
 }

@@ -311,7 +311,7 @@ func TestLostNodeStaysLostIfStopCannotReachIt(t *testing.T) {
 		result, err := c.stop()
 
 		checkStates(t, result, "n01: lost")
-		checkErrorText(t, err, "may still be running the command: n01")
+		checkErrorText(t, err, "may still be running the command: n01") // the state does not say so
 		c.checkStatus("stopped; n01: lost")
 	})
 }
