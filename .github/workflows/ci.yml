@@ -17,7 +17,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [lint, readme, race, program, scenarios, long, hosts, clusters]
+        part: [lint, readme, race, runner, program, scenarios, long, hosts, clusters]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
