@@ -309,12 +309,24 @@ func (c *Cluster) Close() error {
 // close also has to cope with a cluster whose start has failed halfway.
 func (c *Cluster) close() error {
 	var errs []error
+
+	// Look first, because a sweeper in the PID namespace of its agent dies with that.
+	var processes []Process
+	if c.dir != "" {
+		var err error
+		processes, err = findProcesses(c.dir)
+		errs = append(errs, err)
+	}
+
 	for _, a := range c.agents {
 		errs = append(errs, a.kill())
 	}
 	c.network.close() // waits for connections that only the agents' exit closes
 	if c.dir != "" {
 		errs = append(errs, killProcesses(c.dir))
+	}
+	for _, p := range processes {
+		removeSweeperFiles(p.Args)
 	}
 
 	c.httpClient.CloseIdleConnections()

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -69,6 +70,25 @@ func removeAbandoned(parent string) {
 		}
 		_ = killProcesses(dir)
 		_ = removeDir(dir, lock)
+	}
+}
+
+// removeSweeperFiles removes the files outside of a cluster's directory that a killed sweeper would have
+// removed later. It does nothing unless args is the command line of a sweeper.
+func removeSweeperFiles(args []string) {
+	i := slices.Index(args, "consulexec-sweeper")
+	if i < 0 || i+1 == len(args) {
+		return
+	}
+	agentID := args[i+1]
+
+	// An agent without TMPDIR uses /tmp.
+	for _, dir := range []string{"/dev/shm", "/tmp"} {
+		files, _ := filepath.Glob(dir + `/.consulexec*[.\-]` + agentID + "*") // the pattern is valid
+		for _, file := range files {
+			os.RemoveAll(file)
+			os.RemoveAll(strings.TrimSuffix(file, "-"+agentID) + ".d") // the run's script, if it has one
+		}
 	}
 }
 

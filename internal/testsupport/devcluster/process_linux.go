@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -153,20 +152,4 @@ func killProcess(pid int, dir string) error {
 		return err
 	}
 	return nil
-}
-
-// removeSweeperFiles removes the files in /dev/shm that a killed sweeper would have
-// removed later. It does nothing unless args is the command line of a sweeper.
-func removeSweeperFiles(args []string) {
-	i := slices.Index(args, "consulexec-sweeper")
-	if i < 0 || i+1 == len(args) {
-		return
-	}
-	agentID := args[i+1]
-
-	files, _ := filepath.Glob(`/dev/shm/.consulexec*[.\-]` + agentID + "*") // the pattern is valid
-	for _, file := range files {
-		os.RemoveAll(file)
-		os.RemoveAll(strings.TrimSuffix(file, "-"+agentID) + ".d") // the run's script, if it has one
-	}
 }
