@@ -310,7 +310,7 @@ func (c *Cluster) Close() error {
 func (c *Cluster) close() error {
 	var errs []error
 
-	// Look first, because a sweeper in the PID namespace of its agent dies with that.
+	// List the processes before killing the agents: a sweeper in its agent's PID namespace dies with it.
 	var processes []Process
 	if c.dir != "" {
 		var err error

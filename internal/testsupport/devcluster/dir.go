@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -80,14 +81,22 @@ func removeSweeperFiles(args []string) {
 	if i < 0 || i+1 == len(args) {
 		return
 	}
-	agentID := args[i+1]
+	checksum := args[i+1] // of its agent
+	if _, err := strconv.ParseUint(checksum, 10, 32); err != nil {
+		return // the patterns below could match the files of other agents
+	}
 
-	// An agent without TMPDIR uses /tmp.
+	// An agent without TMPDIR uses /tmp. Glob fails only for a malformed pattern.
 	for _, dir := range []string{"/dev/shm", "/tmp"} {
-		files, _ := filepath.Glob(dir + `/.consulexec*[.\-]` + agentID + "*") // the pattern is valid
-		for _, file := range files {
-			os.RemoveAll(file)
-			os.RemoveAll(strings.TrimSuffix(file, "-"+agentID) + ".d") // the run's script, if it has one
+		registrations, _ := filepath.Glob(dir + "/.consulexec." + checksum + ".*")
+		for _, registration := range registrations {
+			os.RemoveAll(registration)
+		}
+
+		stateDirs, _ := filepath.Glob(dir + "/.consulexec-*-" + checksum)
+		for _, stateDir := range stateDirs {
+			os.RemoveAll(stateDir)
+			os.RemoveAll(strings.TrimSuffix(stateDir, "-"+checksum) + ".d") // the run's script, if it has one
 		}
 	}
 }
