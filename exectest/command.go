@@ -38,9 +38,9 @@ func RunCommand(ctx context.Context, j *Job) int {
 	return wait()
 }
 
-// startProcess starts a job on this machine. It returns a function that passes on the output and returns
-// the exit status, which must be called. The caller holds Server.mu, so that neither Close nor
-// KillControlGroup can miss the process.
+// startProcess starts a job on this machine. The caller must call wait, which passes on the output and
+// returns the exit status. The caller holds Server.mu, so that neither Close nor KillControlGroup can miss
+// the process.
 func (a *agent) startProcess(ctx context.Context, j *Job) (wait func() int) {
 	failed := func() int { return exitAgentFailed }
 	if a.srv.closed || ctx.Err() != nil {
@@ -65,14 +65,14 @@ func (a *agent) startProcess(ctx context.Context, j *Job) (wait func() int) {
 		defer a.srv.wg.Done()
 		defer os.Remove(a.node.scriptPath(id))
 		defer output.Close()
-		return a.waitForCommand(ctx, id, cmd, j.Output, output)
+		return a.waitForCommand(ctx, id, cmd, output, j.Output)
 	}
 }
 
-// waitForCommand copies a command's output to w, and returns its exit status. It kills the command
-// when ctx is cancelled.
+// waitForCommand copies a command's output to destination, and returns its exit status. It kills the
+// command when ctx is cancelled.
 func (a *agent) waitForCommand(
-	ctx context.Context, id string, cmd *exec.Cmd, w io.Writer, output *os.File,
+	ctx context.Context, id string, cmd *exec.Cmd, output *os.File, destination io.Writer,
 ) int {
 	killDone := make(chan struct{})
 	preventKill := context.AfterFunc(ctx, func() {
@@ -83,7 +83,7 @@ func (a *agent) waitForCommand(
 
 	// Wait only after the output has ended. Until Wait, the process ID cannot be
 	// reused, so killCommand cannot hit an unrelated process.
-	io.Copy(w, output)
+	io.Copy(destination, output)
 	err := cmd.Wait()
 	if !preventKill() {
 		<-killDone

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
@@ -173,7 +174,11 @@ func TestProcessExistsAsSoonAsTheNodeHasAcknowledged(t *testing.T) {
 
 	// A blocking query would be too slow to see the moment after the ack.
 	isAck := func(key string) bool { return strings.HasSuffix(key, "/ack") }
+	deadline := time.Now().Add(time.Minute)
 	for !slices.ContainsFunc(srv.Keys(""), isAck) {
+		if time.Now().After(deadline) {
+			t.Fatal("the node has not acknowledged the job")
+		}
 		runtime.Gosched()
 	}
 

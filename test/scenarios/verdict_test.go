@@ -311,7 +311,8 @@ func TestLostNodeStaysLostIfStopCannotReachIt(t *testing.T) {
 		result, err := c.stop()
 
 		checkStates(t, result, "n01: lost")
-		checkErrorText(t, err, "may still be running the command: n01") // the state does not say so
+		// The node was lost before, so only this text shows that the kill is unconfirmed.
+		checkErrorText(t, err, "may still be running the command: n01")
 		c.checkStatus("stopped; n01: lost")
 	})
 }
