@@ -324,7 +324,8 @@ func TestStepDoesNotBlameTheReleaseIfANodeLeavesAfterItsTurn(t *testing.T) {
 	var installs installLog
 	var p *pipeline
 	p = newPipeline(t, "sh", func(ctx context.Context, job *exectest.Job) int {
-		if job.Node == "web-03" {
+		if job.Node == "web-03" && job.Args[0] == "v2" {
+			waitForExitOf(ctx, p.srv, "web-02") // it is in the same batch, and may start later
 			p.srv.Leave("web-02")
 		}
 		return installs.install(ctx, job)
@@ -335,6 +336,14 @@ func TestStepDoesNotBlameTheReleaseIfANodeLeavesAfterItsTurn(t *testing.T) {
 
 	if !regexp.MustCompile(`2 ok, 1 down: web-02.*\njob failed`).MatchString(log) {
 		t.Errorf("want the rollback's summary above the last line, got:\n%s", log)
+	}
+}
+
+// waitForExitOf waits until a node has reported an exit status, or ctx ends.
+func waitForExitOf(ctx context.Context, srv *exectest.Server, node string) {
+	isExit := func(key string) bool { return strings.HasSuffix(key, "/"+node+"/exit") }
+	for !slices.ContainsFunc(srv.Keys(""), isExit) && ctx.Err() == nil {
+		time.Sleep(time.Millisecond)
 	}
 }
 
