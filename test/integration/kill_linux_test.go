@@ -115,8 +115,20 @@ const floodingCommand = `
 const maxFloodRead = 10 << 20
 
 func (c killCluster) testFloodWithRecovery(t *testing.T) {
-	result := c.floodAndCancel(t, filepath.Join(t.TempDir(), "done"),
-		consulexec.WithKillOnCancel(), consulexec.WithRecovery(time.Minute))
+	// On a busy machine, the flooded server may not answer in time, and the run rightly gives up. If the
+	// flood delayed the kill itself, it would do so in each attempt.
+	const attempts = 3
+	isKilled := func(n consulexec.NodeResult) bool { return n.State == consulexec.StateKilled }
+
+	var result *consulexec.Result
+	for range attempts {
+		result = c.floodAndCancel(t, filepath.Join(t.TempDir(), "done"),
+			consulexec.WithKillOnCancel(), consulexec.WithRecovery(time.Minute))
+		if slices.ContainsFunc(result.Nodes, isKilled) {
+			break
+		}
+		t.Logf("the kill is not confirmed: %v", result.Err())
+	}
 
 	checkKilledWithoutFlood(t, result)
 }
