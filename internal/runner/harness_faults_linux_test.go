@@ -79,7 +79,8 @@ func (a *agent) delayTimerUntil(condition string) {
 // requiredUtilities returns the utilities without which the program refuses to run.
 func requiredUtilities(t *testing.T) []string {
 	t.Helper()
-	match := regexp.MustCompile(`for cx_utility in (.+); do`).FindStringSubmatch(program)
+	unwrapped := strings.ReplaceAll(program, "\\\n", "")
+	match := regexp.MustCompile(`for cx_utility in (.+); do`).FindStringSubmatch(unwrapped)
 	if match == nil {
 		t.Fatal("cannot find the list of utilities in check_host")
 	}

@@ -33,7 +33,9 @@ unpack_payload() {
 # Sets: cx_payload_place, cx_payload_state
 choose_payload_place() {
 	# The script's path must have no links, because another user might be able to replace one.
-	cx_real_tmp=$(cd -P "$cx_tmp" && pwd) || refuse
+	if ! cx_real_tmp=$(cd -P "$cx_tmp" && pwd); then
+		refuse
+	fi
 
 	if ! is_private_path "$cx_real_tmp" && is_same_file "$cx_shm_state/.." "$cx_shm"; then
 		cx_payload_place=$cx_shm
@@ -107,7 +109,8 @@ take_first_payload() {
 # open_payload PATH: opens a file as fd 6, and succeeds if it has this run's header.
 # Reads: cx_run_id, cx_tmp
 open_payload() {
-	# If the file has gone since find saw it, another user's FIFO may have its name, and would block.
+	# If the file has gone since find saw it, another user's FIFO may have its name, and would
+	# block.
 	is_ours "$1" || return 1
 
 	command exec 6<"$1" || return 1
