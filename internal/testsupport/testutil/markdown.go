@@ -72,3 +72,43 @@ func WriteDeployFile(t *testing.T, name string) string {
 	t.Helper()
 	return "cat >" + name + " <<'EOF'\n" + ReadDoc(t, "examples/deploy/"+name) + "EOF\n"
 }
+
+// DocTable returns the first table after a heading, such as "## Terms", of a Markdown file. Each row has its
+// cells by the titles of their columns. It fails the test if there is no row. path is as for [ReadDoc].
+func DocTable(t *testing.T, path, heading string) []map[string]string {
+	t.Helper()
+
+	_, section, _ := strings.Cut(ReadDoc(t, path), "\n"+heading+"\n")
+	table := tablePattern.FindStringSubmatch(section)
+	if table == nil {
+		t.Fatalf("%s has no table after the heading %q", path, heading)
+	}
+	titles := tableCells(table[1])
+
+	var rows []map[string]string
+	for line := range strings.Lines(table[2]) {
+		cells := tableCells(line)
+		if len(cells) != len(titles) {
+			t.Fatalf("%s has a row with %d cells, want %d: %s", path, len(cells), len(titles), line)
+		}
+
+		row := make(map[string]string)
+		for i, title := range titles {
+			row[title] = cells[i]
+		}
+		rows = append(rows, row)
+	}
+	return rows
+}
+
+// tablePattern has the line with a table's titles, and the lines of its rows, in its groups.
+var tablePattern = regexp.MustCompile(`(?m)^(\|.*)\n\|[-|]+\n((?:\|.*\n)+)`)
+
+// tableCells returns the cells in one line of a table.
+func tableCells(line string) []string {
+	var cells []string
+	for cell := range strings.SplitSeq(strings.Trim(line, "|\n"), "|") {
+		cells = append(cells, strings.TrimSpace(cell))
+	}
+	return cells
+}
