@@ -3,12 +3,17 @@ package docs
 import (
 	"context"
 	"encoding/pem"
+	"errors"
 	"fmt"
+	"io"
 	"log"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/hashicorp/consul/api"
 
@@ -104,6 +109,25 @@ func Example_result() {
 	})
 }
 
+func Example_callbacks() {
+	withOutputCluster(answerEverydayPage, func(ctx context.Context) {
+		_, err := consulexec.Run(ctx, "/opt/check",
+			consulexec.WithNodes("web-1", "web-9"),
+			consulexec.OnAck(func(node string) { fmt.Println(node, "acknowledged") }),
+			consulexec.OnLine(func(node, line string) { fmt.Println(node, "printed", line) }),
+			consulexec.OnExit(func(node string, code int) { fmt.Println(node, "exited with", code) }),
+			consulexec.OnGiveUp(func(node string, err error) { fmt.Println("gave up on", node+":", err) }),
+		)
+		fmt.Println(err)
+		// Output:
+		// gave up on web-9: down (the catalog has no such agent)
+		// web-1 acknowledged
+		// web-1 printed checking /var
+		// web-1 exited with 0
+		// consulexec: 1 of 2 nodes is down: web-9 (the catalog has no such agent)
+	})
+}
+
 func Example_events() {
 	withOutputCluster(answerEverydayPage, func(ctx context.Context) {
 		run, err := consulexec.New("uname -r", consulexec.WithNodes("web-1"))
@@ -127,5 +151,46 @@ func Example_events() {
 		// waiting for [web-1]
 		// web-1 printed "6.1.0-28-amd64\n"
 		// web-1: succeeded
+	})
+}
+
+func checkWeb(ctx context.Context, client *api.Client, w io.Writer) (*consulexec.Result, error) {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+
+	return consulexec.Run(ctx, "/opt/check",
+		consulexec.WithClient(client),
+		consulexec.WithService("web"),
+		consulexec.WithKillOnCancel(),
+		consulexec.OnLine(func(node, line string) { fmt.Fprintln(w, node, line) }),
+	)
+}
+
+func TestCheckWebKillsACommandThatHangs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		hangs := func(ctx context.Context, job *exectest.Job) int {
+			fmt.Fprintln(job.Output, "checking /var")
+			<-ctx.Done() // the kill ends this context
+			return 1     // the exit status
+		}
+		web := exectest.WithService("web")
+		srv := exectest.NewServer(
+			exectest.Node("web-1", web, exectest.Run(exectest.Answer("", 0))),
+			exectest.Node("web-2", web, exectest.Run(hangs)),
+		)
+		defer srv.Close()
+
+		var lines strings.Builder
+		result, err := checkWeb(t.Context(), srv.Client(), &lines)
+
+		if !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("got the error %v, want that of the deadline", err)
+		}
+		if node, _ := result.Node("web-2"); node.State != consulexec.StateKilled {
+			t.Errorf("web-2 has the state %q, want it killed", node.State)
+		}
+		if got, want := lines.String(), "web-2 checking /var\n"; got != want {
+			t.Errorf("got the lines %q, want %q", got, want)
+		}
 	})
 }
