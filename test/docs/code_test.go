@@ -1,6 +1,9 @@
 package docs
 
 import (
+	"go/doc/comment"
+	"go/parser"
+	"go/token"
 	"os"
 	"path/filepath"
 	"strings"
@@ -13,11 +16,7 @@ import (
 func TestGoCodeInMarkdownCompiles(t *testing.T) {
 	t.Parallel()
 
-	var sources strings.Builder
-	for _, file := range repositoryFiles(t, ".go") {
-		sources.WriteString(withoutLayout(testutil.ReadDoc(t, file)))
-	}
-
+	sources := goSources(t)
 	for _, file := range repositoryFiles(t, ".md") {
 		for _, block := range testutil.CodeBlocks(testutil.ReadDoc(t, file)) {
 			if block.Language != "go" {
@@ -27,11 +26,59 @@ func TestGoCodeInMarkdownCompiles(t *testing.T) {
 				buildProgram(t, block.Text)
 				continue
 			}
-			if !strings.Contains(sources.String(), withoutLayout(block.Text)) {
+			if !strings.Contains(sources, withoutLayout(block.Text)) {
 				t.Errorf("%s has Go code that no Go file of the repository has:\n%s", file, block.Text)
 			}
 		}
 	}
+}
+
+func TestCodeInPackageCommentCompiles(t *testing.T) {
+	t.Parallel()
+
+	sources := goSources(t)
+	numBlocks := 0
+	for _, block := range new(comment.Parser).Parse(commentsOf(t, "doc.go")).Content {
+		code, isCode := block.(*comment.Code)
+		if !isCode {
+			continue
+		}
+
+		numBlocks++
+		if !strings.Contains(sources, withoutLayout(code.Text)) {
+			t.Errorf("doc.go has Go code that no Go file of the repository has:\n%s", code.Text)
+		}
+	}
+	if numBlocks == 0 {
+		t.Error("found no code in doc.go")
+	}
+}
+
+// commentsOf returns the text of all comments in a Go file, each as a paragraph or more.
+func commentsOf(t *testing.T, path string) string {
+	t.Helper()
+
+	file, err := parser.ParseFile(token.NewFileSet(), path, testutil.ReadDoc(t, path), parser.ParseComments)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	var texts []string
+	for _, group := range file.Comments {
+		texts = append(texts, group.Text())
+	}
+	return strings.Join(texts, "\n")
+}
+
+// goSources returns the text of all Go files of the repository, without their layout.
+func goSources(t *testing.T) string {
+	t.Helper()
+
+	var sources strings.Builder
+	for _, file := range repositoryFiles(t, ".go") {
+		sources.WriteString(withoutLayout(testutil.ReadDoc(t, file)))
+	}
+	return sources.String()
 }
 
 // withoutLayout returns code without indentation and blank lines. Each line is between two

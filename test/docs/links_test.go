@@ -1,6 +1,7 @@
 package docs
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -19,6 +20,33 @@ func TestMarkdownLinksResolve(t *testing.T) {
 				t.Errorf("%s has a broken link to %s: %v", file, link, err)
 			}
 		}
+	}
+}
+
+// pagePattern matches a page that a comment names, also in a URL, as in `"Stop" in docs/page.md` or
+// "docs/page.md#stop". It has the heading, the path and the anchor in its groups.
+var pagePattern = regexp.MustCompile(`(?:"([^"]+)" in )?(docs/[\w/-]+\.md)(?:#([\w-]+))?`)
+
+func TestPagesThatPublicCommentsNameExist(t *testing.T) {
+	numLinks := 0
+	for _, file := range repositoryFiles(t, ".go") {
+		if strings.Contains(file, "/") {
+			continue // it is not in the root package
+		}
+
+		text := strings.ReplaceAll(commentsOf(t, file), "\n", " ")
+		for _, match := range pagePattern.FindAllStringSubmatch(text, -1) {
+			heading, path, anchor := match[1], match[2], match[3]
+			link := path + "#" + cmp.Or(anchor, anchorOf(heading))
+
+			numLinks++
+			if err := resolveLink(filepath.Join(testutil.RepositoryRoot, file), link); err != nil {
+				t.Errorf("%s has a broken link to %s: %v", file, link, err)
+			}
+		}
+	}
+	if numLinks == 0 {
+		t.Error("found no comment that names a page")
 	}
 }
 
@@ -74,8 +102,12 @@ func headingAnchors(markdown string) []string {
 
 	var anchors []string
 	for _, match := range headingPattern.FindAllStringSubmatch(prose, -1) {
-		words := notInAnchor.ReplaceAllString(strings.ToLower(match[1]), "")
-		anchors = append(anchors, strings.ReplaceAll(words, " ", "-"))
+		anchors = append(anchors, anchorOf(match[1]))
 	}
 	return anchors
+}
+
+func anchorOf(heading string) string {
+	words := notInAnchor.ReplaceAllString(strings.ToLower(heading), "")
+	return strings.ReplaceAll(words, " ", "-")
 }

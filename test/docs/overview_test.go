@@ -1,0 +1,63 @@
+package docs
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+// This file has the code of the library's package comment.
+
+func Example_overviewRun() {
+	withOutputCluster(answerEverydayPage, func(ctx context.Context) {
+		result, err := consulexec.Run(ctx, "/opt/check", consulexec.WithService("web"))
+
+		fmt.Println(err)
+		for _, node := range result.Nodes {
+			if node.State != consulexec.StateSucceeded {
+				fmt.Printf("%s: %v, after printing %q\n", node.Node, node.Err, node.Output)
+			}
+		}
+		// Output:
+		// consulexec: 1 of 3 nodes failed: web-3: exit status 1
+		// web-3: exit status 1, after printing "checking /var\ndisk full\n"
+	})
+}
+
+func Example_overviewCallbacks() {
+	withOutputCluster(exectest.Answer("ok\n", 0), func(ctx context.Context) {
+		result, err := consulexec.Run(ctx, "/opt/check",
+			consulexec.WithService("web"),
+			consulexec.OnLine(func(node, line string) { fmt.Println(node, line) }),
+			consulexec.OnExit(func(node string, code int) { fmt.Println(node, "exited with", code) }),
+		)
+
+		fmt.Println(len(result.Nodes), "nodes, error", err)
+		// Unordered output:
+		// web-1 ok
+		// web-1 exited with 0
+		// web-2 ok
+		// web-2 exited with 0
+		// web-3 ok
+		// web-3 exited with 0
+		// 3 nodes, error <nil>
+	})
+}
+
+// TestCheckWebKillsACommandThatHangs lets such a minute pass.
+func Example_overviewDeadline() {
+	withOutputCluster(exectest.Answer("ok\n", 0), func(ctx context.Context) {
+		ctx, cancel := context.WithTimeout(ctx, time.Minute)
+		defer cancel()
+		result, err := consulexec.Run(ctx, "/opt/check",
+			consulexec.WithService("web"),
+			consulexec.WithKillOnCancel(),
+		)
+
+		fmt.Println(len(result.Nodes), "nodes, error", err)
+		// Output: 3 nodes, error <nil>
+	})
+}
