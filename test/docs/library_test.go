@@ -154,6 +154,61 @@ func Example_events() {
 	})
 }
 
+func summarize(result *consulexec.Result, err error) string {
+	var invalid *consulexec.OptionError
+	switch {
+	case err == nil:
+		return "all nodes have succeeded"
+	case errors.As(err, &invalid):
+		return "the command or an option is invalid"
+	case !result.Submitted: // for example, ErrUnavailable, ErrNoTargets, or an early deadline
+		return "nothing has run, so it is safe to try again"
+	case errors.Is(err, context.DeadlineExceeded):
+		return "the time is up, and nodes may have run the command"
+	default:
+		return "look at the state of each node"
+	}
+}
+
+func TestSummarizeTellsWhetherAnythingHasRun(t *testing.T) {
+	tests := []struct {
+		name    string
+		option  consulexec.Option
+		isHung  bool // Consul never answers
+		wantHas string
+	}{
+		{name: "success", option: consulexec.WithNodes("succeeds"), wantHas: "have succeeded"},
+		{name: "NUL byte", option: consulexec.WithArgs("\x00"), wantHas: "is invalid"},
+		{name: "no node", option: consulexec.WithService("db"), wantHas: "nothing has run"},
+		{name: "early deadline", option: consulexec.WithNodes("hangs"), isHung: true, wantHas: "nothing has"},
+		{name: "deadline", option: consulexec.WithNodes("hangs"), wantHas: "the time is up"},
+		{name: "failure", option: consulexec.WithNodes("fails"), wantHas: "state of each node"},
+	}
+	nodes := []exectest.Option{
+		testutil.Node("succeeds", exectest.Answer("", 0)),
+		testutil.Node("fails", exectest.Answer("", 1)),
+		testutil.Node("hangs", exectest.NeverExit),
+	}
+
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			testutil.Bubble(t, nodes, func(t *testing.T, srv *exectest.Server) {
+				if test.isHung {
+					srv.Fault(exectest.Fault{Do: exectest.Hang})
+				}
+				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+				defer cancel()
+
+				result, err := consulexec.Run(ctx, "true", consulexec.WithClient(srv.Client()), test.option)
+
+				if got := summarize(result, err); !strings.Contains(got, test.wantHas) {
+					t.Errorf("got %q for the error %v, want it to contain %q", got, err, test.wantHas)
+				}
+			})
+		})
+	}
+}
+
 func checkWeb(ctx context.Context, client *api.Client, w io.Writer) (*consulexec.Result, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
@@ -162,6 +217,7 @@ func checkWeb(ctx context.Context, client *api.Client, w io.Writer) (*consulexec
 		consulexec.WithClient(client),
 		consulexec.WithService("web"),
 		consulexec.WithKillOnCancel(),
+		consulexec.WithLiveOutput(),
 		consulexec.OnLine(func(node, line string) { fmt.Fprintln(w, node, line) }),
 	)
 }
