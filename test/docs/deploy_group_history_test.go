@@ -134,7 +134,8 @@ var (
 
 	// These have the node in their group.
 	failurePattern      = regexp.MustCompile(`^On (\S+), the command installs the release and then fails\.$`)
-	cancellationPattern = regexp.MustCompile(`^The call is cancelled while (\S+) runs the command, `)
+	cancellationPattern = regexp.MustCompile(
+		`^The call is cancelled while (\S+) runs the command, which later exits with 0\.$`)
 )
 
 // play makes the run of a row. It returns the nodes that have started the command, and the run's error.
@@ -152,16 +153,22 @@ func (f *webFleet) play(row map[string]string) ([]string, error) {
 	if rolledBack != "" {
 		options = append(options, consulexec.WithRollbackOf(rolledBack))
 	}
-	if match := failurePattern.FindStringSubmatch(row["what happens"]); match != nil {
-		f.setFailingNode(match[1])
+
+	event := row["what happens"]
+	failure := failurePattern.FindStringSubmatch(event)
+	cancellation := cancellationPattern.FindStringSubmatch(event)
+	switch {
+	case failure != nil:
+		f.setFailingNode(failure[1])
 		defer f.setFailingNode("")
-	}
-	if match := cancellationPattern.FindStringSubmatch(row["what happens"]); match != nil {
+	case cancellation != nil:
 		options = append(options, consulexec.OnAck(func(node string) {
-			if node == match[1] {
+			if node == cancellation[1] {
 				cancel()
 			}
 		}))
+	case event != "No node has a fault.":
+		f.t.Fatalf("the table says %q, which this test cannot make happen", event)
 	}
 
 	return f.run(ctx, id, release, options...)
