@@ -131,7 +131,10 @@ var execCases = []execCase{
 // With WithKillOnCancel, a command has the same output and exit status as under exec.CommandContext.
 func TestCommandsEndAsWithOsExec(t *testing.T) {
 	testenv.RequireProgram(t, "pkill")
-	needsConsul(t)
+
+	// This test is not parallel. Beside other clusters, reading the last output can take so long that a kill
+	// takes Consul for stalled, and gives up on that output.
+	testenv.SkipIfShort(t)
 	cluster := startCluster(t, devcluster.Config{Nodes: devcluster.Nodes(1, 0)})
 	client := consulexec.WithClient(cluster.Client("server-1"))
 
