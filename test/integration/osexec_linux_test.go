@@ -132,8 +132,8 @@ var execCases = []execCase{
 func TestCommandsEndAsWithOsExec(t *testing.T) {
 	testenv.RequireProgram(t, "pkill")
 
-	// This test is not parallel. Beside other clusters, reading the last output can take so long that a kill
-	// takes Consul for stalled, and gives up on that output.
+	// This test is not parallel. Beside other clusters, requests can be so slow that a kill takes Consul for
+	// stalled, and gives up on the last output.
 	testenv.SkipIfShort(t)
 	cluster := startCluster(t, devcluster.Config{Nodes: devcluster.Nodes(1, 0)})
 	client := consulexec.WithClient(cluster.Client("server-1"))
