@@ -185,7 +185,7 @@ func (f *webFleet) run(ctx context.Context, id, release string, more ...consulex
 	}
 	_, err := consulexec.Run(ctx, release, append(options, more...)...)
 
-	time.Sleep(time.Minute) // commands that were left running end
+	time.Sleep(time.Minute) // on the fake clock, so that commands which were left running end
 	return f.starts.take(), err
 }
 
