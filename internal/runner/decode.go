@@ -36,7 +36,7 @@ func Decode(job Job) (Request, bool) {
 		Action:   Action(params[paramAction]),
 		From:     max(params.number(paramFirstByte)-1, 0),
 		Spec: Spec{
-			Command:         params[paramCommand],
+			Command:         commandOf(params[paramCommand]),
 			Shell:           params[paramShell],
 			MaxOutput:       NoLimit,
 			Timeout:         params.duration(paramTimeLimit),
@@ -68,7 +68,7 @@ func DecodePlain(job Job) (command string, args []string, ok bool) {
 	// With Spec.Shell, the arguments are: shell -c command shell argument…
 	hasShell := len(job.Args) >= 4 && job.Args[1] == "-c" && job.Args[3] == job.Args[0]
 	if hasShell {
-		return job.Args[2], job.Args[4:], true
+		return commandOf(job.Args[2]), job.Args[4:], true
 	}
 	if len(job.Args) == 3 && job.Args[1] == "-c" && ExecutesArguments(job.Args[0]) {
 		return job.Args[2], nil, true
@@ -76,7 +76,7 @@ func DecodePlain(job Job) (command string, args []string, ok bool) {
 
 	// With only Spec.Args, they are: /bin/sh -c plainLauncher sh command argument…
 	if len(job.Args) >= 5 && job.Args[2] == plainLauncher {
-		return job.Args[4], job.Args[5:], true
+		return commandOf(job.Args[4]), job.Args[5:], true
 	}
 
 	if len(job.Args) > 0 || len(job.Script) > 0 {
@@ -137,7 +137,7 @@ func (s *Spec) decodePayload(payload []byte, params parameters) bool {
 	s.Args, _ = unquoteAll(strings.TrimPrefix(rest, appendArgsPrefix))
 
 	if len(script) > 0 {
-		s.Command = string(script)
+		s.Command = commandOf(string(script))
 	}
 	if s.IsScript() {
 		s.Shell = "" // the parameter has the interpreter

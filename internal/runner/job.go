@@ -92,10 +92,10 @@ func (s *Spec) Job(id, dispatch string) Job {
 		return Job{Args: []string{s.Shell, "-c", s.Command}} // even $0 would become a part of the command
 	}
 	if s.Shell != "" {
-		return Job{Args: append([]string{s.Shell, "-c", s.Command, s.Shell}, s.Args...)}
+		return Job{Args: append([]string{s.Shell, "-c", s.shellText(), s.Shell}, s.Args...)}
 	}
 	if len(s.Args) > 0 {
-		return Job{Args: append([]string{"/bin/sh", "-c", plainLauncher, "sh", s.Command}, s.Args...)}
+		return Job{Args: append([]string{"/bin/sh", "-c", plainLauncher, "sh", s.shellText()}, s.Args...)}
 	}
 	return Job{Command: s.Command}
 }
@@ -151,9 +151,9 @@ func (s *Spec) startJob(id, dispatch string) Job {
 		params[paramShell], params[paramShellArgument], _ = Interpreter(s.Command)
 		script = s.Command
 	case s.AsScript || !canBeInline(s.Command):
-		script = s.Command
+		script = s.shellText()
 	default:
-		params[paramCommand] = s.Command
+		params[paramCommand] = s.shellText()
 	}
 
 	variables := exportEnv(s.Env) + appendArgs(s.Args)

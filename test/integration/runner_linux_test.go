@@ -113,7 +113,7 @@ func (c runnerCluster) testReasonIsLogged(t *testing.T) {
 		command string
 		wantEnd string // of the line, after the reason
 	}{
-		{name: "with the text of a command", command: "echo up", wantEnd: ` command="echo up"`},
+		{name: "with the text of a command", command: ": $1; echo up", wantEnd: ` command=": $1; echo up"`},
 		{name: "without the text of a script", command: "#!/bin/sh\necho up", wantEnd: ""},
 	}
 	for _, test := range tests {

@@ -58,6 +58,7 @@ func TestArgumentsAreDataWhateverTheAgentsShell(t *testing.T) {
 		// One at a time, because a syntax error in one would keep a shell from executing the others.
 		for _, arg := range hostileArguments {
 			checkAllPrint(t, "hello, "+arg+"\n", `printf 'hello, %s\n' "$1"`, consulexec.WithArgs(arg))
+			checkAllPrint(t, "hello, "+arg, "printf", consulexec.WithArgs("hello, %s", arg))
 		}
 	})
 
@@ -69,6 +70,9 @@ func TestArgumentsAreDataWhateverTheAgentsShell(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			want := strings.Join(hostileArguments, "|") + "|"
 			checkAllPrint(t, want, `printf '%s|' "$@"`, consulexec.WithArgs(hostileArguments...), option)
+
+			withFormat := append([]string{"%s|"}, hostileArguments...)
+			checkAllPrint(t, want, "printf", consulexec.WithArgs(withFormat...), option)
 		})
 	}
 }

@@ -23,7 +23,7 @@ func TestLogHasEachStepAndNoSecret(t *testing.T) {
 	withCluster(t, nodes, func(t *testing.T, c *cluster) {
 		var log bytes.Buffer
 		logger := slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))
-		e, err := consulexec.New("echo "+secret,
+		e, err := consulexec.New(`echo "$1" `+secret,
 			c.client(),
 			consulexec.WithLogger(logger),
 			consulexec.WithToken(secret),

@@ -87,6 +87,21 @@ func TestNodeGetsTheCommand(t *testing.T) {
 	}
 }
 
+func TestScriptThatIgnoresItsArgumentsIsRefused(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		p.stdin = "cd /srv\ndeploy\n"
+
+		got := p.run(t, "-nodes=web-1", "-", "--check")
+
+		if got.status != 1 {
+			t.Errorf("got the status %d, want 1", got.status)
+		}
+		fixture.CheckMatches(t, "stderr", got.stderr,
+			`consulexec: the command: the arguments would be ignored: write "$@" where they belong…`+"\n")
+		p.checkExecutions(t, "web-1", 0)
+	})
+}
+
 func TestRealCommandGetsVariablesInputAndShell(t *testing.T) {
 	t.Parallel()
 	testenv.RequireLinux(t)

@@ -1,0 +1,128 @@
+package runner
+
+import (
+	"slices"
+	"testing"
+)
+
+func TestCommandThatUsesItsArgumentsIsAccepted(t *testing.T) {
+	commands := []string{
+		`crontab`,
+		`./run`,
+		`/opt/node@20/1.2~rc1/10:00`,
+		`/opt/büro/清理`,
+
+		`exec "$@"`,
+		`echo $*`,
+		`echo "it's $1"`,
+		`echo "${1:-none}"`,
+		`echo "${10}"`,
+		`echo "${@:2}"`,
+		`echo ${#1}`,
+		`echo $#`,
+		`echo "${!#}"`,
+		`i=2; echo "${!i}"`,
+		`echo "\\$1"`,
+		`echo a#$1`,
+		`echo \' $1 \'`,
+		"# it's first\necho $1 # that's it",
+		`echo ${(q)1}`,
+		`echo $argv`,
+		`echo "${BASH_ARGV[0]}"`,
+		`sh -c 'rm -r "/srv/$1"' sh "$@"`,
+
+		`for a do echo "$a"; done`,
+		`for a; do echo "$a"; done`,
+		"for a\ndo echo \"$a\"; done",
+		`getopts v: o`,
+
+		`cd /srv && . ./deploy.sh`,
+		`. ./deploy.sh 2>&1`,
+		`. ./deploy.sh 2>&1 | tee log`,
+		`. ./deploy.sh || exit 1`,
+		`. ./deploy.sh; exit $?`,
+		"source ./deploy.sh\n# the end\n",
+		`(cd /srv && . ./deploy.sh)`,
+		`if [ -f deploy.sh ]; then . ./deploy.sh; fi`,
+		`eval "$DEPLOY"`,
+
+		// Here the check cannot tell what the quotes mean.
+		`trap 'rm -f "$1"' EXIT; make`,
+		`eval 'echo "$1"'; date`,
+		`echo "$(grep " #" "$1")"`,
+		"echo \"`grep \" #\" \"$1\"`\"",
+		`echo $'it\'s' $1 $'it\'s'`,
+		"cat <<E\n'$1'\nE",
+
+		"#!/bin/sh\ncrontab",
+	}
+	for _, command := range commands {
+		if spec := (Spec{Command: command, Args: []string{"a"}}); spec.IgnoresArgs() {
+			t.Errorf("%s: counts as ignoring its arguments, want it to be accepted", command)
+		}
+	}
+}
+
+func TestCommandThatIgnoresItsArgumentsIsFound(t *testing.T) {
+	commands := []string{
+		`rm -f`,
+		`sudo crontab`,
+		`cd /srv && deploy`,
+		`/opt/my app/run`,
+		`'/opt/my app/run'`,
+		`~/bin/deploy`,
+		`$HOME/bin/deploy`,
+		`true;`,
+		`A=1`,
+		`-i`,
+		"crontab\n",
+
+		`sh -c 'rm -r "/srv/$1"'`,
+		`awk '{print $1}'`,
+		`echo "\$1" \$1`,
+		`crontab # $1`,
+		`echo $0 $$ $? ${#HOME}`,
+		`echo "$(date)"`,
+		`python3 -c "import sys; print(sys.argv)"`,
+
+		`. /etc/profile; crontab`,
+		`. /etc/profile && crontab`,
+		`eval "$(ssh-agent)"; git pull`,
+		`trap 'echo failed' EXIT; deploy`,
+		`find . -delete`,
+		`for i in 1 2; do curl; done`,
+	}
+	for _, command := range commands {
+		if spec := (Spec{Command: command, Args: []string{"a"}}); !spec.IgnoresArgs() {
+			t.Errorf("%s: is accepted, want it to count as ignoring its arguments", command)
+		}
+		if spec := (Spec{Command: command}); spec.IgnoresArgs() {
+			t.Errorf("%s: counts as ignoring arguments, although it has none", command)
+		}
+	}
+}
+
+func TestArgumentsAreCheckedOnlyForKnownShells(t *testing.T) {
+	commands := []string{"crontab", "rm -f", "rm $argv"}
+	wantIgnoring := map[string][]string{
+		"":                    {"rm -f"},
+		"/bin/ksh93":          {"rm -f"},
+		"zsh-5.9":             {"rm -f"},
+		`C:\Git\bin\bash.exe`: {"rm -f"},
+		"fish":                {"crontab", "rm -f"},
+		"/bin/tcsh":           {"crontab", "rm -f"},
+		"python3":             nil,
+		"/opt/dispatch":       nil,
+	}
+	for shell, want := range wantIgnoring {
+		var got []string
+		for _, command := range commands {
+			if spec := (Spec{Command: command, Shell: shell, Args: []string{"a"}}); spec.IgnoresArgs() {
+				got = append(got, command)
+			}
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("with the shell %q, %q ignore their arguments, want %q", shell, got, want)
+		}
+	}
+}
