@@ -37,7 +37,8 @@ func (a *agent) applyPatches(job Job) Job {
 	replacer := a.patcher()
 
 	// The arguments are: /bin/sh -c launcher tag text
-	assignments := strings.TrimSuffix(strings.TrimSuffix(job.Args[4], program), readFunctions)
+	params, _ := decodeParameters(job)
+	assignments := params.assignments()
 	code := job.Args[4][len(assignments):]
 	job.Args = []string{
 		a.shell.path, "-c", replacer.Replace(job.Args[2]),

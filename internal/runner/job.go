@@ -112,7 +112,7 @@ func StatusJob(id, dispatch string, withOutput bool, from int64, retention time.
 	if withOutput {
 		params.setOffset(from)
 	}
-	return params.job(nil)
+	return params.job(program, nil)
 }
 
 // KillJob is like [StatusJob], but the job first kills the command. If the command has
@@ -122,7 +122,7 @@ func KillJob(id, dispatch string, withOutput bool, from int64, retention time.Du
 	if withOutput {
 		params.setOffset(from)
 	}
-	return params.job(nil)
+	return params.job(program, nil)
 }
 
 // ReadJob is like [StatusJob], but affects neither the run nor its other jobs, and no later job ends
@@ -133,7 +133,7 @@ func ReadJob(id, dispatch string, withOutput bool, from int64, retention time.Du
 	if withOutput {
 		params.setOffset(from)
 	}
-	return params.job(nil)
+	return params.job(readFunctions+program, nil)
 }
 
 // posixShell is the value of paramShell that lets the node choose: the agent's $SHELL if
@@ -158,14 +158,14 @@ func (s *Spec) startJob(id, dispatch string) Job {
 
 	variables := exportEnv(s.Env) + appendArgs(s.Args)
 	if script == "" && len(s.Stdin) == 0 && variables == "" {
-		return params.job(nil)
+		return params.job(program, nil)
 	}
 
 	payload := slices.Concat([]byte(payloadHeader(id)), []byte(script), s.Stdin, []byte(variables))
 	params[paramPayloadSize] = strconv.Itoa(len(payload))
 	params[paramScriptSize] = strconv.Itoa(len(script))
 	params[paramStdinSize] = strconv.Itoa(len(s.Stdin))
-	return params.job(payload)
+	return params.job(program, payload)
 }
 
 // startParameters returns the parameters of a start, apart from those that describe
@@ -215,23 +215,19 @@ func (p parameters) setOffset(offset int64) {
 	p[paramFirstByte] = strconv.FormatInt(offset+1, 10)
 }
 
-// text returns the shell text of a job: the assignments, and then the program.
-func (p parameters) text() string {
+// assignments returns the shell text that sets the parameters.
+func (p parameters) assignments() string {
 	var text strings.Builder
 	for _, name := range parameterOrder {
 		fmt.Fprintf(&text, "%s=%s\n", name, quote(p[name]))
 	}
-	if p[paramAction] == string(ActionRead) {
-		text.WriteString(readFunctions)
-	}
-	text.WriteString(program)
 	return text.String()
 }
 
-// job returns the job that runs the program with these parameters.
-func (p parameters) job(payload []byte) Job {
+// job returns the job that runs code, the runner's text, with these parameters.
+func (p parameters) job(code string, payload []byte) Job {
 	return Job{
-		Args:   []string{"/bin/sh", "-c", launcher, runTag(p[paramRunID]), p.text()},
+		Args:   []string{"/bin/sh", "-c", launcher, runTag(p[paramRunID]), p.assignments() + code},
 		Script: payload,
 	}
 }
