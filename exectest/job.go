@@ -53,9 +53,10 @@ type Job struct {
 	Args    []string
 	Script  []byte
 
-	// Env, Stdin and Timeout are the values of consulexec's WithEnv, WithStdin and
+	// Dir, Env, Stdin and Timeout are the values of consulexec's WithDir, WithEnv, WithStdin and
 	// WithCommandTimeout, or zero. Only Timeout has an effect by itself: it cancels
 	// the Handler's context.
+	Dir     string
 	Env     map[string]string
 	Stdin   []byte
 	Timeout time.Duration

@@ -49,6 +49,7 @@ func TestHandlerGetsTheCallersCommand(t *testing.T) {
 			Stdin:   []byte("in\x00put\n"),
 			Env:     env,
 		},
+		"directory":       {Command: "x", Dir: "/it's\n\xff", Args: []string{"a"}, Env: env},
 		"retained output": {Command: "x", Stdin: []byte("in"), RetainOutput: true, Retention: time.Hour},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -64,6 +65,9 @@ func TestHandlerGetsTheCallersCommand(t *testing.T) {
 				if !maps.Equal(got.Env, want.Env) || string(got.Stdin) != string(want.Stdin) {
 					t.Errorf("got environment %q and input %q, want %q and %q",
 						got.Env, got.Stdin, want.Env, want.Stdin)
+				}
+				if got.Dir != want.Dir {
+					t.Errorf("got directory %q, want %q", got.Dir, want.Dir)
 				}
 				if got.Timeout != want.Timeout {
 					t.Errorf("got time limit %v, want %v", got.Timeout, want.Timeout)

@@ -132,7 +132,9 @@ func (s *Spec) decodePayload(payload []byte, params parameters) bool {
 	if len(stdin) > 0 {
 		s.Stdin = stdin
 	}
-	env, rest := cutExports(string(variables))
+	dir, rest := cutDir(string(variables))
+	s.Dir = dir
+	env, rest := cutExports(rest)
 	s.Env = env
 	s.Args, _ = unquoteAll(strings.TrimPrefix(rest, appendArgsPrefix))
 
@@ -151,6 +153,14 @@ func cutBytes(data []byte, n int64) (before, after []byte, ok bool) {
 		return nil, nil, false
 	}
 	return data[:n], data[n:], true
+}
+
+// cutDir reverses [changeDir] at the beginning of text, and returns the text that follows.
+func cutDir(text string) (dir, rest string) {
+	if quoted, found := strings.CutPrefix(text, changeDirPrefix); found {
+		dir, _ = unquote(quoted)
+	}
+	return dir, strings.TrimPrefix(text, changeDir(dir))
 }
 
 // cutExports reverses [exportEnv] at the beginning of text, and returns the text that

@@ -85,6 +85,7 @@ func FuzzDecodeReturnsWhatWasEncoded(f *testing.F) {
 		if word != "" {
 			spec.Args = []string{strings.Repeat(word, 1+int(wordRepeats)), "", word}
 			spec.Env = map[string]string{"A": word, "B": ""}
+			spec.Dir = "/" + word
 		}
 		if number&4 != 0 {
 			spec.OrphanRetention = time.Hour + spec.Retention

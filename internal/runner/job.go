@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"math"
+	"path"
 	"slices"
 	"strconv"
 	"strings"
@@ -156,7 +157,7 @@ func (s *Spec) startJob(id, dispatch string) Job {
 		params[paramCommand] = s.shellText()
 	}
 
-	variables := exportEnv(s.Env) + appendArgs(s.Args)
+	variables := changeDir(s.Dir) + exportEnv(s.Env) + appendArgs(s.Args)
 	if script == "" && len(s.Stdin) == 0 && variables == "" {
 		return params.job(program, nil)
 	}
@@ -165,6 +166,10 @@ func (s *Spec) startJob(id, dispatch string) Job {
 	params[paramPayloadSize] = strconv.Itoa(len(payload))
 	params[paramScriptSize] = strconv.Itoa(len(script))
 	params[paramStdinSize] = strconv.Itoa(len(s.Stdin))
+
+	if s.Dir != "" {
+		return params.job(programWithDir, payload)
+	}
 	return params.job(program, payload)
 }
 
@@ -244,12 +249,29 @@ func payloadHeader(id string) string {
 	return runTag(id) + "\n"
 }
 
-// The fixed parts of the shell text that sets arguments and variables.
+// The fixed parts of the shell text that sets the directory, variables and arguments.
 const (
+	changeDirPrefix  = "cd -P "
 	appendArgsPrefix = `set -- "$@"`
 	unsetPrefix      = "unset "
 	exportPrefix     = "export "
 )
+
+// changeDir returns shell text that enters a directory, or else exits with 126. It is empty if dir is.
+// With -P, ".." after a link means what it does to the kernel. PWD keeps the links, as with os/exec.
+func changeDir(dir string) string {
+	if dir == "" {
+		return ""
+	}
+
+	// Each shell has its own message, so this prints one that is the same on all nodes.
+	message := fmt.Sprintf("cannot enter the directory %q", dir)
+	fail := `{ printf '%s\n' ` + quote(message) + "; exit 126; }"
+
+	enter := changeDirPrefix + quote(dir) + " 2>/dev/null || " + fail + "\n"
+	setPWD := exportPrefix + "PWD=" + quote(path.Clean(dir)) + "\n"
+	return enter + setPWD
+}
 
 // appendArgs returns shell text that appends to $1, $2, …. It is empty if there are no
 // arguments.

@@ -48,6 +48,7 @@ type Spec struct {
 	AsScript bool
 
 	Shell     string            // runs a command that is no script; the agent's if empty
+	Dir       string            // an absolute path; the agent's working directory if empty
 	Env       map[string]string // added to the agent's environment
 	Stdin     []byte            // no input if nil
 	MaxOutput int64             // in bytes, or NoLimit
@@ -86,7 +87,7 @@ func (s *Spec) ByAgentShell() bool {
 func (s *Spec) NeedsRunner() bool {
 	tooLong := len(s.Command)+len(strings.Join(s.Args, " ")) > MaxArgLen
 	isFile := s.IsScript() || s.AsScript
-	needsPayload := isFile || tooLong || !s.isUTF8() || len(s.Env) > 0 || s.Stdin != nil
+	needsPayload := isFile || tooLong || !s.isUTF8() || s.Dir != "" || len(s.Env) > 0 || s.Stdin != nil
 	needsSupervisor := s.Timeout > 0 || s.Killable || s.Reason != ""
 	needsRelay := s.MaxOutput != NoLimit || s.Stderr || s.RetainOutput || s.LiveOutput
 

@@ -4,7 +4,8 @@
 #   header      the line "consulexec-ID"
 #   script      cx_script_size bytes
 #   stdin       cx_stdin_size bytes
-#   variables   the rest: shell text that exports variables and appends arguments
+#   variables   the rest: shell text that changes the directory, exports variables and appends
+#               arguments
 . ./variables.sh
 
 # unpack_payload: turns the payload into the files script, stdin and variables in the state
@@ -23,6 +24,7 @@ unpack_payload() {
 	fi
 	rm "$cx_tmp_state/payload"
 
+	# For a command with a directory, ../program.go adds a case to this refusal.
 	cx_problem=$( (try_variables) 2>&1) || refuse "its environment: $cx_problem"
 }
 
@@ -147,7 +149,7 @@ print_payload_part() {
 }
 
 # try_variables: sets the command's variables as child.sh will, and fails if the shell does not
-# allow one, such as UID in bash. Call it in a subshell.
+# allow one, such as UID in bash, or cannot enter the command's directory. Call it in a subshell.
 # Reads: cx_payload_state
 try_variables() {
 	# An error message then has the same path on each node.

@@ -125,6 +125,7 @@ func TestRealCommandGetsVariablesInputAndShell(t *testing.T) {
 			stdin: "A=a\nB=b",
 			want:  "given|b\n",
 		},
+		{name: "directory", args: []string{"-dir=/dev", "-shell=false", "ls", "null"}, want: "null\n"},
 		{name: "input from a file", args: []string{"-stdin-file=" + inputFile, "cat"}, want: "in\nput"},
 		{name: "input passed on", args: []string{"-stdin-file=-", "cat"}, stdin: "here\n", want: "here\n"},
 		{

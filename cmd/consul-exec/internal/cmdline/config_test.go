@@ -156,7 +156,7 @@ func TestBadVariablesAndInputAreRefused(t *testing.T) {
 func TestEmptyValuesAreRefused(t *testing.T) {
 	names := []string{
 		"node", "service", "tag", "service-name", "filter", "max-nodes", "nodes", "nodes-file",
-		"datacenter", "prefix", "shell", "env", "env-file", "stdin-file", "format", "failed-file",
+		"datacenter", "prefix", "shell", "dir", "env", "env-file", "stdin-file", "format", "failed-file",
 	}
 	for _, name := range names {
 		fixture.CheckContains(t, "the error for an empty -"+name, refusal("-"+name+"=", "x"), " -"+name+":")

@@ -20,6 +20,7 @@ var foreignFlags = map[string]string{
 	"serial": "-batches", "canary": "-batches",
 	"n": "-dry-run", "check": "-dry-run", "noop": "-dry-run",
 	"v": "-verbose", "debug": "-verbose", "V": "-version",
+	"C": "-dir", "chdir": "-dir", "cwd": "-dir", "workdir": "-dir",
 	"e": "-env", "stdin": "-stdin-file", "input": "-stdin-file",
 	"dc": "-datacenter", "addr": "-http-addr", "address": "-http-addr",
 	"keep": "-id-ttl", "ttl": "-id-ttl", "stream": "-live",

@@ -16,6 +16,8 @@ func TestErrorsOfTheLibraryNameFlags(t *testing.T) {
 		`-without-replay: needs -id`:              consulexec.WithoutReplay(),
 		`-nodes: has no name`:                     consulexec.WithNodes(),
 
+		`-dir=app: want an absolute path, which begins with "/"`: consulexec.WithDir("app"),
+
 		`-tag='\d': needs -service-name or -service`:   consulexec.WithTagRegexp(`\d`),
 		`-tag="a\nb": needs -service-name or -service`: consulexec.WithTagRegexp("a\nb"),
 
