@@ -60,6 +60,10 @@ const (
 		PATH=$PWD/bin:$PATH
 	`
 
+	withBashAsSh = `
+		mount --bind /bin/bash /bin/sh
+	`
+
 	// withOwnShm gives the agent a /dev/shm that no other agent has.
 	withOwnShm = `
 		mkdir -p shm

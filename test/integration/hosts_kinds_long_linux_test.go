@@ -12,10 +12,6 @@ func init() {
 // Parts of host.setup. The here-documents in this file begin with "<<-", which removes the
 // tabs at the start of their lines.
 const (
-	withBashAsSh = `
-		mount --bind /bin/bash /bin/sh
-	`
-
 	// withSetuidProgram installs a program that runs others as root, for runAsRootBySetuid.
 	// It is on a file system that nobody outside of the host sees.
 	withSetuidProgram = `
