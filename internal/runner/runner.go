@@ -26,9 +26,9 @@ const NoLimit = -1
 const MaxArgLen = 128<<10 - 1
 
 // MaxShellLen is how many bytes [Spec.Shell] may have, and each of the two results of
-// [Interpreter]. They share one process argument with the program and the command. No
-// path is longer (PATH_MAX), and Linux itself reads only 255 bytes of a #! line.
-const MaxShellLen = 4096
+// [Interpreter]. They share one process argument with the program and the command, and
+// leave the program room for its budget. Linux itself reads only 255 bytes of a #! line.
+const MaxShellLen = 1024
 
 // KillDelay is how long the runner waits between SIGTERM and SIGKILL.
 const KillDelay = 5 * time.Second

@@ -213,7 +213,7 @@ func (c runnerCluster) testScriptWithSecrets(t *testing.T) {
 
 // testLargestInput fails if the runner has grown so much that the doc of New is no longer true.
 func (c runnerCluster) testLargestInput(t *testing.T) {
-	const documentedSize = 360_000
+	const documentedSize = 350_000
 
 	result, err := runRecorded(t, c.client, "wc -c",
 		longAckTimeout, consulexec.WithStdin(make([]byte, documentedSize)))

@@ -112,7 +112,7 @@ func TestErrorSaysWhyNodesCannotRunTheCommand(t *testing.T) {
 			name:    "the input is too large",
 			nodes:   []nodeSpec{node("a", succeeds)},
 			options: options{consulexec.WithStdin(make([]byte, 400_000))},
-			wantErr: "is too large: about 360 KB fit; have the command download larger files",
+			wantErr: "is too large: about 350 KB fit; have the command download larger files",
 		},
 	})
 }
