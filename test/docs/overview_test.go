@@ -27,6 +27,24 @@ func Example_overviewRun() {
 	})
 }
 
+func Example_overviewArguments() {
+	describe := func(_ context.Context, job *exectest.Job) int {
+		fmt.Fprint(job.Output, job.Command, " ", job.Args, " in ", job.Dir)
+		return 0
+	}
+	withOutputCluster(describe, func(ctx context.Context) {
+		const release = "v57"
+		result, err := consulexec.Run(ctx, "git",
+			consulexec.WithArgs("checkout", release),
+			consulexec.WithDir("/srv/app"),
+			consulexec.WithService("web"),
+		)
+
+		fmt.Printf("%s, error %v\n", result.Nodes[0].Output, err)
+		// Output: git [checkout v57] in /srv/app, error <nil>
+	})
+}
+
 func Example_overviewCallbacks() {
 	withOutputCluster(exectest.Answer("ok\n", 0), func(ctx context.Context) {
 		result, err := consulexec.Run(ctx, "/opt/check",
