@@ -35,17 +35,22 @@ const (
 	programSuffix = ` "$@" # consulexec`
 )
 
+// shellSpace is what may surround a bare program, as in a script of one line. The job keeps it.
+const shellSpace = " \t\n"
+
 // shellText returns the command as its shell gets it.
 func (s *Spec) shellText() string {
-	if len(s.Args) > 0 && s.hasPOSIXShell() && bareProgram.MatchString(s.Command) {
-		return programPrefix + quote(s.Command) + programSuffix
+	name := strings.Trim(s.Command, shellSpace)
+	if len(s.Args) > 0 && s.hasPOSIXShell() && bareProgram.MatchString(name) {
+		return strings.Replace(s.Command, name, programPrefix+quote(name)+programSuffix, 1)
 	}
 	return s.Command
 }
 
 // commandOf reverses [Spec.shellText].
 func commandOf(text string) string {
-	quoted, hasPrefix := strings.CutPrefix(text, programPrefix)
+	line := strings.Trim(text, shellSpace)
+	quoted, hasPrefix := strings.CutPrefix(line, programPrefix)
 	if !hasPrefix {
 		return text
 	}
@@ -54,5 +59,5 @@ func commandOf(text string) string {
 	if rest != programSuffix {
 		return text
 	}
-	return name
+	return strings.Replace(text, line, name, 1)
 }

@@ -56,7 +56,7 @@ func TestBareProgramGetsItsArguments(t *testing.T) {
 	forEachCommandShell(t, func(t *testing.T, a *agent, run func(Spec) result) {
 		writeFile(t, a.dir, "prüfe@1,2", "#!/bin/sh\nprintf '<%s>' \"$@\"; exit 3")
 
-		got := run(Spec{Command: "./prüfe@1,2", Args: args})
+		got := run(Spec{Command: "\n\t./prüfe@1,2\n", Args: args})
 
 		if got.output != want || got.exitCode != 3 {
 			t.Errorf("got %v, want the output %q and the status 3", got, want)

@@ -58,7 +58,7 @@ func FuzzDecodeReturnsWhatWasEncoded(f *testing.F) {
 		add(seed{command: "echo " + word, word: word, stdin: word, number: uint16(i * 37)})
 	}
 	add(seed{command: "#!/bin/sh -e\necho \x00\xff", word: "-x", stdin: "in\x00put\n", number: 1})
-	add(seed{command: "/opt/prüfe", word: "-x"})
+	add(seed{command: " /opt/prüfe\n", word: "-x"})
 	add(seed{command: "x" + programSuffix, word: "-x"})
 	add(seed{command: "set -- 'a'; echo;", commandRepeats: 9000})
 	add(seed{command: "echo", word: "it's long", wordRepeats: 20000, number: 0xffff})

@@ -13,7 +13,7 @@ func (s *Spec) IgnoresArgs() bool {
 	case len(s.Args) == 0:
 		return false
 	case s.hasPOSIXShell():
-		return !usesArgs.MatchString(expandedText(s.shellText()))
+		return !mayUseArgs(s.shellText())
 	case HasArgv(s.Shell):
 		return !strings.Contains(s.Command, "$") && !strings.Contains(s.Command, "argv")
 	default:
@@ -26,53 +26,62 @@ func HasArgv(shell string) bool {
 	return slices.Contains([]string{"csh", "fish", "tcsh"}, shellName(shell))
 }
 
-// Parts of usesArgs.
-const (
-	dollar       = `(^|[^\\])(\\\\)*\$`                                   // one that no backslash escapes
-	commandStart = `(^|[;&|({)\n]|\b(then|else|do|command|builtin)\s)\s*` // where a command may begin
-	commandRest  = `([^;&\n]|[<>]&|&>|\\\n)*`                             // its words and redirections
-	textEnd      = `([\s;&)}]|''|fi|done|esac|exit\b|\$\?|\d)*$`          // nothing that takes arguments
-)
+// mayUseArgs reports whether text for a POSIX shell has anything that may read its arguments.
+func mayUseArgs(command string) bool {
+	// The shell expands the text of a trap later, however it is quoted.
+	if trapWithArg.MatchString(command) {
+		return true
+	}
 
-// usesArgs matches the ways in which a command gets at its arguments.
-var usesArgs = regexp.MustCompile(strings.Join([]string{
-	dollar + `\{?(\([^)]*\))?[#!=~^+]?([1-9@*]|argv|BASH_ARGV)`, // $1, ${1:-x}, $@, zsh's ${(q)1}, …
-	dollar + `(#|\{#\}|\{![#\w]+\})`,                            // their number, or one that a number selects
-	`\b(for|select)\s+\w+\s*(;|\sdo\b)`,                         // a loop without "in"
-	`\b(getopts|zparseopts)\s`,
+	code := strings.TrimSpace(withoutLiterals(command))
+	if argExpansion.MatchString(code) {
+		return true
+	}
+	return argReader.MatchString(environmentSetup.ReplaceAllString(code, ";"))
+}
 
-	// A file counts only as the last command. Before that, it usually sets up the environment.
-	commandStart + `(\.|source|eval)\s` + commandRest + textEnd,
-}, "|"))
+var trapWithArg = regexp.MustCompile(`\btrap\s+('[^']*|"(\\.|[^"])*)\$\{?[1-9@*#]`)
 
-// shellToken matches the parts of a command that decide whether the shell expands a "$". Its group has those
-// in which nothing is expanded.
+// argExpansion matches $1, ${1:-x}, $@, $#, ${!n} and the like, unless a backslash escapes the "$".
+var argExpansion = regexp.MustCompile(`(^|[^\\])(\\\\)*\$` +
+	`(\{?(\(\w*\))?[#=]?([1-9@*]|argv|BASH_ARGV)|#|\{#\}|\{!)`)
+
+// argReader matches a command that needs no such expansion: getopts, a loop without "in", or one that runs
+// text from elsewhere.
+var argReader = regexp.MustCompile(`(^|[;&|({)\n])\s*((if|then|else|while|do|time|!|\w+=\S*)\s+)*` +
+	`((getopts|\.|source|eval)\s|for\s+\w+\s*(;|\sdo\b))`)
+
+// environmentSetup matches the usual ways to set variables for the next command, which read no arguments.
+var environmentSetup = regexp.MustCompile(`(` +
+	`(\.|source)\s+\S*(/etc/|/dev/null|/\.\w|env|profile|activate)[^\s;&|]*` + `|` +
+	`eval\s+"?\$\([^()]*\)"?` +
+	`)\s*(;|&&|\n)`)
+
+// shellToken matches the parts of a command that decide whether the shell expands a "$".
 var shellToken = regexp.MustCompile(strings.Join([]string{
-	`((?:^|[ \t\n;])#.*|'[^']*'|\\.)`, // a comment, single quotes, or an escaped character
-	`"(?s:\\.|[^"\\])*"`,              // double quotes, in which an apostrophe means nothing
-	otherRulesPattern,
+	`((?:^|[ \t\n;])#.*|'[^']*'|\\.)`, // group 1: a comment, single quotes, or an escaped character
+
+	// Double quotes, in which an apostrophe means nothing. They may have a simple command substitution.
+	`"(?s:\\.|[^"\\$\x60]|\$[^("]|\$\((?:[^()"']|"[^"()]*"|'[^']*')*\))*"`,
+
+	`(<<|\$'|\x60|")`, // group 2: a here-document, $'…', a backquote, or more intricate double quotes
 }, "|"))
 
-// otherRulesPattern matches where quotes begin to follow other rules: at a here-document, $'…', a backquote,
-// or a command that evaluates quoted text later.
-const otherRulesPattern = "<<|\\$'|`|\\b(?:eval|trap|alias)\\s"
-
-// hasOtherRules matches such a token, or double quotes around a command substitution.
-var hasOtherRules = regexp.MustCompile("^(?:" + otherRulesPattern + `)|^"(?s:.*)(?:\$\(|` + "`)")
-
-// expandedText returns a command with empty quotes in place of the parts in which the shell expands no "$".
-// From where it cannot tell, the text stays as it is.
-func expandedText(command string) string {
+// withoutLiterals returns a command with a space in place of each part in which the shell expands no "$".
+// From where quotes follow other rules, the text stays as it is.
+func withoutLiterals(command string) string {
 	var text strings.Builder
 	copied := 0
 	for _, match := range shellToken.FindAllStringSubmatchIndex(command, -1) {
 		start, end := match[0], match[1]
-		if hasOtherRules.MatchString(command[start:end]) {
+		isLiteral := match[2] >= 0
+		hasOtherRules := match[4] >= 0
+
+		if hasOtherRules {
 			break
 		}
-
-		if isLiteral := match[2] >= 0; isLiteral {
-			text.WriteString(command[copied:start] + "''")
+		if isLiteral {
+			text.WriteString(command[copied:start] + " ")
 			copied = end
 		}
 	}
