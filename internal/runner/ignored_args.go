@@ -48,12 +48,14 @@ var argExpansion = regexp.MustCompile(`(^|[^\\])(\\\\)*\$` +
 
 // argReader matches a command that needs no such expansion: getopts, a loop without "in", or one that runs
 // text from elsewhere.
-var argReader = regexp.MustCompile(`(^|[;&|({)\n])\s*((if|then|else|while|do|time|!|\w+=\S*)\s+)*` +
-	`((getopts|\.|source|eval)\s|for\s+\w+\s*(;|\sdo\b))`)
+var argReader = regexp.MustCompile(`(^|[;&|({)\n])\s*` + // the beginning of a command
+	`((if|then|elif|else|while|until|do|time|command|builtin|!|\w+=\S*)\s+)*` +
+	`((getopts|\.|source|eval)(\s|$)|(for|select)\s+\w+\s*(;|\sdo\b))`)
 
-// environmentSetup matches the usual ways to set variables for the next command, which read no arguments.
+// environmentSetup matches the usual ways to set variables for the next command. They are assumed to read no
+// arguments.
 var environmentSetup = regexp.MustCompile(`(` +
-	`(\.|source)\s+\S*(/etc/|/dev/null|/\.\w|env|profile|activate)[^\s;&|]*` + `|` +
+	`(\.|source)\s+"?(/etc/[\w./-]+|/dev/null|(\S*/)?(\.\w+|\w*\.?env|profile|activate)(\.sh)?)"?|` +
 	`eval\s+"?\$\([^()]*\)"?` +
 	`)\s*(;|&&|\n)`)
 
@@ -62,7 +64,7 @@ var shellToken = regexp.MustCompile(strings.Join([]string{
 	`((?:^|[ \t\n;])#.*|'[^']*'|\\.)`, // group 1: a comment, single quotes, or an escaped character
 
 	// Double quotes, in which an apostrophe means nothing. They may have a simple command substitution.
-	`"(?s:\\.|[^"\\$\x60]|\$[^("]|\$\((?:[^()"']|"[^"()]*"|'[^']*')*\))*"`,
+	`"(?s:\\.|[^"\\$\x60]|\$[^("]|\$\((?:[^()"']|"[^"()]*"|'[^']*')*\))*\$?"`,
 
 	`(<<|\$'|\x60|")`, // group 2: a here-document, $'…', a backquote, or more intricate double quotes
 }, "|"))
