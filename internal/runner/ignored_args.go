@@ -40,6 +40,7 @@ func mayUseArgs(command string) bool {
 	return argReader.MatchString(environmentSetup.ReplaceAllString(code, ";"))
 }
 
+// trapWithArg matches a trap whose quoted text has $1, $@ or the like.
 var trapWithArg = regexp.MustCompile(`\btrap\s+('[^']*|"(\\.|[^"])*)\$\{?[1-9@*#]`)
 
 // argExpansion matches $1, ${1:-x}, $@, $#, ${!n} and the like, unless a backslash escapes the "$".
