@@ -516,7 +516,10 @@ func fetchOutput(t *testing.T, id string, extra options) (*consulexec.Result, er
 	defer cancel()
 
 	patient := options{longAckTimeout, consulexec.WithRecovery(time.Minute)}
-	return consulexec.OutputOf(ctx, id, slices.Concat(patient, extra)...)
+	consumer := testutil.NewConsumer(t)
+	result, err := consulexec.OutputOf(ctx, id, slices.Concat(patient, consumer.Options(), extra)...)
+	consumer.Check(result)
+	return result, err
 }
 
 // fetchOutputOnly fetches the output as the operator, and checks that no record changes.
