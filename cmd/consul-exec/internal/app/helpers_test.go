@@ -2,7 +2,9 @@ package app
 
 import (
 	"context"
+	"encoding/json"
 	"io"
+	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -106,7 +108,47 @@ func (p program) run(t *testing.T, args ...string) outcome {
 
 	app := &App{Config: cfg, Client: p.cluster.Client(), Screen: s}
 	status := app.Run(ctx)
+	if cfg.Format == cmdline.FormatJSON {
+		checkNodeResults(t, stdout.String())
+	}
 	return outcome{status: status, stdout: stdout.String(), stderr: stderr.String()}
+}
+
+// checkNodeResults checks that in the JSON of a run, each node of the summary has one node_result event,
+// which has its state and is the last with a state. It ignores the JSON of views such as -stop.
+func checkNodeResults(t *testing.T, stdout string) {
+	t.Helper()
+
+	lines := slices.Collect(strings.Lines(stdout))
+	var summary struct{ Nodes []consulexec.NodeResult }
+	if len(lines) < 2 || !strings.HasPrefix(lines[len(lines)-1], `{"type":"summary"`) {
+		return
+	}
+	if err := json.Unmarshal([]byte(lines[len(lines)-1]), &summary); err != nil {
+		t.Fatalf("decode the summary: %v", err)
+	}
+
+	got := make(map[string]consulexec.State)
+	for _, line := range lines {
+		var event consulexec.Event
+		if err := json.Unmarshal([]byte(line), &event); err != nil || event.State == "" {
+			continue
+		}
+		if got[event.Node] != "" {
+			t.Errorf("%s has an event after its result: %s", event.Node, line)
+		}
+		if event.Type == consulexec.EventNodeResult {
+			got[event.Node] = event.State
+		}
+	}
+
+	want := make(map[string]consulexec.State)
+	for _, node := range summary.Nodes {
+		want[node.Node] = node.State
+	}
+	if !maps.Equal(got, want) {
+		t.Errorf("the node_result events have %v, want the states of the summary: %v", got, want)
+	}
 }
 
 // mustEndWith runs a command line, and ends the test unless it has this exit status.

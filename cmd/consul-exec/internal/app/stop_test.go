@@ -1,12 +1,16 @@
 package app
 
 import (
+	"context"
+	"io"
 	"net/http"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
 	"github.com/consulexec/consulexec/exectest"
 )
@@ -49,6 +53,45 @@ func TestStopAccountsForEveryNode(t *testing.T) {
 		})
 		p.checkView(t, "-stop=deploy -format=json -prefix=../x", outcome{status: 1, stderr: "…-prefix…\n"})
 	})
+}
+
+func TestJSONHasTheResultsOfKilledAndSkippedNodes(t *testing.T) {
+	withFleet(t, func(t *testing.T, p program) {
+		p.timeout = time.Minute
+
+		got := p.run(t, "-format=json", "-nodes=hangs,web-2", "-batches=1", "-kill-on-cancel", "x")
+
+		fixture.CheckContains(t, "stdout", got.stdout,
+			`{"type":"node_result","node":"hangs","state":"killed","time":`,
+			`{"type":"node_result","node":"web-2","state":"skipped","time":`)
+		fixture.CheckOmits(t, "stdout", got.stdout, "exit_code")
+	}, fixture.HangingNode("hangs"))
+}
+
+func TestOutputOfShowsTheStderrOfAKilledCommand(t *testing.T) {
+	complains := exectest.Run(func(ctx context.Context, job *exectest.Job) int {
+		io.WriteString(job.Stderr, "no database\n")
+		return exectest.NeverExit(ctx, job)
+	})
+	withFleet(t, func(t *testing.T, p program) {
+		p.timeout = time.Minute
+		p.run(t, "-id=a", "-format=json", "-nodes=complains", "x")
+		p.mustEndWith(t, 0, "-stop=a")
+
+		got := p.run(t, "-output-of=a")
+
+		fixture.CheckMatches(t, "stderr", got.stderr, "complains (stderr): no database\nconsulexec: …\n")
+	}, exectest.Node("complains", complains))
+}
+
+func TestProgressLineCountsAKilledNodeAsDone(t *testing.T) {
+	p := newProgress(&cmdline.Config{})
+	p.record(consulexec.Event{Type: consulexec.EventAck, Node: "a"})
+	p.record(consulexec.Event{Type: consulexec.EventAck, Node: "b"})
+
+	p.record(consulexec.Event{Type: consulexec.EventNodeResult, Node: "a", State: consulexec.StateKilled})
+
+	fixture.CheckMatches(t, "the progress line", p.line(), "… 1/2 done, 1 running, 0 failed")
 }
 
 func TestStopSaysWhatToDoAboutALostNode(t *testing.T) {
