@@ -18,6 +18,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // countedNodes are the nodes of each countedService.
@@ -288,7 +289,7 @@ func (r *serviceRelease) call(
 	}
 	all := slices.Concat(r.service.operator, common, r.options, extra)
 
-	result, err := consulexec.Run(ctx, r.starts.command(r.script), all...)
+	result, err := testutil.RunWithConsumer(ctx, t, r.starts.command(r.script), all...)
 	if got := fmt.Sprint(batches); got != wantBatches {
 		t.Fatalf("got the batches %s and the error %v, want %s", got, err, wantBatches)
 	}

@@ -33,7 +33,7 @@ func TestStopEndsARolloutFromAnotherMachine(t *testing.T) {
 	const id = "deploy"
 	pidFile := filepath.Join(t.TempDir(), "pids")
 	rollOutVia := func(agent string) *consulexec.Result {
-		result, _ := consulexec.Run(t.Context(), fmt.Sprintf(hangAfterCanary, pidFile),
+		result, _ := testutil.RunWithConsumer(t.Context(), t, fmt.Sprintf(hangAfterCanary, pidFile),
 			consulexec.WithClient(cluster.Client(agent)),
 			longAckTimeout,
 			consulexec.WithID(id, time.Hour),

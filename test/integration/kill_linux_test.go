@@ -11,6 +11,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 func TestKillsUnderRealAgents(t *testing.T) {
@@ -176,18 +177,24 @@ func checkKilledWithoutFlood(t *testing.T, result *consulexec.Result) {
 	}
 }
 
-// start starts a run in the background.
+// start starts a run in the background. Its callbacks are checked when the test ends.
 func (c killCluster) start(
 	ctx context.Context, t *testing.T, command string, extra ...consulexec.Option,
 ) *consulexec.Exec {
 	t.Helper()
 	extra = append(extra, c.client, longAckTimeout, consulexec.WithShell("/bin/sh"))
-	e, err := consulexec.New(command, extra...)
+	consumer := testutil.NewConsumer(t)
+	e, err := consulexec.New(command, append(consumer.Options(), extra...)...)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := e.Start(ctx); err != nil {
 		t.Fatal(err)
 	}
+
+	t.Cleanup(func() {
+		result, _ := e.Wait()
+		consumer.Check(result)
+	})
 	return e
 }

@@ -90,7 +90,7 @@ func testNodeDiesBeforeItsAck(t *testing.T, cluster *devcluster.Cluster) {
 	// The run waits for this callback, so it can't give up before Consul has detected the failure.
 	wait := consulexec.OnSubmit(func() { waitUntilDown(t, client, "client-3") })
 
-	result, err := consulexec.Run(t.Context(), "true",
+	result, err := testutil.RunWithConsumer(t.Context(), t, "true",
 		consulexec.WithClient(killingClient), consulexec.WithNodes("client-3"), wait)
 
 	checkStates(t, result, "client-3: down")
@@ -135,7 +135,7 @@ func testNodeLeavesAndJoins(t *testing.T, cluster *devcluster.Cluster) {
 
 	for !finished.Load() {
 		var targets []string
-		result, err := consulexec.Run(t.Context(), "true",
+		result, err := testutil.RunWithConsumer(t.Context(), t, "true",
 			longAckTimeout,
 			consulexec.WithClient(cluster.Client("server-1")),
 			consulexec.OnEvent(func(event consulexec.Event) {

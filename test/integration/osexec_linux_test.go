@@ -16,6 +16,7 @@ import (
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // An execCase is a command for both os/exec and the library. It has its context cancelled by calling the
@@ -213,7 +214,7 @@ func (c execCase) runWithOsExec(t *testing.T) execOutcome {
 func (c execCase) runWithLibrary(t *testing.T, client consulexec.Option) execOutcome {
 	result := repeatIfOutputIsMissing(t, func() *consulexec.Result {
 		ctx, cancelFile := cancelledByFile(t)
-		result, err := consulexec.Run(ctx, c.script(), client, longAckTimeout,
+		result, err := testutil.RunWithConsumer(ctx, t, c.script(), client, longAckTimeout,
 			consulexec.WithShell("/bin/sh"),
 			consulexec.WithArgs(cancelFile),
 			consulexec.WithStdin([]byte(c.stdin)),
