@@ -103,10 +103,11 @@ func repeatIfOutputIsMissing(t *testing.T, run func() *consulexec.Result) *consu
 }
 
 // floodingCommand prints more than an agent can send within the time for a kill, and then creates the
-// file $1. It ignores SIGTERM while it prints, so that a kill cannot end the flood early.
+// file $1. It ignores SIGTERM while it prints, so that a kill cannot end the flood early. The file $1.out
+// gets each piece after it has been printed.
 const floodingCommand = `
 	trap '' TERM
-	yes | head -c 100000000
+	yes | head -c 100000000 | tee "$1.out"
 	trap - TERM
 	touch "$1"
 	exec sleep 4321
@@ -121,9 +122,11 @@ func (c killCluster) testFloodWithRecovery(t *testing.T) {
 	const attempts = 3
 	isKilled := func(n consulexec.NodeResult) bool { return n.State == consulexec.StateKilled }
 
+	var doneFile string
 	var result *consulexec.Result
 	for range attempts {
-		result = c.floodAndCancel(t, filepath.Join(t.TempDir(), "done"),
+		doneFile = filepath.Join(t.TempDir(), "done")
+		result = c.floodAndCancel(t, doneFile,
 			consulexec.WithKillOnCancel(), consulexec.WithRecovery(time.Minute))
 		if slices.ContainsFunc(result.Nodes, isKilled) {
 			break
@@ -131,7 +134,7 @@ func (c killCluster) testFloodWithRecovery(t *testing.T) {
 		t.Logf("the kill is not confirmed: %v", result.Err())
 	}
 
-	checkKilledWithoutFlood(t, result)
+	checkKilledWithoutFlood(t, result, doneFile)
 }
 
 func (c killCluster) testFloodWithStop(t *testing.T) {
@@ -146,7 +149,7 @@ func (c killCluster) testFloodWithStop(t *testing.T) {
 	result, err := consulexec.Stop(t.Context(), id, c.client)
 
 	checkErrorText(t, err, "")
-	checkKilledWithoutFlood(t, result)
+	checkKilledWithoutFlood(t, result, doneFile)
 }
 
 // floodAndCancel runs floodingCommand on one node, and cancels the run at its first output.
@@ -166,13 +169,22 @@ func (c killCluster) floodAndCancel(
 	return result
 }
 
-func checkKilledWithoutFlood(t *testing.T, result *consulexec.Result) {
+func checkKilledWithoutFlood(t *testing.T, result *consulexec.Result, doneFile string) {
 	t.Helper()
 	checkStates(t, result, "client-1: killed")
+
+	printed, err := os.Stat(doneFile + ".out")
+	if err != nil {
+		t.Fatal(err)
+	}
 	for _, n := range result.Nodes {
-		if !n.OutputMissing || n.OutputBytes > maxFloodRead {
-			t.Errorf("got %d bytes and OutputMissing %t, want at most the beginning of the flood",
-				n.OutputBytes, n.OutputMissing)
+		if n.OutputBytes > maxFloodRead {
+			t.Errorf("got %d bytes, want at most the beginning of the flood", n.OutputBytes)
+		}
+
+		// On a busy machine, the agent slows the command down so much that all of its output may arrive.
+		if n.OutputBytes < printed.Size() && !n.OutputMissing {
+			t.Errorf("got %d of at least %d bytes, want OutputMissing", n.OutputBytes, printed.Size())
 		}
 	}
 }
