@@ -34,7 +34,7 @@ func TestNodeResultsOnRealAgents(t *testing.T) {
 	t.Run("a deploy succeeds", func(t *testing.T) { testHealthyNodeEndsAsSucceeded(t, client) })
 }
 
-// exitOnClient begins a command that goes on only on the server.
+// exitOnClient begins a command that continues only on the server.
 const exitOnClient = `[ "$NODE" = server-1 ] || exit 3; `
 
 func testResultIsPrompt(t *testing.T, client *api.Client) {
