@@ -11,6 +11,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
@@ -21,7 +22,7 @@ func TestKillsUnderRealAgents(t *testing.T) {
 		nodes[i].Env = []string{"NODE=" + nodes[i].Name}
 	}
 	cluster := startCluster(t, devcluster.Config{Nodes: nodes, ACL: true})
-	c := killCluster{client: consulexec.WithClient(cluster.Client("client-1")), numNodes: len(nodes)}
+	c := killCluster{client: consulexec.WithClient(cluster.Client("client-1")), nodes: cluster.Nodes()}
 
 	t.Run("the output is kept", func(t *testing.T) { c.testOutputIsKept(t) })
 	t.Run("live output is kept", func(t *testing.T) { c.testOutputIsKept(t, consulexec.WithLiveOutput()) })
@@ -31,8 +32,8 @@ func TestKillsUnderRealAgents(t *testing.T) {
 
 // A killCluster is a cluster whose commands have the name of their node in $NODE.
 type killCluster struct {
-	client   consulexec.Option
-	numNodes int
+	client consulexec.Option
+	nodes  []string
 }
 
 // chattyCommand prints ten lines a second, so that its agent sends none, and another one in its trap. It
@@ -56,7 +57,7 @@ func (c killCluster) testOutputIsKept(t *testing.T, extra ...consulexec.Option) 
 	})
 
 	checkErrorIs(t, result.Err(), context.Canceled)
-	checkNodeCount(t, result, c.numNodes)
+	checkNodeCount(t, result, len(c.nodes))
 	for _, n := range result.Nodes {
 		printed, err := os.ReadFile(filepath.Join(dir, n.Node))
 		if err != nil || !strings.HasSuffix(string(printed), "undone\n") {
@@ -75,13 +76,38 @@ func (c killCluster) chatAndCancel(t *testing.T, dir string, extra ...consulexec
 	defer cancel()
 	extra = append(extra, consulexec.WithArgs(dir), consulexec.WithKillOnCancel())
 	e := c.start(ctx, t, chattyCommand, extra...)
-	waitUntil(t, "each node has printed ten lines", func() bool {
-		return min(countStarts(t, dir+"/server-1"), countStarts(t, dir+"/client-1")) >= 10
-	})
+	for _, node := range c.nodes {
+		hasChatted := func() bool { return countStarts(t, filepath.Join(dir, node)) >= 10 }
+		waitUntil(t, node+" has printed ten lines", hasChatted)
+	}
 
 	cancel()
 	result, _ := e.Wait()
 	return result
+}
+
+// The dd of BusyBox may count no bytes. A run that does not know its nodes kills under a new session, and
+// so loses the output that their agents have held back.
+func TestKillOnABusyBoxNodeReportsMissingOutput(t *testing.T) {
+	needsConsul(t)
+	testenv.RequireProgram(t, "busybox")
+	dir := t.TempDir()
+	if err := os.WriteFile(dir+"/dd", []byte("#!/bin/sh\nexec busybox dd \"$@\"\n"), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	nodes := devcluster.Nodes(1, 0)
+	nodes[0].Env = []string{"NODE=server-1", "PATH=" + dir + ":" + os.Getenv("PATH")}
+	cluster := startCluster(t, devcluster.Config{Nodes: nodes})
+	c := killCluster{client: consulexec.WithClient(cluster.Client("server-1")), nodes: cluster.Nodes()}
+
+	result := c.chatAndCancel(t, dir, consulexec.WithoutDiscovery())
+
+	checkStates(t, result, "server-1: killed")
+	for _, n := range result.Nodes {
+		if !n.OutputMissing {
+			t.Errorf("wrong result of %s\n got: %s\nwant: OutputMissing", n.Node, describeNode(n))
+		}
+	}
 }
 
 // repeatIfOutputIsMissing returns the first result of run that has no node with OutputMissing. A kill rightly
