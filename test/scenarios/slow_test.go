@@ -265,6 +265,44 @@ func TestSlowConsulLetsAKillThrough(t *testing.T) {
 	}
 }
 
+// After a request has missed its deadline, the library's own client may ping the agent. That takes up to a
+// second of the next request's time.
+func TestSlowConsulLetsAKillThroughTheLibraryClient(t *testing.T) {
+	t.Parallel()
+	forEachSlowdown(t, func(t *testing.T, c *slowCluster) {
+		wall := newFirewall(c.cluster, overHTTP)
+		defer wall.shutDown()
+		wall.useLibraryClient(c.cluster)
+		results, cancel := c.startRun(killOnCancel, consulexec.WithClient(wall.client))
+		time.Sleep(time.Minute) // the session has to be renewed
+
+		cancel()
+		result := <-results
+
+		checkFlag(t, "whether the command is running", c.isRunning("a"), false)
+		checkStates(t, result, "a: killed")
+	})
+}
+
+// The run reads one transaction of keys for each round trip, and these nodes write more heartbeats than that.
+func TestKillDoesNotWaitBehindABacklogOfHeartbeats(t *testing.T) {
+	t.Parallel()
+	const timeout = 2 * time.Minute
+	withCluster(t, numberedNodes(100, runsForever), func(t *testing.T, c *cluster) {
+		time.AfterFunc(5*time.Second, func() { c.Fault(exectest.Fault{Delay: 3 * time.Second}) })
+		time.AfterFunc(timeout-time.Millisecond, func() { c.failTimes(1, eventFires, lostInGossip) })
+
+		result, _ := c.runWithTimeout(timeout, killOnCancel)
+
+		for _, n := range result.Nodes {
+			if n.State != consulexec.StateKilled {
+				t.Errorf("%s is %v (%v), want it killed", n.Node, n.State, n.Err)
+			}
+		}
+		checkTookAtMost(t, result, timeout+2*time.Minute)
+	})
+}
+
 func TestSlowConsulLetsStopThrough(t *testing.T) {
 	t.Parallel()
 	t.Run("while the call is at work", func(t *testing.T) {
@@ -315,6 +353,39 @@ func TestSlowConsulLetsAStoppedCallGiveUpOnADeadNode(t *testing.T) {
 	}, node("b", runsForever))
 }
 
+func TestKillOutlastsAnOutage(t *testing.T) {
+	t.Parallel()
+	tests := []struct {
+		name    string
+		options options
+		fault   exectest.Action
+		lasts   time.Duration
+	}{
+		{name: "requests hang", fault: hang, lasts: 16 * time.Second},
+		{name: "connections are refused", fault: refuse, lasts: 25 * time.Second},
+		{
+			name:    "connections are refused, and the run does not know its nodes",
+			options: options{consulexec.WithoutDiscovery()},
+			fault:   refuse,
+			lasts:   20 * time.Second,
+		},
+	}
+
+	const timeout = 3 * time.Second
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			withCluster(t, []nodeSpec{node("a", runsForever)}, func(t *testing.T, c *cluster) {
+				outage := failingFor(test.lasts, allRequests, test.fault)
+				time.AfterFunc(timeout-time.Millisecond, func() { outage(c) })
+
+				result, _ := c.runWithTimeout(timeout, append(test.options, killOnCancel)...)
+
+				checkStates(t, result, "a: killed")
+			})
+		})
+	}
+}
+
 func TestCancelledRunReturnsWhileConsulIsDead(t *testing.T) {
 	t.Parallel()
 
@@ -341,20 +412,43 @@ func TestCancelledRunReturnsWhileConsulIsDead(t *testing.T) {
 		},
 	}
 
-	const timeout = 20 * time.Second
-	for name, fault := range faults {
-		for _, call := range calls {
-			t.Run(name+"/"+call.name, func(t *testing.T) {
-				t.Parallel()
-				withCluster(t, []nodeSpec{node("a", runsForever)}, func(t *testing.T, c *cluster) {
-					time.AfterFunc(timeout-time.Millisecond, func() { c.Fault(fault) })
-
-					result, _ := c.runWithTimeout(timeout, call.options...)
-
-					checkErrorIs(t, result.Err(), context.DeadlineExceeded)
-					checkTookAtMost(t, result, timeout+call.within)
+	// At the ack, the job is still in Consul, and a kill begins by deleting it.
+	for _, moment := range []string{"ack a", "output a"} {
+		for name, fault := range faults {
+			for _, call := range calls {
+				t.Run(moment+"/"+name+"/"+call.name, func(t *testing.T) {
+					t.Parallel()
+					withCluster(t, []nodeSpec{node("a", chatters)}, func(_ *testing.T, c *cluster) {
+						c.checkCancelsWithin(call.within, moment, fault, call.options...)
+					})
 				})
-			})
+			}
 		}
+	}
+}
+
+// checkCancelsWithin starts a fault and cancels a run at a callback, and checks how soon the run returns.
+func (c *cluster) checkCancelsWithin(
+	limit time.Duration, onCall string, fault exectest.Fault, opts ...consulexec.Option,
+) {
+	c.t.Helper()
+	ctx, cancel := context.WithCancel(c.t.Context())
+	defer cancel()
+
+	var cancelledAt time.Time
+	rec := c.newRecorder()
+	rec.Hook = func(call string) {
+		if call == onCall && cancelledAt.IsZero() {
+			cancelledAt = time.Now()
+			c.Fault(fault)
+			cancel()
+		}
+	}
+
+	_, err := rec.New("x", withRunToken(opts...)...).Run(ctx)
+
+	checkErrorIs(c.t, err, context.Canceled)
+	if took := time.Since(cancelledAt); took > limit {
+		c.t.Errorf("the run has returned %v after its cancellation, want at most %v", took, limit)
 	}
 }
