@@ -4,6 +4,7 @@ package scenarios
 // start a command, it must also be able to kill it.
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"io"
@@ -11,11 +12,13 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/consul"
 )
 
 // A slowdown says how Consul is slow, and from when on.
@@ -300,6 +303,31 @@ func TestKillDoesNotWaitBehindABacklogOfHeartbeats(t *testing.T) {
 			}
 		}
 		checkTookAtMost(t, result, timeout+2*time.Minute)
+	})
+}
+
+func TestReadThatHangsIsNoBacklog(t *testing.T) {
+	t.Parallel()
+	const timeout = 3 * time.Second
+	withCluster(t, numberedNodes(60, chatters), func(t *testing.T, c *cluster) {
+		var hasHung atomic.Bool
+		hangsOnceIfFull := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			isFull := bytes.Count(peekBody(r), []byte(`"get"`)) == consul.MaxTxnOps
+			if isFull && hasHung.CompareAndSwap(false, true) {
+				hang(w, r, next)
+				return
+			}
+			next.ServeHTTP(w, r)
+		}
+		time.AfterFunc(timeout-time.Millisecond, func() {
+			c.Fault(exectest.Fault{Match: kvReads, Delay: 800 * time.Millisecond}) // so that keys pile up
+			c.fail(transactions, hangsOnceIfFull)
+		})
+
+		result, _ := c.runWithTimeout(timeout, killOnCancel)
+
+		checkFlag(t, "whether a read has hung", hasHung.Load(), true)
+		c.checkAllOutput(result)
 	})
 }
 
