@@ -8,7 +8,7 @@ import (
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
-// The long tests have the whole matrix of slowdowns, except with the race detector.
+// The long tests have the complete matrix of slowdowns, except with the race detector.
 func init() {
 	if testenv.HasRaceDetector() {
 		return

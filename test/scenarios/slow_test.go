@@ -46,7 +46,7 @@ const (
 	afterItsWork onset = "after its work"
 )
 
-// slowdowns are a sample. slow_long_test.go has the whole matrix.
+// slowdowns are a sample. slow_long_test.go has the complete matrix.
 var slowdowns = []slowdown{
 	{latency: 850 * time.Millisecond, scope: slowRequests, onset: beforeRun},
 	{latency: 1700 * time.Millisecond, scope: slowRequests, onset: afterItsWork},
