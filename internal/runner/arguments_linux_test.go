@@ -28,7 +28,6 @@ func forEachCommandShell(t *testing.T, test func(t *testing.T, a *agent, run fun
 		for wayName, way := range ways {
 			a.subtest(wayName, func(t *testing.T, a *agent) {
 				test(t, a, func(spec Spec) result {
-					spec.MaxOutput = NoLimit
 					spec.Killable = way.Killable
 					spec.AsScript = way.AsScript
 					if isNamedByCaller {

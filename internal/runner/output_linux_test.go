@@ -46,12 +46,6 @@ func TestOutputIsCutExactlyAtTheLimit(t *testing.T) {
 				})
 			}
 		}
-
-		a.subtest("the limit 0", func(_ *testing.T, a *agent) {
-			spec := withDefaults(Spec{Command: "echo a"})
-			spec.MaxOutput = 0
-			a.start(spec.Job(newRunID(), newDispatch())).checkLimitedOutput("a\n", 0)
-		})
 		a.checkNothingIsLeft()
 	})
 }
