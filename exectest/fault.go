@@ -2,6 +2,7 @@ package exectest
 
 import (
 	"errors"
+	"fmt"
 	"maps"
 	"net/http"
 	"net/http/httptest"
@@ -92,8 +93,17 @@ func (f *Fault) wrap(next http.Handler) http.Handler {
 
 // Path returns a function for [Fault.Match]. It matches requests with this method and
 // a path that begins with prefix, such as /v1/kv/. An empty method matches all
-// methods.
+// methods. Path panics if no request of the HTTP API could match, because the method is
+// not in upper case, or the prefix is outside /v1/.
 func Path(method, prefix string) func(*http.Request) bool {
+	const root = "/v1/"
+	isInAPI := strings.HasPrefix(prefix, root) || strings.HasPrefix(root, prefix)
+	if method != strings.ToUpper(method) || !isInAPI {
+		const example = `Path("PUT", "/v1/kv/")`
+		panic(fmt.Sprintf("exectest: Path(%q, %q) matches no request: want a call such as %s",
+			method, prefix, example))
+	}
+
 	return func(r *http.Request) bool {
 		matchesMethod := method == "" || r.Method == method
 		return matchesMethod && strings.HasPrefix(r.URL.Path, prefix)
