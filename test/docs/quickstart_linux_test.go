@@ -8,13 +8,13 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
+	"github.com/consulexec/consulexec/internal/testsupport/procgroup"
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
@@ -111,7 +111,7 @@ func startDevelopmentAgent(t *testing.T, commandLine string) string {
 	agent.Env = append(shellEnv(address), devcluster.AgentEnv(t)...)
 	agent.Stdout = &log
 	agent.Stderr = &log
-	agent.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	procgroup.Isolate(t, agent)
 	if err := agent.Start(); err != nil {
 		t.Fatal(err)
 	}

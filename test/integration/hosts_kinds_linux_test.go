@@ -84,7 +84,7 @@ const (
 		chmod 440 sudoers
 		mount --bind sudoers /etc/sudoers
 
-		become="setpriv --reuid=$u --regid=$u --clear-groups --pdeathsig KILL"
+		become="setpriv --reuid=$u --regid=$u --clear-groups"
 	` + withReachableAgent
 
 	// withReachableAgent is for a user who may be unable to reach the agent's program where it is.

@@ -9,11 +9,11 @@ import (
 	"os/exec"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
+	"github.com/consulexec/consulexec/internal/testsupport/procgroup"
 )
 
 // A balancer is a running HAProxy.
@@ -34,7 +34,7 @@ func startBalancer(t *testing.T, dnsPort int) *balancer {
 	haproxy := exec.CommandContext(t.Context(), "haproxy", "-db", "-f", "haproxy.cfg")
 	haproxy.Dir = dir
 	haproxy.Stderr = &log
-	haproxy.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	procgroup.Isolate(t, haproxy)
 	must(t, haproxy.Start())
 
 	t.Cleanup(func() {

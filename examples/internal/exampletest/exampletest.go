@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/procgroup"
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
@@ -88,8 +89,9 @@ func Start(t *testing.T, config Config) *Process {
 	cmd.Stdin = config.Stdin
 	cmd.Stdout = writer
 	cmd.Stderr = writer
+	procgroup.Isolate(t, cmd)
 
-	// SIGKILL would leave the child of a demo behind, so it is only the last resort.
+	// After SIGKILL, a demo could not clean up, so that is only the last resort.
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 	cmd.WaitDelay = 10 * time.Second
 

@@ -18,6 +18,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec/internal/testsupport/procgroup"
 )
 
 // leaveTimeout bounds a graceful shutdown. That takes leave_drain_time, here one
@@ -44,6 +46,10 @@ type agent struct {
 	token  string // the secret of the agent's own ACL token; empty without ACLs
 	client *api.Client
 
+	// group kills the agent if this program dies. It also keeps Ctrl-C away, so that a program which
+	// handles that can close the cluster in order.
+	group *procgroup.Group
+
 	mu sync.Mutex // guards the fields below
 	// process is nil after the agent was killed or shut down on request. It stays if it
 	// exits by itself.
@@ -68,7 +74,7 @@ func (p *process) hasExited() bool {
 	}
 }
 
-// newAgent creates the agent's directory and reserves its ports. It starts no process.
+// newAgent creates the agent's directory and process group, and reserves its ports. It does not start it.
 func newAgent(c *Cluster, node Node, host *host) (*agent, error) {
 	a := &agent{
 		node:   node,
@@ -99,6 +105,12 @@ func newAgent(c *Cluster, node Node, host *host) (*agent, error) {
 		Token:      c.managementToken,
 		HttpClient: c.httpClient,
 	})
+	if err != nil {
+		a.ports.release()
+		return nil, err
+	}
+
+	a.group, err = procgroup.New()
 	if err != nil {
 		a.ports.release()
 		return nil, err
@@ -161,7 +173,7 @@ func (a *agent) command() *exec.Cmd {
 	})
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Dir = a.dir
-	cmd.SysProcAttr = sysProcAttr()
+	a.group.Add(cmd)
 
 	// The last value of a variable wins: Node.Env may replace TMPDIR, but not the marker.
 	cmd.Env = append(os.Environ(), "TMPDIR="+a.tempDir())

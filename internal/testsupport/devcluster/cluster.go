@@ -294,11 +294,11 @@ func (c *Cluster) start(ctx context.Context) error {
 }
 
 // Close kills the agents and all processes that they started, and removes the cluster's
-// directories. On systems other than Linux, commands of remote exec keep running. Later
-// calls return the first call's result.
+// directories. On systems other than Linux, commands that have left their agent's
+// process group keep running. Later calls return the first call's result.
 //
-// If a program dies without calling Close, Linux kills its agents, but not their
-// commands. A later New on the machine kills the commands and removes the directories.
+// If a program dies without calling Close, its agents die too, except on Windows. A
+// later New on the machine kills their remaining commands and removes the directories.
 func (c *Cluster) Close() error {
 	c.closeOnce.Do(func() {
 		c.closeErr = wrapError("close", c.close())
@@ -320,6 +320,7 @@ func (c *Cluster) close() error {
 
 	for _, a := range c.agents {
 		errs = append(errs, a.kill())
+		a.group.Close()
 	}
 	c.network.close() // waits for connections that only the agents' exit closes
 	if c.dir != "" {

@@ -12,11 +12,6 @@ import (
 	"time"
 )
 
-// dieWithParent makes the kernel kill the process when this program dies in any way.
-func dieWithParent(attr *syscall.SysProcAttr) {
-	attr.Pdeathsig = syscall.SIGKILL
-}
-
 // enterNewNamespace moves the calling thread into a new network namespace, and returns
 // the namespace's path in /proc.
 func enterNewNamespace() (namespace string, err error) {

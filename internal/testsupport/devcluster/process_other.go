@@ -2,14 +2,7 @@
 
 package devcluster
 
-import (
-	"errors"
-	"syscall"
-)
-
-// dieWithParent does nothing: only Linux kills a process when its parent dies.
-// If this program is killed, its agents keep running.
-func dieWithParent(*syscall.SysProcAttr) {}
+import "errors"
 
 // enterNewNamespace returns an error: only Linux has network namespaces.
 func enterNewNamespace() (namespace string, err error) {

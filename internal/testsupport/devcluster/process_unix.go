@@ -8,14 +8,6 @@ import (
 	"syscall"
 )
 
-// sysProcAttr gives the agent its own process group. Ctrl-C at the terminal
-// then reaches only this program, which closes the cluster in order.
-func sysProcAttr() *syscall.SysProcAttr {
-	attr := &syscall.SysProcAttr{Setpgid: true}
-	dieWithParent(attr)
-	return attr
-}
-
 func pauseProcess(p *os.Process) error {
 	return p.Signal(syscall.SIGSTOP)
 }

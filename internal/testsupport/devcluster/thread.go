@@ -4,9 +4,7 @@ import "runtime"
 
 // A thread runs functions on a dedicated OS thread, which lives until close.
 //
-// Agents are started on such a thread. Linux sends an agent its Pdeathsig when the
-// thread that started it exits, and Go may end other threads long before the program
-// ends. A network namespace, too, belongs to a thread.
+// Agents are started on such a thread, because a network namespace belongs to a thread.
 type thread struct {
 	calls chan func()
 	done  chan struct{}
