@@ -15,6 +15,7 @@ import (
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
 	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // A comparison is a command line for both consul-exec and `consul exec`.
@@ -78,11 +79,13 @@ func TestOutputMatchesConsulExecOnARealCluster(t *testing.T) {
 	nodes = append(nodes, devcluster.Node{Name: "nologin-1", Env: []string{"SHELL=" + writeNologin(t)}})
 	cluster := devcluster.Start(t, devcluster.Config{Nodes: nodes})
 
+	var retries testutil.RetryBudget
+
 	// Unlike parallel subtests, these all run at once, and end before the last check.
 	var subtests sync.WaitGroup
 	for _, c := range comparisons {
 		subtests.Go(func() {
-			t.Run(c.name, func(t *testing.T) { c.check(t, consul, cluster.Address("client-1")) })
+			t.Run(c.name, func(t *testing.T) { c.check(t, consul, cluster.Address("client-1"), &retries) })
 		})
 	}
 	subtests.Wait()
@@ -139,35 +142,47 @@ func checkWithoutShell(t *testing.T, address string) {
 	}
 }
 
-// check compares the programs. It tries again if they differ, because on a busy machine
-// `consul exec` gives up on nodes that are merely slow.
-func (c comparison) check(t *testing.T, consul, address string) {
+// check compares the programs. It may try again, because a busy machine can change how the agents divide the
+// output into chunks.
+func (c comparison) check(t *testing.T, consul, address string, retries *testutil.RetryBudget) {
 	if c.stdin != "" { // a script
 		testenv.RequireLinux(t)
 	}
-	const attempts = 3
 
-	var difference string
-	for range attempts {
-		difference = c.difference(t, consul, address)
+	for {
+		difference := c.compare(t, consul, address)
 		if difference == "" {
 			return
 		}
+		retries.Take(t, difference)
 	}
-	t.Error(difference)
 }
 
-// difference runs both programs, and describes how their outcomes differ, if they do.
-func (c comparison) difference(t *testing.T, consul, address string) string {
+// compare runs consul-exec once, and describes how `consul exec` differs, if it does. That gives up on nodes
+// that are merely slow, so it gets several attempts, which can hide no fault of consul-exec.
+func (c comparison) compare(t *testing.T, consul, address string) string {
+	const attempts = 3
+
 	ourCmd := newCommand(t, address, c.args...)
 	ourCmd.Stdin = strings.NewReader(c.stdin)
-	theirCmd := exec.CommandContext(t.Context(), consul, append([]string{"exec"}, c.args...)...)
-	theirCmd.Stdin = strings.NewReader(c.stdin)
-	theirCmd.Env = ourCmd.Env
-
-	theirs := runToEnd(t, theirCmd)
 	ours := runToEnd(t, ourCmd)
 
+	var difference string
+	for range attempts {
+		theirCmd := exec.CommandContext(t.Context(), consul, append([]string{"exec"}, c.args...)...)
+		theirCmd.Stdin = strings.NewReader(c.stdin)
+		theirCmd.Env = ourCmd.Env
+
+		difference = c.difference(ours, runToEnd(t, theirCmd))
+		if difference == "" {
+			break
+		}
+	}
+	return difference
+}
+
+// difference describes how the outcomes of the programs differ, if they do.
+func (c comparison) difference(ours, theirs outcome) string {
 	wantStatus := theirs.status
 	if c.ourStatus != 0 {
 		wantStatus = c.ourStatus

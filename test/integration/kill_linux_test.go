@@ -2,6 +2,7 @@ package integration
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -22,7 +23,7 @@ func TestKillsUnderRealAgents(t *testing.T) {
 		nodes[i].Env = []string{"NODE=" + nodes[i].Name}
 	}
 	cluster := startCluster(t, devcluster.Config{Nodes: nodes, ACL: true})
-	c := killCluster{client: consulexec.WithClient(cluster.Client("client-1")), nodes: cluster.Nodes()}
+	c := &killCluster{client: consulexec.WithClient(cluster.Client("client-1")), nodes: cluster.Nodes()}
 
 	t.Run("the output is kept", func(t *testing.T) { c.testOutputIsKept(t) })
 	t.Run("live output is kept", func(t *testing.T) { c.testOutputIsKept(t, consulexec.WithLiveOutput()) })
@@ -32,8 +33,9 @@ func TestKillsUnderRealAgents(t *testing.T) {
 
 // A killCluster is a cluster whose commands have the name of their node in $NODE.
 type killCluster struct {
-	client consulexec.Option
-	nodes  []string
+	client  consulexec.Option
+	nodes   []string
+	retries testutil.RetryBudget
 }
 
 // chattyCommand prints ten lines a second, so that its agent sends none, and another one in its trap. It
@@ -49,9 +51,9 @@ const chattyCommand = `
 	say "undone"
 `
 
-func (c killCluster) testOutputIsKept(t *testing.T, extra ...consulexec.Option) {
+func (c *killCluster) testOutputIsKept(t *testing.T, extra ...consulexec.Option) {
 	var dir string
-	result := repeatIfOutputIsMissing(t, func() *consulexec.Result {
+	result := retryIfOutputIsMissing(t, &c.retries, func() *consulexec.Result {
 		dir = t.TempDir()
 		return c.chatAndCancel(t, dir, extra...)
 	})
@@ -71,7 +73,7 @@ func (c killCluster) testOutputIsKept(t *testing.T, extra ...consulexec.Option) 
 }
 
 // chatAndCancel runs chattyCommand, and cancels the run once each node has printed ten lines.
-func (c killCluster) chatAndCancel(t *testing.T, dir string, extra ...consulexec.Option) *consulexec.Result {
+func (c *killCluster) chatAndCancel(t *testing.T, dir string, extra ...consulexec.Option) *consulexec.Result {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	extra = append(extra, consulexec.WithArgs(dir), consulexec.WithKillOnCancel())
@@ -98,7 +100,7 @@ func TestKillOnABusyBoxNodeReportsMissingOutput(t *testing.T) {
 	nodes := devcluster.Nodes(1, 0)
 	nodes[0].Env = []string{"NODE=server-1", "PATH=" + dir + ":" + os.Getenv("PATH")}
 	cluster := startCluster(t, devcluster.Config{Nodes: nodes})
-	c := killCluster{client: consulexec.WithClient(cluster.Client("server-1")), nodes: cluster.Nodes()}
+	c := &killCluster{client: consulexec.WithClient(cluster.Client("server-1")), nodes: cluster.Nodes()}
 
 	result := c.chatAndCancel(t, dir, consulexec.WithoutDiscovery())
 
@@ -110,22 +112,21 @@ func TestKillOnABusyBoxNodeReportsMissingOutput(t *testing.T) {
 	}
 }
 
-// repeatIfOutputIsMissing returns the first result of run that has no node with OutputMissing. A kill rightly
+// retryIfOutputIsMissing returns the first result of run that has no node with OutputMissing. A kill rightly
 // gives up on the output if a request takes seconds, as one may on a busy machine.
-func repeatIfOutputIsMissing(t *testing.T, run func() *consulexec.Result) *consulexec.Result {
+func retryIfOutputIsMissing(
+	t *testing.T, retries *testutil.RetryBudget, run func() *consulexec.Result,
+) *consulexec.Result {
 	t.Helper()
-	const attempts = 3
 	lacksOutput := func(n consulexec.NodeResult) bool { return n.OutputMissing }
 
-	for range attempts {
+	for {
 		result := run()
 		if !slices.ContainsFunc(result.Nodes, lacksOutput) {
 			return result
 		}
-		t.Log("output is missing")
+		retries.Take(t, "output is missing")
 	}
-	t.Fatalf("output was missing in each of %d runs, want all of it", attempts)
-	return nil
 }
 
 // floodingCommand prints more than an agent can send within the time for a kill, and then creates the
@@ -142,28 +143,24 @@ const floodingCommand = `
 // maxFloodRead is far less than floodingCommand prints.
 const maxFloodRead = 10 << 20
 
-func (c killCluster) testFloodWithRecovery(t *testing.T) {
-	// On a busy machine, the flooded server may not answer in time, and the run rightly gives up. If the
-	// flood delayed the kill itself, it would do so in each attempt.
-	const attempts = 3
+func (c *killCluster) testFloodWithRecovery(t *testing.T) {
 	isKilled := func(n consulexec.NodeResult) bool { return n.State == consulexec.StateKilled }
 
-	var doneFile string
-	var result *consulexec.Result
-	for range attempts {
-		doneFile = filepath.Join(t.TempDir(), "done")
-		result = c.floodAndCancel(t, doneFile,
+	for {
+		doneFile := filepath.Join(t.TempDir(), "done")
+		result := c.floodAndCancel(t, doneFile,
 			consulexec.WithKillOnCancel(), consulexec.WithRecovery(time.Minute))
 		if slices.ContainsFunc(result.Nodes, isKilled) {
-			break
+			checkKilledWithoutFlood(t, result, doneFile)
+			return
 		}
-		t.Logf("the kill is not confirmed: %v", result.Err())
-	}
 
-	checkKilledWithoutFlood(t, result, doneFile)
+		// On a busy machine, the flooded server may not answer in time, and the run rightly gives up.
+		c.retries.Take(t, fmt.Sprintf("the kill is not confirmed: %v", result.Err()))
+	}
 }
 
-func (c killCluster) testFloodWithStop(t *testing.T) {
+func (c *killCluster) testFloodWithStop(t *testing.T) {
 	const id = "flood"
 	doneFile := filepath.Join(t.TempDir(), "done")
 	c.floodAndCancel(t, doneFile, consulexec.WithID(id, time.Hour))
@@ -179,7 +176,7 @@ func (c killCluster) testFloodWithStop(t *testing.T) {
 }
 
 // floodAndCancel runs floodingCommand on one node, and cancels the run at its first output.
-func (c killCluster) floodAndCancel(
+func (c *killCluster) floodAndCancel(
 	t *testing.T, doneFile string, extra ...consulexec.Option,
 ) *consulexec.Result {
 	ctx, cancel := context.WithCancel(t.Context())
@@ -216,7 +213,7 @@ func checkKilledWithoutFlood(t *testing.T, result *consulexec.Result, doneFile s
 }
 
 // start starts a run in the background. Its callbacks are checked when the test ends.
-func (c killCluster) start(
+func (c *killCluster) start(
 	ctx context.Context, t *testing.T, command string, extra ...consulexec.Option,
 ) *consulexec.Exec {
 	t.Helper()

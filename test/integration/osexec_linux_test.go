@@ -138,28 +138,51 @@ func TestCommandsEndAsWithOsExec(t *testing.T) {
 	testenv.SkipIfShort(t)
 	cluster := startCluster(t, devcluster.Config{Nodes: devcluster.Nodes(1, 0)})
 	client := consulexec.WithClient(cluster.Client("server-1"))
+	var retries testutil.RetryBudget
 
-	// The commands mostly wait, so they all run at once, whatever the limit of -parallel.
+	// The commands mostly wait, so they all run at once, whatever the limit of -parallel. Only the library's
+	// kills take turns, or a single slow moment would use up the retries.
+	var killing sync.Mutex
 	var subtests sync.WaitGroup
 	for _, test := range execCases {
 		subtests.Go(func() {
 			t.Run(test.name, func(t *testing.T) {
 				want := test.runWithOsExec(t)
-				got := test.runWithLibrary(t, client)
-
-				if test.differs != nil {
-					if got == want {
-						t.Errorf("the outcomes are the same, want a difference: %s", test.differs.reason)
-					}
-					test.differs.apply(&want)
+				if want.isKilled {
+					killing.Lock()
+					defer killing.Unlock()
 				}
-				if got != want {
-					t.Errorf("wrong outcome\n got: %v\nwant: %v", got, want)
-				}
+				test.check(t, test.runWithLibrary(t, client, &retries), want)
 			})
 		})
 	}
+
+	// The table has too few kills to show a loss in one of five. With these, the odds of missing it are
+	// about 1 in 1,000.
+	t.Run("is killed again and again", func(t *testing.T) {
+		const kills = 40
+		test := execCase{command: "echo up; " + waitsForSignal}
+		want := test.runWithOsExec(t)
+		for range kills {
+			test.check(t, test.runWithLibrary(t, client, &retries), want)
+		}
+	})
 	subtests.Wait()
+}
+
+// check compares the outcome of the library with that of os/exec.
+func (c execCase) check(t *testing.T, got, want execOutcome) {
+	t.Helper()
+
+	if c.differs != nil {
+		if got == want {
+			t.Errorf("the outcomes are the same, want a difference: %s", c.differs.reason)
+		}
+		c.differs.apply(&want)
+	}
+	if got != want {
+		t.Errorf("wrong outcome\n got: %v\nwant: %v", got, want)
+	}
 }
 
 func (o execOutcome) String() string {
@@ -211,8 +234,10 @@ func (c execCase) runWithOsExec(t *testing.T) execOutcome {
 	}
 }
 
-func (c execCase) runWithLibrary(t *testing.T, client consulexec.Option) execOutcome {
-	result := repeatIfOutputIsMissing(t, func() *consulexec.Result {
+func (c execCase) runWithLibrary(
+	t *testing.T, client consulexec.Option, retries *testutil.RetryBudget,
+) execOutcome {
+	result := retryIfOutputIsMissing(t, retries, func() *consulexec.Result {
 		ctx, cancelFile := cancelledByFile(t)
 		result, err := testutil.RunWithConsumer(ctx, t, c.script(), client, longAckTimeout,
 			consulexec.WithShell("/bin/sh"),
