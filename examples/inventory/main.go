@@ -2,6 +2,9 @@
 // table. Each node prints its facts as JSON. Standard error is kept separate, so a
 // warning on a node does not break the parsing.
 //
+// It fails if a node does not respond. So on a production cluster, add WithoutServers and
+// WithoutNodes for the agents that ignore commands.
+//
 // It talks to the agent at CONSUL_HTTP_ADDR. In a clone of consulexec, you can try it
 // without Consul, on Linux:
 //

@@ -2,6 +2,9 @@
 // record in a file. The example is here for its test: main_test.go shows how to test a
 // program of your own without Consul.
 //
+// It fails if a node does not respond. So on a production cluster, add WithoutServers and
+// WithoutNodes for the agents that ignore commands.
+//
 // It talks to the agent at CONSUL_HTTP_ADDR. In a clone of consulexec, you can try it
 // without Consul:
 //
