@@ -93,8 +93,5 @@ checksum:
 changelog:
   disable: true # CHANGELOG.md is written by hand
 
-release:
-  github:
-    owner: consulexec
-    name: consulexec
+release: # in the repository that is the remote "origin"
   header: See the [changelog](https://github.com/consulexec/consulexec/blob/{{ .Tag }}/CHANGELOG.md).
