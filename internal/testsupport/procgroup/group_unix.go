@@ -24,6 +24,7 @@ type Group struct {
 // New starts the leader of a new group. The caller has to close the group.
 func New() (*Group, error) {
 	leader := exec.Command("/bin/sh", "-c", leaderProgram)
+	leader.Env = []string{} // Bash would obey TMOUT and SHELLOPTS, and kill too early or not at all
 	leader.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 
 	stdin, err := leader.StdinPipe()
