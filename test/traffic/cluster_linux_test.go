@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
+	"github.com/consulexec/consulexec/internal/testsupport/procgroup"
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
@@ -126,13 +127,13 @@ func (c *cluster) registerService(t *testing.T, adminToken string) {
 }
 
 // shell returns a command that runs script on ops. If ctx ends, all its processes get SIGTERM.
-func (c *cluster) shell(ctx context.Context, token, script string) *exec.Cmd {
+func (c *cluster) shell(ctx context.Context, t *testing.T, token, script string) *exec.Cmd {
 	shell := exec.CommandContext(ctx, "sh", "-ec", script)
 	shell.Dir = c.dir
 	shell.Env = append(os.Environ(),
 		pathWith(c.bin), "CONSUL_HTTP_ADDR="+c.agents.Address(ops), "CONSUL_HTTP_TOKEN="+token)
-	shell.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	shell.Cancel = func() error { return syscall.Kill(-shell.Process.Pid, syscall.SIGTERM) }
+	procgroup.Isolate(t, shell)
+	shell.Cancel = func() error { return syscall.Kill(-shell.SysProcAttr.Pgid, syscall.SIGTERM) }
 	return shell
 }
 
@@ -140,7 +141,7 @@ func (c *cluster) shell(ctx context.Context, token, script string) *exec.Cmd {
 func (c *cluster) run(t *testing.T, token, script string) string {
 	t.Helper()
 
-	output, err := c.shell(t.Context(), token, script).CombinedOutput()
+	output, err := c.shell(t.Context(), t, token, script).CombinedOutput()
 	if err != nil {
 		t.Fatalf("%s\n%v:\n%s", script, err, output)
 	}

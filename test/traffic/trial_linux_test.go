@@ -95,7 +95,7 @@ func (tr *trial) startJob(release string) *job {
 		"NEW=v2", "NEW="+release)
 
 	ctx, terminate := context.WithCancel(t.Context())
-	j := &job{t: t, shell: c.shell(ctx, c.token, script), terminate: terminate}
+	j := &job{t: t, shell: c.shell(ctx, t, c.token, script), terminate: terminate}
 	j.shell.Stdout = j
 	j.shell.Stderr = j
 	must(t, j.shell.Start())
