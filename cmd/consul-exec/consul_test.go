@@ -36,7 +36,7 @@ var comparisons = []comparison{
 		name: "odd bytes",
 		args: []string{enabledNodes, `printf 'a\n\n  b\r\n\n \t\n\303\244 \377\nno end'; exit 3`},
 	},
-	{name: "blank chunks", args: []string{enabledNodes, `printf '  '; sleep 1; printf 'x  '; sleep 1; echo`}},
+	{name: "blank chunks", args: []string{enabledNodes, `printf '  '; sleep 2; printf 'x  '; sleep 2; echo`}},
 	{name: "several chunks", args: []string{enabledNodes, "yes | head -c 9000"}},
 	{name: "signal", args: []string{enabledNodes, "kill -9 $$"}},
 	{name: "words", args: []string{enabledNodes, "echo", "a", "b"}},
