@@ -8,8 +8,8 @@
 // speaks plain HTTP, so put a proxy with TLS in front of it before you let other machines
 // connect.
 //
-// A run fails if a node does not respond. So on a production cluster, add WithoutServers
-// and WithoutNodes for the agents that ignore commands.
+// A run fails if a node does not respond. So on a production cluster, add WithoutServers and
+// WithoutNodes for the agents that ignore commands, such as the one that it talks to.
 //
 // It talks to the agent at CONSUL_HTTP_ADDR. In a clone of consulexec, you can try it
 // without Consul:

@@ -3,7 +3,7 @@
 // program of your own without Consul.
 //
 // It fails if a node does not respond. So on a production cluster, add WithoutServers and
-// WithoutNodes for the agents that ignore commands.
+// WithoutNodes for the agents that ignore commands, such as the one that it talks to.
 //
 // It talks to the agent at CONSUL_HTTP_ADDR. In a clone of consulexec, you can try it
 // without Consul:

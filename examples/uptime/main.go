@@ -1,6 +1,7 @@
 // Uptime runs `uptime` on every node of a Consul cluster, and prints each line of output
 // with the name of its node. It fails if a node fails or does not respond. So on a production
-// cluster, add WithoutServers and WithoutNodes for the agents that ignore commands.
+// cluster, add WithoutServers and WithoutNodes for the agents that ignore commands, such as the
+// one that it talks to.
 //
 // It talks to the agent at CONSUL_HTTP_ADDR. In a clone of consulexec, you can try it
 // without Consul:
