@@ -140,8 +140,8 @@ func TestCommandsEndAsWithOsExec(t *testing.T) {
 	client := consulexec.WithClient(cluster.Client("server-1"))
 	var retries testutil.RetryBudget
 
-	// The commands mostly wait, so they all run at once, whatever the limit of -parallel. But the library's
-	// kills of the table take turns, or a single slow moment could need more than all retries.
+	// The commands mostly wait, so they all run at once, whatever the limit of -parallel. But the table's
+	// kills run one at a time, or a single slow moment could need more than all retries.
 	var killing sync.Mutex
 	var subtests sync.WaitGroup
 	for _, test := range execCases {

@@ -46,8 +46,8 @@ type agent struct {
 	token  string // the secret of the agent's own ACL token; empty without ACLs
 	client *api.Client
 
-	// group kills the agent if this program dies. It also keeps Ctrl-C away, so that a program which
-	// handles that can close the cluster in order.
+	// Except on Windows, group kills the agent if this program dies. It also keeps Ctrl-C away, so that a
+	// program which handles that can close the cluster in order.
 	group *procgroup.Group
 
 	mu sync.Mutex // guards the fields below
