@@ -5,9 +5,12 @@ package runner
 // useSweeperClock, it makes ten rounds a second, and the test sets its clock.
 
 import (
+	"bytes"
 	"fmt"
 	"os"
 	"path/filepath"
+	"strconv"
+	"strings"
 	"syscall"
 	"time"
 )
@@ -95,11 +98,39 @@ func (a *agent) sweepAt(ahead time.Duration) {
 	a.setSweeperClock(ahead)
 	path := writeFile(a.t, a.root, roundsFile, "")
 
-	// The first round may have begun before the clock was set.
-	a.await("three rounds of the sweeper", func() bool {
-		rounds, _ := os.ReadFile(path)
-		return len(rounds) >= 3 || !exists(a.shm, "*")
-	})
+	// The first round may have begun before the clock was set. Each has its own timeout, because
+	// some tests make a round take seconds.
+	for round := 1; round <= 3; round++ {
+		a.await(fmt.Sprintf("round %d of the sweeper", round), func() bool {
+			rounds, _ := os.ReadFile(path)
+			return len(rounds) >= round || !exists(a.shm, "*")
+		})
+	}
+}
+
+// sweeperUserTime returns the processor time that the only sweeper, and the children that it has waited
+// for, have spent in user mode. Unlike the duration of a round, it hardly depends on the machine's load.
+func (a *agent) sweeperUserTime() time.Duration {
+	a.t.Helper()
+	registration := onlyMatch(a.t, a.shm, SweeperFilePrefix+"*")
+	pid := strings.TrimPrefix(filepath.Ext(registration), ".")
+	stat, err := os.ReadFile("/proc/" + pid + "/stat")
+	must(a.t, err)
+
+	// The positions of utime and cutime among the fields after the process's name, and their unit;
+	// see proc_pid_stat(5).
+	const (
+		ownField      = 11
+		childrenField = 13
+		tick          = 10 * time.Millisecond
+	)
+	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
+
+	own, err := strconv.Atoi(fields[ownField])
+	must(a.t, err)
+	children, err := strconv.Atoi(fields[childrenField])
+	must(a.t, err)
+	return time.Duration(own+children) * tick
 }
 
 // signalBetweenRounds sends a signal to the sweeper of useSweeperClock while that sleeps, as a real one does
