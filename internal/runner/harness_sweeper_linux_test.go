@@ -110,6 +110,7 @@ func (a *agent) sweepAt(ahead time.Duration) {
 
 // sweeperUserTime returns the processor time that the only sweeper, and the children that it has waited
 // for, have spent in user mode. Unlike the duration of a round, it hardly depends on the machine's load.
+// Matching a pattern counts in full, while reading a file byte by byte is mostly system time.
 func (a *agent) sweeperUserTime() time.Duration {
 	a.t.Helper()
 	registration := onlyMatch(a.t, a.shm, SweeperFilePrefix+"*")
@@ -117,11 +118,10 @@ func (a *agent) sweeperUserTime() time.Duration {
 	stat, err := os.ReadFile("/proc/" + pid + "/stat")
 	must(a.t, err)
 
-	// The positions of utime and cutime among the fields after the process's name, and their unit;
-	// see proc_pid_stat(5).
+	// In proc_pid_stat(5), utime and cutime are the fields 14 and 16. The slice begins with field 3.
 	const (
-		ownField      = 11
-		childrenField = 13
+		ownField      = 14 - 3
+		childrenField = 16 - 3
 		tick          = 10 * time.Millisecond
 	)
 	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
