@@ -133,7 +133,7 @@ func TestNothingRunsWithoutAnAgent(t *testing.T) {
 
 	// The test uses the default address, unless this machine has an agent there.
 	address := ""
-	if conn, err := net.Dial("tcp", "localhost:8500"); err == nil {
+	if conn, err := net.Dial("tcp", "127.0.0.1:8500"); err == nil {
 		conn.Close()
 		address = "127.0.0.1:1"
 	}
