@@ -14,6 +14,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
+	testenv.UnsetConsulVariables()
 	testenv.SetParallel(8)
 	m.Run()
 }
