@@ -28,8 +28,10 @@ package runner
 //	harness_job_linux_test.go       starting jobs, and checking what they print
 //	harness_faults_linux_test.go    patches of the program, failing utilities, small disks
 //	harness_sweeper_linux_test.go   the sweeper's clock
+//	harness_reaper_linux_test.go    ending the jobs of an interrupted test
 
 import (
+	"log"
 	"os"
 	"os/exec"
 	"os/signal"
@@ -55,8 +57,14 @@ func TestMain(m *testing.M) {
 		syscall.CloseOnExec(fd)
 	}
 
+	stopReaper, err := startReaper()
+	if err != nil {
+		log.Fatalf("start the reaper: %v", err)
+	}
+	defer stopReaper()
+
 	testenv.SetParallel(8)
-	os.Exit(m.Run())
+	m.Run()
 }
 
 // A shell is a node's /bin/sh.
@@ -144,15 +152,21 @@ func requireRoot(t *testing.T, purpose string) {
 	}
 }
 
-// tempDir returns a temporary directory that every user can read. Unlike that of
+// tempDir returns a temporary directory that the group of otherUser can read. Unlike that of
 // t.TempDir, its path does not have the test's name, so shell text needs no quotes for it.
+//
+// The machine's real users must stay out, because a job's PATH may begin with a directory in here to
+// which everybody can write.
 func tempDir(t *testing.T) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "runner")
 	must(t, err)
 	t.Cleanup(func() { must(t, os.RemoveAll(dir)) })
 
-	must(t, os.Chmod(dir, 0o755))
+	// This fails unless the test runs as root, and then no job runs as another user.
+	if err := os.Chown(dir, -1, otherUser); err == nil {
+		must(t, os.Chmod(dir, 0o750))
+	}
 	return dir
 }
 
