@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
 func TestCommandOutlivesAgentButNotCluster(t *testing.T) {
@@ -105,6 +106,43 @@ func TestKilledProgramLeavesNothing(t *testing.T) {
 	backdate(t, dir)
 	removeAbandoned(tmp)
 	checkNoFiles(t, dir+"*")
+}
+
+func TestLinkInPlaceOfALockIsNotFollowed(t *testing.T) {
+	dir := abandonedDir(t)
+	target := filepath.Join(t.TempDir(), "nologin")
+	if err := os.Symlink(target, dir+lockSuffix); err != nil {
+		t.Fatal(err)
+	}
+
+	removeAbandoned(filepath.Dir(dir))
+
+	checkNoFiles(t, target)
+}
+
+func TestDirectoryOfAnotherUserIsLeftAlone(t *testing.T) {
+	dir := abandonedDir(t)
+	if err := os.Chown(dir, os.Getuid()+1, -1); err != nil {
+		testenv.Unavailable(t, "only root can give away a directory: %v", err)
+	}
+
+	removeAbandoned(filepath.Dir(dir))
+
+	if _, err := os.Stat(dir); err != nil {
+		t.Errorf("got the error %v, want the directory to stay", err)
+	}
+}
+
+// abandonedDir returns a directory like that of a cluster whose program has died long ago.
+func abandonedDir(t *testing.T) string {
+	t.Helper()
+
+	dir, err := os.MkdirTemp(t.TempDir(), dirPrefix)
+	if err != nil {
+		t.Fatal(err)
+	}
+	backdate(t, dir)
+	return dir
 }
 
 // startChild runs the current test in a child process, and returns the directory of the

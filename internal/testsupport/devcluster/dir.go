@@ -63,6 +63,9 @@ func removeAbandoned(parent string) {
 		if err != nil || time.Since(info.ModTime()) < time.Minute {
 			continue // a new directory may not be locked yet
 		}
+		if !isOwn(info) {
+			continue // any user can create such a name
+		}
 
 		dir := filepath.Join(parent, entry.Name())
 		lock, err := tryLock(dir + lockSuffix)

@@ -16,10 +16,17 @@ func resumeProcess(p *os.Process) error {
 	return p.Signal(syscall.SIGCONT)
 }
 
+// isOwn reports whether a file belongs to the user of this process.
+func isOwn(info os.FileInfo) bool {
+	stat, ok := info.Sys().(*syscall.Stat_t)
+	return ok && int(stat.Uid) == os.Geteuid()
+}
+
 // tryLock locks the file, or returns errLocked. The lock is released when the file is
 // closed, or when this process dies.
 func tryLock(name string) (*os.File, error) {
-	f, err := os.OpenFile(name, os.O_CREATE|os.O_RDWR, 0o600)
+	// In /tmp, another user may have planted a link under that name.
+	f, err := os.OpenFile(name, os.O_CREATE|os.O_RDWR|syscall.O_NOFOLLOW, 0o600)
 	if err != nil {
 		return nil, err
 	}

@@ -17,6 +17,9 @@ func resumeProcess(*os.Process) error {
 	return errCannotPause
 }
 
+// isOwn assumes that a temporary file belongs to this user: each has a directory of their own.
+func isOwn(os.FileInfo) bool { return true }
+
 // tryLock locks the file, or returns errLocked. It opens the file without
 // sharing, so no one else can open the file until it is closed.
 func tryLock(name string) (*os.File, error) {
