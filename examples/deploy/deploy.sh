@@ -1,6 +1,7 @@
 #!/bin/sh
 # Installs the release $1 of the service web on this node, and restarts it without dropping a request.
 set -e
+export CONSUL_HTTP_ADDR="${CONSUL_HTTP_ADDR:-127.0.0.1:8500}" # at localhost, any user can listen on ::1
 if [ -e /etc/consul.d/web.token ]; then # only ACLs need it
 	export CONSUL_HTTP_TOKEN_FILE=/etc/consul.d/web.token
 fi
@@ -28,8 +29,8 @@ sudo -n /usr/bin/systemctl reset-failed web || true
 # Wait for the service even if the restart fails, so that Consul's check has time to notice.
 status=0
 sudo -n /usr/bin/systemctl restart web || status=$?
-if ! curl -fs -o /dev/null --retry 30 --retry-delay 1 --retry-all-errors \
-	--max-time 5 --retry-max-time 30 http://localhost:8080/health; then
+if ! curl -fs -o /dev/null --noproxy '*' --retry 30 --retry-delay 1 --retry-all-errors \
+	--max-time 5 --retry-max-time 30 http://127.0.0.1:8080/health; then
 	echo "web has not started"
 	exit 1
 fi

@@ -5,6 +5,7 @@ exec 2>&1 # a single stream keeps the log in order
 : "${RUN:?}" "${ATTEMPT:?}" "${NEW:?}"
 script=$(dirname "$0")/deploy.sh
 datacenter=${DATACENTER:+-datacenter=$DATACENTER}
+export CONSUL_HTTP_ADDR="${CONSUL_HTTP_ADDR:-127.0.0.1:8500}" # at localhost, any user can listen on ::1
 
 fail() {
 	echo "job failed: $1"

@@ -65,7 +65,7 @@ const pagePolicy = "default-src 'none'; script-src 'unsafe-inline'; style-src 'u
 var pageFiles = os.DirFS(".")
 
 func main() {
-	address := flag.String("listen", "localhost:8080", "the `address` to listen on")
+	address := flag.String("listen", "127.0.0.1:8080", "the `address` to listen on")
 	flag.Parse()
 	if flag.NArg() > 0 || os.Getenv("CONSUL_HTTP_ADDR") == "" {
 		fmt.Fprintln(os.Stderr, "usage: CONSUL_HTTP_ADDR=127.0.0.1:8500 live [flags]")

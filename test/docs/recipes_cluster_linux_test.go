@@ -31,7 +31,7 @@ type recipeCluster struct {
 // and runs the file release.
 const (
 	nodeCurl = `#!/bin/sh
-		case $* in *:8500/*) PATH=${PATH#*:} && exec curl --connect-to localhost:8500:%s "$@" ;; esac`
+		case $* in *:8500/*) PATH=${PATH#*:} && exec curl --connect-to 127.0.0.1:8500:%s "$@" ;; esac`
 	nodeConsul = "#!/bin/sh\nCONSUL_HTTP_ADDR=%s exec %s/consul \"$@\"\n"
 	nodeSudo   = `#!/bin/sh -e
 		[ "$3" = restart ] || exit 0

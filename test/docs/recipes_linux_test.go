@@ -136,7 +136,7 @@ func (c *recipeCluster) checkNewServiceIDs(t *testing.T) {
 	}
 
 	// The service stops only if the script has drained it.
-	const stop = `id=$(curl -fs "http://localhost:8500/v1/agent/checks?token=$(cat web.token)" |
+	const stop = `id=$(curl -fs "http://127.0.0.1:8500/v1/agent/checks?token=$(cat web.token)" |
 		jq -r '.[].ServiceID')
 		consul services deregister -id="${id:?}"
 		`
