@@ -147,7 +147,7 @@ func (c *mutualTLSCluster) newHTTP2Client(t *testing.T) *api.Client {
 // heldCommand returns a command that prints "done" once release has been called. It fails if it runs twice.
 func heldCommand(t *testing.T) (command string, release func()) {
 	dir := t.TempDir()
-	command = "cd '" + dir + "' && mkdir started && until [ -e released ]; do sleep 0.1; done && echo done"
+	command = "cd '" + dir + "' && mkdir started && " + shellWait("[ -e released ]") + " && echo done"
 	return command, func() { credentials.WriteFile(t, filepath.Join(dir, "released"), "") }
 }
 

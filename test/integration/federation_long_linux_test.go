@@ -53,7 +53,7 @@ type federation struct {
 }
 
 func startFederation(t *testing.T) *federation {
-	c := &hardenedCluster{dir: worldWritableDir(t)}
+	c := &hardenedCluster{dir: sharedDir(t)}
 	clientTLS, agentConfig := setUpEncryption(t, c.dir)
 
 	var nodes []devcluster.Node

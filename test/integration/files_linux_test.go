@@ -33,7 +33,7 @@ func TestRecipeWithSudoReadsOnlyItsInput(t *testing.T) {
 	needsConsul(t)
 	testenv.RequireProgram(t, "perl")
 
-	dir := worldWritableDir(t)
+	dir := sharedDir(t)
 	etc := filepath.Join(dir, "etc")
 	secret := filepath.Join(etc, "shadow")
 	if err := os.Mkdir(etc, 0o755); err != nil {

@@ -47,7 +47,7 @@ func TestNoAgentOutlivesItsTest(t *testing.T) {
 	args := []string{"-test.run=^" + t.Name() + "$"}
 	for name, ending := range endings {
 		t.Run(name, func(t *testing.T) {
-			tmp := worldWritableDir(t)
+			tmp := sharedDir(t)
 			t.Cleanup(func() { killAll(agentsIn(t, tmp)) })
 			group := startDoomedTest(t, tmp, args)
 			if got := len(agentsIn(t, tmp)); got < len(nodes) {

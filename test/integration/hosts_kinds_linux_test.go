@@ -2,6 +2,7 @@ package integration
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -76,7 +77,9 @@ const (
 	asUser = `
 		u=${u:-65534}
 		chown -R $u .
-		chmod 711 . ..
+		chgrp ` + agentsGroup + ` ..
+		chmod 710 ..
+		chmod 711 .
 		unset SHELL
 
 		echo "${sudoers:-ALL ALL=(ALL) NOPASSWD: ALL}" >sudoers
@@ -84,7 +87,7 @@ const (
 		chmod 440 sudoers
 		mount --bind sudoers /etc/sudoers
 
-		become="setpriv --reuid=$u --regid=$u --clear-groups"
+		become="setpriv --reuid=$u --regid=` + agentsGroup + ` --clear-groups"
 	` + withReachableAgent
 
 	// withReachableAgent is for a user who may be unable to reach the agent's program where it is.
@@ -148,15 +151,24 @@ func trySetup(t *testing.T, node devcluster.Node) error {
 	return nil
 }
 
-// worldWritableDir returns a temporary directory to which any user may write. It also opens
-// the parent, which all temporary directories of the test share.
-func worldWritableDir(t *testing.T) string {
+// agentsGroup is the group of the agents that asUser starts. It keeps the machine's real users, including
+// nobody, from the files and the jobs that an interrupted test leaves. Neither useradd nor systemd assigns
+// IDs from its range.
+const agentsGroup = "60999"
+
+// sharedDir returns a temporary directory to which the users of all agents may write. It also opens
+// the parent to them, which all temporary directories of the test share.
+func sharedDir(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
-	for _, path := range []string{dir, filepath.Dir(dir)} {
-		if err := os.Chmod(path, 0o777); err != nil {
-			t.Fatal(err)
-		}
+	parent := filepath.Dir(dir)
+
+	// This fails unless the test runs as root, and then no agent runs as another user.
+	if err := exec.Command("chgrp", agentsGroup, parent).Run(); err != nil {
+		return dir
+	}
+	if err := errors.Join(os.Chmod(parent, 0o750), os.Chmod(dir, 0o777)); err != nil {
+		t.Fatal(err)
 	}
 	return dir
 }

@@ -72,7 +72,7 @@ type hostFleet struct {
 func startHostFleet(t *testing.T) *hostFleet {
 	fleet := &hostFleet{
 		sleepMarkers: make(map[string]string),
-		dir:          worldWritableDir(t),
+		dir:          sharedDir(t),
 	}
 	chosen := regexp.MustCompile(*hostPattern)
 

@@ -45,6 +45,7 @@ const chattyCommand = `
 	say() { echo "$1"; echo "$1" >>"$log"; }
 	trap 'is_killed=yes' TERM
 	while [ -z "$is_killed" ]; do
+		[ $((lines += 1)) -lt 6000 ] || exit # the test was interrupted
 		say "waiting for the database"
 		sleep 0.1 & wait
 	done

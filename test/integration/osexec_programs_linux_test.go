@@ -175,7 +175,7 @@ func (c shellCluster) testBackgroundProcess(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "app"), []byte(app), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	waitsForApp := ` until [ -e "$1/$HOST" ]; do sleep 0.1; done; rm "$1/$HOST"`
+	waitsForApp := " " + shellWait(`[ -e "$1/$HOST" ]`) + `; rm "$1/$HOST"`
 	command := strings.Replace(advice, "/srv", `"$1"`, 1) + waitsForApp
 
 	c.checkOutcome(t, execOutcome{}, command, consulexec.WithArgs(dir))

@@ -64,13 +64,13 @@ func TestAgentsShareATMPDIR(t *testing.T) {
 	const (
 		agents = 5
 		runs   = 3 // a job that takes any file has a small chance to get its own
-
-		// The runner calls cksum before it looks for the script.
-		waitingCksum = `#!/bin/sh
-			until grep -qx "$NODE" "$DIR/turn"; do sleep 0.05; done
-			PATH=${PATH#*:} exec cksum`
 	)
 	needsConsul(t)
+
+	// The runner calls cksum before it looks for the script.
+	waitingCksum := `#!/bin/sh
+		` + shellWait(`grep -qx "$NODE" "$DIR/turn"`) + `
+		PATH=${PATH#*:} exec cksum`
 
 	dir := t.TempDir()
 	tmp := t.TempDir()

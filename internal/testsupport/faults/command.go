@@ -30,9 +30,10 @@ const commandFormat = `d=%s; echo x >>"$d/marks"; i=0; ` +
 	`while [ $i -lt %d ]; do echo line $i; i=$((i+1)); %s; sleep 0.5; done; exit %d`
 
 // requestRestart makes a Command restart its own agent, like one that calls systemctl.
-// After the fifth line it creates the request file, and waits until that is removed.
+// After the fifth line it creates the request file, and waits until that is removed, but for at most ten
+// minutes, in case the test was interrupted.
 const requestRestart = `[ $i != 5 ] || { r="$d/` + restartPrefix + `$` + nodeEnv + `"; ` +
-	`: >"$r"; while [ -e "$r" ]; do sleep 0.2; done; }`
+	`: >"$r"; while [ -e "$r" ] && [ $((tries += 1)) -lt 3000 ]; do sleep 0.2; done; }`
 
 // A Command prints a line twice a second for ten seconds, and exits with 7. It counts in
 // a file how often it was started.
