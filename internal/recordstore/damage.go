@@ -33,8 +33,8 @@ func (c *Contents) hasAllTargets() bool {
 	return numNodes >= c.summary.Counts.Total()
 }
 
-// checkIntact fails unless the record exists, and is as calls have written it. A call continues
-// wherever that is safe, but a reader must not guess. All keys must have been read.
+// checkIntact fails unless a call has used the ID, and the record is as calls have written it. A call
+// continues wherever that is safe, but a reader must not guess. All keys must have been read.
 func (c *Contents) checkIntact() error {
 	switch {
 	case c.damagedKey != "":
@@ -44,6 +44,9 @@ func (c *Contents) checkIntact() error {
 		return c.damaged("it has no head")
 	case c.headIndex == 0:
 		return ErrUnknown
+	case !c.Head.wasUsed():
+		// Stop has created the record. As a stopped run, it would pass for the one that was meant.
+		return fmt.Errorf("%w, but it is blocked", ErrUnknown)
 	}
 
 	// Without the key of a node that has failed, or a page of pending ones, the rest would look like
@@ -63,15 +66,10 @@ func (c *Contents) CheckHasNodes() error {
 	if err := c.checkIntact(); err != nil {
 		return err
 	}
-
-	switch {
-	case !c.Head.wasUsed():
-		return ErrUnknown
-	case c.Head.isTombstone():
+	if c.Head.isTombstone() {
 		return fmt.Errorf("%w, and its record no longer has the nodes", c.Head.expiredError())
-	default:
-		return nil
 	}
+	return nil
 }
 
 // damaged returns the error of a reader for a record with this problem.

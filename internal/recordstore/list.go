@@ -186,7 +186,7 @@ func (l lister) yieldRecords(ctx context.Context, names []string, yield func(*St
 
 		switch {
 		case errors.Is(err, ErrUnknown):
-			continue // it has been deleted
+			continue // it has been deleted, or only Stop has used the ID
 		case err != nil && !errors.Is(err, ErrInvalid):
 			return err
 		case !yield(status, err):
@@ -199,7 +199,7 @@ func (l lister) yieldRecords(ctx context.Context, names []string, yield func(*St
 // needsAllKeys reports whether the listedKeys of a record are not enough.
 func needsAllKeys(c *Contents) bool {
 	switch {
-	case c.headIndex == 0 || c.damagedKey != "":
+	case !c.Head.wasUsed() || c.damagedKey != "":
 		return true // for the error; a transaction also leaves out what the token may not read
 	case c.IsLocked() || c.Head.isTombstone():
 		return false

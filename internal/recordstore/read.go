@@ -37,7 +37,7 @@ func read(ctx context.Context, s store) (*Contents, error) {
 	return &c, nil
 }
 
-// ReadStatus reads the whole record of an ID. It fails with ErrUnknown if there is none, and with
+// ReadStatus reads the whole record of an ID. It fails with ErrUnknown if no call has used the ID, and with
 // ErrInvalid if a key is damaged. It takes one request, or two if no node has started.
 func ReadStatus(ctx context.Context, client *consul.Client, prefix, id string) (*Status, error) {
 	s := newStore(client, prefix, id)
