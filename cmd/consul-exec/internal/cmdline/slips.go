@@ -22,7 +22,7 @@ var restrictingFlags = []string{
 }
 
 // commonCommands have the names of flags of this program.
-var commonCommands = []string{"env", "id", "node", "service", "wait"}
+var commonCommands = []string{"dir", "env", "id", "node", "service", "wait"}
 
 // typographicDashPattern matches what word processors and web pages make of "-" and "--".
 var typographicDashPattern = regexp.MustCompile(`[\x{2010}-\x{2015}\x{2212}\x{FE58}\x{FE63}\x{FF0D}]`)

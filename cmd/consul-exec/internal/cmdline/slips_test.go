@@ -107,6 +107,7 @@ func TestEveryFlagWithoutItsDashIsRefusedUnlessItFollowsDoubleDash(t *testing.T)
 func TestCommandsThatResembleFlagsRun(t *testing.T) {
 	commands := []string{
 		"service nginx restart", "env", "env node=1 x", "id", "id -u", "wait", "node app.js", "FOO=1 x",
+		"dir", "dir /srv",
 		"NODES=1 x", "make format=pdf", "systemctl status nginx", "echo \u2013 x",
 
 		"NODES=3 make", "SERVICE_NAME=db make", "_id=1 x", "date -Id", "pwsh -Version",
