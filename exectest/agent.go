@@ -88,6 +88,8 @@ func (a *agent) acknowledge(job *Job, exited chan<- int) bool {
 // startHandler calls the node's Handler on a goroutine of its own, and then exited with its status. It
 // returns when that goroutine is running. The caller holds Server.mu.
 func (a *agent) startHandler(ctx context.Context, job *Job, exited func(status int)) {
+	job.sent = job.cloneCommand()
+
 	running := make(chan struct{})
 	a.srv.wg.Go(func() {
 		status := 1 // if the Handler calls runtime.Goexit, as t.Fatal does

@@ -2,11 +2,7 @@ package exectest
 
 import (
 	"context"
-	"fmt"
 	"io"
-	"log"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/consulexec/consulexec/internal/runner"
@@ -37,36 +33,6 @@ func Answer(output string, code int) Handler {
 func NeverExit(ctx context.Context, _ *Job) int {
 	<-ctx.Done()
 	return 1
-}
-
-// missingHandler is the Handler of a node that was given none. It fails the command, and makes Close panic,
-// because a test that expects a failure would otherwise pass for the wrong reason.
-func missingHandler(_ context.Context, j *Job) int {
-	const exitNotFound = 127
-
-	srv := j.agent.srv
-	srv.mu.Lock()
-	isFirst := len(srv.lackedHandler) == 0
-	srv.lackedHandler[j.Node] = true
-	srv.mu.Unlock()
-
-	message := missingHandlerMessage(j.Node)
-	if isFirst {
-		log.Print(message) // a test that times out or calls log.Fatal never reaches Close
-	}
-	fmt.Fprintln(j.Stderr, message)
-	return exitNotFound
-}
-
-// missingHandlerMessage says that these nodes were sent a command which they had no way to run.
-func missingHandlerMessage(nodes ...string) string {
-	var quoted []string
-	for _, name := range nodes {
-		quoted = append(quoted, strconv.Quote(name))
-	}
-	return "exectest: no handler for the command on " + strings.Join(quoted, ", ") +
-		`: give each such Node an option like exectest.Run(exectest.Answer("ok\n", 0)), ` +
-		"or exectest.RealCommands() to run the command on this machine"
 }
 
 // A Job is a command for one node, as a [Handler] gets it.
@@ -109,6 +75,7 @@ type Job struct {
 
 	agent    *agent
 	raw      runner.Job // the job as the agent has read it
+	sent     *Job       // the command as the Handler has got it; nil for a job that goes to no Handler
 	runState *runState  // nil unless the node simulates the runner
 }
 
