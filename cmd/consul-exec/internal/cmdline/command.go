@@ -28,6 +28,10 @@ var specialWordPattern = regexp.MustCompile(strings.Join([]string{
 // also plausible arguments: `grep '>' app.conf` would empty that file.
 var passedOperators = []string{"|", "&&", "||", "(", ")"}
 
+// operatorCharacters are those after which a shell may take further words for something other than arguments
+// of the first program.
+const operatorCharacters = "|&;<>()`\n"
+
 // nodeListPattern matches the names of nodes, separated by commas. It keeps other words, which may be
 // secret, out of requests.
 var nodeListPattern = regexp.MustCompile(`^[\pL\pN_.:,-]+$`)
@@ -132,12 +136,25 @@ func (p *parser) withSelectionAdvice(err error) error {
 func checkJoinable(words []string) error {
 	for _, word := range words {
 		if specialWordPattern.MatchString(word) && !slices.Contains(passedOperators, word) {
-			return fmt.Errorf("the shell on the nodes would not take %q as one word: "+
-				"put the whole command in quotes, "+
-				"or add -shell=false to run it without a shell", word)
+			return fmt.Errorf("the shell on the nodes would not take %q as one word: %s",
+				word, quotingAdvice(words))
 		}
 	}
 	return nil
+}
+
+// quotingAdvice says how to send words that cannot be joined.
+func quotingAdvice(words []string) string {
+	// Quotes are no cure for data: with 'rm -r "/srv/$X"', the nodes would remove /srv.
+	const onQuotes = "quote the whole command only if that word is syntax for the nodes, " +
+		`and no value such as "$X" comes from your own shell`
+
+	// So would `rm -r '/a b' ';' ls /srv` without a shell.
+	if strings.ContainsAny(strings.Join(words, " "), operatorCharacters) {
+		return `put the command into a script with "$1", "$2", ... in place of its values, ` +
+			`and end your command line with - "VALUE"... <script; ` + onQuotes
+	}
+	return "add -shell=false to pass each word as it is; " + onQuotes
 }
 
 // readScript reads the command from standard input. args are its arguments.

@@ -32,8 +32,25 @@ func TestWordsThatTheRemoteShellWouldChangeAreRefused(t *testing.T) {
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			fixture.CheckContains(t, "the error", refusal(test.args...),
-				strconv.Quote(test.badWord), "the whole command in quotes", "-shell=false")
+				strconv.Quote(test.badWord), "quote the whole command only if", `no value such as "$X"`)
 		})
+	}
+}
+
+func TestCommandWithoutAnOperatorIsAdvisedToDropItsShell(t *testing.T) {
+	for _, word := range []string{"/srv/old logs", "", "/srv/*", "it's", "$5"} {
+		fixture.CheckContains(t, "the error", refusal("rm", "-r", word), "as one word: add -shell=false")
+	}
+}
+
+// Without a shell, /srv would be an argument of rm.
+func TestCommandWithAnOperatorIsAdvisedToBecomeAScript(t *testing.T) {
+	for _, operator := range []string{"&&", "||", "|", ";", "&", ">", "2>>", "<", "\n", "&& ls", "/c;"} {
+		got := refusal("rm", "-r", "/a b", operator, "/srv")
+
+		if !strings.Contains(got, `into a script with "$1"`) || strings.Contains(got, "-shell=false") {
+			t.Errorf("with %q, got the error %q, want it to advise a script", operator, got)
+		}
 	}
 }
 
