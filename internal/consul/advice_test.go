@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/url"
+	"strings"
 	"testing"
 	"time"
 
@@ -137,6 +138,11 @@ func TestErrorNamesSettingToChangeUntilConsulIsReached(t *testing.T) {
 		{
 			name:   "https to an http port",
 			config: api.Config{Address: "https://" + plain},
+			want:   "the agent expects plain HTTP: " + setAddress + "http://" + plain,
+		},
+		{
+			name:   "https to an http port of localhost",
+			config: api.Config{Address: "https://" + strings.Replace(plain, "127.0.0.1", "localhost", 1)},
 			want:   "the agent expects plain HTTP: " + setAddress + "http://" + plain,
 		},
 		{

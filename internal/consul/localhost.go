@@ -1,6 +1,7 @@
 package consul
 
 import (
+	"cmp"
 	"net/http"
 	"regexp"
 	"strings"
@@ -20,7 +21,12 @@ func pinLocalhost(config *api.Config) {
 	if usesHTTPS(config) && !skipsVerification(config) {
 		return
 	}
-	config.Address = localhostPattern.ReplaceAllString(config.Address, "${1}127.0.0.1${2}")
+	config.Address = replaceLocalhost(config.Address)
+}
+
+// replaceLocalhost returns the address with the host 127.0.0.1, if its host is localhost.
+func replaceLocalhost(address string) string {
+	return localhostPattern.ReplaceAllString(address, "${1}127.0.0.1${2}")
 }
 
 // usesHTTPS follows package api, in which "http://" does not override the Scheme.
@@ -33,7 +39,7 @@ func usesHTTPS(config *api.Config) bool {
 func skipsVerification(config *api.Config) bool {
 	transport := config.Transport
 	if config.HttpClient != nil {
-		transport, _ = config.HttpClient.Transport.(*http.Transport)
+		transport, _ = cmp.Or(config.HttpClient.Transport, http.DefaultTransport).(*http.Transport)
 	}
 
 	if transport != nil && transport.TLSClientConfig != nil {

@@ -50,6 +50,7 @@ func TestLocalhostStaysOnlyIfTheCertificateIsVerified(t *testing.T) {
 	insecure := api.TLSConfig{InsecureSkipVerify: true}
 	insecureTransport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}
 	secureTransport := &http.Transport{TLSClientConfig: new(tls.Config)}
+	wrappedTransport := struct{ http.RoundTripper }{secureTransport}
 
 	tests := []struct {
 		name   string
@@ -65,6 +66,12 @@ func TestLocalhostStaysOnlyIfTheCertificateIsVerified(t *testing.T) {
 			name:   "insecure HttpClient",
 			config: api.Config{HttpClient: &http.Client{Transport: insecureTransport}},
 			want:   byAddress,
+		},
+		{name: "default HttpClient", config: api.Config{HttpClient: new(http.Client)}, want: byName},
+		{
+			name:   "wrapped transport",
+			config: api.Config{HttpClient: &http.Client{Transport: wrappedTransport}},
+			want:   byName,
 		},
 		{
 			name:   "a Transport overrides TLSConfig",
