@@ -1,7 +1,13 @@
 #!/bin/sh
 # Installs the release $1 of the service web on this node, and restarts it without dropping a request.
 set -e
-export CONSUL_HTTP_ADDR="${CONSUL_HTTP_ADDR:-127.0.0.1:8500}" # at localhost, any user can listen on ::1
+
+# Avoid localhost, where any user could listen on ::1, and get the token.
+export CONSUL_HTTP_ADDR="${CONSUL_HTTP_ADDR:-127.0.0.1:8500}"
+case ${CONSUL_HTTP_ADDR#http://} in
+localhost:*) CONSUL_HTTP_ADDR=$(echo "$CONSUL_HTTP_ADDR" | sed s/localhost/127.0.0.1/) ;;
+esac
+
 if [ -e /etc/consul.d/web.token ]; then # only ACLs need it
 	export CONSUL_HTTP_TOKEN_FILE=/etc/consul.d/web.token
 fi

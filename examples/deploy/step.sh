@@ -5,7 +5,12 @@ exec 2>&1 # a single stream keeps the log in order
 : "${RUN:?}" "${ATTEMPT:?}" "${NEW:?}"
 script=$(dirname "$0")/deploy.sh
 datacenter=${DATACENTER:+-datacenter=$DATACENTER}
-export CONSUL_HTTP_ADDR="${CONSUL_HTTP_ADDR:-127.0.0.1:8500}" # at localhost, any user can listen on ::1
+
+# Avoid localhost, where any user could listen on ::1, and get the token.
+export CONSUL_HTTP_ADDR="${CONSUL_HTTP_ADDR:-127.0.0.1:8500}"
+case ${CONSUL_HTTP_ADDR#http://} in
+localhost:*) CONSUL_HTTP_ADDR=$(echo "$CONSUL_HTTP_ADDR" | sed s/localhost/127.0.0.1/) ;;
+esac
 
 fail() {
 	echo "job failed: $1"

@@ -27,7 +27,7 @@ func TestEveryPolicyInTheDocsNamesItsDatacenters(t *testing.T) {
 // Clients try ::1 first for localhost, and any user can listen there if the server has only 127.0.0.1.
 func TestNoGuideOrExampleConnectsToLocalhost(t *testing.T) {
 	// A client from api.NewClient has that name as its default.
-	mistake := regexp.MustCompile(`//localhost|localhost:\d|\bapi\.NewClient\(`)
+	mistake := regexp.MustCompile(`//localhost|localhost:\d|\slocalhost/|\bapi\.NewClient\(`)
 
 	files := repositoryFiles(t, ".md")
 	for _, file := range repositoryFiles(t, ".go") {
@@ -40,18 +40,6 @@ func TestNoGuideOrExampleConnectsToLocalhost(t *testing.T) {
 	for _, file := range files {
 		if found := mistake.FindString(testutil.ReadDoc(t, file)); found != "" {
 			t.Errorf("%s has %q, want 127.0.0.1 and consulexec.NewClient", file, found)
-		}
-	}
-}
-
-// The default of consul is that of its version of package api, which may be localhost.
-func TestDeployScriptsNameTheAgentBeforeTheyCallConsul(t *testing.T) {
-	const want = `export CONSUL_HTTP_ADDR="${CONSUL_HTTP_ADDR:-127.0.0.1:8500}"`
-
-	for _, file := range []string{"examples/deploy/deploy.sh", "examples/deploy/step.sh"} {
-		beforeFirstCall, _, _ := strings.Cut(testutil.ReadDoc(t, file), "consul ")
-		if !strings.Contains(beforeFirstCall, "\n"+want) {
-			t.Errorf("%s calls consul without an address, want an earlier line with %s", file, want)
 		}
 	}
 }

@@ -573,3 +573,37 @@ func TestStepPassesOnASecondSignalAndDoesNotRollBack(t *testing.T) {
 		})
 	}
 }
+
+// The default of consul is that of its version of package api, which may be localhost.
+func TestDeployScriptsKeepConsulAwayFromLocalhost(t *testing.T) {
+	// This consul prints the address that a program would inherit, and fails. Nothing is installed.
+	const stubs = `
+		exec 3>&1 >/dev/null
+		consul() { printenv CONSUL_HTTP_ADDR >&3; return 1; }
+		ls() { :; }; ln() { :; }; sync() { :; }; sudo() { :; }
+	`
+	addresses := map[string]string{
+		"":                       "127.0.0.1:8500",
+		"localhost:8500":         "127.0.0.1:8500",
+		"http://localhost:18500": "http://127.0.0.1:18500",
+		"https://localhost:8501": "https://localhost:8501",
+		"[::1]:8500":             "[::1]:8500",
+		"unix:///run/localhost":  "unix:///run/localhost",
+	}
+	for _, file := range []string{"examples/deploy/deploy.sh", "examples/deploy/step.sh"} {
+		for inherited, want := range addresses {
+			cmd := exec.Command("sh", "-c", stubs+testutil.ReadDoc(t, file), file, "v2")
+			cmd.Dir = testutil.RepositoryRoot
+			cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "RUN=1", "ATTEMPT=1", "NEW=v2"}
+			if inherited != "" {
+				cmd.Env = append(cmd.Env, "CONSUL_HTTP_ADDR="+inherited)
+			}
+
+			output, _ := cmd.Output() // the script fails with its consul
+
+			if got, _, _ := strings.Cut(string(output), "\n"); got != want {
+				t.Errorf("%s has inherited %q, and given consul %q, want %q", file, inherited, got, want)
+			}
+		}
+	}
+}
