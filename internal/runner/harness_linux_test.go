@@ -163,7 +163,7 @@ func tempDir(t *testing.T) string {
 	must(t, err)
 	t.Cleanup(func() { must(t, os.RemoveAll(dir)) })
 
-	// This fails unless the test runs as root, and then no job runs as another user.
+	// Only root may do this, and only root runs jobs as another user.
 	if err := os.Chown(dir, -1, otherUser); err == nil {
 		must(t, os.Chmod(dir, 0o750))
 	}

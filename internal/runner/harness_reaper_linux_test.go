@@ -53,7 +53,7 @@ func TestNoJobOutlivesItsTest(t *testing.T) {
 	const childVariable = "CONSULEXEC_TEST_CHILD"
 	if os.Getenv(childVariable) != "" {
 		a := newAgent(t, systemShell)
-		a.startCommand(Spec{Command: pausingCommand})
+		a.startCommand(Spec{Command: "trap '' HUP TERM" + pausingCommand})
 		a.awaitReady()
 		fmt.Println(a.root)
 		io.Copy(io.Discard, os.Stdin) // until the parent kills this process, or dies

@@ -151,9 +151,8 @@ func trySetup(t *testing.T, node devcluster.Node) error {
 	return nil
 }
 
-// agentsGroup is the group of the agents that asUser starts. It keeps the machine's real users, including
-// nobody, from the files and the jobs that an interrupted test leaves. Neither useradd nor systemd assigns
-// IDs from its range.
+// agentsGroup is the group of the agents that asUser starts. It keeps the machine's real users out of the
+// directories that an interrupted test leaves. Neither useradd nor systemd assigns IDs from its range.
 const agentsGroup = "60999"
 
 // sharedDir returns a temporary directory to which the users of all agents may write. It also opens
@@ -163,7 +162,7 @@ func sharedDir(t *testing.T) string {
 	dir := t.TempDir()
 	parent := filepath.Dir(dir)
 
-	// This fails unless the test runs as root, and then no agent runs as another user.
+	// Only root may do this, and only root runs agents as another user.
 	if err := exec.Command("chgrp", agentsGroup, parent).Run(); err != nil {
 		return dir
 	}
