@@ -33,7 +33,8 @@ func (r *Rollout) Polled(poll Poll) (outages time.Duration) {
 	earlierOutages := w.outages
 	r.Health.recordInWait(poll)
 	if poll.Failed {
-		return w.outages + poll.EndedAt.Sub(w.failingSince)
+		// Consul may have come back while this poll was hanging.
+		return w.outages + poll.SentAt.Sub(w.failingSince)
 	}
 	r.floor.postpone(w.outages - earlierOutages)
 
