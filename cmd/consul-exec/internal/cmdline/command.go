@@ -28,10 +28,6 @@ var specialWordPattern = regexp.MustCompile(strings.Join([]string{
 // also plausible arguments: `grep '>' app.conf` would empty that file.
 var passedOperators = []string{"|", "&&", "||", "(", ")"}
 
-// operatorCharacters are those after which a shell may take further words for something other than arguments
-// of the first program.
-const operatorCharacters = "|&;<>()`\n"
-
 // nodeListPattern matches the names of nodes, separated by commas. It keeps other words, which may be
 // secret, out of requests.
 var nodeListPattern = regexp.MustCompile(`^[\pL\pN_.:,-]+$`)
@@ -143,19 +139,25 @@ func checkJoinable(words []string) error {
 	return nil
 }
 
-// quotingAdvice says how to send words that cannot be joined.
+// quotingAdvice says how to send words that cannot be joined. Quotes around the command are no cure for a
+// value: with 'rm -r "/srv/$X"', the nodes would remove /srv.
 func quotingAdvice(words []string) string {
-	// Quotes are no cure for data: with 'rm -r "/srv/$X"', the nodes would remove /srv.
-	const onQuotes = "quote the whole command only if that word is syntax for the nodes, " +
-		`and no value such as "$X" comes from your own shell`
+	// These may be meant for the shell. Without one, `rm -r '/a b' ';' ls /srv` would remove /srv too, and
+	// `rm -f '*.log'` would succeed in removing nothing.
+	const shellSyntax = "|&;<>()\n#" + "$`\\*?[{~"
 
-	// So would `rm -r '/a b' ';' ls /srv` without a shell.
-	if strings.ContainsAny(strings.Join(words, " "), operatorCharacters) {
-		return `put the command into a script with "$1", "$2", ... in place of its values, ` +
-			`and end your command line with - "VALUE"... <script; ` + onQuotes
+	if strings.ContainsAny(strings.Join(words, " "), shellSyntax) {
+		return scriptAdvice
 	}
-	return "add -shell=false to pass each word as it is; " + onQuotes
+	return "add -shell=false before the command, to pass each word as it is"
 }
+
+// scriptAdvice has ${1:?}, so that nothing runs if the argument is forgotten or empty.
+const scriptAdvice = `send a script, and pass values as its arguments
+  in place of:  ls "/srv/$X/*" '&&' date
+  write:        - "$X" <FILE
+  and in FILE:  ls "/srv/${1:?}"/* && date
+only a command that takes no value from your own shell can be quoted instead, as in 'grep "a > b" /srv/*'`
 
 // readScript reads the command from standard input. args are its arguments.
 func (p *parser) readScript(args []string) error {

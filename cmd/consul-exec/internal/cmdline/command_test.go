@@ -32,24 +32,30 @@ func TestWordsThatTheRemoteShellWouldChangeAreRefused(t *testing.T) {
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			fixture.CheckContains(t, "the error", refusal(test.args...),
-				strconv.Quote(test.badWord), "quote the whole command only if", `no value such as "$X"`)
+				strconv.Quote(test.badWord)+" as one word")
 		})
 	}
 }
 
-func TestCommandWithoutAnOperatorIsAdvisedToDropItsShell(t *testing.T) {
-	for _, word := range []string{"/srv/old logs", "", "/srv/*", "it's", "$5"} {
-		fixture.CheckContains(t, "the error", refusal("rm", "-r", word), "as one word: add -shell=false")
+func TestCommandWithoutShellSyntaxIsAdvisedToDropItsShell(t *testing.T) {
+	for _, word := range []string{"/srv/old logs", "", "it's"} {
+		got := refusal("rm", "-r", word)
+
+		if !strings.Contains(got, "add -shell=false") || strings.Contains(got, "quote") {
+			t.Errorf("with %q, got the error %q, want it to advise only -shell=false", word, got)
+		}
 	}
 }
 
-// Without a shell, /srv would be an argument of rm.
-func TestCommandWithAnOperatorIsAdvisedToBecomeAScript(t *testing.T) {
-	for _, operator := range []string{"&&", "||", "|", ";", "&", ">", "2>>", "<", "\n", "&& ls", "/c;"} {
-		got := refusal("rm", "-r", "/a b", operator, "/srv")
+// Without a shell, /srv would be an argument of rm, or the word would not be expanded.
+func TestCommandWithShellSyntaxIsAdvisedToBecomeAScript(t *testing.T) {
+	operators := []string{"&&", "||", "|", ";", "&", ">", "2>>", "<", "\n", "#", "&& ls", "/c;"}
+	expansions := []string{"*.log", "a?", "[ab]", "{a,b}", "~/x", "$HOME", "`pwd`"}
+	for _, word := range append(operators, expansions...) {
+		got := refusal("rm", "-r", "/a b", word, "/srv")
 
-		if !strings.Contains(got, `into a script with "$1"`) || strings.Contains(got, "-shell=false") {
-			t.Errorf("with %q, got the error %q, want it to advise a script", operator, got)
+		if !strings.Contains(got, "send a script") || strings.Contains(got, "-shell=false") {
+			t.Errorf("with %q, got the error %q, want it to advise a script", word, got)
 		}
 	}
 }
