@@ -46,7 +46,7 @@ func (c *Contents) checkIntact() error {
 		return ErrUnknown
 	case !c.Head.wasUsed():
 		// Stop has created the record. As a stopped run, it would pass for the one that was meant.
-		return fmt.Errorf("%w, but it is blocked", ErrUnknown)
+		return fmt.Errorf("%w, but an attempt to stop it has blocked it", ErrUnknown)
 	}
 
 	// Without the key of a node that has failed, or a page of pending ones, the rest would look like
