@@ -8,8 +8,11 @@ datacenter=${DATACENTER:+-datacenter=$DATACENTER}
 
 # Avoid localhost, where any user could listen on ::1, and get the token.
 export CONSUL_HTTP_ADDR="${CONSUL_HTTP_ADDR:-127.0.0.1:8500}"
-case ${CONSUL_HTTP_ADDR#http://} in
-localhost:*) CONSUL_HTTP_ADDR=$(echo "$CONSUL_HTTP_ADDR" | sed s/localhost/127.0.0.1/) ;;
+case ${CONSUL_HTTP_ADDR#http*://} in
+localhost:*)
+	CONSUL_HTTP_ADDR=$(echo "$CONSUL_HTTP_ADDR" | sed s/localhost/127.0.0.1/)
+	export CONSUL_TLS_SERVER_NAME="${CONSUL_TLS_SERVER_NAME:-localhost}" # a certificate may need it
+	;;
 esac
 
 fail() {

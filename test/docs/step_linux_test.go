@@ -576,17 +576,18 @@ func TestStepPassesOnASecondSignalAndDoesNotRollBack(t *testing.T) {
 
 // The default of consul is that of its version of package api, which may be localhost.
 func TestDeployScriptsKeepConsulAwayFromLocalhost(t *testing.T) {
-	// This consul prints the address that a program would inherit, and fails. Nothing is installed.
+	// This consul prints the address and the certificate's name that a program would inherit, and fails.
+	// Nothing is installed.
 	const stubs = `
 		exec 3>&1 >/dev/null
-		consul() { printenv CONSUL_HTTP_ADDR >&3; return 1; }
+		consul() { sh -c 'echo "$CONSUL_HTTP_ADDR" $CONSUL_TLS_SERVER_NAME' >&3; return 1; }
 		ls() { :; }; ln() { :; }; sync() { :; }; sudo() { :; }
 	`
 	addresses := map[string]string{
 		"":                       "127.0.0.1:8500",
-		"localhost:8500":         "127.0.0.1:8500",
-		"http://localhost:18500": "http://127.0.0.1:18500",
-		"https://localhost:8501": "https://localhost:8501",
+		"localhost:8500":         "127.0.0.1:8500 localhost",
+		"http://localhost:18500": "http://127.0.0.1:18500 localhost",
+		"https://localhost:8501": "https://127.0.0.1:8501 localhost",
 		"[::1]:8500":             "[::1]:8500",
 		"unix:///run/localhost":  "unix:///run/localhost",
 	}
