@@ -88,6 +88,14 @@ func TestLocalhostStaysOnlyIfTheCertificateIsVerified(t *testing.T) {
 		})
 	}
 
+	t.Run("insecure default transport", func(t *testing.T) {
+		original := http.DefaultTransport
+		defer func() { http.DefaultTransport = original }()
+		http.DefaultTransport = insecureTransport
+
+		checkAddress(t, &api.Config{Address: byName, HttpClient: new(http.Client)}, byAddress)
+	})
+
 	t.Run("HTTPS by the variable", func(t *testing.T) {
 		t.Setenv(api.HTTPSSLEnvName, "true")
 
