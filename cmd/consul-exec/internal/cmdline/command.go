@@ -144,7 +144,7 @@ func checkJoinable(words []string) error {
 func quotingAdvice(words []string) string {
 	// These may be meant for the shell. Without one, `rm -r '/a b' ';' ls /srv` would remove /srv too, and
 	// `rm -f '*.log'` would succeed in removing nothing.
-	const shellSyntax = "|&;<>()\n#" + "$`\\*?[{~"
+	const shellSyntax = "|&;<>()\n#" + "$`\\*?[{~" + `'"`
 
 	if strings.ContainsAny(strings.Join(words, " "), shellSyntax) {
 		return scriptAdvice
@@ -154,8 +154,8 @@ func quotingAdvice(words []string) string {
 
 // scriptAdvice has ${1:?}, so that nothing runs if the argument is forgotten or empty.
 const scriptAdvice = `send a script, and pass values as its arguments
-  in place of:  ls "/srv/$X/*" '&&' date
-  write:        - "$X" <FILE
+  in place of:  consul-exec FLAGS ls "/srv/$X/*" '&&' date
+  write:        consul-exec FLAGS - "$X" <FILE
   and in FILE:  ls "/srv/${1:?}"/* && date
 only a command that takes no value from your own shell can be quoted instead, as in 'grep "a > b" /srv/*'`
 

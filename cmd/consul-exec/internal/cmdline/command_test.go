@@ -1,11 +1,13 @@
 package cmdline
 
 import (
+	"os/exec"
 	"strconv"
 	"strings"
 	"testing"
 
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
 func TestWordsThatTheRemoteShellWouldChangeAreRefused(t *testing.T) {
@@ -38,7 +40,7 @@ func TestWordsThatTheRemoteShellWouldChangeAreRefused(t *testing.T) {
 }
 
 func TestCommandWithoutShellSyntaxIsAdvisedToDropItsShell(t *testing.T) {
-	for _, word := range []string{"/srv/old logs", "", "it's"} {
+	for _, word := range []string{"/srv/old logs", ""} {
 		got := refusal("rm", "-r", word)
 
 		if !strings.Contains(got, "add -shell=false") || strings.Contains(got, "quote") {
@@ -50,12 +52,26 @@ func TestCommandWithoutShellSyntaxIsAdvisedToDropItsShell(t *testing.T) {
 // Without a shell, /srv would be an argument of rm, or the word would not be expanded.
 func TestCommandWithShellSyntaxIsAdvisedToBecomeAScript(t *testing.T) {
 	operators := []string{"&&", "||", "|", ";", "&", ">", "2>>", "<", "\n", "#", "&& ls", "/c;"}
-	expansions := []string{"*.log", "a?", "[ab]", "{a,b}", "~/x", "$HOME", "`pwd`"}
+	expansions := []string{"*.log", "a?", "[ab]", "{a,b}", "~/x", "$HOME", "`pwd`", "'/c d'", `"/c d"`}
 	for _, word := range append(operators, expansions...) {
 		got := refusal("rm", "-r", "/a b", word, "/srv")
 
 		if !strings.Contains(got, "send a script") || strings.Contains(got, "-shell=false") {
 			t.Errorf("with %q, got the error %q, want it to advise a script", word, got)
+		}
+	}
+}
+
+func TestAdvisedScriptGetsItsValueOrRunsNothing(t *testing.T) {
+	testenv.RequireProgram(t, "sh")
+	_, script, _ := strings.Cut(refusal("ls", "*"), "in FILE:")
+	script, _, _ = strings.Cut(script, "\n")
+	const stubs = `ls() { printf '[%s]' "$@"; }; date() { :; };`
+
+	for value, want := range map[string]string{"no such; dir": "[/srv/no such; dir/*]", "": ""} {
+		got, _ := exec.Command("sh", "-c", stubs+script, "sh", value).Output() // it fails for ""
+		if string(got) != want {
+			t.Errorf("with %q, ls has got the arguments %q, want %q", value, got, want)
 		}
 	}
 }
