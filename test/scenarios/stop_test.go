@@ -298,7 +298,8 @@ func TestStopOfAnUnusedIDBlocksLaterCalls(t *testing.T) {
 		// A second Stop must not hide that the ID may be mistyped.
 		for range 2 {
 			result, err := c.stop()
-			checkErrorText(t, err, "nothing was stopped: no call has used this ID; in case a call with WithID(")
+			checkErrorText(t, err,
+				"nothing was stopped: no call has used this ID; in case a call with WithID(")
 			checkErrorIs(t, err, consulexec.ErrUnknownID)
 			checkFlag(t, "Submitted", result.Submitted, false)
 		}
