@@ -35,18 +35,9 @@ func TestRunsReachEveryNodeOfABusyCluster(t *testing.T) {
 	}
 	cluster := startCluster(t, devcluster.Config{Nodes: nodes})
 
-	// The first subtest mostly waits, so the second one runs meanwhile.
-	var background sync.WaitGroup
-	background.Go(func() {
-		t.Run("a run waits for an agent that has too many connections", func(t *testing.T) {
-			testRunWaitsForConnections(t, cluster)
-		})
-	})
 	t.Run("no run misses a node", func(t *testing.T) {
 		testNoRunMissesANode(t, cluster)
 	})
-	background.Wait()
-
 	t.Run("concurrent runs share connections", func(t *testing.T) {
 		testConcurrentRunsShareConnections(t, cluster)
 	})
@@ -87,7 +78,7 @@ func testNoRunMissesANode(t *testing.T, cluster *devcluster.Cluster) {
 }
 
 // crowdedDialer connects from the client address whose connections are exhausted. An agent
-// counts each address separately, so the subtest that runs meanwhile is not refused.
+// counts each address separately, so the cluster's own clients are not refused.
 var crowdedDialer = net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}
 
 // dialSlowAgent returns a slowConn from the address of crowdedDialer.
@@ -116,10 +107,15 @@ func (c *slowConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// testRunWaitsForConnections exhausts the connections of an agent twice: before a run
-// begins, and then for longer than the run's session lives without a renewal.
-func testRunWaitsForConnections(t *testing.T, cluster *devcluster.Cluster) {
-	node := cluster.Nodes()[7]
+// The connections of an agent are exhausted twice: before a run begins, and then for longer than the
+// run's session lives without a renewal.
+func TestRunWaitsForAnAgentThatHasTooManyConnections(t *testing.T) {
+	needsConsul(t)
+
+	// With several servers, a busy machine can cause an election. If that fails a heartbeat, the agent
+	// reports the exit code 255.
+	cluster := startCluster(t, devcluster.Config{Nodes: devcluster.Nodes(1, 0)})
+	node := cluster.Nodes()[0]
 	address := cluster.Address(node)
 
 	// Unlike the cluster's clients, this one has no open connection yet.
