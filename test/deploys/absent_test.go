@@ -219,3 +219,21 @@ func TestLateNodeIsNamedEvenIfTheCatalogFails(t *testing.T) {
 		f.deploy("v1", comesInLastBatch).mustSucceed().checkWarnings("n3, where web has appeared")
 	})
 }
+
+// Each machine passes its own wait, and drops out in the next one.
+func TestWithoutDownDoesNotExcuseAReleaseThatTakesOutItsMachines(t *testing.T) {
+	t.Parallel()
+	for name, absence := range absences {
+		runOnFleet(t, name, 4, func(_ *testing.T, f *fleet) {
+			f.on("v1", func(_ context.Context, f *fleet, node string) int {
+				f.after(minHealthyTime+2*time.Second, func() { absence(f, node) })
+				return 0
+			})
+
+			deploy := f.deploy("v1", oneByOne, withoutDown)
+
+			deploy.mustFail(consulexec.ErrHalted).checkState("n1", consulexec.StateFailed)
+			f.checkReleases("v1 v1 v0 v0")
+		})
+	}
+}

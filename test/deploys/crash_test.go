@@ -1,7 +1,9 @@
 package deploys
 
 import (
+	"context"
 	"net/http"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -83,4 +85,30 @@ func (f *fleet) killDeployAtRequest(number int32, release string) bool {
 	time.Sleep(2 * ackTime) // a job that is on its way still starts
 	f.destroySessions()
 	return c.ctx.Err() != nil
+}
+
+// The first canary is silent, so the second one starts under the same session, with a new baseline.
+func TestBatchWaitsUntilTheRecordHasItsBaselines(t *testing.T) {
+	t.Parallel()
+	savesBaselines := func(_ *http.Request, body string) bool { return strings.Contains(body, "/targets/") }
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		c := f.newCaller()
+		thaw := f.freeze("n1")
+		f.after(3*time.Second, func() {
+			f.register("n2", "web-a", "web-b")
+			c.intercept(savesBaselines, exectest.Hang)
+			c.intercept(savesBaselines, exectest.Hang) // the writer also tries in the background
+		})
+		f.on("v1", func(context.Context, *fleet, string) int {
+			c.kill()
+			f.register("n2", "web-a")
+			return 0
+		}, "n2")
+		c.deploy("v1").wait()
+		thaw()
+
+		f.deploy("v1").mustFail(consulexec.ErrHalted).checkState("n2", consulexec.StateFailed)
+
+		f.checkReleases("v0 v1 v0")
+	})
 }

@@ -340,3 +340,17 @@ func TestFloorWaitsForTheChecksOfASuspectThatIsNotSelected(t *testing.T) {
 		})
 	}
 }
+
+func TestRollbackAlsoWaitsForTheChecksOfASuspectThatItExcludes(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.on("v1", fails, "n2")
+		f.deploy("v1").mustFail()
+		f.after(minHealthyTime/2, func() { f.SetHealth("n2", service, api.HealthCritical) })
+
+		rollback := f.rollBack("v1", consulexec.WithoutNodes("n2"))
+
+		rollback.mustFail(consulexec.ErrHalted, consulexec.ErrMinAvailable)
+		f.checkReleases("v1 v1")
+	})
+}

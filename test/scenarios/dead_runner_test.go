@@ -92,3 +92,19 @@ func TestSurvivorsHoldUpARollbackUntilTheyDieWithTheirRunner(t *testing.T) {
 		}
 	}
 }
+
+func TestKillThatFindsADeadRunnerReportsMissingOutput(t *testing.T) {
+	t.Parallel()
+	withCluster(t, fleet(chatters), func(t *testing.T, c *cluster) {
+		time.AfterFunc(9*time.Second, func() { c.Reboot("n01") })
+
+		result, _ := c.runWithTimeout(10*time.Second, onFleet, consulexec.WithKillOnCancel())
+
+		checkStates(t, result, "n01: killed")
+		n := result.Nodes[0]
+		if printed := c.history["n01"].snapshot().output; len(n.Output) >= len(printed) || !n.OutputMissing {
+			t.Errorf("got %d of %d bytes and OutputMissing %v, want fewer and true",
+				len(n.Output), len(printed), n.OutputMissing)
+		}
+	})
+}

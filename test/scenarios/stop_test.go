@@ -544,3 +544,17 @@ func TestStopOfASweptIDCannotKnowWhatIsRunning(t *testing.T) {
 		checkStates(t, result, "")
 	})
 }
+
+// Stop writes its mark and dies. A slot is free before the lock holder looks for the mark.
+func TestStopThatFailsHalfwayStillPreventsTheNextNode(t *testing.T) {
+	t.Parallel()
+	nodes := []nodeSpec{node("a", sleeps(time.Second)), node("b", succeeds)}
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		writeMark := consulexec.OnExit(func(string, int) { c.Put(recordFolder()+"stop", []byte("{}")) })
+
+		result, err := c.run(withID, consulexec.WithConcurrency(1), writeMark)
+
+		checkStates(t, result, "a: exit 0, b: skipped")
+		checkErrorIs(t, err, consulexec.ErrStopped)
+	})
+}
