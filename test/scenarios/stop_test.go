@@ -545,6 +545,32 @@ func TestStopOfASweptIDCannotKnowWhatIsRunning(t *testing.T) {
 	})
 }
 
+// Stop is a little slower than the call, so it never wins a race for the lock.
+func TestStoppedCallThatCannotWriteJobsMakesWayForStop(t *testing.T) {
+	t.Parallel()
+	for name, action := range map[string]exectest.Action{"they fail": noLeader, "they hang": hang} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, []nodeSpec{node("a", runsForever)}, func(t *testing.T, c *cluster) {
+				call := newExec(t, c.client(), withID, consulexec.WithToken("call"))
+				checkNoError(t, call.Start(t.Context()))
+				time.Sleep(time.Second)
+				c.fail(func(r *http.Request) bool { return fromToken("call")(r) && kvWrites(r) }, action)
+				c.Fault(exectest.Fault{Match: fromToken(runToken), Delay: 300 * time.Millisecond})
+
+				stopped, err := c.stop()
+
+				checkNoError(t, err)
+				checkFlag(t, "whether the command is running", c.isRunning("a"), false)
+				if took := stopped.Ended.Sub(stopped.Started); took > 100*time.Second {
+					t.Errorf("Stop took %v, want well below the call's two minutes of recovery", took)
+				}
+				_, err = call.Wait()
+				checkErrorIs(t, err, consulexec.ErrStopped)
+			})
+		})
+	}
+}
+
 // Stop writes its mark and dies. A slot is free before the lock holder looks for the mark.
 func TestStopThatFailsHalfwayStillPreventsTheNextNode(t *testing.T) {
 	t.Parallel()
