@@ -223,11 +223,12 @@ func (q *Queue) handleUnconfirmed(ctx context.Context, pending []string, err err
 }
 
 // scheduleRetry returns when the nodes of an unconfirmed event are fenced and offered
-// the job again, on the run's clock. It returns zero if they are not.
+// the job again, on the run's clock. It returns zero if they are not. A kill needs no fence, so even a run
+// that does not know all its nodes repeats that.
 func (q *Queue) scheduleRetry(err error) time.Time {
 	now := q.client.Clock.Now()
 	q.client.Log.Warn("the event may not have gone out", "error", err)
-	if !q.nodes.Known() {
+	if !q.nodes.Known() && !q.nodes.IsKilling() {
 		return time.Time{}
 	}
 

@@ -44,6 +44,12 @@ func (q *query) markFired(at time.Time, h *herd) {
 	}
 }
 
+// refundAttempt takes back the attempt of an event that Consul has not confirmed, which says nothing about
+// the node. The first attempt stays, because the next one would otherwise follow without a pause.
+func (q *query) refundAttempt() {
+	q.attempts = max(q.attempts-1, 1)
+}
+
 // answersQueries reports whether the run relies on status queries if it loses track of the node.
 func (s *Set) answersQueries(n *Node) bool {
 	return s.config.QueryFor > 0 && s.mayGetEvents(n)
