@@ -77,6 +77,11 @@ func RequireLinux(t *testing.T) {
 // isLong is set by the build tag long.
 var isLong bool
 
+// IsLong reports whether the build tag long is set.
+func IsLong() bool {
+	return isLong
+}
+
 // RequireLong skips an exhaustive test unless the build tag long is set, as it is in CI.
 func RequireLong(t *testing.T) {
 	t.Helper()

@@ -1,0 +1,371 @@
+package simulation
+
+import (
+	"context"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/consul"
+)
+
+// The callers talk to the agent of db. All other nodes have two instances of the service web, and web-4 is
+// the Consul server.
+var (
+	production = []string{"web-1", "web-2", "web-3", "web-4"}
+	webNodes   = append([]string{"stage"}, production...)
+	allNodes   = append([]string{"db"}, webNodes...)
+)
+
+const (
+	gossipTime = 100 * time.Millisecond // from an event to its node
+	checkLag   = 4 * time.Second        // from a crash until the check fails
+	slowTime   = 80 * time.Second       // of a slow command
+)
+
+// A cluster plays a trial, and records its history.
+type cluster struct {
+	t      *testing.T
+	trial  trial
+	server *exectest.Server
+	began  time.Time
+
+	// These are drawn before the first call, so that the order of goroutines does not change them.
+	hooks         []hook
+	commandTimes  map[string]time.Duration // by node
+	randomRequest int                      // the number of a request within its call
+
+	mu        sync.Mutex // guards the fields below
+	history   *history
+	jobs      map[string]*job // by key
+	instances map[string]int  // how many each node has registered
+}
+
+// A hook waits for a moment.
+type hook struct {
+	at moment
+	do func()
+}
+
+// play plays the trial of an empty history.
+func play(t *testing.T, h *history) {
+	synctest.Test(t, func(t *testing.T) {
+		random := rand.New(rand.NewPCG(uint64(crc32.ChecksumIEEE([]byte(h.trial.name))), 0))
+		c := newCluster(t, h, random)
+		defer c.server.Close()
+
+		c.schedule(random, c.trial.faultAt, func() { c.trial.fault(c) })
+		c.schedule(random, c.trial.secondFaultAt, func() { c.trial.secondFault(c) })
+		c.playWorkload(random)
+
+		// Late requests arrive, commands end, and the sessions of crashed callers expire.
+		time.Sleep(2 * time.Minute)
+		c.readStatus(firstRelease, nil)
+		h.leftovers = c.leftovers()
+	})
+}
+
+func newCluster(t *testing.T, h *history, random *rand.Rand) *cluster {
+	c := &cluster{
+		t:             t,
+		trial:         h.trial,
+		began:         time.Now(),
+		commandTimes:  make(map[string]time.Duration),
+		randomRequest: 1 + random.IntN(60),
+		history:       h,
+		jobs:          make(map[string]*job),
+		instances:     make(map[string]int),
+	}
+
+	var nodes []exectest.Option
+	for _, name := range allNodes {
+		nodes = append(nodes, c.newNode(name))
+		c.commandTimes[name] = 3*time.Second + upTo(random, time.Second)
+	}
+	for i := range c.trial.limits.bystanders {
+		nodes = append(nodes, c.newNode(fmt.Sprint("stage-", i)))
+	}
+	if dc := c.trial.extra.datacenter; dc != "" {
+		nodes = []exectest.Option{c.newNode("web-in-dc1"), exectest.Datacenter(dc, nodes...)}
+	}
+
+	c.server = exectest.NewServer(nodes...)
+	c.server.Fault(exectest.Fault{Do: c.serve})
+	return c
+}
+
+func (c *cluster) newNode(name string) exectest.Option {
+	opts := []exectest.NodeOption{
+		exectest.Run(c.execute),
+		exectest.AckAfter(gossipTime),
+		exectest.WithMeta(map[string]string{"env": environmentOf(name)}),
+	}
+	if name != "db" {
+		opts = append(opts, instancesOf(name)...)
+		c.instances[name] = len(instancesOf(name))
+	}
+	if name == "web-2" && c.trial.agent.option != nil {
+		opts = append(opts, c.trial.agent.option)
+	}
+	if name == "web-4" {
+		opts = append(opts, exectest.ConsulServer())
+	}
+	return exectest.Node(name, opts...)
+}
+
+func environmentOf(node string) string {
+	if strings.HasPrefix(node, "web") {
+		return "prod"
+	}
+	return "test"
+}
+
+func instancesOf(node string) []exectest.NodeOption {
+	return []exectest.NodeOption{
+		exectest.WithServiceInstance("web-a", "web", environmentOf(node)),
+		exectest.WithServiceInstance("web-b", "web", environmentOf(node)),
+	}
+}
+
+func upTo(random *rand.Rand, limit time.Duration) time.Duration {
+	return time.Duration(random.Float64() * float64(limit))
+}
+
+func (c *cluster) now() instant { return time.Since(c.began) }
+
+// log adds a line to the history. The caller holds c.mu.
+func (c *cluster) log(format string, args ...any) {
+	line := fmt.Sprintf("%8.2fs  %s", c.now().Seconds(), fmt.Sprintf(format, args...))
+	c.history.lines = append(c.history.lines, line)
+}
+
+// schedule has do called once, at a moment.
+func (c *cluster) schedule(random *rand.Rand, at moment, do func()) {
+	delay := upTo(random, at.within)
+	c.hooks = append(c.hooks, hook{at: at, do: sync.OnceFunc(func() { after(delay, do) })})
+}
+
+// after calls do at once if there is no delay, and otherwise in the background.
+func after(delay time.Duration, do func()) {
+	if delay == 0 {
+		do()
+		return
+	}
+	time.AfterFunc(delay, do)
+}
+
+// reach says that a trigger occurs, for these nodes if it has any.
+func (c *cluster) reach(trigger trigger, nodes ...string) {
+	for _, h := range c.hooks {
+		if h.at.trigger == trigger && (h.at.node == "" || slices.Contains(nodes, h.at.node)) {
+			h.do()
+		}
+	}
+}
+
+// leftovers returns all sessions and keys, except for the records of IDs.
+func (c *cluster) leftovers() []string {
+	keys := slices.DeleteFunc(c.server.Keys(""), func(key string) bool {
+		return c.trial.workload.hasID && strings.HasPrefix(key, c.trial.prefix()+"/ids/")
+	})
+	return append(keys, c.server.Sessions()...)
+}
+
+// execute is the command of all nodes. It prints a line at its start, and one at its end or after SIGTERM.
+func (c *cluster) execute(ctx context.Context, j *exectest.Job) int {
+	var effect release
+	takes := c.commandTimes[j.Node]
+	if j.Node == "web-2" && j.Command == firstRelease {
+		effect = c.trial.release
+		if c.trial.isSlow || c.trial.workload.isSlow {
+			takes += slowTime
+		}
+	}
+	firstLine := fmt.Sprintln(j.Node, "installs", j.Command, strings.Repeat("x", effect.padding))
+	lastLine := fmt.Sprintln(j.Node, "is done", strings.Repeat("y", effect.padding))
+
+	e := c.recordStart(j, firstLine+lastLine)
+	c.reach(commandStarts, j.Node)
+	io.WriteString(j.Output, firstLine)
+	wasKilled := !consul.Sleep(ctx, takes)
+	io.WriteString(j.Output, lastLine)
+	c.recordEnd(e, effect.exitCode, wasKilled)
+
+	c.endProblems(j.Node, drained)
+	if !wasKilled && j.Command != firstRelease {
+		c.endProblems(j.Node, serviceProblems)
+	}
+	if !wasKilled && effect.causes != 0 {
+		after(effect.after, func() { c.breakNode(j.Node, effect.causes) })
+	}
+	c.reach(commandEnds, j.Node)
+	return effect.exitCode
+}
+
+func (c *cluster) recordStart(j *exectest.Job, output string) *execution {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	e := &execution{
+		period:  period{from: c.now(), until: never},
+		job:     *c.jobs[jobKey(j.Prefix, j.Session)],
+		node:    j.Node,
+		release: j.Command,
+		output:  output,
+		silence: j.Silence,
+	}
+	c.history.executions = append(c.history.executions, e)
+	c.log("%s starts %s for call %d", e.node, e.release, e.call.number)
+	return e
+}
+
+func (c *cluster) recordEnd(e *execution, exitCode int, wasKilled bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	e.until = c.now()
+	e.exitCode = exitCode
+	e.wasKilled = wasKilled
+	if wasKilled {
+		c.log("%v is killed", e)
+	} else {
+		c.log("%v exits with %d", e, exitCode)
+	}
+}
+
+// onNodes returns the fault that gives nodes a problem for some time.
+func onNodes(kind problemKind, lasts time.Duration, nodes ...string) fault {
+	return func(c *cluster) {
+		for _, node := range nodes {
+			c.beginProblem(problem{node: node, kind: kind}, lasts)
+		}
+	}
+}
+
+// breakNode gives a node the problem of a bad release.
+func (c *cluster) breakNode(node string, kind problemKind) {
+	c.beginProblem(problem{node: node, kind: kind, isFromRelease: true}, permanently)
+}
+
+func (c *cluster) beginProblem(p problem, lasts time.Duration) {
+	node, kind := p.node, p.kind
+	p.period = between(c.now(), c.now()+lasts)
+
+	c.mu.Lock()
+	c.history.problems = append(c.history.problems, &p)
+	c.log("%s %s%s", node, problemTexts[kind], describeLength(lasts))
+	executions := slices.Clone(c.history.executions)
+	c.mu.Unlock()
+
+	// These happen once. publish has the problems that last.
+	switch kind {
+	case poweredOff:
+		c.server.KillControlGroup(node)
+	case wiped:
+		c.server.RebootWithoutState(node)
+	case unreported:
+		for _, e := range executions {
+			if e.node == node {
+				e.silence()
+			}
+		}
+	case crashed:
+		time.AfterFunc(checkLag, func() { c.noticeCrash(node) })
+	}
+
+	c.publish(node)
+	time.AfterFunc(lasts, func() { c.publish(node) })
+}
+
+// noticeCrash lets the check of a crashed service fail, unless that has been repaired.
+func (c *cluster) noticeCrash(node string) {
+	c.mu.Lock()
+	isCrashed := c.history.problemsAt(node, c.now())&crashed != 0
+	c.mu.Unlock()
+
+	if isCrashed {
+		c.breakNode(node, critical)
+	}
+}
+
+func describeLength(lasts time.Duration) string {
+	if lasts == instantly || lasts == permanently {
+		return ""
+	}
+	return fmt.Sprint(" for ", lasts)
+}
+
+// endProblems ends those of a node's problems that are of these kinds.
+func (c *cluster) endProblems(node string, kinds problemKind) {
+	hasChanged := false
+	c.mu.Lock()
+	for _, p := range c.history.problems {
+		if p.node == node && p.kind&kinds != 0 && p.contains(c.now()) {
+			p.until = c.now()
+			hasChanged = true
+		}
+	}
+	c.mu.Unlock()
+
+	if hasChanged {
+		c.publish(node)
+	}
+}
+
+// publish makes the agent, the services and the checks of a node agree with its current problems.
+func (c *cluster) publish(node string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	has := func(kinds problemKind) bool { return c.history.problemsAt(node, c.now())&kinds != 0 }
+
+	switch {
+	case has(left):
+		c.server.Leave(node)
+	case has(unreachable):
+		c.server.KillAgent(node)
+	default:
+		c.server.StartAgent(node)
+	}
+
+	if has(inMaintenance) {
+		c.server.SetHealth(node, "", api.HealthMaint)
+	} else {
+		c.server.SetHealth(node, "", api.HealthPassing)
+	}
+
+	instances := instancesOf(node)
+	if has(serviceMissing) || node == "db" {
+		instances = nil
+	} else if has(instanceMissing) {
+		instances = instances[:1]
+	}
+	if len(instances) != c.instances[node] {
+		c.instances[node] = len(instances)
+		c.server.SetServices(node, instances...)
+	}
+	if instances == nil {
+		return
+	}
+
+	switch {
+	case has(critical):
+		c.server.SetHealth(node, "web", api.HealthCritical)
+	case has(warning):
+		c.server.SetHealth(node, "web", api.HealthWarning)
+	default:
+		c.server.SetHealth(node, "web", api.HealthPassing)
+	}
+	if has(drained) {
+		c.server.SetHealth(node, "web", api.HealthMaint)
+	}
+}

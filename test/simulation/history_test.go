@@ -1,0 +1,666 @@
+package simulation
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+// A history has all that has happened in a trial. Each list is in the order of time.
+type history struct {
+	trial
+
+	executions []*execution // what the nodes have run
+	problems   []*problem   // what was wrong with them
+	calls      []*call      // what the callers have done, and were told
+	statuses   []status     // after each Run with an ID, and at the end
+	leftovers  []string     // the sessions and keys two minutes after the last call, except for records
+
+	lines []string // all of it, for people
+}
+
+func (h *history) String() string { return strings.Join(h.lines, "\n") }
+
+// An instant is the time since the trial began.
+type instant = time.Duration
+
+// never is later than the end of any trial.
+const never = 1000 * time.Hour
+
+func justBefore(t instant) instant { return t - time.Nanosecond }
+
+// A period ends just before until.
+type period struct{ from, until instant }
+
+func between(from, until instant) period { return period{from: from, until: until} }
+
+func (p period) contains(t instant) bool { return p.from <= t && t < p.until }
+
+// touches reports whether two periods overlap or meet. What happens in one instant has no fixed order.
+func (p period) touches(other period) bool { return p.from <= other.until && other.from <= p.until }
+
+// An execution is one start of a command on a node.
+type execution struct {
+	period
+	job
+
+	node      string
+	release   string // the command, and the ID if there is one
+	output    string // all that it prints until its end
+	exitCode  int
+	wasKilled bool
+
+	silence func() // makes the agent stop reporting it
+}
+
+// A job is what a call has written and sent, to start an execution.
+type job struct {
+	call      *call
+	writtenAt instant // the first attempt, by which the call had decided to start the node
+	sentAt    instant // its event
+	isFirst   bool    // of its call
+}
+
+func (e *execution) String() string { return e.release + " on " + e.node }
+
+// hasSucceededBy reports whether the command has exited with 0 by t. e may be nil.
+func (e *execution) hasSucceededBy(t instant) bool {
+	return e != nil && e.until <= t && e.exitCode == 0 && !e.wasKilled
+}
+
+// A problem is something that is wrong with a node.
+type problem struct {
+	period
+	node          string
+	kind          problemKind
+	isFromRelease bool // and not from a fault
+}
+
+// A problemKind is one bit, so that kinds can be combined. problemTexts says what each means.
+type problemKind int
+
+const (
+	agentDown problemKind = 1 << iota
+	left
+	poweredOff
+	wiped
+	unreported
+	inMaintenance
+	drained
+	serviceMissing
+	instanceMissing
+	critical
+	warning
+	crashed
+
+	unreachable     = agentDown | left | poweredOff
+	rebooted        = poweredOff | wiped // its commands have died
+	ineligible      = unreachable | inMaintenance | serviceMissing
+	outOfService    = ineligible | critical
+	unhealthy       = outOfService | warning
+	serviceProblems = serviceMissing | instanceMissing | critical | warning | crashed
+)
+
+var problemTexts = map[problemKind]string{
+	agentDown:       "loses its agent, but not its commands",
+	left:            "leaves the cluster",
+	poweredOff:      "is powered off",
+	wiped:           "reboots, and loses its temporary files",
+	unreported:      "stops reporting its running command",
+	inMaintenance:   "enters maintenance",
+	drained:         "has its service put into maintenance by the gate",
+	serviceMissing:  "loses the service",
+	instanceMissing: "loses one of its two instances",
+	critical:        "has critical checks",
+	warning:         "has checks with a warning",
+	crashed:         "stops serving, which its checks do not show yet",
+}
+
+// A function is one of the library's functions that reach the nodes.
+type function int
+
+const (
+	runFunction function = iota
+	stopFunction
+	outputFunction
+)
+
+// A call is one call of a function.
+type call struct {
+	period
+	number   int // from 1
+	function function
+	release  string // the command, and the ID if there is one
+
+	// What the workload has planned for it.
+	dropsSafeguard    int // the number of one of trial.safeguardsOf, from 1
+	crashesAtRequest  int
+	crashesAfterMark  bool
+	blocksInCallback  bool
+	cancelsInCallback bool
+
+	// What has happened to it.
+	ctx         context.Context
+	cancel      func()
+	numRequests int
+	numJobs     int
+	cancelledAt instant // or never
+	markedAt    instant // when Stop had marked the ID as stopped, or never
+	hasCrashed  bool
+	lostSession bool
+	lostKeys    bool
+	hasBlocked  bool          // a callback, for blockedTime
+	latency     time.Duration // of each request
+	outages     []*outage
+	approved    []string // by its gate
+
+	// What it has reported. result is nil if it has crashed.
+	events    []event
+	result    *consulexec.Result
+	err       error
+	leftovers []string // as in history, when it returned
+}
+
+// An outage is a period in which some requests of a call fail.
+type outage struct {
+	period
+	kind   requestKind
+	action exectest.Action
+	lasts  time.Duration
+}
+
+type event struct {
+	consulexec.Event
+	at instant
+}
+
+type status struct {
+	*consulexec.RunStatus
+	listed *consulexec.RunStatus // by ListRuns
+	after  *call                 // which has just returned, or nil
+	at     instant
+}
+
+func (c *call) String() string {
+	names := map[function]string{runFunction: "Run", stopFunction: "Stop", outputFunction: "OutputOf"}
+	return fmt.Sprintf("call %d (%s %s)", c.number, names[c.function], c.release)
+}
+
+// Questions about a call.
+
+// failedWith reports whether the call's error matches any of these.
+func (c *call) failedWith(targets ...error) bool {
+	return slices.ContainsFunc(targets, func(target error) bool { return errors.Is(c.err, target) })
+}
+
+// outageTime returns for how long requests of these kinds have failed, in total. No kinds means any.
+func (c *call) outageTime(kinds ...requestKind) time.Duration {
+	var total time.Duration
+	for _, o := range c.outages {
+		if o.from != never && (kinds == nil || o.kind == allRequests || slices.Contains(kinds, o.kind)) {
+			total += o.lasts
+		}
+	}
+	return total
+}
+
+// hadConsulFault reports whether anything has gone wrong between the call and Consul.
+func (c *call) hadConsulFault() bool {
+	return c.outageTime() > 0 || c.latency > 0 || c.lostSession || c.lostKeys
+}
+
+// wasCutOff reports whether the call has failed after requests of it have.
+func (c *call) wasCutOff() bool {
+	return c.err != nil && c.outageTime() > 0
+}
+
+// hasReported reports whether the call has had an event of this type for a node by t.
+func (c *call) hasReported(eventType consulexec.EventType, node string, t instant) bool {
+	return slices.ContainsFunc(c.events, func(e event) bool {
+		return e.Type == eventType && e.Node == node && e.at <= t
+	})
+}
+
+// hasGivenUp reports whether the call has given up on a node by t.
+func (c *call) hasGivenUp(node string, t instant) bool {
+	return c.hasReported(consulexec.EventGiveUp, node, t)
+}
+
+// hasHeardEnd reports whether the call has a node's exit status by t, or has given up on it.
+func (c *call) hasHeardEnd(node string, t instant) bool {
+	return c.hasReported(consulexec.EventExit, node, t) || c.hasGivenUp(node, t)
+}
+
+// gateAskedAt returns when the call has first asked its gate about a node, or never.
+func (c *call) gateAskedAt(node string) instant {
+	for _, e := range c.events {
+		if e.Type == consulexec.EventApprovalWait && slices.Contains(e.Nodes, node) {
+			return e.at
+		}
+	}
+	return never
+}
+
+// targets returns the call's EventTargets, or an empty event.
+func (c *call) targets() event {
+	for _, e := range c.events {
+		if e.Type == consulexec.EventTargets {
+			return e
+		}
+	}
+	return event{at: c.until}
+}
+
+// Questions about nodes.
+
+// problemsAt returns what is wrong with a node at t.
+func (h *history) problemsAt(node string, t instant) problemKind {
+	var kinds problemKind
+	for _, p := range h.problems {
+		if p.node == node && p.contains(t) {
+			kinds |= p.kind
+		}
+	}
+	return kinds
+}
+
+// wasEver reports whether a node had a problem of these kinds at some time of a period.
+func (h *history) wasEver(node string, kinds problemKind, during period) bool {
+	return slices.ContainsFunc(h.problems, func(p *problem) bool {
+		return p.node == node && p.kind&kinds != 0 && p.touches(during)
+	})
+}
+
+// wasAlways reports whether a node had a problem of these kinds for all of a period.
+func (h *history) wasAlways(node string, kinds problemKind, during period) bool {
+	return slices.ContainsFunc(h.problems, func(p *problem) bool {
+		return p.node == node && p.kind&kinds != 0 && p.from < during.from && during.until < p.until
+	})
+}
+
+// downtimeOf returns for how long a node was unreachable, in total.
+func (h *history) downtimeOf(node string) time.Duration {
+	var total time.Duration
+	for _, p := range h.problems {
+		if p.node == node && p.kind&unreachable != 0 {
+			total += p.until - p.from
+		}
+	}
+	return total
+}
+
+// wasUnlisted reports whether the catalog may have lacked a node or its service when a run chose its nodes.
+func (h *history) wasUnlisted(node string, c *call) bool {
+	if starts := h.startsOf(c.release, c.until); len(starts) > 0 {
+		c = starts[0].call // later calls expect the nodes of this one
+	}
+	return !h.selection.byName && h.wasEver(node, left|serviceMissing, between(c.from, c.targets().at))
+}
+
+// isGoneAt reports whether no process of an execution is left at t.
+func (h *history) isGoneAt(e *execution, t instant) bool {
+	hasSurvivors := h.agentOf(e.node).hasSurvivors && e.wasKilled
+	return e.until <= t && (!hasSurvivors || h.wasEver(e.node, rebooted, between(e.from, t)))
+}
+
+// hadAgentFault reports whether the agent of a node may have failed to answer, or to kill a command.
+func (h *history) hadAgentFault(node string) bool {
+	agent := h.agentOf(node)
+	wasOutOfTouch := h.wasEver(node, unreachable|wiped|unreported, between(0, never))
+	return wasOutOfTouch || agent.isSilent || agent.hasSurvivors
+}
+
+func (h *history) agentOf(node string) agent {
+	if node == "web-2" {
+		return h.agent
+	}
+	return agent{}
+}
+
+// Questions about runs.
+
+func (h *history) latestCall() *call { return h.calls[len(h.calls)-1] }
+
+// returned returns the calls of these functions whose callers have got a result.
+func (h *history) returned(functions ...function) []*call {
+	return where(h.calls, func(c *call) bool {
+		return c.result != nil && slices.Contains(functions, c.function)
+	})
+}
+
+// successes returns the calls of Run that have returned no error.
+func (h *history) successes() []*call {
+	return where(h.returned(runFunction), func(c *call) bool { return c.err == nil })
+}
+
+// hasConcurrentCall reports whether another call has been made during c.
+func (h *history) hasConcurrentCall(c *call) bool {
+	return slices.ContainsFunc(h.calls, func(other *call) bool {
+		return other != c && other.touches(c.period)
+	})
+}
+
+// wasInterrupted reports whether a caller has ended a call: its own, one of Stop, or that of another run.
+func (h *history) wasInterrupted(c *call) bool {
+	return c.hasCrashed || c.cancelledAt != never || h.stoppedAt(c.release) <= c.until || h.mayBeSuperseded(c)
+}
+
+// mayBeSuperseded reports whether another deploy or a rollback may have taken over from the run of a call, or
+// from the one that it rolls back.
+func (h *history) mayBeSuperseded(c *call) bool {
+	id := c.release
+	if id == rollback {
+		id = h.lastDeploy()
+	}
+	first := where(h.calls, func(other *call) bool { return other.release == id })[0]
+
+	return slices.ContainsFunc(h.calls, func(other *call) bool {
+		isOtherRun := other.release != id && other.release != c.release
+		return isOtherRun && other.touches(between(first.from, c.until))
+	})
+}
+
+// hadFaultyNode reports whether any node gives a call a reason to fail. A service that firstRelease has
+// broken is none for the runs that repair it.
+func (h *history) hadFaultyNode(c *call) bool {
+	isMistyped := func(node string) bool { return !slices.Contains(allNodes, node) }
+	hasFailed := func(e *execution) bool { return !e.hasSucceededBy(never) }
+	isInTheWay := func(p *problem) bool {
+		if p.kind == drained {
+			return h.hasConcurrentCall(c) // whose gate may drain a node that has finished
+		}
+		canBeRepaired := p.isFromRelease && p.kind&serviceProblems != 0 && p.from < c.from
+		return !canBeRepaired || c.release == firstRelease
+	}
+
+	return h.agent.isSilent || h.agent.losesOutput || h.agent.hasSurvivors ||
+		slices.ContainsFunc(h.selectedBy(c), isMistyped) ||
+		slices.ContainsFunc(h.startsOf(c.release, c.until), hasFailed) ||
+		slices.ContainsFunc(h.problems, isInTheWay)
+}
+
+// wasResumed reports whether a later call has taken the run of c to its end.
+func (h *history) wasResumed(c *call) bool {
+	return slices.ContainsFunc(h.returned(runFunction), func(later *call) bool {
+		return later.release == c.release && later.from > c.until && later.result.Done
+	})
+}
+
+// mayHaveLeftSessionAt reports whether a call may have ended without cleaning up in the 30 s before t.
+func (h *history) mayHaveLeftSessionAt(t instant) bool {
+	return slices.ContainsFunc(h.calls, func(c *call) bool {
+		return (c.hasCrashed || c.hadConsulFault()) && c.touches(between(t-30*time.Second, t))
+	})
+}
+
+// mayBeLostToSuccessor reports whether another run may have got no answer when it asked how e has ended.
+func (h *history) mayBeLostToSuccessor(e *execution) bool {
+	return slices.ContainsFunc(h.calls, func(c *call) bool {
+		isSuccessor := c.release != e.release && c.until > e.from
+		return isSuccessor && (h.hadAgentFault(e.node) || c.outageTime(events) > recovery)
+	})
+}
+
+// isSupersededCallAtWork reports whether a call of e's run was still at work at t, although another run had
+// begun. It then kills its commands, as after Stop.
+func (h *history) isSupersededCallAtWork(e *execution, t instant) bool {
+	return slices.ContainsFunc(h.calls, func(c *call) bool {
+		return c.release == e.release && c.touches(between(t, t)) && h.mayBeSuperseded(c)
+	})
+}
+
+// changesToUndo returns the starts of the last deploy, and those of an earlier one with a failed command on
+// nodes that the last has selected too.
+func (h *history) changesToUndo() []*execution {
+	changes := h.startsOf(h.lastDeploy(), never)
+	if h.lastDeploy() == firstRelease || len(changes) == 0 {
+		return changes
+	}
+
+	earlier := h.startsOf(firstRelease, never)
+	if !slices.ContainsFunc(earlier, func(e *execution) bool { return !e.hasSucceededBy(never) }) {
+		return changes
+	}
+	selected := changes[0].call.targets().Nodes
+	isSelected := func(e *execution) bool { return slices.Contains(selected, e.node) }
+	return append(changes, where(earlier, isSelected)...)
+}
+
+// predecessorsOf returns the starts of other runs before e.
+func (h *history) predecessorsOf(e *execution) []*execution {
+	return where(h.starts(), func(other *execution) bool {
+		return other.release != e.release && other.from <= e.from
+	})
+}
+
+// executionOf returns the first execution of a release on a node, or nil.
+func (h *history) executionOf(release, node string) *execution {
+	for _, e := range h.executions {
+		if e.release == release && e.node == node {
+			return e
+		}
+	}
+	return nil
+}
+
+// starts returns the executions without the second copies, which only runsAtMostOnce judges.
+func (h *history) starts() []*execution {
+	return where(h.executions, func(e *execution) bool { return e == h.executionOf(e.release, e.node) })
+}
+
+// startsOf returns the starts of a release until t, inclusive.
+func (h *history) startsOf(release string, t instant) []*execution {
+	return where(h.starts(), func(e *execution) bool { return e.release == release && e.from <= t })
+}
+
+// hasRunTwice reports whether a node has run a second copy of e, which overwrites what the first reports.
+func (h *history) hasRunTwice(e *execution) bool {
+	return slices.ContainsFunc(h.executions, func(other *execution) bool {
+		return other != e && other.release == e.release && other.node == e.node
+	})
+}
+
+// stoppedAt returns when Stop has marked an ID as stopped, or never.
+func (h *history) stoppedAt(id string) instant {
+	at := never
+	for _, c := range h.calls {
+		if c.release == id {
+			at = min(at, c.markedAt)
+		}
+	}
+	return at
+}
+
+// hasFailedStop reports whether a call of Stop has crashed, or has had trouble with Consul.
+func (h *history) hasFailedStop() bool {
+	return slices.ContainsFunc(h.calls, func(c *call) bool {
+		return c.function == stopFunction && (c.hasCrashed || c.hadConsulFault())
+	})
+}
+
+// killDueAt returns from when a call has to kill the commands of its run, or never.
+func (h *history) killDueAt(c *call) instant {
+	switch {
+	case h.workload.killsOnCancel && c.failedWith(context.Canceled):
+		return c.cancelledAt
+	case c.function == stopFunction && c.outageTime() > 0:
+		return c.markedAt // before that, it gives up on Consul within seconds, as any new call does
+	case c.function == stopFunction:
+		return c.from
+	case c.failedWith(consulexec.ErrStopped):
+		return max(c.from, h.stoppedAt(c.release))
+	default:
+		return never
+	}
+}
+
+// requestsOfKill returns the kinds of request without which a call cannot kill its commands.
+func (h *history) requestsOfKill() []requestKind {
+	kinds := []requestKind{jobWrites, events, listings, deletions, sessionCreates, sessionDestroys}
+	if h.workload.hasID {
+		kinds = append(kinds, recordRequests)
+	}
+	return kinds
+}
+
+// A claim is what a result or a status has said about a node.
+type claim struct {
+	consulexec.NodeResult
+	by        string
+	at        instant
+	hasOutput bool
+	execution *execution // or nil
+}
+
+func (c claim) String() string { return fmt.Sprintf("%s reports %s as %s", c.by, c.Node, c.State) }
+
+func (h *history) claims() []claim {
+	var claims []claim
+	add := func(release string, nodes []consulexec.NodeResult, c claim) {
+		for _, n := range nodes {
+			c.NodeResult = n
+			c.execution = h.executionOf(release, n.Node)
+			claims = append(claims, c)
+		}
+	}
+
+	for _, c := range h.returned(runFunction, stopFunction, outputFunction) {
+		hasOutput := c.function != stopFunction
+		add(c.release, c.result.Nodes, claim{by: c.String(), at: c.until, hasOutput: hasOutput})
+	}
+	for _, s := range h.statuses {
+		add(s.ID, s.Nodes, claim{by: "the status of " + s.ID, at: s.at})
+	}
+	return claims
+}
+
+// Questions about rollouts.
+
+// A batch has the starts that have followed one EventBatch.
+type batch struct {
+	call        *call
+	announcedAt instant      // by that event
+	at          instant      // when the first of its starts was sent
+	starts      []*execution // never empty
+	earlier     []*execution // the starts of the same run before it, in any call
+}
+
+func (b batch) String() string { return fmt.Sprint("the batch ", b.starts) }
+
+// batches returns the batches of all calls. Starts that no event has announced count as one batch.
+func (h *history) batches() []*batch {
+	if h.limits.batches == nil {
+		return nil
+	}
+
+	var batches []*batch
+	for _, e := range h.starts() {
+		var announcedAt instant
+		for _, event := range e.call.events {
+			if event.Type == consulexec.EventBatch && event.at <= e.from {
+				announcedAt = event.at
+			}
+		}
+
+		i := slices.IndexFunc(batches, func(b *batch) bool {
+			return b.call == e.call && b.announcedAt == announcedAt
+		})
+		if i < 0 {
+			i = len(batches)
+			batches = append(batches, &batch{
+				call:        e.call,
+				announcedAt: announcedAt,
+				at:          e.sentAt,
+				earlier:     h.startsOf(e.release, justBefore(e.from)),
+			})
+		}
+		batches[i].starts = append(batches[i].starts, e)
+	}
+	return batches
+}
+
+// pollTime is how old an answer about health may be while a call still acts on it.
+const pollTime = 2500 * time.Millisecond
+
+// lastPoll returns the period in which the call has last looked at health before the batch.
+func (b batch) lastPoll() period {
+	return between(b.at-pollTime-3*b.call.latency, b.at)
+}
+
+// sinceGate returns the period from the poll before the gate was asked about a node, until the batch.
+func (b batch) sinceGate(node string) period {
+	return between(b.call.gateAskedAt(node)-pollTime-3*b.call.latency, b.at)
+}
+
+// hasPassedWait reports whether a command has succeeded, and its node has then been healthy for
+// minHealthyTime without interruption within a period.
+func (h *history) hasPassedWait(e *execution, within period) bool {
+	if !e.hasSucceededBy(within.until) {
+		return false
+	}
+
+	healthySince := max(e.until, within.from)
+	for _, p := range h.problems {
+		isInTime := p.from < healthySince+minHealthyTime
+		if p.node == e.node && p.kind&(unhealthy|instanceMissing) != 0 && isInTime {
+			healthySince = max(healthySince, p.until)
+		}
+	}
+	return healthySince+minHealthyTime <= within.until
+}
+
+// lastSuccess returns when the last of these commands has succeeded that the call has heard of by t.
+func lastSuccess(c *call, starts []*execution, t instant) instant {
+	var last instant
+	for _, e := range starts {
+		if e.hasSucceededBy(t) && c.hasReported(consulexec.EventExit, e.node, t) {
+			last = max(last, e.until)
+		}
+	}
+	return last
+}
+
+// floorOf returns the floor of a batch in nodes. A percentage is of those that its call must know of.
+func (h *history) floorOf(b *batch) int {
+	known := where(webNodes, func(node string) bool {
+		hasStarted := slices.ContainsFunc(b.earlier, func(e *execution) bool { return e.node == node })
+		isListed := !h.wasEver(node, left|serviceMissing, between(b.call.from, b.at))
+		return isListed || hasStarted && !h.writesOff(b.call, node)
+	})
+	return numNodes(h.limits.floor, len(known)+h.limits.bystanders)
+}
+
+// numUntouched returns how many nodes a batch leaves alone that serve, and in which a poll may have
+// found none of these problems.
+func (h *history) numUntouched(b *batch, problems problemKind, poll period) int {
+	untouched := where(webNodes, func(node string) bool {
+		e := h.executionOf(b.call.release, node)
+		isInBatch := slices.Contains(b.starts, e)
+		hasFailed := slices.Contains(b.earlier, e) && !e.hasSucceededBy(b.at)
+		hasCrashed := h.problemsAt(node, b.at)&crashed != 0
+		return !isInBatch && !hasFailed && !hasCrashed && !h.wasAlways(node, problems, poll)
+	})
+	return len(untouched) + h.limits.bystanders
+}
+
+// numNodes returns how many of total nodes a size such as "2" or "25%" is.
+func numNodes(size string, total int) int {
+	number, isPercentage := strings.CutSuffix(size, "%")
+	n, _ := strconv.Atoi(number) // New has accepted it
+	if isPercentage {
+		return (n*total + 99) / 100
+	}
+	return n
+}
+
+// where returns the items that match.
+func where[T any](items []T, matches func(T) bool) []T {
+	return slices.DeleteFunc(slices.Clone(items), func(item T) bool { return !matches(item) })
+}

@@ -1,0 +1,287 @@
+package simulation
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/consulexec/consulexec"
+)
+
+// This file has what the callers do, and with which options. The fields of a row say what it means for the
+// promises.
+
+type options = []consulexec.Option
+
+// These are the commands of the calls, and also their IDs.
+const (
+	firstRelease = "v1"
+	nextRelease  = "v2"
+	rollback     = "undo"
+)
+
+// All trials give these values to the options of the same names.
+const (
+	recovery        = 45 * time.Second
+	minHealthyTime  = 5 * time.Second
+	healthyDeadline = 12 * time.Second
+	heartbeat       = 4 * time.Second
+	idTTL           = 2 * time.Hour
+)
+
+// A workload is a series of calls. It always begins with a Run of firstRelease. calls_test.go has the steps.
+type workload struct {
+	hasID         bool
+	hasGroup      bool
+	hasRecovery   bool
+	killsOnCancel bool
+	isSlow        bool // as trial.isSlow, so that there is something to kill
+
+	interrupt step   // at trial.interruptAt, during the first call
+	then      []step // one by one, once that call has ended
+}
+
+var workloads = map[string]workload{
+	"plain":              {},
+	"recovery":           {hasRecovery: true},
+	"cancel":             {interrupt: cancel},
+	"kill":               {killsOnCancel: true, isSlow: true, interrupt: cancel},
+	"kill with recovery": {killsOnCancel: true, isSlow: true, hasRecovery: true, interrupt: cancel},
+	"kill in a callback": {killsOnCancel: true, isSlow: true, interrupt: cancelInBlockedCallback},
+
+	"repeat":       {hasID: true, then: []step{repeat, repeat, dropEachSafeguard}},
+	"output":       {hasID: true, then: []step{fetchOutput, repeatAfterExpiry}},
+	"two callers":  {hasID: true, interrupt: repeat, then: []step{repeat}},
+	"resume":       {hasID: true, interrupt: crash, then: []step{repeat}},
+	"resume later": {hasID: true, interrupt: cancel, then: []step{pause, repeat}},
+
+	"stop":               {hasID: true, isSlow: true, interrupt: stop, then: []step{repeat}},
+	"stop that crashes":  {hasID: true, interrupt: stopAndCrash},
+	"stop after a crash": {hasID: true, isSlow: true, interrupt: crash, then: []step{stop, stop}},
+
+	"rollback":               {hasID: true, then: []step{rollBack}},
+	"rollback after a crash": {hasID: true, interrupt: crash, then: []step{rollBack, repeat}},
+	"rollback that crashes":  {hasID: true, then: []step{rollBackAndCrash, rollBack}},
+	"next deploy":            {hasID: true, hasGroup: true, interrupt: cancel, then: []step{deploy, repeat}},
+	"deploy after stop":      {hasID: true, hasGroup: true, interrupt: stop, then: []step{deploy}},
+	"concurrent deploy":      {hasID: true, hasGroup: true, interrupt: deploy, then: []step{rollBack}},
+}
+
+// A selection has the selectors of a run. See cluster_test.go for the nodes.
+type selection struct {
+	options options
+	nodes   []string // those that match; nil means all
+
+	byService   bool // WithService("web"), which a floor also implies
+	byName      bool // options has WithNodes
+	noDiscovery bool
+}
+
+var selections = map[string]selection{
+	"service": {byService: true},
+	"regexp":  {nodes: production, options: options{consulexec.WithNodeRegexp("^web")}},
+	"filter":  {nodes: production, options: options{consulexec.WithFilter(`Meta.env == "prod"`)}},
+	"tag":     {nodes: production, options: options{consulexec.WithTagRegexp("prod")}, byService: true},
+	"service ID": {
+		nodes:   production,
+		options: options{consulexec.WithTagRegexp("prod"), consulexec.WithServiceIDRegexp("^web")},
+	},
+	"names": {nodes: production, options: options{consulexec.WithNodes(production...)}, byName: true},
+	"names with a typo": {
+		nodes:   []string{"web-1", "web-2", "web-3", "wbe-4"},
+		options: options{consulexec.WithNodes("web-1", "web-2", "web-3", "wbe-4")},
+		byName:  true,
+	},
+	"names without discovery": {
+		nodes:       production,
+		options:     options{consulexec.WithNodes(allNodes...), consulexec.WithNodeRegexp("^web")},
+		byName:      true,
+		noDiscovery: true,
+	},
+	"no discovery": {
+		nodes:       production,
+		options:     options{consulexec.WithNodeRegexp("^web")},
+		noDiscovery: true,
+	},
+}
+
+// knowsNodes reports whether a run knows which nodes to expect.
+func (s selection) knowsNodes() bool { return s.byName || !s.noDiscovery }
+
+// An exclusion is a further option, which keeps the command from some of the selected nodes.
+type exclusion struct {
+	option consulexec.Option
+	nodes  []string
+}
+
+var exclusions = map[string]exclusion{
+	"servers": {nodes: []string{"web-4"}, option: consulexec.WithoutServers()},
+	"name":    {nodes: []string{"web-3"}, option: consulexec.WithoutNodes("web-3")},
+	"regexp":  {nodes: []string{"web-3"}, option: consulexec.WithNodeRegexp("[^3]$")},
+	"filter":  {nodes: []string{"web-3"}, option: consulexec.WithFilter(`Node != "web-3"`)},
+}
+
+// revisions are added by the calls after the first.
+var revisions = map[string]exclusion{
+	"without web-2":  {nodes: []string{"web-2"}, option: consulexec.WithoutNodes("web-2")},
+	"without replay": {option: consulexec.WithoutReplay()},
+}
+
+// limits has the values of the options that hold nodes back. Zero means that an option is not given.
+type limits struct {
+	batches     []string
+	concurrency int
+	maxNodes    int
+	maxFailures int
+	floor       string // WithMinAvailable, which comes with WithService and WithMinHealthyTime
+	gate        *gate
+	bystanders  int // further nodes like "stage"; polls for health work differently from 100 on
+}
+
+// A gate takes some seconds to approve a batch.
+type gate struct {
+	refuses string // the batch with this node
+	drains  bool   // it puts the service on the nodes into maintenance, which their command ends
+}
+
+var limitRows = map[string]limits{
+	"one at a time":       {concurrency: 1},
+	"two until a failure": {concurrency: 2, maxFailures: 1},
+	"two nodes":           {maxNodes: 2},
+	"three nodes in turn": {maxNodes: 3, concurrency: 1},
+	"gate":                {gate: &gate{}},
+	"batches":             {batches: []string{"1"}},
+	"growing batches":     {batches: []string{"25%", "50%"}, maxFailures: 2},
+	"gate that refuses":   {batches: []string{"1", "2"}, concurrency: 1, gate: &gate{refuses: "web-4"}},
+
+	"health":              {batches: []string{"1"}, floor: "1"},
+	"health and gate":     {batches: []string{"1", "2"}, floor: "0", gate: &gate{}},
+	"floor":               {batches: []string{"1", "100%"}, floor: "3", maxFailures: 2},
+	"floor in percent":    {batches: []string{"100%"}, floor: "70%", maxFailures: 3},
+	"floor and draining":  {batches: []string{"2"}, floor: "4", maxFailures: 3, gate: &gate{drains: true}},
+	"floor of many nodes": {batches: []string{"2"}, floor: "104", bystanders: 100},
+}
+
+func (l limits) waitsForHealth() bool { return l.floor != "" }
+
+// failureLimit returns the limit that applies, or 0 if there is none.
+func (l limits) failureLimit() int {
+	if l.batches != nil {
+		return cmp.Or(l.maxFailures, 1)
+	}
+	return l.maxFailures
+}
+
+// An extra is any other option. If it changes no promise, its row needs only the first two fields.
+type extra struct {
+	option     consulexec.Option
+	usesRunner bool
+
+	minNodes   int
+	maxOutput  int
+	timeout    time.Duration
+	datacenter string
+	prefix     string
+}
+
+var extras = map[string]extra{
+	"stderr":      {option: consulexec.WithStderr(), usesRunner: true},
+	"live output": {option: consulexec.WithLiveOutput(), usesRunner: true},
+	"max output":  {option: consulexec.WithMaxOutput(20), usesRunner: true, maxOutput: 20},
+
+	"timeout": {option: consulexec.WithCommandTimeout(time.Minute), usesRunner: true, timeout: time.Minute},
+
+	"ack timeout": {option: consulexec.WithAckTimeout(3 * time.Second)},
+	"min nodes":   {option: consulexec.WithMinNodes(3), minNodes: 3},
+	"datacenter":  {datacenter: "dc2"},
+	"prefix":      {prefix: "ops/exec"},
+}
+
+func (tr trial) hasRecovery() bool { return tr.workload.hasRecovery || tr.workload.hasID }
+func (tr trial) hasService() bool  { return tr.selection.byService || tr.limits.waitsForHealth() }
+func (tr trial) prefix() string    { return cmp.Or(tr.extra.prefix, "_rexec") }
+
+func (tr trial) hasGroup() bool {
+	return tr.workload.hasGroup || tr.workload.hasID && tr.limits.waitsForHealth()
+}
+
+func (tr trial) usesRunner() bool {
+	return tr.hasRecovery() || tr.workload.killsOnCancel || tr.extra.usesRunner
+}
+
+// lastDeploy returns the ID that a rollback names.
+func (tr trial) lastDeploy() string {
+	if tr.workload.hasGroup {
+		return nextRelease
+	}
+	return firstRelease
+}
+
+// selectedBy returns the nodes that a call's options match if nothing is wrong with them.
+func (tr trial) selectedBy(c *call) []string {
+	nodes := tr.selection.nodes
+	if nodes == nil {
+		nodes = allNodes
+	}
+	return slices.DeleteFunc(slices.Clone(nodes), func(node string) bool {
+		lacksService := node == "db" && tr.hasService()
+		return lacksService || slices.Contains(tr.exclusion.nodes, node) || tr.writesOff(c, node)
+	})
+}
+
+// writesOff reports whether a call excludes a node that earlier calls have selected.
+func (tr trial) writesOff(c *call, node string) bool {
+	return c.function == runFunction && c.number > 1 && slices.Contains(tr.revision.nodes, node)
+}
+
+type gateFunc = func(ctx context.Context, next []string, soFar *consulexec.Result) error
+
+func approveAll(context.Context, []string, *consulexec.Result) error { return nil }
+
+// An optionList collects the options that apply.
+type optionList options
+
+func (l *optionList) addIf(applies bool, opts ...consulexec.Option) {
+	if applies {
+		*l = append(*l, opts...)
+	}
+}
+
+// safeguardsOf returns those options of a Run that later calls with its ID must not leave out.
+func (tr trial) safeguardsOf(c *call, gate gateFunc) options {
+	l := tr.limits
+
+	var list optionList
+	list.addIf(c.release != rollback, tr.selection.options...)
+	list.addIf(tr.hasService(), consulexec.WithService("web"))
+	list.addIf(tr.exclusion.option != nil, tr.exclusion.option)
+	list.addIf(l.batches != nil, consulexec.WithBatches(l.batches...))
+	list.addIf(l.concurrency > 0, consulexec.WithConcurrency(l.concurrency))
+	list.addIf(l.maxNodes > 0, consulexec.WithMaxNodes(l.maxNodes))
+	list.addIf(l.waitsForHealth(), consulexec.WithMinAvailable(l.floor))
+	list.addIf(l.gate != nil, consulexec.WithGate(gate))
+	return list
+}
+
+// optionsOf returns the options of a Run, except for those of its connection.
+func (tr trial) optionsOf(c *call, gate gateFunc) options {
+	list := optionList(tr.safeguardsOf(c, gate))
+	if c.dropsSafeguard > 0 {
+		list = slices.Delete(list, c.dropsSafeguard-1, c.dropsSafeguard)
+	}
+
+	list.addIf(tr.workload.hasID, consulexec.WithID(c.release, idTTL))
+	list.addIf(tr.workload.hasGroup, consulexec.WithDeployGroup("deploys"))
+	list.addIf(tr.workload.killsOnCancel, consulexec.WithKillOnCancel())
+	list.addIf(tr.hasRecovery(), consulexec.WithRecovery(recovery))
+	list.addIf(c.release == rollback, consulexec.WithRollbackOf(tr.lastDeploy()))
+	list.addIf(c.release != rollback && tr.selection.noDiscovery, consulexec.WithoutDiscovery())
+	list.addIf(c.number > 1 && tr.revision.option != nil, tr.revision.option)
+	list.addIf(tr.limits.maxFailures > 0, consulexec.WithMaxFailures(tr.limits.maxFailures))
+	list.addIf(tr.limits.waitsForHealth(), consulexec.WithMinHealthyTime(minHealthyTime))
+	list.addIf(tr.limits.waitsForHealth(), consulexec.WithHealthyDeadline(healthyDeadline))
+	list.addIf(tr.withoutDown, consulexec.WithoutDown())
+	list.addIf(tr.extra.option != nil, tr.extra.option)
+	return append(list, consulexec.WithHeartbeat(heartbeat))
+}

@@ -1,0 +1,918 @@
+package simulation
+
+import (
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
+)
+
+// promises has what every trial must keep. Each quotes its sentence in c.promises, and each of its exceptions
+// in c.except. A quotation that the documentation lacks fails the test, so an exception has to be told to the
+// users first. Any other condition only says what the sentence is about.
+var promises = []promise{
+	// All runs.
+	runsAtMostOnce,
+	startsOnlySelectedNodes,
+	noIsFinal,
+	refusalStartsNothing,
+	everyTargetHasAnOutcome,
+	exitIsTrue,
+	downIsTrue,
+	outputIsCompleteOrFlagged,
+	successHasNoFailure,
+	successReachesEveryNode,
+	successHasMinNodes,
+	failureHasACause,
+	recoveryKeepsResultsComplete,
+	callEnds,
+	cancelledCallReturns,
+	callLeavesNothing,
+	crashLeavesNothing,
+
+	// Kills.
+	commandOutlivesItsCall,
+	timeoutEndsCommand,
+	killedMeansGone,
+	killReachesEveryCommand,
+	killIsQuick,
+	killReturnsInTime,
+	killKeepsOutput,
+
+	// Rollouts.
+	keepsConcurrency,
+	keepsMaxNodes,
+	gateApprovesEachNode,
+	batchesDoNotOverlap,
+	onlySuccessesGrowBatches,
+	haltsAtFailureLimit,
+	batchWaitsForHealth,
+	successWaitsForHealth,
+	succeededNodeWasHealthy,
+	unhealthyIsTrue,
+	keepsFloor,
+	withoutDownEndsAtFloor,
+	brokenNodesGoFirst,
+	batchSkipsMaintenance,
+	maxNodesSkipsMaintenance,
+
+	// IDs.
+	repeatReportsEarlierNodes,
+	nodesKeepOutput,
+	repeatNeedsSafeguards,
+	expiredIDIsRefused,
+	statusAgreesWithCall,
+	statusComesToRest,
+	stopPreventsStarts,
+	stopFailsOtherCalls,
+	stopSucceedsOnlyIfNothingRuns,
+
+	// Deploy groups and rollbacks.
+	runsTakeTurns,
+	supersededRunStartsNothing,
+	rollbackTakesOnlyChangedNodes,
+	rollbackReachesEveryChangedNode,
+}
+
+// All runs.
+
+func runsAtMostOnce(c *checker, h *history) {
+	c.promises("The library never makes a node run a command twice.")
+
+	for _, e := range h.starts() {
+		gotCopy := h.agentOf(e.node).repeatsEvents
+		lostFiles := h.wasEver(e.node, wiped, e.period)
+		if c.except(gotCopy && !h.usesRunner(), "a node can then run a plain command twice") ||
+			c.except(gotCopy && lostFiles, "unless the node has lost the run's files") {
+			continue
+		}
+		c.require(!h.hasRunTwice(e), "%v has run twice", e)
+	}
+}
+
+func startsOnlySelectedNodes(c *checker, h *history) {
+	c.promises("Run runs command on every node that the options select")
+
+	for _, e := range h.starts() {
+		c.require(slices.Contains(h.selectedBy(e.call), e.node), "%v does not select %s", e.call, e.node)
+	}
+}
+
+func noIsFinal(c *checker, h *history) {
+	c.promises(`In the result of a call, "no" is final: that call will never start the command there.`)
+
+	no := []consulexec.State{consulexec.StateDown, consulexec.StateNoResponse, consulexec.StateSkipped}
+	for _, call := range h.returned(runFunction) {
+		for _, n := range call.result.Nodes {
+			if slices.Contains(no, n.State) {
+				e := h.executionOf(call.release, n.Node)
+				c.require(e == nil || e.call != call, "%v has started %v, and reports %q", call, e, n.State)
+			}
+		}
+	}
+}
+
+func refusalStartsNothing(c *checker, h *history) {
+	c.promises("this call has not started the command anywhere, and never will")
+
+	for _, call := range h.returned(runFunction) {
+		isRefused := call.failedWith(testutil.NotStartedErrors...) || call.failedWith(consulexec.ErrBusy)
+		if isRefused || !call.result.Submitted {
+			started := where(h.executions, func(e *execution) bool { return e.call == call })
+			c.require(len(started) == 0, "%v has started %v", call, started)
+		}
+	}
+}
+
+func everyTargetHasAnOutcome(c *checker, h *history) {
+	c.promises("A node in Nodes ends with an EventNodeResult, or with an EventWarning if WithoutDown leaves")
+
+	for _, call := range h.returned(runFunction) {
+		for _, node := range call.targets().Nodes {
+			_, hasResult := call.result.Node(node)
+			e := h.executionOf(call.release, node)
+			hasStarted := e != nil && e.call == call
+			hasWarning := call.hasReported(consulexec.EventWarning, node, never)
+			isLeftOut := h.withoutDown && !hasStarted && hasWarning
+			c.require(hasResult || isLeftOut, "%v has no result for %s", call, node)
+		}
+	}
+}
+
+func exitIsTrue(c *checker, h *history) {
+	c.promises("ExitCode is the exit status of the command if State.Exited")
+
+	for _, claim := range h.claims() {
+		if !claim.State.Exited() {
+			continue
+		}
+		e := claim.execution
+		if c.except(claim.TimedOut, "ExitCode is then 124") {
+			c.require(e != nil && e.wasKilled, "%v, but its command has not timed out", claim)
+			continue
+		}
+		hasExited := e != nil && e.until <= claim.at && !e.wasKilled
+		c.require(hasExited && e.exitCode == claim.ExitCode, "%v, with the status %d", claim, claim.ExitCode)
+	}
+}
+
+func downIsTrue(c *checker, h *history) {
+	c.promises("The agent is down or has left, or the node is in maintenance or lacks the service")
+
+	for _, claim := range h.claims() {
+		mayBeBusy := slices.ContainsFunc(h.executions, func(e *execution) bool {
+			return e.node == claim.Node && h.mayBeLostToSuccessor(e)
+		})
+		if claim.State != consulexec.StateDown ||
+			c.except(!slices.Contains(allNodes, claim.Node), "A mistyped name stays down too") ||
+			c.except(mayBeBusy, "or may still be running an earlier deploy") {
+			continue
+		}
+		wasDown := h.wasEver(claim.Node, ineligible|drained|wiped, between(0, claim.at))
+		c.require(wasDown, "%v, but it was up", claim)
+	}
+}
+
+func outputIsCompleteOrFlagged(c *checker, h *history) {
+	c.promises("OutputMissing is true if output has not reached this call")
+
+	for _, claim := range h.claims() {
+		e := claim.execution
+		if e == nil || !claim.hasOutput || c.except(h.hasRunTwice(e), "run a plain command twice") {
+			continue
+		}
+		got := string(claim.Output)
+		c.require(strings.HasPrefix(e.output, got), "%v, with output that it has not printed", claim)
+
+		hasEnded := claim.State.Exited() || claim.State == consulexec.StateKilled
+		isAtLimit := h.extra.maxOutput > 0 && len(got) == h.extra.maxOutput && claim.Truncated
+		if c.except(!hasEnded, "A node that is running or lost may have printed more in any case.") ||
+			c.except(isAtLimit, "and no limit is the reason") {
+			continue
+		}
+		hasLostMore := h.agentOf(e.node).losesOutput && h.usesRunner()
+		isComplete := got == e.output && !hasLostMore
+		c.require(isComplete || claim.OutputMissing, "%v, with only %.50q and no flag", claim, got)
+	}
+}
+
+func successHasNoFailure(c *checker, h *history) {
+	c.promises("If it is nil, every node that was needed has succeeded.")
+
+	for _, call := range h.successes() {
+		for _, e := range h.startsOf(call.release, call.until) {
+			_, isReported := call.result.Node(e.node)
+			isUnknown := !isReported && !h.selection.knowsNodes()
+			if c.except(h.writesOff(call, e.node), "They then neither wait for it nor judge its health.") ||
+				c.except(isUnknown, "Nodes that never answer are then missing") {
+				continue
+			}
+			c.require(isReported && e.hasSucceededBy(call.until), "%v has succeeded, but not %v", call, e)
+		}
+	}
+}
+
+func successReachesEveryNode(c *checker, h *history) {
+	c.promises("A run asks Consul's catalog which nodes match, and ends when each of them has an outcome.")
+
+	for _, call := range h.successes() {
+		hasMaxNodes := h.limits.maxNodes > 0 && len(h.startsOf(call.release, call.until)) >= h.limits.maxNodes
+		if call.release == rollback || // see rollbackReachesEveryChangedNode
+			c.except(!h.selection.knowsNodes(), "Nodes that never answer are then missing") ||
+			c.except(hasMaxNodes, "WithMaxNodes runs the command on n of the matching nodes") {
+			continue
+		}
+
+		for _, node := range h.selectedBy(call) {
+			wasDown := h.wasEver(node, ineligible|drained, between(0, call.until))
+			if c.except(h.withoutDown && wasDown, "WithoutDown excludes nodes that are down") ||
+				c.except(h.wasUnlisted(node, call), "A live node can be missing from a selection") {
+				continue
+			}
+			c.require(h.executionOf(call.release, node) != nil, "%v has succeeded without %s", call, node)
+		}
+	}
+}
+
+func successHasMinNodes(c *checker, h *history) {
+	c.promises("WithMinNodes makes the run fail unless the command exits on at least n nodes.")
+
+	for _, call := range h.successes() {
+		if h.extra.minNodes == 0 || c.except(call.release == rollback, "A rollback ignores WithMinNodes.") {
+			continue
+		}
+		starts := h.startsOf(call.release, call.until)
+		c.require(len(starts) >= h.extra.minNodes, "%v has succeeded with only %v", call, starts)
+	}
+}
+
+// Without this promise, a library that starts nothing would keep most others. What has happened to earlier
+// calls is no cause, so it also shows that a run can be resumed, replaced and rolled back.
+func failureHasACause(c *checker, h *history) {
+	c.promises("Run runs command on every node that the options select, and waits for the run to end.")
+
+	for _, call := range h.returned(runFunction) {
+		isCutShort := h.wasInterrupted(call) || call.hadConsulFault() || call.failedWith(errNotApproved)
+		hasNothingToUndo := call.release == rollback && len(h.startsOf(h.lastDeploy(), call.from)) == 0
+		if c.except(isCutShort, "ended by the context, by a failure of Consul, by a gate, by Stop") ||
+			c.except(h.hadFaultyNode(call), "every node that was needed has succeeded") ||
+			c.except(call.dropsSafeguard > 0, "A call that lacks a safeguard runs nothing") ||
+			c.except(call.from > idTTL, "An ID expires") ||
+			c.except(h.writesOff(call, "web-2"), "it also counts as a failure") ||
+			c.except(hasNothingToUndo, "with ErrNoTargets if there is no node") {
+			continue
+		}
+		c.require(call.err == nil, "%v has failed, although nothing was wrong", call)
+	}
+}
+
+func recoveryKeepsResultsComplete(c *checker, h *history) {
+	c.promises("Results then stay complete through leader elections, restarts and network partitions")
+
+	for _, e := range h.starts() {
+		call := e.call
+		if !h.hasRecovery() || h.wasInterrupted(call) {
+			continue
+		}
+
+		downtime := call.outageTime() + 5*call.latency + h.downtimeOf(e.node) // a new session takes requests
+		mayBeTooEarly := !h.selection.knowsNodes() && call.hadConsulFault()
+		hasRebooted := h.wasEver(e.node, rebooted, call.period)
+		if c.except(downtime > recovery, "that end within the time of that option") ||
+			c.except(mayBeTooEarly, "A run that does not know its nodes cannot recover before") ||
+			c.except(hasRebooted, "A node is still lost if its machine restarts") ||
+			c.except(h.agentOf(e.node).losesOutput, "can make a node refuse a job, lose output or be lost") {
+			continue
+		}
+		n, _ := call.result.Node(e.node)
+		c.require(n.State.Exited() && !n.OutputMissing, "%v reports %v as %q: %v", call, e, n.State, n.Err)
+	}
+}
+
+func callEnds(c *checker, h *history) {
+	c.promises("lets the run continue while agents, or Consul itself, are unreachable for up to d.")
+
+	for _, call := range h.calls {
+		c.require(call.until-call.from < callTimeout, "only its deadline has ended %v", call)
+	}
+}
+
+func cancelledCallReturns(c *checker, h *history) {
+	c.promises("If ctx is cancelled, Run still takes up to about 5 s to clean up in Consul")
+
+	for _, call := range h.returned(runFunction) {
+		if call.cancelledAt == never ||
+			c.except(h.workload.killsOnCancel, "and longer with WithKillOnCancel") ||
+			c.except(call.hasBlocked, "provided that your callbacks return") {
+			continue
+		}
+		took := call.until - call.cancelledAt
+		c.require(took < 6*time.Second, "%v has taken %v", call, took)
+	}
+}
+
+func callLeavesNothing(c *checker, h *history) {
+	c.promises("In Consul, a run without an ID leaves nothing.")
+
+	for _, call := range h.returned(runFunction) {
+		if h.workload.hasID || c.except(call.hadConsulFault(), "or its requests fail") {
+			continue
+		}
+		c.require(len(call.leftovers) == 0, "%v has left %q", call, call.leftovers)
+	}
+}
+
+func crashLeavesNothing(c *checker, h *history) {
+	c.promises("Consul removes its session and keys within two minutes")
+
+	isAbandoned := slices.ContainsFunc(h.calls, func(call *call) bool {
+		return (call.hasCrashed || call.hadConsulFault()) && !h.wasResumed(call)
+	})
+	if c.except(h.workload.hasID && isAbandoned, "after a crash the output that nobody has read") {
+		return
+	}
+	c.require(len(h.leftovers) == 0, "the calls have left %q", h.leftovers)
+}
+
+// Kills.
+
+func commandOutlivesItsCall(c *checker, h *history) {
+	c.promises("A command keeps running when its run ends or its caller crashes.")
+
+	for _, e := range h.starts() {
+		hasTimedOut := h.extra.timeout > 0 && e.until-e.from >= h.extra.timeout
+		isCancelled := h.workload.killsOnCancel && e.call.cancelledAt <= e.until
+		isMeant := hasTimedOut || isCancelled || h.stoppedAt(e.release) <= e.until
+		if c.except(isMeant, "WithCommandTimeout, WithKillOnCancel and Stop kill all processes") ||
+			c.except(h.wasEver(e.node, rebooted, e.period), "killed together with the agent") ||
+			c.except(h.mayBeLostToSuccessor(e), "Once it answers, the next call kills that command") ||
+			c.except(h.isSupersededCallAtWork(e, e.until), "supersedes the previous run, which stops that") {
+			continue
+		}
+		c.require(!e.wasKilled, "%v was killed", e)
+	}
+}
+
+func timeoutEndsCommand(c *checker, h *history) {
+	c.promises("WithCommandTimeout limits how long the command may run on each node.")
+
+	for _, e := range h.executions {
+		if h.extra.timeout > 0 {
+			c.require(e.until-e.from <= h.extra.timeout, "%v has run for %v", e, e.until-e.from)
+		}
+	}
+}
+
+func killedMeansGone(c *checker, h *history) {
+	c.promises("A node is StateKilled once none of them is left.")
+
+	for _, claim := range h.claims() {
+		if e := claim.execution; e != nil && claim.State == consulexec.StateKilled {
+			c.require(h.isGoneAt(e, claim.at), "%v, but it still runs", claim)
+		}
+	}
+}
+
+func killReachesEveryCommand(c *checker, h *history) {
+	c.promises("A run can kill its commands even if Consul takes up to 10 seconds for each request.")
+
+	for _, call := range h.returned(runFunction, stopFunction) {
+		dueAt := h.killDueAt(call)
+		isCutOff := call.outageTime(h.requestsOfKill()...) > 15*time.Second
+		if dueAt == never || c.except(isCutOff, "The kill can fail if that lasts for over 15 seconds.") {
+			continue
+		}
+
+		for _, e := range h.startsOf(call.release, never) {
+			isDown := h.wasEver(e.node, unreachable, between(dueAt, call.until))
+			hasAcked := call.hasReported(consulexec.EventAck, e.node, dueAt)
+			isUnknown := !h.selection.knowsNodes() && !hasAcked && call.hadConsulFault()
+			if c.except(isDown, "A node does not confirm the kill") ||
+				c.except(isUnknown, "its kill can miss a node that it has not heard from") ||
+				c.except(h.agentOf(e.node).isSilent, "A slow node can miss its kill.") ||
+				c.except(h.writesOff(call, e.node), "neither waits for an excluded node that has started") {
+				continue
+			}
+			c.require(e.until <= call.until, "%v has left %v running", call, e)
+		}
+	}
+}
+
+func killIsQuick(c *checker, h *history) {
+	c.promises("With WithKillOnCancel, SIGTERM usually follows after two to seven requests.")
+
+	for _, e := range h.starts() {
+		dueAt := e.call.cancelledAt
+		if !h.workload.killsOnCancel || !e.contains(dueAt) ||
+			c.except(e.call.hadConsulFault(), "Consul fails only some requests") ||
+			c.except(h.wasEver(e.node, unreachable, e.period), "A node does not confirm the kill") ||
+			c.except(h.agentOf(e.node).isSilent, "A slow node can miss its kill.") {
+			continue
+		}
+		if c.except(e.call.hasBlocked, "A callback that is running delays the kill by up to 5 seconds.") {
+			dueAt += 5 * time.Second
+		}
+		c.require(e.until <= dueAt+2*time.Second, "%v was killed %v late", e, e.until-dueAt)
+	}
+}
+
+func killReturnsInTime(c *checker, h *history) {
+	c.promises("The call then waits until the nodes confirm the kill")
+
+	for _, call := range h.returned(runFunction) {
+		if !h.workload.killsOnCancel || call.cancelledAt == never ||
+			c.except(call.latency > 0, "Consul is slow | There is no fixed limit.") ||
+			c.except(call.hasBlocked, "provided that your callbacks return") {
+			continue
+		}
+
+		limit := 3 * time.Second
+		if c.except(!h.selection.knowsNodes(), "adds five, and so does WithoutDiscovery without WithNodes") {
+			limit += 5 * time.Second
+		}
+		if c.except(h.hadAgentFault("web-2"), "A node does not confirm the kill | Up to about 35 seconds") {
+			limit = 40 * time.Second
+		}
+		if c.except(call.hadConsulFault(), "Consul fails only some requests | Up to about a minute.") {
+			limit = 75 * time.Second
+		}
+		took := call.until - call.cancelledAt
+		c.require(took <= limit, "%v has taken %v, want at most %v", call, took, limit)
+	}
+}
+
+func killKeepsOutput(c *checker, h *history) {
+	c.promises("All that it has printed, unless the end is lost.")
+
+	for _, e := range h.starts() {
+		if !h.workload.killsOnCancel || !e.wasKilled || h.wasEver(e.node, rebooted, e.call.period) {
+			continue // the call has not killed it
+		}
+
+		hasRestarted := h.wasEver(e.node, unreachable, e.call.period)
+		hasConsulFailed := e.call.hadConsulFault() || h.wasEver(e.node, unreported, e.call.period)
+		if c.except(hasConsulFailed, "Consul fails, or takes seconds to answer the agents.") ||
+			c.except(hasRestarted && !h.hasRecovery(), "The node's agent has restarted during the command") ||
+			c.except(!h.selection.knowsNodes(), "The run does not know its nodes") ||
+			c.except(h.agentOf(e.node).losesOutput, "can make a node refuse a job, lose output or be lost") {
+			continue
+		}
+		n, _ := e.call.result.Node(e.node)
+		c.require(!n.OutputMissing, "output of %v is missing", e)
+	}
+}
+
+// Rollouts.
+
+func keepsConcurrency(c *checker, h *history) {
+	c.promises("WithConcurrency runs the command on at most n nodes at a time.")
+	if h.limits.concurrency == 0 {
+		return
+	}
+
+	for _, e := range h.starts() {
+		running := where(h.startsOf(e.release, e.from), func(other *execution) bool {
+			isFailure := h.limits.failureLimit() > 0 && e.call.hasGivenUp(other.node, e.from)
+			return other.contains(e.from) &&
+				!c.except(isFailure, "it keeps its slot, unless it counts for WithMaxFailures") &&
+				!c.except(h.writesOff(e.call, other.node), "They then neither wait for it")
+		})
+		c.require(len(running) <= h.limits.concurrency, "%v have run at once", running)
+	}
+}
+
+func keepsMaxNodes(c *checker, h *history) {
+	c.promises("WithMaxNodes limits all calls together, whichever nodes they select.")
+	if h.limits.maxNodes == 0 {
+		return
+	}
+
+	for _, call := range h.calls {
+		starts := h.startsOf(call.release, never)
+		c.require(len(starts) <= h.limits.maxNodes, "%v have run", starts)
+	}
+}
+
+func gateApprovesEachNode(c *checker, h *history) {
+	c.promises("WithGate calls gate before each batch of WithBatches, or once if there are no batches.")
+	if h.limits.gate == nil {
+		return
+	}
+
+	for _, e := range h.starts() {
+		c.require(slices.Contains(e.call.approved, e.node), "the gate has not approved %v", e)
+	}
+}
+
+func batchesDoNotOverlap(c *checker, h *history) {
+	c.promises("A batch begins when no node is running the command.")
+
+	for _, b := range h.batches() {
+		for _, e := range b.earlier {
+			if c.except(b.call.hasGivenUp(e.node, b.at), "or is lost counts as a failure.") ||
+				c.except(h.writesOff(b.call, e.node), "They then neither wait for it") {
+				continue
+			}
+			c.require(e.until <= b.at, "%v has begun during %v", b, e)
+		}
+	}
+}
+
+func onlySuccessesGrowBatches(c *checker, h *history) {
+	c.promises("each size is used until that many nodes have succeeded, and the last size from then on")
+
+	for _, b := range h.batches() {
+		successes := len(where(b.earlier, func(e *execution) bool { return e.hasSucceededBy(b.at) }))
+
+		var limit int
+		for _, size := range h.limits.batches {
+			limit = numNodes(size, len(h.selectedBy(b.call)))
+			if successes < limit {
+				break
+			}
+			successes -= limit
+		}
+		c.require(len(b.starts) <= limit, "%v has more than %d nodes", b, limit)
+	}
+}
+
+func haltsAtFailureLimit(c *checker, h *history) {
+	c.promises("halts the run once n nodes have failed or are lost: no further node gets the job.")
+	if h.limits.failureLimit() == 0 {
+		return
+	}
+
+	for _, e := range h.starts() {
+		failed := where(h.startsOf(e.release, e.writtenAt), func(other *execution) bool {
+			isInFlight := other.call == e.call && !e.call.hasHeardEnd(other.node, justBefore(e.writtenAt))
+			return !other.hasSucceededBy(e.writtenAt) &&
+				!c.except(isInFlight, "Commands that have started keep running and may fail too")
+		})
+		c.require(len(failed) < h.limits.failureLimit(), "%v has started after %v", e, failed)
+	}
+}
+
+func batchWaitsForHealth(c *checker, h *history) {
+	c.promises("the run waits after each batch, including the last, until every node on which the command")
+	if !h.limits.waitsForHealth() {
+		return
+	}
+
+	for _, b := range h.batches() {
+		wait := between(lastSuccess(b.call, b.earlier, b.at), b.at)
+		failed := where(b.earlier, func(e *execution) bool {
+			return !h.hasPassedWait(e, wait) && !c.except(h.writesOff(b.call, e.node), "nor judge its health")
+		})
+		c.require(len(failed) < h.limits.failureLimit(), "%v has begun before %v were healthy", b, failed)
+	}
+}
+
+func successWaitsForHealth(c *checker, h *history) {
+	c.promises("the run waits after each batch, including the last, until every node on which the command")
+	if !h.limits.waitsForHealth() {
+		return
+	}
+
+	for _, call := range h.successes() {
+		starts := h.startsOf(call.release, call.until)
+		wait := between(lastSuccess(call, starts, call.until), call.until)
+		for _, e := range starts {
+			if !c.except(h.writesOff(call, e.node), "nor judge its health") {
+				c.require(h.hasPassedWait(e, wait), "%v has succeeded before %v was healthy", call, e)
+			}
+		}
+	}
+}
+
+func succeededNodeWasHealthy(c *checker, h *history) {
+	c.promises("The command has exited with 0, and the node is healthy if the run waits for that.")
+
+	for _, claim := range h.claims() {
+		if claim.State != consulexec.StateSucceeded {
+			continue
+		}
+		c.require(claim.execution.hasSucceededBy(claim.at), "%v, but it has not exited with 0", claim)
+		if h.limits.waitsForHealth() {
+			wasHealthy := h.hasPassedWait(claim.execution, between(0, claim.at))
+			c.require(wasHealthy, "%v before it was healthy", claim)
+		}
+	}
+}
+
+func unhealthyIsTrue(c *checker, h *history) {
+	c.promises("An outage of Consul does not make a node fail.")
+
+	for _, claim := range h.claims() {
+		if e := claim.execution; e != nil && errors.As(claim.Err, new(*consulexec.UnhealthyError)) {
+			wasUnhealthy := h.wasEver(e.node, unhealthy|instanceMissing|drained, between(e.until, claim.at))
+			c.require(wasUnhealthy, "%v, but it was healthy", claim)
+		}
+	}
+}
+
+func keepsFloor(c *checker, h *history) {
+	c.promises("A batch takes a healthy node only if WithMinAvailable healthy nodes stay untouched.")
+	if !h.limits.waitsForHealth() {
+		return
+	}
+
+	for _, b := range h.batches() {
+		for _, e := range b.starts {
+			// A node that its own gate drains was taken when the gate was asked.
+			poll := b.lastPoll()
+			if h.wasEver(e.node, drained, poll) {
+				poll = b.sinceGate(e.node)
+			}
+
+			wasDrainedBefore := h.wasAlways(e.node, drained, b.lastPoll())
+			isOut := h.wasEver(e.node, outOfService|crashed, poll) || wasDrainedBefore
+			if c.except(isOut, "A batch can always take a node that is out of service.") {
+				continue
+			}
+			untouched := h.numUntouched(b, unhealthy, poll)
+			if c.except(h.wasEver(e.node, warning, poll), "serving nodes, healthy or not, stay untouched") {
+				untouched = h.numUntouched(b, outOfService, poll)
+			}
+			c.require(untouched >= h.floorOf(b), "%v has left %d nodes, want %d", b, untouched, h.floorOf(b))
+		}
+	}
+}
+
+func withoutDownEndsAtFloor(c *checker, h *history) {
+	c.promises("Once fewer nodes are up than the floor, healthy or not, it reports the others as down.")
+	if !h.withoutDown || !h.limits.waitsForHealth() {
+		return
+	}
+
+	for _, b := range h.batches() {
+		if !slices.Contains(h.successes(), b.call) ||
+			c.except(b.call.release == rollback, "except in a rollback") {
+			continue
+		}
+		leftOut := where(b.call.targets().Nodes, func(node string) bool {
+			return h.executionOf(b.call.release, node) == nil
+		})
+		numUp := len(webNodes) + h.limits.bystanders - len(leftOut)
+		c.require(numUp >= h.floorOf(b), "%v has succeeded without %s", b.call, leftOut)
+	}
+}
+
+func brokenNodesGoFirst(c *checker, h *history) {
+	c.promises("nodes whose instances of the service are all critical are out of service, and go first")
+	if !h.limits.waitsForHealth() {
+		return
+	}
+
+	for _, b := range h.batches() {
+		for _, e := range b.starts {
+			soFar := between(e.call.from, b.at)
+			isIneligible := h.wasEver(e.node, unreachable|inMaintenance, soFar)
+			if !h.wasAlways(e.node, critical|serviceMissing, soFar) ||
+				c.except(isIneligible, "a node that is in maintenance at the start of the call goes last") {
+				continue
+			}
+
+			serving := where(b.earlier, func(first *execution) bool {
+				return first.call == e.call && !h.wasEver(first.node, outOfService, soFar)
+			})
+			c.require(len(serving) == 0, "%v have come before %v", serving, e)
+		}
+	}
+}
+
+func batchSkipsMaintenance(c *checker, h *history) {
+	c.promises("WithMinHealthyTime | is in maintenance just before its batch")
+	if !h.limits.waitsForHealth() {
+		return
+	}
+
+	for _, b := range h.batches() {
+		for _, e := range b.starts {
+			poll := b.lastPoll()
+			if c.except(h.limits.gate != nil, "unless the gate has just put it there") {
+				poll = b.sinceGate(e.node)
+			}
+			c.require(!h.wasAlways(e.node, inMaintenance, poll), "%v has run in maintenance", e)
+		}
+	}
+}
+
+func maxNodesSkipsMaintenance(c *checker, h *history) {
+	c.promises("WithMaxNodes | is in maintenance at the start of the call")
+	if h.limits.maxNodes == 0 {
+		return
+	}
+
+	for _, e := range h.starts() {
+		cannotList := h.selection.byName && e.call.outageTime(catalogReads) > 0
+		if c.except(h.selection.noDiscovery, "runs the command without asking Consul's catalog") ||
+			c.except(cannotList, "a run continues even if its token cannot list the nodes") {
+			continue
+		}
+		c.require(!h.wasAlways(e.node, inMaintenance, between(e.call.from, e.from)), "%v has run in it", e)
+	}
+}
+
+// IDs.
+
+func repeatReportsEarlierNodes(c *checker, h *history) {
+	c.promises("A later call reports the earlier nodes too")
+
+	for _, call := range h.returned(runFunction) {
+		for _, e := range h.startsOf(call.release, call.from) {
+			if !call.result.Done || c.except(h.writesOff(call, e.node), "WithoutNodes leaves them out") {
+				continue
+			}
+			n, _ := call.result.Node(e.node)
+			c.require(!n.Acked.IsZero(), "%v does not report that %v has started", call, e)
+		}
+	}
+}
+
+func nodesKeepOutput(c *checker, h *history) {
+	c.promises("A node keeps the command's output for the TTL plus a day")
+
+	for _, call := range h.returned(runFunction, outputFunction) {
+		if !call.result.Done || c.except(h.revision.option != nil, "WithoutReplay does not ask nodes") {
+			continue
+		}
+		for _, n := range call.result.Nodes {
+			cannotSend := h.hadAgentFault(n.Node) || h.agentOf(n.Node).losesOutput || call.hadConsulFault()
+			if n.Replayed && !c.except(cannotSend, "A node that has exited and cannot send its output") {
+				c.require(!n.OutputMissing, "%v lacks the output of %s", call, n.Node)
+			}
+		}
+	}
+}
+
+func repeatNeedsSafeguards(c *checker, h *history) {
+	c.promises("A call that lacks a safeguard runs nothing, and fails with a *SafeguardError that names it.")
+
+	for _, call := range h.returned(runFunction) {
+		if call.dropsSafeguard == 0 || c.except(call.wasCutOff(), "A run that cannot reach Consul") {
+			continue
+		}
+		c.require(errors.As(call.err, new(*consulexec.SafeguardError)), "%v has no such error", call)
+	}
+}
+
+func expiredIDIsRefused(c *checker, h *history) {
+	c.promises("Later calls cannot extend it, and fail with ErrIDExpired.")
+
+	for _, call := range h.returned(runFunction) {
+		hasExpired := len(h.startsOf(call.release, call.from-idTTL)) > 0
+		if !hasExpired || c.except(call.wasCutOff(), "A run that cannot reach Consul") {
+			continue
+		}
+		c.require(call.failedWith(consulexec.ErrIDExpired), "%v has no such error", call)
+	}
+}
+
+func statusAgreesWithCall(c *checker, h *history) {
+	c.promises("A RunStatus is what the record of an idempotent run says about it")
+
+	for _, s := range h.statuses {
+		call := s.after
+		if call == nil || call.result == nil || !call.result.Done || h.hasConcurrentCall(call) ||
+			c.except(call.hadConsulFault(), "normally at most two seconds behind the call") ||
+			c.except(h.writesOff(call, "web-2"), "Status reports no success, even if the call does") {
+			continue
+		}
+
+		for _, n := range s.Nodes {
+			if reported, _ := call.result.Node(n.Node); reported.State.Exited() {
+				c.require(n.State == reported.State, "%s is %s after %v", n.Node, n.State, call)
+			}
+		}
+		if call.err == nil && !c.except(h.mayHaveLeftSessionAt(s.at), "normally shows within 30 seconds") {
+			c.require(s.State == consulexec.RunSucceeded, "the run is %s after %v", s.State, call)
+		}
+	}
+}
+
+func statusComesToRest(c *checker, h *history) {
+	c.promises("A caller's crash normally shows within 30 seconds.")
+
+	for _, s := range h.statuses {
+		isRecent := func(call *call) bool { return call.touches(between(s.at-time.Minute, s.at)) }
+		if slices.ContainsFunc(h.calls, isRecent) {
+			continue
+		}
+		c.require(!s.State.Active(), "%s is %s without a call", s.ID, s.State)
+		agrees := s.listed != nil && s.listed.State == s.State && maps.Equal(s.listed.Counts, s.Counts)
+		c.require(agrees, "ListRuns disagrees with the status of %s: %+v", s.ID, s.listed)
+	}
+}
+
+func stopPreventsStarts(c *checker, h *history) {
+	c.promises("Current and later calls start no further node")
+
+	for _, e := range h.starts() {
+		stoppedAt := h.stoppedAt(e.release)
+		isAboutToBegin := e.call.from <= stoppedAt && e.isFirst
+		if stoppedAt == never ||
+			c.except(isAboutToBegin && h.hasFailedStop(), "may still start its first nodes") {
+			continue
+		}
+		c.require(e.writtenAt <= stoppedAt+2*e.call.latency, "%v has got its job after the stop", e)
+	}
+}
+
+func stopFailsOtherCalls(c *checker, h *history) {
+	c.promises("Current and later calls start no further node, and fail with ErrStopped.")
+
+	for _, call := range h.returned(runFunction) {
+		stoppedAt := h.stoppedAt(call.release)
+		isCurrent := slices.ContainsFunc(h.startsOf(call.release, stoppedAt), func(e *execution) bool {
+			noticedAt := stoppedAt + 15*time.Second
+			return e.contains(noticedAt) && e.until < call.until && !call.hasGivenUp(e.node, never)
+		})
+		hasKilled := slices.ContainsFunc(call.result.Nodes, func(n consulexec.NodeResult) bool {
+			return h.workload.hasID && n.State == consulexec.StateKilled
+		})
+		if stoppedAt < call.from || isCurrent || hasKilled {
+			isCutOff := c.except(call.wasCutOff(), "A run that cannot reach Consul")
+			c.require(call.failedWith(consulexec.ErrStopped) || isCutOff, "%v has no such error", call)
+		}
+	}
+}
+
+func stopSucceedsOnlyIfNothingRuns(c *checker, h *history) {
+	c.promises("The error is nil if the ID is stopped and no command is running any more")
+
+	for _, call := range h.returned(stopFunction) {
+		if call.err != nil {
+			continue
+		}
+		c.require(h.stoppedAt(call.release) <= call.until, "%v has not marked the ID", call)
+		for _, e := range h.startsOf(call.release, never) {
+			c.require(h.isGoneAt(e, call.until), "%v has outlived %v", e, call)
+		}
+	}
+}
+
+// Deploy groups and rollbacks.
+
+func runsTakeTurns(c *checker, h *history) {
+	c.promises("A call first waits for the commands of the group's earlier runs.")
+
+	for _, e := range h.starts() {
+		for _, earlier := range h.predecessorsOf(e) {
+			if earlier.node == e.node {
+				c.require(h.isGoneAt(earlier, e.from), "%v overlaps %v", e, earlier)
+				continue
+			}
+
+			isLost := h.mayBeLostToSuccessor(earlier)
+			if c.except(isLost, "A node whose earlier command may still be running is down") ||
+				c.except(h.writesOff(e.call, earlier.node), "unless its run excludes the node") {
+				continue
+			}
+			c.require(!earlier.contains(e.from), "%v has not waited for %v", e, earlier)
+		}
+	}
+}
+
+func supersededRunStartsNothing(c *checker, h *history) {
+	c.promises("Then it supersedes the previous run, which stops that permanently.")
+
+	for _, e := range h.starts() {
+		for _, other := range h.predecessorsOf(e) {
+			hadBegun := len(h.startsOf(e.release, other.from)) > 0
+			c.require(!hadBegun, "%v has started after %v had taken over", e, other)
+		}
+	}
+}
+
+func rollbackTakesOnlyChangedNodes(c *checker, h *history) {
+	c.promises("WithRollbackOf selects the nodes that its deploy has started, and the changed nodes")
+
+	for _, e := range h.startsOf(rollback, never) {
+		isChanged := h.executionOf(firstRelease, e.node) != nil || h.executionOf(nextRelease, e.node) != nil
+		c.require(isChanged, "%v has run, although no deploy has", e)
+	}
+}
+
+func rollbackReachesEveryChangedNode(c *checker, h *history) {
+	c.promises("WithRollbackOf selects the nodes on which the run with this ID has started its command")
+
+	for _, call := range h.successes() {
+		hasMaxNodes := h.limits.maxNodes > 0 && len(h.startsOf(rollback, call.until)) >= h.limits.maxNodes
+		if call.release != rollback || c.except(hasMaxNodes, "the nodes that its WithMaxNodes leaves out") {
+			continue
+		}
+
+		for _, e := range h.changesToUndo() {
+			isLeftOut := h.withoutDown && h.wasEver(e.node, unreachable, between(e.from, call.until))
+			if c.except(isLeftOut, "WithoutDown leaves out only nodes whose agent is down or gone") ||
+				c.except(h.writesOff(call, e.node), "Selectors narrow it.") {
+				continue
+			}
+			c.require(h.executionOf(rollback, e.node) != nil, "%v has succeeded, and left %v", call, e)
+		}
+	}
+}
