@@ -247,6 +247,19 @@ func TestSupersededDeployStillReportsItsFailure(t *testing.T) {
 	})
 }
 
+func TestSupersededDeployThatHasMissedANodeIsNoSuccess(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(t *testing.T, f *fleet) {
+		f.KillAgent("n3")
+		f.deploy("v1").mustFail()
+		f.StartAgent("n3")
+
+		f.deploy("v2").mustSucceed()
+
+		checkErrorIs(t, f.status("deploy-v1").Err(), consulexec.ErrStopped, consulexec.ErrSuperseded)
+	})
+}
+
 func TestNewestDeployCanBeRepeated(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 2, func(_ *testing.T, f *fleet) {
@@ -314,12 +327,36 @@ func TestDeclinedFirstGateHasSuperseded(t *testing.T) {
 	})
 }
 
+func TestCallThatOnlyWaitsForHealthSupersedes(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.deploy("v1", consulexec.WithNodes("n1")).mustSucceed()
+		f.start("deploy-v2", "v2", consulexec.WithService(service)).mustSucceed() // outside of the group
+
+		f.deploy("v2", consulexec.WithoutReplay()).mustSucceed().checkBatches("")
+
+		f.deploy("v1", consulexec.WithNodes("n2")).mustFail(consulexec.ErrStopped, consulexec.ErrSuperseded)
+		f.checkReleases("v2 v2")
+	})
+}
+
 func TestRunThatHasTakenOverIsBoundWithoutAnAck(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 2, func(_ *testing.T, f *fleet) {
 		f.deploy("v1", consulexec.WithNodeRegexp("n1"), gate(0, errors.New("declined"))).mustFail()
 
 		f.deploy("v1", gate(0, nil)).checkMissing("WithNodeRegexp")
+
+		f.checkReleases("v0 v0")
+	})
+}
+
+func TestRunThatHasTakenOverKeepsItsExclusionsWithoutAnAck(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.deploy("v1", gate(0, errors.New("declined")), consulexec.WithoutNodes("n1")).mustFail()
+
+		f.deploy("v1", gate(0, nil)).checkMissing("WithoutNodes")
 
 		f.checkReleases("v0 v0")
 	})

@@ -6,12 +6,14 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"fmt"
+	"net/http"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
@@ -265,7 +267,8 @@ func TestRollbackAfterQuietWeeksTakesOnlyTheChangedNodes(t *testing.T) {
 func TestExpiredRecordIsSweptOnceItIsNotTheNewest(t *testing.T) {
 	t.Parallel()
 	tests := map[string]func(*fleet){
-		"it has a successor": func(f *fleet) { f.deploy("v2").mustSucceed() },
+		"it has a successor":   func(f *fleet) { f.deploy("v2").mustSucceed() },
+		"its group is damaged": func(f *fleet) { f.Put(groupKey, []byte("{")) },
 		"its group is deleted": func(f *fleet) {
 			_, err := f.Client().KV().Delete(groupKey, nil)
 			must(f.t, err)
@@ -290,6 +293,31 @@ func TestExpiredRecordIsSweptOnceItIsNotTheNewest(t *testing.T) {
 	}
 }
 
+func TestNewestDeployCanBeRolledBackAfterItsExpiry(t *testing.T) {
+	t.Parallel()
+	tests := map[string]func(*fleet){
+		"it is stopped": func(f *fleet) { f.stop("deploy-v1") },
+		"the sweep cannot read the group": func(f *fleet) {
+			f.Fault(exectest.Fault{
+				Match: exectest.Path(http.MethodGet, "/v1/kv/"+groupKey),
+				Times: 1,
+				Do:    exectest.Respond(http.StatusInternalServerError, "No cluster leader"),
+			})
+		},
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, 3, func(_ *testing.T, f *fleet) {
+			f.failOnSecondNode()
+			test(f)
+			f.idle(9 * day)
+
+			f.rollBack("v1").mustSucceed()
+
+			f.checkReleases("v0 v0 v0")
+		})
+	}
+}
+
 func TestDeployFollowsACancelledRunThatHasExpired(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 2, func(_ *testing.T, f *fleet) {
@@ -299,5 +327,6 @@ func TestDeployFollowsACancelledRunThatHasExpired(t *testing.T) {
 		f.deploy("v2").mustSucceed()
 
 		f.checkReleases("v2 v2")
+		f.checkSupersededBy("deploy-v1", "deploy-v2")
 	})
 }

@@ -1,6 +1,10 @@
 package deploys
 
 import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
 	"net/http"
 	"path"
 	"slices"
@@ -64,6 +68,30 @@ func TestRollbackThatLosesTheRaceIsLate(t *testing.T) {
 	})
 }
 
+func TestCallThatLosesTheRaceDoesNotAskItsGate(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(t *testing.T, f *fleet) {
+		loser := f.newCaller()
+		loser.before(replacesGroup, func() { f.deploy("v2").mustBeAccepted() })
+		drain := consulexec.WithGate(func(_ context.Context, next []string, _ *consulexec.Result) error {
+			t.Errorf("the gate may drain %v while another run is at work, want no call of it", next)
+			return nil
+		})
+
+		loser.deploy("v1", drain).mustBeBusyWith("deploy-v2")
+	})
+}
+
+func TestRollbackDoesNotQueueBehindAnotherRollback(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.cancelDeployAt("n1", "v1")
+		overtake := atFirstWarning(func() { f.rollBack("v1", withID("winner")).mustBeAccepted() })
+
+		f.rollBack("v1", overtake).mustBeBusyWith("winner")
+	})
+}
+
 func TestOnlyOneOfTwoWaitingSuccessorsIsAccepted(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 2, func(_ *testing.T, f *fleet) {
@@ -108,6 +136,40 @@ func TestPredecessorThatIsResumedBeforeTheTransactionWins(t *testing.T) {
 			f.checkSupersededBy("deploy-v1", "")
 		})
 	}
+}
+
+// The rollback would not know of n2, and leave the release there.
+func TestDeployThatIsResumedBeforeTheTransactionRefusesItsRollback(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.deploy("v1", consulexec.WithNodes("n1")).mustSucceed()
+		c := f.newCaller()
+		c.before(replacesGroup, func() { f.deploy("v1", consulexec.WithNodes("n2")).mustBeAccepted() })
+
+		c.rollBack("v1").mustBeBusyWith("deploy-v1")
+
+		f.checkReleases("v1 v1")
+	})
+}
+
+func TestResumedPredecessorWinsEvenIfTheCallThenLosesItsSession(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.start("deploy-v1", "v1", inGroupOfService, consulexec.WithNodes("n1")).mustSucceed()
+		f.on("v1", succeedsSlowly)
+		c := f.newCaller()
+		c.before(replacesGroup, func() {
+			for _, id := range f.Sessions() {
+				f.after(10*time.Second, func() { f.DestroySession(id) })
+			}
+			f.start("deploy-v1", "v1", inGroupOfService, consulexec.WithNodes("n2")).mustBeAccepted()
+			time.Sleep(3 * time.Second) // until the record has n2
+		})
+
+		c.deploy("v2").mustBeBusyWith("deploy-v1")
+
+		f.checkReleases("v1 v1")
+	})
 }
 
 func TestCallThatChangesNoNodeDoesNotRefuseTheSuccessor(t *testing.T) {
@@ -164,6 +226,43 @@ func TestTakeoverSurvivesAFaultOfItsTransaction(t *testing.T) {
 	}
 }
 
+func TestCallThatCannotSupersedeStartsNothing(t *testing.T) {
+	t.Parallel()
+	tests := map[string]func(*caller){
+		"the transaction is denied": func(c *caller) { c.intercept(replacesGroup, exectest.Deny) },
+		"replays keep overtaking it": func(c *caller) {
+			c.beforeEach(replacesGroup, func() { c.fleet.deploy("v1").wait() })
+		},
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, 2, func(t *testing.T, f *fleet) {
+			f.deploy("v1").mustSucceed()
+			c := f.newCaller()
+			test(c)
+
+			if c.deploy("v2").wait().Err() == nil {
+				t.Error("the call has succeeded, want an error")
+			}
+
+			f.checkReleases("v1 v1")
+			f.checkSupersededBy("deploy-v1", "")
+		})
+	}
+}
+
+// beforeEach calls do just before each of the caller's requests that matches.
+func (c *caller) beforeEach(matches matcher, do func()) {
+	action := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		body, _ := io.ReadAll(r.Body) // it is in memory
+		r.Body = io.NopCloser(bytes.NewReader(body))
+		if matches(r, string(body)) {
+			do()
+		}
+		next.ServeHTTP(w, r)
+	}
+	c.fleet.Fault(exectest.Fault{Match: c.hasSent, Do: action})
+}
+
 func (f *fleet) destroySessions() {
 	for _, id := range f.Sessions() {
 		f.DestroySession(id)
@@ -200,6 +299,24 @@ func TestRollbackSeesAnAckThatACheckpointMovesBetweenItsReads(t *testing.T) {
 		c.rollBack("v1").mustSucceed()
 
 		f.checkReleases("v0 v0")
+	})
+}
+
+func TestRecordThatKeepsChangingHidesNoRunningCommand(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.killDeployAt("n2", "v1", hangs)
+		listsAcks := listsFolderOf(f.Sessions())
+		f.destroySessions()
+
+		c := f.newCaller()
+		c.beforeEach(listsAcks, func() {
+			f.setField(recordFolder("deploy-v1")+"lock", "Process", fmt.Sprint(len(f.Requests())))
+		})
+
+		c.deploy("v2").mustBeRefused()
+
+		f.checkReleases("v1 v1")
 	})
 }
 

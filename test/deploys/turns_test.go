@@ -5,6 +5,8 @@ import (
 	"context"
 	"encoding/gob"
 	"encoding/json"
+	"net/http"
+	"strings"
 	"testing"
 	"time"
 
@@ -19,6 +21,9 @@ const (
 	awaitsCommand = `waiting for the command of run "deploy-v1" to end on n1 (Stop would kill it)`
 	cutsShort     = `run "deploy-v1" has not succeeded`
 )
+
+// inGroupOfService puts a call into the group of the deploys, even if it does not wait for health.
+var inGroupOfService = consulexec.WithDeployGroup(service)
 
 func TestLiveCallerMakesTheNextOneBusy(t *testing.T) {
 	t.Parallel()
@@ -38,10 +43,12 @@ func TestLiveCallerMakesTheNextOneBusy(t *testing.T) {
 			began := time.Now()
 			next := f.deploy("v2")
 			undo := f.rollBack("v1")
+			plain := f.start("plain", "v3", inGroupOfService)
 
 			next.mustBeBusyWith("deploy-v1").checkWarnings(awaitsCaller)
 			next.checkErrorSays("need a separate group")
 			undo.mustBeBusyWith("deploy-v1")
+			plain.mustBeBusyWith("deploy-v1")
 			if took := time.Since(began); took < busyGrace || took > busyGrace+2*time.Second {
 				t.Errorf("the calls were refused after %v, want %v", took, busyGrace)
 			}
@@ -53,6 +60,19 @@ func TestLiveCallerMakesTheNextOneBusy(t *testing.T) {
 			f.checkReleases("v2 v2")
 		})
 	}
+}
+
+func TestRunThatJoinsTheGroupLaterTakesItsTurn(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		f.on("v1", succeedsSlowly)
+		f.deploy("v1", consulexec.WithNodes("n1")).mustBeAccepted()
+		f.start("deploy-v2", "v2", consulexec.WithNodes("n2")).mustSucceed()
+
+		f.deploy("v2", consulexec.WithNodes("n3")).mustBeBusyWith("deploy-v1")
+
+		f.checkReleases("v1 v2 v0")
+	})
 }
 
 func TestBusyErrorSurvivesJSONAndGob(t *testing.T) {
@@ -85,6 +105,36 @@ func TestCallWaitsForACallerThatEndsSoon(t *testing.T) {
 
 		first.mustSucceed()
 		f.checkReleases("v2 v2")
+	})
+}
+
+// A call gives up its lock for each wait. If it seemed to be gone in between, it could be superseded.
+func TestLiveCallerIsNeverOutOfSight(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(t *testing.T, f *fleet) {
+		c := f.newCaller()
+		look := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			if f.releases() == "v1 v0" && !f.status("deploy-v1").State.Active() {
+				t.Errorf("the run is not active before %s %s, want it to be", r.Method, r.URL.Path)
+			}
+			next.ServeHTTP(w, r)
+		}
+		f.Fault(exectest.Fault{Match: c.hasSent, Do: look})
+
+		c.deploy("v1", gate(0, nil)).mustSucceed()
+	})
+}
+
+func TestCallDoesNotWaitForHealthUnlessOthersCanSeeIt(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		c := f.newCaller()
+		showsWait := func(_ *http.Request, body string) bool { return strings.Contains(body, "/gates/") }
+		c.intercept(showsWait, exectest.Deny)
+
+		c.deploy("v1").mustFail().checkState("n1", consulexec.StateUnverified)
+
+		f.checkReleases("v1 v0")
 	})
 }
 
@@ -145,6 +195,69 @@ func TestCallReadsHealthOnlyAfterTheEarlierCommand(t *testing.T) {
 		f.deploy("v2", consulexec.WithNodes("n2")).mustFail(consulexec.ErrHalted, consulexec.ErrMinAvailable)
 
 		f.checkReleases("v1 v0")
+	})
+}
+
+func TestEveryKindOfCallWaitsForTheEarlierCommand(t *testing.T) {
+	t.Parallel()
+	tests := map[string]consulexec.Option{
+		"on other nodes by name":      consulexec.WithNodes("n2"),
+		"on other nodes by pattern":   consulexec.WithNodeRegexp("n2"),
+		"on other nodes by filter":    consulexec.WithFilter(`Node == "n2"`),
+		"on any one node":             consulexec.WithMaxNodes(1),
+		"with a gate":                 gate(0, nil),
+		"with a short timeout":        consulexec.WithCommandTimeout(2 * installTime),
+		"without nodes that are down": withoutDown,
+		"without replay":              consulexec.WithoutReplay(),
+	}
+	for name, option := range tests {
+		runOnFleet(t, name, 2, func(_ *testing.T, f *fleet) {
+			f.on("v1", succeedsSlowly)
+			f.cancelDeployAt("n1", "v1")
+
+			next := f.start("deploy-v2", "v2", inGroupOfService, consulexec.WithService(service), option)
+			time.Sleep(slowTime - time.Second)
+
+			f.checkRunning("n1")
+			f.checkReleases("v1 v0")
+			next.mustSucceed()
+			f.checkSupersededBy("deploy-v1", "deploy-v2")
+		})
+	}
+}
+
+func TestCallWaitsForACommandThatItsRunHasGivenUp(t *testing.T) {
+	t.Parallel()
+	tests := map[string]consulexec.Option{
+		"lost":        consulexec.WithRecovery(time.Second),
+		"written off": consulexec.WithoutNodes("n1"),
+	}
+	for name, option := range tests {
+		runOnFleet(t, name, 2, func(_ *testing.T, f *fleet) {
+			f.on("v1", succeedsSlowly)
+			f.cancelDeployAt("n1", "v1")
+			f.KillAgent("n1")
+			f.deploy("v1", option).mustFail(consulexec.ErrHalted)
+			f.StartAgent("n1")
+			f.checkRunning("n1")
+
+			f.deploy("v2").mustSucceed()
+
+			f.checkReleases("v2 v2")
+		})
+	}
+}
+
+func TestCallWaitsForAnUnreachableCommandForItsOwnRecoveryTime(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.cancelDeployAt("n1", "v1")
+		thaw := f.freeze("n1")
+		f.after(4*time.Minute, thaw)
+
+		f.deploy("v2", consulexec.WithRecovery(10*time.Minute)).mustSucceed()
+
+		f.checkReleases("v2 v2")
 	})
 }
 
@@ -218,6 +331,23 @@ func TestExcludedCommandIsNotAwaitedAndDoesNotCountForTheFloor(t *testing.T) {
 		f.deploy("v2", allAtOnce, consulexec.WithoutNodes("n1")).mustSucceed().checkBatches("n2 | n3")
 
 		f.deploy("v3").mustSucceed()
+		f.checkReleases("v3 v3 v3")
+	})
+}
+
+func TestGroupRemembersACommandThatStopHasSpared(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(t *testing.T, f *fleet) {
+		withoutFirst := consulexec.WithoutNodes("n1")
+		f.on("v1", hangs)
+		f.cancelDeployAt("n1", "v1")
+		_, err := consulexec.Stop(t.Context(), "deploy-v1", consulexec.WithClient(f.Client()), withoutFirst)
+		must(t, err)
+		f.deploy("v2", withoutFirst).mustSucceed()
+
+		f.deploy("v3").mustSucceed()
+
+		f.checkRecorded("deploy-v1", "n1", consulexec.StateKilled)
 		f.checkReleases("v3 v3 v3")
 	})
 }

@@ -161,6 +161,36 @@ func TestStatusTellsTheFloorFromTheFailureLimit(t *testing.T) {
 	})
 }
 
+func TestStatusIsNoSuccessIfAnUnhealthyNodeIsWrittenOff(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(t *testing.T, f *fleet) {
+		f.on("v1", registers(), "n1")
+		f.deploy("v1").mustFail(consulexec.ErrHalted)
+
+		f.deploy("v1", consulexec.WithoutNodes("n1")).mustSucceed()
+
+		if state := f.status("deploy-v1").State; state != consulexec.RunFailed {
+			t.Errorf("the run has the state %q, want %q", state, consulexec.RunFailed)
+		}
+	})
+}
+
+// The unverified node is no work for a repeat, which would not wait for its health.
+func TestStatusCountsALostNodeForTheFailureLimit(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(t *testing.T, f *fleet) {
+		f.on("v1", hangs, "n1")
+		f.after(5*time.Second, func() { f.Reboot("n1") })
+
+		f.deploy("v1", allAtOnce, consulexec.WithNodes("n1", "n2")).mustFail()
+
+		f.checkRecorded("deploy-v1", "n2", consulexec.StateUnverified)
+		if state := f.status("deploy-v1").State; state != consulexec.RunIncomplete {
+			t.Errorf("the run has the state %q, want %q", state, consulexec.RunIncomplete)
+		}
+	})
+}
+
 func TestWaitAcceptedReturnsOnceStatusKnowsTheRun(t *testing.T) {
 	t.Parallel()
 	tests := map[string]struct {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
 )
 
 // This file tests a call while it waits for the commands of an earlier run, or kills them.
@@ -88,6 +89,7 @@ func TestMistypedExclusionKillsNothing(t *testing.T) {
 		f.supersedeHangingCommands()
 
 		f.deploy("v3", consulexec.WithoutNodes("n1", "m2")).mustBeRefused().checkErrorSays("m2")
+		f.rollBack("v2", consulexec.WithoutNodes("n1", "m2")).mustBeRefused().checkErrorSays("m2")
 
 		f.checkRunning("n1 n2")
 	})
@@ -113,6 +115,100 @@ func TestCatchingUpKillsOnlyOnTheNamedNodes(t *testing.T) {
 
 		f.checkReleases("v2 v1 v2 v2")
 		f.checkRunning("n2")
+	})
+}
+
+func TestCallEndsTheCommandsOfSeveralEarlierRuns(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 4, func(_ *testing.T, f *fleet) {
+		f.supersedeHangingCommands()
+		f.on("v3", succeedsSlowly)
+		f.cancelDeployAt("n3", "v3", consulexec.WithoutNodes("n1", "n2"))
+
+		f.deploy("v4").mustSucceed()
+
+		f.checkReleases("v4 v4 v4 v4")
+	})
+}
+
+// v1 is still running on n1, whose agent was down during v2.
+func TestEveryKindOfCallStartsANodeOnlyOnceItHasKilledAnOlderCommand(t *testing.T) {
+	t.Parallel()
+	tests := map[string]func(*fleet) *call{
+		"a repeat":   func(f *fleet) *call { return f.deploy("v2") },
+		"a rollback": func(f *fleet) *call { return f.rollBack("v2") },
+		"by name":    func(f *fleet) *call { return f.deploy("v3", consulexec.WithNodes("n1", "n2")) },
+		"without a wait for health": func(f *fleet) *call {
+			return f.start("deploy-v3", "v3", consulexec.WithService(service), inGroupOfService)
+		},
+	}
+	for name, next := range tests {
+		runOnFleet(t, name, 3, func(_ *testing.T, f *fleet) {
+			f.on("v1", hangs)
+			f.cancelDeployAt("n1", "v1")
+			f.KillAgent("n1")
+			f.deploy("v2").mustFail()
+			f.StartAgent("n1")
+
+			thaw := f.freeze("n1")
+			next(f).mustFail().checkState("n1", consulexec.StateDown)
+			f.checkRunning("n1")
+
+			thaw()
+			next(f).mustSucceed().checkState("n1", consulexec.StateSucceeded)
+			f.checkRecorded("deploy-v1", "n1", consulexec.StateKilled)
+		})
+	}
+}
+
+func TestStopKillsTheCommandsOfASupersededRun(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 4, func(_ *testing.T, f *fleet) {
+		f.supersedeHangingCommands()
+
+		f.stop("deploy-v1")
+
+		f.checkRunning("")
+		f.checkSupersededBy("deploy-v1", "deploy-v2")
+	})
+}
+
+func TestCallThatCannotAskAboutEarlierCommandsStartsNothing(t *testing.T) {
+	t.Parallel()
+	reads := func(key string) matcher {
+		return func(r *http.Request, _ string) bool { return r.URL.Path == "/v1/kv/"+key }
+	}
+	tests := map[string]matcher{
+		"the group":      reads(groupKey),
+		"the newest run": reads(recordFolder("deploy-v2")),
+		"an older run":   reads(recordFolder("deploy-v1")),
+		"the kill":       writesJob,
+	}
+	for name, request := range tests {
+		runOnFleet(t, name, 4, func(_ *testing.T, f *fleet) {
+			f.supersedeHangingCommands()
+			c := f.newCaller()
+			c.intercept(request, exectest.Deny)
+
+			c.deploy("v3").mustBeRefused(consulexec.ErrPermissionDenied)
+
+			f.checkReleases("v1 v1 v2 v2")
+			f.checkSupersededBy("deploy-v2", "")
+		})
+	}
+}
+
+func TestCallKillsEarlierCommandsWithoutTheCatalog(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 4, func(_ *testing.T, f *fleet) {
+		f.supersedeHangingCommands()
+		f.Fault(exectest.Fault{Match: exectest.Path(http.MethodGet, "/v1/health/"), Do: exectest.Deny})
+
+		f.start("deploy-v3", "v3", inGroupOfService,
+			consulexec.WithNodes("n1"), consulexec.WithoutDiscovery()).mustSucceed()
+
+		f.checkReleases("v3 v1 v2 v2")
+		f.checkRunning("")
 	})
 }
 
@@ -151,6 +247,39 @@ func TestBusyErrorNamesTheSuccessorThatIsWaiting(t *testing.T) {
 		f.deploy("v3").mustBeBusyWith("deploy-v2").checkWarnings(`"deploy-v2"`)
 
 		successor.mustSucceed()
+	})
+}
+
+func TestWaitingSuccessorYieldsToAStopThatCannotEvictIt(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(t *testing.T, f *fleet) {
+		successor := f.startWaitingSuccessor(f.newCaller())
+		c := f.newCaller()
+		destroysSession := func(r *http.Request, _ string) bool {
+			return strings.HasPrefix(r.URL.Path, "/v1/session/destroy/")
+		}
+		c.intercept(destroysSession, exectest.Deny)
+
+		_, err := consulexec.Stop(c.ctx, "deploy-v1",
+			consulexec.WithClient(f.Client()), consulexec.WithToken(c.token))
+
+		must(t, err)
+		f.checkRecorded("deploy-v1", "n1", consulexec.StateKilled)
+		successor.mustSucceed()
+	})
+}
+
+func TestSuccessorThatIsStoppedWhileItWaitsSupersedesNothing(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		successor := f.startWaitingSuccessor(f.newCaller())
+
+		f.stop("deploy-v2")
+
+		successor.mustBeRefused(consulexec.ErrStopped)
+		f.checkRunning("n1")
+		f.deploy("v1").mustSucceed()
+		f.checkReleases("v1 v1")
 	})
 }
 
