@@ -130,6 +130,21 @@ func TestCallMustRepeatAnExclusion(t *testing.T) {
 	}
 }
 
+func TestEveryKindOfCallMustRepeatAnExclusion(t *testing.T) {
+	t.Parallel()
+	for name, opts := range kindsOfCalls() {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, uniformFleet(2, succeeds), func(t *testing.T, c *cluster) {
+				c.rollOut(append(opts, consulexec.WithoutNodes("n02"))...)
+
+				checkText(t, "what is missing", missingIn(c.rollOut(opts...).Err()), "WithoutNodes")
+
+				c.checkStartedOn("n01")
+			})
+		})
+	}
+}
+
 func TestExcludedNodeStartsOnlyByName(t *testing.T) {
 	t.Parallel()
 	withoutLast := consulexec.WithoutNodes("n03")
