@@ -2,8 +2,11 @@ package scenarios
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
+	"math"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -11,6 +14,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/runner"
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
@@ -54,6 +58,56 @@ func TestExpiredIDIsRefusedUntilAMonthLater(t *testing.T) {
 		checkFlag(t, "Replayed", result.Replayed, false)
 		c.checkTimesRun(1, "b")
 	})
+}
+
+// Each job tells its node anew for how long to keep the output.
+func TestEveryJobHasTheRetentionOfTheFirstCall(t *testing.T) {
+	t.Parallel()
+	tests := map[string]func(*cluster){
+		"a call with a shorter TTL": func(c *cluster) { c.rollOut(inOneGroup) },
+		"Stop":                      func(c *cluster) { c.stop() },
+		"the wait of a successor": func(c *cluster) {
+			c.runWithTimeout(time.Second, consulexec.WithID("next", time.Hour), onFleet, inOneGroup)
+		},
+	}
+	for name, laterCall := range tests {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, uniformFleet(2, sleeps(10*time.Second)), func(_ *testing.T, c *cluster) {
+				longID := consulexec.WithID(runID, 100*time.Hour)
+				c.runWithTimeout(time.Second, longID, matching("n01"), inOneGroup)
+
+				laterCall(c)
+
+				c.checkRetention(124 * time.Hour)
+			})
+		})
+	}
+}
+
+func TestTTLIsAtMostTenYears(t *testing.T) {
+	t.Parallel()
+	withCluster(t, fleet(succeeds), func(_ *testing.T, c *cluster) {
+		c.rollOut(consulexec.WithID(runID, math.MaxInt64))
+
+		c.checkRetention((10*365 + 1) * 24 * time.Hour)
+	})
+}
+
+// checkRetention checks for how long the jobs so far ask their nodes to remember the run.
+func (c *cluster) checkRetention(want time.Duration) {
+	c.t.Helper()
+	var got []time.Duration
+	for _, r := range c.Requests() {
+		if r.Method == "PUT" && strings.HasSuffix(r.Path, "/job") {
+			var job runner.Job
+			must(c.t, json.Unmarshal(r.Body, &job))
+			request, _ := runner.Decode(job)
+			got = append(got, request.Spec.Retention)
+		}
+	}
+	if got = slices.Compact(got); len(got) != 1 || got[0] != want {
+		c.t.Errorf("the jobs have the retention times %v, want only %v", got, want)
+	}
 }
 
 // The first caller dies before any node has acknowledged its job. So the next call

@@ -161,6 +161,30 @@ func TestStopWinsOverNoTargets(t *testing.T) {
 	})
 }
 
+// Stop has written its mark and died. Without that, each of these calls would be refused.
+func TestAnyCallWithAStoppedIDKillsItsCommands(t *testing.T) {
+	t.Parallel()
+	tests := map[string]options{
+		"it selects an excluded node": {onFleet},
+		"it selects no node":          {matching("none")},
+		"it has too few nodes":        {matching("n01"), consulexec.WithMinNodes(2)},
+	}
+	for name, opts := range tests {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, uniformFleet(2, runsForever), func(t *testing.T, c *cluster) {
+				c.runWithTimeout(time.Second, withID, onFleet, consulexec.WithoutNodes("n02"))
+				c.Put(recordFolder()+"stop", []byte("{}"))
+
+				_, err := c.run(append(opts, withID)...)
+
+				checkErrorIs(t, err, consulexec.ErrStopped)
+				checkFlag(t, "whether the command is running", c.isRunning("n01"), false)
+				c.checkStartedOn("n01")
+			})
+		})
+	}
+}
+
 func TestStopKillsALostNodeOnceItIsBack(t *testing.T) {
 	t.Parallel()
 	withCluster(t, []nodeSpec{node("a", runsForever), node("b", succeeds)}, func(t *testing.T, c *cluster) {
@@ -222,6 +246,48 @@ func TestStopThatFailsHalfwayStillPreventsTheNextBatch(t *testing.T) {
 	})
 }
 
+// Stop writes its mark and dies while the node misses the first offer. The second offer is due before the
+// lock holder looks for the mark.
+func TestStopThatFailsHalfwayStillPreventsTheNextOffer(t *testing.T) {
+	t.Parallel()
+	tests := kindsOfCalls()
+	tests["a rollback"] = options{consulexec.WithRollbackOf(earlierID)}
+
+	for name, opts := range tests {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, fleet(succeeds), func(t *testing.T, c *cluster) {
+				c.pastRun(earlierID, onFleet)
+				c.failTimes(1, eventFires, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+					c.Put(recordFolder()+"stop", []byte("{}"))
+					lostInGossip(w, r, next)
+				})
+
+				result := c.rollOut(opts...)
+
+				checkErrorIs(t, result.Err(), consulexec.ErrStopped)
+				c.checkStartedOn("")
+			})
+		})
+	}
+}
+
+func TestNoNodeStartsWhileTheStopMarkCannotBeRead(t *testing.T) {
+	t.Parallel()
+	withCluster(t, uniformFleet(2, succeeds), func(t *testing.T, c *cluster) {
+		mark := recordFolder() + "stop"
+		hideMark := consulexec.OnExit(func(string, int) {
+			c.Put(mark, []byte("{}"))
+			c.failWritesTo(mark, noLeader)
+			c.fail(exectest.Path("GET", "/v1/kv/"+mark), noLeader)
+		})
+
+		result := c.rollOut(batchesOfOne, hideMark)
+
+		checkErrorIs(t, result.Err(), consulexec.ErrStopped)
+		c.checkStartedOn("n01")
+	})
+}
+
 // Anybody who may write to the record can lock it, with any session.
 func TestStopDoesNotDestroyTheSessionOfAnotherProgram(t *testing.T) {
 	t.Parallel()
@@ -258,6 +324,45 @@ func TestStopSurvivesTheLossOfItsSession(t *testing.T) {
 
 		checkNoError(t, err)
 		checkStates(t, result, "a: killed")
+	})
+}
+
+func TestStopSurvivesTheLossOfItsSessionBeforeItsMark(t *testing.T) {
+	t.Parallel()
+	withCluster(t, uniformFleet(2, sleeps(time.Minute)), func(t *testing.T, c *cluster) {
+		var holder sync.WaitGroup
+		holder.Go(func() { c.runUnchecked(withID, onFleet, batchesOfOne, asSlowCaller) })
+		time.Sleep(time.Second)
+
+		ofHolder := c.Sessions()
+		c.failFor(10*time.Second, exectest.Path("GET", "/v1/kv/"+recordFolder()), noLeader)
+		time.AfterFunc(time.Second, func() {
+			for _, id := range c.Sessions() {
+				if !slices.Contains(ofHolder, id) {
+					c.DestroySession(id)
+				}
+			}
+		})
+
+		result, err := c.stop()
+
+		checkNoError(t, err)
+		checkStates(t, result, "n01: killed, n02: skipped")
+		holder.Wait()
+		c.checkStartedOn("n01")
+	})
+}
+
+func TestStopThatMayNotCreateASessionChangesNothing(t *testing.T) {
+	t.Parallel()
+	withCluster(t, fleet(runsForever), func(t *testing.T, c *cluster) {
+		c.runWithTimeout(time.Second, withID, onFleet)
+		c.fail(sessionCreates, deny)
+
+		_, err := c.stop()
+
+		checkErrorIs(t, err, consulexec.ErrPermissionDenied)
+		c.checkStatus("interrupted; n01: running")
 	})
 }
 
@@ -395,6 +500,22 @@ func TestStopWorksWithoutPermissionForTheLockHoldersSession(t *testing.T) {
 	}
 }
 
+func TestLockHolderAlsoYieldsToStopAfterAWait(t *testing.T) {
+	t.Parallel()
+	withCluster(t, fleet(sleeps(time.Minute)), func(t *testing.T, c *cluster) {
+		var holder sync.WaitGroup
+		defer holder.Wait()
+		holder.Go(func() { c.runUnchecked(withID, onFleet, approvingGate, asSlowCaller) })
+		time.Sleep(time.Second)
+		c.hideSessionsFromStop(false)
+
+		result, err := c.stop()
+
+		checkNoError(t, err)
+		checkStates(t, result, "n01: killed")
+	})
+}
+
 func TestCallWithAStoppedIDDoesNotKeepStopWaiting(t *testing.T) {
 	t.Parallel()
 	withCluster(t, uniformFleet(2, runsForever), func(t *testing.T, c *cluster) {
@@ -487,6 +608,11 @@ func TestStopKillsAgainWhereTheCommandHasTimedOut(t *testing.T) {
 		checkFlag(t, "whether Stop has fired an event", c.countEvents() > events, true)
 		checkErrorIs(t, result.Nodes[0].Err, consulexec.ErrSurvivors)
 		checkErrorText(t, err, "n01: processes of the command could not be killed")
+
+		// So does a call with the stopped ID, even if it wants no output.
+		events = c.countEvents()
+		c.runUnchecked(withID, onFleet, consulexec.WithoutReplay())
+		checkFlag(t, "whether the call has fired an event", c.countEvents() > events, true)
 	})
 }
 
@@ -506,6 +632,19 @@ func TestStopWritesOffNodes(t *testing.T) {
 		result, err = c.stop()
 		checkStates(t, result, "n01: lost, n02: killed")
 		checkErrorText(t, err, "n01")
+	})
+}
+
+func TestStopKillsANodeThatOnlyACallHasWrittenOff(t *testing.T) {
+	t.Parallel()
+	withCluster(t, fleet(runsForever, succeeds), func(t *testing.T, c *cluster) {
+		c.runWithTimeout(time.Second, withID, onFleet)
+		c.rollOut(consulexec.WithoutNodes("n01"))
+
+		_, err := c.stop()
+
+		checkNoError(t, err)
+		checkFlag(t, "whether the command is running", c.isRunning("n01"), false)
 	})
 }
 
