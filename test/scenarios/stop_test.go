@@ -700,12 +700,31 @@ func TestStoppedCallThatCannotWriteJobsMakesWayForStop(t *testing.T) {
 
 				checkNoError(t, err)
 				checkFlag(t, "whether the command is running", c.isRunning("a"), false)
-				if took := stopped.Ended.Sub(stopped.Started); took > 100*time.Second {
-					t.Errorf("Stop took %v, want well below the call's two minutes of recovery", took)
+				if took := stopped.Ended.Sub(stopped.Started); took > 35*time.Second {
+					t.Errorf("Stop took %v, want about 30 s", took)
 				}
 				_, err = call.Wait()
 				checkErrorIs(t, err, consulexec.ErrStopped)
 			})
+		})
+	}
+}
+
+// Stop has written its mark and died, so nobody else kills the command.
+func TestStoppedCallTriesToKillForItsTimeOfRecovery(t *testing.T) {
+	t.Parallel()
+	wantStates := map[time.Duration]string{110 * time.Second: "a: killed", time.Hour: "a: running"}
+	for outage, want := range wantStates {
+		withCluster(t, []nodeSpec{node("a", runsForever)}, func(t *testing.T, c *cluster) {
+			time.AfterFunc(time.Second, func() {
+				c.failFor(outage, kvWrites, noLeader)
+				c.Put(recordFolder()+"stop", []byte("{}"))
+			})
+
+			result, err := c.runWithTimeout(130*time.Second, withID)
+
+			checkStates(t, result, want)
+			checkErrorIs(t, err, consulexec.ErrStopped)
 		})
 	}
 }
