@@ -124,8 +124,8 @@ func (s *Set) Fired(names []string, at time.Time, err error, retryAt time.Time) 
 		n := s.byName[name]
 		if n.Phase != Offered {
 			n.query.markFired(at, h)
-			if s.killing && !retryAt.IsZero() {
-				n.query.refundAttempt()
+			if s.killing && err != nil {
+				n.query.markKillUnconfirmed(retryAt)
 			}
 			continue
 		}

@@ -44,9 +44,15 @@ func (q *query) markFired(at time.Time, h *herd) {
 	}
 }
 
-// refundAttempt takes back the attempt of an event that Consul has not confirmed, which says nothing about
-// the node. The first attempt stays, because the next one would otherwise follow without a pause.
-func (q *query) refundAttempt() {
+// markKillUnconfirmed follows markFired if Consul has not confirmed the event of a kill. That says nothing
+// about the node, so the attempts end only once events have failed for too long, and retryAt is zero.
+func (q *query) markKillUnconfirmed(retryAt time.Time) {
+	if retryAt.IsZero() {
+		q.attempts = maxKillAttempts
+		return
+	}
+
+	// The first attempt stays, because the next one would otherwise follow without a pause.
 	q.attempts = max(q.attempts-1, 1)
 }
 
