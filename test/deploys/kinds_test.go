@@ -1,0 +1,408 @@
+package deploys
+
+import (
+	"context"
+	"maps"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
+)
+
+// This file tests that no kind of rollout is exempt from the rules for batches, health and the floor. Package
+// scenarios has the details of each rule, for a plain deploy.
+
+// A rollOutFunc starts a rollout of v1, by default one node at a time.
+type rollOutFunc func(more ...consulexec.Option) *call
+
+// A rolloutKind is a way to roll out v1.
+type rolloutKind struct {
+	name    string
+	history func(*fleet) // may be nil
+	id      string
+	options options
+}
+
+var (
+	// manyOptions select all nodes, and limit nothing that the tests look at.
+	manyOptions = options{
+		consulexec.WithNodes("n1", "n2", "n3", "n4"),
+		consulexec.WithServiceIDRegexp("web"),
+		consulexec.WithTagRegexp("live"),
+		consulexec.WithFilter("Node != server"),
+		consulexec.WithoutServers(),
+		consulexec.WithConcurrency(2),
+		consulexec.WithCommandTimeout(time.Hour),
+		withoutDown,
+	}
+
+	// ungatedKinds are for the tests that bring their own gate.
+	ungatedKinds = []rolloutKind{
+		{
+			name:    "without an ID",
+			options: options{consulexec.WithRecovery(time.Minute), consulexec.WithKillOnCancel()},
+		},
+		{name: "with many options", id: "deploy", options: manyOptions},
+		{
+			name: "with a suspect canary", id: "deploy",
+			history: func(f *fleet) {
+				f.on("v0", fails)
+				f.deploy("v0").mustFail(consulexec.ErrHalted)
+			},
+		},
+		{
+			name: "a rollback", id: "undo",
+			history: func(f *fleet) { f.deploy("v0", allAtOnce).mustSucceed() },
+			options: with(manyOptions, consulexec.WithRollbackOf("deploy-v0")),
+		},
+	}
+
+	allKinds = append(ungatedKinds,
+		rolloutKind{name: "with a gate", id: "deploy", options: options{gate(0, nil)}})
+)
+
+// forEachKind runs a test for each kind of rollout. The four nodes begin with v0, and with the passing
+// instances web-a and web-b.
+func forEachKind(t *testing.T, kinds []rolloutKind, test func(*fleet, rollOutFunc)) {
+	t.Parallel()
+	for _, kind := range kinds {
+		runOnFleet(t, kind.name, 4, func(_ *testing.T, f *fleet) {
+			for _, node := range f.names {
+				f.register(node, "web-a", "web-b")
+			}
+			if kind.history != nil {
+				kind.history(f)
+			}
+
+			test(f, func(more ...consulexec.Option) *call {
+				return f.start(kind.id, "v1", slices.Concat(with(rollout, oneByOne), kind.options, more)...)
+			})
+		})
+	}
+}
+
+var (
+	keepsThree    = consulexec.WithMinAvailable("3")
+	withoutFloor  = consulexec.WithMinAvailable("0")
+	haltedAtFloor = []error{consulexec.ErrHalted, consulexec.ErrMinAvailable}
+
+	repairs = registers("web-a", "web-b")
+)
+
+// harms are the ways in which a node with the instances web-a and web-b can become unhealthy.
+var harms = map[string]func(f *fleet, node string){
+	"critical":      func(f *fleet, node string) { f.SetHealth(node, service, api.HealthCritical) },
+	"warning":       func(f *fleet, node string) { f.SetHealth(node, service, api.HealthWarning) },
+	"lost instance": func(f *fleet, node string) { f.register(node, "web-a") },
+	"drained":       absences["drained"],
+	"crashed":       absences["crashed"],
+}
+
+// forEachHarm is forEachKind for each of harms. The test gets a function that does it to n1.
+func forEachHarm(t *testing.T, kinds []rolloutKind, test func(*fleet, rollOutFunc, func())) {
+	t.Parallel()
+	for name, harm := range harms {
+		t.Run(name, func(t *testing.T) {
+			forEachKind(t, kinds, func(f *fleet, rollOut rollOutFunc) {
+				test(f, rollOut, func() { harm(f, "n1") })
+			})
+		})
+	}
+}
+
+// atGate returns a gate that approves. It calls do once, before the batch that begins with this node.
+func atGate(node string, do func()) consulexec.Option {
+	do = sync.OnceFunc(do)
+	return consulexec.WithGate(func(_ context.Context, next []string, _ *consulexec.Result) error {
+		if next[0] == node {
+			do()
+		}
+		return nil
+	})
+}
+
+// atSecondBatch calls do when that batch is announced, and has yet to get the job.
+func atSecondBatch(do func()) consulexec.Option {
+	return testutil.OnBatch(func(number int, _ []string) {
+		if number == 2 {
+			do()
+		}
+	})
+}
+
+// healthReads matches the requests for the checks of the service.
+var healthReads = exectest.Path(http.MethodGet, "/v1/health/service/")
+
+func (f *fleet) denyHealthReads() {
+	f.Fault(exectest.Fault{Match: healthReads, Do: exectest.Deny})
+}
+
+// Batches and gates.
+
+func TestEveryKindHasACanaryThatServes(t *testing.T) {
+	forEachKind(t, allKinds, func(f *fleet, rollOut rollOutFunc) {
+		f.SetHealth("n1", service, api.HealthCritical)
+		f.on("v1", repairs, "n1")
+		f.on("v1", fails, "n2")
+
+		rollOut(consulexec.WithBatches("1", "100%"), withoutFloor).mustFail(consulexec.ErrHalted)
+
+		f.checkReleases("v1 v1 v0 v0")
+	})
+}
+
+func TestEveryKindLimitsTheConcurrencyWithinABatch(t *testing.T) {
+	forEachKind(t, allKinds, func(f *fleet, rollOut rollOutFunc) {
+		f.on("v1", fails)
+
+		rollOut(allAtOnce, consulexec.WithConcurrency(1)).mustFail(consulexec.ErrHalted)
+
+		f.checkReleases("v1 v0 v0 v0")
+	})
+}
+
+func TestEveryKindAsksAGateThatMayDrainEachBatch(t *testing.T) {
+	forEachKind(t, ungatedKinds, func(f *fleet, rollOut rollOutFunc) {
+		var atGates []string
+		drain := func(_ context.Context, next []string, _ *consulexec.Result) error {
+			atGates = append(atGates, f.releases())
+			f.SetHealth(next[0], service, api.HealthMaint)
+			return nil
+		}
+		f.on("v1", repairs)
+
+		rollOut(consulexec.WithBatches("2"), consulexec.WithGate(drain)).mustSucceed()
+
+		if want := []string{"v0 v0 v0 v0", "v1 v1 v0 v0"}; !slices.Equal(atGates, want) {
+			f.t.Errorf("the gate has seen the releases %q, want %q", atGates, want)
+		}
+		f.checkReleases("v1 v1 v1 v1")
+	})
+}
+
+func TestEveryKindSparesANodeThatEntersMaintenance(t *testing.T) {
+	forEachKind(t, allKinds, func(f *fleet, rollOut rollOutFunc) {
+		f.on("v1", takesOut(absences["drained"], "n3"), "n1")
+
+		rollOut(consulexec.WithBatches("2")).wait()
+
+		f.checkReleases("v1 v1 v0 v1")
+	})
+}
+
+// Waits for health.
+
+func TestEveryKindHaltsIfTheCanaryTurnsUnhealthyInItsWait(t *testing.T) {
+	forEachHarm(t, allKinds, func(f *fleet, rollOut rollOutFunc, harmCanary func()) {
+		justInTime := testutil.AtFirstWait(func() { f.after(minHealthyTime-time.Second/2, harmCanary) })
+
+		rollOut(justInTime).mustFail(consulexec.ErrHalted).checkState("n1", consulexec.StateFailed)
+
+		f.checkReleases("v1 v0 v0 v0")
+	})
+}
+
+func TestEveryKindHaltsIfTheCanaryTurnsUnhealthyAtTheGate(t *testing.T) {
+	forEachHarm(t, ungatedKinds, func(f *fleet, rollOut rollOutFunc, harmCanary func()) {
+		rollOut(atGate("n2", harmCanary)).mustFail(consulexec.ErrHalted)
+
+		f.checkReleases("v1 v0 v0 v0")
+	})
+}
+
+func TestEveryKindFailsIfTheCanaryKeepsItsWarning(t *testing.T) {
+	forEachKind(t, allKinds, func(f *fleet, rollOut rollOutFunc) {
+		f.SetHealth("n1", service, api.HealthWarning)
+
+		rollOut().mustFail(consulexec.ErrHalted)
+
+		f.checkReleases("v1 v0 v0 v0")
+	})
+}
+
+// The deadline is beyond the caller's context.
+func TestEveryKindFailsEarlyIfTheCanaryCrashesInTheLastBatch(t *testing.T) {
+	forEachKind(t, allKinds, func(f *fleet, rollOut rollOutFunc) {
+		f.on("v1", takesOut(harms["critical"], "n1"), "n4")
+
+		last := rollOut(allAtOnce, consulexec.WithHealthyDeadline(day))
+
+		last.mustFail().checkState("n1", consulexec.StateFailed)
+	})
+}
+
+func TestEveryKindHaltsIfAVerifiedNodeRecoversOnlyBriefly(t *testing.T) {
+	forEachKind(t, ungatedKinds, func(f *fleet, rollOut rollOutFunc) {
+		flaps := atGate("n2", func() {
+			f.SetHealth("n1", service, api.HealthCritical)
+			f.after(minHealthyTime/2, func() { f.SetHealth("n1", service, api.HealthPassing) })
+			f.after(minHealthyTime+time.Second, func() { f.SetHealth("n1", service, api.HealthCritical) })
+		})
+
+		rollOut(flaps).mustFail(consulexec.ErrHalted)
+
+		f.checkReleases("v1 v0 v0 v0")
+	})
+}
+
+func TestEveryKindWarnsOfAReleaseThatRemovesTheChecks(t *testing.T) {
+	forEachKind(t, allKinds, func(f *fleet, rollOut rollOutFunc) {
+		f.on("v1", func(_ context.Context, f *fleet, node string) int {
+			instance := exectest.WithServiceInstance
+			f.SetServices(node, instance("web-c", service), instance("web-d", service))
+			return 0
+		})
+
+		last := rollOut(allAtOnce, withoutFloor).mustSucceed()
+
+		if !strings.Contains(strings.Join(last.warnings, "\n"), "has no health check") {
+			f.t.Errorf("got the warnings %q, want one about the missing checks", last.warnings)
+		}
+	})
+}
+
+// Health that cannot be read, or is out of date.
+
+func TestEveryKindStartsNothingWithoutAFirstLookAtHealth(t *testing.T) {
+	forEachKind(t, allKinds, func(f *fleet, rollOut rollOutFunc) {
+		f.Fault(exectest.Fault{Match: healthReads, Times: 1, Do: exectest.Deny})
+
+		rollOut().mustFail(consulexec.ErrPermissionDenied)
+
+		f.checkReleases("v0 v0 v0 v0")
+	})
+}
+
+func TestEveryKindFailsIfItsLastWaitCannotReadHealth(t *testing.T) {
+	forEachKind(t, allKinds, func(f *fleet, rollOut rollOutFunc) {
+		last := rollOut(allAtOnce, withoutFloor, atAck("n4", f.denyHealthReads))
+
+		last.mustFail().checkState("n4", consulexec.StateUnverified)
+	})
+}
+
+func TestEveryKindDistrustsASlowFirstAnswer(t *testing.T) {
+	forEachKind(t, allKinds, func(f *fleet, rollOut rollOutFunc) {
+		answerLate := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			answer := httptest.NewRecorder()
+			next.ServeHTTP(answer, r)
+			f.SetHealth("n4", service, api.HealthMaint)
+
+			time.Sleep(4 * time.Second)
+			maps.Copy(w.Header(), answer.Header())
+			w.Write(answer.Body.Bytes())
+		}
+		f.Fault(exectest.Fault{Match: healthReads, Times: 1, Do: answerLate})
+
+		rollOut(keepsThree).mustFail(haltedAtFloor...)
+
+		f.checkReleases("v0 v0 v0 v0")
+	})
+}
+
+func TestEveryKindLooksAtHealthAgainIfABatchIsHeldUp(t *testing.T) {
+	t.Parallel()
+	const delay = 10 * time.Second
+	tests := map[string]struct {
+		holdUp    func(*fleet)
+		wantErrIs []error
+	}{
+		"by a callback": {
+			holdUp:    func(*fleet) { time.Sleep(delay) },
+			wantErrIs: []error{consulexec.ErrHalted},
+		},
+		"by the loss of the session": {
+			holdUp:    (*fleet).destroySessions,
+			wantErrIs: []error{consulexec.ErrHalted},
+		},
+		"and ends if it cannot": {
+			holdUp: func(f *fleet) {
+				f.denyHealthReads()
+				time.Sleep(delay)
+			},
+		},
+	}
+	for name, test := range tests {
+		t.Run(name, func(t *testing.T) {
+			forEachKind(t, allKinds, func(f *fleet, rollOut rollOutFunc) {
+				breakCanary := atSecondBatch(func() {
+					f.SetHealth("n1", service, api.HealthCritical)
+					test.holdUp(f)
+				})
+
+				rollOut(withoutFloor, breakCanary).mustFail(test.wantErrIs...)
+
+				f.checkReleases("v1 v0 v0 v0")
+			})
+		})
+	}
+}
+
+// The floor.
+
+func TestEveryKindCountsNoFailedNodeForTheFloor(t *testing.T) {
+	forEachKind(t, allKinds, func(f *fleet, rollOut rollOutFunc) {
+		f.on("v1", fails)
+
+		rollOut(allAtOnce, keepsHalf, consulexec.WithMaxFailures(4)).mustFail(haltedAtFloor...)
+
+		f.checkReleases("v1 v1 v0 v0")
+	})
+}
+
+func TestEveryKindProtectsNodesThatOnlyServe(t *testing.T) {
+	forEachKind(t, allKinds, func(f *fleet, rollOut rollOutFunc) {
+		f.SetHealth("n1", service, api.HealthWarning)
+		f.SetHealth("n4", service, api.HealthMaint)
+
+		rollOut(keepsThree).mustFail(haltedAtFloor...)
+
+		f.checkReleases("v0 v0 v0 v0")
+	})
+}
+
+func TestEveryKindCountsTerminatedMachinesForAPercentage(t *testing.T) {
+	forEachKind(t, allKinds, func(f *fleet, rollOut rollOutFunc) {
+		f.KillAgent("n3")
+		f.KillAgent("n4")
+
+		rollOut(keepsHalf).mustFail(haltedAtFloor...)
+
+		f.checkReleases("v0 v0 v0 v0")
+	})
+}
+
+func TestEveryKindKeepsTheFloorIfFewerNodesAreUp(t *testing.T) {
+	forEachKind(t, allKinds, func(f *fleet, rollOut rollOutFunc) {
+		f.on("v1", takesOut(absences["crashed"], "n2", "n3"))
+
+		rollOut(keepsThree).mustFail(haltedAtFloor...)
+
+		f.checkReleases("v1 v0 v0 v0")
+	})
+}
+
+func TestEveryKindWaitsForTheFloorAfterItsFirstBatch(t *testing.T) {
+	forEachKind(t, allKinds, func(f *fleet, rollOut rollOutFunc) {
+		drainsBriefly := testutil.AtFirstWait(func() {
+			f.SetHealth("n4", service, api.HealthMaint)
+			f.after(minHealthyTime+healthyDeadline/2, func() {
+				f.checkReleases("v1 v0 v0 v0")
+				f.SetHealth("n4", service, api.HealthPassing)
+			})
+		})
+
+		rollOut(keepsThree, drainsBriefly).mustSucceed()
+
+		f.checkReleases("v1 v1 v1 v1")
+	})
+}
