@@ -69,6 +69,53 @@ func TestCanaryAloneIsNoSuccess(t *testing.T) {
 	}
 }
 
+func TestWithoutDownEndsAtAnyFloor(t *testing.T) {
+	t.Parallel()
+	tests := map[string]struct {
+		id      string
+		options options
+	}{
+		"without an ID":        {},
+		"with a gate":          {id: "deploy", options: options{gate(0, nil)}},
+		"with only some nodes": {id: "deploy", options: options{consulexec.WithNodes("n1", "n2")}},
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, 3, func(_ *testing.T, f *fleet) {
+			f.on("v1", takesOut(absences["crashed"], "n2", "n3"))
+			opts := with(rollout, withoutDown, consulexec.WithMinAvailable("2"))
+
+			deploy := f.start(test.id, "v1", with(opts, test.options...)...)
+
+			deploy.mustFail().checkState("n2", consulexec.StateDown)
+			f.checkReleases("v1 v0 v0")
+		})
+	}
+}
+
+func TestWithoutDownDoesNotEndAtTheFloorInARollback(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		f.failOnSecondNode()
+		f.on("v0", takesOut(absences["crashed"], "n1", "n3"))
+
+		f.rollBack("v1", keepsHalf, withoutDown).mustSucceed().checkWarnings("n1")
+
+		f.checkReleases("v1 v0 v0")
+	})
+}
+
+func TestNodeThatIsLeftOutDoesNotMakeABatchGrow(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 5, func(_ *testing.T, f *fleet) {
+		f.KillAgent("n5")
+		f.on("v1", fails)
+
+		f.deploy("v1", consulexec.WithBatches("25%"), withoutDown).mustFail(consulexec.ErrHalted)
+
+		f.checkReleases("v1 v0 v0 v0 v0")
+	})
+}
+
 // The floor lets a batch take all nodes that are out of service, and no poll follows their offer.
 func TestCanaryAloneIsNoSuccessIfTheOthersDieAsTheirBatchBegins(t *testing.T) {
 	t.Parallel()
@@ -205,6 +252,18 @@ func TestDeployNamesANodeThatComesTooLate(t *testing.T) {
 			f.checkReleases("v1 v1 v0")
 		})
 	}
+}
+
+func TestLateNodeIsNamedWithoutAnID(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		f.SetServices("n3")
+		opts := with(rollout, atAck("n1", func() { f.register("n3", service) }))
+
+		f.start("", "v1", opts...).mustSucceed().checkWarnings("n3, where web has appeared")
+
+		f.checkReleases("v1 v1 v0")
+	})
 }
 
 func TestLateNodeIsNamedEvenIfTheCatalogFails(t *testing.T) {

@@ -3,6 +3,7 @@ package deploys
 import (
 	"context"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/consul/api"
 
@@ -33,6 +34,30 @@ func TestSuspectGoesFirst(t *testing.T) {
 	}
 }
 
+func TestSuspectGoesFirstWithoutAWaitForHealth(t *testing.T) {
+	t.Parallel()
+	tests := map[string]consulexec.Option{
+		"of a service":      consulexec.WithService(service),
+		"without a service": consulexec.WithNodeRegexp("^n"),
+	}
+	for name, selection := range tests {
+		runOnFleet(t, name, 2, func(_ *testing.T, f *fleet) {
+			opts := options{selection, consulexec.WithDeployGroup("shop")}
+			onOneNode := with(opts, consulexec.WithMaxNodes(1))
+			f.on("v1", fails, "n2")
+			f.start("deploy-v1", "v1", opts...).mustFail()
+
+			f.SetHealth("n2", "", api.HealthMaint)
+			f.start("deploy-v2", "v2", onOneNode...).mustSucceed()
+			f.checkReleases("v2 v1")
+
+			f.SetHealth("n2", "", api.HealthPassing)
+			f.start("deploy-v3", "v3", onOneNode...).mustSucceed()
+			f.checkReleases("v2 v3")
+		})
+	}
+}
+
 func TestMaintenanceOfTheWholeNodeProtectsASuspect(t *testing.T) {
 	t.Parallel()
 	const leavesOut = "n3 is in maintenance"
@@ -58,6 +83,20 @@ func TestMaintenanceOfTheWholeNodeProtectsASuspect(t *testing.T) {
 			f.deploy("v4", withoutDown).mustSucceed().checkFirstBatch("n3")
 		})
 	}
+}
+
+// The node has never had a passing instance, so it cannot fail for having lost one.
+func TestSuspectThatStaysDrainedFails(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		f.SetHealth("n1", service, api.HealthWarning)
+		f.on("v1", failsDrained)
+		f.deploy("v1").mustFail(consulexec.ErrHalted)
+
+		f.deploy("v2").mustFail(consulexec.ErrHalted)
+
+		f.checkReleases("v2 v0 v0")
+	})
 }
 
 func TestSuspectThatEntersMaintenanceBeforeItsTurnIsLeftAlone(t *testing.T) {
@@ -171,6 +210,37 @@ func TestSuspectThatDoesNotRespondDoesNotCountForTheFloor(t *testing.T) {
 	})
 }
 
+func TestFloorOfARollbackDoesNotRelyOnASuspect(t *testing.T) {
+	t.Parallel()
+	runOnFleet(t, "it does not respond", 2, func(_ *testing.T, f *fleet) {
+		f.on("v1", fails, "n2")
+		f.deploy("v1").mustFail()
+		f.freeze("n2")
+
+		f.rollBack("v1").mustFail(haltedAtFloor...)
+
+		f.checkReleases("v1 v1")
+	})
+
+	runOnFleet(t, "its command is still running", 2, func(_ *testing.T, f *fleet) {
+		f.on("v1", hangs, "n2")
+		f.cancelDeployAt("n2", "v1")
+
+		f.rollBack("v1", consulexec.WithoutNodes("n2")).mustFail(haltedAtFloor...)
+
+		f.checkReleases("v1 v1")
+	})
+
+	runOnFleet(t, "it would lower a percentage", 3, func(_ *testing.T, f *fleet) {
+		f.on("v1", failsDeregistered, "n2")
+		f.deploy("v1", oneByOne).mustFail(consulexec.ErrHalted)
+
+		f.rollBack("v1", keepsHalf, consulexec.WithNodes("n1")).mustFail(haltedAtFloor...)
+
+		f.checkReleases("v1 v1 v0")
+	})
+}
+
 func TestFloorProtectsASuspectThatIsTheLastNodeServing(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 2, func(_ *testing.T, f *fleet) {
@@ -229,6 +299,7 @@ func TestSuspectWithoutTheServiceIsSelectedByTheSameExpressions(t *testing.T) {
 		"the same IDs": {first: options{instances("w")}, next: options{instances("w")}, want: "v2 v2 v2"},
 		"no IDs":       {first: options{instances("w")}, want: "v2 v2 v2"},
 		"other IDs":    {first: options{instances("w")}, next: options{instances("^w")}, want: "v1 v2 v2"},
+		"named":        {next: options{consulexec.WithNodes("n1", "n2")}, want: "v2 v2 v0"},
 		"excluded":     {next: options{consulexec.WithoutNodes("n1")}, want: "v1 v2 v2"},
 	}
 	for name, test := range tests {
@@ -308,6 +379,27 @@ func TestSuspectMustGetItsInstancesBack(t *testing.T) {
 	}
 }
 
+func TestSuspectNeedsTheMostInstancesThatItHasHad(t *testing.T) {
+	t.Parallel()
+	tests := map[string]struct{ before, after []string }{
+		"it has lost all":    {before: []string{"web-a", "web-b"}},
+		"it has got another": {before: []string{"web-a"}, after: []string{"web-a", "web-b"}},
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, 2, func(_ *testing.T, f *fleet) {
+			f.register("n1", test.before...)
+			f.on("v1", fails)
+			f.deploy("v1").mustFail(consulexec.ErrHalted)
+			f.register("n1", test.after...)
+
+			f.on("v2", registers("web-a"))
+			f.deploy("v2").mustFail(consulexec.ErrHalted)
+
+			f.checkReleases("v2 v0")
+		})
+	}
+}
+
 func TestRollbackDoesNotDemandInstancesThatABadReleaseAdded(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 2, func(_ *testing.T, f *fleet) {
@@ -337,6 +429,70 @@ func TestFloorWaitsForTheChecksOfASuspectThatIsNotSelected(t *testing.T) {
 			f.deploy("v2", test).mustFail(consulexec.ErrHalted, consulexec.ErrMinAvailable)
 
 			f.checkReleases("v1 v1")
+		})
+	}
+}
+
+// The floor needs both suspects. Their commands end at different times, and the check of n2 fails just within
+// the minimum time after the later one.
+func TestFloorWaitsInFullForTheChecksOfAnySuspect(t *testing.T) {
+	t.Parallel()
+	const minTime = time.Minute
+	inPairs := consulexec.WithBatches("2")
+	tests := map[string]func(*fleet){
+		"unverified": func(f *fleet) { f.deploy("v1", inPairs).mustFail(consulexec.ErrHalted) },
+		"killed": func(f *fleet) {
+			deploy := f.deploy("v1", inPairs)
+			time.Sleep(slowTime / 2)
+			f.stop("deploy-v1")
+			deploy.wait()
+		},
+	}
+	for name, history := range tests {
+		runOnFleet(t, name, 3, func(_ *testing.T, f *fleet) {
+			f.on("v1", fails, "n1")
+			f.on("v1", succeedsSlowly, "n2")
+			history(f)
+			f.after(minTime-3*time.Second, func() { f.SetHealth("n2", service, api.HealthCritical) })
+
+			next := f.deploy("v2", consulexec.WithNodes("n3"), consulexec.WithMinHealthyTime(minTime),
+				keepsHalf, withoutDown, gate(0, nil), consulexec.WithServiceIDRegexp("web"))
+
+			next.mustFail(haltedAtFloor...)
+			f.checkReleases("v1 v1 v0")
+		})
+	}
+}
+
+func TestWaitForTheChecksOfASuspectMayEndTheCall(t *testing.T) {
+	t.Parallel()
+	tests := map[string]struct {
+		meanwhile func(*caller)
+		wantErrIs error
+		maxTook   time.Duration
+	}{
+		"it is cancelled": {
+			meanwhile: func(c *caller) { c.cancel() },
+			wantErrIs: context.Canceled, maxTook: 2 * time.Second,
+		},
+		"the checks cannot be read again": {
+			meanwhile: func(c *caller) { c.fleet.denyHealthReads() },
+			wantErrIs: consulexec.ErrPermissionDenied, maxTook: time.Minute,
+		},
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, 2, func(t *testing.T, f *fleet) {
+			f.on("v1", fails)
+			f.deploy("v1").mustFail(consulexec.ErrHalted)
+			c := f.newCaller()
+			f.after(time.Second, func() { test.meanwhile(c) })
+
+			result := c.deploy("v2", consulexec.WithoutNodes("n1")).mustFail(test.wantErrIs).wait()
+
+			if took := result.Ended.Sub(result.Started); took > test.maxTook {
+				t.Errorf("the call has taken %v, want at most %v", took, test.maxTook)
+			}
+			f.checkReleases("v1 v0")
 		})
 	}
 }

@@ -65,6 +65,18 @@ func TestCallAndPlanAnnounceAKill(t *testing.T) {
 	})
 }
 
+func TestPlanFailsIfItCannotReadTheGroup(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(t *testing.T, f *fleet) {
+		groupReads := exectest.Path(http.MethodGet, "/v1/kv/_rexec/ids/groups/")
+		f.Fault(exectest.Fault{Match: groupReads, Do: exectest.RefuseConnection})
+
+		_, err := f.plan("v1")
+
+		checkErrorIs(t, err, consulexec.ErrUnavailable)
+	})
+}
+
 func TestCallAndPlanAnnounceNoKillAfterTheDeathOfARunner(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 2, func(t *testing.T, f *fleet) {
