@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/internal/checks"
 )
 
@@ -55,4 +56,30 @@ func TestReadHealthOfAService(t *testing.T) {
 			t.Errorf("the worst check is %q, want the one that is critical", worst.CheckID)
 		}
 	})
+}
+
+// With an empty snapshot, the node would seem to have left, and not to be in maintenance.
+func TestFindHealthFailsWithoutTheChecksOfANode(t *testing.T) {
+	answers := map[string]exectest.Action{
+		"they are denied": exectest.Deny,
+		"the servers have no leader": func(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
+			w.Header().Set("X-Consul-Index", "1")
+			w.Header().Set("X-Consul-LastContact", "0")
+			io.WriteString(w, "[]")
+		},
+	}
+	for name, answer := range answers {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				srv, client := newCluster(t, 0)
+				interceptLists(srv, "/v1/health/state/", answer)
+
+				_, err := FindHealth(t.Context(), client, time.Second, "web", []string{"web-1"})
+
+				if err == nil {
+					t.Error("FindHealth has succeeded, want an error")
+				}
+			})
+		})
+	}
 }

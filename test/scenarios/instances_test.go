@@ -94,6 +94,15 @@ func TestNodeMustKeepItsPassingInstances(t *testing.T) {
 			}},
 		},
 		{
+			name: "an instance that comes while the gate decides", size: 2, options: webInBatches("1"),
+			calls: []deployCall{{
+				atGate:      []changes{{"n01": registers("a", "b")}},
+				release:     changes{"n01": registers("a")},
+				wantBatches: "n01",
+				wantErrIs:   haltedByFailures,
+			}},
+		},
+		{
 			name: "a release removes an instance that does not count", size: 2,
 			options: webInBatches("1", instancesLike("^a$")),
 			calls: []deployCall{{
@@ -138,6 +147,18 @@ func TestNodeMustKeepItsPassingInstances(t *testing.T) {
 					),
 					wantErrIs: haltedAtFloor,
 				},
+			},
+		},
+		{
+			name: "a success with other instances does not count for the floor", size: 2,
+			calls: []deployCall{
+				{
+					given:       changes{"n01 n02": registers("a", "b")},
+					options:     webInBatches("1", instancesLike("^a$"), matching("n01")),
+					release:     changes{"n01": halfBroken},
+					wantBatches: "n01",
+				},
+				{options: webInBatches("1", instancesLike("^b$"), onFleet), wantErrIs: haltedAtFloor},
 			},
 		},
 		{
