@@ -2,6 +2,7 @@ package catalog
 
 import (
 	"errors"
+	"io"
 	"net/http"
 	"slices"
 	"strings"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/testsupport/catalogfault"
 )
 
 // Filters for a Selection.
@@ -194,6 +196,125 @@ func TestFindSelectsNodes(t *testing.T) {
 	}
 }
 
+func TestFindNeedsTheTagOnTheSelectedService(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv, client := newCluster(t, 0)
+		srv.SetServices("a", exectest.WithService("web", "v1"), exectest.WithService("db", "v2"))
+
+		for _, want := range []Selection{{ServiceID: isWeb}, {ServiceName: "web"}} {
+			want.ServiceTag = isOneOf("v2")
+			found, err := Find(t.Context(), client, 0, want)
+			if err != nil {
+				t.Fatalf("Find: %v", err)
+			}
+			checkNodes(t, found, []string{"b"}, nil)
+		}
+	})
+}
+
+func TestFindIgnoresTheServicesOfAPeeredCluster(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv, client := newCluster(t, maxServiceLists)
+		interceptLists(srv, "/v1/internal/ui/nodes", listOf(`[
+			{"Node": "server", "Services": [{"ID": "consul", "Service": "consul"}]},
+			{"Node": "a", "Services": [{"ID": "web"}]},
+			{"Node": "b", "Services": [{"ID": "web"}], "PeerName": "other"}]`))
+
+		found, err := Find(t.Context(), client, 0, Selection{ServiceID: isWeb})
+		if err != nil {
+			t.Fatalf("Find: %v", err)
+		}
+		checkNodes(t, found, []string{"a"}, nil)
+	})
+}
+
+// listOf answers with this JSON, and with the headers of Consul.
+func listOf(items string) exectest.Action {
+	return func(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
+		w.Header().Set("X-Consul-Index", "1")
+		w.Header().Set("X-Consul-KnownLeader", "true")
+		io.WriteString(w, items)
+	}
+}
+
+// Otherwise a run would overlook nodes, or start some that are not selected.
+func TestFindNeedsEachOfItsListsInFull(t *testing.T) {
+	tests := map[string]struct {
+		path          string
+		selection     Selection
+		numExtraNodes int
+		hidesChecks   bool // so that Find has to ask whether nodes are hidden too
+	}{
+		"the nodes":   {path: "/v1/catalog/nodes", hidesChecks: true},
+		"the servers": {path: "/v1/catalog/service/consul", selection: Selection{NoServers: true}},
+		"a service":   {path: "/v1/catalog/service/web", selection: Selection{ServiceName: "web"}},
+		"the nodes of an expression": {
+			path:      "/v1/catalog/nodes",
+			selection: Selection{Expression: "Node == a"},
+		},
+		"the services of one node": {
+			path:      "/v1/catalog/node-services/b",
+			selection: Selection{ServiceID: isWeb},
+		},
+		"the services of many nodes": {
+			path:          "/v1/internal/ui/nodes",
+			selection:     Selection{ServiceID: isWeb},
+			numExtraNodes: maxServiceLists,
+		},
+		"the services of a node that only gossip knows": {
+			path:      "/v1/catalog/node-services/a",
+			selection: Selection{ServiceName: "web", ServiceID: isWeb},
+		},
+	}
+	faults := map[error]exectest.Action{
+		consul.ErrUnavailable:      exectest.RefuseConnection,
+		consul.ErrPermissionDenied: markAsFiltered,
+	}
+	for name, test := range tests {
+		for wantErr, action := range faults {
+			t.Run(name+", "+wantErr.Error(), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					srv, client := newCluster(t, test.numExtraNodes)
+					interceptLists(srv, test.path, action)
+					if test.hidesChecks {
+						interceptLists(srv, "/v1/health/", markAsFiltered)
+					}
+					srv.Fault(catalogfault.NoAgentCheck("a"))
+
+					found, err := Find(t.Context(), client, time.Second, test.selection)
+
+					if !errors.Is(err, wantErr) {
+						t.Errorf("got the nodes %q and the error %v, want %v", found.Names, err, wantErr)
+					}
+				})
+			})
+		}
+	}
+}
+
+// Consul does not always say that it hides nodes, but it tells any token the names of the servers.
+func TestFindFailsUnlessItSeesAServerOfItsDatacenter(t *testing.T) {
+	answers := map[error]exectest.Action{
+		consul.ErrUnavailable: exectest.RefuseConnection,
+		consul.ErrPermissionDenied: listOf(`[
+			{"Datacenter": "dc2", "Coordinates": [{"Node": "a"}]},
+			{"Datacenter": "dc1", "Coordinates": [{"Node": "hidden"}]}]`),
+	}
+	for wantErr, answer := range answers {
+		synctest.Test(t, func(t *testing.T) {
+			srv, client := newCluster(t, 0)
+			client.Datacenter = "dc1"
+			interceptLists(srv, "/v1/coordinate/", answer)
+
+			for _, want := range []Selection{{Expression: "Node == a"}, {ServiceName: "web"}} {
+				if _, err := Find(t.Context(), client, time.Second, want); !errors.Is(err, wantErr) {
+					t.Errorf("got the error %v for %+v, want %v", err, want, wantErr)
+				}
+			}
+		})
+	}
+}
+
 func TestFindFailsIfTokenHidesCatalog(t *testing.T) {
 	const (
 		needs         = ": permission denied: needs node:read on every node"
@@ -251,6 +372,15 @@ func TestFindFailsIfTokenHidesCatalog(t *testing.T) {
 			numExtraNodes: maxServiceLists,
 			path:          "/v1/internal/ui/nodes",
 			action:        exectest.FilteredByACLs,
+			wantError:     needsServices,
+			wantNumAlive:  3 + maxServiceLists,
+		},
+		{
+			name:          "services of many nodes hidden silently",
+			selection:     Selection{ServiceID: isWeb},
+			numExtraNodes: maxServiceLists,
+			path:          "/v1/internal/ui/nodes",
+			action:        listOf(`[{"Node": "server"}, {"Node": "a"}]`),
 			wantError:     needsServices,
 			wantNumAlive:  3 + maxServiceLists,
 		},

@@ -57,6 +57,32 @@ func TestLookUpFailsWithoutPermission(t *testing.T) {
 	})
 }
 
+func TestFailedListDoesNotShowThatNodesHaveLeft(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv, client := newCluster(t, 0)
+		interceptLists(srv, "/v1/health/state/any", exectest.RefuseConnection)
+		many := slices.Repeat([]string{"a"}, maxNodeLookUps+1)
+
+		if _, known, err := LookUp(t.Context(), client, many); err == nil || len(known) > 0 {
+			t.Errorf("got known = %v and the error %v, want only an error", known, err)
+		}
+	})
+}
+
+func TestCheckJoinedAcceptsAFailedNodeButNoHiddenOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv, client := newCluster(t, 0)
+		if err := CheckJoined(t.Context(), client, Selection{NoDown: true}, []string{"down"}); err != nil {
+			t.Errorf("got the error %v for a node that has failed since, want none", err)
+		}
+
+		interceptLists(srv, "/v1/health/", exectest.FilteredByACLs)
+		if err := CheckJoined(t.Context(), client, Selection{}, []string{"a"}); err == nil {
+			t.Error("got no error for a node that the token hides, want one")
+		}
+	})
+}
+
 func TestExplainSilenceGivesTheReasonForEachNode(t *testing.T) {
 	tests := []struct {
 		name    string
