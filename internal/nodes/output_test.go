@@ -129,6 +129,28 @@ func TestGapInOutputOfPlainJobIsReported(t *testing.T) {
 	wantReasons(t, n, OutputGap)
 }
 
+// The callbacks would have got what is missing.
+func TestGapIsReportedEvenInOutputThatIsNotKept(t *testing.T) {
+	for _, keep := range []Keep{KeepFirst, KeepNone} {
+		r := newAckedRun(t, Config{Keep: keep}, "a")
+		r.write("a", strings.Repeat("x", maxKeptPerNode+1))
+		r.writeAfterGap("a", "y")
+
+		wantEqual(t, "Missing", r.Node("a").Output.Missing, true)
+		wantReasons(t, r.Node("a"), OutputGap)
+	}
+}
+
+func TestMissingEndIsRefetchedEvenIfNoOutputIsKept(t *testing.T) {
+	r := newAckedRun(t, Config{QueryFor: time.Minute, Keep: KeepNone}, "a")
+	r.endJob("a", "01", runner.Trailer{Length: 3})
+
+	r.at(1).reconcile()
+	r.answer("a", "2", runner.Trailer{Length: 3})
+
+	wantEqual(t, "reported output", r.reportedOutput(), "012")
+}
+
 func TestGapInOutputIsFilledByAQuery(t *testing.T) {
 	r := newAckedRun(t, Config{QueryFor: time.Minute}, "a")
 	r.write("a", "01")
@@ -151,6 +173,15 @@ func TestHeldOutputIsDeliveredBeforeTheNodeEnds(t *testing.T) {
 		r.at(15).reconcile()
 		r.wantPhase("a", Lost)
 		r.wantReports(Printed, Ended)
+	})
+
+	t.Run("still running", func(t *testing.T) {
+		r := newAckedRun(t, Config{QueryFor: time.Minute}, "a")
+		r.write("a", "\x00")
+
+		r.BeginCleanUp(r.now)
+
+		wantOutput(t, r.wantPhase("a", Running), "\x00", false)
 	})
 
 	t.Run("killed", func(t *testing.T) {

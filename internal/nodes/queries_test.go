@@ -138,6 +138,27 @@ func TestLostSessionQueriesNodesThatMayHaveTheJob(t *testing.T) {
 	wantNames(t, "queried", queried, "runs silent")
 }
 
+func TestLostSessionLeavesTheNodeOfAnUnconfirmedEventInDoubt(t *testing.T) {
+	r := newRun(t, Config{QueryFor: time.Minute}, "a")
+	r.Offer("offer", []string{"a"})
+	r.Fired([]string{"a"}, r.now, errNoLeader, r.now.Add(time.Second))
+
+	r.SessionReplaced(errSessionGone, r.now)
+
+	r.wantPhase("a", InDoubt)
+}
+
+func TestQueryCannotGoToAllNodesIfABystanderCannotBeFenced(t *testing.T) {
+	for bystander, want := range map[string]bool{"c": true, "../c": false} {
+		r := newAckedRun(t, Config{QueryFor: time.Minute}, "a", "b", bystander)
+		r.Queried("query", 0, r.All()[:2])
+
+		_, ok := r.Bystanders("query")
+
+		wantEqual(t, "ok with the bystander "+bystander, ok, want)
+	}
+}
+
 func TestLostSessionExcusesSilenceUnlessNodeWasSuspect(t *testing.T) {
 	r := newAckedRun(t, Config{QueryFor: time.Minute}, "healthy", "suspect")
 	r.exit("suspect", exitAgentFailed)

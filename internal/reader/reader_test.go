@@ -93,6 +93,46 @@ func TestKeysAreDeletedOnlyAfterDelivery(t *testing.T) {
 	})
 }
 
+// The run takes a node for silent if a listing ends without its keys.
+func TestListingEndsOnlyAfterAllKeysThatExist(t *testing.T) {
+	t.Run("one is deleted before its value is read", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			srv, r := newTestReader(t, 3)
+			srv.Fault(exectest.Fault{Match: exectest.Path("PUT", "/v1/txn"), Delay: time.Second})
+			startReader(t, r)
+			synctest.Wait()
+
+			srv.Delete(r.folder + "node-001/ack")
+
+			if got, _ := receiveListing(t, r); got != 2 {
+				t.Errorf("got %d messages, want the other 2", got)
+			}
+		})
+	})
+
+	wrongAnswers := map[string]exectest.Fault{
+		"a gateway has no route for the listing": {Do: exectest.Respond(http.StatusNotFound, "")},
+		"an answer has too few values": {
+			Match: exectest.Path("PUT", "/v1/txn"),
+			Do:    exectest.Respond(http.StatusOK, `{"Results": [null, {"KV": {}}], "Errors": null}`),
+		},
+	}
+	for name, fault := range wrongAnswers {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				srv, r := newTestReader(t, 3)
+				fault.Times = 1
+				srv.Fault(fault)
+				startReader(t, r)
+
+				if got, _ := receiveListing(t, r); got != 3 {
+					t.Errorf("got %d messages, want all 3", got)
+				}
+			})
+		})
+	}
+}
+
 func TestRefreshInterruptsBlockingQuery(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, r := newTestReader(t, 1)

@@ -53,6 +53,84 @@ func TestResultTruncatesLongOutput(t *testing.T) {
 	})
 }
 
+func TestMaxOutputReplacesTheLimitOfTheResult(t *testing.T) {
+	t.Parallel()
+	output := strings.Repeat("x", 1<<20+1)
+	for _, variant := range idVariants {
+		withCluster(t, []nodeSpec{node("a", exectest.Answer(output, 0))}, func(t *testing.T, c *cluster) {
+			opts := append(options{consulexec.WithMaxOutput(2 << 20)}, variant.options...)
+
+			result, _ := c.runUnchecked(opts...)
+
+			checkText(t, "the output"+variant.suffix, string(result.Nodes[0].Output), output)
+		})
+	}
+}
+
+func TestOutputAndItsFlagsDoNotDependOnHowTheCommandEnds(t *testing.T) {
+	t.Parallel()
+	command := func(ctx context.Context, j *exectest.Job) int {
+		io.WriteString(j.Output, "0123")
+		io.WriteString(j.Stderr, "e")
+		return sleeps(3*time.Second)(ctx, j)
+	}
+	nodes := []nodeSpec{node("intact", command), node("lossy", command, exectest.LoseOutput())}
+
+	endings := map[string]func(*cluster, options) (*consulexec.Result, error){
+		"it exits": func(c *cluster, opts options) (*consulexec.Result, error) {
+			return c.run(opts...)
+		},
+		"it times out": func(c *cluster, opts options) (*consulexec.Result, error) {
+			return c.run(append(opts, consulexec.WithCommandTimeout(time.Second))...)
+		},
+		"it is killed": func(c *cluster, opts options) (*consulexec.Result, error) {
+			return c.runWithTimeout(time.Second, append(opts, killOnCancel)...)
+		},
+		"it is replayed": func(c *cluster, opts options) (*consulexec.Result, error) {
+			c.run(append(opts, withID)...)
+			return c.run(append(opts, withID)...)
+		},
+	}
+	limits := map[string]struct {
+		options options
+		want    string
+	}{
+		"no limit":      {want: "0123"},
+		"WithMaxOutput": {options: options{consulexec.WithMaxOutput(2)}, want: "01"},
+		"WithoutOutput": {options: options{consulexec.WithoutOutput()}},
+		"both":          {options: options{consulexec.WithoutOutput(), consulexec.WithMaxOutput(2)}},
+	}
+	for ending, run := range endings {
+		for name, limit := range limits {
+			t.Run(ending+", "+name, func(t *testing.T) {
+				withCluster(t, nodes, func(t *testing.T, c *cluster) {
+					result, _ := run(c, append(options{consulexec.WithStderr()}, limit.options...))
+
+					for _, n := range result.Nodes {
+						isLossy := n.Node == "lossy"
+						checkText(t, "Output of "+n.Node, string(n.Output), limit.want)
+						checkText(t, "Stderr of "+n.Node, string(n.Stderr), "e")
+						checkFlag(t, "Truncated of "+n.Node, n.Truncated, isLossy || limit.options != nil)
+						checkFlag(t, "OutputMissing of "+n.Node, n.OutputMissing, isLossy)
+					}
+				})
+			})
+		}
+	}
+}
+
+func TestNodeThatHasLostOutputIsNotGroupedWithOthers(t *testing.T) {
+	t.Parallel()
+	nodes := []nodeSpec{node("intact", succeeds), node("lossy", succeeds, exectest.LoseOutput())}
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		result, _ := c.run(withRecovery, consulexec.WithoutOutput())
+
+		if groups := result.Groups(); len(groups) != 2 {
+			t.Errorf("got the groups %+v, want two", groups)
+		}
+	})
+}
+
 // The text has characters of four bytes, which each prefix shifts against the limits.
 func TestLimitsSplitNoCharacter(t *testing.T) {
 	t.Parallel()
@@ -109,6 +187,18 @@ func TestOutputThatBreaksOffEndsBetweenCharacters(t *testing.T) {
 		if groups := result.Groups(); len(groups) != 2 {
 			t.Errorf("got %d groups, want two, because different bytes were received", len(groups))
 		}
+	})
+}
+
+func TestUnfinishedLineOfARunningCommandIsDelivered(t *testing.T) {
+	t.Parallel()
+	withCluster(t, []nodeSpec{node("a", prints("one\ntw", "o\n"))}, func(t *testing.T, c *cluster) {
+		var lines []string
+		onLine := consulexec.OnLine(func(_, line string) { lines = append(lines, line) })
+
+		c.runWithTimeout(900*time.Millisecond, onLine)
+
+		checkText(t, "the lines", strings.Join(lines, " "), "one tw")
 	})
 }
 
