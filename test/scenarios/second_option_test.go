@@ -1,0 +1,271 @@
+package scenarios
+
+import (
+	"net/http"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+// Each test here repeats one rule with each of many other options, so that a shortcut for one of them shows.
+
+// secondOptions leave a run on the nodes n01 and n02 free to start both at once.
+var secondOptions = map[string]options{
+	"nothing":             nil,
+	"WithNodes":           {consulexec.WithNodes("n01", "n02")},
+	"WithoutNodes":        {consulexec.WithoutNodes("server")},
+	"WithService":         {consulexec.WithService("web")},
+	"WithServiceIDRegexp": {consulexec.WithServiceIDRegexp("web")},
+	"WithFilter":          {consulexec.WithFilter("Node != x")},
+	"WithoutServers":      {consulexec.WithoutServers()},
+	"WithoutDown":         {consulexec.WithoutDown()},
+	"WithoutDiscovery":    {consulexec.WithoutDiscovery(), consulexec.WithNodes("n01", "n02")},
+	"WithMinNodes":        {consulexec.WithMinNodes(1)},
+	"WithMaxNodes":        {consulexec.WithMaxNodes(2)},
+	"WithConcurrency":     {consulexec.WithConcurrency(2)},
+	"WithBatches":         {consulexec.WithBatches("2")},
+	"WithMinHealthyTime":  {consulexec.WithBatches("2"), consulexec.WithMinHealthyTime(time.Second)},
+	"WithGate":            {approvingGate},
+	"WithID":              {withID},
+	"WithRecovery":        {withRecovery},
+	"WithKillOnCancel":    {killOnCancel},
+	"WithCommandTimeout":  {consulexec.WithCommandTimeout(time.Minute)},
+	"WithAckTimeout":      {consulexec.WithAckTimeout(time.Minute)},
+	"WithLiveOutput":      {consulexec.WithLiveOutput()},
+	"WithMaxOutput":       {consulexec.WithMaxOutput(1 << 20)},
+	"WithoutOutput":       {consulexec.WithoutOutput()},
+	"WithStderr":          {consulexec.WithStderr()},
+}
+
+// A pairTest is a run on the nodes n01 and n02, which have the service web.
+type pairTest struct {
+	command exectest.Handler // the default succeeds
+	n01     []exectest.NodeOption
+	options options  // they override a second option
+	except  []string // the keys of secondOptions to which the rule does not apply
+}
+
+// run calls test for each of secondOptions that can be combined with the test's own, on a new cluster.
+func (p pairTest) run(t *testing.T, test func(*testing.T, *cluster, options)) {
+	t.Helper()
+	web := exectest.WithService("web")
+	if p.command == nil {
+		p.command = succeeds
+	}
+	nodes := []nodeSpec{
+		node("server", succeeds, exectest.ConsulServer()),
+		node("n01", p.command, append(p.n01, web)...),
+		// The last ack closes the dispatch, so it has to come after n01 has tried.
+		node("n02", p.command, web, exectest.AckAfter(100*time.Millisecond)),
+	}
+
+	for name, second := range secondOptions {
+		opts := slices.Concat(second, p.options, options{onFleet})
+		_, err := consulexec.New("x", opts...)
+		cannotBeCombined := err != nil && second != nil
+		if cannotBeCombined || slices.Contains(p.except, name) {
+			continue
+		}
+
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, nodes, func(t *testing.T, c *cluster) { test(t, c, opts) })
+		})
+	}
+}
+
+func TestNoSecondOptionStartsANodeThatIsNotSelected(t *testing.T) {
+	t.Parallel()
+	tag := consulexec.WithTagRegexp("new")
+	selections := map[string]options{
+		"WithNodes":      {consulexec.WithNodes("n02")},
+		"WithoutNodes":   {consulexec.WithoutNodes("n01")},
+		"WithFilter":     {consulexec.WithFilter("Node == n02")},
+		"WithoutServers": {consulexec.WithoutServers()},
+		"tag of a name":  {tag, consulexec.WithService("web")},
+		"tag of an ID":   {tag, consulexec.WithServiceIDRegexp("web")},
+	}
+	for name, selection := range selections {
+		t.Run(name, func(t *testing.T) {
+			test := pairTest{options: selection, n01: []exectest.NodeOption{exectest.ConsulServer()}}
+			test.run(t, func(_ *testing.T, c *cluster, opts options) {
+				c.SetServices("n02", exectest.WithService("web", "new"))
+
+				c.run(opts...)
+
+				c.checkStartedOn("n02")
+			})
+		})
+	}
+}
+
+func TestNoSecondOptionStartsANodeThatWasDown(t *testing.T) {
+	t.Parallel()
+	test := pairTest{
+		n01: []exectest.NodeOption{down},
+		// With these, the run does not know of a node that is down.
+		except: []string{"WithoutDiscovery", "WithoutDown"},
+	}
+	test.run(t, func(_ *testing.T, c *cluster, opts options) {
+		c.fail(eventFires, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			c.StartAgent("n01")
+			next.ServeHTTP(w, r)
+		})
+
+		c.run(opts...)
+
+		c.checkStartedOn("n02")
+	})
+}
+
+func TestNoSecondOptionLetsARunOverlookHiddenNodes(t *testing.T) {
+	t.Parallel()
+	byName := consulexec.WithNodes("n01", "n02")
+	tests := map[string]pairTest{
+		"without names":            {except: []string{"WithNodes", "WithoutDiscovery"}},
+		"names, a wait for health": {options: checked(byName)},
+		"names, WithoutDown":       {options: options{byName, withoutDown}},
+		"names, WithoutServers":    {options: options{byName, consulexec.WithoutServers()}},
+	}
+	for name, test := range tests {
+		t.Run(name, func(t *testing.T) {
+			test.run(t, func(t *testing.T, c *cluster, opts options) {
+				c.fail(healthReads, exectest.FilteredByACLs)
+
+				_, err := c.run(opts...)
+
+				checkErrorIs(t, err, consulexec.ErrPermissionDenied)
+				c.checkStartedOn("")
+			})
+		})
+	}
+}
+
+func TestNoSecondOptionLiftsMinNodes(t *testing.T) {
+	t.Parallel()
+	test := pairTest{
+		n01:     []exectest.NodeOption{down},
+		options: options{consulexec.WithMinNodes(2)},
+		except:  []string{"WithoutDiscovery"},
+	}
+	test.run(t, func(t *testing.T, c *cluster, opts options) {
+		_, err := c.run(opts...)
+
+		checkErrorIs(t, err, consulexec.ErrNoTargets)
+		c.checkStartedOn("")
+	})
+}
+
+func TestNoSecondOptionLetsMaxNodesPickANodeInMaintenance(t *testing.T) {
+	t.Parallel()
+	test := pairTest{options: options{consulexec.WithMaxNodes(1)}, except: []string{"WithoutDiscovery"}}
+	test.run(t, func(t *testing.T, c *cluster, opts options) {
+		nodeDrains(c, "n01")
+
+		_, err := c.run(opts...)
+
+		checkNoError(t, err)
+		c.checkStartedOn("n02")
+	})
+}
+
+func TestNoSecondOptionLiftsTheLimitsOnConcurrencyAndFailures(t *testing.T) {
+	t.Parallel()
+	test := pairTest{
+		command: failsAfter(time.Second),
+		options: options{oneAtATime, consulexec.WithMaxFailures(1)},
+	}
+	test.run(t, func(t *testing.T, c *cluster, opts options) {
+		_, err := c.run(opts...)
+
+		checkErrorIs(t, err, consulexec.ErrHalted)
+		c.checkStartedOn("n01")
+	})
+}
+
+func TestNoSecondOptionHidesLostOutput(t *testing.T) {
+	t.Parallel()
+	test := pairTest{n01: []exectest.NodeOption{exectest.LoseOutput()}, options: options{withRecovery}}
+	test.run(t, func(t *testing.T, c *cluster, opts options) {
+		result, err := c.run(opts...)
+
+		checkErrorIs(t, result.Nodes[0].Err, consulexec.ErrOutputMissing)
+		checkFlag(t, "whether the run has failed", err != nil, true)
+	})
+}
+
+// checkAllOutputHasArrived is checkAllOutput for a result that need not keep the output.
+func (c *cluster) checkAllOutputHasArrived(result *consulexec.Result) {
+	c.t.Helper()
+	for _, n := range result.Nodes {
+		if want := len(c.history[n.Node].snapshot().output); n.OutputBytes != int64(want) {
+			c.t.Errorf("got %d bytes from %s, want %d", n.OutputBytes, n.Node, want)
+		}
+	}
+}
+
+func TestNoSecondOptionShortensRecovery(t *testing.T) {
+	t.Parallel()
+	test := pairTest{
+		command: prints("1", "2", "3"),
+		options: options{withLongRecovery, consulexec.WithHeartbeat(10 * time.Second)},
+	}
+	test.run(t, func(t *testing.T, c *cluster, opts options) {
+		time.AfterFunc(time.Second, func() {
+			c.destroySessions()
+			c.killFor(150*time.Second, "n01")
+		})
+
+		result, _ := c.run(opts...)
+
+		checkStates(t, result, "n01: exit 0, n02: exit 0")
+		c.checkAllOutputHasArrived(result)
+	})
+}
+
+func TestNoSecondOptionWeakensAKill(t *testing.T) {
+	t.Parallel()
+	test := pairTest{command: runsForever, options: options{killOnCancel}}
+
+	t.Run("a callback blocks", func(t *testing.T) {
+		test.run(t, func(t *testing.T, c *cluster, opts options) {
+			block := consulexec.OnSubmit(func() {
+				time.Sleep(20 * time.Second)
+				checkFlag(t, "whether the command is running", c.isRunning("n01"), false)
+			})
+
+			result, _ := c.runWithTimeout(time.Second, append(opts, block)...)
+
+			checkStates(t, result, "n01: killed, n02: killed")
+		})
+	})
+
+	t.Run("an agent is dead", func(t *testing.T) {
+		test.run(t, func(t *testing.T, c *cluster, opts options) {
+			time.AfterFunc(time.Second, func() { c.KillAgent("n01") })
+
+			result, _ := c.runWithTimeout(2*time.Second, opts...)
+
+			checkStates(t, result, "n01: running, n02: killed")
+			checkTookAtMost(t, result, 35*time.Second)
+		})
+	})
+
+	// Without their acks, both nodes are lost until the kill reaches them.
+	t.Run("the session is lost before any ack is read", func(t *testing.T) {
+		test := pairTest{command: chatters, options: options{killOnCancel, withRecovery}}
+		test.run(t, func(t *testing.T, c *cluster, opts options) {
+			loseSession := consulexec.OnSubmit(func() {
+				time.Sleep(2 * time.Second)
+				c.destroySessions()
+			})
+
+			result, _ := c.runWithTimeout(time.Second, append(opts, loseSession)...)
+
+			checkStates(t, result, "n01: killed, n02: killed")
+			c.checkAllOutputHasArrived(result)
+		})
+	})
+}
