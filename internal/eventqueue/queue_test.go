@@ -45,6 +45,7 @@ func TestRequestIsRepeatedOnlyIfNoEventHasGoneOut(t *testing.T) {
 		name            string
 		nodes           []string
 		firstAnswer     exectest.Action
+		isBatchStale    bool
 		wantRequests    int
 		wantUnconfirmed bool
 		wantErr         bool
@@ -60,6 +61,20 @@ func TestRequestIsRepeatedOnlyIfNoEventHasGoneOut(t *testing.T) {
 			name:            "the answer is lost",
 			nodes:           known,
 			firstAnswer:     exectest.DropResponse,
+			wantRequests:    1,
+			wantUnconfirmed: true,
+		},
+		{
+			name:            "the answer is lost, and the nodes are not known",
+			firstAnswer:     exectest.DropResponse,
+			wantRequests:    1,
+			wantUnconfirmed: true,
+		},
+		{
+			name:            "the answer is lost, and the batch needs another look at the health",
+			nodes:           known,
+			firstAnswer:     exectest.DropResponse,
+			isBatchStale:    true,
 			wantRequests:    1,
 			wantUnconfirmed: true,
 		},
@@ -90,6 +105,7 @@ func TestRequestIsRepeatedOnlyIfNoEventHasGoneOut(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				srv, q := newQueue(t, test.nodes)
+				q.isBatchStale = func(time.Time) bool { return test.isBatchStale }
 				srv.Fault(exectest.Fault{Times: 1, Do: test.firstAnswer})
 
 				err := q.Fire(t.Context())

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/hashicorp/consul/api"
 
@@ -130,6 +131,25 @@ func TestNoNodeIsFencedOnceTheSessionIsGone(t *testing.T) {
 
 		if !errors.Is(err, consul.ErrSessionLost) || len(got.Fenced) > 0 {
 			t.Errorf("got the fenced nodes %q and error %v, want none and ErrSessionLost", got.Fenced, err)
+		}
+	})
+}
+
+func TestLaterSuccessDoesNotHideAFailedTransaction(t *testing.T) {
+	var names []string
+	for i := range 2 * nodesPerTxn {
+		names = append(names, fmt.Sprint("n-", i))
+	}
+
+	withDispatch(t, func(t *testing.T, d openDispatch) {
+		transactions := exectest.Path("PUT", "/v1/txn")
+		d.srv.Fault(exectest.Fault{Match: transactions, Times: 1, Do: exectest.Deny})
+		d.srv.Fault(exectest.Fault{Match: transactions, Delay: time.Second})
+
+		got, err := d.locker.Lock(t.Context(), names)
+
+		if err == nil || len(got.Fenced) != nodesPerTxn {
+			t.Errorf("got %d fenced nodes and error %v, want half of them and an error", len(got.Fenced), err)
 		}
 	})
 }

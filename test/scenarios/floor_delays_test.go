@@ -159,6 +159,19 @@ func TestBatchThatIsHeldUpSavesItsNewBaselines(t *testing.T) {
 	})
 }
 
+func TestDelayedBatchDoesNotStartIfHealthCannotBeReadAgain(t *testing.T) {
+	t.Parallel()
+	withCluster(t, webFleet(2), func(t *testing.T, c *cluster) {
+		c.failFor(20*time.Second, eventFires, refuse)
+		time.AfterFunc(time.Second, func() { c.fail(healthReads, deny) })
+
+		_, err := c.run(webInBatches("1")...)
+
+		checkErrorIs(t, err, consulexec.ErrPermissionDenied)
+		c.checkStartedOn("")
+	})
+}
+
 func TestBatchWhoseEventIsNeverSentIsSkipped(t *testing.T) {
 	t.Parallel()
 	withWeb(t, 2, func(t *testing.T, c *webCluster) {

@@ -81,9 +81,27 @@ func TestFailureBeforeTheFirstEventSaysThatNothingRan(t *testing.T) {
 			wantErrIs: unavailable,
 		},
 		{
+			name:      "the catalog fails, and the nodes are named",
+			options:   options{consulexec.WithNodes("a")},
+			before:    failing(healthReads, noLeader),
+			wantErrIs: unavailable,
+		},
+		{
+			name:      "a gateway refuses the catalog, and the nodes are named",
+			options:   options{consulexec.WithNodes("a"), approvingGate}, // so this request is the first
+			before:    failing(healthReads, exectest.Respond(403, "<html>Forbidden</html>")),
+			wantErrIs: []error{consulexec.ErrPermissionDenied},
+		},
+		{
 			name:      "the job can't be written",
 			before:    failing(kvWrites, rpcEOF),
 			wantErr:   "EOF",
+			wantErrIs: unavailable,
+		},
+		{
+			name:      "the job's key can't be locked",
+			before:    failing(kvWrites, exectest.Respond(200, "false")),
+			wantErr:   "write job",
 			wantErrIs: unavailable,
 		},
 		{
@@ -234,6 +252,32 @@ func TestRunSurvivesAnOutageIfItsSessionDoes(t *testing.T) {
 		})
 	}
 	runScenarios(t, scenarios)
+}
+
+func TestRunOutlastsEventsThatFailForLaterNodes(t *testing.T) {
+	t.Parallel()
+	failOneEvent := func(c *cluster) { c.failTimes(1, eventFires, rpcEOF) }
+
+	runScenarios(t, []scenario{
+		{
+			name:       "two fail, long after each other",
+			nodes:      []nodeSpec{node("a", sleeps(40*time.Second)), node("b", succeeds)},
+			options:    options{oneAtATime, consulexec.WithAckTimeout(time.Second)},
+			before:     failOneEvent,
+			onCall:     "ack a",
+			do:         failOneEvent,
+			wantStates: "a: exit 0, b: exit 0",
+		},
+		{
+			name:       "all fail while a command is running",
+			nodes:      fleet(sleeps(50*time.Second), succeeds, succeeds),
+			options:    options{onFleet, consulexec.WithConcurrency(2)},
+			onCall:     "submit",
+			do:         failing(eventFires, rpcEOF),
+			wantStates: "n01: exit 0, n02: exit 0, n03: no response",
+			wantErr:    "EOF",
+		},
+	})
 }
 
 func TestRunWaitsOutAFailureAtItsStart(t *testing.T) {

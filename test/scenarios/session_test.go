@@ -69,6 +69,37 @@ func TestRunLeavesNoSessionOrKey(t *testing.T) {
 	}
 }
 
+func TestCleanUpOutlastsAnElection(t *testing.T) {
+	t.Parallel()
+	withCluster(t, []nodeSpec{node("a", succeeds)}, func(_ *testing.T, c *cluster) {
+		election := consulexec.OnExit(func(string, int) { c.failFor(10*time.Second, allRequests, noLeader) })
+
+		c.run(election)
+		c.checkNoLeftovers("after a run")
+
+		c.runUnchecked(withID, election)
+		c.checkNoLeftovers("after a run with an ID")
+
+		c.stop()
+		c.runUnchecked(withID, election)
+		c.checkNoLeftovers("after a stopped call")
+	})
+}
+
+// A job may contain secrets.
+func TestJobOfACrashedCallerEndsWithItsSessions(t *testing.T) {
+	t.Parallel()
+	withCluster(t, fleet(runsForever), func(t *testing.T, c *cluster) {
+		c.crashAfterAck("n01")
+
+		for _, key := range c.Keys("") {
+			if path.Base(key) == "job" {
+				t.Errorf("%s is left, want no job", key)
+			}
+		}
+	})
+}
+
 // The run gives up its session because listings fail, while the session is still alive.
 // Until it is destroyed, a late event could start the command under it.
 func TestOldSessionIsDestroyedBeforeTheNextIsCreated(t *testing.T) {
@@ -143,6 +174,32 @@ func TestFencesOutliveTheSessionOfTheJob(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestFencesStayIfTheSessionOfTheJobCannotBeDestroyed(t *testing.T) {
+	t.Parallel()
+	nodes := []nodeSpec{node("late", succeeds, exectest.AckAfter(20*time.Second))} // after the lock delay
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		c.failTimes(1, sessionDestroys, deny)
+		c.fail(exectest.Path("DELETE", "/v1/kv/"), deny) // so the job stays too
+
+		result, _ := c.runWithTimeout(500 * time.Millisecond)
+		time.Sleep(time.Minute)
+
+		checkStates(t, result, "late: no response")
+		c.checkStartedOn("")
+	})
+}
+
+func TestSilentNodeIsLostIfAnotherProgramHoldsItsAck(t *testing.T) {
+	t.Parallel()
+	withCluster(t, []nodeSpec{node("off", succeeds, execDisabled)}, func(t *testing.T, c *cluster) {
+		lockAck := func() { c.lockUntilNextEvent("_rexec/" + c.Sessions()[0] + "/off/ack") }
+
+		result, _ := c.run(consulexec.OnSubmit(lockAck))
+
+		checkStates(t, result, "off: lost")
+	})
 }
 
 // A fence holds only while both sessions and the job exist. Without them, the run must

@@ -616,6 +616,19 @@ func TestStopKillsAgainWhereTheCommandHasTimedOut(t *testing.T) {
 	})
 }
 
+func TestStopKillsAlthoughItCannotCheckAnExcludedName(t *testing.T) {
+	t.Parallel()
+	withCluster(t, fleet(runsForever), func(t *testing.T, c *cluster) {
+		c.crashAfterAck("n01")
+		c.fail(healthReads, deny)
+
+		_, err := c.stop(consulexec.WithoutNodes("server"))
+
+		checkNoError(t, err)
+		checkFlag(t, "whether the command is running", c.isRunning("n01"), false)
+	})
+}
+
 func TestStopWritesOffNodes(t *testing.T) {
 	t.Parallel()
 	withCluster(t, uniformFleet(3, runsForever), func(t *testing.T, c *cluster) {
