@@ -1,0 +1,107 @@
+package consulexec
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/engine"
+)
+
+// Callers act on what errors.Is finds. After ErrUnavailable, for example, they may run the command again,
+// because that error promises that no node has started it. So the text of an error tells all of its cause,
+// but errors.Is finds only the parts that are true of this call:
+//
+//	cut short by     before the job is sent        afterwards
+//	---------------  ----------------------------  -----------------------------------
+//	a successor      ErrStopped and ErrSuperseded  the same
+//	Stop             ErrStopped                    the same
+//	the gate         all but hiddenInGateErrors    the same, without notStartedErrors
+//	the context      all                           its cause, without notStartedErrors
+//	anything else    all                           nothing
+//
+// "All" never includes the error of a context other than the caller's: see matchable.
+
+// notStartedErrors are the errors that promise that the call has started the command on no node.
+var notStartedErrors = []error{
+	ErrNoTargets, ErrUnavailable, ErrPermissionDenied, ErrIDConflict, ErrIDExpired, ErrBusy,
+}
+
+// hiddenInGateErrors are what errors.Is must not find in the error of a gate. A gate may
+// return the error of a node or of another run, which says nothing about this run.
+var hiddenInGateErrors = []error{
+	ErrIDConflict, ErrIDExpired, ErrUnknownID, ErrInvalidRecord, ErrStopped, ErrHalted, ErrMinAvailable,
+	ErrNodeRefused, ErrOutputMissing, ErrSurvivors, ErrIneligible, ErrBusy, ErrSuperseded,
+}
+
+// problemsOf returns the problems of a run as a whole, beginning with what has cut it short.
+func problemsOf(caller context.Context, o engine.Outcome) []error {
+	if o.Cause == nil {
+		return o.Problems
+	}
+	cause := newTextError(o.Cause.Error(), wrappedErrors(caller, o)...)
+	return append([]error{cause}, o.Problems...)
+}
+
+// wrappedErrors returns what errors.Is may find of the cause that has cut a run short, as in the table above.
+func wrappedErrors(caller context.Context, o engine.Outcome) []error {
+	switch {
+	case o.ByStop && errors.Is(o.Cause, ErrSuperseded):
+		return []error{ErrStopped, ErrSuperseded}
+	case o.ByStop:
+		return []error{ErrStopped}
+	case o.ByGate && !o.Submitted:
+		return matchable(caller, o.Cause, hiddenInGateErrors...)
+	case o.ByGate:
+		return matchable(caller, o.Cause, slices.Concat(hiddenInGateErrors, notStartedErrors)...)
+	case !o.Submitted:
+		return matchable(caller, export(o.Cause))
+	case errors.Is(o.Cause, caller.Err()):
+		return matchable(caller, consul.ContextError(caller), notStartedErrors...)
+	default:
+		return nil
+	}
+}
+
+// newReadError returns the error of a method that only reads from Consul, and has failed with err.
+func newReadError(caller context.Context, err error) error {
+	return newTextError(prefixed(err).Error(), matchable(caller, export(err))...)
+}
+
+// matchable returns the errors that a textError wraps if err has ended the call. With
+// them, errors.Is finds everything in err, except for hidden.
+//
+// It finds context.Canceled or context.DeadlineExceeded only if that is the error of the
+// caller's context. Requests and gates have deadlines of their own, which the caller
+// must not mistake for its own.
+func matchable(caller context.Context, err error, hidden ...error) []error {
+	hidden = slices.Concat(hidden, []error{context.Canceled, context.DeadlineExceeded})
+	wrapped := []error{maskedError{err: err, hidden: hidden}}
+
+	if callerErr := caller.Err(); callerErr != nil && errors.Is(err, callerErr) {
+		wrapped = append(wrapped, callerErr)
+	}
+	return wrapped
+}
+
+// A maskedError behaves like err, except that errors.Is does not find the hidden errors
+// in it. It has no method Unwrap, through which errors.Is would find them after all.
+type maskedError struct {
+	err    error
+	hidden []error
+}
+
+func (e maskedError) Error() string {
+	return e.err.Error()
+}
+
+func (e maskedError) Is(target error) bool {
+	return !slices.Contains(e.hidden, target) && errors.Is(e.err, target)
+}
+
+// As finds no NodeError. A gate or the cause of a context may have one, but it does not describe the run.
+func (e maskedError) As(target any) bool {
+	_, wantsNodeError := target.(**NodeError)
+	return !wantsNodeError && errors.As(e.err, target)
+}
