@@ -167,7 +167,7 @@ func (s *Set) Ack(name, dispatch string, now time.Time) bool {
 	}
 
 	n := s.byName[name]
-	if n == nil && s.isOverfull() {
+	if n == nil && s.budget.isOverfull() {
 		return false
 	}
 	if n == nil {

@@ -215,7 +215,7 @@ func TestKeepLimitsTheOutputInMemory(t *testing.T) {
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			r := newRun(t, Config{Keep: test.keep}, nodeNames(len(test.wantKept))...)
-			r.keptBytes = 255<<20 - 5000
+			r.budget.keptBytes = 255<<20 - 5000
 
 			for i, wantKept := range test.wantKept {
 				name := fmt.Sprint("n-", i)

@@ -116,5 +116,5 @@ func (s *Set) closeStreams(n *Node, length int64) {
 		s.deliver(n, st, held)
 	}
 	n.Output.streams = nil
-	s.countMemory(n)
+	s.budget.recount(n)
 }

@@ -32,7 +32,7 @@ func TestInventedNodesHoldLimitedMemory(t *testing.T) {
 	for name, chunk := range chunks {
 		t.Run(name, func(t *testing.T) {
 			r := newRun(t, Config{QueryFor: time.Minute, Keep: KeepAll, Stderr: true}, "a")
-			r.unexpectedBytes = maxUnexpectedBytes - room
+			r.budget.unexpectedBytes = maxUnexpectedBytes - room
 			before := liveHeap()
 
 			for _, name := range nodeNames(400) {
@@ -57,7 +57,7 @@ func TestInventedNodesHoldLimitedMemory(t *testing.T) {
 func TestUnexpectedNodeKeepsOnlyABeginningBeyondTheLimit(t *testing.T) {
 	text := strings.Repeat("x", 2*minKeptPerNode)
 	r := newRun(t, Config{QueryFor: time.Minute, Keep: KeepAll, Stderr: true})
-	r.unexpectedBytes = maxKeptTotal
+	r.budget.unexpectedBytes = maxKeptTotal
 
 	r.ack("a")
 	r.endJob("a", text+string(runner.StderrFrame(runID, []byte(text))), runner.Trailer{})
@@ -70,7 +70,7 @@ func TestUnexpectedNodeKeepsOnlyABeginningBeyondTheLimit(t *testing.T) {
 	// The room that other nodes release must not lead to a gap.
 	r.ack("b")
 	r.write("b", text)
-	r.unexpectedBytes -= maxKeptTotal
+	r.budget.unexpectedBytes -= maxKeptTotal
 	r.write("b", "end")
 	wantOutput(t, r.Node("b"), text[:minKeptPerNode], true)
 }
@@ -92,7 +92,7 @@ func TestOutputDuringAKillCountsAgainstTheLimit(t *testing.T) {
 	const room = 1 << 20
 	r := newRun(t, Config{QueryFor: time.Minute, Keep: KeepNone})
 	r.StartKilling(r.now)
-	r.unexpectedBytes = maxUnexpectedBytes - room
+	r.budget.unexpectedBytes = maxUnexpectedBytes - room
 
 	for _, name := range nodeNames(40) {
 		r.Ack(name, "", r.now)
