@@ -1,0 +1,191 @@
+package engine
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/consulexec/consulexec/internal/checks"
+	"github.com/consulexec/consulexec/internal/explain"
+	"github.com/consulexec/consulexec/internal/nodes"
+	"github.com/consulexec/consulexec/internal/rollout"
+	"github.com/consulexec/consulexec/internal/settings"
+	"github.com/consulexec/consulexec/internal/targets"
+)
+
+// An advisor warns of what a run could miss although it succeeds: checks that would not show a broken
+// release, and nodes that do not get the command. It changes nothing about the run.
+type advisor struct {
+	cfg      *settings.Settings
+	nodes    *nodes.Set
+	rollout  *rollout.Rollout
+	reporter *reporter
+
+	// Each of these warnings is given once.
+	undecided            []string // see catalog.Nodes; nil once they are named
+	hasWarnedOfNoCheck   bool
+	hasWarnedOfUncounted bool
+	hasWarnedOfContext   bool
+	hasWarnedOfTooFewUp  bool
+	slowChecks           []checkKind
+}
+
+// A checkKind stands for all checks that would get the same warning.
+type checkKind struct {
+	timing      checks.Timing
+	isOfService bool
+}
+
+// warnIfUnprotected gives the warnings that the last answer about health calls for.
+func (a *advisor) warnIfUnprotected() {
+	for _, w := range a.takeWarnings() {
+		a.reporter.warn(w.node, w.text)
+	}
+}
+
+// warnIfContextIsShort warns if even a call that does nothing else might not finish a wait.
+func (a *advisor) warnIfContextIsShort(ctx context.Context, began time.Time) {
+	deadline, hasDeadline := ctx.Deadline()
+	isShort := hasDeadline && deadline.Sub(began) < a.cfg.HealthyDeadline+a.cfg.MinHealthyTime
+	if isShort && !a.hasWarnedOfContext {
+		a.hasWarnedOfContext = true
+		a.reporter.warn("", explain.ShortContext(a.cfg))
+	}
+}
+
+// takeWarnings says how the checks in the last answer could miss a broken release, and which nodes are left
+// out. It returns each warning only once.
+func (a *advisor) takeWarnings() []warning {
+	warnings := a.takeLeftOut()
+	if len(a.undecided) > 0 {
+		warnings = append(warnings, warning{text: explain.Undecided(a.undecided)})
+		a.undecided = nil
+	}
+	if a.cfg.MinHealthyTime > 0 && a.cfg.Service == "" && !a.hasWarnedOfNoCheck {
+		a.hasWarnedOfNoCheck = true
+		warnings = append(warnings, warning{text: explain.NoService(a.cfg)})
+	}
+
+	for _, n := range a.rollout.Health.ToBeJudged() {
+		if !a.hasWarnedOfUncounted && a.rollout.Health.ServesUncounted(n) {
+			a.hasWarnedOfUncounted = true
+			warnings = append(warnings, warning{node: n.Name, text: explain.Uncounted(a.cfg, n.Name)})
+		}
+
+		health := a.rollout.Health.Of(n)
+		if health.Level == checks.Missing {
+			continue
+		}
+
+		hasNoCheck := a.cfg.Service != "" && !slices.ContainsFunc(health.Checks, checks.Check.IsOfService)
+		if hasNoCheck && !a.hasWarnedOfNoCheck {
+			a.hasWarnedOfNoCheck = true
+			warnings = append(warnings, warning{node: n.Name, text: explain.NoCheck(a.cfg, n.Name)})
+		}
+
+		for _, check := range health.Checks {
+			kind := checkKind{timing: check.Timing(), isOfService: check.IsOfService()}
+			if kind.timing.Lag() > a.cfg.MinHealthyTime && !slices.Contains(a.slowChecks, kind) {
+				a.slowChecks = append(a.slowChecks, kind)
+				text := explain.SlowCheck(a.cfg, n.Name, check)
+				warnings = append(warnings, warning{node: n.Name, text: text})
+			}
+		}
+	}
+	return warnings
+}
+
+// warnOfLeftOut gives the warnings of takeLeftOut.
+func (a *advisor) warnOfLeftOut() {
+	for _, w := range a.takeLeftOut() {
+		a.reporter.warn(w.node, w.text)
+	}
+}
+
+// takeLeftOut returns a warning for each node that WithoutDown has removed, and that the run has to name.
+// Another one says that the option has ended.
+func (a *advisor) takeLeftOut() []warning {
+	var warnings []warning
+	for _, n := range a.rollout.TakeLeftOut() {
+		warnings = append(warnings, warning{node: n.Name, text: explain.LeftOut(a.cfg, n)})
+	}
+	if a.rollout.HasTooFewUp() && !a.hasWarnedOfTooFewUp {
+		a.hasWarnedOfTooFewUp = true
+		warnings = append(warnings, warning{text: explain.TooFewUp(a.cfg)})
+	}
+	return warnings
+}
+
+// warnOfLateNodes names the nodes that a successful run would have selected, had they come earlier. It makes
+// requests only if the last wait for health has seen the service on a new node.
+func (a *advisor) warnOfLateNodes(ctx context.Context, finder targets.Finder, found targets.Found) {
+	selectsByService := a.cfg.Service != "" && a.cfg.RollbackOf == ""
+	isNoSuccess := func(n *nodes.Node) bool { return n.State() != nodes.StateSucceeded }
+	if !selectsByService || slices.ContainsFunc(a.nodes.Members(), isNoSuccess) {
+		return
+	}
+
+	newProviders := a.newProviders(found)
+	if len(newProviders) == 0 {
+		return
+	}
+
+	late, err := finder.Matching(ctx, newProviders)
+	if err != nil {
+		a.reporter.warn("", explain.MayBeLate(a.cfg, newProviders, err))
+	} else if len(late) > 0 {
+		a.reporter.warn("", explain.Late(a.cfg, late))
+	}
+}
+
+// newProviders returns the sorted nodes outside the run that have got the service, or their agent, since the
+// selection.
+func (a *advisor) newProviders(found targets.Found) []string {
+	others := a.rollout.Health.OtherProviders()
+
+	var names []string
+	for i, agent := range found.Agents.Respell(others) {
+		name := others[i]
+		hasNewAgent := !found.Agents.Has(agent) && a.rollout.Health.HasAgent(name)
+		if hasNewAgent || !found.Providers.Has(name) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// warnOfPartialRollback names the nodes that a rollback has left out because it has reached WithMaxNodes.
+// They do not make it fail.
+func (a *advisor) warnOfPartialRollback() {
+	if a.cfg.RollbackOf == "" || !a.nodes.Limits().ReachedMaxNodes {
+		return
+	}
+	if names := a.passedOver(); names != nil {
+		a.reporter.warn("", explain.BeyondMaxNodes(a.cfg, names))
+	}
+}
+
+// beyondMaxNodes returns the nodes that warnOfPartialRollback would name, if all that start answer.
+func (a *advisor) beyondMaxNodes(plan *Plan) []string {
+	if a.cfg.RollbackOf == "" || a.cfg.MaxNodes == 0 {
+		return nil
+	}
+
+	candidates := slices.Concat(plan.Batches...)
+	numAllowed := max(0, a.cfg.MaxNodes-len(plan.AlreadyStarted))
+	if len(candidates) < numAllowed {
+		return nil
+	}
+	return slices.Concat(candidates[numAllowed:], a.passedOver())
+}
+
+// passedOver returns the selected nodes that have ended without the job, or nil.
+func (a *advisor) passedOver() []string {
+	var names []string
+	for _, n := range a.nodes.Members() {
+		if n.IsPassedOver() {
+			names = append(names, n.Name)
+		}
+	}
+	return names
+}
