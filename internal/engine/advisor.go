@@ -16,10 +16,10 @@ import (
 // An advisor warns of what a run could miss although it succeeds: checks that would not show a broken
 // release, and nodes that do not get the command. It changes nothing about the run.
 type advisor struct {
-	cfg      *settings.Settings
-	nodes    *nodes.Set
-	rollout  *rollout.Rollout
-	reporter *reporter
+	cfg     *settings.Settings
+	nodes   *nodes.Set
+	rollout *rollout.Rollout
+	warn    func(node, text string) // node may be empty
 
 	// Each of these warnings is given once.
 	undecided            []string // see catalog.Nodes; nil once they are named
@@ -36,40 +36,23 @@ type checkKind struct {
 	isOfService bool
 }
 
-// warnIfUnprotected gives the warnings that the last answer about health calls for.
-func (a *advisor) warnIfUnprotected() {
-	for _, w := range a.takeWarnings() {
-		a.reporter.warn(w.node, w.text)
-	}
-}
-
-// warnIfContextIsShort warns if even a call that does nothing else might not finish a wait.
-func (a *advisor) warnIfContextIsShort(ctx context.Context, began time.Time) {
-	deadline, hasDeadline := ctx.Deadline()
-	isShort := hasDeadline && deadline.Sub(began) < a.cfg.HealthyDeadline+a.cfg.MinHealthyTime
-	if isShort && !a.hasWarnedOfContext {
-		a.hasWarnedOfContext = true
-		a.reporter.warn("", explain.ShortContext(a.cfg))
-	}
-}
-
-// takeWarnings says how the checks in the last answer could miss a broken release, and which nodes are left
-// out. It returns each warning only once.
-func (a *advisor) takeWarnings() []warning {
-	warnings := a.takeLeftOut()
+// warnOfNodesAndChecks says which nodes are left out, and how the checks in the last answer about health
+// could miss a broken release. It gives each warning only once.
+func (a *advisor) warnOfNodesAndChecks() {
+	a.warnOfLeftOut()
 	if len(a.undecided) > 0 {
-		warnings = append(warnings, warning{text: explain.Undecided(a.undecided)})
+		a.warn("", explain.Undecided(a.undecided))
 		a.undecided = nil
 	}
 	if a.cfg.MinHealthyTime > 0 && a.cfg.Service == "" && !a.hasWarnedOfNoCheck {
 		a.hasWarnedOfNoCheck = true
-		warnings = append(warnings, warning{text: explain.NoService(a.cfg)})
+		a.warn("", explain.NoService(a.cfg))
 	}
 
 	for _, n := range a.rollout.Health.ToBeJudged() {
 		if !a.hasWarnedOfUncounted && a.rollout.Health.ServesUncounted(n) {
 			a.hasWarnedOfUncounted = true
-			warnings = append(warnings, warning{node: n.Name, text: explain.Uncounted(a.cfg, n.Name)})
+			a.warn(n.Name, explain.Uncounted(a.cfg, n.Name))
 		}
 
 		health := a.rollout.Health.Of(n)
@@ -80,40 +63,39 @@ func (a *advisor) takeWarnings() []warning {
 		hasNoCheck := a.cfg.Service != "" && !slices.ContainsFunc(health.Checks, checks.Check.IsOfService)
 		if hasNoCheck && !a.hasWarnedOfNoCheck {
 			a.hasWarnedOfNoCheck = true
-			warnings = append(warnings, warning{node: n.Name, text: explain.NoCheck(a.cfg, n.Name)})
+			a.warn(n.Name, explain.NoCheck(a.cfg, n.Name))
 		}
 
 		for _, check := range health.Checks {
 			kind := checkKind{timing: check.Timing(), isOfService: check.IsOfService()}
 			if kind.timing.Lag() > a.cfg.MinHealthyTime && !slices.Contains(a.slowChecks, kind) {
 				a.slowChecks = append(a.slowChecks, kind)
-				text := explain.SlowCheck(a.cfg, n.Name, check)
-				warnings = append(warnings, warning{node: n.Name, text: text})
+				a.warn(n.Name, explain.SlowCheck(a.cfg, n.Name, check))
 			}
 		}
 	}
-	return warnings
 }
 
-// warnOfLeftOut gives the warnings of takeLeftOut.
+// warnOfLeftOut warns of each node that WithoutDown has removed, and that the run has to name. Another
+// warning says that the option has ended.
 func (a *advisor) warnOfLeftOut() {
-	for _, w := range a.takeLeftOut() {
-		a.reporter.warn(w.node, w.text)
-	}
-}
-
-// takeLeftOut returns a warning for each node that WithoutDown has removed, and that the run has to name.
-// Another one says that the option has ended.
-func (a *advisor) takeLeftOut() []warning {
-	var warnings []warning
 	for _, n := range a.rollout.TakeLeftOut() {
-		warnings = append(warnings, warning{node: n.Name, text: explain.LeftOut(a.cfg, n)})
+		a.warn(n.Name, explain.LeftOut(a.cfg, n))
 	}
 	if a.rollout.HasTooFewUp() && !a.hasWarnedOfTooFewUp {
 		a.hasWarnedOfTooFewUp = true
-		warnings = append(warnings, warning{text: explain.TooFewUp(a.cfg)})
+		a.warn("", explain.TooFewUp(a.cfg))
 	}
-	return warnings
+}
+
+// warnIfContextIsShort warns if even a call that does nothing else might not finish a wait.
+func (a *advisor) warnIfContextIsShort(ctx context.Context, began time.Time) {
+	deadline, hasDeadline := ctx.Deadline()
+	isShort := hasDeadline && deadline.Sub(began) < a.cfg.HealthyDeadline+a.cfg.MinHealthyTime
+	if isShort && !a.hasWarnedOfContext {
+		a.hasWarnedOfContext = true
+		a.warn("", explain.ShortContext(a.cfg))
+	}
 }
 
 // warnOfLateNodes names the nodes that a successful run would have selected, had they come earlier. It makes
@@ -132,9 +114,9 @@ func (a *advisor) warnOfLateNodes(ctx context.Context, finder targets.Finder, fo
 
 	late, err := finder.Matching(ctx, newProviders)
 	if err != nil {
-		a.reporter.warn("", explain.MayBeLate(a.cfg, newProviders, err))
+		a.warn("", explain.MayBeLate(a.cfg, newProviders, err))
 	} else if len(late) > 0 {
-		a.reporter.warn("", explain.Late(a.cfg, late))
+		a.warn("", explain.Late(a.cfg, late))
 	}
 }
 
@@ -161,7 +143,7 @@ func (a *advisor) warnOfPartialRollback() {
 		return
 	}
 	if names := a.passedOver(); names != nil {
-		a.reporter.warn("", explain.BeyondMaxNodes(a.cfg, names))
+		a.warn("", explain.BeyondMaxNodes(a.cfg, names))
 	}
 }
 
