@@ -179,7 +179,7 @@ func (s *Set) Ack(name, dispatch string, now time.Time) bool {
 		return true
 	}
 
-	if !n.mayBecome(Running) {
+	if !n.MayBecome(Running) {
 		return false
 	}
 	s.markRunning(n, now)

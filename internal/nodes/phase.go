@@ -21,7 +21,7 @@ const (
 	Down                    // its agent was down or unknown before it could get the job
 	Killed                  // its command was killed
 
-	numPhases = iota
+	NumPhases = iota
 )
 
 // transitions lists the phases that may follow each phase.
@@ -29,7 +29,10 @@ const (
 // A node can run the command without an offer from this run: an earlier call with the
 // same ID may have offered it the job, or another program may have sent the event. A
 // node leaves Lost only so that its command can be killed. See also revive.
-var transitions = [numPhases][]Phase{
+//
+// A transition of a node that has ended changes its result, so the engine's reporter.isFinal has to allow
+// for it.
+var transitions = [NumPhases][]Phase{
 	Waiting:    {Offered, InDoubt, Running, Skipped, Down},
 	Offered:    {Waiting, Running, InDoubt, NoResponse, Lost, Skipped},
 	InDoubt:    {Waiting, Running, Lost},
@@ -43,14 +46,14 @@ var transitions = [numPhases][]Phase{
 // tests set Strict before they start. In a service, the node only keeps its phase.
 var Strict bool
 
-// mayBecome reports whether the table of transitions lets the node enter a phase.
-func (n *Node) mayBecome(to Phase) bool {
+// MayBecome reports whether the table of transitions lets the node enter a phase.
+func (n *Node) MayBecome(to Phase) bool {
 	return slices.Contains(transitions[n.Phase], to)
 }
 
 // move changes a node's phase, which has to be allowed. Only revive bypasses it.
 func (s *Set) move(n *Node, to Phase) {
-	if n.mayBecome(to) {
+	if n.MayBecome(to) {
 		s.setPhase(n, to)
 		return
 	}
