@@ -7,7 +7,6 @@ import (
 
 	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/recordstore"
-	"github.com/consulexec/consulexec/internal/recordsync"
 	"github.com/consulexec/consulexec/internal/targets"
 )
 
@@ -16,7 +15,7 @@ import (
 
 // lock is the work of stateLock. It takes the lock of the ID, finds the call's nodes unless they
 // are known from an earlier session, and restores what the record says about them.
-func (r *Run) lock(collect recordsync.Collector) error {
+func (r *Run) lock() error {
 	ctx := r.sessions.Context()
 
 	err := r.recorder.Lock(ctx, r.reporter.observer.LockWait)
@@ -36,7 +35,7 @@ func (r *Run) lock(collect recordsync.Collector) error {
 	case r.task == Stop, r.task == Collect:
 		r.expectStarted(ctx)
 	default:
-		if err := r.awaitPredecessors(ctx, collect); err != nil {
+		if err := r.awaitPredecessors(ctx); err != nil {
 			return err
 		}
 		if err := r.discoverWithRecord(ctx); err != nil {
@@ -69,7 +68,7 @@ func (r *Run) expectStarted(ctx context.Context) {
 
 // awaitPredecessors waits for the runs that the call would supersede, and tells the finder what they have
 // done.
-func (r *Run) awaitPredecessors(ctx context.Context, collect recordsync.Collector) error {
+func (r *Run) awaitPredecessors(ctx context.Context) error {
 	if r.isStopped() {
 		return nil
 	}
@@ -78,7 +77,7 @@ func (r *Run) awaitPredecessors(ctx context.Context, collect recordsync.Collecto
 		r.reporter.warn("", text)
 		r.reporter.flushWarnings()
 	}
-	if err := r.recorder.Takeover.Await(ctx, collect, warnNow); err != nil {
+	if err := r.recorder.Takeover.Await(ctx, r.collect, warnNow); err != nil {
 		return err
 	}
 
