@@ -14,7 +14,8 @@ import (
 // and stateDiscover.
 
 // lock is the work of stateLock. It takes the lock of the ID, finds the call's nodes unless they
-// are known from an earlier session, and restores what the record says about them.
+// are known from an earlier session, and restores what the record says about them. If the commands
+// have to be killed, it sets that as the goal of the main loop.
 func (r *Run) lock() error {
 	ctx := r.sessions.Context()
 
@@ -33,10 +34,17 @@ func (r *Run) lock() error {
 	case r.nodes.Known():
 		r.recorder.Restore() // the call has held the lock before
 	case r.task == Stop, r.task == Collect:
-		r.expectStarted(ctx)
+		r.recorder.ExpectStarted()
+		r.reporter.setTargets(r.recorder.Targets(), nil)
+		if err := r.finder.FindTypo(ctx, r.recorder.Knows); err != nil {
+			r.nameErrs = append(r.nameErrs, err) // a typo must not keep the commands running
+		}
 	default:
-		if err := r.awaitPredecessors(ctx); err != nil {
-			return err
+		// Earlier runs may still change the health of the nodes, so wait before asking the catalog.
+		if !r.isStopped() {
+			if err := r.awaitPredecessors(ctx); err != nil {
+				return err
+			}
 		}
 		if err := r.discoverWithRecord(ctx); err != nil {
 			return err
@@ -55,24 +63,9 @@ func (r *Run) lock() error {
 	return nil
 }
 
-// expectStarted sets the nodes of Stop and Collect.
-func (r *Run) expectStarted(ctx context.Context) {
-	r.recorder.ExpectStarted()
-	r.reporter.setTargets(r.recorder.Targets(), nil)
-
-	// A typo is reported, but must not keep the commands running.
-	if err := r.finder.FindTypo(ctx, r.recorder.Knows); err != nil {
-		r.nameErrs = append(r.nameErrs, err)
-	}
-}
-
 // awaitPredecessors waits for the runs that the call would supersede, and tells the finder what they have
 // done.
 func (r *Run) awaitPredecessors(ctx context.Context) error {
-	if r.isStopped() {
-		return nil
-	}
-
 	warnNow := func(text string) {
 		r.reporter.warn("", text)
 		r.reporter.flushWarnings()
