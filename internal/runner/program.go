@@ -22,17 +22,8 @@ var (
 			"script.sh", "start.sh", "output.sh", "live.sh", "stderr.sh", "timer.sh", "kill.sh",
 			"status.sh", "main.sh")
 
-	// programWithDir is the runner for a command that has a directory. No other job has to carry its case.
-	programWithDir = strings.Replace(program, refuseVariables, refuseDirOrVariables, 1)
-
 	// readFunctions precede the program in a read. No other job calls them, or has to carry them.
 	readFunctions = joinFiles("read.sh")
-)
-
-// How unpack_payload in payload.sh refuses a job whose variables fail. The status 126 is that of [changeDir].
-const (
-	refuseVariables      = `refuse "its environment: $cx_problem"`
-	refuseDirOrVariables = `case $? in 126) refuse "$cx_problem" ;; *) ` + refuseVariables + ` ;; esac`
 )
 
 // joinFiles joins shell files without comments, indentation and the lines that source

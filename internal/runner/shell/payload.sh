@@ -24,8 +24,10 @@ unpack_payload() {
 	fi
 	rm "$cx_tmp_state/payload"
 
-	# For a command with a directory, ../program.go adds a case to this refusal.
-	cx_problem=$( (try_variables) 2>&1) || refuse "its environment: $cx_problem"
+	cx_problem=$( (try_variables) 2>&1) || case $? in
+	126) refuse "$cx_problem" ;; # from changeDir in ../job.go, whose message names the directory
+	*) refuse "its environment: $cx_problem" ;;
+	esac
 }
 
 # choose_payload_place: chooses TMPDIR if it is private, and otherwise /dev/shm if that is usable.
