@@ -12,39 +12,26 @@ import (
 
 // This file turns the errors of the internal packages into those of errors.go.
 
-// newRunError returns the error of a run, or nil if nothing went wrong. Its text lists the
-// problems of the run as a whole, and then the summary of its nodes.
-// errors.As also finds unhealthy and failure in it, unless they are nil.
-func newRunError(problems []error, summary []string, unhealthy *UnhealthyError, failure *NodeError) error {
-	var texts []string
-	var wrapped []error
-	for _, problem := range problems {
-		wrapped = append(wrapped, export(problem))
-		texts = append(texts, problem.Error())
-	}
-	texts = append(texts, summary...)
-
-	if len(texts) == 0 {
-		return nil
-	}
-	text := explain.Printable("consulexec: " + strings.Join(texts, "; "))
-	return &RunError{Problems: wrapped, text: text, unhealthy: unhealthy, failure: failure}
+// A textError is an error whose text tells everything that went wrong, but which wraps only what
+// the caller may rely on: see mask.go.
+type textError struct {
+	text    string
+	wrapped []error
 }
 
-// joinPrefixed joins errors, one to a line, each with the name of the package.
-func joinPrefixed(errs []error) error {
-	all := make([]error, len(errs))
-	for i, err := range errs {
-		all[i] = prefixed(export(err))
-	}
-	return errors.Join(all...)
+func (e *textError) Error() string   { return e.text }
+func (e *textError) Unwrap() []error { return e.wrapped }
+
+// newTextError returns a textError with a printable form of text.
+func newTextError(text string, wrapped ...error) error {
+	return &textError{text: explain.Printable(text), wrapped: wrapped}
 }
 
 // export returns an error with the text of err, in which errors.As finds the public type in place of an
 // internal one. Every error that may have such a type passes through here on its way to the caller. That of a
 // gate is the caller's own, and does not.
 //
-// It follows only errors that wrap a single one. errors.As would also look behind a maskedError.
+// It unwraps single errors by hand, because errors.As would also look behind a maskedError.
 func export(err error) error {
 	if public := publicForm(err); public != nil {
 		return public
@@ -83,17 +70,30 @@ func publicForm(err error) error {
 	}
 }
 
-// A textError is an error whose text tells everything that went wrong, but which wraps only what
-// the caller may rely on: see mask.go.
-type textError struct {
-	text    string
-	wrapped []error
+// newRunError returns the error of a run, or nil if nothing went wrong. Its text lists the
+// problems of the run as a whole, and then the summary of its nodes.
+// errors.As also finds unhealthy and failure in it, unless they are nil.
+func newRunError(problems []error, summary []string, unhealthy *UnhealthyError, failure *NodeError) error {
+	var texts []string
+	var wrapped []error
+	for _, problem := range problems {
+		wrapped = append(wrapped, export(problem))
+		texts = append(texts, problem.Error())
+	}
+	texts = append(texts, summary...)
+
+	if len(texts) == 0 {
+		return nil
+	}
+	text := explain.Printable("consulexec: " + strings.Join(texts, "; "))
+	return &RunError{Problems: wrapped, text: text, unhealthy: unhealthy, failure: failure}
 }
 
-func (e *textError) Error() string   { return e.text }
-func (e *textError) Unwrap() []error { return e.wrapped }
-
-// newTextError returns a textError with a printable form of text.
-func newTextError(text string, wrapped ...error) error {
-	return &textError{text: explain.Printable(text), wrapped: wrapped}
+// joinPrefixed joins errors, one to a line, each with the name of the package.
+func joinPrefixed(errs []error) error {
+	all := make([]error, len(errs))
+	for i, err := range errs {
+		all[i] = prefixed(export(err))
+	}
+	return errors.Join(all...)
 }

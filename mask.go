@@ -13,15 +13,15 @@ import (
 // because that error promises that no node has started it. So the text of an error tells all of its cause,
 // but errors.Is finds only the parts that are true of this call:
 //
-//	cut short by     before the job is sent        afterwards
-//	---------------  ----------------------------  -----------------------------------
-//	a successor      ErrStopped and ErrSuperseded  the same
-//	Stop             ErrStopped                    the same
-//	the gate         all but hiddenInGateErrors    the same, without notStartedErrors
-//	the context      all                           its cause, without notStartedErrors
-//	anything else    all                           nothing
+//	cut short by   before the first event        afterwards
+//	-------------  ----------------------------  -----------------------------------------------
+//	a successor    ErrStopped and ErrSuperseded  ErrStopped and ErrSuperseded
+//	Stop           ErrStopped                    ErrStopped
+//	the gate       all but hiddenInGateErrors    all but hiddenInGateErrors and notStartedErrors
+//	the context    all                           ctx.Err and context.Cause, but no notStartedErrors
+//	anything else  all                           nothing
 //
-// "All" never includes the error of a context other than the caller's: see matchable.
+// "All" is the whole cause, except for the error of a context other than the caller's: see matchable.
 
 // notStartedErrors are the errors that promise that the call has started the command on no node.
 var notStartedErrors = []error{

@@ -19,7 +19,7 @@ type advisor struct {
 	cfg     *settings.Settings
 	nodes   *nodes.Set
 	rollout *rollout.Rollout
-	warn    func(node, text string) // node may be empty
+	warn    func(node, text string) // reporter.warn, except in Run.Plan; node may be empty
 
 	// Each of these warnings is given once.
 	undecided            []string // see catalog.Nodes; nil once they are named

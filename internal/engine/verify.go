@@ -10,7 +10,7 @@ import (
 // This file has stateVerify, the last state of a run.
 
 // verify checks the outcome once all nodes have ended. It returns nil if the run is complete,
-// the veto if a gate or Stop has ended it, and another error if the context has ended or the
+// ErrStopped if its ID is stopped, and another error if the context has ended or the
 // session is lost.
 func (r *Run) verify() error {
 	if r.watchdogTookOver() {
@@ -28,7 +28,8 @@ func (r *Run) verify() error {
 		}
 	}
 
-	// The successor reads the outcomes from the record, so a lost write needs another session.
+	// The run that waits for this one reads the outcomes from the record (see collect.go), so a lost write
+	// needs another session.
 	if r.task == Collect {
 		if err := r.recorder.Flush(ctx); err != nil {
 			return r.rootCause(err)

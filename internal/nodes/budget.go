@@ -30,7 +30,7 @@ const (
 	maxHead = 512
 )
 
-// These limit the memory of unexpected nodes.
+// These limit the memory of unexpected nodes, whose names any agent can invent: see unexpected.go.
 const (
 	// nodeOverhead is about how many bytes a node takes besides its output, with the longest name.
 	nodeOverhead = 4 << 10
@@ -43,7 +43,7 @@ const (
 	maxUnexpectedBytes = maxKeptTotal + 64<<20
 )
 
-// An outputBudget keeps the output of nodes, within the limits that all of them share.
+// An outputBudget decides how much output each node keeps, within the limits that all of them share.
 type outputBudget struct {
 	keep Keep
 
@@ -115,8 +115,8 @@ func (b *outputBudget) roomInTotal(numKept int) int {
 	return max(0, left, guaranteed)
 }
 
-// isOverfull reports whether unexpected nodes hold more memory than they may. No further one is added
-// then. The run cannot succeed without them, because limitMemory has given up on a node.
+// isOverfull reports whether unexpected nodes hold more memory than they may. Further ones are ignored
+// then. That cannot pass for a success, because Set.limitMemory has given up on a node.
 func (b *outputBudget) isOverfull() bool {
 	return b.unexpectedBytes > maxUnexpectedBytes
 }
