@@ -5,12 +5,15 @@ package runner
 // runner and not that text: see "Compatibility" in docs/internals/maintaining.md.
 
 import (
+	"flag"
 	"os"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
 )
+
+var renew = flag.Bool("renew", false, "renew testdata/released; only before the first release")
 
 // releasedSpec is what the released job starts.
 var releasedSpec = Spec{
@@ -125,6 +128,11 @@ func TestAnotherReleaseStartsAfterARead(t *testing.T) {
 
 // The tests above do not cause every marker, such as those of a time limit or a script.
 func TestRunnerStillWritesAllReleasedMarkers(t *testing.T) {
+	if *renew {
+		renewCopy(t, "launcher.txt", launcher)
+		renewCopy(t, "job.txt", readFunctions+program)
+	}
+
 	released, err := os.ReadFile("testdata/released/job.txt")
 	must(t, err)
 
@@ -142,4 +150,14 @@ func TestRunnerStillWritesAllReleasedMarkers(t *testing.T) {
 			t.Errorf("the runner no longer writes the marker %s", name)
 		}
 	}
+}
+
+// renewCopy replaces the code in a file of testdata/released, and keeps its comment and parameters.
+func renewCopy(t *testing.T, name, code string) {
+	path := "testdata/released/" + name
+	old, err := os.ReadFile(path)
+	must(t, err)
+
+	header := regexp.MustCompile(`^#.*\n(cx_\w+='.*'\n)*`).FindString(string(old))
+	must(t, os.WriteFile(path, []byte(header+strings.TrimSuffix(code, "\n")+"\n"), 0o644))
 }
