@@ -606,10 +606,17 @@ func (h *history) hasPassedWait(e *execution, within period) bool {
 		return false
 	}
 
+	// "A node needs as many instances as were passing before its batch."
+	obstacles := unhealthy
+	countedAt := min(e.writtenAt, e.call.gateAskedAt(e.node)) - pollTime - 3*e.call.latency
+	if !h.wasEver(e.node, unhealthy, between(countedAt, e.from)) {
+		obstacles |= instanceMissing
+	}
+
 	healthySince := max(e.until, within.from)
 	for _, p := range h.problems {
 		isInTime := p.from < healthySince+minHealthyTime
-		if p.node == e.node && p.kind&(unhealthy|instanceMissing) != 0 && isInTime {
+		if p.node == e.node && p.kind&obstacles != 0 && isInTime {
 			healthySince = max(healthySince, p.until)
 		}
 	}
