@@ -66,6 +66,8 @@ var promises = []promise{
 	repeatNeedsSafeguards,
 	expiredIDIsRefused,
 	statusAgreesWithCall,
+	statusCountsItsNodes,
+	statusSucceedsWithItsNodes,
 	statusComesToRest,
 	stopPreventsStarts,
 	stopFailsOtherCalls,
@@ -790,6 +792,34 @@ func statusAgreesWithCall(c *checker, h *history) {
 		}
 		if call.err == nil && !c.except(h.mayHaveLeftSessionAt(s.at), "normally shows within 30 seconds") {
 			c.require(s.State == consulexec.RunSucceeded, "the run is %s after %v", s.State, call)
+		}
+	}
+}
+
+func statusCountsItsNodes(c *checker, h *history) {
+	c.promises("Counts says how many of them are in each state. It has no zeros.")
+
+	for _, s := range h.statuses {
+		if s.Nodes == nil && s.at > idTTL {
+			continue // the record no longer lists them
+		}
+
+		counts := make(map[consulexec.State]int)
+		for _, n := range s.Nodes {
+			counts[n.State]++
+		}
+		agrees := s.Total == len(s.Nodes) && maps.Equal(s.Counts, counts)
+		c.require(agrees, "%s counts %v of %d, but its nodes are %v", s.ID, s.Counts, s.Total, counts)
+	}
+}
+
+func statusSucceedsWithItsNodes(c *checker, h *history) {
+	c.promises("RunSucceeded means that the run has nodes, and all have succeeded.")
+
+	for _, s := range h.statuses {
+		if s.State == consulexec.RunSucceeded || s.Err() == nil {
+			allHaveSucceeded := s.Total > 0 && s.Counts[consulexec.StateSucceeded] == s.Total
+			c.require(allHaveSucceeded, "%s has succeeded with %v", s.ID, s.Counts)
 		}
 	}
 }
