@@ -114,7 +114,7 @@ func (c *cluster) newNode(name string) exectest.Option {
 		opts = append(opts, instancesOf(name)...)
 		c.instances[name] = len(instancesOf(name))
 	}
-	if name == "web-2" && c.trial.agent.option != nil {
+	if name == c.trial.agent.nodeName() && c.trial.agent.option != nil {
 		opts = append(opts, c.trial.agent.option)
 	}
 	if name == "web-4" {
@@ -365,7 +365,7 @@ func (c *cluster) publish(node string) {
 	default:
 		c.server.SetHealth(node, "web", api.HealthPassing)
 	}
-	if has(drained) {
+	if has(drained | serviceInMaintenance) {
 		c.server.SetHealth(node, "web", api.HealthMaint)
 	}
 }

@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/consulexec/consulexec/exectest"
@@ -27,11 +28,14 @@ var faults = map[string]fault{
 	"node leaves":           onNodes(left, permanently, "web-2"),
 	"node rejoins":          onNodes(left, briefly, "web-2"),
 	"node reboots":          onNodes(poweredOff, forLong, "web-2"),
+	"node reboots quickly":  onNodes(poweredOff, time.Second, "web-2"),
 	"node loses its files":  onNodes(wiped, instantly, "web-2"),
 	"maintenance":           onNodes(inMaintenance, permanently, "web-2"),
+	"service maintenance":   onNodes(serviceInMaintenance, permanently, "web-2"),
 	"service deregisters":   onNodes(serviceMissing, permanently, "web-2"),
 	"check fails":           onNodes(critical, permanently, "web-2"),
 	"check fails briefly":   onNodes(critical, 3*time.Second, "web-2"),
+	"check warns briefly":   onNodes(warning, 3*time.Second, "web-2"),
 	"checks warn":           onNodes(warning, permanently, "web-2", "web-3"),
 	"other checks fail":     onNodes(critical, permanently, "web-4", "stage"),
 
@@ -59,10 +63,12 @@ var faults = map[string]fault{
 	"deletions fail":        onRequests(deletions, noLeader, permanently),
 	"record fails":          onRequests(recordRequests, noLeader, permanently),
 	"record hangs":          onRequests(recordRequests, exectest.Hang, briefly),
+	"record is read-only":   onRequests(recordRequests, onlyIf(storesValue, noLeader), permanently),
 	"record is denied":      onRequests(recordRequests, exectest.Deny, permanently),
 	"no session is created": onRequests(sessionCreates, noLeader, permanently),
 	"no session ends":       onRequests(sessionDestroys, noLeader, permanently),
 	"catalog fails":         onRequests(catalogReads, noLeader, permanently),
+	"health fails":          onRequests(catalogReads, onlyIf(readsServiceHealth, noLeader), permanently),
 	"catalog is denied":     onRequests(catalogReads, exectest.Deny, permanently),
 }
 
@@ -90,6 +96,7 @@ const (
 
 var moments = map[string]moment{
 	"first call":       {trigger: firstCallBegins},
+	"event of web-1":   {trigger: eventIsSent, node: "web-1"},
 	"command of web-1": {trigger: commandStarts, node: "web-1", within: 6 * time.Second},
 	"gate of web-2":    {trigger: gateIsAsked, node: "web-2", within: gateTime},
 	"event of web-2":   {trigger: eventIsSent, node: "web-2"},
@@ -140,8 +147,9 @@ var releases = map[string]release{
 	"shuts down its machine": {causes: poweredOff, after: minHealthyTime + 2500*time.Millisecond},
 }
 
-// An agent says how that of web-2 behaves during the whole trial.
+// An agent says how that of one node behaves during the whole trial.
 type agent struct {
+	node   string // by default web-2
 	option exectest.NodeOption
 
 	isSilent      bool // it acknowledges no job in time
@@ -149,6 +157,8 @@ type agent struct {
 	losesOutput   bool
 	hasSurvivors  bool // of each kill
 }
+
+func (a agent) nodeName() string { return cmp.Or(a.node, "web-2") }
 
 var agents = map[string]agent{
 	"misses an event": {option: exectest.MissEvents(1)},
@@ -158,4 +168,6 @@ var agents = map[string]agent{
 	"repeats events":  {option: exectest.RepeatEvents(2), repeatsEvents: true},
 	"loses output":    {option: exectest.LoseOutput(), losesOutput: true},
 	"cannot kill":     {option: exectest.Unkillable(), hasSurvivors: true},
+
+	"of web-1 ignores jobs": {node: "web-1", option: exectest.ExecDisabled(), isSilent: true},
 }

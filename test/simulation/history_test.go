@@ -93,6 +93,7 @@ const (
 	wiped
 	unreported
 	inMaintenance
+	serviceInMaintenance
 	drained
 	serviceMissing
 	instanceMissing
@@ -102,25 +103,27 @@ const (
 
 	unreachable     = agentDown | left | poweredOff
 	rebooted        = poweredOff | wiped // its commands have died
-	ineligible      = unreachable | inMaintenance | serviceMissing
+	anyMaintenance  = inMaintenance | serviceInMaintenance
+	ineligible      = unreachable | anyMaintenance | serviceMissing
 	outOfService    = ineligible | critical
 	unhealthy       = outOfService | warning
 	serviceProblems = serviceMissing | instanceMissing | critical | warning | crashed
 )
 
 var problemTexts = map[problemKind]string{
-	agentDown:       "loses its agent, but not its commands",
-	left:            "leaves the cluster",
-	poweredOff:      "is powered off",
-	wiped:           "reboots, and loses its temporary files",
-	unreported:      "stops reporting its running command",
-	inMaintenance:   "enters maintenance",
-	drained:         "has its service put into maintenance by the gate",
-	serviceMissing:  "loses the service",
-	instanceMissing: "loses one of its two instances",
-	critical:        "has critical checks",
-	warning:         "has checks with a warning",
-	crashed:         "stops serving, which its checks do not show yet",
+	agentDown:            "loses its agent, but not its commands",
+	left:                 "leaves the cluster",
+	poweredOff:           "is powered off",
+	wiped:                "reboots, and loses its temporary files",
+	unreported:           "stops reporting its running command",
+	inMaintenance:        "enters maintenance",
+	serviceInMaintenance: "has its service put into maintenance",
+	drained:              "has its service put into maintenance by the gate",
+	serviceMissing:       "loses the service",
+	instanceMissing:      "loses one of its two instances",
+	critical:             "has critical checks",
+	warning:              "has checks with a warning",
+	crashed:              "stops serving, which its checks do not show yet",
 }
 
 // A function is one of the library's functions that reach the nodes.
@@ -318,7 +321,7 @@ func (h *history) hadAgentFault(node string) bool {
 }
 
 func (h *history) agentOf(node string) agent {
-	if node == "web-2" {
+	if node == h.agent.nodeName() {
 		return h.agent
 	}
 	return agent{}

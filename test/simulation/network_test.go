@@ -81,6 +81,23 @@ func landsAfter(delay time.Duration) exectest.Action {
 	}
 }
 
+// onlyIf returns an action that spares the requests which do not match.
+func onlyIf(matches func(*http.Request) bool, action exectest.Action) exectest.Action {
+	return func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		if matches(r) {
+			action(w, r, next)
+		} else {
+			passOn(w, r, next)
+		}
+	}
+}
+
+func storesValue(r *http.Request) bool { return bytes.Contains(peekBody(r), []byte(`"Value":"`)) }
+
+func readsServiceHealth(r *http.Request) bool {
+	return strings.HasPrefix(r.URL.Path, "/v1/health/service/")
+}
+
 // peekBody returns the body of a request, and leaves it to be read again.
 func peekBody(r *http.Request) []byte {
 	body, _ := io.ReadAll(r.Body)

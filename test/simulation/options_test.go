@@ -158,6 +158,7 @@ var limitRows = map[string]limits{
 	"health":              {batches: []string{"1"}, floor: "1"},
 	"health and gate":     {batches: []string{"1", "2"}, floor: "0", gate: &gate{}},
 	"floor":               {batches: []string{"1", "100%"}, floor: "3", maxFailures: 2},
+	"tight floor":         {batches: []string{"1"}, floor: "4"},
 	"floor in percent":    {batches: []string{"100%"}, floor: "70%", maxFailures: 3},
 	"floor and draining":  {batches: []string{"2"}, floor: "4", maxFailures: 3, gate: &gate{drains: true}},
 	"floor of many nodes": {batches: []string{"2"}, floor: "104", bystanders: 100},
@@ -192,10 +193,11 @@ var extras = map[string]extra{
 
 	"timeout": {option: consulexec.WithCommandTimeout(time.Minute), usesRunner: true, timeout: time.Minute},
 
-	"ack timeout": {option: consulexec.WithAckTimeout(3 * time.Second)},
-	"min nodes":   {option: consulexec.WithMinNodes(3), minNodes: 3},
-	"datacenter":  {datacenter: "dc2"},
-	"prefix":      {prefix: "ops/exec"},
+	"short deadline": {option: consulexec.WithHealthyDeadline(time.Second)},
+	"ack timeout":    {option: consulexec.WithAckTimeout(3 * time.Second)},
+	"min nodes":      {option: consulexec.WithMinNodes(3), minNodes: 3},
+	"datacenter":     {datacenter: "dc2"},
+	"prefix":         {prefix: "ops/exec"},
 }
 
 func (tr trial) hasRecovery() bool { return tr.workload.hasRecovery || tr.workload.hasID }

@@ -436,7 +436,8 @@ func killReturnsInTime(c *checker, h *history) {
 		if c.except(!h.selection.knowsNodes(), "adds five, and so does WithoutDiscovery without WithNodes") {
 			limit += 5 * time.Second
 		}
-		if c.except(h.hadAgentFault("web-2"), "A node does not confirm the kill | Up to about 35 seconds") {
+		hadAgentFault := slices.ContainsFunc(allNodes, h.hadAgentFault)
+		if c.except(hadAgentFault, "A node does not confirm the kill | Up to about 35 seconds") {
 			limit = 40 * time.Second
 		}
 		if c.except(call.hadConsulFault(), "Consul fails only some requests | Up to about a minute.") {
@@ -672,7 +673,7 @@ func brokenNodesGoFirst(c *checker, h *history) {
 	for _, b := range h.batches() {
 		for _, e := range b.starts {
 			soFar := between(e.call.from, b.at)
-			isIneligible := h.wasEver(e.node, unreachable|inMaintenance, soFar)
+			isIneligible := h.wasEver(e.node, unreachable|anyMaintenance, soFar)
 			if !h.wasAlways(e.node, critical|serviceMissing, soFar) ||
 				c.except(isIneligible, "a node that is in maintenance at the start of the call goes last") {
 				continue
@@ -698,7 +699,14 @@ func batchSkipsMaintenance(c *checker, h *history) {
 			if c.except(h.limits.gate != nil, "unless the gate has just put it there") {
 				poll = b.sinceGate(e.node)
 			}
-			c.require(!h.wasAlways(e.node, inMaintenance, poll), "%v has run in maintenance", e)
+
+			kinds := anyMaintenance
+			mayBeSuspect := e.release != firstRelease
+			if c.except(mayBeSuspect, "goes first, even if its service is in maintenance") ||
+				h.wasEver(e.node, serviceMissing, poll) { // its maintenance is gone with it
+				kinds = inMaintenance
+			}
+			c.require(!h.wasAlways(e.node, kinds, poll), "%v has run in maintenance", e)
 		}
 	}
 }
