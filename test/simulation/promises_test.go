@@ -68,6 +68,7 @@ var promises = []promise{
 	statusAgreesWithCall,
 	statusCountsItsNodes,
 	statusSucceedsWithItsNodes,
+	statusFailsWithANode,
 	statusComesToRest,
 	stopPreventsStarts,
 	stopFailsOtherCalls,
@@ -828,6 +829,17 @@ func statusSucceedsWithItsNodes(c *checker, h *history) {
 		if s.State == consulexec.RunSucceeded || s.Err() == nil {
 			allHaveSucceeded := s.Total > 0 && s.Counts[consulexec.StateSucceeded] == s.Total
 			c.require(allHaveSucceeded, "%s has succeeded with %v", s.ID, s.Counts)
+		}
+	}
+}
+
+func statusFailsWithANode(c *checker, h *history) {
+	c.promises("RunFailed means that nothing is left to do, and a node is StateFailed.")
+
+	for _, s := range h.statuses {
+		if s.State == consulexec.RunFailed || s.State == consulexec.RunIncomplete {
+			hasFailure := s.Counts[consulexec.StateFailed] > 0
+			c.require(hasFailure == (s.State == consulexec.RunFailed), "%s is %s: %v", s.ID, s.State, s.Counts)
 		}
 	}
 }
