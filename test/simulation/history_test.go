@@ -307,6 +307,12 @@ func (h *history) wasUnlisted(node string, c *call) bool {
 	return !h.selection.byName && h.wasEver(node, left|serviceMissing, between(c.from, c.targets().at))
 }
 
+// excludesUnknownName reports whether a call was refused for excluding a node that had left the catalog.
+func (h *history) excludesUnknownName(c *call) bool {
+	hasLeft := func(node string) bool { return h.writesOff(c, node) && h.wasEver(node, left, c.period) }
+	return slices.ContainsFunc(allNodes, hasLeft) && errors.As(c.err, new(*consulexec.OptionError))
+}
+
 // isGoneAt reports whether no process of an execution is left at t.
 func (h *history) isGoneAt(e *execution, t instant) bool {
 	hasSurvivors := h.agentOf(e.node).hasSurvivors && e.wasKilled

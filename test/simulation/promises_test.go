@@ -884,6 +884,9 @@ func stopFailsOtherCalls(c *checker, h *history) {
 		hasKilled := slices.ContainsFunc(call.result.Nodes, func(n consulexec.NodeResult) bool {
 			return h.workload.hasID && n.State == consulexec.StateKilled
 		})
+		if c.except(h.excludesUnknownName(call), "A name that is neither in Consul's catalog nor in") {
+			continue
+		}
 		if stoppedAt < call.from || isCurrent || hasKilled {
 			isCutOff := c.except(call.wasCutOff(), "A run that cannot reach Consul")
 			c.require(call.failedWith(consulexec.ErrStopped) || isCutOff, "%v has no such error", call)
