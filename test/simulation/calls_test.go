@@ -125,7 +125,7 @@ func (c *cluster) firstCall() *call {
 
 // begin adds a call to the history, just before it is made.
 func (c *cluster) begin(call call) *call {
-	call.ctx, call.cancel = context.WithTimeout(c.t.Context(), callTimeout)
+	call.ctx, call.cancel = context.WithTimeout(c.t.Context(), leadTime+callTimeout)
 	call.period = period{from: c.now() + leadTime, until: never}
 	call.cancelledAt = never
 	call.markedAt = never
