@@ -8,7 +8,7 @@
 //   - promises_test.go has the promises, and history_test.go the facts that they go by.
 //   - options_test.go and faults_test.go have the tables from which a trial takes its rows. A new option or
 //     fault is one more row there.
-//   - trials_test.go crosses the tables.
+//   - trials_test.go crosses the tables, and corners_test.go adds mixes that chance would rarely find.
 //   - cluster_test.go plays the nodes, calls_test.go the callers, and network_test.go what is between them.
 //
 // A failure prints its history, and the command that repeats it. That takes any mix of rows:
@@ -50,7 +50,7 @@ func TestSimulation(t *testing.T) {
 		return
 	}
 
-	trials := chooseTrials(t)
+	trials := append(cornerTrials(t), chooseTrials(t)...)
 
 	var mu sync.Mutex // guards numPlayed and numApplied
 	numPlayed := 0

@@ -91,7 +91,7 @@ func (c choice) trial() trial {
 	return tr
 }
 
-// parseTrial returns the trial that the flag -trial names.
+// parseTrial returns the trial with this name.
 func parseTrial(name string) (trial, error) {
 	chosen := choice{}
 	for part := range strings.SplitSeq(name, ",") {

@@ -1,0 +1,77 @@
+package simulation
+
+import "testing"
+
+// corners has trials that are always played. In each, a safeguard matters only because three or more rows
+// meet, which few random trials achieve. Add a trial here if it has found a bug that the sample misses.
+var corners = []string{
+	// WithoutDown must not excuse a node that the release has taken out.
+	"limits=health, without-down=yes, release=shuts down its machine",
+
+	// A slot is free before the lock holder's next poll for the stop mark.
+	"workload=stop that crashes, limits=one at a time, interrupt-at=command of web-1",
+	"workload=stop that crashes, limits=two until a failure, interrupt-at=command of web-2",
+
+	// A rollback counts on a node whose checks do not show its crash yet.
+	"workload=rollback, limits=tight floor, revision=without web-2, release=fails and crashes",
+
+	// A kill finds that the runner has died with the last output.
+	"workload=kill, interrupt-at=command of web-2, fault=node reboots quickly, at=interruption",
+
+	// WithMaxNodes cannot see who is in maintenance.
+	"limits=three nodes in turn, selection=tag, exclusion=name, fault=maintenance, at=first call, " +
+		"second-fault=health fails, second-at=first call",
+
+	// Only a fence keeps the event for all nodes from the server.
+	"exclusion=servers, fault=fences fail, at=first call",
+
+	// The second canary starts under the session of the first, with more instances than the record has.
+	"workload=resume, limits=health, selection=regexp, release=loses an instance, " +
+		"agent=of web-1 ignores jobs, interrupt-at=command of web-2, " +
+		"fault=check warns briefly, at=first call, second-fault=record is read-only, second-at=event of web-1",
+
+	// A new session continues output of which the nodes have sent different amounts.
+	"workload=recovery, release=prints much, fault=sessions end, at=command of web-2",
+	"workload=concurrent deploy, release=fails and crashes, interrupt-at=first call, " +
+		"fault=sessions end, at=command of web-1",
+
+	// The second copy of an event finds its job.
+	"workload=recovery, agent=repeats events, fault=deletions fail, at=first call",
+
+	// A node is not healthy at its turn.
+	"limits=health, fault=service maintenance, at=command of web-1",
+	"limits=floor, fault=checks warn, at=first call",
+	"limits=floor in percent, fault=checks warn, at=first call",
+
+	// A node has failed, but its checks pass.
+	"limits=floor in percent, release=fails",
+
+	// A rollback has to repair what the release has broken.
+	"workload=rollback, limits=health, release=removes the service",
+	"workload=rollback, limits=health, release=never gets healthy",
+
+	// The deadline passes before healthy nodes have had their minimum time.
+	"limits=health, extra=short deadline",
+
+	// The last wait cannot see its nodes.
+	"limits=health, fault=health fails, at=command of web-4",
+
+	// Another call runs a node while this one waits.
+	"workload=two callers, limits=health, interrupt-at=exit of web-2",
+
+	// With brief polls, a check fails between two full ones, or a batch is held up after its wait.
+	"limits=floor of many nodes, selection=regexp, fault=check fails briefly, at=exit of web-2",
+	"limits=floor of many nodes, selection=regexp, fault=jobs hang, at=exit of web-2",
+}
+
+func cornerTrials(t *testing.T) []trial {
+	var trials []trial
+	for _, name := range corners {
+		tr, err := parseTrial(name)
+		if err != nil {
+			t.Fatalf("corner %q: %v", name, err)
+		}
+		trials = append(trials, tr)
+	}
+	return trials
+}
