@@ -441,7 +441,7 @@ func killReturnsInTime(c *checker, h *history) {
 		if c.except(hadAgentFault, "A node does not confirm the kill | Up to about 35 seconds") {
 			limit = 40 * time.Second
 		}
-		if c.except(call.hadConsulFault(), "Consul fails only some requests | Up to about a minute.") {
+		if c.except(call.hadConsulFault(), "Consul fails only some requests | Up to about a minute") {
 			limit = 75 * time.Second
 		}
 		took := call.until - call.cancelledAt
