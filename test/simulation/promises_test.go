@@ -458,9 +458,11 @@ func killKeepsOutput(c *checker, h *history) {
 		}
 
 		hasRestarted := h.wasEver(e.node, unreachable, e.call.period)
+		isDown := h.wasEver(e.node, unreachable, between(e.until, e.call.until))
 		hasConsulFailed := e.call.hadConsulFault() || h.wasEver(e.node, unreported, e.call.period)
 		if c.except(hasConsulFailed, "Consul fails, or takes seconds to answer the agents.") ||
 			c.except(hasRestarted && !h.hasRecovery(), "The node's agent has restarted during the command") ||
+			c.except(isDown, "The node's agent is down during the kill.") ||
 			c.except(!h.selection.knowsNodes(), "The run does not know its nodes") ||
 			c.except(h.agentOf(e.node).losesOutput, "can make a node refuse a job, lose output or be lost") {
 			continue
