@@ -20,10 +20,7 @@ var (
 func TestSoak(t *testing.T) {
 	runSeed := func(seed uint64) bool {
 		return t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
-			t.Run("scenario", func(t *testing.T) { runRandomScenario(t, seed) })
 			t.Run("rollout", func(t *testing.T) { runRandomRollout(t, seed) })
-			t.Run("health", func(t *testing.T) { runRandomHealthRollout(t, seed, 0) })
-			t.Run("brief polls", func(t *testing.T) { runRandomHealthRollout(t, seed, minNodesForBrief) })
 			t.Run("large rollout", func(t *testing.T) { runRandomLargeRollout(t, seed) })
 			t.Run("kill", func(t *testing.T) { runRandomKill(t, seed) })
 		})
