@@ -60,7 +60,7 @@ type hook struct {
 // play plays the trial of an empty history.
 func play(t *testing.T, h *history) {
 	synctest.Test(t, func(t *testing.T) {
-		random := rand.New(rand.NewPCG(uint64(crc32.ChecksumIEEE([]byte(h.trial.name))), 0))
+		random := rand.New(rand.NewPCG(uint64(crc32.ChecksumIEEE([]byte(h.name))), 0))
 		c := newCluster(t, h, random)
 		defer c.server.Close()
 

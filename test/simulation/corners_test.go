@@ -28,7 +28,8 @@ var corners = []string{
 	// The second canary starts under the session of the first, with more instances than the record has.
 	"workload=resume, limits=health, selection=regexp, release=loses an instance, " +
 		"agent=of web-1 ignores jobs, interrupt-at=command of web-2, " +
-		"fault=check warns briefly, at=first call, second-fault=record is read-only, second-at=event of web-1",
+		"fault=check warns briefly, at=first call, " +
+		"second-fault=record is read-only, second-at=event of web-1",
 
 	// A new session continues output of which the nodes have sent different amounts.
 	"workload=recovery, release=prints much, fault=sessions end, at=command of web-2",

@@ -204,10 +204,6 @@ func (tr trial) hasRecovery() bool { return tr.workload.hasRecovery || tr.worklo
 func (tr trial) hasService() bool  { return tr.selection.byService || tr.limits.waitsForHealth() }
 func (tr trial) prefix() string    { return cmp.Or(tr.extra.prefix, "_rexec") }
 
-func (tr trial) hasGroup() bool {
-	return tr.workload.hasGroup || tr.workload.hasID && tr.limits.waitsForHealth()
-}
-
 func (tr trial) usesRunner() bool {
 	return tr.hasRecovery() || tr.workload.killsOnCancel || tr.extra.usesRunner
 }

@@ -841,7 +841,8 @@ func statusFailsWithANode(c *checker, h *history) {
 	for _, s := range h.statuses {
 		if s.State == consulexec.RunFailed || s.State == consulexec.RunIncomplete {
 			hasFailure := s.Counts[consulexec.StateFailed] > 0
-			c.require(hasFailure == (s.State == consulexec.RunFailed), "%s is %s: %v", s.ID, s.State, s.Counts)
+			hasFailed := s.State == consulexec.RunFailed
+			c.require(hasFailed == hasFailure, "%s is %s: %v", s.ID, s.State, s.Counts)
 		}
 	}
 }
