@@ -216,9 +216,15 @@ func (c *cluster) recordStart(j *exectest.Job, output string) *execution {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
+	sent := c.jobs[jobKey(j.Prefix, j.Session)]
+	if sent == nil {
+		c.t.Errorf("%s starts a job that no call has written", j.Node)
+		sent = &job{call: c.history.latestCall()}
+	}
+
 	e := &execution{
 		period:  period{from: c.now(), until: never},
-		job:     *c.jobs[jobKey(j.Prefix, j.Session)],
+		job:     *sent,
 		node:    j.Node,
 		release: j.Command,
 		output:  output,

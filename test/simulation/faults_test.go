@@ -54,6 +54,7 @@ var faults = map[string]fault{
 	"writes land late":      onRequests(allRequests, landsAfter(7*time.Second), 3*time.Second),
 	"events fail briefly":   onRequests(events, noLeader, briefly),
 	"events fail":           onRequests(events, noLeader, permanently),
+	"events hang":           onRequests(events, exectest.Hang, permanently),
 	"events are lost":       onRequests(events, lostInGossip, 3*time.Second),
 	"events land late":      onRequests(events, landsAfter(2*time.Second), briefly),
 	"jobs fail":             onRequests(jobWrites, noLeader, permanently),
@@ -64,12 +65,12 @@ var faults = map[string]fault{
 	"record fails":          onRequests(recordRequests, noLeader, permanently),
 	"record hangs":          onRequests(recordRequests, exectest.Hang, briefly),
 	"record is read-only":   onRequests(recordRequests, onlyIf(storesValue, noLeader), permanently),
-	"record is denied":      onRequests(recordRequests, exectest.Deny, permanently),
+	"record is denied":      denyRequests(recordRequests),
 	"no session is created": onRequests(sessionCreates, noLeader, permanently),
 	"no session ends":       onRequests(sessionDestroys, noLeader, permanently),
 	"catalog fails":         onRequests(catalogReads, noLeader, permanently),
 	"health fails":          onRequests(catalogReads, onlyIf(readsServiceHealth, noLeader), permanently),
-	"catalog is denied":     onRequests(catalogReads, exectest.Deny, permanently),
+	"catalog is denied":     denyRequests(catalogReads),
 }
 
 // A moment is a random time within a span after a trigger first occurs. Without a span, the fault precedes

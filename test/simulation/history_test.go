@@ -162,7 +162,7 @@ type call struct {
 	hasBlocked  bool          // a callback, for blockedTime
 	latency     time.Duration // of each request
 	outages     []*outage
-	approved    []string // by its gate
+	approved    []string // by its gate; only the call's own goroutine uses it
 
 	// What it has reported. result is nil if it has crashed.
 	events    []event
@@ -174,9 +174,10 @@ type call struct {
 // An outage is a period in which some requests of a call fail.
 type outage struct {
 	period
-	kind   requestKind
-	action exectest.Action
-	lasts  time.Duration
+	kind     requestKind
+	action   exectest.Action
+	lasts    time.Duration
+	isDenial bool // action is exectest.Deny
 }
 
 type event struct {
@@ -219,9 +220,33 @@ func (c *call) hadConsulFault() bool {
 	return c.outageTime() > 0 || c.latency > 0 || c.lostSession || c.lostKeys
 }
 
-// wasCutOff reports whether the call has failed after requests of it have.
-func (c *call) wasCutOff() bool {
-	return c.err != nil && c.outageTime() > 0
+// mayHaveFailedCleanUp reports whether requests may have failed or timed out that remove sessions and keys.
+func (c *call) mayHaveFailedCleanUp() bool {
+	return c.latency > 0 || c.outageTime(deletions, fences) > 0 || c.outageTime(requestsOfLock...) > 0
+}
+
+// requestsOfLock has the kinds of request that a call needs to take and release the lock of its ID.
+var requestsOfLock = []requestKind{recordRequests, listings, sessionCreates, sessionDestroys}
+
+// wasCutOffAtStart reports whether failing requests have ended the call before it could send a job.
+func (c *call) wasCutOffAtStart() bool {
+	return c.outageTime() > 0 && c.failedWith(consulexec.ErrUnavailable, consulexec.ErrPermissionDenied)
+}
+
+// wasDenied reports whether the call's token has lacked the permission for a kind of request.
+func (c *call) wasDenied(kind requestKind) bool {
+	return slices.ContainsFunc(c.outages, func(o *outage) bool { return o.kind == kind && o.isDenial })
+}
+
+// failingSince returns when requests of a kind have begun to fail permanently, or never.
+func (c *call) failingSince(kind requestKind) instant {
+	since := never
+	for _, o := range c.outages {
+		if o.kind == kind && o.lasts == permanently {
+			since = min(since, o.from)
+		}
+	}
+	return since
 }
 
 // hasReported reports whether the call has had an event of this type for a node by t.
@@ -300,11 +325,11 @@ func (h *history) downtimeOf(node string) time.Duration {
 }
 
 // wasUnlisted reports whether the catalog may have lacked a node or its service when a run chose its nodes.
-func (h *history) wasUnlisted(node string, c *call) bool {
+func (h *history) wasUnlisted(node string, reason problemKind, c *call) bool {
 	if starts := h.startsOf(c.release, c.until); len(starts) > 0 {
 		c = starts[0].call // later calls expect the nodes of this one
 	}
-	return !h.selection.byName && h.wasEver(node, left|serviceMissing, between(c.from, c.targets().at))
+	return !h.selection.byName && h.wasEver(node, reason, between(c.from, c.targets().at))
 }
 
 // excludesUnknownName reports whether a call was refused for excluding a node that had left the catalog.
@@ -376,23 +401,45 @@ func (h *history) mayBeSuperseded(c *call) bool {
 	})
 }
 
-// hadFaultyNode reports whether any node gives a call a reason to fail. A service that firstRelease has
-// broken is none for the runs that repair it.
-func (h *history) hadFaultyNode(c *call) bool {
-	isMistyped := func(node string) bool { return !slices.Contains(allNodes, node) }
+// mustRecover reports whether all that has happened to a call is one complete outage of Consul, after its
+// first ack and within the time of WithRecovery.
+func (h *history) mustRecover(c *call) bool {
+	if !h.hasRecovery() || !h.selection.knowsNodes() || len(c.outages) != 1 || h.secondFault != nil {
+		return false
+	}
+
+	o := c.outages[0]
+	hasBegun := slices.ContainsFunc(h.executions, func(e *execution) bool {
+		return e.call == c && c.hasReported(consulexec.EventAck, e.node, o.from)
+	})
+	return hasBegun && o.kind == allRequests && o.lasts < recovery
+}
+
+// hadFailedCommand reports whether a command of the call's run has not exited with 0.
+func (h *history) hadFailedCommand(c *call) bool {
 	hasFailed := func(e *execution) bool { return !e.hasSucceededBy(never) }
-	isInTheWay := func(p *problem) bool {
+	return slices.ContainsFunc(h.startsOf(c.release, c.until), hasFailed)
+}
+
+// hadAbsentNode reports whether any node may have been down, silent or lost. A rollback needs no service on
+// the nodes from which its deploy has removed it.
+func (h *history) hadAbsentNode(c *call) bool {
+	isIneligible := func(p *problem) bool {
+		isToRepair := p.isFromRelease && c.release == rollback
+		return p.kind&ineligible != 0 && !isToRepair
+	}
+	return slices.ContainsFunc(allNodes, h.hadAgentFault) || slices.ContainsFunc(h.problems, isIneligible)
+}
+
+// hadUnhealthyNode reports whether any node was unhealthy, unless the call is there to repair it.
+func (h *history) hadUnhealthyNode(c *call) bool {
+	return slices.ContainsFunc(h.problems, func(p *problem) bool {
 		if p.kind == drained {
 			return h.hasConcurrentCall(c) // whose gate may drain a node that has finished
 		}
-		canBeRepaired := p.isFromRelease && p.kind&serviceProblems != 0 && p.from < c.from
-		return !canBeRepaired || c.release == firstRelease
-	}
-
-	return h.agent.isSilent || h.agent.losesOutput || h.agent.hasSurvivors ||
-		slices.ContainsFunc(h.selectedBy(c), isMistyped) ||
-		slices.ContainsFunc(h.startsOf(c.release, c.until), hasFailed) ||
-		slices.ContainsFunc(h.problems, isInTheWay)
+		isToRepair := p.isFromRelease && c.release != firstRelease && p.from < c.from
+		return !isToRepair
+	})
 }
 
 // wasResumed reports whether a later call has taken the run of c to its end.
@@ -476,6 +523,11 @@ func (h *history) hasRunTwice(e *execution) bool {
 	})
 }
 
+// finalStatuses returns those that were read when all calls and their sessions had ended.
+func (h *history) finalStatuses() []status {
+	return where(h.statuses, func(s status) bool { return s.after == nil })
+}
+
 // stoppedAt returns when Stop has marked an ID as stopped, or never.
 func (h *history) stoppedAt(id string) instant {
 	at := never
@@ -497,10 +549,8 @@ func (h *history) hasFailedStop() bool {
 // killDueAt returns from when a call has to kill the commands of its run, or never.
 func (h *history) killDueAt(c *call) instant {
 	switch {
-	case h.workload.killsOnCancel && c.failedWith(context.Canceled):
+	case h.workload.killsOnCancel && !c.result.Done:
 		return c.cancelledAt
-	case c.function == stopFunction && c.outageTime() > 0:
-		return c.markedAt // before that, it gives up on Consul within seconds, as any new call does
 	case c.function == stopFunction:
 		return c.from
 	case c.failedWith(consulexec.ErrStopped):
@@ -643,7 +693,8 @@ func lastSuccess(c *call, starts []*execution, t instant) instant {
 	return last
 }
 
-// floorOf returns the floor of a batch in nodes. A percentage is of those that its call must know of.
+// floorOf returns the floor of a batch in nodes. A percentage is of those that its call must know of, because
+// "a rerun computes a lower floor" without nodes that have deregistered.
 func (h *history) floorOf(b *batch) int {
 	known := where(webNodes, func(node string) bool {
 		hasStarted := slices.ContainsFunc(b.earlier, func(e *execution) bool { return e.node == node })

@@ -74,9 +74,12 @@ type selection struct {
 	nodes   []string // those that match; nil means all
 
 	byService   bool // WithService("web"), which a floor also implies
+	byServiceID bool // options has WithServiceIDRegexp
 	byName      bool // options has WithNodes
 	noDiscovery bool
 }
+
+const mistypedName = "wbe-4"
 
 var selections = map[string]selection{
 	"service": {byService: true},
@@ -84,13 +87,14 @@ var selections = map[string]selection{
 	"filter":  {nodes: production, options: options{consulexec.WithFilter(`Meta.env == "prod"`)}},
 	"tag":     {nodes: production, options: options{consulexec.WithTagRegexp("prod")}, byService: true},
 	"service ID": {
-		nodes:   production,
-		options: options{consulexec.WithTagRegexp("prod"), consulexec.WithServiceIDRegexp("^web")},
+		nodes:       production,
+		options:     options{consulexec.WithTagRegexp("prod"), consulexec.WithServiceIDRegexp("^web")},
+		byServiceID: true,
 	},
 	"names": {nodes: production, options: options{consulexec.WithNodes(production...)}, byName: true},
 	"names with a typo": {
-		nodes:   []string{"web-1", "web-2", "web-3", "wbe-4"},
-		options: options{consulexec.WithNodes("web-1", "web-2", "web-3", "wbe-4")},
+		nodes:   []string{"web-1", "web-2", "web-3", mistypedName},
+		options: options{consulexec.WithNodes("web-1", "web-2", "web-3", mistypedName)},
 		byName:  true,
 	},
 	"names without discovery": {
@@ -111,8 +115,9 @@ func (s selection) knowsNodes() bool { return s.byName || !s.noDiscovery }
 
 // An exclusion is a further option, which keeps the command from some of the selected nodes.
 type exclusion struct {
-	option consulexec.Option
-	nodes  []string
+	option   consulexec.Option
+	nodes    []string
+	noReplay bool // it only keeps them from sending their output again
 }
 
 var exclusions = map[string]exclusion{
@@ -125,7 +130,7 @@ var exclusions = map[string]exclusion{
 // revisions are added by the calls after the first.
 var revisions = map[string]exclusion{
 	"without web-2":  {nodes: []string{"web-2"}, option: consulexec.WithoutNodes("web-2")},
-	"without replay": {option: consulexec.WithoutReplay()},
+	"without replay": {option: consulexec.WithoutReplay(), noReplay: true},
 }
 
 // limits has the values of the options that hold nodes back. Zero means that an option is not given.
@@ -231,6 +236,10 @@ func (tr trial) selectedBy(c *call) []string {
 // writesOff reports whether a call excludes a node that earlier calls have selected.
 func (tr trial) writesOff(c *call, node string) bool {
 	return c.function == runFunction && c.number > 1 && slices.Contains(tr.revision.nodes, node)
+}
+
+func (tr trial) writesOffAny(c *call) bool {
+	return slices.ContainsFunc(allNodes, func(node string) bool { return tr.writesOff(c, node) })
 }
 
 type gateFunc = func(ctx context.Context, next []string, soFar *consulexec.Result) error

@@ -29,6 +29,7 @@ var promises = []promise{
 	successHasMinNodes,
 	failureHasACause,
 	recoveryKeepsResultsComplete,
+	recoveryEnds,
 	callEnds,
 	cancelledCallReturns,
 	callLeavesNothing,
@@ -69,7 +70,8 @@ var promises = []promise{
 	statusCountsItsNodes,
 	statusSucceedsWithItsNodes,
 	statusFailsWithANode,
-	statusComesToRest,
+	statusIsInactiveWithoutCall,
+	listAgreesWithStatus,
 	stopPreventsStarts,
 	stopFailsOtherCalls,
 	stopSucceedsOnlyIfNothingRuns,
@@ -80,6 +82,14 @@ var promises = []promise{
 	rollbackTakesOnlyChangedNodes,
 	rollbackReachesEveryChangedNode,
 }
+
+// The documentation gives times roughly, or not at all. These are the margins.
+const (
+	giveUpMargin       = 2 * time.Minute  // for the last retries, a kill and the clean-up
+	stopMargin         = 15 * time.Second // for a call to notice that its ID is stopped
+	requestsOfRecovery = 5                // that a slow Consul adds to an outage
+	requestsBeforeJob  = 2                // between a call's look at the stop mark and its next job
+)
 
 // All runs.
 
@@ -132,7 +142,8 @@ func refusalStartsNothing(c *checker, h *history) {
 }
 
 func everyTargetHasAnOutcome(c *checker, h *history) {
-	c.promises("A node in Nodes ends with an EventNodeResult, or with an EventWarning if WithoutDown leaves")
+	c.promises("A node in Nodes ends with an EventNodeResult, " +
+		"or with an EventWarning if WithoutDown leaves it out later.")
 
 	for _, call := range h.returned(runFunction) {
 		for _, node := range call.targets().Nodes {
@@ -155,7 +166,7 @@ func exitIsTrue(c *checker, h *history) {
 		}
 		e := claim.execution
 		if c.except(claim.TimedOut, "ExitCode is then 124") {
-			c.require(e != nil && e.wasKilled, "%v, but its command has not timed out", claim)
+			c.require(e != nil && e.wasKilled && claim.ExitCode == 124, "%v, after a false timeout", claim)
 			continue
 		}
 		hasExited := e != nil && e.until <= claim.at && !e.wasKilled
@@ -171,7 +182,7 @@ func downIsTrue(c *checker, h *history) {
 			return e.node == claim.Node && h.mayBeLostToSuccessor(e)
 		})
 		if claim.State != consulexec.StateDown ||
-			c.except(!slices.Contains(allNodes, claim.Node), "A mistyped name stays down too") ||
+			c.except(claim.Node == mistypedName, "A mistyped name stays down too") ||
 			c.except(mayBeBusy, "or may still be running an earlier deploy") {
 			continue
 		}
@@ -232,8 +243,11 @@ func successReachesEveryNode(c *checker, h *history) {
 
 		for _, node := range h.selectedBy(call) {
 			wasDown := h.wasEver(node, ineligible|drained, between(0, call.until))
+			lacksService := (h.hasService() || h.selection.byServiceID) &&
+				h.wasUnlisted(node, serviceMissing, call)
 			if c.except(h.withoutDown && wasDown, "WithoutDown excludes nodes that are down") ||
-				c.except(h.wasUnlisted(node, call), "A live node can be missing from a selection") {
+				c.except(h.wasUnlisted(node, left, call), "one that was deregistered from the catalog") ||
+				c.except(lacksService, "does not select a node whose service Consul has deregistered") {
 				continue
 			}
 			c.require(h.executionOf(call.release, node) != nil, "%v has succeeded without %s", call, node)
@@ -259,13 +273,18 @@ func failureHasACause(c *checker, h *history) {
 	c.promises("Run runs command on every node that the options select, and waits for the run to end.")
 
 	for _, call := range h.returned(runFunction) {
-		isCutShort := h.wasInterrupted(call) || call.hadConsulFault() || call.failedWith(errNotApproved)
+		isMistyped := slices.Contains(h.selectedBy(call), mistypedName)
 		hasNothingToUndo := call.release == rollback && len(h.startsOf(h.lastDeploy(), call.from)) == 0
-		if c.except(isCutShort, "ended by the context, by a failure of Consul, by a gate, by Stop") ||
-			c.except(h.hadFaultyNode(call), "every node that was needed has succeeded") ||
+		if c.except(h.wasInterrupted(call), "the run was ended by the context") ||
+			c.except(call.hadConsulFault() && !h.mustRecover(call), "by a failure of Consul") ||
+			c.except(call.failedWith(errNotApproved), "If it returns an error, the call ends") ||
+			c.except(h.hadFailedCommand(call), "A node that has failed or is lost counts as a failure.") ||
+			c.except(h.hadAbsentNode(call) || isMistyped, "although it makes the run return an error") ||
+			c.except(h.limits.waitsForHealth() && h.hadUnhealthyNode(call), "or the node is unhealthy") ||
+			c.except(h.agent.losesOutput, "has an error if output was lost on the way") ||
 			c.except(call.dropsSafeguard > 0, "A call that lacks a safeguard runs nothing") ||
 			c.except(call.from > idTTL, "An ID expires") ||
-			c.except(h.writesOff(call, "web-2"), "it also counts as a failure") ||
+			c.except(h.writesOffAny(call), "so a rollout needs a higher WithMaxFailures") ||
 			c.except(hasNothingToUndo, "with ErrNoTargets if there is no node") {
 			continue
 		}
@@ -282,11 +301,11 @@ func recoveryKeepsResultsComplete(c *checker, h *history) {
 			continue
 		}
 
-		downtime := call.outageTime() + 5*call.latency + h.downtimeOf(e.node) // a new session takes requests
+		downtime := call.outageTime() + requestsOfRecovery*call.latency + h.downtimeOf(e.node)
 		mayBeTooEarly := !h.selection.knowsNodes() && call.hadConsulFault()
 		hasRebooted := h.wasEver(e.node, rebooted, call.period)
 		if c.except(downtime > recovery, "that end within the time of that option") ||
-			c.except(mayBeTooEarly, "A run that does not know its nodes cannot recover before") ||
+			c.except(mayBeTooEarly, "A run that does not know its nodes cannot recover") ||
 			c.except(hasRebooted, "A node is still lost if its machine restarts") ||
 			c.except(h.agentOf(e.node).losesOutput, "can make a node refuse a job, lose output or be lost") {
 			continue
@@ -296,8 +315,23 @@ func recoveryKeepsResultsComplete(c *checker, h *history) {
 	}
 }
 
-func callEnds(c *checker, h *history) {
+func recoveryEnds(c *checker, h *history) {
 	c.promises("lets the run continue while agents, or Consul itself, are unreachable for up to d.")
+
+	for _, call := range h.calls {
+		since := min(call.failingSince(allRequests), call.failingSince(jobWrites))
+		if since == never ||
+			c.except(call.latency > 0, "Consul is slow | There is no fixed limit.") ||
+			c.except(call.hasBlocked, "provided that your callbacks return") ||
+			c.except(h.hasConcurrentCall(call), "and for another call with its ID") {
+			continue
+		}
+		c.require(call.until-since <= recovery+giveUpMargin, "%v has tried for %v", call, call.until-since)
+	}
+}
+
+func callEnds(c *checker, h *history) {
+	c.promises("A run asks Consul's catalog which nodes match, and ends when each of them has an outcome.")
 
 	for _, call := range h.calls {
 		c.require(call.until-call.from < callTimeout, "only its deadline has ended %v", call)
@@ -322,7 +356,7 @@ func callLeavesNothing(c *checker, h *history) {
 	c.promises("In Consul, a run without an ID leaves nothing.")
 
 	for _, call := range h.returned(runFunction) {
-		if h.workload.hasID || c.except(call.hadConsulFault(), "or its requests fail") {
+		if h.workload.hasID || c.except(call.mayHaveFailedCleanUp(), "is killed or its requests fail") {
 			continue
 		}
 		c.require(len(call.leftovers) == 0, "%v has left %q", call, call.leftovers)
@@ -333,9 +367,9 @@ func crashLeavesNothing(c *checker, h *history) {
 	c.promises("Consul removes its session and keys within two minutes")
 
 	isAbandoned := slices.ContainsFunc(h.calls, func(call *call) bool {
-		return (call.hasCrashed || call.hadConsulFault()) && !h.wasResumed(call)
+		return (call.hasCrashed || call.mayHaveFailedCleanUp()) && !h.wasResumed(call)
 	})
-	if c.except(h.workload.hasID && isAbandoned, "after a crash the output that nobody has read") {
+	if c.except(h.workload.hasID && isAbandoned, "after a crash or a failed clean-up the output") {
 		return
 	}
 	c.require(len(h.leftovers) == 0, "the calls have left %q", h.leftovers)
@@ -353,7 +387,7 @@ func commandOutlivesItsCall(c *checker, h *history) {
 		if c.except(isMeant, "WithCommandTimeout, WithKillOnCancel and Stop kill all processes") ||
 			c.except(h.wasEver(e.node, rebooted, e.period), "killed together with the agent") ||
 			c.except(h.mayBeLostToSuccessor(e), "Once it answers, the next call kills that command") ||
-			c.except(h.isSupersededCallAtWork(e, e.until), "supersedes the previous run, which stops that") {
+			c.except(h.isSupersededCallAtWork(e, e.until), "it first kills what is left of its commands") {
 			continue
 		}
 		c.require(!e.wasKilled, "%v was killed", e)
@@ -386,7 +420,10 @@ func killReachesEveryCommand(c *checker, h *history) {
 	for _, call := range h.returned(runFunction, stopFunction) {
 		dueAt := h.killDueAt(call)
 		isCutOff := call.outageTime(h.requestsOfKill()...) > 15*time.Second
-		if dueAt == never || c.except(isCutOff, "The kill can fail if that lasts for over 15 seconds.") {
+		hasNotMarked := call.function == stopFunction && call.markedAt == never
+		if dueAt == never ||
+			c.except(isCutOff, "The kill can fail if that lasts for over 15 seconds.") ||
+			c.except(hasNotMarked && call.wasCutOffAtStart(), "cannot reach Consul at its start") {
 			continue
 		}
 
@@ -405,8 +442,9 @@ func killReachesEveryCommand(c *checker, h *history) {
 	}
 }
 
+// This promise and the next quote the table "How long a kill takes".
 func killIsQuick(c *checker, h *history) {
-	c.promises("With WithKillOnCancel, SIGTERM usually follows after two to seven requests.")
+	c.promises("Normally | A second or two.")
 
 	for _, e := range h.starts() {
 		dueAt := e.call.cancelledAt
@@ -444,6 +482,12 @@ func killReturnsInTime(c *checker, h *history) {
 		if c.except(call.hadConsulFault(), "Consul fails only some requests | Up to about a minute") {
 			limit = 75 * time.Second
 		}
+		if c.except(call.failingSince(events) != never, "or two if they hang") {
+			limit = 2 * time.Minute
+		}
+		if c.except(call.failingSince(allRequests) <= call.cancelledAt, "Consul is dead | Up to about 35") {
+			limit = 40 * time.Second
+		}
 		took := call.until - call.cancelledAt
 		c.require(took <= limit, "%v has taken %v, want at most %v", call, took, limit)
 	}
@@ -467,8 +511,8 @@ func killKeepsOutput(c *checker, h *history) {
 			c.except(h.agentOf(e.node).losesOutput, "can make a node refuse a job, lose output or be lost") {
 			continue
 		}
-		n, _ := e.call.result.Node(e.node)
-		c.require(!n.OutputMissing, "output of %v is missing", e)
+		n, isReported := e.call.result.Node(e.node)
+		c.require(isReported && !n.OutputMissing, "output of %v is missing", e)
 	}
 }
 
@@ -497,8 +541,8 @@ func keepsMaxNodes(c *checker, h *history) {
 		return
 	}
 
-	for _, call := range h.calls {
-		starts := h.startsOf(call.release, never)
+	for _, e := range h.starts() {
+		starts := h.startsOf(e.release, e.from)
 		c.require(len(starts) <= h.limits.maxNodes, "%v have run", starts)
 	}
 }
@@ -519,7 +563,7 @@ func batchesDoNotOverlap(c *checker, h *history) {
 
 	for _, b := range h.batches() {
 		for _, e := range b.earlier {
-			if c.except(b.call.hasGivenUp(e.node, b.at), "or is lost counts as a failure.") ||
+			if c.except(b.call.hasGivenUp(e.node, b.at), "It does not wait for a lost node.") ||
 				c.except(h.writesOff(b.call, e.node), "They then neither wait for it") {
 				continue
 			}
@@ -563,7 +607,8 @@ func haltsAtFailureLimit(c *checker, h *history) {
 }
 
 func batchWaitsForHealth(c *checker, h *history) {
-	c.promises("the run waits after each batch, including the last, until every node on which the command")
+	c.promises("the run waits after each batch, including the last, " +
+		"until every node on which the command has succeeded has been healthy for that time")
 	if !h.limits.waitsForHealth() {
 		return
 	}
@@ -578,7 +623,8 @@ func batchWaitsForHealth(c *checker, h *history) {
 }
 
 func successWaitsForHealth(c *checker, h *history) {
-	c.promises("the run waits after each batch, including the last, until every node on which the command")
+	c.promises("the run waits after each batch, including the last, " +
+		"until every node on which the command has succeeded has been healthy for that time")
 	if !h.limits.waitsForHealth() {
 		return
 	}
@@ -690,6 +736,7 @@ func brokenNodesGoFirst(c *checker, h *history) {
 	}
 }
 
+// This promise and the next quote the table of the nodes that are down with ErrIneligible.
 func batchSkipsMaintenance(c *checker, h *history) {
 	c.promises("WithMinHealthyTime | is in maintenance just before its batch")
 	if !h.limits.waitsForHealth() {
@@ -721,12 +768,13 @@ func maxNodesSkipsMaintenance(c *checker, h *history) {
 	}
 
 	for _, e := range h.starts() {
-		cannotList := h.selection.byName && e.call.outageTime(catalogReads) > 0
+		cannotList := h.selection.byName && e.call.wasDenied(catalogReads)
 		if c.except(h.selection.noDiscovery, "runs the command without asking Consul's catalog") ||
 			c.except(cannotList, "a run continues even if its token cannot list the nodes") {
 			continue
 		}
-		c.require(!h.wasAlways(e.node, inMaintenance, between(e.call.from, e.from)), "%v has run in it", e)
+		wasInMaintenance := h.wasAlways(e.node, inMaintenance, between(e.call.from, e.from))
+		c.require(!wasInMaintenance, "%v has run in maintenance", e)
 	}
 }
 
@@ -750,7 +798,7 @@ func nodesKeepOutput(c *checker, h *history) {
 	c.promises("A node keeps the command's output for the TTL plus a day")
 
 	for _, call := range h.returned(runFunction, outputFunction) {
-		if !call.result.Done || c.except(h.revision.option != nil, "WithoutReplay does not ask nodes") {
+		if !call.result.Done || c.except(h.revision.noReplay, "WithoutReplay does not ask nodes") {
 			continue
 		}
 		for _, n := range call.result.Nodes {
@@ -766,7 +814,7 @@ func repeatNeedsSafeguards(c *checker, h *history) {
 	c.promises("A call that lacks a safeguard runs nothing, and fails with a *SafeguardError that names it.")
 
 	for _, call := range h.returned(runFunction) {
-		if call.dropsSafeguard == 0 || c.except(call.wasCutOff(), "A run that cannot reach Consul") {
+		if call.dropsSafeguard == 0 || c.except(call.wasCutOffAtStart(), "cannot reach Consul at its start") {
 			continue
 		}
 		c.require(errors.As(call.err, new(*consulexec.SafeguardError)), "%v has no such error", call)
@@ -778,7 +826,7 @@ func expiredIDIsRefused(c *checker, h *history) {
 
 	for _, call := range h.returned(runFunction) {
 		hasExpired := len(h.startsOf(call.release, call.from-idTTL)) > 0
-		if !hasExpired || c.except(call.wasCutOff(), "A run that cannot reach Consul") {
+		if !hasExpired || c.except(call.wasCutOffAtStart(), "cannot reach Consul at its start") {
 			continue
 		}
 		c.require(call.failedWith(consulexec.ErrIDExpired), "%v has no such error", call)
@@ -791,8 +839,7 @@ func statusAgreesWithCall(c *checker, h *history) {
 	for _, s := range h.statuses {
 		call := s.after
 		if call == nil || call.result == nil || !call.result.Done || h.hasConcurrentCall(call) ||
-			c.except(call.hadConsulFault(), "normally at most two seconds behind the call") ||
-			c.except(h.writesOff(call, "web-2"), "Status reports no success, even if the call does") {
+			c.except(call.hadConsulFault(), "normally at most two seconds behind the call") {
 			continue
 		}
 
@@ -801,9 +848,13 @@ func statusAgreesWithCall(c *checker, h *history) {
 				c.require(n.State == reported.State, "%s is %s after %v", n.Node, n.State, call)
 			}
 		}
-		if call.err == nil && !c.except(h.mayHaveLeftSessionAt(s.at), "normally shows within 30 seconds") {
-			c.require(s.State == consulexec.RunSucceeded, "the run is %s after %v", s.State, call)
+
+		if call.err != nil ||
+			c.except(h.mayHaveLeftSessionAt(s.at), "A caller's crash normally shows within 30 seconds.") ||
+			c.except(h.writesOffAny(call), "Status reports no success, even if the call does") {
+			continue
 		}
+		c.require(s.State == consulexec.RunSucceeded, "the run is %s after %v", s.State, call)
 	}
 }
 
@@ -847,17 +898,20 @@ func statusFailsWithANode(c *checker, h *history) {
 	}
 }
 
-func statusComesToRest(c *checker, h *history) {
+func statusIsInactiveWithoutCall(c *checker, h *history) {
 	c.promises("A caller's crash normally shows within 30 seconds.")
 
-	for _, s := range h.statuses {
-		isRecent := func(call *call) bool { return call.touches(between(s.at-time.Minute, s.at)) }
-		if slices.ContainsFunc(h.calls, isRecent) {
-			continue
-		}
+	for _, s := range h.finalStatuses() {
 		c.require(!s.State.Active(), "%s is %s without a call", s.ID, s.State)
+	}
+}
+
+func listAgreesWithStatus(c *checker, h *history) {
+	c.promises("Each has the fields of Status, except for Nodes.")
+
+	for _, s := range h.finalStatuses() {
 		agrees := s.listed != nil && s.listed.State == s.State && maps.Equal(s.listed.Counts, s.Counts)
-		c.require(agrees, "ListRuns disagrees with the status of %s: %+v", s.ID, s.listed)
+		c.require(agrees, "ListRuns has %+v for %s", s.listed, s.ID)
 	}
 }
 
@@ -871,7 +925,8 @@ func stopPreventsStarts(c *checker, h *history) {
 			c.except(isAboutToBegin && h.hasFailedStop(), "may still start its first nodes") {
 			continue
 		}
-		c.require(e.writtenAt <= stoppedAt+2*e.call.latency, "%v has got its job after the stop", e)
+		decidedAt := e.writtenAt - requestsBeforeJob*e.call.latency
+		c.require(decidedAt <= stoppedAt, "%v has got its job after the stop", e)
 	}
 }
 
@@ -881,18 +936,20 @@ func stopFailsOtherCalls(c *checker, h *history) {
 	for _, call := range h.returned(runFunction) {
 		stoppedAt := h.stoppedAt(call.release)
 		isCurrent := slices.ContainsFunc(h.startsOf(call.release, stoppedAt), func(e *execution) bool {
-			noticedAt := stoppedAt + 15*time.Second
+			noticedAt := stoppedAt + stopMargin
 			return e.contains(noticedAt) && e.until < call.until && !call.hasGivenUp(e.node, never)
 		})
 		hasKilled := slices.ContainsFunc(call.result.Nodes, func(n consulexec.NodeResult) bool {
 			return h.workload.hasID && n.State == consulexec.StateKilled
 		})
-		if c.except(h.excludesUnknownName(call), "A name that is neither in Consul's catalog nor in") {
+		isCutOff := call.err != nil && call.outageTime(requestsOfLock...) > 0
+		if c.except(isCutOff, "A stopped call that cannot lock or read its record") ||
+			c.except(call.wasCutOffAtStart(), "A run that cannot reach Consul at its start") ||
+			c.except(h.excludesUnknownName(call), "A name that is neither in Consul's catalog nor in") {
 			continue
 		}
 		if stoppedAt < call.from || isCurrent || hasKilled {
-			isCutOff := c.except(call.wasCutOff(), "A run that cannot reach Consul")
-			c.require(call.failedWith(consulexec.ErrStopped) || isCutOff, "%v has no such error", call)
+			c.require(call.failedWith(consulexec.ErrStopped), "%v has no such error", call)
 		}
 	}
 }

@@ -13,7 +13,7 @@
 //
 // A failure prints its history, and the command that repeats it. That takes any mix of rows:
 //
-//	go test ./test/simulation -v -trial 'workload=stop, fault=agent restarts, at=command of web-2'
+//	go test ./test/simulation -v -trial 'workload=repeat, fault=agent restarts, at=command of web-2'
 package simulation
 
 import (
