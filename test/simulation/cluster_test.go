@@ -92,7 +92,7 @@ func newCluster(t *testing.T, h *history, random *rand.Rand) *cluster {
 		nodes = append(nodes, c.newNode(name))
 		c.commandTimes[name] = 3*time.Second + upTo(random, time.Second)
 	}
-	for i := range c.trial.limits.bystanders {
+	for i := range c.trial.limits.extraNodes {
 		nodes = append(nodes, c.newNode(fmt.Sprint("stage-", i)))
 	}
 	if dc := c.trial.extra.datacenter; dc != "" {
@@ -285,7 +285,7 @@ func (c *cluster) beginProblem(p problem, lasts time.Duration) {
 				e.silence()
 			}
 		}
-	case crashed:
+	case serviceCrashed:
 		time.AfterFunc(checkLag, func() { c.noticeCrash(node) })
 	}
 
@@ -296,7 +296,7 @@ func (c *cluster) beginProblem(p problem, lasts time.Duration) {
 // noticeCrash lets the check of a crashed service fail, unless that has been repaired.
 func (c *cluster) noticeCrash(node string) {
 	c.mu.Lock()
-	isCrashed := c.history.problemsAt(node, c.now())&crashed != 0
+	isCrashed := c.history.problemsAt(node, c.now())&serviceCrashed != 0
 	c.mu.Unlock()
 
 	if isCrashed {

@@ -13,7 +13,7 @@ var corners = []string{
 	"workload=stop that crashes, limits=two until a failure, interrupt-at=command of web-2",
 
 	// A rollback counts on a node whose checks do not show its crash yet.
-	"workload=rollback, limits=tight floor, revision=without web-2, release=fails and crashes",
+	"workload=rollback, limits=tight floor, later=without web-2, release=fails and crashes",
 
 	// A kill finds that the runner has died with the last output.
 	"workload=kill, interrupt-at=command of web-2, fault=node reboots quickly, at=interruption",

@@ -138,7 +138,7 @@ type release struct {
 var releases = map[string]release{
 	"prints much":            {padding: 10_000},
 	"fails":                  {exitCode: 1},
-	"fails and crashes":      {exitCode: 1, causes: crashed},
+	"fails and crashes":      {exitCode: 1, causes: serviceCrashed},
 	"never gets healthy":     {causes: critical},
 	"gets unhealthy":         {causes: critical, after: minHealthyTime - 1500*time.Millisecond},
 	"gets unhealthy later":   {causes: critical, after: minHealthyTime + 2500*time.Millisecond},

@@ -99,7 +99,7 @@ const (
 	instanceMissing
 	critical
 	warning
-	crashed
+	serviceCrashed
 
 	unreachable     = agentDown | left | poweredOff
 	rebooted        = poweredOff | wiped // its commands have died
@@ -107,7 +107,7 @@ const (
 	ineligible      = unreachable | anyMaintenance | serviceMissing
 	outOfService    = ineligible | critical
 	unhealthy       = outOfService | warning
-	serviceProblems = serviceMissing | instanceMissing | critical | warning | crashed
+	serviceProblems = serviceMissing | instanceMissing | critical | warning | serviceCrashed
 )
 
 var problemTexts = map[problemKind]string{
@@ -123,7 +123,7 @@ var problemTexts = map[problemKind]string{
 	instanceMissing:      "loses one of its two instances",
 	critical:             "has critical checks",
 	warning:              "has checks with a warning",
-	crashed:              "stops serving, which its checks do not show yet",
+	serviceCrashed:       "stops serving, which its checks do not show yet",
 }
 
 // A function is one of the library's functions that reach the nodes.
@@ -475,12 +475,12 @@ func (h *history) isSupersededCallAtWork(e *execution, t instant) bool {
 // changesToUndo returns the starts of the last deploy, and those of an earlier one with a failed command on
 // nodes that the last has selected too.
 func (h *history) changesToUndo() []*execution {
-	changes := h.startsOf(h.lastDeploy(), never)
+	changes := h.allStartsOf(h.lastDeploy())
 	if h.lastDeploy() == firstRelease || len(changes) == 0 {
 		return changes
 	}
 
-	earlier := h.startsOf(firstRelease, never)
+	earlier := h.allStartsOf(firstRelease)
 	if !slices.ContainsFunc(earlier, func(e *execution) bool { return !e.hasSucceededBy(never) }) {
 		return changes
 	}
@@ -515,6 +515,8 @@ func (h *history) starts() []*execution {
 func (h *history) startsOf(release string, t instant) []*execution {
 	return where(h.starts(), func(e *execution) bool { return e.release == release && e.from <= t })
 }
+
+func (h *history) allStartsOf(release string) []*execution { return h.startsOf(release, never) }
 
 // hasRunTwice reports whether a node has run a second copy of e, which overwrites what the first reports.
 func (h *history) hasRunTwice(e *execution) bool {
@@ -569,8 +571,8 @@ func (h *history) requestsOfKill() []requestKind {
 	return kinds
 }
 
-// A claim is what a result or a status has said about a node.
-type claim struct {
+// A report is what a result or a status has said about a node.
+type report struct {
 	consulexec.NodeResult
 	by        string
 	at        instant
@@ -578,26 +580,26 @@ type claim struct {
 	execution *execution // or nil
 }
 
-func (c claim) String() string { return fmt.Sprintf("%s reports %s as %s", c.by, c.Node, c.State) }
+func (r report) String() string { return fmt.Sprintf("%s reports %s as %s", r.by, r.Node, r.State) }
 
-func (h *history) claims() []claim {
-	var claims []claim
-	add := func(release string, nodes []consulexec.NodeResult, c claim) {
+func (h *history) reports() []report {
+	var reports []report
+	add := func(release string, nodes []consulexec.NodeResult, c report) {
 		for _, n := range nodes {
 			c.NodeResult = n
 			c.execution = h.executionOf(release, n.Node)
-			claims = append(claims, c)
+			reports = append(reports, c)
 		}
 	}
 
 	for _, c := range h.returned(runFunction, stopFunction, outputFunction) {
 		hasOutput := c.function != stopFunction
-		add(c.release, c.result.Nodes, claim{by: c.String(), at: c.until, hasOutput: hasOutput})
+		add(c.release, c.result.Nodes, report{by: c.String(), at: c.until, hasOutput: hasOutput})
 	}
 	for _, s := range h.statuses {
-		add(s.ID, s.Nodes, claim{by: "the status of " + s.ID, at: s.at})
+		add(s.ID, s.Nodes, report{by: "the status of " + s.ID, at: s.at})
 	}
-	return claims
+	return reports
 }
 
 // Questions about rollouts.
@@ -701,7 +703,7 @@ func (h *history) floorOf(b *batch) int {
 		isListed := !h.wasEver(node, left|serviceMissing, between(b.call.from, b.at))
 		return isListed || hasStarted && !h.writesOff(b.call, node)
 	})
-	return numNodes(h.limits.floor, len(known)+h.limits.bystanders)
+	return numNodes(h.limits.floor, len(known)+h.limits.extraNodes)
 }
 
 // numUntouched returns how many nodes a batch leaves alone that serve, and in which a poll may have
@@ -711,10 +713,10 @@ func (h *history) numUntouched(b *batch, problems problemKind, poll period) int 
 		e := h.executionOf(b.call.release, node)
 		isInBatch := slices.Contains(b.starts, e)
 		hasFailed := slices.Contains(b.earlier, e) && !e.hasSucceededBy(b.at)
-		hasCrashed := h.problemsAt(node, b.at)&crashed != 0
+		hasCrashed := h.problemsAt(node, b.at)&serviceCrashed != 0
 		return !isInBatch && !hasFailed && !hasCrashed && !h.wasAlways(node, problems, poll)
 	})
-	return len(untouched) + h.limits.bystanders
+	return len(untouched) + h.limits.extraNodes
 }
 
 // numNodes returns how many of total nodes a size such as "2" or "25%" is.

@@ -127,8 +127,8 @@ var exclusions = map[string]exclusion{
 	"filter":  {nodes: []string{"web-3"}, option: consulexec.WithFilter(`Node != "web-3"`)},
 }
 
-// revisions are added by the calls after the first.
-var revisions = map[string]exclusion{
+// laterOptions are added by the calls after the first.
+var laterOptions = map[string]exclusion{
 	"without web-2":  {nodes: []string{"web-2"}, option: consulexec.WithoutNodes("web-2")},
 	"without replay": {option: consulexec.WithoutReplay(), noReplay: true},
 }
@@ -141,7 +141,7 @@ type limits struct {
 	maxFailures int
 	floor       string // WithMinAvailable, which comes with WithService and WithMinHealthyTime
 	gate        *gate
-	bystanders  int // further nodes like "stage"; polls for health work differently from 100 on
+	extraNodes  int // further nodes like "stage"; polls for health work differently from 100 on
 }
 
 // A gate takes some seconds to approve a batch.
@@ -166,7 +166,7 @@ var limitRows = map[string]limits{
 	"tight floor":         {batches: []string{"1"}, floor: "4"},
 	"floor in percent":    {batches: []string{"100%"}, floor: "70%", maxFailures: 3},
 	"floor and draining":  {batches: []string{"2"}, floor: "4", maxFailures: 3, gate: &gate{drains: true}},
-	"floor of many nodes": {batches: []string{"2"}, floor: "104", bystanders: 100},
+	"floor of many nodes": {batches: []string{"2"}, floor: "104", extraNodes: 100},
 }
 
 func (l limits) waitsForHealth() bool { return l.floor != "" }
@@ -235,7 +235,7 @@ func (tr trial) selectedBy(c *call) []string {
 
 // writesOff reports whether a call excludes a node that earlier calls have selected.
 func (tr trial) writesOff(c *call, node string) bool {
-	return c.function == runFunction && c.number > 1 && slices.Contains(tr.revision.nodes, node)
+	return c.function == runFunction && c.number > 1 && slices.Contains(tr.later.nodes, node)
 }
 
 func (tr trial) writesOffAny(c *call) bool {
@@ -284,7 +284,7 @@ func (tr trial) optionsOf(c *call, gate gateFunc) options {
 	list.addIf(tr.hasRecovery(), consulexec.WithRecovery(recovery))
 	list.addIf(c.release == rollback, consulexec.WithRollbackOf(tr.lastDeploy()))
 	list.addIf(c.release != rollback && tr.selection.noDiscovery, consulexec.WithoutDiscovery())
-	list.addIf(c.number > 1 && tr.revision.option != nil, tr.revision.option)
+	list.addIf(c.number > 1 && tr.later.option != nil, tr.later.option)
 	list.addIf(tr.limits.maxFailures > 0, consulexec.WithMaxFailures(tr.limits.maxFailures))
 	list.addIf(tr.limits.waitsForHealth(), consulexec.WithMinHealthyTime(minHealthyTime))
 	list.addIf(tr.limits.waitsForHealth(), consulexec.WithHealthyDeadline(healthyDeadline))

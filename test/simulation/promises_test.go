@@ -11,18 +11,18 @@ import (
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
-// promises has what every trial must keep. Each quotes its sentence in c.promises, and each of its exceptions
-// in c.except. A quotation that the documentation lacks fails the test, so an exception has to be told to the
-// users first. Any other condition only says what the sentence is about.
-var promises = []promise{
+// allPromises has what every trial must keep. Each quotes its sentence in c.promises, and each of its
+// exceptions in c.except. A quotation that the documentation lacks fails the test, so an exception has to be
+// told to the users first. Other conditions choose the calls and nodes that the sentence is about.
+var allPromises = []promise{
 	// All runs.
 	runsAtMostOnce,
 	startsOnlySelectedNodes,
-	noIsFinal,
+	notRunIsFinal,
 	refusalStartsNothing,
 	everyTargetHasAnOutcome,
-	exitIsTrue,
-	downIsTrue,
+	reportsRealExitCode,
+	downNodeWasDown,
 	outputIsCompleteOrFlagged,
 	successHasNoFailure,
 	successReachesEveryNode,
@@ -54,7 +54,7 @@ var promises = []promise{
 	batchWaitsForHealth,
 	successWaitsForHealth,
 	succeededNodeWasHealthy,
-	unhealthyIsTrue,
+	unhealthyNodeWasUnhealthy,
 	keepsFloor,
 	withoutDownEndsAtFloor,
 	brokenNodesGoFirst,
@@ -115,7 +115,7 @@ func startsOnlySelectedNodes(c *checker, h *history) {
 	}
 }
 
-func noIsFinal(c *checker, h *history) {
+func notRunIsFinal(c *checker, h *history) {
 	c.promises(`In the result of a call, "no" is final: that call will never start the command there.`)
 
 	no := []consulexec.State{consulexec.StateDown, consulexec.StateNoResponse, consulexec.StateSkipped}
@@ -157,60 +157,60 @@ func everyTargetHasAnOutcome(c *checker, h *history) {
 	}
 }
 
-func exitIsTrue(c *checker, h *history) {
+func reportsRealExitCode(c *checker, h *history) {
 	c.promises("ExitCode is the exit status of the command if State.Exited")
 
-	for _, claim := range h.claims() {
-		if !claim.State.Exited() {
+	for _, report := range h.reports() {
+		if !report.State.Exited() {
 			continue
 		}
-		e := claim.execution
-		if c.except(claim.TimedOut, "ExitCode is then 124") {
-			c.require(e != nil && e.wasKilled && claim.ExitCode == 124, "%v, after a false timeout", claim)
+		e := report.execution
+		if c.except(report.TimedOut, "ExitCode is then 124") {
+			c.require(e != nil && e.wasKilled && report.ExitCode == 124, "%v, after a false timeout", report)
 			continue
 		}
-		hasExited := e != nil && e.until <= claim.at && !e.wasKilled
-		c.require(hasExited && e.exitCode == claim.ExitCode, "%v, with the status %d", claim, claim.ExitCode)
+		hasExited := e != nil && e.until <= report.at && !e.wasKilled
+		c.require(hasExited && e.exitCode == report.ExitCode, "%v, with the status %d", report, report.ExitCode)
 	}
 }
 
-func downIsTrue(c *checker, h *history) {
+func downNodeWasDown(c *checker, h *history) {
 	c.promises("The agent is down or has left, or the node is in maintenance or lacks the service")
 
-	for _, claim := range h.claims() {
+	for _, report := range h.reports() {
 		mayBeBusy := slices.ContainsFunc(h.executions, func(e *execution) bool {
-			return e.node == claim.Node && h.mayBeLostToSuccessor(e)
+			return e.node == report.Node && h.mayBeLostToSuccessor(e)
 		})
-		if claim.State != consulexec.StateDown ||
-			c.except(claim.Node == mistypedName, "A mistyped name stays down too") ||
+		if report.State != consulexec.StateDown ||
+			c.except(report.Node == mistypedName, "A mistyped name stays down too") ||
 			c.except(mayBeBusy, "or may still be running an earlier deploy") {
 			continue
 		}
-		wasDown := h.wasEver(claim.Node, ineligible|drained|wiped, between(0, claim.at))
-		c.require(wasDown, "%v, but it was up", claim)
+		wasDown := h.wasEver(report.Node, ineligible|drained|wiped, between(0, report.at))
+		c.require(wasDown, "%v, but it was up", report)
 	}
 }
 
 func outputIsCompleteOrFlagged(c *checker, h *history) {
 	c.promises("OutputMissing is true if output has not reached this call")
 
-	for _, claim := range h.claims() {
-		e := claim.execution
-		if e == nil || !claim.hasOutput || c.except(h.hasRunTwice(e), "run a plain command twice") {
+	for _, report := range h.reports() {
+		e := report.execution
+		if e == nil || !report.hasOutput || c.except(h.hasRunTwice(e), "run a plain command twice") {
 			continue
 		}
-		got := string(claim.Output)
-		c.require(strings.HasPrefix(e.output, got), "%v, with output that it has not printed", claim)
+		got := string(report.Output)
+		c.require(strings.HasPrefix(e.output, got), "%v, with output that it has not printed", report)
 
-		hasEnded := claim.State.Exited() || claim.State == consulexec.StateKilled
-		isAtLimit := h.extra.maxOutput > 0 && len(got) == h.extra.maxOutput && claim.Truncated
+		hasEnded := report.State.Exited() || report.State == consulexec.StateKilled
+		isAtLimit := h.extra.maxOutput > 0 && len(got) == h.extra.maxOutput && report.Truncated
 		if c.except(!hasEnded, "A node that is running or lost may have printed more in any case.") ||
 			c.except(isAtLimit, "and no limit is the reason") {
 			continue
 		}
 		hasLostMore := h.agentOf(e.node).losesOutput && h.usesRunner()
 		isComplete := got == e.output && !hasLostMore
-		c.require(isComplete || claim.OutputMissing, "%v, with only %.50q and no flag", claim, got)
+		c.require(isComplete || report.OutputMissing, "%v, with only %.50q and no flag", report, got)
 	}
 }
 
@@ -407,9 +407,9 @@ func timeoutEndsCommand(c *checker, h *history) {
 func killedMeansGone(c *checker, h *history) {
 	c.promises("A node is StateKilled once none of them is left.")
 
-	for _, claim := range h.claims() {
-		if e := claim.execution; e != nil && claim.State == consulexec.StateKilled {
-			c.require(h.isGoneAt(e, claim.at), "%v, but it still runs", claim)
+	for _, report := range h.reports() {
+		if e := report.execution; e != nil && report.State == consulexec.StateKilled {
+			c.require(h.isGoneAt(e, report.at), "%v, but it still runs", report)
 		}
 	}
 }
@@ -427,7 +427,7 @@ func killReachesEveryCommand(c *checker, h *history) {
 			continue
 		}
 
-		for _, e := range h.startsOf(call.release, never) {
+		for _, e := range h.allStartsOf(call.release) {
 			isDown := h.wasEver(e.node, unreachable, between(dueAt, call.until))
 			hasAcked := call.hasReported(consulexec.EventAck, e.node, dueAt)
 			isUnknown := !h.selection.knowsNodes() && !hasAcked && call.hadConsulFault()
@@ -643,25 +643,25 @@ func successWaitsForHealth(c *checker, h *history) {
 func succeededNodeWasHealthy(c *checker, h *history) {
 	c.promises("The command has exited with 0, and the node is healthy if the run waits for that.")
 
-	for _, claim := range h.claims() {
-		if claim.State != consulexec.StateSucceeded {
+	for _, report := range h.reports() {
+		if report.State != consulexec.StateSucceeded {
 			continue
 		}
-		c.require(claim.execution.hasSucceededBy(claim.at), "%v, but it has not exited with 0", claim)
+		c.require(report.execution.hasSucceededBy(report.at), "%v, but it has not exited with 0", report)
 		if h.limits.waitsForHealth() {
-			wasHealthy := h.hasPassedWait(claim.execution, between(0, claim.at))
-			c.require(wasHealthy, "%v before it was healthy", claim)
+			wasHealthy := h.hasPassedWait(report.execution, between(0, report.at))
+			c.require(wasHealthy, "%v before it was healthy", report)
 		}
 	}
 }
 
-func unhealthyIsTrue(c *checker, h *history) {
+func unhealthyNodeWasUnhealthy(c *checker, h *history) {
 	c.promises("An outage of Consul does not make a node fail.")
 
-	for _, claim := range h.claims() {
-		if e := claim.execution; e != nil && errors.As(claim.Err, new(*consulexec.UnhealthyError)) {
-			wasUnhealthy := h.wasEver(e.node, unhealthy|instanceMissing|drained, between(e.until, claim.at))
-			c.require(wasUnhealthy, "%v, but it was healthy", claim)
+	for _, report := range h.reports() {
+		if e := report.execution; e != nil && errors.As(report.Err, new(*consulexec.UnhealthyError)) {
+			wasUnhealthy := h.wasEver(e.node, unhealthy|instanceMissing|drained, between(e.until, report.at))
+			c.require(wasUnhealthy, "%v, but it was healthy", report)
 		}
 	}
 }
@@ -681,7 +681,7 @@ func keepsFloor(c *checker, h *history) {
 			}
 
 			wasDrainedBefore := h.wasAlways(e.node, drained, b.lastPoll())
-			isOut := h.wasEver(e.node, outOfService|crashed, poll) || wasDrainedBefore
+			isOut := h.wasEver(e.node, outOfService|serviceCrashed, poll) || wasDrainedBefore
 			if c.except(isOut, "A batch can always take a node that is out of service.") {
 				continue
 			}
@@ -708,7 +708,7 @@ func withoutDownEndsAtFloor(c *checker, h *history) {
 		leftOut := where(b.call.targets().Nodes, func(node string) bool {
 			return h.executionOf(b.call.release, node) == nil
 		})
-		numUp := len(webNodes) + h.limits.bystanders - len(leftOut)
+		numUp := len(webNodes) + h.limits.extraNodes - len(leftOut)
 		c.require(numUp >= h.floorOf(b), "%v has succeeded without %s", b.call, leftOut)
 	}
 }
@@ -798,7 +798,7 @@ func nodesKeepOutput(c *checker, h *history) {
 	c.promises("A node keeps the command's output for the TTL plus a day")
 
 	for _, call := range h.returned(runFunction, outputFunction) {
-		if !call.result.Done || c.except(h.revision.noReplay, "WithoutReplay does not ask nodes") {
+		if !call.result.Done || c.except(h.later.noReplay, "WithoutReplay does not ask nodes") {
 			continue
 		}
 		for _, n := range call.result.Nodes {
@@ -962,7 +962,7 @@ func stopSucceedsOnlyIfNothingRuns(c *checker, h *history) {
 			continue
 		}
 		c.require(h.stoppedAt(call.release) <= call.until, "%v has not marked the ID", call)
-		for _, e := range h.startsOf(call.release, never) {
+		for _, e := range h.allStartsOf(call.release) {
 			c.require(h.isGoneAt(e, call.until), "%v has outlived %v", e, call)
 		}
 	}
@@ -1004,7 +1004,7 @@ func supersededRunStartsNothing(c *checker, h *history) {
 func rollbackTakesOnlyChangedNodes(c *checker, h *history) {
 	c.promises("WithRollbackOf selects the nodes that its deploy has started, and the changed nodes")
 
-	for _, e := range h.startsOf(rollback, never) {
+	for _, e := range h.allStartsOf(rollback) {
 		isChanged := h.executionOf(firstRelease, e.node) != nil || h.executionOf(nextRelease, e.node) != nil
 		c.require(isChanged, "%v has run, although no deploy has", e)
 	}

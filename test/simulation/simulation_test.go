@@ -75,7 +75,7 @@ func TestSimulation(t *testing.T) {
 		return // -run or -failfast has left some out
 	}
 
-	for _, p := range promises {
+	for _, p := range allPromises {
 		t.Logf("%s applied in %d of %d trials", p.name(), numApplied[p.name()], numPlayed)
 		if numApplied[p.name()] == 0 {
 			t.Errorf("%s never applied: it lacks a row, or its exceptions are too wide", p.name())
@@ -110,7 +110,7 @@ func testTrial(t *testing.T, tr trial) (applied []string) {
 	}()
 
 	play(t, h)
-	for _, p := range promises {
+	for _, p := range allPromises {
 		c := &checker{t: t, name: p.name()}
 		p(c, h)
 		if c.hasApplied {

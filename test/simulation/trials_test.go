@@ -22,7 +22,7 @@ type trial struct {
 	interruptAt moment
 	selection   selection
 	exclusion   exclusion
-	revision    exclusion // only in the calls after the first
+	later       exclusion // only in the calls after the first
 	limits      limits
 	withoutDown bool
 	extra       extra
@@ -40,7 +40,7 @@ var crossedDimensions = []dimension{
 	newDimension("limits", 80, limitRows, func(tr *trial) *limits { return &tr.limits }),
 	newDimension("selection", 85, selections, func(tr *trial) *selection { return &tr.selection }),
 	newDimension("exclusion", 25, exclusions, func(tr *trial) *exclusion { return &tr.exclusion }),
-	newDimension("revision", 40, revisions, func(tr *trial) *exclusion { return &tr.revision }),
+	newDimension("later", 40, laterOptions, func(tr *trial) *exclusion { return &tr.later }),
 	newDimension("without-down", 50, yes, func(tr *trial) *bool { return &tr.withoutDown }),
 	newDimension("extra", 45, extras, func(tr *trial) *extra { return &tr.extra }),
 	newDimension("release", 50, releases, func(tr *trial) *release { return &tr.release }),
@@ -119,10 +119,10 @@ func (tr trial) validate() error {
 	case (tr.fault != nil) != tr.canReach(tr.faultAt),
 		(tr.secondFault != nil) != tr.canReach(tr.secondFaultAt):
 		return errors.New("a fault needs a moment that the workload and the limits can reach")
-	case tr.revision.option != nil && !tr.workload.hasID:
-		return errors.New("a revision needs a workload with an ID")
-	case tr.limits.bystanders > 0 && slices.Contains(tr.selectedBy(&call{}), "stage"):
-		return errors.New("bystanders need a selection without the staging nodes")
+	case tr.later.option != nil && !tr.workload.hasID:
+		return errors.New("a later option needs a workload with an ID")
+	case tr.limits.extraNodes > 0 && slices.Contains(tr.selectedBy(&call{}), "stage"):
+		return errors.New("extra nodes need a selection without the staging nodes")
 	}
 
 	later := &call{number: 2, release: firstRelease}
