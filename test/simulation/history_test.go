@@ -261,6 +261,12 @@ func (c *call) hasGivenUp(node string, t instant) bool {
 	return c.hasReported(consulexec.EventGiveUp, node, t)
 }
 
+func (c *call) hasLostNodeWithoutAck() bool {
+	return slices.ContainsFunc(c.result.Nodes, func(n consulexec.NodeResult) bool {
+		return n.State == consulexec.StateLost && n.Acked.IsZero()
+	})
+}
+
 // hasHeardEnd reports whether the call has a node's exit status by t, or has given up on it.
 func (c *call) hasHeardEnd(node string, t instant) bool {
 	return c.hasReported(consulexec.EventExit, node, t) || c.hasGivenUp(node, t)

@@ -170,7 +170,7 @@ func reportsRealExitCode(c *checker, h *history) {
 			continue
 		}
 		hasExited := e != nil && e.until <= report.at && !e.wasKilled
-		c.require(hasExited && e.exitCode == report.ExitCode, "%v, with the status %d", report, report.ExitCode)
+		c.require(hasExited && e.exitCode == report.ExitCode, "%v, with %d", report, report.ExitCode)
 	}
 }
 
@@ -274,9 +274,11 @@ func failureHasACause(c *checker, h *history) {
 
 	for _, call := range h.returned(runFunction) {
 		isMistyped := slices.Contains(h.selectedBy(call), mistypedName)
+		mayBeInDoubt := !h.workload.hasID && call.outageTime() > 0 && call.hasLostNodeWithoutAck()
 		hasNothingToUndo := call.release == rollback && len(h.startsOf(h.lastDeploy(), call.from)) == 0
 		if c.except(h.wasInterrupted(call), "the run was ended by the context") ||
 			c.except(call.hadConsulFault() && !h.mustRecover(call), "by a failure of Consul") ||
+			c.except(mayBeInDoubt, "without an ID, if an outage begins just as its job goes out") ||
 			c.except(call.failedWith(errNotApproved), "If it returns an error, the call ends") ||
 			c.except(h.hadFailedCommand(call), "A node that has failed or is lost counts as a failure.") ||
 			c.except(h.hadAbsentNode(call) || isMistyped, "although it makes the run return an error") ||
@@ -367,7 +369,9 @@ func crashLeavesNothing(c *checker, h *history) {
 	c.promises("Consul removes its session and keys within two minutes")
 
 	isAbandoned := slices.ContainsFunc(h.calls, func(call *call) bool {
-		return (call.hasCrashed || call.mayHaveFailedCleanUp()) && !h.wasResumed(call)
+		// A later run may leave output of its predecessor, which its own repeat need not read.
+		isCleanedUp := call.release == firstRelease && h.wasResumed(call)
+		return (call.hasCrashed || call.mayHaveFailedCleanUp()) && !isCleanedUp
 	})
 	if c.except(h.workload.hasID && isAbandoned, "after a crash or a failed clean-up the output") {
 		return
@@ -814,7 +818,10 @@ func repeatNeedsSafeguards(c *checker, h *history) {
 	c.promises("A call that lacks a safeguard runs nothing, and fails with a *SafeguardError that names it.")
 
 	for _, call := range h.returned(runFunction) {
-		if call.dropsSafeguard == 0 || c.except(call.wasCutOffAtStart(), "cannot reach Consul at its start") {
+		isExcludedNodeDown := slices.ContainsFunc(h.exclusion.nodes, h.hadAgentFault)
+		if call.dropsSafeguard == 0 ||
+			c.except(call.wasCutOffAtStart(), "cannot reach Consul at its start") ||
+			c.except(isExcludedNodeDown, "repeat an earlier call, unless that would start an excluded node") {
 			continue
 		}
 		c.require(errors.As(call.err, new(*consulexec.SafeguardError)), "%v has no such error", call)
