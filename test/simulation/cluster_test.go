@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -64,14 +65,24 @@ func play(t *testing.T, h *history) {
 		c := newCluster(t, h, random)
 		defer c.server.Close()
 
-		c.schedule(random, c.trial.faultAt, func() { c.trial.fault(c) })
+		var hasFaultBegun atomic.Bool
+		c.schedule(random, c.trial.faultAt, func() {
+			hasFaultBegun.Store(true)
+			c.trial.fault(c)
+		})
 		c.schedule(random, c.trial.secondFaultAt, func() { c.trial.secondFault(c) })
 		c.playWorkload(random)
 
 		// Late requests arrive, commands end, and the sessions of crashed callers expire.
 		time.Sleep(2 * time.Minute)
 		c.readStatus(firstRelease, nil)
+
+		c.mu.Lock()
+		defer c.mu.Unlock()
 		h.leftovers = c.leftovers()
+		if c.trial.fault != nil && !hasFaultBegun.Load() {
+			c.log("the moment of the fault has not come")
+		}
 	})
 }
 

@@ -1,5 +1,5 @@
-// Package simulation checks the library's promises under every mix of options and faults, on exectest with
-// a fake clock.
+// Package simulation checks the library's promises under mixes of options and faults, on exectest with a
+// fake clock.
 //
 // A trial is one such mix, for example a rollout in batches that is stopped while an agent restarts. It has
 // no expected result. It is played on a cluster that records a history of what the nodes really do, and each
@@ -57,9 +57,16 @@ func TestSimulation(t *testing.T) {
 	numApplied := make(map[string]int) // in how many trials, by promise
 
 	t.Run("trials", func(t *testing.T) {
+		// Parallel tests have all begun before the first one fails, so package testing cannot stop them.
+		failsFast := flag.Lookup("test.failfast").Value.String() == "true"
+		hasAnyFailed := t.Failed
+
 		for i, tr := range trials {
 			t.Run(fmt.Sprint(i), func(t *testing.T) {
 				t.Parallel()
+				if failsFast && hasAnyFailed() {
+					return
+				}
 				applied := testTrial(t, tr)
 
 				mu.Lock()

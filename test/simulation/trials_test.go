@@ -104,6 +104,9 @@ func parseTrial(name string) (trial, error) {
 		if !slices.Contains(dimensions[i].rows, row) {
 			return trial{}, fmt.Errorf("-trial: no %s %q: want one of %q", key, row, dimensions[i].rows)
 		}
+		if chosen[key] != "" {
+			return trial{}, fmt.Errorf("-trial: %s is given twice", key)
+		}
 		chosen[key] = row
 	}
 
@@ -115,10 +118,12 @@ func parseTrial(name string) (trial, error) {
 func (tr trial) validate() error {
 	switch {
 	case (tr.workload.interrupt != nil) != tr.canReach(tr.interruptAt), tr.interruptAt.followsInterruption():
-		return errors.New("a workload with an interruption needs interrupt-at, in its first call")
+		return errors.New("interrupt-at= and a workload with an interruption need each other, " +
+			"and the first call must be able to reach that moment")
 	case (tr.fault != nil) != tr.canReach(tr.faultAt),
 		(tr.secondFault != nil) != tr.canReach(tr.secondFaultAt):
-		return errors.New("a fault needs a moment that the workload and the limits can reach")
+		return errors.New("fault= and at= need each other, as do second-fault= and second-at=, " +
+			"and the workload and the limits must be able to reach that moment")
 	case tr.later.option != nil && !tr.workload.hasID:
 		return errors.New("a later option needs a workload with an ID")
 	case tr.limits.extraNodes > 0 && slices.Contains(tr.selectedBy(&call{}), "stage"):
