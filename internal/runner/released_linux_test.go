@@ -159,5 +159,8 @@ func renewCopy(t *testing.T, name, code string) {
 	must(t, err)
 
 	header := regexp.MustCompile(`^#.*\n(cx_\w+='.*'\n)*`).FindString(string(old))
+	if header == "" {
+		t.Fatalf("%s does not begin with its comment, want that first and then any parameters", path)
+	}
 	must(t, os.WriteFile(path, []byte(header+strings.TrimSuffix(code, "\n")+"\n"), 0o644))
 }
