@@ -21,7 +21,8 @@ import (
 //	the context    all                           ctx.Err and context.Cause, but no notStartedErrors
 //	anything else  all                           nothing
 //
-// "All" is the whole cause, except for the error of a context other than the caller's: see matchable.
+// "All" is the whole cause, except for the error of a context other than the caller's: see matchable. If the
+// cause is that a stopped call could not kill its commands, ErrStopped follows as a problem of its own.
 
 // notStartedErrors are the errors that promise that the call has started the command on no node.
 var notStartedErrors = []error{

@@ -12,8 +12,8 @@ import (
 // This file has the task Collect, by which a run of a deploy group waits for the commands of a predecessor.
 // An inner run takes the lock of that ID, and saves how the command has ended on the named nodes. It starts
 // nothing. If the ID is stopped, or all those outcomes are final, [Run.lock] has it kill what is left of the
-// command. In the end, [Run.verify] waits until Consul has the outcomes. Besides those two, only
-// [Run.firstState] and the settings of package nodes depend on the task.
+// command. In the end, [Run.verify] waits until Consul has the outcomes. [Run.firstState] says where the
+// task begins, and run.go has its settings.
 
 // collect is the run's [recordsync.Collector]. It makes the inner run, with sessions of its own.
 func (r *Run) collect(ctx context.Context, id string, names []string) error {

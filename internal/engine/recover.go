@@ -71,7 +71,7 @@ func (r *Run) canRecover(err error) bool {
 		return false // new sessions have not helped
 	}
 	if r.competesWithStop() && r.failedFor+consul.SessionLifetime > r.sessions.OutageLimit {
-		return false // another attempt could hold up Stop beyond that limit
+		return false // another attempt would pass that limit, and could hold up Stop
 	}
 
 	if !r.reporter.hasSubmitted() {
