@@ -87,6 +87,23 @@ func (f *fleet) killDeployAtRequest(number int32, release string) bool {
 	return c.ctx.Err() != nil
 }
 
+func TestInstanceThatAppearsAtTheGateIsStillNeededAfterACrash(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		c := f.newCaller()
+		f.on("v1", func(context.Context, *fleet, string) int {
+			c.kill()
+			f.register("n1", "web-a")
+			return 0
+		}, "n1")
+		c.deploy("v1", atGate("n1", func() { f.register("n1", "web-a", "web-b") })).wait()
+
+		f.deploy("v1", gate(0, nil)).mustFail(consulexec.ErrHalted).checkState("n1", consulexec.StateFailed)
+
+		f.checkReleases("v1 v0")
+	})
+}
+
 // The first canary is silent, so the second one starts under the same session, with a new baseline.
 func TestBatchWaitsUntilTheRecordHasItsBaselines(t *testing.T) {
 	t.Parallel()

@@ -219,6 +219,17 @@ func TestEveryKindHaltsIfTheCanaryTurnsUnhealthyAtTheGate(t *testing.T) {
 	})
 }
 
+func TestEveryKindFailsIfABrokenNodeOnlyImprovesToAWarning(t *testing.T) {
+	forEachKind(t, allKinds, func(f *fleet, rollOut rollOutFunc) {
+		f.SetHealth("n1", service, api.HealthCritical)
+		improve := atAck("n1", func() { f.SetHealth("n1", service, api.HealthWarning) })
+
+		rollOut(improve).mustFail(consulexec.ErrHalted)
+
+		f.checkReleases("v1 v0 v0 v0")
+	})
+}
+
 func TestEveryKindFailsIfTheCanaryKeepsItsWarning(t *testing.T) {
 	forEachKind(t, allKinds, func(f *fleet, rollOut rollOutFunc) {
 		f.SetHealth("n1", service, api.HealthWarning)

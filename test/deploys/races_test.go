@@ -350,6 +350,27 @@ func TestDeniedRequestHidesNoRunningCommand(t *testing.T) {
 	}
 }
 
+// Stop crashes after its mark, so it has neither recorded the ack nor killed the command.
+func TestDeniedRequestHidesNoCommandOfAStoppedRun(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(t *testing.T, f *fleet) {
+		c := f.hideAckOf("n2")
+		stopper := f.newCaller()
+		writesMark := func(_ *http.Request, body string) bool { return strings.Contains(body, "/stop") }
+		stopper.intercept(writesMark, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			next.ServeHTTP(w, r)
+			stopper.kill()
+		})
+		_, err := consulexec.Stop(stopper.ctx, "deploy-v1",
+			consulexec.WithClient(f.Client()), consulexec.WithToken(stopper.token))
+		checkErrorIs(t, err, context.Canceled)
+
+		c.deploy("v2").mustBeRefused(consulexec.ErrPermissionDenied)
+
+		f.checkReleases("v1 v1")
+	})
+}
+
 func TestDeniedRequestHidesNoNodeFromOutputOf(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 2, func(t *testing.T, f *fleet) {

@@ -34,6 +34,22 @@ func TestSuspectGoesFirst(t *testing.T) {
 	}
 }
 
+func TestSuspectGoesFirstWhateverTheOptions(t *testing.T) {
+	t.Parallel()
+	opts := with(manyOptions, gate(0, nil))
+	tests := map[string]func(*fleet) *call{
+		"next deploy": func(f *fleet) *call { return f.deploy("v2", opts...) },
+		"rollback":    func(f *fleet) *call { return f.rollBack("v1", opts...) },
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, 4, func(_ *testing.T, f *fleet) {
+			f.cancelDeployAt("n2", "v1", oneByOne)
+
+			test(f).mustSucceed().checkFirstBatch("n2")
+		})
+	}
+}
+
 func TestSuspectGoesFirstWithoutAWaitForHealth(t *testing.T) {
 	t.Parallel()
 	tests := map[string]consulexec.Option{

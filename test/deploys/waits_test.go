@@ -210,6 +210,28 @@ func TestCallThatCannotAskAboutEarlierCommandsStartsNothing(t *testing.T) {
 	}
 }
 
+func TestCallStartsNothingWhileEarlierRunsAreUnavailable(t *testing.T) {
+	t.Parallel()
+	tests := map[string]string{
+		"the group":      groupKey,
+		"the newest run": recordFolder("deploy-v2"),
+		"an older run":   recordFolder("deploy-v1"),
+	}
+	for name, key := range tests {
+		runOnFleet(t, name, 4, func(_ *testing.T, f *fleet) {
+			f.supersedeHangingCommands()
+			f.Fault(exectest.Fault{
+				Match: exectest.Path(http.MethodGet, "/v1/kv/"+key),
+				Do:    exectest.Respond(http.StatusInternalServerError, "No cluster leader"),
+			})
+
+			f.deploy("v3").mustFail(consulexec.ErrUnavailable)
+
+			f.checkReleases("v1 v1 v2 v2")
+		})
+	}
+}
+
 func TestCallKillsEarlierCommandsWithoutTheCatalog(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 4, func(_ *testing.T, f *fleet) {
