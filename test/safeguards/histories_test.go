@@ -27,6 +27,10 @@ var slips = map[string]history{
 		"service=web tag=stage => s1 s2",
 		"service=web nodes=s1,s2,p1,p2 => lacks WithTagRegexp",
 	},
+	"names do not replace the exclusion of servers": {
+		"no-servers nodes=s1 => s1",
+		"nodes=s2,db => lacks WithoutServers",
+	},
 	"a filter does not replace a service": {
 		"service=web tag=stage => s1 s2",
 		"filter=Node!=s1 => lacks WithService WithTagRegexp",

@@ -8,6 +8,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // Each test here repeats one rule with each of many other options, so that a shortcut for one of them shows.
@@ -118,6 +119,28 @@ func TestNoSecondOptionStartsANodeThatWasDown(t *testing.T) {
 
 		c.checkStartedOn("n02")
 	})
+}
+
+func TestRunInAnotherDatacenterStartsNoServerAndNoNodeThatWasDown(t *testing.T) {
+	t.Parallel()
+	dc2 := exectest.Datacenter("dc2",
+		testutil.Node("far-server", succeeds, exectest.ConsulServer()),
+		testutil.Node("far-1", succeeds, down),
+		testutil.Node("far-2", succeeds, exectest.AckAfter(100*time.Millisecond)))
+
+	withCluster(t, fleet(), func(t *testing.T, c *cluster) {
+		c.fail(eventFires, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			c.StartAgent("far-1")
+			next.ServeHTTP(w, r)
+		})
+
+		result, _ := c.runUnchecked(consulexec.WithDatacenter("dc2"), consulexec.WithoutServers())
+
+		checkStates(t, result, "far-1: down, far-2: exit 0")
+		for _, name := range []string{"far-server", "far-1"} {
+			checkFlag(t, "whether "+name+" has run the command", c.Executions(name) > 0, false)
+		}
+	}, dc2)
 }
 
 func TestNoSecondOptionLetsARunOverlookHiddenNodes(t *testing.T) {
