@@ -129,8 +129,9 @@ type cluster struct {
 	names   []string               // of the nodes in the first datacenter
 	history map[string]*commandLog // by node
 
-	removeFaults []func() // one for each call of fail
-	cancel       func()   // cancels the context of a scenario's run
+	faultsMu     sync.Mutex // guards removeFaults, because a timer may call fail
+	removeFaults []func()   // one for each call of fail
+	cancel       func()     // cancels the context of a scenario's run
 
 	// concurrentCallers says that several calls share runID at the same time. A node
 	// that one of them reports as not reached may have been reached by another.

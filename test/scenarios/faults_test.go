@@ -83,11 +83,16 @@ func peekBody(r *http.Request) []byte {
 // fail makes the matching requests fail until endFaults is called.
 func (c *cluster) fail(match matcher, action exectest.Action) {
 	remove := c.Fault(exectest.Fault{Match: match, Do: action})
+
+	c.faultsMu.Lock()
+	defer c.faultsMu.Unlock()
 	c.removeFaults = append(c.removeFaults, remove)
 }
 
 // endFaults undoes all calls of fail.
 func (c *cluster) endFaults() {
+	c.faultsMu.Lock()
+	defer c.faultsMu.Unlock()
 	for _, remove := range c.removeFaults {
 		remove()
 	}
