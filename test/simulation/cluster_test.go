@@ -194,10 +194,10 @@ func (c *cluster) leftovers() []string {
 
 // execute is the command of all nodes. It prints a line at its start, and one at its end or after SIGTERM.
 func (c *cluster) execute(ctx context.Context, j *exectest.Job) int {
-	var effect release
+	var effect effect
 	takes := c.commandTimes[j.Node]
 	if j.Node == "web-2" && j.Command == firstRelease {
-		effect = c.trial.release
+		effect = c.trial.effect
 		if c.trial.isSlow || c.trial.workload.isSlow {
 			takes += slowTime
 		}

@@ -127,15 +127,15 @@ func (tr trial) canReach(m moment) bool {
 	}
 }
 
-// A release says what firstRelease does on web-2. Later commands succeed, and repair the service.
-type release struct {
+// An effect is what firstRelease does on web-2. Later commands succeed, and repair the service.
+type effect struct {
 	exitCode int
 	padding  int           // the bytes that it adds to each line of output
 	causes   problemKind   // permanently
 	after    time.Duration // from the end of the command
 }
 
-var releases = map[string]release{
+var effects = map[string]effect{
 	"prints much":            {padding: 10_000},
 	"fails":                  {exitCode: 1},
 	"fails and crashes":      {exitCode: 1, causes: serviceCrashed},

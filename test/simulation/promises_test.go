@@ -13,7 +13,8 @@ import (
 
 // allPromises has what every trial must keep. Each quotes its sentence in c.promises, and each of its
 // exceptions in c.except. A quotation that the documentation lacks fails the test, so an exception has to be
-// told to the users first. Other conditions choose the calls and nodes that the sentence is about.
+// told to the users first. Other conditions choose the calls and nodes that the sentence is about. In the
+// quotation of a table, "|" separates the cells.
 var allPromises = []promise{
 	// All runs.
 	runsAtMostOnce,

@@ -26,7 +26,7 @@ type trial struct {
 	limits      limits
 	withoutDown bool
 	extra       extra
-	release     release
+	effect      effect
 	isSlow      bool // the command on web-2 outlasts the time of recovery
 	agent       agent
 
@@ -43,7 +43,7 @@ var crossedDimensions = []dimension{
 	newDimension("later", 40, laterOptions, func(tr *trial) *exclusion { return &tr.later }),
 	newDimension("without-down", 50, yes, func(tr *trial) *bool { return &tr.withoutDown }),
 	newDimension("extra", 45, extras, func(tr *trial) *extra { return &tr.extra }),
-	newDimension("release", 50, releases, func(tr *trial) *release { return &tr.release }),
+	newDimension("release", 50, effects, func(tr *trial) *effect { return &tr.effect }),
 	newDimension("slow", 25, yes, func(tr *trial) *bool { return &tr.isSlow }),
 	newDimension("agent", 30, agents, func(tr *trial) *agent { return &tr.agent }),
 }
