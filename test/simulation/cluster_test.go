@@ -46,6 +46,8 @@ type cluster struct {
 	commandTimes  map[string]time.Duration // by node
 	randomRequest int                      // the number of a request within its call
 
+	numFaultsToCome atomic.Int32
+
 	mu        sync.Mutex // guards the fields below
 	history   *history
 	jobs      map[string]*job // by key
@@ -65,12 +67,8 @@ func play(t *testing.T, h *history) {
 		c := newCluster(t, h, random)
 		defer c.server.Close()
 
-		var hasFaultBegun atomic.Bool
-		c.schedule(random, c.trial.faultAt, func() {
-			hasFaultBegun.Store(true)
-			c.trial.fault(c)
-		})
-		c.schedule(random, c.trial.secondFaultAt, func() { c.trial.secondFault(c) })
+		c.scheduleFault(random, c.trial.faultAt, c.trial.fault)
+		c.scheduleFault(random, c.trial.secondFaultAt, c.trial.secondFault)
 		c.playWorkload(random)
 
 		// Late requests arrive, commands end, and the sessions of crashed callers expire.
@@ -80,8 +78,11 @@ func play(t *testing.T, h *history) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		h.leftovers = c.leftovers()
-		if c.trial.fault != nil && !hasFaultBegun.Load() {
-			c.log("the moment of the fault has not come")
+		if c.numFaultsToCome.Load() > 0 {
+			c.log("the moment of a fault has not come")
+			if c.trial.isCorner {
+				t.Error("this corner no longer reaches its fault")
+			}
 		}
 	})
 }
@@ -164,6 +165,17 @@ func (c *cluster) log(format string, args ...any) {
 func (c *cluster) schedule(random *rand.Rand, at moment, do func()) {
 	delay := upTo(random, at.within)
 	c.hooks = append(c.hooks, hook{at: at, do: sync.OnceFunc(func() { after(delay, do) })})
+}
+
+// scheduleFault is schedule for a fault. That is nil for the zero moment.
+func (c *cluster) scheduleFault(random *rand.Rand, at moment, f fault) {
+	if f != nil {
+		c.numFaultsToCome.Add(1)
+	}
+	c.schedule(random, at, func() {
+		c.numFaultsToCome.Add(-1)
+		f(c)
+	})
 }
 
 // after calls do at once if there is no delay, and otherwise in the background.

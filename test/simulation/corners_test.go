@@ -72,6 +72,7 @@ func cornerTrials(t *testing.T) []trial {
 		if err != nil {
 			t.Fatalf("corner %q: %v", name, err)
 		}
+		tr.isCorner = true
 		trials = append(trials, tr)
 	}
 	return trials

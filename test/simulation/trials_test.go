@@ -16,7 +16,8 @@ import (
 // A trial has at most one row of each table. The zero value of a row is the ordinary case, so the zero trial
 // runs a plain command on all nodes, and nothing goes wrong.
 type trial struct {
-	name string // such as "workload=stop, limits=one at a time"
+	name     string // such as "workload=stop, limits=one at a time"
+	isCorner bool   // its faults must occur
 
 	workload    workload
 	interruptAt moment
