@@ -616,6 +616,23 @@ func TestStopKillsAgainWhereTheCommandHasTimedOut(t *testing.T) {
 	})
 }
 
+func TestOutputOfReportsWhatStopCouldNotKill(t *testing.T) {
+	t.Parallel()
+	nodes := withAgents(fleet(printsAround(time.Hour)), exectest.Unkillable(), 1)
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		c.crashAfterAck("n01")
+		_, err := c.stop()
+		checkErrorIs(t, err, consulexec.ErrSurvivors)
+
+		result, _ := c.outputOf()
+
+		checkStates(t, result, "n01: lost")
+		checkErrorIs(t, result.Nodes[0].Err, consulexec.ErrSurvivors)
+		checkFlag(t, "whether it has output", len(result.Nodes[0].Output) > 0, true)
+		checkFlag(t, "OutputMissing", result.Nodes[0].OutputMissing, false)
+	})
+}
+
 func TestStopKillsAlthoughItCannotCheckAnExcludedName(t *testing.T) {
 	t.Parallel()
 	withCluster(t, fleet(runsForever), func(t *testing.T, c *cluster) {
