@@ -129,6 +129,7 @@ func (c *cluster) begin(call call) *call {
 	call.period = period{from: c.now() + leadTime, until: never}
 	call.cancelledAt = never
 	call.markedAt = never
+	call.approvedAt = make(map[string]instant)
 
 	c.mu.Lock()
 	call.number = len(c.history.calls) + 1
@@ -210,7 +211,7 @@ func (c *cluster) run(call *call) {
 	recorder.CheckResult(result)
 	c.end(call, result, err)
 
-	for _, node := range call.approved {
+	for node := range call.approvedAt {
 		c.endProblems(node, drained)
 	}
 	c.readStatus(call.release, call)
@@ -254,7 +255,9 @@ func (c *cluster) gateOf(call *call) gateFunc {
 		if gate.drains {
 			onNodes(drained, permanently, next...)(c)
 		}
-		call.approved = append(call.approved, next...)
+		for _, node := range next {
+			call.approvedAt[node] = c.now()
+		}
 		return nil
 	}
 }

@@ -51,6 +51,13 @@ var corners = []string{
 	"workload=rollback, limits=health, release=removes the service",
 	"workload=rollback, limits=health, release=never gets healthy",
 
+	// WithoutDown leaves a node with the bad release.
+	"workload=rollback, without-down=yes, fault=agent crashes, at=second call",
+
+	// Another call asks about a command that Stop could not kill.
+	"workload=stop, agent=cannot kill, interrupt-at=command of web-2",
+	"workload=deploy after stop, agent=cannot kill, interrupt-at=command of web-2",
+
 	// The deadline passes before healthy nodes have had their minimum time.
 	"limits=health, extra=short deadline",
 

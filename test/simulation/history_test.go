@@ -162,7 +162,7 @@ type call struct {
 	hasBlocked  bool          // a callback, for blockedTime
 	latency     time.Duration // of each request
 	outages     []*outage
-	approved    []string // by its gate; only the call's own goroutine uses it
+	approvedAt  map[string]instant // by node; only the call's own goroutine uses it
 
 	// What it has reported. result is nil if it has crashed.
 	events    []event
@@ -259,6 +259,11 @@ func (c *call) hasReported(eventType consulexec.EventType, node string, t instan
 // hasGivenUp reports whether the call has given up on a node by t.
 func (c *call) hasGivenUp(node string, t instant) bool {
 	return c.hasReported(consulexec.EventGiveUp, node, t)
+}
+
+// hasNodeIn reports whether the call's result has a node in a state.
+func (c *call) hasNodeIn(state consulexec.State) bool {
+	return slices.ContainsFunc(c.result.Nodes, func(n consulexec.NodeResult) bool { return n.State == state })
 }
 
 func (c *call) hasLostNodeWithoutAck() bool {
@@ -407,6 +412,13 @@ func (h *history) mayBeSuperseded(c *call) bool {
 	})
 }
 
+// wasSupersededBy reports whether another run has started a node after this one, by t.
+func (h *history) wasSupersededBy(id string, t instant) bool {
+	return slices.ContainsFunc(h.executions, func(e *execution) bool {
+		return e.release != id && e.from <= t && len(h.startsOf(id, e.from)) > 0
+	})
+}
+
 // mustRecover reports whether all that has happened to a call is one complete outage of Consul, after its
 // first ack and within the time of WithRecovery.
 func (h *history) mustRecover(c *call) bool {
@@ -448,6 +460,12 @@ func (h *history) hadUnhealthyNode(c *call) bool {
 	})
 }
 
+// writesOffStartedNode reports whether a call excludes a node that earlier calls have started.
+func (h *history) writesOffStartedNode(c *call) bool {
+	isWrittenOff := func(e *execution) bool { return h.writesOff(c, e.node) }
+	return slices.ContainsFunc(h.startsOf(c.release, c.until), isWrittenOff)
+}
+
 // wasResumed reports whether a later call has taken the run of c to its end.
 func (h *history) wasResumed(c *call) bool {
 	return slices.ContainsFunc(h.returned(runFunction), func(later *call) bool {
@@ -465,8 +483,12 @@ func (h *history) mayHaveLeftSessionAt(t instant) bool {
 // mayBeLostToSuccessor reports whether another run may have got no answer when it asked how e has ended.
 func (h *history) mayBeLostToSuccessor(e *execution) bool {
 	return slices.ContainsFunc(h.calls, func(c *call) bool {
-		isSuccessor := c.release != e.release && c.until > e.from
-		return isSuccessor && (h.hadAgentFault(e.node) || c.outageTime(events) > recovery)
+		if c.release == e.release || c.until <= e.from {
+			return false
+		}
+		isUnreachable := h.wasEver(e.node, unreachable|wiped|unreported, c.period)
+		isSilent := h.agentOf(e.node).isSilent || c.outageTime(events) > recovery
+		return isUnreachable || isSilent
 	})
 }
 
@@ -478,21 +500,10 @@ func (h *history) isSupersededCallAtWork(e *execution, t instant) bool {
 	})
 }
 
-// changesToUndo returns the starts of the last deploy, and those of an earlier one with a failed command on
-// nodes that the last has selected too.
-func (h *history) changesToUndo() []*execution {
-	changes := h.allStartsOf(h.lastDeploy())
-	if h.lastDeploy() == firstRelease || len(changes) == 0 {
-		return changes
-	}
-
-	earlier := h.allStartsOf(firstRelease)
-	if !slices.ContainsFunc(earlier, func(e *execution) bool { return !e.hasSucceededBy(never) }) {
-		return changes
-	}
-	selected := changes[0].call.targets().Nodes
-	isSelected := func(e *execution) bool { return slices.Contains(selected, e.node) }
-	return append(changes, where(earlier, isSelected)...)
+// wasTargetOf reports whether the call that has first started a release has expected a node.
+func (h *history) wasTargetOf(release, node string) bool {
+	starts := h.allStartsOf(release)
+	return len(starts) > 0 && slices.Contains(starts[0].call.targets().Nodes, node)
 }
 
 // predecessorsOf returns the starts of other runs before e.
@@ -500,6 +511,16 @@ func (h *history) predecessorsOf(e *execution) []*execution {
 	return where(h.starts(), func(other *execution) bool {
 		return other.release != e.release && other.from <= e.from
 	})
+}
+
+// previousOnNode returns what the node of e has run last before it, or nil.
+func (h *history) previousOnNode(e *execution) *execution {
+	for _, other := range slices.Backward(h.predecessorsOf(e)) {
+		if other.node == e.node {
+			return other
+		}
+	}
+	return nil
 }
 
 // executionOf returns the first execution of a release on a node, or nil.

@@ -56,7 +56,7 @@ var workloads = map[string]workload{
 	"resume":       {hasID: true, interrupt: crash, then: []step{repeat}},
 	"resume later": {hasID: true, interrupt: cancel, then: []step{pause, repeat}},
 
-	"stop":               {hasID: true, isSlow: true, interrupt: stop, then: []step{repeat}},
+	"stop":               {hasID: true, isSlow: true, interrupt: stop, then: []step{repeat, fetchOutput}},
 	"stop that crashes":  {hasID: true, interrupt: stopAndCrash},
 	"stop after a crash": {hasID: true, isSlow: true, interrupt: crash, then: []step{stop, stop}},
 
@@ -236,10 +236,6 @@ func (tr trial) selectedBy(c *call) []string {
 // writesOff reports whether a call excludes a node that earlier calls have selected.
 func (tr trial) writesOff(c *call, node string) bool {
 	return c.function == runFunction && c.number > 1 && slices.Contains(tr.later.nodes, node)
-}
-
-func (tr trial) writesOffAny(c *call) bool {
-	return slices.ContainsFunc(allNodes, func(node string) bool { return tr.writesOff(c, node) })
 }
 
 type gateFunc = func(ctx context.Context, next []string, soFar *consulexec.Result) error

@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"context"
 	"errors"
 	"maps"
 	"slices"
@@ -24,6 +25,7 @@ var allPromises = []promise{
 	everyTargetHasAnOutcome,
 	reportsRealExitCode,
 	downNodeWasDown,
+	downNodeIsNotStarted,
 	outputIsCompleteOrFlagged,
 	successHasNoFailure,
 	successReachesEveryNode,
@@ -52,6 +54,7 @@ var allPromises = []promise{
 	batchesDoNotOverlap,
 	onlySuccessesGrowBatches,
 	haltsAtFailureLimit,
+	haltHasItsError,
 	batchWaitsForHealth,
 	successWaitsForHealth,
 	succeededNodeWasHealthy,
@@ -60,12 +63,15 @@ var allPromises = []promise{
 	withoutDownEndsAtFloor,
 	brokenNodesGoFirst,
 	batchSkipsMaintenance,
+	batchSkipsMissingService,
 	maxNodesSkipsMaintenance,
 
 	// IDs.
 	repeatReportsEarlierNodes,
+	newResultsAreNotReplayed,
 	nodesKeepOutput,
 	repeatNeedsSafeguards,
+	endedCallIsNotRetryable,
 	expiredIDIsRefused,
 	statusAgreesWithCall,
 	statusCountsItsNodes,
@@ -80,8 +86,11 @@ var allPromises = []promise{
 	// Deploy groups and rollbacks.
 	runsTakeTurns,
 	supersededRunStartsNothing,
+	supersededCallFails,
+	suspectsGoFirst,
 	rollbackTakesOnlyChangedNodes,
 	rollbackReachesEveryChangedNode,
+	rollbackWarnsOfDownNodes,
 }
 
 // The documentation gives times roughly, or not at all. These are the margins.
@@ -180,7 +189,7 @@ func downNodeWasDown(c *checker, h *history) {
 
 	for _, report := range h.reports() {
 		mayBeBusy := slices.ContainsFunc(h.executions, func(e *execution) bool {
-			return e.node == report.Node && h.mayBeLostToSuccessor(e)
+			return e.node == report.Node && (h.mayBeLostToSuccessor(e) || !h.isGoneAt(e, e.until))
 		})
 		if report.State != consulexec.StateDown ||
 			c.except(report.Node == mistypedName, "A mistyped name stays down too") ||
@@ -189,6 +198,20 @@ func downNodeWasDown(c *checker, h *history) {
 		}
 		wasDown := h.wasEver(report.Node, ineligible|drained|wiped, between(0, report.at))
 		c.require(wasDown, "%v, but it was up", report)
+	}
+}
+
+func downNodeIsNotStarted(c *checker, h *history) {
+	c.promises("A node that is down when the call begins does not get the command even if it comes back.")
+
+	for _, e := range h.starts() {
+		if c.except(h.selection.noDiscovery, "runs the command without asking Consul's catalog") ||
+			c.except(e.call.wasDenied(catalogReads), "a run continues even if its token cannot list") ||
+			c.except(h.withoutDown && e.isFirst, "if it comes back just as the job goes out") {
+			continue
+		}
+		beginning := between(e.call.from, e.call.targets().at)
+		c.require(!h.wasAlways(e.node, agentDown|poweredOff, beginning), "%v has run all the same", e)
 	}
 }
 
@@ -287,7 +310,7 @@ func failureHasACause(c *checker, h *history) {
 			c.except(h.agent.losesOutput, "has an error if output was lost on the way") ||
 			c.except(call.dropsSafeguard > 0, "A call that lacks a safeguard runs nothing") ||
 			c.except(call.from > idTTL, "An ID expires") ||
-			c.except(h.writesOffAny(call), "so a rollout needs a higher WithMaxFailures") ||
+			c.except(h.writesOffStartedNode(call), "so a rollout needs a higher WithMaxFailures") ||
 			c.except(hasNothingToUndo, "with ErrNoTargets if there is no node") {
 			continue
 		}
@@ -454,7 +477,8 @@ func killIsQuick(c *checker, h *history) {
 	for _, e := range h.starts() {
 		dueAt := e.call.cancelledAt
 		if !h.workload.killsOnCancel || !e.contains(dueAt) ||
-			c.except(e.call.hadConsulFault(), "Consul fails only some requests") ||
+			c.except(e.call.outageTime() > 0, "Consul fails only some requests") ||
+			c.except(e.call.latency > 0, "Consul is slow | There is no fixed limit.") ||
 			c.except(h.wasEver(e.node, unreachable, e.period), "A node does not confirm the kill") ||
 			c.except(h.agentOf(e.node).isSilent, "A slow node can miss its kill.") {
 			continue
@@ -484,7 +508,7 @@ func killReturnsInTime(c *checker, h *history) {
 		if c.except(hadAgentFault, "A node does not confirm the kill | Up to about 35 seconds") {
 			limit = 40 * time.Second
 		}
-		if c.except(call.hadConsulFault(), "Consul fails only some requests | Up to about a minute") {
+		if c.except(call.outageTime() > 0, "Consul fails only some requests | Up to about a minute") {
 			limit = 75 * time.Second
 		}
 		if c.except(call.failingSince(events) != never, "or two if they hang") {
@@ -559,7 +583,8 @@ func gateApprovesEachNode(c *checker, h *history) {
 	}
 
 	for _, e := range h.starts() {
-		c.require(slices.Contains(e.call.approved, e.node), "the gate has not approved %v", e)
+		approvedAt, isApproved := e.call.approvedAt[e.node]
+		c.require(isApproved && approvedAt <= e.sentAt, "%v was sent before the gate's approval", e)
 	}
 }
 
@@ -608,6 +633,19 @@ func haltsAtFailureLimit(c *checker, h *history) {
 				!c.except(isInFlight, "Commands that have started keep running and may fail too")
 		})
 		c.require(len(failed) < h.limits.failureLimit(), "%v has started after %v", e, failed)
+	}
+}
+
+func haltHasItsError(c *checker, h *history) {
+	c.promises("At the limit, the run halts: if nodes remain, it skips them and fails with ErrHalted.")
+
+	for _, call := range h.returned(runFunction) {
+		if !call.result.Done || !call.hasNodeIn(consulexec.StateSkipped) ||
+			c.except(h.limits.maxNodes > 0, "WithMaxNodes runs the command on n of the matching nodes") ||
+			c.except(call.failedWith(consulexec.ErrMinAvailable), "the run halts with ErrMinAvailable") {
+			continue
+		}
+		c.require(call.failedWith(consulexec.ErrHalted), "%v has skipped nodes without that error", call)
 	}
 }
 
@@ -741,7 +779,7 @@ func brokenNodesGoFirst(c *checker, h *history) {
 	}
 }
 
-// This promise and the next quote the table of the nodes that are down with ErrIneligible.
+// This promise and the next two quote the table of the nodes that are down with ErrIneligible.
 func batchSkipsMaintenance(c *checker, h *history) {
 	c.promises("WithMinHealthyTime | is in maintenance just before its batch")
 	if !h.limits.waitsForHealth() {
@@ -756,12 +794,29 @@ func batchSkipsMaintenance(c *checker, h *history) {
 			}
 
 			kinds := anyMaintenance
-			mayBeSuspect := e.release != firstRelease
+			mayBeSuspect := h.previousOnNode(e) != nil
 			if c.except(mayBeSuspect, "goes first, even if its service is in maintenance") ||
 				h.wasEver(e.node, serviceMissing, poll) { // its maintenance is gone with it
 				kinds = inMaintenance
 			}
 			c.require(!h.wasAlways(e.node, kinds, poll), "%v has run in maintenance", e)
+		}
+	}
+}
+
+func batchSkipsMissingService(c *checker, h *history) {
+	c.promises("was serving at the start of the call, but lacks the service just before its batch")
+	if !h.limits.waitsForHealth() {
+		return
+	}
+
+	for _, b := range h.batches() {
+		for _, e := range b.starts {
+			wasServing := !h.wasEver(e.node, outOfService, between(e.call.from, e.call.targets().at))
+			mayBeSuspect := h.previousOnNode(e) != nil
+			if wasServing && !c.except(mayBeSuspect, "Suspects and rollbacks have rules of their own.") {
+				c.require(!h.wasAlways(e.node, serviceMissing, b.lastPoll()), "%v has run all the same", e)
+			}
 		}
 	}
 }
@@ -799,6 +854,22 @@ func repeatReportsEarlierNodes(c *checker, h *history) {
 	}
 }
 
+func newResultsAreNotReplayed(c *checker, h *history) {
+	c.promises("Of several equal calls, normally exactly one reports the results as new")
+
+	for _, e := range h.starts() {
+		calls := where(h.calls, func(call *call) bool { return call.release == e.release })
+		hadFault := func(call *call) bool { return call.hasCrashed || call.hadConsulFault() }
+		if c.except(slices.ContainsFunc(calls, hadFault), "After a crash or an outage, two calls may do so") {
+			continue
+		}
+		hasReported := func(call *call) bool {
+			return call.function == runFunction && call.until >= e.sentAt && !call.result.Replayed
+		}
+		c.require(slices.ContainsFunc(calls, hasReported), "no call has reported %v as new", e)
+	}
+}
+
 func nodesKeepOutput(c *checker, h *history) {
 	c.promises("A node keeps the command's output for the TTL plus a day")
 
@@ -826,6 +897,20 @@ func repeatNeedsSafeguards(c *checker, h *history) {
 			continue
 		}
 		c.require(errors.As(call.err, new(*consulexec.SafeguardError)), "%v has no such error", call)
+	}
+}
+
+func endedCallIsNotRetryable(c *checker, h *history) {
+	c.promises("It is false if a person has to act or has ended the call")
+
+	needPerson := []error{
+		context.Canceled, errNotApproved,
+		consulexec.ErrStopped, consulexec.ErrPermissionDenied, consulexec.ErrIDExpired,
+	}
+	for _, call := range h.returned(runFunction) {
+		if call.failedWith(needPerson...) {
+			c.require(!call.result.Retryable, "%v is Retryable", call)
+		}
 	}
 }
 
@@ -859,7 +944,7 @@ func statusAgreesWithCall(c *checker, h *history) {
 
 		if call.err != nil ||
 			c.except(h.mayHaveLeftSessionAt(s.at), "A caller's crash normally shows within 30 seconds.") ||
-			c.except(h.writesOffAny(call), "Status reports no success, even if the call does") {
+			c.except(h.writesOffStartedNode(call), "Status reports no success, even if the call does") {
 			continue
 		}
 		c.require(s.State == consulexec.RunSucceeded, "the run is %s after %v", s.State, call)
@@ -947,9 +1032,7 @@ func stopFailsOtherCalls(c *checker, h *history) {
 			noticedAt := stoppedAt + stopMargin
 			return e.contains(noticedAt) && e.until < call.until && !call.hasGivenUp(e.node, never)
 		})
-		hasKilled := slices.ContainsFunc(call.result.Nodes, func(n consulexec.NodeResult) bool {
-			return h.workload.hasID && n.State == consulexec.StateKilled
-		})
+		hasKilled := h.workload.hasID && call.hasNodeIn(consulexec.StateKilled)
 		isCutOff := call.err != nil && call.outageTime(requestsOfLock...) > 0
 		if c.except(isCutOff, "A stopped call that cannot lock or read its record") ||
 			c.except(call.wasCutOffAtStart(), "A run that cannot reach Consul at its start") ||
@@ -1009,6 +1092,45 @@ func supersededRunStartsNothing(c *checker, h *history) {
 	}
 }
 
+func supersededCallFails(c *checker, h *history) {
+	c.promises("A call with a superseded ID fails with both ErrStopped and ErrSuperseded.")
+
+	for _, call := range h.returned(runFunction) {
+		if !h.wasSupersededBy(call.release, call.from) ||
+			c.except(call.outageTime(requestsOfLock...) > 0, "A stopped call that cannot lock or read") ||
+			c.except(call.wasCutOffAtStart(), "A run that cannot reach Consul at its start") {
+			continue
+		}
+		hasBoth := call.failedWith(consulexec.ErrStopped) && call.failedWith(consulexec.ErrSuperseded)
+		c.require(hasBoth, "%v has no such error", call)
+	}
+}
+
+func suspectsGoFirst(c *checker, h *history) {
+	c.promises("In later runs for the same service, a suspect: - goes first")
+	if !h.limits.waitsForHealth() {
+		return
+	}
+
+	for _, b := range h.batches() {
+		for _, e := range b.starts {
+			soFar := between(e.call.from, b.at)
+			previous := h.previousOnNode(e)
+			if previous == nil || previous.hasSucceededBy(never) ||
+				c.except(h.wasEver(e.node, inMaintenance, soFar), "the whole node still protects it") {
+				continue
+			}
+
+			untouched := where(b.earlier, func(first *execution) bool {
+				isOut := h.wasEver(first.node, outOfService, soFar)
+				return first.call == e.call && h.previousOnNode(first) == nil &&
+					!c.except(isOut, "are out of service, and go first")
+			})
+			c.require(len(untouched) == 0, "%v have come before %v", untouched, e)
+		}
+	}
+}
+
 func rollbackTakesOnlyChangedNodes(c *checker, h *history) {
 	c.promises("WithRollbackOf selects the nodes that its deploy has started, and the changed nodes")
 
@@ -1027,13 +1149,37 @@ func rollbackReachesEveryChangedNode(c *checker, h *history) {
 			continue
 		}
 
-		for _, e := range h.changesToUndo() {
+		for _, e := range h.starts() {
+			isOlder := e.release != h.lastDeploy()
+			mayHaveSucceeded := !h.hadFailedCommand(e.call)
+			isSelected := h.wasTargetOf(h.lastDeploy(), e.node)
 			isLeftOut := h.withoutDown && h.wasEver(e.node, unreachable, between(e.from, call.until))
-			if c.except(isLeftOut, "WithoutDown leaves out only nodes whose agent is down or gone") ||
+			if e.release == rollback ||
+				c.except(isOlder && mayHaveSucceeded, "has started or excluded no longer count as changed") ||
+				c.except(isOlder && !isSelected, "the changed nodes that the deploy has selected") ||
+				c.except(isLeftOut, "WithoutDown leaves out only nodes whose agent is down or gone") ||
 				c.except(h.writesOff(call, e.node), "Selectors narrow it.") {
 				continue
 			}
 			c.require(h.executionOf(rollback, e.node) != nil, "%v has succeeded, and left %v", call, e)
+		}
+	}
+}
+
+func rollbackWarnsOfDownNodes(c *checker, h *history) {
+	c.promises("WithoutDown leaves out only nodes whose agent is down or gone, each with a warning.")
+
+	for _, call := range h.successes() {
+		if call.release != rollback || !h.withoutDown ||
+			c.except(h.limits.maxNodes > 0, "A warning names the nodes that its WithMaxNodes leaves out.") {
+			continue
+		}
+
+		for _, e := range h.allStartsOf(h.lastDeploy()) {
+			if h.executionOf(rollback, e.node) == nil && !h.writesOff(call, e.node) {
+				hasWarned := call.hasReported(consulexec.EventWarning, e.node, never)
+				c.require(hasWarned, "%v has left %v without a warning", call, e)
+			}
 		}
 	}
 }
