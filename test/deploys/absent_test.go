@@ -92,6 +92,25 @@ func TestWithoutDownEndsAtAnyFloor(t *testing.T) {
 	}
 }
 
+// The second call has begun no batch yet, and does not select n3.
+func TestWithoutDownEndsAtTheFloorInALaterCall(t *testing.T) {
+	t.Parallel()
+	for name, absence := range absences {
+		runOnFleet(t, name, 3, func(_ *testing.T, f *fleet) {
+			f.deploy("v1", keepsHalf, withoutDown, consulexec.WithNodes("n1")).mustSucceed()
+			othersDropOut := testutil.AtFirstWait(func() {
+				absence(f, "n2")
+				absence(f, "n3")
+			})
+
+			later := f.deploy("v1", keepsHalf, withoutDown, consulexec.WithNodes("n1", "n2"), othersDropOut)
+
+			later.mustFail().checkState("n2", consulexec.StateDown)
+			f.checkReleases("v1 v0 v0")
+		})
+	}
+}
+
 func TestWithoutDownDoesNotEndAtTheFloorInARollback(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 3, func(_ *testing.T, f *fleet) {
@@ -113,6 +132,19 @@ func TestNodeThatIsLeftOutDoesNotMakeABatchGrow(t *testing.T) {
 		f.deploy("v1", consulexec.WithBatches("25%"), withoutDown).mustFail(consulexec.ErrHalted)
 
 		f.checkReleases("v1 v0 v0 v0 v0")
+	})
+}
+
+// A rollout halts if its first ten nodes are silent.
+func TestNodesThatAreDownDoNotCountAsSilent(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 11, func(_ *testing.T, f *fleet) {
+		f.freeze("n1")
+		for _, name := range f.names[2:] {
+			f.KillAgent(name)
+		}
+
+		f.deploy("v1").mustFail().checkState("n2", consulexec.StateSucceeded)
 	})
 }
 

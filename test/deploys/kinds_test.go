@@ -2,6 +2,7 @@ package deploys
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"net/http"
 	"net/http/httptest"
@@ -63,6 +64,16 @@ var (
 			name: "a rollback", id: "undo",
 			history: func(f *fleet) { f.deploy("v0", allAtOnce).mustSucceed() },
 			options: with(manyOptions, consulexec.WithRollbackOf("deploy-v0")),
+		},
+	}
+
+	// resumableKinds are for the tests that make several calls, and bring their own names or gate.
+	resumableKinds = []rolloutKind{
+		{name: "a deploy", id: "deploy"},
+		{
+			name: "a rollback", id: "undo",
+			history: func(f *fleet) { f.deploy("v0", allAtOnce).mustSucceed() },
+			options: options{consulexec.WithRollbackOf("deploy-v0"), withoutDown},
 		},
 	}
 
@@ -199,6 +210,39 @@ func TestEveryKindSparesANodeThatEntersMaintenance(t *testing.T) {
 	})
 }
 
+func TestEveryKindSparesABrokenNodeThatEntersMaintenance(t *testing.T) {
+	forEachKind(t, allKinds, func(f *fleet, rollOut rollOutFunc) {
+		f.SetHealth("n1", service, api.HealthCritical)
+		f.SetHealth("n2", service, api.HealthCritical)
+		f.on("v1", repairs)
+
+		rollOut(atAck("n1", func() { f.SetHealth("n2", service, api.HealthMaint) })).wait()
+
+		f.checkReleases("v1 v0 v1 v1")
+	})
+}
+
+// drainUntilFirstWait puts a node into maintenance, so that it goes last. The option ends that.
+func (f *fleet) drainUntilFirstWait(node string) consulexec.Option {
+	f.SetHealth(node, service, api.HealthMaint)
+	return testutil.AtFirstWait(func() { f.SetHealth(node, service, api.HealthPassing) })
+}
+
+func TestEveryKindAsksTheGateAboutANodeThatGoesLast(t *testing.T) {
+	forEachKind(t, ungatedKinds, func(f *fleet, rollOut rollOutFunc) {
+		sparesN2 := consulexec.WithGate(func(_ context.Context, next []string, _ *consulexec.Result) error {
+			if slices.Contains(next, "n2") {
+				return errors.New("declined")
+			}
+			return nil
+		})
+
+		rollOut(allAtOnce, withoutFloor, sparesN2, f.drainUntilFirstWait("n2")).mustFail()
+
+		f.checkReleases("v1 v0 v1 v1")
+	})
+}
+
 // Waits for health.
 
 func TestEveryKindHaltsIfTheCanaryTurnsUnhealthyInItsWait(t *testing.T) {
@@ -216,6 +260,53 @@ func TestEveryKindHaltsIfTheCanaryTurnsUnhealthyAtTheGate(t *testing.T) {
 		rollOut(atGate("n2", harmCanary)).mustFail(consulexec.ErrHalted)
 
 		f.checkReleases("v1 v0 v0 v0")
+	})
+}
+
+func TestEveryKindHaltsIfTheCanaryOfAnEarlierCallTurnsUnhealthy(t *testing.T) {
+	forEachHarm(t, resumableKinds, func(f *fleet, rollOut rollOutFunc, harmCanary func()) {
+		rollOut(consulexec.WithNodes("n1")).mustSucceed()
+
+		rollOut(consulexec.WithNodes("n2"), atGate("n2", harmCanary)).mustFail(consulexec.ErrHalted)
+
+		f.checkReleases("v1 v0 v0 v0")
+	})
+}
+
+func TestEveryKindDemandsTheInstancesOfANodeThatOnlyServed(t *testing.T) {
+	forEachKind(t, allKinds, func(f *fleet, rollOut rollOutFunc) {
+		f.register("n1", "web-a", "web-b", "web-c")
+		f.SetHealth("n1", "web-c", api.HealthCritical)
+		f.on("v1", registers("web-a"))
+
+		rollOut().mustFail(consulexec.ErrHalted)
+
+		f.checkReleases("v1 v0 v0 v0")
+	})
+}
+
+func TestEveryKindDemandsTheInstancesOfANodeThatGoesLast(t *testing.T) {
+	forEachKind(t, allKinds, func(f *fleet, rollOut rollOutFunc) {
+		f.on("v1", registers("web-a"), "n2")
+
+		last := rollOut(allAtOnce, withoutFloor, f.drainUntilFirstWait("n2"))
+
+		last.mustFail().checkState("n2", consulexec.StateFailed)
+	})
+}
+
+func TestEveryKindJudgesItsLastBatchBelowTheFailureLimit(t *testing.T) {
+	forEachKind(t, allKinds, func(f *fleet, rollOut rollOutFunc) {
+		f.on("v1", hangs, "n1")
+		f.after(5*time.Second, func() { f.Reboot("n1") })
+		f.on("v1", fails, "n2")
+		f.on("v1", registers("web-a"), "n3")
+
+		last := rollOut(allAtOnce, withoutFloor, consulexec.WithMaxFailures(4)).mustFail()
+
+		last.checkState("n1", consulexec.StateLost)
+		last.checkState("n3", consulexec.StateFailed)
+		last.checkState("n4", consulexec.StateSucceeded)
 	})
 }
 
@@ -367,6 +458,87 @@ func TestEveryKindCountsNoFailedNodeForTheFloor(t *testing.T) {
 		rollOut(allAtOnce, keepsHalf, consulexec.WithMaxFailures(4)).mustFail(haltedAtFloor...)
 
 		f.checkReleases("v1 v1 v0 v0")
+	})
+}
+
+func TestEveryKindCountsNoFailedNodeAsServing(t *testing.T) {
+	forEachKind(t, allKinds, func(f *fleet, rollOut rollOutFunc) {
+		f.SetHealth("n1", service, api.HealthWarning)
+		f.SetHealth("n2", service, api.HealthWarning)
+
+		rollOut(keepsThree, consulexec.WithMaxFailures(4)).mustFail(haltedAtFloor...)
+
+		f.checkReleases("v1 v0 v0 v0")
+	})
+}
+
+// All checks that the node still has are passing.
+func TestEveryKindCountsNoNodeThatHasLostAnInstance(t *testing.T) {
+	forEachKind(t, allKinds, func(f *fleet, rollOut rollOutFunc) {
+		f.on("v1", registers("web-a"))
+
+		rollOut(keepsThree, consulexec.WithMaxFailures(4)).mustFail(haltedAtFloor...)
+
+		f.checkReleases("v1 v0 v0 v0")
+	})
+}
+
+func TestEveryKindCountsNoNodeThatAnEarlierCallHasLost(t *testing.T) {
+	forEachKind(t, resumableKinds, func(f *fleet, rollOut rollOutFunc) {
+		f.on("v1", hangs, "n1")
+		f.after(5*time.Second, func() { f.freeze("n1") })
+		f.after(6*time.Second, func() { f.Reboot("n1") })
+		opts := options{keepsThree, consulexec.WithMaxFailures(4), consulexec.WithRecovery(time.Second)}
+		rollOut(with(opts, consulexec.WithNodes("n1"))...).mustFail().checkState("n1", consulexec.StateLost)
+		f.register("n1", "web-a", "web-b")
+
+		rollOut(with(opts, consulexec.WithNodes("n2"))...).mustFail(haltedAtFloor...)
+
+		f.checkReleases("v1 v0 v0 v0")
+	})
+}
+
+func TestNodeThatRefusesTheJobDoesNotCountForTheFloor(t *testing.T) {
+	t.Parallel()
+	custom := nodeOptions{"n1": exectest.RefuseJobs("the disk is full")}
+	withCustomFleet(t, 2, custom, func(_ *testing.T, f *fleet) {
+		f.deploy("v1", consulexec.WithMaxFailures(2)).mustFail(haltedAtFloor...)
+
+		f.checkReleases("v0 v0")
+	})
+}
+
+// 60% of four nodes is three, but of three it is two.
+func TestEveryKindKeepsAPercentageIfAVerifiedNodeLosesTheService(t *testing.T) {
+	forEachKind(t, resumableKinds, func(f *fleet, rollOut rollOutFunc) {
+		opts := options{consulexec.WithMinAvailable("60%"), consulexec.WithMaxFailures(4)}
+		rollOut(with(opts, consulexec.WithNodes("n1"))...).mustSucceed()
+		f.SetServices("n1")
+
+		rollOut(with(opts, consulexec.WithNodes("n2"))...).mustFail(haltedAtFloor...)
+
+		f.checkReleases("v1 v0 v0 v0")
+	})
+}
+
+func TestEveryKindChecksTheFloorAgainAfterTheGate(t *testing.T) {
+	forEachKind(t, ungatedKinds, func(f *fleet, rollOut rollOutFunc) {
+		rollOut(keepsThree, atGate("n1", func() { f.KillAgent("n4") })).mustFail(haltedAtFloor...)
+
+		f.checkReleases("v0 v0 v0 v0")
+	})
+}
+
+func TestEveryKindProtectsANodeThatIsOnlyPartlyDrained(t *testing.T) {
+	forEachKind(t, ungatedKinds, func(f *fleet, rollOut rollOutFunc) {
+		drainsOneInstance := atGate("n1", func() {
+			f.SetHealth("n1", "web-a", api.HealthMaint)
+			f.KillAgent("n4")
+		})
+
+		rollOut(keepsThree, drainsOneInstance).mustFail(haltedAtFloor...)
+
+		f.checkReleases("v0 v0 v0 v0")
 	})
 }
 
