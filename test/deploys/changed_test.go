@@ -42,6 +42,10 @@ func TestNodeStaysChangedUntilARunThatCoversItSucceeds(t *testing.T) {
 			},
 			wantWarnings: []string{leavesOutN1},
 		},
+		"a rollback has left it out": {
+			history:      func(f *fleet) { f.rollBack("v1", others).mustSucceed() },
+			wantWarnings: []string{leavesOutN1},
+		},
 		"a failure has excluded it": {
 			history: func(f *fleet) {
 				f.on("v2", fails, "n3")

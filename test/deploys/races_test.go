@@ -250,17 +250,39 @@ func TestCallThatCannotSupersedeStartsNothing(t *testing.T) {
 	}
 }
 
+func TestCallThatCannotSupersedeInAnOutageDoesNotAskItsGate(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(t *testing.T, f *fleet) {
+		c := f.newCaller()
+		c.interceptEach(replacesGroup, exectest.RefuseConnection)
+		drain := atGate("n1", func() { t.Error("the gate may drain n1 out of turn, want no call of it") })
+
+		c.deploy("v1", drain, consulexec.WithRecovery(time.Second)).mustFail(consulexec.ErrUnavailable)
+
+		f.checkReleases("v0 v0")
+	})
+}
+
 // beforeEach calls do just before each of the caller's requests that matches.
 func (c *caller) beforeEach(matches matcher, do func()) {
-	action := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+	c.interceptEach(matches, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		do()
+		next.ServeHTTP(w, r)
+	})
+}
+
+// interceptEach lets an action answer each of the caller's requests that matches.
+func (c *caller) interceptEach(matches matcher, action exectest.Action) {
+	do := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 		body, _ := io.ReadAll(r.Body) // it is in memory
 		r.Body = io.NopCloser(bytes.NewReader(body))
 		if matches(r, string(body)) {
-			do()
+			action(w, r, next)
+			return
 		}
 		next.ServeHTTP(w, r)
 	}
-	c.fleet.Fault(exectest.Fault{Match: c.hasSent, Do: action})
+	c.fleet.Fault(exectest.Fault{Match: c.hasSent, Do: do})
 }
 
 func (f *fleet) destroySessions() {

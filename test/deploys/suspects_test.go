@@ -156,6 +156,17 @@ func TestNodeStaysSuspectUntilARunStartsIt(t *testing.T) {
 	})
 }
 
+func TestExcludedNodeIsSuspectIfCatchingUpFails(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.on("v1", fails, "n2")
+		f.deploy("v1", consulexec.WithoutNodes("n2")).mustSucceed()
+		f.deploy("v1", consulexec.WithNodes("n2")).mustFail()
+
+		f.deploy("v2").mustSucceed().checkFirstBatch("n2")
+	})
+}
+
 func TestSuspectOfAnotherServiceHasNoPrecedence(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 2, func(_ *testing.T, f *fleet) {
@@ -331,6 +342,24 @@ func TestSuspectWithoutTheServiceIsSelectedByTheSameExpressions(t *testing.T) {
 	}
 }
 
+func TestSuspectKeepsTheTagOfTheCallThatHasStartedIt(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		stage := consulexec.WithTagRegexp("stage")
+		live := consulexec.WithTagRegexp("live")
+		f.SetServices("n1", exectest.WithService(service, "stage"))
+		f.on("v1", failsDeregistered, "n1")
+		f.deploy("v1", stage).mustFail()
+		f.deploy("v1", live, consulexec.WithMaxFailures(2)).mustFail()
+
+		f.deploy("v2", live).mustSucceed()
+		f.on("v3", registers(service))
+		f.deploy("v3", stage).mustSucceed()
+
+		f.checkReleases("v3 v2 v2")
+	})
+}
+
 func TestRepeatedBadReleasesDoNotLowerAPercentageFloor(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 6, func(_ *testing.T, f *fleet) {
@@ -348,20 +377,21 @@ func TestSuspectStaysInTheBaseOfTheFloor(t *testing.T) {
 	t.Parallel()
 	tests := map[string]struct {
 		options options
-		hasLeft bool
+		absence func(*fleet, string) // may be nil
 		want    string
 	}{
 		"not selected":     {want: "n2 | n3"},
 		"excluded":         {options: options{consulexec.WithoutNodes("n1")}, want: "n2 n3"},
-		"left the catalog": {hasLeft: true, want: "n2 n3"},
+		"down":             {absence: absences["crashed"], want: "n2 | n3"},
+		"left the catalog": {absence: absences["gone"], want: "n2 n3"},
 		"other instances":  {options: options{consulexec.WithServiceIDRegexp("web")}, want: "n2 n3"},
 	}
 	for name, test := range tests {
 		runOnFleet(t, name, 5, func(_ *testing.T, f *fleet) {
 			f.on("v1", failsDeregistered)
 			f.deploy("v1").mustFail(consulexec.ErrHalted)
-			if test.hasLeft {
-				f.Leave("n1")
+			if test.absence != nil {
+				test.absence(f, "n1")
 			}
 
 			opts := with(test.options, allAtOnce, keepsHalf, consulexec.WithNodeRegexp("n[23]"))
@@ -447,6 +477,21 @@ func TestFloorWaitsForTheChecksOfASuspectThatIsNotSelected(t *testing.T) {
 			f.checkReleases("v1 v1")
 		})
 	}
+}
+
+func TestFloorWaitsForTheChecksOfASuspectThatOnlyServes(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.SetHealth("n1", service, api.HealthWarning)
+		f.SetHealth("n2", service, api.HealthWarning)
+		f.on("v1", fails)
+		f.deploy("v1").mustFail(consulexec.ErrHalted)
+		f.after(minHealthyTime/2, func() { f.SetHealth("n1", service, api.HealthCritical) })
+
+		f.deploy("v2", consulexec.WithNodes("n2")).mustFail(haltedAtFloor...)
+
+		f.checkReleases("v1 v0")
+	})
 }
 
 // The floor needs both suspects. Their commands end at different times, and the check of n2 fails just within
