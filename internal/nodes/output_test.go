@@ -151,6 +151,25 @@ func TestMissingEndIsRefetchedEvenIfNoOutputIsKept(t *testing.T) {
 	wantEqual(t, "reported output", r.reportedOutput(), "012")
 }
 
+func TestMissingEndIsRefetchedHoweverTheCommandHasEnded(t *testing.T) {
+	trailers := map[string]runner.Trailer{
+		"a failure":      {Length: 3, Status: 1},
+		"a timeout":      {Length: 3, Status: 124, TimedOut: true},
+		"beyond a limit": {Length: 3, OverLimit: true},
+	}
+	for name, trailer := range trailers {
+		t.Run(name, func(t *testing.T) {
+			r := newAckedRun(t, Config{QueryFor: time.Minute}, "a")
+			r.endJob("a", "01", trailer)
+
+			r.at(1).reconcile()
+			r.answer("a", "2", trailer)
+
+			wantEqual(t, "reported output", r.reportedOutput(), "012")
+		})
+	}
+}
+
 func TestGapInOutputIsFilledByAQuery(t *testing.T) {
 	r := newAckedRun(t, Config{QueryFor: time.Minute}, "a")
 	r.write("a", "01")

@@ -158,6 +158,12 @@ func TestFailureAfterTheFirstEventEndsTheRunWithItsCause(t *testing.T) {
 			wantErr:    "EOF",
 		},
 		{
+			name:    "listings fail, and the nodes are not known",
+			options: options{consulexec.WithoutDiscovery()},
+			before:  failing(kvReads, rpcEOF),
+			wantErr: "EOF",
+		},
+		{
 			name:       "transactions fail",
 			before:     failing(transactions, rpcEOF),
 			wantStates: "a: lost",

@@ -208,6 +208,21 @@ func TestNoSecondOptionLiftsTheLimitsOnConcurrencyAndFailures(t *testing.T) {
 	})
 }
 
+func TestNoSecondOptionLetsALateCopyOfAnEventStartANodeAgain(t *testing.T) {
+	t.Parallel()
+	pairTest{command: sleeps(3 * time.Second)}.run(t, func(_ *testing.T, c *cluster, opts options) {
+		c.failTimes(1, eventFires, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			time.AfterFunc(time.Second, func() { c.RebootWithoutState("n01") }) // so no runner knows the job
+			time.AfterFunc(2*time.Second, postpone(r, next))
+			next.ServeHTTP(w, r)
+		})
+
+		c.runWithTimeout(4*time.Second, opts...)
+
+		c.checkStartedOn("n01 n02")
+	})
+}
+
 func TestNoSecondOptionHidesLostOutput(t *testing.T) {
 	t.Parallel()
 	test := pairTest{n01: []exectest.NodeOption{exectest.LoseOutput()}, options: options{withRecovery}}
@@ -262,6 +277,36 @@ func TestNoSecondOptionWeakensAKill(t *testing.T) {
 			result, _ := c.runWithTimeout(time.Second, append(opts, block)...)
 
 			checkStates(t, result, "n01: killed, n02: killed")
+		})
+	})
+
+	t.Run("a callback blocks, and the session is lost", func(t *testing.T) {
+		test.run(t, func(t *testing.T, c *cluster, opts options) {
+			time.AfterFunc(2*time.Second, c.destroySessions)
+			block := consulexec.OnSubmit(func() {
+				time.Sleep(20 * time.Second)
+				checkFlag(t, "whether the command is running", c.isRunning("n01"), false)
+			})
+
+			c.runWithTimeout(time.Second, append(opts, block)...)
+
+			c.checkStartedOn("n01 n02")
+		})
+	})
+
+	t.Run("a callback panics, and the session is lost", func(t *testing.T) {
+		test.run(t, func(t *testing.T, c *cluster, opts options) {
+			defer func() {
+				checkFlag(t, "whether the run has panicked", recover() != nil, true)
+				checkFlag(t, "whether the command is running", c.isRunning("n01"), false)
+				c.checkNoLeftovers("after the panic")
+			}()
+
+			c.runUnchecked(append(opts, consulexec.OnAck(func(string) {
+				time.Sleep(time.Second)
+				c.destroySessions()
+				panic("on purpose")
+			}))...)
 		})
 	})
 
