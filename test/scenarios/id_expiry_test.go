@@ -84,6 +84,40 @@ func TestEveryJobHasTheRetentionOfTheFirstCall(t *testing.T) {
 	}
 }
 
+func TestLaterCallsNeitherShortenNorExtendTheTTL(t *testing.T) {
+	t.Parallel()
+	withCluster(t, uniformFleet(3, succeeds), func(t *testing.T, c *cluster) {
+		callOn := func(name string, ttl time.Duration) error {
+			return c.rollOutOn(matching(name), consulexec.WithID(runID, ttl)).Err()
+		}
+		checkNoError(t, callOn("n01", 3*time.Hour))
+
+		time.Sleep(2 * time.Hour)
+		checkNoError(t, callOn("n02", time.Hour))
+
+		time.Sleep(time.Hour)
+		checkErrorIs(t, callOn("n03", 10*time.Hour), consulexec.ErrIDExpired)
+		c.checkStartedOn("n01 n02")
+	})
+}
+
+func TestOnlyTheCallThatIsAtWorkOutlastsTheTTL(t *testing.T) {
+	t.Parallel()
+	withCluster(t, uniformFleet(3, succeeds), func(t *testing.T, c *cluster) {
+		c.rollOutOn(matching("n01"))
+		time.Sleep(time.Hour - time.Second)
+		gate := gateBefore("n02", func() {
+			time.Sleep(2 * time.Second)
+			checkErrorIs(t, c.rollOut(approvingGate).Err(), consulexec.ErrIDExpired)
+			c.checkStatus("waiting_for_approval; n01: exit 0, n02: pending")
+		})
+
+		checkNoError(t, c.rollOutOn(matching("n02"), gate).Err())
+
+		c.checkStartedOn("n01 n02")
+	})
+}
+
 func TestTTLIsAtMostTenYears(t *testing.T) {
 	t.Parallel()
 	withCluster(t, fleet(succeeds), func(_ *testing.T, c *cluster) {
@@ -235,6 +269,24 @@ func TestNoSweepTakesARecordThroughBothSteps(t *testing.T) {
 
 		checkErrorIs(t, c.rollOut().Err(), consulexec.ErrIDExpired)
 	})
+}
+
+func TestEveryKindOfCallSweepsEvenIfItOnlyReplays(t *testing.T) {
+	t.Parallel()
+	for name, opts := range kindsOfCalls() {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, fleet(succeeds), func(t *testing.T, c *cluster) {
+				c.pastRun(runID, onFleet)
+				other := append(options{consulexec.WithID("other", 100*time.Hour)}, opts...)
+				c.rollOut(other...)
+				time.Sleep(27 * time.Hour)
+
+				c.rollOut(other...)
+
+				checkText(t, "the recorded nodes", fmt.Sprint(c.Keys(recordFolder()+"nodes/")), "[]")
+			})
+		})
+	}
 }
 
 func TestTombstoneHasNoNames(t *testing.T) {
