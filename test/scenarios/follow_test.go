@@ -318,6 +318,23 @@ func TestFollowOutlastsWaitsForApprovalAndHealth(t *testing.T) {
 	})
 }
 
+func TestFollowYieldsAChangeThatLeavesAllStatesAsTheyAre(t *testing.T) {
+	t.Parallel()
+	withCluster(t, fleet(succeeds), func(t *testing.T, c *cluster) {
+		defer c.inBackground(checked()...)()
+		time.AfterFunc(3*time.Second, func() { c.SetHealth("n01", "", "warning") })
+		time.AfterFunc(9*time.Second, func() { c.SetHealth("n01", "", "passing") })
+
+		hasSeenCheck := false
+		for status, err := range consulexec.Follow(t.Context(), runID, c.asReader()...) {
+			must(t, err)
+			hasSeenCheck = hasSeenCheck || status.FailingCheck != nil
+		}
+
+		checkFlag(t, "whether Follow has yielded the failing check", hasSeenCheck, true)
+	})
+}
+
 func TestFollowEndsWithItsContextOrItsLoopInAnOutage(t *testing.T) {
 	t.Parallel()
 	withCluster(t, fleet(sleeps(time.Minute)), func(t *testing.T, c *cluster) {

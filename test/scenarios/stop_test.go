@@ -145,6 +145,37 @@ func TestStopNamesAnUnreachableNodeUntilItIsKilled(t *testing.T) {
 	})
 }
 
+func TestStopFailsUntilItCanReachTheNodeOfADeadCaller(t *testing.T) {
+	t.Parallel()
+	ackListings := func(r *http.Request) bool { return kvReads(r) && !strings.Contains(r.URL.Path, "/ids/") }
+	obstacles := map[string]func(*cluster){
+		"its agent is dead":       killingAgent("n01"),
+		"it has left the catalog": leavingCatalog("n01"),
+		"its ack may not be read": failing(ackListings, deny),
+		"its ack is hidden":       failing(ackListings, exectest.FilteredByACLs),
+		"its ack cannot be read":  failing(ackListings, noLeader),
+		"its ack cannot be saved": func(c *cluster) { c.failWritesTo("/nodes/", deny) },
+		"gossip loses the kill":   failing(eventFires, lostInGossip),
+	}
+	for name, obstruct := range obstacles {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, fleet(runsForever), func(t *testing.T, c *cluster) {
+				c.crashAfterAck("n01")
+				obstruct(c)
+
+				_, err := c.stop()
+				checkFlag(t, "whether Stop has failed", err != nil, true)
+
+				c.endFaults()
+				c.StartAgent("n01")
+				_, err = c.stop()
+				checkNoError(t, err)
+				checkFlag(t, "whether the command is running", c.isRunning("n01"), false)
+			})
+		})
+	}
+}
+
 // A caller that repeats its call until a node is back must learn that the run is
 // stopped, or it would loop forever.
 func TestStopWinsOverNoTargets(t *testing.T) {
