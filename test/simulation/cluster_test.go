@@ -67,6 +67,9 @@ func play(t *testing.T, h *history) {
 		c := newCluster(t, h, random)
 		defer c.server.Close()
 
+		if c.trial.condition != nil {
+			c.trial.condition(c)
+		}
 		c.scheduleFault(random, c.trial.faultAt, c.trial.fault)
 		c.scheduleFault(random, c.trial.secondFaultAt, c.trial.secondFault)
 		c.playWorkload(random)

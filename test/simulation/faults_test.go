@@ -73,6 +73,18 @@ var faults = map[string]fault{
 	"catalog is denied":     denyRequests(catalogReads),
 }
 
+// conditions has what is wrong with the nodes before the first call, besides any fault.
+var conditions = map[string]fault{
+	"web-1 is down":           onNodes(agentDown, permanently, "web-1"),
+	"web-2 comes back":        onNodes(agentDown, 6*time.Second, "web-2"),
+	"web-2 ends maintenance":  onNodes(serviceInMaintenance, 6*time.Second, "web-2"),
+	"web-3 is in maintenance": onNodes(inMaintenance, permanently, "web-3"),
+	"web-3 lacks the service": onNodes(serviceMissing, permanently, "web-3"),
+	"two nodes are critical":  onNodes(critical, permanently, "web-2", "web-3"),
+	"two nodes recover":       onNodes(critical, 6*time.Second, "web-1", "web-2"),
+	"two nodes warn":          onNodes(warning, permanently, "web-1", "web-2"),
+}
+
 // A moment is a random time within a span after a trigger first occurs. Without a span, the fault precedes
 // what has triggered it.
 type moment struct {

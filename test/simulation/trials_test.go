@@ -30,6 +30,7 @@ type trial struct {
 	effect      effect
 	isSlow      bool // the command on web-2 outlasts the time of recovery
 	agent       agent
+	condition   fault
 
 	fault, secondFault     fault
 	faultAt, secondFaultAt moment
@@ -47,6 +48,7 @@ var crossedDimensions = []dimension{
 	newDimension("release", 50, effects, func(tr *trial) *effect { return &tr.effect }),
 	newDimension("slow", 25, yes, func(tr *trial) *bool { return &tr.isSlow }),
 	newDimension("agent", 30, agents, func(tr *trial) *agent { return &tr.agent }),
+	newDimension("condition", 35, conditions, func(tr *trial) *fault { return &tr.condition }),
 }
 
 var dimensions = slices.Concat(crossedDimensions, []dimension{
