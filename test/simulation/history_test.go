@@ -460,10 +460,10 @@ func (h *history) hadUnhealthyNode(c *call) bool {
 	})
 }
 
-// writesOffStartedNode reports whether a call excludes a node that earlier calls have started.
-func (h *history) writesOffStartedNode(c *call) bool {
+// writesOffNodeOf reports whether a call excludes a node on which other calls have started a release.
+func (h *history) writesOffNodeOf(release string, c *call) bool {
 	isWrittenOff := func(e *execution) bool { return h.writesOff(c, e.node) }
-	return slices.ContainsFunc(h.startsOf(c.release, c.until), isWrittenOff)
+	return slices.ContainsFunc(h.startsOf(release, c.until), isWrittenOff)
 }
 
 // wasResumed reports whether a later call has taken the run of c to its end.

@@ -71,7 +71,8 @@ var workloads = map[string]workload{
 // A selection has the selectors of a run. See cluster_test.go for the nodes.
 type selection struct {
 	options options
-	nodes   []string // those that match; nil means all
+	nodes   []string   // those that match; nil means all
+	first   *selection // replaces these two fields in the first call
 
 	byService   bool // WithService("web"), which a floor also implies
 	byServiceID bool // options has WithServiceIDRegexp
@@ -80,6 +81,8 @@ type selection struct {
 }
 
 const mistypedName = "wbe-4"
+
+var firstStage = []string{"web-1", "web-2"}
 
 var selections = map[string]selection{
 	"service": {byService: true},
@@ -92,6 +95,12 @@ var selections = map[string]selection{
 		byServiceID: true,
 	},
 	"names": {nodes: production, options: options{consulexec.WithNodes(production...)}, byName: true},
+	"names in stages": {
+		first:   &selection{nodes: firstStage, options: options{consulexec.WithNodes(firstStage...)}},
+		nodes:   production,
+		options: options{consulexec.WithNodes(production...)},
+		byName:  true,
+	},
 	"names with a typo": {
 		nodes:   []string{"web-1", "web-2", "web-3", mistypedName},
 		options: options{consulexec.WithNodes("web-1", "web-2", "web-3", mistypedName)},
@@ -108,6 +117,14 @@ var selections = map[string]selection{
 		options:     options{consulexec.WithNodeRegexp("^web")},
 		noDiscovery: true,
 	},
+}
+
+// of returns the selection that has the options and the nodes of a call.
+func (s selection) of(c *call) selection {
+	if c.number == 1 && s.first != nil {
+		return *s.first
+	}
+	return s
 }
 
 // knowsNodes reports whether a run knows which nodes to expect.
@@ -223,7 +240,7 @@ func (tr trial) lastDeploy() string {
 
 // selectedBy returns the nodes that a call's options match if nothing is wrong with them.
 func (tr trial) selectedBy(c *call) []string {
-	nodes := tr.selection.nodes
+	nodes := tr.selection.of(c).nodes
 	if nodes == nil {
 		nodes = allNodes
 	}
@@ -256,7 +273,7 @@ func (tr trial) safeguardsOf(c *call, gate gateFunc) options {
 	l := tr.limits
 
 	var list optionList
-	list.addIf(c.release != rollback, tr.selection.options...)
+	list.addIf(c.release != rollback, tr.selection.of(c).options...)
 	list.addIf(tr.hasService(), consulexec.WithService("web"))
 	list.addIf(tr.exclusion.option != nil, tr.exclusion.option)
 	list.addIf(l.batches != nil, consulexec.WithBatches(l.batches...))

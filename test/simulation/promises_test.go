@@ -300,6 +300,8 @@ func failureHasACause(c *checker, h *history) {
 		isMistyped := slices.Contains(h.selectedBy(call), mistypedName)
 		mayBeInDoubt := !h.workload.hasID && call.outageTime() > 0 && call.hasLostNodeWithoutAck()
 		hasNothingToUndo := call.release == rollback && len(h.startsOf(h.lastDeploy(), call.from)) == 0
+		lacksBusyNode := call.failedWith(consulexec.ErrMinAvailable) && h.writesOffNodeOf(firstRelease, call)
+		hasWrittenOff := h.writesOffNodeOf(call.release, call)
 		if c.except(h.wasInterrupted(call), "the run was ended by the context") ||
 			c.except(call.hadConsulFault() && !h.mustRecover(call), "by a failure of Consul") ||
 			c.except(mayBeInDoubt, "without an ID, if an outage begins just as its job goes out") ||
@@ -307,10 +309,12 @@ func failureHasACause(c *checker, h *history) {
 			c.except(h.hadFailedCommand(call), "A node that has failed or is lost counts as a failure.") ||
 			c.except(h.hadAbsentNode(call) || isMistyped, "although it makes the run return an error") ||
 			c.except(h.limits.waitsForHealth() && h.hadUnhealthyNode(call), "or the node is unhealthy") ||
+			c.except(len(h.selectedBy(call)) < h.extra.minNodes, "WithMinNodes makes the run fail") ||
 			c.except(h.agent.losesOutput, "has an error if output was lost on the way") ||
 			c.except(call.dropsSafeguard > 0, "A call that lacks a safeguard runs nothing") ||
 			c.except(call.from > idTTL, "An ID expires") ||
-			c.except(h.writesOffStartedNode(call), "so a rollout needs a higher WithMaxFailures") ||
+			c.except(hasWrittenOff, "so a rollout needs a higher WithMaxFailures") ||
+			c.except(lacksBusyNode, "may still be running is down, and does not count for the floor") ||
 			c.except(hasNothingToUndo, "with ErrNoTargets if there is no node") {
 			continue
 		}
@@ -944,7 +948,7 @@ func statusAgreesWithCall(c *checker, h *history) {
 
 		if call.err != nil ||
 			c.except(h.mayHaveLeftSessionAt(s.at), "A caller's crash normally shows within 30 seconds.") ||
-			c.except(h.writesOffStartedNode(call), "Status reports no success, even if the call does") {
+			c.except(h.writesOffNodeOf(call.release, call), "Status reports no success, even if") {
 			continue
 		}
 		c.require(s.State == consulexec.RunSucceeded, "the run is %s after %v", s.State, call)
