@@ -1,13 +1,18 @@
 package scenarios
 
 import (
+	"context"
+	"encoding/json"
 	"net/http"
+	"reflect"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/runner"
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
@@ -31,6 +36,8 @@ var secondOptions = map[string]options{
 	"WithMinHealthyTime":  {consulexec.WithBatches("2"), consulexec.WithMinHealthyTime(time.Second)},
 	"WithGate":            {approvingGate},
 	"WithID":              {withID},
+	"WithoutReplay":       {withID, consulexec.WithoutReplay()},
+	"WithDatacenter":      {consulexec.WithDatacenter("dc1")},
 	"WithRecovery":        {withRecovery},
 	"WithKillOnCancel":    {killOnCancel},
 	"WithCommandTimeout":  {consulexec.WithCommandTimeout(time.Minute)},
@@ -181,6 +188,18 @@ func TestNoSecondOptionLiftsMinNodes(t *testing.T) {
 	})
 }
 
+func TestMinNodesCountsTheNamesOfARunWithoutDiscovery(t *testing.T) {
+	t.Parallel()
+	withCluster(t, fleet(succeeds), func(t *testing.T, c *cluster) {
+		byName := consulexec.WithNodes("n01")
+
+		_, err := c.run(byName, consulexec.WithoutDiscovery(), consulexec.WithMinNodes(2))
+
+		checkErrorIs(t, err, consulexec.ErrNoTargets)
+		c.checkStartedOn("")
+	})
+}
+
 func TestNoSecondOptionLetsMaxNodesPickANodeInMaintenance(t *testing.T) {
 	t.Parallel()
 	test := pairTest{options: options{consulexec.WithMaxNodes(1)}, except: []string{"WithoutDiscovery"}}
@@ -223,6 +242,115 @@ func TestNoSecondOptionLetsALateCopyOfAnEventStartANodeAgain(t *testing.T) {
 	})
 }
 
+func TestLateCopyOfAnEventStartsNoNodeAgainWhileOthersAwaitTheirTurn(t *testing.T) {
+	t.Parallel()
+	for name, limit := range map[string]consulexec.Option{"slots": oneAtATime, "batches": batchesOfOne} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, fleet(sleeps(time.Minute), succeeds), func(_ *testing.T, c *cluster) {
+				c.failTimes(1, eventFires, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+					time.AfterFunc(50*time.Second, postpone(r, next))
+					next.ServeHTTP(w, r)
+				})
+				// The job cannot be deleted for longer than other requests are retried.
+				c.failFor(45*time.Second, transactions, failToDeleteJobs)
+
+				c.run(onFleet, limit)
+
+				c.checkStartedOn("n01 n02")
+			})
+		})
+	}
+}
+
+// failToDeleteJobs is an exectest.Action for transactions.
+func failToDeleteJobs(w http.ResponseWriter, r *http.Request, next http.Handler) {
+	if body := string(peekBody(r)); strings.Contains(body, `"delete"`) && strings.Contains(body, `/job"`) {
+		noLeader(w, r, next)
+		return
+	}
+	next.ServeHTTP(w, r)
+}
+
+// n01 misses the first job, so it needs a second one.
+func TestNoSecondOptionDropsASettingFromAnyJob(t *testing.T) {
+	t.Parallel()
+	want := runner.Spec{
+		Command:      "x",
+		Args:         []string{"argument"},
+		Shell:        "bash",
+		Dir:          "/srv",
+		Env:          map[string]string{"A": "b"},
+		Stdin:        []byte("input"),
+		MaxOutput:    100,
+		Timeout:      time.Hour,
+		Stderr:       true,
+		Reason:       "ticket 7",
+		LiveOutput:   true,
+		RetainOutput: true,
+	}
+	test := pairTest{
+		n01: []exectest.NodeOption{exectest.MissEvents(1)},
+		options: options{
+			consulexec.WithArgs(want.Args...), consulexec.WithShell(want.Shell), consulexec.WithDir(want.Dir),
+			consulexec.WithEnv(want.Env), consulexec.WithStdin(want.Stdin), consulexec.WithStderr(),
+			consulexec.WithMaxOutput(want.MaxOutput), consulexec.WithCommandTimeout(want.Timeout),
+			consulexec.WithReason(want.Reason), consulexec.WithLiveOutput(), withRecovery,
+		},
+	}
+	test.run(t, func(t *testing.T, c *cluster, opts options) {
+		c.run(opts...)
+
+		c.checkStartedOn("n01 n02")
+		specs := c.writtenSpecs()
+		checkFlag(t, "whether there are two jobs", len(specs) == 2, true)
+		for _, got := range specs {
+			// The run derives these.
+			got.Retention = 0
+			if strings.Contains(got.Reason, want.Reason) {
+				got.Reason = want.Reason
+			}
+			if !reflect.DeepEqual(got, want) {
+				t.Errorf("a job has %+v, want %+v", got, want)
+			}
+		}
+	})
+}
+
+// writtenSpecs returns what each job of the runner has asked the nodes to start.
+func (c *cluster) writtenSpecs() []runner.Spec {
+	var specs []runner.Spec
+	for _, r := range c.Requests() {
+		var job runner.Job
+		if !strings.HasSuffix(r.Path, "/job") || json.Unmarshal(r.Body, &job) != nil {
+			continue
+		}
+		if request, ok := runner.Decode(job); ok && request.Action == runner.ActionStart {
+			specs = append(specs, request.Spec)
+		}
+	}
+	return specs
+}
+
+// A new leader claims to destroy a session that it does not know yet. Only a consistent read shows that.
+func TestNoSecondOptionLeavesASessionToANewLeader(t *testing.T) {
+	t.Parallel()
+	sessionReads := exectest.Path("GET", "/v1/session/info/")
+	pairTest{}.run(t, func(_ *testing.T, c *cluster, opts options) {
+		c.failTimes(1, sessionDestroys, exectest.Respond(http.StatusOK, "true"))
+		c.fail(sessionReads, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			if !r.URL.Query().Has("consistent") {
+				r = r.Clone(r.Context())
+				r.URL.Path = "/v1/session/info/ffffffff-ffff-ffff-ffff-ffffffffffff"
+			}
+			next.ServeHTTP(w, r)
+		})
+
+		c.run(opts...)
+
+		c.checkNoLeftovers("after the run")
+	})
+}
+
 func TestNoSecondOptionHidesLostOutput(t *testing.T) {
 	t.Parallel()
 	test := pairTest{n01: []exectest.NodeOption{exectest.LoseOutput()}, options: options{withRecovery}}
@@ -257,6 +385,21 @@ func TestNoSecondOptionShortensRecovery(t *testing.T) {
 		})
 
 		result, _ := c.run(opts...)
+
+		checkStates(t, result, "n01: exit 0, n02: exit 0")
+		c.checkAllOutputHasArrived(result)
+	})
+}
+
+func TestNoSecondOptionPreventsRecoveryBeforeAnyAckIsRead(t *testing.T) {
+	t.Parallel()
+	pairTest{options: options{withRecovery}}.run(t, func(t *testing.T, c *cluster, opts options) {
+		loseSession := consulexec.OnSubmit(func() {
+			time.Sleep(time.Second)
+			c.destroySessions()
+		})
+
+		result, _ := c.run(append(opts, loseSession)...)
 
 		checkStates(t, result, "n01: exit 0, n02: exit 0")
 		c.checkAllOutputHasArrived(result)
@@ -307,6 +450,20 @@ func TestNoSecondOptionWeakensAKill(t *testing.T) {
 				c.destroySessions()
 				panic("on purpose")
 			}))...)
+		})
+	})
+
+	t.Run("agents hold output back", func(t *testing.T) {
+		printsAndChatters := func(ctx context.Context, j *exectest.Job) int {
+			prints("begun\n")(ctx, j)
+			return chatters(ctx, j)
+		}
+		test := pairTest{command: printsAndChatters, options: options{killOnCancel}}
+		test.run(t, func(t *testing.T, c *cluster, opts options) {
+			result, _ := c.runWithTimeout(2*time.Second, opts...)
+
+			checkStates(t, result, "n01: killed, n02: killed")
+			c.checkAllOutputHasArrived(result)
 		})
 	})
 
