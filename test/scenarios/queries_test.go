@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -75,6 +76,32 @@ func TestQueryToAllNodesNeedsAFenceOnTheOthers(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Any agent could replace the job of a query or a kill by a command of its own.
+func TestEveryEventForAllNodesFencesTheExcludedServers(t *testing.T) {
+	t.Parallel()
+	nodes := fleet()
+	for i := range 40 { // their names do not share an event
+		nodes = append(nodes, node(strings.Repeat(fmt.Sprint(10+i), 90), runsForever))
+	}
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		var fences atomic.Int64
+		c.fail(transactions, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			if lockedKey(r, "/server/ack") != "" {
+				fences.Add(1)
+			}
+			next.ServeHTTP(w, r)
+		})
+		time.AfterFunc(time.Second, c.destroySessions)
+
+		c.runWithTimeout(8*time.Second, consulexec.WithoutServers(), withRecovery, killOnCancel)
+
+		if events := c.countBroadcasts(); events != 3 || fences.Load() != 3 {
+			t.Errorf("got %d events for all nodes and %d fences, want those of an offer, a query and a kill",
+				events, fences.Load())
+		}
+	})
 }
 
 // countBroadcasts returns how many events have named no node.
