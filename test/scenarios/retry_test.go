@@ -224,6 +224,34 @@ func TestPermanentErrorIsNotRetried(t *testing.T) {
 	}
 }
 
+func TestEventIsNotRepeatedAfterAnErrorThatMayFollowItsDelivery(t *testing.T) {
+	t.Parallel()
+	answers := map[string]exectest.Action{"no leader": noLeader, "EOF": rpcEOF}
+	for _, status := range []int{400, 401, 403, 404, 408, 429, 500, 502, 503, 504} {
+		answers[http.StatusText(status)] = exectest.Respond(status, "from a gateway")
+	}
+	kinds := map[string]options{"known nodes": nil, "unknown nodes": {consulexec.WithoutDiscovery()}}
+
+	for name, answer := range answers {
+		deliverAndFail := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			executeUnanswered(r, next)
+			answer(w, r, next)
+		}
+		for kind, opts := range kinds {
+			t.Run(name+", "+kind, func(t *testing.T) {
+				withCluster(t, []nodeSpec{node("a", succeeds)}, func(_ *testing.T, c *cluster) {
+					c.failTimes(1, eventFires, deliverAndFail)
+
+					result, _ := c.run(opts...)
+
+					c.checkStartedOn("a")
+					c.checkSafeToRepeat(result)
+				})
+			})
+		}
+	}
+}
+
 // Four requests in a row fail. This window moves over all requests of the run, each
 // time on a new cluster.
 func TestRunSurvivesAShortFailureAtAnyRequest(t *testing.T) {
