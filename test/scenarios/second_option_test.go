@@ -200,6 +200,44 @@ func TestMinNodesCountsTheNamesOfARunWithoutDiscovery(t *testing.T) {
 	})
 }
 
+func TestNoSecondOptionExcusesAMistypedExclusion(t *testing.T) {
+	t.Parallel()
+	test := pairTest{options: options{consulexec.WithoutNodes("n1")}}
+	test.run(t, func(t *testing.T, c *cluster, opts options) {
+		_, err := c.run(opts...)
+
+		checkErrorText(t, err, "no node is known by this name")
+		c.checkStartedOn("")
+	})
+}
+
+func TestNoSecondOptionLetsANodeTakeTheSlotOfALostOne(t *testing.T) {
+	t.Parallel()
+	test := pairTest{command: outlivesAgent(time.Hour), options: options{oneAtATime}}
+	test.run(t, func(t *testing.T, c *cluster, opts options) {
+		_, err := c.run(opts...)
+
+		checkErrorIs(t, err, consulexec.ErrHalted)
+		c.checkStartedOn("n01")
+	})
+}
+
+func TestNoSecondOptionStartsANodeWhileAnEarlierOneMayReachTheLimit(t *testing.T) {
+	t.Parallel()
+	test := pairTest{
+		command: failsAfter(10 * time.Second),
+		options: options{withID, consulexec.WithMaxFailures(1), consulexec.WithoutReplay()},
+	}
+	test.run(t, func(t *testing.T, c *cluster, opts options) {
+		c.crashOnMatching("n01")
+
+		_, err := c.run(opts...)
+
+		checkErrorIs(t, err, consulexec.ErrHalted)
+		c.checkStartedOn("n01")
+	})
+}
+
 func TestNoSecondOptionLetsMaxNodesPickANodeInMaintenance(t *testing.T) {
 	t.Parallel()
 	test := pairTest{options: options{consulexec.WithMaxNodes(1)}, except: []string{"WithoutDiscovery"}}
