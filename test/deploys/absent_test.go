@@ -111,6 +111,46 @@ func TestWithoutDownEndsAtTheFloorInALaterCall(t *testing.T) {
 	}
 }
 
+func TestUnhealthyNodeThatIsNotSelectedCountsAsUp(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		f.SetHealth("n1", service, api.HealthCritical)
+		f.SetHealth("n2", service, api.HealthCritical)
+		f.KillAgent("n3")
+		f.on("v1", repairs)
+
+		f.deploy("v1", keepsHalf, withoutDown, consulexec.WithNodes("n1", "n3")).mustSucceed()
+
+		f.checkReleases("v1 v0 v0")
+	})
+}
+
+func TestOnlyInstancesThatCountMakeANodeIneligible(t *testing.T) {
+	t.Parallel()
+	onlyWeb := options{consulexec.WithService(service), consulexec.WithServiceIDRegexp("web")}
+
+	runs := map[string]options{"a deploy": waitsForHealth, "WithMaxNodes": {consulexec.WithMaxNodes(2)}}
+	for name, opts := range runs {
+		runOnFleet(t, name+" ignores maintenance of another", 2, func(_ *testing.T, f *fleet) {
+			f.register("n2", "web-a", "admin")
+			f.SetHealth("n2", "admin", api.HealthMaint)
+
+			f.start("deploy", "v1", with(onlyWeb, opts...)...).mustSucceed()
+
+			f.checkReleases("v1 v1")
+		})
+	}
+
+	runOnFleet(t, "another does not stand in", 2, func(_ *testing.T, f *fleet) {
+		opts := with(onlyWeb, atAck("n1", func() { f.register("n2", "admin") }))
+
+		deploy := f.start("deploy", "v1", with(waitsForHealth, opts...)...)
+
+		deploy.mustFail().checkState("n2", consulexec.StateDown)
+		f.checkReleases("v1 v0")
+	})
+}
+
 func TestWithoutDownDoesNotEndAtTheFloorInARollback(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 3, func(_ *testing.T, f *fleet) {
@@ -296,6 +336,37 @@ func TestLateNodeIsNamedWithoutAnID(t *testing.T) {
 
 		f.checkReleases("v1 v1 v0")
 	})
+}
+
+func TestLateNodeIsNamedWhileItsServiceIsStarting(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		f.SetServices("n3")
+		starts := atAck("n1", func() {
+			f.register("n3", service)
+			f.SetHealth("n3", service, api.HealthCritical)
+		})
+
+		deploy := f.deploy("v1", starts, consulexec.WithFilter("Node != x"), consulexec.WithTagRegexp("live"),
+			consulexec.WithServiceIDRegexp("web"), consulexec.WithoutServers(), gate(0, nil))
+
+		deploy.mustSucceed().checkWarnings("n3, where web has appeared")
+		f.checkReleases("v1 v1 v0")
+	})
+}
+
+func TestRolloutWithoutAServiceHaltsIfAVerifiedNodeDropsOut(t *testing.T) {
+	t.Parallel()
+	for _, name := range []string{"crashed", "gone", "maintenance"} {
+		runOnFleet(t, name, 3, func(_ *testing.T, f *fleet) {
+			f.on("v1", takesOut(absences[name], "n1"), "n2")
+			opts := with(waitsForHealth, oneByOne, withoutDown, consulexec.WithoutServers())
+
+			f.start("", "v1", opts...).mustFail(consulexec.ErrHalted)
+
+			f.checkReleases("v1 v1 v0")
+		})
+	}
 }
 
 func TestLateNodeIsNamedEvenIfTheCatalogFails(t *testing.T) {

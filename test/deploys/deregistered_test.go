@@ -45,6 +45,15 @@ func TestLiveNodeWithoutItsCheckRunsTheCommandOrIsReported(t *testing.T) {
 		pick.mustFail().checkState("n3", consulexec.StateDown)
 	})
 
+	runOnFleet(t, "WithMaxNodes spares it even if it is named", 3, func(_ *testing.T, f *fleet) {
+		f.Fault(noCheck)
+		named := consulexec.WithNodes("n3", "n2")
+
+		f.start("", "v1", consulexec.WithService(service), named, consulexec.WithMaxNodes(1)).mustSucceed()
+
+		f.checkReleases("v0 v1 v0")
+	})
+
 	runOnFleet(t, "WithoutDown does not drop it if it is silent", 3, func(_ *testing.T, f *fleet) {
 		f.Fault(noCheck)
 		f.freeze("n3")

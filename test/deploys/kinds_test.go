@@ -3,6 +3,7 @@ package deploys
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"net/http"
 	"net/http/httptest"
@@ -113,6 +114,7 @@ var (
 var harms = map[string]func(f *fleet, node string){
 	"critical":      func(f *fleet, node string) { f.SetHealth(node, service, api.HealthCritical) },
 	"warning":       func(f *fleet, node string) { f.SetHealth(node, service, api.HealthWarning) },
+	"node warning":  func(f *fleet, node string) { f.SetHealth(node, "", api.HealthWarning) },
 	"lost instance": func(f *fleet, node string) { f.register(node, "web-a") },
 	"drained":       absences["drained"],
 	"crashed":       absences["crashed"],
@@ -181,6 +183,17 @@ func TestEveryKindLimitsTheConcurrencyWithinABatch(t *testing.T) {
 	})
 }
 
+func TestEveryKindCountsAFailureThatIsWrittenOff(t *testing.T) {
+	forEachKind(t, resumableKinds, func(f *fleet, rollOut rollOutFunc) {
+		f.on("v1", fails, "n1")
+		rollOut().mustFail(consulexec.ErrHalted)
+
+		rollOut(consulexec.WithoutNodes("n1")).mustFail(consulexec.ErrHalted)
+
+		f.checkReleases("v1 v0 v0 v0")
+	})
+}
+
 func TestEveryKindAsksAGateThatMayDrainEachBatch(t *testing.T) {
 	forEachKind(t, ungatedKinds, func(f *fleet, rollOut rollOutFunc) {
 		var atGates []string
@@ -222,6 +235,29 @@ func TestEveryKindSparesABrokenNodeThatEntersMaintenance(t *testing.T) {
 	})
 }
 
+func TestEveryKindSparesANodeWithOneInstanceInMaintenance(t *testing.T) {
+	forEachKind(t, allKinds, func(f *fleet, rollOut rollOutFunc) {
+		drainsOneInstance := atAck("n1", func() { f.SetHealth("n3", "web-b", api.HealthMaint) })
+
+		rollOut(consulexec.WithBatches("2"), drainsOneInstance).wait()
+
+		f.checkReleases("v1 v1 v0 v1")
+	})
+}
+
+func TestEveryKindSparesANodeThatEntersMaintenanceWhileItsBatchIsHeldUp(t *testing.T) {
+	forEachKind(t, ungatedKinds, func(f *fleet, rollOut rollOutFunc) {
+		holdUp := atSecondBatch(func() {
+			f.SetHealth("n3", "", api.HealthMaint)
+			time.Sleep(10 * time.Second)
+		})
+
+		rollOut(consulexec.WithBatches("2"), withoutFloor, holdUp).wait()
+
+		f.checkReleases("v1 v1 v0 v1")
+	})
+}
+
 // drainUntilFirstWait puts a node into maintenance, so that it goes last. The option ends that.
 func (f *fleet) drainUntilFirstWait(node string) consulexec.Option {
 	f.SetHealth(node, service, api.HealthMaint)
@@ -252,6 +288,43 @@ func TestEveryKindHaltsIfTheCanaryTurnsUnhealthyInItsWait(t *testing.T) {
 		rollOut(justInTime).mustFail(consulexec.ErrHalted).checkState("n1", consulexec.StateFailed)
 
 		f.checkReleases("v1 v0 v0 v0")
+	})
+}
+
+func TestEveryKindHaltsIfARepairDoesNotLast(t *testing.T) {
+	forEachKind(t, allKinds, func(f *fleet, rollOut rollOutFunc) {
+		f.SetHealth("n1", service, api.HealthCritical)
+		f.SetHealth("n2", service, api.HealthCritical)
+		f.on("v1", func(ctx context.Context, f *fleet, node string) int {
+			f.after(minHealthyTime-time.Second/2, func() { f.SetHealth(node, service, api.HealthCritical) })
+			return repairs(ctx, f, node)
+		})
+
+		rollOut().mustFail(consulexec.ErrHalted)
+
+		f.checkReleases("v1 v0 v0 v0")
+	})
+}
+
+func TestEveryKindWaitsForAnEarlierCanaryBeforeItTakesABrokenNode(t *testing.T) {
+	forEachKind(t, resumableKinds, func(f *fleet, rollOut rollOutFunc) {
+		rollOut(consulexec.WithNodes("n1")).mustSucceed()
+		f.SetHealth("n2", service, api.HealthCritical)
+		f.after(minHealthyTime-time.Second/2, func() { f.SetHealth("n1", service, api.HealthCritical) })
+
+		rollOut(consulexec.WithNodes("n2")).mustFail(consulexec.ErrHalted)
+
+		f.checkReleases("v1 v0 v0 v0")
+	})
+}
+
+func TestEveryKindFailsIfANodeThatGoesLastTurnsUnhealthy(t *testing.T) {
+	forEachHarm(t, resumableKinds, func(f *fleet, rollOut rollOutFunc, harm func()) {
+		harmInWait := atAck("n1", func() { f.after(2*installTime, harm) })
+
+		last := rollOut(allAtOnce, withoutFloor, f.drainUntilFirstWait("n1"), harmInWait)
+
+		last.mustFail().checkState("n1", consulexec.StateFailed)
 	})
 }
 
@@ -342,6 +415,32 @@ func TestEveryKindFailsEarlyIfTheCanaryCrashesInTheLastBatch(t *testing.T) {
 	})
 }
 
+// The deadline is beyond the caller's context, and web-b keeps serving.
+func TestEveryKindFailsEarlyIfARepairedInstanceCrashes(t *testing.T) {
+	forEachKind(t, resumableKinds, func(f *fleet, rollOut rollOutFunc) {
+		crash := func() { f.SetHealth("n1", "web-a", api.HealthCritical) }
+		crash()
+		f.on("v1", repairs)
+		onlyA := consulexec.WithServiceIDRegexp("web-a")
+
+		last := rollOut(onlyA, consulexec.WithHealthyDeadline(day), atAck("n2", crash))
+
+		last.mustFail(consulexec.ErrHalted)
+		f.checkReleases("v1 v1 v0 v0")
+	})
+}
+
+func TestEveryKindGivesAVerifiedNodeUntilTheDeadlineToRegainAnInstance(t *testing.T) {
+	forEachKind(t, resumableKinds, func(f *fleet, rollOut rollOutFunc) {
+		losesInstance := atAck("n4", func() {
+			f.register("n1", "web-a")
+			f.after(healthyDeadline-time.Second, func() { f.register("n1", "web-a", "web-b") })
+		})
+
+		rollOut(allAtOnce, losesInstance).mustSucceed()
+	})
+}
+
 func TestEveryKindHaltsIfAVerifiedNodeRecoversOnlyBriefly(t *testing.T) {
 	forEachKind(t, ungatedKinds, func(f *fleet, rollOut rollOutFunc) {
 		flaps := atGate("n2", func() {
@@ -368,6 +467,21 @@ func TestEveryKindWarnsOfAReleaseThatRemovesTheChecks(t *testing.T) {
 
 		if !strings.Contains(strings.Join(last.warnings, "\n"), "has no health check") {
 			f.t.Errorf("got the warnings %q, want one about the missing checks", last.warnings)
+		}
+	})
+}
+
+func TestPlanWarnsOfAMissingCheckOnANodeThatIsUnhealthy(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(t *testing.T, f *fleet) {
+		f.SetServices("n1", exectest.WithServiceInstance("unchecked", service))
+		f.SetHealth("n1", "", api.HealthWarning)
+
+		plan, err := f.plan("v1")
+
+		must(t, err)
+		if got := fmt.Sprint(plan.Warnings); !strings.Contains(got, "has no health check") {
+			t.Errorf("got the warnings %s, want one about the missing check", got)
 		}
 	})
 }
@@ -521,6 +635,30 @@ func TestEveryKindKeepsAPercentageIfAVerifiedNodeLosesTheService(t *testing.T) {
 	})
 }
 
+func TestEveryKindKeepsAPercentageIfAFailedNodeLosesTheService(t *testing.T) {
+	forEachKind(t, resumableKinds, func(f *fleet, rollOut rollOutFunc) {
+		f.on("v1", failsDeregistered)
+
+		for range 2 {
+			rollOut(consulexec.WithMinAvailable("60%"), consulexec.WithMaxFailures(4)).wait()
+
+			f.checkReleases("v1 v0 v0 v0")
+		}
+	})
+}
+
+func TestPlanExpectsTheNodeOfAnEarlierCallToRecover(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(t *testing.T, f *fleet) {
+		f.cancelDeployAt("n1", "v1")
+		f.SetHealth("n1", service, api.HealthCritical)
+
+		_, err := f.plan("v1")
+
+		must(t, err)
+	})
+}
+
 func TestEveryKindChecksTheFloorAgainAfterTheGate(t *testing.T) {
 	forEachKind(t, ungatedKinds, func(f *fleet, rollOut rollOutFunc) {
 		rollOut(keepsThree, atGate("n1", func() { f.KillAgent("n4") })).mustFail(haltedAtFloor...)
@@ -550,6 +688,33 @@ func TestEveryKindProtectsNodesThatOnlyServe(t *testing.T) {
 		rollOut(keepsThree).mustFail(haltedAtFloor...)
 
 		f.checkReleases("v0 v0 v0 v0")
+	})
+}
+
+func TestEveryKindProtectsANodeThatLeavesMaintenanceWithAWarning(t *testing.T) {
+	forEachKind(t, allKinds, func(f *fleet, rollOut rollOutFunc) {
+		f.SetHealth("n4", service, api.HealthMaint)
+		onlyN4Serves := atAck("n1", func() {
+			f.SetHealth("n3", service, api.HealthMaint)
+			f.SetHealth("n4", service, api.HealthWarning)
+		})
+		f.on("v1", fails)
+
+		rollOut(allAtOnce, consulexec.WithMaxFailures(4), onlyN4Serves).mustFail(haltedAtFloor...)
+
+		f.checkReleases("v1 v1 v0 v0")
+	})
+}
+
+func TestEveryKindWaitsForTheFloorAfterAFailure(t *testing.T) {
+	forEachKind(t, resumableKinds, func(f *fleet, rollOut rollOutFunc) {
+		f.on("v1", fails, "n1")
+		f.SetHealth("n4", service, api.HealthMaint)
+		f.after(healthyDeadline/2, func() { f.SetHealth("n4", service, api.HealthPassing) })
+
+		rollOut(keepsHalf, consulexec.WithMaxFailures(2)).mustFail()
+
+		f.checkReleases("v1 v1 v1 v1")
 	})
 }
 
