@@ -1,6 +1,38 @@
 package nodes
 
-import "testing"
+import (
+	"testing"
+	"time"
+
+	"github.com/consulexec/consulexec/internal/runner"
+)
+
+func TestKillWaitsForFurtherNodesOnlyIfTheyAreUnknown(t *testing.T) {
+	tests := []struct {
+		name     string
+		expected []string
+		minNodes int
+		wantDone bool
+	}{
+		{name: "known nodes", expected: []string{"a"}, wantDone: true},
+		{name: "unknown nodes"},
+		{name: "unknown nodes, and MinNodes is reached", minNodes: 1},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			r := newRun(t, Config{QueryFor: time.Minute, MinNodes: test.minNodes}, test.expected...)
+			r.reconcile()
+			r.ack("a")
+			r.endJob("a", "", runner.Trailer{})
+
+			r.StartKilling(r.now)
+			r.reconcile()
+
+			wantEqual(t, "Done after 4 s", r.Done(r.at(4).now), test.wantDone)
+			wantEqual(t, "Done after 5 s", r.Done(r.at(5).now), true)
+		})
+	}
+}
 
 // Each run has to be done after its last step, and not before.
 func TestRunIsDoneOnceNoNodeCanAnswer(t *testing.T) {

@@ -2,8 +2,11 @@ package nodes
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 	"time"
+
+	"github.com/consulexec/consulexec/internal/runner"
 )
 
 // Nodes acknowledge the job as fast as Consul accepts their writes. Others stay silent.
@@ -93,6 +96,33 @@ func TestHerdExtendsTheLostTimeout(t *testing.T) {
 		r.at(want.second).reconcile()
 		wantEqual(t, fmt.Sprintf("lost nodes after %v s", want.second), r.Count(Lost), want.lost)
 	}
+}
+
+// Consul accepts 125 writes a second, so the acks take 8 s, and each node has 16 s longer to confirm.
+func TestKillWaitsForItsHerd(t *testing.T) {
+	names := nodeNames(1000)
+	r := newAckedRun(t, Config{QueryFor: time.Minute}, names...)
+	r.StartKilling(r.now)
+	r.reconcile()
+
+	for acking := range slices.Chunk(names, 125) {
+		r.now = r.now.Add(time.Second)
+		for _, name := range acking {
+			r.ack(name)
+		}
+		_, killed := r.reconcile()
+		wantEqual(t, "nodes that get another kill", len(killed), 0)
+	}
+
+	r.at(41).reconcile()
+	wantReasons(t, r.Node("n-0"))
+
+	// Their confirmations keep Consul busy too.
+	for _, name := range names[1:] {
+		r.answer(name, "", runner.Trailer{Killed: true})
+	}
+	r.at(45).reconcile()
+	wantReasons(t, r.Node("n-0"))
 }
 
 func TestFirstReplyOfAHerdRestartsItsReadTime(t *testing.T) {
