@@ -13,6 +13,16 @@ func TestNodeWithoutOwnKeysIsUnfenceable(t *testing.T) {
 	wantNames(t, "unfenceable nodes", got, "d/../web-2 .. c/../web-1")
 }
 
+func TestAckGoesToTheNodeWithExactlyThatName(t *testing.T) {
+	r := newRun(t, Config{}, "web", "WEB")
+	r.reconcile()
+
+	r.ack("WEB")
+
+	r.wantPhase("web", Offered)
+	r.wantPhase("WEB", Running)
+}
+
 func TestAgentsSpellingResolvesToExpectedName(t *testing.T) {
 	r := newRun(t, Config{}, oddNames...)
 

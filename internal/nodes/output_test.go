@@ -73,6 +73,25 @@ func TestMissingEndOfOutputIsRefetchedOnce(t *testing.T) {
 	wantReasons(t, n, OutputIncomplete)
 }
 
+func TestRefetchKeepsStderrAndNeedsNoTimeOfRecovery(t *testing.T) {
+	r := newAckedRun(t, Config{QueryFor: time.Second, Stderr: true}, "a")
+	r.endJob("a", "01"+string(runner.StderrFrame(runID, []byte("no"))), runner.Trailer{Length: 3})
+
+	_, queried := r.at(1).reconcile()
+	wantNames(t, "queried", queried, "a")
+	r.answer("a", "2", runner.Trailer{Length: 3})
+
+	wantEqual(t, "standard error", string(r.wantPhase("a", Exited).Output.Stderr), "no")
+}
+
+func TestNodeThatCannotBeQueriedExitsWithoutTheEndOfItsOutput(t *testing.T) {
+	r := newAckedRun(t, Config{Mark: runner.Mark(runID)}, "a")
+
+	r.endJob("a", "01", runner.Trailer{Length: 3})
+
+	wantReasons(t, r.wantPhase("a", Exited), OutputIncomplete)
+}
+
 func TestEarlyAnswerDoesNotPostponeTheRefetch(t *testing.T) {
 	trailer := runner.Trailer{Length: 3}
 	r := newAckedRun(t, Config{QueryFor: time.Minute}, "a")
@@ -173,13 +192,45 @@ func TestMissingEndIsRefetchedHoweverTheCommandHasEnded(t *testing.T) {
 func TestGapInOutputIsFilledByAQuery(t *testing.T) {
 	r := newAckedRun(t, Config{QueryFor: time.Minute}, "a")
 	r.write("a", "01")
-	r.writeAfterGap("a", "56")
+	r.writeAfterGap("a", "5")
+	r.write("a", "6")
 
 	_, queried := r.reconcile()
 	wantNames(t, "queried", queried, "a")
 	r.answer("a", "23456", runner.Trailer{Length: 7})
 
 	wantOutput(t, r.wantPhase("a", Exited), "0123456", false)
+}
+
+func TestForgedRefusalsDoNotHoldBackAllOutput(t *testing.T) {
+	chunk := "x" + trailerText(runner.Trailer{StartFailed: true})
+	r := newAckedRun(t, Config{QueryFor: time.Minute}, "a")
+
+	r.write("a", chunk)
+	r.write("a", chunk)
+
+	wantEqual(t, "reported output", r.reportedOutput(), chunk+"x")
+}
+
+func TestPartOfATrailerIsNoOutput(t *testing.T) {
+	trailer := runner.Trailer{Length: 2}
+	r := newAckedRun(t, Config{QueryFor: time.Minute}, "a")
+	r.write("a", "up"+trailerText(trailer)[:5])
+	r.at(15).reconcile()
+
+	r.answer("a", "", trailer)
+
+	wantOutput(t, r.wantPhase("a", Exited), "up", false)
+}
+
+func TestOutputThatCannotBelongToATrailerIsReportedAtOnce(t *testing.T) {
+	r := newAckedRun(t, Config{QueryFor: time.Minute}, "a")
+
+	r.write("a", "one\x00two")
+	wantEqual(t, "output with a NUL", r.reportedOutput(), "one\x00two")
+
+	r.write("a", "end"+trailerText(runner.Trailer{}))
+	wantEqual(t, "output before a trailer", r.reportedOutput(), "end")
 }
 
 // A final NUL is held back, because a trailer could begin with it.
@@ -199,6 +250,17 @@ func TestHeldOutputIsDeliveredBeforeTheNodeEnds(t *testing.T) {
 		r.write("a", "\x00")
 
 		r.BeginCleanUp(r.now)
+
+		wantOutput(t, r.wantPhase("a", Running), "\x00", false)
+	})
+
+	t.Run("the kill is not confirmed", func(t *testing.T) {
+		r := newAckedRun(t, Config{QueryFor: time.Minute}, "a")
+		r.write("a", "\x00")
+		r.StartKilling(r.now)
+
+		r.reconcileUntil(10)
+		r.write("a", beginMarker+"too late")
 
 		wantOutput(t, r.wantPhase("a", Running), "\x00", false)
 	})

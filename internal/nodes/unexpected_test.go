@@ -54,6 +54,75 @@ func TestInventedNodesHoldLimitedMemory(t *testing.T) {
 	}
 }
 
+// Other unexpected nodes have left room for 1 MiB. Receivers hold a line until it ends, or its node does.
+func TestOnlyWhatUnexpectedNodesStillHoldCountsAgainstTheLimit(t *testing.T) {
+	line := strings.Repeat("x", 60<<10)
+	tests := []struct {
+		name     string
+		nodes    int
+		chunks   []string
+		exits    bool
+		wantLost bool
+	}{
+		{name: "many acks", nodes: 400, wantLost: true},
+		{name: "many heartbeats", nodes: 1, chunks: make([]string, 400)},
+		{name: "unfinished lines", nodes: 40, chunks: []string{line}, wantLost: true},
+		{name: "finished lines", nodes: 40, chunks: []string{line, line + "\n"}},
+		{name: "unfinished lines of nodes that exit", nodes: 40, chunks: []string{line}, exits: true},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			r := newRun(t, Config{Keep: KeepNone})
+			r.budget.unexpectedBytes = maxUnexpectedBytes - 1<<20
+
+			for _, name := range nodeNames(test.nodes) {
+				r.ack(name)
+				for _, chunk := range test.chunks {
+					r.write(name, chunk)
+				}
+				if test.exits {
+					r.exit(name, 0)
+				}
+			}
+
+			wantEqual(t, "a node is lost", r.Count(Lost) > 0, test.wantLost)
+		})
+	}
+}
+
+func TestLimitForAllNodesCutsOnlyLongStderrOfUnexpectedOnes(t *testing.T) {
+	r := newRun(t, Config{QueryFor: time.Minute, Stderr: true}, "expected")
+	r.budget.keptBytes = maxKeptTotal
+
+	for name, size := range map[string]struct{ printed, kept int }{
+		"expected": {printed: 5000, kept: 5000},
+		"wordy":    {printed: 5000, kept: minKeptPerNode},
+		"brief":    {printed: 10, kept: 10},
+	} {
+		stderr := strings.Repeat("x", size.printed)
+		r.ack(name)
+		r.endJob(name, string(runner.StderrFrame(runID, []byte(stderr))), runner.Trailer{})
+
+		output := r.wantPhase(name, Exited).Output
+		wantEqual(t, name+": length of Stderr", len(output.Stderr), size.kept)
+		wantEqual(t, name+": Truncated", output.Truncated, size.kept < size.printed)
+	}
+}
+
+func TestUnexpectedNodeIsQueriedOnlyIfAnEventMayReachIt(t *testing.T) {
+	r := newAckedRun(t, Config{QueryFor: time.Minute}, "a")
+	r.OfferedToAll(func(name string) bool { return name != "invented" })
+	for _, name := range []string{"joined", "long", "invented"} {
+		r.ack(name)
+		r.exit(name, exitAgentFailed)
+	}
+
+	_, queried := r.reconcile()
+
+	wantNames(t, "queried", queried, "joined")
+	wantReasons(t, r.wantPhase("invented", Lost), CannotQuery)
+}
+
 func TestUnexpectedNodeKeepsOnlyABeginningBeyondTheLimit(t *testing.T) {
 	text := strings.Repeat("x", 2*minKeptPerNode)
 	r := newRun(t, Config{QueryFor: time.Minute, Keep: KeepAll, Stderr: true})
@@ -73,6 +142,16 @@ func TestUnexpectedNodeKeepsOnlyABeginningBeyondTheLimit(t *testing.T) {
 	r.budget.unexpectedBytes -= maxKeptTotal
 	r.write("b", "end")
 	wantOutput(t, r.Node("b"), text[:minKeptPerNode], true)
+}
+
+func TestEachUnexpectedNameIsListedIfTheRunKnowsItsNodes(t *testing.T) {
+	for want, expected := range map[string][]string{"B b": {"a"}, "": nil} {
+		r := newRun(t, Config{}, expected...)
+		r.ack("B")
+		r.ack("b")
+
+		wantNames(t, "unexpected", r.Unexpected(), want)
+	}
 }
 
 func TestAckOfNoDispatchDoesNotReplaceAKill(t *testing.T) {
