@@ -80,6 +80,28 @@ func TestLookupsTrackWhichNodesAreUnreachable(t *testing.T) {
 	}
 }
 
+func TestRunDoesNotSpinWhileNoLookupCanStart(t *testing.T) {
+	r := newAckedRun(t, Config{}, "a")
+
+	r.lookUp(r.at(3).now)
+	r.at(6).wantIdle()
+
+	r.LookedUp(LookupResult{Err: errors.New("permission denied"), Denied: true})
+	r.at(9).wantIdle()
+}
+
+func TestNodeIsQueriedAtOnceWheneverItsAgentComesBack(t *testing.T) {
+	r := newAckedRun(t, Config{QueryFor: time.Minute}, "a")
+
+	for _, second := range []float64{3, 6} {
+		r.LookedUp(LookupResult{Failed: []string{"a"}})
+		r.LookedUp(LookupResult{})
+
+		_, queried := r.at(second).reconcile()
+		wantNames(t, fmt.Sprintf("queried after %v s", second), queried, "a")
+	}
+}
+
 func TestOfManySilentNodesOnlyThoseThatLeftAreLookedUp(t *testing.T) {
 	r := newAckedRun(t, Config{QueryFor: time.Minute}, nodeNames(2*maxNodeLookups)...)
 	r.Node("n-3").liveness.unreachable = NotInCatalog

@@ -8,6 +8,16 @@ import (
 	"testing"
 )
 
+func TestForbiddenTransitionDoesNotPanicInAService(t *testing.T) {
+	Strict = false
+	defer func() { Strict = true }()
+	r := newAckedRun(t, Config{}, "a")
+
+	r.move(r.Node("a"), Waiting)
+
+	r.wantPhase("a", Running)
+}
+
 func TestDesignPageHasExactlyTheTransitions(t *testing.T) {
 	var want []string
 	for from, successors := range transitions {

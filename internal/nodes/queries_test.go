@@ -5,6 +5,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/consulexec/consulexec/internal/runner"
 )
 
 // The node acknowledges the job and falls silent. The run reconciles each second.
@@ -36,6 +38,19 @@ func TestSilentNodeIsQueriedUntilItIsLost(t *testing.T) {
 			afterPlan: func(r *fakeRun, _ int, wasQueried bool) {
 				if wasQueried {
 					r.ack("a")
+				}
+			},
+			wantQueriesAt: []int{15, 30, 45},
+			wantLostAt:    60,
+		},
+		{
+			name:     "each query gets no further than its begin marker",
+			queryFor: time.Minute,
+			afterPlan: func(r *fakeRun, _ int, wasQueried bool) {
+				if wasQueried {
+					r.ack("a")
+					r.write("a", "")
+					r.write("a", beginMarker)
 				}
 			},
 			wantQueriesAt: []int{15, 30, 45},
@@ -124,6 +139,71 @@ func TestSilentNodeIsQueriedUntilItIsLost(t *testing.T) {
 	}
 }
 
+func TestQueuedQueryIsNotRepeated(t *testing.T) {
+	for name, prepare := range map[string]func(r *fakeRun){
+		"status query": func(*fakeRun) {},
+		"kill":         func(r *fakeRun) { r.StartKilling(r.now) },
+		"replay":       func(r *fakeRun) { r.restore(map[string]Outcome{"a": {State: stateExited}}) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newAckedRun(t, Config{QueryFor: time.Minute}, "a")
+			r.SessionReplaced(errSessionGone, r.now)
+			prepare(r)
+
+			r.Queried("query", 0, r.All())
+
+			r.wantIdle()
+		})
+	}
+}
+
+func TestQueuedQueryIsDroppedAndClosedOnceNoNodeNeedsIt(t *testing.T) {
+	names := []string{"alive", "exits", "queried-again"}
+	r := newAckedRun(t, Config{QueryFor: time.Minute}, names...)
+	offer := r.latestDispatch("alive")
+	r.write("exits", trailerText(runner.Trailer{}))
+	r.reconcile()
+	r.Queried("query", 0, r.All())
+
+	r.Output("alive", offer, nil, false, r.now)
+	r.Exit("exits", offer, 0, nil, r.now)
+	r.Queried("next", 0, []*Node{r.Node("queried-again")})
+
+	wantNames(t, "pending", r.Pending("query", names), "")
+	wantNames(t, "closed", r.advance(r.now).Close, "query")
+
+	bystanders, _ := r.Bystanders("query")
+	wantNames(t, "bystanders", bystanders, "exits queried-again")
+}
+
+// Each session numbers its dispatches anew.
+func TestAckOfAQueryForOthersIsIgnoredWhileItsSessionLasts(t *testing.T) {
+	r := newRun(t, Config{QueryFor: time.Minute, Concurrency: 1}, "a", "b")
+	r.reconcile()
+	r.ack("a")
+	r.Queried("second", 0, r.All()[:1])
+
+	r.Ack("b", "second", r.now)
+	r.wantPhase("b", Waiting)
+
+	r.SessionReplaced(errSessionGone, r.now)
+	wantNames(t, "open dispatches", r.OpenDispatches(), "")
+
+	r.Offer("second", []string{"b"})
+	r.Ack("b", "second", r.now)
+	r.wantPhase("b", Running)
+}
+
+func TestNodeInDoubtHasTheWholeTimeOfRecovery(t *testing.T) {
+	r := newInDoubtRun(t)
+
+	r.reconcileUntil(59)
+	r.wantPhase("a", InDoubt)
+
+	r.reconcileUntil(65)
+	r.wantPhase("a", Lost)
+}
+
 func TestLostSessionQueriesNodesThatMayHaveTheJob(t *testing.T) {
 	r := newRun(t, Config{QueryFor: time.Minute, Concurrency: 3}, "runs", "silent", "queued", "waits")
 	r.Offer("first", r.advance(r.now).Offer)
@@ -148,6 +228,16 @@ func TestLostSessionLeavesTheNodeOfAnUnconfirmedEventInDoubt(t *testing.T) {
 	r.wantPhase("a", InDoubt)
 }
 
+func TestQueryCannotGoToAllNodesIfTheyAreUnknown(t *testing.T) {
+	r := newRun(t, Config{QueryFor: time.Minute})
+	r.ack("a")
+	r.Queried("query", 0, r.All())
+
+	_, ok := r.Bystanders("query")
+
+	wantEqual(t, "ok", ok, false)
+}
+
 func TestQueryCannotGoToAllNodesIfABystanderCannotBeFenced(t *testing.T) {
 	for bystander, want := range map[string]bool{"c": true, "../c": false} {
 		r := newAckedRun(t, Config{QueryFor: time.Minute}, "a", "b", bystander)
@@ -160,7 +250,8 @@ func TestQueryCannotGoToAllNodesIfABystanderCannotBeFenced(t *testing.T) {
 }
 
 func TestLostSessionExcusesSilenceUnlessNodeWasSuspect(t *testing.T) {
-	r := newAckedRun(t, Config{QueryFor: time.Minute}, "healthy", "suspect")
+	r := newAckedRun(t, Config{QueryFor: time.Minute}, "healthy", "suspect", "down")
+	r.LookedUp(LookupResult{Failed: []string{"down"}})
 	r.exit("suspect", exitAgentFailed)
 	r.SessionReplaced(errSessionGone, r.at(10).now)
 
@@ -168,5 +259,6 @@ func TestLostSessionExcusesSilenceUnlessNodeWasSuspect(t *testing.T) {
 		r.at(second).reconcile()
 	}
 	r.wantPhase("suspect", Lost)
+	r.wantPhase("down", Lost)
 	r.wantPhase("healthy", Running)
 }
