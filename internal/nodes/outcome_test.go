@@ -5,7 +5,46 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 )
+
+func TestFinalOutcomeIsReplacedOnlyIfAnAbandonedCommandHasEnded(t *testing.T) {
+	tests := []struct {
+		earlier, later string
+		want           bool
+	}{
+		{earlier: stateAbandoned, later: stateKilled, want: true},
+		{earlier: stateAbandoned, later: stateUnreachable},
+		{earlier: stateExited, later: stateKilled},
+		{earlier: stateKilled, later: stateForgotten},
+	}
+	for _, test := range tests {
+		got := Outcome{State: test.later}.Replaces(Outcome{State: test.earlier})
+		wantEqual(t, test.later+" replaces "+test.earlier, got, test.want)
+	}
+}
+
+func TestWritingANodeOffKeepsWhatIsKnownOfIt(t *testing.T) {
+	now := time.Now()
+
+	running := Outcome{AckedAt: now.Add(-time.Minute)}
+	wantEqual(t, "AckedAt", running.WrittenOff(now).AckedAt, running.AckedAt)
+
+	exited := Outcome{State: stateExited, ExitCode: 3}
+	wantOutcome(t, exited.WrittenOff(now), exited)
+}
+
+func TestNodeOfARecordHasItsWholeOutcome(t *testing.T) {
+	for _, outcome := range []Outcome{
+		{},
+		{State: stateUnreachable},
+		{State: stateExited, ExitCode: 124, TimedOut: true},
+	} {
+		n := outcome.Node("a")
+		wantEqual(t, outcome.State+": TimedOut", n.TimedOut, outcome.TimedOut)
+		wantEqual(t, outcome.State+": HasFinalOutcome", n.HasFinalOutcome(), outcome.IsFinal())
+	}
+}
 
 func TestSanitizedKeepsOnlyValidOutcomes(t *testing.T) {
 	almostFull := strings.Repeat("x", maxDetailLength-1)

@@ -17,6 +17,19 @@ func TestReportIsDequeuedBeforeItIsYielded(t *testing.T) {
 	}
 }
 
+func TestNodeIsSavedAgainWhenItIsExplainedOrRemoved(t *testing.T) {
+	r := newRun(t, Config{}, "a")
+	r.reconcileUntil(5)
+	wantEqual(t, "changed nodes after the silence", len(r.TakeChanged()), 1)
+
+	r.Explain("a", Reason{Code: IsServer})
+	wantEqual(t, "changed nodes after Explain", len(r.TakeChanged()), 1)
+
+	r.Remove("a")
+	wantEqual(t, "changed nodes after Remove", len(r.TakeChanged()), 1)
+	wantEqual(t, "Retryable", r.Limits().Retryable, false)
+}
+
 func TestNodeInDoubtIsReportedAsAckedFirst(t *testing.T) {
 	t.Run("heartbeat", func(t *testing.T) {
 		r := newInDoubtRun(t)

@@ -14,7 +14,12 @@ func (r *fakeRun) restore(record map[string]Outcome, down ...string) {
 		isDown[name] = true
 	}
 
-	r.Restore(History{Members: record, Unreachable: isDown}, r.now, func(*Node, bool) {})
+	r.restoreHistory(History{Members: record, Unreachable: isDown})
+}
+
+// restoreHistory restores the run, and reports whether other calls have run further nodes.
+func (r *fakeRun) restoreHistory(history History) bool {
+	return r.Restore(history, r.now, func(*Node, bool) {})
 }
 
 func TestRecordedOutcomeCountsIfNodeCannotBeQueried(t *testing.T) {
@@ -51,6 +56,7 @@ func TestNodeThatIsPermanentlyLostStaysLost(t *testing.T) {
 
 			got, _ := r.wantPhase("a", Lost).Outcome()
 			wantOutcome(t, got, want)
+			wantEqual(t, "Retryable", r.Limits().Retryable, false)
 		})
 	}
 }
@@ -61,6 +67,170 @@ func TestNodeWithoutRecordedOutcomeIsQueriedAtOnce(t *testing.T) {
 
 	_, queried := r.reconcile()
 	wantNames(t, "queried", queried, "a")
+}
+
+func TestNodeThatWasLostIsRecordedAsRunningOnlyOnceItIsHeardFrom(t *testing.T) {
+	r := newRun(t, Config{QueryFor: time.Minute}, "a")
+	r.restore(map[string]Outcome{"a": {State: stateUnreachable}})
+	r.reconcile()
+	_, isNews := r.Node("a").Outcome()
+	wantEqual(t, "an outcome before the heartbeat", isNews, false)
+
+	r.write("a", beginMarker)
+	r.write("a", "")
+
+	_, isNews = r.Node("a").Outcome()
+	wantEqual(t, "an outcome after the heartbeat", isNews, true)
+}
+
+func TestLostNodeIsRevivedOnlyByAFinalOutcome(t *testing.T) {
+	r := newAckedRun(t, Config{QueryFor: time.Minute}, "answered", "open")
+	r.reconcileUntil(15)
+	r.ack("answered")
+	r.reconcileUntil(60)
+
+	r.restore(map[string]Outcome{"answered": {State: stateExited}, "open": {State: stateUnreachable}})
+
+	_, queried := r.reconcile()
+	wantNames(t, "queried", queried, "answered")
+	r.wantPhase("open", Lost)
+}
+
+func TestEachFailureOfTheRecordCountsOnce(t *testing.T) {
+	failed := Outcome{State: stateExited, ExitCode: 1}
+	r := newRun(t, Config{QueryFor: time.Minute}, "failed", "killed")
+	history := History{
+		Members:    map[string]Outcome{"failed": failed, "killed": {State: stateKilled, ExitCode: -1}},
+		Outsiders:  map[string]Outcome{"outsider": failed, "runs": {}},
+		WrittenOff: map[string]Outcome{"excluded": {}},
+	}
+
+	for range 2 { // once for each session
+		r.restoreHistory(history)
+
+		wantEqual(t, "failures", r.Limits().Failures, 3)
+		wantNames(t, "failed outsiders", r.Limits().FailedOutsiders, "excluded outsider")
+	}
+}
+
+func TestNodesOfOtherCallsAreNoticedAmongTheCallsOwn(t *testing.T) {
+	r := newRun(t, Config{QueryFor: time.Minute}, "other", "own")
+
+	haveOthersRunNodes := r.restoreHistory(History{
+		Members: map[string]Outcome{"other": {}, "own": {}},
+		Own:     map[string]bool{"own": true},
+	})
+
+	wantEqual(t, "others have run nodes", haveOthersRunNodes, true)
+}
+
+func TestOutsiderMattersOnlyIfALimitKeepsTheCallFromItsNodes(t *testing.T) {
+	tests := []struct {
+		name          string
+		config        Config
+		isDown        bool // the call's own node
+		wantWaits     bool
+		wantRetryable bool
+	}{
+		{name: "at MaxFailures", config: Config{MaxFailures: 1}, wantWaits: true, wantRetryable: true},
+		{name: "at MaxNodes", config: Config{MaxNodes: 2}, wantWaits: true, wantRetryable: true},
+		{name: "the call's node is the last for MaxNodes", config: Config{MaxNodes: 3}},
+		{name: "the call's node is down", config: Config{MaxNodes: 3}, isDown: true, wantRetryable: true},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			test.config.QueryFor = time.Minute
+			r := newRun(t, test.config, "own")
+			if test.isDown {
+				r.MarkDown("own", Because(AgentDown))
+			}
+			r.restoreHistory(History{
+				Outsiders: map[string]Outcome{"failed": {State: stateExited, ExitCode: 1}, "runs": {}},
+			})
+
+			offered, _ := r.reconcile()
+			for _, name := range offered {
+				r.ack(name)
+				r.endJob(name, "", runner.Trailer{})
+			}
+			wantEqual(t, "the call waits", r.HasUnfinishedNodes(), test.wantWaits)
+			wantNames(t, "failed outsiders", r.Limits().FailedOutsiders, "failed")
+
+			r.reconcileUntil(65)
+			wantEqual(t, "Retryable once the outsider is lost", r.Limits().Retryable, test.wantRetryable)
+		})
+	}
+}
+
+func TestCallHasOpenOutcomesUnlessItOnlyReplays(t *testing.T) {
+	r := newRun(t, Config{QueryFor: time.Minute})
+	wantEqual(t, "with unknown nodes", r.HasOpenOutcomes(), true)
+
+	r = newRun(t, Config{QueryFor: time.Minute}, "a")
+	r.MarkDown("down", Because(AgentDown))
+	r.restore(map[string]Outcome{"a": {}})
+	wantEqual(t, "with a running node", r.HasOpenOutcomes(), true)
+
+	r.restore(map[string]Outcome{"a": {State: stateExited}})
+	wantEqual(t, "with a replayed node", r.HasOpenOutcomes(), false)
+}
+
+func TestRunIsUntouchedUntilAnEventGoesOutOrAnyCallStartsANode(t *testing.T) {
+	r := newRun(t, Config{}, "a")
+	wantEqual(t, "at first", r.IsUntouched(), true)
+	r.reconcile()
+	wantEqual(t, "after an event", r.IsUntouched(), false)
+
+	r = newRun(t, Config{}, "a")
+	r.restoreHistory(History{Outsiders: map[string]Outcome{"b": {State: stateExited}}})
+	wantEqual(t, "after another call", r.IsUntouched(), false)
+}
+
+func TestNoReplayLeavesTheOutputOfARunningNodeComplete(t *testing.T) {
+	r := newRun(t, Config{QueryFor: time.Minute, NoReplay: true}, "a")
+	r.restore(map[string]Outcome{"a": {}})
+	r.reconcile()
+
+	r.answer("a", "up", runner.Trailer{Length: 2})
+
+	wantOutput(t, r.wantPhase("a", Exited), "up", false)
+}
+
+func TestOnlyOpenOutcomesAreLeftToAnotherCall(t *testing.T) {
+	r := newRun(t, Config{QueryFor: time.Minute, OnlyReads: true}, "exited", "runs", "lost")
+	r.restore(map[string]Outcome{
+		"exited": {State: stateExited},
+		"runs":   {},
+		"lost":   {State: stateUnreachable},
+	}, "lost")
+
+	r.LeaveToOtherCall()
+
+	_, queried := r.reconcile()
+	wantNames(t, "queried", queried, "exited")
+	r.answer("exited", "up", runner.Trailer{Length: 2})
+	wantOutput(t, r.wantPhase("exited", Exited), "up", false)
+	wantReasons(t, r.wantPhase("lost", Lost), AgentFailed)
+}
+
+func TestReplayIsAskedForAgain(t *testing.T) {
+	record := map[string]Outcome{"a": {State: stateExited}}
+	for name, fault := range map[string]func(r *fakeRun){
+		"gossip misses the node": func(*fakeRun) {},
+		"the session is lost after the ack": func(r *fakeRun) {
+			r.ack("a")
+			r.SessionReplaced(errSessionGone, r.now)
+			r.restore(record)
+		},
+	} {
+		r := newRun(t, Config{QueryFor: time.Minute}, "a")
+		r.restore(record)
+		r.reconcile()
+		fault(r)
+
+		_, queried := r.at(5).reconcile()
+		wantNames(t, name+": queried", queried, "a")
+	}
 }
 
 func TestInterruptedReplayIsMarkedIncomplete(t *testing.T) {
@@ -120,7 +290,35 @@ func TestKillAfterRecordedExitFindsSurvivors(t *testing.T) {
 
 			n := r.wantPhase("a", Exited)
 			wantEqual(t, "MayRun", n.MayRun(), test.wantMayRun)
+			wantEqual(t, "whether survivors are reported", n.Reasons.Has(Survivors), test.wantMayRun)
 			wantEqual(t, "Truncated", n.Output.Truncated, false)
+		})
+	}
+}
+
+func TestRecordedSurvivorsStayUnlessAKillFindsNone(t *testing.T) {
+	tests := []struct {
+		name   string
+		kills  bool
+		answer runner.Trailer
+	}{
+		{name: "a replay names none", answer: runner.Trailer{TimedOut: true}},
+		{name: "the runner is dead", kills: true, answer: runner.Trailer{RunnerDied: true, Survivors: true}},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			r := newRun(t, Config{QueryFor: time.Minute}, "a")
+			r.restore(map[string]Outcome{
+				"a": {State: stateExited, ExitCode: 124, TimedOut: true, Reasons: Because(Survivors)},
+			})
+			if test.kills {
+				r.StartKilling(r.now)
+			}
+			r.reconcile()
+
+			r.answer("a", "", test.answer)
+
+			wantReasons(t, r.wantPhase("a", Exited), Survivors)
 		})
 	}
 }

@@ -1,6 +1,30 @@
 package nodes
 
-import "testing"
+import (
+	"testing"
+	"time"
+)
+
+func TestNodeHasFailedOnceItHasStartedAndCannotSucceed(t *testing.T) {
+	r := newRun(t, Config{QueryFor: time.Minute}, "offered", "replays-failure", "replays-success")
+	r.MarkDown("down", Because(AgentDown))
+	r.restore(map[string]Outcome{
+		"replays-failure": {State: stateExited, ExitCode: 1},
+		"replays-success": {State: stateExited},
+	})
+	r.reconcile()
+
+	wantNames(t, "failed", r.Failed(), "replays-failure")
+}
+
+func TestNodeWhoseCommandHasFailedGetsNoVerdict(t *testing.T) {
+	r := newAckedRun(t, Config{}, "a")
+	r.Node("a").RestoreHealth(Verdict{Kind: Unhealthy, Check: &Check{}})
+
+	r.exit("a", 1)
+
+	wantEqual(t, "verdict", r.Node("a").Verdict, Verdict{})
+}
 
 func TestSuccessNeedsAVerdict(t *testing.T) {
 	tests := []struct {
