@@ -212,6 +212,32 @@ func TestFindNeedsTheTagOnTheSelectedService(t *testing.T) {
 	})
 }
 
+func TestFindNamesEachAgentWithoutTheServiceOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv, client := newCluster(t, 0)
+		srv.Fault(catalogfault.NoAgentCheck("a")) // so the selection is made twice
+		want := Selection{Names: []string{"a", "server", "typo"}, ServiceName: "web"}
+
+		found, err := Find(t.Context(), client, 0, want)
+
+		if err != nil || !slices.Equal(found.WithoutService, []string{"server"}) {
+			t.Errorf("got WithoutService %q and the error %v, want the server", found.WithoutService, err)
+		}
+	})
+}
+
+func TestFindSeesTheServicesOfANodeWhoseNameFitsNoPath(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, client := newCluster(t, 0, exectest.Node("x/../a", exectest.WithService("db")))
+
+		found, err := Find(t.Context(), client, 0, Selection{ServiceID: isOneOf("db")})
+		if err != nil {
+			t.Fatalf("Find: %v", err)
+		}
+		checkNodes(t, found, []string{"x/../a"}, nil)
+	})
+}
+
 func TestFindIgnoresTheServicesOfAPeeredCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		srv, client := newCluster(t, maxServiceLists)
@@ -360,6 +386,13 @@ func TestFindFailsIfTokenHidesCatalog(t *testing.T) {
 			wantNumAlive: 1,
 		},
 		{
+			name:      "the agents of servers hidden silently",
+			selection: Selection{ServiceName: "web"},
+			path:      "/v1/coordinate/",
+			action:    listOf(`[{"Datacenter": "dc1", "Coordinates": [{"Node": "hidden"}]}]`),
+			wantError: "list nodes" + needs,
+		},
+		{
 			name:      "servers hidden silently",
 			selection: Selection{NoServers: true},
 			path:      "/v1/catalog/service/",
@@ -459,6 +492,22 @@ func TestFindTellsAnEmptyServiceFromAHiddenOne(t *testing.T) {
 			t.Errorf("got the error %v for a token that may not read the service, want it denied", err)
 		}
 	})
+}
+
+func TestProxyCannotMakeAnEmptyServiceLookHidden(t *testing.T) {
+	for _, status := range []int{http.StatusForbidden, http.StatusNotFound, http.StatusInternalServerError} {
+		synctest.Test(t, func(t *testing.T) {
+			srv, client := newCluster(t, 0)
+			interceptLists(srv, "/v1/catalog/gateway-services/", exectest.Respond(status, "<html>"))
+			waive := func(name string) Waiver { return Waiver{ServiceName: name == "a"} }
+
+			found, err := Find(t.Context(), client, time.Second, Selection{ServiceName: "gone", Waive: waive})
+			if err != nil {
+				t.Fatalf("Find with the status %d: %v", status, err)
+			}
+			checkNodes(t, found, []string{"a"}, nil)
+		})
+	}
 }
 
 func TestFindGivesUpAfterRetryTime(t *testing.T) {

@@ -44,6 +44,44 @@ func TestFindSelectsALiveAgentThatLacksItsCheck(t *testing.T) {
 	}
 }
 
+func TestGossipDecidesAboutANodeThatLacksItsCheck(t *testing.T) {
+	const both = "Node == a or Node == server"
+	tests := map[string]struct {
+		selection Selection
+		fault     exectest.Fault // the zero value changes nothing
+		want      []string
+	}{
+		"a server is selected": {selection: Selection{Expression: both}, want: []string{"a", "server"}},
+		"a client is no server": {
+			selection: Selection{Expression: both, NoServers: true},
+			want:      []string{"a"},
+		},
+		"a node needs no ID": {
+			selection: Selection{ServiceName: "web"},
+			fault:     catalogfault.NoIDs(),
+			want:      []string{"a", "b"},
+		},
+		"a list needs no datacenter": {selection: Selection{ServiceID: isWeb}, want: []string{"a", "b"}},
+	}
+	for name, test := range tests {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				srv, client := newCluster(t, maxServiceLists)
+				srv.Fault(catalogfault.NoAgentCheck("a", "server", "down"))
+				srv.Fault(test.fault)
+				interceptLists(srv, "/v1/coordinate/", exectest.Deny) // or the server would seem hidden
+
+				found, err := Find(t.Context(), client, 0, test.selection)
+				if err != nil || len(found.Undecided) > 0 {
+					t.Fatalf("got Undecided %q and the error %v, want neither", found.Undecided, err)
+				}
+
+				checkNodes(t, found, test.want, nil)
+			})
+		})
+	}
+}
+
 // The cluster has an external node without services, and "b" lacks its check.
 func TestFindAsksGossipOnlyAboutNodesThatMatch(t *testing.T) {
 	isWeb1 := isOneOf("web-1")
@@ -124,6 +162,8 @@ func TestFindNamesTheNodesOfAnotherDatacenterThatLackTheirCheck(t *testing.T) {
 	byID := Selection{ServiceID: isWeb}
 	byNameAndID := Selection{ServiceName: "web", ServiceID: isOneOf("sidecar"), Node: isOneOf("a")}
 	byExpression := Selection{Expression: "Node == a"}
+	byTag := Selection{ServiceName: "web", ServiceTag: isOneOf("v1")}
+	byExpressionAndTag := Selection{Expression: "Node == a", ServiceName: "web", ServiceTag: isOneOf("v2")}
 	marked := catalogfault.MarkedExternal("rack", "r1")
 
 	tests := map[string]struct {
@@ -135,6 +175,8 @@ func TestFindNamesTheNodesOfAnotherDatacenterThatLackTheirCheck(t *testing.T) {
 		"service ID":           {selection: byID, want: []string{"a"}},
 		"expression":           {selection: byExpression, want: []string{"a"}},
 		"name and ID":          {selection: byNameAndID, want: []string{"a"}},
+		"tag":                  {selection: byTag, want: []string{"a"}},
+		"only the expression":  {selection: byExpressionAndTag},
 		"another node":         {selection: Selection{ServiceName: "web", Node: isOneOf("b")}},
 		"another tag":          {selection: Selection{ServiceName: "web", ServiceTag: isOneOf("v2")}},
 		"another tag of an ID": {selection: Selection{ServiceID: isWeb, ServiceTag: isOneOf("v2")}},

@@ -58,6 +58,21 @@ func TestReadHealthOfAService(t *testing.T) {
 	})
 }
 
+// A check that the answer lacks counts as passing.
+func TestReadFailingNeedsEachOfItsLists(t *testing.T) {
+	for _, status := range []string{"warning", "critical"} {
+		synctest.Test(t, func(t *testing.T) {
+			srv, client := newCluster(t, 0)
+			list := exectest.Path("GET", "/v1/health/state/"+status)
+			srv.Fault(exectest.Fault{Match: list, Times: 1, Do: exectest.Deny})
+
+			if _, err := ReadFailing(t.Context(), client, "web"); err == nil {
+				t.Errorf("got no error without the checks that are %s, want one", status)
+			}
+		})
+	}
+}
+
 // With an empty snapshot, the node would seem to have left, and not to be in maintenance.
 func TestFindHealthFailsWithoutTheChecksOfANode(t *testing.T) {
 	answers := map[string]exectest.Action{

@@ -12,7 +12,7 @@ import (
 
 // newCluster returns a fake cluster and a client for it. Both end with the test. The
 // cluster has the nodes below, and numExtra nodes without services: n-00, n-01, ...
-func newCluster(t *testing.T, numExtra int) (*exectest.Server, *consul.Client) {
+func newCluster(t *testing.T, numExtra int, more ...exectest.Option) (*exectest.Server, *consul.Client) {
 	nodes := []exectest.Option{
 		exectest.Node("server"),
 		exectest.Node("a",
@@ -25,7 +25,7 @@ func newCluster(t *testing.T, numExtra int) (*exectest.Server, *consul.Client) {
 	for i := range numExtra {
 		nodes = append(nodes, exectest.Node(fmt.Sprintf("n-%02d", i)))
 	}
-	srv := exectest.NewServer(nodes...)
+	srv := exectest.NewServer(append(nodes, more...)...)
 	t.Cleanup(srv.Close)
 
 	connection := &consul.Connection{Client: srv.Client()}

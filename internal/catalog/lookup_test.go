@@ -57,6 +57,31 @@ func TestLookUpFailsWithoutPermission(t *testing.T) {
 	})
 }
 
+func TestLookUpNeedsEachOfItsLists(t *testing.T) {
+	for _, path := range []string{"/v1/health/state/critical", "/v1/health/node/"} {
+		synctest.Test(t, func(t *testing.T) {
+			srv, client := newCluster(t, 0)
+			interceptLists(srv, path, exectest.RefuseConnection)
+
+			_, known, err := LookUp(t.Context(), client, []string{"a", "down"})
+			if err == nil || len(known) > 0 {
+				t.Errorf("without %s, got known = %v and the error %v, want only an error", path, known, err)
+			}
+		})
+	}
+}
+
+func TestLookUpOfManyNodesDoesNotVouchForAFailedOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, client := newCluster(t, 0)
+		many := slices.Repeat([]string{"down"}, maxNodeLookUps+1)
+
+		if _, known, err := LookUp(t.Context(), client, many); err != nil || len(known) > 0 {
+			t.Errorf("got known = %v and the error %v, want neither", known, err)
+		}
+	})
+}
+
 func TestFailedListDoesNotShowThatNodesHaveLeft(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		srv, client := newCluster(t, 0)
@@ -79,6 +104,17 @@ func TestCheckJoinedAcceptsAFailedNodeButNoHiddenOne(t *testing.T) {
 		interceptLists(srv, "/v1/health/", exectest.FilteredByACLs)
 		if err := CheckJoined(t.Context(), client, Selection{}, []string{"a"}); err == nil {
 			t.Error("got no error for a node that the token hides, want one")
+		}
+	})
+}
+
+func TestCheckJoinedBlamesNoNodeForAnOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv, client := newCluster(t, 0)
+		interceptLists(srv, "/v1/health/", exectest.RefuseConnection)
+
+		if err := CheckJoined(t.Context(), client, Selection{}, []string{"a"}); err != nil {
+			t.Errorf("got the error %v, want none", err)
 		}
 	})
 }
