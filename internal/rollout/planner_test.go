@@ -89,6 +89,15 @@ func TestPlannerChoosesBatches(t *testing.T) {
 	}
 }
 
+func TestNodeBehindABatchThatTheFloorHasFilledMayStillReturn(t *testing.T) {
+	for kinds, wantBatch := range map[string]string{"HMH": "a", "WHMH": "a b"} {
+		next := plannerOf(kinds, "W", 1, Size{N: 4}).next()
+
+		wantNames(t, "the batch of "+kinds, candidateNames(next.batch), wantBatch)
+		wantNames(t, "the nodes of "+kinds+" that are down", candidateNames(next.down), "")
+	}
+}
+
 func TestNodeIsDownOnlyAtItsTurn(t *testing.T) {
 	tests := []struct {
 		nodes               string
