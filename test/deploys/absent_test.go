@@ -2,6 +2,7 @@ package deploys
 
 import (
 	"context"
+	"errors"
 	"net/http"
 	"testing"
 	"time"
@@ -148,6 +149,43 @@ func TestOnlyInstancesThatCountMakeANodeIneligible(t *testing.T) {
 
 		deploy.mustFail().checkState("n2", consulexec.StateDown)
 		f.checkReleases("v1 v0")
+	})
+}
+
+func TestNodeThatDropsOutJustAfterItsSelectionIsDown(t *testing.T) {
+	t.Parallel()
+	readsHealth := func(r *http.Request, _ string) bool { return r.URL.Path == "/v1/health/service/"+service }
+	withFleet(t, 4, func(_ *testing.T, f *fleet) {
+		c := f.newCaller()
+		c.before(readsHealth, func() {
+			f.SetServices("n1")
+			f.Leave("n2")
+		})
+
+		deploy := c.deploy("v1").mustFail()
+
+		deploy.checkIneligible("n1", true)
+		deploy.checkIneligible("n2", false)
+		f.checkReleases("v0 v0 v1 v1")
+	})
+}
+
+func (c *call) checkIneligible(name string, want bool) {
+	c.t.Helper()
+	node, _ := c.wait().Node(name)
+	if got := errors.Is(node.Err, consulexec.ErrIneligible); got != want {
+		c.t.Errorf("%s has the error %v; matches ErrIneligible = %v, want %v", name, node.Err, got, want)
+	}
+}
+
+func TestLaterCallWarnsOnceOfANamedNodeThatHasLostTheService(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		opts := options{consulexec.WithNodes(f.names...), withoutDown}
+		f.cancelDeployAt("n1", "v1", opts...)
+		f.SetServices("n3")
+
+		f.deploy("v1", opts...).mustSucceed().checkWarnings("n3")
 	})
 }
 
@@ -335,6 +373,34 @@ func TestLateNodeIsNamedWithoutAnID(t *testing.T) {
 		f.start("", "v1", opts...).mustSucceed().checkWarnings("n3, where web has appeared")
 
 		f.checkReleases("v1 v1 v0")
+	})
+}
+
+func TestAllLateNodesAreNamed(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 12, func(_ *testing.T, f *fleet) {
+		late := []string{"n10", "n12", "n3", "n5", "n7"}
+		for _, name := range late {
+			f.SetServices(name)
+		}
+		arrive := atAck("n1", func() {
+			for _, name := range late {
+				f.register(name, service)
+			}
+		})
+
+		f.deploy("v1", arrive).mustSucceed().checkWarnings("has not run on n10, n12, n3, n5, n7")
+	})
+}
+
+func TestRolloutWithoutAServiceContinuesIfALaterNodeLeaves(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		leaves := atAck("n1", func() { f.Leave("n2") })
+
+		f.start("", "v1", with(waitsForHealth, consulexec.WithoutServers(), leaves)...).mustFail()
+
+		f.checkReleases("v1 v0 v1")
 	})
 }
 

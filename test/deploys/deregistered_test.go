@@ -37,6 +37,15 @@ func TestLiveNodeWithoutItsCheckRunsTheCommandOrIsReported(t *testing.T) {
 		f.checkReleases("v1 v1 v1")
 	})
 
+	runOnFleet(t, "a deploy starts it if the check returns in time", 3, func(_ *testing.T, f *fleet) {
+		inListOfAgents := noCheck
+		inListOfAgents.Match = exectest.Path(http.MethodGet, "/v1/health/state/")
+		f.Fault(inListOfAgents)
+
+		f.deploy("v1").mustSucceed()
+		f.checkReleases("v1 v1 v1")
+	})
+
 	runOnFleet(t, "WithMaxNodes spares it, as in maintenance", 3, func(_ *testing.T, f *fleet) {
 		f.Fault(noCheck)
 
@@ -99,6 +108,21 @@ func TestLiveNodeWithoutItsCheckRunsTheCommandOrIsReported(t *testing.T) {
 		deploy.mustFail(consulexec.ErrHalted, consulexec.ErrMinAvailable)
 		deploy.checkErrorSays("2 of 3 nodes of web healthy")
 		f.checkReleases("v0 v0 v0")
+	})
+
+	runOnFleet(t, "also if its instance is one of those that count", 3, func(_ *testing.T, f *fleet) {
+		f.Fault(noCheck)
+
+		f.deploy("v1", keepsHalf, consulexec.WithServiceIDRegexp("^web$")).mustFail(haltedAtFloor...)
+		f.checkReleases("v0 v0 v0")
+	})
+
+	runOnFleet(t, "or if a rollback's expression matches no instance", 3, func(_ *testing.T, f *fleet) {
+		f.deploy("v1").mustSucceed()
+		f.Fault(noCheck)
+
+		f.rollBack("v1", keepsHalf, consulexec.WithServiceIDRegexp("typo")).mustFail(haltedAtFloor...)
+		f.checkReleases("v1 v1 v1")
 	})
 
 	runOnFleet(t, "but not if it has only instances that do not count", 3, func(_ *testing.T, f *fleet) {

@@ -65,6 +65,20 @@ func TestDeployWhileTheCatalogHasBothNames(t *testing.T) {
 	})
 }
 
+func TestRepeatRefusesTheOldNameOfAnExcludedNode(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		withoutOldName := consulexec.WithoutNodes("N3")
+		rename := f.Fault(catalogfault.OldName("n3", "N3"))
+		f.deploy("v1", withoutOldName).mustSucceed()
+		rename()
+
+		f.deploy("v1", withoutOldName).mustBeRefused().checkErrorSays(`is called "n3"`)
+
+		f.checkReleases("v1 v1 v0")
+	})
+}
+
 func TestLaterCallsKnowARenamedNode(t *testing.T) {
 	t.Parallel()
 	errNotYet := errors.New("not yet")

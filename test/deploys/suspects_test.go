@@ -237,6 +237,17 @@ func TestSuspectThatDoesNotRespondDoesNotCountForTheFloor(t *testing.T) {
 	})
 }
 
+func TestSilentNodeThatIsNoSuspectCountsForTheFloor(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.freeze("n1")
+
+		f.deploy("v1").mustFail()
+
+		f.checkReleases("v0 v1")
+	})
+}
+
 func TestFloorOfARollbackDoesNotRelyOnASuspect(t *testing.T) {
 	t.Parallel()
 	runOnFleet(t, "it does not respond", 2, func(_ *testing.T, f *fleet) {
@@ -316,6 +327,7 @@ func TestSuspectWithoutTheServiceIsSelectedByTheSameExpressions(t *testing.T) {
 	t.Parallel()
 	tag := consulexec.WithTagRegexp
 	instances := consulexec.WithServiceIDRegexp
+	tagAndIDs := options{tag("live"), instances("w")}
 	tests := map[string]struct {
 		first, next options
 		want        string
@@ -326,6 +338,7 @@ func TestSuspectWithoutTheServiceIsSelectedByTheSameExpressions(t *testing.T) {
 		"the same IDs": {first: options{instances("w")}, next: options{instances("w")}, want: "v2 v2 v2"},
 		"no IDs":       {first: options{instances("w")}, want: "v2 v2 v2"},
 		"other IDs":    {first: options{instances("w")}, next: options{instances("^w")}, want: "v1 v2 v2"},
+		"tag and IDs":  {first: tagAndIDs, next: tagAndIDs, want: "v2 v2 v2"},
 		"named":        {next: options{consulexec.WithNodes("n1", "n2")}, want: "v2 v2 v0"},
 		"excluded":     {next: options{consulexec.WithoutNodes("n1")}, want: "v1 v2 v2"},
 	}
@@ -357,6 +370,32 @@ func TestSuspectKeepsTheTagOfTheCallThatHasStartedIt(t *testing.T) {
 		f.deploy("v3", stage).mustSucceed()
 
 		f.checkReleases("v3 v2 v2")
+	})
+}
+
+func TestSuspectThatHasGotAnotherTagIsNotSelected(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		live := consulexec.WithTagRegexp("live")
+		f.failOnSecondNode(live)
+		f.SetServices("n2", exectest.WithService(service, "spare"))
+
+		f.deploy("v2", live).mustSucceed()
+
+		f.checkReleases("v2 v1 v2")
+	})
+}
+
+func TestSuspectOfARunWithoutAServiceMustMatchItsSelectors(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		opts := options{consulexec.WithServiceIDRegexp(service), consulexec.WithDeployGroup("shop")}
+		f.on("v1", failsDeregistered, "n2")
+		f.start("deploy-v1", "v1", opts...).mustFail()
+
+		f.start("deploy-v2", "v2", opts...).mustSucceed()
+
+		f.checkReleases("v2 v1 v2")
 	})
 }
 
@@ -423,6 +462,17 @@ func TestSuspectMustGetItsInstancesBack(t *testing.T) {
 			f.checkReleases("v4 v4")
 		})
 	}
+}
+
+func TestChangedNodeThatIsNoSuspectMayHaveBeenScaledDown(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		f.register("n1", "web-a", "web-b")
+		f.failOnSecondNode()
+		f.register("n1", "web-a")
+
+		f.deploy("v2").mustSucceed()
+	})
 }
 
 func TestSuspectNeedsTheMostInstancesThatItHasHad(t *testing.T) {

@@ -136,6 +136,88 @@ func TestPlanFailsForASupersededRun(t *testing.T) {
 	})
 }
 
+func TestPlanOfARunningCallHasOnlyTheBatchesThatCanStart(t *testing.T) {
+	t.Parallel()
+	tests := map[string]struct {
+		history     func(*fleet)
+		floor       string
+		wantBatches string
+		wantDown    []string
+	}{
+		"at the failure limit": {
+			history: func(f *fleet) { f.failOnSecondNode() },
+			floor:   "1", wantBatches: "[]",
+		},
+		"at the floor": {history: func(*fleet) {}, floor: "3", wantBatches: "[]"},
+		"the floor holds up a later batch, and a node is in maintenance": {
+			history: func(f *fleet) {
+				f.SetHealth("n1", service, api.HealthCritical)
+				f.SetHealth("n3", service, api.HealthMaint)
+			},
+			floor: "2", wantBatches: "[[n1] [n2]]", wantDown: []string{"n3"},
+		},
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, 3, func(t *testing.T, f *fleet) {
+			test.history(f)
+			var plan *consulexec.Plan
+			keepPlan := consulexec.OnEvent(func(event consulexec.Event) {
+				if event.Type == consulexec.EventTargets {
+					plan = event.Plan
+				}
+			})
+
+			f.deploy("v1", consulexec.WithMinAvailable(test.floor), keepPlan).wait()
+
+			var down []string
+			for _, node := range plan.Down {
+				down = append(down, node.Node)
+			}
+			if fmt.Sprint(plan.Batches) != test.wantBatches || !slices.Equal(down, test.wantDown) {
+				t.Errorf("the plan has the batches %v and has %v as down, want %s and %v",
+					plan.Batches, down, test.wantBatches, test.wantDown)
+			}
+		})
+	}
+}
+
+func TestTargetsKnowsTheEarlierRunsOfTheGroup(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(t *testing.T, f *fleet) {
+		checkTargets := func(id, want string, more ...consulexec.Option) {
+			t.Helper()
+			alive, _, err := f.newCaller().prepare(id, "v2", with(rollout, more...)...).Targets(t.Context())
+			if got := strings.Join(alive, " "); err != nil || got != want {
+				t.Errorf("%s has the targets %q and the error %v, want %q", id, got, err, want)
+			}
+		}
+		f.failOnSecondNode()
+		checkTargets("deploy-v1", "n1 n2 n3") // its own failure makes no suspect
+		checkTargets("deploy-v2", "n2 n1 n3")
+
+		f.on("v2", failsDeregistered)
+		f.deploy("v2").mustFail(consulexec.ErrHalted)
+		checkTargets("deploy-v3", "n2 n1 n3")
+		checkTargets("undo-v2", "n2 n1", consulexec.WithRollbackOf("deploy-v2"))
+	})
+}
+
+func TestTargetsOfARollbackWithoutAGroupIncludeADrainedSuspect(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(t *testing.T, f *fleet) {
+		opts := options{consulexec.WithService(service), consulexec.WithMaxNodes(1)}
+		f.on("v1", failsDrained)
+		f.start("deploy-v1", "v1", opts...).mustFail()
+		undo := f.newCaller().prepare("undo", "v0", with(opts, consulexec.WithRollbackOf("deploy-v1"))...)
+
+		alive, _, err := undo.Targets(t.Context())
+
+		if err != nil || !slices.Equal(alive, []string{"n1"}) {
+			t.Errorf("got the targets %q and the error %v, want n1", alive, err)
+		}
+	})
+}
+
 func TestStatusTellsTheFloorFromTheFailureLimit(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 3, func(t *testing.T, f *fleet) {
@@ -158,6 +240,18 @@ func TestStatusTellsTheFloorFromTheFailureLimit(t *testing.T) {
 		f.on("v1", fails)
 		f.deploy("v1", keepsTwo).mustFail(consulexec.ErrHalted)
 		checkHalt(false, consulexec.ErrHalted)
+	})
+}
+
+func TestStatusCountsNoBatchesForAGateAlone(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(t *testing.T, f *fleet) {
+		f.start("gated", "v1", consulexec.WithService(service), gate(time.Minute, nil))
+		time.Sleep(time.Second)
+
+		if got := f.status("gated").Batches; got != 0 {
+			t.Errorf("the status has %d batches, want 0", got)
+		}
 	})
 }
 
