@@ -4,6 +4,7 @@ import (
 	"log/slog"
 	"net/http"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -122,6 +123,47 @@ func TestRequestIsRepeatedOnlyIfNoEventHasGoneOut(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestEventsKeepTheirOrderButOvertakeThoseForUnexpectedNodes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, q := newQueue(t, nil)
+		var got []string
+		for _, name := range []string{"a", "unexpected 1", "unexpected 2", "b"} {
+			build := func([]string) *api.UserEvent {
+				got = append(got, name)
+				return &api.UserEvent{Name: "test"}
+			}
+			q.Add(Event{Unexpected: strings.HasPrefix(name, "unexpected"), Build: build})
+		}
+
+		for len(q.events) > 0 {
+			if err := q.Fire(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+		}
+
+		if want := []string{"a", "b", "unexpected 1", "unexpected 2"}; !slices.Equal(got, want) {
+			t.Errorf("got the events %q, want %q", got, want)
+		}
+	})
+}
+
+func TestFailuresOfThePreviousSessionDoNotCount(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv, q := newQueue(t, []string{"a"})
+		srv.Fault(exectest.Fault{Do: exectest.DropResponse})
+		event := q.events[0]
+
+		for range 2 {
+			if err := q.Fire(t.Context()); err != nil {
+				t.Errorf("Fire() = %v, want nil, so that the node gets another offer", err)
+			}
+			time.Sleep(time.Hour)
+			q.Reset()
+			q.Add(event)
+		}
+	})
 }
 
 func TestResetDropsTheEventsOfThePreviousSession(t *testing.T) {

@@ -223,6 +223,19 @@ func TestForeignKeyIsReadAgainOnlyAfterAWhile(t *testing.T) {
 	}
 }
 
+func TestForeignKeyCannotFloodTheLog(t *testing.T) {
+	l, log := newTestLedger()
+	entries := agentEntries(strings.Repeat("x", 10*maxForeignKeyLen))
+
+	l.unread(entries, time.Now())
+	l.unread(entries, time.Now())
+
+	checkLog(t, log, "unknown key")
+	if log.Len() > 2*maxForeignKeyLen {
+		t.Errorf("the log has %d bytes, want the key shortened", log.Len())
+	}
+}
+
 func TestForeignKeysAreBounded(t *testing.T) {
 	l, _ := newTestLedger()
 

@@ -93,6 +93,63 @@ func TestKeysAreDeletedOnlyAfterDelivery(t *testing.T) {
 	})
 }
 
+func TestSlowDeletionsDoNotHoldUpTheNextListing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv, r := newTestReader(t, 4*consul.MaxTxnOps)
+		srv.Fault(exectest.Fault{Match: exectest.Path("PUT", "/v1/txn"), Delay: time.Second})
+		startReader(t, r)
+		receiveListing(t, r)
+		began := time.Now()
+
+		receiveListing(t, r)
+
+		if took := time.Since(began); took >= 2*time.Second {
+			t.Errorf("the next listing came after %v, want it after one deletion", took)
+		}
+	})
+}
+
+func TestReaderFailsIfEvenASmallTransactionIsTooLarge(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv, r := newTestReader(t, 1)
+		tooLarge := exectest.Respond(http.StatusRequestEntityTooLarge, "")
+		srv.Fault(exectest.Fault{Match: exectest.Path("PUT", "/v1/txn"), Do: tooLarge})
+		startReader(t, r)
+
+		if err := (<-r.Updates).Err; !consul.HasStatus(err, http.StatusRequestEntityTooLarge) {
+			t.Errorf("got the error %v, want that of the transaction", err)
+		}
+	})
+}
+
+// A kill gives up the last output if the reader is behind.
+func TestLongListingIsNoBacklogWhileConsulIsQuick(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, r := newTestReader(t, (maxReadsLeft+2)*consul.MaxTxnOps)
+		startReader(t, r)
+
+		if (<-r.Updates).IsBehind {
+			t.Error("the reader is behind at once, want that only after maxDeliveryTime")
+		}
+	})
+}
+
+func TestInterruptedReaderDeliversEachMessageOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, r := newTestReader(t, 3)
+		for range 2 {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			r.Run(ctx)
+			cancel()
+		}
+		startReader(t, r)
+
+		if got, _ := receiveListing(t, r); got != 3 {
+			t.Errorf("got %d messages, want 3", got)
+		}
+	})
+}
+
 // The run takes a node for silent if a listing ends without its keys.
 func TestListingEndsOnlyAfterAllKeysThatExist(t *testing.T) {
 	t.Run("one is deleted before its value is read", func(t *testing.T) {
@@ -112,6 +169,10 @@ func TestListingEndsOnlyAfterAllKeysThatExist(t *testing.T) {
 
 	wrongAnswers := map[string]exectest.Fault{
 		"a gateway has no route for the listing": {Do: exectest.Respond(http.StatusNotFound, "")},
+		"an answer has empty results": {
+			Match: exectest.Path("PUT", "/v1/txn"),
+			Do:    exectest.Respond(http.StatusOK, `{"Results": [{}, {}, {}], "Errors": null}`),
+		},
 		"an answer has too few values": {
 			Match: exectest.Path("PUT", "/v1/txn"),
 			Do:    exectest.Respond(http.StatusOK, `{"Results": [null, {"KV": {}}], "Errors": null}`),
