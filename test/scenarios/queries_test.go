@@ -4,6 +4,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"slices"
+	"sort"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -81,10 +83,7 @@ func TestQueryToAllNodesNeedsAFenceOnTheOthers(t *testing.T) {
 // Any agent could replace the job of a query or a kill by a command of its own.
 func TestEveryEventForAllNodesFencesTheExcludedServers(t *testing.T) {
 	t.Parallel()
-	nodes := fleet()
-	for i := range 40 { // their names do not share an event
-		nodes = append(nodes, node(strings.Repeat(fmt.Sprint(10+i), 90), runsForever))
-	}
+	nodes := append(fleet(), longNamedNodes()...)
 	withCluster(t, nodes, func(t *testing.T, c *cluster) {
 		var fences atomic.Int64
 		c.fail(transactions, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
@@ -101,6 +100,69 @@ func TestEveryEventForAllNodesFencesTheExcludedServers(t *testing.T) {
 			t.Errorf("got %d events for all nodes and %d fences, want those of an offer, a query and a kill",
 				events, fences.Load())
 		}
+	})
+}
+
+// longNamedNodes returns so many nodes with such long names that a query prefers one event for all nodes.
+func longNamedNodes(agent ...exectest.NodeOption) []nodeSpec {
+	var nodes []nodeSpec
+	for i := range 40 {
+		nodes = append(nodes, node(strings.Repeat(fmt.Sprint(10+i), 90), runsForever, agent...))
+	}
+	return nodes
+}
+
+// The pattern fits only into the first event of a session, which has the shortest prefix.
+func TestKillWorksWithTheLongestPattern(t *testing.T) {
+	t.Parallel()
+	nodes := append(longNamedNodes(), node("0", chatters))
+	tests := map[string]options{"known nodes": nil, "unknown nodes": {consulexec.WithoutDiscovery()}}
+	for name, opts := range tests {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, nodes, func(t *testing.T, c *cluster) {
+				padded := func(length int) options {
+					pattern := consulexec.WithNodeRegexp(".|" + strings.Repeat("x", length))
+					return append(options{c.client(), killOnCancel, pattern}, opts...)
+				}
+				tooLong := sort.Search(1000, func(length int) bool {
+					_, err := consulexec.New("x", padded(length)...)
+					return err != nil
+				})
+
+				result, _ := c.runWithTimeout(3*time.Second, padded(tooLong-1)...)
+
+				c.checkTimesRun(len(c.names), c.names...)
+				checkFlag(t, "whether a command is running", slices.ContainsFunc(c.names, c.isRunning), false)
+				if name == "known nodes" {
+					c.checkAllOutput(result)
+				}
+			})
+		})
+	}
+}
+
+func TestKillReachesManyNodesThatHaveLostTheService(t *testing.T) {
+	t.Parallel()
+	withCluster(t, longNamedNodes(exectest.WithService("web")), func(t *testing.T, c *cluster) {
+		deregister := consulexec.OnAck(func(name string) { webDeregisters(c, name) })
+
+		c.runWithTimeout(time.Second, consulexec.WithServiceIDRegexp("web"), killOnCancel, deregister)
+
+		c.checkTimesRun(len(c.names), c.names...)
+		checkFlag(t, "whether a command is running", slices.ContainsFunc(c.names, c.isRunning), false)
+	})
+}
+
+// Such a run cannot fence the nodes that it has not heard of.
+func TestRunWithUnknownNodesQueriesByName(t *testing.T) {
+	t.Parallel()
+	withCluster(t, longNamedNodes(), func(t *testing.T, c *cluster) {
+		time.AfterFunc(6*time.Second, c.destroySessions)
+
+		c.runWithTimeout(12*time.Second, consulexec.WithoutDiscovery(), withRecovery)
+
+		checkFlag(t, "whether a query went out", c.countEvents() > 1, true)
+		checkFlag(t, "whether it went to all nodes", c.countBroadcasts() > 1, false)
 	})
 }
 
