@@ -47,6 +47,20 @@ func TestBatchThatAnOutageHoldsUpIsCheckedAgain(t *testing.T) {
 	}
 }
 
+// The job is written before the nodes are known, and ends with the session when the wait begins.
+func TestFirstBatchStartsAfterAnUnforeseenWait(t *testing.T) {
+	t.Parallel()
+	withCluster(t, webFleet(2), func(t *testing.T, c *cluster) {
+		c.failFor(10*time.Second, kvWrites, noLeader)
+		time.AfterFunc(time.Second, func() { c.failFor(25*time.Second, healthReads, noLeader) })
+
+		_, err := c.run(webInBatches("1")...)
+
+		checkNoError(t, err)
+		c.checkStartedOn("n01 n02")
+	})
+}
+
 func TestBatchThatACallbackHoldsUpIsCheckedAgain(t *testing.T) {
 	t.Parallel()
 	tests := []struct {

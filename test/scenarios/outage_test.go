@@ -1,6 +1,7 @@
 package scenarios
 
 import (
+	"bytes"
 	"context"
 	"io"
 	"net/http"
@@ -286,6 +287,33 @@ func TestRunOutlastsEventsThatFailForLaterNodes(t *testing.T) {
 	})
 }
 
+// The write of a job uses up the rate limit for a second.
+func TestEventGetsThroughARateLimitThatItSharesWithItsJob(t *testing.T) {
+	t.Parallel()
+	withCluster(t, []nodeSpec{node("a", succeeds)}, func(t *testing.T, c *cluster) {
+		c.fail(kvWrites, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			c.failFor(990*time.Millisecond, eventFires, exectest.Respond(500, "RPC rate limit exceeded"))
+			next.ServeHTTP(w, r)
+		})
+
+		_, err := c.run()
+
+		checkNoError(t, err)
+	})
+}
+
+func TestSeparateFailuresOfEventsDoNotAddUp(t *testing.T) {
+	t.Parallel()
+	withCluster(t, numberedNodes(2, sleeps(time.Minute)), func(t *testing.T, c *cluster) {
+		c.failTimes(1, eventFires, noLeader)
+		outage := consulexec.OnExit(func(string, int) { c.failFor(20*time.Second, eventFires, noLeader) })
+
+		_, err := c.run(oneAtATime, outage)
+
+		checkNoError(t, err)
+	})
+}
+
 func TestRunWaitsOutAFailureAtItsStart(t *testing.T) {
 	t.Parallel()
 	emptyWithoutLeader := func(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
@@ -332,6 +360,12 @@ func TestSlowWritesDoNotCountAsSilence(t *testing.T) {
 			time.AfterFunc(d, remove)
 		}
 	}
+	delayDeletions := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		if bytes.Contains(peekBody(r), []byte(`"delete"`)) {
+			time.Sleep(1200 * time.Millisecond)
+		}
+		next.ServeHTTP(w, r)
+	}
 	lateAck := []nodeSpec{node("a", succeeds, exectest.AckAfter(20*time.Second))}
 	noHeartbeats := []nodeSpec{node("a", sleepsUnreported(time.Hour))}
 
@@ -356,6 +390,24 @@ func TestSlowWritesDoNotCountAsSilence(t *testing.T) {
 			options:    options{consulexec.WithoutDiscovery()},
 			before:     slowWritesFor(20 * time.Second),
 			wantStates: "a: exit 0",
+		},
+		{
+			name:       "transactions that write nothing stay quick",
+			nodes:      lateAck,
+			before:     failingFor(20*time.Second, transactions, delayDeletions),
+			wantStates: "a: exit 0",
+		},
+		{
+			name:    "writes are slow for a second time",
+			nodes:   append(lateAck, node("b", succeeds, exectest.AckAfter(20*time.Second))),
+			options: options{oneAtATime, consulexec.WithAckTimeout(time.Second)},
+			before:  slowWritesFor(20 * time.Second),
+			onCall:  "exit a 0",
+			do: func(c *cluster) {
+				time.Sleep(5 * time.Second)
+				slowWritesFor(25 * time.Second)(c)
+			},
+			wantStates: "a: exit 0, b: exit 0",
 		},
 		{
 			name:        "a node is lost later",

@@ -122,6 +122,46 @@ func TestOldSessionIsDestroyedBeforeTheNextIsCreated(t *testing.T) {
 	})
 }
 
+// The node may have been silent only because it could not write.
+func TestRunWithALostNodeIsNotDoneIfItsSessionIsGone(t *testing.T) {
+	t.Parallel()
+	withCluster(t, []nodeSpec{node("a", sleepsUnreported(time.Hour))}, func(t *testing.T, c *cluster) {
+		result, _ := c.run(onEventOf(consulexec.EventGiveUp, func(consulexec.Event) { c.destroySessions() }))
+
+		checkStates(t, result, "a: lost")
+		checkFlag(t, "Done", result.Done, false)
+	})
+}
+
+func TestSessionThatCannotBeDestroyedExpiresDuringTheGate(t *testing.T) {
+	t.Parallel()
+	withCluster(t, uniformFleet(2, succeeds), func(t *testing.T, c *cluster) {
+		c.atStartOn("n01", func() { c.failFor(10*time.Second, sessionDestroys, noLeader) })
+		gate := gateBefore("n02", func() {
+			time.Sleep(time.Minute)
+			lock, _, err := c.Client().KV().Get(recordFolder()+"lock", nil)
+			checkNoError(t, err)
+			checkFlag(t, "whether the ID is locked", lock != nil && lock.Session != "", false)
+		})
+
+		checkNoError(t, c.rollOut(batchesOfOne, gate).Err())
+	})
+}
+
+func TestWaitWithoutAnIDNeedsNoSessionForAVerdict(t *testing.T) {
+	t.Parallel()
+	withCluster(t, webFleet(2), func(t *testing.T, c *cluster) {
+		c.atStartOn("n01", func() { webBreaks(c, "n01") })
+
+		c.run(webInBatches("2", withoutFloor,
+			consulexec.WithMaxFailures(2), consulexec.WithMinHealthyTime(2*healthyDeadline))...)
+
+		if n := c.countRequests("PUT", "/v1/session/create"); n != 2 {
+			t.Errorf("the run has created %d sessions, want one before the wait and one after it", n)
+		}
+	})
+}
+
 // The event reaches the node after the ack timeout, while another node keeps the run alive.
 func TestSilentNodeIsFencedBeforeTheRunGivesUpOnIt(t *testing.T) {
 	t.Parallel()
