@@ -60,6 +60,23 @@ func TestExpiredIDIsRefusedUntilAMonthLater(t *testing.T) {
 	})
 }
 
+// The deploy is swept just as the rollback begins to wait for its command.
+func TestExpiryOfItsDeployIsNotThatOfARollback(t *testing.T) {
+	t.Parallel()
+	withCluster(t, fleet(sleeps(time.Minute)), func(t *testing.T, c *cluster) {
+		c.runWithTimeout(time.Second, withID, onFleet)
+		time.Sleep(27 * time.Hour)
+		sweep := onEventOf(consulexec.EventWarning, func(consulexec.Event) { c.sweep() })
+		undo := consulexec.WithID("undo", time.Hour)
+
+		_, err := c.runUnchecked(undo, consulexec.WithRollbackOf(runID), sweep)
+
+		checkErrorText(t, err, "WithRollbackOf")
+		checkErrorIs(t, err)
+		c.checkTimesRun(1, "n01")
+	})
+}
+
 // Each job tells its node anew for how long to keep the output.
 func TestEveryJobHasTheRetentionOfTheFirstCall(t *testing.T) {
 	t.Parallel()

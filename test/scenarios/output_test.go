@@ -338,6 +338,17 @@ func TestWithStderrKeepsTheStreamsApart(t *testing.T) {
 	}
 }
 
+func TestWithStderrKeepsARefusalOutOfTheOutput(t *testing.T) {
+	t.Parallel()
+	nodes := []nodeSpec{node("a", succeeds, exectest.RefuseJobs("no setsid"))}
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		result, err := c.runUnchecked(consulexec.WithStderr())
+
+		checkErrorText(t, err, "no setsid")
+		checkText(t, "the output", string(result.Nodes[0].Output), "")
+	})
+}
+
 // The run deletes the chunks that it has read, so that listings stay short. If that
 // fails it does not keep trying, and no output is lost or delivered twice.
 func TestChunksAreDeletedAfterReading(t *testing.T) {

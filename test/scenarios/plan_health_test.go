@@ -62,6 +62,35 @@ func TestNodesOfPlanUnhealthyCanBeExcluded(t *testing.T) {
 	})
 }
 
+func TestFirstEventExpectsANodeInMaintenanceToBeDown(t *testing.T) {
+	t.Parallel()
+	withCluster(t, webFleet(3), func(t *testing.T, c *cluster) {
+		nodeDrains(c, "n01")
+		var plan *consulexec.Plan
+
+		c.run(checkedWeb(onEventOf(consulexec.EventTargets, func(e consulexec.Event) { plan = e.Plan }))...)
+
+		checkText(t, "the plan", describePlan(plan), "[[n02] [n03]] started [] down n01")
+	})
+}
+
+func TestPlanOfAStoppedCallHasNoUnhealthyNodes(t *testing.T) {
+	t.Parallel()
+	withCluster(t, webFleet(2), func(t *testing.T, c *cluster) {
+		c.runWithTimeout(time.Second, checkedWeb(withID)...)
+		c.stop()
+		webBreaks(c, "n02")
+		var plan *consulexec.Plan
+		onTargets := onEventOf(consulexec.EventTargets, func(e consulexec.Event) { plan = e.Plan })
+
+		c.run(checkedWeb(withID, onTargets)...)
+
+		if plan == nil || len(plan.Nodes)+len(plan.Unhealthy) > 0 {
+			t.Errorf("got the plan %+v, want one without nodes to start, healthy or not", plan)
+		}
+	})
+}
+
 // A timedCheck is a passing check, as Consul 1.14 reports it.
 type timedCheck struct {
 	CheckID, ServiceID, Type, Interval, Timeout, Status string

@@ -105,6 +105,64 @@ func TestFirstEventHasThePlanOfADryRun(t *testing.T) {
 	})
 }
 
+func TestFirstEventHasNoPlanForUnknownNodesOrOutputOf(t *testing.T) {
+	t.Parallel()
+	withCluster(t, fleet(succeeds), func(t *testing.T, c *cluster) {
+		var seen []string
+		onTargets := onEventOf(consulexec.EventTargets, func(e consulexec.Event) {
+			seen = append(seen, fmt.Sprint(e.Nodes, " ", describePlan(e.Plan)))
+		})
+		c.rollOut()
+
+		c.outputOf(onTargets)
+		c.runUnchecked(consulexec.WithoutDiscovery(), onTargets)
+
+		checkText(t, "the nodes and plans", strings.Join(seen, ", "), "[n01] none, [] none")
+	})
+}
+
+func TestEventsUntilTheSubmission(t *testing.T) {
+	t.Parallel()
+	tests := []struct {
+		name    string
+		before  func(*cluster)
+		options options
+		want    string
+	}{
+		{
+			name:    "a node is down at the first gate",
+			before:  killingAgent("n02"),
+			options: options{withID, onFleet, approvingGate},
+			want:    "[targets give_up approval_wait submit]",
+		},
+		{name: "the service has no check", options: checkedWeb(), want: "[targets warning submit]"},
+		{
+			name:    "the floor lets no node start",
+			options: checkedWeb(floorOf("2")),
+			want:    "[targets warning node_result node_result]",
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			withCluster(t, webFleet(2), func(t *testing.T, c *cluster) {
+				if test.before != nil {
+					test.before(c)
+				}
+
+				var seen []consulexec.EventType
+				for event := range newExec(t, append(test.options, c.client())...).Events(t.Context()) {
+					seen = append(seen, event.Type)
+					if event.Type == consulexec.EventSubmit {
+						break
+					}
+				}
+
+				checkText(t, "the list of events", fmt.Sprint(seen), test.want)
+			})
+		})
+	}
+}
+
 func TestStatusShowsTheFailingCheckAndItsDeadline(t *testing.T) {
 	t.Parallel()
 	withCluster(t, webFleet(3), func(t *testing.T, c *cluster) {
@@ -177,6 +235,28 @@ func TestWarningDoesNotComeBetweenTheLastLookAtHealthAndTheOffer(t *testing.T) {
 
 		checkNoError(t, c.rollOut(checkedWeb(gate, onWarning)...).Err())
 		checkFlag(t, "whether the run has warned", hasWarned, true)
+	})
+}
+
+func TestWaitWarnsOnceOfAnOutageButNotOfADenial(t *testing.T) {
+	t.Parallel()
+	withCluster(t, webFleet(2), func(t *testing.T, c *cluster) {
+		time.AfterFunc(2*time.Second, func() { c.failFor(5*time.Second, healthReads, noLeader) })
+		time.AfterFunc(12*time.Second, func() { c.fail(healthReads, deny) })
+		started := time.Now()
+		var warnedAfter []time.Duration
+		onWarning := onEventOf(consulexec.EventWarning, func(e consulexec.Event) {
+			if e.Node == "" {
+				warnedAfter = append(warnedAfter, time.Since(started))
+			}
+		})
+
+		result, _ := c.run(checkedWeb(onWarning)...)
+
+		if len(warnedAfter) != 1 || warnedAfter[0] > 7*time.Second {
+			t.Errorf("got warnings after %v, want one during the outage", warnedAfter)
+		}
+		checkTookAbout(t, result, 12*time.Second)
 	})
 }
 

@@ -216,6 +216,51 @@ func TestAnyCallWithAStoppedIDKillsItsCommands(t *testing.T) {
 	}
 }
 
+// Stop has written its mark and died.
+func TestCallThatOnlyKillsIsNotAcceptedAndPlansNothing(t *testing.T) {
+	t.Parallel()
+	withCluster(t, uniformFleet(2, runsForever), func(t *testing.T, c *cluster) {
+		c.runWithTimeout(time.Second, withID, onFleet, batchesOfOne)
+		c.Put(recordFolder()+"stop", []byte("{}"))
+		var plan *consulexec.Plan
+		onTargets := onEventOf(consulexec.EventTargets, func(e consulexec.Event) { plan = e.Plan })
+		call := newExec(t, c.client(), withID, onFleet, batchesOfOne, onTargets)
+		checkNoError(t, call.Start(t.Context()))
+
+		checkErrorIs(t, call.WaitAccepted(t.Context()), consulexec.ErrStopped)
+
+		call.Wait()
+		checkText(t, "the plan", describePlan(plan), "[] started [n01]")
+	})
+}
+
+func TestStoppedCallWhoseContextEndsReportsWhatHasCutItShort(t *testing.T) {
+	t.Parallel()
+	markStopped := aSecondLater(func(c *cluster) { c.Put(recordFolder()+"stop", []byte("{}")) })
+
+	// It ends during the kill.
+	withCluster(t, []nodeSpec{node("a", runsForever)}, func(t *testing.T, c *cluster) {
+		markStopped(c)
+		c.atStartOn("a", func() { c.fail(kvWrites, noLeader) })
+
+		result, err := c.runWithTimeout(15*time.Second, withID)
+
+		checkStates(t, result, "a: running")
+		checkErrorIs(t, err, context.DeadlineExceeded)
+	})
+
+	// It ends after the kill.
+	withCluster(t, []nodeSpec{node("a", runsForever)}, func(t *testing.T, c *cluster) {
+		markStopped(c)
+		isSlow := consulexec.OnNodeResult(func(consulexec.NodeResult) { time.Sleep(15 * time.Second) })
+
+		result, err := c.runWithTimeout(15*time.Second, withID, isSlow)
+
+		checkStates(t, result, "a: killed")
+		checkErrorIs(t, err, consulexec.ErrStopped)
+	})
+}
+
 func TestStopKillsALostNodeOnceItIsBack(t *testing.T) {
 	t.Parallel()
 	withCluster(t, []nodeSpec{node("a", runsForever), node("b", succeeds)}, func(t *testing.T, c *cluster) {
@@ -742,6 +787,22 @@ func TestStopOfASweptIDCannotKnowWhatIsRunning(t *testing.T) {
 		result := c.rollOut()
 		checkErrorIs(t, result.Err(), consulexec.ErrStopped)
 		checkStates(t, result, "")
+	})
+}
+
+func TestCallThatWakesAfterItsIDWasStoppedAndSweptIsStopped(t *testing.T) {
+	t.Parallel()
+	withCluster(t, uniformFleet(2, succeeds), func(t *testing.T, c *cluster) {
+		gate := gateBefore("n02", func() {
+			c.stop()
+			time.Sleep(27 * time.Hour)
+			c.sweep()
+		})
+
+		_, err := c.runUnchecked(withID, onFleet, batchesOfOne, gate)
+
+		checkErrorIs(t, err, consulexec.ErrStopped)
+		c.checkTimesRun(0, "n02")
 	})
 }
 
