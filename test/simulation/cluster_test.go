@@ -364,6 +364,9 @@ func (c *cluster) publish(node string) {
 	case has(left):
 		c.server.Leave(node)
 	case has(unreachable):
+		if c.history.problemsAt(node, justBefore(c.now()))&left != 0 {
+			c.server.StartAgent(node) // to get back into the catalog
+		}
 		c.server.KillAgent(node)
 	default:
 		c.server.StartAgent(node)

@@ -460,6 +460,11 @@ func (h *history) hadUnhealthyNode(c *call) bool {
 	})
 }
 
+// leavesOut reports whether another call has started e, on a node that c does not select.
+func (h *history) leavesOut(c *call, e *execution) bool {
+	return e.call != c && !slices.Contains(h.selectedBy(c), e.node)
+}
+
 // writesOffNodeOf reports whether a call excludes a node on which other calls have started a release.
 func (h *history) writesOffNodeOf(release string, c *call) bool {
 	isWrittenOff := func(e *execution) bool { return h.writesOff(c, e.node) }

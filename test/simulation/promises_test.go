@@ -192,7 +192,7 @@ func downNodeWasDown(c *checker, h *history) {
 			return e.node == report.Node && (h.mayBeLostToSuccessor(e) || !h.isGoneAt(e, e.until))
 		})
 		if report.State != consulexec.StateDown ||
-			c.except(report.Node == mistypedName, "A mistyped name stays down too") ||
+			c.except(report.Node == mistypedName, "a mistyped name, which stays down") ||
 			c.except(mayBeBusy, "or may still be running an earlier deploy") {
 			continue
 		}
@@ -245,7 +245,7 @@ func successHasNoFailure(c *checker, h *history) {
 		for _, e := range h.startsOf(call.release, call.until) {
 			_, isReported := call.result.Node(e.node)
 			isUnknown := !isReported && !h.selection.knowsNodes()
-			if c.except(h.writesOff(call, e.node), "They then neither wait for it nor judge its health.") ||
+			if c.except(h.leavesOut(call, e), "unless WithNodes or WithoutNodes leaves them out") ||
 				c.except(isUnknown, "Nodes that never answer are then missing") {
 				continue
 			}
@@ -727,7 +727,7 @@ func keepsFloor(c *checker, h *history) {
 				poll = b.sinceGate(e.node)
 			}
 
-			wasDrainedBefore := h.wasAlways(e.node, drained, b.lastPoll())
+			wasDrainedBefore := h.problemsAt(e.node, b.lastPoll().from)&drained != 0
 			isOut := h.wasEver(e.node, outOfService|serviceCrashed, poll) || wasDrainedBefore
 			if c.except(isOut, "A batch can always take a node that is out of service.") {
 				continue
@@ -894,7 +894,9 @@ func repeatNeedsSafeguards(c *checker, h *history) {
 	c.promises("A call that lacks a safeguard runs nothing, and fails with a *SafeguardError that names it.")
 
 	for _, call := range h.returned(runFunction) {
-		isExcludedNodeDown := slices.ContainsFunc(h.exclusion.nodes, h.hadAgentFault)
+		isExcludedNodeDown := slices.ContainsFunc(h.exclusion.nodes, func(node string) bool {
+			return h.wasEver(node, ineligible, call.period)
+		})
 		if call.dropsSafeguard == 0 ||
 			c.except(call.wasCutOffAtStart(), "cannot reach Consul at its start") ||
 			c.except(isExcludedNodeDown, "repeat an earlier call, unless that would start an excluded node") {
@@ -946,7 +948,9 @@ func statusAgreesWithCall(c *checker, h *history) {
 			}
 		}
 
+		hasOtherSelectors := h.selection.first != nil && call.release == firstRelease
 		if call.err != nil ||
+			c.except(h.withoutDown && hasOtherSelectors, "drops it, in a call with the same selectors") ||
 			c.except(h.mayHaveLeftSessionAt(s.at), "A caller's crash normally shows within 30 seconds.") ||
 			c.except(h.writesOffNodeOf(call.release, call), "Status reports no success, even if") {
 			continue
