@@ -177,6 +177,20 @@ func TestLateCallsKeepATombstone(t *testing.T) {
 	}
 }
 
+func TestSweepMovesTheEntryOfATombstoneThatIsKept(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		c.newCall().succeedOn("a")
+		c.expire()
+		time.Sleep(20 * day)
+		checkError(t, c.newCall().waitUnlocked(t.Context()), ErrExpired)
+
+		time.Sleep(20 * day)
+		c.sweep()
+
+		c.checkIndexes(c.head().Created, c.head().KeepUntil)
+	})
+}
+
 func TestLateCallDoesNotReplaceTheNextUseOfItsID(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
 		c.newCall().succeedOn("a")

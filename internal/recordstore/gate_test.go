@@ -170,16 +170,30 @@ func TestGateMarkOutlivesAStreamOfUpdatesAndAFailedOne(t *testing.T) {
 	})
 }
 
+func TestGateMarkPausesBetweenFailedUpdates(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		mark := c.newCall().succeedOn("a").showAtGate(Health)
+		c.always(transactions, exectest.Deny)
+
+		mark.Update(Wait{For: Health, Node: "a"})
+
+		checkAtMost(t, "the requests", c.countRequests(func() { time.Sleep(time.Minute) }), 60)
+	})
+}
+
 func TestFailingCheckMattersMoreThanALaterEnd(t *testing.T) {
 	passing := Wait{For: Health, Until: time.Unix(1, 0)}
 	later := Wait{For: Health, Until: time.Unix(2, 0)}
 	failing := Wait{For: Health, Check: &nodes.Check{ID: "web"}}
+	failingLater := Wait{For: Health, Check: failing.Check, Until: later.Until}
 	approval := Wait{For: Approval}
 
 	checkEqual(t, "failing first", failing.with(passing), failing)
 	checkEqual(t, "failing last", passing.with(failing), failing)
 	checkEqual(t, "later first", later.with(passing), later)
 	checkEqual(t, "later last", passing.with(later), later)
+	checkEqual(t, "both failing, later first", failingLater.with(failing), failingLater)
+	checkEqual(t, "both failing, later last", failing.with(failingLater), failingLater)
 	checkEqual(t, "with an approval", failing.with(approval), approval)
 }
 

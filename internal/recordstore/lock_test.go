@@ -183,6 +183,27 @@ func TestLargeRecordIsReadAgainIfItHasChangedDuringAWait(t *testing.T) {
 	}
 }
 
+func TestLargeRecordLosesNoAckIfItIsReadDuringAWait(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		call := c.newCall().beginWait(minNodesToSkipRead)
+		c.newCall().leaveAcks("b")
+		must(t, call.Read(t.Context()))
+
+		checkEqual(t, "b has started", call.lock().HasAcked("b"), true)
+	})
+}
+
+func TestLargeRecordThatIsDamagedRefusesTheNextSession(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		call := c.newCall().beginWait(minNodesToSkipRead).lock()
+		c.put(callsFolder+"other", "{")
+		call.endSession()
+		must(t, call.checkpoint(t.Context()))
+
+		checkError(t, call.waitUnlocked(t.Context()), ErrInvalid)
+	})
+}
+
 func TestTryLockTakesOneRequest(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
 		c.always(startingWith(2, transactions), exectest.Deny)
@@ -240,6 +261,34 @@ func TestUnusedRecordBindsNobody(t *testing.T) {
 	})
 }
 
+func TestUnusedRecordBindsNobodyToItsGroup(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		c.newCall(func(call *Call) { call.Group = "staging" }).begin("a").endSession()
+
+		next := c.newCall(func(call *Call) { call.Group = "production" })
+
+		checkError(t, next.waitUnlocked(t.Context()), nil)
+	})
+}
+
+func TestRepeatStartsOverIfTheUnusedRecordCannotHelpIt(t *testing.T) {
+	for name, leave := range map[string]func(*cluster){
+		"it awaits no node": func(c *cluster) { c.newCall().begin().endSession() },
+		"it is damaged": func(c *cluster) {
+			c.newCall().begin("a").endSession()
+			c.put(callsFolder+"other", "{")
+		},
+	} {
+		runWithCluster(t, name, func(t *testing.T, c *cluster) {
+			leave(c)
+
+			c.newCall().lock()
+
+			checkNames(t, "the keys", c.keys(""), headKey, lockKey)
+		})
+	}
+}
+
 func TestStartingOverWithinTheHourKeepsTheEntryForExpiry(t *testing.T) {
 	withCluster(t, func(_ *testing.T, c *cluster) {
 		c.newCall().lock().endSession()
@@ -259,6 +308,18 @@ func TestWaitingCallStartsOverIfTheHolderStartsNothing(t *testing.T) {
 		next.lock()
 
 		checkEqual(t, "RunName", c.head().RunName, next.view.call.RunName)
+	})
+}
+
+func TestWaitingCallKeepsItsOwnTTLIfTheHolderCrashesBeforeAnyAck(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		first := c.newCall().begin("a")
+		waiting := c.read(func(call *Call) { call.TTL = day })
+		first.endSession()
+
+		waiting.lock()
+
+		checkEqual(t, "the TTL", c.head().TTL, day)
 	})
 }
 
@@ -456,6 +517,10 @@ func TestParseHolderTrustsNoField(t *testing.T) {
 		{value: holder{Session: "../" + session}},
 		{value: holder{Session: session, Call: digest + "/"}, want: holder{Session: session}},
 		{value: holder{Session: session, Call: "/" + digest}, want: holder{Session: session}},
+		{
+			value: holder{Session: session, Successor: []byte(longText)},
+			want:  holder{Session: session, Successor: []byte(longText[:maxTextLength])},
+		},
 		{
 			value: holder{Session: session, Process: longText},
 			want:  holder{Session: session, Process: longText[:maxTextLength]},

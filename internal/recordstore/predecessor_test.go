@@ -2,6 +2,8 @@ package recordstore
 
 import (
 	"testing"
+
+	"github.com/consulexec/consulexec/internal/rollout"
 )
 
 func (c *cluster) predecessor() *Predecessor {
@@ -32,6 +34,18 @@ func TestRunIsAtWorkWhileACallMayContinue(t *testing.T) {
 	})
 }
 
+func TestSuccessorThatCollectsOutcomesLeavesNoTrace(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		c.newCall(withBatches).leaveAcks("a")
+		asSuccessor := func(call *Call) { call.Successor = "next" }
+
+		c.newCall(asSuccessor, withOption("WithNodes", "a")).begin().endSession()
+
+		checkEqual(t, "IsAwaited", c.status().IsAwaited, false)
+		checkEqual(t, "Options", c.status().Options, []Option{{Name: "WithBatches", Values: []string{"1"}}})
+	})
+}
+
 func TestRunIsUnfinishedUntilItSucceedsOrIsStopped(t *testing.T) {
 	for name, end := range map[string]func(*cluster){
 		"stopped":   (*cluster).stop,
@@ -52,6 +66,54 @@ func TestRunIsUnfinishedUntilItSucceedsOrIsStopped(t *testing.T) {
 			checkEqual(t, "unfinished after the sweep", c.predecessor().IsUnfinished(), false)
 		})
 	}
+}
+
+// A success would clear the suspects that the run has excluded.
+func TestRunWithoutNodesHasNotSucceeded(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		call := c.newCall().begin("a")
+		call.writer.SetExcluded([]string{"a"})
+		call.flush()
+
+		checkEqual(t, "HasSucceeded", c.predecessor().run().HasSucceeded, false)
+	})
+}
+
+func TestGroupLearnsThatARunHasLostItsNodes(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		c.newCall().succeedOn("a")
+		c.expire()
+
+		checkEqual(t, "IsSwept", c.predecessor().run().IsSwept, true)
+	})
+}
+
+func TestNodeThatIsWrittenOffKeepsItsSelectorsAndInstances(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		call := c.newCall(withService("web")).begin()
+		call.writer.SetTargets([]Target{{Name: "a", State: Pending, Baseline: rollout.Baseline{Passing: 2}}})
+		call.save(running, "a")
+		call.writer.SetExcluded([]string{"a"})
+		call.flush()
+
+		p := c.predecessor()
+		checkEqual(t, "it is selected for web", p.HasSelectedWith("a", "WithService", "web"), true)
+		checkEqual(t, "its instances", p.run().Started["a"].Passing, 2)
+	})
+}
+
+func TestNameOutsideOfTheCatalogCountsOnlyIfItHasStarted(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		call := c.newCall().begin()
+		call.writer.SetTargets([]Target{{Name: "acked", State: Pending}, {Name: "typo", State: Down}})
+		call.writer.SetUnselected([]string{"typo"})
+		call.save(succeeded, "acked")
+
+		p := c.predecessor()
+		checkEqual(t, "it vouches for acked", p.VouchesFor("acked"), true)
+		checkEqual(t, "it vouches for typo", p.VouchesFor("typo"), false)
+		checkNames(t, "the dropped nodes", p.Dropped())
+	})
 }
 
 func TestPredecessorKnowsHowItsNodesWereSelected(t *testing.T) {

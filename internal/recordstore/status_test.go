@@ -65,6 +65,17 @@ func TestStatusMayLackAcksBetweenACrashAndItsCheckpoint(t *testing.T) {
 	})
 }
 
+func TestRunningNodeIsUnwatchedOnlyWithoutALockHolder(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		call := c.newCall().begin("a")
+		call.save(running, "a")
+		checkEqual(t, "unwatched under the lock", c.status().Nodes[0].Reasons.Has(nodes.Unwatched), false)
+
+		call.endSession()
+		checkEqual(t, "unwatched after the crash", c.status().Nodes[0].Reasons.Has(nodes.Unwatched), true)
+	})
+}
+
 func TestTombstoneHasCountsButNoOutput(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
 		c.newCall(withOtherCommand).succeedOn("a", "b")
@@ -74,6 +85,17 @@ func TestTombstoneHasCountsButNoOutput(t *testing.T) {
 
 		checkCounts(t, c.status().Counts, Counts{nodes.StateSucceeded: 2})
 		checkError(t, c.peekAtNodes(t.Context()), ErrExpired)
+	})
+}
+
+func TestSuccessThatContradictsTheSummaryIsDamage(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		c.newCall().begin("a").save(failed, "a")
+		c.put(nodeKey("a"), string(Node{Outcome: succeeded}.value()))
+
+		_, err := c.readStatus()
+
+		checkError(t, err, ErrInvalid)
 	})
 }
 

@@ -1,8 +1,11 @@
 package recordstore
 
 import (
+	"net/http"
 	"testing"
+	"time"
 
+	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/internal/consul"
 	"github.com/consulexec/consulexec/internal/deploygroup"
 )
@@ -47,6 +50,67 @@ func TestSuccessorStopsTheNewestRunAndInheritsItsNodes(t *testing.T) {
 		checkEqual(t, "a is suspect", s.History.Group.Changed.Of("a").IsSuspect, true)
 		checkNames(t, "the unended runs", s.History.Unended, testID, "second")
 		checkEqual(t, "the runs to stop", s.ToSupersede(), []*Predecessor{s.find("second")})
+	})
+}
+
+// Otherwise such runs would in time displace one whose command is still running.
+func TestGroupForgetsARunWhoseCommandsHaveEnded(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		c.deploy("hanging")
+		c.deploy(testID)
+		c.newCall().succeedOn("a")
+
+		checkNames(t, "the unended runs", c.succession("next", "").History.Unended, "hanging")
+	})
+}
+
+func TestSuccessorLeavesNoKeyInADeletedRecord(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		c.deploy(testID)
+		c.delete("")
+
+		c.deploy("second")
+
+		checkNames(t, "the keys", c.keys(""))
+	})
+}
+
+func TestGroupIsReadConsistently(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		c.deploy(testID)
+		mayBeStale := func(r *http.Request) bool {
+			return r.URL.Path == "/v1/kv/"+c.store.groupKey("web") && !r.URL.Query().Has("consistent")
+		}
+		c.always(mayBeStale, exectest.Deny)
+
+		checkEqual(t, "the newest run", c.succession("second", "").History.Group.Newest(), testID)
+	})
+}
+
+func TestReadOfTheGroupOutlastsAnOutageOnlyIfConsulWasReached(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		call := c.read()
+		time.AfterFunc(20*time.Second, c.always(nil, exectest.RefuseConnection))
+
+		_, err := c.readSuccession(testID, "")
+		checkError(t, err, consul.ErrUnavailable)
+
+		own := Successor{ID: testID, Group: "web"}
+		_, err = ReadSuccession(t.Context(), call.store.client, testPrefix, own)
+		checkError(t, err, nil)
+	})
+}
+
+func TestGroupThatNoCallCouldReadIsNotStored(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		c.deploy(testID)
+		call := c.newCall(withID("second")).begin("a")
+		invalid := deploygroup.Group{Runs: []string{longText}}
+
+		_, err := call.Supersede(t.Context(), call.session, c.succession("second", ""), invalid)
+
+		checkError(t, err, ErrInvalid)
+		checkEqual(t, "the newest run", c.succession("third", "").History.Group.Newest(), testID)
 	})
 }
 
@@ -106,6 +170,16 @@ func TestOnlyALaterDeployOvertakesARunOutsideOfTheGroup(t *testing.T) {
 		c.deploy("later")
 		checkEqual(t, "overtaken", c.succession(testID, "").IsOwnRunOvertaken(c.peek()), true)
 		checkEqual(t, "the newer run", c.succession("undo", testID).NewerThanRolledBack(), "later")
+	})
+}
+
+func TestRunThatHasStartedNoNodeIsNotOvertaken(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		c.newCall().begin("a").endSession()
+
+		c.deploy("later")
+
+		checkEqual(t, "overtaken", c.succession(testID, "").IsOwnRunOvertaken(c.peek()), false)
 	})
 }
 

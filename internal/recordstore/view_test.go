@@ -1,8 +1,10 @@
 package recordstore
 
 import (
+	"regexp"
 	"testing"
 
+	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/internal/rollout"
 )
 
@@ -90,6 +92,33 @@ func TestPreviewIsRefusedAsTheCallWouldBe(t *testing.T) {
 		checkError(t, c.newCall(withBatches).preview(t.Context()), nil)
 		checkError(t, c.newCall(withBatches, withOtherCommand).preview(t.Context()), ErrConflict)
 		checkError(t, c.newCall().preview(t.Context()), ErrSafeguards)
+	})
+}
+
+func TestOwnExpressionForInstancesAppliesToARepeatAndToAnotherService(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		counting := func(ids *regexp.Regexp) callOption {
+			return func(call *Call) { call.InstanceIDs = ids }
+		}
+		long := regexp.MustCompile(longText) // only a call's own expression may be this long
+		c.newCall(withService("web"), counting(long)).succeedOn("a")
+
+		for service, ids := range map[string]*regexp.Regexp{"web": long, "db": regexp.MustCompile("blue")} {
+			next := c.read(withService(service), counting(ids))
+			history := next.view.HealthHistoryOf(next.Acked[KeyOf("a")])
+			checkEqual(t, "the instances of "+service, history.InstanceIDs, ids)
+		}
+	})
+}
+
+func TestRunningNodeHasNoVerdict(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		c.newCall(withHealthWait).begin("a").save(running, "a")
+
+		next := c.read(withHealthWait)
+
+		checkEqual(t, "the verdict", next.view.HealthHistoryOf(next.Acked[KeyOf("a")]).Verdict.Kind,
+			nodes.Unverified)
 	})
 }
 

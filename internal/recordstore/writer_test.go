@@ -119,6 +119,19 @@ func TestLaterVerdictReplacesAnEarlierOne(t *testing.T) {
 	})
 }
 
+func TestOnlyUnsavedVerdictsGoToTheNextSession(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		call := c.newCall(withHealthWait).begin("a", "b")
+		call.save(succeeded, "a", "b")
+
+		call.writer.SetVerdict("a", healthy)
+		call.flush()
+		call.writer.SetVerdict("b", unhealthy)
+
+		checkEqual(t, "the verdicts", call.writer.UnsavedVerdicts(), map[string]nodes.Verdict{"b": unhealthy})
+	})
+}
+
 func TestWriterWritesNothingThatTheRecordHas(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
 		setAll := func(w *Writer) {
@@ -356,6 +369,19 @@ func TestRunCollectsChangesForOneWrite(t *testing.T) {
 			checkEqual(t, "the outcome of b", c.read().Acked["b"].Outcome, outcome)
 			checkEqual(t, "the results are new", c.has(newKey), true)
 		}
+	})
+}
+
+func TestRunWritesProgressWithoutOtherChanges(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		progress := nodes.Progress{Batch: 1, Batches: 3}
+		call := c.newCall().lock()
+		c.start(call.writer.Run)
+
+		call.writer.SetProgress(progress)
+		time.Sleep(2 * time.Second)
+
+		checkEqual(t, "Progress", c.status().Progress, progress)
 	})
 }
 
