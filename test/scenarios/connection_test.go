@@ -37,6 +37,7 @@ func TestEveryRequestHasTheDatacenterTokenAndPrefixOfItsCall(t *testing.T) {
 			killOnCancel, consulexec.WithoutServers(), consulexec.WithFilter("Node != x"),
 		})...)
 		checkStates(t, result, "far-1: killed, far-2: no response")
+		checkText(t, "Datacenter", result.Datacenter, "dc2")
 
 		// A deploy is followed until it is interrupted. Meanwhile its rollback is planned, and has to wait.
 		ctx, cancel := context.WithTimeout(t.Context(), 15*time.Second)

@@ -302,6 +302,21 @@ func TestFollowOutlastsASecondOutage(t *testing.T) {
 	})
 }
 
+func TestFollowEndsIfItIsDeniedAfterAnOutage(t *testing.T) {
+	t.Parallel()
+	withCluster(t, fleet(sleeps(time.Minute)), func(t *testing.T, c *cluster) {
+		defer c.inBackground()()
+		time.Sleep(time.Second / 2)
+		aSecondLater(failingFor(10*time.Second, fromToken(readerToken), refuse))(c)
+		time.AfterFunc(10*time.Second, func() { c.failFor(20*time.Second, fromToken(readerToken), deny) })
+
+		got, err := c.follow(t.Context())
+
+		checkText(t, "the sequence", got, "running 0/0, outage in running 0/0, error")
+		checkErrorIs(t, err, consulexec.ErrPermissionDenied)
+	})
+}
+
 // Nobody has the lock during these waits, which are longer than that of Follow for a call.
 func TestFollowOutlastsWaitsForApprovalAndHealth(t *testing.T) {
 	t.Parallel()

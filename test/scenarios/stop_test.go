@@ -741,6 +741,19 @@ func TestStopWritesOffNodes(t *testing.T) {
 	})
 }
 
+func TestStopThatFailsBeforeItsLockReportsNoNodeAsSkipped(t *testing.T) {
+	t.Parallel()
+	withCluster(t, uniformFleet(2, runsForever), func(t *testing.T, c *cluster) {
+		c.crashAt(consulexec.EventAck, "n01", batchesOfOne)
+		c.failWritesTo("/nodes/", deny)
+
+		result, err := c.stop()
+
+		checkErrorIs(t, err, consulexec.ErrPermissionDenied)
+		checkStates(t, result, "")
+	})
+}
+
 func TestStopKillsANodeThatOnlyACallHasWrittenOff(t *testing.T) {
 	t.Parallel()
 	withCluster(t, fleet(runsForever, succeeds), func(t *testing.T, c *cluster) {

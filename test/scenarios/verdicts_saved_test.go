@@ -45,6 +45,14 @@ func TestRepeatedCallKeepsWhatWasVerified(t *testing.T) {
 			},
 		},
 		{
+			name: "a run that has not succeeded is judged anew", size: 2,
+			options: webInBatches("1", consulexec.WithMaxFailures(2)),
+			calls: []deployCall{
+				{failsOn: "n02", wantBatches: "n01 | n02", wantErr: "n02: exit status 1"},
+				{given: changes{"n01": webBreaks}, wantErr: "n01: unhealthy"},
+			},
+		},
+		{
 			name: "the success was never verified", size: 2,
 			calls: []deployCall{
 				{
@@ -80,6 +88,23 @@ func TestRepeatedCallKeepsWhatWasVerified(t *testing.T) {
 				},
 			},
 		},
+	})
+}
+
+func TestVerdictOutlivesTheSessionThatShouldSaveIt(t *testing.T) {
+	t.Parallel()
+	withCluster(t, webFleet(2), func(_ *testing.T, c *cluster) {
+		var once sync.Once
+		loseSession := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			once.Do(c.destroySessions)
+			next.ServeHTTP(w, r)
+		}
+		c.atStartOn("n01", func() { webBreaks(c, "n01") })
+		time.AfterFunc(3*time.Second, func() { c.failWritesTo("/nodes/", loseSession) })
+
+		c.rollOut(checkedWeb(withoutFloor, consulexec.WithMaxFailures(2))...)
+
+		c.checkStatus("failed; n01: unhealthy, n02: exit 0")
 	})
 }
 
