@@ -201,6 +201,43 @@ func TestWithoutDownDoesNotEndAtTheFloorInARollback(t *testing.T) {
 	})
 }
 
+func TestWithoutDownDoesNotExcuseAMistypedName(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.deploy("v1", withoutDown, consulexec.WithNodes("n1", "m2")).mustFail().
+			checkState("m2", consulexec.StateDown)
+	})
+}
+
+func TestResumedRunWarnsOnceOfANodeThatHasLeft(t *testing.T) {
+	t.Parallel()
+	byName := consulexec.WithNodes("n1", "n2", "n3")
+	tests := map[string]options{
+		"by service":         {consulexec.WithService(service)},
+		"by name":            {byName},
+		"by name in a group": {byName, inGroupOfService},
+	}
+	for name, selection := range tests {
+		runOnFleet(t, name, 3, func(_ *testing.T, f *fleet) {
+			opts := with(selection, oneByOne, withoutDown)
+			f.on("v1", fails, "n1")
+			f.start("deploy-v1", "v1", opts...).mustFail(consulexec.ErrHalted)
+			f.Leave("n3")
+
+			f.start("deploy-v1", "v1", with(opts, consulexec.WithMaxFailures(2))...).checkWarnings("n3")
+		})
+	}
+}
+
+func TestNamedNodeWithoutTheServiceIsDownEvenIfItIsTheOnlyOne(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.SetServices("n1")
+
+		f.deploy("v1", consulexec.WithNodes("n1")).checkState("n1", consulexec.StateDown)
+	})
+}
+
 func TestNodeThatIsLeftOutDoesNotMakeABatchGrow(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 5, func(_ *testing.T, f *fleet) {

@@ -1,7 +1,9 @@
 package deploys
 
 import (
+	"bytes"
 	"context"
+	"io"
 	"net/http"
 	"strings"
 	"sync/atomic"
@@ -101,6 +103,29 @@ func TestInstanceThatAppearsAtTheGateIsStillNeededAfterACrash(t *testing.T) {
 		f.deploy("v1", gate(0, nil)).mustFail(consulexec.ErrHalted).checkState("n1", consulexec.StateFailed)
 
 		f.checkReleases("v1 v0")
+	})
+}
+
+// After a silent canary, the next batch follows under the same session.
+func TestBatchDoesNotStartIfItsBaselinesCannotBeSaved(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		c := f.newCaller()
+		f.freeze("n1")
+		denyBaselines := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			body, _ := io.ReadAll(r.Body) // it is in memory
+			r.Body = io.NopCloser(bytes.NewReader(body))
+			if bytes.Contains(body, []byte("/targets/")) {
+				exectest.Deny(w, r, next)
+				return
+			}
+			next.ServeHTTP(w, r)
+		}
+		f.after(3*time.Second, func() { f.Fault(exectest.Fault{Match: c.hasSent, Do: denyBaselines}) })
+
+		c.deploy("v1").mustFail()
+
+		f.checkReleases("v0 v0 v0")
 	})
 }
 

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/hashicorp/consul/api"
+
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
@@ -118,6 +120,17 @@ func TestOneIDWaitsForOneServiceEvenInANamedGroup(t *testing.T) {
 	})
 }
 
+func TestWaitIgnoresANodeThatWasStartedForAnotherService(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		f.SetServices("n1", exectest.WithService(service), exectest.WithService("db"))
+		f.SetHealth("n1", service, api.HealthCritical)
+		f.start("deploy-v1", "v1", consulexec.WithService("db")).mustSucceed()
+
+		f.deploy("v1", consulexec.WithNodeRegexp("n[23]")).mustSucceed()
+	})
+}
+
 func TestRunCannotJoinTheGroupAfterANewerDeploy(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 3, func(_ *testing.T, f *fleet) {
@@ -213,6 +226,19 @@ func TestDeploySupersedesThePreviousRunPermanently(t *testing.T) {
 			f.checkSupersededBy("deploy-v2", "")
 		})
 	}
+}
+
+func TestStoppedDeployIsSupersededTooEvenOnceItIsSwept(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.deploy("v1").mustSucceed()
+		f.stop("deploy-v1")
+		f.deploy("v2").mustSucceed()
+
+		f.deploy("v1").mustBeRefused(consulexec.ErrStopped, consulexec.ErrSuperseded)
+		f.idle(9 * day)
+		f.deploy("v1").mustBeRefused(consulexec.ErrStopped, consulexec.ErrSuperseded)
+	})
 }
 
 func TestSupersededDeployAdvisesANewID(t *testing.T) {

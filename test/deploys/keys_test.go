@@ -192,6 +192,19 @@ func TestNewestDeployOutlivesTheDeletionOfItsGroup(t *testing.T) {
 	})
 }
 
+func TestRollbackCanBeResumedAfterTheDeletionOfItsGroup(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.deploy("v1").mustSucceed()
+		f.rollBack("v1", consulexec.WithNodes("n1")).mustSucceed()
+		f.Delete(groupKey)
+
+		f.rollBack("v1", consulexec.WithNodes("n2")).mustSucceed()
+
+		f.checkReleases("v0 v0")
+	})
+}
+
 func TestAllNodesAreChangedAndNoneIsSuspectWithoutTheNewestRecord(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 3, func(t *testing.T, f *fleet) {

@@ -110,6 +110,32 @@ func TestLaterCallsKnowARenamedNode(t *testing.T) {
 		f.checkReleases("v0 v0 v0")
 	})
 
+	runOnFleet(t, "a call that only reports it", 3, func(_ *testing.T, f *fleet) {
+		f.beforeRename(func() { f.deploy("v1", consulexec.WithNodeRegexp("N2")).mustSucceed() })
+
+		f.deploy("v1", consulexec.WithNodeRegexp("n3")).checkState("n2", consulexec.StateSucceeded)
+	})
+
+	runOnFleet(t, "a call without the catalog", 3, func(t *testing.T, f *fleet) {
+		f.beforeRename(func() { f.start("deploy-v1", "v1", consulexec.WithNodes("N2")).mustSucceed() })
+
+		next := f.start("deploy-v1", "v1", consulexec.WithNodes("n2"), consulexec.WithoutDiscovery())
+		if got := next.mustSucceed().wait().Nodes; len(got) != 1 {
+			t.Errorf("the call has %d nodes, want 1", len(got))
+		}
+	})
+
+	runOnFleet(t, "a call without the catalog that has both names", 3, func(t *testing.T, f *fleet) {
+		f.start("deploy-v1", "v1", consulexec.WithNodes("n2")).mustSucceed()
+
+		both := f.start("deploy-v1", "v1", consulexec.WithNodes("n2", "N2"), consulexec.WithoutDiscovery())
+		for _, node := range both.wait().Nodes {
+			if !node.Replayed {
+				t.Errorf("%s is %q, want the recorded outcome", node.Node, node.State)
+			}
+		}
+	})
+
 	runOnFleet(t, "a resumed deploy", 3, func(_ *testing.T, f *fleet) {
 		f.beforeRename(func() { f.deploy("v1", gate(0, errNotYet)).mustFail(errNotYet) })
 
@@ -211,6 +237,14 @@ func TestExclusionByTheOldNameIsRefused(t *testing.T) {
 		f.deploy("v1", consulexec.WithNodes("n1", "N2")).mustFail()
 
 		f.deploy("v1", consulexec.WithNodes("n1", "n2"), oldName).mustSucceed()
+		f.checkReleases("v1 v1 v0")
+	})
+
+	runOnFleet(t, "and a dropped typo does not exclude the node", 3, func(_ *testing.T, f *fleet) {
+		f.deploy("v1", consulexec.WithNodes("n1", "N2")).mustFail()
+		f.deploy("v1", consulexec.WithNodes("n1"), oldName).mustSucceed()
+
+		f.deploy("v1", consulexec.WithNodes("n1", "n2")).mustSucceed()
 		f.checkReleases("v1 v1 v0")
 	})
 

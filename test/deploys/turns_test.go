@@ -398,6 +398,16 @@ func TestNodeOfADeadRunnerStaysLostForItsOwnRun(t *testing.T) {
 	})
 }
 
+func TestCallLooksAgainForTheSurvivorsOfACommandThatItHasAwaited(t *testing.T) {
+	t.Parallel()
+	withCustomFleet(t, 3, nodeOptions{"n1": exectest.Unkillable()}, func(_ *testing.T, f *fleet) {
+		f.on("v1", hangs)
+		f.cancelDeployAt("n1", "v1", consulexec.WithCommandTimeout(5*time.Second))
+
+		f.deploy("v2").mustFail().checkWarnings(awaitsCommand, "has left processes on n1", cutsShort)
+	})
+}
+
 func TestNodeIsDownWhileProcessesSurviveATimeout(t *testing.T) {
 	t.Parallel()
 	custom := nodeOptions{"n1": exectest.Unkillable()}

@@ -255,6 +255,20 @@ func TestStatusCountsNoBatchesForAGateAlone(t *testing.T) {
 	})
 }
 
+func TestSupersededRunIsNeitherAtTheFloorNorStoppedByAnybody(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(t *testing.T, f *fleet) {
+		drain := atAck("n1", func() { f.SetHealth("n3", service, api.HealthMaint) })
+		f.deploy("v1", consulexec.WithMinAvailable("2"), drain).wait()
+
+		f.deploy("v2", withoutDown).mustSucceed()
+
+		if status := f.status("deploy-v1"); status.AtFloor || status.StoppedBy != "" {
+			t.Errorf("got AtFloor %v and StoppedBy %q, want neither", status.AtFloor, status.StoppedBy)
+		}
+	})
+}
+
 func TestStatusIsNoSuccessIfAnUnhealthyNodeIsWrittenOff(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 3, func(t *testing.T, f *fleet) {
@@ -410,6 +424,34 @@ func TestWaitAcceptedReturnsWhileAnotherCallRunsTheCommand(t *testing.T) {
 
 		f.checkRecorded("deploy-v1", "n1", consulexec.StateRunning)
 		second.mustSucceed()
+	})
+}
+
+func TestWaitAcceptedOutlastsAFailedRead(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.on("v1", succeedsSlowly, "n1")
+		f.deploy("v1").mustBeAccepted()
+		c := f.newCaller()
+		second := c.deploy("v1")
+		time.Sleep(5 * time.Second) // until it only watches the lock
+		readsRecord := func(r *http.Request, _ string) bool { return r.URL.Query().Has("recurse") }
+		c.intercept(readsRecord, exectest.Deny)
+
+		second.mustBeAccepted().mustSucceed()
+	})
+}
+
+func TestWaitingForStopIsNoAcceptance(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(t *testing.T, f *fleet) {
+		f.on("v1", hangs)
+		f.cancelDeployAt("n1", "v1")
+		f.after(3*time.Second, f.freeze("n1"))
+		f.background.Go(func() { f.stop("deploy-v1") })
+		time.Sleep(time.Second)
+
+		checkErrorIs(t, f.deploy("v1").WaitAccepted(t.Context()), consulexec.ErrStopped)
 	})
 }
 

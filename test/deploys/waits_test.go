@@ -113,6 +113,7 @@ func TestOmittedExclusionKillsNothing(t *testing.T) {
 		f.supersedeHangingCommands()
 
 		f.deploy("v2").checkMissing("WithoutNodes")
+		f.deploy("v2", consulexec.WithNodes("n1", "n3")).checkMissing("WithoutNodes")
 
 		f.checkRunning("n1 n2")
 	})
@@ -127,6 +128,33 @@ func TestCatchingUpKillsOnlyOnTheNamedNodes(t *testing.T) {
 
 		f.checkReleases("v2 v1 v2 v2")
 		f.checkRunning("n2")
+	})
+}
+
+func TestCallAlsoKillsOnANodeThatReturnsDuringItsFirstKill(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 4, func(_ *testing.T, f *fleet) {
+		f.supersedeHangingCommands()
+		f.KillAgent("n2")
+
+		f.deploy("v3", atFirstWarning(func() { f.StartAgent("n2") })).mustSucceed()
+
+		f.checkReleases("v3 v3 v3 v3")
+	})
+}
+
+func TestCallAsksNodesThatDoNotAnswerOnlyOnce(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 10, func(_ *testing.T, f *fleet) {
+		f.on("v1", hangs)
+		f.cancelDeployAt("n1", "v1", consulexec.WithBatches("9"))
+		for _, name := range f.names {
+			f.freeze(name)
+		}
+		noFloor := consulexec.WithMinAvailable("0")
+
+		f.deploy("v2", noFloor).mustFail().checkWarnings("waiting for the command", cutsShort)
+		f.deploy("v3", noFloor).mustFail().checkWarnings("killing the command", "has not succeeded")
 	})
 }
 
@@ -310,7 +338,7 @@ func TestSuccessorThatIsStoppedWhileItWaitsSupersedesNothing(t *testing.T) {
 
 		f.stop("deploy-v2")
 
-		successor.mustBeRefused(consulexec.ErrStopped)
+		successor.mustBeRefused(consulexec.ErrStopped).checkWarnings(awaitsCommand)
 		f.checkRunning("n1")
 		f.deploy("v1").mustSucceed()
 		f.checkReleases("v1 v1")
