@@ -42,6 +42,19 @@ func TestNodeStaysChangedUntilARunThatCoversItSucceeds(t *testing.T) {
 			},
 			wantWarnings: []string{leavesOutN1},
 		},
+		"it was down during two successes": {
+			history: func(f *fleet) {
+				f.KillAgent("n1")
+				f.deploy("v2", withoutDown).mustSucceed()
+				f.deploy("v2", withoutDown, withID("again")).mustSucceed()
+				f.StartAgent("n1")
+			},
+			wantWarnings: []string{leavesOutN1},
+		},
+		"an earlier call has left it out": {
+			history:      func(f *fleet) { f.deploy("v3", consulexec.WithNodeRegexp("n2")).mustSucceed() },
+			wantWarnings: []string{leavesOutN1},
+		},
 		"a rollback has left it out": {
 			history:      func(f *fleet) { f.rollBack("v1", others).mustSucceed() },
 			wantWarnings: []string{leavesOutN1},

@@ -1,6 +1,7 @@
 package deploys
 
 import (
+	"cmp"
 	"context"
 	"testing"
 	"time"
@@ -461,6 +462,48 @@ func TestSuspectMustGetItsInstancesBack(t *testing.T) {
 			f.deploy("v4", test.options...).mustSucceed()
 			f.checkReleases("v4 v4")
 		})
+	}
+}
+
+// Only as a suspect is n1 selected without the service, and too few instances make it fail.
+func TestNodeIsSuspectHoweverItsCommandHasEnded(t *testing.T) {
+	t.Parallel()
+	limit := consulexec.WithCommandTimeout(5 * time.Second)
+	endings := map[string]func(*fleet){
+		"timed out":              func(*fleet) {},
+		"killed":                 func(f *fleet) { f.stop("deploy-v1") },
+		"rebooted":               func(f *fleet) { f.Reboot("n1") },
+		"rebooted without state": func(f *fleet) { f.RebootWithoutState("n1") },
+		"written off": func(f *fleet) {
+			f.deploy("v1", limit, consulexec.WithoutNodes("n1")).mustFail(consulexec.ErrHalted)
+		},
+		"unknown to the next deploy": func(f *fleet) {
+			f.KillAgent("n1")
+			f.deploy("v1", limit).mustFail(consulexec.ErrHalted)
+			f.deploy("v0", limit).mustFail()
+			f.StartAgent("n1")
+		},
+	}
+	for name, end := range endings {
+		for _, kind := range []string{"deploy", "rollback"} {
+			runOnFleet(t, name+"/"+kind, 3, func(_ *testing.T, f *fleet) {
+				f.register("n1", "web-a", "web-b")
+				f.on("v1", hangs)
+				f.cancelDeployAt("n1", "v1", limit)
+				end(f)
+				f.SetServices("n1")
+				opts := options{limit, withoutDown, gate(0, nil), consulexec.WithNodes(f.names...)}
+				if kind == "rollback" {
+					newest := cmp.Or(f.status("deploy-v1").SupersededBy, "deploy-v1")
+					opts = append(opts, consulexec.WithRollbackOf(newest))
+				}
+				f.on("v2", registers("web-a"))
+
+				f.deploy("v2", opts...).checkState("n1", consulexec.StateFailed)
+
+				f.checkReleases("v2 v0 v0")
+			})
+		}
 	}
 }
 
