@@ -133,14 +133,19 @@ func TestWaitIgnoresANodeThatWasStartedForAnotherService(t *testing.T) {
 
 func TestRunCannotJoinTheGroupAfterANewerDeploy(t *testing.T) {
 	t.Parallel()
-	withFleet(t, 3, func(_ *testing.T, f *fleet) {
-		f.start("deploy-v1", "v1", consulexec.WithService(service), consulexec.WithNodes("n1")).mustSucceed()
-		f.deploy("v2").mustSucceed()
+	for name, onLastNode := range map[string]script{"a success": succeeds, "a failure": fails} {
+		runOnFleet(t, name, 3, func(_ *testing.T, f *fleet) {
+			canary := options{consulexec.WithService(service), consulexec.WithNodes("n1")}
+			f.start("deploy-v1", "v1", canary...).mustSucceed()
+			f.on("v2", onLastNode, "n3")
+			f.deploy("v2").wait()
 
-		f.deploy("v1", consulexec.WithNodes("n1", "n2", "n3")).mustBeRefused(consulexec.ErrSuperseded)
+			f.deploy("v1", consulexec.WithNodes("n1", "n2", "n3")).mustBeRefused(consulexec.ErrSuperseded)
+			f.rollBack("v1").mustBeRefused(consulexec.ErrSuperseded)
 
-		f.checkReleases("v2 v2 v2")
-	})
+			f.checkReleases("v2 v2 v2")
+		})
+	}
 }
 
 func TestResumedDeployMustNotDropItsFilter(t *testing.T) {

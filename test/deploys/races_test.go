@@ -54,6 +54,18 @@ func TestCallThatLosesTheRaceIsBusy(t *testing.T) {
 	}
 }
 
+func TestCallIsBusyEvenIfTheWinnerOfTheRaceHasFinished(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.cancelDeployAt("n1", "v1")
+		overtake := atFirstWarning(func() { f.deploy("v3").wait() })
+
+		f.deploy("v2", overtake).mustBeBusyWith("deploy-v3")
+
+		f.checkReleases("v3 v3")
+	})
+}
+
 func TestRollbackThatLosesTheRaceIsLate(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 3, func(_ *testing.T, f *fleet) {
@@ -390,6 +402,23 @@ func TestDeniedRequestHidesNoCommandOfAStoppedRun(t *testing.T) {
 		c.deploy("v2").mustBeRefused(consulexec.ErrPermissionDenied)
 
 		f.checkReleases("v1 v1")
+	})
+}
+
+func TestOutageHidesNoRunningCommandFromStop(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(t *testing.T, f *fleet) {
+		f.killDeployAt("n2", "v1", hangs)
+		c := f.newCaller()
+		c.interceptEach(listsFolderOf(f.Sessions()), exectest.RefuseConnection)
+		f.destroySessions()
+
+		_, err := consulexec.Stop(c.ctx, "deploy-v1",
+			consulexec.WithClient(f.Client()), consulexec.WithToken(c.token))
+		checkErrorIs(t, err, consulexec.ErrUnavailable)
+
+		f.stop("deploy-v1")
+		f.checkRunning("")
 	})
 }
 

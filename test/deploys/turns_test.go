@@ -235,9 +235,10 @@ func TestCallWaitsForACommandThatItsRunHasGivenUp(t *testing.T) {
 	for name, option := range tests {
 		runOnFleet(t, name, 2, func(_ *testing.T, f *fleet) {
 			f.on("v1", succeedsSlowly)
-			f.cancelDeployAt("n1", "v1")
+			limit := consulexec.WithCommandTimeout(time.Hour)
+			f.cancelDeployAt("n1", "v1", limit)
 			f.KillAgent("n1")
-			f.deploy("v1", option).mustFail(consulexec.ErrHalted)
+			f.deploy("v1", limit, option).mustFail(consulexec.ErrHalted)
 			f.StartAgent("n1")
 			f.checkRunning("n1")
 
@@ -246,6 +247,23 @@ func TestCallWaitsForACommandThatItsRunHasGivenUp(t *testing.T) {
 			f.checkReleases("v2 v2")
 		})
 	}
+}
+
+func TestCallWaitsForACommandThatHasOutlivedItsID(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		const ttl = time.Hour
+		f.on("v1", func(ctx context.Context, f *fleet, node string) int {
+			sleep(ctx, ttl)
+			return succeedsSlowly(ctx, f, node)
+		})
+		f.cancelDeployAt("n1", "v1", consulexec.WithID("deploy-v1", ttl))
+		time.Sleep(ttl)
+
+		f.deploy("v2").mustSucceed().checkWarnings(awaitsCommand, cutsShort)
+
+		f.checkReleases("v2 v2")
+	})
 }
 
 func TestCallWaitsForAnUnreachableCommandForItsOwnRecoveryTime(t *testing.T) {
@@ -332,6 +350,20 @@ func TestExcludedCommandIsNotAwaitedAndDoesNotCountForTheFloor(t *testing.T) {
 
 		f.deploy("v3").mustSucceed()
 		f.checkReleases("v3 v3 v3")
+	})
+}
+
+func TestGroupRemembersACommandThatARollbackHasSpared(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		f.on("v1", hangs, "n2")
+		f.cancelDeployAt("n2", "v1", oneByOne)
+		f.rollBack("v1", consulexec.WithoutNodes("n2")).mustSucceed()
+
+		f.deploy("v2").mustSucceed()
+
+		f.checkRecorded("deploy-v1", "n2", consulexec.StateKilled)
+		f.checkReleases("v2 v2 v2")
 	})
 }
 

@@ -260,6 +260,57 @@ func TestCallStartsNothingWhileEarlierRunsAreUnavailable(t *testing.T) {
 	}
 }
 
+// The caller of a first rollback has crashed, and its command is still running on n2.
+func TestNoStepOfATakeoverIsSkippedInAnOutage(t *testing.T) {
+	t.Parallel()
+	previous := recordFolder("undo-v1")
+	steps := map[string]matcher{
+		"read the previous run": func(r *http.Request, _ string) bool {
+			return r.URL.Path == "/v1/kv/"+previous
+		},
+		"wait for its command": func(_ *http.Request, body string) bool {
+			return strings.Contains(body, previous+"lock") && strings.Contains(body, `"Verb":"lock"`)
+		},
+		"supersede it": replacesGroup,
+	}
+	kinds := map[string]options{"deploy": nil, "rollback": {consulexec.WithRollbackOf("deploy-v1")}}
+	for name, step := range steps {
+		for kind, opts := range kinds {
+			runOnFleet(t, name+"/"+kind, 3, func(_ *testing.T, f *fleet) {
+				f.failOnSecondNode()
+				first := f.newCaller()
+				f.on("v0", succeedsSlowly)
+				first.rollBack("v1", atAck("n2", first.kill)).wait()
+				f.destroySessions()
+				c := f.newCaller()
+				c.interceptEach(step, exectest.RefuseConnection)
+
+				c.deploy("v2", opts...).mustFail(consulexec.ErrUnavailable)
+
+				f.checkReleases("v1 v0 v0")
+				f.checkSupersededBy("undo-v1", "")
+			})
+		}
+	}
+}
+
+func TestCallStillWaitsForTheCommandOfARunThatIsBrieflyResumed(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.on("v1", succeedsSlowly, "n1")
+		f.cancelDeployAt("n1", "v1")
+		resume := atFirstWarning(func() {
+			c := f.newCaller()
+			c.deploy("v1").mustBeAccepted()
+			f.after(5*time.Second, c.cancel)
+		})
+
+		f.deploy("v2", resume).mustSucceed()
+
+		f.checkReleases("v2 v2")
+	})
+}
+
 func TestCallKillsEarlierCommandsWithoutTheCatalog(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 4, func(_ *testing.T, f *fleet) {
