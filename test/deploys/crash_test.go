@@ -129,28 +129,55 @@ func TestBatchDoesNotStartIfItsBaselinesCannotBeSaved(t *testing.T) {
 	})
 }
 
+// After a crash, the next call would not count the acks of nodes that the record lacks.
+func TestNoNodeStartsUntilTheRecordHasItsName(t *testing.T) {
+	t.Parallel()
+	savesNames := func(_ *http.Request, body string) bool { return strings.Contains(body, "/targets/") }
+	tests := map[string]options{
+		"with many options": manyOptions,
+		"on any one node":   {consulexec.WithMaxNodes(1)},
+		"without discovery": {consulexec.WithNodes("n1"), consulexec.WithoutDiscovery()},
+		"a rollback":        {consulexec.WithRollbackOf("deploy-v0")},
+	}
+	for name, opts := range tests {
+		runOnFleet(t, name, 4, func(_ *testing.T, f *fleet) {
+			f.start("deploy-v0", "v0", consulexec.WithService(service)).mustSucceed()
+			c := f.newCaller()
+			c.interceptEach(savesNames, exectest.RefuseConnection)
+
+			c.start("deploy-v1", "v1", opts...).mustFail(consulexec.ErrUnavailable)
+
+			f.checkReleases("v0 v0 v0 v0")
+		})
+	}
+}
+
 // The first canary is silent, so the second one starts under the same session, with a new baseline.
 func TestBatchWaitsUntilTheRecordHasItsBaselines(t *testing.T) {
 	t.Parallel()
 	savesBaselines := func(_ *http.Request, body string) bool { return strings.Contains(body, "/targets/") }
-	withFleet(t, 3, func(_ *testing.T, f *fleet) {
-		c := f.newCaller()
-		thaw := f.freeze("n1")
-		f.after(3*time.Second, func() {
-			f.register("n2", "web-a", "web-b")
-			c.intercept(savesBaselines, exectest.Hang)
-			c.intercept(savesBaselines, exectest.Hang) // the writer also tries in the background
+	tests := map[string]options{"deploy": nil, "rollback": {consulexec.WithRollbackOf("deploy-v0")}}
+	for name, opts := range tests {
+		runOnFleet(t, name, 3, func(_ *testing.T, f *fleet) {
+			f.start("deploy-v0", "v0", consulexec.WithService(service)).mustSucceed()
+			c := f.newCaller()
+			thaw := f.freeze("n1")
+			f.after(3*time.Second, func() {
+				f.register("n2", "web-a", "web-b")
+				c.intercept(savesBaselines, exectest.Hang)
+				c.intercept(savesBaselines, exectest.Hang) // the writer also tries in the background
+			})
+			f.on("v1", func(context.Context, *fleet, string) int {
+				c.kill()
+				f.register("n2", "web-a")
+				return 0
+			}, "n2")
+			c.deploy("v1", opts...).wait()
+			thaw()
+
+			f.deploy("v1", opts...).mustFail(consulexec.ErrHalted).checkState("n2", consulexec.StateFailed)
+
+			f.checkReleases("v0 v1 v0")
 		})
-		f.on("v1", func(context.Context, *fleet, string) int {
-			c.kill()
-			f.register("n2", "web-a")
-			return 0
-		}, "n2")
-		c.deploy("v1").wait()
-		thaw()
-
-		f.deploy("v1").mustFail(consulexec.ErrHalted).checkState("n2", consulexec.StateFailed)
-
-		f.checkReleases("v0 v1 v0")
-	})
+	}
 }

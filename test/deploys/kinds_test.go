@@ -194,6 +194,33 @@ func TestEveryKindCountsAFailureThatIsWrittenOff(t *testing.T) {
 	})
 }
 
+func TestEveryKindMustRepeatAnExclusion(t *testing.T) {
+	forEachKind(t, resumableKinds, func(f *fleet, rollOut rollOutFunc) {
+		rollOut(consulexec.WithNodeRegexp("n[12]"), consulexec.WithoutNodes("n2")).mustSucceed()
+		all := consulexec.WithNodeRegexp("n")
+
+		rollOut(all).checkMissing("WithoutNodes")
+		rollOut(all, f.drainUntilFirstWait("n2")).checkMissing("WithoutNodes")
+
+		f.checkReleases("v1 v0 v0 v0")
+	})
+}
+
+func TestEveryKindLeavesItsGateForAStopThatFollowsAnOutage(t *testing.T) {
+	forEachKind(t, resumableKinds, func(f *fleet, rollOut rollOutFunc) {
+		waiting := rollOut(gate(day, nil), consulexec.WithRecovery(time.Second)).mustBeAccepted()
+		markReads := exectest.Path(http.MethodGet, "/v1/kv/"+recordFolder(waiting.ID())+"stop")
+		reconnect := f.Fault(exectest.Fault{Match: markReads, Do: exectest.RefuseConnection})
+		time.Sleep(slowTime)
+		reconnect()
+
+		f.stop(waiting.ID())
+
+		waiting.mustFail(consulexec.ErrStopped)
+		f.checkReleases("v0 v0 v0 v0")
+	})
+}
+
 func TestEveryKindAsksAGateThatMayDrainEachBatch(t *testing.T) {
 	forEachKind(t, ungatedKinds, func(f *fleet, rollOut rollOutFunc) {
 		var atGates []string
@@ -344,6 +371,22 @@ func TestEveryKindHaltsIfTheCanaryOfAnEarlierCallTurnsUnhealthy(t *testing.T) {
 
 		f.checkReleases("v1 v0 v0 v0")
 	})
+}
+
+func TestEveryKindHaltsIfTheCanaryDropsOutBetweenTwoCalls(t *testing.T) {
+	t.Parallel()
+	for name, absence := range absences {
+		t.Run(name, func(t *testing.T) {
+			forEachKind(t, resumableKinds, func(f *fleet, rollOut rollOutFunc) {
+				rollOut(consulexec.WithNodeRegexp("n1")).mustSucceed()
+				absence(f, "n1")
+
+				rollOut(consulexec.WithNodeRegexp("n"), withoutDown).mustFail(consulexec.ErrHalted)
+
+				f.checkReleases("v1 v0 v0 v0")
+			})
+		})
+	}
 }
 
 func TestEveryKindDemandsTheInstancesOfANodeThatOnlyServed(t *testing.T) {
