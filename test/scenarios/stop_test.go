@@ -16,6 +16,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // The run has the batches a, b+c and d. The command on b takes five minutes. Stop
@@ -320,6 +321,35 @@ func TestStopThatFailsHalfwayStillPreventsTheNextBatch(t *testing.T) {
 		checkStates(t, result, "a: exit 0, b: skipped")
 		checkErrorIs(t, err, consulexec.ErrStopped)
 	})
+}
+
+// Such a write can take long, so the look at the mark has to follow it.
+func TestStopDuringTheWriteBeforeABatchPreventsIt(t *testing.T) {
+	t.Parallel()
+	tests := map[string]options{
+		"the outcomes":  {onFleet, batchesOfOne},
+		"the baselines": checkedWeb(withoutFloor),
+	}
+	for name, opts := range tests {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, webFleet(2), func(t *testing.T, c *cluster) {
+				writeMark := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+					c.Put(recordFolder()+"stop", []byte("{}"))
+					next.ServeHTTP(w, r)
+				}
+				atSecondBatch := testutil.OnBatch(func(number int, _ []string) {
+					if number == 2 {
+						c.failWritesTo(recordFolder()+"summary", writeMark)
+					}
+				})
+
+				_, err := c.run(append(opts, withID, atSecondBatch)...)
+
+				checkErrorIs(t, err, consulexec.ErrStopped)
+				c.checkStartedOn("n01")
+			})
+		})
+	}
 }
 
 // Stop writes its mark and dies while the node misses the first offer. The second offer is due before the
