@@ -81,7 +81,8 @@ func TestEveryRequestHasTheDatacenterTokenAndPrefixOfItsCall(t *testing.T) {
 
 		c.checkStartedOn("")
 		for _, r := range c.Requests() {
-			if r.Token != runToken || r.Query.Get("dc") != "dc2" || r.Query.Has("stale") {
+			mayBeOutdated := r.Query.Has("stale") || r.Query.Has("cached")
+			if r.Token != runToken || r.Query.Get("dc") != "dc2" || mayBeOutdated {
 				t.Fatalf("%s %s?%s has the token %q, want it to ask the leader of dc2 with %q",
 					r.Method, r.Path, r.Query.Encode(), r.Token, runToken)
 			}

@@ -100,24 +100,42 @@ func TestJobOfACrashedCallerEndsWithItsSessions(t *testing.T) {
 	})
 }
 
+// forbidSecondSession fails the test if a session is created while another exists.
+func (c *cluster) forbidSecondSession() {
+	c.fail(sessionCreates, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		if old := c.Sessions(); len(old) > 0 {
+			c.t.Errorf("the run creates a session while %q exists, want that destroyed first", old)
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
 // The run gives up its session because listings fail, while the session is still alive.
 // Until it is destroyed, a late event could start the command under it.
 func TestOldSessionIsDestroyedBeforeTheNextIsCreated(t *testing.T) {
 	t.Parallel()
 	withCluster(t, []nodeSpec{node("a", sleeps(time.Minute))}, func(t *testing.T, c *cluster) {
 		time.AfterFunc(time.Second, func() { c.failFor(40*time.Second, kvReads, rpcEOF) })
-		c.fail(sessionCreates, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-			if old := c.Sessions(); len(old) > 0 {
-				t.Errorf("the run creates a session while %q exists, want that destroyed first", old)
-			}
-			next.ServeHTTP(w, r)
-		})
+		c.forbidSecondSession()
 
 		_, err := c.run(withRecovery)
 
 		checkNoError(t, err)
 		if n := c.countRequests("PUT", "/v1/session/create"); n != 2 {
 			t.Errorf("the run has created %d sessions, want 2", n)
+		}
+	})
+}
+
+func TestRecoveryDoesNotContinueBesideASessionThatItCannotDestroy(t *testing.T) {
+	t.Parallel()
+	withCluster(t, []nodeSpec{node("a", sleeps(time.Minute))}, func(t *testing.T, c *cluster) {
+		time.AfterFunc(time.Second, func() { c.failFor(40*time.Second, kvReads, rpcEOF) })
+		c.fail(sessionDestroys, deny)
+		c.forbidSecondSession()
+
+		if _, err := c.runUnchecked(withRecovery); err == nil {
+			t.Error("the run has succeeded, want an error")
 		}
 	})
 }
@@ -183,6 +201,27 @@ func TestSilentNodeIsFencedBeforeTheRunGivesUpOnIt(t *testing.T) {
 
 		checkStates(t, result, "a: exit 0, late: no response")
 		c.checkTimesRun(0, "late")
+	})
+}
+
+// Renewals are slow, so the job's session was renewed later than that of the fences.
+func TestFencesOfACallerThatIsCutOffExpireAfterItsJob(t *testing.T) {
+	t.Parallel()
+	nodes := []nodeSpec{node("a", sleeps(time.Minute)), node("off", succeeds, execDisabled)}
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		var jobSession string
+		noteSession := consulexec.OnAck(func(string) { jobSession = c.Sessions()[0] })
+		c.Fault(exectest.Fault{Match: sessionRenewals, Delay: 500 * time.Millisecond})
+		time.AfterFunc(13*time.Second, func() { c.fail(allRequests, deny) })
+
+		c.runUnchecked(noteSession)
+		for len(c.Sessions()) == 2 {
+			time.Sleep(100 * time.Millisecond)
+		}
+
+		if left := c.Sessions(); len(left) != 1 || left[0] == jobSession {
+			t.Errorf("the sessions %q are left, want only the job's session %s to be gone", left, jobSession)
+		}
 	})
 }
 
