@@ -772,6 +772,14 @@ func TestEveryKindCountsTerminatedMachinesForAPercentage(t *testing.T) {
 	})
 }
 
+func TestEveryKindKeepsAFloorThatIsLargerThanTheService(t *testing.T) {
+	forEachKind(t, allKinds, func(f *fleet, rollOut rollOutFunc) {
+		rollOut(consulexec.WithMinAvailable("5")).mustFail(haltedAtFloor...)
+
+		f.checkReleases("v0 v0 v0 v0")
+	})
+}
+
 func TestEveryKindKeepsTheFloorIfFewerNodesAreUp(t *testing.T) {
 	forEachKind(t, allKinds, func(f *fleet, rollOut rollOutFunc) {
 		f.on("v1", takesOut(absences["crashed"], "n2", "n3"))

@@ -80,6 +80,21 @@ func TestRollbackThatLosesTheRaceIsLate(t *testing.T) {
 	})
 }
 
+// The winner does not supersede that run, so only the group's key shows the race.
+func TestRollbackOfARunOutsideOfTheGroupMayLoseTheRaceToo(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.start("deploy-v1", "v1", consulexec.WithService(service)).mustSucceed()
+		loser := f.newCaller()
+		loser.before(replacesGroup, func() { f.deploy("v2").mustBeAccepted() })
+
+		loser.rollBack("v1").mustFail(consulexec.ErrSuperseded)
+
+		f.background.Wait()
+		f.checkReleases("v2 v2")
+	})
+}
+
 func TestCallThatLosesTheRaceDoesNotAskItsGate(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 2, func(t *testing.T, f *fleet) {
