@@ -65,12 +65,12 @@ var faults = map[string]fault{
 	"record fails":          onRequests(recordRequests, noLeader, permanently),
 	"record hangs":          onRequests(recordRequests, exectest.Hang, briefly),
 	"record is read-only":   onRequests(recordRequests, onlyIf(storesValue, noLeader), permanently),
-	"record is denied":      denyRequests(recordRequests),
+	"record is denied":      onRequests(recordRequests, exectest.Deny, permanently),
 	"no session is created": onRequests(sessionCreates, noLeader, permanently),
 	"no session ends":       onRequests(sessionDestroys, noLeader, permanently),
 	"catalog fails":         onRequests(catalogReads, noLeader, permanently),
 	"health fails":          onRequests(catalogReads, onlyIf(readsServiceHealth, noLeader), permanently),
-	"catalog is denied":     denyRequests(catalogReads),
+	"catalog is denied":     onRequests(catalogReads, exectest.Deny, permanently),
 }
 
 // conditions has what is wrong with the nodes before the first call, besides any fault.

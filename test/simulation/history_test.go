@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -174,10 +175,14 @@ type call struct {
 // An outage is a period in which some requests of a call fail.
 type outage struct {
 	period
-	kind     requestKind
-	action   exectest.Action
-	lasts    time.Duration
-	isDenial bool // action is exectest.Deny
+	kind   requestKind
+	action exectest.Action
+	lasts  time.Duration
+}
+
+// does reports whether the outage has one of the actions that exectest declares as functions.
+func (o *outage) does(action exectest.Action) bool {
+	return reflect.ValueOf(o.action).Pointer() == reflect.ValueOf(action).Pointer()
 }
 
 type event struct {
@@ -235,7 +240,12 @@ func (c *call) wasCutOffAtStart() bool {
 
 // wasDenied reports whether the call's token has lacked the permission for a kind of request.
 func (c *call) wasDenied(kind requestKind) bool {
-	return slices.ContainsFunc(c.outages, func(o *outage) bool { return o.kind == kind && o.isDenial })
+	isDenial := func(o *outage) bool { return o.kind == kind && o.does(exectest.Deny) }
+	return slices.ContainsFunc(c.outages, isDenial)
+}
+
+func (c *call) hadHangingRequests() bool {
+	return slices.ContainsFunc(c.outages, func(o *outage) bool { return o.does(exectest.Hang) })
 }
 
 // failingSince returns when requests of a kind have begun to fail permanently, or never.
@@ -419,10 +429,10 @@ func (h *history) wasSupersededBy(id string, t instant) bool {
 	})
 }
 
-// mustRecover reports whether all that has happened to a call is one complete outage of Consul, after its
+// mustRecover reports whether the only fault of the trial is a complete outage of Consul, after the call's
 // first ack and within the time of WithRecovery.
 func (h *history) mustRecover(c *call) bool {
-	if !h.hasRecovery() || !h.selection.knowsNodes() || len(c.outages) != 1 || h.secondFault != nil {
+	if !h.hasRecovery() || len(c.outages) != 1 || h.secondFault != nil {
 		return false
 	}
 
@@ -431,6 +441,24 @@ func (h *history) mustRecover(c *call) bool {
 		return e.call == c && c.hasReported(consulexec.EventAck, e.node, o.from)
 	})
 	return hasBegun && o.kind == allRequests && o.lasts < recovery
+}
+
+// hasNothingToUndo reports whether a call is a rollback that selects no node which its deploy has started.
+func (h *history) hasNothingToUndo(c *call) bool {
+	isSelected := func(e *execution) bool { return !h.writesOff(c, e.node) }
+	return c.release == rollback && !slices.ContainsFunc(h.startsOf(h.lastDeploy(), c.from), isSelected)
+}
+
+// hasReachedMaxNodes reports whether the call's run has started as many nodes as WithMaxNodes allows.
+func (h *history) hasReachedMaxNodes(c *call) bool {
+	return h.limits.maxNodes > 0 && len(h.startsOf(c.release, c.until)) >= h.limits.maxNodes
+}
+
+// mayHaveSucceeded reports whether a command has exited with 0 on each node that the call has expected,
+// unless an option may have left some out.
+func (h *history) mayHaveSucceeded(c *call) bool {
+	hasReachedAll := len(h.allStartsOf(c.release)) >= len(c.targets().Nodes)
+	return !h.hadFailedCommand(c) && (hasReachedAll || h.withoutDown || h.hasReachedMaxNodes(c))
 }
 
 // hadFailedCommand reports whether a command of the call's run has not exited with 0.
@@ -442,11 +470,11 @@ func (h *history) hadFailedCommand(c *call) bool {
 // hadAbsentNode reports whether any node may have been down, silent or lost. A rollback needs no service on
 // the nodes from which its deploy has removed it.
 func (h *history) hadAbsentNode(c *call) bool {
-	isIneligible := func(p *problem) bool {
-		isToRepair := p.isFromRelease && c.release == rollback
-		return p.kind&ineligible != 0 && !isToRepair
+	isAbsence := func(p *problem) bool {
+		isToRepair := p.kind == serviceMissing && p.isFromRelease && c.release == rollback
+		return p.kind&(ineligible|wiped|unreported) != 0 && p.from <= c.until && !isToRepair
 	}
-	return slices.ContainsFunc(allNodes, h.hadAgentFault) || slices.ContainsFunc(h.problems, isIneligible)
+	return h.agent.isSilent || h.agent.hasSurvivors || slices.ContainsFunc(h.problems, isAbsence)
 }
 
 // hadUnhealthyNode reports whether any node was unhealthy, unless the call is there to repair it.
@@ -456,7 +484,7 @@ func (h *history) hadUnhealthyNode(c *call) bool {
 			return h.hasConcurrentCall(c) // whose gate may drain a node that has finished
 		}
 		isToRepair := p.isFromRelease && c.release != firstRelease && p.from < c.from
-		return !isToRepair
+		return p.from <= c.until && !isToRepair
 	})
 }
 
@@ -594,7 +622,8 @@ func (h *history) killDueAt(c *call) instant {
 	}
 }
 
-// requestsOfKill returns the kinds of request without which a call cannot kill its commands.
+// requestsOfKill returns the kinds of request without which a call cannot kill its commands. It may
+// first have to withdraw its job, or to replace its session.
 func (h *history) requestsOfKill() []requestKind {
 	kinds := []requestKind{jobWrites, events, listings, deletions, sessionCreates, sessionDestroys}
 	if h.workload.hasID {

@@ -108,23 +108,14 @@ func peekBody(r *http.Request) []byte {
 // onRequests returns the fault that disturbs requests of the latest call. Other calls do not notice it, as if
 // they talked to other agents. It lasts from the first request that it hits.
 func onRequests(kind requestKind, action exectest.Action, lasts time.Duration) fault {
-	return func(c *cluster) { c.planOutage(outage{kind: kind, action: action, lasts: lasts}) }
-}
-
-// denyRequests is onRequests for a token that loses a permission.
-func denyRequests(kind requestKind) fault {
 	return func(c *cluster) {
-		c.planOutage(outage{kind: kind, action: exectest.Deny, lasts: permanently, isDenial: true})
+		c.mu.Lock()
+		defer c.mu.Unlock()
+
+		planned := &outage{period: between(never, never), kind: kind, action: action, lasts: lasts}
+		latest := c.history.latestCall()
+		latest.outages = append(latest.outages, planned)
 	}
-}
-
-func (c *cluster) planOutage(o outage) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-
-	o.period = between(never, never) // until it hits a request
-	latest := c.history.latestCall()
-	latest.outages = append(latest.outages, &o)
 }
 
 // slowRequests returns the fault that delays all further requests of the latest call.

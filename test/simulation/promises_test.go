@@ -69,6 +69,7 @@ var allPromises = []promise{
 	// IDs.
 	repeatReportsEarlierNodes,
 	newResultsAreNotReplayed,
+	oldResultsAreReplayed,
 	nodesKeepOutput,
 	repeatNeedsSafeguards,
 	endedCallIsNotRetryable,
@@ -189,7 +190,8 @@ func downNodeWasDown(c *checker, h *history) {
 
 	for _, report := range h.reports() {
 		mayBeBusy := slices.ContainsFunc(h.executions, func(e *execution) bool {
-			return e.node == report.Node && (h.mayBeLostToSuccessor(e) || !h.isGoneAt(e, e.until))
+			isEarlier := e.node == report.Node && e != report.execution && e.from <= report.at
+			return isEarlier && (h.mayBeLostToSuccessor(e) || !h.isGoneAt(e, e.until))
 		})
 		if report.State != consulexec.StateDown ||
 			c.except(report.Node == mistypedName, "a mistyped name, which stays down") ||
@@ -258,10 +260,9 @@ func successReachesEveryNode(c *checker, h *history) {
 	c.promises("A run asks Consul's catalog which nodes match, and ends when each of them has an outcome.")
 
 	for _, call := range h.successes() {
-		hasMaxNodes := h.limits.maxNodes > 0 && len(h.startsOf(call.release, call.until)) >= h.limits.maxNodes
 		if call.release == rollback || // see rollbackReachesEveryChangedNode
 			c.except(!h.selection.knowsNodes(), "Nodes that never answer are then missing") ||
-			c.except(hasMaxNodes, "WithMaxNodes runs the command on n of the matching nodes") {
+			c.except(h.hasReachedMaxNodes(call), "WithMaxNodes runs the command on n of the matching nodes") {
 			continue
 		}
 
@@ -299,15 +300,17 @@ func failureHasACause(c *checker, h *history) {
 	for _, call := range h.returned(runFunction) {
 		isMistyped := slices.Contains(h.selectedBy(call), mistypedName)
 		mayBeInDoubt := !h.workload.hasID && call.outageTime() > 0 && call.hasLostNodeWithoutAck()
-		hasNothingToUndo := call.release == rollback && len(h.startsOf(h.lastDeploy(), call.from)) == 0
+		cannotRecover := !h.selection.knowsNodes() && call.hadConsulFault()
 		lacksBusyNode := call.failedWith(consulexec.ErrMinAvailable) && h.writesOffNodeOf(firstRelease, call)
 		hasWrittenOff := h.writesOffNodeOf(call.release, call)
 		if c.except(h.wasInterrupted(call), "the run was ended by the context") ||
 			c.except(call.hadConsulFault() && !h.mustRecover(call), "by a failure of Consul") ||
+			c.except(cannotRecover, "A run that does not know its nodes cannot recover") ||
 			c.except(mayBeInDoubt, "without an ID, if an outage begins just as its job goes out") ||
 			c.except(call.failedWith(errNotApproved), "If it returns an error, the call ends") ||
 			c.except(h.hadFailedCommand(call), "A node that has failed or is lost counts as a failure.") ||
-			c.except(h.hadAbsentNode(call) || isMistyped, "although it makes the run return an error") ||
+			c.except(h.hadAbsentNode(call) || isMistyped,
+				"One that is down or silent does not, although it makes the run return an error.") ||
 			c.except(h.limits.waitsForHealth() && h.hadUnhealthyNode(call), "or the node is unhealthy") ||
 			c.except(len(h.selectedBy(call)) < h.extra.minNodes, "WithMinNodes makes the run fail") ||
 			c.except(h.agent.losesOutput, "has an error if output was lost on the way") ||
@@ -315,7 +318,7 @@ func failureHasACause(c *checker, h *history) {
 			c.except(call.from > idTTL, "An ID expires") ||
 			c.except(hasWrittenOff, "so a rollout needs a higher WithMaxFailures") ||
 			c.except(lacksBusyNode, "may still be running is down, and does not count for the floor") ||
-			c.except(hasNothingToUndo, "with ErrNoTargets if there is no node") {
+			c.except(h.hasNothingToUndo(call), "with ErrNoTargets if there is no node") {
 			continue
 		}
 		c.require(call.err == nil, "%v has failed, although nothing was wrong", call)
@@ -353,7 +356,8 @@ func recoveryEnds(c *checker, h *history) {
 		if since == never ||
 			c.except(call.latency > 0, "Consul is slow | There is no fixed limit.") ||
 			c.except(call.hasBlocked, "provided that your callbacks return") ||
-			c.except(h.hasConcurrentCall(call), "and for another call with its ID") {
+			c.except(h.hasConcurrentCall(call), "It waits for a command that never exits, "+
+				`for a Consul that keeps answering "too many requests", and for another call with its ID.`) {
 			continue
 		}
 		c.require(call.until-since <= recovery+giveUpMargin, "%v has tried for %v", call, call.until-since)
@@ -515,10 +519,11 @@ func killReturnsInTime(c *checker, h *history) {
 		if c.except(call.outageTime() > 0, "Consul fails only some requests | Up to about a minute") {
 			limit = 75 * time.Second
 		}
-		if c.except(call.failingSince(events) != never, "or two if they hang") {
+		if c.except(call.hadHangingRequests(), "Up to about a minute, or two if they hang.") {
 			limit = 2 * time.Minute
 		}
-		if c.except(call.failingSince(allRequests) <= call.cancelledAt, "Consul is dead | Up to about 35") {
+		isDead := call.failingSince(allRequests) <= call.cancelledAt
+		if c.except(isDead, "Consul is dead | Up to about 35 seconds.") {
 			limit = 40 * time.Second
 		}
 		took := call.until - call.cancelledAt
@@ -644,8 +649,9 @@ func haltHasItsError(c *checker, h *history) {
 	c.promises("At the limit, the run halts: if nodes remain, it skips them and fails with ErrHalted.")
 
 	for _, call := range h.returned(runFunction) {
+		mayBeAtLimit := h.limits.maxNodes > 0 && call.hasLostNodeWithoutAck() || h.hasReachedMaxNodes(call)
 		if !call.result.Done || !call.hasNodeIn(consulexec.StateSkipped) ||
-			c.except(h.limits.maxNodes > 0, "WithMaxNodes runs the command on n of the matching nodes") ||
+			c.except(mayBeAtLimit, "WithMaxNodes runs the command on n of the matching nodes") ||
 			c.except(call.failedWith(consulexec.ErrMinAvailable), "the run halts with ErrMinAvailable") {
 			continue
 		}
@@ -721,7 +727,8 @@ func keepsFloor(c *checker, h *history) {
 
 	for _, b := range h.batches() {
 		for _, e := range b.starts {
-			// A node that its own gate drains was taken when the gate was asked.
+			// A node that was drained for this batch counts as serving, so it is judged from before the gate.
+			// One that was drained earlier is already out of service.
 			poll := b.lastPoll()
 			if h.wasEver(e.node, drained, poll) {
 				poll = b.sinceGate(e.node)
@@ -752,8 +759,9 @@ func withoutDownEndsAtFloor(c *checker, h *history) {
 			c.except(b.call.release == rollback, "except in a rollback") {
 			continue
 		}
-		leftOut := where(b.call.targets().Nodes, func(node string) bool {
-			return h.executionOf(b.call.release, node) == nil
+		leftOut := where(h.selectedBy(b.call), func(node string) bool {
+			staysDown := h.problemsAt(node, b.call.until)&ineligible != 0
+			return staysDown && h.executionOf(b.call.release, node) == nil
 		})
 		numUp := len(webNodes) + h.limits.extraNodes - len(leftOut)
 		c.require(numUp >= h.floorOf(b), "%v has succeeded without %s", b.call, leftOut)
@@ -793,6 +801,7 @@ func batchSkipsMaintenance(c *checker, h *history) {
 	for _, b := range h.batches() {
 		for _, e := range b.starts {
 			poll := b.lastPoll()
+			// A call cannot tell who has begun a maintenance while its gate was asked.
 			if c.except(h.limits.gate != nil, "unless the gate has just put it there") {
 				poll = b.sinceGate(e.node)
 			}
@@ -874,6 +883,22 @@ func newResultsAreNotReplayed(c *checker, h *history) {
 	}
 }
 
+func oldResultsAreReplayed(c *checker, h *history) {
+	c.promises("Replayed is true if earlier calls with the ID of WithID have already reported every result.")
+
+	for _, first := range h.successes() {
+		for _, later := range h.successes() {
+			isRepeat := later.release == first.release && later.from > first.until
+			hasNewNodes := len(h.allStartsOf(first.release)) > len(h.startsOf(first.release, first.until))
+			if !isRepeat || hasNewNodes ||
+				c.except(first.hadConsulFault(), "After a crash or an outage, two calls may do so") {
+				continue
+			}
+			c.require(later.result.Replayed, "%v reports the results of %v as new", later, first)
+		}
+	}
+}
+
 func nodesKeepOutput(c *checker, h *history) {
 	c.promises("A node keeps the command's output for the TTL plus a day")
 
@@ -894,12 +919,13 @@ func repeatNeedsSafeguards(c *checker, h *history) {
 	c.promises("A call that lacks a safeguard runs nothing, and fails with a *SafeguardError that names it.")
 
 	for _, call := range h.returned(runFunction) {
-		isExcludedNodeDown := slices.ContainsFunc(h.exclusion.nodes, func(node string) bool {
+		// WithoutDown or WithService may leave the excluded node out anyway.
+		mayNotSelectIt := slices.ContainsFunc(h.exclusion.nodes, func(node string) bool {
 			return h.wasEver(node, ineligible, call.period)
 		})
 		if call.dropsSafeguard == 0 ||
 			c.except(call.wasCutOffAtStart(), "cannot reach Consul at its start") ||
-			c.except(isExcludedNodeDown, "repeat an earlier call, unless that would start an excluded node") {
+			c.except(mayNotSelectIt, "A later call is refused if it selects an excluded node") {
 			continue
 		}
 		c.require(errors.As(call.err, new(*consulexec.SafeguardError)), "%v has no such error", call)
@@ -938,7 +964,7 @@ func statusAgreesWithCall(c *checker, h *history) {
 	for _, s := range h.statuses {
 		call := s.after
 		if call == nil || call.result == nil || !call.result.Done || h.hasConcurrentCall(call) ||
-			c.except(call.hadConsulFault(), "normally at most two seconds behind the call") {
+			c.except(call.mayHaveFailedCleanUp(), "If the last writes of a call fail") {
 			continue
 		}
 
@@ -948,11 +974,12 @@ func statusAgreesWithCall(c *checker, h *history) {
 			}
 		}
 
-		hasOtherSelectors := h.selection.first != nil && call.release == firstRelease
+		hasOtherSelectors := h.withoutDown && h.selection.first != nil && call.release == firstRelease
+		hasWrittenOff := h.writesOffNodeOf(call.release, call)
 		if call.err != nil ||
-			c.except(h.withoutDown && hasOtherSelectors, "drops it, in a call with the same selectors") ||
+			c.except(hasOtherSelectors, "WithoutDown drops it, in a call with the same selectors") ||
 			c.except(h.mayHaveLeftSessionAt(s.at), "A caller's crash normally shows within 30 seconds.") ||
-			c.except(h.writesOffNodeOf(call.release, call), "Status reports no success, even if") {
+			c.except(hasWrittenOff, "Status reports no success, even if the call does.") {
 			continue
 		}
 		c.require(s.State == consulexec.RunSucceeded, "the run is %s after %v", s.State, call)
@@ -1026,8 +1053,12 @@ func stopPreventsStarts(c *checker, h *history) {
 			c.except(isAboutToBegin && h.hasFailedStop(), "may still start its first nodes") {
 			continue
 		}
-		decidedAt := e.writtenAt - requestsBeforeJob*e.call.latency
-		c.require(decidedAt <= stoppedAt, "%v has got its job after the stop", e)
+		sendingSince := e.writtenAt - requestsBeforeJob*e.call.latency
+		isOnItsWay := between(sendingSince, e.from).contains(stoppedAt)
+		if c.except(isOnItsWay, "A job that a call is already sending may still start after Stop") {
+			continue
+		}
+		c.require(e.from <= stoppedAt, "%v has got its job after the stop", e)
 	}
 }
 
@@ -1044,7 +1075,8 @@ func stopFailsOtherCalls(c *checker, h *history) {
 		isCutOff := call.err != nil && call.outageTime(requestsOfLock...) > 0
 		if c.except(isCutOff, "A stopped call that cannot lock or read its record") ||
 			c.except(call.wasCutOffAtStart(), "A run that cannot reach Consul at its start") ||
-			c.except(h.excludesUnknownName(call), "A name that is neither in Consul's catalog nor in") {
+			c.except(h.excludesUnknownName(call),
+				"A name that is neither in Consul's catalog nor in WithNodes makes the run fail") {
 			continue
 		}
 		if stoppedAt < call.from || isCurrent || hasKilled {
@@ -1104,8 +1136,9 @@ func supersededCallFails(c *checker, h *history) {
 	c.promises("A call with a superseded ID fails with both ErrStopped and ErrSuperseded.")
 
 	for _, call := range h.returned(runFunction) {
+		isCutOff := call.outageTime(requestsOfLock...) > 0
 		if !h.wasSupersededBy(call.release, call.from) ||
-			c.except(call.outageTime(requestsOfLock...) > 0, "A stopped call that cannot lock or read") ||
+			c.except(isCutOff, "A stopped call that cannot lock or read its record") ||
 			c.except(call.wasCutOffAtStart(), "A run that cannot reach Consul at its start") {
 			continue
 		}
@@ -1123,9 +1156,10 @@ func suspectsGoFirst(c *checker, h *history) {
 	for _, b := range h.batches() {
 		for _, e := range b.starts {
 			soFar := between(e.call.from, b.at)
+			isProtected := h.wasEver(e.node, inMaintenance, soFar)
 			previous := h.previousOnNode(e)
 			if previous == nil || previous.hasSucceededBy(never) ||
-				c.except(h.wasEver(e.node, inMaintenance, soFar), "the whole node still protects it") {
+				c.except(isProtected, "Maintenance of the whole node still protects it") {
 				continue
 			}
 
@@ -1152,18 +1186,18 @@ func rollbackReachesEveryChangedNode(c *checker, h *history) {
 	c.promises("WithRollbackOf selects the nodes on which the run with this ID has started its command")
 
 	for _, call := range h.successes() {
-		hasMaxNodes := h.limits.maxNodes > 0 && len(h.startsOf(rollback, call.until)) >= h.limits.maxNodes
-		if call.release != rollback || c.except(hasMaxNodes, "the nodes that its WithMaxNodes leaves out") {
+		if call.release != rollback ||
+			c.except(h.hasReachedMaxNodes(call), "the nodes that its WithMaxNodes leaves out") {
 			continue
 		}
 
 		for _, e := range h.starts() {
 			isOlder := e.release != h.lastDeploy()
-			mayHaveSucceeded := !h.hadFailedCommand(e.call)
 			isSelected := h.wasTargetOf(h.lastDeploy(), e.node)
 			isLeftOut := h.withoutDown && h.wasEver(e.node, unreachable, between(e.from, call.until))
 			if e.release == rollback ||
-				c.except(isOlder && mayHaveSucceeded, "has started or excluded no longer count as changed") ||
+				c.except(isOlder && h.mayHaveSucceeded(e.call), "When a run succeeds, "+
+					"the nodes that it has started or excluded no longer count as changed.") ||
 				c.except(isOlder && !isSelected, "the changed nodes that the deploy has selected") ||
 				c.except(isLeftOut, "WithoutDown leaves out only nodes whose agent is down or gone") ||
 				c.except(h.writesOff(call, e.node), "Selectors narrow it.") {
@@ -1179,7 +1213,7 @@ func rollbackWarnsOfDownNodes(c *checker, h *history) {
 
 	for _, call := range h.successes() {
 		if call.release != rollback || !h.withoutDown ||
-			c.except(h.limits.maxNodes > 0, "A warning names the nodes that its WithMaxNodes leaves out.") {
+			c.except(h.hasReachedMaxNodes(call), "the nodes that its WithMaxNodes leaves out") {
 			continue
 		}
 
