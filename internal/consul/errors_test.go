@@ -1,10 +1,14 @@
 package consul
 
 import (
+	"crypto/tls"
+	"encoding/json"
 	"errors"
 	"io"
 	"net"
 	"testing"
+
+	"github.com/hashicorp/consul/api"
 )
 
 func TestErrorsSayWhetherARetryMayHelpAndIsSafe(t *testing.T) {
@@ -21,12 +25,27 @@ func TestErrorsSayWhetherARetryMayHelpAndIsSafe(t *testing.T) {
 			wantTransient: true,
 			wantNotSent:   true,
 		},
+		{
+			name:        "Consul's certificate is not trusted",
+			err:         &tls.CertificateVerificationError{Err: errors.New("has expired")},
+			wantNotSent: true,
+		},
+		{
+			name:        "Consul wants a certificate",
+			err:         &net.OpError{Op: "remote error", Err: errors.New("tls: certificate required")},
+			wantNotSent: true,
+		},
 		{name: "connection limit", err: errTooManyConns, wantTransient: true, wantNotSent: true},
 
 		// Other transient failures.
 		{
 			name:          "connection reset",
 			err:           &net.OpError{Op: "read", Err: errors.New("connection reset")},
+			wantTransient: true,
+		},
+		{
+			name:          "TLS fails after the handshake",
+			err:           &net.OpError{Op: "remote error", Err: errors.New("tls: bad record MAC")},
 			wantTransient: true,
 		},
 		{name: "response cut short", err: io.ErrUnexpectedEOF, wantTransient: true},
@@ -71,6 +90,8 @@ func TestErrorsSayWhetherARetryMayHelpAndIsSafe(t *testing.T) {
 
 		// Permanent failures.
 		{name: "permission denied", err: statusError(403, "Permission denied")},
+		{name: "web page in place of JSON", err: json.Unmarshal([]byte("<html>"), new(any))},
+		{name: "no API at the path", err: statusError(404, "Invalid URL path: not a recognized endpoint")},
 		{name: "bad request", err: statusError(400, "Bad request")},
 		{name: "event too large", err: statusError(500, "user event exceeds configured limit of 512 bytes")},
 		{name: "invalid filter", err: statusError(500, "Invalid node filter: missing closing )")},
@@ -85,6 +106,18 @@ func TestErrorsSayWhetherARetryMayHelpAndIsSafe(t *testing.T) {
 				t.Errorf("NotSent(%q) = %v, want %v", test.err, got, test.wantNotSent)
 			}
 		})
+	}
+}
+
+func TestAnswerWithoutAnIndexIsNotBelieved(t *testing.T) {
+	if err := CheckAnswer(&api.QueryMeta{KnownLeader: true}, false); !IsTransient(err) {
+		t.Errorf("got error %v, want a transient one", err)
+	}
+}
+
+func TestDenialByConsulIsNotTakenForAGateways(t *testing.T) {
+	if err := statusError(403, "Permission denied"); ByGateway(err) {
+		t.Errorf("ByGateway(%q) = true, want false", err)
 	}
 }
 
