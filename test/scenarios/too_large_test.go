@@ -37,7 +37,7 @@ func TestJobThatIsTooLargeBlamesItsLargestPart(t *testing.T) {
 		command string
 		options options
 	}{
-		{want: "command", command: "echo " + fourTimes},
+		{want: "command", command: "echo " + fourTimes, options: options{consulexec.WithDir("/")}},
 		{want: "WithArgs", command: "x", options: options{consulexec.WithArgs(large, large, large, large)}},
 		{want: "WithEnv", command: "x", options: options{consulexec.WithArgs(large), variables}},
 		{want: "WithStdin", command: "x", options: options{consulexec.WithStdin([]byte(fourTimes))}},
