@@ -39,6 +39,26 @@ func TestFindSelectsANodeThatAListHasUnderItsOldName(t *testing.T) {
 	}
 }
 
+func TestOldNameIsRespelledAmongCurrentOnes(t *testing.T) {
+	agents := Agents{"a": "passing", "b": "passing"}
+
+	if got, want := agents.Respell([]string{"a", "B"}), []string{"a", "b"}; !slices.Equal(got, want) {
+		t.Errorf("got the names %q, want %q", got, want)
+	}
+}
+
+func TestServiceInAnotherCaseHidesNoNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, client := newCluster(t, 0, exectest.Node("c", exectest.WithServiceInstance("other", "Web")))
+
+		found, err := Find(t.Context(), client, 0, Selection{ServiceName: "Web"})
+		if err != nil {
+			t.Fatalf("Find: %v", err)
+		}
+		checkNodes(t, found, []string{"c"}, nil)
+	})
+}
+
 func TestFindLeavesOutAServerThatIsListedUnderItsOldName(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		srv, client := newCluster(t, 0)

@@ -113,6 +113,18 @@ func TestRunningNodeIsNeitherOfferedTheJobNorMarkedDown(t *testing.T) {
 	r.wantReports(Acked)
 }
 
+func TestOfferStillReachesTheNodesAfterOneThatDoesNotNeedIt(t *testing.T) {
+	names := []string{"running", "removed", "waiting"}
+	r := newRun(t, Config{}, names...)
+	r.Offer("first", []string{"running"})
+	r.ack("running")
+
+	r.Offer("second", names)
+	r.Remove("removed")
+
+	wantNames(t, "pending", r.Pending("second", names), "waiting")
+}
+
 func TestQueuedOffersCanBeSuspendedUntilAnEventGoesOut(t *testing.T) {
 	names := []string{"a", "b"}
 	r := newRun(t, Config{}, names...)

@@ -33,6 +33,18 @@ func TestSilentNodeIsQueriedUntilItIsLost(t *testing.T) {
 			wantLostAt:    20,
 		},
 		{
+			name:          "the pause between queries stops growing",
+			queryFor:      90 * time.Second,
+			wantQueriesAt: []int{15, 20, 30, 45, 60, 75},
+			wantLostAt:    90,
+		},
+		{
+			name:       "its agent has failed, and QueryFor is shorter than the lost timeout",
+			queryFor:   time.Second,
+			afterPlan:  func(r *fakeRun, _ int, _ bool) { r.lookupResult = agentFailed },
+			wantLostAt: 15,
+		},
+		{
 			name:     "it acks each query and prints nothing",
 			queryFor: time.Minute,
 			afterPlan: func(r *fakeRun, _ int, wasQueried bool) {

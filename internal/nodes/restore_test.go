@@ -113,6 +113,16 @@ func TestEachFailureOfTheRecordCountsOnce(t *testing.T) {
 	}
 }
 
+func TestFailedOutsiderStillCountsBesideOneThatIsRunning(t *testing.T) {
+	r := newRun(t, Config{QueryFor: time.Minute, MaxFailures: 2}, "own")
+	history := History{Outsiders: map[string]Outcome{"busy": {}, "failed": {State: stateExited, ExitCode: 1}}}
+
+	for range 2 { // once for each session
+		r.restoreHistory(history)
+		wantNames(t, "failed outsiders", r.Limits().FailedOutsiders, "failed")
+	}
+}
+
 func TestNodesOfOtherCallsAreNoticedAmongTheCallsOwn(t *testing.T) {
 	r := newRun(t, Config{QueryFor: time.Minute}, "other", "own")
 

@@ -144,6 +144,15 @@ func TestUnexpectedNodeKeepsOnlyABeginningBeyondTheLimit(t *testing.T) {
 	wantOutput(t, r.Node("b"), text[:minKeptPerNode], true)
 }
 
+func TestUnexpectedNodeKeepsAllOutputWithinTheLimit(t *testing.T) {
+	r := newRun(t, Config{QueryFor: time.Minute, Keep: KeepAll})
+	r.ack("a")
+
+	r.endJob("a", "text", runner.Trailer{})
+
+	wantOutput(t, r.wantPhase("a", Exited), "text", false)
+}
+
 func TestEachUnexpectedNameIsListedIfTheRunKnowsItsNodes(t *testing.T) {
 	for want, expected := range map[string][]string{"B b": {"a"}, "": nil} {
 		r := newRun(t, Config{}, expected...)

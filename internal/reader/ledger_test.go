@@ -182,6 +182,24 @@ func TestLedgerDoesNotTakeFenceForForeignKey(t *testing.T) {
 	checkEntries(t, "deletable keys", l.deletable([]*entry{newEntry("a/ack", nil)}))
 }
 
+func TestKeysThatArePassedOverDoNotHideTheRestOfAListing(t *testing.T) {
+	l, _ := newTestLedger()
+	now := time.Now()
+	l.markRead(agentEntries("ended/exit"), testIndex, now)
+	entries := []*entry{
+		newEntry("ended/out/00000", byAgent("x")),
+		newEntry("forged/ack", new(api.KVPair)),
+		newEntry("newer/ack", &api.KVPair{Session: testSession, ModifyIndex: testIndex + 1}),
+		newEntry("valid/ack", byAgent("")),
+	}
+
+	messages := l.markRead(l.unread(entries, now), testIndex, now)
+
+	if len(messages) != 1 || messages[0].Key.Node != "valid" {
+		t.Errorf("got the messages %v, want only the valid ack", messages)
+	}
+}
+
 func TestUnreadKeysComeInWriteOrder(t *testing.T) {
 	l, log := newTestLedger()
 	now := time.Now()

@@ -150,6 +150,23 @@ func TestInterruptedReaderDeliversEachMessageOnce(t *testing.T) {
 	})
 }
 
+// Without a time, their nodes would seem to have been silent for ever.
+func TestMessagesThatAnInterruptionHasDelayedHaveATime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, r := newTestReader(t, 1)
+		began := r.client.Clock.Now()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		r.Run(ctx)
+
+		startReader(t, r)
+
+		if got := (<-r.Updates).ReceivedAt; got.Before(began) {
+			t.Errorf("ReceivedAt = %v, want %v or later", got, began)
+		}
+	})
+}
+
 // The run takes a node for silent if a listing ends without its keys.
 func TestListingEndsOnlyAfterAllKeysThatExist(t *testing.T) {
 	t.Run("one is deleted before its value is read", func(t *testing.T) {
