@@ -587,6 +587,20 @@ func TestFloorWaitsForTheChecksOfASuspectThatOnlyServes(t *testing.T) {
 	})
 }
 
+func TestFloorWaitsForTheChecksOfTheSuspectThatEndedLast(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		f.on("v1", succeedsSlowly, "n1")
+		f.on("v1", fails, "n2")
+		f.deploy("v1", consulexec.WithBatches("2")).mustFail(consulexec.ErrHalted)
+		f.after(minHealthyTime/2, func() { f.SetHealth("n1", service, api.HealthCritical) })
+
+		f.deploy("v2", consulexec.WithNodes("n3"), keepsHalf).mustFail(haltedAtFloor...)
+
+		f.checkReleases("v1 v1 v0")
+	})
+}
+
 // The floor needs both suspects. Their commands end at different times, and the check of n2 fails just within
 // the minimum time after the later one.
 func TestFloorWaitsInFullForTheChecksOfAnySuspect(t *testing.T) {
@@ -616,6 +630,22 @@ func TestFloorWaitsInFullForTheChecksOfAnySuspect(t *testing.T) {
 			f.checkReleases("v1 v1 v0")
 		})
 	}
+}
+
+func TestClockOfAnEarlierCallerDoesNotProlongTheWaitForASuspect(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(t *testing.T, f *fleet) {
+		f.on("v1", fails)
+		f.deploy("v1").mustFail(consulexec.ErrHalted)
+		canary := f.Keys(recordFolder("deploy-v1") + "nodes/")[0]
+		f.setField(canary, "Ended", time.Now().Add(time.Hour).UnixNano())
+
+		result := f.deploy("v2", consulexec.WithoutNodes("n1")).mustSucceed().wait()
+
+		if took := result.Ended.Sub(result.Started); took > time.Minute {
+			t.Errorf("the deploy has taken %v, want at most a minute", took)
+		}
+	})
 }
 
 func TestWaitForTheChecksOfASuspectMayEndTheCall(t *testing.T) {
