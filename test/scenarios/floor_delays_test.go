@@ -186,6 +186,23 @@ func TestDelayedBatchDoesNotStartIfHealthCannotBeReadAgain(t *testing.T) {
 	})
 }
 
+func TestBatchThatACallbackHoldsUpEndsTheRunIfHealthIsDenied(t *testing.T) {
+	t.Parallel()
+	withCluster(t, webFleet(2), func(t *testing.T, c *cluster) {
+		block := testutil.OnBatch(func(number int, _ []string) {
+			if number == 2 {
+				c.failTimes(1, healthReads, deny)
+				time.Sleep(time.Minute)
+			}
+		})
+
+		result, _ := c.runUnchecked(webInBatches("1", block)...)
+
+		checkFlag(t, "Done", result.Done, false)
+		c.checkStartedOn("n01")
+	})
+}
+
 func TestBatchWhoseEventIsNeverSentIsSkipped(t *testing.T) {
 	t.Parallel()
 	withWeb(t, 2, func(t *testing.T, c *webCluster) {

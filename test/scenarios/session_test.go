@@ -2,6 +2,7 @@ package scenarios
 
 import (
 	"bytes"
+	"context"
 	"io"
 	"net/http"
 	"os"
@@ -129,15 +130,49 @@ func TestOldSessionIsDestroyedBeforeTheNextIsCreated(t *testing.T) {
 
 func TestRecoveryDoesNotContinueBesideASessionThatItCannotDestroy(t *testing.T) {
 	t.Parallel()
-	withCluster(t, []nodeSpec{node("a", sleeps(time.Minute))}, func(t *testing.T, c *cluster) {
-		time.AfterFunc(time.Second, func() { c.failFor(40*time.Second, kvReads, rpcEOF) })
-		c.fail(sessionDestroys, deny)
-		c.forbidSecondSession()
+	nodes := []nodeSpec{node("a", sleeps(time.Minute)), node("off", succeeds, execDisabled)}
+	tests := map[string]options{
+		"without fences": {withRecovery, consulexec.WithNodes("a")},
+		"with a fence":   {withRecovery},
+		"with an ID":     {withID, consulexec.WithNodes("a")},
+	}
+	for name, opts := range tests {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, nodes, func(t *testing.T, c *cluster) {
+				c.fail(sessionDestroys, deny)
+				time.AfterFunc(10*time.Second, func() {
+					c.failFor(40*time.Second, kvReads, rpcEOF)
+					c.forbidSecondSession()
+				})
 
-		if _, err := c.runUnchecked(withRecovery); err == nil {
-			t.Error("the run has succeeded, want an error")
-		}
-	})
+				result, _ := c.runUnchecked(opts...)
+
+				checkFlag(t, "Done", result.Done, false)
+			})
+		})
+	}
+}
+
+func TestRunEndsIfItIsDeniedASessionAfterAWait(t *testing.T) {
+	t.Parallel()
+	approve := func(context.Context, []string, *consulexec.Result) error { return nil }
+	tests := map[string]options{
+		"at the gate": {onFleet, consulexec.WithBatches("1"), consulexec.WithGate(approve)},
+		"for health":  webInBatches("1"),
+	}
+	for name, opts := range tests {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, webFleet(2), func(t *testing.T, c *cluster) {
+				c.atStartOn("n01", func() { c.fail(sessionCreates, deny) })
+
+				result, err := c.run(opts...)
+
+				checkErrorText(t, err, "session:write")
+				checkStates(t, result, "n01: exit 0, n02: skipped")
+				c.checkStartedOn("n01")
+			})
+		})
+	}
 }
 
 // The node may have been silent only because it could not write.
@@ -148,6 +183,24 @@ func TestRunWithALostNodeIsNotDoneIfItsSessionIsGone(t *testing.T) {
 
 		checkStates(t, result, "a: lost")
 		checkFlag(t, "Done", result.Done, false)
+	})
+}
+
+func TestCancellationAfterTheLastExitDoesNotHideALostSession(t *testing.T) {
+	t.Parallel()
+	nodes := []nodeSpec{node("a", sleeps(time.Minute)), node("lost", sleepsUnreported(time.Hour))}
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		interrupt := onEventOf(consulexec.EventExit, func(consulexec.Event) {
+			cancel()
+			c.destroySessions()
+		})
+
+		result, err := c.runContext(ctx, interrupt)
+
+		checkFlag(t, "Done", result.Done, false)
+		checkErrorIs(t, err, context.Canceled)
 	})
 }
 

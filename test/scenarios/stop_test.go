@@ -702,6 +702,25 @@ func TestStopContactsOnlyNodesThatMayBeRunning(t *testing.T) {
 	})
 }
 
+func TestStopNeitherFetchesNorMissesOutput(t *testing.T) {
+	t.Parallel()
+	texts := strings.Fields("1 2 3 4 5 6 7 8")
+	nodes := []nodeSpec{node("ended", prints(texts[:3]...)), node("runs", prints(texts...))}
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		c.runWithTimeout(time.Second, withID)
+		time.Sleep(4 * time.Second)
+
+		result, err := c.stop()
+
+		checkNoError(t, err)
+		checkStates(t, result, "ended: exit 0, runs: killed")
+		for _, n := range result.Nodes {
+			checkText(t, "the output", string(n.Output), "")
+		}
+		checkNoError(t, result.Nodes[0].Err)
+	})
+}
+
 func TestStopKillsAgainWhereTheCommandHasTimedOut(t *testing.T) {
 	t.Parallel()
 	nodes := withAgents(fleet(runsForever), exectest.Unkillable(), 1)
