@@ -153,6 +153,20 @@ func TestKillReachesManyNodesThatHaveLostTheService(t *testing.T) {
 	})
 }
 
+// The kill could end what a finished command has left in the background.
+func TestKillOfManyNodesSparesOneThatIsDone(t *testing.T) {
+	t.Parallel()
+	withCluster(t, append(longNamedNodes(), node("done", succeeds)), func(t *testing.T, c *cluster) {
+		c.runWithTimeout(time.Second, killOnCancel)
+
+		isFence := func(r exectest.Request) bool {
+			return strings.Contains(string(r.Body), `"lock"`) && strings.Contains(string(r.Body), "/done/ack")
+		}
+		checkFlag(t, "whether the kill went to all nodes", c.countBroadcasts() > 1, true)
+		checkFlag(t, "whether the node was fenced", slices.ContainsFunc(c.Requests(), isFence), true)
+	})
+}
+
 // Such a run cannot fence the nodes that it has not heard of.
 func TestRunWithUnknownNodesQueriesByName(t *testing.T) {
 	t.Parallel()
