@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"net/url"
 	"testing"
 
 	"github.com/hashicorp/consul/api"
@@ -48,6 +49,14 @@ func TestErrorsSayWhetherARetryMayHelpAndIsSafe(t *testing.T) {
 			err:           &net.OpError{Op: "remote error", Err: errors.New("tls: bad record MAC")},
 			wantTransient: true,
 		},
+		{name: "broken pipe", err: &net.OpError{Op: "write", Err: io.ErrClosedPipe}, wantTransient: true},
+		{
+			name:          "connection closed as it was reused",
+			err:           &url.Error{Op: "Put", Err: errors.New("http: server closed idle connection")},
+			wantTransient: true,
+		},
+		{name: "no server left", err: statusError(500, "No known Consul servers"), wantTransient: true},
+		{name: "no route left", err: statusError(500, "No path to datacenter"), wantTransient: true},
 		{name: "response cut short", err: io.ErrUnexpectedEOF, wantTransient: true},
 		{name: "no leader", err: statusError(500, "No cluster leader"), wantTransient: true},
 		{

@@ -240,6 +240,18 @@ func TestLostSessionLeavesTheNodeOfAnUnconfirmedEventInDoubt(t *testing.T) {
 	r.wantPhase("a", InDoubt)
 }
 
+func TestLimitDoesNotSkipTheNodeOfAnUnconfirmedEvent(t *testing.T) {
+	r := newRun(t, Config{MaxFailures: 1}, "a", "b")
+	r.Offer("offer", []string{"a", "b"})
+	r.Fired([]string{"a", "b"}, r.now, errNoLeader, r.now.Add(time.Second))
+	r.Ack("a", "offer", r.now)
+	r.Exit("a", "offer", 1, nil, r.now)
+
+	r.reconcile()
+
+	r.wantPhase("b", Offered)
+}
+
 func TestQueryCannotGoToAllNodesIfTheyAreUnknown(t *testing.T) {
 	r := newRun(t, Config{QueryFor: time.Minute})
 	r.ack("a")

@@ -128,6 +128,22 @@ func TestNoSecondOptionStartsANodeThatWasDown(t *testing.T) {
 	})
 }
 
+func TestSecondOfferStartsNoNodeThatWasDown(t *testing.T) {
+	t.Parallel()
+	slow := exectest.AckAfter(100 * time.Millisecond)
+	nodes := []nodeSpec{node("a", succeeds, slow), node("b", succeeds, down)}
+	for _, loseEvent := range []exectest.Action{lostInGossip, noLeader} {
+		withCluster(t, nodes, func(t *testing.T, c *cluster) {
+			c.failTimes(1, eventFires, loseEvent)
+
+			result, _ := c.run(consulexec.OnSubmit(func() { c.StartAgent("b") }))
+
+			checkStates(t, result, "a: exit 0, b: down")
+			c.checkTimesRun(0, "b")
+		})
+	}
+}
+
 func TestRunInAnotherDatacenterStartsNoServerAndNoNodeThatWasDown(t *testing.T) {
 	t.Parallel()
 	dc2 := exectest.Datacenter("dc2",
@@ -300,6 +316,29 @@ func TestLateCopyOfAnEventStartsNoNodeAgainWhileOthersAwaitTheirTurn(t *testing.
 	}
 }
 
+// The heartbeat of a ends the long poll. So one listing has the acks of b and d, which are for two jobs.
+func TestLateCopiesOfEventsStartNoNodeAgainIfTheirAcksArriveTogether(t *testing.T) {
+	t.Parallel()
+	slow := exectest.AckAfter(4 * time.Second)
+	nodes := []nodeSpec{
+		node("a", sleeps(time.Minute)),
+		node("b", succeeds, slow),
+		node("c", succeeds),
+		node("d", succeeds, slow),
+	}
+	withCluster(t, nodes, func(_ *testing.T, c *cluster) {
+		time.AfterFunc(time.Second, func() { c.failFor(5*time.Second, kvReads, noLeader) })
+		c.failTimes(2, eventFires, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			time.AfterFunc(20*time.Second, postpone(r, next))
+			next.ServeHTTP(w, r)
+		})
+
+		c.run(consulexec.WithConcurrency(3), consulexec.WithAckTimeout(time.Minute))
+
+		c.checkTimesRun(len(nodes), c.names...)
+	})
+}
+
 // failToDeleteJobs is an exectest.Action for transactions.
 func failToDeleteJobs(w http.ResponseWriter, r *http.Request, next http.Handler) {
 	if body := string(peekBody(r)); strings.Contains(body, `"delete"`) && strings.Contains(body, `/job"`) {
@@ -357,16 +396,27 @@ func TestNoSecondOptionDropsASettingFromAnyJob(t *testing.T) {
 // writtenSpecs returns what each job of the runner has asked the nodes to start.
 func (c *cluster) writtenSpecs() []runner.Spec {
 	var specs []runner.Spec
+	for _, request := range c.writtenJobs() {
+		if request.Action == runner.ActionStart {
+			specs = append(specs, request.Spec)
+		}
+	}
+	return specs
+}
+
+// writtenJobs returns all jobs of the runner, including queries and kills.
+func (c *cluster) writtenJobs() []runner.Request {
+	var requests []runner.Request
 	for _, r := range c.Requests() {
 		var job runner.Job
 		if !strings.HasSuffix(r.Path, "/job") || json.Unmarshal(r.Body, &job) != nil {
 			continue
 		}
-		if request, ok := runner.Decode(job); ok && request.Action == runner.ActionStart {
-			specs = append(specs, request.Spec)
+		if request, ok := runner.Decode(job); ok {
+			requests = append(requests, request)
 		}
 	}
-	return specs
+	return requests
 }
 
 // A new leader claims to destroy a session that it does not know yet. Only a consistent read shows that.
@@ -426,6 +476,18 @@ func TestNoSecondOptionShortensRecovery(t *testing.T) {
 
 		checkStates(t, result, "n01: exit 0, n02: exit 0")
 		c.checkAllOutputHasArrived(result)
+	})
+}
+
+func TestNoSecondOptionPreventsRecoveryOfANodeThatHasLostTheService(t *testing.T) {
+	t.Parallel()
+	test := pairTest{command: sleepsUnreported(time.Second), options: options{withRecovery}}
+	test.run(t, func(t *testing.T, c *cluster, opts options) {
+		c.atStartOn("n01", func() { webDeregisters(c, "n01") })
+
+		result, _ := c.run(opts...)
+
+		checkStates(t, result, "n01: exit 0, n02: exit 0")
 	})
 }
 

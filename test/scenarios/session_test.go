@@ -3,6 +3,7 @@ package scenarios
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"io"
 	"net/http"
 	"os"
@@ -320,6 +321,26 @@ func TestFencesStayIfTheSessionOfTheJobCannotBeDestroyed(t *testing.T) {
 
 		checkStates(t, result, "late: no response")
 		c.checkStartedOn("")
+	})
+}
+
+func TestFencesOutliveASessionWhoseTTLTheServersHaveRaised(t *testing.T) {
+	t.Parallel()
+	tooShort := exectest.Respond(500, "Invalid Session TTL '1', must be between [1m0s=24h0m0s]")
+	withCluster(t, []nodeSpec{node("off", succeeds, execDisabled)}, func(t *testing.T, c *cluster) {
+		c.failTimes(1, sessionCreates, tooShort)
+
+		c.run()
+
+		var fences struct{ TTL string } // theirs is the last session
+		for _, r := range c.Requests() {
+			if r.Path == "/v1/session/create" {
+				checkNoError(t, json.Unmarshal(r.Body, &fences))
+			}
+		}
+		if ttl, _ := time.ParseDuration(fences.TTL); ttl <= time.Minute {
+			t.Errorf("the fences have a TTL of %v, want more than the minute of the job", ttl)
+		}
 	})
 }
 
