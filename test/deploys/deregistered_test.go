@@ -100,6 +100,14 @@ func TestLiveNodeWithoutItsCheckRunsTheCommandOrIsReported(t *testing.T) {
 		f.deploy("v1", withoutDown).mustSucceed().checkWarnings(lacksCheck)
 	})
 
+	runOnFleet(t, "also in a run without a group", 3, func(_ *testing.T, f *fleet) {
+		f.Fault(noCheck)
+
+		pick := f.start("", "v1", consulexec.WithService(service), consulexec.WithMaxNodes(3), withoutDown)
+
+		pick.mustSucceed().checkWarnings(lacksCheck)
+	})
+
 	runOnFleet(t, "the floor counts it as a node of the service", 3, func(_ *testing.T, f *fleet) {
 		f.Fault(noCheck)
 

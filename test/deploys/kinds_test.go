@@ -173,6 +173,23 @@ func TestEveryKindHasACanaryThatServes(t *testing.T) {
 	})
 }
 
+// The warning on n1 takes back the first approval of n2.
+func TestEveryKindHasOneCanaryThatServesEvenIfItIsApprovedTwice(t *testing.T) {
+	forEachKind(t, resumableKinds, func(f *fleet, rollOut rollOutFunc) {
+		f.SetHealth("n1", service, api.HealthCritical)
+		f.on("v1", repairs, "n1")
+		f.on("v1", fails, "n2")
+		flaps := atGate("n2", func() {
+			f.SetHealth("n1", service, api.HealthWarning)
+			f.after(minHealthyTime/2, func() { f.SetHealth("n1", service, api.HealthPassing) })
+		})
+
+		rollOut(consulexec.WithBatches("1", "100%"), flaps).mustFail(consulexec.ErrHalted)
+
+		f.checkReleases("v1 v1 v0 v0")
+	})
+}
+
 func TestEveryKindLimitsTheConcurrencyWithinABatch(t *testing.T) {
 	forEachKind(t, allKinds, func(f *fleet, rollOut rollOutFunc) {
 		f.on("v1", fails)
@@ -333,6 +350,19 @@ func TestEveryKindHaltsIfARepairDoesNotLast(t *testing.T) {
 	})
 }
 
+// The node had no passing instance before, so it cannot fail for having lost one.
+func TestEveryKindHaltsIfARepairedNodeLaterGetsAWarning(t *testing.T) {
+	forEachKind(t, resumableKinds, func(f *fleet, rollOut rollOutFunc) {
+		f.SetHealth("n1", service, api.HealthCritical)
+		f.on("v1", repairs, "n1")
+		f.on("v1", takesOut(harms["warning"], "n1"), "n2")
+
+		rollOut().mustFail(consulexec.ErrHalted)
+
+		f.checkReleases("v1 v1 v0 v0")
+	})
+}
+
 func TestEveryKindWaitsForAnEarlierCanaryBeforeItTakesABrokenNode(t *testing.T) {
 	forEachKind(t, resumableKinds, func(f *fleet, rollOut rollOutFunc) {
 		rollOut(consulexec.WithNodes("n1")).mustSucceed()
@@ -398,6 +428,18 @@ func TestEveryKindDemandsTheInstancesOfANodeThatOnlyServed(t *testing.T) {
 		rollOut().mustFail(consulexec.ErrHalted)
 
 		f.checkReleases("v1 v0 v0 v0")
+	})
+}
+
+func TestDeployDemandsEachOfManyInstances(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.register("n1", "a", "b", "c", "d", "e")
+		f.on("v1", registers("a", "b", "c", "d"))
+
+		f.deploy("v1").mustFail(consulexec.ErrHalted)
+
+		f.checkReleases("v1 v0")
 	})
 }
 
@@ -470,6 +512,41 @@ func TestEveryKindFailsEarlyIfARepairedInstanceCrashes(t *testing.T) {
 
 		last.mustFail(consulexec.ErrHalted)
 		f.checkReleases("v1 v1 v0 v0")
+	})
+}
+
+func TestLongMinimumTimeIsAppliedAsStrictlyAsAShortOne(t *testing.T) {
+	t.Parallel()
+	const minTime = 2 * time.Minute
+	opts := options{consulexec.WithMinHealthyTime(minTime), consulexec.WithHealthyDeadline(time.Minute)}
+	breakN1 := func(f *fleet, d time.Duration) {
+		f.SetHealth("n1", service, api.HealthCritical)
+		f.after(d, func() { f.SetHealth("n1", service, api.HealthPassing) })
+	}
+
+	runOnFleet(t, "a brief failure near its end is seen", 2, func(_ *testing.T, f *fleet) {
+		flaps := testutil.AtFirstWait(func() {
+			f.after(minTime-3*time.Second, func() { breakN1(f, 2*time.Second) })
+		})
+
+		f.deploy("v1", with(opts, flaps)...).mustFail(consulexec.ErrHalted)
+		f.checkReleases("v1 v0")
+	})
+
+	runOnFleet(t, "a verified node may crash for less", 2, func(_ *testing.T, f *fleet) {
+		crashes := atAck("n2", func() { breakN1(f, 50*time.Second) })
+
+		f.deploy("v1", with(opts, crashes)...).mustSucceed()
+	})
+
+	runOnFleet(t, "a batch that is held up needs a new answer", 2, func(_ *testing.T, f *fleet) {
+		holdUp := atSecondBatch(func() {
+			breakN1(f, minTime)
+			time.Sleep(10 * time.Second)
+		})
+
+		f.deploy("v1", with(opts, holdUp)...).mustFail(consulexec.ErrHalted)
+		f.checkReleases("v1 v0")
 	})
 }
 
@@ -546,6 +623,36 @@ func TestEveryKindFailsIfItsLastWaitCannotReadHealth(t *testing.T) {
 		last := rollOut(allAtOnce, withoutFloor, atAck("n4", f.denyHealthReads))
 
 		last.mustFail().checkState("n4", consulexec.StateUnverified)
+	})
+}
+
+func TestEveryKindLeavesANodeThatGoesFirstOrLastUnverifiedWithoutItsWait(t *testing.T) {
+	t.Parallel()
+	for _, status := range []string{api.HealthCritical, api.HealthMaint} {
+		t.Run(status, func(t *testing.T) {
+			forEachKind(t, resumableKinds, func(f *fleet, rollOut rollOutFunc) {
+				f.SetHealth("n2", service, status)
+				returns := testutil.AtFirstWait(func() { f.SetHealth("n2", service, api.HealthPassing) })
+
+				last := rollOut(allAtOnce, withoutFloor, returns, atAck("n2", f.denyHealthReads))
+
+				last.mustFail().checkState("n2", consulexec.StateUnverified)
+			})
+		})
+	}
+}
+
+func TestEveryKindBeginsTheMinimumTimeAgainAfterAnOutageBeyondTheDeadline(t *testing.T) {
+	const minTime = 2 * healthyDeadline
+	forEachKind(t, resumableKinds, func(f *fleet, rollOut rollOutFunc) {
+		outageThenCrash := testutil.AtFirstWait(func() {
+			f.after(healthyDeadline+time.Second, func() { f.failPolls(4) })
+			f.after(minTime+4*time.Second, func() { f.SetHealth("n1", service, api.HealthCritical) })
+		})
+
+		rollOut(consulexec.WithMinHealthyTime(minTime), outageThenCrash).mustFail(consulexec.ErrHalted)
+
+		f.checkReleases("v1 v0 v0 v0")
 	})
 }
 
@@ -758,6 +865,33 @@ func TestEveryKindWaitsForTheFloorAfterAFailure(t *testing.T) {
 		rollOut(keepsHalf, consulexec.WithMaxFailures(2)).mustFail()
 
 		f.checkReleases("v1 v1 v1 v1")
+	})
+}
+
+func TestEveryKindHaltsIfTheCanaryBreaksJustAsTheFloorRecovers(t *testing.T) {
+	forEachKind(t, resumableKinds, func(f *fleet, rollOut rollOutFunc) {
+		swap := testutil.AtFirstWait(func() {
+			f.SetHealth("n4", service, api.HealthMaint)
+			f.after(minHealthyTime+healthyDeadline/2, func() {
+				f.register("n1", "web-a")
+				f.SetHealth("n4", service, api.HealthPassing)
+			})
+		})
+
+		rollOut(keepsThree, swap).mustFail(consulexec.ErrHalted)
+
+		f.checkReleases("v1 v0 v0 v0")
+	})
+}
+
+func TestEveryKindHasAFloorByDefault(t *testing.T) {
+	inNamedGroup := rolloutKind{name: "in a named group", id: "deploy", options: options{inGroupOfService}}
+	forEachKind(t, append(slices.Clone(allKinds), inNamedGroup), func(f *fleet, rollOut rollOutFunc) {
+		f.on("v1", fails)
+
+		rollOut(allAtOnce, consulexec.WithMaxFailures(4)).mustFail(haltedAtFloor...)
+
+		f.checkReleases("v1 v1 v1 v0")
 	})
 }
 
