@@ -1,6 +1,7 @@
 package deploys
 
 import (
+	"context"
 	"testing"
 
 	"github.com/hashicorp/consul/api"
@@ -59,6 +60,43 @@ func TestNodeStaysChangedUntilARunThatCoversItSucceeds(t *testing.T) {
 			history:      func(f *fleet) { f.rollBack("v1", others).mustSucceed() },
 			wantWarnings: []string{leavesOutN1},
 		},
+		"the run that has started it has missed a node that was down": {
+			history: func(f *fleet) {
+				f.KillAgent("n3")
+				f.deploy("v2").mustFail()
+				f.StartAgent("n3")
+			},
+			wantWarnings: []string{"has not succeeded", leavesOutN1},
+		},
+		"the run that has started it has missed a silent node": {
+			history: func(f *fleet) {
+				thaw := f.freeze("n3")
+				f.deploy("v2").mustFail()
+				thaw()
+			},
+			wantWarnings: []string{"has not succeeded", leavesOutN1},
+		},
+		"a success has started it, and was stopped later": {
+			history: func(f *fleet) {
+				f.deploy("v2").mustSucceed()
+				f.stop("deploy-v2")
+			},
+		},
+		"the run that has started it was cancelled at its gate": {
+			history: func(f *fleet) {
+				c := f.newCaller()
+				c.deploy("v2", oneByOne, atGate("n3", c.cancel)).mustFail(context.Canceled)
+			},
+			wantWarnings: []string{"has not succeeded", leavesOutN1},
+		},
+		"it was gone during the rollback of a success": {
+			history: func(f *fleet) {
+				f.deploy("v2").mustSucceed()
+				f.Leave("n1")
+				f.rollBack("v2").mustFail()
+			},
+			wantWarnings: []string{"has not succeeded", leavesOutN1},
+		},
 		"a failure has excluded it": {
 			history: func(f *fleet) {
 				f.on("v2", fails, "n3")
@@ -100,6 +138,18 @@ func TestDeployNamesAChangedNodeThatDropsOut(t *testing.T) {
 			f.checkReleases("v1 v2 v2")
 		})
 	}
+}
+
+func TestRunWithoutAWaitAlsoNamesTheNodesThatItLeavesOut(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		f.failOnSecondNode()
+		f.KillAgent("n3")
+
+		plain := f.start("plain", "v2", inGroupOfService, consulexec.WithNodeRegexp("n[23]"), withoutDown)
+
+		plain.mustSucceed().checkWarnings("n3", cutsShort, leavesOutN1)
+	})
 }
 
 func TestGroupForgetsANodeThatHasLeftAfterASuccess(t *testing.T) {

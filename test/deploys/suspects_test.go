@@ -129,6 +129,36 @@ func TestSuspectThatEntersMaintenanceBeforeItsTurnIsLeftAlone(t *testing.T) {
 	})
 }
 
+func TestRollbackSparesASuspectThatEntersMaintenanceBeforeItsTurn(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 4, func(_ *testing.T, f *fleet) {
+		f.on("v1", fails, "n2", "n3")
+		f.deploy("v1").mustFail(consulexec.ErrHalted)
+
+		f.rollBack("v1", atAck("n2", func() { f.SetHealth("n3", "", api.HealthMaint) })).mustFail()
+
+		f.checkReleases("v0 v0 v1 v0")
+	})
+}
+
+func TestNodeIsStillSuspectAfterItsMaintenance(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]script{"drained": failsDrained, "deregistered": failsDeregistered} {
+		runOnFleet(t, name, 3, func(_ *testing.T, f *fleet) {
+			f.register("n1", "web-a", "web-b")
+			f.on("v1", test)
+			f.deploy("v1").mustFail(consulexec.ErrHalted)
+			f.SetHealth("n1", "", api.HealthMaint)
+			returns := atAck("n3", func() { f.SetHealth("n1", "", api.HealthPassing) })
+			f.on("v2", registers("web-a"))
+
+			f.deploy("v2", returns).mustFail().checkState("n1", consulexec.StateFailed)
+
+			f.checkReleases("v2 v2 v2")
+		})
+	}
+}
+
 func (c *call) checkFirstBatch(want string) {
 	c.t.Helper()
 	c.wait()
@@ -340,6 +370,7 @@ func TestSuspectWithoutTheServiceIsSelectedByTheSameExpressions(t *testing.T) {
 		"no IDs":       {first: options{instances("w")}, want: "v2 v2 v2"},
 		"other IDs":    {first: options{instances("w")}, next: options{instances("^w")}, want: "v1 v2 v2"},
 		"tag and IDs":  {first: tagAndIDs, next: tagAndIDs, want: "v2 v2 v2"},
+		"a filter":     {next: options{consulexec.WithFilter("Node != server")}, want: "v2 v2 v2"},
 		"named":        {next: options{consulexec.WithNodes("n1", "n2")}, want: "v2 v2 v0"},
 		"excluded":     {next: options{consulexec.WithoutNodes("n1")}, want: "v1 v2 v2"},
 	}
@@ -424,6 +455,7 @@ func TestSuspectStaysInTheBaseOfTheFloor(t *testing.T) {
 		"excluded":         {options: options{consulexec.WithoutNodes("n1")}, want: "n2 n3"},
 		"down":             {absence: absences["crashed"], want: "n2 | n3"},
 		"left the catalog": {absence: absences["gone"], want: "n2 n3"},
+		"another tag":      {options: options{consulexec.WithTagRegexp("live")}, want: "n2 | n3"},
 		"other instances":  {options: options{consulexec.WithServiceIDRegexp("web")}, want: "n2 n3"},
 	}
 	for name, test := range tests {
@@ -505,6 +537,19 @@ func TestNodeIsSuspectHoweverItsCommandHasEnded(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestSuspectMustGetItsInstancesBackUnderAnotherTag(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.register("n1", "web-a", "web-b")
+		f.on("v1", registers("web-a"))
+		f.deploy("v1").mustFail(consulexec.ErrHalted)
+
+		f.deploy("v2", consulexec.WithTagRegexp("live")).mustFail(consulexec.ErrHalted)
+
+		f.checkReleases("v2 v0")
+	})
 }
 
 func TestChangedNodeThatIsNoSuspectMayHaveBeenScaledDown(t *testing.T) {
@@ -645,6 +690,37 @@ func TestClockOfAnEarlierCallerDoesNotProlongTheWaitForASuspect(t *testing.T) {
 		if took := result.Ended.Sub(result.Started); took > time.Minute {
 			t.Errorf("the deploy has taken %v, want at most a minute", took)
 		}
+	})
+}
+
+func TestFloorWaitsForTheChecksOfASuspectThatIsLost(t *testing.T) {
+	t.Parallel()
+	const minTime = 10 * time.Minute
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.on("v1", hangs)
+		f.after(5*time.Second, func() { f.RebootWithoutState("n1") })
+		f.deploy("v1").mustFail(consulexec.ErrHalted).checkState("n1", consulexec.StateLost)
+		f.register("n1", service)
+		f.after(minTime-time.Minute, func() { f.SetHealth("n1", service, api.HealthCritical) })
+
+		opts := options{consulexec.WithNodes("n2"), consulexec.WithMinHealthyTime(minTime), inGroupOfService}
+		f.deploy("v2", opts...).mustFail(haltedAtFloor...)
+
+		f.checkReleases("v1 v0")
+	})
+}
+
+func TestRollbackWaitsForTheChecksOfANodeThatAnEarlierAttemptHasBroken(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.deploy("v1").mustSucceed()
+		f.on("v0", fails, "n1")
+		f.rollBack("v1").mustFail(consulexec.ErrHalted)
+		f.after(minHealthyTime/2, func() { f.SetHealth("n1", service, api.HealthCritical) })
+
+		f.rollBack("v1", withID("again"), consulexec.WithoutNodes("n1")).mustFail(haltedAtFloor...)
+
+		f.checkReleases("v0 v1")
 	})
 }
 

@@ -62,6 +62,21 @@ func TestLiveCallerMakesTheNextOneBusy(t *testing.T) {
 	}
 }
 
+// The record shows a success while the second call makes the run's first wait for health.
+func TestLiveCallerOfARunThatHasSucceededMakesTheNextOneBusy(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.start("deploy-v1", "v1", consulexec.WithService(service), inGroupOfService).mustSucceed()
+		waiting := f.deploy("v1", inGroupOfService, consulexec.WithMinHealthyTime(slowTime))
+		time.Sleep(time.Second)
+
+		f.deploy("v2").mustBeBusyWith("deploy-v1")
+
+		waiting.mustSucceed()
+		f.checkReleases("v1 v1")
+	})
+}
+
 func TestRunThatJoinsTheGroupLaterTakesItsTurn(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 3, func(_ *testing.T, f *fleet) {
