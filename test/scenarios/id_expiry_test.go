@@ -319,6 +319,35 @@ func TestTombstoneHasNoNames(t *testing.T) {
 	})
 }
 
+func TestTombstoneHasItsUserAndReason(t *testing.T) {
+	t.Parallel()
+	withCluster(t, fleet(succeeds), func(t *testing.T, c *cluster) {
+		c.rollOut(consulexec.WithReason("a repair"))
+		user := c.mustStatus().StartedBy
+		time.Sleep(27 * time.Hour)
+
+		c.sweep()
+
+		checkText(t, "the user", c.mustStatus().StartedBy, user)
+		checkText(t, "the reason", c.mustStatus().Reason, "a repair")
+	})
+}
+
+// Only the ack in the folder of the dead session says that the node has started.
+func TestNewestRunOfAGroupCanBeRolledBackLongAfterItsCrash(t *testing.T) {
+	t.Parallel()
+	withCluster(t, fleet(succeeds), func(t *testing.T, c *cluster) {
+		c.crashOnMatching("n01", inOneGroup)
+		time.Sleep(27 * time.Hour)
+		c.sweep()
+
+		_, err := c.runUnchecked(withUndoID, rollbackOfRun, inOneGroup)
+
+		checkNoError(t, err)
+		c.checkTimesRun(2, "n01")
+	})
+}
+
 // JSON decodes this time zone, but refuses to encode it.
 func TestSweepSurvivesAHeadThatCannotBeWrittenAgain(t *testing.T) {
 	t.Parallel()
