@@ -145,6 +145,42 @@ func TestEveryKindOfCallMustRepeatAnExclusion(t *testing.T) {
 	}
 }
 
+func TestExclusionOfANodeThatIsDownOutlastsOtherCalls(t *testing.T) {
+	t.Parallel()
+	withCluster(t, withAgents(uniformFleet(2, succeeds), down, 2), func(t *testing.T, c *cluster) {
+		c.rollOutOn(matching("n01", "n02"))
+		c.rollOut(consulexec.WithoutNodes("n02"))
+		c.rollOut()            // selects it again
+		c.rollOut(withoutDown) // and drops it
+		c.StartAgent("n02")
+
+		checkOnlyMissing(t, c.rollOut(), "WithoutNodes")
+
+		c.checkStartedOn("n01")
+	})
+}
+
+func TestExclusionOfARefusedCallBindsNobody(t *testing.T) {
+	t.Parallel()
+	withoutLast := consulexec.WithoutNodes("n03")
+	tests := map[string]options{
+		"it lacks an exclusion": {consulexec.WithoutNodes("n02")},
+		"it has too few nodes":  {consulexec.WithoutNodes("n02", "n03"), consulexec.WithMinNodes(2)},
+	}
+	for name, refused := range tests {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, uniformFleet(3, succeeds), func(t *testing.T, c *cluster) {
+				c.rollOutOn(matching("n01"), withoutLast)
+				checkFlag(t, "Submitted", c.rollOut(refused...).Submitted, false)
+
+				checkNoError(t, c.rollOut(withoutLast).Err())
+
+				c.checkStartedOn("n01 n02")
+			})
+		})
+	}
+}
+
 func TestExcludedNodeStartsOnlyByName(t *testing.T) {
 	t.Parallel()
 	withoutLast := consulexec.WithoutNodes("n03")
