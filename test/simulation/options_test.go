@@ -199,7 +199,7 @@ func (l limits) failureLimit() int {
 // An extra is any other option. If it changes no promise, its row needs only the first two fields.
 type extra struct {
 	option     consulexec.Option
-	usesRunner bool
+	usesRunner bool // the package comment of consulexec lists the option as one that needs the runner
 
 	minNodes   int
 	maxOutput  int
