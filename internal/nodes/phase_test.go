@@ -8,6 +8,7 @@ import (
 	"testing"
 )
 
+// It changes a global variable, so it must not be parallel.
 func TestForbiddenTransitionDoesNotPanicInAService(t *testing.T) {
 	Strict = false
 	defer func() { Strict = true }()

@@ -94,18 +94,21 @@ func TestLimitForAllNodesCutsOnlyLongStderrOfUnexpectedOnes(t *testing.T) {
 	r := newRun(t, Config{QueryFor: time.Minute, Stderr: true}, "expected")
 	r.budget.keptBytes = maxKeptTotal
 
-	for name, size := range map[string]struct{ printed, kept int }{
-		"expected": {printed: 5000, kept: 5000},
-		"wordy":    {printed: 5000, kept: minKeptPerNode},
-		"brief":    {printed: 10, kept: 10},
+	for _, node := range []struct {
+		name          string
+		printed, kept int
+	}{
+		{name: "expected", printed: 5000, kept: 5000},
+		{name: "wordy", printed: 5000, kept: minKeptPerNode},
+		{name: "brief", printed: 10, kept: 10},
 	} {
-		stderr := strings.Repeat("x", size.printed)
-		r.ack(name)
-		r.endJob(name, string(runner.StderrFrame(runID, []byte(stderr))), runner.Trailer{})
+		stderr := strings.Repeat("x", node.printed)
+		r.ack(node.name)
+		r.endJob(node.name, string(runner.StderrFrame(runID, []byte(stderr))), runner.Trailer{})
 
-		output := r.wantPhase(name, Exited).Output
-		wantEqual(t, name+": length of Stderr", len(output.Stderr), size.kept)
-		wantEqual(t, name+": Truncated", output.Truncated, size.kept < size.printed)
+		output := r.wantPhase(node.name, Exited).Output
+		wantEqual(t, node.name+": length of Stderr", len(output.Stderr), node.kept)
+		wantEqual(t, node.name+": Truncated", output.Truncated, node.kept < node.printed)
 	}
 }
 

@@ -244,9 +244,10 @@ func TestForeignKeyIsReadAgainOnlyAfterAWhile(t *testing.T) {
 func TestForeignKeyCannotFloodTheLog(t *testing.T) {
 	l, log := newTestLedger()
 	entries := agentEntries(strings.Repeat("x", 10*maxForeignKeyLen))
+	now := time.Now()
 
-	l.unread(entries, time.Now())
-	l.unread(entries, time.Now())
+	l.unread(entries, now)
+	l.unread(entries, now)
 
 	checkLog(t, log, "unknown key")
 	if log.Len() > 2*maxForeignKeyLen {

@@ -86,7 +86,7 @@ func TestRollbackOfARunOutsideOfTheGroupMayLoseTheRaceToo(t *testing.T) {
 	withFleet(t, 2, func(_ *testing.T, f *fleet) {
 		f.start("deploy-v1", "v1", consulexec.WithService(service)).mustSucceed()
 		loser := f.newCaller()
-		loser.before(replacesGroup, func() { f.deploy("v2").mustBeAccepted() })
+		loser.before(replacesGroup, func() { f.deploy("v2").checkAccepted() })
 
 		loser.rollBack("v1").mustFail(consulexec.ErrSuperseded)
 

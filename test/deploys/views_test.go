@@ -448,7 +448,12 @@ func TestWaitingForStopIsNoAcceptance(t *testing.T) {
 		f.on("v1", hangs)
 		f.cancelDeployAt("n1", "v1")
 		f.after(3*time.Second, f.freeze("n1"))
-		f.background.Go(func() { f.stop("deploy-v1") })
+		f.background.Go(func() {
+			_, err := consulexec.Stop(t.Context(), "deploy-v1", consulexec.WithClient(f.Client()))
+			if err != nil {
+				t.Errorf("Stop has failed with %v, want no error", err)
+			}
+		})
 		time.Sleep(time.Second)
 
 		checkErrorIs(t, f.deploy("v1").WaitAccepted(t.Context()), consulexec.ErrStopped)

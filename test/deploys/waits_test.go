@@ -301,7 +301,7 @@ func TestCallStillWaitsForTheCommandOfARunThatIsBrieflyResumed(t *testing.T) {
 		f.cancelDeployAt("n1", "v1")
 		resume := atFirstWarning(func() {
 			c := f.newCaller()
-			c.deploy("v1").mustBeAccepted()
+			c.deploy("v1").checkAccepted()
 			f.after(5*time.Second, c.cancel)
 		})
 
