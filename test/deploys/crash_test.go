@@ -1,9 +1,7 @@
 package deploys
 
 import (
-	"bytes"
 	"context"
-	"io"
 	"net/http"
 	"strings"
 	"sync/atomic"
@@ -106,22 +104,18 @@ func TestInstanceThatAppearsAtTheGateIsStillNeededAfterACrash(t *testing.T) {
 	})
 }
 
+// savesTargets matches a write of the nodes' names and baselines to the record.
+func savesTargets(_ *http.Request, body string) bool {
+	return strings.Contains(body, "/targets/")
+}
+
 // After a silent canary, the next batch follows under the same session.
 func TestBatchDoesNotStartIfItsBaselinesCannotBeSaved(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 3, func(_ *testing.T, f *fleet) {
 		c := f.newCaller()
 		f.freeze("n1")
-		denyBaselines := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-			body, _ := io.ReadAll(r.Body) // it is in memory
-			r.Body = io.NopCloser(bytes.NewReader(body))
-			if bytes.Contains(body, []byte("/targets/")) {
-				exectest.Deny(w, r, next)
-				return
-			}
-			next.ServeHTTP(w, r)
-		}
-		f.after(3*time.Second, func() { f.Fault(exectest.Fault{Match: c.hasSent, Do: denyBaselines}) })
+		f.after(3*time.Second, func() { c.interceptEach(savesTargets, exectest.Deny) })
 
 		c.deploy("v1").mustFail()
 
@@ -132,7 +126,6 @@ func TestBatchDoesNotStartIfItsBaselinesCannotBeSaved(t *testing.T) {
 // After a crash, the next call would not count the acks of nodes that the record lacks.
 func TestNoNodeStartsUntilTheRecordHasItsName(t *testing.T) {
 	t.Parallel()
-	savesNames := func(_ *http.Request, body string) bool { return strings.Contains(body, "/targets/") }
 	tests := map[string]options{
 		"with many options": manyOptions,
 		"on any one node":   {consulexec.WithMaxNodes(1)},
@@ -143,7 +136,7 @@ func TestNoNodeStartsUntilTheRecordHasItsName(t *testing.T) {
 		runOnFleet(t, name, 4, func(_ *testing.T, f *fleet) {
 			f.start("deploy-v0", "v0", consulexec.WithService(service)).mustSucceed()
 			c := f.newCaller()
-			c.interceptEach(savesNames, exectest.RefuseConnection)
+			c.interceptEach(savesTargets, exectest.RefuseConnection)
 
 			c.start("deploy-v1", "v1", opts...).mustFail(consulexec.ErrUnavailable)
 
@@ -155,7 +148,6 @@ func TestNoNodeStartsUntilTheRecordHasItsName(t *testing.T) {
 // The first canary is silent, so the second one starts under the same session, with a new baseline.
 func TestBatchWaitsUntilTheRecordHasItsBaselines(t *testing.T) {
 	t.Parallel()
-	savesBaselines := func(_ *http.Request, body string) bool { return strings.Contains(body, "/targets/") }
 	tests := map[string]options{"deploy": nil, "rollback": {consulexec.WithRollbackOf("deploy-v0")}}
 	for name, opts := range tests {
 		runOnFleet(t, name, 3, func(_ *testing.T, f *fleet) {
@@ -164,8 +156,8 @@ func TestBatchWaitsUntilTheRecordHasItsBaselines(t *testing.T) {
 			thaw := f.freeze("n1")
 			f.after(3*time.Second, func() {
 				f.register("n2", "web-a", "web-b")
-				c.intercept(savesBaselines, exectest.Hang)
-				c.intercept(savesBaselines, exectest.Hang) // the writer also tries in the background
+				c.intercept(savesTargets, exectest.Hang)
+				c.intercept(savesTargets, exectest.Hang) // the writer also tries in the background
 			})
 			f.on("v1", func(context.Context, *fleet, string) int {
 				c.kill()

@@ -151,10 +151,9 @@ func TestCallAsksNodesThatDoNotAnswerOnlyOnce(t *testing.T) {
 		for _, name := range f.names {
 			f.freeze(name)
 		}
-		noFloor := consulexec.WithMinAvailable("0")
 
-		f.deploy("v2", noFloor).mustFail().checkWarnings("waiting for the command", cutsShort)
-		f.deploy("v3", noFloor).mustFail().checkWarnings("killing the command", "has not succeeded")
+		f.deploy("v2", withoutFloor).mustFail().checkWarnings("waiting for the command", cutsShort)
+		f.deploy("v3", withoutFloor).mustFail().checkWarnings("killing the command", "has not succeeded")
 	})
 }
 

@@ -156,9 +156,8 @@ func TestRecoveryDoesNotContinueBesideASessionThatItCannotDestroy(t *testing.T) 
 
 func TestRunEndsIfItIsDeniedASessionAfterAWait(t *testing.T) {
 	t.Parallel()
-	approve := func(context.Context, []string, *consulexec.Result) error { return nil }
 	tests := map[string]options{
-		"at the gate": {onFleet, consulexec.WithBatches("1"), consulexec.WithGate(approve)},
+		"at the gate": {onFleet, batchesOfOne, approvingGate},
 		"for health":  webInBatches("1"),
 	}
 	for name, opts := range tests {

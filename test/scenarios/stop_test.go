@@ -148,13 +148,12 @@ func TestStopNamesAnUnreachableNodeUntilItIsKilled(t *testing.T) {
 
 func TestStopFailsUntilItCanReachTheNodeOfADeadCaller(t *testing.T) {
 	t.Parallel()
-	ackListings := func(r *http.Request) bool { return kvReads(r) && !strings.Contains(r.URL.Path, "/ids/") }
 	obstacles := map[string]func(*cluster){
 		"its agent is dead":       killingAgent("n01"),
 		"it has left the catalog": leavingCatalog("n01"),
-		"its ack may not be read": failing(ackListings, deny),
-		"its ack is hidden":       failing(ackListings, exectest.FilteredByACLs),
-		"its ack cannot be read":  failing(ackListings, noLeader),
+		"its ack may not be read": failing(readsOutsideRecords, deny),
+		"its ack is hidden":       failing(readsOutsideRecords, exectest.FilteredByACLs),
+		"its ack cannot be read":  failing(readsOutsideRecords, noLeader),
 		"its ack cannot be saved": func(c *cluster) { c.failWritesTo("/nodes/", deny) },
 		"gossip loses the kill":   failing(eventFires, lostInGossip),
 	}
