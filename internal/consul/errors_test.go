@@ -124,7 +124,7 @@ func TestAnswerWithoutAnIndexIsNotBelieved(t *testing.T) {
 	}
 }
 
-func TestDenialByConsulIsNotTakenForAGateways(t *testing.T) {
+func TestDenialByConsulIsNotAttributedToAGateway(t *testing.T) {
 	if err := statusError(403, "Permission denied"); ByGateway(err) {
 		t.Errorf("ByGateway(%q) = true, want false", err)
 	}

@@ -34,7 +34,7 @@ func TestWritingANodeOffKeepsWhatIsKnownOfIt(t *testing.T) {
 	wantOutcome(t, exited.WrittenOff(now), exited)
 }
 
-func TestNodeOfARecordHasItsWholeOutcome(t *testing.T) {
+func TestNodeOfARecordHasItsCompleteOutcome(t *testing.T) {
 	for _, outcome := range []Outcome{
 		{},
 		{State: stateUnreachable},

@@ -73,7 +73,7 @@ func TestMissingEndOfOutputIsRefetchedOnce(t *testing.T) {
 	wantReasons(t, n, OutputIncomplete)
 }
 
-func TestRefetchKeepsStderrAndNeedsNoTimeOfRecovery(t *testing.T) {
+func TestRefetchKeepsStderrAndNeedsNoRecoveryTime(t *testing.T) {
 	r := newAckedRun(t, Config{QueryFor: time.Second, Stderr: true}, "a")
 	r.endJob("a", "01"+string(runner.StderrFrame(runID, []byte("no"))), runner.Trailer{Length: 3})
 

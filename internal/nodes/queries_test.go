@@ -206,7 +206,7 @@ func TestAckOfAQueryForOthersIsIgnoredWhileItsSessionLasts(t *testing.T) {
 	r.wantPhase("b", Running)
 }
 
-func TestNodeInDoubtHasTheWholeTimeOfRecovery(t *testing.T) {
+func TestNodeInDoubtHasTheFullRecoveryTime(t *testing.T) {
 	r := newInDoubtRun(t)
 
 	r.reconcileUntil(59)

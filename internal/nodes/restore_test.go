@@ -73,14 +73,14 @@ func TestNodeThatWasLostIsRecordedAsRunningOnlyOnceItIsHeardFrom(t *testing.T) {
 	r := newRun(t, Config{QueryFor: time.Minute}, "a")
 	r.restore(map[string]Outcome{"a": {State: stateUnreachable}})
 	r.reconcile()
-	_, isNews := r.Node("a").Outcome()
-	wantEqual(t, "an outcome before the heartbeat", isNews, false)
+	_, hasOutcome := r.Node("a").Outcome()
+	wantEqual(t, "an outcome before the heartbeat", hasOutcome, false)
 
 	r.write("a", beginMarker)
 	r.write("a", "")
 
-	_, isNews = r.Node("a").Outcome()
-	wantEqual(t, "an outcome after the heartbeat", isNews, true)
+	_, hasOutcome = r.Node("a").Outcome()
+	wantEqual(t, "an outcome after the heartbeat", hasOutcome, true)
 }
 
 func TestLostNodeIsRevivedOnlyByAFinalOutcome(t *testing.T) {
@@ -223,7 +223,7 @@ func TestOnlyOpenOutcomesAreLeftToAnotherCall(t *testing.T) {
 	wantReasons(t, r.wantPhase("lost", Lost), AgentFailed)
 }
 
-func TestReplayIsAskedForAgain(t *testing.T) {
+func TestQueryForAReplayIsRepeated(t *testing.T) {
 	record := map[string]Outcome{"a": {State: stateExited}}
 	for name, fault := range map[string]func(r *fakeRun){
 		"gossip misses the node": func(*fakeRun) {},

@@ -157,12 +157,18 @@ func TestUnexpectedNodeKeepsAllOutputWithinTheLimit(t *testing.T) {
 }
 
 func TestEachUnexpectedNameIsListedIfTheRunKnowsItsNodes(t *testing.T) {
-	for want, expected := range map[string][]string{"B b": {"a"}, "": nil} {
-		r := newRun(t, Config{}, expected...)
+	for _, test := range []struct {
+		expected []string
+		want     string
+	}{
+		{expected: []string{"a"}, want: "B b"},
+		{expected: nil, want: ""},
+	} {
+		r := newRun(t, Config{}, test.expected...)
 		r.ack("B")
 		r.ack("b")
 
-		wantNames(t, "unexpected", r.Unexpected(), want)
+		wantNames(t, "unexpected", r.Unexpected(), test.want)
 	}
 }
 

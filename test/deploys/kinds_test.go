@@ -533,7 +533,7 @@ func TestLongMinimumTimeIsAppliedAsStrictlyAsAShortOne(t *testing.T) {
 		f.checkReleases("v1 v0")
 	})
 
-	runOnFleet(t, "a verified node may crash for less", 2, func(_ *testing.T, f *fleet) {
+	runOnFleet(t, "a verified node may crash briefly", 2, func(_ *testing.T, f *fleet) {
 		crashes := atAck("n2", func() { breakN1(f, 50*time.Second) })
 
 		f.deploy("v1", with(opts, crashes)...).mustSucceed()

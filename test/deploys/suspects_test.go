@@ -143,10 +143,10 @@ func TestRollbackSparesASuspectThatEntersMaintenanceBeforeItsTurn(t *testing.T) 
 
 func TestNodeIsStillSuspectAfterItsMaintenance(t *testing.T) {
 	t.Parallel()
-	for name, test := range map[string]script{"drained": failsDrained, "deregistered": failsDeregistered} {
+	for name, fail := range map[string]script{"drained": failsDrained, "deregistered": failsDeregistered} {
 		runOnFleet(t, name, 3, func(_ *testing.T, f *fleet) {
 			f.register("n1", "web-a", "web-b")
-			f.on("v1", test)
+			f.on("v1", fail)
 			f.deploy("v1").mustFail(consulexec.ErrHalted)
 			f.SetHealth("n1", "", api.HealthMaint)
 			returns := atAck("n3", func() { f.SetHealth("n1", "", api.HealthPassing) })

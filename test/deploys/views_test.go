@@ -447,7 +447,8 @@ func TestWaitingForStopIsNoAcceptance(t *testing.T) {
 	withFleet(t, 2, func(t *testing.T, f *fleet) {
 		f.on("v1", hangs)
 		f.cancelDeployAt("n1", "v1")
-		f.after(3*time.Second, f.freeze("n1"))
+		thaw := f.freeze("n1") // Stop has to wait for it
+		f.after(3*time.Second, thaw)
 		f.background.Go(func() {
 			_, err := consulexec.Stop(t.Context(), "deploy-v1", consulexec.WithClient(f.Client()))
 			if err != nil {

@@ -143,7 +143,7 @@ func TestCallAlsoKillsOnANodeThatReturnsDuringItsFirstKill(t *testing.T) {
 	})
 }
 
-func TestCallAsksNodesThatDoNotAnswerOnlyOnce(t *testing.T) {
+func TestCallQueriesNodesThatDoNotAnswerOnlyOnce(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 10, func(_ *testing.T, f *fleet) {
 		f.on("v1", hangs)

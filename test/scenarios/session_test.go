@@ -331,7 +331,7 @@ func TestFencesOutliveASessionWhoseTTLTheServersHaveRaised(t *testing.T) {
 
 		c.run()
 
-		var fences struct{ TTL string } // theirs is the last session
+		var fences struct{ TTL string } // the fences' session is created last
 		for _, r := range c.Requests() {
 			if r.Path == "/v1/session/create" {
 				checkNoError(t, json.Unmarshal(r.Body, &fences))

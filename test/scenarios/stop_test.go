@@ -238,7 +238,7 @@ func TestStoppedCallWhoseContextEndsReportsWhatHasCutItShort(t *testing.T) {
 	t.Parallel()
 	markStopped := aSecondLater(func(c *cluster) { c.Put(recordFolder()+"stop", []byte("{}")) })
 
-	// It ends during the kill.
+	// The context ends during the kill.
 	withCluster(t, []nodeSpec{node("a", runsForever)}, func(t *testing.T, c *cluster) {
 		markStopped(c)
 		c.atStartOn("a", func() { c.fail(kvWrites, noLeader) })
@@ -249,7 +249,7 @@ func TestStoppedCallWhoseContextEndsReportsWhatHasCutItShort(t *testing.T) {
 		checkErrorIs(t, err, context.DeadlineExceeded)
 	})
 
-	// It ends after the kill.
+	// The context ends after the kill.
 	withCluster(t, []nodeSpec{node("a", runsForever)}, func(t *testing.T, c *cluster) {
 		markStopped(c)
 		isSlow := consulexec.OnNodeResult(func(consulexec.NodeResult) { time.Sleep(15 * time.Second) })
