@@ -16,6 +16,21 @@ import (
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
+func TestCallWaitsForAnotherWithItsIDForOverAnHour(t *testing.T) {
+	t.Parallel()
+	opts := options{consulexec.WithID(runID, 24*time.Hour), consulexec.WithHeartbeat(time.Minute)}
+	withCluster(t, []nodeSpec{node("a", sleeps(61*time.Minute))}, func(t *testing.T, c *cluster) {
+		var first sync.WaitGroup
+		defer first.Wait()
+		first.Go(func() { c.runUnchecked(opts...) })
+		time.Sleep(time.Second)
+
+		_, err := c.runUnchecked(opts...)
+
+		checkNoError(t, err)
+	})
+}
+
 // Ten callers use one ID at once, half of them with another command. Meanwhile Consul
 // is unreachable for 50 s. The command that comes first wins.
 func TestConcurrentCallsShareOneOutcome(t *testing.T) {

@@ -350,6 +350,25 @@ func TestRunWaitsOutAFailureAtItsStart(t *testing.T) {
 	})
 }
 
+// By the time that the silent node is fenced, the last listing is older than the lost timeout.
+func TestSlowCallbacksBeforeAFenceDoNotCountAsSilence(t *testing.T) {
+	t.Parallel()
+	const pause = 20 * time.Second
+	printsRarely := func(ctx context.Context, j *exectest.Job) int {
+		for range 8 {
+			prints("up\n")(ctx, j)
+			time.Sleep(pause - time.Second)
+		}
+		return 0
+	}
+	nodes := []nodeSpec{node("a", printsRarely), node("off", succeeds, execDisabled)}
+	withCluster(t, nodes, func(t *testing.T, c *cluster) {
+		result, _ := c.run(consulexec.OnOutput(func(string, []byte) { time.Sleep(pause + time.Second) }))
+
+		checkStates(t, result, "a: exit 0, off: no response")
+	})
+}
+
 // While Consul takes more than a second for each write, agents are late too. If it
 // stays that slow, the run still ends.
 func TestSlowWritesDoNotCountAsSilence(t *testing.T) {
