@@ -447,6 +447,18 @@ func TestFindFailsIfTokenHidesCatalog(t *testing.T) {
 	}
 }
 
+func TestFindFailsIfTokenHidesSomeNodesOfANamedDatacenter(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv, client := newCluster(t, 0)
+		client.Datacenter = "dc1"
+		interceptLists(srv, "/v1/", markAsFiltered)
+
+		if _, err := Find(t.Context(), client, 0, Selection{}); !errors.Is(err, consul.ErrPermissionDenied) {
+			t.Errorf("got error %v, want ErrPermissionDenied", err)
+		}
+	})
+}
+
 func TestFindAcceptsTokenThatHidesOnlyServiceChecks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		srv, client := newCluster(t, 0)

@@ -171,15 +171,16 @@ func TestMessagesThatAnInterruptionHasDelayedHaveATime(t *testing.T) {
 func TestListingEndsOnlyAfterAllKeysThatExist(t *testing.T) {
 	t.Run("one is deleted before its value is read", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
-			srv, r := newTestReader(t, 3)
+			const numOthers = 2 * largeTxnOps // so that some come after the transaction that fails
+			srv, r := newTestReader(t, numOthers+1)
 			srv.Fault(exectest.Fault{Match: exectest.Path("PUT", "/v1/txn"), Delay: time.Second})
 			startReader(t, r)
 			synctest.Wait()
 
 			srv.Delete(r.folder + "node-001/ack")
 
-			if got, _ := receiveListing(t, r); got != 2 {
-				t.Errorf("got %d messages, want the other 2", got)
+			if got, _ := receiveListing(t, r); got != numOthers {
+				t.Errorf("got %d messages, want the other %d", got, numOthers)
 			}
 		})
 	})

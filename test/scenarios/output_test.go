@@ -258,6 +258,22 @@ func printsDocument(stderr string) exectest.Handler {
 	}
 }
 
+// One answer has both the output, and the news that the runner has died.
+func TestCallbacksGetTheLastOutputOfALostNode(t *testing.T) {
+	t.Parallel()
+	withCluster(t, fleet(sleepsUnreported(time.Hour)), func(t *testing.T, c *cluster) {
+		time.AfterFunc(time.Second, func() { c.Reboot("n01") })
+		c.Fault(exectest.Fault{Match: transactions, Delay: 100 * time.Millisecond})
+		var output strings.Builder
+		onOutput := consulexec.OnOutput(func(_ string, chunk []byte) { output.Write(chunk) })
+
+		result, _ := c.run(onFleet, withRecovery, onOutput)
+
+		checkStates(t, result, "n01: lost")
+		checkText(t, "the output", output.String(), "up\n")
+	})
+}
+
 func TestStderrIsPartOfTheOutputByDefault(t *testing.T) {
 	t.Parallel()
 	withCluster(t, []nodeSpec{node("a", printsDocument("warning"))}, func(t *testing.T, c *cluster) {

@@ -460,6 +460,59 @@ func (c *cluster) checkAllOutputHasArrived(result *consulexec.Result) {
 	}
 }
 
+// One query asks both nodes for the rest, so n02 sends a chunk again.
+func TestNoSecondOptionKeepsRecoveryFromFillingGapsExactly(t *testing.T) {
+	t.Parallel()
+	test := pairTest{
+		command: exectest.Answer(strings.Repeat("x", 5*chunkSize), 0),
+		options: options{withRecovery},
+	}
+	test.run(t, func(t *testing.T, c *cluster, opts options) {
+		deleteChunks := consulexec.OnSubmit(func() {
+			time.Sleep(time.Second) // the agents write all chunks, and the run reads none
+			for _, key := range c.Keys("_rexec/") {
+				if strings.HasSuffix(key, "/n01/out/00002") || strings.HasSuffix(key, "/n02/out/00003") {
+					c.Delete(key)
+				}
+			}
+		})
+
+		result, err := c.run(append(opts, deleteChunks)...)
+
+		checkNoError(t, err)
+		c.checkAllOutputHasArrived(result)
+	})
+}
+
+func TestNoSecondOptionLetsACopyOfAnEventCutTheOutputOfTheRunner(t *testing.T) {
+	t.Parallel()
+	test := pairTest{
+		command: prints("1", "2"),
+		n01:     []exectest.NodeOption{exectest.RepeatEvents(1), exectest.AckAfter(10 * time.Millisecond)},
+		options: options{consulexec.WithDir("/srv")},
+	}
+	test.run(t, func(t *testing.T, c *cluster, opts options) {
+		result, err := c.run(opts...)
+
+		checkNoError(t, err)
+		c.checkAllOutputHasArrived(result)
+	})
+}
+
+func TestNoSecondOptionHidesTheSurvivorsOfATimeout(t *testing.T) {
+	t.Parallel()
+	test := pairTest{
+		command: chatters,
+		n01:     []exectest.NodeOption{exectest.Unkillable()},
+		options: options{consulexec.WithCommandTimeout(time.Second)},
+	}
+	test.run(t, func(t *testing.T, c *cluster, opts options) {
+		result, _ := c.run(opts...)
+
+		checkErrorIs(t, result.Nodes[0].Err, consulexec.ErrSurvivors)
+	})
+}
+
 func TestNoSecondOptionShortensRecovery(t *testing.T) {
 	t.Parallel()
 	test := pairTest{
