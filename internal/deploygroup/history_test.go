@@ -99,6 +99,13 @@ func TestWhichNodesAreChangedOrSuspect(t *testing.T) {
 			want:   byName{"lost": {Passing: 2}, "added": {Passing: 1}, "dead": {Passing: 1}},
 		},
 		{
+			name:       "it also stays for a rollback that follows a successful one",
+			stored:     byName{"a": {Passing: 2, IsResolved: true}},
+			newest:     Run{Started: byName{"a": {Passing: 1}}},
+			rolledBack: &Run{ID: "deploy"},
+			want:       byName{"a": {Passing: 2}},
+		},
+		{
 			name:   "other instances are counted anew",
 			stored: byName{"a": {Instances: Instances{Service: "web", IDs: "blue"}, Passing: 2}},
 			newest: Run{Started: byName{"a": {Instances: web, Passing: 1}}},
@@ -173,6 +180,20 @@ func TestWhichRunsAreCurrent(t *testing.T) {
 		if got := history.After("new", Catalog{}).Runs; !slices.Equal(got, test.want) {
 			t.Errorf("%s: got the runs %q, want %q", test.name, got, test.want)
 		}
+	}
+}
+
+func TestGroupForgetsNoNodeOfALargeFleet(t *testing.T) {
+	started := make(byName)
+	for _, name := range numbered(20_000) {
+		started[name] = suspect
+	}
+	history := History{Newest: &Run{Started: started}}
+
+	group, err := Parse(history.After("new", Catalog{Listed: []string{"n7"}}).Marshal())
+
+	if err != nil || !maps.Equal(group.Changed, changesOf(started)) {
+		t.Errorf("got %d changes and the error %v, want all %d", len(group.Changed), err, len(started))
 	}
 }
 

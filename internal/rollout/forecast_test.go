@@ -20,6 +20,7 @@ func TestForecastUsesEachSizeAndRepeatsTheLast(t *testing.T) {
 		{name: "ramp over 3", sizes: ramp, nodes: 3, want: []int{1, 1, 1}},
 		{name: "ramp over 9", sizes: ramp, nodes: 9, want: []int{1, 1, 5, 2}},
 		{name: "ramp over 100", sizes: ramp, nodes: 100, want: []int{1, 10, 50, 39}},
+		{name: "ramp over 1001", sizes: ramp, nodes: 1001, want: []int{1, 101, 501, 398}},
 		{name: "ramp over 5000", sizes: ramp, nodes: 5000, want: []int{1, 500, 2500, 1999}},
 		{name: "rounds up", sizes: []Size{{N: 1, Percent: true}}, nodes: 5, want: []int{1, 1, 1, 1, 1}},
 		{name: "100 percent", sizes: []Size{{N: 100, Percent: true}}, nodes: 5, want: []int{5}},

@@ -393,6 +393,34 @@ func TestEveryKindHaltsIfTheCanaryTurnsUnhealthyAtTheGate(t *testing.T) {
 	})
 }
 
+func TestEveryKindJudgesARelapseAtTheGateEvenBelowTheFailureLimit(t *testing.T) {
+	forEachKind(t, resumableKinds, func(f *fleet, rollOut rollOutFunc) {
+		relapse := atGate("n2", func() { f.register("n1", "web-a") })
+
+		rollOut(relapse, keepsThree, consulexec.WithMaxFailures(2)).mustFail(haltedAtFloor...)
+
+		f.checkReleases("v1 v0 v0 v0")
+	})
+}
+
+func TestEveryKindSeesARelapseAtTheGateAfterAnOutageOfAnyLength(t *testing.T) {
+	t.Parallel()
+	for numPolls := 9; numPolls <= 11; numPolls++ { // a recheck gives up after 10 s
+		t.Run(fmt.Sprint(numPolls), func(t *testing.T) {
+			forEachKind(t, resumableKinds, func(f *fleet, rollOut rollOutFunc) {
+				relapse := atGate("n2", func() {
+					f.SetHealth("n1", service, api.HealthCritical)
+					f.failPolls(numPolls)
+				})
+
+				rollOut(relapse).mustFail(consulexec.ErrHalted)
+
+				f.checkReleases("v1 v0 v0 v0")
+			})
+		})
+	}
+}
+
 func TestEveryKindHaltsIfTheCanaryOfAnEarlierCallTurnsUnhealthy(t *testing.T) {
 	forEachHarm(t, resumableKinds, func(f *fleet, rollOut rollOutFunc, harmCanary func()) {
 		rollOut(consulexec.WithNodes("n1")).mustSucceed()
@@ -434,8 +462,9 @@ func TestEveryKindDemandsTheInstancesOfANodeThatOnlyServed(t *testing.T) {
 func TestDeployDemandsEachOfManyInstances(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 2, func(_ *testing.T, f *fleet) {
-		f.register("n1", "a", "b", "c", "d", "e")
-		f.on("v1", registers("a", "b", "c", "d"))
+		ids := strings.Split("abcdefghijklmnopqrstuvwxyz", "")
+		f.register("n1", ids...)
+		f.on("v1", registers(ids[1:]...))
 
 		f.deploy("v1").mustFail(consulexec.ErrHalted)
 
@@ -762,6 +791,21 @@ func TestEveryKindCountsNoNodeThatAnEarlierCallHasLost(t *testing.T) {
 	})
 }
 
+func TestEveryKindCountsNoExcludedNodeThatAnotherCallFailsMeanwhile(t *testing.T) {
+	forEachKind(t, resumableKinds, func(f *fleet, rollOut rollOutFunc) {
+		rollOut(consulexec.WithNodeRegexp("n1")).mustSucceed()
+		all := options{consulexec.WithNodeRegexp("n"), keepsThree}
+		failsN1 := atGate("n2", func() {
+			f.register("n1", "web-a")
+			rollOut(with(all, gate(0, nil))...).checkState("n1", consulexec.StateFailed)
+		})
+
+		rollOut(with(all, consulexec.WithoutNodes("n1"), failsN1)...).mustFail(haltedAtFloor...)
+
+		f.checkReleases("v1 v0 v0 v0")
+	})
+}
+
 func TestNodeThatRefusesTheJobDoesNotCountForTheFloor(t *testing.T) {
 	t.Parallel()
 	custom := nodeOptions{"n1": exectest.RefuseJobs("the disk is full")}
@@ -794,6 +838,21 @@ func TestEveryKindKeepsAPercentageIfAFailedNodeLosesTheService(t *testing.T) {
 
 			f.checkReleases("v1 v0 v0 v0")
 		}
+	})
+}
+
+func TestDeployKeepsAPercentageIfALostNodeLosesTheService(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 4, func(_ *testing.T, f *fleet) {
+		opts := options{consulexec.WithMinAvailable("60%"), consulexec.WithMaxFailures(4)}
+		f.on("v1", hangs, "n1")
+		f.after(5*time.Second, func() { f.Reboot("n1") })
+		f.deploy("v1", opts...).checkState("n1", consulexec.StateLost)
+		f.SetServices("n1")
+
+		f.deploy("v1", with(opts, consulexec.WithoutReplay())...).mustFail(haltedAtFloor...)
+
+		f.checkReleases("v1 v0 v0 v0")
 	})
 }
 
