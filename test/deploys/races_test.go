@@ -1,10 +1,8 @@
 package deploys
 
 import (
-	"bytes"
 	"context"
 	"fmt"
-	"io"
 	"net/http"
 	"path"
 	"slices"
@@ -15,6 +13,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // This file overtakes and fails single requests of a call that takes over.
@@ -301,8 +300,7 @@ func (c *caller) beforeEach(matches matcher, do func()) {
 // interceptEach lets an action answer each of the caller's requests that matches.
 func (c *caller) interceptEach(matches matcher, action exectest.Action) {
 	do := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		body, _ := io.ReadAll(r.Body) // it is in memory
-		r.Body = io.NopCloser(bytes.NewReader(body))
+		body := testutil.PeekBody(r)
 		if matches(r, string(body)) {
 			action(w, r, next)
 			return

@@ -1,9 +1,6 @@
 package scenarios
 
 import (
-	"bytes"
-	"context"
-	"io"
 	"net/http"
 	"net/http/httptest"
 	"time"
@@ -49,35 +46,6 @@ var (
 // executeUnanswered has the cluster execute a request, and discards the answer.
 func executeUnanswered(r *http.Request, next http.Handler) {
 	next.ServeHTTP(httptest.NewRecorder(), r)
-}
-
-// postpone returns a function that has the cluster execute a request, whatever its client has done by
-// then. Only an exectest.Action may call postpone.
-func postpone(r *http.Request, next http.Handler) (execute func()) {
-	body := peekBody(r)
-
-	return func() {
-		// Another fault may let the request hang, or abort it with a panic.
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), 10*time.Second)
-		defer cancel()
-		defer func() {
-			if value := recover(); value != nil && value != any(http.ErrAbortHandler) {
-				panic(value)
-			}
-		}()
-
-		late := r.Clone(ctx)
-		late.Body = io.NopCloser(bytes.NewReader(body))
-		executeUnanswered(late, next)
-	}
-}
-
-// peekBody returns the body of a request, and leaves it to be read again. Only an
-// exectest.Action may call it, not a matcher.
-func peekBody(r *http.Request) []byte {
-	body, _ := io.ReadAll(r.Body)
-	r.Body = io.NopCloser(bytes.NewReader(body))
-	return body
 }
 
 // fail makes the matching requests fail until endFaults is called.

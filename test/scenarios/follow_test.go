@@ -16,6 +16,7 @@ import (
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // follow returns the elements of Follow as text, without repetitions, and its last error.
@@ -177,7 +178,7 @@ func TestFollowEndsWithItsContextOrItsLoop(t *testing.T) {
 
 // isLocking matches the transaction that takes the lock of an ID.
 func isLocking(r *http.Request) bool {
-	return transactions(r) && bytes.Contains(peekBody(r), []byte(`"Verb":"lock"`))
+	return transactions(r) && bytes.Contains(testutil.PeekBody(r), []byte(`"Verb":"lock"`))
 }
 
 // followAndStop calls Stop once Follow has yielded a status. It returns the last status.
@@ -242,7 +243,7 @@ func TestFollowSeesTheKillOfANodeThatACrashLeftUnrecorded(t *testing.T) {
 	withCluster(t, fleet(runsForever), func(t *testing.T, c *cluster) {
 		c.crashAfterAck("n01")
 		isCheckpoint := func(r *http.Request) bool {
-			return transactions(r) && bytes.Contains(peekBody(r), []byte("/nodes/"))
+			return transactions(r) && bytes.Contains(testutil.PeekBody(r), []byte("/nodes/"))
 		}
 		c.Fault(exectest.Fault{Match: isCheckpoint, Times: 1, Delay: 5 * time.Second / 2})
 

@@ -380,7 +380,7 @@ func TestSlowWritesDoNotCountAsSilence(t *testing.T) {
 		}
 	}
 	delayDeletions := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		if bytes.Contains(peekBody(r), []byte(`"delete"`)) {
+		if bytes.Contains(testutil.PeekBody(r), []byte(`"delete"`)) {
 			time.Sleep(1200 * time.Millisecond)
 		}
 		next.ServeHTTP(w, r)

@@ -15,6 +15,7 @@ import (
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // chunkSize is the most that an agent writes in one key.
@@ -386,7 +387,7 @@ func TestChunksAreDeletedAfterReading(t *testing.T) {
 	execute := func(w http.ResponseWriter, r *http.Request, next http.Handler) { next.ServeHTTP(w, r) }
 	// Consul before 1.14 has this limit.
 	limitOperations := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		if bytes.Count(peekBody(r), []byte(`"KV"`)) > 64 {
+		if bytes.Count(testutil.PeekBody(r), []byte(`"KV"`)) > 64 {
 			exectest.Respond(413, "Transaction contains too many operations")(w, r, next)
 			return
 		}
@@ -443,6 +444,6 @@ func TestChunksAreDeletedAfterReading(t *testing.T) {
 
 // deletesChunks reports whether a transaction deletes keys other than a job.
 func deletesChunks(r *http.Request) bool {
-	body := peekBody(r)
+	body := testutil.PeekBody(r)
 	return bytes.Contains(body, []byte(`"delete`)) && !bytes.Contains(body, []byte(`/job"`))
 }

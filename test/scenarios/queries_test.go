@@ -15,6 +15,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // A node that gets a status query before the command never starts it. So one event for all nodes may
@@ -194,7 +195,7 @@ func (c *cluster) countBroadcasts() int {
 // lockedKey returns the key with this suffix that a transaction locks, or "".
 func lockedKey(r *http.Request, suffix string) string {
 	var ops api.TxnOps
-	if err := json.Unmarshal(peekBody(r), &ops); err != nil {
+	if err := json.Unmarshal(testutil.PeekBody(r), &ops); err != nil {
 		return ""
 	}
 	for _, op := range ops {

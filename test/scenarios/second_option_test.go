@@ -286,7 +286,7 @@ func TestNoSecondOptionLetsALateCopyOfAnEventStartANodeAgain(t *testing.T) {
 	pairTest{command: sleeps(3 * time.Second)}.run(t, func(_ *testing.T, c *cluster, opts options) {
 		c.failTimes(1, eventFires, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			time.AfterFunc(time.Second, func() { c.RebootWithoutState("n01") }) // so no runner knows the job
-			time.AfterFunc(2*time.Second, postpone(r, next))
+			time.AfterFunc(2*time.Second, testutil.Postpone(r, next))
 			next.ServeHTTP(w, r)
 		})
 
@@ -302,7 +302,7 @@ func TestLateCopyOfAnEventStartsNoNodeAgainWhileOthersAwaitTheirTurn(t *testing.
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, fleet(sleeps(time.Minute), succeeds), func(_ *testing.T, c *cluster) {
 				c.failTimes(1, eventFires, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-					time.AfterFunc(50*time.Second, postpone(r, next))
+					time.AfterFunc(50*time.Second, testutil.Postpone(r, next))
 					next.ServeHTTP(w, r)
 				})
 				// The job cannot be deleted for longer than other requests are retried.
@@ -329,7 +329,7 @@ func TestLateCopiesOfEventsStartNoNodeAgainIfTheirAcksArriveTogether(t *testing.
 	withCluster(t, nodes, func(_ *testing.T, c *cluster) {
 		time.AfterFunc(time.Second, func() { c.failFor(5*time.Second, kvReads, noLeader) })
 		c.failTimes(2, eventFires, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-			time.AfterFunc(20*time.Second, postpone(r, next))
+			time.AfterFunc(20*time.Second, testutil.Postpone(r, next))
 			next.ServeHTTP(w, r)
 		})
 
@@ -341,7 +341,8 @@ func TestLateCopiesOfEventsStartNoNodeAgainIfTheirAcksArriveTogether(t *testing.
 
 // failToDeleteJobs is an exectest.Action for transactions.
 func failToDeleteJobs(w http.ResponseWriter, r *http.Request, next http.Handler) {
-	if body := string(peekBody(r)); strings.Contains(body, `"delete"`) && strings.Contains(body, `/job"`) {
+	body := string(testutil.PeekBody(r))
+	if strings.Contains(body, `"delete"`) && strings.Contains(body, `/job"`) {
 		noLeader(w, r, next)
 		return
 	}

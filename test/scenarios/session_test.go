@@ -17,6 +17,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // The session names the run and its host. It has no health checks, whose failure would
@@ -243,7 +244,7 @@ func TestSilentNodeIsFencedBeforeTheRunGivesUpOnIt(t *testing.T) {
 	withCluster(t, nodes, func(t *testing.T, c *cluster) {
 		// Deleting the job would keep the node out too, unless it has already read the job.
 		c.fail(transactions, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-			if body := peekBody(r); bytes.Contains(body, []byte(`"delete"`)) {
+			if body := testutil.PeekBody(r); bytes.Contains(body, []byte(`"delete"`)) {
 				io.WriteString(w, `{"Errors": null}`)
 				return
 			}

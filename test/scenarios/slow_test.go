@@ -19,6 +19,7 @@ import (
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // A slowdown says how Consul is slow, and from when on.
@@ -312,7 +313,7 @@ func TestReadThatHangsIsNoBacklog(t *testing.T) {
 	withCluster(t, numberedNodes(60, chatters), func(t *testing.T, c *cluster) {
 		var hasHung atomic.Bool
 		hangsOnceIfFull := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-			isFull := bytes.Count(peekBody(r), []byte(`"get"`)) == consul.MaxTxnOps
+			isFull := bytes.Count(testutil.PeekBody(r), []byte(`"get"`)) == consul.MaxTxnOps
 			if isFull && hasHung.CompareAndSwap(false, true) {
 				hang(w, r, next)
 				return

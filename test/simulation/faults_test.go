@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // This file has what goes wrong, and when. Most of it happens to web-2, which has nodes before and after it.
@@ -51,12 +52,12 @@ var faults = map[string]fault{
 	"Consul is slow":        slowRequests(3 * time.Second),
 	"rate limit":            onRequests(allRequests, tooManyRequests, briefly),
 	"answers are lost":      onRequests(allRequests, exectest.DropResponse, 3*time.Second),
-	"writes land late":      onRequests(allRequests, landsAfter(7*time.Second), 3*time.Second),
+	"writes land late":      onRequests(allRequests, testutil.ExecuteLate(7*time.Second), 3*time.Second),
 	"events fail briefly":   onRequests(events, noLeader, briefly),
 	"events fail":           onRequests(events, noLeader, permanently),
 	"events hang":           onRequests(events, exectest.Hang, permanently),
 	"events are lost":       onRequests(events, lostInGossip, 3*time.Second),
-	"events land late":      onRequests(events, landsAfter(2*time.Second), briefly),
+	"events land late":      onRequests(events, testutil.ExecuteLate(2*time.Second), briefly),
 	"jobs fail":             onRequests(jobWrites, noLeader, permanently),
 	"jobs hang":             onRequests(jobWrites, exectest.Hang, briefly),
 	"listings fail":         onRequests(listings, noLeader, permanently),

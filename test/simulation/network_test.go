@@ -2,11 +2,8 @@ package simulation
 
 import (
 	"bytes"
-	"context"
 	"encoding/json"
-	"io"
 	"net/http"
-	"net/http/httptest"
 	"regexp"
 	"slices"
 	"strconv"
@@ -15,6 +12,7 @@ import (
 
 	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/internal/consul"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // A requestKind is a class of requests that a fault can hit.
@@ -69,18 +67,6 @@ var (
 	lostInGossip    = exectest.Respond(200, "{}") // Consul confirms an event that no node gets
 )
 
-// landsAfter returns an action that reports a failure, and executes a write after a delay all the same.
-func landsAfter(delay time.Duration) exectest.Action {
-	return func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		if r.Method != http.MethodGet {
-			late := r.Clone(context.WithoutCancel(r.Context()))
-			late.Body = io.NopCloser(bytes.NewReader(peekBody(r)))
-			time.AfterFunc(delay, func() { next.ServeHTTP(httptest.NewRecorder(), late) })
-		}
-		exectest.Respond(500, "rpc error making call: EOF")(w, r, next)
-	}
-}
-
 // onlyIf returns an action that spares the requests which do not match.
 func onlyIf(matches func(*http.Request) bool, action exectest.Action) exectest.Action {
 	return func(w http.ResponseWriter, r *http.Request, next http.Handler) {
@@ -92,17 +78,12 @@ func onlyIf(matches func(*http.Request) bool, action exectest.Action) exectest.A
 	}
 }
 
-func storesValue(r *http.Request) bool { return bytes.Contains(peekBody(r), []byte(`"Value":"`)) }
+func storesValue(r *http.Request) bool {
+	return bytes.Contains(testutil.PeekBody(r), []byte(`"Value":"`))
+}
 
 func readsServiceHealth(r *http.Request) bool {
 	return strings.HasPrefix(r.URL.Path, "/v1/health/service/")
-}
-
-// peekBody returns the body of a request, and leaves it to be read again.
-func peekBody(r *http.Request) []byte {
-	body, _ := io.ReadAll(r.Body)
-	r.Body = io.NopCloser(bytes.NewReader(body))
-	return body
 }
 
 // onRequests returns the fault that disturbs requests of the latest call. Other calls do not notice it, as if
@@ -177,7 +158,7 @@ func (c *cluster) serve(w http.ResponseWriter, r *http.Request, next http.Handle
 		return
 	}
 
-	body := peekBody(r)
+	body := testutil.PeekBody(r)
 	kind := kindOf(r, body)
 	call, count := c.recordRequest(number, kind, r, body)
 	if count == c.randomRequest {
