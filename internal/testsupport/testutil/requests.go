@@ -28,11 +28,7 @@ func Postpone(r *http.Request, next http.Handler) (execute func()) {
 		// Another fault may let the request hang, or abort it with a panic.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), 10*time.Second)
 		defer cancel()
-		defer func() {
-			if value := recover(); value != nil && value != any(http.ErrAbortHandler) {
-				panic(value)
-			}
-		}()
+		defer func() { _ = recover() }()
 
 		late := r.Clone(ctx)
 		late.Body = io.NopCloser(bytes.NewReader(body))
