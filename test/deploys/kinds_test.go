@@ -223,6 +223,22 @@ func TestEveryKindMustRepeatAnExclusion(t *testing.T) {
 	})
 }
 
+// Without the list of acks, neither the call nor Stop can tell that n1 has started.
+func TestEveryKindAdmitsThatANodeMayHaveStartedJustBeforeAStop(t *testing.T) {
+	forEachKind(t, resumableKinds, func(f *fleet, rollOut rollOutFunc) {
+		stopped := rollOut(consulexec.OnSubmit(func() { time.Sleep(slowTime) })).mustBeAccepted()
+		time.Sleep(installTime)
+		listsKeys := func(r *http.Request) bool { return r.URL.Query().Has("keys") }
+		f.Fault(exectest.Fault{Match: listsKeys, Do: exectest.Deny})
+
+		_, err := consulexec.Stop(f.t.Context(), stopped.ID(), consulexec.WithClient(f.Client()))
+
+		checkErrorIs(f.t, err, consulexec.ErrPermissionDenied)
+		stopped.checkState("n1", consulexec.StateLost)
+		f.checkReleases("v1 v0 v0 v0")
+	})
+}
+
 func TestEveryKindLeavesItsGateForAStopThatFollowsAnOutage(t *testing.T) {
 	forEachKind(t, resumableKinds, func(f *fleet, rollOut rollOutFunc) {
 		waiting := rollOut(gate(day, nil), consulexec.WithRecovery(time.Second)).mustBeAccepted()
@@ -469,6 +485,21 @@ func TestDeployDemandsEachOfManyInstances(t *testing.T) {
 		f.deploy("v1").mustFail(consulexec.ErrHalted)
 
 		f.checkReleases("v1 v0")
+	})
+}
+
+// The group knows only of the one instance that n1 had before it became suspect.
+func TestDeployDemandsTheInstancesThatItsGateDeregistersOnASuspect(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.on("v1", fails)
+		f.deploy("v1").mustFail(consulexec.ErrHalted)
+		f.register("n1", "web-a", "web-b")
+		f.on("v2", registers("web-a"))
+
+		f.deploy("v2", atGate("n1", func() { f.SetServices("n1") })).mustFail(consulexec.ErrHalted)
+
+		f.checkReleases("v2 v0")
 	})
 }
 
@@ -874,6 +905,22 @@ func TestEveryKindChecksTheFloorAgainAfterTheGate(t *testing.T) {
 
 		f.checkReleases("v0 v0 v0 v0")
 	})
+}
+
+func TestEveryKindShrinksAnApprovedBatchToKeepTheFloor(t *testing.T) {
+	t.Parallel()
+	for _, floor := range []string{"2", "50%"} {
+		t.Run(floor, func(t *testing.T) {
+			forEachKind(t, ungatedKinds, func(f *fleet, rollOut rollOutFunc) {
+				f.on("v1", fails)
+				losesN4 := atGate("n1", func() { f.KillAgent("n4") })
+
+				rollOut(allAtOnce, consulexec.WithMinAvailable(floor), losesN4).mustFail(consulexec.ErrHalted)
+
+				f.checkReleases("v1 v0 v0 v0")
+			})
+		})
+	}
 }
 
 func TestEveryKindProtectsANodeThatIsOnlyPartlyDrained(t *testing.T) {
