@@ -212,6 +212,33 @@ func TestStopKillsTheCommandsOfASupersededRun(t *testing.T) {
 	})
 }
 
+func TestRepeatOfASupersededRunKillsItsCommands(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 4, func(_ *testing.T, f *fleet) {
+		f.supersedeHangingCommands()
+
+		f.deploy("v1").mustFail(consulexec.ErrStopped, consulexec.ErrSuperseded)
+
+		f.checkRunning("")
+		f.checkReleases("v1 v1 v2 v2")
+	})
+}
+
+func TestStopKillsACommandThatHasOutlivedItsID(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		const ttl = time.Hour
+		f.on("v1", hangs)
+		f.cancelDeployAt("n1", "v1", consulexec.WithID("brief", ttl))
+		time.Sleep(2 * ttl)
+		f.checkRunning("n1")
+
+		f.stop("brief")
+
+		f.checkRunning("")
+	})
+}
+
 func TestCallThatCannotAskAboutEarlierCommandsStartsNothing(t *testing.T) {
 	t.Parallel()
 	reads := func(key string) matcher {
