@@ -200,8 +200,10 @@ func TestFindNeedsTheTagOnTheSelectedService(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		srv, client := newCluster(t, 0)
 		srv.SetServices("a", exectest.WithService("web", "v1"), exectest.WithService("db", "v2"))
+		srv.SetServices("b", exectest.WithService("web", "v2"), exectest.WithService("db", "v1"))
+		byBoth := Selection{ServiceID: isWeb, ServiceName: "db"}
 
-		for _, want := range []Selection{{ServiceID: isWeb}, {ServiceName: "web"}} {
+		for _, want := range []Selection{{ServiceID: isWeb}, {ServiceName: "web"}, byBoth} {
 			want.ServiceTag = isOneOf("v2")
 			found, err := Find(t.Context(), client, 0, want)
 			if err != nil {

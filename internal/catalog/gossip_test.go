@@ -217,5 +217,8 @@ func TestFindLeavesOutAServerThatOnlyGossipKnows(t *testing.T) {
 		}
 
 		checkNodes(t, found, []string{"b"}, nil)
+		if want := []string{"a", "server"}; !slices.Equal(found.Servers, want) {
+			t.Errorf("got the servers %q to fence, want %q", found.Servers, want)
+		}
 	})
 }

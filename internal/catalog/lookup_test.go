@@ -108,6 +108,28 @@ func TestCheckJoinedAcceptsAFailedNodeButNoHiddenOne(t *testing.T) {
 	})
 }
 
+func TestCheckJoinedFindsAnUnselectedNodeAmongThoseThatHaveJoined(t *testing.T) {
+	selections := map[string]Selection{
+		"names":        {Names: []string{"a", "b"}},
+		"pattern":      {Node: isOneOf("a", "b")},
+		"expression":   {Expression: "Node != server"},
+		"service name": {ServiceName: "web"},
+		"service ID":   {ServiceID: isWeb},
+		"no servers":   {NoServers: true},
+	}
+	for name, selection := range selections {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				_, client := newCluster(t, 0)
+
+				if CheckJoined(t.Context(), client, selection, []string{"a", "server", "b"}) == nil {
+					t.Error("got no error, want one for the server")
+				}
+			})
+		})
+	}
+}
+
 func TestCheckJoinedBlamesNoNodeForAnOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		srv, client := newCluster(t, 0)

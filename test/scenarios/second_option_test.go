@@ -13,6 +13,7 @@ import (
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/internal/runner"
+	"github.com/consulexec/consulexec/internal/testsupport/catalogfault"
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
@@ -213,6 +214,31 @@ func TestMinNodesCountsTheNamesOfARunWithoutDiscovery(t *testing.T) {
 
 		checkErrorIs(t, err, consulexec.ErrNoTargets)
 		c.checkStartedOn("")
+	})
+}
+
+func TestMinNodesDoesNotCountANodeThatMayHaveNoAgent(t *testing.T) {
+	t.Parallel()
+	withCluster(t, webFleet(2), func(t *testing.T, c *cluster) {
+		c.Fault(catalogfault.NoAgentCheck("n01"))
+		c.fail(exectest.Path("GET", "/v1/agent/members"), deny)
+
+		_, err := c.run(consulexec.WithService("web"), consulexec.WithMinNodes(2))
+
+		checkErrorIs(t, err, consulexec.ErrNoTargets)
+		c.checkStartedOn("")
+	})
+}
+
+func TestNoSecondOptionCountsSlowWritesAsSilence(t *testing.T) {
+	t.Parallel()
+	test := pairTest{n01: []exectest.NodeOption{exectest.AckAfter(20 * time.Second)}}
+	test.run(t, func(_ *testing.T, c *cluster, opts options) {
+		c.Fault(exectest.Fault{Match: transactions, Delay: 1200 * time.Millisecond})
+
+		c.run(opts...)
+
+		c.checkStartedOn("n01 n02")
 	})
 }
 
