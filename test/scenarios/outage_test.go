@@ -287,6 +287,65 @@ func TestRunOutlastsEventsThatFailForLaterNodes(t *testing.T) {
 	})
 }
 
+// An agent tries an event several times, and reports only the last failure.
+func TestEventsThatGoOutDespiteAnErrorStartNoNodeTwice(t *testing.T) {
+	t.Parallel()
+	answers := map[string]exectest.Action{
+		"no leader":  noLeader,
+		"EOF":        rpcEOF,
+		"rate limit": exectest.Respond(500, "RPC rate limit exceeded"),
+	}
+	for name, answer := range answers {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, numberedNodes(3, sleeps(5*time.Second)), func(_ *testing.T, c *cluster) {
+				c.failTimes(3, eventFires, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+					executeUnanswered(r, next)
+					answer(w, r, next)
+				})
+
+				c.run(oneAtATime)
+
+				c.checkTimesRun(3, c.names...)
+			})
+		})
+	}
+}
+
+func TestNodeWhoseAckAnotherProgramHasLockedGetsNoSecondOffer(t *testing.T) {
+	t.Parallel()
+	for _, loseEvent := range []exectest.Action{lostInGossip, noLeader} {
+		withCluster(t, []nodeSpec{node("a", succeeds)}, func(t *testing.T, c *cluster) {
+			c.failTimes(1, eventFires, loseEvent)
+			c.fail(transactions, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+				if key := lockedKey(r, "/a/ack"); key != "" {
+					c.lockUntilNextEvent(key)
+				}
+				next.ServeHTTP(w, r)
+			})
+
+			result, _ := c.run()
+
+			checkStates(t, result, "a: lost")
+			c.checkTimesRun(0, "a")
+		})
+	}
+}
+
+func TestFenceThatHangsLeavesTimeToEndTheSession(t *testing.T) {
+	t.Parallel()
+	nodes := []nodeSpec{node("a", succeeds, exectest.AckAfter(10*time.Second))}
+	withCluster(t, nodes, func(_ *testing.T, c *cluster) {
+		c.fail(transactions, hang)
+		c.Fault(exectest.Fault{Match: sessionDestroys, Delay: 100 * time.Millisecond})
+
+		c.runWithTimeout(500 * time.Millisecond)
+
+		c.checkNoLeftovers("after the run")
+		time.Sleep(time.Minute)
+		c.checkTimesRun(0, "a")
+	})
+}
+
 // The write of a job uses up the rate limit for a second.
 func TestEventGetsThroughARateLimitThatItSharesWithItsJob(t *testing.T) {
 	t.Parallel()
