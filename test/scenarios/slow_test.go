@@ -307,6 +307,39 @@ func TestKillDoesNotWaitBehindABacklogOfHeartbeats(t *testing.T) {
 	})
 }
 
+// At the ack, the job is still in Consul, so its deletion is the first request that is slow.
+func TestKillKeepsTheOutputIfConsulBecomesSlowAtTheAck(t *testing.T) {
+	t.Parallel()
+	withCluster(t, []nodeSpec{node("a", chatters)}, func(t *testing.T, c *cluster) {
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+
+		result, _ := c.runContext(ctx, killOnCancel, consulexec.OnAck(func(string) {
+			c.Fault(exectest.Fault{Delay: 2 * time.Second})
+			cancel()
+		}))
+
+		checkStates(t, result, "a: killed")
+		c.checkAllOutput(result)
+	})
+}
+
+func TestLostKillIsRepeatedWithoutWaitingForConsulToBeQuick(t *testing.T) {
+	t.Parallel()
+	withCluster(t, []nodeSpec{node("a", chatters)}, func(t *testing.T, c *cluster) {
+		time.AfterFunc(time.Second, func() {
+			c.Fault(exectest.Fault{Match: transactions, Delay: 2 * time.Second})
+			c.failTimes(1, eventFires, lostInGossip)
+		})
+
+		result, _ := c.runWithTimeout(2*time.Second, killOnCancel)
+
+		checkStates(t, result, "a: killed")
+		checkTookAtMost(t, result, consul.SessionLifetime)
+		c.checkAllOutput(result)
+	})
+}
+
 func TestReadThatHangsIsNoBacklog(t *testing.T) {
 	t.Parallel()
 	const timeout = 3 * time.Second
