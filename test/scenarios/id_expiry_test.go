@@ -83,6 +83,9 @@ func TestEveryJobHasTheRetentionOfTheFirstCall(t *testing.T) {
 	tests := map[string]func(*cluster){
 		"a call with a shorter TTL": func(c *cluster) { c.rollOut(inOneGroup) },
 		"Stop":                      func(c *cluster) { c.stop() },
+		"a call with a longer TTL": func(c *cluster) {
+			c.rollOut(inOneGroup, consulexec.WithID(runID, 200*time.Hour))
+		},
 		"the wait of a successor": func(c *cluster) {
 			c.runWithTimeout(time.Second, consulexec.WithID("next", time.Hour), onFleet, inOneGroup)
 		},
