@@ -94,6 +94,18 @@ func TestFailedListDoesNotShowThatNodesHaveLeft(t *testing.T) {
 	})
 }
 
+func TestHiddenListDoesNotShowThatNodesHaveLeft(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv, client := newCluster(t, 0)
+		interceptLists(srv, "/v1/health/state/any", exectest.FilteredByACLs)
+		many := slices.Repeat([]string{"a"}, maxNodeLookUps+1)
+
+		if _, known, err := LookUp(t.Context(), client, many); err == nil || len(known) > 0 {
+			t.Errorf("got known = %v and the error %v, want only an error", known, err)
+		}
+	})
+}
+
 func TestCheckJoinedAcceptsAFailedNodeButNoHiddenOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		srv, client := newCluster(t, 0)
