@@ -331,6 +331,22 @@ func TestNodeWhoseAckAnotherProgramHasLockedGetsNoSecondOffer(t *testing.T) {
 	}
 }
 
+func TestNodeWhoseAckAnotherProgramHasLockedIsLostIfTheRunEndsEarly(t *testing.T) {
+	t.Parallel()
+	withCluster(t, []nodeSpec{node("a", succeeds, execDisabled)}, func(t *testing.T, c *cluster) {
+		c.fail(transactions, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			if key := lockedKey(r, "/a/ack"); key != "" {
+				c.lockUntilNextEvent(key)
+			}
+			next.ServeHTTP(w, r)
+		})
+
+		result, _ := c.runWithTimeout(500 * time.Millisecond)
+
+		checkStates(t, result, "a: lost")
+	})
+}
+
 func TestFenceThatHangsLeavesTimeToEndTheSession(t *testing.T) {
 	t.Parallel()
 	nodes := []nodeSpec{node("a", succeeds, exectest.AckAfter(10*time.Second))}

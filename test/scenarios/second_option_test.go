@@ -322,6 +322,22 @@ func TestNoSecondOptionLetsALateCopyOfAnEventStartANodeAgain(t *testing.T) {
 	})
 }
 
+func TestNoSecondOptionLeavesAJobToALateEventIfItsDeletionFails(t *testing.T) {
+	t.Parallel()
+	pairTest{command: sleeps(10 * time.Second)}.run(t, func(_ *testing.T, c *cluster, opts options) {
+		c.failFor(time.Second, transactions, failToDeleteJobs)
+		c.failTimes(1, eventFires, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			time.AfterFunc(7*time.Second, func() { c.RebootWithoutState("n01") }) // its runner forgets
+			time.AfterFunc(8*time.Second, testutil.Postpone(r, next))
+			next.ServeHTTP(w, r)
+		})
+
+		c.runWithTimeout(11*time.Second, opts...)
+
+		c.checkStartedOn("n01 n02")
+	})
+}
+
 func TestLateCopyOfAnEventStartsNoNodeAgainWhileOthersAwaitTheirTurn(t *testing.T) {
 	t.Parallel()
 	for name, limit := range map[string]consulexec.Option{"slots": oneAtATime, "batches": batchesOfOne} {
