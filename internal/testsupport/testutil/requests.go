@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"runtime"
 	"time"
 
 	"github.com/consulexec/consulexec/exectest"
@@ -28,11 +29,23 @@ func Postpone(r *http.Request, next http.Handler) (execute func()) {
 		// Another fault may let the request hang, or abort it with a panic.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), 10*time.Second)
 		defer cancel()
-		defer func() { _ = recover() }()
+		defer recoverFromAbort()
 
 		late := r.Clone(ctx)
 		late.Body = io.NopCloser(bytes.NewReader(body))
 		next.ServeHTTP(httptest.NewRecorder(), late)
+	}
+}
+
+// recoverFromAbort ends a panic with an error, by which a fault aborts a request. Any other panic is a bug.
+func recoverFromAbort() {
+	value := recover()
+	_, isError := value.(error)
+	_, isRuntimeError := value.(runtime.Error)
+
+	isAbort := isError && !isRuntimeError
+	if value != nil && !isAbort {
+		panic(value)
 	}
 }
 
