@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"errors"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -89,7 +88,7 @@ func TestRunNeedsOnlyDocumentedPermissions(t *testing.T) {
 		hiddenSelectionCases(),
 		missingWriteCases(),
 	)
-	if reportsACLFiltering(t, cluster) {
+	if reportsACLFiltering(t) {
 		cases = append(cases, reportedFilteringCases()...)
 	} else {
 		cases = append(cases, unreportedFilteringCases()...)
@@ -429,20 +428,8 @@ func withNewToken(t *testing.T, cluster *devcluster.Cluster, rules string) consu
 	return consulexec.WithToken(token)
 }
 
-// reportsACLFiltering reports whether the cluster's Consul says when ACLs have filtered an
-// answer. It does from version 1.11 on.
-func reportsACLFiltering(t *testing.T, cluster *devcluster.Cluster) bool {
+// reportsACLFiltering reports whether the tests' Consul says when ACLs have filtered an answer.
+func reportsACLFiltering(t *testing.T) bool {
 	t.Helper()
-	self, err := cluster.Client("server-1").Agent().Self()
-	if err != nil {
-		t.Fatal(err)
-	}
-	version := self["Config"]["Version"].(string)
-
-	for _, older := range []string{"1.8.", "1.9.", "1.10."} {
-		if strings.HasPrefix(version, older) {
-			return false
-		}
-	}
-	return true
+	return devcluster.VersionAtLeast(t, 1, 11)
 }

@@ -237,7 +237,7 @@ func testHiddenService(t *testing.T, r *rollout) {
 
 	result := r.run(t, shortHealthyTime, withNewToken(t, r.cluster, rulesWithoutService(r)))
 
-	if reportsACLFiltering(t, r.cluster) {
+	if reportsACLFiltering(t) {
 		checkErrorIs(t, result.Err(), consulexec.ErrPermissionDenied)
 	} else {
 		checkErrorIs(t, result.Err(), consulexec.ErrNoTargets)

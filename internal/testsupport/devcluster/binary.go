@@ -10,6 +10,9 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"testing"
+
+	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
 // DefaultVersion is the Consul version that Binary builds if none is requested.
@@ -218,6 +221,26 @@ func (v version) atLeast(major, minor int) bool {
 		return v.major > major
 	}
 	return v.minor >= minor
+}
+
+// VersionAtLeast reports whether the Consul of [Binary] has this version or a later one. It fails the test
+// if there is no such binary.
+func VersionAtLeast(tb testing.TB, major, minor int) bool {
+	tb.Helper()
+
+	path, err := Binary(tb.Context())
+	if errors.Is(err, errNoClone) {
+		testenv.Unavailable(tb, "%v", err) // as in Start
+	}
+	if err != nil {
+		tb.Fatal(err)
+	}
+
+	v, err := binaryVersion(tb.Context(), path)
+	if err != nil {
+		tb.Fatal(err)
+	}
+	return v.atLeast(major, minor)
 }
 
 // binaryVersion runs the binary to get its version.
