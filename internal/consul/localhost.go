@@ -17,7 +17,8 @@ var localhostPattern = regexp.MustCompile(`^(https?://)?(?i:localhost(?:\.locald
 // name, Go tries ::1 first, where any local user can listen and would get the token. There must be no
 // fallback to ::1 either, because that user could wait there for a restart of the agent.
 func pinLocalhost(config *api.Config) {
-	// Only the agent has a valid certificate, which may be only for the name.
+	// The handshake needs the name, because the agent's certificate may lack the address. But users'
+	// certificates have that name too, so the dialer of configureTransport still avoids ::1.
 	if usesHTTPS(config) && !skipsVerification(config) {
 		return
 	}

@@ -1,7 +1,10 @@
 package consul
 
 import (
+	"context"
 	"crypto/tls"
+	"errors"
+	"net"
 	"net/http"
 	"testing"
 
@@ -102,4 +105,21 @@ func TestLocalhostStaysOnlyIfTheCertificateIsVerified(t *testing.T) {
 		checkAddress(t, &api.Config{}, "localhost:8500")
 		checkAddress(t, &api.Config{Scheme: "http"}, "127.0.0.1:8500")
 	})
+}
+
+func TestCallersDialerGetsTheIPv4AddressOfLocalhost(t *testing.T) {
+	dial := func(_, address string) (net.Conn, error) {
+		return nil, errors.New("dialed " + address)
+	}
+	dialContext := func(_ context.Context, network, address string) (net.Conn, error) {
+		return dial(network, address)
+	}
+
+	for _, transport := range []*http.Transport{{DialContext: dialContext}, {Dial: dial}} {
+		config := &api.Config{Address: "https://localhost:8501", Transport: transport}
+
+		_, err := mustNewAPIClient(t, config).Status().Leader()
+
+		checkErrorHas(t, err, "dialed 127.0.0.1:8501")
+	}
 }

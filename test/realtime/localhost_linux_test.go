@@ -1,9 +1,11 @@
 package realtime
 
 import (
+	"crypto/tls"
 	"errors"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -14,6 +16,7 @@ import (
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/credentials"
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
@@ -49,6 +52,46 @@ func TestListenerOnIPv6LoopbackGetsNoConnection(t *testing.T) {
 	t.Setenv(api.HTTPAddrEnvName, "[::1]:8500")
 	if _, err := consulexec.Run(t.Context(), "true"); err != nil {
 		t.Errorf("with the address [::1]:8500: %v", err)
+	}
+}
+
+// Verification would not tell the two listeners apart, because users' certificates have the name localhost.
+func TestListenerOnIPv6LoopbackGetsNoConnectionWithHTTPS(t *testing.T) {
+	if os.Getenv(isolatedVariable) == "" {
+		repeatOnIsolatedHost(t)
+		return
+	}
+
+	cluster := exectest.NewServer(exectest.Node("a", exectest.Run(exectest.Answer("", 0))))
+	defer cluster.Close()
+	certificate := credentials.NewHostCertificate(t, "localhost")
+	agent := httptest.NewUnstartedServer(cluster)
+	agent.TLS = &tls.Config{Certificates: []tls.Certificate{certificate.TLS}}
+	agent.StartTLS()
+	defer agent.Close()
+
+	_, port, _ := net.SplitHostPort(agent.Listener.Addr().String())
+	impostor := serveAt(t, "[::1]:"+port, cluster)
+
+	configs := map[string]*api.Config{
+		"the default transport": {TLSConfig: api.TLSConfig{CAPem: []byte(certificate.CertPEM)}},
+		"a transport without a dialer": {
+			Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: credentials.Pool(certificate)}},
+		},
+	}
+	for name, config := range configs {
+		config.Address = "https://localhost:" + port
+		client, err := consulexec.NewClient(config)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		if _, err := consulexec.Run(t.Context(), "true", consulexec.WithClient(client)); err != nil {
+			t.Errorf("with %s: %v", name, err)
+		}
+	}
+	if n := impostor.connections.Load(); n > 0 {
+		t.Errorf("the listener on ::1 has got %d connections, want none", n)
 	}
 }
 

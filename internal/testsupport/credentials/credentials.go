@@ -15,16 +15,32 @@ import (
 	"time"
 )
 
-// A Certificate is self-signed, so it is its own CA. It suits a client, an agent at 127.0.0.1, and a server
-// of dc1 or dc2.
+// A Certificate is self-signed, so it is its own CA. It is valid for an hour.
 type Certificate struct {
 	CertPEM string
 	KeyPEM  string
 	TLS     tls.Certificate
 }
 
-// NewCertificate returns a certificate with this common name, which is valid for an hour.
+// NewCertificate returns a certificate with this common name. It suits a client, an agent at 127.0.0.1, and a
+// server of dc1 or dc2.
 func NewCertificate(tb testing.TB, name string) Certificate {
+	tb.Helper()
+	return selfSign(tb, &x509.Certificate{
+		Subject:     pkix.Name{CommonName: name},
+		DNSNames:    []string{"server.dc1.consul", "server.dc2.consul"},
+		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)},
+	})
+}
+
+// NewHostCertificate returns a certificate that has only this host name, and no address.
+func NewHostCertificate(tb testing.TB, host string) Certificate {
+	tb.Helper()
+	return selfSign(tb, &x509.Certificate{Subject: pkix.Name{CommonName: host}, DNSNames: []string{host}})
+}
+
+// selfSign completes a template that has the names, and signs it with a new key.
+func selfSign(tb testing.TB, template *x509.Certificate) Certificate {
 	tb.Helper()
 
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -36,14 +52,9 @@ func NewCertificate(tb testing.TB, name string) Certificate {
 		tb.Fatal(err)
 	}
 
-	template := &x509.Certificate{
-		Subject:               pkix.Name{CommonName: name},
-		NotAfter:              time.Now().Add(time.Hour),
-		DNSNames:              []string{"server.dc1.consul", "server.dc2.consul"},
-		IPAddresses:           []net.IP{net.IPv4(127, 0, 0, 1)},
-		IsCA:                  true,
-		BasicConstraintsValid: true,
-	}
+	template.NotAfter = time.Now().Add(time.Hour)
+	template.IsCA = true
+	template.BasicConstraintsValid = true
 	certDER, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
 		tb.Fatal(err)
