@@ -131,6 +131,11 @@ func TestErrorNamesSettingToChangeUntilConsulIsReached(t *testing.T) {
 			want:   "the agent expects HTTPS: " + setAddress + "https://" + secure,
 		},
 		{
+			name:   "http to an https port of localhost",
+			config: api.Config{Address: "http://" + strings.Replace(secure, "127.0.0.1", "localhost", 1)},
+			want:   "the agent expects HTTPS: " + setAddress + "https://" + secure,
+		},
+		{
 			name:   "http to an https port of nginx",
 			config: api.Config{Address: "http://" + nginx},
 			want:   "the agent expects HTTPS: " + setAddress + "https://" + nginx,
@@ -138,7 +143,7 @@ func TestErrorNamesSettingToChangeUntilConsulIsReached(t *testing.T) {
 		{
 			name:   "https to an http port",
 			config: api.Config{Address: "https://" + plain},
-			want:   "the agent expects plain HTTP: " + setAddress + "http://" + plain,
+			want:   "the agent expects plain HTTP: " + setAddress + "http://" + plain + unlessImpostor,
 		},
 		{
 			name:   "https to an http port of localhost",
@@ -206,4 +211,5 @@ func TestErrorNamesTheVariableThatForcesHTTPS(t *testing.T) {
 	err := c.Try(t.Context(), Operation{}, sessionRequest(c, newAPIClient(t, api.Config{Address: address})))
 
 	checkErrorHas(t, err, "the agent expects plain HTTP: unset CONSUL_HTTP_SSL")
+	checkErrorHas(t, err, "another user may have taken its port")
 }
