@@ -44,6 +44,15 @@ func TestNoGuideOrExampleConnectsToLocalhost(t *testing.T) {
 	}
 }
 
+// Unless sudoers has secure_path, the agent's user chooses the PATH with which root starts the script.
+func TestUpgradeScriptSetsItsOwnPath(t *testing.T) {
+	script := testutil.DocBlock(t, "docs/rollouts.md", "apt-get install")
+
+	if start, _, _ := strings.Cut(script, "apt-get"); !strings.Contains(start, "\nexport PATH=/") {
+		t.Errorf("the script starts a program before it sets PATH:\n%s", script)
+	}
+}
+
 func TestSecurityTeamRunStaysWithinItsPrefixAndNodes(t *testing.T) {
 	answer := exectest.Answer("up 3 days\n", 0)
 	srv := exectest.NewServer(testutil.Node("team-a-1", answer), testutil.Node("team-b-1", answer))

@@ -94,7 +94,8 @@ func checkRestartedInTurn(t *testing.T, c *cluster) {
 // checkUpgradeRecipe follows "Upgrade the agents" under HashiCorp's unit.
 func checkUpgradeRecipe(t *testing.T, c *cluster) {
 	const path = "/usr/local/sbin/upgrade-consul"
-	script := testutil.DocBlock(t, rolloutsPage, "apt-get install") + "ledger upgraded\necho last line"
+	script := testutil.DocBlock(t, rolloutsPage, "apt-get install")
+	script += "/usr/local/bin/ledger upgraded\necho last line" // the script's PATH lacks that directory
 
 	before := make(map[*guest]string)
 	for _, g := range c.guests {
