@@ -577,9 +577,9 @@ func TestStepPassesOnASecondSignalAndDoesNotRollBack(t *testing.T) {
 // The default of consul is that of its version of package api, which may be localhost.
 func TestDeployScriptsKeepConsulAwayFromLocalhost(t *testing.T) {
 	// This consul prints the address and the certificate's name that a program would inherit, and fails.
-	// Nothing is installed.
+	// The script's own output goes to standard error. Nothing is installed.
 	const stubs = `
-		exec 3>&1 >/dev/null
+		exec 3>&1 >&2
 		consul() { sh -c 'echo "$CONSUL_HTTP_ADDR" $CONSUL_TLS_SERVER_NAME' >&3; return 1; }
 		ls() { :; }; ln() { :; }; sync() { :; }; sudo() { :; }
 	`
@@ -588,6 +588,7 @@ func TestDeployScriptsKeepConsulAwayFromLocalhost(t *testing.T) {
 		"localhost:8500":         "127.0.0.1:8500 localhost",
 		"http://localhost:18500": "http://127.0.0.1:18500 localhost",
 		"https://localhost:8501": "https://127.0.0.1:8501 localhost",
+		"https://127.0.0.1:8501": "https://127.0.0.1:8501",
 		"[::1]:8500":             "[::1]:8500",
 		"unix:///run/localhost":  "unix:///run/localhost",
 	}
@@ -599,11 +600,18 @@ func TestDeployScriptsKeepConsulAwayFromLocalhost(t *testing.T) {
 			if inherited != "" {
 				cmd.Env = append(cmd.Env, "CONSUL_HTTP_ADDR="+inherited)
 			}
+			var log strings.Builder
+			cmd.Stderr = &log
 
 			output, _ := cmd.Output() // the script fails with its consul
 
 			if got, _, _ := strings.Cut(string(output), "\n"); got != want {
 				t.Errorf("%s has inherited %q, and given consul %q, want %q", file, inherited, got, want)
+			}
+			wantWarning := strings.HasSuffix(want, " localhost")
+			if strings.Contains(log.String(), "warning: localhost") != wantWarning {
+				t.Errorf("%s has inherited %q, and printed %q, want a warning: %t",
+					file, inherited, &log, wantWarning)
 			}
 		}
 	}
