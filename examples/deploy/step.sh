@@ -10,7 +10,7 @@ datacenter=${DATACENTER:+-datacenter=$DATACENTER}
 export CONSUL_HTTP_ADDR="${CONSUL_HTTP_ADDR:-127.0.0.1:8500}"
 case ${CONSUL_HTTP_ADDR#http*://} in
 localhost:*)
-	echo "warning: localhost is unsafe: put 127.0.0.1 in CONSUL_HTTP_ADDR, and in any certificate of the agent"
+	echo "warning: localhost is unsafe: use 127.0.0.1 in the agent's certificate, if any, then in CONSUL_HTTP_ADDR"
 	CONSUL_HTTP_ADDR=$(echo "$CONSUL_HTTP_ADDR" | sed s/localhost/127.0.0.1/)
 	# Like consul-exec, verify the name that was given, because the certificate may have no other.
 	export CONSUL_TLS_SERVER_NAME="${CONSUL_TLS_SERVER_NAME:-localhost}"

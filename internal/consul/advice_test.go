@@ -143,7 +143,7 @@ func TestErrorNamesSettingToChangeUntilConsulIsReached(t *testing.T) {
 		{
 			name:   "https to an http port",
 			config: api.Config{Address: "https://" + plain},
-			want:   "the agent expects plain HTTP: " + setAddress + "http://" + plain + unlessImpostor,
+			want:   checkPort + "; if the agent expects plain HTTP: " + setAddress + "http://" + plain,
 		},
 		{
 			name:   "https to an http port of localhost",
@@ -211,5 +211,5 @@ func TestErrorNamesTheVariableThatForcesHTTPS(t *testing.T) {
 	err := c.Try(t.Context(), Operation{}, sessionRequest(c, newAPIClient(t, api.Config{Address: address})))
 
 	checkErrorHas(t, err, "the agent expects plain HTTP: unset CONSUL_HTTP_SSL")
-	checkErrorHas(t, err, "another user may have taken its port")
+	checkErrorHas(t, err, "another user may have taken this port")
 }
