@@ -38,7 +38,7 @@ func TestAdviceForASocketNamesNoPort(t *testing.T) {
 		{socket: "gateway", want: "set CONSUL_HTTP_AUTH"},
 		{socket: "secure", want: "the agent expects HTTPS: set CONSUL_HTTP_SSL=true"},
 		{socket: "secure", useHTTPS: "true", want: "set CONSUL_TLS_SERVER_NAME"},
-		{socket: "secure", useHTTPS: "true", want: "not to localhost or cli.*"},
+		{socket: "secure", useHTTPS: "true", want: "client.dc1.consul, and not to localhost or cli.*"},
 		{socket: "plain", useHTTPS: "true", want: "the agent expects plain HTTP: unset CONSUL_HTTP_SSL"},
 	}
 	for _, test := range tests {

@@ -47,9 +47,11 @@ func TestNoGuideOrExampleConnectsToLocalhost(t *testing.T) {
 // Unless sudoers has secure_path, the agent's user chooses the PATH with which root starts the script.
 func TestUpgradeScriptSetsItsOwnPath(t *testing.T) {
 	script := testutil.DocBlock(t, "docs/rollouts.md", "apt-get install")
+	start, _, _ := strings.Cut(script, "apt-get")
+	fixedPath := regexp.MustCompile(`(?m)^export PATH=(/\w+)+(:(/\w+)+)*\s`)
 
-	if start, _, _ := strings.Cut(script, "apt-get"); !strings.Contains(start, "\nexport PATH=/") {
-		t.Errorf("the script starts a program before it sets PATH:\n%s", script)
+	if !fixedPath.MatchString(start) {
+		t.Errorf("the script starts a program before it sets PATH to fixed directories:\n%s", script)
 	}
 }
 

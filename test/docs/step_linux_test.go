@@ -583,35 +583,51 @@ func TestDeployScriptsKeepConsulAwayFromLocalhost(t *testing.T) {
 		consul() { sh -c 'echo "$CONSUL_HTTP_ADDR" $CONSUL_TLS_SERVER_NAME' >&3; return 1; }
 		ls() { :; }; ln() { :; }; sync() { :; }; sudo() { :; }
 	`
-	addresses := map[string]string{
-		"":                       "127.0.0.1:8500",
-		"localhost:8500":         "127.0.0.1:8500 localhost",
-		"http://localhost:18500": "http://127.0.0.1:18500 localhost",
-		"https://localhost:8501": "https://127.0.0.1:8501 localhost",
-		"https://127.0.0.1:8501": "https://127.0.0.1:8501",
-		"[::1]:8500":             "[::1]:8500",
-		"unix:///run/localhost":  "unix:///run/localhost",
+	tests := []struct {
+		address     string // CONSUL_HTTP_ADDR
+		serverName  string // CONSUL_TLS_SERVER_NAME
+		want        string
+		wantWarning bool
+	}{
+		{address: "", want: "127.0.0.1:8500"},
+		{address: "localhost:8500", want: "127.0.0.1:8500 localhost", wantWarning: true},
+		{address: "http://localhost:18500", want: "http://127.0.0.1:18500 localhost", wantWarning: true},
+		{address: "https://localhost:8501", want: "https://127.0.0.1:8501 localhost", wantWarning: true},
+		{
+			address:     "https://localhost:8501",
+			serverName:  "client.dc1.consul",
+			want:        "https://127.0.0.1:8501 client.dc1.consul",
+			wantWarning: true,
+		},
+		{address: "https://127.0.0.1:8501", want: "https://127.0.0.1:8501"},
+		{address: "[::1]:8500", want: "[::1]:8500"},
+		{address: "unix:///run/localhost", want: "unix:///run/localhost"},
 	}
 	for _, file := range []string{"examples/deploy/deploy.sh", "examples/deploy/step.sh"} {
-		for inherited, want := range addresses {
+		for _, test := range tests {
+			var inherited []string
+			if test.address != "" {
+				inherited = append(inherited, "CONSUL_HTTP_ADDR="+test.address)
+			}
+			if test.serverName != "" {
+				inherited = append(inherited, "CONSUL_TLS_SERVER_NAME="+test.serverName)
+			}
+
+			var log strings.Builder
 			cmd := exec.Command("sh", "-c", stubs+testutil.ReadDoc(t, file), file, "v2")
 			cmd.Dir = testutil.RepositoryRoot
 			cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "RUN=1", "ATTEMPT=1", "NEW=v2"}
-			if inherited != "" {
-				cmd.Env = append(cmd.Env, "CONSUL_HTTP_ADDR="+inherited)
-			}
-			var log strings.Builder
+			cmd.Env = append(cmd.Env, inherited...)
 			cmd.Stderr = &log
 
 			output, _ := cmd.Output() // the script fails with its consul
 
-			if got, _, _ := strings.Cut(string(output), "\n"); got != want {
-				t.Errorf("%s has inherited %q, and given consul %q, want %q", file, inherited, got, want)
+			if got, _, _ := strings.Cut(string(output), "\n"); got != test.want {
+				t.Errorf("%s has inherited %q, and given consul %q, want %q", file, inherited, got, test.want)
 			}
-			wantWarning := strings.HasSuffix(want, " localhost")
-			if strings.Contains(log.String(), "warning: localhost") != wantWarning {
+			if strings.Contains(log.String(), "warning: localhost") != test.wantWarning {
 				t.Errorf("%s has inherited %q, and printed %q, want a warning: %t",
-					file, inherited, &log, wantWarning)
+					file, inherited, &log, test.wantWarning)
 			}
 		}
 	}
