@@ -497,12 +497,17 @@ func (c *cluster) checkCancelsWithin(
 	ctx, cancel := context.WithCancel(c.t.Context())
 	defer cancel()
 
+	// A kill in place gives up just when a renewal is due. An answer at that very instant could end the
+	// outage, so that the next kill would wait for its whole limit.
+	delayedRenewals := exectest.Fault{Match: sessionRenewals, Do: answersLate(time.Millisecond)}
+
 	var cancelledAt time.Time
 	rec := c.newRecorder()
 	rec.Hook = func(call string) {
 		if call == onCall && cancelledAt.IsZero() {
 			cancelledAt = time.Now()
 			c.Fault(fault)
+			c.Fault(delayedRenewals)
 			cancel()
 		}
 	}
