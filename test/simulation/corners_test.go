@@ -54,6 +54,10 @@ var corners = []string{
 	// WithoutDown leaves a node with the bad release.
 	"workload=rollback, without-down=yes, fault=agent crashes, at=second call",
 
+	// A changed node is down when the next deploy begins, and back for its rollback.
+	"workload=concurrent deploy, limits=health, without-down=yes, release=fails, " +
+		"interrupt-at=exit of web-2, fault=agent restarts, at=second call",
+
 	// Another call asks about a command that Stop could not kill.
 	"workload=stop, agent=cannot kill, interrupt-at=command of web-2",
 	"workload=deploy after stop, agent=cannot kill, interrupt-at=command of web-2",

@@ -533,10 +533,17 @@ func (h *history) isSupersededCallAtWork(e *execution, t instant) bool {
 	})
 }
 
-// wasTargetOf reports whether the call that has first started a release has expected a node.
+// wasTargetOf reports whether the call that has first started a release has expected a node, or has left it
+// out only because it was down.
 func (h *history) wasTargetOf(release, node string) bool {
 	starts := h.allStartsOf(release)
-	return len(starts) > 0 && slices.Contains(starts[0].call.targets().Nodes, node)
+	if len(starts) == 0 {
+		return false
+	}
+
+	c := starts[0].call
+	isLeftOut := h.withoutDown && c.hasReported(consulexec.EventWarning, node, never)
+	return isLeftOut || slices.Contains(c.targets().Nodes, node)
 }
 
 // predecessorsOf returns the starts of other runs before e.

@@ -1194,7 +1194,7 @@ func rollbackReachesEveryChangedNode(c *checker, h *history) {
 		for _, e := range h.starts() {
 			isOlder := e.release != h.lastDeploy()
 			isSelected := h.wasTargetOf(h.lastDeploy(), e.node)
-			isLeftOut := h.withoutDown && h.wasEver(e.node, unreachable, between(e.from, call.until))
+			isLeftOut := h.withoutDown && h.wasEver(e.node, unreachable, call.period)
 			if e.release == rollback ||
 				c.except(isOlder && h.mayHaveSucceeded(e.call), "When a run succeeds, "+
 					"the nodes that it has started or excluded no longer count as changed.") ||
