@@ -108,12 +108,12 @@ func (r *Run) findAfterCheckLag(ctx context.Context) (targets.Found, error) {
 	if err != nil {
 		return found, err
 	}
-	lag := r.finder.CheckLag(found)
+	lag := r.recorder.CheckLag(r.finder, found)
 	if lag == 0 {
 		return found, nil
 	}
 
-	r.client.Log.Info("waiting for the checks of nodes that the previous run may have broken", "for", lag)
+	r.client.Log.Info("waiting for the checks of nodes that an earlier run may have broken", "for", lag)
 	if !consul.Sleep(ctx, lag) {
 		return found, consul.ContextError(ctx)
 	}

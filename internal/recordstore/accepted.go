@@ -18,6 +18,7 @@ type acceptedCall struct {
 	InstanceIDs string `json:",omitempty"`
 	Group       string `json:",omitempty"`
 	MaxFailures int    `json:",omitempty"`
+	HasFloor    bool   `json:",omitempty"` // if a record lacks it, later calls only wait longer
 
 	index uint64 // of the key when it was created; a call that was not read is the newest
 }
@@ -95,6 +96,16 @@ func (calls acceptedCalls) newest() acceptedCall {
 		return acceptedCall{}
 	}
 	return binding[0]
+}
+
+// haveFloorFor reports whether any call has a floor for this service.
+func (calls acceptedCalls) haveFloorFor(service string) bool {
+	for _, call := range calls {
+		if call.HasFloor && call.Service == service {
+			return true
+		}
+	}
+	return false
 }
 
 // options returns each option of the binding calls, with its newest value.

@@ -19,6 +19,7 @@ type Call struct {
 	Successor   string         // the ID of the run for which the call only collects outcomes, or empty
 	MaxNodes    int            // of WithMaxNodes, or 0
 	MaxFailures int            // the failure limit, or 0
+	HasFloor    bool           // the floor of Service is at least one node
 	User        string         // who makes the call, as "user@host"
 	Reason      string         // why, or empty
 	RunName     string         // a UUID; it becomes Head.RunName if this is the first call
@@ -57,6 +58,7 @@ func newAcceptedCall(c Call) acceptedCall {
 		Service:     c.Service,
 		Group:       c.Group,
 		MaxFailures: c.MaxFailures,
+		HasFloor:    c.HasFloor,
 		index:       math.MaxUint64,
 	}
 	if c.InstanceIDs != nil {

@@ -3,6 +3,7 @@ package deploys
 import (
 	"cmp"
 	"context"
+	"errors"
 	"testing"
 	"time"
 
@@ -615,6 +616,104 @@ func TestFloorWaitsForTheChecksOfASuspectThatIsNotSelected(t *testing.T) {
 			f.checkReleases("v1 v1")
 		})
 	}
+}
+
+// The gate names the suspect. A person declines, and excludes that node instead.
+func TestFloorWaitsForTheChecksOfASuspectAfterACallThatStartedNothing(t *testing.T) {
+	t.Parallel()
+	errDeclined := errors.New("declined")
+	for name, id := range map[string]string{"same ID": "deploy-v2", "new ID": "again"} {
+		runOnFleet(t, name, 2, func(_ *testing.T, f *fleet) {
+			f.on("v1", fails)
+			f.deploy("v1").mustFail(consulexec.ErrHalted)
+			f.after(minHealthyTime/2, func() { f.SetHealth("n1", service, api.HealthCritical) })
+			f.deploy("v2", gate(0, errDeclined)).mustFail()
+
+			f.deploy("v2", withID(id), gate(0, nil), consulexec.WithoutNodes("n1")).mustFail(haltedAtFloor...)
+
+			f.checkReleases("v1 v0")
+		})
+	}
+}
+
+func TestFloorWaitsForTheChecksOfAnUnverifiedNodeThatARepeatExcludes(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		c := f.newCaller()
+		f.after(2*installTime, c.cancel)
+		c.deploy("v1").mustFail(context.Canceled).checkState("n1", consulexec.StateUnverified)
+		f.after(minHealthyTime/2, func() { f.SetHealth("n1", service, api.HealthCritical) })
+
+		f.deploy("v1", consulexec.WithoutNodes("n1")).mustFail(haltedAtFloor...)
+
+		f.checkReleases("v1 v0")
+	})
+}
+
+func TestOldSuspectDoesNotHoldUpEachStage(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(t *testing.T, f *fleet) {
+		f.on("v1", fails)
+		f.deploy("v1").mustFail(consulexec.ErrHalted)
+		f.deploy("v2", consulexec.WithNodes("n2")).mustSucceed()
+
+		result := f.deploy("v2", consulexec.WithNodes("n3")).mustSucceed().wait()
+
+		// One wait is for n2, which each call judges anew.
+		n3, _ := result.Node("n3")
+		if took := n3.Acked.Sub(result.Started); took >= 2*minHealthyTime {
+			t.Errorf("n3 has started after %v, want less than two waits", took)
+		}
+	})
+}
+
+func TestOldSuspectDoesNotHoldUpARollback(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(t *testing.T, f *fleet) {
+		f.on("v1", fails)
+		f.on("v2", fails)
+		f.deploy("v1").mustFail(consulexec.ErrHalted)
+		f.deploy("v2", consulexec.WithoutNodes("n1")).mustFail(consulexec.ErrHalted)
+
+		result := f.rollBack("v2").mustSucceed().wait()
+
+		n2, _ := result.Node("n2")
+		if took := n2.Acked.Sub(result.Started); took >= minHealthyTime/2 {
+			t.Errorf("n2 has started after %v, want no wait", took)
+		}
+	})
+}
+
+func TestFloorWaitsForTheChecksOfASuspectAfterARunWithoutAFloor(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		withoutN1 := consulexec.WithoutNodes("n1")
+		f.on("v1", fails)
+		f.deploy("v1").mustFail(consulexec.ErrHalted)
+		f.after(minHealthyTime/2, func() { f.SetHealth("n1", service, api.HealthCritical) })
+		f.deploy("v2", withoutN1, consulexec.WithMinAvailable("0"), gate(0, errors.New("no"))).mustFail()
+
+		f.deploy("v3", withoutN1).mustFail(haltedAtFloor...)
+
+		f.checkReleases("v1 v0")
+	})
+}
+
+func TestStoppedRunDoesNotWaitForTheChecksOfASuspect(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(t *testing.T, f *fleet) {
+		c := f.newCaller()
+		f.after(2*installTime, c.cancel)
+		c.deploy("v1").mustFail(context.Canceled).checkState("n1", consulexec.StateUnverified)
+		f.stop("deploy-v1")
+
+		begun := time.Now()
+		f.deploy("v1", consulexec.WithoutNodes("n1")).mustFail(consulexec.ErrStopped)
+
+		if took := time.Since(begun); took >= minHealthyTime/2 {
+			t.Errorf("the call has taken %v, want no wait", took)
+		}
+	})
 }
 
 func TestFloorWaitsForTheChecksOfASuspectThatOnlyServes(t *testing.T) {

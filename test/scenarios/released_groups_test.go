@@ -153,6 +153,20 @@ func releasedGroups() []releasedRecord {
 			},
 		},
 		{
+			// The call's field HasFloor says that no later call needs to wait for the checks of n02.
+			name:    "succeeded-with-a-floor",
+			nodes:   webFleet(3),
+			options: webInBatches("1", withoutSecond),
+			history: func(c *cluster, opts options) {
+				c.haltAtSecondNode(earlierID, webInBatches("1")...)
+				completedCall(c, opts)
+			},
+			wantStatus:  "succeeded; n01: exit 0, n03: exit 0",
+			wantBatch:   "2 of 2",
+			wantStarted: "n01 n03",
+			wantStopped: "stopped; n01: exit 0, n03: exit 0",
+		},
+		{
 			// Only the record says that n02 was excluded. That binds its calls, and resolves the suspect.
 			name:    "succeeded-with-an-exclusion",
 			nodes:   webFleet(3),
