@@ -67,6 +67,14 @@ func (c acceptedCall) waitsForHealth() bool {
 	return hasOption(c.Options, "WithMinHealthyTime")
 }
 
+// isForWholeService reports whether the call has WithService and no other selector, and waits for health. The
+// wait rules out WithMaxNodes, with which a call is for only some of the nodes that it selects.
+func (c acceptedCall) isForWholeService() bool {
+	otherSelectors := except(only(c.Options, selectors), "WithService")
+	isNarrowed := len(otherSelectors) > 0 || hasOption(c.Options, "WithoutServers")
+	return c.Service != "" && !isNarrowed && c.waitsForHealth()
+}
+
 // acceptedCalls has all keys under calls/, by their digests. It decides which safeguards a further call
 // needs.
 type acceptedCalls map[string]acceptedCall

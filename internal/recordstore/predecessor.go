@@ -67,6 +67,27 @@ func (p *Predecessor) Dropped() []string {
 	return names
 }
 
+// IsForAllOf reports whether a call was a rollout to all nodes of a service.
+func (p *Predecessor) IsForAllOf(service string) bool {
+	for _, call := range p.calls {
+		if call.Service == service && call.isForWholeService() {
+			return true
+		}
+	}
+	return false
+}
+
+// Unknown returns those of the nodes that no call has selected, excluded or started, in any spelling.
+func (p *Predecessor) Unknown(names []string) []string {
+	isTarget := make(map[NodeKey]bool)
+	for _, t := range p.targets.byName {
+		isTarget[t.key] = true
+	}
+
+	isKnown := func(name string) bool { return isTarget[KeyOf(name)] || p.HasAcked(name) }
+	return slices.DeleteFunc(slices.Clone(names), isKnown)
+}
+
 // VouchesFor reports whether the run shows that exactly this name is no typo.
 func (p *Predecessor) VouchesFor(name string) bool {
 	return p.WasListed(name) || p.WasExcluded(name) || p.Acked[KeyOf(name)].Name == name
