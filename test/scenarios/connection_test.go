@@ -15,6 +15,36 @@ import (
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
+func TestDatacenterOfTheClientNeedsTheOptionUnlessItIsTheAgents(t *testing.T) {
+	t.Parallel()
+	dc2 := exectest.Datacenter("dc2", testutil.Node("far-1", exectest.Answer("", 0)))
+
+	withCluster(t, webFleet(1), func(t *testing.T, c *cluster) {
+		clientFor := func(datacenter string) consulexec.Option {
+			config := c.Config()
+			config.Datacenter = datacenter
+			client, err := api.NewClient(config)
+			checkNoError(t, err)
+			return consulexec.WithClient(client)
+		}
+		web := consulexec.WithService("web")
+
+		const advice = "give it to WithDatacenter too"
+		_, err := consulexec.Run(t.Context(), "x", clientFor("dc2"))
+		checkErrorText(t, err, advice)
+		_, err = consulexec.Stop(t.Context(), runID, clientFor("dc2"))
+		checkErrorText(t, err, advice)
+		c.checkStartedOn("")
+
+		result, _ := consulexec.Run(t.Context(), "x", clientFor("dc2"), consulexec.WithDatacenter("dc2"))
+		checkStates(t, result, "far-1: exit 0")
+		result, _ = consulexec.Run(t.Context(), "x", clientFor("dc2"), consulexec.WithDatacenter("dc1"), web)
+		checkStates(t, result, "n01: exit 0")
+		result, _ = consulexec.Run(t.Context(), "x", clientFor("dc1"), web)
+		checkStates(t, result, "n01: exit 0")
+	}, dc2)
+}
+
 // The calls make as many kinds of requests as they can. Without one of these options, most would still
 // succeed, but with the nodes, records or permissions of somebody else.
 func TestEveryRequestHasTheDatacenterTokenAndPrefixOfItsCall(t *testing.T) {
