@@ -282,8 +282,7 @@ func TestSweepRepeatsNoRequest(t *testing.T) {
 
 		const numRequests = 5 // the hours, their entries, the head, the lock and the transaction
 		for n := 1; n <= numRequests; n++ {
-			// A request that takes no time at all would still be within noRetry.
-			refusal := exectest.Fault{Times: 1, Delay: time.Millisecond, Do: exectest.RefuseConnection}
+			refusal := exectest.Fault{Times: 1, Do: exectest.RefuseConnection}
 			refusal.Match = startingWith(n, nil)
 			c.server.Fault(refusal)
 
