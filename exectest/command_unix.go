@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"runtime"
 	"slices"
 	"sync"
 	"syscall"
@@ -74,6 +75,32 @@ func (g *processGroup) id() int {
 // start starts a command in the group.
 func (g *processGroup) start(cmd *exec.Cmd) error {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pgid: g.id()}
+	if runtime.GOOS != "linux" {
+		return cmd.Start() // startWithoutTerminal is tested only on Linux
+	}
+
+	terminal, err := os.Open("/dev/tty")
+	if err != nil {
+		return cmd.Start() // this process has no terminal
+	}
+	defer terminal.Close()
+	return startWithoutTerminal(cmd, terminal)
+}
+
+// startWithoutTerminal starts a command that cannot open this process's terminal. Its group is in the
+// background, so a prompt such as that of sudo would stop the agent, and the answer would go to the user's
+// shell. A new session would not do, because the command has to join the agent's group.
+func startWithoutTerminal(cmd *exec.Cmd, terminal *os.File) error {
+	// The shell below would turn this error into an exit status.
+	if _, err := exec.LookPath(cmd.Path); err != nil {
+		return err
+	}
+
+	// Noctty needs the terminal as standard input, so a shell has to replace that afterwards.
+	cmd.SysProcAttr.Noctty = true
+	cmd.Stdin = terminal
+	cmd.Path = "/bin/sh"
+	cmd.Args = append([]string{"sh", "-c", `exec "$@" </dev/null`, "sh"}, cmd.Args...)
 	return cmd.Start()
 }
 

@@ -64,13 +64,13 @@ func RequireProgram(t *testing.T, name string) {
 	}
 }
 
-// RequireLinux calls [Unavailable] on other systems. It is for tests in which a node really starts the
-// runner, and which share a file with tests that run everywhere.
+// RequireLinux calls [Unavailable] on other systems. It is for tests that need Linux, as when a node really
+// starts the runner, and that share a file with tests that run elsewhere too.
 func RequireLinux(t *testing.T) {
 	t.Helper()
 
 	if runtime.GOOS != "linux" {
-		Unavailable(t, "the runner needs Linux")
+		Unavailable(t, "this test needs Linux")
 	}
 }
 
