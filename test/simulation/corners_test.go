@@ -51,6 +51,9 @@ var corners = []string{
 	"workload=rollback, limits=health, release=removes the service",
 	"workload=rollback, limits=health, release=never gets healthy",
 
+	// A suspect goes first. A small sample may have no other trial to which that promise applies.
+	"workload=rollback, limits=health, release=fails",
+
 	// WithoutDown leaves a node with the bad release.
 	"workload=rollback, without-down=yes, fault=agent crashes, at=second call",
 
