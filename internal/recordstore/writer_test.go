@@ -219,7 +219,7 @@ func TestChangeOfTheSameSizeDuringAWriteIsSaved(t *testing.T) {
 		call.flush()
 
 		want := []*nodes.Node{{Name: "a", Phase: nodes.Waiting, ExitCode: -1}}
-		checkEqual(t, "Nodes", c.status().Nodes, want)
+		checkEqual(t, "Nodes", string(marshal(c.status().Nodes)), string(marshal(want)))
 	})
 }
 
