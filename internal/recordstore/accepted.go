@@ -106,14 +106,14 @@ func (calls acceptedCalls) newest() acceptedCall {
 	return binding[0]
 }
 
-// haveFloorFor reports whether any call has a floor for this service.
+// haveFloorFor reports whether there are calls, and all have a floor for this service.
 func (calls acceptedCalls) haveFloorFor(service string) bool {
 	for _, call := range calls {
-		if call.HasFloor && call.Service == service {
-			return true
+		if !call.HasFloor || call.Service != service {
+			return false
 		}
 	}
-	return false
+	return len(calls) > 0
 }
 
 // options returns each option of the binding calls, with its newest value.

@@ -667,20 +667,84 @@ func TestOldSuspectDoesNotHoldUpEachStage(t *testing.T) {
 	})
 }
 
+// checkStartsAtOnce checks that the call has not waited for any checks before it started a node.
+func checkStartsAtOnce(t *testing.T, c *call, name string) {
+	t.Helper()
+
+	c.mustSucceed().checkState(name, consulexec.StateSucceeded)
+	result := c.wait()
+	n, _ := result.Node(name)
+	if took := n.Acked.Sub(result.Started); took >= minHealthyTime/2 {
+		t.Errorf("%s has started after %v, want no wait", name, took)
+	}
+}
+
 func TestOldSuspectDoesNotHoldUpARollback(t *testing.T) {
+	t.Parallel()
+	tests := map[string]struct {
+		isDeclinedFirst bool
+		selects         consulexec.Option
+	}{
+		"not named":             {selects: consulexec.WithNodes("n2", "n3")},
+		"excluded":              {selects: consulexec.WithoutNodes("n1")},
+		"declined and excluded": {isDeclinedFirst: true, selects: consulexec.WithoutNodes("n1")},
+	}
+	for name, test := range tests {
+		runOnFleet(t, name, 4, func(t *testing.T, f *fleet) {
+			f.on("v1", fails)
+			f.on("v2", fails)
+			f.deploy("v1").mustFail(consulexec.ErrHalted)
+			if test.isDeclinedFirst {
+				f.deploy("v2", gate(0, errors.New("no"))).mustFail()
+			}
+			f.deploy("v2", test.selects, keepsHalf, gate(0, nil)).mustFail(consulexec.ErrHalted)
+
+			checkStartsAtOnce(t, f.rollBack("v2", keepsHalf), "n2")
+		})
+	}
+}
+
+func TestSuspectThatWasDownDoesNotHoldUpTheRollbackOfALongDeploy(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 4, func(t *testing.T, f *fleet) {
+		f.on("v1", fails)
+		f.on("v2", fails, "n3")
+		f.deploy("v1").mustFail(consulexec.ErrHalted)
+		f.KillAgent("n1")
+		f.deploy("v2", withoutDown, oneByOne).mustFail(consulexec.ErrHalted)
+		f.StartAgent("n1")
+
+		checkStartsAtOnce(t, f.rollBack("v2", consulexec.WithoutNodes("n1")), "n3")
+	})
+}
+
+func TestSuspectThatIsOutOfServiceDoesNotHoldUpADeploy(t *testing.T) {
 	t.Parallel()
 	withFleet(t, 3, func(t *testing.T, f *fleet) {
 		f.on("v1", fails)
-		f.on("v2", fails)
 		f.deploy("v1").mustFail(consulexec.ErrHalted)
-		f.deploy("v2", consulexec.WithoutNodes("n1")).mustFail(consulexec.ErrHalted)
+		f.SetHealth("n1", service, api.HealthCritical)
 
-		result := f.rollBack("v2").mustSucceed().wait()
+		checkStartsAtOnce(t, f.deploy("v2", consulexec.WithoutNodes("n1")), "n2")
+	})
+}
 
-		n2, _ := result.Node("n2")
-		if took := n2.Acked.Sub(result.Started); took >= minHealthyTime/2 {
-			t.Errorf("n2 has started after %v, want no wait", took)
-		}
+// The command ends long after the fix has created its record. The service then restarts, and crashes.
+func TestFloorWaitsForTheChecksOfASuspectThatWasRestartingWhenItWasExcluded(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		withoutN1 := options{gate(0, nil), consulexec.WithoutNodes("n1")}
+		f.on("v1", succeedsSlowly)
+		f.cancelDeployAt("n1", "v1")
+		f.deploy("v2", gate(0, errors.New("no"))).mustFail()
+		f.SetHealth("n1", service, api.HealthCritical)
+		f.deploy("v2", withoutN1...).mustFail(haltedAtFloor...)
+		f.SetHealth("n1", service, api.HealthPassing)
+		f.after(minHealthyTime/2, func() { f.SetHealth("n1", service, api.HealthCritical) })
+
+		f.deploy("v2", withoutN1...).mustFail(haltedAtFloor...)
+
+		f.checkReleases("v1 v0")
 	})
 }
 
@@ -697,6 +761,42 @@ func TestFloorWaitsForTheChecksOfASuspectAfterARunWithoutAFloor(t *testing.T) {
 
 		f.checkReleases("v1 v0")
 	})
+}
+
+// In each history, n1 and n2 end as suspects. The check of n1 has failed, and that of n2 is about to.
+func TestFloorWaitsForTheChecksOfASuspectThatThePreviousRunHasNotWaitedFor(t *testing.T) {
+	t.Parallel()
+	withoutN2 := consulexec.WithoutNodes("n2")
+	tests := map[string]func(*fleet){
+		"it has halted before that node": func(f *fleet) {
+			f.deploy("v1", consulexec.WithBatches("2")).mustFail(consulexec.ErrHalted)
+			f.deploy("v2", oneByOne).mustFail(consulexec.ErrHalted)
+		},
+		"it has excluded the node, and caught up": func(f *fleet) {
+			f.deploy("v2", withoutN2).mustFail(consulexec.ErrHalted)
+			f.deploy("v2", consulexec.WithNodes("n2"), consulexec.WithMaxFailures(2)).mustFail()
+		},
+		"only its declined call had a floor": func(f *fleet) {
+			f.deploy("v1", consulexec.WithNodes("n2")).mustFail()
+			f.deploy("v2", gate(0, errors.New("no"))).mustFail()
+			noFloor := consulexec.WithMinAvailable("0")
+			f.deploy("v2", gate(0, nil), withoutN2, noFloor).mustFail(consulexec.ErrHalted)
+		},
+	}
+	for name, history := range tests {
+		runOnFleet(t, name, 3, func(_ *testing.T, f *fleet) {
+			f.on("v1", fails)
+			f.on("v2", fails)
+			history(f)
+			before := f.releases()
+			f.SetHealth("n1", service, api.HealthCritical)
+			f.after(minHealthyTime/2, func() { f.SetHealth("n2", service, api.HealthCritical) })
+
+			f.deploy("v3", consulexec.WithNodes("n3")).mustFail(haltedAtFloor...)
+
+			f.checkReleases(before)
+		})
+	}
 }
 
 func TestStoppedRunDoesNotWaitForTheChecksOfASuspect(t *testing.T) {
