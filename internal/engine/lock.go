@@ -113,7 +113,7 @@ func (r *Run) findAfterCheckLag(ctx context.Context) (targets.Found, error) {
 		return found, nil
 	}
 
-	r.client.Log.Info("waiting for the checks of nodes that an earlier run may have broken", "for", lag)
+	r.client.Log.Info("waiting for the checks of nodes that an earlier call may have broken", "for", lag)
 	if !consul.Sleep(ctx, lag) {
 		return found, consul.ContextError(ctx)
 	}
