@@ -113,7 +113,11 @@ func dropEachSafeguard(c *cluster) {
 
 func fetchOutput(c *cluster) {
 	fetch := c.begin(call{function: outputFunction, release: firstRelease})
-	result, err := consulexec.OutputOf(fetch.ctx, fetch.release, c.connection(strconv.Itoa(fetch.number))...)
+	consumer := testutil.NewConsumer(c.t)
+	opts := append(c.connection(strconv.Itoa(fetch.number)), consumer.Options()...)
+
+	result, err := consulexec.OutputOf(fetch.ctx, fetch.release, opts...)
+	consumer.Check(result)
 	c.end(fetch, result, err)
 }
 
