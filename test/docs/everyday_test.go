@@ -65,7 +65,7 @@ func answerEverydayPage(_ context.Context, job *exectest.Job) int {
 type shellExample struct {
 	name      string
 	substring string // finds the block
-	anyOrder  bool   // the lines are in the order in which the nodes answer
+	anyOrder  bool   // the lines come from several nodes or programs
 }
 
 // check runs the example, and compares what it prints with what the page shows.
@@ -116,12 +116,45 @@ func TestEverydayPageShowsWhatItsCommandsPrint(t *testing.T) {
 		{name: "output directory", substring: "-output-dir"},
 		{name: "failed file", substring: "-failed-file"},
 		{name: "jq table", substring: "@tsv"},
-		{name: "jq failures", substring: "{node, error, stderr}"},
+		{name: "jq failures", substring: "{node, error, stderr}", anyOrder: true},
 	}
 	for _, example := range examples {
 		t.Run(example.name, func(t *testing.T) {
 			t.Parallel()
 			example.check(t, answerEverydayPage)
+		})
+	}
+}
+
+func TestEverydayPageListsTheFailureOfARunWithoutNodes(t *testing.T) {
+	t.Parallel()
+	testenv.RequireProgram(t, "jq")
+
+	tests := []struct {
+		name       string
+		flags      string // in place of the recipe's selection
+		wantStdout string
+		wantStderr string
+	}{
+		{name: "mistyped service", flags: "-service-name=wbe", wantStdout: "no_targets"},
+		{name: "no Consul", flags: "-service-name=web -http-addr=127.0.0.1:1", wantStdout: "unavailable"},
+		{name: "mistyped flag", flags: "-servicename=web", wantStderr: "-servicename"}, // there is no JSON
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			srv := newOutputCluster(answerEverydayPage)
+			defer srv.Close()
+			recipe := testutil.DocBlock(t, everydayPage, "{node, error, stderr}")
+
+			result := runShell(t, srv, strings.Replace(recipe, "-service-name=web", test.flags, 1))
+
+			if !strings.Contains(result.stdout, test.wantStdout) {
+				t.Errorf("want %q on standard output, got %v", test.wantStdout, result)
+			}
+			if !strings.Contains(result.stderr, test.wantStderr) {
+				t.Errorf("want %q on standard error, got %v", test.wantStderr, result)
+			}
 		})
 	}
 }
