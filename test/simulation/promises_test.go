@@ -271,7 +271,7 @@ func successReachesEveryNode(c *checker, h *history) {
 			lacksService := (h.hasService() || h.selection.byServiceID) &&
 				h.wasUnlisted(node, serviceMissing, call)
 			if c.except(h.withoutDown && wasDown, "WithoutDown excludes nodes that are down") ||
-				c.except(h.wasUnlisted(node, left, call), "one that was deregistered from the catalog") ||
+				c.except(h.wasUnlisted(node, left, call), "cannot report a node that the catalog lacks") ||
 				c.except(lacksService, "does not select a node whose service Consul has deregistered") {
 				continue
 			}
