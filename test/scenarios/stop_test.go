@@ -322,6 +322,23 @@ func TestStopThatFailsHalfwayStillPreventsTheNextBatch(t *testing.T) {
 	})
 }
 
+func TestCallThatStopCannotInterruptReportsItsSuccess(t *testing.T) {
+	t.Parallel()
+	withCluster(t, []nodeSpec{node("a", sleeps(time.Minute))}, func(t *testing.T, c *cluster) {
+		writeMark := consulexec.OnAck(func(string) { c.Put(recordFolder()+"stop", []byte("{}")) })
+		c.fail(sessionDestroys, noLeader)
+		allowCleanUp := consulexec.OnExit(func(string, int) { c.endFaults() })
+
+		result, err := c.run(withID, writeMark, allowCleanUp)
+
+		checkStates(t, result, "a: exit 0")
+		checkNoError(t, err)
+
+		_, err = c.run(withID)
+		checkErrorIs(t, err, consulexec.ErrStopped)
+	})
+}
+
 // Such a write can take long, so the look at the mark has to follow it.
 func TestStopDuringTheWriteBeforeABatchPreventsIt(t *testing.T) {
 	t.Parallel()

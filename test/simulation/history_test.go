@@ -615,6 +615,16 @@ func (h *history) hasFailedStop() bool {
 	})
 }
 
+// missesCrashedStop reports whether nobody ends the session of a stopped call, which is what interrupts it:
+// Stop has crashed after its mark, and the call cannot read that mark, or cannot destroy the session itself.
+func (h *history) missesCrashedStop(c *call) bool {
+	hasCrashedDuringCall := func(stop *call) bool {
+		return stop.function == stopFunction && stop.hasCrashed && c.contains(stop.markedAt)
+	}
+	cannotYield := c.outageTime(recordRequests, sessionDestroys) >= permanently
+	return cannotYield && slices.ContainsFunc(h.calls, hasCrashedDuringCall)
+}
+
 // killDueAt returns from when a call has to kill the commands of its run, or never.
 func (h *history) killDueAt(c *call) instant {
 	switch {

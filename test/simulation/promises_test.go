@@ -1073,7 +1073,9 @@ func stopFailsOtherCalls(c *checker, h *history) {
 		})
 		hasKilled := h.workload.hasID && call.hasNodeIn(consulexec.StateKilled)
 		isCutOff := call.err != nil && call.outageTime(requestsOfLock...) > 0
+		hasOutrunStop := call.err == nil && h.missesCrashedStop(call)
 		if c.except(isCutOff, "A stopped call that cannot lock or read its record") ||
+			c.except(hasOutrunStop, "A call that finishes before Stop can interrupt it") ||
 			c.except(call.wasCutOffAtStart(), "A run that cannot reach Consul at its start") ||
 			c.except(h.excludesUnknownName(call),
 				"A name that is neither in Consul's catalog nor in WithNodes makes the run fail") {
