@@ -200,6 +200,7 @@ func TestOnErrorEndsAFailedRunInWhichNoCommandFails(t *testing.T) {
 func TestOnErrorEndsARunWithMoreThanAFailedCommand(t *testing.T) {
 	t.Parallel()
 	nologin := exectest.Answer("This account is currently not available.\n", 1)
+	oneBatch := options{consulexec.WithBatches("100%"), consulexec.WithMinHealthyTime(minHealthyTime)}
 	printsAndFails := exectest.Answer("no\n", 1)
 
 	runEndingTests(t, "error", []endingTest{
@@ -223,7 +224,7 @@ func TestOnErrorEndsARunWithMoreThanAFailedCommand(t *testing.T) {
 		{
 			name:       "a node stays unverified",
 			nodes:      []nodeSpec{node("a", fails), node("b", succeeds)},
-			options:    options{consulexec.WithBatches("100%"), consulexec.WithMinHealthyTime(minHealthyTime)},
+			options:    oneBatch,
 			wantStates: "a: exit 1, b: unverified",
 		},
 		{
