@@ -159,6 +159,31 @@ func TestEverydayPageListsTheFailureOfARunWithoutNodes(t *testing.T) {
 	}
 }
 
+// In these recipes, the exit status is that of a later command, which must not succeed on old files.
+func TestEverydayRecipesFailWithAMistypedService(t *testing.T) {
+	t.Parallel()
+	for _, substring := range []string{"-output-dir", "-failed-file", "@tsv"} {
+		t.Run(substring, func(t *testing.T) {
+			t.Parallel()
+			testenv.RequireProgram(t, "jq")
+			srv := newOutputCluster(answerEverydayPage)
+			defer srv.Close()
+
+			dir := t.TempDir()
+			recipe := testutil.DocBlock(t, everydayPage, substring)
+			if earlier := runShellIn(t, srv, dir, recipe); earlier.status != 0 {
+				t.Fatalf("want the unchanged recipe to succeed, got %v", earlier)
+			}
+
+			result := runShellIn(t, srv, dir, strings.Replace(recipe, "=web", "=wbe", 1))
+
+			if result.status == 0 || result.stdout != "" {
+				t.Errorf("want a failure without output, got %v", result)
+			}
+		})
+	}
+}
+
 func TestEverydayPageSavesBinaryOutputUnchanged(t *testing.T) {
 	t.Parallel()
 	srv := newOutputCluster(answerEverydayPage)
