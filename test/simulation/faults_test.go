@@ -65,7 +65,7 @@ var faults = map[string]fault{
 	"deletions fail":        onRequests(deletions, noLeader, permanently),
 	"record fails":          onRequests(recordRequests, noLeader, permanently),
 	"record hangs":          onRequests(recordRequests, exectest.Hang, briefly),
-	"record is read-only":   onRequests(recordRequests, onlyIf(storesValue, noLeader), permanently),
+	"record is read-only":   onRequests(recordRequests, failsWrites, permanently),
 	"record is denied":      onRequests(recordRequests, exectest.Deny, permanently),
 	"no session is created": onRequests(sessionCreates, noLeader, permanently),
 	"no session ends":       onRequests(sessionDestroys, noLeader, permanently),

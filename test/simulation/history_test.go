@@ -180,7 +180,7 @@ type outage struct {
 	lasts  time.Duration
 }
 
-// does reports whether the outage has one of the actions that exectest declares as functions.
+// does reports whether the outage has this action. It cannot tell apart closures of the same function.
 func (o *outage) does(action exectest.Action) bool {
 	return reflect.ValueOf(o.action).Pointer() == reflect.ValueOf(action).Pointer()
 }
@@ -621,8 +621,13 @@ func (h *history) missesCrashedStop(c *call) bool {
 	hasCrashedDuringCall := func(stop *call) bool {
 		return stop.function == stopFunction && stop.hasCrashed && c.contains(stop.markedAt)
 	}
-	cannotYield := c.outageTime(recordRequests, sessionDestroys) >= permanently
-	return cannotYield && slices.ContainsFunc(h.calls, hasCrashedDuringCall)
+	preventsYielding := func(o *outage) bool {
+		hidesMark := o.kind == recordRequests && !o.does(failsWrites)
+		isPermanent := o.from != never && o.lasts == permanently
+		return isPermanent && (hidesMark || o.kind == sessionDestroys)
+	}
+	return slices.ContainsFunc(h.calls, hasCrashedDuringCall) &&
+		slices.ContainsFunc(c.outages, preventsYielding)
 }
 
 // killDueAt returns from when a call has to kill the commands of its run, or never.

@@ -65,6 +65,7 @@ var (
 	noLeader        = exectest.Respond(500, "No cluster leader")
 	tooManyRequests = exectest.Respond(429, "slow down")
 	lostInGossip    = exectest.Respond(200, "{}") // Consul confirms an event that no node gets
+	failsWrites     = onlyIf(storesValue, noLeader)
 )
 
 // onlyIf returns an action that spares the requests which do not match.
