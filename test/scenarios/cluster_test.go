@@ -238,10 +238,10 @@ func (c *cluster) runWithTimeout(
 	return c.runContext(ctx, opts...)
 }
 
-// runUnchecked is run without any check. It is for tests in which a node rightly runs
-// the command more than once, and for calls that only set the stage.
+// runUnchecked is run without a look at the nodes or at Consul: it checks only the callbacks. It is for tests
+// in which a node rightly runs the command more than once, and for calls that only set the stage.
 func (c *cluster) runUnchecked(opts ...consulexec.Option) (*consulexec.Result, error) {
-	return consulexec.Run(c.t.Context(), "x", append(withRunToken(opts...), c.client())...)
+	return testutil.RunWithConsumer(c.t.Context(), c.t, "x", append(withRunToken(opts...), c.client())...)
 }
 
 // stop calls Stop for runID.
