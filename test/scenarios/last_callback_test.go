@@ -249,18 +249,21 @@ func TestOnErrorEndsARunWithMoreThanAFailedCommand(t *testing.T) {
 
 func TestReplayAndOutputOfChooseTheLastCallbackByTheSameRule(t *testing.T) {
 	t.Parallel()
+	printsAndFails := exectest.Answer("no\n", 1)
+
 	tests := []struct {
-		name    string
-		command exectest.Handler
-		want    string
+		name string
+		node nodeSpec
+		want string
 	}{
-		{name: "succeeded", command: succeeds, want: "done"},
-		{name: "failed", command: fails, want: "done"},
-		{name: "lost", command: testutil.Dies(time.Second), want: "error"},
+		{name: "succeeded", node: node("b", succeeds), want: "done"},
+		{name: "failed", node: node("b", fails), want: "done"},
+		{name: "output is missing", node: node("b", printsAndFails, exectest.LoseOutput()), want: "error"},
+		{name: "lost", node: node("b", testutil.Dies(time.Second)), want: "error"},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			nodes := []nodeSpec{node("a", succeeds), node("b", test.command)}
+			nodes := []nodeSpec{node("a", succeeds), test.node}
 			withCluster(t, nodes, func(t *testing.T, c *cluster) {
 				var lastCalls []string
 				onDone := consulexec.OnDone(func() { lastCalls = append(lastCalls, "done") })
