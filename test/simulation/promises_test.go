@@ -1069,7 +1069,7 @@ func stopFailsOtherCalls(c *checker, h *history) {
 		stoppedAt := h.stoppedAt(call.release)
 		isCurrent := slices.ContainsFunc(h.startsOf(call.release, stoppedAt), func(e *execution) bool {
 			noticedAt := stoppedAt + stopMargin
-			return e.contains(noticedAt) && e.until < call.until && !call.hasGivenUp(e.node, never)
+			return e.contains(noticedAt) && e.until <= call.until && !call.hasGivenUp(e.node, never)
 		})
 		hasKilled := h.workload.hasID && call.hasNodeIn(consulexec.StateKilled)
 		isCutOff := call.err != nil && call.outageTime(requestsOfLock...) > 0
