@@ -4,6 +4,7 @@ package runner
 // kill_linux_test.go.
 
 import (
+	"fmt"
 	"os"
 	"strings"
 	"sync"
@@ -147,6 +148,49 @@ func TestTimeLimitSparesAChildThatHoldsTheOutput(t *testing.T) {
 	})
 }
 
+// The child holds the output when the timer ends the relay, but no longer when the node looks for holders.
+func TestChildThatEndsJustAfterTheTimeLimitLosesOnlyWhatItPrints(t *testing.T) {
+	const command = `
+		(until [ -e continue ]; do sleep 0.1; done; printf "$late") &
+		echo a`
+
+	tests := []struct {
+		name     string
+		spec     Spec
+		late     string
+		wantLost bool
+	}{
+		{name: "plain"},
+		{name: "limited", spec: Spec{MaxOutput: 100}},
+		{name: "retained and live", spec: Spec{RetainOutput: true, LiveOutput: true}},
+		{name: "separate stderr", spec: Spec{Stderr: true}},
+		{name: "child prints", late: "b", wantLost: true},
+	}
+	forEachShell(t, func(t *testing.T, sh shell) {
+		// The rows wait for seconds. With t.Parallel, only a few would do so at once.
+		var rows sync.WaitGroup
+		for _, test := range tests {
+			row := func(t *testing.T) {
+				a := newAgent(t, sh, shellIsSh, "late="+test.late)
+				a.expireTimeLimitWhen("command_has_ended")
+				a.patch("sleep 1\nif kill -0 $!", ": >continue\n"+shellWait("! kill -0 $!")+"\nif kill -0 $!")
+				spec := test.spec
+				spec.Command = command
+				spec.Timeout = time.Second
+
+				job := a.startCommand(spec)
+
+				want := exitTrailer(0, "a\n")
+				want.OutputLost = test.wantLost
+				job.check("a\n", want)
+				a.checkNothingIsLeft()
+			}
+			rows.Go(func() { t.Run(test.name, row) })
+		}
+		rows.Wait()
+	})
+}
+
 // agentReadsAfterContinue is the prelude of an agent that reads nothing before letContinue.
 const agentReadsAfterContinue = `
 	mkfifo fifo
@@ -155,18 +199,29 @@ const agentReadsAfterContinue = `
 
 // The command exits in time, but the agent only begins to read after the time limit.
 func TestSlowAgentGetsAllOutputOrLearnsOfTheLoss(t *testing.T) {
-	const command = "printf %0100000d 0 | tr 0 x"
-	output := strings.Repeat("x", 100000)
-
 	tests := []struct {
 		name string
+		size int
 
 		// afterEachWait replaces the timer's test of whether the relay is still busy.
 		afterEachWait string
 		wantLost      bool
 	}{
-		{name: "agent reads while the timer waits", afterEachWait: "relay_is_busy || break; : >continue"},
-		{name: "agent reads after the timer has given up", afterEachWait: "break", wantLost: true},
+		{
+			name:          "agent reads while the timer waits",
+			size:          100000,
+			afterEachWait: "relay_is_busy || break; : >continue",
+		},
+		{
+			name:          "agent reads after the timer has given up",
+			size:          100000,
+			afterEachWait: "break",
+			wantLost:      true,
+		},
+
+		// The agent's pipe has room for all but the last block, so nothing is left to discard.
+		{name: "only the block in dd is lost", size: 64 << 10, afterEachWait: "break", wantLost: true},
+		{name: "no dd is found", size: 64 << 10, afterEachWait: "grep() { :; }; break", wantLost: true},
 	}
 	forEachShell(t, func(t *testing.T, sh shell) {
 		for _, test := range tests {
@@ -176,6 +231,8 @@ func TestSlowAgentGetsAllOutputOrLearnsOfTheLoss(t *testing.T) {
 				a.expireTimeLimitWhen("command_has_ended")
 				a.patch("relay_is_busy || break", test.afterEachWait)
 				a.insertBefore("supervisor_is_alive || kill", ": >continue") // after abandon_output
+				command := fmt.Sprintf("printf %%0%dd 0 | tr 0 x", test.size)
+				output := strings.Repeat("x", test.size)
 
 				got := a.startCommand(Spec{Command: command, Timeout: time.Second}).wait()
 
