@@ -12,6 +12,7 @@ type givenFlag struct {
 	flag       Flag
 	value      string // "true" for a boolean flag without a value
 	isTwoWords bool   // the value is the next argument
+	isBare     bool   // the flag is a boolean one, and was given without "="
 }
 
 // isOn reports whether the flag asks for anything. -live=false and -token= do not.
@@ -47,6 +48,7 @@ func listFlags(args []string) (flags []givenFlag, isTerminated bool) {
 			given.value = value
 		case !given.flag.NeedsValue():
 			given.value = "true"
+			given.isBare = true
 		default:
 			given.value = args[0]
 			given.isTwoWords = true
@@ -66,6 +68,24 @@ func (p *parser) checkMissingValues() error {
 			return fmt.Errorf("-%s is followed by the flag -%s, not by its value: write %s; "+
 				"is a variable unset?", given.flag.Name, next, usage(given.flag.Name))
 		}
+	}
+	return nil
+}
+
+// booleanPrograms are words that people write as the value of a boolean flag, and that also name programs.
+var booleanPrograms = []string{"true", "false", "yes"}
+
+// checkDetachedValue refuses a command whose first word was meant as the value of the boolean flag before
+// it. For "-live true ./deploy", the nodes would run true, which ignores its argument and succeeds.
+func (p *parser) checkDetachedValue(words []string) error {
+	if len(p.given) == 0 || len(words) < 2 {
+		return nil
+	}
+
+	last := p.given[len(p.given)-1]
+	if last.isBare && slices.Contains(booleanPrograms, words[0]) {
+		return fmt.Errorf("%q looks like a value for -%s, which takes none after a space: "+
+			"write -%[2]s or -%[2]s=false; %s", words[0], last.flag.Name, commandAdvice)
 	}
 	return nil
 }

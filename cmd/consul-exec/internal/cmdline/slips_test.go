@@ -104,6 +104,24 @@ func TestEveryFlagWithoutItsDashIsRefusedUnlessItFollowsDoubleDash(t *testing.T)
 	}
 }
 
+func TestValueAfterABooleanFlagIsRefused(t *testing.T) {
+	checkRefusals(t, map[string]string{
+		"-live true ./deploy":           `"true" looks like a value for -live…-live=false…--`,
+		"-nodes a --dry-run false x":    `"false" looks like a value for -dry-run`,
+		"-shell false ls /srv":          "-shell=false",
+		"-kill-on-cancel yes ./deploy":  `"yes" looks like a value for -kill-on-cancel`,
+		"-without-down true - argument": `"true" looks like a value for -without-down`,
+	})
+
+	for _, args := range []string{
+		"true x", "-live true", "-live -- true x", "-live=true true x", "-live -nodes a true x",
+	} {
+		if got := refusal(strings.Fields(args)...); got != "" {
+			t.Errorf("%s: error %q, want none", args, got)
+		}
+	}
+}
+
 func TestCommandsThatResembleFlagsRun(t *testing.T) {
 	commands := []string{
 		"service nginx restart", "env", "env node=1 x", "id", "id -u", "wait", "node app.js", "FOO=1 x",
