@@ -111,7 +111,15 @@ func TestValueAfterABooleanFlagIsRefused(t *testing.T) {
 		"-shell false ls /srv":          "-shell=false",
 		"-kill-on-cancel yes ./deploy":  `"yes" looks like a value for -kill-on-cancel`,
 		"-without-down true - argument": `"true" looks like a value for -without-down`,
+		"-live true -nodes=a ./deploy":  `"true" looks like a value for -live`,
 	})
+
+	for _, f := range Flags() {
+		if !f.NeedsValue() {
+			got := refusal("-"+f.Name, "true", "./deploy")
+			fixture.CheckContains(t, "the error for -"+f.Name, got, "looks like a value for -"+f.Name)
+		}
+	}
 
 	for _, args := range []string{
 		"true x", "-live true", "-live -- true x", "-live=true true x", "-live -nodes a true x",
