@@ -6,6 +6,7 @@ package runner
 import (
 	"fmt"
 	"os"
+	"os/exec"
 	"strings"
 	"sync"
 	"testing"
@@ -166,6 +167,10 @@ func TestChildThatEndsJustAfterTheTimeLimitLosesOnlyWhatItPrints(t *testing.T) {
 		{name: "separate stderr", spec: Spec{Stderr: true}},
 		{name: "child prints", late: "b", wantLost: true},
 	}
+
+	// Otherwise the timer cannot know that dd is idle, and has to assume a loss.
+	canSeeIdleRelay := kernelShowsPipeReads(t)
+
 	forEachShell(t, func(t *testing.T, sh shell) {
 		// The rows wait for seconds. With t.Parallel, only a few would do so at once.
 		var rows sync.WaitGroup
@@ -181,13 +186,30 @@ func TestChildThatEndsJustAfterTheTimeLimitLosesOnlyWhatItPrints(t *testing.T) {
 				job := a.startCommand(spec)
 
 				want := exitTrailer(0, "a\n")
-				want.OutputLost = test.wantLost
+				want.OutputLost = test.wantLost || !canSeeIdleRelay
 				job.check("a\n", want)
 				a.checkNothingIsLeft()
 			}
 			rows.Go(func() { t.Run(test.name, row) })
 		}
 		rows.Wait()
+	})
+}
+
+// kernelShowsPipeReads reports whether /proc says that a process is waiting to read from a pipe.
+func kernelShowsPipeReads(t *testing.T) bool {
+	t.Helper()
+
+	cat := exec.Command("cat")
+	input, err := cat.StdinPipe()
+	must(t, err)
+	must(t, cat.Start())
+	defer cat.Wait()
+	defer input.Close()
+
+	return poll(func() bool {
+		wchan, _ := os.ReadFile(fmt.Sprintf("/proc/%d/wchan", cat.Process.Pid))
+		return strings.Contains(string(wchan), "pipe_read")
 	})
 }
 
