@@ -74,12 +74,12 @@ func (e shellExample) check(t *testing.T, handler exectest.Handler) {
 
 	blocks := testutil.CodeBlocks(testutil.ReadDoc(t, everydayPage))
 	i := slices.IndexFunc(blocks, func(block testutil.CodeBlock) bool {
-		return block.Language == "sh" && strings.Contains(block.Text, e.substring)
+		return block.Language != "" && strings.Contains(block.Text, e.substring)
 	})
 	if i < 0 || i+1 == len(blocks) {
 		t.Fatalf("the page has no block of shell with %q that is followed by its output", e.substring)
 	}
-	script := blocks[i].Text
+	script := scriptOf(t, blocks[i])
 	want := blocks[i+1].Text
 
 	if strings.Contains(script, " jq ") {
@@ -97,6 +97,30 @@ func (e shellExample) check(t *testing.T, handler exectest.Handler) {
 	if !matchesElided(got, want) {
 		t.Errorf("%sprinted:\n%swant what the page shows:\n%s", script, got, want)
 	}
+}
+
+// everydayRecipe returns a script for sh that runs the page's first block that contains substring.
+func everydayRecipe(t *testing.T, substring string) string {
+	t.Helper()
+
+	for _, block := range testutil.CodeBlocks(testutil.ReadDoc(t, everydayPage)) {
+		if strings.Contains(block.Text, substring) {
+			return scriptOf(t, block)
+		}
+	}
+	t.Fatalf("the page has no block with %q", substring)
+	return ""
+}
+
+// scriptOf returns a script for sh that runs a block in the shell that the block is marked with.
+func scriptOf(t *testing.T, block testutil.CodeBlock) string {
+	t.Helper()
+
+	if block.Language != "bash" {
+		return block.Text
+	}
+	testenv.RequireProgram(t, "bash")
+	return "bash -c '" + strings.ReplaceAll(block.Text, "'", `'\''`) + "'\n"
 }
 
 // matchesElided reports whether text equals quotation, in which "…" stands for any part
@@ -145,7 +169,7 @@ func TestEverydayPageListsTheFailureOfARunWithoutNodes(t *testing.T) {
 			t.Parallel()
 			srv := newOutputCluster(answerEverydayPage)
 			defer srv.Close()
-			recipe := testutil.DocBlock(t, everydayPage, "{node, error, stderr}")
+			recipe := everydayRecipe(t, "{node, error, stderr}")
 
 			result := runShell(t, srv, strings.Replace(recipe, "-service-name=web", test.flags, 1))
 
@@ -170,7 +194,7 @@ func TestEverydayRecipesFailWithAMistypedService(t *testing.T) {
 			defer srv.Close()
 
 			dir := t.TempDir()
-			recipe := testutil.DocBlock(t, everydayPage, substring)
+			recipe := everydayRecipe(t, substring)
 			if earlier := runShellIn(t, srv, dir, recipe); earlier.status != 0 {
 				t.Fatalf("want the unchanged recipe to succeed, got %v", earlier)
 			}
@@ -181,6 +205,89 @@ func TestEverydayRecipesFailWithAMistypedService(t *testing.T) {
 				t.Errorf("want a failure without output, got %v", result)
 			}
 		})
+	}
+}
+
+// These recipes have a pipe or several commands, so their status is not simply that of consul-exec.
+func TestEverydayRecipesEndWithTheRightStatus(t *testing.T) {
+	t.Parallel()
+
+	const (
+		files   = "mkdir conf.d\n"
+		program = "consul-exec -"
+	)
+	recipes := []struct {
+		name      string
+		substring string
+	}{
+		{name: "output directory", substring: "-output-dir"},
+		{name: "archive", substring: "tar -czf"},
+		{name: "failed file", substring: "-failed-file"},
+		{name: "jq table", substring: "@tsv"},
+		{name: "jq failures", substring: "{node, error, stderr}"},
+		{name: "loop", substring: "for attempt"},
+	}
+	situations := []struct {
+		name        string
+		exitCode    int    // of every command on the nodes
+		program     string // in place of the start of each command line
+		wantSuccess bool
+	}{
+		{name: "success", program: program, wantSuccess: true},
+		{name: "failed nodes", exitCode: 1, program: program},
+		{name: "no token file", program: "consul-exec -token-file=missing -"},
+		{name: "no program", program: "no-such-program -"},
+		{name: "no Consul", program: "consul-exec -http-addr=127.0.0.1:1 -"},
+	}
+	for _, recipe := range recipes {
+		for _, situation := range situations {
+			t.Run(recipe.name+"/"+situation.name, func(t *testing.T) {
+				t.Parallel()
+				testenv.RequireProgram(t, "jq")
+				srv := newOutputCluster(exectest.Answer("nameserver 8.8.8.8\n", situation.exitCode))
+				defer srv.Close()
+				script := strings.ReplaceAll(everydayRecipe(t, recipe.substring), program, situation.program)
+				script = strings.Replace(script, "seq 60", "seq 1", 1)
+
+				result := runShell(t, srv, fakeSleep+files+script)
+
+				if (result.status == 0) != situation.wantSuccess {
+					t.Errorf("%swant success: %t, got %v", script, situation.wantSuccess, result)
+				}
+			})
+		}
+	}
+}
+
+func TestEverydayPageCleansUpNowhereIfTheCheckSucceeds(t *testing.T) {
+	t.Parallel()
+	srv := newOutputCluster(exectest.Answer("", 0))
+	defer srv.Close()
+
+	result := runShell(t, srv, everydayRecipe(t, "-failed-file"))
+
+	if result.status != 0 || result.stderr != "" {
+		t.Errorf("want a success without a message, got %v", result)
+	}
+	for node, want := range map[string]int{"db-1": 0, "web-1": 1, "web-2": 1, "web-3": 1} {
+		if got := srv.Executions(node); got != want {
+			t.Errorf("%s has run %d commands, want %d", node, got, want)
+		}
+	}
+}
+
+func TestEverydayPageShipsNoArchiveIfTarFails(t *testing.T) {
+	t.Parallel()
+	srv := newOutputCluster(exectest.Answer("", 0))
+	defer srv.Close()
+
+	result := runShell(t, srv, everydayRecipe(t, "tar -czf")) // there is no conf.d
+
+	if result.status == 0 {
+		t.Errorf("want a failure, got %v", result)
+	}
+	if got := srv.Executions("web-1"); got != 0 {
+		t.Errorf("web-1 has run %d commands, want none", got)
 	}
 }
 
