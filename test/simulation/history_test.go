@@ -779,7 +779,7 @@ func lastSuccess(c *call, starts []*execution, t instant) instant {
 }
 
 // floorOf returns the floor of a batch in nodes. A percentage is of those that its call must know of, because
-// "a rerun computes a lower floor" without nodes that have deregistered.
+// "A later call with the same ID computes a lower floor" without nodes that have deregistered.
 func (h *history) floorOf(b *batch) int {
 	known := where(webNodes, func(node string) bool {
 		hasStarted := slices.ContainsFunc(b.earlier, func(e *execution) bool { return e.node == node })

@@ -105,13 +105,13 @@ const (
 // All runs.
 
 func runsAtMostOnce(c *checker, h *history) {
-	c.promises("The library never makes a node run a command twice.")
+	c.promises("The library never causes a node to run a command twice")
 
 	for _, e := range h.starts() {
 		gotCopy := h.agentOf(e.node).repeatsEvents
 		lostFiles := h.wasEver(e.node, wiped, e.period)
-		if c.except(gotCopy && !h.usesRunner(), "a node can then run a plain command twice") ||
-			c.except(gotCopy && lostFiles, "unless the node has lost the run's files") {
+		if c.except(gotCopy && !h.usesRunner(), "A node can then run a plain command twice") ||
+			c.except(gotCopy && lostFiles, "A second copy goes unrecognised if the node loses those files") {
 			continue
 		}
 		c.require(!h.hasRunTwice(e), "%v has run twice", e)
@@ -127,7 +127,8 @@ func startsOnlySelectedNodes(c *checker, h *history) {
 }
 
 func notRunIsFinal(c *checker, h *history) {
-	c.promises(`In the result of a call, "no" is final: that call will never start the command there.`)
+	c.promises(`In the result of a call, a "no" in the last column is final: ` +
+		"the call will never start the command on a node in that state.")
 
 	no := []consulexec.State{consulexec.StateDown, consulexec.StateNoResponse, consulexec.StateSkipped}
 	for _, call := range h.returned(runFunction) {
@@ -141,7 +142,7 @@ func notRunIsFinal(c *checker, h *history) {
 }
 
 func refusalStartsNothing(c *checker, h *history) {
-	c.promises("this call has not started the command anywhere, and never will")
+	c.promises("that call did not start the command on any node and never will")
 
 	for _, call := range h.returned(runFunction) {
 		isRefused := call.failedWith(testutil.NotStartedErrors...) || call.failedWith(consulexec.ErrBusy)
@@ -153,8 +154,8 @@ func refusalStartsNothing(c *checker, h *history) {
 }
 
 func everyTargetHasAnOutcome(c *checker, h *history) {
-	c.promises("A node in Nodes ends with an EventNodeResult, " +
-		"or with an EventWarning if WithoutDown leaves it out later.")
+	c.promises("The last event for a node in Nodes is an EventNodeResult, or an EventWarning if the node " +
+		"later turns out to be down and WithoutDown leaves it out of the Result.")
 
 	for _, call := range h.returned(runFunction) {
 		for _, node := range call.targets().Nodes {
@@ -169,14 +170,14 @@ func everyTargetHasAnOutcome(c *checker, h *history) {
 }
 
 func reportsRealExitCode(c *checker, h *history) {
-	c.promises("ExitCode is the exit status of the command if State.Exited")
+	c.promises("ExitCode is the exit status of the command, or -1 if State.Exited reports false.")
 
 	for _, report := range h.reports() {
 		if !report.State.Exited() {
 			continue
 		}
 		e := report.execution
-		if c.except(report.TimedOut, "ExitCode is then 124") {
+		if c.except(report.TimedOut, "In that case ExitCode is 124.") {
 			c.require(e != nil && e.wasKilled && report.ExitCode == 124, "%v, after a false timeout", report)
 			continue
 		}
@@ -186,7 +187,9 @@ func reportsRealExitCode(c *checker, h *history) {
 }
 
 func downNodeWasDown(c *checker, h *history) {
-	c.promises("The agent is down or has left, or the node is in maintenance or lacks the service")
+	c.promises("The agent is down or has left the cluster, " +
+		"or the node may still be running an earlier deploy. " +
+		"With some options, a node is also down if it is in maintenance or lacks the selected service.")
 
 	for _, report := range h.reports() {
 		mayBeBusy := slices.ContainsFunc(h.executions, func(e *execution) bool {
@@ -194,8 +197,9 @@ func downNodeWasDown(c *checker, h *history) {
 			return isEarlier && (h.mayBeLostToSuccessor(e) || !h.isGoneAt(e, e.until))
 		})
 		if report.State != consulexec.StateDown ||
-			c.except(report.Node == mistypedName, "a mistyped name, which stays down") ||
-			c.except(mayBeBusy, "or may still be running an earlier deploy") {
+			c.except(report.Node == mistypedName,
+				"mistyped in WithNodes, which would otherwise still be reported as down") ||
+			c.except(mayBeBusy, "or the node may still be running an earlier deploy") {
 			continue
 		}
 		wasDown := h.wasEver(report.Node, ineligible|drained|wiped, between(0, report.at))
@@ -204,12 +208,14 @@ func downNodeWasDown(c *checker, h *history) {
 }
 
 func downNodeIsNotStarted(c *checker, h *history) {
-	c.promises("A node that is down when the call begins does not get the command even if it comes back.")
+	c.promises("A node that is down when the call begins does not receive the command, " +
+		"even if the node comes back.")
 
 	for _, e := range h.starts() {
 		if c.except(h.selection.noDiscovery, "runs the command without asking Consul's catalog") ||
-			c.except(e.call.wasDenied(catalogReads), "a run continues even if its token cannot list") ||
-			c.except(h.withoutDown && e.isFirst, "if it comes back just as the job goes out") {
+			c.except(e.call.wasDenied(catalogReads),
+				"If the token is not allowed to list the nodes, the run proceeds anyway") ||
+			c.except(h.withoutDown && e.isFirst, "if the node comes back just as the job is sent") {
 			continue
 		}
 		beginning := between(e.call.from, e.call.targets().at)
@@ -218,7 +224,7 @@ func downNodeIsNotStarted(c *checker, h *history) {
 }
 
 func outputIsCompleteOrFlagged(c *checker, h *history) {
-	c.promises("OutputMissing is true if output has not reached this call")
+	c.promises("OutputMissing is true if some output never reached this call")
 
 	for _, report := range h.reports() {
 		e := report.execution
@@ -230,8 +236,8 @@ func outputIsCompleteOrFlagged(c *checker, h *history) {
 
 		hasEnded := report.State.Exited() || report.State == consulexec.StateKilled
 		isAtLimit := h.extra.maxOutput > 0 && len(got) == h.extra.maxOutput && report.Truncated
-		if c.except(!hasEnded, "A node that is running or lost may have printed more in any case.") ||
-			c.except(isAtLimit, "and no limit is the reason") {
+		if c.except(!hasEnded, "If the node is running or lost, the command may have printed more") ||
+			c.except(isAtLimit, "Output that a size limit cut off does not count.") {
 			continue
 		}
 		hasLostMore := h.agentOf(e.node).losesOutput && h.usesRunner()
@@ -241,14 +247,15 @@ func outputIsCompleteOrFlagged(c *checker, h *history) {
 }
 
 func successHasNoFailure(c *checker, h *history) {
-	c.promises("If it is nil, every node that was needed has succeeded.")
+	c.promises("A nil error means that every node that was needed succeeded.")
 
 	for _, call := range h.successes() {
 		for _, e := range h.startsOf(call.release, call.until) {
 			_, isReported := call.result.Node(e.node)
 			isUnknown := !isReported && !h.selection.knowsNodes()
-			if c.except(h.leavesOut(call, e), "unless WithNodes or WithoutNodes leaves them out") ||
-				c.except(isUnknown, "Nodes that never answer are then missing") {
+			if c.except(h.leavesOut(call, e),
+				"unless WithNodes or WithoutNodes leaves the earlier nodes out") ||
+				c.except(isUnknown, "Nodes that never answer are missing from the Result.") {
 				continue
 			}
 			c.require(isReported && e.hasSucceededBy(call.until), "%v has succeeded, but not %v", call, e)
@@ -257,11 +264,12 @@ func successHasNoFailure(c *checker, h *history) {
 }
 
 func successReachesEveryNode(c *checker, h *history) {
-	c.promises("A run asks Consul's catalog which nodes match, and ends when each of them has an outcome.")
+	c.promises("A run asks Consul's catalog which nodes match, " +
+		"and ends when every matching node has an outcome.")
 
 	for _, call := range h.successes() {
 		if call.release == rollback || // see rollbackReachesEveryChangedNode
-			c.except(!h.selection.knowsNodes(), "Nodes that never answer are then missing") ||
+			c.except(!h.selection.knowsNodes(), "Nodes that never answer are missing from the Result.") ||
 			c.except(h.hasReachedMaxNodes(call), "WithMaxNodes runs the command on n of the matching nodes") {
 			continue
 		}
@@ -271,8 +279,10 @@ func successReachesEveryNode(c *checker, h *history) {
 			lacksService := (h.hasService() || h.selection.byServiceID) &&
 				h.wasUnlisted(node, serviceMissing, call)
 			if c.except(h.withoutDown && wasDown, "WithoutDown excludes nodes that are down") ||
-				c.except(h.wasUnlisted(node, left, call), "cannot report a node that the catalog lacks") ||
-				c.except(lacksService, "does not select a node whose service Consul has deregistered") {
+				c.except(h.wasUnlisted(node, left, call),
+					"cannot report a node that is missing from the catalog") ||
+				c.except(lacksService,
+					"If Consul has deregistered a node's service, a new run does not select the node") {
 				continue
 			}
 			c.require(h.executionOf(call.release, node) != nil, "%v has succeeded without %s", call, node)
@@ -281,7 +291,7 @@ func successReachesEveryNode(c *checker, h *history) {
 }
 
 func successHasMinNodes(c *checker, h *history) {
-	c.promises("WithMinNodes makes the run fail unless the command exits on at least n nodes.")
+	c.promises("WithMinNodes makes the run fail unless the command exits on at least n nodes")
 
 	for _, call := range h.successes() {
 		if h.extra.minNodes == 0 || c.except(call.release == rollback, "A rollback ignores WithMinNodes.") {
@@ -303,22 +313,24 @@ func failureHasACause(c *checker, h *history) {
 		cannotRecover := !h.selection.knowsNodes() && call.hadConsulFault()
 		lacksBusyNode := call.failedWith(consulexec.ErrMinAvailable) && h.writesOffNodeOf(firstRelease, call)
 		hasWrittenOff := h.writesOffNodeOf(call.release, call)
-		if c.except(h.wasInterrupted(call), "the run was ended by the context") ||
-			c.except(call.hadConsulFault() && !h.mustRecover(call), "by a failure of Consul") ||
+		if c.except(h.wasInterrupted(call), "it was ended by the context") ||
+			c.except(call.hadConsulFault() && !h.mustRecover(call), "by a Consul failure") ||
 			c.except(cannotRecover, "A run that does not know its nodes cannot recover") ||
-			c.except(mayBeInDoubt, "without an ID, if an outage begins just as its job goes out") ||
-			c.except(call.failedWith(errNotApproved), "If it returns an error, the call ends") ||
-			c.except(h.hadFailedCommand(call), "A node that has failed or is lost counts as a failure.") ||
+			c.except(mayBeInDoubt,
+				"without an ID, a node may be lost if a Consul outage begins just as the job is sent") ||
+			c.except(call.failedWith(errNotApproved), "If gate returns an error, the call ends") ||
+			c.except(h.hadFailedCommand(call), "A node counts as a failure if it failed or is lost.") ||
 			c.except(h.hadAbsentNode(call) || isMistyped,
-				"One that is down or silent does not, although it makes the run return an error.") ||
+				"A node that is down or silent does not count, "+
+					"although it still causes the run to return an error.") ||
 			c.except(h.limits.waitsForHealth() && h.hadUnhealthyNode(call), "or the node is unhealthy") ||
 			c.except(len(h.selectedBy(call)) < h.extra.minNodes, "WithMinNodes makes the run fail") ||
-			c.except(h.agent.losesOutput, "has an error if output was lost on the way") ||
-			c.except(call.dropsSafeguard > 0, "A call that lacks a safeguard runs nothing") ||
+			c.except(h.agent.losesOutput, "has an error if output was lost in transit") ||
+			c.except(call.dropsSafeguard > 0, "A call that omits a safeguard runs nothing") ||
 			c.except(call.from > idTTL, "An ID expires") ||
 			c.except(hasWrittenOff, "so a rollout needs a higher WithMaxFailures") ||
-			c.except(lacksBusyNode, "may still be running is down, and does not count for the floor") ||
-			c.except(h.hasNothingToUndo(call), "with ErrNoTargets if there is no node") {
+			c.except(lacksBusyNode, "the node is reported as down, and does not count toward the floor") ||
+			c.except(h.hasNothingToUndo(call), "ErrNoTargets if there is no node to roll back") {
 			continue
 		}
 		c.require(call.err == nil, "%v has failed, although nothing was wrong", call)
@@ -326,7 +338,8 @@ func failureHasACause(c *checker, h *history) {
 }
 
 func recoveryKeepsResultsComplete(c *checker, h *history) {
-	c.promises("Results then stay complete through leader elections, restarts and network partitions")
+	c.promises("Results are then complete despite leader elections, " +
+		"restarts of Consul's agents and network partitions")
 
 	for _, e := range h.starts() {
 		call := e.call
@@ -337,10 +350,11 @@ func recoveryKeepsResultsComplete(c *checker, h *history) {
 		downtime := call.outageTime() + requestsOfRecovery*call.latency + h.downtimeOf(e.node)
 		mayBeTooEarly := !h.selection.knowsNodes() && call.hadConsulFault()
 		hasRebooted := h.wasEver(e.node, rebooted, call.period)
-		if c.except(downtime > recovery, "that end within the time of that option") ||
+		if c.except(downtime > recovery,
+			"provided that the fault ends within the time passed to WithRecovery") ||
 			c.except(mayBeTooEarly, "A run that does not know its nodes cannot recover") ||
-			c.except(hasRebooted, "A node is still lost if its machine restarts") ||
-			c.except(h.agentOf(e.node).losesOutput, "can make a node refuse a job, lose output or be lost") {
+			c.except(hasRebooted, "a node is lost if its machine restarts") ||
+			c.except(h.agentOf(e.node).losesOutput, "a node can refuse a job, lose output") {
 			continue
 		}
 		n, _ := call.result.Node(e.node)
@@ -356,8 +370,9 @@ func recoveryEnds(c *checker, h *history) {
 		if since == never ||
 			c.except(call.latency > 0, "Consul is slow | There is no fixed limit.") ||
 			c.except(call.hasBlocked, "provided that your callbacks return") ||
-			c.except(h.hasConcurrentCall(call), "It waits for a command that never exits, "+
-				`for a Consul that keeps answering "too many requests", and for another call with its ID.`) {
+			c.except(h.hasConcurrentCall(call),
+				`It waits indefinitely if a command never exits, if Consul keeps answering `+
+					`"too many requests", or if another call with the same ID does not finish.`) {
 			continue
 		}
 		c.require(call.until-since <= recovery+giveUpMargin, "%v has tried for %v", call, call.until-since)
@@ -365,7 +380,8 @@ func recoveryEnds(c *checker, h *history) {
 }
 
 func callEnds(c *checker, h *history) {
-	c.promises("A run asks Consul's catalog which nodes match, and ends when each of them has an outcome.")
+	c.promises("A run asks Consul's catalog which nodes match, " +
+		"and ends when every matching node has an outcome.")
 
 	for _, call := range h.calls {
 		c.require(call.until-call.from < callTimeout, "only its deadline has ended %v", call)
@@ -373,11 +389,11 @@ func callEnds(c *checker, h *history) {
 }
 
 func cancelledCallReturns(c *checker, h *history) {
-	c.promises("If ctx is cancelled, Run still takes up to about 5 s to clean up in Consul")
+	c.promises("If ctx is cancelled, Run still needs up to about 5 s to clean up in Consul")
 
 	for _, call := range h.returned(runFunction) {
 		if call.cancelledAt == never ||
-			c.except(h.workload.killsOnCancel, "and longer with WithKillOnCancel") ||
+			c.except(h.workload.killsOnCancel, "With WithKillOnCancel, it needs longer.") ||
 			c.except(call.hasBlocked, "provided that your callbacks return") {
 			continue
 		}
@@ -387,7 +403,7 @@ func cancelledCallReturns(c *checker, h *history) {
 }
 
 func callLeavesNothing(c *checker, h *history) {
-	c.promises("In Consul, a run without an ID leaves nothing.")
+	c.promises("In Consul, a run without an ID leaves nothing behind.")
 
 	for _, call := range h.returned(runFunction) {
 		if h.workload.hasID || c.except(call.mayHaveFailedCleanUp(), "is killed or its requests fail") {
@@ -398,14 +414,15 @@ func callLeavesNothing(c *checker, h *history) {
 }
 
 func crashLeavesNothing(c *checker, h *history) {
-	c.promises("Consul removes its session and keys within two minutes")
+	c.promises("Consul removes the run's session and keys within two minutes")
 
 	isAbandoned := slices.ContainsFunc(h.calls, func(call *call) bool {
 		// A later run may leave output of its predecessor, which its own repeat need not read.
 		isCleanedUp := call.release == firstRelease && h.wasResumed(call)
 		return (call.hasCrashed || call.mayHaveFailedCleanUp()) && !isCleanedUp
 	})
-	if c.except(h.workload.hasID && isAbandoned, "after a crash or a failed clean-up the output") {
+	if c.except(h.workload.hasID && isAbandoned,
+		"After a crash or a failed clean-up, the run also leaves any unread output.") {
 		return
 	}
 	c.require(len(h.leftovers) == 0, "the calls have left %q", h.leftovers)
@@ -422,8 +439,9 @@ func commandOutlivesItsCall(c *checker, h *history) {
 		isMeant := hasTimedOut || isCancelled || h.stoppedAt(e.release) <= e.until
 		if c.except(isMeant, "WithCommandTimeout, WithKillOnCancel and Stop kill all processes") ||
 			c.except(h.wasEver(e.node, rebooted, e.period), "killed together with the agent") ||
-			c.except(h.mayBeLostToSuccessor(e), "Once it answers, the next call kills that command") ||
-			c.except(h.isSupersededCallAtWork(e, e.until), "it first kills what is left of its commands") {
+			c.except(h.mayBeLostToSuccessor(e), "the next call kills the earlier command") ||
+			c.except(h.isSupersededCallAtWork(e, e.until),
+				"it kills what is left of its own run's commands") {
 			continue
 		}
 		c.require(!e.wasKilled, "%v was killed", e)
@@ -441,7 +459,7 @@ func timeoutEndsCommand(c *checker, h *history) {
 }
 
 func killedMeansGone(c *checker, h *history) {
-	c.promises("A node is StateKilled once none of them is left.")
+	c.promises("A node is reported as StateKilled once none of those processes remain.")
 
 	for _, report := range h.reports() {
 		if e := report.execution; e != nil && report.State == consulexec.StateKilled {
@@ -451,15 +469,16 @@ func killedMeansGone(c *checker, h *history) {
 }
 
 func killReachesEveryCommand(c *checker, h *history) {
-	c.promises("A run can kill its commands even if Consul takes up to 10 seconds for each request.")
+	c.promises("A run can kill its commands even if Consul takes up to 10 seconds to answer each request.")
 
 	for _, call := range h.returned(runFunction, stopFunction) {
 		dueAt := h.killDueAt(call)
 		isCutOff := call.outageTime(h.requestsOfKill()...) > 15*time.Second
 		hasNotMarked := call.function == stopFunction && call.markedAt == never
 		if dueAt == never ||
-			c.except(isCutOff, "The kill can fail if that lasts for over 15 seconds.") ||
-			c.except(hasNotMarked && call.wasCutOffAtStart(), "cannot reach Consul at its start") {
+			c.except(isCutOff, "The kill can fail if the failures continue for more than 15 seconds.") ||
+			c.except(hasNotMarked && call.wasCutOffAtStart(),
+				"If Consul is unreachable at that point, the run fails") {
 			continue
 		}
 
@@ -468,9 +487,10 @@ func killReachesEveryCommand(c *checker, h *history) {
 			hasAcked := call.hasReported(consulexec.EventAck, e.node, dueAt)
 			isUnknown := !h.selection.knowsNodes() && !hasAcked && call.hadConsulFault()
 			if c.except(isDown, "A node does not confirm the kill") ||
-				c.except(isUnknown, "its kill can miss a node that it has not heard from") ||
+				c.except(isUnknown, "it can miss a node that it has not heard from") ||
 				c.except(h.agentOf(e.node).isSilent, "A slow node can miss its kill.") ||
-				c.except(h.writesOff(call, e.node), "neither waits for an excluded node that has started") {
+				c.except(h.writesOff(call, e.node),
+					"on an excluded node, the current call neither waits for the node") {
 				continue
 			}
 			c.require(e.until <= call.until, "%v has left %v running", call, e)
@@ -491,7 +511,7 @@ func killIsQuick(c *checker, h *history) {
 			c.except(h.agentOf(e.node).isSilent, "A slow node can miss its kill.") {
 			continue
 		}
-		if c.except(e.call.hasBlocked, "A callback that is running delays the kill by up to 5 seconds.") {
+		if c.except(e.call.hasBlocked, "A callback that is in progress delays the kill by up to 5 seconds.") {
 			dueAt += 5 * time.Second
 		}
 		c.require(e.until <= dueAt+2*time.Second, "%v was killed %v late", e, e.until-dueAt)
@@ -499,7 +519,7 @@ func killIsQuick(c *checker, h *history) {
 }
 
 func killReturnsInTime(c *checker, h *history) {
-	c.promises("The call then waits until the nodes confirm the kill")
+	c.promises("The call then waits for the nodes to confirm the kill")
 
 	for _, call := range h.returned(runFunction) {
 		if !h.workload.killsOnCancel || call.cancelledAt == never ||
@@ -509,7 +529,7 @@ func killReturnsInTime(c *checker, h *history) {
 		}
 
 		limit := 3 * time.Second
-		if c.except(!h.selection.knowsNodes(), "adds five, and so does WithoutDiscovery without WithNodes") {
+		if c.except(!h.selection.knowsNodes(), "five if the run uses WithoutDiscovery without WithNodes") {
 			limit += 5 * time.Second
 		}
 		hadAgentFault := slices.ContainsFunc(allNodes, h.hadAgentFault)
@@ -519,7 +539,7 @@ func killReturnsInTime(c *checker, h *history) {
 		if c.except(call.outageTime() > 0, "Consul fails only some requests | Up to about a minute") {
 			limit = 75 * time.Second
 		}
-		if c.except(call.hadHangingRequests(), "Up to about a minute, or two if they hang.") {
+		if c.except(call.hadHangingRequests(), "or two minutes if those requests hang") {
 			limit = 2 * time.Minute
 		}
 		isDead := call.failingSince(allRequests) <= call.cancelledAt
@@ -532,7 +552,7 @@ func killReturnsInTime(c *checker, h *history) {
 }
 
 func killKeepsOutput(c *checker, h *history) {
-	c.promises("All that it has printed, unless the end is lost.")
+	c.promises("Everything that the command printed, unless the end is lost.")
 
 	for _, e := range h.starts() {
 		if !h.workload.killsOnCancel || !e.wasKilled || h.wasEver(e.node, rebooted, e.call.period) {
@@ -543,10 +563,11 @@ func killKeepsOutput(c *checker, h *history) {
 		isDown := h.wasEver(e.node, unreachable, between(e.until, e.call.until))
 		hasConsulFailed := e.call.hadConsulFault() || h.wasEver(e.node, unreported, e.call.period)
 		if c.except(hasConsulFailed, "Consul fails, or takes seconds to answer the agents.") ||
-			c.except(hasRestarted && !h.hasRecovery(), "The node's agent has restarted during the command") ||
+			c.except(hasRestarted && !h.hasRecovery(),
+				"The node's agent restarted while the command was running") ||
 			c.except(isDown, "The node's agent is down during the kill.") ||
 			c.except(!h.selection.knowsNodes(), "The run does not know its nodes") ||
-			c.except(h.agentOf(e.node).losesOutput, "can make a node refuse a job, lose output or be lost") {
+			c.except(h.agentOf(e.node).losesOutput, "a node can refuse a job, lose output") {
 			continue
 		}
 		n, isReported := e.call.result.Node(e.node)
@@ -566,15 +587,15 @@ func keepsConcurrency(c *checker, h *history) {
 		running := where(h.startsOf(e.release, e.from), func(other *execution) bool {
 			isFailure := h.limits.failureLimit() > 0 && e.call.hasGivenUp(other.node, e.from)
 			return other.contains(e.from) &&
-				!c.except(isFailure, "it keeps its slot, unless it counts for WithMaxFailures") &&
-				!c.except(h.writesOff(e.call, other.node), "They then neither wait for it")
+				!c.except(isFailure, "a lost node counts toward that limit instead of occupying a slot") &&
+				!c.except(h.writesOff(e.call, other.node), "Those calls then neither wait for the node")
 		})
 		c.require(len(running) <= h.limits.concurrency, "%v have run at once", running)
 	}
 }
 
 func keepsMaxNodes(c *checker, h *history) {
-	c.promises("WithMaxNodes limits all calls together, whichever nodes they select.")
+	c.promises("WithMaxNodes limits the total across all calls, whichever nodes they select.")
 	if h.limits.maxNodes == 0 {
 		return
 	}
@@ -586,7 +607,8 @@ func keepsMaxNodes(c *checker, h *history) {
 }
 
 func gateApprovesEachNode(c *checker, h *history) {
-	c.promises("WithGate calls gate before each batch of WithBatches, or once if there are no batches.")
+	c.promises("WithGate sets a function that must approve each batch (see WithBatches) before the batch " +
+		"starts, for example by asking a person. If the run has no batches, gate is called once.")
 	if h.limits.gate == nil {
 		return
 	}
@@ -603,7 +625,7 @@ func batchesDoNotOverlap(c *checker, h *history) {
 	for _, b := range h.batches() {
 		for _, e := range b.earlier {
 			if c.except(b.call.hasGivenUp(e.node, b.at), "It does not wait for a lost node.") ||
-				c.except(h.writesOff(b.call, e.node), "They then neither wait for it") {
+				c.except(h.writesOff(b.call, e.node), "Those calls then neither wait for the node") {
 				continue
 			}
 			c.require(e.until <= b.at, "%v has begun during %v", b, e)
@@ -612,7 +634,8 @@ func batchesDoNotOverlap(c *checker, h *history) {
 }
 
 func onlySuccessesGrowBatches(c *checker, h *history) {
-	c.promises("each size is used until that many nodes have succeeded, and the last size from then on")
+	c.promises("Each size is used until that many more nodes have succeeded, " +
+		"and the last size is used from then on.")
 
 	for _, b := range h.batches() {
 		successes := len(where(b.earlier, func(e *execution) bool { return e.hasSucceededBy(b.at) }))
@@ -630,7 +653,8 @@ func onlySuccessesGrowBatches(c *checker, h *history) {
 }
 
 func haltsAtFailureLimit(c *checker, h *history) {
-	c.promises("halts the run once n nodes have failed or are lost: no further node gets the job.")
+	c.promises("halts the run once n nodes have failed or been lost, " +
+		"so that no further node receives the job.")
 	if h.limits.failureLimit() == 0 {
 		return
 	}
@@ -639,14 +663,15 @@ func haltsAtFailureLimit(c *checker, h *history) {
 		failed := where(h.startsOf(e.release, e.writtenAt), func(other *execution) bool {
 			isInFlight := other.call == e.call && !e.call.hasHeardEnd(other.node, justBefore(e.writtenAt))
 			return !other.hasSucceededBy(e.writtenAt) &&
-				!c.except(isInFlight, "Commands that have started keep running and may fail too")
+				!c.except(isInFlight, "Commands that already started keep running and may also fail")
 		})
 		c.require(len(failed) < h.limits.failureLimit(), "%v has started after %v", e, failed)
 	}
 }
 
 func haltHasItsError(c *checker, h *history) {
-	c.promises("At the limit, the run halts: if nodes remain, it skips them and fails with ErrHalted.")
+	c.promises("A run halts when it reaches its failure limit: if any nodes remain, " +
+		"the run skips them and fails with ErrHalted.")
 
 	for _, call := range h.returned(runFunction) {
 		mayBeAtLimit := h.limits.maxNodes > 0 && call.hasLostNodeWithoutAck() || h.hasReachedMaxNodes(call)
@@ -660,8 +685,8 @@ func haltHasItsError(c *checker, h *history) {
 }
 
 func batchWaitsForHealth(c *checker, h *history) {
-	c.promises("the run waits after each batch, including the last, " +
-		"until every node on which the command has succeeded has been healthy for that time")
+	c.promises("makes the run wait after each batch, including the last, " +
+		"until every node on which the command succeeded has been continuously healthy for d.")
 	if !h.limits.waitsForHealth() {
 		return
 	}
@@ -676,8 +701,8 @@ func batchWaitsForHealth(c *checker, h *history) {
 }
 
 func successWaitsForHealth(c *checker, h *history) {
-	c.promises("the run waits after each batch, including the last, " +
-		"until every node on which the command has succeeded has been healthy for that time")
+	c.promises("makes the run wait after each batch, including the last, " +
+		"until every node on which the command succeeded has been continuously healthy for d.")
 	if !h.limits.waitsForHealth() {
 		return
 	}
@@ -694,7 +719,7 @@ func successWaitsForHealth(c *checker, h *history) {
 }
 
 func succeededNodeWasHealthy(c *checker, h *history) {
-	c.promises("The command has exited with 0, and the node is healthy if the run waits for that.")
+	c.promises("The command exited with status 0 and, if the run waits for health, the node is healthy.")
 
 	for _, report := range h.reports() {
 		if report.State != consulexec.StateSucceeded {
@@ -709,7 +734,7 @@ func succeededNodeWasHealthy(c *checker, h *history) {
 }
 
 func unhealthyNodeWasUnhealthy(c *checker, h *history) {
-	c.promises("An outage of Consul does not make a node fail.")
+	c.promises("A Consul outage does not cause a node to fail.")
 
 	for _, report := range h.reports() {
 		if e := report.execution; e != nil && errors.As(report.Err, new(*consulexec.UnhealthyError)) {
@@ -720,7 +745,8 @@ func unhealthyNodeWasUnhealthy(c *checker, h *history) {
 }
 
 func keepsFloor(c *checker, h *history) {
-	c.promises("A batch takes a healthy node only if WithMinAvailable healthy nodes stay untouched.")
+	c.promises("A batch includes a healthy node only if enough other healthy nodes remain untouched, " +
+		"that is, outside the batch. The required number is the floor")
 	if !h.limits.waitsForHealth() {
 		return
 	}
@@ -736,11 +762,11 @@ func keepsFloor(c *checker, h *history) {
 
 			wasDrainedBefore := h.problemsAt(e.node, b.lastPoll().from)&drained != 0
 			isOut := h.wasEver(e.node, outOfService|serviceCrashed, poll) || wasDrainedBefore
-			if c.except(isOut, "A batch can always take a node that is out of service.") {
+			if c.except(isOut, "A batch can always include a node that is out of service.") {
 				continue
 			}
 			untouched := h.numUntouched(b, unhealthy, poll)
-			if c.except(h.wasEver(e.node, warning, poll), "serving nodes, healthy or not, stay untouched") {
+			if c.except(h.wasEver(e.node, warning, poll), "serving nodes, healthy or not, remain untouched") {
 				untouched = h.numUntouched(b, outOfService, poll)
 			}
 			c.require(untouched >= h.floorOf(b), "%v has left %d nodes, want %d", b, untouched, h.floorOf(b))
@@ -749,7 +775,7 @@ func keepsFloor(c *checker, h *history) {
 }
 
 func withoutDownEndsAtFloor(c *checker, h *history) {
-	c.promises("Once fewer nodes are up than the floor, healthy or not, it reports the others as down.")
+	c.promises("Once fewer nodes are up than the floor requires, the run reports those nodes as down instead")
 	if !h.withoutDown || !h.limits.waitsForHealth() {
 		return
 	}
@@ -769,7 +795,7 @@ func withoutDownEndsAtFloor(c *checker, h *history) {
 }
 
 func brokenNodesGoFirst(c *checker, h *history) {
-	c.promises("nodes whose instances of the service are all critical are out of service, and go first")
+	c.promises("If the run uses WithMinHealthyTime, nodes that are out of service go first")
 	if !h.limits.waitsForHealth() {
 		return
 	}
@@ -802,7 +828,7 @@ func batchSkipsMaintenance(c *checker, h *history) {
 		for _, e := range b.starts {
 			poll := b.lastPoll()
 			// A call cannot tell who has begun a maintenance while its gate was asked.
-			if c.except(h.limits.gate != nil, "unless the gate has just put it there") {
+			if c.except(h.limits.gate != nil, "unless the gate just put it into maintenance") {
 				poll = b.sinceGate(e.node)
 			}
 
@@ -827,7 +853,7 @@ func batchSkipsMissingService(c *checker, h *history) {
 		for _, e := range b.starts {
 			wasServing := !h.wasEver(e.node, outOfService, between(e.call.from, e.call.targets().at))
 			mayBeSuspect := h.previousOnNode(e) != nil
-			if wasServing && !c.except(mayBeSuspect, "Suspects and rollbacks have rules of their own.") {
+			if wasServing && !c.except(mayBeSuspect, "Suspects and rollbacks have their own rules.") {
 				c.require(!h.wasAlways(e.node, serviceMissing, b.lastPoll()), "%v has run all the same", e)
 			}
 		}
@@ -843,7 +869,7 @@ func maxNodesSkipsMaintenance(c *checker, h *history) {
 	for _, e := range h.starts() {
 		cannotList := h.selection.byName && e.call.wasDenied(catalogReads)
 		if c.except(h.selection.noDiscovery, "runs the command without asking Consul's catalog") ||
-			c.except(cannotList, "a run continues even if its token cannot list the nodes") {
+			c.except(cannotList, "If the token is not allowed to list the nodes, the run proceeds anyway") {
 			continue
 		}
 		wasInMaintenance := h.wasAlways(e.node, inMaintenance, between(e.call.from, e.from))
@@ -854,11 +880,12 @@ func maxNodesSkipsMaintenance(c *checker, h *history) {
 // IDs.
 
 func repeatReportsEarlierNodes(c *checker, h *history) {
-	c.promises("A later call reports the earlier nodes too")
+	c.promises("The result of a later call includes the nodes of earlier calls")
 
 	for _, call := range h.returned(runFunction) {
 		for _, e := range h.startsOf(call.release, call.from) {
-			if !call.result.Done || c.except(h.writesOff(call, e.node), "WithoutNodes leaves them out") {
+			if !call.result.Done ||
+				c.except(h.writesOff(call, e.node), "WithoutNodes leaves the earlier nodes out") {
 				continue
 			}
 			n, _ := call.result.Node(e.node)
@@ -868,12 +895,13 @@ func repeatReportsEarlierNodes(c *checker, h *history) {
 }
 
 func newResultsAreNotReplayed(c *checker, h *history) {
-	c.promises("Of several equal calls, normally exactly one reports the results as new")
+	c.promises("When several identical calls are made, normally exactly one reports the results as new")
 
 	for _, e := range h.starts() {
 		calls := where(h.calls, func(call *call) bool { return call.release == e.release })
 		hadFault := func(call *call) bool { return call.hasCrashed || call.hadConsulFault() }
-		if c.except(slices.ContainsFunc(calls, hadFault), "After a crash or an outage, two calls may do so") {
+		if c.except(slices.ContainsFunc(calls, hadFault),
+			"after a crash or an outage, two calls may report the results as new, or none may") {
 			continue
 		}
 		hasReported := func(call *call) bool {
@@ -884,14 +912,15 @@ func newResultsAreNotReplayed(c *checker, h *history) {
 }
 
 func oldResultsAreReplayed(c *checker, h *history) {
-	c.promises("Replayed is true if earlier calls with the ID of WithID have already reported every result.")
+	c.promises("Result.Replayed is true if earlier calls already reported every result")
 
 	for _, first := range h.successes() {
 		for _, later := range h.successes() {
 			isRepeat := later.release == first.release && later.from > first.until
 			hasNewNodes := len(h.allStartsOf(first.release)) > len(h.startsOf(first.release, first.until))
 			if !isRepeat || hasNewNodes ||
-				c.except(first.hadConsulFault(), "After a crash or an outage, two calls may do so") {
+				c.except(first.hadConsulFault(),
+					"after a crash or an outage, two calls may report the results as new, or none may") {
 				continue
 			}
 			c.require(later.result.Replayed, "%v reports the results of %v as new", later, first)
@@ -900,15 +929,17 @@ func oldResultsAreReplayed(c *checker, h *history) {
 }
 
 func nodesKeepOutput(c *checker, h *history) {
-	c.promises("A node keeps the command's output for the TTL plus a day")
+	c.promises("A node keeps the command's output for the TTL plus one day")
 
 	for _, call := range h.returned(runFunction, outputFunction) {
-		if !call.result.Done || c.except(h.later.noReplay, "WithoutReplay does not ask nodes") {
+		if !call.result.Done ||
+			c.except(h.later.noReplay, "WithoutReplay stops a call from asking a node for its output again") {
 			continue
 		}
 		for _, n := range call.result.Nodes {
 			cannotSend := h.hadAgentFault(n.Node) || h.agentOf(n.Node).losesOutput || call.hadConsulFault()
-			if n.Replayed && !c.except(cannotSend, "A node that has exited and cannot send its output") {
+			if n.Replayed &&
+				!c.except(cannotSend, "If the command exited but the node cannot send its output") {
 				c.require(!n.OutputMissing, "%v lacks the output of %s", call, n.Node)
 			}
 		}
@@ -916,7 +947,8 @@ func nodesKeepOutput(c *checker, h *history) {
 }
 
 func repeatNeedsSafeguards(c *checker, h *history) {
-	c.promises("A call that lacks a safeguard runs nothing, and fails with a *SafeguardError that names it.")
+	c.promises("A call that omits a safeguard runs nothing, " +
+		"and fails with a *SafeguardError that names the missing option.")
 
 	for _, call := range h.returned(runFunction) {
 		// WithoutDown or WithService may leave the excluded node out anyway.
@@ -924,7 +956,7 @@ func repeatNeedsSafeguards(c *checker, h *history) {
 			return h.wasEver(node, ineligible, call.period)
 		})
 		if call.dropsSafeguard == 0 ||
-			c.except(call.wasCutOffAtStart(), "cannot reach Consul at its start") ||
+			c.except(call.wasCutOffAtStart(), "If Consul is unreachable at that point, the run fails") ||
 			c.except(mayNotSelectIt, "A later call is refused if it selects an excluded node") {
 			continue
 		}
@@ -933,7 +965,8 @@ func repeatNeedsSafeguards(c *checker, h *history) {
 }
 
 func endedCallIsNotRetryable(c *checker, h *history) {
-	c.promises("It is false if a person has to act or has ended the call")
+	c.promises("Retryable is false if a person needs to act, for example because a permission is missing. " +
+		"It is also false if the call was ended by Stop, by its context or by a gate's error.")
 
 	needPerson := []error{
 		context.Canceled, errNotApproved,
@@ -947,11 +980,12 @@ func endedCallIsNotRetryable(c *checker, h *history) {
 }
 
 func expiredIDIsRefused(c *checker, h *history) {
-	c.promises("Later calls cannot extend it, and fail with ErrIDExpired.")
+	c.promises("later calls cannot extend it. Calls with an expired ID fail with ErrIDExpired.")
 
 	for _, call := range h.returned(runFunction) {
 		hasExpired := len(h.startsOf(call.release, call.from-idTTL)) > 0
-		if !hasExpired || c.except(call.wasCutOffAtStart(), "cannot reach Consul at its start") {
+		if !hasExpired ||
+			c.except(call.wasCutOffAtStart(), "If Consul is unreachable at that point, the run fails") {
 			continue
 		}
 		c.require(call.failedWith(consulexec.ErrIDExpired), "%v has no such error", call)
@@ -959,7 +993,8 @@ func expiredIDIsRefused(c *checker, h *history) {
 }
 
 func statusAgreesWithCall(c *checker, h *history) {
-	c.promises("A RunStatus is what the record of an idempotent run says about it")
+	c.promises("A RunStatus describes an idempotent run, across all of its calls, " +
+		"according to the run's record.")
 
 	for _, s := range h.statuses {
 		call := s.after
@@ -977,9 +1012,11 @@ func statusAgreesWithCall(c *checker, h *history) {
 		hasOtherSelectors := h.withoutDown && h.selection.first != nil && call.release == firstRelease
 		hasWrittenOff := h.writesOffNodeOf(call.release, call)
 		if call.err != nil ||
-			c.except(hasOtherSelectors, "WithoutDown drops it, in a call with the same selectors") ||
-			c.except(h.mayHaveLeftSessionAt(s.at), "A caller's crash normally shows within 30 seconds.") ||
-			c.except(hasWrittenOff, "Status reports no success, even if the call does.") {
+			c.except(hasOtherSelectors, "WithoutDown drops the node if the call uses the same selectors") ||
+			c.except(h.mayHaveLeftSessionAt(s.at), "the status normally shows the crash within 30 seconds") ||
+			c.except(hasWrittenOff,
+				"Status does not report the run as succeeded, "+
+					"even if the call that wrote off the node succeeds.") {
 			continue
 		}
 		c.require(s.State == consulexec.RunSucceeded, "the run is %s after %v", s.State, call)
@@ -987,7 +1024,7 @@ func statusAgreesWithCall(c *checker, h *history) {
 }
 
 func statusCountsItsNodes(c *checker, h *history) {
-	c.promises("Counts says how many of them are in each state. It has no zeros.")
+	c.promises("Counts maps each state to the number of nodes in that state, and omits states with no nodes.")
 
 	for _, s := range h.statuses {
 		if s.Nodes == nil && s.at > idTTL {
@@ -1004,7 +1041,7 @@ func statusCountsItsNodes(c *checker, h *history) {
 }
 
 func statusSucceedsWithItsNodes(c *checker, h *history) {
-	c.promises("RunSucceeded means that the run has nodes, and all have succeeded.")
+	c.promises("RunSucceeded means that the run has at least one node, and that all its nodes succeeded.")
 
 	for _, s := range h.statuses {
 		if s.State == consulexec.RunSucceeded || s.Err() == nil {
@@ -1015,7 +1052,7 @@ func statusSucceedsWithItsNodes(c *checker, h *history) {
 }
 
 func statusFailsWithANode(c *checker, h *history) {
-	c.promises("RunFailed means that nothing is left to do, and a node is StateFailed.")
+	c.promises("RunFailed means that nothing is left to do, and at least one node is StateFailed.")
 
 	for _, s := range h.statuses {
 		if s.State == consulexec.RunFailed || s.State == consulexec.RunIncomplete {
@@ -1027,7 +1064,7 @@ func statusFailsWithANode(c *checker, h *history) {
 }
 
 func statusIsInactiveWithoutCall(c *checker, h *history) {
-	c.promises("A caller's crash normally shows within 30 seconds.")
+	c.promises("the status normally shows the crash within 30 seconds")
 
 	for _, s := range h.finalStatuses() {
 		c.require(!s.State.Active(), "%s is %s without a call", s.ID, s.State)
@@ -1035,7 +1072,7 @@ func statusIsInactiveWithoutCall(c *checker, h *history) {
 }
 
 func listAgreesWithStatus(c *checker, h *history) {
-	c.promises("Each has the fields of Status, except for Nodes.")
+	c.promises("Each status contains the fields that Status returns, except for Nodes.")
 
 	for _, s := range h.finalStatuses() {
 		agrees := s.listed != nil && s.listed.State == s.State && maps.Equal(s.listed.Counts, s.Counts)
@@ -1044,7 +1081,7 @@ func listAgreesWithStatus(c *checker, h *history) {
 }
 
 func stopPreventsStarts(c *checker, h *history) {
-	c.promises("Current and later calls start no further node")
+	c.promises("Current and later calls with the ID start no more nodes")
 
 	for _, e := range h.starts() {
 		stoppedAt := h.stoppedAt(e.release)
@@ -1063,7 +1100,7 @@ func stopPreventsStarts(c *checker, h *history) {
 }
 
 func stopFailsOtherCalls(c *checker, h *history) {
-	c.promises("Current and later calls start no further node, and fail with ErrStopped.")
+	c.promises("Current and later calls with the ID start no more nodes, and fail with ErrStopped")
 
 	for _, call := range h.returned(runFunction) {
 		stoppedAt := h.stoppedAt(call.release)
@@ -1076,9 +1113,9 @@ func stopFailsOtherCalls(c *checker, h *history) {
 		hasOutrunStop := call.err == nil && h.missesCrashedStop(call)
 		if c.except(isCutOff, "A stopped call that cannot lock or read its record") ||
 			c.except(hasOutrunStop, "A call that finishes before Stop can interrupt it") ||
-			c.except(call.wasCutOffAtStart(), "A run that cannot reach Consul at its start") ||
+			c.except(call.wasCutOffAtStart(), "If Consul is unreachable at that point, the run fails") ||
 			c.except(h.excludesUnknownName(call),
-				"A name that is neither in Consul's catalog nor in WithNodes makes the run fail") {
+				"If a name is neither in Consul's catalog nor in WithNodes, the run fails") {
 			continue
 		}
 		if stoppedAt < call.from || isCurrent || hasKilled {
@@ -1088,7 +1125,7 @@ func stopFailsOtherCalls(c *checker, h *history) {
 }
 
 func stopSucceedsOnlyIfNothingRuns(c *checker, h *history) {
-	c.promises("The error is nil if the ID is stopped and no command is running any more")
+	c.promises("Stop returns a nil error if the ID is stopped and no command is still running.")
 
 	for _, call := range h.returned(stopFunction) {
 		if call.err != nil {
@@ -1114,8 +1151,9 @@ func runsTakeTurns(c *checker, h *history) {
 			}
 
 			isLost := h.mayBeLostToSuccessor(earlier)
-			if c.except(isLost, "A node whose earlier command may still be running is down") ||
-				c.except(h.writesOff(e.call, earlier.node), "unless its run excludes the node") {
+			if c.except(isLost,
+				"That command could still overwrite the new release, so the node is reported as down") ||
+				c.except(h.writesOff(e.call, earlier.node), "unless the node is excluded from the new run") {
 				continue
 			}
 			c.require(!earlier.contains(e.from), "%v has not waited for %v", e, earlier)
@@ -1124,7 +1162,7 @@ func runsTakeTurns(c *checker, h *history) {
 }
 
 func supersededRunStartsNothing(c *checker, h *history) {
-	c.promises("Then it supersedes the previous run, which stops that permanently.")
+	c.promises("the call supersedes the previous run. This stops the previous run permanently.")
 
 	for _, e := range h.starts() {
 		for _, other := range h.predecessorsOf(e) {
@@ -1135,13 +1173,14 @@ func supersededRunStartsNothing(c *checker, h *history) {
 }
 
 func supersededCallFails(c *checker, h *history) {
-	c.promises("A call with a superseded ID fails with both ErrStopped and ErrSuperseded.")
+	c.promises("A call with a superseded ID fails with an error that matches both " +
+		"ErrStopped and ErrSuperseded.")
 
 	for _, call := range h.returned(runFunction) {
 		isCutOff := call.outageTime(requestsOfLock...) > 0
 		if !h.wasSupersededBy(call.release, call.from) ||
 			c.except(isCutOff, "A stopped call that cannot lock or read its record") ||
-			c.except(call.wasCutOffAtStart(), "A run that cannot reach Consul at its start") {
+			c.except(call.wasCutOffAtStart(), "If Consul is unreachable at that point, the run fails") {
 			continue
 		}
 		hasBoth := call.failedWith(consulexec.ErrStopped) && call.failedWith(consulexec.ErrSuperseded)
@@ -1150,7 +1189,8 @@ func supersededCallFails(c *checker, h *history) {
 }
 
 func suspectsGoFirst(c *checker, h *history) {
-	c.promises("In later runs for the same service, a suspect: - goes first")
+	c.promises("Later runs for the same service try to repair a suspect before they put a working node " +
+		"at risk: - The suspect goes first")
 	if !h.limits.waitsForHealth() {
 		return
 	}
@@ -1161,14 +1201,16 @@ func suspectsGoFirst(c *checker, h *history) {
 			isProtected := h.wasEver(e.node, inMaintenance, soFar)
 			previous := h.previousOnNode(e)
 			if previous == nil || previous.hasSucceededBy(never) ||
-				c.except(isProtected, "Maintenance of the whole node still protects it") {
+				c.except(isProtected,
+					"If the whole node is in maintenance, "+
+						"the suspect is treated like any other node in maintenance") {
 				continue
 			}
 
 			untouched := where(b.earlier, func(first *execution) bool {
 				isOut := h.wasEver(first.node, outOfService, soFar)
 				return first.call == e.call && h.previousOnNode(first) == nil &&
-					!c.except(isOut, "are out of service, and go first")
+					!c.except(isOut, "nodes that are out of service go first")
 			})
 			c.require(len(untouched) == 0, "%v have come before %v", untouched, e)
 		}
@@ -1176,7 +1218,8 @@ func suspectsGoFirst(c *checker, h *history) {
 }
 
 func rollbackTakesOnlyChangedNodes(c *checker, h *history) {
-	c.promises("WithRollbackOf selects the nodes that its deploy has started, and the changed nodes")
+	c.promises("WithRollbackOf selects the nodes that the named deploy started. It also selects the nodes " +
+		"that the deploy selected but never started, if an earlier run changed them.")
 
 	for _, e := range h.allStartsOf(rollback) {
 		isChanged := h.executionOf(firstRelease, e.node) != nil || h.executionOf(nextRelease, e.node) != nil
@@ -1185,11 +1228,11 @@ func rollbackTakesOnlyChangedNodes(c *checker, h *history) {
 }
 
 func rollbackReachesEveryChangedNode(c *checker, h *history) {
-	c.promises("WithRollbackOf selects the nodes on which the run with this ID has started its command")
+	c.promises("WithRollbackOf selects the nodes on which the run with the given ID started its command")
 
 	for _, call := range h.successes() {
 		if call.release != rollback ||
-			c.except(h.hasReachedMaxNodes(call), "the nodes that its WithMaxNodes leaves out") {
+			c.except(h.hasReachedMaxNodes(call), "If the rollback's WithMaxNodes leaves nodes out") {
 			continue
 		}
 
@@ -1198,11 +1241,12 @@ func rollbackReachesEveryChangedNode(c *checker, h *history) {
 			isSelected := h.wasTargetOf(h.lastDeploy(), e.node)
 			isLeftOut := h.withoutDown && h.wasEver(e.node, unreachable, call.period)
 			if e.release == rollback ||
-				c.except(isOlder && h.mayHaveSucceeded(e.call), "When a run succeeds, "+
-					"the nodes that it has started or excluded no longer count as changed.") ||
-				c.except(isOlder && !isSelected, "the changed nodes that the deploy has selected") ||
+				c.except(isOlder && h.mayHaveSucceeded(e.call),
+					"When a run succeeds, the nodes that it started or excluded "+
+						"no longer count as changed.") ||
+				c.except(isOlder && !isSelected, "the nodes that the deploy selected but never started") ||
 				c.except(isLeftOut, "WithoutDown leaves out only nodes whose agent is down or gone") ||
-				c.except(h.writesOff(call, e.node), "Selectors narrow it.") {
+				c.except(h.writesOff(call, e.node), "Selectors narrow a rollback.") {
 				continue
 			}
 			c.require(h.executionOf(rollback, e.node) != nil, "%v has succeeded, and left %v", call, e)
@@ -1211,11 +1255,11 @@ func rollbackReachesEveryChangedNode(c *checker, h *history) {
 }
 
 func rollbackWarnsOfDownNodes(c *checker, h *history) {
-	c.promises("WithoutDown leaves out only nodes whose agent is down or gone, each with a warning.")
+	c.promises("WithoutDown leaves out only nodes whose agent is down or gone, and warns about each one.")
 
 	for _, call := range h.successes() {
 		if call.release != rollback || !h.withoutDown ||
-			c.except(h.hasReachedMaxNodes(call), "the nodes that its WithMaxNodes leaves out") {
+			c.except(h.hasReachedMaxNodes(call), "If the rollback's WithMaxNodes leaves nodes out") {
 			continue
 		}
 
