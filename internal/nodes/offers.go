@@ -9,8 +9,8 @@ import "time"
 //     gone out. It does not use up any of the ack timeout.
 //   - A re-offer follows an event that went out, but that gossip may not have delivered.
 const (
-	// The ack timeout is divided into ackIntervals equal intervals. A silent node gets a
-	// re-offer after each of the first maxReoffers, and has the rest for the last offer.
+	// The ack timeout is divided into ackIntervals equal intervals. A silent node gets a re-offer after
+	// each of the first maxReoffers intervals, and has the remaining intervals to answer the last offer.
 	ackIntervals = 5
 	maxReoffers  = 2
 
@@ -72,13 +72,14 @@ func (s *Set) Offer(dispatch string, names []string) {
 	}
 }
 
-// HasOnlyQueuedOffers reports whether nodes are in flight, and no event has gone out to any of them.
+// HasOnlyQueuedOffers reports whether at least one node is in flight, and every node in flight is
+// still waiting for the event of its offer to go out.
 func (s *Set) HasOnlyQueuedOffers() bool {
 	return s.count[Offered] > 0 && len(s.namesOf((*Node).hasQueuedOffer)) == s.NumInFlight()
 }
 
-// SuspendOffers has the nodes wait again whose offers are still queued. resume gives them the same offers
-// back, and may be called only if all of them are still waiting.
+// SuspendOffers moves the nodes whose offers are still queued back to Waiting. resume restores the
+// same offers, and may be called only if all of those nodes are still Waiting.
 func (c *Controller) SuspendOffers() (resume func()) {
 	queued := c.set.namesOf((*Node).hasQueuedOffer)
 	moveAll := func(to Phase) {
@@ -154,7 +155,9 @@ func (s *Set) Ack(name, dispatch string, now time.Time) bool {
 			return false // a duplicate
 		}
 		if st.predatesKill {
-			return false // it would pass for the ack of a kill that the node has not got
+			// This ack is for a query from before the kill. ackQuery would take it for the ack of
+			// the kill, and the run would stop resending a kill that the node may have missed.
+			return false
 		}
 		s.ackQuery(n, dispatch, now)
 		return true
@@ -163,7 +166,10 @@ func (s *Set) Ack(name, dispatch string, now time.Time) bool {
 		return false // the query was meant for others, but its event went to all nodes
 	}
 	if s.killing && s.known {
-		return false // all kills are queries then, so it is forged, and must not cancel or prolong one
+		// A run that knows its nodes sends every kill as a query, and the acks of queries were
+		// handled above. This ack is therefore forged. Accepting it could stop the run from
+		// resending a kill, or make the run wait for an invented node.
+		return false
 	}
 
 	n := s.byName[name]
@@ -197,8 +203,7 @@ func (s *Set) markRunning(n *Node, now time.Time) {
 	s.move(n, Running)
 	n.Reasons = nil
 
-	// A lost node returns to Running when its command is killed. Its ack is not
-	// reported a second time.
+	// A lost node returns to Running if a kill finds its command. Do not report its ack again.
 	if !n.hasAcked() {
 		n.AckedAt = s.config.Date()
 		s.report(Report{Kind: Acked, Node: n})
@@ -223,14 +228,13 @@ func (s *Set) nextOfferAction(n *Node) (action, time.Time) {
 	}
 }
 
-// willRetry reports whether the node gets a new offer after its fence because its event
-// may not have gone out.
+// willRetry reports whether the node, once fenced, gets a new offer because its
+// event may not have gone out.
 func (s *Set) willRetry(n *Node) bool {
 	return !n.launch.offer.retryAt.IsZero() && s.mayOfferAgain()
 }
 
-// willReoffer reports whether the node gets a new offer after its fence because gossip
-// may have missed it.
+// willReoffer reports whether the node, once fenced, gets a new offer because gossip may have missed it.
 func (s *Set) willReoffer(n *Node) bool {
 	o := &n.launch.offer
 	if o.intervalsUsed >= maxReoffers || o.isFinal || n.launch.unfenceable {
@@ -289,8 +293,9 @@ func (s *Set) Fenced(fenced, foreign []string, now time.Time) {
 	}
 }
 
-// chargeIntervals deducts the time of an unanswered offer from the node's ack timeout.
-// That is one interval, or more if reading the replies of a herd has delayed the fence.
+// chargeIntervals deducts the time of an unanswered offer from the node's ack timeout. The charge
+// is normally one interval. It can be more in a herd, where reading the replies of the other nodes
+// may have delayed the fence.
 func (s *Set) chargeIntervals(o *offer, now time.Time) {
 	o.intervalsUsed++
 
@@ -315,7 +320,7 @@ func (s *Set) Unexplained() []string {
 	return s.namesOf(func(n *Node) bool { return n.Phase == NoResponse && n.Reasons == nil })
 }
 
-// Explain records why a node that [Set.Unexplained] has returned did not respond.
+// Explain records why a node returned by [Set.Unexplained] did not respond.
 func (s *Set) Explain(name string, reason Reason) {
 	n := s.byName[name]
 	n.Reasons = Reasons{reason}
