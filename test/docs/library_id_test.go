@@ -79,7 +79,7 @@ func TestIdempotentRunCanBeLookedAtAndThenContinued(t *testing.T) {
 func followDeploy(ctx context.Context, client *api.Client, w io.Writer) error {
 	for status, err := range consulexec.Follow(ctx, "deploy-57", consulexec.WithClient(client)) {
 		if status == nil {
-			return err // with a status, the error is an outage that Follow waits out
+			return err // an error that comes with a status is an outage, which Follow waits out
 		}
 		fmt.Fprintf(w, "%v, batch %d of %d\n", status.State, status.Batch, status.Batches)
 		if check := status.FailingCheck; check != nil {

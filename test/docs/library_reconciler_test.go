@@ -25,10 +25,10 @@ func reconcile(ctx context.Context, client *api.Client, alert func(consulexec.No
 			consulexec.WithClient(client),
 			consulexec.WithID("enroll-v1", tenYears),
 			consulexec.WithService("web"),
-			consulexec.WithoutDown(),                     // they get it when they are back
-			consulexec.WithoutReplay(),                   // leave finished nodes alone
-			consulexec.WithCommandTimeout(5*time.Minute), // new nodes wait for this call
-			consulexec.WithMaxOutput(64<<10),             // nodes keep it for the TTL
+			consulexec.WithoutDown(),                     // a later call reaches nodes that come back
+			consulexec.WithoutReplay(),                   // do not ask finished nodes for their output
+			consulexec.WithCommandTimeout(5*time.Minute), // new nodes must wait until this call ends
+			consulexec.WithMaxOutput(64<<10),             // nodes keep the output for the whole TTL
 		)
 
 		switch {
@@ -37,7 +37,7 @@ func reconcile(ctx context.Context, client *api.Client, alert func(consulexec.No
 			errors.Is(err, consulexec.ErrIDExpired):
 			return err
 		case !result.Done:
-			log.Print(err) // for example, Consul is away, denies the token, or knows no such service
+			log.Print(err) // for example, an outage, a missing permission or an unknown service
 		default:
 			for _, node := range result.Nodes {
 				if node.Err != nil && alerted[node.Node] != node.State {

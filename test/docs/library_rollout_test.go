@@ -106,7 +106,7 @@ func TestBadReleaseHaltsAtItsCanary(t *testing.T) {
 func rollBackWeb(ctx context.Context, client *api.Client, id, oldRelease string) error {
 	options := append(deployOptions(client, "undo-"+id, oldRelease),
 		consulexec.WithRollbackOf(id),
-		consulexec.WithBatches("100%"), // replaces the deploy's batches, to repair all dead nodes together
+		consulexec.WithBatches("100%"), // overrides deployOptions, to repair all broken nodes at once
 	)
 	_, err := consulexec.Run(ctx, webScript, options...)
 	return err
