@@ -35,7 +35,7 @@ func TestHistoryOfADeployGroupIsAsItsTableSays(t *testing.T) {
 				checkCell(t, row, "[suspect](#suspects)", f.findSuspects())
 			})
 			afterHistory(t, rows[:i+1], func(t *testing.T, f *webFleet) {
-				checkCell(t, row, "[changed](#rollbacks)", f.findChanged())
+				checkCell(t, row, "[changed](#deploy-groups)", f.findChanged())
 			})
 		})
 	}

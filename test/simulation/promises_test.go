@@ -634,8 +634,8 @@ func batchesDoNotOverlap(c *checker, h *history) {
 }
 
 func onlySuccessesGrowBatches(c *checker, h *history) {
-	c.promises("Each size is used until that many more nodes have succeeded, " +
-		"and the last size is used from then on.")
+	c.promises("A size of n stays in effect until n more nodes have succeeded. " +
+		"The run then moves to the next size, and keeps the last size until the end.")
 
 	for _, b := range h.batches() {
 		successes := len(where(b.earlier, func(e *execution) bool { return e.hasSucceededBy(b.at) }))
@@ -775,7 +775,8 @@ func keepsFloor(c *checker, h *history) {
 }
 
 func withoutDownEndsAtFloor(c *checker, h *history) {
-	c.promises("Once fewer nodes are up than the floor requires, the run reports those nodes as down instead")
+	c.promises("Once fewer nodes are up than the floor requires, " +
+		"the run reports the down nodes instead of leaving them out")
 	if !h.withoutDown || !h.limits.waitsForHealth() {
 		return
 	}
@@ -1218,8 +1219,9 @@ func suspectsGoFirst(c *checker, h *history) {
 }
 
 func rollbackTakesOnlyChangedNodes(c *checker, h *history) {
-	c.promises("WithRollbackOf selects the nodes that the named deploy started. It also selects the nodes " +
-		"that the deploy selected but never started, if an earlier run changed them.")
+	c.promises("WithRollbackOf selects the nodes that the named deploy started, whether or not " +
+		"the deploy succeeded. So that one rollback can undo several failed deploys to the same nodes, " +
+		"it also selects a node that an earlier run left changed")
 
 	for _, e := range h.allStartsOf(rollback) {
 		isChanged := h.executionOf(firstRelease, e.node) != nil || h.executionOf(nextRelease, e.node) != nil
@@ -1244,7 +1246,7 @@ func rollbackReachesEveryChangedNode(c *checker, h *history) {
 				c.except(isOlder && h.mayHaveSucceeded(e.call),
 					"When a run succeeds, the nodes that it started or excluded "+
 						"no longer count as changed.") ||
-				c.except(isOlder && !isSelected, "the nodes that the deploy selected but never started") ||
+				c.except(isOlder && !isSelected, "deploy selected the node but never started it") ||
 				c.except(isLeftOut, "WithoutDown leaves out only nodes whose agent is down or gone") ||
 				c.except(h.writesOff(call, e.node), "Selectors narrow a rollback.") {
 				continue
