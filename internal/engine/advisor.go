@@ -13,16 +13,17 @@ import (
 	"github.com/consulexec/consulexec/internal/targets"
 )
 
-// An advisor warns of what a run could miss although it succeeds: checks that would not show a broken
-// release, and nodes that do not get the command. It changes nothing about the run.
+// An advisor warns about problems that a run could miss even though it succeeds: health checks that
+// would not reveal a broken release, and nodes that do not receive the command. It does not affect
+// what the run does.
 type advisor struct {
 	cfg     *settings.Settings
 	nodes   *nodes.Set
 	rollout *rollout.Rollout
 	warn    func(node, text string) // reporter.warn, except in Run.Plan; node may be empty
 
-	// Each of these warnings is given once.
-	undecided            []string // see catalog.Nodes; nil once they are named
+	// These fields make sure that each warning is issued only once.
+	undecided            []string // see catalog.Nodes.Undecided; nil after the warning
 	hasWarnedOfNoCheck   bool
 	hasWarnedOfUncounted bool
 	hasWarnedOfContext   bool
@@ -30,14 +31,15 @@ type advisor struct {
 	slowChecks           []checkKind
 }
 
-// A checkKind stands for all checks that would get the same warning.
+// A checkKind identifies a group of health checks that would all cause the same warning.
 type checkKind struct {
 	timing      checks.Timing
 	isOfService bool
 }
 
-// warnOfNodesAndChecks says which nodes are left out, and how the checks in the last answer about health
-// could miss a broken release. It gives each warning only once.
+// warnOfNodesAndChecks warns about nodes that the run leaves out, and about ways in which the
+// health checks could miss a broken release, judging by the last poll. It issues each warning only
+// once.
 func (a *advisor) warnOfNodesAndChecks() {
 	a.warnOfLeftOut()
 	if len(a.undecided) > 0 {
@@ -76,8 +78,9 @@ func (a *advisor) warnOfNodesAndChecks() {
 	}
 }
 
-// warnOfLeftOut warns of each node that WithoutDown has removed, and that the run has to name. Another
-// warning says that the option has ended.
+// warnOfLeftOut warns about each node that WithoutDown removed from the run, and that may serve
+// again without having run the command. It also warns, once, if WithoutDown no longer applies
+// because too few nodes are up.
 func (a *advisor) warnOfLeftOut() {
 	for _, n := range a.rollout.TakeLeftOut() {
 		a.warn(n.Name, explain.LeftOut(a.cfg, n))
@@ -88,7 +91,8 @@ func (a *advisor) warnOfLeftOut() {
 	}
 }
 
-// warnIfContextIsShort warns if even a call that does nothing else might not finish a wait.
+// warnIfContextIsShort warns if the deadline of ctx may not allow for one wait for health, even if
+// the call spent all its time on that wait. began is the time at which the call began.
 func (a *advisor) warnIfContextIsShort(ctx context.Context, began time.Time) {
 	deadline, hasDeadline := ctx.Deadline()
 	isShort := hasDeadline && deadline.Sub(began) < a.cfg.HealthyDeadline+a.cfg.MinHealthyTime
@@ -98,8 +102,8 @@ func (a *advisor) warnIfContextIsShort(ctx context.Context, began time.Time) {
 	}
 }
 
-// warnOfLateNodes names the nodes that a successful run would have selected, had they come earlier. It makes
-// requests only if the last wait for health has seen the service on a new node.
+// warnOfLateNodes warns about nodes that a successful run would have selected if they had appeared
+// earlier. It makes requests only if the last wait for health saw the service on a new node.
 func (a *advisor) warnOfLateNodes(ctx context.Context, finder targets.Finder, found targets.Found) {
 	selectsByService := a.cfg.Service != "" && a.cfg.RollbackOf == ""
 	isNoSuccess := func(n *nodes.Node) bool { return n.State() != nodes.StateSucceeded }
@@ -120,8 +124,8 @@ func (a *advisor) warnOfLateNodes(ctx context.Context, finder targets.Finder, fo
 	}
 }
 
-// newProviders returns the sorted nodes outside the run that have got the service, or their agent, since the
-// selection.
+// newProviders returns the sorted names of the nodes that provide the service but are not in the
+// run, and whose service or agent appeared after the selection in found was made.
 func (a *advisor) newProviders(found targets.Found) []string {
 	others := a.rollout.Health.OtherProviders()
 
@@ -136,8 +140,8 @@ func (a *advisor) newProviders(found targets.Found) []string {
 	return names
 }
 
-// warnOfPartialRollback names the nodes that a rollback has left out because it has reached WithMaxNodes.
-// They do not make it fail.
+// warnOfPartialRollback warns about the nodes that a rollback left out because it reached the limit
+// of WithMaxNodes. Those nodes do not make the rollback fail.
 func (a *advisor) warnOfPartialRollback() {
 	if a.cfg.RollbackOf == "" || !a.nodes.Limits().ReachedMaxNodes {
 		return
@@ -147,7 +151,8 @@ func (a *advisor) warnOfPartialRollback() {
 	}
 }
 
-// beyondMaxNodes returns the nodes that warnOfPartialRollback would name, if all that start answer.
+// beyondMaxNodes returns, for a dry run, the nodes that warnOfPartialRollback would name. It
+// assumes that every node that is offered the job responds.
 func (a *advisor) beyondMaxNodes(plan *Plan) []string {
 	if a.cfg.RollbackOf == "" || a.cfg.MaxNodes == 0 {
 		return nil
@@ -161,7 +166,8 @@ func (a *advisor) beyondMaxNodes(plan *Plan) []string {
 	return slices.Concat(candidates[numAllowed:], a.passedOver())
 }
 
-// passedOver returns the selected nodes that have ended without the job, or nil.
+// passedOver returns the selected nodes that ended without receiving the job, or nil if there are
+// none.
 func (a *advisor) passedOver() []string {
 	var names []string
 	for _, n := range a.nodes.Members() {

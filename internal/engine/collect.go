@@ -9,13 +9,18 @@ import (
 	"github.com/consulexec/consulexec/internal/runsession"
 )
 
-// This file has the task Collect, by which a run of a deploy group waits for the commands of a predecessor.
-// An inner run takes the lock of that ID, and saves how the command has ended on the named nodes. It starts
-// nothing. If the ID is stopped, or all those outcomes are final, [Run.lock] has it kill what is left of the
-// command. In the end, [Run.verify] waits until Consul has the outcomes. [Run.firstState] says where the
-// task begins, and run.go has its settings.
+// This file contains the task Collect. A run in a deploy group uses it to wait for the commands of
+// an earlier run in the group, one of its predecessors (see [recordstore.Succession]).
+//
+// The waiting run creates an inner run, which acquires the lock of the predecessor's ID and saves
+// how the command ended on the named nodes. The inner run starts no command. If the ID is stopped,
+// or the outcomes of all those nodes are final, [Run.lock] makes the inner run kill any processes
+// that the command left behind. Finally, [Run.verify] waits until Consul has stored the outcomes.
+//
+// [Run.firstState] chooses the task's first state, and run.go contains its settings.
 
-// collect is the run's [recordsync.Collector]. It makes the inner run, with sessions of its own.
+// collect is the run's [recordsync.Collector]. It executes the inner run, which has its own
+// sessions.
 func (r *Run) collect(ctx context.Context, id string, names []string) error {
 	client := r.client.Fork()
 	defer client.Pool.Release()
@@ -27,10 +32,12 @@ func (r *Run) collect(ctx context.Context, id string, names []string) error {
 	defer sessions.CancelTasks()
 
 	other := New(ctx, Collect, r.cfg.ForCollecting(id, names), sessions, r.jobs.runName)
-	other.recorder.Abandon() // nobody sees its results, so they stay new
+	// No caller sees the inner run's results, so the record must not mark them as returned.
+	other.recorder.Abandon()
 	other.Execute(unobserved{})
 
-	// That the other ID is stopped or has just been swept is no error, and says nothing about this one.
+	// It is not an error if the other ID is stopped, or if its record has just expired and been
+	// swept. Neither says anything about this run's own ID.
 	if errors.Is(other.cause, recordstore.ErrStopped) || errors.Is(other.cause, recordstore.ErrExpired) {
 		return nil
 	}

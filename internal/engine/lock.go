@@ -10,12 +10,12 @@ import (
 	"github.com/consulexec/consulexec/internal/targets"
 )
 
-// This file has stateLock, in which a run with an ID begins each session. It takes the place of statePrepare
-// and stateDiscover.
+// This file contains stateLock, in which a run with an ID begins each session. In such a run,
+// stateLock replaces statePrepare and stateDiscover.
 
-// lock is the work of stateLock. It takes the lock of the ID, finds the call's nodes unless they
-// are known from an earlier session, and restores what the record says about them. If the commands
-// have to be killed, it sets that as the goal of the main loop.
+// lock does the work of stateLock. It acquires the lock of the ID, finds the call's nodes unless
+// they are known from an earlier session, and restores what the record says about them. If the
+// commands have to be killed, it arranges for the main loop to kill them.
 func (r *Run) lock() error {
 	ctx := r.sessions.Context()
 
@@ -32,15 +32,16 @@ func (r *Run) lock() error {
 
 	switch {
 	case r.nodes.Known():
-		r.recorder.Restore() // the call has held the lock before
+		r.recorder.Restore() // the call held the lock under an earlier session
 	case r.task == Stop, r.task == Collect:
 		r.recorder.ExpectStarted()
 		r.reporter.setTargets(r.recorder.Targets(), nil)
 		if err := r.finder.FindTypo(ctx, r.recorder.Knows); err != nil {
-			r.nameErrs = append(r.nameErrs, err) // a typo must not keep the commands running
+			r.nameErrs = append(r.nameErrs, err) // a mistyped name must not prevent the kill
 		}
 	default:
-		// Earlier runs may still change the health of the nodes, so wait before asking the catalog.
+		// The commands of earlier runs may still change the health of the nodes, so wait for those
+		// commands before asking the catalog.
 		if !r.isStopped() {
 			if err := r.awaitPredecessors(ctx); err != nil {
 				return err
@@ -52,19 +53,21 @@ func (r *Run) lock() error {
 	}
 	r.recorder.SaveVerdicts(ctx)
 
-	// A call with a stopped ID keeps running, to kill the commands and report their outcomes.
+	// A call whose ID is stopped does not end here. It continues, in order to kill the commands and
+	// report their outcomes.
 	if r.isStopped() {
 		r.veto = r.recorder.StoppedError()
 		r.recorder.RestoreHealth()
 		r.nodes.StartKilling(r.client.Clock.Now())
 	} else if r.task == Collect && !slices.ContainsFunc(r.cfg.Names, r.recorder.IsOutcomeOpen) {
-		r.nodes.StartKilling(r.client.Clock.Now()) // only a kill shows whether processes are left
+		// All outcomes are final, but only a kill shows whether the command left processes behind.
+		r.nodes.StartKilling(r.client.Clock.Now())
 	}
 	return nil
 }
 
-// awaitPredecessors waits for the runs that the call would supersede, and tells the finder what they have
-// done.
+// awaitPredecessors waits for the runs of the deploy group that this call would supersede, and then
+// tells the finder what those runs did.
 func (r *Run) awaitPredecessors(ctx context.Context) error {
 	warnNow := func(text string) {
 		r.reporter.warn("", text)
@@ -78,7 +81,8 @@ func (r *Run) awaitPredecessors(ctx context.Context) error {
 	return nil
 }
 
-// discoverWithRecord is discover for a call that holds the lock for the first time.
+// discoverWithRecord is like discover, but for a call with an ID that has acquired the lock for the
+// first time.
 func (r *Run) discoverWithRecord(ctx context.Context) error {
 	found, err := r.findAfterCheckLag(ctx)
 	if err != nil {
@@ -87,7 +91,7 @@ func (r *Run) discoverWithRecord(ctx context.Context) error {
 
 	err = r.setNodesWithRecord(found)
 	if errors.Is(err, targets.ErrNone) && r.isStopped() {
-		return r.recorder.StoppedError() // this matters more to the caller than that no node matches
+		return r.recorder.StoppedError() // the stop matters more to the caller than the lack of nodes
 	}
 	if err != nil {
 		return err
@@ -102,7 +106,9 @@ func (r *Run) discoverWithRecord(ctx context.Context) error {
 	return nil
 }
 
-// findAfterCheckLag finds the nodes, once the checks on which the floor relies have had time to fail.
+// findAfterCheckLag finds the nodes. If an earlier call may have just broken a node, the node's
+// checks may not be failing yet, and the floor would count it as healthy. In that case,
+// findAfterCheckLag gives the checks time to fail, and then finds the nodes again.
 func (r *Run) findAfterCheckLag(ctx context.Context) (targets.Found, error) {
 	found, err := r.finder.Find(ctx, consul.SessionLifetime, r.recorder.Knows)
 	if err != nil {
@@ -120,7 +126,8 @@ func (r *Run) findAfterCheckLag(ctx context.Context) (targets.Found, error) {
 	return r.finder.Find(ctx, consul.SessionLifetime, r.recorder.Knows)
 }
 
-// setNodesWithRecord is setNodes for a run with an ID, which also expects the nodes of earlier calls.
+// setNodesWithRecord is like setNodes, but for a run with an ID, which also expects the nodes of
+// earlier calls.
 func (r *Run) setNodesWithRecord(found targets.Found) error {
 	if err := r.recorder.Expect(r.ctx, r.finder, found); err != nil {
 		return err

@@ -20,13 +20,14 @@ type prober struct {
 	sessions *runsession.Manager
 
 	lookups chan nodes.LookupResult // delivers the results of lookUp
-	slowFor time.Duration           // for how long probes have been slow; only probes use it
+	slowFor time.Duration           // how long probes have been slow; only their goroutines use it
 }
 
-// probe finds out whether nodes are silent at the time at, or Consul is only too busy for
-// their writes. In the background, it makes writes of its own until one is quick. Then it has
-// the keys listed, and that listing has all that nodes wrote before. The run's clock stands
-// still meanwhile. If isUrgent is true, one slow write is enough.
+// probe finds out whether nodes are really silent at the time at, or Consul is merely too busy to
+// process their writes. In the background, it repeats a write of its own until Consul answers
+// quickly. It then asks poller for a listing, which contains everything that the nodes wrote before
+// the probe. The run's clock stops while the probe is slow. If isUrgent is true, probe does not
+// repeat a slow write.
 func (p *prober) probe(poller *reader.Reader, at time.Time, isUrgent bool) {
 	// The goroutine must not touch the run's state, so read it here.
 	write := &api.KVTxnOp{Verb: api.KVDelete, Key: p.sessions.Layout().Probe()}
@@ -42,9 +43,9 @@ func (p *prober) probe(poller *reader.Reader, at time.Time, isUrgent bool) {
 	})
 }
 
-// writeUntilQuick repeats a write until Consul answers it quickly. If the run is in a hurry or
-// Consul stays slow, one slow write has to do: the writes that agents made before it are
-// done too.
+// writeUntilQuick repeats a write until Consul answers it quickly. If isUrgent is true or Consul
+// stays slow, it settles for a slow write. Even a slow write shows that Consul has processed the
+// writes that agents made before it.
 func (p *prober) writeUntilQuick(
 	ctx context.Context, op consul.Operation, write *api.KVTxnOp, isUrgent bool,
 ) error {
@@ -57,7 +58,7 @@ func (p *prober) writeUntilQuick(
 			return err
 		}
 
-		p.slowFor += took + consul.SlowRequest // with the pause that follows
+		p.slowFor += took + consul.SlowRequest // including the pause that follows
 		if isUrgent || p.slowFor >= consul.SessionLifetime {
 			return err
 		}
@@ -67,11 +68,11 @@ func (p *prober) writeUntilQuick(
 	}
 }
 
-// lookUp asks the catalog in the background which agents have failed, and whether it still
-// has the named ones. The answer arrives on p.lookups.
+// lookUp asks the catalog in the background which agents have failed, and whether the named agents
+// are still registered. The answer arrives on p.lookups.
 func (p *prober) lookUp(names []string) {
 	p.sessions.Go(func(ctx context.Context) {
-		// If connections are scarce, this request queues for one, as listings do.
+		// If connections are scarce, this request waits for its turn, as listings do.
 		if _, err := p.client.Pool.MayBlock(ctx); err != nil {
 			return
 		}

@@ -2,11 +2,12 @@ package engine
 
 import "github.com/consulexec/consulexec/internal/recordsync"
 
-// This file has the task Read, which queries the nodes that the record has as started. It reads the record
-// once, without the lock. So it has no recorder, and continues as a run without an ID does.
+// This file contains the task Read, which queries the nodes that have started according to the
+// record. The task reads the record once, without acquiring its lock. It therefore has no recorder,
+// and continues like a run without an ID.
 
-// read is the work of stateRead. It reads the record, opens the session, and expects the nodes that have
-// started.
+// read does the work of stateRead. It reads the record, opens the session, and makes the run expect
+// the nodes that have started.
 func (r *Run) read() error {
 	ctx := r.sessions.Context()
 

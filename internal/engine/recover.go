@@ -8,20 +8,21 @@ import (
 	"github.com/consulexec/consulexec/internal/targets"
 )
 
-// This file says what follows a state that has failed: the end of the run, or stateRecover, which replaces
-// the session.
+// This file decides what happens after a state fails. Either the run ends, or it enters
+// stateRecover, which replaces the session.
 
-// afterError returns the state that follows one that has failed with err, or else the error
-// that ends the run. The order of the checks is their precedence.
+// afterError is called when state has failed with err. It returns either the next state or the
+// error that ends the run. The checks are in order of precedence.
 func (r *Run) afterError(state machineState, err error) (machineState, error) {
-	// These errors are final. A gate's error may wrap anything, even consul.ErrUnavailable, and
-	// the others have already tried for as long as an outage may last.
+	// Errors from these states are final. A gate's error may wrap anything, even
+	// consul.ErrUnavailable, so it must not be mistaken for an outage. In the other cases, the
+	// state has already retried for as long as an outage may last.
 	if state.isWait() || state == stateRecover {
 		return stateDone, err
 	}
 
-	// Do not recover from this. The run has reported the nodes that are down, and a second
-	// discovery could find one of them alive and start the command there.
+	// Do not recover from this error. The run has already reported nodes as down. A second
+	// discovery could find one of those nodes alive, and start the command on it.
 	if state == stateLock && errors.Is(err, targets.ErrNone) {
 		return stateDone, err
 	}
@@ -30,18 +31,20 @@ func (r *Run) afterError(state machineState, err error) (machineState, error) {
 		return stateDone, consul.ContextError(r.ctx)
 	}
 
-	// Only a complete outage keeps the run from a new session, so a partial one needs a limit of its own.
+	// If only some kinds of request fail, opening a new session may keep succeeding, and the run
+	// would recover again and again. So add up the duration of such a partial outage, which
+	// canRecover limits.
 	if errors.Is(err, consul.ErrUnavailable) && !errors.Is(r.sessionLoss(), consul.ErrUnavailable) {
-		r.failedFor += consul.SessionLifetime // the request was retried for so long
+		r.failedFor += consul.SessionLifetime // the request was retried for this long
 	}
 
-	// verify has found the root cause of its error itself.
+	// Look for the root cause of err, unless it comes from verify, which has done so already.
 	if state != stateVerify {
 		if r.ctx.Err() != nil && r.reporter.hasSubmitted() && r.haveAllNodesEnded() {
 			return stateDone, r.verifyAfterCancel(err)
 		}
 		if lost := r.sessionLoss(); lost != nil {
-			err = lost // it is behind every other failure
+			err = lost // the lost session explains any other failure
 		}
 	}
 
@@ -52,8 +55,8 @@ func (r *Run) afterError(state machineState, err error) (machineState, error) {
 	return stateDone, err
 }
 
-// verifyAfterCancel returns the error of a run whose last node ended before its context did.
-// Such a run is complete, unless its outcome can't be verified. Then it fails with err.
+// verifyAfterCancel returns the error for a run whose last node ended before its context did. Such
+// a run is complete, unless its outcome cannot be verified. In that case, the run fails with err.
 func (r *Run) verifyAfterCancel(err error) error {
 	verifyErr := r.verify()
 	if verifyErr == nil || r.isVeto(verifyErr) {
@@ -62,7 +65,7 @@ func (r *Run) verifyAfterCancel(err error) error {
 	return err
 }
 
-// canRecover reports whether a new session may get the run past err.
+// canRecover reports whether the run should try to recover from err under a new session.
 func (r *Run) canRecover(err error) bool {
 	if r.cfg.Recovery == 0 || r.ctx.Err() != nil || !isOutage(err) {
 		return false
@@ -71,17 +74,17 @@ func (r *Run) canRecover(err error) bool {
 		return false // new sessions have not helped
 	}
 	if r.competesWithStop() && r.failedFor+consul.SessionLifetime > r.sessions.OutageLimit {
-		return false // another attempt would pass that limit, and could hold up Stop
+		return false // another attempt would exceed the limit, and could delay Stop
 	}
 
 	if !r.reporter.hasSubmitted() {
-		// Before the first event, the caller can simply call again. But a call with an ID
-		// may have lost its session while it waited for another call.
+		// Before the first event, the caller can simply call again. The exception is a call with an
+		// ID, which may have lost its session while it waited for another call.
 		return r.recorder != nil && errors.Is(err, consul.ErrSessionLost)
 	}
 	if !r.nodes.Known() {
-		// Without a list of nodes, recovery reaches only those that have acknowledged the job.
-		// So all nodes must have had the time to do so.
+		// Without a list of nodes, recovery can reach only the nodes that acknowledged the job. So
+		// recover only if all nodes have had enough time to acknowledge it.
 		return r.nodes.NumAcked() > 0 && time.Since(r.reporter.submittedAt) >= r.cfg.AckTimeout
 	}
 
@@ -95,8 +98,8 @@ func (r *Run) recoverSession() error {
 	r.client.Log.Info("opening a new session", "error", r.outageErr)
 	err := r.reopen(r.ctx, r.outageErr)
 
-	// Stop destroys the session on purpose. The run learns that only from the checkpoint of the
-	// old session, which is a part of replacing it.
+	// Stop destroys the session on purpose, which deserves no warning. The run learns of the stop
+	// only when reopen checkpoints the old session, so this message has to follow reopen.
 	if r.isStopped() {
 		r.client.Log.Info("the ID has been stopped")
 	} else {
@@ -109,6 +112,8 @@ func (r *Run) recoverSession() error {
 	return err
 }
 
-// headStartOfStop is how long a stopped call leaves the lock free after its own kill was cut short. It could
-// otherwise win the lock every time, although only Stop can reach the nodes. Stop needs three requests.
+// headStartOfStop is how long a stopped call leaves the lock free after its own kill was cut short.
+// The call's requests may be the only ones that fail, so that Stop could reach the nodes while the
+// call cannot. Without a pause, the call could win the lock every time. Stop needs time for three
+// requests.
 const headStartOfStop = 1500 * time.Millisecond

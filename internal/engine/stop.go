@@ -1,13 +1,15 @@
 package engine
 
-// This file has the task Stop. It marks the ID as stopped, and then does what every call with a stopped ID
-// does: [Run.lock] finds the mark, and has the main loop skip the nodes that have not started and kill the
-// commands. [Run.verify] returns ErrStopped, which [Run.Outcome] takes for the success of this task.
+// This file contains the task Stop. The task marks the ID as stopped, and then behaves like any
+// call with a stopped ID: [Run.lock] finds the mark, and makes the main loop kill the commands and
+// skip the nodes that have not started. [Run.verify] returns ErrStopped, which [Run.Outcome] treats
+// as success for this task.
 //
-// The call that held the lock loses its session, and competes with this one for the lock again. Whichever
-// gets it first kills the commands. The other waits, and then kills what is left.
+// The call that held the lock loses its session, and then competes with Stop for the lock.
+// Whichever acquires the lock first kills the commands. The other waits for the lock, and then
+// kills any commands that remain.
 
-// mark is the work of stateMark. It marks the ID as stopped, and evicts the holder of its lock.
+// mark does the work of stateMark. It marks the ID as stopped, and evicts the holder of its lock.
 func (r *Run) mark() error {
 	err := r.recorder.MarkStopped(r.sessions.Context())
 	r.hasMarked = err == nil
