@@ -23,10 +23,11 @@ func init() {
 // demoPause is long enough for the page to show each step of a rollout.
 const demoPause = 5 * time.Second
 
-// startDemoCluster starts a cluster with four earlier runs and one that waits for a critical node, and
-// keeps a rollout going on it. The page shows how each run has ended, so their errors are not needed here.
+// startDemoCluster starts a cluster with four finished runs, and a fifth run that waits for a node
+// whose health is critical. It also starts one rollout after another in the background. The errors
+// of the runs are ignored here, because the page shows how each run ended.
 func startDemoCluster() *exectest.Server {
-	var cluster atomic.Pointer[exectest.Server] // the nodes use it from their own goroutines
+	var cluster atomic.Pointer[exectest.Server] // atomic because nodes read it from their goroutines
 	pretends := exectest.Run(func(ctx context.Context, job *exectest.Job) int {
 		return pretend(ctx, cluster.Load(), job)
 	})
@@ -63,13 +64,15 @@ func startDemoCluster() *exectest.Server {
 	}
 	rollOut("cache-flush-7", "flush", "flush the page cache", consulexec.WithGate(stopsAfterTheCanary))
 
-	// This rollout breaks its canary. Its deadline is short, so that the demo starts soon.
+	// This rollout breaks its canary. The health deadline is short, so that waiting for the canary
+	// does not delay the start of the demo.
 	waitsForHealth := consulexec.WithMinHealthyTime(demoPause)
 	rollOut("config-31", "reload", "reload the configuration", consulexec.WithDeployGroup("config"),
 		waitsForHealth, consulexec.WithHealthyDeadline(time.Millisecond))
 	cluster.Load().SetHealth("web-01", "web", api.HealthPassing)
 
-	// This rollout exits with 0 everywhere, but waits in its second batch, because it breaks web-03.
+	// The command of this rollout exits with status 0 on every node. However, it breaks the service
+	// on web-03, so the rollout keeps waiting for health after its second batch.
 	go consulexec.Run(ctx, "install",
 		client,
 		consulexec.WithID("api-2.4", 24*time.Hour),
@@ -99,7 +102,8 @@ func waitBetweenBatches(_ context.Context, _ []string, soFar *consulexec.Result)
 	return nil
 }
 
-// pretend runs the commands of the demo. Only "deploy" takes time, and only "upgrade" exits with an error.
+// pretend simulates the commands of the demo. Only "deploy" takes time, and only "upgrade" can exit
+// with an error.
 func pretend(ctx context.Context, cluster *exectest.Server, job *exectest.Job) int {
 	switch {
 	case job.Command == "upgrade" && job.Node == "web-03":

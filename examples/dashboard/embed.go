@@ -2,8 +2,8 @@ package main
 
 import "embed"
 
-// This file builds the page into the program, which then works in any directory. The
-// directive is not in main.go, so that main.go also compiles without the page.
+// This file embeds the page in the program, so that the program works in any directory. The embed
+// directive is kept out of main.go so that main.go compiles even without the page.
 
 //go:embed page
 var embeddedFiles embed.FS

@@ -19,8 +19,9 @@ import (
 
 // This file adds the flag -demo. Leave it out when you copy the example.
 //
-// demo.Register would run the program once, but this demo needs two pipelines. Its nodes start
-// no process and write no file, so nothing is left behind if it is interrupted.
+// This demo does not use demo.Register, which runs the program once, because it needs to run two
+// pipelines. The demo nodes start no processes and write no files, so an interrupted demo leaves
+// nothing behind.
 
 func init() {
 	flag.BoolFunc("demo", "show a good and a bad release on an embedded cluster", func(value string) error {
@@ -58,16 +59,17 @@ func runDemo(ctx context.Context) error {
 
 	fmt.Println("\ndemo: a bad release")
 	err := cluster.pipeline("2", badRelease, "v2").deploy(ctx)
-	fmt.Println(err) // this one is meant to fail
+	fmt.Println(err) // this deploy is meant to fail
 	cluster.printReleases()
 	return nil
 }
 
-// A demoCluster has nodes that only note which release they were told to install.
+// A demoCluster is a cluster whose nodes install nothing. They merely record which release they
+// were told to install.
 type demoCluster struct {
-	mu       sync.Mutex // the nodes have their own goroutines
+	mu       sync.Mutex // needed because the nodes run in their own goroutines
 	server   *exectest.Server
-	releases map[string]string // by node
+	releases map[string]string // keyed by node name
 }
 
 func newDemoCluster() *demoCluster {

@@ -1,18 +1,20 @@
 #!/bin/sh
 # Deploys the release $NEW of the service web, and rolls back to the last good release if a node fails.
-# It also needs $RUN and $ATTEMPT, and takes $DATACENTER. Its last line says how the job has ended.
+# $RUN and $ATTEMPT must also be set. $DATACENTER is optional. The last line of output says how the
+# job ended.
 exec 2>&1 # a single stream keeps the log in order
 : "${RUN:?}" "${ATTEMPT:?}" "${NEW:?}"
 script=$(dirname "$0")/deploy.sh
 datacenter=${DATACENTER:+-datacenter=$DATACENTER}
 
-# Avoid localhost, where any user could listen on ::1, and get the token.
+# Connect to 127.0.0.1 instead of localhost. The name localhost can also resolve to ::1, where any
+# user of this machine could listen and steal the Consul token.
 export CONSUL_HTTP_ADDR="${CONSUL_HTTP_ADDR:-127.0.0.1:8500}"
 case ${CONSUL_HTTP_ADDR#http*://} in
 localhost:*)
 	echo "warning: localhost is unsafe: use 127.0.0.1 in the agent's certificate, if any, then in CONSUL_HTTP_ADDR"
 	CONSUL_HTTP_ADDR=$(echo "$CONSUL_HTTP_ADDR" | sed s/localhost/127.0.0.1/)
-	# Like consul-exec, verify the name that was given, because the certificate may have no other.
+	# Still verify the name localhost, as consul-exec does. The certificate may have no other name.
 	export CONSUL_TLS_SERVER_NAME="${CONSUL_TLS_SERVER_NAME:-localhost}"
 	;;
 esac
@@ -22,14 +24,15 @@ fail() {
 	exit 1
 }
 
-# consul-exec runs in the background, because a shell handles signals at once only in "wait".
+# Run consul-exec in the background. A shell delays its traps until a foreground command ends, but
+# runs them immediately during "wait".
 deploy() {
 	consul-exec ${datacenter:+"$datacenter"} -service-name=web -min-available=50% \
 		-min-healthy-time=30s -healthy-deadline=30s -command-timeout=5m "$@" <"$script" &
 	wait $!
 }
 
-# A signal ends consul-exec, if that is running, and then this step. So no rollback follows it.
+# On a signal, end consul-exec if it is running, and then exit without starting a rollback.
 cancel() {
 	kill "${!:-}" 2>/dev/null || true
 	wait || true
@@ -50,7 +53,8 @@ stage="during the deploy of $NEW"
 status=0
 deploy -id="web-$RUN" -without-down -batches=1,50% - "$NEW" || status=$?
 
-# Only status 2 means that a node has failed. That need not be the release's fault: the summary has the cause.
+# Roll back only on exit status 2, which means that a node failed. The release is not necessarily at
+# fault: see the summary that consul-exec prints for the cause.
 if [ "$status" = 2 ]; then
 	if [ "$NEW" = "$old" ]; then
 		fail "a node failed with $NEW, the last good release, so there is no rollback: see the summary above"

@@ -15,7 +15,7 @@ func init() {
 }
 
 func startDemoCluster() *exectest.Server {
-	// A token that everybody knows does no harm here, because the nodes run nothing.
+	// A well-known token does no harm here, because the demo nodes run no commands.
 	os.Setenv("DEPLOY_TOKEN", "demo")
 
 	web := exectest.WithService("web")

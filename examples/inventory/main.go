@@ -2,11 +2,12 @@
 // table. Each node prints its facts as JSON. Standard error is kept separate, so a
 // warning on a node does not break the parsing.
 //
-// It fails if a node does not respond. So on a production cluster, add WithoutServers and
-// WithoutNodes for the agents that ignore commands, such as the one that it talks to.
+// The program fails if a node does not respond. In a production cluster, some agents ignore
+// commands, such as the Consul servers and the agent that this program talks to. Add the options
+// WithoutServers and WithoutNodes to exclude those agents.
 //
-// It talks to the agent at CONSUL_HTTP_ADDR. In a clone of consulexec, you can try it
-// without Consul, on Linux:
+// The program talks to the Consul agent at CONSUL_HTTP_ADDR. In a clone of the consulexec
+// repository, you can try the example without Consul, provided that your machine runs Linux:
 //
 //	go run ./examples/inventory -demo
 package main
@@ -34,8 +35,8 @@ const command = `kernel=$(uname -r)
 
 // facts is what command prints.
 type facts struct {
-	Kernel string `json:"kernel"` // the release, such as "6.1.0"
-	Free   string `json:"free"`   // on the root file system, such as "12G"
+	Kernel string `json:"kernel"` // the kernel release, such as "6.1.0"
+	Free   string `json:"free"`   // free space on the root file system, such as "12G"
 }
 
 func main() {
@@ -59,13 +60,13 @@ func run() error {
 
 	result, runErr := consulexec.Run(ctx, command, consulexec.WithStderr())
 
-	// Even if the run has failed, the result has the nodes that have succeeded.
+	// Even if the run failed, the result contains the nodes that succeeded.
 	tableErr := printTable(result)
 	return errors.Join(runErr, tableErr)
 }
 
-// printTable prints a row for each node that has succeeded, and logs the standard error
-// of all nodes. Its error names the nodes whose output cannot be parsed.
+// printTable prints a row for each node that succeeded, and logs the standard error of all nodes.
+// The returned error names the nodes whose output could not be parsed.
 func printTable(result *consulexec.Result) error {
 	table := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "NODE\tKERNEL\tFREE")
@@ -76,7 +77,7 @@ func printTable(result *consulexec.Result) error {
 			log.Printf("%s: %s", node.Node, node.Stderr)
 		}
 		if node.State != consulexec.StateSucceeded {
-			continue // the error of the run reports it
+			continue // the run's error already reports this node
 		}
 
 		f, err := parseFacts(node)
@@ -91,7 +92,7 @@ func printTable(result *consulexec.Result) error {
 	return errors.Join(errs...)
 }
 
-// parseFacts decodes the JSON that a node has printed.
+// parseFacts decodes the JSON that a node printed.
 func parseFacts(node consulexec.NodeResult) (facts, error) {
 	if node.Truncated {
 		return facts{}, errors.New("its output is truncated")

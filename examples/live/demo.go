@@ -19,7 +19,7 @@ func init() {
 }
 
 func startDemoCluster() *exectest.Server {
-	var cluster atomic.Pointer[exectest.Server] // the nodes use it from their own goroutines
+	var cluster atomic.Pointer[exectest.Server] // atomic because nodes read it from their goroutines
 
 	// The agent crashes in the middle of the command, and restarts later.
 	crashes := func(ctx context.Context, job *exectest.Job) int {
@@ -40,7 +40,8 @@ func startDemoCluster() *exectest.Server {
 	return cluster.Load()
 }
 
-// crashDuration is longer than the 15 s of silence after which a node is lost.
+// crashDuration is how long the crashed agent stays down. It exceeds the 15 s of silence after
+// which a run reports a node as lost.
 const crashDuration = 20 * time.Second
 
 func succeeds(ctx context.Context, job *exectest.Job) int {

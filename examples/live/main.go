@@ -1,18 +1,19 @@
-// Live serves a web page that runs `vmstat` on every node of a Consul cluster. The page
-// has a row for each node, with its state and its output as it arrives.
+// Live serves a web page that runs `vmstat` on every node of a Consul cluster. The page has a row
+// for each node, which shows the node's state and displays its output as it arrives.
 //
-// The page is the file index.html, which the program reads from the current directory.
-// Copy embed.go as well to build the page into the program.
+// The page is the file index.html, which the program reads from the current directory. To embed the
+// page in the program instead, copy embed.go as well.
 //
-// The program prints a link with a random token, without which nobody can start a run. It
-// speaks plain HTTP, so put a proxy with TLS in front of it before you let other machines
-// connect.
+// The program prints a link that contains a random token. Nobody can start a run without that
+// token. The program serves plain HTTP, so put a TLS proxy in front of it before you let other
+// machines connect.
 //
-// A run fails if a node does not respond. So on a production cluster, add WithoutServers and
-// WithoutNodes for the agents that ignore commands, such as the one that it talks to.
+// A run fails if a node does not respond. In a production cluster, some agents ignore commands,
+// such as the Consul servers and the agent that this program talks to. Add the options
+// WithoutServers and WithoutNodes to exclude those agents.
 //
-// It talks to the agent at CONSUL_HTTP_ADDR. In a clone of consulexec, you can try it
-// without Consul:
+// The program talks to the Consul agent at CONSUL_HTTP_ADDR. In a clone of the consulexec
+// repository, you can try the example without Consul:
 //
 //	go run ./examples/live -demo
 package main
@@ -38,30 +39,31 @@ import (
 	"github.com/consulexec/consulexec"
 )
 
-// command prints a line of statistics every second, ten times. No part of it comes from
-// a request.
+// command prints a line of statistics every second, ten times. No part of the command comes from an
+// HTTP request.
 const command = "vmstat 1 10"
 
 const (
 	// commandTimeout makes sure that the command ends, even if nobody is watching it.
 	commandTimeout = time.Minute
 
-	// runTimeout leaves the nodes time to report that the command has timed out.
+	// runTimeout is longer than commandTimeout, so that the nodes have time to report that the
+	// command timed out.
 	runTimeout = 2 * commandTimeout
 
 	// sendTimeout limits how long a browser that has stopped reading can hold up a run.
 	sendTimeout = 5 * time.Second
 
-	// shutdownTimeout is ample for cancelled runs, which clean up within 5 s.
+	// shutdownTimeout limits the wait for cancelled runs, which need up to 5 s to clean up.
 	shutdownTimeout = 15 * time.Second
 )
 
-// pagePolicy is the Content-Security-Policy of the page. It can load nothing, talk only
-// to this program, and not be shown inside another page.
+// pagePolicy is the page's Content-Security-Policy. The page cannot load other resources, can
+// connect only to this program, and cannot be shown in a frame of another page.
 const pagePolicy = "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; " +
 	"connect-src 'self'; frame-ancestors 'none'"
 
-// pageFiles is where index.html is read from.
+// pageFiles is the file system from which index.html is read.
 var pageFiles = os.DirFS(".")
 
 func main() {
@@ -115,7 +117,7 @@ func renderPage(files fs.FS) ([]byte, error) {
 	return page.Bytes(), err
 }
 
-// serve answers requests until ctx is cancelled. That also cancels the runs in progress,
+// serve answers requests until ctx is cancelled. Cancelling ctx also cancels the runs in progress,
 // and serve waits until they have cleaned up in Consul.
 func serve(ctx context.Context, listener net.Listener, handler http.Handler) error {
 	server := &http.Server{
@@ -137,7 +139,8 @@ func serve(ctx context.Context, listener net.Listener, handler http.Handler) err
 	return server.Shutdown(shutdownCtx)
 }
 
-// newHandler serves the page to everybody, and POST /run to those who have the token.
+// newHandler returns a handler that serves the page to anyone, but requires the token for
+// POST /run.
 func newHandler(page []byte, token string) http.Handler {
 	mux := http.NewServeMux()
 
@@ -147,8 +150,8 @@ func newHandler(page []byte, token string) http.Handler {
 		w.Write(page)
 	})
 
-	// Listening on localhost is no protection: every user of this machine, and every web
-	// page that they visit, can send requests there.
+	// The token is needed even if the program listens only on localhost, because any user of this
+	// machine, and any web page that such a user visits, can send requests there.
 	mux.HandleFunc("POST /run", func(w http.ResponseWriter, r *http.Request) {
 		authorization := r.Header.Get("Authorization")
 		if subtle.ConstantTimeCompare([]byte(authorization), []byte("Bearer "+token)) != 1 {
@@ -162,8 +165,8 @@ func newHandler(page []byte, token string) http.Handler {
 	return http.NewCrossOriginProtection().Handler(mux)
 }
 
-// A resultMessage ends the stream of a run. If it does not arrive, the page knows that
-// the connection has broken.
+// A resultMessage is the last message in a run's stream. If the stream ends without this message,
+// the page knows that the connection broke.
 type resultMessage struct {
 	Type   string             `json:"type"` // always "result"
 	Result *consulexec.Result `json:"result"`
@@ -178,7 +181,7 @@ func streamRun(w http.ResponseWriter, r *http.Request) {
 	e, err := consulexec.New(command,
 		consulexec.WithLiveOutput(),
 		consulexec.WithCommandTimeout(commandTimeout),
-		consulexec.WithoutOutput(), // the events have it, so the result need not keep it
+		consulexec.WithoutOutput(), // the events carry the output, so the result need not keep it
 	)
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
@@ -188,7 +191,7 @@ func streamRun(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", "text/event-stream")
 	for event := range e.Events(ctx) {
 		if err := send(w, event); err != nil {
-			break // the browser has gone, and leaving the loop ends the run
+			break // the browser is gone; leaving the loop ends the run
 		}
 	}
 

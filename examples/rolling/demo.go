@@ -18,9 +18,9 @@ func init() {
 }
 
 func startDemoCluster() *exectest.Server {
-	var cluster atomic.Pointer[exectest.Server] // the nodes use it from their own goroutines
+	var cluster atomic.Pointer[exectest.Server] // atomic because nodes read it from their goroutines
 
-	// Every restart exits with 0, but the service api does not survive it.
+	// Every restart exits with status 0, but the service api becomes critical after a restart.
 	restart := func(_ context.Context, job *exectest.Job) int {
 		service := job.Args[0]
 		health := api.HealthPassing
@@ -31,7 +31,7 @@ func startDemoCluster() *exectest.Server {
 		return 0
 	}
 
-	// With twelve nodes, the batches have 1, 2, 6 and 3.
+	// With twelve nodes, the batch sizes are 1, 2, 6 and 3.
 	var nodes []exectest.Option
 	for i := range 12 {
 		nodes = append(nodes, exectest.Node(fmt.Sprintf("web-%02d", i+1),

@@ -1,12 +1,13 @@
-// Tested lists the nodes of a Consul cluster that need a reboot, which Debian and Ubuntu
-// record in a file. The example is here for its test: main_test.go shows how to test a
-// program of your own without Consul.
+// Tested lists the nodes of a Consul cluster that need a reboot, which Debian and Ubuntu indicate
+// by creating a file. The point of this example is its test: main_test.go shows how to test your
+// own program without Consul.
 //
-// It fails if a node does not respond. So on a production cluster, add WithoutServers and
-// WithoutNodes for the agents that ignore commands, such as the one that it talks to.
+// The program fails if a node does not respond. In a production cluster, some agents ignore
+// commands, such as the Consul servers and the agent that this program talks to. Add the options
+// WithoutServers and WithoutNodes to exclude those agents.
 //
-// It talks to the agent at CONSUL_HTTP_ADDR. In a clone of consulexec, you can try it
-// without Consul:
+// The program talks to the Consul agent at CONSUL_HTTP_ADDR. In a clone of the consulexec
+// repository, you can try the example without Consul:
 //
 //	go run ./examples/tested -demo
 package main
@@ -51,10 +52,10 @@ func run() error {
 	return err
 }
 
-// nodesToReboot returns the names of the nodes that need a reboot. If other nodes have
-// failed or have not responded, it also returns an error that says so.
+// nodesToReboot returns the names of the nodes that need a reboot. If any node failed or did not
+// respond, nodesToReboot also returns an error that says so.
 //
-// The options let a test pass the client of a fake cluster.
+// The options parameter lets a test pass in the client of a fake cluster.
 func nodesToReboot(ctx context.Context, options ...consulexec.Option) ([]string, error) {
 	result, err := consulexec.Run(ctx, command, options...)
 

@@ -1,10 +1,12 @@
-// Uptime runs `uptime` on every node of a Consul cluster, and prints each line of output
-// with the name of its node. It fails if a node fails or does not respond. So on a production
-// cluster, add WithoutServers and WithoutNodes for the agents that ignore commands, such as the
-// one that it talks to.
+// Uptime runs `uptime` on every node of a Consul cluster, and prints each line of output with the
+// name of the node that printed it.
 //
-// It talks to the agent at CONSUL_HTTP_ADDR. In a clone of consulexec, you can try it
-// without Consul:
+// The program fails if the command fails on a node, or if a node does not respond. In a production
+// cluster, some agents ignore commands, such as the Consul servers and the agent that this program
+// talks to. Add the options WithoutServers and WithoutNodes to exclude those agents.
+//
+// The program talks to the Consul agent at CONSUL_HTTP_ADDR. In a clone of the consulexec
+// repository, you can try the example without Consul:
 //
 //	go run ./examples/uptime -demo
 package main

@@ -1,11 +1,11 @@
-// Package demo gives an example the flag -demo, which runs it on an embedded cluster.
-// The file demo.go of an example calls [Register], so that main.go needs no code for
-// the demo and can be copied alone.
+// Package demo adds the flag -demo to an example. The flag runs the example on an embedded cluster.
+// An example calls [Register] from its file demo.go, so that main.go needs no code for the demo and
+// can be copied on its own.
 //
-// A demo has two processes. The first one hosts the cluster, and starts the program
-// again as its child, with CONSUL_HTTP_ADDR set to that cluster. The child is the
-// example as a user would run it. However the child ends, even by log.Fatal or a panic,
-// its parent then kills the commands of the nodes and removes their files.
+// A demo consists of two processes. The parent hosts the cluster, and starts the same program again
+// as a child, with CONSUL_HTTP_ADDR pointing at that cluster. The child behaves like the example as
+// a user would run it. No matter how the child ends, even by log.Fatal or a panic, the parent then
+// kills the nodes' commands and removes the nodes' files.
 package demo
 
 import (
@@ -24,15 +24,15 @@ import (
 	"github.com/consulexec/consulexec/exectest"
 )
 
-// clusterVariable tells the child that its parent hosts a cluster. The value is the
-// cluster's URL.
+// clusterVariable is the environment variable that tells the child that its parent hosts a cluster.
+// The variable's value is the cluster's URL.
 const clusterVariable = "EXAMPLE_DEMO_CLUSTER"
 
 // Register defines the flag -demo. Call it from an init function.
 //
-// If the flag is given, [flag.Parse] does not return. It prints description, calls
-// startCluster, runs the program on that cluster, and exits with the program's status.
-// The program inherits the environment variables that startCluster sets.
+// If the flag is given, [flag.Parse] does not return in the parent. Instead, the parent prints
+// description, calls startCluster, runs the program as a child on that cluster, and exits with the
+// child's status. The child inherits any environment variables that startCluster sets.
 func Register(description string, startCluster func() *exectest.Server) {
 	const usage = "run on an embedded cluster, on this machine"
 
@@ -55,7 +55,8 @@ func Register(description string, startCluster func() *exectest.Server) {
 	})
 }
 
-// isChild reports whether this process already points at the cluster of a demo.
+// isChild reports whether this process is the child, that is, whether its environment already
+// points at the cluster of a demo.
 func isChild() bool {
 	url := os.Getenv(clusterVariable)
 	return url != "" && url == os.Getenv(api.HTTPAddrEnvName)
@@ -64,7 +65,7 @@ func isChild() bool {
 // host runs this program on a new cluster, and then shuts the cluster down. It returns
 // the status to exit with.
 func host(startCluster func() *exectest.Server) (status int, err error) {
-	// From here on, these signals must not end this process before it has cleaned up.
+	// Catch these signals, so that they cannot end this process before it has cleaned up.
 	signals := make(chan os.Signal, 1)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT)
 
@@ -81,7 +82,8 @@ func host(startCluster func() *exectest.Server) (status int, err error) {
 		return 1, fmt.Errorf("start the example: %w", err)
 	}
 
-	// A terminal sends Ctrl-C to both processes, but kill(1) reaches only this one.
+	// Forward signals to the child. A terminal sends Ctrl-C to both processes, but a signal from
+	// kill(1) reaches only the parent.
 	go func() {
 		for received := range signals {
 			child.Process.Signal(received) // fails if the child has already exited
@@ -91,7 +93,7 @@ func host(startCluster func() *exectest.Server) (status int, err error) {
 	err = child.Wait()
 	var exit *exec.ExitError
 	if errors.As(err, &exit) && exit.Exited() {
-		return exit.ExitCode(), nil // the child has said what went wrong
+		return exit.ExitCode(), nil // the child has already printed its error
 	}
 	if err != nil {
 		return 1, err
@@ -115,7 +117,8 @@ func UnsetConsulVariables() error {
 	return nil
 }
 
-// startChild starts this program again, with the same arguments, for the cluster at url.
+// startChild starts this program again with the same arguments, and points it at the cluster at
+// url.
 func startChild(url string) (*exec.Cmd, error) {
 	program, err := os.Executable()
 	if err != nil {

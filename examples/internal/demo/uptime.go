@@ -9,11 +9,12 @@ import (
 	"github.com/consulexec/consulexec/exectest"
 )
 
-// started is when the embedded nodes have come up.
+// started is the time from which the simulated uptime is counted.
 var started = time.Now()
 
-// Uptime is the handler of nodes whose command is uptime. It runs the command on this machine, or imitates it
-// if there is no such program, as on Windows and in many containers.
+// Uptime is an exectest handler for nodes that receive the command uptime. It runs the command on
+// this machine. If the machine has no uptime program, as on Windows and in many containers, Uptime
+// simulates the output instead.
 func Uptime(ctx context.Context, job *exectest.Job) int {
 	if _, err := exec.LookPath("uptime"); err == nil {
 		return exectest.RunCommand(ctx, job)

@@ -10,10 +10,10 @@ import (
 	"github.com/consulexec/consulexec/exectest"
 )
 
-// This file has the checks that apply to every example.
+// This file contains the checks that apply to every example.
 
-// CheckMistakesRunNothing checks that the example prints its usage, and sends no request
-// to Consul, if it is started wrongly. args are arguments with which it would run.
+// CheckMistakesRunNothing checks that the example prints its usage, and sends no request to Consul,
+// if it is started incorrectly. The args must be valid arguments for the example.
 func CheckMistakesRunNothing(t *testing.T, args ...string) {
 	tests := []struct {
 		name string
@@ -55,9 +55,10 @@ func CheckNoRequest(t *testing.T, cluster *exectest.Server) {
 	}
 }
 
-// StartDemo starts the example with -demo, in an environment whose variables point at
-// another cluster and are of no use for the demo's own. When the test ends, it checks that
-// the other cluster got no request, and that the demo has left no temporary file.
+// StartDemo starts the example with -demo. To test that the demo ignores the user's settings,
+// StartDemo sets CONSUL_* variables that point at another cluster, and that would not work with the
+// demo's cluster. When the test ends, StartDemo checks that the other cluster received no requests,
+// and that the demo left no temporary files.
 //
 // config.Cluster must be nil.
 func StartDemo(t *testing.T, config Config) *Process {
@@ -74,7 +75,8 @@ func StartDemo(t *testing.T, config Config) *Process {
 		"CONSUL_NAMESPACE=production",
 	})
 
-	// This is registered before the cleanup of Start, so it runs after the process has ended.
+	// Cleanups run in reverse order, so this one runs after the cleanup registered by Start has
+	// ended the process.
 	t.Cleanup(func() {
 		CheckNoRequest(t, config.Cluster)
 
@@ -86,12 +88,12 @@ func StartDemo(t *testing.T, config Config) *Process {
 	return Start(t, config)
 }
 
-// A HangingCluster has a Consul server and the node web-1, with the service "web". A command
-// on web-1 never exits.
+// A HangingCluster consists of a Consul server and the node web-1, which has the service "web". A
+// command on web-1 never exits.
 type HangingCluster struct {
 	Server *exectest.Server
 
-	started chan struct{} // gets a value when the command has started
+	started chan struct{} // receives a value when the command starts
 }
 
 // NewHangingCluster starts a HangingCluster that is closed when the test ends.
@@ -109,8 +111,8 @@ func NewHangingCluster(t *testing.T) *HangingCluster {
 	return &HangingCluster{Server: server, started: started}
 }
 
-// Interrupt interrupts the example once its command is running on web-1. It checks that
-// the example has removed its sessions from Consul, which also deletes the job.
+// Interrupt interrupts the example once its command is running on web-1. It checks that the example
+// destroyed its Consul sessions, which also deletes the job.
 func (c *HangingCluster) Interrupt(t *testing.T, process *Process) Result {
 	t.Helper()
 

@@ -1,9 +1,9 @@
 // Package exampletest lets the tests of an example run it as a user does: in a process
 // of its own, with flags, environment variables and signals.
 //
-// That process is the test binary, so nothing has to be built. Call [Main] from TestMain,
-// and then start with [Run], or with [Start] to interact with the program. The file
-// checks.go has the checks that apply to every example.
+// That process is the test binary itself, so nothing has to be built. Call [Main] from TestMain.
+// Then run the example with [Run], or use [Start] to interact with the example while it runs. The
+// file checks.go contains the checks that apply to every example.
 package exampletest
 
 import (
@@ -24,10 +24,11 @@ import (
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
-// runMainVariable makes the test binary run the example in place of the tests.
+// runMainVariable is the environment variable that makes the test binary run the example instead of
+// the tests.
 const runMainVariable = "EXAMPLETEST_RUN_MAIN"
 
-// timeout is how long a program may run. It is ample on a machine under load.
+// timeout is how long an example may run. It is generous enough for a machine under load.
 const timeout = time.Minute
 
 // Main runs the tests, or calls main if this process was started by [Start].
@@ -39,7 +40,7 @@ func Main(m *testing.M, main func()) {
 		return
 	}
 
-	log.SetFlags(0) // without timestamps, tests can compare the output
+	log.SetFlags(0) // omit timestamps, so that tests can compare the output
 	main()
 }
 
@@ -91,7 +92,8 @@ func Start(t *testing.T, config Config) *Process {
 	cmd.Stderr = writer
 	procgroup.Isolate(t, cmd)
 
-	// After SIGKILL, a demo could not clean up, so that is only the last resort.
+	// Send SIGTERM first, because a demo cannot clean up after SIGKILL. SIGKILL follows if the
+	// process has not exited after WaitDelay.
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 	cmd.WaitDelay = 10 * time.Second
 
@@ -108,7 +110,8 @@ func Start(t *testing.T, config Config) *Process {
 	return &Process{t: t, cmd: cmd, unread: bufio.NewReader(reader)}
 }
 
-// environment returns the example's variables. Of two with the same name, the later counts.
+// environment returns the example's environment variables. If a name appears twice, the later value
+// takes effect.
 func environment(config Config) []string {
 	var address string
 	if config.Cluster != nil {
@@ -146,7 +149,7 @@ func (p *Process) ReadLine() string {
 	return strings.TrimSuffix(p.output.String()[start:], "\n")
 }
 
-// Interrupt sends the signal of Ctrl-C, and waits for the example to exit.
+// Interrupt sends an interrupt signal, as Ctrl-C does, and waits for the example to exit.
 func (p *Process) Interrupt() Result {
 	p.t.Helper()
 
@@ -159,24 +162,25 @@ func (p *Process) Interrupt() Result {
 	return p.Wait()
 }
 
-// Wait waits for the example to exit, and for every process that shares its output.
+// Wait waits until the example has exited, and every process that shares its output has closed that
+// output.
 func (p *Process) Wait() Result {
 	p.t.Helper()
 
 	if _, err := io.Copy(&p.output, p.unread); err != nil {
 		p.t.Fatalf("got %v, want the end after this output:\n%s", err, p.output.String())
 	}
-	p.cmd.Wait() // the Result has the status
+	p.cmd.Wait() // the Result reports the exit status
 	return Result{Status: p.cmd.ProcessState.ExitCode(), Output: p.output.String()}
 }
 
-// A Result is how an example has ended.
+// A Result describes how an example ended.
 type Result struct {
-	Status int    // -1 if a signal has killed it
+	Status int    // -1 if a signal killed the example
 	Output string // all of standard output and standard error
 }
 
-// Check checks the exit status, and that the output has each of the texts, in this order.
+// Check checks the exit status, and that the output contains each of wantTexts, in order.
 func (r Result) Check(t *testing.T, wantStatus int, wantTexts ...string) {
 	t.Helper()
 
