@@ -15,15 +15,15 @@ var (
 			"call NewServer outside, or use it inside")
 )
 
-// inBubble reports whether the calling goroutine is in a bubble of testing/synctest.
-// That package has no function for this, but a bubble's clock starts in the year 2000.
+// inBubble reports whether the calling goroutine is in a testing/synctest bubble. That package
+// offers no way to ask, so inBubble relies on a bubble's clock starting in the year 2000.
 func inBubble() bool {
 	return time.Now().Year() < 2010
 }
 
-// checkBubble returns an error if the server was created outside of a bubble and the
-// caller is in one, or the other way round. Without this check, the runtime would end
-// the program with a message that does not mention the server.
+// checkBubble returns an error if the server was created outside a bubble and the caller is inside
+// one, or vice versa. Without this check, the runtime would crash the program with a message that
+// does not mention the server.
 func (s *Server) checkBubble() error {
 	usedInBubble := inBubble()
 	if usedInBubble && !s.createdInBubble {
@@ -35,8 +35,8 @@ func (s *Server) checkBubble() error {
 	return nil
 }
 
-// mustMatchBubble panics if checkBubble fails. Every exported method that touches the
-// cluster's channels or timers calls it first, except for Close.
+// mustMatchBubble panics if checkBubble fails. Except for Close, every exported method that uses
+// the cluster's channels or timers calls mustMatchBubble first.
 func (s *Server) mustMatchBubble() {
 	if err := s.checkBubble(); err != nil {
 		panic(err.Error())

@@ -12,34 +12,32 @@ import (
 )
 
 const (
-	// maxBodySize is Consul's default limit for a value and for a transaction, in
-	// bytes.
+	// maxBodySize is Consul's default size limit for a KV value and for a transaction, in bytes.
 	maxBodySize = 512 * 1024
 
-	// defaultWait and maxWait are Consul's default and maximum wait time of a blocking
-	// query.
+	// defaultWait and maxWait are Consul's default and maximum wait times for a blocking query.
 	defaultWait = 300 * time.Second
 	maxWait     = 600 * time.Second
 )
 
-// A call is one request to the HTTP API, as an endpoint gets it.
+// A call is one request to the HTTP API, parsed for the endpoint that serves it.
 type call struct {
 	ctx    context.Context // done when the client gives up or the cluster is closed
 	srv    *Server
-	dc     *datacenter // the one that the request is for
-	arg    string      // the path after the endpoint's: a key, a name or an ID
+	dc     *datacenter // the datacenter that the request is addressed to
+	arg    string      // the rest of the path after the route: a key, a name or an ID
 	params url.Values
 	body   []byte
-	header http.Header // of the response
+	header http.Header // the header of the response
 
-	// itemMissing is set by a query for a single item if that item does not exist.
-	// While it stays missing, changes to other items do not end a blocking query.
+	// itemMissing is set by a query for a single item if that item does not exist. As long as the
+	// item is missing, changes to other items do not make a blocking query return.
 	itemMissing bool
 }
 
-// newCall parses a request and makes the checks that all endpoints share.
+// newCall parses a request and performs the checks that are common to all endpoints.
 func (s *Server) newCall(r *http.Request, responseHeader http.Header) (*call, error) {
-	// A pattern has no wildcard, or ends in {wildcard...}.
+	// A route's pattern either has no wildcard or ends in one, such as {key_name...}.
 	_, wildcard, _ := strings.Cut(strings.TrimSuffix(r.Pattern, "...}"), "{")
 	body, _ := io.ReadAll(r.Body) // cannot fail: serve holds the body in memory
 	params := r.URL.Query()
@@ -71,7 +69,8 @@ func (s *Server) newCall(r *http.Request, responseHeader http.Header) (*call, er
 	return c, nil
 }
 
-// isForPrefix reports whether arg is a prefix of keys, which may be empty.
+// isForPrefix reports whether c.arg is a key prefix rather than a single key. A prefix may be
+// empty.
 func (c *call) isForPrefix() bool {
 	return c.params.Has("recurse") || c.params.Has("keys")
 }
@@ -82,9 +81,9 @@ func (c *call) uintParam(name string) uint64 {
 	return n
 }
 
-// read calls query with Server.mu held, and sets the headers of the response. The
-// query returns the index of its result. If the request is a blocking query, read
-// calls query again after each signal, until that index passes the client's.
+// read calls query with Server.mu held, and sets the response headers. query must return the index
+// of its result. If the request is a blocking query, read calls query again each time changed is
+// notified, until that index exceeds the one that the client sent.
 func (c *call) read(changed *signal, query func() (index uint64)) {
 	index := c.block(changed, query)
 
@@ -93,7 +92,7 @@ func (c *call) read(changed *signal, query func() (index uint64)) {
 	c.header.Set("X-Consul-Lastcontact", "0")
 }
 
-// block is the loop of read. It returns the index of the last result.
+// block implements the waiting for read. It returns the index of the last result.
 func (c *call) block(changed *signal, query func() uint64) uint64 {
 	clientIndex := c.uintParam("index")
 	timeout := time.NewTimer(c.waitTime())
@@ -102,8 +101,8 @@ func (c *call) block(changed *signal, query func() uint64) uint64 {
 	for {
 		wasMissing := c.itemMissing
 
-		// The signals are copied under the same lock as the query runs, so that no
-		// change falls in between.
+		// Run the query and copy the signals in one critical section. Otherwise a change between
+		// the two steps would be missed.
 		c.srv.mu.Lock()
 		index := query()
 		wake := *changed
@@ -139,11 +138,11 @@ func (c *call) waitTime() time.Duration {
 	}
 	wait = min(wait, maxWait)
 
-	// Consul adds a random jitter of up to a sixteenth. This is the worst case.
+	// Consul adds a random jitter of up to one sixteenth. Simulate the worst case.
 	return wait + wait/16
 }
 
-// write calls update with Server.mu held and the next index, and then wakes the
+// write calls update with the datacenter's next index while holding Server.mu, and then wakes the
 // blocking queries.
 func (c *call) write(update func(index uint64)) {
 	c.srv.mu.Lock()

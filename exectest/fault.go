@@ -11,32 +11,36 @@ import (
 	"time"
 )
 
-// A Fault is a failure between clients and the cluster. It does not affect what
-// nodes write. See [Server.Fault].
+// A Fault describes a failure between the cluster and its HTTP clients. Inject it with
+// [Server.Fault]. Faults do not affect the nodes' own writes to Consul, such as output and exit
+// statuses.
 type Fault struct {
-	// Match selects the requests that are affected; nil selects all. It must not call
-	// the [Server] or read the request's body. See [Path].
+	// Match reports whether the fault applies to a request. If Match is nil, the fault applies to
+	// all requests. Match must not call methods of the [Server] or read the request's body. [Path]
+	// returns a suitable function.
 	Match func(*http.Request) bool
 
-	// Times limits how many requests are affected. Zero means no limit.
+	// Times is the maximum number of requests that the fault affects. Zero means no limit.
 	Times int
 
 	// Delay is how long a request waits before Do is called.
 	Delay time.Duration
 
-	// Do responds to the request. If it is nil, the cluster does.
+	// Do responds to the request. If Do is nil, the cluster responds as usual after Delay.
 	Do Action
 }
 
-// An Action responds to a request in place of the cluster. It is [RefuseConnection], [DropResponse],
-// [Hang], [Respond], [Deny], [FilteredByACLs], or a function of your own. Calling
-// next passes the request on to the cluster. An Action runs on the goroutine of the
-// request.
+// An Action responds to a request in place of the cluster. It may call next to pass the request on
+// to the cluster. An Action runs on the goroutine that serves the request.
+//
+// This package provides [RefuseConnection], [DropResponse], [Hang], [Respond], [Deny] and
+// [FilteredByACLs]. You can also write your own.
 type Action func(w http.ResponseWriter, r *http.Request, next http.Handler)
 
-// Fault injects a fault, and returns a function that removes it. If several faults
-// match a request, the oldest one handles it first. The request reaches the next fault
-// when the [Action] of this one calls next.
+// Fault injects f and returns a function that removes it.
+//
+// If several faults match a request, they handle it in the order in which they were injected. The
+// request passes from one fault to the following one when the earlier fault's [Action] calls next.
 func (s *Server) Fault(f Fault) (remove func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -56,8 +60,8 @@ func (s *Server) removeFault(fault *Fault) {
 	s.faults = slices.DeleteFunc(s.faults, func(f *Fault) bool { return f == fault })
 }
 
-// withFaults wraps a handler in the faults that match the request, and counts the
-// request against their Times. The caller holds Server.mu.
+// withFaults wraps handler in the faults that match the request, and counts the request against
+// each fault's Times limit. The caller holds Server.mu.
 func (s *Server) withFaults(r *http.Request, handler http.Handler) http.Handler {
 	faults := slices.Clone(s.faults) // the loop removes from s.faults
 
@@ -91,10 +95,11 @@ func (f *Fault) wrap(next http.Handler) http.Handler {
 	})
 }
 
-// Path returns a function for [Fault.Match]. It matches requests with this method and
-// a path that begins with prefix, such as /v1/kv/. An empty method matches all
-// methods. Path panics if no request of the HTTP API could match, because the method is
-// not in upper case, or the prefix is outside /v1/.
+// Path returns a function for [Fault.Match] that matches requests with the given method whose path
+// begins with prefix, such as "/v1/kv/". An empty method matches all methods.
+//
+// Path panics if the function could never match a request to the HTTP API, because the method is
+// not in upper case or the prefix is outside "/v1/".
 func Path(method, prefix string) func(*http.Request) bool {
 	const root = "/v1/"
 	isInAPI := strings.HasPrefix(prefix, root) || strings.HasPrefix(root, prefix)
@@ -110,18 +115,18 @@ func Path(method, prefix string) func(*http.Request) bool {
 	}
 }
 
-// errRefused is the value of the panic with which a handler refuses the connection.
+// errRefused is the value that an HTTP handler panics with to refuse the connection.
 var errRefused = errors.New("exectest: connection refused")
 
-// RefuseConnection is an [Action] that keeps the request from reaching the cluster. For a client
-// of [Server.Client], the connection is refused. For a client that uses [Server.URL],
-// it is closed without a response.
+// RefuseConnection is an [Action] that keeps the request from reaching the cluster. A client
+// returned by [Server.Client] sees a "connection refused" error. A client that connects to
+// [Server.URL] sees its connection closed without a response.
 func RefuseConnection(http.ResponseWriter, *http.Request, http.Handler) {
 	panic(errRefused)
 }
 
-// DropResponse is an [Action] that lets the cluster execute the request, but loses the
-// response: the client's connection is closed.
+// DropResponse is an [Action] that lets the cluster execute the request, but then discards the
+// response and closes the client's connection.
 func DropResponse(_ http.ResponseWriter, r *http.Request, next http.Handler) {
 	next.ServeHTTP(httptest.NewRecorder(), r)
 	panic(http.ErrAbortHandler)
@@ -148,9 +153,9 @@ func Deny(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
 	writeText(w, http.StatusForbidden, "Permission denied")
 }
 
-// FilteredByACLs is an [Action] that responds to a request for a list with an empty
-// list, as Consul does if the token may read none of its items. The header
-// X-Consul-Results-Filtered-By-ACLs is true.
+// FilteredByACLs is an [Action] for requests that return a list. It responds with an empty list and
+// sets the header X-Consul-Results-Filtered-By-ACLs to true, as Consul does if the token is not
+// allowed to read any of the items.
 func FilteredByACLs(w http.ResponseWriter, r *http.Request, next http.Handler) {
 	unfiltered := httptest.NewRecorder()
 	next.ServeHTTP(unfiltered, r)

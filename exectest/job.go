@@ -8,20 +8,25 @@ import (
 	"github.com/consulexec/consulexec/internal/runner"
 )
 
-// A Handler runs a job on a node and returns the exit status. Each job has a goroutine of its own.
-// The Handler is called at the moment at which the node acknowledges the job. Like a real command, it
-// keeps running when its agent stops or the run's session is destroyed. ctx is cancelled by
-// [Server.KillControlGroup] and [Server.Reboot], and by [Server.Close], which waits for all Handlers.
+// A Handler simulates a command on a node and returns the command's exit status. The node calls the
+// Handler at the moment that it acknowledges a job, on a separate goroutine for each job.
+//
+// Like a real command, a Handler keeps running when the node's agent stops or the run's session is
+// destroyed. Its context is cancelled by [Server.KillControlGroup], [Server.Reboot] and
+// [Server.Close]. Close waits for all Handlers to return.
 //
 // Some options of package consulexec wrap the command in a shell program, the runner. The Handler
-// still gets the command itself, once for each run, and the node simulates those options.
-// WithCommandTimeout and WithKillOnCancel cancel ctx. The exit status is then 124 or 143, whatever
-// the Handler returns. A Handler that does not return within 5 s counts as killed by SIGKILL.
+// still receives the original command, once per run, and the node simulates the effect of those
+// options. In particular, when WithCommandTimeout or WithKillOnCancel kills the command, the node
+// cancels ctx. Whatever the Handler then returns, the simulated runner records exit status 124 for
+// WithCommandTimeout, and 143 for WithKillOnCancel (which the result shows as StateKilled with exit
+// code -1). If the Handler does not return within 5 s of the cancellation, the node treats the
+// command as killed by SIGKILL.
 //
-// If the Handler calls [RunCommand], the real runner does all this instead.
+// If the Handler calls [RunCommand], the real runner implements those options instead.
 type Handler func(ctx context.Context, j *Job) int
 
-// Answer returns a [Handler] that writes output and exits with code at once.
+// Answer returns a [Handler] that writes output and immediately exits with the given code.
 func Answer(output string, code int) Handler {
 	return func(_ context.Context, j *Job) int {
 		io.WriteString(j.Output, output)
@@ -35,27 +40,27 @@ func NeverExit(ctx context.Context, _ *Job) int {
 	return 1
 }
 
-// A Job is a command for one node, as a [Handler] gets it.
+// A Job describes the command that a [Handler] is asked to run on one node.
 type Job struct {
-	// Node is the name of the node. Prefix and Session are those of the job's event:
-	// the job's keys are below <Prefix>/<Session>/.
+	// Node is the name of the node. Prefix and Session come from the event that announced the job.
+	// The job's keys in the KV store are below <Prefix>/<Session>/.
 	Node    string
 	Prefix  string
 	Session string
 
-	// Command and Args are what package consulexec was given: the command or script,
-	// and the arguments of WithArgs. Script is nil.
+	// If package consulexec sent the job, Command is the command or script that was passed to that
+	// package, Args holds the arguments passed to WithArgs, and Script is nil.
 	//
-	// If another program, such as "consul exec", has sent the job, the fields are
-	// those of the job in Consul. An agent runs Args. If there are none, it runs
-	// Script, or else Command.
+	// If another program, such as "consul exec", sent the job, these fields hold the job as it is
+	// stored in Consul. A real agent runs the first of Args, Script and Command that is not empty.
 	Command string
 	Args    []string
 	Script  []byte
 
-	// Dir, Env, Stdin and Timeout are the values of consulexec's WithDir, WithEnv, WithStdin and
-	// WithCommandTimeout, or zero. Only Timeout has an effect by itself: it cancels
-	// the Handler's context.
+	// Dir, Env, Stdin and Timeout hold the values passed to consulexec's WithDir, WithEnv,
+	// WithStdin and WithCommandTimeout. Each is zero if its option was not used. The node enforces
+	// Timeout by cancelling the Handler's context. The other three have no effect unless the
+	// Handler uses them or calls [RunCommand].
 	Dir     string
 	Env     map[string]string
 	Stdin   []byte
@@ -64,22 +69,22 @@ type Job struct {
 	// Heartbeat is how long the command may be silent before the agent sends a heartbeat.
 	Heartbeat time.Duration
 
-	// Output is the command's standard output. The agent sends a chunk when it has
-	// 4096 bytes, or 500 ms after the last write. Writes never fail, and are safe for
-	// concurrent use.
+	// Output is the command's standard output. The agent buffers the output, and sends it to Consul
+	// when 4096 bytes have accumulated or 500 ms have passed since the last write. Output is safe
+	// for concurrent use, and writes to it never fail.
 	Output io.Writer
 
-	// Stderr is the command's standard error. It is the same as Output, unless
-	// consulexec was given WithStderr.
+	// Stderr is the command's standard error. It is the same writer as Output, unless the run uses
+	// consulexec.WithStderr.
 	Stderr io.Writer
 
 	agent    *agent
-	raw      runner.Job // the job as the agent has read it
-	sent     *Job       // the command as the Handler has got it; nil for a job that goes to no Handler
+	raw      runner.Job // the job as the agent read it from the KV store
+	sent     *Job       // a copy of the command as passed to the Handler; nil if no Handler ran
 	runState *runState  // nil unless the node simulates the runner
 }
 
-// KillAgent stops the node's agent at once, as [Server.KillAgent] does. The Handler keeps
+// KillAgent stops the node's agent immediately, as [Server.KillAgent] does. The Handler keeps
 // running.
 func (j *Job) KillAgent() {
 	j.agent.srv.mu.Lock()
@@ -87,19 +92,19 @@ func (j *Job) KillAgent() {
 	j.agent.node.stopAgent()
 }
 
-// Silence makes the agent's next write fail, as if Consul had no leader at that
-// moment. The agent stays alive, but writes nothing more for this job, not even the
-// exit status. To simulate an agent that still reports one, write it with [Job.Put]
-// before you call Silence.
+// Silence makes the agent's next write for this job fail, as if Consul had no leader at that
+// moment. The agent stays alive but abandons the job: it writes nothing more about it, not even the
+// exit status. To simulate an agent that still reports an exit status, write the status with
+// [Job.Put] before calling Silence.
 func (j *Job) Silence() {
 	j.agent.srv.mu.Lock()
 	defer j.agent.srv.mu.Unlock()
 	j.agent.silenced = true
 }
 
-// Put writes a key of the job, such as web-1/exit, and locks it with the job's
-// session. It reports whether it succeeded. It fails if the session is gone, the
-// agent has stopped, the cluster is closed, another session holds the key, or
+// Put writes a key below the job's <Prefix>/<Session>/, such as "web-1/exit", and locks the key
+// with the job's session. Put reports whether the write succeeded. The write fails if the session
+// no longer exists, the agent has stopped, the cluster is closed, another session holds the key, or
 // [Job.Silence] was called.
 func (j *Job) Put(key string, value []byte) bool {
 	return j.agent.put(key, value)

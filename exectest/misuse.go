@@ -11,8 +11,8 @@ import (
 	"strings"
 )
 
-// A misuse is a mistake in a test that keeps a node from running a command. Its value is the format of a
-// message, whose argument is a list of nodes.
+// A misuse is a mistake in a test that keeps a node from running a command. Its value is the format
+// string of an error message, with one verb for the list of affected nodes.
 type misuse string
 
 const (
@@ -24,7 +24,7 @@ const (
 		"as it was sent: use os/exec to run something else"
 )
 
-// message describes the misuse of these nodes.
+// message returns the error message for the misuse on the given nodes.
 func (m misuse) message(nodes ...string) string {
 	var quoted []string
 	for _, name := range slices.Sorted(slices.Values(nodes)) {
@@ -33,9 +33,10 @@ func (m misuse) message(nodes ...string) string {
 	return fmt.Sprintf(string(m), strings.Join(slices.Compact(quoted), ", "))
 }
 
-// reportMisuse returns the exit status of a command that has failed. It also makes Close panic, because a
-// test that expects a failure would otherwise pass for the wrong reason. A panic here would skip Close, and
-// leave the real commands of other nodes running.
+// reportMisuse records a misuse and returns the exit status of a failed command. A test that
+// expects a failure could then pass for the wrong reason, so the recorded misuse also makes Close
+// panic. Panicking here instead would skip Close and leave the real commands of other nodes
+// running.
 func (j *Job) reportMisuse(m misuse) int {
 	const exitNotFound = 127
 
@@ -53,7 +54,8 @@ func (j *Job) reportMisuse(m misuse) int {
 	return exitNotFound
 }
 
-// panicIfMisused panics with all that reportMisuse has recorded. All Handlers must have returned.
+// panicIfMisused panics if reportMisuse recorded any misuses, with a message that lists them all.
+// All Handlers must have returned.
 func (s *Server) panicIfMisused() {
 	var messages []string
 	for _, m := range slices.Sorted(maps.Keys(s.misuses)) {
@@ -64,17 +66,17 @@ func (s *Server) panicIfMisused() {
 	}
 }
 
-// missingHandler is the Handler of a node that was given none.
+// missingHandler is the Handler of a node for which the test did not set one.
 func missingHandler(_ context.Context, j *Job) int {
 	return j.reportMisuse(noHandler)
 }
 
-// isChanged reports whether the Handler has changed what the job runs.
+// isChanged reports whether the Handler changed any of the fields that cloneCommand copies.
 func (j *Job) isChanged() bool {
 	return j.sent != nil && !reflect.DeepEqual(j.cloneCommand(), j.sent)
 }
 
-// cloneCommand returns a deep copy of the fields that say what the job runs.
+// cloneCommand returns a deep copy of the fields that describe the job's command.
 func (j *Job) cloneCommand() *Job {
 	return &Job{
 		Command: j.Command,

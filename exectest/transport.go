@@ -15,15 +15,15 @@ type transport struct {
 	srv *Server
 }
 
-// RoundTrip fails in the same ways as a network connection. It returns a dial error if
-// the request did not reach the cluster, io.EOF if the response was lost, and the
+// RoundTrip serves a request, and fails in the same ways as a network connection. It returns a dial
+// error if the request did not reach the cluster, io.EOF if the response was lost, and the
 // context's cause if the client gave up.
 func (t transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	ctx := r.Context()
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
-	// This is an error and not a panic, because the goroutine may not be the test's.
+	// Return an error instead of panicking, because this may not be the test's goroutine.
 	if err := t.srv.checkBubble(); err != nil {
 		return nil, err
 	}
@@ -33,7 +33,7 @@ func (t transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	recorder := httptest.NewRecorder()
 	err := t.serve(recorder, serverRequest(r))
 	if ctx.Err() != nil {
-		return nil, context.Cause(ctx) // it is the reason for err, if there is one
+		return nil, context.Cause(ctx) // if err is not nil, the context caused it
 	}
 	if err != nil {
 		return nil, err
@@ -44,8 +44,9 @@ func (t transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	return response, nil
 }
 
-// traceHeader reports the request's header to its trace, as an http.Transport does. That
-// is how package consulexec learns whether a request that was denied had a token.
+// traceHeader reports the request's header fields to its httptrace.ClientTrace, as an
+// http.Transport does. Package consulexec uses the trace to learn whether a denied request carried
+// a token.
 func traceHeader(r *http.Request) {
 	trace := httptrace.ContextClientTrace(r.Context())
 	if trace == nil || trace.WroteHeaderField == nil {
@@ -76,8 +77,7 @@ func (t transport) serve(w http.ResponseWriter, r *http.Request) (err error) {
 	return nil
 }
 
-// serverRequest returns a client's request in the form in which a handler would get it
-// from an http.Server.
+// serverRequest converts a client's request to the form that an http.Server passes to its handler.
 func serverRequest(r *http.Request) *http.Request {
 	incoming := r.Clone(r.Context())
 	incoming.RequestURI = r.URL.RequestURI()
