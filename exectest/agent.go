@@ -1,6 +1,7 @@
 package exectest
 
-// This file follows agent/remote_exec.go in Consul.
+// This file simulates how a Consul agent executes a job. It is modelled on agent/remote_exec.go in
+// Consul.
 
 import (
 	"bytes"
@@ -19,13 +20,13 @@ const (
 	// chunkSize is the most output that an agent writes to one key, in bytes.
 	chunkSize = 4096
 
-	// flushDelay is the time from the command's last write until an agent sends a
+	// flushDelay is how long an agent waits after the command's last write before it sends a
 	// partial chunk.
 	flushDelay = 500 * time.Millisecond
 
-	// minHeartbeatInterval stands for the time of a write through Raft. A job with a
-	// Wait of 0 floods the KV store, as it does in Consul, but a bubble's clock still
-	// advances.
+	// minHeartbeatInterval simulates the time that a write through Raft takes. A job whose Wait is
+	// 0 floods the KV store with heartbeats, as it does in Consul. Without this minimum, the flood
+	// would also keep the clock of a synctest bubble from advancing.
 	minHeartbeatInterval = time.Millisecond
 
 	// exitAgentFailed is the exit status that an agent reports if it cannot start the
@@ -33,15 +34,16 @@ const (
 	exitAgentFailed = 255
 )
 
-// An agent handles one copy of a job's event on behalf of a node's Consul agent.
+// An agent acts for a node's Consul agent in handling one event that announces a job. If the event
+// reaches the node several times, each copy is handled by a separate agent value.
 type agent struct {
 	srv        *Server
 	node       *node
-	generation int // the node's, when the event was fired; a restart drops the job
+	generation int // node.generation when the event was fired; see hasStopped
 	payload    eventPayload
-	delay      time.Duration // from the firing of the event to its arrival
+	delay      time.Duration // how long the event takes to reach the node
 
-	output    chan []byte   // from the command
+	output    chan []byte   // carries the command's output
 	done      chan struct{} // closed when execute no longer receives from output
 	nextChunk int           // used only by execute's goroutine
 	silenced  bool          // see Job.Silence; guarded by Server.mu
@@ -68,9 +70,9 @@ func (a *agent) execute() {
 	a.report("exit", []byte(strconv.Itoa(status)))
 }
 
-// acknowledge writes the ack and starts the job, whose status will be sent to exited. That is one step, so
-// a test that has seen the ack cannot stop the agent before the command has started. acknowledge reports
-// whether the write succeeded.
+// acknowledge writes the ack and starts the job, whose exit status will be sent to exited. It
+// reports whether the write succeeded. Both steps happen in one critical section, so that a test
+// that sees the ack cannot stop the agent before the command has started.
 func (a *agent) acknowledge(job *Job, exited chan<- int) bool {
 	a.stopIfSignalled()
 
@@ -85,14 +87,15 @@ func (a *agent) acknowledge(job *Job, exited chan<- int) bool {
 	return true
 }
 
-// startHandler calls the node's Handler on a goroutine of its own, and then exited with its status. It
-// returns when that goroutine is running. The caller holds Server.mu.
+// startHandler calls the node's Handler on a new goroutine, and returns once that goroutine is
+// running. When the Handler ends, the goroutine calls exited with the exit status. The caller holds
+// Server.mu.
 func (a *agent) startHandler(ctx context.Context, job *Job, exited func(status int)) {
 	job.sent = job.cloneCommand()
 
 	running := make(chan struct{})
 	a.srv.wg.Go(func() {
-		status := 1 // if the Handler calls runtime.Goexit, as t.Fatal does
+		status := 1 // reported if the Handler calls runtime.Goexit, as t.Fatal does
 		defer func() { exited(status) }()
 
 		close(running)
@@ -101,20 +104,20 @@ func (a *agent) startHandler(ctx context.Context, job *Job, exited func(status i
 	<-running
 }
 
-// A jobDocument is the value of the key "job".
+// A jobDocument is the JSON value that is stored under the key "job".
 type jobDocument struct {
 	runner.Job // embedded, because its fields are at the top level in JSON
 	Wait       time.Duration
 }
 
-// A jobParser parses jobs, and remembers the last one. In a large cluster, parsing the same
-// job for each node would take a third of a test's time.
+// A jobParser parses jobs, and caches the most recent result. In a large cluster, parsing the same
+// job again for each node would take a third of a test's time.
 type jobParser struct {
 	text     []byte // empty before the first job
 	document jobDocument
 }
 
-// parse returns the job in text. The caller may modify it.
+// parse returns the job that text encodes. The result is a copy, which the caller may modify.
 func (p *jobParser) parse(text []byte) (jobDocument, error) {
 	if len(p.text) == 0 || !bytes.Equal(text, p.text) {
 		var parsed jobDocument
@@ -131,8 +134,8 @@ func (p *jobParser) parse(text []byte) (jobDocument, error) {
 	return document, nil
 }
 
-// readJob reads the job from the KV store. It fails if the job is missing or
-// malformed, or the node's agent has stopped since the event was fired.
+// readJob reads the job from the KV store. It returns false if the job is missing or malformed, or
+// if the node's agent has stopped since the event was fired.
 func (a *agent) readJob() (*Job, bool) {
 	a.srv.mu.Lock()
 	defer a.srv.mu.Unlock()
@@ -167,19 +170,19 @@ func (a *agent) readJob() (*Job, bool) {
 	return job, true
 }
 
-// streamOutput reports output and heartbeats until the command exits. It returns the
-// exit status, or exitAgentFailed as soon as a write fails.
+// streamOutput writes output and heartbeats to the KV store until the command exits, and returns
+// the exit status. If a write fails, it immediately returns exitAgentFailed.
 func (a *agent) streamOutput(heartbeatInterval time.Duration, exited <-chan int) int {
 	heartbeat := time.NewTimer(heartbeatInterval)
 	defer heartbeat.Stop()
 
 	flush := time.NewTimer(flushDelay)
-	flush.Stop() // it runs only while output is buffered
+	flush.Stop() // this timer runs only while output is buffered
 	defer flush.Stop()
 
 	var buffered []byte
 	for {
-		var due []byte // the beginning of buffered that is sent now
+		var due []byte // the prefix of buffered to send in this iteration
 
 		select {
 		case data := <-a.output:
@@ -219,8 +222,8 @@ func (a *agent) streamOutput(heartbeatInterval time.Duration, exited <-chan int)
 	}
 }
 
-// reportOutput writes output in chunks, and reports whether all writes succeeded.
-// Empty output makes one empty chunk, which is a heartbeat.
+// reportOutput writes output in chunks, and reports whether all writes succeeded. If output is
+// empty, reportOutput writes one empty chunk, which serves as a heartbeat.
 func (a *agent) reportOutput(output []byte) bool {
 	for {
 		size := min(len(output), chunkSize)
@@ -250,14 +253,13 @@ func (a *agent) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// report writes a key of the job below the node's name, and reports whether it
-// succeeded.
+// report writes <Prefix>/<Session>/<node name>/<key>, and reports whether the write succeeded.
 func (a *agent) report(key string, value []byte) bool {
 	return a.put(path.Join(a.node.name, key), value)
 }
 
-// put writes a key of the job and locks it with the job's session, as agents do for
-// every write. It reports whether it succeeded.
+// put writes <Prefix>/<Session>/<key> and locks it with the job's session, as real agents do for
+// every write. It reports whether the write succeeded.
 func (a *agent) put(key string, value []byte) bool {
 	a.stopIfSignalled()
 
@@ -266,7 +268,7 @@ func (a *agent) put(key string, value []byte) bool {
 	return a.putLocked(key, value)
 }
 
-// putLocked is put for a caller that holds Server.mu.
+// putLocked is like put, but the caller holds Server.mu.
 func (a *agent) putLocked(key string, value []byte) bool {
 	if a.srv.closed || a.silenced || a.hasStopped() {
 		return false

@@ -14,17 +14,18 @@ import (
 )
 
 const (
-	// maxScans limits each phase of killProcessTrees, because processes may keep
-	// starting others.
+	// maxScans limits how many times each phase of killProcessTrees (stopping, then killing) scans
+	// the process table. Without a limit, processes that keep starting others could prolong a phase
+	// forever.
 	maxScans = 500
 
-	// quietScansNeeded is how many scans in a row must find every process stopped. A
-	// single scan may miss a process whose parent exits meanwhile, or that has no
-	// environment for a moment while it loads a new program.
+	// quietScansNeeded is how many consecutive scans must find every process stopped. One scan is
+	// not enough, because it may miss a process whose parent exits during the scan, or a process
+	// that briefly has no environment while it loads a new program.
 	quietScansNeeded = 2
 )
 
-// shellCommand returns the command with which an agent runs a shell program.
+// shellCommand returns the command that an agent uses to run a shell program.
 func shellCommand(program string) *exec.Cmd {
 	shell := cmp.Or(os.Getenv("SHELL"), "/bin/sh")
 	return exec.Command(shell, "-c", program)
@@ -32,17 +33,17 @@ func shellCommand(program string) *exec.Cmd {
 
 // A processGroup is the process group of an agent and its commands.
 //
-// Its leader stands for the agent. It is a shell that answers each line with a line,
-// and exits at the end of its input, so it does not outlive this process. Like a real
-// agent, it survives SIGHUP.
+// The group's leader is a shell that represents the agent's process. It prints a line for each line
+// that it reads, which lets isLeaderAlive ping it. It exits at the end of its input, so it does not
+// outlive the test process. Like a real agent, it survives SIGHUP.
 //
-// The leader is not reaped before Close. Until then, the group's ID cannot be reused
-// for other processes.
+// The leader is not reaped before Server.Close, so until then the system cannot reuse the group's
+// ID for other processes.
 type processGroup struct {
 	leader *exec.Cmd
 
 	pingMu sync.Mutex // held from a ping to its reply
-	stdin  io.Writer  // the leader's
+	stdin  io.Writer  // the leader's standard input
 	stdout io.Reader
 }
 
@@ -63,7 +64,7 @@ func newProcessGroup() (*processGroup, error) {
 	}
 
 	g := &processGroup{leader: leader, stdin: stdin, stdout: stdout}
-	g.isLeaderAlive() // wait for its first reply: from then on, it ignores SIGHUP
+	g.isLeaderAlive() // wait for the first reply, by which time the leader ignores SIGHUP
 	return g, nil
 }
 
@@ -87,16 +88,21 @@ func (g *processGroup) start(cmd *exec.Cmd) error {
 	return startWithoutTerminal(cmd, terminal)
 }
 
-// startWithoutTerminal starts a command that cannot open this process's terminal. Its group is in the
-// background, so a prompt such as that of sudo would stop the agent, and the answer would go to the user's
-// shell. A new session would not do, because the command has to join the agent's group.
+// startWithoutTerminal starts a command so that it cannot open the test process's terminal.
+//
+// The agent's process group is in the background. If a command such as sudo prompted on the
+// terminal, the system would therefore stop the whole group, including the agent, and the user's
+// answer would go to the user's shell. A new Unix session would also detach the command from the
+// terminal, but then the command could not join the agent's group.
 func startWithoutTerminal(cmd *exec.Cmd, terminal *os.File) error {
-	// The shell below would turn this error into an exit status.
+	// Check now that the program exists. Otherwise the wrapper shell below would start
+	// successfully, and report the error as an exit status.
 	if _, err := exec.LookPath(cmd.Path); err != nil {
 		return err
 	}
 
-	// Noctty needs the terminal as standard input, so a shell has to replace that afterwards.
+	// Noctty works only if standard input is the terminal. So start a wrapper shell, which
+	// redirects standard input from /dev/null and then executes the command.
 	cmd.SysProcAttr.Noctty = true
 	cmd.Stdin = terminal
 	cmd.Path = "/bin/sh"
@@ -117,7 +123,7 @@ func (g *processGroup) isLeaderAlive() bool {
 	return err == nil
 }
 
-// release reaps the leader of a group that has been killed.
+// release reaps the group's leader. The group must already have been killed.
 func (g *processGroup) release() {
 	g.leader.Wait()
 }
@@ -127,16 +133,17 @@ type process struct {
 	pid       int
 	parentPID int
 	groupID   int
-	marked    bool // a variable in its environment names a path below the marker
-	runnable  bool // it has a processor, or is waiting for one
+	marked    bool // its environment names a path below the marker; see killProcessTrees
+	runnable  bool // it is running, or waiting for a CPU
 }
 
 // killProcessTrees kills the members of the groups, the processes with the given IDs,
 // and all their descendants. On Linux it also kills every process that was started
 // with an environment variable that names a path below marker.
 func killProcessTrees(groups []*processGroup, pids []int, marker string) {
-	// Stop them all first. If a parent died, its newest child could no longer be
-	// found, and if a child died, its parent could start its next command.
+	// Stop all the processes before killing any. If a parent died first, a child that it had just
+	// started could no longer be found. If a child died first, its parent could start the next
+	// command.
 	pids = stopProcessTrees(groups, pids, marker)
 
 	for range maxScans {
@@ -147,13 +154,14 @@ func killProcessTrees(groups []*processGroup, pids []int, marker string) {
 			syscall.Kill(pid, syscall.SIGKILL)
 		}
 
-		// The old IDs are not passed on, because other processes may get them now.
+		// Search again without the old IDs, because the system may now reuse them for unrelated
+		// processes.
 		pids = findProcessTrees(groups, nil, listProcesses(marker))
 	}
 }
 
-// stopProcessTrees sends SIGSTOP to the processes that killProcessTrees is to kill,
-// until none of them runs and no new one appears. It returns their IDs.
+// stopProcessTrees sends SIGSTOP to the processes that killProcessTrees is about to kill, and
+// returns their IDs. It repeats the scan until none of them is running and no new process appears.
 func stopProcessTrees(groups []*processGroup, pids []int, marker string) []int {
 	quietScans := 0
 	for range maxScans {
@@ -167,7 +175,7 @@ func stopProcessTrees(groups []*processGroup, pids []int, marker string) []int {
 				continue
 			}
 			if err := syscall.Kill(p.pid, syscall.SIGSTOP); err != nil {
-				continue // it has exited, or belongs to another user
+				continue // the process has exited, or belongs to another user
 			}
 			if p.runnable || !slices.Contains(known, p.pid) {
 				quietScans = 0
@@ -181,8 +189,8 @@ func stopProcessTrees(groups []*processGroup, pids []int, marker string) []int {
 	return pids
 }
 
-// findProcessTrees returns the IDs of the processes in table that are marked, in one
-// of the groups or among pids, and of all their descendants.
+// findProcessTrees returns the IDs of the processes in table that are marked, belong to one of the
+// groups or are listed in pids, and the IDs of all their descendants.
 func findProcessTrees(groups []*processGroup, pids []int, table []process) []int {
 	isRoot := func(p process) bool {
 		inGroup := slices.ContainsFunc(groups, func(g *processGroup) bool { return g.id() == p.groupID })

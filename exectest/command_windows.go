@@ -8,18 +8,19 @@ import (
 	"syscall"
 )
 
-// shellCommand returns the command with which an agent runs a shell program.
+// shellCommand returns the command that an agent uses to run a shell program.
 func shellCommand(program string) *exec.Cmd {
 	shell := cmp.Or(os.Getenv("SHELL"), "cmd")
 
-	// cmd does not understand the quoting that package exec applies to arguments.
+	// cmd.exe does not understand the quoting that package exec applies to arguments, so build the
+	// command line by hand.
 	cmd := exec.Command(shell)
 	cmd.SysProcAttr = &syscall.SysProcAttr{CmdLine: shell + ` /C "` + program + `"`}
 	return cmd
 }
 
-// A processGroup needs no state on Windows, where taskkill finds a process by its
-// parent. See command_unix.go for the methods.
+// A processGroup needs no state on Windows, because taskkill finds processes through their parents.
+// The methods are documented in command_unix.go.
 type processGroup struct{}
 
 func newProcessGroup() (*processGroup, error) { return &processGroup{}, nil }

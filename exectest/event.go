@@ -33,13 +33,14 @@ type event struct {
 	LTime         int
 }
 
-// An eventPayload is the JSON payload of a job's event. It says where the job is.
+// An eventPayload is the JSON payload of an event that announces a job. The job is stored in the KV
+// store under <Prefix>/<Session>/job.
 type eventPayload struct {
 	Prefix  string
 	Session string
 }
 
-// eventFire serves PUT /v1/event/fire/<name>. Only the events of jobs have an effect.
+// eventFire serves PUT /v1/event/fire/<name>. An event has no effect unless it announces a job.
 func eventFire(c *call) (any, error) {
 	if len(c.body) > maxPayloadSize {
 		return nil, httpErrorf(http.StatusRequestEntityTooLarge,
@@ -82,8 +83,8 @@ func (e *event) jobPayload() (payload eventPayload, ok bool) {
 	return payload, err == nil
 }
 
-// gossip decides which nodes a job's event reaches. It returns an agent for each copy
-// that arrives, for the caller to start.
+// gossip decides which nodes a job's event reaches. It returns an agent for each copy of the event
+// that arrives at a node. The caller must start those agents.
 func (s *Server) gossip(dc *datacenter, payload eventPayload, matches func(*node) bool) []*agent {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -113,9 +114,10 @@ func (s *Server) gossip(dc *datacenter, payload eventPayload, matches func(*node
 	return agents
 }
 
-// filter returns a function that reports whether the event is meant for a node. The
-// event's three regular expressions are not anchored. They match the node's name, the
-// ID of one of its services, and a tag of that service.
+// filter returns a function that reports whether the event is meant for a node. The event's three
+// filters are unanchored regular expressions. NodeFilter is matched against the node's name,
+// ServiceFilter against the IDs of the node's services, and TagFilter against the tags of a service
+// that matched.
 func (e *event) filter() (matches func(*node) bool, err error) {
 	if e.TagFilter != "" && e.ServiceFilter == "" {
 		return nil, errors.New("Cannot provide tag filter without service filter")
@@ -148,11 +150,12 @@ func (e *event) filter() (matches func(*node) bool, err error) {
 	return matches, nil
 }
 
-// encodedSize returns the size of the event in gossip, in bytes. It is exact while the
-// cluster has had fewer than 128 events, so that Serf's Lamport time fits in one byte.
+// encodedSize returns the size of the event as a gossip message, in bytes. The size is exact as
+// long as Serf's Lamport time fits in one byte, that is, for a cluster that has seen fewer than 128
+// events.
 //
-// Consul encodes the event as MessagePack, and Serf wraps that in a MessagePack
-// message of its own. The string literals below are the constant bytes of both.
+// Consul encodes the event as MessagePack, and Serf wraps the result in a MessagePack message of
+// its own. The string literals below are the constant bytes of both encodings.
 func (e *event) encodedSize() int {
 	consulEvent := len("\x84") +
 		encodedFieldSize("ID", len(e.ID)) +
@@ -169,8 +172,8 @@ func (e *event) encodedSize() int {
 		len("\xa2CC\xc2")
 }
 
-// encodedFieldSize returns the size in MessagePack of a short key and a string value
-// of the given length. Consul omits empty values.
+// encodedFieldSize returns the size in MessagePack of a field with a short key and a string value
+// of the given length. The size is 0 for an empty value, because Consul omits such fields.
 func encodedFieldSize(key string, length int) int {
 	if length == 0 {
 		return 0

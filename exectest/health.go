@@ -12,18 +12,19 @@ import (
 // alive.
 const serfHealth = "serfHealth"
 
-// maintenanceNotes is the format of the notes of a maintenance check without a reason. Its
-// argument is "node" or "service".
+// maintenanceNotes is the format string for the Notes of a maintenance check when no reason was
+// given. Its argument is "node" or "service".
 const maintenanceNotes = "Maintenance mode is enabled for this %s, but no reason was provided. " +
 	"This is a default message."
 
-// A health is what Server.SetHealth has set for a node or for an instance of a service.
+// A health is the state that Server.SetHealth has set for a node or for an instance of a service.
 type health struct {
-	status        string // of its check; empty if it has none
+	status        string // the status of the ordinary check; empty if there is no such check
 	inMaintenance bool
 }
 
-// set applies a status. Maintenance is a separate check, so the other one keeps its status.
+// set applies a status that was passed to Server.SetHealth. Maintenance mode is a separate check,
+// so entering it does not change the status of the ordinary check.
 func (h *health) set(status string) {
 	h.inMaintenance = status == api.HealthMaint
 	if !h.inMaintenance {
@@ -31,8 +32,8 @@ func (h *health) set(status string) {
 	}
 }
 
-// healthState serves GET /v1/health/state/<status>. The status may be "any". The index is
-// that of all checks, whatever the status and the filter.
+// healthState serves GET /v1/health/state/<status>. The status may be "any". The index of the
+// response covers all checks, regardless of the requested status and filter.
 func healthState(c *call) (any, error) {
 	return listCatalogWithIndex(c, &c.dc.checkIndex, func(n *node) []*api.HealthCheck {
 		var checks []*api.HealthCheck
@@ -77,8 +78,8 @@ func healthService(c *call) (any, error) {
 	})
 }
 
-// apiChecks returns the health checks of the node and of its services, sorted by ID.
-// Apart from serfHealth, a check exists only once Server.SetHealth has set it.
+// apiChecks returns the health checks of the node and of its services, sorted by ID. Apart from
+// serfHealth, a check does not exist until Server.SetHealth sets it.
 func (n *node) apiChecks() api.HealthChecks {
 	checks := n.apiNodeChecks()
 	for _, s := range n.services {
@@ -131,7 +132,7 @@ func (n *node) apiServiceChecks(s service) api.HealthChecks {
 	return checks
 }
 
-// apiCheck returns a check with the fields that all checks on the node have.
+// apiCheck returns a check in which the fields common to all checks on the node are filled in.
 func (n *node) apiCheck(id, name, status string) *api.HealthCheck {
 	return &api.HealthCheck{
 		Node:        n.name,
@@ -144,7 +145,7 @@ func (n *node) apiCheck(id, name, status string) *api.HealthCheck {
 	}
 }
 
-// serfStatus returns the status of the node's check serfHealth.
+// serfStatus returns the status of the node's serfHealth check.
 func (n *node) serfStatus() string {
 	if n.alive {
 		return api.HealthPassing

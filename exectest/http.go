@@ -12,13 +12,14 @@ import (
 	"time"
 )
 
-// An endpoint serves one route of the HTTP API. It returns a value to send as JSON,
-// a []byte to send unchanged, or an error. An error has the status 500, unless it is
-// an *httpError. The texts of errors are Consul's.
+// An endpoint serves one route of the HTTP API. It returns a value to send as JSON, a []byte to
+// send unchanged, or an error. An error is sent with status 500, unless it is an *httpError. The
+// error messages are the same as Consul's.
 type endpoint func(*call) (any, error)
 
-// routes returns the handler of the HTTP API. The names of the wildcards matter: for
-// an empty {key_name...}, the error is Consul's "Missing key name".
+// routes returns the handler of the HTTP API. The names of the wildcards matter, because newCall
+// builds error messages from them. For example, an empty {key_name...} produces Consul's error
+// "Missing key name".
 func (s *Server) routes() *http.ServeMux {
 	endpoints := map[string]endpoint{
 		"PUT /v1/session/create":                        sessionCreate,
@@ -58,14 +59,17 @@ func (s *Server) routes() *http.ServeMux {
 	return mux
 }
 
-// ServeHTTP serves a request to Consul's HTTP API. Unlike [Server.URL], it needs no
-// secret. It panics with [http.ErrAbortHandler] if the client is to get no response:
-// a [Fault] lost it, the client gave up, or the cluster is closed.
+// ServeHTTP serves a request to Consul's HTTP API. Unlike a request to [Server.URL], the request
+// does not have to include the secret that is part of that URL.
+//
+// ServeHTTP panics with [http.ErrAbortHandler] if the client must not receive a response, which
+// happens when a [Fault] drops the request or its response, the client gives up, or the cluster is
+// closed.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	defer func() {
 		p := recover()
 		if p == any(errRefused) {
-			// It is too late to refuse a connection that has been accepted.
+			// The connection has already been accepted, so abort it instead of refusing it.
 			panic(http.ErrAbortHandler)
 		}
 		if p != nil {
@@ -75,19 +79,19 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	s.serve(w, r)
 }
 
-// serve passes a request through the matching faults to its endpoint. It panics with
-// errRefused or http.ErrAbortHandler if the client is to get no response.
+// serve passes a request through the matching faults to its endpoint. It panics with errRefused or
+// http.ErrAbortHandler if the client must not receive a response.
 func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
 	s.mustMatchBubble()
 
-	// Close cancels the request.
+	// Cancel the request when the cluster is closed.
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
 	stop := context.AfterFunc(s.ctx, cancel)
 	defer stop()
 	r = r.WithContext(ctx)
 
-	// The body is read twice: for Server.Requests, and by the endpoint.
+	// Buffer the body, because both Server.Requests and the endpoint need it.
 	body, err := io.ReadAll(r.Body)
 	if err != nil {
 		panic(http.ErrAbortHandler)
@@ -102,8 +106,8 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
 	handler.ServeHTTP(w, r)
 }
 
-// admit records a request and returns its handler, or false if the cluster is closed.
-// If it succeeds, the caller must call s.wg.Done after the request.
+// admit records a request and returns its handler. It returns false if the cluster is closed.
+// Otherwise the caller must call s.wg.Done after serving the request.
 func (s *Server) admit(r *http.Request, body []byte) (http.Handler, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -179,7 +183,8 @@ func writeText(w http.ResponseWriter, status int, text string) {
 	io.WriteString(w, text)
 }
 
-// mustMarshal returns value as JSON. Every response of this package can be marshaled.
+// mustMarshal returns value as JSON. It panics on an error, which cannot happen for the responses
+// of this package.
 func mustMarshal(value any) string {
 	data, err := json.Marshal(value)
 	if err != nil {

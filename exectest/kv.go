@@ -27,7 +27,7 @@ func kvGet(c *call) (any, error) {
 		return e.ModifyIndex
 	})
 
-	// Only the list of all keys may be empty. Anything else is then not found.
+	// An empty result is reported as 404, except when the request lists the names of all keys.
 	listsAllKeys := c.arg == "" && c.params.Has("keys")
 	switch {
 	case len(entries) == 0 && !listsAllKeys:
@@ -86,7 +86,8 @@ func kvDelete(c *call) (any, error) {
 	return kvWrite(c, op)
 }
 
-// kvWrite applies a single operation. The response says whether its condition held.
+// kvWrite applies a single operation. The response is a boolean that says whether the operation's
+// condition held, such as the expected index of a check-and-set.
 func kvWrite(c *call, op kvOp) (any, error) {
 	var ok bool
 	var err error
@@ -109,9 +110,8 @@ type kvOp struct {
 	Session string // for lock, unlock and check-session
 }
 
-// write applies an operation that modifies the KV store. It returns the key's entry,
-// unless the operation deleted it. ok is false if the operation's condition did not
-// hold, or there is an error.
+// write applies an operation that modifies the KV store. It returns the key's new entry, or nil
+// after a deletion. ok is false if the operation's condition did not hold, or if there is an error.
 func (dc *datacenter) write(op kvOp, index uint64) (stored *entry, ok bool, err error) {
 	var old entry // zero if the key does not exist
 	if e := dc.kv.get(op.Key); e != nil {
@@ -140,7 +140,7 @@ func (dc *datacenter) write(op kvOp, index uint64) (stored *entry, ok bool, err 
 		if op.Verb == "cas" && old.ModifyIndex != op.Index {
 			return nil, false, nil
 		}
-		updated.Session = old.Session // the key keeps its lock, but loses its LockIndex
+		updated.Session = old.Session // the key stays locked, but its LockIndex is reset
 
 	case "lock":
 		if ok, err := dc.canLock(op, old.Session); !ok {
@@ -164,10 +164,11 @@ func (dc *datacenter) write(op kvOp, index uint64) (stored *entry, ok bool, err 
 	return dc.kv.set(updated, index), true, nil
 }
 
-// canLock reports whether the operation's session can lock its key. holder is the
-// session that holds the key now, or empty.
+// canLock reports whether op.Session can lock op.Key. holder is the session that currently holds
+// the key, or "" if the key is not locked.
 func (dc *datacenter) canLock(op kvOp, holder string) (bool, error) {
-	// Consul checks the lock delay first, so it hides an invalid session.
+	// Consul checks the lock delay first. During the delay, it therefore reports no error for an
+	// invalid session.
 	if dc.inLockDelay(op.Key) {
 		return false, nil
 	}
@@ -177,8 +178,8 @@ func (dc *datacenter) canLock(op kvOp, holder string) (bool, error) {
 	return holder == "" || holder == op.Session, nil
 }
 
-// inLockDelay reports whether the lock delay of a destroyed session still keeps every
-// session from locking the key.
+// inLockDelay reports whether the key is in its lock delay: the period after the destruction of the
+// session that held the key, during which no session can lock it.
 func (dc *datacenter) inLockDelay(key string) bool {
 	return time.Now().Before(dc.lockDelayUntil[key])
 }

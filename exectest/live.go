@@ -1,33 +1,37 @@
 package exectest
 
-// This file follows the runner's shell/live.sh.
+// This file simulates the runner's live output. It is modelled on internal/runner/shell/live.sh.
 
 import "time"
 
 const (
-	// longPause is longer than flushDelay, so the agent sends what it has buffered.
+	// longPause is longer than flushDelay, so that the agent sends its buffered output during the
+	// pause.
 	longPause = 600 * time.Millisecond
 
-	// shortPause lets more output gather while the command fills whole chunks.
+	// shortPause lets more output accumulate while the command prints enough to fill whole chunks.
 	shortPause = 100 * time.Millisecond
 
-	// unpacedSize is the size of a write, in bytes, from which no pause follows.
+	// unpacedSize is the size, in bytes, of the smallest write that is not followed by a pause.
 	unpacedSize = 8 * chunkSize
 )
 
-// An outputPacer simulates the pauses that the runner makes between its writes to the
-// agent, if the run has WithLiveOutput. Each job has its own.
+// An outputPacer simulates the pauses that the runner makes between its writes to the agent when
+// the run uses WithLiveOutput. While the command runs, an agent sends a partial chunk only once
+// flushDelay has passed since the last write. Without the pauses, the agent would therefore hold
+// back a steady trickle of output. Each job has its own outputPacer.
 type outputPacer struct {
 	run          *runState
-	previousSize int // of the last write, in bytes
+	previousSize int // the size of the previous write, in bytes
 }
 
-// pauseAfter pauses after the output of a snapshot was written. The pause ends early if
-// the run ends or the cluster is closed.
+// pauseAfter makes the pause, if any, that should follow the write of written.output to the agent.
+// The pause ends early if the run ends or the cluster is closed.
 func (p *outputPacer) pauseAfter(written runSnapshot) {
 	size := len(written.output)
 
-	// After a handover, the real runner has made the pauses.
+	// After a handover (see runState.handOver), the output comes from the real runner, which has
+	// already made the pauses.
 	if !p.run.spec.LiveOutput || written.handedOver || size == 0 {
 		return
 	}

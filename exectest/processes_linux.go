@@ -9,14 +9,15 @@ import (
 	"time"
 )
 
-// scanDelay precedes each scan. It gives processes that are just starting, stopping or
-// exiting the time to do so.
+// scanDelay is the pause before each scan of the process table. It lets processes finish starting,
+// stopping or exiting.
 const scanDelay = 5 * time.Millisecond
 
-// listProcesses returns the process table without zombies. It marks the processes
-// that have an environment variable with a path below marker.
+// listProcesses returns the process table without zombies. It marks each process that has an
+// environment variable whose value is a path below marker.
 func listProcesses(marker string) []process {
-	// In a bubble, time.Sleep would take no real time, and advance the bubble's clock.
+	// Sleep with a system call. In a synctest bubble, time.Sleep would advance the bubble's clock
+	// without taking any real time.
 	delay := syscall.NsecToTimespec(scanDelay.Nanoseconds())
 	syscall.Nanosleep(&delay, nil)
 
@@ -34,10 +35,10 @@ func listProcesses(marker string) []process {
 	return table
 }
 
-// readProcess reads a process from /proc. ok is false if it has exited.
+// readProcess reads a process's entry from /proc. ok is false if the process has exited.
 func readProcess(pid int, marker string) (p process, ok bool) {
-	// A file that cannot be read counts as empty. The process has then exited, or
-	// belongs to another user.
+	// Treat an unreadable file as empty. A read can fail if the process has exited or belongs to
+	// another user.
 	dir := "/proc/" + strconv.Itoa(pid)
 	stat, _ := os.ReadFile(dir + "/stat")
 	environ, _ := os.ReadFile(dir + "/environ")

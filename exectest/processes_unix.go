@@ -8,11 +8,11 @@ import (
 	"strings"
 )
 
-// listProcesses returns the process table without zombies. It marks no process,
-// because not every system shows their environment.
+// listProcesses returns the process table without zombies. Unlike the Linux version, it marks no
+// processes, because not every system shows the environment of a process.
 func listProcesses(_ string) []process {
 	ps := exec.Command("ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "pgid=", "-o", "stat=")
-	output, _ := ps.Output() // use as much as it has printed
+	output, _ := ps.Output() // even if ps fails, use whatever it printed
 
 	var table []process
 	for line := range strings.Lines(string(output)) {

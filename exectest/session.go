@@ -16,8 +16,8 @@ const (
 	minTTL = 10 * time.Second
 	maxTTL = 24 * time.Hour
 
-	// maxLockDelay is Consul's limit for a session's lock delay. It accepts a longer
-	// one, but does not apply it.
+	// maxLockDelay is Consul's limit for a session's lock delay. Consul accepts a longer delay, but
+	// applies only this much.
 	maxLockDelay = 60 * time.Second
 )
 
@@ -33,8 +33,8 @@ type session struct {
 	CreateIndex uint64
 	ModifyIndex uint64
 
-	lifetime time.Duration // without a renewal; 0 means forever
-	timer    *time.Timer   // destroys the session; nil without a lifetime
+	lifetime time.Duration // how long the session lives without a renewal; 0 means forever
+	timer    *time.Timer   // destroys the session when it expires; nil if lifetime is 0
 }
 
 // stopTimer keeps the session from expiring. The caller holds Server.mu.
@@ -76,8 +76,8 @@ func sessionCreate(c *call) (any, error) {
 	return map[string]string{"ID": sess.ID}, nil
 }
 
-// parseSession returns the session that the body of a request describes, without its
-// ID and indexes. By default it is bound to defaultNode and its check serfHealth.
+// parseSession returns the session that a request's body describes, without an ID or indexes. By
+// default, the session is bound to defaultNode and to that node's serfHealth check.
 func parseSession(body []byte, defaultNode string) (*session, error) {
 	request := struct {
 		Name, Node, Behavior, TTL, LockDelay string
@@ -107,7 +107,7 @@ func parseSession(body []byte, defaultNode string) (*session, error) {
 		return nil, fmt.Errorf("Invalid Behavior setting '%s'", request.Behavior)
 	}
 
-	// An empty list in either field means no checks at all.
+	// If either Checks or NodeChecks is empty, the session has no checks at all.
 	checks := []string{}
 	if len(request.Checks) > 0 && len(request.NodeChecks) > 0 {
 		checks = slices.Compact(slices.Concat(request.Checks, request.NodeChecks))
@@ -124,7 +124,7 @@ func parseSession(body []byte, defaultNode string) (*session, error) {
 	}, nil
 }
 
-// parseTTL parses a session's TTL. It returns 0 if the session has none.
+// parseTTL parses a session's TTL. It returns 0 if the session has no TTL.
 func parseTTL(text string) (time.Duration, error) {
 	ttl, err := time.ParseDuration(cmp.Or(text, "0"))
 	if err != nil {
@@ -136,9 +136,9 @@ func parseTTL(text string) (time.Duration, error) {
 	return ttl, nil
 }
 
-// validateSession returns an error unless the catalog has the node and the checks of a
-// new session, and the checks are not critical. The only check that a session can
-// depend on here is serfHealth.
+// validateSession returns an error unless a new session's node and checks are in the catalog, and
+// none of those checks is critical. In the fake cluster, serfHealth is the only check that a
+// session can depend on.
 func (dc *datacenter) validateSession(sess *session) error {
 	n := dc.registeredNode(sess.Node)
 	if n == nil {
@@ -237,8 +237,8 @@ func sessionList(c *call) (any, error) {
 	return sessions, nil
 }
 
-// sessionsOf returns the sessions of a node, sorted by ID. An empty name means all
-// nodes.
+// sessionsOf returns the sessions of the named node, sorted by ID. If node is empty, it returns the
+// sessions of all nodes.
 func (dc *datacenter) sessionsOf(node string) []*session {
 	sessions := []*session{} // never null in JSON
 	for _, sess := range dc.sessions {

@@ -1,6 +1,6 @@
 package exectest
 
-// This file has the endpoints that describe the agent and the Consul servers.
+// This file contains the endpoints that describe the agent and the Consul servers.
 
 import (
 	"fmt"
@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	// version is the Consul version that the responses follow.
+	// version is the Consul version whose responses the fake cluster imitates.
 	version = "1.22.7"
 
 	// serverPort is the default RPC port of Consul's servers.
@@ -33,8 +33,8 @@ func agentSelf(c *call) (any, error) {
 	}, nil
 }
 
-// agentMembers serves GET /v1/agent/members, which has the agents of the local datacenter as gossip sees
-// them.
+// agentMembers serves GET /v1/agent/members, which lists the agents of the local datacenter with
+// their status in the gossip pool.
 func agentMembers(c *call) (any, error) {
 	const alive, left, failed = 1, 3, 4 // see serf.MemberStatus
 
@@ -82,7 +82,7 @@ func statusPeers(c *call) (any, error) {
 	return c.dc.peers(), nil
 }
 
-// peers returns the RPC addresses of the Consul servers. The leader's is first.
+// peers returns the RPC addresses of the Consul servers. The leader's address comes first.
 func (dc *datacenter) peers() []string {
 	addresses := []string{} // never null in JSON
 	for _, n := range dc.servers() {

@@ -6,15 +6,15 @@ import (
 	"strings"
 )
 
-// A store holds the keys of a datacenter. Deleted keys stay as tombstones, because the
-// index of a listing is the highest index under its prefix, deletions included.
+// A store holds the keys of a datacenter. A deleted key remains as a tombstone, because the index
+// of a listing is the highest index of any change under its prefix, including deletions.
 type store struct {
 	entries []*entry // sorted by key
-	index   uint64   // of the last write
+	index   uint64   // the index of the last write
 }
 
-// An entry is a key in the HTTP API's JSON form. A stored entry is replaced and never
-// modified, because responses use it after Server.mu is unlocked.
+// An entry is a key with its value and metadata, in the HTTP API's JSON form. A stored entry must
+// be replaced rather than modified, because responses still use it after Server.mu is unlocked.
 type entry struct {
 	LockIndex   uint64
 	Key         string
@@ -24,7 +24,7 @@ type entry struct {
 	CreateIndex uint64
 	ModifyIndex uint64
 
-	deleted bool // it is a tombstone
+	deleted bool // the entry is a tombstone
 }
 
 // hasSameContent reports whether two entries for one key differ at most in their
@@ -36,15 +36,15 @@ func (e *entry) hasSameContent(other *entry) bool {
 		bytes.Equal(e.Value, other.Value)
 }
 
-// search returns the position of a key or its tombstone, or where it would be
-// inserted.
+// search returns the position in s.entries of a key or its tombstone. If there is neither, search
+// returns the position at which the key would be inserted.
 func (s *store) search(key string) (i int, found bool) {
 	return slices.BinarySearchFunc(s.entries, key, func(e *entry, key string) int {
 		return strings.Compare(e.Key, key)
 	})
 }
 
-// get returns the entry of a key, or nil.
+// get returns the entry of a key, or nil if the key does not exist.
 func (s *store) get(key string) *entry {
 	i, found := s.search(key)
 	if !found || s.entries[i].deleted {
@@ -53,9 +53,9 @@ func (s *store) get(key string) *entry {
 	return s.entries[i]
 }
 
-// list returns the entries under a prefix, and the highest index among them and the
-// tombstones there. If the prefix is empty or never had a key, the index is that of
-// the whole store, and at least 1.
+// list returns the entries under a prefix, and the highest index among those entries and the
+// tombstones under the prefix. If the prefix is empty or never had a key, list returns the index of
+// the whole store instead, which it raises to at least 1.
 func (s *store) list(prefix string) (entries []*entry, index uint64) {
 	first, _ := s.search(prefix)
 	for _, e := range s.entries[first:] {
@@ -74,8 +74,8 @@ func (s *store) list(prefix string) (entries []*entry, index uint64) {
 	return entries, index
 }
 
-// set stores an entry and returns the stored one. As in Consul, writing the same
-// content again changes no index.
+// set stores e and returns the entry that is now in the store. As in Consul, writing the same
+// content again does not change any index.
 func (s *store) set(e entry, index uint64) *entry {
 	if len(e.Value) == 0 {
 		e.Value = nil // null in JSON
@@ -122,8 +122,8 @@ func (s *store) clone() store {
 	return store{entries: slices.Clone(s.entries), index: s.index}
 }
 
-// rewind drops the tombstones and renumbers the indexes from 1, keeping their order.
-// It returns the highest new index.
+// rewind drops the tombstones and renumbers the indexes from 1, preserving their order. It returns
+// the highest new index.
 func (s *store) rewind() uint64 {
 	s.entries = slices.DeleteFunc(s.entries, func(e *entry) bool { return e.deleted })
 

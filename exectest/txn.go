@@ -8,12 +8,12 @@ import (
 	"strings"
 )
 
-// maxTxnOps is the limit for the operations of a transaction in Consul before 1.14.
-// Newer servers accept 128.
+// maxTxnOps is the maximum number of operations in a transaction in Consul before 1.14. Newer
+// servers accept 128.
 const maxTxnOps = 64
 
-// These types are a transaction in the HTTP API's JSON form. Only operations on the KV
-// store are implemented.
+// These types represent a transaction and its response in the HTTP API's JSON form. Only operations
+// on the KV store are implemented.
 type (
 	txnOp struct {
 		KV kvOp
@@ -57,7 +57,7 @@ func txn(c *call) (any, error) {
 			}
 		})
 	} else {
-		// A read-only transaction uses no index and wakes no blocking query.
+		// A read-only transaction neither advances the index nor wakes blocking queries.
 		c.srv.mu.Lock()
 		response = c.dc.applyAll(ops, 0)
 		c.srv.mu.Unlock()
@@ -71,8 +71,9 @@ func txn(c *call) (any, error) {
 	return response, nil
 }
 
-// applyAll applies the operations of a transaction. It continues after an error, so
-// that the response names every operation that fails. The caller rolls back.
+// applyAll applies the operations of a transaction. It continues after an error, so that the
+// response lists every operation that fails. If the response contains errors, the caller must roll
+// back the changes.
 func (dc *datacenter) applyAll(ops []txnOp, index uint64) txnResponse {
 	if errs := dc.precheck(ops); errs != nil {
 		return txnResponse{Errors: errs}
@@ -91,8 +92,9 @@ func (dc *datacenter) applyAll(ops []txnOp, index uint64) txnResponse {
 	return response
 }
 
-// precheck returns the errors that Consul finds before it applies anything. If there
-// is one, the response names no operation that would fail later.
+// precheck returns the errors that Consul detects before it applies any operation. If there are
+// such errors, the response lists only those, and omits operations that would have failed when
+// applied.
 func (dc *datacenter) precheck(ops []txnOp) []txnError {
 	var errs []txnError
 	for i, op := range ops {
@@ -107,8 +109,8 @@ func (dc *datacenter) precheck(ops []txnOp) []txnError {
 	return errs
 }
 
-// apply applies one operation, and returns its entries for the response. Only the get
-// verbs return values.
+// apply applies one operation, and returns the entries to include in the response. The entries
+// contain values only for the verbs get, get-or-empty and get-tree.
 func (dc *datacenter) apply(op kvOp, index uint64) ([]*entry, error) {
 	current := dc.kv.get(op.Key)
 
@@ -160,7 +162,7 @@ func (dc *datacenter) apply(op kvOp, index uint64) ([]*entry, error) {
 	}
 }
 
-// applyWrite is apply for the verbs that modify the KV store.
+// applyWrite implements apply for the verbs that modify the KV store.
 func (dc *datacenter) applyWrite(op kvOp, index uint64) ([]*entry, error) {
 	stored, ok, err := dc.write(op, index)
 	if err != nil {
@@ -175,8 +177,8 @@ func (dc *datacenter) applyWrite(op kvOp, index uint64) ([]*entry, error) {
 	return withoutValue(stored), nil
 }
 
-// failedConditionFormats has Consul's error, by verb, for a write whose condition does
-// not hold. The argument is the key.
+// failedConditionFormats maps a verb to the format of Consul's error for a write whose condition
+// does not hold. The format's argument is the key.
 var failedConditionFormats = map[string]string{
 	"cas":        "failed to set key %q, index is stale",
 	"delete-cas": "failed to delete key %q, index is stale",
@@ -184,7 +186,7 @@ var failedConditionFormats = map[string]string{
 	"unlock":     "failed to unlock key %q, lock isn't held, or is held by another session",
 }
 
-// withoutValue returns a result that has a copy of e without its value.
+// withoutValue returns a slice whose only element is a copy of e without its value.
 func withoutValue(e *entry) []*entry {
 	result := *e
 	result.Value = nil
