@@ -14,23 +14,25 @@ func Sleep(ctx context.Context, d time.Duration) bool {
 	case <-ctx.Done():
 	}
 
-	// If both were ready, select has chosen at random. An ended context must win.
+	// If both channels were ready, select chose at random. An ended context must take precedence.
 	return ctx.Err() == nil
 }
 
-// WithTimeout returns a context that ends after d at the latest. If d cuts work short,
-// Consul has not answered in time, so [ContextError] returns ErrUnavailable.
-// context.DeadlineExceeded would mean that the caller's deadline had passed.
+// WithTimeout returns a context that ends after d at the latest. It is for limiting a wait for
+// Consul: if the timeout expires, Consul did not answer in time, so [ContextError] reports
+// ErrUnavailable. Reporting context.DeadlineExceeded would suggest that the caller's own deadline
+// had passed.
 func WithTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	return context.WithTimeoutCause(ctx, d, errTimeout)
 }
 
-// ContextError returns the error of work that was cut short because ctx ended. That is
-// the context's error, or ErrUnavailable after the timeout of [WithTimeout]. It returns nil if
-// ctx has not ended.
+// ContextError returns the error to report for work that was cut short because ctx ended. The
+// result matches ctx.Err(), or ErrUnavailable if the timeout of [WithTimeout] expired. ContextError
+// returns nil if ctx has not ended.
 //
-// The context's cause is only text, because it is the error of other work, such as the renewal of the session
-// or another task of an errgroup. It says nothing about this request or this ID.
+// Any other cause of the context appears in the error's text, but is not wrapped. Such a cause is
+// the error of other work, such as the renewal of the session or another task of an errgroup, so
+// callers must not draw conclusions from it about this request or this run's ID.
 func ContextError(ctx context.Context) error {
 	err := ctx.Err()
 	if err == nil {

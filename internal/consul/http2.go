@@ -9,21 +9,26 @@ import (
 	"github.com/hashicorp/consul/api"
 )
 
-// pingTimeout is how long an agent may take to answer by itself. It leaves time to renew a session
-// afterwards.
+// pingTimeout is how long an agent may take to answer the ping of closeIfDead. It is short enough
+// to leave time to renew a session afterwards.
 const pingTimeout = 5 * time.Second
 
-// pingPath is where Consul's API has nothing, so the agent answers by itself, and needs no token for that.
+// pingPath is the path that a ping requests. A ping checks whether a connection to the agent is
+// alive. Consul's API has no endpoint at this path, so the agent answers without asking a server,
+// and without requiring a token.
 const pingPath = "/v1/"
 
-// pinged has a key for each *tls.Conn on which a ping is in flight.
+// pinged is the set of connections, each a *tls.Conn, on which a ping is in flight.
 var pinged sync.Map
 
-// closeIfDead follows an attempt that had no answer by its deadline. net/http has closed its connection,
-// unless a caller's client uses HTTP/2. All requests then stay on it, even if a firewall has forgotten it.
+// closeIfDead is called after an attempt received no answer by its deadline. Normally net/http has
+// already closed the attempt's connection. But if the caller supplied a client that uses HTTP/2,
+// all requests keep using that connection, even if a firewall has forgotten it. In that case
+// closeIfDead pings the agent in the background, and aborts the connection if there is no answer.
 //
-// The caller's other requests fail with the connection, and an [api.Lock] would count as lost. So slow
-// servers are no reason to close it: the agent itself has to be silent.
+// Aborting the connection also fails the caller's other requests on it, and an [api.Lock] would
+// count as lost. So a timeout alone, which may be due to slow servers, is not enough: the agent
+// itself has to be silent.
 func (c *Client) closeIfDead(ctx context.Context, attempt *requestTrace) {
 	conn := attempt.http2Conn()
 	if conn == nil {
@@ -33,7 +38,8 @@ func (c *Client) closeIfDead(ctx context.Context, attempt *requestTrace) {
 		return
 	}
 
-	// The ping may outlast the call, or a client whose calls all have short deadlines would never recover.
+	// Let the ping outlast ctx. Otherwise a client whose calls all have short deadlines would never
+	// finish a ping, and so would never recover.
 	go func() {
 		defer pinged.Delete(conn)
 		if c.isSilent(context.WithoutCancel(ctx), conn) {
@@ -42,13 +48,13 @@ func (c *Client) closeIfDead(ctx context.Context, attempt *requestTrace) {
 	}()
 }
 
-// isSilent pings the agent with a request that it refuses without asking a server. It reports whether that
-// was sent on conn, and got no answer.
+// isSilent pings the agent with a request that the agent refuses without asking a server. It
+// reports whether the ping was sent on conn and received no answer.
 func (c *Client) isSilent(ctx context.Context, conn *tls.Conn) bool {
 	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
 	defer cancel()
 
-	// It takes several pings if the caller's client has a shorter timeout.
+	// If the caller's client has a timeout shorter than pingTimeout, several pings are needed.
 	for {
 		var ping requestTrace
 		query := new(api.QueryOptions).WithContext(c.withTrace(ctx, &ping))
@@ -65,7 +71,7 @@ func (c *Client) isSilent(ctx context.Context, conn *tls.Conn) bool {
 	}
 }
 
-// http2Conn returns the attempt's connection if that uses HTTP/2, or else nil.
+// http2Conn returns the attempt's connection if it uses HTTP/2, and otherwise nil.
 func (t *requestTrace) http2Conn() *tls.Conn {
 	conn := t.conn.Load()
 	if conn == nil {

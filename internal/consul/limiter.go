@@ -7,13 +7,13 @@ import (
 	"time"
 )
 
-// A Limiter is a rate limiter that several runs share. It is a token bucket whose
-// tokens are time: a reservation that costs 50 ms can be granted every 50 ms.
+// A Limiter is a rate limiter that several runs share. It is a token bucket whose tokens are
+// measured in time: for example, a reservation that costs 50 ms can be granted every 50 ms.
 //
-// Each run has one reservation at a time, and reservations are granted in order, so a
-// run that needs thousands does not keep others waiting. Starting runs and running
-// ones have a queue each, and the queues alternate, so a thousand new runs cannot stall
-// one that is half done.
+// Each run has one reservation at a time, and reservations are granted in order, so a run that
+// needs thousands does not keep other runs waiting. There is one queue for runs that are starting
+// and one for runs in progress. The limiter alternates between the queues, so a thousand new runs
+// cannot stall a run that is half done.
 //
 // A Limiter is safe for concurrent use.
 type Limiter struct {
@@ -23,7 +23,7 @@ type Limiter struct {
 	starting        []*Reservation // the first reservations of runs, in order
 	running         []*Reservation // all others, in order
 	lastWasStarting bool           // which of the two queues was served last
-	refilledAt      time.Time      // when the bucket is full again
+	refilledAt      time.Time      // when the bucket will be full again
 	timer           *time.Timer    // fires when the next reservation is due
 }
 
@@ -47,7 +47,7 @@ func (l *Limiter) ReserveFirst(cost time.Duration) *Reservation {
 	return l.enqueue(&Reservation{cost: cost, isStarting: true})
 }
 
-// enqueue completes a new reservation, queues it and returns it.
+// enqueue fills in the remaining fields of a new reservation, queues it and returns it.
 func (l *Limiter) enqueue(r *Reservation) *Reservation {
 	r.Ready = make(chan struct{})
 	r.limiter = l
@@ -124,7 +124,7 @@ func (r *Reservation) Wait(ctx context.Context) bool {
 	case <-ctx.Done():
 	}
 
-	// If both were ready, select has chosen at random. An ended context must win.
+	// If both channels were ready, select chose at random. An ended context must take precedence.
 	if ctx.Err() != nil {
 		r.Cancel()
 		return false
@@ -132,8 +132,8 @@ func (r *Reservation) Wait(ctx context.Context) bool {
 	return true
 }
 
-// Cancel gives up a reservation that was not used. If it has been granted, its cost is
-// refunded, so Cancel must not be called twice. It does nothing if r is nil.
+// Cancel gives up a reservation that was not used. If the reservation was already granted, its cost
+// is refunded, so Cancel must not be called twice. Cancel does nothing if r is nil.
 func (r *Reservation) Cancel() {
 	if r == nil {
 		return

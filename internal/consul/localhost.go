@@ -9,34 +9,41 @@ import (
 	"github.com/hashicorp/consul/api"
 )
 
-// localhostPattern matches the start of an address whose host is localhost, or its alias on Red Hat's
-// systems. The two groups have what precedes and what follows the host.
+// localhostPattern matches the start of an address whose host is localhost, or
+// localhost.localdomain, its alias on Red Hat systems. The two groups capture what precedes and
+// what follows the host.
 var localhostPattern = regexp.MustCompile(`^(https?://)?(?i:localhost(?:\.localdomain)?\.?)([:/]|$)`)
 
-// pinLocalhost replaces localhost, the default of package api, by 127.0.0.1, where an agent listens. For the
-// name, Go tries ::1 first, where any local user can listen and would get the token. There must be no
-// fallback to ::1 either, because that user could wait there for a restart of the agent.
+// pinLocalhost replaces the host localhost, which is the default of package api, with 127.0.0.1,
+// where an agent listens. Given the name localhost, Go tries ::1 first, where any local user can
+// listen and would receive the token. Even a fallback to ::1 would be unsafe, because that user
+// could wait there until the agent restarts.
 func pinLocalhost(config *api.Config) {
-	// The handshake needs the name, because the agent's certificate may lack the address. But users'
-	// certificates have that name too, so the dialer of configureTransport still avoids ::1.
+	// If the agent's certificate is verified, keep the name, because the certificate may not
+	// contain the IP address. Verification does not rule out an impostor, though, because users'
+	// certificates contain the name localhost too. So the dialer in configureTransport still avoids
+	// ::1.
 	if usesHTTPS(config) && !skipsVerification(config) {
 		return
 	}
 	config.Address = replaceLocalhost(config.Address)
 }
 
-// replaceLocalhost returns the address with the host 127.0.0.1, if its host is localhost.
+// replaceLocalhost returns address with its host changed to 127.0.0.1 if the host is localhost, and
+// otherwise unchanged.
 func replaceLocalhost(address string) string {
 	return localhostPattern.ReplaceAllString(address, "${1}127.0.0.1${2}")
 }
 
-// usesHTTPS follows package api, in which "http://" does not override the Scheme.
+// usesHTTPS reports whether config selects HTTPS. As in package api, "http://" in the address does
+// not override the Scheme.
 func usesHTTPS(config *api.Config) bool {
 	return config.Scheme == "https" || strings.HasPrefix(config.Address, "https://")
 }
 
-// skipsVerification reports whether the client accepts any certificate. As in newHTTPClient, the caller's own
-// setup of TLS has precedence. Only that of an *http.Transport can be inspected.
+// skipsVerification reports whether the client accepts any certificate. As in newHTTPClient, the
+// caller's own TLS setup takes precedence over config.TLSConfig. That setup can be inspected only
+// if the transport is an *http.Transport.
 func skipsVerification(config *api.Config) bool {
 	transport := config.Transport
 	if config.HttpClient != nil {

@@ -15,11 +15,11 @@ import (
 // Consul 1.14.0 raised the limit to 128 (maxTxnOps in its agent/txn_endpoint.go).
 const MaxTxnOps = 64
 
-// TxnErrors says why operations of a transaction failed. Its keys are their indexes.
+// TxnErrors maps the index of each failed operation of a transaction to the reason for the failure.
 type TxnErrors map[int]string
 
-// Apply makes a transaction that reads nothing, and retries it as [Client.Do] does. It
-// returns TxnErrors and errors as [Client.Transact] does.
+// Apply applies a transaction that reads nothing, and retries it as [Client.Do] does. It reports
+// failures in the same way as [Client.Transact].
 func (c *Client) Apply(ctx context.Context, op Operation, ops ...*api.KVTxnOp) (TxnErrors, error) {
 	var txnErrors TxnErrors
 	err := c.Do(ctx, op, func(ctx context.Context) (err error) {
@@ -29,9 +29,9 @@ func (c *Client) Apply(ctx context.Context, op Operation, ops ...*api.KVTxnOp) (
 	return txnErrors, err
 }
 
-// Transact makes one attempt to apply all of ops or none, and returns what they have
-// read. If Consul rolls the transaction back, Transact returns TxnErrors and no error,
-// unless the reason is that the token lacks a permission.
+// Transact makes one attempt to apply ops atomically, and returns their results. If Consul rolls
+// the transaction back, Transact returns TxnErrors and a nil error. The exception is a rollback
+// because the token lacks a permission, which Transact returns as an error.
 func (c *Client) Transact(
 	ctx context.Context,
 	ops []*api.KVTxnOp,
@@ -41,14 +41,15 @@ func (c *Client) Transact(
 		request[i] = &api.TxnOp{KV: op}
 	}
 
-	// This does not use API.Txn, whose errors lack the status.
+	// Avoid API.Txn, whose errors lack the HTTP status.
 	var response struct {
 		Results api.TxnResults
 		Errors  json.RawMessage // Consul sends it even if it is null
 	}
 	_, err := c.API.Raw().Write("/v1/txn", request, &response, c.Write(ctx))
 
-	// Once ctx has ended, err may be its cause: see ContextError.
+	// If ctx has ended, err may be the context's cause, so its status may belong to another
+	// request. See ContextError.
 	if ctx.Err() == nil && HasStatus(err, http.StatusConflict) {
 		txnErrors, err := parseRollback(responseOf(err).Body, len(ops))
 		return nil, txnErrors, err
@@ -59,8 +60,8 @@ func (c *Client) Transact(
 	return response.Results, nil, err
 }
 
-// parseRollback parses the response to a transaction of numOps operations that was
-// rolled back. Callers can rely on at least one reason, and on valid indexes.
+// parseRollback parses the response to a transaction of numOps operations that was rolled back. If
+// it returns no error, the result contains at least one reason, and all of its indexes are valid.
 func parseRollback(body string, numOps int) (TxnErrors, error) {
 	isInvalid := func(e *api.TxnError) bool {
 		return e == nil || e.OpIndex < 0 || e.OpIndex >= numOps
@@ -74,8 +75,9 @@ func parseRollback(body string, numOps int) (TxnErrors, error) {
 
 	txnErrors := make(TxnErrors)
 	for _, e := range response.Errors {
-		// Report a missing permission as it is reported for any other request. Other reasons
-		// quote their key, which a node may have called "Permission denied".
+		// Report a missing permission in the same way as for any other request. Look only at the
+		// text before the first quotation mark, because other reasons quote their key, and a node
+		// may have written a key named "Permission denied".
 		beforeKey, _, _ := strings.Cut(e.What, `"`)
 		if isDeniedByConsul(api.StatusError{Body: beforeKey}) {
 			return nil, api.StatusError{Code: http.StatusForbidden, Body: e.What}
