@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// Done reports whether the run was complete at the time of a listing. With the zero
-// time, it reports whether the run is complete without another listing.
+// Done reports whether the run was complete at listedAt, the time of the latest listing of the keys
+// that agents write. If listedAt is zero, Done reports whether the run is complete without needing
+// another listing.
 func (c *Controller) Done(listedAt time.Time) bool {
 	s := c.set
 	if s.HasUnfinishedNodes() {
@@ -27,8 +28,8 @@ func (c *Controller) Done(listedAt time.Time) bool {
 	return !listedAt.Before(s.idleDeadline())
 }
 
-// HasUnfinishedNodes reports whether the run still waits for a particular node, or has
-// yet to send its event for all nodes.
+// HasUnfinishedNodes reports whether the run is still waiting for a particular node. If the run does
+// not know its nodes, the result is also true until the event for all nodes has gone out.
 func (s *Set) HasUnfinishedNodes() bool {
 	if !s.known && s.broadcast != broadcastFired {
 		return true
@@ -39,7 +40,7 @@ func (s *Set) HasUnfinishedNodes() bool {
 	return slices.ContainsFunc(s.nodes, s.awaitsEnd)
 }
 
-// awaitsEnd reports whether the run waits for the command to end on a node, although no
+// awaitsEnd reports whether the run has to wait for the command to end on n. It assumes that no
 // further node will get the job.
 func (s *Set) awaitsEnd(n *Node) bool {
 	switch {
@@ -48,15 +49,16 @@ func (s *Set) awaitsEnd(n *Node) bool {
 	case s.killing:
 		return !n.kill.gaveUp
 	case n.outsider:
-		// Its outcome only matters to the error of a call that a limit keeps from its own nodes.
+		// An outsider is not in the call's result. Its outcome affects only the call's error, and
+		// only if a limit kept the call from starting its own nodes.
 		return s.halted == HaltedByFailures || s.yieldsToOthers()
 	default:
 		return true
 	}
 }
 
-// idleDeadline returns until when a run without unfinished nodes waits for nodes that it
-// has not heard of yet.
+// idleDeadline returns the time at which a run without unfinished nodes stops waiting for nodes that
+// it has not heard of yet.
 func (s *Set) idleDeadline() time.Time {
 	switch {
 	case s.killing:
@@ -70,8 +72,9 @@ func (s *Set) idleDeadline() time.Time {
 	}
 }
 
-// NextDeadline returns when the run needs a new listing and [Controller.Advance] if no node writes
-// anything. It returns the zero time if that depends on an event that is still queued.
+// NextDeadline returns the time at which the run needs a new listing and a call of
+// [Controller.Advance], even if no node writes anything. It returns the zero time if the deadline
+// depends on an event that is still queued.
 func (s *Set) NextDeadline() time.Time {
 	if !s.HasUnfinishedNodes() {
 		if !s.Submitted() {
@@ -97,12 +100,12 @@ func (s *Set) NextDeadline() time.Time {
 	return deadline
 }
 
-// EndOffers records that the run ends. If it was cut short, nodes that no event has gone out
-// to are skipped, nodes in doubt are lost, and running nodes stay Running.
+// EndOffers records that the run is ending, so that no further node gets the job. If the run was cut
+// short, some nodes have not ended yet. Those whose offer has not gone out become Skipped, those in
+// doubt become Lost, and those that are Running stay Running.
 //
-// It returns the nodes that could still acknowledge the job, keyed by the dispatch of
-// their offer. The caller fences them, and then calls [Set.Fenced] and
-// [Set.ResolveOffers].
+// EndOffers returns the nodes that could still acknowledge the job, keyed by the dispatch of their
+// offer. The caller fences these nodes, and then calls [Set.Fenced] and [Set.ResolveOffers].
 func (c *Controller) EndOffers() map[string][]string {
 	s := c.set
 	s.cleanedUp = true
@@ -124,7 +127,8 @@ func (c *Controller) EndOffers() map[string][]string {
 	return fences
 }
 
-// BeginCleanUp is [Controller.EndOffers] for a run that reads nothing more under its session.
+// BeginCleanUp is like [Controller.EndOffers], but for a run that will read nothing more under its
+// session. It first stops reading from the running nodes.
 func (c *Controller) BeginCleanUp(now time.Time) map[string][]string {
 	s := c.set
 	for _, n := range s.nodes {
@@ -135,7 +139,7 @@ func (c *Controller) BeginCleanUp(now time.Time) map[string][]string {
 	return c.EndOffers()
 }
 
-// stopReading makes do with what has arrived from a running node.
+// stopReading applies what has already arrived from a running node, without waiting for the rest.
 func (s *Set) stopReading(n *Node, now time.Time) {
 	switch {
 	case s.goal(n) == goalReplay:
@@ -147,15 +151,15 @@ func (s *Set) stopReading(n *Node, now time.Time) {
 	}
 }
 
-// HasUnfenceableOffer reports whether a node was lost because it could not be fenced. It may start the
-// command for as long as the session lasts.
+// HasUnfenceableOffer reports whether a node was lost because it could not be fenced. Such a node
+// may start the command for as long as the session lasts.
 func (s *Set) HasUnfenceableOffer() bool {
 	return slices.ContainsFunc(s.nodes, func(n *Node) bool { return n.Reasons.Has(CannotFence) })
 }
 
-// ResolveOffers decides the phase of the nodes that [Controller.EndOffers] returned and that were not
-// fenced. If fenceErr is nil, their own acks were in the way, so they are Running.
-// Otherwise it is unknown whether they have the job, and they are Lost.
+// ResolveOffers decides the phase of the nodes that [Controller.EndOffers] returned but that were
+// not fenced. If fenceErr is nil, these nodes acknowledged the job before they could be fenced, so
+// they become Running. Otherwise it is unknown whether they have the job, and they become Lost.
 func (s *Set) ResolveOffers(fenceErr error, now time.Time) {
 	for _, n := range s.nodes {
 		if n.Phase != Offered {
@@ -167,7 +171,8 @@ func (s *Set) ResolveOffers(fenceErr error, now time.Time) {
 			continue
 		}
 
-		// A kill in place still reads the node's output.
+		// The node needs a stream, because the run still reads its output if it goes on to kill the
+		// command under the same session.
 		s.markRunning(n, now)
 		n.Output.streams = []*stream{s.newOfferStream(n.launch.offer.dispatch)}
 	}

@@ -6,9 +6,9 @@ import (
 	"github.com/consulexec/consulexec/internal/keys"
 )
 
-// resolveName translates the name that an agent uses in its keys to the name of an
-// expected node. The two may differ in case, and a name in a key is a cleaned path.
-// A name that matches no node is returned unchanged.
+// resolveName translates the name that an agent uses in its keys to the name of an expected node.
+// The two names may differ in case, and the name in a key has been cleaned as a path (see
+// [keys.NodeName]). A name that matches no node is returned unchanged.
 func (s *Set) resolveName(name string) string {
 	if s.byName[name] != nil || !s.known {
 		return name

@@ -228,8 +228,8 @@ func (s *Set) nextOfferAction(n *Node) (action, time.Time) {
 	}
 }
 
-// willRetry reports whether the node, once fenced, gets a new offer because its
-// event may not have gone out.
+// willRetry reports whether the node, once fenced, gets a new offer because its event may not have
+// gone out.
 func (s *Set) willRetry(n *Node) bool {
 	return !n.launch.offer.retryAt.IsZero() && s.mayOfferAgain()
 }

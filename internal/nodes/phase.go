@@ -11,12 +11,12 @@ type Phase int
 // The phases. A node in one of the first four has not ended yet.
 const (
 	Waiting    Phase = iota // the node has no open offer
-	Offered                 // an event offers it the job, or is queued to do so
+	Offered                 // an event that offers it the job has gone out, or is queued
 	InDoubt                 // it may have started the command; only a query can tell
 	Running                 // it has acknowledged the job
 	Exited                  // the command has exited
 	Lost                    // it ran the command, or may have, and reported no exit
-	NoResponse              // it has not acknowledged the job, and never will
+	NoResponse              // it did not acknowledge the job, and never will
 	Skipped                 // it was never offered the job
 	Down                    // its agent was down or unknown before it could get the job
 	Killed                  // its command was killed
@@ -26,12 +26,13 @@ const (
 
 // transitions lists the phases that may follow each phase.
 //
-// A node can run the command without an offer from this run: an earlier call with the
-// same ID may have offered it the job, or another program may have sent the event. A
-// node leaves Lost only so that its command can be killed. See also revive.
+// A node can become Running without an offer from this call, because an earlier call with the same
+// ID may have offered it the job, or another program may have sent the event. The transition from
+// Lost exists only so that the node's command can be killed. See also revive, which bypasses this
+// table.
 //
-// A transition of a node that has ended changes its result, so the engine's reporter.isFinal has to allow
-// for it.
+// If a node that has ended changes its phase, its result changes too. The engine's reporter.isFinal
+// has to allow for each such transition.
 var transitions = [NumPhases][]Phase{
 	Waiting:    {Offered, InDoubt, Running, Skipped, Down},
 	Offered:    {Waiting, Running, InDoubt, NoResponse, Lost, Skipped},
@@ -42,16 +43,18 @@ var transitions = [NumPhases][]Phase{
 	NoResponse: {Down},
 }
 
-// Strict makes a transition that is not in the table panic. That is a bug in this package, so
-// tests set Strict before they start. In a service, the node only keeps its phase.
+// Strict causes a panic on any transition that the table does not allow. Such a transition is a bug
+// in this package, so tests set Strict before they start. In production Strict is false, and the
+// node simply keeps its phase.
 var Strict bool
 
-// MayBecome reports whether the table of transitions lets the node enter a phase.
+// MayBecome reports whether the table of transitions allows the node to enter the given phase.
 func (n *Node) MayBecome(to Phase) bool {
 	return slices.Contains(transitions[n.Phase], to)
 }
 
-// move changes a node's phase, which has to be allowed. Only revive bypasses it.
+// move changes a node's phase. The table must allow the transition; see Strict. Within a set, only
+// revive changes a phase without calling move.
 func (s *Set) move(n *Node, to Phase) {
 	if n.MayBecome(to) {
 		s.setPhase(n, to)
@@ -93,12 +96,12 @@ func (s *Set) NumAcked() int {
 	return s.count[InDoubt] + s.count[Running] + s.count[Exited] + s.count[Lost] + s.count[Killed]
 }
 
-// NumInFlight returns the number of nodes that have an offer or are active.
+// NumInFlight returns the number of nodes that are Offered, InDoubt or Running.
 func (s *Set) NumInFlight() int {
 	return s.count[Offered] + s.count[InDoubt] + s.count[Running]
 }
 
-// Waiting returns the names of the nodes that are still to get the job.
+// Waiting returns the names of the nodes that are waiting for an offer of the job.
 func (s *Set) Waiting() []string {
 	return s.namesOf((*Node).isWaiting)
 }
