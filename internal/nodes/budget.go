@@ -7,21 +7,21 @@ import (
 	"github.com/consulexec/consulexec/internal/utf8cut"
 )
 
-// Keep says how much of the nodes' output a set keeps in memory. Reports always carry all
-// of it.
+// Keep says how much of the nodes' output a set keeps in memory. It does not affect reports: each
+// [Report] carries its output in full.
 type Keep int
 
 // The policies for keeping output.
 const (
 	KeepFirst Keep = iota // the beginning of each node's output, within the limits below
-	KeepAll               // everything, but of unexpected nodes only up to maxKeptTotal
+	KeepAll               // everything, except that maxKeptTotal still limits unexpected nodes
 	KeepNone              // nothing but Output.Head
 )
 
 const (
-	// KeepFirst keeps up to maxKeptPerNode bytes of each node. Once it holds maxKeptTotal
-	// bytes, it keeps only minKeptPerNode, so that a large fleet cannot exhaust the memory
-	// and each node's result still shows something.
+	// KeepFirst keeps up to maxKeptPerNode bytes of each node's output. Once the set holds
+	// maxKeptTotal bytes, a node keeps more only until it has minKeptPerNode. This way a large
+	// fleet cannot exhaust the memory, and each node's result still shows some output.
 	maxKeptPerNode = 1 << 20
 	maxKeptTotal   = 256 << 20
 	minKeptPerNode = 4 << 10
@@ -30,16 +30,20 @@ const (
 	maxHead = 512
 )
 
-// These limit the memory of unexpected nodes, whose names any agent can invent: see unexpected.go.
+// These constants limit the memory that unexpected nodes use. Any agent can invent such nodes, so
+// there may be any number of them. See unexpected.go.
 const (
-	// nodeOverhead is about how many bytes a node takes besides its output, with the longest name.
+	// nodeOverhead is about how many bytes a node with the longest possible name uses, not
+	// counting its output.
 	nodeOverhead = 4 << 10
 
-	// maxUnfinishedLine is how many bytes OnLine and the program hold back of a line without an end.
+	// maxUnfinishedLine is the most bytes that OnLine and consul-exec buffer for a node while they
+	// wait for the end of a line.
 	maxUnfinishedLine = 64 << 10
 
-	// maxUnexpectedBytes is how much all unexpected nodes may hold. Beyond maxKeptTotal, it has room for
-	// 8,000 further nodes with minKeptPerNode each, which is more than Consul recommends for a datacenter.
+	// maxUnexpectedBytes is how much memory all unexpected nodes together may hold. The part beyond
+	// maxKeptTotal has room for 8,000 further nodes with minKeptPerNode bytes of output each. That
+	// is more nodes than Consul recommends for a datacenter.
 	maxUnexpectedBytes = maxKeptTotal + 64<<20
 )
 
@@ -48,8 +52,8 @@ type outputBudget struct {
 	keep Keep
 
 	// Together, these count against maxKeptTotal.
-	keptBytes       int // the output that is kept of the expected nodes
-	unexpectedBytes int // all that the other nodes hold
+	keptBytes       int // the output that is kept for expected nodes
+	unexpectedBytes int // all memory that unexpected nodes hold; see recount
 }
 
 // store appends to a node's output. It keeps what the limits allow, and hashes the rest.
@@ -80,7 +84,7 @@ func (b *outputBudget) store(n *Node, output []byte) {
 
 // storeStderr sets a node's standard error, as far as the limits allow.
 func (b *outputBudget) storeStderr(n *Node, stderr []byte) {
-	b.recount(n) // its stream no longer holds these bytes
+	b.recount(n) // the node's stream released stderr, which must not count twice
 	if room := b.roomInTotal(0); n.IsUnexpected() && len(stderr) > room {
 		stderr = utf8cut.TrimEnd(stderr[:room])
 		n.Output.Truncated = true
@@ -89,12 +93,12 @@ func (b *outputBudget) storeStderr(n *Node, stderr []byte) {
 	b.recount(n)
 }
 
-// bytesToKeep returns how many of the next length bytes of a node's output are kept.
+// bytesToKeep returns how many bytes to keep out of the next length bytes of a node's output.
 func (b *outputBudget) bytesToKeep(n *Node, length int) int {
 	numKept := len(n.Output.Head)
 	switch {
 	case n.Output.Bytes > int64(numKept):
-		return 0 // there may be room again, but what is kept must have no gap
+		return 0 // earlier bytes were dropped, so keeping these would leave a gap
 	case n.IsUnexpected() && b.isOverfull():
 		return 0
 	case b.keep == KeepNone:
@@ -102,26 +106,29 @@ func (b *outputBudget) bytesToKeep(n *Node, length int) int {
 	case b.keep == KeepFirst:
 		return min(length, maxKeptPerNode-numKept, b.roomInTotal(numKept))
 	case n.IsUnexpected():
-		return min(length, b.roomInTotal(numKept)) // an invented node has no runner that limits it
+		return min(length, b.roomInTotal(numKept)) // no runner limits an invented node's output
 	default:
 		return length
 	}
 }
 
-// roomInTotal returns how many more bytes maxKeptTotal allows a node that has numKept.
+// roomInTotal returns how many more bytes a node may keep under maxKeptTotal, if it already keeps
+// numKept bytes. The node may reach minKeptPerNode even if the total is used up.
 func (b *outputBudget) roomInTotal(numKept int) int {
 	left := maxKeptTotal - b.keptBytes - b.unexpectedBytes
 	guaranteed := minKeptPerNode - numKept
 	return max(0, left, guaranteed)
 }
 
-// isOverfull reports whether unexpected nodes hold more memory than they may. Further ones are ignored
-// then. That cannot pass for a success, because Set.limitMemory has given up on a node.
+// isOverfull reports whether unexpected nodes hold more than maxUnexpectedBytes. While they do, the
+// set ignores acks from new nodes. Ignoring them cannot make the run look successful, because
+// Set.limitMemory has already given up on a node by then.
 func (b *outputBudget) isOverfull() bool {
 	return b.unexpectedBytes > maxUnexpectedBytes
 }
 
-// recount updates the share of a node in unexpectedBytes.
+// recount recomputes how much memory an unexpected node holds, and adjusts unexpectedBytes. It does
+// nothing for an expected node.
 func (b *outputBudget) recount(n *Node) {
 	if !n.IsUnexpected() {
 		return
@@ -137,9 +144,10 @@ func (b *outputBudget) recount(n *Node) {
 	o.countedBytes = size
 }
 
-// drop hashes output that is beyond a limit.
+// drop adds output that is not kept to the hash that [Output.Sum] returns.
 func (o *Output) drop(output []byte) {
-	// Hashing starts with the first byte that is dropped. Head has all before it, until it is trimmed.
+	// The hash is created when the first byte is dropped, and must also cover the earlier bytes.
+	// Head contains all of them, so hash Head before trimming a split character from its end.
 	if o.hash == nil {
 		o.hash = sha256.New()
 		o.hash.Write(o.Head)

@@ -3,8 +3,8 @@ package nodes
 import "time"
 
 const (
-	// herdSize is the number of nodes from which an event has a herd. It is also how
-	// many of them must reply within one ack interval to show that Consul is busy.
+	// herdSize is how many nodes must receive one event to form a herd. It is also how many of them
+	// must reply within one ack interval to show that Consul is busy.
 	herdSize = 100
 
 	// All agents read the job before the first ack is written. readTimePerThousand is
@@ -12,12 +12,12 @@ const (
 	readTimePerThousand = 100 * time.Millisecond
 )
 
-// A herd is the nodes that receive one large event. They reply only as fast as Consul
-// accepts their writes. While many of them are replying, the others are probably
-// waiting for Consul, so they do not count as silent.
+// A herd is a large group of nodes that receive the same event. These nodes can reply only as fast
+// as Consul accepts their writes. While many of them are replying, the others are probably waiting
+// for Consul, so they do not count as silent.
 type herd struct {
-	// readTime is how long the nodes may take to read the job. They get it twice: after
-	// the event, and again after the first reply.
+	// readTime is how long the nodes may take to read the job. The run allows this time twice:
+	// after the event, and again after the first reply.
 	readTime time.Duration
 
 	windowStart time.Time // when the current count of replies began, or zero
@@ -36,7 +36,7 @@ func newHerd(size int, firedAt time.Time) *herd {
 	return &herd{readTime: readTime, busyEnd: firedAt.Add(readTime)}
 }
 
-// busyUntil returns until when the herd is known to keep Consul busy. For a nil herd it
+// busyUntil returns the time until which the herd counts as keeping Consul busy. For a nil herd it
 // returns the zero time.
 func (h *herd) busyUntil() time.Time {
 	if h == nil {
@@ -45,14 +45,14 @@ func (h *herd) busyUntil() time.Time {
 	return h.busyEnd
 }
 
-// countReply counts a reply from a node of a herd, which may be nil. The count starts
-// over after each ack interval.
+// countReply counts a reply from a node of the herd h. The count starts over after each ack
+// interval. If h is nil, countReply does nothing.
 func (s *Set) countReply(h *herd, now time.Time) {
 	if h == nil {
 		return
 	}
 
-	// This comes first, because the first reply also starts the first window.
+	// Detect the first reply before the code below sets windowStart.
 	isFirstReply := h.windowStart.IsZero()
 	if isFirstReply && h.readTime > 0 {
 		h.busyEnd = later(h.busyEnd, now.Add(h.readTime))
@@ -69,9 +69,10 @@ func (s *Set) countReply(h *herd, now time.Time) {
 	}
 }
 
-// herdDelay returns how much longer the node may be silent because its herd keeps
-// Consul busy. Each write of a node waits for those of all the others. That takes longer
-// than their acks did, because the run is now reading too, so the node gets twice that.
+// herdDelay returns how much longer than usual the node may be silent because its herd keeps Consul
+// busy. Each write of the node waits behind the writes of all the other nodes. That takes longer
+// than it did for the acks, because the run is now reading from Consul too. So the delay is twice
+// the time for which the herd was busy after its event.
 func (n *Node) herdDelay() time.Duration {
 	h, firedAt := n.launch.offer.herd, n.launch.offer.firedAt
 	if n.query.herd != nil {

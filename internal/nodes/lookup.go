@@ -7,16 +7,16 @@ import (
 )
 
 const (
-	// If gossip reports that an agent has failed, its node may be silent for one
-	// heartbeat interval plus heartbeatGrace. If gossip is wrong, a heartbeat arrives
-	// within that time. maxLookupInterval caps the interval, so that rare heartbeats do
-	// not delay the detection of a dead node.
+	// If gossip reports that an agent has failed, the run allows its node to be silent for one
+	// heartbeat interval plus heartbeatGrace. If gossip is wrong, a heartbeat arrives in that time.
+	// maxLookupInterval caps the interval in this sum, so that a long heartbeat interval does not
+	// delay the detection of a dead node.
 	maxLookupInterval = 10 * time.Second
 	heartbeatGrace    = time.Second
 
-	// maxNodeLookups is how many silent nodes are looked up individually, to see whether
-	// they have left the catalog. Each costs a request. If more are silent, only failed
-	// agents are noticed.
+	// maxNodeLookups is the most silent nodes that one lookup checks individually, to see whether
+	// they have left the catalog. Each check costs a request. If more nodes are silent, the lookup
+	// notices failed agents, but no further nodes that have left.
 	maxNodeLookups = 8
 )
 
@@ -28,7 +28,7 @@ var errAgentIsBack = errors.New("its agent came back")
 type lookup struct {
 	allListed bool      // all expected nodes were in the catalog when the run began
 	lastAt    time.Time // when the last lookup was due
-	inFlight  bool      // LookedUp has not been called for it yet
+	inFlight  bool      // that lookup has started, and LookedUp has not been called yet
 	denied    bool      // the token may not read the catalog
 }
 
@@ -48,14 +48,14 @@ func (s *Set) unreachableTimeout() time.Duration {
 	return s.lookupInterval() + heartbeatGrace
 }
 
-// lookupDueAt returns when a node is looked up if it stays silent.
+// lookupDueAt returns when to look up the node if it stays silent.
 func (s *Set) lookupDueAt(n *Node) time.Time {
 	silentAt := n.liveness.lastSeen.Add(s.unreachableTimeout())
 	return later(silentAt, s.lookup.lastAt.Add(s.lookupInterval()))
 }
 
-// nextLookup reports whether a lookup is due, because a node was silent at the time of a listing.
-// It also returns the nodes to look up individually.
+// nextLookup reports whether a lookup is due because an active node had been silent for too long at
+// listedAt, the time of a listing. It also returns the nodes to look up individually.
 func (s *Set) nextLookup(listedAt time.Time) (isDue bool, silent []string) {
 	if !s.lookup.mayStart() {
 		return false, nil
@@ -68,8 +68,8 @@ func (s *Set) nextLookup(listedAt time.Time) (isDue bool, silent []string) {
 		return false, nil
 	}
 
-	// If there are too many to look up individually, keep those that had left the
-	// catalog. Nothing else would show that they are back.
+	// If too many nodes are silent to look them up individually, keep only the nodes that an earlier
+	// lookup found missing from the catalog. No other part of the lookup would show that they are back.
 	if len(silent) > maxNodeLookups {
 		silent = slices.DeleteFunc(silent, func(name string) bool {
 			return !s.byName[name].hasLeftCatalog()
@@ -78,14 +78,14 @@ func (s *Set) nextLookup(listedAt time.Time) (isDue bool, silent []string) {
 	return true, silent[:min(len(silent), maxNodeLookups)]
 }
 
-// LookingUp records that the run has started the lookup that [Work] asked for at the time of a
-// listing. No other is due until [Set.LookedUp] has its result.
+// LookingUp records that the run started the lookup that [Work] asked for. listedAt is the time of
+// the listing that led to it. No other lookup is due until [Set.LookedUp] receives the result.
 func (s *Set) LookingUp(listedAt time.Time) {
 	s.lookup.inFlight = true
 	s.lookup.lastAt = listedAt
 }
 
-// hasLeftCatalog reports whether the node was missing when it was last looked up.
+// hasLeftCatalog reports whether the node was missing from the catalog when it was last looked up.
 func (n *Node) hasLeftCatalog() bool {
 	return n.liveness.unreachable == NotInCatalog
 }
@@ -95,14 +95,14 @@ type LookupResult struct {
 	Failed []string        // the agents that gossip cannot reach
 	Known  map[string]bool // for each node of Work.Silent, whether it is in the catalog
 	Err    error           // why the lookup failed, or nil
-	Denied bool            // it failed because the token may not read the catalog
+	Denied bool            // the lookup failed because the token may not read the catalog
 }
 
 // LookedUp records the result of a lookup. If the lookup failed, the previous result
 // stays in force. If it was denied, no node counts as unreachable any more, and there are
 // no further lookups.
 func (s *Set) LookedUp(result LookupResult) {
-	// A lookup that failed has ended too, so this precedes the early return.
+	// A failed lookup has also ended, so clear inFlight before the early return.
 	s.lookup.inFlight = false
 	s.lookup.denied = result.Denied
 	if result.Err != nil && !result.Denied {
@@ -139,8 +139,8 @@ func (n *Node) markUnreachable(reason Code) {
 	n.launch.wasOutOfTouch = true
 }
 
-// markReachable records that gossip reaches the node's agent. If it did not before, the
-// agent may have restarted and lost track of the command, so the node is queried at once.
+// markReachable records that gossip reaches the node's agent. An agent that was unreachable before
+// may have restarted and lost track of the command, so its node is queried at once.
 func (s *Set) markReachable(n *Node) {
 	if n.liveness.wasUnreachable && n.isActive() && s.answersQueries(n) {
 		n.suspect(errAgentIsBack)

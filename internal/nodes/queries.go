@@ -2,8 +2,8 @@ package nodes
 
 import "time"
 
-// An unanswered status query is repeated after queryBackoff. Each further pause is longer
-// by that much, up to maxQueryBackoff, because all runs share the capacity of gossip.
+// An unanswered status query is repeated after queryBackoff. Each further pause is longer by
+// another queryBackoff, up to maxQueryBackoff, because all runs share the capacity of gossip.
 const (
 	queryBackoff    = 5 * time.Second
 	maxQueryBackoff = 15 * time.Second
@@ -13,7 +13,7 @@ const (
 // the command. While the set is killing, the job also kills the command.
 type query struct {
 	dispatch string
-	open     bool      // the node has neither acknowledged it nor shown a sign of life
+	open     bool      // the node has not yet acknowledged the query or shown a sign of life
 	firedAt  time.Time // when the event went out; zero while it is queued
 	herd     *herd     // of the last large event that queried the node, or nil
 
@@ -44,15 +44,16 @@ func (q *query) markFired(at time.Time, h *herd) {
 	}
 }
 
-// markKillUnconfirmed follows markFired if Consul has not confirmed the event of a kill. That says nothing
-// about the node, so the attempts end only once events have failed for too long, and retryAt is zero.
+// markKillUnconfirmed is called after markFired if Consul did not confirm the event of a kill. That
+// failure says nothing about the node, so the attempt does not count. If retryAt is zero, events
+// have been failing for too long, and the node gets no further attempts.
 func (q *query) markKillUnconfirmed(retryAt time.Time) {
 	if retryAt.IsZero() {
 		q.attempts = maxKillAttempts
 		return
 	}
 
-	// The first attempt stays, because the next one would otherwise follow without a pause.
+	// Keep the count at 1 or more. At 0, nextKillAction would send the next kill without a pause.
 	q.attempts = max(q.attempts-1, 1)
 }
 
@@ -61,10 +62,10 @@ func (s *Set) answersQueries(n *Node) bool {
 	return s.config.QueryFor > 0 && s.mayGetEvents(n)
 }
 
-// canQuery reports whether the run can send the node the event of a query or a kill.
+// canQuery reports whether the run can send a query or a kill to the node.
 func (s *Set) canQuery(n *Node) bool {
 	if n.IsUnexpected() {
-		return s.mayGetEvents(n) && s.config.CanName(n.Name) // the event has the offer's filters
+		return s.mayGetEvents(n) && s.config.CanName(n.Name) // its event carries the offer's filters
 	}
 	return s.config.CanQuery(n.Name)
 }
@@ -84,7 +85,8 @@ func (n *Node) lastHeard() time.Time {
 	return later(n.liveness.lastSeen, n.query.ackedAt)
 }
 
-// suspect records that the node needs a status query. The first reason is kept.
+// suspect records why the node needs a status query. If the node is already suspect, the earlier
+// reason is kept.
 func (n *Node) suspect(reason error) {
 	if n.liveness.suspicion == nil {
 		n.liveness.suspicion = reason
@@ -101,9 +103,9 @@ func (n *Node) WasQueried() bool {
 	return n.query.attempts > 0
 }
 
-// Queried records that a dispatch queries nodes for their status, and for their output
-// from the byte offset from on, and that its event is queued. The query replaces their
-// previous one, but a late answer to that still counts.
+// Queried records that the event of a query is queued. The query's dispatch asks the nodes for
+// their status, and for their output starting at the byte offset from. It replaces each node's
+// previous query, but a late answer to the previous query still counts.
 func (s *Set) Queried(dispatch string, from int64, nodes []*Node) {
 	for _, n := range nodes {
 		if n.query.open {
@@ -119,11 +121,12 @@ func (s *Set) Queried(dispatch string, from int64, nodes []*Node) {
 	s.queryDispatches[dispatch] = true
 }
 
-// Bystanders returns the nodes that must be fenced out of a query's dispatch if its event
-// is to go to all nodes. They would otherwise send their output again, never start the
-// command, or kill the children that hold its output.
+// Bystanders returns the nodes of the set that a query's dispatch is not meant for. If the query's
+// event is to go to all nodes, the bystanders must be fenced out of the dispatch first. Otherwise
+// they would act on it too: a node would resend its output, make sure that the command never starts
+// there, or kill the child processes that hold the command's output open.
 //
-// ok is false if such an event is not an option: the run does not know its nodes, at
+// ok is false if the event should not go to all nodes, because the run does not know its nodes, at
 // least half of them are bystanders, or a bystander cannot be fenced.
 func (s *Set) Bystanders(dispatch string) (names []string, ok bool) {
 	for _, n := range s.nodes {
@@ -138,16 +141,16 @@ func (s *Set) Bystanders(dispatch string) (names []string, ok bool) {
 	return names, s.known && 2*len(names) < len(s.nodes)
 }
 
-// ackQuery records that a node has acknowledged a query. That is not a sign of life: only
-// the text of the answer is. Otherwise a node that acknowledges each query and prints
-// nothing would be queried forever.
+// ackQuery records that a node acknowledged a query. The ack does not count as a sign of life,
+// although the text of the answer does. If the ack counted, a node that acknowledges each query but
+// prints nothing would be queried forever.
 func (s *Set) ackQuery(n *Node, dispatch string, now time.Time) {
 	s.lastActivity = now
 	n.query.ackedAt = now
 	n.liveness.suspicion = nil
 	n.liveness.unreachable = ""
 
-	// The late ack of an earlier query leaves the current one open.
+	// A late ack of an earlier query leaves the current query open.
 	if n.query.dispatch == dispatch {
 		n.query.open = false
 		s.countReply(n.query.herd, now)
@@ -171,19 +174,20 @@ func (s *Set) nextQueryAction(n *Node) (action, time.Time) {
 	case q.attempts == 0 || q.nextAt.Before(lastSeen.Add(s.config.QueryFor)):
 		return actionQuery, later(q.nextAt, q.herd.busyUntil().Add(queryBackoff))
 	case q.open:
-		// The node gets a full ack timeout for its last query.
+		// Allow the node a full ack timeout to acknowledge its last query.
 		return actionGiveUp, later(giveUpAt, q.silentSince().Add(s.config.AckTimeout))
 	default:
 		return actionGiveUp, giveUpAt
 	}
 }
 
-// SessionReplaced records that the run has a new session. No node can acknowledge a job of the
-// old one any more. Nodes that have done so, or may have, get a status query. The others wait for
-// a new offer.
+// SessionReplaced records that the run has a new session, so that no node can acknowledge a job of
+// the old session any more. Active nodes, and nodes whose offer had gone out, become due for a
+// status query. Nodes whose offer was still queued wait for a new offer.
 //
-// reason says why the old session was lost. It is nil if the run has destroyed it itself: for a
-// gate, where no node is active, or to kill the commands, which needs no suspicion.
+// reason says why the old session was lost, and becomes the suspicion of the nodes to query. It is
+// nil if the run destroyed the session on purpose: for a gate or a wait for health, when it is not
+// waiting for any command, or to kill the commands, which needs no suspicion.
 func (c *Controller) SessionReplaced(reason error, now time.Time) {
 	s := c.set
 	for _, n := range s.nodes {
@@ -197,9 +201,9 @@ func (c *Controller) SessionReplaced(reason error, now time.Time) {
 			n.restartQueries(reason)
 
 		case n.isActive():
-			// The node could not write without the session, so its silence does not
-			// count, unless it was already suspect. restartQueries makes it suspect, and
-			// therefore comes second.
+			// The node could not write without the session, so do not count that time as silence,
+			// unless the node was already suspect or unreachable. Test this before restartQueries,
+			// which overwrites the suspicion.
 			if n.liveness.suspicion == nil && n.liveness.unreachable == "" {
 				n.liveness.lastSeen = now
 			}
@@ -209,12 +213,12 @@ func (c *Controller) SessionReplaced(reason error, now time.Time) {
 
 	s.openDispatches = nil
 	clear(s.queryDispatches)
-	clear(s.aliases)          // any agent can add spellings
-	s.lookup.inFlight = false // it ended with the session
+	clear(s.aliases)          // any agent can make this cache grow
+	s.lookup.inFlight = false // a lookup in progress ended with the session
 }
 
-// restartQueries forgets the node's dispatches of a lost session, and makes a status
-// query due at once.
+// restartQueries forgets the node's streams and query, which belong to the old session, and makes a
+// status query due at once.
 func (n *Node) restartQueries(reason error) {
 	n.liveness.suspicion = reason
 	n.launch.wasOutOfTouch = true

@@ -9,29 +9,31 @@ import (
 // runner.Trailer.Length.
 const unknownLength = -1
 
-// maxPreamble is how many bytes a stream keeps of the end of its preamble. That is enough for the
-// frame with the outcome, and the begin marker after it.
+// maxPreamble is how many bytes a stream keeps from the end of its preamble. That is enough for the
+// runner's outcome frame, which [runner.Trailer.IsAuthentic] looks for there, and for the begin
+// marker that follows the frame.
 const maxPreamble = 256
 
-// A stream is what the job of one dispatch prints on one node. The stream of an offer has
-// all of the command's output, and that of a query has the output from some offset on. A
-// node's streams may overlap.
+// A stream is what the job of one dispatch prints on one node. An offer's stream contains all of
+// the command's output, and a query's stream contains the output from some offset on. A node's
+// streams may therefore overlap.
 //
 // Under the runner, a stream has these parts:
 //
 //	preamble  begin marker  output  [standard error]  trailer
 //
-// The preamble is mostly what the node's shell prints as it starts, such as warnings. The
-// stream of a plain job has only the output.
+// The preamble is mostly what the node's shell prints as it starts, such as warnings. The trailer
+// says how the command ended. The stream of a plain job contains only the output.
 type stream struct {
 	dispatch string
 	isQuery  bool
-	offset   int64 // of the stream's next byte in the node's output
+	offset   int64 // the position of the stream's next byte in the node's output
 
-	// predatesKill says that the dispatch is older than the kill. It cannot show that the node has got that.
+	// predatesKill says that the dispatch is older than the kill. Activity on such a stream does
+	// not show that the node received the kill.
 	predatesKill bool
 
-	beginMarker []byte // nil once it has arrived, and for a plain job
+	beginMarker []byte // the marker to look for; nil once it has arrived, and for a plain job
 	preamble    []byte // the end of the preamble
 	filter      trailerFilter
 }
@@ -59,14 +61,14 @@ func (st *stream) hasBegun() bool {
 	return st.beginMarker == nil
 }
 
-// skipPreamble takes the stream's next chunk, and returns the part of it that follows the
-// begin marker.
+// skipPreamble consumes the stream's next chunk, and returns the part of the chunk that
+// follows the begin marker.
 func (st *stream) skipPreamble(chunk []byte) []byte {
 	if st.hasBegun() {
 		return chunk
 	}
 
-	// The marker may span chunks, so it is searched for in the preamble's end too.
+	// The marker may span chunks, so include the saved end of the preamble in the search.
 	preamble, rest, found := bytes.Cut(slices.Concat(st.preamble, chunk), st.beginMarker)
 	if found {
 		st.beginMarker = nil
@@ -77,8 +79,9 @@ func (st *stream) skipPreamble(chunk []byte) []byte {
 	return rest
 }
 
-// findStream returns the node that an agent calls name, and its stream for a dispatch. The
-// stream is nil if there is no such node, the node is not active, or it has no such stream.
+// findStream returns the node with the given name, as an agent spells it, and that node's
+// stream for a dispatch. The stream is nil if there is no such node, the node is not
+// active, or it has no such stream.
 func (s *Set) findStream(name, dispatch string) (*Node, *stream) {
 	n := s.byName[name]
 	if n == nil {
@@ -96,16 +99,16 @@ func (s *Set) findStream(name, dispatch string) (*Node, *stream) {
 	return n, nil
 }
 
-// dropStream forgets a stream, so that anything more from it is ignored.
+// dropStream forgets a stream, so that anything that arrives on it later is ignored.
 func (n *Node) dropStream(st *stream) {
 	n.Output.streams = slices.DeleteFunc(n.Output.streams, func(other *stream) bool {
 		return other == st
 	})
 }
 
-// closeStreams delivers the output that a node's streams have held back, and forgets them.
-// length is that of the command's complete output, or unknownLength. Whatever is held
-// beyond it is the beginning of a trailer, and is dropped.
+// closeStreams delivers the output that a node's streams were holding back, and forgets the
+// streams. length is the length of the command's complete output, or unknownLength. Any held bytes
+// beyond that length are the beginning of a trailer, and are dropped.
 func (s *Set) closeStreams(n *Node, length int64) {
 	for _, st := range n.Output.streams {
 		held, _ := st.filter.flush(s.config.Stderr)

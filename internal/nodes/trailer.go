@@ -7,12 +7,12 @@ import (
 	"github.com/consulexec/consulexec/internal/runner"
 )
 
-// A trailerFilter separates a command's output from the suffix that the runner appends to
-// it: standard error, if that is sent separately, and then the trailer. Both begin with
-// the mark.
+// A trailerFilter separates a command's output from the suffix that the runner appends to it. The
+// suffix consists of standard error, if that is sent separately, and then the trailer, which says
+// how the command ended. Both parts begin with the mark (Config.Mark).
 //
-// The command can print the mark too. So output that could be the beginning of the suffix
-// is held back until more output disproves that, or the job ends.
+// The command can print the mark too. So the filter holds back any bytes that could be the
+// beginning of the suffix, until later bytes show that they are ordinary output, or the job ends.
 //
 // The zero value passes everything through.
 type trailerFilter struct {
@@ -20,8 +20,9 @@ type trailerFilter struct {
 	held []byte // the last bytes of the stream, if they may belong to the suffix
 }
 
-// add takes the stream's next chunk, and returns the output that is now certain, in two
-// parts: bytes that were held back before, and bytes of chunk. Either may be empty.
+// add consumes the stream's next chunk, and returns the bytes that are now certain to be
+// output. released contains bytes that were held back before, and output contains bytes of
+// chunk. Either may be empty.
 func (f *trailerFilter) add(chunk []byte) (released, output []byte) {
 	if f.mark == nil || len(chunk) == 0 {
 		return nil, chunk
@@ -31,8 +32,8 @@ func (f *trailerFilter) add(chunk []byte) (released, output []byte) {
 	previous := f.held
 	f.held = slices.Concat(previous, chunk)
 
-	// If the command could not start, the text before the trailer is the runner's
-	// explanation. It is held back, as flush may have to return it as standard error.
+	// If the command could not start, the text before the trailer is the runner's explanation. Hold
+	// that text back, because flush may have to return it as standard error.
 	if _, trailer := f.trailer(); trailer != nil && trailer.StartFailed && len(previous) == 0 {
 		return nil, nil
 	}
@@ -45,20 +46,21 @@ func (f *trailerFilter) add(chunk []byte) (released, output []byte) {
 	return previous, chunk[:start-len(previous)]
 }
 
-// possibleSuffixStart returns the first position in the held bytes at which the suffix
-// could begin, or their length if there is none.
+// possibleSuffixStart returns the first position in f.held at which the suffix could begin, or
+// len(f.held) if there is no such position.
 func (f *trailerFilter) possibleSuffixStart() int {
 	start := f.indexMark(f.held, runner.MayEnd)
 
-	// The bytes may also end in the middle of a mark, whose only NUL is its first byte.
+	// The held bytes may also end in the middle of a mark. A mark begins with a NUL and contains no
+	// other, so a partial mark can only begin at the last NUL.
 	if i := bytes.LastIndexByte(f.held, 0); i >= 0 && bytes.HasPrefix(f.mark, f.held[i:]) {
 		start = min(start, i)
 	}
 	return start
 }
 
-// indexMark returns the position of the first mark in text for which accept is true of
-// the text after it, or len(text) if there is none.
+// indexMark returns the position of the first mark in text that satisfies accept, or len(text) if
+// no mark does. accept is called with the text that follows the mark.
 func (f *trailerFilter) indexMark(text []byte, accept func(rest []byte) bool) int {
 	rest := text
 	for {
@@ -73,8 +75,9 @@ func (f *trailerFilter) indexMark(text []byte, accept func(rest []byte) bool) in
 	}
 }
 
-// trailer returns the trailer with which the stream currently ends, or nil, and the held
-// bytes before it. The command may have forged that trailer: see Trailer.IsAuthentic.
+// trailer returns the trailer with which the stream currently ends, and the held bytes before it.
+// If the stream does not end with a trailer, the result is all held bytes and nil. The command may
+// have forged the trailer: see [runner.Trailer.IsAuthentic].
 func (f *trailerFilter) trailer() (before []byte, _ *runner.Trailer) {
 	i := bytes.LastIndex(f.held, f.mark)
 	if i < 0 {
@@ -88,11 +91,13 @@ func (f *trailerFilter) trailer() (before []byte, _ *runner.Trailer) {
 	return f.held[:i], &trailer
 }
 
-// flush ends the stream, and returns the held bytes without the trailer. They are split
-// into output and standard error, whether or not this call has asked for that: an earlier
-// call with the same ID may have. Without a trailer, both may be incomplete.
+// flush ends the stream, and returns the held bytes without the trailer, split into output and
+// standard error. It splits them even if this call did not ask for a separate standard error,
+// because an earlier call with the same ID may have asked. If the stream has no trailer, both parts
+// may be incomplete.
 //
-// separateStderr says where the runner's reason for not starting the command belongs.
+// If the runner could not start the command, flush returns the runner's explanation as stderr if
+// separateStderr is true, and as output otherwise.
 func (f *trailerFilter) flush(separateStderr bool) (output, stderr []byte) {
 	text, trailer := f.trailer()
 	f.held = nil // on every path, because closeStreams flushes the stream once more
@@ -104,8 +109,8 @@ func (f *trailerFilter) flush(separateStderr bool) (output, stderr []byte) {
 		return nil, text
 	}
 
-	// Standard error has a header with its length, which must reach exactly to the
-	// trailer. If the stream broke off before the trailer, any header will do.
+	// Standard error begins with a header that states its length. Accept a header only if that length
+	// reaches exactly to the trailer. If the stream broke off before the trailer, accept any header.
 	start := f.indexMark(text, func(rest []byte) bool {
 		body, length := runner.ParseStderr(rest)
 		return length == len(body) || (length >= 0 && trailer == nil)

@@ -2,23 +2,25 @@ package nodes
 
 import "time"
 
-// A node is unexpected if only its ack says that it belongs to the run. In a run that does not know
-// its nodes, all of them are. Otherwise it may have just joined the cluster. But any agent can write
-// an ack under any name, so the run reports such a node without trusting it:
+// A node is unexpected if its ack is the only evidence that it belongs to the run. If the run does
+// not know its nodes, all nodes are unexpected. Otherwise an unexpected node may be one that has
+// just joined the cluster. But any agent can write an ack under any name, so the run reports such a
+// node without trusting it:
 //
-//   - It gets no event unless the offer could reach it. Any agent can also replace the job of a query,
-//     and would so run a command of its own there.
-//   - It does not get into the record, whose nodes later calls query.
-//   - All memory that it holds counts against the limit on output, because there may be any number
-//     of invented nodes.
+//   - The run sends the node no event unless the offer could have reached it. Any agent can also
+//     replace the job of a query, and could otherwise run a command of its own on that node.
+//   - The node is not added to the record, because later calls query the nodes in the record.
+//   - All memory that the node holds counts against the limit on output, because there may be any
+//     number of invented nodes.
 
-// IsUnexpected reports whether neither this call has selected the node, nor the record has it.
+// IsUnexpected reports whether the node is neither selected by this call nor listed in the record.
 func (n *Node) IsUnexpected() bool {
 	return !n.selected && !n.recorded
 }
 
-// OfferedToAll records that the event of an offer does not name its nodes. reaches reports whether
-// a node with this name could get the job by it, if it has the right services.
+// OfferedToAll records that the event of an offer goes to all nodes instead of naming them. reaches
+// reports whether a node with the given name could receive the job through that event, assuming
+// that the node has the right services.
 func (s *Set) OfferedToAll(reaches func(name string) bool) {
 	s.broadcastReaches = reaches
 }
@@ -36,7 +38,8 @@ func (s *Set) mayGetEvents(n *Node) bool {
 	return s.WasOfferedToAll() && s.broadcastReaches(n.Name)
 }
 
-// limitMemory gives up on an unexpected node if what it has just written is too much.
+// limitMemory is called after a node has written something. It gives up on that node if it is
+// unexpected, and the unexpected nodes together now hold too much memory.
 func (s *Set) limitMemory(n *Node, now time.Time) {
 	s.budget.recount(n)
 	if n.IsUnexpected() && n.isActive() && s.budget.isOverfull() {

@@ -2,19 +2,20 @@ package nodes
 
 import "slices"
 
-// This file keeps what package rollout, or the record, says about the health of a node.
+// This file stores what package rollout, or the record, says about the health of a node. A "wait"
+// here is a wait for health, in which the rollout polls the health checks of its nodes.
 
-// A Check is the reason why a node is not healthy: a health check that is not passing. The zero value
-// says that the catalog lacks the node or its service. With only Output, it lacks some instances. The
-// record of an idempotent run stores it.
+// A Check says why a node is not healthy. Normally it describes a health check that is not passing.
+// The zero value means that the node or its service is missing from the catalog. If only Output is
+// set, some instances of the service are missing. The record of an idempotent run stores Checks.
 type Check struct {
 	ID     string `json:",omitempty"`
 	Status string `json:",omitempty"`
 	Output string `json:",omitempty"`
 }
 
-// A Verdict is what waits have found out about the health of a node. The zero value is Unverified, so a node
-// never counts as healthy for lack of a verdict.
+// A Verdict is what the waits have found out about the health of a node. The zero value is
+// Unverified, so a node without a verdict never counts as healthy.
 type Verdict struct {
 	Kind  VerdictKind
 	Check *Check // why the node is Unhealthy; otherwise nil
@@ -26,12 +27,13 @@ type VerdictKind int
 // The kinds of verdicts.
 const (
 	Unverified VerdictKind = iota // no wait has found the node healthy or unhealthy yet
-	Healthy                       // it has been passing for the minimum time
-	Unhealthy                     // a wait has failed it
-	Exempt                        // nobody waits for its health
+	Healthy                       // its checks were passing for the minimum healthy time
+	Unhealthy                     // a wait found it unhealthy
+	Exempt                        // the run does not wait for its health
 )
 
-// Judge sets the verdict on a node that [Node.HasSucceeded]. An unhealthy one counts as a failure.
+// Judge sets the verdict on a node for which [Node.HasSucceeded] is true. An unhealthy node
+// counts as a failure.
 func (c *Controller) Judge(n *Node, verdict Verdict) {
 	n.Verdict = verdict
 	if verdict.Kind == Unhealthy {
@@ -39,13 +41,14 @@ func (c *Controller) Judge(n *Node, verdict Verdict) {
 	}
 }
 
-// Unhealthy returns the nodes that a wait has failed, including outsiders.
+// Unhealthy returns the nodes that a wait found unhealthy, including outsiders (see [History]).
 func (s *Set) Unhealthy() []*Node {
 	return slices.DeleteFunc(slices.Clone(s.nodes), func(n *Node) bool { return n.Verdict.Kind != Unhealthy })
 }
 
-// RestoreHealth sets what other calls have found out about the node, for a reader, or for a run that
-// starts nothing. It takes effect once the command has exited with 0.
+// RestoreHealth sets the verdict that other calls recorded for the node. It is for calls that do
+// not judge health themselves: those that only read a run, and those whose ID is stopped. The
+// verdict takes effect once the command has exited with 0.
 func (n *Node) RestoreHealth(recorded Verdict) {
 	n.recordedHealth = &recorded
 	n.applyRecordedHealth()
