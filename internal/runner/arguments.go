@@ -6,39 +6,46 @@ import (
 	"strings"
 )
 
-// This file passes arguments to a command that is only a program. Any other command has to refer to them, and
-// ignored_args.go finds those that do not. Appending "$@" to those would be unsafe: after "true;" or "A=1",
-// the arguments would be the command.
+// This file passes arguments to a "bare program": a command that consists only of a program's name
+// or path. The job appends "$@" to such a command.
+//
+// Any other command has to refer to its arguments itself, and ignored_args.go detects commands that
+// do not. Appending "$@" to an arbitrary command would be unsafe: after "true;" or "A=1", the shell
+// would execute the arguments as a command.
 
 // posixShells are the shells whose commands refer to arguments as $1 and $@.
 var posixShells = []string{"sh", "ash", "bash", "dash", "ksh", "mksh", "yash", "zsh"}
 
-// shellName returns the name of a shell without its version, as "ksh" for /bin/ksh93.
+// shellName returns the name of a shell without its version, for example "ksh" for /bin/ksh93.
 func shellName(path string) string {
 	name := strings.TrimSuffix(programName(path), ".exe")
 	return strings.TrimRight(name, "0123456789.-")
 }
 
-// hasPOSIXShell reports whether a command with arguments is text for a POSIX shell.
+// hasPOSIXShell reports whether a POSIX shell runs the command, assuming that it has arguments.
 func (s *Spec) hasPOSIXShell() bool {
 	return s.ByAgentShell() || slices.Contains(posixShells, shellName(s.Shell))
 }
 
-// bareProgram matches a command that is only the name or the path of a program. env would take a leading "-"
-// for an option, and a word with "=" for a variable. A shell would expand a leading "~".
+// bareProgram matches a command that is only the name or the path of a program. It excludes a
+// leading "-", which env would treat as an option, any "=", which env would treat as an assignment,
+// and a leading "~", which a shell would expand.
 var bareProgram = regexp.MustCompile(`^[\pL\pN_./][\pL\pM\pN_./+,@:~-]*$`)
 
-// What a job puts around a bare program. Without env, mksh and zsh would run their own test or printf, which
-// can execute an argument. The comment tells this text from a caller's own.
+// A job puts programPrefix and programSuffix around a bare program. Without env, mksh and zsh would
+// run their built-in test or printf, which can execute code in an argument. The shell comment in
+// the suffix lets commandOf distinguish this text from a command that the caller wrote.
 const (
 	programPrefix = "exec /usr/bin/env "
 	programSuffix = ` "$@" # consulexec`
 )
 
-// shellSpace is what may surround a bare program, as in a script of one line. The job keeps it.
+// shellSpace lists the characters that may surround a bare program, such as the final newline of a
+// one-line script. The job preserves them.
 const shellSpace = " \t\n"
 
-// shellText returns the command as its shell gets it.
+// shellText returns the text that the shell receives. That is the command itself, except that a
+// bare program is wrapped so that it receives the arguments.
 func (s *Spec) shellText() string {
 	name := strings.Trim(s.Command, shellSpace)
 	if len(s.Args) > 0 && s.hasPOSIXShell() && bareProgram.MatchString(name) {

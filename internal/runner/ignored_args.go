@@ -6,8 +6,9 @@ import (
 	"strings"
 )
 
-// IgnoresArgs reports whether the command has arguments, and evidently refers to none of them. It looks for a
-// slip, and does not parse the command: what it cannot judge counts as a use.
+// IgnoresArgs reports whether the command is given arguments but evidently refers to none of them.
+// The check is meant to catch a caller's oversight, and does not parse the command. When in doubt,
+// it assumes that the command uses its arguments.
 func (s *Spec) IgnoresArgs() bool {
 	switch {
 	case len(s.Args) == 0:
@@ -21,14 +22,14 @@ func (s *Spec) IgnoresArgs() bool {
 	}
 }
 
-// HasArgv reports whether a shell has its arguments in $argv, and knows no "$@".
+// HasArgv reports whether shell provides its arguments in $argv, and does not support "$@".
 func HasArgv(shell string) bool {
 	return slices.Contains([]string{"csh", "fish", "tcsh"}, shellName(shell))
 }
 
-// mayUseArgs reports whether text for a POSIX shell has anything that may read its arguments.
+// mayUseArgs reports whether a POSIX shell command contains anything that may read its arguments.
 func mayUseArgs(command string) bool {
-	// The shell expands the text of a trap later, however it is quoted.
+	// The shell expands a trap's text when the trap runs, no matter how that text is quoted.
 	if trapWithArg.MatchString(command) {
 		return true
 	}
@@ -40,21 +41,21 @@ func mayUseArgs(command string) bool {
 	return argReader.MatchString(environmentSetup.ReplaceAllString(code, ";"))
 }
 
-// trapWithArg matches a trap whose quoted text has $1, $@ or the like.
+// trapWithArg matches a trap whose quoted text contains $1, $@ or the like.
 var trapWithArg = regexp.MustCompile(`\btrap\s+('[^']*|"(\\.|[^"])*)\$\{?[1-9@*#]`)
 
 // argExpansion matches $1, ${1:-x}, $@, $#, ${!n} and the like, unless a backslash escapes the "$".
 var argExpansion = regexp.MustCompile(`(^|[^\\])(\\\\)*\$` +
 	`(\{?(\(\w*\))?[#=]?([1-9@*]|argv|BASH_ARGV)|#|\{#\}|\{!)`)
 
-// argReader matches a command that needs no such expansion: getopts, a loop without "in", or one that runs
-// text from elsewhere.
+// argReader matches a command that can read the arguments without such an expansion: getopts, a for
+// or select loop without "in", or a command that runs text from elsewhere (".", source and eval).
 var argReader = regexp.MustCompile(`(^|[;&|({)\n])\s*` + // the beginning of a command
 	`((if|then|elif|else|while|until|do|time|command|builtin|!|\w+=\S*)\s+)*` +
 	`((getopts|\.|source|eval)(\s|$)|(for|select)\s+\w+\s*(;|\sdo\b))`)
 
-// environmentSetup matches the usual ways to set variables for the next command. They are assumed to read no
-// arguments.
+// environmentSetup matches the usual ways of setting variables for the next command, such as
+// ". /etc/profile;". These are assumed not to read the arguments.
 var environmentSetup = regexp.MustCompile(`(` +
 	`(\.|source)\s+"?(/etc/[\w./-]+|/dev/null|(\S*/)?(\.\w+|\w*\.?env|profile|activate)(\.sh)?)"?|` +
 	`eval\s+"?\$\([^()]*\)"?` +
@@ -64,14 +65,16 @@ var environmentSetup = regexp.MustCompile(`(` +
 var shellToken = regexp.MustCompile(strings.Join([]string{
 	`((?:^|[ \t\n;])#.*|'[^']*'|\\.)`, // group 1: a comment, single quotes, or an escaped character
 
-	// Double quotes, in which an apostrophe means nothing. They may have a simple command substitution.
+	// A string in double quotes, where an apostrophe has no special meaning. The string may contain
+	// a simple command substitution.
 	`"(?s:\\.|[^"\\$\x60]|\$[^("]|\$\((?:[^()"']|"[^"()]*"|'[^']*')*\))*\$?"`,
 
 	`(<<|\$'|\x60|")`, // group 2: a here-document, $'…', a backquote, or more intricate double quotes
 }, "|"))
 
-// withoutLiterals returns a command with a space in place of each part in which the shell expands no "$".
-// From where quotes follow other rules, the text stays as it is.
+// withoutLiterals returns command with a space in place of each part in which the shell does not
+// expand "$". It stops at the first construct with other quoting rules, such as a here-document,
+// and leaves the rest of the text unchanged.
 func withoutLiterals(command string) string {
 	var text strings.Builder
 	copied := 0

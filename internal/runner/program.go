@@ -9,25 +9,29 @@ import (
 var shellFiles embed.FS
 
 var (
-	// launcher is the shell text that an agent runs.
+	// launcher is the shell text that an agent runs. It starts the runner in a new shell.
 	launcher = joinFiles("launch.sh")
 
-	// plainLauncher takes its place for a command that has arguments, and needs no runner.
+	// plainLauncher replaces launcher for a command that has arguments but does not need the
+	// runner.
 	plainLauncher = joinFiles("plain.sh")
 
-	// program is the runner without its parameters. main.sh is last, as it calls main.
+	// program is the runner's text without its parameters. main.sh comes last, because it calls
+	// main.
 	program = "cx_child_program=" + quote(joinFiles("child.sh")) + "\n" +
 		"cx_sweeper_program=" + quote(joinFiles("common.sh", "sweeper.sh")) + "\n" +
 		joinFiles("common.sh", "state.sh", "frames.sh", "setup.sh", "refuse.sh", "payload.sh",
 			"script.sh", "start.sh", "output.sh", "live.sh", "stderr.sh", "timer.sh", "kill.sh",
 			"status.sh", "main.sh")
 
-	// readFunctions precede the program in a read. No other job calls them, or has to carry them.
+	// readFunctions is the text that a [ReadJob] puts before program. Other jobs never call these
+	// functions, and so leave them out.
 	readFunctions = joinFiles("read.sh")
 )
 
-// joinFiles joins shell files without comments, indentation and the lines that source
-// variables.sh. No quoted text in them may span lines or contain " # ".
+// joinFiles concatenates the named shell files. It strips their comments and indentation, and the
+// lines that source variables.sh. It does not parse the files, so a quoted string in them must not
+// span lines or contain " # ".
 func joinFiles(names ...string) string {
 	var text strings.Builder
 	for _, name := range names {

@@ -8,23 +8,24 @@ import (
 // doubleQuoteEscaper escapes the characters that are special within double quotes.
 var doubleQuoteEscaper = strings.NewReplacer(`\`, `\\`, "$", `\$`, "`", "\\`", `"`, `\"`)
 
-// nonASCIIPattern matches a sequence of bytes that are not ASCII, and the digit after it, if any.
+// nonASCIIPattern matches a sequence of non-ASCII bytes, and the digit that follows it, if any.
 var nonASCIIPattern = regexp.MustCompile(`[^[:ascii:]]+[0-9]?`)
 
 // emptyExpansion expands to nothing within double quotes.
 const emptyExpansion = "${0+}"
 
-// quote quotes a word for the shell, in any locale that glibc lists as supported. ASCII may become
-// twice as long, and other UTF-8 four times.
+// quote quotes a word for the shell. The result is safe in any locale that glibc lists as
+// supported. Quoting may make ASCII text twice as long, and other UTF-8 text four times as long.
 func quote(word string) string {
 	// Bash parses text in the agent's locale. In GBK, Big5 and Shift JIS, a backslash can be the
-	// second byte of a character, and then escapes nothing. A quote never can.
+	// second byte of a character, in which case it escapes nothing. A quote character can never be
+	// a second byte, so use single quotes for text that is not ASCII.
 	if nonASCIIPattern.MatchString(word) {
 		return nonASCIIPattern.ReplaceAllStringFunc(singleQuote(word), endPartialCharacter)
 	}
 
-	// Take the shorter way. Within single quotes, a single quote takes three more bytes. Within
-	// double quotes, each special character takes one more.
+	// Use whichever kind of quotes gives the shorter result. Within single quotes, each single
+	// quote costs three extra bytes. Within double quotes, each special character costs one.
 	singleQuoteCost := 3 * strings.Count(word, "'")
 	doubleQuoteCost := 0
 	for _, special := range []string{`\`, "$", "`", `"`} {
@@ -41,28 +42,30 @@ func singleQuote(word string) string {
 	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
 }
 
-// endPartialCharacter rewrites a match of nonASCIIPattern within single quotes, so that it does not
-// end with the first half of a character of four bytes. Bash takes any byte for the third of such a
-// character, even the closing quote.
+// endPartialCharacter rewrites a match of nonASCIIPattern in single-quoted text, so that the match
+// does not end with what some locales read as the first half of a four-byte character. Bash accepts
+// any byte as the third byte of such a character, and so could swallow the closing quote.
 func endPartialCharacter(match string) string {
 	text := strings.TrimRight(match, "0123456789")
 	digit := match[len(text):]
 
-	// In EUC-TW, that half is 0x8E and a byte from 0xA1 on. Quotes between the two would make UTF-8
-	// invalid. So the text goes into double quotes, before an expansion to nothing whose "$" may be
-	// taken for the third byte: "TEXT${0+}".
+	// In EUC-TW, the first half is 0x8E followed by a byte of 0xA1 or above. Inserting quotes
+	// between the two bytes would make the text invalid UTF-8. So put the text in double quotes,
+	// and follow it with an empty expansion, whose "$" can safely be taken as the third byte:
+	// "TEXT${0+}".
 	if n := len(text); n >= 2 && text[n-2] == 0x8e && text[n-1] >= 0xa1 {
 		return `'"` + text + emptyExpansion + `"'` + digit
 	}
 
-	// In GB18030, it ends with a digit. Two quotes separate that from the byte before it.
+	// In GB18030, the first half ends with a digit. Insert a pair of quotes to separate the digit
+	// from the byte before it.
 	if digit != "" {
 		return text + "''" + digit
 	}
 	return text
 }
 
-// quoteAll quotes words for the shell, each after a space.
+// quoteAll quotes words for the shell, and puts a space before each one.
 func quoteAll(words []string) string {
 	var text strings.Builder
 	for _, word := range words {
