@@ -1,11 +1,12 @@
-// Package eventqueue sends the Consul events of a run, no faster than gossip carries
-// them.
+// Package eventqueue sends the Consul events of a run, no faster than gossip can carry them. Each
+// event tells nodes about a dispatch, which is one job in the KV store.
 //
-// A node runs a plain job once for each event that it receives. So the queue never
-// repeats an event that may have gone out. It tells the run's nodes.Set instead, which
-// has those nodes fenced and then offers them the job in a new dispatch.
+// Without the runner, a node runs a job once for each event that it receives. So the queue never
+// repeats an event that may have gone out. Instead, it reports the event to the run's [nodes.Set]. The
+// run then fences the event's nodes (see package fence) and offers them the job in a new dispatch.
 //
-// The run adds events, waits for what [Queue.Next] returns, and calls [Queue.Fire].
+// To use a [Queue], the run adds events, waits on the channels that [Queue.Next] returns,
+// and calls [Queue.Fire].
 package eventqueue
 
 import (
@@ -21,21 +22,25 @@ import (
 	"github.com/consulexec/consulexec/internal/nodes"
 )
 
-// An Event is an event of a dispatch that has not gone out yet.
+// An Event is a Consul event that is waiting to be fired for a dispatch.
 type Event struct {
 	Dispatch string
-	Nodes    []string // the nodes that it is for; nil if the run does not know them
-	Size     int      // in gossip, in bytes
+	Nodes    []string // the nodes that the event is for; nil if the run does not know them
+	Size     int      // the size of the event in gossip, in bytes
 
-	// Unexpected says that the nodes may be invented. There can be any number of such events, so
-	// all others overtake them.
+	// Unexpected marks an event for nodes that acknowledged the job although the run did not expect
+	// them. Their acks may be forged, so there can be any number of such events. All other events
+	// are therefore fired first.
 	Unexpected bool
 
-	// Build returns the event for those of Nodes that still need it.
+	// Build returns the Consul event to fire. pending is the subset of Nodes that still needs it.
 	Build func(pending []string) *api.UserEvent
 }
 
-// A Queue holds the events of one run. One goroutine uses it.
+// A Queue holds the events of one run. It is not safe for concurrent use.
+//
+// Before it fires an event, the queue makes a reservation with the rate limiter that the run shares
+// with other runs. The reservation is granted when gossip has room for the event.
 type Queue struct {
 	client       *consul.Client
 	nodes        *nodes.Set
@@ -47,13 +52,13 @@ type Queue struct {
 	unconfirmed error
 }
 
-// New returns an empty queue that reports the events it fires to set. isBatchStale reports whether the run
-// has to look at the health again before the first event of a batch.
+// New returns an empty queue that reports each fired event to set. isBatchStale reports whether the
+// run has to check the health of the nodes again before it fires the first event of a batch.
 func New(client *consul.Client, set *nodes.Set, isBatchStale func(now time.Time) bool) *Queue {
 	return &Queue{client: client, nodes: set, isBatchStale: isBatchStale}
 }
 
-// Add appends events to the queue, but keeps those for unexpected nodes at its end.
+// Add appends events to the queue, but keeps the events for unexpected nodes behind all others.
 func (q *Queue) Add(events ...Event) {
 	for _, e := range events {
 		i := len(q.events)
@@ -64,21 +69,21 @@ func (q *Queue) Add(events ...Event) {
 	}
 }
 
-// Reset drops the events of the previous session. A reservation stays: the run's first
-// one is made before there is a session.
+// Reset drops the events of the previous session. It keeps any reservation, because a run makes its
+// first reservation before it has a session.
 func (q *Queue) Reset() {
 	q.events = nil
 	q.backoff = backoff{}
 }
 
-// Unconfirmed returns why the last event that may not have gone out failed, or nil if
-// Consul has confirmed all events.
+// Unconfirmed returns the error of the last event that may or may not have gone out, or nil if
+// there has been no such event.
 func (q *Queue) Unconfirmed() error {
 	return q.unconfirmed
 }
 
-// WaitFirst waits until gossip has room for the first event of a run, which has this
-// size in bytes, and keeps that room reserved.
+// WaitFirst waits until gossip has room for the first event of a run, and keeps that room reserved.
+// size is the size of the event in bytes.
 func (q *Queue) WaitFirst(ctx context.Context, size int) error {
 	q.reservation = q.client.Pool.Events.ReserveFirst(consul.EventCost(size))
 	if !q.reservation.Wait(ctx) {
@@ -88,30 +93,31 @@ func (q *Queue) WaitFirst(ctx context.Context, size int) error {
 	return nil
 }
 
-// CancelReservation returns the room for an event that does not go out now to the other
-// runs of the process.
+// CancelReservation cancels the reservation for an event that will not be fired now, so that other
+// runs in the process can use its room in gossip.
 func (q *Queue) CancelReservation() {
 	q.reservation.Cancel()
 	q.reservation = nil
 }
 
-// ExpireReservation forgets a reservation whose time has passed. Its room is not
-// returned: gossip can't carry more events now because it was idle earlier.
+// ExpireReservation forgets a reservation whose time has passed. Unlike CancelReservation, it does not
+// return the room to other runs: having been idle earlier does not let gossip carry more events now.
 func (q *Queue) ExpireReservation() {
 	q.reservation = nil
 }
 
-// RecordOffer records that the run has written the job of a new offer. If a rate limit has
-// refused the last event, the next one waits again, because the fence and the job count
-// towards the same limit.
+// RecordOffer records that the run has written the job of a new offer. If a rate limit refused the
+// last event, RecordOffer delays the next event again, because the requests that set the fence and
+// wrote the job count towards the same limit.
 func (q *Queue) RecordOffer() {
 	if q.backoff.rateLimited {
 		q.backoff.until = time.Now().Add(rateLimitDelay)
 	}
 }
 
-// Next returns what the next event waits for. When ready is closed, the caller calls
-// Fire. When delay fires, it calls Next again. Both are nil if no node needs an event.
+// Next returns the channels to wait on before the next event can be fired. When ready is closed,
+// the caller should call Fire. When delay fires, the caller should call Next again. Both channels
+// are nil if no node needs an event.
 func (q *Queue) Next() (ready <-chan struct{}, delay <-chan time.Time) {
 	for len(q.events) > 0 && !q.isNeeded(q.events[0]) {
 		q.events = q.events[1:]
@@ -132,17 +138,19 @@ func (q *Queue) Next() (ready <-chan struct{}, delay <-chan time.Time) {
 	return q.reservation.Ready, nil
 }
 
-// isNeeded reports whether any node still waits for an event.
+// isNeeded reports whether any node may still be waiting for e.
 func (q *Queue) isNeeded(e Event) bool {
 	return e.Nodes == nil || q.nodes.Pending(e.Dispatch, e.Nodes) != nil
 }
 
-// maxRequeued is how often an event that could not be sent waits for another look at the health. That adds up
-// to about the 30 s for which other requests are repeated.
+// maxRequeued is how many times an event that could not be sent is put back in the queue, to wait
+// while the run checks the health of the nodes again. Together, these attempts take about the 30 s
+// for which other requests are retried.
 const maxRequeued = 5
 
-// Fire sends the next event. It returns an error only if the session's work has to end.
-// An event that may not have gone out is usually no such error: its nodes get another one.
+// Fire sends the next event. It returns an error only if the work under the current session has to
+// end. If it is unclear whether the event went out, Fire usually returns nil, and the event's nodes
+// receive another event later.
 func (q *Queue) Fire(ctx context.Context) error {
 	next := q.events[0]
 	q.events = q.events[1:]
@@ -151,13 +159,16 @@ func (q *Queue) Fire(ctx context.Context) error {
 	pending := q.nodes.Pending(next.Dispatch, next.Nodes)
 	event := next.Build(pending)
 
-	// A run that does not know its nodes can't fence them and try again. So it also
-	// repeats the request if Consul says that it did nothing, which is less than certain.
+	// It is safe to repeat a request that was never sent. If Consul answers that the request had no
+	// effect, that is less than certain, so the run normally fences the nodes and offers the job
+	// again. A run that does not know its nodes cannot fence them, so it repeats the request in
+	// that case too.
 	canRepeat := func(err error) bool {
 		return consul.NotSent(err) || (pending == nil && consul.HadNoEffect(err))
 	}
 
-	// The first event of a batch is not repeated for long without another look at the health.
+	// Stop retrying the first event of a batch once the health information that allowed the batch
+	// to begin is too old. The run has to check the health again first.
 	isStale := func() bool { return q.isBatchStale(time.Now()) }
 
 	id, err := q.send(ctx, event, func(err error) bool { return canRepeat(err) && !isStale() })
@@ -179,7 +190,8 @@ func (q *Queue) Fire(ctx context.Context) error {
 	return q.handleUnconfirmed(ctx, pending, err)
 }
 
-// send makes the request, and repeats it while canRepeat allows that.
+// send makes the request that fires event, and retries it for as long as canRepeat accepts the
+// error. It returns the ID of the event.
 func (q *Queue) send(
 	ctx context.Context, event *api.UserEvent, canRepeat func(error) bool,
 ) (string, error) {
@@ -204,7 +216,7 @@ func (q *Queue) handleUnconfirmed(ctx context.Context, pending []string, err err
 		retryAt = q.scheduleRetry(err)
 	}
 
-	// Even if the run ends now, these nodes have to count as offered the job.
+	// The event may have reached these nodes, so record it even if the run is about to end.
 	q.unconfirmed = err
 	q.nodes.Fired(pending, q.client.Clock.Now(), err, retryAt)
 
@@ -212,7 +224,7 @@ func (q *Queue) handleUnconfirmed(ctx context.Context, pending []string, err err
 		if errors.Is(err, ctx.Err()) {
 			return err
 		}
-		return consul.ContextError(ctx) // it ended just after the request had failed
+		return consul.ContextError(ctx) // ctx ended just after the request failed
 	}
 
 	isHopeless := q.nodes.Known() && retryAt.IsZero() && q.nodes.NumAcked() == 0
@@ -222,9 +234,10 @@ func (q *Queue) handleUnconfirmed(ctx context.Context, pending []string, err err
 	return nil
 }
 
-// scheduleRetry returns when the nodes of an unconfirmed event are fenced and offered
-// the job again, on the run's clock. It returns zero if they are not. A kill needs no fence, so even a run
-// that does not know all its nodes repeats that.
+// scheduleRetry returns the time, on the run's clock, at which to fence the nodes of an unconfirmed
+// event and offer them the job again. It returns the zero time if there will be no retry, either
+// because events have been failing for too long, or because the run does not know all its nodes and
+// so cannot fence them. A kill needs no fence, so even such a run retries a kill.
 func (q *Queue) scheduleRetry(err error) time.Time {
 	now := q.client.Clock.Now()
 	q.client.Log.Warn("the event may not have gone out", "error", err)

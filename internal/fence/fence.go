@@ -1,10 +1,10 @@
-// Package fence keeps nodes from starting a job that was offered to them.
+// Package fence prevents nodes from starting a job that was offered to them.
 //
-// An agent locks its key "ack" before it starts a command, and gives up if that fails
-// (see docs/internals/protocol.md, "Locking acks"). So a run can take that lock first, with a
-// second session. Exactly one of the two wins: either the node has acknowledged the
-// job, or it never will. Only then is it safe to offer the job again, or to report
-// that the node did not run the command.
+// An agent locks its key "ack" before it starts a command, and gives up if it cannot (see
+// docs/internals/protocol.md, "Locking acks"). To fence a node, a run tries to lock that key first,
+// with a second session called the fence session. The agent and the run cannot both get the lock,
+// so either the node has acknowledged the job, or it never will. Only after a successful fence is
+// it safe to offer the job again, or to report that the node did not run the command.
 //
 // Start with [Locker.Lock].
 package fence
@@ -23,7 +23,7 @@ import (
 )
 
 const (
-	// nodesPerTxn leaves room in each transaction for the check of the lease.
+	// nodesPerTxn leaves room in each transaction for the operation that checks Locker.Lease.
 	nodesPerTxn = consul.MaxTxnOps - 1
 
 	// parallelTxns is how many transactions are in flight at once. Consul commits
@@ -31,27 +31,28 @@ const (
 	parallelTxns = 8
 )
 
-// A Locker fences nodes out of one dispatch, whose job must not have been deleted yet.
+// A Locker fences nodes out of one dispatch, that is, one job of a session. The job must not have
+// been deleted yet.
 type Locker struct {
 	Session  *consul.Session // the run's session, under which agents write
-	Layout   keys.Layout     // of that session
+	Layout   keys.Layout     // the layout of that session's keys
 	Dispatch string
 
-	// Lease is a key that Session holds. Each transaction checks it, because once the
-	// session is gone, an agent's ack is no longer locked and a fence would overwrite it.
+	// Lease is a key that Session holds. Each transaction checks that Session still holds it. Once
+	// the session is gone, an agent's ack is no longer locked, so without this check a fence could
+	// succeed for a node that has already started the command.
 	Lease string
 }
 
-// A Result says what became of the nodes. Those in neither list have acknowledged the
-// job, or were not reached because of an error.
+// A Result says what happened to the nodes passed to [Locker.Lock]. A node that is in neither list
+// has acknowledged the job, or was left undecided because of an error.
 type Result struct {
-	Fenced  []string // they can no longer acknowledge the job
-	Foreign []string // another program has locked their acks, so nothing is certain
+	Fenced  []string // nodes that can no longer acknowledge the job
+	Foreign []string // nodes whose acks another program has locked, so their state is unknown
 }
 
-// Lock fences the named nodes. If it fails, the Result still has the nodes that were
-// decided before. It creates the session for fences if necessary, but not for an empty
-// list of names.
+// Lock fences the named nodes. Even if it returns an error, the Result contains the nodes that were
+// decided by then. Lock creates the fence session if necessary, unless names is empty.
 func (l Locker) Lock(ctx context.Context, names []string) (Result, error) {
 	var result Result
 	if len(names) == 0 {
@@ -94,17 +95,17 @@ func (l Locker) lockInParallel(ctx context.Context, names []string, result *Resu
 	return firstErr
 }
 
-// An attempt is the nodes of one transaction, by what is known of their acks.
+// An attempt holds the nodes of one transaction, grouped by what is known about their acks.
 type attempt struct {
-	unlocked []string // the transaction locks their acks
-	locked   []string // the transaction checks that their agents hold the lock
-	foreign  []string // another program holds the lock, so they are left out
+	unlocked []string // not known to be locked; the transaction locks these acks
+	locked   []string // already locked; the transaction checks that the agents hold these acks
+	foreign  []string // locked by another program; the transaction omits these acks
 }
 
-// lockGroup fences as many nodes as fit into a transaction.
+// lockGroup fences a group of nodes that is small enough for one transaction.
 //
-// A transaction fails as a whole if one ack is locked already. It is then repeated, and
-// for that node only checks who holds the lock: its agent, or another program.
+// The whole transaction fails if any ack is already locked. lockGroup then repeats the transaction, but
+// instead of locking that ack, it checks whether the node's agent or another program holds the lock.
 func (l Locker) lockGroup(ctx context.Context, names []string) (Result, error) {
 	client := l.Session.Client
 	current := attempt{unlocked: names}
@@ -125,8 +126,8 @@ func (l Locker) lockGroup(ctx context.Context, names []string) (Result, error) {
 	}
 }
 
-// txnOps returns the operations of an attempt: the check of the lease, the locks, and
-// then the checks of locked acks. nextAttempt relies on this order.
+// txnOps returns the operations of an attempt: first the check of the lease, then the locks, and
+// then the checks of the acks that are already locked. nextAttempt relies on this order.
 func (l Locker) txnOps(a attempt) []*api.KVTxnOp {
 	ops := []*api.KVTxnOp{{Verb: api.KVCheckSession, Key: l.Lease, Session: l.Session.ID}}
 	for _, name := range a.unlocked {
@@ -146,8 +147,8 @@ func (l Locker) txnOps(a attempt) []*api.KVTxnOp {
 	return ops
 }
 
-// nextAttempt sorts the nodes of a failed transaction by why their operations failed.
-// It returns an error if the cause is that a session is gone.
+// nextAttempt regroups the nodes of a failed transaction according to why their operations failed.
+// It returns an error if the transaction failed because a session is gone.
 func (l Locker) nextAttempt(
 	ctx context.Context, last attempt, failed consul.TxnErrors,
 ) (attempt, error) {
@@ -162,8 +163,8 @@ func (l Locker) nextAttempt(
 		case strings.Contains(reason, "lock is already held"):
 			next.locked = append(next.locked, name)
 		case strings.Contains(reason, "due to lock delay"):
-			// A session that held the ack has just ended. If that was not the run's own,
-			// it was another program's.
+			// A session that held the ack has just ended. If the run's own session still exists,
+			// the session that ended belonged to another program.
 			if _, err := l.Session.Read(ctx); err != nil {
 				return attempt{}, err
 			}

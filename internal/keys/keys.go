@@ -1,6 +1,6 @@
-// Package keys spells and parses the keys of a run in Consul's KV store. It is the
-// only package that knows their layout, which Consul's agents dictate (see
-// agent/remote_exec.go in Consul, and docs/internals/protocol.md).
+// Package keys builds and parses the keys of a run in Consul's KV store. It is the only package
+// that knows their layout, which Consul's agents dictate (see agent/remote_exec.go in Consul, and
+// docs/internals/protocol.md).
 //
 // An event names a prefix and a session. An agent that receives it uses these keys:
 //
@@ -9,11 +9,12 @@
 //	<prefix>/<session>/<node>/out/<chunk>  output; an empty chunk is a heartbeat
 //	<prefix>/<session>/<node>/exit         the exit status
 //
-// A run may send several jobs under one session. Each is a dispatch. The first one
-// uses the keys above. A later one gives agents <prefix>/<session>/<dispatch> as
-// their prefix, so all keys of a session stay in one folder.
+// A run may send several jobs under one session. Each job is called a dispatch. The first dispatch
+// uses the keys above. The events of a later dispatch carry <prefix>/<session>/<dispatch> as their
+// prefix, so that all keys of a session stay in one folder. For example, the second job is at
+// <prefix>/<session>/2/<session>/job.
 //
-// Start with [Layout], which spells keys. parse.go reads them.
+// Start with [Layout], which builds keys, and [Parse], which takes them apart.
 package keys
 
 import (
@@ -22,7 +23,7 @@ import (
 	"strings"
 )
 
-// A Layout spells the keys of one session.
+// A Layout builds the keys of one session.
 type Layout struct {
 	Prefix  string // the run's prefix, without a trailing slash
 	Session string // the ID of the session
@@ -48,14 +49,14 @@ func (l Layout) Job(dispatch string) string {
 	return l.dispatchFolder(dispatch) + "job"
 }
 
-// Ack returns the key with which a node acknowledges the job of a dispatch. The node
-// must have a [NodeName].
+// Ack returns the key with which a node acknowledges the job of a dispatch. The node's [NodeName]
+// must not be empty.
 func (l Layout) Ack(dispatch, node string) string {
 	return l.dispatchFolder(dispatch) + NodeName(node) + "/ack"
 }
 
-// Probe returns a key in the session's folder that no dispatch uses. Deleting it is
-// a write without any effect.
+// Probe returns a key in the session's folder that no dispatch uses. Deleting this key is a write
+// that changes nothing.
 func (l Layout) Probe() string {
 	return l.Job("0") // dispatches are numbered from 1
 }
@@ -64,15 +65,15 @@ func (l Layout) dispatchFolder(dispatch string) string {
 	return l.EventPrefix(dispatch) + "/" + l.Session + "/"
 }
 
-// LongestDispatch is as long as the name of any of a session's first 34,695
-// dispatches. It stands in for them when the size of an event is checked in advance.
+// LongestDispatch is a name that is at least as long as the names of a session's first 34,695
+// dispatches. It stands in for those names when the size of an event is checked in advance.
 const LongestDispatch = "999"
 
 // DispatchName returns the name of the nth dispatch of a session, counting from 1.
 // The name of the first one is empty.
 //
-// Names are short because each event carries one: decimal up to "999", and then in
-// base 36 from "a00" on.
+// Names are short because each event carries one. They are decimal up to "999", and then continue
+// in base 36 from "a00".
 func DispatchName(n int) string {
 	const (
 		maxDecimal  = 999
@@ -88,9 +89,9 @@ func DispatchName(n int) string {
 	return strconv.FormatInt(int64(firstBase36+n-maxDecimal-1), 36)
 }
 
-// NodeName returns a node's name as its agent spells it in keys. Agents build keys
-// with path.Join, so "a//b" becomes "a/b". The result is empty for a name such as
-// "..", whose keys are outside the folder of the dispatch.
+// NodeName returns a node's name as its agent spells it in keys. Agents build keys with path.Join,
+// so "a//b" becomes "a/b". The result is empty for a name such as "..", whose keys would be outside
+// the folder of the dispatch.
 func NodeName(node string) string {
 	const folder = "folder"
 

@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// A Kind says what a key holds. The kinds that an agent writes are declared in the
-// order in which it writes them, and readers sort by that.
+// A Kind says what a key holds. The kinds that an agent writes are declared in the order in which
+// the agent writes them. Package reader relies on this order to sort keys.
 type Kind uint8
 
 // The kinds of keys.
@@ -20,7 +20,7 @@ const (
 	Exit                // the exit status, as decimal text
 )
 
-// String returns the kind as keys spell it, for logs.
+// String returns the kind as it is spelled in keys, for use in logs.
 func (k Kind) String() string {
 	return [...]string{"unknown", "job", "ack", "out", "exit"}[k]
 }
@@ -30,22 +30,24 @@ type Key struct {
 	Dispatch string // empty for the first dispatch
 	Node     string // as the agent spells it; empty for a Job
 	Kind     Kind
-	Chunk    int // the number of a chunk of Output, from 0
+	Chunk    int // for Output, the number of the chunk, counting from 0
 }
 
-// MaxLen is the length in bytes of the longest key that [Parse] accepts. That is twice what an event
-// can carry of a node's name. And 64 such keys fit into the 512 KB of a transaction, even if JSON takes
-// six bytes for each of theirs.
+// MaxLen is the length in bytes of the longest key that [Parse] accepts. It is twice the size of
+// the largest event, and so at least twice the length of any node name that an event can carry. It
+// is also small enough for 64 keys to fit into the 512 KB of a transaction, even if JSON escapes
+// each byte as six.
 const MaxLen = 1024
 
-// MaxNodeLen is the length in bytes up to which a node's name fits into all of its keys. The rest
-// is for the dispatch, the session and the number of a chunk.
+// MaxNodeLen is the length in bytes of the longest node name that is sure to fit into all of the
+// node's keys. The rest of MaxLen is reserved for the dispatch, the session and the chunk number.
 const MaxNodeLen = MaxLen - 64
 
-// Parse parses a key that is relative to the [Layout.Folder] of a session. It returns
-// the zero Key, whose kind is Unknown, if the key is not one of the protocol.
+// Parse parses a key that is relative to the [Layout.Folder] of a session. If the key is not part
+// of the protocol, Parse returns the zero Key, whose kind is Unknown.
 func Parse(key, session string) Key {
-	// Agents clean their keys. A forged "x/../web-1" must not take the place of web-1 in a record.
+	// Agents write only clean paths, so reject all others. Otherwise a forged key under
+	// "x/../web-1" could take the place of the node web-1 in the record of an ID.
 	if len(key) > MaxLen || !fs.ValidPath(key) {
 		return Key{}
 	}
@@ -73,8 +75,8 @@ func Parse(key, session string) Key {
 	return Key{Dispatch: dispatch, Node: node, Kind: Output, Chunk: chunk}
 }
 
-// cutDispatch removes "<dispatch>/<session>/" from the key of a later dispatch. No
-// node has the session's ID in its name, so other keys belong to the first dispatch.
+// cutDispatch removes the leading "<dispatch>/<session>/" from the key of a later dispatch. No node has
+// the session's ID in its name, so a key that does not begin this way belongs to the first dispatch.
 func cutDispatch(key, session string) (dispatch, rest string) {
 	dispatch, rest, _ = strings.Cut(key, "/")
 	rest, hasSession := strings.CutPrefix(rest, session+"/")
@@ -84,7 +86,8 @@ func cutDispatch(key, session string) (dispatch, rest string) {
 	return dispatch, rest
 }
 
-// cutLast cuts key at its last slash. Both parts are empty if nothing precedes it.
+// cutLast cuts key at its last slash. Both parts are empty if key has no slash, or if nothing
+// precedes that slash.
 func cutLast(key string) (parent, last string) {
 	i := strings.LastIndexByte(key, '/')
 	if i <= 0 {
@@ -93,8 +96,8 @@ func cutLast(key string) (parent, last string) {
 	return key[:i], key[i+1:]
 }
 
-// parseChunk parses a chunk's number as agents write it, with the format %05x. It
-// refuses every other spelling of the number, or a chunk could count twice.
+// parseChunk parses a chunk number as agents write it, with the format %05x. It rejects every other
+// spelling of the number, because otherwise two keys could stand for the same chunk.
 func parseChunk(digits string) (chunk int, ok bool) {
 	const (
 		minDigits = 5

@@ -8,27 +8,27 @@ import (
 	"github.com/consulexec/consulexec/internal/utf8cut"
 )
 
-// MaxLen is the length in bytes of the longest line that a [Splitter] emits in one
-// piece. A line stays in memory until its end arrives, and one that never ends must
-// not fill the memory. The value is the default limit of bufio.Scanner.
+// MaxLen is the length in bytes of the longest line that a [Splitter] emits in one piece. A line
+// stays in memory until its end arrives, so without a limit an endless line would exhaust the
+// memory. The value is the default limit of bufio.Scanner.
 const MaxLen = 64 << 10
 
-// spareBytes is how much room a [Splitter] may keep for its next line.
+// spareBytes is how much spare capacity a [Splitter] may always keep for its next line.
 const spareBytes = 1 << 10
 
-// A Splitter cuts one stream into lines. A line ends with "\n" or "\r\n", which is
-// not part of it. A line that is longer than [MaxLen] is emitted in pieces of that
-// length, or up to three bytes less so that no character is split. The result does not
-// depend on how the stream was cut into chunks.
+// A Splitter cuts one stream into lines. A line ends with "\n" or "\r\n", and is emitted without
+// that ending. A line that is longer than [MaxLen] is emitted in pieces of that length. A piece may
+// be up to three bytes shorter, so that no UTF-8 character is split. The result does not depend on
+// how the stream was cut into chunks.
 //
 // The zero Splitter is ready for use.
 type Splitter struct {
 	partial []byte // the part of the current line that has not been emitted
 }
 
-// Add takes the next chunk of the stream, and calls emit with each line or piece that
-// the chunk completes. The argument of emit is valid only during the call. Add
-// neither changes nor keeps chunk.
+// Add processes the next chunk of the stream, and calls emit with each line or piece that the chunk
+// completes. The argument of emit is valid only until emit returns. Add neither modifies nor
+// retains chunk.
 func (s *Splitter) Add(chunk []byte, emit func(line []byte)) {
 	for {
 		text, rest, isComplete := bytes.Cut(chunk, []byte("\n"))
@@ -40,12 +40,14 @@ func (s *Splitter) Add(chunk []byte, emit func(line []byte)) {
 		chunk = rest
 	}
 
-	// A final "\r" does not count: the next chunk may turn it into a line ending.
+	// A final "\r" does not count towards the length, because the next chunk may begin with "\n"
+	// and turn it into a line ending.
 	for len(trimCR(s.partial)) > MaxLen {
 		s.emitPiece(emit)
 	}
 
-	// There is a Splitter for each node, so none keeps the memory of a long line.
+	// Release the buffer of a long line. There is a Splitter for each node, so large
+	// buffers would add up.
 	if cap(s.partial) > 2*len(s.partial)+spareBytes {
 		s.partial = bytes.Clone(s.partial)
 	}

@@ -1,5 +1,5 @@
-// Package logging adapts the caller's logger: its handler gets the context of the call, and cannot block
-// a run.
+// Package logging wraps the caller's logger, so that its handler receives the context of the call
+// and cannot block a run.
 package logging
 
 import (
@@ -10,23 +10,24 @@ import (
 )
 
 const (
-	// logTimeout is how long a handler may take for a record before it counts as
-	// blocked. That is short compared with the TTL of a session.
+	// logTimeout is how long a handler may spend on a record before it counts as blocked. The
+	// timeout is short compared with the TTL of a session.
 	logTimeout = 500 * time.Millisecond
 
-	// maxQueuedRecords bounds the memory of the records that wait for a blocked
-	// handler. Further ones are dropped.
+	// maxQueuedRecords limits how many records may wait in memory for a blocked handler. Further
+	// records are dropped.
 	maxQueuedRecords = 1000
 )
 
-// WithContext returns a logger that writes to log, and passes ctx to its handler with every
-// record, as DebugContext would. Handlers find the caller's trace in it. A run logs from many
-// goroutines, and this way none of them can forget the context.
+// WithContext returns a logger that writes to log, and passes ctx to log's handler with every record,
+// as DebugContext would. Handlers can use ctx to find the caller's trace. A run logs from many
+// goroutines, and binding the context to the logger means that none of them can forget to pass it.
 func WithContext(ctx context.Context, log *slog.Logger) *slog.Logger {
 	return slog.New(contextHandler{next: log.Handler(), ctx: ctx})
 }
 
-// A contextHandler calls another handler with a context of its own.
+// A contextHandler calls another handler with a fixed context, and ignores the context
+// that it is given.
 type contextHandler struct {
 	next slog.Handler
 	ctx  context.Context
@@ -48,9 +49,12 @@ func (h contextHandler) Handle(_ context.Context, record slog.Record) error {
 	return h.next.Handle(h.ctx, record)
 }
 
-// Unblocked returns a logger that writes to log, but cannot stall a run, as a logger
-// would that writes to a network that is down. A call waits for a handler that works,
-// so no record is late or lost. It does not wait for a handler that is blocked.
+// Unblocked returns a logger that writes to log but cannot stall a run, even if log's handler
+// blocks, for example because it writes to a network that is down.
+//
+// Each logging call normally waits for the handler, so no record is late or lost. If the handler
+// spends more than logTimeout on a record, calls queue their records and return without waiting,
+// until the handler has finished with that record.
 func Unblocked(log *slog.Logger) *slog.Logger {
 	return slog.New(queuedHandler{next: log.Handler(), queue: new(logQueue)})
 }
@@ -94,16 +98,17 @@ func (h queuedHandler) Handle(ctx context.Context, record slog.Record) error {
 	return nil
 }
 
-// A logQueue writes records in order. It has a goroutine while it is not empty.
+// A logQueue writes records in order, on a goroutine that runs for as long as the queue is not empty.
 type logQueue struct {
 	mu         sync.Mutex // guards the fields below
 	writes     []func()   // each writes a record; the first is in progress
-	isBlocked  bool       // whether the first takes longer than logTimeout
-	numDropped int        // records that found no room, and are not yet reported
+	isBlocked  bool       // whether the first write has exceeded logTimeout
+	numDropped int        // how many dropped records have not been reported yet
 }
 
-// push queues a write if there is room, and reports whether the caller should wait for
-// it. If push starts the goroutine, that reports dropped records to handler, with ctx.
+// push queues a write if there is room, and reports whether the caller should wait for the write.
+// If the queue was empty, push starts the queue's goroutine, which uses handler and ctx to log a
+// warning about any dropped records.
 func (q *logQueue) push(ctx context.Context, write func(), handler slog.Handler) (shouldWait bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -121,12 +126,14 @@ func (q *logQueue) push(ctx context.Context, write func(), handler slog.Handler)
 	return !q.isBlocked
 }
 
-// markBlocked keeps callers from waiting until the write in progress has finished.
+// markBlocked marks the queue as blocked. Until the write in progress finishes, push tells its
+// callers not to wait.
 func (q *logQueue) markBlocked() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
-	// The queue may have been drained since the timeout. Then nothing would clear the flag.
+	// The queue may have been drained since the timeout. Do not set the flag in that case, because
+	// nothing would clear it.
 	q.isBlocked = len(q.writes) > 0
 }
 
@@ -134,8 +141,8 @@ func (q *logQueue) markBlocked() {
 func (q *logQueue) drain(ctx context.Context, handler slog.Handler) {
 	q.mu.Lock()
 	for len(q.writes) > 0 {
-		// The write stays in the queue until it has finished, or push would start a
-		// second goroutine.
+		// Leave the write in the queue until it has finished. Otherwise push could find the queue
+		// empty and start a second goroutine.
 		write := q.writes[0]
 		numDropped := q.numDropped
 		q.mu.Unlock()

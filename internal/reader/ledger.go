@@ -11,23 +11,25 @@ import (
 )
 
 const (
-	// These bound the memory and the log lines that another program can cause by writing
-	// into the session's folder. No key of the protocol is that long, even with its folder.
+	// A foreign key is a key in the session's folder that does not belong to the run. These
+	// constants limit the memory and the log lines that another program can cause by writing such
+	// keys. No key of the protocol is as long as maxForeignKeyLen, even including its folder.
 	maxForeignKeys   = 1000
 	maxForeignKeyLen = 2 * keys.MaxLen
 
-	// maxStreamBytes bounds the memory for streams, which any agent can invent. Each takes about
-	// streamOverhead bytes besides its key. That is enough for 50 dispatches to each of 5,000 nodes.
+	// maxStreamBytes limits the memory used to track streams (see streamID), because any agent can
+	// invent streams by writing keys. Each stream takes about streamOverhead bytes plus the length
+	// of its key. The limit is enough for 50 dispatches to each of 5,000 nodes.
 	maxStreamBytes = 64 << 20
 	streamOverhead = 128
 
-	// foreignKeyRecheck is how long a foreign key is ignored before it is read again.
-	// An agent may have overwritten it by then.
+	// foreignKeyRecheck is how long a foreign key is ignored before it is read again. By then, an
+	// agent may have overwritten the key with a genuine value.
 	foreignKeyRecheck = 10 * time.Second
 )
 
-// A ledger tracks what has been read from each node, and so decides which keys of a
-// listing are new and which may be deleted. It has no clock and makes no requests.
+// A ledger tracks what has been read from each node. From that it decides which keys of a listing
+// are new and which may be deleted. It reads no clock and makes no requests.
 type ledger struct {
 	session      string // the ID of the session under which agents write
 	fenceSession string // the ID of the fence session, or empty
@@ -39,7 +41,7 @@ type ledger struct {
 	fences  map[string]bool      // the acks that are the run's own fences, by full key
 	foreign map[string]time.Time // when each foreign key was last seen, by full key
 
-	streamBytes int // about how much memory streams takes
+	streamBytes int // the approximate memory used by the streams map
 }
 
 // A streamID identifies a stream: the keys that one node writes for one dispatch.
@@ -52,8 +54,7 @@ func (e *entry) stream() streamID {
 	return streamID{node: e.key.Node, dispatch: e.key.Dispatch}
 }
 
-// progress is how far a stream has been read. It exists once the stream's ack has been
-// delivered.
+// A progress records how far a stream has been read. It is created when the stream's ack is delivered.
 type progress struct {
 	exited    bool   // whether the final exit has been read
 	hasGap    bool   // whether a chunk was missing
@@ -113,8 +114,8 @@ func compareWriteOrder(a, b *entry) int {
 	)
 }
 
-// dropImpliedAcks removes, in place, each ack that is followed by another key of its
-// stream. That key implies the ack, which saves reading it.
+// dropImpliedAcks removes, in place, each ack that is followed by another key of its stream. An
+// agent writes its ack first, so the later key implies the ack, and the ack need not be read.
 func dropImpliedAcks(sorted []*entry) []*entry {
 	kept := sorted[:0]
 	for i, e := range sorted {
@@ -145,9 +146,9 @@ func (l *ledger) isOutputAfterExit(e *entry) bool {
 	return p != nil && l.hasEnded(p) && e.key.Chunk >= p.nextChunk
 }
 
-// hasEnded reports whether a stream can have no further output. Under the runner it
-// always can: the exit may be that of a second copy of the job, while the first one
-// keeps running.
+// hasEnded reports whether a stream can have no further output. With the runner, more output is
+// always possible. A duplicate event starts a second copy of the job, and the exit may belong to
+// that copy while the first copy keeps running.
 func (l *ledger) hasEnded(p *progress) bool {
 	return p.exited && !l.hasRunner
 }
@@ -169,8 +170,8 @@ func (l *ledger) isRead(e *entry) bool {
 	}
 }
 
-// deletable returns the entries that are no longer needed in Consul. Fences stay, because they are never
-// delivered.
+// deletable returns the entries that are no longer needed in Consul. Fences are never delivered, so
+// they do not count as read and are not deleted.
 func (l *ledger) deletable(entries []*entry) []*entry {
 	var deletable []*entry
 	for _, e := range entries {
@@ -182,19 +183,22 @@ func (l *ledger) deletable(entries []*entry) []*entry {
 	return deletable
 }
 
-// markRead marks entries as read, and returns the messages to deliver. The entries have
-// their values, and come in order from a listing with the given index.
+// markRead marks entries as read, and returns the messages to deliver. The entries must have their
+// values, and must be in write order. listingIndex is the index of the listing that contained them.
 func (l *ledger) markRead(entries []*entry, listingIndex uint64, now time.Time) []Message {
 	var messages []Message
 	for _, e := range entries {
-		// A value can be newer than the listing of its key. The listing may then lack
-		// what the node wrote before the value: output, if a second copy of the job
-		// had written the exit first. The next listing has both.
+		// Values are read after the listing, so a value can be newer than the listing.
+		// The listing may then lack keys that the node wrote before that value. For
+		// example, a second copy of the job writes the exit, the keys are listed, and
+		// then the first copy writes more output and overwrites the exit. Skip such a
+		// value: the next listing contains both the output and the exit.
 		if e.pair.ModifyIndex > listingIndex {
 			continue
 		}
 
-		// A fence is not under the agents' session either, so this check comes first.
+		// Check for a fence first. A fence is not held by the agents' session, so the next check
+		// would mistake it for a foreign key.
 		if l.isFence(e) {
 			l.fences[e.name] = true
 			continue
@@ -209,13 +213,14 @@ func (l *ledger) markRead(entries []*entry, listingIndex uint64, now time.Time) 
 	return messages
 }
 
-// isFence reports whether e, which has its value, is an ack that the run has locked.
+// isFence reports whether e is an ack that the run itself has locked. The value of e must
+// have been read.
 func (l *ledger) isFence(e *entry) bool {
 	return e.key.Kind == keys.Ack && l.fenceSession != "" && e.pair.Session == l.fenceSession
 }
 
-// appendMessages advances the stream of e, which an agent has written, and appends what
-// is new to messages.
+// appendMessages records e in the progress of its stream, and appends any new messages to messages.
+// e must be a key that an agent wrote.
 func (l *ledger) appendMessages(messages []Message, e *entry) []Message {
 	p := l.streams[e.stream()]
 	if p == nil {
@@ -240,9 +245,9 @@ func (l *ledger) appendMessages(messages []Message, e *entry) []Message {
 		p.nextChunk = e.key.Chunk + 1
 
 	case keys.Exit:
-		// Under the runner, -1 may be the exit of a second copy of the job, which the
-		// first copy will overwrite. So the key is read again with every listing, but
-		// delivered only when it has changed.
+		// With the runner, -1 may be the exit status of a second copy of the job, which the first
+		// copy will overwrite later. So an exit of -1 is not final. The key is read again with
+		// every listing, but is delivered again only if it has changed.
 		if p.exitIndex != 0 && e.pair.ModifyIndex == p.exitIndex {
 			return messages
 		}
@@ -254,8 +259,8 @@ func (l *ledger) appendMessages(messages []Message, e *entry) []Message {
 	return append(messages, Message{Key: e.key, Value: e.pair.Value, Incomplete: p.hasGap})
 }
 
-// addForeign remembers a key that does not belong to the run. The first time, it logs
-// the key with the given message.
+// addForeign remembers a key that does not belong to the run, and logs it with the given message if
+// it is new. Once maxForeignKeys keys are known, new ones are neither remembered nor logged.
 func (l *ledger) addForeign(key, message string, now time.Time) {
 	if len(key) > maxForeignKeyLen {
 		key = key[:maxForeignKeyLen] + "…"

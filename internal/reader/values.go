@@ -17,16 +17,17 @@ const (
 	// The reader falls back to consul.MaxTxnOps if an agent refuses so many.
 	largeTxnOps = 128
 
-	// Deleting is only an optimization, so it must not delay the next listing for
-	// long. No transaction starts after deleteBudget, and each has deleteTimeout.
+	// Deleting is only an optimization, so it must not delay the next listing for long. A call of
+	// delete starts no further transaction once deleteBudget has passed, and each transaction times
+	// out after deleteTimeout.
 	deleteBudget  = 500 * time.Millisecond
 	deleteTimeout = 2 * time.Second
 
-	// deleteBackoff is how long nothing is deleted after a deletion has failed.
+	// deleteBackoff is how long the reader stops deleting after a deletion fails.
 	deleteBackoff = 10 * time.Second
 
-	// tombstoneTTL is how long Consul keeps a tombstone for each deleted key. Every
-	// listing scans all of them. It is the default of tombstone_ttl.
+	// tombstoneTTL is the default of Consul's tombstone_ttl. For this long, Consul keeps a marker,
+	// called a tombstone, for each deleted key. Every listing has to scan the tombstones in its folder.
 	tombstoneTTL = 15 * time.Minute
 )
 
@@ -34,19 +35,19 @@ const (
 // transaction that only reads causes no write in Consul.
 type valueStore struct {
 	client *consul.Client
-	folder string // for errors
-	maxOps int    // of a transaction; any call of transact may lower it
+	folder string // used in error messages
+	maxOps int    // the most operations in one transaction; any call of transact may lower it
 
-	numTombstones   int       // about how many tombstones Consul keeps
-	tombstonesSince time.Time // when their count began
+	numTombstones   int       // about how many tombstones the deletions have left in Consul
+	tombstonesSince time.Time // when numTombstones was last reset
 	deleteFailedAt  time.Time // zero if no deletion has failed
 }
 
-// read reads the values of the first entries into their field pair. It returns these
-// entries as group, and the others as rest.
+// read reads the values of as many leading entries as fit in one transaction, and stores each value
+// in the entry's pair field. It returns those entries as group, and the others as rest.
 //
-// If some of the keys no longer exist, Consul returns no value at all. Then group is
-// empty, and rest has all entries but the missing ones.
+// If any of the requested keys no longer exists, Consul returns no values at all. In that case
+// group is empty, and rest contains all entries except the missing ones.
 func (v *valueStore) read(ctx context.Context, entries []*entry) (group, rest []*entry, err error) {
 	op := consul.Operation{
 		Action:     "read values under " + v.folder,
@@ -64,7 +65,7 @@ func (v *valueStore) read(ctx context.Context, entries []*entry) (group, rest []
 		results = slices.DeleteFunc(results, func(r *api.TxnResult) bool {
 			return r == nil || r.KV == nil
 		})
-		numKeys := min(len(entries), v.maxOps) // only now: transact may have lowered maxOps
+		numKeys := min(len(entries), v.maxOps) // computed after transact, which may lower maxOps
 		if len(results) != numKeys {
 			return fmt.Errorf("%d values for %d keys", len(results), numKeys)
 		}
@@ -89,9 +90,9 @@ func (v *valueStore) read(ctx context.Context, entries []*entry) (group, rest []
 	return entries[:len(results)], entries[len(results):], nil
 }
 
-// delete deletes entries, as far as they fill whole transactions. That keeps listings
-// short however much output there is. It is safe because no agent reads what it has
-// written. Keys that are not deleted are only listed again.
+// delete deletes entries from Consul, which keeps listings short however much output there is. It
+// sends only full transactions, and leaves the remaining entries in place. A key that is not
+// deleted is merely listed again. Deleting is safe because no agent reads what it has written.
 func (v *valueStore) delete(ctx context.Context, entries []*entry) {
 	began := time.Now()
 	if began.Sub(v.tombstonesSince) > tombstoneTTL {
@@ -112,10 +113,10 @@ func (v *valueStore) delete(ctx context.Context, entries []*entry) {
 			_, _, err := v.transact(ctx, api.KVDelete, entries)
 			return err
 		})
-		numKeys := v.maxOps // only now: transact may have lowered it
+		numKeys := v.maxOps // read after transact, which may lower maxOps
 		v.client.Log.Debug("deleting what was read", "keys", numKeys, "error", err)
 
-		v.numTombstones += numKeys // a request that has failed may have had its effect
+		v.numTombstones += numKeys // even a failed request may have deleted the keys
 		if err != nil {
 			v.deleteFailedAt = time.Now()
 			return
@@ -124,8 +125,8 @@ func (v *valueStore) delete(ctx context.Context, entries []*entry) {
 	}
 }
 
-// transact applies verb to the first maxOps entries. If Consul refuses so many, it
-// lowers maxOps and tries again.
+// transact applies verb to the first maxOps entries in one transaction. If Consul refuses that many
+// operations, transact lowers maxOps and tries again.
 func (v *valueStore) transact(
 	ctx context.Context,
 	verb api.KVOp,

@@ -1,6 +1,6 @@
-// Package wire has what a run sends to the agents: the job, the user event that announces it, and the
-// event's filters. It does no I/O. docs/internals/protocol.md describes the protocol, and package keys spells
-// the keys.
+// Package wire defines what a run sends to the agents: the job, the user event that announces the
+// job, and the event's filters. It does no I/O. docs/internals/protocol.md describes the protocol,
+// and package keys builds the keys.
 package wire
 
 import (
@@ -30,19 +30,20 @@ const (
 	// react to no other name.
 	EventName = "_rexec"
 
-	// MinHeartbeat is the shortest Job.Wait. An agent writes an empty chunk through
-	// Raft after each interval without output, so a shorter one floods the servers.
+	// MinHeartbeat is the shortest allowed Job.Wait. After each such interval without output, an
+	// agent writes an empty chunk through Raft, so a shorter interval would flood the servers.
 	MinHeartbeat = 100 * time.Millisecond
 
 	// maxEventPayload is the largest body, in bytes, that PUT /v1/event/fire accepts.
 	maxEventPayload = 300
 
-	// MaxEventSize is the largest event, in bytes and with its filters, that gossip
-	// carries. Consul keeps the default of Serf's UserEventSizeLimit.
+	// MaxEventSize is the size in bytes of the largest event that gossip carries, including the event's
+	// filters. It is the default of Serf's UserEventSizeLimit, which Consul does not change.
 	MaxEventSize = 512
 
-	// maxLamportSize is the largest size, in bytes, of the Lamport time that Serf adds
-	// to each event. It counts the events so far, and takes one byte in a new cluster.
+	// maxLamportSize is the largest size, in bytes, of the Lamport time that Serf adds to each
+	// event. The Lamport time counts the cluster's events, so it takes one byte in a new cluster
+	// and grows from there.
 	maxLamportSize = 5
 
 	// anySession stands in for the ID of a session or an event where only its length
@@ -50,8 +51,7 @@ const (
 	anySession = "00000000-0000-0000-0000-000000000000"
 )
 
-// A Job is the JSON document in the key "job". An agent reads it before it
-// acknowledges.
+// A Job is the JSON document in the key "job". An agent reads the job before it writes its ack.
 type Job struct {
 	runner.Job               // embedded, because agents expect its fields at the top level
 	Wait       time.Duration // the heartbeat interval, encoded in nanoseconds
@@ -64,9 +64,9 @@ type eventPayload struct {
 	Session string
 }
 
-// Marshal encodes a document such as a Job. It does not escape the characters that
-// are special in HTML, of which a shell program has hundreds. The checksum in the record of an ID
-// depends on these bytes, so they must not change.
+// Marshal encodes a document, such as a Job, as JSON. It does not escape the characters that are
+// special in HTML, because a shell program contains hundreds of them. The checksum in the record of
+// an ID depends on the bytes that Marshal returns, so the encoding must not change.
 func Marshal(document any) []byte {
 	var out bytes.Buffer
 	encoder := json.NewEncoder(&out)
@@ -87,9 +87,9 @@ func NewEvent(prefix string, filter Filter, session string) *api.UserEvent {
 	}
 }
 
-// FirstEventSize estimates the size in bytes of the first event of a run. names are
-// those of WithNodes, or nil. If the event will carry names that only the catalog knows,
-// the estimate is a lower bound.
+// FirstEventSize estimates the size in bytes of the first event of a run. names lists the nodes
+// passed to WithNodes, or is nil. If the event will name nodes that still have to be looked up in
+// the catalog, the estimate is a lower bound.
 func FirstEventSize(prefix string, filter Filter, names []string) int {
 	const maxNames = 20 // enough to fill an event, and cheap to turn into a filter
 
@@ -100,9 +100,9 @@ func FirstEventSize(prefix string, filter Filter, names []string) int {
 	return min(EventSize(event), MaxEventSize)
 }
 
-// EventSize returns the largest size in bytes that an event can have in gossip. The
-// agent encodes the event as MessagePack, and Serf wraps that in a message of its own,
-// also in MessagePack. The string literals are the bytes that never vary.
+// EventSize returns the largest size in bytes that e can have in gossip. The agent encodes the
+// event as MessagePack, and Serf wraps the result in a message of its own, also in MessagePack. The
+// string literals in the code are the bytes that never vary.
 func EventSize(e *api.UserEvent) int {
 	agentEvent := len("\x84") + // the header of a map
 		msgpackFieldSize("ID", len(anySession)) +
@@ -122,20 +122,22 @@ func EventSize(e *api.UserEvent) int {
 	return serfMessage
 }
 
-// BroadcastExcess returns by how many bytes the first event for all nodes exceeds MaxEventSize. The event
-// fits if that is not positive.
+// BroadcastExcess returns the number of bytes by which a run's first event exceeds MaxEventSize, if
+// that event goes to all nodes that pass the filter. The event fits if the result is zero or negative.
 func BroadcastExcess(prefix string, filter Filter) int {
 	return EventSize(NewEvent(prefix, filter, anySession)) - MaxEventSize
 }
 
-// NameExcess is like [BroadcastExcess] for the largest event that names one node.
+// NameExcess is like [BroadcastExcess], but for the largest event that a run may address to the
+// named node alone.
 func NameExcess(prefix string, filter Filter, name string) int {
 	event := NewEvent(longestEventPrefix(prefix), filter, anySession)
 	event.NodeFilter = NameFilter([]string{name})
 	return EventSize(event) - MaxEventSize
 }
 
-// CheckPrefixSize returns an error if some event of a run could not carry its prefix.
+// CheckPrefixSize returns an error if prefix is so long that the payload of some event of a run
+// could exceed Consul's limit.
 func CheckPrefixSize(prefix string) error {
 	payload := Marshal(eventPayload{Prefix: longestEventPrefix(prefix), Session: anySession})
 	if excess := len(payload) - maxEventPayload; excess > 0 {
@@ -152,8 +154,8 @@ func longestEventPrefix(prefix string) string {
 	return layout.EventPrefix(keys.LongestDispatch)
 }
 
-// msgpackFieldSize returns the size of a MessagePack map entry with a short key, and a
-// string of this length as its value. Agents omit empty fields.
+// msgpackFieldSize returns the size of a MessagePack map entry that has a short key, and whose value is
+// a string of the given length. The size is 0 for an empty string, because agents omit empty fields.
 func msgpackFieldSize(key string, length int) int {
 	keySize := 1 + len(key)
 
@@ -169,8 +171,8 @@ func msgpackFieldSize(key string, length int) int {
 	}
 }
 
-// A Filter has the three filters of a user event, and evaluates them as agents do.
-// Each expression is unanchored. A nil one matches everything.
+// A Filter holds the three filters of a user event, and evaluates them as agents do. Each
+// expression is unanchored. A nil expression matches everything.
 type Filter struct {
 	Node    *regexp.Regexp // for the node's name
 	Service *regexp.Regexp // for the ID of a service that is registered with the agent
@@ -198,8 +200,9 @@ func NameFilter(names []string) string {
 		return "^" + regexp.QuoteMeta(names[0]) + "$"
 	}
 
-	// The parser factors out the common prefixes of adjacent alternatives, so sort
-	// them. It does not factor out a common suffix, so remove that first.
+	// The parser in regexp/syntax factors out the common prefixes of adjacent alternatives, so sort
+	// the alternatives. The parser does not factor out a common suffix, so remove the suffix first,
+	// and append it to the result.
 	suffix := commonSuffix(names)
 	alternatives := make([]string, len(names))
 	for i, name := range names {
@@ -212,8 +215,8 @@ func NameFilter(names []string) string {
 		panic(err) // unreachable: every alternative is quoted
 	}
 
-	// A capturing group is two bytes shorter. This cannot change a name, in which "("
-	// and "?" are escaped.
+	// A capturing group is two bytes shorter than a non-capturing one. The replacement cannot alter
+	// a name, because "(" and "?" are escaped in names.
 	text := strings.ReplaceAll(re.String(), "(?:", "(")
 	if re.Op == syntax.OpAlternate {
 		text = "(" + text + ")"
@@ -233,8 +236,8 @@ func commonSuffix(names []string) string {
 	return suffix
 }
 
-// GroupNames splits names into groups, each as large as possible, for whose NameFilter
-// fits returns true. A name that does not fit even alone gets a group of its own.
+// GroupNames splits names into groups, each as large as possible, such that fits returns true for the
+// [NameFilter] of each group. A name that does not fit even by itself is put in a group of its own.
 func GroupNames(names []string, fits func(filter string) bool) [][]string {
 	// Similar names make a shorter filter, so keep them together.
 	rest := slices.Sorted(slices.Values(names))
@@ -248,12 +251,12 @@ func GroupNames(names []string, fits func(filter string) bool) [][]string {
 	return groups
 }
 
-// countFitting returns how many names, from the first on, fit into one filter.
+// countFitting returns how many of the leading names fit into one filter.
 func countFitting(names []string, fits func(filter string) bool) int {
 	firstFit := func(n int) bool { return fits(NameFilter(names[:n])) }
 
-	// Find an upper bound by doubling. A binary search over all names would build
-	// filters for thousands of them, again for each group.
+	// Find an upper bound by doubling. A binary search over all names would build filters for
+	// thousands of names, and would do so again for each group.
 	bound := 1
 	for bound < len(names) && firstFit(bound) {
 		bound = min(2*bound, len(names))
