@@ -14,41 +14,47 @@ import (
 	"github.com/consulexec/consulexec/internal/deploygroup"
 )
 
-// Consul's keys do not expire. So each record has an empty key in an index, under the hour in
-// which its TTL ends:
+// Consul's keys do not expire, so this package has to delete old records itself. To find them, it
+// keeps an index with an empty key for each record, filed under the hour in which the record's TTL
+// ends:
 //
 //	<prefix>/ids/expires/<hours since 1970>/<name of the record>
 //
-// Calls with any ID sweep that index. They first turn an expired record into a tombstone, which
-// has no names of nodes, so that a late call fails instead of running the command again. Much later
-// they delete the tombstone. That time is in the head, so a second sweep cannot bring it forward,
-// and a late call can postpone it.
+// Calls with an ID sweep that index, which covers the records of other IDs too. A record is deleted
+// in two steps. First a sweep turns the expired record into a tombstone: a record that no longer
+// names any nodes, but still makes a late call fail instead of running the command again. Much
+// later, another sweep deletes the tombstone. The time for that is stored in Head.KeepUntil, so a
+// second sweep cannot bring it forward, and a late call can postpone it.
 //
-// The newest run of a deploy group keeps its nodes, because its successor has to learn what it has changed.
+// The newest run of a deploy group keeps its nodes, because the group's next run needs to know
+// which nodes were changed.
 const (
-	// sweepDelay is how long a record keeps its nodes after its TTL. That protects it from a
-	// caller whose clock is fast, and lets a call that started in time finish.
+	// sweepDelay is how long a record keeps its nodes after its TTL has ended. The delay protects
+	// the record from a caller whose clock is fast, and lets a call that started in time finish.
 	sweepDelay = 24 * time.Hour
 
-	// tombstoneTTL is how long an expired ID keeps failing after its last use.
+	// tombstoneTTL is how long calls with an expired ID keep failing after the ID was last used.
 	tombstoneTTL = 30 * 24 * time.Hour
 
 	// postponeInterval is how often late calls postpone the deletion of a tombstone.
 	postponeInterval = 24 * time.Hour
 )
 
-// newKeepUntil returns Head.KeepUntil for a tombstone that is used now. It also covers the calls
-// within the next postponeInterval, which write nothing.
+// newKeepUntil returns Head.KeepUntil for a tombstone that is created or used now. The time
+// includes an extra postponeInterval, so that further calls within that interval need not write the
+// head.
 func newKeepUntil() time.Time { return time.Now().Add(tombstoneTTL + postponeInterval) }
 
-// needsPostponing reports whether the record may be deleted within tombstoneTTL. That is only so
-// for a tombstone. Any other record gets that much time when it is swept.
+// needsPostponing reports whether the record is a tombstone that may be deleted within
+// tombstoneTTL. Other records need no postponing, because they are given that much time when they
+// become tombstones.
 func needsPostponing(head Head) bool {
 	return head.isTombstone() && time.Until(head.KeepUntil) < tombstoneTTL
 }
 
-// postponeDeletion keeps a tombstone for tombstoneTTL from now, unless its head no longer has this
-// index. Its entry in the index stays where it is, and the sweep that finds it moves it.
+// postponeDeletion keeps a tombstone for at least tombstoneTTL from now. It does nothing if the
+// ModifyIndex of the key "head" no longer equals index. The record's entry in the expiry index
+// stays under its old hour until a sweep finds the entry and moves it.
 func postponeDeletion(ctx context.Context, s store, head Head, index uint64) error {
 	head.KeepUntil = newKeepUntil()
 
@@ -58,8 +64,9 @@ func postponeDeletion(ctx context.Context, s store, head Head, index uint64) err
 	return err
 }
 
-// Sweep expires the records under a prefix whose time is over. It stops at the first failure and
-// repeats no request, because the next call sweeps again.
+// Sweep turns the expired records under a prefix into tombstones, and deletes the tombstones that
+// are due. It stops at the first failure and retries no request, because the next call will sweep
+// again.
 func Sweep(ctx context.Context, client *consul.Client, prefix string) error {
 	index := store{layout: layout{prefix: prefix}, client: client}
 	hourFolders, err := index.list(ctx, index.expiryIndex(), "/", noRetry)
@@ -68,7 +75,7 @@ func Sweep(ctx context.Context, client *consul.Client, prefix string) error {
 	}
 
 	for _, folder := range namesUnder(index.expiryIndex(), hourFolders) {
-		hour, _ := strconv.ParseInt(path.Base(folder), 10, 64) // a foreign name counts as due
+		hour, _ := strconv.ParseInt(path.Base(folder), 10, 64) // if it is not a number, it is due
 		if hour >= hourOf(time.Now().Add(-sweepDelay)) {
 			continue
 		}
@@ -90,15 +97,16 @@ func Sweep(ctx context.Context, client *consul.Client, prefix string) error {
 	return nil
 }
 
-// namesUnder returns those of the names that are in a folder. A faulty server or gateway may answer with null
-// in a list. A sweep would take that for the root of the KV store, and delete what it finds there.
+// namesUnder returns the names that begin with folder. A faulty server or gateway may put null in a
+// list of keys, which decodes as an empty name. Without this filter, a sweep would treat that name
+// as the root of the KV store, and delete the keys that it finds there.
 func namesUnder(folder string, names []string) []string {
 	isOutside := func(name string) bool { return !strings.HasPrefix(name, folder) }
 	return slices.DeleteFunc(names, isOutside)
 }
 
-// expire takes the record one step towards deletion if that is due, and deletes its entry in the
-// index. It leaves a record alone while a call holds its lock.
+// expire moves the record one step towards deletion if that step is due, and deletes entry, the
+// record's key in the expiry index. It does nothing while a call holds the record's lock.
 func (s store) expire(ctx context.Context, entry string) error {
 	head, err := s.get(ctx, headKey)
 	if err != nil {
@@ -117,7 +125,8 @@ func (s store) expire(ctx context.Context, entry string) error {
 		return err
 	}
 
-	// The reads may be stale, and a call or another sweep may act before the transaction.
+	// The reads may be stale, and a call or another sweep may have changed the record since. So the
+	// transaction checks that the head and the lock are unchanged.
 	ops := []*api.KVTxnOp{
 		checkAsRead(s.key(headKey), head),
 		checkAsRead(s.key(lockKey), lock),
@@ -134,8 +143,8 @@ func (s store) expire(ctx context.Context, entry string) error {
 	return err
 }
 
-// isNewestOfGroup reports whether the record is that of the newest run of a deploy group. Once that is false
-// for an expired run, it stays so.
+// isNewestOfGroup reports whether the record belongs to the newest run of a deploy group. Once the
+// answer is false for an expired run, it remains false.
 func (s store) isNewestOfGroup(ctx context.Context) (bool, error) {
 	takeover, err := s.get(ctx, takeoverKey)
 	if err != nil || takeover == nil || len(takeover.Value) == 0 {
@@ -155,13 +164,15 @@ func (s store) isNewestOfGroup(ctx context.Context) (bool, error) {
 	return recordName(group.Newest()) == s.name, nil
 }
 
-// sweepAgainOp gives the record a new entry in the index. That is due in a day, or each sweep would read the
+// sweepAgainOp returns the operation that adds a new entry for the record to the expiry index. The
+// entry becomes due after sweepDelay. If the old entry stayed instead, every sweep would read the
 // record again.
 func (s store) sweepAgainOp() *api.KVTxnOp {
 	return &api.KVTxnOp{Verb: api.KVSet, Key: s.expiryKey(time.Now())}
 }
 
-// checkAsRead returns a check that a key still is what was read, which is nil if it did not exist.
+// checkAsRead returns a check that a key is unchanged since it was read. pair is the result of that
+// read, or nil if the key did not exist.
 func checkAsRead(key string, pair *api.KVPair) *api.KVTxnOp {
 	if pair == nil {
 		return &api.KVTxnOp{Verb: api.KVCheckNotExists, Key: key}
@@ -169,16 +180,18 @@ func checkAsRead(key string, pair *api.KVPair) *api.KVTxnOp {
 	return &api.KVTxnOp{Verb: api.KVCheckIndex, Key: key, Index: pair.ModifyIndex}
 }
 
-// expiryOps returns the operations that are due for a record with these keys. lock may be nil.
+// expiryOps returns the operations that are due for a record, given its keys "head" and "lock".
+// lock may be nil.
 func (s store) expiryOps(headPair, lock *api.KVPair) []*api.KVTxnOp {
-	// A newer record keeps an entry in the index, so that its own release can expire it.
+	// A record in a newer format stays in the index, so that a release which knows the format can
+	// expire it.
 	if versionOf(headPair.Value) > version {
 		return []*api.KVTxnOp{s.sweepAgainOp()}
 	}
 
 	head, isValid := parseHead(headPair.Value)
 	if isValid && head.Version != version {
-		return nil // only a program of that version knows when it may go
+		return nil // only a program that knows this format can tell when to delete the record
 	}
 
 	switch {

@@ -14,16 +14,17 @@ import (
 	"github.com/consulexec/consulexec/internal/consul"
 )
 
-// listedKeys are the keys and folders that a list reads of each record. Their size does not depend on
-// the number of nodes.
+// listedKeys are the keys and folders that List reads from every record. Their size does not depend
+// on the number of nodes.
 var listedKeys = []string{headKey, lockKey, stopKey, summaryKey, gatesFolder, callsFolder}
 
-// maxVerifiedNodes is up to how many nodes a list reads all keys of a run before it calls that a
-// success. They take about 33 KB. Of a larger run, it believes the summary.
+// maxVerifiedNodes is the size of the largest run whose success List verifies by reading the whole
+// record. The keys of such a run take about 33 KB. For a larger run, List trusts the summary.
 const maxVerifiedNodes = 100
 
-// The index is read from its newest hour back. The first request is for few hours, because each may
-// have thousands of records. The others are for more, because each may have only one.
+// The index ids/started/ has a folder for each hour, and List reads those folders from the newest
+// to the oldest. The first request covers only a few hours, because an hour may contain thousands
+// of records. Later requests cover more hours, because an hour may also contain just one.
 const (
 	firstHours = 2
 	laterHours = 32
@@ -34,13 +35,14 @@ var startedEntryPattern = regexp.MustCompile(`^(\d{1,19})-([0-9a-f]{32})$`)
 
 // A lister reads the records under a prefix.
 type lister struct {
-	index store           // without the name of a record
-	seen  map[string]bool // the names that the index has had so far
+	index store           // has the prefix, but no record name
+	seen  map[string]bool // the record names found in the index so far
 }
 
-// List yields the status of each record under a prefix, mostly without its nodes, from the newest to
-// the oldest. It reads them as they are needed. It yields ErrInvalid in place of a record that is
-// damaged, and continues. After any other error it ends.
+// List yields the status of each record under a prefix, from the newest to the oldest. It reads the
+// records as the loop needs them. A status usually lacks Nodes.
+//
+// For a damaged record, List yields ErrInvalid and continues. Any other error ends the sequence.
 func List(ctx context.Context, client *consul.Client, prefix string) iter.Seq2[*Status, error] {
 	return func(yield func(*Status, error) bool) {
 		l := lister{
@@ -54,7 +56,7 @@ func List(ctx context.Context, client *consul.Client, prefix string) iter.Seq2[*
 	}
 }
 
-// errHasEnough ends a list whose loop has been left.
+// errHasEnough ends the listing when the caller breaks out of its loop.
 var errHasEnough = errors.New("the caller needs no more records")
 
 func (l lister) list(ctx context.Context, yield func(*Status, error) bool) error {
@@ -88,7 +90,7 @@ func (l lister) list(ctx context.Context, yield func(*Status, error) bool) error
 	return nil
 }
 
-// readHours returns the hours that the index has, from the newest to the oldest.
+// readHours returns the hours for which the index has a folder, from the newest to the oldest.
 func (l lister) readHours(ctx context.Context) ([]int64, error) {
 	index := l.index.startedIndex()
 	folders, err := l.index.listFor(ctx, l.index.listOperation(), index, "/")
@@ -134,7 +136,8 @@ func (l lister) readNames(ctx context.Context, hours []int64) ([]string, error) 
 	}
 	slices.SortStableFunc(entries, func(a, b entry) int { return cmp.Compare(b.created, a.created) })
 
-	// An ID has two entries if somebody has deleted its record, and a call has started over.
+	// Skip duplicates. An ID has two entries if somebody deleted its record and a later call
+	// created the record again.
 	var names []string
 	for _, e := range entries {
 		if !l.seen[e.name] {
@@ -162,7 +165,7 @@ func (l lister) yieldRecords(ctx context.Context, names []string, yield func(*St
 		return err
 	}
 
-	statuses := make([]*Status, len(records)) // nil where all keys are needed
+	statuses := make([]*Status, len(records)) // nil if the whole record must be read
 	var folders []string
 	for i, s := range records {
 		c, err := parseContents(s.layout, s.ownKeys(someKeys))
@@ -186,7 +189,7 @@ func (l lister) yieldRecords(ctx context.Context, names []string, yield func(*St
 
 		switch {
 		case errors.Is(err, ErrUnknown):
-			continue // it has been deleted, or only Stop has used the ID
+			continue // the record was deleted, or only Stop has used the ID
 		case err != nil && !errors.Is(err, ErrInvalid):
 			return err
 		case !yield(status, err):
@@ -196,17 +199,17 @@ func (l lister) yieldRecords(ctx context.Context, names []string, yield func(*St
 	return nil
 }
 
-// needsAllKeys reports whether the listedKeys of a record are not enough.
+// needsAllKeys reports whether List must read the whole record. c contains only the listedKeys.
 func needsAllKeys(c *Contents) bool {
 	switch {
 	case !c.Head.wasUsed() || c.damagedKey != "":
-		return true // for the error; a transaction also leaves out what the token may not read
+		return true // statusOf finds the error, which may be that ACLs hid keys from the transaction
 	case c.IsLocked() || c.Head.isTombstone():
 		return false
 	case c.summaryIndex == 0 || c.summary.IsAhead:
-		return true // a call has died before or between its transactions
+		return true // a call died before or between its transactions
 	case c.lock.needsCheckpoint():
-		return true // a checkpoint that was cut short may have recorded acks, and not counted them
+		return true // an interrupted checkpoint may have recorded acks that the summary lacks
 	default:
 		return c.summary.Counts.haveAllSucceeded() && c.summary.Counts.Total() <= maxVerifiedNodes
 	}

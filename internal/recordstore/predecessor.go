@@ -9,15 +9,18 @@ import (
 	"github.com/consulexec/consulexec/internal/nodes"
 )
 
-// A Predecessor is an earlier run, as one read of its record has found it. That record need not exist.
+// A Predecessor is an earlier run of a call's deploy group, or the run that the call rolls back. It
+// holds the result of one read of that run's record, which is empty if the record does not exist.
 type Predecessor struct {
 	ID string
 	*Contents
 }
 
-// How far the run has got.
+// The progress of the run.
 
-// RunAtWork returns whose call is at work: the ID of this run, or of another that waits for its commands.
+// RunAtWork returns the ID of the run whose call is using the record, assuming that
+// [Contents.IsAtWork] is true. That is p.ID, unless a successor holds the lock in order to wait for
+// p's commands. In that case it is the successor's ID.
 func (p *Predecessor) RunAtWork() string { return cmp.Or(p.lock.awaitedBy(), p.ID) }
 
 // IsUnfinished reports whether the run has neither succeeded nor been stopped.
@@ -29,7 +32,7 @@ func (p *Predecessor) isSwept() bool {
 	return p.headIndex == 0 || p.Head.isTombstone()
 }
 
-// successor returns the ID of the run that has superseded this one, or "".
+// successor returns the ID of the run that superseded this one, or "".
 func (p *Predecessor) successor() string {
 	if p.StoppedBy == nil {
 		return ""
@@ -37,7 +40,8 @@ func (p *Predecessor) successor() string {
 	return string(p.StoppedBy.Successor)
 }
 
-// IsUnchangedFrom reports whether another read is of the same run, and has as many nodes in each state.
+// IsUnchangedFrom reports whether p and earlier are reads of the same run, with the same number of
+// nodes in each state.
 func (p *Predecessor) IsUnchangedFrom(earlier *Predecessor) bool {
 	return p.ID == earlier.ID && maps.Equal(p.count(), earlier.count())
 }
@@ -53,10 +57,11 @@ func (p *Predecessor) Unended() []Node {
 	return unended
 }
 
-// Its nodes and options.
+// The nodes and options of the run.
 
-// Dropped returns the nodes that a call has selected, and that the run has then done without, as WithoutDown
-// does. They have not started, and no call has excluded them.
+// Dropped returns the nodes that matched a call's selection but that the run no longer waits for,
+// for example because WithoutDown left them out. The result omits nodes that have acknowledged the
+// command, and nodes that a call excluded.
 func (p *Predecessor) Dropped() []string {
 	var names []string
 	for name, t := range p.targets.byName {
@@ -67,7 +72,8 @@ func (p *Predecessor) Dropped() []string {
 	return names
 }
 
-// IsForAllOf reports whether a call was a rollout to all nodes of a service.
+// IsForAllOf reports whether any call of the run was a rollout to all nodes of a service. See
+// acceptedCall.isForWholeService.
 func (p *Predecessor) IsForAllOf(service string) bool {
 	for _, call := range p.calls {
 		if call.Service == service && call.isForWholeService() {
@@ -77,7 +83,8 @@ func (p *Predecessor) IsForAllOf(service string) bool {
 	return false
 }
 
-// Unknown returns those of the nodes that no call has selected, excluded or started, in any spelling.
+// Unknown returns the elements of names that no call of the run selected, excluded or started.
+// It compares names by [KeyOf], so different spellings of a name match.
 func (p *Predecessor) Unknown(names []string) []string {
 	isTarget := make(map[NodeKey]bool)
 	for _, t := range p.targets.byName {
@@ -88,12 +95,14 @@ func (p *Predecessor) Unknown(names []string) []string {
 	return slices.DeleteFunc(slices.Clone(names), isKnown)
 }
 
-// VouchesFor reports whether the run shows that exactly this name is no typo.
+// VouchesFor reports whether the record shows that name, in exactly this spelling, is not a typo: a
+// call found the node in the catalog, excluded it or started it.
 func (p *Predecessor) VouchesFor(name string) bool {
 	return p.WasListed(name) || p.WasExcluded(name) || p.Acked[KeyOf(name)].Name == name
 }
 
-// HasSelectedWith reports whether a call in which an option had this value has selected the node.
+// HasSelectedWith reports whether the named node was selected by a call in which option had the
+// given value.
 func (p *Predecessor) HasSelectedWith(name, option, value string) bool {
 	if n, hasAcked := p.Acked[KeyOf(name)]; hasAcked && p.calls[n.call].valueOf(option) == value {
 		return true
@@ -111,7 +120,8 @@ func (p *Predecessor) HasSelectedWith(name, option, value string) bool {
 	return false
 }
 
-// HasStartedWith reports whether a call with this expression for instances has started a node.
+// HasStartedWith reports whether any node was started by a call whose Call.InstanceIDs was this
+// regular expression. The empty string stands for a call in which all service instances counted.
 func (p *Predecessor) HasStartedWith(instanceIDs string) bool {
 	for _, n := range p.Acked {
 		if p.calls[n.call].InstanceIDs == instanceIDs {
@@ -121,18 +131,19 @@ func (p *Predecessor) HasStartedWith(instanceIDs string) bool {
 	return false
 }
 
-// MissingInRollback is [View.MissingSafeguards] for the options of a rollback of this run.
+// MissingInRollback is like [View.MissingSafeguards], but for a rollback of this run. Given the
+// rollback's options, it returns the safeguards of this run that the rollback needs but omits.
 func (p *Predecessor) MissingInRollback(options []Option) []Option {
 	needed := limits
 	if p.calls.newest().waitsForHealth() {
-		needed = append([]string{"WithService"}, limits...) // it says which checks count
+		needed = append([]string{"WithService"}, limits...) // the service decides which checks count
 	}
 	return only(p.calls.missingIn(options), needed)
 }
 
-// What it means for its deploy group.
+// What the run means for its deploy group.
 
-// run returns what the group has to learn of the run. It returns nil if p is nil.
+// run returns what package deploygroup needs to know about the run. It returns nil if p is nil.
 func (p *Predecessor) run() *deploygroup.Run {
 	if p == nil {
 		return nil
@@ -153,7 +164,7 @@ func (p *Predecessor) run() *deploygroup.Run {
 	return run
 }
 
-// changeOf returns how the run has left a node that it has started.
+// changeOf describes the state in which the run left n, a node that it started.
 func (p *Predecessor) changeOf(n *nodes.Node) deploygroup.Change {
 	call := p.calls[p.Acked[KeyOf(n.Name)].call]
 

@@ -10,8 +10,13 @@ import (
 	"github.com/consulexec/consulexec/internal/deploygroup"
 )
 
-// Supersede replaces the group and stops the call's predecessors, provided that the session holds the lock.
-// It returns false if any of them has changed since the read. An attempt whose answer was lost does that too.
+// Supersede makes the call's run take over from its predecessors. In one transaction, it stops the
+// runs that [Succession.ToSupersede] returns and, if the run is entering a deploy group, stores group
+// as that group's new value. The transaction requires that session holds the lock and that the call's
+// own ID is not stopped. Otherwise Supersede fails as [Lock.Check] does.
+//
+// Supersede returns false if the group or one of those runs has changed since s was read. That also
+// happens if an earlier attempt at the transaction succeeded, but its answer was lost.
 func (l *Lock) Supersede(
 	ctx context.Context, session string, s *Succession, group deploygroup.Group,
 ) (bool, error) {
@@ -30,8 +35,10 @@ func (l *Lock) Supersede(
 		return true, nil
 	}
 
-	// From now on the run must not start over, even if no node acknowledges the command. It has to get its
-	// own stop mark one day, and its rollback needs the nodes that it has selected. The value is for sweeps.
+	// Write the key "takeover", so that the record no longer counts as unused, even if no node
+	// acknowledges the command. A later call must not discard the record and start over, because
+	// the next run has to write a stop mark into it, and a rollback needs the nodes that this run
+	// selected. The key's value tells a sweep which group the run belongs to.
 	markTakeover := &api.KVTxnOp{Verb: api.KVSet, Key: l.store.key(takeoverKey), Value: []byte(s.own.Group)}
 
 	ops = append(ops, markTakeover, l.store.checkHolder(session), l.store.checkNotStopped())
@@ -42,8 +49,8 @@ func (l *Lock) Supersede(
 	return err == nil, err
 }
 
-// supersedeOps returns the operations that stop a run for a successor, provided that no call has taken its
-// lock since it was read.
+// supersedeOps returns the operations that stop the run p on behalf of successor. They fail if a
+// call has taken p's lock since p was read.
 func supersedeOps(p *Predecessor, successor Call) []*api.KVTxnOp {
 	ops := []*api.KVTxnOp{p.checkHead(), p.checkLockUnchanged()}
 	if p.headIndex == 0 {

@@ -8,17 +8,19 @@ import (
 	"github.com/consulexec/consulexec/internal/nodes"
 )
 
-// A Wait says what a call without the lock is waiting for. It is the value of a key under gates/.
+// A Wait says what a call is waiting for while it does not hold the lock. It is the value of a key
+// under gates/ (see [GateMark]).
 type Wait struct {
 	For Condition
 
-	// These are as in [nodes.WaitReport], and only for display. Node is the one that fails Check.
+	// The remaining fields are only for display, and correspond to those of [nodes.WaitReport].
+	// Node is the node on which Check is failing.
 	Node  string       `json:",omitempty"`
 	Check *nodes.Check `json:",omitempty"`
 	Until time.Time    `json:",omitzero"`
 }
 
-// A Condition is what a call may wait for.
+// A Condition is something that a call can wait for.
 type Condition string
 
 // The conditions. They are stored in Consul.
@@ -27,7 +29,8 @@ const (
 	Health   Condition = "health"
 )
 
-// parseWait parses the value of a key under gates/. Whatever that is, a call is waiting.
+// parseWait parses the value of a key under gates/. The key shows that a call is waiting even if
+// its value is damaged, so anything but a wait for health counts as a wait for approval.
 func parseWait(value []byte) Wait {
 	var wait Wait
 	if err := json.Unmarshal(value, &wait); err != nil || wait.For != Health {
@@ -40,7 +43,7 @@ func parseWait(value []byte) Wait {
 	return wait.truncated()
 }
 
-// truncated returns the wait within the limits of the record.
+// truncated returns the wait with its strings cut to the lengths that the record allows.
 func (w Wait) truncated() Wait {
 	w.Node = nodes.Truncate(w.Node, maxTextLength)
 	if w.Check != nil {
@@ -50,9 +53,10 @@ func (w Wait) truncated() Wait {
 	return w
 }
 
-// with returns what a run is waiting for if another of its calls waits too. An approval matters most,
-// because somebody has to give it, and then a failing check. Otherwise the wait that ends later counts:
-// the other may be that of a call which has just crashed.
+// with returns the wait to report for a run in which two calls are waiting, one for w and one for
+// other. A wait for approval takes precedence, because somebody has to give the approval. A wait
+// with a failing check comes next. Otherwise the wait that ends later wins, because the earlier one
+// may belong to a call that has just crashed.
 func (w Wait) with(other Wait) Wait {
 	switch {
 	case w.For == Approval || other.For == Approval:
@@ -68,16 +72,17 @@ func (w Wait) with(other Wait) Wait {
 	}
 }
 
-// gateFolderOf returns the folder in a record that has the marks of the call with this Call.RunName.
+// gateFolderOf returns the folder for the gate marks of the call with this Call.RunName, relative
+// to the record's folder.
 func gateFolderOf(runName string) string { return gatesFolder + runName + "/" }
 
 // A waiter is a key under gates/ that a session holds.
 type waiter struct {
-	key  string // in the record
+	key  string // relative to the record's folder
 	wait Wait
 }
 
-// waiters has the calls that are waiting without the lock.
+// waiters lists the calls that are waiting without the lock.
 type waiters []waiter
 
 // besides returns what calls other than the one with this Call.RunName are waiting for, or the zero value.
