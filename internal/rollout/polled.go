@@ -2,14 +2,17 @@ package rollout
 
 import "time"
 
-// This file applies polls. All times here are real ones, because a wait accounts for outages itself.
+// This file applies the results of health polls. All times here are wall-clock times. The run's
+// clock stops during an outage of Consul, but a wait accounts for outages itself.
 
-// maxRecheckTime lets a recheck outlast an election, so that an approval need not be given twice.
-// A longer outage is left to a wait, which does not hold the lock.
+// maxRecheckTime is how long a recheck keeps polling while Consul fails. It outlasts a leader
+// election, so that an election does not make the gate approve a batch twice. In a longer outage, a
+// wait takes over, because a wait does not hold the ID's lock.
 const maxRecheckTime = 10 * time.Second
 
-// BeginWait begins a wait. How healthy the nodes have been so far does not count. But if the run
-// has only left a wait to save its verdicts, that one continues.
+// BeginWait begins a wait for health or for the floor. Time for which the nodes were healthy before
+// the wait does not count. If the run merely left a wait in order to save its verdicts, that wait
+// continues instead.
 func (r *Rollout) BeginWait(now time.Time) {
 	if r.Health.IsWaiting() {
 		return
@@ -21,19 +24,20 @@ func (r *Rollout) BeginWait(now time.Time) {
 		return
 	}
 
-	// A wait for the floor is reported at once, from the last answer.
+	// Report a wait for the floor at once, based on the last answer.
 	r.Health.begin(r.floor.newWait(now, deadline))
 	r.Health.report(r.floor.report())
 }
 
-// Polled applies a poll to the wait, which may end it. It returns for how long Consul has failed
-// during this wait, in total.
+// Polled applies a poll to the current wait, and may end the wait. It returns the total time for
+// which Consul has been unavailable during this wait.
 func (r *Rollout) Polled(poll Poll) (outages time.Duration) {
 	w := r.Health.wait
 	earlierOutages := w.outages
 	r.Health.recordInWait(poll)
 	if poll.Failed {
-		// Consul may have come back while this poll was hanging.
+		// Count the outage only until this poll was sent, because Consul may have recovered while
+		// the poll was hanging.
 		return w.outages + poll.SentAt.Sub(w.failingSince)
 	}
 	r.floor.postpone(w.outages - earlierOutages)
@@ -48,7 +52,9 @@ func (r *Rollout) Polled(poll Poll) (outages time.Duration) {
 	case !w.isForFloor:
 		r.Health.judge(poll.EndedAt)
 	case r.Health.hasRelapse():
-		r.Health.requireWait() // it may be the release, so this needs a wait that can fail the node
+		// A node that succeeded is no longer passing, possibly because of the release. A wait for
+		// the floor cannot fail the node, so switch to a wait for health.
+		r.Health.requireWait()
 	case r.Next() == WaitForFloor && r.floor.mayWait():
 		r.Health.reportIfNews(r.floor.report())
 	default:
@@ -57,8 +63,9 @@ func (r *Rollout) Polled(poll Poll) (outages time.Duration) {
 	return w.outages
 }
 
-// Rechecked applies a poll of a recheck that has begun at the given time. If a watched node is not passing,
-// or Consul keeps failing, the wait and the gate are due again.
+// Rechecked applies a poll that was made for a [Recheck]. began is the time at which the recheck
+// began. If a watched node (see member.isWatched) is not passing, or if Consul keeps failing, the
+// run has to repeat the wait for health and ask the gate again.
 func (r *Rollout) Rechecked(poll Poll, began time.Time) {
 	r.Health.record(poll)
 
@@ -75,6 +82,6 @@ func (r *Rollout) Rechecked(poll Poll, began time.Time) {
 	if r.Health.hasRelapse() {
 		r.repeatWaitAndGate()
 	} else if poll.isSlow() && !isTimeUp {
-		r.Health.requirePoll() // poll again
+		r.Health.requirePoll() // the answer may be out of date
 	}
 }

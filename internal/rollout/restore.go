@@ -7,26 +7,29 @@ import (
 	"github.com/consulexec/consulexec/internal/nodes"
 )
 
-// A History is what the record of an idempotent run says about earlier batches.
+// A History is what the record of a run with an ID says about earlier batches.
 type History struct {
 	Nodes nodes.History
 
-	// Health has an entry for each node.
+	// Health contains an entry for each node of Nodes, by name.
 	Health map[string]HealthHistory
 
-	// Progress has the batches of all calls. It lacks the last of this call if a write has failed.
+	// Progress counts the batches of all calls. If a write to the record failed, it may lack this
+	// call's last batch.
 	Progress nodes.Progress
 }
 
-// A HealthHistory is what the record says about a node that has started, for the service of this call.
+// A HealthHistory is what the record says about the health of a node that has started, as it
+// applies to this call's service.
 type HealthHistory struct {
 	Baseline    Baseline
-	InstanceIDs *regexp.Regexp // the instances that count, or nil for all
-	Verdict     nodes.Verdict  // of the last wait; Unverified if there was none
+	InstanceIDs *regexp.Regexp // matches the instances that count; nil means all
+	Verdict     nodes.Verdict  // from the last wait; Unverified if there was no wait
 }
 
-// Restore is [nodes.Controller.Restore]. If other calls have run nodes or judged them, the wait and the gate
-// are due again.
+// Restore calls [nodes.Controller.Restore], and also restores the progress, the baselines and the
+// verdicts. If other calls have started or judged nodes in the meantime, the run has to repeat the
+// wait for health and ask the gate again.
 func (r *Rollout) Restore(history History, now time.Time) {
 	if history.Progress.Batch >= r.progress.Batch {
 		r.progress = history.Progress
@@ -61,13 +64,14 @@ func (r *Rollout) Restore(history History, now time.Time) {
 	}
 }
 
-// EndOffers is [nodes.Controller.EndOffers].
+// EndOffers calls [nodes.Controller.EndOffers].
 func (r *Rollout) EndOffers() map[string][]string {
 	return r.controller.EndOffers()
 }
 
-// BeginCleanUp is [nodes.Controller.BeginCleanUp]. If the failure limit has kept this call from judging
-// nodes anew, it first fails those that the record has as unhealthy.
+// BeginCleanUp calls [nodes.Controller.BeginCleanUp]. A call that has reached the failure limit
+// does not wait for health, so it cannot judge the nodes of earlier calls again. In that case,
+// BeginCleanUp first fails the unverified nodes that the record lists as unhealthy.
 func (r *Rollout) BeginCleanUp(now time.Time) map[string][]string {
 	if r.set.ReachedMaxFailures() {
 		r.Health.adoptRecordedFailures()

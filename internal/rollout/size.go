@@ -24,10 +24,13 @@ func (s Size) of(total int) int {
 	return s.N
 }
 
-// batchSize returns the size of the next batch, out of total nodes. Each size is used until that
-// many more nodes have succeeded, and the last one from then on. So only successes make batches
-// grow, and a repeated call makes the same batches as the first. Without sizes, there is one
-// batch.
+// batchSize returns the size of the next batch, out of total nodes. Each size applies until that
+// many more nodes have succeeded, and the last size applies from then on. For example, with sizes
+// 1, 3 and 10, batches have size 1 until the first success, size 3 until the fourth, and then size
+// 10. So only successes make batches grow, and a repeated call makes the same batches as the first
+// call.
+//
+// If sizes is empty, all nodes form one batch.
 func batchSize(sizes []Size, total, successes int) int {
 	size := total
 	for _, next := range sizes {
