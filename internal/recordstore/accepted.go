@@ -7,30 +7,34 @@ import (
 	"slices"
 )
 
-// An acceptedCall is the value of a key under calls/, which is named after the digest of its
-// options. It stands for all calls with those options.
+// An acceptedCall is the value of a key under calls/, and describes a call that was not refused.
+// The key is named after the digest of the call's options, so all calls with the same options share
+// it.
 type acceptedCall struct {
 	Options   []Option `json:",omitempty"`
 	Selection string   // the digest of the options that select nodes
 
-	// As in Call. They follow from the options, whose values may be cut short.
+	// These fields are the same as in Call. They cannot be derived from Options, because the stored
+	// values of an option may be truncated.
 	Service     string `json:",omitempty"`
 	InstanceIDs string `json:",omitempty"`
 	Group       string `json:",omitempty"`
 	MaxFailures int    `json:",omitempty"`
-	HasFloor    bool   `json:",omitempty"` // if a record lacks it, later calls only wait longer
+	HasFloor    bool   `json:",omitempty"` // if it is missing, later calls merely wait longer
 
-	index uint64 // of the key when it was created; a call that was not read is the newest
+	index uint64 // the key's CreateIndex; the maximum for a call that was not read from Consul
 }
 
-// parseAcceptedCall parses the value of a key under calls/. It returns false if that is damaged.
+// parseAcceptedCall parses the value of a key under calls/. It returns false if the value is
+// damaged.
 func parseAcceptedCall(value []byte, index uint64) (acceptedCall, bool) {
 	call := acceptedCall{index: index}
 	if err := json.Unmarshal(value, &call); err != nil {
 		return acceptedCall{}, false
 	}
 
-	// Options are shown to users, who may paste them. So only known safeguards keep their values.
+	// These options may be forged, and are shown to users, who may paste them. So keep the values
+	// only for the safeguards that this release knows.
 	seen := make(map[string]bool)
 	for i, option := range call.Options {
 		if !optionNamePattern.MatchString(option.Name) || seen[option.Name] || option.Omitted < 0 {
@@ -47,7 +51,8 @@ func parseAcceptedCall(value []byte, index uint64) (acceptedCall, bool) {
 	return call, digestPattern.MatchString(call.Selection)
 }
 
-// valueOf returns the only argument of an option of the call, or "".
+// valueOf returns the argument of the named option. It returns "" unless the call uses that option
+// with exactly one argument.
 func (c acceptedCall) valueOf(name string) string {
 	for _, option := range c.Options {
 		if option.Name == name && len(option.Values) == 1 {
@@ -57,29 +62,30 @@ func (c acceptedCall) valueOf(name string) string {
 	return ""
 }
 
-// namesItsNodes reports whether the call has WithNodes.
+// namesItsNodes reports whether the call uses WithNodes.
 func (c acceptedCall) namesItsNodes() bool {
 	return hasOption(c.Options, "WithNodes")
 }
 
-// waitsForHealth reports whether the call has WithMinHealthyTime.
+// waitsForHealth reports whether the call uses WithMinHealthyTime.
 func (c acceptedCall) waitsForHealth() bool {
 	return hasOption(c.Options, "WithMinHealthyTime")
 }
 
-// isForWholeService reports whether the call has WithService and no other selector, and waits for health. The
-// wait rules out WithMaxNodes, with which a call is for only some of the nodes that it selects.
+// isForWholeService reports whether the call selects its nodes by WithService alone, and waits for
+// health. WithMaxNodes would limit the call to some of the selected nodes, but needs no check here,
+// because it cannot be combined with a wait for health.
 func (c acceptedCall) isForWholeService() bool {
 	otherSelectors := except(only(c.Options, selectors), "WithService")
 	isNarrowed := len(otherSelectors) > 0 || hasOption(c.Options, "WithoutServers")
 	return c.Service != "" && !isNarrowed && c.waitsForHealth()
 }
 
-// acceptedCalls has all keys under calls/, by their digests. It decides which safeguards a further call
-// needs.
+// acceptedCalls holds the values of all keys under calls/, by digest. It determines which
+// safeguards the next call must use.
 type acceptedCalls map[string]acceptedCall
 
-// binding returns the calls whose safeguards a further call needs, the newest first.
+// binding returns the calls whose safeguards the next call must use too, newest first.
 func (calls acceptedCalls) binding() []acceptedCall {
 	newestFirst := slices.SortedFunc(maps.Values(calls), func(a, b acceptedCall) int {
 		return cmp.Compare(b.index, a.index)
@@ -87,8 +93,9 @@ func (calls acceptedCalls) binding() []acceptedCall {
 	return slices.DeleteFunc(newestFirst, calls.onlyAddsNames)
 }
 
-// onlyAddsNames reports whether a call is another one plus WithNodes, as for catching up on a node. Its names
-// need not bind anybody: whoever forgets them repeats that other call, which is allowed anyway.
+// onlyAddsNames reports whether call has the options of another accepted call plus WithNodes, as
+// when an operator repeats a deploy for a single node. Such a call need not bind later calls: a
+// call that omits the WithNodes is a repeat of that other call, which is allowed anyway.
 func (calls acceptedCalls) onlyAddsNames(call acceptedCall) bool {
 	if !call.namesItsNodes() {
 		return false
@@ -97,7 +104,8 @@ func (calls acceptedCalls) onlyAddsNames(call acceptedCall) bool {
 	return exists
 }
 
-// newest returns the newest binding call, or the zero value. It has all that a further call needs.
+// newest returns the newest binding call, or the zero value if there is none. That call has all the
+// safeguards that the next call needs.
 func (calls acceptedCalls) newest() acceptedCall {
 	binding := calls.binding()
 	if len(binding) == 0 {
@@ -106,7 +114,7 @@ func (calls acceptedCalls) newest() acceptedCall {
 	return binding[0]
 }
 
-// haveFloorFor reports whether there are calls, and all have a floor for this service.
+// haveFloorFor reports whether there is at least one call, and every call has a floor for service.
 func (calls acceptedCalls) haveFloorFor(service string) bool {
 	for _, call := range calls {
 		if !call.HasFloor || call.Service != service {
@@ -116,7 +124,7 @@ func (calls acceptedCalls) haveFloorFor(service string) bool {
 	return len(calls) > 0
 }
 
-// options returns each option of the binding calls, with its newest value.
+// options returns every option that a binding call used, each with its newest value.
 func (calls acceptedCalls) options() []Option {
 	var all []Option
 	for _, call := range calls.binding() {
@@ -125,11 +133,11 @@ func (calls acceptedCalls) options() []Option {
 	return all
 }
 
-// missingIn returns the safeguards that a call with these options leaves out.
+// missingIn returns the safeguards that a call with the given options must use, but omits.
 func (calls acceptedCalls) missingIn(given []Option) []Option {
 	missing := without(calls.options(), given)
 	if hasOption(given, "WithBatches") {
-		return except(missing, "WithMaxFailures") // its default is then 1, and no value is stricter
+		return except(missing, "WithMaxFailures") // it then defaults to 1, the strictest value
 	}
 	return missing
 }

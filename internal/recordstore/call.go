@@ -9,32 +9,33 @@ import (
 
 // A Call describes one call with an ID.
 type Call struct {
-	Prefix      string         // of all keys, without a trailing slash
-	ID          string         // as the caller gave it
-	Payload     []byte         // what all calls with the ID must agree on; nil without a command
-	Options     []Option       // the safeguards, in an order that all calls share
-	Service     string         // of WithService, or empty
-	InstanceIDs *regexp.Regexp // the instances of Service that count, or nil for all
+	Prefix      string         // the prefix of all keys, without a trailing slash
+	ID          string         // the ID, exactly as the caller passed it
+	Payload     []byte         // what all calls with the ID must agree on; nil if there is no command
+	Options     []Option       // the safeguards, in an order that is the same for all calls
+	Service     string         // the argument of WithService, or empty
+	InstanceIDs *regexp.Regexp // matches the instances of Service that count; nil means all
 	Group       string         // the deploy group, or empty
-	Successor   string         // the ID of the run for which the call only collects outcomes, or empty
-	MaxNodes    int            // of WithMaxNodes, or 0
+	Successor   string         // the ID of the run for which this call only collects outcomes, or empty
+	MaxNodes    int            // the argument of WithMaxNodes, or 0
 	MaxFailures int            // the failure limit, or 0
-	HasFloor    bool           // the floor of Service is at least one node
+	HasFloor    bool           // whether the floor for Service is at least one node
 	User        string         // who makes the call, as "user@host"
-	Reason      string         // why, or empty
-	RunName     string         // a UUID; it becomes Head.RunName if this is the first call
-	TTL         time.Duration  // it becomes Head.TTL if this is the first call
+	Reason      string         // why the call is made, or empty
+	RunName     string         // a UUID, which becomes Head.RunName if this is the first call
+	TTL         time.Duration  // becomes Head.TTL if this is the first call
 	RetryFor    time.Duration  // how long an outage may last while the call waits
 }
 
-// onlyCollects reports whether the call works for the run's successor. It has no command, and only saves the
-// outcomes of nodes that have started. Neither the safeguards nor the TTL apply to it.
+// onlyCollects reports whether the call acts on behalf of the run's successor. Such a call has no
+// command, and only saves the outcomes of nodes that have already started. Neither the safeguards
+// nor the TTL apply to it.
 func (c Call) onlyCollects() bool { return c.Successor != "" }
 
-// saltSize is in bytes. It is the minimum of NIST SP 800-132.
+// saltSize is the size of Head.Salt in bytes. It is the minimum that NIST SP 800-132 allows.
 const saltSize = 16
 
-// newHead returns the head of a record whose first call this is.
+// newHead returns the head for a record whose first call is c.
 func newHead(c Call) Head {
 	salt := make([]byte, saltSize)
 	rand.Read(salt) // it never fails
@@ -52,7 +53,7 @@ func newHead(c Call) Head {
 	}
 }
 
-// newAcceptedCall returns what the record keeps of a call.
+// newAcceptedCall returns what the record stores about c.
 func newAcceptedCall(c Call) acceptedCall {
 	call := acceptedCall{
 		Service:     c.Service,

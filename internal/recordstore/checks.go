@@ -4,11 +4,11 @@ import (
 	"github.com/hashicorp/consul/api"
 )
 
-// This file has the checks with which a transaction fails if the record is not as expected. None of them
-// changes a key.
+// This file contains checks, which are operations that make a transaction fail if the record is not
+// as expected. A check never changes a key.
 
-// checkLockUnchanged returns a check that nobody has taken the lock, released it or ended a checkpoint since
-// the contents were read.
+// checkLockUnchanged returns a check that nobody has taken the lock, released it or completed a
+// checkpoint since the contents were read.
 func (c *Contents) checkLockUnchanged() *api.KVTxnOp {
 	return checkIndex(c.layout.key(lockKey), c.lock.index)
 }
@@ -18,7 +18,8 @@ func (c *Contents) checkHead() *api.KVTxnOp {
 	return checkIndex(c.layout.key(headKey), c.headIndex)
 }
 
-// checkIndex returns a check that a key has this index, or for 0 that it does not exist.
+// checkIndex returns a check that key has the given ModifyIndex or, if index is 0, that key does
+// not exist.
 func checkIndex(key string, index uint64) *api.KVTxnOp {
 	if index == 0 {
 		return &api.KVTxnOp{Verb: api.KVCheckNotExists, Key: key}
@@ -26,7 +27,7 @@ func checkIndex(key string, index uint64) *api.KVTxnOp {
 	return &api.KVTxnOp{Verb: api.KVCheckIndex, Key: key, Index: index}
 }
 
-// checkHolder returns a check that a session holds the lock.
+// checkHolder returns a check that session holds the lock.
 func (l layout) checkHolder(session string) *api.KVTxnOp {
 	return &api.KVTxnOp{Verb: api.KVCheckSession, Key: l.key(lockKey), Session: session}
 }

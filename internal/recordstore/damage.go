@@ -6,23 +6,26 @@ import (
 	"github.com/consulexec/consulexec/internal/nodes"
 )
 
-// This file finds out whether keys of a record are forged or missing.
+// This file detects forged and missing keys in a record.
 
-// hasLostHead reports whether the head is missing, but not the keys that are written with or after it.
+// hasLostHead reports whether the head is missing even though the record contains keys that are
+// written together with the head or after it.
 func (c *Contents) hasLostHead() bool {
 	hasOtherKeys := c.lock.index > 0 || c.summaryIndex > 0 || c.IsStopped() || len(c.Acked) > 0
 	return c.headIndex == 0 && hasOtherKeys
 }
 
-// hasAllTargets reports whether no page is damaged or missing. A call writes its pages and the summary
-// before its first offer, so a missing page shows as nodes that only the summary counts.
+// hasAllTargets reports whether all pages under targets/ are present and undamaged. A call writes
+// its pages and the summary before its first offer, so if a page is missing, the summary counts
+// more nodes than the record contains.
 func (c *Contents) hasAllTargets() bool {
 	hasSummary := !c.summary.Updated.IsZero()
 	if c.targets.isDamaged || len(c.targets.pages) == 0 || !hasSummary {
 		return false
 	}
 
-	// A checkpoint records acks before it updates the summary, so count what was needed back then.
+	// A checkpoint records acks before it updates the summary, so Acked may be ahead of the
+	// summary. Count the targets that the run needed at the time when the summary was written.
 	numAckedThen := c.summary.Counts.numAcked()
 	numNodes := len(c.Acked)
 	for _, t := range c.targets.byName {
@@ -33,8 +36,9 @@ func (c *Contents) hasAllTargets() bool {
 	return numNodes >= c.summary.Counts.Total()
 }
 
-// checkIntact fails unless a call has used the ID, and the record is as calls have written it. A call
-// continues wherever that is safe, but a reader must not guess. All keys must have been read.
+// checkIntact returns an error if no call has used the ID, or if the record is not as calls wrote
+// it. A call tolerates damage wherever that is safe, but a reader must not guess. The contents must
+// come from a read of all keys.
 func (c *Contents) checkIntact() error {
 	switch {
 	case c.damagedKey != "":
@@ -45,12 +49,13 @@ func (c *Contents) checkIntact() error {
 	case c.headIndex == 0:
 		return ErrUnknown
 	case !c.Head.wasUsed():
-		// Stop has created the record. As a stopped run, it would pass for the one that was meant.
+		// Stop created this record for an ID that no call had used. If it were reported as a
+		// stopped run, the user could mistake it for the run that they meant to stop.
 		return fmt.Errorf("%w, but an attempt to stop it has blocked it", ErrUnknown)
 	}
 
-	// Without the key of a node that has failed, or a page of pending ones, the rest would look like
-	// a success.
+	// If the key of a failed node or a page of pending nodes were missing, the remaining keys could
+	// make the run look successful. So compare them with the summary.
 	isSummaryExact := c.summaryIndex > 0 && !c.summary.IsAhead && !c.Head.isTombstone()
 	counts := c.count()
 	lacksNodes := !c.summary.Counts.haveAllSucceeded() || counts.Total() < c.summary.Counts.Total()
@@ -60,8 +65,9 @@ func (c *Contents) checkIntact() error {
 	return nil
 }
 
-// CheckHasNodes fails unless the record says which nodes have started the command: with ErrInvalid if it is
-// damaged, with ErrUnknown if no call has used the ID, and with ErrExpired if the nodes have been swept.
+// CheckHasNodes returns an error unless the record says which nodes have started the command. The
+// error matches ErrInvalid if the record is damaged, ErrUnknown if no call has used the ID, and
+// ErrExpired if a sweep has deleted the nodes (see expiry.go).
 func (c *Contents) CheckHasNodes() error {
 	if err := c.checkIntact(); err != nil {
 		return err
@@ -72,12 +78,12 @@ func (c *Contents) CheckHasNodes() error {
 	return nil
 }
 
-// damaged returns the error of a reader for a record with this problem.
+// damaged returns an error that says that the record is damaged, and describes the problem.
 func (c *Contents) damaged(problem string) error {
 	return invalidf("%s is damaged: %s", c.describe(c.Head), problem)
 }
 
-// unknownFormatError returns the error for a head that this version cannot use.
+// unknownFormatError returns the error for a head that this release cannot use.
 func (c *Contents) unknownFormatError(head Head, itsVersion int) error {
 	switch {
 	case itsVersion > version:
@@ -91,7 +97,8 @@ func (c *Contents) unknownFormatError(head Head, itsVersion int) error {
 	}
 }
 
-// describe names the record for an error: by its folder, and by its ID if the head is credible.
+// describe names the record in an error message. The text contains the record's folder, and also
+// its ID if the head is credible.
 func (c *Contents) describe(head Head) string {
 	if head.belongsIn(c.layout.name) {
 		return fmt.Sprintf("the record of %q in %q", head.exactID(), c.layout.folder())

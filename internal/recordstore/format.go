@@ -6,14 +6,15 @@ import (
 	"time"
 )
 
-// version is the version of the record's format. A program refuses a record of any other one, so it
-// changes only if an older release would act unsafely. docs/internals/maintaining.md has the rules.
+// version is the version of the record's format. A program refuses a record of any other version,
+// so change it only if an older release would act unsafely on the new format. See
+// docs/internals/maintaining.md for the rules.
 const version = 6
 
 // The keys of a record.
 const (
-	// headKey and its field Version must keep their names in all versions. A program that did not
-	// find them would take the ID for unused, and run the command again.
+	// headKey and the field Head.Version must keep their names in all versions. A program that did
+	// not find them would conclude that the ID is unused, and run the command again.
 	headKey = "head"
 
 	lockKey     = "lock"
@@ -28,16 +29,17 @@ const (
 	gatesFolder   = "gates/"
 )
 
-// maxTextLength limits each text that a caller has written into the record, in bytes. No valid one
-// is longer, but a forged one may be.
+// maxTextLength is the maximum length in bytes of a string that a caller writes to the record. No
+// valid string is longer, but a forged one may be.
 const maxTextLength = 500
 
-// No call writes larger values than these, in bytes. Readers take a larger one for damaged.
+// The maximum sizes of values, in bytes. No call writes a larger value, so readers treat a larger
+// value as damaged.
 const (
 	maxValueSize = 32 << 10
 
-	// maxListSize is for targets/ and calls/. In base64, more does not fit into the 512 KB that Consul
-	// accepts in a transaction by default.
+	// maxListSize applies to the keys under targets/ and calls/. Once encoded in base64, a larger
+	// value would exceed the 512 KB that Consul accepts in a transaction by default.
 	maxListSize = 384 << 10
 )
 
@@ -47,21 +49,21 @@ var uuidPattern = regexp.MustCompile(`^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}
 // digestPattern matches what digestOf returns.
 var digestPattern = regexp.MustCompile(`^[0-9a-f]{16}$`)
 
-// isPlausible reports whether a clock could have shown a time. Such a time can be encoded as JSON in
-// any time zone, even with a duration added.
+// isPlausible reports whether t could have come from a real clock. Such a time can be encoded as
+// JSON in any time zone, even after a duration is added to it.
 func isPlausible(t time.Time) bool {
-	// JSON decodes a zone such as +24:00, but does not encode it.
+	// Package json decodes a zone offset such as +24:00, but refuses to encode it.
 	if _, err := t.MarshalJSON(); err != nil {
 		return false
 	}
 	return t.Year() >= 1970 && t.Year() < 9000
 }
 
-// marshal returns the value of a key as JSON.
+// marshal encodes v as JSON, for use as the value of a key.
 func marshal(v any) []byte {
 	text, err := json.Marshal(v)
 	if err != nil {
-		panic(err) // the types of this package can't fail
+		panic(err) // encoding this package's types cannot fail
 	}
 	return text
 }

@@ -6,22 +6,25 @@ import (
 	"github.com/consulexec/consulexec/internal/nodes"
 )
 
-// A lockState is the key "lock". That stays when it is not held, and is in one of three states:
+// A lockState represents the key "lock". The key continues to exist when nobody holds it, and is in
+// one of three states:
 //
 //	session   holder.Session
 //	set       set              a call holds the lock
-//	empty     set              that session has ended, and may have left acks that the record lacks
-//	empty     empty            a checkpoint has recorded those, and the lock may be taken
+//	empty     set              the holder's session ended, and may have left unrecorded acks
+//	empty     empty            a checkpoint recorded those acks, so the lock may be taken
 type lockState struct {
-	session string // that holds the key according to Consul, or empty
+	session string // the session that holds the key according to Consul, or empty
 	holder  holder // the key's value, which outlives the session
-	index   uint64 // the version of the lock, which each of those changes raises; 0 without the key
+	index   uint64 // the key's ModifyIndex, which rises with each change of state; 0 if there is no key
 }
 
-// needsCheckpoint reports whether the last holder's session has ended, and is not checkpointed yet.
+// needsCheckpoint reports whether the last holder's session has ended, but has not been
+// checkpointed yet.
 func (l lockState) needsCheckpoint() bool { return l.session == "" && l.holder.Session != "" }
 
-// awaitedBy returns the ID of the successor that holds the lock to wait for the run's commands, or "".
+// awaitedBy returns the ID of the run's successor, if the successor holds the lock in order to wait
+// for the run's commands. Otherwise it returns "".
 func (l lockState) awaitedBy() string {
 	if l.session == "" {
 		return ""
@@ -30,19 +33,21 @@ func (l lockState) awaitedBy() string {
 }
 
 // A holder is the value of the key "lock". It tells a checkpoint where to look for acks, and which
-// call they belong to.
+// call those acks belong to.
 type holder struct {
 	Session string
-	Call    string // the digest of its options
+	Call    string // the digest of the call's options
 
-	// Process is "user@host[PID]", for calls that wait. The name of the session has that too, but
-	// Consul hides it from a token without a rule for its node.
+	// Process identifies the holder as "user@host[PID]", so that a waiting call can say whom it is
+	// waiting for. The session's name contains the same information, but Consul hides a session
+	// from a token that has no rule for the session's node.
 	Process string `json:",omitempty"`
 
-	Successor []byte `json:",omitempty"` // as in Call; it need not be UTF-8
+	Successor []byte `json:",omitempty"` // Call.Successor, which need not be valid UTF-8
 }
 
-// parseHolder parses the value of the key "lock". It returns the zero value if that names no session.
+// parseHolder parses the value of the key "lock". It returns the zero holder if the value names no
+// session.
 func parseHolder(value []byte) holder {
 	var h holder
 	if err := json.Unmarshal(value, &h); err != nil || !uuidPattern.MatchString(h.Session) {

@@ -4,9 +4,10 @@ import (
 	"github.com/hashicorp/consul/api"
 )
 
-// This file has the writes that several transactions share.
+// This file contains the write operations that several transactions share.
 
-// replaceHeadOps returns the operations that write a head in place of the one that was read, if any.
+// replaceHeadOps returns the operations that write head and its index entries, replacing the head
+// in c if there is one.
 func replaceHeadOps(c *Contents, head Head) []*api.KVTxnOp {
 	return append(deleteIndexEntriesOps(c),
 		&api.KVTxnOp{Verb: api.KVCAS, Key: c.layout.key(headKey), Value: marshal(head), Index: c.headIndex},
@@ -15,7 +16,7 @@ func replaceHeadOps(c *Contents, head Head) []*api.KVTxnOp {
 	)
 }
 
-// deleteIndexEntriesOps returns the operations that remove the head that was read from the indexes.
+// deleteIndexEntriesOps returns the operations that delete the index entries for the head in c.
 func deleteIndexEntriesOps(c *Contents) []*api.KVTxnOp {
 	if c.headIndex == 0 {
 		return nil
@@ -26,7 +27,8 @@ func deleteIndexEntriesOps(c *Contents) []*api.KVTxnOp {
 	}
 }
 
-// deleteCallsOps returns the operations that delete what calls have written besides nodes/.
+// deleteCallsOps returns the operations that delete the targets, the accepted calls and the key
+// "new". They leave nodes/ alone.
 func (s store) deleteCallsOps() []*api.KVTxnOp {
 	return []*api.KVTxnOp{
 		{Verb: api.KVDeleteTree, Key: s.key(targetsFolder)},

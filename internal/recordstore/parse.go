@@ -10,8 +10,9 @@ import (
 	"github.com/consulexec/consulexec/internal/nodes"
 )
 
-// parseContents parses keys of a record. A damaged key is only noted, because calls can do without most. But
-// if this version cannot use the head, it returns ErrInvalid and empty contents.
+// parseContents parses the keys of a record. A damaged key is noted in the contents rather than
+// returned as an error, because calls can do without most keys. However, if this release cannot use
+// the head, parseContents returns empty contents and ErrInvalid.
 func parseContents(l layout, pairs api.KVPairs) (Contents, error) {
 	c := newContents(l)
 	for _, pair := range pairs {
@@ -22,8 +23,8 @@ func parseContents(l layout, pairs api.KVPairs) (Contents, error) {
 	return c, nil
 }
 
-// addKey adds one key to the contents. It ignores a key that it does not know, which a later release
-// may have written.
+// addKey adds one key to the contents. It ignores an unknown key, which a later release may have
+// written.
 func (c *Contents) addKey(pair *api.KVPair) error {
 	key := c.layout.relative(pair.Key)
 	folder, name := path.Split(key)
@@ -89,7 +90,8 @@ func (c *Contents) addKey(pair *api.KVPair) error {
 	return nil
 }
 
-// addHead adds the key "head" to the contents. It fails unless this version can use the record.
+// addHead adds the key "head" to the contents. It returns an error if this release cannot use the
+// record.
 func (c *Contents) addHead(pair *api.KVPair) error {
 	head, isValid := parseHead(pair.Value)
 	isComplete := head.ID != "" && uuidPattern.MatchString(head.RunName)
@@ -102,8 +104,8 @@ func (c *Contents) addHead(pair *api.KVPair) error {
 	return nil
 }
 
-// parseStopMark parses the value of the key "stop". It returns false if that is damaged. The ID is
-// stopped nevertheless, so the mark is never nil.
+// parseStopMark parses the value of the key "stop". It returns false if the value is damaged. The
+// ID counts as stopped even then, so the returned mark is never nil.
 func parseStopMark(value []byte) (*StopMark, bool) {
 	var mark StopMark
 	err := json.Unmarshal(value, &mark)

@@ -10,10 +10,10 @@ import (
 	"github.com/consulexec/consulexec/internal/consul"
 )
 
-// The functions in this file read one record without its lock, and write nothing.
+// The functions in this file read one record without taking its lock, and write nothing.
 
-// Read returns the contents of an ID's record, which are empty if there is none. They lack the acks that no
-// call has saved or checkpointed yet.
+// Read returns the contents of an ID's record. If there is no record, the contents are empty. They
+// do not include acks that no call has saved or checkpointed yet.
 func Read(ctx context.Context, client *consul.Client, prefix, id string) (*Contents, error) {
 	return read(ctx, newStore(client, prefix, id))
 }
@@ -28,7 +28,8 @@ func read(ctx context.Context, s store) (*Contents, error) {
 		return nil, err
 	}
 
-	// If the nodes are only hidden, the caller must not conclude that none has the command.
+	// ACLs may hide the keys under nodes/. The caller must not conclude from their absence that no
+	// node has received the command.
 	if len(c.Acked) == 0 && c.summaryIndex > 0 {
 		if err := s.checkReadable(ctx); err != nil {
 			return nil, err
@@ -37,8 +38,9 @@ func read(ctx context.Context, s store) (*Contents, error) {
 	return &c, nil
 }
 
-// ReadStatus reads the whole record of an ID. It fails with ErrUnknown if no call has used the ID, and with
-// ErrInvalid if a key is damaged. It takes one request, or two if no node has started.
+// ReadStatus reads the whole record of an ID and returns its status. It returns ErrUnknown if no
+// call has used the ID, and ErrInvalid if a key is damaged. It makes one request, or two if no node
+// has started.
 func ReadStatus(ctx context.Context, client *consul.Client, prefix, id string) (*Status, error) {
 	s := newStore(client, prefix, id)
 	s.isReadOnly = true
@@ -50,7 +52,7 @@ func ReadStatus(ctx context.Context, client *consul.Client, prefix, id string) (
 	return statusOf(ctx, s, pairs)
 }
 
-// statusOf returns the status of a record. pairs must have all of its keys.
+// statusOf returns the status of a record. pairs must contain all of the record's keys.
 func statusOf(ctx context.Context, s store, pairs api.KVPairs) (*Status, error) {
 	c, err := parseContents(s.layout, pairs)
 	if err != nil {
@@ -67,8 +69,9 @@ func statusOf(ctx context.Context, s store, pairs api.KVPairs) (*Status, error) 
 	return fullStatus(&c), nil
 }
 
-// IsAtWork is [Contents.IsAtWork] by a new read, whose size does not depend on the number of nodes. It may
-// be stale.
+// IsAtWork reports whether a call with the ID is in progress, as [Contents.IsAtWork] does. It reads
+// only the keys that it needs, so the size of the read does not depend on the number of nodes. The
+// result may be stale.
 func IsAtWork(ctx context.Context, client *consul.Client, prefix, id string) (bool, error) {
 	s := newStore(client, prefix, id)
 	pairs, err := s.readTrees(ctx, []string{s.key(lockKey), s.key(gatesFolder), s.key(stopKey)})
@@ -82,14 +85,15 @@ func IsAtWork(ctx context.Context, client *consul.Client, prefix, id string) (bo
 	return c.IsAtWork(), nil
 }
 
-// Peek is like [Read]. But if the last holder of the lock has died, it adds the nodes to Acked that the next
-// checkpoint will record.
+// Peek is like [Read], but if the last holder of the lock died, Peek also adds to [Contents.Acked]
+// the nodes that the next checkpoint will record.
 func Peek(ctx context.Context, client *consul.Client, prefix, id string) (*Contents, error) {
 	return peek(ctx, newStore(client, prefix, id))
 }
 
-// PeekAtNodes is [Peek] for a caller that only looks at a run, and needs all of its nodes. It fails with
-// Contents.AcksErr, or as [Contents.CheckHasNodes] does.
+// PeekAtNodes is like [Peek], but is for a caller that only inspects a run and needs all of its
+// nodes. It fails if Contents.AcksErr is set or [Contents.CheckHasNodes] fails, and returns that
+// error.
 func PeekAtNodes(ctx context.Context, client *consul.Client, prefix, id string) (*Contents, error) {
 	s := newStore(client, prefix, id)
 	s.isReadOnly = true
@@ -107,7 +111,8 @@ func PeekAtNodes(ctx context.Context, client *consul.Client, prefix, id string) 
 	return c, nil
 }
 
-// ReadPredecessor is [Peek] for the record of an earlier run. It fails if that has lost its head.
+// ReadPredecessor is like [Peek], but reads the record of an earlier run. It fails if that record
+// has lost its head.
 func ReadPredecessor(ctx context.Context, client *consul.Client, prefix, id string) (*Predecessor, error) {
 	c, err := Peek(ctx, client, prefix, id)
 	if err != nil {
@@ -119,7 +124,8 @@ func ReadPredecessor(ctx context.Context, client *consul.Client, prefix, id stri
 	return &Predecessor{ID: id, Contents: c}, nil
 }
 
-// maxPeeks is how often a checkpoint may come between the reads of Peek.
+// maxPeeks is how many attempts Peek makes. An attempt fails if the lock changes between its reads,
+// as it does when another call makes a checkpoint.
 const maxPeeks = 5
 
 func peek(ctx context.Context, s store) (*Contents, error) {
@@ -129,14 +135,15 @@ func peek(ctx context.Context, s store) (*Contents, error) {
 			return nil, err
 		}
 
-		// Only by trying to take the lock would the caller otherwise learn that the record is hidden.
+		// A record that seems not to exist may be hidden by ACLs. Without this check, the caller
+		// would find that out only when it tried to take the lock.
 		if c.headIndex == 0 {
 			if err := s.checkReadable(ctx); err != nil {
 				return nil, err
 			}
 		}
 		if !c.lock.needsCheckpoint() {
-			return c, nil // no acks are left, or their holder is about to record them
+			return c, nil // no acks are left, or the lock holder is about to record them
 		}
 
 		// A token that may only read records cannot see the folders of sessions.
@@ -149,7 +156,9 @@ func peek(ctx context.Context, s store) (*Contents, error) {
 			return nil, err
 		}
 
-		// A checkpoint may have moved acks to keys that were read before.
+		// A checkpoint may have moved acks from the session's folder to nodes/ after the record was
+		// read, so that they were found in neither place. A checkpoint changes the lock when it
+		// deletes the folder, so try again if the lock has changed.
 		failed, err := s.transact(ctx, "read the record of the ID", c.checkLockUnchanged())
 		if err != nil {
 			return nil, err
@@ -161,7 +170,8 @@ func peek(ctx context.Context, s store) (*Contents, error) {
 	return nil, errors.New("something else keeps writing to the record of the ID")
 }
 
-// peekAtLastHolder adds the acks to Acked that are still in the folder of a session that has ended.
+// peekAtLastHolder adds to c.Acked the nodes whose acks are still in the folder of the last
+// holder's session, which has ended.
 func peekAtLastHolder(ctx context.Context, s store, c *Contents) error {
 	acks, err := listNewAcks(ctx, s, c)
 	if err != nil {

@@ -11,15 +11,18 @@ import (
 	"github.com/consulexec/consulexec/internal/consul"
 )
 
-// noRetry is a retry time that allows a single attempt.
+// noRetry is a retry time that has expired by the end of the first attempt. [consul.Client.Retry]
+// may still extend it, for example if a connection is reset or hangs.
 const noRetry = time.Nanosecond
 
-// A store makes the requests for the keys of one record. It has no state, so several goroutines may use it.
+// A store makes the requests to Consul for one record. It has no mutable state, so several
+// goroutines may use it at once.
 type store struct {
 	layout
 	client *consul.Client
 
-	// isReadOnly says that the caller only looks. It needs fewer permissions, and does not wait long.
+	// isReadOnly is true if the caller only inspects the record. Such a caller needs fewer
+	// permissions, and its requests are retried only briefly.
 	isReadOnly bool
 }
 
@@ -40,18 +43,20 @@ func (s store) operation(action string) consul.Operation {
 	return consul.Operation{Action: action, Permission: "key:read and key:write on " + s.root()}
 }
 
-// listOperation describes a request that may be for several records.
+// listOperation describes a request that may cover several records.
 func (s store) listOperation() consul.Operation {
 	return s.operation("list the records of IDs")
 }
 
-// transact applies operations, all or none, and returns why some have failed. It repeats the
-// request if the answer is lost, so an operation may fail because of an earlier attempt.
+// transact applies ops atomically. If the transaction is rolled back, transact returns which
+// operations failed and why. It repeats the request if the response is lost, so an operation may
+// fail because an earlier attempt succeeded.
 func (s store) transact(ctx context.Context, action string, ops ...*api.KVTxnOp) (consul.TxnErrors, error) {
 	return s.client.Apply(ctx, s.operation(action), ops...)
 }
 
-// transactWithResults is transact for a caller that needs the new index of a key.
+// transactWithResults is like transact, but also returns the results, for a caller that needs the
+// new index of a key.
 func (s store) transactWithResults(
 	ctx context.Context, action string, ops ...*api.KVTxnOp,
 ) (results api.TxnResults, failed consul.TxnErrors, err error) {
@@ -62,9 +67,11 @@ func (s store) transactWithResults(
 	return results, failed, err
 }
 
-// indexOf returns the index that a transaction has given to a key, or 0.
+// indexOf returns the ModifyIndex of key after a transaction, or 0 if results do not include the
+// key.
 func indexOf(key string, results api.TxnResults) uint64 {
-	// A check that precedes the write has a result too, with the old index.
+	// Search backwards, because a check that precedes the write also has a result, which contains
+	// the old index.
 	for _, result := range slices.Backward(results) {
 		if result != nil && result.KV != nil && result.KV.Key == key {
 			return result.KV.ModifyIndex
@@ -73,7 +80,7 @@ func indexOf(key string, results api.TxnResults) uint64 {
 	return 0
 }
 
-// readAll returns all keys of the record with their values, by a consistent read.
+// readAll returns all keys of the record with their values. The read is consistent.
 func (s store) readAll(ctx context.Context) (api.KVPairs, error) {
 	op := s.operation("read the record of the ID")
 	if !s.client.Reached.Load() {
@@ -104,7 +111,8 @@ func (s store) readAll(ctx context.Context) (api.KVPairs, error) {
 	return slices.DeleteFunc(pairs, func(pair *api.KVPair) bool { return pair == nil }), nil
 }
 
-// readKey returns any key by a consistent read, or nil if it does not exist.
+// readKey returns the given key, which need not belong to the record, or nil if the key does not
+// exist. The read is consistent.
 func (s store) readKey(ctx context.Context, action, key string) (*api.KVPair, error) {
 	op := s.operation(action)
 	if !s.client.Reached.Load() {
@@ -126,8 +134,9 @@ func (s store) readKey(ctx context.Context, action, key string) (*api.KVPair, er
 	return pair, err
 }
 
-// readTrees returns all keys that begin with one of these texts. Only a transaction can read several
-// trees in one request. It has no writes, so it does not enter Raft's log.
+// readTrees returns all keys that begin with one of the prefixes in trees. It uses a transaction,
+// which is the only way to read several trees in one request. The transaction contains no writes,
+// so Consul does not add it to the Raft log.
 func (s store) readTrees(ctx context.Context, trees []string) (api.KVPairs, error) {
 	if len(trees) == 0 {
 		return nil, nil
@@ -160,14 +169,15 @@ func (s store) readTrees(ctx context.Context, trees []string) (api.KVPairs, erro
 	return pairs, nil
 }
 
-// checkReadable fails if the token may not read the record's nodes. Consul leaves such keys out of
-// lists. It says so only since version 1.11, and never to a request without a token. But it refuses
-// a request for a single key.
+// checkReadable returns an error if the token may not read the record's nodes. Consul omits
+// unreadable keys from a list. It reports the omission only since version 1.11, and never for a
+// request without a token. Consul does refuse a request for a single unreadable key, so
+// checkReadable makes such a request.
 func (s store) checkReadable(ctx context.Context) error {
 	return s.checkKeyReadable(ctx, s.operation("read the record of the ID"), s.key(nodesFolder+"any"))
 }
 
-// checkKeyReadable fails if the token may not read a key, which need not exist.
+// checkKeyReadable returns an error if the token may not read key. The key need not exist.
 func (s store) checkKeyReadable(ctx context.Context, op consul.Operation, key string) error {
 	return s.client.Do(ctx, op, func(ctx context.Context) error {
 		_, _, err := s.client.API.KV().Get(key, s.client.Query(ctx))
@@ -181,10 +191,11 @@ func (s store) get(ctx context.Context, name string) (*api.KVPair, error) {
 	return pair, err
 }
 
-// list returns the keys in any folder, cut off after the separator if that is not empty.
+// list returns the names of the keys in folder, which need not belong to the record. If separator
+// is not empty, each name is cut off after the first separator that follows the folder.
 //
-// The read is consistent. A new leader may answer other reads before it has applied its log, and
-// a checkpoint would then delete acks that it has not seen.
+// The read is consistent. A new leader may answer other kinds of reads before it has applied its
+// log. Such a list could miss acks, and a checkpoint would then delete them without recording them.
 func (s store) list(ctx context.Context, folder, separator string, retryFor time.Duration) ([]string, error) {
 	op := consul.Operation{
 		Action:     "list keys under " + folder,
@@ -194,7 +205,7 @@ func (s store) list(ctx context.Context, folder, separator string, retryFor time
 	return s.listFor(ctx, op, folder, separator)
 }
 
-// listFor is list as a part of another operation.
+// listFor is like list, but makes the request as part of the operation op.
 func (s store) listFor(ctx context.Context, op consul.Operation, folder, separator string) ([]string, error) {
 	var names []string
 	err := s.client.Do(ctx, op, func(ctx context.Context) error {
