@@ -1,8 +1,9 @@
 package catalog
 
-// This file finds the live agents that lack the check serfHealth. If such a node is deregistered, its agent
-// may restore its services at once, but the leader takes up to a minute to restore that check. The catalog
-// alone cannot tell the node from an external one, or from one that has left.
+// This file finds the live agents that lack the serfHealth check. If the node of a live agent is
+// deregistered, the agent may restore its services at once, but the leader takes up to a minute to
+// restore the check. Meanwhile, the catalog alone cannot distinguish the node from an external node
+// (one without an agent), or from a node that has left.
 
 import (
 	"context"
@@ -15,10 +16,10 @@ import (
 )
 
 const (
-	// memberAlive is the status of a member that gossip reaches. See serf.MemberStatus.
+	// memberAlive is the status of a member that gossip can reach. See serf.MemberStatus.
 	memberAlive = 1
 
-	// These are short, because a selection can do without the members.
+	// These times are short, because a selection can proceed without the list of members.
 	membersRetryTime = time.Second
 	membersTimeout   = 5 * time.Second
 )
@@ -32,8 +33,10 @@ type member struct {
 
 func (m member) isServer() bool { return m.Tags.Role == "consul" }
 
-// isAgentOf reports whether the member is the agent of a node with its name. Gossip knows only the local
-// datacenter, while the catalog may be that of another. Some lists have no datacenter, and some nodes no ID.
+// isAgentOf reports whether the member is the agent of node, which has the same name. The name is
+// not enough, because gossip knows only the local datacenter, while the node may come from the
+// catalog of another. Some lists omit the datacenter and some nodes have no ID, so isAgentOf
+// compares the datacenter if it is known, and the ID otherwise.
 func (m member) isAgentOf(node entry) bool {
 	if node.datacenter != "" {
 		return node.datacenter == m.Tags.DC
@@ -41,12 +44,13 @@ func (m member) isAgentOf(node entry) bool {
 	return node.id == m.Tags.ID
 }
 
-// askGossip is for the listed nodes that are not among the agents. It returns the live agents that they have,
-// and the sorted names of those that may have one that gossip cannot tell of. It makes no request if all are
-// among the agents, because the answer has the whole datacenter.
+// askGossip looks for the agents of the listed nodes that are not in agents. It returns the live
+// agents that it finds, and the sorted names of the nodes that may have an agent about which gossip
+// gave no information. The list of members covers the whole datacenter, so askGossip requests it
+// only if there is a node to look for.
 //
-// It does not fail if the request does, as behind a proxy that allows only some. A service must not fail for
-// its external nodes.
+// The request may fail, for example behind a proxy that allows only certain requests. That is not an
+// error, because a selection must not fail merely because its service has external nodes.
 func (l lister) askGossip(ctx context.Context, listed Entries, agents Agents) ([]member, []string) {
 	unchecked := maps.Clone(listed)
 	for name := range agents {

@@ -16,11 +16,13 @@ import (
 // nodeCheckFilter selects the checks that belong to a node, and not to one of its services.
 const nodeCheckFilter = `ServiceID == ""`
 
-// ReadHealth returns the checks of all nodes. If service is not empty, it returns only the nodes that
-// have the service with this name, and also the checks of its instances. That takes one request.
+// ReadHealth returns the checks of all nodes. If service is not empty, it instead returns the checks
+// of the nodes that have this service, together with the checks of the service's instances. Either
+// form takes one request.
 //
-// The snapshot also has the needed nodes. If one of them lacks the service, it takes a second request to
-// learn whether it has left or is in maintenance. Neither request is retried.
+// The snapshot also covers the nodes named in needed. If one of them lacks the service, ReadHealth
+// makes a second request, to learn whether the node has left or is in maintenance. Neither request
+// is retried.
 func ReadHealth(
 	ctx context.Context, client *consul.Client, service string, needed []string,
 ) (checks.Snapshot, error) {
@@ -28,7 +30,8 @@ func ReadHealth(
 	return r.read(ctx, needed)
 }
 
-// FindHealth is [ReadHealth] for the start of a call. Like [Find], it retries each request for retryFor.
+// FindHealth is like [ReadHealth], but is for the start of a call. Like [Find], it retries each
+// request for retryFor.
 func FindHealth(
 	ctx context.Context, client *consul.Client, retryFor time.Duration, service string, needed []string,
 ) (checks.Snapshot, error) {
@@ -36,19 +39,22 @@ func FindHealth(
 	return r.read(ctx, needed)
 }
 
-// ReadNodeChecks makes only the second request of [ReadHealth].
+// ReadNodeChecks returns the checks of all nodes, without those of their services. This is the
+// second request of [ReadHealth].
 func ReadNodeChecks(ctx context.Context, client *consul.Client) (map[checks.Key][]checks.Check, error) {
 	r := healthReader{client: client, send: client.Try}
 	return r.nodeChecks(ctx)
 }
 
-// ReadRegistrationIndex returns an index that changes whenever a node or an instance is registered or
-// deregistered anywhere in the datacenter, or a check of a node is deleted. It does not change with the
-// status or output of a check, and is never 0 without an error. The request is not retried.
+// ReadRegistrationIndex returns an index that changes whenever a node or an instance is registered
+// or deregistered anywhere in the datacenter, or a node's check is deleted. A change in the status
+// or output of a check does not affect the index. The index is never 0 if the error is nil. The
+// request is not retried.
 func ReadRegistrationIndex(ctx context.Context, client *consul.Client) (uint64, error) {
 	r := healthReader{client: client, send: client.Try}
 
-	// No node has this metadata, and Consul finds that out without visiting any.
+	// Only the index matters, so filter by metadata that no node has. Consul can answer that query
+	// without visiting any node.
 	noNode := healthQuery{
 		endpoint: "/v1/catalog/services",
 		nodeMeta: map[string]string{"consulexec": "no-node"},
@@ -57,12 +63,12 @@ func ReadRegistrationIndex(ctx context.Context, client *consul.Client) (uint64, 
 	return r.get(ctx, noNode, &services)
 }
 
-// ReadFailing returns the checks that are warning or critical: at least those of all nodes, and of the
-// service if that is not empty. A check that has changed meanwhile may appear more than once. That takes two
-// or three requests, which are not retried.
+// ReadFailing returns the checks that are warning or critical. The result covers at least the checks
+// of all nodes and, if service is not empty, those of the service. ReadFailing makes two or three
+// requests, which are not retried. A check that changes between them may appear more than once.
 //
-// They are cheap, because Consul indexes checks by their status. But the answer is also empty for a token
-// that may see nothing.
+// The requests are cheap, because Consul indexes checks by status. However, an empty result does not
+// prove that all checks are passing: it is also empty if the token hides everything.
 func ReadFailing(ctx context.Context, client *consul.Client, service string) ([]checks.Check, error) {
 	r := healthReader{client: client, service: service, send: client.Try}
 
@@ -78,7 +84,8 @@ func ReadFailing(ctx context.Context, client *consul.Client, service string) ([]
 		return slices.Concat(warnings, critical), nil
 	}
 
-	// Some check has changed in between. If it has turned from critical to warning, neither answer has it.
+	// Some check changed between the two requests. If it went from critical to warning, it is in
+	// neither answer, so read the warnings again.
 	laterWarnings, _, err := r.checksWithStatus(ctx, api.HealthWarning)
 	if err != nil {
 		return nil, err
@@ -146,7 +153,8 @@ func (r healthReader) nodeChecks(ctx context.Context) (map[checks.Key][]checks.C
 	return checks.ByNode(all), nil
 }
 
-// checksWithStatus returns the checks with a status, and an index that changes with any check.
+// checksWithStatus returns the checks that have the given status, and an index that changes whenever
+// any check changes.
 func (r healthReader) checksWithStatus(ctx context.Context, status string) ([]checks.Check, uint64, error) {
 	query := healthQuery{endpoint: "/v1/health/state/" + status, filter: checkFilter(r.service)}
 
@@ -155,8 +163,9 @@ func (r healthReader) checksWithStatus(ctx context.Context, status string) ([]ch
 	return found, index, err
 }
 
-// checkFilter returns a filter for the checks of nodes, and of the service if that is not empty. If its name
-// cannot be quoted, there is no filter.
+// checkFilter returns a filter expression that selects the checks of nodes and, if service is not
+// empty, those of the service. If the service's name cannot be quoted, it returns "", which selects
+// all checks.
 func checkFilter(service string) string {
 	switch {
 	case service == "":
@@ -175,10 +184,11 @@ type healthQuery struct {
 	nodeMeta map[string]string // or nil
 }
 
-// get requests a list that is up to date, decodes it into out, and returns its index.
+// get requests an up-to-date list, decodes it into out, and returns the list's index.
 //
-// It is no blocking query, because a client agent has answered one with the status 200 while its only
-// server was frozen. It is consistent, because discovery_max_stale makes stale answers the default.
+// It does not use a blocking query, because a client agent has been seen to answer one with status
+// 200 while its only server was frozen. It asks for a consistent read, because Consul's
+// discovery_max_stale setting makes stale answers the default.
 func (r healthReader) get(ctx context.Context, query healthQuery, out any) (uint64, error) {
 	op := consul.Operation{
 		Action:     "read the health of nodes",

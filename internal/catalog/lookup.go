@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// Up to maxNodeLookUps nodes get a request each. For more nodes, one list of all
-	// agents is cheaper.
+	// maxNodeLookUps is the largest number of nodes that are looked up with one request per node.
+	// For more nodes, a single list of all agents is cheaper.
 	maxNodeLookUps = 8
 
 	// ExplainSilence and ServiceNames only improve messages, so they may delay the end of a
@@ -23,9 +23,8 @@ const (
 	explainTimeout   = 2 * time.Second
 	explainRetryTime = time.Second
 
-	// A node that joins accepts jobs a moment before the catalog has it and its
-	// services. CheckJoined gives the catalog joinTime to catch up, and asks it every
-	// joinPollInterval.
+	// A joining node accepts jobs a moment before the catalog lists the node and its services.
+	// CheckJoined allows the catalog joinTime to catch up, and polls it every joinPollInterval.
 	joinTime         = 5 * time.Second
 	joinPollInterval = 500 * time.Millisecond
 )
@@ -33,10 +32,10 @@ const (
 // An Explanation says why a node has not acknowledged the job.
 type Explanation int
 
-// The explanations. The zero value says that the catalog has none.
+// The possible explanations. The zero value means that the catalog offers none.
 const (
 	IsDown     Explanation = iota + 1 // gossip cannot reach the node's agent
-	HasLeft                           // the catalog no longer has the node
+	HasLeft                           // the catalog no longer lists the node
 	IsServer                          // it is a Consul server, where remote exec is usually off
 	IsOnlyNode                        // it is a server, and the only node of the cluster
 )
@@ -46,12 +45,11 @@ var lookUpNodes = consul.Operation{
 	Permission: listNodes.Permission,
 }
 
-// LookUp asks the catalog about silent nodes.
+// LookUp asks the catalog about the named nodes, which are silent.
 //
-// failed has all agents that gossip cannot reach, whether they are in names or not.
-// For the other names, known says whether the catalog still has them. A name is not in
-// known if that cannot be found out. With an error, LookUp returns what it has found
-// out so far.
+// failed lists all agents that gossip cannot reach, whether or not they are in names. For each name
+// that is not in failed, known says whether the catalog still lists the node. If LookUp cannot tell,
+// the name is absent from known. After an error, LookUp returns what it has learned so far.
 func LookUp(
 	ctx context.Context,
 	client *consul.Client,
@@ -87,7 +85,7 @@ func (l lister) failedAgents(ctx context.Context) ([]string, error) {
 	return failed, nil
 }
 
-// lookUpTogether returns the result known of LookUp, from one list of all agents.
+// lookUpTogether computes LookUp's known result from a single list of all agents.
 func (l lister) lookUpTogether(ctx context.Context, names []string) (map[string]bool, error) {
 	known := make(map[string]bool)
 
@@ -105,8 +103,7 @@ func (l lister) lookUpTogether(ctx context.Context, names []string) (map[string]
 	return known, nil
 }
 
-// lookUpEach returns the result known of LookUp, with a request for each name that has
-// not failed.
+// lookUpEach computes LookUp's known result with one request for each name that is not in failed.
 func (l lister) lookUpEach(ctx context.Context, names, failed []string) (map[string]bool, error) {
 	known := make(map[string]bool)
 	for _, name := range names {
@@ -130,8 +127,9 @@ func (l lister) lookUpEach(ctx context.Context, names, failed []string) (map[str
 	return known, nil
 }
 
-// ExplainSilence returns why nodes have not acknowledged the job, as far as the catalog
-// says that within two seconds. The result may lack some of the names, and have others.
+// ExplainSilence returns the reasons why the named nodes have not acknowledged the job, as far as
+// the catalog provides them within two seconds. The result may omit some of the names, and may
+// include other nodes.
 func ExplainSilence(ctx context.Context, client *consul.Client, names []string) map[string]Explanation {
 	ctx, cancel := consul.WithTimeout(ctx, explainTimeout)
 	defer cancel()
@@ -142,10 +140,10 @@ func ExplainSilence(ctx context.Context, client *consul.Client, names []string) 
 		client.Log.Debug("the catalog does not say why nodes are silent", "error", err)
 	}
 	l := lister{client: client, retryFor: explainRetryTime}
-	servers, _ := l.servers(ctx, listServers) // the token need not show them
+	servers, _ := l.servers(ctx, listServers) // the token is allowed to hide them
 
-	// A later reason replaces an earlier one: that a server is down matters more than
-	// that it is a server.
+	// A later reason replaces an earlier one. For example, if a server is down, IsDown is more
+	// useful than IsServer.
 	reasons := make(map[string]Explanation)
 	for _, name := range servers {
 		reasons[name] = IsServer
@@ -164,8 +162,8 @@ func ExplainSilence(ctx context.Context, client *consul.Client, names []string) 
 	return reasons
 }
 
-// ServiceNames returns the names of all services that the token shows. It is for messages, and returns
-// nil if the catalog does not answer within two seconds.
+// ServiceNames returns the names of all services that the token can read, for use in messages. It
+// returns nil if the catalog does not answer within two seconds.
 func ServiceNames(ctx context.Context, client *consul.Client) []string {
 	ctx, cancel := consul.WithTimeout(ctx, explainTimeout)
 	defer cancel()
@@ -184,17 +182,18 @@ func (l lister) hasOneAgent(ctx context.Context) bool {
 	return err == nil && len(agents) == 1
 }
 
-// CheckJoined returns an error if one of the named nodes, which have acknowledged the
-// job unexpectedly, does not match the selection. Those that do match have joined
-// during the run. It waits up to five seconds for the catalog to list them, and returns
-// nil if the catalog is unavailable. It may overwrite the elements of names.
+// CheckJoined checks the named nodes, which acknowledged the job unexpectedly. A node that matches the
+// selection simply joined during the run. If any node does not match, CheckJoined returns an error.
+//
+// It waits up to five seconds for the catalog to list the nodes, and returns nil if the catalog is
+// unavailable. It may overwrite the elements of names.
 func CheckJoined(ctx context.Context, client *consul.Client, want Selection, names []string) error {
 	want.NoDown = false // a node may have joined, and failed since
 
 	began := time.Now()
 	for {
-		// A token that hides nodes is one of the causes to report, so that error does
-		// not excuse them.
+		// A token that hides nodes is one of the problems that this function reports, so a
+		// permission error does not count as an unavailable catalog.
 		found, err := Find(ctx, client, consul.StartRetryTime, want)
 		names = slices.DeleteFunc(names, found.contains)
 		isUnavailable := err != nil && !errors.Is(err, consul.ErrPermissionDenied)

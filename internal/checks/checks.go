@@ -1,5 +1,8 @@
-// Package checks says what Consul's health checks mean for a node. It does no I/O: package catalog reads
-// a [Snapshot], and package rollout decides by it. Start with [Snapshot.Of].
+// Package checks interprets Consul's health checks for a node. It does no I/O: package catalog reads
+// a [Snapshot], and package rollout makes decisions based on it. Start with [Snapshot.Of].
+//
+// An "instance" is one registration of a service on a node. A check belongs either to an instance or
+// to the node itself.
 package checks
 
 import (
@@ -8,7 +11,7 @@ import (
 	"time"
 )
 
-// The statuses of checks, and the IDs of those that Consul registers itself.
+// The statuses of a check, and the IDs of the checks that Consul itself registers.
 const (
 	passing  = "passing"
 	warning  = "warning"
@@ -19,13 +22,13 @@ const (
 	serviceMaintenancePrefix = "_service_maintenance:"
 )
 
-// The timeouts that Consul's agents apply to a check that has none.
+// The timeouts that Consul's agents apply to a check that does not specify one.
 const (
 	defaultTimeout       = 10 * time.Second
 	defaultScriptTimeout = 30 * time.Second
 )
 
-// A Check is a health check of a node, or of an instance of a service, as Consul's API has it.
+// A Check is a health check of a node or of a service instance, as Consul's API returns it.
 type Check struct {
 	Node      string
 	CheckID   string
@@ -35,21 +38,21 @@ type Check struct {
 	Output    string
 	Notes     string
 
-	// The times are in one of these two places if Consul reports them. Version 1.8 does not for the
-	// checks of agents. See [Check.Timing].
+	// Consul reports the interval and timeout either at the top level or in Definition, if at all.
+	// Version 1.8 does not report them for checks that agents run. See [Check.Timing].
 	Interval   string
 	Timeout    string
 	Definition struct{ Interval, Timeout string }
 }
 
-// A Timing says how often a check runs, and for how long at most.
+// A Timing says how often a check runs, and how long each execution may take.
 type Timing struct {
 	Interval time.Duration
 	Timeout  time.Duration
 }
 
-// Lag returns how long the check may take to show a failure. One run may just miss it, and the next
-// may hang.
+// Lag returns how long the check may take to show a failure. In the worst case, one execution just
+// misses the failure, and the next one hangs until its timeout.
 func (t Timing) Lag() time.Duration {
 	return 2*t.Interval + t.Timeout
 }
@@ -69,7 +72,8 @@ func (c Check) Timing() Timing {
 	return Timing{Interval: interval, Timeout: timeout}
 }
 
-// parseDuration returns 0 unless the text is a positive duration. It caps that, so that no sum overflows.
+// parseDuration parses a positive duration, and returns 0 for any other text. It caps the result so
+// that sums of durations cannot overflow.
 func parseDuration(text string) time.Duration {
 	const tenYears = 10 * 365 * 24 * time.Hour
 
@@ -77,7 +81,7 @@ func parseDuration(text string) time.Duration {
 	return min(max(d, 0), tenYears)
 }
 
-// IsOfService reports whether the check belongs to an instance, and not to its node.
+// IsOfService reports whether the check belongs to an instance rather than to the node.
 func (c Check) IsOfService() bool { return c.ServiceID != "" }
 
 func (c Check) isOfAgent() bool  { return c.CheckID == serfHealth }
@@ -89,13 +93,13 @@ func (c Check) hasUsualStatus() bool {
 	return c.Status == passing || c.Status == warning || c.Status == critical
 }
 
-// isMaintenance reports whether `consul maint` has registered the check.
+// isMaintenance reports whether the check was registered by `consul maint`.
 func (c Check) isMaintenance() bool {
 	hasItsID := c.CheckID == nodeMaintenance || strings.HasPrefix(c.CheckID, serviceMaintenancePrefix)
 	return hasItsID && c.isFailing()
 }
 
-// severity says how well the check explains that a node is not healthy. It is 0 if it is passing.
+// severity ranks a check by how well it explains why a node is unhealthy. A passing check ranks 0.
 func (c Check) severity() int {
 	switch {
 	case c.Status == passing:

@@ -8,30 +8,32 @@ import (
 	"strings"
 )
 
-// A Level says how well a node provides its service. Without a service, only the node's own checks count,
-// as if it had one instance.
+// A Level says how well a node provides its service. If the run names no service, only the node's
+// own checks count, and the node is treated as a single instance.
 type Level int
 
-// The levels, from the worst to the best. At the first two, a node is out of service.
+// The levels, from worst to best. A node that is Missing or Critical is "out of service".
 const (
-	Missing  Level = iota // the catalog has no instance on the node, or lacks its agent
-	Critical              // each instance has a critical check, its own or the node's
-	Serving               // a check is not passing, but an instance still gets requests
+	Missing  Level = iota // the catalog lists no instance on the node, or lacks the node's agent
+	Critical              // every instance has a critical check, either its own or the node's
+	Serving               // some check is not passing, but an instance still receives requests
 	Healthy               // all checks are passing
 )
 
-// IsOutOfService reports whether a node at this level gets no requests.
+// IsOutOfService reports whether a node at this level receives no requests.
 func (l Level) IsOutOfService() bool { return l < Serving }
 
-// Health is what a snapshot says about one node.
+// Health is what a snapshot says about one node. It covers only the instances that count, which are
+// those selected by the ids argument of [Snapshot.Of].
 type Health struct {
 	Level   Level
 	Passing int     // how many instances have only passing checks
 	Checks  []Check // of the node, and of the instances that count
 }
 
-// HasAgent reports whether the catalog has the node's agent. The node alone proves nothing: an agent that
-// is leaving registers it again if one of its checks changes, and those checks then stay as they are.
+// HasAgent reports whether the catalog lists the node's agent, that is, its serfHealth check. The
+// presence of the node alone proves nothing. If a check changes while an agent is leaving, the agent
+// registers the node again, and the node's checks are then never updated.
 func (h Health) HasAgent() bool {
 	return slices.ContainsFunc(h.Checks, Check.isOfAgent)
 }
@@ -56,8 +58,8 @@ func (h Health) HasUnusualStatus() bool {
 	return slices.ContainsFunc(h.Checks, func(c Check) bool { return !c.hasUsualStatus() })
 }
 
-// Worst returns the check that explains best why the node is not healthy. It returns the zero value at the
-// levels Missing and Healthy.
+// Worst returns the check that best explains why the node is not healthy. It returns the zero value
+// if the level is Missing or Healthy.
 func (h Health) Worst() Check {
 	if h.Level == Missing || h.Level == Healthy {
 		return Check{}
@@ -65,12 +67,12 @@ func (h Health) Worst() Check {
 	return slices.MaxFunc(h.Checks, func(a, b Check) int { return cmp.Compare(a.severity(), b.severity()) })
 }
 
-// A Snapshot has the checks of nodes at one time. The zero value has no node.
+// A Snapshot holds the checks of a set of nodes at one moment. The zero value is an empty snapshot.
 type Snapshot struct {
 	byKey map[Key]entry
 }
 
-// A Key identifies a node. Consul ignores the case of its name.
+// A Key identifies a node regardless of the case of its name, which Consul ignores.
 type Key string
 
 // KeyOf returns the key of the node with this name.
@@ -89,7 +91,7 @@ func ByNode(all []Check) map[Key][]Check {
 // An entry is one node of a snapshot.
 type entry struct {
 	name      string
-	checks    []Check // its own
+	checks    []Check // the node's own checks
 	instances []instance
 }
 
@@ -98,7 +100,8 @@ type instance struct {
 	checks []Check // including those of its node
 }
 
-// SetNode sets the checks of a node itself. There are none if the catalog lacks the node.
+// SetNode sets the checks that belong to the node itself. checks is empty if the node is not in the
+// catalog.
 func (s *Snapshot) SetNode(name string, checks []Check) {
 	if s.byKey == nil {
 		s.byKey = make(map[Key]entry)
@@ -106,7 +109,8 @@ func (s *Snapshot) SetNode(name string, checks []Check) {
 
 	key := KeyOf(name)
 
-	// After a rename, the node's entry may keep the old case. A run knows the node as its agent is spelled.
+	// After a rename, the node's catalog entry may keep the old case. A run knows the node by its
+	// agent's spelling, so take the name from the agent's check.
 	if i := slices.IndexFunc(checks, Check.isOfAgent); i >= 0 {
 		name = cmp.Or(checks[i].Node, name)
 	}
@@ -114,8 +118,8 @@ func (s *Snapshot) SetNode(name string, checks []Check) {
 	s.byKey[key] = entry{name: name, checks: checks, instances: s.byKey[key].instances}
 }
 
-// AddLacking adds those of the named nodes that the snapshot lacks, without instances. ofNodes has the checks
-// of all nodes in the catalog.
+// AddLacking adds each named node that the snapshot lacks, without any instances. ofNodes contains
+// the checks of all nodes in the catalog.
 func (s *Snapshot) AddLacking(names []string, ofNodes map[Key][]Check) {
 	for _, name := range names {
 		if s.Lacks(name) {
@@ -124,7 +128,7 @@ func (s *Snapshot) AddLacking(names []string, ofNodes map[Key][]Check) {
 	}
 }
 
-// AddInstance adds an instance to a node. As in Consul's answer, checks has those of the node too.
+// AddInstance adds an instance to a node. As in Consul's answer, checks includes the node's own checks.
 func (s *Snapshot) AddInstance(node, id string, checks []Check) {
 	s.SetNode(node, slices.DeleteFunc(slices.Clone(checks), Check.IsOfService))
 
@@ -133,8 +137,8 @@ func (s *Snapshot) AddInstance(node, id string, checks []Check) {
 	s.byKey[KeyOf(node)] = e
 }
 
-// UpdatedBy returns a snapshot of the same nodes and instances, in which all checks but the given ones
-// are passing. It ignores the checks of other nodes and instances.
+// UpdatedBy returns a snapshot of the same nodes and instances, in which every check is passing
+// except those in failing. It ignores checks that belong to other nodes or instances.
 func (s Snapshot) UpdatedBy(failing []Check) Snapshot {
 	failingByNode := ByNode(failing)
 
@@ -161,8 +165,9 @@ func (e entry) updatedBy(failing []Check) entry {
 	return updated
 }
 
-// replaceFailing returns the checks of an instance, or of the node if instanceID is empty: the old ones as
-// passing, and then the failing ones that apply. A check may so appear twice, and its worst status counts.
+// replaceFailing returns the updated checks of an instance, or of the node if instanceID is empty.
+// The result consists of the old checks, marked as passing, followed by the failing checks that
+// apply. A check may therefore appear twice, in which case its worst status counts.
 func replaceFailing(old, failing []Check, instanceID string) []Check {
 	updated := slices.Clone(old)
 	for i := range updated {
@@ -200,8 +205,8 @@ func (s Snapshot) Names() []string {
 // Len returns the number of nodes.
 func (s Snapshot) Len() int { return len(s.byKey) }
 
-// Of returns the health of a node. Only the instances whose ID matches ids count, or all if that is nil.
-// What the token hides is missing.
+// Of returns the health of a node. Only the instances whose ID matches ids count, or all instances
+// if ids is nil. A node or instance that the ACL token hides is treated as missing.
 func (s Snapshot) Of(name string, ids *regexp.Regexp) Health {
 	e := s.byKey[KeyOf(name)]
 	health := Health{Checks: slices.Clone(e.checks)}

@@ -12,19 +12,25 @@ import (
 	"github.com/consulexec/consulexec/internal/settings"
 )
 
-// earlierRuns says what the predecessors of a call mean for its nodes. Without any, only cfg is set.
+// earlierRuns describes how a call's predecessors affect its nodes. The predecessors are the earlier
+// runs that the call takes over from; see [recordstore.Succession]. If there are none, only cfg is set.
+//
+// A node is "changed" if an earlier run in the deploy group may have left a bad release on it. It is
+// also a "suspect" if the node did not succeed the last time it was started. See "Deploy groups" in
+// docs/ids-and-rollouts.md.
 type earlierRuns struct {
 	cfg          *settings.Settings
 	changed      deploygroup.Changes
 	predecessors []*recordstore.Predecessor
 	rolledBack   *recordstore.Predecessor // or nil
-	failed       map[string]bool          // the nodes on which a predecessor has failed
+	failed       map[string]bool          // the nodes on which a predecessor failed
 
-	// unended has the ID of the run whose command may still be running on a node, by the node's name.
+	// unended maps the name of a node to the ID of a run whose command may still be running there.
 	unended map[string]string
 }
 
-// After returns a Finder that knows the call's predecessors, and assumes that their commands will end.
+// After returns a Finder that takes the call's predecessors into account. The Finder assumes that
+// their commands will end.
 func (f Finder) After(s *recordstore.Succession) Finder {
 	f.earlier = earlierRuns{
 		cfg:          f.cfg,
@@ -43,8 +49,9 @@ func (f Finder) After(s *recordstore.Succession) Finder {
 	return f
 }
 
-// AfterAwaiting is After for a call that has waited for those commands. The nodes on which one may still be
-// running are down, because it could overwrite this call's release.
+// AfterAwaiting is like After, but is for a call that has already waited for its predecessors'
+// commands. If such a command may still be running on a node, it could overwrite this call's
+// release, so the Finder reports the node as down.
 func (f Finder) AfterAwaiting(s *recordstore.Succession) Finder {
 	f = f.After(s)
 	f.earlier.unended = make(map[string]string)
@@ -56,8 +63,8 @@ func (f Finder) AfterAwaiting(s *recordstore.Succession) Finder {
 	return f
 }
 
-// vouchFor reports whether exactly this name is no typo. A retry can so keep excluding a machine that is
-// gone.
+// vouchFor reports whether a predecessor's record shows that this exact name is not a typo. This
+// lets a retry keep excluding a machine that no longer exists.
 func (e earlierRuns) vouchFor(name string) bool {
 	vouches := func(p *recordstore.Predecessor) bool { return p.VouchesFor(name) }
 	return slices.ContainsFunc(e.predecessors, vouches)
@@ -69,18 +76,20 @@ func (e earlierRuns) isSuspect(name string) bool {
 	return change.IsSuspect && change.Service == e.cfg.Service
 }
 
-// hasFailed reports whether a node is a suspect on which a predecessor has failed.
+// hasFailed reports whether a node is a suspect on which a predecessor failed.
 func (e earlierRuns) hasFailed(name string) bool {
 	return e.failed[name] && e.isSuspect(name)
 }
 
-// countsAlike reports whether the call counts the same instances as the one that has changed a node.
+// countsAlike reports whether this call counts the same instances for health as the call that changed
+// the node, that is, whether both use the same service and the same expression for instance IDs.
 func (e earlierRuns) countsAlike(name string) bool {
 	own := deploygroup.Instances{Service: e.cfg.Service, IDs: textOf(e.cfg.InstanceIDs)}
 	return e.changed.Of(name).Instances == own
 }
 
-// waiverOf lets a suspect match although it has lost the instances by which it was selected.
+// waiverOf returns a waiver that lets a suspect match even if it has lost the instances by which it
+// was selected.
 func (e earlierRuns) waiverOf(name string) catalog.Waiver {
 	if !e.isSuspect(name) || e.cfg.Service == "" {
 		return catalog.Waiver{}
@@ -94,8 +103,8 @@ func (e earlierRuns) waiverOf(name string) catalog.Waiver {
 	}
 }
 
-// minPassing returns how many instances a node has to get back. Otherwise a release that has cost its canary
-// an instance would pass the second time.
+// minPassing returns how many passing instances a node must regain to be healthy. Without this
+// minimum, a release that lost an instance on its canary would pass on the second attempt.
 func (e earlierRuns) minPassing(name string) int {
 	if e.countsAlike(name) && (e.isSuspect(name) || e.rolledBack != nil) {
 		return e.changed.Of(name).Passing
@@ -103,7 +112,8 @@ func (e earlierRuns) minPassing(name string) int {
 	return 0
 }
 
-// suspectProviders returns the suspects that belong to the service for the floor, even if they have lost it.
+// suspectProviders returns the suspects that the floor treats as nodes of the service, even if they
+// have lost the service.
 func (e earlierRuns) suspectProviders(agents catalog.Agents) []string {
 	var names []string
 	for name := range agents {
