@@ -1,5 +1,6 @@
-# Frames are what the runner prints around the command's output. ../trailer.go reads them, and
-# has their order. A frame is a NUL byte, "consulexec-ID ", a text, and another NUL byte.
+# Frames are the messages that the runner prints around the command's output. A frame consists of a
+# NUL byte, "consulexec-ID ", a text, and another NUL byte. ../trailer.go parses the frames, and
+# documents their order.
 . ./variables.sh
 
 # print_frame TEXT: prints a frame to the agent. It fails if the agent is gone.
@@ -8,16 +9,17 @@ print_frame() {
 	printf '\000consulexec-%s %s\000' "$cx_run_id" "$1" >&3
 }
 
-# print_begin: prints the empty frame that precedes the output, unless it has been printed. The
-# client ignores what comes before it, such as the warnings of a shell that starts.
+# print_begin: prints the empty frame that precedes the output, unless this job has already printed
+# it. The client discards the text before this frame, such as a shell's start-up warnings.
 # Sets: cx_has_begun
 print_begin() {
 	[ -n "$cx_has_begun" ] || print_frame ''
 	cx_has_begun=yes
 }
 
-# print_trailer OUTCOME: prints the separate standard error, if any, and then the trailer: the
-# outcome and the flags that are set. If it fails there is no trailer, so the client asks again.
+# print_trailer OUTCOME: prints the separate standard error, if any, and then the trailer, which is
+# a frame with the outcome and the flags that are set. If print_trailer fails, the job has no
+# trailer, so the client queries the node again.
 print_trailer() {
 	print_stderr || return 1
 
@@ -30,12 +32,13 @@ print_trailer() {
 	print_frame "$cx_trailer"
 }
 
-# print_stderr: prints a frame with the length of the separate standard error, and then that
-# many bytes. It prints nothing if there are none, and fails if it cannot print them.
+# print_stderr: prints a frame with the length of the separate standard error, and then that many
+# bytes. It prints nothing if standard error is empty, and fails if it cannot print the bytes.
 # Reads: cx_tmp_state
 print_stderr() {
 	if [ ! -s "$cx_tmp_state/stderr" ]; then
-		# Only the copy in TMPDIR has the file, and another program may have emptied that.
+		# The file is kept only in the TMPDIR copy of the state directory. If the marker says that
+		# the file had content, another program may have emptied TMPDIR since.
 		if state_has has_stderr; then
 			state_put output_lost
 		fi

@@ -1,16 +1,19 @@
-# The launcher is the text that the agent gives to "/bin/sh -c". $0 is "consulexec-ID", and $1
-# is the runner with its parameters. The launcher starts that text in a session of its own.
+# The launcher is the text that the agent passes to "/bin/sh -c". $0 is "consulexec-ID", and $1 is
+# the text of the runner, including its parameters. The launcher runs that text in a new shell, in a
+# new Unix session.
 #
-# This shell still obeys the agent's environment, such as bash's exported functions and
-# SHELLOPTS. So it uses only special built-ins, which no function can replace, and it is a
-# single compound command, because the option "onecmd" would stop after the first.
+# The launcher's own shell is still affected by the agent's environment, for example by bash's
+# exported functions and SHELLOPTS. So the launcher uses only special built-ins, which no function
+# can replace. It is also a single compound command, because the option "onecmd" would make the
+# shell exit after the first command.
 {
-	# In the arguments, the text would show the command to all users, and a command that
-	# searches for processes by their arguments would find its own runner.
+	# Move the text from the arguments to the environment. As an argument, it would show the command
+	# to all users, and a command that searches for processes by their arguments would find its own
+	# runner.
 	consulexec=$1
 	export consulexec
 
-	# Only bash has the option B. With -p it ignores functions and options in the environment.
+	# Only bash has the option B. With -p, bash ignores functions and options in the environment.
 	set --
 	case $- in
 	*B*) set -- -p ;;

@@ -1,16 +1,18 @@
-# This program starts a plain command that has arguments. It is no part of the runner, and needs
-# only a POSIX /bin/sh.
+# This program starts a plain command (one that does not need the runner) that has arguments. It is
+# not part of the runner, and needs only a POSIX /bin/sh.
 #
 #   $1      the command
 #   $2...   its arguments
 #
-# The arguments never become shell text, because no quoting is safe in all of sh, csh, fish and
-# cmd. For the reasons in launch.sh, this is a single compound command of special built-ins.
+# The arguments are never pasted into shell text, because no way of quoting is safe in all of sh,
+# csh, fish and cmd. This program is a single compound command that uses only special built-ins, for
+# the reasons given in launch.sh.
 {
 	cx_command=$1
 	shift
 
-	# If the agent has no SHELL, bash invents one, which may be nologin. It does not export that.
+	# If the agent has no SHELL, bash invents one, which may be nologin. Bash does not export the
+	# invented value, so use SHELL only if it is exported.
 	case $(export -p) in
 	*"export SHELL="*) cx_shell=${SHELL-} ;;
 	*) cx_shell='' ;;
