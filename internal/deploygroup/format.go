@@ -10,21 +10,25 @@ import (
 )
 
 const (
-	// version changes only if an older release would act unsafely. See docs/internals/maintaining.md.
+	// version is the version of the stored format. It changes only if an older release would act
+	// unsafely on the new format. See docs/internals/maintaining.md.
 	version = 1
 
-	// maxSize limits a stored group, in bytes. In base64, and with the other operations of its
-	// transaction, more would not fit into the 512 KB that Consul accepts by default.
+	// maxSize limits the size of a stored group, in bytes. Consul accepts transactions of 512 KB by
+	// default. A larger group would not fit, after base64 encoding and together with the
+	// transaction's other operations.
 	maxSize = 370 << 10
 
 	maxIDLength = 500    // in bytes, as for WithID
 	maxPassing  = 10_000 // far more instances than a node can have
 )
 
-// ErrNewerVersion is the error of Parse for a group that only a later release can use.
+// ErrNewerVersion is returned by Parse for a group that only a later release of this library can
+// use.
 var ErrNewerVersion = errors.New("a newer release has written it")
 
-// A storedGroup is a Group in JSON. The IDs are bytes, because they need not be UTF-8.
+// A storedGroup is the JSON form of a Group. The IDs are stored as bytes, because they need not be
+// valid UTF-8.
 type storedGroup struct {
 	Version int
 	Runs    [][]byte
@@ -32,13 +36,13 @@ type storedGroup struct {
 	Changed []storedChange `json:",omitempty"`
 }
 
-// A storedChange has all nodes with the same Change.
+// A storedChange lists all nodes that have the same Change.
 type storedChange struct {
 	Change
-	Nodes []byte // their hashes, sorted and concatenated
+	Nodes []byte // the hashes of the nodes' names, sorted and concatenated
 }
 
-// Marshal returns the value of the group's key. Equal groups have equal values.
+// Marshal returns the value to store in the group's key. Equal groups produce equal values.
 func (g Group) Marshal() []byte {
 	stored := storedGroup{Version: version, Runs: storeIDs(g.Runs), Unended: storeIDs(g.Unended)}
 
@@ -55,7 +59,7 @@ func (g Group) Marshal() []byte {
 		entry.Nodes = append(entry.Nodes, hash[:]...)
 	}
 
-	value, _ := json.Marshal(stored) // it has no field that could fail
+	value, _ := json.Marshal(stored) // no field can fail to encode
 	return value
 }
 
@@ -67,10 +71,10 @@ func storeIDs(ids []string) [][]byte {
 	return stored
 }
 
-// Parse parses the value of a group's key, which may be forged. It ignores fields that it does not know. Its
+// Parse parses the value of a group's key, which may be forged. It ignores unknown fields. Its
 // errors do not quote the value.
 func Parse(value []byte) (Group, error) {
-	// The version comes first, because another one may have other types and limits.
+	// Check the version first, because a newer format may have different types and limits.
 	var header struct{ Version int }
 	if err := json.Unmarshal(value, &header); err == nil && header.Version > version {
 		return Group{}, ErrNewerVersion

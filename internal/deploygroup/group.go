@@ -1,8 +1,14 @@
-// Package deploygroup decides what a run inherits from the earlier runs of its deploy group: which nodes they
-// have changed, and which of those are suspect. It does no I/O.
+// Package deploygroup decides what a run inherits from the earlier runs of its deploy group. It
+// does no I/O.
 //
-// Start with [History.After], in history.go. This file has the [Group], and format.go its stored form.
-// Package recordstore reads and replaces that, and package targets applies it to the nodes of a call.
+// A deploy group is a series of runs, typically the deploys of one service. A run inherits which
+// nodes are changed, and which of those are suspect. A node is changed if an unsuccessful run may
+// have left its release there. A changed node is also suspect if the node itself did not succeed
+// the last time it was started. See "Deploy groups" in docs/ids-and-rollouts.md.
+//
+// Start reading with [History.After], in history.go. This file defines the [Group], and format.go
+// defines its stored form. Package recordstore reads and replaces the stored group, and package
+// targets applies the group to the nodes of a call.
 package deploygroup
 
 import (
@@ -12,13 +18,15 @@ import (
 	"strings"
 )
 
-// A Group is what the newest run of a deploy group has taken over from all earlier ones. It is written once
-// for each run, so what that run has done itself is only in its record. The zero Group has had no run.
+// A Group is the state that the newest run of a deploy group inherited from all earlier runs. It is
+// written once for each run, when the run is accepted into the group. What the newest run has done
+// since is therefore only in that run's own record. The zero Group has had no run.
 type Group struct {
-	// Runs has the ID of the newest deploy, and then those of its rollbacks.
+	// Runs contains the ID of the newest deploy, followed by the IDs of its rollbacks.
 	Runs []string
 
-	// Unended has the IDs of superseded runs whose commands may still be running, from the oldest on.
+	// Unended contains the IDs of superseded runs whose commands may still be running, oldest
+	// first.
 	Unended []string
 
 	Changed Changes
@@ -37,31 +45,33 @@ func (g Group) IsCurrent(id string) bool {
 	return slices.Contains(g.Runs, id)
 }
 
-// Instances says which instances count for the health of a node.
+// Instances says which service instances count for the health of a node.
 type Instances struct {
-	Service string `json:",omitempty"` // of WithService, or empty
-	IDs     string `json:",omitempty"` // of WithServiceIDRegexp, or empty for all
+	Service string `json:",omitempty"` // from WithService, or empty
+	IDs     string `json:",omitempty"` // from WithServiceIDRegexp, or empty for all instances
 }
 
-// A Change says how the last run to start a node has left it.
+// A Change describes a changed node, as left by the last run that started the command on it.
 type Change struct {
-	// These are from the call that has started the node.
+	// Instances and Tag come from the options of the call that started the node.
 	Instances
-	Tag string `json:",omitempty"` // of WithTagRegexp, or empty
+	Tag string `json:",omitempty"` // from WithTagRegexp, or empty
 
 	// Passing is how many of those instances were passing before the node became changed.
 	Passing int `json:",omitempty"`
 
-	// IsSuspect says that the run has not succeeded there. The node's checks may not show that yet.
+	// IsSuspect says that the run did not succeed on the node. The node may be broken, even if its
+	// health checks do not show that yet.
 	IsSuspect bool `json:",omitempty"`
 
-	// IsResolved says that a run which has started or excluded the node has succeeded. The entry is kept
-	// until the next deploy, so that each attempt at a rollback has the same nodes.
+	// IsResolved says that a run that started or excluded the node has succeeded, so the node no
+	// longer counts as changed. The entry is nevertheless kept until the next deploy, so that every
+	// attempt at a rollback selects the same nodes.
 	IsResolved bool `json:",omitempty"`
 }
 
-// A nameHash stands for the name of a node. The names of a large fleet would not fit into one key. Like
-// Consul, it ignores case.
+// A nameHash identifies a node by a hash of its name, because the full names of a large fleet would
+// not fit into one key. Like Consul, the hash ignores case.
 type nameHash [8]byte
 
 func hashOf(name string) nameHash {
@@ -69,22 +79,24 @@ func hashOf(name string) nameHash {
 	return nameHash(sum[:])
 }
 
-// Changes has the nodes on which an unsuccessful run may have left its release. It cannot list their names.
+// Changes contains the nodes on which an unsuccessful run may have left its release. It stores only
+// hashes, so it can look up a name, but cannot list the names.
 type Changes map[nameHash]Change
 
-// Of returns the change of a node, or the zero value if it has none.
+// Of returns the Change for the named node, or the zero value if there is none.
 func (c Changes) Of(name string) Change {
 	return c[hashOf(name)]
 }
 
-// Has reports whether a node has a change, even a resolved one.
+// Has reports whether there is a Change for the named node, even a resolved one.
 func (c Changes) Has(name string) bool {
 	_, exists := c[hashOf(name)]
 	return exists
 }
 
-// LeftOut returns the unresolved nodes that are not covered. Those among the known names are sorted, and the
-// others can only be counted.
+// LeftOut finds the nodes that have an unresolved change and are not listed in covered. It returns
+// the sorted names of those that are listed in known. The names of the others cannot be recovered
+// from their hashes, so LeftOut returns only their number.
 func (c Changes) LeftOut(covered, known []string) (names []string, numUnknown int) {
 	rest := maps.Clone(c)
 	rest.forgetResolved()

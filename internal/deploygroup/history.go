@@ -5,43 +5,47 @@ import (
 	"slices"
 )
 
-// With these limits a group fits into maxSize, even if all IDs have their greatest length.
+// These limits make a group fit into maxSize, even if every ID has the maximum length.
 const (
-	// Beyond maxRuns, a group forgets an early rollback. Beyond maxUnended, it forgets the oldest run
-	// whose command may be running. Each call reads the records of those runs.
+	// If Group.Runs would exceed maxRuns, the group forgets an early rollback. If Group.Unended
+	// would exceed maxUnended, the group forgets the oldest runs in that list. Each call reads the
+	// records of the runs that remain in Group.Unended.
 	maxRuns    = 16
 	maxUnended = 64
 
-	// Beyond maxChanges, a group forgets the nodes that have left the catalog, even without a success.
+	// Normally a group forgets the nodes that have left the catalog only after a run succeeds. If
+	// it has more than maxChanges nodes, it forgets them without waiting for a success.
 	maxChanges = 25_000
 )
 
 // A Run is what the record of an earlier run says about it.
 type Run struct {
 	ID           string
-	IsSwept      bool // its record has no nodes any more, so the following fields are empty
+	IsSwept      bool // a sweep deleted the record's nodes, so the following fields are empty
 	HasSucceeded bool
 
-	Started  map[string]Change // by name, without the nodes that have refused the job
+	Started  map[string]Change // by node name; omits the nodes that refused the job
 	Excluded []string
 }
 
-// A History is what a call has found out about the runs before it.
+// A History is what a call has learned about the runs that precede it.
 type History struct {
-	Group      Group    // as it is stored
-	Newest     *Run     // nil if the group has no run, or its newest is the call's own
+	Group      Group    // as stored in Consul
+	Newest     *Run     // nil if the group has no run, or its newest run is the call's own
 	RolledBack *Run     // nil unless the call is a rollback
-	Unended    []string // the runs whose commands may be running now, from the oldest on
+	Unended    []string // the runs whose commands may be running now, oldest first
 }
 
-// A Catalog is what a call has found in Consul's catalog.
+// A Catalog is what a call found in Consul's catalog.
 type Catalog struct {
 	Selected []string
 	Listed   []string // all agents; empty if they are not known
 }
 
-// After returns the group as it is once the run with this ID has been accepted. A call needs its changed
-// nodes in order to select any, and gives the zero Catalog until then.
+// After returns the state that the group will have once the run with the given ID is accepted.
+//
+// A call needs to know the changed nodes before it can select its own nodes. For that purpose it
+// passes the zero Catalog, because it has no selection yet.
 func (h History) After(id string, catalog Catalog) Group {
 	if h.Group.Newest() == id {
 		return h.Group
@@ -56,7 +60,7 @@ func (h History) After(id string, catalog Catalog) Group {
 	case h.Group.IsCurrent(h.RolledBack.ID):
 		runs = slices.Clone(h.Group.Runs)
 	default:
-		// That run was not in the group. It enters it as the newest deploy.
+		// The run that is being rolled back was not in the group. Add it as the newest deploy.
 		changed.forgetResolved()
 		changed.add(h.RolledBack)
 		runs = []string{h.RolledBack.ID}
@@ -68,20 +72,21 @@ func (h History) After(id string, catalog Catalog) Group {
 	}
 
 	if len(runs) == maxRuns {
-		runs = slices.Delete(runs, 2, 3) // the deploy stays, and the rollback that has superseded it
+		runs = slices.Delete(runs, 2, 3) // keep the deploy, and the rollback that superseded it
 	}
 	numForgotten := max(0, len(h.Unended)-maxUnended)
 	return Group{Runs: append(runs, id), Unended: h.Unended[numForgotten:], Changed: changed}
 }
 
-// changesAfterNewest returns the stored changes together with the work of the newest run.
+// changesAfterNewest returns the stored changes, updated with what the newest run did.
 func (h History) changesAfterNewest(catalog Catalog) Changes {
 	changed := make(Changes)
 	if h.Newest == nil {
 		return changed
 	}
 
-	// A run of which nothing is known may have changed or repaired any node.
+	// Nothing is known about a swept run, which may have changed or repaired any node. So discard
+	// the stored changes, and treat every selected node as changed but not suspect.
 	if h.Newest.IsSwept {
 		for _, name := range catalog.Selected {
 			changed[hashOf(name)] = Change{}
@@ -92,7 +97,8 @@ func (h History) changesAfterNewest(catalog Catalog) Changes {
 	maps.Copy(changed, h.Group.Changed)
 	changed.add(h.Newest)
 
-	// Whoever rolls back a run has found its release bad, even if it has succeeded.
+	// If the newest run is being rolled back, its release is bad, so that run resolves nothing even
+	// if it succeeded.
 	isRolledBack := h.RolledBack != nil && h.RolledBack.ID == h.Newest.ID
 	if h.Newest.HasSucceeded && !isRolledBack {
 		changed.resolve(slices.Collect(maps.Keys(h.Newest.Started)))
@@ -101,10 +107,11 @@ func (h History) changesAfterNewest(catalog Catalog) Changes {
 	return changed
 }
 
-// add adds the nodes that a run has started.
+// add adds the nodes that run started.
 func (c Changes) add(run *Run) {
 	for name, change := range run.Started {
-		// The first count stays. The run has found only what a bad release had left, or added.
+		// Keep the earliest count of passing instances. This run's count reflects a bad release,
+		// which may have removed or added instances.
 		if earlier := c.Of(name); earlier.Passing > 0 && earlier.Instances == change.Instances {
 			change.Passing = earlier.Passing
 		}
@@ -112,7 +119,7 @@ func (c Changes) add(run *Run) {
 	}
 }
 
-// resolve marks those of the nodes as resolved that are changed.
+// resolve marks the changes of the named nodes as resolved. It ignores nodes that have no change.
 func (c Changes) resolve(names []string) {
 	for _, name := range names {
 		if change, isChanged := c[hashOf(name)]; isChanged {

@@ -1,16 +1,22 @@
-// Package explain has the words for what has happened to nodes and to runs. It does no I/O, and no
-// decision depends on its texts. An error says what has happened, and at most one next step, a safe one.
+// Package explain builds the messages that describe what happened to nodes and to runs. It does no
+// I/O, and no decision depends on its texts. An error message says what happened, and suggests at
+// most one next step, which must be safe.
 //
-//   - node.go words what went wrong on one node: its reasons, or a failing health check.
-//   - summary.go sums up the nodes for the error of a run, as in "2 of 8 nodes failed".
-//   - run.go words the problems of a run as a whole, such as a limit that has halted it.
-//   - health.go has the warnings about checks, and the halt at the floor.
-//   - safeguards.go says why the record of an ID refuses a call that leaves out a safeguard.
+//   - node.go describes what went wrong on one node: its reasons, or a failing health check.
+//   - summary.go summarizes the nodes for the error of a run, as in "2 of 8 nodes failed".
+//   - run.go describes the problems of a run as a whole, such as a limit that halted it.
+//   - health.go contains the warnings about health checks and about nodes that a call leaves out.
+//     It also describes a halt at the floor, the minimum number of healthy nodes.
+//   - safeguards.go explains why a call is refused if it omits a safeguard, such as a selector or a
+//     limit, that an earlier call used.
+//   - takeover.go contains the messages about the earlier runs of a deploy group.
 //
-// The root makes public errors of these texts. Its result.go puts a node's state or exit status in front.
+// The root package builds its public errors from these texts. Its result.go prefixes a node's text
+// with the node's state or exit status.
 //
-// Other errors get their words where they arise: an invalid option in the root or in package settings, a
-// failed request in consul, an empty selection in targets, and an unusable ID in recordstore and recordsync.
+// Other errors are worded where they arise: an invalid option in the root package or in settings, a
+// failed request in consul, an empty selection in targets, and an unusable ID in recordstore and
+// recordsync.
 package explain
 
 import (
@@ -23,19 +29,19 @@ import (
 	"github.com/consulexec/consulexec/internal/typo"
 )
 
-// These limits keep the error of a run short enough for a line of a log, even if
-// thousands of nodes have failed. The Result has the rest.
+// These limits keep the error of a run short enough for one line of a log, even if thousands of
+// nodes failed. The Result contains the full information.
 const (
 	MaxListedNodes = 10  // nodes in one list
 	MaxListBytes   = 500 // bytes for all nodes
 	MaxNodeBytes   = 150 // bytes for one node, unless there are so few that more fit
 )
 
-// unprintable matches control characters, and the separators of lines and paragraphs.
+// unprintable matches control characters, and Unicode's line and paragraph separators.
 var unprintable = regexp.MustCompile(`[\p{Cc}\p{Zl}\p{Zp}]`)
 
-// Printable escapes whatever could begin a new line or control a terminal. Errors quote
-// text from nodes and servers, which cannot be trusted.
+// Printable escapes any character in text that could begin a new line or control a terminal. This
+// is necessary because errors quote untrusted text from nodes and servers.
 func Printable(text string) string {
 	text = strings.ToValidUTF8(text, "\ufffd")
 	return unprintable.ReplaceAllStringFunc(text, func(char string) string {
@@ -43,7 +49,7 @@ func Printable(text string) string {
 	})
 }
 
-// WithDetail appends a detail to a text, unless it is empty.
+// WithDetail returns "text: detail", or just text if detail is empty.
 func WithDetail(text, detail string) string {
 	if detail == "" {
 		return text
@@ -51,7 +57,8 @@ func WithDetail(text, detail string) string {
 	return text + ": " + detail
 }
 
-// WithSimilarName appends to the problem with a name which of the known names may have been meant.
+// WithSimilarName appends a suggestion such as "did you mean web-1?" to problem, if name looks like
+// a typo of one of the known names. Otherwise it returns problem unchanged.
 func WithSimilarName(problem, name string, known []string) string {
 	similar := typo.NewDictionary(known).Closest(name)
 	if similar == "" {
@@ -60,7 +67,7 @@ func WithSimilarName(problem, name string, known []string) string {
 	return problem + ": did you mean " + similar + "?"
 }
 
-// listed returns a text for each item.
+// listed returns the result of describe for each item.
 func listed[T any](items []T, describe func(T) string) []string {
 	var texts []string
 	for _, item := range items {
@@ -69,13 +76,15 @@ func listed[T any](items []T, describe func(T) string) []string {
 	return texts
 }
 
-// JoinWithin joins texts about nodes. It lists the first one, and as many others as fit
-// into about maxBytes, and then says how many it has omitted.
+// JoinWithin joins texts about nodes with semicolons. It includes the first text, and as many more
+// as fit into about maxBytes, up to MaxListedNodes in all. It then says how many it omitted. Long
+// texts are shortened.
 func JoinWithin(texts []string, maxBytes int) string {
 	return join(texts, "; ", maxBytes)
 }
 
-// JoinNames is like JoinWithin, for a few names of nodes in the middle of a sentence.
+// JoinNames is like JoinWithin, but makes a short, comma-separated list of node names for use in
+// the middle of a sentence.
 func JoinNames(names []string) string {
 	return join(names, ", ", MaxNodeBytes)
 }
@@ -98,8 +107,8 @@ func join(texts []string, separator string, maxBytes int) string {
 	return list.String()
 }
 
-// shorten returns about maxBytes of a text about a node. If that ends with details, it keeps their
-// closing parenthesis.
+// shorten truncates a text about a node to about maxBytes. If the text ends with details in
+// parentheses, shorten keeps the closing parenthesis.
 func shorten(text string, maxBytes int) string {
 	if len(text) <= maxBytes {
 		return text
@@ -112,7 +121,7 @@ func shorten(text string, maxBytes int) string {
 	return short
 }
 
-// Reword returns an error with a printable form of text, in which errors.Is and errors.As find err.
+// Reword returns an error that wraps err, and whose message is Printable(text).
 func Reword(text string, err error) error {
 	return &rewordedError{text: Printable(text), err: err}
 }

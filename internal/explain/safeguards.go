@@ -9,7 +9,8 @@ import (
 	"github.com/consulexec/consulexec/internal/settings"
 )
 
-// MissingSafeguards says that a call has left out these options of an earlier one. id may be empty.
+// MissingSafeguards returns a message saying that the call omits the options in leftOut, which an
+// earlier call of the run id used. id may be empty.
 func MissingSafeguards(cfg *settings.Settings, id string, leftOut []optionname.Value) string {
 	if len(leftOut) == 0 {
 		return "this call leaves out a safeguard of an earlier one"
@@ -42,16 +43,21 @@ func MissingSafeguards(cfg *settings.Settings, id string, leftOut []optionname.V
 	return Printable(text)
 }
 
-// wayOn has further advice if repeating these safeguards would be unsafe or invalid, and for the usual steps
-// after a canary or an exclusion. Otherwise it returns "". It never advises a new ID, which knows no earlier
-// selector, exclusion or failure.
+// wayOn returns further advice for a call that omits the safeguards in leftOut, or "" if there is
+// none. There is advice if simply repeating the safeguards would be unsafe or invalid, and for the
+// usual next steps after a canary or an exclusion.
+//
+// wayOn never suggests a new ID, because a new run would know nothing about the earlier selectors,
+// exclusions and failures.
 func wayOn(cfg *settings.Settings, leftOut []optionname.Value) string {
 	lacks := make(map[string]bool)
 	for _, option := range leftOut {
 		lacks[option.Name] = true
 	}
 
-	// WithMaxNodes goes with neither batches nor a gate, and nobody should be led to simply drop one of them.
+	// WithMaxNodes cannot be combined with batches or a gate, so repeating the safeguard would make
+	// the call invalid. Suggest a replacement, so that the user does not simply drop one of the
+	// options.
 	rulesOutRollout := lacks["WithMaxNodes"] && (cfg.Batches != nil || cfg.Gated)
 	rulesOutMaxNodes := (lacks["WithBatches"] || lacks["WithGate"]) && cfg.MaxNodes > 0
 
@@ -73,7 +79,8 @@ func wayOn(cfg *settings.Settings, leftOut []optionname.Value) string {
 	}
 }
 
-// inPlaceOfBatches says how a call with WithMaxNodes can be as careful as one with batches or a gate.
+// inPlaceOfBatches says how a call with WithMaxNodes can be as careful as a call with batches or a
+// gate.
 func inPlaceOfBatches(cfg *settings.Settings) string {
 	text := fmt.Sprintf("in place of %s or %s, give %s and %s",
 		cfg.Style.Option("WithBatches"), cfg.Style.Option("WithGate"),
@@ -86,15 +93,16 @@ func inPlaceOfBatches(cfg *settings.Settings) string {
 	return text + cfg.Style.Text(", and raise %s for more nodes", "WithMaxNodes")
 }
 
-// leavesGroup reports whether the call is in the default group of its service, and the run in another.
+// leavesGroup reports whether the call omits WithDeployGroup and so falls into the default group of
+// its service, while the run is in a different group.
 func leavesGroup(cfg *settings.Settings, leftOut []optionname.Value) bool {
 	return cfg.Group() != "" && slices.ContainsFunc(leftOut, func(option optionname.Value) bool {
 		return option.Name == "WithDeployGroup" && !slices.Contains(option.Values, cfg.Group())
 	})
 }
 
-// liftsFloor reports whether an option sets a floor of zero, as a call for a single node may do. Repeating
-// that is less safe than leaving it out.
+// liftsFloor reports whether option sets the floor (WithMinAvailable) to zero, as a call for a
+// single node may do. Repeating such an option is less safe than omitting it.
 func liftsFloor(option optionname.Value) bool {
 	isZero := slices.Contains(option.Values, "0") || slices.Contains(option.Values, "0%")
 	return option.Name == "WithMinAvailable" && isZero

@@ -1,7 +1,8 @@
-// Package typo finds the name that a mistyped one was most likely meant to be.
+// Package typo finds the name that a user most likely meant by a mistyped name.
 //
-// A wrong suggestion sends a command to the wrong machine, so there is none in case of doubt. In
-// particular, a name with another number is another name: web-4 is no typo of web-3.
+// A wrong suggestion could send a command to the wrong machine, so the package suggests nothing
+// when in doubt. In particular, names with different numbers are different names: web-4 is not a
+// typo of web-3.
 package typo
 
 import (
@@ -12,7 +13,8 @@ import (
 
 var (
 	// plainName matches the names that are safe to print, and to paste into a shell. Nodes choose
-	// their own names and services, so no other name is ever suggested.
+	// their own names and services, which therefore cannot be trusted. Only names that match are
+	// ever suggested.
 	plainName = regexp.MustCompile(`^\w[\w.:-]{0,252}$`)
 
 	// domain matches the domain of a host name, but not the rest of an IP address.
@@ -22,19 +24,19 @@ var (
 	nonLetter = regexp.MustCompile(`\PL`)
 )
 
-// A Dictionary has the names that exist.
+// A Dictionary is a set of existing names, from which suggestions are chosen.
 type Dictionary struct {
-	byNumbers map[string][]entry // by entry.numbers
+	byNumbers map[string][]entry // keyed by entry.numbers
 }
 
 // An entry is a name, and the parts of it that are compared.
 type entry struct {
 	name    string
-	letters string // those before the domain, in lower case
-	numbers string // those before the domain, without leading zeros
+	letters string // the letters before the domain, in lower case
+	numbers string // the numbers before the domain, without leading zeros
 }
 
-// NewDictionary returns a dictionary of these names, which may have duplicates.
+// NewDictionary returns a Dictionary of the given names, which may contain duplicates.
 func NewDictionary(names []string) Dictionary {
 	d := Dictionary{byNumbers: make(map[string][]entry)}
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
@@ -56,8 +58,9 @@ func newEntry(name string) entry {
 	return entry{name: name, letters: nonLetter.ReplaceAllString(host, ""), numbers: numbers}
 }
 
-// Closest returns the name that differs from this one only in case, punctuation, leading zeros, domain
-// or a typo in its letters. It returns "" if there is none, or if several are equally close.
+// Closest returns the name in d that differs from name only in case, punctuation, leading zeros,
+// domain, or a typo in its letters. It returns "" if there is no such name, or if several are
+// equally close.
 func (d Dictionary) Closest(name string) string {
 	typed := newEntry(name)
 	candidates := d.byNumbers[typed.numbers]
@@ -67,7 +70,8 @@ func (d Dictionary) Closest(name string) string {
 	})
 	candidates = closest(candidates, func(e entry) int { return countTypos(typed.letters, e.letters) })
 
-	// Among equal hosts, the domain and the punctuation decide.
+	// If the closest candidates differ in their letters, suggest nothing. Otherwise, use the domain
+	// and the punctuation to choose among them.
 	isOtherHost := func(e entry) bool { return e.letters != candidates[0].letters }
 	if slices.ContainsFunc(candidates, isOtherHost) {
 		return ""
@@ -84,7 +88,7 @@ func (d Dictionary) Closest(name string) string {
 	return candidates[0].name
 }
 
-// closest returns the entries that have the least distance.
+// closest returns the entries with the smallest distance.
 func closest(entries []entry, distance func(entry) int) []entry {
 	var best []entry
 	var least int
@@ -100,9 +104,10 @@ func closest(entries []entry, distance func(entry) int) []entry {
 	return best
 }
 
-// isTypo reports whether the letters that were typed are those that were meant, but for a slip.
+// isTypo reports whether typed is equal to meant, or close enough to be a typo of it.
 func isTypo(typed, meant string) bool {
-	// These are the lengths from which a word is still recognizable after one and after two typos.
+	// These are the minimum lengths at which a word is still recognizable after one typo, and after
+	// two.
 	const oneTypo, twoTypos = 3, 8
 
 	length := max(len(typed), len(meant))
@@ -119,8 +124,8 @@ func isTypo(typed, meant string) bool {
 	}
 }
 
-// countTypos returns how many typos lie between two words. A typo is a byte that is missing, added,
-// wrong, or swapped with the next one.
+// countTypos returns the number of typos that it takes to turn a into b. A typo is a byte that is
+// missing, added, wrong, or swapped with the next byte.
 func countTypos(a, b string) int {
 	// rows[i][j] is the distance between a[:i] and b[:j].
 	rows := make([][]int, len(a)+1)
