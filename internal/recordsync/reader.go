@@ -16,20 +16,23 @@ import (
 	"github.com/consulexec/consulexec/internal/targets"
 )
 
-// A Reader reads the record once, without its lock, for a call that only fetches the output of others.
+// A Reader reads the record once, without taking the lock. It serves a call that only fetches the
+// output of commands that other calls started.
 type Reader struct {
 	restorer
 
-	// NotStarted has an error for the first few names of WithNodes that the record lacks.
+	// NotStarted contains an error for each node that WithNodes names and that has not started the
+	// command, up to explain.MaxListedNodes errors.
 	NotStarted []error
 }
 
-// NewReader returns the Reader of a call. [Reader.Read] must succeed before any other method is called.
+// NewReader returns a Reader for a call. [Reader.Read] must succeed before any other method is
+// called.
 func NewReader(cfg *settings.Settings, client *consul.Client, rollout *rollout.Rollout) *Reader {
 	return &Reader{restorer: newRestorer(cfg, client, rollout)}
 }
 
-// Head returns what the first call has set for all later ones.
+// Head returns the record's head, which contains what the first call set for all later calls.
 func (r *Reader) Head() recordstore.Head { return r.record.Head }
 
 // Read reads the record. It fails if none of the call's nodes has started the command.
@@ -57,20 +60,21 @@ func (r *Reader) Read(ctx context.Context) error {
 		}
 	}
 
-	// Without the catalog, nodes that are down only take longer.
+	// Ignore an error from the catalog. The call then also queries nodes that are down, which only
+	// takes longer.
 	if found, err := catalog.Find(ctx, r.client, consul.StartRetryTime, catalog.Selection{}); err == nil {
 		r.agents = found.Agents
 	}
 	return nil
 }
 
-// Expect expects the nodes that have started. They get the queries of [runner.ReadJob], because status
-// queries would affect the run.
+// Expect makes the run expect the nodes that have started the command. The run queries them with
+// [runner.ReadJob], because a status query would affect the run that is being read.
 func (r *Reader) Expect() {
-	r.nodes.AdoptMark(runner.Mark(r.record.Head.RunName)) // the set is still empty
+	r.nodes.AdoptMark(runner.Mark(r.record.Head.RunName)) // cannot fail: the set is still empty
 
 	history := r.outcomesOf(r.recordedNodes())
-	history.Nodes.Stopped = false // this call kills nothing, and wants the output nevertheless
+	history.Nodes.Stopped = false // this call kills nothing, and wants even a stopped run's output
 	for name, outcome := range history.Nodes.Members {
 		history.Nodes.Members[name] = outcome.WithoutOutputReasons()
 	}

@@ -1,22 +1,31 @@
-// Package recordsync keeps the nodes of one call in step with the record of its ID: it restores what
-// earlier calls have done, and saves each ack and outcome. It decides what is saved and when, and package
-// recordstore has the keys and the transactions.
+// Package recordsync synchronizes the nodes of one call with the record of the call's ID.
 //
-// Start with [Recorder.Restore] and [Recorder.Save], in recorder.go. The other files are:
+// A call is one invocation of consulexec.Run, and all calls with the same ID make up one run. They
+// share a record in Consul's KV store, which says what each node has done. This package restores
+// from the record what earlier calls did, and saves each new ack and outcome. It decides what is
+// saved and when, while package recordstore defines the keys and the transactions. Other terms,
+// such as offer and safeguard, are defined under "Terms" in docs/internals/design.md.
 //
-//   - lock.go says when the call takes the steps of [recordstore.Lock], and wait.go covers the time between.
-//   - expect.go joins the call's selection with those of earlier calls.
+// Start reading with [Recorder.Restore] and [Recorder.Save], in recorder.go. The other files are:
+//
+//   - lock.go decides when the call takes each step of [recordstore.Lock].
+//   - wait.go covers the time that the call spends waiting without the lock.
+//   - expect.go combines the call's selection of nodes with the selections of earlier calls.
 //   - takeover.go waits for the earlier runs of a deploy group, and supersedes them.
-//   - call.go says which of the call's options the record keeps, and errors.go why it refuses a call.
-//   - reader.go has the [Reader] of OutputOf, which cannot write. restorer.go has what both types share.
+//   - call.go determines which of the call's options the record stores.
+//   - errors.go contains errors that explain why a call is refused.
+//   - reader.go contains the [Reader], which OutputOf uses, and which cannot write to the record.
+//   - restorer.go contains the code that Recorder and Reader share.
 //
-// To a call, a node is one of these:
+// A call distinguishes three kinds of node:
 //
-//   - Selected: it matches the call's options. Only such nodes get the job, count for percentages
-//     and make batches grow.
-//   - Only recorded: it does not match, but another call has started the command there. It counts
-//     for the limits. It is a member of the Result, unless the call has WithNodes without it.
-//   - Written off: WithoutNodes names it. If it has started, it counts for the limits too.
+//   - A selected node matches the call's options. Only selected nodes receive the job, count toward
+//     percentages, and make batches grow.
+//   - A node that is only recorded does not match, but another call started the command on it. The
+//     node counts toward the limits. It is also a member of the call's Result, unless the call uses
+//     WithNodes and does not name the node there.
+//   - A written-off node is one that WithoutNodes names. If it has started the command, it too
+//     counts toward the limits.
 package recordsync
 
 import (
@@ -26,8 +35,9 @@ import (
 	"github.com/consulexec/consulexec/internal/settings"
 )
 
-// New returns the Recorder of the call with this UUID, which must not have opened a session yet. From
-// then on, the manager flushes and checkpoints the record whenever it destroys a session.
+// New returns a Recorder for the call with the given UUID. The call must not have opened a session
+// yet. After New, the session manager flushes and checkpoints the record whenever it destroys a
+// session.
 func New(
 	cfg *settings.Settings, sessions *runsession.Manager, rollout *rollout.Rollout, uuid string,
 ) *Recorder {

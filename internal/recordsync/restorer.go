@@ -22,13 +22,13 @@ type restorer struct {
 	client  *consul.Client
 	nodes   *nodes.Set
 	rollout *rollout.Rollout
-	record  *recordstore.Contents // those of a call are replaced in place by each read
+	record  *recordstore.Contents // in a Recorder, each read replaces the contents in place
 
-	named    map[recordstore.NodeKey]bool // the names of WithNodes
-	excluded map[string]bool              // the names of WithoutNodes
+	named    map[recordstore.NodeKey]bool // the names in WithNodes
+	excluded map[string]bool              // the names in WithoutNodes
 
 	agents      catalog.Agents // what the catalog said at the start of the call, or nil
-	hasRestored bool           // the nodes have the record's results
+	hasRestored bool           // the record's results have been applied to the nodes
 }
 
 func newRestorer(cfg *settings.Settings, client *consul.Client, rollout *rollout.Rollout) restorer {
@@ -52,10 +52,11 @@ func newRestorer(cfg *settings.Settings, client *consul.Client, rollout *rollout
 // Knows reports whether any call has selected, excluded or started the node with this name.
 func (r *restorer) Knows(name string) bool { return r.record.Knows(name) }
 
-// Started returns the nodes that have acknowledged the command in any call, as Status has them.
+// Started returns the nodes that have acknowledged the command in any call, in the form that Status
+// reports.
 func (r *restorer) Started() []*nodes.Node { return r.record.AckedNodes() }
 
-// IsOutcomeOpen reports whether a node that has started may still report how its command has ended.
+// IsOutcomeOpen reports whether a node that has started may still report how its command ended.
 func (r *restorer) IsOutcomeOpen(name string) bool {
 	return !r.record.Acked[recordstore.KeyOf(name)].Outcome.IsFinal()
 }
@@ -63,8 +64,8 @@ func (r *restorer) IsOutcomeOpen(name string) bool {
 // IsStopped reports whether the call has seen that the run is stopped or superseded.
 func (r *restorer) IsStopped() bool { return r.record.IsStopped() }
 
-// StoppedError returns the error of a call whose ID is stopped. It says by whom, and why. It is nil
-// if the call has seen no stop mark.
+// StoppedError returns the error for a call whose ID is stopped, or nil if the call has seen no
+// stop mark. The error says who stopped the run and why, or which run superseded it.
 func (r *restorer) StoppedError() error {
 	mark := r.record.StoppedBy
 	if mark == nil {
@@ -87,7 +88,7 @@ func (r *restorer) StoppedError() error {
 	return err
 }
 
-// isExcluded reports whether the call writes off the node with exactly this name.
+// isExcluded reports whether the call's WithoutNodes contains exactly this name.
 func (r *restorer) isExcluded(name string) bool {
 	return r.excluded[name]
 }
@@ -98,9 +99,11 @@ func (r *restorer) isMember(name string) bool {
 	return isNamed && !r.isExcluded(name)
 }
 
-// recordedNodes returns the nodes that have acknowledged the command, by the names that the call uses.
+// recordedNodes returns the nodes that have acknowledged the command, keyed by the names that this
+// call uses for them.
 func (r *restorer) recordedNodes() map[string]recordstore.Node {
-	// The record may spell a name as its agent does, and not as the catalog or the caller does.
+	// The record may spell a name as the node's agent does, which can differ from the spelling of
+	// the catalog or the caller.
 	spelling := make(map[recordstore.NodeKey]string)
 	for name := range r.agents {
 		spelling[recordstore.KeyOf(name)] = name
@@ -118,7 +121,8 @@ func (r *restorer) recordedNodes() map[string]recordstore.Node {
 	return recorded
 }
 
-// outcomesOf returns the history of the recordedNodes, without their health and who has started them.
+// outcomesOf converts the result of recordedNodes to a History. It leaves out the nodes' health,
+// and which call started them.
 func (r *restorer) outcomesOf(recorded map[string]recordstore.Node) rollout.History {
 	history := nodes.History{
 		Members:     make(map[string]nodes.Outcome),
@@ -128,7 +132,8 @@ func (r *restorer) outcomesOf(recorded map[string]recordstore.Node) rollout.Hist
 		Stopped:     r.IsStopped(),
 	}
 
-	// After a gate or an outage, what the catalog said at the start is out of date.
+	// r.agents dates from the start of the call, so trust it only for the first restore. A later
+	// restore follows a wait or the loss of a session, after which r.agents is out of date.
 	knowsHealth := r.agents != nil && !r.hasRestored
 
 	for name, n := range recorded {
@@ -143,7 +148,8 @@ func (r *restorer) outcomesOf(recorded map[string]recordstore.Node) rollout.Hist
 		}
 	}
 
-	// Two nodes whose names differ only in spelling share one entry, and neither may run twice.
+	// Two nodes whose names differ only in spelling, such as in case, share one entry in the
+	// record. Apply the entry to both, so that neither runs the command twice.
 	for _, n := range r.nodes.Members() {
 		entry, hasAcked := r.record.Acked[recordstore.KeyOf(n.Name)]
 		if hasAcked && !n.IsUnexpected() {
@@ -153,8 +159,8 @@ func (r *restorer) outcomesOf(recorded map[string]recordstore.Node) rollout.Hist
 	return rollout.History{Nodes: history, Progress: r.record.Progress()}
 }
 
-// RestoreHealth tells the nodes what the record says about their health. It is for the calls that do not
-// judge that themselves: those of OutputOf, and those with a stopped ID.
+// RestoreHealth copies the recorded health of each node to the node. It is for calls that do not
+// judge health themselves: calls of OutputOf, and calls with a stopped ID.
 func (r *restorer) RestoreHealth() {
 	for _, n := range r.nodes.Members() {
 		recorded := r.record.Acked[recordstore.KeyOf(n.Name)]
@@ -162,8 +168,8 @@ func (r *restorer) RestoreHealth() {
 	}
 }
 
-// Targets returns the nodes of EventTargets: all members but those that are down and have not run
-// the command.
+// Targets returns the names that EventTargets reports. These are all members of the Result, except
+// for nodes that are down and have not run the command.
 func (r *restorer) Targets() []string {
 	var names []string
 	for _, n := range r.nodes.Members() {
@@ -174,8 +180,9 @@ func (r *restorer) Targets() []string {
 	return names
 }
 
-// Uncontacted returns the nodes of a stopped run that Status has and the call has not: those that have
-// never started, and those that it has written off. It returns nil unless the call has had the lock.
+// Uncontacted returns the nodes of a stopped run that Status reports but that are not members of
+// this call: the nodes that never started, and the nodes that the call excludes. It returns nil if
+// the call has not yet taken the lock and restored its nodes.
 func (r *restorer) Uncontacted() []*nodes.Node {
 	if !r.hasRestored {
 		return nil
