@@ -1,5 +1,6 @@
-# The payload has what must not be in the arguments of a process, or does not fit there. The
-# agent has written it to a file rexec* in TMPDIR, but does not say which. Its parts are:
+# The payload contains the parts of a job that must not appear in the arguments of a process, or do
+# not fit there. The agent writes the payload to a file rexec* in TMPDIR, but does not tell the job
+# the name of that file. The payload consists of these parts:
 #
 #   header      the line "consulexec-ID"
 #   script      cx_script_size bytes
@@ -8,11 +9,12 @@
 #               arguments
 . ./variables.sh
 
-# unpack_payload: turns the payload into the files script, stdin and variables in the state
-# directory. It refuses the job if they are not complete, or if the variables cannot be set.
+# unpack_payload: splits the payload into the files script, stdin and variables in the state
+# directory. It refuses the job if a file is incomplete, or if the variables cannot be set.
 # Reads: cx_shm, cx_tmp, cx_tmp_state
 unpack_payload() {
-	# Into /dev/shm, mv would copy the file. Even another user's would then belong to us.
+	# The payload needs a state directory in TMPDIR. To move the file to /dev/shm, mv would copy it,
+	# and the copy would belong to our user even if the original was another user's.
 	if ! is_same_file "$cx_tmp_state/.." "$cx_tmp"; then
 		refuse "no state directory in $cx_tmp: is that full or unreadable, or is the name taken?"
 	fi
@@ -30,13 +32,16 @@ unpack_payload() {
 	esac
 }
 
-# choose_payload_place: chooses TMPDIR if it is private, and otherwise /dev/shm if that is usable.
-# Only a private TMPDIR is out of the reach of other users: Node.js and other tools search all
-# directories above a script. Of the two shared places, commands are less likely to empty /dev/shm.
+# choose_payload_place: chooses where to unpack the payload. That is TMPDIR if TMPDIR is private
+# (see is_private_path) or /dev/shm is unusable, and /dev/shm otherwise.
+#
+# Node.js and other tools search all directories above a script, so only a private TMPDIR keeps a
+# script out of the reach of other users. If both places are shared, /dev/shm is the better one,
+# because commands are less likely to empty it.
 # Reads: cx_shm, cx_shm_state, cx_tmp, cx_tmp_state
 # Sets: cx_payload_place, cx_payload_state
 choose_payload_place() {
-	# The script's path must have no links, because another user might be able to replace one.
+	# Resolve any links in the script's path, because another user might be able to replace a link.
 	if ! cx_real_tmp=$(cd -P "$cx_tmp" && pwd); then
 		refuse
 	fi
@@ -50,8 +55,8 @@ choose_payload_place() {
 	fi
 }
 
-# is_private_path PATH: succeeds if only our user and root can write to a directory and to all
-# directories above it, and none of them is a link. If it cannot tell, it refuses the job.
+# is_private_path PATH: succeeds if only our user and root can write to the directory PATH and to
+# the directories above it, and none of these is a link. If it cannot tell, it refuses the job.
 # Reads: cx_uid
 is_private_path() {
 	cx_ancestor=$1
@@ -61,32 +66,35 @@ is_private_path() {
 		cx_ancestor=${cx_ancestor%/*}
 	done
 
-	# From the top down, so that nobody else can change what has passed.
+	# Check from the top down, so that no other user can change a directory that has passed.
 	read_uid
 	cx_unsafe=$(exec find / "$@" -prune \( \
 		! -type d -o -perm -020 -o -perm -002 -o ! -user 0 ! -user "$cx_uid" \) -print) || refuse
 	[ -z "$cx_unsafe" ]
 }
 
-# take_payload: puts the agent's file into the state directory, and fails if there is none. An
-# agent whose disk is full runs the job all the same, so the size has to be exact.
+# take_payload: finds the agent's payload file and puts it into the state directory. It fails if
+# there is no such file. The size must match exactly, because an agent whose disk is full runs the
+# job even though the file is incomplete.
 # Reads: cx_payload_size, cx_tmp
 take_payload() {
 	exec_find_private "$cx_tmp/." ! -name . -prune -name 'rexec*' -type f \
 		-size "${cx_payload_size}c" | take_first_payload
 }
 
-# take_first_payload: reads paths, and takes the first file with this run's header. It fails if
-# there is none. It is the last stage of a pipeline.
+# take_first_payload: reads paths from its input, and puts the first file with this run's header
+# into the state directory. It fails if there is no such file. It is the last stage of a pipeline.
 #
-# Agents that share a TMPDIR have equal files, and each removes its own when its job ends. So a job
-# can rely only on its own file, which no other job may move. It cannot tell which that is, unless
-# all others have gone. So it makes a hard link, unless it has come to the last candidate.
+# Agents that share a TMPDIR write identical files, and each agent removes its file when its job
+# ends. A job can therefore count only on its own agent's file, and no other job may move that file
+# away. But a job cannot tell which file is its own, unless all the others are gone. So it makes a
+# hard link, and moves a file only when it has reached the last candidate.
 # Reads: cx_tmp, cx_tmp_state
 take_first_payload() {
 	set --
 	while read -r cx_candidate; do
-		# After a newline in a name, the rest would be a file in the working directory.
+		# If a name contains a newline, the part after it arrives as a line of its own, and would
+		# name a file in the working directory. Skip such lines.
 		[ "${cx_candidate%/*}" = "$cx_tmp/." ] || continue
 		open_payload "$cx_candidate" || continue
 		set -- "$@" "$cx_candidate"
@@ -96,13 +104,15 @@ take_first_payload() {
 	for cx_candidate in "$@"; do
 		open_payload "$cx_candidate" || continue
 
-		# Without hard links, moving is better than refusing. If the file has gone, both fail.
+		# If a hard link is not possible, moving the file is better than refusing the job. If the
+		# file is gone, both ln and mv fail.
 		if [ "$cx_candidate" = "$cx_last" ] || ! ln "$cx_candidate" "$cx_tmp_state/payload"; then
 			mv "$cx_candidate" "$cx_tmp_state/payload" || continue
 		fi
 
-		# Since find saw the file, it may have gone, and another user may have taken its name.
-		# If that is a mount point, some versions of mv make a copy, which belongs to us.
+		# Check the file again. It may have been removed since find saw it, and another user may
+		# have taken its name. If the name is now a mount point, some versions of mv make a copy,
+		# which belongs to our user.
 		is_same_file /proc/self/fd/6 "$cx_tmp_state/payload" || return 1
 		[ -n "$(exec_find_private "$cx_tmp_state/payload" -prune -type f)" ]
 		return $?
@@ -113,8 +123,8 @@ take_first_payload() {
 # open_payload PATH: opens a file as fd 6, and succeeds if it has this run's header.
 # Reads: cx_run_id, cx_tmp
 open_payload() {
-	# If the file has gone since find saw it, another user's FIFO may have its name, and would
-	# block.
+	# The file may have been removed since find saw it. Another user may then have created a FIFO
+	# with the same name, and opening that would block.
 	is_ours "$1" || return 1
 
 	command exec 6<"$1" || return 1
@@ -129,7 +139,7 @@ open_payload() {
 split_payload() {
 	umask 077
 
-	# Positions count from 1. Besides the ID, the header has 12 bytes.
+	# Positions count from 1. The header is 12 bytes longer than the ID.
 	cx_script_at=$((${#cx_run_id} + 13))
 	cx_stdin_at=$((cx_script_at + cx_script_size))
 	cx_variables_at=$((cx_stdin_at + cx_stdin_size))
@@ -138,7 +148,7 @@ split_payload() {
 	print_payload_part "$cx_stdin_at" "$cx_stdin_size" >"$cx_payload_state/stdin" || return 1
 	tail "-c+$cx_variables_at" <"$cx_tmp_state/payload" >"$cx_payload_state/variables" || return 1
 
-	# The status of a pipeline does not show that its tail has failed.
+	# The status of print_payload_part's pipeline does not show whether tail failed, so check the sizes.
 	cx_written=$(cat "$cx_payload_state/script" "$cx_payload_state/stdin" | wc -c)
 	[ "$cx_written" = $((cx_script_size + cx_stdin_size)) ]
 }
@@ -150,11 +160,11 @@ print_payload_part() {
 	tail "-c+$1" <"$cx_tmp_state/payload" | head -c "$2"
 }
 
-# try_variables: sets the command's variables as child.sh will, and fails if the shell does not
-# allow one, such as UID in bash, or cannot enter the command's directory. Call it in a subshell.
+# try_variables: sets the command's variables as child.sh will do later. Call it in a subshell. It
+# fails if the shell rejects a variable, as bash rejects UID, or cannot enter the command's directory.
 # Reads: cx_payload_state
 try_variables() {
-	# An error message then has the same path on each node.
+	# Source the file through a descriptor, so that an error message shows the same path on each node.
 	exec 9<"$cx_payload_state/variables"
 	set -e
 	# shellcheck source=/dev/null # ../job.go has written it

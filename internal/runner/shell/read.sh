@@ -1,14 +1,15 @@
-# Reads. A read is a status query of somebody who only looks at a run, and must not affect it. So it
-# never takes the claim, records no outcome, and supersedes no query. Nothing supersedes it either,
-# so it ends by itself after a while, in case its client has gone.
+# The action "read". A read is a status query from a client that only looks at a run, and it must
+# not affect the run. So a read never creates the marker "claimed", records no outcome, and
+# supersedes no query (see status.sh). No later job supersedes a read either. A read therefore ends
+# by itself after a while, in case its client is gone.
 . ./variables.sh
 
-# answer_reader: is the action "read". It ends the job.
+# answer_reader: carries out the action "read", and ends the job.
 # Reads: cx_dispatch
 # Sets: cx_waits_left
 answer_reader() {
-	# open_state may have created the state directory. It gets the run's retention time, so that no
-	# sweeper removes it under a start that is still to come.
+	# open_state may have just created the state directory. Record the run's retention time there,
+	# so that no sweeper removes the directory while a start that is still to come needs it.
 	record_retention
 	trap - EXIT
 	start_sweeper
@@ -16,7 +17,7 @@ answer_reader() {
 	forget_old_readers
 	state_claim "reader-$cx_dispatch" || exit_silently
 
-	# The read may have overtaken the start.
+	# The read may have arrived before the job that starts the command, so wait for that job.
 	state_has claimed || sleep 2
 	state_has claimed || end_read never_started
 
@@ -25,15 +26,17 @@ answer_reader() {
 	exit 0
 }
 
-# forget_old_readers: keeps the number of markers from growing with each read. Copies of an event
-# arrive within seconds.
+# forget_old_readers: removes the markers of reads that are over half an hour old, so that they do
+# not accumulate. A marker serves to detect a second copy of the read, and copies of an event arrive
+# within seconds.
 # Reads: cx_shm_state, cx_tmp_state
 forget_old_readers() {
 	find "$cx_shm_state/." "$cx_tmp_state/." ! -name . -prune -name 'reader-*' -mmin +30 \
 		-exec rm -f {} \;
 }
 
-# count_wait_of_reader: ends a read that has waited long enough. Its client then asks again.
+# count_wait_of_reader: counts one wait, and ends the read if it has waited long enough. The client
+# then asks again.
 # Reads: cx_waits_left
 # Sets: cx_waits_left
 count_wait_of_reader() {
@@ -41,7 +44,8 @@ count_wait_of_reader() {
 	[ "$cx_waits_left" -gt 0 ] || give_up
 }
 
-# end_read OUTCOME: ends the job with an outcome that a status query would have recorded.
+# end_read OUTCOME: reports OUTCOME and ends the job. A status query would record that outcome, but
+# a read only prints it.
 end_read() {
 	print_begin
 	print_trailer "$1" || give_up
