@@ -6,15 +6,16 @@ import (
 	"strings"
 )
 
-// shortCommitLength is how much of a commit's hash Go puts into a pseudo-version.
+// shortCommitLength is the number of characters of a commit hash that Go puts into a
+// pseudo-version.
 const shortCommitLength = 12
 
-// releaseVersion is set by the linker in released binaries. They are built at the library's tag,
-// which Go does not take for a version of this module.
+// releaseVersion is set by the linker in released binaries. Those are built at the library's tag.
+// The program is a separate module, so Go does not record that tag as the program's version.
 var releaseVersion string
 
-// describeVersion returns the version of a build, which names the commit if Go has recorded it.
-// Unless release is empty, it replaces the version that Go has recorded.
+// describeVersion returns the version of a build, including the commit if Go recorded one. If
+// release is not empty, it replaces the version that Go recorded.
 func describeVersion(build *debug.BuildInfo, release string) string {
 	version := cmp.Or(release, build.Main.Version)
 

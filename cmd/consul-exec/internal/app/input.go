@@ -9,10 +9,12 @@ import (
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/stdin"
 )
 
-// Unlike ssh, the program does not pass its standard input on unless it is asked to. So
-// `echo new | consul-exec 'cat >app.conf'` would empty the file.
+// Unlike ssh, the program passes its standard input to the command only on request, so `echo new |
+// consul-exec 'cat >app.conf'` would empty app.conf. This file detects input that the command would
+// not receive.
 
-// inputTimeout is long enough for a caller to close a pipe that it does not need.
+// inputTimeout is how long to wait for data on an open pipe. It is long enough for the parent
+// process to close a pipe that it does not need.
 const inputTimeout = time.Second
 
 const inputAdvice = "the command does not get it: " +
@@ -20,8 +22,11 @@ const inputAdvice = "the command does not get it: " +
 
 const inputWarning = "warning: standard input has data, but " + inputAdvice
 
-// checkIgnoredInput refuses input if a person may be watching, and for -format=raw, which people use in
-// place of ssh. Elsewhere the program stands in for `consul exec`, so it only warns, and starts at once.
+// checkIgnoredInput checks for standard input that the command would not receive.
+//
+// If a person may be watching, such input is an error. The same applies with -format=raw, which
+// people use in place of ssh. Otherwise the program must work as a drop-in for `consul exec`, so
+// checkIgnoredInput only prints a warning, and does not wait for input to arrive.
 func (a *App) checkIgnoredInput() error {
 	if a.Config.HandlesInput {
 		return nil
@@ -48,8 +53,9 @@ func (a *App) checkIgnoredInput() error {
 	}
 }
 
-// warnOfInput prints the warning, once, if data arrives within the timeout in the input that
-// checkIgnoredInput has let pass.
+// warnOfInput prints inputWarning if standard input has data, or if data arrives within timeout. It
+// warns at most once, and only if checkIgnoredInput chose to warn about input instead of refusing
+// it.
 func (a *App) warnOfInput(timeout time.Duration) {
 	if a.inputDeadline.IsZero() || stdin.Peek(a.Stdin, timeout) != stdin.HasData {
 		return
@@ -60,13 +66,14 @@ func (a *App) warnOfInput(timeout time.Duration) {
 	a.Screen.Log(inputWarning)
 }
 
-// awaitLateInput gives an open pipe what is left of inputTimeout, because a run can be faster than the
-// writer.
+// awaitLateInput waits for the rest of inputTimeout if standard input is an open pipe, and warns if
+// data arrives. A quick run can end before the pipe's writer has written anything.
 func (a *App) awaitLateInput() {
 	a.warnOfInput(time.Until(a.inputDeadline))
 }
 
-// hasTerminal reports whether the process has a controlling terminal, wherever its outputs go.
+// hasTerminal reports whether the process has a controlling terminal, even if standard output and
+// standard error are redirected.
 func hasTerminal() bool {
 	terminal, err := openTerminal(os.O_WRONLY)
 	if err != nil {

@@ -2,5 +2,5 @@ package stdin
 
 import "golang.org/x/sys/unix"
 
-// ioctlUnreadBytes is FIONREAD, under its other name.
+// ioctlUnreadBytes is the ioctl request FIONREAD, which Linux also calls TIOCINQ.
 const ioctlUnreadBytes = unix.TIOCINQ

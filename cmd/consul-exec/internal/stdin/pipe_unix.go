@@ -18,7 +18,8 @@ func peekPipe(file *os.File) State {
 		return Open
 	}
 
-	// A file is also ready at its end. Only the number of unread bytes tells the two apart.
+	// Poll reports readiness both for data and at the end of the input. Only the number of unread
+	// bytes tells the two cases apart.
 	if unread, err := unix.IoctlGetInt(fd, ioctlUnreadBytes); err != nil || unread == 0 {
 		return Empty
 	}

@@ -1,5 +1,5 @@
-// Package stdin finds out whether a program has been given input, without consuming any.
-// The input may belong to the caller, as in a shell loop that reads lines.
+// Package stdin detects whether a program has been given input, without consuming any of it. The
+// input may be meant for the parent process, such as a shell loop that reads lines.
 package stdin
 
 import (
@@ -9,24 +9,26 @@ import (
 	"time"
 )
 
-// A State says what a read would find.
+// A State describes what a read from a file would find.
 type State int
 
 const (
-	// Empty stands for the end of the input, a terminal, /dev/null, and anything unknown.
+	// Empty means that the file is at its end. It is also the state of a terminal, of /dev/null,
+	// and of any file whose state cannot be determined.
 	Empty State = iota
 
-	// Open is a pipe or socket without data, whose writer may still send some.
+	// Open means that a pipe or socket has no data yet, but its writer may still send some.
 	Open
 
 	// HasData means that a read would return data.
 	HasData
 )
 
-// pollInterval is too short to delay a run noticeably.
+// pollInterval is how often Peek checks an open pipe. It is too short to delay a run noticeably.
 const pollInterval = 10 * time.Millisecond
 
-// Peek returns the state of a file. It waits up to timeout for that not to be [Open].
+// Peek returns the state of a file. If the state is [Open], Peek waits up to timeout for it to
+// change.
 func Peek(file *os.File, timeout time.Duration) State {
 	info, err := file.Stat()
 	if err != nil || info.Mode()&fs.ModeCharDevice != 0 {
@@ -46,8 +48,8 @@ func Peek(file *os.File, timeout time.Duration) State {
 	}
 }
 
-// peekSeekable reads at the file's offset without moving it. The size would not do,
-// because files in /proc have none.
+// peekSeekable returns the state of a seekable file, by reading one byte without moving the file's
+// offset. Checking the file's size would not work, because files in /proc report a size of 0.
 func peekSeekable(file *os.File) State {
 	offset, err := file.Seek(0, io.SeekCurrent)
 	if err != nil {
