@@ -14,7 +14,7 @@ import (
 //lint:ignore ST1005 `consul exec` prints exactly these words.
 var errNoCommand = errors.New("Must specify a command to execute") //nolint:staticcheck // as above
 
-// specialWordPattern matches the words that a shell would not take literally.
+// specialWordPattern matches the words that a shell would not treat as literal text.
 var specialWordPattern = regexp.MustCompile(strings.Join([]string{
 	`^$`,                       // an empty word disappears
 	"[\\s|&;<>()$`\\\\\"'*?[]", // white space, operators, expansions, quotes and globs
@@ -23,13 +23,14 @@ var specialWordPattern = regexp.MustCompile(strings.Join([]string{
 	`\{.*(,|\.\.).*\}`,         // a brace expansion
 }, "|"))
 
-// passedOperators are the words that scripts quote so that `consul exec` passes them to
-// the shell on the nodes. Redirections, ";" and "&" are not among them, because they are
-// also plausible arguments: `grep '>' app.conf` would empty that file.
+// passedOperators are the shell operators that are accepted as words of a command. Existing scripts
+// quote them so that `consul exec` passes them on to the shell on the nodes. Redirections, ";" and
+// "&" are not accepted, because they are also plausible arguments: `grep '>' app.conf` would empty
+// app.conf.
 var passedOperators = []string{"|", "&&", "||", "(", ")"}
 
-// nodeListPattern matches the names of nodes, separated by commas. It keeps other words, which may be
-// secret, out of requests.
+// nodeListPattern matches a comma-separated list of node names. A word that does not match may be a
+// secret, so it is not sent to Consul to be looked up as a node.
 var nodeListPattern = regexp.MustCompile(`^[\pL\pN_.:,-]+$`)
 
 // setShell applies -shell, whose value is a boolean or a path.
@@ -88,7 +89,7 @@ func (p *parser) setCommand(words []string) error {
 	return nil
 }
 
-// possibleNode returns [Config.PossibleNode].
+// possibleNode returns the value for [Config.PossibleNode], given the words of the command.
 func (p *parser) possibleNode(words []string) string {
 	fields := strings.Fields(strings.Join(words, " "))
 	if len(fields) < 2 || fields[0] == "-" {
@@ -100,7 +101,8 @@ func (p *parser) possibleNode(words []string) string {
 		return ""
 	}
 
-	// Without a number, it is more likely a command, as in "-nodes=vault vault status".
+	// After a list of nodes, the word may be one more node that lacks its comma. A word without a
+	// digit is more likely a command, as in "-nodes=vault vault status".
 	continuesList := p.endsWithNodeList() && strings.ContainsAny(first, "0123456789")
 	if !p.cfg.SelectsNodes || continuesList {
 		return first
@@ -108,7 +110,8 @@ func (p *parser) possibleNode(words []string) string {
 	return ""
 }
 
-// endsWithNodeList reports whether a list of nodes comes right before the command.
+// endsWithNodeList reports whether the argument just before the command is a list of nodes, such as
+// the value of -exclude.
 func (p *parser) endsWithNodeList() bool {
 	if len(p.given) == 0 || p.isLiteral {
 		return false
@@ -117,8 +120,8 @@ func (p *parser) endsWithNodeList() bool {
 	return last.flag.Value == "NAMES"
 }
 
-// withSelectionAdvice adds to an error about the command that no flag selects nodes, if that is so. The
-// user may be naming a node as for ssh.
+// withSelectionAdvice returns err, an error about the command, with a reminder added if no flag
+// selects nodes. The user may have tried to name a node before the command, as one does with ssh.
 func (p *parser) withSelectionAdvice(err error) error {
 	if p.cfg.SelectsNodes {
 		return err
@@ -126,9 +129,9 @@ func (p *parser) withSelectionAdvice(err error) error {
 	return fmt.Errorf("%w; without a flag such as -nodes=NAMES, it runs on all nodes", err)
 }
 
-// checkJoinable refuses words that would change their meaning when they are joined with
-// spaces and parsed again by the shell on the nodes. The local shell has removed their
-// quotes: `rm -rf '/a b'` would remove /a.
+// checkJoinable refuses words whose meaning would change when they are joined with spaces and
+// parsed again by the shell on the nodes. The local shell has already removed any quotes, so
+// `rm -rf '/a b'` would remove /a.
 func checkJoinable(words []string) error {
 	for _, word := range words {
 		if specialWordPattern.MatchString(word) && !slices.Contains(passedOperators, word) {
@@ -139,11 +142,13 @@ func checkJoinable(words []string) error {
 	return nil
 }
 
-// quotingAdvice says how to send words that cannot be joined. Quotes around the command are no cure for a
-// value: with 'rm -r "/srv/$X"', the nodes would remove /srv.
+// quotingAdvice returns advice on how to send words that checkJoinable refused. Simply quoting the
+// whole command is dangerous if it uses a local variable. With 'rm -r "/srv/$X"', X is unset on the
+// nodes, so they would remove /srv.
 func quotingAdvice(words []string) string {
-	// These may be meant for the shell. Without one, `rm -r '/a b' ';' ls /srv` would remove /srv too, and
-	// `rm -f '*.log'` would succeed in removing nothing.
+	// If the words contain these characters, the user may want a shell to interpret them, and
+	// -shell=false would be bad advice. Without a shell, `rm -r '/a b' ';' ls /srv` would remove
+	// /srv too, and `rm -f '*.log'` would succeed but remove nothing.
 	const shellSyntax = "|&;<>()\n#" + "$`\\*?[{~" + `'"`
 
 	if strings.ContainsAny(strings.Join(words, " "), shellSyntax) {
@@ -152,14 +157,15 @@ func quotingAdvice(words []string) string {
 	return "add -shell=false before the command, to pass each word as it is"
 }
 
-// scriptAdvice has ${1:?}, so that nothing runs if the argument is forgotten or empty.
+// scriptAdvice explains how to send the command as a script. The example uses ${1:?} so that
+// nothing runs if the argument is missing or empty.
 const scriptAdvice = `send a script, and pass values as its arguments
   in place of:  consul-exec FLAGS ls "/srv/$X/*" '&&' date
   write:        consul-exec FLAGS - "$X" <FILE
   and in FILE:  ls "/srv/${1:?}"/* && date
 only a command that takes no value from your own shell can be quoted instead, as in 'grep "a > b" /srv/*'`
 
-// readScript reads the command from standard input. args are its arguments.
+// readScript reads the command from standard input as a script. args are the script's arguments.
 func (p *parser) readScript(args []string) error {
 	if p.noShell {
 		return errors.New("-shell=false can't run a script from standard input")

@@ -13,7 +13,7 @@ var (
 	daysPattern   = regexp.MustCompile(`^([0-9]{1,4}) ?(d|days?)$`)
 )
 
-// parseDuration is [time.ParseDuration] with errors that say what to write.
+// parseDuration is like [time.ParseDuration], but its errors tell the user what to write instead.
 func parseDuration(value string) (time.Duration, error) {
 	d, err := time.ParseDuration(value)
 	if err == nil {
@@ -24,7 +24,7 @@ func parseDuration(value string) (time.Duration, error) {
 		return 0, fmt.Errorf("needs a unit: write %[1]ss, %[1]sm or %[1]sh", value)
 	}
 	if match := daysPattern.FindStringSubmatch(value); match != nil {
-		days, _ := strconv.Atoi(match[1]) // the pattern has checked it
+		days, _ := strconv.Atoi(match[1]) // daysPattern guarantees a valid number
 		return 0, fmt.Errorf("the largest unit is h: write %dh", 24*days)
 	}
 	return 0, errors.New("want a time with the units ms, s, m or h, such as 90s or 1h30m")

@@ -11,14 +11,14 @@ import (
 	"github.com/consulexec/consulexec"
 )
 
-// The errors in this file never quote their input, which may be part of a secret.
+// The errors in this file never quote the offending text, because it may be part of a secret.
 
 const byteOrderMark = "\ufeff"
 
 // assignmentPattern matches the start of NAME=VALUE.
 var assignmentPattern = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]*=`)
 
-// addVariables adds the variables in the content of an -env-file.
+// addVariables parses the content of an -env-file, and adds its variables to p.variables.
 func (p *parser) addVariables(content string) error {
 	content = strings.TrimPrefix(content, byteOrderMark)
 
@@ -49,8 +49,9 @@ func isQuoted(value string) bool {
 	return first == last && (first == '"' || first == '\'')
 }
 
-// addEnvironment turns the variables of all flags into one option. The values of -env
-// are checked here, because package flag would quote them in its error.
+// addEnvironment combines the variables from all -env and -env-file flags into one option. The
+// values of -env are validated here rather than in the flag's setter, because package flag would
+// include the value in the setter's error.
 func (p *parser) addEnvironment() error {
 	if p.variables == nil {
 		return nil

@@ -6,71 +6,79 @@ import (
 	"io"
 )
 
-// A Flag is an entry of the table [Groups]. It needs Name, Summary, set, and either modes or chooses.
+// A Flag describes one flag of the program. It is an entry in the table [Groups]. Every entry must
+// set Name, Summary, set, and either modes or chooses.
 type Flag struct {
-	// Name is the flag without its dash.
+	// Name is the name of the flag, without the leading dash.
 	Name string
 
-	// Value is a placeholder for the value, such as TIME. Without one the flag is boolean, and takes a
-	// value only after "=". FILE and DIR stand for a local path, and NAMES for a list with commas.
+	// Value is the placeholder for the flag's value in the documentation, such as TIME. If Value is
+	// empty, the flag is boolean, and accepts a value only after "=". The placeholders FILE and DIR
+	// mark the value as a local path, and NAMES marks it as a comma-separated list.
 	Value string
 
-	// Summary is one complete phrase, for a line of -h and for completion.
+	// Summary describes the flag in one complete phrase. It is shown by -h and by shell completion.
 	Summary string
 
-	// Details has further sentences in Markdown, for the manual only.
+	// Details holds additional sentences, in Markdown, that appear only in the manual.
 	Details string
 
-	// Choices has the values that completion offers, unless Lookup is set.
+	// Choices lists the values that shell completion offers. It is ignored if Lookup is set.
 	Choices []string
 
-	// Lookup says which names from Consul completion offers.
+	// Lookup is the kind of name that shell completion fetches from Consul and offers as values.
 	Lookup Lookup
 
-	// chooses is the mode that the flag puts the program in.
+	// chooses is the mode that the flag puts the program in, or nil.
 	chooses *mode
 
-	// modes has the modes in which the flag has an effect. All others refuse it. The library checks how
-	// the options of a run go together.
+	// modes lists the modes in which the flag has an effect. In any other mode, the flag is
+	// refused. The library checks whether the options of a run are compatible with each other.
 	modes []*mode
 
-	// needs names a flag without which this one would have no effect, and is refused.
+	// needs names another flag without which this flag would have no effect, and is therefore
+	// refused.
 	needs string
 
-	// overriddenBy names a flag with which this one would have no effect, and is refused.
+	// overriddenBy is the name of another flag that would cancel the effect of this flag. Giving
+	// both is an error.
 	overriddenBy string
 
-	// ignoredBy has the formats in which the flag would have no effect, and is refused. whyIgnored
-	// completes "does not go with -format=FORMAT, which".
+	// ignoredBy lists the output formats in which the flag would have no effect, and is therefore
+	// refused. whyIgnored completes the error message "does not go with -format=FORMAT, which ...".
 	ignoredBy  []Format
 	whyIgnored string
 
-	// repeats says whether the flag may be given again.
+	// repeats specifies whether the flag may be given more than once.
 	repeats repetition
 
-	// selects says that the flag sets [Config.SelectsNodes].
+	// selects is true if the flag selects nodes. Such a flag sets [Config.SelectsNodes].
 	selects bool
 
-	// mayBeEmpty says that an empty value has no effect, as in `consul exec`. Otherwise it is refused,
-	// because it is usually the result of an unset shell variable.
+	// mayBeEmpty is true if an empty value is accepted and ignored, as in `consul exec`. Other
+	// flags refuse an empty value, because it is usually the result of an unset shell variable.
 	mayBeEmpty bool
 
-	// falseCounts says that the value false is not the same as leaving this boolean flag out.
+	// falseCounts is true for a boolean flag, such as -shell, for which the value false is not the
+	// same as omitting the flag.
 	falseCounts bool
 
-	// readsFile says that set gets the content of the file that the value names. "-" is standard input.
+	// readsFile is true if the value names a file, and set receives the file's content instead of
+	// its name. The name "-" means standard input.
 	readsFile bool
 
-	// isSecret says that errors must not quote the value. Then set must not fail, because package flag
-	// would quote it.
+	// isSecret is true if error messages must not include the value. The setter of such a flag must
+	// not return an error, because package flag would add the value to the message.
 	isSecret bool
 
-	// option names the library's option, so that the library's errors can name the flag. It is empty if
-	// one name follows from the other, as max-nodes does from WithMaxNodes.
+	// option is the name of the library's corresponding option, so that the library's errors can
+	// name the flag instead. It can be left empty if the flag's name follows from the option's, as
+	// max-nodes does from WithMaxNodes.
 	option string
 
-	// set is called each time the flag is given. It must not use the table, which would be an
-	// initialization cycle: what depends on other flags belongs in [parser.completeRun].
+	// set is called each time the flag is given. It must not refer to the table of flags, because
+	// that would create an initialization cycle. Logic that depends on other flags belongs in
+	// [parser.completeRun].
 	set setter
 }
 
@@ -78,10 +86,11 @@ type Flag struct {
 type Group struct {
 	Title   string
 	Flags   []Flag
-	IsBrief bool // -h has only one line for the group
+	IsBrief bool // whether -h lists only the names of the flags, on a single line
 }
 
-// A Lookup is a kind of name that completion reads from Consul. The zero value is none.
+// A Lookup is a kind of name that shell completion reads from Consul. The zero value means that
+// nothing is read.
 type Lookup int
 
 // The kinds of names.
@@ -95,9 +104,9 @@ const (
 type repetition int
 
 const (
-	repeatSame  repetition = iota // only with the same value, because the last one would win
-	repeatAdds                    // each value adds to the earlier ones
-	repeatNever                   // not even with the same value, as for its option
+	repeatSame  repetition = iota // allowed only with the same value, since the last would win
+	repeatAdds                    // allowed; each value adds to the earlier ones
+	repeatNever                   // not allowed even with the same value, as in the library
 )
 
 // Flags returns the flags of all groups.
@@ -109,7 +118,7 @@ func Flags() []Flag {
 	return flags
 }
 
-// FlagNamed returns the flag with a name, or the zero Flag if there is none.
+// FlagNamed returns the flag with the given name, or the zero Flag if there is none.
 func FlagNamed(name string) Flag {
 	for _, f := range Flags() {
 		if f.Name == name {
@@ -119,7 +128,7 @@ func FlagNamed(name string) Flag {
 	return Flag{}
 }
 
-// NeedsValue reports whether the flag is not a boolean one.
+// NeedsValue reports whether the flag requires a value. Boolean flags do not.
 func (f Flag) NeedsValue() bool {
 	return f.Value != ""
 }
@@ -129,7 +138,7 @@ func (f Flag) IsPath() bool {
 	return f.Value == "FILE" || f.Value == "DIR"
 }
 
-// newFlagSet returns a set of flags that applies their values to p.
+// newFlagSet returns a FlagSet that defines the given flags and applies their values to p.
 func (p *parser) newFlagSet(flags []Flag) *flag.FlagSet {
 	set := flag.NewFlagSet("consul-exec", flag.ContinueOnError)
 	set.SetOutput(io.Discard) // the caller prints errors
@@ -145,7 +154,8 @@ func (p *parser) newFlagSet(flags []Flag) *flag.FlagSet {
 	return set
 }
 
-// apply prepares a value as the flag's entry says, and passes it to the setter.
+// apply checks and prepares value as f specifies, for example by reading the file that it names,
+// and passes the result to f's setter.
 func (p *parser) apply(f Flag, value string) error {
 	if value == "" && f.mayBeEmpty {
 		return nil

@@ -11,11 +11,11 @@ import (
 type givenFlag struct {
 	flag       Flag
 	value      string // "true" for a boolean flag without a value
-	isTwoWords bool   // the value is the next argument
-	isBare     bool   // the flag is a boolean one, and was given without "="
+	isTwoWords bool   // whether the value was a separate argument
+	isBare     bool   // whether the flag is boolean and was given without "="
 }
 
-// isOn reports whether the flag asks for anything. -live=false and -token= do not.
+// isOn reports whether the flag is in effect. For example, -live=false and -token= are not.
 func (g givenFlag) isOn() bool {
 	if g.flag.falseCounts {
 		return true
@@ -26,13 +26,14 @@ func (g givenFlag) isOn() bool {
 	return g.value != ""
 }
 
-// isOn reports whether the command line has a flag, and has not turned it off.
+// isOn reports whether the named flag is on the command line and is in effect.
 func (p *parser) isOn(name string) bool {
 	return slices.ContainsFunc(p.given, func(g givenFlag) bool { return g.flag.Name == name && g.isOn() })
 }
 
-// listFlags returns the flags in the arguments that package flag has accepted, which keeps neither their
-// order nor their repetitions. isTerminated says that "--" has ended them.
+// listFlags returns the flags in args, which package flag must already have accepted. It is needed
+// because package flag records neither the order of flags nor their repetitions. isTerminated is
+// true if the flags ended with "--".
 func listFlags(args []string) (flags []givenFlag, isTerminated bool) {
 	for len(args) > 0 {
 		arg := args[0]
@@ -59,8 +60,8 @@ func listFlags(args []string) (flags []givenFlag, isTerminated bool) {
 	return flags, false
 }
 
-// checkMissingValues refuses a flag that has taken the next flag for its value. In
-// "-id $UNSET -nodes=a", the selection would become the ID, and the command would run everywhere.
+// checkMissingValues refuses a flag that consumed the next flag as its value. In
+// "-id $UNSET -nodes=a", the ID would be "-nodes=a", and the command would run on all nodes.
 func (p *parser) checkMissingValues() error {
 	for _, given := range p.given {
 		next := flagName(given.value)
@@ -72,11 +73,13 @@ func (p *parser) checkMissingValues() error {
 	return nil
 }
 
-// booleanPrograms are words that people write as the value of a boolean flag, and that also name programs.
+// booleanPrograms are words that people write as the value of a boolean flag, but that are also the
+// names of programs.
 var booleanPrograms = []string{"true", "false", "yes"}
 
-// checkDetachedValue refuses a command whose first word was meant as the value of the boolean flag before
-// it. For "-live true ./deploy", the nodes would run true, which ignores its argument and succeeds.
+// checkDetachedValue refuses a command whose first word was probably meant as the value of the
+// preceding boolean flag. Given "-live true ./deploy", the nodes would run the program true, which
+// ignores its argument and succeeds.
 func (p *parser) checkDetachedValue(words []string) error {
 	if len(p.given) == 0 || len(words) < 2 {
 		return nil
@@ -90,7 +93,8 @@ func (p *parser) checkDetachedValue(words []string) error {
 	return nil
 }
 
-// checkRepetitions refuses a flag whose second value would replace its first, and any second selector.
+// checkRepetitions refuses a repeated flag whose second value would replace the first. A flag
+// marked repeatNever, such as -service-name, is refused even if both values are the same.
 func (p *parser) checkRepetitions() error {
 	values := make(map[string]string)
 	for _, given := range p.given {

@@ -8,15 +8,16 @@ import (
 	"slices"
 )
 
-// stdinPaths are the names that standard input has in the file system.
+// stdinPaths are the paths that refer to standard input.
 var stdinPaths = []string{"/dev/stdin", "/dev/fd/0", "/proc/self/fd/0"}
 
 func isStdinPath(name string) bool {
 	return slices.Contains(stdinPaths, path.Clean(name))
 }
 
-// wantsStdin reports whether the flag names standard input. That includes the files that Consul's
-// client reads, as in -token-file=/dev/stdin, for which "-" is an ordinary name.
+// wantsStdin reports whether the flag's value refers to standard input. This also covers files that
+// the Consul client reads, as in -token-file=/dev/stdin. For those flags, however, "-" is an
+// ordinary file name.
 func (g givenFlag) wantsStdin() bool {
 	if g.value == "-" {
 		return g.flag.readsFile
@@ -42,7 +43,8 @@ func (p *parser) checkStdinReaders() error {
 	return fmt.Errorf("%s and %s both want standard input: name a file for the first", readers[0], readers[1])
 }
 
-// readFile returns the content of a file, which may be standard input.
+// readFile returns the content of the named file. It reads p.stdin if name is "-" or one of
+// stdinPaths.
 func (p *parser) readFile(name string) (string, error) {
 	if name != "-" && !isStdinPath(name) {
 		content, err := os.ReadFile(name)

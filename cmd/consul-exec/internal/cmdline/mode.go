@@ -6,17 +6,18 @@ import (
 	"strconv"
 )
 
-// A mode is one of the things that the program can do.
+// A mode is one of the program's main actions, such as running a command or listing nodes.
 type mode struct {
 	name    string   // the flag or subcommand that chooses the mode
-	purpose string   // completes "does not go with NAME, which"
-	advice  string   // what to do about a flag or a command that the mode refuses; may be empty
-	formats []Format // the values of -format that it takes
+	purpose string   // completes the error message "does not go with NAME, which ..."
+	advice  string   // what to do if the mode refuses a flag or a command; may be empty
+	formats []Format // the values of -format that the mode accepts
 }
 
 var textOrJSON = []Format{FormatText, FormatJSON}
 
-// The modes. -dry-run is a flag of modeRun, because it has to take whatever the run would.
+// The modes. -dry-run is a flag of modeRun rather than a mode of its own, because it must accept
+// every flag that the real run would.
 var (
 	modeRun = &mode{formats: Formats}
 
@@ -77,7 +78,7 @@ var (
 	clusterModes = []*mode{modeRun, modeList, modeStop, modeStatus, modeFollow, modeOutput, modeRuns}
 )
 
-// chooseMode returns the mode of the first flag that has one, or else modeRun.
+// chooseMode returns the mode chosen by the first flag that chooses one. The default is modeRun.
 func (p *parser) chooseMode() *mode {
 	for _, given := range p.given {
 		if given.flag.chooses != nil && given.isOn() {
@@ -87,7 +88,7 @@ func (p *parser) chooseMode() *mode {
 	return modeRun
 }
 
-// checkEffects refuses the first flag that would have no effect in a mode.
+// checkEffects returns an error for the first flag that would have no effect in mode m.
 func (p *parser) checkEffects(m *mode) error {
 	for _, given := range p.given {
 		if !given.isOn() || given.flag.chooses == m {
@@ -126,8 +127,8 @@ func (p *parser) checkEffect(f Flag, m *mode) error {
 	return nil
 }
 
-// explainCommand returns the error for a word that stands where the command would, in a mode that
-// takes none.
+// explainCommand returns the error for a command given in a mode that accepts none. word is the
+// first word of the command.
 func (m *mode) explainCommand(word string) error {
 	_, err := strconv.Atoi(word)
 	isCount := err == nil || word == "all"
@@ -137,7 +138,7 @@ func (m *mode) explainCommand(word string) error {
 	return m.errorf("%s takes no command, and %s", m.name, m.purpose)
 }
 
-// errorf returns an error that ends with the advice of the mode.
+// errorf is like [fmt.Errorf], but appends the mode's advice, if any.
 func (m *mode) errorf(format string, args ...any) error {
 	err := fmt.Errorf(format, args...)
 	if m.advice == "" {

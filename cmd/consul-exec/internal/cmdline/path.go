@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// expandHome replaces ~ or ~user at the start of a path on this machine. Shells do that at the start of a
-// word, but not after the "=" of a flag.
+// expandHome replaces ~ or ~user at the start of a local path with the home directory. Shells do
+// this at the start of a word, but not after the "=" of a flag.
 func expandHome(path string) (string, error) {
 	if !strings.HasPrefix(path, "~") {
 		return path, nil
@@ -23,7 +23,7 @@ func expandHome(path string) (string, error) {
 	return home + path[1+len(name):], nil
 }
 
-// homeOf returns the home directory of a user, or of the current one if name is empty.
+// homeOf returns the home directory of the named user, or of the current user if name is empty.
 func homeOf(name string) (string, error) {
 	if name == "" {
 		return os.UserHomeDir()
@@ -36,7 +36,8 @@ func homeOf(name string) (string, error) {
 	return account.HomeDir, nil
 }
 
-// setAddress applies -http-addr, whose value may have the path of a socket.
+// setAddress applies -http-addr. If the address is the path of a Unix socket, a leading ~ in the
+// path is expanded.
 func (p *parser) setAddress(address string) error {
 	const socketScheme = "unix://"
 

@@ -11,15 +11,18 @@ import (
 )
 
 var (
-	// starGlobPattern matches a name with a "*" that does not follow a dot. In a regular
-	// expression, such a "*" repeats one letter, which no name needs.
+	// starGlobPattern matches a name that contains a "*" not preceded by a dot, such as web*. In a
+	// regular expression, such a "*" repeats a single character, which is not useful for matching
+	// names, so the user probably meant a glob.
 	starGlobPattern = regexp.MustCompile(`^\^?([\pL\pN_.*-]*[^.])?\*[\pL\pN_.*-]*\$?$`)
 
-	// trailingGlobPattern matches a name, possibly with brackets, that ends in "*" or "?".
-	// In a regular expression that is not anchored, such an end has no effect.
+	// trailingGlobPattern matches a name, possibly containing brackets, that ends in "*" or "?".
+	// This too is probably a glob, because in an unanchored regular expression, an optional last
+	// element does not affect what matches.
 	trailingGlobPattern = regexp.MustCompile(`^\^?[][\pL\pN_.*?^-]*[^.*+?][*?]$`)
 
-	// bracketPattern matches digits, commas and dashes in brackets that are not escaped.
+	// bracketPattern matches a pair of unescaped brackets that contains only digits, commas and
+	// dashes.
 	bracketPattern = regexp.MustCompile(`(?:^|[^\\])(\[[0-9,-]+\])`)
 
 	longNumberPattern = regexp.MustCompile(`[0-9]{2}`)
@@ -27,8 +30,8 @@ var (
 	globReplacer = strings.NewReplacer(".", `\.`, "*", ".*", "?", ".")
 )
 
-// checkPattern refuses a regular expression that most likely selects more than was
-// meant. It leaves syntax errors to the library. rangeAdvice says what to write in place
+// checkPattern refuses a regular expression that most likely selects more than the user meant. It
+// leaves syntax errors for the library to report. rangeAdvice tells the user what to write instead
 // of a range of numbers.
 func checkPattern(pattern, rangeAdvice string) error {
 	if numbers := findNumberRange(pattern); numbers != "" {
@@ -54,11 +57,13 @@ func checkPattern(pattern, rangeAdvice string) error {
 	return nil
 }
 
-// findNumberRange returns the first brackets in a pattern that look like a range of
-// -nodes, but mean something else: [1-20] matches 1, 2 or 0. It accepts [1-3], which
-// means the same in both, and [135], which is a common character class.
+// findNumberRange returns the first bracket expression in pattern that looks like a range for
+// -nodes, or "" if there is none. In a regular expression, such a range means something else:
+// [1-20] matches 1, 2 or 0. The function ignores [1-3], which means the same in both notations, and
+// [135], which is a common character class.
 func findNumberRange(pattern string) string {
-	// Matches can't overlap, so adjacent brackets need a character between them.
+	// bracketPattern consumes the character before a bracket, and matches cannot overlap. So put a
+	// space between adjacent pairs of brackets.
 	separated := strings.ReplaceAll(pattern, "][", "] [")
 
 	for _, match := range bracketPattern.FindAllStringSubmatch(separated, -1) {
@@ -76,8 +81,7 @@ func isGlob(text string) bool {
 	return starGlobPattern.MatchString(text) || trailingGlobPattern.MatchString(text)
 }
 
-// globsToRegexp joins alternatives to a regular expression, and translates those that
-// are globs.
+// globsToRegexp joins alternatives into one regular expression, translating any that are globs.
 func globsToRegexp(alternatives []string) string {
 	var translated []string
 	for _, text := range alternatives {
@@ -86,7 +90,7 @@ func globsToRegexp(alternatives []string) string {
 			text = strings.TrimPrefix(text, "^.*")
 			text = strings.TrimSuffix(text, ".*$")
 		}
-		if text == "$" { // all that is left of "*"
+		if text == "$" { // the glob was just "*"
 			text = "."
 		}
 		translated = append(translated, text)
@@ -94,8 +98,8 @@ func globsToRegexp(alternatives []string) string {
 	return strings.Join(translated, "|")
 }
 
-// matchesEverythingByAccident recognizes expressions such as "^" and "web|", which are
-// what remains of "^$NAME" and "web|$NAME" if the variable is unset.
+// matchesEverythingByAccident reports whether re matches every name, but probably not on purpose.
+// For example, "^$NAME" and "web|$NAME" become "^" and "web|" if the variable is unset.
 func matchesEverythingByAccident(re *regexp.Regexp) bool {
 	const notInAnyName = "\x00"
 

@@ -2,41 +2,45 @@ package cmdline
 
 import "strings"
 
-// ShellQuote returns a word in a form that POSIX shells, fish and csh all read as this one word. People paste
-// advice into any of them, and the word may come from a forged record.
+// ShellQuote quotes word, if necessary, so that POSIX shells, fish and csh all read it literally as
+// a single word. Users paste the program's suggestions into any of these shells, and the word may
+// come from a run's record in Consul, which an attacker may have forged.
 func ShellQuote(word string) string {
-	// A user's shell also expands its history, and fish and csh take any brace for syntax.
+	// An interactive shell also expands "!" from its history, and fish and csh treat any brace as
+	// syntax.
 	if specialWordPattern.MatchString(word) || strings.ContainsAny(word, "!{}") {
 		return singleQuote(word)
 	}
 	return word
 }
 
-// singleQuote is [ShellQuote], but quotes even a word that does not need it.
+// singleQuote is like [ShellQuote], but adds quotes even if the word does not need them.
 func singleQuote(word string) string {
 	var quoted strings.Builder
 	for i := range len(word) {
 		char := word[i : i+1]
 		if isSpecialInQuotes(word[i], word[i+1:]) {
-			char = `'\` + char + `'` // outside of quotes, all shells agree on a backslash
+			char = `'\` + char + `'` // outside quotes, a backslash works in all these shells
 		}
 		quoted.WriteString(char)
 	}
 	return "'" + quoted.String() + "'"
 }
 
-// isSpecialInQuotes reports whether some shell would not take a character literally between single quotes.
-// rest is what follows it in the word.
+// isSpecialInQuotes reports whether any of the shells would treat char specially between single
+// quotes. rest is the part of the word that follows char.
 func isSpecialInQuotes(char byte, rest string) bool {
 	switch char {
 	case '\'':
 		return true
 	case '!':
-		// csh expands its history even there, but leaves the "!=" of a filter alone.
+		// csh expands history even between single quotes. It does not expand "!=", which occurs in
+		// values of -filter.
 		return !strings.HasPrefix(rest, "=")
 	case '\\':
-		// In fish, it escapes a quote or a backslash. An invisible character between them may get lost
-		// when the text is copied.
+		// In fish, a backslash escapes a following quote or backslash. A backslash before an
+		// invisible character is unsafe too: that character may be lost when the text is copied,
+		// leaving the backslash next to a quote.
 		isBeforeVisible := rest != "" && ' ' <= rest[0] && rest[0] <= '~'
 		return !isBeforeVisible || strings.ContainsAny(rest[:1], `'\!`)
 	default:

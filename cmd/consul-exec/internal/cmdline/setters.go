@@ -14,7 +14,7 @@ import (
 // A setter checks and applies the value of a flag.
 type setter func(p *parser, value string) error
 
-// text returns the setter of a flag that takes any value.
+// text returns a setter for a flag that accepts any string.
 func text(apply func(*parser, string)) setter {
 	return func(p *parser, value string) error {
 		apply(p, value)
@@ -22,7 +22,7 @@ func text(apply func(*parser, string)) setter {
 	}
 }
 
-// number returns the setter of a flag that takes an integer.
+// number returns a setter for a flag that accepts an integer.
 func number(apply func(*parser, int)) setter {
 	return func(p *parser, value string) error {
 		n, err := strconv.Atoi(value)
@@ -34,7 +34,7 @@ func number(apply func(*parser, int)) setter {
 	}
 }
 
-// duration returns the setter of a flag that takes a time such as 90s.
+// duration returns a setter for a flag that accepts a duration such as 90s.
 func duration(apply func(*parser, time.Duration)) setter {
 	return func(p *parser, value string) error {
 		d, err := parseDuration(value)
@@ -46,7 +46,7 @@ func duration(apply func(*parser, time.Duration)) setter {
 	}
 }
 
-// whenOn returns the setter of a boolean flag. It does nothing for the value false.
+// whenOn returns a setter for a boolean flag. The setter calls apply only if the value is true.
 func whenOn(apply func(*parser)) setter {
 	return func(p *parser, value string) error {
 		on, err := strconv.ParseBool(value)
@@ -60,7 +60,8 @@ func whenOn(apply func(*parser)) setter {
 	}
 }
 
-// toOption applies a value that matters only to the library.
+// toOption returns a function that passes a flag's value to newOption and adds the resulting
+// option. It is for values that matter only to the library.
 func toOption[T any](newOption func(T) consulexec.Option) func(*parser, T) {
 	return func(p *parser, value T) { p.addOption(newOption(value)) }
 }
@@ -69,11 +70,11 @@ func (p *parser) setNodePattern(pattern string) error {
 	p.cfg.NodePattern = pattern
 	p.addOption(consulexec.WithNodeRegexp(pattern))
 
-	names := strings.Trim(pattern, "^$") // -nodes would take anchors for part of a name
+	names := strings.Trim(pattern, "^$") // -nodes would treat anchors as part of a name
 	return checkPattern(pattern, "for a range of names, write -nodes="+ShellQuote(names))
 }
 
-// alternativesAdvice says what to write in place of a range of services or tags.
+// alternativesAdvice says what to write instead of a range of numbers in -service or -tag.
 const alternativesAdvice = "write alternatives such as (9|10|11), or name the nodes with -nodes"
 
 func (p *parser) setServicePattern(pattern string) error {
@@ -87,7 +88,7 @@ func (p *parser) setTagPattern(pattern string) error {
 	return checkPattern(pattern, alternativesAdvice)
 }
 
-// addNodes adds names to those of earlier flags.
+// addNodes applies -nodes or -nodes-file. It adds the names in list to those from earlier flags.
 func (p *parser) addNodes(list string) error {
 	names, err := parseNodes(list)
 	if err != nil {
@@ -97,7 +98,7 @@ func (p *parser) addNodes(list string) error {
 	return nil
 }
 
-// excludeNodes adds names to those of earlier -exclude flags.
+// excludeNodes applies -exclude. It adds the names in list to those from earlier -exclude flags.
 func (p *parser) excludeNodes(list string) error {
 	names, err := parseNodes(list)
 	if err != nil {
@@ -133,7 +134,8 @@ func (p *parser) setIDTTL(value string) error {
 		return err
 	}
 
-	// The library has the same limit, but would not see 0, which stands for the default.
+	// The library enforces the same minimum, but would never see a TTL of 0, because completeRun
+	// replaces 0 with the default.
 	if ttl < time.Hour {
 		return errors.New("want at least 1h")
 	}
@@ -165,9 +167,10 @@ func (p *parser) setDemo(value string) error {
 	return nil
 }
 
-// setWait applies -wait. For `consul exec`, that is also how long it waits for acks.
+// setWait applies -wait, which sets the heartbeat interval. In `consul exec`, the flag is also the
+// time that nodes have to acknowledge the job, so a long -wait raises the ack timeout too.
 func (p *parser) setWait(d time.Duration) {
-	const defaultAckTimeout = 5 * time.Second // the library's
+	const defaultAckTimeout = 5 * time.Second // the library's default
 
 	p.addOption(consulexec.WithHeartbeat(d))
 	p.addOption(consulexec.WithAckTimeout(max(d, defaultAckTimeout)))

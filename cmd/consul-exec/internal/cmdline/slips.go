@@ -7,33 +7,38 @@ import (
 	"strings"
 )
 
-// A flag that ends up in the command does not restrict the run, which then reaches too many nodes.
-// The checks in this file do not apply after "--".
+// This file detects slips: flags of this program that ended up in the command by mistake. Such a
+// flag does not restrict the run, so the command could reach too many nodes. The checks do not
+// apply to words after "--".
 
-// commandOptions have the names of flags of this program, but belong to the command if they follow
-// it. Too many commands have them, as in `git --version`, `java -version` and `journalctl --follow`.
+// commandOptions are options that share a name with a flag of this program, but are assumed to
+// belong to the command when they follow it. They are too common to refuse, as in `git --version`,
+// `java -version` and `journalctl --follow`.
 var commandOptions = []string{
 	"--version", "-version", "--verbose", "--lines", "--format", "--status", "--follow",
 }
 
-// restrictingFlags select no nodes, but keep the command from running on all of them at once.
+// restrictingFlags are the flags that do not select nodes, but still keep the command from running
+// on all nodes at once.
 var restrictingFlags = []string{
 	"exclude", "without-servers", "without-down", "dry-run", "batches", "concurrency",
 }
 
-// commonCommands have the names of flags of this program.
+// commonCommands are programs and shell builtins that share a name with a flag of this program.
 var commonCommands = []string{"dir", "env", "id", "node", "service", "wait"}
 
-// typographicDashPattern matches what word processors and web pages make of "-" and "--".
+// typographicDashPattern matches the characters that word processors and web pages substitute for
+// "-" and "--".
 var typographicDashPattern = regexp.MustCompile(`[\x{2010}-\x{2015}\x{2212}\x{FE58}\x{FE63}\x{FF0D}]`)
 
-// variableNamePattern matches the names that are variables by convention, such as NODES and _nodes.
+// variableNamePattern matches names that by convention belong to shell variables, such as NODES and
+// _nodes.
 var variableNamePattern = regexp.MustCompile(`^[A-Z_]+$|^_`)
 
 var separatorRemover = strings.NewReplacer("-", "", "_", "")
 
-// checkSlips refuses flags of this program among the words of the command, of which there must be
-// at least one.
+// checkSlips returns an error if any word of the command appears to be a flag of this program.
+// words must not be empty.
 func checkSlips(words []string) error {
 	if err := checkLostDash(words); err != nil {
 		return err
@@ -53,9 +58,11 @@ func checkSlips(words []string) error {
 	return nil
 }
 
-// isCommandOption reports whether a word after the command belongs to it, although it looks like a flag.
+// isCommandOption reports whether word, which follows the command's name, belongs to the command
+// even though it looks like a flag of this program.
 func isCommandOption(word string) bool {
-	// In `aws s3 sync --dryrun`, it has no value. With one, it more likely stands for -dry-run.
+	// --dryrun has no value in `aws s3 sync --dryrun`. With a value, it is more likely a
+	// misspelling of -dry-run.
 	if word == "--dryrun" {
 		return true
 	}
@@ -64,9 +71,12 @@ func isCommandOption(word string) bool {
 	return slices.Contains(commandOptions, strings.ToLower(option))
 }
 
-// flagMeantBy returns the name of the flag that a word after the command stands for, or "". Other programs
-// have -Id and -Wait. So another spelling of a single word without a value counts only if the flag
-// would have kept the command away from nodes.
+// flagMeantBy returns the name of the flag that the user probably meant by word, which follows the
+// command's name. It returns "" if there is no such flag.
+//
+// A spelling that differs in case, dashes or underscores counts too. However, other programs have
+// options such as -Id and -Wait. So if such a spelling is a single word without a value, it counts
+// only if the flag would have selected nodes or restricted the run.
 func flagMeantBy(word string) string {
 	spelling := flagName(word)
 	name := flagSpelledAs(spelling)
@@ -79,7 +89,9 @@ func flagMeantBy(word string) string {
 	return ""
 }
 
-// flagWithoutDash returns the name of the flag that a name at the start of the command stands for, or "".
+// flagWithoutDash returns the name of the flag that the user may have meant by name, which appears
+// at the start of the command. It returns "" if there is no such flag, or if name looks like a
+// shell variable.
 func flagWithoutDash(name string) string {
 	if variableNamePattern.MatchString(name) {
 		return ""
@@ -87,8 +99,8 @@ func flagWithoutDash(name string) string {
 	return flagSpelledAs(strings.TrimLeft(name, "-"))
 }
 
-// flagSpelledAs returns the name of the flag that differs from a spelling only in case and in what
-// separates its words, or "".
+// flagSpelledAs returns the name of the flag that matches spelling when case, dashes and
+// underscores are ignored. It returns "" if no flag matches.
 func flagSpelledAs(spelling string) string {
 	letters := separatorRemover.Replace(spelling)
 	for _, f := range Flags() {
@@ -99,11 +111,13 @@ func flagSpelledAs(spelling string) string {
 	return ""
 }
 
-// commandAdvice ends the errors about a word that was taken for a flag.
+// commandAdvice is appended to errors about a word of the command that looks like a flag or a
+// flag's value.
 const commandAdvice = "if it is part of the command, put -- before the command"
 
-// checkLostDash refuses a command that begins with a flag whose dash is missing or is another character.
-// The shell on the nodes would take nodes=web-1 for a variable, and run the rest of the command.
+// checkLostDash refuses a command that begins with a flag whose dash is missing or was replaced by
+// a typographic dash. For example, the shell on the nodes would treat nodes=web-1 as a variable
+// assignment, and run the rest of the command.
 func checkLostDash(words []string) error {
 	isScript := words[0] == "-"
 	if isScript {
@@ -120,14 +134,14 @@ func checkLostDash(words []string) error {
 
 		switch {
 		case isScript && strings.HasPrefix(word, "-"):
-			return nil // an option of the script, or a flag after the command
+			return nil // either an option of the script, or a misplaced flag that checkSlips finds
 		case hasDash && typographicDashPattern.MatchString(word):
 			return fmt.Errorf("%q begins with a typographic dash: type - in its place; %s",
 				strings.SplitN(word, "=", 2)[0], commandAdvice)
 		case hasValue && name != "":
 			return explainLostDash(spelling, name, value)
 		case hasValue:
-			continue // a variable, which a flag may follow
+			continue // a variable assignment; the next word may still be a flag
 		case name != "" && !isPlausibleWord(spelling, name, isScript):
 			return explainLostDash(spelling, name, "")
 		default:
@@ -137,8 +151,9 @@ func checkLostDash(words []string) error {
 	return nil
 }
 
-// wordsOfProgram splits a command that is one argument. It ends where that turns out to be a shell
-// program, in which variables are common: id=$(id -u); echo $id.
+// wordsOfProgram splits a command that was given as a single argument into words for checkLostDash.
+// It stops at the first sign that the command is a shell program, because variables named like
+// flags are common in programs, as in `id=$(id -u); echo $id`.
 func wordsOfProgram(command string) []string {
 	words := strings.Fields(command)
 	for i, word := range words {
@@ -148,7 +163,7 @@ func wordsOfProgram(command string) []string {
 			return words[:i]
 		}
 
-		// The next word is in quotes, or belongs to another statement.
+		// The next word may be inside quotes, or belong to another statement.
 		if strings.ContainsAny(word, `;"'`) {
 			return words[:i+1]
 		}
@@ -167,8 +182,8 @@ func usesVariable(command, name string) bool {
 	return slices.ContainsFunc(variablePattern.FindAllStringSubmatch(command, -1), isName)
 }
 
-// isPlausibleWord reports whether a spelling of a flag's name may be meant as a command, or as the first
-// argument of a script, such as "stop".
+// isPlausibleWord reports whether spelling, which matches the flag called name, could well be meant
+// as a command or, if isScript is true, as a script's first argument, such as "stop".
 func isPlausibleWord(spelling, name string, isScript bool) bool {
 	if isScript {
 		return name != "nodes" && !strings.Contains(name, "-")

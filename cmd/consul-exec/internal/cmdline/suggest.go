@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// foreignFlags maps flags of clush, pdsh, pssh, ssh and Ansible, and other natural guesses,
-// to ours.
+// foreignFlags maps flags that this program lacks to their equivalents here. It covers flags of
+// clush, pdsh, pssh, ssh and Ansible, and other names that users are likely to guess.
 var foreignFlags = map[string]string{
 	"timeout": "-command-timeout", "t": "-command-timeout", "u": "-command-timeout",
 	"json": "-format=json", "raw": "-format=raw", "diff": "-format=diff",
@@ -29,7 +29,8 @@ var foreignFlags = map[string]string{
 	"healthy-service": "-service-name (which selects unhealthy instances too)",
 }
 
-// usage returns a flag with a placeholder for its value, if it needs one: -nodes=NAMES.
+// usage returns the named flag as a user would write it, with a placeholder if it needs a value, as
+// in -nodes=NAMES.
 func usage(name string) string {
 	if placeholder := FlagNamed(name).Value; placeholder != "" {
 		return "-" + name + "=" + placeholder
@@ -37,7 +38,8 @@ func usage(name string) string {
 	return "-" + name
 }
 
-// explainFlagError adds to an error of package flag what the user most likely meant.
+// explainFlagError takes an error from package flag and, if possible, adds a suggestion of what the
+// user meant.
 func (p *parser) explainFlagError(err error) error {
 	if name, lacksValue := strings.CutPrefix(err.Error(), "flag needs an argument: -"); lacksValue {
 		return fmt.Errorf("%w; write %s", err, usage(name))
@@ -58,7 +60,8 @@ func (p *parser) explainFlagError(err error) error {
 	return fmt.Errorf("%w; did you mean %s?", err, suggestion)
 }
 
-// similarFlag returns the flag of which name is most likely a typo or a part, or "".
+// similarFlag returns the flag that the unknown name most likely misspells or, failing that, a flag
+// whose name contains it. It returns "" if there is neither.
 func (p *parser) similarFlag(name string) string {
 	const (
 		maxTypos      = 2
@@ -83,8 +86,8 @@ func (p *parser) similarFlag(name string) string {
 	return containing
 }
 
-// countTypos returns how many typos lie between two words. A typo is a byte that is missing, added,
-// wrong, or swapped with the next one.
+// countTypos returns the edit distance between a and b, counted in typos. A typo is a byte that is
+// missing, added, wrong, or swapped with the next byte.
 func countTypos(a, b string) int {
 	// rows[i][j] is the distance between a[:i] and b[:j].
 	rows := make([][]int, len(a)+1)

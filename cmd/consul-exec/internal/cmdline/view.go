@@ -6,8 +6,8 @@ import (
 	"strconv"
 )
 
-// A View is a way to look at idempotent runs without changing them. Its value is the name of
-// its flag.
+// A View is a way to inspect runs that have an ID, without changing them. Its value is the name of
+// the flag that selects it.
 type View string
 
 // The views.
@@ -18,10 +18,11 @@ const (
 	ViewRuns   View = "list-runs"
 )
 
-// defaultMaxRuns lets the list of -list-runs fit on a terminal.
+// defaultMaxRuns is how many runs -list-runs shows by default. It is small enough for the list to
+// fit on a terminal.
 const defaultMaxRuns = 20
 
-// viewOfID returns the setter of a view whose value is the ID of a run.
+// viewOfID returns a setter for a flag that selects view and whose value is the ID of a run.
 func viewOfID(view View) setter {
 	return text(func(p *parser, id string) {
 		p.cfg.View = view
@@ -29,7 +30,7 @@ func viewOfID(view View) setter {
 	})
 }
 
-// checkRawOutput refuses several nodes for -output-of with -format=raw.
+// checkRawOutput refuses -output-of with -format=raw if more than one node is named.
 func (p *parser) checkRawOutput() error {
 	if p.cfg.Format == FormatRaw && len(p.cfg.Nodes) > 1 {
 		return fmt.Errorf("-format=raw prints the output of one node, and %d are named",
@@ -38,7 +39,8 @@ func (p *parser) checkRawOutput() error {
 	return nil
 }
 
-// setMaxRuns applies the value of -list-runs, which is "true" if there is none.
+// setMaxRuns applies the value of -list-runs. count is "true" if the flag was given without a
+// value.
 func (p *parser) setMaxRuns(count string) error {
 	n, err := strconv.Atoi(count)
 	switch {

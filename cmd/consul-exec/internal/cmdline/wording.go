@@ -15,14 +15,17 @@ import (
 
 var capitalPattern = regexp.MustCompile(`[A-Z]`)
 
-// editingKeyEscaper escapes the control characters that [screen.Escape] leaves. Pasted into a terminal, they
-// act as keys: Tab can complete a quote, and DEL can erase one.
+// editingKeyEscaper escapes Tab and DEL, the control characters that [screen.Escape] leaves
+// unchanged. When pasted into a terminal, they act as keystrokes: Tab can complete a quote, and DEL
+// can erase one.
 var editingKeyEscaper = strings.NewReplacer("\t", `\t`, "\x7f", `\x7f`)
 
-// WithFlagNames returns the option with which the errors of the library name flags.
+// WithFlagNames returns an option that makes the library's errors name this program's flags instead
+// of the library's options.
 func (c *Config) WithFlagNames() consulexec.Option {
 	return consulexec.WithFlagNames(func(option consulexec.OptionValue) string {
-		// Other flags change this call, but -stop is a new one.
+		// Advice about other flags means changing this command line. -stop needs a command line of
+		// its own, so spell that out in full.
 		if option.Name == "Stop" {
 			return c.CommandLine(spellFlag(option))
 		}
@@ -30,8 +33,8 @@ func (c *Config) WithFlagNames() consulexec.Option {
 	})
 }
 
-// spellFlag returns -node=a for the option WithNodeRegexp and the argument "a", or just the flag if
-// there is no value.
+// spellFlag returns the flag that corresponds to option, such as -node=a for WithNodeRegexp("a").
+// If the option has no value, it returns just the flag.
 func spellFlag(option consulexec.OptionValue) string {
 	if !hasValue(option) {
 		return flagForOption(option.Name)
@@ -47,8 +50,9 @@ func hasValue(option consulexec.OptionValue) bool {
 func quoteForMessage(value string) string {
 	isUnprintable := func(r rune) bool { return r == utf8.RuneError || !unicode.IsPrint(r) }
 
-	// The value may come from a record, and a shell would expand these between double quotes.
-	// In csh, no backslash keeps a double quote from ending them.
+	// strconv.Quote uses double quotes, between which a shell would still expand $, ` and !. The
+	// value may come from a forged record, so that would be unsafe. A double quote in the value is
+	// unsafe too, because in csh it ends the string even after a backslash.
 	mayExpand := strings.ContainsAny(value, "$`!\"")
 	if strings.ContainsFunc(value, isUnprintable) && !mayExpand {
 		return strconv.Quote(value)
@@ -56,7 +60,8 @@ func quoteForMessage(value string) string {
 	return screen.Escape(ShellQuote(value))
 }
 
-// flagForOption returns -max-nodes for WithMaxNodes, -without-down for WithoutDown, and -stop for Stop.
+// flagForOption returns the flag that corresponds to the named option of the library. For example,
+// it returns -max-nodes for WithMaxNodes, -without-down for WithoutDown, and -stop for Stop.
 func flagForOption(option string) string {
 	if option == "WithArgs" {
 		return "the command"
@@ -71,8 +76,8 @@ func flagForOption(option string) string {
 	return strings.Replace(name, "-with-", "-", 1)
 }
 
-// FlagsOf returns options from the record of an ID as flags, quoted for a shell. They may have
-// control characters.
+// FlagsOf formats the options stored in a run's record as flags, quoted for a shell. The result may
+// contain control characters, so the caller must escape it before printing.
 func FlagsOf(options []consulexec.OptionValue) string {
 	var flags []string
 	for _, option := range options {
@@ -81,7 +86,8 @@ func FlagsOf(options []consulexec.OptionValue) string {
 	return strings.Join(flags, " ")
 }
 
-// flagWithValue returns an option as a flag whose value, if it has one, has been passed through quote.
+// flagWithValue formats option as a flag. If the option has a value, the value is passed through
+// quote.
 func flagWithValue(option consulexec.OptionValue, quote func(string) string) string {
 	flag := ShellQuote(flagForOption(option.Name))
 	if !hasValue(option) {

@@ -1,6 +1,6 @@
-// Package manual generates the program's documentation: the text of -h,
-// docs/cli.md and the man page. [cmdline.Groups] describes the flags, and manual.md.tmpl has the
-// prose. After a change, update the files in docs:
+// Package manual generates the program's documentation: the text of -h, docs/cli.md and the man
+// page. The descriptions of the flags come from [cmdline.Groups], and the rest of the manual from
+// manual.md.tmpl. After changing either, regenerate the files in docs:
 //
 //	go -C cmd/consul-exec test ./internal/manual -update
 package manual
@@ -14,7 +14,8 @@ import (
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
 )
 
-// prose is Markdown with only headings, paragraphs, "- " lists, code blocks and `code`.
+// prose is the manual without the descriptions of the flags. So that [ManPage] can convert it, its
+// Markdown is limited to headings, paragraphs, "- " lists, code blocks and `code`.
 //
 //go:embed manual.md.tmpl
 var prose string
@@ -68,7 +69,7 @@ func Help() string {
 	return text.String()
 }
 
-// Markdown returns docs/cli.md.
+// Markdown returns the content of docs/cli.md.
 func Markdown() string {
 	var flags strings.Builder
 	for _, group := range cmdline.Groups {
@@ -83,7 +84,7 @@ func Markdown() string {
 	return header + strings.Replace(prose, "\n{{flags}}\n", flags.String(), 1)
 }
 
-// flagNames lists the flags of a group.
+// flagNames returns the names of the group's flags, separated by commas.
 func flagNames(group cmdline.Group) string {
 	var names []string
 	for _, flag := range group.Flags {
@@ -120,7 +121,8 @@ func ManPage() string {
 		}
 	}
 
-	// A heading begins a paragraph by itself.
+	// Headings (.SH, .SS) and list items (.TP) already begin a paragraph, so remove the redundant
+	// .PP before them, and after headings.
 	text := strings.ReplaceAll(page.String(), ".PP\n.S", ".S")
 	text = strings.ReplaceAll(text, ".PP\n.TP", ".TP")
 	return headingParagraphPattern.ReplaceAllString(text, "$1")
@@ -132,7 +134,8 @@ var (
 	leadingDotPattern       = regexp.MustCompile(`(?m)^\.`)
 	headingParagraphPattern = regexp.MustCompile(`(?m)^(\.S[HS] .*\n)\.PP\n`)
 
-	// roff would replace these characters with typographic ones, which shells do not take.
+	// roffReplacer escapes the characters that roff would interpret or replace with typographic
+	// ones, which shells do not accept.
 	roffReplacer = strings.NewReplacer(`\`, `\e`, "-", `\-`, "'", `\(aq`, "^", `\(ha`, "~", `\(ti`)
 )
 

@@ -14,25 +14,26 @@ import (
 const maxBriefLength = 500
 
 var (
-	// unsafePattern matches the characters that have a meaning in a list, or that could
-	// control a terminal.
+	// unsafePattern matches the characters that have a special meaning in a list of names, or that
+	// could control a terminal.
 	unsafePattern = regexp.MustCompile(`^#|[\s,\[\]\pC\pZ]`)
 
 	// numberPattern matches a number that fits an int on every platform.
 	numberPattern = regexp.MustCompile(`[0-9]{1,9}`)
 )
 
-// Escape returns a name in a form that is safe to print. Nodes choose their own names,
-// so a name must not be able to pose as other text or, when [Parse] reads it back, as
-// other nodes: "x, db-1" becomes x\x2c\x20db-1. Ordinary names are unchanged.
+// Escape returns name in a form that is safe to print. Ordinary names are unchanged.
+//
+// Nodes choose their own names, so a name could be crafted to look like other text, or to be read
+// back by [Parse] as a list of other nodes. To prevent that, "x, db-1" becomes x\x2c\x20db-1.
 func Escape(name string) string {
 	return unsafePattern.ReplaceAllStringFunc(name, func(char string) string {
 		return fmt.Sprintf(`\x%02x`, []rune(char)[0])
 	})
 }
 
-// Fold returns a list of names in folded form, such as web-[01-05,07].example.com,db.
-// It escapes each name.
+// Fold returns names as a list in folded notation, such as web-[01-05,07].example.com,db. It
+// escapes each name with [Escape].
 func Fold(names []string) string {
 	escaped := make([]string, len(names))
 	familySizes := make(map[family]int)
@@ -43,7 +44,7 @@ func Fold(names []string) string {
 		}
 	}
 
-	var families []family // in the order of their first names
+	var families []family // in order of first appearance
 	numbers := make(map[family][]string)
 	for _, name := range escaped {
 		m := bestMembership(name, familySizes)
@@ -55,7 +56,7 @@ func Fold(names []string) string {
 
 	var entries []string
 	for _, f := range families {
-		// A name that is given twice may have no number to put in brackets.
+		// A name that appears twice may have no number to put in brackets, so simply repeat it.
 		if f.isSingle {
 			for range numbers[f] {
 				entries = append(entries, f.prefix)
@@ -72,8 +73,8 @@ func Fold(names []string) string {
 	return strings.Join(entries, ",")
 }
 
-// Brief is like [Fold], but omits names if the list is too long for a message. It then
-// says how many it has omitted.
+// Brief is like [Fold], but omits names if the list is too long for a message. The result then ends
+// with the number of omitted names, as in "and 12 more".
 func Brief(names []string) string {
 	return BriefN(names, len(names))
 }
@@ -96,8 +97,8 @@ func BriefN(names []string, n int) string {
 // A family is a set of names that differ only in one number.
 type family struct {
 	prefix   string // the text before the number
-	suffix   string // the text after it
-	isSingle bool   // the name is not folded, and prefix is all of it
+	suffix   string // the text after the number
+	isSingle bool   // whether the name is left unfolded; prefix is then the whole name
 }
 
 // A membership places a name in a family.
@@ -106,8 +107,7 @@ type membership struct {
 	number string // the part of the name between the family's prefix and suffix
 }
 
-// memberships returns the families that a name could be folded into: one for each
-// number in it.
+// memberships returns the families that name could be folded into, one for each number in the name.
 func memberships(name string) []membership {
 	var all []membership
 	for _, bounds := range numberPattern.FindAllStringIndex(name, -1) {
@@ -120,8 +120,9 @@ func memberships(name string) []membership {
 	return all
 }
 
-// bestMembership chooses the largest family of a name. Among equals, the last number
-// in the name wins. A family of one is not worth folding.
+// bestMembership returns the membership of name in its largest family. In a tie, it chooses the
+// family for the number that comes last in the name. If no family has a second member, the name is
+// left unfolded.
 func bestMembership(name string, familySizes map[family]int) membership {
 	best := membership{family: family{prefix: name, isSingle: true}}
 	bestSize := 2
@@ -134,7 +135,7 @@ func bestMembership(name string, familySizes map[family]int) membership {
 	return best
 }
 
-// foldNumbers sorts numbers, and joins them to ranges such as 01-05,07.
+// foldNumbers sorts numbers and joins them into ranges, such as 01-05,07.
 func foldNumbers(numbers []string) string {
 	slices.SortFunc(numbers, func(a, b string) int {
 		return cmp.Or(cmp.Compare(len(a), len(b)), strings.Compare(a, b))
@@ -159,6 +160,6 @@ func foldNumbers(numbers []string) string {
 
 // successor returns the next number, padded to the same width.
 func successor(number string) string {
-	n, _ := strconv.Atoi(number) // it has matched numberPattern
+	n, _ := strconv.Atoi(number) // numberPattern guarantees a valid number
 	return pad(n+1, len(number))
 }

@@ -1,8 +1,8 @@
 // Package nodeset reads and writes lists of node names in the folded notation of pdsh
 // and ClusterShell, such as web-[01-05,07],db.
 //
-// Numbers in a range are padded with zeros to the width of the first one: [08-10]
-// means 08, 09 and 10, but [8-10] means 8, 9 and 10.
+// Numbers in a range are padded with zeros to the width of the range's first number: [08-10] means
+// 08, 09 and 10, but [8-10] means 8, 9 and 10.
 //
 // [Parse] reads a list, and [Fold] writes one.
 package nodeset
@@ -15,8 +15,8 @@ import (
 	"strings"
 )
 
-// maxNames limits how many names one entry may stand for. It is above the size of any
-// Consul datacenter, and keeps a typo such as web-[1-999999999] from filling memory.
+// maxNames limits how many names one entry of a list may expand to. It exceeds the size of any
+// Consul datacenter, and keeps a typo such as web-[1-999999999] from exhausting memory.
 const maxNames = 100_000
 
 const byteOrderMark = "\ufeff"
@@ -24,15 +24,15 @@ const byteOrderMark = "\ufeff"
 var (
 	commentPattern = regexp.MustCompile(`(?m)(^|\s)#.*$`)
 
-	// entryPattern matches one entry of a list. Commas in brackets do not end it.
+	// entryPattern matches one entry of a list. A comma inside brackets does not end the entry.
 	entryPattern = regexp.MustCompile(`(?:\[[^\]]*\]|[^\s,])+`)
 
 	// foldedPattern splits an entry at its first pair of brackets, if it has one.
 	foldedPattern = regexp.MustCompile(`^([^\[\]]*)(?:\[([0-9,-]+)\](.*))?$`)
 )
 
-// Parse returns the names in a list, in their order. Entries are separated by commas
-// or white space, and may be folded. A "#" at the start of a word begins a comment.
+// Parse returns the names in list, in order. Entries are separated by commas or white space, and
+// may use the folded notation. A "#" at the start of a word begins a comment.
 func Parse(list string) ([]string, error) {
 	list = strings.TrimPrefix(list, byteOrderMark)
 	list = commentPattern.ReplaceAllString(list, "")
