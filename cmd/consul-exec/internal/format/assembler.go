@@ -9,19 +9,20 @@ import (
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 )
 
-// maxHeldBytes keeps a line that never ends from filling memory. It is the limit of
-// [bufio.Scanner].
+// maxHeldBytes limits how much of an incomplete line is held back, so that a line that never ends
+// cannot exhaust memory. The value is the same as the limit in [bufio.Scanner].
 const maxHeldBytes = 64 << 10
 
-// An Assembler holds back the end of each node's output until its last character, or its
-// last line, is complete. Agents cut output into chunks at any byte.
+// An Assembler reassembles the output of nodes, which agents may split into chunks at any byte. It
+// holds back the end of each node's output until the last character is complete or, if whole lines
+// are needed, until the last line is.
 type Assembler struct {
 	wholeLines bool
-	onTerminal bool              // the lines are printed as text on a terminal
+	onTerminal bool              // whether the lines are printed as text on a terminal
 	held       map[string][]byte // by node
 }
 
-// NewAssembler returns the Assembler for the [Printer] that [New] returns.
+// NewAssembler returns an Assembler for the [Printer] that [New] creates from cfg and s.
 func NewAssembler(cfg *cmdline.Config, s *screen.Screen) *Assembler {
 	return &Assembler{
 		wholeLines: wantsWholeLines(cfg, s),
@@ -30,12 +31,13 @@ func NewAssembler(cfg *cmdline.Config, s *screen.Screen) *Assembler {
 	}
 }
 
-// Add adds a chunk of a node's output, and returns the output that is complete now. That
-// may be none.
+// Add adds a chunk of a node's output, and returns the output that is now ready to print. The
+// result may be empty.
 func (a *Assembler) Add(node string, chunk []byte) []byte {
 	output := slices.Concat(a.held[node], chunk)
 
-	// A progress bar may redraw itself for hours, and is still one line.
+	// A progress bar may redraw itself for hours without ending its line. Drop the overwritten
+	// versions, so that they do not count towards maxHeldBytes.
 	if a.onTerminal && len(output) >= maxHeldBytes && !bytes.Contains(output, []byte("\n")) {
 		output = []byte(screen.TrimOverwritten(string(output)))
 	}
@@ -45,13 +47,15 @@ func (a *Assembler) Add(node string, chunk []byte) []byte {
 	return output[:end]
 }
 
-// Held returns the complete characters that are held back for a node.
+// Held returns the output that is being held back for node, without any incomplete character at the
+// end.
 func (a *Assembler) Held(node string) string {
 	held := a.held[node]
 	return string(held[:len(held)-partialRuneLength(held)])
 }
 
-// Flush returns what is held back for a node whose output has ended.
+// Flush removes and returns all the output that is being held back for node. Call it when the
+// node's output has ended.
 func (a *Assembler) Flush(node string) []byte {
 	rest := a.held[node]
 	delete(a.held, node)

@@ -7,11 +7,13 @@ import (
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 )
 
-// OldNodes is true for the nodes on which an earlier call with the ID has started the command. The formats
-// for people mark their output as old, because it would look as if the command had run again.
+// OldNodes is the set of nodes on which an earlier call with the same ID started the command. The
+// human-readable formats mark the output of these nodes as old. Otherwise it would look as if the
+// command had run again.
 type OldNodes map[string]bool
 
-// note returns what the heading of a group says about old output, or "" if it has none.
+// note returns the suffix that marks old output in a group's heading, or "" if the group has no old
+// output.
 func (o OldNodes) note(s *screen.Screen, group consulexec.OutcomeGroup) string {
 	old := slices.DeleteFunc(slices.Clone(group.Nodes), func(name string) bool { return !o[name] })
 

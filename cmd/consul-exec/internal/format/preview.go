@@ -12,22 +12,22 @@ import (
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 )
 
-// maxPreviewBytes is how much of the end of each node's output a Preview keeps: several
-// screens, and 16 MiB for a batch of 1,000 nodes.
+// maxPreviewBytes is how much a Preview keeps of the end of each node's output. It is enough to
+// fill several screens, and adds up to 16 MiB for a batch of 1,000 nodes.
 const maxPreviewBytes = 16 << 10
 
-// A Preview shows what has happened so far, before -confirm asks about the next batch.
-// It prints on standard error, because standard output may not be the terminal.
+// A Preview shows the results so far, before -confirm asks whether to start the next batch. It
+// prints on standard error, because standard output may be redirected.
 type Preview struct {
 	screen      *screen.Screen
-	showsOutput bool // false if the user has seen the output already
+	showsOutput bool // false if the user has already seen the output
 	old         OldNodes
-	tails       map[string][]byte // the end of the output of the nodes not shown yet
+	tails       map[string][]byte // the end of the output of each node not yet shown
 	shown       map[string]bool
 }
 
-// NewPreview returns a Preview. showsOutput is false if the format of the run has shown the user all
-// output by the time of a question.
+// NewPreview returns a new Preview. showsOutput should be false if the run's format will already
+// have shown all output to the user by the time -confirm asks.
 func NewPreview(s *screen.Screen, showsOutput bool, old OldNodes) *Preview {
 	return &Preview{
 		screen:      s,
@@ -38,7 +38,7 @@ func NewPreview(s *screen.Screen, showsOutput bool, old OldNodes) *Preview {
 	}
 }
 
-// Record keeps the output in an event.
+// Record saves the output in event, if any, for [Preview.Show].
 func (p *Preview) Record(event consulexec.Event) {
 	if !p.showsOutput || event.Type != consulexec.EventOutput {
 		return
@@ -50,7 +50,8 @@ func (p *Preview) Record(event consulexec.Event) {
 	p.tails[event.Node] = tail
 }
 
-// withoutPartialRune returns tail without the rest of a UTF-8 character at its start.
+// withoutPartialRune removes from the start of tail any bytes left over from a UTF-8 character that
+// was cut in two.
 func withoutPartialRune(tail []byte) []byte {
 	start := 0
 	for start < min(len(tail), utf8.UTFMax-1) && !utf8.RuneStart(tail[start]) {
@@ -59,8 +60,8 @@ func withoutPartialRune(tail []byte) []byte {
 	return tail[start:]
 }
 
-// Show prints the output of the nodes that it has not shown before, and then a summary of
-// all nodes so far.
+// Show prints the output of the nodes that were not shown before, followed by a summary of all
+// nodes so far.
 func (p *Preview) Show(soFar *consulexec.Result) {
 	if len(soFar.Nodes) == 0 {
 		return

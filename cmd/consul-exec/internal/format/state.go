@@ -12,8 +12,8 @@ import (
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 )
 
-// The state of a node is its verdict, and decides on its label and its colour in every format. Exit codes
-// and errors only add the cause.
+// In every format, a node's label and colour follow from its state. The exit code and the error
+// only add the cause.
 
 // stateOrder lists the states of nodes in the order in which they are printed.
 var stateOrder = []consulexec.State{
@@ -29,10 +29,12 @@ var stateOrder = []consulexec.State{
 	consulexec.StateSkipped,
 }
 
-// GiveUpStates are the states of [consulexec.EventGiveUp], in the order in which they are counted.
+// GiveUpStates lists the states that a [consulexec.EventGiveUp] can report, in the order in which
+// the progress line shows their counts.
 var GiveUpStates = []consulexec.State{consulexec.StateLost, consulexec.StateNoResponse, consulexec.StateDown}
 
-// StateLabel returns the state of a node for people, such as "ok" or "no response". It is safe to print.
+// StateLabel returns a human-readable name for the state of a node, such as "ok" or "no response".
+// The result is safe to print.
 func StateLabel(state consulexec.State) string {
 	switch {
 	case state == consulexec.StateSucceeded:
@@ -44,8 +46,8 @@ func StateLabel(state consulexec.State) string {
 	}
 }
 
-// unknownLabel returns one word for a state that is forged, or from a later release. It can't pose as
-// the label of another state.
+// unknownLabel returns the label for an unknown state, which was either forged or written by a
+// later release. The label is a single word that cannot be mistaken for the label of another state.
 func unknownLabel(state string) string {
 	return "unknown(" + screen.Word(state) + ")"
 }
@@ -63,17 +65,17 @@ func stateColor(state consulexec.State) *color.Color {
 	}
 }
 
-// compareStates follows stateOrder. Unknown states come first.
+// compareStates orders states as in stateOrder. Unknown states come first.
 func compareStates(a, b consulexec.State) int {
 	return cmp.Or(slices.Index(stateOrder, a)-slices.Index(stateOrder, b), cmp.Compare(a, b))
 }
 
-// sortedStates returns the keys of a map in the order in which they are printed.
+// sortedStates returns the keys of byState in the order in which states are printed.
 func sortedStates[V any](byState map[consulexec.State]V) []consulexec.State {
 	return slices.SortedFunc(maps.Keys(byState), compareStates)
 }
 
-// isUnstarted reports whether a state says that the node has not acknowledged the job.
+// isUnstarted reports whether state means that the node has not acknowledged the job.
 func isUnstarted(state consulexec.State) bool {
 	switch state {
 	case consulexec.StateDown, consulexec.StateNoResponse, consulexec.StateSkipped, consulexec.StatePending:
@@ -83,8 +85,8 @@ func isUnstarted(state consulexec.State) bool {
 	}
 }
 
-// IsNeeded reports whether a node counts for the outcome of its run. All do, except those that
-// -max-nodes has done without.
+// IsNeeded reports whether node counts towards the outcome of its run. Every node does, except
+// those that the run did not need because of -max-nodes.
 func IsNeeded(node consulexec.NodeResult) bool {
 	return !isUnstarted(node.State) || node.Err != nil
 }

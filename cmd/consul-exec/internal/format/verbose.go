@@ -9,9 +9,9 @@ import (
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 )
 
-// A VerboseLog is the [slog.Handler] for -verbose. It prints the library's messages
-// about unusual things on standard error. From the debug messages, it collects the lines
-// that `consul exec -verbose` prints while it submits the job.
+// A VerboseLog is the [slog.Handler] for -verbose. It prints the library's messages at level Info
+// and above, which report unusual events, on standard error. It uses the debug messages to build
+// the lines that `consul exec -verbose` prints while submitting the job.
 type VerboseLog struct {
 	screen *screen.Screen
 
@@ -27,7 +27,7 @@ func NewVerboseLog(s *screen.Screen) *VerboseLog {
 // Enabled returns true for all levels.
 func (l *VerboseLog) Enabled(context.Context, slog.Level) bool { return true }
 
-// WithAttrs drops the attributes, which are the same in all messages of the one run.
+// WithAttrs ignores the attributes.
 func (l *VerboseLog) WithAttrs([]slog.Attr) slog.Handler { return l }
 
 // WithGroup ignores the group.
@@ -81,7 +81,7 @@ func (l *VerboseLog) addStep(line string) {
 	l.steps = append(l.steps, line)
 }
 
-// submitSteps returns the lines that have been collected so far.
+// submitSteps returns the lines about submitting the job that were collected so far.
 func (l *VerboseLog) submitSteps() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -2,19 +2,23 @@ package linediff
 
 import "slices"
 
-// The search for common lines takes quadratic time at worst, and a fleet may need a diff for each
-// node. These limit it to hundredths of a second for 1,000 lines, and to seconds for 100,000.
+// These constants limit the number of steps in the search for common lines. The search takes
+// quadratic time in the worst case, and the program may need a diff for every node of a fleet. With
+// these limits, a search takes at most hundredths of a second for 1,000 lines, and seconds for
+// 100,000.
 const (
 	baseSteps    = 2_000_000
 	stepsPerLine = 200
 )
 
-// A pair is the indexes of two equal elements, in the first and in the second sequence.
+// A pair holds the indexes of two equal elements: x in the first sequence, and y in the second.
 type pair struct{ x, y int }
 
-// commonLines returns a longest common subsequence of two texts, or nil if finding it takes too long.
+// commonLines returns a longest common subsequence of the lines a and b, or nil if finding one
+// takes too long.
 func commonLines(a, b []string) []pair {
-	// Most changed lines do not occur in the other text at all, and need not burden the search.
+	// Most changed lines do not occur in the other text at all. Remove them first, to speed up the
+	// search.
 	numbers := make(map[string]int)
 	sharedA, indexesA := sharedLines(a, b, numbers)
 	sharedB, indexesB := sharedLines(b, a, numbers)
@@ -24,7 +28,8 @@ func commonLines(a, b []string) []pair {
 		return nil
 	}
 
-	// Among equal lines there are many solutions. The clearest shows a change where it has happened.
+	// If lines repeat, there can be many longest subsequences. Prefer the one that pairs lines at
+	// the same index, because it shows each change where it happened.
 	if inPlace := equalInPlace(a, b); len(inPlace) == len(pairs) {
 		return inPlace
 	}
@@ -35,8 +40,9 @@ func commonLines(a, b []string) []pair {
 	return pairs
 }
 
-// sharedLines returns the lines that also occur in other, and their indexes. It represents each by
-// its entry in numbers, which it adds if necessary.
+// sharedLines returns the elements of lines that also occur in other, and their indexes in lines.
+// Each returned line is represented by its number in the map numbers. Lines that have no number yet
+// are added to the map.
 func sharedLines(lines, other []string, numbers map[string]int) (shared, indexes []int) {
 	isInOther := make(map[string]bool, len(other))
 	for _, line := range other {
@@ -56,7 +62,7 @@ func sharedLines(lines, other []string, numbers map[string]int) (shared, indexes
 	return shared, indexes
 }
 
-// equalInPlace returns the lines that are equal and have the same index.
+// equalInPlace returns a pair for each index at which a and b have the same line.
 func equalInPlace(a, b []string) []pair {
 	var pairs []pair
 	for i := range min(len(a), len(b)) {
@@ -80,9 +86,9 @@ type path struct {
 	last *snake
 }
 
-// longestCommon returns a longest common subsequence, unless that takes more than maxSteps. The
-// algorithm and its terms are from Wu, Manber, Myers and Miller, "An O(NP) Sequence Comparison
-// Algorithm" (1990).
+// longestCommon returns a longest common subsequence of a and b. If the search takes more than
+// maxSteps, it gives up, and found is false. The algorithm and its terms are from Wu, Manber, Myers
+// and Miller, "An O(NP) Sequence Comparison Algorithm" (1990).
 func longestCommon(a, b []int, maxSteps int) (pairs []pair, found bool) {
 	// The algorithm needs the shorter sequence first.
 	if len(a) > len(b) {
@@ -93,11 +99,12 @@ func longestCommon(a, b []int, maxSteps int) (pairs []pair, found bool) {
 		return pairs, found
 	}
 
-	offset := len(a) + 1 // furthest[offset+k] belongs to diagonal k
+	offset := len(a) + 1 // furthest[offset+k] is the furthest path on diagonal k
 	furthest := slices.Repeat([]path{{y: -1}}, len(a)+len(b)+3)
 	steps := 0
 
-	// extend enters diagonal k from the better of its neighbours, and follows equal elements.
+	// extend moves onto diagonal k from whichever neighbouring diagonal leads further, and then
+	// advances for as long as the elements are equal.
 	extend := func(k int) {
 		best := furthest[offset+k-1]
 		best.y++

@@ -12,11 +12,13 @@ import (
 // headerLines is the number of lines that package diff prints before the first hunk.
 const headerLines = 3
 
-// Hunks returns a unified diff without the lines that name the texts, or "" if they are equal.
+// Hunks returns a unified diff of oldText and newText, without the header lines that name the
+// texts. It returns "" if the texts are equal.
 //
-// It marks as few lines as possible, unless that would take long because many hundreds of lines
-// have moved, or have been replaced by lines that both texts contain. Then it is an anchored diff,
-// which is still correct, but may mark unchanged lines that are not unique.
+// The diff normally marks as few lines as possible. Finding such a diff can take too long if many
+// hundreds of lines have moved, or were replaced by lines that both texts contain. In that case,
+// Hunks returns an anchored diff, which aligns the texts only at lines that are unique in both.
+// That diff is still correct, but may mark repeated lines that did not change.
 func Hunks(oldText, newText string) string {
 	if oldText == newText {
 		return ""
@@ -24,8 +26,9 @@ func Hunks(oldText, newText string) string {
 	oldLines := slices.Collect(strings.Lines(oldText))
 	newLines := slices.Collect(strings.Lines(newText))
 
-	// Package diff aligns the texts only at lines that are unique in both. Between two changes in
-	// a list of equal lines, it would mark all. So each pair of common lines gets a unique label.
+	// Package diff aligns the texts only at lines that are unique in both. Given two changes in a
+	// series of identical lines, it would mark every line between the changes. To avoid that, make
+	// each pair of common lines unique by prefixing both lines with the same numeric label.
 	oldLabels := make([]int, len(oldLines))
 	newLabels := make([]int, len(newLines))
 	for i, common := range commonLines(oldLines, newLines) {

@@ -8,8 +8,8 @@ import (
 	"unicode/utf8"
 )
 
-// Escape replaces everything that could control a terminal or begin a line with Go's
-// escape sequences, such as \x1b and \n. Valid JSON keeps its meaning.
+// Escape replaces every character that could control a terminal or begin a new line with a Go
+// escape sequence, such as \x1b or \n. Escaping a line of valid JSON does not change its meaning.
 func Escape(text string) string {
 	var escaped strings.Builder
 	for text != "" {
@@ -29,7 +29,7 @@ func Escape(text string) string {
 // isControl reports whether a character controls a terminal, separates lines or changes
 // the direction of text.
 func isControl(r rune) bool {
-	// Both are harmless, and JSON has no escape \x7f.
+	// Tab and DEL are harmless, and \x7f would not be a valid escape in JSON.
 	if r == '\t' || r == '\x7f' {
 		return false
 	}
@@ -37,7 +37,8 @@ func isControl(r rune) bool {
 }
 
 // Word is like [Escape], but also escapes white space and invisible characters, so that the text
-// can't pose as several columns or as another word. It writes each of their bytes as \xNN.
+// cannot be mistaken for several columns or for a different word. It writes each byte of an escaped
+// character as \xNN.
 func Word(text string) string {
 	var escaped strings.Builder
 	for text != "" {

@@ -1,13 +1,13 @@
 package screen
 
-// A heldText is a write that waits for [Screen.Release].
+// A heldText is a write that is postponed until [Screen.Release].
 type heldText struct {
 	text     string
 	isStderr bool
 }
 
-// Hold keeps all text in memory that would not go to a terminal, until [Screen.Release] or
-// [Screen.Discard].
+// Hold makes the Screen keep text in memory instead of printing it, until [Screen.Release] or
+// [Screen.Discard] is called. Text that goes to a terminal is still printed immediately.
 func (s *Screen) Hold() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -15,7 +15,7 @@ func (s *Screen) Hold() {
 	s.isHolding = true
 }
 
-// Release prints what is held, if anything. Later text is printed at once.
+// Release prints any text that [Screen.Hold] kept. Later text is printed immediately.
 func (s *Screen) Release() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -31,7 +31,7 @@ func (s *Screen) Release() {
 	s.held = nil
 }
 
-// Discard drops what is held, if anything. Later text is printed at once.
+// Discard drops any text that [Screen.Hold] kept. Later text is printed immediately.
 func (s *Screen) Discard() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

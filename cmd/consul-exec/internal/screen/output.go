@@ -5,15 +5,17 @@ import (
 	"strings"
 )
 
-// resetColors ends all colours and bold.
+// resetColors turns off all colours and bold.
 const resetColors = "\x1b[0m"
 
-// Parts of colorPattern. They describe the parameters of the sequence SGR in ECMA-48.
+// These are parts of colorPattern. They match the parameters of the control sequence SGR (Select
+// Graphic Rendition) in ECMA-48.
 const (
-	// plainParameter is reset, bold, not bold, one of 16 colours, or the default colour.
+	// plainParameter matches reset, bold, not bold, one of the 16 basic colours, or the default
+	// colour.
 	plainParameter = `0?0?|0?1|22|[34][0-79]|9[0-7]|10[0-7]`
 
-	// extendedParameter is one of 256 colours, or an RGB colour.
+	// extendedParameter matches one of 256 colours, or an RGB colour.
 	extendedParameter = `[34]8(?:;5;` + octet + `|;2(?:;` + octet + `){3}` +
 		`|:5:` + octet + `|:2:?(?::` + octet + `){3})`
 
@@ -21,17 +23,19 @@ const (
 	parameter = `(?:` + plainParameter + `|` + extendedParameter + `)`
 )
 
-// colorPattern matches a sequence that sets or resets nothing but colours and bold, as its first
-// group. It includes what programs add to such a sequence without visible effect: `tput sgr0` selects
-// the default character set before or after it, and grep and gcc erase the empty rest of the line.
+// colorPattern matches a control sequence that only sets or resets colours and bold, and captures
+// the sequence as its first group. The match also includes neighbouring sequences that some
+// programs add, and that have no visible effect. `tput sgr0` selects the default character set
+// before or after the sequence, and grep and gcc erase the rest of the line, which is empty.
 var colorPattern = regexp.MustCompile(
 	`(?:\x1b\(B)?(\x1b\[` + parameter + `(?:;` + parameter + `)*m)(?:\x1b\[K|\x1b\(B|\x0f)?`)
 
-// OutputLine prepares a line of a node's output for standard output. It changes the line only for a
-// terminal, so that it can't affect any other text there:
+// OutputLine prepares a line of a node's output for standard output. If standard output is not a
+// terminal, the line is returned unchanged. Otherwise OutputLine makes sure that the line cannot
+// affect any other text on the terminal:
 //
-//   - Of a line that redraws itself with carriage returns, only the last version remains.
-//   - Colours and bold end with the line. Without ShowsColors, they are removed.
+//   - If the line redraws itself with carriage returns, only the last version is kept.
+//   - Colours and bold are reset at the end of the line. If ShowsColors is false, they are removed.
 //   - All other control characters are escaped.
 func (s *Screen) OutputLine(line string) string {
 	if !s.StdoutIsTerminal {
@@ -40,7 +44,7 @@ func (s *Screen) OutputLine(line string) string {
 	return s.terminalLine(line)
 }
 
-// LogOutput is like [Screen.Log] for a line of a node's output, which follows a prefix. On a
+// LogOutput is like [Screen.Log], but writes prefix followed by a line of a node's output. On a
 // terminal, it treats colours as [Screen.OutputLine] does.
 func (s *Screen) LogOutput(prefix, line string) {
 	if s.StderrIsTerminal {
@@ -53,7 +57,7 @@ func (s *Screen) LogOutput(prefix, line string) {
 
 func (s *Screen) terminalLine(line string) string {
 	line = lastVersion(line)
-	if !strings.Contains(line, "\x1b") { // much faster than colorPattern
+	if !strings.Contains(line, "\x1b") { // much faster than matching colorPattern
 		return Escape(line)
 	}
 	if !s.ShowsColors {
@@ -77,19 +81,21 @@ func (s *Screen) terminalLine(line string) string {
 	return text.String()
 }
 
-// WithoutColors removes the sequences for colours and bold. What remains still has to be escaped.
+// WithoutColors removes the control sequences for colours and bold from text. The result may
+// contain other control characters, so it must still be escaped.
 func WithoutColors(text string) string {
 	return colorPattern.ReplaceAllLiteralString(text, "")
 }
 
-// lastVersion returns what is visible of a line that redraws itself, such as a progress bar.
+// lastVersion returns the last version of a line that redraws itself, such as a progress bar.
 func lastVersion(line string) string {
 	version, _, _ := strings.Cut(TrimOverwritten(line), "\r")
 	return version
 }
 
-// TrimOverwritten removes the versions of a line that later ones have replaced. Carriage returns
-// separate the versions. One without text replaces nothing.
+// TrimOverwritten removes the overwritten text from a line that redraws itself, such as a progress
+// bar. Carriage returns separate the successive versions of such a line. Each version replaces the
+// earlier ones, unless it contains no text.
 func TrimOverwritten(line string) string {
 	end := len(line)
 	for {

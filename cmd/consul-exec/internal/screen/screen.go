@@ -1,7 +1,8 @@
-// Package screen writes to standard output and standard error. It keeps unfinished lines
-// and a progress line below the output, and keeps text from nodes from controlling the terminal.
+// Package screen writes to standard output and standard error. On a terminal, it maintains a
+// progress line below the output, along with any lines that nodes have begun but not finished, such
+// as prompts. It also prevents text from the nodes from controlling the terminal.
 //
-// Start with [Screen].
+// Start reading at [Screen].
 package screen
 
 import (
@@ -19,7 +20,8 @@ import (
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
 )
 
-// The colours of the program. They have no effect unless both outputs are a terminal.
+// The colours that the program uses. They have no effect unless both standard output and standard
+// error are terminals.
 var (
 	Success  = color.New(color.FgGreen)
 	Failure  = color.New(color.FgRed)
@@ -37,16 +39,17 @@ var (
 // eraseLine moves the cursor to the start of its line, and erases the line.
 const eraseLine = "\r\x1b[K"
 
-// eraseLineAbove follows eraseLine. It moves the cursor up, and erases that line too.
+// eraseLineAbove moves the cursor up one line, and erases that line. It is used after eraseLine.
 const eraseLineAbove = "\x1b[A\x1b[K"
 
-// The size of a terminal that does not report one.
+// The size to assume if the terminal does not report its size.
 const (
 	defaultWidth  = 80
 	defaultHeight = 24
 )
 
-// maxReportDelay is how long a report waits for equal ones while other text is printed.
+// maxReportDelay is how long [Screen.Report] holds a message back, while other text is being
+// printed, in case more nodes have the same message.
 const maxReportDelay = time.Second
 
 // A report is a message about some nodes.
@@ -56,8 +59,8 @@ type report struct {
 	color   *color.Color
 }
 
-// A Screen is the program's standard output and standard error. Several goroutines may
-// call its methods. The exported fields must not change after the first call.
+// A Screen represents the program's standard output and standard error. Its methods are safe for
+// concurrent use. The exported fields must not be changed after the first method call.
 type Screen struct {
 	Stdout io.Writer
 	Stderr io.Writer
@@ -65,27 +68,29 @@ type Screen struct {
 	StdoutIsTerminal bool
 	StderrIsTerminal bool
 
-	// ShowsColors lets the colours in the output of nodes through to a terminal.
+	// ShowsColors specifies whether colours in the output of nodes are passed through to a
+	// terminal.
 	ShowsColors bool
 
-	// OnWriteError is called if a write to Stdout fails. It must not call the Screen.
+	// OnWriteError is called if a write to Stdout fails. It must not call methods of the Screen.
 	OnWriteError func(error)
 
-	canErase bool // both outputs are a terminal that can erase a line
+	canErase bool // whether Stdout and Stderr are both terminals that can erase a line
 
 	mu               sync.Mutex // guards the fields below, and orders all writes
 	progressDisabled bool
-	progressLine     string            // the progress line that is on the terminal, or empty
-	unfinishedRows   []string          // the rows above it
-	unfinished       []*unfinishedLine // the oldest first
-	reports          []report          // those that have not been printed yet
+	progressLine     string            // the progress line now on the terminal, or ""
+	unfinishedRows   []string          // the rows now drawn above the progress line
+	unfinished       []*unfinishedLine // oldest first
+	reports          []report          // the reports that are not printed yet
 	oldestReportAt   time.Time
 	isHolding        bool // see Hold
 	held             []heldText
 }
 
-// New returns the Screen of this process. It shows a progress line if both outputs are
-// a terminal that can erase it. NO_COLOR turns off only the colours.
+// New returns a Screen for the standard output and standard error of this process. The Screen shows
+// a progress line only if both are terminals that can erase a line. The environment variable
+// NO_COLOR turns off the colours, but not the progress line.
 func New(onWriteError func(error)) *Screen {
 	isDumb := os.Getenv("TERM") == "dumb"
 	s := &Screen{
@@ -98,7 +103,7 @@ func New(onWriteError func(error)) *Screen {
 		OnWriteError:     onWriteError,
 	}
 
-	// Package color has checked standard output and the environment.
+	// Package color checks standard output and the environment, but not standard error.
 	if !s.StderrIsTerminal {
 		color.NoColor = true
 	}
@@ -106,7 +111,7 @@ func New(onWriteError func(error)) *Screen {
 	return s
 }
 
-// Print writes text to standard output as it is.
+// Print writes text to standard output unchanged.
 func (s *Screen) Print(text string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -114,7 +119,8 @@ func (s *Screen) Print(text string) {
 	s.printLocked(text)
 }
 
-// Write is [Screen.Print] as an [io.Writer]. It returns no error: see OnWriteError.
+// Write is like [Screen.Print], but implements [io.Writer]. It never returns an error, because
+// write errors are passed to OnWriteError.
 func (s *Screen) Write(text []byte) (int, error) {
 	s.Print(string(text))
 	return len(text), nil
@@ -125,12 +131,13 @@ func (s *Screen) Log(line string) {
 	s.LogEscaped(Escape(line))
 }
 
-// Highlight is [Screen.Log] with a colour.
+// Highlight is like [Screen.Log], but prints the line in the colour c.
 func (s *Screen) Highlight(c *color.Color, line string) {
 	s.LogEscaped(c.Sprint(Escape(line)))
 }
 
-// LogEscaped is [Screen.Log] for text that the caller has escaped, and may have coloured.
+// LogEscaped is like [Screen.Log], but does not escape text. The caller must already have escaped
+// the text, and may have coloured it.
 func (s *Screen) LogEscaped(text string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -139,8 +146,9 @@ func (s *Screen) LogEscaped(text string) {
 	s.logLocked(text)
 }
 
-// Report prints a message about a node on standard error. Nodes with equal messages share
-// a line. So the line is held back until the next Flush or Log, or for about a second.
+// Report prints a message about a node on standard error. So that nodes with the same message can
+// share a line, the message is held back until the next call to Flush or Log, or for about a
+// second.
 func (s *Screen) Report(node, message string, c *color.Color) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -166,8 +174,8 @@ func (s *Screen) Flush() {
 	s.flushLocked()
 }
 
-// ShowProgress shows an ASCII line below the output until something else is printed.
-// An empty line removes it.
+// ShowProgress shows line below the output until something else is printed. line must be ASCII. An
+// empty string removes the progress line.
 func (s *Screen) ShowProgress(line string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -187,7 +195,8 @@ func (s *Screen) DisableProgress() {
 	s.progressDisabled = true
 }
 
-// NodeList folds names for standard output. A long list is shortened only on a terminal.
+// NodeList formats names for standard output as a folded list, such as web-[1-3]. A long list is
+// shortened only if standard output is a terminal.
 func (s *Screen) NodeList(names []string) string {
 	if s.StdoutIsTerminal {
 		return nodeset.Brief(names)
@@ -241,11 +250,13 @@ func (s *Screen) drawProgressLocked(line string) {
 		height = defaultHeight
 	}
 
-	// A line that wraps can't be erased. Some terminals wrap after the last column, and all echo
-	// an interrupt after the progress line.
+	// A line that wraps cannot be erased, so truncate the line. Leave the last column free, because
+	// some terminals wrap as soon as it is filled. Also leave room for the "^C" that the terminal
+	// echoes after the line on an interrupt.
 	line = line[:min(len(line), max(0, width-1-len("^C")))]
 
-	// Nor can a row that has scrolled off the top, and the output needs room too.
+	// Rows that scroll off the top cannot be erased either, and the output needs room too. So use
+	// at most half of the height.
 	rows := unfinishedRows(s.overdueLinesLocked(), max(1, height/2), width-1)
 	if line == s.progressLine && slices.Equal(rows, s.unfinishedRows) {
 		return

@@ -11,21 +11,24 @@ import (
 )
 
 const (
-	// unfinishedDelay lets the next chunk complete a line that an agent has cut in two.
+	// unfinishedDelay is how long a line must stay unfinished before it is shown. If an agent
+	// merely split the line in two, the delay gives the next chunk time to complete it.
 	unfinishedDelay = 500 * time.Millisecond
 
-	// unfinishedInterval limits how often a line is printed on a terminal that can't erase it.
+	// unfinishedInterval is the minimum time between copies of an unfinished line on a terminal
+	// that cannot erase lines.
 	unfinishedInterval = 10 * time.Second
 
-	// unfinishedMark tells a copy of a line from the output itself. Even a row that is drawn to be erased
-	// stays on the screen if the user presses Enter.
+	// unfinishedMark distinguishes a copy of an unfinished line from real output. The mark is
+	// needed even on rows that will be erased, because such a row stays on the screen if the user
+	// presses Enter.
 	unfinishedMark = " [unfinished]"
 
-	// ellipsis stands for the middle of a row that is too long.
+	// ellipsis replaces the middle of a row that is too long.
 	ellipsis = "..."
 )
 
-// partialSequencePattern matches the end of a text if that may be the start of a colour.
+// partialSequencePattern matches what may be an incomplete colour sequence at the end of a text.
 var partialSequencePattern = regexp.MustCompile(`\x1b(\(B?|\[[0-9;:]{0,64})?$`)
 
 // An unfinishedLine is the end of a node's output that has no newline yet, such as a prompt or
@@ -35,15 +38,17 @@ type unfinishedLine struct {
 	raw   string
 	since time.Time
 
-	visible string // the cache of text
+	visible string // caches the result of the text method
 
-	// Only for a terminal that can't erase a line.
+	// The last copy that was printed, and when. These fields are used only if the terminal cannot
+	// erase lines.
 	printed   string
 	printedAt time.Time
 }
 
-// SetUnfinished notes the unfinished line of a node, for [Screen.ShowUnfinished]. An empty
-// line removes it, which has to happen before the finished line is printed.
+// SetUnfinished records the unfinished line of a node, for [Screen.ShowUnfinished] to show. An
+// empty string removes the line. The caller must remove the unfinished line before printing the
+// finished one.
 func (s *Screen) SetUnfinished(node, line string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -60,9 +65,10 @@ func (s *Screen) SetUnfinished(node, line string) {
 	}
 }
 
-// ShowUnfinished shows the lines that have been unfinished for a moment, and has to be called
-// several times a second. They appear above the progress line, and are erased with it. A terminal
-// that can't erase them gets a marked copy from time to time.
+// ShowUnfinished shows the lines that have been unfinished for at least unfinishedDelay. It must be
+// called several times a second. The lines appear above the progress line, and are erased with it.
+// If the terminal cannot erase lines, ShowUnfinished instead prints a marked copy of each line from
+// time to time.
 func (s *Screen) ShowUnfinished() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -87,7 +93,8 @@ func (s *Screen) ShowUnfinished() {
 	}
 }
 
-// overdueLinesLocked returns the lines that have been unfinished for long enough, the oldest first.
+// overdueLinesLocked returns the lines that have been unfinished for at least unfinishedDelay,
+// oldest first.
 func (s *Screen) overdueLinesLocked() []*unfinishedLine {
 	var lines []*unfinishedLine
 	for _, line := range s.unfinished {
@@ -98,8 +105,8 @@ func (s *Screen) overdueLinesLocked() []*unfinishedLine {
 	return lines
 }
 
-// unfinishedRows returns at most maxRows rows of at most the given width. If the lines need more,
-// the last row counts the remaining nodes.
+// unfinishedRows formats lines as at most maxRows rows, each at most width columns wide. If the
+// lines do not all fit, the last row says how many nodes were left out.
 func unfinishedRows(lines []*unfinishedLine, maxRows, width int) []string {
 	var rows []string
 	for i, line := range lines {
@@ -135,13 +142,14 @@ func (u *unfinishedLine) text() string {
 	return u.visible
 }
 
-// PartialSequenceLength returns how many bytes at the end of output may be the start of a colour.
+// PartialSequenceLength returns how many bytes at the end of output may be the start of an
+// incomplete colour sequence.
 func PartialSequenceLength(output []byte) int {
 	return len(partialSequencePattern.Find(output))
 }
 
-// fit makes an escaped row at most width columns wide. It omits the middle, because both ends
-// of a prompt or a progress bar matter.
+// fit shortens row, which must already be escaped, to at most width columns. It omits the middle,
+// because both ends of a prompt or a progress bar matter.
 func fit(row string, width int) string {
 	row = strings.ReplaceAll(row, "\t", " ")
 	chars := []rune(row)
@@ -161,7 +169,8 @@ func fit(row string, width int) string {
 	return head + ellipsis + string(tail)
 }
 
-// countFitting returns how many of the first characters certainly fit into width columns.
+// countFitting returns how many characters at the start of chars are certain to fit in width
+// columns.
 func countFitting(chars []rune, width int) int {
 	for i, r := range chars {
 		width -= maxColumns(r)
@@ -172,11 +181,11 @@ func countFitting(chars []rune, width int) int {
 	return len(chars)
 }
 
-// maxColumns returns the most columns that a character takes.
+// maxColumns returns the maximum number of columns that r can occupy on a terminal.
 func maxColumns(r rune) int {
-	const firstWide = '\u1100' // in Unicode's East Asian Width
+	const firstWide = '\u1100' // the first wide character, according to Unicode's East Asian Width
 
-	isBoxOrBlock := r >= '─' && r <= '▟' // as in progress bars
+	isBoxOrBlock := r >= '─' && r <= '▟' // narrow characters that progress bars use
 	if r < firstWide || isBoxOrBlock {
 		return 1
 	}
