@@ -10,10 +10,11 @@ import (
 	"github.com/consulexec/consulexec/internal/recordsync"
 )
 
-// This file turns the errors of the internal packages into those of errors.go.
+// This file converts the errors of the internal packages to the public errors in errors.go.
 
-// A textError is an error whose text tells everything that went wrong, but which wraps only what
-// the caller may rely on: see mask.go.
+// A textError separates an error's message from the errors that it wraps. The message describes
+// everything that went wrong, but wrapped contains only the errors that the caller may rely on. See
+// mask.go.
 type textError struct {
 	text    string
 	wrapped []error
@@ -22,15 +23,18 @@ type textError struct {
 func (e *textError) Error() string   { return e.text }
 func (e *textError) Unwrap() []error { return e.wrapped }
 
-// newTextError returns a textError with a printable form of text.
+// newTextError returns a textError whose message is a printable form of text.
 func newTextError(text string, wrapped ...error) error {
 	return &textError{text: explain.Printable(text), wrapped: wrapped}
 }
 
-// export returns an error with the text of err, in which errors.As finds the public type in place of an
-// internal one. Every error that may have such a type passes through here on its way to the caller.
+// export converts an internal error for the caller, and keeps its message. If err has an internal
+// type that corresponds to a public type, or wraps such an error, errors.As finds the public type
+// in the result. Otherwise export returns err. Every error that may contain such an internal type
+// must pass through export before the caller sees it.
 //
-// It unwraps single errors by hand, because errors.As would also look behind a maskedError or a foreignError.
+// export follows the chain with errors.Unwrap, because errors.As would also look inside a
+// maskedError or a foreignError.
 func export(err error) error {
 	if public := publicForm(err); public != nil {
 		return public
@@ -43,7 +47,8 @@ func export(err error) error {
 	return err
 }
 
-// publicForm returns nil unless err itself has an internal type that stands for a public one.
+// publicForm returns the public counterpart of err, or nil if err's type has none. It does not look
+// at the errors that err wraps.
 func publicForm(err error) error {
 	switch err := err.(type) { //nolint:errorlint // export unwraps it
 	case *optionname.Error:
@@ -69,9 +74,9 @@ func publicForm(err error) error {
 	}
 }
 
-// newRunError returns the error of a run, or nil if nothing went wrong. Its text lists the
-// problems of the run as a whole, and then the summary of its nodes.
-// errors.As also finds unhealthy and failure in it, unless they are nil.
+// newRunError returns the error of a run, or nil if nothing went wrong. The message lists the
+// problems of the run as a whole, followed by the summary of the nodes. unhealthy and failure may
+// be nil; RunError.Unwrap and RunError.As expose them to errors.As.
 func newRunError(problems []error, summary []string, unhealthy *UnhealthyError, failure *NodeError) error {
 	var texts []string
 	var wrapped []error
@@ -88,7 +93,8 @@ func newRunError(problems []error, summary []string, unhealthy *UnhealthyError, 
 	return &RunError{Problems: wrapped, text: text, unhealthy: unhealthy, failure: failure}
 }
 
-// joinPrefixed joins errors, one to a line, each with the name of the package.
+// joinPrefixed converts errs to their public forms and joins them, one per line, each with the
+// prefix "consulexec: ".
 func joinPrefixed(errs []error) error {
 	all := make([]error, len(errs))
 	for i, err := range errs {

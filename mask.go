@@ -9,11 +9,14 @@ import (
 	"github.com/consulexec/consulexec/internal/engine"
 )
 
-// Callers act on what errors.Is finds. After ErrUnavailable, for example, they may run the command again,
-// because that error promises that no node has started it. So the text of an error tells all of its cause,
-// but errors.Is finds only the parts that are true of this call:
+// This file decides what errors.Is and errors.As may find in the error that ended a call.
 //
-//	cut short by   before the first event        afterwards
+// Callers act on what errors.Is finds. After ErrUnavailable, for example, they may run the command
+// again, because that error promises that no node started it. If Consul fails after the job was
+// sent, the call's error must therefore not match ErrUnavailable. So an error's message describes
+// the whole cause, but errors.Is finds only the parts whose promises hold for this call:
+//
+//	cut short by   Submitted is false            Submitted is true
 //	-------------  ----------------------------  -----------------------------------------------
 //	a successor    ErrStopped and ErrSuperseded  ErrStopped and ErrSuperseded
 //	Stop           ErrStopped                    ErrStopped
@@ -21,24 +24,29 @@ import (
 //	the context    all, and endOfContext         endOfContext
 //	anything else  all                           nothing
 //
-// "All" is the whole cause, except for the error of a context other than the caller's: see matchable. If the
-// cause is that a stopped call could not kill its commands, ErrStopped follows as a problem of its own.
+// A successor is a later run that superseded this run. "All" means everything in the cause, except
+// the error of any context other than the caller's; see matchable.
+//
+// If the cause is that a stopped call failed to kill its commands, ErrStopped is listed after the
+// cause as a separate problem.
 
-// notStartedErrors are the errors that promise that the call has started the command on no node.
+// notStartedErrors lists the errors that promise that the call did not start the command on any node.
 var notStartedErrors = []error{
 	ErrNoTargets, ErrUnavailable, ErrPermissionDenied, ErrIDConflict, ErrIDExpired, ErrBusy,
 }
 
-// contextErrors say how a context has ended.
+// contextErrors lists the errors that a context's Err method can return.
 var contextErrors = []error{context.Canceled, context.DeadlineExceeded}
 
-// hiddenInForeignErrors are the errors that are about one run or one node.
+// hiddenInForeignErrors lists the errors that describe one particular run or node. A foreignError
+// hides them from errors.Is.
 var hiddenInForeignErrors = []error{
 	ErrIDConflict, ErrIDExpired, ErrUnknownID, ErrInvalidRecord, ErrStopped, ErrHalted, ErrMinAvailable,
 	ErrNodeRefused, ErrOutputMissing, ErrSurvivors, ErrIneligible, ErrBusy, ErrSuperseded,
 }
 
-// problemsOf returns the problems of a run as a whole, beginning with what has cut it short.
+// problemsOf returns the problems of a run as a whole. If an error cut the run short, that error
+// comes first.
 func problemsOf(caller context.Context, o engine.Outcome) []error {
 	if o.Cause == nil {
 		return o.Problems
@@ -47,7 +55,8 @@ func problemsOf(caller context.Context, o engine.Outcome) []error {
 	return append([]error{cause}, o.Problems...)
 }
 
-// wrappedErrors returns what errors.Is may find of the cause that has cut a run short, as in the table above.
+// wrappedErrors returns the errors that errors.Is may find in the cause that cut a run short. It
+// implements the table at the top of this file.
 func wrappedErrors(caller context.Context, o engine.Outcome) []error {
 	switch {
 	case o.ByStop && errors.Is(o.Cause, ErrSuperseded):
@@ -56,7 +65,7 @@ func wrappedErrors(caller context.Context, o engine.Outcome) []error {
 		return []error{ErrStopped}
 	case !o.Submitted:
 		return matchable(caller, export(o.Cause))
-	case errors.As(o.Cause, new(foreignError)): // a gate's error after the first event
+	case errors.As(o.Cause, new(foreignError)): // the gate failed after the job was submitted
 		return matchable(caller, o.Cause, notStartedErrors...)
 	case errors.Is(o.Cause, caller.Err()):
 		return endOfContext(caller)
@@ -65,17 +74,18 @@ func wrappedErrors(caller context.Context, o engine.Outcome) []error {
 	}
 }
 
-// newReadError returns the error of a method that only reads from Consul, and has failed with err.
+// newReadError returns the public error for an operation that only reads from Consul, such as
+// Status or Plan, and that failed with err.
 func newReadError(caller context.Context, err error) error {
 	return newTextError(prefixed(err).Error(), matchable(caller, export(err))...)
 }
 
-// matchable returns the errors that a textError wraps if err has ended the call. With
-// them, errors.Is finds everything in err, except for hidden.
+// matchable returns the errors that a textError should wrap when err ends a call. Through them,
+// errors.Is finds everything in err except the errors in hidden.
 //
-// It finds context.Canceled or context.DeadlineExceeded only if that is the error of the
-// caller's context. Requests and gates have deadlines of their own, which the caller
-// must not mistake for its own.
+// errors.Is finds context.Canceled or context.DeadlineExceeded only if that is the error of the
+// caller's context. Requests and gates have their own deadlines, and the caller must not mistake
+// one of those for the end of its context.
 func matchable(caller context.Context, err error, hidden ...error) []error {
 	hidden = slices.Concat(hidden, contextErrors)
 	wrapped := []error{maskedError{err: err, hidden: hidden}}
@@ -86,8 +96,9 @@ func matchable(caller context.Context, err error, hidden ...error) []error {
 	return wrapped
 }
 
-// endOfContext returns the error of a context that has ended, and its cause, which was only text during the
-// call. errors.Is finds none of this package's errors in them.
+// endOfContext returns the error and the cause of the caller's context, which has ended. Internal
+// errors include that cause only as text (see consul.ContextError), so this is where errors.Is gains
+// access to it. The cause is masked, so that errors.Is finds none of this package's errors in it.
 func endOfContext(caller context.Context) []error {
 	cause := maskedError{
 		err:    foreignError{err: context.Cause(caller)},
@@ -96,8 +107,8 @@ func endOfContext(caller context.Context) []error {
 	return []error{caller.Err(), cause}
 }
 
-// A maskedError behaves like err, except that errors.Is does not find the hidden errors
-// in it. It has no method Unwrap, through which errors.Is would find them after all.
+// A maskedError behaves like err, except that errors.Is does not find the errors in hidden. It
+// deliberately has no Unwrap method, because errors.Is would use that method to reach them.
 type maskedError struct {
 	err    error
 	hidden []error
@@ -115,15 +126,16 @@ func (e maskedError) As(target any) bool {
 	return errors.As(e.err, target)
 }
 
-// A foreignError is the error of a gate, or the cause of a context. That may be the error of a node or of
-// another run, which says nothing about this run. So errors.Is finds no hiddenInForeignErrors in it, and
-// errors.As none of this package's types.
+// A foreignError wraps an error that comes from the user's code: a gate's error, or the cause of a
+// context. Such an error may have come from a node or from another run, and then says nothing about
+// this run as a whole. So errors.Is finds none of hiddenInForeignErrors in a foreignError, and
+// errors.As finds none of this package's error types.
 type foreignError struct {
 	err error
 }
 
 func (e foreignError) Error() string {
-	return fmt.Sprint(e.err) // it may be a nil pointer
+	return fmt.Sprint(e.err) // unlike Error, Sprint is safe if err holds a nil pointer
 }
 
 func (e foreignError) Is(target error) bool {
