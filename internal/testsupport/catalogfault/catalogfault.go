@@ -1,5 +1,6 @@
-// Package catalogfault makes the lists of exectest's catalog disagree about a node, as those of a real one
-// do at times. Each function returns a fault for [exectest.Server.Fault].
+// Package catalogfault alters what the catalog and health endpoints of an exectest server report
+// about a node, so that tests can reproduce the inconsistencies that a real catalog sometimes has.
+// Each function returns a fault for [exectest.Server.Fault].
 package catalogfault
 
 import (
@@ -15,29 +16,33 @@ import (
 	"github.com/consulexec/consulexec/exectest"
 )
 
-// OldEntry leaves an old name in a node's entry, while its checks have the new one.
+// OldEntry simulates a renamed node whose catalog entry still shows the name old, while its health
+// checks already show the new name.
 func OldEntry(name, old string) exectest.Fault {
 	const format = `"Node":%q,"Address"`
 	return replace(fmt.Sprintf(format, name), fmt.Sprintf(format, old))
 }
 
-// OldName gives a node an old name in all lists.
+// OldName makes every catalog and health response show the node called name under the name old.
 func OldName(name, old string) exectest.Fault {
 	const format = `"Node":%q`
 	return replace(fmt.Sprintf(format, name), fmt.Sprintf(format, old))
 }
 
-// NoIDs removes the IDs of all nodes, which external ones need not have.
+// NoIDs removes the IDs of all nodes. In a real catalog, an external node (one that is registered
+// without an agent) may have no ID.
 func NoIDs() exectest.Fault {
 	return replace(`{"ID":`, `{"Unknown":`)
 }
 
-// MarkedExternal replaces a pair of the metadata of nodes by the one that marks them as external.
+// MarkedExternal marks the nodes whose metadata contains the given key and value as external. It
+// replaces that pair with "external-node": "true".
 func MarkedExternal(key, value string) exectest.Fault {
 	return replace(fmt.Sprintf("%q:%q", key, value), `"external-node":"true"`)
 }
 
-// NoAgentCheck removes the check serfHealth of these nodes from all lists.
+// NoAgentCheck removes the serfHealth check of the named nodes from every list in a response. That
+// check shows whether a node's agent is alive.
 func NoAgentCheck(names ...string) exectest.Fault {
 	isRemoved := func(item any) bool {
 		fields, _ := item.(map[string]any)
@@ -48,7 +53,7 @@ func NoAgentCheck(names ...string) exectest.Fault {
 	return rewrite(func(body []byte) []byte {
 		var list []any
 		if json.Unmarshal(body, &list) != nil {
-			return body // it is no list
+			return body // the body is not a JSON array
 		}
 
 		for _, item := range list {
@@ -57,7 +62,7 @@ func NoAgentCheck(names ...string) exectest.Fault {
 				fields["Checks"] = slices.DeleteFunc(checks, isRemoved)
 			}
 		}
-		body, _ = json.Marshal(slices.DeleteFunc(list, isRemoved)) // it has just been parsed
+		body, _ = json.Marshal(slices.DeleteFunc(list, isRemoved)) // cannot fail for parsed JSON
 		return body
 	})
 }
@@ -68,7 +73,7 @@ func replace(old, replacement string) exectest.Fault {
 	})
 }
 
-// rewrite returns a fault that edits the body of each list.
+// rewrite returns a fault that applies edit to the response body of each request that matches isList.
 func rewrite(edit func(body []byte) []byte) exectest.Fault {
 	do := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 		answer := httptest.NewRecorder()

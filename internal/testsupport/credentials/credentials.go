@@ -1,4 +1,5 @@
-// Package credentials creates certificates for tests, and renews their files.
+// Package credentials creates TLS certificates for tests, and replaces credential files in the way
+// that a renewal does.
 package credentials
 
 import (
@@ -15,15 +16,16 @@ import (
 	"time"
 )
 
-// A Certificate is self-signed, so it is its own CA. It is valid for an hour.
+// A Certificate is a self-signed certificate and its key. It acts as its own CA, and is
+// valid for an hour.
 type Certificate struct {
 	CertPEM string
 	KeyPEM  string
 	TLS     tls.Certificate
 }
 
-// NewCertificate returns a certificate with this common name. It suits a client, an agent at 127.0.0.1, and a
-// server of dc1 or dc2.
+// NewCertificate returns a certificate with the given common name. The certificate can be used by a
+// client, by an agent at 127.0.0.1, or by a Consul server in the datacenter dc1 or dc2.
 func NewCertificate(tb testing.TB, name string) Certificate {
 	tb.Helper()
 	return selfSign(tb, &x509.Certificate{
@@ -33,13 +35,14 @@ func NewCertificate(tb testing.TB, name string) Certificate {
 	})
 }
 
-// NewHostCertificate returns a certificate that has only this host name, and no address.
+// NewHostCertificate returns a certificate that is valid only for the given host name, and
+// not for any IP address.
 func NewHostCertificate(tb testing.TB, host string) Certificate {
 	tb.Helper()
 	return selfSign(tb, &x509.Certificate{Subject: pkix.Name{CommonName: host}, DNSNames: []string{host}})
 }
 
-// selfSign completes a template that has the names, and signs it with a new key.
+// selfSign completes template, in which the caller has set the names, and signs it with a new key.
 func selfSign(tb testing.TB, template *x509.Certificate) Certificate {
 	tb.Helper()
 
@@ -67,7 +70,7 @@ func selfSign(tb testing.TB, template *x509.Certificate) Certificate {
 	}
 }
 
-// Pool returns a pool that trusts these certificates.
+// Pool returns a pool that trusts the given certificates.
 func Pool(certificates ...Certificate) *x509.CertPool {
 	pool := x509.NewCertPool()
 	for _, certificate := range certificates {
@@ -76,7 +79,7 @@ func Pool(certificates ...Certificate) *x509.CertPool {
 	return pool
 }
 
-// WriteFile creates or replaces a file in one step, as tools that renew credentials do.
+// WriteFile creates or replaces a file atomically, as tools that renew credentials do.
 func WriteFile(tb testing.TB, path, content string) {
 	tb.Helper()
 

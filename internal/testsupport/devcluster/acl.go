@@ -10,19 +10,19 @@ import (
 	"github.com/hashicorp/consul/api"
 )
 
-// antiEntropyRules let an agent keep the catalog up to date: it reads other nodes and
-// writes its services.
+// antiEntropyRules are the ACL rules that an agent needs to keep the catalog up to date. They let
+// the agent read other nodes and register its own services.
 const antiEntropyRules = `
 node_prefix "" { policy = "read" }
 service_prefix "" { policy = "write" }
 `
 
-// defaultAgentPolicy lets an agent take part in remote exec: it writes its ack, output
-// and exit status below this prefix.
+// defaultAgentPolicy lets an agent take part in remote exec, during which the agent writes its ack,
+// output and exit status to keys below "_rexec".
 const defaultAgentPolicy = `key_prefix "_rexec" { policy = "write" }`
 
-// Token creates an ACL token with the rules and returns its secret. It waits up to five
-// minutes until every running server of every datacenter knows the token.
+// Token creates an ACL token with the given rules and returns its secret. It waits up to five
+// minutes for every running server in every datacenter to know the token.
 func (c *Cluster) Token(rules string) (secret string, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), readyTimeout)
 	defer cancel()
@@ -59,9 +59,9 @@ func (c *Cluster) bootstrapACL(ctx context.Context) error {
 	})
 }
 
-// createToken creates a policy and a token, and waits until every running server knows
-// both. An agent that used the token earlier would cache "not found" for acl.token_ttl,
-// which is 30 seconds.
+// createToken creates a policy and a token, and waits until every running server knows both.
+// If an agent used the token any earlier, it could cache the answer "not found" for
+// acl.token_ttl, which is 30 seconds.
 func (c *Cluster) createToken(
 	ctx context.Context, secret, rules string, identities []*api.ACLNodeIdentity,
 ) error {
@@ -93,7 +93,7 @@ func (c *Cluster) createToken(
 			return nil
 		}
 
-		// A server answers a stale read from its own state.
+		// Use stale reads, which each server answers from its own state instead of the leader's.
 		stale := queryOptions(ctx)
 		stale.AllowStale = true
 		if _, _, err := a.client.ACL().PolicyRead(policy.ID, stale); err != nil {

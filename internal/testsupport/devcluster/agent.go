@@ -22,13 +22,13 @@ import (
 	"github.com/consulexec/consulexec/internal/testsupport/procgroup"
 )
 
-// leaveTimeout bounds a graceful shutdown. That takes leave_drain_time, here one
-// second, and the time for gossip to spread the leave.
+// leaveTimeout limits the wait for a graceful shutdown. A shutdown lasts for leave_drain_time,
+// which this package sets to one second, plus the time that gossip needs to tell the other nodes.
 const leaveTimeout = 2 * time.Minute
 
-// processEnv is the environment variable that marks every process of a cluster. Its
-// value is the node's directory. An agent's commands inherit it, so they can be found
-// even after their parent has died.
+// processEnv is the environment variable that marks every process of a cluster. Its value is the
+// node's directory. The commands that an agent starts inherit the variable, so findProcesses can
+// find them even after their parent has died.
 const processEnv = "CONSULEXEC_DEVCLUSTER"
 
 var (
@@ -36,7 +36,7 @@ var (
 	errNotRunning = errors.New("the agent is not running")
 )
 
-// An agent is one node's Consul agent. Each restart gives it a new process.
+// An agent is the Consul agent of one node. Each restart replaces its process.
 type agent struct {
 	node   Node
 	binary string
@@ -46,20 +46,21 @@ type agent struct {
 	token  string // the secret of the agent's own ACL token; empty without ACLs
 	client *api.Client
 
-	// Except on Windows, group kills the agent if this program dies. It also keeps Ctrl-C away, so that a
-	// program which handles that can close the cluster in order.
+	// group is the agent's process group, which has no effect on Windows. Elsewhere, it kills the
+	// agent if this program dies. It also shields the agent from Ctrl-C, so that a program that
+	// handles the signal can close the cluster cleanly.
 	group *procgroup.Group
 
 	mu sync.Mutex // guards the fields below
-	// process is nil after the agent was killed or shut down on request. It stays if it
-	// exits by itself.
+	// process is nil after the agent was killed or shut down on request. If the process exits by
+	// itself, the field remains set.
 	process *process
 	paused  bool
 }
 
 // A process is one process of an agent.
 type process struct {
-	isEnding atomic.Bool // it was killed, or asked to exit
+	isEnding atomic.Bool // the process is being killed, or was asked to exit
 
 	cmd  *exec.Cmd
 	done chan struct{} // closed when the process has exited
@@ -74,7 +75,8 @@ func (p *process) hasExited() bool {
 	}
 }
 
-// newAgent creates the agent's directory and process group, and reserves its ports. It does not start it.
+// newAgent creates the agent's directory and process group, and reserves its ports. It does not
+// start the agent.
 func newAgent(c *Cluster, node Node, host *host) (*agent, error) {
 	a := &agent{
 		node:   node,
@@ -123,7 +125,8 @@ func (a *agent) httpAddr() string {
 	return net.JoinHostPort(loopback, strconv.Itoa(a.ports.port(portHTTP)))
 }
 
-// clusterAddr returns the address at which other agents reach one of the agent's ports.
+// clusterAddr returns the address at which other agents reach one of this agent's ports. offset
+// selects the port, for example portSerfLAN.
 func (a *agent) clusterAddr(offset int) string {
 	return net.JoinHostPort(a.host.ip, strconv.Itoa(a.ports.port(offset)))
 }
@@ -175,7 +178,8 @@ func (a *agent) command() *exec.Cmd {
 	cmd.Dir = a.dir
 	a.group.Add(cmd)
 
-	// The last value of a variable wins: Node.Env may replace TMPDIR, but not the marker.
+	// If a variable appears twice, the last value wins. This order lets Node.Env override TMPDIR,
+	// but not processEnv.
 	cmd.Env = append(os.Environ(), "TMPDIR="+a.tempDir())
 	cmd.Env = append(cmd.Env, a.node.Env...)
 	cmd.Env = append(cmd.Env, processEnv+"="+a.dir)
@@ -201,8 +205,8 @@ func (a *agent) isRunningServer(datacenter string) bool {
 	return a.node.Server && a.node.Datacenter == datacenter && a.isResponsive()
 }
 
-// shouldAnswer reports whether the agent was neither killed, shut down nor paused. It
-// may still have exited by itself.
+// shouldAnswer reports whether the agent is expected to answer requests, because it was not killed,
+// shut down or paused on purpose. The agent may still have exited by itself.
 func (a *agent) shouldAnswer() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -216,7 +220,7 @@ func (a *agent) kill() error {
 		return nil
 	}
 
-	p.isEnding.Store(true) // first, so that nobody takes its exit for a crash
+	p.isEnding.Store(true) // set this first, so that the exit is not mistaken for a crash
 	err := p.cmd.Process.Kill()
 	if err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return err
@@ -241,14 +245,14 @@ func (a *agent) leave() error {
 	})
 }
 
-// shutDown calls request, which asks the process to exit, and waits for that.
+// shutDown calls request, which asks the process to exit, and then waits for the exit.
 func (a *agent) shutDown(request func(*os.Process) error) error {
 	p := a.currentProcess()
 	if p == nil || !a.isResponsive() {
 		return errors.New("the agent is not running or is paused")
 	}
 
-	p.isEnding.Store(true) // first, so that nobody takes its exit for a crash
+	p.isEnding.Store(true) // set this first, so that the exit is not mistaken for a crash
 	if err := request(p.cmd.Process); err != nil {
 		p.isEnding.Store(false)
 		return err
@@ -263,7 +267,7 @@ func (a *agent) shutDown(request func(*os.Process) error) error {
 	}
 }
 
-// forget records that p has exited on request, unless a restart has replaced it.
+// forget records that p exited on request. It does nothing if a restart has already replaced p.
 func (a *agent) forget(p *process) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -274,7 +278,7 @@ func (a *agent) forget(p *process) {
 	}
 }
 
-// pause stops the process and waits until that has taken effect.
+// pause sends SIGSTOP to the process and waits until the signal has taken effect.
 func (a *agent) pause() error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -313,7 +317,7 @@ func (a *agent) resume() error {
 	return nil
 }
 
-// checkRunning returns an error if there is no process, or if it has exited by itself.
+// checkRunning returns an error if the agent has no process, or if the process exited by itself.
 // The error wraps errPortInUse if the agent could not bind a port.
 func (a *agent) checkRunning() error {
 	p := a.currentProcess()
@@ -335,8 +339,8 @@ func (a *agent) checkRunning() error {
 	return fmt.Errorf("the agent has exited: %s", p.cmd.ProcessState)
 }
 
-// logTail returns the last lines of the log, at most 4 KiB. That is where an agent logs
-// the reason for a failure.
+// logTail returns the last lines of the agent's log, at most 4 KiB. That is where a failing agent
+// logs the reason.
 func (a *agent) logTail() string {
 	const maxBytes = 4096
 

@@ -15,9 +15,9 @@ import (
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
 
-// DefaultVersion is the Consul version that Binary builds if none is requested.
-// It is the oldest supported one and the quickest to build, so a first `go test`
-// finishes before its timeout even on a busy machine.
+// DefaultVersion is the Consul version that Binary builds if none is requested. It is the oldest
+// supported version and the quickest to build, so that the first `go test` finishes before its
+// timeout even on a busy machine.
 const DefaultVersion = "1.8.7"
 
 const (
@@ -25,22 +25,22 @@ const (
 	consulPackage = "github.com/hashicorp/consul" // Consul's main package
 )
 
-// errNoClone says that this is a downloaded module, which lacks tools/consul.
+// errNoClone means that Consul cannot be built, because this code comes from a downloaded module
+// instead of a clone of the repository. A downloaded module lacks the directory tools/consul.
 var errNoClone = errors.New("only a clone can build Consul: set CONSUL_BINARY to one")
 
-// Binary returns the absolute path of a Consul binary, from the first source that
-// applies:
+// Binary returns the absolute path of a Consul binary. It uses the first of these that applies:
 //
-//   - $CONSUL_BINARY, a path or a name on the PATH
-//   - $CONSUL_VERSION, such as "1.8.7", built from its module below tools/consul
-//   - [DefaultVersion], built
+//   - If $CONSUL_BINARY is set, it names the binary, either as a path or as a program on the PATH.
+//   - If $CONSUL_VERSION is set, for example to "1.8.7", Binary builds that version from its module
+//     below tools/consul.
+//   - Otherwise Binary builds [DefaultVersion].
 //
-// It ignores a "consul" that happens to be on the PATH, because nobody may have tested that version.
+// Binary ignores a "consul" that happens to be on the PATH, because its version may be untested.
 //
-// A built binary is cached in os.UserCacheDir, below consulexec. A build takes a few
-// minutes, and a line on standard error says so. Processes that need the same binary
-// share one build. When ctx ends, Binary stops waiting or building and returns its
-// cause.
+// A build takes a few minutes, which Binary announces on standard error. The result is cached in
+// the subdirectory consulexec of os.UserCacheDir, and processes that need the same version share
+// one build. When ctx ends, Binary stops waiting or building and returns the context's cause.
 func Binary(ctx context.Context) (string, error) {
 	if name := os.Getenv("CONSUL_BINARY"); name != "" {
 		path, err := exec.LookPath(name)
@@ -115,7 +115,8 @@ func waitForLock(ctx context.Context, name string) (*os.File, error) {
 	return lock, lockErr
 }
 
-// buildConsul builds the module for a version below tools/consul into the file output.
+// buildConsul builds a version of Consul from its module below tools/consul, and writes the binary
+// to the file output.
 func buildConsul(ctx context.Context, version, output string) error {
 	root, err := exec.CommandContext(ctx, "go", "list", "-m", "-f", "{{.Dir}}", thisModule).Output()
 	if err != nil {
@@ -130,7 +131,8 @@ func buildConsul(ctx context.Context, version, output string) error {
 			"set CONSUL_BINARY to test another one: %w", err)
 	}
 
-	// The build would download the modules too, but only one at a time for each processor.
+	// Download the modules first, with a high GOMAXPROCS. The build would download them too, but
+	// only as many at a time as the machine has processors.
 	if err := runGo(ctx, source, []string{"GOMAXPROCS=16"}, "list", "-deps", consulPackage); err != nil {
 		return err
 	}
@@ -139,7 +141,8 @@ func buildConsul(ctx context.Context, version, output string) error {
 	return runGo(ctx, source, nil, args...)
 }
 
-// runGo runs the go command in a module of Consul, with additional environment variables.
+// runGo runs the go command in the directory source, which contains the module for a version of
+// Consul. It adds env to the command's environment.
 func runGo(ctx context.Context, source string, env []string, args ...string) error {
 	var log strings.Builder
 	cmd := exec.CommandContext(ctx, "go", args...)
@@ -157,8 +160,9 @@ func runGo(ctx context.Context, source string, env []string, args ...string) err
 	return fmt.Errorf("go %s in %s: %w\n%s", args[0], source, err, &log)
 }
 
-// unusedDependencies are the largest parts of Consul that no test runs: the clients of cloud providers,
-// by which agents can find each other, and the configuration of Envoy.
+// unusedDependencies are the largest dependencies of Consul whose code no test runs. They are the
+// cloud providers' clients, which agents can use to find each other, and the packages for
+// configuring Envoy.
 var unusedDependencies = []string{
 	"github.com/Azure",
 	"github.com/aws",
@@ -169,20 +173,21 @@ var unusedDependencies = []string{
 	"k8s.io",
 }
 
-// buildFlags returns flags that make the build quicker, and the agents no slower. For each package, the
-// last -gcflags that matches it counts.
+// buildFlags returns flags that speed up the build without slowing down the agents. Their order
+// matters: for each package, the go command uses the last -gcflags that matches.
 func buildFlags() []string {
 	linkerFlags := []string{
 		"-s -w",
-		"-checklinkname=0", // on macOS, the x/net of 1.8.7 reaches into package syscall
+		"-checklinkname=0", // on macOS, the x/net in Consul 1.8.7 links to internals of syscall
 
-		// Otherwise each start of 1.8.7 creates /tmp/consul-test, which only Consul's own tests use.
+		// Without this flag, Consul 1.8.7 creates /tmp/consul-test each time it starts. Only
+		// Consul's own tests use that directory.
 		"-X github.com/hashicorp/consul/sdk/testutil.tmpdir=.",
 	}
 	flags := []string{
 		"-ldflags=" + strings.Join(linkerFlags, " "),
 		"-gcflags=all=-dwarf=false",
-		"-gcflags=std=", // as "go test" has just compiled it, which is also why there is no -trimpath
+		"-gcflags=std=", // reuse the standard library as "go test" built it; hence also no -trimpath
 	}
 	for _, dependency := range unusedDependencies {
 		flags = append(flags, "-gcflags="+dependency+"/...=-dwarf=false -N -l") // not optimized
@@ -190,8 +195,8 @@ func buildFlags() []string {
 	return flags
 }
 
-// buildEnv returns variables that keep the settings of the current build, such as a
-// test's, out of Consul's.
+// buildEnv returns the environment variables for building Consul. They keep the caller's Go
+// settings, such as those for a test, from affecting that build.
 func buildEnv() []string {
 	env := []string{
 		"CGO_ENABLED=0",
@@ -202,8 +207,8 @@ func buildEnv() []string {
 		"GOGC=400", // the compiler spends less time collecting garbage
 	}
 
-	// GOTOOLCHAIN may name a Go release for this library's tests that is too old for
-	// Consul.
+	// GOTOOLCHAIN may select a Go release that suits this library's tests but is too old to
+	// build Consul.
 	if strings.HasPrefix(os.Getenv("GOTOOLCHAIN"), "go") {
 		env = append(env, "GOTOOLCHAIN=auto")
 	}
@@ -223,8 +228,8 @@ func (v version) atLeast(major, minor int) bool {
 	return v.minor >= minor
 }
 
-// VersionAtLeast reports whether the Consul of [Binary] has this version or a later one. It fails the test
-// if there is no such binary.
+// VersionAtLeast reports whether the binary that [Binary] returns is Consul major.minor or later.
+// If there is no binary, it fails or skips the test, as [Start] does.
 func VersionAtLeast(tb testing.TB, major, minor int) bool {
 	tb.Helper()
 

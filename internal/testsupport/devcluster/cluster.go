@@ -2,9 +2,9 @@
 // and benchmarks. In a test, use [Start]; elsewhere, use [New]. The methods of
 // [Cluster] kill, pause and restart agents.
 //
-// Every agent is a process with its own ports on 127.0.0.1. [Config.Network] gives the
-// agents a network that can be partitioned. Several clusters can run at once, in one
-// process or in many. [Binary] says which Consul they run.
+// Every agent is a process with its own ports on 127.0.0.1. With [Config.Network], the agents
+// reach each other over a network that can be partitioned. Several clusters can run at once, in one
+// process or in many. [Binary] selects the Consul binary that the agents run.
 //
 // This package may change at any time.
 package devcluster
@@ -29,19 +29,19 @@ import (
 )
 
 const (
-	// readyTimeout bounds the wait for a cluster or a restarted node. An idle machine
-	// needs two to five seconds, a fully loaded one many times as long.
+	// readyTimeout limits the wait for a cluster or a restarted node to become ready. That takes
+	// two to five seconds on an idle machine, and many times as long on a fully loaded one.
 	readyTimeout = 5 * time.Minute
 
-	// portAttempts bounds the attempts to start a cluster when another program takes a
-	// port that was just free.
+	// portAttempts is how many times New tries to start a cluster if another program turns out to
+	// be using one of the agents' ports.
 	portAttempts = 4
 )
 
 // Config configures a cluster.
 type Config struct {
-	// Nodes are the cluster's agents. Every datacenter needs at least one server; an
-	// odd number is usual.
+	// Nodes are the cluster's agents. Every datacenter needs at least one server, and usually has
+	// an odd number of them.
 	Nodes []Node
 
 	// ACL turns access control on, with deny as the default policy. [Cluster.Client]
@@ -49,8 +49,8 @@ type Config struct {
 	// [Node.AgentPolicy].
 	ACL bool
 
-	// TLS is the configuration of the cluster's clients. If it is set, the agents' HTTP
-	// API is HTTPS only, and [Node.Config] has to name the agents' certificates.
+	// TLS is the TLS configuration for the clients that [Cluster.Client] returns. If it is set, the
+	// agents serve their API over HTTPS only, and [Node.Config] must specify their certificates.
 	TLS *tls.Config
 
 	// Network gives each agent a network namespace of its own, as if it had its own
@@ -65,44 +65,45 @@ type Node struct {
 	// directory name.
 	Name string
 
-	// Datacenter defaults to "dc1". Datacenters are joined over WAN. The first node's
-	// datacenter is the primary one.
+	// Datacenter defaults to "dc1". Several datacenters are federated over the WAN. The first
+	// node's datacenter is the primary datacenter.
 	Datacenter string
 
-	// Site names the place where the node is, such as a data hall. Without
-	// Config.Network it has no effect.
+	// Site names the node's location, such as a data hall. [Cluster.Cut] separates nodes whose
+	// sites differ. Without Config.Network, Site has no effect.
 	Site string
 
 	// Server makes the agent a server instead of a client.
 	Server bool
 
-	// ExecDisabled leaves remote exec off, which is Consul's default since 0.8. This
-	// package turns it on otherwise.
+	// ExecDisabled leaves remote exec off, which has been Consul's default since 0.8. If
+	// ExecDisabled is false, this package turns remote exec on.
 	ExecDisabled bool
 
 	// Services are the services registered with the agent. They have no health checks.
 	Services []Service
 
-	// AgentPolicy holds ACL rules for the agent's own token, added to the rules that
-	// register the node and its services. The default allows writes below "_rexec".
-	// Without that permission an agent neither acknowledges nor runs a job: to test
-	// that, set `key_prefix "_rexec" { policy = "deny" }`. Without Config.ACL,
-	// AgentPolicy has no effect.
+	// AgentPolicy holds ACL rules for the agent's own token, in addition to the rules that let the
+	// agent register its node and services. Without Config.ACL, AgentPolicy has no effect.
+	//
+	// The default allows writes below "_rexec". An agent that lacks this permission neither
+	// acknowledges nor runs a job. To test such an agent, use
+	// `key_prefix "_rexec" { policy = "deny" }`.
 	AgentPolicy string
 
 	// Config is additional agent configuration in HCL or JSON. It overrides this
 	// package's settings.
 	Config string
 
-	// Env is added to this program's environment for the agent, in the form
-	// "name=value". The agent's commands inherit it. Unless Env sets TMPDIR, that is a
-	// directory which Close removes.
+	// Env lists environment variables in the form "name=value", which the agent receives in
+	// addition to this program's environment. The agent's commands inherit them. Unless Env sets
+	// TMPDIR, that variable names a directory that Close removes.
 	Env []string
 
-	// Start is a prefix for the agent's command line, for example {"nice", "-n", "19"}.
-	// It is used each time the agent starts. The program must replace itself with the
-	// agent, as the shell's exec does. It runs in the agent's own directory, which also
-	// holds the configuration and data.
+	// Start is a prefix for the agent's command line, for example {"nice", "-n", "19"}. It is used
+	// each time the agent starts. The program that it names must replace itself with the agent, as
+	// the shell's exec does. That program runs in the agent's own directory, which also holds the
+	// agent's configuration and data.
 	Start []string
 }
 
@@ -113,8 +114,9 @@ type Service struct {
 	Tags []string
 }
 
-// Nodes returns nodes for the datacenter dc1, named "server-1", "server-2", ... and
-// "client-1", "client-2", .... The caller may change them.
+// Nodes returns the given numbers of servers and clients for the datacenter dc1. The servers are
+// named "server-1", "server-2" and so on, and the clients "client-1", "client-2" and so on. The
+// caller may modify the nodes.
 func Nodes(servers, clients int) []Node {
 	var nodes []Node
 	for i := range servers {
@@ -149,15 +151,17 @@ type Cluster struct {
 	closeErr  error
 }
 
-// Start calls [New] for a test and fails the test at once on an error. It closes the
-// cluster when the test ends. If the test has failed, it first logs the agents' last
-// log lines.
+// Start calls [New] for a test, and closes the cluster when the test ends. If the test failed, the
+// last lines of the agents' logs are written to the test's log first.
+//
+// If Consul cannot be built because this module is not a clone of the repository, Start calls
+// [testenv.Unavailable]. Any other error from New fails the test at once.
 func Start(tb testing.TB, cfg Config) *Cluster {
 	tb.Helper()
 
 	c, err := New(tb.Context(), cfg)
 	if errors.Is(err, errNoClone) {
-		testenv.Unavailable(tb, "%v", err) // as in a user's "go test all"
+		testenv.Unavailable(tb, "%v", err) // happens when a user of the library runs "go test all"
 	}
 	if err != nil {
 		tb.Fatal(err)
@@ -178,15 +182,14 @@ func Start(tb testing.TB, cfg Config) *Cluster {
 // New starts the agents and waits until the cluster is ready, which means:
 //
 //   - Every datacenter has a leader.
-//   - Every agent's gossip knows all nodes of its datacenter.
+//   - Every agent has learned of all nodes in its datacenter through gossip.
 //   - Every node is in the catalog with its services, and its serfHealth check passes.
-//   - Every agent can create sessions, write keys, and read keys in the other
-//     datacenters.
+//   - Every agent can create sessions, write keys, and read keys in the other datacenters.
 //
-// If ctx ends first, or the cluster is not ready after five minutes, New returns an
-// error and leaves no process running. The error says what is missing and holds the
-// agents' last log lines; if the caller cancelled ctx, it is only the cause. After New
-// has returned, ctx has no effect.
+// If ctx ends first, or the cluster is not ready after five minutes, New returns an error and
+// leaves no process running. The error says what is missing, and includes the last lines of the
+// agents' logs. If the caller cancelled ctx, however, the error reports only the context's cause.
+// After New has returned, ctx has no effect.
 func New(ctx context.Context, cfg Config) (*Cluster, error) {
 	cfg.Nodes = slices.Clone(cfg.Nodes)
 	for i := range cfg.Nodes {
@@ -265,7 +268,8 @@ func (c *Cluster) start(ctx context.Context) error {
 		return err
 	}
 
-	// All agents get their ports first: each configuration names those of the servers.
+	// Reserve the ports of all agents first, because each agent's configuration lists the
+	// servers' ports.
 	for i, node := range c.nodes {
 		a, err := newAgent(c, node, c.network.host(i))
 		if err != nil {
@@ -297,8 +301,8 @@ func (c *Cluster) start(ctx context.Context) error {
 // directories. On systems other than Linux, commands that have left their agent's
 // process group keep running. Later calls return the first call's result.
 //
-// If a program dies without calling Close, its agents die too, except on Windows. A
-// later New on the machine kills their remaining commands and removes the directories.
+// If a program dies without calling Close, its agents die too, except on Windows. A later call of
+// New on the same machine kills the remaining commands and removes the directories.
 func (c *Cluster) Close() error {
 	c.closeOnce.Do(func() {
 		c.closeErr = wrapError("close", c.close())
@@ -306,11 +310,12 @@ func (c *Cluster) Close() error {
 	return c.closeErr
 }
 
-// close also has to cope with a cluster whose start has failed halfway.
+// close implements Close. It must also work for a cluster that was only partly started.
 func (c *Cluster) close() error {
 	var errs []error
 
-	// List the processes before killing the agents: a sweeper in its agent's PID namespace dies with it.
+	// List the processes before killing the agents. A sweeper (see removeSweeperFiles) that runs in
+	// its agent's PID namespace dies with the agent, and its arguments are needed below.
 	var processes []Process
 	if c.dir != "" {
 		var err error
@@ -322,7 +327,7 @@ func (c *Cluster) close() error {
 		errs = append(errs, a.kill())
 		a.group.Close()
 	}
-	c.network.close() // waits for connections that only the agents' exit closes
+	c.network.close() // waits for forwarded connections, so the agents must be killed first
 	if c.dir != "" {
 		errs = append(errs, killProcesses(c.dir))
 	}
@@ -349,21 +354,21 @@ func (c *Cluster) Nodes() []string {
 	return names
 }
 
-// Address returns the host and port of the node's HTTP API. A restart does not change
-// it.
+// Address returns the host and port of the node's HTTP API. The address stays the same when
+// the agent restarts.
 func (c *Cluster) Address(node string) string {
 	return c.agent(node).httpAddr()
 }
 
-// Client returns a client for the node's HTTP API. With Config.ACL it uses the
-// management token. It keeps enough idle connections for runs to read as fast as with
-// the library's own client.
+// Client returns a client for the node's HTTP API. With Config.ACL, the client uses the management
+// token. It keeps enough idle connections that a run reads as fast through it as through the client
+// that the library would create.
 func (c *Cluster) Client(node string) *api.Client {
 	return c.agent(node).client
 }
 
-// Leader returns the name of the datacenter's leader. An empty datacenter means the
-// primary one. Leader waits up to five minutes for an election to finish.
+// Leader returns the name of the datacenter's leader. If datacenter is empty, Leader uses the
+// primary datacenter. It waits up to five minutes for an election to finish.
 func (c *Cluster) Leader(datacenter string) (string, error) {
 	datacenter = cmp.Or(datacenter, c.primaryDatacenter())
 	ctx, cancel := context.WithTimeout(context.Background(), readyTimeout)
@@ -381,8 +386,8 @@ func (c *Cluster) Leader(datacenter string) (string, error) {
 	return name, wrapError("leader of "+datacenter, err)
 }
 
-// findLeader asks the running servers of a datacenter for their leader. It returns nil
-// if none of them names one that is running.
+// findLeader asks the running servers of a datacenter for their leader. It returns nil if no server
+// names a leader that is running.
 func (c *Cluster) findLeader(ctx context.Context, datacenter string) *agent {
 	for _, server := range c.agents {
 		if !server.isRunningServer(datacenter) {
@@ -411,8 +416,8 @@ type Process struct {
 	Args  []string // the command line
 }
 
-// Processes returns the agents and every process that they started, even if its agent
-// has exited. After Close there are none. It finds processes only on Linux.
+// Processes returns the running agents and every running process that an agent started, even if that
+// agent has since exited. After Close, the list is empty. Processes finds processes only on Linux.
 func (c *Cluster) Processes() ([]Process, error) {
 	processes, err := findProcesses(c.dir)
 	for i, p := range processes {
@@ -432,8 +437,8 @@ func (c *Cluster) Logs() string {
 	return logs.String()
 }
 
-// Log returns all that a node's agent has logged, also before restarts. It must not be
-// called after Close.
+// Log returns the complete log of a node's agent, including the part from before any restart. It
+// must not be called after Close.
 func (c *Cluster) Log(node string) (string, error) {
 	log, err := os.ReadFile(c.agent(node).logPath())
 	return string(log), wrapError("log of "+node, err)
@@ -468,7 +473,7 @@ func (c *Cluster) agent(node string) *agent {
 	panic(fmt.Sprintf("devcluster: no node %q; the cluster has %s", node, names))
 }
 
-// wrapError adds the action that failed to err. It returns nil if err is nil.
+// wrapError prefixes err with the action that failed. It returns nil if err is nil.
 func wrapError(action string, err error) error {
 	if err == nil {
 		return nil

@@ -41,20 +41,20 @@ func (c *Cluster) agentConfig(a *agent) map[string]any {
 		"log_level":           "INFO",
 
 		"retry_join": lanServers,
-		// The servers do not listen yet at the first attempt. With Consul's default of
-		// 30 s, every start would take that long.
+		// The first attempt to join fails, because the servers are not listening yet. With Consul's
+		// default interval, every start would therefore take 30 s.
 		"retry_interval": "1s",
-		// A node that has left joins again after a restart.
+		// Let a node that left the cluster join it again after a restart.
 		"rejoin_after_leave": true,
 
 		"performance": map[string]any{
-			// Fast elections, as in production. The default suits very small machines.
+			// Make elections as fast as in production. The default is meant for very small machines.
 			"raft_multiplier": 1,
 			// The default of 5 s is meant for the requests of a large cluster.
 			"leave_drain_time": "1s",
 		},
 
-		// Remote exec needs neither, and they slow the start or use the network.
+		// Remote exec needs neither of these features, which slow down the start or use the network.
 		"disable_update_check": true,
 		"connect":              map[string]any{"enabled": false},
 	}
@@ -72,8 +72,8 @@ func (c *Cluster) agentConfig(a *agent) map[string]any {
 	return config
 }
 
-// joinAddresses returns the Serf addresses of the servers in a datacenter (lan), and of
-// those in the other datacenters (wan).
+// joinAddresses returns the Serf addresses of the servers: lan for those in the given datacenter,
+// and wan for those in the other datacenters.
 func (c *Cluster) joinAddresses(datacenter string) (lan, wan []string) {
 	for _, a := range c.agents {
 		if !a.node.Server {
@@ -100,7 +100,7 @@ func (c *Cluster) portConfig(a *agent) map[string]int {
 		"grpc":     disabled,
 	}
 	ports[c.scheme] = a.ports.port(portHTTP)
-	if c.version.atLeast(1, 14) { // older versions reject the name
+	if c.version.atLeast(1, 14) { // older versions reject this setting
 		ports["grpc_tls"] = disabled
 	}
 	return ports

@@ -12,20 +12,19 @@ import (
 )
 
 const (
-	// dirPrefix begins the name of every cluster's directory.
+	// dirPrefix is the prefix of the name of every cluster's directory.
 	dirPrefix = "consulexec-devcluster-"
 
-	// lockSuffix is appended to a directory's name for its lock file. The file
-	// lies beside the directory, so that the lock is held while the directory
-	// is removed.
+	// lockSuffix is appended to a directory's name to form the name of its lock file. The file is next
+	// to the directory, not inside it, so that the lock can be held while the directory is removed.
 	lockSuffix = ".lock"
 )
 
-// errLocked is the error of tryLock if the lock is already held.
+// errLocked is returned by tryLock if the lock is already held.
 var errLocked = errors.New("locked")
 
-// makeDir creates and locks a cluster's directory. The lock protects it from
-// removeAbandoned.
+// makeDir creates and locks a cluster's directory, and returns its path and the lock file. The lock
+// keeps removeAbandoned from removing the directory.
 func makeDir(parent string) (string, *os.File, error) {
 	dir, err := os.MkdirTemp(parent, dirPrefix)
 	if err != nil {
@@ -64,7 +63,7 @@ func removeAbandoned(parent string) {
 			continue // a new directory may not be locked yet
 		}
 		if !isOwn(info) {
-			continue // any user can create such a name
+			continue // any user can create a directory with this prefix
 		}
 
 		dir := filepath.Join(parent, entry.Name())
@@ -77,14 +76,18 @@ func removeAbandoned(parent string) {
 	}
 }
 
-// removeSweeperFiles removes the files outside of a cluster's directory that a killed sweeper would have
-// removed later. It does nothing unless args is the command line of a sweeper.
+// removeSweeperFiles cleans up on behalf of a sweeper that was killed. args is the command line of
+// a process, and removeSweeperFiles does nothing unless that process is a sweeper.
+//
+// A sweeper is the background process that the library starts on a node to delete the files of
+// finished runs (see docs/internals/runner.md). Some of those files are outside the cluster's
+// directory, so removing that directory would leave them behind.
 func removeSweeperFiles(args []string) {
 	i := slices.Index(args, "consulexec-sweeper")
 	if i < 0 || i+1 == len(args) {
 		return
 	}
-	checksum := args[i+1] // of its agent
+	checksum := args[i+1] // identifies the sweeper's agent in file names
 	if _, err := strconv.ParseUint(checksum, 10, 32); err != nil {
 		return // the patterns below could match the files of other agents
 	}
@@ -104,8 +107,9 @@ func removeSweeperFiles(args []string) {
 	}
 }
 
-// AgentEnv returns variables for an agent that a test starts without a Cluster. When the test ends, the
-// processes and the files that its jobs have left are removed.
+// AgentEnv returns environment variables for an agent that a test starts without a Cluster. When
+// the test ends, the files that the agent's jobs left behind are removed. On Linux, the processes
+// that inherited these variables are killed first.
 func AgentEnv(tb testing.TB) []string {
 	tb.Helper()
 

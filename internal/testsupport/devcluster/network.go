@@ -13,20 +13,20 @@ import (
 
 // A network holds the hosts of a cluster's agents.
 //
-// Without Config.Network, all agents share this machine as their host. With it, each
-// agent has a host of its own. The hosts of a site share a bridge with the subnet
-// 10.<site>.0.0/16, and a router connects the bridges.
+// Without Config.Network, this machine is the host of all agents. With Config.Network, each agent
+// has a host of its own. The hosts of a site share a bridge with the subnet 10.<site>.0.0/16, and a
+// router connects the bridges.
 //
-// Each of these hosts is an anonymous network namespace, and so is the router with its
-// bridges. The kernel removes a namespace and its links when its last thread or process
-// exits. So a network disappears with this program, even if the program is killed.
+// Each of these hosts is an anonymous network namespace, and so is the router, whose namespace also
+// contains the bridges. The kernel removes a namespace and its links when the last thread or process in
+// it exits. The network therefore disappears with this program, even if the program is killed.
 type network struct {
 	hosts  []*host
 	router *host // nil if this machine is the only host
 }
 
-// CheckNetwork returns an error that says why this machine cannot run clusters with
-// Config.Network, or nil if it can. It creates a small network to find out.
+// CheckNetwork returns nil if this machine can run clusters with Config.Network, and otherwise an
+// error that says why not. It creates a small network to find out.
 func CheckNetwork() error {
 	n, err := newNamespaceNetwork([]Node{{Site: "a"}, {Site: "b"}})
 	if err != nil {
@@ -77,7 +77,7 @@ func (n *network) build(nodes []Node) error {
 	return n.startRouting()
 }
 
-// addSite gives the router a bridge for a site.
+// addSite adds a bridge for a site to the router.
 func (n *network) addSite(site int) error {
 	return n.router.configure(
 		fmt.Sprintf("link add site%d up type bridge", site),
@@ -135,7 +135,7 @@ func (n *network) setIPForward(value string) error {
 		return errors.New("the cluster has no Config.Network")
 	}
 
-	// Each namespace has its own file of this name.
+	// This setting is per namespace, so writing it on the router's thread affects only the router.
 	return n.router.thread.do(func() error {
 		return os.WriteFile("/proc/sys/net/ipv4/ip_forward", []byte(value), 0)
 	})
@@ -157,12 +157,12 @@ type host struct {
 	ip        string
 	namespace string // the path of the namespace in /proc; empty for this machine's own
 
-	listener   net.Listener   // of expose, or nil
-	forwarding sync.WaitGroup // the goroutines of expose
+	listener   net.Listener   // opened by expose, or nil
+	forwarding sync.WaitGroup // counts the goroutines that accept and forward connections
 }
 
-// errMainThread is the error of enterNewNamespace on the main thread. That thread
-// cannot exit before the program does, so its namespace would never be removed.
+// errMainThread is returned by enterNewNamespace if it is called on the main thread. That thread cannot
+// exit before the program does, so its namespace could not be removed when the host is closed.
 var errMainThread = errors.New("this is the main thread")
 
 // newNamespaceHost returns a host in a new network namespace.
@@ -176,8 +176,8 @@ func newNamespaceHost() (*host, error) {
 		return h, nil
 	}
 
-	// Close h only after the retry: while h occupies the main thread, the retry gets
-	// another one.
+	// Close h only after the retry below. As long as h occupies the main thread, the retry has to
+	// use a different thread.
 	defer h.close()
 	if errors.Is(err, errMainThread) {
 		return newNamespaceHost()
@@ -243,8 +243,8 @@ func (h *host) forward(client net.Conn) {
 	io.Copy(client, agent)
 }
 
-// close ends the host's thread. The agent must have exited, since that is what closes
-// the forwarded connections.
+// close ends the host's thread. The agent must already have exited, because close waits for the
+// forwarded connections, which are closed by the agent's exit.
 func (h *host) close() {
 	if h.listener != nil {
 		h.listener.Close()

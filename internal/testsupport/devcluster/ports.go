@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// loopback is the address of all agents, which differ by port. Other addresses
-// of 127.0.0.0/8 would do on Linux and Windows, but not on macOS.
+// loopback is the address that all agents share; they differ only in their ports. Giving each agent
+// its own address in 127.0.0.0/8 would work on Linux and Windows, but not on macOS.
 const loopback = "127.0.0.1"
 
 // Offsets of an agent's ports in its block.
@@ -23,19 +23,19 @@ const (
 )
 
 const (
-	// firstPort and lastPort bound the blocks. They avoid the ports of
-	// well-known servers and those for outgoing connections (from 32768 on
-	// Linux, from 49152 elsewhere).
+	// firstPort and lastPort delimit the range from which blocks are taken. The range avoids the
+	// ports of well-known servers, and the ephemeral ports that outgoing connections use (from
+	// 32768 on Linux, and from 49152 elsewhere).
 	firstPort = 20000
 	lastPort  = 31999
 
 	portBlocks = (lastPort - firstPort + 1) / portsPerAgent
 )
 
-// A portBlock is the port range of one agent. A listener on its first port reserves it
-// across processes: a process that cannot listen there tries another block. If an
-// unrelated program has one of the other ports, the agent exits, and New starts the
-// cluster again on other ports.
+// A portBlock is the port range of one agent. A listener on the first port reserves the block, even
+// against other processes, because reservePorts skips a block in which it cannot listen. If an
+// unrelated program is using one of the other ports, the agent exits, and New starts the cluster
+// again on different ports.
 type portBlock struct {
 	base        int
 	reservation net.Listener
@@ -43,7 +43,7 @@ type portBlock struct {
 
 // reservePorts reserves a free block.
 func reservePorts() (portBlock, error) {
-	// A random start makes processes compete for the same block only rarely.
+	// Start at a random block, so that processes rarely compete for the same one.
 	start := rand.IntN(portBlocks)
 	for i := range portBlocks {
 		block := (start + i) % portBlocks
@@ -66,8 +66,9 @@ func (b portBlock) release() {
 	b.reservation.Close()
 }
 
-// ReservePort returns a port of 127.0.0.1 for a server that a test runs beside its cluster. Until the test
-// ends, no agent, other test or outgoing connection takes the port, even while that server is down.
+// ReservePort returns a port on 127.0.0.1 for a server that a test runs alongside its
+// cluster. Until the test ends, no agent, other test or outgoing connection uses the port,
+// even while that server is down.
 func ReservePort(tb testing.TB) int {
 	tb.Helper()
 

@@ -49,9 +49,9 @@ func allThreadsStopped(pid int) bool {
 	return true
 }
 
-// findProcesses returns the processes of the cluster in dir. It finds them by their
-// environment, since a command has a process group of its own and its parent may be
-// dead.
+// findProcesses returns the processes of the cluster whose directory is dir. It recognizes them by
+// processEnv in their environment. Process groups and parents are no help, because a command has a
+// process group of its own, and its parent may be dead.
 func findProcesses(dir string) ([]Process, error) {
 	entries, err := os.ReadDir("/proc")
 	if err != nil {
@@ -69,15 +69,16 @@ func findProcesses(dir string) ([]Process, error) {
 			continue
 		}
 
-		cmdline, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)) // it may have exited
+		cmdline, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)) // the process may have exited
 		args := strings.Split(strings.TrimSuffix(string(cmdline), "\x00"), "\x00")
 		processes = append(processes, Process{PID: pid, Node: node, Args: args})
 	}
 	return processes, nil
 }
 
-// nodeOfProcess returns the node of a process, if it belongs to the cluster in dir. A
-// process that has exited, even a zombie, has no environment and so no node.
+// nodeOfProcess returns the name of the node to which a process belongs, and reports whether the
+// process is part of the cluster in dir. A process that has exited, even a zombie, has no
+// environment, and so belongs to no node.
 func nodeOfProcess(pid int, dir string) (node string, ok bool) {
 	environ, err := os.ReadFile(fmt.Sprintf("/proc/%d/environ", pid))
 	if err != nil {
@@ -96,11 +97,11 @@ func nodeOfProcess(pid int, dir string) (node string, ok bool) {
 // that, for example during I/O.
 const exitTimeout = 10 * time.Second
 
-// killProcesses kills the processes of the cluster in dir until there are none. It
-// gives up if one of them outlives SIGKILL by exitTimeout.
+// killProcesses kills the processes of the cluster in dir until there are none. It gives up if a
+// process is still running exitTimeout after it was sent SIGKILL.
 func killProcesses(dir string) error {
-	// The timeout is for each process. On a busy machine a scan of /proc can take longer
-	// than exitTimeout, and new processes start meanwhile.
+	// Apply the timeout to each process separately. On a busy machine, a single scan of /proc can
+	// take longer than exitTimeout, and new processes start in the meantime.
 	killedAt := make(map[int]time.Time)
 	for {
 		scanStart := time.Now()
@@ -132,8 +133,8 @@ func killProcesses(dir string) error {
 
 // killProcess kills a process if it still belongs to the cluster in dir.
 func killProcess(pid int, dir string) error {
-	// FindProcess pins the process, so the signal cannot hit another one that gets the
-	// same ID after the check below.
+	// Call FindProcess before the check below. It opens a handle to the process, so the signal
+	// cannot reach another process that reuses the PID after the check.
 	process, err := os.FindProcess(pid)
 	if err != nil {
 		return err

@@ -13,7 +13,7 @@ func enterNewNamespace() (namespace string, err error) {
 // way to check.
 func allThreadsStopped(int) bool { return true }
 
-// findProcesses finds none: only Linux shows a process's environment to
+// findProcesses returns no processes, because only Linux shows a process's environment to
 // other programs.
 func findProcesses(string) ([]Process, error) { return nil, nil }
 

@@ -25,7 +25,7 @@ func isOwn(info os.FileInfo) bool {
 // tryLock locks the file, or returns errLocked. The lock is released when the file is
 // closed, or when this process dies.
 func tryLock(name string) (*os.File, error) {
-	// In /tmp, another user may have planted a link under that name.
+	// Do not follow symbolic links: in /tmp, another user may have planted one under this name.
 	f, err := os.OpenFile(name, os.O_CREATE|os.O_RDWR|syscall.O_NOFOLLOW, 0o600)
 	if err != nil {
 		return nil, err

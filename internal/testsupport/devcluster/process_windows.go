@@ -17,7 +17,8 @@ func resumeProcess(*os.Process) error {
 	return errCannotPause
 }
 
-// isOwn assumes that a temporary file belongs to this user: each has a directory of their own.
+// isOwn assumes that a temporary file belongs to the current user, because on Windows each user has
+// their own temporary directory.
 func isOwn(os.FileInfo) bool { return true }
 
 // tryLock locks the file, or returns errLocked. It opens the file without

@@ -14,25 +14,25 @@ import (
 )
 
 const (
-	// The interval of poll grows with the time that has passed, because forty agents
-	// that are polled constantly start more slowly.
+	// The interval between poll's attempts grows with the time that has passed, because constant
+	// polling slows down the start of a large cluster, such as one of forty agents.
 	minPollInterval = 50 * time.Millisecond
 	maxPollInterval = time.Second
 
 	// checkTimeout bounds one readiness check, so that a request that hangs is retried.
 	checkTimeout = 20 * time.Second
 
-	// gossipTimeout is how long gossip may take to tell an agent of another one. After
-	// that, gossip has probably missed it.
+	// gossipTimeout is how long waitReady allows for gossip to tell one agent about another. After
+	// that time, the message was probably lost, so waitReady tells the agent to join the other.
 	gossipTimeout = 20 * time.Second
 
-	// serfHealth is the ID of the check in which the leader records what gossip knows of
-	// a node.
+	// serfHealth is the ID of the health check in which the leader records whether gossip
+	// considers a node alive.
 	serfHealth = "serfHealth"
 )
 
-// poll calls f until it returns nil. If ctx ends first, the error wraps the cause of
-// ctx and f's last error.
+// poll calls f until f returns nil. If ctx ends first, poll returns an error that wraps both the
+// context's cause and the last error from f.
 func poll(ctx context.Context, f func() error) error {
 	start := time.Now()
 	var lastErr error
@@ -41,7 +41,7 @@ func poll(ctx context.Context, f func() error) error {
 		if err == nil {
 			return nil
 		}
-		// An error from before the end of ctx says more than one caused by it.
+		// Prefer an error from before ctx ended. It says more than an error that the end of ctx caused.
 		if ctx.Err() == nil || lastErr == nil {
 			lastErr = err
 		}
@@ -55,8 +55,8 @@ func poll(ctx context.Context, f func() error) error {
 	}
 }
 
-// pollAgents polls f concurrently for every agent that should answer. It gives up on
-// all of them as soon as one agent exits. Errors begin with label.
+// pollAgents polls f concurrently for every agent that should answer (see agent.shouldAnswer). If one
+// of those agents exits by itself, pollAgents gives up on all of them. Its errors begin with label.
 func (c *Cluster) pollAgents(
 	ctx context.Context, label string, f func(context.Context, *agent) error,
 ) error {
@@ -73,7 +73,8 @@ func (c *Cluster) pollAgents(
 			err := poll(ctx, func() error {
 				err := a.checkRunning()
 
-				// Another goroutine may kill the agent on purpose at any time, so this comes second.
+				// Another goroutine may kill the agent on purpose at any time. Check for that after
+				// checkRunning, so that such an exit is not mistaken for a crash.
 				if !a.shouldAnswer() {
 					return nil
 				}
@@ -90,7 +91,7 @@ func (c *Cluster) pollAgents(
 	}
 	wg.Wait()
 
-	// If an agent has exited, the errors of the others are only a consequence.
+	// If an agent exited, report only that. The other agents' errors are merely a consequence.
 	if cause := context.Cause(ctx); cause != nil && !errors.Is(cause, ctx.Err()) {
 		return cause
 	}
@@ -120,7 +121,7 @@ func (c *Cluster) waitReady(ctx context.Context) error {
 
 		err := c.checkReady(ctx, a)
 
-		// Introduce two agents to each other if gossip has failed to.
+		// If gossip has not told this agent about another one in time, make it join that agent.
 		var unknown *unknownMemberError
 		if errors.As(err, &unknown) && time.Since(start) > gossipTimeout {
 			path := "/v1/agent/join/" + unknown.member.clusterAddr(portSerfLAN)
@@ -131,11 +132,11 @@ func (c *Cluster) waitReady(ctx context.Context) error {
 	})
 }
 
-// checkReady returns an error that says what is missing, unless the agent is ready.
+// checkReady returns nil if the agent is ready, and otherwise an error that says what is missing.
 func (c *Cluster) checkReady(ctx context.Context, a *agent) error {
-	// An event is delivered promptly only to the nodes that the sender's gossip knows.
-	// This check comes first: until an agent knows a server, it logs an error for every
-	// other request.
+	// The members matter because an event is delivered promptly only to the nodes that its sender
+	// knows through gossip. Check them first, because an agent that does not know a server yet logs
+	// an error for each of the other requests.
 	if err := c.checkMembers(ctx, a); err != nil {
 		return fmt.Errorf("members: %w", err)
 	}
@@ -157,7 +158,7 @@ func (c *Cluster) checkReady(ctx context.Context, a *agent) error {
 	return c.checkRemoteReads(ctx, a)
 }
 
-// An unknownMemberError says that gossip has not told an agent that member is alive.
+// An unknownMemberError means that an agent has not learned through gossip that member is alive.
 type unknownMemberError struct {
 	member *agent
 }
@@ -166,8 +167,8 @@ func (e *unknownMemberError) Error() string {
 	return e.member.node.Name + " is not known as alive"
 }
 
-// checkMembers returns an error unless the agent's gossip knows that the agents of its
-// datacenter which should answer are alive.
+// checkMembers returns an error unless a has learned through gossip that its peers are alive. Its
+// peers are the agents in the same datacenter that should answer.
 func (c *Cluster) checkMembers(ctx context.Context, a *agent) error {
 	// Member states, as in package serf.
 	const (
@@ -175,15 +176,15 @@ func (c *Cluster) checkMembers(ctx context.Context, a *agent) error {
 		statusLeaving = 2
 	)
 
-	// api.Agent.Members takes no context.
+	// Use a raw query, because api.Agent.Members does not accept a context.
 	var members []api.AgentMember
 	_, err := a.client.Raw().Query("/v1/agent/members", &members, queryOptions(ctx))
 	if err != nil {
 		return err
 	}
 
-	// An agent may be listed as leaving for minutes after it has come back, although
-	// events reach it.
+	// Count a leaving member as alive. An agent may be listed as leaving for minutes after it has
+	// rejoined, although events reach it.
 	alive := make(map[string]bool)
 	for _, member := range members {
 		alive[member.Name] = member.Status == statusAlive || member.Status == statusLeaving
@@ -221,9 +222,9 @@ func checkCatalog(ctx context.Context, a *agent) error {
 		return errors.New("the node is missing")
 	}
 
-	// The entry that the leader writes for a node lacks tagged addresses and metadata. If
-	// it has replaced the agent's own entry, the agent restores that only a minute later.
-	// So wait for it only if the node has metadata.
+	// Both the leader and the agent write the node's entry, but the leader's version lacks tagged
+	// addresses and metadata. If that version overwrites the agent's, the agent takes a minute to
+	// restore its own. So wait for the agent's version only if the node is configured with metadata.
 	writtenByLeader := len(entry.Node.TaggedAddresses) == 0
 	if writtenByLeader && strings.Contains(a.node.Config, "node_meta") {
 		return errors.New("the agent has not registered its metadata yet")

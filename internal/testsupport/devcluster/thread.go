@@ -2,7 +2,7 @@ package devcluster
 
 import "runtime"
 
-// A thread runs functions on a dedicated OS thread, which lives until close.
+// A thread runs functions on a dedicated OS thread, which lives until close is called.
 //
 // Agents are started on such a thread, because a network namespace belongs to a thread.
 type thread struct {

@@ -10,37 +10,38 @@ import (
 )
 
 const (
-	// nodeEnv is the environment variable in which each agent has its node's name.
+	// nodeEnv is the environment variable that contains the name of an agent's node.
 	nodeEnv = "NODE"
 
 	// exitCode is the exit status of a Command. No shell or agent produces it by itself.
 	exitCode = 7
 
-	// numLines is how many lines a Command prints, which makes it take ten seconds.
+	// numLines is how many lines a Command prints. At two lines a second, that takes ten seconds.
 	numLines = 20
 
-	// restartPrefix and a node's name are the name of the file by which a command asks
-	// for a restart of that node's agent.
+	// restartPrefix, followed by a node's name, is the name of the file that a command creates to
+	// request a restart of that node's agent.
 	restartPrefix = "restart-"
 )
 
-// commandFormat is the text of a Command. Its arguments are the quoted directory, the
-// number of lines, a command to run after each line, and the exit status.
+// commandFormat is the format string for the text of a Command. Its arguments are the quoted
+// directory, the number of lines, a command to run after each line, and the exit status.
 const commandFormat = `d=%s; echo x >>"$d/marks"; i=0; ` +
 	`while [ $i -lt %d ]; do echo line $i; i=$((i+1)); %s; sleep 0.5; done; exit %d`
 
-// requestRestart makes a Command restart its own agent, like one that calls systemctl.
-// After the fifth line it creates the request file, and waits until that is removed, but for at most ten
-// minutes, in case the test was interrupted.
+// requestRestart is the shell code that makes a Command request a restart of its own agent, which
+// simulates a command that calls systemctl. After the fifth line of output, the code creates the
+// request file and waits until the test removes it. The wait is limited to ten minutes, in case the
+// test was interrupted.
 const requestRestart = `[ $i != 5 ] || { r="$d/` + restartPrefix + `$` + nodeEnv + `"; ` +
 	`: >"$r"; while [ -e "$r" ] && [ $((tries += 1)) -lt 3000 ]; do sleep 0.2; done; }`
 
-// A Command prints a line twice a second for ten seconds, and exits with 7. It counts in
-// a file how often it was started.
+// A Command is a shell command that prints a line twice a second for ten seconds, and then exits
+// with status 7. It records each start in a file, so that [Command.Starts] can count them.
 type Command struct {
-	Text string // for the shell
+	Text string // the command line, to be run by a shell
 
-	output string // all that it prints
+	output string // the complete expected output
 	dir    string
 }
 
@@ -63,13 +64,13 @@ func newCommand(dir, afterEachLine string) *Command {
 	}
 }
 
-// IsComplete reports whether a node's result is complete: it has every line once and in
-// order, and the right exit status.
+// IsComplete reports whether a node's result is complete, which means that output contains every
+// line once and in order, and that code is the expected exit status.
 func (c *Command) IsComplete(output string, code int) bool {
 	return output == c.output && code == exitCode
 }
 
-// Starts returns how often the command was started, on all nodes together.
+// Starts returns how many times the command was started, in total on all nodes.
 func (c *Command) Starts() (int, error) {
 	marks, err := os.ReadFile(filepath.Join(c.dir, "marks"))
 	if errors.Is(err, fs.ErrNotExist) {

@@ -1,6 +1,6 @@
-// Package faults injects faults into runs on a real cluster: agents die, connections
-// stall, sessions vanish. The integration tests check what then becomes of the runs, and
-// test/bench counts the complete results.
+// Package faults injects faults into runs on a real cluster: for example, agents die, connections
+// stall, or sessions vanish. The integration tests check how the runs cope with each fault, and
+// test/bench counts how many results are still complete.
 //
 // Start with [Groups], which lists the faults, and [Fault.Inject]. This package may
 // change at any time.
@@ -15,12 +15,12 @@ import (
 	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
 )
 
-// RecoveryTimeout is an argument for WithRecovery that outlasts the restart of an agent
-// and an election.
+// RecoveryTimeout is a timeout for WithRecovery that is long enough for an agent to restart and for
+// the servers to elect a leader.
 const RecoveryTimeout = 45 * time.Second
 
-// A Group is a list of faults that are injected into one cluster, one after the other.
-// Groups can run concurrently on a cluster each.
+// A Group is a list of faults that are injected into one cluster, one after the other. Different
+// groups can run concurrently, each on its own cluster.
 type Group struct {
 	Name   string
 	Faults []Fault
@@ -31,23 +31,23 @@ type Fault struct {
 	// Name describes the fault in the table of docs/internals/measurements.md.
 	Name string
 
-	// RecoveryTimeout is an argument for WithRecovery that outlasts the fault.
+	// RecoveryTimeout is a timeout for WithRecovery that is long enough to outlast the fault.
 	RecoveryTimeout time.Duration
 
 	restartsOnRequest bool // the command has to ask for a restart of its agent
 	inject            func(context.Context, *Target) error
 }
 
-// Groups are the faults that can be injected on every machine. Their clusters consist of
-// [Nodes].
+// Groups lists the faults that can be injected on any machine. Create the cluster for each
+// group from [Nodes].
 var Groups = []Group{
 	{Name: "servers", Faults: serverFaults},
 	{Name: "clients", Faults: clientFaults},
 	{Name: "sessions", Faults: sessionFaults},
 }
 
-// Network is the group of faults that need devcluster's Config.Network. Its cluster
-// consists of [Nodes], too.
+// Network is the group of faults that need [devcluster.Config.Network]. Create its cluster
+// from [Nodes], too.
 var Network = Group{Name: "network", Faults: networkFaults}
 
 var serverFaults = []Fault{
@@ -123,9 +123,9 @@ var networkFaults = []Fault{
 	},
 }
 
-// Nodes returns three servers and two clients, a cluster that survives the loss of a
-// server. The agents share tmp as their directory for temporary files. The last server
-// and the last client are at the site "far".
+// Nodes returns the nodes for a cluster of three servers and two clients, which survives the loss
+// of a server. The agents share tmp as their directory for temporary files. The last server and the
+// last client are at the site "far".
 func Nodes(tmp string) []devcluster.Node {
 	nodes := devcluster.Nodes(3, 2)
 	for i := range nodes {
@@ -135,16 +135,16 @@ func Nodes(tmp string) []devcluster.Node {
 			node.Site = "far"
 		}
 		if node.Server {
-			// A killed server keeps its vote, so the next one can be killed as soon as the
-			// first is back.
+			// Keep autopilot from removing a killed server from Raft. The server then keeps its
+			// vote, so the next server can be killed as soon as this one is back.
 			node.Config = `autopilot { cleanup_dead_servers = false }`
 		}
 	}
 	return nodes
 }
 
-// A Target is a run into which a fault is injected. It runs Command, and reaches the
-// cluster's client-1 through Proxy.
+// A Target describes the run into which a fault is injected. The run executes Command, and connects
+// to the agent client-1 of Cluster through Proxy.
 type Target struct {
 	Cluster *devcluster.Cluster
 	Proxy   *Proxy
@@ -160,9 +160,9 @@ func (f Fault) NewCommand(dir string) *Command {
 	return NewCommand(dir)
 }
 
-// Inject waits until the nodes have started the command, and then for delay. It then
-// injects the fault, and returns when the cluster is as it was before. If ctx ends
-// before the fault is due, Inject only returns an error that says so.
+// Inject waits until the nodes have started the command, and then waits for delay to pass. It then
+// injects the fault, and returns when the cluster is back in its previous state. If ctx ends before
+// the fault is due, Inject injects nothing and returns an error that says so.
 func (f Fault) Inject(ctx context.Context, target *Target, delay time.Duration) error {
 	if err := target.waitStarted(ctx); err != nil {
 		return err
@@ -175,8 +175,8 @@ func (f Fault) Inject(ctx context.Context, target *Target, delay time.Duration) 
 
 // waitStarted waits until every node that is going to start the command has done so.
 func (t *Target) waitStarted(ctx context.Context) error {
-	// startWindow is how long after the first node the last one may start the command.
-	// It is consulexec's default ack timeout: no node starts it later.
+	// startWindow is how long to wait for the other nodes after the first node starts the command.
+	// It equals consulexec's default ack timeout, after which no node starts the command.
 	const startWindow = 5 * time.Second
 
 	numNodes := len(t.Cluster.Nodes())

@@ -58,8 +58,8 @@ func terminateAgent(node string) func(context.Context, *Target) error {
 	}
 }
 
-// restartOnRequest restarts each agent whose command asks for that, until all commands
-// that were started have asked.
+// restartOnRequest restarts each agent whose command requests a restart. It returns when it has
+// served a request from every command that was started.
 func restartOnRequest(_ context.Context, t *Target) error {
 	deadline := time.Now().Add(2 * time.Minute)
 	restarts := 0
@@ -92,8 +92,7 @@ func restartOnRequest(_ context.Context, t *Target) error {
 	}
 }
 
-// stallClient holds back all that the client sends and receives for a minute, or until
-// the run ends.
+// stallClient blocks all traffic between the run and its agent for a minute, or until the run ends.
 func stallClient(ctx context.Context, t *Target) error {
 	t.Proxy.pause()
 	sleep(ctx, time.Minute)

@@ -5,22 +5,22 @@ import (
 	"sync"
 )
 
-// A Proxy is a TCP proxy between a client and an agent that can drop, forget or stall its
-// connections. Its methods are safe for concurrent use.
+// A Proxy is a TCP proxy between a client and an agent. It can close its connections, silently
+// discard their data, or stall them. Its methods are safe for concurrent use.
 type Proxy struct {
 	agentAddr  string
 	listener   net.Listener
 	goroutines sync.WaitGroup
 
 	mu        sync.Mutex            // guards the fields below
-	conns     map[net.Conn]net.Conn // for each connection of a client, that to the agent
-	forgotten map[net.Conn]bool     // the keys of conns whose data is discarded
+	conns     map[net.Conn]net.Conn // maps each client connection to its agent connection
+	forgotten map[net.Conn]bool     // the client connections whose data is discarded
 	peakConns int
 	resumed   chan struct{} // closed unless the proxy is paused
 	closed    bool
 }
 
-// NewProxy starts a proxy to the agent at a host and port.
+// NewProxy starts a proxy to the agent at agentAddr, which has the form "host:port".
 func NewProxy(agentAddr string) (*Proxy, error) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -39,7 +39,7 @@ func NewProxy(agentAddr string) (*Proxy, error) {
 	return p, nil
 }
 
-// Address returns the host and port for clients.
+// Address returns the host and port on which the proxy listens.
 func (p *Proxy) Address() string {
 	return p.listener.Addr().String()
 }
@@ -62,8 +62,8 @@ func (p *Proxy) DropConnections() {
 	}
 }
 
-// ForgetConnections discards all further data of the open connections, as a firewall does that has lost its
-// state. New ones work.
+// ForgetConnections makes the proxy silently discard all further data on the connections that are
+// currently open, like a firewall that has lost its state. New connections work normally.
 func (p *Proxy) ForgetConnections() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -93,7 +93,7 @@ func (p *Proxy) Close() {
 	p.goroutines.Wait()
 }
 
-// pause holds back all data, of open connections and of new ones, until resume.
+// pause holds back all data, on both open and new connections, until resume is called.
 func (p *Proxy) pause() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -179,7 +179,7 @@ func (p *Proxy) copy(dst, src net.Conn) {
 	buf := make([]byte, 32<<10)
 	for {
 		n, readErr := src.Read(buf)
-		p.waitWhilePaused() // a pause also hides that src was closed
+		p.waitWhilePaused() // a pause also delays closing dst when src is closed
 
 		if n > 0 && !p.isForgotten(dst, src) {
 			if _, err := dst.Write(buf[:n]); err != nil {

@@ -9,22 +9,26 @@ import (
 	"syscall"
 )
 
-// leaderProgram kills its process group at the end of its input, which comes however this program ends.
-// Its line of output says that it ignores the signals that a group may get before: SIGHUP from the kernel
-// if a member is stopped, and SIGTERM from a member's "kill 0".
+// leaderProgram is the shell program that a group's leader runs. It kills its process group when
+// its standard input reaches EOF. That input is a pipe from this program, so the EOF arrives no
+// matter how this program ends.
+//
+// The leader has to survive two signals that the group may receive earlier: SIGHUP, which the
+// kernel may send if a member is stopped, and SIGTERM, which a member may send with "kill 0". The
+// leader prints a line to tell New that it now ignores both.
 const leaderProgram = `trap '' HUP TERM; echo; read -r _; kill -s KILL 0`
 
-// A Group is a process group whose members are killed when this program ends. They do not get the
-// terminal's Ctrl-C.
+// A Group is a process group whose members are killed when this program ends. The members do not
+// receive the terminal's Ctrl-C.
 type Group struct {
 	leader *exec.Cmd
-	stdin  io.Closer // the leader's
+	stdin  io.Closer // the leader's standard input
 }
 
-// New starts the leader of a new group. The caller has to close the group.
+// New creates a group by starting its leader process. The caller must close the group.
 func New() (*Group, error) {
 	leader := exec.Command("/bin/sh", "-c", leaderProgram)
-	leader.Env = []string{} // Bash would obey TMOUT and SHELLOPTS, and kill too early or not at all
+	leader.Env = []string{} // TMOUT or SHELLOPTS could make Bash kill too early or not at all
 	leader.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 
 	stdin, err := leader.StdinPipe()
@@ -47,8 +51,8 @@ func New() (*Group, error) {
 	return g, nil
 }
 
-// Add makes cmd start in the group, and replaces its SysProcAttr. The descendants of cmd are members too,
-// unless they make groups of their own.
+// Add arranges for cmd to start in the group, by replacing cmd.SysProcAttr. The descendants of cmd
+// are members too, unless they create process groups of their own.
 func (g *Group) Add(cmd *exec.Cmd) {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pgid: g.leader.Process.Pid}
 }
@@ -56,5 +60,5 @@ func (g *Group) Add(cmd *exec.Cmd) {
 // Close sends SIGKILL to the members. It does not wait for them to exit.
 func (g *Group) Close() {
 	g.stdin.Close()
-	_ = g.leader.Wait() // it has killed itself too
+	_ = g.leader.Wait() // always an error, because the leader kills itself too
 }

@@ -2,7 +2,8 @@ package procgroup
 
 import "os/exec"
 
-// A Group does nothing on Windows. Its members get Ctrl-C, but outlive a program that is killed.
+// A Group does nothing on Windows. Its members receive Ctrl-C, but keep running if this
+// program is killed.
 type Group struct{}
 
 // New returns a group.

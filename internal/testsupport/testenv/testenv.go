@@ -1,6 +1,6 @@
-// Package testenv makes tests independent of the machine on which they run, and says which tests
-// are left out of a quick run. It imports nothing of this module, so that the tests of every package can
-// use it.
+// Package testenv makes tests independent of the machine on which they run, and decides which tests
+// are skipped in a quick test run. It imports no other package of this module, so that the tests of
+// every package can use it.
 package testenv
 
 import (
@@ -14,11 +14,11 @@ import (
 	"testing"
 )
 
-// UnsetConsulVariables removes the address, the token and the other settings of the
-// developer's own cluster from the environment. Consul's client would apply them to the
-// clusters of the tests. Call it from TestMain.
+// UnsetConsulVariables removes the CONSUL_* variables from the environment. They may contain the
+// address, token and other settings of the developer's own cluster, which Consul's client would
+// otherwise apply to the test clusters. Call it from TestMain.
 //
-// CONSUL_VERSION and CONSUL_BINARY remain, because they choose the Consul of the tests.
+// CONSUL_VERSION and CONSUL_BINARY remain set, because they select the Consul that the tests run.
 func UnsetConsulVariables() {
 	for _, variable := range os.Environ() {
 		name, _, _ := strings.Cut(variable, "=")
@@ -30,20 +30,23 @@ func UnsetConsulVariables() {
 	}
 }
 
-// SetParallel sets the default of -parallel, for tests that mostly wait. Otherwise a machine with one
-// processor would run them one after the other. Call it from TestMain, before the command line is parsed.
+// SetParallel sets the default of the -parallel flag to n. It is for tests that spend most of their
+// time waiting, which a machine with one processor would otherwise run one after the other. Call it
+// from TestMain, before the command line is parsed.
 func SetParallel(n int) {
 	if err := flag.Set("test.parallel", strconv.Itoa(n)); err != nil {
 		panic(err)
 	}
 }
 
-// noSkipVariable is 1 on a machine that should be able to run every test. .ci/run sets it for root.
+// noSkipVariable is the environment variable that is set to 1 on a machine that should be able to
+// run every test. The script .ci/run sets it when run as root.
 const noSkipVariable = "CONSULEXEC_TEST_NO_SKIP"
 
-// Unavailable ends a test that this machine cannot run, for lack of a program, a privilege or a feature of
-// the system. The test is skipped, or fails if CONSULEXEC_TEST_NO_SKIP is set to anything but 0. Use a
-// subtest to leave out only a part.
+// Unavailable ends a test that cannot run on this machine because a program, a privilege or a
+// feature of the system is missing. Normally it skips the test. If CONSULEXEC_TEST_NO_SKIP is set
+// to a nonempty value other than 0, it fails the test instead. To skip only part of a test, put
+// that part in a subtest.
 func Unavailable(tb testing.TB, format string, args ...any) {
 	tb.Helper()
 
@@ -54,8 +57,8 @@ func Unavailable(tb testing.TB, format string, args ...any) {
 	tb.Skip(reason)
 }
 
-// RequireProgram calls [Unavailable] unless a program is on the PATH. It is for programs that
-// a minimal system lacks, such as jq or uptime.
+// RequireProgram calls [Unavailable] unless the named program is on the PATH. Use it for programs
+// that a minimal system lacks, such as jq or uptime.
 func RequireProgram(t *testing.T, name string) {
 	t.Helper()
 
@@ -64,8 +67,9 @@ func RequireProgram(t *testing.T, name string) {
 	}
 }
 
-// RequireLinux calls [Unavailable] on other systems. It is for tests that need Linux, as when a node really
-// starts the runner, and that share a file with tests that run elsewhere too.
+// RequireLinux calls [Unavailable] unless the system is Linux. Use it for a test that needs Linux
+// but shares a file with portable tests. For example, a test needs Linux if a node really starts
+// the runner (the shell program that supervises a command).
 func RequireLinux(t *testing.T) {
 	t.Helper()
 
@@ -94,8 +98,8 @@ func RequireLong(t *testing.T) {
 // hasRaceDetector is set by the build tag race.
 var hasRaceDetector bool
 
-// HasRaceDetector reports whether the tests run with -race. The longest ones then run only a sample,
-// because the detector makes them about ten times as slow.
+// HasRaceDetector reports whether the tests run with -race. The longest tests then run only a
+// sample of their cases, because the race detector makes them about ten times slower.
 func HasRaceDetector() bool {
 	return hasRaceDetector
 }
@@ -109,7 +113,9 @@ func SkipIfShort(tb testing.TB) {
 	}
 }
 
-// Seeds returns how many of a random test's seeds to run: all with the build tag long.
+// Seeds returns how many seeds a randomized test should run, given that its full number of seeds is
+// all. With the build tag long, the result is all. Otherwise it is 2 under -short, and at most 8
+// without that flag.
 func Seeds(all uint64) uint64 {
 	switch {
 	case isLong:

@@ -14,10 +14,11 @@ const RepositoryRoot = "../.."
 // A CodeBlock is a fenced block of code in a Markdown file.
 type CodeBlock struct {
 	Language string // such as "go" or "sh"; empty if the block names none
-	Text     string // without the indentation that the block has in a list
+	Text     string // if the block is indented, as in a list, that indentation is removed
 }
 
-// codeBlockPattern has a block's indentation, language and text in its groups.
+// codeBlockPattern matches a fenced block of code. Its groups capture the block's indentation,
+// language and text.
 var codeBlockPattern = regexp.MustCompile("(?ms)^( *)```(\\w*)\n(.*?)^ *```$")
 
 // ReadDoc returns the content of a file. path is relative to the repository's root, such
@@ -47,13 +48,13 @@ func CodeBlocks(markdown string) []CodeBlock {
 	return blocks
 }
 
-// WithoutCodeBlocks returns the prose of a Markdown text.
+// WithoutCodeBlocks returns a Markdown text with its fenced blocks of code removed.
 func WithoutCodeBlocks(markdown string) string {
 	return codeBlockPattern.ReplaceAllString(markdown, "")
 }
 
-// DocBlock returns the text of the first block of code in a Markdown file that contains
-// substring. It fails the test if there is none. path is as for [ReadDoc].
+// DocBlock returns the text of the first block of code that contains substring, in the Markdown file at
+// path. It fails the test if there is no such block. path is relative to the repository's root.
 func DocBlock(t *testing.T, path, substring string) string {
 	t.Helper()
 
@@ -66,15 +67,17 @@ func DocBlock(t *testing.T, path, substring string) string {
 	return ""
 }
 
-// WriteDeployFile returns shell commands that copy a file of examples/deploy, such as "deploy.sh", into the
-// working directory. They have the file's text, so a test can replace its paths and times.
+// WriteDeployFile returns shell commands that create a copy of a file from examples/deploy, such as
+// "deploy.sh", in the working directory. The commands contain the file's text, so a test can
+// replace the paths and durations in it.
 func WriteDeployFile(t *testing.T, name string) string {
 	t.Helper()
 	return "cat >" + name + " <<'EOF'\n" + ReadDoc(t, "examples/deploy/"+name) + "EOF\n"
 }
 
-// DocTable returns the first table after a heading, such as "## Terms", of a Markdown file. Each row has its
-// cells by the titles of their columns. It fails the test if there is no row. path is as for [ReadDoc].
+// DocTable returns the rows of the first table after a heading, such as "## Terms", in the Markdown
+// file at path. Each row maps the titles of the columns to its cells. DocTable fails the test if it
+// finds no table with at least one row. path is relative to the repository's root.
 func DocTable(t *testing.T, path, heading string) []map[string]string {
 	t.Helper()
 
@@ -101,7 +104,7 @@ func DocTable(t *testing.T, path, heading string) []map[string]string {
 	return rows
 }
 
-// tablePattern has the line with a table's titles, and the lines of its rows, in its groups.
+// tablePattern matches a Markdown table. Its groups capture the header line and the lines of the rows.
 var tablePattern = regexp.MustCompile(`(?m)^(\|.*)\n\|[-|]+\n((?:\|.*\n)+)`)
 
 // tableCells returns the cells in one line of a table.

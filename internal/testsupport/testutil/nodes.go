@@ -11,8 +11,8 @@ import (
 	"github.com/consulexec/consulexec/exectest"
 )
 
-// Bubble runs test in a synctest bubble, with a new cluster of exectest. Hours pass
-// there in no time, and a goroutine that does not end fails the test.
+// Bubble runs test in a synctest bubble, with a new exectest server that has the given nodes. The
+// bubble has a fake clock, so hours pass in no time. A goroutine that never ends fails the test.
 func Bubble(t *testing.T, nodes []exectest.Option, test func(t *testing.T, srv *exectest.Server)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -22,7 +22,8 @@ func Bubble(t *testing.T, nodes []exectest.Option, test func(t *testing.T, srv *
 	})
 }
 
-// Node returns a node of exectest that runs command in place of any job.
+// Node returns an option that adds a node to an exectest server. Whatever job the node receives, it
+// runs command instead.
 func Node(name string, command exectest.Handler, options ...exectest.NodeOption) exectest.Option {
 	return exectest.Node(name, append(slices.Clip(options), exectest.Run(command))...)
 }
@@ -30,8 +31,7 @@ func Node(name string, command exectest.Handler, options ...exectest.NodeOption)
 // Up is a command that prints "up" and exits with 0.
 var Up = exectest.Answer("up\n", 0)
 
-// Sleeps returns a command that prints nothing, and exits with 0 after d or when it is
-// killed.
+// Sleeps returns a command that prints nothing. It exits with 0 after d, or as soon as it is killed.
 func Sleeps(d time.Duration) exectest.Handler {
 	return func(ctx context.Context, _ *exectest.Job) int {
 		sleep(ctx, d)
@@ -39,7 +39,7 @@ func Sleeps(d time.Duration) exectest.Handler {
 	}
 }
 
-// Counts returns a command that prints the numbers from 0 to n-1, one line each 0.3 s.
+// Counts returns a command that prints the numbers from 0 to n-1, one line every 0.3 s.
 func Counts(n int) exectest.Handler {
 	return func(ctx context.Context, j *exectest.Job) int {
 		for i := range n {
@@ -50,7 +50,7 @@ func Counts(n int) exectest.Handler {
 	}
 }
 
-// Dies returns a command that prints "begun", and whose agent dies d later.
+// Dies returns a command that prints "begun", waits for d, and then kills its own agent.
 func Dies(d time.Duration) exectest.Handler {
 	return func(ctx context.Context, j *exectest.Job) int {
 		fmt.Fprintln(j.Output, "begun")

@@ -12,21 +12,22 @@ import (
 	"github.com/consulexec/consulexec/exectest"
 )
 
-// PeekBody returns the body of a request, and leaves it to be read again. Only an
-// exectest.Action may call it, not a matcher.
+// PeekBody returns the body of a request, and leaves the body in place to be read again. It may be
+// called only from an exectest.Action, not from a fault's Match function.
 func PeekBody(r *http.Request) []byte {
 	body, _ := io.ReadAll(r.Body)
 	r.Body = io.NopCloser(bytes.NewReader(body))
 	return body
 }
 
-// Postpone returns a function that has the cluster execute a request, whatever its client has done by
-// then. Only an exectest.Action may call Postpone.
+// Postpone returns a function that passes r to next, so that the cluster executes the request
+// later. That works even if the client has given up on the request by then. Postpone may be called
+// only from an exectest.Action.
 func Postpone(r *http.Request, next http.Handler) (execute func()) {
 	body := PeekBody(r)
 
 	return func() {
-		// Another fault may let the request hang, or abort it with a panic.
+		// Another fault may make the request hang, or abort it with a panic, so guard against both.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), 10*time.Second)
 		defer cancel()
 		defer recoverFromAbort()
@@ -37,7 +38,8 @@ func Postpone(r *http.Request, next http.Handler) (execute func()) {
 	}
 }
 
-// recoverFromAbort ends a panic with an error, by which a fault aborts a request. Any other panic is a bug.
+// recoverFromAbort recovers from the panic with which a fault aborts a request. The value of such a
+// panic is an error, but not a runtime.Error. Any other panic is a bug, and is raised again.
 func recoverFromAbort() {
 	value := recover()
 	_, isError := value.(error)
@@ -49,7 +51,8 @@ func recoverFromAbort() {
 	}
 }
 
-// ExecuteLate returns an action that reports a failure, and executes the request after a delay.
+// ExecuteLate returns an action that answers a request with an error, but still executes the
+// request after delay.
 func ExecuteLate(delay time.Duration) exectest.Action {
 	return func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 		time.AfterFunc(delay, Postpone(r, next))

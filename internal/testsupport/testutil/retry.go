@@ -5,16 +5,17 @@ import (
 	"testing"
 )
 
-// maxRetries allows for a slow moment or two on a busy machine.
+// maxRetries is enough for a busy machine to be too slow once or twice.
 const maxRetries = 2
 
-// A RetryBudget allows two retries to a test and all its subtests together. If each had its own, they would
-// hide a bug that strikes only now and then. The zero value is ready, and safe for concurrent use.
+// A RetryBudget allows a test and all its subtests two retries in total. If each subtest had its
+// own retries, they would hide an intermittent bug. The zero value is ready to use, and a
+// RetryBudget is safe for concurrent use.
 type RetryBudget struct {
 	used atomic.Int32
 }
 
-// Take takes a retry for this reason, or fails the test at once if none is left.
+// Take uses up one retry and logs the reason. If no retry is left, it fails the test at once.
 func (b *RetryBudget) Take(t *testing.T, reason string) {
 	t.Helper()
 
