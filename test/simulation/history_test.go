@@ -779,7 +779,7 @@ func lastSuccess(c *call, starts []*execution, t instant) instant {
 }
 
 // floorOf returns the floor of a batch in nodes. A percentage is of those that its call must know of, because
-// "A later call with the same ID computes a lower floor" without nodes that have deregistered.
+// "A floor that is a percentage can shrink between calls with the same ID" if nodes have deregistered.
 func (h *history) floorOf(b *batch) int {
 	known := where(webNodes, func(node string) bool {
 		hasStarted := slices.ContainsFunc(b.earlier, func(e *execution) bool { return e.node == node })
