@@ -22,7 +22,8 @@ func shellName(path string) string {
 	return strings.TrimRight(name, "0123456789.-")
 }
 
-// hasPOSIXShell reports whether a POSIX shell runs the command, assuming that it has arguments.
+// hasPOSIXShell reports whether a POSIX shell runs the command. It assumes that the command has
+// arguments, in which case the node uses /bin/sh if the agent's $SHELL is another kind of shell.
 func (s *Spec) hasPOSIXShell() bool {
 	return s.ByAgentShell() || slices.Contains(posixShells, shellName(s.Shell))
 }
