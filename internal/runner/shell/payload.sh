@@ -35,9 +35,9 @@ unpack_payload() {
 # choose_payload_place: chooses where to unpack the payload. That is TMPDIR if TMPDIR is private
 # (see is_private_path) or /dev/shm is unusable, and /dev/shm otherwise.
 #
-# Node.js and other tools search all directories above a script, so only a private TMPDIR keeps a
-# script out of the reach of other users. If both places are shared, /dev/shm is the better one,
-# because commands are less likely to empty it.
+# Node.js and other tools look for code to load in all directories above a script. Only a private
+# TMPDIR keeps other users from planting code there. If both places are shared, /dev/shm is the
+# better one, because commands are less likely to empty it.
 # Reads: cx_shm, cx_shm_state, cx_tmp, cx_tmp_state
 # Sets: cx_payload_place, cx_payload_state
 choose_payload_place() {
@@ -88,7 +88,8 @@ take_payload() {
 # Agents that share a TMPDIR write identical files, and each agent removes its file when its job
 # ends. A job can therefore count only on its own agent's file, and no other job may move that file
 # away. But a job cannot tell which file is its own, unless all the others are gone. So it makes a
-# hard link, and moves a file only when it has reached the last candidate.
+# hard link to the first candidate that still exists. If that is the last candidate, the others are
+# gone and the file must be the job's own, so the job moves it instead.
 # Reads: cx_tmp, cx_tmp_state
 take_first_payload() {
 	set --

@@ -1,7 +1,7 @@
 # The action "read". A read is a status query from a client that only looks at a run, and it must
 # not affect the run. So a read never creates the marker "claimed", records no outcome, and
-# supersedes no query (see status.sh). No later job supersedes a read either. A read therefore ends
-# by itself after a while, in case its client is gone.
+# supersedes no query (see status.sh). No later job supersedes a read either, so a read whose client
+# is gone would keep waiting. To prevent that, a read ends by itself after a while.
 . ./variables.sh
 
 # answer_reader: carries out the action "read", and ends the job.
