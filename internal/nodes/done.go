@@ -6,8 +6,8 @@ import (
 )
 
 // Done reports whether the run was complete at listedAt, the time of the latest listing of the keys
-// that agents write. If listedAt is zero, Done reports whether the run is complete without needing
-// another listing.
+// that agents write. If listedAt is zero, Done returns true only if no listing is needed to tell
+// that the run is complete.
 func (c *Controller) Done(listedAt time.Time) bool {
 	s := c.set
 	if s.HasUnfinishedNodes() {
@@ -41,7 +41,7 @@ func (s *Set) HasUnfinishedNodes() bool {
 }
 
 // awaitsEnd reports whether the run has to wait for the command to end on n. It assumes that no
-// further node will get the job.
+// further node will get the job, so that no offer still depends on an outsider's outcome.
 func (s *Set) awaitsEnd(n *Node) bool {
 	switch {
 	case !n.isActive() || s.goal(n) == goalNone:

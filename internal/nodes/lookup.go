@@ -16,7 +16,7 @@ const (
 
 	// maxNodeLookups is the most silent nodes that one lookup checks individually, to see whether
 	// they have left the catalog. Each check costs a request. If more nodes are silent, the lookup
-	// notices failed agents, but no further nodes that have left.
+	// still notices failed agents, but does not notice that further nodes have left.
 	maxNodeLookups = 8
 )
 

@@ -5,7 +5,7 @@ import "time"
 // A node that has not acknowledged its offer is fenced, and then may get a new offer
 // for one of two reasons:
 //
-//   - A retry follows an event that Consul did not confirm, so that it may never have
+//   - A retry follows an event that Consul did not confirm, and that may never have
 //     gone out. It does not use up any of the ack timeout.
 //   - A re-offer follows an event that went out, but that gossip may not have delivered.
 const (

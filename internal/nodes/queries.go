@@ -185,9 +185,10 @@ func (s *Set) nextQueryAction(n *Node) (action, time.Time) {
 // the old session any more. Active nodes, and nodes whose offer had gone out, become due for a
 // status query. Nodes whose offer was still queued wait for a new offer.
 //
-// reason says why the old session was lost, and becomes the suspicion of the nodes to query. It is
-// nil if the run destroyed the session on purpose: for a gate or a wait for health, when it is not
-// waiting for any command, or to kill the commands, which needs no suspicion.
+// reason says why the old session was lost, and becomes the suspicion of the nodes to query. reason
+// is nil if the run destroyed the session on purpose. The run does so for a gate or a wait for
+// health, at which point it is not waiting for any command. It also does so to kill the commands,
+// and a kill needs no suspicion.
 func (c *Controller) SessionReplaced(reason error, now time.Time) {
 	s := c.set
 	for _, n := range s.nodes {

@@ -9,9 +9,9 @@ import (
 // runner.Trailer.Length.
 const unknownLength = -1
 
-// maxPreamble is how many bytes a stream keeps from the end of its preamble. That is enough for the
-// runner's outcome frame, which [runner.Trailer.IsAuthentic] looks for there, and for the begin
-// marker that follows the frame.
+// maxPreamble is how many bytes a stream keeps from the end of its preamble. That is enough for
+// [runner.Trailer.OutcomeFrame], which a query may print there to confirm its trailer, and for the
+// begin marker that follows the frame.
 const maxPreamble = 256
 
 // A stream is what the job of one dispatch prints on one node. An offer's stream contains all of

@@ -8,7 +8,8 @@ import "time"
 // node without trusting it:
 //
 //   - The run sends the node no event unless the offer could have reached it. Any agent can also
-//     replace the job of a query, and could otherwise run a command of its own on that node.
+//     replace the job of a query. Without this rule, an agent that forged a node's ack could run a
+//     command of its own on that node.
 //   - The node is not added to the record, because later calls query the nodes in the record.
 //   - All memory that the node holds counts against the limit on output, because there may be any
 //     number of invented nodes.
