@@ -20,7 +20,7 @@ type acceptedCall struct {
 	InstanceIDs string `json:",omitempty"`
 	Group       string `json:",omitempty"`
 	MaxFailures int    `json:",omitempty"`
-	HasFloor    bool   `json:",omitempty"` // if it is missing, later calls merely wait longer
+	HasFloor    bool   `json:",omitempty"` // if missing, later calls merely wait longer for suspects
 
 	index uint64 // the key's CreateIndex; the maximum for a call that was not read from Consul
 }
@@ -94,8 +94,8 @@ func (calls acceptedCalls) binding() []acceptedCall {
 }
 
 // onlyAddsNames reports whether call has the options of another accepted call plus WithNodes, as
-// when an operator repeats a deploy for a single node. Such a call need not bind later calls: a
-// call that omits the WithNodes is a repeat of that other call, which is allowed anyway.
+// when an operator repeats a deploy for a single node. Such a call need not bind later calls:
+// repeating it without WithNodes is the same as repeating the other call, which is allowed anyway.
 func (calls acceptedCalls) onlyAddsNames(call acceptedCall) bool {
 	if !call.namesItsNodes() {
 		return false

@@ -16,7 +16,7 @@ type Call struct {
 	Service     string         // the argument of WithService, or empty
 	InstanceIDs *regexp.Regexp // matches the instances of Service that count; nil means all
 	Group       string         // the deploy group, or empty
-	Successor   string         // the ID of the run for which this call only collects outcomes, or empty
+	Successor   string         // the ID of the run's successor if this call acts on its behalf, or empty
 	MaxNodes    int            // the argument of WithMaxNodes, or 0
 	MaxFailures int            // the failure limit, or 0
 	HasFloor    bool           // whether the floor for Service is at least one node

@@ -65,8 +65,8 @@ func postponeDeletion(ctx context.Context, s store, head Head, index uint64) err
 }
 
 // Sweep turns the expired records under a prefix into tombstones, and deletes the tombstones that
-// are due. It stops at the first failure and retries no request, because the next call will sweep
-// again.
+// are due. It allows no time for retries, and stops at the first failure, because the next call will
+// sweep again.
 func Sweep(ctx context.Context, client *consul.Client, prefix string) error {
 	index := store{layout: layout{prefix: prefix}, client: client}
 	hourFolders, err := index.list(ctx, index.expiryIndex(), "/", noRetry)
