@@ -20,9 +20,9 @@ var localhostPattern = regexp.MustCompile(`^(https?://)?(?i:localhost(?:\.locald
 // could wait there until the agent restarts.
 func pinLocalhost(config *api.Config) {
 	// If the agent's certificate is verified, keep the name, because the certificate may not
-	// contain the IP address. Verification does not rule out an impostor, though, because users'
-	// certificates contain the name localhost too. So the dialer in configureTransport still avoids
-	// ::1.
+	// contain the IP address. Verification does not rule out an impostor, though, because the
+	// certificates that `consul tls cert create -cli` makes for users contain the name localhost
+	// too. So the dialer in configureTransport still avoids ::1.
 	if usesHTTPS(config) && !skipsVerification(config) {
 		return
 	}
