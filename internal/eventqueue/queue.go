@@ -100,8 +100,9 @@ func (q *Queue) CancelReservation() {
 	q.reservation = nil
 }
 
-// ExpireReservation forgets a reservation whose time has passed. Unlike CancelReservation, it does not
-// return the room to other runs: having been idle earlier does not let gossip carry more events now.
+// ExpireReservation forgets a reservation that may have gone unused during a long wait. Unlike
+// CancelReservation, it does not return the room to other runs: having been idle earlier does not
+// let gossip carry more events now.
 func (q *Queue) ExpireReservation() {
 	q.reservation = nil
 }
@@ -144,8 +145,9 @@ func (q *Queue) isNeeded(e Event) bool {
 }
 
 // maxRequeued is how many times an event that could not be sent is put back in the queue, to wait
-// while the run checks the health of the nodes again. Together, these attempts take about the 30 s
-// for which other requests are retried.
+// while the run checks the health of the nodes again. The event is retried for up to about 5 s
+// after each check (maxAnswerAge in package rollout), so the total is about the 30 s for which
+// other requests are retried.
 const maxRequeued = 5
 
 // Fire sends the next event. It returns an error only if the work under the current session has to
@@ -160,9 +162,9 @@ func (q *Queue) Fire(ctx context.Context) error {
 	event := next.Build(pending)
 
 	// It is safe to repeat a request that was never sent. If Consul answers that the request had no
-	// effect, that is less than certain, so the run normally fences the nodes and offers the job
-	// again. A run that does not know its nodes cannot fence them, so it repeats the request in
-	// that case too.
+	// effect, the event may still have gone out, so the run normally fences the nodes and offers
+	// the job again. A run that does not know its nodes cannot fence them, so it repeats the
+	// request in that case too.
 	canRepeat := func(err error) bool {
 		return consul.NotSent(err) || (pending == nil && consul.HadNoEffect(err))
 	}
