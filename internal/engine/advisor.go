@@ -91,8 +91,8 @@ func (a *advisor) warnOfLeftOut() {
 	}
 }
 
-// warnIfContextIsShort warns if the deadline of ctx may not allow for one wait for health, even if
-// the call spent all its time on that wait. began is the time at which the call began.
+// warnIfContextIsShort warns if a single wait for health could take longer than ctx allows for the
+// whole call. began is the time at which the call began.
 func (a *advisor) warnIfContextIsShort(ctx context.Context, began time.Time) {
 	deadline, hasDeadline := ctx.Deadline()
 	isShort := hasDeadline && deadline.Sub(began) < a.cfg.HealthyDeadline+a.cfg.MinHealthyTime

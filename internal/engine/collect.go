@@ -14,8 +14,9 @@ import (
 //
 // The waiting run creates an inner run, which acquires the lock of the predecessor's ID and saves
 // how the command ended on the named nodes. The inner run starts no command. If the ID is stopped,
-// or the outcomes of all those nodes are final, [Run.lock] makes the inner run kill any processes
-// that the command left behind. Finally, [Run.verify] waits until Consul has stored the outcomes.
+// [Run.lock] makes the inner run kill the commands. The inner run also sends a kill if the outcomes
+// of all those nodes are final, to find out whether any process has outlived its runner or survived
+// an earlier kill. Finally, [Run.verify] waits until Consul has stored the outcomes.
 //
 // [Run.firstState] chooses the task's first state, and run.go contains its settings.
 

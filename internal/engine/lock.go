@@ -60,7 +60,8 @@ func (r *Run) lock() error {
 		r.recorder.RestoreHealth()
 		r.nodes.StartKilling(r.client.Clock.Now())
 	} else if r.task == Collect && !slices.ContainsFunc(r.cfg.Names, r.recorder.IsOutcomeOpen) {
-		// All outcomes are final, but only a kill shows whether the command left processes behind.
+		// All outcomes are final, but processes may have outlived their runner or survived an
+		// earlier kill. The only way to find out whether any remain is to send a kill.
 		r.nodes.StartKilling(r.client.Clock.Now())
 	}
 	return nil

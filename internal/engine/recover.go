@@ -99,7 +99,8 @@ func (r *Run) recoverSession() error {
 	err := r.reopen(r.ctx, r.outageErr)
 
 	// Stop destroys the session on purpose, which deserves no warning. The run learns of the stop
-	// only when reopen checkpoints the old session, so this message has to follow reopen.
+	// only during reopen, which reads the record in order to save the old session's acks. So this
+	// message has to follow reopen.
 	if r.isStopped() {
 		r.client.Log.Info("the ID has been stopped")
 	} else {
@@ -113,7 +114,7 @@ func (r *Run) recoverSession() error {
 }
 
 // headStartOfStop is how long a stopped call leaves the lock free after its own kill was cut short.
-// The call's requests may be the only ones that fail, so that Stop could reach the nodes while the
-// call cannot. Without a pause, the call could win the lock every time. Stop needs time for three
+// If only this call's requests are failing, Stop can still reach the nodes, but it needs the lock
+// first. Without a pause, the call could win the lock every time. Stop needs time for three
 // requests.
 const headStartOfStop = 1500 * time.Millisecond
