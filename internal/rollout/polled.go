@@ -6,8 +6,8 @@ import "time"
 // clock stops during an outage of Consul, but a wait accounts for outages itself.
 
 // maxRecheckTime is how long a recheck keeps polling while Consul fails. It outlasts a leader
-// election, so that an election does not make the gate approve a batch twice. In a longer outage, a
-// wait takes over, because a wait does not hold the ID's lock.
+// election, so that an election does not force the run to ask the gate again about the same batch.
+// In a longer outage, a wait takes over, because a wait does not hold the ID's lock.
 const maxRecheckTime = 10 * time.Second
 
 // BeginWait begins a wait for health or for the floor. Time for which the nodes were healthy before

@@ -19,8 +19,9 @@ type History struct {
 	Progress nodes.Progress
 }
 
-// A HealthHistory is what the record says about the health of a node that has started, as it
-// applies to this call's service.
+// A HealthHistory is what the record says about the health of a node that has started. If the call
+// that started the node named a different service, Baseline.Passing is 0 and InstanceIDs is this
+// call's own.
 type HealthHistory struct {
 	Baseline    Baseline
 	InstanceIDs *regexp.Regexp // matches the instances that count; nil means all
