@@ -29,8 +29,8 @@ var specialWordPattern = regexp.MustCompile(strings.Join([]string{
 // app.conf.
 var passedOperators = []string{"|", "&&", "||", "(", ")"}
 
-// nodeListPattern matches a comma-separated list of node names. A word that does not match may be a
-// secret, so it is not sent to Consul to be looked up as a node.
+// nodeListPattern matches a comma-separated list of node names. The command's first word is looked
+// up in Consul as a node only if it matches, because any other word may be a secret.
 var nodeListPattern = regexp.MustCompile(`^[\pL\pN_.:,-]+$`)
 
 // setShell applies -shell, whose value is a boolean or a path.

@@ -61,7 +61,7 @@ func checkSlips(words []string) error {
 // isCommandOption reports whether word, which follows the command's name, belongs to the command
 // even though it looks like a flag of this program.
 func isCommandOption(word string) bool {
-	// --dryrun has no value in `aws s3 sync --dryrun`. With a value, it is more likely a
+	// Accept a bare --dryrun, as in `aws s3 sync --dryrun`. With a value, the word is more likely a
 	// misspelling of -dry-run.
 	if word == "--dryrun" {
 		return true

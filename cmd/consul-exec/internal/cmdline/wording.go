@@ -16,16 +16,16 @@ import (
 var capitalPattern = regexp.MustCompile(`[A-Z]`)
 
 // editingKeyEscaper escapes Tab and DEL, the control characters that [screen.Escape] leaves
-// unchanged. When pasted into a terminal, they act as keystrokes: Tab can complete a quote, and DEL
-// can erase one.
+// unchanged. When pasted into a terminal, they act as keystrokes: Tab triggers completion, which
+// can add a closing quote, and DEL erases the previous character, which may be a quote.
 var editingKeyEscaper = strings.NewReplacer("\t", `\t`, "\x7f", `\x7f`)
 
 // WithFlagNames returns an option that makes the library's errors name this program's flags instead
 // of the library's options.
 func (c *Config) WithFlagNames() consulexec.Option {
 	return consulexec.WithFlagNames(func(option consulexec.OptionValue) string {
-		// Advice about other flags means changing this command line. -stop needs a command line of
-		// its own, so spell that out in full.
+		// -stop needs a command line of its own, so spell that out in full. To follow advice about
+		// another flag, the user edits the current command line.
 		if option.Name == "Stop" {
 			return c.CommandLine(spellFlag(option))
 		}

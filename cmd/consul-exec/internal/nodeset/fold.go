@@ -56,7 +56,7 @@ func Fold(names []string) string {
 
 	var entries []string
 	for _, f := range families {
-		// A name that appears twice may have no number to put in brackets, so simply repeat it.
+		// Write an unfolded name as many times as it appears in names.
 		if f.isSingle {
 			for range numbers[f] {
 				entries = append(entries, f.prefix)
