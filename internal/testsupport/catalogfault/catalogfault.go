@@ -23,7 +23,7 @@ func OldEntry(name, old string) exectest.Fault {
 	return replace(fmt.Sprintf(format, name), fmt.Sprintf(format, old))
 }
 
-// OldName makes every catalog and health response show the node called name under the name old.
+// OldName replaces a node's name with old in every catalog and health response.
 func OldName(name, old string) exectest.Fault {
 	const format = `"Node":%q`
 	return replace(fmt.Sprintf(format, name), fmt.Sprintf(format, old))

@@ -361,8 +361,8 @@ func (c *Cluster) Address(node string) string {
 }
 
 // Client returns a client for the node's HTTP API. With Config.ACL, the client uses the management
-// token. It keeps enough idle connections that a run reads as fast through it as through the client
-// that the library would create.
+// token. It keeps enough idle connections to make a run's reads as fast as they are with the
+// library's own client.
 func (c *Cluster) Client(node string) *api.Client {
 	return c.agent(node).client
 }

@@ -113,9 +113,9 @@ func SkipIfShort(tb testing.TB) {
 	}
 }
 
-// Seeds returns how many seeds a randomized test should run, given that its full number of seeds is
-// all. With the build tag long, the result is all. Otherwise it is 2 under -short, and at most 8
-// without that flag.
+// Seeds returns how many seeds a randomized test should run. The argument is the test's full number
+// of seeds, which Seeds returns unchanged if the build tag long is set. Otherwise the result is 2
+// under -short, and at most 8 without that flag.
 func Seeds(all uint64) uint64 {
 	switch {
 	case isLong:

@@ -13,7 +13,7 @@ import (
 )
 
 // PeekBody returns the body of a request, and leaves the body in place to be read again. It may be
-// called only from an exectest.Action, not from a fault's Match function.
+// called only from an exectest.Action, because a fault's Match function must not read the body.
 func PeekBody(r *http.Request) []byte {
 	body, _ := io.ReadAll(r.Body)
 	r.Body = io.NopCloser(bytes.NewReader(body))
@@ -22,7 +22,7 @@ func PeekBody(r *http.Request) []byte {
 
 // Postpone returns a function that passes r to next, so that the cluster executes the request
 // later. That works even if the client has given up on the request by then. Postpone may be called
-// only from an exectest.Action.
+// only from an exectest.Action, because it calls [PeekBody].
 func Postpone(r *http.Request, next http.Handler) (execute func()) {
 	body := PeekBody(r)
 

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// maxRetries is enough for a busy machine to be too slow once or twice.
+// maxRetries allows for a busy machine that is too slow once or twice.
 const maxRetries = 2
 
 // A RetryBudget allows a test and all its subtests two retries in total. If each subtest had its
