@@ -140,7 +140,7 @@ func ExplainSilence(ctx context.Context, client *consul.Client, names []string) 
 		client.Log.Debug("the catalog does not say why nodes are silent", "error", err)
 	}
 	l := lister{client: client, retryFor: explainRetryTime}
-	servers, _ := l.servers(ctx, listServers) // the token is allowed to hide them
+	servers, _ := l.servers(ctx, listServers) // it is not an error if the token hides them
 
 	// A later reason replaces an earlier one. For example, if a server is down, IsDown is more
 	// useful than IsServer.

@@ -32,8 +32,9 @@ type Health struct {
 }
 
 // HasAgent reports whether the catalog lists the node's agent, that is, its serfHealth check. The
-// presence of the node alone proves nothing. If a check changes while an agent is leaving, the agent
-// registers the node again, and the node's checks are then never updated.
+// presence of the node alone proves nothing. If a check changes while an agent is leaving, the
+// agent registers the node again without serfHealth, and the node's other checks are then never
+// updated.
 func (h Health) HasAgent() bool {
 	return slices.ContainsFunc(h.Checks, Check.isOfAgent)
 }
