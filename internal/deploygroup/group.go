@@ -64,9 +64,9 @@ type Change struct {
 	// health checks do not show that yet.
 	IsSuspect bool `json:",omitempty"`
 
-	// IsResolved says that a run that started or excluded the node has succeeded, so the node no
-	// longer counts as changed. The entry is nevertheless kept until the next deploy, so that every
-	// attempt at a rollback selects the same nodes.
+	// IsResolved says that the node no longer counts as changed, because a successful run started
+	// or excluded it. The entry is nevertheless kept until the next deploy, so that every attempt
+	// at a rollback selects the same nodes.
 	IsResolved bool `json:",omitempty"`
 }
 

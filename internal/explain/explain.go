@@ -34,7 +34,7 @@ import (
 const (
 	MaxListedNodes = 10  // nodes in one list
 	MaxListBytes   = 500 // bytes for all nodes
-	MaxNodeBytes   = 150 // bytes for one node, unless there are so few that more fit
+	MaxNodeBytes   = 150 // bytes for one node, or its share of the list's bytes if that is larger
 )
 
 // unprintable matches control characters, and Unicode's line and paragraph separators.

@@ -20,7 +20,7 @@
 // A call distinguishes three kinds of node:
 //
 //   - A selected node matches the call's options. Only selected nodes receive the job, count toward
-//     percentages, and make batches grow.
+//     percentages, and count toward the successes that move a rollout to its next batch size.
 //   - A node that is only recorded does not match, but another call started the command on it. The
 //     node counts toward the limits. It is also a member of the call's Result, unless the call uses
 //     WithNodes and does not name the node there.

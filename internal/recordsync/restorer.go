@@ -148,8 +148,8 @@ func (r *restorer) outcomesOf(recorded map[string]recordstore.Node) rollout.Hist
 		}
 	}
 
-	// Two nodes whose names differ only in spelling, such as in case, share one entry in the
-	// record. Apply the entry to both, so that neither runs the command twice.
+	// Two nodes whose names have the same [recordstore.NodeKey], such as WEB-1 and web-1, share one
+	// entry in the record. Apply the entry to both, so that neither runs the command twice.
 	for _, n := range r.nodes.Members() {
 		entry, hasAcked := r.record.Acked[recordstore.KeyOf(n.Name)]
 		if hasAcked && !n.IsUnexpected() {
