@@ -24,9 +24,9 @@ const (
 	// partial chunk.
 	flushDelay = 500 * time.Millisecond
 
-	// minHeartbeatInterval simulates the time that a write through Raft takes. A job whose Wait is
-	// 0 floods the KV store with heartbeats, as it does in Consul. Without this minimum, the flood
-	// would also keep the clock of a synctest bubble from advancing.
+	// minHeartbeatInterval simulates the time that a write through Raft takes. A job whose
+	// heartbeat interval is 0 floods the KV store with heartbeats, as it does in Consul. Without
+	// this minimum, the flood would also keep the clock of a synctest bubble from advancing.
 	minHeartbeatInterval = time.Millisecond
 
 	// exitAgentFailed is the exit status that an agent reports if it cannot start the
@@ -34,7 +34,7 @@ const (
 	exitAgentFailed = 255
 )
 
-// An agent acts for a node's Consul agent in handling one event that announces a job. If the event
+// An agent simulates how a node's Consul agent handles one event that announces a job. If the event
 // reaches the node several times, each copy is handled by a separate agent value.
 type agent struct {
 	srv        *Server

@@ -18,10 +18,9 @@ import (
 // Some options of package consulexec wrap the command in a shell program, the runner. The Handler
 // still receives the original command, once per run, and the node simulates the effect of those
 // options. In particular, when WithCommandTimeout or WithKillOnCancel kills the command, the node
-// cancels ctx. Whatever the Handler then returns, the simulated runner records exit status 124 for
-// WithCommandTimeout, and 143 for WithKillOnCancel (which the result shows as StateKilled with exit
-// code -1). If the Handler does not return within 5 s of the cancellation, the node treats the
-// command as killed by SIGKILL.
+// cancels ctx. Whatever the Handler then returns, the result shows exit code 124 for
+// WithCommandTimeout, and StateKilled with exit code -1 for WithKillOnCancel. If the Handler does
+// not return within 5 s of the cancellation, the node treats the command as killed by SIGKILL.
 //
 // If the Handler calls [RunCommand], the real runner implements those options instead.
 type Handler func(ctx context.Context, j *Job) int

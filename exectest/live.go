@@ -25,7 +25,7 @@ type outputPacer struct {
 	previousSize int // the size of the previous write, in bytes
 }
 
-// pauseAfter makes the pause, if any, that should follow the write of written.output to the agent.
+// pauseAfter pauses, if necessary, after the caller has sent written.output to the agent.
 // The pause ends early if the run ends or the cluster is closed.
 func (p *outputPacer) pauseAfter(written runSnapshot) {
 	size := len(written.output)
