@@ -14,7 +14,7 @@ import (
 
 // An endpoint serves one route of the HTTP API. It returns a value to send as JSON, a []byte to
 // send unchanged, or an error. An error is sent with status 500, unless it is an *httpError. The
-// error messages are the same as Consul's.
+// error messages are modelled on Consul's.
 type endpoint func(*call) (any, error)
 
 // routes returns the handler of the HTTP API. The names of the wildcards matter, because newCall
