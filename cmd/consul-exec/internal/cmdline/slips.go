@@ -18,8 +18,8 @@ var commandOptions = []string{
 	"--version", "-version", "--verbose", "--lines", "--format", "--status", "--follow",
 }
 
-// restrictingFlags are the flags that do not select nodes, but still keep the command from running
-// on all nodes at once.
+// restrictingFlags are flags that do not select nodes, but still keep the command from running on
+// all nodes at once.
 var restrictingFlags = []string{
 	"exclude", "without-servers", "without-down", "dry-run", "batches", "concurrency",
 }

@@ -8,8 +8,8 @@ import (
 )
 
 // OldNodes is the set of nodes on which an earlier call with the same ID started the command. The
-// human-readable formats mark the output of these nodes as old. Otherwise it would look as if the
-// command had run again.
+// human-readable formats usually mark the output of these nodes as old, so that it does not look as
+// if the command had run again.
 type OldNodes map[string]bool
 
 // note returns the suffix that marks old output in a group's heading, or "" if the group has no old

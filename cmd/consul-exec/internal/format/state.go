@@ -12,8 +12,8 @@ import (
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 )
 
-// In every format, a node's label and colour follow from its state. The exit code and the error
-// only add the cause.
+// A node's label and colour normally follow from its state. The exit code and the error only add
+// the cause.
 
 // stateOrder lists the states of nodes in the order in which they are printed.
 var stateOrder = []consulexec.State{
