@@ -19,7 +19,7 @@ const (
 	maxNodeLookUps = 8
 
 	// ExplainSilence and ServiceNames only improve messages, so they may delay the end of a
-	// run by no more than explainTimeout. They retry a list for explainRetryTime.
+	// run by no more than explainTimeout. Except in LookUp, they retry a list for explainRetryTime.
 	explainTimeout   = 2 * time.Second
 	explainRetryTime = time.Second
 
