@@ -98,8 +98,8 @@ func (r *Run) recoverSession() error {
 	r.client.Log.Info("opening a new session", "error", r.outageErr)
 	err := r.reopen(r.ctx, r.outageErr)
 
-	// Stop destroys the session on purpose, which deserves no warning. The run learns of the stop
-	// only during reopen, which reads the record in order to save the old session's acks. So this
+	// Stop destroys the session on purpose, which deserves no warning. The run may not learn of the
+	// stop until reopen, which reads the record in order to save the old session's acks. So this
 	// message has to follow reopen.
 	if r.isStopped() {
 		r.client.Log.Info("the ID has been stopped")
