@@ -8,7 +8,7 @@ import (
 
 const (
 	// minDelay is about how long gossip takes on a LAN. If an event that Consul did not confirm
-	// went out after all, its nodes have acknowledged the job by the end of this delay.
+	// went out after all, its nodes have usually acknowledged the job by the end of this delay.
 	minDelay = 200 * time.Millisecond
 
 	// maxDelay limits the delay, so that the run tries again soon after Consul recovers.

@@ -1,9 +1,10 @@
 // Package eventqueue sends the Consul events of a run, no faster than gossip can carry them. Each
 // event tells nodes about a dispatch, which is one job in the KV store.
 //
-// Without the runner, a node runs a job once for each event that it receives. So the queue never
-// repeats an event that may have gone out. Instead, it reports the event to the run's [nodes.Set]. The
-// run then fences the event's nodes (see package fence) and offers them the job in a new dispatch.
+// Without the runner, a node runs a job once for each event that it receives. So the queue does
+// not normally repeat an event that may have gone out. Instead, it reports the event to the run's
+// [nodes.Set]. The run then fences the event's nodes (see package fence) and offers them the job in
+// a new dispatch.
 //
 // To use a [Queue], the run adds events, waits on the channels that [Queue.Next] returns,
 // and calls [Queue.Fire].
