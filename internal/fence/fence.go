@@ -3,8 +3,8 @@
 // An agent locks its key "ack" before it starts a command, and gives up if it cannot (see
 // docs/internals/protocol.md, "Locking acks"). To fence a node, a run tries to lock that key first,
 // with a second session called the fence session. The agent and the run cannot both get the lock,
-// so either the node has acknowledged the job, or it never will. Only after a successful fence is
-// it safe to offer the job again, or to report that the node did not run the command.
+// so either the node has acknowledged the job, or it never will. A successful fence makes it safe
+// to offer the job again, or to report that the node did not run the command.
 //
 // Start with [Locker.Lock].
 package fence
