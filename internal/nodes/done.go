@@ -62,7 +62,7 @@ func (s *Set) awaitsEnd(n *Node) bool {
 func (s *Set) idleDeadline() time.Time {
 	switch {
 	case s.killing:
-		// Unknown nodes get as much time to acknowledge the kill as known ones.
+		// Unknown nodes get at least as much time to acknowledge the kill as known ones.
 		return s.lastActivity.Add(max(s.config.Heartbeat, killAckTimeout))
 	case !s.known && s.config.MinNodes == 0:
 		return s.lastActivity.Add(s.config.Heartbeat) // as consul exec does
@@ -102,10 +102,12 @@ func (s *Set) NextDeadline() time.Time {
 
 // EndOffers records that the run is ending, so that no further node gets the job. If the run was cut
 // short, some nodes have not ended yet. Those whose offer has not gone out become Skipped, those in
-// doubt become Lost, and those that are Running stay Running.
+// doubt become Lost, and those that are Running stay Running. A node whose offer has gone out becomes
+// Lost if it cannot be fenced.
 //
-// EndOffers returns the nodes that could still acknowledge the job, keyed by the dispatch of their
-// offer. The caller fences these nodes, and then calls [Set.Fenced] and [Set.ResolveOffers].
+// EndOffers returns the other nodes that could still acknowledge the job, keyed by the dispatch of
+// their offer. The caller fences these nodes or ends the session, and then calls [Set.Fenced] and
+// [Set.ResolveOffers].
 func (c *Controller) EndOffers() map[string][]string {
 	s := c.set
 	s.cleanedUp = true

@@ -7,10 +7,10 @@ import (
 )
 
 const (
-	// If gossip reports that an agent has failed, the run allows its node to be silent for one
-	// heartbeat interval plus heartbeatGrace. If gossip is wrong, a heartbeat arrives in that time.
-	// maxLookupInterval caps the interval in this sum, so that a long heartbeat interval does not
-	// delay the detection of a dead node.
+	// If gossip reports that an agent has failed, a run with a plain job allows its node to be silent
+	// for one heartbeat interval plus heartbeatGrace. If gossip is wrong, a heartbeat normally arrives
+	// in that time. maxLookupInterval caps the interval in this sum, so that a long heartbeat interval
+	// does not delay the detection of a dead node.
 	maxLookupInterval = 10 * time.Second
 	heartbeatGrace    = time.Second
 
@@ -42,8 +42,8 @@ func (s *Set) lookupInterval() time.Duration {
 	return min(s.config.Heartbeat, maxLookupInterval)
 }
 
-// unreachableTimeout returns how long a node may be silent if gossip does not reach its
-// agent.
+// unreachableTimeout returns how long a node may be silent before it is looked up. If the node runs a
+// plain job and gossip does not reach its agent, the run waits no longer than this.
 func (s *Set) unreachableTimeout() time.Duration {
 	return s.lookupInterval() + heartbeatGrace
 }

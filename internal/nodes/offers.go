@@ -146,7 +146,7 @@ func (s *Set) Fired(names []string, at time.Time, err error, retryAt time.Time) 
 
 // Ack records that a node has acknowledged the job of a dispatch, which may be an offer
 // or a query. It adds the node if it is new. It returns false if the ack is ignored,
-// because it is a duplicate, comes too late, or the set has no room for the node.
+// for example because it is a duplicate, comes too late, or the set has no room for the node.
 func (s *Set) Ack(name, dispatch string, now time.Time) bool {
 	name = s.resolveName(name)
 
@@ -167,8 +167,8 @@ func (s *Set) Ack(name, dispatch string, now time.Time) bool {
 	}
 	if s.killing && s.known {
 		// A run that knows its nodes sends every kill as a query, and the acks of queries were
-		// handled above. This ack is therefore forged. Accepting it could stop the run from
-		// resending a kill, or make the run wait for an invented node.
+		// handled above. So this ack is not for a kill, and may be forged. Accepting it could stop
+		// the run from resending a kill, or make the run wait for an invented node.
 		return false
 	}
 

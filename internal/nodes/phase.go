@@ -17,8 +17,8 @@ const (
 	Exited                  // the command has exited
 	Lost                    // it ran the command, or may have, and reported no exit
 	NoResponse              // it did not acknowledge the job, and never will
-	Skipped                 // it was never offered the job
-	Down                    // its agent was down or unknown before it could get the job
+	Skipped                 // the run ended or reached a limit before the node got the job
+	Down                    // it cannot get the job, for example because its agent is down
 	Killed                  // its command was killed
 
 	NumPhases = iota
