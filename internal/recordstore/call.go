@@ -28,8 +28,8 @@ type Call struct {
 }
 
 // onlyCollects reports whether the call acts on behalf of the run's successor. Such a call has no
-// command, and only saves the outcomes of nodes that have already started. Neither the safeguards
-// nor the TTL apply to it.
+// command. It saves the outcomes of nodes that have already started, and may kill their commands.
+// Neither the safeguards nor the TTL apply to it.
 func (c Call) onlyCollects() bool { return c.Successor != "" }
 
 // saltSize is the size of Head.Salt in bytes. It is the minimum that NIST SP 800-132 allows.

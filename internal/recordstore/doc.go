@@ -50,7 +50,7 @@
 // Before an agent starts the command, it writes an ack to the folder of the call's session. That
 // ack is the proof that the node has started, and the call soon saves it in the record, as a key
 // under nodes/. After the session has ended, a checkpoint copies any remaining acks to the record.
-// A call makes its own checkpoint, unless it dies, in which case the next call makes it.
+// A call normally makes its own checkpoint. If it dies, the next call makes the checkpoint.
 //
 // A call takes these steps once for each of its sessions:
 //

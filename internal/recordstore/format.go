@@ -14,7 +14,7 @@ const version = 6
 // The keys of a record.
 const (
 	// headKey and the field Head.Version must keep their names in all versions. A program that did
-	// not find them would conclude that the ID is unused, and run the command again.
+	// not find them might conclude that the ID is unused, and run the command again.
 	headKey = "head"
 
 	lockKey     = "lock"
@@ -29,8 +29,8 @@ const (
 	gatesFolder   = "gates/"
 )
 
-// maxTextLength is the maximum length in bytes of a string that a caller writes to the record. No
-// valid string is longer, but a forged one may be.
+// maxTextLength is the maximum length in bytes of a short string in the record, such as an ID or a
+// reason. A forged string may be longer.
 const maxTextLength = 500
 
 // The maximum sizes of values, in bytes. No call writes a larger value, so readers treat a larger

@@ -148,7 +148,7 @@ func (l lister) readNames(ctx context.Context, hours []int64) ([]string, error) 
 	return names, nil
 }
 
-// yieldRecords reads the named records in one or two requests, and yields those that exist.
+// yieldRecords reads the named records, usually in one or two requests, and yields those that exist.
 func (l lister) yieldRecords(ctx context.Context, names []string, yield func(*Status, error) bool) error {
 	var records []store
 	var trees []string

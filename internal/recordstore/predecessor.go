@@ -23,7 +23,7 @@ type Predecessor struct {
 // p's commands. In that case it is the successor's ID.
 func (p *Predecessor) RunAtWork() string { return cmp.Or(p.lock.awaitedBy(), p.ID) }
 
-// IsUnfinished reports whether the run has neither succeeded nor been stopped.
+// IsUnfinished reports whether the run is not stopped, and has a node that has not succeeded.
 func (p *Predecessor) IsUnfinished() bool {
 	return !p.IsStopped() && !p.count().haveAllSucceeded()
 }
