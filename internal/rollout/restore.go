@@ -29,8 +29,8 @@ type HealthHistory struct {
 }
 
 // Restore calls [nodes.Controller.Restore], and also restores the progress, the baselines and the
-// verdicts. If other calls have started or judged nodes in the meantime, the run has to repeat the
-// wait for health and ask the gate again.
+// verdicts. If other calls have started or judged nodes in the meantime, a run that waits for
+// health may have to repeat that wait and ask the gate again.
 func (r *Rollout) Restore(history History, now time.Time) {
 	if history.Progress.Batch >= r.progress.Batch {
 		r.progress = history.Progress
