@@ -13,7 +13,8 @@ import (
 )
 
 // earlierRuns describes how a call's predecessors affect its nodes. The predecessors are the earlier
-// runs that the call takes over from; see [recordstore.Succession]. If there are none, only cfg is set.
+// runs that the call takes over from; see [recordstore.Succession]. Until [Finder.After] is called,
+// only cfg is set.
 //
 // A node is "changed" if an earlier run in the deploy group may have left a bad release on it. It is
 // also a "suspect" if the node did not succeed the last time it was started. See "Deploy groups" in
