@@ -22,8 +22,8 @@ func Bubble(t *testing.T, nodes []exectest.Option, test func(t *testing.T, srv *
 	})
 }
 
-// Node returns an option that adds a node to an exectest server. The node handles every job by
-// calling command, instead of executing the job's own command.
+// Node returns an option that adds a node to an exectest server. The node calls command instead of
+// executing a job's own command.
 func Node(name string, command exectest.Handler, options ...exectest.NodeOption) exectest.Option {
 	return exectest.Node(name, append(slices.Clip(options), exectest.Run(command))...)
 }
