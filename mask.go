@@ -13,22 +13,27 @@ import (
 //
 // Callers act on what errors.Is finds. After ErrUnavailable, for example, they may run the command
 // again, because that error promises that no node started it. If Consul fails after the job was
-// sent, the call's error must therefore not match ErrUnavailable. So an error's message describes
-// the whole cause, but errors.Is finds only the parts whose promises hold for this call:
+// sent, the call's error must therefore not match ErrUnavailable.
+//
+// The error that cut a run short is called the cause. The message of the call's error describes the
+// whole cause, but errors.Is finds only the parts whose promises hold for this call. The table
+// shows those parts, depending on what cut the run short and on Result.Submitted:
 //
 //	cut short by   Submitted is false            Submitted is true
-//	-------------  ----------------------------  -----------------------------------------------
+//	-------------  ----------------------------  -----------------------------------------
 //	a successor    ErrStopped and ErrSuperseded  ErrStopped and ErrSuperseded
 //	Stop           ErrStopped                    ErrStopped
-//	the gate       its foreignError              its foreignError, but no notStartedErrors
-//	the context    all, and endOfContext         endOfContext
+//	the gate       the gate's error              the gate's error, except notStartedErrors
+//	the context    all, and the context's error  the context's error
 //	anything else  all                           nothing
 //
 // A successor is a later run that superseded this run. "All" means everything in the cause, except
-// the error of any context other than the caller's; see matchable.
+// the error of any context other than the caller's (see matchable). The gate's error is filtered by
+// both matchable and foreignError. "The context's error" includes the result of context.Cause,
+// filtered by endOfContext.
 //
-// If the cause is that a stopped call failed to kill its commands, ErrStopped is listed after the
-// cause as a separate problem.
+// A call that finds its ID stopped kills its commands. If the cause says only why that kill failed,
+// RunError.Problems lists ErrStopped separately, after the cause.
 
 // notStartedErrors lists the errors that promise that the call did not start the command on any node.
 var notStartedErrors = []error{
