@@ -32,8 +32,9 @@ import (
 // both matchable and foreignError. "The context's error" includes the result of context.Cause,
 // filtered by endOfContext.
 //
-// A call that finds its ID stopped kills its commands. If the cause says only why that kill failed,
-// RunError.Problems lists ErrStopped separately, after the cause.
+// If a call finds that its ID was stopped, it kills the run's commands on the nodes. That kill can
+// fail, and the cause may then describe only the failure. In that case, RunError.Problems lists
+// ErrStopped separately, after the cause.
 
 // notStartedErrors lists the errors that promise that the call did not start the command on any node.
 var notStartedErrors = []error{
