@@ -62,6 +62,9 @@ func (p *Predecessor) Unended() []Node {
 // Dropped returns the nodes that matched a call's selection but that the run no longer waits for,
 // for example because WithoutDown left them out. The result omits nodes that have acknowledged the
 // command, and nodes that a call excluded.
+//
+// It also omits the nodes that were not needed because of WithMaxNodes. Those may be the rest of
+// the fleet, and a rollback with WithMaxNodes can have neither batches nor a floor.
 func (p *Predecessor) Dropped() []string {
 	var names []string
 	for name, t := range p.targets.byName {
