@@ -1,6 +1,7 @@
 package consul
 
 import (
+	"context"
 	"crypto/tls"
 	"io"
 	"log"
@@ -70,6 +71,14 @@ func serveGossip(t *testing.T) string {
 	return listener.Addr().String()
 }
 
+// failingLookup returns a config whose transport fails to look up the address.
+func failingLookup(address string, err *net.DNSError) api.Config {
+	dial := func(_ context.Context, network, _ string) (net.Conn, error) {
+		return nil, &net.OpError{Op: "dial", Net: network, Err: err}
+	}
+	return api.Config{Address: address, Transport: &http.Transport{DialContext: dial}}
+}
+
 func TestErrorNamesSettingToChangeUntilConsulIsReached(t *testing.T) {
 	const setAddress = "set CONSUL_HTTP_ADDR, or the address of WithClient's client, to "
 
@@ -104,6 +113,16 @@ func TestErrorNamesSettingToChangeUntilConsulIsReached(t *testing.T) {
 			name:   "nothing listens, and the address has no host",
 			config: api.Config{Address: ":1", Transport: new(http.Transport)},
 			want:   "no Consul agent answers at :1: set CONSUL_HTTP_ADDR",
+		},
+		{
+			name:   "unknown host name",
+			config: failingLookup("typo:8500", &net.DNSError{IsNotFound: true}),
+			want:   "no Consul agent answers at typo:8500: set CONSUL_HTTP_ADDR",
+		},
+		{
+			name:   "lookup times out",
+			config: failingLookup("agent:8500", &net.DNSError{IsTimeout: true}),
+			want:   "a name server does not answer in time",
 		},
 		{
 			name:   "RPC port",
