@@ -33,7 +33,7 @@ func (t transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	recorder := httptest.NewRecorder()
 	err := t.serve(recorder, serverRequest(r))
 	if ctx.Err() != nil {
-		return nil, context.Cause(ctx) // if err is not nil, the context caused it
+		return nil, context.Cause(ctx) // takes precedence over err, which it may have caused
 	}
 	if err != nil {
 		return nil, err

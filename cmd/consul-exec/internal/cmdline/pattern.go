@@ -90,7 +90,7 @@ func globsToRegexp(alternatives []string) string {
 			text = strings.TrimPrefix(text, "^.*")
 			text = strings.TrimSuffix(text, ".*$")
 		}
-		if text == "$" { // the glob was just "*"
+		if text == "$" { // as after translating the glob "*"
 			text = "."
 		}
 		translated = append(translated, text)
