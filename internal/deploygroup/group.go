@@ -94,12 +94,25 @@ func (c Changes) Has(name string) bool {
 	return exists
 }
 
-// LeftOut finds the nodes that have an unresolved change and are not listed in covered. It returns
-// the sorted names of those that are listed in known. The names of the others cannot be recovered
-// from their hashes, so LeftOut returns only their number.
+// AtRisk returns the nodes that a call must warn about if it leaves them out. Those are the nodes
+// that have an unresolved change and are not excluded, and all nodes that rolledBack started.
+// rolledBack is nil unless the call is a rollback.
+func (c Changes) AtRisk(excluded []string, rolledBack *Run) Changes {
+	atRisk := make(Changes)
+	maps.Copy(atRisk, c)
+	atRisk.resolve(excluded)
+	atRisk.forgetResolved()
+	if rolledBack != nil {
+		atRisk.add(rolledBack)
+	}
+	return atRisk
+}
+
+// LeftOut finds the nodes that are not listed in covered. It returns the sorted names of those that
+// are listed in known. The names of the others cannot be recovered from their hashes, so LeftOut
+// returns only their number.
 func (c Changes) LeftOut(covered, known []string) (names []string, numUnknown int) {
 	rest := maps.Clone(c)
-	rest.forgetResolved()
 	for _, name := range covered {
 		delete(rest, hashOf(name))
 	}

@@ -2,6 +2,8 @@ package deploys
 
 import (
 	"context"
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/hashicorp/consul/api"
@@ -9,9 +11,12 @@ import (
 	"github.com/consulexec/consulexec"
 )
 
-// This file tests the warning about nodes on which an unsuccessful run may have left its release.
+// This file tests the warning about nodes that a call leaves out although they may have a bad release.
 
-const leavesOutN1 = "leaves out n1,"
+const (
+	leavesOutN1 = "leaves out n1,"
+	mayRemain   = "where a bad release may remain" // only in a rollback
+)
 
 // failOnSecondNode makes a deploy of v1 that succeeds on n1, fails on n2, and skips the other nodes.
 func (f *fleet) failOnSecondNode(more ...consulexec.Option) {
@@ -173,5 +178,126 @@ func TestDrainedNodeThatGetsTheLastTurnIsNotLeftOut(t *testing.T) {
 		f.deploy("v2", endMaintenance).mustSucceed().checkWarnings(cutsShort)
 
 		f.checkReleases("v2 v2 v2")
+	})
+}
+
+// withAndWithoutGroup runs a test on three nodes, once in a deploy group and once outside. The test
+// receives the options for a deploy of v1 and for its rollback.
+func withAndWithoutGroup(t *testing.T, name string, test func(f *fleet, deploy, undo options)) {
+	t.Helper()
+	for kind, group := range map[string]options{"in a group": {inGroupOfService}, "without a group": nil} {
+		runOnFleet(t, name+", "+kind, 3, func(_ *testing.T, f *fleet) {
+			deploy := with(group, consulexec.WithService(service))
+			test(f, deploy, with(deploy, consulexec.WithRollbackOf("deploy-v1")))
+		})
+	}
+}
+
+func TestRollbackWarnsOnceOfAStartedNodeThatItLeavesOut(t *testing.T) {
+	t.Parallel()
+	const warning = leavesOutN1 + " " + mayRemain
+	withoutN1 := consulexec.WithoutNodes("n1")
+	tests := map[string]struct {
+		before  func(f *fleet, undo options)
+		options options
+		want    string
+	}{
+		"excluded":    {options: options{withoutN1}, want: warning},
+		"not named":   {options: options{consulexec.WithNodes("n2", "n3")}, want: warning},
+		"not matched": {options: options{consulexec.WithNodeRegexp("n[23]")}, want: warning},
+		"filtered":    {options: options{consulexec.WithFilter(`Node != "n1"`)}, want: warning},
+		"excluded and gone": {
+			before:  func(f *fleet, _ options) { f.Leave("n1") },
+			options: options{withoutN1, withoutDown},
+			want:    warning,
+		},
+		"excluded by an earlier attempt": {
+			before: func(f *fleet, undo options) {
+				f.start("attempt", "v0", with(undo, withoutN1)...).mustSucceed()
+			},
+			options: options{consulexec.WithNodes("n2", "n3")},
+			want:    warning,
+		},
+		"down": {
+			before:  func(f *fleet, _ options) { f.KillAgent("n1") },
+			options: options{withoutDown},
+			want:    "n1 is down, so WithoutDown leaves it out",
+		},
+	}
+	for name, test := range tests {
+		withAndWithoutGroup(t, name, func(f *fleet, deploy, undo options) {
+			f.start("deploy-v1", "v1", deploy...).mustSucceed()
+			if test.before != nil {
+				test.before(f, undo)
+			}
+			undo = with(undo, test.options...)
+
+			plan, err := f.newCaller().prepare("undo", "v0", undo...).Plan(f.t.Context())
+			must(f.t, err)
+			if want := []string{test.want}; !slices.EqualFunc(plan.Warnings, want, strings.Contains) {
+				f.t.Errorf("the plan has the warnings %q, want them to contain %q", plan.Warnings, want)
+			}
+			f.start("undo", "v0", undo...).mustSucceed().checkWarnings(test.want)
+
+			f.checkReleases("v1 v0 v0")
+		})
+	}
+}
+
+func TestRollbackDoesNotWarnOfAnExcludedNodeThatItsDeployDidNotStart(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		withoutN1 := consulexec.WithoutNodes("n1")
+		f.failOnSecondNode()
+		f.on("v2", fails)
+		f.deploy("v2", withoutN1).mustFail(consulexec.ErrHalted)
+
+		f.rollBack("v2", withoutN1).mustSucceed().checkWarnings()
+	})
+}
+
+func TestLaterCallOfARollbackWarnsUnlessItsRunRepairedTheNode(t *testing.T) {
+	t.Parallel()
+	withAndWithoutGroup(t, "repaired", func(f *fleet, deploy, undo options) {
+		f.start("deploy-v1", "v1", deploy...).mustSucceed()
+		first := f.start("undo", "v0", with(undo, consulexec.WithNodes("n1"))...)
+		first.mustSucceed().checkWarnings("leaves out n2, n3,")
+
+		second := f.start("undo", "v0", with(undo, consulexec.WithNodes("n2", "n3"))...)
+
+		second.mustSucceed().checkWarnings()
+	})
+
+	withAndWithoutGroup(t, "failed and excluded", func(f *fleet, deploy, undo options) {
+		f.start("deploy-v1", "v1", deploy...).mustSucceed()
+		f.on("v0", fails, "n1")
+		f.start("undo", "v0", undo...).mustFail().checkWarnings()
+
+		second := f.start("undo", "v0", with(undo, consulexec.WithoutNodes("n1"))...)
+
+		second.mustSucceed().checkWarnings(leavesOutN1)
+	})
+
+	withAndWithoutGroup(t, "failed and still reported", func(f *fleet, deploy, undo options) {
+		f.start("deploy-v1", "v1", deploy...).mustSucceed()
+		f.on("v0", fails, "n1")
+		f.start("undo", "v0", with(undo, consulexec.WithNodeRegexp("n1"))...).mustFail()
+
+		second := f.start("undo", "v0", with(undo, consulexec.WithNodeRegexp("n[23]"))...)
+
+		second.mustFail().checkState("n1", consulexec.StateFailed)
+		second.checkWarnings()
+	})
+}
+
+func TestLaterRunsDoNotWarnOfANodeThatARollbackWroteOff(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 3, func(_ *testing.T, f *fleet) {
+		f.failOnSecondNode()
+		f.Leave("n1")
+		f.rollBack("v1", consulexec.WithoutNodes("n1")).mustSucceed().checkWarnings(leavesOutN1)
+
+		f.deploy("v2").mustSucceed().checkWarnings()
+		f.rollBack("v2").mustSucceed().checkWarnings()
 	})
 }

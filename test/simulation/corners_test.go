@@ -61,6 +61,11 @@ var corners = []string{
 	"workload=concurrent deploy, limits=health, without-down=yes, release=fails, " +
 		"interrupt-at=exit of web-2, fault=agent restarts, at=second call",
 
+	// A changed node dies before its turn in the next deploy, and could use up the limit of the rollback.
+	"workload=concurrent deploy, limits=three nodes in turn, selection=service, without-down=yes, " +
+		"release=fails, interrupt-at=exit of web-2, fault=agent restarts, at=exit of web-2, " +
+		"second-fault=events are lost, second-at=second call",
+
 	// Another call asks about a command that Stop could not kill.
 	"workload=stop, agent=cannot kill, interrupt-at=command of web-2",
 	"workload=deploy after stop, agent=cannot kill, interrupt-at=command of web-2",

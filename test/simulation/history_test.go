@@ -266,6 +266,20 @@ func (c *call) hasReported(eventType consulexec.EventType, node string, t instan
 	})
 }
 
+// warningsOfLeavingOut returns the call's warnings that say that it leaves out a node. A warning about
+// several nodes names them only in its text.
+func (c *call) warningsOfLeavingOut(node string) []string {
+	var texts []string
+	for _, e := range c.events {
+		if e.Type == consulexec.EventWarning {
+			texts = append(texts, e.Err.Error())
+		}
+	}
+	return where(texts, func(text string) bool {
+		return strings.Contains(text, " leaves ") && strings.Contains(text, node)
+	})
+}
+
 // hasGivenUp reports whether the call has given up on a node by t.
 func (c *call) hasGivenUp(node string, t instant) bool {
 	return c.hasReported(consulexec.EventGiveUp, node, t)
@@ -571,6 +585,11 @@ func (h *history) executionOf(release, node string) *execution {
 		}
 	}
 	return nil
+}
+
+// hasRunDeploy reports whether a node has started the command of any deploy.
+func (h *history) hasRunDeploy(node string) bool {
+	return h.executionOf(firstRelease, node) != nil || h.executionOf(nextRelease, node) != nil
 }
 
 // starts returns the executions without the second copies, which only runsAtMostOnce judges.

@@ -91,7 +91,7 @@ var allPromises = []promise{
 	suspectsGoFirst,
 	rollbackTakesOnlyChangedNodes,
 	rollbackReachesEveryChangedNode,
-	rollbackWarnsOfDownNodes,
+	rollbackWarnsOfNodesThatItLeavesOut,
 }
 
 // The documentation gives times roughly, or not at all. These are the margins.
@@ -1224,17 +1224,18 @@ func rollbackTakesOnlyChangedNodes(c *checker, h *history) {
 		"it also selects a node that an earlier run left changed")
 
 	for _, e := range h.allStartsOf(rollback) {
-		isChanged := h.executionOf(firstRelease, e.node) != nil || h.executionOf(nextRelease, e.node) != nil
-		c.require(isChanged, "%v has run, although no deploy has", e)
+		c.require(h.hasRunDeploy(e.node), "%v has run, although no deploy has", e)
 	}
 }
 
 func rollbackReachesEveryChangedNode(c *checker, h *history) {
 	c.promises("WithRollbackOf selects the nodes on which the run with the given ID started its command")
 
+	// A rollback uses the same WithMaxNodes as its deploy, so only the extra nodes can lack room.
+	mayLackRoom := h.limits.maxNodes > 0 && len(where(allNodes, h.hasRunDeploy)) > h.limits.maxNodes
+
 	for _, call := range h.successes() {
-		if call.release != rollback ||
-			c.except(h.hasReachedMaxNodes(call), "If the rollback's WithMaxNodes leaves nodes out") {
+		if call.release != rollback {
 			continue
 		}
 
@@ -1247,6 +1248,7 @@ func rollbackReachesEveryChangedNode(c *checker, h *history) {
 					"When a run succeeds, the nodes that it started or excluded "+
 						"no longer count as changed.") ||
 				c.except(isOlder && !isSelected, "deploy selected the node but never started it") ||
+				c.except(isOlder && mayLackRoom, "selects only as many extra nodes as fit into the rest") ||
 				c.except(isLeftOut, "WithoutDown leaves out only nodes whose agent is down or gone") ||
 				c.except(h.writesOff(call, e.node), "Selectors narrow a rollback.") {
 				continue
@@ -1256,19 +1258,18 @@ func rollbackReachesEveryChangedNode(c *checker, h *history) {
 	}
 }
 
-func rollbackWarnsOfDownNodes(c *checker, h *history) {
-	c.promises("WithoutDown leaves out only nodes whose agent is down or gone, and warns about each one.")
+func rollbackWarnsOfNodesThatItLeavesOut(c *checker, h *history) {
+	c.promises("A rollback warns about every node that its deploy started and that it leaves out")
 
 	for _, call := range h.successes() {
-		if call.release != rollback || !h.withoutDown ||
-			c.except(h.hasReachedMaxNodes(call), "If the rollback's WithMaxNodes leaves nodes out") {
+		if call.release != rollback {
 			continue
 		}
 
 		for _, e := range h.allStartsOf(h.lastDeploy()) {
-			if h.executionOf(rollback, e.node) == nil && !h.writesOff(call, e.node) {
-				hasWarned := call.hasReported(consulexec.EventWarning, e.node, never)
-				c.require(hasWarned, "%v has left %v without a warning", call, e)
+			if h.executionOf(rollback, e.node) == nil {
+				warnings := call.warningsOfLeavingOut(e.node)
+				c.require(len(warnings) == 1, "%v has left %v with the warnings %q", call, e, warnings)
 			}
 		}
 	}
