@@ -12,6 +12,9 @@
 // such as the Consul servers and the agent that this program talks to. Add the options
 // WithoutServers and WithoutNodes to exclude those agents.
 //
+// By default, a client agent that is shut down cleanly leaves Consul's catalog, so a run can
+// succeed without that node. To detect a missing node, add WithNodes or WithMinNodes.
+//
 // The program talks to the Consul agent at CONSUL_HTTP_ADDR. In a clone of the consulexec
 // repository, you can try the example without Consul:
 //
