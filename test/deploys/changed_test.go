@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
 )
 
 // This file tests the warning about nodes that a call leaves out although they may have a bad release.
@@ -198,7 +199,7 @@ func TestRollbackWarnsOnceOfAStartedNodeThatItLeavesOut(t *testing.T) {
 	const warning = leavesOutN1 + " " + mayRemain
 	withoutN1 := consulexec.WithoutNodes("n1")
 	tests := map[string]struct {
-		before  func(f *fleet, undo options)
+		before  func(f *fleet, deploy, undo options)
 		options options
 		want    string
 	}{
@@ -207,19 +208,26 @@ func TestRollbackWarnsOnceOfAStartedNodeThatItLeavesOut(t *testing.T) {
 		"not matched": {options: options{consulexec.WithNodeRegexp("n[23]")}, want: warning},
 		"filtered":    {options: options{consulexec.WithFilter(`Node != "n1"`)}, want: warning},
 		"excluded and gone": {
-			before:  func(f *fleet, _ options) { f.Leave("n1") },
+			before:  func(f *fleet, _, _ options) { f.Leave("n1") },
 			options: options{withoutN1, withoutDown},
 			want:    warning,
 		},
+		"excluded by a later call of the deploy": {
+			before: func(f *fleet, deploy, _ options) {
+				f.start("deploy-v1", "v1", with(deploy, withoutN1)...).mustSucceed()
+			},
+			options: options{withoutN1},
+			want:    warning,
+		},
 		"excluded by an earlier attempt": {
-			before: func(f *fleet, undo options) {
+			before: func(f *fleet, _, undo options) {
 				f.start("attempt", "v0", with(undo, withoutN1)...).mustSucceed()
 			},
 			options: options{consulexec.WithNodes("n2", "n3")},
 			want:    warning,
 		},
 		"down": {
-			before:  func(f *fleet, _ options) { f.KillAgent("n1") },
+			before:  func(f *fleet, _, _ options) { f.KillAgent("n1") },
 			options: options{withoutDown},
 			want:    "n1 is down, so WithoutDown leaves it out",
 		},
@@ -228,7 +236,7 @@ func TestRollbackWarnsOnceOfAStartedNodeThatItLeavesOut(t *testing.T) {
 		withAndWithoutGroup(t, name, func(f *fleet, deploy, undo options) {
 			f.start("deploy-v1", "v1", deploy...).mustSucceed()
 			if test.before != nil {
-				test.before(f, undo)
+				test.before(f, deploy, undo)
 			}
 			undo = with(undo, test.options...)
 
@@ -242,6 +250,31 @@ func TestRollbackWarnsOnceOfAStartedNodeThatItLeavesOut(t *testing.T) {
 			f.checkReleases("v1 v0 v0")
 		})
 	}
+}
+
+func TestRollbackWarnsOfAServerThatItLeavesOut(t *testing.T) {
+	t.Parallel()
+	withCustomFleet(t, 2, nodeOptions{"n1": exectest.ConsulServer()}, func(_ *testing.T, f *fleet) {
+		f.deploy("v1").mustSucceed()
+
+		f.rollBack("v1", consulexec.WithoutServers()).mustSucceed().checkWarnings(leavesOutN1)
+
+		f.checkReleases("v1 v0")
+	})
+}
+
+func TestRollbackWarnsWithoutAGroupOrTheCatalog(t *testing.T) {
+	t.Parallel()
+	withFleet(t, 2, func(_ *testing.T, f *fleet) {
+		f.start("deploy-v1", "v1", consulexec.WithNodes("n1", "n2")).mustSucceed()
+		undo := options{
+			consulexec.WithRollbackOf("deploy-v1"), consulexec.WithNodes("n2"), consulexec.WithoutDiscovery(),
+		}
+
+		f.start("undo", "v0", undo...).mustSucceed().checkWarnings(leavesOutN1)
+
+		f.checkReleases("v1 v0")
+	})
 }
 
 func TestRollbackDoesNotWarnOfAnExcludedNodeThatItsDeployDidNotStart(t *testing.T) {
@@ -272,6 +305,17 @@ func TestLaterCallOfARollbackWarnsUnlessItsRunRepairedTheNode(t *testing.T) {
 		f.start("deploy-v1", "v1", deploy...).mustSucceed()
 		f.on("v0", fails, "n1")
 		f.start("undo", "v0", undo...).mustFail().checkWarnings()
+
+		second := f.start("undo", "v0", with(undo, consulexec.WithoutNodes("n1"))...)
+
+		second.mustSucceed().checkWarnings(leavesOutN1)
+	})
+
+	withAndWithoutGroup(t, "lost and excluded", func(f *fleet, deploy, undo options) {
+		f.start("deploy-v1", "v1", deploy...).mustSucceed()
+		f.on("v0", hangs, "n1")
+		dies := atAck("n1", func() { f.KillAgent("n1") })
+		f.start("undo", "v0", with(undo, dies)...).mustFail().checkState("n1", consulexec.StateLost)
 
 		second := f.start("undo", "v0", with(undo, consulexec.WithoutNodes("n1"))...)
 
