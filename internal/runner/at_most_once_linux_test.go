@@ -6,6 +6,7 @@ package runner
 import (
 	"fmt"
 	"slices"
+	"syscall"
 	"testing"
 	"time"
 )
@@ -134,6 +135,41 @@ func TestCommandDoesNotStartIfTheAgentDiesBeforeItIsIdentified(t *testing.T) {
 		a.checkNothingIsLeft()
 		a.checkHasNotRun()
 	})
+}
+
+// Bash reads the arguments one at a time, so it misses the rest if the agent dies meanwhile.
+func TestJobComputesNoChecksumIfTheAgentDiesWhileBashReadsItsArguments(t *testing.T) {
+	t.Parallel()
+	deaths := map[string]func(*agent, *startedJob){
+		"gone": func(_ *agent, job *startedJob) { job.killAgent() },
+		"zombie": func(a *agent, job *startedJob) {
+			job.signal(syscall.SIGKILL) // the harness reaps it only after the job has ended
+			a.await("the agent to die", func() bool { return commandLine(job.cmd.Process.Pid) == "" })
+		},
+	}
+	for name, die := range deaths {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			a := newAgent(t, requireShell(t, "bash"))
+			a.isProcess = true
+			a.wrapUtility("cksum", ": >has-checksum")
+
+			// The paths are absolute, because a sweeper would run this text too, in "/".
+			pause := ": >>" + a.dir + "/ready; " + shellWait("[ -e "+a.dir+"/continue ]")
+			a.insertBefore("cx_line_size=$((", pause)
+			job := a.startCommand(Spec{Command: ": >ran"})
+			a.awaitReady()
+
+			die(a, job)
+			a.letContinue()
+
+			a.checkNothingIsLeft()
+			a.checkHasNotRun()
+			if exists(a.dir, "has-checksum") {
+				t.Error("the job has computed a checksum, want it to exit first")
+			}
+		})
+	}
 }
 
 // A job that cannot examine one copy of the state directory must not use the other alone,
