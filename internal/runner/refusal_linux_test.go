@@ -101,6 +101,19 @@ func TestRefusedCommandIsNotStartedByALaterCopy(t *testing.T) {
 	})
 }
 
+// On a busy node, the timer may first run after a short command has ended. Bash then runs the job's
+// EXIT trap in the timer's subshell.
+func TestExitTrapInASubshellOfBashRefusesNothing(t *testing.T) {
+	t.Parallel()
+	a := newAgent(t, requireShell(t, "bash"))
+	a.patch("(run_timer) 3>&- &", "(refuse) 3>&-")
+
+	job := a.startCommand(Spec{Command: "echo a", Timeout: time.Hour})
+
+	job.checkExit(0, "a\n")
+	a.checkNothingIsLeft()
+}
+
 func TestRefusedScriptIsRemoved(t *testing.T) {
 	forEachShell(t, func(t *testing.T, sh shell) {
 		a := newAgent(t, sh)
