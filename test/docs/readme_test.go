@@ -63,7 +63,7 @@ func kernels(ctx context.Context, client *api.Client) (map[string]string, error)
 
 	found := make(map[string]string)
 	for _, node := range result.Nodes {
-		if node.Err == nil {
+		if node.State == consulexec.StateSucceeded && !node.Truncated {
 			found[node.Node] = strings.TrimSpace(string(node.Output))
 		}
 	}
@@ -82,5 +82,21 @@ func TestKernelsSurvivesANodeThatIsDown(t *testing.T) {
 
 	if len(found) != 1 || found["web-1"] != "6.1.0" || err == nil {
 		t.Errorf("got %v and the error %v, want only web-1, and an error", found, err)
+	}
+}
+
+func TestKernelsLeavesOutATruncatedAnswer(t *testing.T) {
+	web := exectest.WithService("web")
+	tooLong := strings.Repeat("x", 1<<20+1)
+	cluster := exectest.NewServer(
+		exectest.Node("web-1", web, exectest.Run(exectest.Answer("6.1.0\n", 0))),
+		exectest.Node("web-2", web, exectest.Run(exectest.Answer(tooLong, 0))),
+	)
+	defer cluster.Close()
+
+	found, err := kernels(t.Context(), cluster.Client())
+
+	if len(found) != 1 || found["web-1"] != "6.1.0" || err != nil {
+		t.Errorf("got %.20q and the error %v, want only web-1, and no error", found, err)
 	}
 }
