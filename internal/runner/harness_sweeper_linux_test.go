@@ -108,14 +108,21 @@ func (a *agent) sweepAt(ahead time.Duration) {
 	}
 }
 
+// sweeperPID returns the PID of the only sweeper, from its registration.
+func (a *agent) sweeperPID() int {
+	a.t.Helper()
+	registration := onlyMatch(a.t, a.shm, SweeperFilePrefix+"*")
+	pid, err := strconv.Atoi(strings.TrimPrefix(filepath.Ext(registration), "."))
+	must(a.t, err)
+	return pid
+}
+
 // sweeperUserTime returns the processor time that the only sweeper, and the children that it has waited
 // for, have spent in user mode. Unlike the duration of a round, it hardly depends on the machine's load.
 // Matching a pattern counts in full, while reading a file byte by byte is mostly system time.
 func (a *agent) sweeperUserTime() time.Duration {
 	a.t.Helper()
-	registration := onlyMatch(a.t, a.shm, SweeperFilePrefix+"*")
-	pid := strings.TrimPrefix(filepath.Ext(registration), ".")
-	stat, err := os.ReadFile("/proc/" + pid + "/stat")
+	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", a.sweeperPID()))
 	must(a.t, err)
 
 	// In proc_pid_stat(5), utime and cutime are the fields 14 and 16. The slice begins with field 3.
