@@ -67,7 +67,7 @@ func kernels(ctx context.Context, client *api.Client) (map[string]string, error)
 			found[node.Node] = strings.TrimSpace(string(node.Output))
 		}
 	}
-	return found, err // the error names the other nodes
+	return found, err // the error names the nodes that failed or did not answer
 }
 
 func TestKernelsSurvivesANodeThatIsDown(t *testing.T) {
