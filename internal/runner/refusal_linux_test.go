@@ -114,6 +114,17 @@ func TestExitTrapInASubshellOfBashRefusesNothing(t *testing.T) {
 	a.checkNothingIsLeft()
 }
 
+// Without the tag long, the other tests of refusals use only the system's shell.
+func TestMainShellOfBashStillRefuses(t *testing.T) {
+	t.Parallel()
+	a := newAgent(t, requireShell(t, "bash"))
+
+	job := a.startCommand(Spec{Command: ":", Dir: "/no/such/directory", Timeout: time.Hour})
+
+	job.checkRefused("cannot enter the directory")
+	a.checkNothingIsLeft()
+}
+
 func TestRefusedScriptIsRemoved(t *testing.T) {
 	forEachShell(t, func(t *testing.T, sh shell) {
 		a := newAgent(t, sh)
