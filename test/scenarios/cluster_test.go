@@ -126,6 +126,7 @@ type cluster struct {
 	*exectest.Server
 
 	t       *testing.T
+	command string                 // what run and runUnchecked send; the nodes do not look at it
 	names   []string               // of the nodes in the first datacenter
 	history map[string]*commandLog // by node
 
@@ -142,7 +143,7 @@ type cluster struct {
 func withCluster(t *testing.T, nodes []nodeSpec, test func(*testing.T, *cluster), more ...exectest.Option) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		c := &cluster{t: t, history: make(map[string]*commandLog)}
+		c := &cluster{t: t, command: "x", history: make(map[string]*commandLog)}
 
 		serverOptions := slices.Clone(more)
 		for _, n := range nodes {
@@ -220,7 +221,7 @@ func (c *cluster) run(opts ...consulexec.Option) (*consulexec.Result, error) {
 func (c *cluster) runContext(ctx context.Context, opts ...consulexec.Option) (*consulexec.Result, error) {
 	c.t.Helper()
 	rec := c.newRecorder()
-	result, err := rec.New("x", withRunToken(opts...)...).Run(ctx)
+	result, err := rec.New(c.command, withRunToken(opts...)...).Run(ctx)
 
 	rec.CheckCalls(result)
 	rec.CheckResult(result)
@@ -241,7 +242,8 @@ func (c *cluster) runWithTimeout(
 // runUnchecked is run without a look at the nodes or at Consul: it checks only the callbacks. It is for tests
 // in which a node rightly runs the command more than once, and for calls that only set the stage.
 func (c *cluster) runUnchecked(opts ...consulexec.Option) (*consulexec.Result, error) {
-	return testutil.RunWithConsumer(c.t.Context(), c.t, "x", append(withRunToken(opts...), c.client())...)
+	all := append(withRunToken(opts...), c.client())
+	return testutil.RunWithConsumer(c.t.Context(), c.t, c.command, all...)
 }
 
 // stop calls Stop for runID.
