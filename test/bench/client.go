@@ -76,26 +76,27 @@ func runClient(ctx context.Context, w workload, client, url string) ([]report, u
 
 	cmd := exec.CommandContext(ctx, program, args...)
 	cmd.Env = append(os.Environ(), api.HTTPAddrEnvName+"="+url)
-	stdout, used, err := runProcess(cmd)
+	var stdout bytes.Buffer
+	cmd.Stdout = &stdout
+	used, err := runProcess(cmd)
 	if err != nil {
 		return nil, usage{}, err
 	}
 
 	if client == clientConsulExec {
-		return []report{reportOfConsulExec(stdout)}, used, nil
+		return []report{reportOfConsulExec(stdout.Bytes())}, used, nil
 	}
 	var reports []report
-	err = json.Unmarshal(stdout, &reports)
+	err = json.Unmarshal(stdout.Bytes(), &reports)
 	return reports, used, err
 }
 
-// runProcess runs cmd, and returns its standard output and what it consumed.
-func runProcess(cmd *exec.Cmd) ([]byte, usage, error) {
-	var stdout, stderr bytes.Buffer
-	cmd.Stdout = &stdout
+// runProcess runs cmd, and returns what it consumed.
+func runProcess(cmd *exec.Cmd) (usage, error) {
+	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	if err := cmd.Start(); err != nil {
-		return nil, usage{}, err
+		return usage{}, err
 	}
 
 	start := time.Now()
@@ -111,11 +112,11 @@ func runProcess(cmd *exec.Cmd) ([]byte, usage, error) {
 
 		case err := <-exited:
 			if err != nil {
-				return nil, usage{}, fmt.Errorf("%w: %s", err, strings.TrimSpace(stderr.String()))
+				return usage{}, fmt.Errorf("%w: %s", err, strings.TrimSpace(stderr.String()))
 			}
 			used.elapsed = time.Since(start)
 			used.cpu = cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
-			return stdout.Bytes(), used, nil
+			return used, nil
 		}
 	}
 }
