@@ -18,8 +18,14 @@ import (
 	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
 )
 
-// clientTimeout is how long a client's process may run.
-const clientTimeout = 10 * time.Minute
+const (
+	// clientTimeout is how long a client's process may run.
+	clientTimeout = 10 * time.Minute
+
+	// memoryInterval is how often a client's peak memory is read. The last interval goes unseen,
+	// and the shortest clients run for a few hundredths of a second.
+	memoryInterval = 5 * time.Millisecond
+)
 
 // A report is what a client has reported about one run. The client's process sends it as
 // JSON.
@@ -106,7 +112,7 @@ func runProcess(cmd *exec.Cmd) (usage, error) {
 	var used usage
 	for {
 		select {
-		case <-time.After(20 * time.Millisecond):
+		case <-time.After(memoryInterval):
 			// The peak can be read only while the process is running.
 			used.peakMemory = max(used.peakMemory, peakMemory(cmd.Process.Pid))
 
@@ -129,14 +135,20 @@ func clientConfig(address string) *api.Config {
 	return config
 }
 
-// isClientProcess reports whether runClient has started this process.
+// isClientProcess reports whether the benchmark started this process as a client.
 func isClientProcess() bool {
-	return len(os.Args) == 7 && os.Args[1] == "exec"
+	return isReceiverProcess() || (len(os.Args) == 7 && os.Args[1] == "exec")
 }
 
-// clientMain is the main function of a process that runClient has started.
+// clientMain is the main function of a client's process.
 func clientMain() {
-	if err := printReports(os.Args[3], os.Args[4], os.Args[5], os.Args[6]); err != nil {
+	var err error
+	if isReceiverProcess() {
+		err = receivers[os.Args[2]](context.Background())
+	} else {
+		err = printReports(os.Args[3], os.Args[4], os.Args[5], os.Args[6])
+	}
+	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}

@@ -10,13 +10,20 @@
 //	go run ./test/bench -runs 21 gossip # small runs, with two intervals of gossip
 //	go run ./test/bench live            # the age of output, with WithLiveOutput and without
 //	go run ./test/bench -runs 2 faults  # what faults do to runs
+//	go run ./test/bench -runs 3 output  # large output, through each interface
+//
+// Three flags apply to output alone. -work and -interface select rows by regular
+// expressions, and -program measures an existing binary, such as an earlier release:
+//
+//	go run ./test/bench -work '^100 MB' -interface 'Result|json' output
 //
 // Set CONSUL_VERSION to choose the Consul; see [devcluster.Binary]. The server's CPU
 // time and the peak memory need Linux. Ctrl-C stops all processes and removes all
 // files.
 //
 // To read the code, start with the function measure: it starts a cluster, puts a
-// counting proxy before it, and runs a client in a process of its own.
+// counting proxy before it, and runs a client in a process of its own. The subcommand
+// output uses a fake cluster instead, and starts at printOutput.
 package main
 
 import (
@@ -50,6 +57,7 @@ var subcommands = map[string]func(ctx context.Context, repetitions int) error{
 	"gossip": printGossip,
 	"live":   printLive,
 	"faults": printFaults,
+	"output": printOutput,
 }
 
 var oneRun = table{
@@ -98,9 +106,10 @@ func main() {
 		"how often to measure; the tables have medians, or count the nodes of all runs")
 	flag.Parse()
 	printTable := subcommands[flag.Arg(0)]
-	if printTable == nil || *repetitions < 1 {
+	if printTable == nil || flag.NArg() > 1 || *repetitions < 1 {
 		fmt.Fprintln(os.Stderr,
-			"usage: bench [-runs n] one|nodes|busy|runs|read|idle|health|gossip|live|faults")
+			"usage: bench [flags] one|nodes|busy|runs|read|idle|health|gossip|live|faults|output")
+		flag.PrintDefaults()
 		os.Exit(2)
 	}
 
