@@ -227,7 +227,7 @@ func (a *agent) streamOutput(heartbeatInterval time.Duration, exited <-chan int)
 func (a *agent) reportOutput(output []byte) bool {
 	for {
 		size := min(len(output), chunkSize)
-		if !a.report(fmt.Sprintf("out/%05x", a.nextChunk), output[:size]) {
+		if !a.report(chunkKey(a.nextChunk), output[:size]) {
 			return false
 		}
 		a.nextChunk++
@@ -237,6 +237,18 @@ func (a *agent) reportOutput(output []byte) bool {
 			return true
 		}
 	}
+}
+
+// skipChunkLocked leaves a gap in the numbers of the chunks, as if a key had been deleted. It then
+// writes a heartbeat, because only a later chunk reveals the gap. The caller holds Server.mu.
+func (a *agent) skipChunkLocked() {
+	a.putLocked(path.Join(a.node.name, chunkKey(a.nextChunk+1)), nil)
+	a.nextChunk += 2
+}
+
+// chunkKey returns the key of a chunk of output, within the folder of its node.
+func chunkKey(number int) string {
+	return fmt.Sprintf("out/%05x", number)
 }
 
 // Write passes the command's output to the agent. It discards the output if the agent

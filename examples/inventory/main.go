@@ -79,12 +79,12 @@ func printTable(result *consulexec.Result) error {
 		if len(node.Stderr) > 0 {
 			log.Printf("%s: %s", node.Node, node.Stderr)
 		}
-		if node.State != consulexec.StateSucceeded {
+		if node.Err != nil {
 			continue // the run's error already reports this node
 		}
 
-		f, err := parseFacts(node)
-		if err != nil {
+		var f facts
+		if err := json.Unmarshal(node.Output, &f); err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", node.Node, err))
 			continue
 		}
@@ -93,15 +93,4 @@ func printTable(result *consulexec.Result) error {
 
 	errs = append(errs, table.Flush())
 	return errors.Join(errs...)
-}
-
-// parseFacts decodes the JSON that a node printed.
-func parseFacts(node consulexec.NodeResult) (facts, error) {
-	if node.Truncated {
-		return facts{}, errors.New("its output is truncated")
-	}
-
-	var f facts
-	err := json.Unmarshal(node.Output, &f)
-	return f, err
 }

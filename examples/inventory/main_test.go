@@ -27,7 +27,7 @@ func TestInterruptCleansUp(t *testing.T) {
 func TestTableHasTheNodesWithValidFactsAndTheErrorHasTheOthers(t *testing.T) {
 	t.Parallel()
 
-	tooLong := `{"kernel": "` + strings.Repeat("6", 2<<20) // the Result keeps 1 MiB
+	long := strings.Repeat(" ", 2<<20) + `{"kernel": "5.10.0", "free": "1G"}`
 	cluster := exampletest.NewCluster(t,
 		node("db-1", answer{
 			stdout: `{"kernel": "4.19.0", "free": "900M"}`,
@@ -35,7 +35,7 @@ func TestTableHasTheNodesWithValidFactsAndTheErrorHasTheOthers(t *testing.T) {
 		}),
 		node("db-2", answer{stderr: "sh: printf: not found\n", status: 127}),
 		node("db-3", answer{stdout: "hello"}),
-		node("db-4", answer{stdout: tooLong}),
+		node("db-4", answer{stdout: long}),
 		node("web-1", answer{stdout: `{"kernel": "6.1.0", "free": "12G"}`}),
 	)
 
@@ -45,10 +45,10 @@ func TestTableHasTheNodesWithValidFactsAndTheErrorHasTheOthers(t *testing.T) {
 db-2: sh: printf: not found
 NODE   KERNEL  FREE
 db-1   4.19.0  900M
+db-4   5.10.0  1G
 web-1  6.1.0   12G
 consulexec: 1 of 5 nodes failed: db-2: exit status 127
 db-3: invalid character 'h' looking for beginning of value
-db-4: its output is truncated
 `)
 }
 

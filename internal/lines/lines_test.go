@@ -8,9 +8,26 @@ import (
 	"testing"
 )
 
+// The limits of a splitter from newSmallSplitter.
+const (
+	smallMaxLen   = 1000
+	smallMaxTotal = 2500
+	smallMinLen   = 100
+)
+
+// newSmallSplitter returns a Splitter with low limits, and the lines that it has emitted for each node.
+func newSmallSplitter() (*Splitter, map[string][]string) {
+	lines := make(map[string][]string)
+	s := NewSplitter(func(node string, line []byte) { lines[node] = append(lines[node], string(line)) })
+	s.maxLen = smallMaxLen
+	s.maxTotal = smallMaxTotal
+	s.minLen = smallMinLen
+	return s, lines
+}
+
 func TestSplitterFindsSameLinesForAnyChunkSize(t *testing.T) {
-	full := strings.Repeat("x", MaxLen)
-	chunkSizes := []int{1, 2, 3, 5, 7, 4096, MaxLen - 1, MaxLen, MaxLen + 1, 4 * MaxLen}
+	full := strings.Repeat("x", smallMaxLen)
+	chunkSizes := []int{1, 2, 3, 5, 7, 64, smallMaxLen - 1, smallMaxLen, smallMaxLen + 1, 4 * smallMaxLen}
 
 	tests := []struct {
 		name   string
@@ -35,7 +52,7 @@ func TestSplitterFindsSameLinesForAnyChunkSize(t *testing.T) {
 		{name: "full line and CRLF", stream: full + "\r\n\n", want: []string{full, ""}},
 		{name: "CR of CRLF fills the line", stream: full[1:] + "\r\n", want: []string{full[1:]}},
 		{name: "lone CR fills the line", stream: full[1:] + "\ra\n", want: []string{full[1:] + "\r", "a"}},
-		{name: "full line and CR", stream: full + "\r", want: []string{full, "\r"}},
+		{name: "full line and CR", stream: full + "\r", want: []string{full + "\r"}},
 		{name: "full line, CR and text", stream: full + "\ra\n", want: []string{full, "\ra"}},
 		{name: "full line, CR and CRLF", stream: full + "\r\r\n", want: []string{full, "\r"}},
 
@@ -62,12 +79,49 @@ func TestSplitterFindsSameLinesForAnyChunkSize(t *testing.T) {
 }
 
 func TestSplitterEmitsPiecesBeforeLineEnds(t *testing.T) {
-	var splitter Splitter
-	pieces := 0
-	splitter.Add(make([]byte, 2*MaxLen+1), func([]byte) { pieces++ })
+	splitter, lines := newSmallSplitter()
 
-	if pieces != 2 {
-		t.Errorf("got %d pieces of the unfinished line, want 2", pieces)
+	if cut := splitter.Add("a", make([]byte, smallMaxLen)); cut != NotCut {
+		t.Errorf("got the cut %d at the limit, want none", cut)
+	}
+	if cut := splitter.Add("a", make([]byte, smallMaxLen+1)); cut != TooLong || len(lines["a"]) != 2 {
+		t.Errorf("got the cut %d and %d pieces, want TooLong and 2", cut, len(lines["a"]))
+	}
+}
+
+func TestUnfinishedLinesOfAllNodesShareALimit(t *testing.T) {
+	long := strings.Repeat("€", 300) // the limit has room for two
+	short := strings.Repeat("x", smallMinLen)
+	splitter, lines := newSmallSplitter()
+	add := func(node, chunk string, want Cut) {
+		t.Helper()
+		if got := splitter.Add(node, []byte(chunk)); got != want {
+			t.Errorf("%s: got the cut %d, want %d", node, got, want)
+		}
+	}
+
+	add("a", long, NotCut)
+	add("b", long, NotCut)
+	add("c", long+"\r", OverTotal)
+	add("c", "\n", NotCut)
+	for i := range 20 {
+		add(fmt.Sprint("short-", i), short, NotCut)
+	}
+	for i := range 20 {
+		splitter.Flush(fmt.Sprint("short-", i))
+	}
+
+	// A line that ends, and a node that ends, each make room for another line.
+	add("a", "\n", NotCut)
+	add("d", long, NotCut)
+	splitter.Flush("b")
+	add("e", long, NotCut)
+
+	want := map[string][]string{"a": {long}, "b": {long}, "c": {long[3:], "€"}, "short-19": {short}}
+	for node, want := range want {
+		if !slices.Equal(lines[node], want) {
+			t.Errorf("%s: got %s, want %s", node, abridge(lines[node]), abridge(want))
+		}
 	}
 }
 
@@ -76,21 +130,18 @@ func TestSplitterEmitsPiecesBeforeLineEnds(t *testing.T) {
 func splitInChunks(t *testing.T, stream string, size int) []string {
 	t.Helper()
 
-	var lines []string
-	emit := func(line []byte) { lines = append(lines, string(line)) }
-
-	var splitter Splitter
+	splitter, lines := newSmallSplitter()
 	for chunk := range slices.Chunk([]byte(stream), size) {
 		original := slices.Clone(chunk)
-		splitter.Add(chunk, emit)
+		splitter.Add("a", chunk)
 		if !bytes.Equal(chunk, original) {
 			t.Fatalf("Add changed the chunk %.20q to %.20q", original, chunk)
 		}
 		clear(chunk) // spoils the lines if the Splitter has kept it
 	}
 
-	splitter.Flush(emit)
-	return lines
+	splitter.Flush("a")
+	return lines["a"]
 }
 
 // abridge describes lines by their lengths and their beginnings.

@@ -11,19 +11,18 @@ import (
 // [Report] carries its output in full.
 type Keep int
 
-// The policies for keeping output.
+// The policies for keeping output. Under each of them, MaxKeptTotal limits standard error.
 const (
-	KeepFirst Keep = iota // the beginning of each node's output, within the limits below
-	KeepAll               // everything, except that maxKeptTotal still limits unexpected nodes
-	KeepNone              // nothing but Output.Head
+	KeepWithinTotal Keep = iota // everything, up to MaxKeptTotal
+	KeepAll                     // everything, except that MaxKeptTotal still limits unexpected nodes
+	KeepNone                    // nothing but Output.Head
 )
 
 const (
-	// KeepFirst keeps up to maxKeptPerNode bytes of each node's output. Once the set holds
-	// maxKeptTotal bytes, a node keeps more only until it has minKeptPerNode. This way a large
-	// fleet cannot exhaust the memory, and each node's result still shows some output.
-	maxKeptPerNode = 1 << 20
-	maxKeptTotal   = 256 << 20
+	// Once the set holds MaxKeptTotal bytes of output and standard error, a node keeps more only
+	// until it has minKeptPerNode of each. This way a large fleet cannot exhaust the memory, and
+	// each node's result still shows some output.
+	MaxKeptTotal   = 256 << 20
 	minKeptPerNode = 4 << 10
 
 	// maxHead is the size of Output.Head with KeepNone: enough for an error message.
@@ -37,65 +36,73 @@ const (
 	// counting its output.
 	nodeOverhead = 4 << 10
 
-	// maxUnfinishedLine is the most bytes that OnLine and consul-exec buffer for a node while they
-	// wait for the end of a line.
+	// maxUnfinishedLine is how many bytes OnLine and consul-exec can buffer for each node while they
+	// wait for the end of a line. Longer lines share a limit of their own; see package lines.
 	maxUnfinishedLine = 64 << 10
 
 	// maxUnexpectedBytes is how much memory all unexpected nodes together may hold. The part beyond
-	// maxKeptTotal has room for 8,000 further nodes with minKeptPerNode bytes of output each. That
+	// MaxKeptTotal has room for 8,000 further nodes with minKeptPerNode bytes of output each. That
 	// is more nodes than Consul recommends for a datacenter.
-	maxUnexpectedBytes = maxKeptTotal + 64<<20
+	maxUnexpectedBytes = MaxKeptTotal + 64<<20
 )
 
 // An outputBudget decides how much output each node keeps, within the limits that all of them share.
 type outputBudget struct {
 	keep Keep
 
-	// Together, these count against maxKeptTotal.
-	keptBytes       int // the output that is kept for expected nodes
-	unexpectedBytes int // all memory that unexpected nodes hold; see recount
+	// Together, these count against MaxKeptTotal. See recount.
+	keptBytes       int // the output and standard error that expected nodes hold
+	unexpectedBytes int // all memory that unexpected nodes hold
 }
 
-// store appends to a node's output. It keeps what the limits allow, and hashes the rest.
-func (b *outputBudget) store(n *Node, output []byte) {
+// store appends to a node's output. It keeps what the limits allow, and hashes the rest. It reports
+// whether MaxKeptTotal made it drop bytes that it should have kept.
+func (b *outputBudget) store(n *Node, output []byte) (isCut bool) {
 	o := &n.Output
 	fits := b.bytesToKeep(n, len(output))
 	kept, dropped := output[:fits], output[fits:]
 
 	o.Bytes += int64(len(output))
-	o.Head = append(o.Head, kept...)
+	o.head.write(kept)
 	if len(dropped) > 0 {
 		o.drop(dropped)
 	}
-	if b.keep != KeepNone {
-		o.Kept = o.Head
-	}
-	if o.Bytes > int64(len(o.Kept)) {
+	o.isOnlyHead = b.keep == KeepNone
+	if o.isOnlyHead || len(dropped) > 0 {
 		o.Truncated = true
 	}
 
 	if n.IsUnexpected() {
 		o.countUnfinishedLine(output)
-		b.recount(n)
-	} else {
-		b.keptBytes += len(kept)
 	}
+	b.recount(n)
+	return len(dropped) > 0 && !o.isOnlyHead
 }
 
-// storeStderr sets a node's standard error, as far as the limits allow.
-func (b *outputBudget) storeStderr(n *Node, stderr []byte) {
+// fitStderr returns as much of a node's standard error as the limits allow. The result is to replace
+// any standard error that the node already has.
+func (b *outputBudget) fitStderr(n *Node, stderr []byte) []byte {
 	b.recount(n) // the node's stream released stderr, which must not count twice
-	if room := b.roomInTotal(0); n.IsUnexpected() && len(stderr) > room {
-		stderr = utf8cut.TrimEnd(stderr[:room])
-		n.Output.Truncated = true
+
+	room := max(b.bytesLeft()+len(n.Output.Stderr), minKeptPerNode)
+	if len(stderr) > room {
+		return utf8cut.TrimEnd(stderr[:room])
 	}
-	n.Output.Stderr = bytes.Clone(stderr)
+	return stderr
+}
+
+// limitHeldStderr makes a stream discard the rest of the standard error that it is receiving, if
+// that would not fit anyway. Otherwise each node of a fleet could hold runner.MaxStderr bytes.
+func (b *outputBudget) limitHeldStderr(n *Node, st *stream) {
 	b.recount(n)
+	if b.bytesLeft() < 0 && len(st.filter.heldStderr()) > minKeptPerNode {
+		st.filter.discardRestOfStderr()
+	}
 }
 
 // bytesToKeep returns how many bytes to keep out of the next length bytes of a node's output.
 func (b *outputBudget) bytesToKeep(n *Node, length int) int {
-	numKept := len(n.Output.Head)
+	numKept := n.Output.head.size
 	switch {
 	case n.Output.Bytes > int64(numKept):
 		return 0 // earlier bytes were dropped, so keeping these would leave a gap
@@ -103,21 +110,17 @@ func (b *outputBudget) bytesToKeep(n *Node, length int) int {
 		return 0
 	case b.keep == KeepNone:
 		return min(length, maxHead-numKept)
-	case b.keep == KeepFirst:
-		return min(length, maxKeptPerNode-numKept, b.roomInTotal(numKept))
-	case n.IsUnexpected():
-		return min(length, b.roomInTotal(numKept)) // no runner limits an invented node's output
-	default:
+	case b.keep == KeepAll && !n.IsUnexpected(): // no runner limits an invented node's output
 		return length
+	default:
+		guaranteed := minKeptPerNode - numKept
+		return min(length, max(0, b.bytesLeft(), guaranteed))
 	}
 }
 
-// roomInTotal returns how many more bytes a node may keep under maxKeptTotal, if it already keeps
-// numKept bytes. The node may reach minKeptPerNode even if the total is used up.
-func (b *outputBudget) roomInTotal(numKept int) int {
-	left := maxKeptTotal - b.keptBytes - b.unexpectedBytes
-	guaranteed := minKeptPerNode - numKept
-	return max(0, left, guaranteed)
+// bytesLeft returns how much of MaxKeptTotal is unused. The result may be negative.
+func (b *outputBudget) bytesLeft() int {
+	return MaxKeptTotal - b.keptBytes - b.unexpectedBytes
 }
 
 // isOverfull reports whether unexpected nodes hold more than maxUnexpectedBytes. While they do, the
@@ -127,31 +130,55 @@ func (b *outputBudget) isOverfull() bool {
 	return b.unexpectedBytes > maxUnexpectedBytes
 }
 
-// recount recomputes how much memory an unexpected node holds, and adjusts unexpectedBytes. It does
-// nothing for an expected node.
+// recount recomputes how much memory a node holds, and adjusts keptBytes and unexpectedBytes.
 func (b *outputBudget) recount(n *Node) {
-	if !n.IsUnexpected() {
-		return
-	}
-
 	o := &n.Output
-	size := nodeOverhead + len(o.Head) + len(o.Stderr) + o.unfinishedLine + o.queuedBytes
-	for _, st := range o.streams {
-		size += len(st.filter.held)
+	b.keptBytes -= o.countedKept
+	b.unexpectedBytes -= o.countedUnexpected
+
+	o.countedKept = 0
+	o.countedUnexpected = 0
+	if n.IsUnexpected() {
+		o.countedUnexpected = o.allBytesHeld()
+	} else {
+		o.countedKept = o.bytesKept(b.keep)
 	}
 
-	b.unexpectedBytes += size - o.countedBytes
-	o.countedBytes = size
+	b.keptBytes += o.countedKept
+	b.unexpectedBytes += o.countedUnexpected
+}
+
+// bytesKept returns how many bytes of an expected node count against MaxKeptTotal.
+func (o *Output) bytesKept(keep Keep) int {
+	size := len(o.Stderr)
+	for _, st := range o.streams {
+		size += len(st.filter.heldStderr())
+	}
+	if keep == KeepWithinTotal {
+		size += o.head.size
+	}
+	return size
+}
+
+// allBytesHeld returns about how much memory the node holds, in the set and in the receivers of its
+// reports.
+func (o *Output) allBytesHeld() int {
+	size := nodeOverhead + o.head.size + len(o.Stderr) + o.unfinishedLine + o.queuedBytes
+	for _, st := range o.streams {
+		size += len(st.filter.held) + len(st.filter.stderrHead)
+	}
+	return size
 }
 
 // drop adds output that is not kept to the hash that [Output.Sum] returns.
 func (o *Output) drop(output []byte) {
 	// The hash is created when the first byte is dropped, and must also cover the earlier bytes.
-	// Head contains all of them, so hash Head before trimming a split character from its end.
+	// The head contains all of them, so hash it before trimming a split character from its end.
 	if o.hash == nil {
+		head := o.head.bytes()
 		o.hash = sha256.New()
-		o.hash.Write(o.Head)
-		o.Head = utf8cut.TrimEnd(o.Head)
+		o.hash.Write(head)
+		o.head.truncate(len(utf8cut.TrimEnd(head)))
 	}
 	o.hash.Write(output)
 }

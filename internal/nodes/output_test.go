@@ -14,9 +14,9 @@ import (
 // wantOutput checks the output that the set keeps of a node.
 func wantOutput(t *testing.T, n *Node, kept string, truncated bool) {
 	t.Helper()
-	if string(n.Output.Kept) != kept || n.Output.Truncated != truncated {
+	if string(n.Output.Kept()) != kept || n.Output.Truncated != truncated {
 		t.Errorf("output = %q with Truncated %v, want %q with %v",
-			n.Output.Kept, n.Output.Truncated, kept, truncated)
+			n.Output.Kept(), n.Output.Truncated, kept, truncated)
 	}
 }
 
@@ -44,14 +44,16 @@ func TestOverlappingStreamsDeliverEachByteOnce(t *testing.T) {
 // The limit is at the end of a chunk, so only the next one shows that a character is split.
 func TestKeptOutputEndsBetweenCharactersAndIsHashedCompletely(t *testing.T) {
 	r := newAckedRun(t, Config{}, "a")
-	kept := strings.Repeat("x", maxKeptPerNode-2)
+	const room = 10_000
+	r.budget.keptBytes = MaxKeptTotal - room
+	kept := strings.Repeat("x", room-2)
 
 	r.write("a", kept+"€"[:2])
 	r.write("a", "€"[2:])
 	r.write("a", "y")
 
 	n := r.Node("a")
-	wantEqual(t, "bytes kept", len(n.Output.Kept), len(kept))
+	wantEqual(t, "bytes kept", len(n.Output.Kept()), len(kept))
 	wantEqual(t, "Truncated", n.Output.Truncated, true)
 	wantEqual(t, "sum", n.Output.Sum(), fmt.Sprintf("%x", sha256.Sum256([]byte(kept+"€y"))))
 }
@@ -150,9 +152,10 @@ func TestGapInOutputOfPlainJobIsReported(t *testing.T) {
 
 // The callbacks would have got what is missing.
 func TestGapIsReportedEvenInOutputThatIsNotKept(t *testing.T) {
-	for _, keep := range []Keep{KeepFirst, KeepNone} {
+	for _, keep := range []Keep{KeepWithinTotal, KeepNone} {
 		r := newAckedRun(t, Config{Keep: keep}, "a")
-		r.write("a", strings.Repeat("x", maxKeptPerNode+1))
+		r.budget.keptBytes = MaxKeptTotal
+		r.write("a", strings.Repeat("x", minKeptPerNode+1))
 		r.writeAfterGap("a", "y")
 
 		wantEqual(t, "Missing", r.Node("a").Output.Missing, true)
@@ -287,16 +290,15 @@ func TestKeepLimitsTheOutputInMemory(t *testing.T) {
 		name     string
 		keep     Keep
 		wantKept []int // for one node after the other
-		wantSum  string
 	}{
-		{name: "KeepFirst", keep: KeepFirst, wantKept: []int{1 << 20, 5000, 4096}, wantSum: sum},
-		{name: "KeepAll", keep: KeepAll, wantKept: []int{size}},
-		{name: "KeepNone", keep: KeepNone, wantKept: []int{0}, wantSum: sum},
+		{name: "KeepWithinTotal", keep: KeepWithinTotal, wantKept: []int{size, 5000, 4096}},
+		{name: "KeepAll", keep: KeepAll, wantKept: []int{size, size}},
+		{name: "KeepNone", keep: KeepNone, wantKept: []int{0}},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			r := newRun(t, Config{Keep: test.keep}, nodeNames(len(test.wantKept))...)
-			r.budget.keptBytes = 255<<20 - 5000
+			r.budget.keptBytes = MaxKeptTotal - size - 5000
 
 			for i, wantKept := range test.wantKept {
 				name := fmt.Sprint("n-", i)
@@ -306,11 +308,16 @@ func TestKeepLimitsTheOutputInMemory(t *testing.T) {
 				}
 
 				output := &r.Node(name).Output
-				wantEqual(t, name+": length of Kept", len(output.Kept), wantKept)
-				wantEqual(t, name+": length of Head", len(output.Head), max(wantKept, maxHead))
+				wantEqual(t, name+": length of Kept", len(output.Kept()), wantKept)
+				wantEqual(t, name+": length of Head", len(output.Head()), max(wantKept, maxHead))
 				wantEqual(t, name+": Bytes", output.Bytes, size)
 				wantEqual(t, name+": Truncated", output.Truncated, wantKept < size)
-				wantEqual(t, name+": Sum", output.Sum(), test.wantSum)
+				wantEqual(t, name+": IsCut", output.IsCut(), wantKept < size && test.keep != KeepNone)
+				if wantKept < size {
+					wantEqual(t, name+": Sum", output.Sum(), sum)
+				} else {
+					wantEqual(t, name+": Sum", output.Sum(), "")
+				}
 			}
 		})
 	}
@@ -372,7 +379,7 @@ func FuzzReportsStayInOrderWhateverANodeWrites(f *testing.F) {
 		}
 
 		wantEqual(t, "the exit was reported", hasExited, n.Phase == Exited)
-		wantEqual(t, "kept output", string(n.Output.Kept), string(output))
+		wantEqual(t, "kept output", string(n.Output.Kept()), string(output))
 		wantEqual(t, "bytes", n.Output.Bytes, int64(len(output)))
 	})
 }

@@ -18,6 +18,10 @@ import (
 type trailerFilter struct {
 	mark []byte // see Config.Mark
 	held []byte // the last bytes of the stream, if they may belong to the suffix
+
+	// stderrHead is nil until discardRestOfStderr is called, and then holds the standard error that
+	// had arrived. From then on, held is only long enough for the trailer.
+	stderrHead []byte
 }
 
 // add consumes the stream's next chunk, and returns the bytes that are now certain to be
@@ -28,22 +32,77 @@ func (f *trailerFilter) add(chunk []byte) (released, output []byte) {
 		return nil, chunk
 	}
 
-	// Concat copies, which matters because the receiver of the output may modify chunk.
-	previous := f.held
-	f.held = slices.Concat(previous, chunk)
-
-	// If the command could not start, the text before the trailer is the runner's explanation. Hold
-	// that text back, because flush may have to return it as standard error.
-	if _, trailer := f.trailer(); trailer != nil && trailer.StartFailed && len(previous) == 0 {
+	// append copies, which matters because the receiver of the output may modify chunk.
+	numHeld := len(f.held)
+	f.held = append(f.held, chunk...)
+	if f.isDiscarding() {
+		f.keepOnlyLastFrame()
 		return nil, nil
 	}
 
-	start := f.possibleSuffixStart()
-	f.held = bytes.Clone(f.held[start:]) // do not keep the whole chunk in memory
-	if start <= len(previous) {
-		return previous[:start], nil
+	// If the command could not start, the text before the trailer is the runner's explanation. Hold
+	// that text back, because flush may have to return it as standard error.
+	if numHeld == 0 {
+		if _, trailer := f.trailer(); trailer != nil && trailer.StartFailed {
+			return nil, nil
+		}
 	}
-	return previous, chunk[:start-len(previous)]
+
+	start := f.possibleSuffixStart()
+	released = slices.Clip(f.held[:min(start, numHeld)])
+	output = chunk[:max(0, start-numHeld)]
+
+	// Copy what remains if it is the smaller part, so that the rest does not stay in memory. Copying
+	// it for every chunk would take quadratic time while a long standard error arrives.
+	f.held = f.held[start:]
+	if len(f.held) <= start {
+		f.held = bytes.Clone(f.held)
+	}
+	return released, output
+}
+
+// announcedStderr returns the bytes that follow the header of standard error, and the length that
+// the header announces. The length is negative unless the held bytes begin with such a header.
+func (f *trailerFilter) announcedStderr() (rest []byte, length int) {
+	frame, hasMark := bytes.CutPrefix(f.held, f.mark)
+	if !hasMark {
+		return nil, -1
+	}
+	return runner.ParseStderr(frame)
+}
+
+// heldStderr returns the part of standard error that the filter holds.
+func (f *trailerFilter) heldStderr() []byte {
+	if f.isDiscarding() {
+		return f.stderrHead
+	}
+	rest, length := f.announcedStderr()
+	return rest[:min(len(rest), max(0, length))]
+}
+
+// isReceivingStderr reports whether the filter holds a part of standard error, and wants the rest.
+func (f *trailerFilter) isReceivingStderr() bool {
+	rest, length := f.announcedStderr()
+	return !f.isDiscarding() && len(rest) < length
+}
+
+// discardRestOfStderr makes the filter discard everything from here to the trailer, if it is receiving
+// standard error. If the command has forged the header, that discards output, but the length in the
+// trailer then reveals the loss.
+func (f *trailerFilter) discardRestOfStderr() {
+	if f.isReceivingStderr() {
+		f.stderrHead = bytes.Clone(f.heldStderr())
+		f.keepOnlyLastFrame()
+	}
+}
+
+// isDiscarding reports whether discardRestOfStderr has taken effect.
+func (f *trailerFilter) isDiscarding() bool {
+	return f.stderrHead != nil
+}
+
+func (f *trailerFilter) keepOnlyLastFrame() {
+	f.held = bytes.Clone(f.held[max(0, len(f.held)-runner.MaxFrameLen):])
 }
 
 // possibleSuffixStart returns the first position in f.held at which the suffix could begin, or
@@ -53,8 +112,9 @@ func (f *trailerFilter) possibleSuffixStart() int {
 
 	// The held bytes may also end in the middle of a mark. A mark begins with a NUL and contains no
 	// other, so a partial mark can only begin at the last NUL.
-	if i := bytes.LastIndexByte(f.held, 0); i >= 0 && bytes.HasPrefix(f.mark, f.held[i:]) {
-		start = min(start, i)
+	end := f.held[max(0, len(f.held)-len(f.mark)):]
+	if i := bytes.LastIndexByte(end, 0); i >= 0 && bytes.HasPrefix(f.mark, end[i:]) {
+		start = min(start, len(f.held)-len(end)+i)
 	}
 	return start
 }
@@ -100,8 +160,12 @@ func (f *trailerFilter) trailer() (before []byte, _ *runner.Trailer) {
 // separateStderr is true, and as output otherwise.
 func (f *trailerFilter) flush(separateStderr bool) (output, stderr []byte) {
 	text, trailer := f.trailer()
-	f.held = nil // on every path, because closeStreams flushes the stream once more
+	stderrHead := f.stderrHead
+	*f = trailerFilter{mark: f.mark} // on every path, because closeStreams flushes the stream once more
 
+	if stderrHead != nil {
+		return nil, stderrHead
+	}
 	if f.mark == nil {
 		return text, nil
 	}

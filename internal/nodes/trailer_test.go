@@ -36,8 +36,8 @@ func TestTrailerFilterDoesNotDependOnChunking(t *testing.T) {
 	framed := func(stderr string) string {
 		return fmt.Sprintf("%sstderr %d\x00%s", mark, len(stderr), stderr)
 	}
-	long := strings.Repeat("0123456789\x00", 20_000)
-	longestStderr := long[:32<<10] + "\n... omitting 154464 bytes ...\n" + long[len(long)-32<<10:]
+	long := []byte(strings.Repeat("0123456789\x00", 400_000))
+	longestStderr, _ := runner.ShortenStderr(long, runner.ActionStart)
 
 	// The job prints output, then stderr if it is set, and then the trailer.
 	tests := []struct {
@@ -70,7 +70,7 @@ func TestTrailerFilterDoesNotDependOnChunking(t *testing.T) {
 		{name: "output follows a frame", output: framed("a") + "b"},
 		{name: "output is the header of a frame", output: mark + "stderr 99\x00"},
 		{name: "output is the header of a huge frame", output: mark + "stderr 99999999\x00"},
-		{name: "longest stderr", output: "up", stderr: longestStderr},
+		{name: "longest stderr", output: "up", stderr: string(longestStderr)},
 		{
 			name:         "the job breaks off in stderr",
 			output:       "up",
@@ -142,7 +142,7 @@ func FuzzTrailerFilterReturnsWhatTheCommandPrinted(f *testing.F) {
 	}
 
 	f.Fuzz(func(t *testing.T, output, stderr string, sizes []byte) {
-		if len(stderr) > 2*runner.StderrLimit {
+		if len(stderr) > runner.MaxStderr {
 			return // the runner would shorten it
 		}
 

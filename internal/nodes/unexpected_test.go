@@ -90,28 +90,6 @@ func TestOnlyWhatUnexpectedNodesStillHoldCountsAgainstTheLimit(t *testing.T) {
 	}
 }
 
-func TestLimitForAllNodesCutsOnlyLongStderrOfUnexpectedOnes(t *testing.T) {
-	r := newRun(t, Config{QueryFor: time.Minute, Stderr: true}, "expected")
-	r.budget.keptBytes = maxKeptTotal
-
-	for _, node := range []struct {
-		name          string
-		printed, kept int
-	}{
-		{name: "expected", printed: 5000, kept: 5000},
-		{name: "wordy", printed: 5000, kept: minKeptPerNode},
-		{name: "brief", printed: 10, kept: 10},
-	} {
-		stderr := strings.Repeat("x", node.printed)
-		r.ack(node.name)
-		r.endJob(node.name, string(runner.StderrFrame(runID, []byte(stderr))), runner.Trailer{})
-
-		output := r.wantPhase(node.name, Exited).Output
-		wantEqual(t, node.name+": length of Stderr", len(output.Stderr), node.kept)
-		wantEqual(t, node.name+": Truncated", output.Truncated, node.kept < node.printed)
-	}
-}
-
 func TestUnexpectedNodeIsQueriedOnlyIfAnEventMayReachIt(t *testing.T) {
 	r := newAckedRun(t, Config{QueryFor: time.Minute}, "a")
 	r.OfferedToAll(func(name string) bool { return name != "invented" })
@@ -129,7 +107,7 @@ func TestUnexpectedNodeIsQueriedOnlyIfAnEventMayReachIt(t *testing.T) {
 func TestUnexpectedNodeKeepsOnlyABeginningBeyondTheLimit(t *testing.T) {
 	text := strings.Repeat("x", 2*minKeptPerNode)
 	r := newRun(t, Config{QueryFor: time.Minute, Keep: KeepAll, Stderr: true})
-	r.budget.unexpectedBytes = maxKeptTotal
+	r.budget.unexpectedBytes = MaxKeptTotal
 
 	r.ack("a")
 	r.endJob("a", text+string(runner.StderrFrame(runID, []byte(text))), runner.Trailer{})
@@ -142,7 +120,7 @@ func TestUnexpectedNodeKeepsOnlyABeginningBeyondTheLimit(t *testing.T) {
 	// The room that other nodes release must not lead to a gap.
 	r.ack("b")
 	r.write("b", text)
-	r.budget.unexpectedBytes -= maxKeptTotal
+	r.budget.unexpectedBytes -= MaxKeptTotal
 	r.write("b", "end")
 	wantOutput(t, r.Node("b"), text[:minKeptPerNode], true)
 }

@@ -38,7 +38,13 @@ func sendCurrent(a *agent, runID string, action Action) *startedJob {
 }
 
 func sendReleased(a *agent, runID string, action Action) *startedJob {
-	values := strings.NewReplacer("@RUN@", runID, "@DISPATCH@", newDispatch(), "@ACTION@", string(action))
+	return sendReleasedCommand(a, runID, action, releasedSpec.Command)
+}
+
+// sendReleasedCommand is sendReleased with another command, which must not contain a single quote.
+func sendReleasedCommand(a *agent, runID string, action Action, command string) *startedJob {
+	values := strings.NewReplacer("@RUN@", runID, "@DISPATCH@", newDispatch(), "@ACTION@", string(action),
+		releasedSpec.Command, command)
 	read := func(name string) string {
 		text, err := os.ReadFile("testdata/released/" + name)
 		must(a.t, err)
@@ -123,6 +129,32 @@ func TestAnotherReleaseStartsAfterARead(t *testing.T) {
 		second(a, runID, ActionStart).checkExit(3, "a\nb\n")
 
 		a.checkHasRunOnce()
+	})
+}
+
+// The released runner keeps the first and the last 32 KiB of standard error, and its client accepts no more.
+func TestAnotherReleaseReportsALongStderr(t *testing.T) {
+	command := lookPath(t, "seq") + " -f %07.0f 25000 >&2"
+
+	forEachShell(t, func(t *testing.T, sh shell) {
+		t.Run("upgrade", func(t *testing.T) {
+			a := newAgent(t, sh)
+			runID := newRunID()
+			sendReleasedCommand(a, runID, ActionStart, command).checkExit(0, "")
+
+			query := sendCurrent(a, runID, ActionStatus)
+
+			query.check("", Trailer{StderrCut: true})
+			query.checkStderr(paddedLines(1, 4096) + "\n... omitting 134464 bytes ...\n" +
+				paddedLines(20905, 25000))
+		})
+		t.Run("downgrade", func(t *testing.T) {
+			a := newAgent(t, sh)
+			start := a.startCommand(Spec{Command: command, RetainOutput: true, Stderr: true})
+			start.checkExit(0, "")
+
+			sendReleased(a, start.runID, ActionStatus).checkStderr(paddedLines(1, 8192))
+		})
 	})
 }
 

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 )
 
 // paddedLines returns the numbers from first to last, each as a line of eight bytes.
@@ -17,6 +18,12 @@ func paddedLines(first, last int) string {
 		fmt.Fprintf(&text, "%07d\n", n)
 	}
 	return text.String()
+}
+
+// shortenedLines returns what a node sends of paddedLines(1, last).
+func shortenedLines(last int) string {
+	sent, _ := ShortenStderr([]byte(paddedLines(1, last)), ActionStart)
+	return string(sent)
 }
 
 func TestStartAndQueryReportStderrSeparately(t *testing.T) {
@@ -34,6 +41,7 @@ func TestStartAndQueryReportStderrSeparately(t *testing.T) {
 		wantOutput string
 		wantStderr string
 		wantStatus int
+		wantCut    bool
 	}{
 		{
 			name:       "only output",
@@ -54,21 +62,32 @@ func TestStartAndQueryReportStderrSeparately(t *testing.T) {
 			wantStderr: "\x00x" + trailer + "\x00",
 		},
 		{
+			name:       "more than the short file holds",
+			command:    printPaddedLines + "8193 >&2",
+			wantStderr: paddedLines(1, 8193),
+		},
+		{
 			name:       "half of the limit",
-			command:    printPaddedLines + "4096 >&2",
-			wantStderr: paddedLines(1, 4096),
+			command:    printPaddedLines + "262144 >&2",
+			wantStderr: paddedLines(1, 262144),
 		},
 		{
 			name:       "exactly the limit",
-			command:    printPaddedLines + "8192 >&2",
-			wantStderr: paddedLines(1, 8192),
+			command:    printPaddedLines + "524288 >&2",
+			wantStderr: paddedLines(1, 524288),
 		},
 		{
-			name:       "over the limit",
-			command:    printPaddedLines + "25000 >&2; echo {}",
+			name:       "just over the limit",
+			command:    printPaddedLines + "524289 >&2",
+			wantStderr: paddedLines(1, 262144) + "\n... omitting 8 bytes ...\n" + paddedLines(262146, 524289),
+			wantCut:    true,
+		},
+		{
+			name:       "far over the limit",
+			command:    printPaddedLines + "900000 >&2; echo {}",
 			wantOutput: "{}\n",
-			wantStderr: paddedLines(1, 4096) + "\n... omitting 134464 bytes ...\n" +
-				paddedLines(20905, 25000),
+			wantStderr: shortenedLines(900000),
+			wantCut:    true,
 		},
 		{
 			name:       "child outlives the command",
@@ -105,18 +124,69 @@ func TestStartAndQueryReportStderrSeparately(t *testing.T) {
 				command := strings.ReplaceAll(test.command, "RUN_ID", runID)
 				wantStderr := strings.ReplaceAll(test.wantStderr, "RUN_ID", runID)
 
+				want := Trailer{
+					Status:    test.wantStatus,
+					Length:    int64(len(test.wantOutput)),
+					StderrCut: test.wantCut,
+				}
+
 				job := a.start(newStartJob(runID, Spec{Command: command, Stderr: true, RetainOutput: true}))
-				job.checkExit(test.wantStatus, test.wantOutput)
+				job.check(test.wantOutput, want)
 				job.checkStderr(wantStderr)
 
 				query := a.startQuery(runID, 0)
-				query.checkExit(test.wantStatus, test.wantOutput)
+				query.check(test.wantOutput, want)
 				query.checkStderr(wantStderr)
 
 				a.checkNothingIsLeft()
 			})
 		})
 	}
+}
+
+func TestStderrIsReportedAlthoughAChildHoldsItOpen(t *testing.T) {
+	tests := []struct {
+		lines   int
+		wantCut bool
+	}{
+		{lines: 100_000},
+		{lines: 400_000},
+		{lines: 600_000, wantCut: true},
+	}
+	forEachShell(t, func(t *testing.T, sh shell) {
+		for _, test := range tests {
+			t.Run(fmt.Sprint(test.lines), func(t *testing.T) {
+				a := newAgent(t, sh, shellIsSh)
+				command := fmt.Sprint(lookPath(t, "seq"), " -f %07.0f ", test.lines, " >&2; ",
+					"{ until [ -e continue ]; do sleep 0.1; done; echo late >&2 && : >alive; } &")
+
+				job := a.startCommand(Spec{Command: command, Stderr: true, Timeout: 5 * time.Second})
+
+				job.check("", Trailer{OutputHeld: true, StderrCut: test.wantCut})
+				job.checkStderr(shortenedLines(test.lines))
+
+				// The child can still write.
+				a.letContinue()
+				a.awaitFile("alive")
+			})
+		}
+	})
+}
+
+func TestKillSendsOnlyTheBeginningOfStderr(t *testing.T) {
+	forEachShell(t, func(t *testing.T, sh shell) {
+		a := newAgent(t, sh, shellIsSh)
+		command := lookPath(t, "seq") + " -f %07.0f 20000 >&2; : >ready; exec sleep 600"
+		job := a.startCommand(Spec{Command: command, Stderr: true})
+		a.awaitReady()
+
+		kill := a.start(KillJob(job.runID, newDispatch(), false, 0, time.Minute))
+
+		kill.check("", Trailer{Status: statusSIGTERM, Killed: true, StderrCut: true})
+		kill.checkStderr(paddedLines(1, MaxKillStderr/8))
+		job.check("", Trailer{Status: statusSIGTERM, Killed: true})
+		job.checkStderr(paddedLines(1, 20000))
+	})
 }
 
 // The runner reads what dd reports on its standard error.
@@ -133,10 +203,10 @@ func TestLongStderrKeepsItsLastLinesWhateverUtilitiesPrint(t *testing.T) {
 			t.Run(test.name, func(t *testing.T) {
 				a := newAgent(t, sh, "LANG=C.UTF-8", test.variable)
 
-				got := a.startCommand(Spec{Command: "seq 15000 >&2", Stderr: true}).wait()
+				got := a.startCommand(Spec{Command: "seq 700000 >&2", Stderr: true}).wait()
 
-				if !strings.HasSuffix(got.stderr, "\n15000\n") || got.trailer.OutputLost {
-					t.Errorf("got %v, want 15000 as the last line of stderr, and no OutputLost", got)
+				if !strings.HasSuffix(got.stderr, "\n700000\n") || got.trailer.OutputLost {
+					t.Errorf("got %v, want 700000 as the last line of stderr, and no OutputLost", got)
 				}
 			})
 		}
@@ -147,7 +217,7 @@ func TestStderrCountsAsLostIfTheDiskIsFull(t *testing.T) {
 	const diskSize = 16 << 10
 	forEachShell(t, func(t *testing.T, sh shell) {
 		// Only the second is so long that the runner needs a file for its end.
-		for _, lines := range []string{"5000", "20000"} {
+		for _, lines := range []string{"5000", "700000"} {
 			t.Run(lines, func(t *testing.T) {
 				a := newAgent(t, sh, shellIsSh)
 				a.mountSmallDisk(a.tmp, fmt.Sprint("size=", diskSize))

@@ -116,7 +116,7 @@ func FuzzFramesSurviveBeingPrintedAgain(f *testing.F) {
 		if isTrailer && length >= 0 {
 			t.Errorf("%q is both a trailer and the frame of standard error", text)
 		}
-		if length > 2*StderrLimit+maxFrameLen {
+		if length > MaxStderr+MaxFrameLen {
 			t.Errorf("ParseStderr(%q) has the length %d, which the runner never prints", text, length)
 		}
 
@@ -127,7 +127,7 @@ func FuzzFramesSurviveBeingPrintedAgain(f *testing.F) {
 		}
 		checkMayEnd(t, printed)
 
-		if len(stderr) > 2*StderrLimit {
+		if len(stderr) > MaxStderr {
 			return // the runner would shorten it
 		}
 		printed = bytes.TrimPrefix(StderrFrame(id, stderr), Mark(id))

@@ -63,7 +63,7 @@ func kernels(ctx context.Context, client *api.Client) (map[string]string, error)
 
 	found := make(map[string]string)
 	for _, node := range result.Nodes {
-		if node.State == consulexec.StateSucceeded && !node.Truncated {
+		if node.State == consulexec.StateSucceeded && node.Err == nil {
 			found[node.Node] = strings.TrimSpace(string(node.Output))
 		}
 	}

@@ -10,7 +10,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-	"unicode/utf8"
 
 	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/exectest"
@@ -20,53 +19,6 @@ import (
 
 // chunkSize is the most that an agent writes in one key.
 const chunkSize = 4096
-
-// The Result keeps 1 MiB of each node's output. It says which outputs are truncated,
-// and still knows which of them are equal.
-func TestResultTruncatesLongOutput(t *testing.T) {
-	testenv.SkipIfShort(t)
-	t.Parallel()
-	kept := strings.Repeat("0123456789abcde\n", 1<<16)
-	nodes := []nodeSpec{
-		node("a", exectest.Answer(kept, 0)),
-		node("b", exectest.Answer(kept+"b", 0)),
-		node("c", exectest.Answer(kept+"c", 0)),
-		node("d", exectest.Answer(kept+"b", 0)),
-	}
-	withCluster(t, nodes, func(t *testing.T, c *cluster) {
-		result, err := c.run()
-		if err != nil {
-			t.Fatal(err)
-		}
-
-		for _, n := range result.Nodes {
-			checkText(t, "the output of "+n.Node, string(n.Output), kept)
-			checkFlag(t, "Truncated of "+n.Node, n.Truncated, n.Node != "a")
-		}
-
-		var groups []string
-		for _, group := range result.Groups() {
-			groups = append(groups, strings.Join(group.Nodes, "+"))
-		}
-		if want := []string{"b+d", "a", "c"}; !slices.Equal(groups, want) {
-			t.Errorf("the groups of equal output are %q, want %q", groups, want)
-		}
-	})
-}
-
-func TestMaxOutputReplacesTheLimitOfTheResult(t *testing.T) {
-	t.Parallel()
-	output := strings.Repeat("x", 1<<20+1)
-	for _, variant := range idVariants {
-		withCluster(t, []nodeSpec{node("a", exectest.Answer(output, 0))}, func(t *testing.T, c *cluster) {
-			opts := append(options{consulexec.WithMaxOutput(2 << 20)}, variant.options...)
-
-			result, _ := c.runUnchecked(opts...)
-
-			checkText(t, "the output"+variant.suffix, string(result.Nodes[0].Output), output)
-		})
-	}
-}
 
 func TestOutputAndItsFlagsDoNotDependOnHowTheCommandEnds(t *testing.T) {
 	t.Parallel()
@@ -130,40 +82,6 @@ func TestNodeThatHasLostOutputIsNotGroupedWithOthers(t *testing.T) {
 			t.Errorf("got the groups %+v, want two", groups)
 		}
 	})
-}
-
-// The text has characters of four bytes, which each prefix shifts against the limits.
-func TestLimitsSplitNoCharacter(t *testing.T) {
-	t.Parallel()
-	const maxOutput, maxStderrEnd = 1 << 20, 32 << 10
-	for shift, prefix := range []string{"", "a", "ab", "abc"} {
-		text := prefix + strings.Repeat("😀", maxOutput/4+1) + prefix
-		command := func(_ context.Context, j *exectest.Job) int {
-			io.WriteString(j.Output, text)
-			io.WriteString(j.Stderr, text)
-			return 0
-		}
-
-		withCluster(t, []nodeSpec{node("a", command)}, func(t *testing.T, c *cluster) {
-			var pieces []string
-			onLine := consulexec.OnLine(func(_, piece string) { pieces = append(pieces, piece) })
-
-			result, err := c.runUnchecked(consulexec.WithStderr(), onLine)
-
-			checkNoError(t, err)
-			checkText(t, "the line", strings.Join(pieces, ""), text)
-			for i, piece := range pieces {
-				checkFlag(t, fmt.Sprint("the validity of piece ", i), utf8.ValidString(piece), true)
-			}
-
-			partial := (4 - shift) % 4 // bytes of a character that are within a limit
-			checkText(t, "Output", string(result.Nodes[0].Output), text[:maxOutput-partial])
-
-			kept := maxStderrEnd - partial
-			omission := fmt.Sprintf("\n... omitting %d bytes ...\n", len(text)-2*kept)
-			checkText(t, "Stderr", string(result.Nodes[0].Stderr), text[:kept]+omission+text[len(text)-kept:])
-		})
-	}
 }
 
 // The agent has sent one full chunk, and holds the rest back.
@@ -299,13 +217,7 @@ func TestWithStderrKeepsTheStreamsApart(t *testing.T) {
 		node("short", printsDocument(short)),
 	}
 
-	const keptAtEachEnd = 32 << 10
-	omission := fmt.Sprintf("\n... omitting %d bytes ...\n", len(long)-2*keptAtEachEnd)
-	wantStderr := map[string]string{
-		"long":  long[:keptAtEachEnd] + omission + long[len(long)-keptAtEachEnd:],
-		"none":  "",
-		"short": short,
-	}
+	wantStderr := map[string]string{"long": long, "none": "", "short": short}
 
 	restartAgents := func(c *cluster) {
 		for _, name := range c.names {
