@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"fmt"
 	"slices"
-	"strings"
 	"unicode/utf8"
 
 	"github.com/consulexec/consulexec"
@@ -86,9 +85,7 @@ func (p *Preview) showGroup(soFar *consulexec.Result, group consulexec.OutcomeGr
 	if omitted := group.OutputBytes - int64(len(tail)); omitted > 0 {
 		p.screen.Log(fmt.Sprintf("%s... %d bytes are not shown", indent, omitted))
 	}
-	for line := range strings.Lines(string(tail)) {
-		p.screen.LogOutput(indent, strings.TrimSuffix(line, "\n"))
-	}
+	p.screen.LogOutput(indent, string(tail))
 
 	for _, name := range group.Nodes {
 		p.shown[name] = true

@@ -11,6 +11,10 @@ import (
 // Escape replaces every character that could control a terminal or begin a new line with a Go
 // escape sequence, such as \x1b or \n. Escaping a line of valid JSON does not change its meaning.
 func Escape(text string) string {
+	if isPlainASCII(text) {
+		return text // most text is, and the loop below is many times slower
+	}
+
 	var escaped strings.Builder
 	for text != "" {
 		r, size := utf8.DecodeRuneInString(text)
@@ -24,6 +28,16 @@ func Escape(text string) string {
 		escaped.WriteString(char)
 	}
 	return escaped.String()
+}
+
+// isPlainASCII reports whether text consists of printable ASCII characters.
+func isPlainASCII(text string) bool {
+	for i := range len(text) {
+		if text[i] < ' ' || text[i] > '~' {
+			return false
+		}
+	}
+	return true
 }
 
 // isControl reports whether a character controls a terminal, separates lines or changes

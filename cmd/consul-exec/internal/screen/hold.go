@@ -25,7 +25,7 @@ func (s *Screen) Release() {
 		if held.isStderr {
 			s.logLocked(held.text)
 		} else {
-			s.printLocked(held.text)
+			s.printLocked([]byte(held.text))
 		}
 	}
 	s.held = nil

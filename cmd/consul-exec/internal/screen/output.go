@@ -1,6 +1,7 @@
 package screen
 
 import (
+	"bytes"
 	"regexp"
 	"strings"
 )
@@ -44,15 +45,35 @@ func (s *Screen) OutputLine(line string) string {
 	return s.terminalLine(line)
 }
 
-// LogOutput is like [Screen.Log], but writes prefix followed by a line of a node's output. On a
-// terminal, it treats colours as [Screen.OutputLine] does.
-func (s *Screen) LogOutput(prefix, line string) {
-	if s.StderrIsTerminal {
-		line = s.terminalLine(line)
-	} else {
-		line = Escape(lastVersion(line))
+// LogOutput writes each line of a node's output to standard error, after prefix. It escapes control
+// characters as [Screen.Log] does. On a terminal, it treats colours as [Screen.OutputLine] does.
+func (s *Screen) LogOutput(prefix, output string) {
+	// The output may have millions of lines, so write many at once.
+	const writeSize = 64 << 10
+
+	prefix = Escape(prefix)
+	var text bytes.Buffer
+	for output != "" {
+		var line string
+		line, output, _ = strings.Cut(output, "\n")
+		text.WriteString(prefix)
+		text.WriteString(s.stderrLine(line))
+
+		if output != "" && text.Len() < writeSize {
+			text.WriteByte('\n')
+			continue
+		}
+		s.LogEscaped(text.String()) // adds the last newline
+		text.Reset()
 	}
-	s.LogEscaped(Escape(prefix) + line)
+}
+
+// stderrLine prepares a line of a node's output for standard error.
+func (s *Screen) stderrLine(line string) string {
+	if s.StderrIsTerminal {
+		return s.terminalLine(line)
+	}
+	return Escape(lastVersion(line))
 }
 
 func (s *Screen) terminalLine(line string) string {

@@ -116,13 +116,16 @@ func (s *Screen) Print(text string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	s.printLocked(text)
+	s.printLocked([]byte(text))
 }
 
 // Write is like [Screen.Print], but implements [io.Writer]. It never returns an error, because
 // write errors are passed to OnWriteError.
 func (s *Screen) Write(text []byte) (int, error) {
-	s.Print(string(text))
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.printLocked(text)
 	return len(text), nil
 }
 
@@ -219,15 +222,15 @@ func (s *Screen) flushLocked() {
 	s.reports = nil
 }
 
-func (s *Screen) printLocked(text string) {
+func (s *Screen) printLocked(text []byte) {
 	s.flushOverdueLocked()
 	if s.isHolding && !s.StdoutIsTerminal {
-		s.held = append(s.held, heldText{text: text})
+		s.held = append(s.held, heldText{text: string(text)})
 		return
 	}
 
 	s.eraseProgressLocked()
-	if _, err := io.WriteString(s.Stdout, text); err != nil {
+	if _, err := s.Stdout.Write(text); err != nil {
 		s.OnWriteError(err)
 	}
 }

@@ -31,6 +31,9 @@ const (
 // partialSequencePattern matches what may be an incomplete colour sequence at the end of a text.
 var partialSequencePattern = regexp.MustCompile(`\x1b(\(B?|\[[0-9;:]{0,64})?$`)
 
+// maxPartialSequence is the length of the longest text that partialSequencePattern matches.
+const maxPartialSequence = len("\x1b[") + 64
+
 // An unfinishedLine is the end of a node's output that has no newline yet, such as a prompt or
 // a progress bar.
 type unfinishedLine struct {
@@ -88,7 +91,7 @@ func (s *Screen) ShowUnfinished() {
 		if text := line.text(); text != line.printed {
 			line.printed = text
 			line.printedAt = time.Now()
-			s.printLocked(NodeName.Sprint(line.label()) + " " + text + unfinishedMark + "\n")
+			s.printLocked([]byte(NodeName.Sprint(line.label()) + " " + text + unfinishedMark + "\n"))
 		}
 	}
 }
@@ -145,7 +148,8 @@ func (u *unfinishedLine) text() string {
 // PartialSequenceLength returns how many bytes at the end of output may be the start of an
 // incomplete colour sequence.
 func PartialSequenceLength(output []byte) int {
-	return len(partialSequencePattern.Find(output))
+	end := output[max(0, len(output)-maxPartialSequence):]
+	return len(partialSequencePattern.Find(end))
 }
 
 // fit shortens row, which must already be escaped, to at most width columns. It omits the middle,
