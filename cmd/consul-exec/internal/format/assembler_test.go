@@ -1,78 +1,185 @@
 package format
 
 import (
+	"bytes"
+	"runtime"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
-	"unicode/utf8"
 
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 )
 
+// chunkSize is the size of the largest chunk that an agent sends.
+const chunkSize = 4096
+
+func newLineAssembler() *Assembler {
+	return NewAssembler(&cmdline.Config{Lines: true}, &screen.Screen{})
+}
+
+func newTerminalAssembler() *Assembler {
+	return NewAssembler(&cmdline.Config{Format: cmdline.FormatText}, &screen.Screen{StdoutIsTerminal: true})
+}
+
+// addInChunks passes output to an Assembler in chunks of the given size. It returns the parts that
+// Add returned, and the number of warnings.
+func addInChunks(assembler *Assembler, node, output string, size int) (parts []string, numWarnings int) {
+	for chunk := range slices.Chunk([]byte(output), size) {
+		ready, warning := assembler.Add(node, chunk)
+		for _, part := range ready {
+			parts = append(parts, string(part))
+		}
+		if warning != nil {
+			numWarnings++
+		}
+	}
+	return parts, numWarnings
+}
+
+func lengthsOf(parts []string) []int {
+	var lengths []int
+	for _, part := range parts {
+		lengths = append(lengths, len(part))
+	}
+	return lengths
+}
+
 func TestAssemblerReturnsAllOutputInCompleteUnits(t *testing.T) {
+	for _, output := range []string{"ä€😀\n\nx\n", "no end ä", "\xff\xe2\x82", "a\r\nb\nc"} {
+		for size := 1; size <= len(output); size++ {
+			for _, wholeLines := range []bool{false, true} {
+				assembler := NewAssembler(&cmdline.Config{Lines: wholeLines}, &screen.Screen{})
+
+				parts, _ := addInChunks(assembler, "a", output, size)
+
+				for _, part := range parts {
+					if partialRuneLength([]byte(part)) > 0 || (wholeLines && !strings.HasSuffix(part, "\n")) {
+						t.Errorf("Add returned %q, want whole characters, and whole lines: %t", part, wholeLines)
+					}
+				}
+				if got := strings.Join(parts, "") + string(assembler.Flush("a")); got != output {
+					t.Errorf("all parts together = %q, want %q", got, output)
+				}
+				if len(assembler.held) > 0 || assembler.heldBytes != 0 {
+					t.Errorf("%d bytes are held after Flush, want none", assembler.heldBytes)
+				}
+			}
+		}
+	}
+}
+
+func TestAssemblerSplitsOnlyLinesBeyondItsLimit(t *testing.T) {
+	longest := strings.Repeat("x", maxLineBytes)
 	tests := []struct {
-		name   string
-		output string
+		name         string
+		output       string
+		wantLengths  []int
+		wantWarnings int
 	}{
-		{name: "characters of all lengths", output: "ä€😀\n\nx\n"},
-		{name: "no final newline", output: "no end ä"},
-		{name: "invalid UTF-8", output: "\xff\xe2\x82"},
-		{name: "very long line", output: strings.Repeat("ä", maxHeldBytes) + "\nx\n"},
+		{name: "at the limit", output: longest + "\n", wantLengths: []int{maxLineBytes + 1}},
+		{
+			name:        "a chunk ends inside the line end",
+			output:      longest[:chunkSize-2] + "\n" + longest + "\r\n",
+			wantLengths: []int{chunkSize - 1, maxLineBytes + 2},
+		},
+		{
+			name:         "one byte more",
+			output:       longest + "x\nnext\n",
+			wantLengths:  []int{maxLineBytes, len("x\nnext\n")},
+			wantWarnings: 1,
+		},
+		{
+			name:         "a character at the limit",
+			output:       longest[2:] + "€" + longest + "\n",
+			wantLengths:  []int{maxLineBytes - 2, maxLineBytes, len("xxx\n")},
+			wantWarnings: 1,
+		},
 	}
 	for _, test := range tests {
-		t.Run(test.name+", by character", func(t *testing.T) {
-			assemble(t, &cmdline.Config{}, test.output)
-		})
-		t.Run(test.name+", by line", func(t *testing.T) {
-			for _, part := range assemble(t, &cmdline.Config{Lines: true}, test.output) {
-				if !strings.HasSuffix(part, "\n") && len(part) < maxHeldBytes-utf8.UTFMax {
-					t.Errorf("Add returned %.20q, want whole lines", part)
-				}
+		t.Run(test.name, func(t *testing.T) {
+			parts, numWarnings := addInChunks(newLineAssembler(), "a", test.output, chunkSize)
+
+			if got := lengthsOf(parts); !slices.Equal(got, test.wantLengths) {
+				t.Errorf("the parts have the lengths %v, want %v", got, test.wantLengths)
+			}
+			if strings.Join(parts, "") != test.output {
+				t.Error("the parts differ from the output")
+			}
+			if numWarnings != test.wantWarnings {
+				t.Errorf("got %d warnings, want %d", numWarnings, test.wantWarnings)
 			}
 		})
 	}
 }
 
-// assemble passes output through an Assembler in small chunks, and returns what Add has
-// returned. It checks that no character is split, and that nothing is lost.
-func assemble(t *testing.T, cfg *cmdline.Config, output string) []string {
-	t.Helper()
+func TestAssemblerBoundsTheLinesOfAllNodes(t *testing.T) {
+	// The nodes that use up the total share their memory.
+	assembler := newLineAssembler()
+	longest := heldOutput{text: make([]byte, maxLineBytes)}
+	for i := range maxHeldBytes / maxLineBytes {
+		assembler.put(strconv.Itoa(i), longest)
+	}
+	short := strings.Repeat("x", shortLineBytes) + "\n"
+	long := strings.Repeat("ä", shortLineBytes/2+chunkSize/2) + "\n"
 
-	assembler := NewAssembler(cfg, &screen.Screen{})
-	var parts []string
-	for chunk := range slices.Chunk([]byte(output), 1+len(output)/100) {
-		part := assembler.Add("a", chunk)
-		if partialRuneLength(part) > 0 {
-			t.Errorf("Add returned %.20q, want whole characters", part)
-		}
-		if len(part) > 0 {
-			parts = append(parts, string(part))
-		}
-	}
+	check := func(node, line string, wantLengths []int, wantWarnings int) {
+		t.Helper()
 
-	if got := strings.Join(parts, "") + string(assembler.Flush("a")); got != output {
-		t.Errorf("all parts together = %.20q, want %.20q", got, output)
+		parts, numWarnings := addInChunks(assembler, node, line, chunkSize)
+		if got := lengthsOf(parts); !slices.Equal(got, wantLengths) || numWarnings != wantWarnings {
+			t.Errorf("%s: got parts of %v bytes and %d warnings, want %v and %d",
+				node, got, numWarnings, wantLengths, wantWarnings)
+		}
 	}
-	if len(assembler.held) > 0 {
-		t.Errorf("held after Flush: %q, want nothing", assembler.held)
-	}
-	return parts
+	check("short", short, []int{len(short)}, 0)
+	check("long", long, []int{len(long) - len("ä\n"), len("ä\n")}, 1)
+
+	assembler.Flush("0")
+	check("long, with room", long, []int{len(long)}, 0)
 }
 
-func TestAssemblerForATerminalAtItsLimit(t *testing.T) {
-	terminal := &screen.Screen{StdoutIsTerminal: true}
-	assembler := NewAssembler(&cmdline.Config{Format: cmdline.FormatText}, terminal)
+func TestAssemblerDoesNotCopyALongLineForEachChunk(t *testing.T) {
+	const maxCopies = 16 // a slice that grows by a quarter each time is copied about five times
 
-	if got := assembler.Add("bar", []byte(strings.Repeat("\r1%", maxHeldBytes)+"\r2%")); len(got) > 0 {
-		t.Errorf("Add returned %.20q of a progress bar, want nothing", got)
-	}
-	if got := assembler.Held("bar"); got != "2%" {
-		t.Errorf("Held returned %.20q of a progress bar, want its last version", got)
-	}
+	assembler := newTerminalAssembler()
+	chunk := bytes.Repeat([]byte("x"), chunkSize)
 
-	assembler.Add("long", []byte(strings.Repeat("x", maxHeldBytes)+"\x1b[3"))
-	if got := assembler.Held("long"); got != "\x1b[3" {
-		t.Errorf("Held returned %.20q of a long line, want the start of its colour", got)
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	for range maxLineBytes / chunkSize {
+		assembler.Add("a", chunk)
+		assembler.Unfinished("a")
+	}
+	runtime.ReadMemStats(&after)
+
+	if copies := (after.TotalAlloc - before.TotalAlloc) / maxLineBytes; copies > maxCopies {
+		t.Errorf("allocated %d times the size of the line, want at most %d", copies, maxCopies)
+	}
+}
+
+func TestAssemblerDropsOldVersionsOfAProgressBar(t *testing.T) {
+	assembler := newTerminalAssembler()
+	version := "\r" + strings.Repeat("#", 99)
+
+	parts, _ := addInChunks(assembler, "a", strings.Repeat(version, 10_000)+"\r2%", chunkSize)
+
+	if len(parts) > 0 || assembler.heldBytes > shortLineBytes {
+		t.Errorf("got %d parts, and %d bytes are held; want only the last versions to be held",
+			len(parts), assembler.heldBytes)
+	}
+	if got := screen.TrimOverwritten(assembler.Unfinished("a")); got != "2%" {
+		t.Errorf("the unfinished line shows %.20q, want the last version", got)
+	}
+}
+
+func TestAssemblerSplitsNoColorOnATerminal(t *testing.T) {
+	assembler := newTerminalAssembler()
+
+	addInChunks(assembler, "a", strings.Repeat("x", maxLineBytes-3)+"\x1b[31mred", chunkSize)
+
+	if got, want := assembler.Unfinished("a"), "\x1b[31mred"; got != want {
+		t.Errorf("the unfinished line is %.20q, want %q", got, want)
 	}
 }
