@@ -18,7 +18,8 @@ import (
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
-// A comparison is a command line for both consul-exec and `consul exec`.
+// A comparison is a command line for both consul-exec and `consul exec`. Its output must fit into one
+// chunk, because `consul exec` ends a line after each chunk.
 type comparison struct {
 	name      string
 	args      []string
@@ -30,14 +31,12 @@ type comparison struct {
 const enabledNodes = "-node=client|server"
 
 var comparisons = []comparison{
-	{name: "heartbeats", args: []string{enabledNodes, "-verbose", "-wait=1s", "echo hi; sleep 3; echo ho"}},
+	{name: "heartbeats", args: []string{enabledNodes, "-verbose", "-wait=1s", "sleep 3; echo ho"}},
 	{name: "silent node", args: []string{enabledNodes + "|off", "-verbose", "echo hi"}, ourStatus: 3},
 	{
 		name: "odd bytes",
 		args: []string{enabledNodes, `printf 'a\n\n  b\r\n\n \t\n\303\244 \377\nno end'; exit 3`},
 	},
-	{name: "blank chunks", args: []string{enabledNodes, `printf '  '; sleep 2; printf 'x  '; sleep 2; echo`}},
-	{name: "several chunks", args: []string{enabledNodes, "yes | head -c 9000"}},
 	{name: "signal", args: []string{enabledNodes, "kill -9 $$"}},
 	{name: "words", args: []string{enabledNodes, "echo", "a", "b"}},
 	{name: "operators", args: []string{enabledNodes, "echo", "a", "|", "tr", "a", "b", "&&", "echo", "c"}},

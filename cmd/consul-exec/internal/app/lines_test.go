@@ -5,15 +5,40 @@ import (
 	"testing"
 
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+	"github.com/consulexec/consulexec/exectest"
 )
+
+func TestTextInAPipeHasWholeLines(t *testing.T) {
+	const line = "a line of the log: connection refused \n"
+
+	exit := func(node string) string { return "==> " + node + ": finished with exit code 0\n" + oneCompleted }
+	calls := []call{
+		{
+			name:   "many chunks",
+			flags:  "-node=log",
+			stdout: strings.Repeat("    log: "+line, 2000) + "    log:\n" + exit("log"),
+		},
+		{
+			name:   "white space at the end of a chunk",
+			flags:  "-node=spaces",
+			stdout: "    spaces: a  b\n    spaces: \n    spaces: c\t \n" + exit("spaces"),
+		},
+	}
+	withFleet(t, func(t *testing.T, p program) { p.check(t, calls...) },
+		fixture.AnsweringNode("log", strings.Repeat(line, 2000), 0),
+		exectest.Node("spaces", printsSlowly("a ", " b\n", "\n", "c\t ")))
+}
 
 func TestLongLineStaysWhole(t *testing.T) {
 	line := strings.Repeat("x", 2<<20)
 
 	withFleet(t, func(t *testing.T, p program) {
-		p.check(t, call{name: "pipe", flags: "-node=long -lines", stdout: "long: " + line + "\n"})
+		p.check(t, call{flags: "-node=long -lines", stdout: "long: " + line + "\n"})
 
-		got := p.onTerminal().mustEndWith(t, 0, "-node=long x")
+		got := p.mustEndWith(t, 0, "-node=long x")
+		fixture.CheckContains(t, "the pipe", got.stdout, "    long: "+line+"\n")
+
+		got = p.onTerminal().mustEndWith(t, 0, "-node=long x")
 		fixture.CheckContains(t, "the terminal", got.stdout, "    long: "+line+"\n")
 
 		got = p.mustEndWith(t, 0, "-node=long -lines -format=json x")

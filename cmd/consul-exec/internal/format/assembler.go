@@ -47,7 +47,7 @@ type heldOutput struct {
 // NewAssembler returns an Assembler for the [Printer] that [New] creates from cfg and s.
 func NewAssembler(cfg *cmdline.Config, s *screen.Screen) *Assembler {
 	return &Assembler{
-		wholeLines: wantsWholeLines(cfg, s),
+		wholeLines: wantsWholeLines(cfg),
 		onTerminal: IsTextOnTerminal(cfg, s),
 		held:       make(map[string]heldOutput),
 		warned:     make(map[string]bool),
