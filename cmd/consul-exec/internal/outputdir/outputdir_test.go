@@ -2,8 +2,12 @@ package outputdir
 
 import (
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
 )
 
 func TestEachNodeGetsItsOwnFileInTheDirectory(t *testing.T) {
@@ -25,5 +29,34 @@ func TestEachNodeGetsItsOwnFileInTheDirectory(t *testing.T) {
 			}
 			owners[name] = node
 		}
+	}
+}
+
+func TestManyNodesShareFewOpenFiles(t *testing.T) {
+	const numNodes = 3 * maxOpenFiles
+
+	path := t.TempDir()
+	dir, err := Create(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for _, chunk := range []string{"a", "b", "c"} {
+		for i := range numNodes {
+			node := strconv.Itoa(i)
+			dir.Record(consulexec.Event{Type: consulexec.EventOutput, Node: node, Output: []byte(chunk + node)})
+		}
+	}
+	if len(dir.open) > maxOpenFiles {
+		t.Errorf("%d files are open, want at most %d", len(dir.open), maxOpenFiles)
+	}
+	if err := dir.Close(); err != nil {
+		t.Fatal(err)
+	}
+
+	for i := range numNodes {
+		node := strconv.Itoa(i)
+		got := fixture.ReadFile(t, filepath.Join(path, node+stdoutSuffix))
+		fixture.CheckMatches(t, "the file of "+node, got, "a"+node+"b"+node+"c"+node)
 	}
 }
