@@ -46,18 +46,25 @@ func duration(apply func(*parser, time.Duration)) setter {
 	}
 }
 
-// whenOn returns a setter for a boolean flag. The setter calls apply only if the value is true.
-func whenOn(apply func(*parser)) setter {
+// boolean returns a setter for a boolean flag.
+func boolean(apply func(*parser, bool)) setter {
 	return func(p *parser, value string) error {
 		on, err := strconv.ParseBool(value)
 		if err != nil {
 			return errors.New("want true, false or no value")
 		}
+		apply(p, on)
+		return nil
+	}
+}
+
+// whenOn is like boolean, but the setter calls apply only if the value is true.
+func whenOn(apply func(*parser)) setter {
+	return boolean(func(p *parser, on bool) {
 		if on {
 			apply(p)
 		}
-		return nil
-	}
+	})
 }
 
 // toOption returns a function that passes a flag's value to newOption and adds the resulting

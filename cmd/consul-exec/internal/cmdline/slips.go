@@ -15,7 +15,7 @@ import (
 // belong to the command when they follow it. They are too common to refuse, as in `git --version`,
 // `java -version` and `journalctl --follow`.
 var commandOptions = []string{
-	"--version", "-version", "--verbose", "--lines", "--format", "--status", "--follow",
+	"--version", "-version", "--verbose", "--lines", "--format", "--status", "--follow", "--stderr",
 }
 
 // restrictingFlags are flags that do not select nodes, but still keep the command from running on

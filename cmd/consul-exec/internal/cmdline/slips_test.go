@@ -141,6 +141,7 @@ func TestCommandsThatResembleFlagsRun(t *testing.T) {
 
 		"aws s3 sync --dryrun",
 		"git --version", "java -version", "rsync --verbose", "tail --lines=5 log", "tail --lines 5 log",
+		"logger --stderr hi", "curl --stderr - url",
 		"git log --format=%H", "dpkg --status nginx", "journalctl --follow", "tail --follow=name log",
 	}
 	for _, command := range commands {

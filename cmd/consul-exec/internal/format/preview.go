@@ -18,35 +18,45 @@ const maxPreviewBytes = 16 << 10
 // A Preview shows the results so far, before -confirm asks whether to start the next batch. It
 // prints on standard error, because standard output may be redirected.
 type Preview struct {
-	screen      *screen.Screen
-	showsOutput bool // false if the user has already seen the output
-	old         OldNodes
-	tails       map[string][]byte // the end of the output of each node not yet shown
-	shown       map[string]bool
+	screen *screen.Screen
+	shows  Streams
+	old    OldNodes
+	tails  map[string][]byte // the end of the output of each node not yet shown
+	shown  map[string]bool
 }
 
-// NewPreview returns a new Preview. showsOutput should be false if the run's format will already
-// have shown all output to the user by the time -confirm asks.
-func NewPreview(s *screen.Screen, showsOutput bool, old OldNodes) *Preview {
+// Streams selects among the streams of a command.
+type Streams struct {
+	Output bool
+	Stderr bool // standard error, if it is separate from the output
+}
+
+// NewPreview returns a Preview that shows the given streams. Leave out a stream if the run's format
+// will already have shown it to the user by the time -confirm asks.
+func NewPreview(s *screen.Screen, shows Streams, old OldNodes) *Preview {
 	return &Preview{
-		screen:      s,
-		showsOutput: showsOutput,
-		old:         old,
-		tails:       make(map[string][]byte),
-		shown:       make(map[string]bool),
+		screen: s,
+		shows:  shows,
+		old:    old,
+		tails:  make(map[string][]byte),
+		shown:  make(map[string]bool),
 	}
 }
 
 // Record saves the output in event, if any, for [Preview.Show].
 func (p *Preview) Record(event consulexec.Event) {
-	if !p.showsOutput || event.Type != consulexec.EventOutput {
+	if !p.shows.Output || event.Type != consulexec.EventOutput {
 		return
 	}
-	tail := slices.Concat(p.tails[event.Node], event.Output)
-	if excess := len(tail) - maxPreviewBytes; excess > 0 {
-		tail = bytes.Clone(withoutPartialRune(tail[excess:]))
+	p.tails[event.Node] = bytes.Clone(previewedEnd(slices.Concat(p.tails[event.Node], event.Output)))
+}
+
+// previewedEnd returns the end of output that a Preview shows.
+func previewedEnd(output []byte) []byte {
+	if excess := len(output) - maxPreviewBytes; excess > 0 {
+		return withoutPartialRune(output[excess:])
 	}
-	p.tails[event.Node] = tail
+	return output
 }
 
 // withoutPartialRune removes from the start of tail any bytes left over from a UTF-8 character that
@@ -66,29 +76,37 @@ func (p *Preview) Show(soFar *consulexec.Result) {
 		return
 	}
 
-	if p.showsOutput {
-		for _, group := range soFar.Groups() {
-			group.Nodes = slices.DeleteFunc(group.Nodes, func(name string) bool { return p.shown[name] })
-			if len(group.Nodes) > 0 && !isUnstarted(group.State) {
-				p.showGroup(soFar, group)
+	for _, group := range soFar.Groups() {
+		group.Nodes = slices.DeleteFunc(group.Nodes, func(name string) bool { return p.shown[name] })
+		if len(group.Nodes) == 0 || isUnstarted(group.State) {
+			continue
+		}
+
+		if p.shows.Output {
+			p.showOutput(soFar, group)
+		}
+		for _, name := range group.Nodes {
+			if p.shows.Stderr {
+				node, _ := soFar.Node(name)
+				p.showEnd(StderrPrefix(name), previewedEnd(node.Stderr), int64(len(node.Stderr)))
 			}
+			p.shown[name] = true
+			delete(p.tails, name)
 		}
 	}
 	p.screen.LogOutput("so far: ", summary(soFar.Nodes))
 }
 
-func (p *Preview) showGroup(soFar *consulexec.Result, group consulexec.OutcomeGroup) {
+func (p *Preview) showOutput(soFar *consulexec.Result, group consulexec.OutcomeGroup) {
 	outcome := groupOutcome(soFar, group) + p.old.note(p.screen, group)
 	p.screen.Log(fmt.Sprintf("==> %s (%d): %s", nodeset.Brief(group.Nodes), len(group.Nodes), outcome))
+	p.showEnd(indent, p.tails[group.Nodes[0]], group.OutputBytes)
+}
 
-	tail := p.tails[group.Nodes[0]]
-	if omitted := group.OutputBytes - int64(len(tail)); omitted > 0 {
-		p.screen.Log(fmt.Sprintf("%s... %d bytes are not shown", indent, omitted))
+// showEnd prints the end of a stream that has numBytes in all, with prefix before each line.
+func (p *Preview) showEnd(prefix string, end []byte, numBytes int64) {
+	if omitted := numBytes - int64(len(end)); omitted > 0 {
+		p.screen.Log(fmt.Sprintf("%s... %d bytes are not shown", prefix, omitted))
 	}
-	p.screen.LogOutput(indent, string(tail))
-
-	for _, name := range group.Nodes {
-		p.shown[name] = true
-		delete(p.tails, name)
-	}
+	p.screen.LogOutput(prefix, string(end))
 }
