@@ -150,6 +150,16 @@ func (p *parser) setIDTTL(value string) error {
 	return nil
 }
 
+func (p *parser) setMaxOutput(value string) error {
+	size, err := parseSize(value)
+	if err != nil {
+		return err
+	}
+	p.cfg.MaxOutput = size
+	p.addOption(consulexec.WithMaxOutput(size))
+	return nil
+}
+
 func (p *parser) setFormat(value string) error {
 	p.cfg.Format = Format(value)
 	if !slices.Contains(Formats, p.cfg.Format) {
