@@ -119,6 +119,22 @@ func TestIdempotentRunShellLoopRetriesUntilTheNodeIsBack(t *testing.T) {
 	checkRunsPerNode(t, srv, "web", [3]int{1, 1, 1})
 }
 
+func TestIdempotentRunShellLoopSucceedsIfANodeLostItsOutput(t *testing.T) {
+	t.Parallel()
+	testenv.RequireProgram(t, "jq")
+	srv := startIdempotentRunCluster(t, "web", migrates)
+	runEverydayBlock(t, srv, "-id=migrate-12", 0)
+	srv.RebootWithoutState("web-01")
+	runEverydayBlock(t, srv, "-id=migrate-12", 3)
+
+	result := runShell(t, srv, fakeSleep+testutil.DocBlock(t, everydayPage, "for attempt"))
+
+	if want := "all nodes have succeeded\n"; result.stdout != want || result.status != 0 {
+		t.Errorf("want the output %q and a success, got %v", want, result)
+	}
+	checkRunsPerNode(t, srv, "web", [3]int{1, 1, 1})
+}
+
 func TestIdempotentRunShellLoopFailsAtOnceIfRetryingCannotHelp(t *testing.T) {
 	t.Parallel()
 	testenv.RequireProgram(t, "jq")

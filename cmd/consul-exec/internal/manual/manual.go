@@ -44,7 +44,8 @@ Exit status (with -format=raw, that of the command, or 255 if it has none):
   1  the run failed: a bad flag, no Consul, no permission or no matching node
   2  the command failed on a node or left it unhealthy; with -batches or
      -max-failures, also if a node was lost
-  3  no node has failed, but one is down, lost, skipped or did not answer
+  3  no node has failed, but one is down, lost, skipped or did not answer, or
+     output is missing
   4  with -status: the run is still in progress
 
 The full manual is docs/cli.md in the source, or the man page consul-exec(1).
