@@ -12,10 +12,10 @@ import (
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
-// allPromises has what every trial must keep. Each quotes its sentence in c.promises, and each of its
-// exceptions in c.except. A quotation that the documentation lacks fails the test, so an exception has to be
-// told to the users first. Other conditions choose the calls and nodes that the sentence is about. In the
-// quotation of a table, "|" separates the cells.
+// allPromises has what every trial must keep. Each states its rule in c.promises, and each of its
+// exceptions in c.except. Such a statement begins with its source, which is a heading of the documentation
+// or a public name, so an exception has to be told to the users first. Other conditions choose the calls
+// and nodes that the rule is about.
 var allPromises = []promise{
 	// All runs.
 	runsAtMostOnce,
@@ -105,13 +105,14 @@ const (
 // All runs.
 
 func runsAtMostOnce(c *checker, h *history) {
-	c.promises("The library never causes a node to run a command twice")
+	c.promises("At most once: The library never causes a node to run a command twice")
 
 	for _, e := range h.starts() {
 		gotCopy := h.agentOf(e.node).repeatsEvents
 		lostFiles := h.wasEver(e.node, wiped, e.period)
-		if c.except(gotCopy && !h.usesRunner(), "A node can then run a plain command twice") ||
-			c.except(gotCopy && lostFiles, "A second copy goes unrecognised if the node loses those files") {
+		if c.except(gotCopy && !h.usesRunner(), "At most once: A node can then run a plain command twice") ||
+			c.except(gotCopy && lostFiles,
+				"At most once: A second copy goes unrecognised if the node loses those files") {
 			continue
 		}
 		c.require(!h.hasRunTwice(e), "%v has run twice", e)
@@ -119,7 +120,7 @@ func runsAtMostOnce(c *checker, h *history) {
 }
 
 func startsOnlySelectedNodes(c *checker, h *history) {
-	c.promises("Run runs command on every node that the options select")
+	c.promises("Run: runs command on every node that the options select")
 
 	for _, e := range h.starts() {
 		c.require(slices.Contains(h.selectedBy(e.call), e.node), "%v does not select %s", e.call, e.node)
@@ -127,8 +128,8 @@ func startsOnlySelectedNodes(c *checker, h *history) {
 }
 
 func notRunIsFinal(c *checker, h *history) {
-	c.promises(`In the result of a call, a "no" in the last column is final: ` +
-		"the call will never start the command on a node in that state.")
+	c.promises(`Every node has an outcome: In the result of a call, a "no" in the last column is ` +
+		"final: the call will never start the command on a node in that state.")
 
 	no := []consulexec.State{consulexec.StateDown, consulexec.StateNoResponse, consulexec.StateSkipped}
 	for _, call := range h.returned(runFunction) {
@@ -142,7 +143,7 @@ func notRunIsFinal(c *checker, h *history) {
 }
 
 func refusalStartsNothing(c *checker, h *history) {
-	c.promises("that call did not start the command on any node and never will")
+	c.promises("Errors: that call did not start the command on any node and never will")
 
 	for _, call := range h.returned(runFunction) {
 		isRefused := call.failedWith(testutil.NotStartedErrors...) || call.failedWith(consulexec.ErrBusy)
@@ -154,8 +155,8 @@ func refusalStartsNothing(c *checker, h *history) {
 }
 
 func everyTargetHasAnOutcome(c *checker, h *history) {
-	c.promises("The last event for a node in Nodes is an EventNodeResult, or an EventWarning if the node " +
-		"later turns out to be down and WithoutDown leaves it out of the Result.")
+	c.promises("EventTargets: The last event for a node in Nodes is an EventNodeResult, or an " +
+		"EventWarning if the node later turns out to be down and WithoutDown leaves it out of the Result.")
 
 	for _, call := range h.returned(runFunction) {
 		for _, node := range call.targets().Nodes {
@@ -170,14 +171,15 @@ func everyTargetHasAnOutcome(c *checker, h *history) {
 }
 
 func reportsRealExitCode(c *checker, h *history) {
-	c.promises("ExitCode is the exit status of the command, or -1 if State.Exited reports false.")
+	c.promises("NodeResult.ExitCode: ExitCode is the exit status of the command, or -1 if " +
+		"State.Exited reports false.")
 
 	for _, report := range h.reports() {
 		if !report.State.Exited() {
 			continue
 		}
 		e := report.execution
-		if c.except(report.TimedOut, "In that case ExitCode is 124.") {
+		if c.except(report.TimedOut, "NodeResult.TimedOut: In that case ExitCode is 124.") {
 			c.require(e != nil && e.wasKilled && report.ExitCode == 124, "%v, after a false timeout", report)
 			continue
 		}
@@ -187,9 +189,9 @@ func reportsRealExitCode(c *checker, h *history) {
 }
 
 func downNodeWasDown(c *checker, h *history) {
-	c.promises("The agent is down or has left the cluster, " +
-		"or the node may still be running an earlier deploy. " +
-		"With some options, a node is also down if it is in maintenance or lacks the selected service.")
+	c.promises("Every node has an outcome: The agent is down or has left the cluster, or the node " +
+		"may still be running an earlier deploy. With some options, a node is also down if it is in " +
+		"maintenance or lacks the selected service.")
 
 	for _, report := range h.reports() {
 		mayBeBusy := slices.ContainsFunc(h.executions, func(e *execution) bool {
@@ -198,8 +200,10 @@ func downNodeWasDown(c *checker, h *history) {
 		})
 		if report.State != consulexec.StateDown ||
 			c.except(report.Node == mistypedName,
-				"mistyped in WithNodes, which would otherwise still be reported as down") ||
-			c.except(mayBeBusy, "or the node may still be running an earlier deploy") {
+				"Nodes that never come back: mistyped in WithNodes, which would otherwise still be "+
+					"reported as down") ||
+			c.except(mayBeBusy,
+				"Every node has an outcome: or the node may still be running an earlier deploy") {
 			continue
 		}
 		wasDown := h.wasEver(report.Node, ineligible|drained|wiped, between(0, report.at))
@@ -208,14 +212,16 @@ func downNodeWasDown(c *checker, h *history) {
 }
 
 func downNodeIsNotStarted(c *checker, h *history) {
-	c.promises("A node that is down when the call begins does not receive the command, " +
-		"even if the node comes back.")
+	c.promises("Every node has an outcome: A node that is down when the call begins does not receive " +
+		"the command, even if the node comes back.")
 
 	for _, e := range h.starts() {
-		if c.except(h.selection.noDiscovery, "runs the command without asking Consul's catalog") ||
+		if c.except(h.selection.noDiscovery,
+			"WithoutDiscovery: runs the command without asking Consul's catalog") ||
 			c.except(e.call.wasDenied(catalogReads),
-				"If the token is not allowed to list the nodes, the run proceeds anyway") ||
-			c.except(h.withoutDown && e.isFirst, "if the node comes back just as the job is sent") {
+				"WithNodes: If the token is not allowed to list the nodes, the run proceeds anyway") ||
+			c.except(h.withoutDown && e.isFirst,
+				"Every node has an outcome: if the node comes back just as the job is sent") {
 			continue
 		}
 		beginning := between(e.call.from, e.call.targets().at)
@@ -224,11 +230,12 @@ func downNodeIsNotStarted(c *checker, h *history) {
 }
 
 func outputIsCompleteOrFlagged(c *checker, h *history) {
-	c.promises("OutputMissing is true if some output never reached this call")
+	c.promises("NodeResult.OutputMissing: OutputMissing is true if some output never reached this call")
 
 	for _, report := range h.reports() {
 		e := report.execution
-		if e == nil || !report.hasOutput || c.except(h.hasRunTwice(e), "run a plain command twice") {
+		if e == nil || !report.hasOutput || c.except(h.hasRunTwice(e),
+			"At most once: run a plain command twice") {
 			continue
 		}
 		got := string(report.Output)
@@ -236,8 +243,10 @@ func outputIsCompleteOrFlagged(c *checker, h *history) {
 
 		hasEnded := report.State.Exited() || report.State == consulexec.StateKilled
 		isAtLimit := h.extra.maxOutput > 0 && len(got) == h.extra.maxOutput && report.Truncated
-		if c.except(!hasEnded, "If the node is running or lost, the command may have printed more") ||
-			c.except(isAtLimit, "Output that a size limit cut off does not count.") {
+		if c.except(!hasEnded,
+			"NodeResult.Truncated: If the node is running or lost, the command may have printed more") ||
+			c.except(isAtLimit,
+				"NodeResult.OutputMissing: What WithMaxOutput or WithoutOutput leaves out does not count.") {
 			continue
 		}
 		hasLostMore := h.agentOf(e.node).losesOutput && h.usesRunner()
@@ -247,15 +256,16 @@ func outputIsCompleteOrFlagged(c *checker, h *history) {
 }
 
 func successHasNoFailure(c *checker, h *history) {
-	c.promises("A nil error means that every node that was needed succeeded.")
+	c.promises("Result.Err: A nil error means that every node that was needed succeeded.")
 
 	for _, call := range h.successes() {
 		for _, e := range h.startsOf(call.release, call.until) {
 			_, isReported := call.result.Node(e.node)
 			isUnknown := !isReported && !h.selection.knowsNodes()
 			if c.except(h.leavesOut(call, e),
-				"unless WithNodes or WithoutNodes leaves the earlier nodes out") ||
-				c.except(isUnknown, "Nodes that never answer are missing from the Result.") {
+				"Idempotent runs: unless WithNodes or WithoutNodes leaves the earlier nodes out") ||
+				c.except(isUnknown,
+					"WithoutDiscovery: Nodes that never answer are missing from the Result.") {
 				continue
 			}
 			c.require(isReported && e.hasSucceededBy(call.until), "%v has succeeded, but not %v", call, e)
@@ -264,13 +274,15 @@ func successHasNoFailure(c *checker, h *history) {
 }
 
 func successReachesEveryNode(c *checker, h *history) {
-	c.promises("A run asks Consul's catalog which nodes match, " +
-		"and ends when every matching node has an outcome.")
+	c.promises("Every node has an outcome: A run asks Consul's catalog which nodes match, and ends " +
+		"when every matching node has an outcome.")
 
 	for _, call := range h.successes() {
 		if call.release == rollback || // see rollbackReachesEveryChangedNode
-			c.except(!h.selection.knowsNodes(), "Nodes that never answer are missing from the Result.") ||
-			c.except(h.hasReachedMaxNodes(call), "WithMaxNodes runs the command on n of the matching nodes") {
+			c.except(!h.selection.knowsNodes(),
+				"WithoutDiscovery: Nodes that never answer are missing from the Result.") ||
+			c.except(h.hasReachedMaxNodes(call),
+				"WithMaxNodes: runs the command on n of the matching nodes") {
 			continue
 		}
 
@@ -278,11 +290,12 @@ func successReachesEveryNode(c *checker, h *history) {
 			wasDown := h.wasEver(node, ineligible|drained, between(0, call.until))
 			lacksService := (h.hasService() || h.selection.byServiceID) &&
 				h.wasUnlisted(node, serviceMissing, call)
-			if c.except(h.withoutDown && wasDown, "WithoutDown excludes nodes that are down") ||
+			if c.except(h.withoutDown && wasDown, "WithoutDown: excludes nodes that are down") ||
 				c.except(h.wasUnlisted(node, left, call),
-					"cannot report a node that is missing from the catalog") ||
+					"Every node has an outcome: cannot report a node that is missing from the catalog") ||
 				c.except(lacksService,
-					"If Consul has deregistered a node's service, a new run does not select the node") {
+					"Maintenance and missing services: If Consul has deregistered a node's service, "+
+						"a new run does not select the node") {
 				continue
 			}
 			c.require(h.executionOf(call.release, node) != nil, "%v has succeeded without %s", call, node)
@@ -291,10 +304,11 @@ func successReachesEveryNode(c *checker, h *history) {
 }
 
 func successHasMinNodes(c *checker, h *history) {
-	c.promises("WithMinNodes makes the run fail unless the command exits on at least n nodes")
+	c.promises("WithMinNodes: makes the run fail unless the command exits on at least n nodes")
 
 	for _, call := range h.successes() {
-		if h.extra.minNodes == 0 || c.except(call.release == rollback, "A rollback ignores WithMinNodes.") {
+		if h.extra.minNodes == 0 || c.except(call.release == rollback,
+			"WithRollbackOf: A rollback ignores WithMinNodes.") {
 			continue
 		}
 		starts := h.startsOf(call.release, call.until)
@@ -305,7 +319,7 @@ func successHasMinNodes(c *checker, h *history) {
 // Without this promise, a library that starts nothing would keep most others. What has happened to earlier
 // calls is no cause, so it also shows that a run can be resumed, replaced and rolled back.
 func failureHasACause(c *checker, h *history) {
-	c.promises("Run runs command on every node that the options select, and waits for the run to end.")
+	c.promises("Run: runs command on every node that the options select, and waits for the run to end.")
 
 	for _, call := range h.returned(runFunction) {
 		isMistyped := slices.Contains(h.selectedBy(call), mistypedName)
@@ -313,24 +327,31 @@ func failureHasACause(c *checker, h *history) {
 		cannotRecover := !h.selection.knowsNodes() && call.hadConsulFault()
 		lacksBusyNode := call.failedWith(consulexec.ErrMinAvailable) && h.writesOffNodeOf(firstRelease, call)
 		hasWrittenOff := h.writesOffNodeOf(call.release, call)
-		if c.except(h.wasInterrupted(call), "it was ended by the context") ||
-			c.except(call.hadConsulFault() && !h.mustRecover(call), "by a Consul failure") ||
-			c.except(cannotRecover, "A run that does not know its nodes cannot recover") ||
+		if c.except(h.wasInterrupted(call), "Result.Done: it was ended by the context") ||
+			c.except(call.hadConsulFault() && !h.mustRecover(call), "Result.Done: by a Consul failure") ||
+			c.except(cannotRecover, "Rare cases: A run that does not know its nodes cannot recover") ||
 			c.except(mayBeInDoubt,
-				"without an ID, a node may be lost if a Consul outage begins just as the job is sent") ||
-			c.except(call.failedWith(errNotApproved), "If gate returns an error, the call ends") ||
-			c.except(h.hadFailedCommand(call), "A node counts as a failure if it failed or is lost.") ||
+				"Faults: without an ID, a node may be lost if a Consul outage begins just as the job "+
+					"is sent") ||
+			c.except(call.failedWith(errNotApproved), "WithGate: If gate returns an error, the call ends") ||
+			c.except(h.hadFailedCommand(call),
+				"The failure limit: A node counts as a failure if it failed or is lost.") ||
 			c.except(h.hadAbsentNode(call) || isMistyped,
-				"A node that is down or silent does not count, "+
-					"although it still causes the run to return an error.") ||
-			c.except(h.limits.waitsForHealth() && h.hadUnhealthyNode(call), "or the node is unhealthy") ||
-			c.except(len(h.selectedBy(call)) < h.extra.minNodes, "WithMinNodes makes the run fail") ||
-			c.except(h.agent.losesOutput, "has an error if output was lost in transit") ||
-			c.except(call.dropsSafeguard > 0, "A call that omits a safeguard runs nothing") ||
-			c.except(call.from > idTTL, "An ID expires") ||
-			c.except(hasWrittenOff, "so a rollout needs a higher WithMaxFailures") ||
-			c.except(lacksBusyNode, "the node is reported as down, and does not count toward the floor") ||
-			c.except(h.hasNothingToUndo(call), "ErrNoTargets if there is no node to roll back") {
+				"The failure limit: A node that is down or silent does not count, although it still "+
+					"causes the run to return an error.") ||
+			c.except(h.limits.waitsForHealth() && h.hadUnhealthyNode(call),
+				"Every node has an outcome: or the node is unhealthy") ||
+			c.except(len(h.selectedBy(call)) < h.extra.minNodes, "WithMinNodes: makes the run fail") ||
+			c.except(h.agent.losesOutput, "NodeResult.Err: a node that succeeded has one if output is missing") ||
+			c.except(call.dropsSafeguard > 0, "Safeguards: A call that omits a safeguard runs nothing") ||
+			c.except(call.from > idTTL, "Expiry: An ID expires") ||
+			c.except(hasWrittenOff,
+				"Nodes that never come back: so a rollout needs a higher WithMaxFailures") ||
+			c.except(lacksBusyNode,
+				"Taking over from the previous run: the node is reported as down, and does not count "+
+					"toward the floor") ||
+			c.except(h.hasNothingToUndo(call),
+				"WithRollbackOf: ErrNoTargets if there is no node to roll back") {
 			continue
 		}
 		c.require(call.err == nil, "%v has failed, although nothing was wrong", call)
@@ -338,8 +359,8 @@ func failureHasACause(c *checker, h *history) {
 }
 
 func recoveryKeepsResultsComplete(c *checker, h *history) {
-	c.promises("Results are then complete despite leader elections, " +
-		"restarts of Consul's agents and network partitions")
+	c.promises("Faults: Results are then complete despite leader elections, restarts of Consul's " +
+		"agents and network partitions")
 
 	for _, e := range h.starts() {
 		call := e.call
@@ -351,10 +372,10 @@ func recoveryKeepsResultsComplete(c *checker, h *history) {
 		mayBeTooEarly := !h.selection.knowsNodes() && call.hadConsulFault()
 		hasRebooted := h.wasEver(e.node, rebooted, call.period)
 		if c.except(downtime > recovery,
-			"provided that the fault ends within the time passed to WithRecovery") ||
-			c.except(mayBeTooEarly, "A run that does not know its nodes cannot recover") ||
-			c.except(hasRebooted, "a node is lost if its machine restarts") ||
-			c.except(h.agentOf(e.node).losesOutput, "a node can refuse a job, lose output") {
+			"Faults: provided that the fault ends within the time passed to WithRecovery") ||
+			c.except(mayBeTooEarly, "Rare cases: A run that does not know its nodes cannot recover") ||
+			c.except(hasRebooted, "Faults: a node is lost if its machine restarts") ||
+			c.except(h.agentOf(e.node).losesOutput, "Rare cases: a node can refuse a job, lose output") {
 			continue
 		}
 		n, _ := call.result.Node(e.node)
@@ -363,16 +384,17 @@ func recoveryKeepsResultsComplete(c *checker, h *history) {
 }
 
 func recoveryEnds(c *checker, h *history) {
-	c.promises("lets the run continue while agents, or Consul itself, are unreachable for up to d.")
+	c.promises("WithRecovery: lets the run continue while agents, or Consul itself, are unreachable " +
+		"for up to d.")
 
 	for _, call := range h.calls {
 		since := min(call.failingSince(allRequests), call.failingSince(jobWrites))
 		if since == never ||
-			c.except(call.latency > 0, "Consul is slow | There is no fixed limit.") ||
-			c.except(call.hasBlocked, "provided that your callbacks return") ||
+			c.except(call.latency > 0, "How long a kill takes: Consul is slow: There is no fixed limit.") ||
+			c.except(call.hasBlocked, "Timeouts and kills: provided that your callbacks return") ||
 			c.except(h.hasConcurrentCall(call),
-				`It waits indefinitely if a command never exits, if Consul keeps answering `+
-					`"too many requests", or if another call with the same ID does not finish.`) {
+				"Timeouts and kills: It waits indefinitely if a command never exits, if Consul keeps "+
+					`answering "too many requests", or if another call with the same ID does not finish.`) {
 			continue
 		}
 		c.require(call.until-since <= recovery+giveUpMargin, "%v has tried for %v", call, call.until-since)
@@ -380,8 +402,8 @@ func recoveryEnds(c *checker, h *history) {
 }
 
 func callEnds(c *checker, h *history) {
-	c.promises("A run asks Consul's catalog which nodes match, " +
-		"and ends when every matching node has an outcome.")
+	c.promises("Every node has an outcome: A run asks Consul's catalog which nodes match, and ends " +
+		"when every matching node has an outcome.")
 
 	for _, call := range h.calls {
 		c.require(call.until-call.from < callTimeout, "only its deadline has ended %v", call)
@@ -389,12 +411,12 @@ func callEnds(c *checker, h *history) {
 }
 
 func cancelledCallReturns(c *checker, h *history) {
-	c.promises("If ctx is cancelled, Run still needs up to about 5 s to clean up in Consul")
+	c.promises("Run: If ctx is cancelled, Run still needs up to about 5 s to clean up in Consul")
 
 	for _, call := range h.returned(runFunction) {
 		if call.cancelledAt == never ||
-			c.except(h.workload.killsOnCancel, "With WithKillOnCancel, it needs longer.") ||
-			c.except(call.hasBlocked, "provided that your callbacks return") {
+			c.except(h.workload.killsOnCancel, "Run: With WithKillOnCancel, it needs longer.") ||
+			c.except(call.hasBlocked, "Timeouts and kills: provided that your callbacks return") {
 			continue
 		}
 		took := call.until - call.cancelledAt
@@ -403,10 +425,11 @@ func cancelledCallReturns(c *checker, h *history) {
 }
 
 func callLeavesNothing(c *checker, h *history) {
-	c.promises("In Consul, a run without an ID leaves nothing behind.")
+	c.promises("What stays behind: In Consul, a run without an ID leaves nothing behind.")
 
 	for _, call := range h.returned(runFunction) {
-		if h.workload.hasID || c.except(call.mayHaveFailedCleanUp(), "is killed or its requests fail") {
+		if h.workload.hasID || c.except(call.mayHaveFailedCleanUp(),
+			"What stays behind: is killed or its requests fail") {
 			continue
 		}
 		c.require(len(call.leftovers) == 0, "%v has left %q", call, call.leftovers)
@@ -414,7 +437,7 @@ func callLeavesNothing(c *checker, h *history) {
 }
 
 func crashLeavesNothing(c *checker, h *history) {
-	c.promises("Consul removes the run's session and keys within two minutes")
+	c.promises("What stays behind: Consul removes the run's session and keys within two minutes")
 
 	isAbandoned := slices.ContainsFunc(h.calls, func(call *call) bool {
 		// A later run may leave output of its predecessor, which its own repeat need not read.
@@ -422,7 +445,8 @@ func crashLeavesNothing(c *checker, h *history) {
 		return (call.hasCrashed || call.mayHaveFailedCleanUp()) && !isCleanedUp
 	})
 	if c.except(h.workload.hasID && isAbandoned,
-		"After a crash or a failed clean-up, the run also leaves any unread output.") {
+		"What an ID leaves behind: After a crash or a failed clean-up, the run also leaves any "+
+			"unread output.") {
 		return
 	}
 	c.require(len(h.leftovers) == 0, "the calls have left %q", h.leftovers)
@@ -431,17 +455,19 @@ func crashLeavesNothing(c *checker, h *history) {
 // Kills.
 
 func commandOutlivesItsCall(c *checker, h *history) {
-	c.promises("A command keeps running when its run ends or its caller crashes.")
+	c.promises("Timeouts and kills: A command keeps running when its run ends or its caller crashes.")
 
 	for _, e := range h.starts() {
 		hasTimedOut := h.extra.timeout > 0 && e.until-e.from >= h.extra.timeout
 		isCancelled := h.workload.killsOnCancel && e.call.cancelledAt <= e.until
 		isMeant := hasTimedOut || isCancelled || h.stoppedAt(e.release) <= e.until
-		if c.except(isMeant, "WithCommandTimeout, WithKillOnCancel and Stop kill all processes") ||
-			c.except(h.wasEver(e.node, rebooted, e.period), "killed together with the agent") ||
-			c.except(h.mayBeLostToSuccessor(e), "the next call kills the earlier command") ||
+		if c.except(isMeant,
+			"Timeouts and kills: WithCommandTimeout, WithKillOnCancel and Stop kill all processes") ||
+			c.except(h.wasEver(e.node, rebooted, e.period), "Faults: killed together with the agent") ||
+			c.except(h.mayBeLostToSuccessor(e),
+				"Taking over from the previous run: the next call kills the earlier command") ||
 			c.except(h.isSupersededCallAtWork(e, e.until),
-				"it kills what is left of its own run's commands") {
+				"Taking over from the previous run: it kills what is left of its own run's commands") {
 			continue
 		}
 		c.require(!e.wasKilled, "%v was killed", e)
@@ -449,7 +475,7 @@ func commandOutlivesItsCall(c *checker, h *history) {
 }
 
 func timeoutEndsCommand(c *checker, h *history) {
-	c.promises("WithCommandTimeout limits how long the command may run on each node.")
+	c.promises("WithCommandTimeout: limits how long the command may run on each node.")
 
 	for _, e := range h.executions {
 		if h.extra.timeout > 0 {
@@ -459,7 +485,7 @@ func timeoutEndsCommand(c *checker, h *history) {
 }
 
 func killedMeansGone(c *checker, h *history) {
-	c.promises("A node is reported as StateKilled once none of those processes remain.")
+	c.promises("WithKillOnCancel: A node is reported as StateKilled once none of those processes remain.")
 
 	for _, report := range h.reports() {
 		if e := report.execution; e != nil && report.State == consulexec.StateKilled {
@@ -469,16 +495,19 @@ func killedMeansGone(c *checker, h *history) {
 }
 
 func killReachesEveryCommand(c *checker, h *history) {
-	c.promises("A run can kill its commands even if Consul takes up to 10 seconds to answer each request.")
+	c.promises("How long a kill takes: A run can kill its commands even if Consul takes up to 10 " +
+		"seconds to answer each request.")
 
 	for _, call := range h.returned(runFunction, stopFunction) {
 		dueAt := h.killDueAt(call)
 		isCutOff := call.outageTime(h.requestsOfKill()...) > 15*time.Second
 		hasNotMarked := call.function == stopFunction && call.markedAt == never
 		if dueAt == never ||
-			c.except(isCutOff, "The kill can fail if the failures continue for more than 15 seconds.") ||
+			c.except(isCutOff,
+				"How long a kill takes: The kill can fail if the failures continue for more than 15 "+
+					"seconds.") ||
 			c.except(hasNotMarked && call.wasCutOffAtStart(),
-				"If Consul is unreachable at that point, the run fails") {
+				"WithRecovery: If Consul is unreachable at that point, the run fails") {
 			continue
 		}
 
@@ -486,11 +515,12 @@ func killReachesEveryCommand(c *checker, h *history) {
 			isDown := h.wasEver(e.node, unreachable, between(dueAt, call.until))
 			hasAcked := call.hasReported(consulexec.EventAck, e.node, dueAt)
 			isUnknown := !h.selection.knowsNodes() && !hasAcked && call.hadConsulFault()
-			if c.except(isDown, "A node does not confirm the kill") ||
-				c.except(isUnknown, "it can miss a node that it has not heard from") ||
-				c.except(h.agentOf(e.node).isSilent, "A slow node can miss its kill.") ||
+			if c.except(isDown, "How long a kill takes: A node does not confirm the kill") ||
+				c.except(isUnknown, "Rare cases: it can miss a node that it has not heard from") ||
+				c.except(h.agentOf(e.node).isSilent,
+					"How long a kill takes: A slow node can miss its kill.") ||
 				c.except(h.writesOff(call, e.node),
-					"on an excluded node, the current call neither waits for the node") {
+					"WithoutNodes: on an excluded node, the current call neither waits for the node") {
 				continue
 			}
 			c.require(e.until <= call.until, "%v has left %v running", call, e)
@@ -498,20 +528,21 @@ func killReachesEveryCommand(c *checker, h *history) {
 	}
 }
 
-// This promise and the next quote the table "How long a kill takes".
 func killIsQuick(c *checker, h *history) {
-	c.promises("Normally | A second or two.")
+	c.promises("How long a kill takes: Normally: A second or two.")
 
 	for _, e := range h.starts() {
 		dueAt := e.call.cancelledAt
 		if !h.workload.killsOnCancel || !e.contains(dueAt) ||
-			c.except(e.call.outageTime() > 0, "Consul fails only some requests") ||
-			c.except(e.call.latency > 0, "Consul is slow | There is no fixed limit.") ||
-			c.except(h.wasEver(e.node, unreachable, e.period), "A node does not confirm the kill") ||
-			c.except(h.agentOf(e.node).isSilent, "A slow node can miss its kill.") {
+			c.except(e.call.outageTime() > 0, "How long a kill takes: Consul fails only some requests") ||
+			c.except(e.call.latency > 0, "How long a kill takes: Consul is slow: There is no fixed limit.") ||
+			c.except(h.wasEver(e.node, unreachable, e.period),
+				"How long a kill takes: A node does not confirm the kill") ||
+			c.except(h.agentOf(e.node).isSilent, "How long a kill takes: A slow node can miss its kill.") {
 			continue
 		}
-		if c.except(e.call.hasBlocked, "A callback that is in progress delays the kill by up to 5 seconds.") {
+		if c.except(e.call.hasBlocked,
+			"How long a kill takes: A callback that is in progress delays the kill by up to 5 seconds.") {
 			dueAt += 5 * time.Second
 		}
 		c.require(e.until <= dueAt+2*time.Second, "%v was killed %v late", e, e.until-dueAt)
@@ -519,31 +550,35 @@ func killIsQuick(c *checker, h *history) {
 }
 
 func killReturnsInTime(c *checker, h *history) {
-	c.promises("The call then waits for the nodes to confirm the kill")
+	c.promises("How long a kill takes: The call then waits for the nodes to confirm the kill")
 
 	for _, call := range h.returned(runFunction) {
 		if !h.workload.killsOnCancel || call.cancelledAt == never ||
-			c.except(call.latency > 0, "Consul is slow | There is no fixed limit.") ||
-			c.except(call.hasBlocked, "provided that your callbacks return") {
+			c.except(call.latency > 0, "How long a kill takes: Consul is slow: There is no fixed limit.") ||
+			c.except(call.hasBlocked, "Timeouts and kills: provided that your callbacks return") {
 			continue
 		}
 
 		limit := 3 * time.Second
-		if c.except(!h.selection.knowsNodes(), "five if the run uses WithoutDiscovery without WithNodes") {
+		if c.except(!h.selection.knowsNodes(),
+			"How long a kill takes: five if the run uses WithoutDiscovery without WithNodes") {
 			limit += 5 * time.Second
 		}
 		hadAgentFault := slices.ContainsFunc(allNodes, h.hadAgentFault)
-		if c.except(hadAgentFault, "A node does not confirm the kill | Up to about 35 seconds") {
+		if c.except(hadAgentFault,
+			"How long a kill takes: A node does not confirm the kill: Up to about 35 seconds") {
 			limit = 40 * time.Second
 		}
-		if c.except(call.outageTime() > 0, "Consul fails only some requests | Up to about a minute") {
+		if c.except(call.outageTime() > 0,
+			"How long a kill takes: Consul fails only some requests: Up to about a minute") {
 			limit = 75 * time.Second
 		}
-		if c.except(call.hadHangingRequests(), "or two minutes if those requests hang") {
+		if c.except(call.hadHangingRequests(),
+			"How long a kill takes: or two minutes if those requests hang") {
 			limit = 2 * time.Minute
 		}
 		isDead := call.failingSince(allRequests) <= call.cancelledAt
-		if c.except(isDead, "Consul is dead | Up to about 35 seconds.") {
+		if c.except(isDead, "How long a kill takes: Consul is dead: Up to about 35 seconds.") {
 			limit = 40 * time.Second
 		}
 		took := call.until - call.cancelledAt
@@ -552,7 +587,7 @@ func killReturnsInTime(c *checker, h *history) {
 }
 
 func killKeepsOutput(c *checker, h *history) {
-	c.promises("Everything that the command printed, unless the end is lost.")
+	c.promises("Timeouts and kills: Everything that the command printed, unless the end is lost.")
 
 	for _, e := range h.starts() {
 		if !h.workload.killsOnCancel || !e.wasKilled || h.wasEver(e.node, rebooted, e.call.period) {
@@ -562,12 +597,14 @@ func killKeepsOutput(c *checker, h *history) {
 		hasRestarted := h.wasEver(e.node, unreachable, e.call.period)
 		isDown := h.wasEver(e.node, unreachable, between(e.until, e.call.until))
 		hasConsulFailed := e.call.hadConsulFault() || h.wasEver(e.node, unreported, e.call.period)
-		if c.except(hasConsulFailed, "Consul fails, or takes seconds to answer the agents.") ||
+		if c.except(hasConsulFailed,
+			"The last output of a kill: Consul fails, or takes seconds to answer the agents.") ||
 			c.except(hasRestarted && !h.hasRecovery(),
-				"The node's agent restarted while the command was running") ||
-			c.except(isDown, "The node's agent is down during the kill.") ||
-			c.except(!h.selection.knowsNodes(), "The run does not know its nodes") ||
-			c.except(h.agentOf(e.node).losesOutput, "a node can refuse a job, lose output") {
+				"The last output of a kill: The node's agent restarted while the command was running") ||
+			c.except(isDown, "The last output of a kill: The node's agent is down during the kill.") ||
+			c.except(!h.selection.knowsNodes(),
+				"The last output of a kill: The run does not know its nodes") ||
+			c.except(h.agentOf(e.node).losesOutput, "Rare cases: a node can refuse a job, lose output") {
 			continue
 		}
 		n, isReported := e.call.result.Node(e.node)
@@ -578,7 +615,7 @@ func killKeepsOutput(c *checker, h *history) {
 // Rollouts.
 
 func keepsConcurrency(c *checker, h *history) {
-	c.promises("WithConcurrency runs the command on at most n nodes at a time.")
+	c.promises("WithConcurrency: runs the command on at most n nodes at a time.")
 	if h.limits.concurrency == 0 {
 		return
 	}
@@ -587,15 +624,17 @@ func keepsConcurrency(c *checker, h *history) {
 		running := where(h.startsOf(e.release, e.from), func(other *execution) bool {
 			isFailure := h.limits.failureLimit() > 0 && e.call.hasGivenUp(other.node, e.from)
 			return other.contains(e.from) &&
-				!c.except(isFailure, "a lost node counts toward that limit instead of occupying a slot") &&
-				!c.except(h.writesOff(e.call, other.node), "Those calls then neither wait for the node")
+				!c.except(isFailure,
+					"WithConcurrency: a lost node counts toward that limit instead of occupying a slot") &&
+				!c.except(h.writesOff(e.call, other.node),
+					"Nodes that never come back: Those calls then neither wait for the node")
 		})
 		c.require(len(running) <= h.limits.concurrency, "%v have run at once", running)
 	}
 }
 
 func keepsMaxNodes(c *checker, h *history) {
-	c.promises("WithMaxNodes limits the total across all calls, whichever nodes they select.")
+	c.promises("Several calls: WithMaxNodes limits the total across all calls, whichever nodes they select.")
 	if h.limits.maxNodes == 0 {
 		return
 	}
@@ -607,8 +646,8 @@ func keepsMaxNodes(c *checker, h *history) {
 }
 
 func gateApprovesEachNode(c *checker, h *history) {
-	c.promises("WithGate sets a function that must approve each batch (see WithBatches) before the batch " +
-		"starts, for example by asking a person. If the run has no batches, gate is called once.")
+	c.promises("WithGate: sets a function that must approve each batch (see WithBatches) before the " +
+		"batch starts, for example by asking a person. If the run has no batches, gate is called once.")
 	if h.limits.gate == nil {
 		return
 	}
@@ -620,12 +659,13 @@ func gateApprovesEachNode(c *checker, h *history) {
 }
 
 func batchesDoNotOverlap(c *checker, h *history) {
-	c.promises("A batch begins when no node is running the command.")
+	c.promises("Rollouts: A batch begins when no node is running the command.")
 
 	for _, b := range h.batches() {
 		for _, e := range b.earlier {
-			if c.except(b.call.hasGivenUp(e.node, b.at), "It does not wait for a lost node.") ||
-				c.except(h.writesOff(b.call, e.node), "Those calls then neither wait for the node") {
+			if c.except(b.call.hasGivenUp(e.node, b.at), "Rollouts: It does not wait for a lost node.") ||
+				c.except(h.writesOff(b.call, e.node),
+					"Nodes that never come back: Those calls then neither wait for the node") {
 				continue
 			}
 			c.require(e.until <= b.at, "%v has begun during %v", b, e)
@@ -634,8 +674,8 @@ func batchesDoNotOverlap(c *checker, h *history) {
 }
 
 func onlySuccessesGrowBatches(c *checker, h *history) {
-	c.promises("A size of n stays in effect until n more nodes have succeeded. " +
-		"The run then moves to the next size, and keeps the last size until the end.")
+	c.promises("Rollouts: A size of n stays in effect until n more nodes have succeeded. The run " +
+		"then moves to the next size, and keeps the last size until the end.")
 
 	for _, b := range h.batches() {
 		successes := len(where(b.earlier, func(e *execution) bool { return e.hasSucceededBy(b.at) }))
@@ -653,8 +693,8 @@ func onlySuccessesGrowBatches(c *checker, h *history) {
 }
 
 func haltsAtFailureLimit(c *checker, h *history) {
-	c.promises("halts the run once n nodes have failed or been lost, " +
-		"so that no further node receives the job.")
+	c.promises("WithMaxFailures: halts the run once n nodes have failed or been lost, so that no " +
+		"further node receives the job.")
 	if h.limits.failureLimit() == 0 {
 		return
 	}
@@ -663,21 +703,23 @@ func haltsAtFailureLimit(c *checker, h *history) {
 		failed := where(h.startsOf(e.release, e.writtenAt), func(other *execution) bool {
 			isInFlight := other.call == e.call && !e.call.hasHeardEnd(other.node, justBefore(e.writtenAt))
 			return !other.hasSucceededBy(e.writtenAt) &&
-				!c.except(isInFlight, "Commands that already started keep running and may also fail")
+				!c.except(isInFlight,
+					"WithMaxFailures: Commands that already started keep running and may also fail")
 		})
 		c.require(len(failed) < h.limits.failureLimit(), "%v has started after %v", e, failed)
 	}
 }
 
 func haltHasItsError(c *checker, h *history) {
-	c.promises("A run halts when it reaches its failure limit: if any nodes remain, " +
-		"the run skips them and fails with ErrHalted.")
+	c.promises("The failure limit: A run halts when it reaches its failure limit: if any nodes " +
+		"remain, the run skips them and fails with ErrHalted.")
 
 	for _, call := range h.returned(runFunction) {
 		mayBeAtLimit := h.limits.maxNodes > 0 && call.hasLostNodeWithoutAck() || h.hasReachedMaxNodes(call)
 		if !call.result.Done || !call.hasNodeIn(consulexec.StateSkipped) ||
-			c.except(mayBeAtLimit, "WithMaxNodes runs the command on n of the matching nodes") ||
-			c.except(call.failedWith(consulexec.ErrMinAvailable), "the run halts with ErrMinAvailable") {
+			c.except(mayBeAtLimit, "WithMaxNodes: runs the command on n of the matching nodes") ||
+			c.except(call.failedWith(consulexec.ErrMinAvailable),
+				"The floor: the run halts with ErrMinAvailable") {
 			continue
 		}
 		c.require(call.failedWith(consulexec.ErrHalted), "%v has skipped nodes without that error", call)
@@ -685,8 +727,8 @@ func haltHasItsError(c *checker, h *history) {
 }
 
 func batchWaitsForHealth(c *checker, h *history) {
-	c.promises("makes the run wait after each batch, including the last, " +
-		"until every node on which the command succeeded has been continuously healthy for d.")
+	c.promises("WithMinHealthyTime: makes the run wait after each batch, including the last, until " +
+		"every node on which the command succeeded has been continuously healthy for d.")
 	if !h.limits.waitsForHealth() {
 		return
 	}
@@ -694,15 +736,16 @@ func batchWaitsForHealth(c *checker, h *history) {
 	for _, b := range h.batches() {
 		wait := between(lastSuccess(b.call, b.earlier, b.at), b.at)
 		failed := where(b.earlier, func(e *execution) bool {
-			return !h.hasPassedWait(e, wait) && !c.except(h.writesOff(b.call, e.node), "nor judge its health")
+			return !h.hasPassedWait(e, wait) && !c.except(h.writesOff(b.call, e.node),
+				"Nodes that never come back: nor judge its health")
 		})
 		c.require(len(failed) < h.limits.failureLimit(), "%v has begun before %v were healthy", b, failed)
 	}
 }
 
 func successWaitsForHealth(c *checker, h *history) {
-	c.promises("makes the run wait after each batch, including the last, " +
-		"until every node on which the command succeeded has been continuously healthy for d.")
+	c.promises("WithMinHealthyTime: makes the run wait after each batch, including the last, until " +
+		"every node on which the command succeeded has been continuously healthy for d.")
 	if !h.limits.waitsForHealth() {
 		return
 	}
@@ -711,7 +754,7 @@ func successWaitsForHealth(c *checker, h *history) {
 		starts := h.startsOf(call.release, call.until)
 		wait := between(lastSuccess(call, starts, call.until), call.until)
 		for _, e := range starts {
-			if !c.except(h.writesOff(call, e.node), "nor judge its health") {
+			if !c.except(h.writesOff(call, e.node), "Nodes that never come back: nor judge its health") {
 				c.require(h.hasPassedWait(e, wait), "%v has succeeded before %v was healthy", call, e)
 			}
 		}
@@ -719,7 +762,8 @@ func successWaitsForHealth(c *checker, h *history) {
 }
 
 func succeededNodeWasHealthy(c *checker, h *history) {
-	c.promises("The command exited with status 0 and, if the run waits for health, the node is healthy.")
+	c.promises("Every node has an outcome: The command exited with status 0 and, if the run waits " +
+		"for health, the node is healthy.")
 
 	for _, report := range h.reports() {
 		if report.State != consulexec.StateSucceeded {
@@ -734,7 +778,7 @@ func succeededNodeWasHealthy(c *checker, h *history) {
 }
 
 func unhealthyNodeWasUnhealthy(c *checker, h *history) {
-	c.promises("A Consul outage does not cause a node to fail.")
+	c.promises("Waiting for health: A Consul outage does not cause a node to fail.")
 
 	for _, report := range h.reports() {
 		if e := report.execution; e != nil && errors.As(report.Err, new(*consulexec.UnhealthyError)) {
@@ -745,8 +789,8 @@ func unhealthyNodeWasUnhealthy(c *checker, h *history) {
 }
 
 func keepsFloor(c *checker, h *history) {
-	c.promises("A batch includes a healthy node only if enough other healthy nodes remain untouched, " +
-		"that is, outside the batch. The required number is the floor")
+	c.promises("The floor: A batch includes a healthy node only if enough other healthy nodes remain " +
+		"untouched, that is, outside the batch. The required number is the floor")
 	if !h.limits.waitsForHealth() {
 		return
 	}
@@ -762,11 +806,12 @@ func keepsFloor(c *checker, h *history) {
 
 			wasDrainedBefore := h.problemsAt(e.node, b.lastPoll().from)&drained != 0
 			isOut := h.wasEver(e.node, outOfService|serviceCrashed, poll) || wasDrainedBefore
-			if c.except(isOut, "A batch can always include a node that is out of service.") {
+			if c.except(isOut, "The floor: A batch can always include a node that is out of service.") {
 				continue
 			}
 			untouched := h.numUntouched(b, unhealthy, poll)
-			if c.except(h.wasEver(e.node, warning, poll), "serving nodes, healthy or not, remain untouched") {
+			if c.except(h.wasEver(e.node, warning, poll),
+				"The floor: serving nodes, healthy or not, remain untouched") {
 				untouched = h.numUntouched(b, outOfService, poll)
 			}
 			c.require(untouched >= h.floorOf(b), "%v has left %d nodes, want %d", b, untouched, h.floorOf(b))
@@ -775,15 +820,15 @@ func keepsFloor(c *checker, h *history) {
 }
 
 func withoutDownEndsAtFloor(c *checker, h *history) {
-	c.promises("Once fewer nodes are up than the floor requires, " +
-		"the run reports the down nodes instead of leaving them out")
+	c.promises("The floor: Once fewer nodes are up than the floor requires, the run reports the down " +
+		"nodes instead of leaving them out")
 	if !h.withoutDown || !h.limits.waitsForHealth() {
 		return
 	}
 
 	for _, b := range h.batches() {
 		if !slices.Contains(h.successes(), b.call) ||
-			c.except(b.call.release == rollback, "except in a rollback") {
+			c.except(b.call.release == rollback, "The floor: except in a rollback") {
 			continue
 		}
 		leftOut := where(h.selectedBy(b.call), func(node string) bool {
@@ -796,7 +841,7 @@ func withoutDownEndsAtFloor(c *checker, h *history) {
 }
 
 func brokenNodesGoFirst(c *checker, h *history) {
-	c.promises("If the run uses WithMinHealthyTime, nodes that are out of service go first")
+	c.promises("Rollouts: If the run uses WithMinHealthyTime, nodes that are out of service go first")
 	if !h.limits.waitsForHealth() {
 		return
 	}
@@ -806,7 +851,9 @@ func brokenNodesGoFirst(c *checker, h *history) {
 			soFar := between(e.call.from, b.at)
 			isIneligible := h.wasEver(e.node, unreachable|anyMaintenance, soFar)
 			if !h.wasAlways(e.node, critical|serviceMissing, soFar) ||
-				c.except(isIneligible, "a node that is in maintenance at the start of the call goes last") {
+				c.except(isIneligible,
+					"Maintenance and missing services: a node that is in maintenance at the start of "+
+						"the call goes last") {
 				continue
 			}
 
@@ -820,7 +867,8 @@ func brokenNodesGoFirst(c *checker, h *history) {
 
 // This promise and the next two quote the table of the nodes that are down with ErrIneligible.
 func batchSkipsMaintenance(c *checker, h *history) {
-	c.promises("WithMinHealthyTime | is in maintenance just before its batch")
+	c.promises("Maintenance and missing services: WithMinHealthyTime: is in maintenance just before " +
+		"its batch")
 	if !h.limits.waitsForHealth() {
 		return
 	}
@@ -829,13 +877,14 @@ func batchSkipsMaintenance(c *checker, h *history) {
 		for _, e := range b.starts {
 			poll := b.lastPoll()
 			// A call cannot tell who has begun a maintenance while its gate was asked.
-			if c.except(h.limits.gate != nil, "unless the gate just put it into maintenance") {
+			if c.except(h.limits.gate != nil,
+				"Maintenance and missing services: unless the gate just put it into maintenance") {
 				poll = b.sinceGate(e.node)
 			}
 
 			kinds := anyMaintenance
 			mayBeSuspect := h.previousOnNode(e) != nil
-			if c.except(mayBeSuspect, "goes first, even if its service is in maintenance") ||
+			if c.except(mayBeSuspect, "Suspects: goes first, even if its service is in maintenance") ||
 				h.wasEver(e.node, serviceMissing, poll) { // its maintenance is gone with it
 				kinds = inMaintenance
 			}
@@ -845,7 +894,8 @@ func batchSkipsMaintenance(c *checker, h *history) {
 }
 
 func batchSkipsMissingService(c *checker, h *history) {
-	c.promises("was serving at the start of the call, but lacks the service just before its batch")
+	c.promises("Maintenance and missing services: was serving at the start of the call, but lacks " +
+		"the service just before its batch")
 	if !h.limits.waitsForHealth() {
 		return
 	}
@@ -854,7 +904,8 @@ func batchSkipsMissingService(c *checker, h *history) {
 		for _, e := range b.starts {
 			wasServing := !h.wasEver(e.node, outOfService, between(e.call.from, e.call.targets().at))
 			mayBeSuspect := h.previousOnNode(e) != nil
-			if wasServing && !c.except(mayBeSuspect, "Suspects and rollbacks have their own rules.") {
+			if wasServing && !c.except(mayBeSuspect,
+				"Maintenance and missing services: Suspects and rollbacks have their own rules.") {
 				c.require(!h.wasAlways(e.node, serviceMissing, b.lastPoll()), "%v has run all the same", e)
 			}
 		}
@@ -862,15 +913,17 @@ func batchSkipsMissingService(c *checker, h *history) {
 }
 
 func maxNodesSkipsMaintenance(c *checker, h *history) {
-	c.promises("WithMaxNodes | is in maintenance at the start of the call")
+	c.promises("Maintenance and missing services: WithMaxNodes: is in maintenance at the start of the call")
 	if h.limits.maxNodes == 0 {
 		return
 	}
 
 	for _, e := range h.starts() {
 		cannotList := h.selection.byName && e.call.wasDenied(catalogReads)
-		if c.except(h.selection.noDiscovery, "runs the command without asking Consul's catalog") ||
-			c.except(cannotList, "If the token is not allowed to list the nodes, the run proceeds anyway") {
+		if c.except(h.selection.noDiscovery,
+			"WithoutDiscovery: runs the command without asking Consul's catalog") ||
+			c.except(cannotList,
+				"WithNodes: If the token is not allowed to list the nodes, the run proceeds anyway") {
 			continue
 		}
 		wasInMaintenance := h.wasAlways(e.node, inMaintenance, between(e.call.from, e.from))
@@ -881,12 +934,13 @@ func maxNodesSkipsMaintenance(c *checker, h *history) {
 // IDs.
 
 func repeatReportsEarlierNodes(c *checker, h *history) {
-	c.promises("The result of a later call includes the nodes of earlier calls")
+	c.promises("Idempotent runs: The result of a later call includes the nodes of earlier calls")
 
 	for _, call := range h.returned(runFunction) {
 		for _, e := range h.startsOf(call.release, call.from) {
 			if !call.result.Done ||
-				c.except(h.writesOff(call, e.node), "WithoutNodes leaves the earlier nodes out") {
+				c.except(h.writesOff(call, e.node),
+					"Idempotent runs: WithoutNodes leaves the earlier nodes out") {
 				continue
 			}
 			n, _ := call.result.Node(e.node)
@@ -896,13 +950,15 @@ func repeatReportsEarlierNodes(c *checker, h *history) {
 }
 
 func newResultsAreNotReplayed(c *checker, h *history) {
-	c.promises("When several identical calls are made, normally exactly one reports the results as new")
+	c.promises("Idempotent runs: When several identical calls are made, normally exactly one reports " +
+		"the results as new")
 
 	for _, e := range h.starts() {
 		calls := where(h.calls, func(call *call) bool { return call.release == e.release })
 		hadFault := func(call *call) bool { return call.hasCrashed || call.hadConsulFault() }
 		if c.except(slices.ContainsFunc(calls, hadFault),
-			"after a crash or an outage, two calls may report the results as new, or none may") {
+			"Idempotent runs: after a crash or an outage, two calls may report the results as new, "+
+				"or none may") {
 			continue
 		}
 		hasReported := func(call *call) bool {
@@ -913,7 +969,7 @@ func newResultsAreNotReplayed(c *checker, h *history) {
 }
 
 func oldResultsAreReplayed(c *checker, h *history) {
-	c.promises("Result.Replayed is true if earlier calls already reported every result")
+	c.promises("Idempotent runs: Result.Replayed is true if earlier calls already reported every result")
 
 	for _, first := range h.successes() {
 		for _, later := range h.successes() {
@@ -921,7 +977,8 @@ func oldResultsAreReplayed(c *checker, h *history) {
 			hasNewNodes := len(h.allStartsOf(first.release)) > len(h.startsOf(first.release, first.until))
 			if !isRepeat || hasNewNodes ||
 				c.except(first.hadConsulFault(),
-					"after a crash or an outage, two calls may report the results as new, or none may") {
+					"Idempotent runs: after a crash or an outage, two calls may report the results "+
+						"as new, or none may") {
 				continue
 			}
 			c.require(later.result.Replayed, "%v reports the results of %v as new", later, first)
@@ -930,17 +987,18 @@ func oldResultsAreReplayed(c *checker, h *history) {
 }
 
 func nodesKeepOutput(c *checker, h *history) {
-	c.promises("A node keeps the command's output for the TTL plus one day")
+	c.promises("What an ID leaves behind: A node keeps the command's output for the TTL plus one day")
 
 	for _, call := range h.returned(runFunction, outputFunction) {
 		if !call.result.Done ||
-			c.except(h.later.noReplay, "WithoutReplay stops a call from asking a node for its output again") {
+			c.except(h.later.noReplay,
+				"WithoutReplay: stops a call from asking a node for its output again") {
 			continue
 		}
 		for _, n := range call.result.Nodes {
 			cannotSend := h.hadAgentFault(n.Node) || h.agentOf(n.Node).losesOutput || call.hadConsulFault()
 			if n.Replayed &&
-				!c.except(cannotSend, "If the command exited but the node cannot send its output") {
+				!c.except(cannotSend, "OutputOf: If the command exited but the node cannot send its output") {
 				c.require(!n.OutputMissing, "%v lacks the output of %s", call, n.Node)
 			}
 		}
@@ -948,8 +1006,8 @@ func nodesKeepOutput(c *checker, h *history) {
 }
 
 func repeatNeedsSafeguards(c *checker, h *history) {
-	c.promises("A call that omits a safeguard runs nothing, " +
-		"and fails with a *SafeguardError that names the missing option.")
+	c.promises("Safeguards: A call that omits a safeguard runs nothing, and fails with a " +
+		"*SafeguardError that names the missing option.")
 
 	for _, call := range h.returned(runFunction) {
 		// WithoutDown or WithService may leave the excluded node out anyway.
@@ -957,8 +1015,10 @@ func repeatNeedsSafeguards(c *checker, h *history) {
 			return h.wasEver(node, ineligible, call.period)
 		})
 		if call.dropsSafeguard == 0 ||
-			c.except(call.wasCutOffAtStart(), "If Consul is unreachable at that point, the run fails") ||
-			c.except(mayNotSelectIt, "A later call is refused if it selects an excluded node") {
+			c.except(call.wasCutOffAtStart(),
+				"WithRecovery: If Consul is unreachable at that point, the run fails") ||
+			c.except(mayNotSelectIt,
+				"Excluding and naming nodes: A later call is refused if it selects an excluded node") {
 			continue
 		}
 		c.require(errors.As(call.err, new(*consulexec.SafeguardError)), "%v has no such error", call)
@@ -966,8 +1026,9 @@ func repeatNeedsSafeguards(c *checker, h *history) {
 }
 
 func endedCallIsNotRetryable(c *checker, h *history) {
-	c.promises("Retryable is false if a person needs to act, for example because a permission is missing. " +
-		"It is also false if the call was ended by Stop, by its context or by a gate's error.")
+	c.promises("Result.Retryable: Retryable is false if a person needs to act, for example because a " +
+		"permission is missing. It is also false if the call was ended by Stop, by its context or by " +
+		"a gate's error.")
 
 	needPerson := []error{
 		context.Canceled, errNotApproved,
@@ -981,12 +1042,13 @@ func endedCallIsNotRetryable(c *checker, h *history) {
 }
 
 func expiredIDIsRefused(c *checker, h *history) {
-	c.promises("later calls cannot extend it. Calls with an expired ID fail with ErrIDExpired.")
+	c.promises("Expiry: later calls cannot extend it. Calls with an expired ID fail with ErrIDExpired.")
 
 	for _, call := range h.returned(runFunction) {
 		hasExpired := len(h.startsOf(call.release, call.from-idTTL)) > 0
 		if !hasExpired ||
-			c.except(call.wasCutOffAtStart(), "If Consul is unreachable at that point, the run fails") {
+			c.except(call.wasCutOffAtStart(),
+				"WithRecovery: If Consul is unreachable at that point, the run fails") {
 			continue
 		}
 		c.require(call.failedWith(consulexec.ErrIDExpired), "%v has no such error", call)
@@ -994,13 +1056,14 @@ func expiredIDIsRefused(c *checker, h *history) {
 }
 
 func statusAgreesWithCall(c *checker, h *history) {
-	c.promises("A RunStatus describes an idempotent run, across all of its calls, " +
+	c.promises("RunStatus: A RunStatus describes an idempotent run, across all of its calls, " +
 		"according to the run's record.")
 
 	for _, s := range h.statuses {
 		call := s.after
 		if call == nil || call.result == nil || !call.result.Done || h.hasConcurrentCall(call) ||
-			c.except(call.mayHaveFailedCleanUp(), "If the last writes of a call fail") {
+			c.except(call.mayHaveFailedCleanUp(),
+				"Stopping and resuming: If the last writes of a call fail") {
 			continue
 		}
 
@@ -1013,11 +1076,14 @@ func statusAgreesWithCall(c *checker, h *history) {
 		hasOtherSelectors := h.withoutDown && h.selection.first != nil && call.release == firstRelease
 		hasWrittenOff := h.writesOffNodeOf(call.release, call)
 		if call.err != nil ||
-			c.except(hasOtherSelectors, "WithoutDown drops the node if the call uses the same selectors") ||
-			c.except(h.mayHaveLeftSessionAt(s.at), "the status normally shows the crash within 30 seconds") ||
+			c.except(hasOtherSelectors,
+				"Nodes that never come back: WithoutDown drops the node if the call uses the same "+
+					"selectors") ||
+			c.except(h.mayHaveLeftSessionAt(s.at),
+				"Status: the status normally shows the crash within 30 seconds") ||
 			c.except(hasWrittenOff,
-				"Status does not report the run as succeeded, "+
-					"even if the call that wrote off the node succeeds.") {
+				"Nodes that never come back: Status does not report the run as succeeded, even if "+
+					"the call that wrote off the node succeeds.") {
 			continue
 		}
 		c.require(s.State == consulexec.RunSucceeded, "the run is %s after %v", s.State, call)
@@ -1025,7 +1091,8 @@ func statusAgreesWithCall(c *checker, h *history) {
 }
 
 func statusCountsItsNodes(c *checker, h *history) {
-	c.promises("Counts maps each state to the number of nodes in that state, and omits states with no nodes.")
+	c.promises("RunStatus.Counts: Counts maps each state to the number of nodes in that state, and " +
+		"omits states with no nodes.")
 
 	for _, s := range h.statuses {
 		if s.Nodes == nil && s.at > idTTL {
@@ -1042,7 +1109,7 @@ func statusCountsItsNodes(c *checker, h *history) {
 }
 
 func statusSucceedsWithItsNodes(c *checker, h *history) {
-	c.promises("RunSucceeded means that the run has at least one node, and that all its nodes succeeded.")
+	c.promises("RunSucceeded: means that the run has at least one node, and that all its nodes succeeded.")
 
 	for _, s := range h.statuses {
 		if s.State == consulexec.RunSucceeded || s.Err() == nil {
@@ -1053,7 +1120,7 @@ func statusSucceedsWithItsNodes(c *checker, h *history) {
 }
 
 func statusFailsWithANode(c *checker, h *history) {
-	c.promises("RunFailed means that nothing is left to do, and at least one node is StateFailed.")
+	c.promises("RunFailed: means that nothing is left to do, and at least one node is StateFailed.")
 
 	for _, s := range h.statuses {
 		if s.State == consulexec.RunFailed || s.State == consulexec.RunIncomplete {
@@ -1065,7 +1132,7 @@ func statusFailsWithANode(c *checker, h *history) {
 }
 
 func statusIsInactiveWithoutCall(c *checker, h *history) {
-	c.promises("the status normally shows the crash within 30 seconds")
+	c.promises("Status: the status normally shows the crash within 30 seconds")
 
 	for _, s := range h.finalStatuses() {
 		c.require(!s.State.Active(), "%s is %s without a call", s.ID, s.State)
@@ -1073,7 +1140,7 @@ func statusIsInactiveWithoutCall(c *checker, h *history) {
 }
 
 func listAgreesWithStatus(c *checker, h *history) {
-	c.promises("Each status contains the fields that Status returns, except for Nodes.")
+	c.promises("ListRuns: Each status contains the fields that Status returns, except for Nodes.")
 
 	for _, s := range h.finalStatuses() {
 		agrees := s.listed != nil && s.listed.State == s.State && maps.Equal(s.listed.Counts, s.Counts)
@@ -1082,18 +1149,20 @@ func listAgreesWithStatus(c *checker, h *history) {
 }
 
 func stopPreventsStarts(c *checker, h *history) {
-	c.promises("Current and later calls with the ID start no more nodes")
+	c.promises("Stop: Current and later calls with the ID start no more nodes")
 
 	for _, e := range h.starts() {
 		stoppedAt := h.stoppedAt(e.release)
 		isAboutToBegin := e.call.from <= stoppedAt && e.isFirst
 		if stoppedAt == never ||
-			c.except(isAboutToBegin && h.hasFailedStop(), "may still start its first nodes") {
+			c.except(isAboutToBegin && h.hasFailedStop(),
+				"Stopping and resuming: may still start its first nodes") {
 			continue
 		}
 		sendingSince := e.writtenAt - requestsBeforeJob*e.call.latency
 		isOnItsWay := between(sendingSince, e.from).contains(stoppedAt)
-		if c.except(isOnItsWay, "A job that a call is already sending may still start after Stop") {
+		if c.except(isOnItsWay,
+			"Stopping and resuming: A job that a call is already sending may still start after Stop") {
 			continue
 		}
 		c.require(e.from <= stoppedAt, "%v has got its job after the stop", e)
@@ -1101,7 +1170,7 @@ func stopPreventsStarts(c *checker, h *history) {
 }
 
 func stopFailsOtherCalls(c *checker, h *history) {
-	c.promises("Current and later calls with the ID start no more nodes, and fail with ErrStopped")
+	c.promises("Stop: Current and later calls with the ID start no more nodes, and fail with ErrStopped")
 
 	for _, call := range h.returned(runFunction) {
 		stoppedAt := h.stoppedAt(call.release)
@@ -1112,11 +1181,13 @@ func stopFailsOtherCalls(c *checker, h *history) {
 		hasKilled := h.workload.hasID && call.hasNodeIn(consulexec.StateKilled)
 		isCutOff := call.err != nil && call.outageTime(requestsOfLock...) > 0
 		hasOutrunStop := call.err == nil && h.missesCrashedStop(call)
-		if c.except(isCutOff, "A stopped call that cannot lock or read its record") ||
-			c.except(hasOutrunStop, "A call that finishes before Stop can interrupt it") ||
-			c.except(call.wasCutOffAtStart(), "If Consul is unreachable at that point, the run fails") ||
+		if c.except(isCutOff, "Stopping and resuming: A stopped call that cannot lock or read its record") ||
+			c.except(hasOutrunStop,
+				"Stopping and resuming: A call that finishes before Stop can interrupt it") ||
+			c.except(call.wasCutOffAtStart(),
+				"WithRecovery: If Consul is unreachable at that point, the run fails") ||
 			c.except(h.excludesUnknownName(call),
-				"If a name is neither in Consul's catalog nor in WithNodes, the run fails") {
+				"WithoutNodes: If a name is neither in Consul's catalog nor in WithNodes, the run fails") {
 			continue
 		}
 		if stoppedAt < call.from || isCurrent || hasKilled {
@@ -1126,7 +1197,7 @@ func stopFailsOtherCalls(c *checker, h *history) {
 }
 
 func stopSucceedsOnlyIfNothingRuns(c *checker, h *history) {
-	c.promises("Stop returns a nil error if the ID is stopped and no command is still running.")
+	c.promises("Stop: returns a nil error if the ID is stopped and no command is still running.")
 
 	for _, call := range h.returned(stopFunction) {
 		if call.err != nil {
@@ -1142,7 +1213,8 @@ func stopSucceedsOnlyIfNothingRuns(c *checker, h *history) {
 // Deploy groups and rollbacks.
 
 func runsTakeTurns(c *checker, h *history) {
-	c.promises("A call first waits for the commands of the group's earlier runs.")
+	c.promises("Taking over from the previous run: A call first waits for the commands of the " +
+		"group's earlier runs.")
 
 	for _, e := range h.starts() {
 		for _, earlier := range h.predecessorsOf(e) {
@@ -1153,8 +1225,10 @@ func runsTakeTurns(c *checker, h *history) {
 
 			isLost := h.mayBeLostToSuccessor(earlier)
 			if c.except(isLost,
-				"That command could still overwrite the new release, so the node is reported as down") ||
-				c.except(h.writesOff(e.call, earlier.node), "unless the node is excluded from the new run") {
+				"Taking over from the previous run: That command could still overwrite the new "+
+					"release, so the node is reported as down") ||
+				c.except(h.writesOff(e.call, earlier.node),
+					"Taking over from the previous run: unless the node is excluded from the new run") {
 				continue
 			}
 			c.require(!earlier.contains(e.from), "%v has not waited for %v", e, earlier)
@@ -1163,7 +1237,8 @@ func runsTakeTurns(c *checker, h *history) {
 }
 
 func supersededRunStartsNothing(c *checker, h *history) {
-	c.promises("the call supersedes the previous run. This stops the previous run permanently.")
+	c.promises("Taking over from the previous run: the call supersedes the previous run. This stops " +
+		"the previous run permanently.")
 
 	for _, e := range h.starts() {
 		for _, other := range h.predecessorsOf(e) {
@@ -1174,14 +1249,15 @@ func supersededRunStartsNothing(c *checker, h *history) {
 }
 
 func supersededCallFails(c *checker, h *history) {
-	c.promises("A call with a superseded ID fails with an error that matches both " +
-		"ErrStopped and ErrSuperseded.")
+	c.promises("Taking over from the previous run: A call with a superseded ID fails with an error " +
+		"that matches both ErrStopped and ErrSuperseded.")
 
 	for _, call := range h.returned(runFunction) {
 		isCutOff := call.outageTime(requestsOfLock...) > 0
 		if !h.wasSupersededBy(call.release, call.from) ||
-			c.except(isCutOff, "A stopped call that cannot lock or read its record") ||
-			c.except(call.wasCutOffAtStart(), "If Consul is unreachable at that point, the run fails") {
+			c.except(isCutOff, "Stopping and resuming: A stopped call that cannot lock or read its record") ||
+			c.except(call.wasCutOffAtStart(),
+				"WithRecovery: If Consul is unreachable at that point, the run fails") {
 			continue
 		}
 		hasBoth := call.failedWith(consulexec.ErrStopped) && call.failedWith(consulexec.ErrSuperseded)
@@ -1190,8 +1266,8 @@ func supersededCallFails(c *checker, h *history) {
 }
 
 func suspectsGoFirst(c *checker, h *history) {
-	c.promises("Later runs for the same service try to repair a suspect before they put a working node " +
-		"at risk: - The suspect goes first")
+	c.promises("Suspects: Later runs for the same service try to repair a suspect before they put a " +
+		"working node at risk: - The suspect goes first")
 	if !h.limits.waitsForHealth() {
 		return
 	}
@@ -1203,15 +1279,15 @@ func suspectsGoFirst(c *checker, h *history) {
 			previous := h.previousOnNode(e)
 			if previous == nil || previous.hasSucceededBy(never) ||
 				c.except(isProtected,
-					"If the whole node is in maintenance, "+
-						"the suspect is treated like any other node in maintenance") {
+					"Suspects: If the whole node is in maintenance, the suspect is treated like any "+
+						"other node in maintenance") {
 				continue
 			}
 
 			untouched := where(b.earlier, func(first *execution) bool {
 				isOut := h.wasEver(first.node, outOfService, soFar)
 				return first.call == e.call && h.previousOnNode(first) == nil &&
-					!c.except(isOut, "nodes that are out of service go first")
+					!c.except(isOut, "Rollouts: nodes that are out of service go first")
 			})
 			c.require(len(untouched) == 0, "%v have come before %v", untouched, e)
 		}
@@ -1219,9 +1295,9 @@ func suspectsGoFirst(c *checker, h *history) {
 }
 
 func rollbackTakesOnlyChangedNodes(c *checker, h *history) {
-	c.promises("WithRollbackOf selects the nodes that the named deploy started, whether or not " +
-		"the deploy succeeded. So that one rollback can undo several failed deploys to the same nodes, " +
-		"it also selects a node that an earlier run left changed")
+	c.promises("Rollbacks: WithRollbackOf selects the nodes that the named deploy started, whether " +
+		"or not the deploy succeeded. So that one rollback can undo several failed deploys to the " +
+		"same nodes, it also selects a node that an earlier run left changed")
 
 	for _, e := range h.allStartsOf(rollback) {
 		c.require(h.hasRunDeploy(e.node), "%v has run, although no deploy has", e)
@@ -1229,7 +1305,7 @@ func rollbackTakesOnlyChangedNodes(c *checker, h *history) {
 }
 
 func rollbackReachesEveryChangedNode(c *checker, h *history) {
-	c.promises("WithRollbackOf selects the nodes on which the run with the given ID started its command")
+	c.promises("WithRollbackOf: selects the nodes on which the run with the given ID started its command")
 
 	// A rollback uses the same WithMaxNodes as its deploy, so only the extra nodes can lack room.
 	mayLackRoom := h.limits.maxNodes > 0 && len(where(allNodes, h.hasRunDeploy)) > h.limits.maxNodes
@@ -1245,12 +1321,15 @@ func rollbackReachesEveryChangedNode(c *checker, h *history) {
 			isLeftOut := h.withoutDown && h.wasEver(e.node, unreachable, call.period)
 			if e.release == rollback ||
 				c.except(isOlder && h.mayHaveSucceeded(e.call),
-					"When a run succeeds, the nodes that it started or excluded "+
-						"no longer count as changed.") ||
-				c.except(isOlder && !isSelected, "deploy selected the node but never started it") ||
-				c.except(isOlder && mayLackRoom, "selects only as many extra nodes as fit into the rest") ||
-				c.except(isLeftOut, "WithoutDown leaves out only nodes whose agent is down or gone") ||
-				c.except(h.writesOff(call, e.node), "Selectors narrow a rollback.") {
+					"Deploy groups: When a run succeeds, the nodes that it started or excluded no "+
+						"longer count as changed.") ||
+				c.except(isOlder && !isSelected,
+					"Rollbacks: deploy selected the node but never started it") ||
+				c.except(isOlder && mayLackRoom,
+					"Rollbacks: selects only as many extra nodes as fit into the rest") ||
+				c.except(isLeftOut,
+					"Rollbacks: WithoutDown leaves out only nodes whose agent is down or gone") ||
+				c.except(h.writesOff(call, e.node), "Rollbacks: Selectors narrow a rollback.") {
 				continue
 			}
 			c.require(h.executionOf(rollback, e.node) != nil, "%v has succeeded, and left %v", call, e)
@@ -1259,7 +1338,7 @@ func rollbackReachesEveryChangedNode(c *checker, h *history) {
 }
 
 func rollbackWarnsOfNodesThatItLeavesOut(c *checker, h *history) {
-	c.promises("A rollback warns about every node that its deploy started and that it leaves out")
+	c.promises("Rollbacks: A rollback warns about every node that its deploy started and that it leaves out")
 
 	for _, call := range h.successes() {
 		if call.release != rollback {
