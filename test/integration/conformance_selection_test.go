@@ -279,8 +279,6 @@ func conformFilterExpressions(t *testing.T, client *api.Client) {
 
 		{name: "unquoted value", filter: `Meta.rack == b`, want: "web-2"},
 		{name: "a missing key is not equal", filter: `Meta.rack != "b"`, want: "db-1 off-1 web-1"},
-		{name: "a missing key matches", filter: `Meta.rack matches "^b"`, want: "db-1 off-1 web-2"},
-		{name: "not matches", filter: `Meta.rack not matches "^b"`, want: "db-1 off-1 web-1"},
 		{name: "key in map", filter: `"rack" in Meta`, want: "web-1 web-2"},
 		{name: "key not in map", filter: `rack not in Meta`, want: "db-1 off-1"},
 		{name: "text in value", filter: `a in Meta.rack`, want: "web-1"},
@@ -306,6 +304,66 @@ func conformFilterExpressions(t *testing.T, client *api.Client) {
 				t.Errorf("%s selects %q, want %q", test.filter, got, test.want)
 			}
 		})
+	}
+}
+
+// conformMatchesOnMissingKeys checks that "matches" selects no node merely because the node lacks the key,
+// although Consul does. The nodes are those of conformFilterExpressions.
+func conformMatchesOnMissingKeys(t *testing.T, client *api.Client) {
+	const all = "db-1 off-1 web-1 web-2"
+	tests := []struct {
+		filter       string
+		wantOfConsul string
+		want         string
+	}{
+		{filter: `Meta.rack matches "^b"`, wantOfConsul: "db-1 off-1 web-2", want: "web-2"},
+		{filter: `Meta.rack not matches "^b"`, wantOfConsul: "db-1 off-1 web-1", want: "web-1"},
+		{filter: "Meta[ `zone-id` ]\tmatches\nz", wantOfConsul: all, want: "web-1"},
+		{filter: `Meta.rakc matches "^b"`, wantOfConsul: all},
+		{filter: `TaggedAddresses.vpn matches "^10"`, wantOfConsul: all},
+		{filter: `Meta.rack matches "x or not" or Node == "db-1"`, wantOfConsul: "db-1 off-1", want: "db-1"},
+
+		{filter: `not (Meta.rakc matches "^b")`},
+		{filter: `not Meta.rack matches "^b"`, wantOfConsul: "web-1", want: "web-1"},
+		{filter: `not (Meta.rack not matches "^b")`, wantOfConsul: "web-2", want: "web-2"},
+		{filter: `not not Meta.rack matches b`, wantOfConsul: "db-1 off-1 web-2", want: "web-2"},
+		{filter: `not (Node == x or not Meta.rack matches b)`, wantOfConsul: "db-1 off-1 web-2", want: "web-2"},
+		{filter: `((((((Meta.rack matches b))))))`, wantOfConsul: "db-1 off-1 web-2", want: "web-2"},
+
+		{
+			filter:       `rack not in Meta or Meta.rack matches b`,
+			wantOfConsul: "db-1 off-1 web-2",
+			want:         "db-1 off-1 web-2",
+		},
+		{
+			filter:       `not (rack in Meta and Meta.rack matches b)`,
+			wantOfConsul: "db-1 off-1 web-1",
+			want:         "db-1 off-1 web-1",
+		},
+		{
+			filter:       `(rack not in Meta or Meta.rack == a) and Meta.rack not matches b`,
+			wantOfConsul: "db-1 off-1 web-1",
+			want:         "db-1 off-1 web-1",
+		},
+	}
+	for _, test := range tests {
+		listed, _, err := client.Catalog().Nodes(&api.QueryOptions{Filter: test.filter})
+		checkErrorText(t, err, "")
+		var ofConsul []string
+		for _, node := range listed {
+			ofConsul = append(ofConsul, node.Node)
+		}
+		if got := strings.Join(ofConsul, " "); got != test.wantOfConsul {
+			t.Errorf("%s lists %q in Consul, want %q", test.filter, got, test.wantOfConsul)
+		}
+
+		names, err := targetsOfFilter(t, client, test.filter)
+		if err != nil && !errors.Is(err, consulexec.ErrNoTargets) {
+			t.Errorf("%s fails with %q, want it to be accepted", test.filter, err)
+		}
+		if got := strings.Join(names, " "); got != test.want {
+			t.Errorf("%s selects %q, want %q", test.filter, got, test.want)
+		}
 	}
 }
 
