@@ -144,9 +144,19 @@ var serviceCases = []selectionCase{
 		wantErrIs: consulexec.ErrNoTargets,
 	},
 	{
-		name:       "the service consul selects the servers",
+		name:       "the service consul selects the servers, and clients that register it",
 		options:    options{consulexec.WithService("consul")},
-		wantStates: "web-1: exit 0",
+		wantStates: "db-1: exit 0, web-1: exit 0",
+	},
+	{
+		name:       "a client with the service consul is no server",
+		options:    options{consulexec.WithService("consul"), consulexec.WithoutServers()},
+		wantStates: "db-1: exit 0",
+	},
+	{
+		name:       "a client matches its own ID for the service consul",
+		options:    options{consulexec.WithServiceIDRegexp("^ui$")},
+		wantStates: "db-1: exit 0",
 	},
 	{
 		name:      "a service ID is not a service name",
