@@ -27,7 +27,7 @@ func watchIndexes(c apiTester) *indexWatch {
 	return &indexWatch{
 		c:             c,
 		registrations: c.send("GET catalog/services?consistent&node-meta=unused:unused#X-Consul-Index"),
-		checks:        c.send(checksOf("`unused`", api.HealthWarning) + "#X-Consul-Index"),
+		checks:        c.send(checksOf("== `unused`", api.HealthWarning) + "#X-Consul-Index"),
 	}
 }
 
@@ -46,8 +46,9 @@ func (w *indexWatch) expect(change string, want moved) {
 }
 
 // checksOf returns a request for the checks with a status that belong to a node or to one service.
-func checksOf(quotedService, status string) string {
-	filter := `ServiceID == "" or ServiceName == ` + quotedService
+// test is the operator and the value that the name of the service must satisfy.
+func checksOf(test, status string) string {
+	filter := `ServiceID == "" or ServiceName ` + test
 	return "GET health/state/" + status + "?consistent&filter=" + url.QueryEscape(filter)
 }
 
@@ -88,18 +89,21 @@ func conformIndexes(c apiTester, control controls) {
 }
 
 func conformFailingChecks(c apiTester, control controls) {
-	const fields = "#Node,CheckID"
+	const (
+		fields = "#Node,CheckID"
+		isWeb  = "matches `(?i)^Web$`"
+	)
 	control.setInstances(c)
 
 	control.addService(c, "w", "web")
-	c.expect(checksOf("`web`", api.HealthWarning), "[]")
-	c.expect(checksOf("`web`", api.HealthCritical)+fields, "old serfHealth; web-1 service:w")
-	c.expect(checksOf("`WEB`", api.HealthCritical)+fields, "old serfHealth")
+	c.expect(checksOf(isWeb, api.HealthWarning), "[]")
+	c.expect(checksOf(isWeb, api.HealthCritical)+fields, "old serfHealth; web-1 service:w")
+	c.expect(checksOf("== `WEB`", api.HealthCritical)+fields, "old serfHealth")
 
 	control.setStatus(c, "w", api.HealthWarning)
 	control.setMaintenance(c, "w", true)
-	c.expect(checksOf("`web`", api.HealthWarning)+fields, "web-1 service:w")
-	c.expect(checksOf("`web`", api.HealthCritical)+fields, "old serfHealth; web-1 _service_maintenance:w")
+	c.expect(checksOf(isWeb, api.HealthWarning)+fields, "web-1 service:w")
+	c.expect(checksOf(isWeb, api.HealthCritical)+fields, "old serfHealth; web-1 _service_maintenance:w")
 }
 
 // Strings in a filter are those of Go, except that even an escaped double quote ends one.
@@ -111,9 +115,9 @@ func conformQuotedNames(c apiTester, control controls) {
 	control.setInstances(c)
 	control.addService(c, "odd", name)
 
-	c.expect(checksOf("\"a\\x22b`c\\\\d\"", api.HealthCritical)+"#CheckID", "serfHealth; service:odd")
-	c.expect(checksOf(strconv.Quote(name), api.HealthCritical), refusal)
-	c.expect(checksOf("`"+name+"`", api.HealthCritical), refusal)
+	c.expect(checksOf("== \"a\\x22b`c\\\\d\"", api.HealthCritical)+"#CheckID", "serfHealth; service:odd")
+	c.expect(checksOf("== "+strconv.Quote(name), api.HealthCritical), refusal)
+	c.expect(checksOf("== `"+name+"`", api.HealthCritical), refusal)
 }
 
 // registerExtra begins a request that registers the node "extra". It lacks the closing brace.

@@ -3,6 +3,7 @@ package catalog
 import (
 	"context"
 	"fmt"
+	"regexp"
 	"slices"
 	"strconv"
 	"time"
@@ -123,7 +124,7 @@ func (r healthReader) read(ctx context.Context, needed []string) (checks.Snapsho
 	return snapshot, nil
 }
 
-// addInstances adds all instances of the service to a snapshot.
+// addInstances adds all instances of the service to a snapshot. Consul ignores the case of its name.
 func (r healthReader) addInstances(ctx context.Context, snapshot *checks.Snapshot) error {
 	var instances []struct {
 		Node    struct{ Node string }
@@ -136,9 +137,7 @@ func (r healthReader) addInstances(ctx context.Context, snapshot *checks.Snapsho
 	}
 
 	for _, instance := range instances {
-		if instance.Service.Name == r.service { // Consul ignores the case of the name
-			snapshot.AddInstance(instance.Node.Node, instance.Service.ID, instance.Checks)
-		}
+		snapshot.AddInstance(instance.Node.Node, instance.Service.ID, instance.Checks)
 	}
 	return nil
 }
@@ -164,14 +163,14 @@ func (r healthReader) checksWithStatus(ctx context.Context, status string) ([]ch
 }
 
 // checkFilter returns a filter expression that selects the checks of nodes and, if service is not
-// empty, those of the service. If the service's name cannot be quoted, it returns "", which selects
-// all checks.
+// empty, those of the service, whatever the case of its name. If that name cannot be quoted,
+// checkFilter returns "", which selects all checks.
 func checkFilter(service string) string {
 	switch {
 	case service == "":
 		return nodeCheckFilter
 	case strconv.CanBackquote(service):
-		return nodeCheckFilter + " or ServiceName == `" + service + "`"
+		return nodeCheckFilter + " or ServiceName matches `(?i)^" + regexp.QuoteMeta(service) + "$`"
 	default:
 		return ""
 	}

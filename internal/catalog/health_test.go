@@ -3,6 +3,7 @@ package catalog
 import (
 	"io"
 	"net/http"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -41,8 +42,8 @@ func TestReadHealthOfAService(t *testing.T) {
 			t.Fatalf("ReadHealth: %v", err)
 		}
 
-		if health.Of("web-2", nil).Level != checks.Missing {
-			t.Error("web-2 is listed, although it has another service")
+		if health.Of("web-2", nil).Level != checks.Healthy {
+			t.Error("web-2 is not healthy, although its service differs only in case")
 		}
 		if health.Of("left", nil).Level != checks.Missing {
 			t.Error("a node is listed, although it has no agent")
@@ -54,6 +55,23 @@ func TestReadHealthOfAService(t *testing.T) {
 		}
 		if worst := web1.Worst(); worst.CheckID != "ttl" {
 			t.Errorf("the worst check is %q, want the one that is critical", worst.CheckID)
+		}
+	})
+}
+
+func TestReadFailingIgnoresTheCaseOfTheService(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv, client := newCluster(t, 0, exectest.Node("c",
+			exectest.WithService("DB.1"), exectest.WithService("db-1"), exectest.WithService("db.10")))
+		for _, id := range []string{"DB.1", "db-1", "db.10"} {
+			srv.SetHealth("c", id, "warning")
+		}
+
+		failing, err := ReadFailing(t.Context(), client, "db.1")
+
+		failing = slices.DeleteFunc(failing, func(c checks.Check) bool { return !c.IsOfService() })
+		if err != nil || len(failing) != 1 || failing[0].ServiceID != "DB.1" {
+			t.Errorf("got the checks %+v and the error %v, want only the check of DB.1", failing, err)
 		}
 	})
 }

@@ -47,16 +47,55 @@ func TestOldNameIsRespelledAmongCurrentOnes(t *testing.T) {
 	}
 }
 
-func TestServiceInAnotherCaseHidesNoNode(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		_, client := newCluster(t, 0, exectest.Node("c", exectest.WithServiceInstance("other", "Web")))
+func TestSpellingsOfAServiceAreOneService(t *testing.T) {
+	knowsTheName := func(name string) Waiver { return Waiver{ServiceName: name == "server"} }
+	down := []string{"down: is down"}
 
-		found, err := Find(t.Context(), client, 0, Selection{ServiceName: "Web"})
-		if err != nil {
-			t.Fatalf("Find: %v", err)
-		}
-		checkNodes(t, found, []string{"c"}, nil)
-	})
+	tests := []struct {
+		name      string
+		selection Selection
+		wantAlive []string
+		wantDown  []string
+	}{
+		{
+			name:      "the usual spelling",
+			selection: Selection{ServiceName: "web"},
+			wantAlive: []string{"a", "b", "c"},
+			wantDown:  down,
+		},
+		{
+			name:      "the spelling of one instance",
+			selection: Selection{ServiceName: "Web"},
+			wantAlive: []string{"a", "b", "c"},
+			wantDown:  down,
+		},
+		{
+			name:      "a tag of the other spelling",
+			selection: Selection{ServiceName: "web", ServiceTag: isOneOf("v3")},
+			wantAlive: []string{"c"},
+		},
+		{name: "a spelling that no instance has", selection: Selection{ServiceName: "WEB"}},
+		{
+			name:      "a spelling that only an earlier run knows",
+			selection: Selection{ServiceName: "WEB", Waive: knowsTheName},
+			wantAlive: []string{"a", "b", "c", "server"},
+			wantDown:  down,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				other := exectest.Node("c", exectest.WithServiceInstance("other", "Web", "v3"))
+				_, client := newCluster(t, 0, other)
+
+				found, err := Find(t.Context(), client, 0, test.selection)
+				if err != nil {
+					t.Fatalf("Find: %v", err)
+				}
+				checkNodes(t, found, test.wantAlive, test.wantDown)
+			})
+		})
+	}
 }
 
 func TestFindLeavesOutAServerThatIsListedUnderItsOldName(t *testing.T) {

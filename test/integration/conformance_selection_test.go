@@ -164,7 +164,12 @@ var serviceCases = []selectionCase{
 		wantErrIs: consulexec.ErrNoTargets,
 	},
 	{
-		name:      "service names are case-sensitive",
+		name:       "spellings of a service that differ in case are one service",
+		options:    options{consulexec.WithService("Web")},
+		wantStates: "web-1: exit 0, web-2: exit 0",
+	},
+	{
+		name:      "a spelling that no instance has selects no node",
 		options:   options{consulexec.WithService("WEB")},
 		wantErrIs: consulexec.ErrNoTargets,
 	},
