@@ -61,15 +61,23 @@ var environmentSetup = regexp.MustCompile(`(` +
 	`eval\s+"?\$\([^()]*\)"?` +
 	`)\s*(;|&&|\n)`)
 
+// simpleExpansion matches a parameter expansion without quotes, such as ${line%% #*}, which may
+// contain other such expansions, one level deep. A "#" in an expansion never begins a comment.
+const simpleExpansion = `\$\{(?:[^{}"'\x60\\]|\\.|\{[^{}"'\x60\\]*\})*\}`
+
 // shellToken matches the parts of a command that decide whether the shell expands a "$".
 var shellToken = regexp.MustCompile(strings.Join([]string{
 	`((?:^|[ \t\n;])#.*|'[^']*'|\\.)`, // group 1: a comment, single quotes, or an escaped character
 
-	// A string in double quotes, where an apostrophe has no special meaning. The string may contain
-	// a simple command substitution.
-	`"(?s:\\.|[^"\\$\x60]|\$[^("]|\$\((?:[^()"']|"[^"()]*"|'[^']*')*\))*\$?"`,
+	simpleExpansion,
 
-	`(<<|\$'|\x60|")`, // group 2: a here-document, $'…', a backquote, or more intricate double quotes
+	// A string in double quotes, where an apostrophe has no special meaning. The string may contain
+	// a simple expansion or command substitution.
+	`"(?s:\\.|[^"\\$\x60]|\$[^({"]|` + simpleExpansion + `|\$\((?:[^()"']|"[^"()]*"|'[^']*')*\))*\$?"`,
+
+	// Group 2: a here-document, $'…', a backquote, a regular expression after =~, a pattern such
+	// as @(…), or a more intricate expansion or string.
+	`(<<|\$'|\x60|=~|[?*+@!]\(|\$\{|")`,
 }, "|"))
 
 // withoutLiterals returns command with a space in place of each part in which the shell does not

@@ -34,6 +34,16 @@ func TestCommandThatUsesItsArgumentsIsAccepted(t *testing.T) {
 		`echo "${BASH_ARGV[0]}"`,
 		`sh -c 'rm -r "/srv/$1"' sh "$@"`,
 
+		// A "#" that begins no comment.
+		`while read -r l; do echo ${l%% #*}; done <"$1"`,
+		`while read -r l; do echo ${l%%;#*} ${l//[ #]/}; done <"$1"`,
+		`while read -r l; do echo ${x:-${y:-${l%% #*}}}; done <"$1"`,
+		`while read -r l; do echo ${l%%\} #*}; done <"$1"`,
+		`while read -r l; do echo "${l%%" #"*}"; done <"$1"`,
+		`while read -r l; do echo "${l//"'"/}"; done <"$1"; echo 'done'`,
+		`while read -r l; do [[ $l =~ ^( #|$) ]] || echo $l; done <"$1"`,
+		`while read -r l; do [[ $l == *@( #|x)* ]] || echo $l; done <"$1"`,
+
 		`for a do echo "$a"; done`,
 		`for a; do echo "$a"; done`,
 		"for a\ndo echo \"$a\"; done",
@@ -107,6 +117,8 @@ func TestCommandThatIgnoresItsArgumentsIsFound(t *testing.T) {
 		`crontab # $1`,
 		`echo $0 $$ $? ${#HOME}`,
 		`echo "$(date)"`,
+		`echo ${l%% #*} "${l%% #*}" # $1`,
+		`cd "${DIR:-${HOME}}" && awk '{print $1}'`,
 		`cd "$(dirname "$0")" && sh -c 'rm -r "/srv/$1"'`,
 		`sh -c "rm -r /srv/\$1"`,
 		`redis-cli eval 'x $1'`,
