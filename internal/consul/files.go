@@ -1,0 +1,39 @@
+package consul
+
+import (
+	"fmt"
+	"io"
+	"os"
+
+	"github.com/consulexec/consulexec/internal/bom"
+)
+
+// These limits keep a wrong path, such as /dev/zero, from exhausting the memory.
+const (
+	// maxTokenFileSize leaves ample room for Consul's tokens, which have 36 bytes.
+	maxTokenFileSize = 64 << 10
+
+	// maxTLSFileSize is well above the size of a system's whole bundle of CAs, which is about 200 KB.
+	maxTLSFileSize = 8 << 20
+)
+
+// readTextFile returns the contents of a file, which may be a pipe, without the byte-order mark that
+// editors on Windows add. It fails if the file has more than limit bytes, or is in UTF-16.
+func readTextFile(path string, limit int) ([]byte, error) {
+	file, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+
+	content, err := io.ReadAll(io.LimitReader(file, int64(limit)+1))
+	switch {
+	case err != nil:
+		return nil, err
+	case len(content) > limit:
+		return nil, fmt.Errorf("%s is too large: want at most %d KiB", path, limit>>10)
+	case bom.IsUTF16(string(content)):
+		return nil, fmt.Errorf("%s is in UTF-16: save it as UTF-8", path)
+	}
+	return []byte(bom.Trim(string(content))), nil
+}
