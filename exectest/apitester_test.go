@@ -11,6 +11,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
 )
 
 // agentTimeout is how long a test waits for a real agent on a busy machine.
@@ -30,6 +32,7 @@ const agentTimeout = 2 * time.Minute
 type apiTester struct {
 	t     *testing.T
 	url   string
+	token string // for a real agent
 	saved map[string]string
 
 	// isOtherVersion is true for a real agent whose version is not the one that
@@ -39,6 +42,13 @@ type apiTester struct {
 
 func newAPITester(t *testing.T, url string) apiTester {
 	return apiTester{t: t, url: url, saved: make(map[string]string)}
+}
+
+// newAgentTester returns an apiTester for the real agent of a node.
+func newAgentTester(t *testing.T, agents *devcluster.Cluster, node string) apiTester {
+	c := newAPITester(t, "http://"+agents.Address(node))
+	c.token = agents.ManagementToken()
+	return c
 }
 
 // run runs a subtest, which shares the saved values.
@@ -99,6 +109,7 @@ func (c apiTester) send(request string) string {
 	if err != nil {
 		return err.Error()
 	}
+	r.Header.Set("X-Consul-Token", c.token)
 
 	client := &http.Client{Timeout: agentTimeout}
 	response, err := client.Do(r)

@@ -33,7 +33,7 @@ func TestConformance(t *testing.T) {
 				Config:   `node_meta { rack = "a" }`,
 			},
 		)
-		c := newAPITester(t, "http://"+agents.Address("web-1"))
+		c := newAgentTester(t, agents, "web-1")
 		c.isOtherVersion = c.send("GET agent/self#Config.Version") != version
 
 		const externalNode = `{"Node":"db","Address":"127.0.0.9","Service":{"Service":"postgres"}}`

@@ -76,6 +76,9 @@ func TestOutputMatchesConsulExecOnARealCluster(t *testing.T) {
 	nodes[1].Services = []devcluster.Service{{ID: "web-1", Name: "web", Tags: []string{"blue"}}}
 	nodes[2].Services = []devcluster.Service{{ID: "web-2", Name: "web", Tags: []string{"green"}}}
 	nodes = append(nodes, devcluster.Node{Name: "nologin-1", Env: []string{"SHELL=" + writeNologin(t)}})
+	for i := range nodes {
+		nodes[i].AgentPolicy = `key_prefix "" { policy = "write" }` // a comparison has its own prefix
+	}
 	cluster := devcluster.Start(t, devcluster.Config{Nodes: nodes})
 
 	var retries testutil.RetryBudget
@@ -84,7 +87,7 @@ func TestOutputMatchesConsulExecOnARealCluster(t *testing.T) {
 	var subtests sync.WaitGroup
 	for _, c := range comparisons {
 		subtests.Go(func() {
-			t.Run(c.name, func(t *testing.T) { c.check(t, consul, cluster.Address("client-1"), &retries) })
+			t.Run(c.name, func(t *testing.T) { c.check(t, consul, cluster, &retries) })
 		})
 	}
 	subtests.Wait()
@@ -103,7 +106,14 @@ func TestOutputMatchesConsulExecOnARealCluster(t *testing.T) {
 	}
 
 	// This comes last, because -id leaves its record.
-	t.Run("flags without a shell", func(t *testing.T) { checkWithoutShell(t, cluster.Address("client-1")) })
+	t.Run("flags without a shell", func(t *testing.T) { checkWithoutShell(t, cluster) })
+}
+
+// newClusterCommand returns a command that runs consul-exec through the agent of client-1.
+func newClusterCommand(t *testing.T, cluster *devcluster.Cluster, args ...string) *exec.Cmd {
+	cmd := newCommand(t, cluster.Address("client-1"), args...)
+	cmd.Env = append(cmd.Env, "CONSUL_HTTP_TOKEN="+cluster.ManagementToken())
+	return cmd
 }
 
 // writeNologin returns the path of a program that acts as nologin, which not every system has.
@@ -118,7 +128,7 @@ func writeNologin(t *testing.T) string {
 }
 
 // checkWithoutShell checks that -shell=false needs no $SHELL, whichever flags shape the job.
-func checkWithoutShell(t *testing.T, address string) {
+func checkWithoutShell(t *testing.T, cluster *devcluster.Cluster) {
 	testenv.RequireLinux(t)
 	const text = "……nologin-1: hi\n……"
 
@@ -133,7 +143,7 @@ func checkWithoutShell(t *testing.T, address string) {
 		"-live echo hi":               text,
 	}
 	for args, want := range outputs {
-		cmd := newCommand(t, address, strings.Fields("-nodes=nologin-1 -shell=false "+args)...)
+		cmd := newClusterCommand(t, cluster, strings.Fields("-nodes=nologin-1 -shell=false "+args)...)
 		if slices.Contains(cmd.Args, "-stdin-file=-") {
 			cmd.Stdin = strings.NewReader("hi\n")
 		}
@@ -143,13 +153,15 @@ func checkWithoutShell(t *testing.T, address string) {
 
 // check compares the programs. It may try again, because a busy machine can change how the agents divide the
 // output into chunks.
-func (c comparison) check(t *testing.T, consul, address string, retries *testutil.RetryBudget) {
+func (c comparison) check(
+	t *testing.T, consul string, cluster *devcluster.Cluster, retries *testutil.RetryBudget,
+) {
 	if c.stdin != "" { // a script
 		testenv.RequireLinux(t)
 	}
 
 	for {
-		difference := c.compare(t, consul, address)
+		difference := c.compare(t, consul, cluster)
 		if difference == "" {
 			return
 		}
@@ -159,10 +171,10 @@ func (c comparison) check(t *testing.T, consul, address string, retries *testuti
 
 // compare runs consul-exec once, and describes how `consul exec` differs, if it does. That gives up on nodes
 // that are merely slow, so it gets several attempts, which can hide no fault of consul-exec.
-func (c comparison) compare(t *testing.T, consul, address string) string {
+func (c comparison) compare(t *testing.T, consul string, cluster *devcluster.Cluster) string {
 	const attempts = 3
 
-	ourCmd := newCommand(t, address, c.args...)
+	ourCmd := newClusterCommand(t, cluster, c.args...)
 	ourCmd.Stdin = strings.NewReader(c.stdin)
 	ours := runToEnd(t, ourCmd)
 

@@ -57,14 +57,14 @@ type usage struct {
 	peakMemory int // in bytes
 }
 
-// runClient runs a workload with a client that reaches Consul at url, and returns a
+// runClient runs a workload with a client that reaches Consul at agent, and returns a
 // report for each run.
 //
 // The library gets a process of its own, as `consul exec` does: this program starts
 // itself with the same arguments, followed by the number of runs and the client's name.
 //
 //	exec -node REGEXP COMMAND [RUNS CLIENT]
-func runClient(ctx context.Context, w workload, client, url string) ([]report, usage, error) {
+func runClient(ctx context.Context, w workload, client string, agent endpoint) ([]report, usage, error) {
 	ctx, cancel := context.WithTimeout(ctx, clientTimeout)
 	defer cancel()
 
@@ -81,7 +81,7 @@ func runClient(ctx context.Context, w workload, client, url string) ([]report, u
 	}
 
 	cmd := exec.CommandContext(ctx, program, args...)
-	cmd.Env = append(os.Environ(), api.HTTPAddrEnvName+"="+url)
+	cmd.Env = agent.environment()
 	var stdout bytes.Buffer
 	cmd.Stdout = &stdout
 	used, err := runProcess(cmd)
@@ -127,10 +127,27 @@ func runProcess(cmd *exec.Cmd) (usage, error) {
 	}
 }
 
-// clientConfig configures a client in this process for the agent at address.
-func clientConfig(address string) *api.Config {
+// An endpoint is the address of an agent, or of a proxy to it, with the token that the agent needs.
+type endpoint struct {
+	address string
+	token   string
+}
+
+// endpointAt returns the endpoint that reaches the cluster at address.
+func endpointAt(cluster *devcluster.Cluster, address string) endpoint {
+	return endpoint{address: address, token: cluster.ManagementToken()}
+}
+
+// environment returns the environment of a client in another process.
+func (e endpoint) environment() []string {
+	return append(os.Environ(), api.HTTPAddrEnvName+"="+e.address, api.HTTPTokenEnvName+"="+e.token)
+}
+
+// config configures a client in this process.
+func (e endpoint) config() *api.Config {
 	config := api.DefaultConfig()
-	config.Address = address
+	config.Address = e.address
+	config.Token = e.token
 	config.Transport.DisableCompression = true // as in the library's own client
 	return config
 }

@@ -133,7 +133,10 @@ type runFunc func(ctx context.Context, target *faults.Target) (complete int, err
 // runLibrary returns a runFunc that calls consulexec.Run with the options.
 func runLibrary(options ...consulexec.Option) runFunc {
 	return func(ctx context.Context, target *faults.Target) (complete int, err error) {
-		client, err := api.NewClient(&api.Config{Address: target.Proxy.Address()})
+		client, err := api.NewClient(&api.Config{
+			Address: target.Proxy.Address(),
+			Token:   target.Cluster.ManagementToken(),
+		})
 		if err != nil {
 			return 0, err
 		}
@@ -157,7 +160,7 @@ func runConsulExec(ctx context.Context, target *faults.Target) (complete int, er
 	}
 
 	cmd := exec.CommandContext(ctx, binary, "exec", target.Command.Text)
-	cmd.Env = append(os.Environ(), api.HTTPAddrEnvName+"="+target.Proxy.Address())
+	cmd.Env = endpointAt(target.Cluster, target.Proxy.Address()).environment()
 	stdout, _ := cmd.Output()
 
 	outputs, exitCodes := parseConsulExec(stdout)

@@ -91,7 +91,8 @@ func (h healthWait) measure(ctx context.Context, polls string) (_ waitCost, err 
 		time.Sleep(h.duration)
 	} else {
 		onLastExit := func() { before = costSoFar(cluster, proxy) }
-		if err := h.run(ctx, proxy.server.URL, fleet.names[:numWatched], onLastExit); err != nil {
+		agent := endpointAt(cluster, proxy.server.URL)
+		if err := h.run(ctx, agent, fleet.names[:numWatched], onLastExit); err != nil {
 			return waitCost{}, err
 		}
 	}
@@ -104,9 +105,9 @@ func (h healthWait) measure(ctx context.Context, polls string) (_ waitCost, err 
 	}, nil
 }
 
-// run runs one batch through the agent at address, and waits for its health.
-func (h healthWait) run(ctx context.Context, address string, batch []string, onLastExit func()) error {
-	config := clientConfig(address)
+// run runs one batch through an agent, and waits for its health.
+func (h healthWait) run(ctx context.Context, agent endpoint, batch []string, onLastExit func()) error {
+	config := agent.config()
 	defer config.Transport.CloseIdleConnections()
 
 	client, err := api.NewClient(config)

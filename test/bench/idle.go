@@ -62,7 +62,7 @@ func (w idleWorkload) measure(
 	ctx context.Context, cluster *devcluster.Cluster, repetitions int,
 ) (idleCost, error) {
 	id := rand.Text()
-	if _, err := w.call(ctx, cluster.Address(serverName), id); err != nil {
+	if _, err := w.call(ctx, endpointAt(cluster, cluster.Address(serverName)), id); err != nil {
 		return idleCost{}, fmt.Errorf("make the first call: %w", err)
 	}
 
@@ -101,7 +101,7 @@ func (w idleWorkload) measureCall(
 	}
 
 	began := time.Now()
-	result, err := w.call(ctx, proxy.server.URL, id)
+	result, err := w.call(ctx, endpointAt(cluster, proxy.server.URL), id)
 	took := time.Since(began)
 	if err != nil {
 		return idleCost{}, err
@@ -122,9 +122,9 @@ func (w idleWorkload) measureCall(
 	}, nil
 }
 
-// call makes one call through the agent at address.
-func (w idleWorkload) call(ctx context.Context, address, id string) (*consulexec.Result, error) {
-	config := clientConfig(address)
+// call makes one call through an agent.
+func (w idleWorkload) call(ctx context.Context, agent endpoint, id string) (*consulexec.Result, error) {
+	config := agent.config()
 	defer config.Transport.CloseIdleConnections()
 
 	client, err := api.NewClient(config)

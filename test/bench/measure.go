@@ -122,7 +122,7 @@ func measure(ctx context.Context, w workload, client string) (_ []metric, err er
 	if client == clientNone {
 		err = fleet.runWithoutClient()
 	} else {
-		m.reports, m.client, err = runClient(ctx, w, client, proxy.server.URL)
+		m.reports, m.client, err = runClient(ctx, w, client, endpointAt(cluster, proxy.server.URL))
 	}
 	if err != nil {
 		return nil, err

@@ -14,8 +14,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/hashicorp/consul/api"
-
 	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
 )
@@ -129,7 +127,7 @@ func runOnFakeCluster(cmd *exec.Cmd, outputs map[string][]byte) (outputCost, err
 
 	runtime.GC() // otherwise the garbage of the previous measurement would count towards this one
 
-	return runAgainst(cmd, srv.URL, func() time.Duration { return cpuTime(os.Getpid()) })
+	return runAgainst(cmd, endpoint{address: srv.URL}, func() time.Duration { return cpuTime(os.Getpid()) })
 }
 
 // printing returns a handler that prints output, as fast as the fake agent accepts it.
@@ -154,13 +152,13 @@ func runOnRealCluster(ctx context.Context, cmd *exec.Cmd) (_ outputCost, err err
 	time.Sleep(warmUpTime)
 
 	serverCPU := func() time.Duration { return serverCPUTime(cluster) }
-	return runAgainst(cmd, cluster.Address(serverName), serverCPU)
+	return runAgainst(cmd, endpointAt(cluster, cluster.Address(serverName)), serverCPU)
 }
 
-// runAgainst runs a client against the cluster at address. clusterCPU returns the CPU time that the
+// runAgainst runs a client against the cluster of an agent. clusterCPU returns the CPU time that the
 // cluster has used so far.
-func runAgainst(cmd *exec.Cmd, address string, clusterCPU func() time.Duration) (outputCost, error) {
-	cmd.Env = append(os.Environ(), api.HTTPAddrEnvName+"="+address)
+func runAgainst(cmd *exec.Cmd, agent endpoint, clusterCPU func() time.Duration) (outputCost, error) {
+	cmd.Env = agent.environment()
 
 	before := clusterCPU()
 	used, err := runProcess(cmd)

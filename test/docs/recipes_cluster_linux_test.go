@@ -54,7 +54,7 @@ func startRecipeCluster(t *testing.T) *recipeCluster {
 			Env:    []string{"PATH=" + path, "DIR=" + c.dir, "NODE=" + name},
 		})
 	}
-	c.agents = devcluster.Start(t, devcluster.Config{Nodes: nodes, ACL: true})
+	c.agents = devcluster.Start(t, devcluster.Config{Nodes: nodes})
 
 	c.token = c.newToken(t, productionRules(t, "consulexec"))
 	c.serviceToken = c.newToken(t, `service "web" { policy = "write" }`)

@@ -70,7 +70,6 @@ type aclCase struct {
 func TestRunNeedsOnlyDocumentedPermissions(t *testing.T) {
 	needsConsul(t)
 	cluster := startCluster(t, devcluster.Config{
-		ACL: true,
 		Nodes: []devcluster.Node{
 			{Name: "server-1", Server: true},
 			{

@@ -55,7 +55,7 @@ func startAutoEncryptCluster(t *testing.T) *hardenedCluster {
 		},
 		{Name: "ops-1", Config: agentConfig, Start: c.withConfigDir("ops-1")},
 	}
-	c.agents = startCluster(t, devcluster.Config{Nodes: nodes, ACL: true, TLS: clientTLS})
+	c.agents = startCluster(t, devcluster.Config{Nodes: nodes, TLS: clientTLS})
 
 	// An agent asks for its certificate at its own ports.server, so it has to learn that of srv-1 first.
 	leader, err := c.agents.Client("srv-1").Status().Leader()

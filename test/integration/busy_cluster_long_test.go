@@ -33,7 +33,7 @@ func TestRunsReachEveryNodeOfABusyCluster(t *testing.T) {
 	for i := range nodes {
 		nodes[i].Name = randomNodeName()
 	}
-	cluster := startCluster(t, devcluster.Config{Nodes: nodes})
+	cluster := startCluster(t, devcluster.Config{Nodes: nodes, Open: true})
 
 	t.Run("no run misses a node", func(t *testing.T) {
 		testNoRunMissesANode(t, cluster)
@@ -114,7 +114,7 @@ func TestRunWaitsForAnAgentThatHasTooManyConnections(t *testing.T) {
 
 	// With several servers, a busy machine can cause an election. If that fails a heartbeat, the agent
 	// reports the exit code 255.
-	cluster := startCluster(t, devcluster.Config{Nodes: devcluster.Nodes(1, 0)})
+	cluster := startCluster(t, devcluster.Config{Nodes: devcluster.Nodes(1, 0), Open: true})
 	node := cluster.Nodes()[0]
 	address := cluster.Address(node)
 

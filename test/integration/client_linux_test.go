@@ -41,6 +41,7 @@ type mutualTLSCluster struct {
 	dir    string // has the files of the service and of the agents
 
 	admin    credentials.Certificate   // of the cluster's own clients
+	ofServer credentials.Certificate   // srv-1 is never reloaded, so it keeps the first of ofAgents
 	ofAgents []credentials.Certificate // the current one, and then those for later rotations
 	tokenID  string                    // the accessor of the service's token, or empty
 }
@@ -50,6 +51,7 @@ func startMutualTLSCluster(t *testing.T) *mutualTLSCluster {
 	for i := range 10 {
 		c.ofAgents = append(c.ofAgents, credentials.NewCertificate(t, fmt.Sprint("agent ", i)))
 	}
+	c.ofServer = c.ofAgents[0]
 	c.writeAgentFiles(t, c.admin)
 
 	config := fmt.Sprintf(`
@@ -63,7 +65,6 @@ func startMutualTLSCluster(t *testing.T) *mutualTLSCluster {
 			{Name: "srv-1", Server: true, Config: config},
 			{Name: "web-1", Config: config},
 		},
-		ACL: true,
 		TLS: &tls.Config{
 			RootCAs:      credentials.Pool(c.ofAgents...),
 			Certificates: []tls.Certificate{c.admin.TLS},
@@ -80,7 +81,11 @@ func (c *mutualTLSCluster) path(file string) string {
 }
 
 func (c *mutualTLSCluster) writeAgentFiles(t *testing.T, trusted credentials.Certificate) {
-	credentials.WriteFile(t, c.path("agent-ca.pem"), c.admin.CertPEM+trusted.CertPEM)
+	authorities := c.admin.CertPEM + trusted.CertPEM + c.ofServer.CertPEM
+	for _, certificate := range c.ofAgents { // the agents verify each other
+		authorities += certificate.CertPEM
+	}
+	credentials.WriteFile(t, c.path("agent-ca.pem"), authorities)
 	credentials.WriteFile(t, c.path("agent-cert.pem"), c.ofAgents[0].CertPEM)
 	credentials.WriteFile(t, c.path("agent-key.pem"), c.ofAgents[0].KeyPEM)
 }

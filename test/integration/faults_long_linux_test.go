@@ -33,7 +33,7 @@ func TestRecoveryCompletesRunsAfterEachFault(t *testing.T) {
 	for _, group := range faults.Groups {
 		t.Run(group.Name, func(t *testing.T) {
 			t.Parallel()
-			cluster := devcluster.Start(t, devcluster.Config{Nodes: faults.Nodes(t.TempDir())})
+			cluster := devcluster.Start(t, devcluster.Config{Nodes: faults.Nodes(t.TempDir()), Open: true})
 
 			for _, fault := range group.Faults {
 				t.Run(fault.Name, func(t *testing.T) {
@@ -72,7 +72,7 @@ func TestRunsSurviveANetworkPartition(t *testing.T) {
 		devcluster.Node{Name: "client-8", Site: "far"},
 		devcluster.Node{Name: "client-9", Site: "far"},
 	)
-	cluster := devcluster.Start(t, devcluster.Config{Nodes: nodes, Network: true})
+	cluster := devcluster.Start(t, devcluster.Config{Nodes: nodes, Network: true, Open: true})
 
 	for _, fault := range faults.Network.Faults {
 		t.Run(fault.Name, func(t *testing.T) {

@@ -65,7 +65,7 @@ func startFederation(t *testing.T) *federation {
 		}
 		nodes = append(nodes, node)
 	}
-	c.agents = startCluster(t, devcluster.Config{Nodes: nodes, ACL: true, TLS: clientTLS})
+	c.agents = startCluster(t, devcluster.Config{Nodes: nodes, TLS: clientTLS})
 	c.enableRemoteExec(t)
 
 	f := &federation{hardenedCluster: c, anonymous: c.newShell(t)}

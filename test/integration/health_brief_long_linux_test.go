@@ -41,7 +41,7 @@ func TestRolloutsPollLargeServicesBriefly(t *testing.T) {
 		hasMetadata = `node_meta { rack = "a" }` + "\n"
 		blocksIndex = `http_config { block_endpoints = ["/v1/catalog/services"] }`
 	)
-	cluster := startCluster(t, devcluster.Config{ACL: true, Nodes: []devcluster.Node{
+	cluster := startCluster(t, devcluster.Config{Nodes: []devcluster.Node{
 		{Name: "server-1", Server: true, ExecDisabled: true, Config: hasMetadata},
 		{Name: "web-1", Env: []string{"NODE=web-1"}, Config: hasMetadata},
 		{Name: "web-2", Env: []string{"NODE=web-2"}, Config: hasMetadata + blocksIndex},

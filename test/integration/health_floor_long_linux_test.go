@@ -43,7 +43,7 @@ func TestRolloutsKeepTheirFloorAndCanBeRolledBack(t *testing.T) {
 		env := []string{"NODE=" + name}
 		nodes = append(nodes, devcluster.Node{Name: name, Env: env, AgentPolicy: agentRules})
 	}
-	cluster := startCluster(t, devcluster.Config{ACL: true, Nodes: nodes})
+	cluster := startCluster(t, devcluster.Config{Nodes: nodes})
 
 	// These wait most of the time. They do so all at once, whatever -parallel is.
 	var subtests sync.WaitGroup

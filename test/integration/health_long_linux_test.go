@@ -38,7 +38,7 @@ func TestRolloutsWaitForTheHealthOfTheirService(t *testing.T) {
 	for _, name := range names {
 		nodes = append(nodes, devcluster.Node{Name: name, Env: []string{"NODE=" + name}})
 	}
-	cluster := startCluster(t, devcluster.Config{ACL: true, Nodes: nodes})
+	cluster := startCluster(t, devcluster.Config{Nodes: nodes})
 
 	// These wait most of the time. They do so all at once, whatever -parallel is.
 	var subtests sync.WaitGroup

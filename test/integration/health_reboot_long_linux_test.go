@@ -37,7 +37,7 @@ func TestRolloutsWaitForTheHealthOfTheirMachines(t *testing.T) {
 	for i := range nodes {
 		nodes[i].Env = []string{"NODE=" + nodes[i].Name}
 	}
-	cluster := devcluster.Start(t, devcluster.Config{Nodes: nodes})
+	cluster := devcluster.Start(t, devcluster.Config{Nodes: nodes, Open: true})
 
 	var recipe sync.WaitGroup
 	defer recipe.Wait()

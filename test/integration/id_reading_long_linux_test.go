@@ -78,7 +78,7 @@ func startReadingCluster(t *testing.T) *readingCluster {
 	for _, name := range []string{"web-1", "web-2", "web-3"} {
 		nodes = append(nodes, devcluster.Node{Name: name, Env: []string{"NODE=" + name}})
 	}
-	agents := startCluster(t, devcluster.Config{ACL: true, Nodes: nodes})
+	agents := startCluster(t, devcluster.Config{Nodes: nodes})
 
 	token, err := agents.Token(readerRules(t))
 	if err != nil {
@@ -580,7 +580,7 @@ func TestConsulSettingsRestrictReaders(t *testing.T) {
 		acl { enable_key_list_policy = true }
 		http_config { allow_write_http_from = ["127.0.0.1/32"] }`
 	server := devcluster.Node{Name: "server-1", Server: true, Config: settings}
-	cluster := startCluster(t, devcluster.Config{ACL: true, Nodes: []devcluster.Node{server}})
+	cluster := startCluster(t, devcluster.Config{Nodes: []devcluster.Node{server}})
 
 	call := idempotentCall{ID: t.Name(), Command: "true", OneByOne: "^server-1$", MaxFailures: 1}
 	_, err := call.run(t.Context(), throughAgent(t, cluster, "server-1", operatorRules("server-1"))...)

@@ -26,7 +26,7 @@ func TestSameIDResumesTheRunOfAKilledCaller(t *testing.T) {
 		return
 	}
 	needsConsul(t)
-	cluster := startCluster(t, devcluster.Config{Nodes: devcluster.Nodes(3, 2)})
+	cluster := startCluster(t, devcluster.Config{Nodes: devcluster.Nodes(3, 2), Open: true})
 
 	// Each of these is tested twice.
 	kinds := []callerDeath{

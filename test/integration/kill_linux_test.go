@@ -22,7 +22,7 @@ func TestKillsUnderRealAgents(t *testing.T) {
 	for i := range nodes {
 		nodes[i].Env = []string{"NODE=" + nodes[i].Name}
 	}
-	cluster := startCluster(t, devcluster.Config{Nodes: nodes, ACL: true})
+	cluster := startCluster(t, devcluster.Config{Nodes: nodes})
 	c := &killCluster{client: consulexec.WithClient(cluster.Client("client-1")), nodes: cluster.Nodes()}
 
 	t.Run("the output is kept", func(t *testing.T) { c.testOutputIsKept(t) })

@@ -81,6 +81,7 @@ func testNodeDiesBeforeItsAck(t *testing.T, cluster *devcluster.Cluster) {
 	kill := sync.OnceFunc(func() { checkErrorText(t, cluster.Kill("client-3"), "") })
 	killingClient, err := api.NewClient(&api.Config{
 		Address:    cluster.Address("server-1"),
+		Token:      cluster.ManagementToken(),
 		HttpClient: &http.Client{Transport: beforeEvents(kill)},
 	})
 	if err != nil {

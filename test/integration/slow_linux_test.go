@@ -79,7 +79,7 @@ func startSlowCluster(t *testing.T) *slowCluster {
 	}))
 	t.Cleanup(proxy.Close)
 
-	client := newClient(t, &api.Config{Address: proxy.URL})
+	client := newClient(t, &api.Config{Address: proxy.URL, Token: cluster.ManagementToken()})
 	c.killCluster = killCluster{client: consulexec.WithClient(client), nodes: cluster.Nodes()}
 	return c
 }

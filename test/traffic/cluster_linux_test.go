@@ -76,7 +76,7 @@ func startCluster(t *testing.T, bin string, webNodes int) *cluster {
 			Env:    []string{pathWith(n.dir), "NODE_DIR=" + n.dir, fmt.Sprint("WEB_PORT=", n.port)},
 		})
 	}
-	c.agents = devcluster.Start(t, devcluster.Config{Nodes: agents, ACL: true})
+	c.agents = devcluster.Start(t, devcluster.Config{Nodes: agents})
 
 	admin, _, err := c.agents.Client(ops).ACL().TokenReadSelf(nil)
 	must(t, err)

@@ -17,7 +17,7 @@ import (
 )
 
 // A Certificate is a self-signed certificate and its key. It acts as its own CA, and is
-// valid for an hour.
+// valid for a day.
 type Certificate struct {
 	CertPEM string
 	KeyPEM  string
@@ -28,7 +28,7 @@ type Certificate struct {
 // client, by an agent at 127.0.0.1, or by a Consul server in the datacenter dc1 or dc2.
 func NewCertificate(tb testing.TB, name string) Certificate {
 	tb.Helper()
-	return selfSign(tb, &x509.Certificate{
+	return mustSelfSign(tb, &x509.Certificate{
 		Subject:     pkix.Name{CommonName: name},
 		DNSNames:    []string{"server.dc1.consul", "server.dc2.consul"},
 		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)},
@@ -39,35 +39,55 @@ func NewCertificate(tb testing.TB, name string) Certificate {
 // not for any IP address.
 func NewHostCertificate(tb testing.TB, host string) Certificate {
 	tb.Helper()
-	return selfSign(tb, &x509.Certificate{Subject: pkix.Name{CommonName: host}, DNSNames: []string{host}})
+	return mustSelfSign(tb, &x509.Certificate{
+		Subject:  pkix.Name{CommonName: host},
+		DNSNames: []string{host},
+	})
+}
+
+// NewServerCertificate returns a certificate that the Consul servers of the given datacenters can use.
+func NewServerCertificate(datacenters []string) (Certificate, error) {
+	template := &x509.Certificate{Subject: pkix.Name{CommonName: "server"}}
+	for _, datacenter := range datacenters {
+		template.DNSNames = append(template.DNSNames, "server."+datacenter+".consul")
+	}
+	return selfSign(template)
+}
+
+func mustSelfSign(tb testing.TB, template *x509.Certificate) Certificate {
+	tb.Helper()
+
+	certificate, err := selfSign(template)
+	if err != nil {
+		tb.Fatal(err)
+	}
+	return certificate
 }
 
 // selfSign completes template, in which the caller has set the names, and signs it with a new key.
-func selfSign(tb testing.TB, template *x509.Certificate) Certificate {
-	tb.Helper()
-
+func selfSign(template *x509.Certificate) (Certificate, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		tb.Fatal(err)
+		return Certificate{}, err
 	}
 	keyDER, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
-		tb.Fatal(err)
+		return Certificate{}, err
 	}
 
-	template.NotAfter = time.Now().Add(time.Hour)
+	template.NotAfter = time.Now().Add(24 * time.Hour)
 	template.IsCA = true
 	template.BasicConstraintsValid = true
 	certDER, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
-		tb.Fatal(err)
+		return Certificate{}, err
 	}
 
 	return Certificate{
 		CertPEM: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certDER})),
 		KeyPEM:  string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER})),
 		TLS:     tls.Certificate{Certificate: [][]byte{certDER}, PrivateKey: key},
-	}
+	}, nil
 }
 
 // Pool returns a pool that trusts the given certificates.

@@ -31,6 +31,9 @@ const leaveTimeout = 2 * time.Minute
 // find them even after their parent has died.
 const processEnv = "CONSULEXEC_DEVCLUSTER"
 
+// startedMessage is what an agent logs once it listens on all its ports.
+const startedMessage = "Consul agent running!"
+
 var (
 	errPortInUse  = errors.New("port in use")
 	errNotRunning = errors.New("the agent is not running")
@@ -60,10 +63,12 @@ type agent struct {
 
 // A process is one process of an agent.
 type process struct {
-	isEnding atomic.Bool // the process is being killed, or was asked to exit
+	isEnding   atomic.Bool // the process is being killed, or was asked to exit
+	hasStarted atomic.Bool // the process is known to have logged startedMessage
 
-	cmd  *exec.Cmd
-	done chan struct{} // closed when the process has exited
+	cmd      *exec.Cmd
+	done     chan struct{} // closed when the process has exited
+	logStart int           // where the process's own lines begin in the agent's log
 }
 
 func (p *process) hasExited() bool {
@@ -150,6 +155,11 @@ func (a *agent) start() error {
 	}
 	defer log.Close() // the process has its own descriptor
 
+	earlierLog, err := log.Stat()
+	if err != nil {
+		return err
+	}
+
 	cmd := a.command()
 	cmd.Stdout = log
 	cmd.Stderr = log
@@ -157,7 +167,7 @@ func (a *agent) start() error {
 		return fmt.Errorf("start the agent of %s: %w", a.node.Name, err)
 	}
 
-	p := &process{cmd: cmd, done: make(chan struct{})}
+	p := &process{cmd: cmd, done: make(chan struct{}), logStart: int(earlierLog.Size())}
 	go func() {
 		_ = cmd.Wait() // checkRunning reports the exit status
 		close(p.done)
@@ -173,6 +183,7 @@ func (a *agent) command() *exec.Cmd {
 		"agent",
 		"-config-file=" + filepath.Join(a.dir, configFile),
 		"-config-file=" + filepath.Join(a.dir, extraConfigFile),
+		"-config-file=" + filepath.Join(a.dir, protectionFile),
 	})
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Dir = a.dir
@@ -199,6 +210,17 @@ func (a *agent) isResponsive() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.process != nil && !a.process.hasExited() && !a.paused
+}
+
+// hasStarted reports whether the process has begun to listen on its ports.
+func (a *agent) hasStarted(p *process) bool {
+	if !p.hasStarted.Load() {
+		log, _ := os.ReadFile(a.logPath()) // an unreadable log lacks the message
+		if len(log) > p.logStart && bytes.Contains(log[p.logStart:], []byte(startedMessage)) {
+			p.hasStarted.Store(true)
+		}
+	}
+	return p.hasStarted.Load()
 }
 
 func (a *agent) isRunningServer(datacenter string) bool {
@@ -240,7 +262,10 @@ func (a *agent) terminate() error {
 // leave asks the agent to leave the cluster and waits for the process to exit.
 func (a *agent) leave() error {
 	return a.shutDown(func(*os.Process) error {
-		_ = a.client.Agent().Leave() // the agent may exit before it answers
+		ctx := context.WithValue(context.Background(), requestToLeave{}, true)
+
+		// The agent may exit before it answers.
+		_, _ = a.client.Raw().Write("/v1/agent/leave", nil, nil, writeOptions(ctx))
 		return nil
 	})
 }

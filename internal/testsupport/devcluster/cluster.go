@@ -6,6 +6,9 @@
 // reach each other over a network that can be partitioned. Several clusters can run at once, in one
 // process or in many. [Binary] selects the Consul binary that the agents run.
 //
+// Other users of the machine cannot run commands through the agents, unless a test with the build
+// tag long asks for [Config.Open].
+//
 // This package may change at any time.
 package devcluster
 
@@ -44,9 +47,15 @@ type Config struct {
 	// an odd number of them.
 	Nodes []Node
 
-	// ACL turns access control on, with deny as the default policy. [Cluster.Client]
-	// then uses the management token. Each agent gets its own token; see
-	// [Node.AgentPolicy].
+	// Open lets every user of this machine run commands through the agents, which then have Consul's
+	// defaults. It needs the build tag long.
+	//
+	// Otherwise the agents have ACLs that deny by default, encrypt gossip, verify each other's
+	// certificates and refuse script checks. [Cluster.Client] uses the management token, and each
+	// agent gets its own token; see [Node.AgentPolicy].
+	Open bool
+
+	// ACL gives an open cluster the ACLs that all other clusters have.
 	ACL bool
 
 	// TLS is the TLS configuration for the clients that [Cluster.Client] returns. If it is set, the
@@ -84,15 +93,16 @@ type Node struct {
 	Services []Service
 
 	// AgentPolicy holds ACL rules for the agent's own token, in addition to the rules that let the
-	// agent register its node and services. Without Config.ACL, AgentPolicy has no effect.
+	// agent register its node and services. Without ACLs, AgentPolicy has no effect.
 	//
 	// The default allows writes below "_rexec". An agent that lacks this permission neither
 	// acknowledges nor runs a job. To test such an agent, use
 	// `key_prefix "_rexec" { policy = "deny" }`.
 	AgentPolicy string
 
-	// Config is additional agent configuration in HCL or JSON. It overrides this
-	// package's settings.
+	// Config is additional agent configuration in HCL or JSON. It overrides this package's settings,
+	// except for those that keep other users out; see [Config.Open]. If it replaces the certificate
+	// files, the agents must trust each other's certificates.
 	Config string
 
 	// Env lists environment variables in the form "name=value", which the agent receives in
@@ -139,7 +149,8 @@ type Cluster struct {
 	nodes           []Node
 	agents          []*agent // in the order of nodes
 	network         *network
-	managementToken string // empty without ACLs
+	managementToken string      // empty without ACLs
+	protection      *protection // nil if the cluster is open
 
 	dir     string   // has a subdirectory for each agent
 	dirLock *os.File // held while dir is in use
@@ -191,6 +202,10 @@ func Start(tb testing.TB, cfg Config) *Cluster {
 // agents' logs. If the caller cancelled ctx, however, the error reports only the context's cause.
 // After New has returned, ctx has no effect.
 func New(ctx context.Context, cfg Config) (*Cluster, error) {
+	if cfg.Open && !testenv.IsLong() {
+		return nil, fmt.Errorf("devcluster: %w", errOpenNeedsLong)
+	}
+
 	cfg.Nodes = slices.Clone(cfg.Nodes)
 	for i := range cfg.Nodes {
 		cfg.Nodes[i].Datacenter = cmp.Or(cfg.Nodes[i].Datacenter, "dc1")
@@ -222,19 +237,29 @@ func New(ctx context.Context, cfg Config) (*Cluster, error) {
 
 // tryStart makes one attempt to start a cluster. It leaves nothing behind if it fails.
 func tryStart(ctx context.Context, binary string, version version, cfg Config) (*Cluster, error) {
-	transport := &http.Transport{MaxIdleConnsPerHost: 16, TLSClientConfig: cfg.TLS}
 	c := &Cluster{
-		binary:     binary,
-		version:    version,
-		nodes:      cfg.Nodes,
-		scheme:     "http",
-		httpClient: &http.Client{Transport: transport},
+		binary:  binary,
+		version: version,
+		nodes:   cfg.Nodes,
+		scheme:  "http",
 	}
+	c.httpClient = &http.Client{Transport: &http.Transport{
+		DialContext:         c.dialAgent,
+		MaxIdleConnsPerHost: 16,
+		TLSClientConfig:     cfg.TLS,
+	}}
 	if cfg.TLS != nil {
 		c.scheme = "https"
 	}
-	if cfg.ACL {
+	if cfg.ACL || !cfg.Open {
 		c.managementToken = newUUID()
+	}
+	if !cfg.Open {
+		var err error
+		c.protection, err = newProtection(cfg.Nodes)
+		if err != nil {
+			return nil, err
+		}
 	}
 
 	if cfg.Network {
@@ -356,13 +381,21 @@ func (c *Cluster) Nodes() []string {
 
 // Address returns the host and port of the node's HTTP API. The address stays the same when
 // the agent restarts.
+//
+// While the agent is down, any user can listen at the address. So unless a test has the build tag
+// long, it must use only [Cluster.Client] to send a token there during that time.
 func (c *Cluster) Address(node string) string {
 	return c.agent(node).httpAddr()
 }
 
-// Client returns a client for the node's HTTP API. With Config.ACL, the client uses the management
-// token. It keeps enough idle connections to make a run's reads as fast as they are with the
-// library's own client.
+// ManagementToken returns the token that may do everything, or "" if the cluster has no ACLs. Pass
+// it to a program in the environment, because every user can read a command line.
+func (c *Cluster) ManagementToken() string {
+	return c.managementToken
+}
+
+// Client returns a client for the node's HTTP API, which uses the management token. It keeps enough
+// idle connections to make a run's reads as fast as they are with the library's own client.
 func (c *Cluster) Client(node string) *api.Client {
 	return c.agent(node).client
 }

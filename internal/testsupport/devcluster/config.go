@@ -12,6 +12,14 @@ const (
 
 	// extraConfigFile holds Node.Config. Consul's HCL parser also reads JSON.
 	extraConfigFile = "extra.hcl"
+
+	// protectionFile holds the settings that keep other users out. The agent reads it after the other
+	// files, so Node.Config cannot override it.
+	protectionFile = "protection.hcl"
+
+	// certificateFile is both the agent's certificate and its CA.
+	certificateFile = "certificate.pem"
+	keyFile         = "key.pem"
 )
 
 // writeConfig writes an agent's configuration files.
@@ -20,10 +28,24 @@ func (c *Cluster) writeConfig(a *agent) error {
 	if err != nil {
 		return err
 	}
-	if err := os.WriteFile(filepath.Join(a.dir, configFile), config, 0o600); err != nil {
-		return err
+
+	files := map[string]string{
+		configFile:      string(config),
+		extraConfigFile: a.node.Config,
+		protectionFile:  "",
 	}
-	return os.WriteFile(filepath.Join(a.dir, extraConfigFile), []byte(a.node.Config), 0o600)
+	if c.protection != nil {
+		files[protectionFile] = c.protection.settings()
+		files[certificateFile] = c.protection.certificate.CertPEM
+		files[keyFile] = c.protection.certificate.KeyPEM
+	}
+
+	for name, content := range files {
+		if err := os.WriteFile(filepath.Join(a.dir, name), []byte(content), 0o600); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (c *Cluster) agentConfig(a *agent) map[string]any {
@@ -68,6 +90,11 @@ func (c *Cluster) agentConfig(a *agent) map[string]any {
 	}
 	if c.hasACLs() {
 		config["acl"] = c.aclConfig(a)
+	}
+	if c.protection != nil {
+		config["ca_file"] = filepath.Join(a.dir, certificateFile)
+		config["cert_file"] = filepath.Join(a.dir, certificateFile)
+		config["key_file"] = filepath.Join(a.dir, keyFile)
 	}
 	return config
 }

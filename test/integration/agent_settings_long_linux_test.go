@@ -1,3 +1,5 @@
+//go:build long
+
 package integration
 
 import (
@@ -93,7 +95,9 @@ func startVerifyingServer(t *testing.T) *verifyingServer {
 		Config:       s.certificateSettings("server") + "enable_script_checks = true",
 		Start:        []string{"sh", "-c", `exec "$@" -config-file="$0"`, guideFile},
 	}
-	s.agents = startCluster(t, devcluster.Config{Nodes: []devcluster.Node{node}, ACL: true})
+
+	// The cluster is open, so that only the guide's settings protect it.
+	s.agents = startCluster(t, devcluster.Config{Nodes: []devcluster.Node{node}, Open: true, ACL: true})
 	return s
 }
 
