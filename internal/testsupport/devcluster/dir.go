@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"testing"
 	"time"
 )
 
@@ -105,19 +104,4 @@ func removeSweeperFiles(args []string) {
 			os.RemoveAll(strings.TrimSuffix(stateDir, "-"+checksum) + ".d") // the run's script, if it has one
 		}
 	}
-}
-
-// AgentEnv returns environment variables for an agent that a test starts without a Cluster. When
-// the test ends, the files that the agent's jobs left behind are removed. On Linux, the processes
-// that inherited these variables are killed first.
-func AgentEnv(tb testing.TB) []string {
-	tb.Helper()
-
-	dir := tb.TempDir()
-	tb.Cleanup(func() {
-		if err := killProcesses(dir); err != nil {
-			tb.Error(err)
-		}
-	})
-	return []string{"TMPDIR=" + dir, processEnv + "=" + dir + "/agent"}
 }
