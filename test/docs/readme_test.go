@@ -85,18 +85,18 @@ func TestKernelsSurvivesANodeThatIsDown(t *testing.T) {
 	}
 }
 
-func TestKernelsLeavesOutATruncatedAnswer(t *testing.T) {
+func TestKernelsReturnsWholeAnswersOrAnError(t *testing.T) {
 	web := exectest.WithService("web")
-	tooLong := strings.Repeat("x", 1<<20+1)
+	long := strings.Repeat("x", 1<<20+1)
 	cluster := exectest.NewServer(
-		exectest.Node("web-1", web, exectest.Run(exectest.Answer("6.1.0\n", 0))),
-		exectest.Node("web-2", web, exectest.Run(exectest.Answer(tooLong, 0))),
+		exectest.Node("web-1", web, exectest.Run(exectest.Answer(long, 0))),
+		exectest.Node("web-2", web, exectest.Run(exectest.Answer("6.1.0\n", 0)), exectest.LoseOutput()),
 	)
 	defer cluster.Close()
 
 	found, err := kernels(t.Context(), cluster.Client())
 
-	if len(found) != 1 || found["web-1"] != "6.1.0" || err != nil {
-		t.Errorf("got %.20q and the error %v, want only web-1, and no error", found, err)
+	if len(found) != 1 || found["web-1"] != long || err == nil {
+		t.Errorf("got %.20q and the error %v, want all of web-1, and an error", found, err)
 	}
 }

@@ -33,7 +33,7 @@ func TestCommandRunsAtMostOnceWhenAnAgentFails(t *testing.T) {
 	})
 }
 
-// floodStderr prints more to standard error than a node keeps. It includes NUL bytes and
+// floodStderr prints many chunks to standard error. It includes NUL bytes and
 // text that looks like the runner's trailer.
 const floodStderr = `
 	for i in 1 2; do
@@ -42,11 +42,10 @@ const floodStderr = `
 	done >&2
 `
 
-// keptStderr returns what a node keeps of floodStderr: the first and the last 32 KiB.
-func keptStderr() string {
-	head := strings.Repeat("1\n", 16<<10)
-	tail := "\n" + strings.Repeat("2\n", 16374) + "\x00consulexec-x 3-99\x00"
-	return head + "\n... omitting 134502 bytes ...\n" + tail
+// floodedStderr returns what floodStderr prints.
+func floodedStderr() string {
+	const falseTrailer = "\x00consulexec-x 3-99\x00"
+	return strings.Repeat("1\n", 50000) + falseTrailer + strings.Repeat("2\n", 50000) + falseTrailer
 }
 
 // testRecoveryAfterAgentAndSessionLoss kills an agent while its node runs the command,
@@ -92,7 +91,7 @@ func testRecoveryAfterAgentAndSessionLoss(t *testing.T, cluster *devcluster.Clus
 	checkFinished(t, err)
 	checkStartedOnEachNode(t, command, result, nodes)
 	checkAllComplete(t, command, result)
-	want := keptStderr()
+	want := floodedStderr()
 	for _, n := range result.Nodes {
 		if got := string(n.Stderr); got != want {
 			t.Errorf("%s has the wrong standard error\n got: %s\nwant: %s",

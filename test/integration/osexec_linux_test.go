@@ -63,10 +63,6 @@ var (
 		reason: "an agent reports the exit only when no process holds the output open",
 		apply:  func(o *execOutcome) { o.output += "after the WaitDelay\n" },
 	}
-	keepsOneMiB = &execDifference{
-		reason: "the output of a fleet must not exhaust the caller's memory",
-		apply:  func(o *execOutcome) { o.output = o.output[:1<<20] },
-	}
 )
 
 // waitsForSignal keeps a shell alive. Unlike a sleep in the foreground, it delays no trap, and the shell
@@ -81,6 +77,7 @@ var execCases = []execCase{
 	{name: "is not found", command: "no-such-program 2>/dev/null"},
 	{name: "prints any bytes", command: `printf 'a\000\377\r\nb\000'`},
 	{name: "prints many chunks", command: "seq 30000"},
+	{name: "prints more than 1 MiB", command: "seq 200000"},
 	{name: "reads its input", command: "tr a-z A-Z", stdin: "one\ntwo"},
 	{name: "has no input", command: "cat; echo end"},
 	{name: "leaves a child that prints later", command: "(sleep 1; echo child) & echo parent"},
@@ -126,7 +123,6 @@ var execCases = []execCase{
 		command: "(sleep 7; echo after the WaitDelay) & echo parent",
 		differs: hasNoWaitDelay,
 	},
-	{name: "prints more than 1 MiB", command: "seq 200000", differs: keepsOneMiB},
 }
 
 // With WithKillOnCancel, a command has the same output and exit status as under exec.CommandContext.
