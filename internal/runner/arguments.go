@@ -69,3 +69,13 @@ func commandOf(text string) string {
 	}
 	return strings.Replace(text, line, name, 1)
 }
+
+// ShiftsArgs reports whether the arguments would arrive one place too early, because the command
+// has to be sent as a file. After "-c" and the command, a job passes the shell's name and then the
+// arguments. A POSIX shell takes that name for $0, but Python, fish and others take it for the first
+// argument, which they do not receive when they run a file.
+func (s *Spec) ShiftsArgs() bool {
+	isFileAnyway := s.IsScript() || s.AsScript
+	becomesFile := !isFileAnyway && s.NeedsRunner() && !canBeInline(s.Command)
+	return becomesFile && len(s.Args) > 0 && !s.hasPOSIXShell()
+}
