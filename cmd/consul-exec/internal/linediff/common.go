@@ -3,72 +3,91 @@ package linediff
 import "slices"
 
 // These constants limit the number of steps in the search for common lines. The search takes
-// quadratic time in the worst case, and the program may need a diff for every node of a fleet. With
-// these limits, a search takes at most hundredths of a second for 1,000 lines, and seconds for
-// 100,000.
+// quadratic time in the worst case, and the program may need a diff for every node of a fleet.
 const (
+	// One search takes at most hundredths of a second for 1,000 lines, and less than a second for
+	// two full windows.
 	baseSteps    = 2_000_000
 	stepsPerLine = 200
+
+	// All searches share a budget, which starts with enough for two such windows. Each diff adds
+	// enough for any two texts of 200 lines. Each line adds enough for a text in which lines repeat,
+	// and one line in a hundred has changed.
+	initialBudget = 2 * (baseSteps + stepsPerLine*2*windowLines)
+	budgetPerDiff = 50_000
+	budgetPerLine = 4
 )
 
-// A pair holds the indexes of two equal elements: x in the first sequence, and y in the second.
-type pair struct{ x, y int }
+// A searcher searches for common lines, which are represented by their hashes.
+type searcher struct {
+	spent int // how many steps of initialBudget are gone; negative if more were added than used
+}
 
-// commonLines returns a longest common subsequence of the lines a and b, or nil if finding one
-// takes too long.
-func commonLines(a, b []string) []pair {
+// commonLines returns a longest common subsequence of a and b. If finding one takes too long, it
+// considers only the lines that are unique in both, and isLongest is false.
+func (s *searcher) commonLines(a, b []uint64) (pairs []pair, isLongest bool) {
 	// Most changed lines do not occur in the other text at all. Remove them first, to speed up the
 	// search.
-	numbers := make(map[string]int)
-	sharedA, indexesA := sharedLines(a, b, numbers)
-	sharedB, indexesB := sharedLines(b, a, numbers)
+	sharedB, indexesB := sharedLines(b, a)
+	sharedA, indexesA := sharedLines(a, sharedB)
 
-	pairs, found := longestCommon(sharedA, sharedB, baseSteps+stepsPerLine*(len(a)+len(b)))
-	if !found {
-		return nil
-	}
+	numLines := len(a) + len(b)
+	s.spent -= budgetPerLine * numLines
+	maxSteps := min(initialBudget-s.spent, baseSteps+stepsPerLine*numLines)
+	pairs, steps := longestCommon(sharedA, sharedB, maxSteps)
+	s.spent += min(steps, maxSteps)
 
-	// If lines repeat, there can be many longest subsequences. Prefer the one that pairs lines at
-	// the same index, because it shows each change where it happened.
-	if inPlace := equalInPlace(a, b); len(inPlace) == len(pairs) {
-		return inPlace
+	isLongest = pairs != nil || steps <= maxSteps
+	if !isLongest {
+		pairs = uniqueCommon(sharedA, sharedB)
 	}
 
 	for i, p := range pairs {
 		pairs[i] = pair{x: indexesA[p.x], y: indexesB[p.y]}
 	}
-	return pairs
+	return pairs, isLongest
 }
 
-// sharedLines returns the elements of lines that also occur in other, and their indexes in lines.
-// Each returned line is represented by its number in the map numbers. Lines that have no number yet
-// are added to the map.
-func sharedLines(lines, other []string, numbers map[string]int) (shared, indexes []int) {
-	isInOther := make(map[string]bool, len(other))
+// sharedLines returns the elements of lines that may also occur in other, and their indexes in
+// lines. It uses a Bloom filter, which is several times as fast as a map.
+func sharedLines(lines, other []uint64) (shared []uint64, indexes []int) {
+	filter := make([]uint64, len(other)+1)
 	for _, line := range other {
-		isInOther[line] = true
+		word, mask := filterBits(line, len(filter))
+		filter[word] |= mask
 	}
 
+	shared = make([]uint64, 0, len(lines))
+	indexes = make([]int, 0, len(lines))
 	for i, line := range lines {
-		if !isInOther[line] {
-			continue
+		if word, mask := filterBits(line, len(filter)); filter[word]&mask == mask {
+			shared = append(shared, line)
+			indexes = append(indexes, i)
 		}
-		if numbers[line] == 0 {
-			numbers[line] = len(numbers) + 1
-		}
-		shared = append(shared, numbers[line])
-		indexes = append(indexes, i)
 	}
 	return shared, indexes
 }
 
-// equalInPlace returns a pair for each index at which a and b have the same line.
-func equalInPlace(a, b []string) []pair {
-	var pairs []pair
+// filterBits returns the three bits that represent a line in a Bloom filter of numWords words.
+func filterBits(hash uint64, numWords int) (word, mask uint64) {
+	hash *= 0x9e3779b97f4a7c15 // Fibonacci hashing, because similar lines have similar hashes
+	word = (hash >> 32) * uint64(numWords) >> 32
+	mask = 1<<(hash>>26%64) | 1<<(hash>>20%64) | 1<<(hash>>14%64)
+	return word, mask
+}
+
+// preferInPlace returns a pair for each index at which a and b have the same line, if there are as
+// many such indexes as pairs. Otherwise it returns pairs.
+func preferInPlace(pairs []pair, a, b []uint64) []pair {
+	inPlace := make([]pair, 0, len(pairs))
 	for i := range min(len(a), len(b)) {
 		if a[i] == b[i] {
-			pairs = append(pairs, pair{x: i, y: i})
+			inPlace = append(inPlace, pair{x: i, y: i})
 		}
+	}
+
+	if len(inPlace) >= len(pairs) {
+		return inPlace
 	}
 	return pairs
 }
@@ -86,22 +105,21 @@ type path struct {
 	last *snake
 }
 
-// longestCommon returns a longest common subsequence of a and b. If the search takes more than
-// maxSteps, it gives up, and found is false. The algorithm and its terms are from Wu, Manber, Myers
-// and Miller, "An O(NP) Sequence Comparison Algorithm" (1990).
-func longestCommon(a, b []int, maxSteps int) (pairs []pair, found bool) {
+// longestCommon returns a longest common subsequence of a and b, and the number of steps that the
+// search took. It gives up if that number exceeds maxSteps. The algorithm and its terms are from
+// Wu, Manber, Myers and Miller, "An O(NP) Sequence Comparison Algorithm" (1990).
+func longestCommon(a, b []uint64, maxSteps int) (pairs []pair, steps int) {
 	// The algorithm needs the shorter sequence first.
 	if len(a) > len(b) {
-		pairs, found = longestCommon(b, a, maxSteps)
+		pairs, steps = longestCommon(b, a, maxSteps)
 		for i, p := range pairs {
 			pairs[i] = pair{x: p.y, y: p.x}
 		}
-		return pairs, found
+		return pairs, steps
 	}
 
 	offset := len(a) + 1 // furthest[offset+k] is the furthest path on diagonal k
 	furthest := slices.Repeat([]path{{y: -1}}, len(a)+len(b)+3)
-	steps := 0
 
 	// extend moves onto diagonal k from whichever neighbouring diagonal leads further, and then
 	// advances for as long as the elements are equal.
@@ -134,10 +152,10 @@ func longestCommon(a, b []int, maxSteps int) (pairs []pair, found bool) {
 			extend(k)
 		}
 		if end := furthest[offset+delta]; end.y == len(b) {
-			return end.pairs(), true
+			return end.pairs(), steps
 		}
 	}
-	return nil, false
+	return nil, steps
 }
 
 // pairs returns the equal elements on the path, in order.
