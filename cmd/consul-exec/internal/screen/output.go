@@ -105,6 +105,9 @@ func (s *Screen) terminalLine(line string) string {
 // WithoutColors removes the control sequences for colours and bold from text. The result may
 // contain other control characters, so it must still be escaped.
 func WithoutColors(text string) string {
+	if !strings.Contains(text, "\x1b") {
+		return text // much faster than the pattern, which also copies the text
+	}
 	return colorPattern.ReplaceAllLiteralString(text, "")
 }
 
