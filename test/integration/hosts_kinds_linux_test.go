@@ -71,11 +71,17 @@ const (
 		mount --bind shm /dev/shm
 	`
 
-	// asUser starts the agent as HashiCorp's packages do: as a user without privileges or a
-	// login shell. Earlier text may set $u, the user's ID, and $sudoers, the content of
-	// /etc/sudoers. By default the user is nobody, and may use sudo for everything.
+	// asUser starts the agent as HashiCorp's packages do: as the user consul, without privileges
+	// or a login shell. Earlier text may set $u, the user's ID, and $sudoers, the content of
+	// /etc/sudoers. By default the user may use sudo for everything, so its ID must not be that of
+	// an account of this machine, such as nobody, whose processes could change the agent's scripts.
 	asUser = `
-		u=${u:-65534}
+		u=${u:-64999}
+		(echo "consul:*:$u:$u::/:/bin/false"; cat /etc/passwd) >passwd
+		mount --bind passwd /etc/passwd
+		(echo "consul:*:$u:"; cat /etc/group) >group
+		mount --bind group /etc/group
+
 		chown -R $u .
 		chgrp ` + agentsGroup + ` ..
 		chmod 710 ..
