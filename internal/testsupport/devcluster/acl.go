@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"regexp"
 
 	"github.com/hashicorp/consul/api"
 )
@@ -20,6 +21,9 @@ service_prefix "" { policy = "write" }
 // defaultAgentPolicy lets an agent take part in remote exec, during which the agent writes its ack,
 // output and exit status to keys below "_rexec".
 const defaultAgentPolicy = `key_prefix "_rexec" { policy = "write" }`
+
+// identityName matches the names that Consul accepts in a node identity. It accepts more for nodes.
+var identityName = regexp.MustCompile(`^[a-z0-9]([a-z0-9_-]*[a-z0-9])?$`)
 
 // Token creates an ACL token with the given rules and returns its secret. It waits up to five
 // minutes for every running server in every datacenter to know the token.
@@ -47,7 +51,14 @@ func (c *Cluster) bootstrapACL(ctx context.Context) error {
 
 	for _, a := range c.agents {
 		rules := antiEntropyRules + cmp.Or(a.node.AgentPolicy, defaultAgentPolicy)
-		identities := []*api.ACLNodeIdentity{{NodeName: a.node.Name, Datacenter: a.node.Datacenter}}
+
+		var identities []*api.ACLNodeIdentity
+		if identityName.MatchString(a.node.Name) {
+			identities = []*api.ACLNodeIdentity{{NodeName: a.node.Name, Datacenter: a.node.Datacenter}}
+		} else {
+			rules += fmt.Sprintf("\nnode %q { policy = \"write\" }", a.node.Name)
+		}
+
 		if err := c.createToken(ctx, a.token, rules, identities); err != nil {
 			return fmt.Errorf("token of %s: %w", a.node.Name, err)
 		}

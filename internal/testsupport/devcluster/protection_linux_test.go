@@ -30,7 +30,9 @@ enable_script_checks    = true
 
 func TestAgentsServeNobodyWithoutTheSecrets(t *testing.T) {
 	needsConsul(t)
-	nodes := Nodes(1, 1)
+
+	// A name with a capital or a dot is valid for a node, but not for a node identity.
+	nodes := []Node{{Name: "server-1", Server: true}, {Name: "Client.1"}}
 	for i := range nodes {
 		nodes[i].Config = openingSettings
 	}
@@ -42,7 +44,7 @@ func TestAgentsServeNobodyWithoutTheSecrets(t *testing.T) {
 	}
 	t.Run("the RPC port", func(t *testing.T) { checkRPCNeedsCertificate(t, c, "server-1") })
 	t.Run("the secrets", func(t *testing.T) { checkSecretsAreHidden(t, c) })
-	t.Run("the port of a dead agent", func(t *testing.T) { checkTokenGoesOnlyToAgent(t, c, "client-1") })
+	t.Run("the port of a dead agent", func(t *testing.T) { checkTokenGoesOnlyToAgent(t, c, "Client.1") })
 }
 
 func TestOpenClusterNeedsTheTagLong(t *testing.T) {
