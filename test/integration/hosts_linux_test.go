@@ -238,10 +238,10 @@ func (h host) isAllowedFailure(kind jobKind, n consulexec.NodeResult) bool {
 	allowed := regexp.MustCompile(pattern)
 
 	// If a host has lost all output of a recorded result, the replayed result is truncated,
-	// and its only error is the exit status of idempotentJob.
+	// and its error says so in other words than the first call's.
 	isReplayWithoutOutput := n.Replayed && n.Truncated && len(n.Output) == 0 && n.ExitCode == 3
 	if isReplayWithoutOutput && allowed.MatchString(outputIsMissing) {
-		return n.Err.Error() == "exit status 3"
+		return errors.Is(n.Err, consulexec.ErrOutputMissing)
 	}
 	return allowed.MatchString(n.Err.Error())
 }

@@ -30,13 +30,16 @@ func TestNodesRememberARunAcrossTheRestoreOfASnapshot(t *testing.T) {
 		"older": startLog(t.TempDir()), // than the snapshot
 		"newer": startLog(t.TempDir()),
 	}
-	call := func(id string, names ...string) *consulexec.Result {
-		t.Helper()
-		result, err := consulexec.Run(t.Context(), starts[id].command(`printf %s "$TMPDIR"`),
+	tryCall := func(id string, names ...string) (*consulexec.Result, error) {
+		return consulexec.Run(t.Context(), starts[id].command(`printf %s "$TMPDIR"`),
 			consulexec.WithClient(client),
 			longAckTimeout,
 			consulexec.WithID(id, time.Hour),
 			consulexec.WithNodes(names...))
+	}
+	call := func(id string, names ...string) *consulexec.Result {
+		t.Helper()
+		result, err := tryCall(id, names...)
 		if err != nil {
 			t.Fatalf("the call with the ID %q on %q has failed: %v", id, names, err)
 		}
@@ -59,8 +62,11 @@ func TestNodesRememberARunAcrossTheRestoreOfASnapshot(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	// This call would fail if the ID were still stopped.
-	after := call("older", "client-1", "client-2", "client-3")
+	// The ID is no longer stopped, so the only problem is the output that client-1 has lost.
+	after, err := tryCall("older", "client-1", "client-2", "client-3")
+	checkErrorText(t, err, "1 of 3 nodes succeeded, but with a problem")
+	lost, _ := after.Node("client-1")
+	checkErrorIs(t, lost.Err, consulexec.ErrOutputMissing)
 	starts["older"].checkStartedOnceOn(t, "client-1", "client-2", "client-3", "client-3")
 	got, _ := after.Node("client-2")
 	want, _ := before.Node("client-2")
