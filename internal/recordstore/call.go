@@ -17,6 +17,7 @@ type Call struct {
 	InstanceIDs *regexp.Regexp // matches the instances of Service that count; nil means all
 	Group       string         // the deploy group, or empty
 	Successor   string         // the ID of the run's successor if this call acts on its behalf, or empty
+	OnlyResumes bool           // whether the call is refused if it would be the first
 	MaxNodes    int            // the argument of WithMaxNodes, or 0
 	MaxFailures int            // the failure limit, or 0
 	HasFloor    bool           // whether the floor for Service is at least one node

@@ -14,7 +14,7 @@ func TestPayloadOfACommandWithADashIsAsReleased(t *testing.T) {
 	}
 
 	const want = `{"Command":"IC14","Shell":""}`
-	if got := string(payloadOf(cfg.Spec)); got != want {
+	if got := string(payloadOf(cfg)); got != want {
 		t.Errorf("got the payload %s, want %s", got, want)
 	}
 }
@@ -32,7 +32,7 @@ func TestPayloadOfAScriptWithASignIsAsReleased(t *testing.T) {
 			t.Fatal(errs)
 		}
 
-		if got := string(payloadOf(cfg.Spec)); got != want {
+		if got := string(payloadOf(cfg)); got != want {
 			t.Errorf("the script %q has the payload %s, want %s", script, got, want)
 		}
 	}

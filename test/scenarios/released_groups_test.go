@@ -194,6 +194,7 @@ func TestReleasedRecordsCanBeSuperseded(t *testing.T) {
 				var batches [][]string
 				onBatch := testutil.OnBatch(func(_ int, nodes []string) { batches = append(batches, nodes) })
 
+				c.command = cmp.Or(record.newCommand, c.command)
 				_, err := c.runUnchecked(append(next.options, consulexec.WithID(id, time.Hour), onBatch)...)
 
 				checkErrorText(t, err, next.wantErr)

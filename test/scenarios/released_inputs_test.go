@@ -59,6 +59,9 @@ var succeededWithOutput = releasedRecord{
 func releasedInputs() []releasedRecord {
 	asScript := consulexec.WithScript()
 
+	mixed := interruptedRecord("interrupted-script-with-mixed-line-ends", "#!/bin/sh\necho a\r\necho b\n")
+	mixed.newCommand = "#!/bin/sh\necho a\necho b\n"
+
 	return []releasedRecord{
 		succeededWithOutput,
 		interruptedRecord("interrupted-with-output-options", "x",
@@ -81,7 +84,7 @@ func releasedInputs() []releasedRecord {
 		interruptedRecord("interrupted-shell-script-in-crlf", "a=1\r\necho $a\r\n",
 			asScript, consulexec.WithShell("/bin/sh"),
 		),
-		interruptedRecord("interrupted-script-with-mixed-line-ends", "#!/bin/sh\necho a\r\necho b\n"),
+		mixed,
 		interruptedRecord("interrupted-script-with-a-bom", "\ufeffecho a\necho b\n", asScript),
 	}
 }
