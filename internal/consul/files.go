@@ -10,8 +10,8 @@ import (
 
 // These limits keep a wrong path, such as /dev/zero, from exhausting the memory.
 const (
-	// maxTokenFileSize leaves ample room for Consul's tokens, which have 36 bytes.
-	maxTokenFileSize = 64 << 10
+	// MaxTokenSize limits a token and its file. Consul's tokens have 36 bytes.
+	MaxTokenSize = 64 << 10
 
 	// maxTLSFileSize is well above the size of a system's whole bundle of CAs, which is about 200 KB.
 	maxTLSFileSize = 8 << 20

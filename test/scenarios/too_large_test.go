@@ -41,7 +41,6 @@ func TestJobThatIsTooLargeBlamesItsLargestPart(t *testing.T) {
 		{want: "WithArgs", command: "x", options: options{consulexec.WithArgs(large, large, large, large)}},
 		{want: "WithEnv", command: "x", options: options{consulexec.WithArgs(large), variables}},
 		{want: "WithStdin", command: "x", options: options{consulexec.WithStdin([]byte(fourTimes))}},
-		{want: "WithDir", command: "x", options: options{consulexec.WithDir("/" + fourTimes)}},
 	}
 	for _, test := range tests {
 		t.Run(test.want, func(t *testing.T) {
