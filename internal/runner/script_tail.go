@@ -15,13 +15,14 @@ import (
 //	(the tail)
 //
 // The first bytes of a tail may look like text, and a script's text may contain a control character
-// or Latin-1. So the tail is found from the script's last statement, if there is one.
+// or Latin-1. So a script has a tail only if it contains a NUL or does not end with text, and the tail
+// is found from the script's last statement, if there is one.
 
 var (
 	// lastStatement matches a line after which the interpreter reads no more of the script, unless the
 	// line is in a block.
 	lastStatement = regexp.MustCompile(`^\s*(__END__|__DATA__|([^#]*;\s*)?` +
-		`(exit( +[\w$?"{}]+)?|exec +[^\s<>\d].*) *;?( +#.*)?)\s*$`)
+		`(exit( +[\w$?"{}]+)?|exec +[^\s<>&{\d].*) *;?( +#.*)?)\s*$`)
 
 	// blockEnd matches a line that ends a block of a shell script.
 	blockEnd = regexp.MustCompile(`^\s*((fi|done|esac)\b|;;|[})])`)
@@ -42,27 +43,49 @@ const (
 // tailOffset returns the offset of a script's binary tail, or len(script) if there is none.
 func tailOffset(script string) int {
 	hasNUL := strings.Contains(script, "\x00") // which no text contains
+	if !hasNUL && endsWithText(script) {
+		return len(script)
+	}
 
-	codeEnd := 0 // the offset after the last statement, or 0
-	firstBinary := len(script)
+	codeEnd := 0      // the offset after the last statement, or 0
+	binaryStart := -1 // the offset of the first line after that statement that looks binary
 	offset := 0
 	for line := range strings.Lines(script) {
 		switch {
-		case looksBinary(line) && codeEnd > 0:
-			return codeEnd + markerEnd(script[codeEnd:offset], script[:codeEnd])
-		case hasNUL && strings.Contains(line, "\x00"):
-			return min(firstBinary, offset)
 		case looksBinary(line):
-			firstBinary = min(firstBinary, offset)
+			if binaryStart < 0 {
+				binaryStart = offset
+			}
 		case len(line) > maxStatementLen:
 		case lastStatement.MatchString(line):
 			codeEnd = offset + len(line)
+			binaryStart = -1
 		case blockEnd.MatchString(line):
 			codeEnd = 0
 		}
+
+		if strings.Contains(line, "\x00") {
+			break
+		}
 		offset += len(line)
 	}
-	return len(script)
+
+	switch {
+	case binaryStart >= 0 && codeEnd > 0:
+		return codeEnd + markerEnd(script[codeEnd:binaryStart], script[:codeEnd])
+	case hasNUL:
+		return binaryStart
+	default:
+		return len(script)
+	}
+}
+
+// endsWithText reports whether the last line that is not empty is UTF-8 without unusual control
+// characters.
+func endsWithText(script string) bool {
+	trimmed := strings.TrimRight(script, "\r\n")
+	line := trimmed[strings.LastIndexByte(trimmed, '\n')+1:]
+	return utf8.ValidString(line) && !looksBinary(line)
 }
 
 // looksBinary reports whether a line contains a control character that text does not use, or begins

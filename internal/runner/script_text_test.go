@@ -29,6 +29,10 @@ func TestTextFromWindowsBecomesTheCleanText(t *testing.T) {
 		{Command: "#!/bin/sh\ncat <<END\na\nEND\n\n"},
 		{Command: "#!/bin/sh\n# gr\xfc\xdfe\ncut -d'\x01' -f2\necho a\n"},
 		{Command: "#!/bin/sh\nif a; then\nexit 1\nfi\ncut -d'\x01' -f2\necho a\n"},
+		{Command: "#!/bin/sh\nif a; then\nexit 1\nelse\ncut -d'\x01' -f2\nfi\n"},
+		{Command: "#!/bin/sh\ncd /srv ||\n  exit 1\ncut -d'\x01' -f2\necho a\n\n"},
+		{Command: "#!/bin/sh\nftp <<END\nexit\nEND\ncat <<END\n\xdcber\nEND\n"},
+		{Command: "#!/bin/bash\nexec &>log\nexec {fd}>lock\ncut -d'\x01' -f2\n"},
 		{Command: "#!/bin/sh\necho a\nexit\n# gr\xfc\xdfe\nYQo=\n"},
 		{Command: "echo 'a\nb'\n", AsScript: true},
 		{Command: "a=1\necho $a\n", AsScript: true, Shell: "/bin/sh"},
@@ -54,6 +58,7 @@ func TestBinaryTailStaysAsItIs(t *testing.T) {
 		"#!/bin/sh\ntail -n +3 \"$0\"; exit $?\n",
 		"#!/bin/sh\nsed '1,/^__DATA_BELOW__$/d' \"$0\"\nexit\n\n__DATA_BELOW__\n",
 		"#!/bin/sh\n# gr\xfc\xdfe\nif a; then\n  exit 1\nfi\nexec java -jar \"$0\" \"$@\"\n",
+		"#!/bin/sh\ncd /srv ||\n  exit 1\ncut -d'\x01' -f2\ntail -n +7 \"$0\"\nexit\n",
 		"#!/usr/bin/perl\nprint <DATA>;\n__DATA__\n",
 	}
 	tails := []string{
@@ -100,6 +105,10 @@ func TestAmbiguousTextIsRefusedWithItsLine(t *testing.T) {
 		{spec: Spec{Command: "\ufeff#!/usr/bin/env -S bash -e\na\r\nb\n"}},
 		{spec: Spec{Command: "#!/bin/busybox sh\na\r\nexit\n\x00\r\n"}},
 		{spec: Spec{Command: "cat <<END\na\r\nEND\n", AsScript: true}},
+		{
+			spec: Spec{Command: "#!/bin/sh\ncd /srv ||\nexit\ncut -d'\x01' -f2 >out\r\nb\n"},
+			want: `line 4 ends in \r\n`,
+		},
 		{spec: Spec{Command: "a\nb\r\nc\n", AsScript: true, Shell: "/bin/zsh"}},
 		{spec: Spec{Command: "a\nb\r\nc\n"}},
 		{spec: Spec{Command: "a\nb\r\nc\n", Shell: "/bin/sh"}},
