@@ -76,8 +76,8 @@ var shellToken = regexp.MustCompile(strings.Join([]string{
 	`"(?s:\\.|[^"\\$\x60]|\$[^({"]|` + simpleExpansion + `|\$\((?:[^()"']|"[^"()]*"|'[^']*')*\))*\$?"`,
 
 	// Group 2: a here-document, $'…', a backquote, a regular expression after =~, a pattern such
-	// as @(…), or a more intricate expansion or string.
-	`(<<|\$'|\x60|=~|[?*+@!]\(|\$\{|")`,
+	// as @(…), a "#" that may or may not begin a comment, or a more intricate expansion or string.
+	`(<<|\$'|\x60|=~|[?*+@!]\(|(?:[()&|]|\\\n)#|\$\{|")`,
 }, "|"))
 
 // withoutLiterals returns command with a space in place of each part in which the shell does not

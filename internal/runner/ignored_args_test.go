@@ -43,6 +43,11 @@ func TestCommandThatUsesItsArgumentsIsAccepted(t *testing.T) {
 		`while read -r l; do echo "${l//"'"/}"; done <"$1"; echo 'done'`,
 		`while read -r l; do [[ $l =~ ^( #|$) ]] || echo $l; done <"$1"`,
 		`while read -r l; do [[ $l == *@( #|x)* ]] || echo $l; done <"$1"`,
+		"echo a\\\n#b $1",
+
+		// An apostrophe in a comment that directly follows an operator.
+		"(# don't\necho $1) # isn't",
+		"true &&# don't\necho $1 # isn't",
 
 		`for a do echo "$a"; done`,
 		`for a; do echo "$a"; done`,
