@@ -3,7 +3,8 @@ package catalog
 // This file finds the live agents that lack the serfHealth check. If the node of a live agent is
 // deregistered, the agent may restore its services at once, but the leader takes up to a minute to
 // restore the check. Meanwhile, the catalog alone cannot distinguish the node from an external node
-// (one without an agent), or from a node that has left.
+// (one without an agent), or from a node that has left. The node's ID does not help, because those
+// nodes may have an ID too.
 
 import (
 	"context"

@@ -42,7 +42,8 @@ const (
 
 	// maxUnexpectedBytes is how much memory all unexpected nodes together may hold. The part beyond
 	// MaxKeptTotal has room for 8,000 further nodes with minKeptPerNode bytes of output each. That
-	// is more nodes than Consul recommends for a datacenter.
+	// is more nodes than Consul recommends for a datacenter. It has room for only about 900 nodes that
+	// each hold maxUnfinishedLine bytes, which a run without discovery can reach without an attack.
 	maxUnexpectedBytes = MaxKeptTotal + 64<<20
 )
 
