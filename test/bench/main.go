@@ -12,8 +12,9 @@
 //	go run ./test/bench -runs 2 faults  # what faults do to runs
 //	go run ./test/bench -runs 3 output  # large output, through each interface
 //
-// Three flags apply to output alone. -work and -interface select rows by regular
-// expressions, and -program measures an existing binary, such as an earlier release:
+// Four flags apply to output alone. -work and -interface select rows by regular
+// expressions, -ssh adds OpenSSH to the rows of real agents, and -program measures an
+// existing binary, such as an earlier release:
 //
 //	go run ./test/bench -work '^100 MB' -interface 'Result|json' output
 //

@@ -40,6 +40,7 @@ const (
 	libraryClient clientKind = iota // this benchmark; see receivers
 	programClient                   // consul-exec
 	consulClient                    // consul
+	sshClient                       // ssh, once for each node
 )
 
 var (
@@ -87,6 +88,11 @@ var (
 		args:          []string{"exec"},
 		decode:        decodeText,
 		dropsNewlines: true,
+	}
+	parallelSSH = outputInterface{
+		name:   "SSH",
+		client: sshClient,
+		decode: decodeOutputDir,
 	}
 )
 

@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -65,7 +66,7 @@ func (b *outputBench) measure(ctx context.Context, iface outputInterface) (outpu
 	}
 	defer stdout.Close()
 
-	cmd, err := b.clientCommand(ctx, iface)
+	cmd, err := b.clientCommand(ctx, iface, dir)
 	if err != nil {
 		return outputCost{}, err
 	}
@@ -73,10 +74,13 @@ func (b *outputBench) measure(ctx context.Context, iface outputInterface) (outpu
 	cmd.Stdout = stdout
 
 	var cost outputCost
-	if b.workload.realCommand == "" {
+	switch {
+	case iface.client == sshClient:
+		cost.client, err = runProcess(cmd)
+	case b.workload.realCommand != "":
+		cost, err = runOnRealCluster(ctx, cmd, b.nodeNames())
+	default:
 		cost, err = runOnFakeCluster(cmd, b.outputs)
-	} else {
-		cost, err = runOnRealCluster(ctx, cmd)
 	}
 	if err != nil {
 		return outputCost{}, err
@@ -93,8 +97,12 @@ func (b *outputBench) measure(ctx context.Context, iface outputInterface) (outpu
 	return cost, b.checkComplete(iface, received)
 }
 
-// clientCommand returns the command that starts the client of an interface.
-func (b *outputBench) clientCommand(ctx context.Context, iface outputInterface) (*exec.Cmd, error) {
+func (b *outputBench) nodeNames() []string {
+	return slices.Sorted(maps.Keys(b.outputs))
+}
+
+// clientCommand returns the command that starts the client of an interface, which will run in dir.
+func (b *outputBench) clientCommand(ctx context.Context, iface outputInterface, dir string) (*exec.Cmd, error) {
 	command := cmp.Or(b.workload.realCommand, fakeCommand)
 	args := slices.Concat(iface.args, []string{"-node=^" + outputNodePrefix, command})
 
@@ -109,6 +117,8 @@ func (b *outputBench) clientCommand(ctx context.Context, iface outputInterface) 
 		program, err = filepath.Abs(b.program)
 	case consulClient:
 		program, err = devcluster.Binary(ctx)
+	case sshClient:
+		return sshCommand(ctx, dir, command, b.nodeNames())
 	}
 	if err != nil {
 		return nil, err
@@ -140,10 +150,13 @@ func printing(output []byte) exectest.Handler {
 	}
 }
 
-// runOnRealCluster runs a client against a server and one other agent. Only the server's CPU time
+// runOnRealCluster runs a client against a server and the named agents. Only the server's CPU time
 // counts as that of the cluster.
-func runOnRealCluster(ctx context.Context, cmd *exec.Cmd) (_ outputCost, err error) {
-	nodes := []devcluster.Node{{Name: serverName, Server: true}, {Name: outputNodeName(0)}}
+func runOnRealCluster(ctx context.Context, cmd *exec.Cmd, names []string) (_ outputCost, err error) {
+	nodes := []devcluster.Node{{Name: serverName, Server: true}}
+	for _, name := range names {
+		nodes = append(nodes, devcluster.Node{Name: name})
+	}
 	cluster, err := devcluster.New(ctx, devcluster.Config{Nodes: nodes})
 	if err != nil {
 		return outputCost{}, err

@@ -37,7 +37,7 @@ func TestProgramInterfacesDeliverAllOutput(t *testing.T) {
 func TestRealCommandPrintsExpectedOutput(t *testing.T) {
 	needsConsul(t)
 
-	checkInterfaces(t, realAgentWorkload(10_000), mustBuildProgram(t))
+	checkInterfaces(t, realAgentWorkload(2, 10_000), mustBuildProgram(t))
 }
 
 func TestIncompleteOutputIsAnError(t *testing.T) {

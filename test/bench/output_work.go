@@ -18,7 +18,7 @@ type outputWorkload struct {
 	shape      shape
 	interfaces []outputInterface
 
-	// realCommand is empty for a fake cluster. Otherwise one real agent runs this command, which
+	// realCommand is empty for a fake cluster. Otherwise real agents run this command, which
 	// must print what size and shape say.
 	realCommand string
 }
@@ -94,22 +94,30 @@ func outputWorkloads() []outputWorkload {
 		}
 	}
 
-	return append(workloads, realAgentWorkload(10*megabyte))
+	return append(workloads,
+		realAgentWorkload(5, 40),
+		realAgentWorkload(5, 100_000),
+		realAgentWorkload(1, 10*megabyte),
+	)
 }
 
-// realAgentWorkload returns a workload in which a real command prints size bytes.
-func realAgentWorkload(size int) outputWorkload {
+// realAgentWorkload returns a workload in which a real command prints size bytes on each node.
+func realAgentWorkload(nodes, size int) outputWorkload {
 	const digits = 39 // makes the lines as long as shortLines
 
 	paddedNumbers := func(output []byte, _, n int) []byte {
 		return fmt.Appendf(output, "%0*d\n", digits, n)
 	}
+	interfaces := []outputInterface{textFormat, consulExecText}
+	if *compareSSH {
+		interfaces = append(interfaces, parallelSSH)
+	}
 	return outputWorkload{
-		name:        fmt.Sprintf("%d MB on a real agent", size/megabyte),
-		nodes:       1,
+		name:        fmt.Sprintf("real agents, %d × %d B", nodes, size),
+		nodes:       nodes,
 		size:        size,
 		shape:       shape{appendPiece: paddedNumbers},
-		interfaces:  []outputInterface{textFormat, consulExecText},
+		interfaces:  interfaces,
 		realCommand: fmt.Sprintf("seq -f %%0%d.0f %d", digits, size/(digits+1)),
 	}
 }
