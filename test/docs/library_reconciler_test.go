@@ -16,6 +16,14 @@ import (
 	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
+// reconcile runs a command once on every node of a service, including nodes that join later.
+//
+// Do not add WithBatches or WithMaxFailures. Both set a limit on failures, and once the run reached
+// that limit, no new node would receive the command.
+//
+// Each call reads the ID's record, which lists every node that the run has ever selected. If that
+// could grow to tens of thousands of nodes, switch to a new ID each month, with a shorter TTL. Every
+// node runs the command again under each new ID, so the command must then be safe to repeat.
 func reconcile(ctx context.Context, client *api.Client, alert func(consulexec.NodeResult)) error {
 	const tenYears = 10 * 365 * 24 * time.Hour
 	alerted := make(map[string]consulexec.State)

@@ -66,7 +66,7 @@ func (c *recipeCluster) checkDrainAndRetry(t *testing.T) {
 
 	// The maintenance also ends after a success, and after a failure.
 	c.write(t, "release", `[ "$NODE" = web-01 ]`)
-	c.run(t, block("-id=retry-57"), 2)
+	c.run(t, retryOfRollout(t), 2)
 	c.waitForPassing(t, 3)
 	c.checkRestarts(t, "web-01", "web-02")
 }

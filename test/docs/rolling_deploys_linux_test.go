@@ -16,7 +16,7 @@ func TestRollingDeployWithConfirmPausesAtNoAndResumesAtYes(t *testing.T) {
 	t.Parallel()
 	testenv.RequireProgram(t, "script")
 	srv := startRollingDeployCluster(t, restarts, restarts)
-	rollOut := rolloutBlock(t, "-confirm")
+	rollOut := rolloutWith(t, "-confirm")
 
 	runWithDeployScript(t, srv, fmt.Sprintf(answerOnTerminal, "n", rollOut), 1)
 	checkDeployedTo(t, srv, nil)

@@ -46,7 +46,7 @@ func TestNoGuideOrExampleConnectsToLocalhost(t *testing.T) {
 
 // Unless sudoers has secure_path, the agent's user chooses the PATH with which root starts the script.
 func TestUpgradeScriptSetsItsOwnPath(t *testing.T) {
-	script := testutil.DocBlock(t, "docs/rollouts.md", "apt-get install")
+	script := testutil.DocBlock(t, rollingDeploysPage, "apt-get install")
 	start, _, _ := strings.Cut(script, "apt-get")
 	fixedPath := regexp.MustCompile(`(?m)^export PATH=(/\w+)+(:(/\w+)+)*\s`)
 

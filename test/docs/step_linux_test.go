@@ -191,12 +191,10 @@ func notSucceeded(release string) string {
 		"see the summary or error above", release)
 }
 
-func TestGuideShowsTheFilesOfTheDeploy(t *testing.T) {
-	for name, text := range map[string]string{"deploy.sh": "ln -sfT", "step.sh": "deploy() {"} {
-		got := testutil.DocBlock(t, rollingDeploysPage, text)
-		if want := testutil.ReadDoc(t, "examples/deploy/"+name); got != want {
-			t.Errorf("the guide has this for %s:\n%s\nwant:\n%s", name, got, want)
-		}
+func TestGuideShowsTheScriptOfTheDeploy(t *testing.T) {
+	got := testutil.DocBlock(t, rollingDeploysPage, "ln -sfT")
+	if want := testutil.ReadDoc(t, "examples/deploy/deploy.sh"); got != want {
+		t.Errorf("the guide has this for deploy.sh:\n%s\nwant:\n%s", got, want)
 	}
 }
 

@@ -107,12 +107,12 @@ func testRebootRecipe(t *testing.T, cluster *devcluster.Cluster) {
 func startRebootRecipe(t *testing.T, address, command string) (wait func()) {
 	// The nodes are this machine, so they must never get the guide's own command.
 	const reboot = "/usr/sbin/shutdown -r +1"
-	flags, found := strings.CutSuffix(testutil.DocBlock(t, rolloutsPage, "-id=reboot-12"),
+	flags, found := strings.CutSuffix(testutil.DocBlock(t, rollingPage, "-id=reboot-12"),
 		"'sudo -n "+reboot+"'\n")
 	if !found || strings.Contains(flags, "shutdown") {
 		t.Fatalf("want a recipe whose only command is %q, got:\n%s", reboot, flags)
 	}
-	testutil.DocBlock(t, rolloutsPage, "NOPASSWD: "+reboot+"\n") // sudo allows exactly that
+	testutil.DocBlock(t, rollingPage, "NOPASSWD: "+reboot+"\n") // sudo allows exactly that
 
 	flags = strings.Replace(flags, "-min-healthy-time=2m", "-min-healthy-time="+rebootHealthyTime.String(), 1)
 

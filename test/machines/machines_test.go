@@ -22,7 +22,6 @@ var (
 const (
 	productionPage = "docs/production.md"
 	rollingPage    = "docs/rolling-deploys.md"
-	rolloutsPage   = "docs/rollouts.md"
 	everydayPage   = "docs/everyday.md"
 
 	// waitLimit is many times what a guest needs to boot, because the host may be busy.

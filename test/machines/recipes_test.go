@@ -94,21 +94,21 @@ func checkRestartedInTurn(t *testing.T, c *cluster) {
 // checkUpgradeRecipe follows "Upgrade the agents" under HashiCorp's unit.
 func checkUpgradeRecipe(t *testing.T, c *cluster) {
 	const path = "/usr/local/sbin/upgrade-consul"
-	script := testutil.DocBlock(t, rolloutsPage, "apt-get install")
+	script := testutil.DocBlock(t, rollingPage, "apt-get install")
 	script += "/usr/local/bin/ledger upgraded\necho last line" // the script's PATH lacks that directory
 
 	before := make(map[*guest]string)
 	for _, g := range c.guests {
 		g.writeFile(t, path, script)
 		g.run(t, "chmod 755 "+path)
-		g.writeFile(t, "/etc/sudoers.d/upgrade", testutil.DocBlock(t, rolloutsPage, "NOPASSWD: "+path))
+		g.writeFile(t, "/etc/sudoers.d/upgrade", testutil.DocBlock(t, rollingPage, "NOPASSWD: "+path))
 		before[g] = g.agentInvocation(t)
 	}
 
 	withArgument := c.user.call(t, "consul-exec -service-name=web 'sudo -n -l "+path+" argument'", 2)
 	withArgument.checkStates(t, "web-01 failed, web-02 failed")
 
-	upgrade := c.user.call(t, testutil.DocBlock(t, rolloutsPage, "-id=upgrade-"), 0)
+	upgrade := c.user.call(t, testutil.DocBlock(t, rollingPage, "-id=upgrade-"), 0)
 
 	upgrade.checkOutputs(t, "last line\n$")
 	c.ledger.check(t, "*/upgraded", "web-01/upgraded", "web-02/upgraded")
@@ -122,7 +122,7 @@ func checkUpgradeRecipe(t *testing.T, c *cluster) {
 
 // checkRebootRecipe follows "Reboot the machines". It also checks that a reboot keeps the output of a run.
 func checkRebootRecipe(t *testing.T, c *cluster) {
-	rule := testutil.DocBlock(t, rolloutsPage, "NOPASSWD: /usr/sbin/shutdown")
+	rule := testutil.DocBlock(t, rollingPage, "NOPASSWD: /usr/sbin/shutdown")
 	before := make(map[*guest]string)
 	for _, g := range c.guests {
 		g.writeFile(t, "/etc/sudoers.d/reboot", rule)
@@ -130,7 +130,7 @@ func checkRebootRecipe(t *testing.T, c *cluster) {
 	}
 	c.user.run(t, "consul-exec -id=before-reboot -service-name=web 'echo kept'", 0)
 
-	c.user.run(t, testutil.DocBlock(t, rolloutsPage, "-id=reboot-"), 0)
+	c.user.run(t, testutil.DocBlock(t, rollingPage, "-id=reboot-"), 0)
 
 	checkRestartedInTurn(t, c)
 	for _, g := range c.guests {
