@@ -144,7 +144,7 @@ func foldNumbers(numbers []string) string {
 	var ranges []string
 	for len(numbers) > 0 {
 		length := 1
-		for length < len(numbers) && numbers[length] == successor(numbers[length-1]) {
+		for length < len(numbers) && continuesRange(numbers[:length], numbers[length]) {
 			length++
 		}
 
@@ -156,6 +156,17 @@ func foldNumbers(numbers []string) string {
 		numbers = numbers[length:]
 	}
 	return strings.Join(ranges, ",")
+}
+
+// continuesRange reports whether next can extend a range of consecutive numbers. A padded range cannot
+// change its width, because ClusterShell rejects 01-100.
+func continuesRange(numbers []string, next string) bool {
+	first := numbers[0]
+	isPadded := len(first) > 1 && first[0] == '0'
+	if isPadded && len(next) != len(first) {
+		return false
+	}
+	return next == successor(numbers[len(numbers)-1])
 }
 
 // successor returns the next number, padded to the same width.

@@ -107,6 +107,13 @@ func TestFoldAbbreviatesNames(t *testing.T) {
 	}
 }
 
+func TestFoldKeepsTheWidthOfAPaddedRange(t *testing.T) {
+	names, _ := Parse("web-[01-120]")
+	if got, want := Fold(names), "web-[01-99,100-120]"; got != want {
+		t.Errorf("Fold = %q, want %q", got, want)
+	}
+}
+
 func TestParseReversesFoldForRandomNames(t *testing.T) {
 	layouts := []string{"a%d", "a%02d", "%da", "b-%03d.c2", "%d-7", "a"}
 	random := rand.New(rand.NewPCG(1, 2))
