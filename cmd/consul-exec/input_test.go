@@ -11,13 +11,13 @@ import (
 	"github.com/consulexec/consulexec/exectest"
 )
 
-func TestIgnoredInputIsReportedAndNotConsumed(t *testing.T) {
+func TestIgnoredInputIsRefusedAndNotConsumed(t *testing.T) {
 	t.Parallel()
 
 	const advice = "…-stdin-file=-…</dev/null…\n"
 	refused := outcome{status: 255, stderr: advice}
 	ran := outcome{stdout: fixture.AnyText}
-	warned := outcome{stdout: fixture.AnyText, stderr: "warning: " + advice}
+	refusedInText := outcome{status: 1, stderr: advice}
 
 	tests := []struct {
 		name     string
@@ -32,7 +32,8 @@ func TestIgnoredInputIsReportedAndNotConsumed(t *testing.T) {
 		{name: "raw, open pipe", format: "raw", keepOpen: true, want: refused},
 		{name: "raw, closed pipe", format: "raw", want: ran},
 		{name: "raw, empty file", format: "raw", isFile: true, want: ran},
-		{name: "text, data", format: "text", input: "new\n", want: warned},
+		{name: "text, data", format: "text", input: "new\n", want: refusedInText},
+		{name: "json, file", format: "json", input: "new\n", isFile: true, want: refusedInText},
 		{name: "json, open pipe", format: "json", keepOpen: true, want: ran},
 	}
 	for _, test := range tests {
@@ -93,6 +94,10 @@ func TestLateInputIsReportedWithoutATerminal(t *testing.T) {
 		cmd := newCommand(t, cluster.URL, append(strings.Fields(flags), "cat >app.conf")...)
 		cmd.Stdin = input
 		detachFromTerminal(cmd)
-		checkOutcome(t, cmd, outcome{stdout: fixture.AnyText, stderr: "warning: standard input has data…\n"})
+		want := outcome{status: 3, stdout: fixture.AnyText, stderr: "standard input got data…\n"}
+		if flags == "-format=json" {
+			want.stdout = `……{"type":"summary",…"status":3,"error":"standard input got data…` + "\n"
+		}
+		checkOutcome(t, cmd, want)
 	}
 }

@@ -20,22 +20,15 @@ const inputTimeout = time.Second
 const inputAdvice = "the command does not get it: " +
 	"add -stdin-file=- to pass it on, or </dev/null to ignore it"
 
-const inputWarning = "warning: standard input has data, but " + inputAdvice
+var errLateInput = errors.New("standard input got data during the run, but " + inputAdvice)
 
-// checkIgnoredInput checks for standard input that the command would not receive.
+// checkIgnoredInput refuses standard input that the command would not receive.
 //
-// If a person may be watching, such input is an error. The same applies with -format=raw, which
-// people use in place of ssh. Otherwise the program must work as a drop-in for `consul exec`, so
-// checkIgnoredInput only prints a warning, and does not wait for input to arrive.
+// If a person may be watching, it even refuses an open pipe that has no data yet. The same applies with
+// -format=raw, which people use in place of ssh. Otherwise such a pipe is normal, as under Jenkins or
+// ssh, and [App.hasLateInput] looks at it again after the run.
 func (a *App) checkIgnoredInput() error {
 	if a.Config.HandlesInput {
-		return nil
-	}
-
-	isStrict := a.Config.Format == cmdline.FormatRaw || a.Screen.StderrIsTerminal || hasTerminal()
-	if !isStrict {
-		a.inputDeadline = time.Now().Add(inputTimeout)
-		a.warnOfInput(0)
 		return nil
 	}
 
@@ -47,29 +40,19 @@ func (a *App) checkIgnoredInput() error {
 		}
 		return errors.New("standard input has data, but " + inputAdvice)
 	case stdin.Open:
-		return errors.New("standard input is an open pipe, but " + inputAdvice)
+		if a.Config.Format == cmdline.FormatRaw || a.Screen.StderrIsTerminal || hasTerminal() {
+			return errors.New("standard input is an open pipe, but " + inputAdvice)
+		}
+		a.mayGetInput = true
+		return nil
 	default:
 		return nil
 	}
 }
 
-// warnOfInput prints inputWarning if standard input has data, or if data arrives within timeout. It
-// warns at most once, and only if checkIgnoredInput chose to warn about input instead of refusing
-// it.
-func (a *App) warnOfInput(timeout time.Duration) {
-	if a.inputDeadline.IsZero() || stdin.Peek(a.Stdin, timeout) != stdin.HasData {
-		return
-	}
-
-	a.inputDeadline = time.Time{}
-	a.Screen.Release()
-	a.Screen.Log(inputWarning)
-}
-
-// awaitLateInput waits for the rest of inputTimeout if standard input is an open pipe, and warns if
-// data arrives. A quick run can end before the pipe's writer has written anything.
-func (a *App) awaitLateInput() {
-	a.warnOfInput(time.Until(a.inputDeadline))
+// hasLateInput reports whether data arrived on standard input after checkIgnoredInput.
+func (a *App) hasLateInput() bool {
+	return a.mayGetInput && stdin.Peek(a.Stdin, 0) == stdin.HasData
 }
 
 // hasTerminal reports whether the process has a controlling terminal, even if standard output and

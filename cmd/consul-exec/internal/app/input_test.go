@@ -1,17 +1,18 @@
 package app
 
 import (
+	"fmt"
 	"os"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/cmdline"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/screen"
 )
 
-func TestInputIsNoticedAfterAFastRun(t *testing.T) {
+func TestSlowInputIsRefusedBeforeTheRun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		input, writer, err := os.Pipe()
 		if err != nil {
@@ -20,15 +21,8 @@ func TestInputIsNoticedAfterAFastRun(t *testing.T) {
 		defer input.Close()
 		defer writer.Close()
 
-		var stderr strings.Builder
-		app := &App{
-			Screen:        &screen.Screen{Stderr: &stderr},
-			Stdin:         input,
-			inputDeadline: time.Now().Add(inputTimeout),
-		}
-		time.AfterFunc(300*time.Millisecond, func() { writer.WriteString("new\n") })
-		app.awaitLateInput()
-		app.awaitLateInput()
-		fixture.CheckMatches(t, "stderr", stderr.String(), inputWarning+"\n")
+		app := &App{Config: new(cmdline.Config), Screen: new(screen.Screen), Stdin: input}
+		time.AfterFunc(900*time.Millisecond, func() { writer.WriteString("new\n") })
+		fixture.CheckMatches(t, "the error", fmt.Sprint(app.checkIgnoredInput()), "standard input has data…")
 	})
 }
