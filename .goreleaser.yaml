@@ -54,7 +54,7 @@ nfpms:
     description: Run a command on the nodes of a Consul cluster
     homepage: https://github.com/consulexec/consulexec
     maintainer: The consulexec authors
-    license: MIT AND MPL-2.0 AND BSD-3-Clause # with the modules in THIRD_PARTY_LICENSES
+    license: MIT AND MPL-2.0 AND BSD-3-Clause AND Apache-2.0 # with the modules in THIRD_PARTY_LICENSES
     section: admin
     mtime: "{{ .CommitDate }}"
     contents:

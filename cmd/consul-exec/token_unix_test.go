@@ -9,6 +9,8 @@ import (
 	"os"
 	"testing"
 
+	"github.com/hashicorp/consul/api"
+
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
 	"github.com/consulexec/consulexec/exectest"
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
@@ -79,6 +81,44 @@ func TestTokenPipeIsReadOnce(t *testing.T) {
 	wrapInShell(cmd, `mkfifo pipe; echo piped >pipe & exec "$0" "$@"`)
 
 	checkOutcome(t, cmd, outcome{stdout: "a\n"})
+}
+
+func TestTokenInUTF16IsReadAndRotated(t *testing.T) {
+	t.Setenv("CONSUL_HTTP_TOKEN_FILE", fixture.TempFile(t, fixture.InUTF16("first\n")))
+	path := os.Getenv("CONSUL_HTTP_TOKEN_FILE")
+
+	cluster := fixture.NewCluster(t, fixture.AnsweringNode("a", "", 0))
+	config := api.DefaultConfig()
+	config.Address = cluster.URL
+	client, err := newClient(config)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for _, token := range []string{"first", "second"} {
+		if err := os.WriteFile(path, []byte(fixture.InUTF16(token+"\n")), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		removeFault := requireToken(cluster, token)
+		if _, _, err := client.Catalog().Nodes(nil); err != nil {
+			t.Errorf("with the token %q: %v", token, err)
+		}
+		removeFault()
+	}
+}
+
+func TestTokenOnStandardInputIsNotIgnoredInput(t *testing.T) {
+	t.Parallel()
+
+	cluster := fixture.NewCluster(t, fixture.AnsweringNode("a", "", 0))
+	requireToken(cluster, "mine")
+	path := fixture.TempFile(t, fixture.InUTF16("mine\n"))
+
+	for _, script := range []string{`exec "$0" "$@" <` + path, `cat ` + path + ` | "$0" "$@"`} {
+		cmd := newCommand(t, cluster.URL, "-token-file=/dev/stdin", "x")
+		wrapInShell(cmd, script)
+		checkOutcome(t, cmd, outcome{stdout: fixture.AnyText})
+	}
 }
 
 func TestTokenFileWorksOverASocket(t *testing.T) {

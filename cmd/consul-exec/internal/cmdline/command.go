@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/textfile"
 )
 
 //lint:ignore ST1005 `consul exec` prints exactly these words.
@@ -171,10 +172,11 @@ func (p *parser) readScript(args []string) error {
 		return errors.New("-shell=false can't run a script from standard input")
 	}
 
-	script, err := p.readFile("-")
+	script, err := p.readFile("-", maxInputSize)
 	if err != nil {
-		return fmt.Errorf("read the command: %w", err)
+		return fmt.Errorf("the script on standard input: %w", err)
 	}
+	script = textfile.Decode(script)
 	if script == "" {
 		return errors.New(
 			"standard input is empty: - reads the command from it, as in consul-exec - <script")

@@ -89,7 +89,7 @@ func TestBadSelectionsAreRefused(t *testing.T) {
 		"-nodes=web-[1 x":        `-nodes: "web-[1"`,
 
 		"-nodes-file=" + emptyList + " x":  "-nodes-file: names no node",
-		"-nodes-file=" + brokenList + " x": `-nodes-file: "b[1"`,
+		"-nodes-file=" + brokenList + " x": `-nodes-file: line 2: "b[1"`,
 		"-nodes-file=/nowhere/at/all x":    "-nodes-file: …/nowhere/at/all",
 		"-nodes-file=- x":                  "-nodes-file: names no node",
 
@@ -145,9 +145,9 @@ func TestBadVariablesAndInputAreRefused(t *testing.T) {
 
 		withEnvFile("secret\nb[1\n"):              "-env-file: line 1…NAME=VALUE",
 		withEnvFile("A=1\n# a key\nsecret+/==\n"): "-env-file: line 3",
-		withEnvFile("A=1\nB=secret\x00\n"):        "-env…B…NUL",
-		withEnvFile("A=1\n# B\nB=\"secret\"\n"):   "-env-file: line 3: the value of B is in quotation marks",
-		withEnvFile("A='secret'\n"):               "-env-file: line 1: the value of A is in quotation marks",
+		withEnvFile("A=1\nB=secret\x00\n"):        "-env-file: line 2…NUL",
+		withEnvFile("A=1\n# B\nB=pa$secret\n"):    "-env-file: line 3…single quotes",
+		withEnvFile(" \r\n"):                      "-env-file: is empty",
 
 		"-stdin-file=/nowhere/at/all x": "-stdin-file: …/nowhere/at/all",
 	})

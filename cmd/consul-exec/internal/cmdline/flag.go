@@ -3,8 +3,12 @@ package cmdline
 import (
 	"errors"
 	"flag"
+	"fmt"
 	"io"
 )
+
+// maxPathLength is Linux's limit. It also applies to an address, which may be the path of a socket.
+const maxPathLength = 4096
 
 // A Flag describes one flag of the program. It is an entry in the table [Groups]. Every entry must
 // set Name, Summary, set, and either modes or chooses.
@@ -63,9 +67,9 @@ type Flag struct {
 	// same as omitting the flag.
 	falseCounts bool
 
-	// readsFile is true if the value names a file, and set receives the file's content instead of
-	// its name. The name "-" means standard input.
-	readsFile bool
+	// maxFileSize is not 0 if the value names a file, and set receives the file's content instead of
+	// its name. A file of more bytes is refused. The name "-" means standard input.
+	maxFileSize int
 
 	// isSecret is true if error messages must not include the value. The setter of such a flag must
 	// not return an error, because package flag would add the value to the message.
@@ -138,6 +142,10 @@ func (f Flag) IsPath() bool {
 	return f.Value == "FILE" || f.Value == "DIR"
 }
 
+func (f Flag) readsFile() bool {
+	return f.maxFileSize > 0
+}
+
 // newFlagSet returns a FlagSet that defines the given flags and applies their values to p.
 func (p *parser) newFlagSet(flags []Flag) *flag.FlagSet {
 	set := flag.NewFlagSet("consul-exec", flag.ContinueOnError)
@@ -163,7 +171,10 @@ func (p *parser) apply(f Flag, value string) error {
 	if value == "" && f.NeedsValue() {
 		return errors.New("is empty: is a variable unset?")
 	}
-	if f.readsFile && p.skipsFiles {
+	if (f.IsPath() || f.Value == "ADDRESS") && len(value) > maxPathLength {
+		return fmt.Errorf("is too long: want at most %d bytes", maxPathLength)
+	}
+	if f.readsFile() && p.skipsFiles {
 		return nil
 	}
 
@@ -174,8 +185,9 @@ func (p *parser) apply(f Flag, value string) error {
 			return err
 		}
 	}
-	if f.readsFile {
-		value, err = p.readFile(value)
+	if f.readsFile() {
+		p.fileName = value
+		value, err = p.readFile(value, f.maxFileSize)
 		if err != nil {
 			return err
 		}

@@ -2,10 +2,17 @@ package cmdline
 
 import (
 	"fmt"
-	"io"
 	"os"
 	"path"
 	"slices"
+
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/textfile"
+)
+
+// These limits keep a wrong file, such as /dev/zero, from exhausting the memory.
+const (
+	maxInputSize     = 32 << 20 // for a script or -stdin-file; the library's limit for a whole job
+	maxNodesFileSize = 16 << 20 // room for nodeset.MaxNames names, each with a comment
 )
 
 // stdinPaths are the paths that refer to standard input.
@@ -20,7 +27,7 @@ func isStdinPath(name string) bool {
 // ordinary file name.
 func (g givenFlag) wantsStdin() bool {
 	if g.value == "-" {
-		return g.flag.readsFile
+		return g.flag.readsFile()
 	}
 	return g.flag.IsPath() && isStdinPath(g.value)
 }
@@ -43,15 +50,27 @@ func (p *parser) checkStdinReaders() error {
 	return fmt.Errorf("%s and %s both want standard input: name a file for the first", readers[0], readers[1])
 }
 
-// readFile returns the content of the named file. It reads p.stdin if name is "-" or one of
-// stdinPaths.
-func (p *parser) readFile(name string) (string, error) {
-	if name != "-" && !isStdinPath(name) {
-		content, err := os.ReadFile(name)
-		return string(content), err
+// readFile returns the content of the named file, and fails if it has more than limit bytes. It reads
+// p.stdin if name is "-" or one of stdinPaths.
+func (p *parser) readFile(name string, limit int) (string, error) {
+	if name == "-" || isStdinPath(name) {
+		p.cfg.HandlesInput = true
+		return textfile.Read(p.stdin, limit)
 	}
 
-	p.cfg.HandlesInput = true
-	content, err := io.ReadAll(p.stdin)
-	return string(content), err
+	file, err := os.Open(name)
+	if err != nil {
+		return "", err
+	}
+	defer file.Close()
+	return textfile.Read(file, limit)
+}
+
+// connectionReadsStdin reports whether the Consul client will read one of its files from standard input.
+func (p *parser) connectionReadsStdin() bool {
+	consul := p.cfg.Consul
+	paths := []string{
+		consul.TokenFile, consul.TLSConfig.CAFile, consul.TLSConfig.CertFile, consul.TLSConfig.KeyFile,
+	}
+	return slices.ContainsFunc(paths, isStdinPath)
 }

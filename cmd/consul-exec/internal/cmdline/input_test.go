@@ -63,3 +63,20 @@ func TestNodesFromStandardInputKeepTheirPlace(t *testing.T) {
 		t.Errorf("nodes %q, error %v; want %q", cfg.Nodes, err, want)
 	}
 }
+
+func TestOnlyTextInUTF16IsDecoded(t *testing.T) {
+	const withTail = "\ufeff#!/bin/sh\nexit\n\xff\xfe\x00\r\n"
+
+	scripts := map[string]string{fixture.InUTF16("echo é\n"): "echo é\r\n", withTail: withTail}
+	for input, want := range scripts {
+		if cfg, err := Parse([]string{"-"}, strings.NewReader(input)); err != nil || cfg.Command != want {
+			t.Errorf("the script %q is read as %q, %v; want %q", input, cfg.Command, err, want)
+		}
+	}
+
+	path := fixture.TempFile(t, fixture.InUTF16("A=1\n"))
+	cfg, err := Parse([]string{"-env-file=" + path, "-stdin-file=" + path, "x"}, nil)
+	if err != nil || !slices.Equal(cfg.EnvNames, []string{"A"}) || *cfg.StdinBytes != 12 {
+		t.Errorf("variables %q, error %v; want A, and the 12 bytes of the input unchanged", cfg.EnvNames, err)
+	}
+}

@@ -68,7 +68,7 @@ func findNumberRange(pattern string) string {
 
 	for _, match := range bracketPattern.FindAllStringSubmatch(separated, -1) {
 		brackets := match[1]
-		_, err := nodeset.Parse(brackets)
+		_, err := nodeset.Parse(brackets, 0)
 		isRange := err == nil && strings.ContainsAny(brackets, ",-")
 		if isRange && longNumberPattern.MatchString(brackets) {
 			return brackets

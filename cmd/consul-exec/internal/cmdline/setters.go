@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/consulexec/consulexec"
-	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
 )
 
 // A setter checks and applies the value of a flag.
@@ -93,36 +92,6 @@ func (p *parser) setServicePattern(pattern string) error {
 func (p *parser) setTagPattern(pattern string) error {
 	p.addOption(consulexec.WithTagRegexp(pattern))
 	return checkPattern(pattern, alternativesAdvice)
-}
-
-// addNodes applies -nodes or -nodes-file. It adds the names in list to those from earlier flags.
-func (p *parser) addNodes(list string) error {
-	names, err := parseNodes(list)
-	if err != nil {
-		return err
-	}
-	p.cfg.Nodes = append(p.cfg.Nodes, names...)
-	return nil
-}
-
-// excludeNodes applies -exclude. It adds the names in list to those from earlier -exclude flags.
-func (p *parser) excludeNodes(list string) error {
-	names, err := parseNodes(list)
-	if err != nil {
-		return err
-	}
-	p.cfg.SkipsNodes = true
-	p.cfg.Excluded = append(p.cfg.Excluded, names...)
-	p.addOption(consulexec.WithoutNodes(names...))
-	return nil
-}
-
-func parseNodes(list string) ([]string, error) {
-	names, err := nodeset.Parse(list)
-	if err == nil && len(names) == 0 {
-		return nil, errors.New("names no node")
-	}
-	return names, err
 }
 
 func (p *parser) setBatches(list string) error {

@@ -12,6 +12,11 @@ import (
 	"unicode/utf8"
 )
 
+func parseNames(text string) ([]string, error) {
+	list, err := Parse(text, 0)
+	return list.Names, err
+}
+
 func TestParseExpandsLists(t *testing.T) {
 	tests := []struct {
 		name string
@@ -31,13 +36,17 @@ func TestParseExpandsLists(t *testing.T) {
 			list: "web-[08-10,12].x db[1]",
 			want: "web-08.x web-09.x web-10.x web-12.x db1",
 		},
+		{name: "old Mac line ends", list: "a # c\rb\r", want: "a b"},
+		{name: "concatenated files", list: "\ufeffa\n\ufeff# c\nb\ufeffd", want: "a b d"},
+		{name: "no-break space", list: "a\u00a0b\u00a0# c", want: "a b"},
+		{name: "comment after a comma", list: "a,# c d\nb # \xe9", want: "a b"},
 		{name: "two ranges in a name", list: "r[1-2]-n[3-4]", want: "r1-n3 r1-n4 r2-n3 r2-n4"},
 		{name: "growing width", list: "[98-101]", want: "98 99 100 101"},
 		{name: "largest number", list: fmt.Sprintf("[%d]", math.MaxInt), want: fmt.Sprint(math.MaxInt)},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			got, err := Parse(test.list)
+			got, err := parseNames(test.list)
 			if want := strings.Fields(test.want); err != nil || !slices.Equal(got, want) {
 				t.Errorf("Parse(%q) = %q, %v; want %q", test.list, got, err, want)
 			}
@@ -59,11 +68,15 @@ func TestParseRefusesBadLists(t *testing.T) {
 		{name: "descending range", list: "web-[10-8]", wantErr: `"10-8" is not a range`},
 		{name: "overflow", list: "web-[1-99999999999999999999]", wantErr: "not a range"},
 		{name: "huge product", list: "web-[1-9999][1-9999]", wantErr: "100000"},
+		{name: "many ranges", list: strings.Repeat("w[1-9999] ", 5000), wantErr: "100000 in total"},
+		{name: "many names", list: strings.Repeat("w\n", 1e6), wantErr: "line 100001"},
+		{name: "long name", list: strings.Repeat("[1]", 2000), wantErr: "1024 bytes"},
+		{name: "Latin-1", list: "a\r\ngr\xfcn\r\n", wantErr: `line 2: "gr\xfcn": has a NUL byte or is not UTF-8`},
 		{name: "huge range", list: "web-[1-999999999]", wantErr: "100000"},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			got, err := Parse(test.list)
+			got, err := parseNames(test.list)
 			if got != nil || err == nil || !strings.Contains(err.Error(), test.wantErr) {
 				t.Errorf("Parse(%q) = %q, %v; want an error with %q", test.list, got, err, test.wantErr)
 			}
@@ -89,6 +102,7 @@ func TestFoldAbbreviatesNames(t *testing.T) {
 		"web-1 web-10 web-11 web-2 web-3 web-9":     "web-[1-3,9-11]",
 		"web-8 web-9 web-10 web-08 web-09":          "web-[8-9,08-10]",
 		"web-099 web-100 web-101":                   "web-[099-101]",
+		"web-98 web-99 web-100":                     "web-[98-100]",
 		"web-999 web-1000":                          "web-[999-1000]",
 		"web-00 web-01":                             "web-[00-01]",
 
@@ -108,7 +122,7 @@ func TestFoldAbbreviatesNames(t *testing.T) {
 }
 
 func TestFoldKeepsTheWidthOfAPaddedRange(t *testing.T) {
-	names, _ := Parse("web-[01-120]")
+	names, _ := parseNames("web-[01-120]")
 	if got, want := Fold(names), "web-[01-99,100-120]"; got != want {
 		t.Errorf("Fold = %q, want %q", got, want)
 	}
@@ -135,7 +149,7 @@ func checkRoundTrip(t *testing.T, names []string) {
 	t.Helper()
 
 	folded := Fold(names)
-	got, err := Parse(folded)
+	got, err := parseNames(folded)
 	slices.Sort(got)
 	if want := slices.Sorted(slices.Values(names)); err != nil || !slices.Equal(got, want) {
 		t.Fatalf("Parse(%q) = %q, %v; want %q", folded, got, err, want)
@@ -182,7 +196,7 @@ func TestEscapedNameIsReadAsOneName(t *testing.T) {
 			t.Errorf("Escape(%q) is unchanged, want escapes", name)
 		}
 
-		got, err := Parse("a\n" + escaped + "\nb")
+		got, err := parseNames("a\n" + escaped + "\nb")
 		if want := []string{"a", escaped, "b"}; err != nil || !slices.Equal(got, want) {
 			t.Errorf("a list with %q is read as %q, %v; want %q", name, got, err, want)
 		}
@@ -225,7 +239,7 @@ func FuzzParseReversesFold(f *testing.F) {
 		}
 		slices.Sort(want)
 
-		got, err := Parse(folded)
+		got, err := parseNames(folded)
 		slices.Sort(got)
 		if err != nil || !slices.Equal(got, want) {
 			t.Errorf("Parse(%q) = %q, %v; want %q", folded, got, err, want)
@@ -250,11 +264,7 @@ func FuzzParseReturnsPlainNames(f *testing.F) {
 	}
 
 	f.Fuzz(func(t *testing.T, list string) {
-		if len(list) > 50 {
-			return // a longer list can stand for millions of names
-		}
-
-		names, err := Parse(list)
+		names, err := parseNames(list)
 		if err != nil {
 			if names != nil {
 				t.Errorf("Parse(%q) returns %d names with the error %v, want none", list, len(names), err)
@@ -262,9 +272,8 @@ func FuzzParseReturnsPlainNames(f *testing.F) {
 			return
 		}
 
-		maxEntries := 1 + strings.Count(list, ",") + len(strings.Fields(list))
-		if len(names) > maxEntries*maxNames {
-			t.Errorf("Parse(%q) returns %d names, want at most %d for each entry", list, len(names), maxNames)
+		if len(names) > MaxNames {
+			t.Errorf("Parse(%q) returns %d names, want at most %d", list, len(names), MaxNames)
 		}
 		for _, name := range names {
 			if name == "" || strings.ContainsAny(name, "[], \t\r\n") {

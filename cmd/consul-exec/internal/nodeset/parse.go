@@ -10,80 +10,226 @@ package nodeset
 import (
 	"errors"
 	"fmt"
+	"iter"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/textfile"
 )
 
-// maxNames limits how many names one entry of a list may expand to. It exceeds the size of any
-// Consul datacenter, and keeps a typo such as web-[1-999999999] from exhausting memory.
-const maxNames = 100_000
+// These limits are the same as in the library. They keep a typo such as web-[1-999999999] from exhausting
+// memory.
+const (
+	// MaxNames exceeds the size of any Consul datacenter.
+	MaxNames = 100_000
 
-const byteOrderMark = "\ufeff"
+	maxNameLength = 1 << 10
+)
+
+// rangeCharacters may appear between brackets.
+const rangeCharacters = "0123456789,-"
 
 var (
-	commentPattern = regexp.MustCompile(`(?m)(^|\s)#.*$`)
-
-	// entryPattern matches one entry of a list. A comma inside brackets does not end the entry.
-	entryPattern = regexp.MustCompile(`(?:\[[^\]]*\]|[^\s,])+`)
-
-	// foldedPattern splits an entry at its first pair of brackets, if it has one.
-	foldedPattern = regexp.MustCompile(`^([^\[\]]*)(?:\[([0-9,-]+)\](.*))?$`)
+	errTooMany = fmt.Errorf("too many names: want at most %d in total", MaxNames)
+	errSyntax  = errors.New("want a name, or several as in web-[01-20,22]")
+	errTooLong = fmt.Errorf("the name is too long: want at most %d bytes", maxNameLength)
 )
 
-// Parse returns the names in list, in order. Entries are separated by commas or white space, and
-// may use the folded notation. A "#" at the start of a word begins a comment.
-func Parse(list string) ([]string, error) {
-	list = strings.TrimPrefix(list, byteOrderMark)
-	list = commentPattern.ReplaceAllString(list, "")
+// hostNamePattern is more lenient than DNS, because Consul is too.
+var hostNamePattern = regexp.MustCompile(`^[\pL\pN_]([\pL\pM\pN_.-]*[\pL\pM\pN_])?\.?$`)
 
-	var names []string
-	for _, entry := range entryPattern.FindAllString(list, -1) {
-		expanded, err := expand(entry)
-		if err != nil {
-			return nil, fmt.Errorf("%q: %w", entry, err)
-		}
-		names = append(names, expanded...)
-	}
-	return names, nil
+// A List is a parsed list of names.
+type List struct {
+	Names []string // in order
+	Lines []int    // for each name, the number of its line
+
+	// Comment is the text after "#" if the whole list is a single line.
+	Comment string
 }
 
-// expand returns the names that one entry stands for.
-func expand(entry string) ([]string, error) {
-	match := foldedPattern.FindStringSubmatch(entry)
-	if match == nil {
-		return nil, errors.New("want a name, or several as in web-[01-20,22]")
-	}
-	prefix, ranges, rest := match[1], match[2], match[3]
-	if ranges == "" {
-		return []string{entry}, nil
-	}
+// Parse reads a list. Entries are separated by commas or white space, and may use the folded notation.
+// A "#" at the start of an entry begins a comment, which ends with its line.
+//
+// numEarlier is the number of names from other lists that count toward [MaxNames].
+func Parse(text string, numEarlier int) (List, error) {
+	text = textfile.WithUnixLineEnds(text)
+	isOneLine := !strings.Contains(strings.TrimSpace(text), "\n")
 
-	suffixes, err := expand(rest)
-	if err != nil {
-		return nil, err
-	}
+	var list List
+	lineNumber := 0
+	for line := range strings.Lines(text) {
+		lineNumber++
+		for start, entry := range entries(line) {
+			if strings.HasPrefix(entry, "#") {
+				if isOneLine {
+					list.Comment = line[start+1:]
+				}
+				break
+			}
 
-	var names []string
-	for text := range strings.SplitSeq(ranges, ",") {
-		r, err := parseRange(text)
-		if err != nil {
-			return nil, err
-		}
-
-		// The first condition keeps the product from overflowing.
-		span := r.last - r.first
-		if span >= maxNames || len(names)+(span+1)*len(suffixes) > maxNames {
-			return nil, fmt.Errorf("stands for more than %d names", maxNames)
-		}
-
-		for i := range span + 1 {
-			for _, suffix := range suffixes {
-				names = append(names, prefix+pad(r.first+i, r.width)+suffix)
+			names, err := expand(entry, MaxNames-numEarlier-len(list.Names))
+			if err != nil {
+				return List{}, entryError(text, lineNumber, entry, err)
+			}
+			for _, name := range names {
+				list.Names = append(list.Names, name)
+				list.Lines = append(list.Lines, lineNumber)
 			}
 		}
 	}
-	return names, nil
+	return list, nil
+}
+
+func entryError(text string, lineNumber int, entry string, err error) error {
+	if !strings.Contains(text, "\n") {
+		return fmt.Errorf("%q: %w", textfile.Shorten(entry), err)
+	}
+	return fmt.Errorf("line %d: %q: %w", lineNumber, textfile.Shorten(entry), err)
+}
+
+// IsHostName reports whether name could be the name of a host. Consul accepts other names too, but a
+// word such as ";" or "-web-2" is more likely the syntax of another tool.
+func IsHostName(name string) bool {
+	return hostNamePattern.MatchString(name)
+}
+
+// Mentions returns the names that a comment may contain: its entries, and its words without punctuation.
+func Mentions(comment string) []string {
+	isPunctuation := func(r rune) bool {
+		return !unicode.In(r, unicode.L, unicode.M, unicode.N) && !strings.ContainsRune("_.-", r)
+	}
+
+	var names []string
+	for _, entry := range entries(strings.ReplaceAll(comment, "#", " ")) {
+		expanded, err := expand(entry, MaxNames-len(names))
+		if err != nil {
+			expanded = []string{entry}
+		}
+		for _, name := range expanded {
+			names = append(names, name)
+			for word := range strings.FieldsFuncSeq(name, isPunctuation) {
+				if word = strings.Trim(word, ".-"); word != name {
+					names = append(names, word)
+				}
+			}
+		}
+	}
+	return names
+}
+
+// entries yields the entries of a line, each with its offset. A comma between numbers in brackets does not
+// end an entry. A byte-order mark does, because each of several concatenated files may have one.
+func entries(line string) iter.Seq2[int, string] {
+	return func(yield func(int, string) bool) {
+		start := 0
+		isInBrackets := false
+		for i, r := range line {
+			isSeparator := unicode.IsSpace(r) || r == '\ufeff' || (r == ',' && !isInBrackets)
+			if !isSeparator {
+				isInBrackets = r == '[' || (isInBrackets && strings.ContainsRune(rangeCharacters, r))
+				continue
+			}
+
+			if i > start && !yield(start, line[start:i]) {
+				return
+			}
+			start = i + utf8.RuneLen(r)
+			isInBrackets = false
+		}
+
+		if start < len(line) {
+			yield(start, line[start:])
+		}
+	}
+}
+
+// expand returns the names that one entry stands for. It fails if there are more than limit.
+func expand(entry string, limit int) ([]string, error) {
+	if !utf8.ValidString(entry) || strings.Contains(entry, "\x00") {
+		return nil, errors.New("has a NUL byte or is not UTF-8: save the list as UTF-8")
+	}
+
+	parts, err := splitEntry(entry, limit)
+	if err != nil {
+		return nil, err
+	}
+	return appendNames(nil, nil, parts), nil
+}
+
+// splitEntry returns the parts of the names that entry stands for, each with its alternatives. For
+// "a[1-2]b", the parts are {"a"}, {"1", "2"} and {"b"}.
+func splitEntry(entry string, limit int) ([][]string, error) {
+	var parts [][]string
+	count := 1
+	length := 0 // of the longest name
+	for entry != "" {
+		part, rest, err := cutPart(entry)
+		if err != nil {
+			return nil, err
+		}
+		parts = append(parts, part)
+		entry = rest
+
+		if len(part) > limit/count {
+			return nil, errTooMany
+		}
+		count *= len(part)
+
+		length += len(slices.MaxFunc(part, func(a, b string) int { return len(a) - len(b) }))
+		if length > maxNameLength {
+			return nil, errTooLong
+		}
+	}
+	return parts, nil
+}
+
+// cutPart returns the alternatives for the start of entry, which is either text or a pair of brackets.
+func cutPart(entry string) (part []string, rest string, err error) {
+	end := strings.IndexAny(entry, "[]")
+	if end < 0 {
+		return []string{entry}, "", nil
+	}
+	if end > 0 {
+		return []string{entry[:end]}, entry[end:], nil
+	}
+
+	ranges, rest, isClosed := strings.Cut(entry[1:], "]")
+	if entry[0] != '[' || !isClosed || ranges == "" || strings.Trim(ranges, rangeCharacters) != "" {
+		return nil, "", errSyntax
+	}
+
+	for text := range strings.SplitSeq(ranges, ",") {
+		if len(text) > maxNameLength {
+			return nil, "", errTooLong
+		}
+		r, err := parseRange(text)
+		if err != nil {
+			return nil, "", err
+		}
+		if r.last-r.first >= MaxNames-len(part) {
+			return nil, "", errTooMany
+		}
+		for i := range r.last - r.first + 1 {
+			part = append(part, pad(r.first+i, r.width))
+		}
+	}
+	return part, rest, nil
+}
+
+// appendNames appends each name that consists of prefix and one alternative of each part.
+func appendNames(names []string, prefix []byte, parts [][]string) []string {
+	if len(parts) == 0 {
+		return append(names, string(prefix))
+	}
+
+	for _, alternative := range parts[0] {
+		names = appendNames(names, append(prefix, alternative...), parts[1:])
+	}
+	return names
 }
 
 // A numberRange is an inclusive range of numbers that are padded to a common width.

@@ -1,0 +1,76 @@
+package app
+
+import (
+	"testing"
+	"testing/synctest"
+
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+	"github.com/consulexec/consulexec/exectest"
+)
+
+// withSimilarNames runs a test in a bubble, on a cluster whose names are parts of each other.
+func withSimilarNames(t *testing.T, test func(*testing.T, program)) {
+	t.Parallel()
+
+	synctest.Test(t, func(t *testing.T) {
+		succeeds := exectest.Run(exectest.Answer("", 0))
+		cluster := fixture.NewClusterForIDs(t,
+			exectest.Node("web-1", succeeds, exectest.WithService("api", "prod"),
+				exectest.WithService("api-proxy"), exectest.WithService("db")),
+			exectest.Node("web-10", succeeds, exectest.WithService("api", "preprod"), exectest.WithService("db-2")),
+			exectest.Node("web-2", succeeds),
+			exectest.Node("a.example", succeeds),
+			exectest.Node("aa.example", succeeds),
+			exectest.Node("old-1", succeeds, exectest.Down()),
+			exectest.Node("old-10", succeeds),
+			exectest.Node("odd:1", succeeds),
+		)
+		test(t, program{cluster: cluster})
+	})
+}
+
+// checkRefused checks that a command line exits with 1 and the given message, and only reads from Consul.
+func (p program) checkRefused(t *testing.T, message string, args ...string) {
+	t.Helper()
+
+	before := len(p.cluster.Requests())
+	got := p.run(t, args...)
+	if got.status != statusError || got.stdout != "" || !fixture.Matches(got.stderr, message+"\n") {
+		t.Errorf("%q: got %+v, want the status 1 and only the message %q", args, got, message)
+	}
+	fixture.CheckOnlyReads(t, p.cluster.Requests()[before:])
+}
+
+func TestWordThatIsNoHostNameIsRefused(t *testing.T) {
+	withSimilarNames(t, func(t *testing.T, p program) {
+		for _, line := range []string{"; web-2", "// web-2", "web-10# replaces web-2"} {
+			p.stdin = "web-1\n" + line + "\n"
+			p.checkRefused(t, "-nodes-file=-: line 2: …#…-exclude", "-nodes-file=-", "x")
+		}
+		p.checkRefused(t, `-nodes: "-web-2" …`, "-nodes=web-[1-2],-web-2", "x")
+		p.checkRefused(t, `-nodes: "!" …`, "-nodes=web-[1-2] ! web-2", "-without-discovery", "x")
+
+		p.mustEndWith(t, statusIncomplete, "-nodes=web-1,wbe-2 x")
+		p.mustEndWith(t, statusOK, "-nodes=odd:1 -id=a x")
+		p.cluster.Leave("odd:1")
+		p.mustEndWith(t, statusOK, "-nodes=odd:1 -id=a -only-new x")
+	})
+}
+
+func TestCommentThatHidesANodeIsRefused(t *testing.T) {
+	withSimilarNames(t, func(t *testing.T, p program) {
+		const message = `…: the comment after # hides the node "web-2"…`
+		for _, list := range []string{"web-1 # broken,web-2", "web-1,# note web-[2-3]\n", "web-1 #web-2"} {
+			p.checkRefused(t, message, "-exclude="+list, "x")
+			p.checkRefused(t, message, "-exclude="+list, "-stop=a")
+			p.checkRefused(t, message, "-nodes="+list, "x")
+		}
+
+		for _, list := range []string{"web-1 # web-1 is broken", "web-1 # unlike web-2\nweb-3"} {
+			got := p.run(t, "-nodes=web-[1-3]", "-exclude=web-3", "-exclude="+list, "-list")
+			if got.status != statusOK || got.stdout != "web-2\n" {
+				t.Errorf("-exclude=%q: got %+v, want only web-2", list, got)
+			}
+		}
+	})
+}

@@ -1,0 +1,174 @@
+// Package envfile reads environment variables from a .env file, in the syntax of Docker Compose. It
+// refuses the forms that Compose and a shell would read differently.
+//
+// Errors give a line, but never quote the file, because any part of it may be a secret.
+package envfile
+
+import (
+	"errors"
+	"fmt"
+	"regexp"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/compose-spec/compose-go/v2/dotenv"
+
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/textfile"
+)
+
+const (
+	// MaxSize limits the bytes of a file, including the values that replace its references. By default,
+	// Linux allows a program half as much for its whole environment.
+	MaxSize = 4 << 20
+
+	maxAssignments = 10_000
+	maxValueSize   = 128 << 10 // Linux's limit for one variable
+)
+
+// assignmentPattern matches an assignment up to the end of its last line. Its groups are the name, and
+// the value with any quotes. Package dotenv would also accept a name alone, and text after a closing
+// quote, and it overlooks a comment that follows a tab or an empty value.
+var assignmentPattern = regexp.MustCompile(`^(?:export[ \t]+)?([A-Za-z_]\w*)[ \t]*=(?:` +
+	`[ \t]+#(?:[ \t].*)?|` + // only a comment
+	`[ \t]*('[^']*'|"(?s:\\.|[^"\\])*"|[^'" \t\n].*?|)(?:[ \t]+#.*|[ \t]*)` +
+	`)(?:\n|$)`)
+
+// quotedStartPattern matches the start of an assignment whose value is in quotes.
+var quotedStartPattern = regexp.MustCompile(`^(?:export[ \t]+)?[A-Za-z_]\w*[ \t]*=[ \t]*['"]`)
+
+// A doubt is a form of value that has more than one plausible meaning, unless it is in single quotes.
+type doubt struct {
+	pattern *regexp.Regexp // matches the value with its quotes
+	cause   string
+}
+
+var doubts = []doubt{
+	{regexp.MustCompile(`\$\$|^\$['"]|^([^"].*)?\\\$`), "has a $ that may be literal"},
+	{regexp.MustCompile("\\$\\(|`.*`"), "has a command, which would not be run"},
+	{regexp.MustCompile(`\$\{\w*([^\w}]|$)`), "has ${ without a plain name"},
+	{regexp.MustCompile(`^([^"].*)?\\( |$)`), "has a backslash before a space or the end of the line"},
+	{
+		regexp.MustCompile(`^"([A-Za-z]:(\\[^\\].*)?\\n|(?s:\\.|[^\\])*\\[abfrtv0\n` + "`])"),
+		"has a backslash that may be literal",
+	},
+	{regexp.MustCompile(`^[“”„‘’]`), "begins with a typographic quote"},
+	{regexp.MustCompile(`^=$`), "may be the end of the previous line's value"},
+}
+
+// Parse adds the variables in text to variables. A value may refer to the variables that are in the map
+// by then, but not to the environment of this process.
+func Parse(text string, variables map[string]string) error {
+	text = textfile.WithUnixLineEnds(text)
+	p := &parser{variables: variables, size: len(text)}
+
+	const blanks = " \t\n\f\u00a0" + textfile.ByteOrderMark
+	rest := strings.TrimLeft(text, blanks)
+	if rest == "" {
+		return errors.New("is empty: did the command that writes it fail?")
+	}
+
+	for ; rest != ""; rest = strings.TrimLeft(rest, blanks) {
+		if strings.HasPrefix(rest, "#") {
+			_, rest, _ = strings.Cut(rest, "\n")
+			continue
+		}
+
+		length, err := p.assign(rest)
+		if err != nil {
+			line := 1 + strings.Count(text[:len(text)-len(rest)], "\n")
+			return fmt.Errorf("line %d: %w", line, err)
+		}
+		rest = rest[length:]
+	}
+	return nil
+}
+
+// A parser holds the state of one file.
+type parser struct {
+	variables   map[string]string
+	assignments int
+	size        int // see MaxSize
+}
+
+// assign carries out the assignment at the start of text, and returns the length of its lines.
+func (p *parser) assign(text string) (length int, err error) {
+	p.assignments++
+	if p.assignments > maxAssignments {
+		return 0, fmt.Errorf("too many variables: want at most %d", maxAssignments)
+	}
+
+	match := assignmentPattern.FindStringSubmatch(text)
+	if match == nil && quotedStartPattern.MatchString(text) {
+		return 0, errors.New("the value lacks its closing quote, or text follows that quote")
+	}
+	if match == nil {
+		return 0, errors.New("want NAME=VALUE, with a name of letters, digits and _, " +
+			"and with quotes around a value of several lines")
+	}
+
+	lines, name, value := match[0], match[1], match[2]
+	switch {
+	case len(value) > maxValueSize:
+		return 0, fmt.Errorf("the value is too long: want less than %d KiB", maxValueSize>>10)
+	case !utf8.ValidString(value) || strings.Contains(value, "\x00"):
+		return 0, errors.New("the value has a NUL byte or is not UTF-8: save the file as UTF-8")
+	case strings.HasPrefix(value, "'"):
+		// Package dotenv would take the end of 'C:\dir\' for an escaped quote.
+		p.variables[name] = value[1 : len(value)-1]
+		return len(lines), nil
+	}
+
+	if cause := findDoubt(lines, value); cause != "" {
+		return 0, fmt.Errorf("the value %s: to use it as it is, put it in single quotes", cause)
+	}
+	return len(lines), p.expand(name + "=" + value)
+}
+
+// secondNamePattern matches an unquoted value that ends in what a shell takes for another assignment.
+var secondNamePattern = regexp.MustCompile(`^[^"].*[ \t][A-Za-z_]\w*=`)
+
+// findDoubt returns the reason why value is ambiguous, or "". lines contains its whole assignment.
+func findDoubt(lines, value string) string {
+	for _, d := range doubts {
+		if d.pattern.MatchString(value) {
+			return d.cause
+		}
+	}
+
+	// In "A=#b" the value is "#b", and in "A= # b" it is empty. "A= #b" could be either.
+	_, afterName, _ := strings.Cut(lines, "=")
+	if strings.HasPrefix(value, "#") && !strings.HasPrefix(afterName, "#") {
+		return "may be a comment"
+	}
+	if strings.HasPrefix(lines, "export ") && secondNamePattern.MatchString(value) {
+		return "may include a second variable"
+	}
+	return ""
+}
+
+// expand carries out an assignment whose value may contain escapes and references.
+func (p *parser) expand(assignment string) error {
+	usesUnset := false
+	lookup := func(name string) (string, bool) {
+		value, isSet := p.variables[name]
+		usesUnset = usesUnset || !isSet
+
+		p.size += len(value)
+		if p.size > MaxSize {
+			value = ""
+		}
+		return value, true // with false, package dotenv logs the name, which may be part of a password
+	}
+
+	err := dotenv.ParseWithFormat(strings.NewReader(assignment), "", p.variables, lookup, dotenv.DotEnv)
+	switch {
+	case err != nil: // its text quotes the value
+		return errors.New("the value is invalid: to use it as it is, put it in single quotes")
+	case usesUnset:
+		return errors.New("the value refers with $ to a variable that no earlier line sets: " +
+			"to use it as it is, put it in single quotes")
+	case p.size > MaxSize:
+		return fmt.Errorf("the variables are too large: want at most %d MiB", MaxSize>>20)
+	}
+	return nil
+}

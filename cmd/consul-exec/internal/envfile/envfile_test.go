@@ -1,0 +1,115 @@
+package envfile
+
+import (
+	"fmt"
+	"maps"
+	"strings"
+	"testing"
+
+	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
+)
+
+func TestOrdinaryFormsAreRead(t *testing.T) {
+	const key = "-----BEGIN KEY-----\nc2Vj\nc2VjcmV0cw==\n-----END KEY-----"
+
+	values := map[string]string{ // of A, by the file
+		"A=x":                     "x",
+		"A=":                      "",
+		`A=""`:                    "",
+		"A= # note":               "",
+		"A=old\nA=x":              "x",
+		"  export A = x  ":        "x",
+		"\ufeff# \xe9\r\nA=x\r\n": "x",
+		"# note\rA=x\r":           "x",
+		"A=voilà # it's #12":      "voilà",
+		"A=x\t# costs $5 or $$":   "x",
+		`A="x #y" # "z"`:          "x #y",
+		"A=#x":                    "#x",
+		"A=x#y":                   "x#y",
+		"A=-Xmx1g -Dk=v":          "-Xmx1g -Dk=v",
+		"A=host=db user=x":        "host=db user=x",
+		"A=it's":                  "it's",
+		"A=c2Vj+/==":              "c2Vj+/==",
+		"A=^x$":                   "^x$",
+		`A={"k":"v"}`:             `{"k":"v"}`,
+		`A=C:\new\temp`:           `C:\new\temp`,
+		`A='C:\new\\temp\'`:       `C:\new\\temp\`,
+		`A="C:\\new\\temp"`:       `C:\new\temp`,
+		`A="^\d+\."`:              `^\d+\.`,
+		`A="say \"pa\$\$\""`:      `say "pa$$"`,
+		"A=' $x$$${y} $(z) '":     " $x$$${y} $(z) ",
+		"A=${B}/$B":               "1/1",
+		"A='$B'\nA=\"$A $B\"":     "$B 1",
+
+		"A='" + key + "'": key,
+		`A="` + strings.ReplaceAll(key, "\n", "\r\n") + `"`: key,
+		`A="` + strings.ReplaceAll(key, "\n", `\n`) + `"`:   key,
+	}
+	for text, value := range values {
+		for _, end := range []string{"", "\n", "\n\nB='1'\n"} {
+			got := map[string]string{"B": "1"}
+			err := Parse(text+end, got)
+			if want := map[string]string{"A": value, "B": "1"}; err != nil || !maps.Equal(got, want) {
+				t.Errorf("Parse(%q) = %q, %v; want %q", text+end, got, err, want)
+			}
+		}
+	}
+}
+
+func TestAmbiguousFormsAreRefusedWithTheirLine(t *testing.T) {
+	t.Setenv("OUTSIDE", "secret")
+
+	causes := map[string]string{
+		"secret":              "NAME=VALUE",
+		"A: secret":           "NAME=VALUE",
+		"my-secret=x":         "NAME=VALUE",
+		"secret==":            "previous line",
+		`A="secret"tail`:      "closing quote",
+		`A="secret";`:         "closing quote",
+		"A='secret\nB=1":      "closing quote",
+		`A="{"k":"secret"}"`:  "closing quote",
+		"A= #secret":          "comment",
+		"export A=secret B=1": "second variable",
+		"A=pa$secret":         "no earlier line",
+		`A="${OUTSIDE}"`:      "no earlier line",
+		"A=$A:/secret":        "no earlier line",
+		"A=${B:-secret}":      "plain name",
+		"A=${1}secret":        "invalid",
+		"A=a$$secret":         "literal",
+		`A=\$secret`:          "literal",
+		"A=$(secret)":         "command",
+		"A=x`secret`":         "command",
+		"A=secret \\\nB=1":    "backslash",
+		"A=\"secret \\\nB\"":  "backslash",
+		`A="D:\temp\secret"`:  "backslash",
+		`A="D:\secret\new"`:   "backslash",
+		"A=“secret”":          "typographic",
+		"A=secret\xe9":        "UTF-8",
+		"A='secret\x00'":      "NUL",
+	}
+	for text, cause := range causes {
+		err := Parse("# note\r\nC='1\r\n2'\r\n\r\n"+text, make(map[string]string))
+		fixture.CheckMatches(t, text, fmt.Sprint(err), "line 5: …"+cause+"…")
+		fixture.CheckOmits(t, text, fmt.Sprint(err), "secret")
+	}
+}
+
+func TestFileMayHaveOnlyCommentsButNotBeEmpty(t *testing.T) {
+	for _, text := range []string{"", "\n", "\ufeff \t\r\n"} {
+		fixture.CheckMatches(t, text, fmt.Sprint(Parse(text, nil)), "is empty…")
+	}
+	if err := Parse(strings.Repeat("#\n", 1e6), nil); err != nil {
+		t.Errorf("only comments: %v, want no error", err)
+	}
+}
+
+func TestVariablesAreLimited(t *testing.T) {
+	causes := map[string]string{
+		"A=x\n" + strings.Repeat("A=$A$A\n", 100): "4 MiB",
+		"A=" + strings.Repeat("x", 129<<10):       "128 KiB",
+		strings.Repeat("A=''\n", 10_001):          "10000",
+	}
+	for text, cause := range causes {
+		fixture.CheckContains(t, "the error", fmt.Sprint(Parse(text, make(map[string]string))), cause)
+	}
+}
