@@ -1,9 +1,12 @@
 package app
 
 import (
+	"net/http"
+	"strings"
 	"testing"
 	"testing/synctest"
 
+	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
 	"github.com/consulexec/consulexec/exectest"
 )
@@ -39,6 +42,60 @@ func (p program) checkRefused(t *testing.T, message string, args ...string) {
 		t.Errorf("%q: got %+v, want the status 1 and only the message %q", args, got, message)
 	}
 	fixture.CheckOnlyReads(t, p.cluster.Requests()[before:])
+}
+
+func TestPatternThatIsAlsoANameIsRefused(t *testing.T) {
+	withSimilarNames(t, func(t *testing.T, p program) {
+		messages := map[string]string{
+			"-node=web-1 x":                    "-node=web-1 …also selects web-10: …'^web-1$'…'^web-1'…",
+			"-node=web-1 -list":                "-node=web-1 …",
+			"-node=web-1 -dry-run -id=new x":   "-node=web-1 …",
+			"-node=web-1 -without-discovery x": "-node=web-1 …",
+			"-node=old-1 -without-down x":      "…also selects old-10…",
+			"-node=a.example x":                `…'^a\.example$'…'.*a.example'…`,
+			"-service=db x":                    "…'^db$'…'^db'…",
+			"-service=db -nodes=web-[1,10] x":  "…also selects web-10…",
+			"-service=api -tag=prod x":         "-tag=prod …'^prod$'…'.*prod'…",
+			"-service-name=api -tag=prod x":    "-tag=prod …",
+		}
+		for line, message := range messages {
+			p.checkRefused(t, message, strings.Fields(line)...)
+		}
+
+		for _, flags := range []string{
+			"-node=web", "-node=^web-1", "-node=^web-1$", "-node=web-2", "-node=web-1 -exclude=web-10",
+			"-node=web-1 -nodes=web-[1-2]", "-service=api", "-service=ap", "-service=api -tag=.*prod",
+		} {
+			p.mustEndWith(t, statusOK, flags+" x")
+		}
+	})
+}
+
+func TestPatternInARecordIsNotRefused(t *testing.T) {
+	withSimilarNames(t, func(t *testing.T, p program) {
+		prefix := consulexec.WithPrefix("other")
+		fixture.RunWithID(t, p.cluster, "a", prefix, consulexec.WithNodeRegexp("web-1"))
+		fixture.RunWithID(t, p.cluster, "a", prefix, consulexec.WithNodeRegexp("web-2"))
+		p.mustEndWith(t, statusOK, "-prefix=other -id=a -node=web-1 x")
+		p.checkRefused(t, "-node=old-1 …", "-prefix=other", "-id=a", "-node=old-1", "x")
+
+		fixture.RunWithID(t, p.cluster, "b", consulexec.WithService("api"), consulexec.WithTagRegexp("prod"))
+		p.checkRefused(t, "-node=web-1 …", "-id=undo", "-rollback-of=b", "-node=web-1", "y")
+		p.mustEndWith(t, statusOK, "-id=undo -rollback-of=b -service-name=api -tag=prod y")
+	})
+}
+
+func TestOutageDoesNotSkipTheCheckOfAPattern(t *testing.T) {
+	withSimilarNames(t, func(t *testing.T, p program) {
+		p.cluster.Fault(exectest.Fault{
+			Match: exectest.Path("GET", "/v1/"),
+			Do:    exectest.Respond(http.StatusInternalServerError, "No cluster leader"),
+		})
+
+		got := p.mustEndWith(t, statusError, "-id=a -node=web-1 -format=json x")
+		fixture.CheckMatches(t, "stdout", got.stdout, `{"type":"summary"…"retryable":true…"error_problems":[…"unavailable"…`+"\n")
+		fixture.CheckOnlyReads(t, p.cluster.Requests())
+	})
 }
 
 func TestWordThatIsNoHostNameIsRefused(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/consulexec/consulexec"
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/nodeset"
 )
 
@@ -29,6 +30,42 @@ var (
 
 	globReplacer = strings.NewReplacer(".", `\.`, "*", ".*", "?", ".")
 )
+
+// A Pattern is the value of -node, -service or -tag.
+type Pattern struct {
+	Flag string // without the dash
+	Text string
+}
+
+// Option returns the library's option for the pattern.
+func (p Pattern) Option() consulexec.Option {
+	switch p.Flag {
+	case "node":
+		return consulexec.WithNodeRegexp(p.Text)
+	case "service":
+		return consulexec.WithServiceIDRegexp(p.Text)
+	default:
+		return consulexec.WithTagRegexp(p.Text)
+	}
+}
+
+// OptionName returns the name of the function that makes [Pattern.Option].
+func (p Pattern) OptionName() string {
+	return FlagNamed(p.Flag).option
+}
+
+// LooksLikeName reports whether the pattern has no special characters other than dots, which are common
+// in names.
+func (p Pattern) LooksLikeName() bool {
+	withoutDots := strings.ReplaceAll(p.Text, ".", "")
+	return withoutDots != "" && regexp.QuoteMeta(withoutDots) == withoutDots
+}
+
+func (p *parser) addPattern(flag, text string) {
+	pattern := Pattern{Flag: flag, Text: text}
+	p.cfg.Patterns = append(p.cfg.Patterns, pattern)
+	p.addOption(pattern.Option())
+}
 
 // checkPattern refuses a regular expression that most likely selects more than the user meant. It
 // leaves syntax errors for the library to report. rangeAdvice tells the user what to write instead

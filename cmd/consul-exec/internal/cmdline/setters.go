@@ -74,7 +74,7 @@ func toOption[T any](newOption func(T) consulexec.Option) func(*parser, T) {
 
 func (p *parser) setNodePattern(pattern string) error {
 	p.cfg.NodePattern = pattern
-	p.addOption(consulexec.WithNodeRegexp(pattern))
+	p.addPattern("node", pattern)
 
 	names := strings.Trim(pattern, "^$") // -nodes would treat anchors as part of a name
 	return checkPattern(pattern, "for a range of names, write -nodes="+ShellQuote(names))
@@ -85,12 +85,12 @@ const alternativesAdvice = "write alternatives such as (9|10|11), or name the no
 
 func (p *parser) setServicePattern(pattern string) error {
 	p.cfg.ServicePattern = pattern
-	p.addOption(consulexec.WithServiceIDRegexp(pattern))
+	p.addPattern("service", pattern)
 	return checkPattern(pattern, alternativesAdvice)
 }
 
 func (p *parser) setTagPattern(pattern string) error {
-	p.addOption(consulexec.WithTagRegexp(pattern))
+	p.addPattern("tag", pattern)
 	return checkPattern(pattern, alternativesAdvice)
 }
 
