@@ -131,3 +131,14 @@ func TestCommentThatHidesANodeIsRefused(t *testing.T) {
 		}
 	})
 }
+
+func TestTooFewNodesRunNothing(t *testing.T) {
+	withSimilarNames(t, func(t *testing.T, p program) {
+		got := p.mustEndWith(t, statusError, "-service-name=api -min-nodes=3 x")
+		fixture.CheckContains(t, "stderr", got.stderr, "too few nodes for -min-nodes=3")
+		if n := p.cluster.Executions("web-1"); n > 0 {
+			t.Errorf("web-1 ran %d commands, want none", n)
+		}
+		p.mustEndWith(t, statusOK, "-service-name=api -min-nodes=2 x")
+	})
+}
