@@ -32,7 +32,7 @@ func (a *agent) insertBefore(text, insertion string) {
 }
 
 // applyPatches returns a job of the runner with the agent's patches, and with its own
-// paths for /bin/sh and /dev/shm. The parameters stay as they are.
+// paths for /bin/sh and the places. The parameters stay as they are.
 func (a *agent) applyPatches(job Job) Job {
 	replacer := a.patcher()
 
@@ -49,11 +49,17 @@ func (a *agent) applyPatches(job Job) Job {
 
 // patcher returns what applies the patches to shell text.
 func (a *agent) patcher() *strings.Replacer {
+	// Otherwise a test that runs as root would use the machine's own directories.
+	const placesOfRoot = "/var/lib /var/cache /root"
+	if !strings.Contains(program, placesOfRoot) {
+		a.t.Fatalf("cannot patch the program: it does not contain %q", placesOfRoot)
+	}
+
 	var pairs []string
 	for _, text := range slices.Sorted(maps.Keys(a.patches)) {
 		pairs = append(pairs, text, a.patches[text])
 	}
-	pairs = append(pairs, "/bin/sh", a.shell.path, "/dev/shm", a.shm)
+	pairs = append(pairs, "/bin/sh", a.shell.path, "/dev/shm", a.shm, "/var/tmp", a.varTmp, placesOfRoot, a.varLib)
 	return strings.NewReplacer(pairs...)
 }
 

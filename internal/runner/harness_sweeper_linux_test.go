@@ -37,11 +37,15 @@ func (a *agent) suspendSweeper() {
 	must(a.t, syscall.Mkfifo(fifo, 0o644))
 	a.patch(sweeperSleep, "(echo >>"+filepath.Join(a.root, roundsFile)+"; exec <"+fifo+")")
 
+	// Workspaces expire by their time of modification.
 	a.insertBefore(sweeperAfterUptime, fmt.Sprintf(`
 		if [ -e %s ]; then
+			for kept in "$cx_tmp"/.*.work/kept %s/.*.work/kept %s/.*.work/kept; do
+				[ ! -e "$kept" ] || touch -t 200001010000 "${kept%%/*}"
+			done
 			round=$((round + 1))
 			cx_now=$((cx_now + round * 1000000))
-		fi`, filepath.Join(a.root, expiredFile)))
+		fi`, filepath.Join(a.root, expiredFile), a.varLib, a.varTmp))
 }
 
 // awaitSuspendedSweeper waits until the sweeper has made its first round. It then does not

@@ -16,13 +16,16 @@ var (
 	// runner.
 	plainLauncher = joinFiles("plain.sh")
 
+	// sharedProgram is the text that the runner and the sweeper share. A job contains it only once.
+	sharedProgram = joinFiles("common.sh", "workspace.sh")
+
 	// program is the runner's text without its parameters. main.sh comes last, because it calls
 	// main.
-	program = "cx_child_program=" + quote(joinFiles("child.sh")) + "\n" +
-		"cx_sweeper_program=" + quote(joinFiles("common.sh", "sweeper.sh")) + "\n" +
-		joinFiles("common.sh", "state.sh", "frames.sh", "setup.sh", "refuse.sh", "payload.sh",
-			"script.sh", "start.sh", "output.sh", "live.sh", "stderr.sh", "timer.sh", "kill.sh",
-			"status.sh", "main.sh")
+	program = "cx_shared_program=" + quote(sharedProgram) + "\n" +
+		"cx_child_program=" + quote(joinFiles("child.sh")) + "\n" +
+		"cx_sweeper_program=" + quote(joinFiles("sweeper.sh")) + "\n" +
+		joinFiles("state.sh", "frames.sh", "setup.sh", "refuse.sh", "payload.sh", "script.sh",
+			"start.sh", "output.sh", "live.sh", "stderr.sh", "timer.sh", "kill.sh", "status.sh", "main.sh")
 
 	// readFunctions is the text that a [ReadJob] puts before program. Other jobs never call these
 	// functions, and so leave them out.

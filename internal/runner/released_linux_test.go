@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 )
 
 var renew = flag.Bool("renew", false, "renew testdata/released; only before the first release")
@@ -158,6 +159,51 @@ func TestAnotherReleaseReportsALongStderr(t *testing.T) {
 	})
 }
 
+// sendReleasedScript starts a script with the released runner.
+func sendReleasedScript(a *agent, runID, script string) *startedJob {
+	job := newStartJob(runID, Spec{Command: script})
+	params, _ := decodeParameters(job)
+	released, err := os.ReadFile("testdata/released/job.txt")
+	must(a.t, err)
+
+	code := releasedHeader.ReplaceAllString(string(released), "")
+	job.Args[4] = params.assignments() + code
+	return a.start(job)
+}
+
+func TestSweeperReplacesTheReleasedOneAndRemovesItsScripts(t *testing.T) {
+	inBothKindsOfPlace(t, func(t *testing.T, a *agent, store string) {
+		old := sendReleasedScript(a, newRunID(), leavesBackup)
+		old.checkExit(0, "")
+		a.awaitSuspendedSweeper()
+
+		job := a.startCommand(Spec{Command: leavesBackup})
+
+		job.check("", filesLeftTrailer(store, job.runID))
+		a.startQuery(old.runID, 0).checkExit(0, "")
+		sendReleased(a, job.runID, ActionStatus).checkExit(0, "")
+		a.awaitProcessCount(sweeperProcess+"version=8.*", 0)
+		a.checkNothingIsLeft()
+	})
+}
+
+// The sweeper of another agent removes the state directories of finished runs.
+func TestReleasedSweeperLeavesLeftoversAlone(t *testing.T) {
+	inBothKindsOfPlace(t, func(t *testing.T, a *agent, store string) {
+		job := a.startCommand(Spec{Command: leavesBackup})
+		job.wait()
+		neighbor := a.newNeighbor()
+		neighbor.useSweeperClock()
+		sendReleasedCommand(neighbor, newRunID(), ActionStart, ":").checkExit(0, "")
+
+		neighbor.sweepAt(0)
+		neighbor.setSweeperClock(time.Hour)
+		a.await("the run to be removed", func() bool { return !exists(a.shm, "*"+job.runID+"*") })
+
+		a.checkHasBackup(store, job.runID)
+	})
+}
+
 // The tests above do not cause every marker, such as those of a time limit or a script.
 func TestRunnerStillWritesAllReleasedMarkers(t *testing.T) {
 	if *renew {
@@ -184,13 +230,16 @@ func TestRunnerStillWritesAllReleasedMarkers(t *testing.T) {
 	}
 }
 
+// releasedHeader matches the comment and the parameters with which a file of testdata/released begins.
+var releasedHeader = regexp.MustCompile(`^#.*\n(cx_\w+='.*'\n)*`)
+
 // renewCopy replaces the code in a file of testdata/released, and keeps its comment and parameters.
 func renewCopy(t *testing.T, name, code string) {
 	path := "testdata/released/" + name
 	old, err := os.ReadFile(path)
 	must(t, err)
 
-	header := regexp.MustCompile(`^#.*\n(cx_\w+='.*'\n)*`).FindString(string(old))
+	header := releasedHeader.FindString(string(old))
 	if header == "" {
 		t.Fatalf("%s does not begin with its comment, want that first and then any parameters", path)
 	}

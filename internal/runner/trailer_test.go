@@ -2,6 +2,7 @@ package runner
 
 import (
 	"bytes"
+	"strings"
 	"testing"
 )
 
@@ -35,6 +36,11 @@ func TestTrailerIsFormattedAndParsed(t *testing.T) {
 			name:    "unknown length",
 			trailer: Trailer{Length: -1},
 			text:    "0-",
+		},
+		{
+			name:    "leftovers",
+			trailer: Trailer{FilesLeft: true, StderrCut: true, FilesDir: "/a:b,killed"},
+			text:    "0-0,files_left,stderr_cut:/a:b,killed",
 		},
 		{
 			name: "several flags",
@@ -78,6 +84,9 @@ func TestMalformedTrailerIsRejected(t *testing.T) {
 		{name: "text after the frame", text: "3-99,\x00more"},
 		{name: "unknown flag", text: "3-99,what\x00"},
 		{name: "flag with a suffix", text: "3-99,over_limits\x00"},
+		{name: "directory without leftovers", text: "3-99:/a\x00"},
+		{name: "empty directory", text: "3-99,files_left:\x00"},
+		{name: "directory that is too long", text: "3-99,files_left:" + strings.Repeat("/", 401) + "\x00"},
 		{name: "flags out of order", text: "3-99,over_limit,output_held\x00"},
 	}
 	for _, test := range tests {

@@ -2,6 +2,7 @@ package integration
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -12,6 +13,65 @@ import (
 	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
 	"github.com/consulexec/consulexec/internal/testsupport/testenv"
 )
+
+// startHosts starts a cluster with an agent on each host. The first is the server.
+func startHosts(t *testing.T, hosts ...host) *devcluster.Cluster {
+	t.Helper()
+	needsConsul(t)
+
+	var nodes []devcluster.Node
+	for _, h := range hosts {
+		node := h.node(t.TempDir(), "")
+		if err := trySetup(t, node); err != nil {
+			testenv.Unavailable(t, "this machine cannot imitate the host %s: %v", h.name, err)
+		}
+		nodes = append(nodes, node)
+	}
+	nodes[0].Server = true
+	return startCluster(t, devcluster.Config{Nodes: nodes})
+}
+
+// The interpreter stands in for Node.js, which looks for node_modules in each directory above the script.
+func TestScriptForNodeLoadsNoModuleOfAnotherUser(t *testing.T) {
+	const withPlantedModule = `
+		mount -t tmpfs tmpfs /dev/shm
+		mkdir /dev/shm/node_modules
+		mount -t tmpfs -o mode=755 tmpfs /var/lib
+		cat >/var/lib/node <<'END'
+#!/bin/sh
+dir=$1
+while dir=${dir%/*} && [ "$dir" ]; do
+	[ ! -e "$dir/node_modules" ] || exit 9
+done
+echo "$1"
+END
+		chmod 755 /var/lib/node
+	`
+	const withHome = `
+		export HOME=/var/lib/consul
+		install -d -o $u $HOME
+	`
+	cluster := startHosts(t,
+		host{name: "root", setup: withPlantedModule},
+		host{name: "home", setup: withPlantedModule + asUser + withHome},
+		host{name: "homeless", setup: withPlantedModule + asUser + "export HOME=/nonexistent"})
+
+	result, err := runRecorded(t, cluster.Client("root"), "#!/var/lib/node\n", longAckTimeout)
+
+	checkFinished(t, err)
+	checkNodeCount(t, result, 3)
+	want := map[string]string{
+		"root":     `^/var/lib/\.consulexec-`,
+		"home":     `^/var/lib/consul/\.consulexec-`,
+		"homeless": `not run: .* give the agent a private TMPDIR`,
+	}
+	for _, n := range result.Nodes {
+		isRefused := errors.Is(n.Err, consulexec.ErrNodeRefused)
+		if !regexp.MustCompile(want[n.Node]).Match(n.Output) || isRefused != (n.Node == "homeless") {
+			t.Errorf("wrong result of %s\n got: %s\nwant: %s", n.Node, describeNode(n), want[n.Node])
+		}
+	}
+}
 
 // Each host has a /dev/shm of its own, as separate machines have, and a planted file in it.
 func TestScriptBecomesRootBySudoAndFailsAlikeOnAllMachines(t *testing.T) {
@@ -27,26 +87,14 @@ func TestScriptBecomesRootBySudoAndFailsAlikeOnAllMachines(t *testing.T) {
 		mount -t tmpfs tmpfs /dev/shm
 		echo 'echo planted' >/dev/shm/.env
 	`
-	needsConsul(t)
+	cluster := startHosts(t,
+		host{name: "user-1", setup: withPlantedFile + asUser},
+		host{name: "user-2", setup: withPlantedFile + asUser})
 
-	var nodes []devcluster.Node
-	for _, h := range []host{
-		{name: "root", setup: withPlantedFile},
-		{name: "user", setup: withPlantedFile + asUser},
-	} {
-		node := h.node(t.TempDir(), "")
-		if err := trySetup(t, node); err != nil {
-			testenv.Unavailable(t, "this machine cannot imitate the host %s: %v", h.name, err)
-		}
-		nodes = append(nodes, node)
-	}
-	nodes[0].Server = true
-	cluster := startCluster(t, devcluster.Config{Nodes: nodes})
-
-	result, err := runRecorded(t, cluster.Client("root"), script, longAckTimeout, consulexec.WithArgs("57"))
+	result, err := runRecorded(t, cluster.Client("user-1"), script, longAckTimeout, consulexec.WithArgs("57"))
 
 	checkFinished(t, err)
-	checkNodeCount(t, result, len(nodes))
+	checkNodeCount(t, result, 2)
 	message := regexp.MustCompile(`^/dev/shm/\S+: no such release: 57\n$`)
 	for _, n := range result.Nodes {
 		if n.ExitCode != 3 || !message.Match(n.Output) {

@@ -20,17 +20,24 @@ print_begin() {
 # print_trailer OUTCOME: prints the separate standard error, if any, and then the trailer, which is
 # a frame with the outcome and the flags that are set. If print_trailer fails, the job has no
 # trailer, so the client queries the node again.
-# Reads: cx_is_stderr_cut
+# Reads: cx_is_stderr_cut, cx_shm_state, cx_tmp_state
 print_trailer() {
 	print_stderr || return 1
 
 	cx_trailer=$1
-	for cx_flag in killed timed_out output_held survivors over_limit output_lost start_failed; do
+	for cx_flag in killed timed_out output_held survivors over_limit output_lost start_failed \
+		files_left files_unsaved; do
 		if state_has "$cx_flag"; then
 			cx_trailer=$cx_trailer,$cx_flag
 		fi
 	done
-	print_frame "$cx_trailer${cx_is_stderr_cut:+,stderr_cut}"
+
+	# On a full disk, the file exists but is empty.
+	cx_files_dir=''
+	for cx_copy in "$cx_shm_state" "$cx_tmp_state"; do
+		[ ! -s "$cx_copy/files_left" ] || IFS='' read -r cx_files_dir <"$cx_copy/files_left"
+	done
+	print_frame "$cx_trailer${cx_is_stderr_cut:+,stderr_cut}${cx_files_dir:+:$cx_files_dir}"
 }
 
 # print_stderr: prints a frame with the length of the separate standard error, and then that many

@@ -33,44 +33,21 @@ unpack_payload() {
 }
 
 # choose_payload_place: chooses where to unpack the payload. That is TMPDIR if TMPDIR is private
-# (see is_private_path) or /dev/shm is unusable, and /dev/shm otherwise.
-#
-# Node.js and other tools look for code to load in all directories above a script. Only a private
-# TMPDIR keeps other users from planting code there. If both places are shared, /dev/shm is the
-# better one, because commands are less likely to empty it.
-# Reads: cx_shm, cx_shm_state, cx_tmp, cx_tmp_state
+# or /dev/shm is unusable. Otherwise it is /dev/shm, because commands are less likely to empty that.
+# Reads: cx_real_place, cx_shm, cx_shm_state, cx_tmp, cx_tmp_state
 # Sets: cx_payload_place, cx_payload_state
 choose_payload_place() {
-	# Resolve any links in the script's path, because another user might be able to replace a link.
-	if ! cx_real_tmp=$(cd -P "$cx_tmp" && pwd); then
-		refuse
-	fi
+	is_private_place "$cx_tmp"
+	cx_privacy=$?
+	[ "$cx_privacy" -le 1 ] || refuse
 
-	if ! is_private_path "$cx_real_tmp" && is_same_file "$cx_shm_state/.." "$cx_shm"; then
+	if [ "$cx_privacy" = 1 ] && is_same_file "$cx_shm_state/.." "$cx_shm"; then
 		cx_payload_place=$cx_shm
 		cx_payload_state=$cx_shm_state
 	else
-		cx_payload_place=$cx_real_tmp
+		cx_payload_place=$cx_real_place
 		cx_payload_state=$cx_tmp_state
 	fi
-}
-
-# is_private_path PATH: succeeds if only our user and root can write to the directory PATH and to
-# the directories above it, and none of these is a link. If it cannot tell, it refuses the job.
-# Reads: cx_uid
-is_private_path() {
-	cx_ancestor=$1
-	set --
-	while [ -n "$cx_ancestor" ]; do
-		set -- "$cx_ancestor" "$@"
-		cx_ancestor=${cx_ancestor%/*}
-	done
-
-	# Check from the top down, so that no other user can change a directory that has passed.
-	read_uid
-	cx_unsafe=$(exec find / "$@" -prune \( \
-		! -type d -o -perm -020 -o -perm -002 -o ! -user 0 ! -user "$cx_uid" \) -print) || refuse
-	[ -z "$cx_unsafe" ]
 }
 
 # take_payload: finds the agent's payload file and puts it into the state directory. It fails if

@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/consulexec/consulexec/internal/runner"
 )
 
 const (
@@ -102,6 +104,12 @@ func removeSweeperFiles(args []string) {
 		for _, stateDir := range stateDirs {
 			os.RemoveAll(stateDir)
 			os.RemoveAll(strings.TrimSuffix(stateDir, "-"+checksum) + ".d") // the run's script, if it has one
+		}
+	}
+
+	for _, workspace := range runner.Workspaces() {
+		if _, err := os.Stat(workspace + "/owner-" + checksum); err == nil {
+			os.RemoveAll(workspace)
 		}
 	}
 }
