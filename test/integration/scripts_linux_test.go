@@ -73,6 +73,28 @@ END
 	}
 }
 
+func TestFilesThatAScriptLeavesAreKeptOutsideSharedMemory(t *testing.T) {
+	const script = "#!/bin/sh\n" + `cd "$(dirname "$0")" && echo data >backup.sql`
+	cluster := startHosts(t,
+		host{name: "root"},
+		host{name: "homeless", setup: asUser + "export HOME=/nonexistent"})
+
+	result, err := runRecorded(t, cluster.Client("root"), script, longAckTimeout)
+
+	checkFinished(t, err)
+	checkErrorText(t, result.Err(), "2 of 2 nodes succeeded, but with a problem")
+	place := regexp.MustCompile(`left files in (/(var|tmp)/\S+), which stay there for only a day`)
+	for _, n := range result.Nodes {
+		match := place.FindStringSubmatch(fmt.Sprint(n.Err))
+		if match == nil {
+			t.Fatalf("wrong result of %s\n got: %s\nwant: %s", n.Node, describeNode(n), place)
+		}
+		if data, err := os.ReadFile(match[1] + "/backup.sql"); string(data) != "data\n" {
+			t.Errorf("the backup of %s has %q (%v), want the script's data", n.Node, data, err)
+		}
+	}
+}
+
 // Each host has a /dev/shm of its own, as separate machines have, and a planted file in it.
 func TestScriptBecomesRootBySudoAndFailsAlikeOnAllMachines(t *testing.T) {
 	const script = `#!/bin/sh
