@@ -73,7 +73,7 @@ func (s *Screen) stderrLine(line string) string {
 	if s.StderrIsTerminal {
 		return s.terminalLine(line)
 	}
-	return Escape(lastVersion(line))
+	return Escape(strings.TrimSuffix(line, "\r")) // a log keeps the text before a carriage return too
 }
 
 func (s *Screen) terminalLine(line string) string {

@@ -84,3 +84,16 @@ func TestLogOutputPassesOnlyTheColorsOfTheLineToATerminal(t *testing.T) {
 		}
 	}
 }
+
+func TestLogOutputDropsOverwrittenTextOnlyOnATerminal(t *testing.T) {
+	wants := map[bool]string{true: "a: second\n", false: `a: first\rsecond` + "\n"}
+	for isTerminal, want := range wants {
+		var stderr strings.Builder
+		s := &Screen{Stderr: &stderr, StderrIsTerminal: isTerminal}
+
+		s.LogOutput("a: ", "first\rsecond\r\n")
+		if got := stderr.String(); got != want {
+			t.Errorf("on a terminal: %t; got %q, want %q", isTerminal, got, want)
+		}
+	}
+}
