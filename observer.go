@@ -3,6 +3,7 @@ package consulexec
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"slices"
 	"time"
@@ -185,7 +186,21 @@ func (o *observer) emitProgress(report nodes.Report) {
 		o.log.Debug(words(event.Type),
 			"node", event.Node, "code", report.Node.ExitCode, "reason", event.Err)
 	}
+	if event.Type == EventExit {
+		o.warnOfEarlierLimit(report.Node)
+	}
 	o.emit(event)
+}
+
+// warnOfEarlierLimit queues a warning if the output of a node is cut by a limit that another call
+// with the ID chose. This caller would otherwise take the output for complete.
+func (o *observer) warnOfEarlierLimit(n *nodes.Node) {
+	limit := n.Output.NodeLimit
+	if limit == 0 || limit == o.cfg.Spec.MaxOutput {
+		return
+	}
+	o.queueWarning(n.Name, fmt.Sprintf("the output of %s is truncated to %d bytes, because ", n.Name, limit)+
+		o.cfg.Style.Text("the call that started the command used %s", "WithMaxOutput"))
 }
 
 func (o *observer) emitNodeResult(n NodeResult) {

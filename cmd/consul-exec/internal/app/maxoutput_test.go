@@ -35,3 +35,24 @@ func TestMaxOutputIsNoErrorButIsReported(t *testing.T) {
 		fixture.AnsweringNode("a", "same but a\n", 0),
 		fixture.AnsweringNode("b", "same but b\n", 0))
 }
+
+func TestMaxOutputOfAnEarlierCallIsReported(t *testing.T) {
+	const (
+		flags   = "-id=limited -nodes=a -format=raw"
+		warning = "warning: the output of a is truncated to 5 bytes, " +
+			"because the call that started the command used -max-output\n"
+		replayed = "replayed: a …\n"
+	)
+	withFleet(t, func(t *testing.T, p program) {
+		p.mustEndWith(t, 0, flags+" -max-output=5 x")
+
+		p.check(t,
+			call{flags: flags + " -max-output=5", stdout: "same ", stderr: replayed + "truncated: a …\n"},
+			call{flags: flags + " -max-output=1K", stdout: "same ", stderr: replayed + warning},
+			call{flags: flags, stdout: "same ", stderr: replayed + warning},
+		)
+
+		got := p.mustEndWith(t, 0, "-output-of=limited -format=raw")
+		fixture.CheckMatches(t, "stderr of -output-of", got.stderr, warning)
+	}, fixture.AnsweringNode("a", "same but a\n", 0))
+}
