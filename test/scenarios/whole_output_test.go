@@ -191,7 +191,6 @@ func TestRepeatedCallFailsIfTheOutputThatItCountsOnIsGone(t *testing.T) {
 		{name: "output", command: succeeds, wantErr: true},
 		{name: "output in turn", command: succeeds, options: options{consulexec.WithConcurrency(1)}, wantErr: true},
 		{name: "only stderr", command: printsStderr("e", 0), options: options{consulexec.WithStderr()}, wantErr: true},
-		{name: "no output", command: sleeps(0)},
 		{name: "WithoutReplay", command: succeeds, options: options{consulexec.WithoutReplay()}},
 		{name: "batches", command: succeeds, options: options{batchesOfOne}},
 		{name: "a deploy group", command: succeeds, options: options{inOneGroup}},
@@ -220,6 +219,24 @@ func TestRepeatedCallFailsIfTheOutputThatItCountsOnIsGone(t *testing.T) {
 				})
 			})
 		}
+	}
+}
+
+func TestCommandThatPrintedNothingHasNoOutputToLose(t *testing.T) {
+	t.Parallel()
+	for _, forget := range []func(*cluster, string){(*cluster).RebootWithoutState, (*cluster).KillAgent} {
+		withCluster(t, fleet(sleeps(0)), func(t *testing.T, c *cluster) {
+			c.rollOut()
+			forget(c, "n01")
+
+			repeated := c.rollOut()
+			checkNoError(t, repeated.Err())
+			checkIsMissing(t, repeated.Nodes[0], false)
+
+			fetched, err := c.outputOf()
+			checkNoError(t, err)
+			checkIsMissing(t, fetched.Nodes[0], false)
+		})
 	}
 }
 

@@ -11,6 +11,17 @@ import (
 	"github.com/consulexec/consulexec/exectest"
 )
 
+func TestRepeatedDeployOnlyMentionsThatTheOutputIsGone(t *testing.T) {
+	const flags = "-id=a -nodes=web-1 -deploy-group=web x"
+	withFleet(t, func(t *testing.T, p program) {
+		p.mustEndWith(t, 0, flags)
+		p.cluster.RebootWithoutState("web-1")
+
+		got := p.mustEndWith(t, 0, flags)
+		fixture.CheckContains(t, "stderr", got.stderr, "output is missing: web-1 ran ")
+	})
+}
+
 func TestRepeatedCallFailsIfTheOutputIsGone(t *testing.T) {
 	const (
 		flags = "-id=a -nodes=web-1 "
