@@ -40,7 +40,10 @@ func TestRequireKeys(t *testing.T) {
 		// Tests for the key.
 		{expression: `a in Meta and Meta.a matches x`, want: `a in Meta and not Meta.a not matches x`},
 		{expression: `a not in Meta or Meta.a matches x`, want: `a not in Meta or not Meta.a not matches x`},
-		{expression: `b not in Meta and Meta.a matches x`, want: `b not in Meta and not Meta.a not matches x`},
+		{
+			expression: `b not in Meta and Meta.a matches x`,
+			want:       `b not in Meta and not Meta.a not matches x`,
+		},
 		{expression: `("a" not in Meta or Meta.a == y) and Meta["a"] not matches x`},
 		{expression: `(Meta.a is empty or Meta.a != y) and Meta.a not matches x`},
 		{

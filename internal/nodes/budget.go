@@ -19,9 +19,9 @@ const (
 )
 
 const (
-	// Once the set holds MaxKeptTotal bytes of output and standard error, a node keeps more only
-	// until it has minKeptPerNode of each. This way a large fleet cannot exhaust the memory, and
-	// each node's result still shows some output.
+	// MaxKeptTotal limits the bytes of output and standard error that the set holds. Beyond it, a node
+	// keeps more only until it has minKeptPerNode of each. This way a large fleet cannot exhaust the
+	// memory, and each node's result still shows some output.
 	MaxKeptTotal   = 256 << 20
 	minKeptPerNode = 4 << 10
 

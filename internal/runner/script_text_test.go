@@ -112,7 +112,10 @@ func TestAmbiguousTextIsRefusedWithItsLine(t *testing.T) {
 		{spec: Spec{Command: "a\nb\r\nc\n", AsScript: true, Shell: "/bin/zsh"}},
 		{spec: Spec{Command: "a\nb\r\nc\n"}},
 		{spec: Spec{Command: "a\nb\r\nc\n", Shell: "/bin/sh"}},
-		{spec: Spec{Command: "#!/bin/sh\r\na\r\nb\n"}, want: `line 1 ends in \r\n, as on Windows, but line 3`},
+		{
+			spec: Spec{Command: "#!/bin/sh\r\na\r\nb\n"},
+			want: `line 1 ends in \r\n, as on Windows, but line 3`,
+		},
 		{spec: Spec{Command: "#!/usr/bin/python3\r\na\n"}, want: `line 1 ends in \r\n`},
 		{spec: Spec{Command: "#!/bin/sh\r\r\na\r\r\n"}, want: `line 1 ends in a stray \r`},
 		{spec: Spec{Command: "rm -r /srv/\r"}, want: `line 1 ends in a stray \r`},

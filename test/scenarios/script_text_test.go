@@ -32,7 +32,8 @@ func TestNodesReceiveAScriptFromWindowsCleanAndItsInputUnchanged(t *testing.T) {
 func TestScriptWithMixedLineEndsBeginsNoRun(t *testing.T) {
 	t.Parallel()
 	withCluster(t, fleet(succeeds), func(t *testing.T, c *cluster) {
-		e, err := consulexec.New("#!/bin/sh\necho new >app.conf\r\n", withRunToken(c.client(), withID, onFleet)...)
+		const mixed = "#!/bin/sh\necho new >app.conf\r\n"
+		e, err := consulexec.New(mixed, withRunToken(c.client(), withID, onFleet)...)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -189,8 +189,18 @@ func TestRepeatedCallFailsIfTheOutputThatItCountsOnIsGone(t *testing.T) {
 		wantErr bool
 	}{
 		{name: "output", command: succeeds, wantErr: true},
-		{name: "output in turn", command: succeeds, options: options{consulexec.WithConcurrency(1)}, wantErr: true},
-		{name: "only stderr", command: printsStderr("e", 0), options: options{consulexec.WithStderr()}, wantErr: true},
+		{
+			name:    "output in turn",
+			command: succeeds,
+			options: options{consulexec.WithConcurrency(1)},
+			wantErr: true,
+		},
+		{
+			name:    "only stderr",
+			command: printsStderr("e", 0),
+			options: options{consulexec.WithStderr()},
+			wantErr: true,
+		},
 		{name: "WithoutReplay", command: succeeds, options: options{consulexec.WithoutReplay()}},
 		{name: "batches", command: succeeds, options: options{batchesOfOne}},
 		{name: "a deploy group", command: succeeds, options: options{inOneGroup}},
@@ -207,7 +217,8 @@ func TestRepeatedCallFailsIfTheOutputThatItCountsOnIsGone(t *testing.T) {
 					checkStates(t, repeated, "n01: exit 0")
 					n := repeated.Nodes[0]
 					checkFlag(t, "whether the call fails", repeated.Err() != nil, test.wantErr)
-					checkFlag(t, "ErrOutputMissing", errors.Is(n.Err, consulexec.ErrOutputMissing), test.wantErr)
+					isMissing := errors.Is(n.Err, consulexec.ErrOutputMissing)
+					checkFlag(t, "ErrOutputMissing", isMissing, test.wantErr)
 					checkFlag(t, "OutputMissing", n.OutputMissing, true)
 					checkFlag(t, "Retryable", repeated.Retryable, false)
 					checkNoError(t, c.mustStatus().Err())
