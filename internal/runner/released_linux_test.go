@@ -1,7 +1,7 @@
 package runner
 
 // Each job brings its own runner, so two releases that share a run also share its state directory.
-// testdata/released has the text of a job as the first release sends it. If these tests fail, fix the
+// testdata/released has the text of a job as an earlier release sends it. If these tests fail, fix the
 // runner and not that text: see "Compatibility" in docs/internals/maintaining.md.
 
 import (
@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-var renew = flag.Bool("renew", false, "renew testdata/released; only before the first release")
+var renew = flag.Bool("renew", false, "renew testdata/released; only on the commit of a release")
 
 // releasedSpec is what the released job starts.
 var releasedSpec = Spec{
