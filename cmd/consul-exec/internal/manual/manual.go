@@ -15,7 +15,8 @@ import (
 )
 
 // prose is the manual without the descriptions of the flags. So that [ManPage] can convert it, its
-// Markdown is limited to headings, paragraphs, "- " lists, code blocks and `code`.
+// Markdown is limited to headings, paragraphs, "- " lists, code blocks, `code`, and links to pages in
+// docs. A link must be on one line.
 //
 //go:embed manual.md.tmpl
 var prose string
@@ -132,6 +133,7 @@ func ManPage() string {
 var (
 	codePattern             = regexp.MustCompile("`([^`]*)`")
 	itemPattern             = regexp.MustCompile("^- (`[^`]*`): ")
+	linkPattern             = regexp.MustCompile(`\[([^\]]+)\]\(([\w-]+\.md)[^)]*\)`)
 	leadingDotPattern       = regexp.MustCompile(`(?m)^\.`)
 	headingParagraphPattern = regexp.MustCompile(`(?m)^(\.S[HS] .*\n)\.PP\n`)
 
@@ -158,6 +160,7 @@ func roffLine(line string) string {
 }
 
 func roffText(markdown string) string {
+	markdown = linkPattern.ReplaceAllString(markdown, "$1 (docs/$2)")
 	return codePattern.ReplaceAllString(escapeRoff(markdown), `\fB$1\fR`)
 }
 

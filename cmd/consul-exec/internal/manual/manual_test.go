@@ -55,3 +55,9 @@ func TestHelpFits80Columns(t *testing.T) {
 		}
 	}
 }
+
+func TestManPageNamesTheTargetOfEachLink(t *testing.T) {
+	page := ManPage()
+	fixture.CheckContains(t, "the man page", page, "states (docs/reliability.md)")
+	fixture.CheckOmits(t, "the man page", page, "](")
+}
