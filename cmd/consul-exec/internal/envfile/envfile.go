@@ -51,6 +51,7 @@ var doubts = []doubt{
 		regexp.MustCompile(`^"([A-Za-z]:(\\[^\\].*)?\\n|(?s:\\.|[^\\])*\\[abfrtv0\n` + "`])"),
 		"has a backslash that may be literal",
 	},
+	{regexp.MustCompile(`^([^"].*)?[^\PZ ]#`), "has a # after an unusual space, which may begin a comment"},
 	{regexp.MustCompile(`^[“”„‘’]`), "begins with a typographic quote"},
 	{regexp.MustCompile(`^=$`), "may be the end of the previous line's value"},
 }
