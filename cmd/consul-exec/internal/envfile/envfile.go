@@ -25,16 +25,35 @@ const (
 	maxValueSize   = 128 << 10 // Linux's limit for one variable
 )
 
-// assignmentPattern matches an assignment up to the end of its last line. Its groups are the name, and
-// the value with any quotes. Package dotenv would also accept a name alone, and text after a closing
-// quote, and it overlooks a comment that follows a tab or an empty value.
-var assignmentPattern = regexp.MustCompile(`^(?:export[ \t]+)?([A-Za-z_]\w*)[ \t]*=(?:` +
-	`[ \t]+#(?:[ \t].*)?|` + // only a comment
-	`[ \t]*('[^']*'|"(?s:\\.|[^"\\])*"|[^'" \t\n].*?|)(?:[ \t]+#.*|[ \t]*)` +
+// blank matches white space within a line. It includes the no-break space, which web pages and some
+// keyboards put where a space was meant.
+const blank = `[\t\v\f\pZ]`
+
+// assignmentStart matches an assignment up to its "=". Its group is the name.
+const assignmentStart = `^(?:export` + blank + `+)?([A-Za-z_]\w*)` + blank + `*=`
+
+// assignmentPattern matches an assignment up to the end of its last line. Its groups are the name, the
+// value with any quotes, and the comment after a value. Package dotenv would also accept a name alone,
+// and text after a closing quote, and it overlooks a comment that follows a tab or an empty value.
+var assignmentPattern = regexp.MustCompile(assignmentStart + `(?:` +
+	blank + `+#(?:` + blank + `.*)?|` + // only a comment
+	blank + `*('[^']*'|"(?s:\\.|[^"\\])*"|[^'"\s\v\pZ].*?|)(?:` + blank + `*[ \t](#.*)|` + blank + `*)` +
 	`)(?:\n|$)`)
 
 // quotedStartPattern matches the start of an assignment whose value is in quotes.
-var quotedStartPattern = regexp.MustCompile(`^(?:export[ \t]+)?[A-Za-z_]\w*[ \t]*=[ \t]*['"]`)
+var quotedStartPattern = regexp.MustCompile(assignmentStart + blank + `*['"]`)
+
+// These replacers act on a value in double quotes. Their first pair skips an escaped backslash.
+var (
+	// escapeHider hides the characters that a backslash has made literal.
+	escapeHider = strings.NewReplacer(`\\`, `\\`, `\$`, `\_`, "\\`", `\_`)
+
+	// backquoteUnescaper resolves an escape that package dotenv lacks. Without it, no spelling would be
+	// left for a value with both a single quote and backquotes.
+	backquoteUnescaper = strings.NewReplacer(`\\`, `\\`, "\\`", "`")
+)
+
+var errEncoding = errors.New("has a NUL byte or is not UTF-8: save the file as UTF-8")
 
 // A doubt is a form of value that has more than one plausible meaning, unless it is in single quotes.
 type doubt struct {
@@ -48,7 +67,7 @@ var doubts = []doubt{
 	{regexp.MustCompile(`\$\{\w*([^\w}]|$)`), "has ${ without a plain name"},
 	{regexp.MustCompile(`^([^"].*)?\\( |$)`), "has a backslash before a space or the end of the line"},
 	{
-		regexp.MustCompile(`^"([A-Za-z]:(\\[^\\].*)?\\n|(?s:\\.|[^\\])*\\[abfrtv0\n` + "`])"),
+		regexp.MustCompile(`^"(([A-Za-z]:(\\[^\\].*)?|\\\\[^\\]+)\\n|(?s:\\.|[^\\])*\\[abfrtv0\n])`),
 		"has a backslash that may be literal",
 	},
 	{regexp.MustCompile(`^([^"].*)?[^\PZ ]#`), "has a # after an unusual space, which may begin a comment"},
@@ -99,6 +118,9 @@ func (p *parser) assign(text string) (length int, err error) {
 	}
 
 	match := assignmentPattern.FindStringSubmatch(text)
+	if line, _, _ := strings.Cut(text, "\n"); match == nil && !isText(line) {
+		return 0, errEncoding
+	}
 	if match == nil && quotedStartPattern.MatchString(text) {
 		return 0, errors.New("the value lacks its closing quote, or text follows that quote")
 	}
@@ -107,29 +129,49 @@ func (p *parser) assign(text string) (length int, err error) {
 			"and with quotes around a value of several lines")
 	}
 
-	lines, name, value := match[0], match[1], match[2]
+	lines, name, value, comment := match[0], match[1], match[2], match[3]
 	switch {
 	case len(value) > maxValueSize:
 		return 0, fmt.Errorf("the value is too long: want less than %d KiB", maxValueSize>>10)
-	case !utf8.ValidString(value) || strings.Contains(value, "\x00"):
-		return 0, errors.New("the value has a NUL byte or is not UTF-8: save the file as UTF-8")
+	case !isText(value):
+		return 0, errEncoding
 	case strings.HasPrefix(value, "'"):
 		// Package dotenv would take the end of 'C:\dir\' for an escaped quote.
 		p.variables[name] = value[1 : len(value)-1]
 		return len(lines), nil
 	}
 
-	if cause := findDoubt(lines, value); cause != "" {
-		return 0, fmt.Errorf("the value %s: to use it as it is, put it in single quotes", cause)
+	if cause := findDoubt(lines, value, comment); cause != "" {
+		return 0, valueError(value, cause)
 	}
-	return len(lines), p.expand(name + "=" + value)
+	return len(lines), p.expand(name, value)
 }
+
+func isText(text string) bool {
+	return utf8.ValidString(text) && !strings.Contains(text, "\x00")
+}
+
+// valueError returns an error that gives the cause, and tells how to make value literal.
+func valueError(value, cause string) error {
+	quotes := "single quotes"
+	if strings.Contains(value, "'") {
+		quotes = "double quotes, with a backslash before each $, `, \" and \\"
+	}
+	return fmt.Errorf("the value %s: to use it as it is, put it in %s", cause, quotes)
+}
+
+// exportPattern matches the start of an assignment that was written for a shell.
+var exportPattern = regexp.MustCompile(`^export` + blank)
 
 // secondNamePattern matches an unquoted value that ends in what a shell takes for another assignment.
 var secondNamePattern = regexp.MustCompile(`^[^"].*[ \t][A-Za-z_]\w*=`)
 
 // findDoubt returns the reason why value is ambiguous, or "". lines contains its whole assignment.
-func findDoubt(lines, value string) string {
+func findDoubt(lines, value, comment string) string {
+	isQuoted := strings.HasPrefix(value, `"`)
+	if isQuoted {
+		value = escapeHider.Replace(value)
+	}
 	for _, d := range doubts {
 		if d.pattern.MatchString(value) {
 			return d.cause
@@ -141,14 +183,26 @@ func findDoubt(lines, value string) string {
 	if strings.HasPrefix(value, "#") && !strings.HasPrefix(afterName, "#") {
 		return "may be a comment"
 	}
-	if strings.HasPrefix(lines, "export ") && secondNamePattern.MatchString(value) {
+
+	// In A={"color": "dark #123"}, Compose would end the value at the "#".
+	for _, quote := range []string{`"`, "'"} {
+		if !isQuoted && strings.Count(value, quote)%2 == 1 && strings.Contains(comment, quote) {
+			return "has a # between quotes, which may not be a comment"
+		}
+	}
+
+	if exportPattern.MatchString(lines) && secondNamePattern.MatchString(value) {
 		return "may include a second variable"
 	}
 	return ""
 }
 
 // expand carries out an assignment whose value may contain escapes and references.
-func (p *parser) expand(assignment string) error {
+func (p *parser) expand(name, value string) error {
+	if strings.HasPrefix(value, `"`) {
+		value = backquoteUnescaper.Replace(value)
+	}
+
 	usesUnset := false
 	lookup := func(name string) (string, bool) {
 		value, isSet := p.variables[name]
@@ -161,13 +215,13 @@ func (p *parser) expand(assignment string) error {
 		return value, true // with false, package dotenv logs the name, which may be part of a password
 	}
 
-	err := dotenv.ParseWithFormat(strings.NewReader(assignment), "", p.variables, lookup, dotenv.DotEnv)
+	assignment := strings.NewReader(name + "=" + value)
+	err := dotenv.ParseWithFormat(assignment, "", p.variables, lookup, dotenv.DotEnv)
 	switch {
 	case err != nil: // its text quotes the value
-		return errors.New("the value is invalid: to use it as it is, put it in single quotes")
+		return valueError(value, "is invalid")
 	case usesUnset:
-		return errors.New("the value refers with $ to a variable that no earlier line sets: " +
-			"to use it as it is, put it in single quotes")
+		return valueError(value, "refers with $ to a variable that no earlier line sets")
 	case p.size > MaxSize:
 		return fmt.Errorf("the variables are too large: want at most %d MiB", MaxSize>>20)
 	}

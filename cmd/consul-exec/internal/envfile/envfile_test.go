@@ -3,6 +3,7 @@ package envfile
 import (
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"strings"
 	"testing"
 
@@ -24,6 +25,8 @@ func TestOrdinaryFormsAreRead(t *testing.T) {
 		"A=voilà # it's #12":      "voilà",
 		"A=x\t# costs $5 or $$":   "x",
 		`A="x #y" # "z"`:          "x #y",
+		"A=\u00a0'$x'\u00a0":      "$x",
+		`A=say "x" # "y"`:         `say "x"`,
 		"A=#x":                    "#x",
 		"A=x#y":                   "x#y",
 		"A=-Xmx1g -Dk=v":          "-Xmx1g -Dk=v",
@@ -84,6 +87,13 @@ func TestAmbiguousFormsAreRefusedWithTheirLine(t *testing.T) {
 		"A=\"secret \\\nB\"":   "backslash",
 		`A="D:\temp\secret"`:   "backslash",
 		`A="D:\secret\new"`:    "backslash",
+		`A="\\secret\new"`:     "backslash",
+		`A={"k": "secret #1"}`: "between quotes",
+		"A=-Dk='secret #1'":    "between quotes",
+		"A=\u00a0'secret'tail": "closing quote",
+		"export\tA=secret B=1": "second variable",
+		"A=it's $secret":       "double quotes",
+		"A\x00=\x00secret":     "UTF-8",
 		"A=“secret”":           "typographic",
 		"A=secret\xe9":         "UTF-8",
 		"A='secret\x00'":       "NUL",
@@ -92,6 +102,31 @@ func TestAmbiguousFormsAreRefusedWithTheirLine(t *testing.T) {
 		err := Parse("# note\r\nC='1\r\n2'\r\n\r\n"+text, make(map[string]string))
 		fixture.CheckMatches(t, text, fmt.Sprint(err), "line 5: …"+cause+"…")
 		fixture.CheckOmits(t, text, fmt.Sprint(err), "secret")
+	}
+}
+
+// The errors and the changelog promise that these two ways of quoting keep a value as it is.
+func TestEveryValueCanBeQuoted(t *testing.T) {
+	pieces := strings.Split("$|$|{|}|(|)|`|'|\"|\\|\\|#| |\t|\n|=|B|n|t|0|C:|é", "|")
+	escaper := strings.NewReplacer("$", `\$`, "`", "\\`", `"`, `\"`, `\`, `\\`)
+
+	random := rand.New(rand.NewPCG(1, 2))
+	for range 10_000 {
+		var value string
+		for range random.IntN(8) {
+			value += pieces[random.IntN(len(pieces))]
+		}
+
+		texts := []string{`A="` + escaper.Replace(value) + `"`}
+		if !strings.Contains(value, "'") {
+			texts = append(texts, "A='"+value+"'")
+		}
+		for _, text := range texts {
+			got := map[string]string{"B": "1"}
+			if err := Parse(text, got); err != nil || got["A"] != value {
+				t.Fatalf("Parse(%q) = %q, %v; want %q", text, got["A"], err, value)
+			}
+		}
 	}
 }
 
