@@ -34,6 +34,7 @@ type storedGroup struct {
 	Runs    [][]byte
 	Unended [][]byte       `json:",omitempty"`
 	Changed []storedChange `json:",omitempty"`
+	Names   []string       `json:",omitempty"`
 }
 
 // A storedChange lists all nodes that have the same Change.
@@ -44,7 +45,12 @@ type storedChange struct {
 
 // Marshal returns the value to store in the group's key. Equal groups produce equal values.
 func (g Group) Marshal() []byte {
-	stored := storedGroup{Version: version, Runs: storeIDs(g.Runs), Unended: storeIDs(g.Unended)}
+	stored := storedGroup{
+		Version: version,
+		Runs:    storeIDs(g.Runs),
+		Unended: storeIDs(g.Unended),
+		Names:   g.Names,
+	}
 
 	compare := func(a, b nameHash) int { return bytes.Compare(a[:], b[:]) }
 	indexes := make(map[Change]int)
@@ -61,6 +67,12 @@ func (g Group) Marshal() []byte {
 
 	value, _ := json.Marshal(stored) // no field can fail to encode
 	return value
+}
+
+// storedSize returns how many bytes a name takes up in the stored list of names.
+func storedSize(name string) int {
+	quoted, _ := json.Marshal(name) // a string cannot fail to encode
+	return len(quoted) + len(",")
 }
 
 func storeIDs(ids []string) [][]byte {
@@ -101,7 +113,10 @@ func Parse(value []byte) (Group, error) {
 	if err != nil {
 		return Group{}, err
 	}
-	return Group{Runs: runs, Unended: unended, Changed: changed}, nil
+
+	// The names need no check, because a name counts only if its hash is that of a changed node.
+	names := append([]string(nil), stored.Names...)
+	return Group{Runs: runs, Unended: unended, Changed: changed, Names: names}, nil
 }
 
 func parseIDs(stored [][]byte, limit int) ([]string, error) {

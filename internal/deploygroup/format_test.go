@@ -43,6 +43,7 @@ func TestLargestGroupFits(t *testing.T) {
 		Runs:    slices.Repeat(longID, maxRuns),
 		Unended: slices.Repeat(longID, maxUnended),
 		Changed: make(Changes),
+		Names:   []string{strings.Repeat("x", maxNamesSize)},
 	}
 	for i, name := range numbered(maxChanges) {
 		group.Changed[hashOf(name)] = Change{Instances: web, Passing: i % 100}

@@ -16,6 +16,10 @@ const (
 	// Normally a group forgets the nodes that have left the catalog only after a run succeeds. If
 	// it has more than maxChanges nodes, it forgets them without waiting for a success.
 	maxChanges = 25_000
+
+	// maxNamesSize limits the stored size of Group.Names, in bytes. It allows for several hundred
+	// names. Any further nodes get aliases.
+	maxNamesSize = 16 << 10
 )
 
 // A Run is what the record of an earlier run says about it.
@@ -34,6 +38,7 @@ type History struct {
 	Newest     *Run     // nil if the group has no run, or its newest run is the call's own
 	RolledBack *Run     // nil unless the call is a rollback
 	Unended    []string // the runs whose commands may be running now, oldest first
+	Recorded   []string // the names of the nodes in the records of all those runs
 }
 
 // A Catalog is what a call found in Consul's catalog.
@@ -75,7 +80,12 @@ func (h History) After(id string, catalog Catalog) Group {
 		runs = slices.Delete(runs, 2, 3) // keep the deploy, and the rollback that superseded it
 	}
 	numForgotten := max(0, len(h.Unended)-maxUnended)
-	return Group{Runs: append(runs, id), Unended: h.Unended[numForgotten:], Changed: changed}
+	return Group{
+		Runs:    append(runs, id),
+		Unended: h.Unended[numForgotten:],
+		Changed: changed,
+		Names:   h.namesToStore(changed, catalog),
+	}
 }
 
 // changesAfterNewest returns the stored changes, updated with what the newest run did.

@@ -213,14 +213,3 @@ func TestGroupStaysWithinItsLimits(t *testing.T) {
 		t.Errorf("got the unended runs %q, want all but the oldest", group.Unended)
 	}
 }
-
-func TestLeftOutNamesWhatItCanAndCountsTheRest(t *testing.T) {
-	changes := changesOf(byName{"a": changed, "b": suspect, "c": changed, "d": resolved, "gone": changed})
-	atRisk := changes.AtRisk(nil, nil)
-
-	names, numUnknown := atRisk.LeftOut([]string{"c"}, []string{"b", "a", "b", "c", "d", "e"})
-
-	if !slices.Equal(names, []string{"a", "b"}) || numUnknown != 1 {
-		t.Errorf("got %q and %d more, want a, b and 1 more", names, numUnknown)
-	}
-}

@@ -75,6 +75,12 @@ func (p *Predecessor) Dropped() []string {
 	return names
 }
 
+// names returns the names that calls of the run started, selected or excluded. The names of the
+// started nodes come first, because their spelling is certain.
+func (p *Predecessor) names() []string {
+	return slices.Concat(p.AckedNames(), slices.Sorted(maps.Keys(p.targets.byName)))
+}
+
 // IsForAllOf reports whether any call of the run was a rollout to all nodes of a service. See
 // acceptedCall.isForWholeService.
 func (p *Predecessor) IsForAllOf(service string) bool {

@@ -22,6 +22,7 @@ import (
 type earlierRuns struct {
 	cfg          *settings.Settings
 	changed      deploygroup.Changes
+	knownNames   []string // see deploygroup.History.Names
 	predecessors []*recordstore.Predecessor
 	rolledBack   *recordstore.Predecessor // or nil
 	failed       map[string]bool          // the nodes on which a predecessor failed
@@ -36,6 +37,7 @@ func (f Finder) After(s *recordstore.Succession) Finder {
 	f.earlier = earlierRuns{
 		cfg:          f.cfg,
 		changed:      s.History.After(f.cfg.ID, deploygroup.Catalog{}).Changed,
+		knownNames:   s.History.Names(),
 		predecessors: s.Predecessors,
 		rolledBack:   s.RolledBack,
 		failed:       make(map[string]bool),

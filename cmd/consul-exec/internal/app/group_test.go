@@ -51,6 +51,26 @@ func TestRepeatedJobRepeatsItsRollback(t *testing.T) {
 	}, "web-1")
 }
 
+func TestRollbackIsIncompleteWithoutANodeThatItsDeployMissed(t *testing.T) {
+	const rollback = healthRollout + "-id=undo -rollback-of=b "
+
+	withWebService(t, func(t *testing.T, p program) {
+		p.mustEndWith(t, statusCommandFailed, healthRollout+"-id=a -nodes=web-2 x")
+		p.cluster.Leave("web-2")
+		p.mustEndWith(t, statusOK, healthRollout+"-id=b x")
+
+		p.mustEndWith(t, statusIncomplete, rollback+"-dry-run undo")
+		got := p.mustEndWith(t, statusIncomplete, rollback+"undo")
+		fixture.CheckContains(t, "stderr", got.stderr, "web-2", "has left the catalog")
+		p.checkExecutions(t, "web-3", 2)
+		p.mustEndWith(t, statusIncomplete, "-status=undo")
+
+		got = p.mustEndWith(t, statusOK, rollback+"-exclude=web-2 undo")
+		fixture.CheckContains(t, "stderr", got.stderr, "warning: this call leaves out web-2")
+		p.mustEndWith(t, statusOK, "-status=undo")
+	}, "web-2")
+}
+
 func TestStoppedJobRepeatsOnlyARollbackThatHasBegun(t *testing.T) {
 	withWebService(t, func(t *testing.T, p program) {
 		p.mustEndWith(t, statusCommandFailed, healthRollout+"-id=a x")
