@@ -62,7 +62,7 @@ func conformIndexes(c apiTester, control controls) {
 	indexes.expect("a session and a key were written", moved{})
 
 	control.setInstances(c, "cache-1")
-	indexes.expect("a service's first instance was registered", moved{registrations: true})
+	indexes.expect("a service's first instance was registered", moved{registrations: true, checks: true})
 	control.setInstances(c)
 	indexes.expect("a service's last instance was deregistered", moved{registrations: true, checks: true})
 

@@ -16,7 +16,7 @@ func conformKill(c apiTester, kill func(node string) error) {
 	if err := kill("old"); err != nil {
 		c.t.Fatalf("kill the agent: %v", err)
 	}
-	c.waitFor("GET health/node/old#Status", "critical")
+	c.waitFor("GET health/node/old?filter=CheckID==serfHealth#Status", "critical")
 	indexes.expect("an agent has failed", moved{checks: true})
 
 	c.expect("GET session/node/old#Name", "unchecked")

@@ -24,19 +24,20 @@ func TestConformance(t *testing.T) {
 	t.Run("consul", func(t *testing.T) {
 		agents := startRealAgents(t,
 			devcluster.Node{Name: "web-1", Server: true, Services: []devcluster.Service{
-				{Name: "web", Tags: []string{"v1"}},
-				{ID: "api-1", Name: "api"},
+				{Name: "web", Tags: []string{"v1"}, HasCheck: true},
+				{ID: "api-1", Name: "api", HasCheck: true},
 			}},
 			devcluster.Node{
 				Name:     "old",
-				Services: []devcluster.Service{{Name: "web"}},
+				Services: []devcluster.Service{{Name: "web", HasCheck: true}},
 				Config:   `node_meta { rack = "a" }`,
 			},
 		)
 		c := newAgentTester(t, agents, "web-1")
 		c.isOtherVersion = c.send("GET agent/self#Config.Version") != version
 
-		const externalNode = `{"Node":"db","Address":"127.0.0.9","Service":{"Service":"postgres"}}`
+		const externalNode = `{"Node":"db","Address":"127.0.0.9","Service":{"Service":"postgres"},` +
+			`"Check":{"CheckID":"service:postgres","ServiceID":"postgres","Status":"passing"}}`
 		c.expect("PUT catalog/register "+externalNode, "true")
 
 		runConformanceSuite(c, realControls(agents))
@@ -113,8 +114,9 @@ func realControls(agents *devcluster.Cluster) controls {
 			for id := range old {
 				c.expect("PUT agent/service/deregister/"+id, "")
 			}
+			const service = `{"ID":%q,"Name":"cache","Tags":["v2"],"Check":{"TTL":"1h","Status":"passing"}}`
 			for _, id := range ids {
-				c.expect(`PUT agent/service/register {"Name":"cache","Tags":["v2"],"ID":"`+id+`"}`, "")
+				c.expect("PUT agent/service/register "+fmt.Sprintf(service, id), "")
 			}
 		},
 		addService: func(c apiTester, id, name string) {

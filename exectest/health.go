@@ -78,8 +78,8 @@ func healthService(c *call) (any, error) {
 	})
 }
 
-// apiChecks returns the health checks of the node and of its services, sorted by ID. Apart from
-// serfHealth, a check does not exist until Server.SetHealth sets it.
+// apiChecks returns the health checks of the node and of its services, sorted by ID. The check
+// "node" does not exist until Server.SetHealth sets it.
 func (n *node) apiChecks() api.HealthChecks {
 	checks := n.apiNodeChecks()
 	for _, s := range n.services {

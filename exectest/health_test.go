@@ -9,14 +9,16 @@ import (
 
 func conformHealth(c apiTester) {
 	c.expect("GET health/state/any#Node,CheckID,Status",
-		"old serfHealth critical; web-1 serfHealth passing")
+		"db service:postgres passing; old serfHealth critical; old service:web passing; "+
+			"web-1 serfHealth passing; web-1 service:api-1 passing; web-1 service:web passing")
 	c.expect("GET health/state/passing?filter=CheckID==serfHealth#Node", "web-1")
 	c.expect("GET health/state/", "400 …Missing check state")
 
-	c.expect("GET health/node/db", "[]")
+	c.expect("GET health/node/db#CheckID", "service:postgres")
 	c.expect("GET health/node/", "400 …Missing node name")
 
-	c.expect("GET health/service/web#Checks.Node,Status", "old critical; web-1 passing")
+	c.expect("GET health/service/web#Checks.Node,Status",
+		"old critical; old passing; web-1 passing; web-1 passing")
 	c.expect("GET health/service/web?passing#Node.Node", "web-1")
 	c.expect("GET health/service/consul#Node.Node", "web-1")
 }
@@ -31,7 +33,7 @@ func conformNodeMaintenance(c apiTester, control controls) {
 	c.expect(maintenanceChecks+"#Notes",
 		"Maintenance mode is enabled for this node, but no reason was provided. This is a default message.")
 	c.expect("GET health/state/maintenance", "[]")
-	c.expect("GET health/service/api#Checks.CheckID", "_node_maintenance; serfHealth")
+	c.expect("GET health/service/api#Checks.CheckID", "_node_maintenance; serfHealth; service:api-1")
 	c.expect("GET health/service/api?passing", "[]")
 
 	control.setMaintenance(c, "", false)
@@ -47,8 +49,10 @@ func conformServiceMaintenance(c apiTester, control controls) {
 		"_service_maintenance:cache-2 critical Service Maintenance Mode cache-2 cache [v2]")
 	c.expect(maintenanceChecks+"#Notes", "Maintenance mode is enabled for this service, "+
 		"but no reason was provided. This is a default message.")
-	c.expect("GET health/node/web-1#CheckID", "_service_maintenance:cache-2; …serfHealth")
-	c.expect("GET health/service/cache#Checks.CheckID", "…serfHealth; _service_maintenance:cache-2")
+	c.expect("GET health/node/web-1#CheckID",
+		"_service_maintenance:cache-2; …serfHealth; service:cache-1; service:cache-2")
+	c.expect("GET health/service/cache#Checks.CheckID",
+		"…serfHealth; _service_maintenance:cache-2; service:cache-2")
 	c.expect("GET health/service/cache?passing#Service.ID", "cache-1")
 
 	control.setMaintenance(c, "cache-2", false)

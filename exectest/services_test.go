@@ -30,7 +30,8 @@ func TestSetServicesResetsOnlyTheHealthOfServices(t *testing.T) {
 	srv.SetHealth("a", "", api.HealthMaint)
 
 	srv.SetServices("a", WithService("web"))
-	newAPITester(t, srv.URL).expect("GET health/service/web#Checks.CheckID", "_node_maintenance; serfHealth")
+	newAPITester(t, srv.URL).expect("GET health/service/web#Checks.CheckID,Status",
+		"_node_maintenance critical; serfHealth passing; service:web passing")
 }
 
 func TestSetServicesInHandlerEndsBlockingQuery(t *testing.T) {

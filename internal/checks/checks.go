@@ -22,6 +22,9 @@ const (
 	serviceMaintenancePrefix = "_service_maintenance:"
 )
 
+// serversService is the service under which Consul lists its own servers.
+const serversService = "consul"
+
 // The timeouts that Consul's agents apply to a check that does not specify one.
 const (
 	defaultTimeout       = 10 * time.Second
@@ -58,6 +61,9 @@ func (t Timing) Lag() time.Duration {
 }
 
 // Timing returns the check's timing, or the zero value if its interval is not known.
+//
+// The timing may be out of date: the catalog keeps a check's old interval until the check's status
+// or output changes, so it does not show at once that a reload has raised the interval.
 func (c Check) Timing() Timing {
 	interval := cmp.Or(parseDuration(c.Interval), parseDuration(c.Definition.Interval))
 	if interval == 0 {
@@ -70,6 +76,14 @@ func (c Check) Timing() Timing {
 	}
 	timeout := cmp.Or(parseDuration(c.Timeout), parseDuration(c.Definition.Timeout), fallback)
 	return Timing{Interval: interval, Timeout: timeout}
+}
+
+// Slower returns the check that may take longer to show a failure, or a if there is no difference.
+func Slower(a, b Check) Check {
+	if b.Timing().Lag() > a.Timing().Lag() {
+		return b
+	}
+	return a
 }
 
 // parseDuration parses a positive duration, and returns 0 for any other text. It caps the result so
@@ -87,6 +101,12 @@ func (c Check) IsOfService() bool { return c.ServiceID != "" }
 func (c Check) isOfAgent() bool  { return c.CheckID == serfHealth }
 func (c Check) isFailing() bool  { return c.Status != passing }
 func (c Check) isCritical() bool { return c.Status == critical }
+
+// watchesService reports whether the check could notice that an instance has failed. The check that
+// `consul maint` adds to an instance cannot.
+func (c Check) watchesService() bool {
+	return c.IsOfService() && !strings.HasPrefix(c.CheckID, serviceMaintenancePrefix)
+}
 
 // hasUsualStatus reports whether an agent could have set the status. The catalog accepts any text.
 func (c Check) hasUsualStatus() bool {

@@ -59,6 +59,28 @@ func (h Health) HasUnusualStatus() bool {
 	return slices.ContainsFunc(h.Checks, func(c Check) bool { return !c.hasUsualStatus() })
 }
 
+// LacksCheckOf reports whether the node has an instance of service, but no check that could notice
+// its failure. service is the one that the snapshot is for, or "". Consul's servers need no such
+// check, because serfHealth watches them.
+func (h Health) LacksCheckOf(service string) bool {
+	if service == "" || strings.EqualFold(service, serversService) {
+		return false
+	}
+	return h.Level != Missing && !slices.ContainsFunc(h.Checks, Check.watchesService)
+}
+
+// Slowest returns the check of the service that may take longest to show a failure. It returns the
+// zero value if no such check has a known interval. The node's own checks do not count.
+func (h Health) Slowest() Check {
+	var slowest Check
+	for _, check := range h.Checks {
+		if check.watchesService() {
+			slowest = Slower(slowest, check)
+		}
+	}
+	return slowest
+}
+
 // Worst returns the check that best explains why the node is not healthy. It returns the zero value
 // if the level is Missing or Healthy.
 func (h Health) Worst() Check {

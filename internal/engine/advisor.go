@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/consulexec/consulexec/internal/checks"
 	"github.com/consulexec/consulexec/internal/explain"
 	"github.com/consulexec/consulexec/internal/nodes"
 	"github.com/consulexec/consulexec/internal/rollout"
@@ -14,8 +13,8 @@ import (
 )
 
 // An advisor warns about problems that a run could miss even though it succeeds: health checks that
-// would not reveal a broken release, and nodes that do not receive the command. It does not affect
-// what the run does.
+// would not reveal a broken release, and nodes that do not receive the command. It also announces
+// waits that are longer than the caller asked for. It does not affect what the run does.
 type advisor struct {
 	cfg     *settings.Settings
 	nodes   *nodes.Set
@@ -28,13 +27,7 @@ type advisor struct {
 	hasWarnedOfUncounted bool
 	hasWarnedOfContext   bool
 	hasWarnedOfTooFewUp  bool
-	slowChecks           []checkKind
-}
-
-// A checkKind identifies a group of health checks that would all cause the same warning.
-type checkKind struct {
-	timing      checks.Timing
-	isOfService bool
+	longestLag           time.Duration // of the checks that warnOfSlowCheck has named
 }
 
 // warnOfNodesAndChecks warns about nodes that the run leaves out, and about ways in which the
@@ -51,30 +44,38 @@ func (a *advisor) warnOfNodesAndChecks() {
 		a.warn("", explain.NoService(a.cfg))
 	}
 
-	for _, n := range a.rollout.Health.ToBeJudged() {
+	toBeJudged := a.rollout.Health.ToBeJudged()
+	for _, n := range toBeJudged {
 		if !a.hasWarnedOfUncounted && a.rollout.Health.ServesUncounted(n) {
 			a.hasWarnedOfUncounted = true
 			a.warn(n.Name, explain.Uncounted(a.cfg, n.Name))
 		}
 
-		health := a.rollout.Health.Of(n)
-		if health.Level == checks.Missing {
-			continue
-		}
-
-		hasNoCheck := a.cfg.Service != "" && !slices.ContainsFunc(health.Checks, checks.Check.IsOfService)
-		if hasNoCheck && !a.hasWarnedOfNoCheck {
+		// targets.Finder.CheckProtection lets a rollback and a run that is under way continue.
+		if !a.hasWarnedOfNoCheck && a.rollout.Health.Of(n).LacksCheckOf(a.cfg.Service) {
 			a.hasWarnedOfNoCheck = true
-			a.warn(n.Name, explain.NoCheck(a.cfg, n.Name))
+			a.warn(n.Name, explain.Unchecked(a.cfg, n.Name))
 		}
+	}
+	if len(toBeJudged) > 0 {
+		a.warnOfSlowCheck()
+	}
+}
 
-		for _, check := range health.Checks {
-			kind := checkKind{timing: check.Timing(), isOfService: check.IsOfService()}
-			if kind.timing.Lag() > a.cfg.MinHealthyTime && !slices.Contains(a.slowChecks, kind) {
-				a.slowChecks = append(a.slowChecks, kind)
-				a.warn(n.Name, explain.SlowCheck(a.cfg, n.Name, check))
-			}
-		}
+// warnOfSlowCheck warns if a check of the service needs longer than the minimum healthy time to
+// show a failure. It warns again only if it finds an even slower check.
+func (a *advisor) warnOfSlowCheck() {
+	check := a.rollout.Health.SlowestCheck()
+	lag := check.Timing().Lag()
+	if lag <= max(a.cfg.MinHealthyTime, a.longestLag) {
+		return
+	}
+	a.longestLag = lag
+
+	if lag <= a.rollout.Health.HealthyTime() {
+		a.warn(check.Node, explain.LongerWait(a.cfg, check))
+	} else {
+		a.warn(check.Node, explain.SlowCheck(a.cfg, check))
 	}
 }
 
@@ -94,11 +95,12 @@ func (a *advisor) warnOfLeftOut() {
 // warnIfContextIsShort warns if a single wait for health could take longer than ctx allows for the
 // whole call. began is the time at which the call began.
 func (a *advisor) warnIfContextIsShort(ctx context.Context, began time.Time) {
+	healthyTime := a.rollout.Health.HealthyTime()
 	deadline, hasDeadline := ctx.Deadline()
-	isShort := hasDeadline && deadline.Sub(began) < a.cfg.HealthyDeadline+a.cfg.MinHealthyTime
+	isShort := hasDeadline && deadline.Sub(began) < a.cfg.HealthyDeadline+healthyTime
 	if isShort && !a.hasWarnedOfContext {
 		a.hasWarnedOfContext = true
-		a.warn("", explain.ShortContext(a.cfg))
+		a.warn("", explain.ShortContext(a.cfg, healthyTime))
 	}
 }
 

@@ -52,6 +52,8 @@ func (r *Rollout) Restore(history History, now time.Time) {
 		}
 	})
 
+	r.members.noteSlowestChecks(r.Health.answer) // the record may have added nodes
+
 	var writtenOff []string
 	for name := range history.Nodes.WrittenOff {
 		if history.Health[name].Verdict.Kind == nodes.Unhealthy {

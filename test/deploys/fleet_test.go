@@ -99,9 +99,6 @@ func withCustomFleet(t *testing.T, size int, custom nodeOptions, test func(*test
 		defer f.background.Wait()
 		f.Server = srv
 		f.t = t
-		for _, name := range f.names {
-			f.SetHealth(name, service, api.HealthPassing)
-		}
 		test(t, f)
 	})
 }
@@ -177,9 +174,6 @@ func (f *fleet) register(name string, ids ...string) {
 		instances = append(instances, exectest.WithServiceInstance(id, service, "live"))
 	}
 	f.SetServices(name, instances...)
-	for _, id := range ids {
-		f.SetHealth(name, id, api.HealthPassing)
-	}
 }
 
 // freeze keeps all events from a node that is alive in the catalog, like an agent that has just frozen.

@@ -638,8 +638,7 @@ func TestEveryKindHaltsIfAVerifiedNodeRecoversOnlyBriefly(t *testing.T) {
 func TestEveryKindWarnsOfAReleaseThatRemovesTheChecks(t *testing.T) {
 	forEachKind(t, allKinds, func(f *fleet, rollOut rollOutFunc) {
 		f.on("v1", func(_ context.Context, f *fleet, node string) int {
-			instance := exectest.WithServiceInstance
-			f.SetServices(node, instance("web-c", service), instance("web-d", service))
+			f.Fault(testutil.WithoutChecks(node))
 			return 0
 		})
 
@@ -647,21 +646,6 @@ func TestEveryKindWarnsOfAReleaseThatRemovesTheChecks(t *testing.T) {
 
 		if !strings.Contains(strings.Join(last.warnings, "\n"), "has no health check") {
 			f.t.Errorf("got the warnings %q, want one about the missing checks", last.warnings)
-		}
-	})
-}
-
-func TestPlanWarnsOfAMissingCheckOnANodeThatIsUnhealthy(t *testing.T) {
-	t.Parallel()
-	withFleet(t, 2, func(t *testing.T, f *fleet) {
-		f.SetServices("n1", exectest.WithServiceInstance("unchecked", service))
-		f.SetHealth("n1", "", api.HealthWarning)
-
-		plan, err := f.plan("v1")
-
-		must(t, err)
-		if got := fmt.Sprint(plan.Warnings); !strings.Contains(got, "has no health check") {
-			t.Errorf("got the warnings %s, want one about the missing check", got)
 		}
 	})
 }

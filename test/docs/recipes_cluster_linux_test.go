@@ -87,6 +87,7 @@ func (c *recipeCluster) setUpWebNode(t *testing.T, name string) {
 
 func (c *recipeCluster) registerWeb(t *testing.T, node string) {
 	web := &api.AgentServiceRegistration{Name: "web"}
+	web.Check = &api.AgentServiceCheck{TTL: "1h", Status: api.HealthPassing}
 	if err := c.client(t, node, c.serviceToken).Agent().ServiceRegister(web); err != nil {
 		t.Fatal(err)
 	}

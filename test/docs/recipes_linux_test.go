@@ -29,6 +29,13 @@ func TestRollingDeployRecipesOnRealAgents(t *testing.T) {
 	t.Run("new service IDs", c.checkNewServiceIDs)
 }
 
+// registersWeb returns a script that registers an instance of web with a passing check. The shell expands id.
+func registersWeb(id string) string {
+	const check = `check { ttl = "1h", status = "passing" }`
+	return `echo 'service { name = "web", id = "'` + id + `'", ` + check + ` }' >"$NODE.hcl"
+		consul services register "$NODE.hcl"`
+}
+
 // checkRollback changes the script as the page advises for a service that registers itself.
 func (c *recipeCluster) checkRollback(t *testing.T) {
 	script := writeDeployScript(t)
@@ -38,7 +45,7 @@ func (c *recipeCluster) checkRollback(t *testing.T) {
 	c.checkRestarts(t, "web-01", "web-02", "web-03")
 	c.waitForPassing(t, 2)
 
-	c.write(t, "release", "consul services register -name=web")
+	c.write(t, "release", registersWeb("web"))
 	output := c.run(t, rolloutBlock(t, "-id=undo-57"), 0)
 	c.checkRestarts(t, "web-03", "web-01", "web-02")
 
@@ -137,10 +144,10 @@ func (c *recipeCluster) checkNewServiceIDs(t *testing.T) {
 
 	// The service stops only if the script has drained it.
 	const stop = `id=$(curl -fs "http://127.0.0.1:8500/v1/agent/checks?token=$(cat web.token)" |
-		jq -r '.[].ServiceID')
+		jq -r '.[] | select(.Status == "critical") | .ServiceID')
 		consul services deregister -id="${id:?}"
 		`
-	const start = `consul services register -name=web -id="web-$$"`
+	start := registersWeb("web-$$")
 	c.write(t, "release", stop+start)
 	for _, number := range []string{"-63", "-64"} {
 		c.run(t, block("-id=deploy-57", number), 0)

@@ -21,11 +21,8 @@ import (
 	"github.com/consulexec/consulexec/internal/testsupport/devcluster"
 )
 
-// Parts of the warnings of a run that cannot protect its service.
-const (
-	noCheckWarning  = "has no health check"
-	intervalWarning = "may miss a failure"
-)
+// longerWaitWarning is a part of the warning that a slow check lengthens the waits.
+const longerWaitWarning = "must stay healthy for"
 
 // A release exits with status 0, and Consul's checks decide whether it gets past its canary. Each
 // subtest has a service of its own on the same three nodes, so they also show that other services do
@@ -52,7 +49,8 @@ func TestRolloutsWaitForTheHealthOfTheirService(t *testing.T) {
 	start("the service is in a crash loop", testCrashLoop)
 	start("the service stays in maintenance", testServiceMaintenance)
 	start("the service has no check", testServiceWithoutCheck)
-	start("the check is too slow", testSlowCheck)
+	start("a slow check lengthens the wait", testSlowCheck)
+	start("the check is too slow", testVerySlowCheck)
 	start("the token cannot read the service", testHiddenService)
 	start("the token loses the service during the wait", testServiceHiddenDuringWait)
 	start("two callers stop at the same canary", testTwoCallersOfBadRelease)
@@ -91,8 +89,7 @@ func testGoodRelease(t *testing.T, r *rollout) {
 
 	r.checkReachedAll(t, result)
 	requests.checkOneASecond(t)
-	warnings.checkCount(t, noCheckWarning, 0)
-	warnings.checkCount(t, intervalWarning, 0)
+	warnings.checkCount(t, longerWaitWarning, 0)
 
 	canary, second := result.Nodes[0], result.Nodes[1]
 	afterCanary, afterLast := second.Acked.Sub(canary.Exited), result.Ended.Sub(second.Exited)
@@ -188,28 +185,49 @@ func testServiceMaintenance(t *testing.T, r *rollout) {
 
 func testServiceWithoutCheck(t *testing.T, r *rollout) {
 	r.addService(t, func(string) *api.AgentServiceCheck { return nil })
-	var warnings warningLog
 
-	result := r.run(t, shortHealthyTime, warnings.option())
+	result := r.run(t, shortHealthyTime)
 
-	r.checkReachedAll(t, result)
-	warnings.checkCount(t, noCheckWarning, 1)
+	r.checkWaitIsRefused(t, result, "has no health check on web-1, web-2, web-3")
 }
 
-// The release is bad, but the run has ended before the next check.
+// The release is bad, and the minimum healthy time ends long before the next check.
 func testSlowCheck(t *testing.T, r *rollout) {
-	const interval = 10_000 * time.Hour // the first check is at a random time within it
+	const interval = 15 * time.Second
 	r.addService(t, httpCheck(t, interval, func(node string) bool { return !r.hasRelease(t, node) }))
+	minHealthyTime, numWarnings := time.Second, 1
+	if !reportsCheckIntervals(t, r.client()) {
+		minHealthyTime, numWarnings = 2*interval+checkTimeout, 0 // as the documentation advises
+	}
 	var warnings warningLog
 
-	result := r.run(t, shortHealthyTime, warnings.option())
+	result := r.run(t, minHealthyTime, failsAtOnce, warnings.option())
 
-	r.checkReachedAll(t, result)
+	r.checkHaltedAtCanary(t, result, r.checkID(), api.HealthCritical, canaryProblem)
+	warnings.checkCount(t, longerWaitWarning+" 33s", numWarnings)
+}
+
+func testVerySlowCheck(t *testing.T, r *rollout) {
+	const interval = 10_000 * time.Hour // the first check is at a random time within it
+	r.addService(t, httpCheck(t, interval, func(node string) bool { return !r.hasRelease(t, node) }))
+
+	result := r.run(t, shortHealthyTime)
+
 	if reportsCheckIntervals(t, r.client()) {
-		warnings.checkCount(t, intervalWarning, 1)
+		r.checkWaitIsRefused(t, result, "runs every 10000h0m0s")
 	} else {
-		warnings.checkCount(t, intervalWarning, 0)
+		r.checkReachedAll(t, result)
 	}
+}
+
+// checkWaitIsRefused checks that the checks of the service have kept a call from starting any node.
+func (r *rollout) checkWaitIsRefused(t *testing.T, result *consulexec.Result, why string) {
+	t.Helper()
+	var refusal *consulexec.OptionError
+	if err := result.Err(); !errors.As(err, &refusal) || !strings.Contains(err.Error(), why) {
+		t.Errorf("got the error %v, want an OptionError with %q", err, why)
+	}
+	r.starts.checkStartedOnceOn(t)
 }
 
 // reportsCheckIntervals reports whether the catalog has the interval of any check. In Consul 1.8 it

@@ -30,9 +30,12 @@ const (
 func TestRolloutsWaitForTheHealthOfTheirMachines(t *testing.T) {
 	needsConsul(t)
 
+	// Unlike a check that was registered through the API, this one passes again after a restart.
+	const web = `service { name = "web", check { ttl = "24h", status = "passing" } }`
+
 	nodes := []devcluster.Node{{Name: "ops-1", Server: true}, {Name: "db-1"}}
 	for _, name := range guideWebNodes {
-		nodes = append(nodes, devcluster.Node{Name: name, Services: []devcluster.Service{{Name: "web"}}})
+		nodes = append(nodes, devcluster.Node{Name: name, Config: web})
 	}
 	for i := range nodes {
 		nodes[i].Env = []string{"NODE=" + nodes[i].Name}
@@ -57,9 +60,14 @@ func TestRolloutsWaitForTheHealthOfTheirMachines(t *testing.T) {
 // testRebootRecipe follows "Reboot the machines" in the guide to rolling deploys. The test plays the
 // part of shutdown: during the wait, it lets the agent leave as systemd would, and starts it again.
 func testRebootRecipe(t *testing.T, cluster *devcluster.Cluster) {
+	client := cluster.Client("ops-1")
+	waitUntil(t, "the catalog has the service", func() bool {
+		instances, _, _ := client.Health().Service("web", "", true, nil)
+		return len(instances) == len(guideWebNodes)
+	})
+
 	starts := startLog(t.TempDir())
 	wait := startRebootRecipe(t, cluster.Address("ops-1"), starts.command("true"))
-	client := cluster.Client("ops-1")
 
 	// Restart waits for all agents, which may take longer than the next batch.
 	var restarts sync.WaitGroup

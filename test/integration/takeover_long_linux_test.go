@@ -83,7 +83,7 @@ func startReleaseCluster(t *testing.T) releaseCluster {
 		nodes = append(nodes, devcluster.Node{
 			Name:     name,
 			Env:      []string{"NODE=" + name},
-			Services: []devcluster.Service{{Name: "web"}},
+			Services: []devcluster.Service{{Name: "web", HasCheck: true}},
 		})
 	}
 

@@ -128,7 +128,7 @@ func TestWarningsComeInThePlanAndBeforeTheFirstGate(t *testing.T) {
 	t.Parallel()
 	const wait = 32 * time.Second
 	slow := webCheck("slow", "http", "20s", "1s")
-	ofNode := webCheck("disk", "http", "20s", "1s")
+	ofNode := webCheck("disk", "http", "1h", "1s")
 	ofNode.ServiceID = ""
 
 	tests := []struct {
@@ -136,7 +136,6 @@ func TestWarningsComeInThePlanAndBeforeTheFirstGate(t *testing.T) {
 		checks []timedCheck
 		want   []string // a part of each warning
 	}{
-		{name: "no check", want: []string{"no health check"}},
 		{name: "no interval", checks: []timedCheck{webCheck("ping", "ttl", "", "")}},
 		{name: "a timeout, just enough", checks: []timedCheck{webCheck("ping", "http", "15s", "2s")}},
 		{
@@ -159,11 +158,11 @@ func TestWarningsComeInThePlanAndBeforeTheFirstGate(t *testing.T) {
 		},
 		{
 			name: "another timeout", checks: []timedCheck{slow, webCheck("ping", "http", "20s", "2s")},
-			want: []string{"check slow", "check ping"},
+			want: []string{"check ping"},
 		},
 		{
-			name: "a check of the node with the same times", checks: []timedCheck{slow, ofNode},
-			want: []string{"check slow", "check disk"},
+			name: "a slower check of the node", checks: []timedCheck{slow, ofNode},
+			want: []string{"check slow"},
 		},
 	}
 

@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // This file tests what a run shows while it is under way: batches, waits and warnings.
@@ -135,11 +136,16 @@ func TestEventsUntilTheSubmission(t *testing.T) {
 			options: options{withID, onFleet, approvingGate},
 			want:    "[targets give_up approval_wait submit]",
 		},
-		{name: "the service has no check", options: checkedWeb(), want: "[targets warning submit]"},
+		{
+			name:    "the service has a slow check",
+			before:  func(c *cluster) { c.Fault(testutil.ChecksEvery(time.Minute)) },
+			options: checkedWeb(),
+			want:    "[targets warning submit]",
+		},
 		{
 			name:    "the floor lets no node start",
 			options: checkedWeb(floorOf("2")),
-			want:    "[targets warning node_result node_result]",
+			want:    "[targets node_result node_result]",
 		},
 	}
 	for _, test := range tests {

@@ -116,6 +116,9 @@ func newCluster(t *testing.T, h *history, random *rand.Rand) *cluster {
 
 	c.server = exectest.NewServer(nodes...)
 	c.server.Fault(exectest.Fault{Do: c.serve})
+	if checks := c.trial.extra.checks; checks != nil {
+		c.server.Fault(*checks)
+	}
 	return c
 }
 

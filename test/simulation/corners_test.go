@@ -61,6 +61,16 @@ var corners = []string{
 	"workload=concurrent deploy, limits=health, without-down=yes, release=fails, " +
 		"interrupt-at=exit of web-2, fault=agent restarts, at=second call",
 
+	// A changed node is absent from the catalog during both the next deploy and its rollback.
+	"workload=concurrent deploy, limits=health, release=fails, interrupt-at=exit of web-2, " +
+		"fault=node leaves, at=second call",
+
+	// The checks cannot show a bad release within the minimum healthy time.
+	"limits=health, extra=slow checks, release=gets unhealthy later",
+	"workload=rollback, limits=health, extra=slow checks",
+	"workload=repeat, limits=health, extra=very slow checks",
+	"limits=health, extra=no checks",
+
 	// A changed node dies before its turn in the next deploy, and could use up the limit of the rollback.
 	"workload=concurrent deploy, limits=three nodes in turn, selection=service, without-down=yes, " +
 		"release=fails, interrupt-at=exit of web-2, fault=agent restarts, at=exit of web-2, " +

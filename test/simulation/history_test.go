@@ -763,7 +763,7 @@ func (b batch) sinceGate(node string) period {
 }
 
 // hasPassedWait reports whether a command has succeeded, and its node has then been healthy for
-// minHealthyTime without interruption within a period.
+// the healthy time without interruption within a period.
 func (h *history) hasPassedWait(e *execution, within period) bool {
 	if !e.hasSucceededBy(within.until) {
 		return false
@@ -778,12 +778,12 @@ func (h *history) hasPassedWait(e *execution, within period) bool {
 
 	healthySince := max(e.until, within.from)
 	for _, p := range h.problems {
-		isInTime := p.from < healthySince+minHealthyTime
+		isInTime := p.from < healthySince+h.healthyTimeOf(e.release)
 		if p.node == e.node && p.kind&obstacles != 0 && isInTime {
 			healthySince = max(healthySince, p.until)
 		}
 	}
-	return healthySince+minHealthyTime <= within.until
+	return healthySince+h.healthyTimeOf(e.release) <= within.until
 }
 
 // lastSuccess returns when the last of these commands has succeeded that the call has heard of by t.

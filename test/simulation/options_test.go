@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/consulexec/consulexec"
+	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // This file has what the callers do, and with which options. The fields of a row say what it means for the
@@ -206,6 +208,11 @@ type extra struct {
 	timeout    time.Duration
 	datacenter string
 	prefix     string
+
+	// These describe the checks of the service, which otherwise have no interval.
+	checks      *exectest.Fault
+	healthyTime time.Duration // that they need to show a failure
+	refusesWait bool          // they cannot protect a new run
 }
 
 var extras = map[string]extra{
@@ -220,6 +227,31 @@ var extras = map[string]extra{
 	"min nodes":      {option: consulexec.WithMinNodes(3), minNodes: 3},
 	"datacenter":     {datacenter: "dc2"},
 	"prefix":         {prefix: "ops/exec"},
+
+	"slow checks":      {checks: &slowChecks, healthyTime: 12 * time.Second},
+	"very slow checks": {checks: &verySlowChecks, refusesWait: true},
+	"no checks":        {checks: &noChecks, refusesWait: true},
+}
+
+var (
+	slowChecks     = testutil.ChecksEvery(time.Second) // and with a timeout of 10 s
+	verySlowChecks = testutil.ChecksEvery(time.Hour)
+	noChecks       = testutil.WithoutChecks()
+)
+
+// healthyTimeOf returns how long a node must stay healthy after the command of a release.
+func (tr trial) healthyTimeOf(release string) time.Duration {
+	if release == rollback {
+		return minHealthyTime
+	}
+	return max(minHealthyTime, tr.extra.healthyTime)
+}
+
+func (tr trial) isWaitRefused() bool { return tr.limits.waitsForHealth() && tr.extra.refusesWait }
+
+// coversWholeService reports whether the deploys wait for health, and select by the service alone.
+func (tr trial) coversWholeService() bool {
+	return tr.limits.waitsForHealth() && tr.selection.options == nil && tr.exclusion.option == nil
 }
 
 func (tr trial) hasRecovery() bool { return tr.workload.hasRecovery || tr.workload.hasID }

@@ -55,6 +55,7 @@ var allPromises = []promise{
 	onlySuccessesGrowBatches,
 	haltsAtFailureLimit,
 	haltHasItsError,
+	waitNeedsChecks,
 	batchWaitsForHealth,
 	successWaitsForHealth,
 	succeededNodeWasHealthy,
@@ -342,7 +343,9 @@ func failureHasACause(c *checker, h *history) {
 			c.except(h.limits.waitsForHealth() && h.hadUnhealthyNode(call),
 				"Every node has an outcome: or the node is unhealthy") ||
 			c.except(len(h.selectedBy(call)) < h.extra.minNodes, "WithMinNodes: makes the run fail") ||
-			c.except(h.agent.losesOutput, "NodeResult.Err: a node that succeeded has one if output is missing") ||
+			c.except(h.agent.losesOutput,
+				"NodeResult.Err: a node that succeeded has one if output is missing") ||
+			c.except(h.isWaitRefused(), "WithMinHealthyTime: A new run fails with an *OptionError") ||
 			c.except(call.dropsSafeguard > 0, "Safeguards: A call that omits a safeguard runs nothing") ||
 			c.except(call.from > idTTL, "Expiry: An ID expires") ||
 			c.except(hasWrittenOff,
@@ -723,6 +726,15 @@ func haltHasItsError(c *checker, h *history) {
 			continue
 		}
 		c.require(call.failedWith(consulexec.ErrHalted), "%v has skipped nodes without that error", call)
+	}
+}
+
+func waitNeedsChecks(c *checker, h *history) {
+	c.promises("WithMinHealthyTime: A new run fails with an *OptionError, before it starts or supersedes " +
+		"anything, if a selected node has the service but no check for it, or if a check would add more " +
+		"than five minutes to each wait.")
+	if h.isWaitRefused() {
+		c.require(len(h.executions) == 0, "%v have started", h.executions)
 	}
 }
 
@@ -1317,7 +1329,7 @@ func rollbackReachesEveryChangedNode(c *checker, h *history) {
 
 		for _, e := range h.starts() {
 			isOlder := e.release != h.lastDeploy()
-			isSelected := h.wasTargetOf(h.lastDeploy(), e.node)
+			isSelected := h.wasTargetOf(h.lastDeploy(), e.node) || h.coversWholeService()
 			isLeftOut := h.withoutDown && h.wasEver(e.node, unreachable, call.period)
 			if e.release == rollback ||
 				c.except(isOlder && h.mayHaveSucceeded(e.call),

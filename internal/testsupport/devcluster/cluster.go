@@ -89,7 +89,7 @@ type Node struct {
 	// ExecDisabled is false, this package turns remote exec on.
 	ExecDisabled bool
 
-	// Services are the services registered with the agent. They have no health checks.
+	// Services are the services registered with the agent.
 	Services []Service
 
 	// AgentPolicy holds ACL rules for the agent's own token, in addition to the rules that let the
@@ -122,6 +122,10 @@ type Service struct {
 	ID   string
 	Name string
 	Tags []string
+
+	// HasCheck gives the service a TTL check, which passes until the agent restarts. Otherwise the
+	// service has no check.
+	HasCheck bool
 }
 
 // Nodes returns the given numbers of servers and clients for the datacenter dc1. The servers are

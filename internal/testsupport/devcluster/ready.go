@@ -104,6 +104,9 @@ func (c *Cluster) registerServices(ctx context.Context) error {
 		opts := api.ServiceRegisterOpts{Token: a.token}.WithContext(ctx)
 		for _, s := range a.node.Services {
 			service := &api.AgentServiceRegistration{ID: s.ID, Name: s.Name, Tags: s.Tags}
+			if s.HasCheck {
+				service.Check = &api.AgentServiceCheck{TTL: "24h", Status: api.HealthPassing}
+			}
 			if err := a.client.Agent().ServiceRegisterOpts(service, opts); err != nil {
 				return err
 			}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/consulexec/consulexec/cmd/consul-exec/internal/fixture"
 	"github.com/consulexec/consulexec/exectest"
+	"github.com/consulexec/consulexec/internal/testsupport/testutil"
 )
 
 // oneByOne waits for health after each node of the service web.
@@ -57,9 +58,10 @@ func TestNodeInMaintenanceIsNamed(t *testing.T) {
 }
 
 func TestDryRunWarnsOnce(t *testing.T) {
-	const warning = "service web has no health check on web-1, …"
+	const warning = longerWait
 
 	withFleet(t, func(t *testing.T, p program) {
+		p.cluster.Fault(testutil.ChecksEvery(10 * time.Second))
 		for flag, stdout := range map[string]string{
 			"":             "batch 1 ……",
 			"-verbose":     "batch 1 ……",
